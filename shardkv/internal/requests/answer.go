@@ -16,11 +16,11 @@ type singleResponse struct {
 func EncodeAnswer(a *machine.Answer, id uint64) *flotillav1.Response {
 	var r *flotillav1.Response
 	if len(a.Results) == 1 {
-		sole := new(singleResponse)
-		encodeResult(&a.Results[0], &sole.result)
-		sole.results[0] = &sole.result
-		r = &sole.Response
-		r.Results = sole.results[:]
+		single := new(singleResponse)
+		encodeResult(&a.Results[0], &single.result)
+		single.results[0] = &single.result
+		r = &single.Response
+		r.Results = single.results[:]
 	} else {
 		r = &flotillav1.Response{Results: make([]*flotillav1.Result, len(a.Results))}
 		wire := make([]flotillav1.Result, len(a.Results))

@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Frame is a validated frame. Commands that are invalid or not permitted are marked as skipped. The client resends
-// skipped commands individually, and gets the actual error then.
+// Frame is a validated frame: small commands of many callers in one request. Commands that are invalid or not
+// permitted are marked as skipped. The client resends skipped commands individually, and gets the actual error then.
 type Frame struct {
 	Kind frame.Kind
 	// Commands holds the encoded commands. It is a copy, except that it may alias the request if Write is set.
@@ -29,11 +29,11 @@ type Frame struct {
 // decodeFrame validates a request with a frame. u is the caller's user, nil if the caller is a node.
 func decodeFrame(q *flotillav1.Request, r Request, shards int, u *access.User) (Request, error) {
 	kind, n := frame.Check(q.Frame, shards)
-	others := len(q.Ops)+len(q.Otherwise)+len(q.Compares)+len(q.Programs) > 0 || q.Txn != nil || q.Outcome != nil
+	hasOtherFields := len(q.Ops)+len(q.Otherwise)+len(q.Compares)+len(q.Programs) > 0 || q.Txn != nil || q.Outcome != nil
 	switch {
 	case n == 0:
 		return Request{}, errors.New("the frame is malformed or too large")
-	case others || q.Spread || q.Follower || q.Consistency != flotillav1.Consistency_LINEARIZABLE:
+	case hasOtherFields || q.Spread || q.Follower || q.Consistency != flotillav1.Consistency_LINEARIZABLE:
 		return Request{}, errors.New("a request with a frame must have nothing else")
 	case kind&frame.Writes != 0 && q.Session.GetSeq() == 0:
 		return Request{}, errors.New("a frame of writes needs a number")
@@ -82,7 +82,7 @@ func (f *Frame) skipInvalid(shards int, u *access.User) {
 	// Modify a copy, because the sender may reuse the frame for a retry.
 	f.Commands = bytes.Clone(f.Commands)
 	for i, c := range frame.All(f.Commands) {
-		if _, is := slices.BinarySearch(invalid, i); is {
+		if _, isInvalid := slices.BinarySearch(invalid, i); isInvalid {
 			c.Skip()
 		}
 	}
@@ -111,7 +111,7 @@ func permits(u *access.User, c frame.Command) bool {
 	return ok && permitAll(u, nil, ops) == nil
 }
 
-// program decodes a frame of n programs. The result shares memory with f.Commands.
+// program decodes a frame of n Redis commands. The result shares memory with f.Commands.
 func (f *Frame) program(n, shards int, u *access.User) *batches.Program {
 	p := &batches.Program{Commands: make([]batches.Command, n), Bytes: len(f.Commands)}
 	p.Reads = f.Kind&frame.Writes == 0
@@ -164,11 +164,11 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, shards int) {
 	}
 	command := batches.Command{Args: run.Args, Database: int(run.Database), User: run.User}
 	keys := p.Keys
-	for _, at := range run.Keys {
-		if int(at) >= len(run.Args) || traits.Script && at == 1 {
+	for _, position := range run.Keys {
+		if int(position) >= len(run.Args) || traits.Script && position == 1 {
 			return
 		}
-		keys = append(keys, keyname.In(command.Database, run.Args[at]))
+		keys = append(keys, keyname.In(command.Database, run.Args[position]))
 	}
 	if run.Once != nil {
 		var err error
@@ -178,11 +178,11 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, shards int) {
 		}
 		keys = append(keys, command.Once.Key)
 	}
-	own := slices.Clip(keys[len(p.Keys):])
-	if slices.ContainsFunc(own, func(key []byte) bool { return !isKeyIn(key, part.Shard, shards) }) {
+	commandKeys := slices.Clip(keys[len(p.Keys):])
+	if slices.ContainsFunc(commandKeys, func(key []byte) bool { return !isKeyIn(key, part.Shard, shards) }) {
 		return
 	}
-	part.Keys = own
+	part.Keys = commandKeys
 	part.Skipped = false
 	p.Commands[i] = command
 	p.Keys = keys

@@ -25,31 +25,31 @@ func decodeFurther(q *flotillav1.Request, shards int) (*Further, error) {
 	if len(further) == 0 {
 		return nil, nil
 	}
-	alone := q.Txn == nil && q.Outcome == nil && !q.Spread && len(q.Ops) == 1 && len(q.Compares)+len(q.Otherwise) == 0
-	if !alone || q.Ops[0].GetScan() == nil {
+	isSingleOp := q.Txn == nil && q.Outcome == nil && !q.Spread && len(q.Ops) == 1 && len(q.Compares)+len(q.Otherwise) == 0
+	if !isSingleOp || q.Ops[0].GetScan() == nil {
 		return nil, errors.New("only a request that is a single scan may have further shards")
 	}
-	before := q.Shard
+	previous := q.Shard
 	for _, shard := range further {
-		if uint64(shard) <= before || uint64(shard) >= uint64(shards) {
+		if uint64(shard) <= previous || uint64(shard) >= uint64(shards) {
 			return nil, errors.New("further shards must exist, and ascend from the request's shard")
 		}
-		before = uint64(shard)
+		previous = uint64(shard)
 	}
 	return &Further{Shards: slices.Clone(further[:min(len(further), furtherMax)]), Keys: uint64(q.Further.Keys)}, nil
 }
 
 // EncodeFurther returns the result of a further shard as a part of a response.
-func EncodeFurther(shard uint32, found *machine.Result) *flotillav1.TxnAnswer {
+func EncodeFurther(shard uint32, result *machine.Result) *flotillav1.TxnAnswer {
 	// Allocate the part and its result together.
-	all := new(struct {
+	memory := new(struct {
 		part    flotillav1.TxnAnswer
 		results [1]*flotillav1.Result
 		result  flotillav1.Result
 	})
-	encodeResult(found, &all.result)
-	all.results[0] = &all.result
-	all.part.Shard = uint64(shard)
-	all.part.Results = all.results[:]
-	return &all.part
+	encodeResult(result, &memory.result)
+	memory.results[0] = &memory.result
+	memory.part.Shard = uint64(shard)
+	memory.part.Results = memory.results[:]
+	return &memory.part
 }

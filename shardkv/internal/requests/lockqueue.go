@@ -7,11 +7,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 )
 
-// PlaceFilter reduces a scan of a named lock's wait queue to the entry just ahead of the caller; see Scan.PlaceBefore.
-// The zero value filters nothing.
+// PlaceFilter reduces a scan of a named lock's wait queue to the entry just ahead of the caller. Each client that
+// waits for such a lock has a key in the queue; see Scan.PlaceBefore. The zero value filters nothing.
 type PlaceFilter struct {
 	prefixBytes int
-	before      uint64
+	placeBefore uint64
 }
 
 // PlaceFilterOf returns the filter that a request asks for.
@@ -20,20 +20,20 @@ func PlaceFilterOf(q *flotillav1.Request) PlaceFilter {
 		return PlaceFilter{}
 	}
 	scan := q.Ops[0].GetScan()
-	return PlaceFilter{prefixBytes: len(scan.GetPrefix()), before: scan.GetPlaceBefore()}
+	return PlaceFilter{prefixBytes: len(scan.GetPrefix()), placeBefore: scan.GetPlaceBefore()}
 }
 
 // Filters reports whether the request has asked for a filter.
-func (f PlaceFilter) Filters() bool { return f.before != 0 }
+func (f PlaceFilter) Filters() bool { return f.placeBefore != 0 }
 
 // Apply removes all other entries from the scan's response.
-func (f PlaceFilter) Apply(w *flotillav1.Response) {
-	if f.before == 0 || len(w.Results) != 1 {
+func (f PlaceFilter) Apply(response *flotillav1.Response) {
+	if f.placeBefore == 0 || len(response.Results) != 1 {
 		return
 	}
-	search := lockqueue.Search{PrefixBytes: f.prefixBytes, Before: f.before}
+	search := lockqueue.Search{PrefixBytes: f.prefixBytes, Before: f.placeBefore}
 	var kept []*flotillav1.KeyValue
-	for _, p := range w.Results[0].Pairs {
+	for _, p := range response.Results[0].Pairs {
 		if search.Offer(len(p.Key), p.Value, p.Version) {
 			kept = append(kept[:0], p)
 		}
@@ -42,5 +42,5 @@ func (f PlaceFilter) Apply(w *flotillav1.Response) {
 		// Copy the pair, so that it does not keep the whole page in memory.
 		kept[0] = proto.CloneOf(kept[0])
 	}
-	w.Results[0].Pairs = kept
+	response.Results[0].Pairs = kept
 }

@@ -55,8 +55,8 @@ func NeedsFilter(u *access.User, q *flotillav1.Request) bool {
 		return false
 	}
 	s := q.Ops[0].GetScan()
-	_, _, inOne := spanOf(s.Start, s.Prefix)
-	return inOne && permitOp(u, q.Ops[0]) != nil
+	_, _, inOneDatabase := spanOf(s.Start, s.Prefix)
+	return inOneDatabase && permitOp(u, q.Ops[0]) != nil
 }
 
 func permitAll(u *access.User, compares []*flotillav1.Compare, branches ...[]*flotillav1.Op) *access.Refusal {
@@ -120,9 +120,9 @@ func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
 
 // spanOf returns the database of a range, and the prefix of its keys there. It returns false if the range may have names of
 // several databases.
-func spanOf(start, stored []byte) (db int, prefix []byte, ok bool) {
-	db, prefix = keyname.Split(stored)
-	if keyname.Hidden(stored) || db == 0 && keyname.Reserved(start) {
+func spanOf(start, storedPrefix []byte) (db int, prefix []byte, ok bool) {
+	db, prefix = keyname.Split(storedPrefix)
+	if keyname.Hidden(storedPrefix) || db == 0 && keyname.Reserved(start) {
 		return 0, nil, false
 	}
 	return db, prefix, true
@@ -162,14 +162,14 @@ func permitRun(u *access.User, run *flotillav1.Run) *access.Refusal {
 
 // PermitWatch is Permit for a watch. The caller has to leave out the keys that the user may not read.
 func PermitWatch(u *access.User, q *flotillav1.WatchRequest) *access.Refusal {
-	switch db, prefix, inOne := spanOf(nil, q.GetPrefix()); {
+	switch db, prefix, inOneDatabase := spanOf(nil, q.GetPrefix()); {
 	case !u.On:
 		return u.RefuseOff("watch")
 	case q.GetNames():
 		return u.PermitCommand(asScan)
 	case len(q.GetKey()) > 0:
 		return u.PermitKey(asGet, catalog.Read, q.GetKey())
-	case !inOne && !u.Unrestricted():
+	case !inOneDatabase && !u.Unrestricted():
 		return access.ForNodes(u.Name, "a watch of this prefix")
 	default:
 		return u.PermitListing(asGet, db, prefix)

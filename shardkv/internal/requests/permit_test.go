@@ -25,8 +25,8 @@ func userWith(t *testing.T, rules ...string) *access.User {
 }
 
 // checkRules checks that a message is permitted with the given ACL rules, and refused if any one of them is weakened.
-// Empty rules mean that only unrestricted users may send the message. In text, DB1 stands for the prefix of database 1.
-// In rules, %ANY stands for either %R or %W.
+// Empty rules mean that only unrestricted users may send the message. In the argument text, DB1 stands for the prefix
+// of database 1, and RESERVED for the prefix of reserved names. In the argument rules, %ANY stands for either %R or %W.
 func checkRules(t *testing.T, text, rules string, m proto.Message, permit func(*access.User) *access.Refusal) {
 	t.Helper()
 	if err := prototext.Unmarshal([]byte(strings.NewReplacer("DB1", reservedText+`d\x01`, "RESERVED", reservedText).Replace(text)), m); err != nil {
@@ -44,9 +44,9 @@ func checkRules(t *testing.T, text, rules string, m proto.Message, permit func(*
 		t.Errorf("%s is refused with %s: %v", text, rules, r)
 	}
 	for i := 1; i < len(words); i++ {
-		for _, less := range weaker(words[i], anyUse) {
-			if permit(userWith(t, slices.Replace(slices.Clone(words), i, i+1, less...)...)) == nil {
-				t.Errorf("%s is permitted with %q instead of %s", text, less, words[i])
+		for _, weakerRules := range weaker(words[i], anyUse) {
+			if permit(userWith(t, slices.Replace(slices.Clone(words), i, i+1, weakerRules...)...)) == nil {
+				t.Errorf("%s is permitted with %q instead of %s", text, weakerRules, words[i])
 			}
 		}
 	}
@@ -54,17 +54,17 @@ func checkRules(t *testing.T, text, rules string, m proto.Message, permit func(*
 
 // weaker returns replacements for a rule that allow less. The first replacement is no rule at all.
 func weaker(rule string, anyUse bool) [][]string {
-	all := [][]string{nil}
+	replacements := [][]string{nil}
 	if name, isPrefix := strings.CutSuffix(rule, "*"); isPrefix {
-		all = append(all, []string{name})
+		replacements = append(replacements, []string{name})
 	}
 	if rule[0] == '%' && !anyUse {
-		all = append(all, []string{strings.NewReplacer("%R", "%W", "%W", "%R").Replace(rule)})
+		replacements = append(replacements, []string{strings.NewReplacer("%R", "%W", "%W", "%R").Replace(rule)})
 	}
 	if rule == "alldbs" {
-		all = append(all, []string{"db=0,1"})
+		replacements = append(replacements, []string{"db=0,1"})
 	}
-	return all
+	return replacements
 }
 
 func TestWhichRulesARequestNeeds(t *testing.T) {

@@ -25,10 +25,11 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 	if len(q.Otherwise) > 0 {
 		return Request{}, fmt.Errorf("a request with Redis commands must not have operations for the case that a compare does not hold")
 	}
+	// scripts maps the name of a script to the 1-based position of the command that has its source.
 	var scripts map[string]int
 	// Consecutive commands of the same user share one copy of the name.
 	user := ""
-	use := func(key []byte) error {
+	useKey := func(key []byte) error {
 		if !batches.IsKey(key) {
 			return fmt.Errorf("a key has 1 to %d bytes", limits.KeyBytesMax)
 		}
@@ -43,7 +44,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 			return Request{}, fmt.Errorf("a request with Redis commands can only compare versions")
 		}
 		key := append([]byte(nil), c.GetKey()...)
-		if err := use(key); err != nil {
+		if err := useKey(key); err != nil {
 			return Request{}, err
 		}
 		p.Bytes += len(key)
@@ -54,25 +55,25 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 		if run == nil || len(run.GetArgs()) == 0 {
 			return Request{}, fmt.Errorf("a request has either Redis commands or other operations")
 		}
-		borrowed := -1
+		borrowedArg := -1
 		traits := batches.TraitsOf(run.GetArgs())
 		if traits.Script && !slices.Contains(run.Keys, 1) {
 			// Do not copy the script's source. Interpreter.KeepScripts does that if the script is not cached.
-			borrowed = 1
+			borrowedArg = 1
 		}
-		args, size := cloneArgs(run.GetArgs(), borrowed)
-		for _, at := range run.GetKeys() {
-			if int(at) >= len(args) {
-				return Request{}, fmt.Errorf("argument %d of a command is not there", at)
+		args, size := cloneArgs(run.GetArgs(), borrowedArg)
+		for _, position := range run.GetKeys() {
+			if int(position) >= len(args) {
+				return Request{}, fmt.Errorf("argument %d of a command is not there", position)
 			}
 		}
-		others, more := cloneArgs(run.GetOthers(), -1)
-		size += more
+		otherKeys, otherBytes := cloneArgs(run.GetOthers(), -1)
+		size += otherBytes
 		if run.GetDatabase() >= keyname.Databases {
 			return Request{}, fmt.Errorf("there is no database %d", run.GetDatabase())
 		}
-		for key := range keyname.Of(&flotillav1.Run{Args: args, Keys: run.Keys, Database: run.Database, Others: others}) {
-			if err := use(key); err != nil {
+		for key := range keyname.Of(&flotillav1.Run{Args: args, Keys: run.Keys, Database: run.Database, Others: otherKeys}) {
+			if err := useKey(key); err != nil {
 				return Request{}, err
 			}
 		}
@@ -86,7 +87,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 			var err error
 			command.Once, err = decodeOnce(once)
 			if err == nil {
-				err = use(command.Once.Key)
+				err = useKey(command.Once.Key)
 			}
 			if err != nil {
 				return Request{}, err
@@ -94,7 +95,7 @@ func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error
 			size += len(once.Key) + len(once.Id) + len(once.Digest)
 		}
 		switch {
-		case borrowed < 0:
+		case borrowedArg < 0:
 		case traits.ByName:
 			command.Repeats = scripts[string(args[1])]
 			if command.Repeats == 0 {
@@ -135,8 +136,8 @@ func decodeOnce(o *flotillav1.Once) (*batches.Once, error) {
 	case !keyname.HasPages(o.Key):
 		return nil, errors.New("the name of the first key is too long for ONCE")
 	}
-	own, _ := cloneArgs([][]byte{o.Key, o.Id, o.Digest}, -1)
-	return &batches.Once{Key: own[0], ID: own[1], Digest: own[2], KeepMs: o.KeepMs, Waits: o.Waits, KeepsErrors: o.KeepsErrors}, nil
+	clones, _ := cloneArgs([][]byte{o.Key, o.Id, o.Digest}, -1)
+	return &batches.Once{Key: clones[0], ID: clones[1], Digest: clones[2], KeepMs: o.KeepMs, Waits: o.Waits, KeepsErrors: o.KeepsErrors}, nil
 }
 
 // cloneArgs copies the arguments of a command, except for the one at index borrowed. Pass -1 to copy all.
@@ -144,23 +145,23 @@ func cloneArgs(args [][]byte, borrowed int) (clone [][]byte, size int) {
 	if len(args) == 0 {
 		return nil, 0
 	}
-	room := 0
+	copiedBytes := 0
 	for i, a := range args {
 		size += len(a)
 		if i != borrowed {
-			room += len(a)
+			copiedBytes += len(a)
 		}
 	}
-	memory := make([]byte, 0, room)
+	memory := make([]byte, 0, copiedBytes)
 	clone = make([][]byte, len(args))
 	for i, a := range args {
 		if i == borrowed {
 			clone[i] = a
 			continue
 		}
-		from := len(memory)
+		start := len(memory)
 		memory = append(memory, a...)
-		clone[i] = memory[from:len(memory):len(memory)]
+		clone[i] = memory[start:len(memory):len(memory)]
 	}
 	return clone, size
 }

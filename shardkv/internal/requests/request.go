@@ -33,7 +33,7 @@ type Request struct {
 	Further *Further
 	// Bytes is the size of the keys and values.
 	Bytes int
-	// Nearby is copied from flotillav1.Request.
+	// Nearby is true for a linearizable read that a follower may answer, if it can do so soon.
 	Nearby bool
 }
 
@@ -145,9 +145,9 @@ func (c *checker) fail(format string, args ...any) {
 // key checks a key's size, and that it belongs to the shard.
 func (c *checker) key(key []byte) []byte {
 	c.bytes += len(key)
-	_, plain := keyname.Split(key)
+	_, name := keyname.Split(key)
 	switch {
-	case len(plain) == 0:
+	case len(name) == 0:
 		c.fail("the key is empty")
 	case len(key) > limits.KeyBytesMax:
 		c.fail("the key has %d bytes: the limit is %d", len(key), limits.KeyBytesMax)
@@ -258,20 +258,20 @@ func (c *checker) op(wire *flotillav1.Op) machine.Op {
 	return machine.Op{}
 }
 
-func conditionsOf(e *flotillav1.Expire) (only machine.ExpireIf) {
+func conditionsOf(e *flotillav1.Expire) (conditions machine.ExpireIf) {
 	if e.GetIfNone() {
-		only |= machine.IfNone
+		conditions |= machine.IfNone
 	}
 	if e.GetIfAny() {
-		only |= machine.IfAny
+		conditions |= machine.IfAny
 	}
 	if e.GetIfLater() {
-		only |= machine.IfLater
+		conditions |= machine.IfLater
 	}
 	if e.GetIfSooner() {
-		only |= machine.IfSooner
+		conditions |= machine.IfSooner
 	}
-	return only
+	return conditions
 }
 
 func (c *checker) put(w *flotillav1.Put) machine.Op {
@@ -284,16 +284,16 @@ func (c *checker) put(w *flotillav1.Put) machine.Op {
 	if w.GetTtlMs() != 0 && w.GetExpireAtMs() != 0 {
 		c.fail("the operation has both a time to live and an expiry time: use one of them")
 	}
-	key := c.stringKey
-	value := c.stringValue
+	checkKey := c.stringKey
+	checkValue := c.stringValue
 	if w.GetType() != 0 {
-		key = c.key
-		value = func(_, value []byte) []byte { return c.value(value) }
+		checkKey = c.key
+		checkValue = func(_, value []byte) []byte { return c.value(value) }
 	}
 	return machine.Op{
 		Kind:      machine.OpPut,
-		Key:       key(w.GetKey()),
-		Value:     value(w.GetKey(), w.GetValue()),
+		Key:       checkKey(w.GetKey()),
+		Value:     checkValue(w.GetKey(), w.GetValue()),
 		Condition: machine.Condition(w.GetCondition()),
 		Version:   w.GetVersion(),
 		Expected:  c.stringValue(w.GetKey(), w.GetExpected()),
@@ -313,7 +313,7 @@ func (c *checker) time(ms int64) int64 {
 	return ms
 }
 
-// Command returns the log command of a request; nil if it reads, or has a program.
+// Command returns the log command of a request; nil if it reads, or has Redis commands.
 func (r *Request) Command() machine.Command {
 	switch {
 	case r.Write != nil:

@@ -24,9 +24,9 @@ func TestAReadThatWaitsKeepsNothingOfItsMessage(t *testing.T) {
 		t.Fatal(err)
 	}
 	text := func(r machine.Query) string { return fmt.Sprintf("%+v", r) }
-	want, own := text(r.Read), r.Read.Clone()
+	want, clone := text(r.Read), r.Read.Clone()
 	clear(memory)
-	if got := text(own); got != want {
+	if got := text(clone); got != want {
 		t.Errorf("the read is now\n%s\nand was\n%s", got, want)
 	}
 }
@@ -34,7 +34,7 @@ func TestAReadThatWaitsKeepsNothingOfItsMessage(t *testing.T) {
 // TestCodesAreThoseOfTheWire checks that the machine's enums have the same numbers as the wire's, because they are
 // converted by number.
 func TestCodesAreThoseOfTheWire(t *testing.T) {
-	for ours, wire := range map[machine.Code]flotillav1.Code{
+	for machineValue, wire := range map[machine.Code]flotillav1.Code{
 		machine.CodeOK:             flotillav1.Code_OK,
 		machine.CodeMoved:          flotillav1.Code_MOVED,
 		machine.CodeBusy:           flotillav1.Code_BUSY,
@@ -42,21 +42,21 @@ func TestCodesAreThoseOfTheWire(t *testing.T) {
 		machine.CodeInvalid:        flotillav1.Code_INVALID,
 		machine.CodeUnavailable:    flotillav1.Code_UNAVAILABLE,
 	} {
-		if flotillav1.Code(ours) != wire {
-			t.Errorf("%d is not %v", ours, wire)
+		if flotillav1.Code(machineValue) != wire {
+			t.Errorf("%d is not %v", machineValue, wire)
 		}
 	}
-	for ours, wire := range map[machine.OutcomeState]flotillav1.OutcomeState{
+	for machineValue, wire := range map[machine.OutcomeState]flotillav1.OutcomeState{
 		machine.OutcomeUnasked:    flotillav1.OutcomeState_OUTCOME_UNSPECIFIED,
 		machine.OutcomeApplied:    flotillav1.OutcomeState_APPLIED,
 		machine.OutcomeExpired:    flotillav1.OutcomeState_EXPIRED,
 		machine.OutcomeNotApplied: flotillav1.OutcomeState_NOT_APPLIED,
 	} {
-		if flotillav1.OutcomeState(ours) != wire {
-			t.Errorf("%d is not %v", ours, wire)
+		if flotillav1.OutcomeState(machineValue) != wire {
+			t.Errorf("%d is not %v", machineValue, wire)
 		}
 	}
-	for ours, wire := range map[machine.Status]flotillav1.Result_Status{
+	for machineValue, wire := range map[machine.Status]flotillav1.Result_Status{
 		machine.StatusDone:            flotillav1.Result_DONE,
 		machine.StatusAbsent:          flotillav1.Result_ABSENT,
 		machine.StatusConditionFailed: flotillav1.Result_CONDITION_FAILED,
@@ -64,18 +64,18 @@ func TestCodesAreThoseOfTheWire(t *testing.T) {
 		machine.StatusOverflow:        flotillav1.Result_OVERFLOW,
 		machine.StatusTooLarge:        flotillav1.Result_TOO_LARGE,
 	} {
-		if flotillav1.Result_Status(ours) != wire {
-			t.Errorf("%d is not %v", ours, wire)
+		if flotillav1.Result_Status(machineValue) != wire {
+			t.Errorf("%d is not %v", machineValue, wire)
 		}
 	}
-	for ours, wire := range map[machine.EventKind]flotillav1.WatchEvent_Kind{
+	for machineValue, wire := range map[machine.EventKind]flotillav1.WatchEvent_Kind{
 		machine.EventPut:     flotillav1.WatchEvent_PUT,
 		machine.EventDelete:  flotillav1.WatchEvent_DELETE,
 		machine.EventExpired: flotillav1.WatchEvent_EXPIRED,
 		machine.EventClear:   flotillav1.WatchEvent_CLEAR,
 	} {
-		if flotillav1.WatchEvent_Kind(ours) != wire {
-			t.Errorf("%d is not %v", ours, wire)
+		if flotillav1.WatchEvent_Kind(machineValue) != wire {
+			t.Errorf("%d is not %v", machineValue, wire)
 		}
 	}
 }

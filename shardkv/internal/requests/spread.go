@@ -29,8 +29,8 @@ func (s Spread) Restore(r *flotillav1.Response) {
 		// A refusal has no results.
 		return
 	}
-	var space [16]*flotillav1.Result
-	for i, result := range append(space[:0], r.Results...) {
+	var buf [16]*flotillav1.Result
+	for i, result := range append(buf[:0], r.Results...) {
 		r.Results[s[i].Index] = result
 	}
 }
@@ -39,8 +39,8 @@ func (s Spread) Restore(r *flotillav1.Response) {
 func decodeSpread(q *flotillav1.Request, r Request, shards int) (Request, error) {
 	r.Spread = make(Spread, len(q.Ops))
 	for i, op := range q.Ops {
-		key, keyed := wire.Key(op)
-		if !keyed {
+		key, hasKey := wire.Key(op)
+		if !hasKey {
 			return Request{}, errors.New("a spread request may only have operations on keys")
 		}
 		r.Spread[i] = SpreadOp{shardmap.Shard(key, shards), int32(i)}
@@ -48,9 +48,9 @@ func decodeSpread(q *flotillav1.Request, r Request, shards int) (Request, error)
 	slices.SortFunc(r.Spread, func(a, b SpreadOp) int { return cmp.Or(cmp.Compare(a.Shard, b.Shard), cmp.Compare(a.Index, b.Index)) })
 	c := txnChecker{checker: checker{shards: shards}}
 	ops := make([]machine.Op, len(q.Ops))
-	for i, at := range r.Spread {
-		c.shard = at.Shard
-		ops[i] = c.op(q.Ops[at.Index])
+	for i, spreadOp := range r.Spread {
+		c.shard = spreadOp.Shard
+		ops[i] = c.op(q.Ops[spreadOp.Index])
 		c.writes = c.writes || !ops[i].Reads()
 	}
 	switch {
@@ -70,11 +70,11 @@ func decodeSpread(q *flotillav1.Request, r Request, shards int) (Request, error)
 // parts divides the operations by their shards.
 func (s Spread) parts(ops []machine.Op) []machine.TxnPart {
 	parts := make([]machine.TxnPart, 0, min(len(s), 64))
-	from := 0
+	start := 0
 	for i := range s {
 		if i+1 == len(s) || s[i+1].Shard != s[i].Shard {
-			parts = append(parts, machine.TxnPart{Shard: s[i].Shard, Ops: ops[from : i+1]})
-			from = i + 1
+			parts = append(parts, machine.TxnPart{Shard: s[i].Shard, Ops: ops[start : i+1]})
+			start = i + 1
 		}
 	}
 	return parts

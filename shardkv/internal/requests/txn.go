@@ -30,8 +30,8 @@ type TxnStep struct {
 // graceMax limits TxnStep.Grace, and so the extra time for which a failed client can keep keys locked.
 const graceMax = 30 * time.Second
 
-// PartRead is a step's read in one shard. If Check is set, the read only reports whether the keys may have changed
-// since the shard's write count was Since.
+// PartRead is a step's read in one shard. If Check is set, the read returns no values. It only reports whether the keys
+// may have changed since the time when the shard's write count had the value Since.
 type PartRead struct {
 	Shard shardmap.ShardID
 	Query machine.Query
@@ -52,7 +52,7 @@ func (t *TxnStep) LocksElsewhere() bool {
 	return false
 }
 
-// SetMoment replaces the moment in the step's command.
+// SetMoment replaces the hybrid logical clock value in the step's command.
 func (t *TxnStep) SetMoment(moment int64) {
 	switch c := t.Command.(type) {
 	case *machine.Prepare:
@@ -141,19 +141,19 @@ func (c *txnChecker) session(s *flotillav1.Session) machine.Session {
 	return session
 }
 
-func (c *txnChecker) number(whose string, n *flotillav1.TxnNumber) machine.TxnNumber {
+func (c *txnChecker) number(role string, n *flotillav1.TxnNumber) machine.TxnNumber {
 	if n.GetSeq() == 0 || n.GetBirthMs() <= 0 || n.GetShard() >= uint64(c.shards) {
-		c.fail("invalid number of the %s: shard %d, number %d, birth %d: the shard must exist, and the others must be positive", whose, n.GetShard(), n.GetSeq(), n.GetBirthMs())
+		c.fail("invalid number of the %s: shard %d, number %d, birth %d: the shard must exist, and the others must be positive", role, n.GetShard(), n.GetSeq(), n.GetBirthMs())
 		return machine.TxnNumber{}
 	}
 	return wireform.DecodeNumber(n)
 }
 
 // ownNumber decodes a step's number, and checks that it belongs to the request's shard.
-func (c *txnChecker) ownNumber(whose string, w *flotillav1.TxnNumber) machine.TxnNumber {
-	n := c.number(whose, w)
+func (c *txnChecker) ownNumber(role string, w *flotillav1.TxnNumber) machine.TxnNumber {
+	n := c.number(role, w)
 	if n.Shard != c.requestShard {
-		c.fail("the %s's number belongs to shard %d, not %d", whose, n.Shard, c.requestShard)
+		c.fail("the %s's number belongs to shard %d, not %d", role, n.Shard, c.requestShard)
 	}
 	return n
 }
@@ -163,15 +163,15 @@ func (c *txnChecker) participants(wire []*flotillav1.TxnNumber) []machine.TxnNum
 		c.fail("the transaction has %d participants, but there are only %d shards", len(wire), c.shards)
 		return nil
 	}
-	var all []machine.TxnNumber
+	var numbers []machine.TxnNumber
 	for _, w := range wire {
-		all = append(all, c.number("participant", w))
+		numbers = append(numbers, c.number("participant", w))
 	}
-	return all
+	return numbers
 }
 
-func (c *txnChecker) verdict(v, least flotillav1.Txn_Verdict) machine.Verdict {
-	if v < least || v > flotillav1.Txn_NOT_COMPARED {
+func (c *txnChecker) verdict(v, lowest flotillav1.Txn_Verdict) machine.Verdict {
+	if v < lowest || v > flotillav1.Txn_NOT_COMPARED {
 		c.fail("a step with verdict %d: this release does not know it here", v)
 	}
 	return machine.Verdict(v)
@@ -196,18 +196,18 @@ func (c *txnChecker) parts(wire []*flotillav1.TxnPart) []machine.TxnPart {
 	return parts
 }
 
-// programs decodes the answers of the programs that the transaction commits.
-func (c *txnChecker) programs(wire []*flotillav1.TxnPart) (all []machine.ProgramAnswer) {
+// programs decodes the answers of the programs (lists of Redis commands) that the transaction commits.
+func (c *txnChecker) programs(wire []*flotillav1.TxnPart) (answers []machine.ProgramAnswer) {
 	for _, w := range wire {
 		for _, a := range w.GetPrograms() {
 			p := machine.ProgramAnswer{Shard: shardmap.ShardID(w.GetShard()), Session: c.session(a.GetSession()), Compared: a.GetCompared(), Replies: a.GetReplies()}
 			for _, r := range p.Replies {
 				c.bytes += len(r)
 			}
-			all = append(all, p)
+			answers = append(answers, p)
 		}
 	}
-	return all
+	return answers
 }
 
 // ordered checks the number and the order of parts.
