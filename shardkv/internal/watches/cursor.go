@@ -56,16 +56,16 @@ func firstPhase(start flotillav1.WatchFrom_Start) phase {
 type cursors []cursor
 
 // find returns the cursor of a shard, or nil.
-func (all cursors) find(id shardmap.ShardID) *cursor {
-	i, found := slices.BinarySearchFunc(all, id, func(c cursor, id shardmap.ShardID) int { return cmp.Compare(c.shard(), id) })
+func (cs cursors) find(id shardmap.ShardID) *cursor {
+	i, found := slices.BinarySearchFunc(cs, id, func(c cursor, id shardmap.ShardID) int { return cmp.Compare(c.shard(), id) })
 	if !found {
 		return nil
 	}
-	return &all[i]
+	return &cs[i]
 }
 
 // shards yields the shard of each cursor.
-func (all cursors) shards(yield func(shardmap.ShardID) bool) {
-	for i := 0; i < len(all) && yield(all[i].shard()); i++ {
+func (cs cursors) shards(yield func(shardmap.ShardID) bool) {
+	for i := 0; i < len(cs) && yield(cs[i].shard()); i++ {
 	}
 }

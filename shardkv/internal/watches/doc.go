@@ -1,5 +1,9 @@
 // Package watches turns the history of a group into the messages of a watch.
 //
+// The history is the list of the group's recent changes, which each replica keeps in memory. An intent is what a group
+// stores of a transaction on several groups until it learns the decision of the transaction's home group. A page is a
+// message with a part of a shard's initial snapshot.
+//
 // Package shardkv receives the request. It calls [Watch.Report] when the group has committed something, and
 // [Watch.ReportProgress] once a second. Each Report reads one piece of the history, starting at the watch's position,
 // so nothing is buffered for a slow client.

@@ -35,35 +35,35 @@ type historyGap string
 
 func (e historyGap) Error() string { return string(e) }
 
-// Report sends the events in the next piece of the history. more is true if it should be called again at once. ended is
-// true if the stream must end.
+// Report sends the events in the next piece of the history. The result more is true if it should be called again at
+// once, and ended is true if the stream must end.
 func (w *Watch) Report(ctx context.Context) (more, ended bool, err error) {
 	more, err = w.reportPiece(ctx)
 	var gap historyGap
 	if errors.As(err, &gap) {
 		return false, true, w.send(&flotillav1.WatchResponse{Code: flotillav1.Code_INTERNAL, Message: gap.Error()})
 	}
-	return more, w.open == 0, err
+	return more, w.openShards == 0, err
 }
 
 func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
 	w.advanceHorizon()
-	passed := w.horizon.passed
+	resolvedTime := w.horizon.resolvedTime
 	if w.reader.BetweenCommits() {
-		w.horizon.target = passed
+		w.horizon.targetTime = resolvedTime
 	}
 	neededBytes, end, err := w.readPiece()
 	if err != nil {
 		return false, err
 	}
 	if end {
-		w.horizon.reached = passed
-	} else if w.reader.BetweenCommits() && len(w.away) == 0 {
+		w.horizon.readTime = resolvedTime
+	} else if w.reader.BetweenCommits() && len(w.unserved) == 0 {
 		// This requires that all shards are served here, because a shard that has moved may have writes elsewhere.
-		w.horizon.reached = w.horizon.target
+		w.horizon.readTime = w.horizon.targetTime
 	}
 	w.reportChanged()
-	if len(w.away) > 0 && end {
+	if len(w.unserved) > 0 && end {
 		w.endMoved()
 	}
 	switch err := w.flush(false); {
@@ -84,44 +84,44 @@ func (w *Watch) readPiece() (neededBytes int, end bool, err error) {
 	buf := pieces.Get().(*[]byte)
 	defer pieces.Put(buf)
 	defer w.closeView()
-	var standings []machine.ShardHistory
-	piece, end := w.reader.Read(*buf, w.cursors.shards, func(_ shardmap.ShardID, now machine.ShardHistory) {
-		if standings == nil {
-			standings = make([]machine.ShardHistory, 0, len(w.cursors))
+	var histories []machine.ShardHistory
+	piece, end := w.reader.Read(*buf, w.cursors.shards, func(_ shardmap.ShardID, history machine.ShardHistory) {
+		if histories == nil {
+			histories = make([]machine.ShardHistory, 0, len(w.cursors))
 		}
-		standings = append(standings, now)
+		histories = append(histories, history)
 	})
-	if standings != nil {
-		w.away = nil
-		w.keysFrom = 0
+	if histories != nil {
+		w.unserved = nil
+		w.nextSnapshot = 0
 	}
-	for i, now := range standings {
-		w.beginOrEnd(&w.cursors[i], now)
+	for i, history := range histories {
+		w.beginOrEnd(&w.cursors[i], history)
 	}
-	neededBytes, all, err := w.readEvents(piece)
-	return neededBytes, end && all, err
+	neededBytes, readAll, err := w.readEvents(piece)
+	return neededBytes, end && readAll, err
 }
 
 // beginOrEnd begins or ends the watch of a shard, depending on who serves it. A watch that starts with the keys begins
 // in beginWithKeys instead.
-func (w *Watch) beginOrEnd(c *cursor, now machine.ShardHistory) {
-	c.served = now.Served
+func (w *Watch) beginOrEnd(c *cursor, history machine.ShardHistory) {
+	c.served = history.Served
 	switch {
 	case c.phase == ended:
-	case c.phase == begun && c.version < now.Begin:
-		w.endCompacted(c, now.Begin)
+	case c.phase == begun && c.version < history.Begin:
+		w.endCompacted(c, history.Begin)
 	case !c.served:
-		if w.away == nil {
-			w.away = make(map[shardmap.ShardID]machine.Standing)
+		if w.unserved == nil {
+			w.unserved = make(map[shardmap.ShardID]machine.Standing)
 		}
-		w.away[c.shard()] = now.Standing
+		w.unserved[c.shard()] = history.Standing
 		w.endIfAbsent(c)
 	case c.phase == startsNow && !w.waitsForIntents():
-		w.beginShard(c, now.Through)
+		w.beginShard(c, history.Through)
 	case c.phase != startsAfter:
-	case c.version < now.Begin || c.version > now.Through:
+	case c.version < history.Begin || c.version > history.Through:
 		// The requested version is too old, or belongs to a copy of the shard that no longer exists.
-		w.endCompacted(c, now.Begin)
+		w.endCompacted(c, history.Begin)
 	default:
 		w.beginShard(c, c.version)
 	}
@@ -129,8 +129,8 @@ func (w *Watch) beginOrEnd(c *cursor, now machine.ShardHistory) {
 
 // endIfAbsent ends the watch of a shard that has not begun, unless the shard is served here or is about to be.
 func (w *Watch) endIfAbsent(c *cursor) {
-	standing, away := w.away[c.shard()]
-	if away && c.phase < begun && (!standing.Importing || w.source.Clock().Sub(w.since) >= ImportMax) {
+	standing, isUnserved := w.unserved[c.shard()]
+	if isUnserved && c.phase < begun && (!standing.Importing || w.source.Clock().Sub(w.createdAt) >= ImportMax) {
 		w.endShard(c, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Group: uint64(standing.Peer)})
 	}
 }
@@ -146,8 +146,8 @@ func (w *Watch) endShard(c *cursor, part *flotillav1.WatchPart) {
 	part.Shard = uint64(c.id)
 	w.add(part)
 	c.phase = ended
-	w.open--
-	delete(w.away, c.shard())
+	w.openShards--
+	delete(w.unserved, c.shard())
 }
 
 // endCompacted ends the watch of a shard because the changes before a version are not known any
@@ -159,23 +159,23 @@ func (w *Watch) endCompacted(c *cursor, version uint64) {
 
 // endMoved ends the watches of shards that have left, after all their events were reported.
 func (w *Watch) endMoved() {
-	for _, id := range slices.Sorted(maps.Keys(w.away)) {
+	for _, id := range slices.Sorted(maps.Keys(w.unserved)) {
 		if c := w.cursors.find(id); c.phase == begun {
 			w.reportRead(c)
-			w.endShard(c, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Version: c.version, Group: uint64(w.away[id].Peer)})
+			w.endShard(c, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Version: c.version, Group: uint64(w.unserved[id].Peer)})
 		}
 	}
 }
 
-func (w *Watch) add(part *flotillav1.WatchPart) { w.next.parts = append(w.next.parts, part) }
+func (w *Watch) add(part *flotillav1.WatchPart) { w.pending.parts = append(w.pending.parts, part) }
 
-// readEvents adds the events of a piece of the history to the message. all is false if it stops early, because the
-// message is full or lacks memory for the next event.
-func (w *Watch) readEvents(piece []byte) (neededBytes int, all bool, err error) {
+// readEvents adds the events of a piece of the history to the message. readAll is false if it stops early, because
+// the message is full or lacks memory for the next event.
+func (w *Watch) readEvents(piece []byte) (neededBytes int, readAll bool, err error) {
 	for {
-		e, rest, whole := machine.CutEvent(piece)
-		if !whole || w.next.bytes >= PageBytes {
-			return 0, !whole, nil
+		e, rest, complete := machine.CutEvent(piece)
+		if !complete || w.pending.bytes >= PageBytes {
+			return 0, !complete, nil
 		}
 		if c := w.cursors.find(e.Shard); c != nil && c.phase == begun && e.Version > c.version {
 			if neededBytes, err := w.readEvent(&e, c); neededBytes > 0 || err != nil {
@@ -206,14 +206,14 @@ func (w *Watch) readEvent(e *machine.Event, c *cursor) (neededBytes int, err err
 	}
 	match, err := w.selection.Match(e)
 	if match {
-		if need := eventBytesMax(e); !w.source.Room.Has(w.next.bytes + need) {
-			return need, nil
+		if eventSize := eventBytesMax(e); !w.source.Room.Has(w.pending.bytes + eventSize) {
+			return eventSize, nil
 		}
 		err = w.addEvent(e, c)
 	}
 	c.version++
 	c.unreported++
-	w.behind = true
+	w.hasUnreported = true
 	return 0, err
 }
 
@@ -236,7 +236,7 @@ func (w *Watch) addEvent(e *machine.Event, c *cursor) error {
 			return nil
 		}
 	}
-	m := &w.next
+	m := &w.pending
 	if m.changes == nil {
 		m.changes = make(map[*cursor]*flotillav1.WatchPart)
 	}
@@ -265,8 +265,8 @@ func (w *Watch) lookUpValue(e *machine.Event) (found bool, err error) {
 			return false, err
 		}
 	}
-	now, _, _ := w.source.History.Shard(e.Shard)
-	r, exists, err := machine.ReadString(w.view, e.Shard, now.Copy, e.Key)
+	history, _, _ := w.source.History.Shard(e.Shard)
+	r, exists, err := machine.ReadString(w.view, e.Shard, history.Copy, e.Key)
 	e.Type = r.Type
 	e.Value = r.Text()
 	return exists && r.Version == e.Version, err
@@ -296,7 +296,7 @@ func eventToWire(e *machine.Event) (*flotillav1.WatchEvent, error) {
 
 // reportChanged reports the shards with events in the current piece.
 func (w *Watch) reportChanged() {
-	for _, c := range w.next.changed {
+	for _, c := range w.pending.changed {
 		w.reportRead(c)
 	}
 }
@@ -310,7 +310,7 @@ func (w *Watch) reportRead(c *cursor) {
 
 // report adds a shard's events to the next message, with the versions that they cover.
 func (w *Watch) report(c *cursor) {
-	part := w.next.changes[c]
+	part := w.pending.changes[c]
 	if part == nil {
 		part = new(flotillav1.WatchPart)
 	}
@@ -319,6 +319,6 @@ func (w *Watch) report(c *cursor) {
 	part.After = c.reported()
 	part.Version = c.version
 	w.add(part)
-	delete(w.next.changes, c)
+	delete(w.pending.changes, c)
 	c.unreported = 0
 }

@@ -23,36 +23,37 @@ const (
 // for the intents that exist at that time. It ignores later intents, so the horizon advances even if the watched keys
 // are always locked.
 type horizon struct {
-	// marked is the time of the last mark.
-	marked time.Time
-	// The intents that the mark waits for were prepared at indexes in [from, to). The range is empty if there are none.
-	from, to raft.Index
-	// passed is the time of the last mark whose intents are resolved. It is zero if there is none yet.
-	passed time.Time
-	// target is the value of passed when the reader last was at a commit boundary. It becomes reached at the next
-	// boundary.
-	target time.Time
-	// reached is the last value of passed whose writes the watch has read.
-	reached time.Time
+	// markTime is the time of the last mark.
+	markTime time.Time
+	// The intents that the mark waits for were prepared at indexes in [firstIndex, endIndex). The range is empty if
+	// there are none.
+	firstIndex, endIndex raft.Index
+	// resolvedTime is the time of the last mark whose intents are resolved. It is zero if there is none yet.
+	resolvedTime time.Time
+	// targetTime is the value of resolvedTime when the reader last was at a commit boundary. It is copied to readTime
+	// at the next boundary.
+	targetTime time.Time
+	// readTime is the last value of resolvedTime whose writes the watch has read.
+	readTime time.Time
 }
 
 // advanceHorizon must be called before the history is read. Before the first call, the replica must have applied a read
 // index from the leader.
 func (w *Watch) advanceHorizon() {
 	h := &w.horizon
-	waited := w.waitsForIntents()
-	if h.from < h.to {
-		w.awaitIntents(w.source.Intents(h.from))
+	wasWaiting := w.waitsForIntents()
+	if h.firstIndex < h.endIndex {
+		w.awaitIntents(w.source.Intents(h.firstIndex))
 	}
-	if now := w.source.Clock(); h.from == h.to && now.Sub(h.marked).Abs() >= markPeriod {
-		h.marked = now
-		intents := w.source.Intents(h.from)
-		for _, in := range intents {
-			h.to = max(h.to, in.Since+1)
+	if now := w.source.Clock(); h.firstIndex == h.endIndex && now.Sub(h.markTime).Abs() >= markPeriod {
+		h.markTime = now
+		intents := w.source.Intents(h.firstIndex)
+		for _, intent := range intents {
+			h.endIndex = max(h.endIndex, intent.Since+1)
 		}
 		w.awaitIntents(intents)
 	}
-	if waited && !w.waitsForIntents() {
+	if wasWaiting && !w.waitsForIntents() {
 		// The shards that have waited can begin now.
 		w.reader.LookAgain()
 	}
@@ -61,14 +62,14 @@ func (w *Watch) advanceHorizon() {
 // awaitIntents narrows the range of the mark to the intents that still hold it up.
 func (w *Watch) awaitIntents(intents []*machine.Intent) {
 	h := &w.horizon
-	h.from = h.to
-	for _, in := range intents {
-		if in.Since < h.from && slices.ContainsFunc(in.Parts, w.mustWaitFor) {
-			h.from = in.Since
+	h.firstIndex = h.endIndex
+	for _, intent := range intents {
+		if intent.Since < h.firstIndex && slices.ContainsFunc(intent.Parts, w.mustWaitFor) {
+			h.firstIndex = intent.Since
 		}
 	}
-	if h.from == h.to {
-		h.passed = h.marked
+	if h.firstIndex == h.endIndex {
+		h.resolvedTime = h.markTime
 	}
 }
 
@@ -80,7 +81,7 @@ func (w *Watch) mustWaitFor(p machine.TxnPart) bool {
 
 // waitsForIntents reports whether the history may lack a write that was acknowledged before the watch was requested.
 // Only shards that resume after a version can begin meanwhile.
-func (w *Watch) waitsForIntents() bool { return w.horizon.passed.IsZero() }
+func (w *Watch) waitsForIntents() bool { return w.horizon.resolvedTime.IsZero() }
 
 // RetryAfter returns the delay after which Report must be called even if the history has not changed, or 0. Polling is
 // needed because an aborted transaction produces no event.
@@ -88,10 +89,10 @@ func (w *Watch) RetryAfter() time.Duration {
 	if !w.waitsForIntents() {
 		return 0
 	}
-	return max(retryMin, w.source.Clock().Sub(w.since)/2)
+	return max(retryMin, w.source.Clock().Sub(w.createdAt)/2)
 }
 
 // lagMs returns the value of WatchResponse.LagMs.
 func (w *Watch) lagMs() uint32 {
-	return uint32(min(max(w.source.Clock().Sub(w.horizon.reached).Milliseconds(), 0), math.MaxUint32))
+	return uint32(min(max(w.source.Clock().Sub(w.horizon.readTime).Milliseconds(), 0), math.MaxUint32))
 }

@@ -42,14 +42,14 @@ func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
 	}
 	c := w.nextWithKeys()
 	// Each shard adds two parts to the message: BEGIN and STATE_END.
-	for size := 0; c != nil && size < PieceBytes && len(w.next.parts) < 2*beginsAtOnce; {
-		before := w.next
+	for size := 0; c != nil && size < PieceBytes && len(w.pending.parts) < 2*beginsAtOnce; {
+		messageBefore := w.pending
 		sent, err := w.reportKeys(ctx, c)
 		w.keysLackRoom = errors.Is(err, errNoRoom)
 		if w.keysLackRoom {
 			// Roll back. The next call waits for memory, and starts this shard again.
-			clear(w.next.parts[len(before.parts):])
-			w.next = before
+			clear(w.pending.parts[len(messageBefore.parts):])
+			w.pending = messageBefore
 			c.phase = startsWithKeys
 			break
 		}
@@ -57,7 +57,7 @@ func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
 			return false, err
 		}
 		size += sent
-		w.keysFrom++
+		w.nextSnapshot++
 		c = w.nextWithKeys()
 	}
 	return c != nil, w.flushInTime()
@@ -65,18 +65,18 @@ func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
 
 // nextWithKeys returns the next served shard that still needs its initial snapshot, or nil.
 func (w *Watch) nextWithKeys() *cursor {
-	for ; w.keysFrom < len(w.cursors); w.keysFrom++ {
-		if c := &w.cursors[w.keysFrom]; c.phase == startsWithKeys && c.served {
+	for ; w.nextSnapshot < len(w.cursors); w.nextSnapshot++ {
+		if c := &w.cursors[w.nextSnapshot]; c.phase == startsWithKeys && c.served {
 			return c
 		}
 	}
 	return nil
 }
 
-// awaitPage waits until the watch may read keys. If large is true, it first reserves memory for the largest possible
-// page.
-func (w *Watch) awaitPage(ctx context.Context, large bool) error {
-	if large {
+// awaitPage waits until the watch may read keys. If reserveLargest is true, it first reserves memory for the largest
+// possible page.
+func (w *Watch) awaitPage(ctx context.Context, reserveLargest bool) error {
+	if reserveLargest {
 		if err := w.source.Room.Await(ctx, messageBytesMax); err != nil {
 			return err
 		}
@@ -90,12 +90,12 @@ var errNoRoom = errors.New("there is no memory for the first page of a shard")
 // If the error is errNoRoom, nothing was sent.
 func (w *Watch) reportKeys(ctx context.Context, c *cursor) (total int, err error) {
 	id := c.shard()
-	view, now, err := w.viewAt(ctx, id)
+	view, history, err := w.viewAt(ctx, id)
 	if err != nil {
 		return 0, err
 	}
 	defer view.Close()
-	if !now.Served {
+	if !history.Served {
 		// beginOrEnd handles shards that are not served.
 		return 0, nil
 	}
@@ -103,15 +103,15 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (total int, err error
 	if err != nil {
 		return 0, err
 	}
-	w.beginShard(c, now.Through)
+	w.beginShard(c, history.Through)
 	part := &flotillav1.WatchPart{Kind: flotillav1.WatchPart_STATE, Shard: uint64(id), Version: c.version}
 	size := 0
-	err = machine.EachKey(view, id, now.Copy, state.Time, w.selection.Key, w.selection.Prefix, func(key []byte, r machine.Record) error {
+	err = machine.EachKey(view, id, history.Copy, state.Time, w.selection.Key, w.selection.Prefix, func(key []byte, r machine.Record) error {
 		part.Events = append(part.Events, &flotillav1.WatchEvent{Key: key, Value: r.Text(), Version: r.Version, ExpireAtMs: r.Expires, Type: uint32(r.Type)})
-		bytes := eventHead + len(key) + len(r.Value)
-		size += bytes
-		w.next.bytes += bytes
-		if total == 0 && !w.source.Room.Has(w.next.bytes) {
+		keyBytes := eventHead + len(key) + len(r.Value)
+		size += keyBytes
+		w.pending.bytes += keyBytes
+		if total == 0 && !w.source.Room.Has(w.pending.bytes) {
 			return errNoRoom
 		}
 		if size < PageBytes {
@@ -133,13 +133,13 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (total int, err error
 
 // flushInTime sends a page of keys. If the client does not read it in time, the watch has stalled.
 func (w *Watch) flushInTime() error {
-	late := time.AfterFunc(PageTimeout, func() {
+	timer := time.AfterFunc(PageTimeout, func() {
 		select {
 		case w.stalled <- struct{}{}:
 		default:
 		}
 	})
-	defer late.Stop()
+	defer timer.Stop()
 	return w.flush(false)
 }
 
@@ -150,14 +150,14 @@ func (w *Watch) viewAt(ctx context.Context, id shardmap.ShardID) (*statestore.Vi
 		if err != nil {
 			return nil, machine.ShardHistory{}, err
 		}
-		at, err := view.Index()
-		var now machine.ShardHistory
+		viewIndex, err := view.Index()
+		var history machine.ShardHistory
 		var applied raft.Index
 		if err == nil {
-			now, applied, err = w.publishedThrough(ctx, id, at)
+			history, applied, err = w.publishedThrough(ctx, id, viewIndex)
 		}
-		if err == nil && applied == at {
-			return view, now, nil
+		if err == nil && applied == viewIndex {
+			return view, history, nil
 		}
 		view.Close()
 		if err != nil {
@@ -169,16 +169,16 @@ func (w *Watch) viewAt(ctx context.Context, id shardmap.ShardID) (*statestore.Vi
 
 // publishedThrough waits until the history has published everything that a view shows. That
 // does not take long.
-func (w *Watch) publishedThrough(ctx context.Context, id shardmap.ShardID, at raft.Index) (now machine.ShardHistory, applied raft.Index, err error) {
+func (w *Watch) publishedThrough(ctx context.Context, id shardmap.ShardID, viewIndex raft.Index) (history machine.ShardHistory, applied raft.Index, err error) {
 	for {
-		now, applied, _ = w.source.History.Shard(id)
-		if applied >= at {
-			return now, applied, nil
+		history, applied, _ = w.source.History.Shard(id)
+		if applied >= viewIndex {
+			return history, applied, nil
 		}
 		select {
 		case <-time.After(time.Millisecond):
 		case <-ctx.Done():
-			return now, applied, ctx.Err()
+			return history, applied, ctx.Err()
 		}
 	}
 }

@@ -16,8 +16,8 @@ type Waker struct {
 	// mu guards all fields.
 	mu     sync.Mutex
 	reader machine.HistoryReader
-	// wokeAll is the offset in the history at which all watches were last woken.
-	wokeAll uint64
+	// wokeAllAt is the offset in the history at which all watches were last woken.
+	wokeAllAt uint64
 	// byPrefix indexes the watches by their key or prefix. lengths counts the keys of byPrefix for each length.
 	byPrefix map[string]*sleepers
 	lengths  map[int]int
@@ -87,21 +87,21 @@ func (k *Waker) Wake() (more bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.round++
-	all := false
+	wakeAll := false
 	anyShard := func(yield func(shardmap.ShardID) bool) { yield(0) }
-	piece, end := k.reader.Read(*buf, anyShard, func(shardmap.ShardID, machine.ShardHistory) { all = true })
-	for e, rest, whole := machine.CutEvent(piece); whole; e, rest, whole = machine.CutEvent(piece) {
+	piece, end := k.reader.Read(*buf, anyShard, func(shardmap.ShardID, machine.ShardHistory) { wakeAll = true })
+	for e, rest, complete := machine.CutEvent(piece); complete; e, rest, complete = machine.CutEvent(piece) {
 		k.reader.Offset += uint64(len(piece) - len(rest))
 		piece = rest
-		all = all || e.Kind == machine.EventClear
+		wakeAll = wakeAll || e.Kind == machine.EventClear
 		for length := range k.lengths {
 			if length <= len(e.Key) {
 				k.byPrefix[string(e.Key[:length])].wake(k.round)
 			}
 		}
 	}
-	if all || k.reader.Offset-k.wokeAll >= uint64(min(PieceBytes, k.reader.History.Capacity()/4)) {
-		k.wokeAll = k.reader.Offset
+	if wakeAll || k.reader.Offset-k.wokeAllAt >= uint64(min(PieceBytes, k.reader.History.Capacity()/4)) {
+		k.wokeAllAt = k.reader.Offset
 		for _, s := range k.byPrefix {
 			s.wake(k.round)
 		}

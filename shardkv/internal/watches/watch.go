@@ -24,10 +24,10 @@ type Source struct {
 	Moment *atomic.Int64
 	Clock  func() time.Time
 	Counts *Counts
-	// Intents returns the unresolved intents that were prepared at or after the index from. The changes of resolved
+	// Intents returns the unresolved intents that were prepared at or after firstIndex. The changes of resolved
 	// intents must already be in the history.
-	Intents func(from raft.Index) []*machine.Intent
-	// Room may be nil, and then the watch never waits.
+	Intents func(firstIndex raft.Index) []*machine.Intent
+	// Room grants memory and CPU time. It may be nil, and then the watch never waits.
 	Room Room
 }
 
@@ -44,30 +44,30 @@ type Watch struct {
 	source    Source
 	selection machine.Selection
 	send      func(*flotillav1.WatchResponse) error
-	since     time.Time
+	createdAt time.Time
 	stalled   chan struct{}
 
 	reader  machine.HistoryReader
 	horizon horizon
 	cursors cursors
-	// open is the number of shards whose watch has not ended.
-	open int
-	// away has the ownership state of the watched shards that this group does not serve.
-	away map[shardmap.ShardID]machine.Standing
-	// keysFrom is the index of the first cursor that may still need its initial snapshot.
-	keysFrom int
-	// keysLackRoom is true if there was no memory for the first keys of that shard.
+	// openShards is the number of shards whose watch has not ended.
+	openShards int
+	// unserved has the ownership state of the watched shards that this group does not serve.
+	unserved map[shardmap.ShardID]machine.Standing
+	// nextSnapshot is the index of the first cursor that may still need its initial snapshot.
+	nextSnapshot int
+	// keysLackRoom is true if there was no memory for the first keys of the shard at nextSnapshot.
 	keysLackRoom bool
 	// probedTo is the index of the first cursor that beginEmpty has not looked at.
 	probedTo int
-	// behind is true if a cursor may have unreported versions.
-	behind bool
+	// hasUnreported is true if a cursor may have unreported versions.
+	hasUnreported bool
 	// unfinished is true if the last message may have ended within a transaction.
 	unfinished bool
 
 	// view is opened on demand, to look up values that the history does not keep.
-	view *statestore.View
-	next message
+	view    *statestore.View
+	pending message
 }
 
 // message is a response that is being built.
@@ -91,23 +91,23 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 		source.Room = unlimited{}
 	}
 	w := &Watch{
-		source:    source,
-		selection: machine.Selection{Key: q.GetKey(), Prefix: q.GetPrefix(), All: q.GetNames()},
-		send:      send,
-		since:     source.Clock(),
-		stalled:   make(chan struct{}, 1),
-		reader:    machine.HistoryReader{History: source.History},
-		cursors:   make(cursors, len(q.GetShards())),
-		open:      len(q.GetShards()),
+		source:     source,
+		selection:  machine.Selection{Key: q.GetKey(), Prefix: q.GetPrefix(), All: q.GetNames()},
+		send:       send,
+		createdAt:  source.Clock(),
+		stalled:    make(chan struct{}, 1),
+		reader:     machine.HistoryReader{History: source.History},
+		cursors:    make(cursors, len(q.GetShards())),
+		openShards: len(q.GetShards()),
 	}
-	for i, from := range q.GetShards() {
-		if from.GetShard() >= uint64(shards) {
-			return nil, invalidShard(from.GetShard(), shards)
+	for i, start := range q.GetShards() {
+		if start.GetShard() >= uint64(shards) {
+			return nil, invalidShard(start.GetShard(), shards)
 		}
-		if q.GetNames() && from.GetStart() == flotillav1.WatchFrom_STATE {
+		if q.GetNames() && start.GetStart() == flotillav1.WatchFrom_STATE {
 			return nil, invalid("a watch of names cannot begin with the keys")
 		}
-		w.cursors[i] = cursor{id: uint16(from.GetShard()), version: from.GetVersion(), phase: firstPhase(from.GetStart())}
+		w.cursors[i] = cursor{id: uint16(start.GetShard()), version: start.GetVersion(), phase: firstPhase(start.GetStart())}
 	}
 	slices.SortFunc(w.cursors, func(a, b cursor) int { return cmp.Compare(a.id, b.id) })
 	for i := 1; i < len(w.cursors); i++ {
@@ -116,11 +116,11 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 		}
 	}
 	switch key := q.GetKey(); {
-	case w.open == 0:
+	case w.openShards == 0:
 		return nil, invalid("the watch has no shards")
 	case len(key) > limits.KeyBytesMax || len(q.GetPrefix()) > limits.KeyBytesMax:
 		return nil, invalid("the key or prefix is too long: the limit is %d bytes", limits.KeyBytesMax)
-	case len(key) > 0 && (len(q.GetPrefix()) > 0 || w.open > 1 || shardmap.Shard(key, shards) != w.cursors[0].shard()):
+	case len(key) > 0 && (len(q.GetPrefix()) > 0 || w.openShards > 1 || shardmap.Shard(key, shards) != w.cursors[0].shard()):
 		return nil, invalid("a watch of one key must name only that key's shard, and no prefix")
 	}
 	if !slices.ContainsFunc(w.cursors, func(c cursor) bool { return c.phase == startsAfter }) {
@@ -150,29 +150,29 @@ func (w *Watch) Stalled() <-chan struct{} { return w.stalled }
 
 // ReportProgress reports how far the watch has come, even if nothing has changed.
 func (w *Watch) ReportProgress() error {
-	for i := 0; i < len(w.cursors) && (w.behind || len(w.away) > 0); i++ {
+	for i := 0; i < len(w.cursors) && (w.hasUnreported || len(w.unserved) > 0); i++ {
 		// The wait for the shard's import may have timed out.
 		w.endIfAbsent(&w.cursors[i])
 		w.reportRead(&w.cursors[i])
 	}
-	w.behind = false
+	w.hasUnreported = false
 	return w.flush(true)
 }
 
-// flush sends the next message. If it is empty, it is sent only if always is set, or to say that the
+// flush sends the pending message. An empty message is sent only if the argument always is true, or to say that the
 // transactions of earlier messages are complete.
 func (w *Watch) flush(always bool) error {
-	whole := w.reader.BetweenCommits()
-	finishes := w.unfinished && whole
-	if len(w.next.parts) == 0 && !always && !finishes {
+	betweenCommits := w.reader.BetweenCommits()
+	finishes := w.unfinished && betweenCommits
+	if len(w.pending.parts) == 0 && !always && !finishes {
 		return nil
 	}
-	w.unfinished = !whole
-	out := &flotillav1.WatchResponse{Parts: w.next.parts, Unfinished: w.unfinished, LagMs: w.lagMs()}
+	w.unfinished = !betweenCommits
+	out := &flotillav1.WatchResponse{Parts: w.pending.parts, Unfinished: w.unfinished, LagMs: w.lagMs()}
 	for _, part := range out.Parts {
 		w.source.Counts.Events.Add(uint64(len(part.Events)))
 	}
-	w.next = message{}
+	w.pending = message{}
 	out.Moment = w.source.Moment.Load()
 	return w.send(out)
 }

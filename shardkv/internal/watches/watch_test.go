@@ -49,9 +49,9 @@ func TestAGapOfTheHistoryIsTold(t *testing.T) {
 	source, put := newSource(t)
 	var last *flotillav1.WatchResponse
 	q := &flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_NOW}}}
-	w, refused := New(q, 1, source, func(r *flotillav1.WatchResponse) error { last = r; return nil })
-	if refused != nil {
-		t.Fatal(refused)
+	w, refusal := New(q, 1, source, func(r *flotillav1.WatchResponse) error { last = r; return nil })
+	if refusal != nil {
+		t.Fatal(refusal)
 	}
 	put(0)
 	if _, ended, err := w.Report(t.Context()); ended || err != nil || last.GetCode() != flotillav1.Code_OK {
