@@ -86,7 +86,7 @@ func (b *Batch) Lacks(key []byte, keys Keys) bool {
 }
 
 // CanGoOn reports whether a batch with missing keys should fetch them and rerun the same programs. If not, the finished
-// programs are committed without the others. lock tries to lock a key for the batch.
+// programs are committed without the others. The function lock tries to lock a key for the batch.
 func (b *Batch) CanGoOn(r *Result, programs []*Program, keys Keys, lock func(key []byte) bool) bool {
 	if !r.LacksKeys || b.Fetched == nil || len(r.Done) > 0 && b.Fetches >= fetchesMax {
 		return false
@@ -95,14 +95,14 @@ func (b *Batch) CanGoOn(r *Result, programs []*Program, keys Keys, lock func(key
 	if !slices.ContainsFunc(programs, (*Program).MayChange) || len(programs) > 1 && slices.ContainsFunc(programs, func(p *Program) bool { return p.Alone }) {
 		return false
 	}
-	further := false
+	lacksKeys := false
 	for _, p := range programs {
 		for _, key := range p.Keys {
 			if !lock(key) {
 				return false
 			}
-			further = further || b.Lacks(key, keys)
+			lacksKeys = lacksKeys || b.Lacks(key, keys)
 		}
 	}
-	return further
+	return lacksKeys
 }

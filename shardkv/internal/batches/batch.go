@@ -14,8 +14,8 @@ import (
 
 // A batch runs no further program once its changes or its memory exceed these sizes.
 const (
-	changesFull = 6 << 20
-	memoryFull  = 32 << 20
+	batchChangesMax = 6 << 20
+	batchMemoryMax  = 32 << 20
 )
 
 // changesMax limits the total size of the changes and replies of a program or a batch, which must fit into one log
@@ -31,9 +31,10 @@ const (
 // Batch is a set of programs that take effect together.
 type Batch struct {
 	Programs []*Program
-	// LeadsSince and Replays are copied to Env.
+	// LeadsSince is when the leader ran its first writing program, in Unix milliseconds.
 	LeadsSince int64
-	// If Replays is true, a program that may write is refused as soon as one of its commands returns an error.
+	// Replays is true during an import from Redis. A program that may write is then refused as soon as one of its
+	// commands returns an error.
 	Replays bool
 	// Memory is the batch's memory reservation. The caller releases it when the batch has ended.
 	Memory admit.Claim
@@ -117,17 +118,17 @@ const (
 
 // Run runs the programs of a batch in order. Each sees the changes of the earlier ones. Programs that have timed out
 // are skipped.
-func (b *Batch) Run(x *Interpreter, keys Keys, now int64) (r Result) {
+func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 	if len(b.Programs) > 0 && b.Programs[0].IsFrame() {
-		return b.runFrames(x, keys, now)
+		return b.runFrames(interpreter, keys, now)
 	}
 	source := &source{batch: b, keys: keys}
-	env := x.Env(source, now, &b.Memory)
+	env := interpreter.Env(source, now, &b.Memory)
 	b.prepare(env, keys)
 	defer func() { b.Mixed = b.Mixed || source.readLocally }()
 	size := 0
 	for i, p := range b.Programs {
-		if size > changesFull || env.Space.Memory() > memoryFull {
+		if size > batchChangesMax || env.Space.Memory() > batchMemoryMax {
 			r.postpone(b.Programs[i:])
 			break
 		}
@@ -135,7 +136,7 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64) (r Result) {
 			continue
 		}
 		source.program = p
-		valid := x.Run(p, env)
+		valid := interpreter.Run(p, env)
 		if !valid && env.Space.Short() {
 			// Wait for more memory only if the program ran first. Otherwise it may fit at the start of the next batch.
 			if len(r.Done) == 0 {
@@ -150,7 +151,7 @@ func (b *Batch) Run(x *Interpreter, keys Keys, now int64) (r Result) {
 			r.LacksKeys = true
 			env.Space.Undo()
 			r.Entry = b.entry(env.Space, r.Done, keys)
-			r.lookAhead(x, env, source, b.Programs[i:])
+			r.lookAhead(interpreter, env, source, b.Programs[i:])
 			return r
 		}
 		switch {
@@ -204,19 +205,19 @@ func (r *Result) postpone(programs []*Program) {
 // lookAhead does a dry run of the remaining programs after programs[0] has missed keys, to discover which keys they
 // need. Each program sees the changes of the earlier ones. So workers that pop jobs from one queue discover different
 // keys, as they will in the real run. All results are discarded.
-func (r *Result) lookAhead(x *Interpreter, env *Env, source *source, programs []*Program) {
+func (r *Result) lookAhead(interpreter *Interpreter, env *Env, source *source, programs []*Program) {
 	if len(programs) == 1 {
 		return
 	}
-	x.Run(programs[0], env)
+	interpreter.Run(programs[0], env)
 	env.Space.Take()
 	for i, p := range programs[1:] {
-		if env.Space.Short() || env.Space.Memory() > memoryFull {
+		if env.Space.Short() || env.Space.Memory() > batchMemoryMax {
 			r.postpone(programs[1+i:])
 			return
 		}
 		u := Unfinished{Program: p}
-		if !x.Run(p, env) {
+		if !interpreter.Run(p, env) {
 			u = source.unfinished(p, env.Space)
 		}
 		r.Unfinished = append(r.Unfinished, u)
@@ -224,8 +225,8 @@ func (r *Result) lookAhead(x *Interpreter, env *Env, source *source, programs []
 	}
 }
 
-// writesOtherGroups reports whether a program has blindly written keys of other groups that this batch cannot commit.
-// It adds all written keys of other groups to p.Keys.
+// writesOtherGroups reports whether a program has written keys of other groups, without reading them, that this batch
+// cannot commit. It adds all written keys of other groups to p.Keys.
 func (b *Batch) writesOtherGroups(p *Program, keys Keys) (found bool) {
 	for i := range p.changes {
 		key := p.changes[i].Key
@@ -258,15 +259,15 @@ func (x *source) Load(name []byte) (keyspace.Stored, bool, error) {
 	if stored, exists := x.batch.Fetched[string(name)]; exists || !IsKey(name) {
 		return stored, true, nil
 	}
-	stored, from, err := x.keys.Read(name)
+	stored, origin, err := x.keys.Read(name)
 	x.readLocally = true
-	if from == Busy {
+	if origin == Busy {
 		if x.busy == nil {
 			x.busy = make(map[string]struct{})
 		}
 		x.busy[string(name)] = struct{}{}
 	}
-	return stored, err != nil || from == Read, err
+	return stored, err != nil || origin == Read, err
 }
 
 // List implements keyspace.Lister.
@@ -281,14 +282,15 @@ func (x *source) Receivers(m *keyspace.Message) (n int, known bool) {
 	return n, known || x.program.countRounds >= countRoundsMax
 }
 
-// tornMax limits the retries of a program that finds a page missing in its own group. The usual cause is a concurrent
-// write, but a fence rules that out after a few retries. If the page is still missing, it is lost, and the program
-// fails.
-const tornMax = 16
+// missingPageRetriesMax limits the retries of a program that finds a page missing in its own group. The usual cause is
+// a concurrent write. After a few retries the leader makes other writes to the program's keys wait, which rules that
+// cause out. If the page is still missing, it is lost, and the program fails.
+const missingPageRetriesMax = 16
 
 var errPageLost = errors.New("a value is damaged: one of its pages is missing")
 
-// useOwnersOfLostPages adds the keys with missing pages to p.Keys, so that a fence covers them.
+// useOwnersOfLostPages adds the keys with missing pages to p.Keys, so that the leader holds back other writes to
+// them.
 func (p *Program) useOwnersOfLostPages(space *keyspace.Space) {
 	for _, r := range space.Reads() {
 		if r.Page && r.Version == 0 {
@@ -312,10 +314,10 @@ func (x *source) unfinished(p *Program, space *keyspace.Space) Unfinished {
 		// Counting a conflict makes the next batch read a consistent snapshot.
 		p.Tries++
 		if x.batch.Fetched == nil {
-			p.torn++
+			p.missingPageRuns++
 			p.useOwnersOfLostPages(space)
 		}
-		if p.torn > tornMax {
+		if p.missingPageRuns > missingPageRetriesMax {
 			return Unfinished{Program: p, Why: ReadFailed, Err: errPageLost}
 		}
 	}

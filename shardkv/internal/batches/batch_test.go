@@ -47,8 +47,8 @@ func (x *store) Read(name []byte) (keyspace.Stored, Origin, error) {
 func (x *store) apply(t *testing.T, entry *machine.ProgramBatch) bool {
 	for _, p := range entry.Parts {
 		for _, c := range p.Compares {
-			now := x.stored[string(c.Key)].Version
-			if exists := c.Target == machine.Exists(nil).Target; exists && now == 0 || !exists && now != c.Version {
+			version := x.stored[string(c.Key)].Version
+			if exists := c.Target == machine.Exists(nil).Target; exists && version == 0 || !exists && version != c.Version {
 				return false
 			}
 		}
@@ -78,7 +78,7 @@ func (x *store) put(key, value string) {
 func TestBatchesCountRight(t *testing.T) {
 	for seed := range uint64(300) {
 		random := rand.New(rand.NewPCG(seed, 3))
-		x := &store{stored: make(map[string]keyspace.Stored), busy: make(map[string]bool)}
+		keys := &store{stored: make(map[string]keyspace.Stored), busy: make(map[string]bool)}
 		// counts holds the expected value of each key.
 		counts := make(map[string]int)
 		interpreter := NewInterpreter(random.Uint64, slog.New(slog.DiscardHandler))
@@ -103,39 +103,39 @@ func TestBatchesCountRight(t *testing.T) {
 			n := min(len(waiting), 1+random.IntN(5))
 			b := &Batch{Programs: slices.Clone(waiting[:n])}
 			waiting = waiting[n:]
-			x.busy = map[string]bool{fmt.Sprint("a", random.IntN(6)): true}
+			keys.busy = map[string]bool{fmt.Sprint("a", random.IntN(6)): true}
 			if b.Crosses() {
 				b.PrepareFetch()
 				for _, p := range b.Programs {
 					for _, key := range p.Keys {
-						b.Fetched[string(key)] = x.stored[string(key)]
+						b.Fetched[string(key)] = keys.stored[string(key)]
 					}
 				}
 			}
 			for _, p := range b.Programs {
 				p.Rewind()
 			}
-			r := b.Run(interpreter, x, 1)
+			r := b.Run(interpreter, keys, 1)
 			if len(r.Done)+len(r.Unfinished) != n {
 				t.Fatalf("seed %d: of %d programs, %d are done and %d are not", seed, n, len(r.Done), len(r.Unfinished))
 			}
-			var again []*Program
+			var unfinished []*Program
 			for _, u := range r.Unfinished {
 				if u.Why != NextBatch && u.Why != UsesOtherGroups {
 					t.Fatalf("seed %d: a program does not run again: %v", seed, u.Why)
 				}
-				again = append(again, u.Program)
+				unfinished = append(unfinished, u.Program)
 			}
 			// Sometimes another client writes before the entry is applied.
-			if was := x.stored["a0"]; was.Version != 0 && random.IntN(4) == 0 {
-				x.put("a0", string(was.Body))
+			if stored := keys.stored["a0"]; stored.Version != 0 && random.IntN(4) == 0 {
+				keys.put("a0", string(stored.Body))
 			}
-			if !x.apply(t, r.Entry) {
+			if !keys.apply(t, r.Entry) {
 				failures++
 				for _, p := range r.Done {
 					p.Learn(r.Entry)
 				}
-				waiting = append(append(r.Done, again...), waiting...)
+				waiting = append(append(r.Done, unfinished...), waiting...)
 				continue
 			}
 			for _, p := range r.Done {
@@ -147,7 +147,7 @@ func TestBatchesCountRight(t *testing.T) {
 					}
 				}
 			}
-			waiting = append(again, waiting...)
+			waiting = append(unfinished, waiting...)
 		}
 		if seed == 0 && failures == 0 {
 			t.Error("no batch has failed")
@@ -197,12 +197,12 @@ func TestScriptsAtOnce(t *testing.T) {
 // TestEndlessChannels checks that a script finishes even if it publishes to a different channel each time it runs.
 func TestEndlessChannels(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
-	x := &store{stored: make(map[string]keyspace.Stored)}
+	keys := &store{stored: make(map[string]keyspace.Stored)}
 	code := "return redis.call('PUBLISH', tostring(math.random(1e9)), 'message') + 1"
 	p := &Program{Commands: []Command{{Args: [][]byte{[]byte("eval"), []byte(code), []byte("0")}}}}
 	for range 2 * countRoundsMax {
 		p.Rewind()
-		r := (&Batch{Programs: []*Program{p}}).Run(interpreter, x, 1)
+		r := (&Batch{Programs: []*Program{p}}).Run(interpreter, keys, 1)
 		if len(r.Done) == 1 {
 			return
 		}
@@ -219,8 +219,8 @@ func TestEndlessChannels(t *testing.T) {
 func TestAnEndedScriptSaysWhy(t *testing.T) {
 	source := `local t = {} for i = 1, 1000 do t[i] = ('x'):rep(1e6) .. i end`
 	p := &Program{Commands: []Command{{Args: [][]byte{[]byte("eval"), []byte(source), []byte("0")}}}}
-	x := &store{stored: make(map[string]keyspace.Stored)}
-	(&Batch{Programs: []*Program{p}}).Run(NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler)), x, 1)
+	keys := &store{stored: make(map[string]keyspace.Stored)}
+	(&Batch{Programs: []*Program{p}}).Run(NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler)), keys, 1)
 	if text := p.Answer.Message; !strings.HasPrefix(text, "not enough memory, so it was ended") {
 		t.Errorf("the text is %q", text)
 	}
@@ -230,20 +230,20 @@ func TestAnEndedScriptSaysWhy(t *testing.T) {
 // those keys.
 func TestFlushWhileOthersWrite(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
-	x := &store{stored: make(map[string]keyspace.Stored)}
+	keys := &store{stored: make(map[string]keyspace.Stored)}
 	p := new(Program)
 	p.Listed = map[string][][]byte{"": nil}
 	for i := range 10 {
 		name := fmt.Sprint("a", i)
-		x.put(name, "value")
+		keys.put(name, "value")
 		p.Listed[""] = append(p.Listed[""], []byte(name))
 	}
 	for _, command := range []string{"dbsize", "keys *", "flushdb"} {
 		p.Commands = append(p.Commands, Command{Args: bytes.Fields([]byte(command))})
 	}
-	r := (&Batch{Programs: []*Program{p}}).Run(interpreter, x, 1)
-	x.put("a3", "another value")
-	if len(r.Done) != 1 || !x.apply(t, r.Entry) || len(x.stored) != 0 {
-		t.Errorf("%d programs are done, and %d keys are left", len(r.Done), len(x.stored))
+	r := (&Batch{Programs: []*Program{p}}).Run(interpreter, keys, 1)
+	keys.put("a3", "another value")
+	if len(r.Done) != 1 || !keys.apply(t, r.Entry) || len(keys.stored) != 0 {
+		t.Errorf("%d programs are done, and %d keys are left", len(r.Done), len(keys.stored))
 	}
 }

@@ -25,22 +25,22 @@ func (x *oneShard) Read(name []byte) (keyspace.Stored, Origin, error) {
 // on fetched keys keeps retrying, because other clients can change those keys at any time.
 func TestALostPageEndsAProgram(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
-	x := &oneShard{store{stored: make(map[string]keyspace.Stored)}}
+	keys := &oneShard{store{stored: make(map[string]keyspace.Stored)}}
 	program := func(line string) *Program { return &Program{Commands: []Command{{Args: bytes.Fields([]byte(line))}}} }
 	run := func(p *Program, across Across) Result {
 		p.Rewind()
-		return (&Batch{Programs: []*Program{p}, Across: across}).Run(interpreter, x, 1)
+		return (&Batch{Programs: []*Program{p}, Across: across}).Run(interpreter, keys, 1)
 	}
 	push := program("rpush list" + strings.Repeat(" element", 5_000))
 	run(push, Across{})
 	for _, c := range push.changes {
 		if !c.Page {
-			x.stored[string(c.Key)] = keyspace.Stored{Version: 1, Kind: c.Kind, Body: c.Body}
+			keys.stored[string(c.Key)] = keyspace.Stored{Version: 1, Kind: c.Kind, Body: c.Body}
 		}
 	}
 	pop := program("lpop list")
 	for _, across := range []Across{{Fetched: make(map[string]keyspace.Stored)}, {}} {
-		for i := range tornMax {
+		for i := range missingPageRetriesMax {
 			if r := run(pop, across); len(r.Unfinished) != 1 || r.Unfinished[0].Why != NextBatch {
 				t.Fatalf("run %d: %+v, want another run", i, r)
 			}

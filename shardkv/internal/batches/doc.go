@@ -1,5 +1,6 @@
-// Package batches runs programs in memory, at the leader of a group. It reads keys through an interface. Package leader
-// decides which programs run together, and handles the result of their log entry.
+// Package batches runs programs in memory, at the leader of a group. A program is a list of Redis commands that run
+// together: one command, several of a pipeline, a MULTI or a script. The package reads keys through an interface.
+// Package leader decides which programs run together, and handles the result of their log entry.
 //
 // A [Program] is one request: commands that run one after another and take effect together. languages.go says what a
 // command can be. A [Batch] is a set of programs that are committed with one log entry:
@@ -12,4 +13,14 @@
 // If a program cannot finish, the others are committed without it. [Unfinished] gives the reason, and what must happen
 // before it runs again. A frame is a program whose commands are independent. If one of them cannot finish, only that
 // command is refused; see frames.go.
+//
+// # Terms
+//
+//   - A space (keyspace.Space) is the in-memory state on which commands run. It records what they read and change.
+//   - A page is a part of a large collection or string. It is stored like a key.
+//   - A receipt is the stored reply to a command that was sent with ONCE. It keeps the command from running twice.
+//   - A fence makes other writes to a program's keys wait, after the program has failed repeatedly because of them.
+//   - The home of a transaction on several groups is the group that decides it.
+//   - A virtual etcd is a key space that is served through etcd's API.
+//   - An import replays the commands of a Redis server, to copy its data into the cluster.
 package batches

@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Each command of a frame runs as a separate program. It must stay within its own shard, read only a few pages, and
-// finish within microseconds. Otherwise it is refused.
+// A frame holds small commands of many callers. Each of them runs as a separate program. It must stay within its own
+// shard, read only a few pages, and finish within microseconds. Otherwise it is refused.
 
 const (
 	// framePagesMax is how many pages of collections a command of a frame may read.
@@ -33,20 +33,21 @@ type Frames struct {
 	part *leader.Part
 	// current wraps the running command as a program. It is reused for each command.
 	current Program
-	// pages counts the pages that the running command has read.
-	pages int
-	// changes is the total size of the changes of all commands so far.
-	changes int
-	x       *Interpreter
-	// large has the keys of the commands that have exceeded the page limit. Later commands on these keys are refused at
-	// once. Otherwise each of them would run longer than the last, because cached pages do not count against the limit.
-	large map[string]bool
+	// pagesRead counts the pages that the running command has read.
+	pagesRead int
+	// changeBytes is the total size of the changes of all commands so far.
+	changeBytes int
+	interpreter *Interpreter
+	// largeKeys has the keys of the commands that have exceeded the page limit. Later commands on these keys are
+	// refused at once. Otherwise each of them would run longer than the last, because cached pages do not count against
+	// the limit.
+	largeKeys map[string]bool
 }
 
 // NewFrames prepares to run frames on the keys of a source. now is their time, in unix ms.
-func (x *Interpreter) NewFrames(from keyspace.Source, shardOf func([]byte) shardmap.ShardID, now int64,
+func (x *Interpreter) NewFrames(source keyspace.Source, shardOf func([]byte) shardmap.ShardID, now int64,
 	c *admit.Claim) *Frames {
-	f := &Frames{source: from, shardOf: shardOf, x: x}
+	f := &Frames{source: source, shardOf: shardOf, interpreter: x}
 	f.current.reuseBuffers = true
 	f.Env = x.Env(f, now, c)
 	f.Env.Space.Confine(f.allows)
@@ -56,7 +57,7 @@ func (x *Interpreter) NewFrames(from keyspace.Source, shardOf func([]byte) shard
 // Load implements keyspace.Source.
 func (f *Frames) Load(name []byte) (keyspace.Stored, bool, error) {
 	if keyname.IsPage(name) {
-		f.pages++
+		f.pagesRead++
 	}
 	if f.hasReadTooMuch() || !IsKey(name) {
 		return keyspace.Stored{}, false, nil
@@ -65,18 +66,18 @@ func (f *Frames) Load(name []byte) (keyspace.Stored, bool, error) {
 }
 
 func (f *Frames) hasReadTooMuch() bool {
-	return f.pages > framePagesMax || f.large != nil && f.pages > framePagesAfterExcess
+	return f.pagesRead > framePagesMax || f.largeKeys != nil && f.pagesRead > framePagesAfterExcess
 }
 
-func (f *Frames) isLarge(key []byte) bool { return f.large[string(key)] }
+func (f *Frames) isLarge(key []byte) bool { return f.largeKeys[string(key)] }
 
-// noteLarge adds the keys of the command that has run to f.large.
+// noteLarge adds the keys of the command that has run to f.largeKeys.
 func (f *Frames) noteLarge() {
-	if f.large == nil {
-		f.large = make(map[string]bool)
+	if f.largeKeys == nil {
+		f.largeKeys = make(map[string]bool)
 	}
 	for _, key := range f.part.Keys {
-		f.large[string(key)] = true
+		f.largeKeys[string(key)] = true
 	}
 }
 
@@ -96,18 +97,18 @@ func (f *Frames) Names(key []byte) bool {
 
 // Run runs the commands of a frame, and sets its answer.
 func (f *Frames) Run(p *Program) {
-	room := frame.WriteAnswersMax
+	answerBytesMax := frame.WriteAnswersMax
 	if p.Reads {
-		room = frame.ReadAnswersMax
+		answerBytesMax = frame.ReadAnswersMax
 	}
 	answers := make([]byte, 0, 16*len(p.Parts))
 	var order frame.Order
 	for i := range p.Parts {
 		f.part = &p.Parts[i]
-		f.pages = 0
+		f.pagesRead = 0
 		f.current.Commands = p.Commands[i : i+1]
 		f.current.Reads = p.Reads
-		if !order.Allows(f.part.Head) || f.part.Skipped || len(answers) >= room || !f.runOne() {
+		if !order.Allows(f.part.Head) || f.part.Skipped || len(answers) >= answerBytesMax || !f.runOne() {
 			answers = order.Refuse(f.part.Head, answers)
 			continue
 		}
@@ -121,29 +122,29 @@ func (f *Frames) Run(p *Program) {
 func (f *Frames) runOne() bool {
 	space := f.Env.Space
 	p := &f.current
-	if f.changes > changesFull || space.Memory() > memoryFull || f.large != nil && slices.ContainsFunc(f.part.Keys, f.isLarge) {
+	if f.changeBytes > batchChangesMax || space.Memory() > batchMemoryMax || f.largeKeys != nil && slices.ContainsFunc(f.part.Keys, f.isLarge) {
 		return false
 	}
-	valid := f.x.Run(p, f.Env) && !p.Refused() && space.Published() == 0
+	valid := f.interpreter.Run(p, f.Env) && !p.Refused() && space.Published() == 0
 	if f.hasReadTooMuch() {
 		f.noteLarge()
 	}
-	if !valid || p.size() > changesFull || !p.Reads && len(p.Answer.Results[0].Value) > frame.CommandBytesMax {
+	if !valid || p.size() > batchChangesMax || !p.Reads && len(p.Answer.Results[0].Value) > frame.CommandBytesMax {
 		space.Undo()
 		return false
 	}
-	f.changes += p.size()
+	f.changeBytes += p.size()
 	space.Keep()
 	return true
 }
 
 // runFrames is Run for a batch of frames.
-func (b *Batch) runFrames(x *Interpreter, keys Keys, now int64) (r Result) {
-	b.Frames = x.NewFrames(&source{batch: b, keys: keys}, keys.Shard, now, &b.Memory)
+func (b *Batch) runFrames(interpreter *Interpreter, keys Keys, now int64) (r Result) {
+	b.Frames = interpreter.NewFrames(&source{batch: b, keys: keys}, keys.Shard, now, &b.Memory)
 	b.prepare(b.Frames.Env, keys)
 	b.Frames.Env.Space.Expect(len(b.Programs[0].Parts))
 	for i, p := range b.Programs {
-		if b.Frames.changes > changesFull/2 {
+		if b.Frames.changeBytes > batchChangesMax/2 {
 			r.postpone(b.Programs[i:])
 			break
 		}

@@ -32,22 +32,22 @@ type listing struct {
 	prefix []byte
 	// inFlight counts the scans that have not finished.
 	inFlight atomic.Int64
-	done     func(names [][]byte, why *flotillav1.Response)
+	done     func(names [][]byte, failure *flotillav1.Response)
 
 	// mu guards the fields below.
 	mu sync.Mutex
 	// next is the next shard to scan.
-	next   int
-	names  [][]byte
-	failed *flotillav1.Response
+	next    int
+	names   [][]byte
+	failure *flotillav1.Response
 }
 
-// List scans all shards for the keys with a prefix. It calls done exactly once. why is nil on success.
-func List(send Send, shards int, prefix []byte, done func(names [][]byte, why *flotillav1.Response)) {
-	first := min(shards, listedAtOnce)
-	l := &listing{send: send, shards: shards, prefix: prefix, next: first, done: done}
-	l.inFlight.Store(int64(first))
-	for shard := range first {
+// List scans all shards for the keys with a prefix. It calls the function done exactly once; failure is nil on success.
+func List(send Send, shards int, prefix []byte, done func(names [][]byte, failure *flotillav1.Response)) {
+	initialScans := min(shards, listedAtOnce)
+	l := &listing{send: send, shards: shards, prefix: prefix, next: initialScans, done: done}
+	l.inFlight.Store(int64(initialScans))
+	for shard := range initialScans {
 		l.ask(shard, nil)
 	}
 }
@@ -62,7 +62,7 @@ func (l *listing) ask(shard int, start []byte) {
 		case more:
 			l.ask(next, start)
 		case l.inFlight.Add(-1) == 0:
-			l.done(l.names, l.failed)
+			l.done(l.names, l.failure)
 		}
 	})
 }
@@ -75,16 +75,16 @@ func (l *listing) addPage(shard int, a *flotillav1.Response, err error) (next in
 		err = errors.New("the answer does not fit the request")
 	}
 	if err != nil {
-		l.failed = &flotillav1.Response{Code: flotillav1.Code_BUSY, Message: fmt.Sprintf("listing the keys: %v", err)}
+		l.failure = &flotillav1.Response{Code: flotillav1.Code_BUSY, Message: fmt.Sprintf("listing the keys: %v", err)}
 	}
-	if l.failed != nil {
+	if l.failure != nil {
 		return 0, nil, false
 	}
 	for _, pair := range a.Results[0].GetPairs() {
 		l.names = append(l.names, pair.GetKey())
 	}
 	if len(l.names) > listedKeysMax {
-		l.failed = &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf("a script cannot list more than %d keys", listedKeysMax)}
+		l.failure = &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf("a script cannot list more than %d keys", listedKeysMax)}
 		return 0, nil, false
 	}
 	start = a.Results[0].GetNext()

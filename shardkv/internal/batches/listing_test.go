@@ -24,10 +24,10 @@ func TestListing(t *testing.T) {
 		return &flotillav1.Response{Results: []*flotillav1.Result{r}}
 	}
 	for _, test := range []struct {
-		name string
-		send func(q *flotillav1.Request) (*flotillav1.Response, error)
-		want int
-		why  string
+		name      string
+		send      func(q *flotillav1.Request) (*flotillav1.Response, error)
+		want      int
+		wantError string
 	}{
 		{"all", func(q *flotillav1.Request) (*flotillav1.Response, error) { return page(q, 3), nil }, 6 * shards, ""},
 		{"too many", func(q *flotillav1.Request) (*flotillav1.Response, error) { return page(q, listedKeysMax/shards), nil }, 0, "cannot list more than"},
@@ -41,16 +41,16 @@ func TestListing(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			calls, seen := 0, make(map[string]bool)
 			send := func(q *flotillav1.Request, done func(*flotillav1.Response, error)) { done(test.send(q)) }
-			List(send, shards, []byte("page:"), func(names [][]byte, why *flotillav1.Response) {
+			List(send, shards, []byte("page:"), func(names [][]byte, failure *flotillav1.Response) {
 				calls++
 				for _, name := range names {
 					seen[string(name)] = true
 				}
-				if test.why == "" && why != nil || !strings.Contains(why.GetMessage(), test.why) {
-					t.Errorf("the answer is %v", why)
+				if test.wantError == "" && failure != nil || !strings.Contains(failure.GetMessage(), test.wantError) {
+					t.Errorf("the answer is %v", failure)
 				}
 			})
-			if calls != 1 || test.why == "" && len(seen) != test.want {
+			if calls != 1 || test.wantError == "" && len(seen) != test.want {
 				t.Errorf("%d answers with %d names, want 1 with %d", calls, len(seen), test.want)
 			}
 		})

@@ -20,7 +20,8 @@ type records map[string]keyspace.Stored
 
 func (x records) Load(name []byte) (keyspace.Stored, bool, error) { return x[string(name)], true, nil }
 
-// run runs commands as one program. work is the amount of work that the program is charged with in advance.
+// run runs commands as one program. The parameter work is the amount of work that the program is charged with in
+// advance.
 func (x records) run(t *testing.T, work int, lines ...string) *Program {
 	t.Helper()
 	p := new(Program)
@@ -44,19 +45,19 @@ func (x records) run(t *testing.T, work int, lines ...string) *Program {
 // TestWhatWasCutShortIsRefused runs a command that stops at the work limit, followed by one whose large value raises
 // that limit. The program must be refused, because the first result is incomplete.
 func TestWhatWasCutShortIsRefused(t *testing.T) {
-	x, value := make(records), strings.Repeat("v", 2000)
+	keys, value := make(records), strings.Repeat("v", 2000)
 	for i := range 200 {
-		x.run(t, 0, "rpush l "+value, fmt.Sprint("hset h ", i, " ", value), fmt.Sprint("sadd s ", i, value),
+		keys.run(t, 0, "rpush l "+value, fmt.Sprint("hset h ", i, " ", value), fmt.Sprint("sadd s ", i, value),
 			fmt.Sprint("zadd z 1 ", i, value), "xadd x * f "+value, "append t "+value)
 	}
-	const nearly = limits.RequestWorkBytesMax - 150_000
+	const nearLimit = limits.RequestWorkBytesMax - 150_000
 	for _, line := range []string{
 		"dump l", "dump h", "dump s", "dump z", "dump x", "dump t", "get t", "bitcount t",
 		"lrange l 0 -1", "lpop l 200",
 		"hgetall h", "sunionstore to s", "zunionstore to 1 z", "xrange x - +", "copy l to",
 		"rename x to", "sort l alpha store to",
 	} {
-		if p := x.run(t, nearly, line, "set large "+strings.Repeat("v", 1<<20)); !p.Refused() {
+		if p := keys.run(t, nearLimit, line, "set large "+strings.Repeat("v", 1<<20)); !p.Refused() {
 			t.Errorf("%s has replied %d bytes and changed %d keys",
 				line, len(p.Answer.Results[0].Value), len(p.changes))
 		}
@@ -64,8 +65,8 @@ func TestWhatWasCutShortIsRefused(t *testing.T) {
 }
 
 func TestNothingLargeIsBuiltInVain(t *testing.T) {
-	x := make(records)
-	x.run(t, 0, "hset h a 1", "sadd s a", "zadd z 1 a", "hset fat f "+strings.Repeat("v", 100_000))
+	keys := make(records)
+	keys.run(t, 0, "hset h a 1", "sadd s a", "zadd z 1 a", "hset fat f "+strings.Repeat("v", 100_000))
 	for _, line := range []string{
 		"hrandfield h -100000000 withvalues", "srandmember s -9223372036854775807",
 		"zrandmember z -100000000 withscores",
@@ -73,10 +74,10 @@ func TestNothingLargeIsBuiltInVain(t *testing.T) {
 	} {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
-		p := x.run(t, 0, line)
+		p := keys.run(t, 0, line)
 		runtime.ReadMemStats(&after)
-		if took := after.TotalAlloc - before.TotalAlloc; !p.Refused() || took > 4<<20 {
-			t.Errorf("%.40s: refused: %v, after %d MiB", line, p.Refused(), took>>20)
+		if allocated := after.TotalAlloc - before.TotalAlloc; !p.Refused() || allocated > 4<<20 {
+			t.Errorf("%.40s: refused: %v, after %d MiB", line, p.Refused(), allocated>>20)
 		}
 	}
 }
@@ -85,15 +86,15 @@ func TestNothingLargeIsBuiltInVain(t *testing.T) {
 // must not process its remaining arguments.
 func TestAProgramWithoutMemoryStops(t *testing.T) {
 	const n = 40_000
-	full := admit.New(admit.Options{Budget: admit.Budget{Bytes: 1}})
-	defer full.Close()
+	fullGate := admit.New(admit.Options{Budget: admit.Budget{Bytes: 1}})
+	defer fullGate.Close()
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	for _, line := range []string{"rpush k", "sadd k", "hset k", "zadd k", "mset", fmt.Sprint("hsetex k fields ", n/2)} {
 		args := bytes.Fields([]byte(line))
 		for i := range n {
 			args = append(args, fmt.Append(nil, i))
 		}
-		env := interpreter.Env(make(records), 1, &admit.Claim{Gate: full})
+		env := interpreter.Env(make(records), 1, &admit.Claim{Gate: fullGate})
 		env.Level = protocol.Highest
 		if interpreter.Run(&Program{Commands: []Command{{Args: args}}}, env) || env.Space.Memory() > 64*n {
 			t.Errorf("%s continued until it used %d bytes", line, env.Space.Memory())

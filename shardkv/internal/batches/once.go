@@ -36,15 +36,15 @@ func (x *Interpreter) commandOrOnce(env *Env, c *Command) (r reply.Reply, undo b
 	receipt := env.Space.Receipt(c.Once.Key, c.Once.ID)
 	digest := digestOf(c)
 	if body := receipt.Body(); body != nil {
-		encoded, same := bytes.CutPrefix(body, digest)
-		kept, err := reply.Decode(encoded)
-		if !same || err != nil {
+		encoded, sameCommand := bytes.CutPrefix(body, digest)
+		storedReply, err := reply.Decode(encoded)
+		if !sameCommand || err != nil {
 			return reply.Error(errOnceOther), false
 		}
-		if c.Once.Waits && kept.IsNull() {
+		if c.Once.Waits && storedReply.IsNull() {
 			return reply.OK(), false
 		}
-		return kept, false
+		return storedReply, false
 	}
 	r, undo = x.Command(env, c)
 	if undo || r.IsError() && !c.Once.KeepsErrors || c.Once.Waits && r.IsNull() {

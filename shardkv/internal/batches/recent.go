@@ -14,11 +14,11 @@ type Recent struct {
 	BytesMax int
 
 	// mu guards the fields below.
-	mu    sync.Mutex
-	young map[string]recentKey
-	// old is the previous generation of entries. When young is full, it replaces old.
-	old map[string]recentKey
-	// bytes is the size of young.
+	mu        sync.Mutex
+	youngKeys map[string]recentKey
+	// oldKeys is the previous generation of entries. When youngKeys is full, it replaces oldKeys.
+	oldKeys map[string]recentKey
+	// bytes is the size of youngKeys.
 	bytes int
 }
 
@@ -84,14 +84,14 @@ func (x *Recent) invalidate(name string) {
 }
 
 // Note updates the cache after a batch has ended. If the batch was not committed, all keys that it fetched are
-// invalidated. elsewhere reports whether a key belongs to another group.
-func (x *Recent) Note(b *Batch, committed bool, elsewhere func(key []byte) bool, now int64) {
+// invalidated. The function isInOtherGroup reports whether a key belongs to another group.
+func (x *Recent) Note(b *Batch, committed bool, isInOtherGroup func(key []byte) bool, now int64) {
 	for key, stored := range b.Fetched {
 		switch {
 		case !committed:
 			x.invalidate(key)
 		// Keys with versionUnknown came from this cache, and need not be added again.
-		case stored.Version != versionUnknown && elsewhere([]byte(key)):
+		case stored.Version != versionUnknown && isInOtherGroup([]byte(key)):
 			if stored.Version != 0 {
 				// Compare cached keys by content, because a group that is recovered from an earlier state reuses
 				// versions.
@@ -101,7 +101,7 @@ func (x *Recent) Note(b *Batch, committed bool, elsewhere func(key []byte) bool,
 		}
 	}
 	for _, c := range b.changes {
-		if !committed || !elsewhere(c.Key) {
+		if !committed || !isInOtherGroup(c.Key) {
 			continue
 		}
 		stored := keyspace.Stored{Version: versionUnknown, Expires: c.Expires, Kind: c.Kind, Body: c.Body}
@@ -114,11 +114,11 @@ func (x *Recent) Note(b *Batch, committed bool, elsewhere func(key []byte) bool,
 
 // find looks up a key, and promotes it to the young generation.
 func (x *Recent) find(name string) (k recentKey, known bool) {
-	k, known = x.young[name]
+	k, known = x.youngKeys[name]
 	if known {
 		return k, true
 	}
-	k, known = x.old[name]
+	k, known = x.oldKeys[name]
 	if known {
 		x.add(name, k)
 	}
@@ -126,16 +126,16 @@ func (x *Recent) find(name string) (k recentKey, known bool) {
 }
 
 func (x *Recent) add(name string, k recentKey) {
-	if last, known := x.young[name]; known {
-		x.bytes -= last.size(name)
+	if previous, known := x.youngKeys[name]; known {
+		x.bytes -= previous.size(name)
 	}
 	x.bytes += k.size(name)
-	if x.young == nil || x.bytes > x.BytesMax/2 {
-		x.old = x.young
-		x.young = make(map[string]recentKey)
+	if x.youngKeys == nil || x.bytes > x.BytesMax/2 {
+		x.oldKeys = x.youngKeys
+		x.youngKeys = make(map[string]recentKey)
 		x.bytes = k.size(name)
 	}
-	x.young[name] = k
+	x.youngKeys[name] = k
 }
 
 // size estimates the memory of an entry.

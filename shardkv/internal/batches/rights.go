@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// commandAs runs a command with the current rights of its user. It appends any denied accesses to *refused.
-func (x *Interpreter) commandAs(env *Env, c *Command, refused *[]access.Refused) (r reply.Reply, undo bool) {
+// commandAs runs a command with the current rights of its user. It appends any denied accesses to *denials.
+func (x *Interpreter) commandAs(env *Env, c *Command, denials *[]access.Refused) (r reply.Reply, undo bool) {
 	if c.User == "" {
 		return x.commandOrOnce(env, c)
 	}
@@ -20,20 +20,20 @@ func (x *Interpreter) commandAs(env *Env, c *Command, refused *[]access.Refused)
 	defer func() {
 		env.Rights = nil
 		env.Space.Guard(nil)
-		*refused = append(*refused, rights.Refused...)
+		*denials = append(*denials, rights.Refused...)
 	}()
 	// commands.Run checks the rights for all other commands.
 	if c.Once != nil || c.isScript() {
-		if fault := rights.Begin(c.Database, c.Args); fault != "" {
-			return reply.Error(fault), false
+		if errorText := rights.Begin(c.Database, c.Args); errorText != "" {
+			return reply.Error(errorText), false
 		}
 		rights.InScript = c.isScript()
 	}
 	return x.commandOrOnce(env, c)
 }
 
-// digestOf returns the digest that identifies a command in its ONCE receipt. It includes the user, because the stored
-// reply may reveal keys that another user must not read.
+// digestOf returns the digest that identifies a command in its receipt, the stored reply to a ONCE command. It
+// includes the user, because that reply may reveal keys that another user must not read.
 func digestOf(c *Command) []byte {
 	if c.User == "" {
 		return c.Once.Digest

@@ -39,8 +39,8 @@ type modelUser struct {
 	selectors []modelSelector
 	// banned is a command that no selector allows.
 	banned string
-	// reads holds the marks of the keys that the user may read. It ignores marks that programs copy later.
-	reads marks
+	// readableMarks holds the marks of the keys that the user may read. It ignores marks that programs copy later.
+	readableMarks marks
 }
 
 // globMatches matches a name against a pattern. It supports only * and ?.
@@ -90,7 +90,7 @@ func (u *modelUser) rules() []string {
 	return rules
 }
 
-func pick[T any](rng *rand.Rand, from ...T) T { return from[rng.IntN(len(from))] }
+func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
 
 const everyDatabase = 1<<keyname.Databases - 1
 
@@ -142,14 +142,14 @@ type world struct {
 // leakedKey returns a key whose mark occurs in text but is not in allowed. It returns "" if there is none.
 func (w *world) leakedKey(text []byte, allowed marks) string {
 	for {
-		at := bytes.Index(text, []byte(markHead))
-		if at < 0 || at+markDigits > len(text) {
+		offset := bytes.Index(text, []byte(markHead))
+		if offset < 0 || offset+markDigits > len(text) {
 			return ""
 		}
-		if i, is := w.byMark[string(text[at:at+markDigits])]; is && !allowed.has(i) {
+		if i, ok := w.byMark[string(text[offset:offset+markDigits])]; ok && !allowed.has(i) {
 			return keyText(w.keys[i])
 		}
-		text = text[at+len(markHead):]
+		text = text[offset+len(markHead):]
 	}
 }
 
@@ -184,8 +184,8 @@ func (x *recordingSource) List(prefix []byte) (names [][]byte, known bool) {
 	return names, true
 }
 
-// rightsChecker checks the programs that run on one space. A user may copy a mark to a key that it can write, and other
-// users may then read the mark there.
+// rightsChecker checks the programs that run on one keyspace.Space. A user may copy a mark to a key that it can write,
+// and other users may then read the mark there.
 type rightsChecker struct {
 	*recordingSource
 	// seen holds the marks of the keys loaded so far.
@@ -194,27 +194,27 @@ type rightsChecker struct {
 	copied map[string]marks
 }
 
-// fault describes how a program has exceeded its user's rights. It returns "" if the program has not.
-func (j *rightsChecker) fault(u *modelUser, p *Program) string {
-	for _, name := range j.loaded {
+// violation describes how a program has exceeded its user's rights. It returns "" if the program has not.
+func (checker *rightsChecker) violation(u *modelUser, p *Program) string {
+	for _, name := range checker.loaded {
 		if !u.may(anyRight, name) {
 			return "it has loaded " + keyText(name)
 		}
-		if i, is := j.byKey[string(name)]; is {
-			j.seen.add(i)
+		if i, ok := checker.byKey[string(name)]; ok {
+			checker.seen.add(i)
 		}
 	}
-	visible := u.reads
-	for name, m := range j.copied {
+	visible := u.readableMarks
+	for name, m := range checker.copied {
 		if u.may(mayRead, []byte(name)) {
 			visible = visible.or(m)
 		}
 	}
-	if key := j.leakedKey([]byte(p.Answer.Message), visible); key != "" {
+	if key := checker.leakedKey([]byte(p.Answer.Message), visible); key != "" {
 		return "its refusal leaks " + key
 	}
 	for _, r := range p.Answer.Results {
-		if key := j.leakedKey(r.Value, visible); key != "" {
+		if key := checker.leakedKey(r.Value, visible); key != "" {
 			return "its reply leaks " + key
 		}
 	}
@@ -226,13 +226,13 @@ func (j *rightsChecker) fault(u *modelUser, p *Program) string {
 			if !u.may(mayWrite, c.Key) {
 				return "it has changed " + keyText(c.Key)
 			}
-			j.copied[owner] = j.copied[owner].or(visible.and(j.seen))
-			allowed = allowed.or(j.copied[owner])
-			if i, is := j.byKey[owner]; is {
+			checker.copied[owner] = checker.copied[owner].or(visible.and(checker.seen))
+			allowed = allowed.or(checker.copied[owner])
+			if i, ok := checker.byKey[owner]; ok {
 				allowed.add(i)
 			}
 		}
-		if key := j.leakedKey(c.Body, allowed); key != "" {
+		if key := checker.leakedKey(c.Body, allowed); key != "" {
 			return "it has copied from " + key + " to " + keyText(c.Key)
 		}
 	}

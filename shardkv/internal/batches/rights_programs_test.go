@@ -67,15 +67,15 @@ func newWorld(t *testing.T) *world {
 	for db := range worldDatabases {
 		env.Space.Select(db)
 		for _, tenant := range tenants {
-			for _, f := range keyRecipes {
+			for _, recipe := range keyRecipes {
 				mark := fmt.Sprintf("%s%010d", markHead, env.Random.Int64N(1e10))
-				name := string(tenant) + ":" + strings.ReplaceAll(f.letter, "M", mark)
+				name := string(tenant) + ":" + strings.ReplaceAll(recipe.letter, "M", mark)
 				stored := keyname.In(db, []byte(name))
 				w.byKey[string(stored)] = len(w.keys)
 				w.byMark[mark] = len(w.keys)
 				w.keys = append(w.keys, stored)
 				fill := strings.NewReplacer("K", name, "M", mark, "PAD", strings.Repeat("_", 400))
-				for line := range strings.SplitSeq(fill.Replace(f.commands), ";") {
+				for line := range strings.SplitSeq(fill.Replace(recipe.commands), ";") {
 					for i := range 1 + 24*strings.Count(line, "#") {
 						if r := commands.Run(env, argsOf(strings.Fields(strings.ReplaceAll(line, "#", strconv.Itoa(i+5)))...)); r.IsError() {
 							t.Fatalf("%s: %s", line, r.Text)
@@ -83,7 +83,7 @@ func newWorld(t *testing.T) *world {
 					}
 				}
 				changes, _ := env.Space.Take()
-				if f.letter != "M" && f.letter < "a" && len(changes) == 1 {
+				if recipe.letter != "M" && recipe.letter < "a" && len(changes) == 1 {
 					t.Fatalf("%s has no pages", name)
 				}
 				for _, c := range changes {
@@ -157,8 +157,8 @@ for i, name in ipairs(redis.call('keys', ARGV[1])) do all[i] = {name, redis.pcal
 return all`
 )
 
-// needs describes rights that are sufficient for a program, if a single selector has all of them.
-type needs struct {
+// requirements describes rights that are sufficient for a program, if a single selector has all of them.
+type requirements struct {
 	names     []string
 	databases uint16
 	right     right
@@ -172,7 +172,7 @@ type needs struct {
 // everyName is a name that only the pattern * matches.
 const everyName = "every name"
 
-func (n *needs) metBy(u *modelUser) bool {
+func (n *requirements) metBy(u *modelUser) bool {
 	return !n.unknown && !slices.Contains(n.words, u.banned) && slices.ContainsFunc(u.selectors, func(s modelSelector) bool {
 		return s.databases&n.databases == n.databases && !slices.ContainsFunc(n.names, func(name string) bool { return !s.has(n.right, name) })
 	})
@@ -181,16 +181,16 @@ func (n *needs) metBy(u *modelUser) bool {
 // generator makes random programs.
 type generator struct {
 	*rand.Rand
-	x         *Interpreter
-	templates [][]string
-	dump      string
+	interpreter *Interpreter
+	templates   [][]string
+	dump        string
 	// tenant owns most keys of the current program.
 	tenant byte
-	needs  needs
+	needs  requirements
 }
 
-func newGenerator(x *Interpreter) *generator {
-	g := &generator{x: x}
+func newGenerator(interpreter *Interpreter) *generator {
+	g := &generator{interpreter: interpreter}
 	for _, line := range strings.FieldsFunc(templates, func(r rune) bool { return r == ';' || r == '\n' }) {
 		g.templates = append(g.templates, strings.Fields(line))
 	}
@@ -216,9 +216,9 @@ func (g *generator) prefix() string {
 }
 
 func (g *generator) key(letter byte) string {
-	const all = "snpheoltzgx00"
+	const letters = "snpheoltzgx00"
 	if letter == 'k' || g.oneIn(25) {
-		letter = all[g.IntN(len(all))]
+		letter = letters[g.IntN(len(letters))]
 	}
 	switch {
 	case letter == 'h' && g.oneIn(2):
@@ -254,9 +254,9 @@ func (g *generator) call() []string {
 		}
 	}
 	if len(words) > 1 && g.oneIn(30) {
-		at := 1 + g.IntN(len(words))
+		position := 1 + g.IntN(len(words))
 		word := pick(g.Rand, g.key('k'), g.key('k'), "1", "2", "get", "store", "streams", "by", "db", "limit", "incr")
-		words = slices.Replace(words, at, min(at+g.IntN(2), len(words)), word)
+		words = slices.Replace(words, position, min(position+g.IntN(2), len(words)), word)
 		g.needs.unknown = true
 	}
 	if c := catalog.FindAtLeader(argsOf(words[:min(2, len(words))]...)); c != nil && !c.Reads() {
@@ -317,18 +317,18 @@ func (g *generator) script() []string {
 // program returns the commands of a program, without a user.
 func (g *generator) program() []Command {
 	g.tenant = tenants[g.IntN(len(tenants))]
-	g.needs = needs{right: mayRead}
-	all := make([]Command, pick(g.Rand, 1, 1, 1, 1, 1, 2, 2, 4))
+	g.needs = requirements{right: mayRead}
+	program := make([]Command, pick(g.Rand, 1, 1, 1, 1, 1, 2, 2, 4))
 	db := g.database()
-	for i := range all {
+	for i := range program {
 		if g.oneIn(8) {
 			db = g.database()
 		}
-		c := &all[i]
+		c := &program[i]
 		c.Database = db
 		if g.oneIn(7) {
 			c.Args = argsOf(g.script()...)
-			c.Script, _ = g.x.Scripts.Get(c.Args[1])
+			c.Script, _ = g.interpreter.Scripts.Get(c.Args[1])
 		} else {
 			c.Args = argsOf(g.call()...)
 		}
@@ -336,15 +336,15 @@ func (g *generator) program() []Command {
 			c.Once = onceOf(c)
 		}
 	}
-	return all
+	return program
 }
 
 // onceOf returns the data that ONCE adds to a command, or nil if the command has no key.
 func onceOf(c *Command) *Once {
-	at, _ := catalog.FindAtLeader(c.Args).KeysOf(c.Args)
-	if len(at) == 0 {
+	keyPositions, _ := catalog.FindAtLeader(c.Args).KeysOf(c.Args)
+	if len(keyPositions) == 0 {
 		return nil
 	}
 	digest := sha256.Sum256(slices.Concat(c.Args...))
-	return &Once{Key: keyname.In(c.Database, c.Args[at[0]]), ID: []byte("id"), Digest: digest[:limits.OnceDigestBytes], KeepMs: 1000, KeepsErrors: c.isScript()}
+	return &Once{Key: keyname.In(c.Database, c.Args[keyPositions[0]]), ID: []byte("id"), Digest: digest[:limits.OnceDigestBytes], KeepMs: 1000, KeepsErrors: c.isScript()}
 }

@@ -35,9 +35,9 @@ const (
 )
 
 // setUsers sets the users of an interpreter. rules maps each name to its arguments for ACL SETUSER.
-func setUsers(t *testing.T, x *Interpreter, rules map[string][]string) {
+func setUsers(t *testing.T, interpreter *Interpreter, rules map[string][]string) {
 	t.Helper()
-	m := &shardmap.Map{Access: shardmap.Access{Revision: x.Users.Table().Revision + 1}}
+	m := &shardmap.Map{Access: shardmap.Access{Revision: interpreter.Users.Table().Revision + 1}}
 	for name, words := range rules {
 		stored, err := access.Edit(name, "", words)
 		if err != nil {
@@ -45,17 +45,17 @@ func setUsers(t *testing.T, x *Interpreter, rules map[string][]string) {
 		}
 		m.Access.Users = append(m.Access.Users, shardmap.User{Name: name, Rules: stored, Revision: m.Access.Revision})
 	}
-	x.Users.Follow(m)
+	interpreter.Users.Follow(m)
 }
 
 // runAs runs commands as a program of a user, and ends the program as a batch does.
-func runAs(t *testing.T, x *Interpreter, env *commands.Env, user string, all ...Command) *Program {
-	p := &Program{Commands: slices.Clone(all)}
+func runAs(t *testing.T, interpreter *Interpreter, env *commands.Env, user string, list ...Command) *Program {
+	p := &Program{Commands: slices.Clone(list)}
 	for i := range p.Commands {
 		p.Commands[i].User = user
 	}
 	switch {
-	case !x.Run(p, env):
+	case !interpreter.Run(p, env):
 		t.Fatalf("the results do not count: %s", programText(p))
 	case p.Refused():
 		env.Space.Undo()
@@ -89,25 +89,28 @@ type trial struct {
 	// logged is the number of refusals logged so far.
 	logged uint64
 
+	// These fields count programs: all of them; those that were allowed, that had a command refused, and that the guard
+	// of the keyspace.Space refused; those that were compared with a run without a user; and those that changed pages.
 	programs, allowed, refused, guarded, compared, pages int
 	succeeded                                            map[*catalog.Entry]bool
 }
 
-// TestRandomProgramsKeepToTheirRights runs random programs as random users, several on each space. A program must not
-// load a key without a right to it, change a key without the right to write it, or leak the mark of a key that it may
-// not read. Conversely, a user with enough rights must get the same results as a program without a user.
+// TestRandomProgramsKeepToTheirRights runs random programs as random users, several on each keyspace.Space. A program
+// must not load a key without a right to it, change a key without the right to write it, or leak the mark (a unique
+// number in the value) of a key that it may not read. Conversely, a user with enough rights must get the same results
+// as a program without a user.
 //
 //	go test ./shardkv/internal/batches -run RandomPrograms -v -timeout 0 -programs 10000000
 func TestRandomProgramsKeepToTheirRights(t *testing.T) {
 	// Collect garbage less often. The heap is small, and each collection drops the pooled Lua interpreters.
 	defer debug.SetGCPercent(debug.SetGCPercent(800))
-	x := NewInterpreter(nil, slog.New(slog.NewTextHandler(t.Output(), nil)))
-	r := &trial{T: t, generator: newGenerator(x), world: newWorld(t), succeeded: make(map[*catalog.Entry]bool)}
+	interpreter := NewInterpreter(nil, slog.New(slog.NewTextHandler(t.Output(), nil)))
+	r := &trial{T: t, generator: newGenerator(interpreter), world: newWorld(t), succeeded: make(map[*catalog.Entry]bool)}
 	began := time.Now()
 	for r.seed = *firstFlag; r.programs < *programsFlag; r.seed++ {
 		r.Rand = rand.New(rand.NewPCG(r.seed, 0))
 		users := r.newUsers()
-		for until := r.programs + programsOfSeed; r.programs < until; {
+		for end := r.programs + programsOfSeed; r.programs < end; {
 			if r.oneIn(5) {
 				r.uncheckedRound(users)
 			} else {
@@ -137,101 +140,102 @@ func (r *trial) newUsers() (users []*modelUser) {
 		u := randomUser(r.Rand, fmt.Sprint("user", i))
 		for mark, key := range r.world.keys {
 			if u.may(mayRead, key) {
-				u.reads.add(mark)
+				u.readableMarks.add(mark)
 			}
 		}
 		users = append(users, u)
 		rules[u.name] = u.rules()
 	}
-	setUsers(r.T, r.x, rules)
+	setUsers(r.T, r.interpreter, rules)
 	return append(users, &modelUser{name: "deleted"})
 }
 
 // round runs a few programs on one space. A twin space runs the same programs without a user, for as long as both
 // spaces have the same contents.
 func (r *trial) round(users []*modelUser) {
-	j := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copied: make(map[string]marks)}
+	checker := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copied: make(map[string]marks)}
 	seed := r.Uint64()
-	env, twin := envOf(j, worldTime, seed), envOf(&recordingSource{world: r.world}, worldTime, seed)
+	env, twin := envOf(checker, worldTime, seed), envOf(&recordingSource{world: r.world}, worldTime, seed)
 	var history []*Program
-	var all []Command
+	var program []Command
 	for range 1 + r.IntN(4) {
-		// Sometimes repeat the program as another user, who then finds the keys loaded and the receipts stored.
-		again := all != nil && r.oneIn(5)
-		if !again {
-			all = r.program()
+		// Sometimes repeat the program as another user, who then finds the keys loaded and the replies to ONCE
+		// commands (receipts) stored.
+		isRepeat := program != nil && r.oneIn(5)
+		if !isRepeat {
+			program = r.program()
 		}
 		u := pick(r.Rand, users...)
-		j.loaded = j.loaded[:0]
-		j.listed = false
-		p := runAs(r.T, r.x, env, u.name, all...)
+		checker.loaded = checker.loaded[:0]
+		checker.listed = false
+		p := runAs(r.T, r.interpreter, env, u.name, program...)
 		history = append(history, p)
 		allowed := r.count(p)
-		fault := j.fault(u, p)
-		if fault == "" {
-			fault = r.wrongVerdict(u, p, allowed)
+		violation := checker.violation(u, p)
+		if violation == "" {
+			violation = r.wrongVerdict(u, p, allowed)
 		}
-		hasOnce := slices.ContainsFunc(all, func(c Command) bool { return c.Once != nil })
-		if !allowed || j.listed && !(&needs{names: []string{everyName}, databases: r.needs.databases, right: mayRead, unknown: r.needs.unknown}).metBy(u) {
+		hasOnce := slices.ContainsFunc(program, func(c Command) bool { return c.Once != nil })
+		if !allowed || checker.listed && !(&requirements{names: []string{everyName}, databases: r.needs.databases, right: mayRead, unknown: r.needs.unknown}).metBy(u) {
 			twin = nil
 		}
-		if fault == "" && twin != nil {
+		if violation == "" && twin != nil {
 			r.compared++
-			if q := runAs(r.T, r.x, twin, "", all...); !sameOutcome(p, q) {
-				fault = "it ends differently without a user:" + programText(q)
+			if q := runAs(r.T, r.interpreter, twin, "", program...); !sameOutcome(p, q) {
+				violation = "it ends differently without a user:" + programText(q)
 			}
 		}
 		// The spaces now differ, because receipts depend on the user.
 		if hasOnce {
 			twin = nil
 		}
-		if fault != "" {
-			r.fail(u, history, fault)
+		if violation != "" {
+			r.fail(u, history, violation)
 		}
 	}
 }
 
-// uncheckedRound runs a program without the checks of its commands, as if every command had undeclared keys. The guard
-// alone must enforce the user's rights.
+// uncheckedRound runs a program without the checks of its commands, as if every command had undeclared keys. The guard,
+// which checks each access of a key in the keyspace.Space, must then enforce the user's rights alone.
 func (r *trial) uncheckedRound(users []*modelUser) {
-	j := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copied: make(map[string]marks)}
-	env, u, all := envOf(j, worldTime, r.Uint64()), pick(r.Rand, users...), r.program()
-	for i := range all {
-		all[i].Once = nil // Receipts are read without the guard.
+	checker := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copied: make(map[string]marks)}
+	env, u, program := envOf(checker, worldTime, r.Uint64()), pick(r.Rand, users...), r.program()
+	for i := range program {
+		program[i].Once = nil // Receipts are read without the guard.
 	}
-	env.Space.Guard(&access.Checker{User: r.x.Users.Table().UserOrNobody(u.name)})
-	p := runAs(r.T, r.x, env, "", all...)
+	env.Space.Guard(&access.Checker{User: r.interpreter.Users.Table().UserOrNobody(u.name)})
+	p := runAs(r.T, r.interpreter, env, "", program...)
 	r.count(p)
 	if slices.Contains(r.needs.words, "flushdb") || slices.Contains(r.needs.words, "flushall") {
 		// These commands check which keys exist before they delete them.
-		j.loaded = nil
+		checker.loaded = nil
 	}
-	if fault := j.fault(u, p); fault != "" {
-		r.fail(u, []*Program{p}, "with only the guard, "+fault)
+	if violation := checker.violation(u, p); violation != "" {
+		r.fail(u, []*Program{p}, "with only the guard, "+violation)
 	}
 }
 
-func (r *trial) fail(u *modelUser, history []*Program, fault string) {
+func (r *trial) fail(u *modelUser, history []*Program, violation string) {
 	for _, p := range history {
 		r.Log("program:", programText(p))
 	}
 	r.Fatalf("the last program is wrong: %s\n%s has the rules %q\nreplay: go test ./shardkv/internal/batches -run RandomPrograms -first %d -programs 1",
-		fault, u.name, u.rules(), r.seed)
+		violation, u.name, u.rules(), r.seed)
 }
 
 // count adds a program to the statistics. It reports whether the program ran without being refused for lack of a right.
 func (r *trial) count(p *Program) (allowed bool) {
 	r.programs++
-	before := r.logged
+	loggedBefore := r.logged
 	r.logged = 0
-	for _, n := range r.x.Users.Log.Counts() {
+	for _, n := range r.interpreter.Users.Log.Counts() {
 		r.logged += n
 	}
 	switch {
 	case isRefusal([]byte(p.Answer.Message)):
 		r.guarded++
 		return false
-	case r.logged == before:
+	case r.logged == loggedBefore:
 		// No refusal was logged. A reply may still quote a refusal that an earlier script stored.
 	case slices.ContainsFunc(p.Answer.Results, func(r machine.Result) bool { return isRefusal(r.Value) }):
 		r.refused++
@@ -283,9 +287,9 @@ func sameOutcome(p, q *Program) bool {
 // TestAReceiptNeedsTheRightsOfItsCommand checks that a stored reply is returned only to the same user, and only while
 // that user may still run the command.
 func TestAReceiptNeedsTheRightsOfItsCommand(t *testing.T) {
-	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	env := envOf(keyspace.Empty{}, worldTime, 0)
-	runAs(t, x, env, "", Command{Args: argsOf("set", "k", "secret")})
+	runAs(t, interpreter, env, "", Command{Args: argsOf("set", "k", "secret")})
 	c := Command{Args: argsOf("getdel", "k")}
 	c.Once = onceOf(&c)
 	for _, step := range []struct{ user, keys, want string }{
@@ -294,8 +298,8 @@ func TestAReceiptNeedsTheRightsOfItsCommand(t *testing.T) {
 		{"second", "~k", "used for another command"},
 		{"first", "%W~k", "NOPERM"},
 	} {
-		setUsers(t, x, map[string][]string{step.user: {"on", "+@all", step.keys}})
-		if p := runAs(t, x, env, step.user, c); !bytes.Contains(p.Answer.Results[0].Value, []byte(step.want)) {
+		setUsers(t, interpreter, map[string][]string{step.user: {"on", "+@all", step.keys}})
+		if p := runAs(t, interpreter, env, step.user, c); !bytes.Contains(p.Answer.Results[0].Value, []byte(step.want)) {
 			t.Fatalf("with %s, want %q: %s", step.keys, step.want, programText(p))
 		}
 	}
@@ -304,9 +308,9 @@ func TestAReceiptNeedsTheRightsOfItsCommand(t *testing.T) {
 // TestTheLastDestinationOfSortOpens checks that SORT can write to its last STORE destination. The first destination is
 // named "limit", which the key specification mistakes for the LIMIT option.
 func TestTheLastDestinationOfSortOpens(t *testing.T) {
-	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
-	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "~list", "%W~*"}})
-	p := runAs(t, x, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf("sort", "list", "store", "limit", "store", "to")})
+	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	setUsers(t, interpreter, map[string][]string{"app": {"on", "+@all", "~list", "%W~*"}})
+	p := runAs(t, interpreter, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf("sort", "list", "store", "limit", "store", "to")})
 	if p.Refused() || isError(p.Answer.Results[0]) {
 		t.Error(programText(p))
 	}
@@ -315,13 +319,13 @@ func TestTheLastDestinationOfSortOpens(t *testing.T) {
 // TestRightsEndWithTheirCommand checks that a user's rights do not apply to the next program on the same space, which
 // may have no user.
 func TestRightsEndWithTheirCommand(t *testing.T) {
-	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	env := envOf(keyspace.Empty{}, worldTime, 0)
 	set := Command{Args: argsOf("set", "k", "v")}
-	if p := runAs(t, x, env, "nobody", set); len(p.changes) != 0 {
+	if p := runAs(t, interpreter, env, "nobody", set); len(p.changes) != 0 {
 		t.Errorf("a user that does not exist has written: %s", programText(p))
 	}
-	if p := runAs(t, x, env, "", set); len(p.changes) != 1 {
+	if p := runAs(t, interpreter, env, "", set); len(p.changes) != 1 {
 		t.Errorf("a program without a user has not written: %s", programText(p))
 	}
 }
@@ -329,25 +333,25 @@ func TestRightsEndWithTheirCommand(t *testing.T) {
 // TestOnlyANamedKeyOpensWithoutTheRightToRead checks that a write-only user can open only the keys that its command
 // names. No command opens other keys today.
 func TestOnlyANamedKeyOpensWithoutTheRightToRead(t *testing.T) {
-	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
-	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "db=0", "%W~*"}})
-	rights := &access.Checker{User: x.Users.Table().User("app")}
+	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	setUsers(t, interpreter, map[string][]string{"app": {"on", "+@all", "db=0", "%W~*"}})
+	rights := &access.Checker{User: interpreter.Users.Table().User("app")}
 	for _, names := range [][2]string{{"a", "b"}, {"b", "a"}} {
-		named, other := []byte(names[0]), []byte(names[1])
-		if fault := rights.Begin(0, argsOf("lpush", names[0], "v")); fault != "" || rights.Open(named) != nil {
-			t.Fatalf("LPUSH cannot open %s: %s", named, fault)
+		namedKey, otherKey := []byte(names[0]), []byte(names[1])
+		if errorText := rights.Begin(0, argsOf("lpush", names[0], "v")); errorText != "" || rights.Open(namedKey) != nil {
+			t.Fatalf("LPUSH cannot open %s: %s", namedKey, errorText)
 		}
-		if rights.Open(other) == nil || rights.Open(keyname.In(1, named)) == nil {
-			t.Errorf("LPUSH %s can open another key", named)
+		if rights.Open(otherKey) == nil || rights.Open(keyname.In(1, namedKey)) == nil {
+			t.Errorf("LPUSH %s can open another key", namedKey)
 		}
 	}
 }
 
 // TestAUserCannotSweep checks that no user can run the sweep command, which only leaders issue.
 func TestAUserCannotSweep(t *testing.T) {
-	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
-	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "~k"}})
-	p := runAs(t, x, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf(catalog.Sweep, "k")})
+	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	setUsers(t, interpreter, map[string][]string{"app": {"on", "+@all", "~k"}})
+	p := runAs(t, interpreter, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf(catalog.Sweep, "k")})
 	if p.Refused() || !isRefusal(p.Answer.Results[0].Value) {
 		t.Error(programText(p))
 	}
@@ -355,10 +359,10 @@ func TestAUserCannotSweep(t *testing.T) {
 
 // TestAScriptCanAskForItsRights covers redis.acl_check_cmd.
 func TestAScriptCanAskForItsRights(t *testing.T) {
-	x := NewInterpreter(nil, slog.New(slog.DiscardHandler))
-	setUsers(t, x, map[string][]string{"app": {"on", "+@all", "%R~k"}})
+	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
+	setUsers(t, interpreter, map[string][]string{"app": {"on", "+@all", "%R~k"}})
 	const source = `return tostring(redis.acl_check_cmd('get', 'k')) .. ' ' .. tostring(redis.acl_check_cmd('del', 'k'))`
-	p := runAs(t, x, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf("eval", source, "0")})
+	p := runAs(t, interpreter, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf("eval", source, "0")})
 	if !bytes.Contains(p.Answer.Results[0].Value, []byte("true false")) {
 		t.Error(programText(p))
 	}
