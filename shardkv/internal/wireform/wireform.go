@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// EncodeNumber encodes the number of a transaction's step.
+// EncodeNumber encodes the identifier of a transaction's step: its shard, session and sequence number.
 func EncodeNumber(n machine.TxnNumber) *flotillav1.TxnNumber {
 	return &flotillav1.TxnNumber{Shard: uint64(n.Shard), ClientId: n.ID.Client, BirthMs: n.ID.Birth, Seq: n.Seq}
 }
@@ -22,9 +22,9 @@ func DecodeNumber(w *flotillav1.TxnNumber) machine.TxnNumber {
 	return machine.TxnNumber{Shard: shardmap.ShardID(w.GetShard()), ID: machine.SessionID{Client: w.GetClientId(), Birth: w.GetBirthMs()}, Seq: w.GetSeq()}
 }
 
-// EncodeDecisions encodes the decisions that move with a shard.
-func EncodeDecisions(all []*machine.Decision) (wire []*flotillav1.TxnDecision) {
-	for _, d := range all {
+// EncodeDecisions encodes the decisions of transactions, which move with a shard.
+func EncodeDecisions(decisions []*machine.Decision) (wire []*flotillav1.TxnDecision) {
+	for _, d := range decisions {
 		w := &flotillav1.TxnDecision{Home: EncodeNumber(d.Home), Verdict: flotillav1.Txn_Verdict(d.Verdict)}
 		for _, n := range d.Participants {
 			w.Participants = append(w.Participants, EncodeNumber(n))
@@ -35,18 +35,18 @@ func EncodeDecisions(all []*machine.Decision) (wire []*flotillav1.TxnDecision) {
 }
 
 // DecodeDecisions is the reverse of EncodeDecisions.
-func DecodeDecisions(wire []*flotillav1.TxnDecision) (all []*machine.Decision) {
+func DecodeDecisions(wire []*flotillav1.TxnDecision) (decisions []*machine.Decision) {
 	for _, w := range wire {
 		d := &machine.Decision{Home: DecodeNumber(w.GetHome()), Verdict: machine.Verdict(w.GetVerdict())}
 		for _, n := range w.GetParticipants() {
 			d.Participants = append(d.Participants, DecodeNumber(n))
 		}
-		all = append(all, d)
+		decisions = append(decisions, d)
 	}
-	return all
+	return decisions
 }
 
-// EncodeSum encodes the digest of keys or of answers.
+// EncodeSum encodes the digest of a shard's keys, or of the answers that it has recorded for retries.
 func EncodeSum(s machine.Sum) *flotillav1.CopyDigest {
 	return &flotillav1.CopyDigest{High: s.High, Low: s.Low, Count: s.Count, Bytes: s.Bytes}
 }
@@ -58,23 +58,23 @@ func DecodeSum(w *flotillav1.CopyDigest) machine.Sum {
 
 // EncodeItems encodes the items of a moving shard. The result shares memory with items.
 func EncodeItems(items []machine.MoveItem) []*flotillav1.MoveItem {
-	all := make([]*flotillav1.MoveItem, len(items))
+	encoded := make([]*flotillav1.MoveItem, len(items))
 	for i, item := range items {
-		all[i] = &flotillav1.MoveItem{Kind: uint32(item.Kind), Name: item.Name, There: item.Stored != nil, Stored: item.Stored}
+		encoded[i] = &flotillav1.MoveItem{Kind: uint32(item.Kind), Name: item.Name, There: item.Stored != nil, Stored: item.Stored}
 	}
-	return all
+	return encoded
 }
 
 // DecodeItems is the reverse of EncodeItems.
 func DecodeItems(items []*flotillav1.MoveItem) []machine.MoveItem {
-	all := make([]machine.MoveItem, len(items))
+	decoded := make([]machine.MoveItem, len(items))
 	for i, w := range items {
-		all[i] = machine.MoveItem{Kind: byte(w.GetKind()), Name: w.GetName()}
+		decoded[i] = machine.MoveItem{Kind: byte(w.GetKind()), Name: w.GetName()}
 		if w.GetThere() {
-			all[i].Stored = append([]byte{}, w.GetStored()...)
+			decoded[i].Stored = append([]byte{}, w.GetStored()...)
 		}
 	}
-	return all
+	return decoded
 }
 
 // ItemsChecksum returns a checksum that detects corruption of items in transit.
