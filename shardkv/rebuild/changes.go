@@ -16,8 +16,8 @@ import (
 // instead.
 const changedBytesMax = 256 << 20
 
-// nameBytes is the approximate overhead of a name in a set.
-const nameBytes = 48
+// nameOverheadBytes is the approximate overhead of a name in a set.
+const nameOverheadBytes = 48
 
 // Changes lists the changes in a cluster that is still being rebuilt. It may include records that have not changed.
 type Changes struct {
@@ -74,7 +74,7 @@ func (t *tracker) note(shard shardmap.ShardID, name []byte, isRange bool) {
 		t.changes.Names[shard] = names
 	}
 	names[string(name)] = struct{}{}
-	t.bytes += len(name) + nameBytes
+	t.bytes += len(name) + nameOverheadBytes
 }
 
 // noteLoads records the keys with pages that the commands restore. Their pages must be reported as changed too: they
@@ -109,7 +109,7 @@ func (c *Cluster) notePages(shard shardmap.ShardID) error {
 	return nil
 }
 
-// Thaws reports whether an entry of a group's log undoes a freeze.
+// Thaws reports whether an entry of a group's log undoes a freeze, during which a cluster refuses all clients.
 func Thaws(e raft.Entry) bool {
 	if e.Kind != raft.EntryCommand {
 		return false
@@ -165,8 +165,8 @@ func (c *Cluster) Changes(shards int) (Changes, error) {
 		changes.Time = min(changes.Time, o.latest.Time)
 	}
 	for _, g := range c.groups {
-		for _, in := range g.intents {
-			changes.Time = min(changes.Time, in.Time)
+		for _, intent := range g.intents {
+			changes.Time = min(changes.Time, intent.Time)
 		}
 	}
 	return changes, nil
@@ -194,13 +194,13 @@ func (c *Cluster) View(shard shardmap.ShardID) (*View, error) {
 func (v *View) Close() error { return v.view.Close() }
 
 // Get returns a key or a page, whether it has expired or not.
-func (v *View) Get(name []byte) (r Record, there bool, err error) {
-	stored, there, err := machine.ReadContent(v.view, v.shard, v.inc, name)
-	return Record{name, stored.Type, stored.Value, stored.Expires, stored.Version}, there, err
+func (v *View) Get(name []byte) (r Record, exists bool, err error) {
+	stored, exists, err := machine.ReadContent(v.view, v.shard, v.inc, name)
+	return Record{name, stored.Type, stored.Value, stored.Expires, stored.Version}, exists, err
 }
 
 // Records is like Cluster.Records, with two differences: expiry depends only on the time argument, and the revisions of
-// virtual etcds are not raised.
+// virtual etcds (key spaces that are served through etcd's API) are not raised.
 func (v *View) Records(time int64, pages bool, visit func(Record) error) error {
 	return machine.Contents(v.view, v.shard, v.inc, time, pages, func(name []byte, r machine.Record) error {
 		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})

@@ -10,6 +10,9 @@
 //     their home group had decided to commit, and aborted otherwise.
 //  4. Records returns what the cluster held.
 //
+// A page is a part of a large collection or string, and is stored like a key. A virtual etcd is a key space that is
+// served through etcd's API. The home group of a transaction on several groups is the one that decides it.
+//
 // To follow a growing archive, postpone Settle, and repeat Advance and step 2 for each later cut. Changes then lists
 // the records that have changed, and View reads them.
 //

@@ -28,7 +28,7 @@ type history struct {
 	now     int64
 }
 
-// add advances the moment by one, and appends an entry for each command.
+// add advances the clock by one millisecond, and appends an entry for each command.
 func (h *history) add(commands ...machine.Command) {
 	h.now++
 	for _, c := range commands {
@@ -85,9 +85,9 @@ func heldAt(t *testing.T, cut int64, groups ...*history) (map[string]string, err
 		if err := c.Install(id, mark, next); err != nil {
 			t.Fatal(err)
 		}
-		whole := *h
-		whole.add(machine.TimeOnly{Moment: epoch + 1_000_000}) // This moment is after every cut.
-		passed, err := c.Apply(id, whole.entries)
+		extended := *h
+		extended.add(machine.TimeOnly{Moment: epoch + 1_000_000}) // This moment is after every cut.
+		passed, err := c.Apply(id, extended.entries)
 		if !passed || err != nil {
 			t.Fatalf("group %d: %v, %v", id, passed, err)
 		}
@@ -116,23 +116,23 @@ func put(key, value string) machine.Op {
 // Either both writes or none must be visible.
 func TestATransactionIsWholeAtEachCut(t *testing.T) {
 	for _, verdict := range []machine.Verdict{machine.VerdictCompared, machine.VerdictAborted} {
-		a, b := newHistory(0), newHistory(1)
+		participantLog, homeLog := newHistory(0), newHistory(1)
 		session := machine.Session{ID: machine.SessionID{Client: 7, Birth: epoch}, Seq: 1, Lowest: 1}
 		home := machine.TxnNumber{Shard: 1, ID: session.ID, Seq: 1}
-		there := machine.TxnNumber{Shard: 0, ID: session.ID, Seq: 1}
-		a.add(&machine.Prepare{Shard: 0, Session: session, Home: home, Parts: []machine.TxnPart{{Shard: 0, Ops: []machine.Op{put("a", "1")}}}})
-		prepared := a.now
-		b.now = a.now
+		participant := machine.TxnNumber{Shard: 0, ID: session.ID, Seq: 1}
+		participantLog.add(&machine.Prepare{Shard: 0, Session: session, Home: home, Parts: []machine.TxnPart{{Shard: 0, Ops: []machine.Op{put("a", "1")}}}})
+		prepared := participantLog.now
+		homeLog.now = participantLog.now
 		if verdict == machine.VerdictCompared {
-			b.add(&machine.Decide{Shard: 1, Session: session, Moment: a.now, Verdict: verdict, Participants: []machine.TxnNumber{there}, Parts: []machine.TxnPart{{Shard: 1, Ops: []machine.Op{put("b", "1")}}}})
+			homeLog.add(&machine.Decide{Shard: 1, Session: session, Moment: participantLog.now, Verdict: verdict, Participants: []machine.TxnNumber{participant}, Parts: []machine.TxnPart{{Shard: 1, Ops: []machine.Op{put("b", "1")}}}})
 		}
-		decided := b.now
-		a.now = b.now + 5 // The participant's clock is ahead.
-		a.add(&machine.Resolve{Number: there, Verdict: verdict, Moment: b.now})
-		b.add(&machine.Outcome{Shard: 1, ID: session.ID, Seq: 2, Lowest: 2}) // The client acknowledges the answer.
-		b.add(&machine.Forget{Homes: []machine.TxnNumber{home}, Moment: a.now})
-		for cut := int64(epoch + 1); cut < a.now+3; cut++ {
-			held, err := heldAt(t, cut, a, b)
+		decided := homeLog.now
+		participantLog.now = homeLog.now + 5 // The participant's clock is ahead.
+		participantLog.add(&machine.Resolve{Number: participant, Verdict: verdict, Moment: homeLog.now})
+		homeLog.add(&machine.Outcome{Shard: 1, ID: session.ID, Seq: 2, Lowest: 2}) // The client acknowledges the answer.
+		homeLog.add(&machine.Forget{Homes: []machine.TxnNumber{home}, Moment: participantLog.now})
+		for cut := int64(epoch + 1); cut < participantLog.now+3; cut++ {
+			held, err := heldAt(t, cut, participantLog, homeLog)
 			want := "map[]"
 			if verdict == machine.VerdictCompared && cut >= decided {
 				want = "map[a:1 b:1]"
@@ -147,20 +147,20 @@ func TestATransactionIsWholeAtEachCut(t *testing.T) {
 // TestAShardOnItsWay rebuilds a cluster between HandOff and Activate, when no group serves the shard. The source's copy
 // must be used.
 func TestAShardOnItsWay(t *testing.T) {
-	a, b := newHistory(0), newHistory(1)
-	a.add(&machine.Write{Shard: 0, Ops: []machine.Op{put("a", "1")}})
+	source, target := newHistory(0), newHistory(1)
+	source.add(&machine.Write{Shard: 0, Ops: []machine.Op{put("a", "1")}})
 	move := func(kind machine.MoveKind) *machine.MoveEntry {
 		return &machine.MoveEntry{Kind: kind, Shard: 0, ID: 5, Generation: 1, Attempt: 1, Peer: 3}
 	}
-	a.add(move(machine.MoveBeginExport))
-	a.add(move(machine.MoveHandOff))
-	into := move(machine.MoveBeginImport)
-	into.Peer = 2
-	b.add(into)
-	if held, err := heldAt(t, epoch+100, a, b); err != nil || held["a"] != "1" {
+	source.add(move(machine.MoveBeginExport))
+	source.add(move(machine.MoveHandOff))
+	beginImport := move(machine.MoveBeginImport)
+	beginImport.Peer = 2
+	target.add(beginImport)
+	if held, err := heldAt(t, epoch+100, source, target); err != nil || held["a"] != "1" {
 		t.Errorf("%v, %v", held, err)
 	}
-	if _, err := heldAt(t, epoch+100, b); err == nil {
+	if _, err := heldAt(t, epoch+100, target); err == nil {
 		t.Error("got no error for a shard without a copy")
 	}
 }
@@ -226,13 +226,13 @@ func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
 func TestAHalfRestoredCluster(t *testing.T) {
 	a, b := newHistory(0), newHistory(1)
 	b.add(&machine.Close{For: "monday"})
-	closed := b.now
+	closedAt := b.now
 	b.add(&machine.Load{For: "monday", Write: machine.Write{Shard: 1, Ops: []machine.Op{put("b", "1")}}})
 	b.add(&machine.Open{For: "monday", How: machine.OpenRestored})
-	for cut := closed - 1; cut <= b.now; cut++ {
+	for cut := closedAt - 1; cut <= b.now; cut++ {
 		_, err := heldAt(t, cut, a, b)
-		if refused := err != nil && strings.Contains(err.Error(), "monday"); refused != (cut >= closed && cut < b.now) {
-			t.Errorf("%d ms after the restore began: %v", cut-closed, err)
+		if refused := err != nil && strings.Contains(err.Error(), "monday"); refused != (cut >= closedAt && cut < b.now) {
+			t.Errorf("%d ms after the restore began: %v", cut-closedAt, err)
 		}
 	}
 }
@@ -253,7 +253,7 @@ func TestWhatCannotBeRebuilt(t *testing.T) {
 		t.Error("a gap in the log is not noticed")
 	}
 	if err := c.Install(3, mark, func() ([]byte, error) { return nil, io.EOF }); !errors.Is(err, statestore.ErrBadStream) {
-		t.Errorf("a state that was cut: %v", err)
+		t.Errorf("a truncated state got %v, want ErrBadStream", err)
 	}
 }
 
@@ -278,11 +278,11 @@ func TestKeySum(t *testing.T) {
 	for _, o := range []machine.Op{page, set} {
 		Record{Name: o.Key, Type: o.Type, Value: o.Value}.AddTo(&want)
 	}
-	if s, there, err := c.KeySum([]byte("a")); s != want || !there || err != nil {
-		t.Errorf("%v, %v, %v, want %v", s, there, err, want)
+	if s, exists, err := c.KeySum([]byte("a")); s != want || !exists || err != nil {
+		t.Errorf("%v, %v, %v, want %v", s, exists, err, want)
 	}
-	if _, there, err := c.KeySum([]byte("b")); there || err != nil {
-		t.Errorf("a key that was never there: %v, %v", there, err)
+	if _, exists, err := c.KeySum([]byte("b")); exists || err != nil {
+		t.Errorf("a key that was never there: %v, %v", exists, err)
 	}
 }
 
@@ -303,12 +303,12 @@ func TestARestoredKeyBringsItsPages(t *testing.T) {
 	var changes Changes
 	for _, cut := range cuts {
 		c.Advance(cut)
-		_, applied := c.Apply(2, h.entries)
-		if err = errors.Join(err, applied); err == nil {
+		_, applyErr := c.Apply(2, h.entries)
+		if err = errors.Join(err, applyErr); err == nil {
 			changes, err = c.Changes(1)
 		}
 	}
-	if _, has := changes.Names[0][string(page)]; err != nil || !has {
+	if _, ok := changes.Names[0][string(page)]; err != nil || !ok {
 		t.Errorf("the changes are %v: %v", changes.Names, err)
 	}
 }

@@ -22,18 +22,18 @@ func (r Record) Level() uint32 {
 	return machine.LevelOf([]machine.Op{{Kind: machine.OpPut, Type: r.Type, Value: r.Value}})
 }
 
-// RaiseRevisions sets the amount by which the revisions of virtual etcds are raised. The default is 10,000,000,000.
-// Call it before Records and KeySum.
-func (c *Cluster) RaiseRevisions(by int64) { c.revisionIncrement = by }
+// RaiseRevisions sets the amount by which the revisions of virtual etcds (key spaces that are served through etcd's
+// API) are raised. The default is 10,000,000,000. Call it before Records and KeySum.
+func (c *Cluster) RaiseRevisions(increment int64) { c.revisionIncrement = increment }
 
 // RaiseRevisionsAt is like RaiseRevisions, but counts from a base that grows with the time of the restore (unix ms). So a
 // second restore does not reuse the revisions of the first.
-func (c *Cluster) RaiseRevisionsAt(time, by int64) {
-	c.revisionIncrement = by
-	c.revisionMin = etcd.RestoreBase(time) + by
+func (c *Cluster) RaiseRevisionsAt(time, increment int64) {
+	c.revisionIncrement = increment
+	c.revisionMin = etcd.RestoreBase(time) + increment
 }
 
-// Records visits the records of a shard in name order. It skips keys that have expired by time, in Unix milliseconds.
+// Records visits the records of a shard in name order. It skips keys that have expired by the given time (unix ms).
 // If pages is true, it visits the pages of large collections, and otherwise the keys. A restore should store the pages
 // first, so that no collection is ever incomplete. Virtual etcds are returned with their raised revisions.
 //
@@ -68,7 +68,7 @@ func (r Record) AddTo(s *Sum) {
 func (c *Cluster) Version(shard shardmap.ShardID) uint64 { return c.owners[shard].writes }
 
 // KeySum returns the digest of a key that the cluster held, expired or not, as flotillav1.BackupServer lists it.
-func (c *Cluster) KeySum(key []byte) (s Sum, there bool, err error) {
+func (c *Cluster) KeySum(key []byte) (s Sum, exists bool, err error) {
 	shard := shardmap.Shard(key, len(c.owners))
 	o := c.owners[shard]
 	view, err := o.replica.View()
@@ -76,10 +76,10 @@ func (c *Cluster) KeySum(key []byte) (s Sum, there bool, err error) {
 		return s, false, c.failure(err)
 	}
 	defer view.Close()
-	r, there, err := machine.ReadKey(view, shard, o.record.Incarnation, key)
-	if there {
+	r, exists, err := machine.ReadKey(view, shard, o.record.Incarnation, key)
+	if exists {
 		r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.revisionMin, c.revisionIncrement)
 		s, err = machine.KeySum(view, shard, o.record.Incarnation, key, r)
 	}
-	return s, there, c.failure(err)
+	return s, exists, c.failure(err)
 }
