@@ -7,7 +7,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "program-runs-for-ever-on-a-lost-page",
 			breaks:  "a program fails if a page of its collection stays missing",
-			changes: in("shardkv/internal/batches/batch.go", "p.torn++", ""),
+			changes: in("shardkv/internal/batches/batch.go", "p.missingPageRuns++", ""),
 			killers: by("./shardkv/internal/batches", "TestALostPageEndsAProgram"),
 		},
 		{
@@ -43,13 +43,13 @@ func batchMutants() []*mutant {
 		{
 			name:    "fence-lets-writes-pass",
 			breaks:  "plain writes wait for a program that they have made fail too often",
-			changes: in("shardkv/internal/locks/table.go", "return w.Mode == Write && w.arrival > h.since", "return false"),
+			changes: in("shardkv/internal/locks/table.go", "return w.Mode == Write && w.arrival > h.addedAt", "return false"),
 			killers: by("./shardkv/internal/leader", "TestWritesWaitForAFence"),
 		},
 		{
 			name:    "lock-waits-for-a-fence",
 			breaks:  "a fenced command does not wait for a lock that waits behind its fence",
-			changes: in("shardkv/internal/locks/table.go", "if !q.waiters[at].isFenced() {", "if at >= 0 {"),
+			changes: in("shardkv/internal/locks/table.go", "if !q.waiters[i].isFenced() {", "if i >= 0 {"),
 			killers: by("./shardkv/internal/locks", "TestNoLockWaitsForAFence"),
 		},
 		{

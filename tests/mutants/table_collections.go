@@ -12,7 +12,7 @@ func collectionMutants() []*mutant {
 		{
 			name:    "pages-stay",
 			breaks:  "a collection's pages are removed when its key is deleted or overwritten",
-			changes: in(file, "case id == next.collection():", "case true:"),
+			changes: in(file, "case id == newRecord.collection():", "case true:"),
 			killers: by(machine, "TestPagesGoWithTheirCollection"),
 		},
 		{

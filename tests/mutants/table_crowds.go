@@ -90,7 +90,7 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-watch-oversleeps",
 			breaks:  "an idle watch keeps up with the history",
-			changes: in("shardkv/internal/watches/waker.go", "if all || k.reader", "if all && k.reader"),
+			changes: in("shardkv/internal/watches/waker.go", "if wakeAll || k.reader", "if wakeAll && k.reader"),
 			killers: by("./shardkv", "TestACommitWakesTheWatchesThatItConcerns"),
 		},
 		{

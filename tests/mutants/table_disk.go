@@ -37,7 +37,7 @@ func diskMutants() []*mutant {
 		{
 			name:    "deletes-refused-on-full-disks",
 			breaks:  "deletes are accepted when there is no space for new data",
-			changes: in("shardkv/internal/machine/operations.go", "OpDelete: {}", "OpDelete: {adds: true}"),
+			changes: in("shardkv/internal/machine/operations.go", "OpDelete: {}", "OpDelete: {addsData: true}"),
 			killers: by("./shardkv", "TestWithoutRoom"),
 		},
 	}

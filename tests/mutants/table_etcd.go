@@ -208,7 +208,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-flush-deletes-etcds",
 			breaks:  "from level 4 on, FLUSHALL and FLUSHDB spare virtual etcds",
-			changes: in("shardkv/internal/machine/flush.go", "if flush && !o.withEtcds &&", "if false && flush && !o.withEtcds &&"),
+			changes: in("shardkv/internal/machine/flush.go", "if isFlush && !o.clearsVirtualEtcds &&", "if false && isFlush && !o.clearsVirtualEtcds &&"),
 			killers: append(by("./shardkv/internal/machine", "TestAFlushSparesEtcds"), by("./node", "TestEtcdForItsClients")...),
 		},
 	}

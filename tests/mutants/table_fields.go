@@ -10,7 +10,7 @@ func fieldMutants() []*mutant {
 		{
 			name:    "fields-swept-once",
 			breaks:  "a failed sweep is retried",
-			changes: in("shardkv/internal/machine/fields.go", "	b.Set(expiryKey(d.shard.ID, d.shard.Incarnation, again, key), nil)\n", ""),
+			changes: in("shardkv/internal/machine/fields.go", "	b.Set(expiryKey(d.shard.ID, d.shard.Incarnation, retryTime, key), nil)\n", ""),
 			killers: by(machine, "TestSweepsAreAskedForUntilOneIsDone"),
 		},
 		{

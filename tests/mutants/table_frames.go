@@ -87,19 +87,19 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-reads-a-locked-key",
 			breaks:  "a read returns no value that a decided transaction has replaced",
-			changes: in(machine+"frame_read.go", "\tif !free {", "\tif !free && false {"),
+			changes: in(machine+"frame_read.go", "\tif !unlocked {", "\tif !unlocked && false {"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
 			name:    "frame-answers-a-large-string-by-its-head",
 			breaks:  "a read of a large string includes its pages",
-			changes: in(machine+"frame_read.go", "(hasPages || ", "(hasPages && false || "),
+			changes: in(machine+"frame_read.go", "(needsPages || ", "(needsPages && false || "),
 			killers: by(server, "TestLargeValuesStayOutOfFrames"),
 		},
 		{
 			name:    "frame-reads-an-expired-key",
 			breaks:  "no read finds a key after its expiry",
-			changes: in(machine+"frame_read.go", " || !found.liveAt(r.Clock))", ")"),
+			changes: in(machine+"frame_read.go", " || !keyRecord.liveAt(r.Clock))", ")"),
 			killers: by(server, "TestAFrameReadsNoKeyThatHasExpiredByTheClock"),
 		},
 		{
@@ -142,7 +142,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-waits-for-a-slow-script",
 			breaks:  "a slow command holds up no frame",
-			changes: in("shardkv/internal/leader/frames.go", "if g.programs.lengthy == 0 && ", "if "),
+			changes: in("shardkv/internal/leader/frames.go", "if g.programs.lengthyBatches == 0 && ", "if "),
 			killers: by(server, "TestAFrameWaitsOnlyForQuickPrograms"),
 		},
 		{

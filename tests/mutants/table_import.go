@@ -76,7 +76,7 @@ func importMutants() []*mutant {
 		{
 			name:    "complete-import-is-cleared",
 			breaks:  "an abandon deletes no keys after the import is complete",
-			changes: in(machine+"load.go", "case closed.Opens:", "case false:"),
+			changes: in(machine+"load.go", "case closure.Opens:", "case false:"),
 			killers: by(virtual, "TestAFinishDuringAnAbandon"),
 		},
 		{

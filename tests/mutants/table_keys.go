@@ -7,13 +7,13 @@ func keyMutants() []*mutant {
 		{
 			name:    "retry-applied-anew",
 			breaks:  "a write takes effect once, however often it is retried",
-			changes: in("shardkv/internal/machine/exactly_once.go", "if k, known := s.find(n.seq); known {", "if k, known := s.find(n.seq); known && n.seq == 0 {"),
+			changes: in("shardkv/internal/machine/exactly_once.go", "if kept, known := s.find(n.seq); known {", "if kept, known := s.find(n.seq); known && n.seq == 0 {"),
 			killers: by(machine, "TestARetryIsAnsweredNotApplied"),
 		},
 		{
 			name:    "session-evicted-silently",
 			breaks:  "if the table of responses is full, new writes are refused as busy; no response of a live session is dropped",
-			changes: in("shardkv/internal/machine/exactly_once.go", "\t\treturn nil, Refuse(CodeBusy, why), nil\n", "\t\tif s != nil {\n\t\t\ttable.raise(s, s.answers()[0].seq+1)\n\t\t}\n"),
+			changes: in("shardkv/internal/machine/exactly_once.go", "\t\treturn nil, Refuse(CodeBusy, overLimit), nil\n", "\t\tif s != nil {\n\t\t\ttable.acknowledge(s, s.answers()[0].seq+1)\n\t\t}\n"),
 			killers: by(machine, "TestAFullTableSaysBusy"),
 		},
 		{
@@ -25,7 +25,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "refused-condition-not-recorded",
 			breaks:  "every response that depends on the state is recorded, including failed conditions",
-			changes: in("shardkv/internal/machine/apply_write.go", "\treturn a, m.record(b, s, n, kept)\n", "\tif len(a.Results) == 0 || a.Results[0].Status != StatusConditionFailed {\n\t\treturn a, m.record(b, s, n, kept)\n\t}\n\treturn a, nil\n"),
+			changes: in("shardkv/internal/machine/apply_write.go", "\treturn a, m.record(b, sess, n, recorded)\n", "\tif len(a.Results) == 0 || a.Results[0].Status != StatusConditionFailed {\n\t\treturn a, m.record(b, sess, n, recorded)\n\t}\n\treturn a, nil\n"),
 			killers: by(machine, "TestARefusalThatDependsOnTheStateIsRecorded"),
 		},
 		{
@@ -55,7 +55,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "time-steps-back-too-early",
 			breaks:  "the group's time steps back only when no key is left that has expired by then",
-			changes: in("shardkv/internal/machine/time.go", "if ahead && m.due > m.state.Time {", "if ahead {"),
+			changes: in("shardkv/internal/machine/time.go", "if ahead && m.nextExpiry > m.state.Time {", "if ahead {"),
 			killers: by(machine, "TestTimeStepsBackWhenNothingIsLeft"),
 		},
 		{
@@ -217,7 +217,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "lost-events-not-compacted",
 			breaks:  "a watcher is notified if it needs changes that the history no longer has",
-			changes: in("shardkv/internal/machine/history.go", "\tif lost {\n\t\th.findBegins()\n\t}\n", ""),
+			changes: in("shardkv/internal/machine/history.go", "\tif lostEvents {\n\t\th.findBegins()\n\t}\n", ""),
 			killers: by(shardkv, "TestASlowWatchIsCompacted"),
 		},
 		{

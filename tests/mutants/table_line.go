@@ -32,7 +32,7 @@ func lineMutants() []*mutant {
 		{
 			name:    "lock-overtakes-earlier-requests",
 			breaks:  "later locks queue behind earlier requests for the same keys",
-			changes: in("shardkv/internal/locks/table.go", "w.Mode == Lock && at >= 0", "w.Mode == Lock && at >= 0 && false"),
+			changes: in("shardkv/internal/locks/table.go", "w.Mode == Lock && i >= 0", "w.Mode == Lock && i >= 0 && false"),
 			killers: by(locks, "TestNoRequestStarves"),
 		},
 		{
@@ -62,13 +62,13 @@ func lineMutants() []*mutant {
 		{
 			name:    "participant-never-asks",
 			breaks:  "a participant that does not hear from the client asks the home",
-			changes: in("shardkv/internal/leader/in_doubt.go", "if !g.now.Time.Before(x.inDoubt.next) &&", "if false &&"),
+			changes: in("shardkv/internal/leader/in_doubt.go", "if !g.now.Time.Before(txn.inDoubt.next) &&", "if false &&"),
 			killers: by(shardkv, "TestAClientThatFallsSilent"),
 		},
 		{
 			name:    "repeated-prepare-not-heard",
 			breaks:  "a client that repeats its Prepare keeps the transaction open",
-			changes: in("shardkv/internal/leader/txn.go", "\t\tx.inDoubt.postpone(g.now.Time)\n", ""),
+			changes: in("shardkv/internal/leader/txn.go", "\t\ttxn.inDoubt.postpone(g.now.Time)\n", ""),
 			killers: by(shardkv, "TestAClientThatRepeatsPrepareIsNotInDoubt"),
 		},
 		{

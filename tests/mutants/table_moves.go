@@ -13,7 +13,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "source-deleted-unverified",
 			breaks:  "the source deletes its copy only after the target has read back what it stored",
-			changes: in("shardkv/internal/moves/importer.go", "case x.Import.Verified:", "case true:"),
+			changes: in("shardkv/internal/moves/importer.go", "case target.Import.Verified:", "case true:"),
 			killers: by(shardkv, "TestWhatIsStoredIsReadBack"),
 		},
 		{
@@ -85,7 +85,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "session-table-left-behind",
 			breaks:  "recorded responses that clients may still need move with the shard",
-			changes: in("shardkv/internal/machine/copy_pages.go", "if head.seq >= x.lowest {", "if false {"),
+			changes: in("shardkv/internal/machine/copy_pages.go", "if head.seq >= index.lowest {", "if false {"),
 			killers: drawn(machine, "TestAMoveDoesNotShow"),
 		},
 		{
@@ -121,7 +121,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "taken-back-by-a-timer",
 			breaks:  "ownership only changes by log entries: no time-out undoes a handoff",
-			changes: in("shardkv/internal/moves/importer.go", "\tcase in.Refused:\n", "\tcase in.Refused || v.failures > 1 && !v.handOff.at.IsZero():\n"),
+			changes: in("shardkv/internal/moves/importer.go", "\tcase imported.Refused:\n", "\tcase imported.Refused || v.failures > 1 && !v.handOff.appliedAt.IsZero():\n"),
 			killers: by(shardkv, "TestNoTimerTakesAShardBack"),
 		},
 		{
@@ -133,7 +133,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "target's-time-not-lifted",
 			breaks:  "a group's time is never earlier than that of the group from which a shard came",
-			changes: in("shardkv/internal/machine/move_apply.go", "m.state.Time = max(m.state.Time, frozen)", "m.state.Time = max(m.state.Time, 0)"),
+			changes: in("shardkv/internal/machine/move_apply.go", "m.state.Time = max(m.state.Time, handOffTime)", "m.state.Time = max(m.state.Time, 0)"),
 			killers: by(machine, "TestATimeThatCameWithAShardStays"),
 		},
 		{
@@ -145,19 +145,19 @@ func moveMutants() []*mutant {
 		{
 			name:    "imported-before-the-level",
 			breaks:  "a group takes nothing from a source before it has the source's feature level",
-			changes: in("shardkv/internal/moves/importer.go", "case v.sourceLevel > x.Level:", "case false:"),
+			changes: in("shardkv/internal/moves/importer.go", "case v.sourceLevel > target.Level:", "case false:"),
 			killers: by(shardkv, "TestATargetFirstGetsTheLevelOfItsSource"),
 		},
 		{
 			name:    "cancel-applied-at-the-target-first",
 			breaks:  "the target drops its copy only after the source's log has decided",
-			changes: in("shardkv/internal/moves/importer.go", "return v.ask(x, flotillav1.PullRequest_WANT_CANCEL, nil)", "return v.propose(x.Step(machine.MoveDropImport))"),
+			changes: in("shardkv/internal/moves/importer.go", "return v.ask(target, flotillav1.PullRequest_WANT_CANCEL, nil)", "return v.propose(target.Step(machine.MoveDropImport))"),
 			killers: by(shardkv, "TestACancelledMoveStays"),
 		},
 		{
 			name:    "served-whatever-the-digest",
 			breaks:  "a moved shard is served only if its digest equals that of the source",
-			changes: in("shardkv/internal/machine/move_import.go", "if in.Digest != c.Digest {", "if false {"),
+			changes: in("shardkv/internal/machine/move_import.go", "if imported.Digest != c.Digest {", "if false {"),
 			killers: by(shardkv, "TestADamageThatPassesTheChecksumIsNotServed"),
 		},
 		{
@@ -169,13 +169,13 @@ func moveMutants() []*mutant {
 		{
 			name:    "touched-twice-comes-once-behind-a-clear",
 			breaks:  "the keys after a deleted range are copied again",
-			changes: in("shardkv/internal/machine/copy_pages.go", "\t\t\tlast[t.what] = len(next)\n", "\t\t\tif _, touched := last[t.what]; !touched {\n\t\t\t\tlast[t.what] = len(next)\n\t\t\t}\n"),
+			changes: in("shardkv/internal/machine/copy_pages.go", "\t\t\tlastTouch[t.item] = len(touches)\n", "\t\t\tif _, touched := lastTouch[t.item]; !touched {\n\t\t\t\tlastTouch[t.item] = len(touches)\n\t\t\t}\n"),
 			killers: by(machine, "TestAPageSaysOnceWhatIsSo"),
 		},
 		{
 			name:    "writers-not-slowed",
 			breaks:  "a move makes progress at any write rate",
-			changes: in("shardkv/internal/leader/pace.go", "p.interval = min(since*paceTouches/time.Duration(max(1, p.touches)), paceMax)", "p.interval = 0"),
+			changes: in("shardkv/internal/leader/pace.go", "p.interval = min(elapsed*paceTouches/time.Duration(max(1, p.touches)), paceMax)", "p.interval = 0"),
 			killers: by("./shardkv/internal/leader", "TestWritesGoOnAtThePaceOfTheTarget"),
 		},
 		{
@@ -187,7 +187,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "moved-before-all-was-told",
 			breaks:  "a watch is told that its shard has moved only after all changes were reported",
-			changes: in("shardkv/internal/watches/events.go", "if len(w.away) > 0 && end {\n\t\tw.endMoved", "if len(w.away) > 0 {\n\t\tw.endMoved"),
+			changes: in("shardkv/internal/watches/events.go", "if len(w.unserved) > 0 && end {\n\t\tw.endMoved", "if len(w.unserved) > 0 {\n\t\tw.endMoved"),
 			killers: by(shardkv, "TestALateWatchIsToldAllOfAShardThatLeft"),
 		},
 		{
@@ -241,13 +241,13 @@ func moveMutants() []*mutant {
 		{
 			name:    "half-of-the-last-page",
 			breaks:  "the target learns of every key that was changed before the handoff",
-			changes: in("shardkv/internal/moves/source.go", "r.Items = append(before.GetItems(), r.GetItems()...)", "_ = before"),
+			changes: in("shardkv/internal/moves/source.go", "r.Items = append(previous.GetItems(), r.GetItems()...)", "_ = previous"),
 			killers: by(shardkv, "TestHandOffFollowsRequests"),
 		},
 		{
 			name:    "sent-away-by-an-old-state",
 			breaks:  "writers are redirected only according to the currently committed state",
-			changes: in("shardkv/internal/leader/commit.go", "x.Export.HandedIn == g.now.Term", "x.Export.HandedIn <= g.now.Term"),
+			changes: in("shardkv/internal/leader/commit.go", "export.Export.HandedIn == g.now.Term", "export.Export.HandedIn <= g.now.Term"),
 			killers: by(shardkv, "TestAnOldStateSendsNoClientAway"),
 		},
 		{

@@ -66,7 +66,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-lag-ignores-intents",
 			breaks:  "a mirror ages while a transaction is in doubt",
-			changes: in("shardkv/internal/watches/events.go", "= w.horizon.passed", "= w.source.Clock()"),
+			changes: in("shardkv/internal/watches/events.go", "= w.horizon.resolvedTime", "= w.source.Clock()"),
 			killers: by("./shardkv", "TestAWatchLagsWhileATransactionIsInDoubt"),
 		},
 		{
@@ -126,7 +126,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-node-hides-the-holder",
 			breaks:  "a lock has one holder",
-			changes: in("shardkv/internal/requests/lockqueue.go", "Before: f.before}", "Before: f.before + 1}"),
+			changes: in("shardkv/internal/requests/lockqueue.go", "Before: f.placeBefore}", "Before: f.placeBefore + 1}"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
@@ -186,7 +186,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-slow-mirror-only-ages",
 			breaks:  "the age of a mirror that keeps pace is bounded",
-			changes: in("shardkv/internal/watches/events.go", "w.horizon.reached = w.horizon.target", "_ = w.horizon.target"),
+			changes: in("shardkv/internal/watches/events.go", "w.horizon.readTime = w.horizon.targetTime", "_ = w.horizon.targetTime"),
 			killers: by("./shardkv/internal/watches", "TestTheLagOfAWatchThatStaysBehind"),
 		},
 	}

@@ -289,7 +289,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-scan-of-all-databases",
 			breaks:  "a filtered scan stays in one database",
-			changes: in(permit, "return inOne && permitOp", "return (inOne || true) && permitOp"),
+			changes: in(permit, "return inOneDatabase && permitOp", "return (inOneDatabase || true) && permitOp"),
 			killers: rules,
 		},
 		{
@@ -361,7 +361,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-reserved-prefix",
 			breaks:  "a reserved prefix does not belong to database 0",
-			changes: in(permit, "if keyname.Hidden(stored) || ", "if "),
+			changes: in(permit, "if keyname.Hidden(storedPrefix) || ", "if "),
 			killers: rules,
 		},
 		{
@@ -409,7 +409,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-watch-of-all-databases",
 			breaks:  "a watch of a prefix stays in one database",
-			changes: in(permit, "case !inOne && !u.Unrestricted():", "case !inOne && false:"),
+			changes: in(permit, "case !inOneDatabase && !u.Unrestricted():", "case !inOneDatabase && false:"),
 			killers: watchRules,
 		},
 		{

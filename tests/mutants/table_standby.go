@@ -26,13 +26,13 @@ func standbyMutants() []*mutant {
 		{
 			name:    "frozen-keys-abandoned",
 			breaks:  "only a thaw opens a frozen group",
-			changes: in(closure, "now.Frozen() != (c.How == OpenThawed)", "!now.Frozen() && c.How == OpenThawed"),
+			changes: in(closure, "closure.Frozen() != (c.How == OpenThawed)", "!closure.Frozen() && c.How == OpenThawed"),
 			killers: by(machine, "TestAFrozenGroupKeepsItsKeys"),
 		},
 		{
 			name:    "delayed-load-wins",
 			breaks:  "a load of an earlier round does not overwrite a later one",
-			changes: in("shardkv/internal/machine/load.go", "case c.Round < closed.Round:", "case false:"),
+			changes: in("shardkv/internal/machine/load.go", "case c.Round < closure.Round:", "case false:"),
 			killers: by(machine, "TestChangesDeleteAndClear"),
 		},
 		{

@@ -47,7 +47,7 @@ func stringMutants() []*mutant {
 		{
 			name:    "restore-makes-pages",
 			breaks:  "restored data is compared with the backup",
-			changes: in("shardkv/internal/machine/effects.go", "x.fromLevel3 && !x.asIs &&", "x.fromLevel3 &&"),
+			changes: in("shardkv/internal/machine/effects.go", "x.fromLevel3 && !x.keepUnsplit &&", "x.fromLevel3 &&"),
 			killers: by(machine, "TestALoadStoresRecordsAsTheyAre"),
 		},
 		{

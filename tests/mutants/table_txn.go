@@ -19,7 +19,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "aborted-number-not-closed",
 			breaks:  "a number that the home has reported as aborted is closed",
-			changes: in("shardkv/internal/machine/txn.go", "	return &Answer{Verdict: VerdictAborted}, m.record(b, s, n, closed(abandoned))", "	return &Answer{Verdict: VerdictAborted}, nil"),
+			changes: in("shardkv/internal/machine/txn.go", "	return &Answer{Verdict: VerdictAborted}, m.record(b, s, n, closedAnswer(abortedMessage))", "	return &Answer{Verdict: VerdictAborted}, nil"),
 			killers: by(machine, "TestAnAbortedNumberStaysClosed"),
 		},
 		{
@@ -31,19 +31,19 @@ func txnMutants() []*mutant {
 		{
 			name:    "closed-number-is-an-error",
 			breaks:  "a late step with a closed number is answered ABORTED, so that the client tries again",
-			changes: in("shardkv/internal/machine/txn.go", "	case a.Message == abandoned:\n", "	case a.Message == \"\":\n"),
+			changes: in("shardkv/internal/machine/txn.go", "	case a.Message == abortedMessage:\n", "	case a.Message == \"\":\n"),
 			killers: by(machine, "TestAReleaseOvertakesItsPrepare"),
 		},
 		{
 			name:    "release-before-prepare-ignored",
 			breaks:  "a Resolve that overtakes its Prepare closes the number",
-			changes: in("shardkv/internal/machine/txn.go", "	return m.closeStep(b, lead, c.Number)\n", "	return &Answer{Verdict: VerdictAborted}, nil\n"),
+			changes: in("shardkv/internal/machine/txn.go", "	return m.closeStep(b, answerShard, c.Number)\n", "	return &Answer{Verdict: VerdictAborted}, nil\n"),
 			killers: by(machine, "TestAReleaseOvertakesItsPrepare"),
 		},
 		{
 			name:    "decisions-stay-behind",
 			breaks:  "decisions move with the shard of their home",
-			changes: in("shardkv/internal/machine/move_import.go", "		m.storeDecision(b, x)\n", "		_ = x\n"),
+			changes: in("shardkv/internal/machine/move_import.go", "		m.storeDecision(b, decision)\n", "		_ = decision\n"),
 			killers: by(machine, "TestDecisionsMoveWithTheirShard"),
 		},
 		{
@@ -79,13 +79,13 @@ func txnMutants() []*mutant {
 		{
 			name:    "participant-keeps-all-answers",
 			breaks:  "a Prepare acknowledges the responses to earlier steps",
-			changes: in("shardkv/internal/machine/txn.go", "seq: in.Number.Seq, lowest: in.lowest}", "seq: in.Number.Seq}"),
+			changes: in("shardkv/internal/machine/txn.go", "seq: intent.Number.Seq, lowest: intent.lowest}", "seq: intent.Number.Seq}"),
 			killers: by(machine, "TestAParticipantForgetsAnswers"),
 		},
 		{
 			name:    "recovered-group-decides",
 			breaks:  "a recovered group takes part in no transaction until it has adopted the shard table",
-			changes: in("shardkv/internal/machine/txn.go", "!forgets && m.state.Unsettled(m.floor)", "!forgets && false"),
+			changes: in("shardkv/internal/machine/txn.go", "!isForget && m.state.Unsettled(m.floor)", "!isForget && false"),
 			killers: by(machine, "TestARecoveredGroupWaitsForTheTable"),
 		},
 		{
