@@ -28,7 +28,7 @@ func (r *Raft) admit(m *Message) error {
 		return fmt.Errorf("%w: it is for replica %d, this is replica %d", ErrWrongReplica, m.To, r.self)
 	case m.From == 0 || m.From == r.self:
 		return fmt.Errorf("%w: invalid sender %d of a message to replica %d", ErrUnknownReplica, m.From, m.To)
-	case r.memberships.current().lost(m.From):
+	case r.memberships.current().isLost(m.From):
 		return fmt.Errorf("%w: the group was recovered without replica %d", ErrUnknownReplica, m.From)
 	case m.Term == 0 || m.Term > maxTerm || m.Term > r.currentTerm && m.Term-r.currentTerm > maxTermJump:
 		return fmt.Errorf("%w: term %d from replica %d, the current term is %d", ErrTermJump, m.Term, m.From, r.currentTerm)
@@ -67,6 +67,7 @@ func admitBody(m *Message) error {
 	return fmt.Errorf("unknown body %T", m.Body)
 }
 
+// refuseNil returns an error if isNil is true, that is, if the body of a message is a nil pointer.
 func refuseNil(isNil bool) error {
 	if isNil {
 		return fmt.Errorf("empty body")
@@ -82,14 +83,14 @@ func admitEntries(term Term, a *AppendEntries) error {
 	if a.PrevLogIndex > maxIndex || a.PrevLogTerm > term || (a.PrevLogIndex == 0) != (a.PrevLogTerm == 0) {
 		return fmt.Errorf("invalid PrevLogIndex %d of term %d in term %d", a.PrevLogIndex, a.PrevLogTerm, term)
 	}
-	before := a.PrevLogTerm
+	prevTerm := a.PrevLogTerm
 	for i := range a.Entries {
 		e := &a.Entries[i]
 		switch {
 		case e.Index != a.PrevLogIndex+1+Index(i):
 			return fmt.Errorf("entry %d at position %d after PrevLogIndex %d", e.Index, i, a.PrevLogIndex)
-		case e.Term == 0 || e.Term < before || e.Term > term:
-			return fmt.Errorf("entry %d of term %d follows term %d in term %d", e.Index, e.Term, before, term)
+		case e.Term == 0 || e.Term < prevTerm || e.Term > term:
+			return fmt.Errorf("entry %d of term %d follows term %d in term %d", e.Index, e.Term, prevTerm, term)
 		case e.Kind > EntryMembership:
 			return fmt.Errorf("entry %d of unknown kind %d", e.Index, e.Kind)
 		case e.Kind == EntryMembership:
@@ -97,7 +98,7 @@ func admitEntries(term Term, a *AppendEntries) error {
 				return err
 			}
 		}
-		before = e.Term
+		prevTerm = e.Term
 	}
 	return nil
 }

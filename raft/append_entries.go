@@ -61,15 +61,15 @@ func (r *Raft) mergeEntries(a *AppendEntries) error {
 	for i := range a.Entries {
 		e := &a.Entries[i]
 		if e.Index <= r.log.last {
-			have, err := r.log.term(e.Index)
-			if err == nil && have == e.Term || err != nil && e.Index <= r.log.commit {
+			storedTerm, err := r.log.term(e.Index)
+			if err == nil && storedTerm == e.Term || err != nil && e.Index <= r.log.commit {
 				continue
 			}
 			if err != nil {
 				return fmt.Errorf("raft: group %d replica %d: read entry %d: %w", r.group, r.self, e.Index, err)
 			}
 			if e.Index <= r.log.commit {
-				return fmt.Errorf("%w: entry %d has term %d, the committed one has term %d", ErrConflictsCommitted, e.Index, e.Term, have)
+				return fmt.Errorf("%w: entry %d has term %d, the committed one has term %d", ErrConflictsCommitted, e.Index, e.Term, storedTerm)
 			}
 			prevTerm := a.PrevLogTerm
 			if i > 0 {
@@ -88,7 +88,7 @@ func (r *Raft) mergeEntries(a *AppendEntries) error {
 // no longer count as making that part of the log durable.
 func (r *Raft) truncateLog(last Index, lastTerm Term) {
 	r.log.truncate(last, lastTerm)
-	r.disk.replaced(last)
+	r.disk.entriesReplaced(last)
 	r.memberships.truncate(last)
 }
 

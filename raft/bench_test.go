@@ -8,9 +8,9 @@ import (
 )
 
 // BenchmarkReplicate measures what a committed entry costs the core of a leader with two followers, at one entry per
-// turn. It uses a hostileDisk, whose cost is negligible.
+// turn. It uses an in-memory log, whose cost is negligible.
 func BenchmarkReplicate(b *testing.B) {
-	disk := &hostileDisk{}
+	disk := &memoryDisk{}
 	r, err := raft.New(raft.Config{
 		Group: rafttest.Group, Replica: 1, Log: disk,
 		Membership: raft.Membership{Epoch: 1, Voters: members(1, 2, 3)},
@@ -23,7 +23,7 @@ func BenchmarkReplicate(b *testing.B) {
 		for r.HasReady() {
 			rd := r.Ready()
 			if rd.Write.Seq != 0 {
-				disk.take(rd.Write)
+				disk.write(rd.Write)
 				r.Persisted(disk.ack())
 			}
 			if k := len(rd.Committed); k > 0 {

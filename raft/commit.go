@@ -8,19 +8,19 @@ type delivery struct {
 	applied Index
 
 	// batches lists the batches that are handed out but not yet applied.
-	batches []delivered
+	batches []deliveredBatch
 	// bytes is the total size of batches. Options.MaxUnappliedBytes limits it.
 	bytes int
 }
 
-// delivered describes the batch of entries in one Ready.Committed.
-type delivered struct {
+// deliveredBatch describes the batch of entries in one Ready.Committed.
+type deliveredBatch struct {
 	last  Index
 	bytes int
-	// own is the size of the entries that this replica appended as the leader of term. They count towards
+	// ownBytes is the size of the entries that this replica appended as the leader of term. They count towards
 	// leadership.pendingBytes until they are applied.
-	own  int
-	term Term
+	ownBytes int
+	term     Term
 }
 
 // advanceCommit raises commitIndex to the highest entry that is durable on a quorum, if that entry is from the leader's
@@ -84,19 +84,19 @@ func (r *Raft) takeCommitted() []Entry {
 		return nil
 	}
 	d := &r.delivery
-	room := min(r.options.MaxApplyBytes, r.options.MaxUnappliedBytes-d.bytes)
-	es, err := r.log.entries(d.handedOut+1, r.deliverable()+1, room)
+	bytesMax := min(r.options.MaxApplyBytes, r.options.MaxUnappliedBytes-d.bytes)
+	es, err := r.log.entries(d.handedOut+1, r.deliverable()+1, bytesMax)
 	if err != nil || len(es) == 0 {
 		// The log store has failed, and reports that itself. Retry at the next tick.
 		r.readFailed = true
 		return nil
 	}
-	b := delivered{last: es[len(es)-1].Index, term: r.currentTerm}
+	b := deliveredBatch{last: es[len(es)-1].Index, term: r.currentTerm}
 	for i := range es {
 		size := entryBytes(&es[i])
 		b.bytes += size
 		if r.leading != nil && es[i].Index >= r.leading.termStart {
-			b.own += size
+			b.ownBytes += size
 		}
 	}
 	d.handedOut = b.last
@@ -122,13 +122,13 @@ func (r *Raft) Applied(i Index) {
 		b := d.batches[n]
 		d.bytes -= b.bytes
 		if r.leading != nil && b.term == r.currentTerm {
-			r.leading.pendingBytes -= b.own
+			r.leading.pendingBytes -= b.ownBytes
 		}
 	}
 	d.batches = dropFront(d.batches, n)
 }
 
-// skipTo records that a snapshot has moved the state machine to i. Entries that
+// skipTo records that a snapshot has moved the state machine to index i. Entries that
 // were handed out before must not be applied any more.
 func (r *Raft) skipTo(i Index) {
 	if r.replacesState(i) {

@@ -6,6 +6,15 @@
 //
 // Names and rules are those of the Raft paper (Ongaro and Ousterhout, 2014) and
 // of Ongaro's thesis. Comments cite the section where a rule is coded.
+// # Terms
+//
+//   - The driver is the code that owns a [Raft] and does its I/O. To step a message is to pass it to [Raft.Step].
+//   - The core hands out a write or a committed entry when it returns it in a Ready.
+//   - The epoch of a membership is its version number. It grows with each change.
+//   - A read round is one exchange of heartbeats in which a quorum confirms that the leader still leads.
+//   - A replica is suspect if its log may have lost entries that it had acknowledged. Such a log is said to be cut.
+//   - A replica is damaged if the data of its state machine is corrupt. Its log is intact.
+//   - A replica is asleep if it has stopped its timers and heartbeats because its group is idle.
 //
 // # The driver's loop
 //

@@ -14,7 +14,8 @@ type durability struct {
 	hardChanged bool
 	// hardSeq identifies the write that makes the current term and vote durable.
 	hardSeq uint64
-	reset   *SnapshotMark
+	// reset, if not nil, makes the next write empty the log and continue it after this snapshot.
+	reset *SnapshotMark
 
 	pending []pendingWrite
 	held    []heldMessage
@@ -26,9 +27,9 @@ type pendingWrite struct {
 	// last and lastTerm are the values that the write's WriteAck must carry.
 	last     Index
 	lastTerm Term
-	// reaches is the index through which the log on disk will match ours once the write is durable. It is lowered if
+	// matchesThrough is the index through which the log on disk will match ours once the write is durable. It is lowered if
 	// entries are replaced in the meantime, because this write does not contain their replacements.
-	reaches Index
+	matchesThrough Index
 }
 
 // heldMessage is a message that must not be sent until write number seq is durable.
@@ -70,11 +71,11 @@ func (r *Raft) takeWrite() Write {
 	d.hardChanged = false
 	d.reset = nil
 
-	u := pendingWrite{seq: w.Seq, reaches: r.log.last}
+	pending := pendingWrite{seq: w.Seq, matchesThrough: r.log.last}
 	if n := len(w.Entries); n > 0 {
-		u.last, u.lastTerm = w.Entries[n-1].Index, w.Entries[n-1].Term
+		pending.last, pending.lastTerm = w.Entries[n-1].Index, w.Entries[n-1].Term
 	}
-	d.pending = append(d.pending, u)
+	d.pending = append(d.pending, pending)
 	r.log.written = r.log.last
 	return w
 }
@@ -85,25 +86,25 @@ func (r *Raft) seqCovering(i Index) uint64 {
 	if i <= r.log.durable {
 		return 0
 	}
-	for _, u := range r.disk.pending {
-		if u.reaches >= i {
-			return u.seq
+	for _, pending := range r.disk.pending {
+		if pending.matchesThrough >= i {
+			return pending.seq
 		}
 	}
 	return r.disk.nextSeq()
 }
 
-// replaced is called when the entries after last are gone from our log: the
-// writes in progress no longer make anything after last durable.
-func (d *durability) replaced(last Index) {
+// entriesReplaced is called when the entries after index last are gone from our log. The writes in progress then no
+// longer make anything after that index durable.
+func (d *durability) entriesReplaced(last Index) {
 	for i := range d.pending {
-		d.pending[i].reaches = min(d.pending[i].reaches, last)
+		d.pending[i].matchesThrough = min(d.pending[i].matchesThrough, last)
 	}
 }
 
-// forgetAcknowledgements drops held replies that acknowledge entries after last,
-// because a snapshot has replaced them within the term. (If a newer leader
-// replaces entries, the term changes, and releaseHeld drops the replies.)
+// forgetAcknowledgements drops held replies that acknowledge entries after index last, because a snapshot has replaced
+// those entries while the term stayed the same. (If a newer leader replaces entries, the term changes, and releaseHeld
+// drops the replies.)
 func (d *durability) forgetAcknowledgements(last Index) {
 	d.held = slices.DeleteFunc(d.held, func(h heldMessage) bool {
 		b, ok := h.m.Body.(*AppendEntriesReply)
@@ -125,14 +126,14 @@ func (r *Raft) Persisted(ack WriteAck) {
 	}
 	// Writes are numbered without gaps, so the difference is the number of newly durable writes.
 	n := int(ack.Seq - d.ackedSeq)
-	u := d.pending[n-1]
-	if u.last != ack.Last || u.lastTerm != ack.LastTerm {
+	acked := d.pending[n-1]
+	if acked.last != ack.Last || acked.lastTerm != ack.LastTerm {
 		violated("group %d replica %d: write %d is acknowledged with last entry %d of term %d, but its last entry is %d of term %d",
-			r.group, r.self, ack.Seq, ack.Last, ack.LastTerm, u.last, u.lastTerm)
+			r.group, r.self, ack.Seq, ack.Last, ack.LastTerm, acked.last, acked.lastTerm)
 	}
 	d.ackedSeq = ack.Seq
 	d.pending = dropFront(d.pending, n)
-	r.log.durable = max(r.log.durable, u.reaches)
+	r.log.durable = max(r.log.durable, acked.matchesThrough)
 	r.log.trimTail(r.delivery.handedOut)
 
 	r.releaseHeld()
@@ -163,9 +164,8 @@ func (r *Raft) releaseHeld() {
 // send sends body in the current term, after that term is durable.
 func (r *Raft) send(to ReplicaID, body Body) { r.sendAfter(0, to, body) }
 
-// sendAfter sends body in the current term, after the write seq and the term are
-// durable (figure 2: a server updates its persistent state on stable storage
-// before it responds to RPCs).
+// sendAfter sends body in the current term, after that term and the write numbered seq are durable (figure 2: a server
+// updates its persistent state on stable storage before it responds to RPCs).
 func (r *Raft) sendAfter(seq uint64, to ReplicaID, body Body) {
 	m := Message{Group: r.group, From: r.self, To: to, Term: r.currentTerm, Body: body}
 	seq = max(seq, r.disk.hardSeq)
@@ -188,15 +188,15 @@ type outbox struct {
 	snapshots  []Member
 }
 
-// add queues m. Acknowledgements are cumulative, so one that directly follows
-// another to the same leader replaces it.
+// add queues m. Acknowledgements are cumulative. So if m and the last queued message are both acknowledgements to the
+// same leader, m replaces that message.
 func (o *outbox) add(m Message) {
 	if b, ok := m.Body.(*AppendEntriesReply); ok && b.Success && len(o.messages) > 0 {
-		before := &o.messages[len(o.messages)-1]
-		if a, ok := before.Body.(*AppendEntriesReply); ok && a.Success && before.To == m.To && before.Term == m.Term && a.Suspect == b.Suspect {
+		previous := &o.messages[len(o.messages)-1]
+		if a, ok := previous.Body.(*AppendEntriesReply); ok && a.Success && previous.To == m.To && previous.Term == m.Term && a.Suspect == b.Suspect {
 			b.MatchIndex = max(b.MatchIndex, a.MatchIndex)
 			b.ReadRound = max(b.ReadRound, a.ReadRound)
-			before.Body = b
+			previous.Body = b
 			return
 		}
 	}

@@ -19,12 +19,13 @@ type election struct {
 	// failedCampaigns counts the campaigns since a leader was last known.
 	failedCampaigns int
 
+	// granted and refused list the voters that have answered in the current campaign.
 	granted []ReplicaID
 	refused []ReplicaID
 	// transfer is true if the previous leader requested this campaign with TimeoutNow.
 	transfer bool
-	// ownVote is the sequence number of the write that makes our own vote durable, or 0 once the vote is counted.
-	ownVote uint64
+	// ownVoteSeq is the sequence number of the write that makes our own vote durable, or 0 once the vote is counted.
+	ownVoteSeq uint64
 
 	// lateVotes holds the votes granted to us in lateVotesTerm, after we have
 	// given up the campaign of that term. Late votes still count as long as we
@@ -37,9 +38,9 @@ type election struct {
 // resetElectionTimer draws a new random timeout, so that votes rarely split
 // (section 5.2). After failed campaigns the range is wider.
 func (r *Raft) resetElectionTimer() {
-	e := r.options.ElectionTicks
+	minTicks := r.options.ElectionTicks
 	r.election.elapsed = 0
-	r.election.timeout = e + r.rand(e*(1+min(r.election.failedCampaigns, maxFailedCampaigns)))
+	r.election.timeout = minTicks + r.rand(minTicks*(1+min(r.election.failedCampaigns, maxFailedCampaigns)))
 }
 
 // heardLeader records that a message from the current leader has arrived.
@@ -131,7 +132,7 @@ func (r *Raft) preCampaign() {
 	r.election.granted = r.election.granted[:0]
 	r.election.refused = r.election.refused[:0]
 	r.election.transfer = false
-	r.election.ownVote = 0
+	r.election.ownVoteSeq = 0
 	r.askForVotes(r.currentTerm+1, true)
 	r.countVote(r.self, true)
 }
@@ -148,17 +149,17 @@ func (r *Raft) campaign(transfer bool) {
 	r.election.granted = r.election.granted[:0]
 	r.election.refused = r.election.refused[:0]
 	r.election.transfer = transfer
-	r.election.ownVote = r.disk.hardSeq
+	r.election.ownVoteSeq = r.disk.hardSeq
 	r.askForVotes(r.currentTerm, false)
 }
 
-func (r *Raft) askForVotes(term Term, pre bool) {
+func (r *Raft) askForVotes(term Term, preVote bool) {
 	for _, m := range r.memberships.current().All() {
 		if m.Replica == r.self || !r.memberships.current().IsVoter(m.Replica) {
 			continue
 		}
-		b := &RequestVote{PreVote: pre, Transfer: r.election.transfer, LastLogIndex: r.log.last, LastLogTerm: r.log.lastTerm}
-		if pre {
+		b := &RequestVote{PreVote: preVote, Transfer: r.election.transfer, LastLogIndex: r.log.last, LastLogTerm: r.log.lastTerm}
+		if preVote {
 			r.sendNow(m.Replica, term, b)
 		} else {
 			r.send(m.Replica, b)
@@ -213,15 +214,15 @@ func (r *Raft) handleRequestVoteReply(m *Message, b *RequestVoteReply) error {
 			term++
 		}
 	}
-	late := !b.PreVote && b.Granted && r.role == PreCandidate && m.Term == r.currentTerm && m.Term == r.election.lateVotesTerm
-	if !late && (r.role != role || m.Term != term) {
+	isLate := !b.PreVote && b.Granted && r.role == PreCandidate && m.Term == r.currentTerm && m.Term == r.election.lateVotesTerm
+	if !isLate && (r.role != role || m.Term != term) {
 		// The reply belongs to an earlier campaign.
 		return nil
 	}
 	if !r.memberships.current().IsVoter(m.From) {
 		return fmt.Errorf("%w: vote from %d, which is not a voter", ErrUnknownReplica, m.From)
 	}
-	if late {
+	if isLate {
 		r.countLateVote(m.From)
 	} else {
 		r.countVote(m.From, b.Granted)
@@ -245,8 +246,8 @@ func (r *Raft) countLateVote(from ReplicaID) {
 // countOwnVote counts our vote for ourselves once it is durable.
 func (r *Raft) countOwnVote() {
 	e := &r.election
-	if r.role == Candidate && e.ownVote != 0 && e.ownVote <= r.disk.ackedSeq {
-		e.ownVote = 0
+	if r.role == Candidate && e.ownVoteSeq != 0 && e.ownVoteSeq <= r.disk.ackedSeq {
+		e.ownVoteSeq = 0
 		r.countVote(r.self, true)
 	}
 }
@@ -263,13 +264,13 @@ func (r *Raft) countVote(from ReplicaID, granted bool) {
 	}
 	members := r.memberships.current()
 	won := members.hasQuorum(func(id ReplicaID) bool { return slices.Contains(e.granted, id) })
-	open := members.hasQuorum(func(id ReplicaID) bool { return !slices.Contains(e.refused, id) })
+	canStillWin := members.hasQuorum(func(id ReplicaID) bool { return !slices.Contains(e.refused, id) })
 	switch {
 	case won && r.role == PreCandidate:
 		r.campaign(false)
 	case won:
 		r.becomeLeader(e.granted)
-	case !open:
+	case !canStillWin:
 		r.becomeFollower(r.currentTerm, 0)
 	}
 }

@@ -30,7 +30,7 @@ var (
 	ErrUnknownReplica = errors.New("raft: unknown replica")
 )
 
-// ErrNewerVersion means that the data is intact, but only a newer version of the program can read it.
+// ErrNewerVersion means that the data is intact, but only a newer version of Flotilla can read it.
 var ErrNewerVersion = errors.New("written by a newer version of flotilla")
 
 // Errors of a LogReader.

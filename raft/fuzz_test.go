@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/rafttest"
 )
 
-// fuzzSource draws numbers from a fuzzer's bytes. Most are small, and some are extreme.
+// fuzzSource draws numbers from a fuzzer's bytes. Most of the numbers are small, and some are extreme.
 type fuzzSource struct{ rest []byte }
 
 func (d *fuzzSource) byte() byte {
@@ -91,7 +91,7 @@ func (d *fuzzSource) body() raft.Body {
 // make the core panic or corrupt its state.
 func stepHostileMessages(t *testing.T, data []byte) {
 	d := &fuzzSource{rest: data}
-	disk := &hostileDisk{}
+	disk := &memoryDisk{}
 	r, err := raft.New(raft.Config{
 		Group: rafttest.Group, Replica: 1, Log: disk, Suspect: d.byte()%8 == 0,
 		Membership: raft.Membership{Epoch: 1, Voters: members(1, 2, 3)},
@@ -121,10 +121,10 @@ func stepHostileMessages(t *testing.T, data []byte) {
 		for n := 0; r.HasReady(); n++ {
 			rd := r.Ready()
 			if rd.Write.Seq != 0 && d.flag() || n > 5 {
-				disk.take(rd.Write)
+				disk.write(rd.Write)
 				r.Persisted(disk.ack())
 			} else {
-				disk.take(rd.Write)
+				disk.write(rd.Write)
 			}
 			if k := len(rd.Committed); k > 0 {
 				r.Applied(rd.Committed[k-1].Index)
@@ -139,15 +139,16 @@ func stepHostileMessages(t *testing.T, data []byte) {
 	}
 }
 
-// hostileDisk is an in-memory log. Entries are readable as soon as they are written.
-type hostileDisk struct {
+// memoryDisk is an in-memory log. Entries are readable as soon as they are written.
+type memoryDisk struct {
 	base     raft.Index
 	baseTerm raft.Term
 	entries  []raft.Entry
-	last     raft.WriteAck
+	// last is the acknowledgement of the latest write.
+	last raft.WriteAck
 }
 
-func (h *hostileDisk) take(w raft.Write) {
+func (h *memoryDisk) write(w raft.Write) {
 	if w.Seq == 0 {
 		return
 	}
@@ -166,10 +167,10 @@ func (h *hostileDisk) take(w raft.Write) {
 	}
 }
 
-func (h *hostileDisk) ack() raft.WriteAck     { return h.last }
-func (h *hostileDisk) FirstIndex() raft.Index { return h.base + 1 }
-func (h *hostileDisk) LastIndex() raft.Index  { return h.base + raft.Index(len(h.entries)) }
-func (h *hostileDisk) Term(i raft.Index) (raft.Term, error) {
+func (h *memoryDisk) ack() raft.WriteAck     { return h.last }
+func (h *memoryDisk) FirstIndex() raft.Index { return h.base + 1 }
+func (h *memoryDisk) LastIndex() raft.Index  { return h.base + raft.Index(len(h.entries)) }
+func (h *memoryDisk) Term(i raft.Index) (raft.Term, error) {
 	switch {
 	case i < h.base:
 		return 0, raft.ErrCompacted
@@ -180,7 +181,7 @@ func (h *hostileDisk) Term(i raft.Index) (raft.Term, error) {
 	}
 	return h.entries[i-h.base-1].Term, nil
 }
-func (h *hostileDisk) Entries(lo, hi raft.Index, _ int) ([]raft.Entry, error) {
+func (h *memoryDisk) Entries(lo, hi raft.Index, _ int) ([]raft.Entry, error) {
 	if lo <= h.base {
 		return nil, raft.ErrCompacted
 	}
@@ -218,12 +219,12 @@ type wire struct {
 	messages []raft.Message
 }
 
-// maxOnTheWire limits the messages on the wire. Beyond it, the oldest message is dropped.
-const maxOnTheWire = 64
+// maxInTransit limits the messages on the wire. Beyond it, the oldest message is dropped.
+const maxInTransit = 64
 
 func (w *wire) put(ms ...raft.Message) {
 	w.messages = append(w.messages, ms...)
-	w.messages = w.messages[max(0, len(w.messages)-maxOnTheWire):]
+	w.messages = w.messages[max(0, len(w.messages)-maxInTransit):]
 }
 
 // pick returns one message, and usually removes it from the wire.
@@ -299,20 +300,20 @@ func (d *fuzzSource) tamperBody(m *raft.Message) {
 }
 
 // tamperedGroup runs three correct cores, each with its own disk, while the fuzzer changes their messages. The cores
-// need not agree, but none may panic, and the state of each must stay valid.
+// need not agree on a log, but none may panic, and the state of each must stay valid.
 func tamperedGroup(t *testing.T, data []byte) {
 	d := &fuzzSource{rest: data}
 	var w wire
 	const size = 3
 	var cores [size]*raft.Raft
-	var disks [size]hostileDisk
-	leases := d.flag()
+	var disks [size]memoryDisk
+	leaseReads := d.flag()
 	for i := range cores {
 		r, err := raft.New(raft.Config{
 			Group: rafttest.Group, Replica: raft.ReplicaID(i + 1), Log: &disks[i], Suspect: d.byte()%16 == 0,
 			Membership: raft.Membership{Epoch: 1, Voters: members(1, 2, 3)},
 			Rand:       func(n int) int { return int(d.byte()) % n },
-			Options:    raft.Options{LeaseReads: leases, MaxInflightMessages: 2},
+			Options:    raft.Options{LeaseReads: leaseReads, MaxInflightMessages: 2},
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -374,12 +375,12 @@ func stepUnlessUnwanted(r *raft.Raft, m raft.Message) {
 }
 
 // drain handles a core's Readys and returns their messages. The disk may acknowledge writes late.
-func drain(t *testing.T, d *fuzzSource, r *raft.Raft, disk *hostileDisk) (sent []raft.Message) {
+func drain(t *testing.T, d *fuzzSource, r *raft.Raft, disk *memoryDisk) (sent []raft.Message) {
 	t.Helper()
 	for n := 0; r.HasReady(); n++ {
 		rd := r.Ready()
 		sent = append(sent, rd.Messages...)
-		disk.take(rd.Write)
+		disk.write(rd.Write)
 		if rd.Write.Seq != 0 && (d.flag() || n > 5) {
 			r.Persisted(disk.ack())
 		}
@@ -427,9 +428,9 @@ func FuzzMembership(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := raft.DecodeMembership(m.Encode())
-		if err != nil || !bytes.Equal(again.Encode(), m.Encode()) {
-			t.Fatalf("%+v became %+v, %v", m, again, err)
+		decodedAgain, err := raft.DecodeMembership(m.Encode())
+		if err != nil || !bytes.Equal(decodedAgain.Encode(), m.Encode()) {
+			t.Fatalf("%+v became %+v, %v", m, decodedAgain, err)
 		}
 	})
 }

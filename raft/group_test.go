@@ -18,8 +18,9 @@ type group struct {
 	options raft.Options
 	// replicas holds replica i at index i-1.
 	replicas []*rafttest.Replica
-	cut      map[[2]raft.ReplicaID]bool
-	random   func(int) int
+	// blocked holds the pairs of sender and receiver between which messages are lost.
+	blocked map[[2]raft.ReplicaID]bool
+	random  func(int) int
 	// lost holds the messages that could not be delivered.
 	lost []raft.Message
 	// log, if set, receives a line for each event.
@@ -40,22 +41,21 @@ func members(ids ...raft.ReplicaID) []raft.Member {
 func newIdleGroup(t *testing.T, n int) *group {
 	t.Helper()
 	g := &group{
-		t: t, checker: rafttest.NewChecker(), cut: map[[2]raft.ReplicaID]bool{},
+		t: t, checker: rafttest.NewChecker(), blocked: map[[2]raft.ReplicaID]bool{},
 		options: raft.Options{HeartbeatTicks: 1, ElectionTicks: electionTicks},
 		random:  func(int) int { return 0 },
 	}
-	first := raft.Membership{Epoch: 1}
+	initial := raft.Membership{Epoch: 1}
 	for id := raft.ReplicaID(1); id <= raft.ReplicaID(n); id++ {
-		first.Voters = append(first.Voters, members(id)...)
+		initial.Voters = append(initial.Voters, members(id)...)
 	}
-	for _, m := range first.Voters {
-		g.add(m, first)
+	for _, m := range initial.Voters {
+		g.add(m, initial)
 	}
 	return g
 }
 
-// newLedGroup returns a group in which replica 1 leads term 1 and all have applied its
-// no-op.
+// newLedGroup returns a group in which replica 1 leads term 1 and all replicas have applied that leader's no-op entry.
 func newLedGroup(t *testing.T, n int) *group {
 	t.Helper()
 	g := newIdleGroup(t, n)
@@ -63,18 +63,18 @@ func newLedGroup(t *testing.T, n int) *group {
 	return g
 }
 
-func (g *group) add(m raft.Member, first raft.Membership) *rafttest.Replica {
+func (g *group) add(m raft.Member, initial raft.Membership) *rafttest.Replica {
 	g.t.Helper()
-	r := rafttest.NewReplica(m, first, g.checker)
+	r := rafttest.NewReplica(m, initial, g.checker)
 	g.checker.Watch(r)
 	g.replicas = append(g.replicas, r)
 	g.start(m.Replica)
 	return r
 }
 
-func (g *group) r(id raft.ReplicaID) *rafttest.Replica { return g.replicas[id-1] }
+func (g *group) replica(id raft.ReplicaID) *rafttest.Replica { return g.replicas[id-1] }
 
-func (g *group) core(id raft.ReplicaID) *raft.Raft { return g.r(id).Core }
+func (g *group) core(id raft.ReplicaID) *raft.Raft { return g.replica(id).Core }
 
 func (g *group) must(err error) {
 	g.t.Helper()
@@ -85,8 +85,8 @@ func (g *group) must(err error) {
 
 func (g *group) start(id raft.ReplicaID) {
 	g.t.Helper()
-	g.must(g.r(id).Start(g.options, func(n int) int { return g.random(n) }))
-	g.must(g.r(id).Turn())
+	g.must(g.replica(id).Start(g.options, func(n int) int { return g.random(n) }))
+	g.must(g.replica(id).Turn())
 }
 
 // turn handles every replica's Ready, but syncs and applies nothing.
@@ -102,13 +102,13 @@ func (g *group) turn() {
 // settle syncs, applies and delivers until nothing changes.
 func (g *group) settle() {
 	g.t.Helper()
-	for moved := true; moved; {
-		moved = g.round()
+	for progressed := true; progressed; {
+		progressed = g.round()
 	}
 }
 
 // round syncs, applies and delivers once.
-func (g *group) round() (moved bool) {
+func (g *group) round() (progressed bool) {
 	g.t.Helper()
 	g.turn()
 	var out []raft.Message
@@ -119,29 +119,29 @@ func (g *group) round() (moved bool) {
 		if n := r.Unsynced(); n > 0 {
 			g.must(r.Persist(n))
 			g.logf("  %d syncs %d", r.Member.Replica, n)
-			moved = true
+			progressed = true
 		}
 		if n := r.Unapplied(); n > 0 {
 			es, err := r.Apply(n)
 			g.must(err)
 			g.logf("  %d applies [%s]", r.Member.Replica, rafttest.DescribeEntries(es))
-			moved = true
+			progressed = true
 		}
 		out = append(out, r.Outbox...)
 		r.Outbox = nil
 	}
 	for _, m := range out {
-		moved = true
+		progressed = true
 		g.deliver(m)
 	}
-	return moved
+	return progressed
 }
 
 // deliver steps a message at its receiver, unless the two are isolated from each
 // other.
 func (g *group) deliver(m raft.Message) {
 	g.t.Helper()
-	if g.cut[[2]raft.ReplicaID{m.From, m.To}] || int(m.To) > len(g.replicas) || !g.r(m.To).Up() {
+	if g.blocked[[2]raft.ReplicaID{m.From, m.To}] || int(m.To) > len(g.replicas) || !g.replica(m.To).Up() {
 		g.lost = append(g.lost, m)
 		g.logf("  lost %s", rafttest.Describe(&m))
 		return
@@ -150,7 +150,7 @@ func (g *group) deliver(m raft.Message) {
 	if err := g.core(m.To).Step(m); err != nil {
 		g.logf("    refused: %v", err)
 	}
-	g.must(g.r(m.To).Turn())
+	g.must(g.replica(m.To).Turn())
 }
 
 func (g *group) logf(format string, args ...any) {
@@ -162,22 +162,22 @@ func (g *group) logf(format string, args ...any) {
 // isolate cuts a replica off from all others, until heal is called.
 func (g *group) isolate(id raft.ReplicaID) {
 	for _, r := range g.replicas {
-		o := r.Member.Replica
-		g.cut[[2]raft.ReplicaID{id, o}], g.cut[[2]raft.ReplicaID{o, id}] = true, true
+		other := r.Member.Replica
+		g.blocked[[2]raft.ReplicaID{id, other}], g.blocked[[2]raft.ReplicaID{other, id}] = true, true
 	}
 }
 
-func (g *group) heal() { g.cut = map[[2]raft.ReplicaID]bool{} }
+func (g *group) heal() { g.blocked = map[[2]raft.ReplicaID]bool{} }
 
 // crash stops a replica, which loses what it has not synced.
-func (g *group) crash(id raft.ReplicaID) { g.r(id).Crash(0) }
+func (g *group) crash(id raft.ReplicaID) { g.replica(id).Crash(0) }
 
 // tick ticks a replica n times and delivers nothing.
 func (g *group) tick(id raft.ReplicaID, n int) {
 	g.t.Helper()
 	for range n {
 		g.core(id).Tick()
-		g.must(g.r(id).Turn())
+		g.must(g.replica(id).Turn())
 	}
 }
 
@@ -208,21 +208,21 @@ func (g *group) propose(id raft.ReplicaID, data string) raft.Index {
 // take removes and returns a replica's outgoing messages of one kind.
 func take[B raft.Body](g *group, id raft.ReplicaID) []raft.Message {
 	var kept, taken []raft.Message
-	for _, m := range g.r(id).Outbox {
+	for _, m := range g.replica(id).Outbox {
 		if _, ok := m.Body.(B); ok {
 			taken = append(taken, m)
 		} else {
 			kept = append(kept, m)
 		}
 	}
-	g.r(id).Outbox = kept
+	g.replica(id).Outbox = kept
 	return taken
 }
 
 // step delivers a message to a replica, syncs the replica's disk, and returns its replies.
 func (g *group) step(from, to raft.ReplicaID, term raft.Term, body raft.Body) []raft.Message {
 	g.t.Helper()
-	r := g.r(to)
+	r := g.replica(to)
 	r.Outbox = nil
 	if err := r.Core.Step(raft.Message{Group: rafttest.Group, From: from, To: to, Term: term, Body: body}); err != nil {
 		g.t.Logf("refused: %v", err)

@@ -91,7 +91,7 @@ func (r *Raft) checkMemberships() error {
 	return nil
 }
 
-// checkHeld checks that every held message waits for a write that is in progress or pending.
+// checkHeld checks that every held message waits for a write that is in progress, or for the next write.
 func (r *Raft) checkHeld() error {
 	limit := r.disk.lastSeq
 	if r.writePending() {
@@ -102,6 +102,7 @@ func (r *Raft) checkHeld() error {
 			return fmt.Errorf("%T to %d waits for write %d; the last acknowledged is %d, the last expected %d", h.m.Body, h.m.To, h.seq, r.disk.ackedSeq, limit)
 		}
 	}
+	// Every write that was handed out and is not yet acknowledged must be tracked.
 	if uint64(len(r.disk.pending)) != r.disk.lastSeq-r.disk.ackedSeq {
 		return fmt.Errorf("%d writes in progress, but the acknowledged one is %d and the last %d", len(r.disk.pending), r.disk.ackedSeq, r.disk.lastSeq)
 	}
@@ -137,11 +138,11 @@ func (r *Raft) checkProgress() error {
 			return fmt.Errorf("follower %d: match %d, next %d", p.member.Replica, p.match, p.next)
 		}
 		bytes := 0
-		for _, m := range p.window.out {
+		for _, m := range p.window.messages {
 			bytes += m.bytes
 		}
-		if bytes != p.window.bytes || len(p.window.out) > r.options.MaxInflightMessages {
-			return fmt.Errorf("follower %d: window of %d messages has %d bytes, but the counter says %d", p.member.Replica, len(p.window.out), bytes, p.window.bytes)
+		if bytes != p.window.bytes || len(p.window.messages) > r.options.MaxInflightMessages {
+			return fmt.Errorf("follower %d: window of %d messages has %d bytes, but the counter says %d", p.member.Replica, len(p.window.messages), bytes, p.window.bytes)
 		}
 	}
 	if r.leading.pendingBytes < 0 {

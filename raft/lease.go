@@ -8,8 +8,8 @@ type lease struct {
 	now int
 	// rounds lists the unconfirmed rounds, oldest first.
 	rounds []leaseRound
-	// from is the tick at which the last confirmed round started.
-	from int
+	// startTick is the tick at which the last confirmed round started.
+	startTick int
 	// held is true once a round has been confirmed.
 	held bool
 	// waived is true if the leader has given up its lease for the rest of the term. See continueTransfer.
@@ -17,8 +17,8 @@ type lease struct {
 }
 
 type leaseRound struct {
-	round uint64
-	began int
+	round     uint64
+	startTick int
 }
 
 // leaseSlack is the safety margin, in ticks, between the end of a lease and the time when followers may vote again. One
@@ -39,10 +39,11 @@ func (r *Raft) beginLeaseRound() {
 	}
 }
 
-func (l *lease) confirmed(round uint64) {
+// confirmThrough renews the lease, because a quorum has confirmed all rounds up to the given one.
+func (l *lease) confirmThrough(round uint64) {
 	n := 0
 	for n < len(l.rounds) && l.rounds[n].round <= round {
-		l.from = l.rounds[n].began
+		l.startTick = l.rounds[n].startTick
 		l.held = true
 		n++
 	}
@@ -65,7 +66,7 @@ func (r *Raft) LeaseRead() (Index, bool) {
 		return 0, false
 	}
 	l := &r.leading.reads.lease
-	if l.waived || !l.held || l.now-l.from > r.options.ElectionTicks-leaseSlack {
+	if l.waived || !l.held || l.now-l.startTick > r.options.ElectionTicks-leaseSlack {
 		return 0, false
 	}
 	return r.log.commit, true

@@ -41,19 +41,19 @@ func TestLeaseEnds(t *testing.T) {
 			break
 		}
 		if n >= electionTicks-2 {
-			t.Fatalf("lease still held %d ticks after its heartbeat, promises run for %d", n, electionTicks)
+			t.Fatalf("lease still held %d ticks after its heartbeat, but followers may vote again after %d ticks", n, electionTicks)
 		}
 	}
 
 	g = newLeasedGroup(t)
 	g.tick(1, 1)
-	beats := take[*raft.AppendEntries](g, 1)
+	heartbeats := take[*raft.AppendEntries](g, 1)
 	// Let three ticks pass without replies, and then deliver the first heartbeat late.
 	for range 3 {
 		g.tick(1, 1)
-		g.r(1).Outbox = nil
+		g.replica(1).Outbox = nil
 	}
-	g.deliver(beats[0])
+	g.deliver(heartbeats[0])
 	g.settle()
 	g.tick(1, 1)
 	if _, ok := g.core(1).LeaseRead(); ok {
@@ -65,24 +65,24 @@ func TestLeaseEnds(t *testing.T) {
 // even if it thinks that the leader is gone, and across a restart.
 func TestPromiseOutlivesSuspicionAndRestart(t *testing.T) {
 	g := newLeasedGroup(t)
-	ask := func() bool {
+	grantsVote := func() bool {
 		return reply[*raft.RequestVoteReply](g, g.step(3, 2, 7, &raft.RequestVote{LastLogIndex: 99, LastLogTerm: 6})).Granted
 	}
 	g.core(2).LeaderLost()
-	if ask() {
+	if grantsVote() {
 		t.Error("a vote was granted during the promise, because the replica thought that the leader was gone")
 	}
 	g.core(2).Campaign()
 	if role := g.core(2).Role(); role != raft.Follower {
-		t.Errorf("becomes %v during its promise", role)
+		t.Errorf("the replica became a %v while its promise not to vote still held", role)
 	}
 	g.crash(2)
 	g.start(2)
-	if ask() {
+	if grantsVote() {
 		t.Error("a vote was granted too early after a restart")
 	}
 	g.tick(2, electionTicks)
-	if !ask() {
+	if !grantsVote() {
 		t.Error("no vote was granted after the end of the promise")
 	}
 }

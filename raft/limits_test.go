@@ -33,11 +33,11 @@ func TestOwnVoteNeedsItsOwnWrite(t *testing.T) {
 	g.turn() // This turn writes term 3.
 	g.core(1).Campaign()
 	g.turn() // This turn writes term 4 and the vote.
-	g.must(g.r(1).Persist(1))
+	g.must(g.replica(1).Persist(1))
 	if role := g.core(1).Role(); role != raft.Candidate {
 		t.Fatalf("candidate is %v before its vote is durable", role)
 	}
-	g.must(g.r(1).Persist(1))
+	g.must(g.replica(1).Persist(1))
 	if role := g.core(1).Role(); role != raft.Leader {
 		t.Errorf("candidate is %v after its vote became durable", role)
 	}
@@ -67,41 +67,41 @@ func TestJointElectionNeedsBothMajorities(t *testing.T) {
 			g.step(id, 1, 2, &raft.RequestVoteReply{Granted: true})
 		}
 		if got := g.core(1).Role() == raft.Leader; got != c.won {
-			t.Errorf("with votes of %v and its own: leader is %v", c.votes, got)
+			t.Errorf("with the votes of %v and its own, the candidate won: %v", c.votes, got)
 		}
 	}
 }
 
 // Joint consensus ends when the joint entry itself is committed, not when an
 // earlier one is. If it ended too early, the new majority could decide alone
-// while the old one still considers itself the group.
+// while the old majority could still decide too.
 func TestJointPhaseEndsWhenItIsCommitted(t *testing.T) {
 	g := newLedGroup(t, 3)
-	before, _, err := g.core(1).Propose([]byte("before"))
+	earlierIndex, _, err := g.core(1).Propose([]byte("before"))
 	g.must(err)
 	g.turn()
-	first := take[*raft.AppendEntries](g, 1)
-	joint, _, err := g.core(1).ProposeMembership(members(1, 2), nil)
+	earlierAppends := take[*raft.AppendEntries](g, 1)
+	jointIndex, _, err := g.core(1).ProposeMembership(members(1, 2), nil)
 	g.must(err)
 	g.turn()
-	second := take[*raft.AppendEntries](g, 1)
-	g.must(g.r(1).Persist(g.r(1).Unsynced()))
+	jointAppends := take[*raft.AppendEntries](g, 1)
+	g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
 	confirm := func(sent []raft.Message) {
 		for _, m := range sent {
 			g.deliver(m)
-			g.must(g.r(m.To).Persist(g.r(m.To).Unsynced()))
+			g.must(g.replica(m.To).Persist(g.replica(m.To).Unsynced()))
 			for _, answer := range take[*raft.AppendEntriesReply](g, m.To) {
 				g.deliver(answer)
 			}
 		}
 	}
-	confirm(first)
-	if m := g.core(1).Membership(); g.core(1).CommitIndex() != before || !m.Joint() {
-		t.Fatalf("committed through %d, the joint phase begins at %d, the membership is %+v", g.core(1).CommitIndex(), joint, m)
+	confirm(earlierAppends)
+	if m := g.core(1).Membership(); g.core(1).CommitIndex() != earlierIndex || !m.Joint() {
+		t.Fatalf("committed through %d, the joint phase begins at %d, the membership is %+v", g.core(1).CommitIndex(), jointIndex, m)
 	}
-	confirm(second)
-	if m := g.core(1).Membership(); g.core(1).CommitIndex() < joint || m.Joint() {
-		t.Errorf("committed through %d, the joint phase begins at %d, the membership is %+v", g.core(1).CommitIndex(), joint, m)
+	confirm(jointAppends)
+	if m := g.core(1).Membership(); g.core(1).CommitIndex() < jointIndex || m.Joint() {
+		t.Errorf("committed through %d, the joint phase begins at %d, the membership is %+v", g.core(1).CommitIndex(), jointIndex, m)
 	}
 }
 
@@ -172,8 +172,8 @@ func TestLearnersDoNotCount(t *testing.T) {
 	g.isolate(2)
 	g.isolate(3)
 	i := g.propose(1, "a")
-	if g.r(4).Disk.LastIndex() != i || g.r(5).Disk.LastIndex() != i {
-		t.Fatalf("the learners have %d and %d of %d", g.r(4).Disk.LastIndex(), g.r(5).Disk.LastIndex(), i)
+	if g.replica(4).Disk.LastIndex() != i || g.replica(5).Disk.LastIndex() != i {
+		t.Fatalf("the learners have %d and %d of %d", g.replica(4).Disk.LastIndex(), g.replica(5).Disk.LastIndex(), i)
 	}
 	if c := g.core(1).CommitIndex(); c >= i {
 		t.Errorf("entry %d is committed, but only one of three voters has it", i)
@@ -190,18 +190,18 @@ func TestImpossibleMemberships(t *testing.T) {
 	g := newLedGroup(t, 3)
 	moved := []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 9}, {Replica: 3, Node: 3}}
 	for name, lists := range map[string][2][]raft.Member{
-		"no voters": {nil, nil},
-		"unchanged": {members(1, 2, 3), nil},
-		"twice":     {members(1, 2, 2, 3), nil},
-		"both":      {members(1, 2, 3), members(3)},
-		"zero":      {members(0, 1, 2, 3), nil},
-		"moved":     {moved, members(4)},
+		"no voters":         {nil, nil},
+		"unchanged":         {members(1, 2, 3), nil},
+		"duplicate voter":   {members(1, 2, 2, 3), nil},
+		"voter and learner": {members(1, 2, 3), members(3)},
+		"replica 0":         {members(0, 1, 2, 3), nil},
+		"changed node":      {moved, members(4)},
 	} {
 		if _, _, err := g.core(1).ProposeMembership(lists[0], lists[1]); !errors.Is(err, raft.ErrMembership) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	if g.r(1).Core.Status().Last != 1 {
+	if g.replica(1).Core.Status().Last != 1 {
 		t.Error("a refused change is in the log")
 	}
 }
@@ -217,7 +217,7 @@ func TestReadAnswerOfAnEarlierLife(t *testing.T) {
 	g.settle()
 	g.must(g.core(2).ReadIndex(1))
 	g.turn()
-	asked := take[*raft.ReadIndexRequest](g, 2)
+	oldRequests := take[*raft.ReadIndexRequest](g, 2)
 	g.crash(2)
 	g.start(2)
 	g.tick(1, 1)
@@ -225,9 +225,9 @@ func TestReadAnswerOfAnEarlierLife(t *testing.T) {
 	g.must(g.core(2).ReadIndex(1))
 	g.turn()
 	take[*raft.ReadIndexRequest](g, 2) // Drop the new request.
-	g.deliver(asked[0])
+	g.deliver(oldRequests[0])
 	g.settle()
-	if rs := g.r(2).Reads; len(rs) != 0 {
+	if rs := g.replica(2).Reads; len(rs) != 0 {
 		t.Errorf("a reply to another request answered %+v", rs)
 	}
 }
@@ -258,18 +258,18 @@ func TestSnapshotDoneGoesOn(t *testing.T) {
 	for range 5 {
 		g.propose(1, "x")
 	}
-	g.r(1).Flush()
-	g.r(1).Disk.Compact(6)
+	g.replica(1).Flush()
+	g.replica(1).Disk.Compact(6)
 	g.start(3)
 	g.tick(1, 1)
 	g.settle()
-	if n := len(g.r(1).Snapshots); n != 1 {
+	if n := len(g.replica(1).Snapshots); n != 1 {
 		t.Fatalf("%d snapshots were requested", n)
 	}
 	g.core(1).SnapshotDone(3, 6, false)
 	g.tick(1, 1)
 	g.settle()
-	if n := len(g.r(1).Snapshots); n != 2 {
+	if n := len(g.replica(1).Snapshots); n != 2 {
 		t.Fatalf("%d snapshots were requested after a failed one", n)
 	}
 	g.core(1).SnapshotDone(3, 6, true)
@@ -278,28 +278,28 @@ func TestSnapshotDoneGoesOn(t *testing.T) {
 	}
 }
 
-// When a write becomes durable, entries that have since replaced its entries are not durable yet. Here the write has
-// entries 1 to 3 of term 1, and a newer leader has replaced entries 2 and 3.
+// If the entries of a write are replaced while it is in progress, its completion does not make the replacements
+// durable. Here the write has entries 1 to 3 of term 1, and a newer leader has replaced entries 2 and 3.
 func TestAReplacedWriteVouchesForNothing(t *testing.T) {
 	g := newIdleGroup(t, 3)
-	say := func(from raft.ReplicaID, term raft.Term, b raft.Body) {
+	stepFrom := func(from raft.ReplicaID, term raft.Term, b raft.Body) {
 		t.Helper()
 		g.must(g.core(1).Step(raft.Message{Group: rafttest.Group, From: from, To: 1, Term: term, Body: b}))
-		g.must(g.r(1).Turn())
+		g.must(g.replica(1).Turn())
 	}
-	say(2, 1, &raft.AppendEntries{Entries: entries(1, 1, 1, 1)})
+	stepFrom(2, 1, &raft.AppendEntries{Entries: entries(1, 1, 1, 1)})
 	// This message causes a separate write for term 2.
-	say(3, 2, &raft.AppendEntries{})
-	say(3, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, Entries: entries(2, 2, 2, 2)})
+	stepFrom(3, 2, &raft.AppendEntries{})
+	stepFrom(3, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, Entries: entries(2, 2, 2, 2)})
 	// Persist the entries of term 1 and the new term, but not the entries of term 2.
-	g.must(g.r(1).Persist(2))
+	g.must(g.replica(1).Persist(2))
 	take[*raft.AppendEntriesReply](g, 1)
-	say(3, 2, &raft.AppendEntries{PrevLogIndex: 4, PrevLogTerm: 2})
+	stepFrom(3, 2, &raft.AppendEntries{PrevLogIndex: 4, PrevLogTerm: 2})
 	out := take[*raft.AppendEntriesReply](g, 1)
 	if b := reply[*raft.AppendEntriesReply](g, out); b.MatchIndex != 1 {
 		t.Errorf("acknowledges %d, but only entry 1 on its disk is the leader's", b.MatchIndex)
 	}
-	g.must(g.r(1).Persist(g.r(1).Unsynced()))
+	g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
 	out = take[*raft.AppendEntriesReply](g, 1)
 	if b := reply[*raft.AppendEntriesReply](g, out); b.MatchIndex != 4 {
 		t.Errorf("acknowledges %d when everything is durable", b.MatchIndex)
@@ -312,11 +312,11 @@ func TestAppliesOnlyWhatIsDurableHere(t *testing.T) {
 	g := newIdleGroup(t, 3)
 	g.must(g.core(1).Step(message(1, &raft.AppendEntries{Entries: entries(1, 1, 1), LeaderCommit: 2})))
 	g.turn()
-	if c, n := g.core(1).CommitIndex(), g.r(1).Unapplied(); c != 2 || n != 0 {
+	if c, n := g.core(1).CommitIndex(), g.replica(1).Unapplied(); c != 2 || n != 0 {
 		t.Errorf("%d entries are handed out before they are durable; committed %d", n, c)
 	}
-	g.must(g.r(1).Persist(1))
-	if n := g.r(1).Unapplied(); n != 2 {
+	g.must(g.replica(1).Persist(1))
+	if n := g.replica(1).Unapplied(); n != 2 {
 		t.Errorf("%d entries are handed out when both are durable", n)
 	}
 }
@@ -356,12 +356,12 @@ func TestUnappliedLimit(t *testing.T) {
 			g.must(err)
 		}
 		g.turn()
-		g.must(g.r(1).Persist(g.r(1).Unsynced()))
-		if n := g.r(1).Unapplied(); n != 3 {
-			t.Errorf("%d entries of 100 bytes are handed out with a limit of 300, %d at once", n, batch)
+		g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
+		if n := g.replica(1).Unapplied(); n != 3 {
+			t.Errorf("%d entries of 100 bytes are handed out with a limit of 300 bytes and MaxApplyBytes %d", n, batch)
 		}
 		g.settle()
-		if a := g.r(1).Machine.Applied; a != 21 {
+		if a := g.replica(1).Machine.Applied; a != 21 {
 			t.Errorf("applied %d", a)
 		}
 	}
@@ -380,7 +380,7 @@ func TestReadLimit(t *testing.T) {
 
 // A message that Step refuses changes nothing.
 func TestRefusedMessages(t *testing.T) {
-	bad := func(e raft.Entry) raft.Body { return &raft.AppendEntries{Entries: []raft.Entry{e}} }
+	appendOf := func(e raft.Entry) raft.Body { return &raft.AppendEntries{Entries: []raft.Entry{e}} }
 	for name, c := range map[string]struct {
 		m    raft.Message
 		want error
@@ -394,11 +394,11 @@ func TestRefusedMessages(t *testing.T) {
 		"term jump":     {message(1<<40, &raft.AppendEntries{}), raft.ErrTermJump},
 		"no body":       {message(5, nil), raft.ErrBadMessage},
 		"nil body":      {message(5, (*raft.AppendEntries)(nil)), raft.ErrBadMessage},
-		"gap":           {message(5, bad(raft.Entry{Index: 2, Term: 5})), raft.ErrBadMessage},
-		"entry term 0":  {message(5, bad(raft.Entry{Index: 1})), raft.ErrBadMessage},
-		"future entry":  {message(5, bad(raft.Entry{Index: 1, Term: 6})), raft.ErrBadMessage},
-		"unknown kind":  {message(5, bad(raft.Entry{Index: 1, Term: 5, Kind: 77})), raft.ErrBadMessage},
-		"membership":    {message(5, bad(raft.Entry{Index: 1, Term: 5, Kind: raft.EntryMembership, Data: []byte{1, 2, 3}})), raft.ErrBadMessage},
+		"gap":           {message(5, appendOf(raft.Entry{Index: 2, Term: 5})), raft.ErrBadMessage},
+		"entry term 0":  {message(5, appendOf(raft.Entry{Index: 1})), raft.ErrBadMessage},
+		"future entry":  {message(5, appendOf(raft.Entry{Index: 1, Term: 6})), raft.ErrBadMessage},
+		"unknown kind":  {message(5, appendOf(raft.Entry{Index: 1, Term: 5, Kind: 77})), raft.ErrBadMessage},
+		"membership":    {message(5, appendOf(raft.Entry{Index: 1, Term: 5, Kind: raft.EntryMembership, Data: []byte{1, 2, 3}})), raft.ErrBadMessage},
 		"terms fall":    {message(5, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 4, Entries: entries(2, 3)}), raft.ErrBadMessage},
 		"last index":    {message(5, &raft.AppendEntries{PrevLogIndex: math.MaxUint64, PrevLogTerm: 4}), raft.ErrBadMessage},
 		"zero snapshot": {message(5, &raft.InstallSnapshot{}), raft.ErrBadMessage},
@@ -430,9 +430,9 @@ func TestMembershipCodec(t *testing.T) {
 		if err != nil || got.Epoch != m.Epoch || !slices.Equal(got.Voters, m.Voters) || !slices.Equal(got.Outgoing, m.Outgoing) || !slices.Equal(got.Learners, m.Learners) || got.Floor != m.Floor || got.Survivor != m.Survivor {
 			t.Errorf("%+v comes back as %+v, %v", m, got, err)
 		}
-		for cut := range len(b) {
-			if _, err := raft.DecodeMembership(b[:cut]); err == nil {
-				t.Errorf("%d of %d bytes decode", cut, len(b))
+		for length := range len(b) {
+			if _, err := raft.DecodeMembership(b[:length]); err == nil {
+				t.Errorf("%d of %d bytes decode", length, len(b))
 			}
 		}
 		if _, err := raft.DecodeMembership(append(b, 0)); err == nil {
@@ -450,20 +450,20 @@ func TestARoundIsCountedAnewWhenALearnerVotes(t *testing.T) {
 	_, _, err := g.core(1).ProposeMembership(members(1, 2), members(3))
 	g.must(err)
 	g.settle()
-	g.cut[[2]raft.ReplicaID{2, 1}], g.lost = true, nil
+	g.blocked[[2]raft.ReplicaID{2, 1}], g.lost = true, nil
 	_, _, err = g.core(1).ProposeMembership(members(1, 3), nil)
 	g.must(err)
 	g.settle()
 	// Replica 2 has the joint membership, but its reply is delayed.
-	late := g.lost
-	g.cut[[2]raft.ReplicaID{1, 2}] = true
+	delayed := g.lost
+	g.blocked[[2]raft.ReplicaID{1, 2}] = true
 	g.must(g.core(1).ReadIndex(7))
 	g.settle()
-	if rs := g.r(1).Reads; len(rs) != 0 {
+	if rs := g.replica(1).Reads; len(rs) != 0 {
 		t.Fatalf("reads %+v were answered without the outgoing majority", rs)
 	}
 	g.heal()
-	for _, m := range late {
+	for _, m := range delayed {
 		g.deliver(m)
 	}
 	g.isolate(2)
@@ -473,7 +473,7 @@ func TestARoundIsCountedAnewWhenALearnerVotes(t *testing.T) {
 	if s := g.core(1).Status(); len(s.Membership.Outgoing) > 0 {
 		t.Fatalf("the membership is still %+v", s.Membership)
 	}
-	if rs := g.r(1).Reads; len(rs) != 1 || !rs[0].OK {
+	if rs := g.replica(1).Reads; len(rs) != 1 || !rs[0].OK {
 		t.Errorf("reads %+v, although both voters have confirmed the round", rs)
 	}
 }
@@ -481,14 +481,14 @@ func TestARoundIsCountedAnewWhenALearnerVotes(t *testing.T) {
 // TestOptionsThatCannotWork checks that New refuses inconsistent options.
 func TestOptionsThatCannotWork(t *testing.T) {
 	for name, o := range map[string]raft.Options{
-		"an election timeout no longer than a heartbeat": {HeartbeatTicks: 3, ElectionTicks: 3},
-		"one that a lost heartbeat exceeds":              {HeartbeatTicks: 3, ElectionTicks: 8},
-		"less patience with a quorum than with a leader": {HeartbeatTicks: 1, ElectionTicks: 10, QuorumTicks: 9},
-		"a negative bound":                               {HeartbeatTicks: 1, ElectionTicks: 10, MaxPendingReads: -1},
+		"an election timeout no longer than a heartbeat":         {HeartbeatTicks: 3, ElectionTicks: 3},
+		"an election timeout of less than three heartbeats":      {HeartbeatTicks: 3, ElectionTicks: 8},
+		"a quorum check more frequent than the election timeout": {HeartbeatTicks: 1, ElectionTicks: 10, QuorumTicks: 9},
+		"a negative limit": {HeartbeatTicks: 1, ElectionTicks: 10, MaxPendingReads: -1},
 	} {
 		_, err := raft.New(raft.Config{
 			Membership: raft.Membership{Epoch: 1, Voters: members(1)},
-			Group:      rafttest.Group, Replica: 1, Log: &hostileDisk{}, Rand: func(n int) int { return 0 }, Options: o,
+			Group:      rafttest.Group, Replica: 1, Log: &memoryDisk{}, Rand: func(n int) int { return 0 }, Options: o,
 		})
 		if err == nil || !strings.Contains(err.Error(), "option") {
 			t.Errorf("%s: %v", name, err)

@@ -99,8 +99,8 @@ func (l *raftLog) term(i Index) (Term, error) {
 
 // matches reports whether the entry at i has term t.
 func (l *raftLog) matches(i Index, t Term) bool {
-	have, err := l.term(i)
-	return err == nil && have == t
+	term, err := l.term(i)
+	return err == nil && term == t
 }
 
 // isUpToDate compares another log with this one (section 5.4.1): the log with the
@@ -197,10 +197,10 @@ func (l *raftLog) unwritten() []Entry {
 	return l.tail[from:len(l.tail):len(l.tail)]
 }
 
-// trimTail drops the durable entries through index handed from memory. If the tail exceeds maxTailBytes, it drops all
-// durable entries.
-func (l *raftLog) trimTail(handed Index) {
-	through := min(l.durable, handed)
+// trimTail drops the durable entries through index handedOut from memory. If the tail exceeds maxTailBytes, it drops
+// all durable entries.
+func (l *raftLog) trimTail(handedOut Index) {
+	through := min(l.durable, handedOut)
 	if l.tailBytes > maxTailBytes {
 		through = l.durable
 	}
@@ -222,8 +222,8 @@ func (l *raftLog) trimTail(handed Index) {
 // term of hi. It uses binary search, because terms never decrease along a log.
 func (l *raftLog) firstOfTerm(lo, hi Index, t Term) Index {
 	n := sort.Search(int(hi-lo), func(n int) bool {
-		have, err := l.term(lo + 1 + Index(n))
-		return err == nil && have >= t
+		term, err := l.term(lo + 1 + Index(n))
+		return err == nil && term >= t
 	})
 	return lo + 1 + Index(n)
 }
@@ -232,8 +232,8 @@ func (l *raftLog) firstOfTerm(lo, hi Index, t Term) Index {
 // lo-1 if there is none.
 func (l *raftLog) lastNotAbove(lo, hi Index, t Term) Index {
 	n := sort.Search(int(hi+1-lo), func(n int) bool {
-		have, err := l.term(lo + Index(n))
-		return err == nil && have > t
+		term, err := l.term(lo + Index(n))
+		return err == nil && term > t
 	})
 	return lo + Index(n) - 1
 }

@@ -52,43 +52,42 @@ func (m *Membership) All() []Member {
 	return all
 }
 
-// lost reports whether the group was recovered without this replica, which must therefore be ignored.
-func (m *Membership) lost(id ReplicaID) bool { return id < m.Floor && id != m.Survivor }
+// isLost reports whether the group was recovered without this replica, which must therefore be ignored.
+func (m *Membership) isLost(id ReplicaID) bool { return id < m.Floor && id != m.Survivor }
 
-// hasQuorum reports whether the replicas for which yes returns true form a
+// hasQuorum reports whether the replicas for which the function agrees returns true form a
 // quorum.
-func (m *Membership) hasQuorum(yes func(ReplicaID) bool) bool {
-	return majority(m.Voters, yes) && (len(m.Outgoing) == 0 || majority(m.Outgoing, yes))
+func (m *Membership) hasQuorum(agrees func(ReplicaID) bool) bool {
+	return majority(m.Voters, agrees) && (len(m.Outgoing) == 0 || majority(m.Outgoing, agrees))
 }
 
-// quorumValue returns the highest value that a quorum has reached. at returns
-// each voter's value.
-func (m *Membership) quorumValue(at func(ReplicaID) uint64) uint64 {
-	v := majorityValue(m.Voters, at)
+// quorumValue returns the highest value that a quorum has reached. The function valueOf returns each voter's value.
+func (m *Membership) quorumValue(valueOf func(ReplicaID) uint64) uint64 {
+	v := majorityValue(m.Voters, valueOf)
 	if len(m.Outgoing) > 0 {
-		v = min(v, majorityValue(m.Outgoing, at))
+		v = min(v, majorityValue(m.Outgoing, valueOf))
 	}
 	return v
 }
 
-func majority(list []Member, yes func(ReplicaID) bool) bool {
+func majority(list []Member, agrees func(ReplicaID) bool) bool {
 	n := 0
 	for _, x := range list {
-		if yes(x.Replica) {
+		if agrees(x.Replica) {
 			n++
 		}
 	}
 	return n > len(list)/2
 }
 
-func majorityValue(list []Member, at func(ReplicaID) uint64) uint64 {
+func majorityValue(list []Member, valueOf func(ReplicaID) uint64) uint64 {
 	if len(list) == 0 {
 		return 0
 	}
 	var sorted [maxMembers]uint64
 	n := 0
 	for _, x := range list {
-		v, i := at(x.Replica), n
+		v, i := valueOf(x.Replica), n
 		for ; i > 0 && sorted[i-1] < v; i-- {
 			sorted[i] = sorted[i-1]
 		}
@@ -208,7 +207,7 @@ func (m *Membership) AppendTo(b []byte) []byte {
 func DecodeMembership(b []byte) (Membership, error) {
 	d := membershipDecoder{rest: b}
 	version := d.byte()
-	if version != membershipVersion && version != membershipVersionRecovered && !d.bad {
+	if version != membershipVersion && version != membershipVersionRecovered && !d.failed {
 		return Membership{}, fmt.Errorf("raft: membership %w: it has version %d, this program knows %d and %d", ErrNewerVersion, version, membershipVersion, membershipVersionRecovered)
 	}
 	m := Membership{Epoch: d.uvarint()}
@@ -218,9 +217,9 @@ func DecodeMembership(b []byte) (Membership, error) {
 	if version == membershipVersionRecovered {
 		m.Floor = ReplicaID(d.uvarint())
 		m.Survivor = ReplicaID(d.uvarint())
-		d.bad = d.bad || m.Floor == 0
+		d.failed = d.failed || m.Floor == 0
 	}
-	if d.bad || len(d.rest) > 0 {
+	if d.failed || len(d.rest) > 0 {
 		return Membership{}, fmt.Errorf("raft: cannot decode a membership of %d bytes", len(b))
 	}
 	if err := m.validate(); err != nil {
@@ -229,15 +228,16 @@ func DecodeMembership(b []byte) (Membership, error) {
 	return m, nil
 }
 
-// membershipDecoder consumes an encoded membership. On invalid input, its methods set bad and return zero values.
+// membershipDecoder consumes an encoded membership. On invalid input, its methods set the field failed and return zero
+// values.
 type membershipDecoder struct {
-	rest []byte
-	bad  bool
+	rest   []byte
+	failed bool
 }
 
 func (d *membershipDecoder) byte() byte {
 	if len(d.rest) == 0 {
-		d.bad = true
+		d.failed = true
 		return 0
 	}
 	b := d.rest[0]
@@ -248,7 +248,7 @@ func (d *membershipDecoder) byte() byte {
 func (d *membershipDecoder) uvarint() uint64 {
 	v, n := binary.Uvarint(d.rest)
 	if n <= 0 {
-		d.bad = true
+		d.failed = true
 		d.rest = nil
 		return 0
 	}
@@ -259,11 +259,11 @@ func (d *membershipDecoder) uvarint() uint64 {
 func (d *membershipDecoder) members() []Member {
 	n := d.uvarint()
 	if n > maxMembers {
-		d.bad = true
+		d.failed = true
 		d.rest = nil
 	}
 	var list []Member
-	for i := uint64(0); i < n && !d.bad; i++ {
+	for i := uint64(0); i < n && !d.failed; i++ {
 		list = append(list, Member{Replica: ReplicaID(d.uvarint()), Node: NodeID(d.uvarint())})
 	}
 	return list
@@ -310,7 +310,7 @@ func (s *memberships) initFromSnapshot(mark SnapshotMark) {
 	}
 }
 
-// truncate removes the memberships after last.
+// truncate removes the memberships whose entries are after index last.
 func (s *memberships) truncate(last Index) (changed bool) {
 	n := len(s.stack)
 	for n > 1 && s.stack[n-1].Index > last {

@@ -31,20 +31,20 @@ type progress struct {
 	member Member
 	state  ProgressState
 
-	// match is the paper's matchIndex. Through it, the follower's log is durable and matches ours. It decreases only if
-	// the follower has lost entries.
+	// match is the paper's matchIndex. Through this index, the follower's log is durable and matches ours. It decreases
+	// only if the follower has lost entries.
 	match Index
 	// next is the paper's nextIndex, the next entry to send.
 	next Index
 
 	// probing is true while an AppendEntries is in flight in state Probe.
 	probing bool
-	// probed describes the entries of the last probe. It is zero if the probe had none or is considered lost.
-	probed inflight
+	// lastProbe describes the entries of the last probe. It is zero if the probe had none or is considered lost.
+	lastProbe inflight
 	// probeAge counts the heartbeat intervals since the last probe.
 	probeAge int
-	// requested is true in state Snapshot once the driver has been asked to send a snapshot.
-	requested bool
+	// snapshotRequested is true in state Snapshot once the driver has been asked to send a snapshot.
+	snapshotRequested bool
 	// window tracks the messages in flight in state Replicate.
 	window window
 
@@ -52,11 +52,11 @@ type progress struct {
 	commitSent Index
 	// ackedRound is the last read round that the follower has confirmed.
 	ackedRound uint64
-	// heartbeat is true if the next Ready must send an AppendEntries, with or without entries.
-	heartbeat bool
-	// askRound is true if the next Ready must send the read round in an empty AppendEntries, which the follower can
+	// heartbeatDue is true if the next Ready must send an AppendEntries, with or without entries.
+	heartbeatDue bool
+	// roundDue is true if the next Ready must send the read round in an empty AppendEntries, which the follower can
 	// answer without waiting for its disk.
-	askRound bool
+	roundDue bool
 	// active is true if the follower has replied in the current check-quorum period.
 	active bool
 	// awaited is true if the follower must fall asleep before the leader does.
@@ -72,13 +72,13 @@ type progress struct {
 	repairing bool
 }
 
-// probe switches to Probe and continues at next.
+// probe switches to Probe and continues at index next.
 func (p *progress) probe(next Index) {
 	p.state = Probe
 	p.next = max(next, p.match+1)
 	p.probing = false
-	p.probed = inflight{}
-	p.requested = false
+	p.lastProbe = inflight{}
+	p.snapshotRequested = false
 	p.window.clear()
 }
 
@@ -88,17 +88,17 @@ func (p *progress) mayAppend(o *Options) bool {
 	case Probe:
 		return !p.probing
 	case Replicate:
-		return len(p.window.out) < o.MaxInflightMessages && p.window.bytes < o.MaxInflightBytes
+		return len(p.window.messages) < o.MaxInflightMessages && p.window.bytes < o.MaxInflightBytes
 	default:
 		return false
 	}
 }
 
-// sent records that an AppendEntries with entries through last was sent.
+// sent records that an AppendEntries with entries through index last was sent.
 func (p *progress) sent(last Index, bytes int) {
 	if p.state == Probe {
 		p.probing = true
-		p.probed = inflight{last, bytes}
+		p.lastProbe = inflight{last, bytes}
 		p.probeAge = 0
 		return
 	}
@@ -126,10 +126,10 @@ func (p *progress) acknowledged(match Index) {
 // scheduleHeartbeat starts a new heartbeat interval. A probe without a reply for two intervals
 // is considered lost: its entries are sent again when the follower replies.
 func (p *progress) scheduleHeartbeat() {
-	p.heartbeat = true
+	p.heartbeatDue = true
 	p.probeAge++
 	if p.state == Probe && p.probeAge >= 2 {
-		p.probed = inflight{}
+		p.lastProbe = inflight{}
 	}
 }
 
@@ -139,34 +139,34 @@ func (p *progress) scheduleHeartbeat() {
 func (p *progress) replicate() {
 	p.state = Replicate
 	p.probing = false
-	if p.probed.last > p.match {
-		p.next = p.probed.last + 1
-		p.window.add(p.probed.last, p.probed.bytes)
+	if p.lastProbe.last > p.match {
+		p.next = p.lastProbe.last + 1
+		p.window.add(p.lastProbe.last, p.lastProbe.bytes)
 	}
-	p.probed = inflight{}
+	p.lastProbe = inflight{}
 }
 
-// refused handles a refusal and reports whether it was current. The leader
-// continues at hint. A refusal is stale if the follower has acknowledged the
-// entry since, or if it does not answer the last probe.
-func (p *progress) refused(rejected, hint Index) bool {
+// refused handles a refusal and reports whether it acted on it, which it does unless the refusal is stale. rejectedPrev
+// is the PrevLogIndex of the refused request, and the leader continues at index hint. A refusal is stale if the
+// follower has acknowledged the entry since, or if it does not answer the last probe.
+func (p *progress) refused(rejectedPrev, hint Index) bool {
 	switch {
 	case p.state == Snapshot:
 		return false
-	case rejected <= p.match || rejected >= p.next:
+	case rejectedPrev <= p.match || rejectedPrev >= p.next:
 		return false
-	case p.state == Probe && rejected != p.next-1:
+	case p.state == Probe && rejectedPrev != p.next-1:
 		return false
 	}
-	p.probe(min(max(hint, 1), rejected))
+	p.probe(min(max(hint, 1), rejectedPrev))
 	return true
 }
 
 // window holds the messages to a follower that are not yet acknowledged, oldest
 // first. Options.MaxInflightMessages and MaxInflightBytes limit it.
 type window struct {
-	out   []inflight
-	bytes int
+	messages []inflight
+	bytes    int
 }
 
 type inflight struct {
@@ -176,18 +176,18 @@ type inflight struct {
 }
 
 func (w *window) add(last Index, bytes int) {
-	w.out = append(w.out, inflight{last, bytes})
+	w.messages = append(w.messages, inflight{last, bytes})
 	w.bytes += bytes
 }
 
 // free removes the messages that are acknowledged through match.
 func (w *window) free(match Index) {
 	n := 0
-	for n < len(w.out) && w.out[n].last <= match {
-		w.bytes -= w.out[n].bytes
+	for n < len(w.messages) && w.messages[n].last <= match {
+		w.bytes -= w.messages[n].bytes
 		n++
 	}
-	w.out = dropFront(w.out, n)
+	w.messages = dropFront(w.messages, n)
 }
 
 func (w *window) clear() { *w = window{} }

@@ -157,7 +157,7 @@ func (r *Raft) Tick() {
 	r.afterStep()
 }
 
-// Excuse keeps the next Tick from counting towards timeouts: a follower waits one tick longer for its leader, and a
+// Excuse exempts the next Tick from all timeouts: a follower waits one tick longer for its leader, and a
 // leader waits one tick longer for its quorum and for a transfer. Heartbeats are sent as usual. The driver calls Excuse
 // if it knows that messages are delayed. It has no effect with LeaseReads.
 func (r *Raft) Excuse() {
@@ -295,7 +295,7 @@ func (r *Raft) propose(kind EntryKind, data []byte) (Index, Term, error) {
 	r.Wake()
 	i := r.appendOwn(kind, data)
 	if kind == EntryNoop {
-		r.leading.announce = i
+		r.leading.announceIndex = i
 	}
 	r.afterStep()
 	return i, r.currentTerm, nil

@@ -30,8 +30,8 @@ func TestLaterTermMakesFollower(t *testing.T) {
 				if s := g.core(1).Status(); s.Term != 9 || s.Role != raft.Follower {
 					t.Errorf("replica is %v in term %d, want follower in term 9", s.Role, s.Term)
 				}
-				if g.r(1).Disk.Hard.Term != 9 {
-					t.Errorf("the disk has term %d, want the new one", g.r(1).Disk.Hard.Term)
+				if g.replica(1).Disk.Hard.Term != 9 {
+					t.Errorf("the disk has term %d, want the new one", g.replica(1).Disk.Hard.Term)
 				}
 			})
 		}
@@ -91,11 +91,11 @@ func TestLeaderHeartbeats(t *testing.T) {
 	g := newLedGroup(t, 3)
 	for range 3 {
 		g.tick(1, 1)
-		beats := take[*raft.AppendEntries](g, 1)
-		if len(beats) != 2 {
-			t.Fatalf("leader sent %d heartbeats, want one to each follower", len(beats))
+		heartbeats := take[*raft.AppendEntries](g, 1)
+		if len(heartbeats) != 2 {
+			t.Fatalf("leader sent %d heartbeats, want one to each follower", len(heartbeats))
 		}
-		for _, m := range beats {
+		for _, m := range heartbeats {
 			if b := m.Body.(*raft.AppendEntries); len(b.Entries) != 0 || b.PrevLogIndex != 1 {
 				t.Errorf("heartbeat to %d: %+v", m.To, b)
 			}
@@ -109,13 +109,13 @@ func TestLeaderHeartbeats(t *testing.T) {
 func TestTimeoutBeginsElection(t *testing.T) {
 	g := newIdleGroup(t, 3)
 	g.tick(1, electionTicks-1)
-	if n := len(g.r(1).Outbox); n != 0 {
+	if n := len(g.replica(1).Outbox); n != 0 {
 		t.Fatalf("%d messages before the election timeout, want none", n)
 	}
 	g.tick(1, 1)
-	asked := take[*raft.RequestVote](g, 1)
-	if len(asked) != 2 || !asked[0].Body.(*raft.RequestVote).PreVote || asked[0].Term != 1 || g.core(1).Term() != 0 {
-		t.Fatalf("after the timeout it sends %+v in term %d, want two pre-votes for term 1 and no new term", asked, g.core(1).Term())
+	requests := take[*raft.RequestVote](g, 1)
+	if len(requests) != 2 || !requests[0].Body.(*raft.RequestVote).PreVote || requests[0].Term != 1 || g.core(1).Term() != 0 {
+		t.Fatalf("after the timeout the replica sends %+v in term %d, want two pre-votes for term 1 and no new term", requests, g.core(1).Term())
 	}
 }
 
@@ -134,9 +134,9 @@ func TestCandidateAsksAll(t *testing.T) {
 		t.Fatalf("%+v", s)
 	}
 	take[*raft.RequestVote](g, 1)
-	g.must(g.r(1).Persist(g.r(1).Unsynced()))
-	if asked := take[*raft.RequestVote](g, 1); len(asked) != 4 {
-		t.Errorf("the candidate asks %d replicas for votes, want all others", len(asked))
+	g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
+	if requests := take[*raft.RequestVote](g, 1); len(requests) != 4 {
+		t.Errorf("the candidate asks %d replicas for votes, want all others", len(requests))
 	}
 }
 
@@ -151,17 +151,17 @@ func TestVoteIsDurableFirst(t *testing.T) {
 	take[*raft.RequestVote](g, 1)
 	g.must(g.core(1).Step(raft.Message{Group: rafttest.Group, From: 2, To: 1, Term: 1, Body: &raft.RequestVoteReply{PreVote: true, Granted: true}}))
 	g.turn()
-	if out := g.r(1).Outbox; len(out) != 0 {
-		t.Errorf("it sends %+v before its own vote is durable", out)
+	if out := g.replica(1).Outbox; len(out) != 0 {
+		t.Errorf("the candidate sends %+v before its own vote is durable", out)
 	}
 	g.must(g.core(2).Step(raft.Message{Group: rafttest.Group, From: 1, To: 2, Term: 1, Body: &raft.RequestVote{}}))
 	g.turn()
-	if out := g.r(2).Outbox; len(out) != 0 {
-		t.Errorf("it replies %+v before its vote is durable", out)
+	if out := g.replica(2).Outbox; len(out) != 0 {
+		t.Errorf("the voter replies %+v before its vote is durable", out)
 	}
-	g.must(g.r(2).Persist(1))
-	if out := g.r(2).Outbox; len(out) != 1 || !out[0].Body.(*raft.RequestVoteReply).Granted {
-		t.Errorf("answers %+v", out)
+	g.must(g.replica(2).Persist(1))
+	if out := g.replica(2).Outbox; len(out) != 1 || !out[0].Body.(*raft.RequestVoteReply).Granted {
+		t.Errorf("the voter replies %+v, want one granted vote", out)
 	}
 }
 
@@ -170,7 +170,7 @@ func TestVoteIsDurableFirst(t *testing.T) {
 func TestMajorityWins(t *testing.T) {
 	for _, c := range []struct {
 		n, granted int
-		leads      bool
+		wins       bool
 	}{{1, 0, true}, {2, 0, false}, {2, 1, true}, {3, 0, false}, {3, 1, true}, {4, 1, false}, {4, 2, true}, {5, 1, false}, {5, 2, true}} {
 		g := newIdleGroup(t, c.n)
 		g.core(1).Campaign()
@@ -178,13 +178,13 @@ func TestMajorityWins(t *testing.T) {
 		for id := raft.ReplicaID(2); int(id) <= c.n; id++ {
 			g.step(id, 1, 1, &raft.RequestVoteReply{PreVote: true, Granted: true})
 		}
-		g.must(g.r(1).Persist(g.r(1).Unsynced()))
+		g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
 		for id := raft.ReplicaID(2); int(id) < 2+c.granted; id++ {
 			g.step(id, 1, 1, &raft.RequestVoteReply{Granted: true})
 			g.step(id, 1, 1, &raft.RequestVoteReply{Granted: true}) // A repeated vote counts only once.
 		}
-		if got := g.core(1).Role() == raft.Leader; got != c.leads {
-			t.Errorf("%d of %d other votes: leader is %v", c.granted, c.n-1, got)
+		if got := g.core(1).Role() == raft.Leader; got != c.wins {
+			t.Errorf("with %d of %d other votes, the candidate won: %v", c.granted, c.n-1, got)
 		}
 	}
 }
@@ -202,7 +202,7 @@ func TestOneVoteATerm(t *testing.T) {
 	g.crash(1)
 	g.start(1)
 	if vote(3) {
-		t.Error("votes for a second candidate after a restart")
+		t.Error("the replica votes for a second candidate after a restart")
 	}
 	if !vote(2) {
 		t.Error("its own vote is forgotten after a restart")
@@ -263,8 +263,8 @@ func TestLeaderReplicatesInParallel(t *testing.T) {
 	g.must(err)
 	g.turn()
 	sent := take[*raft.AppendEntries](g, 1)
-	if len(sent) != 2 || g.r(1).Unsynced() != 1 {
-		t.Fatalf("%d messages with %d writes in progress", len(sent), g.r(1).Unsynced())
+	if len(sent) != 2 || g.replica(1).Unsynced() != 1 {
+		t.Fatalf("%d messages with %d writes in progress", len(sent), g.replica(1).Unsynced())
 	}
 	for _, m := range sent {
 		if b := m.Body.(*raft.AppendEntries); len(b.Entries) != 1 || b.Entries[0].Index != i || string(b.Entries[0].Data) != "b" {
@@ -288,8 +288,8 @@ func TestCommitByMajority(t *testing.T) {
 	for _, m := range take[*raft.AppendEntries](g, 1) {
 		g.deliver(m)
 	}
-	g.must(g.r(2).Persist(1))
-	g.must(g.r(1).Persist(1))
+	g.must(g.replica(2).Persist(1))
+	g.must(g.replica(1).Persist(1))
 	if c := g.core(1).CommitIndex(); c != i {
 		t.Errorf("commitIndex is %d with two durable copies", c)
 	}
@@ -304,7 +304,7 @@ func TestCommitCarriesPredecessors(t *testing.T) {
 	g.fill(2, 1)
 	g.elect(1)
 	for id := raft.ReplicaID(1); id <= 3; id++ {
-		if a := g.r(id).Machine.Applied; a != 3 {
+		if a := g.replica(id).Machine.Applied; a != 3 {
 			t.Errorf("replica %d has applied through %d", id, a)
 		}
 	}
@@ -314,11 +314,11 @@ func TestCommitCarriesPredecessors(t *testing.T) {
 // and term, then it refuses the new entries."
 func TestConsistencyCheck(t *testing.T) {
 	for _, c := range []struct {
-		prev     raft.Index
-		prevTerm raft.Term
-		ok       bool
-		conflict raft.Term
-		index    raft.Index
+		prev          raft.Index
+		prevTerm      raft.Term
+		ok            bool
+		conflictTerm  raft.Term
+		conflictIndex raft.Index
 	}{
 		{0, 0, true, 0, 0},
 		{3, 2, true, 0, 0},
@@ -329,7 +329,7 @@ func TestConsistencyCheck(t *testing.T) {
 	} {
 		g := withLog(t, 3, 1, 1, 2, 2, 4, 4)
 		b := reply[*raft.AppendEntriesReply](g, g.step(2, 1, 5, &raft.AppendEntries{PrevLogIndex: c.prev, PrevLogTerm: c.prevTerm}))
-		if b.Success != c.ok || !c.ok && (b.ConflictTerm != c.conflict || b.ConflictIndex != c.index || b.RejectedPrev != c.prev) {
+		if b.Success != c.ok || !c.ok && (b.ConflictTerm != c.conflictTerm || b.ConflictIndex != c.conflictIndex || b.RejectedPrev != c.prev) {
 			t.Errorf("reply to entries after index %d of term %d: %+v", c.prev, c.prevTerm, b)
 		}
 	}
@@ -360,9 +360,9 @@ func TestLeaderRepairsFollowers(t *testing.T) {
 				g.tick(1, 1)
 				g.settle()
 			}
-			one, two := g.core(1).Status(), g.core(2).Status()
-			if one.Last != two.Last || two.Commit != one.Last || g.r(2).Machine.Chain != g.r(1).Machine.Chain {
-				t.Errorf("leader %+v\nfollower %+v", one, two)
+			leaderStatus, followerStatus := g.core(1).Status(), g.core(2).Status()
+			if leaderStatus.Last != followerStatus.Last || followerStatus.Commit != leaderStatus.Last || g.replica(2).Machine.Chain != g.replica(1).Machine.Chain {
+				t.Errorf("leader %+v\nfollower %+v", leaderStatus, followerStatus)
 			}
 		})
 	}
@@ -372,11 +372,11 @@ func TestLeaderRepairsFollowers(t *testing.T) {
 // conflicting entries, rather than one RPC per entry".
 func TestBackUpByTerms(t *testing.T) {
 	g := newIdleGroup(t, 3)
-	long := []raft.Term{1}
+	longLog := []raft.Term{1}
 	for range 200 {
-		long = append(long, 2)
+		longLog = append(longLog, 2)
 	}
-	g.fill(2, long...)
+	g.fill(2, longLog...)
 	g.fill(1, 1, 3, 3)
 	g.isolate(2)
 	g.elect(1)
@@ -384,7 +384,7 @@ func TestBackUpByTerms(t *testing.T) {
 	g.tick(1, 1)
 	refusals := 0
 	for g.core(2).CommitIndex() < g.core(1).CommitIndex() && refusals < 100 {
-		for _, m := range g.r(2).Outbox {
+		for _, m := range g.replica(2).Outbox {
 			if b, ok := m.Body.(*raft.AppendEntriesReply); ok && !b.Success {
 				refusals++
 			}
@@ -489,7 +489,7 @@ func TestCrashedFollowerCatchesUp(t *testing.T) {
 	g.start(3)
 	g.tick(1, 1)
 	g.settle()
-	if a := g.r(3).Machine.Applied; a != 21 {
+	if a := g.replica(3).Machine.Applied; a != 21 {
 		t.Errorf("applied through %d", a)
 	}
 }
@@ -497,7 +497,7 @@ func TestCrashedFollowerCatchesUp(t *testing.T) {
 // 6 and thesis 4.3: "Agreement (for elections and entry commitment) requires
 // majorities from both the old and new configurations."
 func TestJointNeedsBothMajorities(t *testing.T) {
-	for _, away := range [][]raft.ReplicaID{{4, 5}, {2, 3}} {
+	for _, isolated := range [][]raft.ReplicaID{{4, 5}, {2, 3}} {
 		g := newLedGroup(t, 3)
 		for id := raft.ReplicaID(4); id <= 6; id++ {
 			g.add(members(id)[0], raft.Membership{})
@@ -505,14 +505,14 @@ func TestJointNeedsBothMajorities(t *testing.T) {
 		_, _, err := g.core(1).ProposeMembership(members(1, 2, 3), members(4, 5, 6))
 		g.must(err)
 		g.settle()
-		for _, id := range away {
+		for _, id := range isolated {
 			g.isolate(id)
 		}
 		i, _, err := g.core(1).ProposeMembership(members(4, 5, 6), nil)
 		g.must(err)
 		g.settle()
 		if c := g.core(1).CommitIndex(); c >= i {
-			t.Fatalf("%d is committed without %v", i, away)
+			t.Fatalf("entry %d is committed without replicas %v", i, isolated)
 		}
 		g.heal()
 		g.tick(1, 1)
@@ -546,7 +546,7 @@ func TestMembershipFollowsTheLog(t *testing.T) {
 }
 
 // 6: "the leader steps down (returns to follower state) once it has committed the log entry for the new configuration".
-// This implementation also names a successor.
+// This implementation also tells a remaining voter to campaign at once.
 func TestRemovedLeaderStepsDown(t *testing.T) {
 	g := newLedGroup(t, 3)
 	_, _, err := g.core(1).ProposeMembership(members(2, 3), nil)
@@ -563,8 +563,8 @@ func TestRemovedLeaderStepsDown(t *testing.T) {
 	}
 }
 
-// Thesis 4.1 and the bug found in 2015: a leader starts no membership change before it has committed an entry of its
-// own term, or while another change is pending.
+// Thesis 4.1 and the correction that Ongaro published in 2015: a leader starts no membership change before it has
+// committed an entry of its own term, or while another change is pending.
 func TestOneMembershipChangeAtATime(t *testing.T) {
 	g := newIdleGroup(t, 3)
 	g.core(1).Campaign()
@@ -583,9 +583,9 @@ func TestOneMembershipChangeAtATime(t *testing.T) {
 	}
 }
 
-// Thesis 4.1 and the bug found in 2015: in a group of four, two leaders each start a membership change in their own
-// term. The first change reaches only its leader's log. If the second leader did not have to commit an entry of its own
-// term first, disjoint majorities could commit both changes.
+// Thesis 4.1 and the correction that Ongaro published in 2015: in a group of four, two leaders each start a membership
+// change in their own term. The first change reaches only its leader's log. If the second leader did not have to commit
+// an entry of its own term first, disjoint majorities could commit both changes.
 func TestTwoLeadersChangeTheMembership(t *testing.T) {
 	for name, change := range map[string]struct{ first, second []raft.Member }{
 		"add and remove": {members(1, 2, 3, 4, 5), members(2, 3, 4)},
@@ -630,7 +630,7 @@ func TestTwoLeadersChangeTheMembership(t *testing.T) {
 			g.settle()
 			for id := raft.ReplicaID(1); id <= 4; id++ {
 				m := g.core(id).Membership()
-				if is := slices.Equal(m.Voters, change.second); !is && slices.ContainsFunc(change.second, func(v raft.Member) bool { return v.Replica == id }) {
+				if hasSecond := slices.Equal(m.Voters, change.second); !hasSecond && slices.ContainsFunc(change.second, func(v raft.Member) bool { return v.Replica == id }) {
 					t.Errorf("replica %d has the voters %v", id, m.Voters)
 				}
 			}
@@ -669,7 +669,7 @@ func TestPreVoteKeepsTheTerm(t *testing.T) {
 	g := newLedGroup(t, 3)
 	g.isolate(3)
 	g.tick(3, 20*electionTicks)
-	g.r(3).Outbox = nil
+	g.replica(3).Outbox = nil
 	g.heal()
 	g.tick(3, 2*electionTicks)
 	g.settle()
@@ -708,10 +708,10 @@ func TestSnapshotAndLog(t *testing.T) {
 		g.isolate(1)
 		g.elect(2) // Replicas 2 and 3 commit the entries.
 		g.fill(1, c.log...)
-		image := &rafttest.Machine{Membership: mark.Membership}
-		image.Replay(entries(1, 1, 1))
-		g.must(g.r(1).Install(raft.Message{Group: rafttest.Group, From: 2, To: 1, Term: g.core(2).Term(), Body: &raft.InstallSnapshot{Snapshot: mark}}, image, false))
-		g.must(g.r(1).Persist(g.r(1).Unsynced()))
+		snapshot := &rafttest.Machine{Membership: mark.Membership}
+		snapshot.Replay(entries(1, 1, 1))
+		g.must(g.replica(1).Install(raft.Message{Group: rafttest.Group, From: 2, To: 1, Term: g.core(2).Term(), Body: &raft.InstallSnapshot{Snapshot: mark}}, snapshot, false))
+		g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
 		if s := g.core(1).Status(); s.Last != c.last || s.Commit != 2 {
 			t.Errorf("with log terms %v: the log ends at %d, commitIndex is %d", c.log, s.Last, s.Commit)
 		}
@@ -729,20 +729,20 @@ func TestLaggardGetsSnapshot(t *testing.T) {
 	for range 9 {
 		g.propose(1, "x")
 	}
-	g.r(1).Flush()
-	g.r(1).Disk.Compact(8)
+	g.replica(1).Flush()
+	g.replica(1).Disk.Compact(8)
 	g.start(3)
 	g.tick(1, 1)
 	g.settle()
-	if s := g.r(1).Snapshots; len(s) != 1 || s[0].Replica != 3 {
+	if s := g.replica(1).Snapshots; len(s) != 1 || s[0].Replica != 3 {
 		t.Fatalf("snapshots were requested for %+v", s)
 	}
-	image, m := g.r(1).Stream(3)
-	g.must(g.r(3).Install(m, image, false))
-	g.core(1).SnapshotDone(3, image.Applied, true)
+	snapshot, m := g.replica(1).Stream(3)
+	g.must(g.replica(3).Install(m, snapshot, false))
+	g.core(1).SnapshotDone(3, snapshot.Applied, true)
 	g.settle()
 	g.propose(1, "y")
-	if a := g.r(3).Machine.Applied; a != 11 {
+	if a := g.replica(3).Machine.Applied; a != 11 {
 		t.Errorf("applied through %d", a)
 	}
 }
@@ -763,12 +763,12 @@ func TestReadWaitsForOwnTerm(t *testing.T) {
 	g.turn()
 	// Replica 3 confirms the leadership but has not stored the no-op.
 	g.step(3, 2, 2, &raft.AppendEntriesReply{Success: true, MatchIndex: 2})
-	if rs := g.r(2).Reads; len(rs) != 0 {
+	if rs := g.replica(2).Reads; len(rs) != 0 {
 		t.Fatalf("reads %+v were answered before an entry of the leader's term was committed", rs)
 	}
 	g.tick(2, 1)
 	g.settle()
-	if rs := g.r(2).Reads; len(rs) != 1 || !rs[0].OK || rs[0].Index < 3 {
+	if rs := g.replica(2).Reads; len(rs) != 1 || !rs[0].OK || rs[0].Index < 3 {
 		t.Errorf("reads were answered with %+v", rs)
 	}
 }
@@ -779,25 +779,25 @@ func TestReadWaitsForOwnTerm(t *testing.T) {
 func TestReadNeedsARoundOfItsOwn(t *testing.T) {
 	g := newLedGroup(t, 3)
 	g.tick(1, 1)
-	old := take[*raft.AppendEntries](g, 1)
+	oldHeartbeats := take[*raft.AppendEntries](g, 1)
 	for id := uint64(1); id <= 50; id++ {
 		g.must(g.core(1).ReadIndex(id))
 	}
 	g.turn()
-	fresh := take[*raft.AppendEntries](g, 1)
-	if len(fresh) != 2 {
-		t.Fatalf("50 reads caused %d messages, want one round", len(fresh))
+	newHeartbeats := take[*raft.AppendEntries](g, 1)
+	if len(newHeartbeats) != 2 {
+		t.Fatalf("50 reads caused %d messages, want one round", len(newHeartbeats))
 	}
-	for _, m := range old {
+	for _, m := range oldHeartbeats {
 		g.deliver(m)
 	}
 	g.settle()
-	if rs := g.r(1).Reads; len(rs) != 0 {
+	if rs := g.replica(1).Reads; len(rs) != 0 {
 		t.Fatalf("reads %+v were answered by the confirmation of an earlier round", rs)
 	}
-	g.deliver(fresh[0])
+	g.deliver(newHeartbeats[0])
 	g.settle()
-	if rs := g.r(1).Reads; len(rs) != 50 {
+	if rs := g.replica(1).Reads; len(rs) != 50 {
 		t.Errorf("%d reads were answered", len(rs))
 	}
 }
@@ -810,13 +810,13 @@ func TestDeposedLeaderRefusesReads(t *testing.T) {
 	g.propose(2, "new")
 	g.must(g.core(1).ReadIndex(1))
 	g.settle()
-	if rs := g.r(1).Reads; len(rs) != 0 {
+	if rs := g.replica(1).Reads; len(rs) != 0 {
 		t.Fatalf("reads %+v were answered by an isolated leader", rs)
 	}
 	g.heal()
 	g.tick(2, 1)
 	g.settle()
-	if rs := g.r(1).Reads; len(rs) != 1 || rs[0].OK {
+	if rs := g.replica(1).Reads; len(rs) != 1 || rs[0].OK {
 		t.Errorf("reads were answered with %+v", rs)
 	}
 }
@@ -827,7 +827,7 @@ func TestFollowerRead(t *testing.T) {
 	i := g.propose(1, "a")
 	g.must(g.core(2).ReadIndex(77))
 	g.settle()
-	if rs := g.r(2).Reads; len(rs) != 1 || rs[0] != (raft.ReadState{ID: 77, Index: i, OK: true}) {
+	if rs := g.replica(2).Reads; len(rs) != 1 || rs[0] != (raft.ReadState{ID: 77, Index: i, OK: true}) {
 		t.Errorf("reads were answered with %+v", rs)
 	}
 }
@@ -835,13 +835,13 @@ func TestFollowerRead(t *testing.T) {
 // A follower's read request confirms the leader, just as a heartbeat reply would. That is enough only if the follower
 // and the leader form a quorum.
 func TestAFollowersReadCountsAsItsConfirmation(t *testing.T) {
-	for voters, answers := range map[int]int{3: 1, 4: 0, 5: 0} {
+	for voters, wantReplies := range map[int]int{3: 1, 4: 0, 5: 0} {
 		g := newLedGroup(t, voters)
 		i := g.propose(1, "a")
-		g.r(1).Outbox = g.step(2, 1, 1, &raft.ReadIndexRequest{ID: 7})
+		g.replica(1).Outbox = g.step(2, 1, 1, &raft.ReadIndexRequest{ID: 7})
 		replies := take[*raft.ReadIndexReply](g, 1)
-		if len(replies) != answers || answers > 0 && replies[0].Body.(*raft.ReadIndexReply).Index != i {
-			t.Errorf("of %d voters, the leader and a follower alone confirmed %+v", voters, replies)
+		if len(replies) != wantReplies || wantReplies > 0 && replies[0].Body.(*raft.ReadIndexReply).Index != i {
+			t.Errorf("with %d voters, the leader answered a follower's read with %+v before any round", voters, replies)
 		}
 	}
 }
@@ -856,7 +856,7 @@ func TestAFollowersReadWaitsForOwnTerm(t *testing.T) {
 	for g.core(2).Role() != raft.Leader {
 		g.round()
 	}
-	g.r(2).Outbox = g.step(3, 2, 2, &raft.ReadIndexRequest{ID: 7})
+	g.replica(2).Outbox = g.step(3, 2, 2, &raft.ReadIndexRequest{ID: 7})
 	if replies := take[*raft.ReadIndexReply](g, 2); len(replies) > 0 {
 		t.Errorf("the new leader answered %+v before it knew what is committed", replies)
 	}
@@ -892,7 +892,7 @@ func TestTransfer(t *testing.T) {
 // TestALateVoteCounts checks that a late vote counts while the candidate is still in that term, even if it already asks
 // for pre-votes for the next one. The vote must not count if the term has already had a leader.
 func TestALateVoteCounts(t *testing.T) {
-	late := func(term raft.Term) (*group, raft.Status) {
+	voteLate := func(term raft.Term) (*group, raft.Status) {
 		g := newIdleGroup(t, 3)
 		moveToRole(g, raft.Candidate)
 		for g.core(1).Status().Role == raft.Candidate {
@@ -905,7 +905,7 @@ func TestALateVoteCounts(t *testing.T) {
 		g.step(2, 1, term, &raft.RequestVoteReply{Granted: true})
 		return g, g.core(1).Status()
 	}
-	g, s := late(1)
+	g, s := voteLate(1)
 	if s.Role != raft.Leader || s.Term != 1 {
 		t.Fatalf("after a late vote: %v in term %d", s.Role, s.Term)
 	}

@@ -14,10 +14,10 @@ type leaderReads struct {
 	round uint64
 	// waiting holds the reads that wait for the next round to start.
 	waiting []pendingRead
-	// confirming holds the reads that wait for a quorum to confirm round number inRound.
-	confirming []pendingRead
-	inRound    uint64
-	// index is the commitIndex at the start of round inRound.
+	// confirming holds the reads that wait for a quorum to confirm round number confirmingRound.
+	confirming      []pendingRead
+	confirmingRound uint64
+	// index is the commitIndex at the start of round confirmingRound.
 	index Index
 	lease lease
 }
@@ -67,20 +67,20 @@ func (r *Raft) beginReadRound() {
 		return
 	}
 	reads.round++
-	reads.inRound = reads.round
+	reads.confirmingRound = reads.round
 	reads.index = r.log.commit
 	reads.confirming = reads.waiting
 	reads.waiting = nil
 	for i := range r.leading.progress {
-		r.leading.progress[i].askRound = true
+		r.leading.progress[i].roundDue = true
 	}
 	// If the leader is the only voter, the round is already confirmed.
 	r.answerRound()
 }
 
 // confirmRound records that a follower has echoed a round. Even an old echo can
-// complete the current round: the follower may have been a learner then, and a
-// voter now.
+// complete the current round: the follower may have been a learner when it first echoed that round, and may have become
+// a voter since.
 func (r *Raft) confirmRound(p *progress, round uint64) {
 	if round <= p.ackedRound && len(r.leading.reads.confirming) == 0 {
 		return
@@ -102,8 +102,8 @@ func (r *Raft) answerRound() {
 		}
 		return 0
 	})
-	reads.lease.confirmed(confirmed)
-	if len(reads.confirming) == 0 || confirmed < reads.inRound {
+	reads.lease.confirmThrough(confirmed)
+	if len(reads.confirming) == 0 || confirmed < reads.confirmingRound {
 		return
 	}
 	for _, p := range reads.confirming {

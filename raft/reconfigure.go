@@ -45,30 +45,30 @@ func (r *Raft) ProposeMembership(voters, learners []Member) (Index, Term, error)
 // nextMembership returns the first membership of a change to the given voters and learners. It is a joint membership if
 // the voters change.
 func (r *Raft) nextMembership(voters, learners []Member) (Membership, error) {
-	now := r.memberships.current()
-	next := Membership{Epoch: now.Epoch + 1, Voters: slices.Clone(voters), Learners: slices.Clone(learners), Floor: now.Floor, Survivor: now.Survivor}
+	current := r.memberships.current()
+	next := Membership{Epoch: current.Epoch + 1, Voters: slices.Clone(voters), Learners: slices.Clone(learners), Floor: current.Floor, Survivor: current.Survivor}
 	sortMembers(next.Voters)
 	sortMembers(next.Learners)
-	sameVoters := sameReplicas(next.Voters, now.Voters)
+	sameVoters := sameReplicas(next.Voters, current.Voters)
 	if !sameVoters {
-		next.Outgoing = now.Voters
+		next.Outgoing = current.Voters
 	}
 	if err := next.validate(); err != nil {
 		return next, err
 	}
-	if sameVoters && sameReplicas(next.Learners, now.Learners) {
-		return next, fmt.Errorf("the members are those of epoch %d already", now.Epoch)
+	if sameVoters && sameReplicas(next.Learners, current.Learners) {
+		return next, fmt.Errorf("the members are those of epoch %d already", current.Epoch)
 	}
 	for _, m := range next.All() {
-		if had, ok := now.Member(m.Replica); ok && had.Node != m.Node {
-			return next, fmt.Errorf("replica %d is on node %d and cannot move to node %d", m.Replica, had.Node, m.Node)
+		if old, ok := current.Member(m.Replica); ok && old.Node != m.Node {
+			return next, fmt.Errorf("replica %d is on node %d and cannot move to node %d", m.Replica, old.Node, m.Node)
 		}
 	}
 	return next, nil
 }
 
 // caughtUp reports whether all new voters have the current membership in their
-// logs. If not, it also returns one that does not.
+// logs. If not, it also returns the ID of a voter that lacks it.
 func (r *Raft) caughtUp(next *Membership) (ReplicaID, bool) {
 	for _, m := range next.Voters {
 		if r.memberships.current().IsVoter(m.Replica) {
@@ -97,15 +97,15 @@ func (r *Raft) appendMembership(m Membership) Index {
 func (r *Raft) updateFollowers() {
 	l := r.leading
 	var kept []progress
-	for _, im := range r.memberships.stack {
-		for _, m := range im.Membership.All() {
+	for _, indexed := range r.memberships.stack {
+		for _, m := range indexed.Membership.All() {
 			if m.Replica == r.self || slices.ContainsFunc(kept, func(p progress) bool { return p.member.Replica == m.Replica }) {
 				continue
 			}
 			if p := l.find(m.Replica); p != nil {
 				kept = append(kept, *p)
 			} else {
-				kept = append(kept, progress{member: m, next: r.log.last + 1, heartbeat: true, active: true})
+				kept = append(kept, progress{member: m, next: r.log.last + 1, heartbeatDue: true, active: true})
 			}
 		}
 	}
@@ -126,16 +126,16 @@ func (r *Raft) updateFollowers() {
 // leaves the joint phase, or stops replicating to removed members. If this
 // replica is no longer a voter, it hands over leadership.
 func (r *Raft) afterCommit() {
-	now := r.memberships.current()
+	current := r.memberships.current()
 	if r.memberships.index() > r.log.commit {
 		return
 	}
-	if now.Joint() {
-		r.appendMembership(Membership{Epoch: now.Epoch + 1, Voters: now.Voters, Learners: now.Learners, Floor: now.Floor, Survivor: now.Survivor})
+	if current.Joint() {
+		r.appendMembership(Membership{Epoch: current.Epoch + 1, Voters: current.Voters, Learners: current.Learners, Floor: current.Floor, Survivor: current.Survivor})
 		return
 	}
 	for i := range r.leading.progress {
-		if _, ok := now.Member(r.leading.progress[i].member.Replica); !ok {
+		if _, ok := current.Member(r.leading.progress[i].member.Replica); !ok {
 			// Tell the removed member that its removal is committed before we stop replicating to it.
 			r.announceCommit()
 			r.replicate()
@@ -143,7 +143,7 @@ func (r *Raft) afterCommit() {
 			break
 		}
 	}
-	if !now.IsVoter(r.self) {
+	if !current.IsVoter(r.self) {
 		r.announceCommit()
 		r.replicate()
 		r.handOver()

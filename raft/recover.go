@@ -4,23 +4,22 @@ import "fmt"
 
 // Recover makes this replica the only voter of its group, without a decision by the group. It is for a group that has
 // permanently lost its quorum. Entries that only the lost replicas had are lost, even if they were acknowledged. All
-// entries in this replica's log become committed. Recover proceeds even if this replica is suspect or a leader may
-// still hold a lease.
+// entries in this replica's log become committed. Recover proceeds even if this replica is suspect (its log may have
+// lost entries), or if a leader may still hold a lease.
 //
 // The caller must make sure that no other replica of the group is recovered and
-// that the lost replicas no longer serve clients. The recovered group ignores all
-// replicas below floor except this one, so floor must be above every ReplicaID
-// that the group has ever assigned.
+// that the lost replicas no longer serve clients. The recovered group ignores all replicas with an ID below floor
+// except this one, so floor must be above every ReplicaID that the group has ever assigned.
 //
 // epoch is the epoch of the new membership. Calling Recover again with the same
 // arguments continues what the first call began. Recover returns ErrMembership if
 // the group already has this epoch or a later one, or if this replica is not a
 // member, and ErrMembershipPending while a snapshot is being installed.
 func (r *Raft) Recover(epoch uint64, floor ReplicaID) error {
-	now := r.memberships.current()
-	me, known := now.Member(r.self)
+	current := r.memberships.current()
+	self, isMember := current.Member(r.self)
 	switch {
-	case now.Epoch == epoch && now.Floor == floor && now.Survivor == r.self:
+	case current.Epoch == epoch && current.Floor == floor && current.Survivor == r.self:
 		// The replica has restarted since the first call, and a suspect replica does not campaign by itself.
 		if r.role == Follower && r.suspicion.on {
 			r.Wake()
@@ -28,16 +27,16 @@ func (r *Raft) Recover(epoch uint64, floor ReplicaID) error {
 			r.afterStep()
 		}
 		return nil
-	case now.Epoch >= epoch || floor < now.Floor:
-		return fmt.Errorf("%w: epoch %d and floor %d do not follow epoch %d and floor %d", ErrMembership, epoch, floor, now.Epoch, now.Floor)
-	case !known || floor <= r.self:
+	case current.Epoch >= epoch || floor < current.Floor:
+		return fmt.Errorf("%w: epoch %d and floor %d do not follow epoch %d and floor %d", ErrMembership, epoch, floor, current.Epoch, current.Floor)
+	case !isMember || floor <= r.self:
 		return fmt.Errorf("%w: replica %d is not a member, or not below floor %d", ErrMembership, r.self, floor)
 	case r.disk.reset != nil:
 		return ErrMembershipPending
 	}
 	r.Wake()
 	r.becomeFollower(r.currentTerm, 0)
-	next := Membership{Epoch: epoch, Voters: []Member{me}, Floor: floor, Survivor: r.self}
+	next := Membership{Epoch: epoch, Voters: []Member{self}, Floor: floor, Survivor: r.self}
 	e := Entry{Index: r.log.last + 1, Term: r.currentTerm + 1, Kind: EntryMembership, Data: next.Encode()}
 	r.memberships.push(IndexedMembership{Index: e.Index, Term: e.Term, Membership: next})
 	// Under the new membership, this replica's own vote wins the election.
@@ -47,9 +46,9 @@ func (r *Raft) Recover(epoch uint64, floor ReplicaID) error {
 	return nil
 }
 
-// recovering reports whether a recovery has made this replica the only voter. Even such a replica is suspect if its log
-// has lost entries, until Recover is called again.
+// recovering reports whether a recovery has made this replica the only voter. If such a replica restarts with a log
+// that has lost entries, it is suspect and does not campaign until Recover is called again.
 func (r *Raft) recovering() bool {
-	now := r.memberships.current()
-	return now.Survivor == r.self && len(now.Voters) == 1 && now.Voters[0].Replica == r.self
+	current := r.memberships.current()
+	return current.Survivor == r.self && len(current.Voters) == 1 && current.Voters[0].Replica == r.self
 }

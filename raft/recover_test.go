@@ -13,8 +13,8 @@ func TestRecover(t *testing.T) {
 	g := newLedGroup(t, 3)
 	g.propose(1, "a")
 	// Drop all replies to the leader, so that the next entry is replicated but not committed.
-	g.cut[[2]raft.ReplicaID{3, 1}] = true
-	g.cut[[2]raft.ReplicaID{2, 1}] = true
+	g.blocked[[2]raft.ReplicaID{3, 1}] = true
+	g.blocked[[2]raft.ReplicaID{2, 1}] = true
 	last := g.propose(1, "b")
 	if c := g.core(3).Status().Commit; c >= last {
 		t.Fatalf("entry %d is committed already: the test needs one that is not", c)
@@ -73,8 +73,8 @@ func TestRecoverEndsAfterARestart(t *testing.T) {
 	g.crash(2)
 	g.must(g.core(3).Recover(7, 4))
 	g.turn()
-	g.must(g.r(3).Persist(g.r(3).Unsynced()))
-	g.r(3).Outbox = nil
+	g.must(g.replica(3).Persist(g.replica(3).Unsynced()))
+	g.replica(3).Outbox = nil
 	g.crash(3)
 	g.start(3)
 	for range 4 * electionTicks {
@@ -91,18 +91,18 @@ func TestRecoverEndsAfterARestart(t *testing.T) {
 func TestRecoverRefuses(t *testing.T) {
 	g := newLedGroup(t, 3)
 	g.add(members(4)[0], raft.Membership{})
-	for _, x := range []struct {
+	for _, c := range []struct {
 		name  string
 		id    raft.ReplicaID
 		epoch uint64
 		floor raft.ReplicaID
 	}{
 		{"an epoch that has passed", 3, 1, 4},
-		{"no floor above it", 3, 9, 3},
+		{"a floor that is not above the replica's ID", 3, 9, 3},
 		{"a replica that knows no members", 4, 9, 5},
 	} {
-		if err := g.core(x.id).Recover(x.epoch, x.floor); !errors.Is(err, raft.ErrMembership) {
-			t.Errorf("%s: %v", x.name, err)
+		if err := g.core(c.id).Recover(c.epoch, c.floor); !errors.Is(err, raft.ErrMembership) {
+			t.Errorf("%s: %v", c.name, err)
 		}
 	}
 	if s := g.core(3).Status(); s.Role != raft.Follower || s.Term != 1 {
@@ -128,14 +128,14 @@ func TestTheSurvivorIsTakenOut(t *testing.T) {
 	_, _, err = g.core(3).ProposeMembership(members(4, 5, 6), nil)
 	g.must(err)
 	g.settle()
-	leads := 0
+	leaders := 0
 	for id := raft.ReplicaID(4); id <= 6; id++ {
 		if g.core(id).Role() == raft.Leader {
-			leads++
+			leaders++
 		}
 	}
-	if leads != 1 {
-		t.Errorf("%d of the new replicas are leaders", leads)
+	if leaders != 1 {
+		t.Errorf("%d of the new replicas are leaders", leaders)
 	}
 }
 
@@ -148,7 +148,7 @@ func TestRecoverOfACutLog(t *testing.T) {
 	g.crash(2)
 	for range 2 {
 		g.crash(3)
-		g.r(3).Suspect = true
+		g.replica(3).Suspect = true
 		g.start(3)
 		g.tick(3, 3*electionTicks)
 		g.settle()

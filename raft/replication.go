@@ -16,9 +16,9 @@ type leadership struct {
 	due bool
 	// sendCommit is true if the next Ready must send commitIndex even if there is nothing else to send.
 	sendCommit bool
-	// announce is the index of the last entry from ProposeNoop. Until it is committed, followers are told of each new
+	// announceIndex is the index of the last entry from ProposeNoop. Until it is committed, followers are told of each new
 	// commitIndex at once.
-	announce Index
+	announceIndex Index
 
 	// sinceHeartbeat and sinceQuorum count the ticks since the last heartbeat and the last check-quorum.
 	sinceHeartbeat int
@@ -131,7 +131,7 @@ func (r *Raft) scheduleHeartbeats() {
 		p := &l.progress[i]
 		p.scheduleHeartbeat()
 		r.requestRepair(p)
-		if p.state == Snapshot && !p.requested {
+		if p.state == Snapshot && !p.snapshotRequested {
 			r.requestSnapshot(p)
 		}
 	}
@@ -175,8 +175,7 @@ func (r *Raft) replicate() {
 // it needs one already. 0 means unknown.
 //
 // The leader sends this index to its followers, so that its successor keeps the
-// same entries. For members that the leader has not heard from, it uses its
-// predecessor's value.
+// same entries. For members that the leader has not heard from, it uses the index that the previous leader sent.
 func (r *Raft) NeededFrom() Index {
 	if r.leading == nil {
 		return r.neededFrom
@@ -213,9 +212,9 @@ func (r *Raft) replicateTo(p *progress) {
 			break
 		}
 	}
-	sendCommit := r.leading.sendCommit || !r.options.LateCommits || p.commitSent < r.leading.announce
+	sendCommit := r.leading.sendCommit || !r.options.LateCommits || p.commitSent < r.leading.announceIndex
 	commitUnsent := sendCommit && p.commitSent < r.log.commit && p.state == Replicate && p.mayAppend(&r.options)
-	if p.heartbeat || p.askRound || commitUnsent {
+	if p.heartbeatDue || p.roundDue || commitUnsent {
 		r.sendHeartbeat(p)
 	}
 }
@@ -262,8 +261,8 @@ func (r *Raft) sendHeartbeat(p *progress) {
 }
 
 func (r *Raft) sendAppend(p *progress, prev Index, prevTerm Term, es []Entry) {
-	p.heartbeat = false
-	p.askRound = p.askRound && len(es) > 0
+	p.heartbeatDue = false
+	p.roundDue = p.roundDue && len(es) > 0
 	p.commitSent = r.log.commit
 	a := &AppendEntries{
 		PrevLogIndex: prev, PrevLogTerm: prevTerm, Entries: es,
@@ -316,9 +315,8 @@ func (r *Raft) handleAppendEntriesReply(m *Message, b *AppendEntriesReply) error
 	return nil
 }
 
-// handleRefusal backs up by a whole term at a time (end of section 5.3): to the
-// end of the conflicting term in our log, or, if we have no entry of that term,
-// to its start in the follower's log.
+// handleRefusal backs up by a whole term at a time (end of section 5.3): to the end of the conflicting term in our log.
+// If we have no entry of that term, it backs up to the term's first entry in the follower's log.
 func (r *Raft) handleRefusal(p *progress, b *AppendEntriesReply) {
 	hint := b.ConflictIndex
 	if b.ConflictTerm != 0 && b.ConflictIndex <= b.RejectedPrev && b.RejectedPrev <= r.log.last {

@@ -37,7 +37,7 @@ func (r *Raft) CanSleep(alive func(NodeID) bool) bool {
 
 // Sleep asks a leader to fall asleep and reports whether it is asleep. This takes
 // a round trip. The driver therefore calls Sleep periodically while the group is
-// idle, which also repeats lost messages. At a follower Sleep only reports
+// idle, and each call asks again those followers that have not yet fallen asleep. At a follower Sleep only reports
 // whether it is asleep.
 func (r *Raft) Sleep(alive func(NodeID) bool) bool {
 	if r.leading == nil || r.asleep {
@@ -53,7 +53,7 @@ func (r *Raft) Sleep(alive func(NodeID) bool) bool {
 		p := &l.progress[i]
 		p.awaited = alive(p.member.Node)
 		if p.awaited && !p.asleep {
-			p.heartbeat = true
+			p.heartbeatDue = true
 			l.due = true
 		}
 	}
@@ -79,24 +79,24 @@ func (r *Raft) maybeAsleep() {
 // fallAsleep handles an AppendEntries with Sleep at a follower. The follower
 // stays awake unless its log and commitIndex equal the leader's and are durable.
 func (r *Raft) fallAsleep(a *AppendEntries) bool {
-	ready := a.PrevLogIndex == r.log.last && r.log.durable == r.log.last &&
+	canSleep := a.PrevLogIndex == r.log.last && r.log.durable == r.log.last &&
 		r.log.commit == r.log.last && a.LeaderCommit == r.log.last &&
 		len(r.forwarded.reads) == 0 && !r.suspicion.on && !r.writePending()
-	ready = ready && r.damage == Whole
-	if !ready {
+	canSleep = canSleep && r.damage == Whole
+	if !canSleep {
 		r.Wake()
 	}
-	r.asleep = ready
-	return ready
+	r.asleep = canSleep
+	return canSleep
 }
 
 // Wake wakes the replica and restarts its timers. A leader then sends heartbeats,
 // and a follower tells its leader.
 func (r *Raft) Wake() { r.wake(r.leader) }
 
-// wake wakes the replica. A follower also wakes the given leader, unless that is 0: a sleeping leader sends no
-// heartbeats, so the follower would soon start an election. It does so with an unsolicited vote refusal, which has no
-// other effect on the leader.
+// wake wakes the replica. A follower also wakes the given leader, unless that is 0. Otherwise the leader would sleep on
+// and send no heartbeats, and the follower would soon start an election. The follower wakes the leader by sending it an
+// unsolicited vote refusal, which has no other effect.
 func (r *Raft) wake(leader ReplicaID) {
 	l := r.leading
 	if !r.asleep && (l == nil || !l.fallingAsleep) {

@@ -117,7 +117,7 @@ func TestNoSleepWithLaggard(t *testing.T) {
 	for _, m := range take[*raft.AppendEntries](g, 1) {
 		g.deliver(m)
 	}
-	g.must(g.r(2).Persist(g.r(2).Unsynced()))
+	g.must(g.replica(2).Persist(g.replica(2).Unsynced()))
 	out := g.step(1, 2, 1, &raft.AppendEntries{PrevLogIndex: i, PrevLogTerm: 1, LeaderCommit: i - 1, Sleep: true})
 	if reply[*raft.AppendEntriesReply](g, out).Asleep || g.core(2).Asleep() {
 		t.Error("a follower falls asleep with an uncommitted entry")

@@ -5,7 +5,7 @@ package raft
 func (r *Raft) requestSnapshot(p *progress) {
 	p.probe(p.next)
 	p.state = Snapshot
-	p.requested = true
+	p.snapshotRequested = true
 	r.out.snapshots = append(r.out.snapshots, p.member)
 }
 
@@ -26,7 +26,7 @@ func (r *Raft) SnapshotDone(to ReplicaID, index Index, ok bool) {
 		return
 	}
 	if !ok {
-		p.requested = false
+		p.snapshotRequested = false
 		return
 	}
 	p.probe(min(index, r.log.last) + 1)
@@ -43,11 +43,11 @@ func (r *Raft) maybeEndSnapshot(p *progress) {
 }
 
 // WantsSnapshot reports whether a snapshot at index, from the leader of term,
-// would bring this replica forward or repair it. The driver asks before it installs one.
+// would advance this replica's state or repair it. The driver asks before it installs one.
 // Between the answer and the InstallSnapshot message the replica must not process
 // any other input. The driver steps that message only if the state was installed.
 func (r *Raft) WantsSnapshot(from ReplicaID, term Term, index Index) bool {
-	return !r.memberships.current().lost(from) && r.replacesState(index) && (r.role != Leader || term > r.currentTerm)
+	return !r.memberships.current().isLost(from) && r.replacesState(index) && (r.role != Leader || term > r.currentTerm)
 }
 
 // handleInstallSnapshot handles a snapshot that the driver has installed durably.
@@ -91,7 +91,7 @@ func (r *Raft) adoptSnapshot(s SnapshotMark) {
 // resetLog empties the log and makes it continue after s, with the next write.
 func (r *Raft) resetLog(s SnapshotMark) {
 	r.log.reset(s.Index, s.Term)
-	r.disk.replaced(0)
+	r.disk.entriesReplaced(0)
 	r.disk.forgetAcknowledgements(s.Index)
 	r.disk.reset = &s
 	r.memberships.stack = []IndexedMembership{{Index: s.Index, Term: s.Term, Membership: s.Membership}}

@@ -17,24 +17,25 @@ import "fmt"
 // counted. Ignoring the replica's acknowledgements is only a second safeguard: a reply from before the loss that
 // arrives out of order can make the leader count the replica again too early.
 type suspicion struct {
+	// on is true while the replica is suspect.
 	on bool
 	// requestID is the ID of the request to the current leader, or 0 if none was sent.
 	requestID uint64
 	// target is the index with which the leader has replied, or 0 if there is no reply yet.
 	target Index
-	// matches is the index through which the log is known to match the current leader's.
-	matches Index
+	// matchIndex is the index through which the log is known to match the current leader's.
+	matchIndex Index
 }
 
 // newLeader discards the answers of an earlier leader.
 func (s *suspicion) newLeader() {
 	s.requestID = 0
 	s.target = 0
-	s.matches = 0
+	s.matchIndex = 0
 }
 
 // matched records that the log equals the current leader's through i.
-func (s *suspicion) matched(i Index) { s.matches = max(s.matches, i) }
+func (s *suspicion) matched(i Index) { s.matchIndex = max(s.matchIndex, i) }
 
 // requestRepairTarget asks the leader how far a suspect log must be repaired. It is called whenever the leader sends
 // entries, a heartbeat or a snapshot, and repeats the request until the leader replies.
@@ -59,7 +60,7 @@ func (r *Raft) handleRepairTarget(b *ReadIndexReply) {
 // maybeTrustLog ends the suspicion once the log is durably repaired.
 func (r *Raft) maybeTrustLog() {
 	s := &r.suspicion
-	if s.on && s.target != 0 && s.matches >= s.target && r.log.durable >= s.target {
+	if s.on && s.target != 0 && s.matchIndex >= s.target && r.log.durable >= s.target {
 		s.on = false
 	}
 }
@@ -74,8 +75,8 @@ func (r *Raft) checkLogLoss(acknowledged Index) error {
 }
 
 // updateSuspect records at the leader whether a follower is suspect. A newly suspect follower may have lost entries
-// that it had acknowledged, so its matchIndex is reset. The same holds if a suspect follower refuses an entry that it
-// has acknowledged during the repair, which means that it has lost entries again.
+// that it had acknowledged, so its matchIndex is reset. matchIndex is also reset if a follower that is already suspect
+// refuses an entry that it has acknowledged during the repair, because it has then lost entries again.
 func (r *Raft) updateSuspect(p *progress, b *AppendEntriesReply) {
 	if b.Suspect && (!p.suspect || !b.Success && b.RejectedPrev <= p.match) {
 		p.match = 0

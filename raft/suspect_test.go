@@ -7,17 +7,17 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// cutGroup returns a group in which replicas 1 (the leader) and 2 have committed
+// newGroupWithLostEntry returns a group in which replicas 1 (the leader) and 2 have committed
 // entry 2 and replica 3 has never seen it. Then replica 2 loses the entry from
 // its disk.
-func cutGroup(t *testing.T) *group {
+func newGroupWithLostEntry(t *testing.T) *group {
 	t.Helper()
 	g := newLedGroup(t, 3)
 	g.isolate(3)
 	g.propose(1, "a")
 	g.crash(2)
-	g.r(2).Disk.Cut(1)
-	g.r(2).Suspect = true
+	g.replica(2).Disk.Cut(1)
+	g.replica(2).Suspect = true
 	g.checker.Cuts++
 	g.start(2)
 	return g
@@ -26,7 +26,7 @@ func cutGroup(t *testing.T) *group {
 // A suspect replica neither votes nor campaigns. Without the leader, which has
 // entry 2, no leader can be elected.
 func TestSuspectDoesNotVote(t *testing.T) {
-	g := cutGroup(t)
+	g := newGroupWithLostEntry(t)
 	g.crash(1)
 	g.heal()
 	for range 5 * electionTicks {
@@ -42,7 +42,7 @@ func TestSuspectDoesNotVote(t *testing.T) {
 // The replies of a suspect replica do not count for commitment, reads or
 // check-quorum.
 func TestSuspectDoesNotCount(t *testing.T) {
-	g := cutGroup(t)
+	g := newGroupWithLostEntry(t)
 	i, _, err := g.core(1).Propose([]byte("b"))
 	g.must(err)
 	g.must(g.core(1).ReadIndex(1))
@@ -51,7 +51,7 @@ func TestSuspectDoesNotCount(t *testing.T) {
 		g.settle()
 	}
 	if s := g.core(2).Status(); s.Last != i || !s.Suspect {
-		t.Fatalf("the suspect replica is not served, or trusted too early: %+v", s)
+		t.Fatalf("the suspect replica did not get the entries, or is trusted too early: %+v", s)
 	}
 	if c := g.core(1).CommitIndex(); c >= i {
 		t.Errorf("entry %d is committed by counting a suspect replica", c)
@@ -61,7 +61,7 @@ func TestSuspectDoesNotCount(t *testing.T) {
 	if c := g.core(1).CommitIndex(); c >= i {
 		t.Errorf("entry %d is committed by counting a suspect replica later", c)
 	}
-	if len(g.r(1).Reads) != 0 {
+	if len(g.replica(1).Reads) != 0 {
 		t.Error("a read is confirmed by a suspect replica")
 	}
 	for range 2 * electionTicks {
@@ -73,13 +73,13 @@ func TestSuspectDoesNotCount(t *testing.T) {
 	}
 }
 
-// A follower's read request confirms the leader, unless the follower is suspect. Then the read waits until another
-// replica has confirmed a round.
+// A follower's read request counts as its confirmation of the leadership. That does not hold for a suspect follower,
+// whose read waits until another replica has confirmed a round.
 func TestSuspectDoesNotConfirmItsRead(t *testing.T) {
-	g := cutGroup(t)
+	g := newGroupWithLostEntry(t)
 	g.tick(1, 1)
 	g.settle() // The leader learns that replica 2 is suspect.
-	g.r(1).Outbox = g.step(2, 1, 1, &raft.ReadIndexRequest{ID: 7})
+	g.replica(1).Outbox = g.step(2, 1, 1, &raft.ReadIndexRequest{ID: 7})
 	if replies := take[*raft.ReadIndexReply](g, 1); len(replies) > 0 {
 		t.Errorf("the leader and a suspect replica alone confirmed %+v", replies[0].Body)
 	}
@@ -88,7 +88,7 @@ func TestSuspectDoesNotConfirmItsRead(t *testing.T) {
 // A suspect replica is trusted again once it has durably caught up with a leader that other replicas have confirmed in
 // the meantime.
 func TestSuspectIsTrustedWhenWhole(t *testing.T) {
-	g := cutGroup(t)
+	g := newGroupWithLostEntry(t)
 	g.heal()
 	for n := 0; g.core(2).Suspect(); n++ {
 		if n > 20 {
@@ -96,12 +96,12 @@ func TestSuspectIsTrustedWhenWhole(t *testing.T) {
 		}
 		g.tick(1, 1)
 		g.turn()
-		for _, m := range g.r(1).Outbox {
+		for _, m := range g.replica(1).Outbox {
 			g.deliver(m)
 		}
-		g.r(1).Outbox = nil
+		g.replica(1).Outbox = nil
 		// Everything makes progress except the suspect replica's disk.
-		if last := g.r(2).Disk.LastIndex(); !g.core(2).Suspect() && last < 2 {
+		if last := g.replica(2).Disk.LastIndex(); !g.core(2).Suspect() && last < 2 {
 			t.Fatalf("trusted although its log on disk ends at %d", last)
 		}
 		for _, r := range g.replicas {
@@ -114,8 +114,8 @@ func TestSuspectIsTrustedWhenWhole(t *testing.T) {
 			r.Outbox = nil
 		}
 	}
-	if i := g.propose(1, "b"); g.r(2).Machine.Applied != i {
-		t.Errorf("applied %d", g.r(2).Machine.Applied)
+	if i := g.propose(1, "b"); g.replica(2).Machine.Applied != i {
+		t.Errorf("applied %d", g.replica(2).Machine.Applied)
 	}
 	g.crash(1)
 	g.elect(2)
@@ -128,8 +128,8 @@ func TestSuspectIsToldTheLastIndex(t *testing.T) {
 	last, _, err := g.core(1).Propose([]byte("uncommitted"))
 	g.must(err)
 	g.turn()
-	g.must(g.r(1).Persist(1))
-	g.r(1).Outbox = nil
+	g.must(g.replica(1).Persist(1))
+	g.replica(1).Outbox = nil
 	g.must(g.core(1).Step(message(1, &raft.ReadIndexRequest{ID: 1<<63 | 5})))
 	g.turn()
 	round := take[*raft.AppendEntries](g, 1)[0].Body.(*raft.AppendEntries).ReadRound
@@ -142,13 +142,13 @@ func TestSuspectIsToldTheLastIndex(t *testing.T) {
 // TestSuspectThatIsCutAgain lets a suspect replica lose acknowledged entries a second time, before the leader learns
 // that its log was repaired. The leader must accept the replica's rejection and send the log from the start.
 func TestSuspectThatIsCutAgain(t *testing.T) {
-	g := cutGroup(t)
+	g := newGroupWithLostEntry(t)
 	i := g.propose(1, "b")
 	g.tick(1, 1)
 	g.settle() // Replica 2 acknowledges the entry while it is suspect.
 	g.crash(2)
-	g.r(2).Disk.Cut(20)
-	g.r(2).Suspect = true
+	g.replica(2).Disk.Cut(20)
+	g.replica(2).Suspect = true
 	g.start(2)
 	for range 5 {
 		g.tick(1, 1)
@@ -175,7 +175,7 @@ func TestALogThatIsCutUnnoticed(t *testing.T) {
 	if err := heartbeat(last + 1); !errors.Is(err, raft.ErrLogCut) {
 		t.Errorf("with a missing entry: %v", err)
 	}
-	g = cutGroup(t)
+	g = newGroupWithLostEntry(t)
 	if err := heartbeat(last); err != nil {
 		t.Errorf("with a suspect replica: %v", err)
 	}

@@ -31,12 +31,12 @@ import (
 //	start id=1
 //	compact id=1 to=5     flush the state and compact the log
 //	snapshot from=1 to=2  stream and install the applied state
-//	sleep id=1
-//	status
+//	sleep id=1                   ask the leader to put its group to sleep
+//	status                       print the status of every replica
 func TestTranscripts(t *testing.T) {
 	datadriven.Walk(t, "testdata/transcripts", func(t *testing.T, path string) {
-		var play transcript
-		datadriven.RunTest(t, path, play.run)
+		var script transcript
+		datadriven.RunTest(t, path, script.run)
 	})
 }
 
@@ -104,17 +104,17 @@ func (p *transcript) command(t *testing.T, d *datadriven.TestData) {
 	case "join":
 		g.heal()
 	case "crash":
-		g.r(id).Crash(p.number(d, "keep", 0))
+		g.replica(id).Crash(p.number(d, "keep", 0))
 	case "cut":
-		g.r(id).Crash(0)
-		g.r(id).Disk.Cut(n)
-		g.r(id).Suspect = true
+		g.replica(id).Crash(0)
+		g.replica(id).Disk.Cut(n)
+		g.replica(id).Suspect = true
 		g.checker.Cuts++
 	case "start":
 		g.start(id)
 	case "compact":
-		g.r(id).Flush()
-		g.r(id).Disk.Compact(raft.Index(p.number(d, "to", 0)))
+		g.replica(id).Flush()
+		g.replica(id).Disk.Compact(raft.Index(p.number(d, "to", 0)))
 	case "snapshot":
 		p.snapshot(raft.ReplicaID(p.number(d, "from", 0)), raft.ReplicaID(p.number(d, "to", 0)))
 	case "sleep":
@@ -141,10 +141,10 @@ func (p *transcript) logProposal(i raft.Index, term raft.Term, err error) {
 }
 
 func (p *transcript) snapshot(from, to raft.ReplicaID) {
-	image, m := p.g.r(from).Stream(to)
+	snapshot, m := p.g.replica(from).Stream(to)
 	p.g.logf("  %s", rafttest.Describe(&m))
-	p.g.must(p.g.r(to).Install(m, image, false))
-	p.g.core(from).SnapshotDone(to, image.Applied, true)
+	p.g.must(p.g.replica(to).Install(m, snapshot, false))
+	p.g.core(from).SnapshotDone(to, snapshot.Applied, true)
 }
 
 // number returns the value of an integer argument, or fallback if the argument is missing.

@@ -31,9 +31,8 @@ func (r *Raft) TransferLeadership(to ReplicaID) error {
 }
 
 // continueTransfer tells the target to campaign once it has the whole log. Voters
-// grant this candidate their votes although there is a live leader. Therefore the
-// leader gives up its lease, and for the rest of the term, because TimeoutNow may
-// arrive late.
+// grant this candidate their votes although there is a live leader. Therefore the leader gives up its lease. It does so
+// for the rest of the term, because the TimeoutNow may arrive late.
 func (r *Raft) continueTransfer(p *progress) {
 	l := r.leading
 	if l.transferee != p.member.Replica || l.timeoutNowSent || p.suspect || p.match != r.log.last {
