@@ -27,12 +27,14 @@ type Checker struct {
 
 	leaders map[raft.Term]*leaderTerm
 	// terms lists the keys of leaders in the order of election.
-	terms  []raft.Term
+	terms []raft.Term
+	// chains holds the hash of the log through each entry that any replica has written.
 	chains map[position]uint64
 	// committed[i-1] describes the committed entry at index i.
 	committed []committedEntry
 	observed  map[raft.ReplicaID]*observation
-	// rules is nil in tests that construct messages by hand, because it must see every vote being sent.
+	// rules is nil in tests that construct messages by hand, because its checks work only if they see every vote being
+	// sent.
 	rules *rules
 	// Cuts counts how often a log has lost durable entries; see Disk.Cut. After that, committed entries may no longer
 	// be durable on a quorum.
@@ -152,19 +154,19 @@ func (c *Checker) written(r *Replica, w *raft.Write) error {
 		return fmt.Errorf("replica %d writes entry %d to a log that has (%d, %d]", r.Member.Replica, first, v.base, v.last())
 	}
 	keep := first - v.base - 1
-	at, _ := v.chainAt(first - 1)
+	hash, _ := v.chainAt(first - 1)
 	v.terms = v.terms[:keep:keep]
 	v.chains = v.chains[:keep:keep]
 	for i := range w.Entries {
 		e := &w.Entries[i]
-		at = chain(at, e)
+		hash = chain(hash, e)
 		v.terms = append(v.terms, e.Term)
-		v.chains = append(v.chains, at)
+		v.chains = append(v.chains, hash)
 		p := position{e.Index, e.Term}
-		if known, ok := c.chains[p]; ok && known != at {
-			return violated("Log Matching", "entry %[2]d of term %[3]d at replica %[1]d has other content, or follows another log, than elsewhere", r.Member.Replica, e.Index, e.Term)
+		if knownHash, ok := c.chains[p]; ok && knownHash != hash {
+			return violated("Log Matching", "entry %[2]d of term %[3]d at replica %[1]d differs from the same entry at another replica, or the entries before it do", r.Member.Replica, e.Index, e.Term)
 		}
-		c.chains[p] = at
+		c.chains[p] = hash
 	}
 	return c.rules.written(r, w)
 }
@@ -210,7 +212,7 @@ func (c *Checker) checkAcknowledged(r *Replica, m *raft.Message, b *raft.AppendE
 		// The entry is committed and has been compacted.
 		return nil
 	}
-	have, ok := r.Disk.chainAt(b.MatchIndex)
+	got, ok := r.Disk.chainAt(b.MatchIndex)
 	if !ok {
 		return fmt.Errorf("durable acknowledgement: replica %d acknowledges entry %d, but its disk ends at %d", r.Member.Replica, b.MatchIndex, r.Disk.LastIndex())
 	}
@@ -218,7 +220,7 @@ func (c *Checker) checkAcknowledged(r *Replica, m *raft.Message, b *raft.AppendE
 	if leader == nil || leader.Core == nil || leader.Core.Term() != m.Term || leader.Core.Role() != raft.Leader {
 		return nil
 	}
-	if want, ok := leader.view.chainAt(b.MatchIndex); ok && want != have {
+	if want, ok := leader.view.chainAt(b.MatchIndex); ok && want != got {
 		return fmt.Errorf("acknowledgement: replica %d acknowledges %d to leader %d of term %d, but has another log", r.Member.Replica, b.MatchIndex, m.To, m.Term)
 	}
 	return nil
@@ -254,84 +256,84 @@ func (c *Checker) stepped(r *Replica) error {
 		return err
 	}
 	id := r.Member.Replica
-	now := observation{role: r.Core.Role(), term: r.Core.Term(), commit: r.Core.CommitIndex(), last: r.view.last()}
-	now.chain, _ = r.view.chainAt(now.last)
-	before := c.observed[id]
-	if before == nil {
-		before = &observation{}
-		c.observed[id] = before
+	current := observation{role: r.Core.Role(), term: r.Core.Term(), commit: r.Core.CommitIndex(), last: r.view.last()}
+	current.chain, _ = r.view.chainAt(current.last)
+	previous := c.observed[id]
+	if previous == nil {
+		previous = &observation{}
+		c.observed[id] = previous
 	}
-	if now.term < before.term || now.commit < before.commit {
-		return fmt.Errorf("replica %d went back from term %d commit %d to term %d commit %d", id, before.term, before.commit, now.term, now.commit)
+	if current.term < previous.term || current.commit < previous.commit {
+		return fmt.Errorf("replica %d went back from term %d commit %d to term %d commit %d", id, previous.term, previous.commit, current.term, current.commit)
 	}
-	if err := c.checkLeader(r, before, &now); err != nil {
+	if err := c.checkLeader(r, previous, &current); err != nil {
 		return err
 	}
-	if now.commit > before.commit {
-		if err := c.checkCommit(r, before.commit, &now); err != nil {
+	if current.commit > previous.commit {
+		if err := c.checkCommit(r, previous.commit, &current); err != nil {
 			return err
 		}
 	}
-	*before = now
+	*previous = current
 	return nil
 }
 
 // checkLeader checks Election Safety, Leader Append-Only and Leader Completeness.
-func (c *Checker) checkLeader(r *Replica, before, now *observation) error {
-	if now.role != raft.Leader {
+func (c *Checker) checkLeader(r *Replica, previous, current *observation) error {
+	if current.role != raft.Leader {
 		return nil
 	}
 	id := r.Member.Replica
-	if before.role == raft.Leader && before.term == now.term {
-		if had, ok := r.view.chainAt(before.last); now.last < before.last || ok && had != before.chain {
-			return violated("Leader Append-Only", "leader %d of term %d changed its log, which ended at %d", id, now.term, before.last)
+	if previous.role == raft.Leader && previous.term == current.term {
+		if hash, ok := r.view.chainAt(previous.last); current.last < previous.last || ok && hash != previous.chain {
+			return violated("Leader Append-Only", "leader %d of term %d changed its log, which ended at %d", id, current.term, previous.last)
 		}
 		return nil
 	}
-	if other := c.leaders[now.term]; other != nil {
-		return violated("Election Safety", "replicas %d and %d lead term %d", other.leader, id, now.term)
+	if other := c.leaders[current.term]; other != nil {
+		return violated("Election Safety", "replicas %d and %d lead term %d", other.leader, id, current.term)
 	}
 	if err := c.rules.elected(r); err != nil {
 		return err
 	}
-	c.leaders[now.term] = &leaderTerm{leader: id, log: r.view.copy()}
-	c.terms = append(c.terms, now.term)
-	for i, d := range c.committed {
+	c.leaders[current.term] = &leaderTerm{leader: id, log: r.view.copy()}
+	c.terms = append(c.terms, current.term)
+	for i, entry := range c.committed {
 		// A leader that is elected late, in an older term, need not have the entry.
-		if d.commitTerm >= now.term {
+		if entry.commitTerm >= current.term {
 			continue
 		}
-		if err := c.hasCommitted(now.term, raft.Index(i+1)); err != nil {
+		if err := c.checkLeaderHad(current.term, raft.Index(i+1)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// hasCommitted checks that the leader of term t had the committed entry i when it was elected.
-func (c *Checker) hasCommitted(t raft.Term, i raft.Index) error {
-	g := c.leaders[t]
-	if i < g.log.base {
+// checkLeaderHad checks that the leader of term t had the committed entry i when it was elected.
+func (c *Checker) checkLeaderHad(t raft.Term, i raft.Index) error {
+	leader := c.leaders[t]
+	if i < leader.log.base {
 		return nil
 	}
-	if have, ok := g.log.chainAt(i); !ok || have != c.committed[i-1].chain {
-		return violated("Leader Completeness", "leader %d of term %d was elected without committed entry %d of term %d", g.leader, t, i, c.committed[i-1].term)
+	if got, ok := leader.log.chainAt(i); !ok || got != c.committed[i-1].chain {
+		return violated("Leader Completeness", "leader %d of term %d was elected without committed entry %d of term %d", leader.leader, t, i, c.committed[i-1].term)
 	}
 	return nil
 }
 
 // checkCommit checks that committed entries never change, that every leader of a later term had them when it was
 // elected, and that they are durable on a quorum.
-func (c *Checker) checkCommit(r *Replica, from raft.Index, now *observation) error {
+func (c *Checker) checkCommit(r *Replica, from raft.Index, current *observation) error {
 	id := r.Member.Replica
-	for i := max(from, r.view.base) + 1; i <= now.commit; i++ {
-		at, ok := r.view.chainAt(i)
+	for i := max(from, r.view.base) + 1; i <= current.commit; i++ {
+		hash, ok := r.view.chainAt(i)
 		if !ok {
-			return fmt.Errorf("replica %d commits entry %d, but its log ends at %d", id, i, now.last)
+			return fmt.Errorf("replica %d commits entry %d, but its log ends at %d", id, i, current.last)
 		}
 		term := r.view.terms[i-r.view.base-1]
 		if i <= c.Committed() {
-			if c.committed[i-1].chain != at {
+			if c.committed[i-1].chain != hash {
 				return violated("State Machine Safety", "replica %d commits entry %d of term %d, but the committed one has term %d", id, i, term, c.committed[i-1].term)
 			}
 			continue
@@ -339,17 +341,17 @@ func (c *Checker) checkCommit(r *Replica, from raft.Index, now *observation) err
 		if i != c.Committed()+1 {
 			return fmt.Errorf("replica %d commits entry %d, but entry %d is not committed yet", id, i, c.Committed()+1)
 		}
-		c.committed = append(c.committed, committedEntry{term: term, chain: at, commitTerm: now.term})
+		c.committed = append(c.committed, committedEntry{term: term, chain: hash, commitTerm: current.term})
 		for _, t := range c.terms {
-			if t > now.term {
-				if err := c.hasCommitted(t, i); err != nil {
+			if t > current.term {
+				if err := c.checkLeaderHad(t, i); err != nil {
 					return err
 				}
 			}
 		}
 	}
-	if now.role == raft.Leader && c.Cuts == 0 {
-		return c.checkQuorum(r, now.commit)
+	if current.role == raft.Leader && c.Cuts == 0 {
+		return c.checkQuorum(r, current.commit)
 	}
 	return nil
 }
@@ -364,8 +366,8 @@ func (c *Checker) checkQuorum(r *Replica, i raft.Index) error {
 	for _, list := range [][]raft.Member{members.Voters, members.Outgoing} {
 		n := 0
 		for _, m := range list {
-			if o := c.replicas[m.Replica]; o != nil {
-				if have, ok := o.Disk.chainAt(i); o.Disk.base > i || ok && have == want {
+			if voter := c.replicas[m.Replica]; voter != nil {
+				if got, ok := voter.Disk.chainAt(i); voter.Disk.base > i || ok && got == want {
 					n++
 				}
 			}

@@ -15,24 +15,24 @@ func Describe(m *raft.Message) string {
 func describeBody(body raft.Body) string {
 	switch b := body.(type) {
 	case *raft.RequestVote:
-		return fmt.Sprintf("%s last %d/%d%s", pre(b.PreVote, "RequestVote"), b.LastLogIndex, b.LastLogTerm, when(b.Transfer, " transfer"))
+		return fmt.Sprintf("%s last %d/%d%s", withPrePrefix(b.PreVote, "RequestVote"), b.LastLogIndex, b.LastLogTerm, textIf(b.Transfer, " transfer"))
 	case *raft.RequestVoteReply:
-		return pre(b.PreVote, "RequestVoteReply") + when(b.Granted, " granted") + when(!b.Granted, " refused")
+		return withPrePrefix(b.PreVote, "RequestVoteReply") + textIf(b.Granted, " granted") + textIf(!b.Granted, " refused")
 	case *raft.AppendEntries:
 		return fmt.Sprintf("AppendEntries prev %d/%d [%s] commit %d%s%s", b.PrevLogIndex, b.PrevLogTerm, DescribeEntries(b.Entries), b.LeaderCommit,
-			number(b.ReadRound, " round %d"), when(b.Sleep, " sleep"))
+			formatNonZero(b.ReadRound, " round %d"), textIf(b.Sleep, " sleep"))
 	case *raft.AppendEntriesReply:
 		text := fmt.Sprintf("AppendEntriesReply match %d", b.MatchIndex)
 		if !b.Success {
 			text = fmt.Sprintf("AppendEntriesReply refuses %d, conflict %d/%d", b.RejectedPrev, b.ConflictIndex, b.ConflictTerm)
 		}
-		return text + number(b.ReadRound, " round %d") + when(b.Asleep, " asleep") + when(b.Suspect, " suspect")
+		return text + formatNonZero(b.ReadRound, " round %d") + textIf(b.Asleep, " asleep") + textIf(b.Suspect, " suspect")
 	case *raft.InstallSnapshot:
 		return fmt.Sprintf("InstallSnapshot %d/%d epoch %d", b.Snapshot.Index, b.Snapshot.Term, b.Snapshot.Membership.Epoch)
 	case *raft.TimeoutNow:
 		return "TimeoutNow"
 	case *raft.ReadIndexRequest:
-		return "ReadIndexRequest" + when(b.ID>>63 != 0, " suspect")
+		return "ReadIndexRequest" + textIf(b.ID>>63 != 0, " suspect")
 	case *raft.ReadIndexReply:
 		return fmt.Sprintf("ReadIndexReply %d", b.Index)
 	}
@@ -63,12 +63,12 @@ func DescribeEntries(es []raft.Entry) string {
 
 // DescribeMembership lists the replicas: voters, then outgoing, then learners.
 func DescribeMembership(m raft.Membership) string {
-	text := fmt.Sprintf("e%d(%s)", m.Epoch, ids(m.Voters))
+	text := fmt.Sprintf("e%d(%s)", m.Epoch, replicaIDs(m.Voters))
 	if m.Joint() {
-		text += fmt.Sprintf(" out(%s)", ids(m.Outgoing))
+		text += fmt.Sprintf(" out(%s)", replicaIDs(m.Outgoing))
 	}
 	if len(m.Learners) > 0 {
-		text += fmt.Sprintf(" learn(%s)", ids(m.Learners))
+		text += fmt.Sprintf(" learn(%s)", replicaIDs(m.Learners))
 	}
 	return text
 }
@@ -77,10 +77,10 @@ func DescribeMembership(m raft.Membership) string {
 func DescribeStatus(s raft.Status) string {
 	return fmt.Sprintf("%d %-13s term %d leader %d last %d durable %d commit %d applied %d %s%s%s",
 		s.Replica, s.Role, s.Term, s.Leader, s.Last, s.Durable, s.Commit, s.Applied, DescribeMembership(s.Membership),
-		when(s.Asleep, " asleep"), when(s.Suspect, " suspect"))
+		textIf(s.Asleep, " asleep"), textIf(s.Suspect, " suspect"))
 }
 
-func ids(list []raft.Member) string {
+func replicaIDs(list []raft.Member) string {
 	var parts []string
 	for _, m := range list {
 		parts = append(parts, fmt.Sprint(m.Replica))
@@ -88,21 +88,21 @@ func ids(list []raft.Member) string {
 	return strings.Join(parts, " ")
 }
 
-func pre(is bool, name string) string {
-	if is {
+func withPrePrefix(isPreVote bool, name string) string {
+	if isPreVote {
 		return "pre-" + name
 	}
 	return name
 }
 
-func when(is bool, text string) string {
-	if is {
+func textIf(condition bool, text string) string {
+	if condition {
 		return text
 	}
 	return ""
 }
 
-func number(n uint64, format string) string {
+func formatNonZero(n uint64, format string) string {
 	if n == 0 {
 		return ""
 	}

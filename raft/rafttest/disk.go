@@ -31,8 +31,8 @@ type Disk struct {
 }
 
 // newDisk returns a disk that only holds the state machine's first membership.
-func newDisk(first raft.Membership, chainOf func(raft.Index) uint64) *Disk {
-	return &Disk{Flushed: &Machine{Membership: first}, chainOf: chainOf}
+func newDisk(initial raft.Membership, chainOf func(raft.Index) uint64) *Disk {
+	return &Disk{Flushed: &Machine{Membership: initial}, chainOf: chainOf}
 }
 
 // FirstIndex implements raft.LogReader.
@@ -116,14 +116,14 @@ func (d *Disk) store(w raft.Write) {
 	keep := first - d.base - 1
 	d.entries = d.entries[:keep:keep]
 	d.chains = d.chains[:keep:keep]
-	at := d.baseChain
+	hash := d.baseChain
 	if keep > 0 {
-		at = d.chains[keep-1]
+		hash = d.chains[keep-1]
 	}
 	for _, e := range w.Entries {
-		at = chain(at, &e)
+		hash = chain(hash, &e)
 		d.entries = append(d.entries, e)
-		d.chains = append(d.chains, at)
+		d.chains = append(d.chains, hash)
 	}
 }
 
@@ -141,14 +141,14 @@ func (d *Disk) Compact(i raft.Index) {
 	d.base = i
 }
 
-// Crash makes the first keep unsynced writes durable, and loses the rest.
+// Crash makes the oldest unsynced writes durable, as many as keep says, and loses the rest.
 func (d *Disk) Crash(keep int) {
 	d.Sync(keep)
 	d.waiting = nil
 }
 
 // Cut loses the last n entries of the durable log. A replica must notice this
-// fault and become suspect. Term and vote have a second copy and survive.
+// fault and become suspect. Term and vote survive, because the real log store keeps a second copy of them.
 func (d *Disk) Cut(n int) {
 	keep := max(0, len(d.entries)-n)
 	d.entries = d.entries[:keep:keep]
@@ -173,9 +173,9 @@ func (d *Disk) memberships() []raft.IndexedMembership {
 }
 
 // chain returns the hash of a log through e, given the hash through the entry
-// before it. Equal hashes mean equal logs.
-func chain(before uint64, e *raft.Entry) uint64 {
-	h := before*0x9E3779B97F4A7C15 + uint64(e.Index)
+// prevHash it. Equal hashes mean equal logs.
+func chain(prevHash uint64, e *raft.Entry) uint64 {
+	h := prevHash*0x9E3779B97F4A7C15 + uint64(e.Index)
 	h = (h^uint64(e.Term))*0xBF58476D1CE4E5B9 + uint64(e.Kind)
 	for _, b := range e.Data {
 		h = (h ^ uint64(b)) * 0x100000001B3

@@ -14,6 +14,10 @@
 //     disk, that committed entries are durable on a quorum, and that operations
 //     are linearizable.
 //
+// A turn processes everything that a core has ready. The chain at an index is the hash of a log through that entry,
+// so equal chains mean equal logs. To cut a log is to remove durable entries from its end, as a faulty disk would. The
+// replica is then suspect: it must not vote until a leader has repaired its log.
+//
 // Nothing here reads a clock or starts a goroutine.
 //
 // To run more seeds of [Sim], use "make seeds SEEDS=5000". A failure prints the

@@ -4,32 +4,32 @@ package rafttest
 // time keep the order in which they were planned.
 type timeline struct {
 	// now is the virtual time in milliseconds.
-	now    int64
-	number uint64
-	heap   []event
+	now     int64
+	lastSeq uint64
+	heap    []event
 }
 
 type event struct {
-	at     int64
-	number uint64
-	do     func()
+	time   int64
+	seq    uint64
+	action func()
 }
 
 func (e *event) before(o *event) bool {
-	return e.at < o.at || e.at == o.at && e.number < o.number
+	return e.time < o.time || e.time == o.time && e.seq < o.seq
 }
 
 // after schedules a function to run delay milliseconds from now.
-func (t *timeline) after(delay int64, do func()) {
-	t.number++
-	t.heap = append(t.heap, event{t.now + delay, t.number, do})
+func (t *timeline) after(delay int64, action func()) {
+	t.lastSeq++
+	t.heap = append(t.heap, event{t.now + delay, t.lastSeq, action})
 	for i := len(t.heap) - 1; i > 0; {
-		up := (i - 1) / 2
-		if !t.heap[i].before(&t.heap[up]) {
+		parent := (i - 1) / 2
+		if !t.heap[i].before(&t.heap[parent]) {
 			break
 		}
-		t.heap[i], t.heap[up] = t.heap[up], t.heap[i]
-		i = up
+		t.heap[i], t.heap[parent] = t.heap[parent], t.heap[i]
+		i = parent
 	}
 }
 

@@ -11,18 +11,21 @@ import (
 // frequent faults of a few kinds, so that different seeds test really different situations. Times are upper bounds in
 // virtual milliseconds.
 type profile struct {
-	voters     int
-	drop       int
-	repeat     int
-	late       int
-	lateMost   int64
-	delayMost  int64
-	syncMost   int64
-	streamMost int64
-	opEvery    int64
-	flushEvery int64
-	faultEvery int64
-	burst      int
+	voters int
+	// dropRate, repeatRate and lateRate are the shares of messages, in thousandths, that are lost, duplicated, or
+	// delayed by up to lateDelayMax more than usual.
+	dropRate      int
+	repeatRate    int
+	lateRate      int
+	lateDelayMax  int64
+	delayMax      int64
+	syncTimeMax   int64
+	streamTimeMax int64
+	opEvery       int64
+	flushEvery    int64
+	faultEvery    int64
+	// burstMax is the most writes that a client proposes at once.
+	burstMax int
 	// leaderCrashes is the percentage of new leaders that crash soon after their election.
 	leaderCrashes int
 	leases        bool
@@ -31,7 +34,8 @@ type profile struct {
 	smallLimits bool
 	// singleEntries limits each message to one entry.
 	singleEntries bool
-	// memberChanges enables membership changes. Without it, logs lose durable entries instead; see cutLog.
+	// memberChanges enables membership changes. If it is false, another fault is enabled instead: logs lose durable
+	// entries (see cutLog).
 	memberChanges bool
 	// lateCommits sets raft.Options.LateCommits.
 	lateCommits bool
@@ -41,17 +45,17 @@ func drawProfile(rng *rand.Rand) profile {
 	pick := func(list ...int) int { return list[rng.IntN(len(list))] }
 	p := profile{
 		voters:        pick(1, 2, 3, 3, 3, 3, 4, 5),
-		drop:          pick(0, 0, 10, 100, 250),
-		repeat:        pick(0, 20, 200),
-		late:          pick(0, 20, 200),
-		lateMost:      int64(pick(10, 60, 400)),
-		delayMost:     int64(pick(1, 3, 8)),
-		syncMost:      int64(pick(1, 3, 15)),
-		streamMost:    int64(pick(3, 40)),
+		dropRate:      pick(0, 0, 10, 100, 250),
+		repeatRate:    pick(0, 20, 200),
+		lateRate:      pick(0, 20, 200),
+		lateDelayMax:  int64(pick(10, 60, 400)),
+		delayMax:      int64(pick(1, 3, 8)),
+		syncTimeMax:   int64(pick(1, 3, 15)),
+		streamTimeMax: int64(pick(3, 40)),
 		opEvery:       int64(pick(2, 8, 30)),
 		flushEvery:    int64(pick(10, 40, 200)),
 		faultEvery:    int64(pick(20, 60, 200)),
-		burst:         pick(1, 1, 5),
+		burstMax:      pick(1, 1, 5),
 		leaderCrashes: pick(0, 0, 20, 60),
 		leases:        rng.IntN(3) == 0,
 		sleeping:      rng.IntN(3) == 0,
@@ -73,15 +77,15 @@ func (p *profile) shortLeaderships(voters int) {
 	p.leaderCrashes = 70
 	p.smallLimits = true
 	p.singleEntries = true
-	p.drop = 0
-	p.repeat = 0
-	p.late = 0
+	p.dropRate = 0
+	p.repeatRate = 0
+	p.lateRate = 0
 	p.leases = false
 	p.sleeping = false
 	p.memberChanges = true
 	p.opEvery = 2
-	p.burst = 5
-	p.syncMost = 3
+	p.burstMax = 5
+	p.syncTimeMax = 3
 	p.faultEvery = 60
 }
 
@@ -111,7 +115,7 @@ func (p profile) options() raft.Options {
 
 func (p profile) network(rng *rand.Rand) network {
 	return network{
-		rng: rng, drop: p.drop, repeat: p.repeat, late: p.late, lateMost: p.lateMost, delayMost: p.delayMost,
+		rng: rng, dropRate: p.dropRate, repeatRate: p.repeatRate, lateRate: p.lateRate, lateDelayMax: p.lateDelayMax, delayMax: p.delayMax,
 		blocked: map[direction]bool{},
 	}
 }
@@ -132,7 +136,7 @@ func (s *Sim) faultTurn() {
 	case 3:
 		s.partition(r)
 	case 4, 5:
-		s.note("heal", 0, 0, 0)
+		s.traceEvent("heal", 0, 0, 0)
 		s.network.heal()
 		s.planFailureDetection()
 	case 6:
@@ -140,17 +144,17 @@ func (s *Sim) faultTurn() {
 	case 7, 8:
 		s.changeMembers(s.orLeader(r))
 	case 9:
-		s.note("pause", r.Member.Replica, 0, 0)
+		s.traceEvent("pause", r.Member.Replica, 0, 0)
 		r.pausedUntil = s.now + 20 + s.rng.Int64N(200)
 	case 10:
 		s.cutLog(r)
 	case 11:
-		s.note("campaign", r.Member.Replica, 0, 0)
+		s.traceEvent("campaign", r.Member.Replica, 0, 0)
 		r.Core.Campaign()
 		s.settle(r)
 	case 12:
-		for _, o := range s.replicas {
-			r.Core.Unreachable(o.Member.Replica)
+		for _, other := range s.replicas {
+			r.Core.Unreachable(other.Member.Replica)
 		}
 		s.settle(r)
 	}
@@ -174,7 +178,7 @@ func (s *Sim) maybeCrashLeader(r *simReplica) {
 	if s.healed || s.rng.IntN(100) >= s.profile.leaderCrashes {
 		return
 	}
-	s.afterFor(r, s.rng.Int64N(2*(s.profile.delayMost+s.profile.syncMost)), func() {
+	s.afterOnReplica(r, s.rng.Int64N(2*(s.profile.delayMax+s.profile.syncTimeMax)), func() {
 		if !s.healed {
 			s.crash(r)
 			s.planRestart(r)
@@ -197,15 +201,15 @@ func (s *Sim) planRestart(r *simReplica) {
 // blocks only one direction, or leaves one replica connected to both sides.
 func (s *Sim) partition(r *simReplica) {
 	var a, b []raft.ReplicaID
-	alone := s.rng.IntN(2) == 0
-	for _, o := range s.replicas {
-		if id := o.Member.Replica; id == r.Member.Replica || !alone && s.rng.IntN(2) == 0 {
+	isolateOne := s.rng.IntN(2) == 0
+	for _, other := range s.replicas {
+		if id := other.Member.Replica; id == r.Member.Replica || !isolateOne && s.rng.IntN(2) == 0 {
 			a = append(a, id)
 		} else {
 			b = append(b, id)
 		}
 	}
-	s.note("partition", r.Member.Replica, uint64(len(a)), uint64(len(b)))
+	s.traceEvent("partition", r.Member.Replica, uint64(len(a)), uint64(len(b)))
 	s.network.split(a, b, s.rng.IntN(3) == 0)
 	// Sometimes one replica stays connected to both sides.
 	if len(b) > 1 && s.rng.IntN(3) == 0 {
@@ -217,9 +221,9 @@ func (s *Sim) partition(r *simReplica) {
 	s.planFailureDetection()
 }
 
-// sees reports whether node a considers node b alive: b is running and both
+// considersAlive reports whether node a considers node b alive: b is running and both
 // directions are open.
-func (s *Sim) sees(a, b raft.ReplicaID) bool {
+func (s *Sim) considersAlive(a, b raft.ReplicaID) bool {
 	r := s.find(b)
 	return r != nil && r.Up() && !s.network.blocked[direction{a, b}] && !s.network.blocked[direction{b, a}]
 }
@@ -233,7 +237,7 @@ func (s *Sim) planFailureDetection() {
 				continue
 			}
 			leader := r.Core.Leader()
-			if leader != 0 && leader != r.Member.Replica && !s.sees(r.Member.Replica, leader) {
+			if leader != 0 && leader != r.Member.Replica && !s.considersAlive(r.Member.Replica, leader) {
 				r.Core.LeaderLost()
 			} else {
 				r.Core.Wake()
@@ -252,9 +256,9 @@ func (s *Sim) sleepTurn() {
 		if !r.Up() || r.pausedUntil > s.now || r.Core.Role() != raft.Leader || r.Core.Asleep() {
 			continue
 		}
-		if r.Core.Sleep(func(n raft.NodeID) bool { return s.sees(r.Member.Replica, raft.ReplicaID(n)) }) {
+		if r.Core.Sleep(func(n raft.NodeID) bool { return s.considersAlive(r.Member.Replica, raft.ReplicaID(n)) }) {
 			s.result.Sleeps++
-			s.note("sleep", r.Member.Replica, 0, 0)
+			s.traceEvent("sleep", r.Member.Replica, 0, 0)
 		}
 		s.settle(r)
 	}
@@ -267,7 +271,7 @@ func (s *Sim) transfer(r *simReplica) {
 	}
 	to := voters[s.rng.IntN(len(voters))].Replica
 	if r.Core.TransferLeadership(to) == nil {
-		s.note("transfer", r.Member.Replica, uint64(to), 0)
+		s.traceEvent("transfer", r.Member.Replica, uint64(to), 0)
 		s.result.Transfers++
 	}
 	s.settle(r)
@@ -294,21 +298,21 @@ func (s *Sim) changeMembers(r *simReplica) {
 		learners = learners[1:]
 	case len(voters) > 1:
 		i := s.rng.IntN(len(voters))
-		gone := voters[i]
+		removed := voters[i]
 		voters = append(voters[:i], voters[i+1:]...)
 		if s.rng.IntN(3) == 0 {
-			learners = append(learners, gone)
+			learners = append(learners, removed)
 		}
 	}
 	index, term, err := r.Core.ProposeMembership(voters, learners)
 	if err == nil {
-		s.note("members", r.Member.Replica, uint64(index), uint64(term))
+		s.traceEvent("members", r.Member.Replica, uint64(index), uint64(term))
 		s.result.Changes++
 		if added != nil {
-			if s.ops.addedAt == nil {
-				s.ops.addedAt = map[raft.ReplicaID]uint64{}
+			if s.ops.addedInEpoch == nil {
+				s.ops.addedInEpoch = map[raft.ReplicaID]uint64{}
 			}
-			s.ops.addedAt[added.Replica] = r.Core.Membership().Epoch
+			s.ops.addedInEpoch[added.Replica] = r.Core.Membership().Epoch
 			s.create(*added, raft.Membership{})
 		}
 	}
@@ -321,14 +325,14 @@ func (s *Sim) cutLog(r *simReplica) {
 	if s.profile.memberChanges || s.profile.voters < 3 {
 		return
 	}
-	for _, o := range s.replicas {
-		if o.Suspect {
+	for _, other := range s.replicas {
+		if other.Suspect {
 			return
 		}
 	}
 	s.crash(r)
 	n := 1 + s.rng.IntN(20)
-	s.note("cut", r.Member.Replica, uint64(n), uint64(r.Disk.LastIndex()))
+	s.traceEvent("cut", r.Member.Replica, uint64(n), uint64(r.Disk.LastIndex()))
 	r.Disk.Cut(n)
 	r.Suspect = true
 	r.Owed = s.checker.Committed()
@@ -346,12 +350,12 @@ func (s *Sim) flushTurn() {
 	if s.rng.IntN(3) > 0 {
 		r.Disk.Compact(r.Disk.Flushed.Applied - min(r.Disk.Flushed.Applied, raft.Index(s.rng.IntN(8))))
 	}
-	s.note("flush", r.Member.Replica, uint64(r.Disk.Flushed.Applied), uint64(r.Disk.FirstIndex()))
+	s.traceEvent("flush", r.Member.Replica, uint64(r.Disk.Flushed.Applied), uint64(r.Disk.FirstIndex()))
 }
 
 // heal ends all faults. From then on the group must make progress.
 func (s *Sim) heal() {
-	s.note("healed", 0, 0, 0)
+	s.traceEvent("healed", 0, 0, 0)
 	s.healed = true
 	s.network.stopFaults()
 	for _, r := range s.replicas {
@@ -391,7 +395,7 @@ func (s *Sim) lookForProgress() {
 			return
 		}
 	}
-	s.note("done", leader.Member.Replica, uint64(s.marker.index), 0)
+	s.traceEvent("done", leader.Member.Replica, uint64(s.marker.index), 0)
 	s.done = true
 }
 

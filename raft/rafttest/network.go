@@ -10,32 +10,33 @@ import (
 // directions let nothing through.
 type network struct {
 	rng *rand.Rand
-	// drop, repeat and late are the probabilities, in thousandths, that a message is lost, duplicated, or delayed by up
-	// to lateMost extra milliseconds.
-	drop      int
-	repeat    int
-	late      int
-	lateMost  int64
-	delayMost int64
-	blocked   map[direction]bool
+	// dropRate, repeatRate and lateRate are the probabilities, in thousandths, that a message is lost, duplicated, or
+	// delayed by up to lateDelayMax extra milliseconds.
+	dropRate     int
+	repeatRate   int
+	lateRate     int
+	lateDelayMax int64
+	// delayMax is the longest ordinary delay of a message, in milliseconds.
+	delayMax int64
+	blocked  map[direction]bool
 }
 
 type direction struct{ from, to raft.ReplicaID }
 
 // deliveryDelays returns the delay of each copy of a message that arrives. It returns nil if the message is lost.
 func (n *network) deliveryDelays(from, to raft.ReplicaID) []int64 {
-	if n.blocked[direction{from, to}] || n.rng.IntN(1000) < n.drop {
+	if n.blocked[direction{from, to}] || n.rng.IntN(1000) < n.dropRate {
 		return nil
 	}
 	copies := 1
-	if n.rng.IntN(1000) < n.repeat {
+	if n.rng.IntN(1000) < n.repeatRate {
 		copies = 2
 	}
 	delays := make([]int64, copies)
 	for i := range delays {
-		delays[i] = 1 + n.rng.Int64N(n.delayMost)
-		if n.rng.IntN(1000) < n.late {
-			delays[i] += n.rng.Int64N(n.lateMost)
+		delays[i] = 1 + n.rng.Int64N(n.delayMax)
+		if n.rng.IntN(1000) < n.lateRate {
+			delays[i] += n.rng.Int64N(n.lateDelayMax)
 		}
 	}
 	return delays
@@ -47,7 +48,7 @@ func (n *network) heal() { n.blocked = map[direction]bool{} }
 // stopFaults ends all network faults.
 func (n *network) stopFaults() {
 	n.heal()
-	n.drop, n.repeat, n.late = 0, 0, 0
+	n.dropRate, n.repeatRate, n.lateRate = 0, 0, 0
 }
 
 // split blocks all messages between the two sides, or only those from a to b.

@@ -10,27 +10,26 @@ import (
 // linearizable. All replicas pass through the same states (State Machine Safety),
 // so every operation takes effect at an index: a write at the index of its entry,
 // a read at the index of the state that answered it. The history is linearizable
-// if and only if no operation takes effect before another one that had ended when
-// it began.
+// if and only if, whenever operation A ended before operation B began, B does not take effect at a lower index than A.
 type operations struct {
 	nextID uint64
 	// pending holds the unfinished reads by id.
 	pending map[uint64]*operation
 	// writes holds the unfinished writes in the order of proposal.
 	writes []*operation
-	// effective is the highest index at which a completed operation took effect.
-	effective raft.Index
-	// addedAt holds the epoch at which each added replica became a member.
-	addedAt map[raft.ReplicaID]uint64
+	// completedIndex is the highest index at which a completed operation took effect.
+	completedIndex raft.Index
+	// addedInEpoch holds the epoch at which each added replica became a member.
+	addedInEpoch map[raft.ReplicaID]uint64
 }
 
 type operation struct {
 	id      uint64
 	replica raft.ReplicaID
-	// began is the value of operations.effective when the operation began.
-	began raft.Index
-	// at identifies the log entry of a write.
-	at position
+	// indexAtStart is the value of operations.completedIndex when the operation began.
+	indexAtStart raft.Index
+	// entry identifies the log entry of a write.
+	entry position
 	// index is the read index of a read, or 0 until it is known.
 	index raft.Index
 }
@@ -50,12 +49,12 @@ func (o *operations) forget(id raft.ReplicaID) {
 	o.writes = kept
 }
 
-// end records that an operation took effect at index.
-func (s *Sim) end(op *operation, index raft.Index, what string) {
-	if index < op.began {
-		s.fail(violated("Linearizability", "%s %d at replica %d takes effect at index %d, but an operation that ended before it started took effect at index %d", what, op.id, op.replica, index, op.began))
+// complete records that an operation took effect at index.
+func (s *Sim) complete(op *operation, index raft.Index, kind string) {
+	if index < op.indexAtStart {
+		s.fail(violated("Linearizability", "%s %d at replica %d takes effect at index %d, but an operation that ended before it started took effect at index %d", kind, op.id, op.replica, index, op.indexAtStart))
 	}
-	s.ops.effective = max(s.ops.effective, index)
+	s.ops.completedIndex = max(s.ops.completedIndex, index)
 }
 
 // clientTurn starts an operation at some replica.
@@ -69,7 +68,7 @@ func (s *Sim) clientTurn() {
 	}
 	switch k := s.rng.IntN(10); {
 	case k < 5:
-		for n := 1 + s.rng.IntN(s.profile.burst); n > 0; n-- {
+		for n := 1 + s.rng.IntN(s.profile.burstMax); n > 0; n-- {
 			s.write(r)
 		}
 	case k < 8:
@@ -82,19 +81,19 @@ func (s *Sim) clientTurn() {
 
 // anyUp returns a running replica, preferably the leader.
 func (s *Sim) anyUp() *simReplica {
-	var up []*simReplica
+	var running []*simReplica
 	for _, r := range s.replicas {
 		if r.Up() && r.pausedUntil <= s.now {
-			up = append(up, r)
+			running = append(running, r)
 			if r.Core.Role() == raft.Leader && s.rng.IntN(2) == 0 {
 				return r
 			}
 		}
 	}
-	if len(up) == 0 {
+	if len(running) == 0 {
 		return nil
 	}
-	return up[s.rng.IntN(len(up))]
+	return running[s.rng.IntN(len(running))]
 }
 
 func (s *Sim) write(r *simReplica) {
@@ -105,23 +104,23 @@ func (s *Sim) write(r *simReplica) {
 	if err != nil {
 		return
 	}
-	s.note("write", r.Member.Replica, uint64(index), uint64(term))
-	s.ops.writes = append(s.ops.writes, &operation{id: s.ops.nextID, replica: r.Member.Replica, began: s.ops.effective, at: position{index, term}})
+	s.traceEvent("write", r.Member.Replica, uint64(index), uint64(term))
+	s.ops.writes = append(s.ops.writes, &operation{id: s.ops.nextID, replica: r.Member.Replica, indexAtStart: s.ops.completedIndex, entry: position{index, term}})
 }
 
-// appliedAt is called after r has applied entries. It completes the writes that were proposed at r, and the reads that
+// afterApply is called after r has applied entries. It completes the writes that were proposed at r, and the reads that
 // waited for the entries.
-func (s *Sim) appliedAt(r *simReplica, entries []raft.Entry) {
+func (s *Sim) afterApply(r *simReplica, entries []raft.Entry) {
 	for i := range entries {
-		at := position{entries[i].Index, entries[i].Term}
+		applied := position{entries[i].Index, entries[i].Term}
 		kept := s.ops.writes[:0]
 		for _, op := range s.ops.writes {
 			switch {
-			case op.replica != r.Member.Replica || op.at.index != at.index:
+			case op.replica != r.Member.Replica || op.entry.index != applied.index:
 				kept = append(kept, op)
-			case op.at == at:
+			case op.entry == applied:
 				s.result.Writes++
-				s.end(op, at.index, "write")
+				s.complete(op, applied.index, "write")
 			}
 		}
 		s.ops.writes = kept
@@ -135,12 +134,12 @@ func (s *Sim) read(r *simReplica) {
 	if r.Core.ReadIndex(id) != nil {
 		return
 	}
-	s.note("read", r.Member.Replica, id, 0)
-	s.ops.pending[id] = &operation{id: id, replica: r.Member.Replica, began: s.ops.effective}
+	s.traceEvent("read", r.Member.Replica, id, 0)
+	s.ops.pending[id] = &operation{id: id, replica: r.Member.Replica, indexAtStart: s.ops.completedIndex}
 }
 
-// answered handles the answers to ReadIndex.
-func (s *Sim) answered(r *simReplica) {
+// handleReadStates handles the answers to ReadIndex.
+func (s *Sim) handleReadStates(r *simReplica) {
 	for _, rs := range r.Reads {
 		op := s.ops.pending[rs.ID]
 		switch {
@@ -166,7 +165,7 @@ func (s *Sim) completeReads(r *simReplica) {
 	for _, op := range ready {
 		delete(s.ops.pending, op.id)
 		s.result.Reads++
-		s.end(op, r.Machine.Applied, "read")
+		s.complete(op, r.Machine.Applied, "read")
 	}
 }
 
@@ -177,8 +176,8 @@ func (s *Sim) leaseRead(r *simReplica) {
 	}
 	if index, ok := r.Core.LeaseRead(); ok && index <= r.Machine.Applied {
 		s.ops.nextID++
-		s.note("lease", r.Member.Replica, uint64(index), 0)
+		s.traceEvent("lease", r.Member.Replica, uint64(index), 0)
 		s.result.LeaseRead++
-		s.end(&operation{id: s.ops.nextID, replica: r.Member.Replica, began: s.ops.effective}, r.Machine.Applied, "lease read")
+		s.complete(&operation{id: s.ops.nextID, replica: r.Member.Replica, indexAtStart: s.ops.completedIndex}, r.Machine.Applied, "lease read")
 	}
 }

@@ -13,11 +13,11 @@ type Replica struct {
 	Core    *raft.Raft
 	Disk    *Disk
 	Machine *Machine
-	// Suspect survives restarts, like the mark in the log store, until the core
-	// trusts its log again.
+	// Suspect survives restarts, as it does in the real log store. It is true from a loss of log entries until the core
+	// reports that the log is repaired.
 	Suspect bool
 	// Owed is the group's commit index at the time when this replica's log last lost entries. The replica must stay
-	// suspect until its log has reached it again.
+	// suspect until its log has reached that index again.
 	Owed raft.Index
 	// Ticks counts the ticks since the start.
 	Ticks int
@@ -37,8 +37,8 @@ type Replica struct {
 const Group raft.GroupID = 7
 
 // NewReplica returns a replica that is not running and has an empty disk.
-func NewReplica(m raft.Member, first raft.Membership, c *Checker) *Replica {
-	return &Replica{Member: m, Disk: newDisk(first, c.chainOf), checker: c}
+func NewReplica(m raft.Member, initial raft.Membership, c *Checker) *Replica {
+	return &Replica{Member: m, Disk: newDisk(initial, c.chainOf), checker: c}
 }
 
 // Start starts the replica from its disk.
@@ -61,7 +61,7 @@ func (r *Replica) Start(options raft.Options, random func(int) int) error {
 	return nil
 }
 
-// Crash stops the replica. The first keep unsynced writes survive, and the rest are lost.
+// Crash stops the replica. The oldest unsynced writes survive, as many as keep says, and the rest are lost.
 func (r *Replica) Crash(keep int) {
 	r.Core, r.Machine = nil, nil
 	r.Outbox = nil
@@ -126,10 +126,10 @@ func (r *Replica) Persist(n int) error {
 
 // Apply applies the next n entries and reports them to the core.
 func (r *Replica) Apply(n int) ([]raft.Entry, error) {
-	done := r.toApply[:n]
+	entries := r.toApply[:n]
 	r.toApply = r.toApply[n:]
-	for i := range done {
-		if err := r.Machine.apply(&done[i]); err != nil {
+	for i := range entries {
+		if err := r.Machine.apply(&entries[i]); err != nil {
 			return nil, fmt.Errorf("replica %d: %w", r.Member.Replica, err)
 		}
 		if err := r.checker.applied(r); err != nil {
@@ -137,7 +137,7 @@ func (r *Replica) Apply(n int) ([]raft.Entry, error) {
 		}
 	}
 	r.Core.Applied(r.Machine.Applied)
-	return done, r.Turn()
+	return entries, r.Turn()
 }
 
 // Flush makes the current state of the state machine durable.
@@ -145,11 +145,11 @@ func (r *Replica) Flush() { r.Disk.Flushed = r.Machine.copy() }
 
 // Install installs a snapshot durably and then reports it to the core. If crash is true, the replica crashes between
 // these two steps. A snapshot that the core does not want is dropped.
-func (r *Replica) Install(m raft.Message, image *Machine, crash bool) error {
-	if !r.Core.WantsSnapshot(m.From, m.Term, image.Applied) {
+func (r *Replica) Install(m raft.Message, snapshot *Machine, crash bool) error {
+	if !r.Core.WantsSnapshot(m.From, m.Term, snapshot.Applied) {
 		return nil
 	}
-	r.Machine = image.copy()
+	r.Machine = snapshot.copy()
 	r.Flush()
 	r.toApply = nil
 	if crash {
@@ -165,9 +165,9 @@ func (r *Replica) Install(m raft.Message, image *Machine, crash bool) error {
 // Stream returns a snapshot of the applied state and the message that goes with
 // it.
 func (r *Replica) Stream(to raft.ReplicaID) (*Machine, raft.Message) {
-	image := r.Machine.copy()
-	return image, raft.Message{
+	snapshot := r.Machine.copy()
+	return snapshot, raft.Message{
 		Group: Group, From: r.Member.Replica, To: to, Term: r.Core.Term(),
-		Body: &raft.InstallSnapshot{Snapshot: image.mark()},
+		Body: &raft.InstallSnapshot{Snapshot: snapshot.mark()},
 	}
 }

@@ -7,8 +7,8 @@ import (
 )
 
 // rules checks the rules that the core follows to guarantee the paper's
-// properties. If a rule is broken, a property is violated only in one of
-// thousands of seeds. Checking the rule itself finds the bug at once.
+// properties. If a rule is broken, it may take thousands of seeds until a property is violated. Checking the rule
+// itself finds the bug at once.
 type rules struct {
 	// votes holds the replicas that have granted their vote in each campaign.
 	votes map[campaign]map[raft.ReplicaID]bool
@@ -51,12 +51,12 @@ func (c *rules) sent(r *Replica, m *raft.Message) error {
 		if b.PreVote || !b.Granted {
 			return nil
 		}
-		at := campaign{m.Term, m.To}
-		if c.votes[at] == nil {
-			c.votes[at] = make(map[raft.ReplicaID]bool)
+		key := campaign{m.Term, m.To}
+		if c.votes[key] == nil {
+			c.votes[key] = make(map[raft.ReplicaID]bool)
 		}
-		c.votes[at][m.From] = true
-		if r.options.LeaseReads && r.Ticks < r.options.ElectionTicks && !c.transfers[at] {
+		c.votes[key][m.From] = true
+		if r.options.LeaseReads && r.Ticks < r.options.ElectionTicks && !c.transfers[key] {
 			return fmt.Errorf("promise: replica %d votes in term %d, %d ticks after its start", r.Member.Replica, m.Term, r.Ticks)
 		}
 	}
@@ -103,7 +103,7 @@ func (c *rules) written(r *Replica, w *raft.Write) error {
 		if err != nil {
 			return err
 		}
-		joint := c.joint[id]
+		jointIndex := c.joint[id]
 		delete(c.joint, id)
 		if m.Joint() {
 			c.joint[id] = e.Index
@@ -112,11 +112,11 @@ func (c *rules) written(r *Replica, w *raft.Write) error {
 			continue
 		}
 		commit := r.Core.CommitIndex()
-		if at := commit - r.view.base; commit > r.view.base && r.view.terms[at-1] != e.Term {
-			return fmt.Errorf("membership: leader %d of term %d proposes a change at %d, but has only committed entry %d of term %d", id, e.Term, e.Index, commit, r.view.terms[at-1])
+		if offset := commit - r.view.base; commit > r.view.base && r.view.terms[offset-1] != e.Term {
+			return fmt.Errorf("membership: leader %d of term %d proposes a change at %d, but has only committed entry %d of term %d", id, e.Term, e.Index, commit, r.view.terms[offset-1])
 		}
-		if joint > commit {
-			return fmt.Errorf("membership: leader %d of term %d leaves the joint membership at %d, but has only committed %d", id, e.Term, joint, commit)
+		if jointIndex > commit {
+			return fmt.Errorf("membership: leader %d of term %d leaves the joint membership at %d, but has only committed %d", id, e.Term, jointIndex, commit)
 		}
 	}
 	return nil

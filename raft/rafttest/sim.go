@@ -124,25 +124,25 @@ func (s *Sim) run(duration int64) {
 		if !ok {
 			break
 		}
-		s.now = e.at
+		s.now = e.time
 		s.result.Events++
-		e.do()
+		e.action()
 	}
 }
 
 // bootstrap creates the first members.
 func (s *Sim) bootstrap() {
-	first := raft.Membership{Epoch: 1}
+	initial := raft.Membership{Epoch: 1}
 	for i := 1; i <= s.profile.voters; i++ {
-		first.Voters = append(first.Voters, raft.Member{Replica: raft.ReplicaID(i), Node: raft.NodeID(i)})
+		initial.Voters = append(initial.Voters, raft.Member{Replica: raft.ReplicaID(i), Node: raft.NodeID(i)})
 	}
-	for _, m := range first.Voters {
-		s.create(m, first)
+	for _, m := range initial.Voters {
+		s.create(m, initial)
 	}
 }
 
-func (s *Sim) create(m raft.Member, first raft.Membership) *simReplica {
-	r := &simReplica{Replica: NewReplica(m, first, s.checker)}
+func (s *Sim) create(m raft.Member, initial raft.Membership) *simReplica {
+	r := &simReplica{Replica: NewReplica(m, initial, s.checker)}
 	s.lastID = max(s.lastID, m.Replica)
 	s.checker.Watch(r.Replica)
 	s.replicas = append(s.replicas, r)
@@ -164,24 +164,24 @@ func (s *Sim) plan(duration int64) {
 	})
 }
 
-func (s *Sim) every(interval func() int64, do func()) {
+func (s *Sim) every(interval func() int64, action func()) {
 	s.after(interval(), func() {
-		do()
-		s.every(interval, do)
+		action()
+		s.every(interval, action)
 	})
 }
 
-// note adds an event to the trace and to its hash. The hash includes the length and the first letter of the event's
-// name, so renaming an event can change it.
-func (s *Sim) note(what string, id raft.ReplicaID, a, b uint64) {
+// traceEvent adds an event to the trace and to its hash. a and b are two numbers whose meaning depends on the event.
+// The hash includes the length and the first letter of the event's name, so renaming an event can change it.
+func (s *Sim) traceEvent(name string, id raft.ReplicaID, a, b uint64) {
 	h := s.result.Hash
-	for _, v := range [...]uint64{uint64(s.now), uint64(len(what)), uint64(what[0]), uint64(id), a, b} {
+	for _, v := range [...]uint64{uint64(s.now), uint64(len(name)), uint64(name[0]), uint64(id), a, b} {
 		h = (h ^ v) * 0x100000001B3
 		h ^= h >> 31
 	}
 	s.result.Hash = h
 	if s.trace != nil {
-		s.trace(fmt.Sprintf("%6d  %-10s %3d  %s", s.now, what, id, s.detail(id, a, b)))
+		s.trace(fmt.Sprintf("%6d  %-10s %3d  %s", s.now, name, id, s.detail(id, a, b)))
 	}
 }
 
@@ -209,9 +209,9 @@ func (s *Sim) find(id raft.ReplicaID) *simReplica {
 	return nil
 }
 
-// afterFor schedules a function for the current incarnation of a replica. The call is skipped if the replica crashes or
+// afterOnReplica schedules a function for the current incarnation of a replica. The call is skipped if the replica crashes or
 // restarts first, and is postponed while its process is paused.
-func (s *Sim) afterFor(r *simReplica, delay int64, do func()) {
+func (s *Sim) afterOnReplica(r *simReplica, delay int64, action func()) {
 	incarnation := r.incarnation
 	var run func()
 	run = func() {
@@ -220,7 +220,7 @@ func (s *Sim) afterFor(r *simReplica, delay int64, do func()) {
 		case r.pausedUntil > s.now:
 			s.after(r.pausedUntil-s.now, run)
 		default:
-			do()
+			action()
 		}
 	}
 	s.after(delay, run)
@@ -233,14 +233,14 @@ func (s *Sim) start(r *simReplica) {
 		s.fail(err)
 		return
 	}
-	s.note("start", r.Member.Replica, uint64(r.Disk.LastIndex()), uint64(r.Disk.Flushed.Applied))
+	s.traceEvent("start", r.Member.Replica, uint64(r.Disk.LastIndex()), uint64(r.Disk.Flushed.Applied))
 	r.nextTick = s.now + 1 + s.rng.Int64N(tickEvery)
 	s.planTick(r)
 	s.settle(r)
 }
 
 func (s *Sim) planTick(r *simReplica) {
-	s.afterFor(r, max(0, r.nextTick-s.now), func() {
+	s.afterOnReplica(r, max(0, r.nextTick-s.now), func() {
 		r.nextTick += tickEvery
 		r.Core.Tick()
 		r.Ticks++
@@ -251,7 +251,7 @@ func (s *Sim) planTick(r *simReplica) {
 
 func (s *Sim) crash(r *simReplica) {
 	keep := s.rng.IntN(r.Unsynced() + 1)
-	s.note("crash", r.Member.Replica, uint64(keep), uint64(r.Unsynced()))
+	s.traceEvent("crash", r.Member.Replica, uint64(keep), uint64(r.Unsynced()))
 	r.incarnation++
 	r.pausedUntil = 0
 	r.Crash(keep)
@@ -297,15 +297,15 @@ func (s *Sim) dispatch(r *simReplica) {
 	}
 	r.Snapshots = nil
 	if len(r.Reads) > 0 {
-		s.answered(r)
+		s.handleReadStates(r)
 	}
 	if r.Unsynced() > 0 && !r.syncing {
 		r.syncing = true
-		s.afterFor(r, 1+s.rng.Int64N(s.profile.syncMost), func() { s.sync(r) })
+		s.afterOnReplica(r, 1+s.rng.Int64N(s.profile.syncTimeMax), func() { s.sync(r) })
 	}
 	if r.Unapplied() > 0 && !r.applying {
 		r.applying = true
-		s.afterFor(r, s.rng.Int64N(3), func() { s.apply(r) })
+		s.afterOnReplica(r, s.rng.Int64N(3), func() { s.apply(r) })
 	}
 }
 
@@ -336,14 +336,14 @@ func (s *Sim) deliver(m raft.Message) {
 		}
 		s.trace(fmt.Sprintf("%6d  %-10s %3d  %s%s", s.now, "deliver", m.To, Describe(&m), refused))
 	}
-	s.note("step", m.To, uint64(m.From), uint64(m.Term))
+	s.traceEvent("step", m.To, uint64(m.From), uint64(m.Term))
 	s.settle(r)
 }
 
 func (s *Sim) sync(r *simReplica) {
 	r.syncing = false
 	n := 1 + s.rng.IntN(r.Unsynced())
-	s.note("sync", r.Member.Replica, uint64(n), uint64(r.Unsynced()))
+	s.traceEvent("sync", r.Member.Replica, uint64(n), uint64(r.Unsynced()))
 	if err := r.Persist(n); err != nil {
 		s.fail(err)
 		return
@@ -361,8 +361,8 @@ func (s *Sim) apply(r *simReplica) {
 		s.fail(err)
 		return
 	}
-	s.note("apply", r.Member.Replica, uint64(r.Machine.Applied), r.Machine.Chain)
-	s.appliedAt(r, entries)
+	s.traceEvent("apply", r.Member.Replica, uint64(r.Machine.Applied), r.Machine.Chain)
+	s.afterApply(r, entries)
 	s.dispatch(r)
 	s.maybeRetire(r)
 }
@@ -378,11 +378,11 @@ func (s *Sim) maybeRetire(r *simReplica) {
 // addedBefore reports whether the replica was added before the given epoch. Its absence from an earlier membership does
 // not mean that it was removed.
 func (s *Sim) addedBefore(id raft.ReplicaID, epoch uint64) bool {
-	return epoch > s.ops.addedAt[id]
+	return epoch > s.ops.addedInEpoch[id]
 }
 
 func (s *Sim) retire(r *simReplica) {
-	s.note("retire", r.Member.Replica, 0, 0)
+	s.traceEvent("retire", r.Member.Replica, 0, 0)
 	r.incarnation++
 	r.retired = true
 	r.Crash(r.Unsynced())
@@ -391,28 +391,28 @@ func (s *Sim) retire(r *simReplica) {
 // stream sends a snapshot of the leader's applied state.
 func (s *Sim) stream(leader *simReplica, to raft.Member) {
 	from := leader.Member.Replica
-	image, m := leader.Stream(to.Replica)
+	snapshot, m := leader.Stream(to.Replica)
 	s.result.Snapshots++
-	s.note("stream", from, uint64(to.Replica), uint64(image.Applied))
-	ok := false
-	arrives := 3 + s.rng.Int64N(s.profile.streamMost)
-	if len(s.network.deliveryDelays(from, to.Replica)) > 0 && image.Applied > 0 {
-		s.after(arrives, func() { ok = s.install(m, image) })
+	s.traceEvent("stream", from, uint64(to.Replica), uint64(snapshot.Applied))
+	installed := false
+	transferTime := 3 + s.rng.Int64N(s.profile.streamTimeMax)
+	if len(s.network.deliveryDelays(from, to.Replica)) > 0 && snapshot.Applied > 0 {
+		s.after(transferTime, func() { installed = s.install(m, snapshot) })
 	}
-	s.afterFor(leader, arrives+2, func() {
-		leader.Core.SnapshotDone(to.Replica, image.Applied, ok)
+	s.afterOnReplica(leader, transferTime+2, func() {
+		leader.Core.SnapshotDone(to.Replica, snapshot.Applied, installed)
 		s.settle(leader)
 	})
 }
 
-func (s *Sim) install(m raft.Message, image *Machine) bool {
+func (s *Sim) install(m raft.Message, snapshot *Machine) bool {
 	r := s.find(m.To)
 	if r == nil || !r.Up() || r.pausedUntil > s.now {
 		return false
 	}
-	die := !s.healed && s.rng.IntN(10) == 0
-	s.note("install", m.To, uint64(image.Applied), uint64(m.Term))
-	if err := r.Install(m, image, die); err != nil {
+	crash := !s.healed && s.rng.IntN(10) == 0
+	s.traceEvent("install", m.To, uint64(snapshot.Applied), uint64(m.Term))
+	if err := r.Install(m, snapshot, crash); err != nil {
 		s.fail(err)
 		return false
 	}

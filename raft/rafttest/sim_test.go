@@ -29,11 +29,11 @@ func TestSimulation(t *testing.T) {
 	var total SimResult
 	var mu sync.Mutex
 	var next atomic.Uint64
-	var wait sync.WaitGroup
+	var wg sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
-		wait.Add(1)
+		wg.Add(1)
 		go func() {
-			defer wait.Done()
+			defer wg.Done()
 			for s := next.Add(1); s <= uint64(n) && !t.Failed(); s = next.Add(1) {
 				r := RunSim(SimOptions{Seed: s, Duration: *duration})
 				mu.Lock()
@@ -46,25 +46,25 @@ func TestSimulation(t *testing.T) {
 			}
 		}()
 	}
-	wait.Wait()
+	wg.Wait()
 	t.Logf("%d seeds: %+v", n, total)
 }
 
 // replay runs a seed again and prints the latest events.
-func replay(t *testing.T, s uint64, last int) {
+func replay(t *testing.T, runSeed uint64, eventsMax int) {
 	var lines []string
-	r := RunSim(SimOptions{Seed: s, Duration: *duration, Trace: func(line string) {
+	r := RunSim(SimOptions{Seed: runSeed, Duration: *duration, Trace: func(line string) {
 		lines = append(lines, line)
-		if len(lines) > 2*last {
-			lines = append([]string(nil), lines[last:]...)
+		if len(lines) > 2*eventsMax {
+			lines = append([]string(nil), lines[eventsMax:]...)
 		}
 	}})
-	for _, line := range lines[max(0, len(lines)-last):] {
+	for _, line := range lines[max(0, len(lines)-eventsMax):] {
 		fmt.Println(line)
 	}
-	t.Logf("seed %d: %+v", s, r)
+	t.Logf("seed %d: %+v", runSeed, r)
 	if r.Err != nil {
-		t.Errorf("seed %d: %v", s, r.Err)
+		t.Errorf("seed %d: %v", runSeed, r.Err)
 	}
 }
 
