@@ -29,10 +29,10 @@ func BenchmarkAppend(b *testing.B) {
 			o.Dir = b.TempDir() + "/log"
 			o.SegmentBytes = 64 << 20
 			o.Metrics = &counter
-			s := openTest(b, o)
-			defer closeTest(b, s)
+			s := mustOpen(b, o)
+			defer mustClose(b, s)
 			for g := range groups {
-				createTest(b, s, key(uint64(2+g), 1))
+				mustCreate(b, s, key(uint64(2+g), 1))
 			}
 			counter.syncs.Store(0)
 			counter.requests.Store(0)

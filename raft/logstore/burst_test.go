@@ -14,9 +14,9 @@ func TestManyFilesBecomeFreeAtOnce(t *testing.T) {
 	for seed := range uint64(2) {
 		random := rand.New(rand.NewPCG(seed, 1))
 		fs := vfs.NewCrashableMem()
-		s := openTest(t, smallSegments(t, fs))
+		s := mustOpen(t, smallSegments(t, fs))
 		ids := []raft.ReplicaKey{key(2, 1), key(3, 1), key(4, 1)}
-		createTest(t, s, ids...)
+		mustCreate(t, s, ids...)
 		for range 14 {
 			for range 3 {
 				for _, id := range ids {
@@ -36,20 +36,20 @@ func TestManyFilesBecomeFreeAtOnce(t *testing.T) {
 			}
 			clone := afterPowerCut(fs)
 			if random.IntN(2) == 0 {
-				closeTest(t, s)
+				mustClose(t, s)
 			} else {
-				closeTest(t, s)
+				mustClose(t, s)
 				fs = clone
 			}
-			s = openTest(t, smallSegments(t, fs))
+			s = mustOpen(t, smallSegments(t, fs))
 			for _, id := range ids {
 				if got := (extent{s.Reader(id).FirstIndex(), s.Reader(id).LastIndex()}); got != want[id] || s.Cut() {
-					t.Fatalf("seed %d: %v is %v, was %v, cut %v", seed, id, got, want[id], s.Cut())
+					t.Fatalf("seed %d: after reopening, the log of %v spans %v, want %v; reported as cut: %v", seed, id, got, want[id], s.Cut())
 				}
 				wantFilled(t, s, id)
 			}
 		}
-		closeTest(t, s)
+		mustClose(t, s)
 	}
 }
 
@@ -58,18 +58,18 @@ func TestManyFilesBecomeFreeAtOnce(t *testing.T) {
 func TestFilesThatGrewAreNotKept(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	o := smallSegments(t, fs)
-	s := openTest(t, o)
-	defer closeTest(t, s)
+	s := mustOpen(t, o)
+	defer mustClose(t, s)
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	for i := range raft.Index(2 * freeMax) {
 		large := raft.Entry{Index: 1 + i, Term: 1, Data: make([]byte, 50*o.SegmentBytes)}
-		appendTest(t, s, id, raft.Write{Entries: []raft.Entry{large}})
+		mustAppend(t, s, id, raft.Write{Entries: []raft.Entry{large}})
 	}
 	compactWait(t, s, id, 2*freeMax)
 	fill(t, s, id, 2)
 	var size int64
-	for _, name := range files(t, fs) {
+	for _, name := range segmentNames(t, fs) {
 		info, err := fs.Stat("log/segments/" + name)
 		if err != nil {
 			t.Fatal(err)

@@ -20,14 +20,14 @@ func afterPowerCut(fs *vfs.MemFS) *vfs.MemFS {
 	return fs.CrashClone(vfs.CrashCloneCfg{RNG: rand.New(rand.NewPCG(1, 1))})
 }
 
-// edit changes a file's content.
-func edit(t *testing.T, fs vfs.FS, name string, change func([]byte) []byte) {
+// editFile changes a file's content.
+func editFile(t *testing.T, fs vfs.FS, name string, change func([]byte) []byte) {
 	t.Helper()
 	f, err := fs.Open(name)
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := io.ReadAll(f)
+	data, err := io.ReadAll(f)
 	if err := errors.Join(err, f.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -35,14 +35,14 @@ func edit(t *testing.T, fs vfs.FS, name string, change func([]byte) []byte) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = f.Write(change(slices.Clone(text)))
+	_, err = f.Write(change(slices.Clone(data)))
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// newestWAL returns the name of the segment that is being written.
-func newestWAL(t *testing.T, fs vfs.FS) string {
+// activeSegmentPath returns the name of the segment that is being written.
+func activeSegmentPath(t *testing.T, fs vfs.FS) string {
 	t.Helper()
 	files, err := openSegments(fs, "log/segments", 1<<20)
 	if err != nil {
@@ -55,31 +55,31 @@ func newestWAL(t *testing.T, fs vfs.FS) string {
 	return files.active().name
 }
 
-// usedStore returns a store's disk after a power failure. The store has two replicas, each with 20 entries in 20 terms.
-// The evidence file is up to date only if evidence is true.
-func usedStore(t *testing.T, evidence bool) *vfs.MemFS {
+// diskWithEntries returns a store's disk after a power failure. The store has two replicas, each with 20 entries in 20 terms.
+// The evidence file, which says how far the log was synced, is up to date only if evidenceCurrent is true.
+func diskWithEntries(t *testing.T, evidenceCurrent bool) *vfs.MemFS {
 	t.Helper()
 	fs := vfs.NewCrashableMem()
 	o := testOptions(t, fs)
 	o.EvidenceEvery = time.Hour
-	if evidence {
+	if evidenceCurrent {
 		o.EvidenceEvery = time.Millisecond
 	}
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
-	createTest(t, s, key(2, 3), key(3, 4))
+	mustCreate(t, s, key(2, 3), key(3, 4))
 	for i := raft.Index(1); i <= 20; i++ {
 		for _, id := range []raft.ReplicaKey{key(2, 3), key(3, 4)} {
 			w := raft.Write{Entries: []raft.Entry{{Index: i, Term: raft.Term(i), Data: make([]byte, 100)}}}
 			if i%4 == 0 {
 				w.HardState = &raft.HardState{Term: raft.Term(i), Vote: 9}
 			}
-			appendTest(t, s, id, w)
+			mustAppend(t, s, id, w)
 		}
 	}
-	if evidence {
+	if evidenceCurrent {
 		s.evidence.mu.Lock()
 		latest := s.evidence.latest
 		s.evidence.mu.Unlock()
@@ -89,31 +89,31 @@ func usedStore(t *testing.T, evidence bool) *vfs.MemFS {
 		})
 	}
 	clone := afterPowerCut(fs)
-	closeTest(t, s)
+	mustClose(t, s)
 	return clone
 }
 
 // cutTail removes the last quarter of the records, as if the disk had never written them.
-func cutTail(text []byte) []byte {
-	end := len(text)
-	for end > 0 && text[end-1] == 0 {
+func cutTail(data []byte) []byte {
+	end := len(data)
+	for end > 0 && data[end-1] == 0 {
 		end--
 	}
-	return text[:end*3/4]
+	return data[:end*3/4]
 }
 
-func flipLast(text []byte) []byte {
-	end := len(text)
-	for end > 0 && text[end-1] == 0 {
+func flipByteNearEnd(data []byte) []byte {
+	end := len(data)
+	for end > 0 && data[end-1] == 0 {
 		end--
 	}
-	text[end-10] ^= 0xff
-	return text
+	data[end-10] ^= 0xff
+	return data
 }
 
 func TestUncutLogIsNotSuspect(t *testing.T) {
-	s := openTest(t, testOptions(t, usedStore(t, true)))
-	defer closeTest(t, s)
+	s := mustOpen(t, testOptions(t, diskWithEntries(t, true)))
+	defer mustClose(t, s)
 	if s.Cut() {
 		t.Error("the log counts as cut")
 	}
@@ -129,18 +129,18 @@ func TestCutLogIsNoticed(t *testing.T) {
 		damage   func([]byte) []byte
 	}{
 		"truncated, evidence": {true, cutTail},
-		"flipped, evidence":   {true, flipLast},
+		"flipped, evidence":   {true, flipByteNearEnd},
 		"truncated, votes":    {false, cutTail},
-		"flipped, votes":      {false, flipLast},
+		"flipped, votes":      {false, flipByteNearEnd},
 	} {
 		t.Run(name, func(t *testing.T) {
-			fs := usedStore(t, c.evidence)
-			edit(t, fs, newestWAL(t, fs), c.damage)
+			fs := diskWithEntries(t, c.evidence)
+			editFile(t, fs, activeSegmentPath(t, fs), c.damage)
 			o := testOptions(t, fs)
-			s := openTest(t, o)
-			check := func(cut bool) {
+			s := mustOpen(t, o)
+			check := func(wantCut bool) {
 				t.Helper()
-				if s.Cut() != cut {
+				if s.Cut() != wantCut {
 					t.Errorf("cut is %v", s.Cut())
 				}
 				for _, id := range []raft.ReplicaKey{key(2, 3), key(3, 4)} {
@@ -159,19 +159,19 @@ func TestCutLogIsNoticed(t *testing.T) {
 			check(true)
 			// Replicas stay suspect after a restart, although nothing is missing
 			// then.
-			closeTest(t, s)
-			s = openTest(t, o)
+			mustClose(t, s)
+			s = mustOpen(t, o)
 			check(false)
 			if err := s.ClearSuspect(key(2, 3)); err != nil {
 				t.Fatal(err)
 			}
-			closeTest(t, s)
-			s = openTest(t, o)
-			defer closeTest(t, s)
-			a, _ := s.Load(key(2, 3))
-			b, _ := s.Load(key(3, 4))
-			if a.Suspect || !b.Suspect {
-				t.Errorf("suspect: %v (cleared), %v (not)", a.Suspect, b.Suspect)
+			mustClose(t, s)
+			s = mustOpen(t, o)
+			defer mustClose(t, s)
+			cleared, _ := s.Load(key(2, 3))
+			uncleared, _ := s.Load(key(3, 4))
+			if cleared.Suspect || !uncleared.Suspect {
+				t.Errorf("suspect is %v for the cleared replica and %v for the other, want false and true", cleared.Suspect, uncleared.Suspect)
 			}
 		})
 	}
@@ -180,20 +180,20 @@ func TestCutLogIsNoticed(t *testing.T) {
 func TestOldCopyOfTheLogIsNoticed(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	o := testOptions(t, fs)
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
 	id := key(2, 3)
-	createTest(t, s, id)
-	appendTest(t, s, id, raft.Write{Entries: entriesOf(1, 5, 1)})
+	mustCreate(t, s, id)
+	mustAppend(t, s, id, raft.Write{Entries: entriesOf(1, 5, 1)})
 	old := afterPowerCut(fs)
-	appendTest(t, s, id, raft.Write{Entries: entriesOf(6, 9, 1)})
+	mustAppend(t, s, id, raft.Write{Entries: entriesOf(6, 9, 1)})
 	if err := s.Remove(id); err != nil {
 		t.Fatal(err)
 	}
-	createTest(t, s, key(2, 4), key(5, 1))
-	closeTest(t, s)
+	mustCreate(t, s, key(2, 4), key(5, 1))
+	mustClose(t, s)
 	// An operator restores the log but not the side files.
 	if err := fs.RemoveAll("log/segments"); err != nil {
 		t.Fatal(err)
@@ -201,8 +201,8 @@ func TestOldCopyOfTheLogIsNoticed(t *testing.T) {
 	if _, err := vfs.Clone(old, fs, "log/segments", "log/segments"); err != nil {
 		t.Fatal(err)
 	}
-	s = openTest(t, o)
-	defer closeTest(t, s)
+	s = mustOpen(t, o)
+	defer mustClose(t, s)
 	if !s.Cut() {
 		t.Error("an old copy of the log was not noticed")
 	}
@@ -219,7 +219,7 @@ func TestOldCopyOfTheLogIsNoticed(t *testing.T) {
 }
 
 func TestLostLogIsRefused(t *testing.T) {
-	fs := usedStore(t, true)
+	fs := diskWithEntries(t, true)
 	if err := fs.RemoveAll("log/segments"); err != nil {
 		t.Fatal(err)
 	}
@@ -230,49 +230,49 @@ func TestLostLogIsRefused(t *testing.T) {
 
 func TestCutLogWithDamagedVotesLosesTheReplicas(t *testing.T) {
 	for name, damage := range map[string]func([]byte) []byte{
-		"header":  func(text []byte) []byte { text[5] ^= 1; return text },
-		"middle":  func(text []byte) []byte { text[len(text)/2] ^= 1; return text },
-		"tail":    func(text []byte) []byte { text[len(text)-1] ^= 1; return text },
-		"torn":    func(text []byte) []byte { return text[:len(text)-3] },
-		"shorter": func(text []byte) []byte { return text[:len(text)-voteFrameBytes-voteRecordBytes-16] },
+		"header":  func(data []byte) []byte { data[5] ^= 1; return data },
+		"middle":  func(data []byte) []byte { data[len(data)/2] ^= 1; return data },
+		"tail":    func(data []byte) []byte { data[len(data)-1] ^= 1; return data },
+		"torn":    func(data []byte) []byte { return data[:len(data)-3] },
+		"shorter": func(data []byte) []byte { return data[:len(data)-voteFrameBytes-voteRecordBytes-16] },
 		"empty":   func([]byte) []byte { return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
-			fs := usedStore(t, true)
-			edit(t, fs, "log/votes", damage)
-			whole := afterPowerCut(fs)
-			edit(t, fs, newestWAL(t, fs), cutTail)
+			fs := diskWithEntries(t, true)
+			editFile(t, fs, "log/votes", damage)
+			withIntactLog := afterPowerCut(fs)
+			editFile(t, fs, activeSegmentPath(t, fs), cutTail)
 			o := testOptions(t, fs)
-			s := openTest(t, o)
+			s := mustOpen(t, o)
 			if !s.Cut() {
-				t.Error("not cut")
+				t.Error("the loss of the log's end was not noticed")
 			}
 			checkLost(t, s)
-			// The loss must be permanent. It survives a restart without its record in the votes file, and a second
-			// truncation that removes its record from the log.
-			forgetful := afterPowerCut(fs)
-			closeTest(t, s)
-			edit(t, fs, "log/votes", func([]byte) []byte { return nil })
-			s = openTest(t, o)
+			// The store must remember permanently that the votes are lost. It must do so if the votes file loses the
+			// record of that fact, and also if a second truncation removes that record from the log.
+			beforeSecondCut := afterPowerCut(fs)
+			mustClose(t, s)
+			editFile(t, fs, "log/votes", func([]byte) []byte { return nil })
+			s = mustOpen(t, o)
 			if s.Cut() {
-				t.Error("cut again")
+				t.Error("the log is reported as cut again after a clean restart")
 			}
 			checkLost(t, s)
-			closeTest(t, s)
-			edit(t, forgetful, newestWAL(t, forgetful), cutTail)
-			s = openTest(t, testOptions(t, forgetful))
+			mustClose(t, s)
+			editFile(t, beforeSecondCut, activeSegmentPath(t, beforeSecondCut), cutTail)
+			s = mustOpen(t, testOptions(t, beforeSecondCut))
 			if !s.Cut() {
 				t.Error("the second cut was not noticed")
 			}
 			checkLost(t, s)
-			closeTest(t, s)
+			mustClose(t, s)
 			// If the log is intact, the votes file is written again.
-			s = openTest(t, testOptions(t, whole))
+			s = mustOpen(t, testOptions(t, withIntactLog))
 			if state, err := s.Load(key(2, 3)); err != nil || s.Cut() || s.Lost() || state.Suspect || state.HardState.Term != 20 {
-				t.Errorf("log whole: cut %v, lost %v, %+v, %v", s.Cut(), s.Lost(), state, err)
+				t.Errorf("with an intact log: cut %v, lost %v, %+v, %v", s.Cut(), s.Lost(), state, err)
 			}
-			closeTest(t, s)
-			if votes, damage, err := readVotes(whole, "log/votes"); err != nil || damage != nil || len(votes.replicas) != 2 || votes.lost {
+			mustClose(t, s)
+			if votes, damage, err := readVotes(withIntactLog, "log/votes"); err != nil || damage != nil || len(votes.replicas) != 2 || votes.lost {
 				t.Errorf("the rewritten votes file is %+v, %v, %v", votes, damage, err)
 			}
 		})
@@ -283,8 +283,8 @@ func TestCutLogWithDamagedVotesLosesTheReplicas(t *testing.T) {
 // replica.
 func checkLost(t *testing.T, s *Store) {
 	t.Helper()
-	if identity, known := s.Identity(); !s.Lost() || !known || identity.Node != 7 {
-		t.Errorf("lost %v, the identity is %+v %v", s.Lost(), identity, known)
+	if identity, ok := s.Identity(); !s.Lost() || !ok || identity.Node != 7 {
+		t.Errorf("lost %v, the identity is %+v %v", s.Lost(), identity, ok)
 	}
 	records := s.Replicas()
 	if len(records) != 2 || !records[0].Lost || !records[1].Lost {
@@ -305,15 +305,15 @@ func checkLost(t *testing.T, s *Store) {
 func TestLostEvidenceMakesSuspect(t *testing.T) {
 	for _, damage := range []func([]byte) []byte{
 		func([]byte) []byte { return nil },
-		func(text []byte) []byte { clear(text); return text },
+		func(data []byte) []byte { clear(data); return data },
 	} {
-		fs := usedStore(t, true)
-		edit(t, fs, "log/evidence", damage)
-		s := openTest(t, testOptions(t, fs))
+		fs := diskWithEntries(t, true)
+		editFile(t, fs, "log/evidence", damage)
+		s := mustOpen(t, testOptions(t, fs))
 		if state, err := s.Load(key(2, 3)); err != nil || !s.Cut() || !state.Suspect || state.Last != 20 {
 			t.Errorf("cut %v, %+v, %v", s.Cut(), state, err)
 		}
-		closeTest(t, s)
+		mustClose(t, s)
 	}
 }
 
@@ -331,24 +331,24 @@ func TestTornEvidenceLeavesTheOlderSlot(t *testing.T) {
 	if e, _, found, err := readEvidence(fs, "evidence"); err != nil || !found || e.seq != 3 {
 		t.Fatalf("evidence is %+v %v %v", e, found, err)
 	}
-	edit(t, fs, "evidence", func(text []byte) []byte {
-		text[(f.counter%2)*evidenceSlotBytes+20] ^= 1
-		return text
+	editFile(t, fs, "evidence", func(data []byte) []byte {
+		data[(f.counter%2)*evidenceSlotBytes+20] ^= 1
+		return data
 	})
 	if e, _, found, err := readEvidence(fs, "evidence"); err != nil || !found || e.seq != 2 {
-		t.Fatalf("evidence is %+v %v %v; want the slot before", e, found, err)
+		t.Fatalf("evidence is %+v %v %v; want the content of the older slot", e, found, err)
 	}
 }
 
 func TestVotesFileIsWrittenAnewWhenItHasGrown(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	o := testOptions(t, fs)
-	s := openTest(t, o)
-	createTest(t, s, key(2, 1))
-	hard := encodeHardState(raft.HardState{Term: 1})
+	s := mustOpen(t, o)
+	mustCreate(t, s, key(2, 1))
+	hardState := encodeHardState(raft.HardState{Term: 1})
 	var records []voteRecord
 	for range 1000 {
-		records = append(records, voteRecord{kind: voteHardState, id: key(2, 1), payload: hard})
+		records = append(records, voteRecord{kind: voteHardState, id: key(2, 1), payload: hardState})
 	}
 	number := s.votes.state.number
 	for range 40 {
@@ -364,20 +364,20 @@ func TestVotesFileIsWrittenAnewWhenItHasGrown(t *testing.T) {
 	if err != nil || damage != nil || state.number < number || len(state.replicas) != 1 {
 		t.Fatalf("votes: %+v, %v, %v", state, damage, err)
 	}
-	closeTest(t, s)
+	mustClose(t, s)
 }
 
 func TestEvidenceIsNeverAheadOfTheSync(t *testing.T) {
-	g := &gate{open: make(chan struct{})}
+	g := &syncGate{open: make(chan struct{})}
 	mem := vfs.NewCrashableMem()
 	o := testOptions(t, errorfs.Wrap(mem, g))
 	o.EvidenceEvery = time.Millisecond
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
 	id := key(2, 3)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	g.armed.Store(true)
 	done := make(chan error, 1)
 	s.Append([]Write{{ID: id, Write: raft.Write{HardState: &raft.HardState{Term: 5}, Entries: entriesOf(1, 5, 1)}}}, func(err error) { done <- err })
@@ -393,11 +393,11 @@ func TestEvidenceIsNeverAheadOfTheSync(t *testing.T) {
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
-	closeTest(t, s)
-	s = openTest(t, testOptions(t, crashed))
-	defer closeTest(t, s)
+	mustClose(t, s)
+	s = mustOpen(t, testOptions(t, crashed))
+	defer mustClose(t, s)
 	if s.Cut() {
-		t.Error("a side file knew of a batch that was not durable")
+		t.Error("the evidence or votes file recorded a frame that was not yet durable")
 	}
 	if state, err := s.Load(id); err != nil || state.Last != 0 || state.HardState.Term != 0 {
 		t.Errorf("state is %+v, %v: the test's setup has no effect", state, err)

@@ -3,6 +3,20 @@
 // All groups share one log, written by one goroutine, the writer. In each iteration, called a turn, the writer takes
 // the queued requests, appends them as one checksummed frame, and syncs it. Writes that arrive during a sync share the
 // next frame. So the number of syncs depends on the disk and not on the number of groups.
+// # Terms
+//
+//   - A frame is the unit of writing: a numbered, checksummed sequence of records.
+//   - A record is one change, such as new entries of one replica, or its term and vote.
+//   - A segment is one file of the log. A checkpoint is its first frame.
+//   - A run is a record of consecutive entries of one replica, together with its position in a segment.
+//   - A tail is the in-memory cache of a replica's most recent entries.
+//   - The side files are the evidence file, which says how far the log was synced, and the votes file, which holds a
+//     second copy of terms and votes.
+//   - The log is cut if it has lost synced frames at its end. Its replicas are then suspect: they must not vote until a
+//     leader has repaired their logs.
+//   - The mover copies the entries that are still needed out of the oldest segment. A rescue does the same for a
+//     damaged segment.
+//   - The owner is the code that has opened the store.
 //
 // # Contract
 //
@@ -46,7 +60,7 @@
 //
 //   - Entries that are in memory, or whose own checksum is right, are copied to the end of the log.
 //   - Otherwise the replica's log is compacted past them, once its state machine has applied them durably. A follower
-//     that needs them gets a snapshot, and an archive reads them from another replica.
+//     that needs them gets a snapshot, and an archive (a continuous backup) reads them from another replica.
 //   - If the state machine has not applied them, the file stays, and the check reports it.
 //
 // By default, a read that meets a damaged entry stops the store. With Options.OnDamage only that read fails, and the
@@ -82,7 +96,7 @@
 // do not fit together, because one is missing or was damaged in the middle of the
 // log, Open returns a *DamagedError.
 //
-// This also detects a frame at another frame's place, and a write that the disk
+// This also detects a frame that was written to the wrong position, and a write that the disk
 // confirmed but lost: the checksum of a frame includes its number and a random
 // number of its file.
 //
@@ -97,7 +111,8 @@
 // # Lost votes
 //
 // If the log was cut and the votes file is damaged too, it is unknown how the replicas of this node have voted. They
-// must not run again (Store.Lost). Both the log and the votes file record this, so that a second cut does not undo it.
+// must not run again (Store.Lost). Both the log and the votes file record that the votes are lost, so that a second cut
+// does not erase this fact.
 // The node keeps its identity and the logs, but Load and Create return ErrVotesLost: the last replica may have been
 // created in the part that was lost, so no ReplicaID is known to be unused. Replace the node by a new one; its replicas
 // are then created elsewhere.

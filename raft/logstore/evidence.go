@@ -29,7 +29,8 @@ type evidence struct {
 // evidenceFile stores the evidence in two slots that are written alternately, so that a torn write leaves one intact.
 // It is not safe for concurrent use.
 type evidenceFile struct {
-	file    vfs.File
+	file vfs.File
+	// counter counts the writes. It selects the slot, and shows which of the two is newer.
 	counter uint64
 }
 
@@ -44,14 +45,14 @@ func readEvidence(fs vfs.FS, name string) (e evidence, counter uint64, found boo
 		return e, 0, false, fmt.Errorf("open %s: %w", name, err)
 	}
 	for slot := range int64(2) {
-		text := make([]byte, evidenceBytes)
-		if _, err := file.ReadAt(text, slot*evidenceSlotBytes); err != nil {
+		buf := make([]byte, evidenceBytes)
+		if _, err := file.ReadAt(buf, slot*evidenceSlotBytes); err != nil {
 			// The file is too short for this slot.
 			continue
 		}
-		if c, slotEvidence, ok := decodeEvidence(text); ok && (!found || c > counter) {
+		if slotCounter, slotEvidence, ok := decodeEvidence(buf); ok && (!found || slotCounter > counter) {
 			e = slotEvidence
-			counter = c
+			counter = slotCounter
 			found = true
 		}
 	}
@@ -59,27 +60,27 @@ func readEvidence(fs vfs.FS, name string) (e evidence, counter uint64, found boo
 }
 
 func encodeEvidence(counter uint64, e evidence) []byte {
-	text := append(make([]byte, 0, evidenceBytes), evidenceMagic...)
-	text = binary.BigEndian.AppendUint64(text, counter)
-	text = binary.BigEndian.AppendUint64(text, e.seq)
-	text = binary.BigEndian.AppendUint64(text, e.votes)
-	return binary.BigEndian.AppendUint32(text, crc32.Checksum(text, castagnoli))
+	buf := append(make([]byte, 0, evidenceBytes), evidenceMagic...)
+	buf = binary.BigEndian.AppendUint64(buf, counter)
+	buf = binary.BigEndian.AppendUint64(buf, e.seq)
+	buf = binary.BigEndian.AppendUint64(buf, e.votes)
+	return binary.BigEndian.AppendUint32(buf, crc32.Checksum(buf, castagnoli))
 }
 
-func decodeEvidence(text []byte) (counter uint64, e evidence, ok bool) {
-	if string(text[:4]) != evidenceMagic || crc32.Checksum(text[:28], castagnoli) != binary.BigEndian.Uint32(text[28:]) {
+func decodeEvidence(buf []byte) (counter uint64, e evidence, ok bool) {
+	if string(buf[:4]) != evidenceMagic || crc32.Checksum(buf[:28], castagnoli) != binary.BigEndian.Uint32(buf[28:]) {
 		return 0, e, false
 	}
-	e = evidence{seq: binary.BigEndian.Uint64(text[12:]), votes: binary.BigEndian.Uint64(text[20:])}
-	return binary.BigEndian.Uint64(text[4:]), e, true
+	e = evidence{seq: binary.BigEndian.Uint64(buf[12:]), votes: binary.BigEndian.Uint64(buf[20:])}
+	return binary.BigEndian.Uint64(buf[4:]), e, true
 }
 
 // writeEvidence durably replaces the file by one that holds e, and keeps it open.
 func writeEvidence(fs vfs.FS, name string, counter uint64, e evidence) (*evidenceFile, error) {
-	text := make([]byte, 2*evidenceSlotBytes)
+	buf := make([]byte, 2*evidenceSlotBytes)
 	counter++
-	copy(text[(counter%2)*evidenceSlotBytes:], encodeEvidence(counter, e))
-	if err := disk.WriteFile(fs, name, text); err != nil {
+	copy(buf[(counter%2)*evidenceSlotBytes:], encodeEvidence(counter, e))
+	if err := disk.WriteFile(fs, name, buf); err != nil {
 		return nil, err
 	}
 	file, err := fs.OpenReadWrite(name, vfs.WriteCategoryUnspecified)

@@ -9,7 +9,7 @@ import (
 
 // evidenceWriter updates the evidence file in the background, at most Options.EvidenceEvery after each sync of the log.
 type evidenceWriter struct {
-	every time.Duration
+	delay time.Duration
 	stop  *disk.Stop
 
 	// fileMu is held while file is written, checked or replaced.
@@ -25,69 +25,69 @@ type evidenceWriter struct {
 	done    chan struct{}
 }
 
-func newEvidenceWriter(file *evidenceFile, every time.Duration, latest evidence, stop *disk.Stop) *evidenceWriter {
+func newEvidenceWriter(file *evidenceFile, delay time.Duration, latest evidence, stop *disk.Stop) *evidenceWriter {
 	return &evidenceWriter{
-		file: file, every: every, stop: stop, latest: latest,
+		file: file, delay: delay, stop: stop, latest: latest,
 		dirty: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
 	}
 }
 
 // update schedules e to be written to the file. It does not block.
-func (k *evidenceWriter) update(e evidence) {
-	k.mu.Lock()
-	k.latest = e
-	k.mu.Unlock()
+func (w *evidenceWriter) update(e evidence) {
+	w.mu.Lock()
+	w.latest = e
+	w.mu.Unlock()
 	select {
-	case k.dirty <- struct{}{}:
+	case w.dirty <- struct{}{}:
 	default:
 	}
 }
 
 // loop writes the evidence one interval after an update. It does no work while the log is idle.
-func (k *evidenceWriter) loop() {
-	defer close(k.done)
-	timer := time.NewTimer(k.every)
+func (w *evidenceWriter) loop() {
+	defer close(w.done)
+	timer := time.NewTimer(w.delay)
 	defer timer.Stop()
 	for {
 		select {
-		case <-k.dirty:
-		case <-k.closing:
+		case <-w.dirty:
+		case <-w.closing:
 			return
 		}
-		timer.Reset(k.every)
+		timer.Reset(w.delay)
 		select {
 		case <-timer.C:
-		case <-k.closing:
+		case <-w.closing:
 		}
-		if err := k.write(); err != nil {
-			k.stop.Fail(err)
+		if err := w.write(); err != nil {
+			w.stop.Fail(err)
 			return
 		}
 	}
 }
 
-func (k *evidenceWriter) write() error {
-	k.fileMu.Lock()
-	defer k.fileMu.Unlock()
-	return k.file.write(k.current())
+func (w *evidenceWriter) write() error {
+	w.fileMu.Lock()
+	defer w.fileMu.Unlock()
+	return w.file.write(w.current())
 }
 
-func (k *evidenceWriter) current() evidence {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.latest
+func (w *evidenceWriter) current() evidence {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.latest
 }
 
 // close writes the latest evidence and closes the file. update must not be called afterwards.
-func (k *evidenceWriter) close() error {
-	close(k.closing)
-	<-k.done
-	if err := k.stop.Err(); err != nil {
+func (w *evidenceWriter) close() error {
+	close(w.closing)
+	<-w.done
+	if err := w.stop.Err(); err != nil {
 		return err
 	}
-	if err := k.write(); err != nil {
-		k.stop.Fail(err)
+	if err := w.write(); err != nil {
+		w.stop.Fail(err)
 		return err
 	}
-	return k.file.close()
+	return w.file.close()
 }

@@ -22,16 +22,15 @@ func isSync(op errorfs.Op) bool {
 	return op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData || op.Kind == errorfs.OpFileSyncTo
 }
 
-func isWAL(op errorfs.Op) bool { return strings.HasSuffix(op.Path, ".log") }
+func isSegmentOp(op errorfs.Op) bool { return strings.HasSuffix(op.Path, ".log") }
 
-// brokenDisk fails the n-th matching operation after it is armed, and, if sticky,
-// all later ones.
+// brokenDisk fails the n-th matching operation after it is armed, and, if sticky is true, all later ones too.
 type brokenDisk struct {
-	armed  atomic.Bool
-	left   atomic.Int64
-	sticky bool
-	match  func(errorfs.Op) bool
-	err    error
+	armed   atomic.Bool
+	opsLeft atomic.Int64
+	sticky  bool
+	match   func(errorfs.Op) bool
+	err     error
 }
 
 func (d *brokenDisk) String() string { return "broken disk" }
@@ -40,7 +39,7 @@ func (d *brokenDisk) MaybeError(op errorfs.Op) error {
 	if !d.armed.Load() || !d.match(op) {
 		return nil
 	}
-	if left := d.left.Add(-1); left == 0 || left < 0 && d.sticky {
+	if left := d.opsLeft.Add(-1); left == 0 || left < 0 && d.sticky {
 		return d.err
 	}
 	return nil
@@ -83,13 +82,13 @@ func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 	o.OnFatal = fatal.onFatal
 	o.SegmentBytes = 256 << 10
 	o.EvidenceEvery = time.Millisecond
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	id := key(2, 1)
 	if err := s.SetIdentity(Identity{Node: 1}); err != nil {
 		t.Fatal(err)
 	}
-	createTest(t, s, id)
-	disk.left.Store(n)
+	mustCreate(t, s, id)
+	disk.opsLeft.Store(n)
 	disk.armed.Store(true)
 	var acked raft.Index
 	var term raft.Term
@@ -102,7 +101,7 @@ func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 		err := appendWait(s, Write{ID: id, Write: w})
 		if err == nil {
 			if failed {
-				t.Fatalf("at %d: entry %d was acknowledged after a failure", n, i)
+				t.Fatalf("failure at operation %d: entry %d was acknowledged after a failure", n, i)
 			}
 			acked = i
 			if w.HardState != nil {
@@ -119,10 +118,10 @@ func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 		select {
 		case <-fatal.called:
 		case <-time.After(testDeadline):
-			t.Fatalf("at %d: appends failed but OnFatal was not called", n)
+			t.Fatalf("failure at operation %d: appends failed but OnFatal was not called", n)
 		}
 		if err := s.Close(); err == nil {
-			t.Errorf("at %d: a failed store closes without an error", n)
+			t.Errorf("failure at operation %d: a failed store closes without an error", n)
 		}
 	}
 	clone := mem.CrashClone(vfs.CrashCloneCfg{RNG: rand.New(rand.NewPCG(1, 1))})
@@ -131,17 +130,17 @@ func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 	}
 	disk.armed.Store(false)
 	o = testOptions(t, clone)
-	s = openTest(t, o)
-	defer closeTest(t, s)
+	s = mustOpen(t, o)
+	defer mustClose(t, s)
 	state, err := s.Load(id)
 	if err != nil {
-		t.Fatalf("at %d: %v", n, err)
+		t.Fatalf("failure at operation %d: %v", n, err)
 	}
 	if s.Cut() || state.Last < acked || state.HardState.Term < term {
-		t.Fatalf("at %d: after a power cut the log ends at %d in term %d (cut %v); entry %d and term %d were acknowledged", n, state.Last, state.HardState.Term, s.Cut(), acked, term)
+		t.Fatalf("failure at operation %d: after a power cut the log ends at %d in term %d (cut %v); entry %d and term %d were acknowledged", n, state.Last, state.HardState.Term, s.Cut(), acked, term)
 	}
 	if fatal.count() > 1 {
-		t.Fatalf("at %d: OnFatal was called %d times", n, fatal.count())
+		t.Fatalf("failure at operation %d: OnFatal was called %d times", n, fatal.count())
 	}
 	return failed
 }
@@ -152,7 +151,7 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 		err    error
 		match  func(errorfs.Op) bool
 	}{
-		"fsync of the log fails once": {false, syscall.EIO, func(op errorfs.Op) bool { return isSync(op) && isWAL(op) }},
+		"fsync of the log fails once": {false, syscall.EIO, func(op errorfs.Op) bool { return isSync(op) && isSegmentOp(op) }},
 		"fsync of the votes fails":    {false, syscall.EIO, func(op errorfs.Op) bool { return isSync(op) && strings.HasSuffix(op.Path, "votes") }},
 		"fsync of the evidence fails": {false, syscall.EIO, func(op errorfs.Op) bool { return isSync(op) && strings.HasSuffix(op.Path, "evidence") }},
 		"disk is full":                {true, syscall.ENOSPC, func(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }},
@@ -171,17 +170,17 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 	}
 }
 
-// gate blocks the first sync of the log until it is opened, and counts syncs.
-type gate struct {
+// syncGate blocks the first sync of the log until it is opened, and counts syncs.
+type syncGate struct {
 	armed atomic.Bool
 	syncs atomic.Int64
 	open  chan struct{}
 }
 
-func (g *gate) String() string { return "gate" }
+func (g *syncGate) String() string { return "gate" }
 
-func (g *gate) MaybeError(op errorfs.Op) error {
-	if g.armed.Load() && isSync(op) && isWAL(op) {
+func (g *syncGate) MaybeError(op errorfs.Op) error {
+	if g.armed.Load() && isSync(op) && isSegmentOp(op) {
 		g.syncs.Add(1)
 		<-g.open
 	}
@@ -189,15 +188,15 @@ func (g *gate) MaybeError(op errorfs.Op) error {
 }
 
 func TestWhatIsQueuedDuringASyncSharesTheNext(t *testing.T) {
-	g := &gate{open: make(chan struct{})}
-	s := openTest(t, testOptions(t, errorfs.Wrap(vfs.NewMem(), g)))
-	defer closeTest(t, s)
+	g := &syncGate{open: make(chan struct{})}
+	s := mustOpen(t, testOptions(t, errorfs.Wrap(vfs.NewMem(), g)))
+	defer mustClose(t, s)
 	const n = 200
 	var ids []raft.ReplicaKey
 	for i := range uint64(n) {
 		ids = append(ids, key(2+i, 1))
 	}
-	createTest(t, s, ids...)
+	mustCreate(t, s, ids...)
 	g.armed.Store(true)
 	var wg sync.WaitGroup
 	for _, id := range ids {
@@ -211,20 +210,20 @@ func TestWhatIsQueuedDuringASyncSharesTheNext(t *testing.T) {
 	}
 	close(g.open)
 	wg.Wait()
-	// Allow the blocked sync, the one after it, one for all remaining writes, and one spare.
+	// Four syncs are allowed: the blocked one, the one after it, one for all remaining writes, and one as a margin.
 	if syncs := g.syncs.Load(); syncs > 4 {
 		t.Errorf("%d appends took %d syncs", n, syncs)
 	}
 }
 
 func TestAppendBlocksWhenTooMuchIsQueued(t *testing.T) {
-	g := &gate{open: make(chan struct{})}
+	g := &syncGate{open: make(chan struct{})}
 	o := testOptions(t, errorfs.Wrap(vfs.NewMem(), g))
 	o.QueueBytes = 10 << 10
-	s := openTest(t, o)
-	defer closeTest(t, s)
+	s := mustOpen(t, o)
+	defer mustClose(t, s)
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	g.armed.Store(true)
 	const n = 20
 	var queued, acked atomic.Int64
@@ -240,7 +239,7 @@ func TestAppendBlocksWhenTooMuchIsQueued(t *testing.T) {
 	// The writer takes at most two turns while the sync is blocked.
 	wait.For(t, "the queue is full", func() bool { s.queue.mu.Lock(); defer s.queue.mu.Unlock(); return s.queue.bytes > o.QueueBytes })
 	if q := queued.Load(); q == n {
-		t.Errorf("all %d appends were taken in", q)
+		t.Errorf("all %d appends were queued without blocking", q)
 	}
 	close(g.open)
 	<-done
@@ -248,17 +247,17 @@ func TestAppendBlocksWhenTooMuchIsQueued(t *testing.T) {
 }
 
 func TestCloseAnswersWhatIsQueued(t *testing.T) {
-	g := &gate{open: make(chan struct{})}
-	s := openTest(t, testOptions(t, errorfs.Wrap(vfs.NewMem(), g)))
+	g := &syncGate{open: make(chan struct{})}
+	s := mustOpen(t, testOptions(t, errorfs.Wrap(vfs.NewMem(), g)))
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	g.armed.Store(true)
 	answers := make(chan error, 100)
 	for i := raft.Index(1); i <= 100; i++ {
 		s.Append([]Write{{ID: id, Write: raft.Write{Entries: entriesOf(i, i, 1)}}}, func(err error) { answers <- err })
 	}
 	time.AfterFunc(10*time.Millisecond, func() { close(g.open) })
-	closeTest(t, s)
+	mustClose(t, s)
 	for range 100 {
 		if err := <-answers; err != nil && !errors.Is(err, ErrClosed) {
 			t.Errorf("answer: %v", err)

@@ -19,17 +19,17 @@ import (
 // TestAFullDiskIsWaitedFor fills the disk at the n-th operation that needs space, and frees space later. Writes must
 // wait until then, succeed, and survive a restart.
 func TestAFullDiskIsWaitedFor(t *testing.T) {
-	met := 0
+	runsWithFullDisk := 0
 	for n := int64(1); n <= 120; n += 7 {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				var armed, full atomic.Bool
-				var left atomic.Int64
-				left.Store(n)
+				var opsLeft atomic.Int64
+				opsLeft.Store(n)
 				fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 					switch op.Kind {
 					case errorfs.OpCreate, errorfs.OpRename, errorfs.OpFileWrite, errorfs.OpFileWriteAt:
-						if armed.Load() && left.Add(-1) <= 0 {
+						if armed.Load() && opsLeft.Add(-1) <= 0 {
 							full.Store(true)
 							return syscall.ENOSPC
 						}
@@ -39,10 +39,10 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 				space := disk.NewSpace(fs, "log", discardLogger())
 				o := testOptions(t, space.FS(fs))
 				o.SegmentBytes = 128 << 10
-				s := openTest(t, o)
+				s := mustOpen(t, o)
 				space.Opened()
 				id := key(2, 1)
-				createTest(t, s, id)
+				mustCreate(t, s, id)
 				armed.Store(true)
 				time.AfterFunc(5*time.Second, func() { armed.Store(false) })
 				const last = 60
@@ -56,20 +56,20 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 					}
 				}
 				if full.Load() {
-					met++
+					runsWithFullDisk++
 				}
 				armed.Store(false)
-				closeTest(t, s)
-				s = openTest(t, testOptions(t, fs))
-				defer closeTest(t, s)
+				mustClose(t, s)
+				s = mustOpen(t, testOptions(t, fs))
+				defer mustClose(t, s)
 				if state, err := s.Load(id); err != nil || s.Cut() || state.Last != last || state.HardState.Term != last {
 					t.Errorf("after a restart: %+v, cut %v, %v", state, s.Cut(), err)
 				}
 			})
 		})
 	}
-	if met < 10 {
-		t.Errorf("the disk was full in only %d runs, want at least 10", met)
+	if runsWithFullDisk < 10 {
+		t.Errorf("the disk was full in only %d runs, want at least 10", runsWithFullDisk)
 	}
 }
 
@@ -78,17 +78,17 @@ func TestSpareRoom(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
 	o.SegmentBytes = 64 << 10
-	s := openTest(t, o)
-	defer closeTest(t, s)
+	s := mustOpen(t, o)
+	defer mustClose(t, s)
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	for i := raft.Index(1); i <= 100; i++ {
 		if err := appendWait(s, Write{ID: id, Write: raft.Write{Entries: []raft.Entry{{Index: i, Term: 1, Data: make([]byte, 8<<10)}}}}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	s.Compact(id, 100)
-	files := func() int {
+	countFiles := func() int {
 		names, err := fs.List("log/segments")
 		if err != nil {
 			t.Fatal(err)
@@ -99,12 +99,12 @@ func TestSpareRoom(t *testing.T) {
 	if err := s.SpareRoom(false); err != nil {
 		t.Fatal(err)
 	}
-	if n := files(); n < 8 {
+	if n := countFiles(); n < 8 {
 		t.Fatalf("only %d files are kept, want at least 8", n)
 	}
 	if err := s.SpareRoom(true); err != nil {
 		t.Fatal(err)
 	}
 	// The active file, one free file, and the file being preallocated may remain.
-	wait.For(t, "files are removed", func() bool { return files() <= 1+freeMaxFull+1 })
+	wait.For(t, "files are removed", func() bool { return countFiles() <= 1+freeMaxFull+1 })
 }

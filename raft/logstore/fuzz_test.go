@@ -14,10 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// fuzzDir creates a log directory from the fuzzer's bytes, with valid checksums everywhere. log supplies the frames of
-// one segment, and votes and evidenceText supply the side files. Each frame or record in the input starts with a
-// two-byte length.
-func fuzzDir(t testing.TB, log, votes, evidenceText []byte) *vfs.MemFS {
+// fuzzDir creates a log directory from the fuzzer's bytes, with valid checksums everywhere. logInput supplies the
+// frames of one segment, votesInput the votes file, and evidenceInput the evidence file. Each frame or record in the
+// input starts with a two-byte length.
+func fuzzDir(t testing.TB, logInput, votesInput, evidenceInput []byte) *vfs.MemFS {
 	t.Helper()
 	fs := vfs.NewMem()
 	dir := fs.PathJoin("log", segmentsDir)
@@ -26,37 +26,38 @@ func fuzzDir(t testing.TB, log, votes, evidenceText []byte) *vfs.MemFS {
 	}
 	header := segmentHeader{number: 1, first: 1, nonce: 7}
 	segment := header.encode()
-	for seq, payload := range pieces(log) {
+	for seq, payload := range splitPieces(logInput) {
 		frame := append(make([]byte, frameHeaderBytes), payload...)
 		sealFrame(frame, header.nonce, uint64(seq+1))
 		segment = append(segment, frame...)
 	}
-	side := append([]byte(votesMagic), make([]byte, 8)...)
-	side = binary.BigEndian.AppendUint32(side, crc32.Checksum(side, castagnoli))
-	for i, piece := range pieces(votes) {
+	votesData := append([]byte(votesMagic), make([]byte, 8)...)
+	votesData = binary.BigEndian.AppendUint32(votesData, crc32.Checksum(votesData, castagnoli))
+	for i, piece := range splitPieces(votesInput) {
 		var fixed [voteRecordBytes]byte
 		rest := piece[copy(fixed[:], piece):]
-		side = appendVote(side, uint64(i+1), voteRecord{
+		votesData = appendVote(votesData, uint64(i+1), voteRecord{
 			seq: uint64(fixed[0]), kind: fixed[1] % 7, payload: rest,
 			id: raft.ReplicaKey{Group: raft.GroupID(binary.BigEndian.Uint16(fixed[2:])), Replica: raft.ReplicaID(binary.BigEndian.Uint16(fixed[4:]))},
 		})
 	}
-	known := make([]byte, 2*evidenceSlotBytes)
-	if len(evidenceText) >= 2 {
-		copy(known, encodeEvidence(1, evidence{seq: uint64(evidenceText[0]), votes: uint64(evidenceText[1])}))
-		copy(known[evidenceSlotBytes:], evidenceText[2:])
+	evidenceData := make([]byte, 2*evidenceSlotBytes)
+	if len(evidenceInput) >= 2 {
+		copy(evidenceData, encodeEvidence(1, evidence{seq: uint64(evidenceInput[0]), votes: uint64(evidenceInput[1])}))
+		copy(evidenceData[evidenceSlotBytes:], evidenceInput[2:])
 	}
-	for name, text := range map[string][]byte{
-		"FORMAT": []byte("flotilla logstore 1\n"), fs.PathJoin(segmentsDir, "000001.log"): segment, "votes": side, "evidence": known,
+	for name, data := range map[string][]byte{
+		"FORMAT": []byte("flotilla logstore 1\n"), fs.PathJoin(segmentsDir, "000001.log"): segment, "votes": votesData, "evidence": evidenceData,
 	} {
-		if err := disk.WriteFile(fs, fs.PathJoin("log", name), text); err != nil {
+		if err := disk.WriteFile(fs, fs.PathJoin("log", name), data); err != nil {
 			t.Fatal(err)
 		}
 	}
 	return fs
 }
 
-func pieces(b []byte) (list [][]byte) {
+// splitPieces splits b into pieces, each of which starts with its length in two bytes. joinPieces is the reverse.
+func splitPieces(b []byte) (list [][]byte) {
 	for len(b) > 2 {
 		n := min(int(binary.BigEndian.Uint16(b)), len(b)-2)
 		list = append(list, b[2:2+n])
@@ -65,15 +66,15 @@ func pieces(b []byte) (list [][]byte) {
 	return list
 }
 
-func joined(list ...[]byte) (b []byte) {
+func joinPieces(list ...[]byte) (b []byte) {
 	for _, piece := range list {
 		b = append(binary.BigEndian.AppendUint16(b, uint16(len(piece))), piece...)
 	}
 	return b
 }
 
-// framesOf returns payloads of frames like those that the store writes.
-func framesOf() (log, votes []byte) {
+// seedInputs returns inputs for fuzzDir that resemble what the store writes.
+func seedInputs() (log, votes []byte) {
 	id := key(2, 1)
 	payload := func(fill func(f *frame)) []byte {
 		var f frame
@@ -81,7 +82,7 @@ func framesOf() (log, votes []byte) {
 		fill(&f)
 		return append([]byte(nil), f.bytes[frameHeaderBytes:]...)
 	}
-	log = joined(
+	log = joinPieces(
 		payload(func(f *frame) {
 			f.add(recordCheckpoint)
 			f.add(recordIdentity, encodeIdentity(Identity{ClusterID: "c", Node: 1, RandomID: "r", Name: "n"}))
@@ -91,7 +92,7 @@ func framesOf() (log, votes []byte) {
 		}),
 		payload(func(f *frame) { f.entries(recordEntries, id, entriesOf(1, 4, 1)) }),
 		payload(func(f *frame) {
-			f.entries(recordEntries, id, append(entriesOf(3, 3, 2), raft.Entry{Index: 4, Term: 2, Kind: raft.EntryMembership, Data: encoded(2)}))
+			f.entries(recordEntries, id, append(entriesOf(3, 3, 2), raft.Entry{Index: 4, Term: 2, Kind: raft.EntryMembership, Data: encodedMembership(2)}))
 			f.add(recordCompacted, encodeID(id), encodeLogStart(logStart{index: 1, term: 1}))
 			f.entries(recordMoved, id, entriesOf(2, 2, 1))
 		}),
@@ -99,8 +100,8 @@ func framesOf() (log, votes []byte) {
 			f.add(recordReset, encodeID(id), encodeLogStart(logStart{index: 9, term: 2, mark: &raft.SnapshotMark{Index: 9, Term: 2, Membership: membership(2)}}))
 		}),
 	)
-	votes = joined(
-		append([]byte{1, voteCreated, 0, 2, 0, 1}, append(make([]byte, voteRecordBytes-6), encoded(1)...)...),
+	votes = joinPieces(
+		append([]byte{1, voteCreated, 0, 2, 0, 1}, append(make([]byte, voteRecordBytes-6), encodedMembership(1)...)...),
 		append([]byte{2, voteHardState, 0, 2, 0, 1}, append(make([]byte, voteRecordBytes-6), encodeHardState(raft.HardState{Term: 3})...)...),
 	)
 	return log, votes
@@ -110,7 +111,7 @@ func framesOf() (log, votes []byte) {
 // return an error, or a store that can be read, written, closed, and opened again
 // with the same content.
 func FuzzOpen(f *testing.F) {
-	log, votes := framesOf()
+	log, votes := seedInputs()
 	f.Add(log, votes, []byte{4, 2})
 	f.Add(log, votes, []byte{200, 2})    // The log has lost its end.
 	f.Add(log, []byte{}, []byte{4, 200}) // The votes file has lost its end.
@@ -132,11 +133,11 @@ func FuzzOpen(f *testing.F) {
 			// The replica must accept further writes.
 			err = appendWait(s, Write{ID: record.ID, Write: raft.Write{Entries: entriesOf(state.Last+1, state.Last+2, 1<<40)}})
 			if err != nil && !errors.As(err, new(*WriteError)) {
-				t.Fatalf("%v takes no entry: %v", record.ID, err)
+				t.Fatalf("%v accepts no new entry: %v", record.ID, err)
 			}
 		}
 		before := describeAll(t, s)
-		closeTest(t, s)
+		mustClose(t, s)
 		s, err = Open(o)
 		if err != nil {
 			t.Fatalf("the store does not open a second time: %v", err)
@@ -144,7 +145,7 @@ func FuzzOpen(f *testing.F) {
 		if after := describeAll(t, s); s.Cut() || !reflect.DeepEqual(before, after) {
 			t.Errorf("cut %v, replicas before reopening:\n%+v\nafter:\n%+v", s.Cut(), before, after)
 		}
-		closeTest(t, s)
+		mustClose(t, s)
 	})
 }
 

@@ -18,23 +18,23 @@ type Applied struct {
 	Term raft.Term
 }
 
-// Mended returns the path of a damaged file that Open has skipped without losing an entry that is needed, or "". If it is
-// not known which file had the entries, the path is that of the directory.
+// Mended returns the path of a damaged file that Open has skipped because none of its entries is needed. It returns ""
+// if there is no such file. If it is not known which file had the entries, the path is that of the directory.
 func (s *Store) Mended() string {
 	if s.cut {
 		return ""
 	}
-	return s.mended
+	return s.skippedFile
 }
 
 // closeGaps handles entries that the replay did not find. If the state machine has applied them, the log is compacted
 // past them.
 //
-// A log that has lost its end may also lack old entries, because the mover had copied them there. All replicas become
-// suspect in that case, so it is safe to truncate a log at its first remaining gap.
+// A log that has lost its end may also lack old entries, because the mover had copied them to the end that was lost.
+// All replicas become suspect in that case, so it is safe to truncate a log at its first remaining gap.
 func (s *Store) closeGaps(side sideFiles) error {
-	broken := slices.DeleteFunc(s.all(), func(g *group) bool { return g.lastMissing() == 0 })
-	if len(broken) == 0 || s.options.Applied == nil {
+	incomplete := slices.DeleteFunc(s.all(), func(g *group) bool { return g.lastMissing() == 0 })
+	if len(incomplete) == 0 || s.options.Applied == nil {
 		return nil
 	}
 	replicas := slices.Collect(maps.Keys(s.groups))
@@ -48,21 +48,21 @@ func (s *Store) closeGaps(side sideFiles) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", errAppliedUnknown, err)
 	}
-	for _, g := range broken {
-		switch missing, state := g.lastMissing(), applied[g.id]; {
-		case state.Index < missing:
-		case missing == g.last:
+	for _, g := range incomplete {
+		switch lastMissing, state := g.lastMissing(), applied[g.id]; {
+		case state.Index < lastMissing:
+		case lastMissing == g.last:
 			g.compact(logStart{index: g.last, term: g.lastTerm})
-		case state.Index > missing:
-			g.compact(logStart{index: missing + 1, term: g.terms.of(missing + 1)})
+		case state.Index > lastMissing:
+			g.compact(logStart{index: lastMissing + 1, term: g.terms.termAt(lastMissing + 1)})
 		case state.Term != 0:
-			g.compact(logStart{index: missing, term: state.Term})
+			g.compact(logStart{index: lastMissing, term: state.Term})
 		}
 		if side.cutReason(s.seq) != "" {
 			g.endBeforeGaps()
 		}
 	}
-	s.mended = s.sidePath(segmentsDir)
+	s.skippedFile = s.sidePath(segmentsDir)
 	return nil
 }
 

@@ -15,13 +15,13 @@ type group struct {
 	id raft.ReplicaKey
 	// stale is true while Open replays a checkpoint that has not yet listed this replica.
 	stale bool
-	// unreadable is the last index of the run on which a read failed most recently, or 0.
-	unreadable atomic.Uint64
+	// unreadableThrough is the last index of the run on which a read failed most recently, or 0.
+	unreadableThrough atomic.Uint64
 
 	// mu guards the fields below.
-	mu     sync.RWMutex
-	record Record
-	hard   raft.HardState
+	mu        sync.RWMutex
+	record    Record
+	hardState raft.HardState
 	// begin precedes the first entry, whose index is begin.index+1.
 	begin    logStart
 	last     raft.Index
@@ -43,9 +43,9 @@ type group struct {
 type run struct {
 	first, last raft.Index
 	segment     *segment
-	// at and bytes are the file offset and the length of the record's body.
-	at    int64
-	bytes int32
+	// offset and bytes are the file offset and the length of the record's body.
+	offset int64
+	bytes  int32
 }
 
 func entryBytes(e raft.Entry) int { return len(e.Data) + entryOverheadBytes }
@@ -72,7 +72,7 @@ func (g *group) check(w raft.Write) error {
 	return nil
 }
 
-// reset empties the log, which continues after mark. It returns how many bytes
+// reset empties the log, which then continues after the snapshot that mark describes. It returns how many bytes
 // were removed from the tail.
 func (g *group) reset(mark raft.SnapshotMark) (freed int) {
 	freed = g.tailBytes
@@ -89,7 +89,7 @@ func (g *group) reset(mark raft.SnapshotMark) (freed int) {
 // dropRuns removes the first n runs.
 func (g *group) dropRuns(n int) {
 	for i := range n {
-		g.runs[i].segment.live -= int64(g.runs[i].bytes)
+		g.runs[i].segment.liveBytes -= int64(g.runs[i].bytes)
 		g.runs[i] = run{}
 	}
 	g.runs = g.runs[n:]
@@ -107,7 +107,7 @@ func (g *group) cutRuns(index raft.Index) {
 			r.last = index - 1
 			return
 		}
-		r.segment.live -= int64(r.bytes)
+		r.segment.liveBytes -= int64(r.bytes)
 		*r = run{}
 		g.runs = g.runs[:n-1]
 	}
@@ -115,7 +115,7 @@ func (g *group) cutRuns(index raft.Index) {
 
 // addRun adds the position of entries that follow the last run.
 func (g *group) addRun(r run) {
-	r.segment.live += int64(r.bytes)
+	r.segment.liveBytes += int64(r.bytes)
 	g.runs = append(g.runs, r)
 }
 
@@ -129,13 +129,13 @@ func (g *group) moveRun(r run) {
 		return 1
 	})
 	if i < len(g.runs) && g.runs[i].first <= r.last {
-		g.runs[i].segment.live -= int64(g.runs[i].bytes)
+		g.runs[i].segment.liveBytes -= int64(g.runs[i].bytes)
 		r.last = min(r.last, g.runs[i].last)
 		g.runs[i] = r
 	} else {
 		g.runs = slices.Insert(g.runs, i, r)
 	}
-	r.segment.live += int64(r.bytes)
+	r.segment.liveBytes += int64(r.bytes)
 }
 
 // truncate removes the entries from index on. It does not update lastTerm,
@@ -159,7 +159,7 @@ func (g *group) truncate(index raft.Index) (freed int) {
 	return freed
 }
 
-// append adds entries that follow last and are stored at r. It returns how many
+// append adds entries that follow g.last and are stored in the run r. It returns how many
 // bytes were added to the tail.
 func (g *group) append(entries []raft.Entry, r run) (added int) {
 	for i := range entries {
@@ -172,7 +172,7 @@ func (g *group) append(entries []raft.Entry, r run) (added int) {
 	return added
 }
 
-// extend updates the state for an entry that follows last.
+// extend updates the state for an entry that follows g.last.
 func (g *group) extend(e *raft.Entry) {
 	g.sizes.add(e.Index, int64(entryBytes(*e)))
 	g.terms.add(e)
@@ -184,27 +184,27 @@ func (g *group) extend(e *raft.Entry) {
 
 // compactedThrough returns the start of a log after CompactKeeping.
 func compactedThrough(index raft.Index, term raft.Term, m raft.Membership) logStart {
-	b := logStart{index: index, term: term}
+	start := logStart{index: index, term: term}
 	if m.Epoch != 0 {
-		b.mark = &raft.SnapshotMark{Index: index, Term: term, Membership: m}
+		start.mark = &raft.SnapshotMark{Index: index, Term: term, Membership: m}
 	}
-	return b
+	return start
 }
 
-// compact removes the entries through b.index.
-func (g *group) compact(b logStart) (freed int) {
-	g.begin = b
-	g.sizes.dropThrough(b.index)
-	g.terms.dropThrough(b.index)
+// compact removes the entries through start.index.
+func (g *group) compact(start logStart) (freed int) {
+	g.begin = start
+	g.sizes.dropThrough(start.index)
+	g.terms.dropThrough(start.index)
 	n := 0
-	for n < len(g.runs) && g.runs[n].last <= b.index {
+	for n < len(g.runs) && g.runs[n].last <= start.index {
 		n++
 	}
 	g.dropRuns(n)
-	for len(g.memberships) > 0 && g.memberships[0] <= b.index {
+	for len(g.memberships) > 0 && g.memberships[0] <= start.index {
 		g.memberships = g.memberships[1:]
 	}
-	return g.evict(b.index)
+	return g.evict(start.index)
 }
 
 // evict removes the entries through index from the tail.
@@ -233,7 +233,7 @@ func (g *group) term(i raft.Index) (raft.Term, error) {
 	case i == g.begin.index:
 		return g.begin.term, nil
 	}
-	return g.terms.of(i), nil
+	return g.terms.termAt(i), nil
 }
 
 // tailRunsMax limits the number of runs that tailBudget tracks.
@@ -247,7 +247,7 @@ type tailBudget struct {
 	runs []tailRun
 }
 
-// tailRun says that the entries through last were added to g's tail together.
+// tailRun says that the entries through index last were added to g's tail together.
 // Some may have been removed since.
 type tailRun struct {
 	g    *group

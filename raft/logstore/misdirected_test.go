@@ -12,57 +12,57 @@ import (
 
 // frameStarts returns the positions of a file's frames and the end of the last
 // one.
-func frameStarts(text []byte) (frames []int) {
-	at, number := segmentHeaderBytes, binary.BigEndian.Uint64(text[28:])
-	for at+frameHeaderBytes <= len(text) && binary.BigEndian.Uint64(text[at+8:]) == number {
-		frames = append(frames, at)
-		at += frameHeaderBytes + int(binary.BigEndian.Uint32(text[at:]))
+func frameStarts(data []byte) (frames []int) {
+	offset, number := segmentHeaderBytes, binary.BigEndian.Uint64(data[28:])
+	for offset+frameHeaderBytes <= len(data) && binary.BigEndian.Uint64(data[offset+8:]) == number {
+		frames = append(frames, offset)
+		offset += frameHeaderBytes + int(binary.BigEndian.Uint32(data[offset:]))
 		number++
 	}
-	return append(frames, at)
+	return append(frames, offset)
 }
 
 // A disk may write a block to the wrong location, or acknowledge a write and keep the old content. Such a block looks
 // valid by itself. The store notices it because a frame's checksum covers its number and the file's nonce, and because
-// the side files record the log's length. The entries before the damage are kept, but do not count until a leader has
-// confirmed them.
+// the side files record the log's length. The entries before the damage are kept, but the replicas are suspect until a
+// leader has confirmed their logs.
 func TestAMisplacedOrLostWriteIsNoticed(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		damage func(text []byte, frames []int, n int)
+		damage func(data []byte, frames []int, n int)
 	}{
-		{"another frame of the same length", func(text []byte, frames []int, n int) {
+		{"another frame of the same length", func(data []byte, frames []int, n int) {
 			for other := n - 1; other > 0; other-- {
 				if frames[other+1]-frames[other] == frames[n+1]-frames[n] {
-					copy(text[frames[n]:frames[n+1]], text[frames[other]:frames[other+1]])
+					copy(data[frames[n]:frames[n+1]], data[frames[other]:frames[other+1]])
 					return
 				}
 			}
 			t.Fatal("no frame of the same length")
 		}},
-		{"the same frame of another file", func(text []byte, frames []int, n int) {
-			sealFrame(text[frames[n]:frames[n+1]], 77, binary.BigEndian.Uint64(text[frames[n]+8:]))
+		{"the same frame of another file", func(data []byte, frames []int, n int) {
+			sealFrame(data[frames[n]:frames[n+1]], 77, binary.BigEndian.Uint64(data[frames[n]+8:]))
 		}},
-		{"a write that was lost", func(text []byte, frames []int, n int) {
-			clear(text[frames[n]:frames[n+1]])
+		{"a write that was lost", func(data []byte, frames []int, n int) {
+			clear(data[frames[n]:frames[n+1]])
 		}},
 	} {
 		for _, place := range []string{"in the middle", "at the end"} {
 			t.Run(c.name+" "+place, func(t *testing.T) {
-				fs := usedStore(t, true)
-				edit(t, fs, newestWAL(t, fs), func(text []byte) []byte {
-					frames := frameStarts(text)
+				fs := diskWithEntries(t, true)
+				editFile(t, fs, activeSegmentPath(t, fs), func(data []byte) []byte {
+					frames := frameStarts(data)
 					n := len(frames) - 2
 					if place == "in the middle" {
 						n = len(frames) / 2
 					}
-					c.damage(text, frames, n)
-					return text
+					c.damage(data, frames, n)
+					return data
 				})
-				s := openTest(t, testOptions(t, fs))
-				defer closeTest(t, s)
+				s := mustOpen(t, testOptions(t, fs))
+				defer mustClose(t, s)
 				if !s.Cut() {
-					t.Error("not noticed")
+					t.Error("the damage was not noticed")
 				}
 				for _, id := range []raft.ReplicaKey{key(2, 3), key(3, 4)} {
 					state, err := s.Load(id)
@@ -85,33 +85,33 @@ func TestAMisplacedOrLostWriteIsNoticed(t *testing.T) {
 func TestAMisplacedRecordStopsTheStore(t *testing.T) {
 	id := key(2, 1)
 	for name, misplaced := range map[string]struct {
-		of    raft.ReplicaKey
-		entry raft.Index
+		replica raft.ReplicaKey
+		entry   raft.Index
 	}{
-		"of another group":       {key(3, 1), 4},
-		"of entries behind it":   {id, 6},
-		"of entries in front":    {id, 2},
-		"of the entry behind it": {id, 5},
+		"of another group":   {key(3, 1), 4},
+		"of later entries":   {id, 6},
+		"of earlier entries": {id, 2},
+		"of the next entry":  {id, 5},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := smallSegments(t, vfs.NewMem())
 			fatal := newFatalCounter()
 			o.OnFatal = fatal.onFatal
-			s := openTest(t, o)
-			createTest(t, s, id, key(3, 1))
+			s := mustOpen(t, o)
+			mustCreate(t, s, id, key(3, 1))
 			fill(t, s, id, 7)
 			fill(t, s, key(3, 1), 7)
-			from, _ := s.Reader(misplaced.of).(reader).borrow(misplaced.entry)
-			to, _ := s.Reader(id).(reader).borrow(4)
-			body := make([]byte, from.bytes)
-			if _, err := from.segment.file.ReadAt(body, from.at); err != nil || from.bytes != to.bytes {
-				t.Fatalf("%d bytes for %d: %v", from.bytes, to.bytes, err)
+			source, _ := s.Reader(misplaced.replica).(reader).borrow(misplaced.entry)
+			target, _ := s.Reader(id).(reader).borrow(4)
+			body := make([]byte, source.bytes)
+			if _, err := source.segment.file.ReadAt(body, source.offset); err != nil || source.bytes != target.bytes {
+				t.Fatalf("the source record has %d bytes and the target %d, want equal sizes: %v", source.bytes, target.bytes, err)
 			}
-			if _, err := to.segment.file.WriteAt(body, to.at); err != nil {
+			if _, err := target.segment.file.WriteAt(body, target.offset); err != nil {
 				t.Fatal(err)
 			}
 			if entries, err := s.Reader(id).Entries(3, 8, 1<<20); err == nil {
-				t.Errorf("3 to 7 are read as %v", entries)
+				t.Errorf("reading entries 3 to 7 returned %v, want an error", entries)
 			}
 			select {
 			case <-fatal.called:

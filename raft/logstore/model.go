@@ -58,10 +58,10 @@ type modelEntry struct {
 }
 
 type modelGroup struct {
-	record Record
-	hard   raft.HardState
-	begin  logStart
-	last   raft.Index
+	record    Record
+	hardState raft.HardState
+	begin     logStart
+	last      raft.Index
 }
 
 // modelDegree is the degree of the B-tree. It is small, so that tests also split tree nodes.
@@ -107,7 +107,7 @@ func (m *Model) Durable(id raft.ReplicaKey) (raft.HardState, raft.Index) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	g := m.durable.groups[id]
-	return g.hard, g.last
+	return g.hardState, g.last
 }
 
 // Sync makes the oldest n queued requests durable and then calls their done
@@ -176,7 +176,7 @@ func (m *Model) Crash() {
 	m.crashes++
 }
 
-// CrashCut is like Crash, but the disk also loses the last durable entries of id.
+// CrashCut is like Crash, but the disk also loses the given number of durable entries at the end of the log of id.
 // The next Open finds a cut log. Terms, votes and replica records survive in
 // their second copy.
 func (m *Model) CrashCut(id raft.ReplicaKey, entries int) {
@@ -227,7 +227,7 @@ func (m *Model) Open() (*ModelStore, error) {
 	return s, nil
 }
 
-// edit returns a changed copy.
+// edit returns a copy of the state to which the function change has been applied.
 func (s modelState) edit(change func(*modelState)) modelState {
 	next := s
 	next.entries = s.entries.Clone()
@@ -250,12 +250,12 @@ func (s *modelState) truncate(id raft.ReplicaKey, g *modelGroup, index raft.Inde
 	}
 }
 
-// compact removes the entries of id through b.index.
-func (s *modelState) compact(id raft.ReplicaKey, g *modelGroup, b logStart) {
-	for index := g.begin.index + 1; index <= min(b.index, g.last); index++ {
+// compact removes the entries of id through start.index.
+func (s *modelState) compact(id raft.ReplicaKey, g *modelGroup, start logStart) {
+	for index := g.begin.index + 1; index <= min(start.index, g.last); index++ {
 		s.entries.Delete(modelEntry{id: id, entry: raft.Entry{Index: index}})
 	}
-	g.begin = b
+	g.begin = start
 }
 
 func (s *modelState) write(w Write) {
@@ -273,7 +273,7 @@ func (s *modelState) write(w Write) {
 		g.last = e.Index
 	}
 	if w.Write.HardState != nil {
-		g.hard = *w.Write.HardState
+		g.hardState = *w.Write.HardState
 	}
 	s.groups[w.ID] = g
 }
@@ -299,15 +299,15 @@ type ModelStore struct {
 	cut     bool
 }
 
-// dead reports whether the model has crashed or restarted since the store was opened. The caller holds model.mu.
-func (s *ModelStore) dead() bool { return s.crashes != s.model.crashes }
+// isStale reports whether the model has crashed or restarted since the store was opened. The caller holds model.mu.
+func (s *ModelStore) isStale() bool { return s.crashes != s.model.crashes }
 
-// request queues a change. If check returns an error, nothing changes.
+// request queues a change. If the function check returns an error, nothing changes.
 func (s *ModelStore) request(check func(*modelState) error, change func(*modelState), done func(error)) {
 	m := s.model
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if s.dead() {
+	if s.isStale() {
 		return
 	}
 	err := check(&m.volatile)
@@ -348,7 +348,7 @@ func (s *ModelStore) Compact(id raft.ReplicaKey, through raft.Index) {
 }
 
 // CompactKeeping is Store.CompactKeeping.
-func (s *ModelStore) CompactKeeping(id raft.ReplicaKey, through raft.Index, kept raft.Membership) {
+func (s *ModelStore) CompactKeeping(id raft.ReplicaKey, through raft.Index, membership raft.Membership) {
 	r := s.Reader(id)
 	through = min(through, r.LastIndex())
 	if through < r.FirstIndex() {
@@ -361,7 +361,7 @@ func (s *ModelStore) CompactKeeping(id raft.ReplicaKey, through raft.Index, kept
 	m := s.model
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if s.dead() {
+	if s.isStale() {
 		return
 	}
 	m.volatile = m.volatile.edit(func(state *modelState) {
@@ -369,7 +369,7 @@ func (s *ModelStore) CompactKeeping(id raft.ReplicaKey, through raft.Index, kept
 		if !ok || through <= g.begin.index || through > g.last {
 			return
 		}
-		state.compact(id, &g, compactedThrough(through, term, kept))
+		state.compact(id, &g, compactedThrough(through, term, membership))
 		state.groups[id] = g
 	})
 }
@@ -474,7 +474,7 @@ func (s *ModelStore) Load(id raft.ReplicaKey) (State, error) {
 		return State{}, fmt.Errorf("group %d replica %d: %w", id.Group, id.Replica, ErrNoReplica)
 	}
 	loaded := State{
-		HardState: g.hard,
+		HardState: g.hardState,
 		First:     g.begin.index + 1, Last: g.last, FirstTerm: g.begin.term,
 		SnapshotMark: g.begin.mark, Suspect: g.record.Suspect,
 	}
@@ -535,7 +535,7 @@ func (s *ModelStore) Close() error {
 	s.model.SyncAll()
 	s.model.mu.Lock()
 	defer s.model.mu.Unlock()
-	if !s.dead() {
+	if !s.isStale() {
 		if !s.model.syncFailed {
 			s.model.durable = s.model.volatile
 		}
@@ -574,5 +574,5 @@ func (r modelReader) Entries(lo, hi raft.Index, maxBytes int) ([]raft.Entry, err
 		return nil, raft.ErrUnavailable
 	}
 	entries := state.read(r.id, lo, hi)
-	return entries[:fit(entries, maxBytes)], nil
+	return entries[:countFitting(entries, maxBytes)], nil
 }

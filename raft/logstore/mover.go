@@ -15,9 +15,10 @@ const (
 // entries that are still needed. Otherwise a few old entries of a quiet group would prevent the reuse of all later
 // segments. Only the writer uses it.
 type mover struct {
-	from *segment
-	// number is the segment number that from had when it was chosen. It changes if the file is reused.
-	number    uint64
+	source *segment
+	// number is the segment number that source had when it was chosen. It changes if the file is reused.
+	number uint64
+	// remaining lists the runs that are still to be copied out of source.
 	remaining []moveItem
 }
 
@@ -30,16 +31,16 @@ type moveItem struct {
 // encode adds some entries of the oldest segment to the turn.
 func (m *mover) encode(s *Store, t *turn) {
 	if s.files.used[0].damaged.Load() {
-		return // Only a rescue can handle unreadable entries.
+		return // The segment may have unreadable entries, which only Store.rescue can handle.
 	}
-	if m.from != s.files.used[0] || m.number != m.from.header.number {
+	if m.source != s.files.used[0] || m.number != m.source.header.number {
 		// The chosen segment has been freed in the meantime.
 		m.remaining = nil
 	}
 	if len(m.remaining) == 0 {
 		m.choose(s)
 	}
-	for moved := 0; len(m.remaining) > 0 && moved < moveBytesMax && !m.from.damaged.Load(); m.remaining = m.remaining[1:] {
+	for moved := 0; len(m.remaining) > 0 && moved < moveBytesMax && !m.source.damaged.Load(); m.remaining = m.remaining[1:] {
 		moved += m.move(s, t, m.remaining[0])
 	}
 }
@@ -51,13 +52,13 @@ func (m *mover) choose(s *Store) {
 	if len(s.files.used) < 2 || size <= 2*live+slackSegments*s.files.maxSize {
 		return
 	}
-	m.from = s.files.used[0]
+	m.source = s.files.used[0]
 	m.remaining = nil
-	m.number = m.from.header.number
+	m.number = m.source.header.number
 	for _, g := range s.all() {
 		g.mu.RLock()
 		for _, r := range g.runs {
-			if r.segment == m.from {
+			if r.segment == m.source {
 				m.remaining = append(m.remaining, moveItem{g, r.first})
 			}
 		}
@@ -67,8 +68,8 @@ func (m *mover) choose(s *Store) {
 
 // move adds one run to the turn, if it is still valid, and returns its size.
 func (m *mover) move(s *Store, t *turn, item moveItem) int {
-	r, ok := item.valid()
-	if !ok || r.segment != m.from {
+	r, ok := item.validRun()
+	if !ok || r.segment != m.source {
 		return 0
 	}
 	entries, err := item.g.salvage(r)
@@ -79,8 +80,8 @@ func (m *mover) move(s *Store, t *turn, item moveItem) int {
 	return s.encodeMove(t, item.g, entries)
 }
 
-// valid returns the run without its compacted entries, or false if none of its entries is left.
-func (item moveItem) valid() (run, bool) {
+// validRun returns the run without its compacted entries, or false if none of its entries is left.
+func (item moveItem) validRun() (run, bool) {
 	g := item.g
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -96,13 +97,13 @@ func (item moveItem) valid() (run, bool) {
 // encodeMove adds a copy of the valid entries of a run to the turn, and returns its size.
 func (s *Store) encodeMove(t *turn, g *group, entries []raft.Entry) int {
 	first, last := entries[0].Index, entries[len(entries)-1].Index
-	at, length := s.frame.entries(recordMoved, g.id, entries)
-	t.moved = append(t.moved, move{g, run{first: first, last: last, segment: s.files.active(), at: t.base + int64(at), bytes: int32(length)}})
+	offset, length := s.frame.entries(recordMoved, g.id, entries)
+	t.moved = append(t.moved, move{g, run{first: first, last: last, segment: s.files.active(), offset: t.frameOffset + int64(offset), bytes: int32(length)}})
 	return length
 }
 
-// moved updates the position of a run.
-func (g *group) moved(r run) {
+// applyMove updates the position of a run.
+func (g *group) applyMove(r run) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.moveRun(r)

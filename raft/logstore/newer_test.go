@@ -16,27 +16,27 @@ import (
 func TestRecordsOfANewerVersionAreNoDamage(t *testing.T) {
 	replica := encodeReplica(Record{First: raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}}}})
 	replica[0] = 2 * suspectFlag
-	begin := encodeLogStart(logStart{index: 1, term: 1})
-	begin[16] = 2
+	start := encodeLogStart(logStart{index: 1, term: 1})
+	start[16] = 2
 	for name, add := range map[string]func(*frame){
 		"unknown kind":                       func(f *frame) { f.add(recordLost+1, encodeID(key(2, 1)), []byte("new")) },
 		"unknown kind for another replica":   func(f *frame) { f.add(recordLost+1, encodeID(key(9, 9))) },
 		"unknown kind, short":                func(f *frame) { f.add(recordLost+1, []byte("new")) },
 		"unknown flag of a replica":          func(f *frame) { f.add(recordReplica, encodeID(key(2, 1)), replica) },
-		"unknown mark at the start of a log": func(f *frame) { f.add(recordCompacted, encodeID(key(2, 1)), begin) },
+		"unknown mark at the start of a log": func(f *frame) { f.add(recordCompacted, encodeID(key(2, 1)), start) },
 		"unknown version of a membership":    func(f *frame) { f.add(recordReplica, encodeID(key(2, 1)), []byte{0, 99}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := testOptions(t, vfs.NewMem())
-			s := openTest(t, o)
-			createTest(t, s, key(2, 1))
+			s := mustOpen(t, o)
+			mustCreate(t, s, key(2, 1))
 			if err := s.change(func(*turn) error {
 				add(&s.frame)
 				return nil
 			}); err != nil {
 				t.Fatal(err)
 			}
-			closeTest(t, s)
+			mustClose(t, s)
 			_, err := Open(o)
 			var damaged *DamagedError
 			if !errors.Is(err, raft.ErrNewerVersion) || errors.As(err, &damaged) {
@@ -49,12 +49,12 @@ func TestRecordsOfANewerVersionAreNoDamage(t *testing.T) {
 // TestVotesOfANewerVersionAreKept checks that Open leaves a votes file with unknown records unchanged.
 func TestVotesOfANewerVersionAreKept(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
-	s := openTest(t, o)
-	createTest(t, s, key(2, 1))
+	s := mustOpen(t, o)
+	mustCreate(t, s, key(2, 1))
 	if err := s.votes.append([]voteRecord{{seq: s.seq, kind: voteLost + 1, id: key(2, 1)}}); err != nil {
 		t.Fatal(err)
 	}
-	closeTest(t, s)
+	mustClose(t, s)
 	name := o.Dir + "/votes"
 	before := readFile(t, o.FS, name)
 	_, err := Open(o)
@@ -74,9 +74,9 @@ func readFile(t *testing.T, fs vfs.FS, name string) []byte {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	text, err := io.ReadAll(f)
+	data, err := io.ReadAll(f)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return text
+	return data
 }

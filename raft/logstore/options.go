@@ -23,7 +23,7 @@ type Options struct {
 	// must end the process. It may be called before Open returns.
 	OnFatal func(error)
 	// OnDamage, if set, lets the store continue after a read has met a damaged entry. It is called for each such read, and
-	// must not block. The owner then has to check the files that Store.Files lists as suspect.
+	// must not block. The owner then has to check the files that Store.Files marks as Suspect.
 	OnDamage func()
 	// Applied, if set, lets Open continue without damaged entries that are no longer needed. Open calls it only if entries
 	// are missing, and passes all replicas. If it fails, Open fails too, and does not cut the log.

@@ -31,7 +31,7 @@ func TestAFailedSyncAndARestart(t *testing.T) {
 		m.appendSome(20)
 		m.powerCut(0)
 		m.open()
-		m.end()
+		m.discardStore()
 	}
 }
 
@@ -61,7 +61,7 @@ func TestFailedSyncsKillsAndPowerCuts(t *testing.T) {
 			m.open()
 			starts++
 		}
-		m.end()
+		m.discardStore()
 	}
 	if starts < int(seeds)*5 {
 		t.Errorf("only %d starts", starts)
@@ -77,27 +77,27 @@ type crashRig struct {
 	// s is nil while no store is open.
 	s  *Store
 	id raft.ReplicaKey
-	// last is the last index that the replica relies on.
+	// last is the last index that the store has acknowledged, or has shown after a start. It must never be lost.
 	last raft.Index
-	// term is the term that the replica relies on, together with its vote.
+	// term is the last term that the store has acknowledged or shown. It must never be lost either.
 	term raft.Term
 	// created is true once the replica has been created.
 	created bool
-	// log describes the events so far, for failure messages.
-	log []string
+	// events describes the events so far, for failure messages.
+	events []string
 }
 
 func newCrashRig(t *testing.T, seed uint64) *crashRig {
 	return &crashRig{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), fs: disktest.New(seed), id: key(2, 1)}
 }
 
-func (m *crashRig) note(what string, about ...any) {
-	m.log = append(m.log, fmt.Sprintf(what, about...))
+func (m *crashRig) logf(format string, args ...any) {
+	m.events = append(m.events, fmt.Sprintf(format, args...))
 }
 
-func (m *crashRig) fatalf(what string, about ...any) {
+func (m *crashRig) fatalf(format string, args ...any) {
 	m.t.Helper()
-	m.t.Fatalf("seed %d: %s\n%s", m.seed, fmt.Sprintf(what, about...), strings.Join(m.log, "\n"))
+	m.t.Fatalf("seed %d: %s\n%s", m.seed, fmt.Sprintf(format, args...), strings.Join(m.events, "\n"))
 }
 
 func (m *crashRig) options() Options {
@@ -119,27 +119,27 @@ func entryData(i raft.Index, term raft.Term) []byte {
 
 // failSomeSync lets one of the next syncs fail.
 func (m *crashRig) failSomeSync() {
-	kind, left := []string{".log", "", "votes", "segments"}[m.rng.IntN(4)], m.rng.IntN(5)
-	m.note("sync %d of a file %q will fail", left+1, kind)
+	namePart, syncsLeft := []string{".log", "", "votes", "segments"}[m.rng.IntN(4)], m.rng.IntN(5)
+	m.logf("sync %d of a file %q will fail", syncsLeft+1, namePart)
 	m.fs.FailSync(func(name string) bool {
-		if strings.Contains(name, kind) {
-			left--
+		if strings.Contains(name, namePart) {
+			syncsLeft--
 		}
-		return left < 0
+		return syncsLeft < 0
 	})
 }
 
 // open opens the store, retrying after injected failures, and checks its contents.
 func (m *crashRig) open() {
 	m.t.Helper()
-	for try := 0; ; try++ {
+	for attempt := 0; ; attempt++ {
 		s, err := Open(m.options())
 		if err == nil {
 			m.s = s
 			break
 		}
-		m.note("start: %v", err)
-		if !m.fs.Failed() || try > 3 {
+		m.logf("start: %v", err)
+		if !m.fs.Failed() || attempt > 3 {
 			m.fatalf("the store does not open: %v", err)
 		}
 		if m.rng.IntN(2) == 0 {
@@ -151,7 +151,7 @@ func (m *crashRig) open() {
 	if !m.created {
 		m.created = m.s.SetIdentity(Identity{Node: 1}) == nil && m.s.Create(m.id, membership(1)) == nil
 		if !m.created {
-			m.end()
+			m.discardStore()
 			m.kill(0)
 			m.open()
 		}
@@ -161,9 +161,9 @@ func (m *crashRig) open() {
 	if err != nil {
 		m.fatalf("load: %v", err)
 	}
-	m.note("started: the log ends at %d in term %d", state.Last, state.HardState.Term)
+	m.logf("started: the log ends at %d in term %d", state.Last, state.HardState.Term)
 	if m.s.Cut() || state.Suspect || state.Last < m.last || state.HardState.Term < m.term {
-		m.fatalf("cut %v, suspect %v, the log ends at %d in term %d. The replica relies on %d in term %d",
+		m.fatalf("cut %v, suspect %v, the log ends at %d in term %d. Want at least entry %d and term %d",
 			m.s.Cut(), state.Suspect, state.Last, state.HardState.Term, m.last, m.term)
 	}
 	m.last, m.term = state.Last, state.HardState.Term
@@ -189,7 +189,7 @@ func (m *crashRig) appendSome(count int) {
 			w.HardState = &raft.HardState{Term: m.term + 1, Vote: 1}
 		}
 		if err := appendWait(m.s, Write{ID: m.id, Write: w}); err != nil {
-			m.note("append %d: %v", m.last+1, err)
+			m.logf("append %d: %v", m.last+1, err)
 			return
 		}
 		m.last++
@@ -200,33 +200,33 @@ func (m *crashRig) appendSome(count int) {
 			m.s.Compact(m.id, m.last-30)
 		}
 	}
-	m.note("appended through %d", m.last)
+	m.logf("appended through %d", m.last)
 }
 
-// kill simulates the end of the process. The page cache survives, except for evicted percent of its clean pages.
-func (m *crashRig) kill(evicted int) {
-	m.note("kill, %d %% of the clean pages are dropped", evicted)
-	next := m.fs.AfterKill(evicted)
-	m.end()
+// kill simulates the end of the process. The page cache survives, except for the given percentage of its clean pages.
+func (m *crashRig) kill(evictedPercent int) {
+	m.logf("kill, %d %% of the clean pages are dropped", evictedPercent)
+	next := m.fs.AfterKill(evictedPercent)
+	m.discardStore()
 	m.fs = next
 }
 
-func (m *crashRig) powerCut(written int) {
-	m.note("power cut, %d %% of what was dirty is on the disk", written)
-	next := m.fs.AfterPowerCut(written)
-	m.end()
+func (m *crashRig) powerCut(writtenPercent int) {
+	m.logf("power cut, %d %% of what was dirty is on the disk", writtenPercent)
+	next := m.fs.AfterPowerCut(writtenPercent)
+	m.discardStore()
 	m.fs = next
 }
 
 // close stops the process in the normal way.
 func (m *crashRig) close() {
-	m.note("stop: %v", m.s.Close())
+	m.logf("stop: %v", m.s.Close())
 	m.s = nil
 	m.kill(100)
 }
 
-// end closes a store whose process is gone.
-func (m *crashRig) end() {
+// discardStore closes a store whose process is gone.
+func (m *crashRig) discardStore() {
 	if m.s != nil {
 		_ = m.s.Close()
 	}

@@ -51,9 +51,9 @@ func (m *preallocator) loop() {
 	defer close(m.done)
 	for {
 		select {
-		case o := <-m.requests:
-			g, err := makeSegment(m.fs, o.name, o.size, func(worked time.Duration) error { return m.pause(o, worked) })
-			m.results <- spareResult{g, err}
+		case request := <-m.requests:
+			seg, err := makeSegment(m.fs, request.name, request.size, func(chunkTime time.Duration) error { return m.pause(request, chunkTime) })
+			m.results <- spareResult{seg, err}
 		case <-m.stop:
 			return
 		}
@@ -61,10 +61,10 @@ func (m *preallocator) loop() {
 }
 
 // pause waits between two chunks, unless the request is urgent. It returns ErrClosed if the preallocator has stopped.
-func (m *preallocator) pause(o spareRequest, worked time.Duration) error {
+func (m *preallocator) pause(request spareRequest, chunkTime time.Duration) error {
 	select {
-	case <-time.After(zeroPauseFactor * worked):
-	case <-o.urgent:
+	case <-time.After(zeroPauseFactor * chunkTime):
+	case <-request.urgent:
 	case <-m.stop:
 	}
 	select {
@@ -75,7 +75,7 @@ func (m *preallocator) pause(o spareRequest, worked time.Duration) error {
 	}
 }
 
-// request starts the creation of a file. take must be called before the next request.
+// request starts the creation of a file. The method take must be called before the next request.
 func (m *preallocator) request(name string, size int64) {
 	m.urgent = make(chan struct{})
 	m.requests <- spareRequest{name, size, m.urgent}
@@ -93,8 +93,8 @@ func (m *preallocator) expedite() {
 func (m *preallocator) take(failed <-chan struct{}) (*segment, error) {
 	m.expedite()
 	select {
-	case made := <-m.results:
-		return made.segment, made.err
+	case result := <-m.results:
+		return result.segment, result.err
 	case <-failed:
 		return nil, errStoreFailed
 	}
@@ -105,9 +105,9 @@ func (m *preallocator) close() error {
 	close(m.stop)
 	<-m.done
 	select {
-	case made := <-m.results:
-		if made.segment != nil {
-			return made.segment.file.Close()
+	case result := <-m.results:
+		if result.segment != nil {
+			return result.segment.file.Close()
 		}
 	default:
 	}

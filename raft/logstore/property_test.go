@@ -17,18 +17,18 @@ import (
 // It waits for every operation, so the state after a crash is known, except for
 // compactions, which are not synced.
 type pair struct {
-	t     *rapid.T
-	fs    *vfs.MemFS
-	real  *Store
-	model *Model
-	ms    *ModelStore
-	term  raft.Term
+	t          *rapid.T
+	fs         *vfs.MemFS
+	realStore  *Store
+	model      *Model
+	modelStore *ModelStore
+	term       raft.Term
 }
 
 func newPair(t *rapid.T) *pair {
 	p := &pair{t: t, fs: vfs.NewCrashableMem(), model: NewModel()}
 	p.open()
-	both(p, func(s store) error { return s.SetIdentity(Identity{Node: 1}) })
+	applyToBoth(p, func(s store) error { return s.SetIdentity(Identity{Node: 1}) })
 	return p
 }
 
@@ -63,29 +63,29 @@ func (p *pair) options() Options {
 
 func (p *pair) open() {
 	var err error
-	if p.real, err = Open(p.options()); err != nil {
+	if p.realStore, err = Open(p.options()); err != nil {
 		p.t.Fatalf("open: %v", err)
 	}
-	if p.ms, err = p.model.Open(); err != nil {
+	if p.modelStore, err = p.model.Open(); err != nil {
 		p.t.Fatalf("open model: %v", err)
 	}
 }
 
-// both applies an operation to the store and to the model, and compares the errors.
-func both(p *pair, do func(store) error) {
+// applyToBoth applies an operation to the store and to the model, and compares the errors.
+func applyToBoth(p *pair, operation func(store) error) {
 	p.t.Helper()
-	real, model := do(p.real), do(p.ms)
-	if errorKind(real) != errorKind(model) {
-		p.t.Fatalf("the store says %v, the model %v", real, model)
+	realErr, modelErr := operation(p.realStore), operation(p.modelStore)
+	if errorKind(realErr) != errorKind(modelErr) {
+		p.t.Fatalf("the store says %v, the model %v", realErr, modelErr)
 	}
 }
 
 func errorKind(err error) string {
-	var refused *WriteError
+	var writeErr *WriteError
 	switch {
 	case err == nil:
 		return "none"
-	case errors.As(err, &refused):
+	case errors.As(err, &writeErr):
 		return "write"
 	}
 	for _, known := range []error{ErrOldReplica, ErrNoReplica, ErrClosed, raft.ErrCompacted, raft.ErrUnavailable} {
@@ -96,37 +96,37 @@ func errorKind(err error) string {
 	return "other: " + err.Error()
 }
 
-func (p *pair) id() raft.ReplicaKey {
+func (p *pair) randomID() raft.ReplicaKey {
 	return key(rapid.Uint64Range(2, 4).Draw(p.t, "group"), rapid.Uint64Range(1, 6).Draw(p.t, "replica"))
 }
 
-// live returns a replica id, usually one that exists.
-func (p *pair) live() raft.ReplicaKey {
-	records := p.ms.Replicas()
+// existingID returns a replica id, usually one that exists.
+func (p *pair) existingID() raft.ReplicaKey {
+	records := p.modelStore.Replicas()
 	if len(records) == 0 || rapid.IntRange(0, 19).Draw(p.t, "any") == 0 {
-		return p.id()
+		return p.randomID()
 	}
 	return rapid.SampledFrom(records).Draw(p.t, "replica").ID
 }
 
 func (p *pair) create(*rapid.T) {
-	id := p.id()
+	id := p.randomID()
 	first := raft.Membership{}
-	if rapid.Bool().Draw(p.t, "born") {
+	if rapid.Bool().Draw(p.t, "has first membership") {
 		first = membership(1)
 	}
-	both(p, func(s store) error { return s.Create(id, first) })
+	applyToBoth(p, func(s store) error { return s.Create(id, first) })
 }
 
 func (p *pair) remove(*rapid.T) {
-	id := p.live()
-	both(p, func(s store) error { return s.Remove(id) })
+	id := p.existingID()
+	applyToBoth(p, func(s store) error { return s.Remove(id) })
 }
 
 // write returns a random write that is usually valid: it appends to the log, or overwrites its end.
 func (p *pair) write(id raft.ReplicaKey) raft.Write {
 	var w raft.Write
-	state, _ := p.ms.Load(id)
+	state, _ := p.modelStore.Load(id)
 	first, last := state.First, state.Last
 	if rapid.IntRange(0, 9).Draw(p.t, "reset") == 0 {
 		mark := raft.SnapshotMark{Index: last + raft.Index(rapid.IntRange(0, 50).Draw(p.t, "ahead")), Term: p.term, Membership: membership(3)}
@@ -137,18 +137,18 @@ func (p *pair) write(id raft.ReplicaKey) raft.Write {
 		w.HardState = &raft.HardState{Term: p.term, Vote: raft.ReplicaID(rapid.Uint64Range(0, 3).Draw(p.t, "for"))}
 	}
 	p.term += raft.Term(rapid.IntRange(0, 1).Draw(p.t, "term"))
-	at := last + 1
+	start := last + 1
 	switch rapid.IntRange(0, 9).Draw(p.t, "where") {
 	case 0, 1:
-		at = raft.Index(rapid.Uint64Range(uint64(first), uint64(last+1)).Draw(p.t, "at"))
+		start = raft.Index(rapid.Uint64Range(uint64(first), uint64(last+1)).Draw(p.t, "at"))
 	case 2:
-		at = raft.Index(rapid.Uint64Range(0, uint64(last+3)).Draw(p.t, "at"))
+		start = raft.Index(rapid.Uint64Range(0, uint64(last+3)).Draw(p.t, "at"))
 	}
 	for i := range rapid.IntRange(0, 60).Draw(p.t, "entries") {
-		e := raft.Entry{Index: at + raft.Index(i), Term: p.term, Kind: raft.EntryCommand, Data: []byte(fmt.Sprint("data ", p.term, i))}
+		e := raft.Entry{Index: start + raft.Index(i), Term: p.term, Kind: raft.EntryCommand, Data: []byte(fmt.Sprint("data ", p.term, i))}
 		if rapid.IntRange(0, 9).Draw(p.t, "membership") == 0 {
 			e.Kind = raft.EntryMembership
-			e.Data = encoded(uint64(e.Index))
+			e.Data = encodedMembership(uint64(e.Index))
 		}
 		w.Entries = append(w.Entries, e)
 	}
@@ -159,12 +159,12 @@ func (p *pair) append(*rapid.T) {
 	var writes []Write
 	seen := map[raft.ReplicaKey]bool{}
 	for range rapid.IntRange(1, 3).Draw(p.t, "writes") {
-		if id := p.live(); !seen[id] {
+		if id := p.existingID(); !seen[id] {
 			seen[id] = true
 			writes = append(writes, Write{ID: id, Write: p.write(id)})
 		}
 	}
-	both(p, func(s store) error {
+	applyToBoth(p, func(s store) error {
 		result := make(chan error, 1)
 		s.Append(writes, func(err error) { result <- err })
 		p.model.SyncAll()
@@ -173,14 +173,14 @@ func (p *pair) append(*rapid.T) {
 }
 
 func (p *pair) compact(*rapid.T) {
-	id := p.live()
-	r := p.ms.Reader(id)
+	id := p.existingID()
+	r := p.modelStore.Reader(id)
 	through := raft.Index(rapid.Uint64Range(uint64(r.FirstIndex())-1, uint64(r.LastIndex())+2).Draw(p.t, "through"))
-	p.real.Compact(id, through)
-	p.ms.Compact(id, through)
+	p.realStore.Compact(id, through)
+	p.modelStore.Compact(id, through)
 	want := r.FirstIndex()
 	if err := wait.Poll(wait.Deadline, func() error {
-		if first := p.real.Reader(id).FirstIndex(); first != want {
+		if first := p.realStore.Reader(id).FirstIndex(); first != want {
 			return fmt.Errorf("the log begins at %d, want %d", first, want)
 		}
 		return nil
@@ -191,85 +191,85 @@ func (p *pair) compact(*rapid.T) {
 
 func (p *pair) suspect(*rapid.T) {
 	if rapid.Bool().Draw(p.t, "mark") {
-		both(p, func(s store) error { return s.MarkSuspect() })
+		applyToBoth(p, func(s store) error { return s.MarkSuspect() })
 		return
 	}
-	id := p.live()
-	both(p, func(s store) error { return s.ClearSuspect(id) })
+	id := p.existingID()
+	applyToBoth(p, func(s store) error { return s.ClearSuspect(id) })
 }
 
 func (p *pair) reopen(*rapid.T) {
-	both(p, func(s store) error { return s.Close() })
+	applyToBoth(p, func(s store) error { return s.Close() })
 	p.open()
 }
 
 // crash loses everything that is not synced. A compaction may or may not have
-// reached the disk, so the model follows the store.
+// reached the disk, so the test repeats in the model those compactions that the store has kept.
 func (p *pair) crash(*rapid.T) {
-	firsts := map[raft.ReplicaKey]raft.Index{}
-	for _, r := range p.ms.Replicas() {
-		firsts[r.ID] = p.ms.Reader(r.ID).FirstIndex()
+	firstIndexes := map[raft.ReplicaKey]raft.Index{}
+	for _, r := range p.modelStore.Replicas() {
+		firstIndexes[r.ID] = p.modelStore.Reader(r.ID).FirstIndex()
 	}
 	clone := p.fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 0, RNG: rand.New(rand.NewPCG(1, 1))})
-	if err := p.real.Close(); err != nil {
+	if err := p.realStore.Close(); err != nil {
 		p.t.Fatalf("close: %v", err)
 	}
 	p.fs = clone
 	p.model.Crash()
 	p.open()
-	for id, first := range firsts {
-		if r := p.real.Reader(id); r.FirstIndex() == first && p.ms.Reader(id).FirstIndex() != first {
-			p.ms.Compact(id, first-1)
+	for id, first := range firstIndexes {
+		if r := p.realStore.Reader(id); r.FirstIndex() == first && p.modelStore.Reader(id).FirstIndex() != first {
+			p.modelStore.Compact(id, first-1)
 		}
 	}
-	if p.real.Cut() {
+	if p.realStore.Cut() {
 		p.t.Fatal("a crash is taken for a cut log")
 	}
 }
 
 // compare checks that the store and the model have the same content.
 func (p *pair) compare(*rapid.T) {
-	real, model := p.real.Replicas(), p.ms.Replicas()
-	if fmt.Sprint(real) != fmt.Sprint(model) {
-		p.t.Fatalf("replicas are %v, in the model %v", real, model)
+	realRecords, modelRecords := p.realStore.Replicas(), p.modelStore.Replicas()
+	if fmt.Sprint(realRecords) != fmt.Sprint(modelRecords) {
+		p.t.Fatalf("replicas are %v, in the model %v", realRecords, modelRecords)
 	}
-	for _, record := range model {
+	for _, record := range modelRecords {
 		p.compareReplica(record.ID)
 	}
-	if got, want := tailBytes(p.real), p.real.tails.bytes; got != want {
+	if got, want := tailBytes(p.realStore), p.realStore.tails.bytes; got != want {
 		p.t.Fatalf("tails hold %d bytes, the budget counts %d", got, want)
 	}
 }
 
 func (p *pair) compareReplica(id raft.ReplicaKey) {
-	real, err := p.real.Load(id)
+	realState, err := p.realStore.Load(id)
 	if err != nil {
 		p.t.Fatalf("load %v: %v", id, err)
 	}
-	model, err := p.ms.Load(id)
+	modelState, err := p.modelStore.Load(id)
 	if err != nil {
 		p.t.Fatalf("load %v of the model: %v", id, err)
 	}
-	if got, want := stateText(real), stateText(model); got != want {
+	if got, want := stateText(realState), stateText(modelState); got != want {
 		p.t.Fatalf("%v holds\n%s, in the model\n%s", id, got, want)
 	}
-	rr, mr := p.real.Reader(id), p.ms.Reader(id)
-	for lo := mr.FirstIndex() - min(mr.FirstIndex(), 2); lo <= mr.LastIndex()+1; lo++ {
-		rt, rerr := rr.Term(lo)
-		mt, merr := mr.Term(lo)
-		if rt != mt || errorKind(rerr) != errorKind(merr) {
-			p.t.Fatalf("%v: term of %d is %d, %v; in the model %d, %v", id, lo, rt, rerr, mt, merr)
+	realReader, modelReader := p.realStore.Reader(id), p.modelStore.Reader(id)
+	for lo := modelReader.FirstIndex() - min(modelReader.FirstIndex(), 2); lo <= modelReader.LastIndex()+1; lo++ {
+		realTerm, realErr := realReader.Term(lo)
+		modelTerm, modelErr := modelReader.Term(lo)
+		if realTerm != modelTerm || errorKind(realErr) != errorKind(modelErr) {
+			p.t.Fatalf("%v: term of %d is %d, %v; in the model %d, %v", id, lo, realTerm, realErr, modelTerm, modelErr)
 		}
 	}
-	if mr.LastIndex() < mr.FirstIndex() {
+	if modelReader.LastIndex() < modelReader.FirstIndex() {
 		return
 	}
-	lo := raft.Index(rapid.Uint64Range(uint64(mr.FirstIndex()), uint64(mr.LastIndex())).Draw(p.t, "lo"))
+	lo := raft.Index(rapid.Uint64Range(uint64(modelReader.FirstIndex()), uint64(modelReader.LastIndex())).Draw(p.t, "lo"))
 	maxBytes := rapid.IntRange(0, 400).Draw(p.t, "max")
-	re, rerr := rr.Entries(lo, mr.LastIndex()+1, maxBytes)
-	me, merr := mr.Entries(lo, mr.LastIndex()+1, maxBytes)
-	if !sameEntries(re, me) || errorKind(rerr) != errorKind(merr) {
-		p.t.Fatalf("%v: entries from %d are %v, %v; in the model %v, %v", id, lo, re, rerr, me, merr)
+	realEntries, realErr := realReader.Entries(lo, modelReader.LastIndex()+1, maxBytes)
+	modelEntries, modelErr := modelReader.Entries(lo, modelReader.LastIndex()+1, maxBytes)
+	if !sameEntries(realEntries, modelEntries) || errorKind(realErr) != errorKind(modelErr) {
+		p.t.Fatalf("%v: entries from %d are %v, %v; in the model %v, %v", id, lo, realEntries, realErr, modelEntries, modelErr)
 	}
 }
 
@@ -286,7 +286,7 @@ func TestModelAgreesWithPebble(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p := newPair(t)
 		defer func() {
-			if err := p.real.Close(); err != nil {
+			if err := p.realStore.Close(); err != nil {
 				t.Fatalf("close: %v", err)
 			}
 		}()

@@ -28,15 +28,15 @@ type queue struct {
 	// notFull is signaled when requests are taken or the queue ends.
 	notFull  sync.Cond
 	requests []request
-	// compact holds the furthest pending compaction of each replica.
-	compact map[raft.ReplicaKey]logStart
-	bytes   int
-	// ended is the error that push returns once the queue has ended.
-	ended error
+	// compactions holds the furthest pending compaction of each replica.
+	compactions map[raft.ReplicaKey]logStart
+	bytes       int
+	// endErr is the error that push returns once the queue has ended.
+	endErr error
 }
 
 func newQueue(limit int) *queue {
-	q := &queue{limit: limit, compact: map[raft.ReplicaKey]logStart{}}
+	q := &queue{limit: limit, compactions: map[raft.ReplicaKey]logStart{}}
 	q.notEmpty.L = &q.mu
 	q.notFull.L = &q.mu
 	return q
@@ -47,11 +47,11 @@ func newQueue(limit int) *queue {
 func (q *queue) push(r request) error {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for q.ended == nil && q.bytes > q.limit {
+	for q.endErr == nil && q.bytes > q.limit {
 		q.notFull.Wait()
 	}
-	if q.ended != nil {
-		return q.ended
+	if q.endErr != nil {
+		return q.endErr
 	}
 	q.requests = append(q.requests, r)
 	q.bytes += r.bytes
@@ -59,23 +59,23 @@ func (q *queue) push(r request) error {
 	return nil
 }
 
-// pushCompact queues a compaction, after which the log of id starts after b.
-func (q *queue) pushCompact(id raft.ReplicaKey, b logStart) {
+// pushCompact queues a compaction, which removes the entries of id through start.index.
+func (q *queue) pushCompact(id raft.ReplicaKey, start logStart) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.ended == nil && q.compact[id].index < b.index {
-		q.compact[id] = b
+	if q.endErr == nil && q.compactions[id].index < start.index {
+		q.compactions[id] = start
 		q.notEmpty.Signal()
 	}
 }
 
 // take waits for work, and returns all pending compactions and the oldest requests up to maxBytes. The first request
 // may exceed that limit. ok is false when the queue has ended and is empty.
-func (q *queue) take(maxBytes int) (requests []request, compact map[raft.ReplicaKey]logStart, ok bool) {
+func (q *queue) take(maxBytes int) (requests []request, compactions map[raft.ReplicaKey]logStart, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for len(q.requests) == 0 && len(q.compact) == 0 {
-		if q.ended != nil {
+	for len(q.requests) == 0 && len(q.compactions) == 0 {
+		if q.endErr != nil {
 			return nil, nil, false
 		}
 		q.notEmpty.Wait()
@@ -96,21 +96,21 @@ func (q *queue) take(maxBytes int) (requests []request, compact map[raft.Replica
 		q.requests = nil
 	}
 	q.bytes -= bytes
-	if len(q.compact) > 0 {
-		compact = q.compact
-		q.compact = map[raft.ReplicaKey]logStart{}
+	if len(q.compactions) > 0 {
+		compactions = q.compactions
+		q.compactions = map[raft.ReplicaKey]logStart{}
 	}
 	q.notFull.Broadcast()
-	return requests, compact, true
+	return requests, compactions, true
 }
 
-// end makes push return err from now on; only the first call counts. Queued
+// end makes push return err from now on; later calls do not change that error. Queued
 // requests stay.
 func (q *queue) end(err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.ended == nil {
-		q.ended = err
+	if q.endErr == nil {
+		q.endErr = err
 	}
 	q.notEmpty.Broadcast()
 	q.notFull.Broadcast()
@@ -124,6 +124,6 @@ func (q *queue) drop() []request {
 	requests := q.requests
 	q.requests = nil
 	q.bytes = 0
-	q.compact = map[raft.ReplicaKey]logStart{}
+	q.compactions = map[raft.ReplicaKey]logStart{}
 	return requests
 }

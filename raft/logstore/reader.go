@@ -37,16 +37,17 @@ func (r reader) Term(i raft.Index) (raft.Term, error) {
 
 func (r reader) Entries(lo, hi raft.Index, maxBytes int) ([]raft.Entry, error) {
 	r.g.mu.RLock()
-	entries, err := r.g.recent(lo, hi, maxBytes)
+	entries, err := r.g.readTail(lo, hi, maxBytes)
 	r.g.mu.RUnlock()
 	if entries != nil || err != nil {
 		return entries, err
 	}
-	return r.stored(lo, hi, maxBytes)
+	return r.readStored(lo, hi, maxBytes)
 }
 
-// recent returns entries from the tail, or nil if lo is before it.
-func (g *group) recent(lo, hi raft.Index, maxBytes int) ([]raft.Entry, error) {
+// readTail returns entries from the tail, which is the cache of recent entries. It returns nil if lo is before the
+// tail.
+func (g *group) readTail(lo, hi raft.Index, maxBytes int) ([]raft.Entry, error) {
 	switch {
 	case lo <= g.begin.index:
 		return nil, raft.ErrCompacted
@@ -55,13 +56,13 @@ func (g *group) recent(lo, hi raft.Index, maxBytes int) ([]raft.Entry, error) {
 	case len(g.tail) == 0 || lo < g.tail[0].Index:
 		return nil, nil
 	}
-	from := g.tail[lo-g.tail[0].Index : hi-g.tail[0].Index]
-	return append([]raft.Entry(nil), from[:fit(from, maxBytes)]...), nil
+	cached := g.tail[lo-g.tail[0].Index : hi-g.tail[0].Index]
+	return append([]raft.Entry(nil), cached[:countFitting(cached, maxBytes)]...), nil
 }
 
-// fit returns how many entries to return: the first, and more as long as they fit
+// countFitting returns how many entries to return: the first, and more as long as they fit
 // into maxBytes.
-func fit(entries []raft.Entry, maxBytes int) int {
+func countFitting(entries []raft.Entry, maxBytes int) int {
 	bytes := 0
 	for n, e := range entries[1:] {
 		bytes += len(e.Data)
@@ -72,19 +73,19 @@ func fit(entries []raft.Entry, maxBytes int) int {
 	return len(entries)
 }
 
-// stored reads [lo, hi) from the files.
-func (r reader) stored(lo, hi raft.Index, maxBytes int) (entries []raft.Entry, err error) {
+// readStored reads [lo, hi) from the files.
+func (r reader) readStored(lo, hi raft.Index, maxBytes int) (entries []raft.Entry, err error) {
 	for next, bytes := lo, 0; next < hi; {
 		run, ok := r.borrow(next)
 		if !ok {
 			// The entry has been compacted or truncated in the meantime.
 			break
 		}
-		read, err := r.readBorrowed(run, next, min(hi-1, run.last))
+		runEntries, err := r.readBorrowed(run, next, min(hi-1, run.last))
 		if err != nil {
 			return nil, err
 		}
-		for _, e := range read {
+		for _, e := range runEntries {
 			if len(entries) > 0 {
 				bytes += len(e.Data)
 				if bytes > maxBytes {
@@ -96,13 +97,13 @@ func (r reader) stored(lo, hi raft.Index, maxBytes int) (entries []raft.Entry, e
 		next = run.last + 1
 	}
 	if len(entries) == 0 {
-		return nil, r.missing(lo)
+		return nil, r.missingError(lo)
 	}
 	return entries, nil
 }
 
 // borrow returns the run that contains index. Its segment is not reused until the
-// caller decrements readers.
+// caller decrements segment.readers.
 func (r reader) borrow(index raft.Index) (run, bool) {
 	r.g.mu.RLock()
 	defer r.g.mu.RUnlock()
@@ -121,7 +122,7 @@ func (r reader) readBorrowed(borrowed run, lo, hi raft.Index) ([]raft.Entry, err
 	entries, err := borrowed.read(r.g.id, lo, hi)
 	if err != nil {
 		err = fmt.Errorf("read log of group %d: %w", r.g.id.Group, err)
-		r.g.unreadable.Store(uint64(borrowed.last))
+		r.g.unreadableThrough.Store(uint64(borrowed.last))
 		r.store.readFailed(borrowed.segment, err)
 	}
 	return entries, err
@@ -143,36 +144,36 @@ func (g *group) findRun(index raft.Index) (int, bool) {
 // read reads the entries lo..hi of a run from its file. It returns an error if they are damaged.
 func (r run) read(id raft.ReplicaKey, lo, hi raft.Index) ([]raft.Entry, error) {
 	body := make([]byte, r.bytes)
-	if _, err := r.segment.file.ReadAt(body, r.at); err != nil {
-		return nil, fmt.Errorf("%s at %d: %w", r.segment.name, r.at, err)
+	if _, err := r.segment.file.ReadAt(body, r.offset); err != nil {
+		return nil, fmt.Errorf("%s at %d: %w", r.segment.name, r.offset, err)
 	}
-	stored, err := decodeEntries(body)
-	if err == nil && stored.id != id {
-		err = fmt.Errorf("found entries of group %d replica %d", stored.id.Group, stored.id.Replica)
-	} else if err == nil && stored.next > lo {
-		err = fmt.Errorf("found entries from %d on instead of %d", stored.next, lo)
+	record, err := decodeEntries(body)
+	if err == nil && record.id != id {
+		err = fmt.Errorf("found entries of group %d replica %d", record.id.Group, record.id.Replica)
+	} else if err == nil && record.next > lo {
+		err = fmt.Errorf("found entries from %d on instead of %d", record.next, lo)
 	}
 	entries := make([]raft.Entry, 0, hi-lo+1)
-	for err == nil && stored.next <= hi {
+	for err == nil && record.next <= hi {
 		var e raft.Entry
-		if stored.count == 0 {
-			err = fmt.Errorf("entry %d is missing", stored.next)
+		if record.count == 0 {
+			err = fmt.Errorf("entry %d is missing", record.next)
 			break
 		}
-		e, err = stored.take()
+		e, err = record.take()
 		if err == nil && e.Index >= lo {
 			entries = append(entries, e)
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s at %d: %w", r.segment.name, r.at, err)
+		return nil, fmt.Errorf("%s at %d: %w", r.segment.name, r.offset, err)
 	}
 	return entries, nil
 }
 
-// missing returns the reason why an entry is not stored: it was compacted in the
+// missingError returns the reason why an entry is not stored: it was compacted in the
 // meantime, or the caller asked for an entry that it had truncated.
-func (r reader) missing(i raft.Index) error {
+func (r reader) missingError(i raft.Index) error {
 	if i < r.FirstIndex() {
 		return raft.ErrCompacted
 	}

@@ -53,7 +53,7 @@ func (f *frame) reset() {
 
 func (f *frame) empty() bool { return len(f.bytes) == frameHeaderBytes }
 
-// open starts a record. Its body is what is appended to f.bytes until close.
+// open starts a record. Its body is what is appended to f.bytes until the method close is called.
 func (f *frame) open(kind byte) {
 	f.start = len(f.bytes)
 	f.bytes = append(f.bytes, kind, 0, 0, 0, 0)
@@ -61,11 +61,11 @@ func (f *frame) open(kind byte) {
 
 // close ends the record and returns the position and length of its body in the
 // frame.
-func (f *frame) close() (at, length int) {
-	at = f.start + recordHeaderBytes
-	length = len(f.bytes) - at
+func (f *frame) close() (offset, length int) {
+	offset = f.start + recordHeaderBytes
+	length = len(f.bytes) - offset
 	binary.BigEndian.PutUint32(f.bytes[f.start+1:], uint32(length))
-	return at, length
+	return offset, length
 }
 
 func (f *frame) add(kind byte, parts ...[]byte) {
@@ -78,7 +78,7 @@ func (f *frame) add(kind byte, parts ...[]byte) {
 
 // entries adds a record with consecutive entries and returns the position and
 // length of its body.
-func (f *frame) entries(kind byte, id raft.ReplicaKey, entries []raft.Entry) (at, length int) {
+func (f *frame) entries(kind byte, id raft.ReplicaKey, entries []raft.Entry) (offset, length int) {
 	f.open(kind)
 	b := append(f.bytes, make([]byte, entriesSumBytes)...)
 	b = appendID(b, id)
@@ -92,10 +92,10 @@ func (f *frame) entries(kind byte, id raft.ReplicaKey, entries []raft.Entry) (at
 		b = append(b, e.Data...)
 	}
 	f.bytes = b
-	at, length = f.close()
-	body := b[at:]
+	offset, length = f.close()
+	body := b[offset:]
 	binary.BigEndian.PutUint32(body, crc32.Checksum(body[entriesSumBytes:], castagnoli))
-	return at, length
+	return offset, length
 }
 
 // splitRecord separates the first record from the rest of a frame.
@@ -200,28 +200,28 @@ func decodeHardState(value []byte) (raft.HardState, error) {
 	}, nil
 }
 
-// logStart says where a log starts: after index, whose entry had term. mark is
-// set if a snapshot was installed there, or if CompactKeeping has kept a membership.
+// logStart says where a log starts. index and term identify the entry just before the first one. mark is set if a
+// snapshot was installed there, or if CompactKeeping has kept a membership.
 type logStart struct {
 	index raft.Index
 	term  raft.Term
 	mark  *raft.SnapshotMark
 }
 
-func encodeLogStart(b logStart) []byte {
-	value := binary.BigEndian.AppendUint64(nil, uint64(b.index))
-	value = binary.BigEndian.AppendUint64(value, uint64(b.term))
-	if b.mark == nil {
+func encodeLogStart(start logStart) []byte {
+	value := binary.BigEndian.AppendUint64(nil, uint64(start.index))
+	value = binary.BigEndian.AppendUint64(value, uint64(start.term))
+	if start.mark == nil {
 		return append(value, 0)
 	}
-	return append(append(value, 1), b.mark.Membership.Encode()...)
+	return append(append(value, 1), start.mark.Membership.Encode()...)
 }
 
 func decodeLogStart(value []byte) (logStart, error) {
 	if len(value) < 17 {
 		return logStart{}, fmt.Errorf("start of a log: %w", errShort)
 	}
-	b := logStart{
+	start := logStart{
 		index: raft.Index(binary.BigEndian.Uint64(value)),
 		term:  raft.Term(binary.BigEndian.Uint64(value[8:])),
 	}
@@ -229,14 +229,14 @@ func decodeLogStart(value []byte) (logStart, error) {
 	case value[16] > 1:
 		return logStart{}, fmt.Errorf("start of a log %w: mark %d", raft.ErrNewerVersion, value[16])
 	case value[16] == 0:
-		return b, nil
+		return start, nil
 	}
 	m, err := raft.DecodeMembership(value[17:])
 	if err != nil {
 		return logStart{}, fmt.Errorf("start of a log: %w", err)
 	}
-	b.mark = &raft.SnapshotMark{Index: b.index, Term: b.term, Membership: m}
-	return b, nil
+	start.mark = &raft.SnapshotMark{Index: start.index, Term: start.term, Membership: m}
+	return start, nil
 }
 
 // encodeExtent encodes the end and the start of a log.

@@ -16,7 +16,7 @@ func (s *Store) recover() error {
 	if err != nil {
 		return err
 	}
-	side.evidence.seq = max(side.evidence.seq, s.files.synced())
+	side.evidence.seq = max(side.evidence.seq, s.files.lastSyncedFrame())
 	if err := s.files.rewriteUnsynced(side.evidence.seq); err != nil {
 		return openError(s.options.Dir, err)
 	}
@@ -57,11 +57,11 @@ func openError(dir string, err error) error {
 
 // sideFiles holds the contents of the evidence file and the votes file, as read by Open.
 type sideFiles struct {
-	evidence      evidence
-	counter       uint64
-	evidenceFound bool
-	votes         votesState
-	votesDamage   error
+	evidence        evidence
+	evidenceCounter uint64
+	evidenceFound   bool
+	votes           votesState
+	votesDamage     error
 }
 
 func (s *Store) sidePath(name string) string { return s.options.FS.PathJoin(s.options.Dir, name) }
@@ -69,7 +69,7 @@ func (s *Store) sidePath(name string) string { return s.options.FS.PathJoin(s.op
 func (s *Store) readSideFiles() (sideFiles, error) {
 	var side sideFiles
 	var err error
-	side.evidence, side.counter, side.evidenceFound, err = readEvidence(s.options.FS, s.sidePath("evidence"))
+	side.evidence, side.evidenceCounter, side.evidenceFound, err = readEvidence(s.options.FS, s.sidePath("evidence"))
 	if err != nil {
 		return side, err
 	}
@@ -83,7 +83,7 @@ func (s *Store) readSideFiles() (sideFiles, error) {
 	return side, nil
 }
 
-// cutReason returns why a log that ends with frame seq must have lost its end, or
+// cutReason returns why a log that ends with frame number seq must have lost its end, or
 // "" if there is no sign of that.
 func (side sideFiles) cutReason(seq uint64) string {
 	switch {
@@ -143,22 +143,22 @@ func (s *Store) restoreVotes(votes votesState) error {
 func (s *Store) restoreReplica(id raft.ReplicaKey, replica votesReplica) error {
 	g := s.groups[id]
 	if g == nil {
-		first, err := raft.DecodeMembership(replica.first)
+		first, err := raft.DecodeMembership(replica.firstMembership)
 		if err != nil {
 			return err
 		}
 		g = &group{id: id, record: Record{ID: id, First: first}}
 		s.groups[id] = g
 	}
-	if replica.hard == nil {
+	if replica.hardState == nil {
 		return nil
 	}
-	hard, err := decodeHardState(replica.hard)
+	hardState, err := decodeHardState(replica.hardState)
 	if err != nil {
 		return err
 	}
-	if hard.Term > g.hard.Term || hard.Term == g.hard.Term && g.hard.Vote == 0 {
-		g.hard = hard
+	if hardState.Term > g.hardState.Term || hardState.Term == g.hardState.Term && g.hardState.Vote == 0 {
+		g.hardState = hardState
 	}
 	return nil
 }
@@ -173,9 +173,9 @@ func (s *Store) openSideFiles(side sideFiles) error {
 		state.highest[group] = replica
 	}
 	for id, g := range s.groups {
-		replica := votesReplica{first: g.record.First.Encode()}
-		if g.hard != (raft.HardState{}) {
-			replica.hard = encodeHardState(g.hard)
+		replica := votesReplica{firstMembership: g.record.First.Encode()}
+		if g.hardState != (raft.HardState{}) {
+			replica.hardState = encodeHardState(g.hardState)
 		}
 		state.replicas[id] = replica
 	}
@@ -187,11 +187,11 @@ func (s *Store) openSideFiles(side sideFiles) error {
 	if err != nil {
 		return err
 	}
-	now := evidence{seq: s.seq, votes: s.votes.state.number}
-	file, err := writeEvidence(s.options.FS, s.sidePath("evidence"), side.counter, now)
+	current := evidence{seq: s.seq, votes: s.votes.state.number}
+	file, err := writeEvidence(s.options.FS, s.sidePath("evidence"), side.evidenceCounter, current)
 	if err != nil {
 		return errors.Join(err, s.votes.close())
 	}
-	s.evidence = newEvidenceWriter(file, s.options.EvidenceEvery, now, s.stop)
+	s.evidence = newEvidenceWriter(file, s.options.EvidenceEvery, current, s.stop)
 	return nil
 }

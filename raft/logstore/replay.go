@@ -12,33 +12,32 @@ import (
 )
 
 // replayAll rebuilds the in-memory state from the log. The log ends at the first
-// missing or damaged frame. Whether it should have been longer is decided with
-// the side files.
+// missing or damaged frame. The side files (evidence and votes) show whether the log should have been longer.
 func (s *Store) replayAll(side sideFiles) error {
-	for i, g := range s.files.used {
-		last := uint64(math.MaxUint64)
+	for i, seg := range s.files.used {
+		lastFrame := uint64(math.MaxUint64)
 		if i+1 < len(s.files.used) {
-			last = s.files.used[i+1].header.prevLastFrame
+			lastFrame = s.files.used[i+1].header.prevLastFrame
 		}
-		err := s.replaySegment(g, last)
-		// short is true if the replay ended before the last frame that the next segment expects. After a failure, a
+		err := s.replaySegment(seg, lastFrame)
+		// endedEarly is true if the replay ended before the last frame that the next segment expects. After a failure, a
 		// segment may have no valid frames at all, and then none are expected.
-		short := last != math.MaxUint64 && g.header.first <= last && s.seq < last
-		if short && (err == nil || errors.Is(err, syscall.EIO)) {
-			if whole, err := s.replayAfter(i, side); whole || err != nil {
+		endedEarly := lastFrame != math.MaxUint64 && seg.header.first <= lastFrame && s.seq < lastFrame
+		if endedEarly && (err == nil || errors.Is(err, syscall.EIO)) {
+			if complete, err := s.replayAfter(i, side); complete || err != nil {
 				return err
 			}
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %w", g.name, err)
+			return fmt.Errorf("%s: %w", seg.name, err)
 		}
-		if short {
-			s.log.Error("the log ends in the middle: the segments after this one are ignored", "file", g.name, "frame", s.seq, "should have", last)
+		if endedEarly {
+			s.log.Error("the log ends in the middle: the segments after this one are ignored", "file", seg.name, "frame", s.seq, "should have", lastFrame)
 			s.files.discard(i + 1)
 			break
 		}
 	}
-	s.logged = s.seq
+	s.lastFrame = s.seq
 	if err := s.closeGaps(side); err != nil {
 		return err
 	}
@@ -47,79 +46,78 @@ func (s *Store) replayAll(side sideFiles) error {
 
 // replayAfter starts over with the segments after a damaged one, and reports whether they hold the whole log. They do if
 // all earlier entries have been compacted, moved or applied, because each segment begins with a checkpoint.
-func (s *Store) replayAfter(damaged int, side sideFiles) (bool, error) {
-	rest := &Store{
+func (s *Store) replayAfter(damagedIndex int, side sideFiles) (bool, error) {
+	later := &Store{
 		options: s.options,
 		log:     s.log,
-		files:   &segments{used: s.files.used[damaged+1:]},
+		files:   &segments{used: s.files.used[damagedIndex+1:]},
 		highest: map[raft.GroupID]raft.ReplicaID{},
 		groups:  map[raft.ReplicaKey]*group{},
 	}
-	err := rest.replayAll(side)
+	err := later.replayAll(side)
 	if errors.Is(err, errAppliedUnknown) || disk.Refused(err) {
 		// Fail instead of truncating the log. Truncation cannot be undone, and the next Open may succeed without it.
 		return false, err
 	}
-	if err != nil || rest.seq < side.evidence.seq {
+	if err != nil || later.seq < side.evidence.seq {
 		return false, nil
 	}
-	g := s.files.used[damaged]
-	s.log.Warn("a file of the log is damaged, but none of its entries is needed", "file", g.name)
-	g.damaged.Store(true)
-	s.mended = g.name
-	s.files.free = slices.Concat(s.files.free, s.files.used[:damaged+1], rest.files.free)
-	s.files.used = rest.files.used
-	s.seq = rest.seq
-	s.logged = rest.logged
-	s.groups = rest.groups
-	s.highest = rest.highest
-	s.identity, s.hasIdentity = rest.identity, rest.hasIdentity
-	s.lost = rest.lost
+	seg := s.files.used[damagedIndex]
+	s.log.Warn("a file of the log is damaged, but none of its entries is needed", "file", seg.name)
+	seg.damaged.Store(true)
+	s.skippedFile = seg.name
+	s.files.free = slices.Concat(s.files.free, s.files.used[:damagedIndex+1], later.files.free)
+	s.files.used = later.files.used
+	s.seq = later.seq
+	s.lastFrame = later.lastFrame
+	s.groups = later.groups
+	s.highest = later.highest
+	s.identity, s.hasIdentity = later.identity, later.hasIdentity
+	s.lost = later.lost
 	return true, nil
 }
 
-// replaySegment replays the frames of one file, up to the one with the number
-// last.
-func (s *Store) replaySegment(g *segment, last uint64) error {
-	frames := g.frames()
-	for frames.next <= last {
-		seq, payload, at, ok, err := frames.read()
+// replaySegment replays the frames of one file, up to frame number lastFrame.
+func (s *Store) replaySegment(seg *segment, lastFrame uint64) error {
+	frames := seg.frames()
+	for frames.next <= lastFrame {
+		seq, payload, offset, ok, err := frames.read()
 		if err != nil {
 			return err
 		}
 		if !ok {
 			return nil
 		}
-		if err := s.replayFrame(g, payload, at); err != nil {
+		if err := s.replayFrame(seg, payload, offset); err != nil {
 			return fmt.Errorf("frame %d: %w", seq, err)
 		}
 		s.seq = seq
-		g.end = frames.at
+		seg.end = frames.offset
 	}
 	return nil
 }
 
-func (s *Store) replayFrame(g *segment, payload []byte, at int64) error {
-	checkpoint := false
+func (s *Store) replayFrame(seg *segment, payload []byte, offset int64) error {
+	isCheckpoint := false
 	for rest := payload; len(rest) > 0; {
-		kind, body, behind, err := splitRecord(rest)
+		kind, body, remainder, err := splitRecord(rest)
 		if err != nil {
 			return err
 		}
-		bodyAt := at + int64(len(payload)-len(rest)+recordHeaderBytes)
-		if err := s.replayRecord(g, kind, body, bodyAt); err != nil {
+		bodyOffset := offset + int64(len(payload)-len(rest)+recordHeaderBytes)
+		if err := s.replayRecord(seg, kind, body, bodyOffset); err != nil {
 			return fmt.Errorf("record of kind %d: %w", kind, err)
 		}
-		rest = behind
-		checkpoint = checkpoint || kind == recordCheckpoint
+		rest = remainder
+		isCheckpoint = isCheckpoint || kind == recordCheckpoint
 	}
-	if checkpoint {
+	if isCheckpoint {
 		s.dropStale()
 	}
 	return nil
 }
 
-func (s *Store) replayRecord(g *segment, kind byte, body []byte, at int64) (err error) {
+func (s *Store) replayRecord(seg *segment, kind byte, body []byte, offset int64) (err error) {
 	if kind == 0 || kind > recordLost {
 		// The frame's checksum is valid, so an unknown kind is not damage.
 		return raft.ErrNewerVersion
@@ -136,9 +134,9 @@ func (s *Store) replayRecord(g *segment, kind byte, body []byte, at int64) (err 
 		s.hasIdentity = true
 		return err
 	case recordEntries:
-		return s.replayEntries(run{segment: g, at: at, bytes: int32(len(body))}, body)
+		return s.replayEntries(run{segment: seg, offset: offset, bytes: int32(len(body))}, body)
 	case recordMoved:
-		return s.replayMoved(run{segment: g, at: at, bytes: int32(len(body))}, body)
+		return s.replayMoved(run{segment: seg, offset: offset, bytes: int32(len(body))}, body)
 	}
 	id, value, err := splitID(body)
 	if err != nil {
@@ -154,24 +152,24 @@ func (s *Store) replayRecord(g *segment, kind byte, body []byte, at int64) (err 
 		s.forget(id)
 		return nil
 	}
-	r, err := s.replayTarget(id)
+	g, err := s.replayTarget(id)
 	if err != nil {
 		return err
 	}
 	switch kind {
 	case recordHardState:
-		r.hard, err = decodeHardState(value)
+		g.hardState, err = decodeHardState(value)
 	case recordCompacted, recordReset:
-		var b logStart
-		b, err = decodeLogStart(value)
+		var start logStart
+		start, err = decodeLogStart(value)
 		if err == nil && kind == recordReset {
-			r.reset(raft.SnapshotMark{Index: b.index, Term: b.term})
-			r.begin = b
+			g.reset(raft.SnapshotMark{Index: start.index, Term: start.term})
+			g.begin = start
 		} else if err == nil {
-			r.compact(b)
+			g.compact(start)
 		}
 	case recordExtent:
-		err = r.replayExtent(value)
+		err = g.replayExtent(value)
 	}
 	return err
 }
@@ -190,7 +188,7 @@ func (s *Store) replayTarget(id raft.ReplicaKey) (*group, error) {
 func (s *Store) beginCheckpoint() {
 	for _, g := range s.groups {
 		g.stale = true
-		g.hard = raft.HardState{}
+		g.hardState = raft.HardState{}
 	}
 }
 
@@ -244,23 +242,23 @@ func (g *group) replayExtent(value []byte) error {
 }
 
 func (s *Store) replayEntries(r run, body []byte) error {
-	stored, err := decodeEntries(body)
+	record, err := decodeEntries(body)
 	if err != nil {
 		return err
 	}
-	g, err := s.replayTarget(stored.id)
+	g, err := s.replayTarget(record.id)
 	if err != nil {
 		return err
 	}
-	r.first = stored.next
+	r.first = record.next
 	if r.first <= g.begin.index || r.first > g.last+1 {
 		return fmt.Errorf("group %d replica %d: entry %d does not fit the log, which has %d..%d", g.id.Group, g.id.Replica, r.first, g.begin.index+1, g.last)
 	}
 	if r.first <= g.last {
 		g.truncate(r.first)
 	}
-	for stored.count > 0 {
-		e, err := stored.take()
+	for record.count > 0 {
+		e, err := record.take()
 		if err != nil {
 			return err
 		}
@@ -272,17 +270,17 @@ func (s *Store) replayEntries(r run, body []byte) error {
 }
 
 func (s *Store) replayMoved(r run, body []byte) error {
-	stored, err := decodeEntries(body)
+	record, err := decodeEntries(body)
 	if err != nil {
 		return err
 	}
-	g, err := s.replayTarget(stored.id)
+	g, err := s.replayTarget(record.id)
 	if err != nil {
 		return err
 	}
-	r.first = stored.next
-	for stored.count > 0 {
-		e, err := stored.take()
+	r.first = record.next
+	for record.count > 0 {
+		e, err := record.take()
 		if err != nil {
 			return err
 		}
@@ -291,7 +289,7 @@ func (s *Store) replayMoved(r run, body []byte) error {
 			g.memberships = slices.Insert(g.memberships, i, e.Index)
 		}
 	}
-	r.last = stored.next - 1
+	r.last = record.next - 1
 	g.moveRun(r)
 	return nil
 }

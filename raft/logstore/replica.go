@@ -14,7 +14,8 @@ import (
 type Record struct {
 	ID raft.ReplicaKey
 	// First is the group's first membership if the replica was created with the group. Otherwise its Epoch is 0.
-	First   raft.Membership
+	First raft.Membership
+	// Suspect is true if the replica's log may have lost entries; see Store.ClearSuspect.
 	Suspect bool
 	// Lost is true if the replica must not run again; see Store.Lost.
 	Lost bool
@@ -29,8 +30,7 @@ type Identity struct {
 	Name     string
 	// LastNodes is the last known node table, encoded by the caller.
 	LastNodes []byte
-	// Before lists the previous ids of the cluster, if the config group was
-	// recovered.
+	// Before lists the IDs that the cluster had before. It gets a new one whenever the config group is recovered.
 	Before []string `json:",omitempty"`
 	// Recovery is set if this node has recovered the config group from its
 	// replica.
@@ -43,6 +43,7 @@ type Identity struct {
 
 // Archive describes a continuous backup of the cluster. Nodes retain log entries for it.
 type Archive struct {
+	// Place names the location at which the archive is stored.
 	Place string
 	// Every is the interval at which the archive stores new changes.
 	Every time.Duration
@@ -124,14 +125,14 @@ func (s *Store) Replace(old raft.ReplicaKey, replica raft.ReplicaID, first raft.
 	id := raft.ReplicaKey{Group: old.Group, Replica: replica}
 	return s.change(func(t *turn) error {
 		g, exists := s.group(old)
-		_, taken := s.group(id)
+		_, newExists := s.group(id)
 		var err error
 		switch {
 		case s.lost:
 			err = ErrVotesLost
 		case !exists:
 			err = ErrNoReplica
-		case taken:
+		case newExists:
 			err = ErrOldReplica
 		default:
 			s.remove(t, g)
@@ -217,13 +218,13 @@ func (s *Store) setSuspect(g *group, suspect bool) {
 // controlBytes is the size with which a metadata change counts towards the limits of the queue and the frame.
 const controlBytes = 1 << 10
 
-// change runs control in the writer's next turn and waits until the turn is
+// change runs the function control in the writer's next turn and waits until the turn is
 // durable. If control returns an error, it has changed nothing.
 func (s *Store) change(control func(*turn) error) error {
 	return s.changeWithin(context.Background(), control)
 }
 
-// changeWithin is like change, but stops waiting when ctx ends. control may then still run.
+// changeWithin is like change, but stops waiting when ctx ends. The function control may still run afterwards.
 func (s *Store) changeWithin(ctx context.Context, control func(*turn) error) error {
 	result := make(chan error, 1)
 	if err := s.queue.push(request{control: control, bytes: controlBytes, done: func(err error) { result <- err }}); err != nil {

@@ -15,7 +15,7 @@ import (
 type FlushState func(context.Context, raft.ReplicaKey) (raft.Index, error)
 
 // Files lists the files that the next Open will read, so that they can be checked for damage. A check repairs what it
-// can; see "Damage" in the package documentation. It calls flush if it has to compact a log.
+// can; see "Damage" in the package documentation. It calls the function flush if it has to compact a log.
 func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, error) {
 	files := []filecheck.File{
 		filecheck.Format(s.claim, s.options.FS, s.options.Dir),
@@ -24,12 +24,12 @@ func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, 
 	}
 	err := s.changeWithin(ctx, func(*turn) error {
 		// A free file stays in the chain of segments until it is reused, so Open reads it too.
-		for _, g := range slices.Concat(s.files.free, s.files.used) {
-			if g.header.number == 0 {
+		for _, seg := range slices.Concat(s.files.free, s.files.used) {
+			if seg.header.number == 0 {
 				continue
 			}
-			written := writtenSegment{store: s, flush: flush, segment: g, header: g.header, end: g.end, damaged: g.damaged.Load()}
-			files = append(files, filecheck.File{Path: g.name, Bytes: g.end, Suspect: written.damaged, Check: written.check})
+			written := writtenSegment{store: s, flush: flush, segment: seg, header: seg.header, end: seg.end, damaged: seg.damaged.Load()}
+			files = append(files, filecheck.File{Path: seg.name, Bytes: seg.end, Suspect: written.damaged, Check: written.check})
 		}
 		return nil
 	})
@@ -41,13 +41,13 @@ func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, 
 
 // readFailed handles a failed read of a segment. If the cause is damage and Options.OnDamage is set, it marks the
 // segment and notifies the owner. Otherwise it stops the store.
-func (s *Store) readFailed(g *segment, err error) {
+func (s *Store) readFailed(seg *segment, err error) {
 	if s.options.OnDamage == nil || !filecheck.IsDamage(err) {
 		s.stop.Fail(err)
 		return
 	}
-	if !g.damaged.Swap(true) {
-		s.log.Error("entries of the log are damaged", "file", g.name, "err", err)
+	if !seg.damaged.Swap(true) {
+		s.log.Error("entries of the log are damaged", "file", seg.name, "err", err)
 	}
 	s.options.OnDamage()
 }
@@ -56,9 +56,9 @@ func (s *Store) readFailed(g *segment, err error) {
 // memory if it is damaged.
 func (s *Store) sideFile(name string, check, rewrite func() error) filecheck.File {
 	return filecheck.File{Path: s.sidePath(name), Check: func(ctx context.Context, _ filecheck.Meter) (filecheck.Finding, error) {
-		var found filecheck.Finding
+		var finding filecheck.Finding
 		err := s.changeWithin(ctx, func(t *turn) error {
-			found = filecheck.Repair(check(), func() error {
+			finding = filecheck.Repair(check(), func() error {
 				t.failure = cmp.Or(t.failure, rewrite())
 				return t.failure
 			})
@@ -67,18 +67,18 @@ func (s *Store) sideFile(name string, check, rewrite func() error) filecheck.Fil
 		if err != nil {
 			return filecheck.Finding{}, err
 		}
-		return found, nil
+		return finding, nil
 	}}
 }
 
 // check compares the file on the disk with what was written.
 func (v *votesFile) check() error {
-	text, err := filecheck.ReadSmall(v.fs, v.name, v.size+1)
+	data, err := filecheck.ReadSmall(v.fs, v.name, v.size+1)
 	if err != nil {
 		return err
 	}
 	stored := newVotesState()
-	if err := stored.parse(text); err != nil {
+	if err := stored.parse(data); err != nil {
 		return err
 	}
 	if stored.number != v.state.number {
@@ -89,15 +89,15 @@ func (v *votesFile) check() error {
 
 // checkEvidence checks the slot that was written last. The next write replaces the other one.
 func (s *Store) checkEvidence() error {
-	k := s.evidence
-	k.fileMu.Lock()
-	defer k.fileMu.Unlock()
-	text, err := filecheck.ReadSmall(s.options.FS, s.sidePath("evidence"), 2*evidenceSlotBytes)
+	writer := s.evidence
+	writer.fileMu.Lock()
+	defer writer.fileMu.Unlock()
+	data, err := filecheck.ReadSmall(s.options.FS, s.sidePath("evidence"), 2*evidenceSlotBytes)
 	if err != nil {
 		return err
 	}
-	if len(text) == 2*evidenceSlotBytes {
-		if counter, _, ok := decodeEvidence(text[k.file.counter%2*evidenceSlotBytes:]); ok && counter == k.file.counter {
+	if len(data) == 2*evidenceSlotBytes {
+		if counter, _, ok := decodeEvidence(data[writer.file.counter%2*evidenceSlotBytes:]); ok && counter == writer.file.counter {
 			return nil
 		}
 	}
@@ -105,15 +105,15 @@ func (s *Store) checkEvidence() error {
 }
 
 func (s *Store) rewriteEvidence() error {
-	k := s.evidence
-	k.fileMu.Lock()
-	defer k.fileMu.Unlock()
-	file, err := writeEvidence(s.options.FS, s.sidePath("evidence"), k.file.counter, k.current())
+	writer := s.evidence
+	writer.fileMu.Lock()
+	defer writer.fileMu.Unlock()
+	file, err := writeEvidence(s.options.FS, s.sidePath("evidence"), writer.file.counter, writer.current())
 	if err != nil {
 		return err
 	}
-	old := k.file
-	k.file = file
+	old := writer.file
+	writer.file = file
 	return old.close()
 }
 
@@ -128,23 +128,23 @@ type writtenSegment struct {
 	damaged bool
 }
 
-func (w writtenSegment) check(ctx context.Context, meter filecheck.Meter) (_ filecheck.Finding, ended error) {
+func (w writtenSegment) check(ctx context.Context, meter filecheck.Meter) (_ filecheck.Finding, meterErr error) {
 	cause := w.read(func(bytes int) error {
-		ended = cmp.Or(ended, meter(bytes))
-		return ended
+		meterErr = cmp.Or(meterErr, meter(bytes))
+		return meterErr
 	})
-	if cause == nil || ended != nil {
-		return filecheck.Finding{}, ended
+	if cause == nil || meterErr != nil {
+		return filecheck.Finding{}, meterErr
 	}
-	var current bool
+	var stillListed bool
 	err := w.store.changeWithin(ctx, func(*turn) error {
-		current = w.store.files.has(w.segment) && w.segment.header == w.header
-		if current && filecheck.IsDamage(cause) {
+		stillListed = w.store.files.has(w.segment) && w.segment.header == w.header
+		if stillListed && filecheck.IsDamage(cause) {
 			w.segment.damaged.Store(true)
 		}
 		return nil
 	})
-	if err != nil || !current {
+	if err != nil || !stillListed {
 		return filecheck.Finding{}, err
 	}
 	return filecheck.Repair(cause, func() error { return w.store.rescue(ctx, w.segment, w.flush) }), nil
@@ -158,16 +158,16 @@ func (w writtenSegment) read(meter filecheck.Meter) error {
 	}
 	defer file.Close()
 	stored := &segment{file: filecheck.Uncached(file, meter), header: w.header}
-	text := make([]byte, segmentHeaderBytes)
-	if _, err := stored.file.ReadAt(text, 0); err != nil {
+	data := make([]byte, segmentHeaderBytes)
+	if _, err := stored.file.ReadAt(data, 0); err != nil {
 		return fmt.Errorf("read the header: %w", err)
 	}
-	if header, _ := decodeSegmentHeader(text); header != w.header {
+	if header, _ := decodeSegmentHeader(data); header != w.header {
 		return errors.New("the header of the segment is damaged")
 	}
-	for frames := stored.frames(); frames.at < w.end; {
+	for frames := stored.frames(); frames.offset < w.end; {
 		if _, _, _, ok, err := frames.read(); !ok {
-			return cmp.Or(err, fmt.Errorf("frame %d at offset %d is damaged", frames.next, frames.at))
+			return cmp.Or(err, fmt.Errorf("frame %d at offset %d is damaged", frames.next, frames.offset))
 		}
 	}
 	if w.damaged {

@@ -23,20 +23,21 @@ type scrubRig struct {
 	fs *vfs.MemFS
 	// applied is the applied index of all state machines.
 	applied raft.Index
-	// alarms counts the calls of OnDamage.
-	alarms atomic.Int64
+	// damageCalls counts the calls of OnDamage.
+	damageCalls atomic.Int64
 }
 
+// withScrubRig runs test on a new scrubRig, whose cache of recent entries holds tailBytes.
 func withScrubRig(t *testing.T, tailBytes int, test func(*testing.T, *scrubRig)) {
 	bubble.Test(t, func(t *testing.T) {
 		r := &scrubRig{t: t, fs: vfs.NewCrashableMem()}
 		o := smallSegments(t, r.fs)
 		o.TailBytes = tailBytes
-		o.OnDamage = func() { r.alarms.Add(1) }
-		r.Store = openTest(t, o)
-		defer closeTest(t, r.Store)
+		o.OnDamage = func() { r.damageCalls.Add(1) }
+		r.Store = mustOpen(t, o)
+		defer mustClose(t, r.Store)
 		r.must(r.SetIdentity(Identity{Node: 7}))
-		createTest(t, r.Store, key(2, 1), key(3, 1))
+		mustCreate(t, r.Store, key(2, 1), key(3, 1))
 		for range 30 {
 			fill(t, r.Store, key(2, 1), 1)
 			fill(t, r.Store, key(3, 1), 1)
@@ -52,52 +53,52 @@ func (r *scrubRig) must(err error) {
 	}
 }
 
-func (r *scrubRig) flip(name string, at int64) {
+func (r *scrubRig) flipBit(name string, offset int64) {
 	f, err := r.fs.OpenReadWrite(name, vfs.WriteCategoryUnspecified)
 	r.must(err)
 	var b [1]byte
-	_, err = f.ReadAt(b[:], at)
+	_, err = f.ReadAt(b[:], offset)
 	r.must(err)
-	_, err = f.WriteAt([]byte{b[0] ^ 1}, at)
+	_, err = f.WriteAt([]byte{b[0] ^ 1}, offset)
 	r.must(errors.Join(err, f.Sync(), f.Close()))
 }
 
 // flipEntry damages an entry of group 2, and returns its file.
 func (r *scrubRig) flipEntry(index raft.Index) string {
-	at, _ := r.Reader(key(2, 1)).(reader).borrow(index)
-	at.segment.readers.Add(-1)
-	r.flip(at.segment.name, at.at+500)
-	return at.segment.name
+	location, _ := r.Reader(key(2, 1)).(reader).borrow(index)
+	location.segment.readers.Add(-1)
+	r.flipBit(location.segment.name, location.offset+500)
+	return location.segment.name
 }
 
-func (r *scrubRig) list() []filecheck.File {
+func (r *scrubRig) listFiles() []filecheck.File {
 	files, err := r.Files(r.t.Context(), func(context.Context, raft.ReplicaKey) (raft.Index, error) { return r.applied, nil })
 	r.must(err)
 	return files
 }
 
-// expect checks the files for damage. repaired has one element for each expected problem, which says whether the check
-// repairs it.
-func (r *scrubRig) expect(files []filecheck.File, repaired ...bool) {
+// checkFiles checks the files for damage. wantRepaired has one element for each expected problem. The element says
+// whether the check must repair that problem.
+func (r *scrubRig) checkFiles(files []filecheck.File, wantRepaired ...bool) {
 	r.t.Helper()
 	var problems []filecheck.Finding
 	for _, f := range files {
-		found, err := f.Check(r.t.Context(), filecheck.Unmetered)
+		finding, err := f.Check(r.t.Context(), filecheck.Unmetered)
 		r.must(err)
-		if found.Cause != nil {
-			problems = append(problems, found)
+		if finding.Cause != nil {
+			problems = append(problems, finding)
 		}
 	}
-	if !slices.EqualFunc(problems, repaired, func(f filecheck.Finding, repaired bool) bool { return f.Repaired == repaired }) {
-		r.t.Fatalf("found %v, want repaired: %v", problems, repaired)
+	if !slices.EqualFunc(problems, wantRepaired, func(f filecheck.Finding, repaired bool) bool { return f.Repaired == repaired }) {
+		r.t.Fatalf("found %v, want repaired: %v", problems, wantRepaired)
 	}
 }
 
-// survivesPowerCut checks that the next Open has the same logs.
-func (r *scrubRig) survivesPowerCut() {
+// checkAfterPowerCut checks that the next Open has the same logs.
+func (r *scrubRig) checkAfterPowerCut() {
 	r.t.Helper()
-	s := openTest(r.t, smallSegments(r.t, afterPowerCut(r.fs)))
-	defer closeTest(r.t, s)
+	s := mustOpen(r.t, smallSegments(r.t, afterPowerCut(r.fs)))
+	defer mustClose(r.t, s)
 	for _, id := range []raft.ReplicaKey{key(2, 1), key(3, 1)} {
 		got, err := s.Load(id)
 		if want, _ := r.Load(id); err != nil || got.Suspect || got.First != want.First || got.Last != want.Last || got.FirstTerm != want.FirstTerm {
@@ -110,10 +111,10 @@ func (r *scrubRig) survivesPowerCut() {
 	}
 }
 
-func (r *scrubRig) wantFirst(two, three raft.Index) {
+func (r *scrubRig) wantFirstIndexes(group2, group3 raft.Index) {
 	r.t.Helper()
-	if a, b := r.Reader(key(2, 1)).FirstIndex(), r.Reader(key(3, 1)).FirstIndex(); a != two || b != three {
-		r.t.Fatalf("the logs begin at %d and %d, want %d and %d", a, b, two, three)
+	if a, b := r.Reader(key(2, 1)).FirstIndex(), r.Reader(key(3, 1)).FirstIndex(); a != group2 || b != group3 {
+		r.t.Fatalf("the logs begin at %d and %d, want %d and %d", a, b, group2, group3)
 	}
 }
 
@@ -121,10 +122,10 @@ func TestScrubRewritesEntriesFromMemory(t *testing.T) {
 	for _, index := range []raft.Index{1, 15, 30} {
 		withScrubRig(t, 1<<20, func(_ *testing.T, r *scrubRig) {
 			r.flipEntry(index)
-			r.expect(r.list(), true)
-			r.wantFirst(1, 1)
-			r.survivesPowerCut()
-			r.expect(r.list())
+			r.checkFiles(r.listFiles(), true)
+			r.wantFirstIndexes(1, 1)
+			r.checkAfterPowerCut()
+			r.checkFiles(r.listFiles())
 		})
 	}
 }
@@ -134,60 +135,60 @@ func TestScrubDropsOnlyAppliedEntries(t *testing.T) {
 		withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
 			r.flipEntry(index)
 			r.applied = through - 1
-			r.expect(r.list(), false)
-			r.wantFirst(1, 1)
+			r.checkFiles(r.listFiles(), false)
+			r.wantFirstIndexes(1, 1)
 			fill(t, r.Store, key(3, 1), 200)
 			compactWait(t, r.Store, key(3, 1), 225)
 			// Moving old entries must not stop the store.
 			fill(t, r.Store, key(3, 1), 20)
 			r.applied = through
-			r.expect(r.list(), true)
-			r.wantFirst(through+1, 226)
-			r.survivesPowerCut()
+			r.checkFiles(r.listFiles(), true)
+			r.wantFirstIndexes(through+1, 226)
+			r.checkAfterPowerCut()
 		})
 	}
 }
 
 func TestScrubRepairsEachMissingFile(t *testing.T) {
-	for i, more := 0, true; more; i++ {
+	for i, hasMore := 0, true; hasMore; i++ {
 		withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
-			files := r.list()
-			more = i+1 < len(files)
+			files := r.listFiles()
+			hasMore = i+1 < len(files)
 			r.must(r.fs.Remove(files[i].Path))
-			r.expect(files, true)
-			appendTest(t, r.Store, key(2, 1), raft.Write{HardState: &raft.HardState{Term: 2}})
-			r.expect(r.list())
-			r.wantFirst(1, 1)
-			r.survivesPowerCut()
+			r.checkFiles(files, true)
+			mustAppend(t, r.Store, key(2, 1), raft.Write{HardState: &raft.HardState{Term: 2}})
+			r.checkFiles(r.listFiles())
+			r.wantFirstIndexes(1, 1)
+			r.checkAfterPowerCut()
 		})
 	}
 }
 
 func TestScrubRepairsSideFiles(t *testing.T) {
 	withScrubRig(t, 1, func(_ *testing.T, r *scrubRig) {
-		r.flip("log/FORMAT", 18)
-		r.flip("log/votes", 30)
-		r.flip("log/evidence", 15)
-		r.flip("log/evidence", evidenceSlotBytes+15)
-		r.expect(r.list(), true, true, true)
-		r.expect(r.list())
-		r.survivesPowerCut()
+		r.flipBit("log/FORMAT", 18)
+		r.flipBit("log/votes", 30)
+		r.flipBit("log/evidence", 15)
+		r.flipBit("log/evidence", evidenceSlotBytes+15)
+		r.checkFiles(r.listFiles(), true, true, true)
+		r.checkFiles(r.listFiles())
+		r.checkAfterPowerCut()
 	})
 }
 
 func TestScrubBesideWrites(t *testing.T) {
 	for seed := range uint64(30) {
 		withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
-			random, segments := rand.New(rand.NewPCG(seed, 0)), r.list()[3:]
+			random, segments := rand.New(rand.NewPCG(seed, 0)), r.listFiles()[3:]
 			f := segments[random.IntN(len(segments))]
-			r.flip(f.Path, []int64{random.Int64N(48), segmentHeaderBytes + random.Int64N(f.Bytes-segmentHeaderBytes)}[min(seed%5, 1)])
+			r.flipBit(f.Path, []int64{random.Int64N(48), segmentHeaderBytes + random.Int64N(f.Bytes-segmentHeaderBytes)}[min(seed%5, 1)])
 			r.applied = 31
-			var writing sync.WaitGroup
-			writing.Go(func() { fill(t, r.Store, key(3, 1), 30) })
-			r.expect(segments, true)
-			writing.Wait()
-			r.expect(r.list())
-			r.survivesPowerCut()
+			var writer sync.WaitGroup
+			writer.Go(func() { fill(t, r.Store, key(3, 1), 30) })
+			r.checkFiles(segments, true)
+			writer.Wait()
+			r.checkFiles(r.listFiles())
+			r.checkAfterPowerCut()
 		})
 	}
 }
@@ -196,13 +197,13 @@ func TestScrubIgnoresReusedFiles(t *testing.T) {
 	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
 		var files []filecheck.File
 		for range 5 {
-			files = append(files, r.list()...)
+			files = append(files, r.listFiles()...)
 			compactWait(t, r.Store, key(2, 1), r.Reader(key(2, 1)).LastIndex())
 			fill(t, r.Store, key(2, 1), 100)
 		}
-		r.expect(files)
+		r.checkFiles(files)
 		r.must(r.SpareRoom(true))
-		r.expect(files)
+		r.checkFiles(files)
 	})
 }
 
@@ -212,9 +213,9 @@ func TestDamageInAFreeSegmentDoesNotCutTheLog(t *testing.T) {
 			name := r.flipEntry(index)
 			compactWait(t, r.Store, key(2, 1), 25)
 			compactWait(t, r.Store, key(3, 1), 25)
-			files := r.list()
-			r.survivesPowerCut()
-			r.expect(files, true)
+			files := r.listFiles()
+			r.checkAfterPowerCut()
+			r.checkFiles(files, true)
 			if _, err := afterPowerCut(r.fs).Stat(name); err == nil {
 				t.Error("the damaged file is still there")
 			}

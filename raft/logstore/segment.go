@@ -31,8 +31,8 @@ const (
 	segmentBytesMin = 1 << 20
 	segmentGrowth   = 4
 
-	// zeroStepBytes is the size of the chunks in which a new file is filled with zeros.
-	zeroStepBytes = 1 << 20
+	// zeroChunkBytes is the size of the chunks in which a new file is filled with zeros.
+	zeroChunkBytes = 1 << 20
 )
 
 // segment is one file of the log. The file has its full size before it is used,
@@ -44,12 +44,12 @@ type segment struct {
 	// size is the size of the file.
 	size int64
 
-	// Only the writer uses end, live and dirty.
+	// Only the writer uses end, liveBytes and dirty.
 
 	// end is the offset at which the next frame is written.
 	end int64
-	// live is the size of the records whose entries are still needed.
-	live int64
+	// liveBytes is the size of the records whose entries are still needed.
+	liveBytes int64
 	// dirty is true if the file has unsynced frames.
 	dirty bool
 
@@ -85,8 +85,8 @@ func (h segmentHeader) encode() []byte {
 }
 
 func decodeSegmentHeader(b []byte) (h segmentHeader, ok bool) {
-	const sum = len(segmentMagic) + 5*8
-	if len(b) < segmentHeaderBytes || string(b[:4]) != segmentMagic || crc32.Checksum(b[:sum], castagnoli) != binary.BigEndian.Uint32(b[sum:]) {
+	const sumOffset = len(segmentMagic) + 5*8
+	if len(b) < segmentHeaderBytes || string(b[:4]) != segmentMagic || crc32.Checksum(b[:sumOffset], castagnoli) != binary.BigEndian.Uint32(b[sumOffset:]) {
 		return h, false
 	}
 	for i, n := range []*uint64{&h.number, &h.prevSegment, &h.prevLastFrame, &h.first, &h.nonce} {
@@ -119,22 +119,22 @@ func sealFrame(frame []byte, nonce, seq uint64) {
 }
 
 // write appends a sealed frame.
-func (g *segment) write(frame []byte) error {
-	if _, err := g.file.WriteAt(frame, g.end); err != nil {
+func (seg *segment) write(frame []byte) error {
+	if _, err := seg.file.WriteAt(frame, seg.end); err != nil {
 		return fmt.Errorf("write log: %w", err)
 	}
-	g.end += int64(len(frame))
-	g.size = max(g.size, g.end)
-	g.dirty = true
+	seg.end += int64(len(frame))
+	seg.size = max(seg.size, seg.end)
+	seg.dirty = true
 	return nil
 }
 
 // sync makes all frames durable.
-func (g *segment) sync() error {
-	if err := g.file.SyncData(); err != nil {
+func (seg *segment) sync() error {
+	if err := seg.file.SyncData(); err != nil {
 		return fmt.Errorf("sync log: %w", err)
 	}
-	g.dirty = false
+	seg.dirty = false
 	return nil
 }
 
@@ -142,25 +142,25 @@ func (g *segment) sync() error {
 type frameReader struct {
 	in     io.Reader
 	header segmentHeader
-	// at and next are the offset and the number of the next frame.
-	at   int64
-	next uint64
+	// offset and next are the offset and the number of the next frame.
+	offset int64
+	next   uint64
 	// payload is a buffer that is reused for each frame.
 	payload []byte
 }
 
 // frames returns a reader for the frames of the segment.
-func (g *segment) frames() *frameReader {
-	in := io.NewSectionReader(g.file, segmentHeaderBytes, math.MaxInt64-segmentHeaderBytes)
-	return &frameReader{in: bufio.NewReaderSize(in, zeroStepBytes), header: g.header, at: segmentHeaderBytes, next: g.header.first}
+func (seg *segment) frames() *frameReader {
+	in := io.NewSectionReader(seg.file, segmentHeaderBytes, math.MaxInt64-segmentHeaderBytes)
+	return &frameReader{in: bufio.NewReaderSize(in, zeroChunkBytes), header: seg.header, offset: segmentHeaderBytes, next: seg.header.first}
 }
 
 // read returns the next frame and the position of its payload. The payload is
 // valid until the next call. ok is false at the end of the segment, that is, if
 // the next frame is not intact or does not have the next number.
-func (r *frameReader) read() (seq uint64, payload []byte, at int64, ok bool, err error) {
+func (r *frameReader) read() (seq uint64, payload []byte, offset int64, ok bool, err error) {
 	var head [frameHeaderBytes]byte
-	if whole, err := readFull(r.in, head[:]); !whole {
+	if filled, err := readFull(r.in, head[:]); !filled {
 		return 0, nil, 0, false, err
 	}
 	length := int(binary.BigEndian.Uint32(head[:]))
@@ -175,14 +175,14 @@ func (r *frameReader) read() (seq uint64, payload []byte, at int64, ok bool, err
 	if frameSum(r.header.nonce, seq, r.payload) != binary.BigEndian.Uint32(head[4:]) {
 		return 0, nil, 0, false, nil
 	}
-	at = r.at + frameHeaderBytes
-	r.at = at + int64(length)
+	offset = r.offset + frameHeaderBytes
+	r.offset = offset + int64(length)
 	r.next++
-	return seq, r.payload, at, true, nil
+	return seq, r.payload, offset, true, nil
 }
 
-// readFull fills b. If the file ends first, whole is false and err is nil.
-func readFull(in io.Reader, b []byte) (whole bool, err error) {
+// readFull fills b. If the file ends first, filled is false and err is nil.
+func readFull(in io.Reader, b []byte) (filled bool, err error) {
 	_, err = io.ReadFull(in, b)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return false, nil
@@ -194,27 +194,27 @@ func readFull(in io.Reader, b []byte) (whole bool, err error) {
 // memory only as data arrives, because length may be damaged.
 func readGrowing(in io.Reader, b []byte, length int) ([]byte, error) {
 	for len(b) < length {
-		n := min(length-len(b), zeroStepBytes)
-		from := len(b)
-		if cap(b)-from < n {
-			b = append(make([]byte, 0, max(2*cap(b), from+n)), b...)
+		n := min(length-len(b), zeroChunkBytes)
+		start := len(b)
+		if cap(b)-start < n {
+			b = append(make([]byte, 0, max(2*cap(b), start+n)), b...)
 		}
-		b = b[:from+n]
-		if whole, err := readFull(in, b[from:]); !whole {
-			return b[:from], err
+		b = b[:start+n]
+		if filled, err := readFull(in, b[start:]); !filled {
+			return b[:start], err
 		}
 	}
 	return b, nil
 }
 
-// makeSegment durably creates a zero-filled file of the given size. Before each chunk it calls pause with the time that
-// the previous chunk took, and it gives up if pause returns an error.
-func makeSegment(fs vfs.FS, name string, size int64, pause func(worked time.Duration) error) (_ *segment, err error) {
+// makeSegment durably creates a zero-filled file of the given size. Before each chunk it calls the function pause with
+// the time that the previous chunk took, and it gives up if pause returns an error.
+func makeSegment(fs vfs.FS, name string, size int64, pause func(chunkTime time.Duration) error) (_ *segment, err error) {
 	file, err := fs.Create(name, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return nil, fmt.Errorf("create %s: %w", name, err)
 	}
-	zeros := make([]byte, min(size, zeroStepBytes))
+	zeros := make([]byte, min(size, zeroChunkBytes))
 	began := time.Now()
 	for written := int64(0); written < size && err == nil; written += int64(len(zeros)) {
 		err = pause(time.Since(began))
@@ -250,12 +250,12 @@ func openSegment(fs vfs.FS, name string) (*segment, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("stat %s: %w", name, err), file.Close())
 	}
-	g := &segment{name: name, file: file, size: info.Size(), end: segmentHeaderBytes}
+	seg := &segment{name: name, file: file, size: info.Size(), end: segmentHeaderBytes}
 	b := make([]byte, segmentHeaderBytes)
 	n, err := file.ReadAt(b, 0)
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, errors.Join(fmt.Errorf("read %s: %w", name, err), file.Close())
 	}
-	g.header, _ = decodeSegmentHeader(b[:n])
-	return g, nil
+	seg.header, _ = decodeSegmentHeader(b[:n])
+	return seg, nil
 }

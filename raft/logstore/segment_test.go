@@ -31,11 +31,11 @@ func fill(t testing.TB, s *Store, id raft.ReplicaKey, n int) {
 	first := s.Reader(id).LastIndex() + 1
 	for i := range raft.Index(n) {
 		e := raft.Entry{Index: first + i, Term: 1, Data: fmt.Appendf(make([]byte, 1000), "%d of %v", first+i, id)}
-		appendTest(t, s, id, raft.Write{Entries: []raft.Entry{e}})
+		mustAppend(t, s, id, raft.Write{Entries: []raft.Entry{e}})
 	}
 }
 
-// wantFilled checks that the whole log of id reads as fill wrote it.
+// wantFilled checks that the whole log of id has the content that the function fill wrote.
 func wantFilled(t testing.TB, s *Store, id raft.ReplicaKey) {
 	t.Helper()
 	r := s.Reader(id)
@@ -56,11 +56,11 @@ func wantFilled(t testing.TB, s *Store, id raft.ReplicaKey) {
 func compactWait(t testing.TB, s *Store, id raft.ReplicaKey, through raft.Index) {
 	t.Helper()
 	s.Compact(id, through)
-	wait.For(t, "the log is cut", func() bool { return s.Reader(id).FirstIndex() == through+1 })
+	wait.For(t, "the log is compacted", func() bool { return s.Reader(id).FirstIndex() == through+1 })
 }
 
-// files returns the names of the log's files.
-func files(t testing.TB, fs vfs.FS) []string {
+// segmentNames returns the names of the log's files.
+func segmentNames(t testing.TB, fs vfs.FS) []string {
 	t.Helper()
 	names, err := fs.List("log/segments")
 	if err != nil {
@@ -73,23 +73,23 @@ func files(t testing.TB, fs vfs.FS) []string {
 func TestFilesAreUsedAgain(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	o := smallSegments(t, fs)
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	// Write far more than all files together can hold.
 	for range 30 {
 		fill(t, s, id, 100)
 		compactWait(t, s, id, s.Reader(id).LastIndex()-10)
 	}
 	fill(t, s, id, 1) // Files are freed only after a sync.
-	if n := len(files(t, fs)); n > freeMax+8 {
-		t.Errorf("%d files for a log of 10 entries: %v", n, files(t, fs))
+	if n := len(segmentNames(t, fs)); n > freeMax+8 {
+		t.Errorf("%d files for a log of 10 entries: %v", n, segmentNames(t, fs))
 	}
 	wantFilled(t, s, id)
 	clone := afterPowerCut(fs)
-	closeTest(t, s)
-	s = openTest(t, smallSegments(t, clone))
-	defer closeTest(t, s)
+	mustClose(t, s)
+	s = mustOpen(t, smallSegments(t, clone))
+	defer mustClose(t, s)
 	if r := s.Reader(id); s.Cut() || r.LastIndex() != 3001 {
 		t.Errorf("after a power cut the log is %d..%d, cut %v", r.FirstIndex(), r.LastIndex(), s.Cut())
 	}
@@ -99,11 +99,11 @@ func TestFilesAreUsedAgain(t *testing.T) {
 func TestQuietGroupDoesNotKeepFiles(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	o := smallSegments(t, fs)
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	quiet, busy := key(2, 1), key(3, 1)
-	createTest(t, s, quiet, busy)
-	member := raft.Entry{Index: 1, Term: 1, Kind: raft.EntryMembership, Data: encoded(5)}
-	appendTest(t, s, quiet, raft.Write{Entries: []raft.Entry{member}})
+	mustCreate(t, s, quiet, busy)
+	membershipEntry := raft.Entry{Index: 1, Term: 1, Kind: raft.EntryMembership, Data: encodedMembership(5)}
+	mustAppend(t, s, quiet, raft.Write{Entries: []raft.Entry{membershipEntry}})
 	first := s.Reader(quiet).LastIndex() + 1
 	fill(t, s, quiet, 20)
 	for range 20 {
@@ -111,8 +111,8 @@ func TestQuietGroupDoesNotKeepFiles(t *testing.T) {
 		compactWait(t, s, busy, s.Reader(busy).LastIndex())
 	}
 	fill(t, s, busy, 1)
-	if size := int64(len(files(t, fs))) * o.SegmentBytes; size > (freeMax+slackSegments+6)*o.SegmentBytes {
-		t.Errorf("21 entries keep %d bytes of files: %v", size, files(t, fs))
+	if size := int64(len(segmentNames(t, fs))) * o.SegmentBytes; size > (freeMax+slackSegments+6)*o.SegmentBytes {
+		t.Errorf("21 entries keep %d bytes of files: %v", size, segmentNames(t, fs))
 	}
 	check := func(s *Store) {
 		t.Helper()
@@ -128,42 +128,42 @@ func TestQuietGroupDoesNotKeepFiles(t *testing.T) {
 	check(s)
 	clone := afterPowerCut(fs)
 	// Moved entries can be truncated and compacted like others.
-	appendTest(t, s, quiet, raft.Write{Entries: entriesOf(first+5, first+6, 2)})
+	mustAppend(t, s, quiet, raft.Write{Entries: entriesOf(first+5, first+6, 2)})
 	compactWait(t, s, quiet, first+2)
-	closeTest(t, s)
-	s = openTest(t, o)
+	mustClose(t, s)
+	s = mustOpen(t, o)
 	if r := s.Reader(quiet); r.FirstIndex() != first+3 || r.LastIndex() != first+6 {
 		t.Errorf("the log is %d..%d", r.FirstIndex(), r.LastIndex())
 	}
-	closeTest(t, s)
-	s = openTest(t, smallSegments(t, clone))
-	defer closeTest(t, s)
+	mustClose(t, s)
+	s = mustOpen(t, smallSegments(t, clone))
+	defer mustClose(t, s)
 	check(s)
 }
 
-// damageIn flips a byte in the middle of a file's frames.
-func damageIn(t *testing.T, fs vfs.FS, name string) {
-	edit(t, fs, name, func(text []byte) []byte { text[len(text)/2] ^= 1; return text })
+// damageMiddle flips a byte in the middle of a file's frames.
+func damageMiddle(t *testing.T, fs vfs.FS, name string) {
+	editFile(t, fs, name, func(data []byte) []byte { data[len(data)/2] ^= 1; return data })
 }
 
 func TestDamageWithinTheLogIsNoticed(t *testing.T) {
 	fs := vfs.NewCrashableMem()
-	s := openTest(t, smallSegments(t, fs))
+	s := mustOpen(t, smallSegments(t, fs))
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	fill(t, s, id, 60)
-	appendTest(t, s, id, raft.Write{HardState: &raft.HardState{Term: 9, Vote: 1}})
-	used := len(s.files.used)
-	if used < 4 {
-		t.Fatalf("the log has only %d files, want at least 4", used)
+	mustAppend(t, s, id, raft.Write{HardState: &raft.HardState{Term: 9, Vote: 1}})
+	fileCount := len(s.files.used)
+	if fileCount < 4 {
+		t.Fatalf("the log has only %d files, want at least 4", fileCount)
 	}
-	name := s.files.used[used-2].name
-	closeTest(t, s)
-	damageIn(t, fs, name)
-	s = openTest(t, smallSegments(t, fs))
+	name := s.files.used[fileCount-2].name
+	mustClose(t, s)
+	damageMiddle(t, fs, name)
+	s = mustOpen(t, smallSegments(t, fs))
 	state, err := s.Load(id)
 	if err != nil || !s.Cut() || !state.Suspect || state.Last >= 60 || state.Last < 10 {
 		t.Errorf("cut %v, %+v, %v; want a suspect replica with the log up to the damage", s.Cut(), state, err)
@@ -172,12 +172,12 @@ func TestDamageWithinTheLogIsNoticed(t *testing.T) {
 		t.Errorf("term and vote are %+v: the second copy was not used", state.HardState)
 	}
 	wantFilled(t, s, id)
-	// The log continues from the damage, and the frames after it never come back.
+	// New entries continue the log where the damage began, and the old frames after the damage never come back.
 	last := state.Last
 	fill(t, s, id, 5)
-	closeTest(t, s)
-	s = openTest(t, smallSegments(t, fs))
-	defer closeTest(t, s)
+	mustClose(t, s)
+	s = mustOpen(t, smallSegments(t, fs))
+	defer mustClose(t, s)
 	if r := s.Reader(id); s.Cut() || r.LastIndex() != last+5 {
 		t.Errorf("the log is %d..%d, cut %v; want its end at %d", r.FirstIndex(), r.LastIndex(), s.Cut(), last+5)
 	}
@@ -186,15 +186,15 @@ func TestDamageWithinTheLogIsNoticed(t *testing.T) {
 
 func TestLostFileIsRefused(t *testing.T) {
 	fs := vfs.NewCrashableMem()
-	s := openTest(t, smallSegments(t, fs))
+	s := mustOpen(t, smallSegments(t, fs))
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	fill(t, s, id, 60)
 	name := s.files.used[1].name
-	closeTest(t, s)
+	mustClose(t, s)
 	if err := fs.Remove(name); err != nil {
 		t.Fatal(err)
 	}
@@ -209,13 +209,13 @@ func TestDamagedEntryStopsTheStore(t *testing.T) {
 	o := smallSegments(t, fs)
 	fatal := newFatalCounter()
 	o.OnFatal = fatal.onFatal
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	fill(t, s, id, 3)
 	g, _ := s.group(id)
 	r := g.runs[1]
-	if _, err := r.segment.file.WriteAt([]byte{0xff}, r.at+500); err != nil {
+	if _, err := r.segment.file.WriteAt([]byte{0xff}, r.offset+500); err != nil {
 		t.Fatal(err)
 	}
 	if entries, err := s.Reader(id).Entries(2, 3, 0); err == nil {
@@ -274,18 +274,18 @@ func FuzzRecords(f *testing.F) {
 func TestACrashDuringOpenDoesNotMatter(t *testing.T) {
 	for n := int64(1); ; n++ {
 		mem := vfs.NewCrashableMem()
-		first := &brokenDisk{sticky: true, err: syscall.EIO, match: func(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }}
-		first.left.Store(n)
-		first.armed.Store(true)
-		o := testOptions(t, errorfs.Wrap(mem, first))
+		broken := &brokenDisk{sticky: true, err: syscall.EIO, match: func(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }}
+		broken.opsLeft.Store(n)
+		broken.armed.Store(true)
+		o := testOptions(t, errorfs.Wrap(mem, broken))
 		o.OnFatal = func(error) {}
 		s, err := Open(o)
 		crashed := afterPowerCut(mem)
-		again := openTest(t, testOptions(t, crashed))
-		if again.Cut() {
-			t.Fatalf("at %d: a crash during Open (%v) is taken for a cut log", n, err)
+		reopened := mustOpen(t, testOptions(t, crashed))
+		if reopened.Cut() {
+			t.Fatalf("failure at write %d: a crash during Open (%v) is taken for a cut log", n, err)
 		}
-		closeTest(t, again)
+		mustClose(t, reopened)
 		if err == nil {
 			_ = s.Close()
 			if n < 10 {

@@ -42,15 +42,15 @@ type segments struct {
 	nextSize int64
 	// lastFileNumber is the highest number in a file name.
 	lastFileNumber int
-	spare          *preallocator
-	// spareRequested is true if a file has been requested from spare and not yet taken.
+	preallocator   *preallocator
+	// spareRequested is true if a file has been requested from the preallocator and not yet taken.
 	spareRequested bool
 	freeMax        int
 }
 
 // openSegments opens all files of the directory. It creates the directory if
 // necessary.
-func openSegments(fs vfs.FS, dir string, maximum int64) (*segments, error) {
+func openSegments(fs vfs.FS, dir string, maxSize int64) (*segments, error) {
 	if err := disk.MakeDir(fs, dir); err != nil {
 		return nil, err
 	}
@@ -59,7 +59,7 @@ func openSegments(fs vfs.FS, dir string, maximum int64) (*segments, error) {
 		return nil, fmt.Errorf("list %s: %w", dir, err)
 	}
 	slices.Sort(names)
-	s := &segments{fs: fs, dir: dir, maxSize: maximum, nextSize: min(segmentBytesMin, maximum), spare: newPreallocator(fs), freeMax: freeMax}
+	s := &segments{fs: fs, dir: dir, maxSize: maxSize, nextSize: min(segmentBytesMin, maxSize), preallocator: newPreallocator(fs), freeMax: freeMax}
 	var found []*segment
 	for _, name := range names {
 		var n int
@@ -68,75 +68,75 @@ func openSegments(fs vfs.FS, dir string, maximum int64) (*segments, error) {
 			continue
 		}
 		s.lastFileNumber = max(s.lastFileNumber, n)
-		g, err := openSegment(fs, fs.PathJoin(dir, name))
+		seg, err := openSegment(fs, fs.PathJoin(dir, name))
 		if err != nil {
 			return nil, errors.Join(err, closeFiles(found))
 		}
-		found = append(found, g)
-		s.highest = max(s.highest, g.header.number)
+		found = append(found, seg)
+		s.highest = max(s.highest, seg.header.number)
 	}
-	s.used, s.free = chain(found)
+	s.used, s.free = splitChain(found)
 	return s, nil
 }
 
-// chain returns the chain of segments that ends with the newest one. All other
+// splitChain returns the chain of segments that ends with the newest one. All other
 // files are free.
-func chain(found []*segment) (used, free []*segment) {
+func splitChain(found []*segment) (used, free []*segment) {
 	byNumber := make(map[uint64]*segment, len(found))
 	newest := uint64(0)
-	for _, g := range found {
-		if g.header.number != 0 {
-			byNumber[g.header.number] = g
-			newest = max(newest, g.header.number)
+	for _, seg := range found {
+		if seg.header.number != 0 {
+			byNumber[seg.header.number] = seg
+			newest = max(newest, seg.header.number)
 		}
 	}
-	for g := byNumber[newest]; g != nil; g = byNumber[g.header.prevSegment] {
-		used = append(used, g)
-		delete(byNumber, g.header.number)
+	for seg := byNumber[newest]; seg != nil; seg = byNumber[seg.header.prevSegment] {
+		used = append(used, seg)
+		delete(byNumber, seg.header.number)
 	}
 	slices.Reverse(used)
-	for _, g := range found {
-		if !slices.Contains(used, g) {
-			free = append(free, g)
+	for _, seg := range found {
+		if !slices.Contains(used, seg) {
+			free = append(free, seg)
 		}
 	}
 	return used, free
 }
 
-// synced returns the frame number through which the segment headers prove that the log was synced. A segment gets its
+// lastSyncedFrame returns the frame number through which the segment headers prove that the log was synced. A segment gets its
 // header only after the previous segment has been synced.
-func (s *segments) synced() uint64 {
+func (s *segments) lastSyncedFrame() uint64 {
 	if len(s.used) == 0 {
 		return 0
 	}
 	return s.active().header.prevLastFrame
 }
 
-// rewriteUnsynced rewrites and syncs the frames after frame number synced, all of which are in the newest segment. If
-// an earlier process failed to sync them, they may exist only in the page cache.
-func (s *segments) rewriteUnsynced(synced uint64) error {
+// rewriteUnsynced rewrites and syncs the frames after frame number lastSynced, all of which are in the newest segment.
+// If an earlier process failed to sync them, they may exist only in the page cache.
+func (s *segments) rewriteUnsynced(lastSynced uint64) error {
 	if err := disk.SyncDir(s.fs, s.dir); err != nil || len(s.used) == 0 {
 		return err
 	}
-	g := s.active()
-	from, frames := int64(0), g.frames()
+	seg := s.active()
+	startOffset, frames := int64(0), seg.frames()
 	for {
 		seq, _, _, ok, err := frames.read()
 		if err != nil {
-			return fmt.Errorf("%s: %w", g.name, err)
+			return fmt.Errorf("%s: %w", seg.name, err)
 		}
 		if !ok {
 			break
 		}
-		if seq <= synced {
-			from = frames.at
+		if seq <= lastSynced {
+			startOffset = frames.offset
 		}
 	}
-	if from == frames.at {
+	if startOffset == frames.offset {
 		return nil
 	}
-	if err := disk.Renew(g.file, from, frames.at); err != nil {
-		return fmt.Errorf("%s: %w", g.name, err)
+	if err := disk.Renew(seg.file, startOffset, frames.offset); err != nil {
+		return fmt.Errorf("%s: %w", seg.name, err)
 	}
 	return nil
 }
@@ -158,38 +158,38 @@ func (s *segments) discard(n int) {
 // bytes returns the size of all used files, and the size of the valid entries in
 // them.
 func (s *segments) bytes() (size, live int64) {
-	for _, g := range s.used {
-		size += g.size
-		live += g.live
+	for _, seg := range s.used {
+		size += seg.size
+		live += seg.liveBytes
 	}
 	return size, live
 }
 
 // next returns a file for the next segment: a free one, or a new one.
 func (s *segments) next(failed <-chan struct{}) (*segment, error) {
-	for i, g := range s.free {
-		if s.reusable(g) {
+	for i, seg := range s.free {
+		if s.reusable(seg) {
 			s.free = slices.Delete(s.free, i, i+1)
-			return g, nil
+			return seg, nil
 		}
 	}
 	defer func() { s.nextSize = min(s.nextSize*segmentGrowth, s.maxSize) }()
 	if s.spareRequested {
 		s.spareRequested = false
-		return s.spare.take(failed)
+		return s.preallocator.take(failed)
 	}
 	return makeSegment(s.fs, s.newName(), s.nextSize, func(time.Duration) error { return nil })
 }
 
 // reusable reports whether a free file may become the next segment. The small files from the start of the log are not
 // reused, because each switch to a new segment costs a sync.
-func (s *segments) reusable(g *segment) bool {
-	return !g.damaged.Load() && g.size >= s.nextSize/segmentGrowth
+func (s *segments) reusable(seg *segment) bool {
+	return !seg.damaged.Load() && seg.size >= s.nextSize/segmentGrowth
 }
 
 // has reports whether the file of a segment has not been deleted.
-func (s *segments) has(g *segment) bool {
-	return slices.Contains(s.used, g) || slices.Contains(s.free, g)
+func (s *segments) has(seg *segment) bool {
+	return slices.Contains(s.used, seg) || slices.Contains(s.free, seg)
 }
 
 // prepare requests a new file for the next segment, unless a free one can be reused.
@@ -198,13 +198,13 @@ func (s *segments) prepare() {
 		return
 	}
 	s.spareRequested = true
-	s.spare.request(s.newName(), s.nextSize)
+	s.preallocator.request(s.newName(), s.nextSize)
 }
 
-// written is called after each write. Once the active segment is half full, it speeds up the creation of the next file.
-func (s *segments) written() {
-	if g := s.active(); g.end >= g.size/2 {
-		s.spare.expedite()
+// afterWrite is called after each write. Once the active segment is half full, it speeds up the creation of the next file.
+func (s *segments) afterWrite() {
+	if seg := s.active(); seg.end >= seg.size/2 {
+		s.preallocator.expedite()
 	}
 }
 
@@ -217,7 +217,7 @@ func (s *segments) newName() string {
 // their entries obsolete must be durable, because the files may now be
 // overwritten.
 func (s *segments) retire() error {
-	for len(s.used) > 1 && s.used[0].live == 0 && s.used[0].readers.Load() == 0 {
+	for len(s.used) > 1 && s.used[0].liveBytes == 0 && s.used[0].readers.Load() == 0 {
 		s.free = append(s.free, s.used[0])
 		s.used[0] = nil
 		s.used = s.used[1:]
@@ -230,21 +230,21 @@ func (s *segments) retire() error {
 
 // removeDamaged durably deletes the free files that are damaged.
 func (s *segments) removeDamaged() error {
-	for i, g := range slices.Backward(s.free) {
-		if !g.damaged.Load() {
+	for i, seg := range slices.Backward(s.free) {
+		if !seg.damaged.Load() {
 			continue
 		}
 		s.free = slices.Delete(s.free, i, i+1)
-		if err := errors.Join(s.remove(g), disk.SyncDir(s.fs, s.dir)); err != nil {
+		if err := errors.Join(s.remove(seg), disk.SyncDir(s.fs, s.dir)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *segments) remove(g *segment) error {
-	if err := errors.Join(g.file.Close(), s.fs.Remove(g.name)); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("remove %s: %w", g.name, err)
+func (s *segments) remove(seg *segment) error {
+	if err := errors.Join(seg.file.Close(), s.fs.Remove(seg.name)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("remove %s: %w", seg.name, err)
 	}
 	return nil
 }
@@ -252,18 +252,18 @@ func (s *segments) remove(g *segment) error {
 // removeSurplus deletes the free files that a large frame has made oversized. Of the other free files, it keeps the
 // freeMax largest.
 func (s *segments) removeSurplus() error {
-	grown := func(g *segment) bool { return g.size > 2*s.maxSize }
-	if len(s.free) <= s.freeMax && !slices.ContainsFunc(s.free, grown) {
+	isOversized := func(seg *segment) bool { return seg.size > 2*s.maxSize }
+	if len(s.free) <= s.freeMax && !slices.ContainsFunc(s.free, isOversized) {
 		return nil
 	}
 	slices.SortStableFunc(s.free, func(a, b *segment) int { return cmp.Compare(b.size, a.size) })
 	first := 0
-	for first < len(s.free) && grown(s.free[first]) {
+	for first < len(s.free) && isOversized(s.free[first]) {
 		first++
 	}
 	last := min(first+s.freeMax, len(s.free))
-	for _, g := range slices.Concat(s.free[:first], s.free[last:]) {
-		if err := s.remove(g); err != nil {
+	for _, seg := range slices.Concat(s.free[:first], s.free[last:]) {
+		if err := s.remove(seg); err != nil {
 			return err
 		}
 	}
@@ -277,8 +277,8 @@ func (s *segments) close() error {
 
 func closeFiles(all []*segment) error {
 	var errs []error
-	for _, g := range all {
-		errs = append(errs, g.file.Close())
+	for _, seg := range all {
+		errs = append(errs, seg.file.Close())
 	}
 	return errors.Join(errs...)
 }

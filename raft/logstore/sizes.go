@@ -43,10 +43,10 @@ func (l *sizeLedger) dropThrough(index raft.Index) {
 			l.runs = l.runs[1:]
 			continue
 		}
-		gone := run.bytes * int64(index-run.first+1) / int64(run.last-run.first+1)
+		removedBytes := run.bytes * int64(index-run.first+1) / int64(run.last-run.first+1)
 		run.first = index + 1
-		run.bytes -= gone
-		l.total -= gone
+		run.bytes -= removedBytes
+		l.total -= removedBytes
 	}
 	if len(l.runs) == 0 {
 		l.runs = nil
@@ -62,9 +62,9 @@ func (l *sizeLedger) dropFrom(index raft.Index) {
 			l.runs = l.runs[:n-1]
 			continue
 		}
-		gone := run.bytes * int64(run.last-index+1) / int64(run.last-run.first+1)
+		removedBytes := run.bytes * int64(run.last-index+1) / int64(run.last-run.first+1)
 		run.last = index - 1
-		run.bytes -= gone
-		l.total -= gone
+		run.bytes -= removedBytes
+		l.total -= removedBytes
 	}
 }

@@ -18,9 +18,10 @@ type Store struct {
 	log     *slog.Logger
 	stop    *disk.Stop
 	claim   *disk.Claim
-	cut     bool
-	lost    bool
-	mended  string
+	// Open sets the next three fields; see the methods Cut, Lost and Mended.
+	cut         bool
+	lost        bool
+	skippedFile string
 
 	queue    *queue
 	evidence *evidenceWriter
@@ -30,8 +31,8 @@ type Store struct {
 	files *segments
 	// seq is the highest frame number ever used.
 	seq uint64
-	// logged is the number of the last frame in the log. It is below seq if the log has just lost its end.
-	logged uint64
+	// lastFrame is the number of the last frame in the log. It is below seq if the log has just lost its end.
+	lastFrame uint64
 	// checkpointEnd is the offset at which the checkpoint of the active segment ends.
 	checkpointEnd int64
 	frame         frame
@@ -46,10 +47,10 @@ type Store struct {
 	// writerDone is closed when the writer has exited.
 	writerDone chan struct{}
 	// closing is closed to stop failLoop.
-	closing  chan struct{}
-	failDone chan struct{}
-	closed   sync.Once
-	closeErr error
+	closing   chan struct{}
+	failDone  chan struct{}
+	closeOnce sync.Once
+	closeErr  error
 
 	// mu guards the fields below.
 	mu          sync.RWMutex
@@ -94,7 +95,7 @@ func Open(options Options) (*Store, error) {
 	if err != nil {
 		return nil, errors.Join(err, claim.Close())
 	}
-	go s.files.spare.loop()
+	go s.files.preallocator.loop()
 	go s.writeLoop()
 	go s.failLoop()
 	go s.evidence.loop()
@@ -128,12 +129,12 @@ func open(options Options, claim *disk.Claim) (*Store, error) {
 }
 
 // Append queues writes, at most one for each replica. It calls done(nil) when all
-// of them are durable, or done with the error if they never will be. Append
+// of them are durable, or done(err) if they never will be. Append
 // blocks while more than Options.QueueBytes is queued.
 //
-// done is called exactly once, in the order of the queue. It runs on a goroutine of the store, or within this call if
-// the store is closed or has failed. It must not block, and may use the store only through a Reader. The store takes
-// ownership of the entries and their Data.
+// The function done is called exactly once, in the order of the queue. It runs on a goroutine of the store, or within
+// this call if the store is closed or has failed. It must not block, and may use the store only through a Reader. The
+// store takes ownership of the entries and their Data.
 func (s *Store) Append(writes []Write, done func(error)) {
 	r := request{writes: writes, done: done}
 	for _, w := range writes {
@@ -169,7 +170,7 @@ func (s *Store) Load(id raft.ReplicaKey) (State, error) {
 		return !slices.Contains(g.memberships, m.Index)
 	})
 	return State{
-		HardState: g.hard,
+		HardState: g.hardState,
 		First:     g.begin.index + 1, Last: g.last, FirstTerm: g.begin.term,
 		SnapshotMark: g.begin.mark,
 		Memberships:  memberships,
@@ -230,7 +231,8 @@ func (s *Store) Sizes() map[raft.ReplicaKey]int64 {
 	return sizes
 }
 
-// Level returns the feature level that the store is prepared for.
+// Level returns the feature level that the store is prepared for. The level says which formats may be written to its
+// files.
 func (s *Store) Level() uint32 { return s.claim.Level() }
 
 // Prepare durably prepares the store for a feature level; see disk.Claim.
@@ -247,7 +249,7 @@ func (s *Store) Lost() bool { return s.lost }
 // the store. If the disk has failed, it returns that error and leaves files open
 // until the process ends.
 func (s *Store) Close() error {
-	s.closed.Do(func() { s.closeErr = s.close() })
+	s.closeOnce.Do(func() { s.closeErr = s.close() })
 	return s.closeErr
 }
 
@@ -260,10 +262,10 @@ func (s *Store) close() error {
 	close(s.closing)
 	<-s.failDone
 	if err := s.stop.Err(); err != nil {
-		close(s.files.spare.stop)
+		close(s.files.preallocator.stop)
 		return errors.Join(err, s.evidence.close())
 	}
-	if err := errors.Join(s.files.spare.close(), s.evidence.close()); err != nil {
+	if err := errors.Join(s.files.preallocator.close(), s.evidence.close()); err != nil {
 		return err
 	}
 	return errors.Join(s.votes.close(), s.files.close(), s.claim.Close())

@@ -22,8 +22,7 @@ const testDeadline = wait.Deadline
 
 func discardLogger() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 
-// testOptions returns options for a small store on fs. The test fails if the disk
-// does.
+// testOptions returns options for a small store on fs. The test fails if the store reports a disk failure.
 func testOptions(t testing.TB, fs vfs.FS) Options {
 	return Options{
 		Dir: "log", FS: fs, Logger: discardLogger(), SegmentBytes: 1 << 20,
@@ -31,7 +30,7 @@ func testOptions(t testing.TB, fs vfs.FS) Options {
 	}
 }
 
-func openTest(t testing.TB, o Options) *Store {
+func mustOpen(t testing.TB, o Options) *Store {
 	t.Helper()
 	s, err := Open(o)
 	if err != nil {
@@ -40,7 +39,7 @@ func openTest(t testing.TB, o Options) *Store {
 	return s
 }
 
-func closeTest(t testing.TB, s *Store) {
+func mustClose(t testing.TB, s *Store) {
 	t.Helper()
 	if err := s.Close(); err != nil {
 		t.Fatalf("close: %v", err)
@@ -51,7 +50,7 @@ func key(group, replica uint64) raft.ReplicaKey {
 	return raft.ReplicaKey{Group: raft.GroupID(group), Replica: raft.ReplicaID(replica)}
 }
 
-func createTest(t testing.TB, s *Store, ids ...raft.ReplicaKey) {
+func mustCreate(t testing.TB, s *Store, ids ...raft.ReplicaKey) {
 	t.Helper()
 	for _, id := range ids {
 		if err := s.Create(id, raft.Membership{}); err != nil {
@@ -60,8 +59,8 @@ func createTest(t testing.TB, s *Store, ids ...raft.ReplicaKey) {
 	}
 }
 
-// appendTest appends one write and waits until it is durable.
-func appendTest(t testing.TB, s *Store, id raft.ReplicaKey, w raft.Write) {
+// mustAppend appends one write and waits until it is durable.
+func mustAppend(t testing.TB, s *Store, id raft.ReplicaKey, w raft.Write) {
 	t.Helper()
 	if err := appendWait(s, Write{ID: id, Write: w}); err != nil {
 		t.Fatalf("append to %v: %v", id, err)
@@ -84,7 +83,7 @@ func membership(epoch uint64) raft.Membership {
 	return raft.Membership{Epoch: epoch, Voters: []raft.Member{{Replica: 1, Node: raft.NodeID(epoch)}}}
 }
 
-func encoded(epoch uint64) []byte {
+func encodedMembership(epoch uint64) []byte {
 	m := membership(epoch)
 	return m.Encode()
 }
@@ -143,14 +142,14 @@ func dropTails(s *Store) {
 func TestWhatWasAppendedIsReadBackAfterReopen(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	if err := s.Create(key(2, 1), membership(1)); err != nil {
 		t.Fatal(err)
 	}
 	entries := entriesOf(1, 5, 3)
-	entries[2] = raft.Entry{Index: 3, Term: 3, Kind: raft.EntryMembership, Data: encoded(2)}
+	entries[2] = raft.Entry{Index: 3, Term: 3, Kind: raft.EntryMembership, Data: encodedMembership(2)}
 	hard := raft.HardState{Term: 3, Vote: 1}
-	appendTest(t, s, key(2, 1), raft.Write{HardState: &hard, Entries: entries})
+	mustAppend(t, s, key(2, 1), raft.Write{HardState: &hard, Entries: entries})
 	check := func() {
 		t.Helper()
 		state, err := s.Load(key(2, 1))
@@ -166,9 +165,9 @@ func TestWhatWasAppendedIsReadBackAfterReopen(t *testing.T) {
 		wantEntries(t, s.Reader(key(2, 1)), entries)
 	}
 	check()
-	closeTest(t, s)
-	s = openTest(t, o)
-	defer closeTest(t, s)
+	mustClose(t, s)
+	s = mustOpen(t, o)
+	defer mustClose(t, s)
 	check()
 	if s.Cut() {
 		t.Fatal("a log that was closed cleanly counts as cut")
@@ -180,16 +179,16 @@ func TestWhatWasAppendedIsReadBackAfterReopen(t *testing.T) {
 }
 
 func TestOverwritingTruncates(t *testing.T) {
-	s := openTest(t, testOptions(t, vfs.NewMem()))
-	defer closeTest(t, s)
+	s := mustOpen(t, testOptions(t, vfs.NewMem()))
+	defer mustClose(t, s)
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	// Truncate a short log and a long one.
-	for _, long := range []raft.Index{20, 500} {
-		appendTest(t, s, id, raft.Write{Reset: &raft.SnapshotMark{}})
-		m := raft.Entry{Index: 12, Term: 1, Kind: raft.EntryMembership, Data: encoded(9)}
-		appendTest(t, s, id, raft.Write{Entries: append(append(entriesOf(1, 11, 1), m), entriesOf(13, long, 1)...)})
-		appendTest(t, s, id, raft.Write{Entries: entriesOf(8, 10, 2)})
+	for _, last := range []raft.Index{20, 500} {
+		mustAppend(t, s, id, raft.Write{Reset: &raft.SnapshotMark{}})
+		m := raft.Entry{Index: 12, Term: 1, Kind: raft.EntryMembership, Data: encodedMembership(9)}
+		mustAppend(t, s, id, raft.Write{Entries: append(append(entriesOf(1, 11, 1), m), entriesOf(13, last, 1)...)})
+		mustAppend(t, s, id, raft.Write{Entries: entriesOf(8, 10, 2)})
 		want := append(entriesOf(1, 7, 1), entriesOf(8, 10, 2)...)
 		wantEntries(t, s.Reader(id), want)
 		dropTails(s)
@@ -206,13 +205,13 @@ func TestOverwritingTruncates(t *testing.T) {
 func TestTailHoldsRecentEntriesWithinItsBudget(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	o.TailBytes = 20 * (len("entry 10 of term 1") + entryOverheadBytes)
-	s := openTest(t, o)
-	defer closeTest(t, s)
+	s := mustOpen(t, o)
+	defer mustClose(t, s)
 	a, b := key(2, 1), key(3, 1)
-	createTest(t, s, a, b)
-	appendTest(t, s, a, raft.Write{Entries: entriesOf(1, 10, 1)})
-	appendTest(t, s, b, raft.Write{Entries: entriesOf(1, 9, 1)})
-	appendTest(t, s, b, raft.Write{Entries: entriesOf(10, 19, 1)})
+	mustCreate(t, s, a, b)
+	mustAppend(t, s, a, raft.Write{Entries: entriesOf(1, 10, 1)})
+	mustAppend(t, s, b, raft.Write{Entries: entriesOf(1, 9, 1)})
+	mustAppend(t, s, b, raft.Write{Entries: entriesOf(10, 19, 1)})
 	if n := tailLen(s, a); n != 0 {
 		t.Fatalf("the oldest entries are still in memory: %d", n)
 	}
@@ -246,18 +245,18 @@ func tailBytes(s *Store) int {
 }
 
 func TestEntriesStopsAtMaxBytesButReturnsOne(t *testing.T) {
-	s := openTest(t, testOptions(t, vfs.NewMem()))
-	defer closeTest(t, s)
+	s := mustOpen(t, testOptions(t, vfs.NewMem()))
+	defer mustClose(t, s)
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	entries := entriesOf(1, 9, 1)
-	appendTest(t, s, id, raft.Write{Entries: entries})
-	each := len(entries[0].Data)
-	for _, from := range []string{"memory", "the files"} {
-		for maxBytes, want := range map[int]int{0: 1, each - 1: 1, each: 2, 3 * each: 4, 1 << 20: 9} {
+	mustAppend(t, s, id, raft.Write{Entries: entries})
+	entrySize := len(entries[0].Data)
+	for _, source := range []string{"memory", "the files"} {
+		for maxBytes, want := range map[int]int{0: 1, entrySize - 1: 1, entrySize: 2, 3 * entrySize: 4, 1 << 20: 9} {
 			got, err := s.Reader(id).Entries(1, 10, maxBytes)
 			if err != nil || len(got) != want {
-				t.Errorf("from %s with %d bytes beyond the first: %d entries, %v; want %d", from, maxBytes, len(got), err, want)
+				t.Errorf("from %s with %d bytes beyond the first: %d entries, %v; want %d", source, maxBytes, len(got), err, want)
 			}
 		}
 		dropTails(s)
@@ -267,22 +266,22 @@ func TestEntriesStopsAtMaxBytesButReturnsOne(t *testing.T) {
 func TestCompactForgetsTheBeginning(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	id := key(2, 1)
-	createTest(t, s, id)
-	appendTest(t, s, id, raft.Write{Entries: entriesOf(1, 100, 7)})
+	mustCreate(t, s, id)
+	mustAppend(t, s, id, raft.Write{Entries: entriesOf(1, 100, 7)})
 	before := s.Size(id)
 	s.Compact(id, 60)
-	wait.For(t, "the log is cut", func() bool { return s.Reader(id).FirstIndex() == 61 })
+	wait.For(t, "the log is compacted", func() bool { return s.Reader(id).FirstIndex() == 61 })
 	check := func() {
 		t.Helper()
 		wantEntries(t, s.Reader(id), entriesOf(61, 100, 7))
 		if term, err := s.Reader(id).Term(60); err != nil || term != 7 {
 			t.Fatalf("term before the first entry: %d, %v", term, err)
 		}
-		for _, ask := range []raft.Index{1, 60} {
-			if _, err := s.Reader(id).Entries(ask, ask+1, 0); !errors.Is(err, raft.ErrCompacted) {
-				t.Fatalf("reading compacted entry %d: %v", ask, err)
+		for _, index := range []raft.Index{1, 60} {
+			if _, err := s.Reader(id).Entries(index, index+1, 0); !errors.Is(err, raft.ErrCompacted) {
+				t.Fatalf("reading compacted entry %d: %v", index, err)
 			}
 		}
 		if _, err := s.Reader(id).Term(59); !errors.Is(err, raft.ErrCompacted) {
@@ -293,28 +292,28 @@ func TestCompactForgetsTheBeginning(t *testing.T) {
 	if after := s.Size(id); after >= before/2 || after <= before/4 {
 		t.Errorf("size went from %d to %d", before, after)
 	}
-	closeTest(t, s)
-	s = openTest(t, o)
-	defer closeTest(t, s)
+	mustClose(t, s)
+	s = mustOpen(t, o)
+	defer mustClose(t, s)
 	check()
 	s.Compact(id, 1000)
-	wait.For(t, "the log is cut", func() bool { return s.Reader(id).FirstIndex() == 101 })
+	wait.For(t, "the log is compacted", func() bool { return s.Reader(id).FirstIndex() == 101 })
 	if size := s.Size(id); size != 0 {
 		t.Errorf("an empty log has %d bytes", size)
 	}
-	appendTest(t, s, id, raft.Write{Entries: entriesOf(101, 102, 8)})
+	mustAppend(t, s, id, raft.Write{Entries: entriesOf(101, 102, 8)})
 	wantEntries(t, s.Reader(id), entriesOf(101, 102, 8))
 }
 
 func TestResetBeginsTheLogBehindTheSnapshot(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	id := key(2, 1)
-	createTest(t, s, id)
-	appendTest(t, s, id, raft.Write{Entries: entriesOf(1, 50, 1)})
+	mustCreate(t, s, id)
+	mustAppend(t, s, id, raft.Write{Entries: entriesOf(1, 50, 1)})
 	mark := raft.SnapshotMark{Index: 200, Term: 4, Membership: membership(3)}
-	appendTest(t, s, id, raft.Write{Reset: &mark, Entries: entriesOf(201, 203, 5)})
+	mustAppend(t, s, id, raft.Write{Reset: &mark, Entries: entriesOf(201, 203, 5)})
 	for range 2 {
 		state, err := s.Load(id)
 		if err != nil {
@@ -327,50 +326,50 @@ func TestResetBeginsTheLogBehindTheSnapshot(t *testing.T) {
 			t.Fatalf("state is %+v", state)
 		}
 		wantEntries(t, s.Reader(id), entriesOf(201, 203, 5))
-		closeTest(t, s)
-		s = openTest(t, o)
+		mustClose(t, s)
+		s = mustOpen(t, o)
 	}
 	s.Compact(id, 202)
-	wait.For(t, "the log is cut", func() bool { return s.Reader(id).FirstIndex() == 203 })
+	wait.For(t, "the log is compacted", func() bool { return s.Reader(id).FirstIndex() == 203 })
 	if state, _ := s.Load(id); state.SnapshotMark != nil {
-		t.Fatalf("the mark outlives the compaction: %+v", state.SnapshotMark)
+		t.Fatalf("the snapshot mark is still set after a compaction: %+v", state.SnapshotMark)
 	}
-	closeTest(t, s)
+	mustClose(t, s)
 }
 
 func TestACompactionKeepsAMembership(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	id := key(2, 1)
-	createTest(t, s, id)
-	appendTest(t, s, id, raft.Write{Entries: entriesOf(1, 50, 1)})
+	mustCreate(t, s, id)
+	mustAppend(t, s, id, raft.Write{Entries: entriesOf(1, 50, 1)})
 	s.CompactKeeping(id, 20, membership(3))
-	wait.For(t, "the log is cut", func() bool { return s.Reader(id).FirstIndex() == 21 })
-	appendTest(t, s, id, raft.Write{Entries: entriesOf(51, 51, 1)})
+	wait.For(t, "the log is compacted", func() bool { return s.Reader(id).FirstIndex() == 21 })
+	mustAppend(t, s, id, raft.Write{Entries: entriesOf(51, 51, 1)})
 	for range 2 {
-		closeTest(t, s)
-		s = openTest(t, o)
+		mustClose(t, s)
+		s = mustOpen(t, o)
 		if state, err := s.Load(id); err != nil || state.SnapshotMark == nil || state.SnapshotMark.Membership.Voters[0].Node != 3 {
 			t.Fatalf("after a restart: %+v, %v", state, err)
 		}
 	}
-	closeTest(t, s)
+	mustClose(t, s)
 }
 
 func TestWritesThatDoNotFitAreRefusedWhole(t *testing.T) {
-	s := openTest(t, testOptions(t, vfs.NewMem()))
-	defer closeTest(t, s)
+	s := mustOpen(t, testOptions(t, vfs.NewMem()))
+	defer mustClose(t, s)
 	a, b := key(2, 1), key(3, 1)
-	createTest(t, s, a, b)
-	appendTest(t, s, a, raft.Write{Reset: &raft.SnapshotMark{Index: 10, Term: 1}})
+	mustCreate(t, s, a, b)
+	mustAppend(t, s, a, raft.Write{Reset: &raft.SnapshotMark{Index: 10, Term: 1}})
 	for name, bad := range map[string]raft.Write{
-		"gap":          {Entries: entriesOf(12, 13, 1)},
-		"behind begin": {Entries: entriesOf(10, 11, 1)},
-		"hole":         {Entries: append(entriesOf(11, 12, 1), entriesOf(14, 14, 1)...)},
+		"gap":              {Entries: entriesOf(12, 13, 1)},
+		"before the start": {Entries: entriesOf(10, 11, 1)},
+		"hole":             {Entries: append(entriesOf(11, 12, 1), entriesOf(14, 14, 1)...)},
 	} {
 		err := appendWait(s, Write{ID: b, Write: raft.Write{Entries: entriesOf(1, 1, 1)}}, Write{ID: a, Write: bad})
-		var refused *WriteError
-		if !errors.As(err, &refused) || refused.ID != a {
+		var writeErr *WriteError
+		if !errors.As(err, &writeErr) || writeErr.ID != a {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -384,35 +383,35 @@ func TestWritesThatDoNotFitAreRefusedWhole(t *testing.T) {
 func TestReplicaIDIsNeverReused(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
-	s := openTest(t, o)
-	createTest(t, s, key(2, 5))
-	createTest(t, s, key(2, 5)) // Creating an existing replica succeeds.
-	refused := func(id raft.ReplicaKey) {
+	s := mustOpen(t, o)
+	mustCreate(t, s, key(2, 5))
+	mustCreate(t, s, key(2, 5)) // Creating an existing replica succeeds.
+	wantRefused := func(id raft.ReplicaKey) {
 		t.Helper()
 		if err := s.Create(id, raft.Membership{}); !errors.Is(err, ErrOldReplica) {
 			t.Errorf("create %v: %v", id, err)
 		}
 	}
-	refused(key(2, 4))
-	createTest(t, s, key(3, 4)) // Other groups are not affected.
+	wantRefused(key(2, 4))
+	mustCreate(t, s, key(3, 4)) // Other groups are not affected.
 	if err := s.Remove(key(2, 5)); err != nil {
 		t.Fatal(err)
 	}
-	refused(key(2, 5))
-	closeTest(t, s)
-	s = openTest(t, o)
-	refused(key(2, 5))
-	refused(key(2, 3))
-	createTest(t, s, key(2, 6))
-	closeTest(t, s)
+	wantRefused(key(2, 5))
+	mustClose(t, s)
+	s = mustOpen(t, o)
+	wantRefused(key(2, 5))
+	wantRefused(key(2, 3))
+	mustCreate(t, s, key(2, 6))
+	mustClose(t, s)
 }
 
 func TestRemoveDeletesTheLog(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	id := key(2, 1)
-	createTest(t, s, id, key(3, 1))
-	appendTest(t, s, id, raft.Write{HardState: &raft.HardState{Term: 4}, Entries: entriesOf(1, 100, 1)})
+	mustCreate(t, s, id, key(3, 1))
+	mustAppend(t, s, id, raft.Write{HardState: &raft.HardState{Term: 4}, Entries: entriesOf(1, 100, 1)})
 	r := s.Reader(id)
 	if err := s.Remove(id); err != nil {
 		t.Fatal(err)
@@ -427,24 +426,24 @@ func TestRemoveDeletesTheLog(t *testing.T) {
 		if records := s.Replicas(); len(records) != 1 || records[0].ID != key(3, 1) {
 			t.Errorf("replicas: %+v", records)
 		}
-		for _, g := range s.files.used {
-			if s.Reader(key(3, 1)).LastIndex() == 0 && g.live != 0 {
-				t.Errorf("%s still holds %d bytes that count", g.name, g.live)
+		for _, seg := range s.files.used {
+			if s.Reader(key(3, 1)).LastIndex() == 0 && seg.liveBytes != 0 {
+				t.Errorf("%s still holds %d bytes of live entries", seg.name, seg.liveBytes)
 			}
 		}
 		if _, err := r.Entries(50, 51, 0); err == nil {
 			t.Error("a reader of the removed replica still reads")
 		}
-		closeTest(t, s)
-		s = openTest(t, o)
+		mustClose(t, s)
+		s = mustOpen(t, o)
 		r = s.Reader(id)
 	}
-	closeTest(t, s)
+	mustClose(t, s)
 }
 
 func TestIdentityIsKept(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	if _, known := s.Identity(); known {
 		t.Error("a new store has an identity")
 	}
@@ -452,9 +451,9 @@ func TestIdentityIsKept(t *testing.T) {
 	if err := s.SetIdentity(want); err != nil {
 		t.Fatal(err)
 	}
-	closeTest(t, s)
-	s = openTest(t, o)
-	defer closeTest(t, s)
+	mustClose(t, s)
+	s = mustOpen(t, o)
+	defer mustClose(t, s)
 	got, known := s.Identity()
 	if !known || got.Node != 3 || got.ClusterID != "c" || got.RandomID != "r" || got.Name != "n" || string(got.LastNodes) != string(want.LastNodes) {
 		t.Errorf("identity is %+v", got)
@@ -466,16 +465,16 @@ func TestDirectoryIsRefusedWhileOpenAndWhenNewer(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			o := testOptions(t, fs)
 			o.Dir = t.TempDir() + "/log"
-			s := openTest(t, o)
+			s := mustOpen(t, o)
 			if _, err := Open(o); !errors.Is(err, disk.ErrInUse) {
 				t.Errorf("second open: %v", err)
 			}
-			closeTest(t, s)
+			mustClose(t, s)
 			if err := disk.WriteFile(fs, o.Dir+"/FORMAT", []byte("flotilla logstore 99\n")); err != nil {
 				t.Fatal(err)
 			}
-			var newer *disk.FormatError
-			if _, err := Open(o); !errors.As(err, &newer) || newer.Found != 99 || newer.Known != protocol.Highest {
+			var formatErr *disk.FormatError
+			if _, err := Open(o); !errors.As(err, &formatErr) || formatErr.Found != 99 || formatErr.Known != protocol.Highest {
 				t.Errorf("newer format: %v", err)
 			}
 			if err := disk.WriteFile(fs, o.Dir+"/FORMAT", []byte("flotilla statestore 1\n")); err != nil {
@@ -489,10 +488,10 @@ func TestDirectoryIsRefusedWhileOpenAndWhenNewer(t *testing.T) {
 }
 
 func TestClosedStoreAnswersErrClosed(t *testing.T) {
-	s := openTest(t, testOptions(t, vfs.NewMem()))
-	createTest(t, s, key(2, 1))
-	closeTest(t, s)
-	closeTest(t, s)
+	s := mustOpen(t, testOptions(t, vfs.NewMem()))
+	mustCreate(t, s, key(2, 1))
+	mustClose(t, s)
+	mustClose(t, s)
 	if err := appendWait(s, Write{ID: key(2, 1), Write: raft.Write{Entries: entriesOf(1, 1, 1)}}); !errors.Is(err, ErrClosed) {
 		t.Errorf("append: %v", err)
 	}
@@ -502,10 +501,10 @@ func TestClosedStoreAnswersErrClosed(t *testing.T) {
 }
 
 func TestAnswersComeInTheOrderOfTheQueue(t *testing.T) {
-	s := openTest(t, testOptions(t, vfs.NewMem()))
-	defer closeTest(t, s)
+	s := mustOpen(t, testOptions(t, vfs.NewMem()))
+	defer mustClose(t, s)
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	var mu sync.Mutex
 	var order []raft.Index
 	const n = 300

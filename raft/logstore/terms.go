@@ -17,22 +17,22 @@ type termStart struct {
 	term  raft.Term
 }
 
-// through counts the elements at or before an index.
-func (l termLedger) through(index raft.Index) int {
+// countThrough counts the elements at or before an index.
+func (l termLedger) countThrough(index raft.Index) int {
 	return sort.Search(len(l), func(i int) bool { return l[i].index > index })
 }
 
-// of returns the term of an entry that was added and not dropped.
-func (l termLedger) of(index raft.Index) raft.Term { return l[l.through(index)-1].term }
+// termAt returns the term of an entry that was added and not dropped.
+func (l termLedger) termAt(index raft.Index) raft.Term { return l[l.countThrough(index)-1].term }
 
 // add records the term of an entry. Entries can be added out of order, because Open replays a moved entry after its
 // successors.
 func (l *termLedger) add(e *raft.Entry) {
-	if n := l.through(e.Index); n == 0 || (*l)[n-1].term != e.Term {
+	if n := l.countThrough(e.Index); n == 0 || (*l)[n-1].term != e.Term {
 		*l = slices.Insert(*l, n, termStart{e.Index, e.Term})
 	}
 }
 
-func (l *termLedger) dropFrom(index raft.Index) { *l = (*l)[:l.through(index-1)] }
+func (l *termLedger) dropFrom(index raft.Index) { *l = (*l)[:l.countThrough(index-1)] }
 
-func (l *termLedger) dropThrough(index raft.Index) { *l = (*l)[max(0, l.through(index+1)-1):] }
+func (l *termLedger) dropThrough(index raft.Index) { *l = (*l)[max(0, l.countThrough(index+1)-1):] }

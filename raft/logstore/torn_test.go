@@ -16,7 +16,8 @@ import (
 // tornImage is the disk after a power failure during a sync. Each block written since the last sync survives with some
 // probability.
 type tornImage struct {
-	fs      *vfs.MemFS
+	fs *vfs.MemFS
+	// percent is the probability with which each unsynced block has survived.
 	percent int
 	// acked is the last index that was acknowledged before the failure.
 	acked raft.Index
@@ -25,9 +26,9 @@ type tornImage struct {
 // powerCuts takes images of the disk just before syncs.
 type powerCuts struct {
 	mem *vfs.MemFS
-	// rng is guarded by busy, because the log's writer and the evidence writer sync concurrently.
+	// rng is guarded by the channel lock, because the log's writer and the evidence writer sync concurrently.
 	rng    *rand.Rand
-	busy   chan struct{}
+	lock   chan struct{}
 	acked  atomic.Uint64
 	images []tornImage
 }
@@ -42,8 +43,8 @@ func (c *powerCuts) MaybeError(op errorfs.Op) error {
 	if !isSync(op) || c.acked.Load() == 0 {
 		return nil
 	}
-	c.busy <- struct{}{}
-	defer func() { <-c.busy }()
+	c.lock <- struct{}{}
+	defer func() { <-c.lock }()
 	if len(c.images) < tornImagesMax && c.rng.IntN(3) == 0 {
 		percent := 1 + len(c.images)
 		acked := raft.Index(c.acked.Load())
@@ -58,13 +59,13 @@ func (c *powerCuts) MaybeError(op errorfs.Op) error {
 // must not conclude that the log has lost entries.
 func TestAnyPartOfWhatWasNotSynced(t *testing.T) {
 	mem := vfs.NewCrashableMem()
-	cuts := &powerCuts{mem: mem, rng: rand.New(rand.NewPCG(1, 2)), busy: make(chan struct{}, 1)}
+	cuts := &powerCuts{mem: mem, rng: rand.New(rand.NewPCG(1, 2)), lock: make(chan struct{}, 1)}
 	o := testOptions(t, errorfs.Wrap(mem, cuts))
 	o.SegmentBytes = 128 << 10
 	o.EvidenceEvery = time.Millisecond
-	s := openTest(t, o)
+	s := mustOpen(t, o)
 	id := key(2, 1)
-	createTest(t, s, id)
+	mustCreate(t, s, id)
 	data := func(i raft.Index) []byte {
 		return bytes.Repeat([]byte{byte(i), byte(i >> 8), 0xA5}, 1+int(i*i*37%5000))
 	}
@@ -82,34 +83,34 @@ func TestAnyPartOfWhatWasNotSynced(t *testing.T) {
 			s.Compact(id, i-40)
 		}
 	}
-	closeTest(t, s)
+	mustClose(t, s)
 	if len(cuts.images) < 50 {
 		t.Fatalf("only %d power cuts", len(cuts.images))
 	}
-	whole := 0
+	unackedSurvivors := 0
 	for _, image := range cuts.images {
-		whole += checkTorn(t, image, id, data)
+		unackedSurvivors += checkTorn(t, image, id, data)
 	}
-	if whole == 0 {
+	if unackedSurvivors == 0 {
 		t.Error("no unacknowledged write survived, so the test proves nothing")
 	}
 }
 
 // checkTorn opens the store after a power failure and returns how many entries
 // there are beyond the acknowledged ones.
-func checkTorn(t *testing.T, image tornImage, id raft.ReplicaKey, data func(raft.Index) []byte) (more int) {
+func checkTorn(t *testing.T, image tornImage, id raft.ReplicaKey, data func(raft.Index) []byte) (unacked int) {
 	t.Helper()
-	s := openTest(t, testOptions(t, image.fs))
-	defer closeTest(t, s)
+	s := mustOpen(t, testOptions(t, image.fs))
+	defer mustClose(t, s)
 	state, err := s.Load(id)
 	if err != nil {
-		t.Fatalf("%d %% of the blocks, %d acknowledged: %v", image.percent, image.acked, err)
+		t.Fatalf("%d %% of the unsynced blocks survived, %d acknowledged: %v", image.percent, image.acked, err)
 	}
 	if state.Suspect || s.Cut() {
-		t.Fatalf("%d %% of the blocks, %d acknowledged: the log is reported as cut", image.percent, image.acked)
+		t.Fatalf("%d %% of the unsynced blocks survived, %d acknowledged: the log is reported as cut", image.percent, image.acked)
 	}
 	if state.Last < image.acked {
-		t.Fatalf("%d %% of the blocks: the log ends at %d, %d was acknowledged", image.percent, state.Last, image.acked)
+		t.Fatalf("%d %% of the unsynced blocks survived: the log ends at %d, %d was acknowledged", image.percent, state.Last, image.acked)
 	}
 	entries, err := s.Reader(id).Entries(state.First, state.Last+1, 1<<30)
 	if err != nil {
@@ -117,7 +118,7 @@ func checkTorn(t *testing.T, image tornImage, id raft.ReplicaKey, data func(raft
 	}
 	for i := range entries {
 		if e := &entries[i]; !bytes.Equal(e.Data, data(e.Index)) {
-			t.Fatalf("%d %% of the blocks: entry %d is not what was written", image.percent, e.Index)
+			t.Fatalf("%d %% of the unsynced blocks survived: entry %d is not what was written", image.percent, e.Index)
 		}
 	}
 	return int(state.Last - image.acked)

@@ -59,10 +59,10 @@ type votesState struct {
 }
 
 type votesReplica struct {
-	// first is the encoded first membership.
-	first []byte
-	// hard is the encoded term and vote, or nil if there are none yet.
-	hard []byte
+	// firstMembership is the encoded first membership.
+	firstMembership []byte
+	// hardState is the encoded term and vote, or nil if there are none yet.
+	hardState []byte
 }
 
 func newVotesState() votesState {
@@ -80,11 +80,11 @@ func (s *votesState) add(number uint64, r voteRecord) {
 	switch r.kind {
 	case voteHardState:
 		replica := s.replicas[r.id]
-		replica.hard = r.payload
+		replica.hardState = r.payload
 		s.replicas[r.id] = replica
 	case voteCreated:
 		replica := s.replicas[r.id]
-		replica.first = r.payload
+		replica.firstMembership = r.payload
 		s.replicas[r.id] = replica
 	case voteRemoved:
 		delete(s.replicas, r.id)
@@ -101,9 +101,9 @@ func (s *votesState) records() []voteRecord {
 		records = append(records, voteRecord{seq: s.seq, kind: voteHighest, id: raft.ReplicaKey{Group: group, Replica: replica}})
 	}
 	for id, replica := range s.replicas {
-		records = append(records, voteRecord{seq: s.seq, kind: voteCreated, id: id, payload: replica.first})
-		if replica.hard != nil {
-			records = append(records, voteRecord{seq: s.seq, kind: voteHardState, id: id, payload: replica.hard})
+		records = append(records, voteRecord{seq: s.seq, kind: voteCreated, id: id, payload: replica.firstMembership})
+		if replica.hardState != nil {
+			records = append(records, voteRecord{seq: s.seq, kind: voteHardState, id: id, payload: replica.hardState})
 		}
 	}
 	return records
@@ -133,25 +133,25 @@ func readVotes(fs vfs.FS, name string) (state votesState, damage error, err erro
 	if err != nil {
 		return state, nil, fmt.Errorf("open %s: %w", name, err)
 	}
-	text, err := io.ReadAll(file)
+	data, err := io.ReadAll(file)
 	err = errors.Join(err, file.Close())
 	if err != nil {
 		return state, nil, fmt.Errorf("read %s: %w", name, err)
 	}
-	damage = state.parse(text)
+	damage = state.parse(data)
 	if errors.Is(damage, raft.ErrNewerVersion) {
 		return state, nil, fmt.Errorf("%s was %w", name, damage)
 	}
 	return state, damage, nil
 }
 
-func (s *votesState) parse(text []byte) error {
-	if len(text) < votesHeaderBytes || string(text[:4]) != votesMagic ||
-		crc32.Checksum(text[:12], castagnoli) != binary.BigEndian.Uint32(text[12:]) {
+func (s *votesState) parse(data []byte) error {
+	if len(data) < votesHeaderBytes || string(data[:4]) != votesMagic ||
+		crc32.Checksum(data[:12], castagnoli) != binary.BigEndian.Uint32(data[12:]) {
 		return errors.New("the votes file has a damaged header")
 	}
-	s.number = binary.BigEndian.Uint64(text[4:])
-	for rest := text[votesHeaderBytes:]; len(rest) > 0; {
+	s.number = binary.BigEndian.Uint64(data[4:])
+	for rest := data[votesHeaderBytes:]; len(rest) > 0; {
 		number, r, n, ok := decodeVote(rest)
 		if !ok || number != s.number+1 {
 			return fmt.Errorf("the votes file is damaged after record %d", s.number)
@@ -165,30 +165,30 @@ func (s *votesState) parse(text []byte) error {
 	return nil
 }
 
-func appendVote(to []byte, number uint64, r voteRecord) []byte {
-	start := len(to)
-	to = binary.BigEndian.AppendUint32(to, uint32(voteRecordBytes+len(r.payload)))
-	to = append(to, 0, 0, 0, 0)
-	to = binary.BigEndian.AppendUint64(to, number)
-	to = binary.BigEndian.AppendUint64(to, r.seq)
-	to = append(to, r.kind)
-	to = binary.BigEndian.AppendUint64(to, uint64(r.id.Group))
-	to = binary.BigEndian.AppendUint64(to, uint64(r.id.Replica))
-	to = append(to, r.payload...)
-	binary.BigEndian.PutUint32(to[start+4:], crc32.Checksum(to[start+voteFrameBytes:], castagnoli))
-	return to
+func appendVote(buf []byte, number uint64, r voteRecord) []byte {
+	start := len(buf)
+	buf = binary.BigEndian.AppendUint32(buf, uint32(voteRecordBytes+len(r.payload)))
+	buf = append(buf, 0, 0, 0, 0)
+	buf = binary.BigEndian.AppendUint64(buf, number)
+	buf = binary.BigEndian.AppendUint64(buf, r.seq)
+	buf = append(buf, r.kind)
+	buf = binary.BigEndian.AppendUint64(buf, uint64(r.id.Group))
+	buf = binary.BigEndian.AppendUint64(buf, uint64(r.id.Replica))
+	buf = append(buf, r.payload...)
+	binary.BigEndian.PutUint32(buf[start+4:], crc32.Checksum(buf[start+voteFrameBytes:], castagnoli))
+	return buf
 }
 
-func decodeVote(text []byte) (number uint64, r voteRecord, n int, ok bool) {
-	if len(text) < voteFrameBytes {
+func decodeVote(data []byte) (number uint64, r voteRecord, n int, ok bool) {
+	if len(data) < voteFrameBytes {
 		return 0, r, 0, false
 	}
-	length := int(binary.BigEndian.Uint32(text))
-	if length < voteRecordBytes || length > voteRecordBytesMax || length > len(text)-voteFrameBytes {
+	length := int(binary.BigEndian.Uint32(data))
+	if length < voteRecordBytes || length > voteRecordBytesMax || length > len(data)-voteFrameBytes {
 		return 0, r, 0, false
 	}
-	body := text[voteFrameBytes : voteFrameBytes+length]
-	if crc32.Checksum(body, castagnoli) != binary.BigEndian.Uint32(text[4:]) {
+	body := data[voteFrameBytes : voteFrameBytes+length]
+	if crc32.Checksum(body, castagnoli) != binary.BigEndian.Uint32(data[4:]) {
 		return 0, r, 0, false
 	}
 	r = voteRecord{
@@ -214,14 +214,14 @@ func writeVotes(fs vfs.FS, name string, state votesState) (*votesFile, error) {
 
 // rewrite replaces the file by one that only has the current state.
 func (v *votesFile) rewrite() error {
-	text := append(make([]byte, 0, votesHeaderBytes), votesMagic...)
-	text = binary.BigEndian.AppendUint64(text, v.state.number)
-	text = binary.BigEndian.AppendUint32(text, crc32.Checksum(text, castagnoli))
+	data := append(make([]byte, 0, votesHeaderBytes), votesMagic...)
+	data = binary.BigEndian.AppendUint64(data, v.state.number)
+	data = binary.BigEndian.AppendUint32(data, crc32.Checksum(data, castagnoli))
 	for _, r := range v.state.records() {
 		v.state.number++
-		text = appendVote(text, v.state.number, r)
+		data = appendVote(data, v.state.number, r)
 	}
-	if err := disk.WriteFile(v.fs, v.name, text); err != nil {
+	if err := disk.WriteFile(v.fs, v.name, data); err != nil {
 		return err
 	}
 	file, err := v.fs.OpenReadWrite(v.name, vfs.WriteCategoryUnspecified)
@@ -230,8 +230,8 @@ func (v *votesFile) rewrite() error {
 	}
 	old := v.file
 	v.file = file
-	v.size = int64(len(text))
-	v.baseSize = int64(len(text))
+	v.size = int64(len(data))
+	v.baseSize = int64(len(data))
 	if old != nil {
 		return old.Close()
 	}
@@ -240,21 +240,21 @@ func (v *votesFile) rewrite() error {
 
 // append makes records durable.
 func (v *votesFile) append(records []voteRecord) error {
-	var text []byte
+	var data []byte
 	for _, r := range records {
 		v.state.add(v.state.number+1, r)
-		text = appendVote(text, v.state.number, r)
+		data = appendVote(data, v.state.number, r)
 	}
-	if v.size+int64(len(text)) > 2*v.baseSize+votesGrowthBytes {
+	if v.size+int64(len(data)) > 2*v.baseSize+votesGrowthBytes {
 		return v.rewrite()
 	}
-	if _, err := v.file.WriteAt(text, v.size); err != nil {
+	if _, err := v.file.WriteAt(data, v.size); err != nil {
 		return fmt.Errorf("write %s: %w", v.name, err)
 	}
 	if err := v.file.Sync(); err != nil {
 		return fmt.Errorf("sync %s: %w", v.name, err)
 	}
-	v.size += int64(len(text))
+	v.size += int64(len(data))
 	return nil
 }
 

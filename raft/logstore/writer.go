@@ -12,10 +12,10 @@ import (
 // turn is one iteration of the writer, which writes a batch of queued requests as one frame.
 type turn struct {
 	seq uint64
-	// base is the offset of the frame in the active segment.
-	base int64
-	// durable is true if a caller waits for the turn, so that the frame must be synced.
-	durable bool
+	// frameOffset is the offset of the frame in the active segment.
+	frameOffset int64
+	// needsSync is true if a caller waits for the turn, so that the frame must be synced.
+	needsSync bool
 	// votes are appended to the votes file after the sync.
 	votes   []voteRecord
 	answers []answer
@@ -44,11 +44,11 @@ type move struct {
 func (s *Store) writeLoop() {
 	defer close(s.writerDone)
 	for {
-		requests, compact, ok := s.queue.take(turnBytesMax)
+		requests, compactions, ok := s.queue.take(turnBytesMax)
 		if !ok {
 			return
 		}
-		if err := s.turn(requests, compact); err != nil {
+		if err := s.turn(requests, compactions); err != nil {
 			s.stop.Fail(err)
 			return
 		}
@@ -57,7 +57,7 @@ func (s *Store) writeLoop() {
 
 // turn processes a batch of requests. If it returns an error, the store stops, and failLoop fails the outstanding
 // requests.
-func (s *Store) turn(requests []request, compact map[raft.ReplicaKey]logStart) error {
+func (s *Store) turn(requests []request, compactions map[raft.ReplicaKey]logStart) error {
 	if err := s.makeRoom(requests); err != nil {
 		// These requests are neither queued nor pending, so failLoop cannot see them.
 		for _, r := range requests {
@@ -65,7 +65,7 @@ func (s *Store) turn(requests []request, compact map[raft.ReplicaKey]logStart) e
 		}
 		return err
 	}
-	t := s.encode(requests, compact)
+	t := s.encode(requests, compactions)
 	if !s.pending.begin(t) {
 		t.answer(s.stop.Err())
 		return nil
@@ -77,10 +77,10 @@ func (s *Store) turn(requests []request, compact map[raft.ReplicaKey]logStart) e
 		return err
 	}
 	for _, m := range t.moved {
-		m.g.moved(m.r)
+		m.g.applyMove(m.r)
 	}
 	s.tails.enforce()
-	if t.durable {
+	if t.needsSync {
 		if err := s.persist(t); err != nil {
 			return err
 		}
@@ -92,7 +92,7 @@ func (s *Store) turn(requests []request, compact map[raft.ReplicaKey]logStart) e
 }
 
 // makeRoom starts the next segment if the queued requests do not fit into the
-// current one, or if that is damaged.
+// current one, or if the current one is damaged.
 func (s *Store) makeRoom(requests []request) error {
 	bytes := int64(frameHeaderBytes)
 	for _, r := range requests {
@@ -107,19 +107,19 @@ func (s *Store) makeRoom(requests []request) error {
 
 // encode builds the frame of a turn and updates the in-memory state of the
 // groups.
-func (s *Store) encode(requests []request, compact map[raft.ReplicaKey]logStart) *turn {
-	t := &turn{seq: s.seq + 1, base: s.files.active().end, durable: len(requests) > 0, started: time.Now()}
+func (s *Store) encode(requests []request, compactions map[raft.ReplicaKey]logStart) *turn {
+	t := &turn{seq: s.seq + 1, frameOffset: s.files.active().end, needsSync: len(requests) > 0, started: time.Now()}
 	s.frame.reset()
 	for _, r := range requests {
 		t.answers = append(t.answers, answer{done: r.done, err: s.encodeRequest(t, r)})
 		t.bytes += r.bytes
 	}
-	for id, b := range compact {
-		s.encodeCompact(id, b)
+	for id, start := range compactions {
+		s.encodeCompact(id, start)
 	}
 	if t.rescue != nil {
 		t.rescue.encode(s, t)
-	} else if t.durable {
+	} else if t.needsSync {
 		s.mover.encode(s, t)
 	}
 	return t
@@ -156,9 +156,9 @@ func (s *Store) encodeWrite(t *turn, g *group, w raft.Write) {
 	if len(w.Entries) > 0 {
 		s.encodeEntries(t, g, w.Entries)
 	}
-	if w.HardState != nil && *w.HardState != g.hard {
-		g.hard = *w.HardState
-		value := encodeHardState(g.hard)
+	if w.HardState != nil && *w.HardState != g.hardState {
+		g.hardState = *w.HardState
+		value := encodeHardState(g.hardState)
 		s.frame.add(recordHardState, encodeID(g.id), value)
 		t.votes = append(t.votes, voteRecord{seq: t.seq, kind: voteHardState, id: g.id, payload: value})
 	}
@@ -169,30 +169,30 @@ func (s *Store) encodeEntries(t *turn, g *group, entries []raft.Entry) {
 	if first <= g.last {
 		s.tails.release(g.truncate(first))
 	}
-	at, length := s.frame.entries(recordEntries, g.id, entries)
-	r := run{first: first, last: last, segment: s.files.active(), at: t.base + int64(at), bytes: int32(length)}
+	offset, length := s.frame.entries(recordEntries, g.id, entries)
+	r := run{first: first, last: last, segment: s.files.active(), offset: t.frameOffset + int64(offset), bytes: int32(length)}
 	s.tails.add(g, last, g.append(entries, r))
 }
 
-// encodeCompact removes the entries of id through b, unless the log was reset or
+// encodeCompact removes the entries of id through start.index, unless the log was reset or
 // removed since the request.
-func (s *Store) encodeCompact(id raft.ReplicaKey, b logStart) {
+func (s *Store) encodeCompact(id raft.ReplicaKey, start logStart) {
 	g, ok := s.group(id)
 	if !ok {
 		return
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if b.index <= g.begin.index || b.index > g.last {
+	if start.index <= g.begin.index || start.index > g.last {
 		return
 	}
-	s.tails.release(g.compact(b))
-	s.frame.add(recordCompacted, encodeID(id), encodeLogStart(b))
+	s.tails.release(g.compact(start))
+	s.frame.add(recordCompacted, encodeID(id), encodeLogStart(start))
 }
 
 // write writes the turn's frame to the file.
 func (s *Store) write(t *turn) error {
-	if s.frame.empty() && !t.durable {
+	if s.frame.empty() && !t.needsSync {
 		return nil
 	}
 	active := s.files.active()
@@ -201,8 +201,8 @@ func (s *Store) write(t *turn) error {
 		return err
 	}
 	s.seq = t.seq
-	s.logged = t.seq
-	s.files.written()
+	s.lastFrame = t.seq
+	s.files.afterWrite()
 	return nil
 }
 
@@ -226,7 +226,7 @@ func (s *Store) persist(t *turn) error {
 // roll starts the next segment with a checkpoint, which holds all state of the store except entries. It first syncs the
 // previous segment, because the new header declares that segment complete.
 func (s *Store) roll() error {
-	header := segmentHeader{number: s.files.nextNumber(), prevLastFrame: s.logged, first: s.seq + 1, nonce: newNonce()}
+	header := segmentHeader{number: s.files.nextNumber(), prevLastFrame: s.lastFrame, first: s.seq + 1, nonce: newNonce()}
 	if len(s.files.used) > 0 {
 		active := s.files.active()
 		header.prevSegment = active.header.number
@@ -240,20 +240,20 @@ func (s *Store) roll() error {
 	if err != nil {
 		return err
 	}
-	return s.begin(next, header)
+	return s.activate(next, header)
 }
 
-// begin makes next the active segment.
-func (s *Store) begin(next *segment, header segmentHeader) error {
-	usedBefore := next.header.number != 0
+// activate makes the file next the active segment, with the given header.
+func (s *Store) activate(next *segment, header segmentHeader) error {
+	isReused := next.header.number != 0
 	next.header = header
-	next.live = 0
+	next.liveBytes = 0
 	s.checkpoint()
 	sealFrame(s.frame.bytes, header.nonce, header.first)
 	if _, err := next.file.WriteAt(header.encode(), 0); err != nil {
 		return fmt.Errorf("write log: %w", err)
 	}
-	if usedBefore {
+	if isReused {
 		// After a power failure, any part of the unsynced data may be on disk.
 		// New frames under the file's old header would look like damage in the
 		// middle of the log. So the new header must be durable first.
@@ -266,7 +266,7 @@ func (s *Store) begin(next *segment, header segmentHeader) error {
 		return err
 	}
 	s.seq = header.first
-	s.logged = header.first
+	s.lastFrame = header.first
 	s.files.used = append(s.files.used, next)
 	s.checkpointEnd = next.end
 	s.files.prepare()
@@ -291,8 +291,8 @@ func (s *Store) checkpoint() {
 		id := encodeID(g.id)
 		s.frame.add(recordReplica, id, encodeReplica(g.record))
 		s.frame.add(recordExtent, id, encodeExtent(g.last, g.lastTerm, g.begin))
-		if g.hard != (raft.HardState{}) {
-			s.frame.add(recordHardState, id, encodeHardState(g.hard))
+		if g.hardState != (raft.HardState{}) {
+			s.frame.add(recordHardState, id, encodeHardState(g.hardState))
 		}
 		g.mu.RUnlock()
 	}
@@ -336,16 +336,16 @@ func (p *pendingTurn) begin(t *turn) bool {
 	return true
 }
 
-// end removes t. It returns false if fail has already removed it.
+// end removes t. It returns false if the method fail has already removed it.
 func (p *pendingTurn) end(t *turn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	taken := p.turn == t
+	wasPending := p.turn == t
 	p.turn = nil
-	return taken
+	return wasPending
 }
 
-// fail removes and returns the current turn, if any, and makes begin refuse further ones.
+// fail removes and returns the current turn, if any, and makes the method begin refuse further ones.
 func (p *pendingTurn) fail() *turn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
