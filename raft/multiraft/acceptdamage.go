@@ -11,32 +11,33 @@ import (
 
 var errIndispensable = errors.New("the state machine cannot do without the unreadable records")
 
-// needs reports whether the records in a range are essential to the state machine.
-func (r *replica) needs(keys statestore.KeyRange) bool {
+// isEssential reports whether the records in a range are essential to the state machine.
+func (r *replica) isEssential(keys statestore.KeyRange) bool {
 	return r.spec.Dispensable == nil || !r.spec.Dispensable(keys)
 }
 
-// beginAcceptingDamage schedules acceptDamage as the next repair attempt of a damaged replica. Afterwards, replaying
-// the log would no longer reproduce the state. So it also compacts the first entry, which forces new members to start
-// from a snapshot.
+// beginAcceptingDamage schedules acceptDamage as the next repair attempt of a damaged replica. Once unreadable records
+// have been deleted, replaying the log would no longer reproduce the state. So this method also compacts away the first
+// log entry, which forces new members to start from a snapshot.
 func (r *replica) beginAcceptingDamage() {
 	h := r.worker.h
-	if !r.state.Damaged() || h.opts.Go == nil || slices.ContainsFunc(r.state.Unreadable(), r.needs) {
+	if !r.state.Damaged() || h.opts.Go == nil || slices.ContainsFunc(r.state.Unreadable(), r.isEssential) {
 		return
 	}
 	if durable, err := r.state.DurableApplied(); err == nil && durable > 0 {
 		h.opts.Log.Compact(r.key, 1)
 	}
-	r.repair.patch.accepted = true
+	r.repair.patch.acceptDamage = true
 	r.repair.patch.notBefore = time.Time{}
 }
 
-// acceptDamage declares the survivor of a recovery undamaged, because no other replica is left to repair it. It keeps
-// values that differed from those of the lost majority. It deletes the unreadable ranges if ReplicaSpec.Dispensable
-// allows that for all of them. The caller has paused apply.
+// acceptDamage declares the survivor of a recovery undamaged, because no other replica is left to repair it. If a
+// comparison has found that its values differ from those of the replicas that are now lost, it keeps them nevertheless.
+// It deletes the unreadable ranges if ReplicaSpec.Dispensable allows that for all of them. The caller has paused the
+// apply queue.
 func (r *replica) acceptDamage() error {
 	unreadable := r.state.Unreadable()
-	if slices.ContainsFunc(unreadable, r.needs) {
+	if slices.ContainsFunc(unreadable, r.isEssential) {
 		return errIndispensable
 	}
 	for _, keys := range unreadable {

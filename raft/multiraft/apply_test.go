@@ -16,17 +16,17 @@ func TestAJumpDropsWhatTheSnapshotHolds(t *testing.T) {
 		t.Fatal("start returned false after a push")
 	}
 	q.pause()
-	q.jump(3)
+	q.skipTo(3)
 	if i := q.appliedIndex(); i != 3 {
 		t.Errorf("applied through %d", i)
 	}
-	if left := q.nextBatch(1 << 20); left != nil {
-		t.Errorf("a paused queue returned %+v", left)
+	if batch := q.nextBatch(1 << 20); batch != nil {
+		t.Errorf("a paused queue returned %+v", batch)
 	}
 	if !q.resume() {
 		t.Fatal("resume returned false although an entry is left")
 	}
-	if left := q.nextBatch(1 << 20); len(left) != 1 || left[0].Index != 4 {
-		t.Errorf("after a snapshot at 3 the queue returned %+v, want entry 4", left)
+	if batch := q.nextBatch(1 << 20); len(batch) != 1 || batch[0].Index != 4 {
+		t.Errorf("after a snapshot at 3 the queue returned %+v, want entry 4", batch)
 	}
 }

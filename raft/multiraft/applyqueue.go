@@ -23,11 +23,11 @@ type applyQueue struct {
 	halted bool
 	// stepThrough is the index through which entries are applied one at a time, to retry a batch that has failed.
 	stepThrough raft.Index
-	// holdWanted is true while a patch is running. Applying then stops at the next checkpoint that this replica has
-	// requested.
+	// holdWanted is true while a patch (a repair of unreadable key ranges) is running. Applying then stops at the next
+	// checkpoint that this replica has requested.
 	holdWanted bool
-	// held is the index of the checkpoint at which applying has stopped, or 0.
-	held raft.Index
+	// heldIndex is the index of the checkpoint at which applying has stopped, or 0.
+	heldIndex raft.Index
 }
 
 // applyStage says whether an applier works on a replica.
@@ -46,7 +46,7 @@ func (q *applyQueue) init(applied raft.Index) {
 }
 
 // push queues entries. If an applier is already working on the replica, it picks them up. Otherwise they stay queued
-// until start is called.
+// until the method start is called.
 func (q *applyQueue) push(entries []raft.Entry) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -57,7 +57,8 @@ func (q *applyQueue) push(entries []raft.Entry) {
 	}
 }
 
-// start reports whether the caller must schedule the replica with appliers.schedule.
+// start lets the queued entries be applied. It reports whether the caller must schedule the replica with
+// appliers.schedule.
 func (q *applyQueue) start() (schedule bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -75,7 +76,7 @@ func (q *applyQueue) claim() bool {
 }
 
 func (q *applyQueue) mayApply() bool {
-	return !q.paused && !q.closed && !q.halted && q.held == 0 && len(q.entries) > 0
+	return !q.paused && !q.closed && !q.halted && q.heldIndex == 0 && len(q.entries) > 0
 }
 
 // nextBatch takes entries of up to maxBytes, but at least one. A checkpoint ends the batch. nextBatch returns none if
@@ -96,10 +97,10 @@ func (q *applyQueue) nextBatch(maxBytes int) []raft.Entry {
 			break
 		}
 	}
-	taken := q.entries[:n:n]
+	batch := q.entries[:n:n]
 	q.entries = q.entries[n:]
 	q.stage = applying
-	return taken
+	return batch
 }
 
 // noteApplied records that the entries through index are applied, and the batch is committed. It
@@ -113,7 +114,7 @@ func (q *applyQueue) noteApplied(index raft.Index) (idle bool) {
 
 // finishBatch ends the batch that nextBatch returned, and reports whether the caller must schedule the replica again. A
 // failed batch closes the queue, unless the replica has halted to wait for a repair.
-func (q *applyQueue) finishBatch(ok bool) (again bool) {
+func (q *applyQueue) finishBatch(ok bool) (schedule bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = q.closed || !ok && !q.halted
@@ -141,9 +142,9 @@ func (q *applyQueue) resume() (schedule bool) {
 	return q.claim()
 }
 
-// jump records that a snapshot at index has replaced the state. It drops the queued entries through
+// skipTo records that a snapshot at index has replaced the state. It drops the queued entries through
 // index. It may be called only during a pause.
-func (q *applyQueue) jump(index raft.Index) {
+func (q *applyQueue) skipTo(index raft.Index) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.applied = index
@@ -153,7 +154,7 @@ func (q *applyQueue) jump(index raft.Index) {
 	}
 }
 
-// halt stops applying until jump is called.
+// halt stops applying until skipTo is called.
 func (q *applyQueue) halt() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -169,7 +170,7 @@ func (q *applyQueue) putBack(batch []raft.Entry) {
 
 // retryAfter resumes a halted replica whose state is at index. The queued entries are then applied one at a time.
 func (q *applyQueue) retryAfter(index raft.Index) {
-	q.jump(index)
+	q.skipTo(index)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.stepThrough = index + raft.Index(len(q.entries))
@@ -194,7 +195,7 @@ func (q *applyQueue) reachedHold(index raft.Index) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.holdWanted {
-		q.held = index
+		q.heldIndex = index
 	}
 }
 
@@ -202,7 +203,7 @@ func (q *applyQueue) reachedHold(index raft.Index) {
 func (q *applyQueue) heldAt() raft.Index {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.held
+	return q.heldIndex
 }
 
 // endHold lets the replica apply again, and reports whether the caller must schedule it.
@@ -210,7 +211,7 @@ func (q *applyQueue) endHold() (schedule bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.holdWanted = false
-	q.held = 0
+	q.heldIndex = 0
 	return q.claim()
 }
 

@@ -9,17 +9,17 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestAnArchiveFindsTheLogAgain checks that all replicas keep the log for an archive that was killed, until a timeout
-// passes or their disks are nearly full.
+// TestAnArchiveFindsTheLogAgain checks that all replicas keep the log for an archive (a continuous backup) whose
+// process was killed, until a timeout passes or their disks are nearly full.
 func TestAnArchiveFindsTheLogAgain(t *testing.T) {
-	const group, patience = 2, 10 * time.Minute
+	const group, keepTime = 2, 10 * time.Minute
 	for _, test := range []struct {
-		name string
-		then func(w *world)
-		lost bool
+		name     string
+		action   func(w *world)
+		wantLost bool
 	}{
-		{"it comes back", func(w *world) { w.idle(patience - 2*time.Minute) }, false},
-		{"it never comes back", func(w *world) { w.idle(patience + 2*time.Minute) }, true},
+		{"the archive comes back", func(w *world) { w.idle(keepTime - 2*time.Minute) }, false},
+		{"the archive never comes back", func(w *world) { w.idle(keepTime + 2*time.Minute) }, true},
 		{"a disk is nearly full", func(w *world) {
 			for _, n := range w.nodes {
 				n.host.SpareRoom(true)
@@ -42,17 +42,17 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 				t.Fatal(err)
 			}
 			for _, n := range w.nodes {
-				n.host.KeepLogs([]KeptLog{{After: map[raft.GroupID]raft.Index{group: stored}, For: patience}})
+				n.host.KeepLogs([]KeptLog{{After: map[raft.GroupID]raft.Index{group: stored}, For: keepTime}})
 			}
 			for i := range 20 {
 				w.mustPropose(group, fmt.Sprint("more", i))
 			}
 			w.idle(2 * time.Minute) // The nodes flush and compact their logs.
-			test.then(w)
+			test.action(w)
 			for id, n := range w.nodes {
 				entries, _, err := n.host.Applied(group, stored, 0, 1<<20)
-				if lost := errors.Is(err, ErrCompacted); lost != test.lost || !lost && (err != nil || len(entries) < 20) {
-					t.Errorf("node %d: %d entries, %v, want them to be lost: %v", id, len(entries), err, test.lost)
+				if lost := errors.Is(err, ErrCompacted); lost != test.wantLost || !lost && (err != nil || len(entries) < 20) {
+					t.Errorf("node %d: %d entries, %v, want them to be lost: %v", id, len(entries), err, test.wantLost)
 				}
 			}
 		})
@@ -62,23 +62,23 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 // TestWhatArchivesNeed checks which part of a log is kept if several archives have stored different parts of it.
 func TestWhatArchivesNeed(t *testing.T) {
 	now := time.Now()
-	after := func(index raft.Index) map[raft.GroupID]raft.Index { return map[raft.GroupID]raft.Index{2: index} }
+	storedThrough := func(index raft.Index) map[raft.GroupID]raft.Index { return map[raft.GroupID]raft.Index{2: index} }
 	for _, test := range []struct {
 		name string
 		logs []KeptLog
 		want raft.Index
 	}{
 		{"there are no archives", nil, 0},
-		{"the one that has less", []KeptLog{{after(50), time.Hour}, {after(40), time.Hour}}, 41},
-		{"it has waited for too long", []KeptLog{{after(50), time.Hour}, {after(40), time.Minute}}, 51},
-		{"what it needs is gone already", []KeptLog{{after(50), time.Hour}, {after(8), time.Hour}}, 51},
-		{"the group is new, or the node was restarted", []KeptLog{{after(50), time.Hour}, {nil, time.Hour}}, 10},
+		{"the archive that is further behind decides", []KeptLog{{storedThrough(50), time.Hour}, {storedThrough(40), time.Hour}}, 41},
+		{"the time for one archive has run out", []KeptLog{{storedThrough(50), time.Hour}, {storedThrough(40), time.Minute}}, 51},
+		{"the entries that one archive needs are already compacted", []KeptLog{{storedThrough(50), time.Hour}, {storedThrough(8), time.Hour}}, 51},
+		{"the group is new, or the node was restarted", []KeptLog{{storedThrough(50), time.Hour}, {nil, time.Hour}}, 10},
 	} {
 		k := &keptLogs{now, test.logs}
-		if got := k.needed(2, 10, now.Add(10*time.Minute)); got != test.want {
+		if got := k.firstNeeded(2, 10, now.Add(10*time.Minute)); got != test.want {
 			t.Errorf("%s: %d, want %d", test.name, got, test.want)
 		}
-		if got := k.needed(raft.ConfigGroup, 10, now); got != 0 {
+		if got := k.firstNeeded(raft.ConfigGroup, 10, now); got != 0 {
 			t.Errorf("%s: the log of the config group is kept from %d on", test.name, got)
 		}
 	}

@@ -62,8 +62,8 @@ func BenchmarkReadIndex(b *testing.B) {
 	}
 }
 
-// benchGroups calls do for the groups in rotation, each time on the leader's host.
-func benchGroups(b *testing.B, groups, inFlight int, do func(*Host, raft.GroupID, func(error))) {
+// benchGroups calls the given operation for the groups in rotation, each time on the leader's host.
+func benchGroups(b *testing.B, groups, inFlight int, operation func(*Host, raft.GroupID, func(error))) {
 	c := newClusterOn(b, 3, nil, func(int) (vfs.FS, string) { return vfs.Default, b.TempDir() })
 	m := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}, {Replica: 3, Node: 3}}}
 	leaders := make([]*Host, groups)
@@ -91,7 +91,7 @@ func benchGroups(b *testing.B, groups, inFlight int, do func(*Host, raft.GroupID
 	b.ResetTimer()
 	for i := range b.N {
 		tokens <- struct{}{}
-		do(leaders[i%groups], raft.GroupID(i%groups+2), done)
+		operation(leaders[i%groups], raft.GroupID(i%groups+2), done)
 	}
 	for range inFlight {
 		tokens <- struct{}{}
@@ -114,16 +114,16 @@ func BenchmarkBareWrite(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer file.Close()
-	page := make([]byte, 1<<20)
-	for at := range int64(16) {
-		if _, err := file.WriteAt(page, at<<20); err != nil {
+	zeros := make([]byte, 1<<20)
+	for offsetMiB := range int64(16) {
+		if _, err := file.WriteAt(zeros, offsetMiB<<20); err != nil {
 			b.Fatal(err)
 		}
 	}
 	if err := file.Sync(); err != nil {
 		b.Fatal(err)
 	}
-	client, record := healthv1.NewHealthClient(conn), page[:512]
+	client, record := healthv1.NewHealthClient(conn), zeros[:512]
 	for i := int64(0); b.Loop(); i++ {
 		for range 2 {
 			if _, err := client.Check(b.Context(), new(healthv1.HealthCheckRequest)); err != nil {
@@ -144,35 +144,35 @@ func BenchmarkBareWrite(b *testing.B) {
 func BenchmarkBareStream(b *testing.B) {
 	const chunk = 512 << 10
 	dir := b.TempDir()
-	from, err := os.Create(dir + "/from")
+	source, err := os.Create(dir + "/from")
 	if err != nil {
 		b.Fatal(err)
 	}
-	defer from.Close()
+	defer source.Close()
 	buffer := make([]byte, chunk)
 	for i := range b.N {
 		_, _ = rand.NewChaCha8([32]byte{byte(i), byte(i >> 8)}).Read(buffer)
-		if _, err := from.Write(buffer); err != nil {
+		if _, err := source.Write(buffer); err != nil {
 			b.Fatal(err)
 		}
 	}
-	if err := from.Sync(); err != nil {
+	if err := source.Sync(); err != nil {
 		b.Fatal(err)
 	}
 	receive := func(_ any, stream grpc.ServerStream) error {
-		to, err := os.Create(dir + "/to")
+		target, err := os.Create(dir + "/to")
 		if err != nil {
 			return err
 		}
-		defer to.Close()
+		defer target.Close()
 		for {
 			var m wrapperspb.BytesValue
 			if err := stream.RecvMsg(&m); err == io.EOF {
-				return errors.Join(to.Sync(), stream.SendMsg(new(wrapperspb.BytesValue)))
+				return errors.Join(target.Sync(), stream.SendMsg(new(wrapperspb.BytesValue)))
 			} else if err != nil {
 				return err
 			}
-			if _, err := to.Write(m.Value); err != nil {
+			if _, err := target.Write(m.Value); err != nil {
 				return err
 			}
 		}
@@ -188,7 +188,7 @@ func BenchmarkBareStream(b *testing.B) {
 		b.Fatal(err)
 	}
 	for i := range int64(b.N) {
-		if _, err := from.ReadAt(buffer, i*chunk); err != nil {
+		if _, err := source.ReadAt(buffer, i*chunk); err != nil {
 			b.Fatal(err)
 		}
 		if err := stream.SendMsg(wrapperspb.Bytes(buffer)); err != nil {

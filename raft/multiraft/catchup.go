@@ -22,30 +22,30 @@ const keepAfterRefusal = 2 * time.Second
 // those entries, even beyond LogKeepBytes, as long as the follower reduces its lag. Otherwise the follower would need
 // another snapshot, fall just as far behind during that transfer, and never catch up.
 type catchUp struct {
-	to raft.Member
+	follower raft.Member
 	// index is the index of the snapshot.
 	index raft.Index
 	// minLag is the follower's smallest lag so far, in entries.
 	minLag raft.Index
 	// since is when minLag last decreased.
 	since time.Time
-	// took is how long it took to send the snapshot.
-	took time.Duration
+	// sendTime is how long it took to send the snapshot.
+	sendTime time.Duration
 }
 
 // keepLogFor keeps the log for a member that has received a snapshot at index.
-func (r *replica) keepLogFor(to raft.Member, index raft.Index, took time.Duration) {
-	r.catchUps = slices.DeleteFunc(r.catchUps, func(c catchUp) bool { return c.to.Replica == to.Replica })
-	c := catchUp{to: to, index: index, minLag: math.MaxUint64, since: r.worker.h.now(), took: took}
+func (r *replica) keepLogFor(follower raft.Member, index raft.Index, sendTime time.Duration) {
+	r.catchUps = slices.DeleteFunc(r.catchUps, func(c catchUp) bool { return c.follower.Replica == follower.Replica })
+	c := catchUp{follower: follower, index: index, minLag: math.MaxUint64, since: r.worker.h.now(), sendTime: sendTime}
 	r.catchUps = append(r.catchUps, c)
 }
 
 // lastIndex returns the last entry that the follower has. It returns false if the follower is no longer a member, or if
 // this replica is not the leader.
-func (c *catchUp) lastIndex(core *raft.Status) (raft.Index, bool) {
-	for _, p := range core.Progress {
-		if p.Member.Replica == c.to.Replica {
-			return min(max(p.Match, c.index), core.Last), true
+func (c *catchUp) lastIndex(status *raft.Status) (raft.Index, bool) {
+	for _, p := range status.Progress {
+		if p.Member.Replica == c.follower.Replica {
+			return min(max(p.Match, c.index), status.Last), true
 		}
 	}
 	return 0, false
@@ -59,14 +59,14 @@ func (c *catchUp) update(lag raft.Index, now time.Time, diskFull bool) bool {
 		c.since = now
 	}
 	waited := now.Sub(c.since)
-	return lag > 0 && (waited < catchUpTimeout || waited < c.took && !diskFull)
+	return lag > 0 && (waited < catchUpTimeout || waited < c.sendTime && !diskFull)
 }
 
 // pinNow tells the core at once which entries a new snapshot needs, so that the followers learn it before they next
 // compact their logs.
 func (r *replica) pinNow() {
 	if r.phase == running {
-		core := r.core.Status()
-		r.pinned(&core)
+		status := r.core.Status()
+		r.firstPinned(&status)
 	}
 }

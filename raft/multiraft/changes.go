@@ -30,46 +30,46 @@ type changeTracker struct {
 	removed []raft.GroupID
 }
 
-// Changes returns the groups that may have changed since the last call, or all groups if all is set. Sleeping groups
-// add nothing to its cost. If it returns false, the caller must call it again with all set. That happens on the first
-// call, after a long pause, and if a worker has stopped or is stuck.
+// Changes returns the groups that may have changed since the last call, or all groups if includeAll is true. Sleeping
+// groups add nothing to its cost. If it returns false, the caller must call it again with includeAll true. That happens
+// on the first call, after a long pause, and if a worker has stopped or is stuck.
 //
 // Changes must not be called concurrently. Like Status, it waits for the workers.
-func (h *Host) Changes(all bool) (c Changes, ok bool) {
+func (h *Host) Changes(includeAll bool) (c Changes, ok bool) {
 	for _, w := range h.workers {
-		some, ok := ask(w, func() *Changes { return w.changes(all) })
-		if !ok || some == nil {
+		part, ok := ask(w, func() *Changes { return w.changes(includeAll) })
+		if !ok || part == nil {
 			return Changes{}, false
 		}
-		c.Led = append(c.Led, some.Led...)
-		c.Others = append(c.Others, some.Others...)
-		c.Running += some.Running
+		c.Led = append(c.Led, part.Led...)
+		c.Others = append(c.Others, part.Others...)
+		c.Running += part.Running
 	}
 	return c, true
 }
 
-func (w *worker) changes(all bool) *Changes {
-	if !w.tracker.enabled && !all {
+func (w *worker) changes(includeAll bool) *Changes {
+	if !w.tracker.enabled && !includeAll {
 		return nil
 	}
 	w.tracker.enabled = true
 	w.tracker.lastCall = w.now
-	if all {
+	if includeAll {
 		for _, r := range w.groups {
 			w.noteChange(r)
 		}
 	}
-	noted, ended := w.tracker.replicas, w.tracker.removed
+	changed, removed := w.tracker.replicas, w.tracker.removed
 	w.tracker.replicas = nil
 	w.tracker.removed = nil
 	c := &Changes{Running: len(w.groups)}
-	for _, id := range ended {
+	for _, id := range removed {
 		// Skip a group that has since got a new replica on this node.
 		if w.groups[id] == nil {
 			c.Others = append(c.Others, id)
 		}
 	}
-	for _, r := range noted {
+	for _, r := range changed {
 		r.tracked = false
 		switch {
 		case r.phase == gone:
@@ -102,11 +102,11 @@ func (w *worker) noteChange(r *replica) {
 func (w *worker) noteRemoval(r *replica) {
 	if w.now.Sub(w.tracker.lastCall) < trackingTimeout {
 		w.tracker.removed = append(w.tracker.removed, r.key.Group)
-		w.tracker.replicas = slices.DeleteFunc(w.tracker.replicas, func(noted *replica) bool { return noted == r })
+		w.tracker.replicas = slices.DeleteFunc(w.tracker.replicas, func(other *replica) bool { return other == r })
 		return
 	}
-	for _, noted := range w.tracker.replicas {
-		noted.tracked = false
+	for _, other := range w.tracker.replicas {
+		other.tracked = false
 	}
 	w.tracker = changeTracker{}
 }

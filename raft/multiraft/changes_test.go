@@ -17,7 +17,7 @@ type mirror struct {
 	reported int
 }
 
-func (m *mirror) take(t *testing.T, h *Host) {
+func (m *mirror) update(t *testing.T, h *Host) {
 	t.Helper()
 	c, ok := h.Changes(m.led == nil)
 	if !ok {
@@ -37,24 +37,24 @@ func (m *mirror) take(t *testing.T, h *Host) {
 }
 
 // compare fails unless the mirror has what Statuses returns.
-func (m *mirror) compare(t *testing.T, h *Host, when string) {
+func (m *mirror) compare(t *testing.T, h *Host, phase string) {
 	t.Helper()
-	all := h.Statuses()
+	statuses := h.Statuses()
 	led := make(map[raft.GroupID]GroupStatus)
-	for _, s := range all {
+	for _, s := range statuses {
 		if s.Role == raft.Leader {
 			led[s.Key.Group] = s
 		}
 	}
 	for g, s := range led {
-		mine := m.led[g]
-		mine.Applied = s.Applied // Changes does not track the applied index.
-		if !reflect.DeepEqual(mine, s) {
-			t.Fatalf("%s: group %d is\n%+v, and by the changes\n%+v", when, g, s, mine)
+		mirrored := m.led[g]
+		mirrored.Applied = s.Applied // Changes does not track the applied index.
+		if !reflect.DeepEqual(mirrored, s) {
+			t.Fatalf("%s: group %d is\n%+v according to Statuses, but according to Changes it is\n%+v", phase, g, s, mirrored)
 		}
 	}
-	if len(led) != len(m.led) || len(all) != m.running {
-		t.Fatalf("%s: the node leads %d groups of %d, and by the changes %d of %d", when, len(led), len(all), len(m.led), m.running)
+	if len(led) != len(m.led) || len(statuses) != m.running {
+		t.Fatalf("%s: the node leads %d groups of %d, but according to Changes %d of %d", phase, len(led), len(statuses), len(m.led), m.running)
 	}
 }
 
@@ -68,13 +68,13 @@ func TestChangesLeadToTheStatuses(t *testing.T) {
 	if _, ok := w.nodes[1].host.Changes(false); ok {
 		t.Error("the first call returned incremental changes")
 	}
-	follow := func(when string, d time.Duration) {
+	follow := func(phase string, d time.Duration) {
 		for end := w.now.Add(d); w.now.Before(end); {
 			w.run(70 * time.Millisecond)
 			for id, m := range mirrors {
 				if h := w.nodes[id].host; h != nil {
-					m.take(t, h)
-					m.compare(t, h, fmt.Sprintf("%s, node %d", when, id))
+					m.update(t, h)
+					m.compare(t, h, fmt.Sprintf("%s, node %d", phase, id))
 				}
 			}
 		}
@@ -94,7 +94,7 @@ func TestChangesLeadToTheStatuses(t *testing.T) {
 	w.crash(3)
 	follow("without node 3", 3*time.Second)
 	mirrors[3] = new(mirror)
-	w.up(3)
+	w.startNode(3)
 	follow("with node 3 again", 3*time.Second)
 	w.isolate(1)
 	follow("with node 1 alone", 3*time.Second)
@@ -113,7 +113,7 @@ func TestNobodyAsksForChangesAnyMore(t *testing.T) {
 	w.group(3, 1, 1)
 	h := w.nodes[1].host
 	if _, ok := h.Changes(true); !ok {
-		t.Fatal("the first call got nothing")
+		t.Fatal("the first call of Changes(true) failed")
 	}
 	w.run(2 * trackingTimeout)
 	// Each worker has one of these groups.
@@ -128,6 +128,6 @@ func TestNobodyAsksForChangesAnyMore(t *testing.T) {
 		}
 	}
 	if _, ok := h.Changes(false); ok {
-		t.Error("the changes after such a pause cannot be complete")
+		t.Error("Changes succeeded after a long pause, although its result cannot be complete")
 	}
 }

@@ -26,7 +26,8 @@ const (
 
 var errNoCheckpoint = errors.New("the replica does not have this checkpoint")
 
-// checkpointHolder reports whether an entry is a checkpoint, and which replica wants to stop applying there.
+// checkpointHolder reports whether an entry is a checkpoint, that is, an entry at which each replica keeps a read-only
+// view of its state. It also returns the holder, which is the replica that wants to stop applying there, or 0.
 func checkpointHolder(e *raft.Entry) (holder raft.ReplicaID, ok bool) {
 	if e.Kind != raft.EntryNoop || len(e.Data) == 0 || e.Data[0] != checkpointTag {
 		return 0, false
@@ -35,7 +36,8 @@ func checkpointHolder(e *raft.Entry) (holder raft.ReplicaID, ok bool) {
 	return raft.ReplicaID(id), n > 0
 }
 
-// TakeCheckpoint implements transport.Checkpoints. A damaged leader does this too, because repairs depend on it.
+// TakeCheckpoint implements transport.Checkpoints. A damaged leader takes checkpoints too, because repairs depend on
+// it.
 func (h *Host) TakeCheckpoint(_ context.Context, group raft.GroupID, holder raft.ReplicaID) (index raft.Index, err error) {
 	r, ok := h.find(group)
 	if !ok {
@@ -69,8 +71,8 @@ func (h *Host) TakeCheckpoint(_ context.Context, group raft.GroupID, holder raft
 	return index, err
 }
 
-// reachedEntry keeps a view if the entry that the applier has just committed is a checkpoint.
-func (r *replica) reachedEntry(e *raft.Entry) {
+// keepViewIfCheckpoint keeps a view if the entry that the applier has just committed is a checkpoint.
+func (r *replica) keepViewIfCheckpoint(e *raft.Entry) {
 	holder, ok := checkpointHolder(e)
 	if !ok {
 		return
@@ -90,7 +92,7 @@ func (r *replica) keepView(index raft.Index) {
 		if err != nil {
 			return nil
 		}
-		if at, err := view.Index(); err != nil || at != index {
+		if viewIndex, err := view.Index(); err != nil || viewIndex != index {
 			_ = view.Close()
 			return nil
 		}
@@ -164,8 +166,8 @@ func (r *replica) readPiece(ctx context.Context, view *statestore.View, req tran
 	}
 	next := bytes.Clone(req.Lo)
 	iter := view.NewIter(req.Lo, req.Hi)
-	more := iter.First()
-	for ; more && ctx.Err() == nil; more = iter.Next() {
+	hasMore := iter.First()
+	for ; hasMore && ctx.Err() == nil; hasMore = iter.Next() {
 		key, value := iter.Key(), iter.Value()
 		if iter.Error() != nil {
 			break
@@ -188,7 +190,7 @@ func (r *replica) readPiece(ctx context.Context, view *statestore.View, req tran
 		piece.Resume = resumeAfter(next, r.state.Unreadable())
 	case err != nil:
 		return transport.Piece{}, err
-	case more:
+	case hasMore:
 		piece.Next = next
 	}
 	piece.Damaged = r.state.Damaged()
@@ -196,13 +198,13 @@ func (r *replica) readPiece(ctx context.Context, view *statestore.View, req tran
 	return piece, ctx.Err()
 }
 
-// resumeAfter returns the first key after failed at which reading may succeed again, or nil. The last key of an
+// resumeAfter returns the first key after failedKey at which reading may succeed again, or nil. The last key of an
 // unreadable range is usually the readable key that follows the damaged block. That key is tried too, because this
 // replica may have its last good copy.
-func resumeAfter(failed []byte, unreadable []statestore.KeyRange) []byte {
-	for _, bad := range unreadable {
-		for _, key := range [][]byte{bytes.TrimSuffix(bad.Hi, []byte{0}), bad.Hi} {
-			if bytes.Compare(key, failed) > 0 {
+func resumeAfter(failedKey []byte, unreadable []statestore.KeyRange) []byte {
+	for _, badRange := range unreadable {
+		for _, key := range [][]byte{bytes.TrimSuffix(badRange.Hi, []byte{0}), badRange.Hi} {
+			if bytes.Compare(key, failedKey) > 0 {
 				return key
 			}
 		}

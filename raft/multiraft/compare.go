@@ -80,8 +80,8 @@ func (h *Host) CompareRange(ctx context.Context, group raft.GroupID, keys states
 	return h.CompareTrusting(ctx, group, keys, 0)
 }
 
-// CompareTrusting is CompareRange, but the replica on the trusted node wins if no majority agrees. That replica must be
-// a voter without known damage, because it will have to replace the states of the others.
+// CompareTrusting is CompareRange, but if no majority agrees, the records of the replica on the trusted node count as
+// correct. That replica must be a voter without known damage, because it will have to replace the states of the others.
 func (h *Host) CompareTrusting(ctx context.Context, group raft.GroupID, keys statestore.KeyRange, trusted raft.NodeID) (Comparison, error) {
 	r, ok := h.find(group)
 	switch {
@@ -95,7 +95,7 @@ func (h *Host) CompareTrusting(ctx context.Context, group raft.GroupID, keys sta
 }
 
 // compare implements CompareTrusting, and also returns the reading on which each verdict is based. Once a majority
-// agrees, it waits at most grace for the other replicas.
+// agrees, it waits for the other replicas only for the duration grace.
 func (r *replica) compare(
 	ctx context.Context, keys statestore.KeyRange, grace time.Duration, trusted raft.NodeID,
 ) (Comparison, []*reading, error) {
@@ -120,15 +120,15 @@ func (r *replica) compare(
 	} else {
 		c.Next, err = r.skipUnreadable(readings, keys)
 	}
-	for i, each := range readings {
+	for i, response := range readings {
 		outcome := transport.Outcome{Different: verdicts[i].Finding == Different}
-		if each.piece.Unconfirmed && each.isUnanimous(readings) {
+		if response.piece.Unconfirmed && response.isUnanimous(readings) {
 			outcome = transport.Outcome{Unanimous: true, Lo: keys.Lo, Hi: keys.Hi}
 			if c.Next != nil {
 				outcome.Hi = c.Next
 			}
 		}
-		if err := each.release(ctx, outcome); err != nil && outcome.Different {
+		if err := response.release(ctx, outcome); err != nil && outcome.Different {
 			verdicts[i].Reason = "it could not be marked: " + err.Error()
 		}
 	}
@@ -142,7 +142,7 @@ func (r *replica) compare(
 func (r *replica) readAll(ctx context.Context, readings []*reading, req transport.PieceRequest, grace time.Duration) {
 	h := r.worker.h
 	pending := slices.DeleteFunc(slices.Clone(readings), func(a *reading) bool { return a.err != nil })
-	var agreed time.Time
+	var agreedAt time.Time
 	err := h.poll(ctx, checkpointWait, func() (done bool, err error) {
 		var reads sync.WaitGroup
 		for _, a := range pending {
@@ -155,19 +155,20 @@ func (r *replica) readAll(ctx context.Context, readings []*reading, req transpor
 		}
 		reads.Wait()
 		pending = slices.DeleteFunc(pending, func(a *reading) bool { return a.err != nil || a.piece.Status != transport.PiecePending })
-		if _, isMajority := referenceOf(readings); isMajority && agreed.IsZero() && !slices.ContainsFunc(pending, r.isOwn) {
-			agreed = h.now()
+		if _, isMajority := referenceOf(readings); isMajority && agreedAt.IsZero() && !slices.ContainsFunc(pending, r.isLocal) {
+			agreedAt = h.now()
 		}
-		return len(pending) == 0 || !agreed.IsZero() && h.now().Sub(agreed) > grace, nil
+		return len(pending) == 0 || !agreedAt.IsZero() && h.now().Sub(agreedAt) > grace, nil
 	})
 	for _, a := range pending {
 		a.err = cmp.Or(err, errLags)
 	}
 }
 
-// readAroundDamage compares the readable records of damaged replicas with the reference. It does so only if the other
-// replicas form no majority, or may have copied from each other. Without this check, a snapshot could overwrite a
-// damaged replica's good records with wrong ones.
+// readAroundDamage compares the readable records of damaged replicas with the reference. The reference is the reading
+// that the others are judged against. The check is made only if the undamaged replicas form no majority, or may have
+// copied their records from each other. Without this check, a snapshot could overwrite a damaged replica's good records
+// with wrong ones.
 func readAroundDamage(ctx context.Context, readings []*reading, keys statestore.KeyRange) {
 	reference, isMajority := referenceOf(readings)
 	if reference == nil || isMajority && !reference.mayBeCopied(readings) {
@@ -183,7 +184,7 @@ func readAroundDamage(ctx context.Context, readings []*reading, keys statestore.
 	}
 }
 
-func (r *replica) isOwn(a *reading) bool { return a.id.Replica == r.key }
+func (r *replica) isLocal(a *reading) bool { return a.id.Replica == r.key }
 
 func (c *Comparison) hasDifference() bool {
 	return slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Different || v.Finding == Disputed })
@@ -192,7 +193,7 @@ func (c *Comparison) hasDifference() bool {
 // reading is one member's response in a comparison.
 type reading struct {
 	*source
-	voter bool
+	isVoter bool
 	// trusted is true if an operator has chosen this replica to win disputes.
 	trusted bool
 	piece   transport.Piece
@@ -206,14 +207,15 @@ func (a *reading) equals(b *reading) bool {
 	return a.complete() && b.complete() && a.piece.Digest == b.piece.Digest
 }
 
-// differsFrom reports whether the records of a are known to differ from those of b, which must be complete.
+// differsFrom reports whether the records of this reading are known to differ from those of reading b, which must be
+// complete.
 func (a *reading) differsFrom(b *reading) bool {
 	return a.complete() && !a.equals(b) || a.contradicted != nil && a.contradicted.equals(b)
 }
 
 // winsDisputes reports whether this reading is taken as correct if no majority agrees.
 func (a *reading) winsDisputes() bool {
-	return a.trusted && a.voter && a.complete() && !a.piece.Damaged
+	return a.trusted && a.isVoter && a.complete() && !a.piece.Damaged
 }
 
 // newReadings returns an empty reading for each member. The reading of a member that needs a snapshot fails at once, so
@@ -229,7 +231,7 @@ func (r *replica) newReadings(index raft.Index, trusted raft.NodeID) (readings [
 			if r.needsSnapshot(m) && r.worker.h.alive(m.Node) {
 				s.err = errBehindLog
 			}
-			readings = append(readings, &reading{source: s, voter: slices.Contains(membership.Voters, m), trusted: m.Node == trusted})
+			readings = append(readings, &reading{source: s, isVoter: slices.Contains(membership.Voters, m), trusted: m.Node == trusted})
 		}
 	})
 	return readings
@@ -263,18 +265,20 @@ func judge(readings []*reading) (verdicts []Verdict, reference *reading) {
 	return verdicts, reference
 }
 
+// referenceOf returns the reading that the others are judged against, as described at judge, and whether a majority of
+// the voters agrees with it.
 func referenceOf(readings []*reading) (reference *reading, isMajority bool) {
 	for _, a := range readings {
-		voters, equal := 0, 0
+		voters, equalVoters := 0, 0
 		for _, b := range readings {
-			if b.voter {
+			if b.isVoter {
 				voters++
 			}
-			if b.voter && a.equals(b) {
-				equal++
+			if b.isVoter && a.equals(b) {
+				equalVoters++
 			}
 		}
-		if equal > voters/2 && !a.isInDoubt(readings) {
+		if equalVoters > voters/2 && !a.isInDoubt(readings) {
 			return a, true
 		}
 		if reference == nil && a.complete() || a.winsDisputes() {
@@ -287,7 +291,7 @@ func referenceOf(readings []*reading) (reference *reading, isMajority bool) {
 // skipUnreadable returns the key at which a comparison continues if no replica could complete its read. That is the end
 // of the unreadable range at which this replica stopped.
 func (r *replica) skipUnreadable(readings []*reading, keys statestore.KeyRange) (next []byte, err error) {
-	i := slices.IndexFunc(readings, r.isOwn)
+	i := slices.IndexFunc(readings, r.isLocal)
 	switch {
 	case i < 0:
 		return nil, &NotLeaderError{Group: r.key.Group}
@@ -296,12 +300,12 @@ func (r *replica) skipUnreadable(readings []*reading, keys statestore.KeyRange) 
 	case readings[i].err != nil:
 		return nil, fmt.Errorf("group %d: %w: %w", r.key.Group, ErrNoQuorum, readings[i].err)
 	}
-	for _, bad := range r.state.Unreadable() {
+	for _, badRange := range r.state.Unreadable() {
 		switch {
-		case bad.Hi == nil, keys.Hi != nil && bytes.Compare(bad.Hi, keys.Hi) >= 0:
+		case badRange.Hi == nil, keys.Hi != nil && bytes.Compare(badRange.Hi, keys.Hi) >= 0:
 			return nil, nil
-		case bytes.Compare(bad.Hi, readings[i].piece.Next) > 0:
-			return bad.Hi, nil
+		case bytes.Compare(badRange.Hi, readings[i].piece.Next) > 0:
+			return badRange.Hi, nil
 		}
 	}
 	return nil, fmt.Errorf("group %d: %w", r.key.Group, ErrDamaged)

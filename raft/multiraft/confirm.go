@@ -13,15 +13,15 @@ import (
 
 var errDisputed = errors.New("the replicas disagree about the damaged range")
 
-// confirm verifies a piece that another replica has read from the start of keys. It returns errDisputed if the readable
-// records of s differ from the piece. It skips damaged parts of s in exponentially growing steps, because failed reads
-// are slow. complete is true if s could read the whole piece.
+// confirm verifies a piece that another replica has read from the start of the range keys. It returns errDisputed if
+// the readable records of s differ from the piece. It skips damaged parts of s in exponentially growing steps, because
+// failed reads are slow. complete is true if s could read the whole piece.
 func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, piece transport.Piece) (complete bool, err error) {
 	if piece.Next != nil {
 		keys.Hi = piece.Next
 	}
 	records := piece.Records
-	for skip := 1; ; skip = min(2*skip, pieceBytes) {
+	for skipCount := 1; ; skipCount = min(2*skipCount, pieceBytes) {
 		got, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: math.MaxInt64, DigestOnly: true})
 		if err != nil {
 			return false, nil
@@ -34,15 +34,17 @@ func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, piece tr
 			return false, errDisputed
 		}
 		if got.Status == transport.PieceRead {
-			return skip == 1, nil
+			// skipCount is 1 only in the first iteration, when nothing has been skipped yet.
+			return skipCount == 1, nil
 		}
 		skipped := keys
-		if n+skip < len(records) {
-			skipped.Hi = records[n+skip].Key
+		if n+skipCount < len(records) {
+			skipped.Hi = records[n+skipCount].Key
 		}
 		if splits(got.Resume, skipped) {
 			skipped.Hi = got.Resume
 		}
+		// Stop if the damage extends to the end of the range.
 		if !splits(skipped.Hi, keys) {
 			return false, nil
 		}
@@ -51,7 +53,7 @@ func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, piece tr
 	}
 }
 
-// contradicts reports whether any readable record of s in the range differs from the records of other.
+// contradicts reports whether any readable record of s in the range differs from the records of the other source.
 func (s *source) contradicts(ctx context.Context, other *source, keys statestore.KeyRange) bool {
 	for s.err == nil {
 		piece, err := other.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: pieceBytes})

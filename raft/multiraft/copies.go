@@ -35,40 +35,41 @@ type copiedLog struct {
 	lastAfter   raft.Index
 }
 
-func (h *copiedLog) keepAfter(after raft.Index, now time.Time) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.forgetOld(now)
-	h.lastRequest = now
-	h.lastAfter = after
-	if h.lowest[0] == 0 || after < h.lowest[0] {
-		h.lowest[0] = after + 1
+// keepAfter records that a copier has requested the entries after index lastCopied.
+func (c *copiedLog) keepAfter(lastCopied raft.Index, now time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.forgetOld(now)
+	c.lastRequest = now
+	c.lastAfter = lastCopied
+	if c.lowest[0] == 0 || lastCopied < c.lowest[0] {
+		c.lowest[0] = lastCopied + 1
 	}
 }
 
 // forgetOld starts a new period if the current one has ended.
-func (h *copiedLog) forgetOld(now time.Time) {
-	if age := now.Sub(h.since); age >= copyRetention {
-		h.lowest[1] = h.lowest[0]
-		h.lowest[0] = 0
-		h.since = now
+func (c *copiedLog) forgetOld(now time.Time) {
+	if age := now.Sub(c.since); age >= copyRetention {
+		c.lowest[1] = c.lowest[0]
+		c.lowest[0] = 0
+		c.since = now
 		if age >= 2*copyRetention {
-			h.lowest[1] = 0
+			c.lowest[1] = 0
 		}
 	}
 }
 
-// first returns the first entry that a copier needs, but at most before.
-func (h *copiedLog) first(now time.Time, before raft.Index) raft.Index {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.forgetOld(now)
-	for _, needed := range h.lowest {
+// firstNeeded returns the first entry that a copier needs, or limit if that is lower.
+func (c *copiedLog) firstNeeded(now time.Time, limit raft.Index) raft.Index {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.forgetOld(now)
+	for _, needed := range c.lowest {
 		if needed != 0 {
-			before = min(before, needed)
+			limit = min(limit, needed)
 		}
 	}
-	return before
+	return limit
 }
 
 // Followed reports whether a copier is following this node's replica of the group and has not yet fetched all applied
@@ -93,12 +94,12 @@ func (h *Host) Snapshot(g raft.GroupID) (*statestore.Snapshot, error) {
 	return r.state.Snapshot()
 }
 
-// Applied returns the applied entries that follow index after, together with the applied index of this node's replica.
+// Applied returns the applied entries that follow afterIndex, together with the applied index of this node's replica.
 // It returns about bytesMax bytes, but at least one entry if any is available. The requested part of the log is then
 // kept for a while, unless the log grows too large.
 //
-// If term is not 0, the entry at index after must have that term. Otherwise Applied returns ErrCompacted.
-func (h *Host) Applied(g raft.GroupID, after raft.Index, term raft.Term, bytesMax int) (entries []raft.Entry, applied raft.Index, err error) {
+// If term is not 0, the entry at afterIndex must have that term. Otherwise Applied returns ErrCompacted.
+func (h *Host) Applied(g raft.GroupID, afterIndex raft.Index, term raft.Term, bytesMax int) (entries []raft.Entry, applied raft.Index, err error) {
 	r, ok := h.find(g)
 	if !ok {
 		return nil, 0, ErrNoGroup
@@ -108,19 +109,19 @@ func (h *Host) Applied(g raft.GroupID, after raft.Index, term raft.Term, bytesMa
 	}
 	log := h.opts.Log.Reader(r.key)
 	applied = r.apply.appliedIndex()
-	if after > applied {
+	if afterIndex > applied {
 		return nil, applied, nil
 	}
-	r.copied.keepAfter(after, h.now())
+	r.copied.keepAfter(afterIndex, h.now())
 	if term != 0 {
-		if has, err := log.Term(after); err != nil || has != term {
+		if storedTerm, err := log.Term(afterIndex); err != nil || storedTerm != term {
 			return nil, applied, ErrCompacted
 		}
 	}
-	if after == applied {
+	if afterIndex == applied {
 		return nil, applied, nil
 	}
-	entries, err = log.Entries(after+1, applied+1, bytesMax)
+	entries, err = log.Entries(afterIndex+1, applied+1, bytesMax)
 	if errors.Is(err, raft.ErrUnavailable) {
 		// The replica has installed a snapshot instead of these entries.
 		err = ErrCompacted
@@ -145,27 +146,27 @@ type keptLogs struct {
 
 // KeepLogs makes the host keep the entries that archives need, up to the limit set by ArchiveLogMax. Each call replaces
 // the previous one. The host takes ownership of logs.
-func (h *Host) KeepLogs(logs []KeptLog) { h.trimmer.kept.Store(&keptLogs{h.now(), logs}) }
+func (h *Host) KeepLogs(logs []KeptLog) { h.trimmer.archiveNeeds.Store(&keptLogs{h.now(), logs}) }
 
 // ArchiveLogMax limits the bytes of log that are kept only for archives. Beyond the limit, the largest logs are
 // compacted first. The default is Limits.LogKeepBytes. While the disk is nearly full, nothing is kept for archives; see
 // SpareRoom.
 func (h *Host) ArchiveLogMax(bytes int64) { h.trimmer.archiveMax.Store(bytes) }
 
-// needed returns the first entry of group g that any archive needs, or 0. first is the first index of the log. An
+// firstNeeded returns the first entry of group g that any archive needs, or 0. first is the first index of the log. An
 // archive that needs an earlier entry cannot continue anyway, so nothing is kept for it.
-func (k *keptLogs) needed(g raft.GroupID, first raft.Index, now time.Time) (needed raft.Index) {
+func (k *keptLogs) firstNeeded(g raft.GroupID, first raft.Index, now time.Time) (needed raft.Index) {
 	// Archives store only user keys, and the config group has none.
 	if k == nil || g == raft.ConfigGroup {
 		return 0
 	}
 	for _, log := range k.logs {
-		after, known := log.After[g]
+		stored, known := log.After[g]
 		if !known {
-			after = first - 1
+			stored = first - 1
 		}
-		if now.Sub(k.since) < log.For && after+1 >= first && (needed == 0 || after+1 < needed) {
-			needed = after + 1
+		if now.Sub(k.since) < log.For && stored+1 >= first && (needed == 0 || stored+1 < needed) {
+			needed = stored + 1
 		}
 	}
 	return needed

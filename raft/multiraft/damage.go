@@ -12,7 +12,7 @@ import (
 )
 
 // repairHold is how long a damaged follower stops applying after it was offered a snapshot. The leader offers the next
-// one within this time, unless it has turned out to be damaged too.
+// snapshot within this time, unless the leader has turned out to be damaged too.
 const repairHold = 3 * time.Second
 
 // diskFullBackoff is how long a damaged replica refuses snapshots after one did not fit on the disk next to the old
@@ -75,16 +75,17 @@ func (r *replica) halt(err error) bool {
 	return true
 }
 
-// updateDamage reports the current damage of the state to the core. For a frozen replica, unfreeze does this later.
+// updateDamage reports the current damage of the state to the core. If the replica is frozen because a snapshot is
+// replacing its state, the method unfreeze does this afterwards.
 func (r *replica) updateDamage() {
 	if r.phase == running && r.state.Different() {
 		r.apply.halt()
 	}
 	damage := raft.Whole
 	halted := r.apply.hasHalted()
-	suspended := r.suspension.err()
+	suspendErr := r.suspension.err()
 	switch {
-	case halted, suspended != nil:
+	case halted, suspendErr != nil:
 		damage = raft.Halted
 	case r.state.Damaged():
 		damage = raft.Unreadable
@@ -95,8 +96,8 @@ func (r *replica) updateDamage() {
 	h := r.worker.h
 	log := h.log.With("group", r.key.Group, "replica", r.key.Replica, "applied", r.apply.appliedIndex())
 	switch {
-	case suspended != nil:
-		log.Error("replica is suspended and applies nothing", "err", suspended)
+	case suspendErr != nil:
+		log.Error("replica is suspended and applies nothing", "err", suspendErr)
 	case damage == raft.Whole && r.repair.suspended:
 		log.Warn("suspended replica continues")
 	case damage == raft.Whole:
@@ -112,7 +113,7 @@ func (r *replica) updateDamage() {
 	if r.core.Damage() == raft.Whole {
 		r.repair.since = h.now()
 	}
-	r.repair.suspended = suspended != nil
+	r.repair.suspended = suspendErr != nil
 	r.core.SetDamage(damage)
 	if observer, ok := r.machine.(DamageObserver); ok {
 		observer.SetDamage(damage)
@@ -153,8 +154,8 @@ func (r *replica) advanceRepair() {
 	r.handOverDamaged()
 	r.startPatch()
 	if !r.core.Applies() {
-		lost, reads := r.outcomes.drain()
-		h.answerLost(lost, ErrUnknown)
+		waiters, reads := r.outcomes.drain()
+		h.failWaiters(waiters, ErrUnknown)
 		h.answerReads(reads, 0, r.stalledError())
 	}
 }
@@ -195,15 +196,15 @@ func (r *replica) handOverDamaged() {
 // removed replica would be deleted, and it may have the last readable copy of a record. The leader knows a follower's
 // condition only after that follower has replied.
 func (r *replica) checkHealthyVoterRemains(voters []raft.Member) error {
-	core := r.core.Status()
-	known := make(map[raft.ReplicaID]bool)
-	for _, p := range core.Progress {
-		known[p.Member.Replica] = p.Damage == raft.Whole && p.Match > 0 && r.worker.h.alive(p.Member.Node)
+	status := r.core.Status()
+	isHealthy := make(map[raft.ReplicaID]bool)
+	for _, p := range status.Progress {
+		isHealthy[p.Member.Replica] = p.Damage == raft.Whole && p.Match > 0 && r.worker.h.alive(p.Member.Node)
 	}
-	known[r.key.Replica] = r.core.Damage() == raft.Whole
-	whole := func(m raft.Member) bool { return known[m.Replica] }
-	leaves := func(m raft.Member) bool { return !slices.Contains(voters, m) }
-	if len(voters) > 0 && !slices.ContainsFunc(voters, whole) && slices.ContainsFunc(core.Membership.Voters, leaves) {
+	isHealthy[r.key.Replica] = r.core.Damage() == raft.Whole
+	healthy := func(m raft.Member) bool { return isHealthy[m.Replica] }
+	isRemoved := func(m raft.Member) bool { return !slices.Contains(voters, m) }
+	if len(voters) > 0 && !slices.ContainsFunc(voters, healthy) && slices.ContainsFunc(status.Membership.Voters, isRemoved) {
 		return fmt.Errorf("%w: all voters that would remain in group %d are damaged or do not answer", raft.ErrNotCaughtUp, r.key.Group)
 	}
 	return nil

@@ -28,10 +28,10 @@ func (c *Comparison) addDifferences(ctx context.Context, readings []*reading, re
 	if c.Next != nil {
 		keys.Hi = c.Next
 	}
-	for i, each := range readings {
-		if each.complete() && each.piece.Digest != reference.piece.Digest {
-			got := &recordCursor{from: each.source, rest: keys}
-			want := &recordCursor{from: reference.source, rest: keys}
+	for i, response := range readings {
+		if response.complete() && response.piece.Digest != reference.piece.Digest {
+			got := &recordCursor{source: response.source, remaining: keys}
+			want := &recordCursor{source: reference.source, remaining: keys}
 			c.Replicas[i].Differences = differences(ctx, got, want)
 		}
 	}
@@ -65,10 +65,10 @@ func excerpt(value []byte) []byte {
 
 // recordCursor reads a range of a source piece by piece.
 type recordCursor struct {
-	from    *source
-	rest    statestore.KeyRange
-	records []transport.Record
-	ended   bool
+	source    *source
+	remaining statestore.KeyRange
+	records   []transport.Record
+	ended     bool
 }
 
 // fill reads the next piece if records is empty, and returns false if that fails. If records is still empty afterwards,
@@ -77,9 +77,9 @@ func (c *recordCursor) fill(ctx context.Context) bool {
 	if len(c.records) > 0 || c.ended {
 		return true
 	}
-	piece, err := c.from.read(ctx, transport.PieceRequest{Lo: c.rest.Lo, Hi: c.rest.Hi, BytesMax: pieceBytes})
+	piece, err := c.source.read(ctx, transport.PieceRequest{Lo: c.remaining.Lo, Hi: c.remaining.Hi, BytesMax: pieceBytes})
 	c.records = piece.Records
-	c.rest.Lo = piece.Next
+	c.remaining.Lo = piece.Next
 	c.ended = piece.Next == nil
 	return err == nil && piece.Status == transport.PieceRead
 }

@@ -4,6 +4,20 @@
 // with its many replicas. Each replica has a core of package raft and a [StateMachine]. The core
 // makes the decisions. The host does the I/O, and guarantees the order in which things become
 // durable, are sent and are applied.
+// # Terms
+//
+//   - A turn is one iteration of a worker's loop.
+//   - The stamp of an entry is the time that its leader has recorded in it.
+//   - A replica is suspect if its log may have lost entries. It is damaged if a part of its state is unreadable or
+//     wrong, and halted if it therefore cannot apply entries. It is frozen while a snapshot replaces its state.
+//   - A checkpoint is a log entry at which each replica keeps a view: a read-only snapshot of its state. The holder of
+//     a checkpoint is the replica, if any, that stops applying there in order to be repaired.
+//   - A piece is a bounded part of a key range, read from a view. A reading is one replica's answer in a comparison.
+//   - A patch repairs a replica by replacing only its unreadable key ranges with the records of other replicas.
+//   - A witness is a further replica that confirms records before they are copied. A copy without one is unconfirmed.
+//   - The mark of a snapshot is the index and term of its last entry, with the membership at that point.
+//   - A copier reads a group's log from outside the cluster. An archive is a copier that keeps a continuous backup.
+//   - The survivor is the one replica from which a group was recovered after it had lost its majority.
 //
 // # Goroutines and ownership
 //
@@ -24,8 +38,7 @@
 // No lock is held during calls to a store, the transport, a state machine or a callback.
 //
 // # One turn of a worker
-//
-// A turn is one iteration of a worker's loop. Start reading at turn.go. The turn calls the queues and other helpers,
+// Start reading at turn.go. The turn calls the queues and other helpers,
 // and they never call back into it.
 //
 //  1. Take the inbox: durable writes, applied indexes, messages, proposals, reads and functions to
@@ -111,14 +124,15 @@
 //
 // If the state store marks a replica as damaged, its owner calls [Host.Damaged]. The replica still votes and
 // acknowledges, and it applies and serves what it can read. If applying fails, it halts and refuses all requests; see
-// ReplicaSpec.HaltOnDamage. It stands for election last. If it leads, it hands over to a voter with less damage.
+// ReplicaSpec.HaltOnDamage. It campaigns after all other voters. If it leads, it hands over to a voter with less
+// damage.
 //
 // The replica first tries a patch, which replaces only its unreadable key ranges (patch.go). It asks the leader for a
 // checkpoint (see below) and stops applying there. It then fetches each range, in bounded pieces, from the views that
-// the other replicas keep at that checkpoint. Those replicas may be damaged too: where one cannot read further, the
-// next takes over. A range stays as it is if no replica can read it, or if two replicas disagree about it. A halted
-// replica cannot advance to a checkpoint. It can be patched only from replicas that are at the same index, because they
-// have halted at the same entry or have applied nothing since.
+// the other replicas keep at that checkpoint. Those replicas may be damaged too: if one of them cannot read further,
+// the next one supplies the rest. A range stays as it is if no replica can read it, or if two replicas disagree about
+// it. A halted replica cannot advance to a checkpoint. It can be patched only from replicas that are at the same index,
+// because they have halted at the same entry or have applied nothing since.
 //
 // If patches fail or the replica has halted, it accepts a snapshot from an undamaged leader. The follower stops
 // applying when the first snapshot is offered, so that the next one is at least as new as its state. It installs that
@@ -150,8 +164,8 @@
 // are deleted too, from the largest log first.
 //
 // While a leader streams a snapshot, it keeps the log after the snapshot's mark. After the transfer,
-// it keeps that log as long as the follower is catching up. It gives up if the follower gets no closer
-// for as long as the transfer took. The other followers keep that log too, within LogKeepBytes.
+// it keeps that log as long as the follower is catching up. It gives up if the follower's lag has not shrunk for as
+// long as the transfer took. The other followers keep that log too, within LogKeepBytes.
 // While a follower refuses snapshots, the leader keeps all of its log, within LogKeepBytes: the
 // follower may be receiving a snapshot from the previous leader.
 //
@@ -171,10 +185,9 @@
 // it stands for election. The delay depends on its rank: first the preferred node, then the other
 // voters in an order that differs between groups, so that leaders are spread over the nodes.
 //
-// A worker runs at most CampaignsMax campaigns at the same time; campaigns without success do not
-// count after a few attempts. Attempts are repeated with increasing delays. While no majority of a
-// group is alive, the host starts no campaign for it, and the core's own election timer runs at an
-// eighth of its speed.
+// A worker runs at most CampaignsMax campaigns at the same time; a campaign that has failed a few times no longer
+// counts towards this limit. Attempts are repeated with increasing delays. While no majority of a group is alive, the
+// host starts no campaign for it, and the core's own election timer runs at an eighth of its speed.
 //
 // While timers or pings are delayed, a follower waits longer for its leader, and a leader for its
 // quorum; see Options.Lateness. The heartbeat interval does not change.

@@ -29,13 +29,13 @@ const noQuorumSlowdown = 8
 // campaign is the host's schedule for a replica's election attempts. The core's own election timer is paused until the
 // first attempt.
 type campaign struct {
-	wanted bool
+	scheduled bool
 	// The first attempt is delayed by base + rank*gap.
 	base time.Duration
 	gap  time.Duration
-	// at is the time of the next attempt. It is zero until a majority of the group is alive.
-	at       time.Time
-	attempts int
+	// nextAttempt is the time of the next attempt. It is zero until a majority of the group is alive.
+	nextAttempt time.Time
+	attempts    int
 }
 
 // PeerUp reports that a node is alive. If the node has restarted, PeerDown is called first.
@@ -74,7 +74,7 @@ func (w *worker) nodeUp(node raft.NodeID) {
 		if len(r.queuedProposals) > 0 {
 			w.touch(r)
 		}
-		if _, member := r.memberOn(node); member && r.view.Role == raft.Leader && r.phase != frozen {
+		if _, isMember := r.memberOn(node); isMember && r.view.Role == raft.Leader && r.phase != frozen {
 			// This also stops a group that is in the middle of falling asleep without that node.
 			r.core.Wake()
 			r.idle = 0
@@ -91,14 +91,14 @@ func (r *replica) leaderLost() {
 // scheduleCampaign makes r campaign after a delay that depends on its rank.
 func (r *replica) scheduleCampaign(base, gap time.Duration) {
 	r.core.Wake()
-	r.campaign = campaign{wanted: true, base: base, gap: gap}
+	r.campaign = campaign{scheduled: true, base: base, gap: gap}
 }
 
 // startCampaigns starts up to limit of the due campaigns, the most overdue first. A campaign in progress is already
 // counted, so it is retried regardless of the limit; see also countedAttemptsMax.
 func (w *worker) startCampaigns(due []*replica, limit int) {
 	slices.SortStableFunc(due, func(a, b *replica) int {
-		return cmp.Or(a.campaign.at.Compare(b.campaign.at), cmp.Compare(a.key.Group, b.key.Group))
+		return cmp.Or(a.campaign.nextAttempt.Compare(b.campaign.nextAttempt), cmp.Compare(a.key.Group, b.key.Group))
 	})
 	for _, r := range due {
 		if !r.campaigning() {
@@ -110,14 +110,14 @@ func (w *worker) startCampaigns(due []*replica, limit int) {
 		c := &r.campaign
 		pause := backoff.Backoff{First: 100 * time.Millisecond, Most: campaignPauseMax}.Wait(c.attempts)
 		c.attempts = min(c.attempts+1, 10)
-		c.at = w.now.Add(pause + w.h.rand.duration(pause))
+		c.nextAttempt = w.now.Add(pause + w.h.rand.duration(pause))
 		w.h.stats.campaigns.Add(1)
 		r.core.Campaign()
 	}
 }
 
 // countedAttemptsMax is the number of attempts after which a campaign no longer counts against
-// CampaignsMax, because it may go on for ever.
+// CampaignsMax, because such a campaign may go on for ever.
 const countedAttemptsMax = 3
 
 // campaigning reports whether a campaign that the host has started is in progress and may soon end.
@@ -136,28 +136,28 @@ func (r *replica) electionTimerPaused(now time.Time) bool {
 	}
 	c := &r.campaign
 	if !r.quorumAlive() {
-		c.at = time.Time{}
+		c.nextAttempt = time.Time{}
 		return r.ticks%noQuorumSlowdown != 0
 	}
-	return c.wanted && c.attempts == 0
+	return c.scheduled && c.attempts == 0
 }
 
 // campaignDue reports whether r has to stand for election now.
 func (r *replica) campaignDue(now time.Time) bool {
 	c := &r.campaign
-	if !c.wanted || !r.quorumAlive() {
+	if !c.scheduled || !r.quorumAlive() {
 		return false
 	}
-	if c.at.IsZero() {
+	if c.nextAttempt.IsZero() {
 		rank := r.rank()
 		// The replica is not a voter.
 		if rank < 0 {
-			c.wanted = false
+			c.scheduled = false
 			return false
 		}
-		c.at = now.Add(c.base + time.Duration(rank)*c.gap + r.worker.h.rand.duration(c.gap/8))
+		c.nextAttempt = now.Add(c.base + time.Duration(rank)*c.gap + r.worker.h.rand.duration(c.gap/8))
 	}
-	return !now.Before(c.at)
+	return !now.Before(c.nextAttempt)
 }
 
 // rank returns the replica's position among the live voters. The replica on the preferred node is
@@ -174,8 +174,8 @@ func (r *replica) rank() int {
 		return len(m.Voters)
 	}
 	rank, n := 0, len(m.Voters)
-	if last := r.worker.h.opts.CampaignsLast; last != nil && last() {
-		// Shift the rank instead of fixing it, so that several such nodes do not split the vote.
+	if campaignsLast := r.worker.h.opts.CampaignsLast; campaignsLast != nil && campaignsLast() {
+		// Add an offset to the usual rank. If several such nodes all had the same last rank, they would split the vote.
 		rank = n
 	}
 	if r.spec.Preferred == self {

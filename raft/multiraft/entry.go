@@ -36,8 +36,8 @@ func encodeCommands(stamp int64, props []proposal) []byte {
 	return data
 }
 
-// decodeCommands appends the commands of an entry to into. They share the memory of data.
-func decodeCommands(data []byte, into [][]byte) (stamp int64, commands [][]byte, err error) {
+// decodeCommands appends the commands of an entry to dst. They share the memory of data.
+func decodeCommands(data []byte, dst [][]byte) (stamp int64, commands [][]byte, err error) {
 	if len(data) < entryHeaderBytes {
 		return 0, nil, fmt.Errorf("%w: %d bytes", errEntry, len(data))
 	}
@@ -56,13 +56,13 @@ func decodeCommands(data []byte, into [][]byte) (stamp int64, commands [][]byte,
 		if n <= 0 || size > uint64(len(rest)-n) {
 			return 0, nil, fmt.Errorf("%w: invalid length of a command", errEntry)
 		}
-		into = append(into, rest[n:n+int(size):n+int(size)])
+		dst = append(dst, rest[n:n+int(size):n+int(size)])
 		rest = rest[n+int(size):]
 	}
 	if len(rest) != 0 {
 		return 0, nil, fmt.Errorf("%w: %d extra bytes at the end", errEntry, len(rest))
 	}
-	return stamp, into, nil
+	return stamp, dst, nil
 }
 
 // DecodeEntry returns the leader's timestamp and the commands of a command entry. The commands share the memory of

@@ -17,8 +17,8 @@ func TestCommandsComeBackAsTheyWent(t *testing.T) {
 			props = append(props, proposal{command: c})
 		}
 		data := encodeCommands(stamp, props)
-		before := [][]byte{{1}}
-		gotStamp, got, err := decodeCommands(data, before)
+		prefix := [][]byte{{1}}
+		gotStamp, got, err := decodeCommands(data, prefix)
 		if err != nil || gotStamp != stamp || len(got) != len(commands)+1 {
 			t.Fatalf("stamp %d -> %d, %d commands -> %d, %v", stamp, gotStamp, len(commands), len(got)-1, err)
 		}
@@ -31,17 +31,17 @@ func TestCommandsComeBackAsTheyWent(t *testing.T) {
 }
 
 func TestADamagedEntryIsRefused(t *testing.T) {
-	whole := encodeCommands(7, []proposal{{command: []byte("one")}, {command: []byte("two")}})
-	for n := range len(whole) {
-		if _, _, err := decodeCommands(whole[:n], nil); !errors.Is(err, errEntry) {
-			t.Errorf("cut to %d of %d bytes: %v", n, len(whole), err)
+	intact := encodeCommands(7, []proposal{{command: []byte("one")}, {command: []byte("two")}})
+	for n := range len(intact) {
+		if _, _, err := decodeCommands(intact[:n], nil); !errors.Is(err, errEntry) {
+			t.Errorf("cut to %d of %d bytes: %v", n, len(intact), err)
 		}
 	}
 	for name, data := range map[string][]byte{
-		"a byte too many":   append(bytes.Clone(whole), 0),
-		"unknown version":   append([]byte{2}, whole[1:]...),
-		"impossible count":  append(bytes.Clone(whole[:9]), 0xff, 0xff, 0xff, 0x7f),
-		"impossible length": append(bytes.Clone(whole[:9]), 1, 0xff, 0xff, 0xff, 0x7f),
+		"a byte too many":   append(bytes.Clone(intact), 0),
+		"unknown version":   append([]byte{2}, intact[1:]...),
+		"impossible count":  append(bytes.Clone(intact[:9]), 0xff, 0xff, 0xff, 0x7f),
+		"impossible length": append(bytes.Clone(intact[:9]), 1, 0xff, 0xff, 0xff, 0x7f),
 	} {
 		if _, _, err := decodeCommands(data, nil); !errors.Is(err, errEntry) {
 			t.Errorf("%s: %v", name, err)

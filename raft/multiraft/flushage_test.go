@@ -11,9 +11,9 @@ func TestNeighboursFlushAtDifferentTimes(t *testing.T) {
 	const limit = 10 * time.Second
 	for node := raft.NodeID(1); node < 200; node++ {
 		age := flushAge(limit, node)
-		apart := min((age - flushAge(limit, node+1)).Abs(), (age - flushAge(limit, node+2)).Abs())
-		if age > limit || age < limit*3/4 || apart < time.Second/2 {
-			t.Errorf("node %d flushes after %v, %v from one of the next two", node, age, apart)
+		distance := min((age - flushAge(limit, node+1)).Abs(), (age - flushAge(limit, node+2)).Abs())
+		if age > limit || age < limit*3/4 || distance < time.Second/2 {
+			t.Errorf("node %d flushes after %v, which is %v away from the flush of one of the next two nodes", node, age, distance)
 		}
 	}
 }

@@ -107,9 +107,9 @@ func (r *lockedRand) intN(n int) int {
 	return r.rand.IntN(n)
 }
 
-// duration returns a random duration in [0, below).
-func (r *lockedRand) duration(below time.Duration) time.Duration {
-	return time.Duration(r.intN(int(max(below, 1))))
+// duration returns a random duration in [0, limit).
+func (r *lockedRand) duration(limit time.Duration) time.Duration {
+	return time.Duration(r.intN(int(max(limit, 1))))
 }
 
 // now is the host's clock.

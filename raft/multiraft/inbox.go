@@ -29,7 +29,7 @@ type turnInput struct {
 	reads     []read
 	// calls holds functions to run on the worker's goroutine.
 	calls []func()
-	// ifStopped holds functions to run if the worker stops before it has run calls.
+	// ifStopped holds functions to run if the worker stops before it has run the functions in the field calls.
 	ifStopped []func()
 }
 
@@ -44,7 +44,7 @@ func (in *turnInput) reset() {
 	in.ifStopped = emptied(in.ifStopped)
 }
 
-// keptCapMax is the largest capacity that emptied keeps.
+// keptCapMax is the largest capacity that the function emptied keeps.
 const keptCapMax = 1 << 14
 
 // emptied clears s for reuse. It returns nil if the capacity of s exceeds keptCapMax.
@@ -88,7 +88,7 @@ func add[T any](b *inbox, list *[]T, item T) bool {
 	return true
 }
 
-// signal sends on wake without blocking.
+// signal sends on the channel without blocking.
 func signal(wake chan struct{}) {
 	select {
 	case wake <- struct{}{}:
@@ -124,8 +124,8 @@ func (b *inbox) acked(acks []ack) {
 	signal(b.wake)
 }
 
-// wasApplied tells the worker that the replica's applied index has changed. If wake is false, the worker sees this only
-// when it next runs for another reason.
+// wasApplied tells the worker that the replica's applied index has changed. If the argument wake is false, the worker
+// sees the change only when it next runs for another reason.
 func (b *inbox) wasApplied(r *replica, wake bool) {
 	b.mu.Lock()
 	if !b.closed {

@@ -20,10 +20,10 @@ func (h *Host) Leader(g raft.GroupID) (leader raft.Member, term raft.Term, ok bo
 	return v.Leader, v.Term, v.Leader.Replica != 0
 }
 
-// Transfer transfers the leadership of a group from this node to another voter. If to is 0, it picks the live voter
-// with the longest log. It returns as soon as the transfer has started, or ErrNoTarget if this node cannot reach the
-// voter. OnLeader reports the new leader. If the transfer does not succeed within an election timeout, the core gives
-// up.
+// Transfer transfers the leadership of a group from this node to another voter. If the target is 0, it picks the live
+// voter with the longest log. It returns as soon as the transfer has started, or ErrNoTarget if this node cannot reach
+// the voter. OnLeader reports the new leader. If the transfer does not succeed within an election timeout, the core
+// gives up.
 func (h *Host) Transfer(g raft.GroupID, to raft.ReplicaID) error {
 	r, ok := h.find(g)
 	if !ok {
@@ -74,8 +74,8 @@ func (r *replica) reaches(voter raft.ReplicaID) bool {
 const successorWait = 150 * time.Millisecond
 
 // awaitsSuccessor reports whether this replica has just transferred its leadership and does not know
-// the new leader yet. Requests then wait for a moment, so that their callers learn who leads. Otherwise
-// they would try the other members, one of which may be starting and keep them waiting.
+// the new leader yet. Requests then wait briefly, so that their callers learn who leads. Otherwise the callers would
+// try the other members, one of which may be starting and keep them waiting.
 func (r *replica) awaitsSuccessor() bool {
 	return r.core.Leader() == 0 && r.core.Role() == raft.Follower && !r.transferredAt.IsZero() && r.worker.now.Sub(r.transferredAt) < successorWait
 }
@@ -87,17 +87,17 @@ func (r *replica) successor() raft.ReplicaID {
 	return r.successorAmong(func(p raft.ProgressStatus) bool { return p.Damage <= r.core.Damage() })
 }
 
-// successorAmong is like successor, but considers the voters for which fits returns true.
-func (r *replica) successorAmong(fits func(raft.ProgressStatus) bool) raft.ReplicaID {
+// successorAmong is like successor, but considers the voters for which the function eligible returns true.
+func (r *replica) successorAmong(eligible func(raft.ProgressStatus) bool) raft.ReplicaID {
 	var best raft.ReplicaID
 	var bestMatch raft.Index
 	m := r.core.Membership()
-	nodes := r.worker.h.opts.Transport
+	transport := r.worker.h.opts.Transport
 	for _, p := range r.core.Status().Progress {
-		if !m.IsVoter(p.Member.Replica) || p.Member.Replica == r.key.Replica || p.Suspect || !nodes.Alive(p.Member.Node) || nodes.Leaving(p.Member.Node) {
+		if !m.IsVoter(p.Member.Replica) || p.Member.Replica == r.key.Replica || p.Suspect || !transport.Alive(p.Member.Node) || transport.Leaving(p.Member.Node) {
 			continue
 		}
-		if !fits(p) {
+		if !eligible(p) {
 			continue
 		}
 		if best == 0 || p.Match > bestMatch || p.Match == bestMatch && p.Member.Node == r.spec.Preferred {
@@ -117,7 +117,7 @@ func (h *Host) Drain(ctx context.Context) error {
 	ticker := time.NewTicker(drainRetry)
 	defer ticker.Stop()
 	for {
-		if left, err := h.drainOnce(ctx); left == 0 || err != nil {
+		if remaining, err := h.drainOnce(ctx); remaining == 0 || err != nil {
 			return err
 		}
 		select {
@@ -130,28 +130,28 @@ func (h *Host) Drain(ctx context.Context) error {
 
 // DrainOnce is one step of Drain. It begins the transfers that are possible now, and returns how
 // many leaderships are still to be transferred.
-func (h *Host) DrainOnce() (left int, err error) { return h.drainOnce(context.Background()) }
+func (h *Host) DrainOnce() (remaining int, err error) { return h.drainOnce(context.Background()) }
 
-func (h *Host) drainOnce(ctx context.Context) (left int, err error) {
+func (h *Host) drainOnce(ctx context.Context) (remaining int, err error) {
 	for _, w := range h.workers {
-		more, ok := askWithin(ctx, w, w.drain)
+		count, ok := askWithin(ctx, w, w.drain)
 		if !ok {
 			return 0, cmp.Or(ctx.Err(), fmt.Errorf("a worker is stuck or %w", ErrStopped))
 		}
-		left += more
+		remaining += count
 	}
-	return left, nil
+	return remaining, nil
 }
 
 // drain begins to transfer the leaderships of this worker's groups, and returns how many are left.
-func (w *worker) drain() (left int) {
+func (w *worker) drain() (remaining int) {
 	for _, r := range w.sorted() {
 		if r.core.Role() != raft.Leader || r.successor() == 0 {
 			continue
 		}
-		left++
+		remaining++
 		// An earlier transfer may still be in progress. Drain retries, so errors can be ignored.
 		_ = r.transfer(0)
 	}
-	return left
+	return remaining
 }

@@ -34,7 +34,7 @@ func (l *lifecycle) close() {
 }
 
 // Recorded lists the replicas in the log store, which have run on this node. After Open the caller
-// has to start them again, except those that are lost.
+// has to start them again, except those with Record.Lost.
 func (h *Host) Recorded() []logstore.Record { return h.opts.Log.Replicas() }
 
 // Start runs a replica, after recording it durably. If the replica already runs, Start does
@@ -99,11 +99,11 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 		return nil, err
 	}
 	state := h.opts.States.Replica(key)
-	applied, term, membership, unreadable := state.Applied()
+	applied, term, membership, appliedErr := state.Applied()
 	switch {
-	case unreadable != nil && !statestore.IsDamage(unreadable):
-		return nil, unreadable
-	case unreadable != nil:
+	case appliedErr != nil && !statestore.IsDamage(appliedErr):
+		return nil, appliedErr
+	case appliedErr != nil:
 		// The replica halts at the start of its log and keeps all entries, because it has acknowledged them.
 		applied, term, membership = startOf(stored, first)
 	case applied == 0:
@@ -113,7 +113,7 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 	r.awakeIndex = -1
 	r.log = h.opts.Log.Reader(key)
 	r.suspect = stored.Suspect
-	r.recordless = unreadable != nil
+	r.appliedUnreadable = appliedErr != nil
 	_, r.wasMember = membership.Member(key.Replica)
 	r.apply.init(applied)
 	r.outcomes.applied = applied
@@ -132,7 +132,7 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 	r.published.Store(&LeaderView{})
 	r.learnMembers()
 	r.machine = spec.NewStateMachine(state)
-	if err := cmp.Or(unreadable, r.machine.Restored(state)); err == nil {
+	if err := cmp.Or(appliedErr, r.machine.Restored(state)); err == nil {
 		r.machine.Committed(applied)
 	} else if !r.halt(err) {
 		return nil, err
@@ -140,9 +140,9 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 	return r, nil
 }
 
-// startOf returns the index and term of the entry just before a log, and the membership to start with. The membership
-// has Epoch 0 if the log was compacted without keeping one. The replica must then not vote, because it could elect a
-// replica that a recovery has excluded.
+// startOf returns the index and term of the entry that precedes the first one in the log, and the membership to start
+// with. The membership has Epoch 0 if the log was compacted without keeping one. The replica must then not vote,
+// because it could elect a replica that a recovery has excluded.
 func startOf(log logstore.State, first raft.Membership) (raft.Index, raft.Term, raft.Membership) {
 	switch {
 	case log.First == 1:
@@ -154,7 +154,7 @@ func startOf(log logstore.State, first raft.Membership) (raft.Index, raft.Term, 
 }
 
 // record durably adds a replica to the log store and returns its first membership. If the replica is already there, it
-// returns the stored membership and ignores first.
+// returns the stored membership and ignores the one that was passed.
 func (h *Host) record(key raft.ReplicaKey, first raft.Membership) (raft.Membership, error) {
 	l := &h.lifecycle
 	l.mu.Lock()

@@ -18,52 +18,52 @@ func TestLongStaleReadsStayWithinTheirBound(t *testing.T) { TestStaleReadsStayWi
 // TestLongAFatGroupHoldsNobodyUp runs a group that writes without pause beside a group that writes little. They share
 // connections, workers and disks. The small writes may wait for some of the data in flight, but must not starve.
 func TestLongAFatGroupHoldsNobodyUp(t *testing.T) {
-	const fat, thin = 2, 5
+	const bulk, light = 2, 5
 	const size, inFlightMax, enoughBytes = 100_000, 100, 10_000_000
 	c := newCluster(t, 3, nil)
-	c.group(fat, 1, 2, 3)
-	c.group(thin, 1, 2, 3)
-	c.mustPropose(fat, "x")
-	c.mustPropose(thin, "x")
-	wait.For(c.t, "one node leads both", func() bool { return c.leader(fat) == c.leader(thin) })
+	c.group(bulk, 1, 2, 3)
+	c.group(light, 1, 2, 3)
+	c.mustPropose(bulk, "x")
+	c.mustPropose(light, "x")
+	wait.For(c.t, "one node leads both", func() bool { return c.leader(bulk) == c.leader(light) })
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	command := make([]byte, size)
-	room := make(chan struct{}, inFlightMax)
+	slots := make(chan struct{}, inFlightMax)
 	var written atomic.Int64
 	var writing sync.WaitGroup
 	writing.Go(func() {
 		for ctx.Err() == nil {
-			leader := c.leading(fat)
+			leader := c.leading(bulk)
 			// On a busy machine the group may lose its leader.
 			if leader == nil {
 				time.Sleep(time.Millisecond)
 				continue
 			}
-			room <- struct{}{}
+			slots <- struct{}{}
 			writing.Add(1)
-			leader.host.Propose(fat, command, func(r Result) {
+			leader.host.Propose(bulk, command, func(r Result) {
 				if r.Err == nil {
 					written.Add(int64(len(command)))
 				}
-				<-room
+				<-slots
 				writing.Done()
 			})
 		}
 	})
-	wait.For(c.t, "much is under way", func() bool { return written.Load() > enoughBytes })
+	wait.For(c.t, "the bulk group has written enough", func() bool { return written.Load() > enoughBytes })
 	began, before := time.Now(), written.Load()
 	var longest time.Duration
 	// The loop ends only if both groups make progress.
 	for small := 0; small < 20 || written.Load()-before < enoughBytes; small++ {
-		at := time.Now()
-		c.mustPropose(thin, "y")
-		longest = max(longest, time.Since(at))
+		start := time.Now()
+		c.mustPropose(light, "y")
+		longest = max(longest, time.Since(start))
 	}
 	rate := float64(written.Load()-before) / time.Since(began).Seconds()
 	stop()
 	writing.Wait()
-	t.Logf("beside %.1f MB/s the small ones took up to %v", rate/1e6, longest)
+	t.Logf("beside bulk writes of %.1f MB/s, the small writes took up to %v", rate/1e6, longest)
 }
 
 // The property tests below run again with more cases, because only the Makefile's quick targets limit their number.

@@ -20,7 +20,7 @@ type jointChange struct {
 // goes through a joint phase if necessary. epoch is the epoch of the membership for which the
 // change was planned. If the group has a newer one, the error is an *EpochError. done is called
 // with nil when the change is complete and applied here. After ErrUnknown the change may still
-// happen. done is called in the same way as that of Propose.
+// happen. The rules for the callback are the same as in Propose.
 func (h *Host) ChangeMembership(g raft.GroupID, epoch uint64, voters, learners []raft.Member, done func(error)) {
 	r, ok := h.find(g)
 	if !ok {
@@ -31,15 +31,15 @@ func (h *Host) ChangeMembership(g raft.GroupID, epoch uint64, voters, learners [
 }
 
 func (r *replica) proposeMembership(epoch uint64, voters, learners []raft.Member, done func(error)) {
-	switch have := r.core.Membership().Epoch; {
+	switch current := r.core.Membership().Epoch; {
 	case r.phase == gone:
 		done(ErrStopped)
 		return
 	case r.core.Role() != raft.Leader || r.phase == frozen:
 		done(r.notLeader())
 		return
-	case have != epoch:
-		done(&EpochError{Group: r.key.Group, Asked: epoch, Have: have})
+	case current != epoch:
+		done(&EpochError{Group: r.key.Group, Asked: epoch, Have: current})
 		return
 	}
 	if err := r.checkHealthyVoterRemains(voters); err != nil {
@@ -56,8 +56,8 @@ func (r *replica) proposeMembership(epoch uint64, voters, learners []raft.Member
 	}
 	r.idle = 0
 	w := r.worker
-	answered := func(res Result) { w.changeApplied(r, res, done) }
-	r.outcomes.add(index, term, []proposal{{r: r, done: answered}}, w.now)
+	onResult := func(res Result) { w.changeApplied(r, res, done) }
+	r.outcomes.add(index, term, []proposal{{r: r, done: onResult}}, w.now)
 	w.touch(r)
 }
 
@@ -82,14 +82,14 @@ func (r *replica) membershipApplied(m raft.Membership) {
 		r.answerChanges(nil, func(c jointChange) bool { return m.Epoch > c.epoch })
 	}
 	h := r.worker.h
-	_, member := m.Member(r.key.Replica)
-	if r.wasMember && !member {
+	_, isMember := m.Member(r.key.Replica)
+	if r.wasMember && !isMember {
 		h.log.Info("replica is no longer a member of its group", "group", r.key.Group, "replica", r.key.Replica, "epoch", m.Epoch)
 		if h.opts.OnRemoved != nil {
 			h.opts.OnRemoved(r.key)
 		}
 	}
-	r.wasMember = member
+	r.wasMember = isMember
 	h.log.Info("group has a new membership", "group", r.key.Group, "replica", r.key.Replica, "epoch", m.Epoch,
 		"voters", len(m.Voters), "outgoing", len(m.Outgoing), "learners", len(m.Learners))
 }

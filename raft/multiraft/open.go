@@ -69,7 +69,7 @@ func (h *Host) reconcileStores() error {
 			}
 		}
 	}
-	cut := false
+	logLost := false
 	for key, index := range applied {
 		state := h.opts.States.Replica(key)
 		if _, known := h.lifecycle.recorded[key]; !known {
@@ -88,9 +88,9 @@ func (h *Host) reconcileStores() error {
 		if err != nil && !statestore.IsDamage(err) {
 			return err
 		}
-		cut = cut || !installed
+		logLost = logLost || !installed
 	}
-	if cut {
+	if logLost {
 		h.log.Warn("the log has lost entries: the state is ahead of it. All replicas are suspect and do not vote until leaders have caught them up")
 		return h.opts.Log.MarkSuspect()
 	}

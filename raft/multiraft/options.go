@@ -32,11 +32,13 @@ type Options struct {
 	Rand *rand.Rand
 	// If Manual is true, the host starts no goroutines, and the caller drives it with RunOnce.
 	Manual bool
-	// Go runs functions that block during a snapshot transfer or a repair. The functions return when Close is called.
+	// Go is used to run functions that block during a snapshot transfer or a repair. The functions return when Close is
+	// called.
 	// By default each gets a goroutine or, with Manual, runs inside RunOnce.
 	Go func(func())
 	// Peers gives access to the checkpoints of another node; see transport.Transport.CheckpointsOf. If it is nil, replicas
-	// cannot be compared, and only snapshots repair them. With Manual it needs Go and Sleep.
+	// cannot be compared, and only snapshots repair them. If Manual is true, the options Go and Sleep must be set as
+	// well.
 	Peers func(raft.NodeID) transport.Checkpoints
 	// Sleep pauses a comparison or a repair. It returns the error of ctx if that ends first. The default uses a timer.
 	Sleep func(ctx context.Context, d time.Duration) error

@@ -116,35 +116,35 @@ func (o *outcomes) addReads(index raft.Index, reads []read) (waits bool) {
 	return true
 }
 
-// jump records that a snapshot at index has been installed. It returns the waiters through index,
+// skipTo records that a snapshot at index has been installed. It returns the waiters through index,
 // whose outcome is unknown, and the reads that are ready.
-func (o *outcomes) jump(index raft.Index) (lost []*waiter, ready []read) {
+func (o *outcomes) skipTo(index raft.Index) (unknown []*waiter, ready []read) {
 	return o.remove(func(i raft.Index, _ *waiter) bool { return i <= index }), o.advance(index)
 }
 
-// expire removes and returns the waiters and reads that have waited since before limit.
-func (o *outcomes) expire(limit time.Time) (lost []*waiter, late []read) {
-	lost = o.remove(func(_ raft.Index, w *waiter) bool { return w.since.Before(limit) })
+// expire removes and returns the waiters and reads that have waited since before the cutoff time.
+func (o *outcomes) expire(cutoff time.Time) (unknown []*waiter, lateReads []read) {
+	unknown = o.remove(func(_ raft.Index, w *waiter) bool { return w.since.Before(cutoff) })
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	kept := o.reads[:0]
 	for _, w := range o.reads {
 		var expired []read
-		expired, w.reads = splitLate(w.reads, limit)
-		late = append(late, expired...)
+		expired, w.reads = splitLate(w.reads, cutoff)
+		lateReads = append(lateReads, expired...)
 		if len(w.reads) > 0 {
 			kept = append(kept, w)
 		}
 	}
 	clear(o.reads[len(kept):])
 	o.reads = kept
-	return lost, late
+	return unknown, lateReads
 }
 
-// splitLate separates the reads that have waited since before limit from the others.
-func splitLate(reads []read, limit time.Time) (late, kept []read) {
+// splitLate separates the reads that have waited since before the cutoff time from the others.
+func splitLate(reads []read, cutoff time.Time) (late, kept []read) {
 	for _, rd := range reads {
-		if rd.since.Before(limit) {
+		if rd.since.Before(cutoff) {
 			late = append(late, rd)
 		} else {
 			kept = append(kept, rd)
@@ -154,19 +154,19 @@ func splitLate(reads []read, limit time.Time) (late, kept []read) {
 }
 
 // drain removes and returns everything that waits.
-func (o *outcomes) drain() (lost []*waiter, reads []read) {
-	lost = o.remove(func(raft.Index, *waiter) bool { return true })
+func (o *outcomes) drain() (unknown []*waiter, reads []read) {
+	unknown = o.remove(func(raft.Index, *waiter) bool { return true })
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	for _, w := range o.reads {
 		reads = append(reads, w.reads...)
 	}
 	o.reads = nil
-	return lost, reads
+	return unknown, reads
 }
 
-// remove removes and returns the matching waiters, in log order. If several waiters share an index, match sees only the
-// first, and its result applies to all.
+// remove removes and returns the matching waiters, in log order. If several waiters share an index, the function match
+// sees only the first, and its result applies to all.
 func (o *outcomes) remove(match func(raft.Index, *waiter) bool) (removed []*waiter) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -209,9 +209,9 @@ func (h *Host) answerAll(w *waiter, res Result) {
 	}
 }
 
-// answerLost answers proposals whose outcome is unknown, in the order of the log.
-func (h *Host) answerLost(lost []*waiter, err error) {
-	for _, head := range lost {
+// failWaiters answers proposals whose outcome is unknown, in the order of the log.
+func (h *Host) failWaiters(waiters []*waiter, err error) {
+	for _, head := range waiters {
 		for w := head; w != nil; w = w.next {
 			h.answerAll(w, Result{Err: err})
 		}
@@ -233,7 +233,7 @@ func (h *Host) answerReads(reads []read, index raft.Index, err error) {
 // checks the lease again.
 func (h *Host) readsReady(r *replica, index raft.Index, ready []read) {
 	for _, rd := range ready {
-		if rd.leased == 0 {
+		if rd.leaseIndex == 0 {
 			h.answerRead(rd, index, nil)
 		} else if !r.worker.inbox.read(rd) {
 			h.answerRead(rd, 0, ErrStopped)

@@ -24,7 +24,7 @@ func (h *Host) Partners() []raft.NodeID {
 	return slices.Sorted(maps.Keys(h.partners.members))
 }
 
-// replacePartners updates the counts when a group's member list changes from former to members.
+// replacePartners updates the counts when a group's member list changes from the first list to the second.
 func (h *Host) replacePartners(former, members []raft.Member) {
 	if h.partners.replace(former, members) && h.opts.OnPartners != nil {
 		h.opts.OnPartners()

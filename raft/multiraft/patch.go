@@ -14,13 +14,13 @@ import (
 const (
 	// patchesMax limits the replicas of a host that are patched at the same time. The others wait.
 	patchesMax = 4
-	// patchTries is the number of failed patches after which a replica accepts a snapshot. A halted replica does so at
-	// once.
+	// patchTries is the number of failed patches after which a replica accepts a snapshot. A halted replica accepts a
+	// snapshot at once.
 	patchTries = 3
 	// The pause after a failed patch doubles from patchPause to patchPauseMax.
 	patchPause    = 200 * time.Millisecond
 	patchPauseMax = time.Minute
-	// patchPauseFactor times the duration of the failed attempt is added to the pause, because the replica applies
+	// The pause is extended by patchPauseFactor times the duration of the failed attempt, because the replica applies
 	// nothing during an attempt.
 	patchPauseFactor = 4
 	// leaderPatchDelay gives a damaged leader time to transfer its leadership first, because patching a leader delays
@@ -35,9 +35,9 @@ var errNoLeader = errors.New("the group has no leader")
 type patches struct {
 	ctx    context.Context
 	cancel context.CancelFunc
-	wait   sync.WaitGroup
+	wg     sync.WaitGroup
 
-	// mu guards running. It is also held for cancel, so that no patch begins after close.
+	// mu guards running. It is also held while ctx is canceled, so that no patch begins after the method close.
 	mu      sync.Mutex
 	running int
 }
@@ -56,7 +56,7 @@ func (p *patches) begin() bool {
 		return false
 	}
 	p.running++
-	p.wait.Add(1)
+	p.wg.Add(1)
 	return true
 }
 
@@ -64,15 +64,15 @@ func (p *patches) end() {
 	p.mu.Lock()
 	p.running--
 	p.mu.Unlock()
-	p.wait.Done()
+	p.wg.Done()
 }
 
-func (p *patches) close(wait bool) {
+func (p *patches) close(block bool) {
 	p.mu.Lock()
 	p.cancel()
 	p.mu.Unlock()
-	if wait {
-		p.wait.Wait()
+	if block {
+		p.wg.Wait()
 	}
 }
 
@@ -81,8 +81,8 @@ type patchAttempts struct {
 	running   bool
 	failures  int
 	notBefore time.Time
-	// accepted is true if the next attempt runs acceptDamage instead of fetching records.
-	accepted bool
+	// acceptDamage is true if the next attempt runs acceptDamage instead of fetching records.
+	acceptDamage bool
 }
 
 // Lost returns the unreadable ranges of this node's replica that no member could supply in the last attempt to repair
@@ -101,7 +101,7 @@ func (h *Host) Lost(group raft.GroupID) []statestore.KeyRange {
 // halted although its damage is gone. In the second case, the patch only resumes applying.
 func (r *replica) canPatch() bool {
 	o := &r.worker.h.opts
-	if o.Peers == nil || o.Go == nil || r.state.Different() || r.recordless {
+	if o.Peers == nil || o.Go == nil || r.state.Different() || r.appliedUnreadable {
 		return false
 	}
 	return len(r.state.Unreadable()) > 0 || r.apply.hasHalted() && !r.state.Damaged()
@@ -126,7 +126,7 @@ func (r *replica) patchIsDue() bool {
 	case r.core.Role() == raft.Leader && now.Sub(r.repair.since) < leaderPatchDelay:
 		return false
 	}
-	return r.core.Damage() != raft.Whole && r.core.Leader() != 0 && (r.repair.patch.accepted || r.canPatch())
+	return r.core.Damage() != raft.Whole && r.core.Leader() != 0 && (r.repair.patch.acceptDamage || r.canPatch())
 }
 
 // startPatch starts a patch if one is due.
@@ -139,8 +139,8 @@ func (r *replica) startPatch() {
 	membership := r.core.Membership()
 	p := &patcher{r: r, members: membership.All(), waitForWitness: h.now().Sub(r.repair.since) < witnessTimeout}
 	attempt := func() error { return r.patch(h.patches.ctx, p) }
-	if r.repair.patch.accepted {
-		r.repair.patch.accepted = false
+	if r.repair.patch.acceptDamage {
+		r.repair.patch.acceptDamage = false
 		attempt = func() error { return r.whilePaused(r.acceptDamage) }
 	}
 	h.opts.Go(func() {
@@ -201,9 +201,9 @@ func (r *replica) reachOwnCheckpoint(ctx context.Context) (index raft.Index, err
 	if leader.Node == 0 {
 		return 0, errNoLeader
 	}
-	limited, cancel := h.withTimeout(ctx, checkpointWait)
+	callCtx, cancel := h.withTimeout(ctx, checkpointWait)
 	defer cancel()
-	if _, err := h.checkpointsOf(leader.Node).TakeCheckpoint(limited, r.key.Group, r.key.Replica); err != nil {
+	if _, err := h.checkpointsOf(leader.Node).TakeCheckpoint(callCtx, r.key.Group, r.key.Replica); err != nil {
 		return 0, err
 	}
 	err = h.poll(ctx, checkpointWait, func() (bool, error) {
@@ -242,7 +242,7 @@ func (r *replica) patchHalted(ctx context.Context, p *patcher) error {
 	return errors.Join(err, r.whilePaused(func() error { return r.applyAgain(index) }))
 }
 
-// applyAgain resumes a halted replica whose state is at index. The caller has paused apply.
+// applyAgain resumes a halted replica whose state is at index. The caller has paused the apply queue.
 func (r *replica) applyAgain(index raft.Index) error {
 	if r.state.Different() {
 		return statestore.ErrDifferent
@@ -262,8 +262,8 @@ func (r *replica) applyAgain(index raft.Index) error {
 	return nil
 }
 
-// whilePaused runs do while no applier works on the replica, and Remove cannot delete it.
-func (r *replica) whilePaused(do func() error) error {
+// whilePaused runs the given function while no applier works on the replica, and Remove cannot delete it.
+func (r *replica) whilePaused(action func() error) error {
 	r.apply.pause()
 	defer func() {
 		if r.apply.resume() {
@@ -273,5 +273,5 @@ func (r *replica) whilePaused(do func() error) error {
 	if r.apply.isClosed() {
 		return ErrStopped
 	}
-	return do()
+	return action()
 }

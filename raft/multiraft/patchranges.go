@@ -33,8 +33,8 @@ type patcher struct {
 	// waitForWitness is true if the patch should wait for an absent replica to confirm the records. It is false once
 	// the replica has been damaged for witnessTimeout.
 	waitForWitness bool
-	// own reads this replica's view, and sources read the views of the other members.
-	own     *source
+	// local reads this replica's view, and sources read the views of the other members.
+	local   *source
 	sources []*source
 	// lost lists the gaps whose cause is errLost.
 	lost []statestore.KeyRange
@@ -43,9 +43,9 @@ type patcher struct {
 }
 
 // patchAt replaces all unreadable records that the other members can supply. The replica must stay at the given index.
-func (p *patcher) patchAt(ctx context.Context, index raft.Index) (failed error) {
+func (p *patcher) patchAt(ctx context.Context, index raft.Index) (firstErr error) {
 	r, h := p.r, p.r.worker.h
-	p.own = h.newSource(r.key.Group, raft.Member{Replica: r.key.Replica, Node: h.opts.Self}, index)
+	p.local = h.newSource(r.key.Group, raft.Member{Replica: r.key.Replica, Node: h.opts.Self}, index)
 	for _, m := range p.members {
 		s := h.newSource(r.key.Group, m, index)
 		defer func() { _ = s.release(ctx, transport.Outcome{}) }()
@@ -54,21 +54,21 @@ func (p *patcher) patchAt(ctx context.Context, index raft.Index) (failed error) 
 		}
 	}
 	for _, keys := range r.state.Unreadable() {
-		failed = cmp.Or(failed, p.patchAroundGaps(ctx, keys))
+		firstErr = cmp.Or(firstErr, p.patchAroundGaps(ctx, keys))
 	}
 	r.repair.lost.Store(&p.lost)
-	return failed
+	return firstErr
 }
 
 // patchAroundGaps replaces the parts of a range that some source can read. The part before a gap is fetched twice,
 // because a statestore.Patch needs its bounds in advance.
-func (p *patcher) patchAroundGaps(ctx context.Context, keys statestore.KeyRange) (failed error) {
+func (p *patcher) patchAroundGaps(ctx context.Context, keys statestore.KeyRange) (gapErr error) {
 	for {
 		var gap *gapError
 		if err := p.patchRange(ctx, keys); !errors.As(err, &gap) {
-			return cmp.Or(err, failed)
+			return cmp.Or(err, gapErr)
 		}
-		failed = gap
+		gapErr = gap
 		p.noteGap(gap)
 		if !bytes.Equal(gap.keys.Lo, keys.Lo) {
 			if err := p.patchRange(ctx, statestore.KeyRange{Lo: keys.Lo, Hi: gap.keys.Lo}); err != nil {
@@ -76,7 +76,7 @@ func (p *patcher) patchAroundGaps(ctx context.Context, keys statestore.KeyRange)
 			}
 		}
 		if bytes.Equal(gap.keys.Hi, keys.Hi) {
-			return failed
+			return gapErr
 		}
 		keys.Lo = gap.keys.Hi
 	}
@@ -164,7 +164,7 @@ func (p *patcher) confirmPiece(ctx context.Context, keys statestore.KeyRange, pi
 	case absent && p.waitForWitness && !piece.Damaged:
 		return errAwaitsWitness
 	}
-	if _, err := p.own.confirm(ctx, keys, piece); err != nil {
+	if _, err := p.local.confirm(ctx, keys, piece); err != nil {
 		return err
 	}
 	p.r.noteUnconfirmedCopy(len(p.sources) > 1)

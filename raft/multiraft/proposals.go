@@ -23,7 +23,7 @@ func (h *Host) ProposeUrgent(g raft.GroupID, command []byte, done func(Result)) 
 // proposalOverheadBytes is the memory that a proposal takes in addition to its command.
 const proposalOverheadBytes = 128
 
-func (h *Host) propose(g raft.GroupID, command []byte, done func(Result), bounded bool) {
+func (h *Host) propose(g raft.GroupID, command []byte, done func(Result), checkLimits bool) {
 	r, ok := h.find(g)
 	if !ok {
 		done(Result{Err: ErrNoGroup})
@@ -34,7 +34,7 @@ func (h *Host) propose(g raft.GroupID, command []byte, done func(Result), bounde
 		return
 	}
 	p := proposal{r: r, command: command, done: done}
-	if bounded {
+	if checkLimits {
 		p.size = int64(len(command)) + proposalOverheadBytes
 		if !h.admit(r, p.size) {
 			h.stats.busy.Add(1)
@@ -50,11 +50,11 @@ func (h *Host) propose(g raft.GroupID, command []byte, done func(Result), bounde
 // admit charges size against the limits of the group and the node, and returns false if that would exceed one of them.
 // A proposal may exceed a limit if no other proposal is charged against it.
 func (h *Host) admit(r *replica, size int64) bool {
-	if group := r.inFlight.Add(size); group > h.opts.Limits.GroupBytes && group > size {
+	if groupBytes := r.inFlight.Add(size); groupBytes > h.opts.Limits.GroupBytes && groupBytes > size {
 		r.inFlight.Add(-size)
 		return false
 	}
-	if node := h.inFlight.Add(size); node > h.opts.Limits.NodeBytes && node > size {
+	if nodeBytes := h.inFlight.Add(size); nodeBytes > h.opts.Limits.NodeBytes && nodeBytes > size {
 		h.inFlight.Add(-size)
 		r.inFlight.Add(-size)
 		return false

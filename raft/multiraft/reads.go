@@ -24,7 +24,7 @@ type ReadOptions struct {
 
 // ReadIndex calls done with an index that is applied here and includes everything that was
 // committed when ReadIndex was called. A read of the state after that is linearizable, or as old as
-// opt.Stale allows. done is called in the same way as that of Propose.
+// opt.Stale allows. The rules for the callback are the same as in Propose.
 func (h *Host) ReadIndex(g raft.GroupID, opt ReadOptions, done func(raft.Index, error)) {
 	r, ok := h.find(g)
 	if !ok {
@@ -33,7 +33,7 @@ func (h *Host) ReadIndex(g raft.GroupID, opt ReadOptions, done func(raft.Index, 
 	}
 	now := h.now()
 	if opt.Stale > 0 {
-		if index, ok := r.recent(now, opt.Stale); ok {
+		if index, ok := r.recentIndex(now, opt.Stale); ok {
 			done(index, nil)
 			return
 		}
@@ -53,28 +53,28 @@ func (h *Host) ReadIndex(g raft.GroupID, opt ReadOptions, done func(raft.Index, 
 // load, a replica always lags a little.
 const promptLag = 64
 
-// confirmedIndex is a read index that stale reads can reuse. It covers every write that was acknowledged before the
-// time at, by this node's clock.
+// confirmedIndex is a read index that stale reads can reuse. It covers every write that was acknowledged before
+// requestedAt, by this node's clock.
 //
 // That time is when the index was requested, not when the response arrived. A heartbeat cannot refresh it, because the
 // heartbeat may have been delayed or may come from a deposed leader. Nor is a sleeping replica known to be current: it
 // and its leader may be partitioned from a majority that has moved on.
 type confirmedIndex struct {
-	index raft.Index
-	at    time.Time
+	index       raft.Index
+	requestedAt time.Time
 	// wall is the same time on the wall clock, in Unix milliseconds.
 	wall int64
 }
 
-// recent returns the last confirmed index, and whether it is applied and no older than bound.
-func (r *replica) recent(now time.Time, bound time.Duration) (raft.Index, bool) {
+// recentIndex returns the last confirmed index, and whether it is applied and no older than the given bound.
+func (r *replica) recentIndex(now time.Time, bound time.Duration) (raft.Index, bool) {
 	last := r.confirmedIndex.Load()
 	if last == nil {
 		return 0, false
 	}
 	// The monotonic clock stops while the machine is suspended, and the wall clock can be set back. So use the larger
 	// of the two ages.
-	age := max(now.Sub(last.at), time.Duration(now.UnixMilli()-last.wall)*time.Millisecond)
+	age := max(now.Sub(last.requestedAt), time.Duration(now.UnixMilli()-last.wall)*time.Millisecond)
 	return last.index, age <= bound && r.apply.appliedIndex() >= last.index
 }
 
@@ -84,26 +84,26 @@ type read struct {
 	opt   ReadOptions
 	done  func(raft.Index, error)
 	since time.Time
-	// leased is the read index obtained from the lease, or 0. If the read has to wait for that index to be applied, the
+	// leaseIndex is the read index obtained from the lease, or 0. If the read has to wait for that index to be applied, the
 	// lease must be checked again before it is answered.
-	leased raft.Index
+	leaseIndex raft.Index
 }
 
 // indexRequest asks the core for a read index. All reads that were queued together share it. The core answers each
 // request, possibly with a refusal.
 type indexRequest struct {
-	id    uint64
-	asked time.Time
-	reads []read
+	id          uint64
+	requestedAt time.Time
+	reads       []read
 }
 
 // indexRequests holds the unanswered requests, oldest first.
 type indexRequests struct {
-	nextID uint64
-	open   []indexRequest
+	nextID  uint64
+	pending []indexRequest
 }
 
-func (rs *indexRequests) len() int { return len(rs.open) }
+func (rs *indexRequests) len() int { return len(rs.pending) }
 
 // indexRequestWait is how long a follower holds back new reads while a request is in flight, so that they can share the
 // next request. It waits no longer, because the request may have been lost.
@@ -111,37 +111,37 @@ const indexRequestWait = 20 * time.Millisecond
 
 // isRecent reports whether it is too early for another request.
 func (rs *indexRequests) isRecent(now time.Time) bool {
-	n := len(rs.open)
-	return n > 0 && now.Sub(rs.open[n-1].asked) < indexRequestWait
+	n := len(rs.pending)
+	return n > 0 && now.Sub(rs.pending[n-1].requestedAt) < indexRequestWait
 }
 
 // remove removes and returns the request with this id.
 func (rs *indexRequests) remove(id uint64) (indexRequest, bool) {
-	i := slices.IndexFunc(rs.open, func(r indexRequest) bool { return r.id == id })
+	i := slices.IndexFunc(rs.pending, func(r indexRequest) bool { return r.id == id })
 	if i < 0 {
 		return indexRequest{}, false
 	}
-	taken := rs.open[i]
-	rs.open = slices.Delete(rs.open, i, i+1)
-	return taken, true
+	request := rs.pending[i]
+	rs.pending = slices.Delete(rs.pending, i, i+1)
+	return request, true
 }
 
-// expire removes and returns the reads that have waited since before limit.
-func (rs *indexRequests) expire(limit time.Time) (late []read) {
-	for i := range rs.open {
-		var lateHere []read
-		lateHere, rs.open[i].reads = splitLate(rs.open[i].reads, limit)
-		late = append(late, lateHere...)
+// expire removes and returns the reads that have waited since before the cutoff time.
+func (rs *indexRequests) expire(cutoff time.Time) (late []read) {
+	for i := range rs.pending {
+		var expired []read
+		expired, rs.pending[i].reads = splitLate(rs.pending[i].reads, cutoff)
+		late = append(late, expired...)
 	}
-	rs.open = slices.DeleteFunc(rs.open, func(r indexRequest) bool { return len(r.reads) == 0 })
+	rs.pending = slices.DeleteFunc(rs.pending, func(r indexRequest) bool { return len(r.reads) == 0 })
 	return late
 }
 
 func (rs *indexRequests) drain() (reads []read) {
-	for _, r := range rs.open {
+	for _, r := range rs.pending {
 		reads = append(reads, r.reads...)
 	}
-	rs.open = nil
+	rs.pending = nil
 	return reads
 }
 
@@ -151,29 +151,30 @@ func (r *replica) requestIndex() {
 	if len(r.queuedReads) == 0 || r.core.Role() != raft.Leader && r.indexRequests.isRecent(r.worker.now) || r.awaitsSuccessor() {
 		return
 	}
-	asked := r.queuedReads
+	reads := r.queuedReads
 	r.queuedReads = nil
 	if r.core.Role() != raft.Leader {
-		asked = r.refuseReads(asked, func(rd *read) bool { return !rd.opt.Follower })
+		reads = r.refuseReads(reads, func(rd *read) bool { return !rd.opt.Follower })
 	} else {
-		asked = r.leaseReads(asked)
+		reads = r.leaseReads(reads)
 	}
-	if len(asked) == 0 {
+	if len(reads) == 0 {
 		return
 	}
+	// This branch exists only in a deliberately broken build, which tests use to prove that wrong reads are detected.
 	if wrongReads {
-		r.worker.h.answerReads(asked, 0, nil)
+		r.worker.h.answerReads(reads, 0, nil)
 		return
 	}
 	r.indexRequests.nextID++
 	err := r.core.ReadIndex(r.indexRequests.nextID)
 	switch {
 	case err == nil:
-		r.indexRequests.open = append(r.indexRequests.open, indexRequest{r.indexRequests.nextID, r.worker.now, asked})
+		r.indexRequests.pending = append(r.indexRequests.pending, indexRequest{r.indexRequests.nextID, r.worker.now, reads})
 	case errors.Is(err, raft.ErrReadsFull):
-		r.worker.h.answerReads(asked, 0, ErrBusy)
+		r.worker.h.answerReads(reads, 0, ErrBusy)
 	default:
-		r.worker.h.answerReads(asked, 0, r.notLeader())
+		r.worker.h.answerReads(reads, 0, r.notLeader())
 	}
 }
 
@@ -202,11 +203,11 @@ func (r *replica) leaseReads(reads []read) (others []read) {
 		switch {
 		case !rd.opt.Lease:
 			others = append(others, rd)
-		case rd.leased != 0:
+		case rd.leaseIndex != 0:
 			// The read has waited for its index to be applied, and the lease is still valid.
-			r.worker.h.answerRead(rd, rd.leased, nil)
+			r.worker.h.answerRead(rd, rd.leaseIndex, nil)
 		default:
-			rd.leased = index
+			rd.leaseIndex = index
 			covered = append(covered, rd)
 		}
 	}
@@ -218,16 +219,16 @@ func (r *replica) leaseReads(reads []read) (others []read) {
 
 // indexAnswered passes the core's answer to the reads that share the request.
 func (r *replica) indexAnswered(rs raft.ReadState) {
-	answered, ok := r.indexRequests.remove(rs.ID)
+	request, ok := r.indexRequests.remove(rs.ID)
 	if !ok {
 		// The response is a duplicate, or all reads of the request have timed out.
 		return
 	}
 	if len(r.queuedReads) > 0 {
 		// The queued reads were held back for this response. The next turn requests their index.
-		r.worker.again = append(r.worker.again, r)
+		r.worker.unfinished = append(r.worker.unfinished, r)
 	}
-	reads := answered.reads
+	reads := request.reads
 	if rs.OK && rs.Index > r.apply.appliedIndex()+promptLag {
 		reads = r.refuseReads(reads, func(rd *read) bool { return rd.opt.Prompt })
 	}
@@ -235,9 +236,9 @@ func (r *replica) indexAnswered(rs raft.ReadState) {
 		r.worker.h.answerReads(reads, 0, r.notLeader())
 		return
 	}
-	r.confirmedIndex.Store(&confirmedIndex{rs.Index, answered.asked, answered.asked.UnixMilli()})
+	r.confirmedIndex.Store(&confirmedIndex{rs.Index, request.requestedAt, request.requestedAt.UnixMilli()})
 	for i := range reads {
-		reads[i].leased = 0
+		reads[i].leaseIndex = 0
 	}
 	if !r.outcomes.addReads(rs.Index, reads) {
 		r.worker.h.answerReads(reads, rs.Index, nil)

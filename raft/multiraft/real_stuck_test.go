@@ -41,8 +41,8 @@ func TestAStuckWorkerOverTheRealTransport(t *testing.T) {
 		c.node(1).host.workerOf(3).inbox.call(func() { <-release })
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		if from, err := time.Now(), c.node(1).host.Drain(ctx); err == nil || time.Since(from) > 200*time.Millisecond {
-			t.Errorf("Drain took %v: %v", time.Since(from), err)
+		if start, err := time.Now(), c.node(1).host.Drain(ctx); err == nil || time.Since(start) > 200*time.Millisecond {
+			t.Errorf("Drain took %v: %v", time.Since(start), err)
 		}
 		wait.For(c.t, "another node leads", func() bool {
 			m, _, ok := c.node(2).host.Leader(3)
@@ -51,8 +51,8 @@ func TestAStuckWorkerOverTheRealTransport(t *testing.T) {
 		if c.node(2).tr.Alive(1) {
 			t.Error("the node looks alive")
 		}
-		if n := c.node(1).host.Stats(); n.Standstills != 1 {
-			t.Errorf("%d standstills", n.Standstills)
+		if stats := c.node(1).host.Stats(); stats.Standstills != 1 {
+			t.Errorf("the host was stuck %d times, want once", stats.Standstills)
 		}
 		if _, ok := c.node(1).host.Status(3); ok {
 			t.Error("a stuck worker has answered")

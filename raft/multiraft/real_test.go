@@ -48,10 +48,10 @@ type clusterNode struct {
 	host   *Host
 
 	// mu guards the fields below.
-	mu      sync.Mutex
-	machine map[raft.GroupID]*lockedTally
-	// before is passed to each new state machine as its tally.before.
-	before func()
+	mu       sync.Mutex
+	machines map[raft.GroupID]*lockedTally
+	// beforeApply is passed to each new state machine as its tally.beforeApply.
+	beforeApply func()
 }
 
 // lockedTally is a tally that the test can read while entries are applied.
@@ -61,8 +61,8 @@ type lockedTally struct {
 }
 
 func (m *lockedTally) Apply(b *statestore.Batch, e Applied, results []any) error {
-	if m.before != nil {
-		m.before()
+	if m.beforeApply != nil {
+		m.beforeApply()
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -91,7 +91,8 @@ func newCluster(t testing.TB, n int, tune func(*Options)) *cluster {
 	return newClusterOn(t, n, tune, func(int) (vfs.FS, string) { return vfs.NewMem(), "" })
 }
 
-// newClusterOn returns a cluster whose stores are in the file system and directory that disk returns for each node.
+// newClusterOn returns a cluster whose stores are in the file system and directory that the function disk returns for
+// each node.
 func newClusterOn(t testing.TB, n int, tune func(*Options), disk func(i int) (vfs.FS, string)) *cluster {
 	c := &cluster{t: t, id: rand.Text(), tune: tune}
 	for i := range n {
@@ -145,7 +146,7 @@ func (c *cluster) start(id int) {
 	n.tr, err = transport.New(transport.Options{Logger: logger, Dial: loopback.Dialer(c.t)})
 	c.must(err)
 	n.mu.Lock()
-	n.machine = map[raft.GroupID]*lockedTally{}
+	n.machines = map[raft.GroupID]*lockedTally{}
 	n.mu.Unlock()
 	opts := Options{Self: n.id, Log: n.log, States: n.states, Transport: n.tr, Logger: logger, OnFatal: fatal}
 	if c.tune != nil {
@@ -188,8 +189,8 @@ func (c *cluster) startOn(id int, spec ReplicaSpec) {
 		m := &lockedTally{}
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		m.before = n.before
-		n.machine[spec.Group] = m
+		m.beforeApply = n.beforeApply
+		n.machines[spec.Group] = m
 		return m
 	}
 	c.must(n.host.Start(spec))
@@ -283,7 +284,7 @@ func (c *cluster) waitForAgreement(g raft.GroupID, count uint64) {
 		var hashes []uint64
 		for _, n := range c.nodes {
 			n.mu.Lock()
-			m := n.machine[g]
+			m := n.machines[g]
 			n.mu.Unlock()
 			if n.host == nil || m == nil {
 				continue
@@ -340,21 +341,21 @@ func TestASnapshotOverTheRealStoresAndTransport(t *testing.T) {
 		})
 		c.group(2, 1, 2, 3)
 		c.mustPropose(2, "first")
-		away := int(c.leader(2).id)%3 + 1
-		c.stop(away)
-		// Write more than a leader sends ahead. Otherwise the messages still queued in the transport could catch the
-		// node up when it returns.
+		absent := int(c.leader(2).id)%3 + 1
+		c.stop(absent)
+		// Write more entries than a leader sends without an acknowledgement. Otherwise the messages still queued in the
+		// transport could catch the node up when it returns.
 		for range 100 {
 			c.mustPropose(2, "z")
 		}
-		wait.For(c.t, "the log is cut behind what it lacks", func() bool {
+		wait.For(c.t, "the log is compacted past the entries that the stopped node lacks", func() bool {
 			n := c.leader(2)
 			state, err := n.log.Load(raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(n.id)})
 			return err == nil && state.First > 100
 		})
-		c.start(away)
+		c.start(absent)
 		c.waitForAgreement(2, 101)
-		wait.For(c.t, "it came by snapshot", func() bool { return c.node(away).host.Stats().SnapshotsInstalled > 0 })
+		wait.For(c.t, "the node has installed a snapshot", func() bool { return c.node(absent).host.Stats().SnapshotsInstalled > 0 })
 	})
 }
 
@@ -383,12 +384,12 @@ func TestDrainMovesAllLeaders(t *testing.T) {
 	})
 }
 
-// stallable prepares the state machines of groups that start later, so that the test can block them. After stall is
-// called with a node, that node's state machines block until gate is closed.
+// stallable prepares the state machines of groups that start later, so that the test can block them. Once the returned
+// function is called with a node, that node's state machines block until the channel gate is closed.
 func (c *cluster) stallable(gate <-chan struct{}) (stall func(*clusterNode)) {
 	var stalled atomic.Pointer[clusterNode]
 	for _, n := range c.nodes {
-		n.before = func() {
+		n.beforeApply = func() {
 			if stalled.Load() == n {
 				<-gate
 			}
@@ -403,8 +404,8 @@ func TestAStalledApplyAtTheLeader(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(o *Options) { o.Limits.GroupBytes = 200_000 })
 		gate := make(chan struct{})
-		open := sync.OnceFunc(func() { close(gate) })
-		t.Cleanup(open)
+		openGate := sync.OnceFunc(func() { close(gate) })
+		t.Cleanup(openGate)
 		stall := c.stallable(gate)
 		c.group(2, 1, 2, 3)
 		leader := c.leader(2)
@@ -429,13 +430,13 @@ func TestAStalledApplyAtTheLeader(t *testing.T) {
 		}
 		turns := leader.host.Stats().Turns
 		wait.For(c.t, "some heartbeats pass", func() bool { return leader.host.Stats().Turns > turns+40 })
-		if _, now, _ := leader.host.Leader(2); now != term {
-			t.Errorf("the term went from %d to %d while the leader's apply stood", term, now)
+		if _, termAfter, _ := leader.host.Leader(2); termAfter != term {
+			t.Errorf("the term went from %d to %d while the leader's state machine was blocked", term, termAfter)
 		}
 		if n := answered.Load(); n != 0 {
-			t.Errorf("%d answers without an apply", n)
+			t.Errorf("%d proposals were answered although nothing was applied", n)
 		}
-		open()
+		openGate()
 		wait.For(c.t, "all are answered", func() bool { return answered.Load()+busy.Load() == 1000 })
 		c.waitForAgreement(2, uint64(answered.Load()))
 	})
@@ -447,8 +448,8 @@ func TestAStalledApplyAtAFollower(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(o *Options) { o.Limits.UnappliedBytes = 50_000 })
 		gate := make(chan struct{})
-		open := sync.OnceFunc(func() { close(gate) })
-		t.Cleanup(open)
+		openGate := sync.OnceFunc(func() { close(gate) })
+		t.Cleanup(openGate)
 		stall := c.stallable(gate)
 		c.group(2, 1, 2, 3)
 		follower := c.node(int(c.leader(2).id)%3 + 1)
@@ -463,12 +464,12 @@ func TestAStalledApplyAtAFollower(t *testing.T) {
 		})
 		r, _ := follower.host.find(2)
 		r.apply.mu.Lock()
-		held := entriesBytes(r.apply.entries)
+		queuedBytes := entriesBytes(r.apply.entries)
 		r.apply.mu.Unlock()
-		if held > 50_000+11_000 {
-			t.Errorf("%d bytes are held for an apply that stands still", held)
+		if queuedBytes > 50_000+11_000 {
+			t.Errorf("%d bytes are queued in memory for a blocked state machine", queuedBytes)
 		}
-		open()
+		openGate()
 		c.waitForAgreement(2, 100)
 	})
 }
@@ -482,14 +483,14 @@ func TestManyGroupsStartElectAndSleep(t *testing.T) {
 		for g := raft.GroupID(2); g < 2+groups; g++ {
 			c.group(g, 1, 2, 3)
 		}
-		ready := func() bool {
+		allHaveLeaders := func() bool {
 			leaders := 0
 			for _, n := range c.nodes {
 				leaders += n.host.Stats().Leaders
 			}
 			return leaders == int(groups)
 		}
-		asleep := func() bool {
+		allAsleep := func() bool {
 			for _, n := range c.nodes {
 				if n.host.Stats().Awake > 0 {
 					return false
@@ -497,11 +498,11 @@ func TestManyGroupsStartElectAndSleep(t *testing.T) {
 			}
 			return true
 		}
-		wait.For(c.t, "all have a leader", ready)
-		wait.For(c.t, "all sleep", asleep)
+		wait.For(c.t, "all have a leader", allHaveLeaders)
+		wait.For(c.t, "all sleep", allAsleep)
 		// There are 600 replicas.
 		if n := runtime.NumGoroutine(); n > before+100 {
-			t.Errorf("%d goroutines before %d groups, %d after", before, groups, n)
+			t.Errorf("there were %d goroutines before %d groups were started, and %d afterwards", before, groups, n)
 		}
 		turns := c.node(1).host.stats.turns.Load()
 		time.Sleep(300 * time.Millisecond)
@@ -511,14 +512,14 @@ func TestManyGroupsStartElectAndSleep(t *testing.T) {
 		for id := 1; id <= 3; id++ {
 			c.stop(id)
 		}
-		from := time.Now()
+		start := time.Now()
 		for id := 1; id <= 3; id++ {
 			c.start(id)
 		}
-		wait.For(c.t, "all have a leader after the restart of all", ready)
-		if took := time.Since(from); took > 5*time.Second {
-			t.Errorf("that took %v", took)
+		wait.For(c.t, "all have a leader after the restart of all", allHaveLeaders)
+		if took := time.Since(start); took > 5*time.Second {
+			t.Errorf("the elections after the restart took %v", took)
 		}
-		wait.For(c.t, "all sleep again", asleep)
+		wait.For(c.t, "all sleep again", allAsleep)
 	})
 }

@@ -18,18 +18,18 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	w.crash(1)
 	w.crash(2)
 	w.run(5 * time.Second)
-	leads := func() bool {
+	survivorLeads := func() bool {
 		s, _ := w.nodes[3].host.Status(2)
 		return s.Role == raft.Leader
 	}
 	propose := func(command string) {
 		t.Helper()
-		w.until("it leads", leads)
+		w.until("the survivor leads", survivorLeads)
 		if res := w.propose(3, 2, command); res.Err != nil {
 			t.Fatal(res.Err)
 		}
 	}
-	if leads() {
+	if survivorLeads() {
 		t.Fatal("a minority has a leader")
 	}
 	key := raft.ReplicaKey{Group: 2, Replica: 3}
@@ -41,12 +41,12 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	}
 	propose("b")
 	w.crash(3)
-	w.up(3)
+	w.startNode(3)
 	propose("c")
 
 	// Replicas 1 and 2 are a majority of the old membership.
-	w.up(1)
-	w.up(2)
+	w.startNode(1)
+	w.startNode(2)
 	w.run(10 * time.Second)
 	s, _ := w.nodes[3].host.Status(2)
 	if s.Role != raft.Leader || s.Membership.Epoch != 1000 || len(s.Membership.Voters) != 1 {
@@ -66,7 +66,7 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	})
 	w.until("the learner is a member", func() bool { return done })
 	propose("d")
-	w.until("the learner has all", func() bool {
+	w.until("the learner has applied all commands", func() bool {
 		tally := w.nodes[4].tally[2]
 		return tally != nil && tally.count == 4
 	})
@@ -94,14 +94,14 @@ func TestASnapshotOfTheLostIsNotTaken(t *testing.T) {
 	if err := w.nodes[3].host.Recover(key, 1000, 10); err != nil {
 		t.Fatal(err)
 	}
-	w.until("it leads", func() bool { s, _ := w.nodes[3].host.Status(2); return s.Role == raft.Leader })
+	w.until("the survivor leads", func() bool { s, _ := w.nodes[3].host.Status(2); return s.Role == raft.Leader })
 	if res := w.propose(3, 2, "acknowledged by the survivor"); res.Err != nil {
 		t.Fatal(res.Err)
 	}
 	w.heal(3)
 	w.run(10 * time.Second)
 	w.crash(3)
-	w.up(3)
+	w.startNode(3)
 	w.run(5 * time.Second)
 	s, _ := w.nodes[3].host.Status(2)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n > 0 || s.Membership.Epoch != 1000 || s.Role != raft.Leader {

@@ -22,11 +22,11 @@ const (
 	// slowSync is how long this node's disk may be behind the majority. A sync that coincides with
 	// a flush or a busy neighbour takes much less.
 	slowSync = 300 * time.Millisecond
-	// slowHold is how long other nodes should lead after this node's disk was slow.
-	slowHold = 30 * time.Second
-	// slowSettle is how long a new leader keeps its leadership in any case. Otherwise, if all disks
+	// yieldTime is how long other nodes should lead after this node's disk was slow.
+	yieldTime = 30 * time.Second
+	// leadTimeMin is how long a new leader keeps its leadership in any case. Otherwise, if all disks
 	// are slow, leaderships would keep moving from node to node.
-	slowSettle = 5 * time.Second
+	leadTimeMin = 5 * time.Second
 )
 
 // watchDisk transfers the leadership if this node's disk holds the group back.
@@ -47,7 +47,7 @@ func (r *replica) watchDisk(now time.Time) {
 			d.index = commit
 			d.since = now
 		}
-	case now.Sub(d.since) >= slowSync+r.worker.h.opts.Lateness() && now.Sub(d.leaderSince) >= slowSettle:
+	case now.Sub(d.since) >= slowSync+r.worker.h.opts.Lateness() && now.Sub(d.leaderSince) >= leadTimeMin:
 		// If the transfer fails, retry after another slowSync.
 		d.since = now
 		r.transferFromSlowDisk(now, commit, durable)
@@ -65,8 +65,8 @@ func (r *replica) transferFromSlowDisk(now time.Time, commit, durable raft.Index
 		"to", to, "committed", commit, "durable", durable)
 }
 
-// LetOthersLead makes SlowDisk return true for slowHold.
-func (h *Host) LetOthersLead() { h.slowUntil.Store(h.now().Add(slowHold).UnixNano()) }
+// LetOthersLead makes SlowDisk return true for yieldTime.
+func (h *Host) LetOthersLead() { h.slowUntil.Store(h.now().Add(yieldTime).UnixNano()) }
 
 // SlowDisk reports whether other nodes should lead, because this node's disk has recently held a
 // group back.

@@ -31,11 +31,11 @@ type arrivals struct {
 	bytes map[raft.ReplicaKey]int64
 }
 
-// count wraps next so that it counts the bytes of each chunk. The count is kept until end is called. A replica receives
-// one snapshot at a time.
-func (a *arrivals) count(key raft.ReplicaKey, next func() ([]byte, error)) func() ([]byte, error) {
+// count wraps the function nextChunk so that it counts the bytes of each chunk. The count is kept until the method end
+// is called. A replica receives one snapshot at a time.
+func (a *arrivals) count(key raft.ReplicaKey, nextChunk func() ([]byte, error)) func() ([]byte, error) {
 	return func() ([]byte, error) {
-		chunk, err := next()
+		chunk, err := nextChunk()
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		if a.bytes == nil {
@@ -52,38 +52,38 @@ func (a *arrivals) end(key raft.ReplicaKey) {
 	delete(a.bytes, key)
 }
 
-func (a *arrivals) list() (all []SnapshotProgress) {
+func (a *arrivals) list() (result []SnapshotProgress) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for key, bytes := range a.bytes {
-		all = append(all, SnapshotProgress{For: key, Received: bytes})
+		result = append(result, SnapshotProgress{For: key, Received: bytes})
 	}
-	return all
+	return result
 }
 
 // queued lists the snapshots for learners that are waiting only because this node or the receiver is busy. It omits
 // voters, because thousands of them may be waiting after a long outage.
-func (s *snapshotSender) queued() (all []SnapshotProgress) {
+func (s *snapshotSender) queued() (result []SnapshotProgress) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, w := range slices.Concat(s.waiting, s.comparing) {
 		voters := w.r.voters.Load()
 		if isVoter := voters != nil && slices.Contains(*voters, w.to.Node); !isVoter && !w.failed && s.h.alive(w.to.Node) {
-			all = append(all, SnapshotProgress{For: raft.ReplicaKey{Group: w.r.key.Group, Replica: w.to.Replica}, Queued: true})
+			result = append(result, SnapshotProgress{For: raft.ReplicaKey{Group: w.r.key.Group, Replica: w.to.Replica}, Queued: true})
 		}
 	}
-	return all
+	return result
 }
 
-// noteComparing reports a snapshot as queued while the replicas are compared, until end is called. Otherwise the
-// learner of a large group would look stalled.
-func (s *snapshotSender) noteComparing(next send) (end func()) {
+// noteComparing reports a snapshot as queued while the replicas are compared, until the returned function is called.
+// Otherwise the learner of a large group would look stalled.
+func (s *snapshotSender) noteComparing(request sendRequest) (end func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.comparing = append(s.comparing, next)
+	s.comparing = append(s.comparing, request)
 	return func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.comparing = slices.DeleteFunc(s.comparing, func(other send) bool { return other.r == next.r && other.to == next.to })
+		s.comparing = slices.DeleteFunc(s.comparing, func(other sendRequest) bool { return other.r == request.r && other.to == request.to })
 	}
 }

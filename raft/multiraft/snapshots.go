@@ -20,8 +20,8 @@ const sendPause = time.Second
 // damagedSendPause replaces sendPause at a damaged replica, whose next attempt will probably fail at the same block.
 const damagedSendPause = 10 * time.Second
 
-// send is a request to send a snapshot to a follower.
-type send struct {
+// sendRequest is a request to send a snapshot to a follower.
+type sendRequest struct {
 	r         *replica
 	to        raft.Member
 	notBefore time.Time
@@ -29,29 +29,29 @@ type send struct {
 	began time.Time
 	// failed is true if the last attempt failed for a reason other than a busy receiver.
 	failed bool
-	// repairs is true if the follower needs the snapshot only because it is damaged.
-	repairs bool
+	// forRepair is true if the follower needs the snapshot only because it is damaged.
+	forRepair bool
 }
 
-// snapshotSender streams snapshots to followers, at most max at a time. It has at most one send for each follower of a
-// replica. A send ends when the snapshot is installed or refused, or when the replica is no longer the leader. A send
-// to a dead node stays queued and uses no goroutine.
+// snapshotSender streams snapshots to followers, at most runningMax at a time. It has at most one send for each
+// follower of a replica. A send ends when the snapshot is installed or refused, or when the replica is no longer the
+// leader. A send to a dead node stays queued and uses no goroutine.
 type snapshotSender struct {
-	h      *Host
-	max    int
-	ctx    context.Context
-	cancel context.CancelFunc
-	wait   sync.WaitGroup
+	h          *Host
+	runningMax int
+	ctx        context.Context
+	cancel     context.CancelFunc
+	wg         sync.WaitGroup
 
 	// mu guards the fields below.
 	mu      sync.Mutex
-	waiting []send
+	waiting []sendRequest
 	running int
 	// marks has an element for every waiting or running send.
 	marks  map[raft.ReplicaKey]sendMarks
 	closed bool
 	// comparing lists the sends for which mayOverwrite is comparing the replicas.
-	comparing []send
+	comparing []sendRequest
 }
 
 // sendMarks maps each follower to the index of the snapshot that is being sent to it, or to 0 if the transfer has not
@@ -59,18 +59,18 @@ type snapshotSender struct {
 type sendMarks map[raft.ReplicaID]raft.Index
 
 func newSnapshotSender(h *Host) *snapshotSender {
-	s := &snapshotSender{h: h, max: h.opts.Limits.SnapshotSendsMax, marks: make(map[raft.ReplicaKey]sendMarks)}
+	s := &snapshotSender{h: h, runningMax: h.opts.Limits.SnapshotSendsMax, marks: make(map[raft.ReplicaKey]sendMarks)}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
 
 // enqueue adds a snapshot that a core has asked for.
-func (s *snapshotSender) enqueue(r *replica, to raft.Member, repairs bool) {
+func (s *snapshotSender) enqueue(r *replica, to raft.Member, forRepair bool) {
 	s.mu.Lock()
 	if _, known := s.marks[r.key][to.Replica]; !known {
 		s.setMark(r.key, to.Replica, 0)
-		w := r.repair.witnessChecks[to.Replica]
-		s.waiting = append(s.waiting, send{r: r, to: to, repairs: repairs, notBefore: w.nextOffer(), failed: w.blocked()})
+		check := r.repair.witnessChecks[to.Replica]
+		s.waiting = append(s.waiting, sendRequest{r: r, to: to, forRepair: forRepair, notBefore: check.nextOffer(), failed: check.blocked()})
 	}
 	s.mu.Unlock()
 	// For a dead node, PeerUp starts the send. Avoid scanning the queue until then, because thousands of groups may
@@ -88,11 +88,11 @@ func (r *replica) needsSnapshot(m raft.Member) bool {
 }
 
 // setMark records the index of a snapshot. The caller holds mu.
-func (s *snapshotSender) setMark(of raft.ReplicaKey, to raft.ReplicaID, index raft.Index) {
-	if s.marks[of] == nil {
-		s.marks[of] = make(sendMarks)
+func (s *snapshotSender) setMark(key raft.ReplicaKey, to raft.ReplicaID, index raft.Index) {
+	if s.marks[key] == nil {
+		s.marks[key] = make(sendMarks)
 	}
-	s.marks[of][to] = index
+	s.marks[key][to] = index
 }
 
 // startDue starts goroutines for the sends that can begin.
@@ -104,25 +104,25 @@ func (s *snapshotSender) startDue() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for i := range s.waiting {
-		if s.running == s.max || s.closed {
+		if s.running == s.runningMax || s.closed {
 			return
 		}
 		if s.canBegin(&s.waiting[i], now) {
 			s.running++
-			s.wait.Add(1)
+			s.wg.Add(1)
 			s.h.opts.Go(s.loop)
 		}
 	}
 }
 
 // canBegin reports whether a send is due and its receiver is alive.
-func (s *snapshotSender) canBegin(next *send, now time.Time) bool {
-	return !now.Before(next.notBefore) && s.h.alive(next.to.Node)
+func (s *snapshotSender) canBegin(req *sendRequest, now time.Time) bool {
+	return !now.Before(req.notBefore) && s.h.alive(req.to.Node)
 }
 
 // loop streams snapshots until no send can begin.
 func (s *snapshotSender) loop() {
-	defer s.wait.Done()
+	defer s.wg.Done()
 	for s.sendNext() {
 	}
 	s.mu.Lock()
@@ -143,121 +143,121 @@ func (s *snapshotSender) runManual() {
 // sendNext streams the snapshot that has waited longest, among those that can begin. It returns false if
 // there is none.
 func (s *snapshotSender) sendNext() bool {
-	next, ok := s.nextDue()
+	req, ok := s.nextDue()
 	if !ok {
 		return false
 	}
-	if next.r.published.Load().Role != raft.Leader {
-		s.forgetMark(next)
+	if req.r.published.Load().Role != raft.Leader {
+		s.forgetMark(req)
 		return true
 	}
-	if next.repairs && next.r.state.Damaged() {
+	if req.forRepair && req.r.state.Damaged() {
 		// A damaged leader cannot repair the follower, and further offers would only keep it from applying.
-		s.reportResult(next, 0, false)
+		s.reportResult(req, 0, false)
 		return true
 	}
-	if !next.r.mayOverwrite(s.ctx, next) {
-		s.reportResult(next, 0, false)
+	if !req.r.mayOverwrite(s.ctx, req) {
+		s.reportResult(req, 0, false)
 		return true
 	}
-	next.began = s.h.now()
-	index, err := s.stream(next)
+	req.began = s.h.now()
+	index, err := s.stream(req)
 	switch {
 	case err == nil:
 		s.h.stats.snapshotsSent.Add(1)
-		s.h.log.Info("snapshot sent", "group", next.r.key.Group, "to", next.to.Replica, "peer", next.to.Node, "index", index)
-		s.reportResult(next, index, true)
+		s.h.log.Info("snapshot sent", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "index", index)
+		s.reportResult(req, index, true)
 	case errors.Is(err, transport.ErrSnapshotRefused):
-		s.h.log.Info("snapshot refused by follower", "group", next.r.key.Group, "to", next.to.Replica, "peer", next.to.Node, "err", err)
-		s.reportResult(next, index, false)
+		s.h.log.Info("snapshot refused by follower", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
+		s.reportResult(req, index, false)
 	default:
 		s.h.stats.snapshotsFailed.Add(1)
-		s.h.log.Warn("snapshot failed, will retry", "group", next.r.key.Group, "to", next.to.Replica, "peer", next.to.Node, "err", err)
-		next.failed = !errors.Is(err, transport.ErrSnapshotBusy)
-		s.retryLater(next)
+		s.h.log.Warn("snapshot failed, will retry", "group", req.r.key.Group, "to", req.to.Replica, "peer", req.to.Node, "err", err)
+		req.failed = !errors.Is(err, transport.ErrSnapshotBusy)
+		s.retryLater(req)
 	}
 	return true
 }
 
-func (s *snapshotSender) nextDue() (send, bool) {
+func (s *snapshotSender) nextDue() (sendRequest, bool) {
 	now := s.h.now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
-		return send{}, false
+		return sendRequest{}, false
 	}
-	for i, next := range s.waiting {
-		if s.canBegin(&next, now) {
+	for i, req := range s.waiting {
+		if s.canBegin(&req, now) {
 			s.waiting = slices.Delete(s.waiting, i, i+1)
-			return next, true
+			return req, true
 		}
 	}
-	return send{}, false
+	return sendRequest{}, false
 }
 
 // stream sends the current state of the replica.
-func (s *snapshotSender) stream(next send) (raft.Index, error) {
-	snapshot, err := next.r.state.Snapshot()
+func (s *snapshotSender) stream(req sendRequest) (raft.Index, error) {
+	snapshot, err := req.r.state.Snapshot()
 	if err != nil {
 		return 0, err
 	}
 	defer snapshot.Close()
 	s.mu.Lock()
-	s.setMark(next.r.key, next.to.Replica, snapshot.Mark.Index)
+	s.setMark(req.r.key, req.to.Replica, snapshot.Mark.Index)
 	s.mu.Unlock()
-	next.r.worker.inbox.call(next.r.pinNow)
+	req.r.worker.inbox.call(req.r.pinNow)
 	header := transport.SnapshotHeader{
-		Group: next.r.key.Group, From: next.r.key.Replica, To: next.to.Replica,
-		Term: next.r.published.Load().Term, Mark: snapshot.Mark, Unconfirmed: next.r.state.Unconfirmed(),
+		Group: req.r.key.Group, From: req.r.key.Replica, To: req.to.Replica,
+		Term: req.r.published.Load().Term, Mark: snapshot.Mark, Unconfirmed: req.r.state.Unconfirmed(),
 	}
-	s.h.log.Info("sending snapshot", "group", header.Group, "to", header.To, "peer", next.to.Node, "index", snapshot.Mark.Index)
-	return snapshot.Mark.Index, s.h.opts.Transport.SendSnapshot(s.ctx, next.to.Node, header, snapshot.Next)
+	s.h.log.Info("sending snapshot", "group", header.Group, "to", header.To, "peer", req.to.Node, "index", snapshot.Mark.Index)
+	return snapshot.Mark.Index, s.h.opts.Transport.SendSnapshot(s.ctx, req.to.Node, header, snapshot.Next)
 }
 
 // retryLater schedules another attempt after a failure.
-func (s *snapshotSender) retryLater(next send) {
-	next.notBefore = s.h.now().Add(sendPause)
-	if next.r.state.Damaged() {
-		next.notBefore = s.h.now().Add(damagedSendPause)
+func (s *snapshotSender) retryLater(req sendRequest) {
+	req.notBefore = s.h.now().Add(sendPause)
+	if req.r.state.Damaged() {
+		req.notBefore = s.h.now().Add(damagedSendPause)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.setMark(next.r.key, next.to.Replica, 0)
-	s.waiting = append(s.waiting, next)
+	s.setMark(req.r.key, req.to.Replica, 0)
+	s.waiting = append(s.waiting, req)
 }
 
 // reportResult tells the core the outcome. If the follower still needs a snapshot, the core asks again.
-func (s *snapshotSender) reportResult(done send, index raft.Index, ok bool) {
-	r := done.r
+func (s *snapshotSender) reportResult(req sendRequest, index raft.Index, ok bool) {
+	r := req.r
 	r.worker.inbox.call(func() {
 		if r.phase == running {
-			r.core.SnapshotDone(done.to.Replica, index, ok)
+			r.core.SnapshotDone(req.to.Replica, index, ok)
 			if ok {
-				delete(r.repair.witnessChecks, done.to.Replica)
-				r.keepLogFor(done.to, index, s.h.now().Sub(done.began))
+				delete(r.repair.witnessChecks, req.to.Replica)
+				r.keepLogFor(req.to, index, s.h.now().Sub(req.began))
 			} else {
 				r.keepAllUntil = s.h.now().Add(keepAfterRefusal)
 			}
 			r.worker.touch(r)
 		}
-		// This must come last. Until keepLogFor has run, only the mark retains the entries that the follower needs
-		// next.
-		s.forgetMark(done)
+		// This must come last. Until keepLogFor has run, only the index in s.marks retains the entries that the
+		// follower needs next.
+		s.forgetMark(req)
 	})
 }
 
-func (s *snapshotSender) forgetMark(done send) {
+func (s *snapshotSender) forgetMark(req sendRequest) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.dropMark(done)
+	s.dropMark(req)
 }
 
 // dropMark is forgetMark for callers that hold mu.
-func (s *snapshotSender) dropMark(done send) {
-	marks := s.marks[done.r.key]
-	delete(marks, done.to.Replica)
+func (s *snapshotSender) dropMark(req sendRequest) {
+	marks := s.marks[req.r.key]
+	delete(marks, req.to.Replica)
 	if len(marks) == 0 {
-		delete(s.marks, done.r.key)
+		delete(s.marks, req.r.key)
 	}
 }
 
@@ -278,11 +278,11 @@ func (s *snapshotSender) lowestMark(key raft.ReplicaKey) (lowest raft.Index) {
 func (s *snapshotSender) forget(r *replica) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.waiting = slices.DeleteFunc(s.waiting, func(w send) bool {
-		if w.r == r {
-			s.dropMark(w)
+	s.waiting = slices.DeleteFunc(s.waiting, func(req sendRequest) bool {
+		if req.r == r {
+			s.dropMark(req)
 		}
-		return w.r == r
+		return req.r == r
 	})
 }
 
@@ -292,13 +292,13 @@ func (s *snapshotSender) close() {
 	s.mu.Unlock()
 	s.cancel()
 	if !s.h.opts.Manual {
-		s.wait.Wait()
+		s.wg.Wait()
 	}
 }
 
 // HandleSnapshot installs a snapshot. It returns nil when the new state is durable and the core has
-// been told. next returns the chunks and then io.EOF.
-func (h *Host) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport.SnapshotHeader, next func() ([]byte, error)) error {
+// been told. The function nextChunk returns the chunks and then io.EOF.
+func (h *Host) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
 	r, ok := h.find(s.Group)
 	if !ok || r.key.Replica != s.To {
 		h.stats.unknownGroup.Add(1)
@@ -308,7 +308,7 @@ func (h *Host) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport
 		return err
 	}
 	h.log.Info("receiving snapshot", "group", s.Group, "replica", s.To, "peer", from, "index", s.Mark.Index)
-	err := r.receiveSnapshot(ctx, s, next)
+	err := r.receiveSnapshot(ctx, s, nextChunk)
 	if err != nil {
 		h.log.Warn("snapshot not installed", "group", s.Group, "replica", s.To, "index", s.Mark.Index, "err", err)
 		return err
@@ -320,42 +320,42 @@ func (h *Host) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport
 
 // acceptSnapshot returns nil if the replica accepts the snapshot. The replica then refuses other snapshots until this
 // one has ended.
-func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refused error) {
+func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refusal error) {
 	ran := r.worker.run(func() {
 		if r.installing {
-			refused = fmt.Errorf("%w: the replica is receiving another one", ErrSnapshotRefused)
+			refusal = fmt.Errorf("%w: the replica is receiving another one", ErrSnapshotRefused)
 			return
 		}
 		if r.worker.h.now().Before(r.refuseUntil) {
-			refused = fmt.Errorf("%w: the replica has just installed another one", ErrSnapshotRefused)
+			refusal = fmt.Errorf("%w: the replica has just installed another one", ErrSnapshotRefused)
 			return
 		}
 		if r.worker.h.now().Before(r.repair.backoffUntil) {
-			refused = fmt.Errorf("%w: the last repair did not fit on the disk", ErrSnapshotRefused)
+			refusal = fmt.Errorf("%w: the last repair did not fit on the disk", ErrSnapshotRefused)
 			return
 		}
 		if err := r.suspension.err(); err != nil {
-			refused = fmt.Errorf("%w: %v", ErrSnapshotRefused, err)
+			refusal = fmt.Errorf("%w: %v", ErrSnapshotRefused, err)
 			return
 		}
 		if r.prefersPatch() {
-			refused = fmt.Errorf("%w: the replica fetches only its damaged ranges", ErrSnapshotRefused)
+			refusal = fmt.Errorf("%w: the replica fetches only its damaged ranges", ErrSnapshotRefused)
 			return
 		}
 		r.holdForRepair()
-		refused = r.wants(s)
-		r.installing = refused == nil
+		refusal = r.checkWanted(s)
+		r.installing = refusal == nil
 	})
 	if !ran {
 		return ErrStopped
 	}
-	return refused
+	return refusal
 }
 
-// wants returns nil if the replica wants the snapshot, otherwise the reason. The sender need not be
+// checkWanted returns nil if the replica wants the snapshot, otherwise the reason. The sender need not be
 // the leader any more: the content of a snapshot is committed, and sending a large one may take
 // longer than a leader's term.
-func (r *replica) wants(s transport.SnapshotHeader) error {
+func (r *replica) checkWanted(s transport.SnapshotHeader) error {
 	switch {
 	case r.phase == gone:
 		return ErrStopped
@@ -367,14 +367,14 @@ func (r *replica) wants(s transport.SnapshotHeader) error {
 	return nil
 }
 
-// receiveSnapshot writes the snapshot beside the replica's state, and then replaces the state. It pauses
-// apply only for the replacement.
-func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeader, next func() ([]byte, error)) error {
+// receiveSnapshot writes the snapshot beside the replica's state, and then replaces the state. It pauses the apply
+// queue only for the replacement.
+func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
 	install := r.state.NewInstall(s.Mark)
 	// Abort does nothing after Finish.
 	defer install.Abort()
 	arrivals := &r.worker.h.arrivals
-	err := addAll(ctx, install, arrivals.count(r.key, next))
+	err := addAll(ctx, install, arrivals.count(r.key, nextChunk))
 	if err == nil {
 		err = r.whilePaused(func() error { return r.replaceState(s, install) })
 	}
@@ -390,10 +390,10 @@ func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeade
 	return err
 }
 
-// addAll adds all chunks to install.
-func addAll(ctx context.Context, install *statestore.Install, next func() ([]byte, error)) error {
+// addAll adds all chunks to the installation.
+func addAll(ctx context.Context, install *statestore.Install, nextChunk func() ([]byte, error)) error {
 	for {
-		chunk, err := next()
+		chunk, err := nextChunk()
 		if errors.Is(err, io.EOF) {
 			return ctx.Err()
 		}
@@ -411,20 +411,20 @@ func addAll(ctx context.Context, install *statestore.Install, next func() ([]byt
 
 // replaceState replaces the state durably and tells the core. The core's next write makes its log
 // begin after the snapshot's mark, and when that is durable, the core acknowledges the snapshot.
-// Apply is paused meanwhile. The core must take no step after it has agreed to the snapshot and
+// The apply queue is paused meanwhile. The core must take no step after it has agreed to the snapshot and
 // before it is told that the state is replaced.
-func (r *replica) replaceState(s transport.SnapshotHeader, install *statestore.Install) (refused error) {
+func (r *replica) replaceState(s transport.SnapshotHeader, install *statestore.Install) (refusal error) {
 	ran := r.worker.run(func() {
-		refused = r.wants(s)
-		if refused == nil {
+		refusal = r.checkWanted(s)
+		if refusal == nil {
 			r.phase = frozen
 		}
 	})
 	if !ran {
 		return ErrStopped
 	}
-	if refused != nil {
-		return refused
+	if refusal != nil {
+		return refusal
 	}
 	err := r.installState(s, install)
 	if errors.Is(err, ErrStopped) {
@@ -455,10 +455,10 @@ func (r *replica) installState(s transport.SnapshotHeader, install *statestore.I
 		return fmt.Errorf("%w: %w", ErrStopped, err)
 	}
 	r.appliedMembership = s.Mark.Membership
-	r.apply.jump(s.Mark.Index)
+	r.apply.skipTo(s.Mark.Index)
 	r.machine.Committed(s.Mark.Index)
-	lost, ready := r.outcomes.jump(s.Mark.Index)
-	h.answerLost(lost, ErrUnknown)
+	waiters, ready := r.outcomes.skipTo(s.Mark.Index)
+	h.failWaiters(waiters, ErrUnknown)
 	h.readsReady(r, s.Mark.Index, ready)
 	return nil
 }
@@ -471,7 +471,7 @@ func (r *replica) unfreeze(s transport.SnapshotHeader, installed bool) {
 	r.phase = running
 	r.worker.touch(r)
 	if installed {
-		r.recordless = false
+		r.appliedUnreadable = false
 		r.stepInstalled(s)
 		// If the leader has changed during the transfer, the new one keeps offering its own snapshot. Refuse it until a
 		// heartbeat reply has told that leader that log entries may now suffice.

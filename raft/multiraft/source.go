@@ -109,16 +109,16 @@ func (s *source) release(ctx context.Context, outcome transport.Outcome) error {
 	return s.h.checkpointsOf(s.member.Node).ReleaseCheckpoint(ctx, s.id, outcome)
 }
 
-// poll calls try with backoff until it reports done or fails. Once limit has passed, poll tries one last time and then
-// returns errLags.
-func (h *Host) poll(ctx context.Context, limit time.Duration, try func() (done bool, err error)) error {
-	deadline := h.now().Add(limit)
+// poll calls the function attempt, with growing pauses, until it reports that it is done or fails. Once the timeout has
+// passed, poll tries one last time and then returns errLags.
+func (h *Host) poll(ctx context.Context, timeout time.Duration, attempt func() (done bool, err error)) error {
+	deadline := h.now().Add(timeout)
 	for pause := time.Millisecond; ; pause = min(2*pause, pollPauseMax) {
-		last := !h.now().Before(deadline)
-		if done, err := try(); done || err != nil {
+		isLast := !h.now().Before(deadline)
+		if done, err := attempt(); done || err != nil {
 			return err
 		}
-		if last {
+		if isLast {
 			return errLags
 		}
 		if err := h.opts.Sleep(ctx, pause); err != nil {

@@ -20,8 +20,8 @@ type StateMachine interface {
 	// values that every entry changes, so that the batch contains them only once. The resulting
 	// state must not depend on how entries are grouped into batches.
 	Finish(b *statestore.Batch)
-	// Restored is called after the start and after a snapshot was installed. It rebuilds from r
-	// what the state machine keeps in memory.
+	// Restored is called after the start and after a snapshot was installed. It reads r to rebuild what the state
+	// machine keeps in memory.
 	Restored(r *statestore.Replica) error
 	// Committed is called when readers of the state store can see the entries through index, before
 	// their proposers get the results.
@@ -41,7 +41,8 @@ type Applied struct {
 	Term  raft.Term
 	// Stamp is the leader's timestamp in Unix milliseconds. It may be lower than that of an earlier entry.
 	Stamp int64
-	// Floor is the Floor of the applied membership. It starts at 0 and rises with each recovery of the group.
+	// Floor is raft.Membership.Floor of the applied membership: the replica ID below which a recovered group ignores
+	// its lost replicas. It starts at 0 and rises with each recovery of the group.
 	Floor raft.ReplicaID
 	// Commands share memory with the log. Do not modify them, and copy any data that must be kept.
 	Commands [][]byte
@@ -65,8 +66,8 @@ type ReplicaSpec struct {
 	// Lazy makes a follower apply its entries only once per tick, which saves CPU under load. It still applies them at
 	// once if a read or a proposal is waiting.
 	//
-	// Lazy also turns off the special treatment of group 1. Without it, that group is taken to be raft.ConfigGroup,
-	// whose leader announces each commit to the followers at once.
+	// Lazy also turns off the special treatment of group 1. If Lazy is false, that group is taken to be
+	// raft.ConfigGroup, whose leader announces each commit to the followers at once.
 	Lazy bool
 	// HaltOnDamage halts only this replica, instead of the whole host, if Apply or the first Restored encounters
 	// damaged data. It requires statestore.Options.OnDamage. After a halt, the next call to the state machine is
@@ -124,9 +125,9 @@ func (r *replica) applyEntry(b *statestore.Batch, e *raft.Entry, s *applyScratch
 	w := r.outcomes.removeAt(e.Index)
 	// The applier now owns the waiter and must answer it, even after an error.
 	if w != nil {
-		s.answers = append(s.answers, answer{w: w, term: e.Term})
+		s.answers = append(s.answers, answer{waiter: w, term: e.Term})
 	}
-	from := len(s.results)
+	firstResult := len(s.results)
 	switch e.Kind {
 	case raft.EntryNoop:
 	case raft.EntryCommand:
@@ -145,12 +146,12 @@ func (r *replica) applyEntry(b *statestore.Batch, e *raft.Entry, s *applyScratch
 		return fmt.Errorf("%w: %w: kind %d", errEntry, raft.ErrNewerVersion, e.Kind)
 	}
 	if w != nil {
-		s.answers[len(s.answers)-1].results = s.results[from:len(s.results):len(s.results)]
+		s.answers[len(s.answers)-1].results = s.results[firstResult:len(s.results):len(s.results)]
 	}
 	return nil
 }
 
-func (r *replica) applyCommands(b *statestore.Batch, e *raft.Entry, s *applyScratch, waited bool) error {
+func (r *replica) applyCommands(b *statestore.Batch, e *raft.Entry, s *applyScratch, hasWaiter bool) error {
 	firstCommand, firstResult := len(s.commands), len(s.results)
 	stamp, commands, err := decodeCommands(e.Data, s.commands)
 	if err != nil {
@@ -170,7 +171,7 @@ func (r *replica) applyCommands(b *statestore.Batch, e *raft.Entry, s *applyScra
 		Stamp:    stamp,
 		Floor:    r.appliedMembership.Floor,
 		Commands: commands[firstCommand:len(commands):len(commands)],
-		Waited:   waited,
+		Waited:   hasWaiter,
 	}, s.results[firstResult:len(s.results):len(s.results)])
 }
 

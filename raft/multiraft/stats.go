@@ -67,11 +67,11 @@ type counters struct {
 func (h *Host) Stats() Stats {
 	s := h.Counters()
 	for _, w := range h.workers {
-		held, _ := ask(w, w.countGroups)
-		s.Groups += held.Groups
-		s.Awake += held.Awake
-		s.Leaders += held.Leaders
-		s.ApplyLag += held.ApplyLag
+		part, _ := ask(w, w.countGroups)
+		s.Groups += part.Groups
+		s.Awake += part.Awake
+		s.Leaders += part.Leaders
+		s.ApplyLag += part.ApplyLag
 	}
 	return s
 }

@@ -101,13 +101,13 @@ func (h *Host) Status(g raft.GroupID) (GroupStatus, bool) {
 func (h *Host) Statuses() []GroupStatus {
 	var all []GroupStatus
 	for _, w := range h.workers {
-		some, _ := ask(w, func() (some []GroupStatus) {
+		statuses, _ := ask(w, func() (some []GroupStatus) {
 			for _, r := range w.groups {
 				some = append(some, r.status())
 			}
 			return some
 		})
-		all = append(all, some...)
+		all = append(all, statuses...)
 	}
 	slices.SortFunc(all, func(a, b GroupStatus) int { return cmp.Compare(a.Key.Group, b.Key.Group) })
 	return all
@@ -117,18 +117,18 @@ func (r *replica) status() GroupStatus {
 	if r.phase == gone {
 		return GroupStatus{}
 	}
-	core := r.core.Status()
+	coreStatus := r.core.Status()
 	proposals, _ := r.outcomes.waiting()
 	s := GroupStatus{
 		Key:        r.key,
-		LeaderView: LeaderView{Leader: r.leader(), Term: core.Term, Role: core.Role},
-		Commit:     core.Commit,
+		LeaderView: LeaderView{Leader: r.leader(), Term: coreStatus.Term, Role: coreStatus.Role},
+		Commit:     coreStatus.Commit,
 		Applied:    r.apply.appliedIndex(),
-		Last:       core.Last,
-		LastTerm:   core.LastTerm,
-		Membership: core.Membership,
-		Unsettled:  core.MembershipIndex > core.Commit,
-		Asleep:     core.Asleep,
+		Last:       coreStatus.Last,
+		LastTerm:   coreStatus.LastTerm,
+		Membership: coreStatus.Membership,
+		Unsettled:  coreStatus.MembershipIndex > coreStatus.Commit,
+		Asleep:     coreStatus.Asleep,
 		Suspect:    r.suspect,
 		HasQuorum:  r.quorumAlive(),
 		Waiting:    proposals + len(r.queuedProposals),
@@ -144,7 +144,7 @@ func (r *replica) status() GroupStatus {
 			member.Suspect = s.Suspect
 			member.Damage = s.Damage
 		}
-		for _, p := range core.Progress {
+		for _, p := range coreStatus.Progress {
 			if p.Member.Replica == m.Replica {
 				member.Match = p.Match
 				member.MatchKnown = true

@@ -18,7 +18,7 @@ func (l *lifecycle) fail(cause error) bool {
 }
 
 // failAfter is like fail, but calls the given function before OnFatal.
-func (h *Host) failAfter(do func() error, err error) {
+func (h *Host) failAfter(beforeReport func() error, err error) {
 	if !h.lifecycle.fail(err) {
 		return
 	}
@@ -27,7 +27,7 @@ func (h *Host) failAfter(do func() error, err error) {
 		w.requestStop()
 	}
 	report := func() {
-		err = errors.Join(err, do())
+		err = errors.Join(err, beforeReport())
 		if h.opts.OnFatal != nil {
 			h.opts.OnFatal(err)
 		}
@@ -50,7 +50,7 @@ func (w *worker) requestStop() {
 }
 
 // answerWaiting fails all outstanding requests when the worker stops. It discards the functions in the inbox; callers
-// of run and ask see that w.stopped is closed.
+// of worker.run and of the function ask see that w.stopped is closed.
 func (w *worker) answerWaiting() {
 	defer close(w.stopped)
 	in := w.inbox.close()
@@ -60,8 +60,8 @@ func (w *worker) answerWaiting() {
 	for i := range in.reads {
 		w.h.answerRead(in.reads[i], 0, ErrStopped)
 	}
-	for _, answer := range in.ifStopped {
-		answer()
+	for _, notify := range in.ifStopped {
+		notify()
 	}
 	for _, r := range w.sorted() {
 		r.close()
@@ -75,9 +75,9 @@ func (r *replica) close() {
 	r.refuseQueued(ErrStopped)
 	reads := append(r.queuedReads, r.indexRequests.drain()...)
 	r.queuedReads = nil
-	lost, waiting := r.outcomes.drain()
-	h.answerLost(lost, ErrUnknown)
-	h.answerReads(append(reads, waiting...), 0, ErrStopped)
+	waiters, waitingReads := r.outcomes.drain()
+	h.failWaiters(waiters, ErrUnknown)
+	h.answerReads(append(reads, waitingReads...), 0, ErrStopped)
 	r.answerChanges(ErrUnknown, func(jointChange) bool { return true })
 	r.worker.setAwake(r, false)
 }

@@ -61,8 +61,8 @@ func (s *suspension) setCalling(calling bool) {
 	s.checks = 0
 }
 
-// detachApplier detaches the applier that owns p from the pool if it is inside Apply for r. It reports whether it did
-// so.
+// detachApplier detaches the applier whose activity is p from the pool, if it is inside a call to Apply of this
+// replica. It reports whether it did so.
 func (r *replica) detachApplier(p *activity) bool {
 	s := &r.suspension
 	s.mu.Lock()
@@ -73,12 +73,12 @@ func (r *replica) detachApplier(p *activity) bool {
 	s.detached = true
 	p.idle()
 	// Count the replacement. The detached applier stays counted too, so that Close waits for it.
-	r.worker.h.appliers.wait.Add(1)
+	r.worker.h.appliers.running.Add(1)
 	return true
 }
 
-// releaseApplier is called after each batch, and reports whether the applier was detached. If so, it lifts a suspension
-// for hanging. Otherwise it marks the applier as idle.
+// releaseApplier is called after each batch, and reports whether the applier was detached. If it was, and the replica
+// was suspended with ErrHanging, the suspension ends. If it was not detached, this method marks the applier as idle.
 func (r *replica) releaseApplier(p *activity) (detached bool) {
 	s := &r.suspension
 	s.mu.Lock()
@@ -93,16 +93,16 @@ func (r *replica) releaseApplier(p *activity) (detached bool) {
 	return detached
 }
 
-// checkDetached suspends the replica if its detached applier has been in one call for limit checks. It returns true if
-// the batch has ended.
-func (r *replica) checkDetached(limit int) (ended bool) {
+// checkDetached suspends the replica if its detached applier has been in one call for checksMax watchdog checks. It
+// returns true if the batch has ended.
+func (r *replica) checkDetached(checksMax int) (ended bool) {
 	s := &r.suspension
 	s.mu.Lock()
 	s.checks++
 	ended = !s.detached
-	hangs := !ended && s.checks >= limit && s.reason.CompareAndSwap(nil, &ErrHanging)
+	isHanging := !ended && s.checks >= checksMax && s.reason.CompareAndSwap(nil, &ErrHanging)
 	s.mu.Unlock()
-	if hangs {
+	if isHanging {
 		r.worker.h.Damaged(r.key)
 	}
 	return ended
@@ -110,8 +110,8 @@ func (r *replica) checkDetached(limit int) (ended bool) {
 
 // replaceSlowAppliers replaces each applier that is blocked in a state machine, so that other groups can proceed. The
 // number of goroutines stays bounded, because a replica has only one applier at a time.
-func (wd *watchdog) replaceSlowAppliers(limit int) {
-	wd.detached = slices.DeleteFunc(wd.detached, func(r *replica) bool { return r.checkDetached(limit - detachAfter) })
+func (wd *watchdog) replaceSlowAppliers(checksMax int) {
+	wd.detached = slices.DeleteFunc(wd.detached, func(r *replica) bool { return r.checkDetached(checksMax - detachAfter) })
 	a := wd.h.appliers
 	for i, part := range wd.parts[len(wd.parts)-len(a.activities):] { // The appliers are the last parts.
 		r := part.replica()

@@ -9,16 +9,16 @@ import (
 // tick gives the awake replicas the ticks that are due, and starts campaigns.
 func (w *worker) tick() {
 	interval := w.h.opts.Timing.Tick
-	if len(w.awake) == 0 || w.ticked.IsZero() {
-		w.ticked = w.now
+	if len(w.awake) == 0 || w.tickedThrough.IsZero() {
+		w.tickedThrough = w.now
 		return
 	}
-	n := int(w.now.Sub(w.ticked) / interval)
+	n := int(w.now.Sub(w.tickedThrough) / interval)
 	if n <= 0 {
 		return
 	}
-	w.ticked = w.ticked.Add(time.Duration(n) * interval)
-	excused := w.excused(n)
+	w.tickedThrough = w.tickedThrough.Add(time.Duration(n) * interval)
+	excusedCount := w.excusedTicks(n)
 	campaigning := 0
 	var due []*replica
 	for _, r := range w.awake {
@@ -26,7 +26,7 @@ func (w *worker) tick() {
 			continue
 		}
 		w.touch(r)
-		r.tick(n, excused, w.now)
+		r.tick(n, excusedCount, w.now)
 		if r.campaigning() {
 			campaigning++
 		}
@@ -37,14 +37,14 @@ func (w *worker) tick() {
 	w.startCampaigns(due, w.h.opts.Limits.CampaignsMax-campaigning)
 }
 
-// excused returns how many of n ticks must not count towards timeouts; see raft.Raft.Excuse. The proportion is chosen
+// excusedTicks returns how many of n ticks must not count towards timeouts; see raft.Raft.Excuse. The proportion is chosen
 // so that an election timeout grows by Options.Lateness.
-func (w *worker) excused(n int) int {
-	late := w.h.opts.Lateness()
-	w.excusedFraction += float64(min(n, maxTicksAtOnce)) * float64(late) / float64(late+w.h.opts.Timing.Election)
-	whole := int(w.excusedFraction)
-	w.excusedFraction -= float64(whole)
-	return whole
+func (w *worker) excusedTicks(n int) int {
+	lateness := w.h.opts.Lateness()
+	w.excusedFraction += float64(min(n, maxTicksAtOnce)) * float64(lateness) / float64(lateness+w.h.opts.Timing.Election)
+	wholeTicks := int(w.excusedFraction)
+	w.excusedFraction -= float64(wholeTicks)
+	return wholeTicks
 }
 
 // maxTicksAtOnce limits the ticks that a replica gets at once after the process was paused. The
@@ -52,9 +52,9 @@ func (w *worker) excused(n int) int {
 // leases gets all ticks, because otherwise a lease would last too long.
 const maxTicksAtOnce = 3
 
-// tick advances the replica by n ticks. The first excused ticks do not count towards timeouts.
-func (r *replica) tick(n, excused int, now time.Time) {
-	before := r.ticks
+// tick advances the replica by n ticks. The first excusedCount of them do not count towards timeouts.
+func (r *replica) tick(n, excusedCount int, now time.Time) {
+	previousTicks := r.ticks
 	r.ticks += n
 	if !r.spec.LeaseReads {
 		n = min(n, maxTicksAtOnce)
@@ -63,12 +63,12 @@ func (r *replica) tick(n, excused int, now time.Time) {
 		n = 0
 	}
 	for i := range n {
-		if i < excused {
+		if i < excusedCount {
 			r.core.Excuse()
 		}
 		r.core.Tick()
 	}
-	if second := int(time.Second / r.worker.h.opts.Timing.Tick); before/second != r.ticks/second {
+	if ticksPerSecond := int(time.Second / r.worker.h.opts.Timing.Tick); previousTicks/ticksPerSecond != r.ticks/ticksPerSecond {
 		r.expire(now)
 	}
 	r.watchDisk(now)
@@ -82,10 +82,10 @@ func (r *replica) tick(n, excused int, now time.Time) {
 // expire answers proposals, reads and membership changes that have waited too long.
 func (r *replica) expire(now time.Time) {
 	h := r.worker.h
-	lost, late := r.outcomes.expire(now.Add(-h.opts.Timing.ProposalTimeout))
-	h.answerLost(lost, ErrUnknown)
-	late = append(late, r.indexRequests.expire(now.Add(-h.opts.Timing.ReadTimeout))...)
-	h.answerReads(late, 0, ErrNoQuorum)
+	waiters, lateReads := r.outcomes.expire(now.Add(-h.opts.Timing.ProposalTimeout))
+	h.failWaiters(waiters, ErrUnknown)
+	lateReads = append(lateReads, r.indexRequests.expire(now.Add(-h.opts.Timing.ReadTimeout))...)
+	h.answerReads(lateReads, 0, ErrNoQuorum)
 	r.answerChanges(ErrUnknown, func(c jointChange) bool { return c.since.Before(now.Add(-h.opts.Timing.ProposalTimeout)) })
 }
 

@@ -13,13 +13,13 @@ type trimmer struct {
 	h *Host
 	// unflushedSince is the start of the oldest unflushed batch in Unix nanoseconds, or 0 if there is none.
 	unflushedSince atomic.Int64
-	// flushed is true if the state store has flushed since the last call to trim.
+	// flushed is true if the state store has flushed since the last call to the method trim.
 	flushed atomic.Bool
-	// full is true while the disk is nearly full; see Host.SpareRoom.
-	full atomic.Bool
+	// diskFull is true while the disk is nearly full; see Host.SpareRoom.
+	diskFull atomic.Bool
 
-	// kept describes the entries that archives need. It is nil until Host.KeepLogs is called.
-	kept atomic.Pointer[keptLogs]
+	// archiveNeeds describes the entries that archives need. It is nil until Host.KeepLogs is called.
+	archiveNeeds atomic.Pointer[keptLogs]
 	// archiveMax is the limit set by Host.ArchiveLogMax.
 	archiveMax atomic.Int64
 
@@ -27,18 +27,18 @@ type trimmer struct {
 	stop    chan struct{}
 	stopped chan struct{}
 
-	// Only trim uses the fields from lastScan to durable.
+	// Only the method trim uses the fields from lastScan to durable.
 
 	lastScan time.Time
 	// scanPause is the pause before the next scan of all logs. A flush ends it early.
 	scanPause time.Duration
-	// held is true if the last scan retained entries that only a member or an archive needs.
-	held    bool
-	durable map[raft.ReplicaKey]raft.Index
+	// retaining is true if the last scan retained entries that only a member or an archive needs.
+	retaining bool
+	durable   map[raft.ReplicaKey]raft.Index
 
-	// mu guards trusted, which lists the replicas whose suspect mark is to be cleared.
-	mu      sync.Mutex
-	trusted []raft.ReplicaKey
+	// mu guards repaired, which lists the replicas whose suspect mark is to be cleared.
+	mu       sync.Mutex
+	repaired []raft.ReplicaKey
 }
 
 func newTrimmer(h *Host) *trimmer {
@@ -64,19 +64,19 @@ const keepBytesFull = 32 << 20
 
 // SpareRoom tells the host whether the disk is nearly full. The host then keeps less log for
 // lagging members, which may need a snapshot instead.
-func (h *Host) SpareRoom(full bool) { h.trimmer.full.Store(full) }
+func (h *Host) SpareRoom(full bool) { h.trimmer.diskFull.Store(full) }
 
 // noteApply records that a batch was applied and is not flushed yet.
-func (t *trimmer) noteApply(at time.Time) {
+func (t *trimmer) noteApply(start time.Time) {
 	if t.unflushedSince.Load() == 0 {
-		t.unflushedSince.CompareAndSwap(0, at.UnixNano())
+		t.unflushedSince.CompareAndSwap(0, start.UnixNano())
 	}
 }
 
-// noteTrusted records that a suspect replica has been caught up.
-func (t *trimmer) noteTrusted(key raft.ReplicaKey) {
+// noteLogRepaired records that a suspect replica has been caught up.
+func (t *trimmer) noteLogRepaired(key raft.ReplicaKey) {
 	t.mu.Lock()
-	t.trusted = append(t.trusted, key)
+	t.repaired = append(t.repaired, key)
 	t.mu.Unlock()
 	signal(t.wake)
 }
@@ -130,21 +130,21 @@ func (t *trimmer) trim() {
 	defer func() { t.scanPause = min(scanPauseFactor*t.h.now().Sub(now), scanPauseMax) }()
 	sizes := t.h.opts.Log.Sizes()
 	t.h.limitHaltedLogs(sizes)
-	keep := t.h.opts.Limits.LogKeepBytes
-	archives := t.archiveMax.Load()
-	if t.full.Load() {
-		keep = min(keep, keepBytesFull)
-		archives = 0
+	keepBytes := t.h.opts.Limits.LogKeepBytes
+	archiveBytes := t.archiveMax.Load()
+	if t.diskFull.Load() {
+		keepBytes = min(keepBytes, keepBytesFull)
+		archiveBytes = 0
 	}
-	over := total(sizes) > keep
-	if !flushed && !over && !t.held {
+	overBudget := total(sizes) > keepBytes
+	if !flushed && !overBudget && !t.retaining {
 		return
 	}
 	uses := t.collect(sizes)
-	cuts, over := planCompactions(uses, keep, archives)
-	t.held = holdsBack(uses)
-	t.compactAll(cuts)
-	if over {
+	compactions, overBudget := planCompactions(uses, keepBytes, archiveBytes)
+	t.retaining = holdsBack(uses)
+	t.compactAll(compactions)
+	if overBudget {
 		t.flush()
 	}
 }
@@ -168,10 +168,10 @@ func holdsBack(uses []logUse) bool {
 
 func (t *trimmer) clearSuspects() {
 	t.mu.Lock()
-	trusted := t.trusted
-	t.trusted = nil
+	repaired := t.repaired
+	t.repaired = nil
 	t.mu.Unlock()
-	for _, key := range trusted {
+	for _, key := range repaired {
 		if err := t.h.opts.Log.ClearSuspect(key); err != nil {
 			t.h.log.Warn("could not clear the suspect mark of a replica", "group", key.Group, "replica", key.Replica, "err", err)
 			continue
@@ -187,9 +187,9 @@ func (t *trimmer) flushIfOld(now time.Time) {
 	}
 }
 
-// flushAge returns the age of unflushed data at which a node flushes. It is up to a quarter below limit, and differs
-// between nodes. Replicas get the same entries at the same time, and if they also flushed together, no majority would
-// be left to respond quickly.
+// flushAge returns the age of unflushed data at which a node flushes. It is between three quarters of the limit and the
+// whole limit, and differs between nodes. Replicas get the same entries at the same time, and if they also flushed
+// together, no majority would be left to respond quickly.
 func flushAge(limit time.Duration, node raft.NodeID) time.Duration {
 	// The stride gives consecutive node IDs very different ages.
 	const steps, stride = 16, 5
@@ -220,7 +220,7 @@ func (t *trimmer) collect(sizes map[raft.ReplicaKey]int64) (uses []logUse) {
 	for _, w := range t.h.workers {
 		w.run(func() {
 			for _, r := range w.sorted() {
-				if size := sizes[r.key]; size > 0 && !r.recordless {
+				if size := sizes[r.key]; size > 0 && !r.appliedUnreadable {
 					uses = append(uses, r.logUse(size, t.durable[r.key]))
 				}
 			}
@@ -230,37 +230,37 @@ func (t *trimmer) collect(sizes map[raft.ReplicaKey]int64) (uses []logUse) {
 }
 
 func (r *replica) logUse(size int64, durable raft.Index) logUse {
-	core := r.core.Status()
-	u := logUse{key: r.key, bytes: size, durable: durable, first: core.First, last: core.Last}
+	status := r.core.Status()
+	u := logUse{key: r.key, bytes: size, durable: durable, first: status.First, last: status.Last}
 	u.needed = u.last + 1
-	u.pinned = r.pinned(&core)
-	if core.Role != raft.Leader && u.last >= u.first {
-		entries := float64(u.last-u.first+1) * min(1, float64(r.worker.h.opts.Limits.FollowerKeepBytes)/float64(size))
-		u.needed -= raft.Index(entries)
+	u.pinned = r.firstPinned(&status)
+	if status.Role != raft.Leader && u.last >= u.first {
+		marginEntries := float64(u.last-u.first+1) * min(1, float64(r.worker.h.opts.Limits.FollowerKeepBytes)/float64(size))
+		u.needed -= raft.Index(marginEntries)
 	}
-	if core.NeededFrom != 0 {
-		u.needed = min(u.needed, core.NeededFrom)
+	if status.NeededFrom != 0 {
+		u.needed = min(u.needed, status.NeededFrom)
 	}
 	if r.worker.h.now().Before(r.keepAllUntil) {
 		u.needed = min(u.needed, u.first)
 	}
-	u.needed = r.copied.first(r.worker.h.now(), u.needed)
-	if first := r.worker.h.trimmer.kept.Load().needed(r.key.Group, u.first, r.worker.h.now()); first <= u.last {
+	u.needed = r.copied.firstNeeded(r.worker.h.now(), u.needed)
+	if first := r.worker.h.trimmer.archiveNeeds.Load().firstNeeded(r.key.Group, u.first, r.worker.h.now()); first <= u.last {
 		u.archive = first
 	}
 	return u
 }
 
 // compactAll carries out the planned compactions. It runs them on the workers, between steps of the cores.
-func (t *trimmer) compactAll(cuts []compaction) {
-	memberships := make([]raft.Membership, len(cuts))
-	for i, c := range cuts {
+func (t *trimmer) compactAll(compactions []compaction) {
+	memberships := make([]raft.Membership, len(compactions))
+	for i, c := range compactions {
 		// On an error the membership is zero, and the log keeps no copy of it.
 		_, _, memberships[i], _ = t.h.opts.States.Replica(c.key).Applied()
 	}
 	for _, w := range t.h.workers {
 		w.run(func() {
-			for i, c := range cuts {
+			for i, c := range compactions {
 				if r := w.groups[c.key.Group]; r != nil && r.key == c.key {
 					t.compact(c, memberships[i])
 					t.h.stats.logCuts.Add(1)
@@ -278,17 +278,17 @@ type membershipKeeper interface {
 // compact compacts a log and stores the applied membership with it. The replica needs this copy for elections if the
 // one in the state store becomes unreadable. The membership may be newer than c.through, in which case the log still
 // has its entry.
-func (t *trimmer) compact(c compaction, applied raft.Membership) {
+func (t *trimmer) compact(c compaction, membership raft.Membership) {
 	if log, ok := t.h.opts.Log.(membershipKeeper); ok {
-		log.CompactKeeping(c.key, c.through, applied)
+		log.CompactKeeping(c.key, c.through, membership)
 	} else {
 		t.h.opts.Log.Compact(c.key, c.through)
 	}
 }
 
-// pinned returns the first entry that a follower needs after a snapshot that it is receiving or has just received, or
+// firstPinned returns the first entry that a follower needs after a snapshot that it is receiving or has just received, or
 // last+1 if there is none. It also passes this index to the core, which tells the followers.
-func (r *replica) pinned(core *raft.Status) raft.Index {
+func (r *replica) firstPinned(status *raft.Status) raft.Index {
 	const none = ^raft.Index(0)
 	first := none
 	if mark := r.worker.h.sends.lowestMark(r.key); mark != 0 {
@@ -297,8 +297,8 @@ func (r *replica) pinned(core *raft.Status) raft.Index {
 	now := r.worker.h.now()
 	kept := r.catchUps[:0]
 	for _, c := range r.catchUps {
-		last, ok := c.lastIndex(core)
-		if !ok || !c.update(core.Last-last, now, r.worker.h.trimmer.full.Load()) {
+		last, ok := c.lastIndex(status)
+		if !ok || !c.update(status.Last-last, now, r.worker.h.trimmer.diskFull.Load()) {
 			continue
 		}
 		kept = append(kept, c)
@@ -308,5 +308,5 @@ func (r *replica) pinned(core *raft.Status) raft.Index {
 	if r.phase == running {
 		r.core.KeepFrom(first)
 	}
-	return min(first, core.Last+1)
+	return min(first, status.Last+1)
 }

@@ -21,7 +21,8 @@ type logUse struct {
 	needed raft.Index
 	// pinned is the first entry that a member needs after a snapshot, or last+1 if there is none.
 	pinned raft.Index
-	// archive is the first entry that an archive of the cluster still needs, or 0 if there is none.
+	// archive is the first entry that an archive (a continuous backup) of the cluster still needs, or 0 if there is
+	// none.
 	archive raft.Index
 }
 
@@ -34,57 +35,57 @@ type compaction struct {
 // planCompactions decides which entries to delete from the logs of a node. It deletes entries that are
 // durable in the state store, except those that a member still needs. If the logs are then still
 // larger than budget, it also deletes entries that only a member needs, from the largest log first.
-// It never deletes entries that are not durable, or that are needed after a snapshot. over reports
-// that the logs are still larger than budget, so that only a flush of the state store can help.
+// It never deletes entries that are not durable, or that are needed after a snapshot. overBudget reports that the logs
+// are still larger than budget, so that only a flush of the state store can help.
 //
-// Entries that only an archive needs do not count against budget. The parameter archives limits their size separately.
-func planCompactions(uses []logUse, budget, archives int64) (cuts []compaction, over bool) {
-	type kept struct {
+// Entries that only an archive needs do not count against budget. archiveBudget limits their size separately.
+func planCompactions(uses []logUse, budget, archiveBudget int64) (compactions []compaction, overBudget bool) {
+	type logPlan struct {
 		logUse
 		// through is the last entry to delete.
 		through raft.Index
-		// left is the number of bytes that remain afterwards.
-		left int64
+		// remainingBytes is the number of bytes that remain afterwards.
+		remainingBytes int64
 	}
-	logs := make([]kept, len(uses))
-	var total, archived int64
+	logs := make([]logPlan, len(uses))
+	var total, archiveBytes int64
 	for i, u := range uses {
 		through := min(u.durable, u.needed-1, u.pinned-1)
-		logs[i] = kept{u, through, u.bytesAfter(through)}
-		total += logs[i].left
+		logs[i] = logPlan{u, through, u.bytesAfter(through)}
+		total += logs[i].remainingBytes
 	}
-	slices.SortStableFunc(logs, func(a, b kept) int {
-		return cmp.Or(cmp.Compare(b.left, a.left), cmp.Compare(a.key.Group, b.key.Group))
+	slices.SortStableFunc(logs, func(a, b logPlan) int {
+		return cmp.Or(cmp.Compare(b.remainingBytes, a.remainingBytes), cmp.Compare(a.key.Group, b.key.Group))
 	})
 	for i := range logs {
 		u := &logs[i]
 		if total > budget {
 			u.through = max(u.through, min(u.durable, u.pinned-1))
-			total += u.bytesAfter(u.through) - u.left
+			total += u.bytesAfter(u.through) - u.remainingBytes
 		}
 		if u.archive != 0 {
-			u.left = u.bytesAfter(u.through)
-			archived += u.bytesAfter(min(u.through, u.archive-1)) - u.left
+			u.remainingBytes = u.bytesAfter(u.through)
+			archiveBytes += u.bytesAfter(min(u.through, u.archive-1)) - u.remainingBytes
 		}
 	}
-	if archived > archives {
-		slices.SortStableFunc(logs, func(a, b kept) int { return cmp.Compare(b.bytes, a.bytes) })
+	if archiveBytes > archiveBudget {
+		slices.SortStableFunc(logs, func(a, b logPlan) int { return cmp.Compare(b.bytes, a.bytes) })
 	}
 	for i := range logs {
 		u := &logs[i]
 		if through := min(u.through, u.archive-1); u.archive != 0 && through < u.through {
-			if archived <= archives {
+			if archiveBytes <= archiveBudget {
 				u.through = through
 			} else {
 				// Keep nothing of this log for the archive, which could not continue after a gap.
-				archived -= u.bytesAfter(through) - u.left
+				archiveBytes -= u.bytesAfter(through) - u.remainingBytes
 			}
 		}
 		if u.through >= u.first {
-			cuts = append(cuts, compaction{u.key, u.through})
+			compactions = append(compactions, compaction{u.key, u.through})
 		}
 	}
-	return cuts, total > budget
+	return compactions, total > budget
 }
 
 // bytesAfter estimates the size of the log after it is compacted through the given index. It assumes that all entries

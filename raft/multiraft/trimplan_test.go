@@ -15,38 +15,38 @@ func newLogUse(group raft.GroupID, first, last, durable, needed, pinned raft.Ind
 }
 
 func TestWhatTheLogKeeps(t *testing.T) {
-	// This is last+1, so nothing has to be kept.
+	// none is the last index plus 1. As the first entry that is needed or pinned, it means that nothing has to be kept.
 	const none = 101
 	tests := []struct {
-		name   string
-		uses   []logUse
-		budget int64
-		want   map[raft.GroupID]raft.Index
-		over   bool
+		name       string
+		uses       []logUse
+		budget     int64
+		want       map[raft.GroupID]raft.Index
+		overBudget bool
 	}{
-		{"everything that is flushed goes", []logUse{newLogUse(2, 1, 100, 60, none, none, 1000)}, 1000, map[raft.GroupID]raft.Index{2: 60}, false},
-		{"nothing that is not flushed goes, even over budget", []logUse{newLogUse(2, 1, 100, 0, none, none, 1000)}, 10, nil, true},
-		{"a lagging member keeps it", []logUse{newLogUse(2, 1, 100, 60, 31, none, 1000)}, 1000, map[raft.GroupID]raft.Index{2: 30}, false},
-		{"past the budget the group with the most is cut first",
+		{"all flushed entries are compacted", []logUse{newLogUse(2, 1, 100, 60, none, none, 1000)}, 1000, map[raft.GroupID]raft.Index{2: 60}, false},
+		{"unflushed entries stay, even over budget", []logUse{newLogUse(2, 1, 100, 0, none, none, 1000)}, 10, nil, true},
+		{"entries that a lagging member needs stay", []logUse{newLogUse(2, 1, 100, 60, 31, none, 1000)}, 1000, map[raft.GroupID]raft.Index{2: 30}, false},
+		{"over budget, the largest log is compacted first",
 			[]logUse{newLogUse(2, 1, 100, 90, 11, none, 1000), newLogUse(3, 1, 100, 90, 11, none, 2000)}, 1500,
 			map[raft.GroupID]raft.Index{2: 10, 3: 90}, false},
-		{"a snapshot under way is never cut under", []logUse{newLogUse(2, 1, 100, 90, 11, 51, 1000)}, 1, map[raft.GroupID]raft.Index{2: 50}, true},
-		{"what is cut already is not cut again", []logUse{newLogUse(2, 61, 100, 60, none, none, 400)}, 1000, nil, false},
+		{"entries after a snapshot that is being sent always stay", []logUse{newLogUse(2, 1, 100, 90, 11, 51, 1000)}, 1, map[raft.GroupID]raft.Index{2: 50}, true},
+		{"a compacted log is not compacted again", []logUse{newLogUse(2, 61, 100, 60, none, none, 400)}, 1000, nil, false},
 		{"an empty log", []logUse{newLogUse(2, 101, 100, 100, none, none, 10)}, 1000, nil, false},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			cuts, over := planCompactions(test.uses, test.budget, 0)
+			compactions, overBudget := planCompactions(test.uses, test.budget, 0)
 			got := map[raft.GroupID]raft.Index{}
-			for _, c := range cuts {
+			for _, c := range compactions {
 				got[c.key.Group] = c.through
 			}
-			if over != test.over || len(got) != len(test.want) {
-				t.Fatalf("got %v over %v, want %v over %v", got, over, test.want, test.over)
+			if overBudget != test.overBudget || len(got) != len(test.want) {
+				t.Fatalf("got %v over %v, want %v over %v", got, overBudget, test.want, test.overBudget)
 			}
 			for g, through := range test.want {
 				if got[g] != through {
-					t.Errorf("group %d is cut through %d, want %d", g, got[g], through)
+					t.Errorf("group %d is compacted through %d, want %d", g, got[g], through)
 				}
 			}
 		})
@@ -56,33 +56,33 @@ func TestWhatTheLogKeeps(t *testing.T) {
 // TestTheLogThatArchivesNeed checks that the log kept for archives has its own limit, and does not use up the budget
 // for members.
 func TestTheLogThatArchivesNeed(t *testing.T) {
-	archived := func(u logUse, from raft.Index) logUse {
+	withArchive := func(u logUse, from raft.Index) logUse {
 		u.archive = from
 		return u
 	}
-	small, large := archived(newLogUse(2, 1, 100, 90, 101, 101, 1000), 41), archived(newLogUse(3, 1, 100, 90, 101, 101, 3000), 41)
-	lagging := archived(newLogUse(2, 1, 100, 90, 31, 101, 1000), 41)
+	small, large := withArchive(newLogUse(2, 1, 100, 90, 101, 101, 1000), 41), withArchive(newLogUse(3, 1, 100, 90, 101, 101, 3000), 41)
+	lagging := withArchive(newLogUse(2, 1, 100, 90, 31, 101, 1000), 41)
 	tests := []struct {
-		name             string
-		uses             []logUse
-		budget, archives int64
-		want             map[raft.GroupID]raft.Index
+		name                  string
+		uses                  []logUse
+		budget, archiveBudget int64
+		want                  map[raft.GroupID]raft.Index
 	}{
-		{"an archive keeps it", []logUse{small, large}, 1000, 2000, map[raft.GroupID]raft.Index{2: 40, 3: 40}},
-		{"past its limit, the group with the most is cut first", []logUse{small, large}, 1000, 1999, map[raft.GroupID]raft.Index{2: 40, 3: 90}},
-		{"without room nothing is kept", []logUse{small, large}, 1000, 0, map[raft.GroupID]raft.Index{2: 90, 3: 90}},
-		{"a member keeps more", []logUse{lagging}, 1000, 0, map[raft.GroupID]raft.Index{2: 30}},
-		{"an archive keeps what a member has lost", []logUse{lagging}, 100, 1000, map[raft.GroupID]raft.Index{2: 40}},
+		{"entries that an archive needs stay", []logUse{small, large}, 1000, 2000, map[raft.GroupID]raft.Index{2: 40, 3: 40}},
+		{"over the archives' budget, the largest log is compacted first", []logUse{small, large}, 1000, 1999, map[raft.GroupID]raft.Index{2: 40, 3: 90}},
+		{"without a budget for archives, nothing stays for them", []logUse{small, large}, 1000, 0, map[raft.GroupID]raft.Index{2: 90, 3: 90}},
+		{"a member needs more entries than the archive", []logUse{lagging}, 1000, 0, map[raft.GroupID]raft.Index{2: 30}},
+		{"entries stay for an archive although the members' budget is exceeded", []logUse{lagging}, 100, 1000, map[raft.GroupID]raft.Index{2: 40}},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			cuts, over := planCompactions(test.uses, test.budget, test.archives)
+			compactions, overBudget := planCompactions(test.uses, test.budget, test.archiveBudget)
 			got := map[raft.GroupID]raft.Index{}
-			for _, c := range cuts {
+			for _, c := range compactions {
 				got[c.key.Group] = c.through
 			}
-			if !maps.Equal(got, test.want) || over {
-				t.Errorf("got %v, over %v, want %v", got, over, test.want)
+			if !maps.Equal(got, test.want) || overBudget {
+				t.Errorf("got %v, over %v, want %v", got, overBudget, test.want)
 			}
 		})
 	}
@@ -105,12 +105,12 @@ func TestNoCutGoesBehindWhatIsDurableOrPinned(t *testing.T) {
 			uses[i].archive = raft.Index(rapid.IntRange(0, int(uses[i].last)).Draw(t, "archive"))
 		}
 		budget := int64(rapid.IntRange(0, 20_000).Draw(t, "budget"))
-		archives := int64(rapid.IntRange(0, 20_000).Draw(t, "archives"))
-		cuts, _ := planCompactions(slices.Clone(uses), budget, archives)
-		for _, c := range cuts {
+		archiveBudget := int64(rapid.IntRange(0, 20_000).Draw(t, "archives"))
+		compactions, _ := planCompactions(slices.Clone(uses), budget, archiveBudget)
+		for _, c := range compactions {
 			u := uses[c.key.Group-2]
 			if c.through > u.durable || c.through >= u.pinned {
-				t.Fatalf("%+v is cut through %d", u, c.through)
+				t.Fatalf("%+v is compacted through %d", u, c.through)
 			}
 		}
 	})

@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// If a replica copies data that no third replica has confirmed, it may duplicate a wrong record. The two replicas with
-// that record would then outvote the correct one. The "unconfirmed" mark prevents this:
+// If a replica copies data from a second one, and no third replica has confirmed that data, it may duplicate a wrong
+// record. The two replicas with that record would then outvote the correct one. The "unconfirmed" mark prevents this:
 //
 //   - A replica is marked before it accepts such a copy. For a snapshot, the sender is marked too.
 //   - A marked replica cannot confirm other copies, so a copy that relies on it is marked as well.
@@ -75,10 +75,10 @@ func (a *reading) mayBeCopied(readings []*reading) bool {
 // from each other.
 func (a *reading) isInDoubt(readings []*reading) bool {
 	copied := a.mayBeCopied(readings)
-	return copied && slices.ContainsFunc(readings, func(b *reading) bool { return b.voter && b.differsFrom(a) })
+	return copied && slices.ContainsFunc(readings, func(b *reading) bool { return b.isVoter && b.differsFrom(a) })
 }
 
 // isUnanimous reports whether all voters agree with this reading.
 func (a *reading) isUnanimous(readings []*reading) bool {
-	return !slices.ContainsFunc(readings, func(b *reading) bool { return b.voter && !b.equals(a) })
+	return !slices.ContainsFunc(readings, func(b *reading) bool { return b.isVoter && !b.equals(a) })
 }

@@ -23,8 +23,8 @@ const (
 
 // views holds the read-only views of their state that replicas keep at checkpoints.
 type views struct {
-	// open counts the views that are being opened or are not closed yet.
-	open sync.WaitGroup
+	// unclosed counts the views that are being opened or are not closed yet.
+	unclosed sync.WaitGroup
 
 	// mu guards the fields below and those of each keptView.
 	mu     sync.Mutex
@@ -33,27 +33,27 @@ type views struct {
 }
 
 type keptView struct {
-	id   transport.Checkpoint
-	view *statestore.View
-	used time.Time
+	id       transport.Checkpoint
+	view     *statestore.View
+	lastUsed time.Time
 	// borrowed is true while a reader uses the view. If the view is dropped meanwhile, that reader closes it.
 	borrowed bool
 }
 
-// add keeps the view that open returns, unless it is nil or the checkpoint has a view already.
-func (vs *views) add(id transport.Checkpoint, now time.Time, open func() *statestore.View) {
+// add keeps the view that the function openView returns, unless that is nil or the checkpoint has a view already.
+func (vs *views) add(id transport.Checkpoint, now time.Time, openView func() *statestore.View) {
 	vs.mu.Lock()
 	if vs.closed || vs.find(id) != nil {
 		vs.mu.Unlock()
 		return
 	}
 	evicted := vs.toEvict(id.Replica)
-	added := &keptView{id: id, used: now, borrowed: true}
+	added := &keptView{id: id, lastUsed: now, borrowed: true}
 	vs.kept = append(vs.kept, added)
-	vs.open.Add(1)
+	vs.unclosed.Add(1)
 	vs.mu.Unlock()
 
-	added.view = open()
+	added.view = openView()
 	vs.drop(func(v *keptView) bool { return v == evicted || v == added && added.view == nil })
 	vs.release(added, now)
 }
@@ -68,19 +68,19 @@ func (vs *views) find(id transport.Checkpoint) *keptView {
 
 // toEvict returns the view that must be evicted before a replica can add another, or nil. The caller holds mu.
 func (vs *views) toEvict(key raft.ReplicaKey) *keptView {
-	byUse := func(a, b *keptView) int { return a.used.Compare(b.used) }
-	own := slices.DeleteFunc(slices.Clone(vs.kept), func(v *keptView) bool { return v.id.Replica != key })
+	byLastUse := func(a, b *keptView) int { return a.lastUsed.Compare(b.lastUsed) }
+	replicaViews := slices.DeleteFunc(slices.Clone(vs.kept), func(v *keptView) bool { return v.id.Replica != key })
 	switch {
-	case len(own) >= replicaViewsMax:
-		return slices.MinFunc(own, byUse)
+	case len(replicaViews) >= replicaViewsMax:
+		return slices.MinFunc(replicaViews, byLastUse)
 	case len(vs.kept) >= viewsMax:
-		return slices.MinFunc(vs.kept, byUse)
+		return slices.MinFunc(vs.kept, byLastUse)
 	}
 	return nil
 }
 
-// borrow reserves a view until the caller calls release. It returns nil if the view does not exist or is already
-// borrowed.
+// borrow reserves a view until the caller calls the method release. It returns nil if the view does not exist or is
+// already borrowed.
 func (vs *views) borrow(id transport.Checkpoint) (v *keptView, exists bool) {
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
@@ -95,7 +95,7 @@ func (vs *views) borrow(id transport.Checkpoint) (v *keptView, exists bool) {
 func (vs *views) release(v *keptView, now time.Time) {
 	vs.mu.Lock()
 	v.borrowed = false
-	v.used = now
+	v.lastUsed = now
 	dropped := !slices.Contains(vs.kept, v)
 	vs.mu.Unlock()
 	if dropped {
@@ -129,7 +129,7 @@ func (vs *views) closeView(v *keptView) {
 		// Any error has already been reported to the view's readers.
 		_ = v.view.Close()
 	}
-	vs.open.Done()
+	vs.unclosed.Done()
 }
 
 // dropReplica closes the views of a replica whose state is replaced or deleted.
@@ -138,7 +138,7 @@ func (vs *views) dropReplica(key raft.ReplicaKey) {
 }
 
 func (vs *views) dropIdle(now time.Time) {
-	vs.drop(func(v *keptView) bool { return !v.borrowed && now.Sub(v.used) > viewIdleMax })
+	vs.drop(func(v *keptView) bool { return !v.borrowed && now.Sub(v.lastUsed) > viewIdleMax })
 }
 
 // close closes all views, and waits for their readers.
@@ -147,5 +147,5 @@ func (vs *views) close() {
 	vs.closed = true
 	vs.mu.Unlock()
 	vs.drop(func(*keptView) bool { return true })
-	vs.open.Wait()
+	vs.unclosed.Wait()
 }

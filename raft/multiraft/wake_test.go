@@ -7,31 +7,32 @@ import (
 )
 
 func TestLittleWakesNobody(t *testing.T) {
-	var u workerWake
+	var wake workerWake
 	woken := 0
 	for range 100 {
-		if u.applied(100, 8000, true) {
+		if wake.applied(100, 8000, true) {
 			woken++
 		}
 	}
 	if woken != 5 {
-		t.Errorf("woken %d times, want once for each quarter of what the core hands out ahead", woken)
+		t.Errorf("the worker was woken %d times, want 5: once for each quarter of the limit that was applied", woken)
 	}
 }
 
-// TestNoCoreWaitsForEver checks that a core that waits for room is woken when there is some, however entries are
-// batched and applied.
+// TestNoCoreWaitsForEver checks that a core that has reached its limit of unapplied bytes is woken once enough is
+// applied, no matter how entries are batched and applied.
 func TestNoCoreWaitsForEver(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const limit = 1000
 		var (
-			u workerWake
-			// handed holds the sizes of the batches that the core has handed out and not yet freed.
-			handed []int
-			// applied is how many bytes of those batches are applied.
-			applied int
-			// known is how many of the applied bytes the core knows about.
-			known int
+			wake workerWake
+			// handedOut holds the sizes of the batches that the core has handed out and not yet freed.
+			handedOut []int
+			// appliedBytes is how many bytes of those batches are applied.
+			appliedBytes int
+			// knownBytes is how many of the applied bytes the core knows about.
+			knownBytes int
+			// queue holds the sizes of the parts of those batches that the applier still has to apply.
 			queue []int
 		)
 		sum := func(list []int) (n int) {
@@ -42,33 +43,33 @@ func TestNoCoreWaitsForEver(t *testing.T) {
 		}
 		// In a turn, the core frees whole batches, and hands out new ones while there is room.
 		turn := func() {
-			for known = applied; len(handed) > 0 && known >= handed[0]; handed = handed[1:] {
-				known -= handed[0]
-				applied -= handed[0]
+			for knownBytes = appliedBytes; len(handedOut) > 0 && knownBytes >= handedOut[0]; handedOut = handedOut[1:] {
+				knownBytes -= handedOut[0]
+				appliedBytes -= handedOut[0]
 			}
-			for n := rapid.IntRange(1, 6).Draw(t, "batches"); n > 0 && sum(handed) < limit; n-- {
+			for n := rapid.IntRange(1, 6).Draw(t, "batches"); n > 0 && sum(handedOut) < limit; n-- {
 				size := rapid.IntRange(1, 1500).Draw(t, "size")
-				handed = append(handed, size)
-				for left := size; left > 0; {
-					part := rapid.IntRange(1, left).Draw(t, "part")
+				handedOut = append(handedOut, size)
+				for remaining := size; remaining > 0; {
+					part := rapid.IntRange(1, remaining).Draw(t, "part")
 					queue = append(queue, part)
-					left -= part
+					remaining -= part
 				}
 			}
 		}
 		turn()
 		for range 100 {
 			if len(queue) == 0 {
-				if sum(handed) >= limit {
-					t.Fatalf("everything is applied, but the core waits for room: it counts %d bytes, and knows that %d are applied", sum(handed), known)
+				if sum(handedOut) >= limit {
+					t.Fatalf("everything is applied, but the core waits for room: it counts %d bytes, and knows that %d are applied", sum(handedOut), knownBytes)
 				}
 				turn() // Something else wakes the core.
 				continue
 			}
 			part := queue[0]
 			queue = queue[1:]
-			applied += part
-			if u.applied(part, limit, len(queue) == 0) {
+			appliedBytes += part
+			if wake.applied(part, limit, len(queue) == 0) {
 				turn()
 			}
 		}

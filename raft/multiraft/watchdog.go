@@ -49,8 +49,8 @@ type logActivity struct{ submitted, done atomic.Uint64 }
 type watched struct {
 	// name identifies the part in messages, for example "worker 1".
 	name string
-	// read returns a counter that changes whenever the part makes progress, and whether the part is busy.
-	read func() (count uint64, busy bool)
+	// progress returns a counter that changes whenever the part makes progress, and whether the part is busy.
+	progress func() (count uint64, busy bool)
 	// replica returns the replica that the part is working on, or nil.
 	replica func() *replica
 	// stackMarker is text that identifies the part's goroutine in a goroutine dump.
@@ -68,16 +68,16 @@ type watched struct {
 // progress. If the disk is full, parts that wait for the disk are never stuck: the disks of all nodes may be full, and
 // reads still work.
 func (p *watched) check(limit int, diskFull bool) (changed bool) {
-	count, busy := p.read()
+	count, busy := p.progress()
 	if !busy || count != p.lastCount || diskFull && p.factor == diskFactor {
 		p.lastCount = count
 		p.stalledChecks = 0
 	} else {
 		p.stalledChecks++
 	}
-	before := p.stuck
+	wasStuck := p.stuck
 	p.stuck = p.stalledChecks >= limit*p.factor
-	return p.stuck != before
+	return p.stuck != wasStuck
 }
 
 // watchdog checks that workers, appliers and the log make progress. While one of them is stuck, the host neither sends
@@ -113,7 +113,7 @@ func newWatchdog(h *Host) *watchdog {
 func (wd *watchdog) watch(name string, p *activity, factor int) {
 	wd.parts = append(wd.parts, &watched{
 		name: name, stackMarker: fmt.Sprintf("%q:%q", partLabel, wd.h.label(name)), factor: factor, replica: p.replica.Load,
-		read: func() (uint64, bool) {
+		progress: func() (uint64, bool) {
 			count := p.transitions.Load()
 			return count, count%2 == 1
 		},
@@ -124,14 +124,14 @@ func (wd *watchdog) watch(name string, p *activity, factor int) {
 func (wd *watchdog) watchLog(p *logActivity) {
 	wd.parts = append(wd.parts, &watched{
 		name: "the log", stackMarker: "logstore.(*Store).writeLoop", factor: diskFactor, replica: func() *replica { return nil },
-		read: func() (uint64, bool) {
+		progress: func() (uint64, bool) {
 			done := p.done.Load()
 			return done, p.submitted.Load() != done
 		},
 	})
 }
 
-// loop runs periodic checks until close is called.
+// loop runs periodic checks until the method close is called.
 func (wd *watchdog) loop() {
 	defer close(wd.stopped)
 	ticker := tick.New(watchEvery)
@@ -164,19 +164,19 @@ func (wd *watchdog) checkManual() {
 
 // check checks all parts.
 func (wd *watchdog) check() {
-	full := wd.noRoom.Load()
+	diskFull := wd.noRoom.Load()
 	limit := max(1, int(wd.h.opts.Timing.StuckAfter/watchEvery)) * wd.factor
-	var first *watched
+	var firstStuck *watched
 	var changed []*watched
 	for _, p := range wd.parts {
-		if p.check(limit, full) {
+		if p.check(limit, diskFull) {
 			changed = append(changed, p)
 		}
-		if p.stuck && first == nil {
-			first = p
+		if p.stuck && firstStuck == nil {
+			firstStuck = p
 		}
 	}
-	wd.publish(first)
+	wd.publish(firstStuck)
 	wd.replaceSlowAppliers(limit)
 	// Log only after publishing, because whatever blocks the part may block logging too.
 	for _, p := range changed {
@@ -184,20 +184,19 @@ func (wd *watchdog) check() {
 	}
 }
 
-// publish makes the host silent if a part is stuck, or ends the silence. first is the first stuck
-// part.
-func (wd *watchdog) publish(first *watched) {
-	was := wd.stuck.Load() != nil
+// publish makes the host silent if a part is stuck, or ends the silence. firstStuck is nil if no part is stuck.
+func (wd *watchdog) publish(firstStuck *watched) {
+	wasStuck := wd.stuck.Load() != nil
 	switch {
-	case first != nil && !was:
-		what := first.String()
-		wd.stuck.Store(&what)
+	case firstStuck != nil && !wasStuck:
+		description := firstStuck.String()
+		wd.stuck.Store(&description)
 		wd.h.stats.standstills.Add(1)
-	case first == nil && was:
+	case firstStuck == nil && wasStuck:
 		wd.stuck.Store(nil)
 		wd.healthyChecks = 0
 		wd.factor = min(2*wd.factor, factorMax)
-	case first == nil:
+	case firstStuck == nil:
 		wd.healthyChecks++
 		if wd.healthyChecks >= int(resetFactorAfter/watchEvery) {
 			wd.factor = 1
@@ -225,8 +224,8 @@ func (wd *watchdog) logChange(p *watched) {
 // Stuck returns the part of the host that has made no progress for a long time, or "" if there is none. While a part is
 // stuck, the caller must send no pings, so that other nodes consider this one dead. Stuck is cheap.
 func (h *Host) Stuck() string {
-	if what := h.watchdog.stuck.Load(); what != nil {
-		return *what
+	if description := h.watchdog.stuck.Load(); description != nil {
+		return *description
 	}
 	return ""
 }
@@ -251,7 +250,7 @@ func (h *Host) startPart(name string, loop func()) {
 // framesMax limits the number of stack frames that are logged.
 const framesMax = 16
 
-// stackOf finds the goroutine whose dump contains text, and returns its stack on one line,
+// stackOf finds the goroutine whose dump contains the given text, and returns its stack on one line,
 // innermost call first.
 func stackOf(text string) string {
 	var dump bytes.Buffer

@@ -19,8 +19,8 @@ const (
 	// witnessTTL is how long a comparison stays valid after its last use. It is reused because a snapshot often takes
 	// several attempts.
 	witnessTTL = 5 * time.Minute
-	// witnessTTLFactor times the duration of the comparison is added to witnessTTL. Otherwise the comparisons of large
-	// groups would expire while the groups wait for each other.
+	// witnessTTL is extended by witnessTTLFactor times the duration of the comparison. Otherwise the comparisons of
+	// large groups would expire while the groups wait for each other.
 	witnessTTLFactor = 10
 	// witnessTries is the number of failed attempts at a step after which the leader proceeds without confirmation.
 	witnessTries = 3
@@ -37,14 +37,15 @@ const (
 
 // witnessCheck tracks the comparison that precedes a snapshot for one follower.
 type witnessCheck struct {
-	term raft.Term
-	used time.Time
+	term     raft.Term
+	lastUsed time.Time
+	// took is the total duration of the steps so far.
 	took time.Duration
 	// next is where the comparison continues, unless it is done.
 	next []byte
 	done bool
-	// own is the finding about the leader in the last step.
-	own Finding
+	// leaderFinding is the finding about the leader in the last step.
+	leaderFinding Finding
 	// failures counts the consecutive attempts in which no witness could be read.
 	failures int
 	// waitingSince is when a witness was first absent.
@@ -54,14 +55,16 @@ type witnessCheck struct {
 }
 
 // blocked reports whether the last step has shown that the leader's state is unfit for a snapshot.
-func (w witnessCheck) blocked() bool { return w.own != Equal && w.own != NotChecked }
+func (w witnessCheck) blocked() bool {
+	return w.leaderFinding != Equal && w.leaderFinding != NotChecked
+}
 
 // keepsWaiting records that a witness is absent, and returns false once witnessTimeout has passed.
 func (w *witnessCheck) keepsWaiting() bool {
 	if w.waitingSince.IsZero() {
-		w.waitingSince = w.used
+		w.waitingSince = w.lastUsed
 	}
-	return w.used.Sub(w.waitingSince) < witnessTimeout
+	return w.lastUsed.Sub(w.waitingSince) < witnessTimeout
 }
 
 // giveUp ends the comparison without confirmation. If no other replica can be read, the leader's state is the best
@@ -72,7 +75,7 @@ func (w *witnessCheck) giveUp() {
 }
 
 // mayOverwrite reports whether the leader may send its state to a follower now.
-func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
+func (r *replica) mayOverwrite(ctx context.Context, s sendRequest) bool {
 	h := r.worker.h
 	if h.opts.Peers == nil || !r.state.CanBeMarked() {
 		return true
@@ -80,14 +83,14 @@ func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
 	defer h.sends.noteComparing(s)()
 	for ctx.Err() == nil {
 		var w witnessCheck
-		var wanted, hasWitness, mayCommit bool
+		var isWanted, hasWitness, mayCommit bool
 		r.worker.run(func() {
-			w, wanted = r.witnessFor(s.to)
-			hasWitness = wanted && r.hasWitness()
-			mayCommit = wanted && r.mayCommitWithout(s.to)
+			w, isWanted = r.witnessFor(s.to)
+			hasWitness = isWanted && r.hasWitness()
+			mayCommit = isWanted && r.mayCommitWithout(s.to)
 		})
 		switch {
-		case !wanted:
+		case !isWanted:
 			return false
 		case w.done && !w.unconfirmed:
 			return true
@@ -97,8 +100,8 @@ func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
 			return true
 		}
 		advanced := r.witnessStep(ctx, &w, s)
-		w.took += h.now().Sub(w.used)
-		w.used = h.now()
+		w.took += h.now().Sub(w.lastUsed)
+		w.lastUsed = h.now()
 		r.worker.run(func() { r.repair.witnessChecks[s.to.Replica] = w })
 		if !advanced {
 			break
@@ -108,26 +111,26 @@ func (r *replica) mayOverwrite(ctx context.Context, s send) bool {
 }
 
 // witnessStep compares the next range, and returns false if that has to be repeated later.
-func (r *replica) witnessStep(ctx context.Context, w *witnessCheck, s send) (advanced bool) {
+func (r *replica) witnessStep(ctx context.Context, w *witnessCheck, s sendRequest) (advanced bool) {
 	c, readings, err := r.compare(ctx, statestore.KeyRange{Lo: w.next}, witnessGrace, 0)
-	w.own = NotChecked
+	w.leaderFinding = NotChecked
 	var confirmed, metDamage bool
-	if i := slices.IndexFunc(readings, r.isOwn); i >= 0 {
-		own := readings[i]
-		w.own = c.Replicas[i].Finding
-		confirmed = slices.ContainsFunc(readings, func(a *reading) bool { return a != own && a.equals(own) })
-		w.unconfirmed = w.unconfirmed || own.mayBeCopied(readings) && !own.isUnanimous(readings)
-		metDamage = own.complete() && slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Unreadable })
+	if i := slices.IndexFunc(readings, r.isLocal); i >= 0 {
+		local := readings[i]
+		w.leaderFinding = c.Replicas[i].Finding
+		confirmed = slices.ContainsFunc(readings, func(a *reading) bool { return a != local && a.equals(local) })
+		w.unconfirmed = w.unconfirmed || local.mayBeCopied(readings) && !local.isUnanimous(readings)
+		metDamage = local.complete() && slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Unreadable })
 	}
 	// The group may be unable to commit a checkpoint until this follower has its snapshot.
-	urgent := !s.repairs && errors.Is(err, errLags) && slices.Contains(*r.voters.Load(), s.to.Node)
-	absent := err != nil || slices.ContainsFunc(readings, func(a *reading) bool { return a.voter && a.isAbsent() })
+	urgent := !s.forRepair && errors.Is(err, errLags) && slices.Contains(*r.voters.Load(), s.to.Node)
+	witnessAbsent := err != nil || slices.ContainsFunc(readings, func(a *reading) bool { return a.isVoter && a.isAbsent() })
 	switch {
 	case w.blocked():
 		return false
 	case confirmed:
 		w.failures = 0
-	case absent && !urgent && w.keepsWaiting():
+	case witnessAbsent && !urgent && w.keepsWaiting():
 		return false
 	case w.failures < witnessTries-1 && !urgent:
 		w.failures++
@@ -146,24 +149,24 @@ func (r *replica) witnessStep(ctx context.Context, w *witnessCheck, s send) (adv
 // hasWitness reports whether another replica may reach a checkpoint. A voter counts even if its node is down. Only the
 // worker may call it.
 func (r *replica) hasWitness() bool {
-	core := r.core.Status()
-	return slices.ContainsFunc(core.Progress, func(p raft.ProgressStatus) bool {
+	status := r.core.Status()
+	return slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool {
 		applies := p.State != raft.Snapshot && p.Damage != raft.Halted
-		expected := core.Membership.IsVoter(p.Member.Replica) || r.worker.h.alive(p.Member.Node)
+		expected := status.Membership.IsVoter(p.Member.Replica) || r.worker.h.alive(p.Member.Node)
 		return applies && expected && p.Member.Replica != r.key.Replica
 	})
 }
 
-// mayCommitWithout returns false if to is a voter that needs a snapshot, and the group has no quorum without it. Only
-// the worker may call it.
-func (r *replica) mayCommitWithout(to raft.Member) bool {
-	if !r.needsSnapshot(to) {
+// mayCommitWithout returns false if the follower is a voter that needs a snapshot, and the group has no quorum without
+// it. Only the worker may call it.
+func (r *replica) mayCommitWithout(follower raft.Member) bool {
+	if !r.needsSnapshot(follower) {
 		return true
 	}
-	silent := func(m raft.Member) bool { return r.needsSnapshot(m) || !r.worker.h.alive(m.Node) }
+	cannotAck := func(m raft.Member) bool { return r.needsSnapshot(m) || !r.worker.h.alive(m.Node) }
 	membership := r.core.Membership()
 	for _, voters := range [][]raft.Member{membership.Voters, membership.Outgoing} {
-		if acking := slices.DeleteFunc(slices.Clone(voters), silent); len(acking) <= len(voters)/2 && slices.Contains(voters, to) {
+		if acking := slices.DeleteFunc(slices.Clone(voters), cannotAck); len(acking) <= len(voters)/2 && slices.Contains(voters, follower) {
 			return false
 		}
 	}
@@ -171,37 +174,37 @@ func (r *replica) mayCommitWithout(to raft.Member) bool {
 }
 
 // witnessFor returns the state of the comparison for a follower, and whether that follower still wants a snapshot.
-func (r *replica) witnessFor(to raft.Member) (w witnessCheck, wanted bool) {
+func (r *replica) witnessFor(follower raft.Member) (w witnessCheck, isWanted bool) {
 	if r.phase != running {
 		return w, false
 	}
 	progress := r.core.Status().Progress
-	wants := func(id raft.ReplicaID) bool {
+	wantsSnapshot := func(id raft.ReplicaID) bool {
 		return slices.ContainsFunc(progress, func(p raft.ProgressStatus) bool {
 			return p.Member.Replica == id && (p.Damage != raft.Whole || p.State == raft.Snapshot)
 		})
 	}
-	maps.DeleteFunc(r.repair.witnessChecks, func(id raft.ReplicaID, _ witnessCheck) bool { return !wants(id) })
-	if !wants(to.Replica) {
+	maps.DeleteFunc(r.repair.witnessChecks, func(id raft.ReplicaID, _ witnessCheck) bool { return !wantsSnapshot(id) })
+	if !wantsSnapshot(follower.Replica) {
 		return w, false
 	}
-	w = r.repair.witnessChecks[to.Replica]
+	w = r.repair.witnessChecks[follower.Replica]
 	now := r.worker.h.now()
-	if w.term != r.core.Term() || now.Sub(w.used) > witnessTTL+witnessTTLFactor*w.took {
+	if w.term != r.core.Term() || now.Sub(w.lastUsed) > witnessTTL+witnessTTLFactor*w.took {
 		w = witnessCheck{term: r.core.Term()}
 	}
-	w.used = now
+	w.lastUsed = now
 	if r.repair.witnessChecks == nil {
 		r.repair.witnessChecks = make(map[raft.ReplicaID]witnessCheck)
 	}
-	r.repair.witnessChecks[to.Replica] = w
+	r.repair.witnessChecks[follower.Replica] = w
 	return w, true
 }
 
 // nextOffer returns the earliest time for another snapshot to the follower.
 func (w witnessCheck) nextOffer() time.Time {
-	if w.own == Disputed {
-		return w.used.Add(disputePause)
+	if w.leaderFinding == Disputed {
+		return w.lastUsed.Add(disputePause)
 	}
-	return w.used.Add(sendPause / 2)
+	return w.lastUsed.Add(sendPause / 2)
 }

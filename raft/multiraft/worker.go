@@ -24,19 +24,19 @@ type worker struct {
 	groups map[raft.GroupID]*replica
 	// awake lists the replicas that receive ticks.
 	awake []*replica
-	// ticked is the time up to which ticks have been delivered.
-	ticked time.Time
-	// excusedFraction is the fraction of a tick that worker.excused carries over to its next call.
+	// tickedThrough is the time up to which ticks have been delivered.
+	tickedThrough time.Time
+	// excusedFraction is the fraction of a tick that worker.excusedTicks carries over to its next call.
 	excusedFraction float64
 
 	// now is the time at which the current turn began.
 	now time.Time
 	// touched lists the replicas that have work in the current turn.
 	touched []*replica
-	// again lists the replicas that have work left for the next turn.
-	again   []*replica
-	tracker changeTracker
-	out     turnOutput
+	// unfinished lists the replicas that have work left for the next turn.
+	unfinished []*replica
+	tracker    changeTracker
+	out        turnOutput
 
 	// unsynced is the size of the log writes that are not yet durable.
 	unsynced int64
@@ -49,7 +49,7 @@ type worker struct {
 // turnOutput is what a turn sends and writes, for all groups together.
 type turnOutput struct {
 	messages map[raft.NodeID][]raft.Message
-	// nodes lists the keys of messages in the order of first use.
+	// nodes lists the keys of the map messages in the order of first use.
 	nodes  []raft.NodeID
 	writes []logstore.Write
 	// acks are delivered to the inbox when the writes are durable.
@@ -127,21 +127,21 @@ func (w *worker) run(fn func()) bool {
 	}
 }
 
-// ask runs question in the worker, between steps of its cores, and returns the answer. It returns
+// ask runs the function query in the worker, between steps of its cores, and returns its result. It returns
 // false if the worker has stopped or is stuck, so that a node with a stuck worker can still report
 // what is wrong. Never call it from a worker.
-func ask[T any](w *worker, question func() T) (answer T, ok bool) {
-	return askWithin(context.Background(), w, question)
+func ask[T any](w *worker, query func() T) (answer T, ok bool) {
+	return askWithin(context.Background(), w, query)
 }
 
 // askWithin is like ask, but also gives up when ctx is done.
-func askWithin[T any](ctx context.Context, w *worker, question func() T) (answer T, ok bool) {
+func askWithin[T any](ctx context.Context, w *worker, query func() T) (answer T, ok bool) {
 	if w.h.opts.Manual {
 		w.now = w.h.now()
-		return question(), true
+		return query(), true
 	}
 	answers := make(chan T, 1)
-	if !w.inbox.call(func() { answers <- question() }) {
+	if !w.inbox.call(func() { answers <- query() }) {
 		return answer, false
 	}
 	timer := time.NewTimer(watchEvery)

@@ -23,11 +23,11 @@ func TestAGroupElectsProposesAndReads(t *testing.T) {
 		}
 	}
 	res := w.propose(1, 2, "no")
-	var nl *NotLeaderError
-	if !errors.As(res.Err, &nl) || nl.Leader.Node != 2 || !errors.Is(res.Err, ErrNotLeader) {
+	var notLeader *NotLeaderError
+	if !errors.As(res.Err, &notLeader) || notLeader.Leader.Node != 2 || !errors.Is(res.Err, ErrNotLeader) {
 		t.Fatalf("at a follower: %v", res.Err)
 	}
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		index, err := w.read(id, 2, ReadOptions{Follower: true})
 		if err != nil || index < 11 {
 			t.Fatalf("read at node %d: index %d, %v", id, index, err)
@@ -61,7 +61,7 @@ func TestProposalsOfATurnShareAnEntryAndKeepTheirOrder(t *testing.T) {
 			t.Fatalf("answer %d is %+v", i, r)
 		}
 		if i > 0 && r.Index < got[i-1].Index {
-			t.Fatalf("answer %d is of entry %d, the one before of %d", i, r.Index, got[i-1].Index)
+			t.Fatalf("answer %d belongs to entry %d, but the previous answer belongs to the later entry %d", i, r.Index, got[i-1].Index)
 		}
 	}
 	if entries := w.nodes[1].host.Stats().EntriesProposed - before; entries != 10 {
@@ -74,18 +74,18 @@ func TestADeadLeaderIsReplacedAndComesBack(t *testing.T) {
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")
 	w.crash(1)
-	from := w.now
+	start := w.now
 	if leader := w.leader(2); leader == 1 {
 		t.Fatal("the dead node is still the leader")
 	}
-	took := w.now.Sub(from)
+	took := w.now.Sub(start)
 	if took > 150*time.Millisecond {
 		t.Errorf("the election took %v, although the leader was known to be dead", took)
 	}
 	if res := w.mustPropose(2, "b"); res.Value != uint64(2) {
 		t.Fatalf("%+v", res)
 	}
-	w.up(1)
+	w.startNode(1)
 	w.mustPropose(2, "c")
 	w.waitForAgreement(2, 3)
 }
@@ -96,11 +96,11 @@ func TestAllCrashAtOnce(t *testing.T) {
 	for i := range 20 {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.crash(id)
 	}
-	for _, id := range w.order {
-		w.up(id)
+	for _, id := range w.nodeIDs {
+		w.startNode(id)
 	}
 	if res := w.mustPropose(2, "after"); res.Value != uint64(21) {
 		t.Fatalf("after the restart the next command is number %v", res.Value)
@@ -119,17 +119,17 @@ func TestARestartAppliesEachEntryOnce(t *testing.T) {
 			w.mustPropose(2, fmt.Sprintf("#%d.%d", round, i))
 		}
 		w.waitForAgreement(2, uint64((round+1)*commands))
-		for _, id := range w.order {
+		for _, id := range w.nodeIDs {
 			w.nodes[id].states.FlushSome(round)
 			w.crash(id)
 		}
-		for _, id := range w.order {
-			w.up(id)
+		for _, id := range w.nodeIDs {
+			w.startNode(id)
 		}
 	}
 	w.mustPropose(2, "after")
 	w.waitForAgreement(2, rounds*commands+1)
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		for round := range rounds {
 			for i := range commands {
 				command := fmt.Sprintf("#%d.%d", round, i)
@@ -148,33 +148,33 @@ func TestReplacedIsNoEffectAndUndecidedIsUnknown(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")
-	var lost *Result
-	w.nodes[1].host.Propose(2, []byte("lost"), func(r Result) { lost = &r })
-	w.until("it is in the log", func() bool { s, _ := w.nodes[1].host.Status(2); return s.Last > s.Commit })
+	var replaced *Result
+	w.nodes[1].host.Propose(2, []byte("lost"), func(r Result) { replaced = &r })
+	w.until("the proposal is in the log", func() bool { s, _ := w.nodes[1].host.Status(2); return s.Last > s.Commit })
 	w.isolate(1)
 	w.run(100 * time.Millisecond)
-	if lost != nil {
-		t.Fatalf("the proposal completed before its outcome was known: %+v", lost)
+	if replaced != nil {
+		t.Fatalf("the proposal completed before its outcome was known: %+v", replaced)
 	}
 	w.until("another leads", func() bool { return w.leader(2) != 1 })
 	w.mustPropose(2, "b")
 	w.heal(1)
-	w.until("it is decided", func() bool { return lost != nil })
-	if !errors.Is(lost.Err, ErrNotLeader) {
-		t.Fatalf("replaced: %+v", lost)
+	w.until("the proposal is answered", func() bool { return replaced != nil })
+	if !errors.Is(replaced.Err, ErrNotLeader) {
+		t.Fatalf("a replaced proposal got %+v, want ErrNotLeader", replaced)
 	}
 	w.mustPropose(2, "c")
 	w.waitForAgreement(2, 3)
 
 	leader := w.leader(2)
-	var open *Result
-	w.nodes[leader].host.Propose(2, []byte("open"), func(r Result) { open = &r })
-	w.until("it is in the log", func() bool { s, _ := w.nodes[leader].host.Status(2); return s.Last > s.Commit })
+	var undecided *Result
+	w.nodes[leader].host.Propose(2, []byte("open"), func(r Result) { undecided = &r })
+	w.until("the proposal is in the log", func() bool { s, _ := w.nodes[leader].host.Status(2); return s.Last > s.Commit })
 	w.isolate(leader)
-	from := w.now
-	w.until("it is given up", func() bool { return open != nil })
-	if !errors.Is(open.Err, ErrUnknown) || w.now.Sub(from) < 9*time.Second {
-		t.Fatalf("after %v: %+v", w.now.Sub(from), open)
+	start := w.now
+	w.until("the proposal has timed out", func() bool { return undecided != nil })
+	if !errors.Is(undecided.Err, ErrUnknown) || w.now.Sub(start) < 9*time.Second {
+		t.Fatalf("after %v: %+v", w.now.Sub(start), undecided)
 	}
 }
 
@@ -190,7 +190,7 @@ func TestAFollowerCatchesUpFromTheLog(t *testing.T) {
 		w.nodes[id].states.Flush()
 	}
 	w.run(3 * time.Second) // Let the trimmer run.
-	w.up(3)
+	w.startNode(3)
 	w.waitForAgreement(2, 51)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 0 {
 		t.Errorf("%d snapshots although the log was kept", n)
@@ -221,7 +221,7 @@ func TestTheNextLeaderHasTheLogToo(t *testing.T) {
 				w.mustPropose(2, fmt.Sprintf("k%d=%d", i, i))
 			}
 			flushAndTrim := func() {
-				for _, id := range w.order {
+				for _, id := range w.nodeIDs {
 					if n := w.nodes[id]; n.host != nil {
 						n.states.Flush()
 					}
@@ -232,7 +232,7 @@ func TestTheNextLeaderHasTheLogToo(t *testing.T) {
 			change(w)
 			w.mustPropose(2, "by another leader")
 			flushAndTrim()
-			w.up(5)
+			w.startNode(5)
 			w.until("it has caught up", func() bool {
 				s, _ := w.nodes[5].host.Status(2)
 				return s.Applied >= 52 && w.nodes[5].tally[2].count == 52
@@ -243,10 +243,10 @@ func TestTheNextLeaderHasTheLogToo(t *testing.T) {
 			// When all members are back, nothing is kept.
 			for id := raft.NodeID(1); id <= 5; id++ {
 				if w.nodes[id].host == nil {
-					w.up(id)
+					w.startNode(id)
 				}
 			}
-			w.until("the logs are cut", func() bool {
+			w.until("the logs are compacted", func() bool {
 				w.mustPropose(2, "more")
 				flushAndTrim()
 				for id := raft.NodeID(1); id <= 5; id++ {
@@ -271,9 +271,9 @@ func TestAFollowerCatchesUpBySnapshot(t *testing.T) {
 	// The log is over its budget, so the trimmer flushes and then compacts it.
 	w.run(3 * time.Second)
 	if n := w.nodes[1].host.Stats().LogCuts; n == 0 {
-		t.Fatal("nothing was cut")
+		t.Fatal("the log was not compacted")
 	}
-	w.up(3)
+	w.startNode(3)
 	w.waitForAgreement(2, 51)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 1 {
 		t.Errorf("%d snapshots installed", n)
@@ -284,7 +284,7 @@ func TestAFollowerCatchesUpBySnapshot(t *testing.T) {
 	w.waitForAgreement(2, 71)
 	// The installed snapshot is durable, and the log continues after it.
 	w.crash(3)
-	w.up(3)
+	w.startNode(3)
 	w.mustPropose(2, "last")
 	w.waitForAgreement(2, 72)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 0 {
@@ -303,37 +303,37 @@ func TestIdleGroupsSleepAndWake(t *testing.T) {
 			t.Errorf("group %d is led by %d", g, leader)
 		}
 	}
-	asleep := func() bool {
-		for _, id := range w.order {
+	allAsleep := func() bool {
+		for _, id := range w.nodeIDs {
 			if w.nodes[id].host.Stats().Awake > 0 {
 				return false
 			}
 		}
 		return true
 	}
-	w.until("all sleep", asleep)
+	w.until("all sleep", allAsleep)
 	w.run(10 * time.Second)
-	if !asleep() {
+	if !allAsleep() {
 		t.Error("a group woke without a reason")
 	}
 	if len(w.inFlight) != 0 {
-		t.Error("messages although all sleep")
+		t.Error("messages are in flight although all groups sleep")
 	}
 	if res := w.mustPropose(5, "work"); res.Value != uint64(1) {
 		t.Errorf("%+v", res)
 	}
-	w.until("all sleep again", asleep)
+	w.until("all sleep again", allAsleep)
 	w.crash(2)
 	for g := raft.GroupID(2); g < 2+groups; g++ {
 		if leader := w.leader(g); leader == 2 {
 			t.Errorf("group %d is led by the dead node", g)
 		}
 	}
-	w.until("all sleep though one is dead", func() bool {
+	w.until("all groups sleep although a node is dead", func() bool {
 		return w.nodes[1].host.Stats().Awake+w.nodes[3].host.Stats().Awake == 0
 	})
-	w.up(2)
-	w.until("all sleep with it back", asleep)
+	w.startNode(2)
+	w.until("all groups sleep after the node has returned", allAsleep)
 	w.waitForAgreement(5, 1)
 }
 
@@ -374,21 +374,21 @@ func TestLowerMedian(t *testing.T) {
 	}
 }
 
-// A single clock that is far ahead or behind does not affect the stamps. If most clocks go back, the stamps follow
-// them.
+// A single clock that is far ahead or behind does not affect the timestamps of entries. If most clocks go back, the
+// stamps follow them.
 func TestStampsFollowTheLowerMedian(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	stamp := func() int64 {
 		w.mustPropose(2, "x")
-		return w.nodes[w.leader(2)].tally[2].last
+		return w.nodes[w.leader(2)].tally[2].lastStamp
 	}
 	w.leader(2)
 	for _, skew := range []time.Duration{time.Hour, -time.Hour} {
 		w.nodes[2].skew = skew
 		before := w.now.UnixMilli()
 		if got := stamp(); got < before || got > w.now.UnixMilli() {
-			t.Errorf("with a clock %v off the stamp is %d, the others say %d", skew, got, w.now.UnixMilli())
+			t.Errorf("with one clock off by %v, the stamp is %d, but the other clocks show %d", skew, got, w.now.UnixMilli())
 		}
 	}
 	w.nodes[3].skew = -time.Hour
@@ -417,7 +417,7 @@ func TestNothingIsStampedByTooFewClocks(t *testing.T) {
 	}
 	w.heal(leader.id)
 	w.until("the command is carried out", func() bool { return result != nil })
-	if last := leader.tally[2].last; result.Err != nil || last > w.now.UnixMilli() {
+	if last := leader.tally[2].lastStamp; result.Err != nil || last > w.now.UnixMilli() {
 		t.Errorf("%v; stamped %d at %d", result.Err, last, w.now.UnixMilli())
 	}
 }
@@ -428,19 +428,19 @@ func TestWhatADeadLeaderSentSendsNobodyToSleep(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "x")
-	var late []packet
+	var delayed []packet
 	w.until("the leader is falling asleep", func() bool {
-		late = slices.DeleteFunc(slices.Clone(w.inFlight), func(p packet) bool {
+		delayed = slices.DeleteFunc(slices.Clone(w.inFlight), func(p packet) bool {
 			return p.from != 1 || !slices.ContainsFunc(p.ms, func(m raft.Message) bool {
 				a, ok := m.Body.(*raft.AppendEntries)
 				return ok && a.Sleep
 			})
 		})
-		return len(late) == 2
+		return len(delayed) == 2
 	})
 	w.crash(1)
 	w.step()
-	for _, p := range late {
+	for _, p := range delayed {
 		w.nodes[p.to].host.HandleMessages(1, p.ms)
 	}
 	w.until("another leads", func() bool {

@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// comparedWorld is a world whose group 2 has the keys k0 to k9, with the value "v". A comparison takes several steps.
+// comparedWorld is a world whose group 2 has the keys k0 to k9, with the value "v". Limits.CompareBytes is so small
+// that comparing them takes several steps.
 type comparedWorld struct {
 	*world
 	repairs []Repair
@@ -68,7 +69,7 @@ func (w *world) corrupt(id raft.NodeID, key string, value []byte) {
 // wantValues checks a key on each node.
 func (w *world) wantValues(key string, want ...string) {
 	w.t.Helper()
-	for i, id := range w.order {
+	for i, id := range w.nodeIDs {
 		if got, _, err := w.stateOf(id).Get([]byte(key)); err != nil || string(got) != want[i] {
 			w.t.Errorf("node %d has %s=%q (%v), want %q", id, key, got, err, want[i])
 		}
@@ -98,12 +99,12 @@ func (w *world) wantFindings(want ...Finding) (c Comparison) {
 	}
 }
 
-// writeAllTheTime writes a key between k5 and k6 every millisecond, until stop is called.
+// writeAllTheTime writes a key between k5 and k6 every millisecond, until the returned function is called.
 func (w *world) writeAllTheTime() (stop func()) {
 	stopped := false
 	w.tasks.start(func() {
 		for i := 0; !stopped && w.sleep(w.t.Context(), time.Millisecond) == nil; i++ {
-			for _, id := range w.order {
+			for _, id := range w.nodeIDs {
 				w.nodes[id].host.Propose(2, fmt.Appendf(nil, "5-%d=%d", i%50, i), func(Result) {})
 			}
 		}
@@ -147,7 +148,7 @@ func TestADifferentReplicaIsRepaired(t *testing.T) {
 			if _, err := w.read(id, 2, ReadOptions{}); err == nil || w.statusOf(id).Damage != raft.Halted {
 				t.Errorf("node %d still serves", id)
 			}
-			w.untilWhole()
+			w.waitUntilUndamaged()
 			w.wantValues(string(d.Key), string(d.Want), string(d.Want), string(d.Want))
 			if len(w.reports) != 1 || len(w.repairs) != 1 || !w.repairs[0].Snapshot {
 				t.Errorf("reports %+v, repairs %+v", w.reports, w.repairs)
@@ -161,11 +162,11 @@ func TestADifferentReplicaStaysHaltedAfterARestart(t *testing.T) {
 	w.corrupt(3, "k4", []byte("w"))
 	w.wantFindings(Equal, Equal, Different)
 	w.crash(3)
-	w.up(3)
+	w.startNode(3)
 	if _, err := w.stateOf(3).Snapshot(); !errors.Is(err, statestore.ErrDifferent) || w.statusOf(3).Damage != raft.Halted {
 		t.Errorf("snapshot: %v, status: %+v", err, w.statusOf(3))
 	}
-	w.untilWhole()
+	w.waitUntilUndamaged()
 	w.wantValues("k4", "v", "v", "v")
 }
 
@@ -177,7 +178,7 @@ func TestWithoutAMajorityNothingIsRepaired(t *testing.T) {
 	w.wantFindings(Disputed, Disputed, NotChecked)
 	w.run(10 * time.Second)
 	w.wantValues("k0", "w", "v", "v")
-	w.up(3)
+	w.startNode(3)
 	w.wantFindings(Different, Equal, Equal)
 }
 
@@ -194,7 +195,7 @@ func TestASlowReplicaIsNotChecked(t *testing.T) {
 
 func TestLearnersDoNotOutvoteVoters(t *testing.T) {
 	read := func(voter bool, digest uint64) *reading {
-		return &reading{source: new(source), voter: voter, piece: transport.Piece{Digest: digest}}
+		return &reading{source: new(source), isVoter: voter, piece: transport.Piece{Digest: digest}}
 	}
 	verdicts, _ := judge([]*reading{read(true, 1), read(false, 1), read(false, 1), read(true, 2), read(true, 2)})
 	for i, want := range []Finding{Different, Different, Different, Equal, Equal} {
@@ -203,7 +204,7 @@ func TestLearnersDoNotOutvoteVoters(t *testing.T) {
 		}
 	}
 	if verdicts, _ := judge([]*reading{read(true, 1), read(true, 2)}); verdicts[1].Finding != Disputed {
-		t.Errorf("one of two voters is %v", verdicts[1].Finding)
+		t.Errorf("if two voters disagree, the finding is %v, want Disputed", verdicts[1].Finding)
 	}
 }
 
@@ -215,7 +216,7 @@ func TestAWrongLeaderDoesNotOverwriteAGoodRecord(t *testing.T) {
 	w.idle(time.Minute)
 	w.wantValues("k9", "w", "v", "v")
 	if len(w.reports) < 2 || len(w.reports) > 4 {
-		t.Errorf("got %d reports, want the difference and a few of the dispute", len(w.reports))
+		t.Errorf("got %d reports, want one about the differing replica and one to three about the dispute", len(w.reports))
 	}
 }
 
@@ -224,7 +225,7 @@ func TestALateVerdictIsIgnored(t *testing.T) {
 	index, _ := w.nodes[1].host.TakeCheckpoint(t.Context(), 2, 0)
 	w.corrupt(3, "k0", []byte("w"))
 	w.wantFindings(Equal, Equal, Different)
-	w.untilWhole()
+	w.waitUntilUndamaged()
 	old := transport.Checkpoint{Replica: replicaOn(3), Index: index}
 	if err := w.nodes[3].host.ReleaseCheckpoint(t.Context(), old, transport.Outcome{Different: true}); err == nil || w.stateOf(3).Different() {
 		t.Errorf("the repaired replica was marked: %v", err)

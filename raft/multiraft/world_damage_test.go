@@ -39,10 +39,10 @@ func (w *world) statusOf(id raft.NodeID) GroupStatus {
 	return s
 }
 
-func (w *world) untilWhole() {
+func (w *world) waitUntilUndamaged() {
 	w.t.Helper()
-	for _, id := range w.order {
-		w.until("the replicas are whole", func() bool { return w.statusOf(id).Damage == raft.Whole })
+	for _, id := range w.nodeIDs {
+		w.until("the replica is undamaged", func() bool { return w.statusOf(id).Damage == raft.Whole })
 	}
 }
 
@@ -50,7 +50,7 @@ func TestAnIdleGroupRepairsDamage(t *testing.T) {
 	for _, nodes := range [][]raft.NodeID{{3}, {1}, {1, 2}} {
 		w := newDamageWorld(t, nil)
 		w.damage("#a", nodes...)
-		w.untilWhole()
+		w.waitUntilUndamaged()
 		w.mustPropose(2, "#a")
 		w.waitForAgreement(2, 2)
 		w.until("the group sleeps again", func() bool { return w.statusOf(1).Asleep })
@@ -58,11 +58,11 @@ func TestAnIdleGroupRepairsDamage(t *testing.T) {
 }
 
 // A damaged follower pauses applying after a snapshot offer. A snapshot takes time, and is useless if the follower has
-// passed its index by then.
+// applied entries beyond the snapshot's index when it arrives.
 func TestAnOfferStopsADamagedFollowerForAWhile(t *testing.T) {
 	w := newDamageWorld(t, withoutSnapshots)
 	w.damage("#a", 3)
-	offer := transportHeader(w.statusOf(3), w.statusOf(3).Applied-1)
+	offer := snapshotHeader(w.statusOf(3), w.statusOf(3).Applied-1)
 	if err := w.nodes[3].host.HandleSnapshot(t.Context(), 1, offer, nil); !errors.Is(err, ErrSnapshotRefused) {
 		t.Fatalf("a snapshot that is older than the state: %v", err)
 	}
@@ -79,9 +79,9 @@ func TestARepairThatDoesNotFitRests(t *testing.T) {
 	w.damage("#a", 3)
 	offer := func(want error) {
 		t.Helper()
-		full := func() ([]byte, error) { return nil, statestore.ErrNoRoom }
-		header := transportHeader(w.statusOf(3), w.statusOf(3).Applied)
-		if err := w.nodes[3].host.HandleSnapshot(t.Context(), 1, header, full); !errors.Is(err, want) {
+		diskFull := func() ([]byte, error) { return nil, statestore.ErrNoRoom }
+		header := snapshotHeader(w.statusOf(3), w.statusOf(3).Applied)
+		if err := w.nodes[3].host.HandleSnapshot(t.Context(), 1, header, diskFull); !errors.Is(err, want) {
 			t.Fatalf("got %v, want %v", err, want)
 		}
 	}
@@ -92,7 +92,7 @@ func TestARepairThatDoesNotFitRests(t *testing.T) {
 	offer(statestore.ErrNoRoom)
 }
 
-func transportHeader(s GroupStatus, index raft.Index) transport.SnapshotHeader {
+func snapshotHeader(s GroupStatus, index raft.Index) transport.SnapshotHeader {
 	mark := raft.SnapshotMark{Index: index, Term: s.Term, Membership: s.Membership}
 	return transport.SnapshotHeader{Group: s.Key.Group, From: s.Leader.Replica, To: s.Key.Replica, Term: s.Term, Mark: mark}
 }
@@ -107,7 +107,7 @@ func TestAHaltedReplicaVotesAndAcknowledges(t *testing.T) {
 	})
 	w.damage("tally", 3)
 	w.crash(3)
-	w.up(3)
+	w.startNode(3)
 	w.crash(1)
 	w.mustPropose(2, "b")
 	if s := w.statusOf(3); s.Damage != raft.Halted {
@@ -119,15 +119,15 @@ func TestAHaltedReplicaVotesAndAcknowledges(t *testing.T) {
 	if err := w.nodes[2].host.Transfer(2, 3); err == nil {
 		t.Error("the halted replica is given the leadership")
 	}
-	var refused error
-	w.nodes[2].host.ChangeMembership(2, 1, []raft.Member{{Replica: 3, Node: 3}}, nil, func(err error) { refused = err })
+	var changeErr error
+	w.nodes[2].host.ChangeMembership(2, 1, []raft.Member{{Replica: 3, Node: 3}}, nil, func(err error) { changeErr = err })
 	w.run(time.Second)
-	if !errors.Is(refused, raft.ErrNotCaughtUp) {
-		t.Fatalf("removing all whole voters: %v", refused)
+	if !errors.Is(changeErr, raft.ErrNotCaughtUp) {
+		t.Fatalf("removing all undamaged voters returned %v, want ErrNotCaughtUp", changeErr)
 	}
 
 	w.tune = nil
-	w.up(1)
+	w.startNode(1)
 	w.mustPropose(2, strings.Repeat("x", 20_000))
 	w.run(2 * time.Second)
 	index := w.mustPropose(2, "c").Index
@@ -138,7 +138,7 @@ func TestAHaltedReplicaVotesAndAcknowledges(t *testing.T) {
 	if err := w.nodes[2].host.Transfer(2, 1); err != nil {
 		t.Fatal(err)
 	}
-	w.untilWhole()
+	w.waitUntilUndamaged()
 	w.waitForAgreement(2, 4)
 }
 
@@ -150,7 +150,7 @@ func TestAHaltedReplicaWithTheLongestLogHandsOver(t *testing.T) {
 	w.until("3 halts", func() bool { return w.statusOf(3).Damage == raft.Halted })
 	w.crash(1)
 	w.tune = nil
-	w.up(2)
+	w.startNode(2)
 	w.until("3 is repaired", func() bool { return w.statusOf(3).Damage == raft.Whole })
 	w.waitForAgreement(2, 2)
 }

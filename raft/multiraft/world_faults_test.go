@@ -27,8 +27,8 @@ func TestAMemberIsReplaced(t *testing.T) {
 		return err
 	}
 	w.startOn(4, ReplicaSpec{Group: 2, Replica: 14})
-	var epoch *EpochError
-	if err := change(7, voters, []raft.Member{newcomer}); !errors.As(err, &epoch) || epoch.Have != 1 {
+	var epochErr *EpochError
+	if err := change(7, voters, []raft.Member{newcomer}); !errors.As(err, &epochErr) || epochErr.Have != 1 {
 		t.Fatalf("change for another epoch: %v", err)
 	}
 	if err := change(1, voters, []raft.Member{newcomer}); err != nil {
@@ -46,7 +46,7 @@ func TestAMemberIsReplaced(t *testing.T) {
 	if s.Membership.Joint() || s.Membership.Epoch != 4 || s.Membership.IsVoter(3) || !s.Membership.IsVoter(14) {
 		t.Fatalf("%+v", s.Membership)
 	}
-	w.until("the removed replica is told by its own log", func() bool { return len(w.nodes[3].gone) == 1 })
+	w.until("the removed replica has applied its own removal", func() bool { return len(w.nodes[3].removed) == 1 })
 	key := raft.ReplicaKey{Group: 2, Replica: 3}
 	if err := w.nodes[3].host.Remove(key); err != nil {
 		t.Fatal(err)
@@ -79,8 +79,8 @@ func TestLeadershipIsHandedOver(t *testing.T) {
 	}
 	for range 50 {
 		res := w.propose(1, 2, "x")
-		var nl *NotLeaderError
-		if res.Err != nil && (!errors.As(res.Err, &nl) || nl.Leader.Node != 3) {
+		var notLeader *NotLeaderError
+		if res.Err != nil && (!errors.As(res.Err, &notLeader) || notLeader.Leader.Node != 3) {
 			t.Fatalf("%+v", res)
 		}
 	}
@@ -129,7 +129,7 @@ func TestADiskThatStandsStill(t *testing.T) {
 	})
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.nodes[id].noSync = true
 	}
 	command := make([]byte, 1000)
@@ -154,23 +154,23 @@ func TestADiskThatStandsStill(t *testing.T) {
 	}
 	admitted -= busy
 	if admitted > 100 {
-		t.Errorf("%d commands of 1000 bytes were admitted into 100,000", admitted)
+		t.Errorf("%d commands of 1000 bytes were admitted with a limit of 100,000 bytes", admitted)
 	}
 	w.run(4 * time.Second)
 	if w.leader(2) != 1 || answers != 0 {
 		t.Errorf("leader %d, %d answers", w.leader(2), answers)
 	}
-	if log := w.nodes[1].log.Queued(); log > 50 {
-		t.Errorf("%d writes queued at the log", log)
+	if queued := w.nodes[1].log.Queued(); queued > 50 {
+		t.Errorf("%d writes queued at the log", queued)
 	}
-	urgent := false
-	w.nodes[1].host.ProposeUrgent(2, command, func(r Result) { urgent = r.Err == nil })
-	for _, id := range w.order {
+	urgentDone := false
+	w.nodes[1].host.ProposeUrgent(2, command, func(r Result) { urgentDone = r.Err == nil })
+	for _, id := range w.nodeIDs {
 		w.nodes[id].noSync = false
 	}
-	w.until("all are answered", func() bool { return answers == admitted && urgent })
-	if in := w.nodes[1].host.Stats().InFlightBytes; in != 0 {
-		t.Errorf("%d bytes are still counted", in)
+	w.until("all are answered", func() bool { return answers == admitted && urgentDone })
+	if inFlight := w.nodes[1].host.Stats().InFlightBytes; inFlight != 0 {
+		t.Errorf("%d bytes are still counted", inFlight)
 	}
 	if r, _ := w.nodes[1].host.find(2); r.inFlight.Load() != 0 {
 		t.Errorf("%d bytes of the group are still counted", r.inFlight.Load())
@@ -190,24 +190,24 @@ func TestACutLogMakesSuspect(t *testing.T) {
 	n.host.Close()
 	n.host = nil
 	w.crash(2) // Now a majority would need replica 3.
-	w.up(3)
+	w.startNode(3)
 	if s, _ := n.host.Status(2); !s.Suspect {
 		t.Fatal("the replica is not suspect although its log was cut")
 	}
-	from := w.now
+	start := w.now
 	w.run(5 * time.Second)
 	if s, _ := n.host.Status(2); !s.Suspect {
-		t.Fatalf("trusted after %v although no majority without it confirmed its leader", w.now.Sub(from))
+		t.Fatalf("after %v the replica is no longer suspect, although no majority of other replicas has confirmed its leader", w.now.Sub(start))
 	}
-	w.up(2)
-	w.until("3 is trusted again", func() bool { s, _ := n.host.Status(2); return !s.Suspect })
-	w.until("durably", func() bool { return !n.store.Replicas()[0].Suspect })
+	w.startNode(2)
+	w.until("replica 3 is no longer suspect", func() bool { s, _ := n.host.Status(2); return !s.Suspect })
+	w.until("the log store has cleared the suspect mark", func() bool { return !n.store.Replicas()[0].Suspect })
 	w.mustPropose(2, "after")
 	w.waitForAgreement(2, 11)
 }
 
-// A log may lose its end so soon after a sync that the evidence file does not show it. A state that is ahead of the log
-// still reveals the loss.
+// A log may lose its end so soon after a sync that the log store cannot detect the loss. A state that is ahead of the
+// log still reveals the loss.
 func TestAStateAheadOfItsLogMakesSuspect(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
@@ -229,11 +229,11 @@ func TestAStateAheadOfItsLogMakesSuspect(t *testing.T) {
 		t.Fatal(err)
 	}
 	store.Close()
-	w.up(3)
+	w.startNode(3)
 	if s, _ := n.host.Status(2); !s.Suspect {
 		t.Error("the replica is not suspect although its state is ahead of its log")
 	}
-	w.until("it is trusted again", func() bool { s, _ := n.host.Status(2); return !s.Suspect })
+	w.until("the replica is no longer suspect", func() bool { s, _ := n.host.Status(2); return !s.Suspect })
 	w.mustPropose(2, "after")
 	w.waitForAgreement(2, 11)
 }
@@ -252,8 +252,8 @@ func TestLostVotesKeepAReplicaDown(t *testing.T) {
 	n.states.Crash()
 	n.host.Close()
 	n.host = nil
-	w.up(3)
-	if _, running := n.host.Status(2); running {
+	w.startNode(3)
+	if _, isRunning := n.host.Status(2); isRunning {
 		t.Fatal("the replica runs although its votes are lost")
 	}
 	if err := n.host.Start(ReplicaSpec{Group: 2, Replica: 3}); !errors.Is(err, logstore.ErrVotesLost) {
@@ -267,7 +267,7 @@ func TestLostVotesKeepAReplicaDown(t *testing.T) {
 	if res.Value != nil {
 		t.Fatalf("committed without a majority: %+v", res)
 	}
-	w.up(2)
+	w.startNode(2)
 	w.mustPropose(2, "two again")
 	key := raft.ReplicaKey{Group: 2, Replica: 3}
 	if err := n.host.Remove(key); err != nil || len(n.host.Recorded()) != 0 {
@@ -286,7 +286,7 @@ func TestACrashBetweenInstallAndReset(t *testing.T) {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
 	w.run(3 * time.Second)
-	w.up(3)
+	w.startNode(3)
 	n := w.nodes[3]
 	w.until("it knows its leader", func() bool { _, _, ok := n.host.Leader(2); return ok })
 	n.noSync = true
@@ -294,7 +294,7 @@ func TestACrashBetweenInstallAndReset(t *testing.T) {
 	w.run(50 * time.Millisecond)
 	w.crash(3)
 	n.noSync = false
-	w.up(3)
+	w.startNode(3)
 	if s, _ := n.host.Status(2); s.Suspect || s.Applied < 31 {
 		t.Fatalf("after the crash: %+v", s)
 	}
@@ -313,19 +313,19 @@ func TestTheLogIsResetBehindTheInstall(t *testing.T) {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
 	w.run(3 * time.Second)
-	w.up(3)
+	w.startNode(3)
 	n := w.nodes[3]
 	log := n.store.Reader(raft.ReplicaKey{Group: 2, Replica: 3})
-	var first, lost raft.Index
+	var first, unflushed raft.Index
 	n.tally[2].onRestored = func() {
 		first = log.FirstIndex()
-		lost = raft.Index(n.states.Unflushed())
+		unflushed = raft.Index(n.states.Unflushed())
 	}
 	w.until("the snapshot is in place", func() bool { return n.host.Stats().SnapshotsInstalled == 1 })
-	if first != 1 || lost != 0 {
-		t.Errorf("when the state was in place the log began at %d, and a crash would have lost %d commits", first, lost)
+	if first != 1 || unflushed != 0 {
+		t.Errorf("when the state was in place the log began at %d, and a crash would have lost %d commits", first, unflushed)
 	}
-	w.until("the log follows", func() bool { return log.FirstIndex() > 30 })
+	w.until("the log is reset to the snapshot", func() bool { return log.FirstIndex() > 30 })
 	w.waitForAgreement(2, 31)
 }
 
@@ -340,11 +340,11 @@ func TestTheCoreStandsStillWhileItsStateIsReplaced(t *testing.T) {
 		w.mustPropose(2, fmt.Sprint(i))
 	}
 	w.run(3 * time.Second)
-	w.up(3)
+	w.startNode(3)
 	n := w.nodes[3]
-	built := false
+	restored := false
 	n.tally[2].onRestored = func() {
-		built = true
+		restored = true
 		r, _ := n.host.find(2)
 		before := r.core.Status()
 		n.host.HandleMessages(2, []raft.Message{{Group: 2, From: 2, To: 3, Term: before.Term + 5, Body: &raft.RequestVote{Transfer: true, LastLogIndex: 1000, LastLogTerm: before.Term}}})
@@ -355,8 +355,8 @@ func TestTheCoreStandsStillWhileItsStateIsReplaced(t *testing.T) {
 		}
 	}
 	w.until("the snapshot is in place", func() bool { return n.host.Stats().SnapshotsInstalled == 1 })
-	if !built {
-		t.Error("not rebuilt")
+	if !restored {
+		t.Error("the state machine was not restored")
 	}
 	w.waitForAgreement(2, 31)
 }
@@ -402,7 +402,7 @@ func TestACopierAtTheBeginningKeepsTheWholeLog(t *testing.T) {
 	for _, after := range []raft.Index{5, 0, 7} {
 		copied.keepAfter(after, now)
 	}
-	if first := copied.first(now, 100); first != 1 {
+	if first := copied.firstNeeded(now, 100); first != 1 {
 		t.Errorf("the log is kept from entry %d", first)
 	}
 }
@@ -410,7 +410,7 @@ func TestACopierAtTheBeginningKeepsTheWholeLog(t *testing.T) {
 func TestLeaseReadsEndWithTheLease(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	m := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}, {Replica: 3, Node: 3}}}
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.startOn(id, ReplicaSpec{Group: 2, Replica: raft.ReplicaID(id), First: m, Preferred: 1, LeaseReads: true})
 	}
 	w.mustPropose(2, "a")
@@ -422,7 +422,7 @@ func TestLeaseReadsEndWithTheLease(t *testing.T) {
 	sent := len(w.inFlight)
 	h.RunOnce()
 	if index == 0 || len(w.inFlight) > sent {
-		t.Fatalf("a lease read took messages, or was not answered at once: index %d", index)
+		t.Fatalf("a lease read sent messages, or was not answered at once: index %d", index)
 	}
 	// Isolate the leader, and pause it for longer than a lease. It must process the overdue ticks before the read.
 	w.isolate(leader)
@@ -440,23 +440,23 @@ func TestLeaseReadsEndWithTheLease(t *testing.T) {
 func TestALeaseReadThatWaitedLooksAtTheLeaseAgain(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	m := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}, {Replica: 3, Node: 3}}}
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.startOn(id, ReplicaSpec{Group: 2, Replica: raft.ReplicaID(id), First: m, Preferred: 1, LeaseReads: true})
 	}
 	w.mustPropose(2, "a")
 	leader := w.leader(2)
 	w.run(300 * time.Millisecond)
 	n := w.nodes[leader]
-	waiting, atStall, stalled := 0, 0, false
-	n.tally[2].before = func() {
-		n.tally[2].before = nil
-		atStall = waiting
+	waiting, waitingAtStall, stalled := 0, 0, false
+	n.tally[2].beforeApply = func() {
+		n.tally[2].beforeApply = nil
+		waitingAtStall = waiting
 		stalled = true
 		w.isolate(leader)
 		w.now = w.now.Add(2 * time.Second)
 	}
 	n.host.Propose(2, []byte("b"), func(Result) {})
-	// One of these reads arrives after b is committed, but before it is applied.
+	// One of these reads arrives after the command "b" is committed, but before it is applied.
 	for !stalled {
 		waiting++
 		n.host.ReadIndex(2, ReadOptions{Lease: true}, func(_ raft.Index, err error) {
@@ -467,7 +467,7 @@ func TestALeaseReadThatWaitedLooksAtTheLeaseAgain(t *testing.T) {
 		})
 		w.step()
 	}
-	if atStall == 0 {
+	if waitingAtStall == 0 {
 		t.Fatal("no read had to wait, so the test proves nothing")
 	}
 	w.run(6 * time.Second)
@@ -477,7 +477,7 @@ func TestALeaseReadThatWaitedLooksAtTheLeaseAgain(t *testing.T) {
 // a refused one never, and one with an unknown outcome at most once. All replicas must agree.
 func TestSeeds(t *testing.T) {
 	seeds := size.Of(t, 5, 40)
-	done, ran := 0, 0
+	succeeded, seedsRun := 0, 0
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			defer func() {
@@ -485,24 +485,24 @@ func TestSeeds(t *testing.T) {
 					t.Logf("replay: go test -tags long ./raft/multiraft -run '^%s$'", t.Name())
 				}
 			}()
-			done += runSeed(t, uint64(seed))
-			ran++
+			succeeded += runSeed(t, uint64(seed))
+			seedsRun++
 		})
 	}
-	if done < 50*ran {
-		t.Errorf("only %d proposals succeeded in %d seeds, too few to prove anything", done, ran)
+	if succeeded < 50*seedsRun {
+		t.Errorf("only %d proposals succeeded in %d seeds, too few to prove anything", succeeded, seedsRun)
 	}
 }
 
 // runSeed returns how many proposals succeeded.
 func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 	rng := rand.New(rand.NewPCG(seed, 99))
-	keep := int64(1) << 30
+	keepBytes := int64(1) << 30
 	if seed%2 == 0 {
-		keep = 1
+		keepBytes = 1
 	}
 	w := newWorld(t, 3, func(o *Options) {
-		o.Limits.LogKeepBytes = keep
+		o.Limits.LogKeepBytes = keepBytes
 		o.Timing.ProposalTimeout = 3 * time.Second
 		o.Timing.FlushAfter = time.Second
 		// With these limits, applying sometimes takes several batches.
@@ -514,9 +514,9 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 		w.group(g, raft.NodeID(g%3+1), 1, 2, 3)
 	}
 	type outcome struct {
-		group raft.GroupID
-		err   error
-		done  int
+		group   raft.GroupID
+		err     error
+		answers int
 	}
 	outcomes := map[string]*outcome{}
 	down, isolated := raft.NodeID(0), raft.NodeID(0)
@@ -528,7 +528,7 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 				command := fmt.Sprintf("#%d", i)
 				o := &outcome{group: raft.GroupID(rng.IntN(3) + 2)}
 				outcomes[command] = o
-				n.host.Propose(o.group, []byte(command), func(r Result) { o.err = r.Err; o.done++ })
+				n.host.Propose(o.group, []byte(command), func(r Result) { o.err = r.Err; o.answers++ })
 			}
 		}
 		switch rng.IntN(600) {
@@ -539,7 +539,7 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 			}
 		case 1, 2:
 			if down != 0 {
-				w.up(down)
+				w.startNode(down)
 				down = 0
 			}
 		case 3:
@@ -564,11 +564,11 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 			w.nodes[raft.NodeID(rng.IntN(3)+1)].states.FlushSome(rng.IntN(20))
 		}
 	}
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.nodes[id].noSync = false
 	}
 	if down != 0 {
-		w.up(down)
+		w.startNode(down)
 	}
 	if isolated != 0 {
 		w.heal(isolated)
@@ -583,8 +583,8 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 			t.Fatal(err)
 		}
 		switch times := len(v); {
-		case o.done != 1:
-			t.Errorf("%s was answered %d times", command, o.done)
+		case o.answers != 1:
+			t.Errorf("%s was answered %d times", command, o.answers)
 		case times > 1:
 			t.Errorf("%s is applied %d times", command, times)
 		case o.err == nil && times != 1:
@@ -613,7 +613,7 @@ func TestASlowDiskGivesWay(t *testing.T) {
 	}
 	load := func(d time.Duration) {
 		for end := w.now.Add(d); w.now.Before(end); {
-			for _, id := range w.order {
+			for _, id := range w.nodeIDs {
 				if h := w.nodes[id].host; h != nil {
 					h.Propose(2, []byte("x"), func(Result) {})
 				}
@@ -633,14 +633,14 @@ func TestASlowDiskGivesWay(t *testing.T) {
 	if next := w.leader(2); next == 1 {
 		t.Errorf("node %d leads", next)
 	}
-	w.up(leader)
+	w.startNode(leader)
 	w.nodes[1].syncTime = 0
 	load(40 * time.Second)
 	if w.nodes[1].host.SlowDisk() {
 		t.Error("the disk still counts as slow")
 	}
 
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.nodes[id].syncTime = 400 * time.Millisecond
 	}
 	leader = w.leader(2)

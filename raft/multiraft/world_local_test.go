@@ -18,7 +18,7 @@ func TestAPromptReadDoesNotWaitForAReplicaThatIsBehind(t *testing.T) {
 	follower := 1 + w.leader(2)%3
 	prompt := ReadOptions{Follower: true, Prompt: true}
 	if _, err := w.read(follower, 2, prompt); err != nil {
-		t.Fatalf("in step: %v", err)
+		t.Fatalf("a replica that is up to date refused a Prompt read: %v", err)
 	}
 	r, _ := w.nodes[follower].host.find(2)
 	r.apply.pause()
@@ -28,16 +28,16 @@ func TestAPromptReadDoesNotWaitForAReplicaThatIsBehind(t *testing.T) {
 	if _, err := w.read(follower, 2, prompt); !errors.Is(err, ErrNotLeader) {
 		t.Errorf("a lagging replica returned %v, want ErrNotLeader", err)
 	}
-	waits := false
-	w.nodes[follower].host.ReadIndex(2, ReadOptions{Follower: true}, func(raft.Index, error) { waits = true })
+	answered := false
+	w.nodes[follower].host.ReadIndex(2, ReadOptions{Follower: true}, func(raft.Index, error) { answered = true })
 	w.run(50 * time.Millisecond)
-	if waits {
+	if answered {
 		t.Error("a read that may wait was answered by a replica that is behind")
 	}
 	if r.apply.resume() {
 		w.nodes[follower].host.appliers.schedule(r)
 	}
-	w.until("the other read is answered", func() bool { return waits })
+	w.until("the other read is answered", func() bool { return answered })
 }
 
 // TestReadsOfAFollowerShareAQuestion checks that reads that arrive while a read index request is in flight share the
@@ -50,7 +50,7 @@ func TestReadsOfAFollowerShareAQuestion(t *testing.T) {
 	host := w.nodes[follower].host
 	r, _ := host.find(2)
 	answered := 0
-	ask := func() {
+	startRead := func() {
 		host.ReadIndex(2, ReadOptions{Follower: true}, func(_ raft.Index, err error) {
 			if err == nil {
 				answered++
@@ -60,19 +60,19 @@ func TestReadsOfAFollowerShareAQuestion(t *testing.T) {
 	}
 	before := r.indexRequests.nextID
 	for range 10 {
-		ask()
+		startRead()
 	}
 	w.until("all are answered", func() bool { return answered == 10 })
-	if asked := r.indexRequests.nextID - before; asked != 2 {
-		t.Errorf("ten reads needed %d requests, want 2", asked)
+	if requests := r.indexRequests.nextID - before; requests != 2 {
+		t.Errorf("ten reads needed %d requests, want 2", requests)
 	}
 	w.step()
-	ask()
+	startRead()
 	w.inFlight = nil // Drop the request.
-	ask()
-	at := w.now
-	w.until("the read behind a lost question is answered", func() bool { return answered > 10 })
-	if took := w.now.Sub(at); took > 5*indexRequestWait {
-		t.Errorf("it took %v", took)
+	startRead()
+	start := w.now
+	w.until("the read that followed the lost request is answered", func() bool { return answered > 10 })
+	if took := w.now.Sub(start); took > 5*indexRequestWait {
+		t.Errorf("the read after a lost request took %v", took)
 	}
 }

@@ -59,36 +59,36 @@ func TestManyGroupsThatWereAloneElect(t *testing.T) {
 	}
 	w.crash(3)
 	w.run(5 * time.Second)
-	w.up(2)
+	w.startNode(2)
 	for i := range raft.GroupID(manyGroups) {
 		w.mustPropose(2+2*i, "without node 3")
 	}
 }
 
-// replace replaces the member old with a new replica next, on a node that has none.
-func (w *world) replace(g raft.GroupID, old, next raft.Member) {
+// replace replaces a member with a new replica, which must be on a node that has no replica of the group yet.
+func (w *world) replace(g raft.GroupID, old, added raft.Member) {
 	w.t.Helper()
-	w.startOn(next.Node, ReplicaSpec{Group: g, Replica: next.Replica})
-	change := func(what string, learners []raft.Member, voters func(now []raft.Member) []raft.Member) {
-		w.until(what, func() bool {
+	w.startOn(added.Node, ReplicaSpec{Group: g, Replica: added.Replica})
+	change := func(description string, learners []raft.Member, newVoters func(current []raft.Member) []raft.Member) {
+		w.until(description, func() bool {
 			leader := w.nodes[w.leader(g)].host
 			s, _ := leader.Status(g)
 			var err error
 			done := false
-			leader.ChangeMembership(g, s.Membership.Epoch, voters(slices.Clone(s.Membership.Voters)), learners, func(e error) { err, done = e, true })
+			leader.ChangeMembership(g, s.Membership.Epoch, newVoters(slices.Clone(s.Membership.Voters)), learners, func(e error) { err, done = e, true })
 			w.until("the change is answered", func() bool { return done })
 			return err == nil
 		})
 	}
-	change("a learner joins", []raft.Member{next}, func(now []raft.Member) []raft.Member { return now })
-	change("it takes its place", nil, func(now []raft.Member) []raft.Member {
-		return append(slices.DeleteFunc(now, func(m raft.Member) bool { return m == old }), next)
+	change("a learner joins", []raft.Member{added}, func(current []raft.Member) []raft.Member { return current })
+	change("the learner replaces the old voter", nil, func(current []raft.Member) []raft.Member {
+		return append(slices.DeleteFunc(current, func(m raft.Member) bool { return m == old }), added)
 	})
 	w.run(50 * time.Millisecond)
-	if len(w.nodes[old.Node].gone) == 0 {
+	if len(w.nodes[old.Node].removed) == 0 {
 		w.t.Errorf("replica %d was not told that it is removed", old.Replica)
 	}
-	w.nodes[old.Node].gone = nil
+	w.nodes[old.Node].removed = nil
 	if err := w.nodes[old.Node].host.Remove(raft.ReplicaKey{Group: g, Replica: old.Replica}); err != nil {
 		w.t.Fatal(err)
 	}
@@ -129,7 +129,7 @@ func TestAReplicaThatOutlivedManyMembersAnswersANewOne(t *testing.T) {
 		}
 		w.run(time.Second)
 	}
-	t.Errorf("two of three live, and no proposal is taken: %v", err)
+	t.Errorf("two of three replicas are alive, but no proposal succeeds: %v", err)
 }
 
 // A node that returns to thousands of groups needs a snapshot of each. While the snapshots wait, the worker checks

@@ -15,16 +15,16 @@ import (
 )
 
 // slowLink limits the bandwidth to one node. Messages and snapshots have separate limits, because they use separate
-// connections. A nil value means no limit.
+// connections. A nil *slowLink means no limit.
 type slowLink struct {
 	w  *world
 	to raft.NodeID
-	// messages is the bandwidth for messages, in bytes per second.
-	messages int64
-	// snapshots is the bandwidth for snapshots, in bytes per second.
-	snapshots int64
-	// free is when the messages in flight will have arrived.
-	free time.Time
+	// messageRate is the bandwidth for messages, in bytes per second.
+	messageRate int64
+	// snapshotRate is the bandwidth for snapshots, in bytes per second.
+	snapshotRate int64
+	// idleAt is when the messages in flight will have arrived.
+	idleAt time.Time
 
 	streams []*slowStream
 	running *slowStream
@@ -32,15 +32,15 @@ type slowLink struct {
 
 // slowStream is a host's snapshot stream. It is a coroutine, and runs only when the world resumes it.
 type slowStream struct {
-	next   func() (time.Duration, bool)
-	yield  func(time.Duration) bool
-	resume time.Time
+	advance  func() (time.Duration, bool)
+	yield    func(time.Duration) bool
+	resumeAt time.Time
 }
 
 // send queues messages. Each is transmitted after the ones before it.
 func (l *slowLink) send(from raft.NodeID, ms []raft.Message) {
-	if l.free.Before(l.w.now) {
-		l.free = l.w.now
+	if l.idleAt.Before(l.w.now) {
+		l.idleAt = l.w.now
 	}
 	for _, m := range ms {
 		bytes := int64(64)
@@ -49,22 +49,22 @@ func (l *slowLink) send(from raft.NodeID, ms []raft.Message) {
 				bytes += int64(len(a.Entries[i].Data))
 			}
 		}
-		l.free = l.free.Add(time.Duration(bytes * int64(time.Second) / l.messages))
-		l.w.inFlight = append(l.w.inFlight, packet{l.free, from, l.to, l.w.nodes[l.to].boot, []raft.Message{m}})
+		l.idleAt = l.idleAt.Add(time.Duration(bytes * int64(time.Second) / l.messageRate))
+		l.w.inFlight = append(l.w.inFlight, packet{l.idleAt, from, l.to, l.w.nodes[l.to].boot, []raft.Message{m}})
 	}
 }
 
 // carry pauses the running stream for the time that a snapshot chunk needs to reach the node.
 func (l *slowLink) carry(to raft.NodeID, chunk []byte) {
 	if l != nil && to == l.to && len(chunk) > 0 {
-		l.running.yield(time.Duration(int64(len(chunk)) * int64(time.Second) / l.snapshots))
+		l.running.yield(time.Duration(int64(len(chunk)) * int64(time.Second) / l.snapshotRate))
 	}
 }
 
 // begin starts a host's snapshot stream as a coroutine. It implements Options.Go.
 func (l *slowLink) begin(stream func()) {
-	s := &slowStream{resume: l.w.now}
-	s.next, _ = iter.Pull(func(yield func(time.Duration) bool) {
+	s := &slowStream{resumeAt: l.w.now}
+	s.advance, _ = iter.Pull(func(yield func(time.Duration) bool) {
 		s.yield = yield
 		stream()
 	})
@@ -77,14 +77,14 @@ func (l *slowLink) run() {
 		return
 	}
 	for _, s := range slices.Clone(l.streams) {
-		if l.w.now.Before(s.resume) {
+		if l.w.now.Before(s.resumeAt) {
 			continue
 		}
 		l.running = s
-		wait, more := s.next()
-		s.resume = l.w.now.Add(wait)
+		wait, more := s.advance()
+		s.resumeAt = l.w.now.Add(wait)
 		if !more {
-			l.streams = slices.DeleteFunc(l.streams, func(o *slowStream) bool { return o == s })
+			l.streams = slices.DeleteFunc(l.streams, func(other *slowStream) bool { return other == s })
 		}
 	}
 }
@@ -95,7 +95,7 @@ const logBudget = 256 << 10
 // newSlowLinkWorld returns a world whose node 3 has been away, and now needs a snapshot that takes four seconds to
 // transmit.
 func newSlowLinkWorld(t *testing.T) *world {
-	link := &slowLink{to: 3, messages: 1 << 20, snapshots: 1 << 20}
+	link := &slowLink{to: 3, messageRate: 1 << 20, snapshotRate: 1 << 20}
 	w := newWorld(t, 3, func(o *Options) {
 		o.Limits.LogKeepBytes = logBudget
 		o.Timing.FlushAfter = time.Second
@@ -110,18 +110,19 @@ func newSlowLinkWorld(t *testing.T) *world {
 		w.mustPropose(2, fmt.Sprintf("%d=%s", i, strings.Repeat("v", 64<<10)))
 	}
 	w.run(3 * time.Second)
-	w.up(3)
+	w.startNode(3)
 	return w
 }
 
-// runUnderLoad runs the world with 400 KB of writes per second until ok returns true. It fails the test after d.
-func (w *world) runUnderLoad(d time.Duration, what string, ok func() bool) {
+// runUnderLoad runs the world with 400 KB of writes per second until the condition holds. It fails the test after the
+// timeout.
+func (w *world) runUnderLoad(timeout time.Duration, description string, condition func() bool) {
 	w.t.Helper()
 	command := []byte("load=" + strings.Repeat("v", 4000))
-	for end := w.now.Add(d); !ok(); w.run(10 * time.Millisecond) {
+	for end := w.now.Add(timeout); !condition(); w.run(10 * time.Millisecond) {
 		if !w.now.Before(end) {
 			w.dump()
-			w.t.Fatalf("not within %v: %s", d, what)
+			w.t.Fatalf("not within %v: %s", timeout, description)
 		}
 		w.nodes[1].host.Propose(2, command, func(r Result) {
 			if r.Err != nil {
@@ -139,15 +140,15 @@ func (w *world) logBytes(id raft.NodeID) int64 { return total(w.nodes[id].store.
 func TestASnapshotLandsThoughLittleOfTheLogIsKept(t *testing.T) {
 	w := newSlowLinkWorld(t)
 	installed := func() uint64 { return w.nodes[3].host.Stats().SnapshotsInstalled }
-	w.runUnderLoad(10*time.Second, "the snapshot is there", func() bool { return installed() == 1 })
-	if behind := w.applied(1, 2) - w.applied(3, 2); behind*4000 < 4*logBudget {
-		t.Fatalf("only %d commands were written during the snapshot, too few to prove anything", behind)
+	w.runUnderLoad(10*time.Second, "the snapshot is installed", func() bool { return installed() == 1 })
+	if lag := w.applied(1, 2) - w.applied(3, 2); lag*4000 < 4*logBudget {
+		t.Fatalf("only %d commands were written during the snapshot, too few to prove anything", lag)
 	}
-	w.runUnderLoad(10*time.Second, "it has caught up", func() bool { return w.applied(1, 2) <= w.applied(3, 2)+1 })
+	w.runUnderLoad(10*time.Second, "node 3 has caught up", func() bool { return w.applied(1, 2) <= w.applied(3, 2)+1 })
 	end := w.now.Add(5 * time.Second)
 	w.runUnderLoad(6*time.Second, "five seconds are over", func() bool { return w.now.After(end) })
 	if n := installed(); n != 1 {
-		t.Errorf("it took %d snapshots", n)
+		t.Errorf("the follower has installed %d snapshots, want 1", n)
 	}
 	if kept := w.logBytes(1); kept > 4*logBudget {
 		t.Errorf("the log keeps %d bytes for a node that has caught up", kept)
@@ -158,13 +159,13 @@ func TestASnapshotLandsThoughLittleOfTheLogIsKept(t *testing.T) {
 // A node that has its snapshot but keeps falling behind must not prevent log compaction.
 func TestTheLogIsNotKeptForOneThatFallsBack(t *testing.T) {
 	w := newSlowLinkWorld(t)
-	w.link.messages = 100 << 10 // This is a quarter of the write rate.
-	w.runUnderLoad(10*time.Second, "the snapshot is there", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
-	w.runUnderLoad(catchUpTimeout+5*time.Second, "the log is cut", func() bool { return w.logBytes(1) < 4*logBudget })
+	w.link.messageRate = 100 << 10 // This is a quarter of the write rate.
+	w.runUnderLoad(10*time.Second, "the snapshot is installed", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
+	w.runUnderLoad(catchUpTimeout+5*time.Second, "the log is compacted", func() bool { return w.logBytes(1) < 4*logBudget })
 }
 
-// Sending a snapshot takes longer than a leader's term. Its content is committed, so it
-// is installed although another node leads by then.
+// Here, sending a snapshot takes longer than a leader's term. The snapshot's content is committed, so it is installed
+// although another node leads by then.
 func TestASnapshotOutlivesItsLeader(t *testing.T) {
 	w := newSlowLinkWorld(t)
 	for range 10 {
@@ -194,21 +195,21 @@ func TestANewLeaderSendsNoSecondSnapshot(t *testing.T) {
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 0 {
 		t.Fatalf("%d snapshots are already installed, so the test proves nothing", n)
 	}
-	w.until("the snapshot is there", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
+	w.until("the snapshot is installed", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
 	// On a real network an offer arrives before the leader has the reply to its heartbeat.
 	offer := transport.SnapshotHeader{Group: 2, From: 2, To: 3, Term: 2, Mark: raft.SnapshotMark{Index: 1000, Term: 2}}
-	offered := func() error {
+	makeOffer := func() error {
 		return w.nodes[3].host.HandleSnapshot(t.Context(), 2, offer, func() ([]byte, error) { return nil, io.ErrUnexpectedEOF })
 	}
-	if err := offered(); !errors.Is(err, ErrSnapshotRefused) {
+	if err := makeOffer(); !errors.Is(err, ErrSnapshotRefused) {
 		t.Errorf("an offer right after the snapshot: %v, want a refusal", err)
 	}
 	w.run(15 * time.Second)
-	if err := offered(); !errors.Is(err, io.ErrUnexpectedEOF) {
+	if err := makeOffer(); !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("a later offer: %v, want the follower to read it", err)
 	}
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 1 {
-		t.Errorf("it took %d snapshots", n)
+		t.Errorf("the follower has installed %d snapshots, want 1", n)
 	}
 	w.waitForAgreement(2, w.nodes[2].tally[2].count)
 	if kept := w.logBytes(2); kept > 0 {
@@ -220,16 +221,16 @@ func TestANewLeaderSendsNoSecondSnapshot(t *testing.T) {
 // keep the log for it.
 func TestTheLogWaitsLongerAfterALongSnapshot(t *testing.T) {
 	w := newSlowLinkWorld(t)
-	w.link.snapshots = 128 << 10
+	w.link.snapshotRate = 128 << 10
 	w.run(25 * time.Second)
-	w.link.messages = 10 << 10
-	w.runUnderLoad(15*time.Second, "the snapshot is there", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
+	w.link.messageRate = 10 << 10
+	w.runUnderLoad(15*time.Second, "the snapshot is installed", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })
 	w.crash(3)
 	w.run(catchUpTimeout + 5*time.Second)
-	w.link.messages = 1 << 20
-	w.link.free = w.now
+	w.link.messageRate = 1 << 20
+	w.link.idleAt = w.now
 	w.inFlight = nil
-	w.up(3)
+	w.startNode(3)
 	w.run(10 * time.Second)
 	if w.applied(3, 2) != w.applied(1, 2) || w.nodes[1].host.Stats().SnapshotsSent != 1 {
 		t.Errorf("the follower has applied %d entries of %d", w.applied(3, 2), w.applied(1, 2))
@@ -240,7 +241,7 @@ func TestTheLogWaitsLongerAfterALongSnapshot(t *testing.T) {
 // began.
 func TestFollowersKeepTheLogAfterASnapshot(t *testing.T) {
 	w := newSlowLinkWorld(t)
-	w.link.snapshots = 512 << 10
+	w.link.snapshotRate = 512 << 10
 	limits := &w.nodes[2].host.opts.Limits
 	limits.LogKeepBytes = 64 << 20
 	limits.FollowerKeepBytes = 1

@@ -30,7 +30,7 @@ func TestDamageOnEveryReplicaIsPatchedUnderLoad(t *testing.T) {
 	w.damageRange(3, "k1", "k9")
 	w.until("node 3 is repaired", func() bool { return !w.stateOf(3).Damaged() })
 	stop()
-	w.untilWhole()
+	w.waitUntilUndamaged()
 	w.run(time.Second)
 	w.wantFindings(Equal, Equal, Equal)
 	for _, r := range w.repairs {
@@ -45,15 +45,15 @@ func TestDamageOnEveryReplicaIsPatchedUnderLoad(t *testing.T) {
 
 func TestLostRangesAreNamedAndKept(t *testing.T) {
 	w := newComparedWorld(t)
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.damageRange(id, "k2", "k3")
 	}
 	w.damageRange(2, "k7", "k8")
 	w.run(5 * time.Second)
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		lost := w.nodes[id].host.Lost(2)
 		if len(lost) != 1 || string(lost[0].Lo) != "k2" || len(w.stateOf(id).Unreadable()) != 1 {
-			t.Errorf("node %d has lost %q of %q", id, lost, w.stateOf(id).Unreadable())
+			t.Errorf("node %d reports %q as lost, and its unreadable ranges are %q", id, lost, w.stateOf(id).Unreadable())
 		}
 	}
 	w.mustPropose(2, "#a")
@@ -71,8 +71,8 @@ func TestNothingIsLostWhileAReplicaIsDown(t *testing.T) {
 	if lost := w.nodes[2].host.Lost(2); lost != nil {
 		t.Errorf("lost: %q", lost)
 	}
-	w.up(3)
-	w.untilWhole()
+	w.startNode(3)
+	w.waitUntilUndamaged()
 	w.wantValues("k2", "v", "v", "v")
 }
 
@@ -94,7 +94,7 @@ func TestAHaltedReplicaIsRepairedAfterTheOthers(t *testing.T) {
 	w.nodes[3].states.Damage(replicaOn(3), []byte("#a"), []byte("#b"))
 	w.mustPropose(2, "#a")
 	w.until("node 3 halts", func() bool { return w.statusOf(3).Damage == raft.Halted })
-	w.untilWhole()
+	w.waitUntilUndamaged()
 	w.waitForAgreement(2, 12)
 	w.wantValues("#a", "xx", "xx", "xx")
 }
@@ -102,7 +102,7 @@ func TestAHaltedReplicaIsRepairedAfterTheOthers(t *testing.T) {
 func TestReplicasThatHaltAtOneEntryRepairEachOther(t *testing.T) {
 	w := newComparedWorld(t)
 	w.haltAtOneEntry()
-	w.untilWhole()
+	w.waitUntilUndamaged()
 }
 
 func TestALostRecordDoesNotKeepReplicasHalted(t *testing.T) {
@@ -125,14 +125,15 @@ func (w *world) haltAtOneEntry() {
 	w.mustPropose(2, "#b")
 	w.mustPropose(2, "#c")
 	w.waitForAgreement(2, 13)
-	// The followers get different numbers of earlier entries in the batch that fails.
+	// Pause the followers at different entries, so that the failing entry is at a different position in each one's
+	// batch.
 	for _, id := range []raft.NodeID{2, 3} {
 		r, _ := w.nodes[id].host.find(2)
 		r.apply.pause()
 		w.mustPropose(2, "#d")
 		w.run(time.Second)
 	}
-	for i, id := range w.order {
+	for i, id := range w.nodeIDs {
 		w.nodes[id].states.Damage(replicaOn(id), []byte(keys[i]), []byte(keys[i]+"\x00"))
 		w.nodes[1].host.Propose(2, []byte(keys[i]), func(Result) {})
 	}
@@ -152,15 +153,15 @@ func (w *world) haltAtOneEntry() {
 func TestACrashAtAnyTimeOfAPatch(t *testing.T) {
 	w := newComparedWorld(t)
 	for delay := time.Duration(0); delay < 40*time.Millisecond; delay += 3 * time.Millisecond {
-		for _, victim := range w.order {
+		for _, victim := range w.nodeIDs {
 			w.mustPropose(2, "#a")
 			w.damageRange(2, "k1", "k3")
 			w.damageRange(3, "k5", "k7")
 			w.run(delay)
 			w.crash(victim)
-			w.up(victim)
+			w.startNode(victim)
 			w.run(time.Second)
-			w.untilWhole()
+			w.waitUntilUndamaged()
 			w.run(time.Second)
 			w.wantFindings(Equal, Equal, Equal)
 		}
@@ -168,13 +169,13 @@ func TestACrashAtAnyTimeOfAPatch(t *testing.T) {
 }
 
 func TestAPartlyDamagedReplicaContradictsAPatch(t *testing.T) {
-	for _, wrong := range []string{"k2", "k7"} {
+	for _, wrongKey := range []string{"k2", "k7"} {
 		w := newComparedWorld(t)
-		w.corrupt(1, wrong, []byte("w"))
+		w.corrupt(1, wrongKey, []byte("w"))
 		w.nodes[2].states.Damage(replicaOn(2), []byte("k4"), []byte("k5"))
 		w.damageRange(3, "k1", "k9")
 		w.run(5 * time.Second)
-		w.wantValues(wrong, "w", "v", "v")
+		w.wantValues(wrongKey, "w", "v", "v")
 	}
 }
 
@@ -182,7 +183,7 @@ func TestADamagedReplicaBehindTheLogTakesASnapshotSoon(t *testing.T) {
 	w := newComparedWorld(t, keepNoLog)
 	w.damageRange(3, "k1", "k2")
 	w.leaveBehind(3)
-	w.up(3)
+	w.startNode(3)
 	w.run(3 * time.Second)
 	if w.stateOf(3).Damaged() {
 		t.Error("the replica is still damaged")
@@ -221,14 +222,14 @@ func TestDamagedReplicasDoNotWaitForALaggingWitness(t *testing.T) {
 
 func TestRecordsBesideLostOnesArePatched(t *testing.T) {
 	w := newComparedWorld(t)
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.damageRange(id, "k3", "k4")
 		w.damageRange(id, "k6", "k7")
 	}
 	w.damageRange(2, "k4", "k5")
 	w.damageRange(3, "k1", "k9")
 	w.run(5 * time.Second)
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		for i := range 10 {
 			key := fmt.Sprint("k", i)
 			if got := w.nodes[id].states.HasDamageAt(replicaOn(id), []byte(key)); got != (i == 3 || i == 6) {
@@ -247,7 +248,7 @@ func TestReplicasThatHaltApartKeepTheirRecords(t *testing.T) {
 	w.mustPropose(2, "#b")
 	w.waitForAgreement(2, 12)
 	for i, key := range []string{"k1", "#a", "#b"} {
-		id := w.order[i]
+		id := w.nodeIDs[i]
 		w.nodes[id].states.Damage(replicaOn(id), []byte(key), []byte(key+"\x00"))
 	}
 	w.mustPropose(2, "#a")

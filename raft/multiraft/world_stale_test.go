@@ -10,18 +10,18 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// cutBetween cuts all links between two sets of nodes, or restores them if cut is false.
-func (w *world) cutBetween(a, b []raft.NodeID, cut bool) {
+// cutBetween cuts all links between two sets of nodes, or restores them if block is false.
+func (w *world) cutBetween(a, b []raft.NodeID, block bool) {
 	for _, x := range a {
 		for _, y := range b {
 			hx, hy := w.nodes[x].host, w.nodes[y].host
-			if was := w.cut[[2]raft.NodeID{x, y}]; was == cut {
+			if wasBlocked := w.blocked[[2]raft.NodeID{x, y}]; wasBlocked == block {
 				continue
 			}
-			w.cut[[2]raft.NodeID{x, y}], w.cut[[2]raft.NodeID{y, x}] = cut, cut
+			w.blocked[[2]raft.NodeID{x, y}], w.blocked[[2]raft.NodeID{y, x}] = block, block
 			switch {
 			case hx == nil || hy == nil:
-			case cut:
+			case block:
 				hx.PeerDown(y)
 				hy.PeerDown(x)
 			default:
@@ -52,27 +52,27 @@ func TestAStaleReadAsksOncePerBoundAndLetsAQuietGroupSleep(t *testing.T) {
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")
 	w.leader(2)
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		if _, err := w.read(id, 2, ReadOptions{Follower: true, Stale: 10 * time.Second}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	asleep := func() bool {
-		for _, id := range w.order {
+	allAsleep := func() bool {
+		for _, id := range w.nodeIDs {
 			if w.nodes[id].host.Stats().Awake > 0 {
 				return false
 			}
 		}
 		return true
 	}
-	w.until("all sleep", asleep)
-	for _, id := range w.order {
+	w.until("all sleep", allAsleep)
+	for _, id := range w.nodeIDs {
 		if answered, err := w.staleRead(id, 2, 10*time.Second); !*answered || *err != nil {
 			t.Errorf("node %d, within the bound: answered at once %v, %v", id, *answered, *err)
 		}
 	}
 	w.step()
-	if !asleep() || len(w.inFlight) > 0 {
+	if !allAsleep() || len(w.inFlight) > 0 {
 		t.Error("reads within the bound woke the group")
 	}
 	w.run(10 * time.Second)
@@ -87,20 +87,20 @@ func TestAStaleReadAsksOncePerBoundAndLetsAQuietGroupSleep(t *testing.T) {
 func TestTheAgeOfAnAnswerIsTheGreaterOfTwoClocks(t *testing.T) {
 	r := &replica{}
 	r.apply.init(7)
-	at := time.Now()
+	start := time.Now()
 	for _, test := range []struct {
-		passed time.Duration
-		// setWall is how far the wall clock has jumped, in addition to passed.
-		setWall time.Duration
-		want    bool
+		elapsed time.Duration
+		// wallJump is how far the wall clock has jumped, in addition to the elapsed time.
+		wallJump time.Duration
+		want     bool
 	}{
 		{time.Second, 0, true},
 		{3 * time.Second, 0, false},
 		{time.Second, time.Hour, false},
 		{3 * time.Second, -time.Hour, false},
 	} {
-		r.confirmedIndex.Store(&confirmedIndex{index: 7, at: at, wall: at.Add(-test.setWall).UnixMilli()})
-		if _, ok := r.recent(at.Add(test.passed), 2*time.Second); ok != test.want {
+		r.confirmedIndex.Store(&confirmedIndex{index: 7, requestedAt: start, wall: start.Add(-test.wallJump).UnixMilli()})
+		if _, ok := r.recentIndex(start.Add(test.elapsed), 2*time.Second); ok != test.want {
 			t.Errorf("%+v: recent %v", test, ok)
 		}
 	}
@@ -129,12 +129,12 @@ func TestStaleReadsBesideASleepingLeaderThatWasReplaced(t *testing.T) {
 	})
 	w.run(2 * time.Second)
 	if s, _ := w.nodes[2].host.Status(2); !s.Asleep || s.Leader.Node != 1 {
-		t.Fatalf("2 does not sleep beside 1: %+v", s)
+		t.Fatalf("node 2 should be asleep with node 1 as its leader: %+v", s)
 	}
 	answered, err := w.staleRead(2, 2, time.Second)
 	w.until("the read ends", func() bool { return *answered })
 	if *err == nil {
-		t.Fatalf("served at %d, %d was committed over two seconds ago", w.applied(2, 2), res.Index)
+		t.Fatalf("the read was served at index %d, but index %d was committed over two seconds ago", w.applied(2, 2), res.Index)
 	}
 }
 
@@ -147,18 +147,19 @@ func TestStaleReadsStayWithinTheirBound(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { sum.add(runStaleSeed(t, uint64(seed))) })
 	}
 	t.Logf("%+v", sum)
-	if sum.atOnce < 100*seeds || sum.asked < 50*seeds || sum.behind < seeds {
+	if sum.immediate < 100*seeds || sum.viaLeader < 50*seeds || sum.outdated < seeds {
 		t.Errorf("%+v in %d seeds: too few reads of one kind to prove anything", sum, seeds)
 	}
 }
 
-// staleTally counts the reads that were served.
-type staleTally struct{ atOnce, asked, behind int }
+// staleTally counts the reads that were served: immediate ones, those that had to ask the leader for a read index, and
+// those immediate ones that missed an acknowledged write, as their bound allows.
+type staleTally struct{ immediate, viaLeader, outdated int }
 
 func (a *staleTally) add(b staleTally) {
-	a.atOnce += b.atOnce
-	a.asked += b.asked
-	a.behind += b.behind
+	a.immediate += b.immediate
+	a.viaLeader += b.viaLeader
+	a.outdated += b.outdated
 }
 
 type staleWorld struct {
@@ -174,10 +175,10 @@ type ackedWrite struct {
 	index raft.Index
 }
 
-// known returns the highest index that was acknowledged by the given time.
-func (s *staleWorld) known(by time.Time) (highest raft.Index) {
+// ackedBy returns the highest index that was acknowledged by the given time.
+func (s *staleWorld) ackedBy(deadline time.Time) (highest raft.Index) {
 	for _, a := range s.acked {
-		if !a.at.After(by) {
+		if !a.at.After(deadline) {
 			highest = max(highest, a.index)
 		}
 	}
@@ -189,8 +190,8 @@ func runStaleSeed(t *testing.T, seed uint64) staleTally {
 	s.world.rand = rand.New(rand.NewPCG(seed, 8))
 	s.delayMax = time.Duration(1+s.rng.IntN(300)) * time.Millisecond
 	s.group(2, 1, 1, 2, 3, 4, 5)
-	// away holds the nodes that are cut off from the others.
-	var away []raft.NodeID
+	// isolated holds the nodes that are cut off from the others.
+	var isolated []raft.NodeID
 	down := raft.NodeID(0)
 	busy := true
 	for range 8000 {
@@ -199,22 +200,22 @@ func runStaleSeed(t *testing.T, seed uint64) staleTally {
 			s.write()
 		}
 		if s.rng.IntN(10) == 0 {
-			s.stale()
+			s.checkStaleRead()
 		}
 		switch s.rng.IntN(1000) {
 		case 0, 1:
-			s.cutBetween(away, s.without(away), false)
-			away = s.some()
-			s.cutBetween(away, s.without(away), true)
+			s.cutBetween(isolated, s.nodesExcept(isolated), false)
+			isolated = s.randomNodes()
+			s.cutBetween(isolated, s.nodesExcept(isolated), true)
 		case 2:
-			s.cutBetween(away, s.without(away), false)
-			away = nil
+			s.cutBetween(isolated, s.nodesExcept(isolated), false)
+			isolated = nil
 		case 3:
 			if down == 0 {
 				down = s.anyNode()
 				s.crash(down)
 			} else {
-				s.up(down)
+				s.startNode(down)
 				down = 0
 			}
 		case 4, 5:
@@ -227,17 +228,17 @@ func runStaleSeed(t *testing.T, seed uint64) staleTally {
 	return s.sum
 }
 
-func (s *staleWorld) anyNode() raft.NodeID { return s.order[s.rng.IntN(len(s.order))] }
+func (s *staleWorld) anyNode() raft.NodeID { return s.nodeIDs[s.rng.IntN(len(s.nodeIDs))] }
 
-// some returns one or two random nodes.
-func (s *staleWorld) some() []raft.NodeID {
-	i := s.rng.IntN(len(s.order) - 1)
-	return s.order[i : i+1+s.rng.IntN(2)]
+// randomNodes returns one or two random nodes.
+func (s *staleWorld) randomNodes() []raft.NodeID {
+	i := s.rng.IntN(len(s.nodeIDs) - 1)
+	return s.nodeIDs[i : i+1+s.rng.IntN(2)]
 }
 
-func (s *staleWorld) without(away []raft.NodeID) (rest []raft.NodeID) {
-	for _, id := range s.order {
-		if len(away) == 0 || id < away[0] || id > away[len(away)-1] {
+func (s *staleWorld) nodesExcept(isolated []raft.NodeID) (rest []raft.NodeID) {
+	for _, id := range s.nodeIDs {
+		if len(isolated) == 0 || id < isolated[0] || id > isolated[len(isolated)-1] {
 			rest = append(rest, id)
 		}
 	}
@@ -256,13 +257,13 @@ func (s *staleWorld) write() {
 	})
 }
 
-func (s *staleWorld) stale() {
+func (s *staleWorld) checkStaleRead() {
 	id := s.anyNode()
 	h := s.nodes[id].host
 	if h == nil {
 		return
 	}
-	asked := s.now
+	start := s.now
 	bound := []time.Duration{50, 300, 1000, 3000}[s.rng.IntN(4)] * time.Millisecond
 	returned := false
 	h.ReadIndex(2, ReadOptions{Follower: true, Stale: bound}, func(_ raft.Index, err error) {
@@ -270,16 +271,16 @@ func (s *staleWorld) stale() {
 			return
 		}
 		applied := s.applied(id, 2)
-		if need := s.known(asked.Add(-bound)); applied < need {
-			s.t.Errorf("node %d, bound %v: the read took %v and saw index %d, but %v before it began, index %d was acknowledged", id, bound, s.now.Sub(asked), applied, bound, need)
+		if required := s.ackedBy(start.Add(-bound)); applied < required {
+			s.t.Errorf("node %d, bound %v: the read took %v and saw index %d, but %v before it began, index %d was acknowledged", id, bound, s.now.Sub(start), applied, bound, required)
 		}
 		if returned {
-			s.sum.asked++
+			s.sum.viaLeader++
 			return
 		}
-		s.sum.atOnce++
-		if applied < s.known(s.now) {
-			s.sum.behind++
+		s.sum.immediate++
+		if applied < s.ackedBy(s.now) {
+			s.sum.outdated++
 		}
 	})
 	returned = true

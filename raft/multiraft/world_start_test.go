@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// crashWithoutRecord stops nodes, and makes the applied records of their replicas unreadable.
+// crashWithoutRecord stops nodes, and makes each replica's applied record unreadable. That is the record in the state
+// store that holds the applied index and membership.
 func (w *world) crashWithoutRecord(ids ...raft.NodeID) {
 	for _, id := range ids {
 		w.nodes[id].states.Flush()
@@ -20,23 +21,23 @@ func (w *world) crashWithoutRecord(ids ...raft.NodeID) {
 }
 
 func TestOneAppliedRecordIsEnough(t *testing.T) {
-	for _, keep := range []int64{1, 1 << 20} {
+	for _, keepBytes := range []int64{1, 1 << 20} {
 		for _, lags := range []bool{false, true} {
-			w := newComparedWorld(t, func(o *Options) { o.Limits.FollowerKeepBytes = keep })
+			w := newComparedWorld(t, func(o *Options) { o.Limits.FollowerKeepBytes = keepBytes })
 			if lags {
 				w.crash(3) // Only a damaged replica can win the next election.
 			}
 			w.mustPropose(2, "#a")
 			w.crashWithoutRecord(1, 2)
-			w.up(1)
-			w.up(2)
-			if s := w.statusOf(2); s.Damage != raft.Halted || s.Suspect || (s.Applied > 0) != (keep == 1) {
+			w.startNode(1)
+			w.startNode(2)
+			if s := w.statusOf(2); s.Damage != raft.Halted || s.Suspect || (s.Applied > 0) != (keepBytes == 1) {
 				t.Fatalf("want a halted replica at the start of its log: %+v", s)
 			}
 			if lags {
-				w.up(3)
+				w.startNode(3)
 			}
-			w.untilWhole()
+			w.waitUntilUndamaged()
 			w.waitForAgreement(2, 12)
 			w.wantValues("#a", "xx", "xx", "xx")
 		}
@@ -54,8 +55,8 @@ func TestASurvivorWithoutItsAppliedRecordIgnoresLostReplicas(t *testing.T) {
 	// This write's sync makes the log compaction durable.
 	w.propose(3, 2, "b")
 	w.crashWithoutRecord(3)
-	for _, id := range w.order {
-		w.up(id)
+	for _, id := range w.nodeIDs {
+		w.startNode(id)
 	}
 	if log, err := w.nodes[3].store.Load(replicaOn(3)); err != nil || len(log.Memberships) > 0 {
 		t.Fatalf("want a log without the entry of the recovery: %+v, %v", log, err)
@@ -71,6 +72,7 @@ func TestASurvivorWithoutItsAppliedRecordIgnoresLostReplicas(t *testing.T) {
 func TestAReplicaThatKnowsNoMembersDoesNotVote(t *testing.T) {
 	w := newDamageWorld(t, func(o *Options) {
 		o.Limits.FollowerKeepBytes = 1
+		// The wrapper hides the method CompactKeeping, so that compactions store no membership.
 		o.Log = struct{ Log }{o.Log}
 	})
 	w.group(3, 1, 1, 2, 3)
@@ -79,18 +81,18 @@ func TestAReplicaThatKnowsNoMembersDoesNotVote(t *testing.T) {
 	last := w.statusOf(1).Last
 	w.crashWithoutRecord(3)
 	w.crash(1)
-	w.up(3)
+	w.startNode(3)
 	w.mustPropose(3, "b")
 	w.idle(10 * time.Second)
 	if s := w.statusOf(3); s.Damage != raft.Halted || s.Suspect || s.Last != last || s.Leader.Node != 0 {
 		t.Fatalf("want a halted replica with the log through %d that elects nobody: %+v", last, s)
 	}
 
-	w.up(1)
-	w.untilWhole()
+	w.startNode(1)
+	w.waitUntilUndamaged()
 	w.crash(1)
 	w.mustPropose(2, "c")
-	w.up(1)
+	w.startNode(1)
 	w.waitForAgreement(2, 3)
 }
 
@@ -106,7 +108,7 @@ func TestLeftoverStateWithoutItsAppliedRecordIsDeleted(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = log.Close()
-	w.up(3)
+	w.startNode(3)
 	if n.states.HasDamage(key) {
 		t.Error("the state is still there")
 	}

@@ -21,7 +21,7 @@ func (w *world) detectSilence(id raft.NodeID) {
 	case !stuck && n.consideredDead:
 		n.consideredDead = false
 		n.silentSince = time.Time{}
-		for _, other := range w.order {
+		for _, other := range w.nodeIDs {
 			if other != id && w.linked(id, other) {
 				w.connect(id, other)
 			}
@@ -31,7 +31,7 @@ func (w *world) detectSilence(id raft.NodeID) {
 	case n.silentSince.IsZero():
 		n.silentSince = w.now
 	case !n.consideredDead && w.now.Sub(n.silentSince) >= suspectAfter:
-		for _, other := range w.order {
+		for _, other := range w.nodeIDs {
 			if other != id && w.linked(id, other) {
 				w.nodes[other].host.PeerDown(id)
 				n.host.PeerDown(other)
@@ -83,7 +83,7 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 	if leader := w.leader(2); leader != 1 {
 		t.Fatalf("node %d leads", leader)
 	}
-	elsewhere := func() bool {
+	othersLead := func() bool {
 		for g := raft.GroupID(2); g < 2+groups; g++ {
 			if m, _, ok := w.nodes[2].host.Leader(g); !ok || m.Node == 1 {
 				return false
@@ -94,16 +94,16 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 
 	resume := w.nodes[1].stallWorker(2)
 	w.run(4 * time.Second)
-	if what := w.nodes[1].host.Stuck(); what != "" {
-		t.Fatalf("%s is stuck after four seconds", what)
+	if part := w.nodes[1].host.Stuck(); part != "" {
+		t.Fatalf("%s is stuck after four seconds", part)
 	}
-	from := w.now
-	w.until("others lead", elsewhere)
-	if took := w.now.Sub(from); took > 4*time.Second {
-		t.Errorf("others lead %v after the fourth second", took)
+	start := w.now
+	w.until("others lead", othersLead)
+	if took := w.now.Sub(start); took > 4*time.Second {
+		t.Errorf("after the first four seconds, it took another %v until other nodes led", took)
 	}
-	if what := w.nodes[1].host.Stuck(); what != "worker 0 (group 2)" {
-		t.Errorf("stuck is %q", what)
+	if part := w.nodes[1].host.Stuck(); part != "worker 0 (group 2)" {
+		t.Errorf("Stuck returned %q", part)
 	}
 	if logged := strings.Count(strings.Join(w.trace, "\n"), "a part of this node is stuck"); logged != 1 {
 		t.Errorf("the stall was logged %d times, want once", logged)
@@ -133,29 +133,29 @@ func TestSlowDisksAreNotDeaths(t *testing.T) {
 	w.mustPropose(2, "a")
 	load := func(d time.Duration) (silences uint64) {
 		for end := w.now.Add(d); w.now.Before(end); w.run(50 * time.Millisecond) {
-			for _, id := range w.order {
+			for _, id := range w.nodeIDs {
 				w.nodes[id].host.Propose(2, []byte("x"), func(Result) {})
 			}
 		}
-		for _, id := range w.order {
+		for _, id := range w.nodeIDs {
 			silences = max(silences, w.nodes[id].host.stats.standstills.Load())
 		}
 		return silences
 	}
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.nodes[id].syncTime = time.Second
 	}
 	if n := load(30 * time.Second); n != 0 {
 		t.Errorf("a node was silent %d times for syncs of a second", n)
 	}
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.nodes[id].syncTime = time.Minute
 		w.nodes[id].host.NoRoom(true)
 	}
 	if n := load(50 * time.Second); n != 0 {
 		t.Errorf("a node was silent %d times while its log waited for room", n)
 	}
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.nodes[id].syncTime = 20 * time.Second
 		w.nodes[id].host.NoRoom(false)
 		w.nodes[id].host.SpareRoom(true) // Unlike a full disk, a nearly full one does not excuse a stall.
@@ -163,7 +163,7 @@ func TestSlowDisksAreNotDeaths(t *testing.T) {
 	if n := load(5 * time.Minute); n != 1 {
 		t.Errorf("a node was silent %d times in 15 pauses of 20 s, want once", n)
 	}
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		w.nodes[id].syncTime = 0
 	}
 	w.mustPropose(2, "b")

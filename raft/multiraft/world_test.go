@@ -20,30 +20,30 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// tally is a state machine that counts and hashes the commands that it applies. A command's result is its position in
-// that count. A command "k=v" also sets a key.
+// tally is a state machine that counts and hashes the commands that it applies. A command's result is the number of
+// commands applied so far, including itself. A command "k=v" also sets a key.
 type tally struct {
 	state *statestore.Replica
 	count uint64
 	hash  uint64
-	// last is the stamp of the last command.
-	last int64
+	// lastStamp is the stamp of the last command.
+	lastStamp int64
 	// before, if set, is called before each entry is applied.
-	before func()
+	beforeApply func()
 	// onRestored, if set, is called after the state was restored.
 	onRestored func()
 }
 
 func (m *tally) Apply(b *statestore.Batch, e Applied, results []any) error {
-	if m.before != nil {
-		m.before()
+	if m.beforeApply != nil {
+		m.beforeApply()
 	}
 	for i, c := range e.Commands {
 		if bytes.Equal(c, []byte("poison")) {
 			return errors.New("poison")
 		}
 		m.count++
-		m.last = e.Stamp
+		m.lastStamp = e.Stamp
 		h := fnv.New64a()
 		_ = binary.Write(h, binary.BigEndian, m.hash)
 		h.Write(c)
@@ -93,9 +93,9 @@ type world struct {
 	now      time.Time
 	rand     *rand.Rand
 	nodes    map[raft.NodeID]*worldNode
-	order    []raft.NodeID
+	nodeIDs  []raft.NodeID
 	inFlight []packet
-	cut      map[[2]raft.NodeID]bool
+	blocked  map[[2]raft.NodeID]bool
 	tune     func(*Options)
 	// delayMax is the maximum delay of a message.
 	delayMax time.Duration
@@ -131,16 +131,16 @@ type worldNode struct {
 	noSync bool
 	// syncTime is how long a sync takes.
 	syncTime time.Duration
-	// synced is the time of the last sync.
-	synced time.Time
+	// lastSync is the time of the last sync.
+	lastSync time.Time
 	// skew is how far the node's wall clock is ahead.
-	skew  time.Duration
-	tally map[raft.GroupID]*tally
-	gone  []raft.ReplicaKey
+	skew    time.Duration
+	tally   map[raft.GroupID]*tally
+	removed []raft.ReplicaKey
 }
 
 type packet struct {
-	at       time.Time
+	arrival  time.Time
 	from, to raft.NodeID
 	// boot is the receiver's boot number. The messages are dropped if the receiver has restarted.
 	boot uint64
@@ -150,21 +150,21 @@ type packet struct {
 func newWorld(t *testing.T, n int, tune func(*Options)) *world {
 	w := &world{
 		t: t, now: time.UnixMilli(1_700_000_000_000), rand: rand.New(rand.NewPCG(1, 2)),
-		nodes: map[raft.NodeID]*worldNode{}, cut: map[[2]raft.NodeID]bool{}, tune: tune, delayMax: 2 * time.Millisecond,
+		nodes: map[raft.NodeID]*worldNode{}, blocked: map[[2]raft.NodeID]bool{}, tune: tune, delayMax: 2 * time.Millisecond,
 	}
 	for i := range n {
 		id := raft.NodeID(i + 1)
-		w.order = append(w.order, id)
+		w.nodeIDs = append(w.nodeIDs, id)
 		w.nodes[id] = &worldNode{w: w, id: id, log: logstore.NewModel(), states: statestore.NewModel()}
 	}
-	for _, id := range w.order {
-		w.up(id)
+	for _, id := range w.nodeIDs {
+		w.startNode(id)
 	}
 	return w
 }
 
-// up starts a node with its recorded replicas.
-func (w *world) up(id raft.NodeID) {
+// startNode starts a node with its recorded replicas.
+func (w *world) startNode(id raft.NodeID) {
 	w.t.Helper()
 	n := w.nodes[id]
 	store, err := n.log.Open()
@@ -185,7 +185,7 @@ func (w *world) up(id raft.NodeID) {
 		Wall:      func() int64 { return w.now.Add(w.nodes[id].skew).UnixMilli() },
 		Rand:      rand.New(rand.NewPCG(uint64(id), n.boot)),
 		Logger:    slog.New(slog.NewTextHandler(testWriter{w, id}, &slog.HandlerOptions{Level: slog.LevelInfo})),
-		OnRemoved: func(key raft.ReplicaKey) { n.gone = append(n.gone, key) },
+		OnRemoved: func(key raft.ReplicaKey) { n.removed = append(n.removed, key) },
 		OnFatal:   func(error) {},
 	}
 	if w.tune != nil {
@@ -203,7 +203,7 @@ func (w *world) up(id raft.NodeID) {
 		}
 		w.startOn(id, ReplicaSpec{Group: record.ID.Group, Replica: record.ID.Replica})
 	}
-	for _, other := range w.order {
+	for _, other := range w.nodeIDs {
 		if other != id && w.linked(id, other) {
 			w.connect(id, other)
 		}
@@ -251,7 +251,7 @@ func (w *world) crash(id raft.NodeID) {
 	n.states.Crash()
 	n.host.Close()
 	n.host = nil
-	for _, other := range w.order {
+	for _, other := range w.nodeIDs {
 		if h := w.nodes[other].host; h != nil {
 			h.PeerDown(id)
 		}
@@ -260,15 +260,15 @@ func (w *world) crash(id raft.NodeID) {
 
 // linked reports whether two nodes can reach each other.
 func (w *world) linked(a, b raft.NodeID) bool {
-	return w.nodes[a].host != nil && w.nodes[b].host != nil && !w.cut[[2]raft.NodeID{a, b}] && !w.cut[[2]raft.NodeID{b, a}] &&
+	return w.nodes[a].host != nil && w.nodes[b].host != nil && !w.blocked[[2]raft.NodeID{a, b}] && !w.blocked[[2]raft.NodeID{b, a}] &&
 		!w.nodes[a].consideredDead && !w.nodes[b].consideredDead
 }
 
 // isolate cuts a node off in both directions, and tells both sides.
 func (w *world) isolate(id raft.NodeID) {
-	for _, other := range w.order {
+	for _, other := range w.nodeIDs {
 		if other != id {
-			w.cut[[2]raft.NodeID{id, other}] = true
+			w.blocked[[2]raft.NodeID{id, other}] = true
 			w.nodes[id].host.PeerDown(other)
 			w.nodes[other].host.PeerDown(id)
 		}
@@ -276,9 +276,9 @@ func (w *world) isolate(id raft.NodeID) {
 }
 
 func (w *world) heal(id raft.NodeID) {
-	for _, other := range w.order {
+	for _, other := range w.nodeIDs {
 		if other != id {
-			delete(w.cut, [2]raft.NodeID{id, other})
+			delete(w.blocked, [2]raft.NodeID{id, other})
 			w.connect(id, other)
 		}
 	}
@@ -292,7 +292,7 @@ func (w *world) step() {
 	for _, p := range due {
 		n := w.nodes[p.to]
 		switch {
-		case p.at.After(w.now):
+		case p.arrival.After(w.now):
 			w.inFlight = append(w.inFlight, p)
 		case w.linked(p.from, p.to) && n.boot == p.boot:
 			n.host.HandleMessages(p.from, p.ms)
@@ -300,7 +300,7 @@ func (w *world) step() {
 	}
 	w.link.run()
 	w.tasks.resumeAll()
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		n := w.nodes[id]
 		if n.host == nil {
 			continue
@@ -311,9 +311,9 @@ func (w *world) step() {
 			}
 		}
 		w.detectSilence(id)
-		if !n.noSync && w.now.Sub(n.synced) >= n.syncTime {
+		if !n.noSync && w.now.Sub(n.lastSync) >= n.syncTime {
 			n.log.SyncAll()
-			n.synced = w.now
+			n.lastSync = w.now
 		}
 		if n.states.FlushWanted() {
 			n.states.Flush()
@@ -335,8 +335,7 @@ func (w *world) idle(d time.Duration) {
 	}
 }
 
-// until runs until the condition holds, and fails after a minute of the
-// world's time.
+// until runs until the condition holds, and fails the test after a minute of simulated time.
 func (w *world) until(what string, ok func() bool) {
 	w.t.Helper()
 	for end := w.now.Add(time.Minute); w.now.Before(end); {
@@ -353,7 +352,7 @@ func (w *world) dump() {
 	for _, line := range w.trace[max(0, len(w.trace)-60):] {
 		w.t.Log(line)
 	}
-	for _, id := range w.order {
+	for _, id := range w.nodeIDs {
 		if h := w.nodes[id].host; h != nil {
 			for _, s := range h.Statuses() {
 				w.t.Logf("node %d: %+v", id, s)
@@ -368,7 +367,7 @@ func (w *world) leader(g raft.GroupID) raft.NodeID {
 	var leader raft.NodeID
 	w.until(fmt.Sprintf("group %d has a leader", g), func() bool {
 		votes := map[raft.NodeID]int{}
-		for _, id := range w.order {
+		for _, id := range w.nodeIDs {
 			if h := w.nodes[id].host; h != nil {
 				if m, _, ok := h.Leader(g); ok && w.nodes[m.Node].host != nil {
 					votes[m.Node]++
@@ -417,12 +416,12 @@ func (w *world) read(id raft.NodeID, g raft.GroupID, opt ReadOptions) (index raf
 }
 
 // waitForAgreement runs until the group's replicas on all running nodes have applied the same commands, and at least
-// count of them.
+// the given number of them.
 func (w *world) waitForAgreement(g raft.GroupID, count uint64) {
 	w.t.Helper()
 	w.until(fmt.Sprintf("the replicas of group %d agree on %d commands", g, count), func() bool {
 		var first *tally
-		for _, id := range w.order {
+		for _, id := range w.nodeIDs {
 			n := w.nodes[id]
 			m := n.tally[g]
 			if n.host == nil || m == nil {
@@ -482,7 +481,7 @@ func (n *worldNode) Clock(id raft.NodeID) (int64, bool) {
 }
 
 func (n *worldNode) Clocks() (clocks []int64) {
-	for _, id := range n.w.order {
+	for _, id := range n.w.nodeIDs {
 		if ms, ok := n.Clock(id); ok {
 			clocks = append(clocks, ms)
 		}
@@ -496,11 +495,11 @@ type testWriter struct {
 }
 
 func (o testWriter) Write(line []byte) (int, error) {
-	at := o.w.now.Sub(time.UnixMilli(1_700_000_000_000)).Milliseconds()
+	elapsedMs := o.w.now.Sub(time.UnixMilli(1_700_000_000_000)).Milliseconds()
 	text := strings.TrimSpace(string(line))
 	if i := strings.Index(text, "level="); i > 0 {
 		text = text[i:]
 	}
-	o.w.trace = append(o.w.trace, fmt.Sprintf("%7d ms  node %d  %s", at, o.id, text))
+	o.w.trace = append(o.w.trace, fmt.Sprintf("%7d ms  node %d  %s", elapsedMs, o.id, text))
 	return len(line), nil
 }

@@ -9,15 +9,15 @@ import (
 )
 
 func TestANodeCanCampaignLast(t *testing.T) {
-	for _, last := range []raft.NodeID{2, 3, 0} { // 0 stands for all nodes.
+	for _, lastNode := range []raft.NodeID{2, 3, 0} { // 0 stands for all nodes.
 		w := newDamageWorld(t, func(o *Options) {
-			is := last == 0 || last == o.Self
-			o.CampaignsLast = func() bool { return is }
+			campaignsLast := lastNode == 0 || lastNode == o.Self
+			o.CampaignsLast = func() bool { return campaignsLast }
 		})
 		term := w.statusOf(1).Term
 		w.crash(1)
-		if leader := w.leader(2); leader == last || w.statusOf(leader).Term != term+1 {
-			t.Errorf("with %d last, node %d leads in term %d, after term %d", last, leader, w.statusOf(leader).Term, term)
+		if leader := w.leader(2); leader == lastNode || w.statusOf(leader).Term != term+1 {
+			t.Errorf("with node %d campaigning last, node %d leads in term %d, after term %d", lastNode, leader, w.statusOf(leader).Term, term)
 		}
 	}
 }
@@ -31,12 +31,12 @@ func TestANewLeaderDoesNotTakeASilentVoterForWhole(t *testing.T) {
 	w.until("node 2 leads", func() bool { return w.statusOf(2).Role == raft.Leader })
 	w.mustPropose(2, "b")
 	w.damage("#a", 1, 2)
-	var refused error
+	var changeErr error
 	voters := []raft.Member{{Replica: 2, Node: 2}, {Replica: 3, Node: 3}}
 	w.run(5 * time.Second)
-	w.nodes[w.leader(2)].host.ChangeMembership(2, 1, voters, nil, func(err error) { refused = err })
+	w.nodes[w.leader(2)].host.ChangeMembership(2, 1, voters, nil, func(err error) { changeErr = err })
 	w.run(time.Second)
-	if !errors.Is(refused, raft.ErrNotCaughtUp) {
-		t.Errorf("removing a voter: %v", refused)
+	if !errors.Is(changeErr, raft.ErrNotCaughtUp) {
+		t.Errorf("removing a voter: %v", changeErr)
 	}
 }

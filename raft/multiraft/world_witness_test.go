@@ -24,11 +24,11 @@ func TestAWrongLeaderSendsNoSnapshotToALaggingFollower(t *testing.T) {
 	w := newComparedWorld(t, keepNoLog)
 	w.leaveBehind(3)
 	w.corrupt(1, "k9", []byte("w"))
-	w.up(3)
+	w.startNode(3)
 	w.run(5 * time.Second)
 	w.wantValues("k9", "w", "v", "v")
 	if len(w.reports) != 1 {
-		t.Errorf("got %d reports, want one of the dispute", len(w.reports))
+		t.Errorf("got %d reports, want one about the dispute", len(w.reports))
 	}
 	w.mustPropose(2, "9=settled")
 	w.idle(disputePause)
@@ -39,7 +39,7 @@ func TestASnapshotWithoutAWitnessIsNotDelayed(t *testing.T) {
 	w := newComparedWorld(t, keepNoLog)
 	w.leaveBehind(3)
 	w.crash(2)
-	w.up(3)
+	w.startNode(3)
 	w.run(time.Second)
 	w.wantValues("k0", "new", "new", "new")
 	if n := w.nodes[1].host.Stats().UnconfirmedCopies; n != 1 {
@@ -60,7 +60,7 @@ func TestDamageAtAWitnessDoesNotEndTheComparison(t *testing.T) {
 func TestALearnerIsQueuedWhileItsLeaderCompares(t *testing.T) {
 	w := newComparedWorld(t, keepNoLog)
 	w.leaveBehind(3)
-	w.up(3)
+	w.startNode(3)
 	leader := w.nodes[1].host
 	w.until("the comparison has begun", func() bool { return len(leader.views.kept) > 0 })
 	r, _ := leader.find(2)
@@ -79,7 +79,7 @@ func (w *world) haltOn(id raft.NodeID) {
 }
 
 func TestARepairWaitsForAWitnessThatRestarts(t *testing.T) {
-	for name, harm := range map[string]func(*comparedWorld){
+	for name, damage := range map[string]func(*comparedWorld){
 		"patch":    func(w *comparedWorld) { w.damage("k9", 3) },
 		"snapshot": func(w *comparedWorld) { w.haltOn(3) },
 	} {
@@ -87,9 +87,9 @@ func TestARepairWaitsForAWitnessThatRestarts(t *testing.T) {
 			w := newComparedWorld(t)
 			w.corrupt(1, "k9", []byte("w"))
 			w.crash(2)
-			harm(w)
+			damage(w)
 			w.idle(witnessTimeout / 2)
-			w.up(2)
+			w.startNode(2)
 			w.idle(2 * witnessTimeout)
 			w.wantValues("k9", "w", "v", "v")
 		})
@@ -137,7 +137,7 @@ func TestAnOperatorDecidesADispute(t *testing.T) {
 				w.haltOn(3)
 			} else {
 				w.leaveBehind(3)
-				w.up(3)
+				w.startNode(3)
 			}
 			w.idle(5 * time.Second)
 			if v := w.trust(3); v[0].Finding != Disputed || !v[2].NeedsCopy {
@@ -169,24 +169,25 @@ func TestADamagedReplicaWinsNoDispute(t *testing.T) {
 	}
 }
 
-// copyWithoutAWitness lets node 3 copy k9 from node 1 while node 2 is down.
-func (w *comparedWorld) copyWithoutAWitness(snapshot bool) {
+// copyWithoutAWitness lets node 3 copy k9 from node 1 while node 2, the only witness that could confirm the record, is
+// down.
+func (w *comparedWorld) copyWithoutAWitness(bySnapshot bool) {
 	w.crash(2)
-	if snapshot {
+	if bySnapshot {
 		w.haltOn(3)
 	} else {
 		w.damage("k9", 3)
 	}
 	w.idle(witnessTimeout + 5*time.Second)
-	w.up(2)
+	w.startNode(2)
 	w.idle(5 * time.Second)
 }
 
 func TestAnUnconfirmedCopyOutvotesNobody(t *testing.T) {
-	for _, snapshot := range []bool{false, true} {
+	for _, bySnapshot := range []bool{false, true} {
 		w := newComparedWorld(t)
 		w.corrupt(1, "k9", []byte("w"))
-		w.copyWithoutAWitness(snapshot)
+		w.copyWithoutAWitness(bySnapshot)
 		// This comparison starts after k9, so it must not confirm the copy.
 		if _, err := w.nodes[w.leader(2)].host.Compare(t.Context(), 2, []byte("l")); err != nil {
 			t.Fatal(err)
@@ -202,9 +203,9 @@ func TestAnUnconfirmedCopyOutvotesNobody(t *testing.T) {
 }
 
 func TestACopyIsConfirmedByTheNextPass(t *testing.T) {
-	for _, snapshot := range []bool{false, true} {
+	for _, bySnapshot := range []bool{false, true} {
 		w := newComparedWorld(t)
-		w.copyWithoutAWitness(snapshot)
+		w.copyWithoutAWitness(bySnapshot)
 		w.wantFindings(Equal, Equal, Equal)
 		w.corrupt(2, "k9", []byte("w"))
 		w.wantFindings(Equal, Different, Equal)
@@ -230,7 +231,7 @@ func (w *world) moveToFour(old raft.NodeID) {
 }
 
 func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
-	for maker, harm := range map[raft.NodeID]func(*world){
+	for replacedNode, damage := range map[raft.NodeID]func(*world){
 		1: func(w *world) { w.haltOn(3) },
 		3: func(w *world) { w.damage("k9", 3) },
 	} {
@@ -243,10 +244,10 @@ func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
 		w.corrupt(1, "k9", []byte("w"))
 		w.nodes[1].host.opts.Log.Compact(replicaOn(1), 1) // A new replica needs a snapshot.
 		w.crash(2)
-		harm(w)
+		damage(w)
 		w.idle(witnessTimeout + 5*time.Second)
-		w.moveToFour(maker)
-		w.up(2)
+		w.moveToFour(replacedNode)
+		w.startNode(2)
 		w.idle(5 * time.Second)
 		w.wantFindings(Disputed, Disputed, Disputed)
 	}
