@@ -13,7 +13,7 @@ import (
 func TestBasicAgreement(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
 		for want := 1; want <= 3; want++ {
-			if n, _ := c.check.committed(want); n > 0 {
+			if n, _ := c.checker.committed(want); n > 0 {
 				c.fatal("%d peers have command %d before it was started", n, want)
 			}
 			if index := c.agree(5); index != want {
@@ -57,7 +57,7 @@ func TestLeaderFailure(t *testing.T) {
 // neverCommits checks that no peer applies the command at index for a while.
 func (c *cluster) neverCommits(index, term int) {
 	c.t.Helper()
-	if c.until(2*electionTimeout, func() bool { n, _ := c.check.committed(index); return n > 0 }) {
+	if c.until(2*electionTimeout, func() bool { n, _ := c.checker.committed(index); return n > 0 }) {
 		c.fatal("command %d of term %d is applied without a majority", index, term)
 	}
 }
@@ -66,15 +66,15 @@ func (c *cluster) neverCommits(index, term int) {
 func TestAgreementAfterAFollowerReturns(t *testing.T) {
 	scenario(t, 3, func(c *cluster) {
 		c.agree(3)
-		away := c.others(c.leader())[0]
-		c.unlink(away)
+		absent := c.others(c.leader())[0]
+		c.unlink(absent)
 		for range 4 {
 			c.agree(2)
 		}
 		time.Sleep(electionTimeout)
 		c.agree(2)
 
-		c.link(away)
+		c.link(absent)
 		c.agree(3)
 		time.Sleep(electionTimeout)
 		c.agree(3)
@@ -87,15 +87,15 @@ func TestNoAgreementWithoutAMajority(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
 		c.agree(5)
 		leader := c.leader()
-		away := c.others(leader)[:3]
-		c.unlink(away...)
+		absent := c.others(leader)[:3]
+		c.unlink(absent...)
 		index, term := c.mustStart(leader)
 		if index != 2 {
 			c.fatal("the second command is at index %d", index)
 		}
 		c.neverCommits(index, term)
 
-		c.link(away...)
+		c.link(absent...)
 		next, _ := c.mustStart(c.leader())
 		if next != 2 && next != 3 {
 			c.fatal("the first command after the return is at index %d, want 2 or 3", next)
@@ -109,15 +109,15 @@ func TestConcurrentStarts(t *testing.T) {
 	scenario(t, 3, func(c *cluster) {
 		c.retry(5, func() bool {
 			leader := c.leader()
-			before, term := c.mustStart(leader)
-			indexes, commands, steady := c.startTogether(leader, term, size.Of(c.t, 20, 200))
-			if !steady {
+			lastIndex, term := c.mustStart(leader)
+			indexes, commands, stable := c.startTogether(leader, term, size.Of(c.t, 20, 200))
+			if !stable {
 				return false // The leader has changed, so try again.
 			}
 			sorted := slices.Sorted(slices.Values(indexes))
 			for i, index := range sorted {
-				if index != before+1+i {
-					c.fatal("concurrent commands after %d got indexes %v", before, sorted)
+				if index != lastIndex+1+i {
+					c.fatal("concurrent commands after %d got indexes %v", lastIndex, sorted)
 				}
 			}
 			for i := range indexes {
@@ -132,22 +132,22 @@ func TestConcurrentStarts(t *testing.T) {
 
 // startTogether starts n commands at a peer concurrently. It returns false if the
 // peer was not the leader of the term throughout.
-func (c *cluster) startTogether(leader, term, n int) (indexes []int, commands [][]byte, steady bool) {
-	var mu sync.Mutex // mu guards indexes, commands and steady.
+func (c *cluster) startTogether(leader, term, n int) (indexes []int, commands [][]byte, stable bool) {
+	var mu sync.Mutex // mu guards indexes, commands and stable.
 	var running sync.WaitGroup
-	steady = true
+	stable = true
 	for i := range n {
 		running.Go(func() {
 			command := fmt.Appendf(nil, "concurrent %d.%d", term, i)
-			index, in, leads := c.peers[leader].Start(command)
+			index, commandTerm, isLeader := c.peers[leader].Start(command)
 			mu.Lock()
 			defer mu.Unlock()
 			indexes, commands = append(indexes, index), append(commands, command)
-			steady = steady && leads && in == term
+			stable = stable && isLeader && commandTerm == term
 		})
 	}
 	running.Wait()
-	return indexes, commands, steady
+	return indexes, commands, stable
 }
 
 // retry repeats a scenario that needs a stable leader, until one attempt succeeds.
@@ -187,54 +187,54 @@ func TestRejoinOfAPartitionedLeader(t *testing.T) {
 // round trips.
 func TestBackUpOverLongConflictingLogs(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
-		many := size.Of(c.t, 20, 50)
+		commandCount := size.Of(c.t, 20, 50)
 		c.agree(5)
 
 		// A leader with only one follower accepts many commands that are never committed.
 		first := c.leader()
 		rest := c.others(first)
-		mate, others := rest[0], rest[1:]
+		firstFollower, others := rest[0], rest[1:]
 		c.unlink(others...)
-		for range many {
+		for range commandCount {
 			c.mustStart(first)
 		}
 		time.Sleep(electionTimeout / 2)
-		c.unlink(first, mate)
+		c.unlink(first, firstFollower)
 
 		// The other three commit many commands.
 		c.link(others...)
-		for range many {
+		for range commandCount {
 			c.agree(3)
 		}
 
 		// One of those three is disconnected, so the next commands are not committed either.
 		second := c.leader()
-		away := others[0]
-		if away == second {
-			away = others[1]
+		absent := others[0]
+		if absent == second {
+			absent = others[1]
 		}
-		c.unlink(away)
-		for range many {
+		c.unlink(absent)
+		for range commandCount {
 			c.mustStart(second)
 		}
 		time.Sleep(electionTimeout / 2)
 
 		// The first two peers return, together with the one that was just disconnected.
 		c.unlink(c.alive()...)
-		c.link(first, mate, away)
-		calls, _ := c.net.sent(-1)
+		c.link(first, firstFollower, absent)
+		callsBefore, _ := c.net.sent(-1)
 		began := time.Now()
-		for range many {
+		for range commandCount {
 			c.agree(3)
 		}
 
 		c.link(0, 1, 2, 3, 4)
 		c.agree(5)
 		c.caughtUp()
-		after, _ := c.net.sent(-1)
-		limit := 200 + 12*many + int(time.Since(began)/tickInterval)*5
-		if used := after - calls; used > limit {
-			c.fatal("the logs came together with %d calls, more than %d", used, limit)
+		callsAfter, _ := c.net.sent(-1)
+		limit := 200 + 12*commandCount + int(time.Since(began)/tickInterval)*5
+		if used := callsAfter - callsBefore; used > limit {
+			c.fatal("reconciling the logs took %d calls, more than %d", used, limit)
 		}
 	})
 }
@@ -242,7 +242,7 @@ func TestBackUpOverLongConflictingLogs(t *testing.T) {
 // All commands are committed on a network that loses and delays messages.
 func TestUnreliableAgreement(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
-		c.net.set(netFaults{lossy: true})
+		c.net.setFaults(netFaults{lossy: true})
 		var running sync.WaitGroup
 		for round := range size.Of(c.t, 10, 50) {
 			for j := range 4 {
@@ -252,7 +252,7 @@ func TestUnreliableAgreement(t *testing.T) {
 			c.agree(1)
 		}
 		running.Wait()
-		c.net.set(netFaults{})
+		c.net.setFaults(netFaults{})
 		c.agree(5)
 		c.caughtUp()
 	})
@@ -261,7 +261,7 @@ func TestUnreliableAgreement(t *testing.T) {
 // Each command must be committed in time, with all network faults at once and with crashing leaders.
 func TestAgreementInAStorm(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
-		c.net.set(allFaults)
+		c.net.setFaults(allFaults)
 		for round := range size.Of(c.t, 5, 25) {
 			c.agree(3)
 			if round%3 == 0 {

@@ -7,13 +7,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// delivery is a snapshot or a batch of entries for applyCh. For entries, the field command is the number of commands
-// that precede the batch.
+// delivery is a snapshot or a batch of entries for applyCh. For entries, commandsBefore is the number of commands that
+// precede the batch.
 type delivery struct {
-	snapshot *snapshot
-	entries  []raft.Entry
-	command  int
-	through  raft.Index
+	snapshot       *snapshot
+	entries        []raft.Entry
+	commandsBefore int
+	// through is the log index of the last entry, or of the snapshot.
+	through raft.Index
 }
 
 // applier writes to applyCh in its own goroutine, so that a slow reader does not block the peer and may call its
@@ -21,17 +22,17 @@ type delivery struct {
 type applier struct {
 	applyCh chan ApplyMsg
 	stop    chan struct{}
-	// applied is called after each delivery, with no lock held.
-	applied func(through raft.Index)
-	wake    chan struct{}
+	// onApplied is called after each delivery, with no lock held.
+	onApplied func(through raft.Index)
+	wake      chan struct{}
 
 	// mu guards queue.
 	mu    sync.Mutex
 	queue []delivery
 }
 
-func newApplier(applyCh chan ApplyMsg, stop chan struct{}, applied func(raft.Index)) *applier {
-	return &applier{applyCh: applyCh, stop: stop, applied: applied, wake: make(chan struct{}, 1)}
+func newApplier(applyCh chan ApplyMsg, stop chan struct{}, onApplied func(raft.Index)) *applier {
+	return &applier{applyCh: applyCh, stop: stop, onApplied: onApplied, wake: make(chan struct{}, 1)}
 }
 
 // push queues d. A snapshot supersedes all queued deliveries, so the queue does not grow even if the reader has
@@ -74,16 +75,16 @@ func (a *applier) run() {
 		if !a.deliver(&d) {
 			return
 		}
-		a.applied(d.through)
+		a.onApplied(d.through)
 	}
 }
 
 // deliver writes d to applyCh. It returns false if the peer was killed.
 func (a *applier) deliver(d *delivery) bool {
 	if s := d.snapshot; s != nil {
-		return a.write(ApplyMsg{SnapshotValid: true, Snapshot: bytes.Clone(s.data), SnapshotTerm: int(s.term), SnapshotIndex: s.command})
+		return a.write(ApplyMsg{SnapshotValid: true, Snapshot: bytes.Clone(s.data), SnapshotTerm: int(s.term), SnapshotIndex: s.commandCount})
 	}
-	command := d.command
+	command := d.commandsBefore
 	for i := range d.entries {
 		if d.entries[i].Kind != raft.EntryCommand {
 			continue

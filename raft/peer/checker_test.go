@@ -109,7 +109,7 @@ func (k *checker) checkCommand(peer int, m *ApplyMsg) {
 		}
 	case n == len(k.log)+1:
 		k.log = append(k.log, command)
-		k.hashes = append(k.hashes, chain(k.hashes, command))
+		k.hashes = append(k.hashes, nextHash(k.hashes, command))
 		k.noteLocked("%d is the first to apply command %d: %.20q", peer, n, command)
 	}
 	k.applied[peer] = m.CommandIndex
@@ -118,15 +118,15 @@ func (k *checker) checkCommand(peer int, m *ApplyMsg) {
 // checkTerm checks a command's term: it must be the same at all peers, and not
 // lower than that of the command before it.
 func (k *checker) checkTerm(peer int, m *ApplyMsg) {
-	n, before := m.CommandIndex, 1
+	n, previousTerm := m.CommandIndex, 1
 	if n > 1 {
-		before = k.terms[n-2]
+		previousTerm = k.terms[n-2]
 	}
 	if n > len(k.terms) {
 		k.terms = append(k.terms, m.CommandTerm)
 	}
-	if m.CommandTerm != k.terms[n-1] || m.CommandTerm < before {
-		k.failLocked("peer %d: command %d is of term %d, another peer had %d, the command before is of %d", peer, n, m.CommandTerm, k.terms[n-1], before)
+	if m.CommandTerm != k.terms[n-1] || m.CommandTerm < previousTerm {
+		k.failLocked("peer %d: command %d has term %d, but another peer had term %d for it, and the previous command has term %d", peer, n, m.CommandTerm, k.terms[n-1], previousTerm)
 	}
 }
 
@@ -134,20 +134,20 @@ func (k *checker) checkSnapshot(peer int, m *ApplyMsg) {
 	index, hash, ok := readState(m.Snapshot)
 	switch {
 	case !ok || index != m.SnapshotIndex || index > len(k.hashes) || hash != k.hashes[index-1]:
-		k.failLocked("peer %d: a snapshot at %d with the state at %d, hash %x, which nobody had", peer, m.SnapshotIndex, index, hash)
+		k.failLocked("peer %d: a snapshot at %d with the state at %d, hash %x, which no peer ever had", peer, m.SnapshotIndex, index, hash)
 	case m.SnapshotTerm <= 0:
 		k.failLocked("peer %d: a snapshot at %d of term %d", peer, m.SnapshotIndex, m.SnapshotTerm)
 	case index <= k.applied[peer]:
 		k.failLocked("peer %d: a snapshot at %d comes after command %d", peer, index, k.applied[peer])
 	default:
-		k.noteLocked("%d takes the snapshot at %d, behind %d", peer, index, k.applied[peer])
+		k.noteLocked("%d installs the snapshot at %d, after command %d", peer, index, k.applied[peer])
 		k.applied[peer] = index
 	}
 }
 
-// leads records that a peer was seen as leader of a term. Election Safety: at
+// recordLeader records that a peer was seen as leader of a term. Election Safety: at
 // most one leader per term.
-func (k *checker) leads(peer, term int) {
+func (k *checker) recordLeader(peer, term int) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if other, ok := k.leaders[term]; ok && other != peer {
@@ -195,7 +195,7 @@ func readState(b []byte) (index int, hash uint64, ok bool) {
 	return index, binary.BigEndian.Uint64(b[8:]), index > 0
 }
 
-func chain(hashes []uint64, command string) uint64 {
+func nextHash(hashes []uint64, command string) uint64 {
 	h := fnv.New64a()
 	if n := len(hashes); n > 0 {
 		h.Write(binary.BigEndian.AppendUint64(nil, hashes[n-1]))

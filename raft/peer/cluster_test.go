@@ -35,7 +35,7 @@ var (
 	seedFlag = flag.Uint64("seed", 0, "seed of the scenarios' network; 0 draws one")
 )
 
-// These time limits are generous. A group that needs half as long already breaks the promise in doc.go.
+// These are the time limits of the scenarios. They are the ones that doc.go promises for the worst network.
 const (
 	electionLimit  = 5 * time.Second
 	agreementLimit = 10 * time.Second
@@ -49,16 +49,16 @@ const electionTimeout = 2 * electionTicks * tickInterval
 type cluster struct {
 	t          *testing.T
 	net        *network
-	check      *checker
+	checker    *checker
 	peers      []*Raft
 	persisters []*disk
-	// ended holds a channel for each peer, which is closed when the reader of its applyCh has returned.
-	ended []chan struct{}
+	// readerDone holds a channel for each peer, which is closed when the reader of its applyCh has returned.
+	readerDone []chan struct{}
 	// stops holds a channel for each peer, which is closed to stop that reader.
 	stops  []chan struct{}
 	linked []bool
-	// snapshots is the number of commands between two snapshots. 0 means no snapshots.
-	snapshots int
+	// snapshotEvery is the number of commands between two snapshots. 0 means no snapshots.
+	snapshotEvery int
 	// serial makes commands unique.
 	serial int
 }
@@ -69,11 +69,11 @@ func scenario(t *testing.T, n int, script func(c *cluster)) { scenarioWith(t, n,
 
 // scenarioWith is like scenario, but the state machine takes a snapshot each time it has applied the given number of
 // commands.
-func scenarioWith(t *testing.T, n, snapshots int, script func(c *cluster)) {
+func scenarioWith(t *testing.T, n, snapshotEvery int, script func(c *cluster)) {
 	t.Helper()
 	t.Parallel()
 	run := func(t *testing.T) {
-		c := newCluster(t, n, snapshots)
+		c := newCluster(t, n, snapshotEvery)
 		defer c.close()
 		script(c)
 	}
@@ -84,16 +84,16 @@ func scenarioWith(t *testing.T, n, snapshots int, script func(c *cluster)) {
 	bubble.Test(t, run)
 }
 
-func newCluster(t *testing.T, n, snapshots int) *cluster {
+func newCluster(t *testing.T, n, snapshotEvery int) *cluster {
 	seed := *seedFlag
 	if seed == 0 {
 		seed = rand.Uint64()
 	}
 	replay := fmt.Sprintf("go test -tags long -race -count=20 ./raft/peer -run '^%s$' -seed %d", t.Name(), seed)
 	c := &cluster{
-		t: t, net: newNetwork(n, seed), check: newChecker(t, n, replay),
-		peers: make([]*Raft, n), persisters: make([]*disk, n), ended: make([]chan struct{}, n), stops: make([]chan struct{}, n),
-		linked: make([]bool, n), snapshots: snapshots,
+		t: t, net: newNetwork(n, seed), checker: newChecker(t, n, replay),
+		peers: make([]*Raft, n), persisters: make([]*disk, n), readerDone: make([]chan struct{}, n), stops: make([]chan struct{}, n),
+		linked: make([]bool, n), snapshotEvery: snapshotEvery,
 	}
 	for i := range n {
 		c.persisters[i] = &disk{}
@@ -119,14 +119,14 @@ func (c *cluster) close() {
 
 // start restarts peer i from what it has saved.
 func (c *cluster) start(i int) {
-	c.check.started(i)
+	c.checker.started(i)
 	c.persisters[i] = c.persisters[i].copy()
 	applyCh := make(chan ApplyMsg)
 	rf := Make(c.net.ends(i), i, c.persisters[i], applyCh)
 	c.peers[i] = rf
-	c.ended[i] = make(chan struct{})
+	c.readerDone[i] = make(chan struct{})
 	c.stops[i] = make(chan struct{})
-	go c.read(i, rf, applyCh, c.persisters[i], c.stops[i], c.ended[i])
+	go c.runStateMachine(i, rf, applyCh, c.persisters[i], c.stops[i], c.readerDone[i])
 	c.net.setPeer(i, rf)
 }
 
@@ -139,14 +139,14 @@ func (c *cluster) crash(i int) {
 	c.net.setPeer(i, nil)
 	c.peers[i] = nil
 	rf.Kill()
-	c.persisters[i].close(func() { c.check.fail("peer %d saves after Kill has returned", i) })
+	c.persisters[i].close(func() { c.checker.fail("peer %d saves after Kill has returned", i) })
 	close(c.stops[i])
-	<-c.ended[i]
-	c.check.note("%d has crashed", i)
+	<-c.readerDone[i]
+	c.checker.note("%d has crashed", i)
 }
 
-// read is peer i's state machine. It calls Snapshot while the peer may be blocked on applyCh, which must not deadlock.
-func (c *cluster) read(i int, rf *Raft, applyCh chan ApplyMsg, p *disk, stop, ended chan struct{}) {
+// runStateMachine is peer i's state machine. It calls Snapshot while the peer may be blocked on applyCh, which must not deadlock.
+func (c *cluster) runStateMachine(i int, rf *Raft, applyCh chan ApplyMsg, p *disk, stop, ended chan struct{}) {
 	defer close(ended)
 	saved := p.ReadSnapshot()
 	for first := true; ; first = false {
@@ -157,19 +157,19 @@ func (c *cluster) read(i int, rf *Raft, applyCh chan ApplyMsg, p *disk, stop, en
 			return
 		}
 		if first && len(saved) > 0 && !m.SnapshotValid {
-			c.check.fail("peer %d starts with command %d instead of its snapshot", i, m.CommandIndex)
+			c.checker.fail("peer %d starts with command %d instead of its snapshot", i, m.CommandIndex)
 		}
-		command := c.check.checkMessage(i, &m)
+		isCommand := c.checker.checkMessage(i, &m)
 		// The receiver owns these slices, so it may overwrite them.
 		clear(m.Command)
 		clear(m.Snapshot)
-		if !command || c.snapshots == 0 || m.CommandIndex%c.snapshots != 0 || c.check.hasFailed() {
+		if !isCommand || c.snapshotEvery == 0 || m.CommandIndex%c.snapshotEvery != 0 || c.checker.hasFailed() {
 			continue
 		}
 		before := p.RaftStateSize()
-		rf.Snapshot(m.CommandIndex, c.check.state(m.CommandIndex))
+		rf.Snapshot(m.CommandIndex, c.checker.state(m.CommandIndex))
 		if after := p.ReadSnapshot(); !coversCommand(after, m.CommandIndex) && !p.closed() {
-			c.check.fail("peer %d: Snapshot(%d) returned before it was saved (%d bytes of state before, %d after)", i, m.CommandIndex, before, p.RaftStateSize())
+			c.checker.fail("peer %d: Snapshot(%d) returned before it was saved (%d bytes of state before, %d after)", i, m.CommandIndex, before, p.RaftStateSize())
 		}
 	}
 }
@@ -196,18 +196,18 @@ func (c *cluster) unlink(peers ...int) { c.setLinks(false, peers) }
 
 func (c *cluster) link(peers ...int) { c.setLinks(true, peers) }
 
-func (c *cluster) setLinks(on bool, peers []int) {
+func (c *cluster) setLinks(linked bool, peers []int) {
 	for _, i := range peers {
-		c.linked[i] = on
+		c.linked[i] = linked
 	}
 	var side []int
-	for i, on := range c.linked {
-		if on {
+	for i, isLinked := range c.linked {
+		if isLinked {
 			side = append(side, i)
 		}
 	}
 	c.net.partition(side)
-	c.check.note("linked are %v", side)
+	c.checker.note("the connected peers are %v", side)
 }
 
 // until waits for a condition until the time limit.
@@ -216,7 +216,7 @@ func (c *cluster) until(limit time.Duration, condition func() bool) bool {
 		if condition() {
 			return true
 		}
-		if time.Now().After(deadline) || c.check.hasFailed() {
+		if time.Now().After(deadline) || c.checker.hasFailed() {
 			return false
 		}
 	}
@@ -227,33 +227,33 @@ func (c *cluster) fatal(format string, args ...any) {
 	c.t.Helper()
 	for i, rf := range c.peers {
 		if rf == nil {
-			c.check.note("%d is down", i)
+			c.checker.note("%d is down", i)
 			continue
 		}
 		rf.mu.Lock()
-		c.check.note("%d is %+v, out %v", i, rf.replica.core.Status(), rf.callsOut())
+		c.checker.note("%d is %+v, out %v", i, rf.replica.core.Status(), rf.callsInProgress())
 		rf.mu.Unlock()
 	}
-	c.check.fail(format, args...)
+	c.checker.fail(format, args...)
 	c.t.FailNow()
 }
 
-// callsOut returns the number of calls in progress, by peer.
-func (rf *Raft) callsOut() (out []int) {
+// callsInProgress returns the number of calls in progress, by peer.
+func (rf *Raft) callsInProgress() (counts []int) {
 	for _, l := range rf.lanes {
 		if l == nil {
-			out = append(out, 0)
+			counts = append(counts, 0)
 		} else {
-			out = append(out, len(l.inFlight))
+			counts = append(counts, len(l.inFlight))
 		}
 	}
-	return out
+	return counts
 }
 
 // stopIfFailed ends the scenario if a checker has found a violation.
 func (c *cluster) stopIfFailed() {
 	c.t.Helper()
-	if c.check.hasFailed() {
+	if c.checker.hasFailed() {
 		c.t.FailNow()
 	}
 }
@@ -278,7 +278,7 @@ func (c *cluster) leaderNow() int {
 	for _, i := range c.alive() {
 		term, leads := c.peers[i].GetState()
 		if leads {
-			c.check.leads(i, term)
+			c.checker.recordLeader(i, term)
 		}
 		if term > highest {
 			leader, highest = -1, term
@@ -294,8 +294,8 @@ func (c *cluster) leaderNow() int {
 // for a while, once an old leader has stepped down.
 func (c *cluster) noLeader() {
 	c.t.Helper()
-	leads := func() bool { return c.leaderNow() >= 0 }
-	if !c.until(2*electionTimeout, func() bool { return !leads() }) || c.until(2*electionTimeout, leads) {
+	hasLeader := func() bool { return c.leaderNow() >= 0 }
+	if !c.until(2*electionTimeout, func() bool { return !hasLeader() }) || c.until(2*electionTimeout, hasLeader) {
 		c.fatal("there is a leader among %v, which are not a majority", c.alive())
 	}
 }
@@ -333,11 +333,11 @@ func (c *cluster) agreeOn(command []byte, peers int) int {
 // such peer.
 func (c *cluster) startAnywhere(command []byte) int {
 	for _, i := range c.alive() {
-		ours := bytes.Clone(command)
-		index, term, leads := c.peers[i].Start(ours)
-		clear(ours) // The peer must have copied the command.
+		commandCopy := bytes.Clone(command)
+		index, term, leads := c.peers[i].Start(commandCopy)
+		clear(commandCopy) // The peer must have copied the command.
 		if leads {
-			c.check.leads(i, term)
+			c.checker.recordLeader(i, term)
 			return index
 		}
 	}
@@ -355,15 +355,15 @@ func (c *cluster) mustStart(peer int) (index, term int) {
 }
 
 func (c *cluster) isCommitted(index int, command []byte, peers int) bool {
-	n, have := c.check.committed(index)
-	return n >= peers && have == string(command)
+	n, committed := c.checker.committed(index)
+	return n >= peers && committed == string(command)
 }
 
 // caughtUp waits until all connected peers have applied everything.
 func (c *cluster) caughtUp() {
 	c.t.Helper()
 	if !c.until(agreementLimit, func() bool {
-		n, _ := c.check.committed(c.check.length())
+		n, _ := c.checker.committed(c.checker.length())
 		return n >= len(c.alive())
 	}) {
 		c.fatal("the connected peers have not caught up within %v", agreementLimit)
@@ -401,14 +401,15 @@ type disk struct {
 	state    []byte
 	snapshot []byte
 	saves    int
-	refuse   func()
+	// onLateSave is set when the disk is closed. Save then calls it instead of storing anything.
+	onLateSave func()
 }
 
 func (d *disk) Save(state, snapshot []byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.refuse != nil {
-		d.refuse()
+	if d.onLateSave != nil {
+		d.onLateSave()
 		return
 	}
 	d.state, d.snapshot = slices.Clone(state), slices.Clone(snapshot)
@@ -440,16 +441,16 @@ func (d *disk) count() int {
 	return d.saves
 }
 
-func (d *disk) close(refuse func()) {
+func (d *disk) close(onLateSave func()) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.refuse = refuse
+	d.onLateSave = onLateSave
 }
 
 func (d *disk) closed() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.refuse != nil
+	return d.onLateSave != nil
 }
 
 func (d *disk) copy() *disk {

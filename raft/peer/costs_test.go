@@ -24,7 +24,7 @@ func TestBytes(t *testing.T) {
 		if used, limit := after-before, 2*payload+100_000; used > limit {
 			c.fatal("ten commands of 5,000 bytes took %d bytes on the network, more than %d", used, limit)
 		} else {
-			c.t.Logf("ten commands of 5,000 bytes, two followers: %d bytes beside 2 times %d", used-2*payload, payload)
+			c.t.Logf("ten commands of 5,000 bytes to two followers: %d bytes of overhead in addition to 2 times %d bytes of commands", used-2*payload, payload)
 		}
 	})
 }
@@ -45,7 +45,7 @@ func TestBytesOfABurst(t *testing.T) {
 			}
 			last = index
 		}
-		if !c.until(agreementLimit, func() bool { k, _ := c.check.committed(last); return k == 3 }) {
+		if !c.until(agreementLimit, func() bool { k, _ := c.checker.committed(last); return k == 3 }) {
 			c.fatal("the burst is not committed within %v", agreementLimit)
 		}
 		_, after := c.net.sent(-1)
@@ -65,17 +65,17 @@ func TestCalls(t *testing.T) {
 
 		c.agree(3)
 		before, _ := c.net.sent(-1)
-		const many = 10
+		const commandCount = 10
 		last := 0
-		for range many {
+		for range commandCount {
 			last, _ = c.mustStart(leader)
 		}
-		if !c.until(agreementLimit, func() bool { n, _ := c.check.committed(last); return n == 3 }) {
+		if !c.until(agreementLimit, func() bool { n, _ := c.checker.committed(last); return n == 3 }) {
 			c.fatal("command %d is not committed", last)
 		}
 		after, _ := c.net.sent(-1)
-		if used := after - before; used > (many+1+3)*3 {
-			c.fatal("%d commands took %d calls", many, used)
+		if used := after - before; used > (commandCount+1+3)*3 {
+			c.fatal("%d commands took %d calls", commandCount, used)
 		}
 
 		time.Sleep(time.Second)
@@ -96,17 +96,16 @@ func (c *cluster) checkIdleCalls(leader, senders, seconds int) {
 		for i := range c.peers {
 			after, _ := c.net.sent(i)
 			if i != leader && after-before[i] > 10*senders {
-				c.fatal("idle, peer %d got %d calls in a second from %d others", i, after-before[i], senders)
+				c.fatal("in an idle group, peer %d got %d calls in a second from %d others", i, after-before[i], senders)
 			}
 		}
 	}
 }
 
-// An idle group is also cheap if most calls hang, and so are peers whose
-// campaigns fail.
+// A group without a quorum makes few calls too, even though most calls hang and the campaigns of its peers fail.
 func TestIdleCallsWithoutAQuorum(t *testing.T) {
 	scenario(t, 3, func(c *cluster) {
-		c.net.set(netFaults{hanging: true})
+		c.net.setFaults(netFaults{hanging: true})
 		leader := c.leader()
 		c.unlink(c.others(leader)...)
 		time.Sleep(3 * electionTimeout)
@@ -114,27 +113,27 @@ func TestIdleCallsWithoutAQuorum(t *testing.T) {
 	})
 }
 
-// While calls to one follower hang for seconds, the others continue. When it is
-// reachable again, it catches up at once.
+// While calls to one follower hang for seconds, the other peers continue. When that follower is reachable again, it
+// catches up at once.
 func TestHangingCallsHoldNothingUp(t *testing.T) {
 	scenario(t, 3, func(c *cluster) {
-		c.net.set(netFaults{hanging: true})
+		c.net.setFaults(netFaults{hanging: true})
 		c.agree(3)
-		away := c.others(c.leader())[0]
-		c.unlink(away)
+		absent := c.others(c.leader())[0]
+		c.unlink(absent)
 		for range 20 {
 			began := time.Now()
 			c.agree(2)
 			if took := time.Since(began); took > time.Second {
-				c.fatal("agreement of two took %v while the third's calls hang", took)
+				c.fatal("two peers took %v to agree while the calls to the third peer hung", took)
 			}
 			time.Sleep(200 * time.Millisecond)
 		}
-		c.link(away)
+		c.link(absent)
 		began := time.Now()
 		c.agree(3)
 		if took := time.Since(began); took > 2*time.Second {
-			c.fatal("the third took %v to catch up", took)
+			c.fatal("the third peer took %v to catch up", took)
 		}
 	})
 }

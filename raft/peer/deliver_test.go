@@ -118,17 +118,17 @@ func deliverHostileRequests(t *testing.T, data []byte) {
 		case 3:
 			drive(t, rp)
 			state := rp.encode()
-			again, err := openReplica(3, 1, func(n int) int { return int(d.byte()) % n }, state, rp.snapshot.data)
+			reopened, err := openReplica(3, 1, func(n int) int { return int(d.byte()) % n }, state, rp.snapshot.data)
 			if err != nil {
 				t.Fatalf("the peer cannot open its saved state: %v", err)
 			}
-			rp = again
+			rp = reopened
 		case 4, 5:
 			reply := &DeliverReply{Installed: d.flag()}
 			for range d.byte() % 3 {
 				reply.Answers = append(reply.Answers, d.answer())
 			}
-			rp.answered(int(d.byte()%2)*2, &DeliverArgs{Requests: []Request{d.request()}}, reply, d.flag())
+			rp.handleResult(int(d.byte()%2)*2, &DeliverArgs{Requests: []Request{d.request()}}, reply, d.flag())
 		default:
 			args := &DeliverArgs{From: int(d.number()), To: int(d.number())}
 			if d.flag() {
@@ -178,8 +178,8 @@ func TestHostileDeliveries(t *testing.T) {
 // peer.
 func TestStrangeCalls(t *testing.T) {
 	vote := []Request{{Term: 7, RequestVote: &RequestVote{}}}
-	both := []Request{{Term: 7, RequestVote: &RequestVote{}, AppendEntries: &AppendEntries{}}}
-	three := []Request{{Term: 7, RequestVote: &RequestVote{}, InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 3, LastIncludedTerm: 2, CommandIndex: 1}}}
+	voteAndAppend := []Request{{Term: 7, RequestVote: &RequestVote{}, AppendEntries: &AppendEntries{}}}
+	voteAndSnapshot := []Request{{Term: 7, RequestVote: &RequestVote{}, InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 3, LastIncludedTerm: 2, CommandIndex: 1}}}
 	bubble.Test(t, func(t *testing.T) {
 		p := &disk{}
 		rf := Make([]ClientEnd{failingEnd{}, failingEnd{}, failingEnd{}}, 1, p, make(chan ApplyMsg, 100))
@@ -194,8 +194,8 @@ func TestStrangeCalls(t *testing.T) {
 			{From: 3, To: 1, Requests: vote},
 			{From: 1 << 62, To: 1, Requests: vote},
 			{From: 0, To: 1, Requests: []Request{{Term: 7}}},
-			{From: 0, To: 1, Requests: both},
-			{From: 0, To: 1, Requests: three},
+			{From: 0, To: 1, Requests: voteAndAppend},
+			{From: 0, To: 1, Requests: voteAndSnapshot},
 			{From: 0, To: 1, Requests: []Request{{Term: 1<<64 - 1, RequestVote: &RequestVote{}}}},
 			{From: 0, To: 1, Requests: slices.Repeat(vote, laneMax+1)},
 		} {
@@ -212,21 +212,21 @@ func TestStrangeCalls(t *testing.T) {
 // accepts a consistent one.
 func TestImpossibleSnapshots(t *testing.T) {
 	for _, c := range []struct {
-		name                   string
-		index, term, command   uint64
-		possible, alreadyThere bool
+		name                         string
+		index, term, command         uint64
+		wantAccepted, alreadyApplied bool
 	}{
 		{"fewer commands than were applied", 20, 2, 1, false, false},
 		{"more commands than entries", 20, 2, 21, false, false},
 		{"more commands than the log has there", 5, 1, 4, false, false},
 		{"fewer commands than the log has there", 5, 1, 2, false, false},
-		{"as the log has it", 5, 1, 3, true, false},
+		{"consistent with the log", 5, 1, 3, true, false},
 		{"far ahead", 20, 2, 15, true, false},
 		{"at a negative number", 20, 2, 1 << 63, false, false},
 		{"beyond all indexes", 1 << 63, 2, 15, false, false},
-		{"of no term", 20, 0, 15, false, false},
+		{"with term 0", 20, 0, 15, false, false},
 		{"of a later term than its leader's", 20, 9, 15, false, false},
-		{"of what is applied already", 3, 1, 2, false, true},
+		{"of entries that are already applied", 3, 1, 2, false, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			rp, err := openReplica(3, 1, func(int) int { return 0 }, nil, nil)
@@ -245,8 +245,8 @@ func TestImpossibleSnapshots(t *testing.T) {
 				LastIncludedIndex: c.index, LastIncludedTerm: c.term, CommandIndex: c.command, Data: []byte("state"),
 			}}}})
 			drive(t, rp)
-			if taken := rp.snapshot.index > 0; taken != c.possible || w.reply.Installed != (c.possible || c.alreadyThere) {
-				t.Errorf("taken %t, said to be in place %t", taken, w.reply.Installed)
+			if accepted := rp.snapshot.index > 0; accepted != c.wantAccepted || w.reply.Installed != (c.wantAccepted || c.alreadyApplied) {
+				t.Errorf("the snapshot was accepted: %t; the reply says Installed: %t", accepted, w.reply.Installed)
 			}
 		})
 	}

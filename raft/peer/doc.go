@@ -14,7 +14,7 @@
 //     command or snapshot n comes command n+1 or a later snapshot. Everything on
 //     applyCh is committed and durable at this peer. CommandTerm is the command's
 //     term.
-//   - A slow reader of applyCh holds up nothing but applyCh. It may call any
+//   - A slow reader of applyCh does not delay elections or replication. It may call any
 //     method of the peer, including Kill.
 //   - A restarted peer continues from the persister. If that holds a snapshot,
 //     the snapshot comes first, followed by the commands after it. A state
@@ -60,7 +60,8 @@
 //	loop        One goroutine carries out what the core returns, turn by turn: pass
 //	            requests to the lanes, call Save once for everything since the last
 //	            turn, then release answers and committed entries.
-//	lanes       One goroutine per other peer. It makes a call with all waiting
+//	lanes       A lane is the queue of requests for one other peer. Each lane has
+//	            its own goroutine, which makes a call with all of the waiting
 //	            requests, and the next call when that one returns or after 20 ms (up to
 //	            200 ms for large ones). So calls stay in order on a good network, and a
 //	            call that hangs does not hold up the next. At most 256 calls per peer are

@@ -17,23 +17,23 @@ import (
 // gate is a persister whose Save blocks while the gate is shut.
 type gate struct {
 	disk
-	// inside counts the calls of Save that are blocked.
-	inside atomic.Int32
+	// blockedSaves counts the calls of Save that are blocked.
+	blockedSaves atomic.Int32
 
-	// mu guards open.
+	// mu guards released.
 	mu sync.Mutex
-	// open is nil while the gate is open. Otherwise Save waits until it is closed.
-	open chan struct{}
+	// released is nil while the gate is open. Otherwise Save waits until this channel is closed.
+	released chan struct{}
 }
 
 func (g *gate) Save(state, snapshot []byte) {
 	g.mu.Lock()
-	open := g.open
+	released := g.released
 	g.mu.Unlock()
-	if open != nil {
-		g.inside.Add(1)
-		<-open
-		g.inside.Add(-1)
+	if released != nil {
+		g.blockedSaves.Add(1)
+		<-released
+		g.blockedSaves.Add(-1)
 	}
 	g.disk.Save(state, snapshot)
 }
@@ -41,16 +41,16 @@ func (g *gate) Save(state, snapshot []byte) {
 func (g *gate) shut() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.open = make(chan struct{})
+	g.released = make(chan struct{})
 }
 
 // release opens the gate. It may be called repeatedly.
 func (g *gate) release() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.open != nil {
-		close(g.open)
-		g.open = nil
+	if g.released != nil {
+		close(g.released)
+		g.released = nil
 	}
 }
 
@@ -74,8 +74,8 @@ func TestAnswersWaitForTheDisk(t *testing.T) {
 			answered.Store(true)
 		}()
 		synctest.Wait()
-		if answered.Load() || g.inside.Load() != 1 {
-			t.Fatalf("answered %t with %d saves in progress", answered.Load(), g.inside.Load())
+		if answered.Load() || g.blockedSaves.Load() != 1 {
+			t.Fatalf("answered %t with %d saves in progress", answered.Load(), g.blockedSaves.Load())
 		}
 		if term, leads := rf.GetState(); term != 7 || leads {
 			t.Errorf("while it saves, GetState says term %d, leader %t", term, leads)
@@ -86,8 +86,8 @@ func TestAnswersWaitForTheDisk(t *testing.T) {
 			t.Fatalf("answered %t with %+v", answered.Load(), reply.Answers)
 		}
 		p, _, err := decodeState(g.ReadRaftState())
-		if err != nil || p.hard.Term != 7 || p.hard.Vote != idOf(0) {
-			t.Errorf("granted, but what is saved is %+v, %v", p.hard, err)
+		if err != nil || p.hardState.Term != 7 || p.hardState.Vote != idOf(0) {
+			t.Errorf("granted, but what is saved is %+v, %v", p.hardState, err)
 		}
 	})
 }
@@ -227,14 +227,14 @@ func TestNoLockIsHeldInCalls(t *testing.T) {
 	})
 }
 
-// hangingEnd is a ClientEnd whose calls return only when it is closed.
+// hangingEnd is a ClientEnd whose calls return only when the channel closed is closed.
 type hangingEnd struct {
-	out    atomic.Int32
-	closed chan struct{}
+	callCount atomic.Int32
+	closed    chan struct{}
 }
 
 func (n *hangingEnd) Call(string, any, any) bool {
-	n.out.Add(1)
+	n.callCount.Add(1)
 	<-n.closed
 	return false
 }
@@ -246,8 +246,8 @@ func TestCallsThatNeverReturnAreBounded(t *testing.T) {
 		end := &hangingEnd{closed: make(chan struct{})}
 		rf := Make([]ClientEnd{nil, end, end}, 0, &disk{}, make(chan ApplyMsg))
 		time.Sleep(5 * time.Minute)
-		if n := end.out.Load(); n != 2*callsMax {
-			t.Errorf("after five minutes %d calls to two peers are out, the bound is %d each", n, callsMax)
+		if n := end.callCount.Load(); n != 2*callsMax {
+			t.Errorf("after five minutes %d calls to two peers are in progress, want the limit of %d for each", n, callsMax)
 		}
 		rf.Kill()
 		close(end.closed)
@@ -264,9 +264,9 @@ func TestKillStopsEverything(t *testing.T) {
 	}
 	wait.NoError(t, func() error {
 		stacks := make([]byte, 1<<20)
-		left := string(stacks[:runtime.Stack(stacks, true)])
-		if strings.Contains(left, "peer.(*Raft).loop") || strings.Contains(left, "peer.(*applier).run") || strings.Contains(left, "peer.(*lane).run") {
-			return fmt.Errorf("goroutines after Kill:\n%s", left)
+		dump := string(stacks[:runtime.Stack(stacks, true)])
+		if strings.Contains(dump, "peer.(*Raft).loop") || strings.Contains(dump, "peer.(*applier).run") || strings.Contains(dump, "peer.(*lane).run") {
+			return fmt.Errorf("goroutines after Kill:\n%s", dump)
 		}
 		return nil
 	})

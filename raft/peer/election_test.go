@@ -18,14 +18,14 @@ func TestInitialElection(t *testing.T) {
 		}
 		// Without a failure, the leader and the term must not change.
 		if c.until(3*electionTimeout, func() bool {
-			now, leads := c.peers[leader].GetState()
-			return now != term || !leads
+			currentTerm, leads := c.peers[leader].GetState()
+			return currentTerm != term || !leads
 		}) {
 			c.fatal("leader %d of term %d was replaced without a failure", leader, term)
 		}
 		for i := range c.peers {
-			if now, _ := c.peers[i].GetState(); now != term {
-				c.fatal("peer %d is in term %d, the leader's is %d", i, now, term)
+			if currentTerm, _ := c.peers[i].GetState(); currentTerm != term {
+				c.fatal("peer %d is in term %d, the leader's is %d", i, currentTerm, term)
 			}
 		}
 	})
@@ -44,11 +44,11 @@ func TestReElection(t *testing.T) {
 		}
 
 		// Without a quorum there is no leader.
-		lone := c.others(second)[0]
-		c.unlink(second, lone)
+		follower := c.others(second)[0]
+		c.unlink(second, follower)
 		c.noLeader()
 
-		c.link(lone)
+		c.link(follower)
 		c.leader()
 		c.link(second)
 		c.leader()
@@ -59,10 +59,10 @@ func TestManyElections(t *testing.T) {
 	scenario(t, 7, func(c *cluster) {
 		c.leader()
 		for range size.Of(c.t, 4, 12) {
-			away := c.others(-1)[:3]
-			c.unlink(away...)
+			absent := c.others(-1)[:3]
+			c.unlink(absent...)
 			c.leader()
-			c.link(away...)
+			c.link(absent...)
 			c.leader()
 			c.stopIfFailed()
 		}
@@ -72,7 +72,7 @@ func TestManyElections(t *testing.T) {
 // Leaders are disconnected again and again, on the worst network.
 func TestElectionsInAStorm(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
-		c.net.set(allFaults)
+		c.net.setFaults(allFaults)
 		for range size.Of(c.t, 4, 15) {
 			leader := c.leader()
 			c.unlink(leader)
@@ -110,22 +110,22 @@ func TestOnePeerAlone(t *testing.T) {
 }
 
 // A command keeps the term in which it was started, even if it is delivered again
-// after a restart. Kill does not close applyCh, so the caller may.
+// after a restart. Kill does not close applyCh, so the test can close it afterwards.
 func TestTermOfACommand(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		persister, started := &disk{}, 0
-		for life := range 2 {
+		persister, commandTerm := &disk{}, 0
+		for run := range 2 {
 			applyCh := make(chan ApplyMsg)
 			rf := Make(make([]ClientEnd, 1), 0, persister, applyCh)
-			for life == 0 && started == 0 {
+			for run == 0 && commandTerm == 0 {
 				time.Sleep(electionTimeout)
-				_, started, _ = rf.Start([]byte("command"))
+				_, commandTerm, _ = rf.Start([]byte("command"))
 			}
-			if m := <-applyCh; m.CommandIndex != 1 || m.CommandTerm != started {
-				t.Errorf("life %d: command %d of term %d, want 1 of %d", life, m.CommandIndex, m.CommandTerm, started)
+			if m := <-applyCh; m.CommandIndex != 1 || m.CommandTerm != commandTerm {
+				t.Errorf("run %d: command %d of term %d, want 1 of %d", run, m.CommandIndex, m.CommandTerm, commandTerm)
 			}
-			if term, _ := rf.GetState(); life == 1 && term <= started {
-				t.Errorf("life %d is in term %d, want a term after %d", life, term, started)
+			if term, _ := rf.GetState(); run == 1 && term <= commandTerm {
+				t.Errorf("run %d is in term %d, want a term after %d", run, term, commandTerm)
 			}
 			rf.Kill()
 			close(applyCh)

@@ -33,8 +33,8 @@ type lane struct {
 	from, to int
 	end      ClientEnd
 	stop     chan struct{}
-	// answered handles the result of a call. It is called without a lock.
-	answered func(to int, args *DeliverArgs, reply *DeliverReply, ok bool)
+	// onResult handles the result of a call. It is called without a lock.
+	onResult func(to int, args *DeliverArgs, reply *DeliverReply, ok bool)
 	wake     chan struct{}
 	// inFlight is a semaphore that limits the calls in progress.
 	inFlight chan struct{}
@@ -44,9 +44,9 @@ type lane struct {
 	queue []Request
 }
 
-func newLane(from, to int, end ClientEnd, stop chan struct{}, answered func(int, *DeliverArgs, *DeliverReply, bool)) *lane {
+func newLane(from, to int, end ClientEnd, stop chan struct{}, onResult func(int, *DeliverArgs, *DeliverReply, bool)) *lane {
 	return &lane{
-		from: from, to: to, end: end, stop: stop, answered: answered,
+		from: from, to: to, end: end, stop: stop, onResult: onResult,
 		wake:     make(chan struct{}, 1),
 		inFlight: make(chan struct{}, callsMax),
 	}
@@ -63,9 +63,8 @@ func (l *lane) send(r Request) {
 	}
 }
 
-// enqueue adds r. A heartbeat replaces a heartbeat of the same term directly
-// before it, and a snapshot replaces one that still waits, because it is at least
-// as recent.
+// enqueue adds r. A heartbeat replaces the last queued request if that is a heartbeat of the same term. A snapshot
+// replaces any queued snapshot, because the new one is at least as recent.
 func enqueue(queue []Request, r Request) []Request {
 	if n := len(queue); n > 0 && r.isHeartbeat() && queue[n-1].isHeartbeat() && queue[n-1].Term == r.Term {
 		queue[n-1] = r
@@ -135,13 +134,13 @@ func holdBackFor(requests []Request) time.Duration {
 	return min(holdBack+time.Duration(size)*holdBackPerByte, holdBackMax)
 }
 
-// call makes one call. Nobody waits for this goroutine to end: how long that
+// call makes one call. Kill does not wait for this goroutine to end, because how long that
 // takes depends on the ClientEnd.
 func (l *lane) call(requests []Request, returned chan struct{}) {
 	args := &DeliverArgs{From: l.from, To: l.to, Requests: requests}
 	reply := &DeliverReply{}
 	ok := l.end.Call(deliverMethod, args, reply)
 	<-l.inFlight
-	l.answered(l.to, args, reply, ok)
+	l.onResult(l.to, args, reply, ok)
 	close(returned)
 }

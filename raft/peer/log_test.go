@@ -52,13 +52,13 @@ func (w *logAndList) put(e raft.Entry) {
 	w.list, w.commands = append(w.list, e), append(w.commands, n)
 }
 
-// append writes a few entries starting at from, and replaces any that were there.
-func (w *logAndList) append(from raft.Index) {
-	w.list, w.commands = w.list[:from-1], w.commands[:from-1]
+// append writes a few entries starting at index first, and replaces any that were there.
+func (w *logAndList) append(first raft.Index) {
+	w.list, w.commands = w.list[:first-1], w.commands[:first-1]
 	w.term += raft.Term(rapid.IntRange(0, 2).Draw(w.t, "terms"))
 	var es []raft.Entry
 	for i := range rapid.IntRange(1, 5).Draw(w.t, "entries") {
-		es = append(es, w.entry(from+raft.Index(i)))
+		es = append(es, w.entry(first+raft.Index(i)))
 		w.put(es[i])
 	}
 	w.log.replace(es)
@@ -102,13 +102,13 @@ func (w *logAndList) compare() {
 		if n := l.commandsThrough(i); n != w.commands[i-1] {
 			w.t.Fatalf("through entry %d the log counts %d commands, the list %d", i, n, w.commands[i-1])
 		}
-		if at, ok := l.indexOf(w.commands[i-1]); e.Kind == raft.EntryCommand && (!ok || at != i) {
-			w.t.Fatalf("command %d is at entry %d (%t), in the list at %d", w.commands[i-1], at, ok, i)
+		if index, ok := l.indexOf(w.commands[i-1]); e.Kind == raft.EntryCommand && (!ok || index != i) {
+			w.t.Fatalf("command %d is at entry %d (%t), in the list at %d", w.commands[i-1], index, ok, i)
 		}
 	}
 	for _, n := range []int{0, l.baseCommands, l.commandsThrough(w.last()) + 1} {
-		if at, ok := l.indexOf(n); ok {
-			w.t.Fatalf("command %d, which is not in the log, is at entry %d", n, at)
+		if index, ok := l.indexOf(n); ok {
+			w.t.Fatalf("command %d, which is not in the log, is at entry %d", n, index)
 		}
 	}
 	if _, err := l.Entries(l.base, w.last()+1, 100); !errors.Is(err, raft.ErrCompacted) {
@@ -125,8 +125,8 @@ func (w *logAndList) compareEncoded() {
 		w.t.Fatalf("%d entries are decoded as %d: %v", len(w.log.entries), len(es), err)
 	}
 	for i := range es {
-		if have := w.list[es[i].Index-1]; !sameEntry(&es[i], &have) || !sameEntry(&w.log.entries[i], &have) {
-			w.t.Fatalf("entry %+v is decoded as %+v, in the list %+v", w.log.entries[i], es[i], have)
+		if want := w.list[es[i].Index-1]; !sameEntry(&es[i], &want) || !sameEntry(&w.log.entries[i], &want) {
+			w.t.Fatalf("entry %+v is decoded as %+v, in the list %+v", w.log.entries[i], es[i], want)
 		}
 	}
 }

@@ -19,14 +19,14 @@ type network struct {
 	peers []*Raft
 	// incarnations counts the starts of each peer.
 	incarnations []int
-	cut          [][]bool
+	blocked      [][]bool
 	faults       netFaults
 	// calls counts the calls sent to each peer.
 	calls []int
 	// bytes is the total size of all arguments and replies.
 	bytes int
-	// out counts the calls that have not returned.
-	out int
+	// pendingCalls counts the calls that have not returned.
+	pendingCalls int
 }
 
 // netFaults describes the faults on a connected network.
@@ -47,7 +47,7 @@ var allFaults = netFaults{lossy: true, reordering: true, late: true, hanging: tr
 func newNetwork(n int, seed uint64) *network {
 	net := &network{rng: rand.New(rand.NewPCG(seed, seed)), peers: make([]*Raft, n), incarnations: make([]int, n), calls: make([]int, n)}
 	for range n {
-		net.cut = append(net.cut, make([]bool, n))
+		net.blocked = append(net.blocked, make([]bool, n))
 	}
 	return net
 }
@@ -74,21 +74,21 @@ func (net *network) ends(from int) []ClientEnd {
 // Call implements ClientEnd.
 func (w *wire) Call(method string, args, reply any) bool {
 	raw := encode(args)
-	before, lost, hang := w.net.depart(w, len(raw))
+	requestDelay, lost, hang := w.net.depart(w, len(raw))
 	defer w.net.returned()
-	time.Sleep(before)
+	time.Sleep(requestDelay)
 	target := w.net.target(w)
 	if lost || target == nil {
 		time.Sleep(hang)
 		return false
 	}
 	raw = dispatch(target, method, raw)
-	after, lost, hang := w.net.returnTrip(w, target, len(raw))
+	replyDelay, lost, hang := w.net.returnTrip(w, target, len(raw))
 	if lost {
 		time.Sleep(hang)
 		return false
 	}
-	time.Sleep(after)
+	time.Sleep(replyDelay)
 	decode(raw, reply)
 	return true
 }
@@ -108,30 +108,30 @@ func dispatch(rf *Raft, method string, raw []byte) []byte {
 func (net *network) depart(w *wire, size int) (delay time.Duration, lost bool, hang time.Duration) {
 	net.mu.Lock()
 	defer net.mu.Unlock()
-	net.out++
+	net.pendingCalls++
 	net.calls[w.to]++
 	net.bytes += size
 	if net.faults.lossy {
-		delay = net.upTo(26 * time.Millisecond)
+		delay = net.randomDuration(26 * time.Millisecond)
 		lost = net.rng.IntN(10) == 0
 	}
 	if net.faults.late && net.rng.IntN(10) == 0 {
-		delay = time.Second + net.upTo(2*time.Second)
+		delay = time.Second + net.randomDuration(2*time.Second)
 	}
-	return delay, lost, net.hang()
+	return delay, lost, net.hangTime()
 }
 
 func (net *network) returned() {
 	net.mu.Lock()
 	defer net.mu.Unlock()
-	net.out--
+	net.pendingCalls--
 }
 
 // quiet reports whether no call is in progress.
 func (net *network) quiet() bool {
 	net.mu.Lock()
 	defer net.mu.Unlock()
-	return net.out == 0
+	return net.pendingCalls == 0
 }
 
 // returnTrip decides at random whether a reply is delayed or lost. The reply is also lost if either peer has stopped or
@@ -140,31 +140,31 @@ func (net *network) returnTrip(w *wire, target *Raft, size int) (delay time.Dura
 	net.mu.Lock()
 	defer net.mu.Unlock()
 	net.bytes += size
-	lost = net.peers[w.to] != target || net.incarnations[w.from] != w.incarnation || net.cut[w.from][w.to] || net.faults.lossy && net.rng.IntN(10) == 0
+	lost = net.peers[w.to] != target || net.incarnations[w.from] != w.incarnation || net.blocked[w.from][w.to] || net.faults.lossy && net.rng.IntN(10) == 0
 	if net.faults.reordering && net.rng.IntN(3) > 0 {
-		delay = 200*time.Millisecond + net.upTo(time.Duration(net.rng.IntN(2000)+1)*time.Millisecond)
+		delay = 200*time.Millisecond + net.randomDuration(time.Duration(net.rng.IntN(2000)+1)*time.Millisecond)
 	}
-	return delay, lost, net.hang()
+	return delay, lost, net.hangTime()
 }
 
 // target returns the peer that a request reaches, or nil.
 func (net *network) target(w *wire) *Raft {
 	net.mu.Lock()
 	defer net.mu.Unlock()
-	if net.cut[w.from][w.to] || net.incarnations[w.from] != w.incarnation {
+	if net.blocked[w.from][w.to] || net.incarnations[w.from] != w.incarnation {
 		return nil
 	}
 	return net.peers[w.to]
 }
 
-func (net *network) hang() time.Duration {
+func (net *network) hangTime() time.Duration {
 	if net.faults.hanging {
-		return net.upTo(7 * time.Second)
+		return net.randomDuration(7 * time.Second)
 	}
-	return net.upTo(100 * time.Millisecond)
+	return net.randomDuration(100 * time.Millisecond)
 }
 
-func (net *network) upTo(d time.Duration) time.Duration {
+func (net *network) randomDuration(d time.Duration) time.Duration {
 	return time.Duration(net.rng.Int64N(int64(d)))
 }
 
@@ -174,25 +174,25 @@ func (net *network) setPeer(i int, rf *Raft) {
 	net.peers[i] = rf
 }
 
-func (net *network) set(kind netFaults) {
+func (net *network) setFaults(faults netFaults) {
 	net.mu.Lock()
 	defer net.mu.Unlock()
-	net.faults = kind
+	net.faults = faults
 }
 
 // partition cuts all connections except those within each side. A peer that is in no side is isolated.
 func (net *network) partition(sides ...[]int) {
 	net.mu.Lock()
 	defer net.mu.Unlock()
-	for i := range net.cut {
-		for j := range net.cut[i] {
-			net.cut[i][j] = true
+	for i := range net.blocked {
+		for j := range net.blocked[i] {
+			net.blocked[i][j] = true
 		}
 	}
 	for _, side := range sides {
 		for _, i := range side {
 			for _, j := range side {
-				net.cut[i][j] = false
+				net.blocked[i][j] = false
 			}
 		}
 	}
@@ -227,8 +227,8 @@ func encode(v any) []byte {
 	return b.Bytes()
 }
 
-func decode(raw []byte, into any) {
-	if err := gob.NewDecoder(bytes.NewReader(raw)).Decode(into); err != nil {
-		panic(fmt.Sprintf("%T cannot be decoded: %v", into, err))
+func decode(raw []byte, target any) {
+	if err := gob.NewDecoder(bytes.NewReader(raw)).Decode(target); err != nil {
+		panic(fmt.Sprintf("%T cannot be decoded: %v", target, err))
 	}
 }

@@ -91,15 +91,15 @@ type Raft struct {
 	running sync.WaitGroup
 }
 
-// Make starts peer number me of peers with the persister's state, and returns at
+// Make starts the peer at position me in the slice peers, with the persister's state, and returns at
 // once. Commands and snapshots arrive on applyCh until Kill, starting with the
 // persister's snapshot if there is one.
 //
 // Make panics if the persister holds anything but the state of this peer, because a peer that has lost its vote or its
 // log must not continue. It also panics if persister is nil, or if the ClientEnd of another peer is nil.
 func Make(peers []ClientEnd, me int, persister Persister, applyCh chan ApplyMsg) *Raft {
-	cannotStart := func(why any) {
-		panic(fmt.Sprintf("peer: peer %d of %d cannot start: %v", me, len(peers), why))
+	cannotStart := func(reason any) {
+		panic(fmt.Sprintf("peer: peer %d of %d cannot start: %v", me, len(peers), reason))
 	}
 	if persister == nil {
 		cannotStart("the persister is nil; pass one that stores what Save gets and is empty for a new peer")
@@ -128,7 +128,7 @@ func Make(peers []ClientEnd, me int, persister Persister, applyCh chan ApplyMsg)
 			rf.lanes = append(rf.lanes, nil)
 			continue
 		}
-		rf.lanes = append(rf.lanes, newLane(me, i, end, rf.stop, rf.answered))
+		rf.lanes = append(rf.lanes, newLane(me, i, end, rf.stop, rf.handleResult))
 		rf.running.Go(rf.lanes[i].run)
 	}
 	rf.running.Go(rf.applier.run)
@@ -163,7 +163,7 @@ func (rf *Raft) GetState() (term int, isLeader bool) {
 	return int(rf.replica.core.Term()), rf.replica.core.Role() == raft.Leader && !rf.killed
 }
 
-// Snapshot tells the peer that data is the state after the command at index,
+// Snapshot tells the peer that the argument data is a snapshot of the state after the command at index,
 // which must have come through applyCh. When Snapshot returns, the log through
 // index has been deleted and the persister holds data. The call has no effect if
 // index is not later than that of the last snapshot, or if that command has not
@@ -212,7 +212,7 @@ func (rf *Raft) Kill() {
 	rf.running.Wait()
 }
 
-// await waits until the loop has finished w. It returns false if the peer is
+// await waits until the loop has released the waiter w. It returns false if the peer is
 // killed first.
 func (rf *Raft) await(w *waiter) bool {
 	rf.signal()
@@ -236,12 +236,12 @@ func (rf *Raft) signal() {
 func (rf *Raft) loop() {
 	ticker := time.NewTicker(tickInterval)
 	defer ticker.Stop()
-	atOnce := make(chan struct{})
-	close(atOnce)
+	alwaysReady := make(chan struct{})
+	close(alwaysReady)
 	for {
 		next := rf.wake
 		if rf.turn() {
-			next = atOnce
+			next = alwaysReady
 		}
 		select {
 		case <-next:
@@ -284,14 +284,14 @@ func (rf *Raft) turn() bool {
 	return true
 }
 
-// answered handles the result of a call.
-func (rf *Raft) answered(to int, args *DeliverArgs, reply *DeliverReply, ok bool) {
+// handleResult handles the result of a call.
+func (rf *Raft) handleResult(to int, args *DeliverArgs, reply *DeliverReply, ok bool) {
 	rf.mu.Lock()
 	defer rf.mu.Unlock()
 	if rf.killed {
 		return
 	}
-	rf.replica.answered(to, args, reply, ok)
+	rf.replica.handleResult(to, args, reply, ok)
 	rf.signal()
 }
 

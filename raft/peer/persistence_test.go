@@ -41,8 +41,8 @@ func TestRestarts(t *testing.T) {
 		c.agree(2)
 		c.start(follower)
 		c.agree(3)
-		if n := c.check.length(); n < 6 {
-			c.fatal("of six commands %d are left", n)
+		if n := c.checker.length(); n < 6 {
+			c.fatal("only %d of the six commands are in the log", n)
 		}
 	})
 }
@@ -98,7 +98,7 @@ func TestRestartOfALeaderWithAPartition(t *testing.T) {
 func TestFigure8(t *testing.T) {
 	scenario(t, 5, func(c *cluster) {
 		c.agree(1)
-		up := 5
+		running := 5
 		for range size.Of(c.t, 60, 400) {
 			leader := -1
 			for i, rf := range c.peers {
@@ -116,11 +116,11 @@ func TestFigure8(t *testing.T) {
 			}
 			if leader >= 0 && c.net.intn(2) == 0 {
 				c.crash(leader)
-				up--
+				running--
 			}
-			if i := c.net.intn(5); up < 3 && c.peers[i] == nil {
+			if i := c.net.intn(5); running < 3 && c.peers[i] == nil {
 				c.start(i)
-				up++
+				running++
 			}
 			c.stopIfFailed()
 		}
@@ -141,14 +141,14 @@ func TestFigure8Unreliable(t *testing.T) {
 // TestFigure8InAStorm is like TestFigure8Unreliable, but with all network faults.
 func TestFigure8InAStorm(t *testing.T) { figure8(t, netFaults{lossy: true, late: true}, allFaults) }
 
-func figure8(t *testing.T, first, then netFaults) {
+func figure8(t *testing.T, initial, later netFaults) {
 	scenario(t, 5, func(c *cluster) {
-		c.net.set(first)
+		c.net.setFaults(initial)
 		c.agree(1)
 		rounds := size.Of(c.t, 100, 600)
 		for n := range rounds {
 			if n == rounds/5 {
-				c.net.set(then)
+				c.net.setFaults(later)
 			}
 			leader := -1
 			for i, rf := range c.peers {
@@ -182,12 +182,12 @@ func TestUnreliableChurn(t *testing.T) { churn(t, netFaults{lossy: true}, 5) }
 func TestChurnInAStorm(t *testing.T) { churn(t, allFaults, 0) }
 
 // churn crashes, restarts, disconnects and reconnects peers while clients write. In the end, every command that a
-// client saw committed must be in the log. There must be at least minConfirmed such commands. The quiet period
-// after the churn is long enough for that many.
-func churn(t *testing.T, kind netFaults, minConfirmed int) {
+// client saw committed must be in the log. There must be at least minConfirmed such commands. The quiet period after
+// the churn is long enough to commit that many.
+func churn(t *testing.T, faults netFaults, minConfirmed int) {
 	scenario(t, 5, func(c *cluster) {
 		c.agree(5)
-		c.net.set(kind)
+		c.net.setFaults(faults)
 		clients := newClients(c, 3)
 		for range size.Of(c.t, 6, 20) {
 			c.churnOnce(clients)
@@ -205,7 +205,7 @@ func churn(t *testing.T, kind netFaults, minConfirmed int) {
 		// Give the clients a quiet period, because the churn may never have left a stable majority.
 		time.Sleep(3 * electionTimeout)
 		confirmed := clients.stop()
-		c.net.set(netFaults{})
+		c.net.setFaults(netFaults{})
 		c.agree(5)
 		c.caughtUp()
 		for index, command := range confirmed {
@@ -216,7 +216,7 @@ func churn(t *testing.T, kind netFaults, minConfirmed int) {
 		if len(confirmed) < minConfirmed {
 			c.fatal("through the whole churn only %d commands were confirmed", len(confirmed))
 		}
-		c.t.Logf("%d commands confirmed, %d in the log", len(confirmed), c.check.length())
+		c.t.Logf("%d commands confirmed, %d in the log", len(confirmed), c.checker.length())
 	})
 }
 
@@ -265,7 +265,7 @@ func (cl *clients) stop() map[int]string {
 }
 
 func (cl *clients) write(id int) {
-	for n := 0; !cl.ended.Load() && !cl.c.check.hasFailed(); n++ {
+	for n := 0; !cl.ended.Load() && !cl.c.checker.hasFailed(); n++ {
 		command := fmt.Sprintf("client %d writes %d", id, n)
 		index := cl.start(command)
 		// Wait a while for the command to commit. If it does not, its outcome is unknown, and the client moves on.

@@ -32,13 +32,13 @@ type replica struct {
 	// membership lists all peers. It never changes.
 	membership raft.Membership
 	log        memoryLog
-	// hard is the term and vote from the core's latest write.
-	hard raft.HardState
+	// hardState is the term and vote from the core's latest write.
+	hardState raft.HardState
 
 	// snapshot is the latest snapshot, whether taken locally or received from a leader. The next turn compacts the log
 	// through it. It is replaced, never modified.
 	snapshot *snapshot
-	// unsaved is true if the persister does not have snapshot yet.
+	// unsaved is true if the persister does not have the latest snapshot yet.
 	unsaved bool
 	// installs lists the snapshots received from leaders since the last turn.
 	installs []*snapshot
@@ -51,13 +51,13 @@ type replica struct {
 	votes   voteRetry
 }
 
-// snapshot is the state after the log entry at index. The field command is the number of commands that it includes.
+// snapshot is the state after the log entry at index. commandCount is the number of commands that it includes.
 type snapshot struct {
-	index   raft.Index
-	term    raft.Term
-	command int
-	data    []byte
-	sum     uint32
+	index        raft.Index
+	term         raft.Term
+	commandCount int
+	data         []byte
+	checksum     uint32
 }
 
 // voteRetry holds the vote requests of the current campaign. They are repeated at
@@ -72,7 +72,7 @@ type voteRetry struct {
 
 // waiter is a call to Deliver or Snapshot that waits until the effects of all earlier input are saved.
 type waiter struct {
-	// from is the peer for which answers are collected in reply, or 0 for a call to Snapshot.
+	// from is the peer whose answers are collected in the field reply, or 0 for a call to Snapshot.
 	from  raft.ReplicaID
 	reply DeliverReply
 	// done is closed by the loop when the wait is over.
@@ -110,21 +110,21 @@ type outgoing struct {
 	request Request
 }
 
-// openReplica starts peer number me of peers with the persister's state.
-func openReplica(peers, me int, random func(int) int, state, data []byte) (*replica, error) {
-	if me < 0 || me >= peers {
+// openReplica starts the peer at position me in a group of peerCount peers, with the persister's state.
+func openReplica(peerCount, me int, random func(int) int, state, snapshotData []byte) (*replica, error) {
+	if me < 0 || me >= peerCount {
 		return nil, fmt.Errorf("its number is out of range")
 	}
-	rp := &replica{me: me, membership: raft.Membership{Epoch: 1}, streams: make([]stream, peers)}
-	for i := range peers {
+	rp := &replica{me: me, membership: raft.Membership{Epoch: 1}, streams: make([]stream, peerCount)}
+	for i := range peerCount {
 		rp.membership.Voters = append(rp.membership.Voters, raft.Member{Replica: idOf(i), Node: raft.NodeID(i + 1)})
 	}
-	if err := rp.restore(peers, state, data); err != nil {
+	if err := rp.restore(peerCount, state, snapshotData); err != nil {
 		return nil, err
 	}
 	core, err := raft.New(raft.Config{
 		Group: group, Replica: idOf(me),
-		Log: &rp.log, HardState: rp.hard,
+		Log: &rp.log, HardState: rp.hardState,
 		Applied: rp.log.base, AppliedTerm: rp.log.baseTerm, Membership: rp.membership,
 		Rand: random,
 		Options: raft.Options{
@@ -143,11 +143,11 @@ func peerOf(id raft.ReplicaID) int { return int(id) - 1 }
 
 // restore loads the persister's content: nothing, or a state and the snapshot
 // that belongs to it.
-func (rp *replica) restore(peers int, state, data []byte) error {
-	rp.snapshot = &snapshot{data: data, sum: checksum(data)}
+func (rp *replica) restore(peerCount int, state, snapshotData []byte) error {
+	rp.snapshot = &snapshot{data: snapshotData, checksum: checksum(snapshotData)}
 	if len(state) == 0 {
-		if len(data) > 0 {
-			return fmt.Errorf("%w: there is a snapshot of %d bytes but no state", errState, len(data))
+		if len(snapshotData) > 0 {
+			return fmt.Errorf("%w: there is a snapshot of %d bytes but no state", errState, len(snapshotData))
 		}
 		return nil
 	}
@@ -155,20 +155,20 @@ func (rp *replica) restore(peers int, state, data []byte) error {
 	switch {
 	case err != nil:
 		return err
-	case p.peers != peers || p.me != rp.me:
+	case p.peers != peerCount || p.me != rp.me:
 		return fmt.Errorf("%w: it belongs to peer %d of %d", errState, p.me, p.peers)
-	case p.snapshotSum != rp.snapshot.sum:
-		return fmt.Errorf("%w: it does not belong to the snapshot of %d bytes", errState, len(data))
-	case p.hard.Term > termMax || p.hard.Vote > idOf(peers-1):
-		return fmt.Errorf("%w: it has a vote in term %d for peer %d", errState, p.hard.Term, peerOf(p.hard.Vote))
+	case p.snapshotSum != rp.snapshot.checksum:
+		return fmt.Errorf("%w: it does not belong to the snapshot of %d bytes", errState, len(snapshotData))
+	case p.hardState.Term > termMax || p.hardState.Vote > idOf(peerCount-1):
+		return fmt.Errorf("%w: it has a vote in term %d for peer %d", errState, p.hardState.Term, peerOf(p.hardState.Vote))
 	}
 	rp.log.reset(p.base, p.baseTerm, p.commands)
 	rp.log.replace(entries)
-	rp.hard = p.hard
+	rp.hardState = p.hardState
 	rp.delivered = p.commands
 	rp.snapshot.index = p.base
 	rp.snapshot.term = p.baseTerm
-	rp.snapshot.command = p.commands
+	rp.snapshot.commandCount = p.commands
 	return nil
 }
 
@@ -193,7 +193,7 @@ func (rp *replica) start(command []byte) (int, bool) {
 // command. It returns false if the snapshot is not newer than the last one, or if
 // the command was not delivered yet.
 func (rp *replica) compact(command int, data []byte) bool {
-	if command <= rp.snapshot.command || command > rp.delivered {
+	if command <= rp.snapshot.commandCount || command > rp.delivered {
 		return false
 	}
 	i, ok := rp.log.indexOf(command)
@@ -204,7 +204,7 @@ func (rp *replica) compact(command int, data []byte) bool {
 	if err != nil {
 		return false
 	}
-	rp.snapshot = &snapshot{index: i, term: term, command: command, data: data, sum: checksum(data)}
+	rp.snapshot = &snapshot{index: i, term: term, commandCount: command, data: data, checksum: checksum(data)}
 	rp.unsaved = true
 	return true
 }
@@ -258,7 +258,7 @@ func (rp *replica) deliver(args *DeliverArgs) *waiter {
 // one, is in place. The next turn saves state and log together, and no answer
 // leaves before that.
 func (rp *replica) install(from raft.ReplicaID, term raft.Term, b *InstallSnapshot) bool {
-	s := &snapshot{index: raft.Index(b.LastIncludedIndex), term: raft.Term(b.LastIncludedTerm), command: int(b.CommandIndex), data: b.Data}
+	s := &snapshot{index: raft.Index(b.LastIncludedIndex), term: raft.Term(b.LastIncludedTerm), commandCount: int(b.CommandIndex), data: b.Data}
 	if !rp.core.WantsSnapshot(from, term, s.index) {
 		return rp.core.Role() != raft.Leader && s.index > 0 && s.index <= rp.core.CommitIndex()
 	}
@@ -270,9 +270,9 @@ func (rp *replica) install(from raft.ReplicaID, term raft.Term, b *InstallSnapsh
 	if err != nil {
 		return false
 	}
-	s.sum = checksum(s.data)
+	s.checksum = checksum(s.data)
 	rp.snapshot = s
-	rp.delivered = s.command
+	rp.delivered = s.commandCount
 	rp.unsaved = true
 	rp.installs = append(rp.installs, s)
 	return true
@@ -282,17 +282,17 @@ func (rp *replica) install(from raft.ReplicaID, term raft.Term, b *InstallSnapsh
 // of commands must not go back, and must not exceed the number of entries. If our
 // log has the snapshot's last entry, both must count the same number of commands.
 func (rp *replica) validSnapshot(s *snapshot) bool {
-	if s.index > indexMax || s.command < rp.delivered || s.command > int(s.index) {
+	if s.index > indexMax || s.commandCount < rp.delivered || s.commandCount > int(s.index) {
 		return false
 	}
 	if term, err := rp.log.Term(s.index); err == nil && term == s.term {
-		return s.command == rp.log.commandsThrough(s.index)
+		return s.commandCount == rp.log.commandsThrough(s.index)
 	}
 	return true
 }
 
-// answered handles the result of a call to a peer.
-func (rp *replica) answered(to int, args *DeliverArgs, reply *DeliverReply, ok bool) {
+// handleResult handles the result of a call to a peer.
+func (rp *replica) handleResult(to int, args *DeliverArgs, reply *DeliverReply, ok bool) {
 	if ok {
 		rp.stepAnswers(to, reply)
 		if rp.streams[to].lost {
@@ -360,11 +360,11 @@ func (rp *replica) turn() turn {
 // the snapshot includes.
 func (rp *replica) write(w *raft.Write) {
 	if w.HardState != nil {
-		rp.hard = *w.HardState
+		rp.hardState = *w.HardState
 	}
 	if w.Reset != nil {
 		s := rp.installedAt(w.Reset.Index)
-		rp.log.reset(s.index, s.term, s.command)
+		rp.log.reset(s.index, s.term, s.commandCount)
 	}
 	rp.log.replace(w.Entries)
 	if rp.snapshot.index > rp.log.base {
@@ -387,9 +387,9 @@ func (rp *replica) installedAt(i raft.Index) *snapshot {
 func (rp *replica) encode() []byte {
 	p := persisted{
 		peers: len(rp.streams), me: rp.me,
-		hard: rp.hard,
-		base: rp.log.base, baseTerm: rp.log.baseTerm, commands: rp.log.baseCommands,
-		snapshotSum: rp.snapshot.sum,
+		hardState: rp.hardState,
+		base:      rp.log.base, baseTerm: rp.log.baseTerm, commands: rp.log.baseCommands,
+		snapshotSum: rp.snapshot.checksum,
 	}
 	return p.encode(rp.log.encoded.bytes)
 }
@@ -434,17 +434,17 @@ func (rp *replica) distribute(t *turn, messages []raft.Message) {
 // retryVotes remembers the vote requests that this turn sends, or repeats those
 // of the current campaign. A peer that has answered gives the same answer again.
 func (rp *replica) retryVotes(t *turn) {
-	var asked []outgoing
+	var voteRequests []outgoing
 	for _, o := range t.requests {
 		if o.request.RequestVote != nil {
-			asked = append(asked, o)
+			voteRequests = append(voteRequests, o)
 		}
 	}
 	due := rp.votes.due
 	rp.votes.due = false
 	switch role := rp.core.Role(); {
-	case len(asked) > 0:
-		rp.votes = voteRetry{requests: asked}
+	case len(voteRequests) > 0:
+		rp.votes = voteRetry{requests: voteRequests}
 	case role != raft.PreCandidate && role != raft.Candidate:
 		rp.votes.requests = nil
 	case due && rp.votesAreCurrent():
@@ -476,7 +476,7 @@ func (rp *replica) streamTo(to int) outgoing {
 		Term: uint64(rp.core.Term()),
 		InstallSnapshot: &InstallSnapshot{
 			LastIncludedIndex: uint64(s.index), LastIncludedTerm: uint64(s.term),
-			CommandIndex: uint64(s.command), Data: s.data,
+			CommandIndex: uint64(s.commandCount), Data: s.data,
 		},
 	}}
 }
@@ -492,7 +492,7 @@ func (rp *replica) handOut(t *turn, committed []raft.Entry) {
 	if len(committed) == 0 {
 		return
 	}
-	d := delivery{entries: committed, command: rp.delivered, through: committed[len(committed)-1].Index}
+	d := delivery{entries: committed, commandsBefore: rp.delivered, through: committed[len(committed)-1].Index}
 	for i := range committed {
 		if committed[i].Kind == raft.EntryCommand {
 			rp.delivered++

@@ -10,32 +10,36 @@ import (
 // snapshot after every ten small commands.
 const stateLimit = 2000
 
-func TestSnapshotBasic(t *testing.T) { snapshots(t, absence{}, netFaults{}, 30) }
+func TestSnapshotBasic(t *testing.T) { runSnapshotScenario(t, absence{}, netFaults{}, 30) }
 
 func TestSnapshotInstallDisconnected(t *testing.T) {
-	snapshots(t, absence{unlinked: true}, netFaults{}, 30)
+	runSnapshotScenario(t, absence{unlinked: true}, netFaults{}, 30)
 }
 
 func TestSnapshotInstallDisconnectedUnreliable(t *testing.T) {
-	snapshots(t, absence{unlinked: true}, netFaults{lossy: true}, 30)
+	runSnapshotScenario(t, absence{unlinked: true}, netFaults{lossy: true}, 30)
 }
 
-func TestSnapshotInstallCrash(t *testing.T) { snapshots(t, absence{crashed: true}, netFaults{}, 30) }
+func TestSnapshotInstallCrash(t *testing.T) {
+	runSnapshotScenario(t, absence{crashed: true}, netFaults{}, 30)
+}
 
 func TestSnapshotInstallCrashUnreliable(t *testing.T) {
-	snapshots(t, absence{crashed: true}, netFaults{lossy: true}, 30)
+	runSnapshotScenario(t, absence{crashed: true}, netFaults{lossy: true}, 30)
 }
 
-func TestSnapshotInstallInAStorm(t *testing.T) { snapshots(t, absence{crashed: true}, allFaults, 12) }
+func TestSnapshotInstallInAStorm(t *testing.T) {
+	runSnapshotScenario(t, absence{crashed: true}, allFaults, 12)
+}
 
 // absence says why a peer misses the commands that the others compact.
 type absence struct{ unlinked, crashed bool }
 
-// snapshots repeatedly makes a peer miss more commands than the other peers keep in their logs. A snapshot must bring
+// runSnapshotScenario repeatedly makes a peer miss more commands than the other peers keep in their logs. A snapshot must bring
 // it up to date, and the saved state must stay small.
-func snapshots(t *testing.T, why absence, kind netFaults, rounds int) {
+func runSnapshotScenario(t *testing.T, absent absence, faults netFaults, rounds int) {
 	scenarioWith(t, 3, 10, func(c *cluster) {
-		c.net.set(kind)
+		c.net.setFaults(faults)
 		c.agree(3)
 		leader := c.leader()
 		for round := range size.Of(c.t, 6, rounds) {
@@ -43,31 +47,31 @@ func snapshots(t *testing.T, why absence, kind netFaults, rounds int) {
 			if round%3 == 1 {
 				sender, victim = c.others(leader)[0], leader
 			}
-			if why.unlinked {
+			if absent.unlinked {
 				c.unlink(victim)
 				c.agree(2)
 			}
-			if why.crashed {
+			if absent.crashed {
 				c.crash(victim)
 				c.agree(2)
 			}
 			for range 5 + c.net.intn(10) {
 				c.peers[sender].Start(c.command())
 			}
-			if why == (absence{}) {
+			if absent == (absence{}) {
 				c.agree(3)
 			} else {
 				c.agree(2)
 			}
 			c.checkStates()
 
-			if why.unlinked {
+			if absent.unlinked {
 				c.link(victim)
 			}
-			if why.crashed {
+			if absent.crashed {
 				c.start(victim)
 			}
-			if why != (absence{}) {
+			if absent != (absence{}) {
 				c.agree(3)
 			}
 			leader = c.leader()
@@ -119,7 +123,7 @@ func TestSnapshotAndSecondRestart(t *testing.T) {
 // snapshot, while leaders change.
 func TestSnapshotOfEveryCommand(t *testing.T) {
 	scenarioWith(t, 3, 1, func(c *cluster) {
-		c.net.set(netFaults{lossy: true})
+		c.net.setFaults(netFaults{lossy: true})
 		for range size.Of(c.t, 5, 20) {
 			victim := c.net.intn(3)
 			c.crash(victim)

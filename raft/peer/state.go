@@ -30,7 +30,7 @@ var errState = errors.New("the persisted state cannot be read")
 // persisted is the header of the persisted state.
 type persisted struct {
 	peers, me int
-	hard      raft.HardState
+	hardState raft.HardState
 	base      raft.Index
 	baseTerm  raft.Term
 	// commands is the number of commands through base.
@@ -48,8 +48,8 @@ func (p *persisted) encode(entries []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, 0)
 	b = binary.BigEndian.AppendUint32(b, uint32(p.peers))
 	b = binary.BigEndian.AppendUint32(b, uint32(p.me))
-	b = binary.BigEndian.AppendUint64(b, uint64(p.hard.Term))
-	b = binary.BigEndian.AppendUint64(b, uint64(p.hard.Vote))
+	b = binary.BigEndian.AppendUint64(b, uint64(p.hardState.Term))
+	b = binary.BigEndian.AppendUint64(b, uint64(p.hardState.Vote))
 	b = binary.BigEndian.AppendUint64(b, uint64(p.base))
 	b = binary.BigEndian.AppendUint64(b, uint64(p.baseTerm))
 	b = binary.BigEndian.AppendUint64(b, uint64(p.commands))
@@ -59,7 +59,7 @@ func (p *persisted) encode(entries []byte) []byte {
 	return b
 }
 
-// decodeState decodes the result of encode. For any other input it returns an
+// decodeState decodes the result of persisted.encode. For any other input it returns an
 // error.
 func decodeState(b []byte) (persisted, []raft.Entry, error) {
 	switch {
@@ -73,7 +73,7 @@ func decodeState(b []byte) (persisted, []raft.Entry, error) {
 	p := persisted{
 		peers:       int(binary.BigEndian.Uint32(b[8:])),
 		me:          int(binary.BigEndian.Uint32(b[12:])),
-		hard:        raft.HardState{Term: raft.Term(binary.BigEndian.Uint64(b[16:])), Vote: raft.ReplicaID(binary.BigEndian.Uint64(b[24:]))},
+		hardState:   raft.HardState{Term: raft.Term(binary.BigEndian.Uint64(b[16:])), Vote: raft.ReplicaID(binary.BigEndian.Uint64(b[24:]))},
 		base:        raft.Index(binary.BigEndian.Uint64(b[32:])),
 		baseTerm:    raft.Term(binary.BigEndian.Uint64(b[40:])),
 		commands:    int(binary.BigEndian.Uint64(b[48:])),
@@ -107,11 +107,11 @@ func (e *encodedEntries) truncate(n int) {
 
 // drop removes the first n entries and frees their memory.
 func (e *encodedEntries) drop(n int) {
-	cut := e.end(n)
-	e.bytes = slices.Clone(e.bytes[cut:])
+	offset := e.end(n)
+	e.bytes = slices.Clone(e.bytes[offset:])
 	e.ends = slices.Clone(e.ends[n:])
 	for i := range e.ends {
-		e.ends[i] -= cut
+		e.ends[i] -= offset
 	}
 }
 

@@ -21,7 +21,7 @@ func someState() (state, snapshot []byte) {
 	})
 	snapshot = []byte("the state at command 4")
 	p := persisted{
-		peers: 3, me: 1, hard: raft.HardState{Term: 301, Vote: idOf(2)},
+		peers: 3, me: 1, hardState: raft.HardState{Term: 301, Vote: idOf(2)},
 		base: l.base, baseTerm: l.baseTerm, commands: l.baseCommands, snapshotSum: checksum(snapshot),
 	}
 	return p.encode(l.encoded.bytes), snapshot
@@ -42,11 +42,11 @@ func TestStateIsReadBack(t *testing.T) {
 	if s.Term != 301 || s.Vote != idOf(2) || s.First != 6 || s.Last != 8 || s.Commit != 5 {
 		t.Errorf("the core started with the wrong state: %+v", s)
 	}
-	if rp.snapshot.command != 4 || rp.snapshot.term != 2 || rp.log.commandsThrough(8) != 6 {
+	if rp.snapshot.commandCount != 4 || rp.snapshot.term != 2 || rp.log.commandsThrough(8) != 6 {
 		t.Errorf("snapshot %+v, %d commands through entry 8", rp.snapshot, rp.log.commandsThrough(8))
 	}
-	if again := rp.encode(); string(again) != string(state) {
-		t.Errorf("saved again it is %x, it was %x", again, state)
+	if reencoded := rp.encode(); string(reencoded) != string(state) {
+		t.Errorf("the state is saved again as %x, want %x", reencoded, state)
 	}
 }
 
@@ -54,36 +54,36 @@ func TestStateIsReadBack(t *testing.T) {
 // peer, and explains why.
 func TestStateThatIsNotOurs(t *testing.T) {
 	state, snapshot := someState()
-	change := func(at int, b byte) []byte {
+	flipBits := func(offset int, b byte) []byte {
 		other := []byte(string(state))
-		other[at] ^= b
+		other[offset] ^= b
 		return other
 	}
 	for _, c := range []struct {
 		name            string
 		me, peers       int
 		state, snapshot []byte
-		says            string
+		wantText        string
 	}{
 		{"not a state", 1, 3, []byte("noise"), snapshot, "less than the header's 60"},
-		{"cut", 1, 3, state[:len(state)-1], snapshot, "wrong checksum"},
+		{"truncated", 1, 3, state[:len(state)-1], snapshot, "wrong checksum"},
 		{"longer", 1, 3, append([]byte(string(state)), 0), snapshot, "wrong checksum"},
-		{"a bit of the vote", 1, 3, change(31, 1), snapshot, "wrong checksum"},
-		{"a bit of an entry", 1, 3, change(len(state)-4, 1), snapshot, "wrong checksum"},
-		{"another version", 1, 3, change(3, 3), snapshot, `starts with "fpr2"`},
+		{"a bit of the vote", 1, 3, flipBits(31, 1), snapshot, "wrong checksum"},
+		{"a bit of an entry", 1, 3, flipBits(len(state)-4, 1), snapshot, "wrong checksum"},
+		{"another version", 1, 3, flipBits(3, 3), snapshot, `starts with "fpr2"`},
 		{"another peer's", 0, 3, state, snapshot, "belongs to peer 1 of 3"},
 		{"a larger group's", 1, 2, state, snapshot, "belongs to peer 1 of 3"},
 		{"another snapshot", 1, 3, state, []byte("the state at command 5"), "does not belong to the snapshot"},
 		{"no snapshot", 1, 3, state, nil, "does not belong to the snapshot"},
 		{"a snapshot alone", 1, 3, nil, snapshot, "but no state"},
 		{"no such peer", 3, 3, nil, nil, "number is out of range"},
-		{"nobody", 0, 0, nil, nil, "number is out of range"},
-		{"too many", 0, 33, nil, nil, "at most 32"},
+		{"no peers", 0, 0, nil, nil, "number is out of range"},
+		{"too many peers", 0, 33, nil, nil, "at most 32"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			_, err := openReplica(c.peers, c.me, func(int) int { return 0 }, c.state, c.snapshot)
-			if err == nil || !strings.Contains(err.Error(), c.says) {
-				t.Errorf("the error is %v, want one with %q", err, c.says)
+			if err == nil || !strings.Contains(err.Error(), c.wantText) {
+				t.Errorf("the error is %v, want one with %q", err, c.wantText)
 			}
 		})
 	}
@@ -100,7 +100,7 @@ func TestMakePanics(t *testing.T) {
 	}{
 		"damaged state": {damaged, "checksum"},
 		"no persister":  {nil, "the persister is nil"},
-		"no way":        {&disk{state: state, snapshot: snapshot}, "peers[0] is nil"},
+		"no connection": {&disk{state: state, snapshot: snapshot}, "peers[0] is nil"},
 	} {
 		message := func() (message string) {
 			defer func() { message = fmt.Sprint(recover()) }()
@@ -121,7 +121,7 @@ func FuzzState(f *testing.F) {
 	f.Add(state, snapshot)
 	f.Add(state[:headerBytes], snapshot)
 	f.Add([]byte{}, []byte{})
-	p := persisted{peers: 3, me: 1, hard: raft.HardState{Term: 3}, baseTerm: 2}
+	p := persisted{peers: 3, me: 1, hardState: raft.HardState{Term: 3}, baseTerm: 2}
 	f.Add(p.encode(nil), []byte{}) // This state has a base term but no entry.
 	f.Fuzz(func(t *testing.T, state, snapshot []byte) {
 		if len(state) >= headerBytes {
@@ -136,13 +136,13 @@ func FuzzState(f *testing.F) {
 		l := memoryLog{}
 		l.reset(p.base, p.baseTerm, p.commands)
 		l.replace(entries)
-		again, list, err := decodeState(p.encode(l.encoded.bytes))
-		if err != nil || again != p || len(list) != len(entries) {
-			t.Fatalf("%+v with %d entries is read back as %+v with %d: %v", p, len(entries), again, len(list), err)
+		decoded, decodedEntries, err := decodeState(p.encode(l.encoded.bytes))
+		if err != nil || decoded != p || len(decodedEntries) != len(entries) {
+			t.Fatalf("%+v with %d entries is read back as %+v with %d: %v", p, len(entries), decoded, len(decodedEntries), err)
 		}
-		for i := range list {
-			if !sameEntry(&list[i], &entries[i]) {
-				t.Fatalf("entry %+v is read back as %+v", entries[i], list[i])
+		for i := range decodedEntries {
+			if !sameEntry(&decodedEntries[i], &entries[i]) {
+				t.Fatalf("entry %+v is read back as %+v", entries[i], decodedEntries[i])
 			}
 		}
 		if p.peers > 5 {

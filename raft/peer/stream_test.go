@@ -6,10 +6,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// These are the two followers. prompt has the whole log, and lagging needs a snapshot.
+// These are the numbers of the two followers. The first has the whole log, and the second needs a snapshot.
 const (
-	prompt  = 1
-	lagging = 2
+	upToDate = 1
+	lagging  = 2
 )
 
 // newLeaderWithLaggard returns the leader of three peers, just after it has sent a snapshot to the lagging follower.
@@ -23,7 +23,7 @@ func newLeaderWithLaggard(t *testing.T) *replica {
 		rp.tick()
 		for _, r := range requestsOf(rp) {
 			if v := r.RequestVote; v != nil {
-				deliverReply(rp, prompt, Answer{Term: r.Term, RequestVote: &RequestVoteReply{PreVote: v.PreVote, Granted: true}})
+				deliverReply(rp, upToDate, Answer{Term: r.Term, RequestVote: &RequestVoteReply{PreVote: v.PreVote, Granted: true}})
 			}
 		}
 	}
@@ -33,7 +33,7 @@ func newLeaderWithLaggard(t *testing.T) *replica {
 		}
 	}
 	requestsOf(rp)
-	deliverReply(rp, prompt, Answer{Term: 1, AppendEntries: &AppendEntriesReply{Success: true, MatchIndex: 4}})
+	deliverReply(rp, upToDate, Answer{Term: 1, AppendEntries: &AppendEntriesReply{Success: true, MatchIndex: 4}})
 	requestsOf(rp)
 	if !rp.compact(3, []byte("abc")) {
 		t.Fatal("the snapshot was refused")
@@ -47,11 +47,11 @@ func newLeaderWithLaggard(t *testing.T) *replica {
 
 // deliverReply delivers a follower's reply to the leader.
 func deliverReply(rp *replica, from int, a Answer) {
-	rp.answered(from, &DeliverArgs{}, &DeliverReply{Answers: []Answer{a}}, true)
+	rp.handleResult(from, &DeliverArgs{}, &DeliverReply{Answers: []Answer{a}}, true)
 }
 
 // requestsOf runs all turns and collects the requests to the lagging follower and
-// the vote requests to the other.
+// the vote requests to the other follower.
 func requestsOf(rp *replica) (list []Request) {
 	for rp.ready() {
 		t := rp.turn()
@@ -105,7 +105,7 @@ func TestSnapshotThatHangsIsSentAgain(t *testing.T) {
 func TestSnapshotThatIsLostIsSentAgain(t *testing.T) {
 	rp := newLeaderWithLaggard(t)
 	lost := &DeliverArgs{To: lagging, Requests: []Request{{InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 4}}}}
-	rp.answered(lagging, lost, &DeliverReply{}, false)
+	rp.handleResult(lagging, lost, &DeliverReply{}, false)
 	for range heartbeatTicks {
 		rp.tick()
 		for _, r := range requestsOf(rp) {
@@ -123,7 +123,7 @@ func TestSnapshotThatIsLostIsSentAgain(t *testing.T) {
 func TestSnapshotThatArrived(t *testing.T) {
 	rp := newLeaderWithLaggard(t)
 	arrived := &DeliverArgs{To: lagging, Requests: []Request{{InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 4}}}}
-	rp.answered(lagging, arrived, &DeliverReply{Installed: true}, true)
+	rp.handleResult(lagging, arrived, &DeliverReply{Installed: true}, true)
 	for _, r := range requestsOf(rp) {
 		if r.InstallSnapshot != nil {
 			t.Error("an installed snapshot was sent again")

@@ -22,7 +22,7 @@ func TestNumbersOfCommands(t *testing.T) {
 		w := newWorld(t, 3)
 		actions := []func(*rapid.T){
 			w.tick, w.forceCampaign, w.start, w.start, w.start, w.deliver, w.deliver, w.deliver, w.deliver,
-			w.settle, w.settle, w.settle, w.snapshot, w.snapshot, w.snapshot, w.crash, w.leave, w.depose,
+			w.settle, w.settle, w.settle, w.snapshot, w.snapshot, w.snapshot, w.crash, w.disconnect, w.depose,
 		}
 		for range steps {
 			rapid.SampledFrom(actions).Draw(t, "action")(t)
@@ -30,7 +30,7 @@ func TestNumbersOfCommands(t *testing.T) {
 		}
 		seen.add(&w.seen)
 	})
-	if seen.kept == 0 || seen.installed == 0 || seen.replaced == 0 || seen.restored == 0 {
+	if seen.asPromised == 0 || seen.installed == 0 || seen.replaced == 0 || seen.restored == 0 {
 		t.Fatalf("the test did not cover all cases: %+v", seen)
 	}
 	t.Logf("%+v", seen)
@@ -38,8 +38,8 @@ func TestNumbersOfCommands(t *testing.T) {
 
 // coverage counts the events that the test must cover.
 type coverage struct {
-	// kept counts the commands that were applied with the index that Start returned.
-	kept int
+	// asPromised counts the commands that were applied with the index that Start returned.
+	asPromised int
 	// installed counts the snapshots received from a leader.
 	installed int
 	// replaced counts the turns that replaced entries.
@@ -49,7 +49,7 @@ type coverage struct {
 }
 
 func (h *coverage) add(o *coverage) {
-	h.kept += o.kept
+	h.asPromised += o.asPromised
 	h.installed += o.installed
 	h.replaced += o.replaced
 	h.restored += o.restored
@@ -64,12 +64,12 @@ type world struct {
 	log []string
 	// promised maps each command to the index that Start returned.
 	promised map[string]int
-	// taken maps a command's index to the snapshot taken there.
-	taken  map[int]*snapshot
-	serial int
-	// away is the disconnected peer, or -1.
-	away int
-	seen coverage
+	// snapshots maps a command's index to the snapshot taken there.
+	snapshots map[int]*snapshot
+	serial    int
+	// disconnected is the disconnected peer, or -1.
+	disconnected int
+	seen         coverage
 }
 
 // machine is one peer: the replica, what it has saved and what it has applied.
@@ -87,7 +87,7 @@ type call struct {
 }
 
 func newWorld(t *rapid.T, n int) *world {
-	w := &world{t: t, promised: make(map[string]int), taken: make(map[int]*snapshot), away: -1}
+	w := &world{t: t, promised: make(map[string]int), snapshots: make(map[int]*snapshot), disconnected: -1}
 	for range n {
 		w.machines = append(w.machines, &machine{})
 	}
@@ -104,7 +104,7 @@ func (w *world) open(i int) {
 		w.t.Fatalf("peer %d cannot open its state: %v", i, err)
 	}
 	m.rp = rp
-	m.applied = rp.snapshot.command
+	m.applied = rp.snapshot.commandCount
 	if m.applied > 0 {
 		w.seen.restored++
 	}
@@ -115,7 +115,7 @@ func (w *world) pick(t *rapid.T) int { return rapid.IntRange(0, len(w.machines)-
 func (w *world) tick(t *rapid.T) {
 	i := w.pick(t)
 	w.machines[i].rp.tick()
-	w.pump(i, 0)
+	w.runTurns(i, 0)
 }
 
 // forceCampaign ticks a peer until it campaigns.
@@ -124,7 +124,7 @@ func (w *world) forceCampaign(t *rapid.T) {
 	for range 2 * electionTicks {
 		w.machines[i].rp.tick()
 	}
-	w.pump(i, 0)
+	w.runTurns(i, 0)
 }
 
 func (w *world) start(t *rapid.T) {
@@ -134,7 +134,7 @@ func (w *world) start(t *rapid.T) {
 	}
 	// Sometimes more inputs arrive before the turn.
 	if rapid.Bool().Draw(t, "turn") {
-		w.pump(i, 0)
+		w.runTurns(i, 0)
 	}
 }
 
@@ -158,13 +158,13 @@ func (w *world) deliver(t *rapid.T) {
 		w.calls = slices.Delete(w.calls, k, k+1)
 	}
 	if fate != 1 {
-		w.move(c)
+		w.deliverCall(c)
 	}
 }
 
-// leave disconnects a peer, or reconnects it.
-func (w *world) leave(t *rapid.T) {
-	w.away = rapid.IntRange(-1, len(w.machines)-1).Draw(t, "away")
+// disconnect disconnects a peer, or reconnects it.
+func (w *world) disconnect(t *rapid.T) {
+	w.disconnected = rapid.IntRange(-1, len(w.machines)-1).Draw(t, "away")
 }
 
 // depose lets a disconnected leader accept commands while another peer is elected
@@ -173,19 +173,19 @@ func (w *world) leave(t *rapid.T) {
 func (w *world) depose(t *rapid.T) {
 	i := w.pick(t)
 	w.settle(t)
-	w.away = i
+	w.disconnected = i
 	w.startAt(i)
-	w.pump(i, 0)
+	w.runTurns(i, 0)
 	other := (i + 1) % len(w.machines)
 	for range 2 * electionTicks {
 		w.machines[other].rp.tick()
 	}
-	w.pump(other, 0)
+	w.runTurns(other, 0)
 	w.settle(t)
 	w.startAt(other)
-	w.pump(other, 0)
+	w.runTurns(other, 0)
 	w.settle(t)
-	w.away = -1
+	w.disconnected = -1
 }
 
 // settle delivers all calls in order until none is left.
@@ -193,30 +193,30 @@ func (w *world) settle(*rapid.T) {
 	for n := 0; len(w.calls) > 0 && n < 1000; n++ {
 		c := w.calls[0]
 		w.calls = w.calls[1:]
-		w.move(c)
+		w.deliverCall(c)
 	}
 }
 
-func (w *world) move(c call) {
+func (w *world) deliverCall(c call) {
 	i := c.args.To
-	if w.away == c.args.To || w.away == c.args.From {
+	if w.disconnected == c.args.To || w.disconnected == c.args.From {
 		return
 	}
 	if c.reply != nil {
 		i = c.args.From
-		w.machines[i].rp.answered(c.args.To, &c.args, c.reply, true)
-		w.pump(i, 0)
+		w.machines[i].rp.handleResult(c.args.To, &c.args, c.reply, true)
+		w.runTurns(i, 0)
 		return
 	}
 	rp := w.machines[i].rp
 	if !rp.admits(&c.args) {
 		w.t.Fatalf("peer %d refuses a correct call: %+v", i, c.args)
 	}
-	waiting := rp.deliver(&c.args)
-	w.pump(i, 0)
+	waiter := rp.deliver(&c.args)
+	w.runTurns(i, 0)
 	select {
-	case <-waiting.done:
-		w.calls = append(w.calls, call{c.args, &waiting.reply})
+	case <-waiter.done:
+		w.calls = append(w.calls, call{c.args, &waiter.reply})
 	default:
 		w.t.Fatalf("peer %d has nothing to do and does not answer", i)
 	}
@@ -226,7 +226,7 @@ func (w *world) move(c call) {
 const (
 	crashBeforeSave = 1 + iota
 	crashAfterSave
-	crashes
+	crashPointEnd
 )
 
 // crash stops a peer in the middle of its next turn, if it has one.
@@ -235,37 +235,37 @@ func (w *world) crash(t *rapid.T) {
 	rp := w.machines[i].rp
 	rp.tick()
 	_, _ = rp.start([]byte("at the end"))
-	w.pump(i, rapid.IntRange(crashBeforeSave, crashes-1).Draw(t, "moment"))
+	w.runTurns(i, rapid.IntRange(crashBeforeSave, crashPointEnd-1).Draw(t, "crash point"))
 	if w.machines[i].rp == rp {
 		w.open(i)
 	}
 }
 
-// pump runs a peer's turns as Raft.loop does.
-func (w *world) pump(i, crash int) {
+// runTurns runs a peer's turns as Raft.loop does.
+func (w *world) runTurns(i, crashPoint int) {
 	m := w.machines[i]
 	for n := 0; m.rp.ready(); n++ {
 		if n > 1000 {
 			w.t.Fatalf("peer %d: never runs out of turns", i)
 		}
-		before := slices.Clone(m.rp.log.entries)
+		oldEntries := slices.Clone(m.rp.log.entries)
 		t := m.rp.turn()
-		if n := len(before); n > 0 {
-			if term, err := m.rp.log.Term(before[n-1].Index); err == nil && term != before[n-1].Term {
+		if n := len(oldEntries); n > 0 {
+			if term, err := m.rp.log.Term(oldEntries[n-1].Index); err == nil && term != oldEntries[n-1].Term {
 				w.seen.replaced++
 			}
 		}
 		for _, o := range t.requests {
 			w.calls = append(w.calls, call{args: DeliverArgs{From: i, To: o.to, Requests: []Request{o.request}}})
 		}
-		if crash == crashBeforeSave {
+		if crashPoint == crashBeforeSave {
 			w.open(i)
 			return
 		}
 		if t.save {
 			m.state, m.snapshot = slices.Clone(t.state), slices.Clone(t.snapshot)
 		}
-		if crash == crashAfterSave {
+		if crashPoint == crashAfterSave {
 			w.open(i)
 			return
 		}
@@ -275,8 +275,8 @@ func (w *world) pump(i, crash int) {
 		for k := range t.deliveries {
 			w.apply(i, &t.deliveries[k])
 		}
-		for _, done := range t.done {
-			close(done.done)
+		for _, waiter := range t.done {
+			close(waiter.done)
 		}
 	}
 }
@@ -285,17 +285,17 @@ func (w *world) pump(i, crash int) {
 func (w *world) apply(i int, d *delivery) {
 	m := w.machines[i]
 	if s := d.snapshot; s != nil {
-		if want := w.taken[s.command]; want == nil || string(want.data) != string(s.data) || want.index != s.index || want.term != s.term {
-			w.t.Fatalf("peer %d gets a snapshot at %d that no peer has taken: %+v", i, s.command, s)
+		if want := w.snapshots[s.commandCount]; want == nil || string(want.data) != string(s.data) || want.index != s.index || want.term != s.term {
+			w.t.Fatalf("peer %d gets a snapshot at %d that no peer has taken: %+v", i, s.commandCount, s)
 		}
-		if s.command <= m.applied {
-			w.t.Fatalf("peer %d gets a snapshot at %d after command %d", i, s.command, m.applied)
+		if s.commandCount <= m.applied {
+			w.t.Fatalf("peer %d gets a snapshot at %d after command %d", i, s.commandCount, m.applied)
 		}
-		m.applied = s.command
+		m.applied = s.commandCount
 		w.seen.installed++
 	}
-	if d.snapshot == nil && d.command != m.applied {
-		w.t.Fatalf("peer %d gets the commands after %d, but has applied %d", i, d.command, m.applied)
+	if d.snapshot == nil && d.commandsBefore != m.applied {
+		w.t.Fatalf("peer %d gets the commands after %d, but has applied %d", i, d.commandsBefore, m.applied)
 	}
 	for _, e := range d.entries {
 		if e.Kind == raft.EntryCommand {
@@ -316,7 +316,7 @@ func (w *world) check(i, n int, command string) {
 		w.t.Fatalf("peer %d applies %q as command %d, another applied %q", i, command, n, w.log[n-1])
 	}
 	if promised, ok := w.promised[command]; ok {
-		w.seen.kept++
+		w.seen.asPromised++
 		if promised != n {
 			w.t.Fatalf("Start gave %q the number %d, it is applied as %d", command, promised, n)
 		}
@@ -328,16 +328,16 @@ func (w *world) snapshot(t *rapid.T) {
 	m := w.machines[i]
 	n := rapid.IntRange(0, m.applied+1).Draw(t, "through")
 	data := fmt.Appendf(nil, "state %d", n)
-	before := m.rp.snapshot.command
+	before := m.rp.snapshot.commandCount
 	ok := m.rp.compact(n, data)
 	if ok != (n > before && n <= m.applied) {
-		t.Fatalf("peer %d, snapshot at %d, applied %d: taken is %t of %d", i, before, m.applied, ok, n)
+		t.Fatalf("peer %d has a snapshot at %d and has applied %d; compact returned %t for command %d", i, before, m.applied, ok, n)
 	}
 	if !ok {
 		return
 	}
-	w.taken[n] = m.rp.snapshot
-	w.pump(i, 0)
+	w.snapshots[n] = m.rp.snapshot
+	w.runTurns(i, 0)
 	if m.rp.log.base != m.rp.snapshot.index || string(m.snapshot) != string(data) {
 		t.Fatalf("peer %d: the log begins after %d, the snapshot is at %d", i, m.rp.log.base, m.rp.snapshot.index)
 	}
@@ -348,8 +348,8 @@ func (w *world) checkInvariants() {
 		if err := m.rp.core.CheckInvariants(); err != nil {
 			w.t.Fatalf("peer %d: %v", i, err)
 		}
-		if through := m.rp.log.baseCommands; through != m.rp.snapshot.command {
-			w.t.Fatalf("peer %d: the log begins after command %d, the snapshot is at %d", i, through, m.rp.snapshot.command)
+		if through := m.rp.log.baseCommands; through != m.rp.snapshot.commandCount {
+			w.t.Fatalf("peer %d: the log begins after command %d, the snapshot is at %d", i, through, m.rp.snapshot.commandCount)
 		}
 	}
 }
