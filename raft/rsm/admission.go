@@ -10,25 +10,25 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// startWait is how long a starting host waits for nodes that do not answer. That includes those that refuse the
+// startWait is how long a starting host waits for nodes that do not answer. That includes nodes that refuse the
 // connection, because they may be starting too.
 const startWait = time.Second
 
 var errNotAdmitted = errors.New("the two nodes have not admitted each other")
 
-// standing is the outcome of the handshakes (greetings) between this host and another node.
-type standing struct {
-	// admitted is the boot number of the process whose messages and requests are accepted, or 0.
-	admitted uint64
+// peerStatus is the outcome of the handshakes (greetings) between this host and another node.
+type peerStatus struct {
+	// admittedBoot is the boot number of the process whose messages and requests are accepted, or 0.
+	admittedBoot uint64
 	// trusted is true if the process at the node's address may get messages.
 	trusted bool
-	// asked is true once an attempt to greet the node has ended. lastErr is the error of the latest attempt.
-	asked   bool
+	// greeted is true once an attempt to greet the node has ended. lastErr is the error of the latest attempt.
+	greeted bool
 	lastErr error
 }
 
 // isRefused reports whether the latest greeting has shown that the two nodes must not work together.
-func (s standing) isRefused() bool { return errors.As(s.lastErr, new(refusal)) }
+func (s peerStatus) isRefused() bool { return errors.As(s.lastErr, new(refusal)) }
 
 // starting reports whether the host is still validating its data directory with the other nodes. It serves no requests
 // until then.
@@ -45,11 +45,11 @@ func (ps *peers) starting() bool {
 func (ps *peers) finishStart() {
 	timer := time.NewTimer(startWait)
 	defer timer.Stop()
-	for patient := true; ps.awaitsAnswers(patient); {
+	for withinStartWait := true; ps.awaitsAnswers(withinStartWait); {
 		select {
 		case <-ps.answered:
 		case <-timer.C:
-			patient = false
+			withinStartWait = false
 		case <-ps.host.Done():
 			return
 		}
@@ -60,23 +60,23 @@ func (ps *peers) finishStart() {
 	}
 }
 
-func (ps *peers) awaitsAnswers(patient bool) bool {
+func (ps *peers) awaitsAnswers(withinStartWait bool) bool {
 	ps.mu.RLock()
 	defer ps.mu.RUnlock()
 	for _, p := range ps.known {
-		answered := p.asked && !errors.As(p.lastErr, new(absence))
-		if patient && !answered || errors.Is(p.lastErr, errIsTwin) {
+		answered := p.greeted && !errors.As(p.lastErr, new(unreachableError))
+		if withinStartWait && !answered || errors.Is(p.lastErr, errIsTwin) {
 			return true
 		}
 	}
-	return patient && len(ps.known) == 0 && len(ps.host.options.Join) > 0
+	return withinStartWait && len(ps.known) == 0 && len(ps.host.options.Join) > 0
 }
 
 // noteGreeting records the result of greeting a node.
 func (ps *peers) noteGreeting(p *peer, err error) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	p.asked = true
+	p.greeted = true
 	p.lastErr = err
 	if err == nil || p.isRefused() {
 		p.trusted = err == nil
@@ -88,12 +88,12 @@ func (ps *peers) noteGreeting(p *peer, err error) {
 func (ps *peers) admit(node raft.NodeID, addr string, boot uint64) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	if p := ps.known[node]; p != nil && p.admitted > boot {
+	if p := ps.known[node]; p != nil && p.admittedBoot > boot {
 		return
 	}
-	ps.moveLocked(node, addr, boot)
-	if p := ps.known[node]; p != nil && p.admitted != boot {
-		p.admitted = boot
+	ps.updateAddrLocked(node, addr, boot)
+	if p := ps.known[node]; p != nil && p.admittedBoot != boot {
+		p.admittedBoot = boot
 		signal(p.wake)
 	}
 }
@@ -105,8 +105,8 @@ func (ps *peers) refuse(node raft.NodeID, boot uint64, reason error) error {
 	}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	if p := ps.known[node]; p != nil && p.admitted == boot {
-		p.admitted = 0
+	if p := ps.known[node]; p != nil && p.admittedBoot == boot {
+		p.admittedBoot = 0
 	}
 	return refusal{reason}
 }
@@ -115,36 +115,36 @@ func (ps *peers) refuse(node raft.NodeID, boot uint64, reason error) error {
 func (ps *peers) admits(node raft.NodeID, boot uint64) error {
 	ps.mu.RLock()
 	defer ps.mu.RUnlock()
-	if p := ps.known[node]; p == nil || p.admitted != boot || boot == 0 {
+	if p := ps.known[node]; p == nil || p.admittedBoot != boot || boot == 0 {
 		return errNotAdmitted
 	}
 	return nil
 }
 
-func (ps *peers) standingOf(node raft.NodeID) (s standing, known bool) {
+func (ps *peers) statusOf(node raft.NodeID) (s peerStatus, known bool) {
 	ps.mu.RLock()
 	defer ps.mu.RUnlock()
 	if p := ps.known[node]; p != nil {
-		return p.standing, true
+		return p.peerStatus, true
 	}
-	return standing{}, false
+	return peerStatus{}, false
 }
 
 // isConnecting reports whether a node has no stream yet, but no attempt to connect has failed either.
 func (ps *peers) isConnecting(node raft.NodeID) bool {
-	s, known := ps.standingOf(node)
+	s, known := ps.statusOf(node)
 	return known && (s.lastErr == nil || errors.Is(s.lastErr, errStarting)) && ps.stream(node) == nil
 }
 
 // guardedTransport sends only to trusted nodes. The receiver's check is not enough: a node of another cluster may have
-// admitted this host before that node joined its cluster.
+// admitted this host at a time when that node did not belong to any cluster yet.
 type guardedTransport struct {
 	*transport.Transport
 	peers *peers
 }
 
 func (t guardedTransport) Send(to raft.NodeID, ms []raft.Message) {
-	if s, _ := t.peers.standingOf(to); s.trusted {
+	if s, _ := t.peers.statusOf(to); s.trusted {
 		t.Transport.Send(to, ms)
 	}
 }
@@ -152,7 +152,7 @@ func (t guardedTransport) Send(to raft.NodeID, ms []raft.Message) {
 func (t guardedTransport) SendSnapshot(
 	ctx context.Context, to raft.NodeID, h transport.SnapshotHeader, next func() ([]byte, error),
 ) error {
-	if s, _ := t.peers.standingOf(to); !s.trusted {
+	if s, _ := t.peers.statusOf(to); !s.trusted {
 		return errNotAdmitted
 	}
 	return t.Transport.SendSnapshot(ctx, to, h, next)

@@ -65,7 +65,7 @@ func TestAnEmptyMajorityWaitsForAPortThatOpensLate(t *testing.T) {
 		time.Sleep(startWait / 2)
 		w.start(3)
 		for _, node := range []raft.NodeID{1, 2} {
-			_, err := add(w.within(callMax), w.at(node), "k")
+			_, err := add(w.within(callMax), w.groupAt(node), "k")
 			wantError(t, err, "with another directory", ErrClosed)
 		}
 	})
@@ -97,7 +97,7 @@ func TestForgottenNodesAreFoundAfterAPartition(t *testing.T) {
 				t.Fatal("node 4 has forgotten no address")
 			}
 			w.net.HealAll()
-			_, err := add(w.within(time.Minute), w.at(4), "k")
+			_, err := add(w.within(time.Minute), w.groupAt(4), "k")
 			w.must(err)
 		})
 	}
@@ -108,17 +108,17 @@ func TestABanSettlesADisagreementAboutAThirdNode(t *testing.T) {
 		w.startAndMeet()
 		w.kill(1)
 		w.kill(3)
-		i := &w.node(2).stores.identity
-		i.mu.Lock()
+		identity := &w.node(2).stores.identity
+		identity.mu.Lock()
 		// A directory of release 0.4.0 has no records of other nodes.
-		i.roster.drop([]raft.NodeID{1, 3})
-		err := i.saveLocked()
-		i.mu.Unlock()
+		identity.roster.drop([]raft.NodeID{1, 3})
+		err := identity.saveLocked()
+		identity.mu.Unlock()
 		w.must(err)
 		w.kill(2)
 		w.swapDisk(3, vfs.NewCrashableMem())
 		w.start(2, 3)
-		_, err = add(w.within(2*callMax), w.at(2), "k")
+		_, err = add(w.within(2*callMax), w.groupAt(2), "k")
 		w.must(err)
 		w.start(1)
 		w.wantProblem(1, callMax, "put [3] into option Banned")
@@ -128,9 +128,9 @@ func TestABanSettlesADisagreementAboutAThirdNode(t *testing.T) {
 			w.kill(node)
 			w.start(node)
 		}
-		w.must(w.at(1).RemoveMember(w.within(2*callMax), 3))
+		w.must(w.groupAt(1).RemoveMember(w.within(2*callMax), 3))
 		w.wantAdd(1, 3)
-		wait.Promised(t, callMax, w.at(1).Err)
+		wait.Promised(t, callMax, w.groupAt(1).Err)
 		w.wantNoService(3, "has node 3 in its option Banned")
 		w.kill(3)
 		w.wantStop(w.options(3), "is in option Banned")

@@ -21,7 +21,7 @@ const (
 	backupHeadBytes = len(backupMagic) + 1 + 8 + crc32.Size
 )
 
-// Backup writes the keys and values of the group at one moment to w. They include all commands that had
+// Backup writes a consistent snapshot of the group's keys and values to w. They include all commands that had
 // taken effect when Backup was called. Commands go on meanwhile. Like [Group.Read], it works at any member,
 // and needs a majority to begin.
 //
@@ -49,9 +49,9 @@ func (g *Group) Backup(ctx context.Context, w io.Writer) error {
 // kept for hours.
 func (g *Group) snapshot(ctx context.Context) (*statestore.Snapshot, error) {
 	replica := g.local.Load().replica
-	var before phase
+	var phaseBefore phase
 	err := g.Read(ctx, func(v *View) (err error) {
-		before, err = readPhase(v.get)
+		phaseBefore, err = readPhase(v.get)
 		return err
 	})
 	if err != nil {
@@ -62,13 +62,13 @@ func (g *Group) snapshot(ctx context.Context) (*statestore.Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	after, err := readPhase(state.Get)
+	phaseAfter, err := readPhase(state.Get)
 	switch {
 	case err != nil:
 	case g.local.Load().replica != replica:
 		err = ErrNotMember
-	case after != before:
-		err = cmp.Or(after.refusal(), ErrRestoring)
+	case phaseAfter != phaseBefore:
+		err = cmp.Or(phaseAfter.refusal(), ErrRestoring)
 	default:
 		return snapshot, nil
 	}
@@ -126,7 +126,7 @@ func readBackupHead(r io.Reader) (raft.GroupID, error) {
 }
 
 // readBackupKeys visits the application's keys and skips the internal records of the source group. The keys can be
-// trusted only after it has returned nil.
+// trusted only after this function has returned nil, because the checksum comes last.
 func readBackupKeys(r io.Reader, visit func(key, value []byte) error) error {
 	err := statestore.ReadStream(r, func(key, value []byte) error {
 		key, isData := bytes.CutPrefix(key, []byte{dataPrefix})

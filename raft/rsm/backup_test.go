@@ -25,7 +25,7 @@ func assign(s *State, command []byte) ([]byte, error) {
 
 const sourceGroup = 7
 
-// withBackup runs a test with the nodes 1 to 3, whose group 1 is empty, and a backup that needs many commands.
+// withBackup runs a test with the nodes 1 to 3, whose group 1 is empty, and a backup whose restore needs many commands.
 func withBackup(t *testing.T, test func(t *testing.T, w *world, backup []byte, keys map[string]string)) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.tune = func(_ raft.NodeID, o *Options) { o.partBytes = 50 }
@@ -47,14 +47,14 @@ func withBackup(t *testing.T, test func(t *testing.T, w *world, backup []byte, k
 }
 
 func (w *world) restore(node raft.NodeID, backup io.Reader) error {
-	return w.at(node).Restore(w.within(time.Minute), sourceGroup, backup)
+	return w.groupAt(node).Restore(w.within(time.Minute), sourceGroup, backup)
 }
 
 func (w *world) wantKeys(want map[string]string, nodes ...raft.NodeID) {
 	w.t.Helper()
 	for _, node := range nodes {
 		got := make(map[string]string)
-		w.must(w.at(node).Read(w.within(time.Minute), func(v *View) error {
+		w.must(w.groupAt(node).Read(w.within(time.Minute), func(v *View) error {
 			for key, value := range v.Prefix("") {
 				got[key] = string(value)
 			}
@@ -99,13 +99,13 @@ func TestABadBackupHasNoEffect(t *testing.T) {
 		if group, err := VerifyBackup(iotest.OneByteReader(bytes.NewReader(backup))); group != sourceGroup || err != nil {
 			t.Fatalf("got the group %d and %v", group, err)
 		}
-		all := [][]byte{append(slices.Clone(backup), 0)}
+		badBackups := [][]byte{append(slices.Clone(backup), 0)}
 		for i := range backup {
 			flipped := slices.Clone(backup)
 			flipped[i] ^= 1 << (i % 8)
-			all = append(all, flipped, backup[:i])
+			badBackups = append(badBackups, flipped, backup[:i])
 		}
-		for i, bad := range all {
+		for i, bad := range badBackups {
 			_, err := VerifyBackup(bytes.NewReader(bad))
 			wantError(t, err, "", ErrBadBackup)
 			if i%75 == 0 {
@@ -116,10 +116,10 @@ func TestABadBackupHasNoEffect(t *testing.T) {
 		head := slices.Clone(backup[:backupHeadBytes-4])
 		head[len(backupMagic)]++
 		wantError(t, w.restore(1, bytes.NewReader(seal(head))), "version 2", ErrBadBackup, raft.ErrNewerVersion)
-		wantError(t, w.at(1).Restore(t.Context(), 1, bytes.NewReader(backup)), "is of group 7, not of group 1")
+		wantError(t, w.groupAt(1).Restore(t.Context(), 1, bytes.NewReader(backup)), "is of group 7, not of group 1")
 
 		ctx, cancel := context.WithCancel(t.Context())
-		wantError(t, w.at(1).Restore(ctx, sourceGroup, interrupted(backup, cancel)), "", context.Canceled)
+		wantError(t, w.groupAt(1).Restore(ctx, sourceGroup, interrupted(backup, cancel)), "", context.Canceled)
 		w.wantKeys(nil, 1, 2, 3)
 		w.wantAdd(2, 1)
 	})
@@ -127,8 +127,8 @@ func TestABadBackupHasNoEffect(t *testing.T) {
 
 func TestHalfARestoreIsNeverVisible(t *testing.T) {
 	withBackup(t, func(t *testing.T, w *world, backup []byte, keys map[string]string) {
-		other := bytes.ReplaceAll(backup, []byte("key0"), []byte("kex0"))
-		err := w.restore(1, interrupted(other, func() { w.kill(1) }))
+		damaged := bytes.ReplaceAll(backup, []byte("key0"), []byte("kex0"))
+		err := w.restore(1, interrupted(damaged, func() { w.kill(1) }))
 		wantError(t, err, "could not undo", ErrRestoring)
 		if errors.Is(err, ErrUnknownOutcome) {
 			t.Errorf("the restore cannot have succeeded, but the error is %q", err)
@@ -136,11 +136,11 @@ func TestHalfARestoreIsNeverVisible(t *testing.T) {
 		w.must(w.node(2).Close())
 		w.must(w.node(3).Close())
 		w.start(1, 2, 3)
-		_, err = add(w.within(time.Minute), w.at(2), "k")
+		_, err = add(w.within(time.Minute), w.groupAt(2), "k")
 		wantError(t, err, "", ErrRestoring)
-		_, err = read(w.within(callMax), w.at(3), "k")
+		_, err = read(w.within(callMax), w.groupAt(3), "k")
 		wantError(t, err, "", ErrRestoring)
-		wantError(t, w.at(1).Backup(w.within(callMax), io.Discard), "", ErrRestoring)
+		wantError(t, w.groupAt(1).Backup(w.within(callMax), io.Discard), "", ErrRestoring)
 
 		w.must(w.restore(3, bytes.NewReader(backup)))
 		w.wantKeys(keys, 1, 2, 3)
@@ -158,11 +158,11 @@ func TestTheLaterOfTwoRestoresWins(t *testing.T) {
 // busyWriter runs a function before each write.
 type busyWriter struct {
 	bytes.Buffer
-	before func()
+	beforeWrite func()
 }
 
 func (b *busyWriter) Write(p []byte) (int, error) {
-	b.before()
+	b.beforeWrite()
 	return b.Buffer.Write(p)
 }
 
@@ -171,12 +171,12 @@ func TestABackupShowsTheMomentOfItsCall(t *testing.T) {
 		w.start(1, 2, 3)
 		leader, follower, _ := w.roles()
 		sum := 0
-		backup := &busyWriter{before: func() {
+		backup := &busyWriter{beforeWrite: func() {
 			sum++
 			w.wantAdd(leader, sum)
 		}}
-		backup.before()
-		w.must(w.at(follower).Backup(w.within(time.Minute), backup))
+		backup.beforeWrite()
+		w.must(w.groupAt(follower).Backup(w.within(time.Minute), backup))
 		target := w.node(3).groups[2]
 		w.must(target.Restore(w.within(time.Minute), 1, backup))
 		if got, err := read(w.within(callMax), target, "k"); got != 1 || err != nil {
@@ -189,8 +189,8 @@ func TestCutControlCommandsStayOutOfTheLog(t *testing.T) {
 	command := encodeCommand(ticket{}, piece{key: []byte("key"), value: []byte("value")}.appendTo(phase{parts: 1}.encode()))
 	command[0] = controlVersion
 	for n := range len(command) + 1 {
-		whole := n == len(command) || n == headerBytes+phaseBytes
-		if err := checkCommand(command[:n]); (err == nil) != whole {
+		isValid := n == len(command) || n == headerBytes+phaseBytes
+		if err := checkCommand(command[:n]); (err == nil) != isValid {
 			t.Errorf("the first %d bytes: got %v", n, err)
 		}
 	}

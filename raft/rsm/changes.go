@@ -24,15 +24,15 @@ type change struct {
 type changes struct {
 	list []change
 	// indexes maps each key to its position in list. It is nil while list is short.
-	indexes map[string]int
-	small   []byte
+	indexes     map[string]int
+	smallValues []byte
 }
 
 // find returns the change of a key, or nil. It is valid until the next put.
 func (c *changes) find(key string) *change {
 	if c.indexes != nil {
-		if at, found := c.indexes[key]; found {
-			return &c.list[at]
+		if index, found := c.indexes[key]; found {
+			return &c.list[index]
 		}
 		return nil
 	}
@@ -44,17 +44,17 @@ func (c *changes) find(key string) *change {
 	return nil
 }
 
-// keep returns a non-nil copy of value.
-func (c *changes) keep(value []byte) []byte {
-	if c.small == nil {
-		c.small = make([]byte, 0, smallValuesBytes)
+// copyValue returns a non-nil copy of value.
+func (c *changes) copyValue(value []byte) []byte {
+	if c.smallValues == nil {
+		c.smallValues = make([]byte, 0, smallValuesBytes)
 	}
-	from := len(c.small)
-	if from+len(value) > cap(c.small) {
+	start := len(c.smallValues)
+	if start+len(value) > cap(c.smallValues) {
 		return slices.Clone(value)
 	}
-	c.small = append(c.small, value...)
-	return c.small[from:]
+	c.smallValues = append(c.smallValues, value...)
+	return c.smallValues[start:]
 }
 
 func (c *changes) put(key string, value []byte) {
@@ -69,16 +69,16 @@ func (c *changes) put(key string, value []byte) {
 	if c.indexes == nil {
 		c.indexes = make(map[string]int)
 	}
-	for at := len(c.indexes); at < len(c.list); at++ {
-		c.indexes[c.list[at].key] = at
+	for index := len(c.indexes); index < len(c.list); index++ {
+		c.indexes[c.list[index].key] = index
 	}
 }
 
 // within returns the changes in a range, sorted. An empty end means no end.
 func (c *changes) within(start, end string) (found []change) {
-	for _, one := range c.list {
-		if one.key >= start && (end == "" || one.key < end) {
-			found = append(found, one)
+	for _, entry := range c.list {
+		if entry.key >= start && (end == "" || entry.key < end) {
+			found = append(found, entry)
 		}
 	}
 	slices.SortFunc(found, func(a, b change) int { return strings.Compare(a.key, b.key) })
@@ -92,5 +92,5 @@ func (c *changes) reset() {
 	clear(c.list)
 	c.list = c.list[:0]
 	c.indexes = nil
-	c.small = c.small[:0]
+	c.smallValues = c.smallValues[:0]
 }

@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Control commands restore and delete a group. The machine applies them itself. They use slots as the
-// program's commands do, so each takes effect at most once. The package comment shows the formats.
+// Control commands restore and delete a group. This package applies them itself, without the ApplyFunc. They use
+// proposal slots as the application's commands do, so each takes effect at most once. The package comment shows the
+// formats.
 const (
 	controlVersion = 128
 	phaseKey       = "p"
@@ -63,7 +64,7 @@ func readPhase(get func(key []byte) ([]byte, bool, error)) (phase, error) {
 	return p, err
 }
 
-// refusal returns why the program can neither read nor change the state, or nil.
+// refusal returns why the application can neither read nor change the state, or nil.
 func (p phase) refusal() error {
 	switch p.stage {
 	case stageRestoring:
@@ -169,7 +170,7 @@ func (m *machine) control(b *statestore.Batch, command []byte) (refusal error) {
 func deleteData(b *statestore.Batch) { b.DeleteRange([]byte{dataPrefix}, []byte{dataPrefix + 1}) }
 
 func (m *machine) storePiece(b *statestore.Batch, p piece) (err error) {
-	key := m.state.stored(string(p.key))
+	key := m.state.storedKey(string(p.key))
 	var beginning []byte
 	if p.continues {
 		beginning, _, err = b.Get(key)

@@ -32,10 +32,10 @@ func blobs(s *State, command []byte) ([]byte, error) {
 
 // startWithBlobs starts the founders, writes the blobs "a" to "e", and flushes them to table files.
 func (w *world) startWithBlobs() {
-	w.programs = map[raft.NodeID]ApplyFunc{1: blobs, 2: blobs, 3: blobs}
+	w.applyFuncs = map[raft.NodeID]ApplyFunc{1: blobs, 2: blobs, 3: blobs}
 	w.startAndMeet()
 	for _, key := range "abcde" {
-		_, err := w.at(1).Propose(w.within(callMax), []byte("put "+string(key)))
+		_, err := w.groupAt(1).Propose(w.within(callMax), []byte("put "+string(key)))
 		w.must(err)
 	}
 	for _, node := range w.founders {
@@ -55,9 +55,9 @@ func (w *world) flip(node raft.NodeID, dir string, text []byte) {
 		file, err := fs.OpenReadWrite(dir+"/"+name, vfs.WriteCategoryUnspecified)
 		w.must(err)
 		content, _ := io.ReadAll(file) // Ignore the error, because name may be a directory.
-		if at := bytes.Index(content, text); at >= 0 {
+		if offset := bytes.Index(content, text); offset >= 0 {
 			found = true
-			_, err = file.WriteAt([]byte{content[at] ^ 1}, int64(at))
+			_, err = file.WriteAt([]byte{content[offset] ^ 1}, int64(offset))
 		}
 		w.must(errors.Join(err, file.Sync(), file.Close()))
 	}
@@ -71,7 +71,7 @@ func (w *world) flipBlob(node raft.NodeID, key string) {
 }
 
 func (w *world) readBlob(node raft.NodeID, key string) error {
-	return w.at(node).Read(w.within(callMax), func(v *View) error {
+	return w.groupAt(node).Read(w.within(callMax), func(v *View) error {
 		if value, _ := v.Get(key); !bytes.Equal(value, blobOf(key)) {
 			return errors.New("the value is wrong")
 		}
@@ -85,7 +85,7 @@ func TestAFlippedBitIsRepaired(t *testing.T) {
 		w.kill(3)
 		w.flipBlob(3, "c")
 		w.start(3)
-		_, err := w.at(3).Propose(w.within(callMax), []byte("get c"))
+		_, err := w.groupAt(3).Propose(w.within(callMax), []byte("get c"))
 		w.must(err)
 		wait.Promised(t, 2*callMax, func() error { return w.readBlob(3, "c") })
 		w.wantAdd(3, 2)
@@ -96,10 +96,10 @@ func TestAFlippedBitIsRepaired(t *testing.T) {
 func TestFilesAreCheckedInTheBackground(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.founders = []raft.NodeID{1}
-		w.programs = map[raft.NodeID]ApplyFunc{1: blobs}
+		w.applyFuncs = map[raft.NodeID]ApplyFunc{1: blobs}
 		w.tune = func(_ raft.NodeID, o *Options) { o.checkFilesEvery = 10 * time.Second }
 		w.start(1)
-		_, err := w.at(1).Propose(w.within(callMax), []byte("put c"))
+		_, err := w.groupAt(1).Propose(w.within(callMax), []byte("put c"))
 		w.must(errors.Join(err, w.node(1).stores.states.Flush()))
 		w.flipBlob(1, "c")
 		w.wantProblem(1, 2*time.Minute, "is damaged")

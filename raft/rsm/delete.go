@@ -55,10 +55,10 @@ func (g *Group) recordDeletion(replica raft.ReplicaID) {
 	}
 }
 
-// removeDeleted deletes the replicas of deleted groups, whether or not the program has opened them.
+// removeDeleted deletes the replicas of deleted groups, whether or not the application has opened them.
 func (h *Host) removeDeleted() error {
-	for _, open := range h.groups.Range {
-		if g := open.(*Group); g.fate().deleted {
+	for _, value := range h.groups.Range {
+		if g := value.(*Group); g.fate().deleted {
 			if err := g.forget(); err != nil {
 				return err
 			}
@@ -75,8 +75,8 @@ func (h *Host) removeDeleted() error {
 }
 
 func (h *Host) isOpen(id raft.GroupID) bool {
-	_, open := h.find(id)
-	return open
+	_, isOpen := h.find(id)
+	return isOpen
 }
 
 // forget deletes the replica of a deleted group, and takes the group out of the host.

@@ -19,6 +19,20 @@
 //
 // The package connects the parts that Flotilla's own nodes use: multiraft, logstore, statestore,
 // transport and gossip. The rest of this comment describes what it adds to them.
+// # Terms
+//
+//   - The program is the application that uses this package.
+//   - The founders are the nodes with which a group began.
+//   - The boot number identifies one process of a node. It grows with each start.
+//   - A stamp is a number that a data directory issues as it makes progress. Stamps only grow, so they reveal an older
+//     copy of the directory.
+//   - The roster is a node's list of the nodes that it knows, each with its directory ID, address and latest stamp.
+//   - A greeting is the handshake in which two nodes compare their rosters.
+//   - A twin is a second process that runs with the same node ID.
+//   - A recovery lets a group that has lost its majority continue from one replica, the survivor. Its floor is the
+//     replica ID below which all other replicas are excluded.
+//   - A decision records a recovery or a deletion of a group. The ledger is a node's file of all decisions.
+//   - A replica is fenced if a decision forbids it to serve.
 //
 // # At most once
 //
@@ -39,7 +53,8 @@
 // A recovery or a deletion must also reach replicas that no longer receive the group's log. So it is recorded as a
 // decision, which every node stores permanently in its ledger (the file "decisions") and forwards to all others. A
 // replica that a decision excludes is fenced: it accepts no commands and serves no reads. Each recovery records how
-// many earlier ones it knew of. If the latest has missed one, there are two histories, and both are fenced.
+// many earlier ones it knew of. If the latest recovery did not know of an earlier one, the group has two histories, and
+// the replicas of both are fenced.
 //
 // # Formats
 //
@@ -74,14 +89,15 @@
 // A directory also issues increasing stamps: one at each start, which is the boot number, and one every two
 // seconds while it applies entries. It remembers the gap before each start. If another node has seen a
 // stamp in such a gap, or beyond the latest, the directory is an older copy. Its replicas become suspect,
-// as after a cut log.
+// as if the log had lost entries: they do not vote until a leader has caught them up.
 //
-// A starting host only queries the other nodes. They record and admit it after all reachable nodes have responded, so a
-// wrong directory leaves no trace in their rosters. docs/raft-faults.md lists what stays undetected.
+// A starting host only queries the other nodes. They record and admit it only after all reachable nodes have responded
+// to it, so a wrong directory leaves no trace in their rosters. docs/raft-faults.md lists what stays undetected.
 //
 // # Between nodes
 //
-// A greeting is a unary call with JSON in both directions. A node of 0.4.0 has none, and is admitted by name.
+// A greeting is a unary call with JSON in both directions. A node of release 0.4.0 sends no greeting, and is admitted
+// if its cluster name and node ID fit.
 //
 // A node keeps a gRPC stream to each other node, on the transport's connection. Its metadata names the
 // cluster, both nodes, and the caller's boot number and address. The server accepts it with an empty

@@ -10,20 +10,20 @@ import (
 
 // TestAnEntryTakesOnlyWhatFits checks that commands beyond an entry's limit have no effect, and can be proposed again.
 func TestAnEntryTakesOnlyWhatFits(t *testing.T) {
-	const fit = entryBytesMax / resultBytesMax
+	const fittingCount = entryBytesMax / resultBytesMax
 	calls, result := 0, make([]byte, resultBytesMax)
 	m := &machine{apply: func(*State, []byte) ([]byte, error) { calls++; return result, nil }}
 	b := statestore.OpenModel(statestore.NewModel(), nil).Replica(raft.ReplicaKey{Group: 2, Replica: 1}).NewBatch()
 	defer b.Close()
-	e, results := multiraft.Applied{Waited: true}, make([]any, fit+1)
-	for slot := range uint16(fit + 1) {
+	e, results := multiraft.Applied{Waited: true}, make([]any, fittingCount+1)
+	for slot := range uint16(fittingCount + 1) {
 		e.Commands = append(e.Commands, encodeCommand(ticket{node: 1, slot: slot, number: 1}, nil))
 	}
-	if err := m.Apply(b, e, results); err != nil || calls != fit || results[fit].([]byte)[0] != outcomeLater {
+	if err := m.Apply(b, e, results); err != nil || calls != fittingCount || results[fittingCount].([]byte)[0] != outcomeLater {
 		t.Fatalf("%d commands were applied, %v", calls, err)
 	}
-	e.Commands = e.Commands[fit:]
-	if err := m.Apply(b, e, results); err != nil || calls != fit+1 {
+	e.Commands = e.Commands[fittingCount:]
+	if err := m.Apply(b, e, results); err != nil || calls != fittingCount+1 {
 		t.Errorf("after the next entry %d commands were applied, %v", calls, err)
 	}
 }

@@ -151,7 +151,7 @@ type history struct {
 type call struct {
 	// begin and end are times of history.clock. end is math.MaxInt if the outcome is unknown.
 	begin, end int
-	adds       bool
+	isAdd      bool
 	// sum is the value that the call returned.
 	sum int
 }
@@ -167,13 +167,13 @@ func (h *history) tick() int {
 func (h *history) call(ctx context.Context, t *testing.T, g *Group, random *rand.Rand) {
 	ctx, cancel := context.WithTimeout(ctx, []time.Duration{100 * time.Millisecond, time.Minute}[random.IntN(2)])
 	defer cancel()
-	c, do := call{begin: h.tick()}, read
+	c, operation := call{begin: h.tick()}, read
 	if random.IntN(3) > 0 {
-		c.adds = true
-		do = add
+		c.isAdd = true
+		operation = add
 	}
 	var err error
-	c.sum, err = do(ctx, g, "k")
+	c.sum, err = operation(ctx, g, "k")
 	c.end = h.tick()
 	switch {
 	case err != nil && ctx.Err() == nil && !errors.Is(err, ErrClosed) && !errors.Is(err, ErrNotMember):
@@ -190,21 +190,21 @@ func (h *history) call(ctx context.Context, t *testing.T, g *Group, random *rand
 
 // check returns an error unless the history is linearizable and counts each addition at most once. The sums determine
 // the order, so no search is needed. A sum that no addition returned must come from an addition with an unknown
-// outcome, and the earliest remaining one is the best candidate.
-func (h *history) check(final int) error {
+// outcome. The check assigns it to the earliest such addition that is not yet assigned, which is the best candidate.
+func (h *history) check(finalSum int) error {
 	adds, reads := make(map[int]call), make(map[int][]call)
 	var unknown []call
 	slices.SortFunc(h.calls, func(a, b call) int { return a.begin - b.begin })
 	for _, c := range h.calls {
-		_, twice := adds[c.sum]
+		_, duplicate := adds[c.sum]
 		switch {
 		case c.end == math.MaxInt:
 			unknown = append(unknown, c)
-		case c.sum > final:
-			return fmt.Errorf("%+v is lost: the final sum is %d", c, final)
-		case !c.adds:
+		case c.sum > finalSum:
+			return fmt.Errorf("%+v is lost: the final sum is %d", c, finalSum)
+		case !c.isAdd:
 			reads[c.sum] = append(reads[c.sum], c)
-		case twice:
+		case duplicate:
 			return fmt.Errorf("%+v and %+v have the same sum", c, adds[c.sum])
 		default:
 			adds[c.sum] = c
@@ -212,7 +212,7 @@ func (h *history) check(final int) error {
 	}
 	// latest is the call that began last among those ordered so far.
 	var latest call
-	for sum := range final + 1 {
+	for sum := range finalSum + 1 {
 		ordered := reads[sum]
 		if c, known := adds[sum]; known {
 			ordered = slices.Insert(ordered, 0, c)

@@ -19,9 +19,9 @@ var (
 
 // clearance remembers the checks that a group has passed at this node.
 type clearance struct {
-	// heard is true once the host has finished fetching decisions after its start; see decisionSync.
-	heard atomic.Bool
-	// floor is the membership floor of the latest recovery that this node has applied as the survivor.
+	// decisionsFetched is true once the host has finished fetching decisions after its start; see decisionSync.
+	decisionsFetched atomic.Bool
+	// floor identifies the latest recovery that this node has applied as the survivor, by its raft.Membership.Floor.
 	floor atomic.Uint64
 }
 
@@ -38,8 +38,8 @@ func (f fate) refusal() error {
 	return nil
 }
 
-// fenced returns why the decisions forbid a replica to serve, or nil. A fenced replica keeps its data until a
-// leader of the recovered group is found, because it may be the last copy.
+// fenced returns why a recorded recovery or deletion forbids a replica to serve, or nil. A fenced replica keeps its
+// data until a leader of the recovered group is found, because it may be the last copy.
 func (g *Group) fenced(replica raft.ReplicaID) error {
 	switch f := g.fate(); {
 	case f.refusal() != nil:
@@ -78,14 +78,14 @@ func (g *Group) mayServe(l *local) error {
 		return err
 	}
 	switch {
-	case g.cleared.heard.Load():
+	case g.cleared.decisionsFetched.Load():
 	case l.leader == 0:
 		// The replica may still be starting, so the host does not know yet whose decisions it needs.
 		return cmp.Or(g.fenced(l.replica), errNoLeader)
 	case !g.host.decisionsSynced():
 		return cmp.Or(g.fenced(l.replica), errSyncingDecisions)
 	default:
-		g.cleared.heard.Store(true)
+		g.cleared.decisionsFetched.Store(true)
 	}
 	return g.fenced(l.replica)
 }
@@ -108,11 +108,11 @@ func (g *Group) checkJoin(replica raft.ReplicaID) error {
 
 // enforce acts on new decisions until the host ends. It first finishes the deletions that a crash has interrupted.
 func (h *Host) enforce() {
-	for seen := 0; ; {
-		decisions, grown := h.ledger.after(seen)
-		seen += len(decisions)
+	for seenCount := 0; ; {
+		decisions, ledgerGrown := h.ledger.after(seenCount)
+		seenCount += len(decisions)
 		for _, d := range decisions {
-			if g, open := h.find(d.group.id); open && g.name() == d.group {
+			if g, isOpen := h.find(d.group.id); isOpen && g.name() == d.group {
 				g.announceFence()
 			}
 		}
@@ -120,7 +120,7 @@ func (h *Host) enforce() {
 			h.life.fail(err)
 		}
 		select {
-		case <-grown:
+		case <-ledgerGrown:
 		case <-h.Done():
 			return
 		}

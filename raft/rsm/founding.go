@@ -28,40 +28,41 @@ var errUnconfirmed = errors.New("the other nodes have not confirmed that this on
 
 // correctFounders replaces a replica that was created with a different founder list, provided that it was never used.
 // The caller must hold g.replacing.
-func (g *Group) correctFounders(wrong raft.ReplicaID) error {
+func (g *Group) correctFounders(oldReplica raft.ReplicaID) error {
 	h := g.host
 	records := h.raft.Recorded()
-	i := slices.IndexFunc(records, func(r logstore.Record) bool { return r.ID == g.key(wrong) })
+	i := slices.IndexFunc(records, func(r logstore.Record) bool { return r.ID == g.key(oldReplica) })
 	if i < 0 {
-		return fmt.Errorf("replica %d was replaced: open the host again", wrong)
+		return fmt.Errorf("replica %d was replaced: open the host again", oldReplica)
 	}
-	first := nodesOf(records[i].First.Voters)
-	unused, err := g.isUnused(wrong, len(first) == 1)
+	oldFounders := nodesOf(records[i].First.Voters)
+	unused, err := g.isUnused(oldReplica, len(oldFounders) == 1)
 	switch {
 	case err != nil:
 		return err
-	case len(first) == 0:
+	case len(oldFounders) == 0:
 		return fmt.Errorf("it was founded by other nodes than %v", g.founders.nodes)
 	case !unused:
-		return fmt.Errorf("it was founded by other nodes than %v, and has run with those: %v", g.founders.nodes, first)
+		return fmt.Errorf("it was founded by other nodes than %v, and has run with those: %v", g.founders.nodes, oldFounders)
 	case !slices.Contains(g.founders.nodes, h.options.Self):
 		// Keep the old replica's record, because the new list may be wrong too. Without the record, the node would
 		// appear to have left the group.
-		g.misfounded = wrong
+		g.misfounded = oldReplica
 		return nil
 	}
-	right := g.founders.member(1, h.options.Self).Replica
-	if err := h.stores.log.Replace(g.key(wrong), right, g.founders.membership()); err != nil {
+	newReplica := g.founders.member(1, h.options.Self).Replica
+	if err := h.stores.log.Replace(g.key(oldReplica), newReplica, g.founders.membership()); err != nil {
 		return err
 	}
-	if err := h.raft.Remove(g.key(wrong)); err != nil {
+	if err := h.raft.Remove(g.key(oldReplica)); err != nil {
 		return err
 	}
-	return g.start(right, g.founders.membership())
+	return g.start(newReplica, g.founders.membership())
 }
 
-// isUnused reports whether a stopped replica can be discarded safely. One of several founders must not even have voted.
-// A sole founder has elected itself, but must have had no commands and no other members.
+// isUnused reports whether a stopped replica can be discarded safely. If the group has several founders, the replica
+// must not even have voted. If it is the sole founder, it has elected itself, but it must have had no commands and no
+// other members.
 func (g *Group) isUnused(replica raft.ReplicaID, onlyFounder bool) (bool, error) {
 	s := &g.host.stores
 	key := g.key(replica)
@@ -126,7 +127,7 @@ func (g *Group) inquire() {
 		} else if g.health.otherFounders.Swap(&reason) == nil {
 			h.options.Logger.Error("nodes disagree about the founders of a group", "group", g.id, "err", reason)
 		}
-		_ = tick.Sleep(h.life.ctx, inquiryPause) // The goroutine ends in any case.
+		_ = tick.Sleep(h.life.ctx, inquiryPause) // An error does not matter, because the goroutine ends here anyway.
 	})
 }
 
@@ -139,22 +140,22 @@ func (g *Group) findOtherFounders(nodes []raft.NodeID) (reason error) {
 	for slices.ContainsFunc(nodes, h.peers.isConnecting) && tick.Sleep(ctx, inquiryPoll) == nil {
 	}
 	answers := make(chan answer, len(nodes))
-	asked := 0
+	pending := 0
 	for _, node := range nodes {
-		if over := h.peers.stream(node); over != nil {
-			if id := over.send(g.request(opJoin, make([]byte, 8)), answers); id != 0 {
-				defer over.take(id)
-				asked++
+		if stream := h.peers.stream(node); stream != nil {
+			if id := stream.send(g.request(opJoin, make([]byte, 8)), answers); id != 0 {
+				defer stream.take(id)
+				pending++
 			}
 		}
 	}
-	for late := time.After(upkeepWait); asked > 0; asked-- {
+	for timeout := time.After(upkeepWait); pending > 0; pending-- {
 		select {
 		case a := <-answers:
 			if bytes.Contains(a.body, []byte(otherFoundersText)) {
 				return fmt.Errorf("%w, and this node with %v", a.err(), g.founders.nodes)
 			}
-		case <-late:
+		case <-timeout:
 			return nil
 		}
 	}

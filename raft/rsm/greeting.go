@@ -26,13 +26,14 @@ const (
 	greetingBytesMax = 2 << 20
 )
 
-// greeting is the handshake message, used as both request and response, with which two nodes compare their rosters.
+// greeting is the handshake message with which two nodes compare their rosters, that is, their lists of known nodes. It
+// is used as both request and response.
 type greeting struct {
 	Cluster []byte
 	To      raft.NodeID
 	Roster  roster
-	// Version is the version of the sender's roster. Has is the latest version of the recipient's roster that the
-	// sender has seen.
+	// Version is the version of the sender's roster. The field Has is the latest version of the recipient's roster that
+	// the sender has seen.
 	Version, Has uint64
 	// Brief is true if the roster has only the sender and the recipient.
 	Brief bool
@@ -51,12 +52,12 @@ type versions struct{ ours, theirs uint64 }
 // refusal is an error that keeps two nodes from working together until an operator corrects a mistake.
 type refusal struct{ error }
 
-// absence is the error of a greeting that did not reach its node.
-type absence struct{ error }
+// unreachableError is the error of a greeting that did not reach its node.
+type unreachableError struct{ error }
 
 var (
-	// errTwin temporarily rejects a process while another one with the same node ID is alive. The rejected process sees
-	// errIsTwin. If that persists, its transport stops it.
+	// errTwin temporarily rejects a process while another one with the same node ID is alive. The rejected process gets
+	// errIsTwin. If the rejections continue, that process is stopped by its own transport.
 	errTwin   = errors.New("another process of that node is running")
 	errIsTwin = errors.New("it hears another process of this node")
 
@@ -79,11 +80,12 @@ func greetings() *grpc.ServiceDesc {
 	}
 }
 
-// newGreeting returns a greeting for a node. has is the version of this host's roster that the node has seen, or 0.
-func (h *Host) newGreeting(to raft.NodeID, has uint64) *greeting {
+// newGreeting returns a greeting for a node. seenVersion is the version of this host's roster that the node has seen,
+// or 0.
+func (h *Host) newGreeting(to raft.NodeID, seenVersion uint64) *greeting {
 	g := &greeting{Cluster: []byte(h.options.Cluster), To: to, Starting: h.peers.starting()}
-	g.Roster, g.Version = h.stores.identity.copyFor(to, has)
-	g.Brief = g.Version == has
+	g.Roster, g.Version = h.stores.identity.copyFor(to, seenVersion)
+	g.Brief = g.Version == seenVersion
 	if !g.Brief {
 		g.Connected = h.peers.connected()
 	}
@@ -133,14 +135,14 @@ func (h *Host) serveGreeting(request []byte) ([]byte, error) {
 }
 
 // greet exchanges greetings with a node, and returns nil if this host may send to it.
-func (h *Host) greet(ctx context.Context, node raft.NodeID, known *versions, options ...grpc.CallOption) error {
+func (h *Host) greet(ctx context.Context, node raft.NodeID, exchanged *versions, options ...grpc.CallOption) error {
 	conn, ok := h.transport.Conn(node)
 	if !ok {
 		return ErrClosed
 	}
-	ours := h.newGreeting(node, known.ours)
-	ours.Has = known.theirs
-	request, err := json.Marshal(ours)
+	ourGreeting := h.newGreeting(node, exchanged.ours)
+	ourGreeting.Has = exchanged.theirs
+	request, err := json.Marshal(ourGreeting)
 	if err != nil {
 		return err
 	}
@@ -151,7 +153,7 @@ func (h *Host) greet(ctx context.Context, node raft.NodeID, known *versions, opt
 	switch s := grpcstatus.Convert(err); s.Code() {
 	case codes.OK:
 	case codes.Unimplemented: // The node runs release 0.4.0.
-		if ours.Starting {
+		if ourGreeting.Starting {
 			return errStarting
 		}
 		return nil
@@ -160,18 +162,18 @@ func (h *Host) greet(ctx context.Context, node raft.NodeID, known *versions, opt
 	case codes.DeadlineExceeded:
 		return fmt.Errorf("%w: %s", errGreetingLate, s.Message())
 	default:
-		return absence{errors.New(s.Message())}
+		return unreachableError{errors.New(s.Message())}
 	}
-	theirs, err := h.decodeGreeting(answer.Value)
+	theirGreeting, err := h.decodeGreeting(answer.Value)
 	switch {
 	case err != nil:
 		return h.peers.refuse(node, 0, err)
-	case theirs.Twin:
+	case theirGreeting.Twin:
 		h.transport.Ask(node) // The transport ends this process only if its pings are refused.
 		return errIsTwin
 	}
-	*known = versions{ours: ours.Version, theirs: theirs.Version}
-	if err := h.handleGreeting(theirs); err != nil || !ours.Starting {
+	*exchanged = versions{ours: ourGreeting.Version, theirs: theirGreeting.Version}
+	if err := h.handleGreeting(theirGreeting); err != nil || !ourGreeting.Starting {
 		return err
 	}
 	return errStarting
@@ -184,13 +186,13 @@ func (h *Host) handleGreeting(g *greeting) error {
 	if g.Brief && h.peers.admits(node, sender.Boot) != nil {
 		return errNotAdmitted
 	}
-	if h.stores.identity.mayHave(node, sender.Dir) && (h.probeTwin(node, sender.Boot) || h.hearsTwin(node, sender.Boot)) {
+	if h.stores.identity.mayHave(node, sender.Dir) && (h.probeTwin(node, sender.Boot) || h.hasLiveTwin(node, sender.Boot)) {
 		return errTwin
 	}
 	accept := !g.Starting && !h.peers.starting()
-	news, err := h.stores.identity.examine(&g.Roster, accept)
+	changed, err := h.stores.identity.examine(&g.Roster, accept)
 	switch {
-	case errors.As(err, new(expulsion)):
+	case errors.As(err, new(wrongDirError)):
 		h.options.Logger.Error("this node stops", "dir", h.options.Dir, "err", err)
 		h.life.fail(fmt.Errorf("%s: %w", h.options.Dir, err))
 		return err
@@ -207,19 +209,19 @@ func (h *Host) handleGreeting(g *greeting) error {
 		return errStarting
 	}
 	h.peers.admit(node, sender.Addr, sender.Boot)
-	for _, alive := range g.Connected {
+	for _, connected := range g.Connected {
 		// This host may have forgotten the node during a partition.
-		n := g.Roster.Nodes[alive]
-		h.peers.learn(alive, n.Addr, n.Boot)
+		n := g.Roster.Nodes[connected]
+		h.peers.learn(connected, n.Addr, n.Boot)
 	}
-	if news {
-		h.peers.spread()
+	if changed {
+		h.peers.announceRoster()
 	}
 	return nil
 }
 
-// hearsTwin reports whether another process of a node is alive.
-func (h *Host) hearsTwin(node raft.NodeID, boot uint64) bool {
+// hasLiveTwin reports whether another process of a node is alive.
+func (h *Host) hasLiveTwin(node raft.NodeID, boot uint64) bool {
 	l, _ := h.transport.Liveness(node)
 	return l.Up && l.Boot != boot && !h.transport.Leaving(node)
 }
@@ -227,8 +229,8 @@ func (h *Host) hearsTwin(node raft.NodeID, boot uint64) bool {
 // probeTwin reports whether a stream to another process of a node is open. The stream may have outlived a crash, so
 // probeTwin pings that process, and ignores it once it stops responding.
 func (h *Host) probeTwin(node raft.NodeID, boot uint64) bool {
-	s, _ := h.peers.standingOf(node)
-	if s.admitted == 0 || s.admitted == boot || h.peers.stream(node) == nil {
+	s, _ := h.peers.statusOf(node)
+	if s.admittedBoot == 0 || s.admittedBoot == boot || h.peers.stream(node) == nil {
 		return false
 	}
 	h.transport.Ask(node)
@@ -246,16 +248,16 @@ func (h *Host) admitUngreeted(ctx context.Context, node raft.NodeID, addr string
 		return err
 	}
 	defer h.life.leave()
-	if h.hearsTwin(node, boot) {
+	if h.hasLiveTwin(node, boot) {
 		return errTwin
 	}
-	news, err := h.stores.identity.noteAddr(node, addr, boot)
+	changed, err := h.stores.identity.noteAddr(node, addr, boot)
 	if err != nil {
 		return err
 	}
 	h.peers.admit(node, addr, boot)
-	if news {
-		h.peers.spread()
+	if changed {
+		h.peers.announceRoster()
 	}
 	return nil
 }

@@ -65,14 +65,14 @@ func (h *Host) openGroup(id raft.GroupID, nodes []raft.NodeID, apply ApplyFunc) 
 	case apply == nil:
 		return nil, errors.New("the ApplyFunc is nil")
 	}
-	g := &Group{host: h, id: id, founders: founders, apply: apply, slots: slots{taken: make(chan struct{}, slotsMax)}}
+	g := &Group{host: h, id: id, founders: founders, apply: apply, slots: slots{inUse: make(chan struct{}, slotsMax)}}
 	if g.hasDeletedID() {
 		return nil, ErrDeleted
 	}
 	g.local.Store(&local{changed: make(chan struct{})})
 	g.replacing.Lock()
 	defer g.replacing.Unlock()
-	if _, open := h.groups.LoadOrStore(id, g); open {
+	if _, alreadyOpen := h.groups.LoadOrStore(id, g); alreadyOpen {
 		return nil, errors.New("it is already open")
 	}
 	if err := g.resume(); err != nil {
@@ -110,7 +110,7 @@ func checkCommandSize(command []byte) error {
 	return nil
 }
 
-// propose proposes a command of the program, or a control command.
+// propose proposes a command of the application, or a control command.
 func (g *Group) propose(ctx context.Context, version byte, command []byte) (result []byte, err error) {
 	t := ticket{node: g.host.options.Self, boot: g.host.stores.boot}
 	t.slot, t.number, err = g.slots.take(ctx)
@@ -120,21 +120,22 @@ func (g *Group) propose(ctx context.Context, version byte, command []byte) (resu
 	defer g.slots.release(t.slot)
 	encoded := encodeCommand(t, command)
 	encoded[0] = version
-	a, unsure, err := g.askLeader(ctx, opPropose, encoded)
+	a, outcomeUnknown, err := g.askLeader(ctx, opPropose, encoded)
 	switch {
 	case err == nil:
 		return decodeOutcome(a.body)
-	case unsure:
+	case outcomeUnknown:
 		return nil, fmt.Errorf("%w: group %d: %w", ErrUnknownOutcome, g.id, err)
 	}
 	return nil, fmt.Errorf("rsm: group %d: %w", g.id, err)
 }
 
-// Read calls read once, with a view of this node's replica, and returns its error. The view includes
-// all commands that had taken effect when Read was called, at any node. Commands go on meanwhile.
+// Read calls the given function once, with a view of this node's replica, and returns that function's error. The view
+// includes all commands that had taken effect when Read was called, at any node. Commands go on meanwhile.
 //
 // Read needs the leader and a majority, and tries again until ctx ends. It writes nothing to a disk.
-// At a node without a replica it returns [ErrNotMember], and at one that has halted [ErrUnknownCommand].
+// At a node without a replica it returns [ErrNotMember]. If the node's replica has halted, it returns
+// [ErrUnknownCommand].
 func (g *Group) Read(ctx context.Context, read func(*View) error) error {
 	if read == nil {
 		return errors.New("rsm: Read needs a function")
@@ -156,9 +157,9 @@ func (g *Group) Read(ctx context.Context, read func(*View) error) error {
 		}
 		index, err := g.readIndex(ctx, l)
 		if err == nil {
-			var final bool
-			final, err = g.readAt(l.replica, index, read)
-			if final {
+			var done bool
+			done, err = g.readAt(l.replica, index, read)
+			if done {
 				return err
 			}
 		}
@@ -192,8 +193,9 @@ func (g *Group) readIndex(ctx context.Context, l *local) (raft.Index, error) {
 	return 0, fmt.Errorf("the leader, node %d, has not confirmed the read", l.leader)
 }
 
-// readAt calls read with a view of a replica, if that includes index. final is false if the caller should try again.
-func (g *Group) readAt(replica raft.ReplicaID, index raft.Index, read func(*View) error) (final bool, err error) {
+// readAt calls readFunc with a view of a replica, if the replica has applied index. done is false if the caller should
+// try again.
+func (g *Group) readAt(replica raft.ReplicaID, index raft.Index, readFunc func(*View) error) (done bool, err error) {
 	h := g.host
 	if err := h.life.enter(); err != nil {
 		return false, err
@@ -215,7 +217,7 @@ func (g *Group) readAt(replica raft.ReplicaID, index raft.Index, read func(*View
 	if err := cmp.Or(err, p.refusal()); err != nil {
 		return true, fmt.Errorf("read group %d: %w", g.id, err)
 	}
-	return true, read(v)
+	return true, readFunc(v)
 }
 
 // Status is what a node knows about a group. It may be out of date.

@@ -19,16 +19,16 @@ func TestEveryNodeProposesAndEveryMemberReads(t *testing.T) {
 		for node := raft.NodeID(1); node <= 4; node++ {
 			w.wantAdd(node, int(node))
 			w.wantRead(node%3+1, int(node))
-			_, err := w.at(node).Propose(w.within(callMax), []byte("refuse k"))
+			_, err := w.groupAt(node).Propose(w.within(callMax), []byte("refuse k"))
 			wantError(t, err, "k: refused", errRefused)
 			if _, rejected := errors.AsType[*RejectedError](err); !rejected || errors.Is(err, ErrUnknownOutcome) {
 				t.Fatalf("got %#v, want a rejection", err)
 			}
 		}
-		_, err := read(t.Context(), w.at(4), "k")
+		_, err := read(t.Context(), w.groupAt(4), "k")
 		wantError(t, err, "group 1", ErrNotMember)
-		wantError(t, w.at(1).Read(t.Context(), func(*View) error { return errRefused }), "", errRefused)
-		_, err = w.at(1).Propose(t.Context(), make([]byte, commandBytesMax+1))
+		wantError(t, w.groupAt(1).Read(t.Context(), func(*View) error { return errRefused }), "", errRefused)
+		_, err = w.groupAt(1).Propose(t.Context(), make([]byte, commandBytesMax+1))
 		wantError(t, err, "at most 8388608", ErrTooLarge)
 	})
 }
@@ -44,7 +44,7 @@ func TestALostAnswerIsRepeated(t *testing.T) {
 			var proposing sync.WaitGroup
 			defer proposing.Wait()
 			proposing.Go(func() {
-				if got, err := add(w.within(2*callMax), w.at(proposer), "k"); got != 2 || err != nil {
+				if got, err := add(w.within(2*callMax), w.groupAt(proposer), "k"); got != 2 || err != nil {
 					t.Errorf("node %d got %d, %v, want the result of its first attempt", proposer, got, err)
 				}
 			})
@@ -60,7 +60,7 @@ func TestALostAnswerIsRepeated(t *testing.T) {
 func TestErrorsSayWhetherACommandMayTakeEffect(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.start(1)
-		_, err := add(w.within(time.Second), w.at(1), "k")
+		_, err := add(w.within(time.Second), w.groupAt(1), "k")
 		wantError(t, err, "no leader is known", context.DeadlineExceeded)
 		if errors.Is(err, ErrUnknownOutcome) {
 			t.Fatalf("a command that was never sent has an unknown outcome: %v", err)
@@ -69,7 +69,7 @@ func TestErrorsSayWhetherACommandMayTakeEffect(t *testing.T) {
 		leader, follower, third := w.roles()
 		w.wantAdd(follower, 1)
 		w.net.Cut(ipOf(leader), ipOf(follower))
-		_, err = add(w.within(100*time.Millisecond), w.at(follower), "k")
+		_, err = add(w.within(100*time.Millisecond), w.groupAt(follower), "k")
 		wantError(t, err, "node 2 has not answered", ErrUnknownOutcome, context.DeadlineExceeded)
 		w.wantRead(third, 2)
 	})
@@ -82,7 +82,7 @@ func TestAMemberThatIsCutOffDoesNotRead(t *testing.T) {
 		w.wantAdd(leader, 1)
 		w.wantRead(leader, 1)
 		w.isolate(leader)
-		_, err := read(w.within(100*time.Millisecond), w.at(leader), "k")
+		_, err := read(w.within(100*time.Millisecond), w.groupAt(leader), "k")
 		wantError(t, err, "has not confirmed", context.DeadlineExceeded)
 		w.wantAdd(follower, 2)
 		w.net.HealAll()
@@ -110,28 +110,28 @@ func TestMoreProposalsThanSlots(t *testing.T) {
 		const proposals = slotsMax + 100
 		w.start(1, 2, 3)
 		_, follower, _ := w.roles()
-		ctx, g := w.within(callMax), w.at(follower)
+		ctx, g := w.within(callMax), w.groupAt(follower)
 		var proposing sync.WaitGroup
 		var seen sync.Map
 		for range proposals {
 			proposing.Go(func() {
 				n, err := add(ctx, g, "k")
-				if _, twice := seen.LoadOrStore(n, true); twice || err != nil {
+				if _, duplicate := seen.LoadOrStore(n, true); duplicate || err != nil {
 					t.Errorf("got %d, %v, want a new sum", n, err)
 				}
 			})
 		}
 		proposing.Wait()
 		w.wantRead(follower, proposals)
-		if g.slots.made > slotsMax {
-			t.Errorf("%d slots were used, want at most %d", g.slots.made, slotsMax)
+		if g.slots.created > slotsMax {
+			t.Errorf("%d slots were used, want at most %d", g.slots.created, slotsMax)
 		}
 	})
 }
 
 func TestLeadersReturnToANodeAndThenRest(t *testing.T) {
 	inWorld(t, 6, func(t *testing.T, w *world) {
-		leads := func(want int) {
+		wantLedByNode2 := func(want int) {
 			t.Helper()
 			wait.Promised(t, 5*time.Second, func() error {
 				got := 0
@@ -149,11 +149,11 @@ func TestLeadersReturnToANodeAndThenRest(t *testing.T) {
 			})
 		}
 		w.start(1, 2, 3)
-		leads(2)
+		wantLedByNode2(2)
 		w.kill(2)
-		leads(0)
+		wantLedByNode2(0)
 		w.start(2)
-		leads(2)
+		wantLedByNode2(2)
 		time.Sleep(comparePoll + upkeepEvery) // A restart makes the leaders compare the replicas once.
 		before := w.node(2).transport.Stats().MessagesReceived
 		time.Sleep(2 * upkeepEvery)
@@ -169,7 +169,7 @@ func TestGroupOneIsLikeTheOthers(t *testing.T) {
 	inWorld(t, 4, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		leader, follower, _ := w.roles() // Group 4 has the same roles.
-		sent := func(id raft.GroupID) int {
+		bytesSent := func(id raft.GroupID) int {
 			time.Sleep(5 * time.Second)
 			before := w.net.Sent(ipOf(leader), ipOf(follower))
 			for range 50 {
@@ -179,8 +179,8 @@ func TestGroupOneIsLikeTheOthers(t *testing.T) {
 			}
 			return w.net.Sent(ipOf(leader), ipOf(follower)) - before
 		}
-		if one, four := sent(1), sent(4); one > four*12/10 {
-			t.Errorf("the leader has sent %d bytes for group 1, and %d for group 4", one, four)
+		if group1Bytes, group4Bytes := bytesSent(1), bytesSent(4); group1Bytes > group4Bytes*12/10 {
+			t.Errorf("the leader has sent %d bytes for group 1, and %d for group 4", group1Bytes, group4Bytes)
 		}
 	})
 }
@@ -200,13 +200,13 @@ func TestFollowersApplyLazily(t *testing.T) {
 			if time.Since(began) > 5*memnet.Latency {
 				t.Fatalf("a read at a follower has taken %v", time.Since(began))
 			}
-			batches[w.at(third).Status().Applied] = true
+			batches[w.groupAt(third).Status().Applied] = true
 		}
 		if len(batches) > commands/4 {
 			t.Errorf("a follower without reads has applied %d commands in %d batches", commands, len(batches))
 		}
 		wait.Promised(t, 200*time.Millisecond, func() error {
-			if got, want := w.at(third).Status().Applied, w.at(leader).Status().Applied; got != want {
+			if got, want := w.groupAt(third).Status().Applied, w.groupAt(leader).Status().Applied; got != want {
 				return fmt.Errorf("the follower has applied %d entries of %d", got, want)
 			}
 			return nil

@@ -18,7 +18,7 @@ type health struct {
 	unconfirmed atomic.Bool
 	// inquiring is true while a goroutine asks other nodes for their founders.
 	inquiring atomic.Bool
-	// suspect is true if the replica has lost log entries, as of the latest upkeep.
+	// suspect is true if the replica has lost log entries, as of the latest periodic check; see Host.upkeep.
 	suspect atomic.Bool
 	// disputed is true if the latest comparison at this node has found replicas that differ, and no majority.
 	disputed atomic.Bool
@@ -70,8 +70,8 @@ func (g *Group) Err() error {
 // refusedMember returns why this node cannot work with a member, or nil. That member may be the one with the right data.
 func (g *Group) refusedMember() error {
 	for _, node := range g.host.raft.Partners() {
-		// Status comes last, because it waits for the group's worker.
-		if s, _ := g.host.peers.standingOf(node); s.isRefused() && slices.Contains(g.Status().Members, node) {
+		// Call Status last, because it has to wait for the group's worker.
+		if s, _ := g.host.peers.statusOf(node); s.isRefused() && slices.Contains(g.Status().Members, node) {
 			return fmt.Errorf("node %d: %w", node, s.lastErr)
 		}
 	}
@@ -90,7 +90,7 @@ func (g *Group) mistake() error {
 		return *reason
 	}
 	for node := range g.candidates() {
-		if s, _ := g.host.peers.standingOf(node); s.isRefused() || errors.Is(s.lastErr, errIsTwin) {
+		if s, _ := g.host.peers.statusOf(node); s.isRefused() || errors.Is(s.lastErr, errIsTwin) {
 			return fmt.Errorf("node %d: %w", node, s.lastErr)
 		}
 	}
@@ -118,7 +118,7 @@ func (g *Group) explain(reason error) error {
 // unreached returns why a node that may lead cannot be reached, or nil.
 func (g *Group) unreached() error {
 	for node := range g.candidates() {
-		s, known := g.host.peers.standingOf(node)
+		s, known := g.host.peers.statusOf(node)
 		if s.lastErr != nil {
 			return fmt.Errorf("node %d: %w", node, s.lastErr)
 		}

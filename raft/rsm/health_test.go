@@ -10,28 +10,28 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// outdatedAt returns programs with which the given nodes reject the command "new KEY" with err.
+// outdatedAt returns state machines with which the given nodes reject the command "new KEY" with err.
 func outdatedAt(err error, nodes ...raft.NodeID) map[raft.NodeID]ApplyFunc {
-	programs := make(map[raft.NodeID]ApplyFunc)
+	applyFuncs := make(map[raft.NodeID]ApplyFunc)
 	for _, node := range nodes {
-		programs[node] = func(s *State, command []byte) ([]byte, error) {
+		applyFuncs[node] = func(s *State, command []byte) ([]byte, error) {
 			if strings.HasPrefix(string(command), "new") {
 				return nil, fmt.Errorf("%q: %w", command, err)
 			}
 			return counters(s, command)
 		}
 	}
-	return programs
+	return applyFuncs
 }
 
 func (w *world) proposeNew(node raft.NodeID) error {
-	_, err := w.at(node).Propose(w.within(callMax), []byte("new k"))
+	_, err := w.groupAt(node).Propose(w.within(callMax), []byte("new k"))
 	return err
 }
 
 func TestAnUnknownCommandHaltsOnlyItsReplica(t *testing.T) {
 	inWorld(t, 2, func(t *testing.T, w *world) {
-		w.programs = outdatedAt(ErrUnknownCommand, 2)
+		w.applyFuncs = outdatedAt(ErrUnknownCommand, 2)
 		w.startAndMeet()
 		w.must(w.proposeNew(2))
 		time.Sleep(2 * upkeepEvery)
@@ -40,28 +40,28 @@ func TestAnUnknownCommandHaltsOnlyItsReplica(t *testing.T) {
 		if s := w.node(2).raft.Stats(); s.LeaderChanges != changes || s.SnapshotsInstalled > 0 {
 			t.Errorf("the halted replica has tried to lead, or has skipped the command: %+v", s)
 		}
-		_, err := read(t.Context(), w.at(2), "k")
+		_, err := read(t.Context(), w.groupAt(2), "k")
 		wantError(t, err, `"new k"`, ErrUnknownCommand)
-		wantError(t, w.at(2).Err(), "halted", ErrUnknownCommand)
+		wantError(t, w.groupAt(2).Err(), "halted", ErrUnknownCommand)
 		_, err = read(w.within(callMax), w.node(2).groups[2], "k")
 		w.must(err)
 		w.kill(3)
 		w.wantAdd(2, 3) // The halted replica still counts for the majority.
 
-		w.programs = nil
+		w.applyFuncs = nil
 		w.kill(2)
 		w.start(2)
 		w.wantRead(2, 3)
-		w.must(w.at(2).Err())
+		w.must(w.groupAt(2).Err())
 	})
 }
 
 func TestAGroupWaitsForOneNodeThatKnowsACommand(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.programs = outdatedAt(ErrUnknownCommand, 1, 2, 3)
+		w.applyFuncs = outdatedAt(ErrUnknownCommand, 1, 2, 3)
 		w.startAndMeet()
 		wantError(t, w.proposeNew(1), "does not know the command", ErrUnknownOutcome)
-		w.programs = nil
+		w.applyFuncs = nil
 		w.kill(3)
 		w.start(3)
 		w.wantAdd(1, 3)
@@ -70,21 +70,21 @@ func TestAGroupWaitsForOneNodeThatKnowsACommand(t *testing.T) {
 
 func TestANodeThatWasUpgradedTooLateIsRepaired(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.programs = outdatedAt(errRefused, 3)
+		w.applyFuncs = outdatedAt(errRefused, 3)
 		w.tune = trimEarly
 		w.startAndMeet()
 		time.Sleep(comparePoll)
 		w.must(w.proposeNew(1))
 		w.wantRead(3, 1)
 		time.Sleep(3 * time.Second) // The wrong state reaches the disk.
-		w.programs = nil
+		w.applyFuncs = nil
 		w.kill(3)
 		w.start(3)
 		w.wantRead(3, 1)
 		time.Sleep(comparePoll)
 		w.wantRead(3, 2)
-		if whole, marked := w.node(1).stores.states.Level(), w.node(3).stores.states.Level(); whole != 1 || marked != 5 {
-			t.Errorf("the stores have the levels %d and %d: only a mark must shut out release 0.4.0", whole, marked)
+		if healthyLevel, repairedLevel := w.node(1).stores.states.Level(), w.node(3).stores.states.Level(); healthyLevel != 1 || repairedLevel != 5 {
+			t.Errorf("the healthy store has feature level %d and the repaired one %d, want 1 and 5: only a store in which a replica was marked as different must refuse release 0.4.0", healthyLevel, repairedLevel)
 		}
 	})
 }
@@ -92,36 +92,36 @@ func TestANodeThatWasUpgradedTooLateIsRepaired(t *testing.T) {
 func TestTwoReplicasThatDifferAreReported(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.founders = []raft.NodeID{1, 2}
-		w.programs = outdatedAt(errRefused, 1)
+		w.applyFuncs = outdatedAt(errRefused, 1)
 		w.startAndMeet()
 		w.must(w.proposeNew(2))
 		w.wantProblem(2, 2*comparePoll, "replicas differ")
-		w.must(w.at(2).RemoveMember(w.within(callMax), 1))
+		w.must(w.groupAt(2).RemoveMember(w.within(callMax), 1))
 		w.wantProblem(2, 2*comparePoll, "<nil>")
 	})
 }
 
 func TestCommandsThatHangStopOnlyTheirGroups(t *testing.T) {
-	const hanging = 3 // This exceeds the number of appliers.
-	inWorld(t, hanging+1, func(t *testing.T, w *world) {
+	const hangingGroups = 3 // This exceeds the number of appliers.
+	inWorld(t, hangingGroups+1, func(t *testing.T, w *world) {
 		released := make(chan struct{})
 		release := sync.OnceFunc(func() { close(released) })
 		defer release()
-		program := func(s *State, command []byte) ([]byte, error) {
+		apply := func(s *State, command []byte) ([]byte, error) {
 			if strings.HasPrefix(string(command), "hang") {
 				<-released
 			}
 			return counters(s, command)
 		}
-		w.programs = map[raft.NodeID]ApplyFunc{1: program, 2: program, 3: program}
-		w.tune = func(_ raft.NodeID, o *Options) { o.appliers = hanging - 1 }
+		w.applyFuncs = map[raft.NodeID]ApplyFunc{1: apply, 2: apply, 3: apply}
+		w.tune = func(_ raft.NodeID, o *Options) { o.appliers = hangingGroups - 1 }
 		w.startAndMeet()
-		for id := range raft.GroupID(hanging) {
+		for id := range raft.GroupID(hangingGroups) {
 			_, err := w.node(1).groups[id+1].Propose(w.within(time.Second), []byte("hang k"))
 			wantError(t, err, "", ErrUnknownOutcome)
 		}
 		for range 4 {
-			_, err := add(w.within(callMax), w.node(1).groups[hanging+1], "k")
+			_, err := add(w.within(callMax), w.node(1).groups[hangingGroups+1], "k")
 			w.must(err)
 			time.Sleep(5 * time.Second)
 		}
@@ -129,6 +129,6 @@ func TestCommandsThatHangStopOnlyTheirGroups(t *testing.T) {
 		release()
 		w.wantAdd(1, 3)
 		w.wantRead(1, 3)
-		w.must(w.at(1).Err())
+		w.must(w.groupAt(1).Err())
 	})
 }

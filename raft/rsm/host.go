@@ -39,7 +39,7 @@ type Host struct {
 	recorded map[raft.GroupID]raft.ReplicaID
 	// groups maps raft.GroupID to *Group.
 	groups sync.Map
-	// changed wakes the goroutine that runs follow.
+	// changed wakes the goroutine that runs updateTransport.
 	changed chan struct{}
 	// tasks is a semaphore that limits the goroutines that serve requests.
 	tasks chan struct{}
@@ -77,14 +77,14 @@ func Open(options Options) (*Host, error) {
 }
 
 func (h *Host) open() error {
-	secured := insecure.NewCredentials()
+	creds := insecure.NewCredentials()
 	if h.options.TLS != nil {
-		secured = credentials.NewTLS(h.options.TLS)
+		creds = credentials.NewTLS(h.options.TLS)
 	}
 	if err := h.listen(); err != nil {
 		return err
 	}
-	if err := h.openRaft(secured); err != nil {
+	if err := h.openRaft(creds); err != nil {
 		return err
 	}
 	if err := h.ledger.open(h.options.fs, h.options.Dir, &h.stores.identity); err != nil {
@@ -97,7 +97,7 @@ func (h *Host) open() error {
 	if err := h.openGossip(); err != nil {
 		return err
 	}
-	h.server = grpc.NewServer(append(transport.ServerOptions(), grpc.Creds(secured))...)
+	h.server = grpc.NewServer(append(transport.ServerOptions(), grpc.Creds(creds))...)
 	h.transport.Register(h.server)
 	h.server.RegisterService(service(), h)
 	h.server.RegisterService(greetings(), h)
@@ -108,8 +108,8 @@ func (h *Host) open() error {
 	})
 	h.life.spawn(h.enforce)
 	h.life.spawn(h.peers.finishStart)
-	h.life.spawn(h.peers.recall)
-	h.life.spawn(h.follow)
+	h.life.spawn(h.peers.findForgotten)
+	h.life.spawn(h.updateTransport)
 	h.life.spawn(h.stampProgress)
 	h.life.spawn(h.checkFiles)
 	h.life.spawn(h.compareReplicas)
@@ -136,7 +136,7 @@ func (h *Host) listen() (err error) {
 }
 
 // openRaft opens the stores, the transport and the multiraft host.
-func (h *Host) openRaft(secured credentials.TransportCredentials) error {
+func (h *Host) openRaft(creds credentials.TransportCredentials) error {
 	o := &h.options
 	// The state store may call back before the multiraft host exists.
 	var opened atomic.Pointer[multiraft.Host]
@@ -152,13 +152,13 @@ func (h *Host) openRaft(secured credentials.TransportCredentials) error {
 	if err != nil {
 		return err
 	}
-	over := transport.Options{Logger: o.Logger, Credentials: secured, ReuseChunks: true, OnTwin: h.life.fail, Admit: h.peers.admits}
+	transportOptions := transport.Options{Logger: o.Logger, Credentials: creds, ReuseChunks: true, OnTwin: h.life.fail, Admit: h.peers.admits}
 	if o.Network != nil {
-		over.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+		transportOptions.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			return o.Network.DialContext(ctx, "tcp", addr)
 		}
 	}
-	h.transport, err = transport.New(over)
+	h.transport, err = transport.New(transportOptions)
 	if err != nil {
 		return err
 	}
@@ -204,8 +204,8 @@ func (h *Host) openGossip() (err error) {
 	return err
 }
 
-// follow tells the transport whom to ping, and which addresses gossip has found, until the host ends.
-func (h *Host) follow() {
+// updateTransport tells the transport whom to ping, and which addresses gossip has found, until the host ends.
+func (h *Host) updateTransport() {
 	for {
 		select {
 		case <-h.changed:
@@ -239,8 +239,8 @@ func (h *Host) Err() error { return h.life.err() }
 const handOverMax = 2 * time.Second
 
 // Close hands this node's leaderships to other nodes, ends the calls that wait, and closes the port and
-// the directory. The node stays a member of its groups. Close waits for the functions that Read and
-// the groups are running, so these must not call it. Further calls return the same result.
+// the directory. The node stays a member of its groups. Close waits for the functions that were passed to Read and for
+// running ApplyFuncs, so those must not call Close. Further calls return the same result.
 func (h *Host) Close() error {
 	if h.life.enter() == nil {
 		ctx, cancel := context.WithTimeout(h.life.ctx, handOverMax)

@@ -62,13 +62,13 @@ func TestCloseHandsOverAndEndsCalls(t *testing.T) {
 		leader, follower, third := w.roles()
 		w.wantAdd(follower, 1)
 		w.must(w.node(leader).Close())
-		if s := w.at(follower).Status(); s.Leader == leader || w.node(leader).raft.Stats().LeaderChanges < 2 {
+		if s := w.groupAt(follower).Status(); s.Leader == leader || w.node(leader).raft.Stats().LeaderChanges < 2 {
 			t.Errorf("the leader has not handed over: %+v", s)
 		}
 		w.wantAdd(follower, 2)
 		w.must(w.node(third).Close())
 
-		h, g := w.node(follower), w.at(follower)
+		h, g := w.node(follower), w.groupAt(follower)
 		var calls sync.WaitGroup
 		for _, call := range []func() error{
 			func() error { _, err := add(t.Context(), g, "k"); return err },
@@ -99,7 +99,7 @@ func TestCloseWaitsForARead(t *testing.T) {
 		w.wantAdd(1, 1)
 		var closing sync.WaitGroup
 		defer closing.Wait()
-		w.must(w.at(1).Read(t.Context(), func(v *View) error {
+		w.must(w.groupAt(1).Read(t.Context(), func(v *View) error {
 			closing.Go(func() { w.node(1).Close() })
 			select {
 			case <-w.node(1).closed:
@@ -185,7 +185,7 @@ func TestStrangersAreRefused(t *testing.T) {
 			}
 			w.start(1, 2, 4)
 			w.wantAdd(1, 1)
-			if _, err := add(w.within(time.Second), w.at(4), "k"); err == nil {
+			if _, err := add(w.within(time.Second), w.groupAt(4), "k"); err == nil {
 				t.Errorf("a node with %s has changed the state", name)
 			}
 			w.wantRead(2, 1)

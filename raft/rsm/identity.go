@@ -14,8 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
-// decidedMark follows the stamp in logstore.Identity.LastNodes once the directory has a decision. Release 0.4.0 would
-// ignore decisions, and let fenced replicas serve. It refuses a directory in which that field is longer than a stamp.
+// decidedMark is appended to the stamp in logstore.Identity.LastNodes once the directory has a decision (a recovery or
+// a deletion). Release 0.4.0 would ignore decisions, and let fenced replicas serve. It refuses a directory in which
+// that field is longer than a stamp.
 const decidedMark = "decided"
 
 // identity keeps a host's roster in the log store, so that the roster is lost or copied together with the votes.
@@ -29,8 +30,9 @@ type identity struct {
 	version uint64
 	// unsaved is true if the roster has changes that need not be durable at once.
 	unsaved bool
-	// suspect is true if the directory has turned out to be an older copy. The process still reports its gaps, so that
-	// nodes that have seen a later stamp refuse it, but it no longer stores them.
+	// suspect is true if the directory has turned out to be an older copy. The process still reports its gaps (the
+	// ranges of stamps that it has skipped), so that nodes that have seen a later stamp refuse it, but it no longer
+	// stores them.
 	suspect bool
 	// decided is true if the directory has decidedMark.
 	decided bool
@@ -43,13 +45,14 @@ type diskLock chan struct{}
 func (l diskLock) Lock()   { l <- struct{}{} }
 func (l diskLock) Unlock() { <-l }
 
-// expulsion is the reason why this host must stop, after another node has shown that its directory is wrong.
-type expulsion struct{ error }
+// wrongDirError is the reason why this host must stop, after another node has shown that its directory is wrong.
+type wrongDirError struct{ error }
 
 // errStarting defers admission while either node is still validating its directory.
 var errStarting = errors.New("the node is starting, and asks the others whether its directory is the right one")
 
-// nextStamp follows the clock if it can, so that an older copy of a directory does not repeat a stamp.
+// nextStamp returns a stamp that is higher than last. It uses the current time if that is high enough, so that an older
+// copy of a directory does not repeat a stamp.
 func nextStamp(last uint64) uint64 { return max(last+1, uint64(max(0, time.Now().UnixNano()))) }
 
 // claim checks that the log is this node's, and durably takes the next boot number. It returns the node's own record.
@@ -124,10 +127,11 @@ func (i *identity) markDecided() error {
 	return err
 }
 
-// changedLocked saves the roster immediately if it has gained a directory or an address, as indicated by news.
-// Otherwise it leaves the saving to flush.
-func (i *identity) changedLocked(news bool) error {
-	if !news {
+// changedLocked saves the roster immediately if it has gained a directory or an address, as the argument gained
+// indicates.
+// Otherwise it leaves the saving to the method flush.
+func (i *identity) changedLocked(gained bool) error {
+	if !gained {
 		i.unsaved = true
 		return nil
 	}
@@ -137,13 +141,13 @@ func (i *identity) changedLocked(news bool) error {
 
 // stampLocked durably takes a stamp that is later than the given one.
 func (i *identity) stampLocked(after uint64) error {
-	before := i.roster.own()
-	own := before
-	own.Stamp = nextStamp(max(own.Stamp, after))
-	i.roster.Nodes[i.roster.Self] = own
+	previous := i.roster.own()
+	record := previous
+	record.Stamp = nextStamp(max(record.Stamp, after))
+	i.roster.Nodes[i.roster.Self] = record
 	err := i.saveLocked()
 	if err != nil {
-		i.roster.Nodes[i.roster.Self] = before
+		i.roster.Nodes[i.roster.Self] = previous
 	}
 	return err
 }
@@ -161,13 +165,14 @@ func (i *identity) flush(progressed bool) error {
 	return nil
 }
 
-// copyFor returns the roster and its version. If the node has that version already, the copy has only the two nodes.
-func (i *identity) copyFor(node raft.NodeID, has uint64) (roster, uint64) {
+// copyFor returns the roster and its version. If the node has that version already, the copy lists only that node and
+// this one.
+func (i *identity) copyFor(node raft.NodeID, seenVersion uint64) (roster, uint64) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	r := &i.roster
-	if has == i.version {
-		return roster{Self: r.Self, Nodes: map[raft.NodeID]nodeRecord{r.Self: r.own(), node: r.Nodes[node]}}, has
+	if seenVersion == i.version {
+		return roster{Self: r.Self, Nodes: map[raft.NodeID]nodeRecord{r.Self: r.own(), node: r.Nodes[node]}}, seenVersion
 	}
 	return roster{Self: r.Self, Nodes: maps.Clone(r.Nodes), Gaps: slices.Clone(r.Gaps)}, i.version
 }
@@ -182,7 +187,7 @@ func (i *identity) mayHave(node raft.NodeID, dir string) bool {
 
 // examine returns an error if another node's roster contradicts this one. Otherwise, if accept is true, it merges the
 // two, and reports whether that added a directory or an address.
-func (i *identity) examine(other *roster, accept bool) (news bool, err error) {
+func (i *identity) examine(other *roster, accept bool) (gained bool, err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	r := &i.roster
@@ -200,44 +205,44 @@ func (i *identity) examine(other *roster, accept bool) (news bool, err error) {
 	case !accept:
 		return false, nil
 	}
-	news = r.merge(other)
-	return news, i.changedLocked(news)
+	gained = r.merge(other)
+	return gained, i.changedLocked(gained)
 }
 
-// replacedLocked returns the expulsion for a host that uses another directory's node ID. It stores the address of the
-// node that revealed this, so that the next start asks that node before it serves.
-func (i *identity) replacedLocked(witness *roster) error {
-	i.roster.put(witness.Self, nodeRecord{Addr: witness.own().Addr})
+// replacedLocked returns the error that stops a host that uses another directory's node ID. It stores the address of
+// the node that revealed this, so that the next start asks that node before it serves.
+func (i *identity) replacedLocked(other *roster) error {
+	i.roster.put(other.Self, nodeRecord{Addr: other.own().Addr})
 	reason := fmt.Errorf("node %d knows node %d with another directory: this one is new, or belongs to another cluster. "+
 		"Put the right one back, or start with an empty directory and a new ID, add that ID to the groups, and remove the old one",
-		witness.Self, i.roster.Self)
-	return expulsion{errors.Join(reason, i.saveLocked())}
+		other.Self, i.roster.Self)
+	return wrongDirError{errors.Join(reason, i.saveLocked())}
 }
 
-// outdatedLocked returns the expulsion for a host whose directory is an older copy. It marks all replicas as suspect,
-// which makes a restart safe, and then advances the stamp, so that the next start is not refused.
-func (i *identity) outdatedLocked(witness *roster) error {
+// outdatedLocked returns the error that stops a host whose directory is an older copy. It marks all replicas as
+// suspect, which makes a restart safe, and then advances the stamp, so that the next start is not refused.
+func (i *identity) outdatedLocked(other *roster) error {
 	reason := fmt.Errorf("the directory is an older copy: node %d has seen a later state of it. "+
-		"Put the right one back, or start the node again: its replicas then vote when leaders have caught them up", witness.Self)
+		"Put the right one back, or start the node again: its replicas then vote when leaders have caught them up", other.Self)
 	err := i.log.MarkSuspect()
 	if err == nil {
-		seen := witness.Nodes[i.roster.Self]
+		seen := other.Nodes[i.roster.Self]
 		i.suspect = true
 		err = i.stampLocked(max(seen.Boot, seen.Stamp))
 	}
-	return expulsion{errors.Join(reason, err)}
+	return wrongDirError{errors.Join(reason, err)}
 }
 
 // noteAddr records the address of a node of release 0.4.0, which sends no roster.
-func (i *identity) noteAddr(node raft.NodeID, addr string, boot uint64) (news bool, err error) {
-	told := nodeRecord{Addr: addr, Boot: boot}
-	if err := told.check(node); err != nil {
+func (i *identity) noteAddr(node raft.NodeID, addr string, boot uint64) (gained bool, err error) {
+	reported := nodeRecord{Addr: addr, Boot: boot}
+	if err := reported.check(node); err != nil {
 		return false, err
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	news = i.roster.learn(node, told)
-	return news, i.changedLocked(news)
+	gained = i.roster.learn(node, reported)
+	return gained, i.changedLocked(gained)
 }
 
 // forgetAddr drops the address of a node that is gone.

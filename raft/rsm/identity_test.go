@@ -51,7 +51,7 @@ func (w *world) wantStop(o Options, text string) {
 func (w *world) wantProblem(node raft.NodeID, limit time.Duration, text string) {
 	w.t.Helper()
 	wait.Promised(w.t, limit, func() error {
-		if err := w.at(node).Err(); !strings.Contains(fmt.Sprint(err), text) {
+		if err := w.groupAt(node).Err(); !strings.Contains(fmt.Sprint(err), text) {
 			return fmt.Errorf("node %d reports %v, want %q", node, err, text)
 		}
 		return nil
@@ -60,11 +60,11 @@ func (w *world) wantProblem(node raft.NodeID, limit time.Duration, text string) 
 
 func (w *world) wantNoService(node raft.NodeID, text string) {
 	w.t.Helper()
-	_, err := read(w.within(callMax), w.at(node), "k")
+	_, err := read(w.within(callMax), w.groupAt(node), "k")
 	wantError(w.t, err, text)
-	_, err = add(w.within(time.Second), w.at(node), "k")
+	_, err = add(w.within(time.Second), w.groupAt(node), "k")
 	wantError(w.t, err, text)
-	wantError(w.t, w.at(node).Err(), text)
+	wantError(w.t, w.groupAt(node).Err(), text)
 }
 
 // startAndMeet starts the founders, and returns when each knows the directories of the others.
@@ -98,18 +98,18 @@ func TestANodeOfAnEarlierClusterIsRefused(t *testing.T) {
 		w.swapDisk(3, vfs.NewCrashableMem())
 		w.start(3)
 		w.wantRead(3, 2)
-		wait.Promised(t, callMax, w.at(1).Err)
+		wait.Promised(t, callMax, w.groupAt(1).Err)
 	})
 }
 
 func TestANodeThatHasLostCommandsDoesNotVote(t *testing.T) {
-	for text, wrong := range map[string]func(*world) *vfs.MemFS{
+	for text, wrongDisk := range map[string]func(*world) *vfs.MemFS{
 		"node 1 knows node 3 with another directory": func(*world) *vfs.MemFS { return vfs.NewCrashableMem() },
 		"the directory is an older copy":             func(w *world) *vfs.MemFS { return w.copyDisk(3) },
 	} {
 		inWorld(t, 1, func(t *testing.T, w *world) {
 			w.startAndMeet()
-			disk := wrong(w)
+			disk := wrongDisk(w)
 			w.wantAdd(3, 2)
 			time.Sleep(3 * stampEvery)
 			w.kill(1)
@@ -167,14 +167,14 @@ func (w *world) twinOf(node raft.NodeID) Options {
 	return o
 }
 
-// withHalfOf returns the options of a stopped node, with a copy of its disk in which the directory half ("log" or
+// withHalfOf returns the options of a stopped node, with a copy of its disk in which the directory dir ("log" or
 // "state") comes from another disk. If other is nil, that directory is missing.
-func (w *world) withHalfOf(node raft.NodeID, half string, other *vfs.MemFS) Options {
+func (w *world) withHalfOf(node raft.NodeID, dir string, other *vfs.MemFS) Options {
 	o := w.options(node)
 	o.fs = w.copyDisk(node)
-	w.must(o.fs.RemoveAll("data/" + half))
+	w.must(o.fs.RemoveAll("data/" + dir))
 	if other != nil {
-		_, err := vfs.Clone(other, o.fs, "data/"+half, "data/"+half)
+		_, err := vfs.Clone(other, o.fs, "data/"+dir, "data/"+dir)
 		w.must(err)
 	}
 	return o
@@ -202,8 +202,8 @@ func TestNodesLearnAndKeepAddresses(t *testing.T) {
 		w.tune = listOnlyNodeOne
 		w.founders = []raft.NodeID{1}
 		w.start(1, 2, 3)
-		w.must(w.at(2).AddMember(w.within(callMax), 2))
-		w.must(w.at(3).AddMember(w.within(callMax), 3))
+		w.must(w.groupAt(2).AddMember(w.within(callMax), 2))
+		w.must(w.groupAt(3).AddMember(w.within(callMax), 3))
 		w.kill(1)
 		w.wantAdd(2, 1)
 		w.kill(2)
@@ -255,12 +255,12 @@ func TestWrongFoundersAreExplainedAndCorrected(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.start(1, 2)
 		w.wantAdd(1, 1)
-		for _, wrong := range [][]raft.NodeID{{1, 2, 3, 4}, {3}, {1, 3}, {3}, {2, 3}, {1, 2}} {
-			w.founders = wrong
+		for _, wrongFounders := range [][]raft.NodeID{{1, 2, 3, 4}, {3}, {1, 3}, {3}, {2, 3}, {1, 2}} {
+			w.founders = wrongFounders
 			w.start(3)
 			// If node 4 is listed, the start waits for it.
-			_, err := add(w.within(startWait+time.Second), w.at(3), "k")
-			wantError(t, err, fmt.Sprint("other founders: [1 2 3], and this node with ", wrong))
+			_, err := add(w.within(startWait+time.Second), w.groupAt(3), "k")
+			wantError(t, err, fmt.Sprint("other founders: [1 2 3], and this node with ", wrongFounders))
 			w.kill(3)
 		}
 		w.founders = []raft.NodeID{1, 2, 3}
@@ -344,7 +344,7 @@ func TestNothingIsSentToAnAddressThatWasNotGreeted(t *testing.T) {
 func TestAFounderThatHasLeftNeverFoundsAgain(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.startAndMeet()
-		w.must(w.at(3).RemoveMember(w.within(callMax), 3))
+		w.must(w.groupAt(3).RemoveMember(w.within(callMax), 3))
 		w.wantNoReplica(3, 2*upkeepEvery)
 		for _, w.founders = range [][]raft.NodeID{{3}, {1, 3}, {2, 3}, {1, 2, 3, 4}, {1, 2, 3}} {
 			w.kill(3)

@@ -17,7 +17,7 @@ import (
 const (
 	// Bounds of the backoff between retries. A pause ends early if the replica learns of a leader.
 	pauseFirst = 2 * time.Millisecond
-	pauseMost  = 250 * time.Millisecond
+	pauseMax   = 250 * time.Millisecond
 	// inquireAfter is the number of retries without a leader after which a call checks the founder list with other
 	// nodes.
 	inquireAfter = 6
@@ -25,7 +25,7 @@ const (
 	// Bounds of the response timeout at a node without a replica, which does not learn of elections. The timeout grows,
 	// so that a slow leader eventually succeeds.
 	searchWaitFirst = 2 * time.Second
-	searchWaitMost  = 30 * time.Second
+	searchWaitMax   = 30 * time.Second
 )
 
 var errNoLeader = errors.New("no leader is known: a majority of the members must be up and have opened the group")
@@ -48,9 +48,9 @@ func (r *retries) ended(reason error) error {
 	return fmt.Errorf("%w: %v", err, r.group.explain(reason))
 }
 
-// pause waits before the next attempt, at most until wake is closed.
+// pause waits before the next attempt, at most until the channel wake is closed.
 func (r *retries) pause(wake <-chan struct{}) {
-	timer := time.NewTimer(backoff.Backoff{First: pauseFirst, Most: pauseMost}.Jittered(r.pauses, rand.Uint64()))
+	timer := time.NewTimer(backoff.Backoff{First: pauseFirst, Most: pauseMax}.Jittered(r.pauses, rand.Uint64()))
 	defer timer.Stop()
 	r.pauses++
 	if g := r.group; r.pauses > inquireAfter && g.local.Load().leader == 0 {
@@ -68,26 +68,26 @@ func (g *Group) request(op operation, body []byte) request {
 	return request{op: op, group: g.id, founders: g.founders.hash, body: body}
 }
 
-// askLeader repeats a request until the leader has carried it out. After an error, unsure reports whether
+// askLeader repeats a request until the leader has carried it out. After an error, outcomeUnknown reports whether
 // an attempt may have had an effect.
-func (g *Group) askLeader(ctx context.Context, op operation, body []byte) (a answer, unsure bool, err error) {
+func (g *Group) askLeader(ctx context.Context, op operation, body []byte) (a answer, outcomeUnknown bool, err error) {
 	var reason error
-	wait := searchWaitFirst
+	timeout := searchWaitFirst
 	for r := g.retries(ctx); ; {
 		l := g.local.Load()
 		if err := cmp.Or(r.ended(reason), g.fate().refusal()); err != nil {
-			return answer{}, unsure, err
+			return answer{}, outcomeUnknown, err
 		}
-		a, lost := g.tryLeader(ctx, l, wait, g.request(op, body))
-		if lost {
-			unsure = true
-			wait = min(2*wait, searchWaitMost)
+		a, maybeArrived := g.tryLeader(ctx, l, timeout, g.request(op, body))
+		if maybeArrived {
+			outcomeUnknown = true
+			timeout = min(2*timeout, searchWaitMax)
 		}
 		switch a.status {
 		case statusOK:
 			return a, false, nil
 		case statusRefused:
-			return answer{}, unsure, a.err()
+			return answer{}, outcomeUnknown, a.err()
 		}
 		reason = a.err()
 		r.pause(l.changed)
@@ -95,14 +95,14 @@ func (g *Group) askLeader(ctx context.Context, op operation, body []byte) (a ans
 }
 
 // tryLeader makes one attempt. A member sends the request to its known leader, and waits until that responds or is
-// replaced. Any other node searches for the leader. lost is true if the request may have arrived but its outcome is
-// unknown.
-func (g *Group) tryLeader(ctx context.Context, l *local, wait time.Duration, r request) (a answer, lost bool) {
-	switch fence := g.fenced(l.replica); {
-	case l.replica == 0 || fence == errExcluded:
-		return g.search(ctx, wait, r)
-	case fence != nil:
-		return failure(statusRetry, fence), false
+// replaced. Any other node searches for the leader. maybeArrived is true if the request may have arrived but its
+// outcome is unknown.
+func (g *Group) tryLeader(ctx context.Context, l *local, timeout time.Duration, r request) (a answer, maybeArrived bool) {
+	switch fenceErr := g.fenced(l.replica); {
+	case l.replica == 0 || fenceErr == errExcluded:
+		return g.search(ctx, timeout, r)
+	case fenceErr != nil:
+		return failure(statusRetry, fenceErr), false
 	case l.leader == 0:
 		return failure(statusRetry, errNoLeader), false
 	}
@@ -110,8 +110,8 @@ func (g *Group) tryLeader(ctx context.Context, l *local, wait time.Duration, r r
 	return a, a.status == statusUnknown
 }
 
-// search tries one node after another until one responds as the leader. wait is the timeout for each node.
-func (g *Group) search(ctx context.Context, wait time.Duration, r request) (a answer, lost bool) {
+// search tries one node after another until one responds as the leader. The timeout applies to each node.
+func (g *Group) search(ctx context.Context, timeout time.Duration, r request) (a answer, maybeArrived bool) {
 	a = failure(statusRetry, errNoLeader)
 	for node := range g.candidates() {
 		if ctx.Err() != nil {
@@ -120,19 +120,19 @@ func (g *Group) search(ctx context.Context, wait time.Duration, r request) (a an
 		if node == g.host.options.Self || g.host.transport.Silent(node) {
 			continue
 		}
-		switch got := g.callWithin(ctx, wait, node, r); got.status {
+		switch got := g.callWithin(ctx, timeout, node, r); got.status {
 		case statusElsewhere:
 		case statusUnknown:
 			a = got
-			lost = true
+			maybeArrived = true
 			// Ping the node, so that later searches skip it if it is down.
 			g.host.transport.Ask(node)
 		default:
 			g.lastLeader.Store(uint64(node))
-			return got, lost
+			return got, maybeArrived
 		}
 	}
-	return a, lost
+	return a, maybeArrived
 }
 
 // candidates yields all known nodes, first those that are likely to lead.
@@ -153,19 +153,20 @@ func (g *Group) candidates() iter.Seq[raft.NodeID] {
 	}
 }
 
-// call sends a request to a node, which may be this one. It stops waiting for the response if abandon is closed.
+// call sends a request to a node, which may be this one. It stops waiting for the response if the channel abandon is
+// closed.
 func (g *Group) call(ctx context.Context, abandon <-chan struct{}, node raft.NodeID, r request) answer {
 	h := g.host
 	answers := make(chan answer, 1)
-	var over *stream
+	var conn *stream
 	if node == h.options.Self {
 		h.serve(r, func(a answer) { answers <- a })
 	} else {
-		over = h.peers.stream(node)
-		if over == nil {
+		conn = h.peers.stream(node)
+		if conn == nil {
 			return failure(statusElsewhere, fmt.Errorf("node %d is not connected", node))
 		}
-		r.id = over.send(r, answers)
+		r.id = conn.send(r, answers)
 		if r.id == 0 {
 			return failure(statusRetry, fmt.Errorf("the connection to node %d is busy or broken", node))
 		}
@@ -177,15 +178,15 @@ func (g *Group) call(ctx context.Context, abandon <-chan struct{}, node raft.Nod
 	case <-ctx.Done():
 	case <-h.Done():
 	}
-	if over != nil {
-		over.take(r.id)
+	if conn != nil {
+		conn.take(r.id)
 	}
 	return failure(statusUnknown, fmt.Errorf("node %d has not answered", node))
 }
 
 // callWithin is like call with a timeout.
-func (g *Group) callWithin(ctx context.Context, wait time.Duration, node raft.NodeID, r request) answer {
-	ctx, cancel := context.WithTimeout(ctx, wait)
+func (g *Group) callWithin(ctx context.Context, timeout time.Duration, node raft.NodeID, r request) answer {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return g.call(ctx, nil, node, r)
 }

@@ -41,8 +41,8 @@ type decision struct {
 	floor raft.ReplicaID
 	// survivor is the replica from which the group is recovered. It is 0 in a deletion.
 	survivor raft.ReplicaID
-	// earlier counts the recoveries of the group that the survivor knew of.
-	earlier uint32
+	// earlierRecoveries counts the recoveries of the group that the survivor knew of.
+	earlierRecoveries uint32
 }
 
 func encodeDecisions(decisions []decision) []byte {
@@ -52,7 +52,7 @@ func encodeDecisions(decisions []decision) []byte {
 		b = binary.BigEndian.AppendUint32(b, d.group.founders)
 		b = binary.BigEndian.AppendUint64(b, uint64(d.floor))
 		b = binary.BigEndian.AppendUint64(b, uint64(d.survivor))
-		b = binary.BigEndian.AppendUint32(b, d.earlier)
+		b = binary.BigEndian.AppendUint32(b, d.earlierRecoveries)
 	}
 	return seal(b)
 }
@@ -67,10 +67,10 @@ func decodeDecisions(b []byte) (decisions []decision, err error) {
 	}
 	for d := range slices.Chunk(b[1:], decisionBytes) {
 		decisions = append(decisions, decision{
-			group:    groupName{raft.GroupID(binary.BigEndian.Uint64(d)), binary.BigEndian.Uint32(d[8:])},
-			floor:    raft.ReplicaID(binary.BigEndian.Uint64(d[12:])),
-			survivor: raft.ReplicaID(binary.BigEndian.Uint64(d[20:])),
-			earlier:  binary.BigEndian.Uint32(d[28:]),
+			group:             groupName{raft.GroupID(binary.BigEndian.Uint64(d)), binary.BigEndian.Uint32(d[8:])},
+			floor:             raft.ReplicaID(binary.BigEndian.Uint64(d[12:])),
+			survivor:          raft.ReplicaID(binary.BigEndian.Uint64(d[20:])),
+			earlierRecoveries: binary.BigEndian.Uint32(d[28:]),
 		})
 	}
 	return decisions, nil
@@ -97,7 +97,7 @@ func fateOf(decisions []decision) (f fate) {
 			f.latest = d
 		}
 	}
-	f.split = f.recoveries > f.latest.earlier+1
+	f.split = f.recoveries > f.latest.earlierRecoveries+1
 	f.deleted = !f.split && slices.ContainsFunc(decisions, func(d decision) bool {
 		return d.survivor == 0 && d.floor == f.latest.floor
 	})
@@ -111,14 +111,14 @@ type ledger struct {
 	identity *identity
 	grown    event
 
-	// writing is held while the file is replaced. Its holder may read the fields below without mu.
+	// writing is held while the file is replaced. The goroutine that holds it may read the fields below without mu.
 	writing sync.Mutex
 
 	// mu guards the following fields.
 	mu sync.RWMutex
-	// all is append-only. Nodes forward it in order, so each decision follows those that its author knew of.
-	all     []decision
-	byGroup map[groupName][]decision
+	// decisions is append-only. Nodes forward it in order, so each decision follows those that its author knew of.
+	decisions []decision
+	byGroup   map[groupName][]decision
 	// names has the keys of byGroup for each id.
 	names map[raft.GroupID][]groupName
 }
@@ -153,19 +153,19 @@ func (l *ledger) open(fs vfs.FS, dir string, identity *identity) error {
 func (l *ledger) add(decisions ...decision) error {
 	l.writing.Lock()
 	defer l.writing.Unlock()
-	fresh := slices.DeleteFunc(slices.Clone(decisions), func(d decision) bool {
+	added := slices.DeleteFunc(slices.Clone(decisions), func(d decision) bool {
 		return slices.Contains(l.byGroup[d.group], d)
 	})
-	if len(fresh) == 0 {
+	if len(added) == 0 {
 		return nil
 	}
 	if err := l.identity.markDecided(); err != nil {
 		return err
 	}
-	if err := disk.WriteFile(l.fs, l.path, encodeDecisions(slices.Concat(l.all, fresh))); err != nil {
+	if err := disk.WriteFile(l.fs, l.path, encodeDecisions(slices.Concat(l.decisions, added))); err != nil {
 		return err
 	}
-	l.publish(fresh)
+	l.publish(added)
 	l.grown.fire()
 	return nil
 }
@@ -173,7 +173,7 @@ func (l *ledger) add(decisions ...decision) error {
 func (l *ledger) publish(decisions []decision) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.all = append(l.all, decisions...)
+	l.decisions = append(l.decisions, decisions...)
 	for _, d := range decisions {
 		if l.byGroup[d.group] == nil {
 			l.names[d.group.id] = append(l.names[d.group.id], d.group)
@@ -187,7 +187,7 @@ func (l *ledger) after(n int) ([]decision, <-chan struct{}) {
 	grown := l.grown.next()
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return l.all[n:], grown
+	return l.decisions[n:], grown
 }
 
 func (l *ledger) fate(group groupName) fate {

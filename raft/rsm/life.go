@@ -18,7 +18,7 @@ type life struct {
 
 	// mu guards closed and calls of users.Add.
 	mu sync.RWMutex
-	// closed is true once wait has been called.
+	// closed is true once the method wait has been called.
 	closed bool
 	users  sync.WaitGroup
 }
@@ -29,7 +29,7 @@ func (l *life) fail(err error) { l.cancel(fmt.Errorf("%w after a failure: %w", E
 // err returns why the host has ended, or nil.
 func (l *life) err() error { return context.Cause(l.ctx) }
 
-// enter keeps the host's components open until leave. It fails if they are being closed.
+// enter keeps the host's components open until the caller calls the method leave. It fails if they are being closed.
 func (l *life) enter() error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -42,7 +42,8 @@ func (l *life) enter() error {
 
 func (l *life) leave() { l.users.Done() }
 
-// spawn runs f in a goroutine between enter and leave. It returns false if enter fails.
+// spawn runs f in a goroutine, and keeps the host's components open until f returns. It returns false if they are
+// already being closed.
 func (l *life) spawn(f func()) bool {
 	if l.enter() != nil {
 		return false
@@ -62,7 +63,7 @@ func (l *life) wait() {
 	l.users.Wait()
 }
 
-// signal sends on wake without blocking.
+// signal sends on the channel without blocking.
 func signal(wake chan struct{}) {
 	select {
 	case wake <- struct{}{}:

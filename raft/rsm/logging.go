@@ -22,19 +22,19 @@ type timeoutHandler struct {
 	overdue *atomic.Int64
 }
 
-func (i timeoutHandler) Handle(ctx context.Context, r slog.Record) error {
-	overdue := i.overdue.Load()
+func (h timeoutHandler) Handle(ctx context.Context, r slog.Record) error {
+	overdue := h.overdue.Load()
 	if overdue >= overdueLinesMax {
 		return nil
 	}
 	r = r.Clone()
 	written, abandoned := make(chan error), make(chan struct{})
 	go func() {
-		err := i.Handler.Handle(ctx, r)
+		err := h.Handler.Handle(ctx, r)
 		select {
 		case written <- err:
 		case <-abandoned:
-			i.overdue.Add(-1)
+			h.overdue.Add(-1)
 		}
 	}()
 	if overdue == 0 {
@@ -44,17 +44,17 @@ func (i timeoutHandler) Handle(ctx context.Context, r slog.Record) error {
 		case <-time.After(logWait):
 		}
 	}
-	i.overdue.Add(1)
+	h.overdue.Add(1)
 	close(abandoned)
 	return nil
 }
 
-func (i timeoutHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return timeoutHandler{i.Handler.WithAttrs(attrs), i.overdue}
+func (h timeoutHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return timeoutHandler{h.Handler.WithAttrs(attrs), h.overdue}
 }
 
-func (i timeoutHandler) WithGroup(name string) slog.Handler {
-	return timeoutHandler{i.Handler.WithGroup(name), i.overdue}
+func (h timeoutHandler) WithGroup(name string) slog.Handler {
+	return timeoutHandler{h.Handler.WithGroup(name), h.overdue}
 }
 
 // warningsOnly drops the records below slog.LevelWarn.

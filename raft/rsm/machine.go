@@ -19,11 +19,11 @@ import (
 // Each replica calls it for each command, in the same order and one at a time, and again for recent
 // commands after a crash. Different groups call it concurrently. So it must
 //
-//   - depend only on the state and the command: not on a clock, on chance or on the order of a map;
+//   - depend only on the state and the command: not on a clock, on random numbers or on the order of a map;
 //   - keep all that it has to remember in the state, and have no other effect;
-//   - neither change nor keep command;
+//   - neither change nor keep the slice command;
 //   - return soon, and not call the group;
-//   - not panic, because every replica would, also after a restart.
+//   - not panic, because every replica would then panic, and would do so again after a restart.
 type ApplyFunc func(state *State, command []byte) (result []byte, err error)
 
 // The package comment shows the formats.
@@ -137,7 +137,8 @@ func (m *machine) Apply(b *statestore.Batch, e multiraft.Applied, results []any)
 	return nil
 }
 
-// applyOnce applies a command, unless its slot has seen it or a later one.
+// applyOnce applies a command, unless its slot has already stored this command's serial or a later one. The serial is
+// the boot number and the proposal number; see "At most once" in the package comment.
 func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte, err error) {
 	if err := checkCommand(command); err != nil {
 		return nil, err
@@ -146,7 +147,7 @@ func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte
 	m.key = append(append(m.key[:0], slotPrefix), slot[:]...)
 	last := m.serials[slot]
 	if last == nil || bytes.Compare(serial, last[:]) <= 0 {
-		if outcome, err := m.recorded(b, serial); outcome != nil || err != nil {
+		if outcome, err := m.recordedOutcome(b, serial); outcome != nil || err != nil {
 			return outcome, err
 		}
 	}
@@ -164,11 +165,11 @@ func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte
 	return outcome, m.state.err
 }
 
-// recorded checks a serial against the slot record at m.key. It returns the outcome for a duplicate or superseded
+// recordedOutcome checks a serial against the slot record at m.key. It returns the outcome for a duplicate or superseded
 // serial, and nil for a new one.
-func (m *machine) recorded(b *statestore.Batch, serial []byte) (outcome []byte, err error) {
-	record, used, err := b.Get(m.key)
-	if err != nil || !used {
+func (m *machine) recordedOutcome(b *statestore.Batch, serial []byte) (outcome []byte, err error) {
+	record, found, err := b.Get(m.key)
+	if err != nil || !found {
 		return nil, err
 	}
 	if len(record) <= serialBytes {
@@ -220,10 +221,10 @@ func encodeRejection(err error) []byte {
 		text := chain[i].Error()
 		text = text[:min(len(text), textBytesMax)]
 		b = append(binary.AppendUvarint(b, uint64(len(text))), text...)
-		if several, ok := chain[i].(interface{ Unwrap() []error }); ok {
-			chain = append(chain, several.Unwrap()...)
-		} else if one := errors.Unwrap(chain[i]); one != nil {
-			chain = append(chain, one)
+		if joined, ok := chain[i].(interface{ Unwrap() []error }); ok {
+			chain = append(chain, joined.Unwrap()...)
+		} else if wrapped := errors.Unwrap(chain[i]); wrapped != nil {
+			chain = append(chain, wrapped)
 		}
 	}
 	return b

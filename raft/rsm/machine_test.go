@@ -28,8 +28,8 @@ func newSoloMachine(apply ApplyFunc) *soloMachine {
 	return &soloMachine{machine: machine{apply: apply}, replica: store.Replica(raft.ReplicaKey{Group: 1, Replica: 1})}
 }
 
-// do applies a command in an entry of its own.
-func (a *soloMachine) do(t ticket, command string) (string, error) {
+// applyTicket applies a command in an entry of its own.
+func (a *soloMachine) applyTicket(t ticket, command string) (string, error) {
 	b := a.replica.NewBatch()
 	defer b.Close()
 	a.index++
@@ -44,14 +44,14 @@ func (a *soloMachine) do(t ticket, command string) (string, error) {
 	return string(result), err
 }
 
-func (a *soloMachine) next(command string) (string, error) {
-	return a.do(ticket{node: 1, number: uint64(a.index)}, command)
+func (a *soloMachine) applyNext(command string) (string, error) {
+	return a.applyTicket(ticket{node: 1, number: uint64(a.index)}, command)
 }
 
 func TestASlotAppliesEachSerialOnce(t *testing.T) {
 	a := newSoloMachine(counters)
 	for _, step := range []struct {
-		what          string
+		name          string
 		ticket        ticket
 		command, want string
 		err           error
@@ -61,14 +61,14 @@ func TestASlotAppliesEachSerialOnce(t *testing.T) {
 		{"another node", ticket{2, 0, 5, 7}, "add k", "3", nil},
 		{"the first again", ticket{1, 0, 5, 7}, "add k", "1", nil},
 		{"a rejection", ticket{1, 0, 5, 256}, "refuse k", "", errRefused},
-		{"that again", ticket{1, 0, 5, 256}, "add k", "", errRefused},
+		{"the rejected command again", ticket{1, 0, 5, 256}, "add k", "", errRefused},
 		{"the first, late", ticket{1, 0, 5, 7}, "add k", "", ErrUnknownOutcome},
 		{"the next process", ticket{1, 0, 6, 1}, "add k", "4", nil},
 		{"the earlier process, late", ticket{1, 0, 5, 300}, "add k", "", ErrUnknownOutcome},
 		{"the next command", ticket{1, 0, 6, 2}, "add k", "5", nil},
 	} {
-		if got, err := a.do(step.ticket, step.command); got != step.want || !errors.Is(err, step.err) {
-			t.Fatalf("%s: got %q, %v, want %q, %v", step.what, got, err, step.want, step.err)
+		if got, err := a.applyTicket(step.ticket, step.command); got != step.want || !errors.Is(err, step.err) {
+			t.Fatalf("%s: got %q, %v, want %q, %v", step.name, got, err, step.want, step.err)
 		}
 	}
 }
@@ -78,14 +78,14 @@ func TestASlotAppliesEachSerialOnce(t *testing.T) {
 func TestASnapshotReplacesTheSerials(t *testing.T) {
 	lagging, leader := newSoloMachine(counters), newSoloMachine(counters)
 	first, second := ticket{1, 0, 5, 1}, ticket{1, 0, 5, 2}
-	lagging.do(first, "add k")
-	leader.do(first, "add k")
-	leader.do(second, "add k")
+	lagging.applyTicket(first, "add k")
+	leader.applyTicket(first, "add k")
+	leader.applyTicket(second, "add k")
 	lagging.replica, lagging.index = leader.replica, leader.index
 	if err := lagging.Restored(lagging.replica); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := lagging.do(second, "add k"); got != "2" {
+	if got, err := lagging.applyTicket(second, "add k"); got != "2" {
 		t.Errorf("the second command again: got %q, %v, want 2", got, err)
 	}
 }
@@ -109,7 +109,7 @@ func TestManyChanges(t *testing.T) {
 	})
 	// The second command reads what the first one stored.
 	for _, rounds := range []string{"..", ""} {
-		if got, err := a.next(rounds); got != fmt.Sprint(keys) {
+		if got, err := a.applyNext(rounds); got != fmt.Sprint(keys) {
 			t.Errorf("got %q, %v, want %d keys", got, err, keys)
 		}
 	}
@@ -133,11 +133,11 @@ func TestLimitsRejectACommand(t *testing.T) {
 		}
 		return nil, nil
 	})
-	for _, what := range []string{"key", "changes", "result"} {
-		_, err := a.next(what)
-		wantError(t, err, what, ErrTooLarge)
+	for _, limit := range []string{"key", "changes", "result"} {
+		_, err := a.applyNext(limit)
+		wantError(t, err, limit, ErrTooLarge)
 	}
-	if got, err := a.next("count"); got != "0 Jan  1 00:00:01.500" {
+	if got, err := a.applyNext("count"); got != "0 Jan  1 00:00:01.500" {
 		t.Errorf("got %q, %v, want no keys and the entry's time", got, err)
 	}
 }
@@ -147,9 +147,9 @@ func TestStateIsLikeAMap(t *testing.T) {
 		return string(b)
 	})
 	rapid.Check(t, func(t *rapid.T) {
-		kept := map[string]string{}
+		committed := map[string]string{}
 		a := newSoloMachine(func(s *State, _ []byte) ([]byte, error) {
-			model := maps.Clone(kept)
+			model := maps.Clone(committed)
 			for range rapid.IntRange(0, 12).Draw(t, "steps") {
 				key, value := keys.Draw(t, "key"), keys.Draw(t, "value")
 				switch rapid.IntRange(0, 5).Draw(t, "step") {
@@ -157,17 +157,17 @@ func TestStateIsLikeAMap(t *testing.T) {
 					s.Delete(key)
 					delete(model, key)
 				case 1:
-					in := func(k string) bool { return k >= key && (value == "" || k < value) }
-					wantKeys(t, s.Range(key, value), model, in)
+					inRange := func(k string) bool { return k >= key && (value == "" || k < value) }
+					wantKeys(t, s.Range(key, value), model, inRange)
 				case 2:
-					in := func(k string) bool { return strings.HasPrefix(k, key) }
+					hasPrefix := func(k string) bool { return strings.HasPrefix(k, key) }
 					wantKeys(t, func(yield func(string, []byte) bool) {
 						for k, v := range s.Prefix(key) {
 							s.Set(k+"a", v) // The running loop must not see this key.
 							defer func() { model[k+"a"] = string(v) }()
 							yield(k, v)
 						}
-					}, maps.Clone(model), in)
+					}, maps.Clone(model), hasPrefix)
 				default:
 					s.Set(key, []byte(value))
 					model[key] = value
@@ -180,24 +180,24 @@ func TestStateIsLikeAMap(t *testing.T) {
 			if rapid.IntRange(0, 3).Draw(t, "reject") == 0 {
 				return nil, errRefused
 			}
-			kept = model
+			committed = model
 			return nil, nil
 		})
 		for range 10 {
-			if _, err := a.next(""); err != nil && !errors.Is(err, errRefused) {
+			if _, err := a.applyNext(""); err != nil && !errors.Is(err, errRefused) {
 				t.Fatal(err)
 			}
 		}
 	})
 }
 
-func wantKeys(t *rapid.T, keys func(func(string, []byte) bool), model map[string]string, in func(string) bool) {
+func wantKeys(t *rapid.T, keys func(func(string, []byte) bool), model map[string]string, matches func(string) bool) {
 	var got, want []string
 	for key, value := range keys {
 		got = append(got, key, string(value))
 	}
 	for _, key := range slices.Sorted(maps.Keys(model)) {
-		if in(key) {
+		if matches(key) {
 			want = append(want, key, model[key])
 		}
 	}
@@ -215,7 +215,7 @@ func TestBadRequestsChangeNothing(t *testing.T) {
 		newer[0]++
 		for op := range opLead + 2 {
 			for _, body := range [][]byte{nil, {1}, []byte("8 bytes."), newer} {
-				a := w.at(follower).callWithin(t.Context(), callMax, leader, w.at(follower).request(op, body))
+				a := w.groupAt(follower).callWithin(t.Context(), callMax, leader, w.groupAt(follower).request(op, body))
 				if op != opMembership && a.status != statusRefused && a.status != statusRetry {
 					t.Errorf("operation %d with %q got the answer %d %q", op, body, a.status, a.body)
 				}
@@ -230,10 +230,10 @@ func FuzzRecords(f *testing.F) {
 	f.Add(answer{id: 1, body: encodeRejection(errRefused)}.appendTo(nil))
 	f.Add(answer{id: 1, body: []byte{outcomeRejected, 9, 'x'}}.appendTo([]byte{}))
 	f.Fuzz(func(t *testing.T, message []byte) {
-		var again []byte
-		err := eachRequest(message, func(r request) { again = r.appendTo(again) })
-		if err == nil && !slices.Equal(again, message) {
-			t.Errorf("the requests of %x are encoded as %x", message, again)
+		var reencoded []byte
+		err := eachRequest(message, func(r request) { reencoded = r.appendTo(reencoded) })
+		if err == nil && !slices.Equal(reencoded, message) {
+			t.Errorf("the requests of %x are encoded as %x", message, reencoded)
 		}
 		_ = eachAnswer(message, func(a answer) { _, _ = decodeOutcome(a.body) })
 	})

@@ -12,14 +12,14 @@ func TestTheManualQuotesTheExample(t *testing.T) {
 }
 
 func checkQuotes(t *testing.T, page, source string) {
-	text := func(path string) string {
+	readFile := func(path string) string {
 		b, err := os.ReadFile(path)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return strings.ReplaceAll(string(b), "\t", "")
 	}
-	example, blocks := text(source), strings.Split(text("../../"+page), "```go\n")[1:]
+	example, blocks := readFile(source), strings.Split(readFile("../../"+page), "```go\n")[1:]
 	if len(blocks) == 0 {
 		t.Errorf("%s has no Go code", page)
 	}

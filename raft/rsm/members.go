@@ -37,7 +37,7 @@ func (g *Group) RemoveMember(ctx context.Context, node raft.NodeID) error {
 }
 
 // memberStep performs the next step of a membership change, starting from the committed membership m. It returns the
-// response to that step, or done if no step is left.
+// response to that step, or sets done to true if no step is left.
 type memberStep func(ctx context.Context, m raft.Membership, node raft.NodeID) (a answer, done bool)
 
 // changeMembers takes steps until none is left. Each change names the epoch that it was planned for, so
@@ -83,12 +83,12 @@ func (g *Group) changeMembers(ctx context.Context, node raft.NodeID, step member
 
 // stepToAdd adds the node as a learner. If it already is one, stepToAdd starts its replica and promotes it to a voter.
 func (g *Group) stepToAdd(ctx context.Context, m raft.Membership, node raft.NodeID) (a answer, done bool) {
-	if slices.ContainsFunc(m.Voters, on(node)) {
+	if slices.ContainsFunc(m.Voters, isOnNode(node)) {
 		return answer{}, true
 	}
 	// With a zero learner, opJoin only checks that the node is ready. So a wrong node ID changes nothing.
 	var learner raft.Member
-	if i := slices.IndexFunc(m.Learners, on(node)); i >= 0 {
+	if i := slices.IndexFunc(m.Learners, isOnNode(node)); i >= 0 {
 		learner = m.Learners[i]
 	}
 	join := g.request(opJoin, binary.BigEndian.AppendUint64(nil, uint64(learner.Replica)))
@@ -99,17 +99,17 @@ func (g *Group) stepToAdd(ctx context.Context, m raft.Membership, node raft.Node
 		m.Learners = append(m.Learners, g.founders.member(m.Epoch+1, node))
 	} else {
 		m.Voters = append(m.Voters, learner)
-		m.Learners = slices.DeleteFunc(m.Learners, on(node))
+		m.Learners = slices.DeleteFunc(m.Learners, isOnNode(node))
 	}
 	return g.change(ctx, m), false
 }
 
 func (g *Group) stepToRemove(ctx context.Context, m raft.Membership, node raft.NodeID) (a answer, done bool) {
-	if !slices.ContainsFunc(m.All(), on(node)) {
+	if !slices.ContainsFunc(m.All(), isOnNode(node)) {
 		return answer{}, true
 	}
-	m.Voters = slices.DeleteFunc(m.Voters, on(node))
-	m.Learners = slices.DeleteFunc(m.Learners, on(node))
+	m.Voters = slices.DeleteFunc(m.Voters, isOnNode(node))
+	m.Learners = slices.DeleteFunc(m.Learners, isOnNode(node))
 	if len(m.Voters) == 0 {
 		return failure(statusRefused, errors.New("it is the last member")), false
 	}
@@ -129,8 +129,8 @@ func (g *Group) change(ctx context.Context, m raft.Membership) answer {
 
 func byReplica(a, b raft.Member) int { return cmp.Compare(a.Replica, b.Replica) }
 
-// on returns a function that reports whether a member is on the node.
-func on(node raft.NodeID) func(raft.Member) bool {
+// isOnNode returns a function that reports whether a member is on the node.
+func isOnNode(node raft.NodeID) func(raft.Member) bool {
 	return func(m raft.Member) bool { return m.Node == node }
 }
 

@@ -12,11 +12,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func (w *world) wantMembers(at raft.NodeID, want ...raft.NodeID) {
+func (w *world) wantMembers(node raft.NodeID, want ...raft.NodeID) {
 	w.t.Helper()
 	wait.Promised(w.t, time.Second, func() error {
-		if s := w.at(at).Status(); !slices.Equal(s.Members, want) || len(s.Joining) > 0 {
-			return fmt.Errorf("node %d has the status %+v, want the members %v", at, s, want)
+		if s := w.groupAt(node).Status(); !slices.Equal(s.Members, want) || len(s.Joining) > 0 {
+			return fmt.Errorf("node %d has the status %+v, want the members %v", node, s, want)
 		}
 		return nil
 	})
@@ -31,7 +31,7 @@ func (w *world) wantNoReplica(node raft.NodeID, limit time.Duration) {
 		}
 		return nil
 	})
-	_, err := read(w.t.Context(), w.at(node), "k")
+	_, err := read(w.t.Context(), w.groupAt(node), "k")
 	wantError(w.t, err, "", ErrNotMember)
 }
 
@@ -45,16 +45,16 @@ func TestAGroupMovesToOtherNodes(t *testing.T) {
 		w.wantAdd(1, 1)
 		time.Sleep(3 * time.Second)
 		w.start(4, 5) // The founders do not list these nodes as peers.
-		w.must(w.at(4).AddMember(w.within(callMax), 4))
+		w.must(w.groupAt(4).AddMember(w.within(callMax), 4))
 		w.wantRead(4, 1)
 		if got := w.node(4).raft.Stats().SnapshotsInstalled; got != 1 {
 			t.Errorf("the new member has installed %d snapshots, want 1", got)
 		}
-		w.must(w.at(1).AddMember(w.within(callMax), 5))
-		w.must(w.at(1).AddMember(w.within(callMax), 5))
+		w.must(w.groupAt(1).AddMember(w.within(callMax), 5))
+		w.must(w.groupAt(1).AddMember(w.within(callMax), 5))
 		w.wantMembers(1, 1, 2, 3, 4, 5)
 		for _, node := range w.founders {
-			w.must(w.at(node).RemoveMember(w.within(2*callMax), node))
+			w.must(w.groupAt(node).RemoveMember(w.within(2*callMax), node))
 			w.wantNoReplica(node, 2*upkeepEvery)
 		}
 		w.wantMembers(4, 4, 5)
@@ -63,7 +63,7 @@ func TestAGroupMovesToOtherNodes(t *testing.T) {
 		w.start(1) // A removed founder must not found the group again.
 		w.wantNoReplica(1, 0)
 		w.wantAdd(1, 2)
-		w.must(w.at(1).AddMember(w.within(callMax), 1))
+		w.must(w.groupAt(1).AddMember(w.within(callMax), 1))
 		w.wantRead(1, 2)
 	})
 }
@@ -74,13 +74,13 @@ func TestAMemberThatWasAwayLearnsOfItsRemoval(t *testing.T) {
 		w.wantAdd(3, 1)
 		removeWhileAway := func() {
 			w.kill(3)
-			w.must(w.at(1).RemoveMember(w.within(callMax), 3))
+			w.must(w.groupAt(1).RemoveMember(w.within(callMax), 3))
 			time.Sleep(time.Second)
 			w.start(3)
 		}
 		removeWhileAway()
 		// Add node 3 again before it has noticed its removal.
-		w.must(w.at(1).AddMember(w.within(upkeepEvery-1), 3))
+		w.must(w.groupAt(1).AddMember(w.within(upkeepEvery-1), 3))
 		w.wantRead(3, 1)
 		removeWhileAway()
 		w.wantNoReplica(3, 2*upkeepEvery)
@@ -93,7 +93,7 @@ func TestAMemberThatAsksKeepsItsReplica(t *testing.T) {
 		w.start(1, 2, 3)
 		leader, follower, _ := w.roles()
 		w.wantAdd(follower, 1)
-		g := w.at(follower)
+		g := w.groupAt(follower)
 		g.checkRemoved(t.Context(), g.local.Load().replica)
 		w.kill(leader)
 		w.wantRead(follower, 1)
@@ -104,15 +104,15 @@ func TestChangesThatWouldStopAGroupAreRefused(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.start(1, 2, 3)
 		w.roles()
-		wantError(t, w.at(1).AddMember(t.Context(), 0), "want 1 to 65535")
-		wantError(t, w.at(1).AddMember(w.within(time.Second), 9), "node 9 is not connected", context.DeadlineExceeded)
+		wantError(t, w.groupAt(1).AddMember(t.Context(), 0), "want 1 to 65535")
+		wantError(t, w.groupAt(1).AddMember(w.within(time.Second), 9), "node 9 is not connected", context.DeadlineExceeded)
 		w.kill(3)
 		time.Sleep(time.Second)
-		wantError(t, w.at(1).RemoveMember(w.within(time.Second), 1), "only 1 of the nodes [2 3] are up")
+		wantError(t, w.groupAt(1).RemoveMember(w.within(time.Second), 1), "only 1 of the nodes [2 3] are up")
 		w.wantMembers(1, 1, 2, 3)
-		w.must(w.at(1).RemoveMember(w.within(callMax), 3))
-		w.must(w.at(1).RemoveMember(w.within(callMax), 2))
-		wantError(t, w.at(1).RemoveMember(w.within(callMax), 1), "it is the last member")
+		w.must(w.groupAt(1).RemoveMember(w.within(callMax), 3))
+		w.must(w.groupAt(1).RemoveMember(w.within(callMax), 2))
+		wantError(t, w.groupAt(1).RemoveMember(w.within(callMax), 1), "it is the last member")
 		w.wantAdd(1, 1)
 	})
 }
@@ -123,11 +123,11 @@ func TestOtherFoundersAreKeptApart(t *testing.T) {
 		w.wantAdd(1, 1)
 		w.founders = []raft.NodeID{1, 2, 3, 4}
 		w.start(3, 4)
-		_, err := add(w.within(time.Second), w.at(3), "k")
-		if err == nil || errors.Is(err, ErrUnknownOutcome) || w.at(3).Status().Applied != 0 {
-			t.Fatalf("a node with other founders takes part: %v, %+v", err, w.at(3).Status())
+		_, err := add(w.within(time.Second), w.groupAt(3), "k")
+		if err == nil || errors.Is(err, ErrUnknownOutcome) || w.groupAt(3).Status().Applied != 0 {
+			t.Fatalf("a node with other founders takes part: %v, %+v", err, w.groupAt(3).Status())
 		}
-		wantError(t, w.at(1).AddMember(w.within(time.Second), 4), "other founders: [1 2 3 4]")
+		wantError(t, w.groupAt(1).AddMember(w.within(time.Second), 4), "other founders: [1 2 3 4]")
 
 		w.kill(1)
 		h, err := Open(w.options(1))

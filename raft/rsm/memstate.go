@@ -36,7 +36,7 @@ func NewMemState() *MemState {
 
 var errNotDeterministic = errors.New("rsm: the ApplyFunc is not deterministic: two calls gave different results or changes")
 
-// Apply applies a command, and returns what [Group.Propose] would. It calls apply twice, as two replicas
+// Apply applies a command, and returns what [Group.Propose] would. It calls the ApplyFunc twice, as two replicas
 // do, and fails without effect if the calls disagree.
 func (t *MemState) Apply(apply ApplyFunc, command []byte) (result []byte, err error) {
 	if apply == nil || t.replica == nil {
@@ -48,7 +48,7 @@ func (t *MemState) Apply(apply ApplyFunc, command []byte) (result []byte, err er
 	b, discarded := t.replica.NewBatch(), t.replica.NewBatch()
 	defer b.Close()
 	defer discarded.Close()
-	first, second := t.try(b, apply, command), t.try(discarded, apply, command)
+	first, second := t.runTrial(b, apply, command), t.runTrial(discarded, apply, command)
 	if err := cmp.Or(first.err, second.err); err != nil {
 		return nil, err
 	}
@@ -70,16 +70,16 @@ type trial struct {
 	err     error
 }
 
-// try runs a command on a new machine, which writes to b.
-func (t *MemState) try(b *statestore.Batch, apply ApplyFunc, command []byte) trial {
+// runTrial runs a command on a new machine, which writes to b.
+func (t *MemState) runTrial(b *statestore.Batch, apply ApplyFunc, command []byte) trial {
 	m := machine{apply: apply, state: State{View: View{get: b.Get, newIter: b.Iter}, stamp: t.Now.UnixMilli()}}
-	own := bytes.Clone(command)
-	outcome := m.run(b, own)
+	commandCopy := bytes.Clone(command)
+	outcome := m.run(b, commandCopy)
 	m.state.get = nil
 	switch {
 	case m.state.err != nil:
 		return trial{err: m.state.err}
-	case !bytes.Equal(own, command):
+	case !bytes.Equal(commandCopy, command):
 		return trial{err: errors.New("rsm: the ApplyFunc has changed its command")}
 	case outcome[0] != outcomeResult:
 		return trial{outcome: outcome}

@@ -32,22 +32,22 @@ func runMistakes(t *testing.T, seed uint64, rounds int) {
 			random := rand.New(rand.NewPCG(seed, uint64(node)))
 			clients.Go(func() {
 				for ctx.Err() == nil {
-					h.call(ctx, t, w.at(node), random)
+					h.call(ctx, t, w.groupAt(node), random)
 					time.Sleep(time.Duration(random.IntN(500)) * time.Millisecond)
 				}
 			})
 		}
-		all := []func(){m.wipe, m.runCopy, m.swap, m.restoreOld, m.wrongFounders, m.wrongPeers, m.secondCluster}
+		allMistakes := []func(){m.wipe, m.runCopy, m.swap, m.restoreOld, m.wrongFounders, m.wrongPeers, m.secondCluster}
 		for range rounds {
-			for _, i := range m.random.Perm(len(all)) {
+			for _, i := range m.random.Perm(len(allMistakes)) {
 				m.drawRoles()
-				all[i]()
+				allMistakes[i]()
 				m.restoreService()
 			}
 		}
 		stop()
 		clients.Wait()
-		sum, err := add(w.within(4*callMax), w.at(1), "k")
+		sum, err := add(w.within(4*callMax), w.groupAt(1), "k")
 		w.must(err)
 		w.must(h.check(sum - 1))
 		for _, node := range w.founders {
@@ -61,7 +61,8 @@ func runMistakes(t *testing.T, seed uint64, rounds int) {
 
 type mistakes struct {
 	faults
-	// victim is the node at which the mistake happens. witness stays reachable, and third often does not.
+	// victim is the node at which the mistake happens. witness is the node that stays reachable and can detect the
+	// mistake. third is the remaining node, which is often down or isolated.
 	victim, witness, third raft.NodeID
 	// foreign holds the disks of another cluster with the same IDs and addresses.
 	foreign map[raft.NodeID]*vfs.MemFS
@@ -110,7 +111,7 @@ func (m *mistakes) restoreService() {
 		}
 	}
 	for _, node := range m.founders {
-		_, err := read(m.within(4*callMax), m.at(node), "k")
+		_, err := read(m.within(4*callMax), m.groupAt(node), "k")
 		m.must(err)
 		wait.Promised(m.t, callMax, func() error {
 			if m.node(node).raft.Recorded()[0].Suspect {
@@ -149,7 +150,7 @@ func (m *mistakes) swap() {
 // restoreOld starts the victim on an older copy. The operator then keeps that copy, or puts the right disk back.
 func (m *mistakes) restoreOld() {
 	old := m.copyDisk(m.victim)
-	_, err := add(m.within(callMax), m.at(m.victim), "other")
+	_, err := add(m.within(callMax), m.groupAt(m.victim), "other")
 	m.must(err)
 	time.Sleep(3 * stampEvery)
 	m.endanger()
@@ -163,10 +164,10 @@ func (m *mistakes) restoreOld() {
 
 func (m *mistakes) wrongFounders() {
 	m.endanger()
-	right := m.founders
+	correctFounders := m.founders
 	m.founders = [][]raft.NodeID{{m.victim}, {m.victim, m.witness}, {1, 2, 3, 4}}[m.random.IntN(3)]
 	m.wantStop(m.options(m.victim), "founded by other nodes")
-	m.founders = right
+	m.founders = correctFounders
 }
 
 func (m *mistakes) wrongPeers() {
@@ -176,7 +177,7 @@ func (m *mistakes) wrongPeers() {
 	}
 	m.start(m.victim)
 	m.tune = nil
-	_, err := read(m.within(callMax), m.at(m.victim), "k")
+	_, err := read(m.within(callMax), m.groupAt(m.victim), "k")
 	wantError(m.t, err, "listens at this address")
 	m.kill(m.victim)
 }

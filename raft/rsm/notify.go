@@ -10,10 +10,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// Watch calls read as [Group.Read] does: at once, and again after the state has changed. One call may
-// cover many commands, and a call may find nothing new. A slow function does not delay the group.
+// Watch calls the given function with a view, as [Group.Read] does. It calls it at once, and again after the state has
+// changed. One call may cover many commands, and a call may find nothing new. A slow function does not delay the group.
 //
-// Watch waits through elections and restores. It ends with the error of read or of ctx, or if the node
+// Watch waits through elections and restores. It ends if the function returns an error, if ctx ends, or if the node
 // has no replica. A node that is cut off from its group gets no calls.
 func (g *Group) Watch(ctx context.Context, read func(*View) error) error {
 	if read == nil {
@@ -39,9 +39,9 @@ func (g *Group) Watch(ctx context.Context, read func(*View) error) error {
 	}
 }
 
-// WhileLeader calls job each time this node becomes the leader of the group, and cancels the job's
-// context when it no longer is. It runs one job at a time. It ends with ctx, the host or the group, or
-// with an error that a job returns before its context is canceled.
+// WhileLeader calls the given job each time this node becomes the leader of the group, and cancels the job's
+// context when the node is no longer the leader. It runs one job at a time. It returns when ctx ends, the host is
+// closed or the group is deleted. It also returns if a job fails before its context is canceled.
 //
 // A leader that is cut off or paused learns late of its successor, so jobs on two nodes can overlap.
 // Whatever must happen only once has to be decided by a command.
@@ -94,7 +94,7 @@ const cutOffEvery = 500 * time.Millisecond
 // never be canceled.
 func (g *Group) wakeIfCutOff(ctx context.Context, l *local) {
 	for tick.Sleep(ctx, cutOffEvery) == nil {
-		if s, runs := g.host.raft.Status(g.id); runs && !s.HasQuorum {
+		if s, exists := g.host.raft.Status(g.id); exists && !s.HasQuorum {
 			// The read is only a way to wake the replica.
 			_, _ = g.readIndex(ctx, l)
 		}
@@ -117,7 +117,7 @@ type event struct {
 	waiting chan struct{}
 }
 
-// next returns a channel that the next call of fire closes.
+// next returns a channel that the next call of the method fire closes.
 func (e *event) next() <-chan struct{} {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -14,12 +14,12 @@ import (
 
 func TestWatchSeesTheLatestState(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3)
+		w.startAndAddOne(1, 2, 3)
 		var seen atomic.Int64
 		ended := make(chan error, 1)
 		ctx := w.within(time.Minute)
 		go func() {
-			ended <- w.at(3).Watch(ctx, func(v *View) error {
+			ended <- w.groupAt(3).Watch(ctx, func(v *View) error {
 				seen.Store(int64(count(v, "k")))
 				return nil
 			})
@@ -31,37 +31,37 @@ func TestWatchSeesTheLatestState(t *testing.T) {
 		w.kill(2)
 		w.wantAdd(1, 3)
 		wait.For(t, "the change of the next leader", func() bool { return seen.Load() == 3 })
-		wantError(t, w.at(1).Watch(ctx, func(*View) error { return errRefused }), "", errRefused)
-		w.must(w.at(1).Delete(ctx))
+		wantError(t, w.groupAt(1).Watch(ctx, func(*View) error { return errRefused }), "", errRefused)
+		w.must(w.groupAt(1).Delete(ctx))
 		wantError(t, <-ended, "", ErrDeleted)
 	})
 }
 
 func TestAJobFollowsTheLeadership(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3)
-		var runs [4]atomic.Bool
+		w.startAndAddOne(1, 2, 3)
+		var running [4]atomic.Bool
 		ended := make(chan error, 3)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for _, node := range w.founders {
 			go func() {
-				ended <- w.at(node).WhileLeader(ctx, func(ctx context.Context) error {
-					runs[node].Store(true)
-					defer runs[node].Store(false)
+				ended <- w.groupAt(node).WhileLeader(ctx, func(ctx context.Context) error {
+					running[node].Store(true)
+					defer running[node].Store(false)
 					<-ctx.Done()
 					return ctx.Err()
 				})
 			}()
 		}
-		onlyAtTwo := func() bool { return runs[2].Load() && !runs[1].Load() && !runs[3].Load() }
+		onlyAtTwo := func() bool { return running[2].Load() && !running[1].Load() && !running[3].Load() }
 		wait.For(t, "the job runs at the leader", onlyAtTwo)
 		wait.For(t, "the group sleeps", func() bool { return w.node(2).Stats().Awake == 0 })
 		w.isolate(2)
-		wait.For(t, "the job has moved", func() bool { return !runs[2].Load() && runs[1].Load() != runs[3].Load() })
+		wait.For(t, "the job has moved", func() bool { return !running[2].Load() && running[1].Load() != running[3].Load() })
 		w.net.HealAll()
 		wait.For(t, "the job is back", onlyAtTwo)
-		wantError(t, w.at(2).WhileLeader(ctx, func(context.Context) error { return errRefused }), "", errRefused)
+		wantError(t, w.groupAt(2).WhileLeader(ctx, func(context.Context) error { return errRefused }), "", errRefused)
 		w.must(w.node(2).Close())
 		wantError(t, <-ended, "", ErrClosed)
 		cancel()
@@ -71,14 +71,14 @@ func TestAJobFollowsTheLeadership(t *testing.T) {
 
 func TestStatusAndStatsShowLostNodes(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3)
+		w.startAndAddOne(1, 2, 3)
 		if s := w.node(2).Stats(); s.Leaders != 1 || s.CommandsProposed == 0 || s.LogBytes == 0 || s.Degraded+s.Unavailable > 0 {
-			t.Errorf("a whole group has %+v", s)
+			t.Errorf("a healthy group has the statistics %+v", s)
 		}
 		w.kill(3)
 		w.wantAdd(2, 2)
 		wait.For(t, "the group is degraded", func() bool { return w.node(2).Stats().Degraded == 1 })
-		if s := w.at(2).Status(); !slices.Equal(s.Unreachable, []raft.NodeID{3}) || s.Behind[3] != 1 || s.Behind[1] != 0 {
+		if s := w.groupAt(2).Status(); !slices.Equal(s.Unreachable, []raft.NodeID{3}) || s.Behind[3] != 1 || s.Behind[1] != 0 {
 			t.Errorf("without node 3 the status is %+v", s)
 		}
 		w.kill(1)

@@ -25,8 +25,8 @@ const (
 	peersMax = 1024
 	// forgetAfter is how long a host tries to reach a node that is neither in Options.Peers nor in one of its groups.
 	forgetAfter = time.Hour
-	// recallEvery is how often a host asks whether the nodes that it has forgotten are back.
-	recallEvery = time.Minute
+	// findForgottenEvery is how often a host asks whether the nodes that it has forgotten are back.
+	findForgottenEvery = time.Minute
 	// regreetPause is the minimum interval between greetings to a node. It batches roster changes.
 	regreetPause = 100 * time.Millisecond
 )
@@ -46,7 +46,7 @@ type peers struct {
 }
 
 type peer struct {
-	standing
+	peerStatus
 	// wake is signaled when the node should be greeted again.
 	wake chan struct{}
 	// fixed is true if the address is from Options.Peers.
@@ -76,7 +76,7 @@ func (ps *peers) open(h *Host) error {
 		ps.known[node].fixed = true
 	}
 	for node, n := range r.Nodes {
-		ps.moveLocked(node, n.Addr, n.Boot)
+		ps.updateAddrLocked(node, n.Addr, n.Boot)
 	}
 	return nil
 }
@@ -87,7 +87,7 @@ func (ps *peers) learn(node raft.NodeID, addr string, boot uint64) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	if p := ps.known[node]; p == nil || p.boot < boot && p.stream == nil {
-		ps.moveLocked(node, addr, boot)
+		ps.updateAddrLocked(node, addr, boot)
 	}
 }
 
@@ -97,8 +97,8 @@ func (ps *peers) learnAll(r *roster) {
 	}
 }
 
-// spread connects to the nodes that are new in the roster, and tells all nodes about them.
-func (ps *peers) spread() {
+// announceRoster connects to the nodes that are new in the roster, and tells all nodes about them.
+func (ps *peers) announceRoster() {
 	r, _ := ps.host.stores.identity.copyFor(0, 0)
 	ps.learnAll(&r)
 	ps.regreet(ps.nodes())
@@ -115,8 +115,8 @@ func (ps *peers) regreet(nodes []raft.NodeID) {
 	}
 }
 
-// moveLocked sets the address of a node, unless it is invalid, or Options.Peers has one.
-func (ps *peers) moveLocked(node raft.NodeID, addr string, boot uint64) {
+// updateAddrLocked sets the address of a node, unless it is invalid, or Options.Peers has one.
+func (ps *peers) updateAddrLocked(node raft.NodeID, addr string, boot uint64) {
 	if !ps.host.options.mayConnect(node) || checkNode(node) != nil || checkAddr(addr) != nil {
 		return
 	}
@@ -135,7 +135,7 @@ func (ps *peers) setLocked(node raft.NodeID, addr string) error {
 	if ps.known[node] == nil {
 		p := &peer{wake: make(chan struct{}, 1)}
 		ps.known[node] = p
-		ps.host.life.spawn(func() { ps.keep(node, p) })
+		ps.host.life.spawn(func() { ps.keepConnected(node, p) })
 	}
 	return nil
 }
@@ -157,11 +157,11 @@ func (ps *peers) forget(node raft.NodeID) bool {
 	return !needed
 }
 
-// recall periodically exchanges a full greeting with a random node while the host has forgotten some addresses. The
+// findForgotten periodically exchanges a full greeting with a random node while the host has forgotten some addresses. The
 // response lists the nodes that are alive. Otherwise two nodes that have forgotten each other might never reconnect.
-func (ps *peers) recall() {
+func (ps *peers) findForgotten() {
 	h := ps.host
-	for tick.Sleep(h.life.ctx, min(recallEvery, h.options.forgetAfter)) == nil {
+	for tick.Sleep(h.life.ctx, min(findForgottenEvery, h.options.forgetAfter)) == nil {
 		if nodes := ps.connected(); len(nodes) > 0 && h.stores.identity.lacksAddrs() {
 			_ = h.greet(h.life.ctx, nodes[rand.IntN(len(nodes))], new(versions)) // The next round tries again.
 		}
@@ -196,14 +196,14 @@ func (ps *peers) setStream(node raft.NodeID, s *stream) {
 	ps.known[node].stream = s
 }
 
-// keep maintains a stream to a node, reconnecting until the host ends or forgets the node.
-func (ps *peers) keep(node raft.NodeID, p *peer) {
+// keepConnected maintains a stream to a node, reconnecting until the host ends or forgets the node.
+func (ps *peers) keepConnected(node raft.NodeID, p *peer) {
 	pauses := backoff.Backoff{First: 10 * time.Millisecond, Most: time.Second}
-	reached := time.Now()
-	for failures := 0; time.Since(reached) < ps.host.options.forgetAfter || !ps.forget(node); failures++ {
+	lastReached := time.Now()
+	for failures := 0; time.Since(lastReached) < ps.host.options.forgetAfter || !ps.forget(node); failures++ {
 		if accepted := ps.run(node, p); accepted {
 			failures = 0
-			reached = time.Now()
+			lastReached = time.Now()
 		}
 		select {
 		case <-time.After(pauses.Wait(failures)):
@@ -215,14 +215,14 @@ func (ps *peers) keep(node raft.NodeID, p *peer) {
 }
 
 // keepGreeting greets a node whenever p.wake is signaled, until ctx ends or either node refuses the other.
-func (ps *peers) keepGreeting(ctx context.Context, node raft.NodeID, p *peer, known versions) {
+func (ps *peers) keepGreeting(ctx context.Context, node raft.NodeID, p *peer, exchanged versions) {
 	for {
 		select {
 		case <-p.wake:
 		case <-ctx.Done():
 			return
 		}
-		if err := ps.host.greet(ctx, node, &known); errors.Is(err, errGreetingLate) {
+		if err := ps.host.greet(ctx, node, &exchanged); errors.Is(err, errGreetingLate) {
 			signal(p.wake) // On a slow link, the greeting waits behind large commands.
 		} else if err != nil {
 			ps.noteGreeting(p, err)
@@ -237,18 +237,18 @@ func (ps *peers) keepGreeting(ctx context.Context, node raft.NodeID, p *peer, kn
 func (ps *peers) run(node raft.NodeID, p *peer) (accepted bool) {
 	ctx, cancel := context.WithCancel(ps.host.life.ctx)
 	defer cancel()
-	var known versions
-	before, _ := ps.standingOf(node)
+	var exchanged versions
+	previous, _ := ps.statusOf(node)
 	// After a connection failure, wait for the connection to become ready. Otherwise fail fast, so that a failure is
-	// recorded. That includes attempts after a refusal, which must not stay on record after the refusing node has
-	// stopped.
-	wait := before.lastErr != nil && !before.isRefused() && !errors.Is(before.lastErr, errIsTwin)
-	err := ps.host.greet(ctx, node, &known, grpc.WaitForReady(wait))
+	// recorded. An attempt after a refusal also fails fast, so that the refusal does not stay on record once the
+	// refusing node has stopped.
+	waitForReady := previous.lastErr != nil && !previous.isRefused() && !errors.Is(previous.lastErr, errIsTwin)
+	err := ps.host.greet(ctx, node, &exchanged, grpc.WaitForReady(waitForReady))
 	ps.noteGreeting(p, err)
 	if err != nil {
 		return false
 	}
-	opened, err := ps.connect(ctx, node)
+	grpcStream, err := ps.connect(ctx, node)
 	if err != nil || ps.host.followDecisions(ctx, node, cancel) != nil {
 		return false
 	}
@@ -258,13 +258,13 @@ func (ps *peers) run(node raft.NodeID, p *peer) (accepted bool) {
 	sending.Go(func() {
 		defer cancel()
 		// receiveAll returns the same error.
-		_ = s.out.drain(ctx, opened)
+		_ = s.out.drain(ctx, grpcStream)
 	})
 	sending.Go(func() {
 		defer cancel()
-		ps.keepGreeting(ctx, node, p, known)
+		ps.keepGreeting(ctx, node, p, exchanged)
 	})
-	err = s.receiveAll(opened)
+	err = s.receiveAll(grpcStream)
 	cancel()
 	ps.setStream(node, nil)
 	s.end(failure(statusUnknown, fmt.Errorf("the connection to node %d broke: %w", node, err)))
@@ -274,11 +274,11 @@ func (ps *peers) run(node raft.NodeID, p *peer) (accepted bool) {
 
 // connect opens a stream, and waits until the node has accepted it.
 func (ps *peers) connect(ctx context.Context, node raft.NodeID) (messages, error) {
-	opened, err := ps.dial(ctx, node, service().Streams[0])
+	grpcStream, err := ps.dial(ctx, node, service().Streams[0])
 	if err == nil {
-		_, err = receive(opened)
+		_, err = receive(grpcStream)
 	}
-	return opened, err
+	return grpcStream, err
 }
 
 // dial opens a stream to a node that was just greeted.

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// A node counts as lost if it answers none of lossSurveys surveys, which have lossPause between them.
+	// A node counts as lost if it answers none of lossSurveys surveys, which are lossPause apart. A survey asks all
+	// nodes about their replicas of the group.
 	// That is long enough for a host that has just started to connect, and for an election.
 	lossSurveys = 4
 	lossPause   = 1500 * time.Millisecond
@@ -28,7 +29,7 @@ const (
 type Loss struct {
 	// Nodes are the members that do not answer or have no usable replica, ascending.
 	Nodes []raft.NodeID
-	// Last is the last log entry that is kept. No surviving node can tell how many came after it.
+	// Last is the last log entry that is kept. No surviving node can tell how many entries came after it.
 	Last raft.Index
 	// Token accepts this loss if it is passed to [Group.Recover]. It is valid for one recovery of this group at
 	// this node, also after a restart. So it does no harm if it is left in a program's flags.
@@ -99,9 +100,9 @@ func (g *Group) planRecovery(ctx context.Context) (Loss, decision, error) {
 	if epoch >= epochMax {
 		return Loss{}, decision{}, errors.New("the group has had too many recoveries and changes of members")
 	}
-	own := e.reports[e.self]
-	recovery := decision{group: g.name(), floor: raft.ReplicaID(epoch << epochShift), survivor: own.Replica, earlier: e.fate.recoveries}
-	loss := Loss{Nodes: e.lost(), Last: own.Last}
+	local := e.reports[e.self]
+	recovery := decision{group: g.name(), floor: raft.ReplicaID(epoch << epochShift), survivor: local.Replica, earlierRecoveries: e.fate.recoveries}
+	loss := Loss{Nodes: e.lost(), Last: local.Last}
 	facts := fmt.Append(encodeDecisions([]decision{recovery}), loss.Nodes, loss.Last, g.host.stores.randomID)
 	sum := sha256.Sum256(facts)
 	loss.Token = fmt.Sprintf("%d-%x", g.id, sum[:4])
@@ -122,11 +123,11 @@ func (g *Group) gatherEvidence(ctx context.Context) (evidence, error) {
 	h := g.host
 	e := evidence{self: h.options.Self, reports: make(reports)}
 	for round := 1; ; round++ {
-		s, runs := h.raft.Status(g.id)
+		s, exists := h.raft.Status(g.id)
 		switch {
 		case g.fate().deleted:
 			return e, ErrDeleted
-		case !runs:
+		case !exists:
 			return e, cmp.Or(h.Err(), ErrNotMember)
 		}
 		e.members = s.Membership
@@ -143,16 +144,16 @@ func (g *Group) gatherEvidence(ctx context.Context) (evidence, error) {
 
 // check returns why the group must not be recovered at this node, or nil.
 func (e evidence) check() error {
-	own := e.reports[e.self]
+	local := e.reports[e.self]
 	for _, node := range e.reports.nodes() {
 		if err := e.checkNode(node); err != nil {
 			return err
 		}
 	}
-	if !own.Fenced && e.hasMajority(e.members.Voters) && (!e.members.Joint() || e.hasMajority(e.members.Outgoing)) {
+	if !local.Fenced && e.hasMajority(e.members.Voters) && (!e.members.Joint() || e.hasMajority(e.members.Outgoing)) {
 		return errors.New("a majority of the members is up, so it needs no recovery")
 	}
-	if !own.Usable {
+	if !local.Usable {
 		return errors.New("the replica on this node is empty or damaged")
 	}
 	if best := e.best(); best != e.self {
@@ -181,24 +182,24 @@ func (e evidence) checkNode(node raft.NodeID) error {
 }
 
 func (e evidence) hasMajority(voters []raft.Member) bool {
-	up := 0
+	liveVoters := 0
 	for _, voter := range voters {
 		if r := e.reports[voter.Node]; r.Replica == voter.Replica && !r.Suspect {
-			up++
+			liveVoters++
 		}
 	}
-	return up > len(voters)/2
+	return liveVoters > len(voters)/2
 }
 
 // best returns the node with the most up-to-date log among the replicas that share this one's history. Ties go to the
 // lowest ID, so that only one survivor succeeds if all of them try.
 func (e evidence) best() raft.NodeID {
-	own := e.reports[e.self]
-	rivals := slices.DeleteFunc(e.reports.nodes(), func(node raft.NodeID) bool {
+	local := e.reports[e.self]
+	candidates := slices.DeleteFunc(e.reports.nodes(), func(node raft.NodeID) bool {
 		r := e.reports[node]
-		return !r.Usable || r.Floor != own.Floor || r.Survivor != own.Survivor
+		return !r.Usable || r.Floor != local.Floor || r.Survivor != local.Survivor
 	})
-	return slices.MaxFunc(rivals, func(a, b raft.NodeID) int {
+	return slices.MaxFunc(candidates, func(a, b raft.NodeID) int {
 		x, y := e.reports[a], e.reports[b]
 		return cmp.Or(cmp.Compare(x.LastTerm, y.LastTerm), cmp.Compare(x.Last, y.Last), cmp.Compare(b, a))
 	})

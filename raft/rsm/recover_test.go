@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// startWithOne starts nodes, and waits until all founders have applied one command.
-func (w *world) startWithOne(nodes ...raft.NodeID) {
+// startAndAddOne starts nodes, and waits until all founders have applied one command.
+func (w *world) startAndAddOne(nodes ...raft.NodeID) {
 	w.t.Helper()
 	w.start(nodes...)
 	w.roles()
@@ -26,15 +26,15 @@ func (w *world) startWithOne(nodes ...raft.NodeID) {
 
 func (w *world) recoverAt(node raft.NodeID) Loss {
 	w.t.Helper()
-	loss, err := w.at(node).PlanRecovery(w.within(time.Minute))
+	loss, err := w.groupAt(node).PlanRecovery(w.within(time.Minute))
 	w.must(err)
-	w.must(w.at(node).Recover(w.within(time.Minute), loss.Token))
+	w.must(w.groupAt(node).Recover(w.within(time.Minute), loss.Token))
 	return loss
 }
 
 func (w *world) wantNoRecovery(node raft.NodeID, reason string) {
 	w.t.Helper()
-	_, err := w.at(node).PlanRecovery(w.within(time.Minute))
+	_, err := w.groupAt(node).PlanRecovery(w.within(time.Minute))
 	wantError(w.t, err, reason)
 }
 
@@ -53,10 +53,10 @@ func (w *world) awaitNoReplica(nodes ...raft.NodeID) {
 
 func TestLostReplicasThatReturnFormNoSecondGroup(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3)
+		w.startAndAddOne(1, 2, 3)
 		w.kill(1)
 		w.kill(2)
-		wantError(t, w.at(3).Recover(w.within(time.Minute), "yes"), "does not accept the loss of the nodes [1 2]")
+		wantError(t, w.groupAt(3).Recover(w.within(time.Minute), "yes"), "does not accept the loss of the nodes [1 2]")
 		loss := w.recoverAt(3)
 		w.wantAdd(3, 2)
 		w.kill(3)
@@ -66,27 +66,27 @@ func TestLostReplicasThatReturnFormNoSecondGroup(t *testing.T) {
 		w.net.Delay(ipOf(3), ipOf(1), 300*time.Millisecond)
 		w.net.Delay(ipOf(3), ipOf(2), 300*time.Millisecond)
 		w.start(1, 2)
-		if got, err := add(w.within(time.Minute), w.at(2), "k"); got != 3 || err != nil {
+		if got, err := add(w.within(time.Minute), w.groupAt(2), "k"); got != 3 || err != nil {
 			t.Fatalf("got %d, %v, want 3", got, err)
 		}
-		_, err := read(w.within(callMax), w.at(1), "k")
+		_, err := read(w.within(callMax), w.groupAt(1), "k")
 		wantError(t, err, "", ErrNotMember)
 		w.net.Delay(ipOf(3), ipOf(1), 0)
 		w.net.Delay(ipOf(3), ipOf(2), 0)
 		w.awaitNoReplica(1, 2)
-		w.must(w.at(1).AddMember(w.within(time.Minute), 1))
-		w.must(w.at(1).AddMember(w.within(time.Minute), 2))
+		w.must(w.groupAt(1).AddMember(w.within(time.Minute), 1))
+		w.must(w.groupAt(1).AddMember(w.within(time.Minute), 2))
 		w.wantRead(2, 3)
 
 		w.kill(1)
 		w.kill(2)
-		wantError(t, w.at(3).Recover(w.within(time.Minute), loss.Token), "does not accept")
+		wantError(t, w.groupAt(3).Recover(w.within(time.Minute), loss.Token), "does not accept")
 	})
 }
 
 func TestNeedlessRecoveriesAreRefused(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3, 4)
+		w.startAndAddOne(1, 2, 3, 4)
 		w.wantNoRecovery(4, "not a member")
 		w.kill(1)
 		w.wantNoRecovery(3, "needs no recovery")
@@ -104,7 +104,7 @@ func TestNeedlessRecoveriesAreRefused(t *testing.T) {
 func TestOnlyTheBestSurvivorRecovers(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.founders = []raft.NodeID{1, 2, 3, 4, 5}
-		w.startWithOne(w.founders...)
+		w.startAndAddOne(w.founders...)
 		w.kill(4)
 		w.wantAdd(1, 2)
 		w.wantRead(5, 2)
@@ -116,20 +116,20 @@ func TestOnlyTheBestSurvivorRecovers(t *testing.T) {
 		if loss := w.recoverAt(5); !slices.Equal(loss.Nodes, []raft.NodeID{1, 2, 3}) {
 			t.Errorf("the lost nodes are %v", loss.Nodes)
 		}
-		w.must(w.at(5).AddMember(w.within(time.Minute), 4))
+		w.must(w.groupAt(5).AddMember(w.within(time.Minute), 4))
 		w.wantRead(4, 2)
 	})
 }
 
 func TestFencedReplicasAreKeptIfTheSurvivorIsLostToo(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3, 4)
+		w.startAndAddOne(1, 2, 3, 4)
 		w.kill(1)
 		w.kill(2)
 		w.recoverAt(3)
 		w.kill(3)
 		w.start(1, 2) // Only node 4 can tell them about the recovery.
-		_, err := add(w.within(5*time.Second), w.at(2), "k")
+		_, err := add(w.within(5*time.Second), w.groupAt(2), "k")
 		wantError(t, err, "")
 		w.wantNoRecovery(2, "node 1 has the best replica")
 		w.recoverAt(1)
@@ -139,17 +139,17 @@ func TestFencedReplicasAreKeptIfTheSurvivorIsLostToo(t *testing.T) {
 
 func TestTwoRecoveriesStopBothSides(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3)
+		w.startAndAddOne(1, 2, 3)
 		w.kill(2)
 		w.isolate(3)
 		w.recoverAt(1)
 		w.recoverAt(3)
 		w.wantAdd(3, 2)
 		w.net.HealAll()
-		wait.For(t, "both know", func() bool { return w.at(1).fate().split && w.at(3).fate().split })
-		_, err := add(w.within(callMax), w.at(1), "k")
+		wait.For(t, "both survivors know of the two recoveries", func() bool { return w.groupAt(1).fate().split && w.groupAt(3).fate().split })
+		_, err := add(w.within(callMax), w.groupAt(1), "k")
 		wantError(t, err, "recovered at two nodes")
-		_, err = read(w.within(callMax), w.at(3), "k")
+		_, err = read(w.within(callMax), w.groupAt(3), "k")
 		wantError(t, err, "recovered at two nodes")
 		w.recoverAt(3)
 		w.awaitNoReplica(1)
@@ -159,15 +159,15 @@ func TestTwoRecoveriesStopBothSides(t *testing.T) {
 
 func TestACrashInARecoveryLeavesTheGroupFenced(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3)
+		w.startAndAddOne(1, 2, 3)
 		w.kill(2)
 		w.kill(3)
-		_, recovery, err := w.at(1).planRecovery(w.within(time.Minute))
+		_, recovery, err := w.groupAt(1).planRecovery(w.within(time.Minute))
 		w.must(err)
 		w.must(w.node(1).ledger.add(recovery))
 		w.kill(1)
 		w.start(1, 3)
-		_, err = add(w.within(5*time.Second), w.at(1), "k")
+		_, err = add(w.within(5*time.Second), w.groupAt(1), "k")
 		wantError(t, err, "if it was interrupted, repeat it")
 		w.recoverAt(1)
 		w.wantAdd(3, 2)
@@ -176,17 +176,17 @@ func TestACrashInARecoveryLeavesTheGroupFenced(t *testing.T) {
 
 func TestTheOldMajorityCannotHarmARecoveredGroup(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3)
+		w.startAndAddOne(1, 2, 3)
 		w.isolate(3)
 		w.recoverAt(3)
-		w.must(w.at(1).RemoveMember(w.within(time.Minute), 3))
-		w.must(w.at(1).Delete(w.within(time.Minute)))
+		w.must(w.groupAt(1).RemoveMember(w.within(time.Minute), 3))
+		w.must(w.groupAt(1).Delete(w.within(time.Minute)))
 		w.net.HealAll()
 		wait.For(t, "the survivor knows of the deletion", func() bool {
 			decisions, _ := w.node(3).ledger.after(0)
 			return len(decisions) == 2
 		})
-		wantError(t, w.at(3).join(w.at(3).founders.member(9, 3).Replica), "recovered without")
+		wantError(t, w.groupAt(3).join(w.groupAt(3).founders.member(9, 3).Replica), "recovered without")
 		w.wantAdd(3, 2)
 	})
 }
@@ -199,16 +199,16 @@ func TestADeletedGroupStaysDeleted(t *testing.T) {
 				t.Fatalf("node %d has the groups %v, want %v", node, got, want)
 			}
 		}
-		w.startWithOne(1, 2, 3, 4)
+		w.startAndAddOne(1, 2, 3, 4)
 		wantGroups(4, 1, 2)
 		w.kill(3)
-		w.must(w.at(4).Delete(w.within(time.Minute)))
+		w.must(w.groupAt(4).Delete(w.within(time.Minute)))
 		wantGroups(4, 2)
-		_, err := add(w.within(callMax), w.at(4), "k")
+		_, err := add(w.within(callMax), w.groupAt(4), "k")
 		wantError(t, err, "", ErrDeleted)
-		_, err = read(w.within(callMax), w.at(1), "k")
+		_, err = read(w.within(callMax), w.groupAt(1), "k")
 		wantError(t, err, "", ErrDeleted)
-		w.must(w.at(2).Delete(w.within(time.Minute)))
+		w.must(w.groupAt(2).Delete(w.within(time.Minute)))
 		w.awaitNoReplica(1, 2)
 
 		w.kill(1)
@@ -232,8 +232,8 @@ func TestADeletedGroupStaysDeleted(t *testing.T) {
 func TestAHaltedSurvivorIsNotPassedOver(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.founders = []raft.NodeID{1, 2, 3, 4, 5}
-		w.programs = outdatedAt(ErrUnknownCommand, 5)
-		w.startWithOne(w.founders...)
+		w.applyFuncs = outdatedAt(ErrUnknownCommand, 5)
+		w.startAndAddOne(w.founders...)
 		w.kill(4)
 		w.must(w.proposeNew(2))
 		w.wantProblem(5, time.Minute, "halted")
@@ -247,7 +247,7 @@ func TestAHaltedSurvivorIsNotPassedOver(t *testing.T) {
 
 func TestAGroupRecoversFromOlderCopies(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3)
+		w.startAndAddOne(1, 2, 3)
 		// Mark each log as suspect, as a host does when it finds an older copy of its directory.
 		for _, node := range w.founders {
 			w.must(w.node(node).stores.log.MarkSuspect())
@@ -258,31 +258,31 @@ func TestAGroupRecoversFromOlderCopies(t *testing.T) {
 		w.wantAdd(1, 2)
 		w.kill(1)
 		w.start(1)
-		w.must(w.at(2).AddMember(w.within(time.Minute), 2))
+		w.must(w.groupAt(2).AddMember(w.within(time.Minute), 2))
 		w.wantRead(2, 2)
 	})
 }
 
 func TestDecisionsStayInTheirCluster(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3)
+		w.startAndAddOne(1, 2, 3)
 		for _, node := range w.founders {
 			w.kill(node)
 		}
 		w.node(1).disk = vfs.NewCrashableMem()
 		w.node(2).disk = vfs.NewCrashableMem()
 		w.start(1, 2)
-		w.must(w.at(1).Delete(w.within(time.Minute)))
+		w.must(w.groupAt(1).Delete(w.within(time.Minute)))
 		w.start(3)
 		w.recoverAt(3)
 		w.wantAdd(3, 2)
-		wantError(t, w.at(1).Err(), "", ErrDeleted)
+		wantError(t, w.groupAt(1).Err(), "", ErrDeleted)
 	})
 }
 
 func TestAHostWaitsForDecisionsThatAreUnderWay(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
-		w.startWithOne(1, 2, 3)
+		w.startAndAddOne(1, 2, 3)
 		w.kill(1)
 		w.kill(2)
 		var deletions []decision
@@ -295,7 +295,7 @@ func TestAHostWaitsForDecisionsThatAreUnderWay(t *testing.T) {
 		w.net.Limit(ipOf(3), ipOf(1), 40_000)
 		w.net.Limit(ipOf(3), ipOf(2), 40_000)
 		w.start(1, 2)
-		_, err := read(w.within(time.Minute), w.at(2), "k")
+		_, err := read(w.within(time.Minute), w.groupAt(2), "k")
 		wantError(t, err, "", ErrNotMember)
 	})
 }

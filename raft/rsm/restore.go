@@ -19,7 +19,7 @@ const (
 	abortWait = 5 * time.Second
 )
 
-// Restore fills a group that has no keys from a backup. from is the id of the group that was backed up,
+// Restore fills a group that has no keys from a backup. The argument from is the id of the group that was backed up,
 // which may be in another cluster. A backup of any other group is refused. Call Restore at one node, member
 // or not. The data reaches the replicas through the log.
 //

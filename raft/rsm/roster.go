@@ -30,7 +30,7 @@ type roster struct {
 type nodeRecord struct {
 	// Dir is the random ID of the node's directory. Once it is set, it never changes.
 	Dir string `json:",omitempty"`
-	// Addr is empty if the node has been gone for long.
+	// Addr is empty if the node has been unreachable for a long time.
 	Addr string `json:",omitempty"`
 	// Boot is the first stamp of the node's latest process.
 	Boot uint64 `json:",omitempty"`
@@ -38,7 +38,7 @@ type nodeRecord struct {
 	Stamp uint64 `json:",omitempty"`
 }
 
-// gap lies between the last stamp of a process and the first of the next. The directory has issued none in between.
+// gap lies between the last stamp of a process and the first of the next. The directory has issued no stamp in between.
 type gap struct{ After, Before uint64 }
 
 func (r *roster) own() nodeRecord { return r.Nodes[r.Self] }
@@ -105,8 +105,8 @@ func (r *roster) drop(nodes []raft.NodeID) {
 
 // hasSkipped reports whether another node has seen a stamp that this directory never issued, which means that the
 // directory is an older copy.
-func (r *roster) hasSkipped(witness *roster) bool {
-	seen := witness.Nodes[r.Self]
+func (r *roster) hasSkipped(other *roster) bool {
+	seen := other.Nodes[r.Self]
 	if seen.Dir != r.own().Dir {
 		return false
 	}
@@ -118,34 +118,34 @@ func (r *roster) hasSkipped(witness *roster) bool {
 func (g gap) contains(stamp uint64) bool { return g.After < stamp && stamp < g.Before }
 
 // merge adds what an admitted node knows. It returns true if a directory or an address is new.
-func (r *roster) merge(other *roster) (news bool) {
+func (r *roster) merge(other *roster) (gained bool) {
 	r.makeRoomFor(other.Self)
 	sender := other.own()
 	sender.Stamp = max(sender.Stamp, r.Nodes[other.Self].Stamp)
-	news = r.put(other.Self, sender)
-	for node, told := range other.Nodes {
-		if node != other.Self && r.learn(node, told) {
-			news = true
+	gained = r.put(other.Self, sender)
+	for node, reported := range other.Nodes {
+		if node != other.Self && r.learn(node, reported) {
+			gained = true
 		}
 	}
-	return news
+	return gained
 }
 
 // learn accepts a record from a third node if it is newer or more complete. It keeps the known stamp, which may later
 // expose an older copy of the directory.
-func (r *roster) learn(node raft.NodeID, told nodeRecord) (news bool) {
+func (r *roster) learn(node raft.NodeID, reported nodeRecord) (gained bool) {
 	known := r.Nodes[node]
-	identifies := known.Dir == "" && told.Dir != ""
-	isLater := known.Dir == told.Dir && told.Boot > known.Boot
-	if node == r.Self || !identifies && !isLater {
+	addsDir := known.Dir == "" && reported.Dir != ""
+	isLater := known.Dir == reported.Dir && reported.Boot > known.Boot
+	if node == r.Self || !addsDir && !isLater {
 		return false
 	}
-	told.Stamp = known.Stamp
-	return r.put(node, told)
+	reported.Stamp = known.Stamp
+	return r.put(node, reported)
 }
 
 // put sets a record if there is room. It returns true if the directory or the address is new.
-func (r *roster) put(node raft.NodeID, n nodeRecord) (news bool) {
+func (r *roster) put(node raft.NodeID, n nodeRecord) (gained bool) {
 	old, known := r.Nodes[node]
 	if !known && len(r.Nodes) >= rosterMax {
 		return false

@@ -80,13 +80,13 @@ func TestLongRows(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			w.net.Limit(ipOf(2), ipOf(4), 16<<10)
 			w.start(4)
-			if err := w.at(1).AddMember(w.within(2*time.Second), 4); err == nil {
+			if err := w.groupAt(1).AddMember(w.within(2*time.Second), 4); err == nil {
 				t.Fatal("the copy has ended too early for this test")
 			}
 			w.kill(4)
 			w.net.Limit(ipOf(2), ipOf(4), 1<<30)
 			w.start(4)
-			w.must(w.at(1).AddMember(w.within(time.Minute), 4))
+			w.must(w.groupAt(1).AddMember(w.within(time.Minute), 4))
 			w.must(w.readBlob(4, "c"))
 		},
 		"a full disk": func(t *testing.T, w *world) {
@@ -149,7 +149,7 @@ func TestLongRows(t *testing.T) {
 			w.net.Cut(ipOf(1), ipOf(2))
 			w.net.Cut(ipOf(2), ipOf(1))
 			w.wantAdd(3, 2)
-			_, err := read(w.within(callMax), w.at(1), "k")
+			_, err := read(w.within(callMax), w.groupAt(1), "k")
 			wantError(t, err, "no leader")
 			w.net.HealAll()
 			w.wantAddWithin(1, 2*callMax, 3)
@@ -191,9 +191,9 @@ func TestLongRows(t *testing.T) {
 			time.Sleep(callMax)
 			w.start(1, 3)
 			w.wantNoService(1, "has lost log entries")
-			loss, err := w.at(1).PlanRecovery(t.Context())
+			loss, err := w.groupAt(1).PlanRecovery(t.Context())
 			w.must(err)
-			w.must(w.at(1).Recover(t.Context(), loss.Token))
+			w.must(w.groupAt(1).Recover(t.Context(), loss.Token))
 			w.wantAdd(1, 2)
 		},
 	} {
@@ -203,12 +203,13 @@ func TestLongRows(t *testing.T) {
 
 func (w *world) wantAddWithin(node raft.NodeID, limit time.Duration, want int) {
 	w.t.Helper()
-	if got, err := add(w.within(limit), w.at(node), "k"); got != want || err != nil {
+	if got, err := add(w.within(limit), w.groupAt(node), "k"); got != want || err != nil {
 		w.t.Fatalf("add at node %d: got %d, %v, want %d", node, got, err, want)
 	}
 }
 
-// startThenSync starts the founders. From then on, each sync of the log at node 2 calls sync first.
+// startThenSync starts the founders. From then on, each sync of the log at node 2 first calls the given function, and
+// fails if that does.
 func (w *world) startThenSync(sync func() error) {
 	var begun atomic.Bool
 	w.tune = func(node raft.NodeID, o *Options) {

@@ -88,7 +88,7 @@ func (h *Host) serveStream(s grpc.ServerStream) error {
 
 // admit returns the process that has opened a stream, or an error if its requests are not accepted.
 func (h *Host) admit(ctx context.Context) (from raft.NodeID, boot uint64, err error) {
-	text := func(key string) string {
+	header := func(key string) string {
 		if values := metadata.ValueFromIncomingContext(ctx, key); len(values) == 1 {
 			return values[0]
 		}
@@ -96,19 +96,19 @@ func (h *Host) admit(ctx context.Context) (from raft.NodeID, boot uint64, err er
 	}
 	number := func(key string) uint64 {
 		// A parse error yields an invalid ID, which is rejected below.
-		n, _ := strconv.ParseUint(text(key), 10, 64)
+		n, _ := strconv.ParseUint(header(key), 10, 64)
 		return n
 	}
 	from, boot = raft.NodeID(number(keyFrom)), number(keyBoot)
-	err = h.checkParties(text(keyCluster), from, raft.NodeID(number(keyTo)))
-	if err == nil && text(keyGreets) == "" {
-		err = h.admitUngreeted(ctx, from, text(keyAddr), boot)
+	err = h.checkParties(header(keyCluster), from, raft.NodeID(number(keyTo)))
+	if err == nil && header(keyGreets) == "" {
+		err = h.admitUngreeted(ctx, from, header(keyAddr), boot)
 	}
 	return from, boot, cmp.Or(err, h.peers.admits(from, boot))
 }
 
-// serve handles a request from any node without blocking. It calls done exactly once, unless the host ends first. done
-// must not block.
+// serve handles a request from any node without blocking. It calls the function done exactly once, unless the host ends
+// first. That function must not block.
 func (h *Host) serve(r request, done func(answer)) {
 	g, ok := h.find(r.group)
 	switch {
@@ -241,15 +241,15 @@ func (g *Group) serveChange(body []byte) answer {
 	if g.local.Load().leader != h.options.Self {
 		return answerTo(multiraft.ErrNotLeader, nil)
 	}
-	up := 0
+	liveVoters := 0
 	for _, voter := range m.Voters {
 		if h.transport.Alive(voter.Node) {
-			up++
+			liveVoters++
 		}
 	}
-	if up <= len(m.Voters)/2 {
+	if liveVoters <= len(m.Voters)/2 {
 		// The group would lose its quorum, and could not undo the change.
-		return failure(statusRetry, fmt.Errorf("only %d of the nodes %v are up", up, nodesOf(m.Voters)))
+		return failure(statusRetry, fmt.Errorf("only %d of the nodes %v are up", liveVoters, nodesOf(m.Voters)))
 	}
 	err = h.await(func(done func(error)) { h.raft.ChangeMembership(g.id, m.Epoch, m.Voters, m.Learners, done) })
 	return answerTo(err, nil)

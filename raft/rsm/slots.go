@@ -8,17 +8,18 @@ import (
 // slotsMax limits the proposals of one node that a group works on. Further ones wait.
 const slotsMax = 4096
 
-// slots allocates this node's proposal slots for one group; see the package comment.
+// slots allocates this node's proposal slots for one group. A proposal holds a slot until it returns. The group stores
+// the latest outcome of each slot, so that a repeated proposal takes effect only once.
 type slots struct {
-	// taken is a semaphore that counts the slots in use.
-	taken chan struct{}
+	// inUse is a semaphore that counts the slots in use.
+	inUse chan struct{}
 
 	// mu guards the following fields.
 	mu sync.Mutex
 	// free is a stack, so that few distinct slots are used and the group stores few records.
 	free []uint16
-	// made is the number of slots created so far.
-	made uint16
+	// created is the number of slots created so far.
+	created uint16
 	// number is the sequence number of the latest proposal.
 	number uint64
 }
@@ -26,11 +27,11 @@ type slots struct {
 // take waits for a free slot. It also returns a sequence number that is higher than all earlier ones in this process.
 func (s *slots) take(ctx context.Context) (slot uint16, number uint64, err error) {
 	select {
-	case s.taken <- struct{}{}:
+	case s.inUse <- struct{}{}:
 	default:
 		// There is no need to watch for the end of the host, because all slots are released then.
 		select {
-		case s.taken <- struct{}{}:
+		case s.inUse <- struct{}{}:
 		case <-ctx.Done():
 			return 0, 0, ctx.Err()
 		}
@@ -41,8 +42,8 @@ func (s *slots) take(ctx context.Context) (slot uint16, number uint64, err error
 		slot = s.free[n-1]
 		s.free = s.free[:n-1]
 	} else {
-		slot = s.made
-		s.made++
+		slot = s.created
+		s.created++
 	}
 	s.number++
 	return slot, s.number, nil
@@ -52,5 +53,5 @@ func (s *slots) release(slot uint16) {
 	s.mu.Lock()
 	s.free = append(s.free, slot)
 	s.mu.Unlock()
-	<-s.taken
+	<-s.inUse
 }

@@ -14,7 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// decisionsStream describes the stream on which a node sends its ledger to another one.
+// decisionsStream describes the stream on which a node sends its ledger, the list of all recoveries and deletions of
+// groups, to another node.
 func decisionsStream() grpc.StreamDesc {
 	return grpc.StreamDesc{
 		StreamName: "Decisions", ClientStreams: true, ServerStreams: true,
@@ -28,13 +29,13 @@ func (h *Host) serveDecisions(s grpc.ServerStream) error {
 		return grpcstatus.Error(codes.FailedPrecondition, err.Error())
 	}
 	for sent := 0; ; {
-		page, grown := h.ledger.after(sent)
-		page = page[:min(len(page), messageBytes/decisionBytes)]
-		if err := s.SendMsg(wrapperspb.Bytes(encodeDecisions(page))); err != nil {
+		batch, grown := h.ledger.after(sent)
+		batch = batch[:min(len(batch), messageBytes/decisionBytes)]
+		if err := s.SendMsg(wrapperspb.Bytes(encodeDecisions(batch))); err != nil {
 			return err
 		}
-		sent += len(page)
-		if len(page) > 0 {
+		sent += len(batch)
+		if len(batch) > 0 {
 			continue
 		}
 		select {
@@ -46,8 +47,8 @@ func (h *Host) serveDecisions(s grpc.ServerStream) error {
 }
 
 // followDecisions returns when this node has all decisions of another one. It goes on receiving new ones
-// until ctx ends, and calls broken if it cannot.
-func (h *Host) followDecisions(ctx context.Context, node raft.NodeID, broken func()) error {
+// until ctx ends, and calls onBroken if the stream fails.
+func (h *Host) followDecisions(ctx context.Context, node raft.NodeID, onBroken func()) error {
 	stream, err := h.peers.dial(ctx, node, decisionsStream())
 	if err == nil {
 		err = h.receiveDecisions(stream)
@@ -58,27 +59,27 @@ func (h *Host) followDecisions(ctx context.Context, node raft.NodeID, broken fun
 		return err
 	default:
 		h.life.spawn(func() {
-			defer broken()
+			defer onBroken()
 			for h.receiveDecisions(stream) == nil {
 			}
 		})
 	}
-	h.decisionSync.heard.Store(node, true)
+	h.decisionSync.fetched.Store(node, true)
 	return nil
 }
 
 // receiveDecisions stores decisions until the sender has no more.
-func (h *Host) receiveDecisions(from messages) error {
+func (h *Host) receiveDecisions(stream messages) error {
 	for {
-		message, err := receive(from)
+		message, err := receive(stream)
 		if err != nil {
 			return err
 		}
-		page, err := decodeDecisions(message)
-		if err != nil || len(page) == 0 {
+		batch, err := decodeDecisions(message)
+		if err != nil || len(batch) == 0 {
 			return err
 		}
-		if err := h.ledger.add(page...); err != nil {
+		if err := h.ledger.add(batch...); err != nil {
 			h.life.fail(err)
 			return err
 		}
@@ -97,8 +98,8 @@ const (
 // its groups may have been recovered without it.
 type decisionSync struct {
 	began time.Time
-	// heard has a key for each node whose decisions have arrived.
-	heard sync.Map
+	// fetched has a key for each node whose decisions have arrived.
+	fetched sync.Map
 }
 
 // decisionsSynced reports whether the host has the decisions of all known nodes, or has waited long enough for them.
@@ -108,10 +109,10 @@ func (h *Host) decisionsSynced() bool {
 		return true
 	}
 	return !slices.ContainsFunc(slices.Concat(h.peers.nodes(), h.raft.Partners()), func(node raft.NodeID) bool {
-		if _, heard := h.decisionSync.heard.Load(node); heard || node == h.options.Self {
+		if _, heard := h.decisionSync.fetched.Load(node); heard || node == h.options.Self {
 			return false
 		}
-		s, _ := h.peers.standingOf(node)
-		return waited < decisionSyncMax || s.asked && h.peers.isConnecting(node)
+		s, _ := h.peers.statusOf(node)
+		return waited < decisionSyncMax || s.greeted && h.peers.isConnecting(node)
 	})
 }

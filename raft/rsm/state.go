@@ -18,8 +18,8 @@ const (
 	changeOverheadBytes = 32
 )
 
-// View shows the keys and values of a group at one moment. It is valid only during the function to which it was passed,
-// and is not safe for concurrent use. Values are copies, which the caller may keep and change.
+// View is a consistent snapshot of the keys and values of a group. It is valid only during the function to which it was
+// passed, and is not safe for concurrent use. Values are copies, which the caller may keep and change.
 //
 // Its methods return no errors. If the disk fails, they return nothing, and the function's work is
 // discarded: Read returns the error, and a replica that applies a command halts until it is repaired.
@@ -52,8 +52,8 @@ func (v *View) mustBeValid() {
 	}
 }
 
-// stored returns the key in the store, which is valid until the next call.
-func (v *View) stored(key string) []byte {
+// storedKey returns the key in the store, which is valid until the next call.
+func (v *View) storedKey(key string) []byte {
 	v.key = append(append(v.key[:0], dataPrefix), key...)
 	return v.key
 }
@@ -64,7 +64,7 @@ func (v *View) Get(key string) (value []byte, ok bool) {
 	if c := v.changes.find(key); c != nil {
 		return bytes.Clone(c.value), c.value != nil
 	}
-	value, ok, err := v.get(v.stored(key))
+	value, ok, err := v.get(v.storedKey(key))
 	v.err = cmp.Or(v.err, err)
 	return value, ok
 }
@@ -91,32 +91,32 @@ func (v *View) Range(start, end string) iter.Seq2[string, []byte] {
 			if end <= start {
 				return
 			}
-			hi = bytes.Clone(v.stored(end))
+			hi = bytes.Clone(v.storedKey(end))
 		}
-		stored := v.newIter(v.stored(start), hi)
-		defer func() { v.err = cmp.Or(v.err, stored.Close()) }()
-		merge(stored, v.changes.within(start, end), yield)
+		storeIter := v.newIter(v.storedKey(start), hi)
+		defer func() { v.err = cmp.Or(v.err, storeIter.Close()) }()
+		merge(storeIter, v.changes.within(start, end), yield)
 	}
 }
 
 // merge yields the stored keys with the changes applied.
-func merge(stored *statestore.Iter, changes []change, yield func(string, []byte) bool) {
-	for more := stored.First(); more || len(changes) > 0; {
+func merge(storeIter *statestore.Iter, changes []change, yield func(string, []byte) bool) {
+	for more := storeIter.First(); more || len(changes) > 0; {
 		var key string
 		if more {
-			key = string(stored.Key()[1:])
+			key = string(storeIter.Key()[1:])
 		}
 		if len(changes) == 0 || more && key < changes[0].key {
-			if !yield(key, bytes.Clone(stored.Value())) {
+			if !yield(key, bytes.Clone(storeIter.Value())) {
 				return
 			}
-			more = stored.Next()
+			more = storeIter.Next()
 			continue
 		}
 		c := changes[0]
 		changes = changes[1:]
 		if more && key == c.key {
-			more = stored.Next()
+			more = storeIter.Next()
 		}
 		if c.value != nil && !yield(c.key, bytes.Clone(c.value)) {
 			return
@@ -126,7 +126,7 @@ func merge(stored *statestore.Iter, changes []change, yield func(string, []byte)
 
 // Set sets a key to a copy of value. Keys have up to 65,535 bytes, and the changes of a command up to
 // 64 MiB. Beyond that the command is rejected with ErrTooLarge.
-func (s *State) Set(key string, value []byte) { s.change(key, s.changes.keep(value)) }
+func (s *State) Set(key string, value []byte) { s.change(key, s.changes.copyValue(value)) }
 
 // Delete removes a key, if it exists.
 func (s *State) Delete(key string) { s.change(key, nil) }
@@ -161,9 +161,9 @@ func (s *State) reset() {
 func (s *State) writeTo(b *statestore.Batch) {
 	for _, c := range s.changes.list {
 		if c.value == nil {
-			b.Delete(s.stored(c.key))
+			b.Delete(s.storedKey(c.key))
 		} else {
-			b.Set(s.stored(c.key), c.value)
+			b.Set(s.storedKey(c.key), c.value)
 		}
 	}
 }

@@ -28,9 +28,9 @@ func (h *Host) Stats() Stats {
 	defer h.life.leave()
 	stats := Stats{Stats: h.raft.Stats()}
 	for _, s := range h.raft.Statuses() {
-		g, open := h.find(s.Key.Group)
+		g, isOpen := h.find(s.Key.Group)
 		switch {
-		case !open:
+		case !isOpen:
 		case s.Leader.Node == 0 || !s.HasQuorum || s.Damage != raft.Whole || g.fenced(s.Key.Replica) != nil:
 			stats.Unavailable++
 		case len(unreachable(s)) > 0:
@@ -79,8 +79,8 @@ func (h *Host) Groups() []raft.GroupID {
 			ids = append(ids, record.ID.Group)
 		}
 	}
-	for _, open := range h.groups.Range {
-		if g := open.(*Group); !g.fate().deleted {
+	for _, value := range h.groups.Range {
+		if g := value.(*Group); !g.fate().deleted {
 			ids = append(ids, g.id)
 		}
 	}

@@ -43,16 +43,16 @@ func (s *stores) open(o Options, onFatal func(error), onFlushed func(), onDamage
 	}
 	stateDir := o.fs.PathJoin(o.Dir, "state")
 	stored, _ := s.log.Identity()
-	marked, err := datadir.CheckOwner(o.fs, stateDir, stored.RandomID)
+	hasOwner, err := datadir.CheckOwner(o.fs, stateDir, stored.RandomID)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	own, err := s.identity.claim(s.log, o)
+	record, err := s.identity.claim(s.log, o)
 	if err != nil {
 		return err
 	}
-	s.randomID = own.Dir
-	s.boot = own.Boot
+	s.randomID = record.Dir
+	s.boot = record.Boot
 	cache := pebble.NewCache(cacheBytes + statestore.MemTablesBytes)
 	// The store holds its own reference.
 	defer cache.Unref()
@@ -61,7 +61,7 @@ func (s *stores) open(o Options, onFatal func(error), onFlushed func(), onDamage
 		Cache: cache, OnFlushed: onFlushed, OnDamage: onDamage, OnMended: onDamage, PrepareOnDamage: true,
 		Replicas: func() []raft.ReplicaKey { return datadir.Replicas(s.log) },
 	})
-	if err != nil || marked {
+	if err != nil || hasOwner {
 		return err
 	}
 	return datadir.MarkOwner(o.fs, stateDir, s.randomID)

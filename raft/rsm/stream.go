@@ -14,8 +14,8 @@ type stream struct {
 	waiting map[uint64]chan<- answer
 }
 
-// send queues a request, and returns its id, or 0 if the stream is full or has ended. answers must have
-// room for the answer.
+// send queues a request, and returns its id, or 0 if the stream is full or has ended. The channel must have room for
+// the answer.
 func (s *stream) send(r request, answers chan<- answer) (id uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -38,9 +38,9 @@ func (s *stream) take(id uint64) chan<- answer {
 }
 
 // receiveAll delivers answers until the stream breaks.
-func (s *stream) receiveAll(from messages) error {
+func (s *stream) receiveAll(conn messages) error {
 	for {
-		message, err := receive(from)
+		message, err := receive(conn)
 		if err != nil {
 			return err
 		}

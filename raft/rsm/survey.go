@@ -45,21 +45,21 @@ func (h *Host) serveInspect(r request) answer {
 	if err != nil {
 		return failure(statusRefused, err)
 	}
-	found := h.inspect(groupName{r.group, r.founders})
+	result := h.inspect(groupName{r.group, r.founders})
 	for _, node := range nodesOf(m.All()) {
 		h.transport.Ask(node) // The next survey sees the result.
 		if h.transport.Alive(node) {
-			found.Reaches = append(found.Reaches, node)
+			result.Reaches = append(result.Reaches, node)
 		}
 	}
-	body, err := json.Marshal(found)
+	body, err := json.Marshal(result)
 	return answerTo(err, body)
 }
 
 func (h *Host) inspect(name groupName) report {
-	g, open := h.find(name.id)
-	s, runs := h.raft.Status(name.id)
-	if !open || !runs || g.name() != name {
+	g, isOpen := h.find(name.id)
+	s, isRunning := h.raft.Status(name.id)
+	if !isOpen || !isRunning || g.name() != name {
 		for _, record := range h.raft.Recorded() {
 			if nameOf(record.ID) == name && !record.Lost {
 				return report{Obstacle: "has a replica that does not run: open the group there"}
@@ -70,9 +70,9 @@ func (h *Host) inspect(name groupName) report {
 	if err := h.raft.Suspended(name.id); err != nil { // Its log may have commands that no other survivor has.
 		return report{Obstacle: fmt.Sprintf("has a replica that applies no commands: correct its program first (%v)", err)}
 	}
-	_, member := s.Membership.Member(s.Key.Replica)
+	_, isMember := s.Membership.Member(s.Key.Replica)
 	return report{
-		Usable:  member && s.Last > 0 && s.Damage == raft.Whole,
+		Usable:  isMember && s.Last > 0 && s.Damage == raft.Whole,
 		Fenced:  g.fenced(s.Key.Replica) != nil,
 		Leads:   s.Role == raft.Leader && s.HasQuorum,
 		Suspect: s.Suspect,
@@ -97,13 +97,13 @@ func (g *Group) survey(ctx context.Context, nodes []raft.NodeID, m raft.Membersh
 		asking.Go(func() { answers[i] = g.askForReport(ctx, node, question) })
 	}
 	asking.Wait()
-	found := make(reports)
+	result := make(reports)
 	for i, node := range nodes {
 		if answers[i] != nil {
-			found[node] = *answers[i]
+			result[node] = *answers[i]
 		}
 	}
-	return found
+	return result
 }
 
 // askForReport returns nil if the node does not answer.
@@ -113,11 +113,11 @@ func (g *Group) askForReport(ctx context.Context, node raft.NodeID, question req
 		case statusRefused:
 			return &report{Obstacle: obstacleOld}
 		case statusOK:
-			found := new(report)
-			if err := json.Unmarshal(a.body, found); err != nil {
-				found.Obstacle = "has sent an answer that cannot be decoded"
+			result := new(report)
+			if err := json.Unmarshal(a.body, result); err != nil {
+				result.Obstacle = "has sent an answer that cannot be decoded"
 			}
-			return found
+			return result
 		}
 	}
 	return nil
@@ -133,9 +133,9 @@ func (g *Group) checkMembersKnowControl(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	found := g.survey(ctx, nodesOf(m.All()), m)
-	for _, node := range found.nodes() {
-		if found[node].Obstacle == obstacleOld {
+	memberReports := g.survey(ctx, nodesOf(m.All()), m)
+	for _, node := range memberReports.nodes() {
+		if memberReports[node].Obstacle == obstacleOld {
 			return fmt.Errorf("node %d %s", node, obstacleOld)
 		}
 	}

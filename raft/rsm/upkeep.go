@@ -36,9 +36,9 @@ func (h *Host) upkeep() {
 				g.inquire()
 				g.checkRemoved(ctx, s.Key.Replica)
 			case h.shouldLead(s):
-				lead := g.request(opLead, binary.BigEndian.AppendUint64(nil, uint64(s.Key.Replica)))
+				leadRequest := g.request(opLead, binary.BigEndian.AppendUint64(nil, uint64(s.Key.Replica)))
 				// The next round checks whether the transfer succeeded.
-				g.callWithin(ctx, upkeepWait, s.Leader.Node, lead)
+				g.callWithin(ctx, upkeepWait, s.Leader.Node, leadRequest)
 			}
 		}
 	}
@@ -49,10 +49,10 @@ func (h *Host) upkeep() {
 func (h *Host) shouldLead(s multiraft.GroupStatus) bool {
 	voters := s.Membership.Voters
 	preferred := voters[uint64(s.Key.Group)%uint64(len(voters))]
-	// A member that this node does not reach may still be served by the current leader.
-	unreached := slices.ContainsFunc(s.Members, func(m multiraft.MemberStatus) bool { return !m.Alive })
-	fit := s.Damage == raft.Whole && !s.Suspect && !h.raft.SlowDisk()
-	return preferred.Replica == s.Key.Replica && s.Role == raft.Follower && !unreached && fit
+	// Do not take over if this node cannot reach a member, because the current leader may be able to reach it.
+	hasUnreachable := slices.ContainsFunc(s.Members, func(m multiraft.MemberStatus) bool { return !m.Alive })
+	canLead := s.Damage == raft.Whole && !s.Suspect && !h.raft.SlowDisk()
+	return preferred.Replica == s.Key.Replica && s.Role == raft.Follower && !hasUnreachable && canLead
 }
 
 // checkRemoved deletes the replica if the group has removed it. A replica that was down during its removal is never
@@ -63,25 +63,25 @@ func (g *Group) checkRemoved(ctx context.Context, replica raft.ReplicaID) {
 		return
 	}
 	m, err := raft.DecodeMembership(a.body)
-	if _, member := m.Member(replica); err == nil && !member && m.Epoch > epochOf(replica) && g.isCurrent(m) {
+	if _, isMember := m.Member(replica); err == nil && !isMember && m.Epoch > epochOf(replica) && g.isCurrent(m) {
 		g.retire(replica)
 	}
 }
 
-// stampProgress issues a new stamp whenever the replicas have applied entries, and sends it to the witnesses. They can
-// then detect an older copy of the directory.
+// stampProgress issues a new stamp whenever the replicas have applied entries, and sends it to some other nodes, the
+// witnesses. They can then detect an older copy of the directory, whose latest stamp is lower.
 func (h *Host) stampProgress() {
-	var stamped uint64
+	var stampedAt uint64
 	for tick.Sleep(h.life.ctx, stampEvery) == nil {
 		applied := h.raft.Stats().EntriesApplied
-		progressed := applied != stamped
+		progressed := applied != stampedAt
 		if h.stores.identity.flush(progressed) != nil {
 			return // The log store has ended the host.
 		}
 		if progressed {
 			h.peers.regreet(h.witnesses())
 		}
-		stamped = applied
+		stampedAt = applied
 	}
 }
 

@@ -28,8 +28,8 @@ const (
 	compareAgainAfter = time.Minute
 	// comparePoll is how often a host looks for comparisons that are due.
 	comparePoll = 10 * time.Second
-	// compareRest lengthens compareAgainAfter by a multiple of the time that the comparison took.
-	compareRest = 10
+	// comparePauseFactor lengthens compareAgainAfter by a multiple of the time that the comparison took.
+	comparePauseFactor = 10
 	// compareBytesPerSecond limits what the comparisons of one leader read at each replica.
 	compareBytesPerSecond = 8 << 20
 )
@@ -61,8 +61,8 @@ type pass struct {
 	unequal, disputed bool
 }
 
-// compareReplicas compares the groups that this node leads, until the host ends. They take turns step by step, so a large
-// one does not hold up the others.
+// compareReplicas compares the groups that this node leads, until the host ends. It compares one range of each group in
+// turn, so that a large group does not hold up the others.
 func (h *Host) compareReplicas() {
 	ctx := h.life.ctx
 	var passes map[raft.GroupID]*pass
@@ -76,13 +76,13 @@ func (h *Host) compareReplicas() {
 }
 
 // planPasses returns the latest pass of each group that this node leads, after beginning those that are due.
-func (h *Host) planPasses(before map[raft.GroupID]*pass) map[raft.GroupID]*pass {
+func (h *Host) planPasses(previous map[raft.GroupID]*pass) map[raft.GroupID]*pass {
 	passes := make(map[raft.GroupID]*pass)
 	for _, s := range h.raft.Statuses() {
-		if g, open := h.find(s.Key.Group); !open || s.Role != raft.Leader || g.fenced(s.Key.Replica) != nil {
+		if g, isOpen := h.find(s.Key.Group); !isOpen || s.Role != raft.Leader || g.fenced(s.Key.Replica) != nil {
 			continue
 		}
-		p := before[s.Key.Group]
+		p := previous[s.Key.Group]
 		boots := make(map[raft.ReplicaID]uint64)
 		for _, m := range s.Members {
 			if m.Alive {
@@ -101,7 +101,7 @@ func (h *Host) planPasses(before map[raft.GroupID]*pass) map[raft.GroupID]*pass 
 	return passes
 }
 
-// lacks reports whether one of the processes was not compared.
+// lacks reports whether any of the given processes, identified by their boot numbers, was not part of this pass.
 func (p *pass) lacks(boots map[raft.ReplicaID]uint64) bool {
 	for replica, boot := range boots {
 		if p.boots[replica] != boot {
@@ -129,13 +129,13 @@ func (h *Host) compareStep(id raft.GroupID, p *pass) (more bool) {
 	if p.next == nil {
 		pause := compareEvery
 		if p.unequal {
-			pause = min(pause, compareAgainAfter+compareRest*time.Since(p.began))
+			pause = min(pause, compareAgainAfter+comparePauseFactor*time.Since(p.began))
 		}
 		p.due = time.Now().Add(pause)
 		h.setDisputed(id, p.disputed)
 	}
-	rest := time.Duration(c.Bytes) * time.Second / compareBytesPerSecond
-	return tick.Sleep(h.life.ctx, rest) == nil && p.next != nil
+	pause := time.Duration(c.Bytes) * time.Second / compareBytesPerSecond
+	return tick.Sleep(h.life.ctx, pause) == nil && p.next != nil
 }
 
 func (h *Host) setDisputed(id raft.GroupID, disputed bool) {

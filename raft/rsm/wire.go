@@ -134,9 +134,9 @@ type messages interface {
 	RecvMsg(m any) error
 }
 
-func receive(from messages) ([]byte, error) {
+func receive(stream messages) ([]byte, error) {
 	var m wrapperspb.BytesValue
-	err := from.RecvMsg(&m)
+	err := stream.RecvMsg(&m)
 	return m.GetValue(), err
 }
 
@@ -186,20 +186,20 @@ func (o *outbox[R]) next() []byte {
 	for ; n < len(o.records) && size < messageBytes; n++ {
 		size += o.records[n].size()
 	}
-	taken := o.records[:n]
+	batch := o.records[:n]
 	o.records = o.records[n:]
 	o.bytes -= size
 	o.mu.Unlock()
 	message := make([]byte, 0, size)
-	for _, r := range taken {
+	for _, r := range batch {
 		message = r.appendTo(message)
 	}
-	clear(taken)
+	clear(batch)
 	return message
 }
 
 // drain sends the records until ctx ends or the stream breaks.
-func (o *outbox[R]) drain(ctx context.Context, to messages) error {
+func (o *outbox[R]) drain(ctx context.Context, stream messages) error {
 	for {
 		select {
 		case <-o.wake:
@@ -209,7 +209,7 @@ func (o *outbox[R]) drain(ctx context.Context, to messages) error {
 			return context.Cause(ctx)
 		}
 		for message := o.next(); len(message) > 0; message = o.next() {
-			if err := to.SendMsg(wrapperspb.Bytes(message)); err != nil {
+			if err := stream.SendMsg(wrapperspb.Bytes(message)); err != nil {
 				return err
 			}
 		}

@@ -66,9 +66,9 @@ type world struct {
 	groups int
 	// tune, if set, changes the options of each node.
 	tune func(raft.NodeID, *Options)
-	// programs holds the state machines of nodes that do not run counters.
-	programs map[raft.NodeID]ApplyFunc
-	log      logTail
+	// applyFuncs holds the state machines of nodes that do not run counters.
+	applyFuncs map[raft.NodeID]ApplyFunc
+	log        logTail
 	// ending tracks the killed hosts that are still closing.
 	ending sync.WaitGroup
 
@@ -137,8 +137,8 @@ func (w *world) start(nodes ...raft.NodeID) {
 		p := &process{Host: h, groups: make(map[raft.GroupID]*Group)}
 		p.socket = o.Network.(*memnet.Host)
 		p.disk = vfs.Root(o.fs).(*vfs.MemFS)
-		apply, special := w.programs[node]
-		if !special {
+		apply, hasCustom := w.applyFuncs[node]
+		if !hasCustom {
 			apply = counters
 		}
 		for id := range raft.GroupID(w.groups) {
@@ -160,8 +160,8 @@ func (w *world) node(node raft.NodeID) *process {
 	return w.nodes[node]
 }
 
-// at returns group 1 at a node.
-func (w *world) at(node raft.NodeID) *Group { return w.node(node).groups[1] }
+// groupAt returns group 1 at a node.
+func (w *world) groupAt(node raft.NodeID) *Group { return w.node(node).groups[1] }
 
 // kill simulates a power failure. The node's next start sees only the synced data.
 func (w *world) kill(node raft.NodeID) {
@@ -191,7 +191,7 @@ func (w *world) roles() (leader, follower, third raft.NodeID) {
 	w.t.Helper()
 	wait.Promised(w.t, 5*time.Second, func() error {
 		for _, node := range w.founders {
-			if got := w.at(node).Status().Leader; got != 2 {
+			if got := w.groupAt(node).Status().Leader; got != 2 {
 				return fmt.Errorf("node %d knows the leader %d, want 2", node, got)
 			}
 		}
@@ -218,14 +218,14 @@ const callMax = 3 * time.Second
 
 func (w *world) wantAdd(node raft.NodeID, want int) {
 	w.t.Helper()
-	if got, err := add(w.within(callMax), w.at(node), "k"); got != want || err != nil {
+	if got, err := add(w.within(callMax), w.groupAt(node), "k"); got != want || err != nil {
 		w.t.Fatalf("add at node %d: got %d, %v, want %d", node, got, err, want)
 	}
 }
 
 func (w *world) wantRead(node raft.NodeID, want int) {
 	w.t.Helper()
-	if got, err := read(w.within(callMax), w.at(node), "k"); got != want || err != nil {
+	if got, err := read(w.within(callMax), w.groupAt(node), "k"); got != want || err != nil {
 		w.t.Fatalf("read at node %d: got %d, %v, want %d", node, got, err, want)
 	}
 }
