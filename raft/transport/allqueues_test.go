@@ -7,7 +7,7 @@ import (
 )
 
 func TestQueuesShareOneLimit(t *testing.T) {
-	all := &allQueues{bytesMax: 16 << 20}
+	shared := &allQueues{bytesMax: 16 << 20}
 	fill := func(q *queue, messages, bytes int) (dropped int) {
 		m := raft.Message{Body: &raft.AppendEntries{Entries: []raft.Entry{{Data: make([]byte, bytes)}}}}
 		for range messages {
@@ -15,7 +15,7 @@ func TestQueuesShareOneLimit(t *testing.T) {
 		}
 		return dropped
 	}
-	stalled := queue{messagesMax: 100, bytesMax: 32 << 20, all: all}
+	stalled := queue{messagesMax: 100, bytesMax: 32 << 20, shared: shared}
 	healthy := stalled
 	fill(&stalled, 30, 1e6)
 	if dropped := fill(&healthy, 6, 1e6); dropped > 0 {
@@ -31,7 +31,7 @@ func TestQueuesShareOneLimit(t *testing.T) {
 	}
 	stalled.clear()
 	healthy.take(nil, 1<<30, 100)
-	if all.bytes.Load() != 0 || all.count.Load() != 0 {
-		t.Errorf("empty queues count as %d with %d bytes", all.count.Load(), all.bytes.Load())
+	if shared.bytes.Load() != 0 || shared.count.Load() != 0 {
+		t.Errorf("empty queues count as %d with %d bytes", shared.count.Load(), shared.bytes.Load())
 	}
 }

@@ -12,14 +12,14 @@ type bucket struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	// rate is in bytes per second. Zero or less means unlimited.
-	rate   float64
-	tokens float64
-	last   time.Time
+	rate       float64
+	tokens     float64
+	lastRefill time.Time
 	// changed is closed and replaced when the rate changes.
 	changed chan struct{}
 }
 
-// burstTime caps the tokens of an idle bucket at this much time's worth.
+// burstTime limits the tokens of an idle bucket to the amount that accrues in this time.
 const burstTime = 100 * time.Millisecond
 
 func newBucket(bytesPerSecond int) *bucket {
@@ -48,10 +48,10 @@ func (b *bucket) take(now time.Time, n int) (time.Duration, <-chan struct{}) {
 	if b.rate <= 0 {
 		return 0, nil
 	}
-	if !b.last.IsZero() {
-		b.tokens = min(b.rate*burstTime.Seconds(), b.tokens+max(0, now.Sub(b.last).Seconds())*b.rate)
+	if !b.lastRefill.IsZero() {
+		b.tokens = min(b.rate*burstTime.Seconds(), b.tokens+max(0, now.Sub(b.lastRefill).Seconds())*b.rate)
 	}
-	b.last = now
+	b.lastRefill = now
 	b.tokens -= float64(n)
 	return time.Duration(max(0, -b.tokens) / b.rate * float64(time.Second)), b.changed
 }

@@ -52,13 +52,13 @@ type Piece struct {
 	Digest  uint64
 	Bytes   int64
 	Records []Record
-	// Resume is a key after Next from which a read may succeed again. It is nil unless the status is PieceUnreadable and
-	// the replica knows where that damage ends.
+	// Resume is a key after Next from which a read may succeed again. It is nil unless the status is PieceUnreadable
+	// and the replica knows where that damage ends.
 	Resume []byte
 	// Damaged is true if the replica knows of damage anywhere in its state.
 	Damaged bool
-	// Unconfirmed is true if the replica has taken part in a copy that no third replica confirmed. Its agreement with
-	// another replica is then no independent evidence.
+	// Unconfirmed is true if the replica has taken part in a copy that no third replica confirmed. If it agrees with
+	// another replica, that proves little, because one of them may have copied from the other.
 	Unconfirmed bool
 }
 

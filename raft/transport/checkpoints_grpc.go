@@ -33,10 +33,10 @@ func (p peerCheckpoints) TakeCheckpoint(ctx context.Context, group raft.GroupID,
 	if err != nil {
 		return 0, err
 	}
-	taken, err := client.Take(ctx, &flotillav1.TakeCheckpointRequest{
+	resp, err := client.Take(ctx, &flotillav1.TakeCheckpointRequest{
 		Envelope: p.t.envelopeTo(p.node), Group: uint64(group), Holder: uint64(holder),
 	})
-	return raft.Index(taken.GetIndex()), err
+	return raft.Index(resp.GetIndex()), err
 }
 
 func (p peerCheckpoints) ReadCheckpoint(ctx context.Context, c Checkpoint, req PieceRequest) (Piece, error) {
@@ -44,21 +44,21 @@ func (p peerCheckpoints) ReadCheckpoint(ctx context.Context, c Checkpoint, req P
 	if err != nil {
 		return Piece{}, err
 	}
-	read, err := client.Read(ctx, &flotillav1.ReadCheckpointRequest{
+	resp, err := client.Read(ctx, &flotillav1.ReadCheckpointRequest{
 		Envelope: p.t.envelopeTo(p.node), Checkpoint: c.encode(),
 		Lo: req.Lo, Hi: req.Hi, BytesMax: req.BytesMax, DigestOnly: req.DigestOnly,
 	})
 	if err != nil {
 		return Piece{}, err
 	}
-	if PieceStatus(read.Status) > PieceHalted {
+	if PieceStatus(resp.Status) > PieceHalted {
 		return Piece{}, raft.ErrNewerVersion
 	}
 	piece := Piece{
-		Status: PieceStatus(read.Status), Next: nilIfEmpty(read.Next), Digest: read.Digest, Bytes: read.Bytes,
-		Resume: nilIfEmpty(read.Resume), Damaged: read.Damaged, Unconfirmed: read.Unconfirmed,
+		Status: PieceStatus(resp.Status), Next: nilIfEmpty(resp.Next), Digest: resp.Digest, Bytes: resp.Bytes,
+		Resume: nilIfEmpty(resp.Resume), Damaged: resp.Damaged, Unconfirmed: resp.Unconfirmed,
 	}
-	for _, r := range read.Records {
+	for _, r := range resp.Records {
 		piece.Records = append(piece.Records, Record{Key: r.Key, Value: r.Value})
 	}
 	return piece, nil
@@ -82,7 +82,7 @@ type checkpointService struct {
 	t *Transport
 }
 
-// handle validates the envelope and runs call. Closing the transport cancels the call and waits for it.
+// handle validates the envelope and runs the given function. Closing the transport cancels the call and waits for it.
 func (s *checkpointService) handle(ctx context.Context, e *flotillav1.Envelope, call func(context.Context, Checkpoints) error) error {
 	if !s.t.enter() {
 		return errStopping
@@ -124,14 +124,14 @@ func (s *checkpointService) Read(ctx context.Context, req *flotillav1.ReadCheckp
 		// Charge at most one chunk, so that a huge record at a low rate does not make the caller time out.
 		return s.t.snapshotsOut.bucket.wait(ctx, s.t.opts.Clock(), int(min(piece.Bytes, SnapshotChunkBytesMax)))
 	})
-	read := &flotillav1.CheckpointPiece{
+	resp := &flotillav1.CheckpointPiece{
 		Status: uint32(piece.Status), Next: piece.Next, Digest: piece.Digest, Bytes: piece.Bytes,
 		Resume: piece.Resume, Damaged: piece.Damaged, Unconfirmed: piece.Unconfirmed,
 	}
 	for _, r := range piece.Records {
-		read.Records = append(read.Records, &flotillav1.CheckpointRecord{Key: r.Key, Value: r.Value})
+		resp.Records = append(resp.Records, &flotillav1.CheckpointRecord{Key: r.Key, Value: r.Value})
 	}
-	return read, err
+	return resp, err
 }
 
 func (s *checkpointService) Release(ctx context.Context, req *flotillav1.ReleaseCheckpointRequest) (*flotillav1.ReleaseCheckpointResponse, error) {

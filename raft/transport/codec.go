@@ -69,8 +69,8 @@ func nameOf(node raft.NodeID) string { return fmt.Sprintf("node %d", node) }
 // next call.
 type batchEncoder struct {
 	batch   flotillav1.RaftBatch
-	appends arena[appendFrame]
-	replies arena[replyFrame]
+	appends arena[appendMessage]
+	replies arena[replyMessage]
 }
 
 // arena allocates values that are all released together, for reuse.
@@ -87,8 +87,8 @@ func (a *arena[T]) next() *T {
 	return a.items[a.used-1]
 }
 
-// appendFrame and replyFrame are the two messages of the hot path. Each is a single allocation.
-type appendFrame struct {
+// appendMessage and replyMessage are the two messages of the hot path. Each is a single allocation.
+type appendMessage struct {
 	message flotillav1.RaftMessage
 	oneof   flotillav1.RaftMessage_AppendEntries
 	body    flotillav1.AppendEntries
@@ -96,14 +96,14 @@ type appendFrame struct {
 	entries []*flotillav1.RaftEntry
 }
 
-type replyFrame struct {
+type replyMessage struct {
 	message flotillav1.RaftMessage
 	oneof   flotillav1.RaftMessage_AppendEntriesReply
 	body    flotillav1.AppendEntriesReply
 }
 
-func (e *batchEncoder) encode(first *flotillav1.Envelope, ms []raft.Message) *flotillav1.RaftBatch {
-	e.batch.Envelope = first
+func (e *batchEncoder) encode(envelope *flotillav1.Envelope, ms []raft.Message) *flotillav1.RaftBatch {
+	e.batch.Envelope = envelope
 	e.batch.Messages = e.batch.Messages[:0]
 	for i := range ms {
 		e.batch.Messages = append(e.batch.Messages, e.message(&ms[i]))
@@ -155,11 +155,11 @@ func (e *batchEncoder) appendEntries(body *raft.AppendEntries) *flotillav1.RaftM
 	}
 	f.body.Entries = f.entries[:len(body.Entries)]
 	for i := range body.Entries {
-		from, to := &body.Entries[i], f.entries[i]
-		to.Index = uint64(from.Index)
-		to.Term = uint64(from.Term)
-		to.Kind = uint32(from.Kind)
-		to.Data = from.Data
+		src, dst := &body.Entries[i], f.entries[i]
+		dst.Index = uint64(src.Index)
+		dst.Term = uint64(src.Term)
+		dst.Kind = uint32(src.Kind)
+		dst.Data = src.Data
 	}
 	return &f.message
 }
@@ -203,22 +203,22 @@ func encodeRare(body raft.Body) *flotillav1.RaftMessage {
 	return out
 }
 
-// decodeBatch appends the valid messages of a batch to into, and returns how many were invalid. newer is set if a
+// decodeBatch appends the valid messages of a batch to dst, and returns how many were invalid. newerErr is set if a
 // message was dropped because it needs a newer version of the program. The decoded messages share no memory with the
 // batch.
-func decodeBatch(batch *flotillav1.RaftBatch, into []raft.Message) (ms []raft.Message, invalid int, newer error) {
+func decodeBatch(batch *flotillav1.RaftBatch, dst []raft.Message) (ms []raft.Message, invalid int, newerErr error) {
 	for _, m := range batch.GetMessages() {
 		decoded, err := decodeMessage(m)
 		if err != nil {
 			invalid++
 			if errors.Is(err, raft.ErrNewerVersion) {
-				newer = err
+				newerErr = err
 			}
 			continue
 		}
-		into = append(into, decoded)
+		dst = append(dst, decoded)
 	}
-	return into, invalid, newer
+	return dst, invalid, newerErr
 }
 
 // decodeMessage refuses messages that no correct peer sends: with an id of 0, from a replica to
@@ -253,19 +253,19 @@ func decodeBody(m *flotillav1.RaftMessage) (raft.Body, error) {
 		v := b.RequestVote
 		return &raft.RequestVote{PreVote: v.GetPreVote(), Transfer: v.GetTransfer(),
 			LastLogIndex: raft.Index(v.GetLastLogIndex()), LastLogTerm: raft.Term(v.GetLastLogTerm()),
-		}, bounded(v.GetLastLogIndex(), v.GetLastLogTerm())
+		}, checkBounds(v.GetLastLogIndex(), v.GetLastLogTerm())
 	case *flotillav1.RaftMessage_RequestVoteReply:
 		return &raft.RequestVoteReply{PreVote: b.RequestVoteReply.GetPreVote(), Granted: b.RequestVoteReply.GetGranted()}, nil
 	case *flotillav1.RaftMessage_InstallSnapshot:
 		mark, err := decodeMark(b.InstallSnapshot.GetSnapshot())
 		return &raft.InstallSnapshot{Snapshot: mark}, err
 	case *flotillav1.RaftMessage_TimeoutNow:
-		return &raft.TimeoutNow{Acknowledged: raft.Index(b.TimeoutNow.GetAcknowledged())}, bounded(b.TimeoutNow.GetAcknowledged())
+		return &raft.TimeoutNow{Acknowledged: raft.Index(b.TimeoutNow.GetAcknowledged())}, checkBounds(b.TimeoutNow.GetAcknowledged())
 	case *flotillav1.RaftMessage_ReadIndexRequest:
 		return &raft.ReadIndexRequest{ID: b.ReadIndexRequest.GetId()}, nil
 	case *flotillav1.RaftMessage_ReadIndexReply:
 		r := b.ReadIndexReply
-		return &raft.ReadIndexReply{ID: r.GetId(), Index: raft.Index(r.GetIndex())}, bounded(r.GetIndex())
+		return &raft.ReadIndexReply{ID: r.GetId(), Index: raft.Index(r.GetIndex())}, checkBounds(r.GetIndex())
 	}
 	if len(m.ProtoReflect().GetUnknown()) > 0 {
 		return nil, fmt.Errorf("a message was %w: its body is unknown", raft.ErrNewerVersion)
@@ -274,7 +274,7 @@ func decodeBody(m *flotillav1.RaftMessage) (raft.Body, error) {
 }
 
 func decodeAppendEntries(b *flotillav1.AppendEntries) (raft.Body, error) {
-	if err := bounded(b.GetPrevLogIndex(), b.GetPrevLogTerm(), b.GetLeaderCommit(), b.GetNeededFrom(), b.GetAcknowledged()); err != nil {
+	if err := checkBounds(b.GetPrevLogIndex(), b.GetPrevLogTerm(), b.GetLeaderCommit(), b.GetNeededFrom(), b.GetAcknowledged()); err != nil {
 		return nil, err
 	}
 	out := &raft.AppendEntries{
@@ -304,9 +304,9 @@ func decodeAppendEntries(b *flotillav1.AppendEntries) (raft.Body, error) {
 			return nil, fmt.Errorf("an entry was %w: its kind is %d", raft.ErrNewerVersion, e.GetKind())
 		}
 		out.Entries[i] = raft.Entry{Index: raft.Index(e.GetIndex()), Term: raft.Term(e.GetTerm()), Kind: raft.EntryKind(e.GetKind())}
-		if from := len(data); len(e.GetData()) > 0 {
+		if start := len(data); len(e.GetData()) > 0 {
 			data = append(data, e.GetData()...)
-			out.Entries[i].Data = data[from:len(data):len(data)]
+			out.Entries[i].Data = data[start:len(data):len(data)]
 			// e is reused for the next batch, and would otherwise keep the data alive.
 			e.Data = nil
 		}
@@ -325,10 +325,10 @@ func decodeAppendEntriesReply(b *flotillav1.AppendEntriesReply) (raft.Body, erro
 		Asleep:        b.GetAsleep(),
 		Suspect:       b.GetSuspect(),
 		Damage:        raft.Damage(min(b.GetDamage(), uint32(raft.Halted))),
-	}, bounded(b.GetMatchIndex(), b.GetConflictTerm(), b.GetConflictIndex(), b.GetRejectedPrev())
+	}, checkBounds(b.GetMatchIndex(), b.GetConflictTerm(), b.GetConflictIndex(), b.GetRejectedPrev())
 }
 
-func bounded(numbers ...uint64) error {
+func checkBounds(numbers ...uint64) error {
 	for _, n := range numbers {
 		if n > wireMax {
 			return fmt.Errorf("%w: term or index %d", errMalformed, n)
@@ -345,7 +345,7 @@ func decodeMark(m *flotillav1.SnapshotMark) (raft.SnapshotMark, error) {
 	if m.GetIndex() == 0 || m.GetTerm() == 0 {
 		return raft.SnapshotMark{}, fmt.Errorf("%w: snapshot at index %d, term %d", errMalformed, m.GetIndex(), m.GetTerm())
 	}
-	if err := bounded(m.GetIndex(), m.GetTerm()); err != nil {
+	if err := checkBounds(m.GetIndex(), m.GetTerm()); err != nil {
 		return raft.SnapshotMark{}, err
 	}
 	membership, err := raft.DecodeMembership(m.GetMembership())
@@ -358,9 +358,9 @@ func decodeMark(m *flotillav1.SnapshotMark) (raft.SnapshotMark, error) {
 	return raft.SnapshotMark{Index: raft.Index(m.GetIndex()), Term: raft.Term(m.GetTerm()), Membership: membership}, nil
 }
 
-func encodePing(first *flotillav1.Envelope, p ping) *flotillav1.LivenessPing {
+func encodePing(envelope *flotillav1.Envelope, p ping) *flotillav1.LivenessPing {
 	out := &flotillav1.LivenessPing{
-		Envelope: first,
+		Envelope: envelope,
 		Seq:      p.seq, ClockMs: p.clock,
 		EchoBoot: p.echoBoot, EchoSeq: p.echoSeq, EchoDelayUs: p.echoDelay.Microseconds(),
 		RttUs:   -1,
@@ -431,7 +431,7 @@ func decodeHeader(h *flotillav1.SnapshotHeader) (SnapshotHeader, error) {
 		return SnapshotHeader{}, fmt.Errorf("%w: snapshot of group %d from replica %d to %d in term %d",
 			errMalformed, h.GetGroup(), h.GetFromReplica(), h.GetToReplica(), h.GetTerm())
 	}
-	if err := bounded(h.GetTerm(), h.GetBytesEstimate()); err != nil {
+	if err := checkBounds(h.GetTerm(), h.GetBytesEstimate()); err != nil {
 		return SnapshotHeader{}, err
 	}
 	mark, err := decodeMark(h.GetMark())

@@ -70,7 +70,7 @@ func TestCodecKeepsEveryField(t *testing.T) {
 			got, invalid, _ := decodeBatch(overTheWire(t, e.encode(nil, ms)), nil)
 			e.release()
 			if invalid != 0 || len(got) != len(ms) {
-				t.Fatalf("round %d: %d messages came of %d, %d were invalid", round, len(got), len(ms), invalid)
+				t.Fatalf("round %d: %d of %d messages were decoded, and %d were invalid", round, len(got), len(ms), invalid)
 			}
 			for i := range ms {
 				if !reflect.DeepEqual(got[i], ms[i]) {
@@ -84,18 +84,18 @@ func TestCodecKeepsEveryField(t *testing.T) {
 // everyMessage must set every field of every message body, so that the codec cannot miss a field that is added to the
 // core.
 func TestCodecTestSetsEveryField(t *testing.T) {
-	set := make(map[string]bool)
+	isSet := make(map[string]bool)
 	fields := make(map[string]bool)
 	for _, m := range everyMessage() {
 		body := reflect.ValueOf(m.Body).Elem()
 		for i := range body.NumField() {
 			name := fmt.Sprintf("%s.%s", body.Type().Name(), body.Type().Field(i).Name)
 			fields[name] = true
-			set[name] = set[name] || !body.Field(i).IsZero()
+			isSet[name] = isSet[name] || !body.Field(i).IsZero()
 		}
 	}
 	for name := range fields {
-		if !set[name] {
+		if !isSet[name] {
 			t.Errorf("%s is set in no message of everyMessage", name)
 		}
 	}
@@ -130,24 +130,24 @@ func TestCodecDropsWhatIsMalformed(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, corrupt := range map[string]func(*flotillav1.RaftMessage, *flotillav1.AppendEntries){
-		"no group":             func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.Group = 0 },
-		"no sender":            func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.From = 0 },
-		"no recipient":         func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.To = 0 },
-		"to itself":            func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.To = m.From },
-		"no term":              func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.Term = 0 },
-		"huge term":            func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.Term = math.MaxUint64 },
-		"no body":              func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.Body = nil },
-		"huge index":           func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.PrevLogIndex = math.MaxUint64 },
-		"huge commit":          func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.LeaderCommit = math.MaxUint64 },
-		"a gap":                func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.Entries[0].Index = 6 },
-		"an unknown kind":      func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.Entries[0].Kind = 3 },
-		"a kind cut to a byte": func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.Entries[0].Kind = 256 },
-		"an entry's huge term": func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.Entries[0].Term = math.MaxUint64 },
-		"an entry that is nil": func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.Entries[0] = nil },
-		"a snapshot of nothing": func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) {
+		"no group":                     func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.Group = 0 },
+		"no sender":                    func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.From = 0 },
+		"no recipient":                 func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.To = 0 },
+		"to itself":                    func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.To = m.From },
+		"no term":                      func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.Term = 0 },
+		"huge term":                    func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.Term = math.MaxUint64 },
+		"no body":                      func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) { m.Body = nil },
+		"huge index":                   func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.PrevLogIndex = math.MaxUint64 },
+		"huge commit":                  func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.LeaderCommit = math.MaxUint64 },
+		"a gap":                        func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.Entries[0].Index = 6 },
+		"an unknown kind":              func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.Entries[0].Kind = 3 },
+		"a kind that overflows a byte": func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.Entries[0].Kind = 256 },
+		"an entry's huge term":         func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.Entries[0].Term = math.MaxUint64 },
+		"an entry that is nil":         func(_ *flotillav1.RaftMessage, a *flotillav1.AppendEntries) { a.Entries[0] = nil },
+		"an empty snapshot": func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) {
 			m.Body = &flotillav1.RaftMessage_InstallSnapshot{InstallSnapshot: &flotillav1.InstallSnapshot{}}
 		},
-		"a membership of noise": func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) {
+		"a malformed membership": func(m *flotillav1.RaftMessage, _ *flotillav1.AppendEntries) {
 			m.Body = &flotillav1.RaftMessage_InstallSnapshot{InstallSnapshot: &flotillav1.InstallSnapshot{
 				Snapshot: &flotillav1.SnapshotMark{Index: 1, Term: 1, Membership: []byte{1, 255, 255}}}}
 		},
@@ -233,12 +233,12 @@ func TestDecodedMessagesShareNothing(t *testing.T) {
 
 func FuzzDecodeBatch(f *testing.F) {
 	var e batchEncoder
-	every, err := proto.Marshal(e.encode(envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Ours()}.encode(), everyMessage()))
+	encoded, err := proto.Marshal(e.encode(envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Ours()}.encode(), everyMessage()))
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.Add(every)
-	f.Add(every[:len(every)/2])
+	f.Add(encoded)
+	f.Add(encoded[:len(encoded)/2])
 	f.Add([]byte{})
 	f.Add([]byte{0x12, 0x04, 0x08, 0x01, 0x10, 0x01})
 	f.Fuzz(func(t *testing.T, wire []byte) {
@@ -251,14 +251,14 @@ func FuzzDecodeBatch(f *testing.F) {
 		for i := range ms {
 			m := &ms[i]
 			if m.Group == 0 || m.From == 0 || m.To == 0 || m.From == m.To || m.Term == 0 || m.Term > wireMax || m.Body == nil {
-				t.Fatalf("passed: %+v", m)
+				t.Fatalf("an invalid message was accepted: %+v", m)
 			}
 		}
 		// Valid messages must still be valid after they are encoded again.
 		var e batchEncoder
-		again, invalid, _ := decodeBatch(overTheWire(t, e.encode(nil, ms)), nil)
-		if invalid != 0 || len(again) != len(ms) {
-			t.Fatalf("%d messages passed, then %d and %d invalid", len(ms), len(again), invalid)
+		decodedAgain, invalid, _ := decodeBatch(overTheWire(t, e.encode(nil, ms)), nil)
+		if invalid != 0 || len(decodedAgain) != len(ms) {
+			t.Fatalf("%d messages passed, then %d and %d invalid", len(ms), len(decodedAgain), invalid)
 		}
 	})
 }

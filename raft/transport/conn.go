@@ -59,7 +59,7 @@ type peerConn struct {
 	redials int
 }
 
-// These buffer sizes limit what gRPC writes to a connection in one system call. The first is gRPC's default.
+// These buffer sizes limit what gRPC writes to a connection in one system call. messagesWriteBytes is gRPC's default.
 const (
 	messagesWriteBytes = 32 << 10
 	bulkWriteBytes     = 512 << 10
@@ -72,9 +72,10 @@ func (t *Transport) newPeerConn(p *peer, addr string) (*peerConn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("transport: address %q of node %d: %w", addr, p.id, err)
 	}
-	// Only the bulk connection has keepalives. On the other one, they could queue behind messages for too long.
-	alive := keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}
-	pc.bulk, err = t.newConn(addr, t.dial, grpc.WithWriteBufferSize(bulkWriteBytes), grpc.WithKeepaliveParams(alive))
+	// Only the bulk connection has keepalives. On the messages connection, they could queue behind messages for too
+	// long.
+	keepaliveParams := keepalive.ClientParameters{Time: keepaliveTime, Timeout: keepaliveTimeout}
+	pc.bulk, err = t.newConn(addr, t.dial, grpc.WithWriteBufferSize(bulkWriteBytes), grpc.WithKeepaliveParams(keepaliveParams))
 	if err != nil {
 		pc.messages.Close()
 		return nil, fmt.Errorf("transport: address %q of node %d: %w", addr, p.id, err)
@@ -118,10 +119,10 @@ const (
 // reconnects. The connection may be half open. TCP would notice that only after its retransmissions, whose intervals
 // grow while the network is down, whereas a new connection works as soon as the network is back. The wait is long
 // because the peer may just be slow, and a handshake would slow it down further.
-func (pc *peerConn) redialIfSilent(now, silentSince time.Time, quietMax time.Duration) {
+func (pc *peerConn) redialIfSilent(now, silentSince time.Time, timeout time.Duration) {
 	pc.mu.Lock()
 	socket := pc.socket
-	wait := min(redialAfter*quietMax<<min(pc.redials, redialDoublings), max(redialMax, quietMax))
+	wait := min(redialAfter*timeout<<min(pc.redials, redialDoublings), max(redialMax, timeout))
 	expired := socket != nil && min(now.Sub(silentSince), now.Sub(pc.socketSince)) > wait
 	if expired {
 		pc.socket = nil
@@ -133,8 +134,8 @@ func (pc *peerConn) redialIfSilent(now, silentSince time.Time, quietMax time.Dur
 	}
 }
 
-func (t *Transport) newConn(addr string, dial dialFunc, more ...grpc.DialOption) (*grpc.ClientConn, error) {
-	return grpc.NewClient("passthrough:///"+addr, append(slices.Concat(wire.DialOptions(), wire.NodeDialOptions(), more),
+func (t *Transport) newConn(addr string, dial dialFunc, extraOptions ...grpc.DialOption) (*grpc.ClientConn, error) {
+	return grpc.NewClient("passthrough:///"+addr, append(slices.Concat(wire.DialOptions(), wire.NodeDialOptions(), extraOptions),
 		grpc.WithTransportCredentials(t.opts.Credentials),
 		grpc.WithContextDialer(dial),
 		grpc.WithConnectParams(grpc.ConnectParams{
@@ -172,9 +173,9 @@ func (pc *peerConn) close() {
 // errIdle ends a stream because neither node wants pings any more.
 var errIdle = errors.New("the line rests")
 
-// maintainStream calls run to open one stream after another while pings are wanted, until the peerConn is closed. It
-// calls broken whenever a stream ends unexpectedly.
-func (pc *peerConn) maintainStream(run func(idle <-chan struct{}) error, broken func()) {
+// maintainStream calls runStream to open one stream after another while pings are wanted, until the peerConn is closed.
+// It calls onBroken whenever a stream ends unexpectedly.
+func (pc *peerConn) maintainStream(runStream func(idle <-chan struct{}) error, onBroken func()) {
 	defer pc.wg.Done()
 	// twinSince is when the peer began refusing us with errTwin, or zero if it is not doing so.
 	var twinSince time.Time
@@ -187,11 +188,11 @@ func (pc *peerConn) maintainStream(run func(idle <-chan struct{}) error, broken 
 		}
 		_, idle := pc.p.activity()
 		began := pc.t.opts.Clock()
-		err := run(idle)
+		err := runStream(idle)
 		if pc.ctx.Err() != nil || errors.Is(err, errIdle) {
 			continue
 		}
-		broken()
+		onBroken()
 		switch {
 		case status.Code(err) != status.Code(errTwin):
 			twinSince = time.Time{}
@@ -243,8 +244,8 @@ func (pc *peerConn) pause(failures int, err error) {
 	}
 }
 
-// heard ends the connection's backoff, because a ping from the peer has arrived.
-func (pc *peerConn) heard() {
+// resetBackoff ends the connection's backoff, because a ping from the peer has arrived.
+func (pc *peerConn) resetBackoff() {
 	if pc.messages.GetState() == connectivity.TransientFailure {
 		pc.messages.ResetConnectBackoff()
 	}
@@ -254,10 +255,10 @@ func (pc *peerConn) heard() {
 func (pc *peerConn) logStreamEnd(err error) {
 	text := status.Convert(err).Message()
 	pc.mu.Lock()
-	same := text == pc.lastLogged
+	isRepeat := text == pc.lastLogged
 	pc.lastLogged = text
 	pc.mu.Unlock()
-	if same {
+	if isRepeat {
 		return
 	}
 	if status.Code(err) == codes.FailedPrecondition {
@@ -318,12 +319,12 @@ func (o *outgoing) finish(stream grpc.ClientStream) error {
 // finishTime is how long a stream waits for the peer to confirm its end.
 const finishTime = time.Second
 
-// outdated reports whether a stream must end because this node has since been prepared for a feature level that the
-// peer does not support. announced is the level that was sent when the stream began. The next stream announces the new
-// level, and the peer refuses it.
-func (pc *peerConn) outdated(announced uint32) bool {
+// isOutdated reports whether a stream must end because this node has since been prepared for a feature level that the
+// peer does not support. announcedLevel is the level that was sent when the stream began. The next stream announces the
+// new level, and the peer refuses it.
+func (pc *peerConn) isOutdated(announcedLevel uint32) bool {
 	prepared := pc.t.opts.Levels.Prepared()
-	return prepared != announced && pc.p.highest.Load() < prepared
+	return prepared != announcedLevel && pc.p.highestLevel.Load() < prepared
 }
 
 // sendMessages runs one stream of messages until it breaks.
@@ -335,13 +336,13 @@ func (pc *peerConn) sendMessages(idle <-chan struct{}) error {
 		return err
 	}
 	out := watch(ctx, cancel, stream)
-	first := pc.t.envelopeTo(pc.p.id)
-	announced := first.OldestProtocol
-	if pc.send(stream, first, nil) == nil {
+	envelope := pc.t.envelopeTo(pc.p.id)
+	announcedLevel := envelope.OldestProtocol
+	if pc.send(stream, envelope, nil) == nil {
 		pc.t.count.streamsOpened.Add(1)
 		pc.t.log.Debug("stream to peer opened", "peer", pc.p.id, "addr", pc.addr)
 		for err == nil {
-			err = pc.sendBatch(out.ctx, idle, stream, announced)
+			err = pc.sendBatch(out.ctx, idle, stream, announcedLevel)
 		}
 		if errors.Is(err, errIdle) {
 			return out.finish(stream)
@@ -353,7 +354,7 @@ func (pc *peerConn) sendMessages(idle <-chan struct{}) error {
 type messagesClient = grpc.ClientStreamingClient[flotillav1.RaftBatch, flotillav1.RaftClosed]
 
 // sendBatch waits until messages are queued and sends as many as fit in one batch.
-func (pc *peerConn) sendBatch(ctx context.Context, idle <-chan struct{}, stream messagesClient, announced uint32) error {
+func (pc *peerConn) sendBatch(ctx context.Context, idle <-chan struct{}, stream messagesClient, announcedLevel uint32) error {
 	for {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -372,7 +373,7 @@ func (pc *peerConn) sendBatch(ctx context.Context, idle <-chan struct{}, stream 
 			return ctx.Err()
 		}
 	}
-	if pc.outdated(announced) {
+	if pc.isOutdated(announcedLevel) {
 		pc.t.count.droppedUnreachable.Add(uint64(len(pc.batch)))
 		clear(pc.batch)
 		return context.Canceled
@@ -382,8 +383,8 @@ func (pc *peerConn) sendBatch(ctx context.Context, idle <-chan struct{}, stream 
 	return err
 }
 
-func (pc *peerConn) send(stream messagesClient, first *flotillav1.Envelope, ms []raft.Message) error {
-	err := stream.Send(pc.encoder.encode(first, ms))
+func (pc *peerConn) send(stream messagesClient, envelope *flotillav1.Envelope, ms []raft.Message) error {
+	err := stream.Send(pc.encoder.encode(envelope, ms))
 	pc.encoder.release()
 	count := &pc.t.count
 	if err != nil {
@@ -415,28 +416,28 @@ func (pc *peerConn) sendPings(<-chan struct{}) error {
 	slow := tick.New(slowPings * timing.PingInterval)
 	defer quick.Stop()
 	defer slow.Stop()
-	first := pc.t.envelopeTo(pc.p.id)
-	announced := first.OldestProtocol
+	envelope := pc.t.envelopeTo(pc.p.id)
+	announcedLevel := envelope.OldestProtocol
 	var sentRoster *roster
 	for {
-		if pc.outdated(announced) {
+		if pc.isOutdated(announcedLevel) {
 			return out.end()
 		}
-		to := pc.p.state()
+		state := pc.p.state()
 		if !isStuck(pc.t.handler) {
 			var next ping
-			next, to = pc.p.nextPing(pc.t.opts.Clock(), pc.t.opts.Wall())
+			next, state = pc.p.nextPing(pc.t.opts.Clock(), pc.t.opts.Wall())
 			next.leaving = pc.t.leaving.Load()
 			next.finder = pc.t.finder.Load()
-			sentRoster = pc.t.policy.annotate(&next, to, sentRoster)
-			if stream.Send(encodePing(first, next)) != nil {
+			sentRoster = pc.t.policy.annotate(&next, state, sentRoster)
+			if stream.Send(encodePing(envelope, next)) != nil {
 				return out.end()
 			}
-			first = nil
+			envelope = nil
 			pc.t.count.pingsSent.Add(1)
 		}
 		ticker := quick
-		switch to.pace {
+		switch state.pace {
 		case paceNone:
 			return out.finish(stream)
 		case paceSlow:
@@ -445,7 +446,7 @@ func (pc *peerConn) sendPings(<-chan struct{}) error {
 		select {
 		case <-ticker.C:
 			ticker.Again()
-		case <-pc.p.kick:
+		case <-pc.p.pingNow:
 		case <-ctx.Done():
 			return out.end()
 		}

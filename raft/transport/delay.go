@@ -19,30 +19,30 @@ const (
 // delayEstimator tracks the recent delays of this process or of a peer's pings, as a peak that decays exponentially. It
 // never reads a clock.
 type delayEstimator struct {
-	peak time.Duration
-	at   time.Time
-	last delay
+	peak   time.Duration
+	peakAt time.Time
+	last   delay
 }
 
 // delay says when something was late, and by how much.
 type delay struct {
-	at time.Time
-	by time.Duration
+	time     time.Time
+	duration time.Duration
 }
 
 // note records a delay. It ignores one that is not positive.
-func (s *delayEstimator) note(now time.Time, late time.Duration) {
-	if late > 0 {
-		s.last = delay{now, late}
+func (s *delayEstimator) note(now time.Time, lateBy time.Duration) {
+	if lateBy > 0 {
+		s.last = delay{now, lateBy}
 	}
-	if level := s.estimate(now); late > level {
-		s.peak = min(late, 2*level+delayStep, delayMax)
-		s.at = now
+	if current := s.estimate(now); lateBy > current {
+		s.peak = min(lateBy, 2*current+delayStep, delayMax)
+		s.peakAt = now
 	}
 }
 
 func (s *delayEstimator) estimate(now time.Time) time.Duration {
-	halvings := float64(max(0, now.Sub(s.at))) / float64(delayHalfLife)
+	halvings := float64(max(0, now.Sub(s.peakAt))) / float64(delayHalfLife)
 	if s.peak == 0 || halvings > 10 {
 		return 0
 	}

@@ -14,11 +14,11 @@ func TestNodesTellHowFullTheirDisksAre(t *testing.T) {
 			t.Error("a disk counts as full although no node has reported one")
 		}
 		b.TellDiskFull(2)
-		wait.For(t, "a knows", func() bool { return a.DiskFull(2) == 2 })
+		wait.For(t, "a knows that b's disk is full", func() bool { return a.DiskFull(2) == 2 })
 		if b.DiskFull(1) != 0 {
 			t.Error("a's disk counts as full, but only b has reported one")
 		}
 		b.TellDiskFull(0)
-		wait.For(t, "a knows of the room", func() bool { return a.DiskFull(2) == 0 })
+		wait.For(t, "a knows that b's disk has space again", func() bool { return a.DiskFull(2) == 0 })
 	})
 }

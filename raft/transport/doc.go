@@ -1,5 +1,18 @@
 // Package transport carries Raft messages, liveness pings and snapshots between the nodes of a cluster. A node uses one
 // gRPC connection to a peer for the messages of all groups, and a second one for snapshots.
+// # Terms
+//
+//   - The boot number identifies one process of a node. A twin is a second process with the same node ID.
+//   - The envelope is the first part of a stream. It names the cluster, the sender and the recipient.
+//   - A partner is a node with which this one shares a group. The pace is how often two nodes ping each other.
+//   - A peer is up if it confirms our pings, and silent if it is pinged but does not confirm them.
+//   - The watcher is the one node that pings all others. Its roster lists the nodes that serve clients.
+//   - Lateness is the time by which timeouts are extended because this node or a peer has recently been slow.
+//   - A feature level says which formats the nodes of a cluster may use. A node that is prepared for a level refuses
+//     peers that do not support it.
+//   - A checkpoint is a log index at which each replica keeps a read-only view of its state. A piece is a bounded part
+//     of such a view.
+//   - The finder port is the port on which Redis clients discover the nodes of the cluster.
 //
 // # Contract
 //
@@ -11,8 +24,8 @@
 //   - A peer is up if, within SuspectAfter, it has confirmed that it hears us. It goes down at once if its connection
 //     is refused or reset, or if it has a new boot number, which means that it has restarted. The handler learns of
 //     these changes in order.
-//   - A snapshot arrives complete and undamaged. Otherwise the handler's next returns an error
-//     other than io.EOF, and the handler must not install anything.
+//   - A snapshot arrives complete and undamaged. Otherwise the function from which the handler reads the chunks returns
+//     an error other than io.EOF, and the handler must not install anything.
 //   - The transport connects only to nodes that were registered with SetAddr.
 //
 // # What it refuses
@@ -82,7 +95,7 @@
 // reading with the shortest delay.
 //
 // If a ping arrives and our own is overdue, we send ours at once, because its timer can be late. Each
-// Go timer belongs to a processor. While that processor marks for the garbage collector and all others
+// Go timer belongs to a processor. While that processor does marking work for the garbage collector and all others
 // are busy, the timer does not fire. Marking can take longer than SuspectAfter.
 //
 // A node whose handler makes no progress (see ProgressHandler) sends no pings, so that the others
@@ -111,7 +124,7 @@
 // Chunks are numbered without gaps, and each has an xxhash64 of its data. The sender keeps the
 // chunks that are not acknowledged yet, at most SnapshotWindow. After a broken stream it can
 // therefore continue where the receiver stopped, if that happens within SnapshotGrace, which grows
-// with the age of the transfer. Meanwhile the receiver's handler waits in its call of next. If the
+// with the age of the transfer. Meanwhile the receiver's handler waits for the next chunk. If the
 // sender or the receiver restarts, the transfer fails, and Raft begins another. A damaged or
 // unexpected chunk ends the transfer on both sides.
 //

@@ -8,7 +8,7 @@ func (t *Transport) TellFinder(open bool) {
 	t.finder.Store(open)
 	if peers := t.peers.Load(); peers != nil {
 		for _, p := range *peers {
-			signal(p.kick)
+			signal(p.pingNow)
 		}
 	}
 }

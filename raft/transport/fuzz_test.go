@@ -38,31 +38,31 @@ func FuzzSnapshotWire(f *testing.F) {
 		if proto.Unmarshal(b, header) == nil {
 			if h, err := decodeHeader(header); err == nil {
 				if h.Term > wireMax || h.Mark.Index > wireMax || h.Mark.Index == 0 || h.BytesEstimate < 0 {
-					t.Fatalf("passed: %+v", h)
+					t.Fatalf("an invalid message was accepted: %+v", h)
 				}
-				if again, err := decodeHeader(h.encode()); err != nil || !reflect.DeepEqual(again, h) {
-					t.Fatalf("%+v became %+v, %v", h, again, err)
+				if decoded, err := decodeHeader(h.encode()); err != nil || !reflect.DeepEqual(decoded, h) {
+					t.Fatalf("%+v became %+v, %v", h, decoded, err)
 				}
 			}
 		}
-		piece := new(flotillav1.SnapshotChunk)
-		if proto.Unmarshal(b, piece) == nil {
-			if c, err := decodeChunk(piece); err == nil && len(c.data) > SnapshotChunkBytesMax && !c.cancel {
-				t.Fatalf("passed: %d bytes", len(c.data))
+		wireChunk := new(flotillav1.SnapshotChunk)
+		if proto.Unmarshal(b, wireChunk) == nil {
+			if c, err := decodeChunk(wireChunk); err == nil && len(c.data) > SnapshotChunkBytesMax && !c.cancel {
+				t.Fatalf("an invalid message was accepted: %d bytes", len(c.data))
 			}
-			decodeEnvelope(piece.GetEnvelope()).check(Identity{ClusterID: "c", Self: 2, Boot: 1}, protocol.Ours())
+			decodeEnvelope(wireChunk.GetEnvelope()).check(Identity{ClusterID: "c", Self: 2, Boot: 1}, protocol.Ours())
 		}
 		reply := new(flotillav1.SnapshotReply)
 		if proto.Unmarshal(b, reply) == nil {
 			decodeSnapshotReply(reply)
 		}
-		live := new(flotillav1.LivenessPing)
-		if proto.Unmarshal(b, live) == nil {
+		wirePing := new(flotillav1.LivenessPing)
+		if proto.Unmarshal(b, wirePing) == nil {
 			l := newLink(3)
 			now := time.UnixMilli(1_700_000_000_000)
 			for range 2 {
-				l.next(now, now.UnixMilli())
-				l.heard(now, decodePing(9, live), time.Second)
+				l.nextPing(now, now.UnixMilli())
+				l.handlePing(now, decodePing(9, wirePing), time.Second)
 				now = now.Add(100 * time.Millisecond)
 				l.clockNow(now)
 				l.expire(now, time.Second)
@@ -84,11 +84,11 @@ type cannedStream struct {
 func (s *cannedStream) Context() context.Context             { return s.ctx }
 func (s *cannedStream) Send(*flotillav1.SnapshotReply) error { return nil }
 
-func (s *cannedStream) RecvMsg(into any) error {
+func (s *cannedStream) RecvMsg(dst any) error {
 	if len(s.chunks) == 0 {
 		return io.EOF
 	}
-	into.(*pooledChunk).Message.SnapshotChunk = s.chunks[0]
+	dst.(*pooledChunk).Message.SnapshotChunk = s.chunks[0]
 	s.chunks = s.chunks[1:]
 	return nil
 }
@@ -96,13 +96,13 @@ func (s *cannedStream) RecvMsg(into any) error {
 // snapshotSink is a Handler that handles only snapshots.
 type snapshotSink struct {
 	Handler
-	took []byte
-	done bool
+	received []byte
+	done     bool
 }
 
 func (k *snapshotSink) HandleSnapshot(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
 	var err error
-	k.took, err = readAll(next)
+	k.received, err = readAll(next)
 	k.done = err == nil
 	return err
 }
@@ -114,8 +114,8 @@ func FuzzSnapshotStream(f *testing.F) {
 	hello := &flotillav1.SnapshotChunk{Envelope: envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Ours()}.encode(), Header: h.encode(), Transfer: 1}
 	stream := func(chunks ...*flotillav1.SnapshotChunk) (b []byte) {
 		for _, c := range chunks {
-			one := encoded(f, c)
-			b = append(append(b, byte(len(one)>>8), byte(len(one))), one...)
+			data := encoded(f, c)
+			b = append(append(b, byte(len(data)>>8), byte(len(data))), data...)
 		}
 		return b
 	}
@@ -138,7 +138,7 @@ func FuzzSnapshotStream(f *testing.F) {
 			s.chunks = append(s.chunks, c)
 			b = b[2+n:]
 		}
-		whole, complete := expectedData(s.chunks)
+		want, complete := expectedData(s.chunks)
 		tr, err := New(Options{Logger: slog.New(slog.DiscardHandler)})
 		if err != nil {
 			t.Fatal(err)
@@ -150,28 +150,28 @@ func FuzzSnapshotStream(f *testing.F) {
 		_ = (&bulkService{t: tr}).Snapshot(s)
 		cancel()   // gRPC also cancels the context when its handler returns.
 		tr.Close() // Close waits for the handler.
-		if !bytes.HasPrefix(whole, k.took) || k.done && (!complete || len(k.took) != len(whole)) {
-			t.Fatalf("took %q of %q, to the end %v, complete %v", k.took, whole, k.done, complete)
+		if !bytes.HasPrefix(want, k.received) || k.done && (!complete || len(k.received) != len(want)) {
+			t.Fatalf("the handler received %q of %q; it saw the end: %v; the stream was complete: %v", k.received, want, k.done, complete)
 		}
 	})
 }
 
 // expectedData returns the data that a handler may receive from a stream, and whether the stream is complete.
-func expectedData(chunks []*flotillav1.SnapshotChunk) (whole []byte, complete bool) {
+func expectedData(chunks []*flotillav1.SnapshotChunk) (data []byte, complete bool) {
 	next := uint64(0)
 	for _, c := range chunks[min(1, len(chunks)):] {
-		piece, err := decodeChunk(c)
-		if err != nil || piece.cancel || piece.number > next {
-			return whole, false
+		decoded, err := decodeChunk(c)
+		if err != nil || decoded.cancel || decoded.number > next {
+			return data, false
 		}
-		if piece.number < next {
+		if decoded.number < next {
 			continue
 		}
-		whole = append(whole, piece.data...)
+		data = append(data, decoded.data...)
 		next++
-		if piece.last {
-			return whole, true
+		if decoded.last {
+			return data, true
 		}
 	}
-	return whole, false
+	return data, false
 }

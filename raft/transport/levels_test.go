@@ -24,8 +24,9 @@ func startNodeAtLevel(t *testing.T, id raft.NodeID, highest uint32, log *bytes.B
 	}}), levels
 }
 
-// TestPreparedNodesLeaveOlderBuilds checks that a node that is prepared for level 2 at once stops exchanging messages
-// with a build that supports only level 1, although their streams are open. Streams to other nodes stay open.
+// TestPreparedNodesLeaveOlderBuilds checks that, once a node is prepared for feature level 2, it immediately stops
+// exchanging messages with a build that supports only level 1, although their streams are open. Streams to other nodes
+// stay open.
 func TestPreparedNodesLeaveOlderBuilds(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		// Read each log only after its node has stopped.
@@ -35,32 +36,32 @@ func TestPreparedNodesLeaveOlderBuilds(t *testing.T) {
 		other, _ := startNodeAtLevel(t, 3, 2, &logs[2])
 		introduce(t, a, old, other)
 		awaitUp(t, a, old, other)
-		a.Send(old.id, []raft.Message{numbered(1)})
-		old.Send(a.id, []raft.Message{numbered(1)})
-		wait.For(t, "messages arrive at level 1", func() bool { return a.got(old.id) == 1 && old.got(a.id) == 1 })
+		a.Send(old.id, []raft.Message{numberedMessage(1)})
+		old.Send(a.id, []raft.Message{numberedMessage(1)})
+		wait.For(t, "messages arrive at level 1", func() bool { return a.messageCount(old.id) == 1 && old.messageCount(a.id) == 1 })
 
 		if err := levels.Prepare(2); err != nil {
 			t.Fatal(err)
 		}
-		a.Send(old.id, []raft.Message{numbered(2)})
-		old.Send(a.id, []raft.Message{numbered(2)})
+		a.Send(old.id, []raft.Message{numberedMessage(2)})
+		old.Send(a.id, []raft.Message{numberedMessage(2)})
 		wait.For(t, "the two consider each other down", func() bool { return !a.Alive(old.id) && !old.Alive(a.id) })
 		wait.For(t, "both refuse", func() bool { return a.Stats().StreamsRefused > 2 && old.Stats().StreamsRefused > 2 })
-		if a.got(old.id) != 1 || old.got(a.id) != 1 {
-			t.Errorf("%d and %d messages arrived, want only those from before", a.got(old.id), old.got(a.id))
+		if a.messageCount(old.id) != 1 || old.messageCount(a.id) != 1 {
+			t.Errorf("%d and %d messages arrived, want only those from before", a.messageCount(old.id), old.messageCount(a.id))
 		}
 		if got := a.eventLine() + "; " + other.eventLine(); strings.Contains(got, "down 3") || strings.Contains(got, "down 1") {
 			t.Errorf("a node of the same build was down: %s", got)
 		}
 		for i, n := range []*testNode{a, old, other} {
 			n.stop()
-			const why = "node 2 supports feature levels up to 1, but node 1 requires level 2: upgrade node 2 first, to release 0.2.0 or a later one"
+			const reason = "node 2 supports feature levels up to 1, but node 1 requires level 2: upgrade node 2 first, to release 0.2.0 or a later one"
 			want := 1
 			if n == other {
 				want = 0
 			}
-			if got := strings.Count(logs[i].String(), why); got != want {
-				t.Errorf("node %d says why %d times, want %d:\n%s", n.id, got, want, logs[i].String())
+			if got := strings.Count(logs[i].String(), reason); got != want {
+				t.Errorf("node %d has logged the reason %d times, want %d:\n%s", n.id, got, want, logs[i].String())
 			}
 		}
 	})
@@ -76,9 +77,9 @@ func TestMessagesOfANewerVersion(t *testing.T) {
 	snapshot := &flotillav1.RaftMessage{Group: 1, From: 1, To: 2, Term: 1, Body: &flotillav1.RaftMessage_InstallSnapshot{
 		InstallSnapshot: &flotillav1.InstallSnapshot{Snapshot: &flotillav1.SnapshotMark{Index: 1, Term: 1, Membership: []byte{99}}}}}
 	for name, m := range map[string]*flotillav1.RaftMessage{"entry": entry, "body": body, "membership": snapshot} {
-		ms, invalid, newer := decodeBatch(overTheWire(t, &flotillav1.RaftBatch{Messages: []*flotillav1.RaftMessage{m}}), nil)
-		if len(ms) != 0 || invalid != 1 || newer == nil || strings.Contains(newer.Error(), "malformed") {
-			t.Errorf("%s: %d messages, %d invalid, %v", name, len(ms), invalid, newer)
+		ms, invalid, newerErr := decodeBatch(overTheWire(t, &flotillav1.RaftBatch{Messages: []*flotillav1.RaftMessage{m}}), nil)
+		if len(ms) != 0 || invalid != 1 || newerErr == nil || strings.Contains(newerErr.Error(), "malformed") {
+			t.Errorf("%s: %d messages, %d invalid, %v", name, len(ms), invalid, newerErr)
 		}
 	}
 }

@@ -47,10 +47,9 @@ const sentMax = 64
 
 // If a peer's clock seems to have gone back, its ping may just have been delayed. So the earlier reading is kept for
 // clockHold, and only then do we accept that the clock was set back.
-//
-// A step back of more than clockLagMax is accepted at once. It cannot be a delay, because readings from pings that slow
-// are ignored. Without this rule, a clock that was briefly ahead would stay in use for seconds, and brief errors on two
-// nodes could overlap.
+// A step back of more than clockLagMax is accepted at once. Such a step cannot be caused by a delay, because the clock
+// in a ping that took so long is ignored. Without this rule, a clock that was briefly ahead would stay in use for
+// seconds, and brief errors on two nodes could overlap.
 const (
 	clockHold   = 5 * time.Second
 	clockLagMax = time.Second
@@ -61,15 +60,15 @@ const (
 // neither up nor silent.
 type link struct {
 	pacing
-	// self is our own boot number.
-	self uint64
+	// selfBoot is our own boot number.
+	selfBoot uint64
 
 	// seq is the sequence number of our last ping.
 	seq uint64
-	// sent[i%sentMax] is the time at which ping i was sent.
-	sent [sentMax]time.Time
-	// floor is the sequence number through which echoes are ignored as stale.
-	floor uint64
+	// sentAt[i%sentMax] is the time at which ping i was sent.
+	sentAt [sentMax]time.Time
+	// staleSeq is the sequence number through which echoes are ignored as stale.
+	staleSeq uint64
 
 	// boot, heardSeq and heardAt describe the last ping from the peer. boot is 0 if none has arrived.
 	boot     uint64
@@ -104,27 +103,27 @@ type link struct {
 
 	up     bool
 	silent bool
-	// downs counts how often the peer has gone down, so that even a brief outage is reported.
-	downs    uint64
-	reported reportedState
+	// downCount counts how often the peer has gone down, so that even a brief outage is reported.
+	downCount uint64
+	reported  reportedState
 }
 
 // reportedState is the state that was last reported to the handler.
 type reportedState struct {
-	up    bool
-	downs uint64
+	up        bool
+	downCount uint64
 }
 
-func newLink(self uint64) link {
-	return link{self: self, rtt: -1, pacing: pacing{configured: paceQuick, peerRequested: paceNone, requested: paceQuick, pace: paceQuick}}
+func newLink(selfBoot uint64) link {
+	return link{selfBoot: selfBoot, rtt: -1, pacing: pacing{configured: paceQuick, peerRequested: paceNone, requested: paceQuick, pace: paceQuick}}
 }
 
-// next returns the ping to send now. clock is this node's wall clock in Unix milliseconds.
-func (l *link) next(now time.Time, clock int64) ping {
-	receiving := l.readAt.After(l.sent[l.seq%sentMax])
+// nextPing returns the ping to send now. clock is this node's wall clock in Unix milliseconds.
+func (l *link) nextPing(now time.Time, clock int64) ping {
+	receiving := l.readAt.After(l.sentAt[l.seq%sentMax])
 	l.seq++
-	l.sent[l.seq%sentMax] = now
-	p := ping{boot: l.self, seq: l.seq, clock: clock, rtt: l.rtt, diskFull: l.selfDiskFull, requested: l.requested, receiving: receiving}
+	l.sentAt[l.seq%sentMax] = now
+	p := ping{boot: l.selfBoot, seq: l.seq, clock: clock, rtt: l.rtt, diskFull: l.selfDiskFull, requested: l.requested, receiving: receiving}
 	if l.boot != 0 {
 		p.echoBoot = l.boot
 		p.echoSeq = l.heardSeq
@@ -133,9 +132,9 @@ func (l *link) next(now time.Time, clock int64) ping {
 	return p
 }
 
-// heard handles a ping of the peer. It returns true if the boot number is new. The earlier process,
+// handlePing handles a ping of the peer. It returns true if the boot number is new. The earlier process,
 // if there was one, is then down.
-func (l *link) heard(now time.Time, p ping, suspectAfter time.Duration) (newBoot bool) {
+func (l *link) handlePing(now time.Time, p ping, suspectAfter time.Duration) (newBoot bool) {
 	if p.boot != l.boot {
 		newBoot = true
 		// Confirmations from the earlier process say nothing about the new one.
@@ -163,20 +162,20 @@ func (l *link) heard(now time.Time, p ping, suspectAfter time.Duration) (newBoot
 	if l.legacy {
 		l.peerRequested = paceQuick
 	}
-	confirms, late := l.echoed(now, p)
+	confirms, slowRoundTrip := l.handleEcho(now, p)
 	if l.pace != paceNone && (confirms || p.receiving && l.up) {
 		l.confirm(now, suspectAfter)
 	}
-	if !late || l.clockAt.IsZero() {
+	if !slowRoundTrip || l.clockAt.IsZero() {
 		l.readClock(now, p.clock)
 	}
 	return newBoot
 }
 
-// echoed handles the echo in a ping. confirms is true if it acknowledges a newer ping than any echo before. late is
-// true if the round trip was too long for a reliable reading of the peer's clock.
-func (l *link) echoed(now time.Time, p ping) (confirms, late bool) {
-	if p.echoBoot != l.self || p.echoSeq <= l.floor || p.echoSeq > l.seq {
+// handleEcho handles the echo in a ping. confirms is true if it acknowledges a newer ping than any echo before.
+// slowRoundTrip is true if the round trip was too long for a reliable reading of the peer's clock.
+func (l *link) handleEcho(now time.Time, p ping) (confirms, slowRoundTrip bool) {
+	if p.echoBoot != l.selfBoot || p.echoSeq <= l.staleSeq || p.echoSeq > l.seq {
 		return false, false
 	}
 	confirms = p.echoSeq > l.echoSeq
@@ -184,7 +183,7 @@ func (l *link) echoed(now time.Time, p ping) (confirms, late bool) {
 	if l.seq-p.echoSeq >= sentMax {
 		return confirms, true
 	}
-	sent := l.sent[p.echoSeq%sentMax]
+	sent := l.sentAt[p.echoSeq%sentMax]
 	if sent.After(l.provenAt) {
 		l.provenAt = sent
 	}
@@ -198,7 +197,7 @@ func (l *link) echoed(now time.Time, p ping) (confirms, late bool) {
 // is slow, and extends its timeout. A very long gap is treated as an outage, and does not.
 func (l *link) confirm(now time.Time, suspectAfter time.Duration) {
 	gap := now.Sub(l.confirmedAt)
-	if l.pace == paceQuick && l.confirmedAt.After(l.paceChangedAt) && gap < redialAfter*l.quietMax(now, suspectAfter) {
+	if l.pace == paceQuick && l.confirmedAt.After(l.paceChangedAt) && gap < redialAfter*l.timeout(now, suspectAfter) {
 		l.delays.note(now, gap-suspectAfter*3/5)
 	}
 	l.confirmedAt = now
@@ -206,8 +205,8 @@ func (l *link) confirm(now time.Time, suspectAfter time.Duration) {
 	l.silent = false
 }
 
-// quietMax returns the peer's current liveness timeout.
-func (l *link) quietMax(now time.Time, suspectAfter time.Duration) time.Duration {
+// timeout returns the peer's current liveness timeout.
+func (l *link) timeout(now time.Time, suspectAfter time.Duration) time.Duration {
 	return suspectAfter + l.delays.lateness(now)
 }
 
@@ -227,30 +226,32 @@ func (l *link) clockNow(now time.Time) int64 { return l.clock + now.Sub(l.clockA
 // hasTwin reports whether a process of the peer with another boot number is up. A process that is
 // about to stop does not count.
 func (l *link) hasTwin(boot uint64, now time.Time, suspectAfter time.Duration) bool {
-	return l.boot != boot && l.up && !l.leaving && l.fresh(now, suspectAfter)
+	return l.boot != boot && l.up && !l.leaving && l.isFresh(now, suspectAfter)
 }
 
-func (l *link) fresh(now time.Time, within time.Duration) bool {
-	return now.Sub(l.heardAt) < within && now.Sub(l.provenAt) < within
+// isFresh reports whether, within the timeout, a ping of the peer has arrived and we have sent a ping that the peer has
+// confirmed.
+func (l *link) isFresh(now time.Time, timeout time.Duration) bool {
+	return now.Sub(l.heardAt) < timeout && now.Sub(l.provenAt) < timeout
 }
 
 // hasTraffic reports whether confirmations keep arriving, however delayed, or whether other data is arriving behind
 // which they may be queued. Other data does not count if the last ping has shown that the peer does not hear us.
 //
-// These signs are timed from their arrival, whereas fresh also uses the send time of our ping. The timeout is therefore
-// a fifth shorter here, so that a dead peer is detected just as early.
-func (l *link) hasTraffic(now time.Time, within time.Duration) bool {
-	within -= within / 5
-	return now.Sub(l.confirmedAt) < within || now.Sub(l.readAt) < within && l.heardAt.Sub(l.confirmedAt) < within/2
+// These signs are timed from their arrival, whereas isFresh also uses the send time of our ping. The timeout is
+// therefore a fifth shorter here, so that a dead peer is detected just as early.
+func (l *link) hasTraffic(now time.Time, timeout time.Duration) bool {
+	timeout -= timeout / 5
+	return now.Sub(l.confirmedAt) < timeout || now.Sub(l.readAt) < timeout && l.heardAt.Sub(l.confirmedAt) < timeout/2
 }
 
 // inGracePeriod reports whether the pace has changed too recently for the peer to have adopted it. The period is longer
 // if a handshake is in progress, because the peer may have to open its own connection too.
-func (l *link) inGracePeriod(now time.Time, within time.Duration) bool {
+func (l *link) inGracePeriod(now time.Time, timeout time.Duration) bool {
 	if !l.up && l.answeredAt.After(l.paceChangedAt) {
-		within *= redialAfter
+		timeout *= redialAfter
 	}
-	return now.Sub(l.paceChangedAt) < within
+	return now.Sub(l.paceChangedAt) < timeout
 }
 
 // expire marks the peer as silent if it has confirmed nothing for too long. It reports whether it was up.
@@ -258,11 +259,11 @@ func (l *link) expire(now time.Time, suspectAfter time.Duration) (down bool) {
 	if l.silent || l.pace == paceNone {
 		return false
 	}
-	within := l.quietMax(now, suspectAfter) + l.allowance()
-	if l.up && (l.fresh(now, within) || l.hasTraffic(now, within)) || l.inGracePeriod(now, within) {
+	timeout := l.timeout(now, suspectAfter) + l.allowance()
+	if l.up && (l.isFresh(now, timeout) || l.hasTraffic(now, timeout)) || l.inGracePeriod(now, timeout) {
 		return false
 	}
-	l.floor = l.seq
+	l.staleSeq = l.seq
 	l.silent = true
 	return l.down()
 }
@@ -270,7 +271,7 @@ func (l *link) expire(now time.Time, suspectAfter time.Duration) (down bool) {
 // broken marks the peer as silent, because its connection was refused or reset. Confirmations of earlier
 // pings no longer count.
 func (l *link) broken() (down bool) {
-	l.floor = l.seq
+	l.staleSeq = l.seq
 	l.confirmedAt = time.Time{}
 	l.silent = l.pace != paceNone
 	return l.down()
@@ -282,7 +283,7 @@ func (l *link) down() (wasUp bool) {
 		return false
 	}
 	l.up = false
-	l.downs++
+	l.downCount++
 	return true
 }
 
@@ -290,9 +291,9 @@ func (l *link) down() (wasUp bool) {
 // removed peer is down.
 func (l *link) changes(removed bool) (down, up bool) {
 	isUp := l.up && !removed
-	down = l.reported.up && (!isUp || l.reported.downs != l.downs)
+	down = l.reported.up && (!isUp || l.reported.downCount != l.downCount)
 	up = isUp && (down || !l.reported.up)
-	l.reported = reportedState{up: isUp, downs: l.downs}
+	l.reported = reportedState{up: isUp, downCount: l.downCount}
 	return down, up
 }
 
@@ -307,11 +308,11 @@ type Ping struct{ ping ping }
 func NewLiveness(boot uint64) *Liveness { return &Liveness{link: newLink(boot)} }
 
 // Next returns the ping to send now. clock is this node's wall clock in Unix milliseconds.
-func (l *Liveness) Next(now time.Time, clock int64) Ping { return Ping{l.link.next(now, clock)} }
+func (l *Liveness) Next(now time.Time, clock int64) Ping { return Ping{l.link.nextPing(now, clock)} }
 
 // Heard handles a ping from the other node. Call News to learn whether the node's state has changed.
 func (l *Liveness) Heard(now time.Time, p Ping, suspectAfter time.Duration) {
-	l.link.heard(now, p.ping, suspectAfter)
+	l.link.handlePing(now, p.ping, suspectAfter)
 }
 
 // Expire marks the node as down if it was not heard, or has not confirmed a ping, for too long.

@@ -30,9 +30,9 @@ type Memory struct {
 	// faults is keyed by sender and receiver.
 	faults map[[2]raft.NodeID]Faults
 	// packets holds the packets in transit, sorted by due time and then by number.
-	packets []packet
-	numbers uint64
-	dropped uint64
+	packets    []packet
+	lastNumber uint64
+	dropped    uint64
 }
 
 // Faults describes the faults to inject into the traffic from one node to another.
@@ -95,11 +95,11 @@ func (m *Memory) Join(id Identity) *MemoryNode {
 
 // Crash ends a node's process. The nodes that it can reach see a reset connection.
 func (m *Memory) Crash(node raft.NodeID) {
-	at := slices.IndexFunc(m.nodes, func(n *MemoryNode) bool { return n.id.Self == node })
-	if at < 0 {
+	index := slices.IndexFunc(m.nodes, func(n *MemoryNode) bool { return n.id.Self == node })
+	if index < 0 {
 		return
 	}
-	m.nodes = slices.Delete(m.nodes, at, at+1)
+	m.nodes = slices.Delete(m.nodes, index, index+1)
 	m.packets = slices.DeleteFunc(m.packets, func(p packet) bool { return p.from == node || p.to == node })
 	for _, n := range m.nodes {
 		if p := n.peer(node); p != nil && !m.faults[[2]raft.NodeID{node, n.id.Self}].Cut {
@@ -175,11 +175,11 @@ func (m *Memory) Turn() (delivered int) {
 }
 
 func (m *Memory) node(id raft.NodeID) *MemoryNode {
-	at, ok := slices.BinarySearchFunc(m.nodes, id, func(n *MemoryNode, id raft.NodeID) int { return cmp.Compare(n.id.Self, id) })
+	index, ok := slices.BinarySearchFunc(m.nodes, id, func(n *MemoryNode, id raft.NodeID) int { return cmp.Compare(n.id.Self, id) })
 	if !ok {
 		return nil
 	}
-	return m.nodes[at]
+	return m.nodes[index]
 }
 
 // post sends a packet, subject to the configured faults.
@@ -207,8 +207,8 @@ func (m *Memory) post(p packet) {
 // enqueue inserts p in the order of delivery. Unless reorder is true, p does not overtake earlier packets between the
 // same two nodes.
 func (m *Memory) enqueue(p packet, reorder bool) {
-	m.numbers++
-	p.number = m.numbers
+	m.lastNumber++
+	p.number = m.lastNumber
 	waiting, oldest := 0, -1
 	for i := range m.packets {
 		if q := &m.packets[i]; q.from == p.from && q.to == p.to {
@@ -225,10 +225,10 @@ func (m *Memory) enqueue(p packet, reorder bool) {
 		m.packets = slices.Delete(m.packets, oldest, oldest+1)
 		m.dropped++
 	}
-	at, _ := slices.BinarySearchFunc(m.packets, p, func(a, b packet) int {
+	index, _ := slices.BinarySearchFunc(m.packets, p, func(a, b packet) int {
 		return cmp.Or(a.due.Compare(b.due), cmp.Compare(a.number, b.number))
 	})
-	m.packets = slices.Insert(m.packets, at, p)
+	m.packets = slices.Insert(m.packets, index, p)
 }
 
 // deliver passes a packet to the receiver, unless the traffic has been cut since it was sent.
@@ -266,17 +266,17 @@ func (n *MemoryNode) addPeer(id raft.NodeID) {
 		return
 	}
 	p := newPeer(id, n.id, new(Options))
-	p.want(time.Time{}, paceQuick)
+	p.setWantedPace(time.Time{}, paceQuick)
 	n.peers = append(n.peers, p)
 	slices.SortFunc(n.peers, func(a, b *peer) int { return cmp.Compare(a.id, b.id) })
 }
 
 func (n *MemoryNode) peer(id raft.NodeID) *peer {
-	at, ok := slices.BinarySearchFunc(n.peers, id, func(p *peer, id raft.NodeID) int { return cmp.Compare(p.id, id) })
+	index, ok := slices.BinarySearchFunc(n.peers, id, func(p *peer, id raft.NodeID) int { return cmp.Compare(p.id, id) })
 	if !ok {
 		return nil
 	}
-	return n.peers[at]
+	return n.peers[index]
 }
 
 func (n *MemoryNode) ping(now time.Time) {
@@ -296,7 +296,7 @@ func (n *MemoryNode) pinged(now time.Time, from *MemoryNode, wire []byte) {
 		// This package encoded the ping, so an error is a bug.
 		panic(fmt.Sprintf("a ping of node %d does not decode: %v", from.id.Self, err))
 	}
-	if p := n.peer(from.id.Self); p != nil && p.heard(now, decodePing(from.id.Boot, in), n.net.timing.SuspectAfter) {
+	if p := n.peer(from.id.Self); p != nil && p.handlePing(now, decodePing(from.id.Boot, in), n.net.timing.SuspectAfter) {
 		n.notify(p)
 	}
 }
@@ -332,9 +332,9 @@ func (n *MemoryNode) Send(to raft.NodeID, ms []raft.Message) {
 	n.encoder.release()
 }
 
-// SendSnapshot calls the receiver's handler, which reads directly from next. A cut or a drop breaks
-// the transfer. The errors are those of Transport.SendSnapshot.
-func (n *MemoryNode) SendSnapshot(ctx context.Context, to raft.NodeID, h SnapshotHeader, next func() ([]byte, error)) error {
+// SendSnapshot calls the receiver's handler, which reads directly from the function nextChunk. A cut link or a dropped
+// packet breaks the transfer. The errors are those of Transport.SendSnapshot.
+func (n *MemoryNode) SendSnapshot(ctx context.Context, to raft.NodeID, h SnapshotHeader, nextChunk func() ([]byte, error)) error {
 	target := n.net.node(to)
 	if n.peer(to) == nil {
 		return ErrUnknownPeer
@@ -343,35 +343,35 @@ func (n *MemoryNode) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapsho
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrSnapshotDamaged, err)
 	}
-	broken := func() bool {
+	isBroken := func() bool {
 		f := n.net.faults[[2]raft.NodeID{n.id.Self, to}]
 		return target == nil || target.handler == nil || n.net.node(to) != target || n.net.node(n.id.Self) != n ||
 			f.Cut || f.Drop > 0 && n.net.rand.Float64() < f.Drop
 	}
 	ended := false
-	if broken() {
+	if isBroken() {
 		return ErrSnapshotBroken
 	}
-	// cause is the error that ended the receiver's reading, if any.
-	var cause error
+	// readErr is the error that ended the receiver's reading, if any.
+	var readErr error
 	err = target.handler.HandleSnapshot(ctx, n.id.Self, header, func() ([]byte, error) {
-		cause = ctx.Err()
-		if cause == nil && broken() {
-			cause = ErrSnapshotBroken
+		readErr = ctx.Err()
+		if readErr == nil && isBroken() {
+			readErr = ErrSnapshotBroken
 		}
-		if cause != nil {
-			return nil, cause
+		if readErr != nil {
+			return nil, readErr
 		}
-		data, err := next()
+		data, err := nextChunk()
 		ended = errors.Is(err, io.EOF)
 		if err != nil && !ended {
-			cause = err
+			readErr = err
 		}
 		return slices.Clone(data), err
 	})
 	switch {
-	case cause != nil:
-		return cause
+	case readErr != nil:
+		return readErr
 	case err != nil:
 		return fmt.Errorf("%w: %s", ErrSnapshotRefused, err)
 	case !ended:

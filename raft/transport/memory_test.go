@@ -14,13 +14,13 @@ import (
 // memoryWorld is a Memory with a clock and recorders.
 type memoryWorld struct {
 	*Memory
-	clock time.Time
-	node  map[raft.NodeID]*MemoryNode
-	heard map[raft.NodeID]*recorder
+	clock     time.Time
+	node      map[raft.NodeID]*MemoryNode
+	recorders map[raft.NodeID]*recorder
 }
 
 func newMemoryWorld(seed uint64, ids ...raft.NodeID) *memoryWorld {
-	w := &memoryWorld{clock: at(0), node: make(map[raft.NodeID]*MemoryNode), heard: make(map[raft.NodeID]*recorder)}
+	w := &memoryWorld{clock: timeAt(0), node: make(map[raft.NodeID]*MemoryNode), recorders: make(map[raft.NodeID]*recorder)}
 	w.Memory = NewMemory(func() time.Time { return w.clock }, rand.New(rand.NewPCG(seed, 0)), Timing{})
 	for _, id := range ids {
 		w.boot(id, 1)
@@ -30,8 +30,8 @@ func newMemoryWorld(seed uint64, ids ...raft.NodeID) *memoryWorld {
 
 func (w *memoryWorld) boot(id raft.NodeID, boot uint64) {
 	w.node[id] = w.Join(Identity{ClusterID: "c", Self: id, Boot: boot})
-	w.heard[id] = newRecorder()
-	w.node[id].Start(w.heard[id])
+	w.recorders[id] = newRecorder()
+	w.node[id].Start(w.recorders[id])
 }
 
 // run advances the clock by d, from one event to the next.
@@ -51,7 +51,7 @@ func (w *memoryWorld) run(d time.Duration) {
 }
 
 func (w *memoryWorld) terms(to, from raft.NodeID) (terms []int) {
-	for _, m := range w.heard[to].from(from) {
+	for _, m := range w.recorders[to].messagesFrom(from) {
 		terms = append(terms, int(m.Term))
 	}
 	return terms
@@ -79,13 +79,13 @@ func TestMemoryLiveness(t *testing.T) {
 	}
 	w.boot(2, 2)
 	w.run(time.Second)
-	if got := w.heard[1].eventLine(); got != "up 2/1, up 3/1, down 2, up 2/1, down 2, up 2/2" {
+	if got := w.recorders[1].eventLine(); got != "up 2/1, up 3/1, down 2, up 2/1, down 2, up 2/2" {
 		t.Errorf("events %q", got)
 	}
 	w.Partition([]raft.NodeID{1, 3}, []raft.NodeID{2})
 	w.run(time.Second)
 	if w.node[1].Alive(2) || !w.node[1].Alive(3) {
-		t.Error("the partition does not divide")
+		t.Error("after the partition, want node 2 down and node 3 up for node 1")
 	}
 }
 
@@ -96,7 +96,7 @@ func TestMemoryMessages(t *testing.T) {
 	want := make([]int, 200)
 	for i := range want {
 		want[i] = i + 1
-		w.node[1].Send(2, []raft.Message{numbered(i + 1)})
+		w.node[1].Send(2, []raft.Message{numberedMessage(i + 1)})
 		w.run(ms)
 	}
 	w.run(time.Second)
@@ -109,7 +109,7 @@ func TestMemoryMessages(t *testing.T) {
 	w.SetFaults(1, 2, slow)
 	w.boot(2, 2)
 	for i := range want {
-		w.node[1].Send(2, []raft.Message{numbered(i + 1)})
+		w.node[1].Send(2, []raft.Message{numberedMessage(i + 1)})
 		w.run(ms)
 	}
 	w.run(time.Second)
@@ -120,7 +120,7 @@ func TestMemoryMessages(t *testing.T) {
 	slices.Sort(got)
 	distinct := slices.Compact(slices.Clone(got))
 	if len(distinct) > 180 || len(distinct) < 100 || len(got) == len(distinct) {
-		t.Errorf("of 200 messages %d came, %d with repetitions: want about 140 and more", len(distinct), len(got))
+		t.Errorf("%d of 200 messages arrived, or %d including duplicates; want about 140, and some duplicates", len(distinct), len(got))
 	}
 }
 
@@ -128,17 +128,17 @@ func TestMemoryMessages(t *testing.T) {
 func TestMemoryIsAWire(t *testing.T) {
 	w := newMemoryWorld(1, 1, 2)
 	w.SetFaults(1, 2, Faults{DelayMin: 10 * ms, DelayMax: 11 * ms})
-	m := heavy(1, 3)
+	m := largeMessage(1, 3)
 	w.node[1].Send(2, []raft.Message{m})
 	m.Body.(*raft.AppendEntries).Entries[0].Data[0] = 9
 	w.run(20 * ms)
-	if got := w.heard[2].from(1)[0].Body.(*raft.AppendEntries).Entries[0].Data[0]; got != 0 {
+	if got := w.recorders[2].messagesFrom(1)[0].Body.(*raft.AppendEntries).Entries[0].Data[0]; got != 0 {
 		t.Error("sender and receiver share memory")
 	}
-	w.node[1].Send(2, []raft.Message{numbered(2)})
+	w.node[1].Send(2, []raft.Message{numberedMessage(2)})
 	w.boot(2, 2)
 	w.run(time.Second)
-	if w.heard[2].got(1) != 0 {
+	if w.recorders[2].messageCount(1) != 0 {
 		t.Error("a message to the old process reached the new one")
 	}
 }
@@ -152,26 +152,26 @@ func TestMemoryReplays(t *testing.T) {
 			}
 		}
 		for i := range 100 {
-			w.node[raft.NodeID(i%3+1)].Send(raft.NodeID((i+1)%3+1), []raft.Message{numbered(i + 1)})
+			w.node[raft.NodeID(i%3+1)].Send(raft.NodeID((i+1)%3+1), []raft.Message{numberedMessage(i + 1)})
 			w.run(5 * ms)
 		}
-		return fmt.Sprint(w.terms(2, 1), w.terms(3, 2), w.terms(1, 3), w.heard[1].eventLine(), w.Dropped())
+		return fmt.Sprint(w.terms(2, 1), w.terms(3, 2), w.terms(1, 3), w.recorders[1].eventLine(), w.Dropped())
 	}
 	if a, b := history(5), history(5); a != b {
-		t.Errorf("one seed, two histories:\n%s\n%s", a, b)
+		t.Errorf("the same seed gave different histories:\n%s\n%s", a, b)
 	}
 	if history(5) == history(6) {
-		t.Error("two seeds, one history")
+		t.Error("different seeds gave the same history")
 	}
 }
 
 func TestMemorySnapshot(t *testing.T) {
 	w := newMemoryWorld(1, 1, 2)
 	var got []byte
-	w.heard[2].onSnapshot(readInto(&got))
-	next, whole := chunkSource(5, 100)
-	if err := w.node[1].SendSnapshot(t.Context(), 2, testHeader(), next); err != nil || string(got) != string(whole) {
-		t.Errorf("%v, %d bytes of %d", err, len(got), len(whole))
+	w.recorders[2].onSnapshot(readInto(&got))
+	next, want := chunkSource(5, 100)
+	if err := w.node[1].SendSnapshot(t.Context(), 2, testHeader(), next); err != nil || string(got) != string(want) {
+		t.Errorf("%v, %d bytes of %d", err, len(got), len(want))
 	}
 	next, _ = chunkSource(50, 100)
 	calls := 0

@@ -54,7 +54,8 @@ type Options struct {
 	Credentials credentials.TransportCredentials
 	// Dial defaults to TCP. Tests replace it to inject network faults.
 	Dial dialFunc
-	// Levels holds the node's feature levels. The default is those of this build before an upgrade is finished.
+	// Levels holds the node's feature levels. The default is the levels that this build has before an operator has
+	// finished an upgrade.
 	Levels *protocol.Levels
 	Limits Limits
 	Timing Timing
@@ -65,8 +66,8 @@ type Options struct {
 	// Admit, if set, is called before each incoming stream, batch and ping is accepted. An error ends the stream, and
 	// the peer retries soon. Admit must return quickly.
 	Admit func(node raft.NodeID, boot uint64) error
-	// ReuseChunks makes a chunk of an incoming snapshot valid only until the handler calls next
-	// again or returns. Set it if the handler keeps no chunks: it saves an allocation for each.
+	// ReuseChunks makes a chunk of an incoming snapshot valid only until the handler asks for the next chunk or
+	// returns. Set it if the handler keeps no chunks: it saves an allocation for each.
 	ReuseChunks bool
 
 	// allQueues enforces Limits.AllQueuesBytes. withDefaults sets it.

@@ -18,8 +18,8 @@ const (
 	slowPings = 10
 	// askDuration is how long one call of Transport.Ask keeps the pings going.
 	askDuration = 2 * time.Second
-	// peerRequestTTL is how long after its last ping the requested pace of a peer that is not up stays in effect. If
-	// the peer returns, its pings renew the request.
+	// peerRequestTTL applies to a peer that is not up. It is the time after that peer's last ping for which the pace
+	// that it requested stays in effect. If the peer returns, its pings renew the request.
 	peerRequestTTL = 5 * time.Second
 )
 
@@ -60,7 +60,7 @@ func (l *link) updatePace(now time.Time) (changed bool) {
 	if next != l.pace {
 		if l.pace == paceNone {
 			// Echoes of pings from before the idle period must not count as confirmations.
-			l.floor = l.seq
+			l.staleSeq = l.seq
 		}
 		l.pace = next
 		l.paceChangedAt = now

@@ -14,16 +14,16 @@ type pingPolicy struct {
 	mu sync.Mutex
 	// partners is the set from SetPartners. If it is nil, all peers are partners.
 	partners map[raft.NodeID]bool
-	// watches is true if this node is the watcher.
-	watches bool
+	// isWatcher is true if this node is the watcher.
+	isWatcher bool
 	// legacy is true if any peer runs an earlier version that does not negotiate the pace.
 	legacy bool
 	// silent lists the peers that do not answer. The slice is replaced, never modified.
 	silent []raft.NodeID
 	// roster is the latest roster that this node has built or received, or nil.
 	roster *roster
-	// current is true if the node that built roster is up and is still the watcher.
-	current bool
+	// rosterCurrent is true if the node that built roster is up and is still the watcher.
+	rosterCurrent bool
 }
 
 // roster is the list of serving nodes that the watcher sends to all others. It is immutable.
@@ -38,20 +38,20 @@ func (c *pingPolicy) wantedLocked(node raft.NodeID) pace {
 	switch {
 	case c.partners == nil || c.partners[node] || c.legacy:
 		return paceQuick
-	case c.watches:
+	case c.isWatcher:
 		return paceSlow
 	}
 	return paceNone
 }
 
-// updatePolicy calls change under the lock, and then updates the pace of all peers.
+// updatePolicy calls the given function under the lock, and then updates the pace of all peers.
 func (t *Transport) updatePolicy(change func(*pingPolicy)) {
 	c, now := &t.policy, t.opts.Clock()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change(c)
 	for id, p := range *t.peers.Load() {
-		p.want(now, c.wantedLocked(id))
+		p.setWantedPace(now, c.wantedLocked(id))
 	}
 }
 
@@ -68,7 +68,7 @@ func (t *Transport) SetPartners(nodes []raft.NodeID) {
 // WatchAll sets whether this node is the cluster's watcher. The watcher also pings the peers that are not its partners,
 // at a tenth of the rate, and tells all peers which nodes serve; see Serves. A cluster should have one watcher.
 func (t *Transport) WatchAll(watches bool) {
-	t.updatePolicy(func(c *pingPolicy) { c.watches = watches })
+	t.updatePolicy(func(c *pingPolicy) { c.isWatcher = watches })
 }
 
 // Ask pings a node like a partner for two seconds, so that either Alive or Silent soon returns true for it.
@@ -105,7 +105,7 @@ func (c *pingPolicy) servesLocked(p *peer) (serves, current bool) {
 	if c.roster != nil {
 		_, serves = slices.BinarySearch(c.roster.serving, p.id)
 	}
-	return serves, c.current
+	return serves, c.rosterCurrent
 }
 
 // publishSurvey records a survey, and immediately pings the peers that need to learn of its changes.
@@ -117,8 +117,8 @@ func (t *Transport) publishSurvey(s survey) {
 	silentChanged := !slices.Equal(c.silent, s.silent)
 	rosterChanged := false
 	c.silent = s.silent
-	c.current = c.watches || s.roster != nil
-	if c.watches {
+	c.rosterCurrent = c.isWatcher || s.roster != nil
+	if c.isWatcher {
 		if r := t.rosterLocked(); c.roster == nil || !slices.Equal(c.roster.serving, r.serving) {
 			c.roster = r
 			rosterChanged = true
@@ -133,7 +133,7 @@ func (t *Transport) publishSurvey(s survey) {
 	if rosterChanged || silentChanged {
 		for _, p := range *t.peers.Load() {
 			if rosterChanged || p.state().watches {
-				signal(p.kick)
+				signal(p.pingNow)
 			}
 		}
 	}
@@ -155,27 +155,27 @@ func (t *Transport) rosterLocked() *roster {
 	return &roster{serving}
 }
 
-// annotate adds the silent peers to a ping for the watcher, and a changed roster to a ping from the watcher. sent is
-// the last roster sent on the stream, and the result is its new value.
-func (c *pingPolicy) annotate(p *ping, to peerState, sent *roster) *roster {
+// annotate adds the silent peers to a ping for the watcher, and a changed roster to a ping from the watcher. lastSent
+// is the last roster sent on the stream, and the result is its new value.
+func (c *pingPolicy) annotate(p *ping, recipient peerState, lastSent *roster) *roster {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if to.watches {
+	if recipient.watches {
 		p.silent = new(c.silent)
 	}
-	p.watches = c.watches
-	if c.watches && c.roster != sent {
+	p.watches = c.isWatcher
+	if c.isWatcher && c.roster != lastSent {
 		p.roster = c.roster
 		return c.roster
 	}
-	return sent
+	return lastSent
 }
 
 // checkSilent makes the watcher ping, at the quick pace, the nodes that a peer reports as silent. The watcher thus
 // detects a dead node almost as soon as that node's partners do.
 func (t *Transport) checkSilent(nodes []raft.NodeID) {
 	t.policy.mu.Lock()
-	watches := t.policy.watches
+	watches := t.policy.isWatcher
 	t.policy.mu.Unlock()
 	if watches {
 		for _, node := range nodes {

@@ -41,25 +41,25 @@ func TestTheHigherWishSetsThePace(t *testing.T) {
 		nodes, networks := startUnpartnered(t, 2)
 		a, b := nodes[0], nodes[1]
 		for _, step := range []struct {
-			what string
-			do   func()
+			name   string
+			action func()
 			// pings is how many pings each node sends in three seconds.
 			pings uint64
 		}{
-			{"no wish", func() {}, 0},
+			{"nobody requests pings", func() {}, 0},
 			{"a partner", func() { a.SetPartners([]raft.NodeID{2}) }, 30},
 			{"a partner of a node that watches", func() { b.WatchAll(true) }, 30},
 			{"watched", func() { a.SetPartners(nil) }, 3},
 			{"no longer watched", func() { b.WatchAll(false) }, 0},
 			{"watched again", func() { a.WatchAll(true) }, 3},
 		} {
-			step.do()
+			step.action()
 			time.Sleep(time.Second + time.Millisecond)
 			for _, n := range nodes {
 				other := 3 - n.id
 				got := n.pingsIn(3)
 				if got != step.pings || n.Alive(other) != (got > 0) || n.Silent(other) || n.Stats().PeerDowns > 0 {
-					t.Errorf("%s: node %d sends %d pings, want %d; its events: %s", step.what, n.id, got, step.pings, n.eventLine())
+					t.Errorf("%s: node %d sends %d pings, want %d; its events: %s", step.name, n.id, got, step.pings, n.eventLine())
 				}
 			}
 		}
@@ -73,14 +73,14 @@ func TestAMessageOrAQuestionWakesALine(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		nodes, networks := startUnpartnered(t, 2)
 		a, b := nodes[0], nodes[1]
-		a.Send(2, []raft.Message{numbered(1)})
+		a.Send(2, []raft.Message{numberedMessage(1)})
 		time.Sleep(50 * ms)
-		if b.got(1) != 1 || !a.Alive(2) || !b.Alive(1) {
-			t.Fatalf("%d messages have arrived; events: %q and %q", b.got(1), a.eventLine(), b.eventLine())
+		if b.messageCount(1) != 1 || !a.Alive(2) || !b.Alive(1) {
+			t.Fatalf("%d messages have arrived; events: %q and %q", b.messageCount(1), a.eventLine(), b.eventLine())
 		}
 		time.Sleep(askDuration + time.Second)
 		if a.pingsIn(2*idleTime/time.Second) > 0 || b.Alive(1) {
-			t.Error("the pings go on")
+			t.Error("the pings continue after the message was delivered")
 		}
 		networks[0].mu.Lock()
 		_, err := networks[0].conns[0].Write(nil)
@@ -92,7 +92,7 @@ func TestAMessageOrAQuestionWakesALine(t *testing.T) {
 		a.Ask(2)
 		time.Sleep(testSuspect - ms)
 		if a.Silent(2) {
-			t.Error("a node is silent before its time is over")
+			t.Error("a node counts as silent before SuspectAfter has passed")
 		}
 		time.Sleep(60 * ms)
 		if !a.Silent(2) {
@@ -108,7 +108,7 @@ func TestBesideAnEarlierVersionAllArePartners(t *testing.T) {
 		a := nodes[0]
 		nodes[1].stop()
 		for seq := range uint64(30) {
-			a.pinged(envelope{from: 2, boot: 1}, ping{boot: 1, seq: seq + 1, requested: paceUnspecified}, nil)
+			a.handlePing(envelope{from: 2, boot: 1}, ping{boot: 1, seq: seq + 1, requested: paceUnspecified}, nil)
 			time.Sleep(100 * ms)
 		}
 		if pace := a.peer(2).state().pace; pace != paceQuick || !a.Alive(3) {
@@ -124,11 +124,11 @@ func TestTheWatcherTellsWhoServes(t *testing.T) {
 		nodes, networks := startUnpartnered(t, 4)
 		nodes[0].WatchAll(true)
 		nodes[1].SetPartners([]raft.NodeID{3})
-		expect := func(within time.Duration, node raft.NodeID, serves, current bool) {
+		expect := func(delay time.Duration, node raft.NodeID, serves, current bool) {
 			t.Helper()
-			time.Sleep(within)
+			time.Sleep(delay)
 			if s, c := nodes[3].Serves(node); s != serves || c != current {
-				t.Errorf("after %v, node %d serves: %t, and that is current: %t", within, node, s, c)
+				t.Errorf("after %v, node %d serves: %t, and that is current: %t", delay, node, s, c)
 			}
 		}
 		expect(3*time.Second, 3, true, true)
@@ -160,12 +160,12 @@ func TestASlowPeerKeepsItsConnectionAndGetsMoreTime(t *testing.T) {
 		stutter(3)
 		downs := a.Stats().PeerDowns
 		stutter(20)
-		if now := a.Stats().PeerDowns; downs == 0 || now > downs || networks[0].dials()+networks[1].dials() > 2 {
-			t.Errorf("the peer was down %d times at first, and %d in all, with %d connections", downs, now, networks[0].dials())
+		if downsAfter := a.Stats().PeerDowns; downs == 0 || downsAfter > downs || networks[0].dials()+networks[1].dials() > 2 {
+			t.Errorf("the peer was down %d times at first, and %d in all, with %d connections", downs, downsAfter, networks[0].dials())
 		}
 		time.Sleep(time.Minute)
-		if late := a.Lateness(); late != 0 {
-			t.Errorf("a minute later it still gets %v more", late)
+		if lateness := a.Lateness(); lateness != 0 {
+			t.Errorf("a minute later, the peer's timeout is still extended by %v", lateness)
 		}
 	})
 }
@@ -184,51 +184,51 @@ func TestConnectionsToASilentPeerAreReplacedMoreAndMoreRarely(t *testing.T) {
 }
 
 func TestALateNodeWaitsLonger(t *testing.T) {
-	w, now := pauseWatch{suspectAfter: testSuspect, last: at(0)}, time.Hour
-	w.mayJudge(at(now))
-	if late := w.delays.lateness(at(now)); late > delayFactor*delayStep {
-		t.Errorf("after a single pause it waits %v longer", late)
+	w, now := pauseWatch{suspectAfter: testSuspect, last: timeAt(0)}, time.Hour
+	w.mayJudge(timeAt(now))
+	if lateness := w.delays.lateness(timeAt(now)); lateness > delayFactor*delayStep {
+		t.Errorf("after a single pause, timeouts are extended by %v", lateness)
 	}
 	for range 5 {
 		now += 500 * ms
-		w.mayJudge(at(now))
+		w.mayJudge(timeAt(now))
 	}
-	if late := w.delays.lateness(at(now)); late < time.Second {
-		t.Errorf("with ticks that take 500 ms it waits only %v longer", late)
+	if lateness := w.delays.lateness(timeAt(now)); lateness < time.Second {
+		t.Errorf("with ticks that take 500 ms, timeouts are extended by only %v", lateness)
 	}
 }
 
-// Bulk data from a delays its pings for seconds. Neither node may consider the other dead.
+// Bulk data that node a sends delays a's pings for seconds. Neither node may consider the other dead.
 func TestLinkBytesAreASignOfLife(t *testing.T) {
 	a, b := upPair(t)
 	now := 30 * ms
 	for range 50 {
 		now += 100 * ms
-		a.next(at(now), 0)
-		b.readAt = at(now)
+		a.nextPing(timeAt(now), 0)
+		b.readAt = timeAt(now)
 		exchange(b, a, now+ms, ms)
-		if a.expire(at(now+90*ms), testSuspect) || b.expire(at(now+90*ms), testSuspect) {
-			t.Fatalf("after %v a takes b for up: %t, and b takes a for up: %t", now, a.up, b.up)
+		if a.expire(timeAt(now+90*ms), testSuspect) || b.expire(timeAt(now+90*ms), testSuspect) {
+			t.Fatalf("after %v, a considers b up: %t, and b considers a up: %t", now, a.up, b.up)
 		}
 	}
 	// Now b's pings are lost, while a's pings arrive.
 	for range 6 {
 		now += 100 * ms
-		b.next(at(now), 0)
-		b.readAt = at(now)
+		b.nextPing(timeAt(now), 0)
+		b.readAt = timeAt(now)
 		exchange(a, b, now, ms)
-		b.expire(at(now+2*ms), testSuspect)
+		b.expire(timeAt(now+2*ms), testSuspect)
 	}
 	if b.up {
-		t.Error("the bytes of a deaf peer keep it up")
+		t.Error("a peer that receives no pings stays up because its bytes arrive")
 	}
 }
 
 func TestPeersThatAreLateInTurnGiveAllMoreTime(t *testing.T) {
 	for name, c := range map[string]struct {
-		peers []raft.NodeID
-		apart time.Duration
-		want  time.Duration
+		peers    []raft.NodeID
+		interval time.Duration
+		want     time.Duration
 	}{
 		"one peer":   {[]raft.NodeID{2, 2, 2}, time.Second, 0},
 		"together":   {[]raft.NodeID{2, 3, 4}, time.Millisecond, 0},
@@ -238,11 +238,11 @@ func TestPeersThatAreLateInTurnGiveAllMoreTime(t *testing.T) {
 	} {
 		w := pauseWatch{suspectAfter: 500 * time.Millisecond, last: time.Unix(1e9, 0)}
 		for _, peer := range c.peers {
-			w.last = w.last.Add(c.apart)
+			w.last = w.last.Add(c.interval)
 			w.peerLate(peer, delay{w.last, time.Second})
 		}
 		if got := w.delays.lateness(w.last); got != c.want {
-			t.Errorf("%s: all get %v more, want %v", name, got, c.want)
+			t.Errorf("%s: the timeouts of all peers are extended by %v, want %v", name, got, c.want)
 		}
 	}
 }

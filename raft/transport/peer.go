@@ -13,11 +13,11 @@ type peer struct {
 	id raft.NodeID
 	// wake is signaled when a message is queued.
 	wake chan struct{}
-	// kick is signaled to send a ping immediately.
-	kick chan struct{}
+	// pingNow is signaled to send a ping immediately.
+	pingNow chan struct{}
 
-	// highest is the highest feature level that the peer supports, or 0 before its first ping.
-	highest atomic.Uint32
+	// highestLevel is the highest feature level that the peer supports, or 0 before its first ping.
+	highestLevel atomic.Uint32
 	// readAt and answeredAt are when bytes last arrived on the inbound and on the outbound connection. They are nil
 	// until then.
 	readAt, answeredAt atomic.Pointer[time.Time]
@@ -34,7 +34,7 @@ type peer struct {
 	idle   chan struct{}
 	// roster is the last roster that the peer has sent, or nil.
 	roster *roster
-	// silentAt is when judge first found the peer silent. It is zero if the peer is not silent.
+	// silentAt is when the method judge first found the peer silent. It is zero if the peer is not silent.
 	silentAt time.Time
 	removed  bool
 }
@@ -44,8 +44,8 @@ func newPeer(id raft.NodeID, self Identity, opts *Options) *peer {
 	p := &peer{
 		id:      id,
 		wake:    make(chan struct{}, 1),
-		kick:    make(chan struct{}, 1),
-		queue:   queue{messagesMax: limits.QueueMessages, bytesMax: limits.QueueBytes, all: opts.allQueues},
+		pingNow: make(chan struct{}, 1),
+		queue:   queue{messagesMax: limits.QueueMessages, bytesMax: limits.QueueBytes, shared: opts.allQueues},
 		link:    newLink(self.Boot),
 		revived: make(chan struct{}),
 		active:  make(chan struct{}),
@@ -63,7 +63,7 @@ func newPeer(id raft.NodeID, self Identity, opts *Options) *peer {
 func (p *peer) updatePaceLocked(now time.Time) {
 	wasIdle := p.link.pace == paceNone
 	if p.link.updatePace(now) {
-		signal(p.kick)
+		signal(p.pingNow)
 	}
 	switch isIdle := p.link.pace == paceNone; {
 	case isIdle && !wasIdle:
@@ -75,9 +75,9 @@ func (p *peer) updatePaceLocked(now time.Time) {
 	}
 }
 
-// want sets the pace that this node wants. A faster pace takes effect at once, and a slower one at the next periodic
+// setWantedPace sets the pace that this node wants. A faster pace takes effect at once, and a slower one at the next periodic
 // check.
-func (p *peer) want(now time.Time, wanted pace) {
+func (p *peer) setWantedPace(now time.Time, wanted pace) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.link.configured = wanted
@@ -124,11 +124,11 @@ func (p *peer) stateLocked() peerState {
 
 // noteBytesLocked copies the arrival times that the sockets have recorded into the link.
 func (p *peer) noteBytesLocked() {
-	if at := p.readAt.Load(); at != nil {
-		p.link.readAt = *at
+	if lastRead := p.readAt.Load(); lastRead != nil {
+		p.link.readAt = *lastRead
 	}
-	if at := p.answeredAt.Load(); at != nil {
-		p.link.answeredAt = *at
+	if lastAnswer := p.answeredAt.Load(); lastAnswer != nil {
+		p.link.answeredAt = *lastAnswer
 	}
 }
 
@@ -151,10 +151,10 @@ func (p *peer) push(ms []raft.Message) (dropped int, idle bool) {
 	return dropped, idle
 }
 
-func (p *peer) take(into []raft.Message, bytesMax int) []raft.Message {
+func (p *peer) take(dst []raft.Message, bytesMax int) []raft.Message {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.queue.take(into, bytesMax, batchMessagesMax)
+	return p.queue.take(dst, bytesMax, batchMessagesMax)
 }
 
 func (p *peer) clearQueue() (dropped int) {
@@ -168,17 +168,17 @@ func (p *peer) nextPing(now time.Time, clock int64) (ping, peerState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.noteBytesLocked()
-	return p.link.next(now, clock), p.stateLocked()
+	return p.link.nextPing(now, clock), p.stateLocked()
 }
 
-// heard handles a ping. changed reports whether the peer went up or down.
-func (p *peer) heard(now time.Time, in ping, suspectAfter time.Duration) (changed bool) {
+// handlePing handles a ping. changed reports whether the peer went up or down.
+func (p *peer) handlePing(now time.Time, in ping, suspectAfter time.Duration) (changed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	up, downs := p.link.up, p.link.downs
-	if p.link.heard(now, in, suspectAfter) || p.link.up && !up {
+	wasUp, downs := p.link.up, p.link.downCount
+	if p.link.handlePing(now, in, suspectAfter) || p.link.up && !wasUp {
 		// The peer needs our echo to consider us up, so do not wait for the next tick.
-		signal(p.kick)
+		signal(p.pingNow)
 	}
 	p.roster = in.roster
 	p.updatePaceLocked(now)
@@ -186,19 +186,19 @@ func (p *peer) heard(now time.Time, in ping, suspectAfter time.Duration) (change
 		// This is the peer's final ping, or the peer has not learned yet that we want no more.
 		p.link.resetIdle()
 	}
-	if !up {
+	if !wasUp {
 		close(p.revived)
 		p.revived = make(chan struct{})
 	}
-	return p.link.up != up || p.link.downs != downs
+	return p.link.up != wasUp || p.link.downCount != downs
 }
 
 // pingIfLate sends a ping now if the pace is quick and none was sent since the given time.
 func (p *peer) pingIfLate(since time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.link.pace == paceQuick && p.link.sent[p.link.seq%sentMax].Before(since) {
-		signal(p.kick)
+	if p.link.pace == paceQuick && p.link.sentAt[p.link.seq%sentMax].Before(since) {
+		signal(p.pingNow)
 	}
 }
 
@@ -219,8 +219,8 @@ type verdict struct {
 	peerState
 	// down is true if the peer went down in this check.
 	down bool
-	// since is when the peer became silent.
-	since time.Time
+	// silentSince is when the peer became silent.
+	silentSince time.Time
 	// lateness is the current extension of the peer's timeout.
 	lateness time.Duration
 	// delay is the most recent delay of the peer's confirmations.
@@ -233,7 +233,7 @@ func (p *peer) judge(now time.Time, suspectAfter time.Duration, mayExpire bool) 
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := &p.link
-	up := l.up
+	wasUp := l.up
 	if mayExpire {
 		p.noteBytesLocked()
 		l.expire(now, suspectAfter)
@@ -244,7 +244,7 @@ func (p *peer) judge(now time.Time, suspectAfter time.Duration, mayExpire bool) 
 	} else if p.silentAt.IsZero() {
 		p.silentAt = now
 	}
-	return verdict{p.stateLocked(), up && !l.up, p.silentAt, l.delays.lateness(now), l.delays.last}
+	return verdict{p.stateLocked(), wasUp && !l.up, p.silentAt, l.delays.lateness(now), l.delays.last}
 }
 
 func (p *peer) up() bool {

@@ -10,8 +10,8 @@ import (
 // oldest: Raft tolerates the loss, and new messages often supersede old ones.
 type queue struct {
 	messagesMax, bytesMax int
-	// all is shared with the queues to the other peers. It is nil if they have no common limit.
-	all *allQueues
+	// shared is shared with the queues to the other peers. It is nil if they have no common limit.
+	shared *allQueues
 
 	// ring is a circular buffer whose length is a power of two.
 	ring []raft.Message
@@ -30,31 +30,31 @@ type allQueues struct {
 	count, bytes atomic.Int64
 }
 
-// overfull reports whether growing a queue from held bytes by more bytes would exceed both the common limit and that
-// queue's equal share of it.
-func (a *allQueues) overfull(held, more int) bool {
-	if a == nil || held < longQueueBytes {
+// overfull reports whether adding addedBytes to a queue that holds queueBytes would exceed both the common limit and
+// that queue's equal share of it.
+func (a *allQueues) overfull(queueBytes, addedBytes int) bool {
+	if a == nil || queueBytes < longQueueBytes {
 		return false
 	}
-	return a.bytes.Load()+int64(more) > a.bytesMax && int64(held+more)*a.count.Load() > a.bytesMax
+	return a.bytes.Load()+int64(addedBytes) > a.bytesMax && int64(queueBytes+addedBytes)*a.count.Load() > a.bytesMax
 }
 
 func (q *queue) setBytes(bytes int) {
-	if q.all != nil && q.bytes >= longQueueBytes {
-		q.all.count.Add(-1)
-		q.all.bytes.Add(-int64(q.bytes))
+	if q.shared != nil && q.bytes >= longQueueBytes {
+		q.shared.count.Add(-1)
+		q.shared.bytes.Add(-int64(q.bytes))
 	}
 	q.bytes = bytes
-	if q.all != nil && q.bytes >= longQueueBytes {
-		q.all.count.Add(1)
-		q.all.bytes.Add(int64(q.bytes))
+	if q.shared != nil && q.bytes >= longQueueBytes {
+		q.shared.count.Add(1)
+		q.shared.bytes.Add(int64(q.bytes))
 	}
 }
 
 // push appends m and returns how many old messages it displaced.
 func (q *queue) push(m raft.Message) (dropped int) {
 	size := messageBytes(&m)
-	for q.count > 0 && (q.count >= q.messagesMax || q.bytes+size > q.bytesMax || q.all.overfull(q.bytes, size)) {
+	for q.count > 0 && (q.count >= q.messagesMax || q.bytes+size > q.bytesMax || q.shared.overfull(q.bytes, size)) {
 		q.pop()
 		dropped++
 	}
@@ -76,19 +76,19 @@ func (q *queue) pop() raft.Message {
 	return m
 }
 
-// take removes the oldest messages and appends them to into: as many as fit in the limits, but at
+// take removes the oldest messages and appends them to dst: as many as fit in the limits, but at
 // least one if there is any.
-func (q *queue) take(into []raft.Message, bytesMax, messagesMax int) []raft.Message {
+func (q *queue) take(dst []raft.Message, bytesMax, messagesMax int) []raft.Message {
 	bytes := 0
-	for q.count > 0 && len(into) < messagesMax {
+	for q.count > 0 && len(dst) < messagesMax {
 		size := messageBytes(&q.ring[q.head])
 		if bytes > 0 && bytes+size > bytesMax {
 			break
 		}
 		bytes += size
-		into = append(into, q.pop())
+		dst = append(dst, q.pop())
 	}
-	return into
+	return dst
 }
 
 // clear drops all messages, releases the memory and returns how many there were.
@@ -130,8 +130,8 @@ func messageBytes(m *raft.Message) int {
 			size += entryOverheadBytes + len(body.Entries[i].Data)
 		}
 	case *raft.InstallSnapshot:
-		in := &body.Snapshot.Membership
-		size += memberOverheadBytes * (len(in.Voters) + len(in.Outgoing) + len(in.Learners))
+		membership := &body.Snapshot.Membership
+		size += memberOverheadBytes * (len(membership.Voters) + len(membership.Outgoing) + len(membership.Learners))
 	}
 	return size
 }

@@ -21,7 +21,7 @@ func TestQueueAgainstASlice(t *testing.T) {
 		}
 		t.Repeat(map[string]func(*rapid.T){
 			"push": func(t *rapid.T) {
-				m := heavy(rapid.IntRange(1, 1<<20).Draw(t, "n"), rapid.IntRange(0, 3000).Draw(t, "size"))
+				m := largeMessage(rapid.IntRange(1, 1<<20).Draw(t, "n"), rapid.IntRange(0, 3000).Draw(t, "size"))
 				dropped := q.push(m)
 				model = append(model, m)
 				for len(model) > 1 && (len(model) > q.messagesMax || bytes() > q.bytesMax) {
@@ -29,7 +29,7 @@ func TestQueueAgainstASlice(t *testing.T) {
 					dropped--
 				}
 				if dropped != 0 {
-					t.Fatalf("%d too many dropped", dropped)
+					t.Fatalf("the queue dropped %d more messages than the model", dropped)
 				}
 			},
 			"take": func(t *rapid.T) {

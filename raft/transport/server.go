@@ -84,10 +84,10 @@ var (
 	errTwin       = status.Error(codes.AlreadyExists, "another process of the same node is connected")
 )
 
-// serve runs receive, which reads the stream until it ends. It returns when receive does, or
+// serve runs the function receiveLoop, which reads the stream until it ends. It returns when that function does, or
 // earlier if a newer stream replaces this one or the transport closes. gRPC then ends the stream,
-// which also ends receive.
-func (t *Transport) serve(receive func(in *inbound) error) error {
+// which also ends receiveLoop.
+func (t *Transport) serve(receiveLoop func(in *inbound) error) error {
 	if !t.enter() {
 		return errStopping
 	}
@@ -95,7 +95,7 @@ func (t *Transport) serve(receive func(in *inbound) error) error {
 	ended := make(chan error, 1)
 	go func() {
 		defer t.wg.Done()
-		ended <- receive(in)
+		ended <- receiveLoop(in)
 		t.inbounds.remove(in)
 	}()
 	select {
@@ -109,8 +109,8 @@ func (t *Transport) serve(receive func(in *inbound) error) error {
 }
 
 // admit checks the envelope at the beginning of a stream.
-func (t *Transport) admit(first *flotillav1.Envelope) (envelope, error) {
-	e := decodeEnvelope(first)
+func (t *Transport) admit(wireEnvelope *flotillav1.Envelope) (envelope, error) {
+	e := decodeEnvelope(wireEnvelope)
 	if err := t.check(e); err != nil {
 		return e, err
 	}
@@ -167,21 +167,21 @@ func (t *Transport) receiveMessages(in *inbound, stream grpc.ServerStream) error
 	if err := stream.RecvMsg(borrowed); err != nil {
 		return endOf(err)
 	}
-	hello, err := t.admit(batch.GetEnvelope())
+	sender, err := t.admit(batch.GetEnvelope())
 	if err != nil {
 		return err
 	}
-	t.inbounds.adopt(in, messageStream, hello.from)
+	t.inbounds.adopt(in, messageStream, sender.from)
 	var ms []raft.Message
 	for {
-		if err := cmp.Or(t.checkLevel(hello), t.checkAdmit(hello)); err != nil {
+		if err := cmp.Or(t.checkLevel(sender), t.checkAdmit(sender)); err != nil {
 			return err
 		}
-		ms = t.deliver(in, hello.from, batch, ms)
+		ms = t.deliver(in, sender.from, batch, ms)
 		if err := stream.RecvMsg(borrowed); err != nil {
 			return endOf(err)
 		}
-		if again := batch.GetEnvelope(); again != nil && decodeEnvelope(again) != hello {
+		if repeated := batch.GetEnvelope(); repeated != nil && decodeEnvelope(repeated) != sender {
 			t.count.streamsRefused.Add(1)
 			return status.Error(codes.FailedPrecondition, "the envelope changed within a stream")
 		}
@@ -190,12 +190,12 @@ func (t *Transport) receiveMessages(in *inbound, stream grpc.ServerStream) error
 
 // deliver passes a batch to the handler. It reuses the memory of ms and returns it.
 func (t *Transport) deliver(in *inbound, from raft.NodeID, batch *flotillav1.RaftBatch, ms []raft.Message) []raft.Message {
-	ms, invalid, newer := decodeBatch(batch, ms[:0])
+	ms, invalid, newerErr := decodeBatch(batch, ms[:0])
 	if invalid > 0 {
 		t.count.droppedInvalid.Add(uint64(invalid))
 	}
-	if newer != nil && t.refusals.Record(nameOf(from), newer.Error()) {
-		t.log.Error("dropped a message of a newer version: start that version on this node too", "from", from, "err", newer)
+	if newerErr != nil && t.refusals.Record(nameOf(from), newerErr.Error()) {
+		t.log.Error("dropped a message of a newer version: start that version on this node too", "from", from, "err", newerErr)
 	}
 	if len(ms) == 0 || in.isSuperseded() || t.ctx.Err() != nil {
 		return ms
@@ -222,47 +222,47 @@ func (t *Transport) receivePings(in *inbound, stream grpc.ServerStream) error {
 	if err := stream.RecvMsg(p); err != nil {
 		return endOf(err)
 	}
-	hello, err := t.admit(p.GetEnvelope())
+	sender, err := t.admit(p.GetEnvelope())
 	if err != nil {
 		return err
 	}
-	t.inbounds.adopt(in, livenessStream, hello.from)
+	t.inbounds.adopt(in, livenessStream, sender.from)
 	socket := t.socketOf(stream.Context())
 	var lastRoster *roster
 	for {
 		if in.isSuperseded() {
 			return errSuperseded
 		}
-		if err := cmp.Or(t.checkLevel(hello), t.checkAdmit(hello)); err != nil {
-			t.pingsEnded(in, hello.from, err)
+		if err := cmp.Or(t.checkLevel(sender), t.checkAdmit(sender)); err != nil {
+			t.pingsEnded(in, sender.from, err)
 			return err
 		}
-		next := decodePing(hello.boot, p)
-		lastRoster = cmp.Or(next.roster, lastRoster)
-		next.roster = lastRoster
-		t.pinged(hello, next, socket)
+		received := decodePing(sender.boot, p)
+		lastRoster = cmp.Or(received.roster, lastRoster)
+		received.roster = lastRoster
+		t.handlePing(sender, received, socket)
 		if err := stream.RecvMsg(p); err != nil {
-			t.pingsEnded(in, hello.from, err)
+			t.pingsEnded(in, sender.from, err)
 			return endOf(err)
 		}
 	}
 }
 
-// pinged handles one ping. It ignores nodes that were not registered with SetAddr, so that unknown senders use no
+// handlePing handles one ping. It ignores nodes that were not registered with SetAddr, so that unknown senders use no
 // memory. sock is the socket on which the ping arrived, or nil.
-func (t *Transport) pinged(hello envelope, p ping, sock *socket) {
+func (t *Transport) handlePing(sender envelope, p ping, sock *socket) {
 	t.count.pingsReceived.Add(1)
-	from := t.peer(hello.from)
+	from := t.peer(sender.from)
 	if from == nil {
 		return
 	}
-	from.highest.Store(hello.protocols.Current)
+	from.highestLevel.Store(sender.protocols.Current)
 	now := t.opts.Clock()
 	timing := &t.opts.Timing
 	if sock != nil {
 		sock.readAt.Store(&from.readAt)
 	}
-	if from.heard(now, p, timing.SuspectAfter) {
+	if from.handlePing(now, p, timing.SuspectAfter) {
 		t.announce()
 	}
 	if p.silent != nil {
@@ -270,7 +270,7 @@ func (t *Transport) pinged(hello envelope, p ping, sock *socket) {
 	}
 	from.pingIfLate(now.Add(-timing.PingInterval * 3 / 2))
 	if pc := from.currentConn(); pc != nil {
-		pc.heard()
+		pc.resetBackoff()
 	}
 }
 

@@ -56,10 +56,10 @@ func onSlowLink(t *testing.T, test func(t *testing.T, network *memnet.Network, a
 
 func TestAMessageMayTakeLongerThanAllTimeouts(t *testing.T) {
 	onSlowLink(t, func(t *testing.T, _ *memnet.Network, a, b *testNode) {
-		a.Send(2, []raft.Message{heavy(1, 800_000)})
+		a.Send(2, []raft.Message{largeMessage(1, 800_000)})
 		time.Sleep(45 * time.Second)
-		if b.got(1) != 1 || a.eventLine() != "up 2/1" || b.eventLine() != "up 1/1" {
-			t.Errorf("%d messages have arrived; events: %q and %q", b.got(1), a.eventLine(), b.eventLine())
+		if b.messageCount(1) != 1 || a.eventLine() != "up 2/1" || b.eventLine() != "up 1/1" {
+			t.Errorf("%d messages have arrived; events: %q and %q", b.messageCount(1), a.eventLine(), b.eventLine())
 		}
 	})
 }
@@ -71,7 +71,7 @@ func TestASlowSnapshotOutlastsAnOutage(t *testing.T) {
 		a.SetPartners(nil) // Pings would only slow the test down.
 		b.SetPartners(nil)
 		results := b.installs()
-		next, whole := chunkSource(12, 500_000)
+		next, want := chunkSource(12, 500_000)
 		time.AfterFunc(4*time.Minute, func() {
 			network.Cut(hostA, hostB)
 			network.Cut(hostB, hostA)
@@ -80,8 +80,8 @@ func TestASlowSnapshotOutlastsAnOutage(t *testing.T) {
 		if err := a.SendSnapshot(t.Context(), 2, testHeader(), next); err != nil {
 			t.Fatal(err)
 		}
-		if got := await(t, results); !bytes.Equal(got.data, whole) || b.Stats().SnapshotsResumed != 1 {
-			t.Errorf("%d of %d bytes have arrived, after %d breaks", len(got.data), len(whole), b.Stats().SnapshotsResumed)
+		if got := await(t, results); !bytes.Equal(got.data, want) || b.Stats().SnapshotsResumed != 1 {
+			t.Errorf("%d of %d bytes have arrived, after %d breaks", len(got.data), len(want), b.Stats().SnapshotsResumed)
 		}
 	})
 }

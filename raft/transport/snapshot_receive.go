@@ -54,15 +54,15 @@ type chunkMessage struct{ *flotillav1.SnapshotChunk }
 func (m chunkMessage) ResetVT() { m.Reset() }
 
 // readChunks passes the chunks on until the stream ends.
-func readChunks(stream snapshotServer, to chan<- *pooledChunk) {
-	defer close(to)
+func readChunks(stream snapshotServer, out chan<- *pooledChunk) {
+	defer close(out)
 	for {
 		c := &pooledChunk{Message: chunkMessage{new(flotillav1.SnapshotChunk)}}
 		if stream.RecvMsg(c) != nil {
 			return
 		}
 		select {
-		case to <- c:
+		case out <- c:
 		case <-stream.Context().Done():
 			return
 		}
@@ -90,7 +90,7 @@ type transfer struct {
 	done chan struct{}
 	err  error
 
-	// nextNumber is the number of the next expected chunk. Only the current carrier uses it.
+	// nextNumber is the number of the next expected chunk. Only the stream that currently carries the transfer uses it.
 	nextNumber uint64
 
 	// Only the handler's goroutine uses ended and current.
@@ -149,7 +149,7 @@ func (r *snapshotReceiver) serve(stream snapshotServer, chunks <-chan *pooledChu
 	}
 	// The first message is never freed, because the envelope and the header may point into it.
 	hello := first.Message
-	from, err := r.t.admit(hello.GetEnvelope())
+	sender, err := r.t.admit(hello.GetEnvelope())
 	if err != nil {
 		return err
 	}
@@ -160,7 +160,7 @@ func (r *snapshotReceiver) serve(stream snapshotServer, chunks <-chan *pooledChu
 	if err != nil {
 		return stream.Send(snapshotReply{refusal: refusalDamaged, message: err.Error()}.encode())
 	}
-	key := transferKey{from: from.from, boot: from.boot, id: hello.GetTransfer()}
+	key := transferKey{from: sender.from, boot: sender.boot, id: hello.GetTransfer()}
 	tr, c, refusal := r.attach(key, header, hello.GetNumber())
 	if tr == nil {
 		return stream.Send(refusal.encode())
@@ -171,13 +171,13 @@ func (r *snapshotReceiver) serve(stream snapshotServer, chunks <-chan *pooledChu
 
 // attach finds or begins a transfer and makes the caller its carrier. If it returns no transfer,
 // the reply says why.
-func (r *snapshotReceiver) attach(key transferKey, header SnapshotHeader, begin uint64) (*transfer, *carrier, snapshotReply) {
+func (r *snapshotReceiver) attach(key transferKey, header SnapshotHeader, firstChunk uint64) (*transfer, *carrier, snapshotReply) {
 	c := &carrier{superseded: make(chan struct{}), detached: make(chan struct{})}
 	r.mu.Lock()
 	tr := r.transfers[key]
 	if tr == nil {
 		var refusal snapshotReply
-		tr, refusal = r.beginLocked(key, header, begin)
+		tr, refusal = r.beginLocked(key, header, firstChunk)
 		if tr == nil {
 			r.mu.Unlock()
 			return nil, nil, refusal
@@ -199,8 +199,8 @@ func (r *snapshotReceiver) attach(key transferKey, header SnapshotHeader, begin 
 }
 
 // beginLocked begins a transfer if the sender is at its first chunk and the limit allows it.
-func (r *snapshotReceiver) beginLocked(key transferKey, header SnapshotHeader, begin uint64) (*transfer, snapshotReply) {
-	if begin != 0 {
+func (r *snapshotReceiver) beginLocked(key transferKey, header SnapshotHeader, firstChunk uint64) (*transfer, snapshotReply) {
+	if firstChunk != 0 {
 		return nil, snapshotReply{refusal: refusalUnknown, message: "the receiver does not know this transfer, it may have expired"}
 	}
 	r.replaceLocked(header)
@@ -290,7 +290,7 @@ func (r *snapshotReceiver) install(tr *transfer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	tr.err = err
-	// Close done last, so that Stats is up to date when the sender learns the result.
+	// Close tr.done last, so that Stats is up to date when the sender learns the result.
 	defer close(tr.done)
 	if tr.expiry != nil {
 		tr.expiry.Stop()
@@ -329,7 +329,7 @@ func (tr *transfer) next() ([]byte, error) {
 	}
 }
 
-// nextCopy is like next, but returns a copy that the handler may keep.
+// nextCopy is like the method next, but returns a copy that the handler may keep.
 func (tr *transfer) nextCopy() ([]byte, error) {
 	data, err := tr.next()
 	return bytes.Clone(data), err
@@ -351,11 +351,11 @@ func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer
 	}
 	// On a slow link, the sender's keepalive can time out while it is queued behind a chunk. Repeating the
 	// acknowledgement shows the sender that the connection is alive.
-	repeat := time.NewTicker(keepaliveTime / 2)
-	defer repeat.Stop()
+	ackTicker := time.NewTicker(keepaliveTime / 2)
+	defer ackTicker.Stop()
 	for {
 		select {
-		case <-repeat.C:
+		case <-ackTicker.C:
 			if err := stream.Send(snapshotReply{next: tr.nextNumber}.encode()); err != nil {
 				return err
 			}
@@ -367,7 +367,7 @@ func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer
 				return err
 			}
 		case <-tr.done:
-			return stream.Send(tr.verdict().encode())
+			return stream.Send(tr.finalReply().encode())
 		case <-c.superseded:
 			return errSuperseded
 		case <-r.t.ctx.Done():
@@ -379,19 +379,19 @@ func (r *snapshotReceiver) carry(tr *transfer, c *carrier, stream snapshotServer
 // carryChunk passes one chunk to the handler. A damaged or unexpected chunk cancels the transfer.
 // The reply to the sender follows when the handler has returned.
 func (r *snapshotReceiver) carryChunk(tr *transfer, c *carrier, stream snapshotServer, in *pooledChunk) error {
-	piece, err := decodeChunk(in.Message.SnapshotChunk)
+	decoded, err := decodeChunk(in.Message.SnapshotChunk)
 	switch {
 	case err != nil:
 		tr.cancel(fmt.Errorf("%w: %w", ErrSnapshotDamaged, err))
 		return nil
-	case piece.cancel:
+	case decoded.cancel:
 		tr.cancel(fmt.Errorf("%w: the sender has given up", ErrSnapshotBroken))
 		return nil
-	case piece.number < tr.nextNumber:
+	case decoded.number < tr.nextNumber:
 		// Ignore a duplicate chunk.
 		return nil
-	case piece.number > tr.nextNumber:
-		tr.cancel(fmt.Errorf("%w: got chunk %d, want chunk %d", ErrSnapshotDamaged, piece.number, tr.nextNumber))
+	case decoded.number > tr.nextNumber:
+		tr.cancel(fmt.Errorf("%w: got chunk %d, want chunk %d", ErrSnapshotDamaged, decoded.number, tr.nextNumber))
 		return nil
 	}
 	select {
@@ -402,12 +402,12 @@ func (r *snapshotReceiver) carryChunk(tr *transfer, c *carrier, stream snapshotS
 		return errSuperseded
 	}
 	tr.nextNumber++
-	r.t.count.snapshotBytesReceived.Add(uint64(len(piece.data)))
+	r.t.count.snapshotBytesReceived.Add(uint64(len(decoded.data)))
 	return stream.Send(snapshotReply{next: tr.nextNumber}.encode())
 }
 
-// verdict returns the last reply, which tells the sender the handler's result.
-func (tr *transfer) verdict() snapshotReply {
+// finalReply returns the last reply, which tells the sender the handler's result.
+func (tr *transfer) finalReply() snapshotReply {
 	switch {
 	case tr.err == nil:
 		return snapshotReply{next: tr.nextNumber, installed: true}

@@ -29,7 +29,8 @@ type SnapshotHeader struct {
 	Mark raft.SnapshotMark
 	// BytesEstimate is the expected size, for progress reports. It is 0 if unknown.
 	BytesEstimate int64
-	// Unconfirmed is true if the state may have records that no independent replica has confirmed.
+	// Unconfirmed is true if the state may have records that were copied from another replica without being confirmed
+	// by a third one.
 	Unconfirmed bool
 }
 
@@ -55,12 +56,11 @@ func (t *Transport) SetSnapshotRate(bytesPerSecond int) {
 	t.snapshotsOut.bucket.setRate(cmp.Or(bytesPerSecond, t.opts.Limits.SnapshotBytesPerSecond))
 }
 
-// SendSnapshot streams a snapshot to a node. It returns nil when the node has installed it. next
-// returns the chunks and then io.EOF. A chunk has at most SnapshotChunkBytesMax and must stay valid
-// until the next call. While SnapshotSendsMax transfers are in progress, SendSnapshot waits. If the
-// stream breaks, it tries to continue for SnapshotGrace. It returns one of the errors of this
-// package, an error of next, or that of ctx.
-func (t *Transport) SendSnapshot(ctx context.Context, to raft.NodeID, h SnapshotHeader, next func() ([]byte, error)) error {
+// SendSnapshot streams a snapshot to a node. It returns nil when the node has installed it. The function nextChunk
+// returns the chunks and then io.EOF. A chunk has at most SnapshotChunkBytesMax and must stay valid until the next
+// call. While SnapshotSendsMax transfers are in progress, SendSnapshot waits. If the stream breaks, it tries to
+// continue for SnapshotGrace. It returns one of the errors of this package, an error of nextChunk, or that of ctx.
+func (t *Transport) SendSnapshot(ctx context.Context, to raft.NodeID, h SnapshotHeader, nextChunk func() ([]byte, error)) error {
 	if !t.enter() {
 		return ErrClosed
 	}
@@ -79,7 +79,7 @@ func (t *Transport) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapshot
 	}
 	t.count.snapshotsSending.Add(1)
 	defer t.count.snapshotsSending.Add(-1)
-	s := &outgoingTransfer{t: t, p: p, header: h, id: t.snapshotsOut.transfers.Add(1), next: next}
+	s := &outgoingTransfer{t: t, p: p, header: h, id: t.snapshotsOut.transfers.Add(1), nextChunk: nextChunk}
 	err := s.run(ctx)
 	if err != nil {
 		t.count.snapshotsFailed.Add(1)
@@ -91,19 +91,19 @@ func (t *Transport) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapshot
 
 // outgoingTransfer is a snapshot that is being sent. It outlives the streams that carry it, so that it can be resumed.
 type outgoingTransfer struct {
-	t      *Transport
-	p      *peer
-	header SnapshotHeader
-	id     uint64
-	next   func() ([]byte, error)
+	t         *Transport
+	p         *peer
+	header    SnapshotHeader
+	id        uint64
+	nextChunk func() ([]byte, error)
 
 	// window holds the unacknowledged chunks, starting with chunk number acked.
 	window []chunk
 	// acked is the number of chunks that the receiver has acknowledged.
 	acked uint64
-	// complete is true once next has returned io.EOF.
+	// complete is true once nextChunk has returned io.EOF.
 	complete bool
-	// failed is true if next has returned an error or an oversized chunk.
+	// failed is true if nextChunk has returned an error or an oversized chunk.
 	failed bool
 	// spare holds the buffers of acknowledged chunks for reuse.
 	spare [][]byte
@@ -117,7 +117,7 @@ func (s *outgoingTransfer) run(ctx context.Context) error {
 	began := s.t.opts.Clock()
 	deadline := began.Add(timing.SnapshotGrace)
 	for failures := 0; ; failures++ {
-		before := s.acked
+		ackedBefore := s.acked
 		err := s.stream(ctx)
 		switch {
 		case !errors.Is(err, errStreamBroken):
@@ -128,7 +128,7 @@ func (s *outgoingTransfer) run(ctx context.Context) error {
 			return ErrClosed
 		}
 		now := s.t.opts.Clock()
-		if s.acked > before {
+		if s.acked > ackedBefore {
 			deadline = now.Add(timing.graceAfter(now.Sub(began)))
 			failures = 0
 		}
@@ -157,7 +157,7 @@ func (s *outgoingTransfer) stream(ctx context.Context) error {
 			Envelope: s.t.envelopeTo(s.p.id), Header: s.header.encode(), Transfer: s.id, Number: s.acked})
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
-		return brokenBy(err)
+		return streamError(err)
 	}
 	replies := listen(stream)
 	err = s.sendChunks(ctx, stream, replies)
@@ -181,7 +181,7 @@ func (s *outgoingTransfer) giveUp(stream snapshotClient, replies *replies, cance
 	}
 }
 
-func brokenBy(err error) error {
+func streamError(err error) error {
 	if status.Code(err) == codes.FailedPrecondition {
 		return fmt.Errorf("%w: %s", ErrSnapshotRefused, status.Convert(err).Message())
 	}
@@ -195,7 +195,7 @@ func (s *outgoingTransfer) sendChunks(ctx context.Context, stream snapshotClient
 	if err != nil {
 		return err
 	}
-	if over, err := s.handleReply(reply); over || err != nil {
+	if done, err := s.handleReply(reply); done || err != nil {
 		return err
 	}
 	if s.acked > 0 {
@@ -208,7 +208,7 @@ func (s *outgoingTransfer) sendChunks(ctx context.Context, stream snapshotClient
 		if reply, isNew, err := replies.poll(); err != nil {
 			return err
 		} else if isNew {
-			if over, err := s.handleReply(reply); over || err != nil {
+			if done, err := s.handleReply(reply); done || err != nil {
 				return err
 			}
 			cursor = max(cursor, s.acked)
@@ -238,25 +238,25 @@ func (s *outgoingTransfer) sendChunk(ctx context.Context, stream snapshotClient,
 	}
 	// After io.EOF, the caller gets the stream's actual error from the replies.
 	if err := stream.Send(c.encode()); err != nil && !errors.Is(err, io.EOF) {
-		return brokenBy(err)
+		return streamError(err)
 	}
 	s.t.count.snapshotBytesSent.Add(uint64(len(c.data)))
 	return nil
 }
 
 // chunkAt returns the chunk with the given number. If it is the next new one and the window has
-// room, chunkAt gets it from next. It returns false if the window is full or there are no more
+// room, chunkAt gets it from s.nextChunk. It returns false if the window is full or there are no more
 // chunks.
 func (s *outgoingTransfer) chunkAt(number uint64) (chunk, bool, error) {
-	at := int(number - s.acked)
-	if at < len(s.window) {
-		return s.window[at], true, nil
+	offset := int(number - s.acked)
+	if offset < len(s.window) {
+		return s.window[offset], true, nil
 	}
 	if s.complete || len(s.window) >= s.t.opts.Limits.SnapshotWindow {
 		return chunk{}, false, nil
 	}
 	c := chunk{number: number}
-	data, err := s.next()
+	data, err := s.nextChunk()
 	switch {
 	case errors.Is(err, io.EOF):
 		c.last = true
@@ -266,23 +266,23 @@ func (s *outgoingTransfer) chunkAt(number uint64) (chunk, bool, error) {
 	case len(data) > SnapshotChunkBytesMax:
 		return chunk{}, false, fmt.Errorf("%w: %d bytes", ErrSnapshotTooLarge, len(data))
 	default:
-		c.data = s.copied(data)
+		c.data = s.copyToBuffer(data)
 	}
 	s.window = append(s.window, c)
 	return c, true, nil
 }
 
-func (s *outgoingTransfer) copied(data []byte) []byte {
-	var memory []byte
+func (s *outgoingTransfer) copyToBuffer(data []byte) []byte {
+	var buf []byte
 	if n := len(s.spare); n > 0 {
-		memory = s.spare[n-1]
+		buf = s.spare[n-1]
 		s.spare = s.spare[:n-1]
 	}
-	return append(memory[:0], data...)
+	return append(buf[:0], data...)
 }
 
 // handleReply handles a reply, which ends the transfer or acknowledges chunks.
-func (s *outgoingTransfer) handleReply(r snapshotReply) (over bool, err error) {
+func (s *outgoingTransfer) handleReply(r snapshotReply) (done bool, err error) {
 	switch {
 	case r.installed:
 		return true, nil
@@ -359,7 +359,7 @@ func (r *replies) poll() (reply snapshotReply, isNew bool, err error) {
 		return r.latest, true, nil
 	}
 	if r.err != nil {
-		return snapshotReply{}, false, brokenBy(r.err)
+		return snapshotReply{}, false, streamError(r.err)
 	}
 	return snapshotReply{}, false, nil
 }

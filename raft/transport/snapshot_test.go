@@ -27,18 +27,18 @@ func testHeader() SnapshotHeader {
 
 // chunkSource returns a source of count chunks of size bytes each, and their concatenation. The source reuses one
 // buffer for all chunks.
-func chunkSource(count, size int) (next func() ([]byte, error), whole []byte) {
+func chunkSource(count, size int) (next func() ([]byte, error), data []byte) {
 	random := rand.NewChaCha8([32]byte{1})
-	whole = make([]byte, count*size)
-	random.Read(whole)
-	buffer, at := make([]byte, size), 0
+	data = make([]byte, count*size)
+	random.Read(data)
+	buffer, offset := make([]byte, size), 0
 	return func() ([]byte, error) {
-		if at == len(whole) {
+		if offset == len(data) {
 			return nil, io.EOF
 		}
-		at += copy(buffer, whole[at:at+size])
+		offset += copy(buffer, data[offset:offset+size])
 		return buffer, nil
-	}, whole
+	}, data
 }
 
 // readAll reads all chunks of a snapshot and returns their concatenation.
@@ -56,18 +56,18 @@ func readAll(next func() ([]byte, error)) ([]byte, error) {
 	}
 }
 
-type installed struct {
+type installResult struct {
 	header SnapshotHeader
 	data   []byte
 	err    error
 }
 
 // installs makes the node accept snapshots, and returns a channel that reports each of them.
-func (n *testNode) installs() <-chan installed {
-	out := make(chan installed, 10)
+func (n *testNode) installs() <-chan installResult {
+	out := make(chan installResult, 10)
 	n.onSnapshot(func(_ context.Context, _ raft.NodeID, h SnapshotHeader, next func() ([]byte, error)) error {
 		data, err := readAll(next)
-		out <- installed{h, data, err}
+		out <- installResult{h, data, err}
 		return err
 	})
 	return out
@@ -95,13 +95,13 @@ func TestSnapshotArrivesWhole(t *testing.T) {
 		a, b := startPair(t)
 		results := b.installs()
 		for _, count := range []int{0, 1, 20} {
-			next, whole := chunkSource(count, 100_000)
+			next, want := chunkSource(count, 100_000)
 			if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); err != nil {
 				t.Fatal(err)
 			}
 			got := await(t, results)
-			if !bytes.Equal(got.data, whole) {
-				t.Errorf("%d chunks: %d bytes arrived, not the %d sent", count, len(got.data), len(whole))
+			if !bytes.Equal(got.data, want) {
+				t.Errorf("%d chunks: %d bytes arrived, not the %d sent", count, len(got.data), len(want))
 			}
 			if want := testHeader(); fmt.Sprint(got.header) != fmt.Sprint(want) {
 				t.Errorf("header %+v, want %+v", got.header, want)
@@ -125,7 +125,7 @@ func TestSnapshotSurvivesBrokenStreams(t *testing.T) {
 		introduce(t, a, b)
 		awaitUp(t, a, b)
 		results := b.installs()
-		next, whole := chunkSource(60, 50_000)
+		next, want := chunkSource(60, 50_000)
 		sent := 0
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
 			sent++
@@ -137,8 +137,8 @@ func TestSnapshotSurvivesBrokenStreams(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := await(t, results); !bytes.Equal(got.data, whole) {
-			t.Errorf("%d bytes arrived, not the %d sent", len(got.data), len(whole))
+		if got := await(t, results); !bytes.Equal(got.data, want) {
+			t.Errorf("%d bytes arrived, not the %d sent", len(got.data), len(want))
 		}
 		if a.Stats().SnapshotsResumed < 3 || b.Stats().SnapshotsResumed < 3 {
 			t.Errorf("resumed %d and %d times, want 3", a.Stats().SnapshotsResumed, b.Stats().SnapshotsResumed)
@@ -147,11 +147,11 @@ func TestSnapshotSurvivesBrokenStreams(t *testing.T) {
 }
 
 func TestSnapshotOutcomes(t *testing.T) {
-	brief := func(o *Options) { o.Timing.SnapshotGrace = 300 * time.Millisecond }
+	shortGrace := func(o *Options) { o.Timing.SnapshotGrace = 300 * time.Millisecond }
 	run := func(name string, test func(t *testing.T, a, b *testNode)) {
 		t.Run(name, func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
-				a, b := startNode(t, nodeSpec{id: 1, change: brief}), startNode(t, nodeSpec{id: 2, change: brief})
+				a, b := startNode(t, nodeSpec{id: 1, change: shortGrace}), startNode(t, nodeSpec{id: 2, change: shortGrace})
 				introduce(t, a, b)
 				awaitUp(t, a, b)
 				test(t, a, b)
@@ -182,15 +182,15 @@ func TestSnapshotOutcomes(t *testing.T) {
 	run("source fails", func(t *testing.T, a, b *testNode) {
 		results := b.installs()
 		next, _ := chunkSource(5, 1000)
-		broken, calls := errors.New("disk"), 0
+		errSource, calls := errors.New("disk"), 0
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
 			calls++
 			if calls == 4 {
-				return nil, broken
+				return nil, errSource
 			}
 			return next()
 		})
-		if !errors.Is(err, broken) {
+		if !errors.Is(err, errSource) {
 			t.Errorf("%v, want the source's error", err)
 		}
 		if got := await(t, results); !errors.Is(got.err, ErrSnapshotBroken) {
@@ -243,9 +243,9 @@ func TestSnapshotOutcomes(t *testing.T) {
 			calls++
 			if calls == 50 {
 				b.stop()
-				again := startNode(t, nodeSpec{id: 2, boot: 2, addr: b.addr})
-				again.installs()
-				introduce(t, a, again)
+				restarted := startNode(t, nodeSpec{id: 2, boot: 2, addr: b.addr})
+				restarted.installs()
+				introduce(t, a, restarted)
 			}
 			return next()
 		})
@@ -253,7 +253,7 @@ func TestSnapshotOutcomes(t *testing.T) {
 			t.Errorf("%v, want broken", err)
 		}
 		if got := await(t, results); got.err == nil {
-			t.Error("the old process installed a part")
+			t.Error("the old process installed an incomplete snapshot")
 		}
 	})
 }
@@ -272,7 +272,7 @@ func TestSnapshotSenderThatVanishes(t *testing.T) {
 			calls++
 			if calls == 50 {
 				go func() { a.stop(); done <- nil }()
-				wait.For(t, "b misses a", func() bool { return !b.Alive(1) })
+				wait.For(t, "b considers a down", func() bool { return !b.Alive(1) })
 			}
 			return next()
 		})
@@ -286,14 +286,14 @@ func TestSnapshotSenderThatVanishes(t *testing.T) {
 
 func TestSnapshotLimits(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		one := func(o *Options) { o.Limits.SnapshotReceivesMax = 1; o.Limits.SnapshotSendsMax = 1 }
-		a, b, c := startNode(t, nodeSpec{id: 1, change: one}), startNode(t, nodeSpec{id: 2, change: one}), startNode(t, nodeSpec{id: 3})
+		limitToOne := func(o *Options) { o.Limits.SnapshotReceivesMax = 1; o.Limits.SnapshotSendsMax = 1 }
+		a, b, c := startNode(t, nodeSpec{id: 1, change: limitToOne}), startNode(t, nodeSpec{id: 2, change: limitToOne}), startNode(t, nodeSpec{id: 3})
 		introduce(t, a, b, c)
 		awaitUp(t, a, b, c)
-		begun, hold := make(chan struct{}, 10), make(chan struct{})
+		started, release := make(chan struct{}, 10), make(chan struct{})
 		b.onSnapshot(func(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
-			begun <- struct{}{}
-			<-hold
+			started <- struct{}{}
+			<-release
 			_, err := readAll(next)
 			return err
 		})
@@ -303,7 +303,7 @@ func TestSnapshotLimits(t *testing.T) {
 			next, _ := chunkSource(3, 1000)
 			first <- a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next)
 		}()
-		<-begun
+		<-started
 		next, _ := chunkSource(3, 1000)
 		if err := c.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotBusy) {
 			t.Errorf("a second snapshot: %v, want busy", err)
@@ -313,7 +313,7 @@ func TestSnapshotLimits(t *testing.T) {
 		if err := a.SendSnapshot(ctx, 3, testHeader(), next); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a second send: %v, want it to wait for its slot", err)
 		}
-		close(hold)
+		close(release)
 		if err := <-first; err != nil {
 			t.Error(err)
 		}
@@ -342,10 +342,10 @@ func TestSnapshotWithoutASender(t *testing.T) {
 	})
 }
 
-func snapshotWithoutASender(t *testing.T, receives int, second SnapshotHeader) {
+func snapshotWithoutASender(t *testing.T, receivesMax int, second SnapshotHeader) {
 	a, c := startNode(t, nodeSpec{id: 1}), startNode(t, nodeSpec{id: 3})
 	b := startNode(t, nodeSpec{id: 2, change: func(o *Options) {
-		o.Limits.SnapshotReceivesMax = receives
+		o.Limits.SnapshotReceivesMax = receivesMax
 		o.Timing.SnapshotGrace = time.Hour
 	}})
 	introduce(t, a, b, c)
@@ -362,7 +362,7 @@ func snapshotWithoutASender(t *testing.T, receives int, second SnapshotHeader) {
 		t.Fatal(err)
 	}
 	cancel()
-	left := func() bool {
+	senderGone := func() bool {
 		b.snapshotsIn.mu.Lock()
 		defer b.snapshotsIn.mu.Unlock()
 		for _, tr := range b.snapshotsIn.transfers {
@@ -370,8 +370,8 @@ func snapshotWithoutASender(t *testing.T, receives int, second SnapshotHeader) {
 		}
 		return false
 	}
-	wait.For(t, "the sender is gone", left)
-	wait.For(t, "another gets in", func() bool {
+	wait.For(t, "the sender is gone", senderGone)
+	wait.For(t, "a snapshot from another sender is accepted", func() bool {
 		next, _ := chunkSource(1, 10)
 		err := c.SendSnapshot(contextWithDeadline(t), 2, second, next)
 		if err != nil && !errors.Is(err, ErrSnapshotBusy) {
@@ -410,7 +410,7 @@ func TestSnapshotDamagedOnTheWay(t *testing.T) {
 		{"a bit flipped", flipped},
 		{"a chunk left out", good(2)},
 		{"a huge chunk", chunk{number: 1, data: make([]byte, SnapshotChunkBytesMax+1)}.encode()},
-		{"a hello in the middle", &flotillav1.SnapshotChunk{Header: (&SnapshotHeader{}).encode(), Number: 1}},
+		{"a second header in the middle", &flotillav1.SnapshotChunk{Header: (&SnapshotHeader{}).encode(), Number: 1}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
@@ -487,7 +487,7 @@ func TestBucketHoldsTheRate(t *testing.T) {
 		t.Errorf("after a pause: waits %v", wait)
 	}
 	if wait, _ := b.take(now, 1000); wait < 900*time.Millisecond {
-		t.Errorf("an hour was saved up: waits %v", wait)
+		t.Errorf("the bucket has saved up more than its burst: the wait is only %v", wait)
 	}
 	if wait, _ := newBucket(-1).take(now, 1<<30); wait != 0 {
 		t.Errorf("no limit: waits %v", wait)
@@ -501,11 +501,11 @@ func TestSnapshotRate(t *testing.T) {
 		introduce(t, a, b)
 		b.installs()
 		next, _ := chunkSource(8, 64<<10)
-		begun := time.Now()
+		start := time.Now()
 		if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); err != nil {
 			t.Fatal(err)
 		}
-		if took := time.Since(begun); took < 300*time.Millisecond {
+		if took := time.Since(start); took < 300*time.Millisecond {
 			t.Errorf("512 KiB at 1 MiB/s took %v", took)
 		}
 	})
@@ -528,7 +528,7 @@ func TestHowLongAChunkIsValid(t *testing.T) {
 			a := startNode(t, nodeSpec{id: 1})
 			b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.ReuseChunks = reuse }})
 			introduce(t, a, b)
-			source, whole := chunkSource(count, size)
+			source, want := chunkSource(count, size)
 			var kept [][]byte
 			buffers := make(map[*byte]bool)
 			b.onSnapshot(func(ctx context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
@@ -551,7 +551,7 @@ func TestHowLongAChunkIsValid(t *testing.T) {
 			if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), source); err != nil {
 				t.Fatal(err)
 			}
-			if !bytes.Equal(bytes.Join(kept, nil), whole) {
+			if !bytes.Equal(bytes.Join(kept, nil), want) {
 				t.Errorf("ReuseChunks %v: the chunks differ from those that were sent", reuse)
 			}
 			if reused := len(buffers) < count; reused != reuse {

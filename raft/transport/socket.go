@@ -19,9 +19,9 @@ type socket struct {
 
 func (s *socket) Read(b []byte) (int, error) {
 	n, err := s.Conn.Read(b)
-	if at := s.readAt.Load(); at != nil && n > 0 {
+	if target := s.readAt.Load(); target != nil && n > 0 {
 		now := s.t.opts.Clock()
-		at.Store(&now)
+		target.Store(&now)
 	}
 	return n, err
 }
@@ -35,10 +35,10 @@ type listener struct {
 	t *Transport
 }
 
-// accepted is an inbound socket. It is registered in Transport.sockets until it is closed.
-type accepted struct {
+// inboundSocket is an inbound socket. It is registered in Transport.sockets until it is closed.
+type inboundSocket struct {
 	socket
-	from string
+	remoteAddr string
 }
 
 func (l listener) Accept() (net.Conn, error) {
@@ -46,21 +46,21 @@ func (l listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &accepted{socket: socket{Conn: conn, t: l.t}, from: conn.RemoteAddr().String()}
-	l.t.sockets.Store(a.from, a)
+	a := &inboundSocket{socket: socket{Conn: conn, t: l.t}, remoteAddr: conn.RemoteAddr().String()}
+	l.t.sockets.Store(a.remoteAddr, a)
 	return a, nil
 }
 
-func (a *accepted) Close() error {
-	a.t.sockets.CompareAndDelete(a.from, a)
+func (a *inboundSocket) Close() error {
+	a.t.sockets.CompareAndDelete(a.remoteAddr, a)
 	return a.Conn.Close()
 }
 
 // socketOf returns the socket of an incoming stream, or nil if it has not come through Listener.
-func (t *Transport) socketOf(stream context.Context) *socket {
-	if from, ok := grpcpeer.FromContext(stream); ok && from.Addr != nil {
+func (t *Transport) socketOf(streamCtx context.Context) *socket {
+	if from, ok := grpcpeer.FromContext(streamCtx); ok && from.Addr != nil {
 		if a, ok := t.sockets.Load(from.Addr.String()); ok {
-			return &a.(*accepted).socket
+			return &a.(*inboundSocket).socket
 		}
 	}
 	return nil

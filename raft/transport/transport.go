@@ -22,7 +22,7 @@ type Handler interface {
 	// is valid only during the call, but the handler may keep the bodies. There is one goroutine
 	// for each peer. The call must return quickly, because the peer's next messages wait for it.
 	HandleMessages(from raft.NodeID, ms []raft.Message)
-	// HandleSnapshot installs a snapshot and returns when that is done. next returns the chunks in
+	// HandleSnapshot installs a snapshot and returns when that is done. The function next returns the chunks in
 	// order, and then io.EOF; the handler may keep them, unless Options.ReuseChunks is set. After
 	// any other error the rest will not come, and the handler must not install anything. ctx is
 	// done when the transfer ends. The sender is told the error that HandleSnapshot returns.
@@ -74,7 +74,7 @@ type Transport struct {
 	policy pingPolicy
 	// lateness holds the time.Duration that Lateness returns.
 	lateness atomic.Int64
-	// sockets maps the remote address of each inbound connection to its *accepted.
+	// sockets maps the remote address of each inbound connection to its *inboundSocket.
 	sockets sync.Map
 
 	inbounds     inbounds
@@ -205,7 +205,7 @@ func (t *Transport) SetAddr(node raft.NodeID, addr string) error {
 	t.replaceConn(p, pc)
 	t.storePeer(node, p)
 	t.policy.mu.Lock()
-	p.want(t.opts.Clock(), t.policy.wantedLocked(node))
+	p.setWantedPace(t.opts.Clock(), t.policy.wantedLocked(node))
 	t.policy.mu.Unlock()
 	pc.start()
 	t.log.Info("peer has a new address", "peer", node, "addr", addr)
@@ -233,8 +233,8 @@ func (t *Transport) retire(pc *peerConn) {
 	}()
 }
 
-// storePeer replaces peers by a copy in which node is p, or is missing if p is nil. The caller
-// holds mu.
+// storePeer replaces the map t.peers by a copy that maps node to p. If p is nil, the copy has no entry for node. The
+// caller holds mu.
 func (t *Transport) storePeer(node raft.NodeID, p *peer) {
 	next := maps.Clone(*t.peers.Load())
 	if p != nil {
@@ -262,7 +262,7 @@ func (t *Transport) RemovePeer(node raft.NodeID) {
 	p.removed = true
 	p.queue.clear()
 	// Detach the queue from the common limit. Otherwise messages from a concurrent Send would count against it forever.
-	p.queue.all = nil
+	p.queue.shared = nil
 	pc := p.conn
 	p.conn = nil
 	p.mu.Unlock()
@@ -403,7 +403,7 @@ func (t *Transport) Alive(node raft.NodeID) bool {
 func (t *Transport) Leave() {
 	t.leaving.Store(true)
 	for _, p := range *t.peers.Load() {
-		signal(p.kick)
+		signal(p.pingNow)
 	}
 }
 

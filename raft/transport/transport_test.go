@@ -23,12 +23,12 @@ func TestMessagesArriveInOrder(t *testing.T) {
 		for i := 1; i <= n; i += 10 {
 			var ms []raft.Message
 			for j := i; j < i+10; j++ {
-				ms = append(ms, numbered(j))
+				ms = append(ms, numberedMessage(j))
 			}
 			a.Send(2, ms)
 		}
-		wait.For(t, "all messages arrive", func() bool { return b.got(1) == n })
-		for i, m := range b.from(1) {
+		wait.For(t, "all messages arrive", func() bool { return b.messageCount(1) == n })
+		for i, m := range b.messagesFrom(1) {
 			if m.Term != raft.Term(i+1) {
 				t.Fatalf("message %d arrived at position %d", m.Term, i+1)
 			}
@@ -47,16 +47,16 @@ func TestBothWaysAmongThree(t *testing.T) {
 		awaitUp(t, nodes...)
 		for _, from := range nodes {
 			for _, to := range nodes {
-				from.Send(to.id, []raft.Message{numbered(int(from.id))})
+				from.Send(to.id, []raft.Message{numberedMessage(int(from.id))})
 			}
 		}
 		for _, to := range nodes {
 			for _, from := range nodes {
 				if from != to {
-					wait.For(t, "message arrives", func() bool { return to.got(from.id) == 1 })
+					wait.For(t, "message arrives", func() bool { return to.messageCount(from.id) == 1 })
 				}
 			}
-			if to.got(to.id) != 0 {
+			if to.messageCount(to.id) != 0 {
 				t.Errorf("node %d sent a message to itself", to.id)
 			}
 		}
@@ -69,15 +69,15 @@ func TestBothWaysAmongThree(t *testing.T) {
 // TestWallClock checks that a node uses Options.Wall as its own clock, and reports that time to its peers.
 func TestWallClock(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		const shown = 1_000_000
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Wall = func() int64 { return shown } }})
+		const wallMs = 1_000_000
+		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Wall = func() int64 { return wallMs } }})
 		b := startNode(t, nodeSpec{id: 2})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
-		if ms, ok := a.Clock(1); !ok || ms != shown {
+		if ms, ok := a.Clock(1); !ok || ms != wallMs {
 			t.Errorf("its own clock shows %d, %v", ms, ok)
 		}
-		if ms, ok := b.Clock(1); !ok || ms < shown || ms > shown+time.Second.Milliseconds() {
+		if ms, ok := b.Clock(1); !ok || ms < wallMs || ms > wallMs+time.Second.Milliseconds() {
 			t.Errorf("its peer reads %d, %v", ms, ok)
 		}
 	})
@@ -100,14 +100,14 @@ func TestStalledReceiverIsBounded(t *testing.T) {
 		defer release()
 
 		const n = 1000
-		begun := time.Now()
+		start := time.Now()
 		for i := 1; i <= n; i++ {
-			a.Send(2, []raft.Message{heavy(i, 100<<10)})
+			a.Send(2, []raft.Message{largeMessage(i, 100<<10)})
 			if q := a.Peers()[0]; q.QueueBytes > queueBytes {
 				t.Fatalf("%d bytes wait, %d are allowed", q.QueueBytes, queueBytes)
 			}
 		}
-		if took := time.Since(begun); took > 0 {
+		if took := time.Since(start); took > 0 {
 			t.Errorf("Send blocked: %v for %d messages", took, n)
 		}
 		wait.For(t, "old messages are dropped", func() bool { return a.Stats().DroppedQueueFull > n/2 })
@@ -116,7 +116,7 @@ func TestStalledReceiverIsBounded(t *testing.T) {
 		}
 		release()
 		wait.For(t, "the newest message arrives", func() bool {
-			got := b.from(1)
+			got := b.messagesFrom(1)
 			return len(got) > 0 && got[len(got)-1].Term == n
 		})
 	})
@@ -136,8 +136,8 @@ func TestReconnectsToARestartedPeer(t *testing.T) {
 				b2 := startNode(t, spec)
 				introduce(t, a, b2)
 				awaitUp(t, a, b2)
-				a.Send(2, []raft.Message{numbered(7)})
-				wait.For(t, "message arrives at the new process", func() bool { return b2.got(1) > 0 })
+				a.Send(2, []raft.Message{numberedMessage(7)})
+				wait.For(t, "message arrives at the new process", func() bool { return b2.messageCount(1) > 0 })
 				wait.For(t, "events", func() bool { return a.eventLine() == "up 2/1, down 2, up 2/2" })
 				if boot, _ := a.Boot(2); boot != 2 {
 					t.Errorf("boot %d, want 2", boot)
@@ -192,7 +192,7 @@ func TestSilenceIsADeath(t *testing.T) {
 		if b.Alive(1) {
 			t.Error("b does not suspect a, which is silent")
 		}
-		wait.For(t, "a suspects b, which is deaf", func() bool { return !a.Alive(2) })
+		wait.For(t, "a suspects b, which receives nothing", func() bool { return !a.Alive(2) })
 		heal()
 		awaitUp(t, a, b)
 	})
@@ -206,33 +206,33 @@ func TestHalfOpenConnections(t *testing.T) {
 		a, b := startNode(t, nodeSpec{id: 1, change: dial}), startNode(t, nodeSpec{id: 2, change: dial})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
-		begun := time.Now()
+		start := time.Now()
 		network.makeHalfOpen()
 		wait.For(t, "the silence is noticed", func() bool { return !a.Alive(2) && !b.Alive(1) })
 		awaitUp(t, a, b)
-		if took := time.Since(begun); took > keepaliveTime/2 {
-			t.Errorf("apart for %v", took)
+		if took := time.Since(start); took > keepaliveTime/2 {
+			t.Errorf("the nodes took %v to reconnect", took)
 		}
-		a.Send(2, []raft.Message{numbered(1)})
-		wait.For(t, "messages flow again", func() bool { return b.got(1) > 0 })
+		a.Send(2, []raft.Message{numberedMessage(1)})
+		wait.For(t, "messages flow again", func() bool { return b.messageCount(1) > 0 })
 	})
 }
 
 // A node that learns of a failure from a reset, not from silence, must also replace its own half-open connection.
 func TestHalfOpenAfterAReset(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		ofA, ofB := newFaultyNet(t), newFaultyNet(t)
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = ofA.dial }})
-		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.Dial = ofB.dial }})
+		netA, netB := newFaultyNet(t), newFaultyNet(t)
+		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = netA.dial }})
+		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.Dial = netB.dial }})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
-		begun := time.Now()
-		ofB.makeHalfOpen()
-		ofA.cut()
+		start := time.Now()
+		netB.makeHalfOpen()
+		netA.cut()
 		wait.For(t, "b notices", func() bool { return b.eventLine() == "up 1/1, down 1" })
 		awaitUp(t, a, b)
-		if took := time.Since(begun); took > keepaliveTime*3/4 {
-			t.Errorf("apart for %v", took)
+		if took := time.Since(start); took > keepaliveTime*3/4 {
+			t.Errorf("the nodes took %v to reconnect", took)
 		}
 	})
 }
@@ -268,15 +268,15 @@ func TestSuspicionCancelsABlockedSend(t *testing.T) {
 		heal := network.stall()
 		defer heal()
 		for i := 1; i <= 100; i++ {
-			a.Send(2, []raft.Message{heavy(i, 200<<10)})
+			a.Send(2, []raft.Message{largeMessage(i, 200<<10)})
 		}
 		wait.For(t, "the stream is cancelled", func() bool { return a.Stats().StreamsCancelled > 0 })
-		wait.For(t, "what waited is dropped", func() bool { return a.Peers()[0].QueueMessages == 0 })
+		wait.For(t, "the queued messages are dropped", func() bool { return a.Peers()[0].QueueMessages == 0 })
 		heal()
 		awaitUp(t, a, b)
 		wait.For(t, "messages flow again", func() bool {
-			a.Send(2, []raft.Message{numbered(1000)})
-			got := b.from(1)
+			a.Send(2, []raft.Message{numberedMessage(1000)})
+			got := b.messagesFrom(1)
 			return len(got) > 0 && got[len(got)-1].Term == 1000
 		})
 	})
@@ -286,9 +286,9 @@ func TestStrangersAreRefused(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		spec nodeSpec
-		// as is the node ID that a expects at the address.
-		as  raft.NodeID
-		say string
+		// expectedID is the node ID that a expects at the address.
+		expectedID raft.NodeID
+		wantText   string
 	}{
 		{"another cluster", nodeSpec{id: 2, cluster: "another"}, 2, "cluster"},
 		{"another node at the address", nodeSpec{id: 3}, 2, "node 3 listens at this address"},
@@ -297,19 +297,19 @@ func TestStrangersAreRefused(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
 				a, b := startNode(t, nodeSpec{id: 1}), startNode(t, c.spec)
-				if err := errors.Join(a.SetAddr(c.as, b.addr), b.SetAddr(1, a.addr)); err != nil {
+				if err := errors.Join(a.SetAddr(c.expectedID, b.addr), b.SetAddr(1, a.addr)); err != nil {
 					t.Fatal(err)
 				}
-				a.Send(c.as, []raft.Message{numbered(1)})
+				a.Send(c.expectedID, []raft.Message{numberedMessage(1)})
 				wait.For(t, "b refuses", func() bool { return b.Stats().StreamsRefused >= 2 })
 				wait.For(t, "a knows why", func() bool {
-					l := a.peer(c.as).currentConn()
-					l.mu.Lock()
-					defer l.mu.Unlock()
-					return strings.Contains(l.lastLogged, c.say)
+					conn := a.peer(c.expectedID).currentConn()
+					conn.mu.Lock()
+					defer conn.mu.Unlock()
+					return strings.Contains(conn.lastLogged, c.wantText)
 				})
-				if b.got(1) != 0 || a.Alive(c.as) || a.eventLine() != "" {
-					t.Errorf("%d messages passed, alive %v, events %q", b.got(1), a.Alive(c.as), a.eventLine())
+				if b.messageCount(1) != 0 || a.Alive(c.expectedID) || a.eventLine() != "" {
+					t.Errorf("%d messages passed, alive %v, events %q", b.messageCount(1), a.Alive(c.expectedID), a.eventLine())
 				}
 			})
 		})
@@ -322,12 +322,12 @@ func TestTwins(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		twins := make(chan error, 100)
 		a := startNode(t, nodeSpec{id: 1})
-		one := startNode(t, nodeSpec{id: 2, boot: 5, change: func(o *Options) {
+		first := startNode(t, nodeSpec{id: 2, boot: 5, change: func(o *Options) {
 			o.OnTwin = func(err error) { t.Errorf("OnTwin was called for the first process: %v", err) }
 		}})
-		introduce(t, a, one)
-		awaitUp(t, a, one)
-		other := startNode(t, nodeSpec{id: 2, boot: 6, change: func(o *Options) {
+		introduce(t, a, first)
+		awaitUp(t, a, first)
+		second := startNode(t, nodeSpec{id: 2, boot: 6, change: func(o *Options) {
 			o.Timing.TwinAfter = 200 * time.Millisecond
 			o.OnTwin = func(err error) {
 				select {
@@ -336,7 +336,7 @@ func TestTwins(t *testing.T) {
 				}
 			}
 		}})
-		if err := other.SetAddr(1, a.addr); err != nil {
+		if err := second.SetAddr(1, a.addr); err != nil {
 			t.Fatal(err)
 		}
 		select {
@@ -350,9 +350,9 @@ func TestTwins(t *testing.T) {
 		if boot, _ := a.Boot(2); boot != 5 || !a.Alive(2) || a.eventLine() != "up 2/5" {
 			t.Errorf("the peer hears boot %d: %s", boot, a.eventLine())
 		}
-		one.stop()
-		introduce(t, a, other)
-		awaitUp(t, a, other)
+		first.stop()
+		introduce(t, a, second)
+		awaitUp(t, a, second)
 		if boot, _ := a.Boot(2); boot != 6 {
 			t.Errorf("the peer hears boot %d", boot)
 		}
@@ -366,7 +366,7 @@ func TestAPeerThatLeavesSaysSo(t *testing.T) {
 			t.Fatal("a node counts as leaving before Leave was called")
 		}
 		b.Leave()
-		wait.For(t, "a knows", func() bool { return a.Leaving(2) })
+		wait.For(t, "a knows that b is leaving", func() bool { return a.Leaving(2) })
 		if !a.Alive(2) || b.Leaving(1) {
 			t.Error("want b still alive, and a not leaving")
 		}
@@ -407,7 +407,7 @@ func TestRemovedPeer(t *testing.T) {
 		a.RemovePeer(2)
 		wait.For(t, "the handler is told", func() bool { return a.eventLine() == "up 2/1, down 2" })
 		before := a.Stats().DroppedUnknownPeer
-		a.Send(2, []raft.Message{numbered(1)})
+		a.Send(2, []raft.Message{numberedMessage(1)})
 		if a.Stats().DroppedUnknownPeer != before+1 {
 			t.Error("a message to a removed peer was not dropped")
 		}
@@ -424,8 +424,8 @@ func TestRemovedPeer(t *testing.T) {
 func TestTooLargeForAnyPeer(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		a, b := startPair(t)
-		a.Send(2, []raft.Message{numbered(1), heavy(2, messageBytesMax+1), numbered(3), heavy(4, 12<<20)})
-		wait.For(t, "the others arrive", func() bool { return b.got(1) == 3 })
+		a.Send(2, []raft.Message{numberedMessage(1), largeMessage(2, messageBytesMax+1), numberedMessage(3), largeMessage(4, 12<<20)})
+		wait.For(t, "the others arrive", func() bool { return b.messageCount(1) == 3 })
 		if a.Stats().DroppedTooLarge != 1 {
 			t.Errorf("%d dropped as too large, want 1", a.Stats().DroppedTooLarge)
 		}
@@ -437,7 +437,7 @@ func TestLifeCycle(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tr.Send(2, []raft.Message{numbered(1)}) // A message sent before Start is dropped.
+	tr.Send(2, []raft.Message{numberedMessage(1)}) // A message sent before Start is dropped.
 	if err := tr.SetAddr(2, "127.0.0.1:1"); !errors.Is(err, ErrNotStarted) {
 		t.Errorf("SetAddr before Start: %v", err)
 	}
@@ -481,9 +481,9 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 		introduce(t, a, b, c)
 		awaitUp(t, a, b, c)
 		a.SetAddr(4, porttest.Closed(t))
-		a.Send(2, []raft.Message{numbered(1)})
-		a.Send(4, []raft.Message{numbered(1)})
-		wait.For(t, "arrival", func() bool { return b.got(1) == 1 })
+		a.Send(2, []raft.Message{numberedMessage(1)})
+		a.Send(4, []raft.Message{numberedMessage(1)})
+		wait.For(t, "arrival", func() bool { return b.messageCount(1) == 1 })
 		c.Close() // c's gRPC server keeps running.
 		wait.For(t, "the end of c is noticed", func() bool { return !a.Alive(3) && !b.Alive(3) })
 		a.RemovePeer(2)
@@ -506,8 +506,8 @@ func TestLatePingsAreSentWithoutATimer(t *testing.T) {
 		}})
 		introduce(t, a, b)
 		wait.For(t, "ten pings", func() bool { return a.count.pingsReceived.Load() >= 10 && a.Alive(b.id) })
-		if sent, most := a.count.pingsSent.Load(), 5+2*uint64(time.Since(began)/a.opts.Timing.PingInterval); sent > most {
-			t.Errorf("the other node has sent %d pings, want at most %d: it answers pings although its own are in time", sent, most)
+		if sent, limit := a.count.pingsSent.Load(), 5+2*uint64(time.Since(began)/a.opts.Timing.PingInterval); sent > limit {
+			t.Errorf("the other node has sent %d pings, want at most %d: it answers pings although its own are in time", sent, limit)
 		}
 	})
 }

@@ -14,7 +14,7 @@ func (t *Transport) watchPeers() {
 	timing := t.opts.Timing
 	ticker := tick.New(timing.PingInterval / 2)
 	defer ticker.Stop()
-	own := pauseWatch{suspectAfter: timing.SuspectAfter, last: t.opts.Clock()}
+	self := pauseWatch{suspectAfter: timing.SuspectAfter, last: t.opts.Clock()}
 	for {
 		select {
 		case <-ticker.C:
@@ -23,8 +23,8 @@ func (t *Transport) watchPeers() {
 			return
 		}
 		now := t.opts.Clock()
-		mayJudge := own.mayJudge(now)
-		t.publishSurvey(t.judgePeers(now, &own, mayJudge))
+		mayJudge := self.mayJudge(now)
+		t.publishSurvey(t.judgePeers(now, &self, mayJudge))
 	}
 }
 
@@ -32,37 +32,39 @@ func (t *Transport) watchPeers() {
 // meanwhile, so it must not mark peers as down for suspectAfter. Shorter delays show that it is short of CPU, and
 // extend the timeouts of all peers.
 type pauseWatch struct {
-	suspectAfter time.Duration
-	last         time.Time
-	notBefore    time.Time
-	delays       delayEstimator
+	suspectAfter   time.Duration
+	last           time.Time
+	judgeNotBefore time.Time
+	delays         delayEstimator
 	// latePeer and latePeerAt identify the last delay that peerLate has counted.
 	latePeer   raft.NodeID
 	latePeerAt time.Time
 }
 
+// mayJudge is called at each periodic check. It records how late the check is, and reports whether peers may be marked
+// as down now.
 func (w *pauseWatch) mayJudge(now time.Time) bool {
 	gap := now.Sub(w.last)
 	if gap > w.suspectAfter/2 {
-		w.notBefore = now.Add(w.suspectAfter)
+		w.judgeNotBefore = now.Add(w.suspectAfter)
 	}
 	w.delays.note(now, gap-w.suspectAfter/4)
 	w.last = now
-	return !now.Before(w.notBefore)
+	return !now.Before(w.judgeNotBefore)
 }
 
 // peerLate records a peer's delay. If different peers are late one after another, there is probably a common cause, so
 // the timeouts of all peers are extended. Peers that are late at the same time count only once, because a single pause
 // of this node's network would explain that.
 func (w *pauseWatch) peerLate(peer raft.NodeID, d delay) {
-	if peer == w.latePeer || d.at.Sub(w.latePeerAt) < w.suspectAfter {
+	if peer == w.latePeer || d.time.Sub(w.latePeerAt) < w.suspectAfter {
 		return
 	}
-	if d.at.Sub(w.latePeerAt) < 2*delayHalfLife {
-		w.delays.note(w.last, d.by)
+	if d.time.Sub(w.latePeerAt) < 2*delayHalfLife {
+		w.delays.note(w.last, d.duration)
 	}
 	w.latePeer = peer
-	w.latePeerAt = d.at
+	w.latePeerAt = d.time
 }
 
 // survey summarizes one check of all peers.
@@ -79,8 +81,8 @@ type survey struct {
 
 // judgePeers marks peers that have timed out as silent, and replaces the connections to those that have long been
 // silent.
-func (t *Transport) judgePeers(now time.Time, own *pauseWatch, mayJudge bool) survey {
-	lateness := own.delays.lateness(now)
+func (t *Transport) judgePeers(now time.Time, self *pauseWatch, mayJudge bool) survey {
+	lateness := self.delays.lateness(now)
 	s := survey{lateness: lateness}
 	suspectAfter := t.opts.Timing.SuspectAfter + lateness
 	for _, p := range *t.peers.Load() {
@@ -88,7 +90,7 @@ func (t *Transport) judgePeers(now time.Time, own *pauseWatch, mayJudge bool) su
 		if v.down {
 			t.announce()
 		}
-		own.peerLate(p.id, v.delay)
+		self.peerLate(p.id, v.delay)
 		s.legacy = s.legacy || v.legacy
 		s.lateness = max(s.lateness, v.lateness)
 		if v.watches && v.roster != nil {
@@ -97,7 +99,7 @@ func (t *Transport) judgePeers(now time.Time, own *pauseWatch, mayJudge bool) su
 		if v.silent {
 			s.silent = append(s.silent, p.id)
 			if pc := p.currentConn(); pc != nil && mayJudge {
-				pc.redialIfSilent(now, v.since, suspectAfter+v.lateness)
+				pc.redialIfSilent(now, v.silentSince, suspectAfter+v.lateness)
 			}
 		}
 	}

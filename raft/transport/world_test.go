@@ -73,13 +73,13 @@ func (r *recorder) eventLine() string {
 	return strings.Join(r.events, ", ")
 }
 
-func (r *recorder) got(from raft.NodeID) int {
+func (r *recorder) messageCount(from raft.NodeID) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return len(r.messages[from])
 }
 
-func (r *recorder) from(node raft.NodeID) []raft.Message {
+func (r *recorder) messagesFrom(node raft.NodeID) []raft.Message {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]raft.Message(nil), r.messages[node]...)
@@ -198,13 +198,13 @@ func (l testLog) Write(line []byte) (int, error) {
 	return len(line), nil
 }
 
-// numbered returns a small message that is identified by its term.
-func numbered(n int) raft.Message {
+// numberedMessage returns a small message that is identified by its term.
+func numberedMessage(n int) raft.Message {
 	return raft.Message{Group: 2, From: 1, To: 2, Term: raft.Term(n), Body: &raft.AppendEntriesReply{MatchIndex: raft.Index(n)}}
 }
 
-// heavy is like numbered, but the message has an entry of size bytes.
-func heavy(n, size int) raft.Message {
+// largeMessage is like numberedMessage, but the message has an entry of size bytes.
+func largeMessage(n, size int) raft.Message {
 	return raft.Message{Group: 2, From: 1, To: 2, Term: raft.Term(n), Body: &raft.AppendEntries{
 		Entries: []raft.Entry{{Index: 1, Term: 1, Kind: raft.EntryCommand, Data: make([]byte, size)}}}}
 }
@@ -215,8 +215,8 @@ func noGoroutineLeft(t *testing.T, fn func()) {
 	before := ownGoroutines()
 	fn()
 	wait.NoError(t, func() error {
-		if left := ownGoroutines(); len(left) > len(before) {
-			return fmt.Errorf("%d goroutines before, %d left:\n%s", len(before), len(left), strings.Join(left, "\n\n"))
+		if remaining := ownGoroutines(); len(remaining) > len(before) {
+			return fmt.Errorf("%d goroutines before, %d left:\n%s", len(before), len(remaining), strings.Join(remaining, "\n\n"))
 		}
 		return nil
 	})
@@ -225,15 +225,15 @@ func noGoroutineLeft(t *testing.T, fn func()) {
 func ownGoroutines() []string {
 	buf := make([]byte, 4<<20)
 	all := strings.Split(string(buf[:runtime.Stack(buf, true)]), "\n\n")
-	var own []string
+	var matching []string
 	for _, g := range all[1:] {
 		if strings.Contains(g, "raft/transport.") || strings.Contains(g, "google.golang.org/grpc") {
 			if !strings.Contains(g, "testing.tRunner") {
-				own = append(own, g)
+				matching = append(matching, g)
 			}
 		}
 	}
-	return own
+	return matching
 }
 
 // faultyNet is a dialer whose connections can be stalled, cut or refused.
@@ -245,7 +245,8 @@ type faultyNet struct {
 	// stalled, if set, blocks all reads and writes until it is closed.
 	stalled chan struct{}
 	conns   []net.Conn
-	// dead is shared by the connections made since the last call of strand. Once it is closed, they carry no more data.
+	// dead is shared by the connections made since the last call of makeHalfOpen. Once it is closed, they carry no more
+	// data.
 	dead chan struct{}
 }
 
@@ -315,7 +316,7 @@ func (f *faultyNet) stall() (heal func()) {
 	}
 }
 
-func (f *faultyNet) pass(closed, dead chan struct{}) {
+func (f *faultyNet) waitIfBlocked(closed, dead chan struct{}) {
 	select {
 	case <-dead:
 		<-closed
@@ -341,13 +342,13 @@ type faultyConn struct {
 }
 
 func (c *faultyConn) Write(b []byte) (int, error) {
-	c.f.pass(c.closed, c.dead)
+	c.f.waitIfBlocked(c.closed, c.dead)
 	return c.Conn.Write(b)
 }
 
 func (c *faultyConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	c.f.pass(c.closed, c.dead)
+	c.f.waitIfBlocked(c.closed, c.dead)
 	return n, err
 }
 
