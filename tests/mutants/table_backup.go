@@ -156,13 +156,13 @@ func backupMutants() []*mutant {
 		{
 			name:    "log-not-kept-for-archives",
 			breaks:  "the nodes keep the log that an archive needs",
-			changes: in("raft/multiraft/trimmer.go", "archives := t.archiveMax.Load()", "archives := int64(0)"),
+			changes: in("raft/multiraft/trimmer.go", "archiveBytes := t.archiveMax.Load()", "archiveBytes := int64(0)"),
 			killers: by("./raft/multiraft", "TestAnArchiveFindsTheLogAgain"),
 		},
 		{
 			name:    "archives-fill-the-disk",
 			breaks:  "nothing is kept for archives while the disk is nearly full",
-			changes: in("raft/multiraft/trimmer.go", "archives = 0", ""),
+			changes: in("raft/multiraft/trimmer.go", "archiveBytes = 0", ""),
 			killers: by("./raft/multiraft", "TestAnArchiveFindsTheLogAgain"),
 		},
 		{

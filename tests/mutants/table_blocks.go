@@ -96,7 +96,7 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-record-taken-for-empty",
 			breaks:  "a replica without a readable applied record halts",
-			changes: in("raft/multiraft/lifecycle.go", "cmp.Or(unreadable, ", "cmp.Or("),
+			changes: in("raft/multiraft/lifecycle.go", "cmp.Or(appliedErr, ", "cmp.Or("),
 			killers: by("./raft/multiraft", "TestAReplicaThatKnowsNoMembersDoesNotVote"),
 		},
 		{

@@ -31,13 +31,13 @@ func compareMutants() []*mutant {
 		{
 			name:    "compare-half-decides",
 			breaks:  "only a majority decides which replica is wrong",
-			changes: in("raft/multiraft/compare.go", "equal > voters/2", "equal >= voters/2"),
+			changes: in("raft/multiraft/compare.go", "equalVoters > voters/2", "equalVoters >= voters/2"),
 			killers: append(by("./raft/multiraft", "TestWithoutAMajorityNothingIsRepaired"), sim),
 		},
 		{
 			name:    "compare-learners-vote",
 			breaks:  "learners do not count towards the majority of a comparison",
-			changes: in("raft/multiraft/compare.go", "b.voter && a.equals(b)", "a.equals(b)"),
+			changes: in("raft/multiraft/compare.go", "b.isVoter && a.equals(b)", "a.equals(b)"),
 			killers: by("./raft/multiraft", "TestLearnersDoNotOutvoteVoters"),
 		},
 		{
@@ -61,7 +61,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "repair-unwitnessed",
 			breaks:  "a leader compares its state before it repairs a follower",
-			changes: in("raft/multiraft/snapshots.go", "!next.r.mayOverwrite(s.ctx, next)", "false"),
+			changes: in("raft/multiraft/snapshots.go", "!req.r.mayOverwrite(s.ctx, req)", "false"),
 			killers: append(by("./raft/multiraft", "TestAWrongLeaderDoesNotOverwriteAGoodRecord"), sim),
 		},
 		{
@@ -73,19 +73,19 @@ func compareMutants() []*mutant {
 		{
 			name:    "catch-up-unwitnessed",
 			breaks:  "a leader also compares its state before a snapshot for a lagging follower",
-			changes: in("raft/multiraft/witness.go", "!r.state.CanBeMarked()", "!s.repairs"),
+			changes: in("raft/multiraft/witness.go", "!r.state.CanBeMarked()", "!s.forRepair"),
 			killers: by("./raft/multiraft", "TestAWrongLeaderSendsNoSnapshotToALaggingFollower"),
 		},
 		{
 			name:    "patch-confirmed-up-to-damage",
 			breaks:  "a replica also confirms the records after its own damage",
-			changes: in("raft/multiraft/confirm.go", "!splits(skipped.Hi, keys)", "skip > 0"),
+			changes: in("raft/multiraft/confirm.go", "!splits(skipped.Hi, keys)", "skipCount > 0"),
 			killers: by("./raft/multiraft", "TestAPartlyDamagedReplicaContradictsAPatch"),
 		},
 		{
 			name:    "patch-while-applying",
 			breaks:  "a replica stays at the index of its patch",
-			changes: in("raft/multiraft/applyqueue.go", " && q.held == 0", ""),
+			changes: in("raft/multiraft/applyqueue.go", " && q.heldIndex == 0", ""),
 			killers: append(by("./raft/multiraft", "TestDamageOnEveryReplicaIsPatchedUnderLoad"), sim),
 		},
 		{
@@ -133,7 +133,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "cut-forgets-members",
 			breaks:  "a log keeps the membership when it is cut",
-			changes: in("raft/multiraft/trimmer.go", "c.through, applied)", "c.through, raft.Membership{})"),
+			changes: in("raft/multiraft/trimmer.go", "c.through, membership)", "c.through, raft.Membership{})"),
 			killers: by("./raft/multiraft", "TestOneAppliedRecordIsEnough"),
 		},
 		{
@@ -157,7 +157,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "patch-ignores-receiver",
 			breaks:  "an unconfirmed patch must agree with what its receiver can read",
-			changes: in("raft/multiraft/patchranges.go", "p.own.confirm(", "supplier.confirm("),
+			changes: in("raft/multiraft/patchranges.go", "p.local.confirm(", "supplier.confirm("),
 			killers: by("./raft/multiraft", "TestAReceiverContradictsAnUnconfirmedCopy"),
 		},
 		{

@@ -14,7 +14,7 @@ func coreMutants() []*mutant {
 		{
 			name:    "own-vote-not-durable",
 			breaks:  "a candidate counts its own vote only when it is durable",
-			changes: in("raft/elections.go", "e.ownVote != 0 && e.ownVote <= r.disk.ackedSeq", "e.ownVote != 0"),
+			changes: in("raft/elections.go", "e.ownVoteSeq != 0 && e.ownVoteSeq <= r.disk.ackedSeq", "e.ownVoteSeq != 0"),
 			killers: by(raft, "TestOwnVoteNeedsItsOwnWrite"),
 		},
 		{
@@ -44,7 +44,7 @@ func coreMutants() []*mutant {
 		{
 			name:    "acknowledgement-of-a-replaced-entry",
 			breaks:  "a completed write does not mark the entries that have since replaced it as durable",
-			changes: in("raft/append_entries.go", "\tr.disk.replaced(last)\n", ""),
+			changes: in("raft/append_entries.go", "\tr.disk.entriesReplaced(last)\n", ""),
 			killers: by(raft, "TestAReplacedWriteVouchesForNothing"),
 		},
 		{
@@ -62,7 +62,7 @@ func coreMutants() []*mutant {
 		{
 			name:    "late-append-truncates",
 			breaks:  "entries are only removed after a conflict: a late AppendEntries does not truncate the log",
-			changes: in("raft/append_entries.go", "if err == nil && have == e.Term || err != nil && e.Index <= r.log.commit {", "if e.Index <= r.log.commit {"),
+			changes: in("raft/append_entries.go", "if err == nil && storedTerm == e.Term || err != nil && e.Index <= r.log.commit {", "if e.Index <= r.log.commit {"),
 			killers: by(raft, "TestTruncateOnlyOnConflict"),
 		},
 		{
@@ -80,7 +80,7 @@ func coreMutants() []*mutant {
 		{
 			name:    "read-without-a-quorum",
 			breaks:  "a read waits until a quorum has confirmed a round that started after it",
-			changes: in("raft/readindex.go", "len(reads.confirming) == 0 || confirmed < reads.inRound", "len(reads.confirming) == 0"),
+			changes: in("raft/readindex.go", "len(reads.confirming) == 0 || confirmed < reads.confirmingRound", "len(reads.confirming) == 0"),
 			killers: by(raft, "TestReadNeedsARoundOfItsOwn"),
 		},
 		{
@@ -110,7 +110,7 @@ func coreMutants() []*mutant {
 		{
 			name:    "lease-without-acknowledgement",
 			breaks:  "a lease needs a quorum that has acknowledged a heartbeat of the leader's term",
-			changes: in("raft/readindex.go", "reads.lease.confirmed(confirmed)", "reads.lease.confirmed(reads.round)"),
+			changes: in("raft/readindex.go", "reads.lease.confirmThrough(confirmed)", "reads.lease.confirmThrough(reads.round)"),
 			killers: by(raft, "TestLeaseEnds"),
 		},
 		{
@@ -146,7 +146,7 @@ func coreMutants() []*mutant {
 		{
 			name:    "suspect-trusted-before-it-is-whole",
 			breaks:  "a suspect replica is trusted again only when its log is durably repaired",
-			changes: in("raft/suspect.go", "s.matches >= s.target && r.log.durable >= s.target", "s.matches >= s.target"),
+			changes: in("raft/suspect.go", "s.matchIndex >= s.target && r.log.durable >= s.target", "s.matchIndex >= s.target"),
 			killers: by(raft, "TestSuspectIsTrustedWhenWhole"),
 		},
 		{
@@ -170,13 +170,13 @@ func coreMutants() []*mutant {
 		{
 			name:    "joint-commit-by-one-majority",
 			breaks:  "during joint consensus an entry needs both majorities",
-			changes: in("raft/membership.go", "v = min(v, majorityValue(m.Outgoing, at))", "v = max(v, majorityValue(m.Outgoing, at))"),
+			changes: in("raft/membership.go", "v = min(v, majorityValue(m.Outgoing, valueOf))", "v = max(v, majorityValue(m.Outgoing, valueOf))"),
 			killers: by(raft, "TestJointNeedsBothMajorities"),
 		},
 		{
 			name:    "joint-election-by-one-majority",
 			breaks:  "during joint consensus a leader needs the votes of both majorities",
-			changes: in("raft/membership.go", "return majority(m.Voters, yes) && (len(m.Outgoing) == 0 || majority(m.Outgoing, yes))", "return majority(m.Voters, yes)"),
+			changes: in("raft/membership.go", "return majority(m.Voters, agrees) && (len(m.Outgoing) == 0 || majority(m.Outgoing, agrees))", "return majority(m.Voters, agrees)"),
 			killers: by(raft, "TestJointElectionNeedsBothMajorities"),
 		},
 		{
@@ -188,25 +188,25 @@ func coreMutants() []*mutant {
 		{
 			name:    "lost-replicas-are-heard",
 			breaks:  "a recovered group ignores the replicas from before its recovery",
-			changes: in("raft/admit.go", "case r.memberships.current().lost(m.From):", "case m.From == 0:"),
+			changes: in("raft/admit.go", "case r.memberships.current().isLost(m.From):", "case m.From == 0:"),
 			killers: by(raft, "TestRecover"),
 		},
 		{
 			name:    "lost-replicas-are-heard-by-new-ones",
 			breaks:  "replicas that a recovered group gets later also ignore those from before its recovery",
-			changes: in("raft/reconfigure.go", "Learners: slices.Clone(learners), Floor: now.Floor, Survivor: now.Survivor}", "Learners: slices.Clone(learners)}"),
+			changes: in("raft/reconfigure.go", "Learners: slices.Clone(learners), Floor: current.Floor, Survivor: current.Survivor}", "Learners: slices.Clone(learners)}"),
 			killers: by(raft, "TestRecover"),
 		},
 		{
 			name:    "snapshot-of-the-lost-taken",
 			breaks:  "a recovered group does not install snapshots of replicas from before its recovery",
-			changes: in("raft/snapshot.go", "return !r.memberships.current().lost(from) && r.replacesState", "return r.replacesState"),
+			changes: in("raft/snapshot.go", "return !r.memberships.current().isLost(from) && r.replacesState", "return r.replacesState"),
 			killers: by("./raft/multiraft", "TestASnapshotOfTheLostIsNotTaken"),
 		},
 		{
 			name:    "learner-counted",
 			breaks:  "learners do not count for commitment",
-			changes: in("raft/membership.go", "v := majorityValue(m.Voters, at)", "v := majorityValue(append(m.Voters[:len(m.Voters):len(m.Voters)], m.Learners...), at)"),
+			changes: in("raft/membership.go", "v := majorityValue(m.Voters, valueOf)", "v := majorityValue(append(m.Voters[:len(m.Voters):len(m.Voters)], m.Learners...), valueOf)"),
 			killers: by(raft, "TestLearnersDoNotCount"),
 		},
 		{

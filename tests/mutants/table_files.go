@@ -7,7 +7,7 @@ func fileMutants() []*mutant {
 		{
 			name:    "rescue-drops-unapplied-entries",
 			breaks:  "a log is compacted past damage only as far as the state is durable",
-			changes: in("raft/logstore/rescue.go", "b.index > r.durable[item.g.id]", "false"),
+			changes: in("raft/logstore/rescue.go", "start.index > r.applied[item.g.id]", "false"),
 			killers: by("./raft/logstore", "TestScrubDropsOnlyAppliedEntries"),
 		},
 		{
@@ -19,13 +19,13 @@ func fileMutants() []*mutant {
 		{
 			name:    "free-segment-cuts-the-log",
 			breaks:  "damage in a segment without needed entries loses nothing",
-			changes: in("raft/logstore/replay.go", "if short && (err == nil ||", "if false && (err == nil ||"),
+			changes: in("raft/logstore/replay.go", "if endedEarly && (err == nil ||", "if false && (err == nil ||"),
 			killers: by("./raft/logstore", "TestDamageInAFreeSegmentDoesNotCutTheLog"),
 		},
 		{
 			name:    "log-opens-past-unapplied",
 			breaks:  "a start skips only damaged entries that were applied",
-			changes: in("raft/logstore/gaps.go", "case state.Index < missing:", "case false:"),
+			changes: in("raft/logstore/gaps.go", "case state.Index < lastMissing:", "case false:"),
 			killers: by("./raft/logstore", "TestOpenSkipsOnlyAppliedEntries"),
 		},
 		{

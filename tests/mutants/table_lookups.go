@@ -42,7 +42,7 @@ func lookupMutants() []*mutant {
 		{
 			name:    "next-log-file-comes-late",
 			breaks:  "the log's next file is prepared without pauses once it is needed soon",
-			changes: in("raft/logstore/writer.go", "\ts.files.written()\n", ""),
+			changes: in("raft/logstore/writer.go", "\ts.files.afterWrite()\n", ""),
 			killers: by("./raft/logstore", "TestTheNextFileIsMadeSlowlyUntilItIsNeeded"),
 		},
 		{

@@ -55,7 +55,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "two-copies-run",
 			breaks:  "a process with a copy of another node's data is refused by the nodes that still hear the original, with a reason",
-			changes: in("raft/transport/link.go", "return l.boot != boot && l.up && !l.leaving && l.fresh(now, suspectAfter)", "return false"),
+			changes: in("raft/transport/link.go", "return l.boot != boot && l.up && !l.leaving && l.isFresh(now, suspectAfter)", "return false"),
 			killers: by("./raft/transport", "TestTwins"),
 		},
 		{
@@ -124,25 +124,25 @@ func nodeMutants() []*mutant {
 		{
 			name:    "admission-without-a-bound",
 			breaks:  "proposals in progress are limited per group, and more are refused at once",
-			changes: in("raft/multiraft/proposals.go", "group > h.opts.Limits.GroupBytes && group > size", "group < 0"),
+			changes: in("raft/multiraft/proposals.go", "groupBytes > h.opts.Limits.GroupBytes && groupBytes > size", "groupBytes < 0"),
 			killers: by(multiraft, "TestADiskThatStandsStill"),
 		},
 		{
 			name:    "undecided-answered-as-failed",
 			breaks:  "a proposal with an open outcome ends as unknown, not as failed",
-			changes: in("raft/multiraft/ticks.go", "\th.answerLost(lost, ErrUnknown)\n\tlate = append", "\th.answerLost(lost, r.notLeader())\n\tlate = append"),
+			changes: in("raft/multiraft/ticks.go", "\th.failWaiters(waiters, ErrUnknown)\n\tlateReads = append", "\th.failWaiters(waiters, r.notLeader())\n\tlateReads = append"),
 			killers: by(multiraft, "TestReplacedIsNoEffectAndUndecidedIsUnknown"),
 		},
 		{
 			name:    "answered-for-another-term",
 			breaks:  "if another entry was committed at a proposal's index, the proposal had no effect, and the response says so",
-			changes: in("raft/multiraft/apply.go", "if w.term != an.term {", "if false {"),
+			changes: in("raft/multiraft/apply.go", "if w.term != pending.term {", "if false {"),
 			killers: by(multiraft, "TestReplacedIsNoEffectAndUndecidedIsUnknown"),
 		},
 		{
 			name:    "lease-not-checked-again",
 			breaks:  "a lease read that had to wait checks the lease again before it answers",
-			changes: in("raft/multiraft/outcomes.go", "if rd.leased == 0 {", "if true {"),
+			changes: in("raft/multiraft/outcomes.go", "if rd.leaseIndex == 0 {", "if true {"),
 			killers: by(multiraft, "TestALeaseReadThatWaitedLooksAtTheLeaseAgain"),
 		},
 		{
@@ -166,7 +166,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "cut-log-not-noticed",
 			breaks:  "if the state is ahead of the log without a snapshot's mark, the log was cut",
-			changes: in("raft/multiraft/open.go", "cut = cut || !installed", "cut = cut && !installed"),
+			changes: in("raft/multiraft/open.go", "logLost = logLost || !installed", "logLost = logLost && !installed"),
 			killers: by(multiraft, "TestAStateAheadOfItsLogMakesSuspect"),
 		},
 		{
@@ -256,7 +256,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "alive-without-an-echo",
 			breaks:  "a peer counts as alive only if it also hears us",
-			changes: in("raft/transport/link.go", "now.Sub(l.heardAt) < within && now.Sub(l.provenAt) < within", "now.Sub(l.heardAt) < within"),
+			changes: in("raft/transport/link.go", "now.Sub(l.heardAt) < timeout && now.Sub(l.provenAt) < timeout", "now.Sub(l.heardAt) < timeout"),
 			killers: by("./raft/transport", "TestLinkDeafPeerGoesDown"),
 		},
 	}

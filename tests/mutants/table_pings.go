@@ -49,7 +49,7 @@ func pingMutants() []*mutant {
 		{
 			name:    "late-messages-depose-leaders",
 			breaks:  "election timeouts grow while nodes are late",
-			changes: in("raft/multiraft/ticks.go", "if i < excused {", "if i < 0 {"),
+			changes: in("raft/multiraft/ticks.go", "if i < excusedCount {", "if i < 0 {"),
 			killers: by("./tests/virtual", "TestStarvedNodesKeepLeadersAndConnections"),
 		},
 		{

@@ -25,7 +25,7 @@ func rsmMutants() []*mutant {
 		{
 			name:    "rsm-repeats-a-command",
 			breaks:  "a proposal takes effect at most once",
-			changes: in("raft/rsm/machine.go", "if err != nil || !used {", "if err != nil || !used || true {"),
+			changes: in("raft/rsm/machine.go", "if err != nil || !found {", "if err != nil || !found || true {"),
 			killers: by(rsm, "TestALostAnswerIsRepeated"),
 		},
 		{
@@ -55,7 +55,7 @@ func rsmMutants() []*mutant {
 		{
 			name:    "rsm-hides-an-unknown-outcome",
 			breaks:  "only a command with ErrUnknownOutcome may still take effect",
-			changes: in("raft/rsm/group.go", "case unsure:", "case unsure && false:"),
+			changes: in("raft/rsm/group.go", "case outcomeUnknown:", "case outcomeUnknown && false:"),
 			killers: by(rsm, "TestErrorsSayWhetherACommandMayTakeEffect"),
 		},
 		{
@@ -67,7 +67,7 @@ func rsmMutants() []*mutant {
 		{
 			name:    "rsm-removes-the-majority",
 			breaks:  "a change of members leaves a majority that is up",
-			changes: in("raft/rsm/server.go", "if up <= len(m.Voters)/2 {", "if up < 0 {"),
+			changes: in("raft/rsm/server.go", "if liveVoters <= len(m.Voters)/2 {", "if liveVoters < 0 {"),
 			killers: by(rsm, "TestChangesThatWouldStopAGroupAreRefused"),
 		},
 	}

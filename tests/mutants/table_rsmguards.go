@@ -31,7 +31,7 @@ func rsmGuardMutants() []*mutant {
 		{
 			name:    "rsm-guard-starts-without-asking",
 			breaks:  "a host asks the nodes that it reaches before it serves",
-			changes: in("raft/rsm/admission.go", "patient := true", "patient := false"),
+			changes: in("raft/rsm/admission.go", "withinStartWait := true", "withinStartWait := false"),
 			killers: by(rsm, "TestAnEmptyMajorityAsksBeforeItServes"),
 		},
 		{
@@ -55,13 +55,13 @@ func rsmGuardMutants() []*mutant {
 		{
 			name:    "rsm-guard-takes-a-foreign-state",
 			breaks:  "the log and the state belong together",
-			changes: in("raft/rsm/stores.go", "err != nil || marked", "err != nil || !marked"),
+			changes: in("raft/rsm/stores.go", "err != nil || hasOwner", "err != nil || !hasOwner"),
 			killers: by(rsm, "TestTheLogAndTheStateBelongTogether"),
 		},
 		{
 			name:    "rsm-guard-forgets-addresses",
 			breaks:  "nodes find each other without the one that they list",
-			changes: in("raft/rsm/peers.go", "ps.moveLocked(node, n.Addr, n.Boot)", "ps.moveLocked(node, \"\", n.Boot)"),
+			changes: in("raft/rsm/peers.go", "ps.updateAddrLocked(node, n.Addr, n.Boot)", "ps.updateAddrLocked(node, \"\", n.Boot)"),
 			killers: by(rsm, "TestNodesLearnAndKeepAddresses"),
 		},
 		{
