@@ -21,7 +21,7 @@ func WithCaller(ctx context.Context, c Caller) context.Context {
 
 // CallerOf returns the caller that ctx carries. If there is none, the call comes from the node itself.
 func CallerOf(ctx context.Context) Caller {
-	if c, is := ctx.Value(callerKey{}).(Caller); is {
+	if c, ok := ctx.Value(callerKey{}).(Caller); ok {
 		return c
 	}
 	return OnBehalfOf("")

@@ -5,8 +5,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// Checker enforces a user's rights while commands run at a leader. It implements commands.Rights and keyspace.Guard. It
-// is not safe for concurrent use.
+// Checker enforces a user's rights while commands run at the leader of a group. It implements commands.Rights and
+// keyspace.Guard. It is not safe for concurrent use.
 type Checker struct {
 	User *User
 	// InScript is true if the commands are called by a script.
@@ -16,11 +16,11 @@ type Checker struct {
 
 	// call is the running command.
 	call Call
-	// named is the set of keys in the arguments of call. It is built on first use.
-	named map[string]struct{}
+	// argumentKeys is the set of keys in the arguments of call. It is built on first use.
+	argumentKeys map[string]struct{}
 }
 
-// Refused is a refusal and the context in which it occurred, such as InScript.
+// Refused is a refusal and where it occurred. Context is one of the constants in log.go, such as AtTop.
 type Refused struct {
 	*Refusal
 	Context string
@@ -29,15 +29,15 @@ type Refused struct {
 // refusedMax bounds Checker.Refused, because a script can catch errors in a loop.
 const refusedMax = 8
 
-func (p *Checker) refuse(r *Refusal) (fault string) {
-	context, fault := AtTop, r.Reply()
+func (p *Checker) refuse(r *Refusal) (errorReply string) {
+	context, errorReply := AtTop, r.Reply()
 	if p.InScript {
-		context, fault = InScript, r.ScriptReply()
+		context, errorReply = InScript, r.ScriptReply()
 	}
 	if len(p.Refused) < refusedMax {
 		p.Refused = append(p.Refused, Refused{r, context})
 	}
-	return fault
+	return errorReply
 }
 
 // PermitArgs looks up the command in args and calls Permit. It refuses unknown commands, unless the user is
@@ -51,13 +51,13 @@ func (u *User) PermitArgs(db int, args [][]byte) (Call, *Refusal) {
 }
 
 // Begin checks the next command. It returns the error reply, or "" if the command may run.
-func (p *Checker) Begin(db int, args [][]byte) (fault string) {
+func (p *Checker) Begin(db int, args [][]byte) (errorReply string) {
 	call, r := p.User.PermitArgs(db, args)
 	if r != nil {
 		return p.refuse(r)
 	}
 	p.call = call
-	p.named = nil
+	p.argumentKeys = nil
 	return ""
 }
 
@@ -73,7 +73,7 @@ func (p *Checker) Shows(stored []byte) bool { return p.may(catalog.Read, stored)
 // Open checks a key that the command is about to open. The user needs read access, unless the key is an argument that
 // Begin has already checked. For example, LPUSH opens a list but needs only write access.
 func (p *Checker) Open(stored []byte) error {
-	if p.may(catalog.Read, stored) || p.may(0, stored) && p.isNamed(stored) {
+	if p.may(catalog.Read, stored) || p.may(0, stored) && p.isArgumentKey(stored) {
 		return nil
 	}
 	return p.refuseKey(catalog.Read, stored)
@@ -100,22 +100,22 @@ func (p *Checker) refuseKey(use catalog.Use, stored []byte) error {
 	return redisError(r.Reply())
 }
 
-// isNamed reports whether the key is among the arguments of the running command.
-func (p *Checker) isNamed(stored []byte) bool {
-	if p.named == nil && p.call.Command != nil {
-		p.named = make(map[string]struct{})
+// isArgumentKey reports whether the key is among the arguments of the running command.
+func (p *Checker) isArgumentKey(stored []byte) bool {
+	if p.argumentKeys == nil && p.call.Command != nil {
+		p.argumentKeys = make(map[string]struct{})
 		for _, k := range p.call.Command.AppendKeys(nil, p.call.Args) {
-			p.named[string(p.call.Args[k.At])] = struct{}{}
+			p.argumentKeys[string(p.call.Args[k.At])] = struct{}{}
 		}
 		// These commands write to the key of their last STORE option, which the key specifications can miss.
 		if p.call.Command.Group == "geo" || p.call.Command.Name == "sort" {
-			keys, _ := p.call.Command.KeysOf(p.call.Args)
-			for _, at := range keys {
-				p.named[string(p.call.Args[at])] = struct{}{}
+			keyIndexes, _ := p.call.Command.KeysOf(p.call.Args)
+			for _, argIndex := range keyIndexes {
+				p.argumentKeys[string(p.call.Args[argIndex])] = struct{}{}
 			}
 		}
 	}
 	_, name := keyname.Split(stored)
-	_, is := p.named[string(name)]
-	return is
+	_, ok := p.argumentKeys[string(name)]
+	return ok
 }

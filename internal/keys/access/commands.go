@@ -43,10 +43,10 @@ var categories = func() map[string]commandSet {
 // commandRules holds the rules of a selector that begin with + or -. It keeps the rules themselves as well as the
 // resulting set, so that a rule for a category also covers commands that later releases add.
 type commandRules struct {
-	// all is true if list applies on top of +@all, and false if it applies on top of -@all.
-	all  bool
-	list []commandRule
-	// allowed is the set of commands that results from all and list.
+	// fromAll is true if the rules in list start from +@all, and false if they start from -@all.
+	fromAll bool
+	list    []commandRule
+	// allowed is the set of commands that results from fromAll and list.
 	allowed commandSet
 }
 
@@ -56,13 +56,13 @@ type commandRule struct {
 	name string
 	set  commandSet
 
-	// command and firstArg are set for a rule such as +select|0, which allows a command only with a certain first
-	// argument. firstArg is in lower case. For such a rule, set is empty.
+	// The fields command and firstArg are set for a rule such as +select|0, which allows a command only with a certain
+	// first argument. firstArg is in lower case. For such a rule, the field set is empty.
 	command  *catalog.Entry
 	firstArg string
 }
 
-func (c *commandRules) allowsAll() bool { return c.all && len(c.list) == 0 }
+func (c *commandRules) allowsAll() bool { return c.fromAll && len(c.list) == 0 }
 
 func (c *commandRules) allows(e *catalog.Entry, args [][]byte) bool {
 	return c.allowed.has(e) || len(args) > 1 && slices.ContainsFunc(c.list, func(r commandRule) bool {
@@ -77,17 +77,17 @@ func (c *commandRules) apply(rule string) error {
 	case err != nil:
 		return err
 	case r.name == "@all":
-		c.all = r.allows
+		c.fromAll = r.allows
 		c.list = nil
 		c.evaluate()
 		return nil
 	}
-	rules := len(c.list)
-	subs := r.name + "|"
+	countBefore := len(c.list)
+	subcommandPrefix := r.name + "|"
 	c.list = slices.DeleteFunc(c.list, func(earlier commandRule) bool {
-		return earlier.name == r.name || strings.HasPrefix(earlier.name, subs) || earlier.command != nil && r.set.has(earlier.command)
+		return earlier.name == r.name || strings.HasPrefix(earlier.name, subcommandPrefix) || earlier.command != nil && r.set.has(earlier.command)
 	})
-	if len(c.list) < rules {
+	if len(c.list) < countBefore {
 		c.evaluate()
 	}
 	before := c.allowed
@@ -99,9 +99,10 @@ func (c *commandRules) apply(rule string) error {
 	return nil
 }
 
+// evaluate recomputes c.allowed from the rules.
 func (c *commandRules) evaluate() {
 	c.allowed = commandSet{}
-	if c.all {
+	if c.fromAll {
 		c.allowed = categories["all"]
 	}
 	for i := range c.list {
@@ -120,9 +121,9 @@ func (r *commandRule) applyTo(allowed *commandSet) {
 
 func parseCommandRule(rule string) (commandRule, error) {
 	r := commandRule{allows: rule[0] == '+', name: rule[1:]}
-	if category, is := strings.CutPrefix(r.name, "@"); is {
-		r.set, is = categories[category]
-		if !is {
+	if category, ok := strings.CutPrefix(r.name, "@"); ok {
+		r.set, ok = categories[category]
+		if !ok {
 			return r, errUnknown
 		}
 		return r, nil
@@ -154,7 +155,7 @@ func parseCommandRule(rule string) (commandRule, error) {
 
 func (c *commandRules) rules() []string {
 	sign := map[bool]string{true: "+", false: "-"}
-	rules := []string{sign[c.all] + "@all"}
+	rules := []string{sign[c.fromAll] + "@all"}
 	for i := range c.list {
 		rules = append(rules, sign[c.list[i].allows]+c.list[i].name)
 	}

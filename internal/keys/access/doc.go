@@ -13,6 +13,9 @@
 // The config group stores the rules of each user as text (see [Edit]), and publishes them with the shard map. [User]
 // and [Table] are immutable, so checks need no lock.
 //
+// A selector is one set of a user's rules: commands, with the databases, keys and channels on which they may work. A
+// stored name is a key's name with its database encoded in it; see package keyname.
+//
 // # Where requests are checked
 //
 //	a Redis command            by its node, when it arrives, and again at EXEC       package resp

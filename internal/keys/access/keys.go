@@ -12,7 +12,7 @@ import (
 // May reports whether any selector allows this use of a key, regardless of the command.
 func (u *User) May(use catalog.Use, db int, name []byte) bool {
 	for i := range u.Selectors {
-		if s := &u.Selectors[i]; s.has(db) && s.hasKey(name, use) {
+		if s := &u.Selectors[i]; s.hasDatabase(db) && s.hasKey(name, use) {
 			return true
 		}
 	}
@@ -28,7 +28,7 @@ func (u *User) MayStored(use catalog.Use, stored []byte) bool {
 
 // ReadsDatabase reports whether the user may read all keys of a database.
 func (u *User) ReadsDatabase(db int) bool {
-	return slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.has(db) && s.hasPrefix(nil, catalog.Read) })
+	return slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.hasDatabase(db) && s.hasPrefix(nil, catalog.Read) })
 }
 
 // ReadsAll reports whether the user may read all keys.
@@ -50,7 +50,7 @@ func (u *User) PermitCommand(e *catalog.Entry) *Refusal {
 }
 
 // PermitKey is like Permit for an operation on one key, given by its stored name. The user must also be allowed
-// to run command, unless that is nil.
+// to run the given command. If command is nil, only the key is checked.
 func (u *User) PermitKey(command *catalog.Entry, use catalog.Use, stored []byte) *Refusal {
 	db, name := keyname.Split(stored)
 	hidden := keyname.Hidden(stored)
@@ -59,7 +59,7 @@ func (u *User) PermitKey(command *catalog.Entry, use catalog.Use, stored []byte)
 
 // PermitPrefix is like PermitKey, but requires access to all keys in db that have the prefix.
 func (u *User) PermitPrefix(command *catalog.Entry, use catalog.Use, db int, prefix []byte) *Refusal {
-	return u.permitAs(command, use, db, prefix, func(s *Selector) bool { return s.hasPrefix(prefix, use) }).ofPrefix()
+	return u.permitAs(command, use, db, prefix, func(s *Selector) bool { return s.hasPrefix(prefix, use) }).markPrefix()
 }
 
 // PermitListing is like PermitPrefix, for an operation that filters out the keys that the user may not read. It is
@@ -68,10 +68,12 @@ func (u *User) PermitListing(command *catalog.Entry, db int, prefix []byte) *Ref
 	overlaps := func(p pattern) bool {
 		return p.use&catalog.Read != 0 && (bytes.HasPrefix(prefix, p.prefix) || bytes.HasPrefix(p.prefix, prefix))
 	}
-	return u.permitAs(command, catalog.Read, db, prefix, func(s *Selector) bool { return slices.ContainsFunc(s.keys, overlaps) }).ofPrefix()
+	return u.permitAs(command, catalog.Read, db, prefix, func(s *Selector) bool { return slices.ContainsFunc(s.keys, overlaps) }).markPrefix()
 }
 
-func (u *User) permitAs(command *catalog.Entry, use catalog.Use, db int, name []byte, has func(*Selector) bool) *Refusal {
+// permitAs returns nil if one selector allows the command and the database, and satisfies allowsKey. Otherwise it
+// returns the refusal of the selector that passed the most checks. use and name only describe the key in the refusal.
+func (u *User) permitAs(command *catalog.Entry, use catalog.Use, db int, name []byte, allowsKey func(*Selector) bool) *Refusal {
 	if u.unrestricted {
 		return nil
 	}
@@ -79,9 +81,9 @@ func (u *User) permitAs(command *catalog.Entry, use catalog.Use, db int, name []
 	for i := range u.Selectors {
 		switch s := &u.Selectors[i]; {
 		case command != nil && !s.commands.allowed.has(command):
-		case !s.has(db):
+		case !s.hasDatabase(db):
 			reason = max(reason, ReasonDatabase)
-		case !has(s):
+		case !allowsKey(s):
 			reason = ReasonKey
 		default:
 			return nil
@@ -97,13 +99,13 @@ func (u *User) permitAs(command *catalog.Entry, use catalog.Use, db int, name []
 	return r
 }
 
-// NextReadable returns the smallest name at or after from that the user might be allowed to read, judging by the
-// literal prefixes of the key patterns. It returns false if the database has no such name.
+// NextReadable returns the smallest name that is not less than the name from, and that the user might be allowed to
+// read, judging by the literal prefixes of the key patterns. It returns false if the database has no such name.
 func (u *User) NextReadable(db int, from []byte) (next []byte, found bool) {
 	for i := range u.Selectors {
 		for _, p := range u.Selectors[i].keys {
 			switch {
-			case p.use&catalog.Read == 0 || !u.Selectors[i].has(db):
+			case p.use&catalog.Read == 0 || !u.Selectors[i].hasDatabase(db):
 			case bytes.HasPrefix(from, p.prefix):
 				return from, true
 			case bytes.Compare(p.prefix, from) > 0 && (!found || bytes.Compare(p.prefix, next) < 0):
@@ -115,26 +117,25 @@ func (u *User) NextReadable(db int, from []byte) (next []byte, found bool) {
 	return next, found
 }
 
-// OnlyKey checks whether the rules let the user read exactly one key with the prefix in database 0, using the given
-// command, and returns that key. It returns "" if the rules name no such key or several, or if a wildcard pattern could
-// match such keys.
-func (u *User) OnlyKey(command *catalog.Entry, prefix string) (only string) {
+// OnlyKey returns the one key with the prefix that the user may read in database 0 with the given command. It returns
+// "" if the rules name no such key or several, or if a wildcard pattern could match such keys.
+func (u *User) OnlyKey(command *catalog.Entry, prefix string) (onlyKey string) {
 	for i := range u.Selectors {
 		s := &u.Selectors[i]
-		if !s.commands.allowed.has(command) || !s.has(0) {
+		if !s.commands.allowed.has(command) || !s.hasDatabase(0) {
 			continue
 		}
 		for _, p := range s.keys {
-			literal := len(p.prefix) == len(p.text)
-			among := bytes.HasPrefix(p.prefix, []byte(prefix))
+			isLiteral := len(p.prefix) == len(p.text)
+			hasPrefix := bytes.HasPrefix(p.prefix, []byte(prefix))
 			switch {
-			case p.use&catalog.Read == 0, !among && (literal || !bytes.HasPrefix([]byte(prefix), p.prefix)):
-			case !literal, only != "" && only != string(p.text):
+			case p.use&catalog.Read == 0, !hasPrefix && (isLiteral || !bytes.HasPrefix([]byte(prefix), p.prefix)):
+			case !isLiteral, onlyKey != "" && onlyKey != string(p.text):
 				return ""
 			default:
-				only = string(p.text)
+				onlyKey = string(p.text)
 			}
 		}
 	}
-	return only
+	return onlyKey
 }

@@ -42,7 +42,7 @@ type Log struct {
 	mu sync.Mutex
 	// entries is ordered from newest to oldest.
 	entries []LogEntry
-	counts  [reasons]uint64
+	counts  [reasonCount]uint64
 }
 
 // Add records a refusal.
@@ -51,12 +51,12 @@ func (l *Log) Add(r *Refusal, context, client string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.counts[r.Reason]++
-	at := slices.IndexFunc(l.entries[:min(len(l.entries), logMergeEntries)], func(o LogEntry) bool {
+	i := slices.IndexFunc(l.entries[:min(len(l.entries), logMergeEntries)], func(o LogEntry) bool {
 		return o.User == e.User && o.Object == e.Object && o.Reason == e.Reason && o.Context == e.Context && e.Last.Sub(o.Last) <= logMergeTime
 	})
-	if at >= 0 {
-		e.Count += l.entries[at].Count
-		l.entries = slices.Delete(l.entries, at, at+1)
+	if i >= 0 {
+		e.Count += l.entries[i].Count
+		l.entries = slices.Delete(l.entries, i, i+1)
 	}
 	l.entries = slices.Insert(l.entries[:min(len(l.entries), logEntriesMax-1)], 0, e)
 }
@@ -80,7 +80,7 @@ func (l *Log) Counts() map[Reason]uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	counts := make(map[Reason]uint64)
-	for r := ReasonCommand; r < reasons; r++ {
+	for r := ReasonCommand; r < reasonCount; r++ {
 		counts[r] = l.counts[r]
 	}
 	return counts

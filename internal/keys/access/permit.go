@@ -21,8 +21,8 @@ type Call struct {
 // CallOf returns the call of a command without arguments, such as "flotilla|status". The command must exist.
 func CallOf(name string) Call { return Call{Command: catalog.Named(name)} }
 
-// ParseCall looks up the command in args, so that it can be checked without being run. For ONCE, it returns the wrapped
-// command. Errors are worded as in Redis.
+// ParseCall looks up the command in args, so that it can be checked without being run. For ONCE, which runs another
+// command at most once, it returns that other command. Errors are worded as in Redis.
 func ParseCall(db int, args [][]byte) (Call, error) {
 	switch e := catalog.Find(args); {
 	case e == nil:
@@ -49,19 +49,19 @@ func (u *User) check(c *Call, strict bool) *Refusal {
 	if u.unrestricted {
 		return nil
 	}
-	var space [8]catalog.Key
-	keys := c.Command.AppendKeys(space[:0], c.Args)
+	var buf [8]catalog.Key
+	keys := c.Command.AppendKeys(buf[:0], c.Args)
 	var closest missingRight
 	for i := range u.Selectors {
-		f := u.Selectors[i].check(c, keys)
-		if f.reason == 0 && strict {
-			f = u.Selectors[i].checkUnnamed(c)
+		missing := u.Selectors[i].check(c, keys)
+		if missing.reason == 0 && strict {
+			missing = u.Selectors[i].checkUnspecified(c)
 		}
-		if f.reason == 0 {
+		if missing.reason == 0 {
 			return nil
 		}
-		if f.reason > closest.reason || f.reason == closest.reason && f.at > closest.at {
-			closest = f
+		if missing.reason > closest.reason || missing.reason == closest.reason && missing.argIndex > closest.argIndex {
+			closest = missing
 		}
 	}
 	return closest.refusal(u, c)
@@ -70,27 +70,27 @@ func (u *User) check(c *Call, strict bool) *Refusal {
 // missingRight describes why a selector does not allow a call. The zero value means that the call is allowed.
 type missingRight struct {
 	reason Reason
-	// at is the index of the argument with the forbidden key or channel, or 0 if the call needs all keys.
-	at  int
-	use catalog.Use
+	// argIndex is the index of the argument with the forbidden key or channel, or 0 if the call needs all keys.
+	argIndex int
+	use      catalog.Use
 	// db is the forbidden database, or -1 if the call needs all databases.
 	db int
 }
 
-func (f missingRight) refusal(u *User, c *Call) *Refusal {
-	r := &Refusal{User: u.Name, Reason: f.reason, Object: c.Command.Name, use: f.use, suspended: u.suspended}
+func (m missingRight) refusal(u *User, c *Call) *Refusal {
+	r := &Refusal{User: u.Name, Reason: m.reason, Object: c.Command.Name, use: m.use, suspended: u.suspended}
 	switch {
-	case f.reason == ReasonDatabase && f.db >= 0:
-		r.Object = strconv.Itoa(f.db)
-	case f.reason == ReasonDatabase, f.reason == ReasonKey && f.at == 0:
+	case m.reason == ReasonDatabase && m.db >= 0:
+		r.Object = strconv.Itoa(m.db)
+	case m.reason == ReasonDatabase, m.reason == ReasonKey && m.argIndex == 0:
 		r.Object = "*"
 		r.needsAll = true
-	case f.reason == ReasonKey, f.reason == ReasonChannel:
-		r.Object = clip(c.Args[f.at])
-		r.pattern = c.Command.Name == "psubscribe"
+	case m.reason == ReasonKey, m.reason == ReasonChannel:
+		r.Object = clip(c.Args[m.argIndex])
+		r.isPattern = c.Command.Name == "psubscribe"
 	}
-	if at := unnamedSortKeys(c); r.needsAll && at > 0 {
-		r.option = string(bytes.ToUpper(c.Args[at]))
+	if optionIndex := sortPatternOption(c); r.needsAll && optionIndex > 0 {
+		r.option = string(bytes.ToUpper(c.Args[optionIndex]))
 	}
 	return r
 }
@@ -106,94 +106,96 @@ func (s *Selector) check(c *Call, keys []catalog.Key) missingRight {
 	}
 	for _, k := range keys {
 		if !s.hasKey(c.Args[k.At], k.Use) {
-			return missingRight{reason: ReasonKey, at: k.At, use: k.Use}
+			return missingRight{reason: ReasonKey, argIndex: k.At, use: k.Use}
 		}
 	}
 	if c.Command.Group != "pubsub" {
 		return missingRight{}
 	}
-	last := 0
+	lastChannelArg := 0
 	switch c.Command.Name {
 	case "publish", "spublish":
-		last = min(1, len(c.Args)-1)
+		lastChannelArg = min(1, len(c.Args)-1)
 	case "subscribe", "ssubscribe", "psubscribe":
-		last = len(c.Args) - 1
+		lastChannelArg = len(c.Args) - 1
 	}
-	for at := 1; at <= last; at++ {
-		if !s.hasChannel(c.Args[at], c.Command.Name == "psubscribe") {
-			return missingRight{reason: ReasonChannel, at: at}
+	for i := 1; i <= lastChannelArg; i++ {
+		if !s.hasChannel(c.Args[i], c.Command.Name == "psubscribe") {
+			return missingRight{reason: ReasonChannel, argIndex: i}
 		}
 	}
 	return missingRight{}
 }
 
 // lacksDatabase returns a database that the call uses and the selector does not allow, or -1 if the call needs all
-// databases.
+// databases. The result lacks is false if the selector allows every database that the call uses.
 func (s *Selector) lacksDatabase(c *Call) (db int, lacks bool) {
-	var named [][]byte
+	var dbArgs [][]byte
 	switch args := c.Args; c.Command.Name {
 	case "flushall", "flotilla|backup", "flotilla|restore":
 		return -1, true
 	case "select", "swapdb":
-		named = args[min(1, len(args)):]
+		dbArgs = args[min(1, len(args)):]
 	case "move", "copy":
 		for _, key := range c.Command.Others(args) {
 			db, _ := keyname.Split(key)
-			named = append(named, []byte(strconv.Itoa(db)))
+			dbArgs = append(dbArgs, []byte(strconv.Itoa(db)))
 		}
 	}
-	for _, arg := range named {
-		if n, ok := syntax.ParseInt(arg); ok && n >= 0 && n < keyname.Databases && !s.has(int(n)) {
+	for _, arg := range dbArgs {
+		if n, ok := syntax.ParseInt(arg); ok && n >= 0 && n < keyname.Databases && !s.hasDatabase(int(n)) {
 			return int(n), true
 		}
 	}
-	return c.Database, c.Command.InDatabase && c.Command.Name != "swapdb" && !s.has(c.Database)
+	return c.Database, c.Command.InDatabase && c.Command.Name != "swapdb" && !s.hasDatabase(c.Database)
 }
 
-// checkUnnamed checks the accesses to keys that a command's key specifications omit.
-func (s *Selector) checkUnnamed(c *Call) missingRight {
-	var every catalog.Use
+// checkUnspecified checks the accesses to keys that a command's key specifications omit.
+func (s *Selector) checkUnspecified(c *Call) missingRight {
+	var allKeysUse catalog.Use
 	switch c.Command.Name {
 	case "flushdb", "flushall", "flotilla|restore":
-		every = catalog.Write
+		allKeysUse = catalog.Write
 	case "flotilla|backup":
-		every = catalog.Read
+		allKeysUse = catalog.Read
 	case "sort", "sort_ro":
-		// Redis misses the real destination if an earlier one is named like an option, as in "STORE by STORE key".
-		if f := s.checkOwnKeys(c, 1, catalog.Write); f.reason != 0 {
-			return f
+		// Redis misses the real destination if an earlier destination is named like an option, as in "STORE by STORE
+		// key".
+		if missing := s.checkUsedKeys(c, 1, catalog.Write); missing.reason != 0 {
+			return missing
 		}
-		if unnamedSortKeys(c) > 0 {
-			every = catalog.Read
+		if sortPatternOption(c) > 0 {
+			allKeysUse = catalog.Read
 		}
 	case "pfmerge":
 		// Without a source key, the specifications do not even find the destination.
 		if len(c.Args) == 2 {
-			return s.checkOwnKeys(c, 0, readWrite)
+			return s.checkUsedKeys(c, 0, readWrite)
 		}
 	case "xreadgroup", "pfdebug":
-		// These commands also write. In addition, the specification mistakes a group named "streams" for the option.
-		return s.checkOwnKeys(c, 0, readWrite)
+		// These commands also write. In addition, the specification mistakes a consumer group named "streams" for the
+		// option STREAMS.
+		return s.checkUsedKeys(c, 0, readWrite)
 	case "xclaim", "xautoclaim":
 		// These commands return entries, so they need read access too.
-		return s.checkOwnKeys(c, 0, readWrite)
+		return s.checkUsedKeys(c, 0, readWrite)
 	case "zadd":
 		// ZADD INCR returns the score, so it needs read access too.
-		if increments(c.Args) {
-			return s.checkOwnKeys(c, 0, readWrite)
+		if hasIncrOption(c.Args) {
+			return s.checkUsedKeys(c, 0, readWrite)
 		}
 	case "georadius", "georadiusbymember":
 		// The specification finds the first STORE option, but the command uses the last one.
-		return s.checkOwnKeys(c, 1, catalog.Write)
+		return s.checkUsedKeys(c, 1, catalog.Write)
 	}
-	if every != 0 && !s.hasPrefix(nil, every) {
-		return missingRight{reason: ReasonKey, use: every}
+	if allKeysUse != 0 && !s.hasPrefix(nil, allKeysUse) {
+		return missingRight{reason: ReasonKey, use: allKeysUse}
 	}
 	return missingRight{}
 }
 
-// increments reports whether a ZADD has the option INCR.
-func increments(args [][]byte) bool {
+// hasIncrOption reports whether a ZADD has the option INCR.
+func hasIncrOption(args [][]byte) bool {
 	for _, arg := range args[min(2, len(args)):] {
 		// Skip the other options, which all have two letters.
 		if len(arg) != len("nx") || arg[0] <= '9' {
@@ -203,23 +205,24 @@ func increments(args [][]byte) bool {
 	return false
 }
 
-// checkOwnKeys checks the keys that the command really uses, according to KeysOf. It ignores the first skip keys.
-func (s *Selector) checkOwnKeys(c *Call, skip int, use catalog.Use) missingRight {
+// checkUsedKeys checks the keys that the command really uses, according to KeysOf. The parameter skip is the number of
+// leading keys to ignore.
+func (s *Selector) checkUsedKeys(c *Call, skip int, use catalog.Use) missingRight {
 	if !c.Command.Takes(len(c.Args)) {
 		return missingRight{}
 	}
-	keys, _ := c.Command.KeysOf(c.Args)
-	for _, at := range keys[min(skip, len(keys)):] {
-		if !s.hasKey(c.Args[at], use) {
-			return missingRight{reason: ReasonKey, at: at, use: use}
+	keyIndexes, _ := c.Command.KeysOf(c.Args)
+	for _, argIndex := range keyIndexes[min(skip, len(keyIndexes)):] {
+		if !s.hasKey(c.Args[argIndex], use) {
+			return missingRight{reason: ReasonKey, argIndex: argIndex, use: use}
 		}
 	}
 	return missingRight{}
 }
 
-// unnamedSortKeys returns the index of the first option of SORT that builds key names from a pattern, or 0 if there is
-// none.
-func unnamedSortKeys(c *Call) int {
+// sortPatternOption returns the index of the first option of SORT that builds key names from a pattern, or 0 if there
+// is none.
+func sortPatternOption(c *Call) int {
 	for i := 2; i+1 < len(c.Args) && (c.Command.Name == "sort" || c.Command.Name == "sort_ro"); i++ {
 		switch option := string(bytes.ToLower(c.Args[i][:min(len(c.Args[i]), 8)])); {
 		case option == "get", option == "by" && slices.Contains(c.Args[i+1], '*'):

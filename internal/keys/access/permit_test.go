@@ -11,8 +11,8 @@ func TestPermit(t *testing.T) {
 		rules, call string
 		// missing is the rule that the call needs, or "" if the call is allowed.
 		missing string
-		// dryRun is true if DRYRUN allows the call.
-		dryRun bool
+		// dryRunAllows is true if DRYRUN allows the call.
+		dryRunAllows bool
 	}{
 		{"+@all ~a*", "flushdb", "%W~*", true},
 		{"+@all %W~*", "flushdb", "", true},
@@ -51,8 +51,8 @@ func TestPermit(t *testing.T) {
 		if r := u.Permit(call); r != nil {
 			_, missing = r.Missing()
 		}
-		if dryRun := u.DryRun(call) == nil; missing != c.missing || dryRun != c.dryRun {
-			t.Errorf("%q, %q: needs %q, DRYRUN allows it: %v; want %q, %v", c.rules, c.call, missing, dryRun, c.missing, c.dryRun)
+		if dryRunAllows := u.DryRun(call) == nil; missing != c.missing || dryRunAllows != c.dryRunAllows {
+			t.Errorf("%q, %q: needs %q, DRYRUN allows it: %v; want %q, %v", c.rules, c.call, missing, dryRunAllows, c.missing, c.dryRunAllows)
 		}
 	}
 }

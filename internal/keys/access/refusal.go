@@ -19,12 +19,12 @@ const (
 	ReasonChannel
 	// ReasonAuth means that the user does not exist or is disabled, or that the password is wrong.
 	ReasonAuth
-	reasons
+	reasonCount
 )
 
 // String returns the reason as ACL LOG reports it.
 func (r Reason) String() string {
-	return [reasons]string{"", "command", "database", "key", "channel", "auth"}[r]
+	return [reasonCount]string{"", "command", "database", "key", "channel", "auth"}[r]
 }
 
 // Refusal says why a user may not do something.
@@ -38,10 +38,10 @@ type Refusal struct {
 	use catalog.Use
 	// needsAll is true if the request needed all keys or all databases.
 	needsAll bool
-	// prefix is true if Object is a key prefix.
-	prefix bool
-	// pattern is true if Object is a channel pattern.
-	pattern bool
+	// isPrefix is true if Object is a key prefix.
+	isPrefix bool
+	// isPattern is true if Object is a channel pattern.
+	isPattern bool
 	// option is the option of SORT, if any, that needed access to all keys.
 	option string
 	// forNodes is true if only nodes may make the request, so that no rule could allow it.
@@ -53,13 +53,13 @@ type Refusal struct {
 }
 
 // RefuseOff returns the refusal for a user that is disabled, does not exist, or has failed to log in.
-func (u *User) RefuseOff(what string) *Refusal {
-	return &Refusal{User: u.Name, Reason: ReasonAuth, Object: what, failedLogin: u.failedLogin}
+func (u *User) RefuseOff(object string) *Refusal {
+	return &Refusal{User: u.Name, Reason: ReasonAuth, Object: object, failedLogin: u.failedLogin}
 }
 
 // ForNodes returns the refusal for an operation that only nodes may perform.
-func ForNodes(user, what string) *Refusal {
-	return &Refusal{User: user, Reason: ReasonCommand, Object: what, forNodes: true}
+func ForNodes(user, operation string) *Refusal {
+	return &Refusal{User: user, Reason: ReasonCommand, Object: operation, forNodes: true}
 }
 
 // Suspended reports whether the refusal is temporary and local to this node; see Users.Suspend.
@@ -70,10 +70,10 @@ const objectBytesMax = 256
 
 func clip(name []byte) string { return string(name[:min(len(name), objectBytesMax)]) }
 
-// ofPrefix marks the refused key as a prefix, and returns r, which may be nil.
-func (r *Refusal) ofPrefix() *Refusal {
+// markPrefix marks the refused key as a prefix, and returns r, which may be nil.
+func (r *Refusal) markPrefix() *Refusal {
 	if r != nil && r.Reason == ReasonKey {
-		r.prefix = true
+		r.isPrefix = true
 	}
 	return r
 }
@@ -135,15 +135,15 @@ func (r *Refusal) Explain() string {
 	case r.forNodes:
 		return fmt.Sprintf("%s is only for nodes, and %q is none", r.Object, r.User)
 	}
-	what, rule := r.Missing()
-	return fmt.Sprintf("user %q may not %s: it needs the rule %q", r.User, what, rule)
+	action, rule := r.Missing()
+	return fmt.Sprintf("user %q may not %s: it needs the rule %q", r.User, action, rule)
 }
 
 // Missing returns what the user may not do, and the narrowest rule that would allow it.
-func (r *Refusal) Missing() (what, rule string) {
+func (r *Refusal) Missing() (action, rule string) {
 	verb := [...]string{"use", "read", "write", "read and write"}[r.use]
 	literal := strings.NewReplacer(`\`, `\\`, "*", `\*`, "?", `\?`, "[", `\[`, " ", "?", "\t", "?", "\n", "?", "\v", "?", "\f", "?", "\r", "?", "\x00", "?").Replace(r.Object)
-	if r.prefix || len(r.Object) == objectBytesMax {
+	if r.isPrefix || len(r.Object) == objectBytesMax {
 		literal += "*"
 	}
 	switch {
@@ -153,13 +153,13 @@ func (r *Refusal) Missing() (what, rule string) {
 		return "use all databases", "alldbs"
 	case r.Reason == ReasonDatabase:
 		return "use database " + r.Object, "db=" + r.Object
-	case r.pattern:
+	case r.isPattern:
 		return fmt.Sprintf("use the channel %q", r.Object), "&" + r.Object
 	case r.Reason == ReasonChannel:
 		return fmt.Sprintf("use the channel %q", r.Object), "&" + literal
 	case r.needsAll:
 		return verb + " all keys", keyRule(r.use, "*")
-	case r.prefix:
+	case r.isPrefix:
 		return fmt.Sprintf("%s the keys that begin with %q", verb, r.Object), keyRule(r.use, literal)
 	}
 	return fmt.Sprintf("%s the key %q", verb, r.Object), keyRule(r.use, literal)

@@ -109,16 +109,16 @@ func (s *Selector) apply(rule string) error {
 	return nil
 }
 
-func addPattern(to *[]pattern, text string, use catalog.Use) error {
+func addPattern(patterns *[]pattern, text string, use catalog.Use) error {
 	if use == 0 || hasBlank(text) {
 		return errSyntax
 	}
-	at := slices.IndexFunc(*to, func(p pattern) bool { return string(p.text) == text })
-	if at < 0 {
-		at = len(*to)
-		*to = append(*to, newPattern(text, use))
+	i := slices.IndexFunc(*patterns, func(p pattern) bool { return string(p.text) == text })
+	if i < 0 {
+		i = len(*patterns)
+		*patterns = append(*patterns, newPattern(text, use))
 	}
-	(*to)[at].use |= use
+	(*patterns)[i].use |= use
 	return nil
 }
 
@@ -175,14 +175,14 @@ func (s *Selector) Databases() string {
 	}
 	var numbers []string
 	for db := range keyname.Databases {
-		if s.has(db) {
+		if s.hasDatabase(db) {
 			numbers = append(numbers, strconv.Itoa(db))
 		}
 	}
 	return "db=" + strings.Join(numbers, ",")
 }
 
-func (s *Selector) has(db int) bool { return s.databases>>db&1 != 0 }
+func (s *Selector) hasDatabase(db int) bool { return s.databases>>db&1 != 0 }
 
 func (s *Selector) rules() []string {
 	rules := s.Keys()

@@ -14,8 +14,8 @@ import (
 type Table struct {
 	// Revision is the revision of the shard map in which the users last changed.
 	Revision uint64
-	// Enforced is true if a certificate must belong to a node or a user. In that case nobody can log in as Default
-	// until an operator gives it a password or rules.
+	// Enforced is true if a client's TLS certificate must belong to a node or a user. In that case nobody can log in as
+	// Default until an operator gives it a password or rules.
 	Enforced bool
 	// Provisional is true if the node has no shard map yet, and therefore does not know the users.
 	Provisional bool
@@ -26,7 +26,8 @@ type Table struct {
 	// suspended overrides the restricted users in byName with copies that have no rights. It is nil unless rights are
 	// suspended; see Users.Suspend.
 	suspended map[string]*User
-	replaced  chan struct{}
+	// replaced is closed when the node has a newer table.
+	replaced chan struct{}
 }
 
 // User returns the named user with the rights that it currently has at this node, or nil if there is no such user.
@@ -61,8 +62,8 @@ func (t *Table) Accepts(u *User, p Password) bool {
 	return p.Among(u.Passwords) || u.NoPass && (!t.Enforced || u.Revision != 0)
 }
 
-// Given holds the passwords that a node was started with. The default user requires one of them while it has the rule
-// nopass.
+// Given holds the passwords that a node was given at its start. While the default user has the rule nopass, a client
+// needs one of them to log in as that user.
 type Given []Password
 
 // StandFor reports whether u must log in with one of these passwords.
@@ -88,38 +89,38 @@ type Users struct {
 	// mu serializes updates of table and shardMap.
 	mu sync.Mutex
 
-	// held is closed by endHold when clients may be served; see Hold.
-	held    chan struct{}
-	endHold func()
+	// holdEnded is closed by endHold when clients may be served; see Hold.
+	holdEnded chan struct{}
+	endHold   func()
 }
 
 // NewUsers returns a Users that contains only Default.
 func NewUsers() *Users {
-	all := new(Users)
-	all.Hold()
-	all.EndHold()
+	us := new(Users)
+	us.Hold()
+	us.EndHold()
 	t := newTable(shardmap.Access{}, new(Table))
 	t.Provisional = true
-	all.table.Store(t)
-	return all
+	us.table.Store(t)
+	return us
 }
 
 // Table returns the latest table.
-func (all *Users) Table() *Table { return all.table.Load() }
+func (us *Users) Table() *Table { return us.table.Load() }
 
 // Map returns the shard map that was last passed to Follow, or nil.
-func (all *Users) Map() *shardmap.Map { return all.shardMap.Load() }
+func (us *Users) Map() *shardmap.Map { return us.shardMap.Load() }
 
 // Follow updates the users from a shard map. Unchanged users keep their *User.
-func (all *Users) Follow(m *shardmap.Map) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	before := all.Table()
-	last := all.Map()
-	if last == nil || last.ClusterID != m.ClusterID || !sameAccess(last.Access, m.Access) {
-		all.replace(newTable(m.Access, before), before.suspended != nil)
+func (us *Users) Follow(m *shardmap.Map) {
+	us.mu.Lock()
+	defer us.mu.Unlock()
+	oldTable := us.Table()
+	oldMap := us.Map()
+	if oldMap == nil || oldMap.ClusterID != m.ClusterID || !sameAccess(oldMap.Access, m.Access) {
+		us.replace(newTable(m.Access, oldTable), oldTable.suspended != nil)
 	}
-	all.shardMap.Store(m)
+	us.shardMap.Store(m)
 }
 
 // sameAccess reports whether a and b are equal. Comparing revisions is not enough, because a repair of the config group
@@ -130,54 +131,54 @@ func sameAccess(a, b shardmap.Access) bool {
 
 // Suspend revokes all rights of the restricted users, or restores them if suspend is false. Suspended users can still
 // log in. Suspend reports whether the state has changed.
-func (all *Users) Suspend(suspend bool) bool {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	t := *all.Table()
+func (us *Users) Suspend(suspend bool) bool {
+	us.mu.Lock()
+	defer us.mu.Unlock()
+	t := *us.Table()
 	if suspend == (t.suspended != nil) {
 		return false
 	}
 	t.replaced = make(chan struct{})
 	t.suspended = nil
-	all.replace(&t, suspend)
+	us.replace(&t, suspend)
 	return true
 }
 
-func (all *Users) replace(t *Table, suspend bool) {
+func (us *Users) replace(t *Table, suspend bool) {
 	if suspend {
 		t.suspended = make(map[string]*User)
 		for name, u := range t.byName {
 			if !u.unrestricted {
-				without := *u
-				without.Selectors = []Selector{newSelector()}
-				without.suspended = true
-				t.suspended[name] = &without
+				withoutRights := *u
+				withoutRights.Selectors = []Selector{newSelector()}
+				withoutRights.suspended = true
+				t.suspended[name] = &withoutRights
 			}
 		}
 	}
-	close(all.table.Swap(t).replaced)
+	close(us.table.Swap(t).replaced)
 }
 
 // Hold makes the node's clients wait until EndHold, because the users may be outdated. It must be called before the
 // Users is shared with other goroutines.
-func (all *Users) Hold() {
-	held := make(chan struct{})
-	all.held = held
-	all.endHold = sync.OnceFunc(func() { close(held) })
+func (us *Users) Hold() {
+	holdEnded := make(chan struct{})
+	us.holdEnded = holdEnded
+	us.endHold = sync.OnceFunc(func() { close(holdEnded) })
 }
 
 // EndHold releases the waiting clients. It is idempotent.
-func (all *Users) EndHold() { all.endHold() }
+func (us *Users) EndHold() { us.endHold() }
 
 // Held returns a channel that is closed when clients may be served.
-func (all *Users) Held() <-chan struct{} { return all.held }
+func (us *Users) Held() <-chan struct{} { return us.holdEnded }
 
-func newTable(a shardmap.Access, before *Table) *Table {
+func newTable(a shardmap.Access, oldTable *Table) *Table {
 	t := &Table{Revision: a.Revision, Enforced: a.Enforced, byName: make(map[string]*User, len(a.Users)+1), stored: make(map[string]string, len(a.Users)+1),
 		replaced: make(chan struct{})}
 	for _, stored := range slices.Concat([]shardmap.User{{Name: Default, Rules: defaultRules}}, a.Users) {
-		u := before.byName[stored.Name]
-		if u == nil || u.Revision != stored.Revision || before.stored[stored.Name] != stored.Rules {
+		u := oldTable.byName[stored.Name]
+		if u == nil || u.Revision != stored.Revision || oldTable.stored[stored.Name] != stored.Rules {
 			u = Parse(stored.Name, stored.Rules)
 			u.Revision = stored.Revision
 		}

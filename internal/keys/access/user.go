@@ -26,23 +26,23 @@ type Password [sha256.Size]byte
 // Hash returns the hash of a password.
 func Hash(password []byte) Password { return sha256.Sum256(password) }
 
-// HashGiven returns the hashes of a node's password and of typed, an optional alternative spelling of it. It returns
-// nil if password is empty.
-func HashGiven(password, typed string) (all Given) {
-	for _, text := range []string{password, typed} {
+// HashGiven returns the hashes of a node's password and of altSpelling, an optional alternative spelling of that
+// password. It returns nil if password is empty.
+func HashGiven(password, altSpelling string) (hashes Given) {
+	for _, text := range []string{password, altSpelling} {
 		if text != "" && password != "" {
-			all = append(all, Hash([]byte(text)))
+			hashes = append(hashes, Hash([]byte(text)))
 		}
 	}
-	return all
+	return hashes
 }
 
-// Among reports whether p is one of the passwords, comparing them in constant time. The zero Password means that none
-// was given. It never matches, even if a rule names the all-zero hash.
-func (p Password) Among(all []Password) bool {
+// Among reports whether p is one of the passwords, comparing them in constant time. The zero Password means that the
+// client gave no password. It never matches, even if a rule names the all-zero hash.
+func (p Password) Among(passwords []Password) bool {
 	found := 0
-	for i := range all {
-		found |= subtle.ConstantTimeCompare(p[:], all[i][:])
+	for i := range passwords {
+		found |= subtle.ConstantTimeCompare(p[:], passwords[i][:])
 	}
 	return found == 1 && p != Password{}
 }
@@ -66,7 +66,8 @@ type User struct {
 	payloadFlag  string
 	unrestricted bool
 	// suspended is true in the copies without rights that Users.Suspend makes.
-	suspended   bool
+	suspended bool
+	// failedLogin is true in the users that FailedLogin returns.
 	failedLogin bool
 }
 
@@ -243,15 +244,15 @@ func (u *User) applyPassword(sign byte, text string) error {
 		}
 		hex.Decode(p[:], []byte(text))
 	}
-	switch at, adds := slices.Index(u.Passwords, p), sign == '>' || sign == '#'; {
-	case adds && at < 0:
+	switch i, isAdd := slices.Index(u.Passwords, p), sign == '>' || sign == '#'; {
+	case isAdd && i < 0:
 		u.NoPass = false
 		u.Passwords = append(u.Passwords, p)
-	case adds:
-	case at < 0:
+	case isAdd:
+	case i < 0:
 		return errNoPassword
 	default:
-		u.Passwords = slices.Delete(u.Passwords, at, at+1)
+		u.Passwords = slices.Delete(u.Passwords, i, i+1)
 	}
 	return nil
 }

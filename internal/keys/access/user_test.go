@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// userWith builds a user from rules by way of the stored form, as a node does.
+// userWith converts rules to their stored form, and parses a user from that form, as a node does.
 func userWith(t testing.TB, rules string) *User {
 	t.Helper()
 	stored, err := Edit("u", "", strings.Split(rules, " "))
@@ -104,8 +104,8 @@ func TestUnrestricted(t *testing.T) {
 }
 
 func TestCatalogFits(t *testing.T) {
-	if n, room := len(catalog.All()), 64*len(commandSet{}); n > room {
-		t.Errorf("the catalog has %d entries, but commandSet has %d bits", n, room)
+	if n, bits := len(catalog.All()), 64*len(commandSet{}); n > bits {
+		t.Errorf("the catalog has %d entries, but commandSet has %d bits", n, bits)
 	}
 	for name := range categories {
 		if name != "all" && !slices.Contains(Categories(), name) {
@@ -133,8 +133,8 @@ func FuzzRules(f *testing.F) {
 			return
 		}
 		u := Parse("u", stored)
-		if again := strings.Join(u.Rules(), "\n"); again != stored {
-			t.Fatalf("%q is stored as %q, and then as %q", text, stored, again)
+		if restored := strings.Join(u.Rules(), "\n"); restored != stored {
+			t.Fatalf("%q is stored as %q, and then as %q", text, stored, restored)
 		}
 		direct := Nobody("u")
 		rules, _ = joinSelectors(rules)
