@@ -45,15 +45,15 @@ func TestFindRefusesWhatIsNoCommand(t *testing.T) {
 
 func TestOnlyLeadersKnowSweep(t *testing.T) {
 	if Named(Sweep) != nil || Find(words(Sweep)) != nil {
-		t.Error("rules can name it")
+		t.Error("ACL rules or clients can name the command Sweep")
 	}
 	if e := FindAtLeader(words(Sweep)); e == nil || !e.Runs {
-		t.Errorf("a leader finds %v", e)
+		t.Errorf("FindAtLeader returns %v for Sweep, want an entry that runs", e)
 	}
 }
 
-// validCalls has a call of each command whose keys are not at fixed positions. The values list the keys
-// and how they are accessed.
+// validCalls has a call of each command whose keys are not at fixed positions. Each call maps to its keys and how they
+// are accessed: R for read, and W for write.
 var validCalls = map[string]string{
 	"blmpop 0 2 a b LEFT":                       "a:RW b:RW",
 	"bzmpop 0 2 a b MIN":                        "a:RW b:RW",
@@ -92,7 +92,7 @@ var validCalls = map[string]string{
 
 // TestKeysAreThoseOfTheCommand checks that access control sees the same keys that the command runs on.
 func TestKeysAreThoseOfTheCommand(t *testing.T) {
-	agree := func(e *Entry, args [][]byte) {
+	checkSameKeys := func(e *Entry, args [][]byte) {
 		t.Helper()
 		var got []int
 		for _, k := range e.AppendKeys(nil, args) {
@@ -104,12 +104,12 @@ func TestKeysAreThoseOfTheCommand(t *testing.T) {
 			t.Errorf("%s %q: the keys are at %v, but the command has them at %v, %v", e.Name, args[1:], got, want, ok)
 		}
 	}
-	called := make(map[*Entry]bool)
+	hasCall := make(map[*Entry]bool)
 	for line, want := range validCalls {
 		args := words(line)
 		e := Find(args)
-		called[e] = true
-		agree(e, args)
+		hasCall[e] = true
+		checkSameKeys(e, args)
 		var got []string
 		for _, k := range e.AppendKeys(nil, args) {
 			got = append(got, fmt.Sprintf("%s:%s", args[k.At], [...]string{"", "R", "W", "RW"}[k.Use]))
@@ -124,12 +124,12 @@ func TestKeysAreThoseOfTheCommand(t *testing.T) {
 			// The "key" of SPUBLISH is a channel.
 		case e.Name == "pfmerge":
 			// AppendKeys treats this command specially.
-			agree(e, words("pfmerge a b"))
-		case e.FindKeys != nil && !called[e]:
+			checkSameKeys(e, words("pfmerge a b"))
+		case e.FindKeys != nil && !hasCall[e]:
 			t.Errorf("validCalls has no call of %s", e.Name)
 		case e.FindKeys == nil:
 			for n := max(e.Arity, -e.Arity); n < 12 && e.Takes(n); n += max(1, e.Keys[2]) {
-				agree(e, slices.Repeat([][]byte{[]byte("a")}, n))
+				checkSameKeys(e, slices.Repeat([][]byte{[]byte("a")}, n))
 			}
 		}
 	}

@@ -16,7 +16,7 @@
 // The first form describes the command, and must come before its other lines and its subcommands. COMMAND and ACL CAT
 // list commands in this order. The third form is a key specification. The kinds are:
 //
-//	leader  the leader of a group knows the command, so scripts and Go programs can name it
+//	leader  the command can be sent to the leader of a group, so scripts and Go clients can call it
 //	row     package resp runs the command, or it is not supported
 //	hidden  clients and rules cannot name the command; used only for Sweep, in the last line
 //

@@ -28,9 +28,9 @@ func TestKeysOfLikeRedis(t *testing.T) {
 		zintercard 1 a
 		bzmpop 0 1 a min`, "\n") {
 		args := bytes.Fields([]byte(line))
-		at, ok := FindAtLeader(args).KeysOf(args)
+		positions, ok := FindAtLeader(args).KeysOf(args)
 		var keys [][]byte
-		for _, i := range at {
+		for _, i := range positions {
 			keys = append(keys, args[i])
 		}
 		want := redis.Do(t, append([]string{"command", "getkeys"}, strings.Fields(line)...)...)
@@ -40,8 +40,8 @@ func TestKeysOfLikeRedis(t *testing.T) {
 	}
 	for _, line := range []string{"lmpop 3 a left", "lmpop x a left", "lmpop -1 a left", "sintercard 9223372036854775807 a", "blmpop 0 0"} {
 		args := bytes.Fields([]byte(line))
-		if at, ok := FindAtLeader(args).KeysOf(args); ok && len(at) > 0 {
-			t.Errorf("%s: keys at %v", line, at)
+		if positions, ok := FindAtLeader(args).KeysOf(args); ok && len(positions) > 0 {
+			t.Errorf("%s: keys at %v", line, positions)
 		}
 	}
 }

@@ -22,6 +22,7 @@ const (
 
 // Key is an argument that names a key.
 type Key struct {
+	// At is the index of the argument.
 	At  int
 	Use Use
 }
@@ -32,12 +33,13 @@ type Spec struct {
 	Flags, Notes string
 	Begin, Find  []string
 
-	use    Use
+	use Use
+	// notKey is true if the argument only looks like a key, such as the channel of SPUBLISH.
 	notKey bool
-	// The keys begin after keyword, which is searched for starting at the index from. If keyword is empty, they begin
-	// at that index.
-	keyword string
-	from    int
+	// The keys begin after the first argument that equals keyword. The search for it starts at startIndex. If keyword
+	// is empty, the keys begin at startIndex itself.
+	keyword    string
+	startIndex int
 	// counted is true if an argument gives the number of keys (the type "keynum").
 	counted bool
 	// find holds the parameters of find_keys. If counted is true, they are the offset of the key count, the offset of
@@ -58,7 +60,7 @@ func readSpec(fields []string) Spec {
 			s.notKey = true
 		}
 	}
-	s.from, _ = strconv.Atoi(s.Begin[len(s.Begin)-1])
+	s.startIndex, _ = strconv.Atoi(s.Begin[len(s.Begin)-1])
 	if s.Begin[0] == "keyword" {
 		s.keyword = s.Begin[1]
 	}
@@ -78,7 +80,7 @@ func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 	case e.special != noSpecial:
 		return e.special.appendKeys(keys, args)
 	}
-	before := len(keys)
+	oldLen := len(keys)
 	for i := range e.Specs {
 		s := &e.Specs[i]
 		first := s.begin(args)
@@ -87,16 +89,16 @@ func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 		}
 		first, last, step, wellFormed := s.span(args, first)
 		if last < first || last >= len(args) {
-			return keys[:before]
+			return keys[:oldLen]
 		}
 		// If the key count is malformed, Redis accepts any kind of access to the keys, and checks the destination last.
 		if !wellFormed {
-			named := slices.Clone(keys[before:])
-			keys = keys[:before]
+			earlierKeys := slices.Clone(keys[oldLen:])
+			keys = keys[:oldLen]
 			for at := first; at <= last; at += step {
 				keys = append(keys, Key{At: at})
 			}
-			for _, k := range named {
+			for _, k := range earlierKeys {
 				keys = append(keys, Key{At: k.At})
 			}
 			return keys
@@ -114,9 +116,9 @@ func (s *Spec) begin(args [][]byte) int {
 	case s.notKey:
 		return 0
 	case s.keyword == "":
-		return s.from
+		return s.startIndex
 	}
-	for at := s.from; at < len(args)-1; at++ {
+	for at := s.startIndex; at < len(args)-1; at++ {
 		if equalFold(args[at], s.keyword) {
 			return at + 1
 		}
@@ -194,7 +196,7 @@ func SetCompares(args [][]byte) bool {
 
 // sortDestination returns the index of the key after the last STORE, or 0 if there is none. Like Redis, it misreads a
 // destination that is named like an option.
-func sortDestination(args [][]byte) (at int) {
+func sortDestination(args [][]byte) (index int) {
 	for i := 2; i+1 < len(args); i++ {
 		switch {
 		case equalFold(args[i], "limit"):
@@ -202,10 +204,10 @@ func sortDestination(args [][]byte) (at int) {
 		case equalFold(args[i], "get"), equalFold(args[i], "by"):
 			i++
 		case equalFold(args[i], "store"):
-			at = i + 1
+			index = i + 1
 		}
 	}
-	return at
+	return index
 }
 
 func bitFieldUse(args [][]byte) Use {

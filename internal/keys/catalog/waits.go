@@ -21,9 +21,10 @@ func (e *Entry) Wait(args [][]byte) (keys []int, timeout time.Duration) {
 	return keys, timeout
 }
 
-// WaitsFor returns the type of value that the client waits for, as TYPE names it. Calls with the same value of rivals
-// compete for elements, so only one of them gets each element. rivals is "" if the command consumes nothing.
-func (e *Entry) WaitsFor(args [][]byte) (kind, rivals string) {
+// WaitsFor returns the type of value that the client waits for, as TYPE names it. It also returns a label, rivalry.
+// Calls with the same label compete for elements, so only one of them gets each element. The label is "" if the command
+// consumes nothing.
+func (e *Entry) WaitsFor(args [][]byte) (kind, rivalry string) {
 	switch e.Group {
 	case "sorted-set":
 		return "zset", "zset"
@@ -42,16 +43,16 @@ func Peek(key []byte) [][][]byte {
 }
 
 // FindsNothing reports whether a call that blocks on a single key would find nothing, and so have no effect. If in
-// doubt, it returns false. peeked holds the replies to the commands of Peek.
-func (e *Entry) FindsNothing(args [][]byte, peeked []reply.Reply) bool {
+// doubt, it returns false. peekReplies holds the replies to the commands of Peek.
+func (e *Entry) FindsNothing(args [][]byte, peekReplies []reply.Reply) bool {
 	if e.Group != "stream" {
-		return peeked[0].Text == "none"
+		return peekReplies[0].Text == "none"
 	}
 	o, _ := syntax.ParseStreamRead(args)
 	if o.Group == nil || string(args[len(args)-1]) != ">" {
 		return false
 	}
-	for _, group := range peeked[1].Elems {
+	for _, group := range peekReplies[1].Elems {
 		if len(group.Elems) == 12 && string(group.Elems[1].Data) == string(o.Group) {
 			// The lag is null if it is unknown.
 			lag := &group.Elems[11]
@@ -61,32 +62,32 @@ func (e *Entry) FindsNothing(args [][]byte, peeked []reply.Reply) bool {
 	return false
 }
 
-// OnKey rewrites the arguments of a blocking command so that it waits only for the key args[at]. keys holds the
-// positions that Wait has returned, and must contain at.
-func OnKey(args [][]byte, keys []int, at int) [][]byte {
+// OnKey rewrites the arguments of a blocking command so that it waits only for the key args[keyIndex]. keys holds the
+// positions that Wait has returned, and must contain keyIndex.
+func OnKey(args [][]byte, keys []int, keyIndex int) [][]byte {
 	if len(keys) == 1 {
 		return args
 	}
 	drop := make(map[int]bool)
 	name := lower(args[0])
 	for _, key := range keys {
-		if key != at {
+		if key != keyIndex {
 			drop[key] = true
 			// Stream commands also have an ID argument for each key.
 			drop[key+len(keys)] = name == "xread" || name == "xreadgroup"
 		}
 	}
-	var one [][]byte
+	var rewritten [][]byte
 	for i, arg := range args {
 		switch {
 		case drop[i]:
 		case i == 2 && (name == "blmpop" || name == "bzmpop"):
-			one = append(one, []byte("1"))
+			rewritten = append(rewritten, []byte("1"))
 		default:
-			one = append(one, arg)
+			rewritten = append(rewritten, arg)
 		}
 	}
-	return one
+	return rewritten
 }
 
 // ErrNoSuchKey is the error of a command that needs its key to exist.
@@ -96,9 +97,9 @@ const ErrNoSuchKey = "ERR no such key"
 // retried while its client waits. "$" means the last ID when the command arrives, not when the client wakes up. The
 // arguments of other commands are returned unchanged.
 //
-// FixLastIDs calls run to execute read-only commands. If one fails, its reply is returned as failed. The client must
-// then get that reply instead of waiting, because it would miss entries.
-func FixLastIDs(args [][]byte, run func(args [][]byte) reply.Reply) (fixed [][]byte, failed *reply.Reply) {
+// FixLastIDs executes read-only commands through the function run. If one fails, FixLastIDs returns its reply in
+// failure. The client must then get that reply, because it would miss entries if it waited.
+func FixLastIDs(args [][]byte, run func(args [][]byte) reply.Reply) (fixed [][]byte, failure *reply.Reply) {
 	if !syntax.IsWord(args[0], "xread") {
 		return args, nil
 	}
@@ -108,10 +109,10 @@ func FixLastIDs(args [][]byte, run func(args [][]byte) reply.Reply) (fixed [][]b
 	}
 	fixed = slices.Clone(args)
 	for _, key := range o.Keys() {
-		if id := key + o.Streams; string(args[id]) == "$" {
+		if idIndex := key + o.Streams; string(args[idIndex]) == "$" {
 			r := run([][]byte{[]byte("xinfo"), []byte("stream"), args[key]})
-			fixed[id] = lastIDIn(&r)
-			if fixed[id] == nil {
+			fixed[idIndex] = lastIDIn(&r)
+			if fixed[idIndex] == nil {
 				return nil, &r
 			}
 		}
@@ -143,9 +144,9 @@ func blocksOf(name string) func(args [][]byte) (keys []int, timeout time.Duratio
 	case "brpoplpush":
 		return brpoplpushBlocks
 	case "blmpop":
-		return waitingMultiPop("left", "right")
+		return multiPopBlocks("left", "right")
 	case "bzmpop":
-		return waitingMultiPop("min", "max")
+		return multiPopBlocks("min", "max")
 	case "xread", "xreadgroup":
 		return streamsToWaitFor
 	}
@@ -177,11 +178,11 @@ func brpoplpushBlocks(args [][]byte) (keys []int, timeout time.Duration, fault s
 	return []int{1}, timeout, fault
 }
 
-// waitingMultiPop returns the Entry.Blocks function of BLMPOP or BZMPOP. Their first argument is the timeout, and
+// multiPopBlocks returns the Entry.Blocks function of BLMPOP or BZMPOP. Their first argument is the timeout, and
 // syntax.ParseMultiPop parses the rest.
-func waitingMultiPop(first, last string) func(args [][]byte) (keys []int, timeout time.Duration, fault string) {
+func multiPopBlocks(firstSide, lastSide string) func(args [][]byte) (keys []int, timeout time.Duration, fault string) {
 	return func(args [][]byte) (keys []int, timeout time.Duration, fault string) {
-		p, fault := syntax.ParseMultiPop(args, 2, first, last)
+		p, fault := syntax.ParseMultiPop(args, 2, firstSide, lastSide)
 		if fault == "" {
 			timeout, fault = syntax.ParseTimeout(args[1])
 		}
