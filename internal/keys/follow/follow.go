@@ -1,8 +1,9 @@
 // Package follow keeps a watch on keys open for as long as a component of a node needs it.
 //
 // Three components need to learn of changes, and each has its own [Follower] for as few keys as possible. Blocked
-// clients need one key, the etcd port needs the keys of virtual etcds, and client-side caching needs all keys. They do
-// not share one watch of all keys, because such a watch sends every write in the cluster to the node.
+// clients need one key, the etcd port needs the keys in which it stores its data (the virtual etcds), and client-side
+// caching needs all keys. They do not share one watch of all keys, because such a watch sends every write in the
+// cluster to the node.
 package follow
 
 import (
@@ -15,9 +16,9 @@ import (
 
 // Options configures a Follower.
 type Options struct {
-	// Watch reports changes until ctx is done or the watch fails. It calls begun once the watch is established, so that
-	// no later change can be missed.
-	Watch func(ctx context.Context, begun func()) error
+	// Watch reports changes until ctx is done or the watch fails. It calls onEstablished once the watch is established,
+	// so that no later change can be missed.
+	Watch func(ctx context.Context, onEstablished func()) error
 	// Failed is called if Watch returns while it is still needed. Changes are missed until the next watch is
 	// established.
 	Failed func(error)
@@ -29,24 +30,25 @@ type Options struct {
 
 // Follower runs a watch while it has users. Without users it costs nothing.
 type Follower struct {
-	options Options
-	ctx     context.Context
-	running *sync.WaitGroup
+	options    Options
+	ctx        context.Context
+	goroutines *sync.WaitGroup
 
 	// mu guards the fields below.
 	mu    sync.Mutex
 	users int
 	// stop cancels the running watch. It is nil if there is none.
-	stop  context.CancelFunc
+	stop context.CancelFunc
+	// begun is closed when the running watch is first established.
 	begun chan struct{}
 	// linger stops the watch after Options.Linger. It is set only while the watch has no users.
 	linger *time.Timer
 }
 
-// New returns a Follower. Its goroutine is tracked by running, and exits when ctx is done. Join must not be called
-// after that.
-func New(ctx context.Context, running *sync.WaitGroup, o Options) *Follower {
-	return &Follower{options: o, ctx: ctx, running: running}
+// New returns a Follower. Its goroutine is added to the given WaitGroup, and exits when ctx is done. Join must not be
+// called after that.
+func New(ctx context.Context, goroutines *sync.WaitGroup, o Options) *Follower {
+	return &Follower{options: o, ctx: ctx, goroutines: goroutines}
 }
 
 // Join registers a user of the watch, and starts the watch if necessary. It does not block.
@@ -62,7 +64,7 @@ func (f *Follower) Join() {
 	begun := make(chan struct{})
 	f.stop = stop
 	f.begun = begun
-	f.running.Go(func() { f.run(ctx, sync.OnceFunc(func() { close(begun) })) })
+	f.goroutines.Go(func() { f.run(ctx, sync.OnceFunc(func() { close(begun) })) })
 }
 
 // Begun returns a channel that is closed when the watch is first established. The caller must have called Join.
@@ -101,9 +103,9 @@ func (f *Follower) stopLingering() {
 	}
 }
 
-func (f *Follower) run(ctx context.Context, begun func()) {
+func (f *Follower) run(ctx context.Context, onEstablished func()) {
 	for ctx.Err() == nil {
-		if err := f.options.Watch(ctx, begun); ctx.Err() == nil {
+		if err := f.options.Watch(ctx, onEstablished); ctx.Err() == nil {
 			f.options.Failed(err)
 			_ = tick.Sleep(ctx, f.options.Pause)
 		}

@@ -12,20 +12,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// watches counts the watches that a Follower has opened, still has open, and
+// watchCounts counts the watches that a Follower has opened, still has open, and
 // has seen fail.
-type watches struct {
+type watchCounts struct {
 	opened, open, failed atomic.Int32
 	fail                 chan error
 }
 
-func inBubble(t *testing.T, test func(*testing.T, *Follower, *watches)) {
+func inBubble(t *testing.T, test func(*testing.T, *Follower, *watchCounts)) {
 	bubble.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		var running sync.WaitGroup
 		defer running.Wait()
 		defer stop()
-		w := &watches{fail: make(chan error)}
+		w := &watchCounts{fail: make(chan error)}
 		watch := func(ctx context.Context, begun func()) error {
 			w.opened.Add(1)
 			w.open.Add(1)
@@ -43,7 +43,7 @@ func inBubble(t *testing.T, test func(*testing.T, *Follower, *watches)) {
 	})
 }
 
-func (w *watches) expectAfter(t *testing.T, d time.Duration, opened, open, failed int32) {
+func (w *watchCounts) expectAfter(t *testing.T, d time.Duration, opened, open, failed int32) {
 	t.Helper()
 	time.Sleep(d)
 	synctest.Wait()
@@ -54,7 +54,7 @@ func (w *watches) expectAfter(t *testing.T, d time.Duration, opened, open, faile
 }
 
 func TestUsersShareAWatchThatLingers(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *Follower, w *watches) {
+	inBubble(t, func(t *testing.T, f *Follower, w *watchCounts) {
 		w.expectAfter(t, time.Hour, 0, 0, 0)
 		f.Join()
 		f.Join()
@@ -74,7 +74,7 @@ func TestUsersShareAWatchThatLingers(t *testing.T) {
 }
 
 func TestAFailedWatchIsOpenedAgain(t *testing.T) {
-	inBubble(t, func(t *testing.T, f *Follower, w *watches) {
+	inBubble(t, func(t *testing.T, f *Follower, w *watchCounts) {
 		f.Join()
 		w.fail <- errors.New("no quorum")
 		w.expectAfter(t, time.Second-1, 1, 0, 1)
