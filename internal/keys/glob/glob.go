@@ -7,10 +7,11 @@ import "bytes"
 // escape a byte. Match backtracks only to the last *, so it takes O(len(pattern)*len(s)) time.
 func Match(pattern, s []byte) bool {
 	p, i := 0, 0
-	star, mark := -1, 0
+	// lastStar is the position of the last * seen in pattern. The text that it matches ends at s[starMatchEnd].
+	lastStar, starMatchEnd := -1, 0
 	for i < len(s) {
 		if p < len(pattern) && pattern[p] == '*' {
-			star, mark = p, i
+			lastStar, starMatchEnd = p, i
 			p++
 			continue
 		}
@@ -21,11 +22,11 @@ func Match(pattern, s []byte) bool {
 				continue
 			}
 		}
-		if star < 0 {
+		if lastStar < 0 {
 			return false
 		}
-		mark++
-		p, i = star+1, mark
+		starMatchEnd++
+		p, i = lastStar+1, starMatchEnd
 	}
 	return len(bytes.Trim(pattern[p:], "*")) == 0
 }
@@ -49,8 +50,8 @@ func matchOne(pattern []byte, p int, c byte) (next int, ok bool) {
 // matchClass matches a byte against the class that begins at p. An unterminated class extends to the end of the
 // pattern.
 func matchClass(pattern []byte, p int, c byte) (next int, ok bool) {
-	not := p < len(pattern) && pattern[p] == '^'
-	if not {
+	negated := p < len(pattern) && pattern[p] == '^'
+	if negated {
 		p++
 	}
 	found := false
@@ -67,7 +68,7 @@ func matchClass(pattern []byte, p int, c byte) (next int, ok bool) {
 			found = found || pattern[p] == c
 		}
 	}
-	return min(p+1, len(pattern)), found != not
+	return min(p+1, len(pattern)), found != negated
 }
 
 // Prefix is the literal prefix of all strings that match a pattern.
