@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// filled returns a cluster that stores one collection with n elements.
-func filled(n int, add func(k *Key, i int)) *cluster {
+// clusterWithCollection returns a cluster that stores one collection with n elements.
+func clusterWithCollection(n int, add func(k *Key, i int)) *cluster {
 	c := &cluster{stored: make(map[string]Stored)}
 	space := New(c, 1)
 	for i := range n {
@@ -22,8 +22,8 @@ func filled(n int, add func(k *Key, i int)) *cluster {
 	return c
 }
 
-// run executes a command on element i.
-type run func(k *Key, i int)
+// elementCommand is a command that works on element i of a collection.
+type elementCommand func(k *Key, i int)
 
 // BenchmarkCollections measures commands on collections of different sizes, from loading the stored records to
 // producing the changes that a leader proposes. stored-bytes/op is the size of all changed records, including
@@ -34,21 +34,21 @@ func BenchmarkCollections(b *testing.B) {
 	zset := func(k *Key, i int) { k.ZSet().Put(member(i), float64(i*7919%1_000_003)) }
 	list := func(k *Key, i int) { k.List().Insert(k.List().Len(), member(i)) }
 	for _, kind := range []struct {
-		add      run
-		commands map[string]run
+		add      elementCommand
+		commands map[string]elementCommand
 	}{
-		{hash, map[string]run{
+		{hash, map[string]elementCommand{
 			"HSET": hash,
 			"HGET": func(k *Key, i int) { k.Hash().Get(member(i)) }}},
-		{zset, map[string]run{
+		{zset, map[string]elementCommand{
 			"ZADD":  func(k *Key, i int) { k.ZSet().Put(member(i), float64(i)) },
 			"ZRANK": func(k *Key, i int) { k.ZSet().Rank(member(i)) }}},
-		{list, map[string]run{
+		{list, map[string]elementCommand{
 			"LPUSH":  func(k *Key, i int) { k.List().Insert(0, member(i)) },
 			"LINDEX": func(k *Key, i int) { k.List().At(i % k.List().Len()) }}},
 	} {
 		for _, n := range []int{10, 1000, 100_000, 1_000_000} {
-			c := sync.OnceValue(func() *cluster { return filled(n, kind.add) })
+			c := sync.OnceValue(func() *cluster { return clusterWithCollection(n, kind.add) })
 			for name, command := range kind.commands {
 				b.Run(fmt.Sprintf("%s/%d", name, n), func(b *testing.B) { measure(b, c(), n, command) })
 			}
@@ -56,15 +56,15 @@ func BenchmarkCollections(b *testing.B) {
 	}
 }
 
-func measure(b *testing.B, c *cluster, n int, command run) {
-	written := 0
+func measure(b *testing.B, c *cluster, n int, command elementCommand) {
+	writtenBytes := 0
 	for i := 0; b.Loop(); i++ {
 		space := New(c, 1)
 		command(space.Key([]byte("k")), i*104_729%n)
 		changes, _ := space.Take()
 		for _, change := range changes {
-			written += len(change.Body)
+			writtenBytes += len(change.Body)
 		}
 	}
-	b.ReportMetric(float64(written)/float64(b.N), "stored-bytes/op")
+	b.ReportMetric(float64(writtenBytes)/float64(b.N), "stored-bytes/op")
 }

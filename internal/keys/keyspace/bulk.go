@@ -13,33 +13,33 @@ import (
 // Commands such as COPY and ZUNIONSTORE create a whole collection at once. They write its leaves directly in encoded
 // form. Inserting the elements one by one would take ten times as long, and keep all of them decoded in memory.
 
-// copyPages copies a hash, set, list or sorted set to another key, page by page. It returns false if that key cannot
+// copyPages copies a hash, set, list or sorted set to the key dst, page by page. It returns false if that key cannot
 // have pages.
-func (l *large) copyPages(to *Key) bool {
-	if !to.canHavePages() {
+func (l *large) copyPages(dst *Key) bool {
+	if !dst.canHavePages() {
 		return false
 	}
-	copied := &large{pages: newPages(to)}
+	copied := &large{pages: newPages(dst)}
 	copied.pages.next = l.pages.next
 	copied.pages.free = l.pages.free
 	// Sharing the trees is safe, because copied is only used for encoding.
 	copied.first, copied.second = l.first, l.second
-	to.touch()
-	to.state = state{exists: true, kind: l.pages.owner.kind, pages: copied.pages.id, body: copied.encode()}
-	to.value = nil
+	dst.touch()
+	dst.state = state{exists: true, kind: l.pages.owner.kind, pages: copied.pages.id, body: copied.encode()}
+	dst.value = nil
 	l.pages.copyBelow(l.first.root, copied.pages, 1)
 	l.pages.copyBelow(l.second.root, copied.pages, 1)
 	return true
 }
 
 // copyBelow recursively copies the pages that n refers to. They keep their page numbers.
-func (p *pages) copyBelow(n *node, to *pages, level int) {
+func (p *pages) copyBelow(n *node, dst *pages, level int) {
 	space := p.owner.space
 	space.torn = space.torn || level > levelsMax
 	for _, e := range n.elements {
 		for _, number := range slices.Concat(e.keyParts.all(), e.parts.all()) {
 			part := p.key(number)
-			to.store(number, KindText, part.pageBody())
+			dst.store(number, KindText, part.pageBody())
 			space.torn = space.torn || !part.missing && (!part.exists || part.kind != KindText)
 		}
 	}
@@ -49,12 +49,12 @@ func (p *pages) copyBelow(n *node, to *pages, level int) {
 		}
 		k := p.key(child.number)
 		if k.Exists() && k.kind == KindPage && k.value == nil && len(k.body) > 0 && k.body[0] == plainLeaf {
-			to.store(child.number, KindPage, k.body)
+			dst.store(child.number, KindPage, k.body)
 			continue
 		}
-		below := p.open(child.number)
-		to.store(child.number, KindPage, below.encode())
-		p.copyBelow(below, to, level+1)
+		childNode := p.open(child.number)
+		dst.store(child.number, KindPage, childNode.encode())
+		p.copyBelow(childNode, dst, level+1)
 	}
 }
 
@@ -69,16 +69,16 @@ func (p *pages) store(number uint32, kind Kind, body []byte) {
 // Fill adds members to an empty sorted set. The names must be distinct, and no score may be NaN.
 func (z *ZSet) Fill(names [][]byte, scores []float64) {
 	size := 0
-	plain := z.key.canHavePages()
+	canBulkLoad := z.key.canHavePages()
 	for _, name := range names {
 		size += scoreBytes + itemBytes(name)
-		plain = plain && !largestring.Has(scoreBytes+len(name))
+		canBulkLoad = canBulkLoad && !largestring.Has(scoreBytes+len(name))
 	}
 	space := z.key.space
 	if space.Stopped() {
 		return
 	}
-	if size <= packedMax || !plain {
+	if size <= packedMax || !canBulkLoad {
 		for i := 0; i < len(names) && !space.Stopped(); i++ {
 			z.Put(names[i], scores[i])
 		}
@@ -103,35 +103,35 @@ func (z *ZSet) Fill(names [][]byte, scores []float64) {
 // fill bulk-loads an empty tree with one element for each name. The key of element i is the low numberBytes bytes of
 // number(i), followed by the name.
 func (t *tree) fill(names [][]byte, numberBytes int, number func(i int) uint64, value func(i int) []byte) {
-	type sorted struct {
+	type sortKey struct {
 		number uint64
 		i      int
 	}
-	order := make([]sorted, len(names))
+	order := make([]sortKey, len(names))
 	for i := range order {
-		order[i] = sorted{number(i), i}
+		order[i] = sortKey{number(i), i}
 	}
-	slices.SortFunc(order, func(a, b sorted) int {
+	slices.SortFunc(order, func(a, b sortKey) int {
 		if a.number != b.number {
 			return cmp.Compare(a.number, b.number)
 		}
 		return bytes.Compare(names[a.i], names[b.i])
 	})
 	var leaves []child
-	var key, last, body []byte
+	var key, lastKey, body []byte
 	for _, x := range order {
 		key = append(binary.BigEndian.AppendUint64(key[:0], x.number<<(64-8*numberBytes))[:numberBytes], names[x.i]...)
 		e := element{key: key, value: value(x.i)}
 		if len(leaves) == 0 || len(body)+e.bytes() > filledBytes() {
 			t.storeLeaf(leaves, body)
-			leaves = append(leaves, child{number: t.pages.newNumber(), from: bytes.Clone(separator(last, key))})
+			leaves = append(leaves, child{number: t.pages.newNumber(), separator: bytes.Clone(separator(lastKey, key))})
 			body = append(body[:0], plainLeaf)
 		}
 		body = appendItem(appendItem(body, e.key), e.value)
 		leaves[len(leaves)-1].count++
 		t.count++
 		t.bytes += e.bytes()
-		key, last = last, key
+		key, lastKey = lastKey, key
 	}
 	t.storeLeaf(leaves, body)
 	t.root = t.buildInner(leaves)
@@ -151,19 +151,19 @@ func (t *tree) storeLeaf(leaves []child, body []byte) {
 func (t *tree) buildInner(children []child) *node {
 	for {
 		var level []*node
-		for _, k := range children {
-			if last := len(level) - 1; last < 0 || level[last].len() >= childrenMin && level[last].bytes+k.bytes() > filledBytes() {
+		for _, c := range children {
+			if last := len(level) - 1; last < 0 || level[last].len() >= childrenMin && level[last].bytes+c.bytes() > filledBytes() {
 				level = append(level, new(node))
 			}
 			n := level[len(level)-1]
-			n.insertChild(n.len(), k)
+			n.insertChild(n.len(), c)
 		}
 		if len(level) == 1 {
 			return level[0]
 		}
 		children = children[:0]
 		for _, n := range level {
-			children = append(children, child{number: t.pages.add(n), count: n.count(), from: n.children[0].from})
+			children = append(children, child{number: t.pages.add(n), count: n.count(), separator: n.children[0].separator})
 		}
 	}
 }

@@ -15,13 +15,13 @@ import (
 
 func newKey() *Key { return New(&cluster{stored: make(map[string]Stored)}, 1).Key([]byte("k")) }
 
-// reopened stores a key and loads it again. For a collection without pages, it checks that the stored body has
+// storeAndReload stores a key and loads it again. For a collection without pages, it checks that the stored body has
 // the expected size.
-func reopened(t *testing.T, k *Key, bytes int) *Key {
+func storeAndReload(t *testing.T, k *Key, bodyBytes int) *Key {
 	t.Helper()
 	changes, _ := k.space.Take()
-	if k.pages == 0 && (len(changes) != 1 || len(changes[0].Body) != bytes) {
-		t.Fatalf("%d changes; the body should have %d bytes", len(changes), bytes)
+	if k.pages == 0 && (len(changes) != 1 || len(changes[0].Body) != bodyBytes) {
+		t.Fatalf("%d changes; the body should have %d bytes", len(changes), bodyBytes)
 	}
 	c := k.space.source.(*cluster)
 	c.apply(t, changes)
@@ -50,19 +50,19 @@ func TestLargeZSet(t *testing.T) {
 			}
 		}
 		checkZSet(t, z, scores)
-		k = reopened(t, k, z.bytes)
+		k = storeAndReload(t, k, z.bytes)
 		checkZSet(t, k.ZSet(), scores)
 	}
 }
 
 func checkZSet(t *testing.T, z *ZSet, scores map[string]float64) {
 	t.Helper()
-	var want []scored
+	var want []scoredMember
 	for member, score := range scores {
-		want = append(want, scored{score, []byte(member)})
+		want = append(want, scoredMember{score, []byte(member)})
 	}
-	slices.SortFunc(want, scored.compare)
-	is := func(rank int, member []byte, score float64) bool {
+	slices.SortFunc(want, scoredMember.compare)
+	matchesRank := func(rank int, member []byte, score float64) bool {
 		return score == want[rank].score && string(member) == string(want[rank].member)
 	}
 	if z.Len() != len(want) {
@@ -72,29 +72,29 @@ func checkZSet(t *testing.T, z *ZSet, scores map[string]float64) {
 		rank, _ := z.Rank(m.member)
 		score, _ := z.Score(m.member)
 		member, _ := z.At(i)
-		if rank != i || !is(i, member, score) {
-			t.Fatalf("%s has rank %d and score %v, want %d and %v; there is %s", m.member, rank, score, i, m.score, member)
+		if rank != i || !matchesRank(i, member, score) {
+			t.Fatalf("%s has rank %d and score %v, want %d and %v; the member at the wanted rank is %s", m.member, rank, score, i, m.score, member)
 		}
 	}
 	for _, backwards := range []bool{false, true} {
-		at, step := len(want)/3, 1
+		rank, step := len(want)/3, 1
 		if backwards {
 			step = -1
 		}
-		z.Each(at, backwards, func(member []byte, score float64) bool {
-			if !is(at, member, score) {
-				t.Fatalf("Each: %s at rank %d", member, at)
+		z.Each(rank, backwards, func(member []byte, score float64) bool {
+			if !matchesRank(rank, member, score) {
+				t.Fatalf("Each: %s at rank %d", member, rank)
 			}
-			at += step
+			rank += step
 			return true
 		})
-		if at != len(want) && at != -1 {
-			t.Fatalf("Each stopped at %d", at)
+		if rank != len(want) && rank != -1 {
+			t.Fatalf("Each stopped at %d", rank)
 		}
 	}
 	for score := range 101 {
 		rank := z.Seek(func(_ []byte, other float64) bool { return other < float64(score) })
-		if first := slices.IndexFunc(want, func(m scored) bool { return m.score >= float64(score) }); rank != first && (first >= 0 || rank != len(want)) {
+		if first := slices.IndexFunc(want, func(m scoredMember) bool { return m.score >= float64(score) }); rank != first && (first >= 0 || rank != len(want)) {
 			t.Fatalf("score %d begins at rank %d, want %d", score, rank, first)
 		}
 	}
@@ -264,7 +264,7 @@ func TestLargeHash(t *testing.T) {
 				want[name] = strconv.Itoa(i)
 			}
 		}
-		k = reopened(t, k, h.bytes)
+		k = storeAndReload(t, k, h.bytes)
 		if got := readContent(k).fields; fmt.Sprint(got) != fmt.Sprint(want) || k.Hash().Len() != len(want) {
 			t.Fatalf("%d fields are stored, want %d", k.Hash().Len(), len(want))
 		}
@@ -331,16 +331,16 @@ func testSample(t *testing.T) {
 	for i := range 10 {
 		z.Put([]byte{'a' + byte(i)}, float64(i))
 	}
-	chosen := make(map[string]int)
+	timesChosen := make(map[string]int)
 	for range 2000 {
-		once := make(map[string]bool)
-		z.Sample(rng, 3, func(member []byte, _ float64) { once[string(member)] = true; chosen[string(member)]++ })
-		if len(once) != 3 {
-			t.Fatalf("%d different members of 3", len(once))
+		sampled := make(map[string]bool)
+		z.Sample(rng, 3, func(member []byte, _ float64) { sampled[string(member)] = true; timesChosen[string(member)]++ })
+		if len(sampled) != 3 {
+			t.Fatalf("Sample visited %d distinct members, want 3", len(sampled))
 		}
 	}
-	for member, n := range chosen {
-		if len(chosen) != 10 || n < 500 || n > 700 {
+	for member, n := range timesChosen {
+		if len(timesChosen) != 10 || n < 500 || n > 700 {
 			t.Errorf("%s was chosen %d times, want about 600", member, n)
 		}
 	}
@@ -348,7 +348,7 @@ func testSample(t *testing.T) {
 		visited := 0
 		z.Sample(rng, n, func([]byte, float64) { visited++ })
 		if visited != min(max(n, 0), 10) {
-			t.Errorf("%d members of %d", visited, n)
+			t.Errorf("Sample visited %d members when asked for %d", visited, n)
 		}
 	}
 }
@@ -368,11 +368,11 @@ func TestPop(t *testing.T) {
 				popped[string(member)] = true
 			}
 			if len(popped) != min(before+n, size) || k.Set().Len() != size-len(popped) {
-				t.Fatalf("%d of %d members: %d are popped, %d are left", n, size, len(popped), k.Set().Len())
+				t.Fatalf("after popping %d more from a set that had %d members: %d are popped in total, %d are left", n, size, len(popped), k.Set().Len())
 			}
 			for i := range size {
 				if name := strconv.Itoa(i); k.Set().Has([]byte(name)) == popped[name] {
-					t.Fatalf("%s is popped: %v, and is there as well", name, popped[name])
+					t.Fatalf("%s must be either popped or still in the set; popped: %v", name, popped[name])
 				}
 			}
 		}

@@ -2,12 +2,12 @@ package keyspace
 
 import "github.com/flotilla-kv/flotilla/internal/base/limits"
 
-// A program has two limits. Its work is the size of the values that it reads, writes and returns. Its built bytes are
-// the additional memory that it allocates, which matters because a small key or element takes much more memory than its
-// length.
+// A program (a command, a transaction or a script) has two limits. Its work is the size of the values that it reads,
+// writes and returns. Its built bytes are the additional memory that it allocates, which matters because a small key or
+// element takes much more memory than its length.
 const (
-	// builtMax limits the built bytes, excluding the elements of collections. A single number in a short command can
-	// request this much.
+	// builtMax limits the built bytes, excluding the elements of collections. A short command can request this much
+	// with a single large count or offset.
 	builtMax = 512 << 20
 	// builtAllMax limits the built bytes including elements. One such program and its garbage fit in a node with 2 GiB.
 	builtAllMax = 1 << 30
@@ -26,10 +26,10 @@ type cost struct {
 	built int
 	// elements counts the tree elements that were decoded or added, minus those that were removed.
 	elements int
-	// held is the memory of the running script; see Holds.
-	held int
-	// largest is the size of the largest value handled; see Largest.
-	largest int
+	// scriptBytes is the memory of the running script; see Holds.
+	scriptBytes int
+	// largestValueBytes is the size of the largest value handled; see Largest.
+	largestValueBytes int
 	// tooMuch is true once the program has exceeded a limit; see TooMuch.
 	tooMuch bool
 }
@@ -43,10 +43,10 @@ type Budget interface {
 // allowance tracks the memory of all programs of a space against its budget.
 type allowance struct {
 	// budget is nil if memory is unlimited.
-	budget  Budget
-	granted int
-	// earlier is the memory that is still held from finished programs.
-	earlier int
+	budget       Budget
+	grantedBytes int
+	// finishedProgramsBytes is the memory that is still held from finished programs.
+	finishedProgramsBytes int
 	// short is true once the budget has refused memory; see Short.
 	short bool
 }
@@ -55,7 +55,9 @@ type allowance struct {
 func (s *Space) Limit(b Budget) { s.budget = b }
 
 // Memory estimates how many bytes the space and its current program use.
-func (s *Space) Memory() int { return s.earlier + s.realWork() + s.builtAll() + s.held }
+func (s *Space) Memory() int {
+	return s.finishedProgramsBytes + s.realWork() + s.builtAll() + s.scriptBytes
+}
 
 // builtAll returns the program's built bytes, including the elements of collections.
 func (s *Space) builtAll() int { return s.built + max(s.elements, 0)*elementBytes }
@@ -65,17 +67,17 @@ func (s *Space) builtTooMuch() bool { return s.built > builtMax || s.builtAll() 
 // Short reports whether the budget has refused memory. If so, the results of the current program and all later ones are
 // invalid. They must run again in a new space when more memory is available.
 func (s *Space) Short() bool {
-	if need := s.Memory(); need > s.granted && s.budget != nil && !s.short && !s.tooMuch {
-		s.granted = s.budget.Grant(need)
-		s.short = need > s.granted
+	if need := s.Memory(); need > s.grantedBytes && s.budget != nil && !s.short && !s.tooMuch {
+		s.grantedBytes = s.budget.Grant(need)
+		s.short = need > s.grantedBytes
 	}
 	return s.short
 }
 
 // TooMuch reports whether the program has exceeded its limits, which makes its results invalid.
 //
-// It stays true until the program ends, even if a large value raises the limit, because an earlier caller may have
-// stopped halfway.
+// It stays true until the program ends, even if a large value raises the limit afterwards. A command that has seen it
+// true may have stopped halfway.
 func (s *Space) TooMuch() bool {
 	s.tooMuch = s.tooMuch || !s.unlimited && (s.work > s.workMax() || s.builtTooMuch())
 	return s.tooMuch
@@ -95,14 +97,16 @@ func (s *Space) realWork() int { return s.work - missingWork*len(s.missing) }
 
 // workMax returns the work limit: 256 MiB plus a multiple of the largest value, which is charged each time a command
 // reads, stores or returns it.
-func (s *Space) workMax() int { return limits.RequestWorkBytesMax + 8*s.largest }
+func (s *Space) workMax() int { return limits.RequestWorkBytesMax + 8*s.largestValueBytes }
 
 // Handles records that the program handles a single value of the given size.
-func (s *Space) Handles(bytes int) { s.largest = max(s.largest, min(bytes, limits.ElementBytesMax)) }
+func (s *Space) Handles(bytes int) {
+	s.largestValueBytes = max(s.largestValueBytes, min(bytes, limits.ElementBytesMax))
+}
 
 // Largest returns the size of the largest single value that the program has handled. The memory limits leave room for a
 // few copies of it, so that every stored value can be read back.
-func (s *Space) Largest() int { return s.largest }
+func (s *Space) Largest() int { return s.largestValueBytes }
 
 // Work charges the program for bytes other than the values that it reads and writes, such as arguments, or members that
 // it visits repeatedly.
@@ -119,15 +123,16 @@ func (s *Space) MayBuild(bytes int) bool {
 func (s *Space) Frees(bytes int) { s.built -= bytes }
 
 // Holds records the current memory of a script. Scripts have their own limit, so this counts only against the budget.
-func (s *Space) Holds(bytes int) { s.held = bytes }
+func (s *Space) Holds(bytes int) { s.scriptBytes = bytes }
 
-// resetCost ends the accounting of a program. Its memory stays charged, because the space keeps the keys that it read.
+// resetCost ends the accounting of a program. Its memory stays charged, because the space keeps the keys that the
+// program has read.
 func (s *Space) resetCost() {
-	s.held = 0
-	s.earlier = s.Memory()
+	s.scriptBytes = 0
+	s.finishedProgramsBytes = s.Memory()
 	if s.tooMuch && s.budget != nil {
 		// The program never allocated the memory that was refused.
-		s.earlier = min(s.earlier, s.granted)
+		s.finishedProgramsBytes = min(s.finishedProgramsBytes, s.grantedBytes)
 	}
 	s.cost = cost{}
 }

@@ -31,7 +31,7 @@ func TestLimitsOfWhatIsBuilt(t *testing.T) {
 		}
 		s.elements = 3 * size
 		if s.TooMuch() != refused {
-			t.Errorf("with %d members, %d MiB are refused: %v", size, s.Memory()>>20, !refused)
+			t.Errorf("with %d members and %d MiB of memory, TooMuch is %v", size, s.Memory()>>20, !refused)
 		}
 	}
 	s = New(c, 1)

@@ -19,6 +19,20 @@
 //
 // The package has no clock, no I/O and no goroutines. A space must not be used concurrently.
 //
+// # Terms
+//
+//	program       Redis commands that run together: one command, a transaction or a script
+//	batch         programs that run one after another on the same Space
+//	stored name   a key's name with its database encoded in it; see package keyname
+//	record        what the source stores under one name: a key's kind, expiry and body
+//	body          the encoded value in a record
+//	page          a part of a large collection or string, in a record of its own; see below
+//	rank          the position of an element in a tree or a sorted set, counting from 0
+//	sweep         an internal command that removes expired data from a value, such as the fields of a hash
+//	receipt       the saved reply of a command that ONCE must not run twice
+//	virtual etcd  the data of one emulated etcd cluster, stored as the value of one key; see [Tables]
+//	work          the bytes that a program reads, writes and returns, which are limited; see cost.go
+//
 // # Stored values
 //
 // A string is stored as it is. The body of a collection is a sequence of items. An item is a byte string that is
@@ -36,7 +50,8 @@
 //
 // A collection of more than 8 KiB is stored as a tree; see tree.go. The root is in the collection's key. The other
 // nodes are pages: separate keys that the source and the caller treat like any other key. Whenever a page changes, the
-// collection's key changes too. So if both were read from the same replica, only the key's version must be checked.
+// collection's key changes too. So if the key and its pages were read from the same replica, only the key's version
+// must be checked.
 //
 // The Kind of the collection's key has [Large] set, and its body is:
 //

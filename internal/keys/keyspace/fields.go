@@ -27,7 +27,7 @@ func (e element) name() []byte {
 	return e.key[positionBytes:]
 }
 
-// cursor is the scan cursor at an element.
+// cursor returns the cursor with which a scan continues at this element.
 func (e element) cursor() uint64 {
 	if len(e.key) < positionBytes {
 		return 0
@@ -36,55 +36,55 @@ func (e element) cursor() uint64 {
 }
 
 func (f fields) get(name []byte) (value []byte, exists bool) {
-	at, exists := f.find(fieldKey(name))
+	pos, exists := f.find(fieldKey(name))
 	if !exists {
 		return nil, false
 	}
-	e, _ := at.element()
+	e, _ := pos.element()
 	return e.value, true
 }
 
 func (f fields) put(name, value []byte) (added bool) {
 	key := fieldKey(name)
-	at, exists := f.find(key)
+	pos, exists := f.find(key)
 	if exists {
-		f.replace(at, value)
+		f.replace(pos, value)
 		return false
 	}
-	f.insert(at, element{key: key, value: value})
+	f.insert(pos, element{key: key, value: value})
 	return true
 }
 
 func (f fields) delete(name []byte) bool {
-	at, exists := f.find(fieldKey(name))
+	pos, exists := f.find(fieldKey(name))
 	if exists {
-		f.remove(at)
+		f.remove(pos)
 	}
 	return exists
 }
 
-func (f fields) all(visit func(element) bool) { f.each(f.at(0), false, visit) }
+func (f fields) eachElement(visit func(element) bool) { f.each(f.at(0), false, visit) }
 
 // scan is the tree's equivalent of the package-level function scan.
 func (f fields) scan(cursor uint64, count int, visit func(element)) (next uint64) {
 	if f.count <= scanPageMin || cursor == 0 && f.count <= count {
-		f.all(func(e element) bool {
+		f.eachElement(func(e element) bool {
 			visit(e)
 			return true
 		})
 		return 0
 	}
-	from := binary.BigEndian.AppendUint32(nil, uint32(cursor>>(63-8*positionBytes)))
-	at, _ := f.find(from)
+	startKey := binary.BigEndian.AppendUint32(nil, uint32(cursor>>(63-8*positionBytes)))
+	pos, _ := f.find(startKey)
 	visited := 0
-	last := uint64(0)
-	f.each(at, false, func(e element) bool {
+	lastCursor := uint64(0)
+	f.each(pos, false, func(e element) bool {
 		visited++
-		if visited > max(count, scanPageMin) && e.cursor() != last {
+		if visited > max(count, scanPageMin) && e.cursor() != lastCursor {
 			next = e.cursor()
 			return false
 		}
-		last = e.cursor()
+		lastCursor = e.cursor()
 		visit(e)
 		return true
 	})
@@ -118,14 +118,14 @@ func (t *tree) draw(rng *rand.Rand, n int) []element {
 	slices.Sort(ranks)
 	for len(ranks) > 0 && !t.pages.owner.space.Stopped() {
 		leaf := t.at(ranks[0]).leaf()
-		first := ranks[0] - leaf.i
+		leafStartRank := ranks[0] - leaf.i
 		end := len(leaf.node.elements)
 		// Skip the rank if its page is missing.
 		if leaf.i >= end {
 			ranks = ranks[1:]
 		}
-		for ; len(ranks) > 0 && ranks[0]-first < end; ranks = ranks[1:] {
-			drawn = append(drawn, leaf.node.elements[ranks[0]-first].whole())
+		for ; len(ranks) > 0 && ranks[0]-leafStartRank < end; ranks = ranks[1:] {
+			drawn = append(drawn, leaf.node.elements[ranks[0]-leafStartRank].withValue())
 		}
 	}
 	return drawn

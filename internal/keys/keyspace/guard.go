@@ -20,7 +20,7 @@ type Guard interface {
 func (s *Space) Guard(g Guard) { s.guard = g }
 
 // Confine restricts programs that must be quick because other requests wait for them. From now on, a program is denied
-// if it accesses a key that allows rejects, or if it calls TakesLong.
+// if it calls TakesLong, or if it accesses a key for which the given function returns false.
 func (s *Space) Confine(allows func(name []byte) bool) { s.allows = allows }
 
 var errConfined = errors.New("the program has to run by itself")
@@ -55,7 +55,7 @@ func (s *Space) guarded(name []byte) *Key {
 }
 
 // checkChange asks the guard before a key changes. Pages need no check, because they change only together with their
-// key. Neither do receipts, because the command itself does not write them.
+// key. Receipts (the replies that ONCE saves) need no check either, because the command itself does not write them.
 func (k *Key) checkChange() {
 	if s := k.space; s.guard != nil && s.denied == nil && !keyname.IsPage(k.name) {
 		s.deny(s.guard.Change(k.name))

@@ -8,8 +8,8 @@ import (
 // Hash is the value of a hash. It also implements Set, using empty values.
 type Hash struct {
 	key *Key
-	// set is true if this is a set, whose values are not stored.
-	set bool
+	// isSet is true if this is a set, whose values are not stored.
+	isSet bool
 	// large holds the fields if they are stored in pages. In that case fields, index, scanned and bytes are unused.
 	large  *large
 	fields []field
@@ -17,10 +17,11 @@ type Hash struct {
 	index map[string]int
 	// scanned counts the fields that linear searches have visited.
 	scanned int
-	bytes   int
+	// bytes is the encoded size of fields.
+	bytes int
 
-	// due and last are the earliest and the latest expiry of the stored fields, or 0 if none expires.
-	due, last int64
+	// firstExpiry and lastExpiry are the earliest and the latest expiry of the stored fields, or 0 if none expires.
+	firstExpiry, lastExpiry int64
 }
 
 type field struct{ name, value []byte }
@@ -45,10 +46,10 @@ func (k *Key) Hash() *Hash { return open(k, KindHash, decodeHash) }
 func (k *Key) Set() *Set { return &Set{open(k, KindSet, decodeSet)} }
 
 func decodeHash(k *Key, body []byte) *Hash { return (&Hash{key: k}).decode(body) }
-func decodeSet(k *Key, body []byte) *Hash  { return (&Hash{key: k, set: true}).decode(body) }
+func decodeSet(k *Key, body []byte) *Hash  { return (&Hash{key: k, isSet: true}).decode(body) }
 
 func (h *Hash) decode(body []byte) *Hash {
-	if h.key.pages != 0 && h.key.timed && !h.set {
+	if h.key.pages != 0 && h.key.timed && !h.isSet {
 		return h.decodeTimed(body)
 	}
 	if h.key.pages != 0 {
@@ -57,14 +58,14 @@ func (h *Hash) decode(body []byte) *Hash {
 	}
 	items := 0
 	eachItem(body, func([]byte) { items++ })
-	if !h.set {
+	if !h.isSet {
 		items /= 2
 	}
 	h.fields = make([]field, 0, items)
 	for range items {
 		var f field
 		f.name, body, _ = nextItem(body)
-		if !h.set {
+		if !h.isSet {
 			f.value, body, _ = nextItem(body)
 		}
 		h.add(f)
@@ -74,12 +75,12 @@ func (h *Hash) decode(body []byte) *Hash {
 
 func (h *Hash) encode() []byte {
 	if h.large != nil {
-		return h.appendDue(h.key, h.large.encode())
+		return h.appendExpiries(h.key, h.large.encode())
 	}
 	b := make([]byte, 0, h.bytes+8)
 	for _, f := range h.fields {
 		b = appendItem(b, f.name)
-		if !h.set {
+		if !h.isSet {
 			b = appendItem(b, f.value)
 		}
 	}
@@ -91,29 +92,29 @@ func (h *Hash) gone() bool {
 	if h.large == nil {
 		return len(h.fields) == 0
 	}
-	return 2*h.large.first.count == h.large.second.count && h.last <= h.key.space.now
+	return 2*h.large.first.count == h.large.second.count && h.lastExpiry <= h.key.space.now
 }
 
 func (h *Hash) size() int { return h.large.size() }
 
-func (h *Hash) copyTo(to *Key) {
-	if h.large.copyPages(to) {
-		to.body = h.appendDue(to, to.body)
+func (h *Hash) copyTo(dst *Key) {
+	if h.large.copyPages(dst) {
+		dst.body = h.appendExpiries(dst, dst.body)
 		return
 	}
-	copied := to.Hash
-	if h.set {
-		copied = func() *Hash { return to.Set().hash }
+	dstHash := dst.Hash
+	if h.isSet {
+		dstHash = func() *Hash { return dst.Set().hash }
 	}
 	h.Each(func(name, value []byte) bool {
-		copied().Put(name, value)
+		dstHash().Put(name, value)
 		return !h.key.space.Stopped()
 	})
 }
 
 // keepsOrder reports whether the hash is small enough that Redis would keep its insertion order.
 func (h *Hash) keepsOrder() bool {
-	return !h.set && len(h.fields) <= orderedMax && h.bytes <= 9*packedMax &&
+	return !h.isSet && len(h.fields) <= orderedMax && h.bytes <= 9*packedMax &&
 		!slices.ContainsFunc(h.fields, func(f field) bool { return len(f.name) > orderedBytesMax || len(f.value) > orderedBytesMax })
 }
 
@@ -167,7 +168,7 @@ func (h *Hash) find(name []byte) int {
 // Len is the number of fields.
 func (h *Hash) Len() int {
 	if h.large != nil {
-		return max(h.large.first.count-h.expired(), 0)
+		return max(h.large.first.count-h.expiredCount(), 0)
 	}
 	return len(h.fields)
 }
@@ -238,14 +239,14 @@ func (h *Hash) Delete(name []byte) bool {
 
 // clear removes all fields.
 func (h *Hash) clear() {
-	h.key.empty()
-	*h = Hash{key: h.key, set: h.set}
+	h.key.prepareClear()
+	*h = Hash{key: h.key, isSet: h.isSet}
 }
 
 // Each visits all fields until visit returns false. visit must not change the hash.
 func (h *Hash) Each(visit func(name, value []byte) bool) {
 	if h.large != nil {
-		h.large.fields().all(func(e element) bool { return h.hasExpired(e.name()) || visit(e.name(), e.value) })
+		h.large.fields().eachElement(func(e element) bool { return h.hasExpired(e.name()) || visit(e.name(), e.value) })
 		return
 	}
 	for _, f := range h.fields {
@@ -266,7 +267,7 @@ func (h *Hash) Scan(cursor uint64, count int, visit func(name, value []byte)) (n
 
 // Sample visits n distinct random fields, or all fields if there are fewer.
 func (h *Hash) Sample(rng *rand.Rand, n int, visit func(name, value []byte)) {
-	if h.isDue() {
+	if h.hasExpiredFields() {
 		h.samplePresent(rng, n, visit)
 		return
 	}

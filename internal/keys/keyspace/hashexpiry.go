@@ -22,8 +22,8 @@ const (
 	expiryBytes = 8
 )
 
-func expiryKey(at int64, name []byte) []byte {
-	return append(binary.BigEndian.AppendUint64([]byte{byExpiry}, uint64(at)), name...)
+func expiryKey(expiry int64, name []byte) []byte {
+	return append(binary.BigEndian.AppendUint64([]byte{byExpiry}, uint64(expiry)), name...)
 }
 
 func nameKey(name []byte) []byte { return append([]byte{byName}, name...) }
@@ -32,8 +32,8 @@ func nameKey(name []byte) []byte { return append([]byte{byName}, name...) }
 func (h *Hash) decodeTimed(body []byte) *Hash {
 	end := max(len(body)-2*expiryBytes, 0)
 	h.large = decodeLarge(h.key, body[:end])
-	h.last = expiryIn(body[end:])
-	h.due = expiryIn(body[max(len(body)-expiryBytes, 0):])
+	h.lastExpiry = expiryIn(body[end:])
+	h.firstExpiry = expiryIn(body[max(len(body)-expiryBytes, 0):])
 	return h
 }
 
@@ -44,7 +44,7 @@ func (k *Key) hideLapsed() {
 	}
 	k.value = decodeHash(k, k.body)
 	if k.value.gone() {
-		k.state = state{lapsed: true}
+		k.state = state{allFieldsExpired: true}
 		k.value = nil
 	}
 }
@@ -56,14 +56,14 @@ func expiryIn(b []byte) int64 {
 	return int64(binary.BigEndian.Uint64(b))
 }
 
-// appendDue appends the latest and the earliest field expiry to body, if any field expires. It also updates the timed
-// flag of the key that will store body.
-func (h *Hash) appendDue(to *Key, body []byte) []byte {
-	to.timed = h.due != 0
-	if !to.timed {
+// appendExpiries appends the latest and the earliest field expiry to body, if any field expires. It also updates the
+// timed flag of the key that will store body.
+func (h *Hash) appendExpiries(dst *Key, body []byte) []byte {
+	dst.timed = h.firstExpiry != 0
+	if !dst.timed {
 		return body
 	}
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(body, uint64(h.last)), uint64(h.due))
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(body, uint64(h.lastExpiry)), uint64(h.firstExpiry))
 }
 
 // FieldsMayExpire reports whether the key can hold a hash with expiring fields.
@@ -75,23 +75,24 @@ func (k *Key) LastFieldExpiry() int64 {
 	if k.Kind() != KindHash || k.pages == 0 {
 		return 0
 	}
-	return k.Hash().last
+	return k.Hash().lastExpiry
 }
 
-// isDue reports whether the hash stores fields that have expired.
-func (h *Hash) isDue() bool { return h.due != 0 && h.due <= h.key.space.now }
+// hasExpiredFields reports whether the hash stores fields that have expired.
+func (h *Hash) hasExpiredFields() bool { return h.firstExpiry != 0 && h.firstExpiry <= h.key.space.now }
 
-// expired returns the number of stored fields that have expired.
-func (h *Hash) expired() int {
-	if !h.isDue() {
+// expiredCount returns the number of stored fields that have expired.
+func (h *Hash) expiredCount() int {
+	if !h.hasExpiredFields() {
 		return 0
 	}
-	at, _ := h.large.second.find(expiryKey(h.key.space.now+1, nil))
-	return h.large.second.rank(at)
+	pos, _ := h.large.second.find(expiryKey(h.key.space.now+1, nil))
+	return h.large.second.rank(pos)
 }
 
-// ranked returns the field at the given rank in expiry order. at is 0 if there is no such field.
-func (h *Hash) ranked(rank int) (name []byte, at int64) {
+// fieldByExpiryRank returns the field at the given rank in expiry order. The returned expiry is 0 if there is no such
+// field.
+func (h *Hash) fieldByExpiryRank(rank int) (name []byte, expiry int64) {
 	e, exists := h.large.second.at(rank).element()
 	if !exists || len(e.key) < 1+expiryBytes {
 		return nil, 0
@@ -101,69 +102,69 @@ func (h *Hash) ranked(rank int) (name []byte, at int64) {
 
 // Expires returns the expiry of a field in unix ms, or 0 if it has none.
 func (h *Hash) Expires(name []byte) int64 {
-	if h.due == 0 {
+	if h.firstExpiry == 0 {
 		return 0
 	}
-	at, exists := h.large.second.find(nameKey(name))
+	pos, exists := h.large.second.find(nameKey(name))
 	if !exists {
 		return 0
 	}
-	e, _ := at.element()
+	e, _ := pos.element()
 	return expiryIn(e.value)
 }
 
 // hasExpired reports whether a field has expired but is still stored.
 func (h *Hash) hasExpired(name []byte) bool {
-	if !h.isDue() {
+	if !h.hasExpiredFields() {
 		return false
 	}
-	at := h.Expires(name)
-	return at != 0 && at <= h.key.space.now
+	expiry := h.Expires(name)
+	return expiry != 0 && expiry <= h.key.space.now
 }
 
-// Expire sets the expiry of an existing field, or clears it if at is 0. If at is not in the future, it deletes the
-// field.
-func (h *Hash) Expire(name []byte, at int64) {
-	if at != 0 && at <= h.key.space.now {
+// Expire sets the expiry of an existing field, in unix ms. An expiry of 0 means never. If the expiry is not in the
+// future, Expire deletes the field.
+func (h *Hash) Expire(name []byte, expiry int64) {
+	if expiry != 0 && expiry <= h.key.space.now {
 		h.Delete(name)
 		return
 	}
-	if at == h.Expires(name) {
+	if expiry == h.Expires(name) {
 		return
 	}
 	h.persist(name)
-	if at == 0 {
+	if expiry == 0 {
 		return
 	}
 	if h.large == nil {
 		h.key.touch()
 		h.makeTree()
 	}
-	for _, e := range []element{{key: expiryKey(at, name)}, {key: nameKey(name), value: binary.BigEndian.AppendUint64(nil, uint64(at))}} {
-		place, _ := h.large.second.find(e.key)
-		h.large.second.insert(place, e)
+	for _, e := range []element{{key: expiryKey(expiry, name)}, {key: nameKey(name), value: binary.BigEndian.AppendUint64(nil, uint64(expiry))}} {
+		pos, _ := h.large.second.find(e.key)
+		h.large.second.insert(pos, e)
 	}
-	if h.due == 0 || at < h.due {
-		h.due = at
+	if h.firstExpiry == 0 || expiry < h.firstExpiry {
+		h.firstExpiry = expiry
 	}
-	h.last = max(h.last, at)
+	h.lastExpiry = max(h.lastExpiry, expiry)
 }
 
 // persist removes the expiry of a field, if it has one. It reports whether the field had expired.
 func (h *Hash) persist(name []byte) (expired bool) {
-	at := h.Expires(name)
-	if at == 0 {
+	expiry := h.Expires(name)
+	if expiry == 0 {
 		return false
 	}
-	times := h.large.second
-	times.removeAll([][]byte{expiryKey(at, name), nameKey(name)})
-	if at == h.due {
-		_, h.due = h.ranked(0)
+	expiryTree := h.large.second
+	expiryTree.removeAll([][]byte{expiryKey(expiry, name), nameKey(name)})
+	if expiry == h.firstExpiry {
+		_, h.firstExpiry = h.fieldByExpiryRank(0)
 	}
-	if at == h.last {
-		_, h.last = h.ranked(times.count/2 - 1)
+	if expiry == h.lastExpiry {
+		_, h.lastExpiry = h.fieldByExpiryRank(expiryTree.count/2 - 1)
 	}
-	return at <= h.key.space.now
+	return expiry <= h.key.space.now
 }
 
 // sweepBytes limits the work of one sweep. Without it, large fields could push a sweep over the limits of a program,
@@ -174,14 +175,14 @@ const sweepBytes = 4 << 20
 // of values.
 func (k *Key) Sweep(n int) {
 	if k.Kind() != KindHash {
-		if k.lapsed && !k.exists {
+		if k.allFieldsExpired && !k.exists {
 			k.remove()
 		}
 		return
 	}
 	h := k.Hash()
-	for until := k.space.work + sweepBytes; n > 0 && h.isDue() && k.space.work < until; n-- {
-		name, _ := h.ranked(0)
+	for workLimit := k.space.work + sweepBytes; n > 0 && h.hasExpiredFields() && k.space.work < workLimit; n-- {
+		name, _ := h.fieldByExpiryRank(0)
 		h.Delete(slices.Clone(name))
 	}
 }
@@ -194,16 +195,16 @@ const skipWork = 64
 func (h *Hash) samplePresent(rng *rand.Rand, n int, visit func(name, value []byte)) {
 	n = min(n, h.Len())
 	var found []field
-	for drawn, all := n, false; len(found) < n && !all && !h.key.space.Stopped(); drawn *= 4 {
+	for sampleSize, sampledAll := n, false; len(found) < n && !sampledAll && !h.key.space.Stopped(); sampleSize *= 4 {
 		found = found[:0]
-		all = drawn >= h.large.first.count
-		h.large.first.sample(rng, drawn, h.skipExpired(func(name, value []byte) { found = append(found, field{name, value}) }))
-		h.key.space.Work(skipWork * (min(drawn, h.large.first.count) - len(found)))
+		sampledAll = sampleSize >= h.large.first.count
+		h.large.first.sample(rng, sampleSize, h.skipExpired(func(name, value []byte) { found = append(found, field{name, value}) }))
+		h.key.space.Work(skipWork * (min(sampleSize, h.large.first.count) - len(found)))
 	}
 	sample(rng, n, len(found), func(i int) { visit(found[i].name, found[i].value) })
 }
 
-// skipExpired turns visit into a tree visitor that skips expired fields.
+// skipExpired wraps the function visit in a tree visitor that skips expired fields.
 func (h *Hash) skipExpired(visit func(name, value []byte)) func(element) {
 	return func(e element) {
 		if !h.hasExpired(e.name()) {

@@ -42,8 +42,8 @@ func TestSweepsLeaveNoPages(t *testing.T) {
 	}
 }
 
-// The state machine still stores a hash whose fields have all expired. If DEL checked only that the key exists, it
-// would miss a field that another client sets concurrently.
+// A lapsed hash is one whose fields have all expired. The state machine still stores it. If DEL checked only that the
+// key exists, it would miss a field that another client sets concurrently.
 func TestALapsedHashIsComparedByVersion(t *testing.T) {
 	c := withTimedHash(t, 1, rand.New(rand.NewPCG(1, 0)))
 	c.now = 100
@@ -60,11 +60,11 @@ func TestALapsedHashIsComparedByVersion(t *testing.T) {
 func TestDamagedTimedHashes(t *testing.T) {
 	defer SmallPages(40, 100)()
 	rng := rand.New(rand.NewPCG(4, 0))
-	whole := withTimedHash(t, 40, rng).stored
+	intact := withTimedHash(t, 40, rng).stored
 	for range 1000 {
-		c := &cluster{stored: maps.Clone(whole), now: 95 + rng.Int64N(50)}
-		for _, name := range slices.Sorted(maps.Keys(whole)) {
-			s := whole[name]
+		c := &cluster{stored: maps.Clone(intact), now: 95 + rng.Int64N(50)}
+		for _, name := range slices.Sorted(maps.Keys(intact)) {
+			s := intact[name]
 			s.Body = slices.Clone(s.Body)
 			switch rng.IntN(8) {
 			case 0, 1:

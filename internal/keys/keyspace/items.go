@@ -3,8 +3,8 @@ package keyspace
 import "encoding/binary"
 
 // appendItem appends a length-prefixed byte string.
-func appendItem(to, item []byte) []byte {
-	return append(binary.AppendUvarint(to, uint64(len(item))), item...)
+func appendItem(dst, item []byte) []byte {
+	return append(binary.AppendUvarint(dst, uint64(len(item))), item...)
 }
 
 // nextItem reads what appendItem wrote. ok is false at the end, or if b is damaged.

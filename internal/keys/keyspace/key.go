@@ -24,23 +24,24 @@ type Key struct {
 	// prefetched is true if the page was only requested speculatively; see pages.prefetch.
 	prefetched bool
 
-	// altered is true if an earlier program in this space has changed the key.
-	altered bool
+	// changedEarlier is true if an earlier program in this space has changed the key.
+	changedEarlier bool
 	// rewritten is true if an earlier program has changed more than the expiry.
 	rewritten bool
-	// origin is the state before the first change of any program. It is valid if altered is true.
+	// origin is the state before the first change of any program. It is valid if changedEarlier is true.
 	origin state
 	// originBlind is true if that first change was made without reading the key.
 	originBlind bool
 
 	state
 	// value is the decoded body. It is nil until it is needed, and for a string without pages.
-	value   collection
+	value collection
+	// changes says what the current program has done to the key.
 	changes change
 
 	// before is the state at the start of the current program. It is valid if the program has changed the key.
 	before state
-	// blind is true if the current program changed the key before it was loaded.
+	// blind is true if the current program changed the key without loading it first.
 	blind bool
 }
 
@@ -50,11 +51,13 @@ type state struct {
 	kind   Kind
 	// pages is the ID of the value's pages, or 0 if it has none.
 	pages uint64
-	// timed is true if the value has pages and needs a sweep, so that the body ends with expiry times; see Timed.
+	// timed is true if the value has pages and contains data that expires. The body then ends with expiry times; see
+	// Timed.
 	timed bool
-	// lapsed is true if the key reads as absent, but the source still stores a hash whose fields have all expired.
-	lapsed  bool
-	expires int64
+	// allFieldsExpired is true if the key reads as absent, but the source still stores a hash whose fields have all
+	// expired.
+	allFieldsExpired bool
+	expires          int64
 	// body is the encoded value. After a change to Key.value, it is stale until the program ends.
 	body []byte
 }
@@ -137,7 +140,7 @@ func (k *Key) load() {
 	k.read = true
 	k.version = stored.Version
 	if k.owner != nil {
-		k.space.pages++
+		k.space.loadedPages++
 	}
 	k.state = state{exists: stored.Version != 0, kind: stored.Kind.Plain(), pages: stored.pagesID(), timed: stored.Kind&Timed != 0, expires: stored.Expires, body: stored.Body}
 	// Drop the empty collection that a command may have opened while the key was missing.
@@ -161,9 +164,9 @@ func (k *Key) Exists() bool {
 // peekExists is like Exists, for commands that depend only on the key's existence. Their results stay valid if another
 // client changes the value in the meantime.
 func (k *Key) peekExists() bool {
-	before := k.read
+	wasRead := k.read
 	exists := k.Exists()
-	if k.read && !before && k.owner == nil && !k.lapsed {
+	if k.read && !wasRead && k.owner == nil && !k.allFieldsExpired {
 		k.read = false
 		k.peeked = true
 	}
@@ -185,7 +188,7 @@ func (k *Key) Is(kind Kind) bool { return !k.Exists() || k.kind == kind }
 // this space has changed the key, because the new version is not known yet.
 func (k *Key) HasVersion(version uint64) bool {
 	k.load()
-	return !k.altered && k.changes == unchanged && k.version == version
+	return !k.changedEarlier && k.changes == unchanged && k.version == version
 }
 
 // Expires returns the key's expiry in unix ms, or 0 if it has none.
@@ -233,7 +236,7 @@ func (k *Key) SetBytes(value []byte, expires int64) {
 	} else {
 		k.space.work += len(value)
 	}
-	k.expireNow()
+	k.removeIfExpired()
 }
 
 // Delete deletes the key. It reports whether the key existed.
@@ -252,17 +255,18 @@ func (k *Key) remove() {
 	k.value = nil
 }
 
-// Expire sets the key's expiry, or clears it if at is 0. If at is not in the future, it deletes the key.
-func (k *Key) Expire(at int64) {
-	if !k.Exists() || at == k.expires {
+// Expire sets the key's expiry, in unix ms. An expiry of 0 means never. If the expiry is not in the future, Expire
+// deletes the key.
+func (k *Key) Expire(expiry int64) {
+	if !k.Exists() || expiry == k.expires {
 		return
 	}
 	k.change(expiryChanged)
-	k.expires = at
-	k.expireNow()
+	k.expires = expiry
+	k.removeIfExpired()
 }
 
-func (k *Key) expireNow() {
+func (k *Key) removeIfExpired() {
 	if k.expires != 0 && k.expires <= k.space.now {
 		k.remove()
 	}
@@ -270,27 +274,27 @@ func (k *Key) expireNow() {
 
 // CopyTo copies the value and expiry of k, which must exist, to another key. If k has expiring fields, the other key
 // must support them; see FieldsMayExpire.
-func (k *Key) CopyTo(to *Key) {
+func (k *Key) CopyTo(dst *Key) {
 	k.load()
-	if k.pages != 0 && to == k {
+	if k.pages != 0 && dst == k {
 		return
 	}
 	if k.pages != 0 {
-		to.remove()
-		k.collection().copyTo(to)
-		to.expires = k.expires
+		dst.remove()
+		k.collection().copyTo(dst)
+		dst.expires = k.expires
 		return
 	}
 	if k.Kind() == String {
-		to.SetBytes(k.Bytes(), k.expires)
+		dst.SetBytes(k.Bytes(), k.expires)
 		return
 	}
 	// Size brings k.body up to date.
 	k.Size()
-	to.change(written)
-	to.state = state{exists: true, kind: k.kind, expires: k.expires, body: k.body}
-	to.value = nil
-	to.space.work += len(k.body)
+	dst.change(written)
+	dst.state = state{exists: true, kind: k.kind, expires: k.expires, body: k.body}
+	dst.value = nil
+	dst.space.work += len(k.body)
 }
 
 // change records that the program is about to change the key.
@@ -325,12 +329,12 @@ func (k *Key) result() (c Change, ok bool) {
 			k.space.work += len(k.body)
 		}
 	}
-	return k.since(k.before, k.changes == written, k.blind)
+	return k.changeSince(k.before, k.changes == written, k.blind)
 }
 
-// since returns the change from old to the key's current state, or false if there is nothing to store. rewritten is
-// false if at most the expiry has changed. blind is true if old was not read from the source.
-func (k *Key) since(old state, rewritten, blind bool) (c Change, ok bool) {
+// changeSince returns the change from the state old to the key's current state, or false if there is nothing to store.
+// rewritten is false if at most the expiry has changed. blind is true if old was not read from the source.
+func (k *Key) changeSince(old state, rewritten, blind bool) (c Change, ok bool) {
 	c = Change{Key: k.name, Expires: k.expires, Kind: k.kind, Body: k.body, Page: k.owner != nil || k.kind == KindReceipt}
 	if k.pages != 0 {
 		c.Kind |= Large
@@ -349,7 +353,7 @@ func (k *Key) since(old state, rewritten, blind bool) (c Change, ok bool) {
 	case k.kind == KindPage && k.exists && !blind && c.before != nil && string(c.before) == string(k.body):
 		// The page is unchanged. For example, an append has split a full leaf at its end.
 		return c, false
-	case !k.exists && !old.exists && !old.lapsed && !blind:
+	case !k.exists && !old.exists && !old.allFieldsExpired && !blind:
 		// The key was absent and still is.
 		return c, false
 	case !k.exists:
@@ -364,8 +368,8 @@ func (k *Key) since(old state, rewritten, blind bool) (c Change, ok bool) {
 
 // keep accepts the program's changes to the key. changed is false if they had no net effect.
 func (k *Key) keep(changed bool) {
-	if changed && !k.altered {
-		k.altered = true
+	if changed && !k.changedEarlier {
+		k.changedEarlier = true
 		k.origin = k.before
 		k.originBlind = k.blind
 	}
@@ -383,7 +387,7 @@ func open[T collection](k *Key, kind Kind, decode func(k *Key, body []byte) T) T
 			k.value = nil
 			k.pages = 0
 		}
-		k.state = state{kind: kind, pages: k.pages, lapsed: k.lapsed}
+		k.state = state{kind: kind, pages: k.pages, allFieldsExpired: k.allFieldsExpired}
 	}
 	if k.value == nil {
 		k.value = decode(k, k.body)
@@ -391,14 +395,15 @@ func open[T collection](k *Key, kind Kind, decode func(k *Key, body []byte) T) T
 	return k.value.(T)
 }
 
-// touch must be called before a collection changes.
+// touch marks the key as written. It must be called before a collection changes.
 func (k *Key) touch() {
 	k.change(written)
 	k.exists = true
 }
 
-// empty must be called before a collection removes all of its elements at once. The state machine removes their pages.
-func (k *Key) empty() {
+// prepareClear marks the key as written, and detaches its pages, which the state machine then removes. It must be
+// called before a collection removes all of its elements at once.
+func (k *Key) prepareClear() {
 	k.touch()
 	k.pages = 0
 }

@@ -14,9 +14,9 @@ type List struct {
 	array [][]byte
 	first int
 
-	// body is the encoding of the elements, except for those that head and tail count.
+	// body is the encoding of the elements, except for those that were pushed at either end since the last encode.
 	body listBody
-	// head and tail are the numbers of elements at each end that are not in body yet.
+	// head and tail count those pushed elements, at the front and at the back.
 	head, tail int
 	// bytes is the encoded size of all elements.
 	bytes int
@@ -50,7 +50,7 @@ func (l *List) encode() []byte {
 	return l.body.bytes()
 }
 
-// invalidateBody discards body after an element in it has changed, so that encode starts from scratch.
+// invalidateBody discards body after one of the encoded elements has changed, so that encode starts from scratch.
 func (l *List) invalidateBody() {
 	l.body = listBody{}
 	l.head = l.Len()
@@ -61,12 +61,12 @@ func (l *List) gone() bool { return l.Len() == 0 }
 
 func (l *List) size() int { return l.large.size() }
 
-func (l *List) copyTo(to *Key) {
-	if l.large.copyPages(to) {
+func (l *List) copyTo(dst *Key) {
+	if l.large.copyPages(dst) {
 		return
 	}
 	l.Each(0, false, func(i int, item []byte) bool {
-		to.List().Insert(i, item)
+		dst.List().Insert(i, item)
 		return !l.key.space.Stopped()
 	})
 }
@@ -238,20 +238,20 @@ func (l *List) Each(i int, backwards bool, visit func(i int, item []byte) bool) 
 
 // removeEqual implements RemoveEqual for a list that has pages.
 func (l *List) removeEqual(item []byte, limit int, backwards bool) int {
-	var equal []int
+	var equalIndexes []int
 	start := 0
 	if backwards {
 		start = l.Len() - 1
 	}
 	l.Each(start, backwards, func(i int, e []byte) bool {
-		if len(equal) < limit && bytes.Equal(e, item) {
-			equal = append(equal, i)
+		if len(equalIndexes) < limit && bytes.Equal(e, item) {
+			equalIndexes = append(equalIndexes, i)
 		}
-		return len(equal) < limit
+		return len(equalIndexes) < limit
 	})
 	if backwards {
-		slices.Reverse(equal)
+		slices.Reverse(equalIndexes)
 	}
-	l.large.first.removeRanks(equal)
-	return len(equal)
+	l.large.first.removeRanks(equalIndexes)
+	return len(equalIndexes)
 }

@@ -13,7 +13,7 @@ func TestListBodies(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		k := New(emptySource{}, 0).Key([]byte("list"))
-		var want, before []string
+		var want, committed []string
 		var bodies [][]byte
 		var contents [][]string
 		for range 300 {
@@ -21,14 +21,14 @@ func TestListBodies(t *testing.T) {
 			switch rng.IntN(4) {
 			case 0:
 				k.space.Undo()
-				want = slices.Clone(before)
+				want = slices.Clone(committed)
 			case 1:
 				changes, _ := k.space.Take()
 				for _, c := range changes {
 					bodies = append(bodies, c.Body)
 					contents = append(contents, slices.Clone(want))
 				}
-				before = slices.Clone(want)
+				committed = slices.Clone(want)
 			}
 		}
 		for i, body := range bodies {
@@ -71,10 +71,10 @@ func changeList(rng *rand.Rand, l *List, items []string) []string {
 // BenchmarkQueue pushes and pops one element at a time on a queue of 100,000 elements.
 func BenchmarkQueue(b *testing.B) {
 	for _, test := range []struct {
-		name     string
-		push     func(l *List, item []byte)
-		pop      func(l *List)
-		programs bool
+		name           string
+		push           func(l *List, item []byte)
+		pop            func(l *List)
+		programPerStep bool
 	}{
 		{"in one program/head to tail", pushHead, popTail, false},
 		{"in one program/tail to head", pushTail, popHead, false},
@@ -93,7 +93,7 @@ func BenchmarkQueue(b *testing.B) {
 			for b.Loop() {
 				test.push(k.List(), []byte("another"))
 				test.pop(k.List())
-				if test.programs {
+				if test.programPerStep {
 					space.Take()
 				}
 			}

@@ -12,27 +12,27 @@ type listBody struct {
 
 func (b *listBody) bytes() []byte { return b.array[b.from:b.to:b.to] }
 
-// add adds elements at both ends.
+// add adds the elements of head at the front, and those of tail at the back.
 func (b *listBody) add(head, tail [][]byte) {
-	before, after := itemsBytes(head), itemsBytes(tail)
-	if before > 0 && (b.from > b.low || b.from < before) || after > 0 && (b.to < b.high || len(b.array)-b.to < after) {
-		b.move(before, after)
+	headBytes, tailBytes := itemsBytes(head), itemsBytes(tail)
+	if headBytes > 0 && (b.from > b.low || b.from < headBytes) || tailBytes > 0 && (b.to < b.high || len(b.array)-b.to < tailBytes) {
+		b.move(headBytes, tailBytes)
 	}
-	b.from -= before
+	b.from -= headBytes
 	appendItems(b.array[:b.from], head)
 	appendItems(b.array[:b.to], tail)
-	b.to += after
+	b.to += tailBytes
 	b.low = min(b.low, b.from)
 	b.high = max(b.high, b.to)
 }
 
-// move copies the elements to a new array, leaving at least the given numbers of bytes free before and after them.
-func (b *listBody) move(before, after int) {
+// move copies the elements to a new array. It leaves at least headBytes free before them, and tailBytes after them.
+func (b *listBody) move(headBytes, tailBytes int) {
 	elements := b.bytes()
-	spare := (before + len(elements) + after) / listSpare
-	from := spare + before
+	spare := (headBytes + len(elements) + tailBytes) / listSpare
+	from := spare + headBytes
 	to := from + len(elements)
-	array := make([]byte, to+after+spare)
+	array := make([]byte, to+tailBytes+spare)
 	copy(array[from:], elements)
 	*b = listBody{array: array, from: from, to: to, low: from, high: to}
 }
@@ -41,9 +41,9 @@ func (b *listBody) move(before, after int) {
 const listSpare = 8
 
 // appendItems appends all items in place. The destination must have enough capacity.
-func appendItems(to []byte, items [][]byte) {
+func appendItems(dst []byte, items [][]byte) {
 	for _, item := range items {
-		to = appendItem(to, item)
+		dst = appendItem(dst, item)
 	}
 }
 

@@ -29,11 +29,11 @@ type Audience interface {
 // Receivers returns how many subscribers would get m now, for programs that use the reply of PUBLISH. The message
 // itself is delivered only after the changes are committed.
 func (s *Space) Receivers(m *Message) int {
-	a, can := s.source.(Audience)
-	if !can {
+	audience, ok := s.source.(Audience)
+	if !ok {
 		return 0
 	}
-	n, known := a.Receivers(m)
+	n, known := audience.Receivers(m)
 	if !known {
 		s.uncounted = append(s.uncounted, *m)
 	}

@@ -26,11 +26,11 @@ type content struct {
 type model map[string]content
 
 func (m model) clone() model {
-	to := make(model)
+	cloned := make(model)
 	for name, c := range m {
-		to[name] = c.clone()
+		cloned[name] = c.clone()
 	}
-	return to
+	return cloned
 }
 
 func (c content) clone() content {
@@ -40,7 +40,8 @@ func (c content) clone() content {
 	return c
 }
 
-// step is one operation of a program on a key. The meaning of the other fields depends on op.
+// step is one operation of a program on a key. The field op names the operation, and decides what the remaining fields
+// mean. The field other is the destination key of a copy.
 type step struct {
 	op, key, other, name, value string
 	n                           int
@@ -82,16 +83,16 @@ func (m model) do(s step, now int64) string {
 		if c.exists && c.kind != String {
 			return "wrong type"
 		}
-		at := s.at(len(c.text))
-		text := make([]byte, max(len(c.text), at+len(s.value)))
+		offset := s.offset(len(c.text))
+		text := make([]byte, max(len(c.text), offset+len(s.value)))
 		copy(text, c.text)
-		copy(text[at:], s.value)
+		copy(text[offset:], s.value)
 		c = content{exists: true, text: string(text), expires: c.expires}
 	case "read":
 		if c.kind != String {
 			return "wrong type"
 		}
-		from := s.at(len(c.text))
+		from := s.offset(len(c.text))
 		return c.text[from:min(from+len(s.value), len(c.text))]
 	case "delete":
 		c = content{}
@@ -134,8 +135,8 @@ func (m model) do(s step, now int64) string {
 	case "sempty":
 		clear(c.fields)
 	case "zcut":
-		members := c.ranked()
-		for _, name := range members[s.n%(len(members)+1):][:s.cut(len(members))] {
+		members := c.rankedMembers()
+		for _, name := range members[s.n%(len(members)+1):][:s.removeCount(len(members))] {
 			delete(c.scores, name)
 		}
 	}
@@ -149,15 +150,15 @@ func (m model) do(s step, now int64) string {
 	return c.String()
 }
 
-// ranked returns the members of a sorted set in their order.
-func (c content) ranked() []string {
+// rankedMembers returns the members of a sorted set in their order.
+func (c content) rankedMembers() []string {
 	return slices.SortedFunc(maps.Keys(c.scores), func(a, b string) int {
 		return cmp.Or(cmp.Compare(c.scores[a], c.scores[b]), cmp.Compare(a, b))
 	})
 }
 
-// at returns the offset in a string that the step uses. Some writes start beyond the end.
-func (s step) at(size int) int {
+// offset returns the offset in a string that the step uses. Some writes start beyond the end.
+func (s step) offset(size int) int {
 	if s.op == "write" && s.n == 3 {
 		return size + 40
 	}
@@ -174,8 +175,8 @@ func (s step) members() (names [][]byte, scores []float64) {
 	return append(names, []byte("~"+s.value)), append(scores, 1)
 }
 
-// cut returns how many elements the step removes, starting at index s.n.
-func (s step) cut(elements int) int { return min(len(s.value), elements-s.n%(elements+1)) }
+// removeCount returns how many elements the step "zcut" removes from a sorted set of the given size.
+func (s step) removeCount(elements int) int { return min(len(s.value), elements-s.n%(elements+1)) }
 
 func (c content) String() string {
 	return fmt.Sprint(c.exists, c.kind, c.expires, c.text, c.items, c.fields, c.scores)
@@ -195,12 +196,12 @@ func do(space *Space, s step) string {
 		if !k.Is(String) {
 			return "wrong type"
 		}
-		k.Overwrite(s.at(k.Size()), value)
+		k.Overwrite(s.offset(k.Size()), value)
 	case "read":
 		if !k.Is(String) {
 			return "wrong type"
 		}
-		from := s.at(k.Size())
+		from := s.offset(k.Size())
 		return string(k.Part(from, min(from+len(value), k.Size())))
 	case "delete":
 		k.Delete()
@@ -244,7 +245,7 @@ func do(space *Space, s step) string {
 		k.Set().Pop(nil, len(fieldNames))
 	case "zcut":
 		n := k.ZSet().Len()
-		k.ZSet().RemoveSpan(s.n%(n+1), s.cut(n))
+		k.ZSet().RemoveSpan(s.n%(n+1), s.removeCount(n))
 	}
 	if s.op == "set" {
 		// Do not read the key, so that the program stays a blind write.

@@ -13,22 +13,23 @@ type Lister interface {
 	List(prefix []byte) (names [][]byte, known bool)
 }
 
-// Keys returns the keys in the selected database that have the prefix, match, and are visible to the guard, in no
-// particular order. It may miss a key that another client creates concurrently. A concurrent deletion is detected at
-// commit, because the results depend on the existence of each returned key.
+// Keys returns the keys in the selected database that have the prefix, satisfy the function matches, and are visible to
+// the guard. They are in no particular order. It may miss a key that another client creates concurrently. A concurrent
+// deletion is detected at commit, because the results depend on the existence of each returned key.
 func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
 	return s.list(keyname.In(s.db, prefix), func(name []byte) bool {
 		return matches(name) && (s.guard == nil || s.guard.Shows(keyname.In(s.db, name)))
 	})
 }
 
-// Clear deletes all keys of the database, or of all databases.
-func (s *Space) Clear(all bool) { s.Flush(all, false) }
+// Clear deletes all keys of the selected database, or of all databases.
+func (s *Space) Clear(allDatabases bool) { s.Flush(allDatabases, false) }
 
-// Flush is like Clear, but keeps the virtual etcds if spareEtcds is true.
-func (s *Space) Flush(all, spareEtcds bool) {
+// Flush is like Clear, but if spareEtcds is true, it keeps the keys that hold the data of the etcd port (the virtual
+// etcds).
+func (s *Space) Flush(allDatabases, spareEtcds bool) {
 	prefixes := [][]byte{keyname.In(s.db, nil)}
-	if all {
+	if allDatabases {
 		prefixes = [][]byte{nil, keyname.OtherDatabases()}
 	}
 	for _, prefix := range prefixes {
@@ -43,11 +44,12 @@ func (s *Space) Flush(all, spareEtcds bool) {
 // Any matches all names.
 func Any([]byte) bool { return true }
 
-// list returns the keys whose stored name has a prefix, and whose name matches.
+// list returns the keys whose stored name has a prefix, and whose name within its database satisfies the function
+// matches.
 func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key) {
 	var listed [][]byte
 	known := false
-	if l, can := s.source.(Lister); can {
+	if l, ok := s.source.(Lister); ok {
 		listed, known = l.List(prefix)
 	}
 	if !known {
@@ -56,7 +58,7 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 	}
 	seen := make(map[*Key]struct{}, len(listed))
 	for _, name := range listed {
-		if _, plain := keyname.Split(name); !matches(plain) {
+		if _, nameInDB := keyname.Split(name); !matches(nameInDB) {
 			continue
 		}
 		k := s.Stored(name)
@@ -70,8 +72,8 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 	}
 	// Add the keys that programs have created in this space.
 	for _, k := range s.order {
-		among := k.loaded && bytes.HasPrefix(k.name, prefix) && keyname.Reserved(k.name) == keyname.Reserved(prefix) && matches(k.Name())
-		if _, is := seen[k]; !is && among && k.peekExists() {
+		isMatch := k.loaded && bytes.HasPrefix(k.name, prefix) && keyname.Reserved(k.name) == keyname.Reserved(prefix) && matches(k.Name())
+		if _, isListed := seen[k]; !isListed && isMatch && k.peekExists() {
 			keys = append(keys, k)
 		}
 	}

@@ -27,12 +27,12 @@ func TestNames(t *testing.T) {
 	if names := s.Keys([]byte("page:"), Any); len(names) != 0 || !s.Stopped() {
 		t.Errorf("without a list, there are %d keys, stopped %v", len(names), s.Stopped())
 	}
-	if prefix, any := s.Unlisted(); string(prefix) != "page:" || !any {
-		t.Errorf("unlisted is %q, %v", prefix, any)
+	if prefix, ok := s.Unlisted(); string(prefix) != "page:" || !ok {
+		t.Errorf("unlisted is %q, %v", prefix, ok)
 	}
 	s.Undo()
-	if _, any := s.Unlisted(); any || s.Stopped() {
-		t.Error("the next program has no result either")
+	if _, ok := s.Unlisted(); ok || s.Stopped() {
+		t.Error("after Undo, the space still waits for a listing")
 	}
 
 	l.listed = []string{"page:1", "page:2", "page:gone"}
@@ -91,8 +91,8 @@ func TestPresence(t *testing.T) {
 	}
 	s.Take()
 	for _, c := range s.Net() {
-		if _, _, _, worth := c.Splice(); worth {
-			t.Errorf("%s is changed, although another client may have written it", c.Key)
+		if _, _, _, ok := c.Splice(); ok {
+			t.Errorf("the change of %s is a splice of the old value, although another client may have replaced that value", c.Key)
 		}
 	}
 }

@@ -24,7 +24,7 @@ type element struct {
 	key, value []byte
 	// keyParts locates the pages of a large key. It is nil for a small one.
 	keyParts *parts
-	// parts locates the pages of a large value. If it is set, value may be nil until whole loads it.
+	// parts locates the pages of a large value. If it is set, value may be nil until withValue loads it.
 	parts *parts
 }
 
@@ -40,12 +40,12 @@ type child struct {
 	number uint32
 	// count is the number of elements in the child's subtree.
 	count int
-	// from is greater than all keys of earlier children, and at most this child's first key. Searches ignore it for the
-	// first child.
-	from []byte
+	// separator is greater than all keys of earlier children, and at most this child's first key. Searches ignore it
+	// for the first child.
+	separator []byte
 }
 
-func (k child) bytes() int { return itemBytes(k.from) + 6 }
+func (c child) bytes() int { return itemBytes(c.separator) + 6 }
 
 func (n *node) inner() bool { return len(n.children) > 0 }
 
@@ -57,6 +57,7 @@ func (n *node) needsSplit(bytesMax int) bool {
 	return n.bytes > bytesMax && (len(n.elements) > 1 || len(n.children) > childrenMin)
 }
 
+// An inner node is split only if it has more than childrenMin children.
 const childrenMin = 4
 
 // count is the number of elements in the node and below it.
@@ -80,9 +81,9 @@ func (n *node) deleteElements(from, count int) {
 	n.elements = slices.Delete(n.elements, from, from+count)
 }
 
-func (n *node) insertChild(i int, k child) {
-	n.children = slices.Insert(n.children, i, k)
-	n.bytes += k.bytes()
+func (n *node) insertChild(i int, c child) {
+	n.children = slices.Insert(n.children, i, c)
+	n.bytes += c.bytes()
 }
 
 func (n *node) deleteChild(i int) {
@@ -90,54 +91,54 @@ func (n *node) deleteChild(i int) {
 	n.children = slices.Delete(n.children, i, i+1)
 }
 
-// cut splits n and returns the new right node. changed is the index at which n has grown. If that is the first or the
-// last index, n is split there instead of in the middle, so that sequential inserts leave full nodes.
-func (n *node) cut(changed int) *node {
-	at := 1
-	switch last := n.len() - 1; changed {
+// cut splits n and returns the new right node. grownIndex is the index at which n has grown. If that is the first or
+// the last index, n is split there instead of in the middle, so that sequential inserts leave full nodes.
+func (n *node) cut(grownIndex int) *node {
+	splitIndex := 1
+	switch last := n.len() - 1; grownIndex {
 	case last:
-		at = last
+		splitIndex = last
 	case 0:
 	default:
-		for half := n.partBytes(0); at < last && half < n.bytes/2; at++ {
-			half += n.partBytes(at)
+		for leftBytes := n.bytesAt(0); splitIndex < last && leftBytes < n.bytes/2; splitIndex++ {
+			leftBytes += n.bytesAt(splitIndex)
 		}
 	}
 	right := new(node)
 	if n.inner() {
-		right.children = slices.Clone(n.children[at:])
-		n.children = slices.Clip(n.children[:at])
+		right.children = slices.Clone(n.children[splitIndex:])
+		n.children = slices.Clip(n.children[:splitIndex])
 	} else {
-		right.elements = slices.Clone(n.elements[at:])
-		n.elements = slices.Clip(n.elements[:at])
+		right.elements = slices.Clone(n.elements[splitIndex:])
+		n.elements = slices.Clip(n.elements[:splitIndex])
 	}
-	right.measure()
+	right.recountBytes()
 	n.bytes -= right.bytes
 	return right
 }
 
-func (n *node) partBytes(i int) int {
+func (n *node) bytesAt(i int) int {
 	if n.inner() {
 		return n.children[i].bytes()
 	}
 	return n.elements[i].bytes()
 }
 
-func (n *node) measure() {
+func (n *node) recountBytes() {
 	n.bytes = 0
 	for i := range n.len() {
-		n.bytes += n.partBytes(i)
+		n.bytes += n.bytesAt(i)
 	}
 }
 
-// join merges the right sibling into n. from is the separator key between them.
-func (n *node) join(right *node, from []byte) {
+// join merges the right sibling into n. separator is the key that separates them in their parent.
+func (n *node) join(right *node, separator []byte) {
 	if right.inner() {
-		right.children[0].from = from
+		right.children[0].separator = separator
 	}
 	n.elements = append(n.elements, right.elements...)
 	n.children = append(n.children, right.children...)
-	n.measure()
+	n.recountBytes()
 }
 
 func (n *node) gone() bool { return false }
@@ -154,7 +155,7 @@ const (
 
 // encode returns the stored form of the node.
 func (n *node) encode() []byte {
-	if n.divided() {
+	if n.hasParts() {
 		return n.encodeDivided()
 	}
 	b := make([]byte, 1, n.bytes+16)
@@ -164,9 +165,9 @@ func (n *node) encode() []byte {
 	if n.inner() {
 		b[0] = innerNode
 	}
-	for _, k := range n.children {
-		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(k.number)), uint64(k.count))
-		b = appendItem(b, k.from)
+	for _, c := range n.children {
+		b = binary.AppendUvarint(binary.AppendUvarint(b, uint64(c.number)), uint64(c.count))
+		b = appendItem(b, c.separator)
 	}
 	return b
 }
@@ -199,8 +200,8 @@ func decodeNode(owner *Key, id uint64, body []byte) *node {
 	}
 	for len(r.rest) > 0 {
 		if inner {
-			if k := r.child(); !r.failed {
-				n.children = append(n.children, k)
+			if c := r.child(); !r.failed {
+				n.children = append(n.children, c)
 			}
 			continue
 		}
@@ -209,12 +210,12 @@ func decodeNode(owner *Key, id uint64, body []byte) *node {
 			n.elements = append(n.elements, e)
 		}
 	}
-	n.measure()
+	n.recountBytes()
 	return n
 }
 
 func (r *reader) child() child {
-	return child{number: uint32(min(r.number(), pageNumberMax)), count: int(r.number()), from: r.item()}
+	return child{number: uint32(min(r.number(), pageNumberMax)), count: int(r.number()), separator: r.item()}
 }
 
 // childrenLeft counts the remaining children without consuming them.

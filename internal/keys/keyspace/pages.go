@@ -12,14 +12,14 @@ import (
 // internal keys. A command reads and writes only the pages that it needs.
 var packedMax = 8 << 10
 
-// SmallPages lowers the size thresholds until restore is called, so that tests get pages and deep trees from small
-// values.
-func SmallPages(packed, node int) (restore func()) {
+// SmallPages lowers the size thresholds until the returned function is called, so that tests get pages and deep trees
+// from small values.
+func SmallPages(packedBytes, nodeBytes int) (restore func()) {
 	packedBefore, nodeBefore, partBefore := packedMax, nodeMax, partBytes
-	restoreStrings := largestring.SmallPages(packed, max(node/8, 3))
-	packedMax = packed
-	nodeMax = node
-	partBytes = max(packed/2, 3)
+	restoreStrings := largestring.SmallPages(packedBytes, max(nodeBytes/8, 3))
+	packedMax = packedBytes
+	nodeMax = nodeBytes
+	partBytes = max(packedBytes/2, 3)
 	return func() {
 		packedMax, nodeMax, partBytes = packedBefore, nodeBefore, partBefore
 		restoreStrings()
@@ -30,7 +30,7 @@ func SmallPages(packed, node int) (restore func()) {
 const (
 	// Large marks a collection or string that has pages.
 	Large Kind = 0x40
-	// Timed marks a key that needs a sweep, such as a hash with expiring fields.
+	// Timed marks a key from which a sweep must remove expired data, such as a hash with expiring fields.
 	Timed Kind = 0x10
 )
 
@@ -43,7 +43,7 @@ const (
 	// KindText is a page of a large string, or of a large value in a collection.
 	KindText Kind = 0x22
 
-	// KindReceipt is a Receipt.
+	// KindReceipt is the saved reply of a command that must not run twice; see Receipt.
 	KindReceipt Kind = 0x23
 )
 
@@ -81,7 +81,7 @@ func (k *Key) canHavePages() bool { return keyname.HasPages(k.name) }
 
 // missingPagesMax returns how many missing pages an iteration may request in one run. The limit grows with the number
 // of loaded pages, because most iterations need only a few.
-func (s *Space) missingPagesMax() int { return min(16+4*s.pages, 4096) }
+func (s *Space) missingPagesMax() int { return min(16+4*s.loadedPages, 4096) }
 
 func newPages(owner *Key) *pages { return &pages{owner: owner, id: owner.space.newID() | 1} }
 
@@ -96,7 +96,7 @@ func (p *pages) key(number uint32) *Key {
 // open loads and decodes a page.
 func (p *pages) open(number uint32) *node {
 	k := p.key(number)
-	asked := k.missing
+	wasMissing := k.missing
 	k.prefetched = false
 	// A page of another kind means that the collection has changed since its key was read.
 	if k.Exists() && k.kind != KindPage {
@@ -104,7 +104,7 @@ func (p *pages) open(number uint32) *node {
 		return new(node)
 	}
 	n := open(k, KindPage, decodePage)
-	if k.missing && !asked {
+	if k.missing && !wasMissing {
 		p.prefetch(number)
 	}
 	p.owner.space.torn = p.owner.space.torn || !k.exists && !k.missing
@@ -122,28 +122,28 @@ func (p *pages) prefetch(number uint32) {
 		// The number was never allocated, so the collection is damaged.
 		return
 	}
-	n := uint32(min(4*p.owner.space.pages, 4096))
+	n := uint32(min(4*p.owner.space.loadedPages, 4096))
 	if p.owner.space.scattered {
-		n = 4 * max(p.readInARow(number, -1), p.readInARow(number, 1))
+		n = 4 * max(p.consecutiveReads(number, -1), p.consecutiveReads(number, 1))
 	}
-	for near := number - min(n, number); near < number+min(n, p.next-number); near++ {
-		k := p.key(near)
+	for neighbor := number - min(n, number); neighbor < number+min(n, p.next-number); neighbor++ {
+		k := p.key(neighbor)
 		k.prefetched = k.prefetched || !k.loaded && !k.missing
 		k.load()
 	}
 }
 
-// readInARow counts the consecutive pages that the program has read next to the given page, in the direction of step.
-// It returns 0 for a short run, which may be a coincidence.
-func (p *pages) readInARow(number uint32, step int32) (n uint32) {
-	const chance, most = 3, 1024
-	for ; n < most; n++ {
+// consecutiveReads counts the consecutive pages that the program has read next to the given page, in the direction of
+// step. It returns 0 for a short run, which may be a coincidence.
+func (p *pages) consecutiveReads(number uint32, step int32) (n uint32) {
+	const coincidenceMax, runMax = 3, 1024
+	for ; n < runMax; n++ {
 		number += uint32(step)
 		if k := p.owner.space.keys[string(keyname.Page(p.owner.name, p.id, number))]; k == nil || !k.read || k.prefetched {
 			break
 		}
 	}
-	if n <= chance {
+	if n <= coincidenceMax {
 		return 0
 	}
 	return n
@@ -155,7 +155,7 @@ func (s *Space) ExpectScattered() { s.scattered = true }
 
 // add stores n in a new page, and returns the page number.
 func (p *pages) add(n *node) uint32 {
-	number, k := p.fresh()
+	number, k := p.allocate()
 	n.page = k
 	k.touch()
 	k.state = state{exists: true, kind: KindPage}
@@ -163,8 +163,8 @@ func (p *pages) add(n *node) uint32 {
 	return number
 }
 
-// fresh allocates a page, and returns its number and its key.
-func (p *pages) fresh() (number uint32, k *Key) {
+// allocate allocates a page, and returns its number and its key.
+func (p *pages) allocate() (number uint32, k *Key) {
 	number = p.newNumber()
 	k = p.key(number)
 	k.loaded = true

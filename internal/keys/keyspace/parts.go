@@ -14,7 +14,8 @@ const dividedMax = limits.ElementBytesMax + 8
 // partBytes is the page size for large keys and values.
 var partBytes = 256 << 10
 
-// parts lists the pages that hold a key or value that is too large for a node. These pages contain raw bytes.
+// parts lists the pages that hold a tree key or value that is too large for a node. Such a key or value is called
+// divided. These pages contain raw bytes.
 type parts struct {
 	pages   *pages
 	numbers []uint32
@@ -30,7 +31,7 @@ func (p *pages) divide(value []byte) *parts {
 	}
 	s := &parts{pages: p, size: len(value)}
 	for part := range slices.Chunk(value, partBytes) {
-		number, k := p.fresh()
+		number, k := p.allocate()
 		k.setPage(part)
 		s.numbers = append(s.numbers, number)
 	}
@@ -76,8 +77,8 @@ func (s *parts) all() []uint32 {
 	return s.numbers
 }
 
-// whole returns the element, loading its value from separate pages if necessary.
-func (e *element) whole() element {
+// withValue returns the element, loading its value from separate pages if necessary.
+func (e *element) withValue() element {
 	if e.parts != nil && e.value == nil {
 		value := e.parts.join()
 		// Do not cache the value if pages are missing.
@@ -89,7 +90,7 @@ func (e *element) whole() element {
 	return *e
 }
 
-func (n *node) divided() bool {
+func (n *node) hasParts() bool {
 	return slices.ContainsFunc(n.elements, func(e element) bool { return e.parts != nil || e.keyParts != nil })
 }
 
@@ -117,31 +118,31 @@ func (n *node) decodeDivided(p *pages, body []byte) {
 		}
 		n.elements = append(n.elements, e)
 	}
-	n.measure()
+	n.recountBytes()
 }
 
 // appendDivided appends a key or value. A small one is encoded as 0 followed by an item. A large one is encoded as the
 // page count, the page numbers and the total size.
-func appendDivided(to, bytes []byte, in *parts) []byte {
-	if in == nil {
-		return appendItem(append(to, 0), bytes)
+func appendDivided(dst, bytes []byte, location *parts) []byte {
+	if location == nil {
+		return appendItem(append(dst, 0), bytes)
 	}
-	to = binary.AppendUvarint(to, uint64(len(in.numbers)))
-	for _, number := range in.numbers {
-		to = binary.AppendUvarint(to, uint64(number))
+	dst = binary.AppendUvarint(dst, uint64(len(location.numbers)))
+	for _, number := range location.numbers {
+		dst = binary.AppendUvarint(dst, uint64(number))
 	}
-	return binary.AppendUvarint(to, uint64(in.size))
+	return binary.AppendUvarint(dst, uint64(location.size))
 }
 
-func (r *reader) divided(p *pages) (bytes []byte, in *parts) {
+func (r *reader) divided(p *pages) (bytes []byte, location *parts) {
 	n := r.number()
 	if n == 0 {
 		return r.item(), nil
 	}
-	in = &parts{pages: p}
+	location = &parts{pages: p}
 	for ; n > 0 && !r.failed; n-- {
-		in.numbers = append(in.numbers, uint32(min(r.number(), pageNumberMax)))
+		location.numbers = append(location.numbers, uint32(min(r.number(), pageNumberMax)))
 	}
-	in.size = int(min(r.number(), dividedMax))
-	return nil, in
+	location.size = int(min(r.number(), dividedMax))
+	return nil, location
 }

@@ -48,65 +48,65 @@ func (g *Group) Bounds() (first, last EntryID) {
 // Each visits the pending entries, starting at the given ID, until visit returns false or the program is stopped. If
 // the consumer is not nil, it visits only that consumer's entries. visit must not change the group.
 func (g *Group) Each(consumer *Consumer, from EntryID, visit func(Pending) bool) {
-	left := g.Pending()
+	remaining := g.Pending()
 	if consumer != nil {
-		left = consumer.Pending
+		remaining = consumer.Pending
 	}
-	if left == 0 {
+	if remaining == 0 {
 		return
 	}
-	at, _ := g.pending.find(idKey(from))
-	g.pending.each(at, false, func(e element) bool {
+	pos, _ := g.pending.find(idKey(from))
+	g.pending.each(pos, false, func(e element) bool {
 		g.stream.key.space.Work(pendingWork)
 		if p := g.decodePending(e); consumer == nil || p.Consumer == consumer {
-			left--
+			remaining--
 			if !visit(p) {
 				return false
 			}
 		}
-		return left > 0 && !g.stream.key.space.Stopped()
+		return remaining > 0 && !g.stream.key.space.Stopped()
 	})
 }
 
 // Find returns a pending entry. It returns false if the entry is not pending.
 func (g *Group) Find(id EntryID) (Pending, bool) {
-	at, exists := g.pending.find(idKey(id))
+	pos, exists := g.pending.find(idKey(id))
 	if !exists {
 		return Pending{}, false
 	}
-	e, _ := at.element()
+	e, _ := pos.element()
 	return g.decodePending(e), true
 }
 
 // Claim records that an entry was delivered to a consumer, and makes it pending for that consumer.
-func (g *Group) Claim(id EntryID, by *Consumer, delivered int64, deliveries uint64) {
+func (g *Group) Claim(id EntryID, consumer *Consumer, delivered int64, deliveries uint64) {
 	g.touch()
-	by.Seen = g.stream.key.space.now
-	value := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, 16), by.number), uint64(delivered))
+	consumer.Seen = g.stream.key.space.now
+	value := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, 16), consumer.number), uint64(delivered))
 	value = binary.AppendUvarint(value, deliveries)
-	at, exists := g.pending.find(idKey(id))
+	pos, exists := g.pending.find(idKey(id))
 	if exists {
-		e, _ := at.element()
+		e, _ := pos.element()
 		g.decodePending(e).Consumer.Pending--
-		g.pending.replace(at, value)
+		g.pending.replace(pos, value)
 	} else {
-		g.pending.insert(at, element{key: idKey(id), value: value})
+		g.pending.insert(pos, element{key: idKey(id), value: value})
 		g.stream.grow()
 	}
-	by.Pending++
+	consumer.Pending++
 }
 
 // Remove removes entries from the pending list, and returns how many it found there.
 func (g *Group) Remove(ids []EntryID) (removed int) {
 	for _, id := range ids {
-		at, exists := g.pending.find(idKey(id))
+		pos, exists := g.pending.find(idKey(id))
 		if !exists {
 			continue
 		}
 		g.touch()
-		e, _ := at.element()
+		e, _ := pos.element()
 		g.decodePending(e).Consumer.Pending--
-		g.pending.remove(at)
+		g.pending.remove(pos)
 		removed++
 	}
 	return removed
@@ -116,14 +116,15 @@ func (g *Group) Remove(ids []EntryID) (removed int) {
 type GroupValue struct {
 	Name   []byte
 	LastID EntryID
-	Read   int64
+	// Read is the number of entries that were delivered, or -1 if it is unknown.
+	Read int64
 	// Consumers is sorted by name.
 	Consumers []*Consumer
 	// Pending is sorted by ID. Each entry points to one of Consumers.
 	Pending []Pending
 }
 
-// Value returns the whole group. Its consumers must not be changed.
+// Value returns the group with all of its consumers and pending entries. Its consumers must not be changed.
 func (g *Group) Value() *GroupValue {
 	v := &GroupValue{Name: g.Name, LastID: g.LastID, Read: g.Read, Consumers: g.Consumers}
 	g.Each(nil, EntryID{}, func(p Pending) bool {
@@ -137,17 +138,17 @@ func (g *Group) Value() *GroupValue {
 func (s *Stream) RestoreGroup(v *GroupValue) {
 	s.AddGroup(v.Name, v.LastID, v.Read)
 	g := s.Group(v.Name)
-	own := make(map[*Consumer]*Consumer, len(v.Consumers))
+	restored := make(map[*Consumer]*Consumer, len(v.Consumers))
 	for _, c := range v.Consumers {
-		own[c] = g.AddConsumer(c.Name)
+		restored[c] = g.AddConsumer(c.Name)
 	}
 	for _, p := range v.Pending {
 		// The consumer is unknown only if the value is damaged.
-		if c := own[p.Consumer]; c != nil {
+		if c := restored[p.Consumer]; c != nil {
 			g.Claim(p.ID, c, p.Delivered, p.Deliveries)
 		}
 	}
-	for c, mine := range own {
-		mine.Seen = c.Seen
+	for c, restoredConsumer := range restored {
+		restoredConsumer.Seen = c.Seen
 	}
 }

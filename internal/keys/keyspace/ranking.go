@@ -30,7 +30,7 @@ func rankBits(score float64) uint64 {
 
 // scoredOf decodes a key from rankKey. It also accepts a prefix of such a key, as found in inner nodes. The result then
 // sorts at or before the member.
-func scoredOf(key []byte) scored {
+func scoredOf(key []byte) scoredMember {
 	var score [scoreBytes]byte
 	key = key[copy(score[:], key):]
 	bits := binary.BigEndian.Uint64(score[:])
@@ -39,7 +39,7 @@ func scoredOf(key []byte) scored {
 	} else {
 		bits = ^bits
 	}
-	return scored{math.Float64frombits(bits), key}
+	return scoredMember{math.Float64frombits(bits), key}
 }
 
 func (r ranking) score(member []byte) (score float64, exists bool) {
@@ -55,40 +55,41 @@ func (e element) score() float64 {
 	return math.Float64frombits(binary.BigEndian.Uint64(e.value))
 }
 
-func (r ranking) insert(m scored) {
+func (r ranking) insert(m scoredMember) {
 	key := rankKey(m.score, m.member)
-	at, _ := r.first.find(key)
-	r.first.insert(at, element{key: key})
+	pos, _ := r.first.find(key)
+	r.first.insert(pos, element{key: key})
 	fields{r.second}.put(m.member, binary.BigEndian.AppendUint64(nil, math.Float64bits(m.score)))
 }
 
-// drop removes a member from the first tree only. The caller must then call insert or forget.
-func (r ranking) drop(m scored) {
-	if at, exists := r.first.find(rankKey(m.score, m.member)); exists {
-		r.first.remove(at)
+// removeFromScoreTree removes a member from the first tree only. The caller must then call insert or
+// removeFromMemberTree.
+func (r ranking) removeFromScoreTree(m scoredMember) {
+	if pos, exists := r.first.find(rankKey(m.score, m.member)); exists {
+		r.first.remove(pos)
 	}
 }
 
-func (r ranking) forget(member []byte) { fields{r.second}.delete(member) }
+func (r ranking) removeFromMemberTree(member []byte) { fields{r.second}.delete(member) }
 
 // removeSpan removes n members, starting at rank.
 func (r ranking) removeSpan(rank, n int) {
-	var names [][]byte
+	var memberKeys [][]byte
 	r.each(rank, false, func(member []byte, _ float64) bool {
-		names = append(names, fieldKey(member))
-		return len(names) < n
+		memberKeys = append(memberKeys, fieldKey(member))
+		return len(memberKeys) < n
 	})
-	slices.SortFunc(names, bytes.Compare)
-	r.second.removeAll(names)
+	slices.SortFunc(memberKeys, bytes.Compare)
+	r.second.removeAll(memberKeys)
 	r.first.removeSpan(rank, n)
 }
 
-// seek returns the rank of the first member for which before returns false.
-func (r ranking) seek(before func(scored) bool) int {
-	return r.first.rank(r.first.seek(func(key []byte) bool { return before(scoredOf(key)) }))
+// seek returns the rank of the first member for which isBefore returns false.
+func (r ranking) seek(isBefore func(scoredMember) bool) int {
+	return r.first.rank(r.first.seek(func(key []byte) bool { return isBefore(scoredOf(key)) }))
 }
 
-func (r ranking) at(rank int) scored {
+func (r ranking) at(rank int) scoredMember {
 	e, _ := r.first.at(rank).element()
 	return scoredOf(e.key)
 }

@@ -2,7 +2,8 @@ package keyspace
 
 import "github.com/flotilla-kv/flotilla/internal/base/keyname"
 
-// Receipt records the outcome of a command that must not run twice (see ONCE).
+// Receipt records the outcome of a command that must not run twice. The command ONCE stores it, and replies from it if
+// the client retries.
 type Receipt struct{ key *Key }
 
 // Receipt returns the receipt with the given ID, whether it exists or not. owner is the stored name of the key to which
@@ -15,7 +16,7 @@ func (s *Space) Receipt(owner, id []byte) Receipt {
 func (r Receipt) Body() []byte { return r.key.Bytes() }
 
 // Keep stores the receipt with an expiry in unix ms.
-func (r Receipt) Keep(body []byte, until int64) {
+func (r Receipt) Keep(body []byte, expiry int64) {
 	r.key.change(written)
-	r.key.state = state{exists: true, kind: KindReceipt, expires: until, body: body}
+	r.key.state = state{exists: true, kind: KindReceipt, expires: expiry, body: body}
 }

@@ -2,8 +2,8 @@ package keyspace
 
 import "math/rand/v2"
 
-// sample visits n random numbers below size, each at most once. If n is not less than size, it visits all of
-// them in order.
+// sample visits n distinct random numbers in [0, size). If n is at least size, it visits all numbers of that range in
+// order.
 func sample(rng *rand.Rand, n, size int, visit func(i int)) {
 	if n >= size {
 		for i := range size {

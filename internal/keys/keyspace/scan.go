@@ -7,8 +7,8 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// scanPageMin is the minimum number of elements in a page of a scan. Redis also returns a hash of up to 512 fields in
-// one page, and some applications read only the first page.
+// scanPageMin is the minimum number of elements in a page of a scan. In this file, a page is the reply to one scan
+// command. Redis also returns a hash of up to 512 fields in one page, and some applications read only the first page.
 const scanPageMin = 512
 
 // scan visits a page of a collection's elements, about count of them, and returns the cursor of the next
@@ -20,20 +20,20 @@ func scan[T any](elements []T, name func(T) []byte, cursor uint64, count int, vi
 		}
 		return 0
 	}
-	type placed struct {
-		at      uint64
-		element T
+	type positioned struct {
+		position uint64
+		element  T
 	}
-	var rest []placed
+	var rest []positioned
 	for _, e := range elements {
-		if at := scanPosition(name(e)); at >= cursor {
-			rest = append(rest, placed{at, e})
+		if position := scanPosition(name(e)); position >= cursor {
+			rest = append(rest, positioned{position, e})
 		}
 	}
-	slices.SortFunc(rest, func(a, b placed) int { return cmp.Compare(a.at, b.at) })
+	slices.SortFunc(rest, func(a, b positioned) int { return cmp.Compare(a.position, b.position) })
 	for i, p := range rest {
-		if i >= max(count, scanPageMin) && p.at != rest[i-1].at {
-			return p.at
+		if i >= max(count, scanPageMin) && p.position != rest[i-1].position {
+			return p.position
 		}
 		visit(p.element)
 	}

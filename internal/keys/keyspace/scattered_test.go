@@ -17,15 +17,15 @@ func (d *lazySource) Load(name []byte) (Stored, bool, error) {
 }
 
 // run reruns a program until it has all the keys that it needs.
-func (d *lazySource) run(program func(*Space)) (rounds, keys int) {
+func (d *lazySource) run(program func(*Space)) (runs, fetchedKeys int) {
 	d.fetched = make(map[string]bool)
 	for {
 		s := New(d, 1)
 		s.ExpectScattered()
 		program(s)
-		rounds++
+		runs++
 		if len(s.Missing()) == 0 {
-			return rounds, len(d.fetched)
+			return runs, len(d.fetched)
 		}
 		for _, name := range s.Missing() {
 			d.fetched[string(name)] = true
@@ -49,20 +49,20 @@ func TestScatteredCommandsFetchOnlyTheirPages(t *testing.T) {
 			l.Each(i, false, func(int, []byte) bool { return false })
 		}
 	}
-	_, keys := d.run(func(s *Space) {
+	_, fetchedKeys := d.run(func(s *Space) {
 		for i := range 20 {
 			visit(s, i*elements/20)
 		}
 	})
-	if keys > 80 {
-		t.Errorf("20 elements need %d of %d records", keys, len(d.all))
+	if fetchedKeys > 80 {
+		t.Errorf("reading 20 elements fetched %d of %d records", fetchedKeys, len(d.all))
 	}
-	rounds, _ := d.run(func(s *Space) {
+	runs, _ := d.run(func(s *Space) {
 		for i := 0; i < elements/2 && len(s.Missing()) == 0; i += 10 {
 			visit(s, i)
 		}
 	})
-	if rounds > 20 {
-		t.Errorf("half of %d records, one after another, need %d rounds", len(d.all), rounds)
+	if runs > 20 {
+		t.Errorf("reading half of %d records in order took %d runs of the program", len(d.all), runs)
 	}
 }

@@ -70,9 +70,9 @@ type Space struct {
 	missing []*Key
 	// unread lists the keys that the current program did not load because it had exhausted its limits.
 	unread []*Key
-	// pages counts the pages that were loaded from the source.
-	pages int
-	err   error
+	// loadedPages counts the pages that were loaded from the source.
+	loadedPages int
+	err         error
 
 	cost
 	allowance
@@ -81,21 +81,24 @@ type Space struct {
 	scattered bool
 
 	largeStrings bool
-	// newTexts holds the IDs of large strings that were created in this space. Their pages need not be loaded.
-	newTexts map[uint64]bool
+	// newStringIDs holds the IDs of large strings that were created in this space. Their pages need not be loaded.
+	newStringIDs map[uint64]bool
 
 	// guard is nil if all keys may be used.
 	guard Guard
 	// denied is the first refusal in the current program.
 	denied error
-	// allows is set by Confine.
+	// allows reports whether a program may access a key. It is nil unless Confine was called.
 	allows func(name []byte) bool
 
-	// torn, unlisted and uncounted are returned by the methods of the same names.
-	torn     bool
+	// torn is true if a collection's key refers to a page that is gone; see Torn.
+	torn bool
+	// unlisted is a prefix whose keys the current program needs and the source has not listed yet; see Unlisted.
 	unlisted []byte
 
+	// published holds the messages that the current program has published.
 	published []Message
+	// uncounted holds the messages whose number of receivers the source does not know yet; see Uncounted.
 	uncounted []Message
 }
 
@@ -112,7 +115,7 @@ func (s *Space) Expect(keys int) {
 }
 
 // DrawIDs replaces the random source from which the space generates the IDs of values with pages.
-func (s *Space) DrawIDs(from func() uint64) { s.newID = from }
+func (s *Space) DrawIDs(newID func() uint64) { s.newID = newID }
 
 // Now is the time at which the commands run, in unix ms.
 func (s *Space) Now() int64 { return s.now }
@@ -130,7 +133,8 @@ func (s *Space) Missing() [][]byte {
 	return names
 }
 
-// IsSpeculative reports whether keys or receiver counts are missing, so that the replies of commands are only speculative.
+// IsSpeculative reports whether the source still lacks keys, or the number of receivers of a message, so that the
+// replies of commands are only speculative.
 func (s *Space) IsSpeculative() bool { return len(s.missing)+len(s.uncounted) > 0 }
 
 // Torn reports whether a collection's key refers to a page that is gone, because another client changed the collection
@@ -206,7 +210,7 @@ type Change struct {
 	Expires int64
 	Kind    Kind
 	Body    []byte
-	// Page is true if the key is internal: a page of a collection, or a receipt.
+	// Page is true if the key is internal: a page of a collection, or the saved reply of a ONCE command (see Receipt).
 	Page bool
 	// Existed is true if the key was read and existed before the change.
 	Existed bool
@@ -239,7 +243,7 @@ func (s *Space) Take() (changes []Change, published []Message) {
 func (s *Space) Keep() (published []Message) {
 	published = s.published
 	for _, k := range s.changed {
-		_, ok := k.since(k.before, k.changes == written, k.blind)
+		_, ok := k.changeSince(k.before, k.changes == written, k.blind)
 		k.keep(ok)
 	}
 	s.reset()
@@ -249,10 +253,10 @@ func (s *Space) Keep() (published []Message) {
 // Net returns the combined changes of all programs that ended with Take or Keep, one change for each key.
 func (s *Space) Net() (changes []Change) {
 	for i, k := range s.order {
-		if !k.altered {
+		if !k.changedEarlier {
 			continue
 		}
-		if c, ok := k.since(k.origin, k.rewritten, k.originBlind); ok {
+		if c, ok := k.changeSince(k.origin, k.rewritten, k.originBlind); ok {
 			if changes == nil {
 				changes = make([]Change, 0, len(s.order)-i)
 			}

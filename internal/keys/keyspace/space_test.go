@@ -18,14 +18,14 @@ import (
 // cluster is a Source that stores records as a group's state machine would.
 type cluster struct {
 	stored map[string]Stored
-	// known reports whether Load can return a key yet. If it is nil, all keys are available.
-	known  func(name string) bool
-	now    int64
-	writes uint64
+	// isKnown reports whether Load can return a key yet. If it is nil, all keys are available.
+	isKnown func(name string) bool
+	now     int64
+	writes  uint64
 }
 
 func (c *cluster) Load(name []byte) (Stored, bool, error) {
-	if c.known != nil && !c.known(string(name)) {
+	if c.isKnown != nil && !c.isKnown(string(name)) {
 		return Stored{}, false, nil
 	}
 	return c.live(string(name)), true, nil
@@ -61,7 +61,7 @@ func (c *cluster) apply(t *testing.T, changes []Change) {
 			delete(c.stored, name)
 		case change.Expiry:
 			if old.Version == 0 || string(old.Body) != string(change.Body) || old.Kind != change.Kind {
-				t.Fatalf("a change of the expiry of %s, which is another key now", name)
+				t.Fatalf("only the expiry of %s has changed, but the stored key is absent or has another value", name)
 			}
 			old.Expires, old.Version = change.Expires, c.writes
 			c.stored[name] = old
@@ -150,15 +150,15 @@ func checkTree(t *testing.T, tree *tree) (pages int) {
 	var visit func(n *node, level, from string) int
 	visit = func(n *node, level, from string) (depth int) {
 		for i, k := range n.children {
-			below := tree.pages.open(k.number)
+			childNode := tree.pages.open(k.number)
 			pages++
-			if below.count() != k.count || below.len() == 0 {
-				t.Fatalf("a node has %d elements, its parent says %d", below.count(), k.count)
+			if childNode.count() != k.count || childNode.len() == 0 {
+				t.Fatalf("a node has %d elements, its parent says %d", childNode.count(), k.count)
 			}
 			if i > 0 {
-				from = string(k.from)
+				from = string(k.separator)
 			}
-			if d := visit(below, level+"-", from) + 1; depth != 0 && d != depth {
+			if d := visit(childNode, level+"-", from) + 1; depth != 0 && d != depth {
 				t.Fatal("leaves have different depths")
 			} else {
 				depth = d
@@ -169,7 +169,7 @@ func checkTree(t *testing.T, tree *tree) (pages int) {
 			count++
 			size += e.bytes()
 			if key := string(e.key); key != "" && (key <= last || key < from) {
-				t.Fatalf("%q comes after %q and from %q", key, last, from)
+				t.Fatalf("the key %q is out of order: the previous key is %q, and the separator is %q", key, last, from)
 			} else {
 				last = key
 			}
@@ -178,7 +178,7 @@ func checkTree(t *testing.T, tree *tree) (pages int) {
 	}
 	visit(tree.root, "", "")
 	if count != tree.count || size != tree.bytes {
-		t.Fatalf("a tree has %d elements and %d bytes, and says %d and %d", count, size, tree.count, tree.bytes)
+		t.Fatalf("a tree has %d elements and %d bytes, but its counters say %d and %d", count, size, tree.count, tree.bytes)
 	}
 	return pages
 }
@@ -201,22 +201,22 @@ type batch struct {
 	undone   []bool
 }
 
-func randomBatch(rng *rand.Rand, now int64) (r batch) {
+func randomBatch(rng *rand.Rand, now int64) (b batch) {
 	for range 1 + rng.IntN(4) {
 		var program []step
 		for range 1 + rng.IntN(6) {
 			program = append(program, randomStep(rng, now))
 		}
-		r.programs = append(r.programs, program)
-		r.undone = append(r.undone, rng.IntN(3) == 0)
+		b.programs = append(b.programs, program)
+		b.undone = append(b.undone, rng.IntN(3) == 0)
 	}
-	return r
+	return b
 }
 
 // run runs the programs, and returns their observations and their changes.
-func (r batch) run(space *Space, load func([][]byte)) (seen [][]string, changes []Change) {
+func (b batch) run(space *Space, load func([][]byte)) (seen [][]string, changes []Change) {
 	var bodies []string
-	for i, program := range r.programs {
+	for i, program := range b.programs {
 		numberCollections(space, i)
 		results := runProgram(space, program)
 		for missing := space.Missing(); len(missing) > 0; missing = space.Missing() {
@@ -226,7 +226,7 @@ func (r batch) run(space *Space, load func([][]byte)) (seen [][]string, changes 
 			results = runProgram(space, program)
 		}
 		seen = append(seen, results)
-		if r.undone[i] {
+		if b.undone[i] {
 			space.Undo()
 			continue
 		}
@@ -285,33 +285,33 @@ func testRandomPrograms(t *testing.T, seeds uint64) {
 					delete(want, name)
 				}
 			}
-			r := randomBatch(rng, c.now)
+			b := randomBatch(rng, c.now)
 			known := make(map[string]bool)
-			c.known = func(name string) bool { return known[name] || seed%2 == 0 }
+			c.isKnown = func(name string) bool { return known[name] || seed%2 == 0 }
 			space := c.space()
-			seen, changes := r.run(space, func(missing [][]byte) {
+			seen, changes := b.run(space, func(missing [][]byte) {
 				for _, name := range missing {
 					known[string(name)] = true
 				}
 			})
-			for i, program := range r.programs {
+			for i, program := range b.programs {
 				next := want.clone()
 				for j, s := range program {
 					if result := next.do(s, c.now); seen[i][j] != result && s.op != "set" {
-						t.Fatalf("seed %d, time %d\n%s\n sees %q\nmodel %q", seed, c.now, formatPrograms(r, i, j), seen[i][j], result)
+						t.Fatalf("seed %d, time %d\n%s\n sees %q\nmodel %q", seed, c.now, formatPrograms(b, i, j), seen[i][j], result)
 					}
 				}
-				if !r.undone[i] {
+				if !b.undone[i] {
 					want = next
 				}
 			}
-			checkReads(t, c, r, space, seen, changes)
+			checkReads(t, c, b, space, seen, changes)
 			c.apply(t, changes)
-			c.known = nil
+			c.isKnown = nil
 			c.checkPages(t)
 			for _, name := range names {
-				if left, want := readContent(New(c, c.now).Key([]byte(string(name)))), want[string(name)]; left.String() != want.String() {
-					t.Fatalf("seed %d: %c is stored as %s\nmodel %s\n%s", seed, name, left, want, formatPrograms(r, len(r.programs)-1, 99))
+				if got, want := readContent(New(c, c.now).Key([]byte(string(name)))), want[string(name)]; got.String() != want.String() {
+					t.Fatalf("seed %d: %c is stored as %s\nmodel %s\n%s", seed, name, got, want, formatPrograms(b, len(b.programs)-1, 99))
 				}
 			}
 		}
@@ -319,12 +319,12 @@ func testRandomPrograms(t *testing.T, seeds uint64) {
 }
 
 // formatPrograms formats the programs up to the given step.
-func formatPrograms(r batch, program, last int) string {
+func formatPrograms(r batch, program, lastStep int) string {
 	var b strings.Builder
 	for i := range program + 1 {
 		fmt.Fprintf(&b, "program %d, undone %v\n", i, r.undone[i])
 		for j, s := range r.programs[i] {
-			if i < program || j <= last {
+			if i < program || j <= lastStep {
 				fmt.Fprintln(&b, "  ", s)
 			}
 		}
@@ -334,7 +334,7 @@ func formatPrograms(r batch, program, last int) string {
 
 // checkReads checks that the results depend only on the keys that Reads returns. It changes all other keys and reruns
 // the batch.
-func checkReads(t *testing.T, c *cluster, r batch, space *Space, seen [][]string, changes []Change) {
+func checkReads(t *testing.T, c *cluster, b batch, space *Space, seen [][]string, changes []Change) {
 	t.Helper()
 	other := &cluster{stored: make(map[string]Stored), now: c.now}
 	for _, name := range names {
@@ -351,9 +351,9 @@ func checkReads(t *testing.T, c *cluster, r batch, space *Space, seen [][]string
 		}
 		other.stored[string(read.Key)] = s
 	}
-	againSeen, againChanges := r.run(other.space(), nil)
-	if !reflect.DeepEqual(seen, againSeen) || !reflect.DeepEqual(changes, againChanges) {
-		t.Fatalf("results depend on keys that are not in Reads:\n%v\n%v\n%+v\n%+v\n%s", seen, againSeen, changes, againChanges, formatPrograms(r, len(r.programs)-1, 99))
+	rerunSeen, rerunChanges := b.run(other.space(), nil)
+	if !reflect.DeepEqual(seen, rerunSeen) || !reflect.DeepEqual(changes, rerunChanges) {
+		t.Fatalf("results depend on keys that are not in Reads:\n%v\n%v\n%+v\n%+v\n%s", seen, rerunSeen, changes, rerunChanges, formatPrograms(b, len(b.programs)-1, 99))
 	}
 }
 
@@ -423,7 +423,7 @@ func TestPublish(t *testing.T) {
 }
 
 func TestKeysAreMissingOnce(t *testing.T) {
-	s := New(&cluster{known: func(string) bool { return false }}, 1)
+	s := New(&cluster{isKnown: func(string) bool { return false }}, 1)
 	for range 3 {
 		s.Key([]byte("a")).Exists()
 		s.Key([]byte("b")).Hash().Put([]byte("f"), nil)
@@ -438,26 +438,26 @@ func TestHasVersion(t *testing.T) {
 	c := &cluster{stored: map[string]Stored{"a": {Version: 7}}, now: 1}
 	s := New(c, 1)
 	a, b := s.Key([]byte("a")), s.Key([]byte("b"))
-	is := func(when string, key *Key, version uint64, want bool) {
+	check := func(when string, key *Key, version uint64, want bool) {
 		t.Helper()
 		if key.HasVersion(version) != want {
 			t.Errorf("%s, HasVersion of %s is %v", when, key.Name(), !want)
 		}
 	}
-	is("at first", a, 7, true)
-	is("at first", a, 8, false)
-	is("at first", b, 0, true)
+	check("at first", a, 7, true)
+	check("at first", a, 8, false)
+	check("at first", b, 0, true)
 	a.SetBytes(nil, 0)
-	is("after a write", a, 7, false)
+	check("after a write", a, 7, false)
 	s.Undo()
-	is("after Undo", a, 7, true)
+	check("after Undo", a, 7, true)
 	b.Set().Add([]byte("member"))
 	b.Delete()
 	s.Take()
-	is("if it never existed", b, 0, true)
+	check("if it never existed", b, 0, true)
 	a.Expire(5)
 	s.Take()
-	is("after Take", a, 7, false)
+	check("after Take", a, 7, false)
 	if len(s.Reads()) != 2 {
 		t.Errorf("%d reads: the answer depends on both keys", len(s.Reads()))
 	}
@@ -466,7 +466,7 @@ func TestHasVersion(t *testing.T) {
 // A new string has no pages in the source, so the program must not ask for them. Each rerun draws a new ID, and would
 // ask for different pages forever.
 func TestNewStringsAskForNoPages(t *testing.T) {
-	c := &cluster{stored: make(map[string]Stored), known: func(name string) bool { return !keyname.IsPage([]byte(name)) }}
+	c := &cluster{stored: make(map[string]Stored), isKnown: func(name string) bool { return !keyname.IsPage([]byte(name)) }}
 	s := c.space()
 	k := s.Key([]byte("k"))
 	k.Overwrite(5_000_000, []byte("x"))

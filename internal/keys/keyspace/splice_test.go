@@ -25,20 +25,20 @@ func TestSplice(t *testing.T) {
 		cut := min(rng.IntN(40), len(before)-at)
 		body := slices.Concat(before[:at], random(rng.IntN(40)), before[at+cut:])
 		c := Change{Body: body, before: before}
-		from, gone, insert, worth := c.Splice()
-		if !worth {
+		offset, removedBytes, insert, ok := c.Splice()
+		if !ok {
 			continue
 		}
 		worthwhile++
-		if got := slices.Concat(before[:from], insert, before[from+gone:]); string(got) != string(body) {
-			t.Fatalf("%d bytes, changed at %d: cut %d at %d and insert %d gives another value", len(before), at, gone, from, len(insert))
+		if got := slices.Concat(before[:offset], insert, before[offset+removedBytes:]); string(got) != string(body) {
+			t.Fatalf("%d bytes, changed at %d: cut %d at %d and insert %d gives another value", len(before), at, removedBytes, offset, len(insert))
 		}
 		if len(insert) > 40 {
-			t.Fatalf("%d bytes for a change of up to 40", len(insert))
+			t.Fatalf("the splice inserts %d bytes, but at most 40 have changed", len(insert))
 		}
 	}
 	if worthwhile < 4000 {
-		t.Errorf("only %d of 5000 changes were worth it", worthwhile)
+		t.Errorf("only %d of 5000 changes became splices", worthwhile)
 	}
 }
 

@@ -29,6 +29,7 @@ type Stream struct {
 	// large holds the entries if they are stored in pages. Otherwise it is nil, and they are in blocks.
 	large  *large
 	blocks []block
+	// length is the number of entries in blocks.
 	length int
 
 	// lastBlock holds the entry count and the size of the last block. It is used only if the stream has pages.
@@ -191,7 +192,7 @@ func (s *Stream) Add(id EntryID, fields [][]byte) {
 		s.addLarge(Entry{id, body})
 		return
 	}
-	if n := len(s.blocks); n == 0 || s.blocks[n-1].full(len(body)) {
+	if n := len(s.blocks); n == 0 || s.blocks[n-1].isFull(len(body)) {
 		s.blocks = append(s.blocks, block{})
 		defer s.grow()
 	}
@@ -224,7 +225,7 @@ func (s *Stream) Delete(id EntryID) bool {
 	return true
 }
 
-// replace replaces block i with rest, or removes it if rest is empty.
+// replace replaces block i with the given block. If that one is empty, it removes block i.
 func (s *Stream) replace(i int, rest block) {
 	s.length += rest.count - s.blocks[i].count
 	if rest.count == 0 {
@@ -234,30 +235,30 @@ func (s *Stream) replace(i int, rest block) {
 	s.blocks[i] = rest
 }
 
-// Trim removes up to n of the oldest entries, and returns how many it removed. If whole is true, it removes only whole
-// blocks, and at most limit entries, where 0 means unlimited.
-func (s *Stream) Trim(n int, whole bool, limit int) (removed int) {
+// Trim removes up to n of the oldest entries, and returns how many it removed. If wholeBlocks is true, it removes only
+// whole blocks, and at most limit entries. A limit of 0 means unlimited.
+func (s *Stream) Trim(n int, wholeBlocks bool, limit int) (removed int) {
 	if s.large != nil {
-		return s.trim(n, whole, limit)
+		return s.trim(n, wholeBlocks, limit)
 	}
-	drop := 0
-	for ; drop < len(s.blocks); drop++ {
-		next := removed + s.blocks[drop].count
-		if next > n || whole && limit > 0 && next > limit {
+	dropBlocks := 0
+	for ; dropBlocks < len(s.blocks); dropBlocks++ {
+		next := removed + s.blocks[dropBlocks].count
+		if next > n || wholeBlocks && limit > 0 && next > limit {
 			break
 		}
 		removed = next
 	}
-	if removed == 0 && (whole || n <= 0) {
+	if removed == 0 && (wholeBlocks || n <= 0) {
 		return 0
 	}
 	s.key.touch()
-	s.blocks = slices.Delete(s.blocks, 0, drop)
+	s.blocks = slices.Delete(s.blocks, 0, dropBlocks)
 	s.length -= removed
-	if left := n - removed; !whole && left > 0 && len(s.blocks) > 0 {
+	if remaining := n - removed; !wholeBlocks && remaining > 0 && len(s.blocks) > 0 {
 		s.replace(0, s.blocks[0].without(func(Entry) bool {
-			left--
-			return left >= 0
+			remaining--
+			return remaining >= 0
 		}))
 		removed = n
 	}
@@ -339,8 +340,8 @@ func (s *Stream) Each(from, to EntryID, backwards bool, visit func(Entry) bool) 
 	}
 }
 
-func (b *block) full(more int) bool {
-	return b.count >= blockEntriesMax || len(b.body)+more >= blockBytesMax
+func (b *block) isFull(entryBytes int) bool {
+	return b.count >= blockEntriesMax || len(b.body)+entryBytes >= blockBytesMax
 }
 
 func (b *block) add(e Entry) {
@@ -365,7 +366,7 @@ func (b *block) entries() []Entry {
 	return entries
 }
 
-// without returns a copy of the block without the entries for which drop returns true.
+// without returns a copy of the block without the entries for which the function drop returns true.
 func (b *block) without(drop func(Entry) bool) (rest block) {
 	for _, e := range b.entries() {
 		if !drop(e) {

@@ -123,10 +123,10 @@ func checkConsumers(t *testing.T, s *Stream) {
 		pending := make(map[*Consumer]int)
 		g.Each(nil, EntryID{}, func(p Pending) bool { pending[p.Consumer]++; return true })
 		for _, c := range g.Consumers {
-			own := 0
-			g.Each(c, EntryID{}, func(p Pending) bool { own++; return p.Consumer == c })
-			if c.Pending != pending[c] || c.Pending != own {
-				t.Fatalf("%d entries are pending for %s, not %d; Each visits %d", pending[c], c.Name, c.Pending, own)
+			visited := 0
+			g.Each(c, EntryID{}, func(p Pending) bool { visited++; return p.Consumer == c })
+			if c.Pending != pending[c] || c.Pending != visited {
+				t.Fatalf("the group lists %d pending entries for %s, the consumer's counter says %d, and Each for the consumer visits %d", pending[c], c.Name, c.Pending, visited)
 			}
 		}
 	}
@@ -139,12 +139,12 @@ func TestConsumersAreSeenNowAndThen(t *testing.T) {
 	s.AddGroup([]byte("g"), EntryID{}, 0)
 	s.Group([]byte("g")).AddConsumer([]byte("c"))
 	changes, _ := space.Take()
-	for _, later := range []int64{0, seenEvery - 1, seenEvery} {
-		space := spaceOf(changes[0].Body, 1000+later)
+	for _, delay := range []int64{0, seenEvery - 1, seenEvery} {
+		space := spaceOf(changes[0].Body, 1000+delay)
 		g := space.Key([]byte("s")).Stream().Group([]byte("g"))
 		g.See(g.Consumers[0])
-		if changes, _ := space.Take(); len(changes) > 0 != (later == seenEvery) {
-			t.Errorf("after %d ms: %d changes", later, len(changes))
+		if changes, _ := space.Take(); len(changes) > 0 != (delay == seenEvery) {
+			t.Errorf("after %d ms: %d changes", delay, len(changes))
 		}
 	}
 }

@@ -118,11 +118,11 @@ func (s *Stream) Group(name []byte) *Group {
 }
 
 // AddGroup adds a group unless it exists, and reports whether it is new. It retains name.
-func (s *Stream) AddGroup(name []byte, last EntryID, read int64) bool {
+func (s *Stream) AddGroup(name []byte, lastID EntryID, entriesRead int64) bool {
 	i, exists := s.findGroup(name)
 	if !exists {
 		s.key.touch()
-		g := &Group{Name: name, LastID: last, Read: read, stream: s, pending: newTree(s.pages()), opened: true}
+		g := &Group{Name: name, LastID: lastID, Read: entriesRead, stream: s, pending: newTree(s.pages()), opened: true}
 		s.groups = slices.Insert(s.groups, i, g)
 	}
 	return !exists
@@ -140,10 +140,10 @@ func (s *Stream) RemoveGroup(name []byte) bool {
 }
 
 // Move sets the group's last delivered ID and its count of delivered entries.
-func (g *Group) Move(last EntryID, read int64) {
+func (g *Group) Move(lastID EntryID, entriesRead int64) {
 	g.touch()
-	g.LastID = last
-	g.Read = read
+	g.LastID = lastID
+	g.Read = entriesRead
 }
 
 func (g *Group) findConsumer(name []byte) (int, bool) {

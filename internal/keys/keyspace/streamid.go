@@ -42,9 +42,9 @@ func (a EntryID) String() string {
 	return string(strconv.AppendUint(b, a.Number, 10))
 }
 
-// appendID appends an ID, with its time encoded relative to since.
-func appendID(to []byte, id EntryID, since uint64) []byte {
-	return binary.AppendUvarint(binary.AppendUvarint(to, id.Time-since), id.Number)
+// appendID appends an ID, with its time encoded relative to baseTime.
+func appendID(dst []byte, id EntryID, baseTime uint64) []byte {
+	return binary.AppendUvarint(binary.AppendUvarint(dst, id.Time-baseTime), id.Number)
 }
 
 // reader decodes the fields of a stored value in sequence. After the first malformed field it returns zero values.
@@ -64,8 +64,8 @@ func (r *reader) number() uint64 {
 	return n
 }
 
-func (r *reader) id(since uint64) EntryID {
-	time := r.number() + since
+func (r *reader) id(baseTime uint64) EntryID {
+	time := r.number() + baseTime
 	return EntryID{time, r.number()}
 }
 

@@ -11,8 +11,9 @@ func idKey(id EntryID) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(make([]byte, 0, idBytes), id.Time), id.Number)
 }
 
-// The first byte of a stored entry says whether it begins a block. Approximate trimming stops only at such entries.
-var withinBlock, beginsBlock = []byte{0}, []byte{1}
+// A stream with pages has no real blocks, but it remembers where they would begin, because approximate trimming stops
+// only there. The first byte of a stored entry says whether the entry begins a block.
+var withinBlock, blockStart = []byte{0}, []byte{1}
 
 // id decodes a key that idKey has made.
 func (e element) id() EntryID {
@@ -29,7 +30,7 @@ func (e element) entry() Entry {
 	return Entry{e.id(), e.value[1:]}
 }
 
-func (e element) begins() bool { return len(e.value) > 0 && e.value[0] == beginsBlock[0] }
+func (e element) startsBlock() bool { return len(e.value) > 0 && e.value[0] == blockStart[0] }
 
 // idAt is the ID at a rank, zero if there is none.
 func (t *tree) idAt(rank int) EntryID {
@@ -37,47 +38,47 @@ func (t *tree) idAt(rank int) EntryID {
 	return e.id()
 }
 
-func (s entries) add(e Entry, begins bool) {
-	kind := withinBlock
-	if begins {
-		kind = beginsBlock
+func (s entries) add(e Entry, startsBlock bool) {
+	marker := withinBlock
+	if startsBlock {
+		marker = blockStart
 	}
-	s.push(element{key: idKey(e.ID), value: append(kind[:1:1], e.body...)})
+	s.push(element{key: idKey(e.ID), value: append(marker[:1:1], e.body...)})
 }
 
 func (s entries) delete(id EntryID) bool {
-	at, exists := s.find(idKey(id))
+	pos, exists := s.find(idKey(id))
 	if !exists {
 		return false
 	}
-	e, _ := at.element()
-	rank := s.rank(at)
-	s.remove(at)
-	if !e.begins() {
+	e, _ := pos.element()
+	rank := s.rank(pos)
+	s.remove(pos)
+	if !e.startsBlock() {
 		return true
 	}
 	// The deleted entry began a block, so move that mark to the next entry.
-	at = s.at(rank)
-	if next, more := at.element(); more && !next.begins() {
-		s.replace(at, append(beginsBlock[:1:1], next.value[min(1, len(next.value)):]...))
+	pos = s.at(rank)
+	if next, ok := pos.element(); ok && !next.startsBlock() {
+		s.replace(pos, append(blockStart[:1:1], next.value[min(1, len(next.value)):]...))
 	}
 	return true
 }
 
 func (s entries) before(id EntryID) int {
-	at, _ := s.find(idKey(id))
-	return s.rank(at)
+	pos, _ := s.find(idKey(id))
+	return s.rank(pos)
 }
 
 // trim implements Trim for a stream that has pages.
-func (s *Stream) trim(n int, whole bool, limit int) int {
+func (s *Stream) trim(n int, wholeBlocks bool, limit int) int {
 	n = min(n, s.Len())
-	if whole {
+	if wholeBlocks {
 		if limit > 0 {
 			n = min(n, limit)
 		}
 		for ; n > 0 && n < s.Len(); n-- {
-			if e, _ := s.entries().at(n).element(); e.begins() {
+			if e, _ := s.entries().at(n).element(); e.startsBlock() {
 				break
 			}
 		}
@@ -135,7 +136,7 @@ func (s *Stream) grow() {
 	}
 }
 
-// recordBytes estimates how many bytes of the key's record grow could move to pages.
+// recordBytes estimates how many bytes of the key's record the method grow could move to pages.
 func (s *Stream) recordBytes() (size int) {
 	for i := range s.blocks {
 		size += len(s.blocks[i].body)
@@ -151,14 +152,14 @@ func (s *Stream) recordBytes() (size int) {
 
 // addLarge adds an entry to the last block, or begins another one.
 func (s *Stream) addLarge(e Entry) {
-	begins := s.Len() == 0 || s.lastBlock[0] >= blockEntriesMax || s.lastBlock[1]+len(e.body) >= blockBytesMax
-	if begins {
+	startsBlock := s.Len() == 0 || s.lastBlock[0] >= blockEntriesMax || s.lastBlock[1]+len(e.body) >= blockBytesMax
+	if startsBlock {
 		s.lastBlock = [2]int{}
 	}
 	s.lastBlock[0]++
 	// An ID takes about 2 bytes in a block.
 	s.lastBlock[1] += itemBytes(e.body) + 2
-	s.entries().add(e, begins)
+	s.entries().add(e, startsBlock)
 }
 
 func (s *Stream) entries() entries { return entries{s.large.first} }
@@ -171,8 +172,8 @@ func (s *Stream) size() int {
 	return size
 }
 
-func (s *Stream) copyTo(to *Key) {
-	copied := to.Stream()
+func (s *Stream) copyTo(dst *Key) {
+	copied := dst.Stream()
 	s.Each(EntryID{}, MaxEntryID, false, func(e Entry) bool {
 		copied.Add(e.ID, e.Fields())
 		return true

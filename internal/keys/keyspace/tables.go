@@ -2,13 +2,14 @@ package keyspace
 
 import "encoding/binary"
 
-// Tables is the value of a key of KindEtcd: two ordered maps and a small header, the head. It always has pages, and
-// exists even if it is empty. It is opaque to Redis commands.
+// Tables is the value of a key of KindEtcd, which holds the data of one emulated etcd cluster. It consists of two
+// ordered maps and a small header, the head. It always has pages, and exists even if it is empty. It is opaque to Redis
+// commands.
 type Tables struct {
-	key   *Key
-	large *large
-	head  []byte
-	due   int64
+	key       *Key
+	large     *large
+	head      []byte
+	sweepTime int64
 }
 
 // Tables returns the value of a key of KindEtcd. If the key does not exist, SetHead creates it.
@@ -22,15 +23,15 @@ func decodeTables(k *Key, body []byte) *Tables {
 	t := &Tables{key: k, large: decodeHead(k, r)}
 	t.large.second = decodeTree(t.large.pages, r)
 	t.head = r.item()
-	t.due = expiryIn(r.rest)
+	t.sweepTime = expiryIn(r.rest)
 	return t
 }
 
 func (t *Tables) encode() []byte {
 	b := appendItem(t.large.second.encode(t.large.first.encode(t.large.pages.encode())), t.head)
-	t.key.timed = t.due != 0
+	t.key.timed = t.sweepTime != 0
 	if t.key.timed {
-		b = binary.BigEndian.AppendUint64(b, uint64(t.due))
+		b = binary.BigEndian.AppendUint64(b, uint64(t.sweepTime))
 	}
 	return b
 }
@@ -39,11 +40,11 @@ func (t *Tables) gone() bool { return false }
 
 func (t *Tables) size() int { return t.large.size() }
 
-func (t *Tables) copyTo(to *Key) {
-	if t.large.copyPages(to) {
-		to.body = t.encode()
-		to.timed = t.due != 0
-		binary.BigEndian.PutUint64(to.body, to.pages)
+func (t *Tables) copyTo(dst *Key) {
+	if t.large.copyPages(dst) {
+		dst.body = t.encode()
+		dst.timed = t.sweepTime != 0
+		binary.BigEndian.PutUint64(dst.body, dst.pages)
 	}
 }
 
@@ -56,11 +57,12 @@ func (t *Tables) Bytes() int { return t.size() }
 // Head returns what SetHead has stored.
 func (t *Tables) Head() []byte { return t.head }
 
-// SetHead stores the head. due is the time, in unix ms, at which the leader should next sweep the key, or 0 for never.
-func (t *Tables) SetHead(head []byte, due int64) {
+// SetHead stores the head. sweepTime is when the leader should next remove expired data from the key, in unix ms, or 0
+// for never.
+func (t *Tables) SetHead(head []byte, sweepTime int64) {
 	t.key.touch()
 	t.head = head
-	t.due = due
+	t.sweepTime = sweepTime
 }
 
 // Maps returns both maps. The first is tuned for random writes, and the second for appends.
@@ -77,38 +79,38 @@ func (t Table) Len() int { return t.tree.count }
 
 // Get returns the value of a key.
 func (t Table) Get(key []byte) (value []byte, exists bool) {
-	at, exists := t.tree.find(key)
+	pos, exists := t.tree.find(key)
 	if !exists {
 		return nil, false
 	}
-	e, _ := at.element()
+	e, _ := pos.element()
 	return e.value, true
 }
 
 // Put sets the value of a key.
 func (t Table) Put(key, value []byte) {
-	if at, exists := t.tree.find(key); exists {
-		t.tree.replace(at, value)
+	if pos, exists := t.tree.find(key); exists {
+		t.tree.replace(pos, value)
 	} else {
-		t.tree.insert(at, element{key: key, value: value})
+		t.tree.insert(pos, element{key: key, value: value})
 	}
 }
 
 // Delete removes a key, if it is there.
 func (t Table) Delete(key []byte) {
-	if at, exists := t.tree.find(key); exists {
-		t.tree.remove(at)
+	if pos, exists := t.tree.find(key); exists {
+		t.tree.remove(pos)
 	}
 }
 
 // Rank returns the number of keys that are less than key, which need not exist.
 func (t Table) Rank(key []byte) int {
-	at, _ := t.tree.find(key)
-	return t.tree.rank(at)
+	pos, _ := t.tree.find(key)
+	return t.tree.rank(pos)
 }
 
 // Each visits the keys in [from, to) until visit returns false. visit must not change the table.
 func (t Table) Each(from, to []byte, visit func(key, value []byte) bool) {
-	at, _ := t.tree.find(from)
-	t.tree.each(at, false, func(e element) bool { return string(e.key) < string(to) && visit(e.key, e.value) })
+	pos, _ := t.tree.find(from)
+	t.tree.each(pos, false, func(e element) bool { return string(e.key) < string(to) && visit(e.key, e.value) })
 }

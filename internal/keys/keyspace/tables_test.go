@@ -12,9 +12,9 @@ import (
 
 // tablesModel holds the expected contents of a Tables.
 type tablesModel struct {
-	maps [2]map[string]string
-	head string
-	due  int64
+	maps      [2]map[string]string
+	head      string
+	sweepTime int64
 }
 
 func (m *tablesModel) check(t *testing.T, tables *Tables, from, to string) {
@@ -25,7 +25,7 @@ func (m *tablesModel) check(t *testing.T, tables *Tables, from, to string) {
 	first, second := tables.Maps()
 	for i, table := range []Table{first, second} {
 		keys := slices.Sorted(maps.Keys(m.maps[i]))
-		rank, has := slices.BinarySearch(keys, from)
+		rank, wantExists := slices.BinarySearch(keys, from)
 		var got, want []string
 		for _, key := range keys[rank:] {
 			if key < to && len(want) < 9 {
@@ -36,10 +36,10 @@ func (m *tablesModel) check(t *testing.T, tables *Tables, from, to string) {
 			got = append(got, string(key)+"="+string(value))
 			return len(got) < 9
 		})
-		value, there := table.Get([]byte(from))
-		if !slices.Equal(got, want) || table.Len() != len(keys) || table.Rank([]byte(from)) != rank || there != has || string(value) != m.maps[i][from] {
-			t.Fatalf("map %d from %s to %s: %.12q, length %d, rank %d, there %v; want %.12q, %d, %d, %v",
-				i, from, to, got, table.Len(), table.Rank([]byte(from)), there, want, len(keys), rank, has)
+		value, exists := table.Get([]byte(from))
+		if !slices.Equal(got, want) || table.Len() != len(keys) || table.Rank([]byte(from)) != rank || exists != wantExists || string(value) != m.maps[i][from] {
+			t.Fatalf("map %d from %s to %s: %.12q, length %d, rank %d, exists %v; want %.12q, %d, %d, %v",
+				i, from, to, got, table.Len(), table.Rank([]byte(from)), exists, want, len(keys), rank, wantExists)
 		}
 	}
 }
@@ -50,15 +50,15 @@ func TestTablesAreSortedMaps(t *testing.T) {
 	defer SmallPages(200, 100)()
 	random, c := rand.New(rand.NewPCG(1, 2)), &cluster{stored: make(map[string]Stored), now: 1}
 	key := func() string { return fmt.Sprint(random.IntN(300)) }
-	name, spare := []byte("a"), []byte("b")
-	kept := tablesModel{maps: [2]map[string]string{{}, {}}}
+	name, spareName := []byte("a"), []byte("b")
+	committed := tablesModel{maps: [2]map[string]string{{}, {}}}
 	for round := range 400 {
-		s, m := c.space(), kept
+		s, m := c.space(), committed
 		tables := s.Key(name).Tables()
 		m.maps = [2]map[string]string{maps.Clone(m.maps[0]), maps.Clone(m.maps[1])}
 		m.head = key()
-		m.due = random.Int64N(2) * 77
-		tables.SetHead([]byte(m.head), m.due)
+		m.sweepTime = random.Int64N(2) * 77
+		tables.SetHead([]byte(m.head), m.sweepTime)
 		first, second := tables.Maps()
 		for range 10 {
 			i, k, value := random.IntN(2), key(), bytes.Repeat([]byte(key()), random.IntN(3)*random.IntN(70))
@@ -73,23 +73,23 @@ func TestTablesAreSortedMaps(t *testing.T) {
 		}
 		if round%5 == 4 {
 			s.Undo()
-			kept.check(t, s.Key(name).Tables(), key(), key())
+			committed.check(t, s.Key(name).Tables(), key(), key())
 			continue
 		}
-		kept = m
+		committed = m
 		if round%50 == 7 {
-			s.Key(name).CopyTo(s.Key(spare))
-			if s.Key(spare).Tables().ID() == tables.ID() {
+			s.Key(name).CopyTo(s.Key(spareName))
+			if s.Key(spareName).Tables().ID() == tables.ID() {
 				t.Fatal("a copy has the same ID")
 			}
 			s.Key(name).Delete()
-			name, spare = spare, name
+			name, spareName = spareName, name
 		}
 		changes, _ := s.Take()
 		c.apply(t, changes)
 		r := c.stored[string(name)]
-		if timed := r.Kind&Timed != 0; r.Kind&^Timed != KindEtcd|Large || timed != (m.due != 0) || timed && int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:])) != m.due {
-			t.Fatalf("round %d: the record has the kind %#x and ends with %x, and a sweep is due at %d", round, byte(r.Kind), r.Body[len(r.Body)-8:], m.due)
+		if timed := r.Kind&Timed != 0; r.Kind&^Timed != KindEtcd|Large || timed != (m.sweepTime != 0) || timed && int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:])) != m.sweepTime {
+			t.Fatalf("round %d: the record has the kind %#x and ends with %x, and a sweep is due at %d", round, byte(r.Kind), r.Body[len(r.Body)-8:], m.sweepTime)
 		}
 	}
 	s := c.space()

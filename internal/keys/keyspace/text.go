@@ -9,8 +9,8 @@ import (
 type text struct {
 	key  *Key
 	head largestring.Head
-	// all caches the whole string until the next write.
-	all []byte
+	// cached caches the whole string until the next write.
+	cached []byte
 }
 
 func (t *text) encode() []byte { return t.head.Encode() }
@@ -20,12 +20,12 @@ func (t *text) gone() bool { return false }
 func (t *text) size() int { return t.head.Bytes }
 
 // copyTo copies the string to another key, skipping pages that are all zeros.
-func (t *text) copyTo(to *Key) {
-	if !to.mayBeLarge(t.head.Bytes) {
-		to.SetBytes(t.bytes(), 0)
+func (t *text) copyTo(dst *Key) {
+	if !dst.mayBeLarge(t.head.Bytes) {
+		dst.SetBytes(t.bytes(), 0)
 		return
 	}
-	copied := to.makeText(nil)
+	copied := dst.makeText(nil)
 	copied.head.Bytes = t.head.Bytes
 	copied.head.PageBytes = t.head.PageBytes
 	for n := range t.head.Pages() {
@@ -48,36 +48,36 @@ const missingTextPagesMax = 4096
 
 func (t *text) page(number uint32) *Key {
 	k := (&pages{owner: t.key, id: t.head.ID}).key(number)
-	k.loaded = k.loaded || t.key.space.newTexts[t.head.ID]
+	k.loaded = k.loaded || t.key.space.newStringIDs[t.head.ID]
 	return k
 }
 
 // bytes is the whole string.
 func (t *text) bytes() []byte {
-	if t.all != nil {
-		return t.all
+	if t.cached != nil {
+		return t.cached
 	}
 	// Charge the full length here, because pages of zeros are not stored and cost nothing to load.
 	t.key.space.built += t.head.Bytes
 	b := t.read(0, t.head.Bytes)
 	// Cache the result only if no page can be missing from it.
 	if len(t.key.space.missing) == 0 && !t.key.space.Stopped() {
-		t.all = b
+		t.cached = b
 	}
 	return b
 }
 
 // part returns the bytes in [from, to).
 func (t *text) part(from, to int) []byte {
-	if t.all != nil {
-		return t.all[from:to:to]
+	if t.cached != nil {
+		return t.cached[from:to:to]
 	}
 	t.key.space.work += to - from
 	return t.read(from, to)
 }
 
-// read assembles the bytes in [from, to) from pages. If the range is long and the program is exhausted, it returns an
-// empty slice.
+// read assembles the bytes in [from, to) from pages. If the range is long and the program has exceeded its limits, it
+// returns an empty slice.
 func (t *text) read(from, to int) []byte {
 	if to-from > t.head.PageBytes+8 && t.key.space.Exhausted() {
 		return []byte{}
@@ -97,11 +97,11 @@ func (t *text) read(from, to int) []byte {
 }
 
 // write overwrites the string at an offset, extending it if necessary.
-func (t *text) write(at int, part []byte) {
+func (t *text) write(offset int, part []byte) {
 	t.key.touch()
-	t.head.Bytes = max(t.head.Bytes, at+len(part))
-	t.all = nil
-	for s := range t.head.Spans(at, at+len(part)) {
+	t.head.Bytes = max(t.head.Bytes, offset+len(part))
+	t.cached = nil
+	for s := range t.head.Spans(offset, offset+len(part)) {
 		page := t.page(s.Page)
 		if n := s.To - s.From; n == t.head.PageBytes {
 			page.setPage(largestring.Trim(part[:n]))
@@ -147,10 +147,10 @@ func (k *Key) makeText(value []byte) *text {
 	t := &text{key: k, head: largestring.New(k.space.newID()|1, len(value))}
 	k.state = state{exists: true, pages: t.head.ID, expires: expires}
 	k.value = t
-	if k.space.newTexts == nil {
-		k.space.newTexts = make(map[uint64]bool)
+	if k.space.newStringIDs == nil {
+		k.space.newStringIDs = make(map[uint64]bool)
 	}
-	k.space.newTexts[t.head.ID] = true
+	k.space.newStringIDs[t.head.ID] = true
 	for s := range t.head.Spans(0, len(value)) {
 		if page := largestring.Trim(value[:s.To]); len(page) > 0 {
 			t.page(s.Page).setPage(page)
@@ -186,17 +186,17 @@ func (k *Key) Part(from, to int) []byte {
 
 // Overwrite writes part at an offset of a string, padding a shorter string with zeros. The key must be a string or
 // absent. It keeps its expiry.
-func (k *Key) Overwrite(at int, part []byte) {
-	size := max(k.Size(), at+len(part))
+func (k *Key) Overwrite(offset int, part []byte) {
+	size := max(k.Size(), offset+len(part))
 	switch {
 	case k.InPages():
-		k.text().write(at, part)
+		k.text().write(offset, part)
 	case k.mayBeLarge(size):
-		k.makeText(k.Bytes()).write(at, part)
+		k.makeText(k.Bytes()).write(offset, part)
 	default:
 		value := make([]byte, size)
 		copy(value, k.Bytes())
-		copy(value[at:], part)
+		copy(value[offset:], part)
 		k.SetBytes(value, k.Expires())
 	}
 }

@@ -31,9 +31,9 @@ func (t *tree) splitBytes(n *node) int {
 
 func newTree(p *pages) *tree { return &tree{pages: p, root: new(node)} }
 
-func (t *tree) encode(to []byte) []byte {
-	to = binary.AppendUvarint(binary.AppendUvarint(to, uint64(t.count)), uint64(t.bytes))
-	return appendItem(to, t.root.encode())
+func (t *tree) encode(dst []byte) []byte {
+	dst = binary.AppendUvarint(binary.AppendUvarint(dst, uint64(t.count)), uint64(t.bytes))
+	return appendItem(dst, t.root.encode())
 }
 
 func decodeTree(p *pages, r *reader) *tree {
@@ -56,25 +56,25 @@ func (p treePath) element() (element, bool) {
 	if !p.exists() {
 		return element{}, false
 	}
-	return p.leaf().node.elements[p.leaf().i].whole(), true
+	return p.leaf().node.elements[p.leaf().i].withValue(), true
 }
 
 func (p treePath) exists() bool {
-	at := p.leaf()
-	return at.i >= 0 && at.i < len(at.node.elements)
+	leaf := p.leaf()
+	return leaf.i >= 0 && leaf.i < len(leaf.node.elements)
 }
 
-// descend extends a path from n down to a leaf. pick chooses a child or element of each node.
-func (t *tree) descend(at treePath, n *node, pick func(*node) int) treePath {
+// descend extends a path from n down to a leaf. The function pick chooses a child or element of each node.
+func (t *tree) descend(path treePath, n *node, pick func(*node) int) treePath {
 	for {
 		i := pick(n)
-		at = append(at, pathStep{n, i})
+		path = append(path, pathStep{n, i})
 		if !n.inner() {
-			return at
+			return path
 		}
-		if len(at) == levelsMax {
+		if len(path) == levelsMax {
 			t.pages.owner.space.torn = true
-			return at
+			return path
 		}
 		n = t.pages.open(n.children[i].number)
 	}
@@ -83,26 +83,26 @@ func (t *tree) descend(at treePath, n *node, pick func(*node) int) treePath {
 // levelsMax bounds the depth of a tree. Only a damaged tree can reach it.
 const levelsMax = 16
 
-// seek returns the position of the first element for which before returns false. It may instead return the end of the
+// seek returns the position of the first element for which isBefore returns false. It may instead return the end of the
 // preceding leaf.
-func (t *tree) seek(before func(key []byte) bool) treePath {
+func (t *tree) seek(isBefore func(key []byte) bool) treePath {
 	return t.descend(nil, t.root, func(n *node) int {
 		if n.inner() {
-			return sort.Search(len(n.children)-1, func(i int) bool { return !before(n.children[i+1].from) })
+			return sort.Search(len(n.children)-1, func(i int) bool { return !isBefore(n.children[i+1].separator) })
 		}
-		return sort.Search(len(n.elements), func(i int) bool { return !before(n.elements[i].key) })
+		return sort.Search(len(n.elements), func(i int) bool { return !isBefore(n.elements[i].key) })
 	})
 }
 
 // find returns the position where key is or would be inserted, and whether it exists.
-func (t *tree) find(key []byte) (at treePath, exists bool) {
-	at = t.descend(nil, t.root, func(n *node) int {
+func (t *tree) find(key []byte) (path treePath, exists bool) {
+	path = t.descend(nil, t.root, func(n *node) int {
 		if n.inner() {
-			return sort.Search(len(n.children)-1, func(i int) bool { return string(n.children[i+1].from) > string(key) })
+			return sort.Search(len(n.children)-1, func(i int) bool { return string(n.children[i+1].separator) > string(key) })
 		}
 		return sort.Search(len(n.elements), func(i int) bool { return string(n.elements[i].key) >= string(key) })
 	})
-	return at, at.exists() && string(at.leaf().node.elements[at.leaf().i].key) == string(key)
+	return path, path.exists() && string(path.leaf().node.elements[path.leaf().i].key) == string(key)
 }
 
 // at returns the position of a rank, where 0 <= rank <= t.count.
@@ -120,61 +120,61 @@ func (t *tree) at(rank int) treePath {
 }
 
 // rank returns the number of elements before a position.
-func (t *tree) rank(at treePath) (rank int) {
-	for _, s := range at[:len(at)-1] {
+func (t *tree) rank(path treePath) (rank int) {
+	for _, s := range path[:len(path)-1] {
 		for i := range s.node.children[:s.i] {
 			rank += s.node.children[i].count
 		}
 	}
-	return rank + at.leaf().i
+	return rank + path.leaf().i
 }
 
 // each visits the elements in either direction, starting at a position, until visit returns false.
-func (t *tree) each(at treePath, backwards bool, visit func(element) bool) {
+func (t *tree) each(path treePath, backwards bool, visit func(element) bool) {
 	step := 1
 	if backwards {
 		step = -1
 	}
-	if backwards && at.leaf().i == len(at.leaf().node.elements) {
+	if backwards && path.leaf().i == len(path.leaf().node.elements) {
 		// Step back from the end of the leaf to its last element.
-		at.leaf().i--
+		path.leaf().i--
 	}
-	for more := true; more; at, more = t.move(at, step) {
-		for e, exists := at.element(); exists; e, exists = at.element() {
+	for more := true; more; path, more = t.nextLeaf(path, step) {
+		for e, exists := path.element(); exists; e, exists = path.element() {
 			if !visit(e) {
 				return
 			}
-			at.leaf().i += step
+			path.leaf().i += step
 		}
 	}
 }
 
-// move goes to the next leaf if by is 1, or to the previous one if it is -1. It returns false if there is no such leaf,
-// or if the program should read no more pages.
-func (t *tree) move(at treePath, by int) (treePath, bool) {
+// nextLeaf goes to the next leaf if step is 1, or to the previous one if it is -1. It returns false if there is no such
+// leaf, or if the program should read no more pages.
+func (t *tree) nextLeaf(path treePath, step int) (treePath, bool) {
 	if space := t.pages.owner.space; space.Stopped() || len(space.missing) >= space.missingPagesMax() {
-		return at, false
+		return path, false
 	}
-	for d := len(at) - 2; d >= 0; d-- {
-		i := at[d].i + by
-		if i < 0 || i >= len(at[d].node.children) {
+	for d := len(path) - 2; d >= 0; d-- {
+		i := path[d].i + step
+		if i < 0 || i >= len(path[d].node.children) {
 			continue
 		}
-		at[d].i = i
-		return t.descend(at[:d+1], t.pages.open(at[d].node.children[i].number), func(n *node) int {
-			if by < 0 {
+		path[d].i = i
+		return t.descend(path[:d+1], t.pages.open(path[d].node.children[i].number), func(n *node) int {
+			if step < 0 {
 				return max(n.len()-1, 0)
 			}
 			return 0
 		}), true
 	}
-	return at, false
+	return path, false
 }
 
-// change must be called before the nodes on a path change.
-func (t *tree) change(at treePath) {
+// change marks the collection's key and the pages on a path as written. It must be called before their nodes change.
+func (t *tree) change(path treePath) {
 	t.pages.owner.touch()
-	for _, s := range at {
+	for _, s := range path {
 		if s.node.page != nil {
 			s.node.page.touch()
 		}
@@ -182,39 +182,39 @@ func (t *tree) change(at treePath) {
 }
 
 // replace sets the value of the element at a position.
-func (t *tree) replace(at treePath, value []byte) {
-	leaf := at.leaf()
-	if !at.exists() {
+func (t *tree) replace(path treePath, value []byte) {
+	leaf := path.leaf()
+	if !path.exists() {
 		return
 	}
-	t.change(at[len(at)-1:])
+	t.change(path[len(path)-1:])
 	e := &leaf.node.elements[leaf.i]
 	t.pages.drop(element{parts: e.parts})
-	before := e.bytes()
+	oldBytes := e.bytes()
 	e.value = value
 	e.parts = t.pages.divide(value)
-	more := e.bytes() - before
-	leaf.node.bytes += more
-	t.bytes += more
+	addedBytes := e.bytes() - oldBytes
+	leaf.node.bytes += addedBytes
+	t.bytes += addedBytes
 	if leaf.node.needsSplit(t.splitBytes(leaf.node)) {
-		t.change(at)
-		t.split(at)
+		t.change(path)
+		t.split(path)
 	}
 }
 
 // insert adds an element at a position.
-func (t *tree) insert(at treePath, e element) {
-	leaf := at.leaf()
+func (t *tree) insert(path treePath, e element) {
+	leaf := path.leaf()
 	// A path ends at an inner node only if the tree is damaged.
 	if leaf.node.inner() {
 		return
 	}
-	t.change(at)
+	t.change(path)
 	e.keyParts = t.pages.divide(e.key)
 	e.parts = t.pages.divide(e.value)
 	leaf.node.insertElement(leaf.i, e)
-	t.addCounts(at, 1, e.bytes())
-	t.split(at)
+	t.addCounts(path, 1, e.bytes())
+	t.split(path)
 	if e.keyParts != nil && !t.root.inner() {
 		// Move the large key out of the root, so that opening the collection does not have to load it.
 		t.deepen()
@@ -225,8 +225,8 @@ func (t *tree) insert(at treePath, e element) {
 func (t *tree) push(e element) { t.insert(t.at(t.count), e) }
 
 // addCounts updates the counts along a path after elements were added to its leaf or removed from it.
-func (t *tree) addCounts(at treePath, count, bytes int) {
-	for _, s := range at[:len(at)-1] {
+func (t *tree) addCounts(path treePath, count, bytes int) {
+	for _, s := range path[:len(path)-1] {
 		s.node.children[s.i].count += count
 	}
 	t.pages.owner.space.elements += count
@@ -235,44 +235,45 @@ func (t *tree) addCounts(at treePath, count, bytes int) {
 }
 
 // split splits the nodes on a path that have become too large, from the leaf up.
-func (t *tree) split(at treePath) {
-	for d := len(at) - 1; d >= 0 && at[d].node.needsSplit(t.splitBytes(at[d].node)) && t.pages.id != 0; d-- {
+func (t *tree) split(path treePath) {
+	for d := len(path) - 1; d >= 0 && path[d].node.needsSplit(t.splitBytes(path[d].node)) && t.pages.id != 0; d-- {
 		// To split the root, first move its contents to a new page.
 		if d == 0 {
-			at = treePath{{t.root, 0}, {t.deepen(), at[0].i}}
+			path = treePath{{t.root, 0}, {t.deepen(), path[0].i}}
 			d = 1
 		}
-		left := at[d].node
-		parent := at[d-1]
-		changed := at[d].i
-		if left.inner() && changed > 0 {
+		left := path[d].node
+		parent := path[d-1]
+		grownIndex := path[d].i
+		if left.inner() && grownIndex > 0 {
 			// The new child was inserted after the one on the path.
-			changed++
+			grownIndex++
 		}
-		right := left.cut(changed)
-		k := child{number: t.pages.add(right), count: right.count(), from: between(left, right)}
-		parent.node.children[parent.i].count -= k.count
-		parent.node.insertChild(parent.i+1, k)
+		right := left.cut(grownIndex)
+		rightChild := child{number: t.pages.add(right), count: right.count(), separator: separatorBetween(left, right)}
+		parent.node.children[parent.i].count -= rightChild.count
+		parent.node.insertChild(parent.i+1, rightChild)
 	}
 }
 
 // deepen moves the root's contents to a new page, which becomes the root's only child.
-func (t *tree) deepen() (below *node) {
-	below = &node{elements: t.root.elements, children: t.root.children, bytes: t.root.bytes}
+func (t *tree) deepen() (childNode *node) {
+	childNode = &node{elements: t.root.elements, children: t.root.children, bytes: t.root.bytes}
 	*t.root = node{}
-	t.root.insertChild(0, child{number: t.pages.add(below), count: t.count})
-	return below
+	t.root.insertChild(0, child{number: t.pages.add(childNode), count: t.count})
+	return childNode
 }
 
-// between returns a short key that is greater than all keys in left, and at most the first key in right.
-func between(left, right *node) []byte {
+// separatorBetween returns a short key that is greater than all keys in left, and at most the first key in right.
+func separatorBetween(left, right *node) []byte {
 	if right.inner() {
-		return right.children[0].from
+		return right.children[0].separator
 	}
 	return separator(left.elements[len(left.elements)-1].key, right.elements[0].key)
 }
 
-// separator returns the shortest prefix of first that is greater than last.
+// separator returns a key that separates two adjacent nodes. It takes the last key of the left node and the first key
+// of the right node, and returns the shortest prefix of the right key that is greater than the left key.
 func separator(last, first []byte) []byte {
 	n := 0
 	for n < len(last) && n < len(first) && last[n] == first[n] {
@@ -282,14 +283,14 @@ func separator(last, first []byte) []byte {
 }
 
 // removeSpan removes n elements, starting at the given rank.
-func (t *tree) removeSpan(from, n int) {
+func (t *tree) removeSpan(rank, n int) {
 	for n > 0 {
-		at := t.at(from)
-		removed := min(n, len(at.leaf().node.elements)-at.leaf().i)
+		path := t.at(rank)
+		removed := min(n, len(path.leaf().node.elements)-path.leaf().i)
 		if removed <= 0 {
 			return
 		}
-		t.removeSome(at, removed)
+		t.removeSome(path, removed)
 		n -= removed
 	}
 }
@@ -297,12 +298,12 @@ func (t *tree) removeSpan(from, n int) {
 // removeAll removes the elements with the given keys, which must be sorted. It changes each leaf once.
 func (t *tree) removeAll(keys [][]byte) {
 	for len(keys) > 0 && !t.pages.owner.space.Stopped() {
-		at, exists := t.find(keys[0])
+		path, exists := t.find(keys[0])
 		if !exists {
 			keys = keys[1:]
 			continue
 		}
-		t.removeIn(at, func(e element) bool {
+		t.removeIn(path, func(e element) bool {
 			for len(keys) > 0 && string(keys[0]) < string(e.key) {
 				keys = keys[1:]
 			}
@@ -319,16 +320,16 @@ func (t *tree) removeAll(keys [][]byte) {
 func (t *tree) removeRanks(ranks []int) {
 	for len(ranks) > 0 && !t.pages.owner.space.Stopped() {
 		last := ranks[len(ranks)-1]
-		at := t.at(last)
+		path := t.at(last)
 		// rank starts at the leaf's first element.
-		rank := last - at.leaf().i
+		rank := last - path.leaf().i
 		from, _ := slices.BinarySearch(ranks, rank)
-		gone := ranks[from:]
-		t.removeIn(at, func(element) bool {
-			found := len(gone) > 0 && gone[0] == rank
+		leafRanks := ranks[from:]
+		t.removeIn(path, func(element) bool {
+			found := len(leafRanks) > 0 && leafRanks[0] == rank
 			rank++
 			if found {
-				gone = gone[1:]
+				leafRanks = leafRanks[1:]
 			}
 			return found
 		})
@@ -336,53 +337,53 @@ func (t *tree) removeRanks(ranks []int) {
 	}
 }
 
-// removeIn removes the elements of a leaf for which drop returns true.
-func (t *tree) removeIn(at treePath, drop func(element) bool) {
-	t.change(at)
-	leaf := at.leaf().node
+// removeIn removes the elements of a leaf for which shouldRemove returns true.
+func (t *tree) removeIn(path treePath, shouldRemove func(element) bool) {
+	t.change(path)
+	leaf := path.leaf().node
 	count := len(leaf.elements)
 	size := leaf.bytes
 	leaf.elements = slices.DeleteFunc(leaf.elements, func(e element) bool {
-		if !drop(e) {
+		if !shouldRemove(e) {
 			return false
 		}
 		t.pages.drop(e)
 		return true
 	})
-	leaf.measure()
-	t.rebalance(at, len(leaf.elements)-count, leaf.bytes-size)
+	leaf.recountBytes()
+	t.rebalance(path, len(leaf.elements)-count, leaf.bytes-size)
 }
 
 // remove removes the element at a position, if there is one.
-func (t *tree) remove(at treePath) {
-	if at.exists() {
-		t.removeSome(at, 1)
+func (t *tree) remove(path treePath) {
+	if path.exists() {
+		t.removeSome(path, 1)
 	}
 }
 
 // removeSome removes n elements of one leaf, starting at a position.
-func (t *tree) removeSome(at treePath, n int) {
-	t.change(at)
-	leaf := at.leaf()
-	before := leaf.node.bytes
+func (t *tree) removeSome(path treePath, n int) {
+	t.change(path)
+	leaf := path.leaf()
+	oldBytes := leaf.node.bytes
 	t.pages.drop(leaf.node.elements[leaf.i : leaf.i+n]...)
 	leaf.node.deleteElements(leaf.i, n)
-	t.rebalance(at, -n, leaf.node.bytes-before)
+	t.rebalance(path, -n, leaf.node.bytes-oldBytes)
 }
 
-// rebalance updates the counts and merges small nodes after elements were removed from a leaf. count and bytes are the
-// changes of the leaf, so they are negative.
-func (t *tree) rebalance(at treePath, count, bytes int) {
-	t.addCounts(at, count, bytes)
-	for d := len(at) - 1; d > 0 && t.shrink(at[d-1], at[d].node); d-- {
+// rebalance updates the counts and merges small nodes after elements were removed from a leaf. The parameters count and
+// bytes say by how much the leaf has changed, so they are negative.
+func (t *tree) rebalance(path treePath, count, bytes int) {
+	t.addCounts(path, count, bytes)
+	for d := len(path) - 1; d > 0 && t.shrink(path[d-1], path[d].node); d-- {
 	}
 	for len(t.root.children) == 1 {
 		number := t.root.children[0].number
-		below := t.pages.open(number)
-		if below.bytes > t.splitBytes(below) || below.len() == 0 || below.divided() {
+		childNode := t.pages.open(number)
+		if childNode.bytes > t.splitBytes(childNode) || childNode.len() == 0 || childNode.hasParts() {
 			break
 		}
-		*t.root = node{elements: below.elements, children: below.children, bytes: below.bytes}
+		*t.root = node{elements: childNode.elements, children: childNode.children, bytes: childNode.bytes}
 		t.pages.remove(number)
 	}
 }
@@ -395,15 +396,15 @@ func (t *tree) clear() {
 
 // removeBelow removes all pages below n. levels is the height of the subtree, including n.
 func (t *tree) removeBelow(n *node, levels int) {
-	for _, k := range n.children {
+	for _, c := range n.children {
 		if levels <= 2 {
-			t.pages.remove(k.number)
+			t.pages.remove(c.number)
 			continue
 		}
-		below := t.pages.open(k.number)
+		childNode := t.pages.open(c.number)
 		// Remove the page before descending, so that a cycle in a damaged tree is not followed.
-		t.pages.remove(k.number)
-		t.removeBelow(below, levels-1)
+		t.pages.remove(c.number)
+		t.removeBelow(childNode, levels-1)
 	}
 }
 
@@ -428,7 +429,7 @@ func (t *tree) shrink(parent pathStep, n *node) bool {
 		return false
 	}
 	left.page.touch()
-	left.join(right, children[i+1].from)
+	left.join(right, children[i+1].separator)
 	children[i].count += children[i+1].count
 	t.pages.remove(children[i+1].number)
 	parent.node.deleteChild(i + 1)

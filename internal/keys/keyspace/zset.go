@@ -16,16 +16,17 @@ type ZSet struct {
 	// large holds the members if they are stored in pages. In that case the fields below are unused.
 	large *large
 	// leaves holds the members in order, split into non-empty chunks.
-	leaves [][]scored
+	leaves [][]scoredMember
 	len    int
 	// scores maps each member to its score. It is built lazily; see indexAfter.
 	scores map[string]float64
 	// scanned counts the members that linear searches have visited.
 	scanned int
-	bytes   int
+	// bytes is the encoded size of all members with their scores.
+	bytes int
 }
 
-type scored struct {
+type scoredMember struct {
 	score  float64
 	member []byte
 }
@@ -42,9 +43,9 @@ func decodeZSet(k *Key, body []byte) *ZSet {
 		return &ZSet{key: k, large: decodeLarge(k, body)}
 	}
 	z := &ZSet{key: k, bytes: len(body)}
-	eachScored(body, func(scored) { z.len++ })
-	all := make([]scored, 0, z.len)
-	eachScored(body, func(m scored) { all = append(all, m) })
+	eachScored(body, func(scoredMember) { z.len++ })
+	all := make([]scoredMember, 0, z.len)
+	eachScored(body, func(m scoredMember) { all = append(all, m) })
 	for leaf := range slices.Chunk(all, leafMax) {
 		z.leaves = append(z.leaves, leaf)
 	}
@@ -52,9 +53,9 @@ func decodeZSet(k *Key, body []byte) *ZSet {
 }
 
 // eachScored visits the members of a stored set.
-func eachScored(body []byte, visit func(scored)) {
+func eachScored(body []byte, visit func(scoredMember)) {
 	for len(body) >= 8 {
-		m := scored{score: math.Float64frombits(binary.BigEndian.Uint64(body))}
+		m := scoredMember{score: math.Float64frombits(binary.BigEndian.Uint64(body))}
 		var ok bool
 		m.member, body, ok = nextItem(body[8:])
 		if !ok {
@@ -81,12 +82,12 @@ func (z *ZSet) gone() bool { return z.Len() == 0 }
 
 func (z *ZSet) size() int { return z.large.size() }
 
-func (z *ZSet) copyTo(to *Key) {
-	if z.large.copyPages(to) {
+func (z *ZSet) copyTo(dst *Key) {
+	if z.large.copyPages(dst) {
 		return
 	}
 	z.Each(0, false, func(member []byte, score float64) bool {
-		to.ZSet().Put(member, score)
+		dst.ZSet().Put(member, score)
 		return !z.key.space.Stopped()
 	})
 }
@@ -110,8 +111,8 @@ func (z *ZSet) grow() {
 	z.len = 0
 }
 
-func (m scored) compare(with scored) int {
-	return cmp.Or(cmp.Compare(m.score, with.score), bytes.Compare(m.member, with.member))
+func (m scoredMember) compare(other scoredMember) int {
+	return cmp.Or(cmp.Compare(m.score, other.score), bytes.Compare(m.member, other.member))
 }
 
 // Len is the number of members.
@@ -166,9 +167,9 @@ func (z *ZSet) Put(member []byte, score float64) (added bool) {
 	}
 	z.key.touch()
 	if exists {
-		z.drop(scored{old, member})
+		z.drop(scoredMember{old, member})
 	}
-	z.insert(scored{score, member})
+	z.insert(scoredMember{score, member})
 	if z.scores != nil {
 		z.scores[string(member)] = score
 	}
@@ -182,10 +183,10 @@ func (z *ZSet) Remove(member []byte) bool {
 		return false
 	}
 	z.key.touch()
-	z.drop(scored{score, member})
+	z.drop(scoredMember{score, member})
 	delete(z.scores, string(member))
 	if z.large != nil {
-		z.ranking().forget(member)
+		z.ranking().removeFromMemberTree(member)
 	}
 	return true
 }
@@ -195,7 +196,7 @@ func (z *ZSet) RemoveSpan(rank, n int) {
 	switch {
 	case n <= 0:
 	case n == z.Len():
-		z.key.empty()
+		z.key.prepareClear()
 		*z = ZSet{key: z.key}
 	case z.large != nil:
 		z.ranking().removeSpan(rank, n)
@@ -207,7 +208,7 @@ func (z *ZSet) RemoveSpan(rank, n int) {
 	}
 }
 
-func (z *ZSet) insert(m scored) {
+func (z *ZSet) insert(m scoredMember) {
 	if z.large != nil {
 		z.ranking().insert(m)
 		return
@@ -215,47 +216,47 @@ func (z *ZSet) insert(m scored) {
 	defer z.grow()
 	z.len++
 	z.bytes += 8 + itemBytes(m.member)
-	at, i := z.find(m)
-	if at == len(z.leaves) {
-		if at == 0 {
-			z.leaves = [][]scored{{m}}
+	leafIndex, i := z.find(m)
+	if leafIndex == len(z.leaves) {
+		if leafIndex == 0 {
+			z.leaves = [][]scoredMember{{m}}
 			return
 		}
-		at--
-		i = len(z.leaves[at])
+		leafIndex--
+		i = len(z.leaves[leafIndex])
 	}
-	leaf := slices.Insert(z.leaves[at], i, m)
-	z.leaves[at] = leaf
+	leaf := slices.Insert(z.leaves[leafIndex], i, m)
+	z.leaves[leafIndex] = leaf
 	if half := len(leaf) / 2; len(leaf) > leafMax {
-		z.leaves[at] = leaf[:half:half]
-		z.leaves = slices.Insert(z.leaves, at+1, slices.Clone(leaf[half:]))
+		z.leaves[leafIndex] = leaf[:half:half]
+		z.leaves = slices.Insert(z.leaves, leafIndex+1, slices.Clone(leaf[half:]))
 	}
 }
 
 // drop removes a member, which must exist.
-func (z *ZSet) drop(m scored) {
+func (z *ZSet) drop(m scoredMember) {
 	if z.large != nil {
-		z.ranking().drop(m)
+		z.ranking().removeFromScoreTree(m)
 		return
 	}
 	z.len--
 	z.bytes -= 8 + itemBytes(m.member)
-	at, i := z.find(m)
-	z.leaves[at] = slices.Delete(z.leaves[at], i, i+1)
-	if len(z.leaves[at]) == 0 {
-		z.leaves = slices.Delete(z.leaves, at, at+1)
+	leafIndex, i := z.find(m)
+	z.leaves[leafIndex] = slices.Delete(z.leaves[leafIndex], i, i+1)
+	if len(z.leaves[leafIndex]) == 0 {
+		z.leaves = slices.Delete(z.leaves, leafIndex, leafIndex+1)
 	}
 }
 
 // find returns the leaf and the index where m is or would be inserted.
-func (z *ZSet) find(m scored) (leaf, i int) {
-	return z.seek(func(other scored) bool { return other.compare(m) < 0 })
+func (z *ZSet) find(m scoredMember) (leaf, i int) {
+	return z.seek(func(other scoredMember) bool { return other.compare(m) < 0 })
 }
 
-func (z *ZSet) seek(before func(scored) bool) (leaf, i int) {
-	leaf = sort.Search(len(z.leaves), func(at int) bool { return !before(z.leaves[at][len(z.leaves[at])-1]) })
+func (z *ZSet) seek(isBefore func(scoredMember) bool) (leaf, i int) {
+	leaf = sort.Search(len(z.leaves), func(j int) bool { return !isBefore(z.leaves[j][len(z.leaves[j])-1]) })
 	if leaf < len(z.leaves) {
-		i = sort.Search(len(z.leaves[leaf]), func(i int) bool { return !before(z.leaves[leaf][i]) })
+		i = sort.Search(len(z.leaves[leaf]), func(i int) bool { return !isBefore(z.leaves[leaf][i]) })
 	}
 	return leaf, i
 }
@@ -283,7 +284,9 @@ func (z *ZSet) Rank(member []byte) (rank int, exists bool) {
 	if !exists {
 		return 0, false
 	}
-	return z.Seek(func(other []byte, s float64) bool { return scored{s, other}.compare(scored{score, member}) < 0 }), true
+	return z.Seek(func(other []byte, s float64) bool {
+		return scoredMember{s, other}.compare(scoredMember{score, member}) < 0
+	}), true
 }
 
 // At returns the member at a rank, which must exist.
@@ -296,14 +299,14 @@ func (z *ZSet) At(rank int) (member []byte, score float64) {
 	return z.leaves[leaf][i].member, z.leaves[leaf][i].score
 }
 
-// Seek returns the rank of the first member for which before returns false, or Len() if there is none. It is a binary
-// search, so before must also return false for all later members.
-func (z *ZSet) Seek(before func(member []byte, score float64) bool) (rank int) {
-	each := func(m scored) bool { return before(m.member, m.score) }
+// Seek returns the rank of the first member for which isBefore returns false, or Len() if there is none. It is a binary
+// search, so isBefore must also return false for all later members.
+func (z *ZSet) Seek(isBefore func(member []byte, score float64) bool) (rank int) {
+	isScoredBefore := func(m scoredMember) bool { return isBefore(m.member, m.score) }
 	if z.large != nil {
-		return z.ranking().seek(each)
+		return z.ranking().seek(isScoredBefore)
 	}
-	return z.rank(z.seek(each))
+	return z.rank(z.seek(isScoredBefore))
 }
 
 // Each visits the members in either direction, starting at rank, until visit returns false. visit must not change the
@@ -341,7 +344,7 @@ func (z *ZSet) Scan(cursor uint64, count int, visit func(member []byte, score fl
 	if z.large != nil {
 		return fields{z.large.second}.scan(cursor, count, func(e element) { visit(e.name(), e.score()) })
 	}
-	return scan(slices.Concat(z.leaves...), func(m scored) []byte { return m.member }, cursor, count, func(m scored) { visit(m.member, m.score) })
+	return scan(slices.Concat(z.leaves...), func(m scoredMember) []byte { return m.member }, cursor, count, func(m scoredMember) { visit(m.member, m.score) })
 }
 
 // Sample is like Hash.Sample.
