@@ -18,6 +18,7 @@ import (
 )
 
 var (
+	// smallMax is the length of the longest string that is stored without pages.
 	smallMax  = 256 << 10
 	pageBytes = 8 << 10
 )
@@ -25,17 +26,17 @@ var (
 // pageBytesMax bounds the page size. A head with a larger one is damaged.
 const pageBytesMax = 1 << 20
 
-// SmallPages lowers the size threshold and the page size until restore is called. It is for tests.
-func SmallPages(small, page int) (restore func()) {
+// SmallPages lowers the size threshold and the page size until the returned function is called. It is for tests.
+func SmallPages(smallBytesMax, pageSize int) (restore func()) {
 	smallBefore, pageBefore := smallMax, pageBytes
-	smallMax, pageBytes = small, page
+	smallMax, pageBytes = smallBytesMax, pageSize
 	return func() { smallMax, pageBytes = smallBefore, pageBefore }
 }
 
 // Has reports whether a string of the given size is written in pages.
 func Has(size int) bool { return size > smallMax }
 
-// Type is the type of a large string's record.
+// Type is the type byte with which the record of a large string is stored.
 const Type = 0x40
 
 // Head is the value of a large string's record.
@@ -94,18 +95,18 @@ func (h Head) Spans(from, to int) iter.Seq[PagePart] {
 	}
 }
 
-// Put copies a stored page to its place in the whole string.
-func (h Head) Put(whole []byte, page uint32, stored []byte) {
-	if at := int(page) * h.PageBytes; at < len(whole) {
-		copy(whole[at:min(at+h.PageBytes, len(whole))], stored)
+// Put copies a stored page to its place in dst, which is a buffer for the whole string.
+func (h Head) Put(dst []byte, page uint32, stored []byte) {
+	if offset := int(page) * h.PageBytes; offset < len(dst) {
+		copy(dst[offset:min(offset+h.PageBytes, len(dst))], stored)
 	}
 }
 
 // Overwrite returns a trimmed copy of page, with new bytes written at the given offset.
-func Overwrite(page []byte, at int, by []byte) []byte {
-	b := make([]byte, max(len(page), at+len(by)))
+func Overwrite(page []byte, offset int, data []byte) []byte {
+	b := make([]byte, max(len(page), offset+len(data)))
 	copy(b, page)
-	copy(b[at:], by)
+	copy(b[offset:], data)
 	return Trim(b)
 }
 
