@@ -12,17 +12,17 @@ const (
 	idBytes    = 26
 	idAlphabet = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
 
-	afterTagged = "/lock/"
-	// afterUntagged differs from afterTagged, so that the names "a" and "a{a}" have different keys.
-	afterUntagged = ".lock/"
+	taggedSuffix = "/lock/"
+	// untaggedSuffix differs from taggedSuffix, so that the names "a" and "a{a}" have different keys.
+	untaggedSuffix = ".lock/"
 )
 
 // Prefix returns the common prefix of a lock's keys. It returns false if braces in the name prevent a valid hash tag.
 func Prefix(name string) (prefix string, valid bool) {
 	if hasTag(name) {
-		return name + afterTagged, true
+		return name + taggedSuffix, true
 	}
-	prefix = name + "{" + name + "}" + afterUntagged
+	prefix = name + "{" + name + "}" + untaggedSuffix
 	return prefix, hasTag(prefix)
 }
 
@@ -37,20 +37,20 @@ func NewKey(prefix string) string { return prefix + rand.Text()[:idBytes] }
 // IsPlace reports whether a key and its value look like a place in the queue of some lock.
 func IsPlace(key string, value []byte) bool {
 	prefix := key[:max(len(key)-idBytes, 0)]
-	name, found := strings.CutSuffix(prefix, afterTagged)
+	name, found := strings.CutSuffix(prefix, taggedSuffix)
 	if !found {
-		name, found = strings.CutSuffix(prefix, "}"+afterUntagged)
+		name, found = strings.CutSuffix(prefix, "}"+untaggedSuffix)
 		if !found {
 			return false
 		}
 		name = name[:len(name)/2]
 	}
 	want, valid := Prefix(name)
-	_, decoded := decode(value)
-	return valid && decoded && want == prefix && strings.Trim(key[len(prefix):], idAlphabet) == ""
+	_, isValidValue := decode(value)
+	return valid && isValidValue && want == prefix && strings.Trim(key[len(prefix):], idAlphabet) == ""
 }
 
-// Place is the entry of a holder or a waiter in a lock's queue.
+// Place is one entry in a lock's queue. Its owner is a client that holds the lock or waits for it.
 type Place struct {
 	Token uint64
 	// Claimed is true if the owner has learned that it holds the lock.
@@ -83,8 +83,9 @@ func decode(stored []byte) (p Place, valid bool) {
 // Front is the lowest possible token. A Search with Before set to Front finds the first place.
 const Front = 1
 
-// Search finds the place with the highest token below Before. If there is none, it finds the first place. It can run in
-// stages: searching the results for parts of a queue gives the same place as searching the whole queue.
+// Search finds the place with the highest token that is less than the field Before. If there is none, it finds the
+// first place. It can run in stages: search each part of a queue, and then search the places that were found. The
+// result is the same as that of one search of the whole queue.
 type Search struct {
 	// PrefixBytes is the length of the lock's prefix.
 	PrefixBytes int
@@ -95,20 +96,20 @@ type Search struct {
 
 // Offer considers a key that has the lock's prefix, and reports whether it is the best place so far. It ignores keys
 // that are not places of this lock, such as those of another lock whose name begins with the prefix.
-func (s *Search) Offer(keyBytes int, value []byte, version uint64) (best bool) {
+func (s *Search) Offer(keyBytes int, value []byte, version uint64) (isBest bool) {
 	p, valid := decode(value)
 	p.Token = cmp.Or(p.Token, version)
-	switch known := s.Found.Token; {
+	switch foundToken := s.Found.Token; {
 	case !valid || keyBytes != s.PrefixBytes+idBytes:
-	case known == 0:
-		best = true
-	case known < s.Before:
-		best = known < p.Token && p.Token < s.Before
+	case foundToken == 0:
+		isBest = true
+	case foundToken < s.Before:
+		isBest = foundToken < p.Token && p.Token < s.Before
 	default:
-		best = p.Token < known
+		isBest = p.Token < foundToken
 	}
-	if best {
+	if isBest {
 		s.Found = p
 	}
-	return best
+	return isBest
 }

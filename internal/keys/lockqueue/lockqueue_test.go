@@ -38,23 +38,23 @@ func TestTheFormatStays(t *testing.T) {
 	}
 }
 
-// TestSearch distributes the tokens 10, 20, ... 90 over pages at random, searches each page, and
-// merges the results.
+// TestSearch distributes the tokens 10, 20, ... 90 over the pages of a scan at random, searches each page, and merges
+// the results.
 func TestSearch(t *testing.T) {
 	for before := uint64(Front); before <= 100; before++ {
-		all := Search{Before: before}
-		pages := [...]Search{all, all, all}
+		merged := Search{Before: before}
+		pages := [...]Search{merged, merged, merged}
 		for _, i := range rand.Perm(9) {
 			pages[rand.N(len(pages))].Offer(idBytes, Place{}.Encode(), uint64(10*i+10))
 		}
 		for _, page := range pages {
 			if page.Found.Token != 0 {
-				all.Offer(idBytes, page.Found.Encode(), 999)
+				merged.Offer(idBytes, page.Found.Encode(), 999)
 			}
 		}
-		all.Offer(idBytes+1, Place{Token: 5}.Encode(), 5)
-		if want := max((before-1)/10*10, 10); all.Found.Token != want {
-			t.Errorf("before %d: got %d, want %d", before, all.Found.Token, want)
+		merged.Offer(idBytes+1, Place{Token: 5}.Encode(), 5)
+		if want := max((before-1)/10*10, 10); merged.Found.Token != want {
+			t.Errorf("before %d: got %d, want %d", before, merged.Found.Token, want)
 		}
 	}
 }
