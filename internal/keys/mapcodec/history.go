@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// stepsMax is how many maps a receiver may have missed and still get a change.
+// stepsMax is how many maps a receiver may have missed and still get a change instead of a full map.
 const stepsMax = 1024
 
 // History holds a sender's latest map, and records which elements changed in recent maps. It does not keep the earlier
@@ -24,19 +24,19 @@ type History struct {
 	sum uint64
 	// steps is ordered from oldest to newest.
 	steps []step
-	// elements counts the shards, groups and nodes in steps. It is at most half the number in latest, because a larger
-	// change would be no cheaper than a full map.
+	// elements counts the shards, groups and nodes in steps. It is at most half the number of elements in the latest
+	// map, because a larger change would be no cheaper than a full map.
 	elements int
 }
 
 // step lists the elements that differ between a map and the next one.
 type step struct {
-	// from is the digest of the earlier map.
-	from   uint64
-	shards []uint32
-	groups []raft.GroupID
-	nodes  []raft.NodeID
-	users  bool
+	// baseDigest is the digest of the earlier map.
+	baseDigest   uint64
+	shards       []uint32
+	groups       []raft.GroupID
+	nodes        []raft.NodeID
+	usersChanged bool
 }
 
 func (s *step) elements() int { return len(s.shards) + len(s.groups) + len(s.nodes) }
@@ -58,13 +58,13 @@ func (h *History) Add(m *shardmap.Map) {
 		h.compare(new(shardmap.Map), m)
 		return
 	}
-	from := h.Latest().Digest
+	baseDigest := h.Latest().Digest
 	s := h.compare(old, m)
 	h.latest = m
-	if s.elements() == 0 && !s.users {
+	if s.elements() == 0 && !s.usersChanged {
 		return
 	}
-	s.from = from
+	s.baseDigest = baseDigest
 	h.steps = append(h.steps, s)
 	h.elements += s.elements()
 	for len(h.steps) > stepsMax || h.elements > (len(m.Shards)+len(m.Groups)+len(m.Nodes))/2 {
@@ -76,7 +76,7 @@ func (h *History) Add(m *shardmap.Map) {
 
 // compare returns the differences between two maps, and updates h.sum.
 func (h *History) compare(old, m *shardmap.Map) (s step) {
-	s.users = old.Access.Revision != m.Access.Revision
+	s.usersChanged = old.Access.Revision != m.Access.Revision
 	s.groups = groups.compare(old.Groups, m.Groups, &h.sum)
 	s.nodes = nodes.compare(old.Nodes, m.Nodes, &h.sum)
 	if len(old.Shards) > 0 && &old.Shards[0] == &m.Shards[0] {
@@ -110,12 +110,12 @@ func (h *History) Since(digest *uint64) Update {
 	}
 	u := Update{m: h.latest, digest: h.Latest().Digest}
 	if *digest == u.digest {
-		u.m, u.change = h.part(nil, *digest)
+		u.m, u.change = h.reducedMap(nil, *digest)
 		return u
 	}
 	for i, s := range slices.Backward(h.steps) {
-		if s.from == *digest {
-			u.m, u.change = h.part(h.steps[i:], *digest)
+		if s.baseDigest == *digest {
+			u.m, u.change = h.reducedMap(h.steps[i:], *digest)
 			break
 		}
 	}
@@ -134,27 +134,27 @@ func (u Update) Encode(withUsers bool) *flotillav1.ShardMap {
 	return w
 }
 
-// part returns the latest map, reduced to the shards, groups and nodes that the steps have changed.
-func (h *History) part(steps []step, base uint64) (*shardmap.Map, *flotillav1.MapChange) {
-	var all step
+// reducedMap returns the latest map, reduced to the shards, groups and nodes that the steps have changed.
+func (h *History) reducedMap(steps []step, base uint64) (*shardmap.Map, *flotillav1.MapChange) {
+	var merged step
 	for _, s := range steps {
-		all.shards = append(all.shards, s.shards...)
-		all.groups = append(all.groups, s.groups...)
-		all.nodes = append(all.nodes, s.nodes...)
-		all.users = all.users || s.users
+		merged.shards = append(merged.shards, s.shards...)
+		merged.groups = append(merged.groups, s.groups...)
+		merged.nodes = append(merged.nodes, s.nodes...)
+		merged.usersChanged = merged.usersChanged || s.usersChanged
 	}
-	change := &flotillav1.MapChange{Base: base, Shards: sortedSet(all.shards), SameUsers: !all.users}
-	part := *h.latest
-	part.Shards = make([]shardmap.Assignment, len(change.Shards))
+	change := &flotillav1.MapChange{Base: base, Shards: sortedSet(merged.shards), SameUsers: !merged.usersChanged}
+	reduced := *h.latest
+	reduced.Shards = make([]shardmap.Assignment, len(change.Shards))
 	for i, shard := range change.Shards {
-		part.Shards[i] = h.latest.Shards[shard]
+		reduced.Shards[i] = h.latest.Shards[shard]
 	}
-	part.Groups, change.RemovedGroups = groups.pick(h.latest.Groups, sortedSet(all.groups))
-	part.Nodes, change.RemovedNodes = nodes.pick(h.latest.Nodes, sortedSet(all.nodes))
+	reduced.Groups, change.RemovedGroups = groups.pick(h.latest.Groups, sortedSet(merged.groups))
+	reduced.Nodes, change.RemovedNodes = nodes.pick(h.latest.Nodes, sortedSet(merged.nodes))
 	if change.SameUsers {
-		part.Access = shardmap.Access{}
+		reduced.Access = shardmap.Access{}
 	}
-	return &part, change
+	return &reduced, change
 }
 
 func sortedSet[T cmp.Ordered](s []T) []T {

@@ -35,31 +35,31 @@ func withMove(m *shardmap.Map, shard int) *shardmap.Map {
 	return m
 }
 
-// toggled returns a copy of all in which e replaces the element with the same ID. In one of three calls it
+// replaceOrRemove returns a copy of elements in which e replaces the element with the same ID. In one of three calls it
 // only removes that element.
-func toggled[E any, ID ~uint64](r *rand.Rand, l list[E, ID], all []E, e E) []E {
-	all = slices.DeleteFunc(slices.Clone(all), func(other E) bool { return l.id(other) == l.id(e) })
+func replaceOrRemove[E any, ID ~uint64](r *rand.Rand, l list[E, ID], elements []E, e E) []E {
+	elements = slices.DeleteFunc(slices.Clone(elements), func(other E) bool { return l.id(other) == l.id(e) })
 	if r.IntN(3) > 0 {
-		all = append(all, e)
+		elements = append(elements, e)
 	}
-	slices.SortFunc(all, func(a, b E) int { return int(l.id(a)) - int(l.id(b)) })
-	return all
+	slices.SortFunc(elements, func(a, b E) int { return int(l.id(a)) - int(l.id(b)) })
+	return elements
 }
 
-// revised returns a copy of m with a random change. There are few possible values, so changes often undo
+// withRandomChange returns a copy of m with a random change. There are few possible values, so changes often undo
 // each other.
-func revised(r *rand.Rand, m *shardmap.Map) *shardmap.Map {
+func withRandomChange(r *rand.Rand, m *shardmap.Map) *shardmap.Map {
 	m = new(*m)
 	m.Revision += r.Uint64N(2)
 	switch r.IntN(5) {
 	case 0:
 		return withMove(m, r.IntN(len(m.Shards)))
 	case 1:
-		m.Groups = toggled(r, groups, m.Groups, shardmap.Group{ID: raft.GroupID(1 + r.IntN(6)), Epoch: r.Uint64N(2),
+		m.Groups = replaceOrRemove(r, groups, m.Groups, shardmap.Group{ID: raft.GroupID(1 + r.IntN(6)), Epoch: r.Uint64N(2),
 			Preferred: raft.NodeID(r.IntN(2)), Members: []shardmap.Member{{Learner: r.IntN(2) == 0}}})
 	case 2:
 		node := shardmap.Node{ID: raft.NodeID(1 + r.IntN(6)), State: shardmap.NodeState(r.IntN(2))}
-		m.Nodes = toggled(r, nodes, m.Nodes, node)
+		m.Nodes = replaceOrRemove(r, nodes, m.Nodes, node)
 	case 3:
 		m.Access = shardmap.Access{Revision: m.Access.Revision + 1, Users: []shardmap.User{{Name: fmt.Sprint(r.Int())}}}
 	case 4:
@@ -75,51 +75,51 @@ func TestChangesLeadToTheSameMap(t *testing.T) {
 	for _, withUsers := range []bool{false, true} {
 		r, m := rand.New(rand.NewPCG(1, 2)), largeMap(64, 4)
 		var senders [2]History
-		var have Version
-		changes, wholes := 0, 0
+		var received Version
+		changes, fullMaps := 0, 0
 		for i := range 3000 {
-			m = revised(r, m)
+			m = withRandomChange(r, m)
 			h := &senders[r.IntN(2)]
 			h.Add(m)
 			if r.IntN(3) > 0 {
 				continue
 			}
-			w := h.Since(&have.Digest).Encode(withUsers)
+			w := h.Since(&received.Digest).Encode(withUsers)
 			if w.Change != nil {
 				changes++
 			} else {
-				wholes++
+				fullMaps++
 			}
 			if !withUsers && w.Users != nil {
-				t.Fatalf("a client gets users: %v", w)
+				t.Fatalf("the map for a client contains users: %v", w)
 			}
 			var err error
-			if have, err = have.Next(w); err != nil {
+			if received, err = received.Next(w); err != nil {
 				t.Fatal(err)
 			}
-			if got, want := EncodeForNodes(have.Map), h.Since(nil).Encode(withUsers); !proto.Equal(got, want) {
+			if got, want := EncodeForNodes(received.Map), h.Since(nil).Encode(withUsers); !proto.Equal(got, want) {
 				t.Fatalf("map %d after %v\nis   %v\nwant %v", i, w, got, want)
 			}
 			var fresh History
 			fresh.Add(m)
-			if fresh.Latest().Digest != have.Digest {
+			if fresh.Latest().Digest != received.Digest {
 				t.Fatalf("the digest of map %d depends on the maps before it", i)
 			}
 		}
-		if changes < 100 || wholes < 100 {
-			t.Errorf("only %d changes and %d whole maps", changes, wholes)
+		if changes < 100 || fullMaps < 100 {
+			t.Errorf("only %d changes and %d whole maps", changes, fullMaps)
 		}
 	}
 }
 
 func TestOnlyAReceiverFarBehindGetsTheWholeMap(t *testing.T) {
-	for shards, reach := range map[int]int{4096: stepsMax, 64: (64 + 2*8) / 2} {
+	for shards, movesMax := range map[int]int{4096: stepsMax, 64: (64 + 2*8) / 2} {
 		var h History
 		m := largeMap(shards, 8)
 		h.Add(m)
 		first := h.Latest()
-		for i := range reach + 1 {
-			if w := h.Since(&first.Digest).change; i%reach == 0 && (w == nil || len(w.Shards) != i) {
+		for i := range movesMax + 1 {
+			if w := h.Since(&first.Digest).change; i%movesMax == 0 && (w == nil || len(w.Shards) != i) {
 				t.Fatalf("%d shards: after %d moves the change is %v", shards, i, w)
 			}
 			m = withMove(m, i)
@@ -157,7 +157,7 @@ func TestNextRefuses(t *testing.T) {
 	h.Add(largeMap(16, 3))
 	base := h.Latest()
 	h.Add(withMove(base.Map, 3))
-	for what, corrupt := range map[string]func(*Version, *flotillav1.ShardMap){
+	for name, corrupt := range map[string]func(*Version, *flotillav1.ShardMap){
 		"no base":         func(v *Version, _ *flotillav1.ShardMap) { *v = Version{} },
 		"another base":    func(_ *Version, w *flotillav1.ShardMap) { w.Change.Base++ },
 		"another cluster": func(_ *Version, w *flotillav1.ShardMap) { w.ClusterId = "d" },
@@ -167,7 +167,7 @@ func TestNextRefuses(t *testing.T) {
 		v, w := base, h.Since(&base.Digest).Encode(false)
 		corrupt(&v, w)
 		if _, err := v.Next(w); err == nil {
-			t.Errorf("%s: accepted", what)
+			t.Errorf("%s: accepted", name)
 		}
 	}
 }
@@ -177,21 +177,21 @@ func BenchmarkMove(b *testing.B) {
 	for _, shards := range []int{1024, 16_384} {
 		first := largeMap(shards, 200)
 		maps := [2]*shardmap.Map{first, withMove(first, 7)}
-		for name, changes := range map[string]bool{"whole": false, "change": true} {
+		for name, sendChanges := range map[string]bool{"whole": false, "change": true} {
 			b.Run(fmt.Sprint(shards, "/", name), func(b *testing.B) {
 				var h History
-				var have Version
+				var received Version
 				for i := 0; b.Loop(); i++ {
 					h.Add(maps[i%2])
-					var since *uint64
-					if changes {
-						since = &have.Digest
+					var digest *uint64
+					if sendChanges {
+						digest = &received.Digest
 					}
-					sent, _ := proto.Marshal(h.Since(since).Encode(false))
+					sent, _ := proto.Marshal(h.Since(digest).Encode(false))
 					w := new(flotillav1.ShardMap)
 					err := proto.Unmarshal(sent, w)
 					if err == nil {
-						have, err = have.Next(w)
+						received, err = received.Next(w)
 					}
 					if err != nil {
 						b.Fatal(err)

@@ -41,23 +41,23 @@ func sameGroup(a, b shardmap.Group) bool {
 
 // compare returns the IDs of the elements that were added, changed or removed. It also updates *sum, the sum of the
 // elements' hashes.
-func (l list[E, ID]) compare(old, now []E, sum *uint64) (ids []ID) {
-	for len(old) > 0 || len(now) > 0 {
+func (l list[E, ID]) compare(old, current []E, sum *uint64) (ids []ID) {
+	for len(old) > 0 || len(current) > 0 {
 		switch {
-		case len(now) == 0 || len(old) > 0 && l.id(old[0]) < l.id(now[0]):
+		case len(current) == 0 || len(old) > 0 && l.id(old[0]) < l.id(current[0]):
 			*sum -= l.hash(old[0])
 			ids = append(ids, l.id(old[0]))
 			old = old[1:]
-		case len(old) == 0 || l.id(now[0]) < l.id(old[0]):
-			*sum += l.hash(now[0])
-			ids = append(ids, l.id(now[0]))
-			now = now[1:]
+		case len(old) == 0 || l.id(current[0]) < l.id(old[0]):
+			*sum += l.hash(current[0])
+			ids = append(ids, l.id(current[0]))
+			current = current[1:]
 		default:
-			if !l.equal(old[0], now[0]) {
-				*sum += l.hash(now[0]) - l.hash(old[0])
-				ids = append(ids, l.id(now[0]))
+			if !l.equal(old[0], current[0]) {
+				*sum += l.hash(current[0]) - l.hash(old[0])
+				ids = append(ids, l.id(current[0]))
 			}
-			old, now = old[1:], now[1:]
+			old, current = old[1:], current[1:]
 		}
 	}
 	return ids
@@ -75,7 +75,7 @@ func (l list[E, ID]) pick(all []E, ids []ID) (found []E, missing []uint64) {
 	return found, missing
 }
 
-// apply returns base with the changed elements, and without the removed ones. It does not modify base.
+// apply returns the list base, updated with the changed elements and without the removed ones. It does not modify base.
 func (l list[E, ID]) apply(base, changed []E, removed []uint64) []E {
 	if len(changed) == 0 && len(removed) == 0 {
 		return base
@@ -89,7 +89,7 @@ func (l list[E, ID]) apply(base, changed []E, removed []uint64) []E {
 			all = append(all, changed[0])
 			replaced = l.id(changed[0]) == id
 		}
-		if _, gone := slices.BinarySearch(removed, uint64(id)); !gone && !replaced {
+		if _, isRemoved := slices.BinarySearch(removed, uint64(id)); !isRemoved && !replaced {
 			all = append(all, e)
 		}
 	}

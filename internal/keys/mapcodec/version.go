@@ -27,8 +27,8 @@ func (v Version) Next(w *flotillav1.ShardMap) (Version, error) {
 		return Version{}, fmt.Errorf("shard map of revision %d is a change of an unknown map", w.Revision)
 	}
 	m := decode(w)
-	outside := func(shard uint32) bool { return uint64(shard) >= uint64(len(v.Map.Shards)) }
-	if len(change.Shards) != len(m.Shards) || slices.ContainsFunc(change.Shards, outside) {
+	isOutOfRange := func(shard uint32) bool { return uint64(shard) >= uint64(len(v.Map.Shards)) }
+	if len(change.Shards) != len(m.Shards) || slices.ContainsFunc(change.Shards, isOutOfRange) {
 		return Version{}, fmt.Errorf("shard map of revision %d changes shards that do not exist", w.Revision)
 	}
 	changed := m.Shards
