@@ -1,6 +1,6 @@
 package reply
 
-// unpackedMax is the number of elements above which a Builder packs them.
+// unpackedMax is the number of elements above which a Builder packs them, which means that it keeps them encoded.
 const unpackedMax = 256
 
 // Builder builds an aggregate reply of any length. Every Reply takes 112 bytes, however small its content. So if there

@@ -24,39 +24,39 @@ var ErrMalformed = errors.New("a reply is malformed")
 const depthMax = 64
 
 // Append appends the encoded reply.
-func (r *Reply) Append(to []byte) []byte {
-	to = append(to, byte(r.Kind))
+func (r *Reply) Append(dst []byte) []byte {
+	dst = append(dst, byte(r.Kind))
 	switch r.Kind {
 	case KindStatus, KindError, KindText, KindVerbatim, KindBigNumber, KindDecimal:
-		return appendBytes(to, r.Text)
+		return appendBytes(dst, r.Text)
 	case KindBulk:
-		return appendBytes(to, r.Data)
+		return appendBytes(dst, r.Data)
 	case KindInt, KindBool:
-		return binary.AppendVarint(to, r.N)
+		return binary.AppendVarint(dst, r.N)
 	case KindDouble:
-		return binary.BigEndian.AppendUint64(to, math.Float64bits(r.Float))
+		return binary.BigEndian.AppendUint64(dst, math.Float64bits(r.Float))
 	case KindNull, KindNullArray:
-		return to
+		return dst
 	case KindBulks, KindBulkMap, KindBulkSet:
-		to = binary.AppendUvarint(to, uint64(len(r.List)))
+		dst = binary.AppendUvarint(dst, uint64(len(r.List)))
 		for _, b := range r.List {
 			if b == nil {
-				to = append(to, 0)
+				dst = append(dst, 0)
 				continue
 			}
-			to = binary.AppendUvarint(to, uint64(len(b))+1)
-			to = append(to, b...)
+			dst = binary.AppendUvarint(dst, uint64(len(b))+1)
+			dst = append(dst, b...)
 		}
-		return to
+		return dst
 	}
 	if r.Data != nil {
-		return append(binary.AppendUvarint(to, uint64(r.N)), r.Data...)
+		return append(binary.AppendUvarint(dst, uint64(r.N)), r.Data...)
 	}
-	to = binary.AppendUvarint(to, uint64(len(r.Elems)))
+	dst = binary.AppendUvarint(dst, uint64(len(r.Elems)))
 	for i := range r.Elems {
-		to = r.Elems[i].Append(to)
+		dst = r.Elems[i].Append(dst)
 	}
-	return to
+	return dst
 }
 
 // EncodedBytes is how many bytes Append appends.
@@ -86,8 +86,8 @@ func (r *Reply) EncodedBytes() int {
 
 func numberBytes(n uint64) int { return (bits.Len64(n|1) + 6) / 7 }
 
-func appendBytes[T string | []byte](to []byte, b T) []byte {
-	return append(binary.AppendUvarint(to, uint64(len(b))), b...)
+func appendBytes[T string | []byte](dst []byte, b T) []byte {
+	return append(binary.AppendUvarint(dst, uint64(len(b))), b...)
 }
 
 // Decode reads what Append wrote. The reply shares memory with b.

@@ -61,7 +61,8 @@ const KindEncoded Kind = 255
 
 // Reply is a reply or a part of one. It does not depend on the version of the protocol.
 //
-// In an aggregate that a [Builder] has packed, Elems is nil and Data holds N encoded elements.
+// An aggregate is a reply with elements, such as an array or a map. If a [Builder] has packed it, Elems is nil and Data
+// holds N encoded elements.
 type Reply struct {
 	Kind  Kind
 	N     int64
@@ -172,15 +173,15 @@ func (r *Reply) Bytes() int {
 }
 
 // AppendDouble appends a floating-point number as Redis 7.0 writes it.
-func AppendDouble(to []byte, f float64) []byte {
+func AppendDouble(dst []byte, f float64) []byte {
 	switch {
 	case math.IsInf(f, 1):
-		return append(to, "inf"...)
+		return append(dst, "inf"...)
 	case math.IsInf(f, -1):
-		return append(to, "-inf"...)
+		return append(dst, "-inf"...)
 	case math.IsNaN(f):
-		return append(to, "nan"...)
+		return append(dst, "nan"...)
 	}
 	// This matches %.17g in C.
-	return strconv.AppendFloat(to, f, 'g', 17, 64)
+	return strconv.AppendFloat(dst, f, 'g', 17, 64)
 }

@@ -47,12 +47,12 @@ func TestEachKindHasAnExample(t *testing.T) {
 			found = found || e.reply.Kind == kind
 		}
 		if !found {
-			t.Errorf("kind %d has none", kind)
+			t.Errorf("kind %d has no example", kind)
 		}
 	}
 }
 
-func written(r Reply, resp3 bool) string {
+func toRESP(r Reply, resp3 bool) string {
 	var out bytes.Buffer
 	w := Writer{Out: &out}
 	w.Reply(&r, resp3)
@@ -62,10 +62,10 @@ func written(r Reply, resp3 bool) string {
 
 func TestWrite(t *testing.T) {
 	for _, e := range examples {
-		if got := written(e.reply, false); got != e.resp2 {
+		if got := toRESP(e.reply, false); got != e.resp2 {
 			t.Errorf("RESP 2: %q, want %q", got, e.resp2)
 		}
-		if got := written(e.reply, true); got != e.resp3 {
+		if got := toRESP(e.reply, true); got != e.resp3 {
 			t.Errorf("RESP 3: %q, want %q", got, e.resp3)
 		}
 	}
@@ -80,7 +80,7 @@ func TestWriteLarge(t *testing.T) {
 		list = append(list, []byte("small"), []byte(large))
 		want += "$5\r\nsmall\r\n$16384\r\n" + large + "\r\n"
 	}
-	if written(Bulks(list), false) != want {
+	if toRESP(Bulks(list), false) != want {
 		t.Error("a list of small and large values is written wrongly")
 	}
 }
@@ -90,12 +90,12 @@ func TestDecodeWhatWasAppended(t *testing.T) {
 		for _, r := range []Reply{e.reply, Array(e.reply, Int(5), e.reply)} {
 			b := r.Append(nil)
 			got, err := Decode(b)
-			if err != nil || written(got, true) != written(r, true) || written(got, false) != written(r, false) {
+			if err != nil || toRESP(got, true) != toRESP(r, true) || toRESP(got, false) != toRESP(r, false) {
 				t.Errorf("%+v became %+v, %v", r, got, err)
 			}
 			for n := range b {
 				if got, err := Decode(b[:n]); err == nil {
-					t.Errorf("%d of %d bytes of %+v are %+v", n, len(b), r, got)
+					t.Errorf("the first %d of %d bytes of %+v decode as %+v, want an error", n, len(b), r, got)
 				}
 			}
 			if _, err := Decode(append(b, 0)); err == nil {
@@ -112,8 +112,8 @@ func TestDecodeDamaged(t *testing.T) {
 		b[rng.IntN(len(b))] = byte(rng.Uint32())
 		// If the damaged bytes still decode, the result must survive a round trip.
 		if r, err := Decode(b); err == nil {
-			if again, err := Decode(r.Append(nil)); err != nil || !reflect.DeepEqual(r.Append(nil), again.Append(nil)) {
-				t.Fatalf("%x is %+v, and then %+v, %v", b, r, again, err)
+			if decoded, err := Decode(r.Append(nil)); err != nil || !reflect.DeepEqual(r.Append(nil), decoded.Append(nil)) {
+				t.Fatalf("%x decodes as %+v, but after a round trip as %+v, %v", b, r, decoded, err)
 			}
 		}
 	}
@@ -152,7 +152,7 @@ func TestABuilderMakesTheSameReply(t *testing.T) {
 				t.Errorf("%d elements of kind %d are encoded differently", n, kind)
 			}
 			for _, r := range []Reply{got, Encoded(encoded), {Kind: kind, Elems: got.Elements()}} {
-				if written(r, false) != written(want, false) || written(r, true) != written(want, true) {
+				if toRESP(r, false) != toRESP(want, false) || toRESP(r, true) != toRESP(want, true) {
 					t.Errorf("%d elements of kind %d are written differently", n, kind)
 				}
 			}
@@ -166,7 +166,7 @@ func TestAnEncodedReplyIsWrittenWithoutMemory(t *testing.T) {
 	if n := testing.AllocsPerRun(10, func() { w.Reply(&r, false); w.Flush() }); n > 0 {
 		t.Errorf("%v allocations", n)
 	}
-	if got := written(Encoded(r.Data[:len(r.Data)-1]), false); !strings.HasPrefix(got, "-"+Internal) {
+	if got := toRESP(Encoded(r.Data[:len(r.Data)-1]), false); !strings.HasPrefix(got, "-"+Internal) {
 		t.Errorf("a damaged reply is written as %.40q", got)
 	}
 }

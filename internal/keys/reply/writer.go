@@ -145,17 +145,17 @@ func (w *Writer) double(f float64, resp3 bool) {
 	w.Buf = append(AppendDouble(append(w.Buf, ','), f), '\r', '\n')
 }
 
-// encoded writes an encoded reply piece by piece. Decoding it all at once could take a hundred times its size.
+// encoded writes an encoded reply piece by piece. Decoded all at once, it could take a hundred times as much memory.
 func (w *Writer) encoded(b []byte, resp3 bool) {
 	if rest, err := skip(b, 0); err != nil || len(rest) > 0 {
 		w.line('-', Internal+": "+ErrMalformed.Error())
 		return
 	}
-	w.next(b, resp3)
+	w.writeFirst(b, resp3)
 }
 
-// next writes the first reply in b, which is well-formed, and returns what follows it.
-func (w *Writer) next(b []byte, resp3 bool) (rest []byte) {
+// writeFirst writes the first reply in b, which is well-formed, and returns what follows it.
+func (w *Writer) writeFirst(b []byte, resp3 bool) (rest []byte) {
 	r, n, b, _ := decodeHead(b, 0)
 	switch {
 	case r.Kind.hasElems():
@@ -180,7 +180,7 @@ func (w *Writer) packed(kind Kind, n int, b []byte, resp3 bool) (rest []byte) {
 		if pairs && i%2 == 0 {
 			w.number('*', 2)
 		}
-		b = w.next(b, resp3)
+		b = w.writeFirst(b, resp3)
 		w.flushIfFull()
 	}
 	return b
