@@ -40,22 +40,22 @@ func Cut(m *shardmap.Map, shards []uint32) (run, rest []uint32) {
 	n := 1
 	group := m.Shards[shards[0]].Group
 	if m.Level >= protocol.Level4 {
-		most := min(len(shards), len(m.Shards)/runsMin)
-		for n < most && shards[n] > shards[n-1] && m.Shards[shards[n]].Group == group {
+		runShardsMax := min(len(shards), len(m.Shards)/runsMin)
+		for n < runShardsMax && shards[n] > shards[n-1] && m.Shards[shards[n]].Group == group {
 			n++
 		}
 	}
 	return shards[:n:n], shards[n:]
 }
 
-// Ask extends q, a request with a single scan, to all shards of a run, and returns q. The node stops once it has found
-// the given number of keys. If keys is 0, it uses its own limit.
-func Ask(q *flotillav1.Request, run []uint32, keys int) *flotillav1.Request {
-	q.Shard = uint64(run[0])
+// Ask extends a request that has a single scan to all shards of a run, and returns the request. The node stops once it
+// has found keysMax keys. If keysMax is 0, the node uses its own limit.
+func Ask(request *flotillav1.Request, run []uint32, keysMax int) *flotillav1.Request {
+	request.Shard = uint64(run[0])
 	if len(run) > 1 {
-		q.Further = &flotillav1.FurtherShards{Shards: run[1:], Keys: uint32(keys)}
+		request.Further = &flotillav1.FurtherShards{Shards: run[1:], Keys: uint32(keysMax)}
 	}
-	return q
+	return request
 }
 
 // Page is the result of one shard.
@@ -69,21 +69,21 @@ var errMismatch = errors.New("the response does not fit the scan")
 
 // Read returns the pages of a response in the order of the run, and the number of shards that were scanned. Only the
 // first shard is guaranteed to have a page. Key counts are meaningful only when summed over all pages.
-func Read(run []uint32, r *flotillav1.Response) (pages []Page, done int, err error) {
+func Read(run []uint32, r *flotillav1.Response) (pages []Page, scannedShards int, err error) {
 	if len(r.GetResults()) != 1 || uint64(r.GetFurtherDone()) >= uint64(len(run)) {
 		return nil, 0, errMismatch
 	}
 	pages = append(make([]Page, 0, 1+len(r.Parts)), Page{0, r.Results[0]})
-	done = 1 + int(r.FurtherDone)
+	scannedShards = 1 + int(r.FurtherDone)
 	i := 0
 	for _, part := range r.Parts {
-		for i++; i < done && uint64(run[i]) != part.GetShard(); {
+		for i++; i < scannedShards && uint64(run[i]) != part.GetShard(); {
 			i++
 		}
-		if i >= done || len(part.GetResults()) != 1 {
+		if i >= scannedShards || len(part.GetResults()) != 1 {
 			return nil, 0, errMismatch
 		}
 		pages = append(pages, Page{i, part.Results[0]})
 	}
-	return pages, done, nil
+	return pages, scannedShards, nil
 }
