@@ -51,7 +51,8 @@ func InvalidExpiry(command string) string {
 }
 
 // Millis parses the time argument of a command such as EXPIRE, which may be in the past. The result is in ms. It is a
-// unix time if t.At is set, and otherwise a duration. The current time, in unix ms, is used to detect overflow.
+// unix time if t.At is set, and otherwise a duration. The parameter now is the current time in unix ms, and is only
+// used to detect overflow.
 func (t Timing) Millis(command string, arg []byte, now int64) (ms int64, fault string) {
 	n, ok := ParseInt(arg)
 	switch {

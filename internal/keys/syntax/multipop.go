@@ -11,9 +11,9 @@ type MultiPop struct {
 	Count int
 }
 
-// ParseMultiPop parses the arguments starting at numkeys, which is args[i]. first and last are the keywords for the two
-// sides, such as "left" and "right".
-func ParseMultiPop(args [][]byte, i int, first, last string) (p MultiPop, fault string) {
+// ParseMultiPop parses the arguments starting at numkeys, which is args[i]. firstSide and lastSide are the keywords for
+// the two sides, such as "left" and "right".
+func ParseMultiPop(args [][]byte, i int, firstSide, lastSide string) (p MultiPop, fault string) {
 	n, ok := ParseInt(args[i])
 	if !ok || n <= 0 {
 		return p, "ERR numkeys should be greater than 0"
@@ -26,8 +26,8 @@ func ParseMultiPop(args [][]byte, i int, first, last string) (p MultiPop, fault 
 		p.Keys = append(p.Keys, i)
 	}
 	i++
-	p.Last = IsWord(args[i], last)
-	if !p.Last && !IsWord(args[i], first) {
+	p.Last = IsWord(args[i], lastSide)
+	if !p.Last && !IsWord(args[i], firstSide) {
 		return p, ErrSyntax
 	}
 	p.Count = 1

@@ -44,7 +44,7 @@ func ParseFloat(b []byte) (float64, bool) {
 }
 
 // ParseLoosely is like ParseFloat, but skips leading spaces, stops at a zero byte, and parses an empty string as 0. It
-// accepts overflow and underflow, for which exact is false.
+// accepts a number that overflows or underflows, and then returns false in the result exact.
 func ParseLoosely(b []byte) (f float64, exact, ok bool) {
 	b, _, _ = bytes.Cut(b, []byte{0})
 	if len(b) == 0 {
@@ -56,17 +56,17 @@ func ParseLoosely(b []byte) (f float64, exact, ok bool) {
 // FloatBytesMax is the length of the longest number that Redis parses.
 const FloatBytesMax = 5 << 10
 
-// strtod parses all of s like C's strtod, but rejects NaN. exact is false if the number overflowed to infinity or
-// underflowed to 0.
+// strtod parses all of s like C's strtod, but rejects NaN. The result exact is false if the number overflowed to
+// infinity or underflowed to 0.
 func strtod(s string) (f float64, exact, ok bool) {
 	if len(s) > FloatBytesMax || strings.Contains(s, "_") {
 		return 0, false, false
 	}
 	digits, _, _ := strings.Cut(strings.ToLower(s), "e")
 	if hex := strings.TrimLeft(strings.ToLower(s), "+-"); strings.HasPrefix(hex, "0x") {
-		var exponent bool
-		digits, _, exponent = strings.Cut(hex[2:], "p")
-		if !exponent {
+		var hasExponent bool
+		digits, _, hasExponent = strings.Cut(hex[2:], "p")
+		if !hasExponent {
 			// Go requires an exponent in hexadecimal floats.
 			s += "p0"
 		}
@@ -75,6 +75,6 @@ func strtod(s string) (f float64, exact, ok bool) {
 	if err != nil && !errors.Is(err, strconv.ErrRange) || math.IsNaN(f) {
 		return 0, false, false
 	}
-	tiny := f == 0 && strings.ContainsAny(digits, "123456789abcdef")
-	return f, err == nil && !tiny, true
+	underflowed := f == 0 && strings.ContainsAny(digits, "123456789abcdef")
+	return f, err == nil && !underflowed, true
 }

@@ -10,45 +10,45 @@ type StreamRead struct {
 	Count           int64
 	Group, Consumer []byte
 	NoAck           bool
-	// first is the position of the first key, and Streams is the number of keys. The IDs follow the keys.
+	// The field first is the position of the first key, and Streams is the number of keys. The IDs follow the keys.
 	first, Streams int
 }
 
 // ParseStreamRead parses the arguments of XREAD or XREADGROUP.
 func ParseStreamRead(args [][]byte) (o StreamRead, fault string) {
-	groups := len(args[0]) == len("xreadgroup")
+	isGroupRead := len(args[0]) == len("xreadgroup")
 	for i := 1; i < len(args) && o.first == 0; i++ {
-		more := len(args) - i - 1
+		argsLeft := len(args) - i - 1
 		switch word := args[i]; {
-		case IsWord(word, "block") && more >= 1:
+		case IsWord(word, "block") && argsLeft >= 1:
 			i++
 			o.Block = true
 			o.Timeout, fault = millisTimeout(args[i])
 			if fault != "" {
 				return o, fault
 			}
-		case IsWord(word, "count") && more >= 1:
+		case IsWord(word, "count") && argsLeft >= 1:
 			i++
 			n, ok := ParseInt(args[i])
 			if !ok {
 				return o, ErrNotInteger
 			}
 			o.Count = max(n, 0)
-		case IsWord(word, "streams") && more >= 1:
-			if more%2 != 0 {
+		case IsWord(word, "streams") && argsLeft >= 1:
+			if argsLeft%2 != 0 {
 				return o, "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
 			}
 			o.first = i + 1
-			o.Streams = more / 2
-		case IsWord(word, "group") && more >= 2:
-			if !groups {
+			o.Streams = argsLeft / 2
+		case IsWord(word, "group") && argsLeft >= 2:
+			if !isGroupRead {
 				return o, "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead."
 			}
 			o.Group = args[i+1]
 			o.Consumer = args[i+2]
 			i += 2
 		case IsWord(word, "noack"):
-			if !groups {
+			if !isGroupRead {
 				return o, "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead."
 			}
 			o.NoAck = true
@@ -59,7 +59,7 @@ func ParseStreamRead(args [][]byte) (o StreamRead, fault string) {
 	switch {
 	case o.first == 0:
 		return o, ErrSyntax
-	case groups && o.Group == nil:
+	case isGroupRead && o.Group == nil:
 		return o, "ERR Missing GROUP option for XREADGROUP"
 	}
 	return o, ""
@@ -67,9 +67,9 @@ func ParseStreamRead(args [][]byte) (o StreamRead, fault string) {
 
 // Keys returns the positions of the keys.
 func (o *StreamRead) Keys() []int {
-	at := make([]int, o.Streams)
-	for i := range at {
-		at[i] = o.first + i
+	positions := make([]int, o.Streams)
+	for i := range positions {
+		positions[i] = o.first + i
 	}
-	return at
+	return positions
 }

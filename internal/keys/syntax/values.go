@@ -6,7 +6,7 @@ type ValueOptions struct {
 	Absent, Present bool
 	// Compare is the index of the argument of IFEQ or IFNE, or 0 if there is none.
 	Compare int
-	// Differs is set by IFNE.
+	// Differs is true for IFNE, and false for IFEQ.
 	Differs    bool
 	Get        bool
 	KeepExpiry bool
@@ -27,31 +27,31 @@ const (
 )
 
 // ParseValueOptions parses args[from:]. If an option is repeated, the last one wins.
-func ParseValueOptions(args [][]byte, from int, of OptionsOf) (o ValueOptions, fault string) {
-	writes := of != OfGetEx
+func ParseValueOptions(args [][]byte, from int, command OptionsOf) (o ValueOptions, fault string) {
+	setsValue := command != OfGetEx
 	for i := from; i < len(args); i++ {
 		a := args[i]
 		isLast := i+1 == len(args)
-		timing, timed := TimingOf(a)
-		differs := IsWord(a, "ifne")
+		timing, isTiming := TimingOf(a)
+		isIfNE := IsWord(a, "ifne")
 		switch {
-		case timed && !isLast && o.takesTime(timing):
+		case isTiming && !isLast && o.takesTime(timing):
 			i++
 			o.Timing = timing
 			o.Time = i
-		case writes && IsWord(a, "nx") && !o.Present && o.Compare == 0:
+		case setsValue && IsWord(a, "nx") && !o.Present && o.Compare == 0:
 			o.Absent = true
-		case writes && IsWord(a, "xx") && !o.Absent && o.Compare == 0:
+		case setsValue && IsWord(a, "xx") && !o.Absent && o.Compare == 0:
 			o.Present = true
-		case of == OfSet && (differs || IsWord(a, "ifeq")) && !isLast && o.takesCompare(differs):
+		case command == OfSet && (isIfNE || IsWord(a, "ifeq")) && !isLast && o.takesCompare(isIfNE):
 			i++
 			o.Compare = i
-			o.Differs = differs
-		case of == OfSet && IsWord(a, "get"):
+			o.Differs = isIfNE
+		case command == OfSet && IsWord(a, "get"):
 			o.Get = true
-		case writes && IsWord(a, "keepttl") && o.Time == 0:
+		case setsValue && IsWord(a, "keepttl") && o.Time == 0:
 			o.KeepExpiry = true
-		case !writes && IsWord(a, "persist") && o.Time == 0:
+		case !setsValue && IsWord(a, "persist") && o.Time == 0:
 			o.Persist = true
 		default:
 			return o, ErrSyntax
