@@ -41,14 +41,14 @@ func TestALogCutAtEachByte(t *testing.T) {
 	for _, unit := range [][]byte{
 		[]byte("#TS:1700000000\r\n"), logOf("SELECT 3"), logOf("SET a #"), logOf("MULTI", "INCR b", "INCR c", "exec"),
 	} {
-		want := len(data)
+		completeBytes := len(data)
 		data = append(data, unit...)
-		for cut := want; cut <= len(data); cut++ {
+		for cut := completeBytes; cut <= len(data); cut++ {
 			if cut == len(data) {
-				want = cut
+				completeBytes = cut
 			}
-			if got, err := Walk(data[:cut], 0, func(*Command) error { return nil }); got != want || err != nil {
-				t.Errorf("%q is complete up to %d, want %d: %v", data[:cut], got, want, err)
+			if got, err := Walk(data[:cut], 0, func(*Command) error { return nil }); got != completeBytes || err != nil {
+				t.Errorf("%q is complete up to %d, want %d: %v", data[:cut], got, completeBytes, err)
 			}
 		}
 	}

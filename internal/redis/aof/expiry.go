@@ -7,9 +7,10 @@ import (
 	"strings"
 )
 
-// Expiry returns the time at which the command makes a key or a field expire, in unix ms, or 0 if it names none. If the
-// command gives a duration instead, relative is true. Servers log absolute times, except for RESTORE before Redis 7.0.
-func (c *Command) Expiry() (at int64, relative bool) {
+// Expiry returns the time at which the command makes a key or a field expire, in unix ms, or 0 if the command has no
+// such time. If the command gives a duration instead, isRelative is true. Servers log absolute times, except for
+// RESTORE before Redis 7.0.
+func (c *Command) Expiry() (expiry int64, isRelative bool) {
 	if len(c.Args) < 3 {
 		return 0, false
 	}
@@ -32,7 +33,7 @@ func (c *Command) Expiry() (at int64, relative bool) {
 		if string(c.Args[2]) == "0" {
 			return 0, false
 		}
-		if slices.ContainsFunc(c.Args[3:], func(arg []byte) bool { return is(arg, "absttl") }) {
+		if slices.ContainsFunc(c.Args[3:], func(arg []byte) bool { return isWord(arg, "absttl") }) {
 			return millis(c.Args[2], 1), false
 		}
 		return 0, true
@@ -40,8 +41,8 @@ func (c *Command) Expiry() (at int64, relative bool) {
 	return 0, false
 }
 
-// expiryOption finds the expiry among options. Each field after the word FIELDS takes perField arguments.
-func expiryOption(options [][]byte, perField int) (at int64, relative bool) {
+// expiryOption finds the expiry among options. Each field after the word FIELDS takes argsPerField arguments.
+func expiryOption(options [][]byte, argsPerField int) (expiry int64, isRelative bool) {
 	for len(options) >= 2 {
 		word := strings.ToLower(string(options[0]))
 		options = options[1:]
@@ -55,20 +56,21 @@ func expiryOption(options [][]byte, perField int) (at int64, relative bool) {
 		case "ifeq", "ifne", "ifdeq", "ifdne":
 			options = options[1:]
 		case "fields":
-			options = afterList(options, perField)
+			options = afterList(options, argsPerField)
 		}
 	}
 	return 0, false
 }
 
-// afterList skips a count and that many items, each of which takes width arguments.
-func afterList(args [][]byte, width int) [][]byte {
+// afterList returns the arguments that follow a list. The list is a count and that many items, each of argsPerItem
+// arguments.
+func afterList(args [][]byte, argsPerItem int) [][]byte {
 	n, _ := strconv.ParseUint(string(args[0]), 10, 24)
-	return args[min(len(args), 1+int(n)*width):]
+	return args[min(len(args), 1+int(n)*argsPerItem):]
 }
 
 // millis converts a time to unix ms. It returns 0 unless the text is a positive number.
-func millis(text []byte, unit int64) int64 {
+func millis(text []byte, unitMillis int64) int64 {
 	n, _ := strconv.ParseInt(string(text), 10, 64)
-	return max(0, min(n, math.MaxInt64/unit)) * unit
+	return max(0, min(n, math.MaxInt64/unitMillis)) * unitMillis
 }

@@ -20,8 +20,8 @@ var (
 
 // ParseManifest returns the names of the files of an AOF, in the order in which they must be loaded.
 func ParseManifest(text string) ([]string, error) {
-	var base, increments []string
-	var last uint64
+	var base, incrementals []string
+	var lastSeq uint64
 	for line := range strings.Lines(text) {
 		if line[0] == '#' || strings.TrimSpace(line) == "" {
 			continue
@@ -34,21 +34,21 @@ func ParseManifest(text string) ([]string, error) {
 			return nil, fmt.Errorf("the line %.200q of the manifest is malformed", line)
 		case kind == "h":
 			// Skip history files, which a rewrite has replaced.
-		case slices.Contains(base, name) || slices.Contains(increments, name):
+		case slices.Contains(base, name) || slices.Contains(incrementals, name):
 			return nil, fmt.Errorf("the manifest lists %.200q twice", name)
 		case kind == "b" && base == nil:
 			base = []string{name}
-		case kind == "i" && seq > last:
-			increments = append(increments, name)
-			last = seq
+		case kind == "i" && seq > lastSeq:
+			incrementals = append(incrementals, name)
+			lastSeq = seq
 		default:
 			return nil, fmt.Errorf("the line %.200q of the manifest has the wrong type or sequence number", line)
 		}
 	}
-	if len(base)+len(increments) == 0 {
+	if len(base)+len(incrementals) == 0 {
 		return nil, errors.New("the manifest lists no files")
 	}
-	return append(base, increments...), nil
+	return append(base, incrementals...), nil
 }
 
 // parseFields reads a line of names and values. It returns nil if the last name has no value.
