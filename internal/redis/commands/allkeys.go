@@ -23,12 +23,12 @@ func allKeysFamily() family {
 	}
 }
 
-// matching returns the keys that match a pattern. nil matches all.
-func (c *Call) matching(pattern []byte) []*keyspace.Key {
+// matchingKeys returns the keys that match a pattern. A nil pattern matches all keys.
+func (c *Call) matchingKeys(pattern []byte) []*keyspace.Key {
 	return c.Space.Keys(glob.Prefix(pattern), func(name []byte) bool { return pattern == nil || glob.Match(pattern, name) })
 }
 
-func namesOf(keys []*keyspace.Key) reply.Reply {
+func replyNames(keys []*keyspace.Key) reply.Reply {
 	names := make([][]byte, len(keys))
 	for i, k := range keys {
 		names[i] = k.Name()
@@ -36,7 +36,7 @@ func namesOf(keys []*keyspace.Key) reply.Reply {
 	return reply.Bulks(names)
 }
 
-func runKeys(c *Call) { c.answer(namesOf(c.matching(c.arg(1)))) }
+func runKeys(c *Call) { c.answer(replyNames(c.matchingKeys(c.arg(1)))) }
 
 // runScan returns all keys in one page. It ignores the cursor, which may come from a SCAN outside the transaction. That
 // is safe, because SCAN may return a key twice as long as it omits none.
@@ -44,22 +44,22 @@ func runScan(c *Call) {
 	c.cursor(1)
 	kind := ""
 	for i := 2; i+1 < len(c.args); i += 2 {
-		if c.is(i, "type") {
+		if c.argIs(i, "type") {
 			kind = strings.ToLower(string(c.arg(i + 1)))
 			c.args = slices.Delete(slices.Clone(c.args), i, i+2)
 			break
 		}
 	}
 	_, pattern := c.scanOptions(2)
-	keys := c.matching(pattern)
+	keys := c.matchingKeys(pattern)
 	if kind != "" {
 		keys = slices.DeleteFunc(keys, func(k *keyspace.Key) bool { return k.Kind().String() != kind })
 	}
-	c.answer(reply.Array(reply.Text("0"), namesOf(keys)))
+	c.answer(reply.Array(reply.Text("0"), replyNames(keys)))
 }
 
 func runRandomKey(c *Call) {
-	keys := c.matching(nil)
+	keys := c.matchingKeys(nil)
 	if len(keys) == 0 {
 		c.answer(reply.Null())
 		return
@@ -68,7 +68,7 @@ func runRandomKey(c *Call) {
 }
 
 func runFlush(c *Call) {
-	if len(c.args) > 2 || len(c.args) == 2 && !c.is(1, "async") && !c.is(1, "sync") {
+	if len(c.args) > 2 || len(c.args) == 2 && !c.argIs(1, "async") && !c.argIs(1, "sync") {
 		c.fail(errSyntax)
 		return
 	}

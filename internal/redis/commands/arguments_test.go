@@ -14,16 +14,16 @@ func TestWrongArgumentsDoNoHarm(t *testing.T) {
 		left right before rank maxlen minid mkstream entriesread group streams block idle force justid full fromlonlat frommember byradius bybox
 		m ifeq ifne ids keepref delref acked idx len overflow sat set incrby string hash list zset stream`)
 	keys := strings.Fields("a b ab string hash list zset stream none")
-	all, here, rng := leaderCommands(), newLocal(), rand.New(rand.NewPCG(1, 2))
+	commands, local, rng := leaderCommands(), newLocal(), rand.New(rand.NewPCG(1, 2))
 	for n := range 50000 {
 		if n%100 == 0 {
-			here.do("flushall")
+			local.do("flushall")
 			for _, line := range []string{"set string ab", "set a 17", "hset hash a 1 b x", "rpush list a b a", "sadd b a b 1", "zadd zset 1 a 2 b",
 				"geoadd ab 13 38 a 15 37 b", "xadd stream 1-1 a b", "xadd stream 2-1 a b", "xgroup create stream a 0"} {
-				here.do(strings.Fields(line)...)
+				local.do(strings.Fields(line)...)
 			}
 		}
-		c := all[rng.IntN(len(all))]
+		c := commands[rng.IntN(len(commands))]
 		if len(c.Subs) > 0 {
 			c = c.Subs[rng.IntN(len(c.Subs))]
 		}
@@ -35,6 +35,6 @@ func TestWrongArgumentsDoNoHarm(t *testing.T) {
 		for range max(c.Arity, -c.Arity) - len(args) + rng.IntN(6) {
 			args = append(args, words[rng.IntN(len(words))])
 		}
-		here.do(args...)
+		local.do(args...)
 	}
 }

@@ -7,13 +7,13 @@ import (
 	"testing"
 )
 
-// fill runs a command with the numbers 1 to n as extra arguments. The words in before precede
+// fill runs a command with the numbers 1 to n as extra arguments. The words in prefixWords precede
 // each number.
-func (l *localDB) fill(n int, before string, command ...string) {
+func (l *localDB) fill(n int, prefixWords string, command ...string) {
 	for from := 1; from <= n; from += 1000 {
 		args := command[:len(command):len(command)]
 		for i := from; i < min(from+1000, n+1); i++ {
-			args = append(append(args, words(before)...), strconv.Itoa(i))
+			args = append(append(args, words(prefixWords)...), strconv.Itoa(i))
 		}
 		l.do(args...)
 	}
@@ -22,26 +22,26 @@ func (l *localDB) fill(n int, before string, command ...string) {
 // BenchmarkPending measures commands on consumer groups that have many pending entries.
 func BenchmarkPending(b *testing.B) {
 	for _, pending := range []int{10, 100_000} {
-		here := newLocal()
-		here.do("xgroup", "create", "s", "g", "0", "mkstream")
+		local := newLocal()
+		local.do("xgroup", "create", "s", "g", "0", "mkstream")
 		for i := range pending {
-			here.do("xadd", "s", strconv.Itoa(i+1), "field", "value")
+			local.do("xadd", "s", strconv.Itoa(i+1), "field", "value")
 		}
-		here.do("xreadgroup", "group", "g", "c", "streams", "s", ">")
-		next := pending
-		id := func() string { return strconv.Itoa(next/2 + 1) }
+		local.do("xreadgroup", "group", "g", "c", "streams", "s", ">")
+		lastID := pending
+		id := func() string { return strconv.Itoa(lastID/2 + 1) }
 		for _, line := range []string{"xreadgroup group g c streams s >", "xack s g ID", "xclaim s g d 0 ID", "xautoclaim s g d 0 ID count 1", "xpending s g", "xpending s g - + 10"} {
 			b.Run(fmt.Sprintf("%s/%d", words(line)[0], pending), func(b *testing.B) {
 				for b.Loop() {
-					next++
-					here.do("xadd", "s", strconv.Itoa(next), "field", "value")
+					lastID++
+					local.do("xadd", "s", strconv.Itoa(lastID), "field", "value")
 					args := words(line)
 					for i := range args {
 						if args[i] == "ID" {
 							args[i] = id()
 						}
 					}
-					here.do(args...)
+					local.do(args...)
 				}
 			})
 		}
@@ -50,17 +50,17 @@ func BenchmarkPending(b *testing.B) {
 
 // BenchmarkRemoveMany measures commands that remove half or all of 200,000 elements.
 func BenchmarkRemoveMany(b *testing.B) {
-	here := newLocal()
-	here.fill(200_000, "", "sadd", "set")
-	here.fill(200_000, "7", "zadd", "zset")
-	full := here.stored
+	local := newLocal()
+	local.fill(200_000, "", "sadd", "set")
+	local.fill(200_000, "7", "zadd", "zset")
+	original := local.stored
 	for _, line := range []string{"spop set 100000", "zremrangebyrank zset 50000 149999", "zremrangebyscore zset 7 7", "zpopmin zset 100000"} {
 		b.Run(words(line)[0], func(b *testing.B) {
 			for b.Loop() {
 				b.StopTimer()
-				here.stored = maps.Clone(full)
+				local.stored = maps.Clone(original)
 				b.StartTimer()
-				here.do(words(line)...)
+				local.do(words(line)...)
 			}
 		})
 	}

@@ -16,9 +16,10 @@ type bitFieldOp struct {
 	signed   bool
 	// bits is the width of the integer: at most 64 if it is signed, and otherwise 63.
 	bits int
-	// at is the offset of the integer's most significant bit.
-	at int
-	n  int64
+	// bitOffset is the offset of the integer's most significant bit.
+	bitOffset int
+	// operand is the value of SET, or the increment of INCRBY.
+	operand int64
 }
 
 type bitFieldKind uint8
@@ -39,23 +40,23 @@ const (
 )
 
 func runBitField(c *Call) {
-	ops, size := c.bitFieldOps()
-	if size > 0 && c.command.Reads() {
+	ops, sizeNeeded := c.bitFieldOps()
+	if sizeNeeded > 0 && c.command.Reads() {
 		c.fail("ERR BITFIELD_RO only supports the GET subcommand")
 	}
-	k := c.text(1)
-	c.checkSize(k, size)
+	k := c.stringKey(1)
+	c.checkSize(k, sizeNeeded)
 	if c.failed() {
 		return
 	}
-	if size > k.Size() {
-		k.Overwrite(size-1, []byte{0})
+	if sizeNeeded > k.Size() {
+		k.Overwrite(sizeNeeded-1, []byte{0})
 	}
 	w := bitWindow{key: k}
 	results := c.replies()
 	for _, op := range ops {
 		result := reply.Null()
-		if n, does := op.run(w.load(&op)); does {
+		if n, ok := op.run(w.load(&op)); ok {
 			result = reply.Int(n)
 		}
 		if !results.add(result) {
@@ -70,52 +71,53 @@ func runBitField(c *Call) {
 // the bytes of one operation. Otherwise it covers the whole string.
 type bitWindow struct {
 	key *keyspace.Key
-	// first is the window's byte offset in the string.
-	first  int
-	before []byte
-	bytes  []byte
+	// offset is the window's byte offset in the string.
+	offset int
+	// original holds the window's bytes as they were loaded, and bytes holds them with the changes.
+	original []byte
+	bytes    []byte
 }
 
-// load moves the window over the bits of op, and returns its bytes, which stop at the end of the string. It makes op.at
-// relative to the window.
+// load moves the window over the bits of op, and returns its bytes, which stop at the end of the string. It makes
+// op.bitOffset relative to the window.
 func (w *bitWindow) load(op *bitFieldOp) []byte {
-	from := op.at / 8
-	to := min((op.at+op.bits+7)/8, w.key.Size())
-	if from < w.first || to > w.first+len(w.bytes) {
+	from := op.bitOffset / 8
+	to := min((op.bitOffset+op.bits+7)/8, w.key.Size())
+	if from < w.offset || to > w.offset+len(w.bytes) {
 		w.store()
-		w.first = 0
+		w.offset = 0
 		if w.key.InPages() {
-			w.first = from
+			w.offset = from
 		} else {
 			to = w.key.Size()
 		}
-		w.before = w.key.Part(w.first, to)
-		w.bytes = bytes.Clone(w.before)
+		w.original = w.key.Part(w.offset, to)
+		w.bytes = bytes.Clone(w.original)
 	}
-	op.at -= 8 * w.first
+	op.bitOffset -= 8 * w.offset
 	return w.bytes
 }
 
 // store writes the window back if it has changed.
 func (w *bitWindow) store() {
-	if !bytes.Equal(w.before, w.bytes) {
-		w.key.Overwrite(w.first, w.bytes)
+	if !bytes.Equal(w.original, w.bytes) {
+		w.key.Overwrite(w.offset, w.bytes)
 	}
 }
 
-// bitFieldOps parses the operations of BITFIELD. size is the string length that the writes require.
+// bitFieldOps parses the operations of BITFIELD. sizeNeeded is the string length that the writes require.
 func (c *Call) bitFieldOps() (ops []bitFieldOp, size int) {
 	overflowMode := overflowWrap
 	for i := 2; i < len(c.args); {
 		op := bitFieldOp{overflow: overflowMode}
-		more := len(c.args) - i - 1
+		argsLeft := len(c.args) - i - 1
 		switch {
-		case c.is(i, "get") && more >= 2:
-		case c.is(i, "set") && more >= 3:
+		case c.argIs(i, "get") && argsLeft >= 2:
+		case c.argIs(i, "set") && argsLeft >= 3:
 			op.kind = bitFieldSet
-		case c.is(i, "incrby") && more >= 3:
+		case c.argIs(i, "incrby") && argsLeft >= 3:
 			op.kind = bitFieldAdd
-		case c.is(i, "overflow") && more >= 1:
+		case c.argIs(i, "overflow") && argsLeft >= 1:
 			overflowMode = c.overflow(i + 1)
 			i += 2
 			continue
@@ -126,9 +128,9 @@ func (c *Call) bitFieldOps() (ops []bitFieldOp, size int) {
 		c.bitFieldPosition(i+1, &op)
 		i += 3
 		if op.kind != bitFieldGet {
-			op.n = c.int(i)
+			op.operand = c.intArg(i)
 			i++
-			size = max(size, (op.at+op.bits+7)/8)
+			size = max(size, (op.bitOffset+op.bits+7)/8)
 		}
 		ops = append(ops, op)
 	}
@@ -137,11 +139,11 @@ func (c *Call) bitFieldOps() (ops []bitFieldOp, size int) {
 
 func (c *Call) overflow(i int) overflow {
 	switch {
-	case c.is(i, "sat"):
+	case c.argIs(i, "sat"):
 		return overflowSaturate
-	case c.is(i, "fail"):
+	case c.argIs(i, "fail"):
 		return overflowFail
-	case !c.is(i, "wrap"):
+	case !c.argIs(i, "wrap"):
 		c.fail("ERR Invalid OVERFLOW type specified")
 	}
 	return overflowWrap
@@ -165,8 +167,8 @@ func (c *Call) bitFieldPosition(i int, op *bitFieldOp) {
 		offset = offset[1:]
 		unit = op.bits
 	}
-	op.at = c.bitOffset(offset) * unit
-	if op.at >= 8*readBytesMax {
+	op.bitOffset = c.bitOffset(offset) * unit
+	if op.bitOffset >= 8*redisStringBytesMax {
 		c.fail(errBitOffset)
 	}
 }
@@ -176,13 +178,13 @@ func (op bitFieldOp) run(value []byte) (result int64, ok bool) {
 	old := op.read(value)
 	switch op.kind {
 	case bitFieldSet:
-		n, ok := op.fit(0, op.n)
+		n, ok := op.fit(0, op.operand)
 		if ok {
 			op.write(value, n)
 		}
 		return old, ok
 	case bitFieldAdd:
-		n, ok := op.fit(old, op.n)
+		n, ok := op.fit(old, op.operand)
 		if ok {
 			op.write(value, n)
 		}
@@ -191,31 +193,31 @@ func (op bitFieldOp) run(value []byte) (result int64, ok bool) {
 	return old, true
 }
 
-// fit returns n+by, applying the overflow mode if the sum does not fit the integer type.
-func (op bitFieldOp) fit(n, by int64) (sum int64, ok bool) {
-	most, least := int64(math.MaxInt64), int64(0)
+// fit returns n+delta, applying the overflow mode if the sum does not fit the integer type.
+func (op bitFieldOp) fit(n, delta int64) (sum int64, ok bool) {
+	upper, lower := int64(math.MaxInt64), int64(0)
 	if op.bits < 64 {
-		most = 1<<op.bits - 1
+		upper = 1<<op.bits - 1
 	}
 	if op.signed {
-		most = int64(math.MaxInt64) >> (64 - op.bits)
-		least = -most - 1
+		upper = int64(math.MaxInt64) >> (64 - op.bits)
+		lower = -upper - 1
 	}
-	sum = n + by
-	above := by > 0 && (sum < n || sum > most)
-	below := by < 0 && (sum > n || sum < least)
+	sum = n + delta
+	overflows := delta > 0 && (sum < n || sum > upper)
+	underflows := delta < 0 && (sum > n || sum < lower)
 	switch {
-	case !above && !below:
+	case !overflows && !underflows:
 		return sum, true
 	case op.overflow == overflowFail:
 		return 0, false
 	case op.overflow == overflowWrap:
 		return op.extend(uint64(sum) << (64 - op.bits)), true
-	case below && (op.signed || op.kind == bitFieldAdd):
-		return least, true
+	case underflows && (op.signed || op.kind == bitFieldAdd):
+		return lower, true
 	}
 	// Saturate at the maximum. This includes SET of a negative number, which an unsigned type treats as very large.
-	return most, true
+	return upper, true
 }
 
 // extend returns the top op.bits bits of word as an integer, sign-extended if the type is signed.
@@ -227,21 +229,21 @@ func (op bitFieldOp) extend(word uint64) int64 {
 }
 
 func (op bitFieldOp) read(value []byte) int64 {
-	word := wordAt(value, op.at)
+	word := wordAt(value, op.bitOffset)
 	// An unaligned integer may extend into a ninth byte.
-	if rest := op.at % 8; rest > 0 {
-		word |= wordAt(value, op.at+64-rest) >> (64 - rest)
+	if shift := op.bitOffset % 8; shift > 0 {
+		word |= wordAt(value, op.bitOffset+64-shift) >> (64 - shift)
 	}
 	return op.extend(word)
 }
 
 func (op bitFieldOp) write(value []byte, n int64) {
 	for i := range op.bits {
-		at := op.at + i
-		mask := byte(1) << (7 - at%8)
-		value[at/8] &^= mask
+		position := op.bitOffset + i
+		mask := byte(1) << (7 - position%8)
+		value[position/8] &^= mask
 		if n>>(op.bits-1-i)&1 == 1 {
-			value[at/8] |= mask
+			value[position/8] |= mask
 		}
 	}
 }

@@ -25,14 +25,14 @@ const (
 	errNotBit    = "ERR bit is not an integer or out of range"
 )
 
-// readBytesMax is the maximum length of a string in Redis. Any bit below this limit can be read. Bits past the end of
-// the string are 0.
-const readBytesMax = 512 << 20
+// redisStringBytesMax is the maximum length of a string in Redis. Any bit below this limit can be read. Bits past the
+// end of the string are 0.
+const redisStringBytesMax = 512 << 20
 
 // bitOffset parses the offset of a bit.
 func (c *Call) bitOffset(b []byte) int {
 	n := c.toInt(b, errBitOffset)
-	if n < 0 || n >= 8*readBytesMax {
+	if n < 0 || n >= 8*redisStringBytesMax {
 		c.fail(errBitOffset)
 		return 0
 	}
@@ -40,52 +40,52 @@ func (c *Call) bitOffset(b []byte) int {
 }
 
 // bit returns one bit of value, or 0 past its end. Bit 0 is the most significant bit of the first byte.
-func bit(value []byte, at int) int {
-	if at/8 >= len(value) {
+func bit(value []byte, offset int) int {
+	if offset/8 >= len(value) {
 		return 0
 	}
-	return int(value[at/8]>>(7-at%8)) & 1
+	return int(value[offset/8]>>(7-offset%8)) & 1
 }
 
 func runGetBit(c *Call) {
-	at := c.bitOffset(c.arg(2))
-	c.answerInt(bit(c.text(1).Part(at/8, at/8+1), at%8))
+	offset := c.bitOffset(c.arg(2))
+	c.answerInt(bit(c.stringKey(1).Part(offset/8, offset/8+1), offset%8))
 }
 
 func runSetBit(c *Call) {
-	at := c.bitOffset(c.arg(2))
-	set := c.toInt(c.arg(3), errNotBit)
-	if set&^1 != 0 {
+	offset := c.bitOffset(c.arg(2))
+	newBit := c.toInt(c.arg(3), errNotBit)
+	if newBit&^1 != 0 {
 		c.fail(errNotBit)
 	}
-	k := c.text(1)
+	k := c.stringKey(1)
 	if c.failed() {
 		return
 	}
-	part := k.Part(at/8, at/8+1)
-	old := bit(part, at%8)
-	c.answerInt(old)
-	if old == int(set) && len(part) > 0 {
+	part := k.Part(offset/8, offset/8+1)
+	oldBit := bit(part, offset%8)
+	c.answerInt(oldBit)
+	if oldBit == int(newBit) && len(part) > 0 {
 		return
 	}
 	changed := append(slices.Clone(part), 0)[:1]
-	changed[0] ^= byte(old^int(set)) << (7 - at%8)
-	c.overwrite(k, at/8, changed)
+	changed[0] ^= byte(oldBit^int(newBit)) << (7 - offset%8)
+	c.overwrite(k, offset/8, changed)
 }
 
 // bitUnit parses the optional BYTE or BIT in argument i, and returns the size of the unit in bits.
 func (c *Call) bitUnit(i int) int {
-	if c.is(i, "bit") {
+	if c.argIs(i, "bit") {
 		return 1
 	}
-	if i < len(c.args) && !c.is(i, "byte") {
+	if i < len(c.args) && !c.argIs(i, "byte") {
 		c.fail(errSyntax)
 	}
 	return 8
 }
 
 func runBitCount(c *Call) {
-	k := c.text(1)
+	k := c.stringKey(1)
 	switch {
 	case !k.Exists():
 		// Redis does not validate the other arguments if the key is absent.
@@ -98,31 +98,31 @@ func runBitCount(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	s := c.span(2)
+	s := c.indexRangeArg(2)
 	if s.first < 0 && s.last < 0 && s.first > s.last {
 		// Redis does not validate the unit for such a range.
 		c.answerInt(0)
 		return
 	}
 	unit := c.bitUnit(4)
-	from, to := s.ofBytes(8 * k.Size() / unit)
+	from, to := s.resolveClamped(8 * k.Size() / unit)
 	c.answerInt(c.countBits(k, from*unit, to*unit))
 }
 
-// bitPieces visits the bit range [from, to) of a string in pieces, until visit returns false. It passes visit each
-// piece, the piece's bit offset in the string, and the bit range within the piece.
-func (c *Call) bitPieces(k *keyspace.Key, from, to int, visit func(piece []byte, at, from, to int) bool) {
-	const most = 8 * 64 << 10
+// eachBitPiece visits the bit range [from, to) of a string in pieces, until visit returns false. The function visit
+// gets each piece, the piece's bit offset in the string, and the bit range within the piece.
+func (c *Call) eachBitPiece(k *keyspace.Key, from, to int, visit func(piece []byte, pieceOffset, from, to int) bool) {
+	const pieceBitsMax = 8 * 64 << 10
 	for more := true; more && from < to && !c.Space.Stopped(); {
-		at := from &^ 7
-		end := min(to, at+most)
-		more = visit(k.Part(at/8, (end+7)/8), at, from-at, end-at)
+		pieceOffset := from &^ 7
+		end := min(to, pieceOffset+pieceBitsMax)
+		more = visit(k.Part(pieceOffset/8, (end+7)/8), pieceOffset, from-pieceOffset, end-pieceOffset)
 		from = end
 	}
 }
 
 func (c *Call) countBits(k *keyspace.Key, from, to int) (n int) {
-	c.bitPieces(k, from, to, func(piece []byte, _, from, to int) bool {
+	c.eachBitPiece(k, from, to, func(piece []byte, _, from, to int) bool {
 		n += countBits(piece, from, to)
 		return true
 	})
@@ -132,10 +132,10 @@ func (c *Call) countBits(k *keyspace.Key, from, to int) (n int) {
 // countBits counts the set bits in the bit range [from, to).
 func countBits(value []byte, from, to int) int {
 	n := 0
-	for at := from; at < to; at += 64 - at%8 {
-		word := wordAt(value, at)
-		if at+64-at%8 > to {
-			word &^= 1<<(64-(to-at)) - 1
+	for offset := from; offset < to; offset += 64 - offset%8 {
+		word := wordAt(value, offset)
+		if offset+64-offset%8 > to {
+			word &^= 1<<(64-(to-offset)) - 1
 		}
 		n += bits.OnesCount64(word)
 	}
@@ -143,28 +143,28 @@ func countBits(value []byte, from, to int) int {
 }
 
 // wordAt loads 8 bytes and shifts them so that the bit at the given offset is the most significant. The result has
-// 64-at%8 bits of the value, followed by zeros. Bits past the end of the value are zero too.
-func wordAt(value []byte, at int) uint64 {
-	value = value[min(at/8, len(value)):]
+// 64-offset%8 bits of the value, followed by zeros. Bits past the end of the value are zero too.
+func wordAt(value []byte, offset int) uint64 {
+	value = value[min(offset/8, len(value)):]
 	if len(value) < 8 {
 		var last [8]byte
 		copy(last[:], value)
 		value = last[:]
 	}
-	return binary.BigEndian.Uint64(value) << (at % 8)
+	return binary.BigEndian.Uint64(value) << (offset % 8)
 }
 
 func runBitPos(c *Call) {
-	want := c.int(2)
-	if want&^1 != 0 {
+	wantBit := c.intArg(2)
+	if wantBit&^1 != 0 {
 		c.fail("ERR The bit argument must be 1 or 0.")
 		return
 	}
-	k := c.text(1)
+	k := c.stringKey(1)
 	switch {
 	case !k.Exists():
 		// An absent key acts as an infinite string of zeros.
-		c.answerInt(-int(want))
+		c.answerInt(-int(wantBit))
 		return
 	case len(c.args) > 6:
 		c.fail(errSyntax)
@@ -172,13 +172,13 @@ func runBitPos(c *Call) {
 	}
 	from, to := c.bitPosRange(k.Size())
 	found := -1
-	c.bitPieces(k, from, to, func(piece []byte, at, from, to int) bool {
-		if i := findBit(piece, from, to, want == 1); i >= 0 {
-			found = at + i
+	c.eachBitPiece(k, from, to, func(piece []byte, pieceOffset, from, to int) bool {
+		if i := findBit(piece, from, to, wantBit == 1); i >= 0 {
+			found = pieceOffset + i
 		}
 		return found < 0
 	})
-	if found < 0 && want == 0 && from < to && len(c.args) < 5 {
+	if found < 0 && wantBit == 0 && from < to && len(c.args) < 5 {
 		// If no end is given, the string is treated as padded with zeros.
 		found = 8 * k.Size()
 	}
@@ -189,28 +189,29 @@ func runBitPos(c *Call) {
 func (c *Call) bitPosRange(n int) (from, to int) {
 	s := indexRange{0, -1}
 	if len(c.args) > 3 {
-		s.first = c.int(3)
+		s.first = c.intArg(3)
 	}
 	unit := c.bitUnit(5)
 	if len(c.args) > 4 {
-		s.last = c.int(4)
+		s.last = c.intArg(4)
 		// An end before the start of the string is clamped to 0.
 		if s.last < 0 {
 			s.last = max(s.last+int64(8*n/unit), 0)
 		}
 	}
-	from, to = s.of(8 * n / unit)
+	from, to = s.resolve(8 * n / unit)
 	return from * unit, to * unit
 }
 
-// findBit returns the offset of the first set or clear bit in [from, to), or -1 if there is none.
-func findBit(value []byte, from, to int, set bool) int {
-	for at := from; at < to; at += 64 - at%8 {
-		word := wordAt(value, at)
-		if !set {
+// findBit returns the offset of the first bit in [from, to) that is set, or that is clear if wantSet is false. It
+// returns -1 if there is none.
+func findBit(value []byte, from, to int, wantSet bool) int {
+	for offset := from; offset < to; offset += 64 - offset%8 {
+		word := wordAt(value, offset)
+		if !wantSet {
 			word = ^word
 		}
-		if found := at + bits.LeadingZeros64(word); found < min(to, at+64-at%8) {
+		if found := offset + bits.LeadingZeros64(word); found < min(to, offset+64-offset%8) {
 			return found
 		}
 	}
@@ -221,16 +222,16 @@ func runBitOp(c *Call) {
 	var op func(a, b uint64) uint64
 	flip := uint64(0)
 	switch {
-	case c.is(1, "and"):
+	case c.argIs(1, "and"):
 		op = func(a, b uint64) uint64 { return a & b }
-	case c.is(1, "or"):
+	case c.argIs(1, "or"):
 		op = func(a, b uint64) uint64 { return a | b }
-	case c.is(1, "xor"):
+	case c.argIs(1, "xor"):
 		op = func(a, b uint64) uint64 { return a ^ b }
-	case c.is(1, "not") && len(c.args) != 4:
+	case c.argIs(1, "not") && len(c.args) != 4:
 		c.fail("ERR BITOP NOT must be called with a single source key.")
 		return
-	case c.is(1, "not"):
+	case c.argIs(1, "not"):
 		flip = ^flip
 	default:
 		c.fail(errSyntax)
@@ -239,7 +240,7 @@ func runBitOp(c *Call) {
 	values := make([][]byte, len(c.args)-3)
 	size := 0
 	for i := range values {
-		values[i] = c.text(3 + i).Bytes()
+		values[i] = c.stringKey(3 + i).Bytes()
 		size = max(size, len(values[i]))
 	}
 	if c.failed() {
@@ -262,12 +263,12 @@ func runBitOp(c *Call) {
 func combineBits(values [][]byte, size int, flip uint64, op func(a, b uint64) uint64) []byte {
 	// Leave room to write the last word in full.
 	result := make([]byte, size+7)
-	for at := 0; at < size; at += 8 {
-		word := wordAt(values[0], 8*at) ^ flip
+	for offset := 0; offset < size; offset += 8 {
+		word := wordAt(values[0], 8*offset) ^ flip
 		for _, value := range values[1:] {
-			word = op(word, wordAt(value, 8*at))
+			word = op(word, wordAt(value, 8*offset))
 		}
-		binary.BigEndian.PutUint64(result[at:], word)
+		binary.BigEndian.PutUint64(result[offset:], word)
 	}
 	return result[:size]
 }

@@ -205,9 +205,9 @@ func TestBitFieldOnOneRecord(t *testing.T) {
 	for i := range 200 {
 		args = append(args, []byte("set"), []byte("u8"), fmt.Appendf(nil, "#%d", 1000*i), []byte("1"))
 	}
-	here := newLocal()
-	here.stored["k"] = keyspace.Stored{Version: 1, Body: make([]byte, limits.ValueBytesMax)}
-	space := keyspace.New(here, 0)
+	local := newLocal()
+	local.stored["k"] = keyspace.Stored{Version: 1, Body: make([]byte, limits.ValueBytesMax)}
+	space := keyspace.New(local, 0)
 	if r := Run(&Env{Space: space}, args); r.IsError() || space.TooMuch() {
 		t.Errorf("%.100q, too much: %v", redistest.Written(r, false), space.TooMuch())
 	}

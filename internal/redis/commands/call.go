@@ -22,10 +22,10 @@ type Env struct {
 	ReplyUnused bool
 	// Rights is nil if all commands are allowed.
 	Rights Rights
-	// LeadsSince is when the leader ran its first writing program, in unix ms.
+	// LeadsSince is when the current leader first ran a command, transaction or script that writes, in unix ms.
 	LeadsSince int64
-	// Replays is true if an import is replaying commands that have already succeeded on a Redis master. The space's
-	// time is then behind the master's.
+	// Replays is true if an import is replaying commands that have already succeeded on a Redis master. The time of
+	// Space is then behind the master's clock.
 	Replays bool
 }
 
@@ -86,17 +86,19 @@ func (c *Call) failIf(fault string) {
 
 func (c *Call) failed() bool { return c.reply.IsError() }
 
-// is reports whether argument i equals word, ignoring case. word must be in lower case.
-func (c *Call) is(i int, word string) bool { return i < len(c.args) && syntax.IsWord(c.args[i], word) }
+// argIs reports whether argument i equals word, ignoring case. word must be in lower case.
+func (c *Call) argIs(i int, word string) bool {
+	return i < len(c.args) && syntax.IsWord(c.args[i], word)
+}
 
-// int parses argument i. If it is not an integer, the call fails.
-func (c *Call) int(i int) int64 { return c.toInt(c.args[i], errNotInteger) }
+// intArg parses argument i. If it is not an integer, the call fails.
+func (c *Call) intArg(i int) int64 { return c.toInt(c.args[i], errNotInteger) }
 
-// toInt parses an integer. If b is invalid, it fails the call with err and returns 0.
-func (c *Call) toInt(b []byte, err string) int64 {
+// toInt parses an integer. If b is invalid, it fails the call with errorReply and returns 0.
+func (c *Call) toInt(b []byte, errorReply string) int64 {
 	n, ok := syntax.ParseInt(b)
 	if !ok {
-		c.fail(err)
+		c.fail(errorReply)
 		return 0
 	}
 	return n
@@ -104,7 +106,7 @@ func (c *Call) toInt(b []byte, err string) int64 {
 
 // intIn parses argument i as an integer from low to high.
 func (c *Call) intIn(i int, low, high int64) int64 {
-	n := c.int(i)
+	n := c.intArg(i)
 	if n < low || n > high {
 		c.fail(fmt.Sprintf("ERR value is out of range, value must between %d and %d", low, high))
 		return 0
@@ -115,8 +117,9 @@ func (c *Call) intIn(i int, low, high int64) int64 {
 // key returns the key that argument i names.
 func (c *Call) key(i int) *keyspace.Key { return c.Space.Key(c.args[i]) }
 
-// typed returns the key that argument i names. If the key holds another kind of value, the call fails with WRONGTYPE.
-func (c *Call) typed(i int, kind keyspace.Kind) *keyspace.Key {
+// keyOfKind returns the key that argument i names. If the key holds another kind of value, the call fails with
+// WRONGTYPE.
+func (c *Call) keyOfKind(i int, kind keyspace.Kind) *keyspace.Key {
 	if k := c.key(i); k.Is(kind) {
 		return k
 	}
@@ -125,11 +128,11 @@ func (c *Call) typed(i int, kind keyspace.Kind) *keyspace.Key {
 }
 
 // The following methods return the collection that argument i names, or an empty one if the key is absent.
-func (c *Call) hash(i int) *keyspace.Hash     { return c.typed(i, keyspace.KindHash).Hash() }
-func (c *Call) set(i int) *keyspace.Set       { return c.typed(i, keyspace.KindSet).Set() }
-func (c *Call) list(i int) *keyspace.List     { return c.typed(i, keyspace.KindList).List() }
-func (c *Call) zset(i int) *keyspace.ZSet     { return c.typed(i, keyspace.KindZSet).ZSet() }
-func (c *Call) stream(i int) *keyspace.Stream { return c.typed(i, keyspace.KindStream).Stream() }
+func (c *Call) hash(i int) *keyspace.Hash     { return c.keyOfKind(i, keyspace.KindHash).Hash() }
+func (c *Call) set(i int) *keyspace.Set       { return c.keyOfKind(i, keyspace.KindSet).Set() }
+func (c *Call) list(i int) *keyspace.List     { return c.keyOfKind(i, keyspace.KindList).List() }
+func (c *Call) zset(i int) *keyspace.ZSet     { return c.keyOfKind(i, keyspace.KindZSet).ZSet() }
+func (c *Call) stream(i int) *keyspace.Stream { return c.keyOfKind(i, keyspace.KindStream).Stream() }
 
 // quickElementsMax is how many elements a command may list while other commands wait for it.
 const quickElementsMax = 2048

@@ -57,14 +57,14 @@ const argBytes = 24
 
 // Run runs a command and returns its reply. If the reply is an error, the command has changed nothing.
 func Run(env *Env, args [][]byte) reply.Reply {
-	c := catalog.FindAtLeader(args)
+	entry := catalog.FindAtLeader(args)
 	switch {
-	case c == nil && catalog.FindAtLeader(args[:1]) != nil:
+	case entry == nil && catalog.FindAtLeader(args[:1]) != nil:
 		return unknownSubcommand(catalog.FindAtLeader(args[:1]), args[1])
-	case c == nil:
+	case entry == nil:
 		return reply.Error("ERR unknown command '" + string(args[0]) + "'")
-	case !c.Takes(len(args)) || !c.Runs:
-		return reply.Error("ERR wrong number of arguments for '" + c.Name + "' command")
+	case !entry.Takes(len(args)) || !entry.Runs:
+		return reply.Error("ERR wrong number of arguments for '" + entry.Name + "' command")
 	}
 	if env.Rights != nil {
 		if fault := env.Rights.Begin(env.Space.Database(), args); fault != "" {
@@ -76,8 +76,8 @@ func Run(env *Env, args [][]byte) reply.Reply {
 		env.Space.Work(argBytes + len(arg))
 		env.Space.Handles(len(arg))
 	}
-	call := Call{Env: env, command: c, args: args}
-	functions[c.ID](&call)
+	call := Call{Env: env, command: entry, args: args}
+	functions[entry.ID](&call)
 	// Charge for the reply, because transactions and scripts retain all replies.
 	env.Space.Work(call.reply.Bytes())
 	if call.reply.Kind == reply.KindBulk {

@@ -15,24 +15,24 @@ import (
 // bind already rejects a function that has no catalog entry, so this test checks the
 // other direction.
 func TestFunctionsMatchTheCatalog(t *testing.T) {
-	bound := make(map[string]int)
+	functionCounts := make(map[string]int)
 	for _, f := range families() {
 		for name := range f {
-			bound[name]++
+			functionCounts[name]++
 		}
 	}
-	for id, e := range append(slices.Clone(catalog.All()), catalog.FindAtLeader(fields(catalog.Sweep))) {
+	for id, e := range append(slices.Clone(catalog.All()), catalog.FindAtLeader(argsOf(catalog.Sweep))) {
 		want := 0
 		if e.Runs {
 			want = 1
 		}
-		if e.ID != id || bound[e.Name] != want || (functions[e.ID] != nil) != e.Runs {
-			t.Errorf("%s has the ID %d and %d functions, want %d and %d", e.Name, e.ID, bound[e.Name], id, want)
+		if e.ID != id || functionCounts[e.Name] != want || (functions[e.ID] != nil) != e.Runs {
+			t.Errorf("%s has the ID %d and %d functions, want %d and %d", e.Name, e.ID, functionCounts[e.Name], id, want)
 		}
-		delete(bound, e.Name)
+		delete(functionCounts, e.Name)
 	}
-	for name := range bound {
-		t.Errorf("%s has a function, but the catalog does not spell it so", name)
+	for name := range functionCounts {
+		t.Errorf("%s has a function, but the catalog has no command with exactly that name", name)
 	}
 }
 
@@ -44,34 +44,34 @@ func leaderCommands() []*catalog.Entry {
 // No arguments may make a command panic, run for a long time, or fail after changing
 // a key.
 func TestOddArguments(t *testing.T) {
-	odd := strings.Fields(`s h l t z x none s h l t z <empty> 0 1 2 -1 -9223372036854775808 9223372036854775807 4294967296 1e308 -inf nan 0.5
+	oddArgs := strings.Fields(`s h l t z x none s h l t z <empty> 0 1 2 -1 -9223372036854775808 9223372036854775807 4294967296 1e308 -inf nan 0.5
 		f m 1-1 * - + ( [ (1 [f $ > = ~ #1 u8 i64 get set ex px limit count withscores withvalues by nosort store left right min max
 		and not bit byte byscore bylex rev nx xx gt lt incr match idx len weights aggregate sum maxlen minid group streams block fields`)
 	rng := rand.New(rand.NewPCG(5, 0))
 	for _, c := range leaderCommands() {
-		here := newLocal()
+		local := newLocal()
 		for range size.Of(t, 60, 300) {
 			for _, line := range []string{"set s 12", "hset h f 1 m 2", "rpush l f m 3", "sadd t f m", "zadd z 1 f 2 m", "xadd x 1-1 f m"} {
 				if rng.IntN(10) == 0 {
-					here.do(words(line)...)
+					local.do(words(line)...)
 				}
 			}
 			args := strings.Split(c.Name, "|")
 			for n := max(c.Arity, -c.Arity) + rng.IntN(4); len(args) < n; {
-				args = append(args, words(odd[rng.IntN(len(odd))])...)
+				args = append(args, words(oddArgs[rng.IntN(len(oddArgs))])...)
 			}
-			checkCall(t, here, args)
+			checkCall(t, local, args)
 		}
 	}
 }
 
-func checkCall(t *testing.T, here *localDB, args []string) {
+func checkCall(t *testing.T, local *localDB, args []string) {
 	defer func() {
 		if p := recover(); p != nil {
 			t.Errorf("%q: %v", args, p)
 		}
 	}()
-	if took := cputime.Of(func() { here.do(args...) }); took > 3*time.Second {
+	if took := cputime.Of(func() { local.do(args...) }); took > 3*time.Second {
 		t.Errorf("%q took %v", args, took)
 	}
 }

@@ -20,15 +20,15 @@ func (c *Call) database(i int) int {
 
 func runMove(c *Call) {
 	db := c.database(2)
-	from := c.key(1)
-	to := c.Space.KeyIn(db, c.arg(1))
-	if from == to {
+	src := c.key(1)
+	dst := c.Space.KeyIn(db, c.arg(1))
+	if src == dst {
 		c.fail(errSameObject)
 		return
 	}
-	free := from.Exists() && !to.Exists()
-	if free && c.copyKey(from, to) {
-		from.Delete()
+	canMove := src.Exists() && !dst.Exists()
+	if canMove && c.copyKey(src, dst) {
+		src.Delete()
 	}
-	c.answerBool(free)
+	c.answerBool(canMove)
 }

@@ -5,11 +5,22 @@
 // that reads and changes keys in a keyspace.Space and sets the reply. Each family of commands has a table that maps
 // names to functions; see strings.go, keys.go, hashes.go and so on. Replies and errors match Redis 7.0.
 //
+// # Terms
+//
+//	program       Redis commands that run together: one command, a transaction or a script
+//	fault         the text of an error reply, or "" if there is no error
+//	page          a part of a large collection or string, stored separately; in a scan, one reply
+//	work          the bytes that a program reads, writes and returns; see keyspace.Space.Work
+//	stopped       said of a program whose results are invalid, for example because it has done too much work
+//	stored name   a key's name with its database encoded in it; see package keyname
+//	sweep         the internal command that removes the expired fields of a hash
+//	virtual etcd  the data of one emulated etcd cluster, stored as the value of one key
+//
 // # How to write a command
 //
 //	func runIncrBy(c *Call) {
-//		by := c.int(2) // fails the call if argument 2 is not an integer
-//		k := c.text(1) // fails the call if the key is not a string
+//		delta := c.intArg(2) // fails the call if argument 2 is not an integer
+//		k := c.stringKey(1)  // fails the call if the key is not a string
 //		...
 //		c.write(k, sum, k.Expires()) // does nothing if the call has failed
 //	}

@@ -46,9 +46,9 @@ func valueOf(space *keyspace.Space, k *keyspace.Key) rdb.Value {
 		k.Set().Each(add)
 	case keyspace.KindHash:
 		h := k.Hash()
-		timed := k.LastFieldExpiry() != 0
+		hasExpiries := k.LastFieldExpiry() != 0
 		h.Each(func(name, value []byte) bool {
-			if timed {
+			if hasExpiries {
 				v.Expiries = append(v.Expiries, h.Expires(name))
 			}
 			return add(name) && add(value)
@@ -74,18 +74,18 @@ func runRestore(c *Call) {
 	if !o.replace && k.Exists() {
 		c.fail("BUSYKEY Target key name already exists.")
 	}
-	expires := c.int(2)
+	expires := c.intArg(2)
 	switch {
 	case expires < 0:
 		c.fail("ERR Invalid TTL value, must be >= 0")
-	case expires > 0 && !o.at:
+	case expires > 0 && !o.absTTL:
 		expires = min(expires, math.MaxInt64-c.Space.Now()) + c.Space.Now()
 	}
-	most := restoreBytesMax
+	bytesMax := restoreBytesMax
 	if rdb.IsString(c.arg(3)) {
-		most = max(most, k.BytesMax())
+		bytesMax = max(bytesMax, k.BytesMax())
 	}
-	v, fault := rdb.Decode(c.arg(3), rdb.Limits{Bytes: most, MayBuild: c.Space.MayBuild})
+	v, fault := rdb.Decode(c.arg(3), rdb.Limits{Bytes: bytesMax, MayBuild: c.Space.MayBuild})
 	if fault != "" {
 		c.fail(fault)
 	}
@@ -102,28 +102,28 @@ func runRestore(c *Call) {
 }
 
 // restoreOptions holds the options of RESTORE. IDLETIME and FREQ are validated, but have no effect.
-type restoreOptions struct{ replace, at, idle, freq bool }
+type restoreOptions struct{ replace, absTTL, hasIdleTime, hasFreq bool }
 
 func (o *restoreOptions) parse(c *Call) {
 	for i := 4; i < len(c.args); i++ {
-		left := len(c.args) - i - 1
+		argsLeft := len(c.args) - i - 1
 		switch {
-		case c.is(i, "replace"):
+		case c.argIs(i, "replace"):
 			o.replace = true
-		case c.is(i, "absttl"):
-			o.at = true
-		case c.is(i, "idletime") && left >= 1 && !o.freq:
+		case c.argIs(i, "absttl"):
+			o.absTTL = true
+		case c.argIs(i, "idletime") && argsLeft >= 1 && !o.hasFreq:
 			i++
-			if c.int(i) < 0 {
+			if c.intArg(i) < 0 {
 				c.fail("ERR Invalid IDLETIME value, must be >= 0")
 			}
-			o.idle = true
-		case c.is(i, "freq") && left >= 1 && !o.idle:
+			o.hasIdleTime = true
+		case c.argIs(i, "freq") && argsLeft >= 1 && !o.hasIdleTime:
 			i++
-			if n := c.int(i); n < 0 || n > 255 {
+			if n := c.intArg(i); n < 0 || n > 255 {
 				c.fail("ERR Invalid FREQ value, must be >= 0 and <= 255")
 			}
-			o.freq = true
+			o.hasFreq = true
 		default:
 			c.fail(errSyntax)
 		}
@@ -180,7 +180,7 @@ func setStream(s *keyspace.Stream, v *rdb.Stream) {
 	s.SetCounters(v.StreamCounters)
 	for _, g := range v.Groups {
 		if v.Uncounted {
-			g.Read = readUntil(s, g.LastID)
+			g.Read = entriesReadUpTo(s, g.LastID)
 		}
 		s.RestoreGroup(g)
 	}

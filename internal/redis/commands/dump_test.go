@@ -102,50 +102,50 @@ func TestDumpsAreExchangedWithRedis(t *testing.T) {
 	server := redistest.Start(t)
 	redis := func(args ...string) string { return server.Do(t, args...) }
 	for name, args := range dumpCases() {
-		here := newLocal()
+		local := newLocal()
 		redis("flushall")
 		redis(args...)
-		here.do(args...)
+		local.do(args...)
 		want := content(redis)
-		if strings.Contains(want, "none") || content(here.do) != want {
+		if strings.Contains(want, "none") || content(local.do) != want {
 			t.Fatalf("%s: the values differ before the test begins", name)
 		}
-		theirs, ours := bulk(redis("dump", "k")), bulk(here.do("dump", "k"))
-		if r := here.do("restore", "k", "0", theirs, "replace"); r != "+OK\r\n" || content(here.do) != want {
+		redisDump, localDump := bulk(redis("dump", "k")), bulk(local.do("dump", "k"))
+		if r := local.do("restore", "k", "0", redisDump, "replace"); r != "+OK\r\n" || content(local.do) != want {
 			t.Errorf("%s: we cannot restore the dump of Redis: %.100q", name, r)
 		}
-		if r := redis("restore", "k", "0", ours, "replace"); r != "+OK\r\n" || content(redis) != want {
+		if r := redis("restore", "k", "0", localDump, "replace"); r != "+OK\r\n" || content(redis) != want {
 			t.Errorf("%s: Redis cannot restore our dump: %.100q", name, r)
 		}
-		damagedDump(t, name, here, theirs)
+		checkDamagedDumps(t, name, local, redisDump)
 	}
 }
 
 // TestALongStringIsRestored restores a long string that Redis has compressed in its dump.
 func TestALongStringIsRestored(t *testing.T) {
-	server, here, long := redistest.Start(t), newLocal(), strings.Repeat("abc", 3<<20)
+	server, local, long := redistest.Start(t), newLocal(), strings.Repeat("abc", 3<<20)
 	server.Do(t, "set", "k", long)
 	dump := bulk(server.Do(t, "dump", "k"))
-	if r := here.do("restore", "k", "0", dump); r != "+OK\r\n" || bulk(here.do("get", "k")) != long {
+	if r := local.do("restore", "k", "0", dump); r != "+OK\r\n" || bulk(local.do("get", "k")) != long {
 		t.Errorf("%d bytes instead of %d: %.100q", len(dump), len(long), r)
 	}
 }
 
-// damagedDump corrupts single bytes of a dump. With the old checksum RESTORE must fail. With a recomputed
+// checkDamagedDumps corrupts single bytes of a dump. With the old checksum RESTORE must fail. With a recomputed
 // checksum it must at least not panic.
-func damagedDump(t *testing.T, name string, here *localDB, dump string) {
+func checkDamagedDumps(t *testing.T, name string, local *localDB, dump string) {
 	for i := 0; i < len(dump); i += 1 + i/5 {
 		b := []byte(dump)
 		b[i] ^= byte(1 + i*37%255)
-		if got := here.do("restore", "d", "0", string(b), "replace"); got != "-ERR DUMP payload version or checksum are wrong\r\n" {
+		if got := local.do("restore", "d", "0", string(b), "replace"); got != "-ERR DUMP payload version or checksum are wrong\r\n" {
 			t.Errorf("%s: byte %d is wrong, but RESTORE replies %q", name, i, got)
 		}
-		here.do("restore", "d", "0", signedDump(b[:len(b)-10]), "replace")
+		local.do("restore", "d", "0", withChecksum(b[:len(b)-10]), "replace")
 	}
 }
 
-// signedDump adds the version and the checksum to a value.
-func signedDump(value []byte) string {
+// withChecksum adds the version and the checksum to a value.
+func withChecksum(value []byte) string {
 	value = append(slices.Clone(value), 10, 0)
 	crc := ^crc64.Update(math.MaxUint64, crc64.MakeTable(0x95ac9329ac4bc9b5), value)
 	return string(binary.LittleEndian.AppendUint64(value, crc))
@@ -155,7 +155,7 @@ func signedDump(value []byte) string {
 func TestRestoreLikeRedis(t *testing.T) {
 	server := redistest.Start(t)
 	redis := func(args ...string) string { return server.Do(t, args...) }
-	here := newLocal()
+	local := newLocal()
 	ziplist := func(count byte, entries ...string) string {
 		all := strings.Join(entries, "")
 		size, last := byte(11+len(all)), byte(10+len(all)-len(entries[len(entries)-1]))
@@ -185,18 +185,18 @@ func TestRestoreLikeRedis(t *testing.T) {
 		"huge string":          "\x00\x81\x0f\xff\xff\xff\xff\xff\xff\xff\x01a",
 		"huge compressed":      "\x00\xc3\x02\x81\x00\x00\x0f\xff\xff\xff\xff\xff\x01a",
 	} {
-		payload := signedDump([]byte(value))
-		want, got := redis("restore", "k", "0", payload, "replace"), here.do("restore", "k", "0", payload, "replace")
+		payload := withChecksum([]byte(value))
+		want, got := redis("restore", "k", "0", payload, "replace"), local.do("restore", "k", "0", payload, "replace")
 		if got != want {
 			t.Errorf("%s: %q, want %q", name, got, want)
 		}
-		if want, got := content(redis), content(here.do); got != want {
+		if want, got := content(redis), content(local.do); got != want {
 			t.Errorf("%s:\n got %q\nwant %q", name, got, want)
 		}
 	}
 	// Redis accepts these values and ends up with a corrupt key. Flotilla must refuse them.
 	for _, value := range []string{"\x04\x02\x01a\x01b\x01a\x01b", "\x00\x05abc"} {
-		if got := here.do("restore", "k", "0", signedDump([]byte(value)), "replace"); got != "-ERR Bad data format\r\n" {
+		if got := local.do("restore", "k", "0", withChecksum([]byte(value)), "replace"); got != "-ERR Bad data format\r\n" {
 			t.Errorf("%q: %s", value, got)
 		}
 	}
@@ -204,27 +204,27 @@ func TestRestoreLikeRedis(t *testing.T) {
 
 // TestRestoreIsLimited restores a small payload that would decompress to a huge value.
 func TestRestoreIsLimited(t *testing.T) {
-	here := newLocal()
+	local := newLocal()
 	// This decompresses to 79 MB.
 	packed := "\x00a" + strings.Repeat("\xe0\xff\x00", 300_000)
 	size := binary.BigEndian.AppendUint32([]byte{0x80}, uint32(1+300_000*264))
 	value := slices.Concat([]byte{0, 0xc3, 0x80}, binary.BigEndian.AppendUint32(nil, uint32(len(packed))), size, []byte(packed))
-	if got := here.do("restore", "k", "0", signedDump(value)); !strings.Contains(got, "too large") {
+	if got := local.do("restore", "k", "0", withChecksum(value)); !strings.Contains(got, "too large") {
 		t.Errorf("RESTORE replies %q", got)
 	}
 }
 
 func TestRestoredKeysExpire(t *testing.T) {
-	here := newLocal()
-	here.now = time.Now().UnixMilli()
-	dump := signedDump([]byte("\x00\x01a"))
+	local := newLocal()
+	local.now = time.Now().UnixMilli()
+	dump := withChecksum([]byte("\x00\x01a"))
 	for _, c := range []struct{ ttl, option, want string }{
 		{"100000", "replace", ":100\r\n"}, {"1", "absttl", ":-2\r\n"}, {"0", "absttl", ":-1\r\n"},
-		{"9223372036854775807", "absttl", fmt.Sprintf(":%d\r\n", (math.MaxInt64-here.now+500)/1000)},
-		{"9223372036854775807", "replace", fmt.Sprintf(":%d\r\n", (math.MaxInt64-here.now+500)/1000)},
+		{"9223372036854775807", "absttl", fmt.Sprintf(":%d\r\n", (math.MaxInt64-local.now+500)/1000)},
+		{"9223372036854775807", "replace", fmt.Sprintf(":%d\r\n", (math.MaxInt64-local.now+500)/1000)},
 	} {
-		here.do("del", "k")
-		if r, ttl := here.do("restore", "k", c.ttl, dump, c.option), here.do("ttl", "k"); r != "+OK\r\n" || ttl != c.want {
+		local.do("del", "k")
+		if r, ttl := local.do("restore", "k", c.ttl, dump, c.option), local.do("ttl", "k"); r != "+OK\r\n" || ttl != c.want {
 			t.Errorf("%s %s: %q, TTL %q, want %q", c.ttl, c.option, r, ttl, c.want)
 		}
 	}
@@ -232,13 +232,13 @@ func TestRestoredKeysExpire(t *testing.T) {
 
 // The payloads are recorded, because CI runs Redis 7.0, which writes none of them.
 func TestPayloadsOfLaterServers(t *testing.T) {
-	script := recorded(t, "payloads.txt")
-	here := stoppedClock()
-	here.replay(t, script)
+	script := readTestdata(t, "payloads.txt")
+	local := newLocalWithStoppedClock()
+	local.replay(t, script)
 	for _, word := range strings.Fields(script) {
 		for value, i := []byte(unhex(word)), 0; strings.HasPrefix(word, "0x") && i < len(value)-10; i++ {
-			if got := here.do("restore", "d", "0", signedDump(value[:i]), "replace"); got[0] != '-' {
-				t.Errorf("%d bytes of %s are restored", i, word)
+			if got := local.do("restore", "d", "0", withChecksum(value[:i]), "replace"); got[0] != '-' {
+				t.Errorf("RESTORE accepts the first %d bytes of %s", i, word)
 			}
 		}
 	}

@@ -2,11 +2,11 @@ package commands
 
 import "github.com/flotilla-kv/flotilla/internal/keys/syntax"
 
-// float parses argument i as a number. If it is invalid, the call fails with err.
-func (c *Call) float(i int, err string) float64 {
+// floatArg parses argument i as a number. If it is invalid, the call fails with errorReply.
+func (c *Call) floatArg(i int, errorReply string) float64 {
 	f, ok := syntax.ParseFloat(c.arg(i))
 	if !ok {
-		c.fail(err)
+		c.fail(errorReply)
 		return 0
 	}
 	return f

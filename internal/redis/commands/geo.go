@@ -25,15 +25,15 @@ func geoFamily() family {
 
 // position parses arguments i and i+1 as longitude and latitude.
 func (c *Call) position(i int) position {
-	p := position{c.float(i, errNotFloat), c.float(i+1, errNotFloat)}
+	p := position{c.floatArg(i, errNotFloat), c.floatArg(i+1, errNotFloat)}
 	if !p.valid() {
-		c.fail("ERR invalid longitude,latitude pair " + sixDigits(p.lon) + "," + sixDigits(p.lat))
+		c.fail("ERR invalid longitude,latitude pair " + formatSixDecimals(p.lon) + "," + formatSixDecimals(p.lat))
 		return position{}
 	}
 	return p
 }
 
-func sixDigits(f float64) string {
+func formatSixDecimals(f float64) string {
 	if math.IsInf(f, 0) {
 		return string(reply.AppendDouble(nil, f))
 	}
@@ -43,13 +43,13 @@ func sixDigits(f float64) string {
 // unit parses argument i as a unit of length, and returns its size in meters.
 func (c *Call) unit(i int) float64 {
 	switch {
-	case c.is(i, "km"):
+	case c.argIs(i, "km"):
 		return 1000
-	case c.is(i, "ft"):
+	case c.argIs(i, "ft"):
 		return 0.3048
-	case c.is(i, "mi"):
+	case c.argIs(i, "mi"):
 		return 1609.34
-	case !c.is(i, "m"):
+	case !c.argIs(i, "m"):
 		c.fail("ERR unsupported unit provided. please use M, KM, FT, MI")
 	}
 	return 1
@@ -58,7 +58,7 @@ func (c *Call) unit(i int) float64 {
 func runGeoAdd(c *Call) {
 	var o zaddOptions
 	first := 2
-	for ; c.is(first, "nx") || c.is(first, "xx") || c.is(first, "ch"); first++ {
+	for ; c.argIs(first, "nx") || c.argIs(first, "xx") || c.argIs(first, "ch"); first++ {
 		o.parse(c.arg(first))
 	}
 	if first == len(c.args) || (len(c.args)-first)%3 != 0 || o.nx && o.xx {
@@ -87,24 +87,25 @@ func runGeoDist(c *Call) {
 		c.answer(reply.Null())
 		return
 	}
-	c.answer(reply.Text(fourDigits(distance(positionOf(a), positionOf(b)) / unit)))
+	c.answer(reply.Text(formatDistance(distance(positionOf(a), positionOf(b)) / unit)))
 }
 
-// fourDigits formats a distance with four decimal places.
-func fourDigits(f float64) string {
+// formatDistance formats a distance with four decimal places.
+func formatDistance(f float64) string {
 	return strconv.FormatFloat(math.RoundToEven(f*1e4)/1e4, 'f', 4, 64)
 }
 
 func runGeoPos(c *Call) {
-	c.eachPosition(reply.NullArray(), func(p position) reply.Reply { return coordinates(p) })
+	c.answerPositions(reply.NullArray(), func(p position) reply.Reply { return replyCoordinates(p) })
 }
 
 func runGeoHash(c *Call) {
-	c.eachPosition(reply.Null(), func(p position) reply.Reply { return reply.Text(geohash(p)) })
+	c.answerPositions(reply.Null(), func(p position) reply.Reply { return reply.Text(geohash(p)) })
 }
 
-// eachPosition replies with an array that has format(position) for each member, or null if the member does not exist.
-func (c *Call) eachPosition(null reply.Reply, format func(position) reply.Reply) {
+// answerPositions replies with an array that has one element for each member in the arguments: the member's formatted
+// position, or the given null reply if the member does not exist.
+func (c *Call) answerPositions(null reply.Reply, format func(position) reply.Reply) {
 	z := c.zset(1)
 	c.answerEach(c.args[2:], func(member []byte) reply.Reply {
 		if score, exists := z.Score(member); exists {
@@ -114,12 +115,12 @@ func (c *Call) eachPosition(null reply.Reply, format func(position) reply.Reply)
 	})
 }
 
-func coordinates(p position) reply.Reply {
-	return reply.Array(reply.Decimal(degrees(p.lon)), reply.Decimal(degrees(p.lat)))
+func replyCoordinates(p position) reply.Reply {
+	return reply.Array(reply.Decimal(formatDegrees(p.lon)), reply.Decimal(formatDegrees(p.lat)))
 }
 
-// degrees formats a coordinate with up to 17 decimal places.
-func degrees(f float64) string {
+// formatDegrees formats a coordinate with up to 17 decimal places.
+func formatDegrees(f float64) string {
 	s := strings.TrimRight(strings.TrimRight(strconv.FormatFloat(f, 'f', 17, 64), "0"), ".")
 	if s == "-0" {
 		return "0"
@@ -127,7 +128,8 @@ func degrees(f float64) string {
 	return s
 }
 
-// geohash returns the standard geohash of a position. Unlike the grid of scores, its grid extends to the poles.
+// geohash returns the standard geohash of a position. Its grid extends to the poles, unlike the grid that scores use
+// (see geohash.go).
 func geohash(p position) string {
 	const alphabet = "0123456789bcdefghjkmnpqrstuvwxyz"
 	bits := cellOf(p, 90, gridStep).bits()

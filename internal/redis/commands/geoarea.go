@@ -6,14 +6,14 @@ import "math"
 type geoArea struct {
 	center        position
 	radius        float64
-	box           bool
+	isBox         bool
 	width, height float64
 }
 
 // distance returns how far p is from the center, and whether it is inside the area.
 func (a *geoArea) distance(p position) (float64, bool) {
 	d := distance(a.center, p)
-	if !a.box {
+	if !a.isBox {
 		// The distance to the opposite side of the earth can be NaN. As in Redis, that counts as inside.
 		return d, !(d > a.radius)
 	}
@@ -24,31 +24,31 @@ func (a *geoArea) distance(p position) (float64, bool) {
 // corners returns the approximate bounding box of the area.
 func (a *geoArea) corners() (low, high position) {
 	width, height := a.radius, a.radius
-	if a.box {
+	if a.isBox {
 		width, height = a.width/2, a.height/2
 	}
-	lat := height / earthRadius / radian
+	latDelta := height / earthRadius / radian
 	// Use the edge nearer to the pole, where the width spans the most degrees.
-	widest := a.center.lat + lat
+	widestLat := a.center.lat + latDelta
 	if a.center.lat < 0 {
-		widest = a.center.lat - lat
+		widestLat = a.center.lat - latDelta
 	}
-	lon := width / earthRadius / math.Cos(widest*radian) / radian
-	return position{a.center.lon - lon, a.center.lat - lat}, position{a.center.lon + lon, a.center.lat + lat}
+	lonDelta := width / earthRadius / math.Cos(widestLat*radian) / radian
+	return position{a.center.lon - lonDelta, a.center.lat - latDelta}, position{a.center.lon + lonDelta, a.center.lat + latDelta}
 }
 
-// step estimates the grid step at which a cell and its neighbors cover the area.
+// step estimates the step of the grid (see gridStep) in which a cell and its neighbors cover the area.
 func (a *geoArea) step() uint {
-	reach := a.radius
-	if a.box {
-		reach = math.Sqrt(a.width/2*(a.width/2) + a.height/2*(a.height/2))
+	radius := a.radius
+	if a.isBox {
+		radius = math.Sqrt(a.width/2*(a.width/2) + a.height/2*(a.height/2))
 	}
-	if reach == 0 {
+	if radius == 0 {
 		return gridStep
 	}
 	const halfEquator = 20037726.37
 	step := -1
-	for ; reach < halfEquator; reach *= 2 {
+	for ; radius < halfEquator; radius *= 2 {
 		step++
 	}
 	if lat := math.Abs(a.center.lat); lat > 80 {
@@ -64,27 +64,27 @@ func (a *geoArea) step() uint {
 func (a *geoArea) cells() []cell {
 	low, high := a.corners()
 	center := cellOf(a.center, latMax, a.step())
-	if center.step > 1 && !center.reaches(low, high) {
+	if center.step > 1 && !center.neighborsCover(low, high) {
 		center = cellOf(a.center, latMax, center.step-1)
 	}
-	first, last := center.corners()
+	cellLow, cellHigh := center.corners()
 	cells := []cell{center}
-	for _, to := range [][2]int{{0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}} {
-		x, y := to[0], to[1]
-		useless := y < 0 && first.lat < low.lat || y > 0 && last.lat > high.lat ||
-			x < 0 && first.lon < low.lon || x > 0 && last.lon > high.lon
-		next := center.move(x, y)
+	for _, direction := range [][2]int{{0, 1}, {0, -1}, {1, 0}, {-1, 0}, {1, 1}, {-1, 1}, {1, -1}, {-1, -1}} {
+		x, y := direction[0], direction[1]
+		isOutside := y < 0 && cellLow.lat < low.lat || y > 0 && cellHigh.lat > high.lat ||
+			x < 0 && cellLow.lon < low.lon || x > 0 && cellHigh.lon > high.lon
+		neighbor := center.move(x, y)
 		// Skip neighbors outside the area, and duplicates: in a 2x2 grid, opposite neighbors are the same cell.
-		if center.step >= 2 && useless || next == cells[len(cells)-1] {
+		if center.step >= 2 && isOutside || neighbor == cells[len(cells)-1] {
 			continue
 		}
-		cells = append(cells, next)
+		cells = append(cells, neighbor)
 	}
 	return cells
 }
 
-// reaches reports whether the neighbors of a cell reach the corners of an area.
-func (c cell) reaches(low, high position) bool {
+// neighborsCover reports whether the neighbors of a cell reach the corners of an area.
+func (c cell) neighborsCover(low, high position) bool {
 	_, north := c.move(0, 1).corners()
 	south, _ := c.move(0, -1).corners()
 	_, east := c.move(1, 0).corners()

@@ -52,8 +52,8 @@ func (c cell) corners() (low, high position) {
 
 // degrees returns the coordinate at which a column or row begins. The outer float64 conversion prevents a fused
 // multiply-add, so that the result is the same on all machines.
-func (c cell) degrees(at uint32, end float64) float64 {
-	return -end + float64(float64(at)/float64(uint64(1)<<c.step)*(2*end))
+func (c cell) degrees(index uint32, degreesMax float64) float64 {
+	return -degreesMax + float64(float64(index)/float64(uint64(1)<<c.step)*(2*degreesMax))
 }
 
 // bits returns the interleaved bits of the cell's column and row.
@@ -67,12 +67,12 @@ func (c cell) scores() (from, to float64) {
 
 // move returns the cell that is x columns and y rows away, wrapping around at the edges of the grid.
 func (c cell) move(x, y int) cell {
-	last := uint32(1)<<c.step - 1
+	mask := uint32(1)<<c.step - 1
 	if x != 0 {
-		c.x = (c.x + uint32(x)) & last
+		c.x = (c.x + uint32(x)) & mask
 	}
 	if y != 0 {
-		c.y = (c.y + uint32(y)) & last
+		c.y = (c.y + uint32(y)) & mask
 	}
 	return c
 }

@@ -27,29 +27,29 @@ func (g grammar) line(rng *rand.Rand) string {
 	return line
 }
 
-// randomLikeRedis runs the command first and then the given number of random commands, both locally and on a real
+// randomLikeRedis runs firstCommand and then the given number of random commands, both locally and on a real
 // Redis, and compares the replies. Odd seeds use RESP3. unordered lists the commands whose replies may differ in
 // order.
-func randomLikeRedis(t *testing.T, seed uint64, g grammar, first string, steps int, unordered ...string) {
+func randomLikeRedis(t *testing.T, seed uint64, g grammar, firstCommand string, steps int, unordered ...string) {
 	t.Helper()
 	redis := redistest.Start(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
-	here, began := newLocal(), time.Now()
-	here.resp3 = seed%2 == 1
-	if here.resp3 {
+	local, start := newLocal(), time.Now()
+	local.resp3 = seed%2 == 1
+	if local.resp3 {
 		redis.Do(t, "hello", "3")
 	}
 	run := func(line string) {
 		args := strings.Fields(line)
-		want, got := redis.Do(t, args...), here.do(args...)
+		want, got := redis.Do(t, args...), local.do(args...)
 		if slices.Contains(unordered, args[0]) {
 			want, got = sortLines(want), sortLines(got)
 		}
-		if !redistest.Same(args, got, want, began) {
+		if !redistest.Same(args, got, want, start) {
 			t.Fatalf("seed %d: %s\n got %q\nwant %q", seed, line, got, want)
 		}
 	}
-	run(first)
+	run(firstCommand)
 	for range steps {
 		run(g.line(rng))
 	}

@@ -104,7 +104,7 @@ func runHVals(c *Call) {
 	c.answer(reply.Bulks(values))
 }
 
-func runHDel(c *Call) { c.answerInt(c.count(c.hash(1).Delete)) }
+func runHDel(c *Call) { c.answerInt(c.countTrue(c.hash(1).Delete)) }
 
 func runHExists(c *Call) {
 	_, exists := c.hash(1).Get(c.arg(2))
@@ -119,13 +119,13 @@ func runHStrLen(c *Call) {
 }
 
 func runHIncrBy(c *Call) {
-	by := c.int(3)
+	delta := c.intArg(3)
 	h := c.hash(1)
 	n := int64(0)
 	if value, exists := h.Get(c.arg(2)); exists {
 		n = c.toInt(value, "ERR hash value is not an integer")
 	}
-	n = c.sum(n, by)
+	n = c.sum(n, delta)
 	if !c.failed() {
 		h.Update(c.arg(2), strconv.AppendInt(nil, n, 10))
 		c.answer(reply.Int(n))
@@ -133,8 +133,8 @@ func runHIncrBy(c *Call) {
 }
 
 func runHIncrByFloat(c *Call) {
-	by := c.toLongDouble(c.arg(3), errNotFloat)
-	if by.IsInf() {
+	delta := c.toLongDouble(c.arg(3), errNotFloat)
+	if delta.IsInf() {
 		c.fail("ERR value is NaN or Infinity")
 	}
 	h := c.hash(1)
@@ -142,7 +142,7 @@ func runHIncrByFloat(c *Call) {
 	if value, exists := h.Get(c.arg(2)); exists {
 		n = c.toLongDouble(value, "ERR hash value is not a float")
 	}
-	sum := c.sumLongDoubles(n, by)
+	sum := c.sumLongDoubles(n, delta)
 	if !c.failed() {
 		h.Update(c.arg(2), sum)
 		c.answer(reply.Bulk(sum))
@@ -181,7 +181,7 @@ func runHRandField(c *Call) {
 }
 
 func runHScan(c *Call) {
-	c.scan(keyspace.KindHash, func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, more ...[]byte)) uint64 {
+	c.scan(keyspace.KindHash, func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, values ...[]byte)) uint64 {
 		return k.Hash().Scan(cursor, count, func(name, value []byte) { add(name, value) })
 	})
 }

@@ -196,25 +196,25 @@ func TestRandomHashesLikeRedis(t *testing.T) {
 // deleted.
 func TestScanOfChangingHash(t *testing.T) {
 	const fields = 4000
-	here := newLocal()
-	fill := []string{"hset", "h"}
+	local := newLocal()
+	hsetArgs := []string{"hset", "h"}
 	for i := range fields {
-		fill = append(fill, "f"+strconv.Itoa(i), strconv.Itoa(i))
+		hsetArgs = append(hsetArgs, "f"+strconv.Itoa(i), strconv.Itoa(i))
 	}
-	here.do(fill...)
+	local.do(hsetArgs...)
 	seen, pages := make(map[string]bool), 0
 	for cursor := "0"; cursor != "0" || pages == 0; pages++ {
-		lines := strings.Split(here.do("hscan", "h", cursor, "count", "600"), "\r\n")
+		lines := strings.Split(local.do("hscan", "h", cursor, "count", "600"), "\r\n")
 		cursor = lines[2]
 		for i := 5; i < len(lines)-1; i += 4 {
 			if lines[i] != "f"+lines[i+2] || seen[lines[i]] {
-				t.Fatalf("%s has the value %s, or comes again", lines[i], lines[i+2])
+				t.Fatalf("%s has the wrong value %s, or was returned twice", lines[i], lines[i+2])
 			}
 			seen[lines[i]] = true
 		}
 		// The scan may or may not return a deleted field.
-		here.do("hdel", "h", "f"+strconv.Itoa(pages))
-		here.do("hset", "h", "f"+strconv.Itoa(fields+pages), strconv.Itoa(fields+pages))
+		local.do("hdel", "h", "f"+strconv.Itoa(pages))
+		local.do("hset", "h", "f"+strconv.Itoa(fields+pages), strconv.Itoa(fields+pages))
 	}
 	for i := pages; i < fields; i++ {
 		if !seen["f"+strconv.Itoa(i)] {

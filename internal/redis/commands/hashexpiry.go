@@ -44,25 +44,25 @@ const (
 // later one.
 const fieldExpiryMax = 1<<48 - 1
 
-// sweptMax limits how many fields one sweep removes. If more have expired, the next sweep follows at once.
-const sweptMax = 256
+// sweepFieldsMax limits how many fields one sweep removes. If more have expired, the next sweep follows at once.
+const sweepFieldsMax = 256
 
 func runSweep(c *Call) {
-	c.key(1).Sweep(sweptMax)
+	c.key(1).Sweep(sweepFieldsMax)
 	c.answer(reply.OK())
 }
 
 // expiringHash returns the hash that argument 1 names, after checking that its fields can be given the expiry. An
 // expiry of 0 means never.
-func (c *Call) expiringHash(at int64) *keyspace.Hash {
-	c.checkFieldExpiry(c.typed(1, keyspace.KindHash), at)
+func (c *Call) expiringHash(expiry int64) *keyspace.Hash {
+	c.checkFieldExpiry(c.keyOfKind(1, keyspace.KindHash), expiry)
 	return c.hash(1)
 }
 
 // checkFieldExpiry fails the call if the expiry is in the future and k does not support expiring fields.
-func (c *Call) checkFieldExpiry(k *keyspace.Key, at int64) {
+func (c *Call) checkFieldExpiry(k *keyspace.Key, expiry int64) {
 	switch {
-	case at <= c.Space.Now():
+	case expiry <= c.Space.Now():
 	case c.Level < protocol.Level3:
 		c.fail(reply.Unsupported + "fields cannot expire until the upgrade of the cluster is finished: run flotilla upgrade finish")
 	case !k.FieldsMayExpire():
@@ -72,35 +72,35 @@ func (c *Call) checkFieldExpiry(k *keyspace.Key, at int64) {
 
 // copyKey copies the value and expiry of one key to another. It fails the call and returns false if the destination
 // cannot hold the value, for example because fields would lose their expiry.
-func (c *Call) copyKey(from, to *keyspace.Key) bool {
-	if from.Kind() == keyspace.KindEtcd && !to.FieldsMayExpire() {
+func (c *Call) copyKey(src, dst *keyspace.Key) bool {
+	if src.Kind() == keyspace.KindEtcd && !dst.FieldsMayExpire() {
 		c.fail(reply.Unsupported + "the name is too long for a virtual etcd")
 		return false
 	}
-	c.checkFieldExpiry(to, from.LastFieldExpiry())
+	c.checkFieldExpiry(dst, src.LastFieldExpiry())
 	if c.failed() {
 		return false
 	}
-	from.CopyTo(to)
+	src.CopyTo(dst)
 	return true
 }
 
 // fieldExpiry parses argument i as the expiry of fields. It may be in the past, but is never 0.
 func (c *Call) fieldExpiry(i int, t syntax.Timing) int64 {
-	if c.int(i) < 0 {
+	if c.intArg(i) < 0 {
 		c.fail("ERR invalid expire time, must be >= 0")
 	}
-	at := c.expireTime(i, t)
-	if at > fieldExpiryMax {
+	expiry := c.expireTime(i, t)
+	if expiry > fieldExpiryMax {
 		c.failExpiry()
 	}
-	return at
+	return expiry
 }
 
-// lastFields parses "FIELDS count name ..." after the key.
-func (c *Call) lastFields() (names [][]byte) {
+// trailingFields parses "FIELDS count name ..." after the key.
+func (c *Call) trailingFields() (names [][]byte) {
 	switch n, ok := syntax.ParseInt(c.arg(3)); {
-	case !c.is(2, "fields"):
+	case !c.argIs(2, "fields"):
 		c.fail("ERR Mandatory argument FIELDS is missing or not at the right position")
 	case !ok || n < 1:
 		c.fail("ERR Number of fields must be a positive integer")
@@ -112,13 +112,13 @@ func (c *Call) lastFields() (names [][]byte) {
 	return nil
 }
 
-// fieldsAndOptions parses c.args[from:], which consists of "FIELDS count", width arguments for each field, and options
-// before or after them. The callback parses the option at argument i, and returns the number of arguments that it
-// consumed, or 0 for an unknown option. errCount is the error for an invalid count.
-func (c *Call) fieldsAndOptions(from, width int, errCount string, option func(i int) int) (fields [][]byte) {
-	for i := from; i < len(c.args) && !c.failed(); {
-		if !c.is(i, "fields") {
-			n := option(i)
+// fieldsAndOptions parses c.args[start:], which consists of "FIELDS count", argsPerField arguments for each field, and
+// options before or after them. The function parseOption parses the option at argument i, and returns the number of
+// arguments that it consumed, or 0 for an unknown option. errCount is the error for an invalid count.
+func (c *Call) fieldsAndOptions(start, argsPerField int, errCount string, parseOption func(i int) int) (fields [][]byte) {
+	for i := start; i < len(c.args) && !c.failed(); {
+		if !c.argIs(i, "fields") {
+			n := parseOption(i)
 			if n == 0 {
 				c.fail("ERR unknown argument: " + string(c.arg(i)[:min(len(c.arg(i)), 128)]))
 			}
@@ -132,10 +132,10 @@ func (c *Call) fieldsAndOptions(from, width int, errCount string, option func(i 
 			c.fail("ERR FIELDS keyword specified multiple times")
 		case !ok || n < 1:
 			c.fail(errCount)
-		case n > int64((len(c.args)-i)/width):
+		case n > int64((len(c.args)-i)/argsPerField):
 			c.fail("ERR wrong number of arguments")
 		default:
-			fields = c.args[i : i+int(n)*width]
+			fields = c.args[i : i+int(n)*argsPerField]
 			i += len(fields)
 		}
 	}
@@ -146,16 +146,17 @@ func (c *Call) fieldsAndOptions(from, width int, errCount string, option func(i 
 }
 
 // answerFields replies with a number for each field, or fieldAbsent if the field does not exist.
-func (c *Call) answerFields(h *keyspace.Hash, names [][]byte, number func(name []byte) int64) {
+func (c *Call) answerFields(h *keyspace.Hash, names [][]byte, resultOf func(name []byte) int64) {
 	c.answerEach(names, func(name []byte) reply.Reply {
 		if _, exists := h.Get(name); exists {
-			return reply.Int(number(name))
+			return reply.Int(resultOf(name))
 		}
 		return reply.Int(fieldAbsent)
 	})
 }
 
-// answerValues replies with the value of each field. It calls change for each existing field after reading it.
+// answerValues replies with the value of each field. It calls the function change for each existing field after reading
+// it.
 func (c *Call) answerValues(h *keyspace.Hash, names [][]byte, change func(name []byte)) {
 	values := make([][]byte, len(names))
 	for i, name := range names {
@@ -172,23 +173,23 @@ func (c *Call) answerValues(h *keyspace.Hash, names [][]byte, change func(name [
 func expireFields(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
 		// Redis checks the key's type before the arguments.
-		c.typed(1, keyspace.KindHash)
-		at := c.fieldExpiry(2, t)
+		c.keyOfKind(1, keyspace.KindHash)
+		expiry := c.fieldExpiry(2, t)
 		var nx, xx, gt, lt bool
 		names := c.fieldsAndOptions(3, 1, "ERR Parameter `numFields` should be greater than 0", func(i int) int {
-			return c.flag(i, "nx", &nx) + c.flag(i, "xx", &xx) + c.flag(i, "gt", &gt) + c.flag(i, "lt", &lt)
+			return c.parseFlag(i, "nx", &nx) + c.parseFlag(i, "xx", &xx) + c.parseFlag(i, "gt", &gt) + c.parseFlag(i, "lt", &lt)
 		})
 		if nx && (xx || gt || lt) || gt && lt {
 			c.fail("ERR Multiple condition flags specified")
 		}
-		h := c.expiringHash(at)
+		h := c.expiringHash(expiry)
 		c.answerFields(h, names, func(name []byte) int64 {
-			before := h.Expires(name)
-			if never := before == 0; nx && !never || xx && never || gt && (never || at <= before) || lt && !never && at >= before {
+			oldExpiry := h.Expires(name)
+			if isPermanent := oldExpiry == 0; nx && !isPermanent || xx && isPermanent || gt && (isPermanent || expiry <= oldExpiry) || lt && !isPermanent && expiry >= oldExpiry {
 				return fieldUnchanged
 			}
-			h.Expire(name, at)
-			if at <= c.Space.Now() {
+			h.Expire(name, expiry)
+			if expiry <= c.Space.Now() {
 				return fieldDeleted
 			}
 			return fieldChanged
@@ -196,9 +197,9 @@ func expireFields(t syntax.Timing) func(*Call) {
 	}
 }
 
-// flag sets *set if argument i equals word. It returns the number of arguments that it consumed, 1 or 0.
-func (c *Call) flag(i int, word string, set *bool) int {
-	if !c.is(i, word) {
+// parseFlag sets *set if argument i equals word. It returns the number of arguments that it consumed, 1 or 0.
+func (c *Call) parseFlag(i int, word string, set *bool) int {
+	if !c.argIs(i, word) {
 		return 0
 	}
 	*set = true
@@ -208,22 +209,22 @@ func (c *Call) flag(i int, word string, set *bool) int {
 func readFieldExpiry(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
 		h := c.hash(1)
-		c.answerFields(h, c.lastFields(), func(name []byte) int64 {
-			at := h.Expires(name)
-			if at == 0 {
+		c.answerFields(h, c.trailingFields(), func(name []byte) int64 {
+			expiry := h.Expires(name)
+			if expiry == 0 {
 				return fieldPermanent
 			}
 			if !t.At {
-				at -= c.Space.Now()
+				expiry -= c.Space.Now()
 			}
-			return (at + t.Unit - 1) / t.Unit
+			return (expiry + t.Unit - 1) / t.Unit
 		})
 	}
 }
 
 func runHPersist(c *Call) {
 	h := c.hash(1)
-	c.answerFields(h, c.lastFields(), func(name []byte) int64 {
+	c.answerFields(h, c.trailingFields(), func(name []byte) int64 {
 		if h.Expires(name) == 0 {
 			return fieldPermanent
 		}
@@ -234,56 +235,57 @@ func runHPersist(c *Call) {
 
 func runHGetDel(c *Call) {
 	h := c.hash(1)
-	c.answerValues(h, c.lastFields(), func(name []byte) { h.Delete(name) })
+	c.answerValues(h, c.trailingFields(), func(name []byte) { h.Delete(name) })
 }
 
 const errFieldCount = "ERR invalid number of fields"
 
 // expiryOption parses EX, PX, EXAT or PXAT with a time, or a keyword that excludes them.
 type expiryOption struct {
-	// other is that keyword in upper case: PERSIST or KEEPTTL.
-	other string
-	given bool
-	// at is the expiry in unix ms, or 0 if no time was given.
-	at int64
+	// keyword is that keyword in upper case: PERSIST or KEEPTTL.
+	keyword string
+	// isSet is true if the call has a time or the keyword.
+	isSet bool
+	// unixMillis is the expiry, or 0 if no time was given.
+	unixMillis int64
 }
 
 // parse returns the number of arguments that it consumed, or 0 if argument i is not an expiry option.
 func (o *expiryOption) parse(c *Call, i int) (n int) {
-	t, timed := syntax.TimingOf(c.arg(i))
+	t, isTiming := syntax.TimingOf(c.arg(i))
 	switch {
-	case !timed && !c.is(i, strings.ToLower(o.other)):
+	case !isTiming && !c.argIs(i, strings.ToLower(o.keyword)):
 		return 0
-	case o.given:
-		c.fail("ERR Only one of EX, PX, EXAT, PXAT or " + o.other + " arguments can be specified")
-	case timed && i+1 == len(c.args):
+	case o.isSet:
+		c.fail("ERR Only one of EX, PX, EXAT, PXAT or " + o.keyword + " arguments can be specified")
+	case isTiming && i+1 == len(c.args):
 		c.fail("ERR missing expire time")
-	case timed:
-		o.at = c.fieldExpiry(i+1, t)
+	case isTiming:
+		o.unixMillis = c.fieldExpiry(i+1, t)
 		n = 1
 	}
-	o.given = true
+	o.isSet = true
 	return n + 1
 }
 
 func runHGetEx(c *Call) {
 	// Redis checks the key's type before the arguments.
-	c.typed(1, keyspace.KindHash)
-	expiry := expiryOption{other: "PERSIST"}
+	c.keyOfKind(1, keyspace.KindHash)
+	expiry := expiryOption{keyword: "PERSIST"}
 	names := c.fieldsAndOptions(2, 1, errFieldCount, func(i int) int { return expiry.parse(c, i) })
-	h := c.expiringHash(expiry.at)
+	h := c.expiringHash(expiry.unixMillis)
 	c.answerValues(h, names, func(name []byte) {
-		if expiry.given {
-			h.Expire(name, expiry.at)
+		if expiry.isSet {
+			h.Expire(name, expiry.unixMillis)
 		}
 	})
 }
 
 func runHSetEx(c *Call) {
-	expiry := expiryOption{other: "KEEPTTL"}
+	expiry := expiryOption{keyword: "KEEPTTL"}
 	var fnx, fxx, nx, xx bool
 	pairs := c.fieldsAndOptions(2, 2, errFieldCount, func(i int) int {
-		return expiry.parse(c, i) + c.flag(i, "fnx", &fnx) + c.flag(i, "fxx", &fxx) + c.flag(i, "nx", &nx) + c.flag(i, "xx", &xx)
+		return expiry.parse(c, i) + c.parseFlag(i, "fnx", &fnx) + c.parseFlag(i, "fxx", &fxx) + c.parseFlag(i, "nx", &nx) + c.parseFlag(i, "xx", &xx)
 	})
 	if fnx && fxx {
 		c.fail("ERR Only one of FXX or FNX arguments can be specified")
@@ -291,7 +293,7 @@ func runHSetEx(c *Call) {
 	if nx && xx {
 		c.fail(errSyntax)
 	}
-	h := c.expiringHash(expiry.at)
+	h := c.expiringHash(expiry.unixMillis)
 	allowed := !(nx && h.Len() > 0) && !(xx && h.Len() == 0)
 	for i := 0; i < len(pairs) && allowed && (fnx || fxx); i += 2 {
 		_, exists := h.Get(pairs[i])
@@ -299,8 +301,8 @@ func runHSetEx(c *Call) {
 	}
 	for i := 0; i < len(pairs) && allowed && !c.Space.Stopped(); i += 2 {
 		h.Update(pairs[i], pairs[i+1])
-		if keeps := expiry.given && expiry.at == 0; !keeps {
-			h.Expire(pairs[i], expiry.at)
+		if keepTTL := expiry.isSet && expiry.unixMillis == 0; !keepTTL {
+			h.Expire(pairs[i], expiry.unixMillis)
 		}
 	}
 	c.answerBool(allowed)

@@ -17,8 +17,8 @@ import (
 
 const someTime = 1_800_000_000_000
 
-// stoppedClock returns a database whose clock moves only when the test sets it.
-func stoppedClock() *localDB {
+// newLocalWithStoppedClock returns a database whose clock moves only when the test sets it.
+func newLocalWithStoppedClock() *localDB {
 	l := newLocal()
 	l.now = someTime
 	return l
@@ -29,8 +29,8 @@ func stoppedClock() *localDB {
 func (l *localDB) replay(t *testing.T, script string) {
 	t.Helper()
 	for line := range strings.Lines(script) {
-		command, want, is := strings.Cut(line, " => ")
-		if !is {
+		command, want, ok := strings.Cut(line, " => ")
+		if !ok {
 			continue
 		}
 		args := words(command)
@@ -48,14 +48,14 @@ func (l *localDB) replay(t *testing.T, script string) {
 }
 
 func unhex(word string) string {
-	if digits, is := strings.CutPrefix(word, "0x"); is {
+	if digits, ok := strings.CutPrefix(word, "0x"); ok {
 		b, _ := hex.DecodeString(digits)
 		return string(b)
 	}
 	return word
 }
 
-func recorded(t *testing.T, name string) string {
+func readTestdata(t *testing.T, name string) string {
 	script, err := os.ReadFile("testdata/" + name)
 	if err != nil {
 		t.Fatal(err)
@@ -65,26 +65,26 @@ func recorded(t *testing.T, name string) string {
 
 // The replies are recorded, because CI runs Redis 7.0, which lacks these commands.
 func TestHashExpiryAsRecorded(t *testing.T) {
-	stoppedClock().replay(t, recorded(t, "hashexpiry.txt"))
-	inPages(t)
-	stoppedClock().replay(t, recorded(t, "hashexpiry.txt"))
+	newLocalWithStoppedClock().replay(t, readTestdata(t, "hashexpiry.txt"))
+	useSmallPages(t)
+	newLocalWithStoppedClock().replay(t, readTestdata(t, "hashexpiry.txt"))
 }
 
 func TestDamagedDumpsOfFieldsThatExpire(t *testing.T) {
-	here := stoppedClock()
-	for _, word := range strings.Fields(recorded(t, "hashexpiry.txt")) {
+	local := newLocalWithStoppedClock()
+	for _, word := range strings.Fields(readTestdata(t, "hashexpiry.txt")) {
 		if !strings.HasPrefix(word, "0x") {
 			continue
 		}
 		value := []byte(unhex(word))
 		value = value[:len(value)-10]
 		for i := range value {
-			if got := here.do("restore", "d", "0", signedDump(value[:i]), "replace"); got[0] != '-' {
-				t.Errorf("%d bytes of %s are restored", i, word)
+			if got := local.do("restore", "d", "0", withChecksum(value[:i]), "replace"); got[0] != '-' {
+				t.Errorf("RESTORE accepts the first %d bytes of %s", i, word)
 			}
 			for _, b := range []byte{0, 1, 0x7f, 0x80, 0x81, 0xc3, 0xff} {
-				here.do("restore", "d", "0", signedDump(slices.Concat(value[:i], []byte{b}, value[i+1:])), "replace")
-				here.do("dump", "d")
+				local.do("restore", "d", "0", withChecksum(slices.Concat(value[:i], []byte{b}, value[i+1:])), "replace")
+				local.do("dump", "d")
 			}
 		}
 	}
@@ -101,67 +101,67 @@ func TestAHashWithOnlyExpiredFieldsIsAbsent(t *testing.T) {
 		"get h => $-1\n rpush h a => :1\n ttl h => :-1\n hsweep h => +OK\n llen h => :1",
 		"set s v => +OK\n renamenx s h => :1\n get h => $1 v",
 	} {
-		here := stoppedClock()
-		here.replay(t, "hsetex h px 10 fields 2 a 1 b 1 => :1\n expire h 100 => :1")
-		here.now += 10
-		here.replay(t, script)
+		local := newLocalWithStoppedClock()
+		local.replay(t, "hsetex h px 10 fields 2 a 1 b 1 => :1\n expire h 100 => :1")
+		local.now += 10
+		local.replay(t, script)
 	}
 }
 
 func TestFieldsDoNotLoseTheirExpiry(t *testing.T) {
 	const refusal = " => -" + reply.Unsupported + "the name of the hash is too long for fields that expire\n"
-	here := stoppedClock()
-	here.replay(t, "hsetex h px 10 fields 1 a 1 => :1\n hset h b 2 => :1")
-	_, dump, _ := strings.Cut(strings.TrimSuffix(here.do("dump", "h"), "\r\n"), "\r\n")
+	local := newLocalWithStoppedClock()
+	local.replay(t, "hsetex h px 10 fields 1 a 1 => :1\n hset h b 2 => :1")
+	_, dump, _ := strings.Cut(strings.TrimSuffix(local.do("dump", "h"), "\r\n"), "\r\n")
 	names := strings.NewReplacer("LONG", strings.Repeat("x", 32_000), "ALMOST", strings.Repeat("x", 31_999), "DUMP", "0x"+hex.EncodeToString([]byte(dump)))
-	here.replay(t, names.Replace("copy h LONG"+refusal+"rename h LONG"+refusal+"renamenx h LONG"+refusal+"restore LONG 0 DUMP"+refusal+
+	local.replay(t, names.Replace("copy h LONG"+refusal+"rename h LONG"+refusal+"renamenx h LONG"+refusal+"restore LONG 0 DUMP"+refusal+
 		"hsetex LONG ex 1 fields 1 a 1"+refusal+"exists LONG => :0\n copy h ALMOST => :1\n move ALMOST 1"+refusal+"hlen ALMOST => :2"))
-	here.now += 10
-	here.replay(t, names.Replace("rename h LONG => +OK\n hgetall LONG => *2 $1 b $1 2\n hexpire LONG 1 fields 1 b"+refusal+"hexpire LONG 0 fields 1 b => *1 :2"))
+	local.now += 10
+	local.replay(t, names.Replace("rename h LONG => +OK\n hgetall LONG => *2 $1 b $1 2\n hexpire LONG 1 fields 1 b"+refusal+"hexpire LONG 0 fields 1 b => *1 :2"))
 }
 
 func TestNoFieldExpiresBelowLevelThree(t *testing.T) {
 	const refusal = " => -" + reply.Unsupported + "fields cannot expire until the upgrade of the cluster is finished: run flotilla upgrade finish\n"
-	here := stoppedClock()
-	here.do("hsetex", "g", "ex", "1", "fields", "1", "a", "1")
-	_, dump, _ := strings.Cut(strings.TrimSuffix(here.do("dump", "g"), "\r\n"), "\r\n")
-	here.shortStrings = true
-	here.replay(t, "hsetex h fields 2 a 1 b 2 => :1\n hexpire h 1 fields 1 a"+refusal+"hgetex h ex 1 fields 1 a"+refusal+"hsetex h ex 1 fields 1 a 1"+refusal+
+	local := newLocalWithStoppedClock()
+	local.do("hsetex", "g", "ex", "1", "fields", "1", "a", "1")
+	_, dump, _ := strings.Cut(strings.TrimSuffix(local.do("dump", "g"), "\r\n"), "\r\n")
+	local.shortStrings = true
+	local.replay(t, "hsetex h fields 2 a 1 b 2 => :1\n hexpire h 1 fields 1 a"+refusal+"hgetex h ex 1 fields 1 a"+refusal+"hsetex h ex 1 fields 1 a 1"+refusal+
 		"restore r 0 0x"+hex.EncodeToString([]byte(dump))+refusal+"httl h fields 1 a => *1 :-1\n hgetdel h fields 1 b => *1 $1 2")
 }
 
 // A sweep must stay within the limits of a program, or every retry of it would fail too.
 func TestSweepsAreBounded(t *testing.T) {
-	for _, test := range []struct{ fields, bytes, sweeps int }{{2*sweptMax + 1, 1, 3}, {60, 100 << 10, 2}} {
-		here := stoppedClock()
+	for _, test := range []struct{ fields, bytes, sweeps int }{{2*sweepFieldsMax + 1, 1, 3}, {60, 100 << 10, 2}} {
+		local := newLocalWithStoppedClock()
 		args := []string{"hsetex", "h", "px", "10", "fields", strconv.Itoa(test.fields)}
 		for i := range test.fields {
 			args = append(args, strconv.Itoa(i), strings.Repeat("v", test.bytes))
 		}
-		here.do(args...)
-		here.do("hset", "h", "stays", "1")
-		here.now += 10
+		local.do(args...)
+		local.do("hset", "h", "stays", "1")
+		local.now += 10
 		sweeps := 0
-		for ; here.stored["h"].Kind&keyspace.Timed != 0 && sweeps < 10; sweeps++ {
-			here.do(catalog.Sweep, "h")
+		for ; local.stored["h"].Kind&keyspace.Timed != 0 && sweeps < 10; sweeps++ {
+			local.do(catalog.Sweep, "h")
 		}
-		if size := keyspace.New(here, here.now).Key([]byte("h")).Size(); sweeps != test.sweeps || size > 100 {
+		if size := keyspace.New(local, local.now).Key([]byte("h")).Size(); sweeps != test.sweeps || size > 100 {
 			t.Errorf("%+v: %d bytes are left after %d sweeps", test, size, sweeps)
 		}
 	}
 }
 
 func TestRandomFieldsAreFairAmongExpiredOnes(t *testing.T) {
-	here := stoppedClock()
+	local := newLocalWithStoppedClock()
 	for i := range 40 {
-		here.do("hsetex", "h", "px", strconv.Itoa(10+i/36), "fields", "1", strconv.Itoa(i), "v")
+		local.do("hsetex", "h", "px", strconv.Itoa(10+i/36), "fields", "1", strconv.Itoa(i), "v")
 	}
-	here.now += 10
-	drawn := make(map[string]int)
+	local.now += 10
+	timesDrawn := make(map[string]int)
 	for range 1000 {
-		drawn[here.do("hrandfield", "h")]++
+		timesDrawn[local.do("hrandfield", "h")]++
 	}
-	if counts := slices.Sorted(maps.Values(drawn)); len(counts) != 4 || counts[0] < 200 {
-		t.Errorf("drawn: %v", drawn)
+	if counts := slices.Sorted(maps.Values(timesDrawn)); len(counts) != 4 || counts[0] < 200 {
+		t.Errorf("drawn: %v", timesDrawn)
 	}
 }

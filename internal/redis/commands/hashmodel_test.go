@@ -26,39 +26,39 @@ type plainHash struct {
 
 type plainField struct{ value, expires int64 }
 
-// at returns a copy without the data that has expired by now.
-func (m plainHashes) at(now int64) plainHashes {
-	left := make(plainHashes)
+// withoutExpired returns a copy without the data that has expired by now.
+func (m plainHashes) withoutExpired(now int64) plainHashes {
+	live := make(plainHashes)
 	for name, h := range m {
 		h.fields = maps.Clone(h.fields)
 		maps.DeleteFunc(h.fields, func(_ string, f plainField) bool { return f.expires != 0 && f.expires <= now })
 		if len(h.fields) > 0 && (h.expires == 0 || h.expires > now) {
-			left[name] = h
+			live[name] = h
 		}
 	}
-	return left
+	return live
 }
 
-// change applies a command of hashGrammar to the model. It returns the expected reply in the format of flat.
+// change applies a command of hashGrammar to the model. It returns the expected reply in the format of flatten.
 func (m plainHashes) change(args []string, now int64) (want string) {
 	key, number := args[1], func(i int) int64 { n, _ := strconv.ParseInt(args[i], 10, 64); return n }
 	h, exists := m[key]
 	if !exists {
 		h.fields = make(map[string]plainField)
 	}
-	count := func(b bool) string { return map[bool]string{false: "0", true: "1"}[b] }
+	boolReply := func(b bool) string { return map[bool]string{false: "0", true: "1"}[b] }
 	switch args[0] {
 	case "hset":
-		_, had := h.fields[args[2]]
-		h.fields[args[2]], want = plainField{value: number(3)}, count(!had)
+		_, existed := h.fields[args[2]]
+		h.fields[args[2]], want = plainField{value: number(3)}, boolReply(!existed)
 	case "hincrby":
 		f := h.fields[args[2]]
 		f.value += number(3)
 		h.fields[args[2]], want = f, fmt.Sprint(f.value)
 	case "hdel":
-		_, had := h.fields[args[2]]
+		_, existed := h.fields[args[2]]
 		delete(h.fields, args[2])
-		want = count(had)
+		want = boolReply(existed)
 	case "hsetex":
 		for i := 6; i < len(args); i += 2 {
 			f := plainField{number(i + 1), h.fields[args[i]].expires}
@@ -71,9 +71,9 @@ func (m plainHashes) change(args []string, now int64) (want string) {
 		}
 	case "hpexpire", "hpersist":
 		name := args[len(args)-1]
-		f, had := h.fields[name]
+		f, existed := h.fields[name]
 		switch {
-		case !had:
+		case !existed:
 			return "-2"
 		case args[0] == "hpersist" && f.expires == 0:
 			return "-1"
@@ -86,22 +86,22 @@ func (m plainHashes) change(args []string, now int64) (want string) {
 		h.fields[name] = f
 	case "pexpire":
 		h.expires = now + number(2)
-		want = count(exists)
+		want = boolReply(exists)
 	case "del":
-		h, want = plainHash{}, count(exists)
+		h, want = plainHash{}, boolReply(exists)
 	case "copy", "renamenx", "move":
-		to := args[2]
+		dst := args[2]
 		if args[0] == "move" {
-			to = string(keyname.In(1, []byte(key)))
+			dst = string(keyname.In(1, []byte(key)))
 		}
-		_, taken := m[to]
+		_, dstExists := m[dst]
 		switch {
 		case !exists && args[0] == "renamenx":
 			return errNoSuchKey
-		case !exists || taken && args[0] != "copy":
+		case !exists || dstExists && args[0] != "copy":
 			return "0"
 		}
-		m[to], want = h, "1"
+		m[dst], want = h, "1"
 		if args[0] != "copy" {
 			h = plainHash{}
 		}
@@ -123,13 +123,13 @@ var hashGrammar = grammar{
 	"MS":    {"0", "1", "5", "9", "20", "21", "50"},
 }
 
-// flat flattens a reply into a list of its strings and numbers.
-func flat(r reply.Reply) (all []string) {
+// flatten flattens a reply into a list of its strings and numbers.
+func flatten(r reply.Reply) (items []string) {
 	for _, e := range r.Elems {
-		all = append(all, flat(e)...)
+		items = append(items, flatten(e)...)
 	}
 	for _, b := range r.List {
-		all = append(all, string(b))
+		items = append(items, string(b))
 	}
 	switch {
 	case r.Kind == reply.KindInt || r.Kind == reply.KindBool:
@@ -137,13 +137,13 @@ func flat(r reply.Reply) (all []string) {
 	case r.Text != "" || r.Data != nil:
 		return []string{r.Text + string(r.Data)}
 	}
-	return all
+	return items
 }
 
 // hashProgram runs commands in a Space, and records the replies that differ from the model's.
 type hashProgram struct {
-	env    *Env
-	faults []string
+	env        *Env
+	mismatches []string
 }
 
 func (p *hashProgram) do(args ...string) []string {
@@ -151,16 +151,18 @@ func (p *hashProgram) do(args ...string) []string {
 	for _, a := range args {
 		bytes = append(bytes, []byte(a))
 	}
-	return flat(Run(p.env, bytes))
+	return flatten(Run(p.env, bytes))
 }
 
-func (p *hashProgram) same(what string, got []string, want ...string) {
+func (p *hashProgram) checkEqual(label string, got []string, want ...string) {
 	if !slices.Equal(got, want) {
-		p.faults = append(p.faults, fmt.Sprintf("%s: got %q, want %q", what, got, want))
+		p.mismatches = append(p.mismatches, fmt.Sprintf("%s: got %q, want %q", label, got, want))
 	}
 }
 
-func (p *hashProgram) want(line string, want ...string) { p.same(line, p.do(words(line)...), want...) }
+func (p *hashProgram) checkReply(line string, want ...string) {
+	p.checkEqual(line, p.do(words(line)...), want...)
+}
 
 func sortedPairs(list []string) (pairs []string) {
 	for pair := range slices.Chunk(list, 2) {
@@ -170,8 +172,8 @@ func sortedPairs(list []string) (pairs []string) {
 	return pairs
 }
 
-// read reads a hash with every read command, and compares the replies with h.
-func (p *hashProgram) read(key string, h plainHash, names []string) {
+// checkReads reads a hash with every read command, and compares the replies with h.
+func (p *hashProgram) checkReads(key string, h plainHash, names []string) {
 	var list, expiries, scanned []string
 	for _, name := range names {
 		f, exists := h.fields[name]
@@ -187,24 +189,24 @@ func (p *hashProgram) read(key string, h plainHash, names []string) {
 		}
 	}
 	pairs := sortedPairs(list)
-	p.want("hlen "+key, fmt.Sprint(len(pairs)))
-	p.want("exists "+key, fmt.Sprint(min(len(pairs), 1)))
-	p.want(fmt.Sprint("hpexpiretime ", key, " fields ", len(names), " ", strings.Join(names, " ")), expiries...)
-	p.same("hgetall "+key, sortedPairs(p.do("hgetall", key)), pairs...)
+	p.checkReply("hlen "+key, fmt.Sprint(len(pairs)))
+	p.checkReply("exists "+key, fmt.Sprint(min(len(pairs), 1)))
+	p.checkReply(fmt.Sprint("hpexpiretime ", key, " fields ", len(names), " ", strings.Join(names, " ")), expiries...)
+	p.checkEqual("hgetall "+key, sortedPairs(p.do("hgetall", key)), pairs...)
 	for page := p.do("hscan", key, "0"); ; page = p.do("hscan", key, page[0]) {
 		scanned = append(scanned, page[1:]...)
 		if page[0] == "0" || p.env.Space.IsSpeculative() {
 			break
 		}
 	}
-	p.same("hscan "+key, sortedPairs(scanned), pairs...)
+	p.checkEqual("hscan "+key, sortedPairs(scanned), pairs...)
 	drawn := slices.DeleteFunc(slices.Compact(sortedPairs(p.do("hrandfield", key, "3", "withvalues"))), func(s string) bool { return !slices.Contains(pairs, s) })
-	p.same("fields of hrandfield "+key, []string{fmt.Sprint(len(drawn))}, fmt.Sprint(min(3, len(pairs))))
+	p.checkEqual("fields of hrandfield "+key, []string{fmt.Sprint(len(drawn))}, fmt.Sprint(min(3, len(pairs))))
 	if len(pairs) > 0 {
-		p.want("pexpiretime "+key, map[bool]string{false: fmt.Sprint(h.expires), true: "-1"}[h.expires == 0])
+		p.checkReply("pexpiretime "+key, map[bool]string{false: fmt.Sprint(h.expires), true: "-1"}[h.expires == 0])
 	}
 	if p.env.Space.Database() == 0 {
-		p.want("sort list"+key+" by *->"+names[0]+" get *->"+names[0], strings.Join(p.do("hget", key, names[0]), ""))
+		p.checkReply("sort list"+key+" by *->"+names[0]+" get *->"+names[0], strings.Join(p.do("hget", key, names[0]), ""))
 	}
 }
 
@@ -212,20 +214,20 @@ func (p *hashProgram) read(key string, h plainHash, names []string) {
 func (p *hashProgram) run(m plainHashes, lines, names []string) plainHashes {
 	now := p.env.Space.Now()
 	for _, line := range lines {
-		p.want(line, m.change(words(line), now))
-		m = m.at(now)
+		p.checkReply(line, m.change(words(line), now))
+		m = m.withoutExpired(now)
 	}
 	key := []string{"g", "h"}[len(lines)%2]
-	p.read(key, m[key], names)
+	p.checkReads(key, m[key], names)
 	if len(lines) == 0 {
 		p.env.Space.Select(1)
-		p.read(key, m[string(keyname.In(1, []byte(key)))], names)
+		p.checkReads(key, m[string(keyname.In(1, []byte(key)))], names)
 		p.env.Space.Select(0)
 	}
 	if dump := p.do("dump", key); len(lines) == 1 && len(dump) == 1 {
 		p.do("restore", "r", "0", dump[0], "replace")
 		p.do("rpush", "listr", "r")
-		p.read("r", plainHash{fields: m[key].fields}, names)
+		p.checkReads("r", plainHash{fields: m[key].fields}, names)
 		p.do("del", "listr")
 	}
 	return m
@@ -247,43 +249,43 @@ func (f lazySource) Load(name []byte) (keyspace.Stored, bool, error) {
 // TestFieldsExpireAsInAModel runs batches of programs while time passes. Some programs have to fetch pages and rerun,
 // and some are undone.
 func TestFieldsExpireAsInAModel(t *testing.T) {
-	inPages(t)
+	useSmallPages(t)
 	for seed, fields := range []int{2, 2, 4, 4, 12, 12, 60, 60} {
 		rng := rand.New(rand.NewPCG(uint64(seed), 0))
-		g, here, m := maps.Clone(hashGrammar), stoppedClock(), make(plainHashes)
+		g, local, m := maps.Clone(hashGrammar), newLocalWithStoppedClock(), make(plainHashes)
 		for i := range fields {
 			// Some names are long enough to need their own pages.
 			g["FIELD"] = append(g["FIELD"], fmt.Sprint("f", i, strings.Repeat("x", 25*(i%5/3))))
 		}
-		here.replay(t, "rpush listg g => :1\n rpush listh h => :1")
+		local.replay(t, "rpush listg g => :1\n rpush listh h => :1")
 		for range 200 {
-			here.now += rng.Int64N(int64(2 + 80/fields))
-			source := lazySource{localDB: here}
+			local.now += rng.Int64N(int64(2 + 80/fields))
+			source := lazySource{localDB: local}
 			if seed%2 == 1 {
 				source.fetched = make(map[string]bool)
 			}
-			env := &Env{Space: keyspace.New(source, here.now), Random: here.random, Level: protocol.Level3}
-			env.Space.DrawIDs(here.random.Uint64)
+			env := &Env{Space: keyspace.New(source, local.now), Random: local.random, Level: protocol.Level3}
+			env.Space.DrawIDs(local.random.Uint64)
 			for range 1 + rng.IntN(3) {
 				lines := make([]string, rng.IntN(5))
 				for i := range lines {
 					lines[i] = g.line(rng)
 				}
 				p := hashProgram{env: env}
-				next := p.run(m.at(here.now), lines, g["FIELD"])
+				next := p.run(m.withoutExpired(local.now), lines, g["FIELD"])
 				for env.Space.IsSpeculative() {
 					for _, name := range env.Space.Missing() {
 						source.fetched[string(name)] = true
 					}
 					env.Space.Undo()
-					p.faults = nil
-					next = p.run(m.at(here.now), lines, g["FIELD"])
+					p.mismatches = nil
+					next = p.run(m.withoutExpired(local.now), lines, g["FIELD"])
 				}
 				if len(lines) == 0 && len(env.Space.Changes()) > 0 {
-					p.faults = append(p.faults, "reads have changed a key")
+					p.mismatches = append(p.mismatches, "reads have changed a key")
 				}
-				if len(p.faults) > 0 || env.Space.Stopped() {
-					t.Fatalf("seed %d at %d, stopped %v: %q\n%s", seed, here.now, env.Space.Stopped(), lines, strings.Join(p.faults, "\n"))
+				if len(p.mismatches) > 0 || env.Space.Stopped() {
+					t.Fatalf("seed %d at %d, stopped %v: %q\n%s", seed, local.now, env.Space.Stopped(), lines, strings.Join(p.mismatches, "\n"))
 				}
 				if rng.IntN(5) == 0 {
 					env.Space.Undo()
@@ -292,30 +294,30 @@ func TestFieldsExpireAsInAModel(t *testing.T) {
 				env.Space.Take()
 				m = next
 			}
-			here.store(env.Space.Net())
-			checkSwept(t, here, []string{"g", "h"}[rng.IntN(2)], m.at(here.now))
+			local.store(env.Space.Net())
+			checkSwept(t, local, []string{"g", "h"}[rng.IntN(2)], m.withoutExpired(local.now))
 		}
 	}
 }
 
 // checkSwept checks the record that a sweep would leave. The key must exist only if it has fields, and its trailer must
 // hold the earliest expiry.
-func checkSwept(t *testing.T, here *localDB, key string, m plainHashes) {
+func checkSwept(t *testing.T, local *localDB, key string, m plainHashes) {
 	t.Helper()
-	after := stoppedClock()
-	after.now, after.stored = here.now, maps.Clone(here.stored)
-	after.do(catalog.Sweep, key)
-	stored, _, _ := after.Load([]byte(key))
+	swept := newLocalWithStoppedClock()
+	swept.now, swept.stored = local.now, maps.Clone(local.stored)
+	swept.do(catalog.Sweep, key)
+	stored, _, _ := swept.Load([]byte(key))
 	var got, want string
 	if stored.Kind&keyspace.Timed != 0 {
 		got = fmt.Sprintf("%x", stored.Body[len(stored.Body)-8:])
 	}
 	for _, f := range m[key].fields {
-		if at := fmt.Sprintf("%016x", f.expires); f.expires != 0 && (want == "" || at < want) {
-			want = at
+		if expiry := fmt.Sprintf("%016x", f.expires); f.expires != 0 && (want == "" || expiry < want) {
+			want = expiry
 		}
 	}
 	if _, exists := m[key]; got != want || exists != (stored.Version != 0) {
-		t.Fatalf("at %d, a sweep of %s leaves version %d and the expiry %q, want %q: %v", here.now, key, stored.Version, got, want, m[key])
+		t.Fatalf("at %d, a sweep of %s leaves version %d and the expiry %q, want %q: %v", local.now, key, stored.Version, got, want, m[key])
 	}
 }

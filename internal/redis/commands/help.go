@@ -9,15 +9,15 @@ import (
 
 // answerHelp replies to a HELP subcommand with text, between the standard header and footer.
 func (c *Call) answerHelp(text string) {
-	lines := []reply.Reply{reply.Status(c.container() + " <subcommand> [<argument> ...]")}
+	lines := []reply.Reply{reply.Status(c.parentName() + " <subcommand> [<argument> ...]")}
 	for line := range strings.SplitSeq(text, "\n") {
 		lines = append(lines, reply.Status(line))
 	}
 	c.answer(reply.Array(append(lines, reply.Status("HELP"), reply.Status("    Show this list."))...))
 }
 
-// container returns the name of this subcommand's parent command, in upper case.
-func (c *Call) container() string {
+// parentName returns the name of this subcommand's parent command, in upper case.
+func (c *Call) parentName() string {
 	name, _, _ := strings.Cut(c.command.Name, "|")
 	return strings.ToUpper(name)
 }
@@ -29,13 +29,13 @@ func (c *Call) failArity() {
 
 // failArguments fails the call because the subcommand's arguments are invalid.
 func (c *Call) failArguments() {
-	c.fail("ERR unknown subcommand or wrong number of arguments for '" + cut(c.arg(1)) + "'. Try " + c.container() + " HELP.")
+	c.fail("ERR unknown subcommand or wrong number of arguments for '" + truncateArg(c.arg(1)) + "'. Try " + c.parentName() + " HELP.")
 }
 
 // unknownSubcommand is the error for a subcommand that a command does not have.
 func unknownSubcommand(c *catalog.Entry, sub []byte) reply.Reply {
-	return reply.Error("ERR unknown subcommand '" + cut(sub) + "'. Try " + strings.ToUpper(c.Name) + " HELP.")
+	return reply.Error("ERR unknown subcommand '" + truncateArg(sub) + "'. Try " + strings.ToUpper(c.Name) + " HELP.")
 }
 
-// cut truncates an argument for an error message.
-func cut(arg []byte) string { return string(arg[:min(len(arg), 128)]) }
+// truncateArg truncates an argument for an error message.
+func truncateArg(arg []byte) string { return string(arg[:min(len(arg), 128)]) }

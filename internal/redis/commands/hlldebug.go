@@ -21,31 +21,32 @@ func runPFDebug(c *Call) {
 		c.fail("ERR The specified key does not exist")
 		return
 	}
-	sparse := h[hllEncoding] == hllSparse
+	isSparse := h[hllEncoding] == hllSparse
 	switch {
-	case c.is(1, "getreg"):
+	case c.argIs(1, "getreg"):
 		if c.makeDense(h) {
 			registers, _ := h.registers()
 			c.answer(registers.list())
 		}
-	case c.is(1, "todense"):
+	case c.argIs(1, "todense"):
 		if c.makeDense(h) {
-			c.answerBool(sparse)
+			c.answerBool(isSparse)
 		}
-	case c.is(1, "encoding") && sparse:
+	case c.argIs(1, "encoding") && isSparse:
 		c.answer(reply.Status("sparse"))
-	case c.is(1, "encoding"):
+	case c.argIs(1, "encoding"):
 		c.answer(reply.Status("dense"))
-	case c.is(1, "decode") && sparse:
+	case c.argIs(1, "decode") && isSparse:
 		c.answer(reply.Text(h.runs()))
-	case c.is(1, "decode"):
+	case c.argIs(1, "decode"):
 		c.fail("ERR HLL encoding is not sparse")
 	default:
 		c.fail("ERR Unknown PFDEBUG subcommand '" + string(c.arg(1)) + "'")
 	}
 }
 
-// makeDense stores h in dense form, in the key that argument 2 names. It returns false if h is damaged.
+// makeDense converts h to the dense encoding, and stores it in the key that argument 2 names. It returns false if h is
+// damaged.
 func (c *Call) makeDense(h hyperLogLog) bool {
 	dense, ok := h.dense()
 	if !ok {
@@ -70,8 +71,8 @@ func (r *hllRegisters) list() reply.Reply {
 // runs describes the runs of the sparse form.
 func (h hyperLogLog) runs() string {
 	var runs []string
-	for at := hllCountEnd; ; {
-		run, ok := h.run(at)
+	for offset := hllCountEnd; ; {
+		run, ok := h.decodeRun(offset)
 		switch {
 		case !ok:
 			return strings.Join(runs, " ")
@@ -82,7 +83,7 @@ func (h hyperLogLog) runs() string {
 		default:
 			runs = append(runs, fmt.Sprintf("z:%d", run.length))
 		}
-		at += run.bytes
+		offset += run.bytes
 	}
 }
 

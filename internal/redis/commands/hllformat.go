@@ -7,9 +7,10 @@ import "slices"
 //
 //	"HYLL" | encoding (1 byte) | unused (3 bytes) | cached count (8 bytes) | registers
 //
-// The count is little-endian, and is stale if its highest bit is set. Each register holds a rank. The dense encoding
-// uses 6 bits per register, with the first register in the lowest bits. The sparse encoding stores runs of registers
-// with the same rank, in the following forms. x is the length of the run minus 1, and v is the rank minus 1.
+// The count is little-endian, and is stale if its highest bit is set. Each register holds a rank: the highest that
+// hashElement has computed for an element of that register. The dense encoding uses 6 bits per register, with the first
+// register in the lowest bits. The sparse encoding stores runs of registers with the same rank, in the following forms.
+// x is the length of the run minus 1, and v is the rank minus 1.
 //
 //	00xxxxxx           rank 0
 //	01xxxxxx xxxxxxxx  rank 0
@@ -22,6 +23,7 @@ const (
 	hllMagic = "HYLL"
 	// hllEncoding is the offset of the encoding byte.
 	hllEncoding = 4
+	// hllCountEnd is the offset of the byte after the cached count, where the registers begin.
 	hllCountEnd = 16
 	// hllCountUnknown is the bit in the last byte of the count that marks it as stale.
 	hllCountUnknown = 0x80
@@ -56,8 +58,8 @@ func (h hyperLogLog) registers() (r *hllRegisters, ok bool) {
 		return r, true
 	}
 	register := 0
-	for at := hllCountEnd; at < len(h); {
-		run, ok := h.run(at)
+	for offset := hllCountEnd; offset < len(h); {
+		run, ok := h.decodeRun(offset)
 		if !ok || register+run.length > len(r) {
 			return nil, false
 		}
@@ -65,7 +67,7 @@ func (h hyperLogLog) registers() (r *hllRegisters, ok bool) {
 			r[register+i] = run.rank
 		}
 		register += run.length
-		at += run.bytes
+		offset += run.bytes
 	}
 	return r, register == len(r)
 }
@@ -124,55 +126,55 @@ type hllRun struct {
 	bytes  int
 }
 
-// run decodes the run at a byte offset.
-func (h hyperLogLog) run(at int) (r hllRun, ok bool) {
-	if at >= len(h) {
+// decodeRun decodes the run at a byte offset.
+func (h hyperLogLog) decodeRun(offset int) (r hllRun, ok bool) {
+	if offset >= len(h) {
 		return r, false
 	}
-	switch b := h[at]; {
+	switch b := h[offset]; {
 	case b&0x80 != 0:
 		return hllRun{rank: b>>2&31 + 1, length: int(b&3) + 1, bytes: 1}, true
 	case b&0x40 == 0:
 		return hllRun{length: int(b) + 1, bytes: 1}, true
-	case at+1 < len(h):
-		return hllRun{length: int(b&63)<<8 + int(h[at+1]) + 1, bytes: 2}, true
+	case offset+1 < len(h):
+		return hllRun{length: int(b&63)<<8 + int(h[offset+1]) + 1, bytes: 2}, true
 	}
 	return r, false
 }
 
-func appendRun(to []byte, r hllRun) []byte {
+func appendRun(dst []byte, r hllRun) []byte {
 	n := r.length - 1
 	switch {
 	case n < 0:
-		return to
+		return dst
 	case r.rank > 0:
-		return append(to, 0x80|(r.rank-1)<<2|byte(n))
+		return append(dst, 0x80|(r.rank-1)<<2|byte(n))
 	case n < 64:
-		return append(to, byte(n))
+		return append(dst, byte(n))
 	}
-	return append(to, 0x40|byte(n>>8), byte(n))
+	return append(dst, 0x40|byte(n>>8), byte(n))
 }
 
 // raiseSparse implements raise by splitting the run that contains the register. It produces the same bytes as Redis.
 func (h *hyperLogLog) raiseSparse(register int, rank uint8) (raised, ok bool) {
-	first := 0
-	at := hllCountEnd
-	before := hllCountEnd
-	run, ok := h.run(at)
-	for ok && register >= first+run.length {
-		first += run.length
-		before = at
-		at += run.bytes
-		run, ok = h.run(at)
+	runStart := 0
+	offset := hllCountEnd
+	previousOffset := hllCountEnd
+	run, ok := h.decodeRun(offset)
+	for ok && register >= runStart+run.length {
+		runStart += run.length
+		previousOffset = offset
+		offset += run.bytes
+		run, ok = h.decodeRun(offset)
 	}
 	if !ok || run.rank >= rank {
 		return false, ok
 	}
-	var space [5]byte
-	parts := appendRun(space[:0], hllRun{rank: run.rank, length: register - first})
+	var buf [5]byte
+	parts := appendRun(buf[:0], hllRun{rank: run.rank, length: register - runStart})
 	parts = appendRun(parts, hllRun{rank: rank, length: 1})
-	parts = appendRun(parts, hllRun{rank: run.rank, length: first + run.length - register - 1})
-	if grows := len(parts) - run.bytes; grows > 0 && len(*h)+grows > hllSparseBytesMax {
+	parts = appendRun(parts, hllRun{rank: run.rank, length: runStart + run.length - register - 1})
+	if addedBytes := len(parts) - run.bytes; addedBytes > 0 && len(*h)+addedBytes > hllSparseBytesMax {
 		d, ok := h.dense()
 		if ok {
 			d.setDenseRank(register, rank)
@@ -180,28 +182,28 @@ func (h *hyperLogLog) raiseSparse(register int, rank uint8) (raised, ok bool) {
 		}
 		return ok, ok
 	}
-	*h = slices.Replace(*h, at, at+run.bytes, parts...)
-	h.joinRuns(before)
+	*h = slices.Replace(*h, offset, offset+run.bytes, parts...)
+	h.joinRuns(previousOffset)
 	return true, true
 }
 
 // joinRuns merges adjacent runs with the same rank if they fit in a single run. It examines as many runs as Redis does.
-func (h *hyperLogLog) joinRuns(at int) {
+func (h *hyperLogLog) joinRuns(offset int) {
 	for range 5 {
-		if at+1 >= len(*h) {
+		if offset+1 >= len(*h) {
 			return
 		}
-		a, b := (*h)[at], (*h)[at+1]
+		a, b := (*h)[offset], (*h)[offset+1]
 		// This is the combined length in its encoded form, which is the length minus 1.
 		length := a&3 + b&3 + 1
 		switch {
 		case a&0xc0 == 0x40:
-			at += 2
+			offset += 2
 		case a&b&0x80 != 0 && a>>2 == b>>2 && length < 4:
-			(*h)[at] = a&^3 | length
-			*h = slices.Delete(*h, at+1, at+2)
+			(*h)[offset] = a&^3 | length
+			*h = slices.Delete(*h, offset+1, offset+2)
 		default:
-			at++
+			offset++
 		}
 	}
 }

@@ -21,7 +21,7 @@ const errDamagedHLL = "INVALIDOBJ Corrupted HLL object detected"
 
 // hyperLogLog returns the HyperLogLog that argument i names, nil if the key is absent. It must not be changed.
 func (c *Call) hyperLogLog(i int) hyperLogLog {
-	h := hyperLogLog(c.text(i).Bytes())
+	h := hyperLogLog(c.stringKey(i).Bytes())
 	if h != nil && !h.valid() {
 		c.fail("WRONGTYPE Key is not a valid HyperLogLog string value.")
 		return nil
@@ -68,21 +68,21 @@ func runPFCount(c *Call) {
 			return
 		}
 	}
-	all, _ := c.mergeRegisters()
-	c.answer(reply.Int(all.count()))
+	registers, _ := c.mergeRegisters()
+	c.answer(reply.Int(registers.count()))
 }
 
 func runPFMerge(c *Call) {
-	all, dense := c.mergeRegisters()
+	registers, anyDense := c.mergeRegisters()
 	old := c.hyperLogLog(1)
 	h := slices.Clone(old)
 	if old == nil {
 		h = newHyperLogLog()
 	}
-	if dense {
+	if anyDense {
 		h, _ = h.dense()
 	}
-	for register, rank := range all {
+	for register, rank := range registers {
 		if rank > 0 {
 			h.raise(register, rank)
 		}
@@ -93,15 +93,15 @@ func runPFMerge(c *Call) {
 
 // mergeRegisters returns the highest ranks of all HyperLogLogs that the arguments name, and whether one of
 // them is dense.
-func (c *Call) mergeRegisters() (all *hllRegisters, dense bool) {
-	all = new(hllRegisters)
+func (c *Call) mergeRegisters() (merged *hllRegisters, anyDense bool) {
+	merged = new(hllRegisters)
 	for i := range c.args[1:] {
 		h := c.hyperLogLog(1 + i)
 		if h == nil {
 			continue
 		}
 		// Charge for each argument, because the same key may be named many times.
-		c.Space.Work(len(all))
+		c.Space.Work(len(merged))
 		if c.Space.Stopped() {
 			break
 		}
@@ -111,11 +111,11 @@ func (c *Call) mergeRegisters() (all *hllRegisters, dense bool) {
 			break
 		}
 		for register, rank := range registers {
-			all[register] = max(all[register], rank)
+			merged[register] = max(merged[register], rank)
 		}
-		dense = dense || h[hllEncoding] == hllDense
+		anyDense = anyDense || h[hllEncoding] == hllDense
 	}
-	return all, dense
+	return merged, anyDense
 }
 
 // hllRegisters holds the highest rank that each register has seen.
@@ -152,15 +152,15 @@ func murmur64A(b []byte, seed uint64) uint64 {
 // "New cardinality estimation algorithms for HyperLogLog sketches", algorithm 6.
 func (r *hllRegisters) count() int64 {
 	const m, rankMax = float64(len(r)), 64 - hllIndexBits + 1
-	var ranks [64]int
+	var histogram [64]int
 	for _, rank := range r {
-		ranks[rank]++
+		histogram[rank]++
 	}
-	z := m * hllTau((m-float64(ranks[rankMax]))/m)
+	z := m * hllTau((m-float64(histogram[rankMax]))/m)
 	for rank := rankMax - 1; rank >= 1; rank-- {
-		z = (z + float64(ranks[rank])) * 0.5
+		z = (z + float64(histogram[rank])) * 0.5
 	}
-	z += m * hllSigma(float64(ranks[0])/m)
+	z += m * hllSigma(float64(histogram[0])/m)
 	return int64(math.Round(0.5 / math.Ln2 * m * m / z))
 }
 
@@ -169,8 +169,8 @@ func hllSigma(x float64) float64 {
 		return math.Inf(1)
 	}
 	z, y := x, 1.0
-	for before := math.NaN(); z != before; y += y {
-		before = z
+	for previous := math.NaN(); z != previous; y += y {
+		previous = z
 		x *= x
 		z += x * y
 	}
@@ -182,8 +182,8 @@ func hllTau(x float64) float64 {
 		return 0
 	}
 	z, y := 1-x, 1.0
-	for before := math.NaN(); z != before; {
-		before = z
+	for previous := math.NaN(); z != previous; {
+		previous = z
 		x = math.Sqrt(x)
 		y *= 0.5
 		z -= (1 - x) * (1 - x) * y

@@ -75,21 +75,21 @@ func TestHyperLogLogsLikeRedis(t *testing.T) {
 // between the two.
 func TestHyperLogLogGrowsLikeRedis(t *testing.T) {
 	redis := redistest.Start(t)
-	here := newLocal()
-	same := func(args ...string) {
+	local := newLocal()
+	checkSame := func(args ...string) {
 		t.Helper()
-		if want, got := redis.Do(t, args...), here.do(args...); got != want {
+		if want, got := redis.Do(t, args...), local.do(args...); got != want {
 			t.Fatalf("%.200q\n got %.200q\nwant %.200q", args, got, want)
 		}
 	}
 	for i := range 3000 {
 		key := fmt.Sprint("h", i%3)
-		same("pfadd", key, fmt.Sprint("a", i), fmt.Sprint("b", i*i))
+		checkSame("pfadd", key, fmt.Sprint("a", i), fmt.Sprint("b", i*i))
 		if i%50 == 0 {
-			same("get", key)
-			same("pfmerge", "all", "h0", "h1")
-			same("get", "all")
-			same("pfcount", "h0", "h1", "h2")
+			checkSame("get", key)
+			checkSame("pfmerge", "all", "h0", "h1")
+			checkSame("get", "all")
+			checkSame("pfcount", "h0", "h1", "h2")
 		}
 	}
 	for n := 10; n < 1_000_000; n *= 10 {
@@ -97,19 +97,19 @@ func TestHyperLogLogGrowsLikeRedis(t *testing.T) {
 		for i := range n {
 			args = append(args, fmt.Sprint(n, i))
 		}
-		same(args...)
-		same("get", "large")
-		same("pfcount", "large", "none")
-		same("pfmerge", "h0", "large")
-		same("get", "h0")
+		checkSame(args...)
+		checkSame("get", "large")
+		checkSame("pfcount", "large", "none")
+		checkSame("pfmerge", "h0", "large")
+		checkSame("get", "h0")
 	}
 	// This makes Redis cache the count in the value.
-	same("pfcount", "large")
-	here.do("set", "large", bulk(redis.Do(t, "get", "large")))
-	same("get", "large")
-	same("pfcount", "large")
-	same("pfadd", "large", "one", "more")
-	same("pfcount", "large")
+	checkSame("pfcount", "large")
+	local.do("set", "large", bulk(redis.Do(t, "get", "large")))
+	checkSame("get", "large")
+	checkSame("pfcount", "large")
+	checkSame("pfadd", "large", "one", "more")
+	checkSame("pfcount", "large")
 }
 
 // bulk extracts the string from a bulk reply.

@@ -11,37 +11,37 @@ import (
 func runIncr(c *Call) { c.increment(1) }
 func runDecr(c *Call) { c.increment(-1) }
 
-func runIncrBy(c *Call) { c.increment(c.int(2)) }
+func runIncrBy(c *Call) { c.increment(c.intArg(2)) }
 
 func runDecrBy(c *Call) {
-	by := c.int(2)
-	if by == math.MinInt64 {
+	delta := c.intArg(2)
+	if delta == math.MinInt64 {
 		c.fail("ERR decrement would overflow")
 	}
-	c.increment(-by)
+	c.increment(-delta)
 }
 
-func (c *Call) increment(by int64) {
-	k := c.text(1)
+func (c *Call) increment(delta int64) {
+	k := c.stringKey(1)
 	n := int64(0)
 	if k.Exists() {
 		n = c.toInt(k.Bytes(), errNotInteger)
 	}
-	n = c.sum(n, by)
+	n = c.sum(n, delta)
 	c.answer(reply.Int(n))
 	c.write(k, strconv.AppendInt(nil, n, 10), k.Expires())
 }
 
 // sum adds integers. If the result is out of range, the call fails.
-func (c *Call) sum(n, by int64) int64 {
-	if by > 0 && n > math.MaxInt64-by || by < 0 && n < math.MinInt64-by {
+func (c *Call) sum(n, delta int64) int64 {
+	if delta > 0 && n > math.MaxInt64-delta || delta < 0 && n < math.MinInt64-delta {
 		c.fail(errOverflow)
 	}
-	return n + by
+	return n + delta
 }
 
 func runIncrByFloat(c *Call) {
-	k := c.text(1)
+	k := c.stringKey(1)
 	n := new(big.Float)
 	if k.Exists() {
 		n = c.toLongDouble(k.Bytes(), errNotFloat)

@@ -32,11 +32,11 @@ func keyFamily() family {
 func runDel(c *Call)    { c.countKeys((*keyspace.Key).Delete) }
 func runExists(c *Call) { c.countKeys((*keyspace.Key).Exists) }
 
-// countKeys calls do for each key, and replies with the number of true results.
-func (c *Call) countKeys(do func(*keyspace.Key) bool) {
+// countKeys calls the operation for each key, and replies with the number of true results.
+func (c *Call) countKeys(operation func(*keyspace.Key) bool) {
 	n := 0
 	for i := range c.args[1:] {
-		if do(c.key(1 + i)) {
+		if operation(c.key(1 + i)) {
 			n++
 		}
 	}
@@ -51,18 +51,18 @@ func runType(c *Call) {
 }
 
 func runRename(c *Call) {
-	from := c.key(1)
-	to := c.key(2)
+	src := c.key(1)
+	dst := c.key(2)
 	nx := c.command.Name == "renamenx"
 	switch {
-	case !from.Exists():
+	case !src.Exists():
 		c.fail(errNoSuchKey)
 		return
-	case nx && to.Exists():
+	case nx && dst.Exists():
 		c.answerBool(false)
 		return
-	case from != to && c.copyKey(from, to):
-		from.Delete()
+	case src != dst && c.copyKey(src, dst):
+		src.Delete()
 	}
 	c.answer(reply.OK())
 	if nx {
@@ -72,22 +72,22 @@ func runRename(c *Call) {
 
 func runCopy(c *Call) {
 	db, replace := c.copyOptions()
-	from := c.key(1)
-	to := c.Space.KeyIn(db, c.arg(2))
-	if from == to {
+	src := c.key(1)
+	dst := c.Space.KeyIn(db, c.arg(2))
+	if src == dst {
 		c.fail(errSameObject)
 		return
 	}
-	c.answerBool(from.Exists() && (replace || !to.Exists()) && c.copyKey(from, to))
+	c.answerBool(src.Exists() && (replace || !dst.Exists()) && c.copyKey(src, dst))
 }
 
 func (c *Call) copyOptions() (db int, replace bool) {
 	db = c.Space.Database()
 	for i := 3; i < len(c.args); i++ {
 		switch {
-		case c.is(i, "replace"):
+		case c.argIs(i, "replace"):
 			replace = true
-		case c.is(i, "db") && i+1 < len(c.args):
+		case c.argIs(i, "db") && i+1 < len(c.args):
 			i++
 			db = c.database(i)
 		default:
@@ -102,34 +102,35 @@ func runExpire(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
 		o, fault := syntax.ParseExpireOptions(c.args[3:])
 		c.failIf(fault)
-		at := c.expireTime(2, t)
+		expiry := c.expireTime(2, t)
 		k := c.key(1)
-		allowed := k.Exists() && allowsExpiry(o, k.Expires(), at)
+		allowed := k.Exists() && allowsExpiry(o, k.Expires(), expiry)
 		if allowed {
-			k.Expire(at)
+			k.Expire(expiry)
 		}
 		c.answerBool(allowed)
 	}
 }
 
-// allowsExpiry reports whether the expiry of a key may change from old, which is 0 if the key never expires.
-func allowsExpiry(o syntax.ExpireOptions, old, at int64) bool {
+// allowsExpiry reports whether the expiry of a key may change from the old one to the given one. The old expiry is 0 if
+// the key never expires.
+func allowsExpiry(o syntax.ExpireOptions, old, expiry int64) bool {
 	switch {
 	case o.NX && old != 0, o.XX && old == 0:
 		return false
 	case o.GT:
-		return old != 0 && at > old
+		return old != 0 && expiry > old
 	case o.LT:
-		return old == 0 || at < old
+		return old == 0 || expiry < old
 	}
 	return true
 }
 
 func runPersist(c *Call) {
 	k := c.key(1)
-	expires := k.Expires() != 0
+	hadExpiry := k.Expires() != 0
 	k.Expire(0)
-	c.answerBool(expires)
+	c.answerBool(hadExpiry)
 }
 
 // runTTL implements TTL and its variants.

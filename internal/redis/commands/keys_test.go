@@ -145,11 +145,11 @@ func TestExpiryLikeRedis(t *testing.T) {
 // TestTTLRounds checks rounding with a stopped clock. The comparisons with Redis cannot
 // check it, because they tolerate a difference of one second.
 func TestTTLRounds(t *testing.T) {
-	here := newLocal()
-	here.now = 1_800_000_000_000
+	local := newLocal()
+	local.now = 1_800_000_000_000
 	for ms, want := range map[string]string{"499": ":0\r\n", "500": ":1\r\n", "100499": ":100\r\n", "100500": ":101\r\n"} {
-		here.do("set", "k", "v", "px", ms)
-		if ttl, pttl := here.do("ttl", "k"), here.do("pttl", "k"); ttl != want || pttl != ":"+ms+"\r\n" {
+		local.do("set", "k", "v", "px", ms)
+		if ttl, pttl := local.do("ttl", "k"), local.do("pttl", "k"); ttl != want || pttl != ":"+ms+"\r\n" {
 			t.Errorf("with %s ms left, TTL is %q and PTTL %q", ms, ttl, pttl)
 		}
 	}

@@ -19,7 +19,7 @@ func runLCS(c *Call) {
 	switch {
 	case c.failed():
 		return
-	case o.length && o.indexes:
+	case o.wantLength && o.wantIndexes:
 		c.fail("ERR If you want both the length and indexes, please just use IDX.")
 		return
 	case (len(a)+1)*(len(b)+1) > lcsCellsMax:
@@ -33,9 +33,9 @@ func runLCS(c *Call) {
 	}
 	table := newLCSTable(a, b)
 	switch {
-	case o.indexes:
+	case o.wantIndexes:
 		c.answer(table.indexes(o))
-	case o.length:
+	case o.wantLength:
 		c.answerInt(table.length)
 	default:
 		c.answer(reply.Bulk(table.common()))
@@ -43,25 +43,25 @@ func runLCS(c *Call) {
 }
 
 type lcsOptions struct {
-	length, indexes bool
-	// lengths is set by WITHMATCHLEN.
-	lengths bool
-	// lengthMin is the argument of MINMATCHLEN.
-	lengthMin int64
+	wantLength, wantIndexes bool
+	// withMatchLen is set by WITHMATCHLEN.
+	withMatchLen bool
+	// minMatchLen is the argument of MINMATCHLEN.
+	minMatchLen int64
 }
 
 func (c *Call) lcsOptions() (o lcsOptions) {
 	for i := 3; i < len(c.args); i++ {
 		switch {
-		case c.is(i, "idx"):
-			o.indexes = true
-		case c.is(i, "len"):
-			o.length = true
-		case c.is(i, "withmatchlen"):
-			o.lengths = true
-		case c.is(i, "minmatchlen") && i+1 < len(c.args):
+		case c.argIs(i, "idx"):
+			o.wantIndexes = true
+		case c.argIs(i, "len"):
+			o.wantLength = true
+		case c.argIs(i, "withmatchlen"):
+			o.withMatchLen = true
+		case c.argIs(i, "minmatchlen") && i+1 < len(c.args):
 			i++
-			o.lengthMin = c.int(i)
+			o.minMatchLen = c.intArg(i)
 		default:
 			c.fail(errSyntax)
 		}
@@ -139,11 +139,11 @@ func (t *lcsTable) indexes(o lcsOptions) reply.Reply {
 	number := func(n int) reply.Reply { return reply.Int(int64(n)) }
 	var matches []reply.Reply
 	t.each(func(i, j, n int) {
-		if int64(n) < o.lengthMin {
+		if int64(n) < o.minMatchLen {
 			return
 		}
 		match := reply.Array(reply.Array(number(i), number(i+n-1)), reply.Array(number(j), number(j+n-1)))
-		if o.lengths {
+		if o.withMatchLen {
 			match.Elems = append(match.Elems, number(n))
 		}
 		matches = append(matches, match)

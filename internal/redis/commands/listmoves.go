@@ -20,7 +20,7 @@ func listMoveFamily() family {
 }
 
 // move moves an element between the lists of arguments 1 and 2, which may be the same.
-func (c *Call) move(from, to end) {
+func (c *Call) move(from, to listEnd) {
 	source := c.list(1)
 	// Redis does not check the destination's type if the source is empty.
 	if source.Len() == 0 {
@@ -46,13 +46,13 @@ func runLMove(c *Call) {
 	c.move(from, to)
 }
 
-func parseEnd(arg []byte) (e end, ok bool) {
-	e = end(syntax.IsWord(arg, "right"))
+func parseEnd(arg []byte) (e listEnd, ok bool) {
+	e = listEnd(syntax.IsWord(arg, "right"))
 	return e, e == tail || syntax.IsWord(arg, "left")
 }
 
 // runBPop implements BLPOP and BRPOP.
-func runBPop(from end) func(*Call) {
+func runBPop(from listEnd) func(*Call) {
 	return func(c *Call) {
 		keys, _, _ := c.command.Blocks(c.args)
 		c.answer(reply.NullArray())
@@ -62,17 +62,17 @@ func runBPop(from end) func(*Call) {
 	}
 }
 
-// runLMPop implements LMPOP and BLMPOP. Argument i is the number of keys.
-func runLMPop(i int) func(*Call) {
+// runLMPop implements LMPOP and BLMPOP. The argument at countIndex is the number of keys.
+func runLMPop(countIndex int) func(*Call) {
 	return func(c *Call) {
-		p, fault := syntax.ParseMultiPop(c.args, i, "left", "right")
+		p, fault := syntax.ParseMultiPop(c.args, countIndex, "left", "right")
 		if fault != "" {
 			c.fail(fault)
 			return
 		}
 		c.answer(reply.NullArray())
 		if l, key, ok := firstNonEmpty(c, p.Keys, (*Call).list); ok {
-			c.answer(reply.Array(reply.Bulk(key), reply.Bulks(pop(l, end(p.Last), p.Count))))
+			c.answer(reply.Array(reply.Bulk(key), reply.Bulks(pop(l, listEnd(p.Last), p.Count))))
 		}
 	}
 }

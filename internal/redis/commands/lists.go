@@ -27,15 +27,15 @@ func listFamily() family {
 	}
 }
 
-// end is an end of a list.
-type end bool
+// listEnd is one of the two ends of a list.
+type listEnd bool
 
 const (
-	head end = false
-	tail end = true
+	head listEnd = false
+	tail listEnd = true
 )
 
-func push(l *keyspace.List, to end, item []byte) {
+func push(l *keyspace.List, to listEnd, item []byte) {
 	if to == head {
 		l.Insert(0, item)
 	} else {
@@ -44,27 +44,27 @@ func push(l *keyspace.List, to end, item []byte) {
 }
 
 // pop removes up to n elements from one end of the list, and returns them in the order of removal.
-func pop(l *keyspace.List, from end, n int) [][]byte {
+func pop(l *keyspace.List, from listEnd, n int) [][]byte {
 	n = min(n, l.Len())
 	if n == 0 {
 		return [][]byte{}
 	}
 	items := make([][]byte, 0, initialCap(n))
-	first, start := 0, 0
+	removeFrom, start := 0, 0
 	if from == tail {
-		first = l.Len() - n
+		removeFrom = l.Len() - n
 		start = l.Len() - 1
 	}
 	l.Each(start, from == tail, func(_ int, item []byte) bool {
 		items = append(items, item)
 		return len(items) < n
 	})
-	l.Remove(first, n)
+	l.Remove(removeFrom, n)
 	return items
 }
 
 // popOne removes and returns an element of a non-empty list.
-func popOne(l *keyspace.List, from end) []byte {
+func popOne(l *keyspace.List, from listEnd) []byte {
 	i := 0
 	if from == tail {
 		i = l.Len() - 1
@@ -74,7 +74,7 @@ func popOne(l *keyspace.List, from end) []byte {
 	return item
 }
 
-func runPush(to end, onlyIfExists bool) func(*Call) {
+func runPush(to listEnd, onlyIfExists bool) func(*Call) {
 	return func(c *Call) {
 		l := c.list(1)
 		if !onlyIfExists || l.Len() > 0 {
@@ -86,16 +86,16 @@ func runPush(to end, onlyIfExists bool) func(*Call) {
 	}
 }
 
-func runPop(from end) func(*Call) {
+func runPop(from listEnd) func(*Call) {
 	return func(c *Call) {
-		n, counted := c.popCount()
+		n, hasCount := c.popCount()
 		l := c.list(1)
 		switch {
-		case l.Len() == 0 && counted:
+		case l.Len() == 0 && hasCount:
 			c.answer(reply.NullArray())
 		case l.Len() == 0:
 			c.answer(reply.Null())
-		case counted:
+		case hasCount:
 			c.answer(reply.Bulks(pop(l, from, n)))
 		default:
 			c.answer(reply.Bulk(popOne(l, from)))
@@ -104,12 +104,12 @@ func runPop(from end) func(*Call) {
 }
 
 // popCount parses the optional count of LPOP and RPOP.
-func (c *Call) popCount() (n int, counted bool) {
+func (c *Call) popCount() (n int, hasCount bool) {
 	switch len(c.args) {
 	case 2:
 		return 1, false
 	case 3:
-		return int(min(c.notNegative(2, errNotPositive), math.MaxInt)), true
+		return int(min(c.nonNegativeArg(2, errNotPositive), math.MaxInt)), true
 	}
 	c.failArity()
 	return 0, true
@@ -118,9 +118,9 @@ func (c *Call) popCount() (n int, counted bool) {
 func runLLen(c *Call) { c.answerInt(c.list(1).Len()) }
 
 func runLRange(c *Call) {
-	s := c.span(2)
+	s := c.indexRangeArg(2)
 	l := c.list(1)
-	from, to := s.of(l.Len())
+	from, to := s.resolve(l.Len())
 	if c.mustRunAlone(to - from) {
 		return
 	}
@@ -137,7 +137,7 @@ func runLRange(c *Call) {
 // listIndex parses argument 2 as an index into l. A negative index counts from the end. It returns -1 if the index is
 // out of range.
 func (c *Call) listIndex(l *keyspace.List) int {
-	index := c.int(2)
+	index := c.intArg(2)
 	if index < 0 {
 		index += int64(l.Len())
 	}
@@ -175,35 +175,35 @@ func runLSet(c *Call) {
 }
 
 func runLInsert(c *Call) {
-	after := c.is(2, "after")
-	if !after && !c.is(2, "before") {
+	isAfter := c.argIs(2, "after")
+	if !isAfter && !c.argIs(2, "before") {
 		c.fail(errSyntax)
 		return
 	}
 	l := c.list(1)
-	at := -1
+	index := -1
 	l.Each(0, false, func(i int, item []byte) bool {
 		if bytes.Equal(item, c.arg(3)) {
-			at = i
+			index = i
 		}
-		return at < 0
+		return index < 0
 	})
 	switch {
 	case l.Len() == 0:
 		c.answerInt(0)
 		return
-	case at < 0:
+	case index < 0:
 		c.answerInt(-1)
 		return
-	case after:
-		at++
+	case isAfter:
+		index++
 	}
-	l.Insert(at, c.arg(4))
+	l.Insert(index, c.arg(4))
 	c.answerInt(l.Len())
 }
 
 func runLRem(c *Call) {
-	count := c.int(2)
+	count := c.intArg(2)
 	limit := uint64(count)
 	switch {
 	case count == 0:
@@ -215,9 +215,9 @@ func runLRem(c *Call) {
 }
 
 func runLTrim(c *Call) {
-	s := c.span(2)
+	s := c.indexRangeArg(2)
 	l := c.list(1)
-	from, to := s.of(l.Len())
+	from, to := s.resolve(l.Len())
 	l.Remove(to, l.Len()-to)
 	l.Remove(0, from)
 	c.answer(reply.OK())

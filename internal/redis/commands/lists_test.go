@@ -280,13 +280,13 @@ func TestBlockingListCommandsLikeRedis(t *testing.T) {
 // Run never blocks, so compare it with Redis inside MULTI, where Redis does not
 // block either.
 func TestBlockingListCommandsDoNotWait(t *testing.T) {
-	redis, here := redistest.Start(t), newLocal()
+	redis, local := redistest.Start(t), newLocal()
 	for _, line := range []string{
 		"blpop a b 0", "brpop a b 0", "blmove a b left left 0", "brpoplpush a b 0", "blmpop 0 2 a b left",
 	} {
 		redis.Do(t, "multi")
 		redis.Do(t, words(line)...)
-		if want, got := redis.Do(t, "exec"), "*1\r\n"+here.do(words(line)...); got != want {
+		if want, got := redis.Do(t, "exec"), "*1\r\n"+local.do(words(line)...); got != want {
 			t.Errorf("%s\n got %q\nwant %q", line, got, want)
 		}
 	}
@@ -306,7 +306,7 @@ func TestKeysForWhichClientsWait(t *testing.T) {
 		"blmpop 2 9 a b left":        "[] 0s",
 		"lpop a":                     "[] 0s",
 	} {
-		args := fields(line)
+		args := argsOf(line)
 		keys, timeout := catalog.FindAtLeader(args).Wait(args)
 		if got := fmt.Sprint(keys, " ", timeout); got != want {
 			t.Errorf("%s: got %s, want %s", line, got, want)

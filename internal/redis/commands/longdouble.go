@@ -47,11 +47,11 @@ func parseLongDouble(b []byte) (*big.Float, bool) {
 	return f, true
 }
 
-// toLongDouble parses a number. If b is invalid, it fails the call with err and returns 0.
-func (c *Call) toLongDouble(b []byte, err string) *big.Float {
+// toLongDouble parses a number. If b is invalid, it fails the call with errorReply and returns 0.
+func (c *Call) toLongDouble(b []byte, errorReply string) *big.Float {
 	f, ok := parseLongDouble(b)
 	if !ok {
-		c.fail(err)
+		c.fail(errorReply)
 		return new(big.Float)
 	}
 	return f

@@ -12,8 +12,8 @@ type lposOptions struct {
 	rank int64
 	// count limits the number of matches to return. 0 means unlimited.
 	count int64
-	// counted is true if COUNT was given, which makes the reply an array.
-	counted bool
+	// hasCount is true if COUNT was given, which makes the reply an array.
+	hasCount bool
 	// maxLen limits the number of elements to compare. 0 means unlimited.
 	maxLen int64
 }
@@ -21,26 +21,26 @@ type lposOptions struct {
 func runLPos(c *Call) {
 	options := c.lposOptions()
 	l := c.list(1)
-	from := 0
+	start := 0
 	rank := options.rank
 	if rank < 0 {
-		from = l.Len() - 1
+		start = l.Len() - 1
 		rank = -rank
 	}
 	found := c.replies()
-	looked, matches := int64(0), int64(0)
-	l.Each(from, options.rank < 0, func(i int, item []byte) bool {
+	compared, matches := int64(0), int64(0)
+	l.Each(start, options.rank < 0, func(i int, item []byte) bool {
 		if bytes.Equal(item, c.arg(2)) {
 			matches++
 			if matches >= rank {
 				found.add(reply.Int(int64(i)))
 			}
 		}
-		looked++
-		return looked != options.maxLen && found.wantsMore(options.count)
+		compared++
+		return compared != options.maxLen && found.wantsMore(options.count)
 	})
 	switch {
-	case options.counted:
+	case options.hasCount:
 		c.answer(found.array())
 	case found.Len() == 0:
 		c.answer(reply.Null())
@@ -57,17 +57,17 @@ func (c *Call) lposOptions() lposOptions {
 			break
 		}
 		switch {
-		case c.is(i, "rank"):
-			o.rank = c.int(i + 1)
+		case c.argIs(i, "rank"):
+			o.rank = c.intArg(i + 1)
 			if o.rank == 0 {
 				c.fail("ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use " +
 					"negative to start from the end of the list")
 			}
-		case c.is(i, "count"):
-			o.counted = true
-			o.count = c.notNegative(i+1, "ERR COUNT can't be negative")
-		case c.is(i, "maxlen"):
-			o.maxLen = c.notNegative(i+1, "ERR MAXLEN can't be negative")
+		case c.argIs(i, "count"):
+			o.hasCount = true
+			o.count = c.nonNegativeArg(i+1, "ERR COUNT can't be negative")
+		case c.argIs(i, "maxlen"):
+			o.maxLen = c.nonNegativeArg(i+1, "ERR MAXLEN can't be negative")
 		default:
 			c.fail(errSyntax)
 		}
@@ -75,11 +75,11 @@ func (c *Call) lposOptions() lposOptions {
 	return o
 }
 
-// notNegative parses argument i as a non-negative integer. If it is invalid, the call fails with err.
-func (c *Call) notNegative(i int, err string) int64 {
-	n := c.toInt(c.arg(i), err)
+// nonNegativeArg parses argument i as a non-negative integer. If it is invalid, the call fails with errorReply.
+func (c *Call) nonNegativeArg(i int, errorReply string) int64 {
+	n := c.toInt(c.arg(i), errorReply)
 	if n < 0 {
-		c.fail(err)
+		c.fail(errorReply)
 		return 0
 	}
 	return n

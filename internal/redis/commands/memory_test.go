@@ -13,28 +13,28 @@ import (
 // command.
 func TestMemoryBesideElementsCounts(t *testing.T) {
 	const builtMax = 512 << 20
-	here := newLocal()
-	here.fill(3_000, "", "sadd", "s")
-	here.fill(3_000, "1", "zadd", "z")
-	refused := func(line string, room, times int) bool {
-		space := keyspace.New(here, here.time())
-		space.MayBuild(builtMax - room)
+	local := newLocal()
+	local.fill(3_000, "", "sadd", "s")
+	local.fill(3_000, "1", "zadd", "z")
+	isRefused := func(line string, freeBytes, times int) bool {
+		space := keyspace.New(local, local.time())
+		space.MayBuild(builtMax - freeBytes)
 		for range times {
 			Run(&Env{Space: space, Level: protocol.Level3}, bytes.Fields([]byte(line)))
 		}
 		return space.TooMuch()
 	}
-	if refused("smembers s", 50_000, 1) {
-		t.Error("the elements alone are too much")
+	if isRefused("smembers s", 50_000, 1) {
+		t.Error("SMEMBERS is refused, although it needs no memory besides the elements")
 	}
 	for _, line := range []string{"sunion s", "sdiff s", "dump s", "zpopmin z 600"} {
-		if !refused(line, 50_000, 1) {
-			t.Errorf("%s runs without room", line)
+		if !isRefused(line, 50_000, 1) {
+			t.Errorf("%s is not refused, although too little memory is left for it", line)
 		}
 	}
 	for _, line := range []string{"sunion s", "sdiff s", "dump s"} {
-		if refused(line, 200_000, 4) {
-			t.Errorf("%s keeps its memory", line)
+		if isRefused(line, 200_000, 4) {
+			t.Errorf("%s is refused when repeated, so it does not release its memory", line)
 		}
 	}
 }

@@ -97,11 +97,11 @@ func encoding(k *keyspace.Key) string {
 	return encodingIf(len(k.Bytes()) <= embeddedBytesMax, "embstr", "raw")
 }
 
-func encodingIf(compact bool, yes, no string) string {
+func encodingIf(compact bool, compactName, otherName string) string {
 	if compact {
-		return yes
+		return compactName
 	}
-	return no
+	return otherName
 }
 
 func hashIsCompact(h *keyspace.Hash) bool {

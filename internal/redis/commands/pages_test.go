@@ -15,7 +15,7 @@ import (
 // Paged collections must behave like inline ones. These tests lower the page size, so that
 // even small collections are paged.
 
-func inPages(t *testing.T) { t.Cleanup(keyspace.SmallPages(40, 100)) }
+func useSmallPages(t *testing.T) { t.Cleanup(keyspace.SmallPages(40, 100)) }
 
 func pageSteps(t *testing.T) int { return size.Of(t, 500, 2500) }
 
@@ -32,14 +32,14 @@ func TestStringsInPages(t *testing.T) {
 }
 
 func TestListsInPages(t *testing.T) {
-	inPages(t)
+	useSmallPages(t)
 	for seed := range uint64(4) {
 		randomLikeRedis(t, seed, listGrammar, "hset hash field value", pageSteps(t))
 	}
 }
 
 func TestZSetsInPages(t *testing.T) {
-	inPages(t)
+	useSmallPages(t)
 	for seed, members := range []int{8, 40, 400} {
 		g := maps.Clone(zsetGrammar)
 		for i := range members {
@@ -50,7 +50,7 @@ func TestZSetsInPages(t *testing.T) {
 }
 
 func TestSetsInPages(t *testing.T) {
-	inPages(t)
+	useSmallPages(t)
 	for seed, n := range []int{6, 40, 600} {
 		g := setGrammar(n)
 		randomLikeRedis(t, uint64(seed), g, "sadd a "+strings.Join(g["MEMBER"], " "), pageSteps(t), "smembers", "sscan", "spop", "sinter", "sunion", "sdiff")
@@ -58,7 +58,7 @@ func TestSetsInPages(t *testing.T) {
 }
 
 func TestHashesInPages(t *testing.T) {
-	inPages(t)
+	useSmallPages(t)
 	for seed := range uint64(4) {
 		randomLikeRedis(t, seed, grammar{
 			"COMMAND": {"WRITE", "WRITE", "READ KEY", "hget KEY FIELD", "hexists KEY FIELD", "hmget KEY a b c d 12 13"},
@@ -73,20 +73,20 @@ func TestHashesInPages(t *testing.T) {
 }
 
 func TestStreamsInPages(t *testing.T) {
-	inPages(t)
+	useSmallPages(t)
 	redis := redistest.Start(t)
 	for seed := range uint64(6) {
-		both := newSameStreams(t, redis, seed%2 == 1)
-		g := streamWords{rand.New(rand.NewPCG(seed, 2))}
+		pair := newServerPair(t, redis, seed%2 == 1)
+		g := streamGenerator{rand.New(rand.NewPCG(seed, 2))}
 		for step := range pageSteps(t) {
-			both.do(t, g.command()...)
+			pair.do(t, g.command()...)
 			if step%10 == 0 {
-				both.do(t, "copy", g.key(), "copy", "replace")
-				both.do(t, "xinfo", "stream", g.pick("copy", "s", "t"), "full", "count", g.number())
+				pair.do(t, "copy", g.key(), "copy", "replace")
+				pair.do(t, "xinfo", "stream", g.pick("copy", "s", "t"), "full", "count", g.number())
 			}
 			// Keep the streams short, so that approximate trimming gives the same result in Redis.
 			if step%80 == 0 {
-				both.do(t, "del", g.key())
+				pair.do(t, "del", g.key())
 			}
 		}
 	}
@@ -97,31 +97,31 @@ func TestStreamsInPages(t *testing.T) {
 func TestManyPendingEntries(t *testing.T) {
 	redis := redistest.Start(t)
 	for seed := range uint64(4) {
-		both := newSameStreams(t, redis, seed%2 == 1)
+		pair := newServerPair(t, redis, seed%2 == 1)
 		if seed == 2 {
-			inPages(t)
+			useSmallPages(t)
 		}
-		g := pendingWords{streamWords{rand.New(rand.NewPCG(seed, 3))}}
+		g := pendingGenerator{streamGenerator{rand.New(rand.NewPCG(seed, 3))}}
 		for i := range pendingIDs {
-			both.do(t, "xadd", "s", strconv.Itoa(i+1), "f", "v")
+			pair.do(t, "xadd", "s", strconv.Itoa(i+1), "f", "v")
 		}
 		for range pageSteps(t) / 5 {
-			both.do(t, "xgroup", "create", "s", g.group(), g.id())
-			both.do(t, g.command()...)
-			both.do(t, g.command()...)
-			both.do(t, "xpending", "s", g.group())
+			pair.do(t, "xgroup", "create", "s", g.group(), g.id())
+			pair.do(t, g.command()...)
+			pair.do(t, g.command()...)
+			pair.do(t, "xpending", "s", g.group())
 		}
 	}
 }
 
-// pendingIDs is the number of entries in the stream that pendingWords uses.
+// pendingIDs is the number of entries in the stream that pendingGenerator uses.
 const pendingIDs = 1200
 
-type pendingWords struct{ streamWords }
+type pendingGenerator struct{ streamGenerator }
 
-func (g pendingWords) id() string { return strconv.Itoa(g.IntN(pendingIDs)) }
+func (g pendingGenerator) id() string { return strconv.Itoa(g.IntN(pendingIDs)) }
 
-func (g pendingWords) ids() string {
+func (g pendingGenerator) ids() string {
 	var ids strings.Builder
 	from := g.IntN(pendingIDs)
 	for i := range 1 + g.IntN(600) {
@@ -130,7 +130,7 @@ func (g pendingWords) ids() string {
 	return ids.String()
 }
 
-func (g pendingWords) command() []string {
+func (g pendingGenerator) command() []string {
 	grp, c, count := g.group(), g.consumer(), " count "+strconv.Itoa(g.IntN(400))
 	return strings.Fields(g.pick(
 		"xreadgroup group "+grp+" "+c+count+" streams s >",

@@ -10,9 +10,9 @@ func publishFamily() family {
 	}
 }
 
-func runPublish(shard bool) func(*Call) {
+func runPublish(isShardChannel bool) func(*Call) {
 	return func(c *Call) {
-		m := keyspace.Message{Channel: c.arg(1), Payload: c.arg(2), Shard: shard}
+		m := keyspace.Message{Channel: c.arg(1), Payload: c.arg(2), Shard: isShardChannel}
 		c.Space.Publish(m)
 		c.answerInt(0)
 		if !c.ReplyUnused {

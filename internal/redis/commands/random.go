@@ -7,10 +7,10 @@ const repeatBytes = 256
 
 // randomCount parses the count of HRANDFIELD or ZRANDMEMBER, and reports whether the given option follows it. A
 // negative count allows repeated elements.
-func (c *Call) randomCount(option string) (n int, with bool) {
+func (c *Call) randomCount(option string) (n int, hasOption bool) {
 	count := c.intIn(2, -math.MaxInt64, math.MaxInt64)
 	switch {
-	case len(c.args) > 4, len(c.args) == 4 && !c.is(3, option):
+	case len(c.args) > 4, len(c.args) == 4 && !c.argIs(3, option):
 		c.fail(errSyntax)
 	case len(c.args) == 4 && (count < -math.MaxInt64/2 || count > math.MaxInt64/2):
 		c.fail(errOutOfRange)
@@ -18,8 +18,9 @@ func (c *Call) randomCount(option string) (n int, with bool) {
 	return int(count), len(c.args) == 4
 }
 
-// repeat calls draw -count times if count is negative and the collection's length is not 0. draw returns the size of
-// the element that it has picked. An excessive count stops the program before anything is drawn.
+// repeat implements a negative count, which asks for -count random elements that may repeat. It calls the function draw
+// once for each of them. That function picks an element, and returns its size. repeat does nothing if count is not
+// negative, or if the collection's length is 0. An excessive count stops the program before anything is drawn.
 func (c *Call) repeat(count, length int, draw func() (bytes int)) {
 	if count >= 0 || length == 0 {
 		return

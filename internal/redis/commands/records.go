@@ -11,8 +11,8 @@ import (
 )
 
 // Records converts a value of any size to the records that a cluster stores: the key's own record, and its pages. name
-// is the stored name. It returns no records if the key, or all of its fields, have expired at now (unix ms). The
-// records may share memory with v. It returns an error if the value cannot be stored.
+// is the stored name. It returns no records if the key, or all of its fields, have expired by the time now, which is in
+// unix ms. The records may share memory with v. It returns an error if the value cannot be stored.
 func Records(name []byte, v rdb.Value, expires, now int64) ([]keyspace.Change, error) {
 	if expires != 0 && expires <= now {
 		return nil, nil

@@ -24,8 +24,8 @@ type localDB struct {
 	random *rand.Rand
 	db     int
 	resp3  bool
-	// used lists the keys that the last command read.
-	used []string
+	// usedKeys lists the keys that the last command read.
+	usedKeys []string
 	// listed is true if the last command listed the names of keys.
 	listed bool
 
@@ -44,7 +44,7 @@ func (l *localDB) time() int64 { return cmp.Or(l.now, time.Now().UnixMilli()) }
 // Load implements keyspace.Source.
 func (l *localDB) Load(name []byte) (keyspace.Stored, bool, error) {
 	if !keyname.Hidden(name) {
-		l.used = append(l.used, string(name))
+		l.usedKeys = append(l.usedKeys, string(name))
 	}
 	s := l.stored[string(name)]
 	if s.Expires != 0 && s.Expires <= l.time() {
@@ -71,7 +71,7 @@ func (l *localDB) do(args ...string) string {
 	for i, a := range args {
 		bytes[i] = []byte(a)
 	}
-	l.used, l.listed = nil, false
+	l.usedKeys, l.listed = nil, false
 	space := keyspace.New(l, l.time())
 	space.Select(l.db)
 	env := &Env{Space: space, Random: l.random, Level: protocol.Level2}
@@ -81,8 +81,8 @@ func (l *localDB) do(args ...string) string {
 	}
 	r := Run(env, bytes)
 	changes, _ := space.Take()
-	if fault := l.fault(bytes, r, changes); fault != "" {
-		panic(strings.Join(args, " ") + ": " + fault)
+	if violation := l.violation(bytes, r, changes); violation != "" {
+		panic(strings.Join(args, " ") + ": " + violation)
 	}
 	l.db = space.Database()
 	l.store(changes)
@@ -105,9 +105,9 @@ func (l *localDB) store(changes []keyspace.Change) {
 	}
 }
 
-// fault checks the invariants that hold for every command, and describes the first violation. It returns "" if
+// violation checks the invariants that hold for every command, and describes the first violation. It returns "" if
 // there is none.
-func (l *localDB) fault(args [][]byte, r reply.Reply, changes []keyspace.Change) string {
+func (l *localDB) violation(args [][]byte, r reply.Reply, changes []keyspace.Change) string {
 	c := catalog.FindAtLeader(args)
 	if c == nil {
 		return ""
@@ -117,7 +117,7 @@ func (l *localDB) fault(args [][]byte, r reply.Reply, changes []keyspace.Change)
 	case r.IsError() && len(changes) > 0:
 		return "it fails, and has changed a key"
 	case c.Reads() && len(changes) > 0:
-		return "it is said to read only, and has changed a key"
+		return "the catalog calls it read-only, but it has changed a key"
 	case !ok && !r.IsError():
 		return "it succeeds with arguments that are wrong for KeysOf"
 	}
@@ -127,14 +127,14 @@ func (l *localDB) fault(args [][]byte, r reply.Reply, changes []keyspace.Change)
 	}
 	changes = slices.DeleteFunc(slices.Clone(changes), func(c keyspace.Change) bool { return c.Page })
 	for _, change := range changes {
-		l.used = append(l.used, string(change.Key))
+		l.usedKeys = append(l.usedKeys, string(change.Key))
 	}
-	known := c.Others(args)
+	declaredKeys := c.Others(args)
 	for _, i := range keys {
-		known = append(known, keyname.In(l.db, args[i]))
+		declaredKeys = append(declaredKeys, keyname.In(l.db, args[i]))
 	}
-	for _, name := range l.used {
-		if ok && !slices.ContainsFunc(known, func(key []byte) bool { return string(key) == name }) {
+	for _, name := range l.usedKeys {
+		if ok && !slices.ContainsFunc(declaredKeys, func(key []byte) bool { return string(key) == name }) {
 			return "it uses " + name + ", which KeysOf does not return"
 		}
 	}
@@ -157,8 +157,8 @@ func likeRedis(t *testing.T, script string) {
 	t.Helper()
 	redis := redistest.Start(t)
 	for _, resp3 := range []bool{false, true} {
-		here, began := newLocal(), time.Now()
-		here.resp3 = resp3
+		local, start := newLocal(), time.Now()
+		local.resp3 = resp3
 		redis.Do(t, "flushall")
 		if resp3 {
 			redis.Do(t, "hello", "3")
@@ -168,7 +168,7 @@ func likeRedis(t *testing.T, script string) {
 			if len(args) == 0 {
 				continue
 			}
-			if want, got := redis.Do(t, args...), here.do(args...); !redistest.Same(args, got, want, began) {
+			if want, got := redis.Do(t, args...), local.do(args...); !redistest.Same(args, got, want, start) {
 				t.Errorf("RESP3 %v: %s\n got %q\nwant %q", resp3, strings.TrimSpace(line), got, want)
 			}
 		}

@@ -41,9 +41,9 @@ func (l *replies) wantsMore(count int64) bool { return count <= 0 || int64(l.Len
 func (l *replies) array() reply.Reply { return l.Reply(reply.KindArray) }
 
 // answerEach replies with an array that has one element for each argument.
-func (c *Call) answerEach(args [][]byte, about func(arg []byte) reply.Reply) {
+func (c *Call) answerEach(args [][]byte, replyFor func(arg []byte) reply.Reply) {
 	list := c.replies()
-	for i := 0; i < len(args) && list.add(about(args[i])); i++ {
+	for i := 0; i < len(args) && list.add(replyFor(args[i])); i++ {
 	}
 	c.answer(list.array())
 }

@@ -11,21 +11,21 @@ import (
 // scanCountDefault is the COUNT of a scan if none is given.
 const scanCountDefault = 10
 
-// scanPage visits one page of a collection's elements, and returns the next cursor. It calls add with each element's
-// name, to which MATCH applies, and with any values that follow the name in the reply.
-type scanPage func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, more ...[]byte)) (next uint64)
+// scanPage visits one page of a collection's elements, and returns the next cursor. It calls the function add with each
+// element's name, to which MATCH applies, and with any values that follow the name in the reply.
+type scanPage func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, values ...[]byte)) (next uint64)
 
 // scan implements HSCAN, SSCAN and ZSCAN.
-func (c *Call) scan(kind keyspace.Kind, page scanPage) {
+func (c *Call) scan(kind keyspace.Kind, scanOnePage scanPage) {
 	cursor := c.cursor(2)
-	k := c.typed(1, kind)
+	k := c.keyOfKind(1, kind)
 	var found [][]byte
 	// Redis does not validate the options if the key is absent.
 	if k.Exists() {
 		count, pattern := c.scanOptions(3)
-		cursor = page(k, cursor, count, func(name []byte, more ...[]byte) {
+		cursor = scanOnePage(k, cursor, count, func(name []byte, values ...[]byte) {
 			if pattern == nil || glob.Match(pattern, name) {
-				found = append(append(found, name), more...)
+				found = append(append(found, name), values...)
 			}
 		})
 	} else {
@@ -39,12 +39,12 @@ func (c *Call) scanOptions(i int) (count int, pattern []byte) {
 	count = scanCountDefault
 	for ; i < len(c.args); i += 2 {
 		switch {
-		case i+1 < len(c.args) && c.is(i, "count"):
-			count = int(c.int(i + 1))
+		case i+1 < len(c.args) && c.argIs(i, "count"):
+			count = int(c.intArg(i + 1))
 			if count < 1 {
 				c.fail(errSyntax)
 			}
-		case i+1 < len(c.args) && c.is(i, "match"):
+		case i+1 < len(c.args) && c.argIs(i, "match"):
 			pattern = c.arg(i + 1)
 		default:
 			c.fail(errSyntax)

@@ -53,7 +53,7 @@ const KeyOverhead = 48
 // runMemoryUsage validates the option SAMPLES, but ignores its value.
 func runMemoryUsage(c *Call) {
 	for i := 3; i < len(c.args); i += 2 {
-		if !c.is(i, "samples") || i+1 == len(c.args) || c.int(i+1) < 0 {
+		if !c.argIs(i, "samples") || i+1 == len(c.args) || c.intArg(i+1) < 0 {
 			c.fail(errSyntax)
 		}
 	}

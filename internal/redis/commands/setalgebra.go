@@ -22,28 +22,28 @@ func setAlgebraFamily() family {
 	}
 }
 
-// combine computes the intersection, union or difference of one or more sets.
-type combine func(space *keyspace.Space, sets []*keyspace.Set) [][]byte
+// setOperation computes the intersection, union or difference of one or more sets.
+type setOperation func(space *keyspace.Space, sets []*keyspace.Set) [][]byte
 
-func runCombine(by combine) func(*Call) {
+func runCombine(operation setOperation) func(*Call) {
 	return func(c *Call) {
-		c.answer(reply.BulkSet(by(c.Space, c.sets(1, len(c.args)))))
+		c.answer(reply.BulkSet(operation(c.Space, c.sets(1, len(c.args)))))
 	}
 }
 
-func runCombineStore(by combine) func(*Call) {
+func runCombineStore(operation setOperation) func(*Call) {
 	return func(c *Call) {
-		members := by(c.Space, c.sets(2, len(c.args)))
+		members := operation(c.Space, c.sets(2, len(c.args)))
 		c.key(1).Delete()
-		stored := c.set(1)
+		dst := c.set(1)
 		for i := 0; i < len(members) && !c.Space.Stopped(); i++ {
-			stored.Add(members[i])
+			dst.Add(members[i])
 		}
 		c.answerInt(len(members))
 	}
 }
 
-// sets returns the sets that c.args[from:to] names.
+// sets returns the sets that the arguments c.args[from:to] name.
 func (c *Call) sets(from, to int) (sets []*keyspace.Set) {
 	for i := from; i < to; i++ {
 		s := c.set(i)
@@ -103,19 +103,19 @@ func subtract(space *keyspace.Space, sets []*keyspace.Set) (members [][]byte) {
 	if !space.MayBuild(mapEntryBytes * sets[0].Len()) {
 		return nil
 	}
-	left := make(map[string]struct{}, initialCap(sets[0].Len()))
+	remaining := make(map[string]struct{}, initialCap(sets[0].Len()))
 	for _, m := range membersOf(sets[0]) {
-		left[string(m)] = struct{}{}
+		remaining[string(m)] = struct{}{}
 	}
 	for _, s := range sets[1:] {
 		s.Each(func(m []byte) bool {
-			delete(left, string(m))
+			delete(remaining, string(m))
 			return true
 		})
 	}
 	return slices.DeleteFunc(membersOf(sets[0]), func(m []byte) bool {
-		_, stays := left[string(m)]
-		return !stays
+		_, isRemaining := remaining[string(m)]
+		return !isRemaining
 	})
 }
 
@@ -142,11 +142,11 @@ func runSInterCard(c *Call) {
 // limit parses the LIMIT option, starting at argument i. It returns 0 if there is none.
 func (c *Call) limit(i int) (limit int64) {
 	for ; i < len(c.args); i += 2 {
-		if !c.is(i, "limit") || i+1 == len(c.args) {
+		if !c.argIs(i, "limit") || i+1 == len(c.args) {
 			c.fail(errSyntax)
 			break
 		}
-		limit = c.notNegative(i+1, "ERR LIMIT can't be negative")
+		limit = c.nonNegativeArg(i+1, "ERR LIMIT can't be negative")
 	}
 	return limit
 }

@@ -37,13 +37,13 @@ func (c *Call) sample(s *keyspace.Set, n int) (members [][]byte) {
 	return members
 }
 
-func runSAdd(c *Call) { c.answerInt(c.count(c.set(1).Add)) }
-func runSRem(c *Call) { c.answerInt(c.count(c.set(1).Remove)) }
+func runSAdd(c *Call) { c.answerInt(c.countTrue(c.set(1).Add)) }
+func runSRem(c *Call) { c.answerInt(c.countTrue(c.set(1).Remove)) }
 
-// count calls do for each argument after the key, and returns the number of true results.
-func (c *Call) count(do func(arg []byte) bool) (n int) {
+// countTrue calls the operation for each argument after the key, and returns the number of true results.
+func (c *Call) countTrue(operation func(arg []byte) bool) (n int) {
 	for i := 2; i < len(c.args) && !c.Space.Stopped(); i++ {
-		if do(c.arg(i)) {
+		if operation(c.arg(i)) {
 			n++
 		}
 	}
@@ -66,16 +66,16 @@ func runSMembers(c *Call) {
 
 func runSPop(c *Call) {
 	n := int64(1)
-	counted := len(c.args) > 2
+	hasCount := len(c.args) > 2
 	if len(c.args) > 3 {
 		c.fail(errSyntax)
 		return
 	}
-	if counted {
-		n = c.notNegative(2, errNotPositive)
+	if hasCount {
+		n = c.nonNegativeArg(2, errNotPositive)
 	}
 	popped := c.set(1).Pop(c.Random, int(min(n, math.MaxInt)))
-	if counted {
+	if hasCount {
 		c.answer(reply.BulkSet(popped))
 	} else {
 		c.answer(firstOf(popped))
@@ -117,24 +117,24 @@ func runSRandMember(c *Call) {
 
 func runSMove(c *Call) {
 	c.answerBool(false)
-	from := c.set(1)
+	src := c.set(1)
 	// Redis does not check the destination's type if the source is empty.
-	if from.Len() == 0 {
+	if src.Len() == 0 {
 		return
 	}
-	to := c.set(2)
-	if c.failed() || !from.Has(c.arg(3)) {
+	dst := c.set(2)
+	if c.failed() || !src.Has(c.arg(3)) {
 		return
 	}
 	if c.key(1) != c.key(2) {
-		from.Remove(c.arg(3))
-		to.Add(c.arg(3))
+		src.Remove(c.arg(3))
+		dst.Add(c.arg(3))
 	}
 	c.answerBool(true)
 }
 
 func runSScan(c *Call) {
-	c.scan(keyspace.KindSet, func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, more ...[]byte)) uint64 {
+	c.scan(keyspace.KindSet, func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, values ...[]byte)) uint64 {
 		return k.Set().Scan(cursor, count, func(member []byte) { add(member) })
 	})
 }

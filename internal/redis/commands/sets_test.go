@@ -195,19 +195,19 @@ func TestRandomSetsLikeRedis(t *testing.T) {
 // SPOP and SRANDMEMBER must return members of the set, and distinct ones unless the count is
 // negative.
 func TestRandomMembers(t *testing.T) {
-	here := newLocal()
+	local := newLocal()
 	members := setGrammar(500)["MEMBER"]
-	here.do(append([]string{"sadd", "a"}, members...)...)
+	local.do(append([]string{"sadd", "a"}, members...)...)
 	choose := func(args ...string) []string {
 		var chosen []string
-		for i, line := range strings.Split(here.do(args...), "\r\n") {
+		for i, line := range strings.Split(local.do(args...), "\r\n") {
 			if i > 0 && i%2 == 0 && line != "" {
 				chosen = append(chosen, line)
 			}
 		}
 		return chosen
 	}
-	distinct := func(chosen []string) int {
+	countDistinct := func(chosen []string) int {
 		for _, m := range chosen {
 			if !slices.Contains(members, m) {
 				t.Errorf("%q is not a member", m)
@@ -216,14 +216,14 @@ func TestRandomMembers(t *testing.T) {
 		slices.Sort(chosen)
 		return len(slices.Compact(chosen))
 	}
-	if n := distinct(choose("srandmember", "a", "300")); n != 300 {
+	if n := countDistinct(choose("srandmember", "a", "300")); n != 300 {
 		t.Errorf("SRANDMEMBER with 300 has chosen %d different members", n)
 	}
-	if chosen := choose("srandmember", "a", "-5000"); len(chosen) != 5000 || distinct(chosen) < 900 {
-		t.Errorf("SRANDMEMBER with -5000 has chosen %d members, %d different ones", len(chosen), distinct(chosen))
+	if chosen := choose("srandmember", "a", "-5000"); len(chosen) != 5000 || countDistinct(chosen) < 900 {
+		t.Errorf("SRANDMEMBER with -5000 has chosen %d members, %d different ones", len(chosen), countDistinct(chosen))
 	}
 	popped := choose("spop", "a", "400")
-	if left := choose("smembers", "a"); distinct(popped) != 400 || distinct(append(left, popped...)) != 1000 || len(left) != 600 {
-		t.Errorf("SPOP has removed %d members, and left %d", len(popped), len(left))
+	if remaining := choose("smembers", "a"); countDistinct(popped) != 400 || countDistinct(append(remaining, popped...)) != 1000 || len(remaining) != 600 {
+		t.Errorf("SPOP has removed %d members, and left %d", len(popped), len(remaining))
 	}
 }

@@ -21,43 +21,43 @@ func sortFamily() family {
 // sortOptions are the options of SORT.
 type sortOptions struct {
 	desc, alpha bool
-	// by is the pattern of BY, or nil to compare the elements themselves.
-	by []byte
+	// byPattern is the pattern of BY, or nil to compare the elements themselves.
+	byPattern []byte
 	// noSort is true if a BY pattern has no *, which disables sorting.
-	noSort bool
-	get    [][]byte
-	offset int64
+	noSort      bool
+	getPatterns [][]byte
+	offset      int64
 	// count is the count of LIMIT. A negative value means unlimited.
 	count int64
-	// store is the index of the argument with the destination key, or 0 if there is none.
-	store int
+	// storeArg is the index of the argument with the destination key, or 0 if there is none.
+	storeArg int
 }
 
 func (o *sortOptions) parse(c *Call) {
 	o.count = -1
 	for i := 2; i < len(c.args); i++ {
-		left := len(c.args) - i - 1
+		argsLeft := len(c.args) - i - 1
 		switch {
-		case c.is(i, "asc"):
+		case c.argIs(i, "asc"):
 			o.desc = false
-		case c.is(i, "desc"):
+		case c.argIs(i, "desc"):
 			o.desc = true
-		case c.is(i, "alpha"):
+		case c.argIs(i, "alpha"):
 			o.alpha = true
-		case c.is(i, "limit") && left >= 2:
-			o.offset = c.int(i + 1)
-			o.count = c.int(i + 2)
+		case c.argIs(i, "limit") && argsLeft >= 2:
+			o.offset = c.intArg(i + 1)
+			o.count = c.intArg(i + 2)
 			i += 2
-		case c.is(i, "store") && left >= 1 && !c.command.Reads():
+		case c.argIs(i, "store") && argsLeft >= 1 && !c.command.Reads():
 			i++
-			o.store = i
-		case c.is(i, "by") && left >= 1:
+			o.storeArg = i
+		case c.argIs(i, "by") && argsLeft >= 1:
 			i++
-			o.by = c.arg(i)
-			o.noSort = o.noSort || !bytes.Contains(o.by, []byte("*"))
-		case c.is(i, "get") && left >= 1:
+			o.byPattern = c.arg(i)
+			o.noSort = o.noSort || !bytes.Contains(o.byPattern, []byte("*"))
+		case c.argIs(i, "get") && argsLeft >= 1:
 			i++
-			o.get = append(o.get, c.arg(i))
+			o.getPatterns = append(o.getPatterns, c.arg(i))
 		default:
 			c.fail(errSyntax)
 		}
@@ -67,12 +67,12 @@ func (o *sortOptions) parse(c *Call) {
 func runSort(c *Call) {
 	var o sortOptions
 	o.parse(c)
-	elements := c.sortable(c.key(1))
+	elements := c.elementsToSort(c.key(1))
 	// A set has no order, so sort it anyway to make the result deterministic.
 	if o.noSort && c.key(1).Kind() == keyspace.KindSet {
 		o.noSort = false
 		o.alpha = true
-		o.by = nil
+		o.byPattern = nil
 	}
 	switch {
 	case !o.noSort:
@@ -81,7 +81,7 @@ func runSort(c *Call) {
 		slices.Reverse(elements)
 	}
 	result := c.sortResult(o.limit(elements), &o)
-	if o.store == 0 {
+	if o.storeArg == 0 {
 		c.answer(reply.Bulks(result))
 		return
 	}
@@ -90,14 +90,14 @@ func runSort(c *Call) {
 			result[i] = []byte{}
 		}
 	}
-	to := c.key(o.store)
-	to.Delete()
-	setValue(c.Space, to, rdb.Value{Kind: keyspace.KindList, Items: result})
+	dst := c.key(o.storeArg)
+	dst.Delete()
+	setValue(c.Space, dst, rdb.Value{Kind: keyspace.KindList, Items: result})
 	c.answerInt(len(result))
 }
 
-// sortable returns the elements of a list, a set or a sorted set, none if the key does not exist.
-func (c *Call) sortable(k *keyspace.Key) (elements [][]byte) {
+// elementsToSort returns the elements of a list, a set or a sorted set, none if the key does not exist.
+func (c *Call) elementsToSort(k *keyspace.Key) (elements [][]byte) {
 	add := func(element []byte) bool {
 		elements = append(elements, element)
 		return true
@@ -116,53 +116,53 @@ func (c *Call) sortable(k *keyspace.Key) (elements [][]byte) {
 	return elements
 }
 
-// weighted is an element with its sort key.
-type weighted struct {
+// sortItem is an element with its sort key.
+type sortItem struct {
 	element []byte
 	score   float64
-	// text is nil if BY names a key that does not exist.
+	// text is the sort key before it is parsed as a score. It is nil if BY names a key that does not exist.
 	text []byte
 }
 
-// weightedBytes is the size of the struct weighted.
-const weightedBytes = 56
+// sortItemBytes is the size of a sortItem.
+const sortItemBytes = 56
 
 // sort sorts the elements. Without ALPHA, the call fails if a sort key is not a number.
 func (c *Call) sort(elements [][]byte, o *sortOptions) {
-	c.Space.Work(weightedBytes * len(elements))
+	c.Space.Work(sortItemBytes * len(elements))
 	if c.Space.Stopped() {
 		return
 	}
-	all := make([]weighted, len(elements))
+	items := make([]sortItem, len(elements))
 	valid := true
 	for i, e := range elements {
-		w := weighted{element: e, text: e}
-		if o.by != nil {
-			w.text = c.lookup(o.by, e)
+		w := sortItem{element: e, text: e}
+		if o.byPattern != nil {
+			w.text = c.lookup(o.byPattern, e)
 		}
 		if !o.alpha {
 			var exact, ok bool
 			w.score, exact, ok = syntax.ParseLoosely(w.text)
 			valid = valid && exact && ok
 		}
-		all[i] = w
+		items[i] = w
 	}
 	if !valid {
 		c.fail("ERR One or more scores can't be converted into double")
 		return
 	}
-	slices.SortStableFunc(all, func(a, b weighted) int {
+	slices.SortStableFunc(items, func(a, b sortItem) int {
 		if o.desc {
 			a, b = b, a
 		}
 		return o.compare(a, b)
 	})
-	for i, w := range all {
+	for i, w := range items {
 		elements[i] = w.element
 	}
 }
 
-func (o *sortOptions) compare(a, b weighted) int {
+func (o *sortOptions) compare(a, b sortItem) int {
 	switch {
 	case !o.alpha:
 		return cmp.Or(cmp.Compare(a.score, b.score), bytes.Compare(a.element, b.element))
@@ -186,12 +186,12 @@ func (o *sortOptions) limit(elements [][]byte) [][]byte {
 // sortResult applies the GET patterns to the elements. An absent key yields nil. If there are no patterns, it returns
 // the elements themselves.
 func (c *Call) sortResult(elements [][]byte, o *sortOptions) [][]byte {
-	if o.get == nil {
+	if o.getPatterns == nil {
 		return elements
 	}
 	var result [][]byte
 	for _, e := range elements {
-		for _, pattern := range o.get {
+		for _, pattern := range o.getPatterns {
 			if c.Space.Stopped() {
 				return nil
 			}
@@ -212,8 +212,8 @@ func (c *Call) lookup(pattern, element []byte) (value []byte) {
 	if string(pattern) == "#" {
 		return element
 	}
-	prefix, rest, starred := bytes.Cut(pattern, []byte("*"))
-	if !starred {
+	prefix, rest, hasStar := bytes.Cut(pattern, []byte("*"))
+	if !hasStar {
 		return nil
 	}
 	suffix, field, _ := bytes.Cut(rest, []byte("->"))

@@ -36,30 +36,30 @@ func streamDumpCases() map[string]string {
 func TestStreamDumpsAreExchangedWithRedis(t *testing.T) {
 	server := redistest.Start(t)
 	redis := func(args ...string) string { return server.Do(t, args...) }
-	read := []string{"xinfo", "stream", "k", "full", "count", "0"}
-	content := func(do func(args ...string) string) string { return treeSize.ReplaceAllString(do(read...), "") }
+	infoCommand := []string{"xinfo", "stream", "k", "full", "count", "0"}
+	content := func(do func(args ...string) string) string { return treeSize.ReplaceAllString(do(infoCommand...), "") }
 	for name, script := range streamDumpCases() {
-		here := newLocal()
+		local := newLocal()
 		redis("flushall")
 		for _, line := range strings.Split(script, "\n") {
 			redis(words(line)...)
 		}
-		want, theirs := content(redis), bulk(redis("dump", "k"))
+		want, redisDump := content(redis), bulk(redis("dump", "k"))
 		if strings.HasPrefix(want, "-") {
 			t.Fatalf("%s: there is no stream: %s", name, want)
 		}
-		if r := here.do("restore", "k", "0", theirs); r != "+OK\r\n" || content(here.do) != want {
-			t.Errorf("%s: we have restored the dump of Redis: %.100q\n got %.2000q\nwant %.2000q", name, r, content(here.do), want)
+		if r := local.do("restore", "k", "0", redisDump); r != "+OK\r\n" || content(local.do) != want {
+			t.Errorf("%s: Flotilla did not restore the dump of Redis correctly: %.100q\n got %.2000q\nwant %.2000q", name, r, content(local.do), want)
 		}
-		ours := bulk(here.do("dump", "k"))
-		if r := redis("restore", "k", "0", ours, "replace"); r != "+OK\r\n" || content(redis) != want {
-			t.Errorf("%s: Redis has restored our dump: %.100q\n got %.2000q\nwant %.2000q", name, r, content(redis), want)
+		localDump := bulk(local.do("dump", "k"))
+		if r := redis("restore", "k", "0", localDump, "replace"); r != "+OK\r\n" || content(redis) != want {
+			t.Errorf("%s: Redis did not restore the dump of Flotilla correctly: %.100q\n got %.2000q\nwant %.2000q", name, r, content(redis), want)
 		}
-		more := []string{"xadd", "k", "18446744073709551615-*", "a", "1"}
-		if want, got := redis(more...), here.do(more...); want != got || content(redis) != content(here.do) {
-			t.Errorf("%s: the stream goes on differently: %q, want %q", name, got, want)
+		addCommand := []string{"xadd", "k", "18446744073709551615-*", "a", "1"}
+		if want, got := redis(addCommand...), local.do(addCommand...); want != got || content(redis) != content(local.do) {
+			t.Errorf("%s: after the next XADD, the replies or the streams differ: %q, want %q", name, got, want)
 		}
-		damagedDump(t, name, here, theirs)
+		checkDamagedDumps(t, name, local, redisDump)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestStreamDumpsAreExchangedWithRedis(t *testing.T) {
 // read entries.
 func TestOldStreamDumps(t *testing.T) {
 	server := redistest.Start(t)
-	here := newLocal()
+	local := newLocal()
 	server.Do(t, "xadd", "k", "5-1", "a", "1")
 	server.Do(t, "xadd", "k", "6-1", "a", "2")
 	dump := bulk(server.Do(t, "dump", "k"))
@@ -76,9 +76,9 @@ func TestOldStreamDumps(t *testing.T) {
 	end := len(value) - 6
 	// The group is named "g", has the last ID 5-1, and has no pending entries or consumers.
 	group := "\x01g\x05\x01\x00\x00"
-	old := signedDump([]byte("\x0f" + value[:end] + "\x01" + group))
+	old := withChecksum([]byte("\x0f" + value[:end] + "\x01" + group))
 	for _, args := range [][]string{{"restore", "k", "0", old, "replace"}, {"xinfo", "stream", "k"}, {"xinfo", "groups", "k"}} {
-		if want, got := server.Do(t, args...), here.do(args...); got != want {
+		if want, got := server.Do(t, args...), local.do(args...); got != want {
 			t.Errorf("%.20q\n got %q\nwant %q", args, got, want)
 		}
 	}

@@ -10,12 +10,12 @@ import (
 
 // groupRead describes the part of an XREADGROUP that reads one stream.
 type groupRead struct {
-	key    int
+	keyArg int
 	stream *keyspace.Stream
 	group  *keyspace.Group
 	// onlyNew is true if the ID is ">", which asks for entries that were never delivered.
 	onlyNew bool
-	// after is the ID after which pending entries are read if onlyNew is false.
+	// If onlyNew is false, the call reads the pending entries with IDs greater than the field after.
 	after keyspace.EntryID
 }
 
@@ -43,20 +43,20 @@ func runXReadGroup(c *Call) {
 		if r.onlyNew {
 			read = c.deliver
 		}
-		streams = append(streams, reply.Bulk(c.arg(r.key)), read(&r, consumer, &o))
+		streams = append(streams, reply.Bulk(c.arg(r.keyArg)), read(&r, consumer, &o))
 	}
 	c.answerStreams(streams)
 }
 
-func (c *Call) parseGroupRead(r *groupRead, key int, o *syntax.StreamRead) {
-	r.key = key
-	r.stream = c.stream(key)
+func (c *Call) parseGroupRead(r *groupRead, keyArg int, o *syntax.StreamRead) {
+	r.keyArg = keyArg
+	r.stream = c.stream(keyArg)
 	r.group = r.stream.Group(o.Group)
 	if r.group == nil {
-		c.fail("NOGROUP No such key '" + string(c.arg(key)) + "' or consumer group '" + string(o.Group) +
+		c.fail("NOGROUP No such key '" + string(c.arg(keyArg)) + "' or consumer group '" + string(o.Group) +
 			"' in XREADGROUP with GROUP option")
 	}
-	switch id := key + o.Streams; string(c.arg(id)) {
+	switch idArg := keyArg + o.Streams; string(c.arg(idArg)) {
 	case "$":
 		c.fail("ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of " +
 			"this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would " +
@@ -64,7 +64,7 @@ func (c *Call) parseGroupRead(r *groupRead, key int, o *syntax.StreamRead) {
 	case ">":
 		r.onlyNew = true
 	default:
-		r.after = c.entryID(id)
+		r.after = c.entryID(idArg)
 		// Redis treats the maximum ID like ">".
 		r.onlyNew = r.after == keyspace.MaxEntryID
 	}
@@ -75,15 +75,15 @@ func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.Stre
 	s, g := r.stream, r.group
 	entries := c.replies()
 	var ids []keyspace.EntryID
-	last, read := g.LastID, g.Read
-	from, _ := last.Next()
+	lastID, entriesRead := g.LastID, g.Read
+	from, _ := lastID.Next()
 	s.Each(from, keyspace.MaxEntryID, false, func(e keyspace.Entry) bool {
 		ids = append(ids, e.ID)
-		last = e.ID
-		read = readAfter(s, e.ID, read)
+		lastID = e.ID
+		entriesRead = entriesReadAfter(s, e.ID, entriesRead)
 		return entries.add(replyEntry(e)) && entries.wantsMore(o.Count)
 	})
-	g.Move(last, read)
+	g.Move(lastID, entriesRead)
 	if !o.NoAck {
 		for _, id := range ids {
 			g.Claim(id, consumer, c.Space.Now(), 1)
@@ -114,15 +114,16 @@ func (c *Call) readPending(r *groupRead, consumer *keyspace.Consumer, o *syntax.
 	return entries.array()
 }
 
-// unknownRead is the value of a group's entries-read counter if the count is unknown.
-const unknownRead = -1
+// unknownEntriesRead is the value of a group's entries-read counter if the count is unknown.
+const unknownEntriesRead = -1
 
-// readAfter returns a group's entries-read counter after the entry id is delivered. before is its previous value.
-func readAfter(s *keyspace.Stream, id keyspace.EntryID, before int64) int64 {
-	if before != unknownRead && !deletedSince(s, id) {
-		return before + 1
+// entriesReadAfter returns a group's entries-read counter after the entry id is delivered. previous is the counter's
+// value before that.
+func entriesReadAfter(s *keyspace.Stream, id keyspace.EntryID, previous int64) int64 {
+	if previous != unknownEntriesRead && !deletedSince(s, id) {
+		return previous + 1
 	}
-	return readUntil(s, id)
+	return entriesReadUpTo(s, id)
 }
 
 // deletedSince reports whether an entry at or after id may have been deleted. If so, the counters cannot tell how many
@@ -134,21 +135,21 @@ func deletedSince(s *keyspace.Stream, id keyspace.EntryID) bool {
 // hasGaps reports whether entries may have been deleted from the middle of the stream.
 func hasGaps(s *keyspace.Stream) bool { return s.Len() > 0 && s.DeletedID.Compare(s.FirstID()) >= 0 }
 
-// readUntil returns how many entries were ever added up to and including id, or unknownRead.
-func readUntil(s *keyspace.Stream, id keyspace.EntryID) int64 {
+// entriesReadUpTo returns how many entries were ever added up to and including id, or unknownEntriesRead.
+func entriesReadUpTo(s *keyspace.Stream, id keyspace.EntryID) int64 {
 	added := int64(min(s.Added, math.MaxInt64))
 	first := s.FirstID()
-	switch toLast := id.Compare(s.LastID); {
-	case added == 0, toLast == 0, toLast < 0 && s.Len() == 0:
+	switch cmpLast := id.Compare(s.LastID); {
+	case added == 0, cmpLast == 0, cmpLast < 0 && s.Len() == 0:
 		return added
-	case toLast > 0, hasGaps(s):
-		return unknownRead
+	case cmpLast > 0, hasGaps(s):
+		return unknownEntriesRead
 	case id.Compare(first) < 0:
 		return added - int64(s.Len())
 	case id == first:
 		return added - int64(s.Len()) + 1
 	}
-	return unknownRead
+	return unknownEntriesRead
 }
 
 func groupFamily() family {
@@ -177,20 +178,20 @@ SETID <key> <group> <id|$> [ENTRIESREAD <count>]
 
 // groupOptions are the options of XGROUP CREATE and SETID.
 type groupOptions struct {
-	mayCreate bool
-	read      int64
+	mayCreate   bool
+	entriesRead int64
 }
 
-func (c *Call) groupOptions(create bool) (o groupOptions) {
-	o.read = unknownRead
+func (c *Call) groupOptions(isCreate bool) (o groupOptions) {
+	o.entriesRead = unknownEntriesRead
 	for i := 5; i < len(c.args); i++ {
 		switch {
-		case create && c.is(i, "mkstream"):
+		case isCreate && c.argIs(i, "mkstream"):
 			o.mayCreate = true
-		case c.is(i, "entriesread") && i+1 < len(c.args):
+		case c.argIs(i, "entriesread") && i+1 < len(c.args):
 			i++
-			o.read = c.int(i)
-			if o.read < unknownRead {
+			o.entriesRead = c.intArg(i)
+			if o.entriesRead < unknownEntriesRead {
 				c.fail("ERR value for ENTRIESREAD must be positive or -1")
 			}
 		default:
@@ -233,7 +234,7 @@ func runXGroupCreate(c *Call) {
 	}
 	switch {
 	case c.failed():
-	case s.AddGroup(c.arg(3), start, o.read):
+	case s.AddGroup(c.arg(3), start, o.entriesRead):
 		c.answer(reply.OK())
 	default:
 		c.fail("BUSYGROUP Consumer Group name already exists")
@@ -248,7 +249,7 @@ func runXGroupSetID(c *Call) {
 		start = c.anyID(4, 0)
 	}
 	if !c.failed() {
-		g.Move(start, o.read)
+		g.Move(start, o.entriesRead)
 		c.answer(reply.OK())
 	}
 }
@@ -260,9 +261,9 @@ func runXGroupDestroy(c *Call) {
 
 func runXGroupCreateConsumer(c *Call) {
 	if _, g := c.existingGroup(); g != nil {
-		before := len(g.Consumers)
+		countBefore := len(g.Consumers)
 		g.AddConsumer(c.arg(4))
-		c.answerInt(len(g.Consumers) - before)
+		c.answerInt(len(g.Consumers) - countBefore)
 	}
 }
 

@@ -9,11 +9,11 @@ import (
 
 const errStreamID = "ERR Invalid stream ID specified as stream command argument"
 
-// parseID parses an entry ID such as 1700000000000-1. number is the default for a missing sequence number.
-func parseID(arg []byte, number uint64) (id keyspace.EntryID, ok bool) {
-	time, rest, both := bytes.Cut(arg, []byte("-"))
-	id.Number = number
-	if both {
+// parseID parses an entry ID such as 1700000000000-1. defaultSeq is the default for a missing sequence number.
+func parseID(arg []byte, defaultSeq uint64) (id keyspace.EntryID, ok bool) {
+	time, rest, hasSeq := bytes.Cut(arg, []byte("-"))
+	id.Number = defaultSeq
+	if hasSeq {
 		id.Number, ok = parseUint(rest)
 		if !ok {
 			return id, false
@@ -32,8 +32,8 @@ func parseUint(b []byte) (uint64, bool) {
 }
 
 // toID is like parseID, but fails the call if arg is invalid.
-func (c *Call) toID(arg []byte, number uint64) keyspace.EntryID {
-	id, ok := parseID(arg, number)
+func (c *Call) toID(arg []byte, defaultSeq uint64) keyspace.EntryID {
+	id, ok := parseID(arg, defaultSeq)
 	if !ok {
 		c.fail(errStreamID)
 	}
@@ -52,37 +52,37 @@ func (c *Call) entryIDs(i int) []keyspace.EntryID {
 	return ids
 }
 
-// firstID parses argument i as the lowest ID of a range. A leading "(" makes the bound exclusive.
-func (c *Call) firstID(i int) keyspace.EntryID {
-	return c.edgeID(i, 0, keyspace.EntryID.Next, "ERR invalid start ID for the interval")
+// rangeStartID parses argument i as the lowest ID of a range. A leading "(" makes the bound exclusive.
+func (c *Call) rangeStartID(i int) keyspace.EntryID {
+	return c.rangeBoundID(i, 0, keyspace.EntryID.Next, "ERR invalid start ID for the interval")
 }
 
-// finalID parses argument i as the highest ID of a range.
-func (c *Call) finalID(i int) keyspace.EntryID {
-	return c.edgeID(i, keyspace.MaxEntryID.Number, keyspace.EntryID.Previous, "ERR invalid end ID for the interval")
+// rangeEndID parses argument i as the highest ID of a range.
+func (c *Call) rangeEndID(i int) keyspace.EntryID {
+	return c.rangeBoundID(i, keyspace.MaxEntryID.Number, keyspace.EntryID.Previous, "ERR invalid end ID for the interval")
 }
 
-// edgeID parses argument i as one end of a range. If the bound is exclusive, it calls inside to get the adjacent ID
-// within the range, and fails the call with err if there is none.
-func (c *Call) edgeID(i int, number uint64, inside func(keyspace.EntryID) (keyspace.EntryID, bool), err string) keyspace.EntryID {
+// rangeBoundID parses argument i as one end of a range. If the bound is exclusive, it calls stepInward to get the
+// adjacent ID within the range, and fails the call with errorReply if there is none.
+func (c *Call) rangeBoundID(i int, defaultSeq uint64, stepInward func(keyspace.EntryID) (keyspace.EntryID, bool), errorReply string) keyspace.EntryID {
 	arg := c.arg(i)
 	if len(arg) < 2 || arg[0] != '(' {
-		return c.anyID(i, number)
+		return c.anyID(i, defaultSeq)
 	}
-	id, ok := inside(c.toID(arg[1:], number))
+	id, ok := stepInward(c.toID(arg[1:], defaultSeq))
 	if !ok {
-		c.fail(err)
+		c.fail(errorReply)
 	}
 	return id
 }
 
 // anyID parses argument i as an ID, which may also be - for the lowest one and + for the highest one.
-func (c *Call) anyID(i int, number uint64) keyspace.EntryID {
+func (c *Call) anyID(i int, defaultSeq uint64) keyspace.EntryID {
 	switch string(c.arg(i)) {
 	case "-":
 		return keyspace.EntryID{}
 	case "+":
 		return keyspace.MaxEntryID
 	}
-	return c.toID(c.arg(i), number)
+	return c.toID(c.arg(i), defaultSeq)
 }

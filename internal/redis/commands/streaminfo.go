@@ -42,8 +42,8 @@ func runXInfoStream(c *Call) {
 	s := c.existingStream()
 	c.answer(reply.Map(append(describeStream(s),
 		reply.Text("groups"), reply.Int(int64(len(s.Groups()))),
-		reply.Text("first-entry"), edgeEntry(s, s.FirstID()),
-		reply.Text("last-entry"), edgeEntry(s, s.TopID()),
+		reply.Text("first-entry"), entryOrNull(s, s.FirstID()),
+		reply.Text("last-entry"), entryOrNull(s, s.TopID()),
 	)...))
 }
 
@@ -61,26 +61,26 @@ func describeStream(s *keyspace.Stream) []reply.Reply {
 	}
 }
 
-func edgeEntry(s *keyspace.Stream, id keyspace.EntryID) reply.Reply {
+func entryOrNull(s *keyspace.Stream, id keyspace.EntryID) reply.Reply {
 	if e, exists := s.Get(id); exists {
 		return replyEntry(e)
 	}
 	return reply.Null()
 }
 
-// fullCount is the default COUNT of XINFO STREAM FULL.
-const fullCount = 10
+// fullCountDefault is the default COUNT of XINFO STREAM FULL.
+const fullCountDefault = 10
 
 func runXInfoFull(c *Call) {
-	count := int64(fullCount)
+	count := int64(fullCountDefault)
 	switch n := len(c.args); {
-	case !c.is(3, "full"), n > 4 && (n != 6 || !c.is(4, "count")):
+	case !c.argIs(3, "full"), n > 4 && (n != 6 || !c.argIs(4, "count")):
 		c.failArguments()
 		return
 	case n == 6:
-		count = c.int(5)
+		count = c.intArg(5)
 		if count < 0 {
-			count = fullCount
+			count = fullCountDefault
 		}
 	}
 	s := c.existingStream()
@@ -102,26 +102,27 @@ func (c *Call) describeGroup(s *keyspace.Stream, g *keyspace.Group, count int64)
 	if count == 0 {
 		count = math.MaxInt64
 	}
-	// left is how many entries the consumers' lists still need. Once they are complete, so is the group's list.
-	left := int64(0)
+	// remaining is how many entries the consumers' lists still need. Once those lists are complete, the group's list is
+	// complete too.
+	remaining := int64(0)
 	for _, m := range g.Consumers {
-		left += min(int64(m.Pending), count)
+		remaining += min(int64(m.Pending), count)
 		pendingOf[m] = c.replies()
 	}
 	g.Each(nil, keyspace.EntryID{}, func(p keyspace.Pending) bool {
-		own := pendingOf[p.Consumer]
-		if own == nil || !own.wantsMore(count) {
+		consumerPending := pendingOf[p.Consumer]
+		if consumerPending == nil || !consumerPending.wantsMore(count) {
 			return true
 		}
 		id := reply.Text(p.ID.String())
 		delivered := reply.Int(p.Delivered)
 		deliveries := reply.Int(int64(p.Deliveries))
-		own.add(reply.Array(id, delivered, deliveries))
+		consumerPending.add(reply.Array(id, delivered, deliveries))
 		if pending.wantsMore(count) {
 			pending.add(reply.Array(id, reply.Bulk(p.Consumer.Name), delivered, deliveries))
 		}
-		left--
-		return left > 0
+		remaining--
+		return remaining > 0
 	})
 	var consumers []reply.Reply
 	for _, m := range g.Consumers {
@@ -135,7 +136,7 @@ func (c *Call) describeGroup(s *keyspace.Stream, g *keyspace.Group, count int64)
 	return reply.Map(
 		reply.Text("name"), reply.Bulk(g.Name),
 		reply.Text("last-delivered-id"), reply.Text(g.LastID.String()),
-		reply.Text("entries-read"), replyRead(g.Read),
+		reply.Text("entries-read"), replyEntriesRead(g.Read),
 		reply.Text("lag"), replyLag(s, g),
 		reply.Text("pel-count"), reply.Int(int64(g.Pending())),
 		reply.Text("pending"), pending.array(),
@@ -143,8 +144,8 @@ func (c *Call) describeGroup(s *keyspace.Stream, g *keyspace.Group, count int64)
 	)
 }
 
-func replyRead(n int64) reply.Reply {
-	if n == unknownRead {
+func replyEntriesRead(n int64) reply.Reply {
+	if n == unknownEntriesRead {
 		return reply.Null()
 	}
 	return reply.Int(n)
@@ -152,17 +153,17 @@ func replyRead(n int64) reply.Reply {
 
 // replyLag returns the number of entries that have not been delivered to a group, or null if that is unknown.
 func replyLag(s *keyspace.Stream, g *keyspace.Group) reply.Reply {
-	read := g.Read
+	entriesRead := g.Read
 	switch {
 	case s.Added == 0:
 		return reply.Int(0)
-	case read == unknownRead || deletedSince(s, g.LastID):
-		read = readUntil(s, g.LastID)
+	case entriesRead == unknownEntriesRead || deletedSince(s, g.LastID):
+		entriesRead = entriesReadUpTo(s, g.LastID)
 	}
-	if read == unknownRead {
+	if entriesRead == unknownEntriesRead {
 		return reply.Null()
 	}
-	return reply.Int(int64(s.Added) - read)
+	return reply.Int(int64(s.Added) - entriesRead)
 }
 
 func runXInfoGroups(c *Call) {
@@ -174,7 +175,7 @@ func runXInfoGroups(c *Call) {
 			reply.Text("consumers"), reply.Int(int64(len(g.Consumers))),
 			reply.Text("pending"), reply.Int(int64(g.Pending())),
 			reply.Text("last-delivered-id"), reply.Text(g.LastID.String()),
-			reply.Text("entries-read"), replyRead(g.Read),
+			reply.Text("entries-read"), replyEntriesRead(g.Read),
 			reply.Text("lag"), replyLag(s, g),
 		))
 	}

@@ -21,8 +21,8 @@ func (c *Call) groupOf() (*keyspace.Stream, *keyspace.Group) {
 
 // pendingRange holds the arguments of the extended form of XPENDING.
 type pendingRange struct {
-	// idle is the minimum time since the last delivery, in ms.
-	idle     int64
+	// minIdle is the minimum time since the last delivery, in ms.
+	minIdle  int64
 	from, to keyspace.EntryID
 	count    int64
 	// consumer is nil to list the entries of all consumers.
@@ -50,17 +50,17 @@ func runXPending(c *Call) {
 
 func (c *Call) parsePending(r *pendingRange) {
 	i := 3
-	if c.is(3, "idle") {
-		r.idle = c.int(4)
+	if c.argIs(3, "idle") {
+		r.minIdle = c.intArg(4)
 		i = 5
 		if len(c.args) < 8 {
 			c.fail(errSyntax)
 			return
 		}
 	}
-	r.count = c.int(i + 2)
-	r.from = c.firstID(i)
-	r.to = c.finalID(i + 1)
+	r.count = c.intArg(i + 2)
+	r.from = c.rangeStartID(i)
+	r.to = c.rangeEndID(i + 1)
 	if len(c.args) > i+3 {
 		r.consumer = c.arg(i + 3)
 	}
@@ -82,19 +82,19 @@ func pendingSummary(g *keyspace.Group) reply.Reply {
 
 func (c *Call) pendingEntries(g *keyspace.Group, r *pendingRange) reply.Reply {
 	entries := c.replies()
-	var of *keyspace.Consumer
+	var consumer *keyspace.Consumer
 	if r.consumer != nil {
-		of = g.Consumer(r.consumer)
-		if of == nil {
+		consumer = g.Consumer(r.consumer)
+		if consumer == nil {
 			return reply.Array()
 		}
 	}
-	g.Each(of, r.from, func(p keyspace.Pending) bool {
+	g.Each(consumer, r.from, func(p keyspace.Pending) bool {
 		if p.ID.Compare(r.to) > 0 || int64(entries.Len()) >= r.count {
 			return false
 		}
 		idle := c.Space.Now() - p.Delivered
-		if r.idle == 0 || idle >= r.idle {
+		if r.minIdle == 0 || idle >= r.minIdle {
 			entries.add(reply.Array(reply.Text(p.ID.String()), reply.Bulk(p.Consumer.Name),
 				reply.Int(max(idle, 0)), reply.Int(int64(p.Deliveries))))
 		}
@@ -125,22 +125,22 @@ func runXClaim(c *Call) {
 	if o.lastID.Compare(g.LastID) > 0 {
 		g.Move(o.lastID, g.Read)
 	}
-	var present, gone []keyspace.EntryID
+	var present, deleted []keyspace.EntryID
 	for _, id := range o.ids {
 		if s.Has(id) {
 			present = append(present, id)
 		} else {
-			gone = append(gone, id)
+			deleted = append(deleted, id)
 		}
 	}
-	g.Remove(gone)
+	g.Remove(deleted)
 	claimed := c.replies()
 	for _, id := range present {
-		p, pending := g.Find(id)
+		p, isPending := g.Find(id)
 		switch {
-		case pending && o.minIdle > 0 && c.Space.Now()-p.Delivered < o.minIdle, !pending && !o.force:
+		case isPending && o.minIdle > 0 && c.Space.Now()-p.Delivered < o.minIdle, !isPending && !o.force:
 			continue
-		case !pending:
+		case !isPending:
 			p.Deliveries = 1
 		}
 		g.Claim(id, g.AddConsumer(c.arg(3)), o.delivered, o.deliveries(&p))
@@ -182,19 +182,19 @@ func (c *Call) claimOptions() (o claimOptions) {
 	o.delivered = now
 	o.retries = -1
 	for ; i < len(c.args); i++ {
-		more := i+1 < len(c.args)
+		hasValue := i+1 < len(c.args)
 		switch {
-		case c.is(i, "force"):
+		case c.argIs(i, "force"):
 			o.force = true
-		case c.is(i, "justid"):
+		case c.argIs(i, "justid"):
 			o.justID = true
-		case more && c.is(i, "idle"):
+		case hasValue && c.argIs(i, "idle"):
 			o.delivered = now - c.claimNumber(&i, "IDLE")
-		case more && c.is(i, "time"):
+		case hasValue && c.argIs(i, "time"):
 			o.delivered = c.claimNumber(&i, "TIME")
-		case more && c.is(i, "retrycount"):
+		case hasValue && c.argIs(i, "retrycount"):
 			o.retries = c.claimNumber(&i, "RETRYCOUNT")
-		case more && c.is(i, "lastid"):
+		case hasValue && c.argIs(i, "lastid"):
 			i++
 			o.lastID = c.entryID(i)
 		default:
@@ -232,17 +232,17 @@ const (
 
 func (c *Call) autoClaimOptions() (o autoClaimOptions) {
 	o.minIdle = c.toInt(c.arg(4), "ERR Invalid min-idle-time argument for XAUTOCLAIM")
-	o.from = c.firstID(5)
+	o.from = c.rangeStartID(5)
 	o.count = autoClaimCount
 	for i := 6; i < len(c.args); i++ {
 		switch {
-		case c.is(i, "count") && i+1 < len(c.args):
+		case c.argIs(i, "count") && i+1 < len(c.args):
 			i++
 			o.count = c.toInt(c.arg(i), errClaimCount)
 			if o.count < 1 || o.count > autoClaimCountMax {
 				c.fail(errClaimCount)
 			}
-		case c.is(i, "justid"):
+		case c.argIs(i, "justid"):
 			o.justID = true
 		default:
 			c.fail(errSyntax)
@@ -257,37 +257,37 @@ func runXAutoClaim(c *Call) {
 	if c.failed() {
 		return
 	}
-	idle, gone, next := o.find(s, g, c.Space.Now())
+	claimable, deleted, next := o.find(s, g, c.Space.Now())
 	claimed := c.replies()
-	for _, p := range idle {
+	for _, p := range claimable {
 		if !o.justID {
 			p.Deliveries++
 		}
 		g.Claim(p.ID, g.AddConsumer(c.arg(3)), c.Space.Now(), p.Deliveries)
 		claimed.add(claimedEntry(s, p.ID, o.justID))
 	}
-	g.Remove(gone)
-	c.answer(reply.Array(reply.Text(next.String()), claimed.array(), c.replyIDs(gone)))
+	g.Remove(deleted)
+	c.answer(reply.Array(reply.Text(next.String()), claimed.array(), c.replyIDs(deleted)))
 }
 
 // find returns the pending entries to claim, the pending IDs that were deleted from the stream, and the next cursor.
-func (o *autoClaimOptions) find(s *keyspace.Stream, g *keyspace.Group, now int64) (idle []keyspace.Pending, gone []keyspace.EntryID, next keyspace.EntryID) {
+func (o *autoClaimOptions) find(s *keyspace.Stream, g *keyspace.Group, now int64) (claimable []keyspace.Pending, deleted []keyspace.EntryID, next keyspace.EntryID) {
 	attempts := o.count * autoClaimAttempts
 	g.Each(nil, o.from, func(p keyspace.Pending) bool {
-		if attempts == 0 || int64(len(idle)+len(gone)) == o.count {
+		if attempts == 0 || int64(len(claimable)+len(deleted)) == o.count {
 			next = p.ID
 			return false
 		}
 		attempts--
 		switch {
 		case !s.Has(p.ID):
-			gone = append(gone, p.ID)
+			deleted = append(deleted, p.ID)
 		case o.minIdle <= 0 || now-p.Delivered >= o.minIdle:
-			idle = append(idle, p)
+			claimable = append(claimable, p)
 		}
 		return true
 	})
-	return idle, gone, next
+	return claimable, deleted, next
 }
 
 func (c *Call) replyIDs(ids []keyspace.EntryID) reply.Reply {

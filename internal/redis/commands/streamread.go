@@ -9,17 +9,17 @@ import (
 func runXRange(c *Call)    { c.streamRange(2, 3, false) }
 func runXRevRange(c *Call) { c.streamRange(3, 2, true) }
 
-// streamRange replies with the entries between the IDs in the arguments at the indexes first and final.
-func (c *Call) streamRange(first, final int, backwards bool) {
-	from := c.firstID(first)
-	to := c.finalID(final)
+// streamRange replies with the entries between the IDs in the arguments at the indexes startArg and endArg.
+func (c *Call) streamRange(startArg, endArg int, backwards bool) {
+	from := c.rangeStartID(startArg)
+	to := c.rangeEndID(endArg)
 	count := int64(-1)
 	for i := 4; i < len(c.args); i += 2 {
-		if !c.is(i, "count") || i+1 == len(c.args) {
+		if !c.argIs(i, "count") || i+1 == len(c.args) {
 			c.fail(errSyntax)
 			return
 		}
-		count = max(c.int(i+1), 0)
+		count = max(c.intArg(i+1), 0)
 	}
 	if s := c.stream(1); count == 0 && c.key(1).Exists() {
 		c.answer(reply.NullArray())
@@ -61,22 +61,22 @@ func runXRead(c *Call) {
 		c.fail(fault)
 		return
 	}
-	after := make([]keyspace.EntryID, o.Streams)
+	afterIDs := make([]keyspace.EntryID, o.Streams)
 	for i, key := range o.Keys() {
-		c.typed(key, keyspace.KindStream)
-		switch id := key + o.Streams; string(c.arg(id)) {
+		c.keyOfKind(key, keyspace.KindStream)
+		switch idArg := key + o.Streams; string(c.arg(idArg)) {
 		case "$":
-			after[i] = lastID(c.key(key))
+			afterIDs[i] = lastID(c.key(key))
 		case ">":
 			c.fail("ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.")
 		default:
-			after[i] = c.entryID(id)
+			afterIDs[i] = c.entryID(idArg)
 		}
 	}
 	var streams []reply.Reply
 	for i, key := range o.Keys() {
-		if s := c.stream(key); s.TopID().Compare(after[i]) > 0 {
-			from, _ := after[i].Next()
+		if s := c.stream(key); s.TopID().Compare(afterIDs[i]) > 0 {
+			from, _ := afterIDs[i].Next()
 			entries := c.entriesBetween(s, from, keyspace.MaxEntryID, false, o.Count)
 			streams = append(streams, reply.Bulk(c.arg(key)), entries)
 		}
@@ -84,7 +84,8 @@ func runXRead(c *Call) {
 	c.answerStreams(streams)
 }
 
-// answerStreams replies with streams, which alternates between names and lists of entries, or with null if it is empty.
+// answerStreams replies with the given streams, or with null if there are none. The slice alternates between the name
+// of a stream and its list of entries.
 func (c *Call) answerStreams(streams []reply.Reply) {
 	c.answer(reply.NullArray())
 	if len(streams) > 0 {

@@ -7,12 +7,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// references says how deleting or trimming treats an entry that consumer groups still need.
-type references uint8
+// referencePolicy says how deleting or trimming treats an entry that consumer groups still need.
+type referencePolicy uint8
 
 const (
 	// unspecified means that no option was given. It behaves like keepReferences.
-	unspecified references = iota
+	unspecified referencePolicy = iota
 	// keepReferences (KEEPREF) deletes the entry, but leaves it in the pending lists.
 	keepReferences
 	// deleteReferences (DELREF) deletes the entry, and removes it from the pending lists.
@@ -21,14 +21,14 @@ const (
 	onlyAcknowledged
 )
 
-// references parses argument i as KEEPREF, DELREF or ACKED. It returns unspecified for any other argument.
-func (c *Call) references(i int) references {
+// referencePolicyArg parses argument i as KEEPREF, DELREF or ACKED. It returns unspecified for any other argument.
+func (c *Call) referencePolicyArg(i int) referencePolicy {
 	switch {
-	case c.is(i, "keepref"):
+	case c.argIs(i, "keepref"):
 		return keepReferences
-	case c.is(i, "delref"):
+	case c.argIs(i, "delref"):
 		return deleteReferences
-	case c.is(i, "acked"):
+	case c.argIs(i, "acked"):
 		return onlyAcknowledged
 	}
 	return unspecified
@@ -37,8 +37,8 @@ func (c *Call) references(i int) references {
 // isNeeded reports whether any group has yet to receive or acknowledge an entry.
 func isNeeded(s *keyspace.Stream, id keyspace.EntryID) bool {
 	return slices.ContainsFunc(s.Groups(), func(g *keyspace.Group) bool {
-		_, pending := g.Find(id)
-		return pending || id.Compare(g.LastID) > 0
+		_, isPending := g.Find(id)
+		return isPending || id.Compare(g.LastID) > 0
 	})
 }
 
@@ -89,7 +89,7 @@ func runXAckDel(c *Call) {
 	})
 }
 
-func (r references) delete(s *keyspace.Stream, id keyspace.EntryID) (outcome int64) {
+func (r referencePolicy) delete(s *keyspace.Stream, id keyspace.EntryID) (outcome int64) {
 	switch {
 	case r == onlyAcknowledged && isNeeded(s, id):
 		return entryNeeded
@@ -102,9 +102,9 @@ func (r references) delete(s *keyspace.Stream, id keyspace.EntryID) (outcome int
 	return entryUnknown
 }
 
-// answerDeleted replies with the result of do for each ID. If the stream or group does not exist, it reports every ID
-// as unknown without parsing it.
-func (c *Call) answerDeleted(args [][]byte, exists bool, do func(keyspace.EntryID) int64) {
+// answerDeleted replies with the result of deleteEntry for each ID. If the stream or group does not exist, it reports
+// every ID as unknown without parsing it.
+func (c *Call) answerDeleted(args [][]byte, exists bool, deleteEntry func(keyspace.EntryID) int64) {
 	ids := make([]keyspace.EntryID, len(args))
 	for i := 0; i < len(args) && exists; i++ {
 		ids[i] = c.toID(args[i], 0)
@@ -113,7 +113,7 @@ func (c *Call) answerDeleted(args [][]byte, exists bool, do func(keyspace.EntryI
 	for i := 0; i < len(ids) && !c.failed(); i++ {
 		outcome := int64(entryUnknown)
 		if exists {
-			outcome = do(ids[i])
+			outcome = deleteEntry(ids[i])
 		}
 		outcomes.add(reply.Int(outcome))
 	}
@@ -121,13 +121,13 @@ func (c *Call) answerDeleted(args [][]byte, exists bool, do func(keyspace.EntryI
 }
 
 // deleteOptions parses the arguments of XDELEX and XACKDEL, starting at argument i.
-func (c *Call) deleteOptions(i int) (refs references, ids [][]byte) {
+func (c *Call) deleteOptions(i int) (refs referencePolicy, ids [][]byte) {
 	const errNumber = "ERR Number of IDs must be a positive integer"
 	for ; i < len(c.args) && !c.failed(); i++ {
-		switch r := c.references(i); {
+		switch r := c.referencePolicyArg(i); {
 		case r != unspecified && refs == unspecified:
 			refs = r
-		case !c.is(i, "ids") || i+1 == len(c.args):
+		case !c.argIs(i, "ids") || i+1 == len(c.args):
 			c.fail(errSyntax)
 		default:
 			switch n := c.toInt(c.arg(i+1), errNumber); {

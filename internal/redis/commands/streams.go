@@ -34,13 +34,13 @@ func replyEntry(e keyspace.Entry) reply.Reply {
 
 func runXAdd(c *Call) {
 	o := c.addOptions()
-	switch fields := len(c.args) - o.next; {
+	switch fields := len(c.args) - o.firstFieldArg; {
 	case c.failed():
 		return
 	case fields < 2 || fields%2 != 0:
 		c.failArity()
 		return
-	case !o.newTime && !o.newNumber && o.id == keyspace.EntryID{}:
+	case !o.generateID && !o.generateSeq && o.id == keyspace.EntryID{}:
 		c.fail("ERR The ID specified in XADD must be greater than 0-0")
 		return
 	}
@@ -54,8 +54,8 @@ func runXAdd(c *Call) {
 		c.fail(fault)
 		return
 	}
-	s.Add(id, c.args[o.next:])
-	o.run(s)
+	s.Add(id, c.args[o.firstFieldArg:])
+	o.trim(s)
 	c.answer(reply.Text(id.String()))
 }
 
@@ -65,14 +65,14 @@ func (o *addOptions) newID(last keyspace.EntryID, now uint64) (id keyspace.Entry
 	switch {
 	case last == keyspace.MaxEntryID:
 		return id, "ERR The stream has exhausted the last possible ID, unable to add more items"
-	case o.newTime && now > last.Time:
+	case o.generateID && now > last.Time:
 		id.Time = now
-	case o.newTime:
+	case o.generateID:
 		id, _ = last.Next()
-	case o.newNumber && id.Time == last.Time && last.Number == math.MaxUint64:
+	case o.generateSeq && id.Time == last.Time && last.Number == math.MaxUint64:
 		// The message is misleading, but matches Redis.
 		return id, "ERR Elements are too large to be stored"
-	case o.newNumber && id.Time == last.Time:
+	case o.generateSeq && id.Time == last.Time:
 		id.Number = last.Number + 1
 	}
 	if id.Compare(last) <= 0 {
@@ -105,35 +105,36 @@ func runXDel(c *Call) {
 
 func runXTrim(c *Call) {
 	t := c.trimOptions()
-	c.answerInt(t.run(c.stream(1)))
+	c.answerInt(t.trim(c.stream(1)))
 }
 
 func runXSetID(c *Call) {
 	id := c.entryID(2)
-	added := int64(-1)
-	deleted := keyspace.EntryID{}
+	entriesAdded := int64(-1)
+	maxDeletedID := keyspace.EntryID{}
 	for i := 3; i < len(c.args); i += 2 {
-		more := i+1 < len(c.args)
+		hasValue := i+1 < len(c.args)
 		switch {
-		case more && c.is(i, "entriesadded"):
-			added = c.int(i + 1)
-			if added < 0 {
+		case hasValue && c.argIs(i, "entriesadded"):
+			entriesAdded = c.intArg(i + 1)
+			if entriesAdded < 0 {
 				c.fail("ERR entries_added must be positive")
 			}
-		case more && c.is(i, "maxdeletedid"):
-			deleted = c.entryID(i + 1)
-			if id.Compare(deleted) < 0 {
+		case hasValue && c.argIs(i, "maxdeletedid"):
+			maxDeletedID = c.entryID(i + 1)
+			if id.Compare(maxDeletedID) < 0 {
 				c.fail("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
 			}
 		default:
 			c.fail(errSyntax)
 		}
 	}
-	c.setLastID(id, added, deleted)
+	c.setLastID(id, entriesAdded, maxDeletedID)
 }
 
-// setLastID sets the last ID of a stream, and the other counters if they are given.
-func (c *Call) setLastID(id keyspace.EntryID, added int64, deleted keyspace.EntryID) {
+// setLastID sets the last ID of a stream, and also its count of added entries unless entriesAdded is negative, and its
+// highest deleted ID unless maxDeletedID is zero.
+func (c *Call) setLastID(id keyspace.EntryID, entriesAdded int64, maxDeletedID keyspace.EntryID) {
 	s := c.stream(1)
 	switch {
 	case !c.key(1).Exists():
@@ -142,17 +143,17 @@ func (c *Call) setLastID(id keyspace.EntryID, added int64, deleted keyspace.Entr
 	case s.Len() > 0 && id.Compare(s.TopID()) < 0:
 		c.fail("ERR The ID specified in XSETID is smaller than the target stream top item")
 		return
-	case added >= 0 && int64(s.Len()) > added:
+	case entriesAdded >= 0 && int64(s.Len()) > entriesAdded:
 		c.fail("ERR The entries_added specified in XSETID is smaller than the target stream length")
 		return
 	}
 	counters := s.StreamCounters
 	counters.LastID = id
-	if added >= 0 {
-		counters.Added = uint64(added)
+	if entriesAdded >= 0 {
+		counters.Added = uint64(entriesAdded)
 	}
-	if deleted != (keyspace.EntryID{}) {
-		counters.DeletedID = deleted
+	if maxDeletedID != (keyspace.EntryID{}) {
+		counters.DeletedID = maxDeletedID
 	}
 	s.SetCounters(counters)
 	c.answer(reply.OK())

@@ -17,26 +17,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// sameStreams runs commands both locally and on a real Redis. All replies must be equal, except for times that
+// serverPair runs commands both locally and on a real Redis. All replies must be equal, except for times that
 // depend on when the commands ran.
-type sameStreams struct {
+type serverPair struct {
 	redis *redistest.Server
-	here  *localDB
+	local *localDB
 }
 
-func newSameStreams(t *testing.T, redis *redistest.Server, resp3 bool) *sameStreams {
+func newServerPair(t *testing.T, redis *redistest.Server, resp3 bool) *serverPair {
 	redis.Do(t, "flushall")
 	redis.Do(t, "hello", map[bool]string{false: "2", true: "3"}[resp3])
-	here := newLocal()
-	here.resp3 = resp3
-	return &sameStreams{redis, here}
+	local := newLocal()
+	local.resp3 = resp3
+	return &serverPair{redis, local}
 }
 
-func (s *sameStreams) do(t *testing.T, args ...string) {
+func (s *serverPair) do(t *testing.T, args ...string) {
 	t.Helper()
-	want, got := s.redis.Do(t, args...), s.here.do(args...)
-	if !sameButTimes(args[0], got, want) {
-		t.Fatalf("RESP3 %v: %s\n got %q\nwant %q", s.here.resp3, strings.Join(args, " "), got, want)
+	want, got := s.redis.Do(t, args...), s.local.do(args...)
+	if !equalExceptTimes(args[0], got, want) {
+		t.Fatalf("RESP3 %v: %s\n got %q\nwant %q", s.local.resp3, strings.Join(args, " "), got, want)
 	}
 }
 
@@ -47,9 +47,9 @@ var (
 	treeSize  = regexp.MustCompile(`radix-tree-\w+\r\n:\d+\r\n`)
 )
 
-// sameButTimes compares two replies to a command. Idle times may differ by ten seconds, because the two
-// sides run each command at different moments.
-func sameButTimes(command, a, b string) bool {
+// equalExceptTimes compares two replies to a command. Idle times may differ by ten seconds, because the two
+// sides run each command at different times.
+func equalExceptTimes(command, a, b string) bool {
 	a, idleA := withoutTimes(command, a)
 	b, idleB := withoutTimes(command, b)
 	return a == b && slices.EqualFunc(idleA, idleB, func(x, y int) bool { return max(x-y, y-x) < 10_000 })
@@ -76,11 +76,11 @@ func withoutTimes(command, reply string) (rest string, idleTimes []int) {
 // Two close idle times must count as equal, even if a round number lies between them.
 func TestIdleTimesAreComparedByDistance(t *testing.T) {
 	reply := func(ms int) string { return fmt.Sprintf("$4\r\nidle\r\n:%d\r\n", ms) }
-	if !sameButTimes("xinfo", reply(9_990), reply(10_010)) {
-		t.Error("times that are 20 ms apart differ")
+	if !equalExceptTimes("xinfo", reply(9_990), reply(10_010)) {
+		t.Error("idle times that are 20 ms apart count as different")
 	}
-	if sameButTimes("xinfo", reply(5), reply(105_000)) {
-		t.Error("times that are 105 s apart are equal")
+	if equalExceptTimes("xinfo", reply(5), reply(105_000)) {
+		t.Error("idle times that are 105 s apart count as equal")
 	}
 }
 
@@ -88,10 +88,10 @@ func streamsLikeRedis(t *testing.T, script string) {
 	t.Helper()
 	redis := redistest.Start(t)
 	for _, resp3 := range []bool{false, true} {
-		both := newSameStreams(t, redis, resp3)
+		pair := newServerPair(t, redis, resp3)
 		for _, line := range strings.Split(script, "\n") {
 			if args := words(line); len(args) > 0 {
-				both.do(t, args...)
+				pair.do(t, args...)
 			}
 		}
 	}
@@ -248,17 +248,17 @@ func TestBlocksAreTrimmedLikeRedis(t *testing.T) {
 		"maxlen ~ 10 limit 0", "maxlen ~ 10", "minid ~ 250", "minid ~ 200", "minid ~ 201", "minid ~ 999", "maxlen 250", "maxlen 200",
 		"maxlen 199", "minid 201", "minid 250", "minid 5 ", "maxlen 0",
 	} {
-		both := newSameStreams(t, redis, false)
+		pair := newServerPair(t, redis, false)
 		for i := range 350 {
 			// The last entries are so large that four of them fill a block.
 			value := strings.Repeat("x", i/300*1000)
-			both.do(t, "xadd", "s", strconv.Itoa(i+1), "a", value)
+			pair.do(t, "xadd", "s", strconv.Itoa(i+1), "a", value)
 		}
-		both.do(t, append([]string{"xtrim", "s"}, words(trim)...)...)
-		both.do(t, "xinfo", "stream", "s")
-		both.do(t, "xrange", "s", "-", "+")
-		both.do(t, "xrevrange", "s", "320", "198", "count", "110")
-		both.do(t, "xrange", "s", "198", "320", "count", "110")
+		pair.do(t, append([]string{"xtrim", "s"}, words(trim)...)...)
+		pair.do(t, "xinfo", "stream", "s")
+		pair.do(t, "xrange", "s", "-", "+")
+		pair.do(t, "xrevrange", "s", "320", "198", "count", "110")
+		pair.do(t, "xrange", "s", "198", "320", "count", "110")
 	}
 }
 
@@ -517,9 +517,9 @@ func TestPendingLikeRedis(t *testing.T) {
 // A blocking XREAD with "$" must pin the last ID when it starts. Otherwise it would miss entries that arrive
 // between two attempts.
 func TestLastIDsStayWhileClientsWait(t *testing.T) {
-	here := newLocal()
-	here.do("xadd", "s", "5-1", "a", "1")
-	here.do("hset", "text", "a", "1")
+	local := newLocal()
+	local.do("xadd", "s", "5-1", "a", "1")
+	local.do("hset", "text", "a", "1")
 	for line, want := range map[string]string{
 		"xread block 0 streams s none t s $ $ 3 0-0": "xread block 0 streams s none t s 5-1 0-0 3 0-0",
 		"XREAD BLOCK 5 STREAMS s $":                  "XREAD BLOCK 5 STREAMS s 5-1",
@@ -531,7 +531,7 @@ func TestLastIDsStayWhileClientsWait(t *testing.T) {
 	} {
 		args := bytes.Fields([]byte(line))
 		fixed, failed := catalog.FixLastIDs(args, func(args [][]byte) reply.Reply {
-			return Run(&Env{Space: keyspace.New(here, 1)}, args)
+			return Run(&Env{Space: keyspace.New(local, 1)}, args)
 		})
 		got := string(bytes.Join(fixed, []byte(" ")))
 		if failed != nil {
@@ -561,8 +561,8 @@ func TestStreamsToWaitFor(t *testing.T) {
 		if !strings.HasPrefix(got, want) {
 			t.Errorf("%s: %s, want %s", line, got, want)
 		}
-		if at, ok := catalog.FindAtLeader(args).KeysOf(args); ok != (fault == "") || len(keys) > 0 && !slices.Equal(at, keys) {
-			t.Errorf("%s has keys at %v", line, at)
+		if positions, ok := catalog.FindAtLeader(args).KeysOf(args); ok != (fault == "") || len(keys) > 0 && !slices.Equal(positions, keys) {
+			t.Errorf("%s has keys at %v", line, positions)
 		}
 	}
 }
@@ -571,33 +571,33 @@ func TestStreamsToWaitFor(t *testing.T) {
 func TestRandomStreams(t *testing.T) {
 	redis := redistest.Start(t)
 	for seed := range size.Of[uint64](t, 2, 6) {
-		both := newSameStreams(t, redis, seed%2 == 1)
-		g := streamWords{rand.New(rand.NewPCG(seed, 1))}
+		pair := newServerPair(t, redis, seed%2 == 1)
+		g := streamGenerator{rand.New(rand.NewPCG(seed, 1))}
 		for step := range 2000 {
-			both.do(t, g.command()...)
+			pair.do(t, g.command()...)
 			if step%10 == 0 {
-				both.do(t, "xinfo", "stream", g.key(), "full", "count", "0")
+				pair.do(t, "xinfo", "stream", g.key(), "full", "count", "0")
 			}
 			// Keep each stream within one block.
 			if step%80 == 0 {
-				both.do(t, "del", g.key())
+				pair.do(t, "del", g.key())
 			}
 		}
 	}
 }
 
-type streamWords struct{ *rand.Rand }
+type streamGenerator struct{ *rand.Rand }
 
-func (g streamWords) pick(from ...string) string { return from[g.IntN(len(from))] }
-func (g streamWords) key() string                { return g.pick("s", "s", "t") }
-func (g streamWords) group() string              { return g.pick("g", "g", "h") }
-func (g streamWords) consumer() string           { return g.pick("c", "d", "e") }
-func (g streamWords) number() string             { return strconv.Itoa(g.IntN(5)) }
-func (g streamWords) id() string                 { return fmt.Sprintf("%d-%d", g.IntN(20), g.IntN(3)) }
-func (g streamWords) from() string               { return g.pick("-", g.id(), "("+g.id()) }
-func (g streamWords) to() string                 { return g.pick("+", g.id(), "("+g.id()) }
+func (g streamGenerator) pick(from ...string) string { return from[g.IntN(len(from))] }
+func (g streamGenerator) key() string                { return g.pick("s", "s", "t") }
+func (g streamGenerator) group() string              { return g.pick("g", "g", "h") }
+func (g streamGenerator) consumer() string           { return g.pick("c", "d", "e") }
+func (g streamGenerator) number() string             { return strconv.Itoa(g.IntN(5)) }
+func (g streamGenerator) id() string                 { return fmt.Sprintf("%d-%d", g.IntN(20), g.IntN(3)) }
+func (g streamGenerator) from() string               { return g.pick("-", g.id(), "("+g.id()) }
+func (g streamGenerator) to() string                 { return g.pick("+", g.id(), "("+g.id()) }
 
-func (g streamWords) command() []string {
+func (g streamGenerator) command() []string {
 	k, grp, c := g.key(), g.group(), g.consumer()
 	line := g.pick(
 		"xadd "+k+" "+g.pick("1", "5", "8", "12", "19")+"-* f "+g.number(),
@@ -629,7 +629,7 @@ func (g streamWords) command() []string {
 // The replies are recorded, because CI runs Redis 7.0. It lacks SET IFEQ, MSETEX, XDELEX, XACKDEL and the related
 // options of XTRIM.
 func TestConditionsAsRecorded(t *testing.T) {
-	stoppedClock().replay(t, recorded(t, "conditions.txt"))
-	inPages(t)
-	stoppedClock().replay(t, recorded(t, "conditions.txt"))
+	newLocalWithStoppedClock().replay(t, readTestdata(t, "conditions.txt"))
+	useSmallPages(t)
+	newLocalWithStoppedClock().replay(t, readTestdata(t, "conditions.txt"))
 }

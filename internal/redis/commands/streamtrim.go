@@ -10,15 +10,15 @@ import (
 // trimming holds the trim options of XADD and XTRIM.
 type trimming struct {
 	kind trimKind
-	// keep is the number of entries to keep (MAXLEN).
-	keep int64
+	// maxLen is the number of entries to keep (MAXLEN).
+	maxLen int64
 	// minID is the lowest ID to keep (MINID).
 	minID keyspace.EntryID
-	// whole is true for approximate trimming (~), which removes only whole blocks.
-	whole bool
+	// isApproximate is true for approximate trimming (~), which removes only whole blocks.
+	isApproximate bool
 	// limit is the maximum number of entries to remove. 0 means unlimited.
 	limit int64
-	refs  references
+	refs  referencePolicy
 }
 
 type trimKind uint8
@@ -29,21 +29,21 @@ const (
 	trimID
 )
 
-// trimLimit is the default LIMIT of approximate trimming.
-const trimLimit = 10_000
+// trimLimitDefault is the default LIMIT of approximate trimming.
+const trimLimitDefault = 10_000
 
-// run trims a stream and returns how many entries it has removed.
-func (t *trimming) run(s *keyspace.Stream) int {
+// trim trims a stream and returns how many entries it has removed.
+func (t *trimming) trim(s *keyspace.Stream) int {
 	excess := 0
 	switch t.kind {
 	case trimLength:
-		excess = s.Len() - int(min(t.keep, math.MaxInt32))
+		excess = s.Len() - int(min(t.maxLen, math.MaxInt32))
 	case trimID:
 		excess = s.Before(t.minID)
 	}
 	limit := int(min(t.limit, math.MaxInt32))
 	if t.refs == keepReferences || t.refs == unspecified || len(s.Groups()) == 0 {
-		return s.Trim(excess, t.whole, limit)
+		return s.Trim(excess, t.isApproximate, limit)
 	}
 	if limit > 0 {
 		excess = min(excess, limit)
@@ -90,47 +90,47 @@ type addOptions struct {
 	trimming
 	mustExist bool
 	id        keyspace.EntryID
-	// newTime is true if the ID is *, so that all of it is generated.
-	newTime bool
-	// newNumber is true for an ID such as 5-*, whose sequence number is generated.
-	newNumber bool
-	// next is the index of the argument with the first field.
-	next int
+	// generateID is true if the ID is *, so that all of it is generated.
+	generateID bool
+	// generateSeq is true for an ID such as 5-*, whose sequence number is generated.
+	generateSeq bool
+	// firstFieldArg is the index of the argument with the first field.
+	firstFieldArg int
 }
 
 func (c *Call) addOptions() (o addOptions) {
-	var limited bool
+	var hasLimit bool
 	i := 2
 	for ; i < len(c.args); i++ {
 		if string(c.arg(i)) == "*" {
-			o.newTime = true
+			o.generateID = true
 			break
 		}
-		if c.is(i, "nomkstream") {
+		if c.argIs(i, "nomkstream") {
 			o.mustExist = true
 			continue
 		}
-		used := c.trimOption(i, &o.trimming, &limited)
+		used := c.trimOption(i, &o.trimming, &hasLimit)
 		if used == 0 {
 			c.newEntryID(i, &o)
 			break
 		}
 		i += used - 1
 	}
-	o.next = i + 1
-	c.checkLimit(&o.trimming, limited)
+	o.firstFieldArg = i + 1
+	c.checkLimit(&o.trimming, hasLimit)
 	return o
 }
 
 // newEntryID parses the ID of a new entry, which may end with "-*".
 func (c *Call) newEntryID(i int, o *addOptions) {
-	time, newNumber := bytes.CutSuffix(c.arg(i), []byte("-*"))
-	if !newNumber {
+	time, generateSeq := bytes.CutSuffix(c.arg(i), []byte("-*"))
+	if !generateSeq {
 		o.id = c.entryID(i)
 		return
 	}
 	var ok bool
-	o.newNumber = true
+	o.generateSeq = true
 	o.id.Time, ok = parseUint(time)
 	if !ok {
 		c.fail(errStreamID)
@@ -139,69 +139,69 @@ func (c *Call) newEntryID(i int, o *addOptions) {
 
 // trimOptions parses the arguments of XTRIM.
 func (c *Call) trimOptions() (t trimming) {
-	var limited bool
+	var hasLimit bool
 	for i := 2; i < len(c.args); {
-		used := c.trimOption(i, &t, &limited)
+		used := c.trimOption(i, &t, &hasLimit)
 		if used == 0 {
 			c.fail(errSyntax)
 			break
 		}
 		i += used
 	}
-	c.checkLimit(&t, limited)
+	c.checkLimit(&t, hasLimit)
 	return t
 }
 
 // trimOption parses the option at argument i. It returns the number of arguments that it consumed, or 0 if this is not
 // a trim option.
-func (c *Call) trimOption(i int, t *trimming, limited *bool) (used int) {
-	last := len(c.args) - 1
-	switch refs := c.references(i); {
+func (c *Call) trimOption(i int, t *trimming, hasLimit *bool) (used int) {
+	lastArg := len(c.args) - 1
+	switch refs := c.referencePolicyArg(i); {
 	case refs != unspecified && t.refs == unspecified:
 		t.refs = refs
 		return 1
-	case i == last:
+	case i == lastArg:
 		return 0
-	case c.is(i, "limit"):
-		*limited = true
-		t.limit = c.int(i + 1)
+	case c.argIs(i, "limit"):
+		*hasLimit = true
+		t.limit = c.intArg(i + 1)
 		if t.limit < 0 {
 			c.fail("ERR The LIMIT argument must be >= 0.")
 		}
 		return 2
-	case !c.is(i, "maxlen") && !c.is(i, "minid"):
+	case !c.argIs(i, "maxlen") && !c.argIs(i, "minid"):
 		return 0
 	case t.kind != noTrim:
 		c.fail("ERR syntax error, MAXLEN and MINID options at the same time are not compatible")
 	}
-	value := i + 1
-	t.whole = string(c.arg(value)) == "~" && value < last
-	if t.whole || string(c.arg(value)) == "=" && value < last {
-		value++
+	valueArg := i + 1
+	t.isApproximate = string(c.arg(valueArg)) == "~" && valueArg < lastArg
+	if t.isApproximate || string(c.arg(valueArg)) == "=" && valueArg < lastArg {
+		valueArg++
 	}
 	t.kind = trimID
-	if c.is(i, "minid") {
-		t.minID = c.entryID(value)
+	if c.argIs(i, "minid") {
+		t.minID = c.entryID(valueArg)
 	} else {
 		t.kind = trimLength
-		t.keep = c.int(value)
-		if t.keep < 0 {
+		t.maxLen = c.intArg(valueArg)
+		if t.maxLen < 0 {
 			c.fail("ERR The MAXLEN argument must be >= 0.")
 		}
 	}
-	return value + 1 - i
+	return valueArg + 1 - i
 }
 
-// checkLimit validates LIMIT against the other options, and applies its default. limited is true if LIMIT was given.
-func (c *Call) checkLimit(t *trimming, limited bool) {
+// checkLimit validates LIMIT against the other options, and applies its default. hasLimit is true if LIMIT was given.
+func (c *Call) checkLimit(t *trimming, hasLimit bool) {
 	switch {
 	case t.limit > 0 && t.kind == noTrim:
 		c.fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
 	case t.kind == noTrim && c.command.Name == "xtrim":
 		c.fail("ERR syntax error, XTRIM must be called with a trimming strategy")
-	case limited && !t.whole:
+	case hasLimit && !t.isApproximate:
 		c.fail("ERR syntax error, LIMIT cannot be used without the special ~ option")
-	case !limited && t.whole:
-		t.limit = trimLimit
+	case !hasLimit && t.isApproximate:
+		t.limit = trimLimitDefault
 	}
 }

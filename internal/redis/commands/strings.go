@@ -37,8 +37,8 @@ func stringFamily() family {
 	}
 }
 
-// text returns the key that argument i names, which must be a string or absent.
-func (c *Call) text(i int) *keyspace.Key { return c.typed(i, keyspace.String) }
+// stringKey returns the key that argument i names, which must be a string or absent.
+func (c *Call) stringKey(i int) *keyspace.Key { return c.keyOfKind(i, keyspace.String) }
 
 // answerValue replies with value, or with null if it is nil.
 func (c *Call) answerValue(value []byte) {
@@ -66,14 +66,14 @@ func (c *Call) checkSize(k *keyspace.Key, size int) {
 
 // overwrite writes part at an offset of a string. It changes nothing if the string would become too long or the call
 // has already failed.
-func (c *Call) overwrite(k *keyspace.Key, at int, part []byte) {
-	c.checkSize(k, at+len(part))
+func (c *Call) overwrite(k *keyspace.Key, offset int, part []byte) {
+	c.checkSize(k, offset+len(part))
 	if !c.failed() {
-		k.Overwrite(at, part)
+		k.Overwrite(offset, part)
 	}
 }
 
-func runGet(c *Call) { c.answerValue(c.text(1).Bytes()) }
+func runGet(c *Call) { c.answerValue(c.stringKey(1).Bytes()) }
 
 func runMGet(c *Call) {
 	values := make([][]byte, len(c.args)-1)
@@ -87,7 +87,7 @@ func runMGet(c *Call) {
 	c.answer(reply.Bulks(values))
 }
 
-func runStrlen(c *Call) { c.answerInt(c.text(1).Size()) }
+func runStrlen(c *Call) { c.answerInt(c.stringKey(1).Size()) }
 
 // runSet reads the key only if an option requires it. A write without a read cannot conflict with other writes.
 func runSet(c *Call) {
@@ -99,14 +99,14 @@ func runSet(c *Call) {
 	k := c.key(1)
 	c.answer(reply.OK())
 	if o.Get {
-		k = c.text(1)
+		k = c.stringKey(1)
 		c.answerValue(k.Bytes())
 	}
 	if o.Compare != 0 {
-		k = c.text(1)
+		k = c.stringKey(1)
 	}
 	switch {
-	case !allows(&o, k), o.Compare != 0 && hasValue(k, c.arg(o.Compare)) == o.Differs:
+	case !conditionAllows(&o, k), o.Compare != 0 && hasValue(k, c.arg(o.Compare)) == o.Differs:
 		if !o.Get {
 			c.answer(reply.Null())
 		}
@@ -121,14 +121,14 @@ func hasValue(k *keyspace.Key, value []byte) bool {
 	return k.Exists() && k.Size() == len(value) && string(k.Bytes()) == string(value)
 }
 
-// allows reports whether NX and XX let a key be written.
-func allows(o *syntax.ValueOptions, k *keyspace.Key) bool {
+// conditionAllows reports whether NX and XX let a key be written.
+func conditionAllows(o *syntax.ValueOptions, k *keyspace.Key) bool {
 	return !(o.Absent && k.Exists()) && !(o.Present && !k.Exists())
 }
 
 // valueOptions parses the options that start at argument i.
-func (c *Call) valueOptions(i int, of syntax.OptionsOf) syntax.ValueOptions {
-	o, fault := syntax.ParseValueOptions(c.args, i, of)
+func (c *Call) valueOptions(i int, command syntax.OptionsOf) syntax.ValueOptions {
+	o, fault := syntax.ParseValueOptions(c.args, i, command)
 	c.failIf(fault)
 	return o
 }
@@ -148,20 +148,20 @@ func runSetEx(c *Call) {
 }
 
 func runGetSet(c *Call) {
-	k := c.text(1)
+	k := c.stringKey(1)
 	c.answerValue(k.Bytes())
 	c.write(k, c.arg(2), 0)
 }
 
 func runGetDel(c *Call) {
-	k := c.text(1)
+	k := c.stringKey(1)
 	c.answerValue(k.Bytes())
 	k.Delete()
 }
 
 func runGetEx(c *Call) {
 	o := c.valueOptions(2, syntax.OfGetEx)
-	k := c.text(1)
+	k := c.stringKey(1)
 	expires := k.Expires()
 	switch {
 	case o.Persist:
@@ -214,7 +214,7 @@ func runMSetEx(c *Call) {
 	}
 	for i := 2; i < end; i += 2 {
 		c.checkSize(c.key(i), len(c.arg(i+1)))
-		allowed = allowed && allows(&o, c.key(i))
+		allowed = allowed && conditionAllows(&o, c.key(i))
 	}
 	c.answerBool(allowed)
 	for i := 2; i < end && allowed; i += 2 {
@@ -243,22 +243,22 @@ func (c *Call) setPairs() {
 }
 
 func runAppend(c *Call) {
-	k := c.text(1)
+	k := c.stringKey(1)
 	c.overwrite(k, k.Size(), c.arg(2))
 	c.answerInt(k.Size())
 }
 
 func runSetRange(c *Call) {
-	offset := c.int(2)
+	offset := c.intArg(2)
 	part := c.arg(3)
 	if offset < 0 {
 		c.fail("ERR offset is out of range")
 		return
 	}
-	k := c.text(1)
+	k := c.stringKey(1)
 	switch {
 	case len(part) == 0:
-	case offset > int64(readBytesMax-len(part)):
+	case offset > int64(redisStringBytesMax-len(part)):
 		c.fail("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
 	default:
 		c.overwrite(k, int(offset), part)
@@ -267,19 +267,19 @@ func runSetRange(c *Call) {
 }
 
 func runGetRange(c *Call) {
-	s := c.span(2)
-	k := c.text(1)
-	from, to := s.ofBytes(k.Size())
+	s := c.indexRangeArg(2)
+	k := c.stringKey(1)
+	from, to := s.resolveClamped(k.Size())
 	c.answer(reply.Bulk(k.Part(from, to)))
 }
 
-// ofBytes is like indexRange.of, but clamps an end before the start of the string to 0, as GETRANGE and BITCOUNT do.
-func (s indexRange) ofBytes(n int) (from, to int) {
+// resolveClamped is like resolve, but clamps an end before the start of the string to 0, as GETRANGE and BITCOUNT do.
+func (s indexRange) resolveClamped(n int) (from, to int) {
 	if s.first < 0 && s.last < 0 && s.first > s.last {
 		return 0, 0
 	}
 	if s.last < 0 {
 		s.last = max(s.last+int64(n), 0)
 	}
-	return s.of(n)
+	return s.resolve(n)
 }

@@ -326,13 +326,14 @@ func TestRandomStringsLikeRedis(t *testing.T) {
 	}
 }
 
-// A blind write must not read the old value, or it would be retried whenever another client changes the key.
+// A blind write is one whose result does not depend on the key's old value. It must not read the old value, or it would
+// be retried whenever another client changes the key.
 func TestBlindWritesReadNothing(t *testing.T) {
 	for _, line := range []string{"set k v", "set k v ex 10", "setex k 10 v", "psetex k 10 v", "mset k v l w", "bitop not k l"} {
-		here := newLocal()
-		here.do("set", "l", "x")
-		space := keyspace.New(here, 1)
-		Run(&Env{Space: space}, fields(line))
+		local := newLocal()
+		local.do("set", "l", "x")
+		space := keyspace.New(local, 1)
+		Run(&Env{Space: space}, argsOf(line))
 		for _, read := range space.Reads() {
 			if string(read.Key) == "k" {
 				t.Errorf("%s reads the old value", line)
@@ -341,7 +342,7 @@ func TestBlindWritesReadNothing(t *testing.T) {
 	}
 }
 
-func fields(line string) [][]byte {
+func argsOf(line string) [][]byte {
 	var args [][]byte
 	for _, word := range words(line) {
 		args = append(args, []byte(word))
@@ -358,8 +359,8 @@ func TestStringsOfManyBytesLikeRedis(t *testing.T) {
 
 func testLongStrings(t *testing.T, maxBytes int) {
 	redis := redistest.Start(t, "--proto-max-bulk-len", strconv.Itoa(maxBytes))
-	here := newLocal()
-	here.shortStrings = maxBytes == limits.ValueBytesMax
+	local := newLocal()
+	local.shortStrings = maxBytes == limits.ValueBytesMax
 	full := strings.Repeat("x", maxBytes)
 	tooLong := "-" + reply.Unsupported + "the string would have more than " + strconv.Itoa(maxBytes>>20) + " MiB\r\n"
 	end, last, bits, lastBit := strconv.Itoa(maxBytes), strconv.Itoa(maxBytes-1), strconv.Itoa(8*maxBytes), strconv.Itoa(8*maxBytes-1)
@@ -380,7 +381,7 @@ func testLongStrings(t *testing.T, maxBytes int) {
 		if want[0] == '-' {
 			want = tooLong
 		}
-		if got := here.do(args...); got != want {
+		if got := local.do(args...); got != want {
 			t.Errorf("%.60q\n got %.60q\nwant %.60q", args, got, want)
 		}
 	}
@@ -392,11 +393,11 @@ func testLongStrings(t *testing.T, maxBytes int) {
 		{"mset", "a", "1", "k", full + "x"},
 		{"append", "new", full + "x"},
 	} {
-		if got, want := here.do(args...), tooLong; got != want {
+		if got, want := local.do(args...), tooLong; got != want {
 			t.Errorf("%.60q\n got %.60q\nwant %q", args, got, want)
 		}
 	}
-	if got := here.do("mget", "a", "new"); got != "*2\r\n$-1\r\n$-1\r\n" {
+	if got := local.do("mget", "a", "new"); got != "*2\r\n$-1\r\n$-1\r\n" {
 		t.Errorf("a refused command has written %.60q", got)
 	}
 }

@@ -24,13 +24,13 @@ func zalgebraFamily() family {
 
 // runZAlgebra implements ZUNION, ZINTER, ZDIFF, their STORE variants, and ZINTERCARD.
 func runZAlgebra(c *Call) {
-	name, store := strings.CutSuffix(c.command.Name, "store")
-	counted := 1
-	if store {
-		counted = 2
+	name, isStore := strings.CutSuffix(c.command.Name, "store")
+	countArg := 1
+	if isStore {
+		countArg = 2
 	}
-	inputs := c.zinputs(counted)
-	o := c.zalgebraOptions(counted+1+len(inputs), inputs)
+	inputs := c.zinputs(countArg)
+	o := c.zalgebraOptions(countArg+1+len(inputs), inputs)
 	if c.failed() {
 		return
 	}
@@ -52,7 +52,7 @@ func runZAlgebra(c *Call) {
 		c.answerInt(0)
 	case name == "zintercard":
 		c.answerInt(len(members.names))
-	case store:
+	case isStore:
 		c.store(1, members)
 	default:
 		members.sort()
@@ -84,20 +84,20 @@ func (in *zinput) score(member []byte) (float64, bool) {
 // each visits all members until visit returns false. It charges work for each member, because the same key may be named
 // many times.
 func (in *zinput) each(space *keyspace.Space, visit func(member []byte, score float64) bool) {
-	counting := func(member []byte, score float64) bool {
+	chargeAndVisit := func(member []byte, score float64) bool {
 		space.Work(16 + len(member))
 		return visit(member, score) && !space.Stopped()
 	}
 	if in.set != nil {
-		in.set.Each(func(member []byte) bool { return counting(member, 1) })
+		in.set.Each(func(member []byte) bool { return chargeAndVisit(member, 1) })
 		return
 	}
-	in.zset.Each(0, false, counting)
+	in.zset.Each(0, false, chargeAndVisit)
 }
 
 // zinputs returns the inputs. Argument i says how many keys follow.
 func (c *Call) zinputs(i int) []zinput {
-	n := c.int(i)
+	n := c.intArg(i)
 	switch {
 	case n < 1:
 		c.fail("ERR at least 1 input key is needed for '" + c.command.Name + "' command")
@@ -107,13 +107,13 @@ func (c *Call) zinputs(i int) []zinput {
 		return nil
 	}
 	inputs := make([]zinput, n)
-	for at := range inputs {
-		inputs[at].weight = 1
-		switch k := c.key(i + 1 + at); {
+	for j := range inputs {
+		inputs[j].weight = 1
+		switch k := c.key(i + 1 + j); {
 		case k.Exists() && k.Kind() == keyspace.KindSet:
-			inputs[at].set = k.Set()
+			inputs[j].set = k.Set()
 		case k.Is(keyspace.KindZSet):
-			inputs[at].zset = k.ZSet()
+			inputs[j].zset = k.ZSet()
 		default:
 			c.fail(errWrongType)
 		}
@@ -130,29 +130,29 @@ type zalgebraOptions struct {
 }
 
 func (c *Call) zalgebraOptions(i int, inputs []zinput) (o zalgebraOptions) {
-	name, store := strings.CutSuffix(c.command.Name, "store")
-	count := name == "zintercard"
-	weighted := name != "zdiff" && !count
+	name, isStore := strings.CutSuffix(c.command.Name, "store")
+	isInterCard := name == "zintercard"
+	takesWeights := name != "zdiff" && !isInterCard
 	o.aggregate = sumScores
 	for ; i < len(c.args); i++ {
-		left := len(c.args) - i - 1
+		argsLeft := len(c.args) - i - 1
 		switch {
-		case weighted && left >= len(inputs) && c.is(i, "weights"):
-			for at := range inputs {
+		case takesWeights && argsLeft >= len(inputs) && c.argIs(i, "weights"):
+			for j := range inputs {
 				i++
-				inputs[at].weight = c.float(i, "ERR weight value is not a float")
+				inputs[j].weight = c.floatArg(i, "ERR weight value is not a float")
 			}
-		case weighted && left >= 1 && c.is(i, "aggregate"):
+		case takesWeights && argsLeft >= 1 && c.argIs(i, "aggregate"):
 			i++
 			o.aggregate = aggregateOf(c.arg(i))
 			if o.aggregate == nil {
 				c.fail(errSyntax)
 			}
-		case !store && !count && c.is(i, "withscores"):
+		case !isStore && !isInterCard && c.argIs(i, "withscores"):
 			o.withScores = true
-		case count && left >= 1 && c.is(i, "limit"):
+		case isInterCard && argsLeft >= 1 && c.argIs(i, "limit"):
 			i++
-			o.limit = c.notNegative(i, "ERR LIMIT can't be negative")
+			o.limit = c.nonNegativeArg(i, "ERR LIMIT can't be negative")
 		default:
 			c.fail(errSyntax)
 		}
@@ -194,15 +194,15 @@ func orZero(score float64) float64 {
 
 func zunion(space *keyspace.Space, inputs []zinput, aggregate func(a, b float64) float64) *zmembers {
 	union := new(zmembers)
-	places := make(map[string]int)
+	indexOf := make(map[string]int)
 	for _, in := range inputs {
 		in.each(space, func(member []byte, score float64) bool {
 			score = orZero(in.weight * score)
-			if at, exists := places[string(member)]; exists {
-				union.scores[at] = aggregate(union.scores[at], score)
+			if i, exists := indexOf[string(member)]; exists {
+				union.scores[i] = aggregate(union.scores[i], score)
 				return true
 			}
-			places[string(member)] = len(union.names)
+			indexOf[string(member)] = len(union.names)
 			union.add(member, score)
 			return true
 		})
@@ -211,7 +211,7 @@ func zunion(space *keyspace.Space, inputs []zinput, aggregate func(a, b float64)
 }
 
 func zinter(space *keyspace.Space, inputs []zinput, o zalgebraOptions) *zmembers {
-	shared := new(zmembers)
+	intersection := new(zmembers)
 	inputs[0].each(space, func(member []byte, score float64) bool {
 		score = orZero(inputs[0].weight * score)
 		for _, in := range inputs[1:] {
@@ -222,14 +222,14 @@ func zinter(space *keyspace.Space, inputs []zinput, o zalgebraOptions) *zmembers
 			score = o.aggregate(score, in.weight*other)
 			space.Work(16)
 		}
-		shared.add(member, score)
-		return o.limit == 0 || int64(len(shared.names)) < o.limit
+		intersection.add(member, score)
+		return o.limit == 0 || int64(len(intersection.names)) < o.limit
 	})
-	return shared
+	return intersection
 }
 
 func zdiff(space *keyspace.Space, inputs []zinput) *zmembers {
-	rest := new(zmembers)
+	difference := new(zmembers)
 	inputs[0].each(space, func(member []byte, score float64) bool {
 		for _, in := range inputs[1:] {
 			space.Work(16)
@@ -237,8 +237,8 @@ func zdiff(space *keyspace.Space, inputs []zinput) *zmembers {
 				return true
 			}
 		}
-		rest.add(member, score)
+		difference.add(member, score)
 		return true
 	})
-	return rest
+	return difference
 }

@@ -20,23 +20,23 @@ func (m *zmembers) add(name []byte, score float64) {
 
 func (c *Call) answerMembers(m *zmembers, withScores bool) {
 	if withScores {
-		c.answer(c.flat(m).Reply(reply.KindPairs))
+		c.answer(c.flatReplies(m).Reply(reply.KindPairs))
 	} else {
 		c.answer(reply.Bulks(m.names))
 	}
 }
 
-// flat returns a list of the given leading elements, followed by alternating names and scores.
-func (c *Call) flat(m *zmembers, before ...reply.Reply) *replies {
-	flat := c.replies()
-	flat.add(before...)
-	for i := 0; i < len(m.names) && flat.add(reply.Bulk(m.names[i]), reply.Double(m.scores[i])); i++ {
+// flatReplies returns a list of the given leading elements, followed by alternating names and scores.
+func (c *Call) flatReplies(m *zmembers, leading ...reply.Reply) *replies {
+	list := c.replies()
+	list.add(leading...)
+	for i := 0; i < len(m.names) && list.add(reply.Bulk(m.names[i]), reply.Double(m.scores[i])); i++ {
 	}
-	return flat
+	return list
 }
 
-// nested returns an array of [name, score] pairs, which stays nested even in RESP 2.
-func (c *Call) nested(m *zmembers) reply.Reply {
+// nestedReply returns an array of [name, score] pairs, which stays nested even in RESP 2.
+func (c *Call) nestedReply(m *zmembers) reply.Reply {
 	pairs := c.replies()
 	for i := 0; i < len(m.names) && pairs.add(reply.Array(reply.Bulk(m.names[i]), reply.Double(m.scores[i]))); i++ {
 	}

@@ -28,16 +28,16 @@ func (c *Call) popEnd(z *keyspace.ZSet, n int, highest bool) *zmembers {
 	if !c.Space.MayBuild(n * poppedBytes) {
 		return members
 	}
-	first, from := 0, 0
+	visitFrom, removeFrom := 0, 0
 	if highest {
-		first = z.Len() - 1
-		from = z.Len() - n
+		visitFrom = z.Len() - 1
+		removeFrom = z.Len() - n
 	}
-	z.Each(first, highest, func(name []byte, score float64) bool {
+	z.Each(visitFrom, highest, func(name []byte, score float64) bool {
 		members.add(name, score)
 		return len(members.names) < n
 	})
-	z.RemoveSpan(from, n)
+	z.RemoveSpan(removeFrom, n)
 	return members
 }
 
@@ -47,16 +47,16 @@ func runZPop(c *Call) {
 		return
 	}
 	n := 1
-	counted := len(c.args) == 3
-	if counted {
-		n = int(c.notNegative(2, errNotPositive))
+	hasCount := len(c.args) == 3
+	if hasCount {
+		n = int(c.nonNegativeArg(2, errNotPositive))
 	}
 	members := c.popEnd(c.zset(1), n, c.command.Name == "zpopmax")
-	if counted {
+	if hasCount {
 		c.answerMembers(members, true)
 		return
 	}
-	c.answer(c.flat(members).array())
+	c.answer(c.flatReplies(members).array())
 }
 
 // runBZPop implements BZPOPMIN and BZPOPMAX.
@@ -64,26 +64,27 @@ func runBZPop(c *Call) {
 	keys, _, _ := c.command.Blocks(c.args)
 	c.answer(reply.NullArray())
 	if z, key, ok := firstNonEmpty(c, keys, (*Call).zset); ok {
-		c.answer(c.flat(c.popEnd(z, 1, c.command.Name == "bzpopmax"), reply.Bulk(key)).array())
+		c.answer(c.flatReplies(c.popEnd(z, 1, c.command.Name == "bzpopmax"), reply.Bulk(key)).array())
 	}
 }
 
 // runZMPop implements ZMPOP and BZMPOP.
 func runZMPop(c *Call) {
-	counted := 1
+	countArg := 1
 	if c.command.Name == "bzmpop" {
-		counted = 2
+		countArg = 2
 	}
-	p, fault := syntax.ParseMultiPop(c.args, counted, "min", "max")
+	p, fault := syntax.ParseMultiPop(c.args, countArg, "min", "max")
 	if fault != "" {
 		c.fail(fault)
 		return
 	}
 	c.answer(reply.NullArray())
 	if z, key, ok := firstNonEmpty(c, p.Keys, (*Call).zset); ok {
-		c.answer(reply.Array(reply.Bulk(key), c.nested(c.popEnd(z, p.Count, p.Last))))
+		c.answer(reply.Array(reply.Bulk(key), c.nestedReply(c.popEnd(z, p.Count, p.Last))))
 	}
 }
 
-// poppedBytes estimates the extra memory for removing a member, which must also be removed from the set's second tree.
+// poppedBytes estimates the extra memory for removing a member, which a large sorted set must also remove from its
+// index by name.
 const poppedBytes = 96

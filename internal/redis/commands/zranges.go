@@ -45,21 +45,21 @@ func runZRangeStore(c *Call) { c.store(1, c.zrangeMembers(2, c.zrangeOptions(5))
 func (c *Call) zrangeOptions(i int) zrangeOptions {
 	name := c.command.Name
 	o := zrangeOptions{by: zorders[name], reverse: strings.HasPrefix(name, "zrev"), limit: -1}
-	store := name == "zrangestore"
-	free := store || name == "zrange"
+	isStore := name == "zrangestore"
+	isGeneralForm := isStore || name == "zrange"
 	for ; i < len(c.args); i++ {
 		switch {
-		case !store && c.is(i, "withscores"):
+		case !isStore && c.argIs(i, "withscores"):
 			o.withScores = true
-		case c.is(i, "limit") && i+2 < len(c.args):
-			o.offset = c.int(i + 1)
-			o.limit = c.int(i + 2)
+		case c.argIs(i, "limit") && i+2 < len(c.args):
+			o.offset = c.intArg(i + 1)
+			o.limit = c.intArg(i + 2)
 			i += 2
-		case free && !o.reverse && c.is(i, "rev"):
+		case isGeneralForm && !o.reverse && c.argIs(i, "rev"):
 			o.reverse = true
-		case free && o.by == byRank && c.is(i, "byscore"):
+		case isGeneralForm && o.by == byRank && c.argIs(i, "byscore"):
 			o.by = byScore
-		case free && o.by == byRank && c.is(i, "bylex"):
+		case isGeneralForm && o.by == byRank && c.argIs(i, "bylex"):
 			o.by = byLex
 		default:
 			c.fail(errSyntax)
@@ -77,15 +77,16 @@ func (c *Call) zrangeOptions(i int) zrangeOptions {
 	return o
 }
 
-// zrangeMembers returns the members in a range. key is the index of the key argument, which the two bounds follow.
-func (c *Call) zrangeMembers(key int, o zrangeOptions) *zmembers {
-	low, high := key+1, key+2
+// zrangeMembers returns the members in a range. keyArg is the index of the key argument. The next two arguments are the
+// bounds.
+func (c *Call) zrangeMembers(keyArg int, o zrangeOptions) *zmembers {
+	low, high := keyArg+1, keyArg+2
 	if o.reverse && o.by != byRank {
 		low, high = high, low
 	}
-	find := c.zrange(o.by, low, high)
-	z := c.zset(key)
-	from, to := find(z)
+	resolve := c.zrange(o.by, low, high)
+	z := c.zset(keyArg)
+	from, to := resolve(z)
 	if o.reverse && o.by == byRank {
 		from, to = z.Len()-to, z.Len()-from
 	}
@@ -98,11 +99,11 @@ func (c *Call) zrangeMembers(key int, o zrangeOptions) *zmembers {
 	if o.limit > 0 {
 		n = min(n, o.limit)
 	}
-	at := from + int(o.offset)
+	startRank := from + int(o.offset)
 	if o.reverse {
-		at = to - 1 - int(o.offset)
+		startRank = to - 1 - int(o.offset)
 	}
-	z.Each(at, o.reverse, func(name []byte, score float64) bool {
+	z.Each(startRank, o.reverse, func(name []byte, score float64) bool {
 		members.add(name, score)
 		n--
 		return n > 0
@@ -112,15 +113,15 @@ func (c *Call) zrangeMembers(key int, o zrangeOptions) *zmembers {
 
 // runZCount implements ZCOUNT and ZLEXCOUNT.
 func runZCount(c *Call) {
-	find := c.zrange(zorders[c.command.Name], 2, 3)
-	from, to := find(c.zset(1))
+	resolve := c.zrange(zorders[c.command.Name], 2, 3)
+	from, to := resolve(c.zset(1))
 	c.answerInt(max(to-from, 0))
 }
 
 func runZRemRange(c *Call) {
-	find := c.zrange(zorders[c.command.Name], 2, 3)
+	resolve := c.zrange(zorders[c.command.Name], 2, 3)
 	z := c.zset(1)
-	from, to := find(z)
+	from, to := resolve(z)
 	n := max(to-from, 0)
 	z.RemoveSpan(from, n)
 	c.answerInt(n)

@@ -51,13 +51,13 @@ func (o *zaddOptions) parse(arg []byte) bool {
 }
 
 // conflict returns the error for incompatible options, or "" if there is none.
-func (o *zaddOptions) conflict(pairs int) string {
+func (o *zaddOptions) conflict(pairCount int) string {
 	switch {
 	case o.nx && o.xx:
 		return "ERR XX and NX options at the same time are not compatible"
 	case o.gt && o.nx, o.lt && o.nx, o.gt && o.lt:
 		return "ERR GT, LT, and/or NX options at the same time are not compatible"
-	case o.incr && pairs > 1:
+	case o.incr && pairCount > 1:
 		return "ERR INCR option supports a single increment-element pair"
 	}
 	return ""
@@ -86,13 +86,13 @@ func (c *Call) zadd(o zaddOptions) {
 		c.fail(errSyntax)
 		return
 	}
-	if err := o.conflict(len(pairs) / 2); err != "" {
-		c.fail(err)
+	if fault := o.conflict(len(pairs) / 2); fault != "" {
+		c.fail(fault)
 		return
 	}
 	members := new(zmembers)
 	for i := first; i < len(c.args); i += 2 {
-		members.add(c.arg(i+1), c.float(i, errNotFloat))
+		members.add(c.arg(i+1), c.floatArg(i, errNotFloat))
 	}
 	if z := c.zset(1); o.incr {
 		c.zincr(z, o, members.names[0], members.scores[0])
@@ -101,9 +101,9 @@ func (c *Call) zadd(o zaddOptions) {
 	}
 }
 
-func (c *Call) zincr(z *keyspace.ZSet, o zaddOptions, member []byte, by float64) {
+func (c *Call) zincr(z *keyspace.ZSet, o zaddOptions, member []byte, delta float64) {
 	old, exists := z.Score(member)
-	score := by
+	score := delta
 	if exists {
 		score += old
 	}
@@ -133,7 +133,7 @@ func (o *zaddOptions) put(space *keyspace.Space, z *keyspace.ZSet, members *zmem
 	return n
 }
 
-func runZRem(c *Call)   { c.answerInt(c.count(c.zset(1).Remove)) }
+func runZRem(c *Call)   { c.answerInt(c.countTrue(c.zset(1).Remove)) }
 func runZCard(c *Call)  { c.answerInt(c.zset(1).Len()) }
 func runZScore(c *Call) { c.answer(scoreOf(c.zset(1), c.arg(2))) }
 
@@ -183,16 +183,16 @@ func runZRandMember(c *Call) {
 }
 
 func runZScan(c *Call) {
-	c.scan(keyspace.KindZSet, func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, more ...[]byte)) uint64 {
+	c.scan(keyspace.KindZSet, func(k *keyspace.Key, cursor uint64, count int, add func(name []byte, values ...[]byte)) uint64 {
 		z := k.ZSet()
 		return z.Scan(cursor, count, func(member []byte, score float64) { add(member, appendScore(nil, score)) })
 	})
 }
 
 // appendScore formats a score for ZSCAN, which writes large integers without an exponent.
-func appendScore(to []byte, score float64) []byte {
+func appendScore(dst []byte, score float64) []byte {
 	if math.Abs(score) < 1<<62 && score == math.Trunc(score) {
-		return strconv.AppendInt(to, int64(score), 10)
+		return strconv.AppendInt(dst, int64(score), 10)
 	}
-	return reply.AppendDouble(to, score)
+	return reply.AppendDouble(dst, score)
 }
