@@ -23,7 +23,7 @@ func Of(key []byte) int {
 // Tag returns the bytes between the first "{" of a key and the next "}", or nil if either is missing.
 func Tag(key []byte) []byte {
 	_, rest, _ := bytes.Cut(key, []byte("{"))
-	if tag, _, closed := bytes.Cut(rest, []byte("}")); closed {
+	if tag, _, ok := bytes.Cut(rest, []byte("}")); ok {
 		return tag
 	}
 	return nil

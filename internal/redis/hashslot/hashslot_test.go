@@ -9,6 +9,6 @@ func TestSlotsAsInRedisCluster(t *testing.T) {
 		}
 	}
 	if Of([]byte("{}foo")) == Of([]byte("{}bar")) {
-		t.Error("an empty tag counts")
+		t.Error("keys with the empty tag {} share a slot, but the whole key must be hashed")
 	}
 }
