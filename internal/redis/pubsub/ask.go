@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	// askTime is the timeout of a query to other nodes.
-	askTime = time.Second
-	// quietTime is how long a node is excluded from queries after one has timed out.
-	quietTime = askTime
+	// queryTimeout is the timeout of a query to other nodes.
+	queryTimeout = time.Second
+	// queryPause is how long a node is excluded from queries after one has timed out.
+	queryPause = queryTimeout
 )
 
 // Count returns the number of subscribers of each name, summed over all responsive nodes.
@@ -92,14 +92,14 @@ func (h *Hub) Receivers(messages []keyspace.Message) []int {
 // interested returns the other nodes that may have subscribers for one of the messages.
 func (h *Hub) interested(messages []keyspace.Message) []*peer {
 	now := time.Now()
-	all := make([]outgoing, len(messages))
+	outgoingMessages := make([]outgoing, len(messages))
 	for i, m := range messages {
-		all[i] = newOutgoing(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace(spaceOf(&m)), Channel: m.Channel})
+		outgoingMessages[i] = newOutgoing(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace(spaceOf(&m)), Channel: m.Channel})
 	}
 	return slices.DeleteFunc(slices.Clone(h.peers()), func(p *peer) bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		return !slices.ContainsFunc(all, func(m outgoing) bool { return !p.lease.rulesOut(m, now) })
+		return !slices.ContainsFunc(outgoingMessages, func(m outgoing) bool { return !p.lease.rulesOut(m, now) })
 	})
 }
 
@@ -113,13 +113,13 @@ func spaceOf(m *keyspace.Message) Space {
 // ask queries this node and the given peers, skipping silent ones.
 func (h *Hub) ask(peers []*peer, q *flotillav1.GetSubscriptionsRequest) []*flotillav1.GetSubscriptionsResponse {
 	q.ClusterId, _ = h.options.Identity()
-	all := []*flotillav1.GetSubscriptionsResponse{h.local.answer(q)}
+	responses := []*flotillav1.GetSubscriptionsResponse{h.local.answer(q)}
 	askOthers(h, peers, flotillav1.NewPubSubClient, flotillav1.PubSubClient.GetSubscriptions, q,
 		func(r *flotillav1.GetSubscriptionsResponse) bool {
-			all = append(all, r)
+			responses = append(responses, r)
 			return false
 		})
-	return all
+	return responses
 }
 
 // Script returns the source of a script that another node has in memory, nil if none has it. sha1 is in lower case.
@@ -134,13 +134,13 @@ func (h *Hub) Script(sha1 string) (source []byte) {
 	return source
 }
 
-// askOthers sends a query to all peers that are not silent. It calls answered for each response until that returns
-// true. If a peer fails or times out, its response is nil.
+// askOthers sends a query to all peers that are not silent. It calls onResponse for each response, until onResponse
+// returns true. If a peer fails or times out, its response is nil.
 func askOthers[C, Q, R any](
-	h *Hub, peers []*peer, service func(grpc.ClientConnInterface) C,
-	ask func(C, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q, answered func(*R) (enough bool),
+	h *Hub, peers []*peer, newClient func(grpc.ClientConnInterface) C,
+	rpc func(C, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q, onResponse func(*R) (enough bool),
 ) {
-	ctx, cancel := context.WithTimeout(h.ctx, askTime)
+	ctx, cancel := context.WithTimeout(h.ctx, queryTimeout)
 	defer cancel()
 	peers = slices.DeleteFunc(slices.Clone(peers), (*peer).isSilent)
 	answers := make(chan *R, len(peers))
@@ -151,7 +151,7 @@ func askOthers[C, Q, R any](
 				answers <- nil
 				return
 			}
-			r, err := ask(service(conn), ctx, q)
+			r, err := rpc(newClient(conn), ctx, q)
 			if err != nil {
 				r = nil
 				// Check the status instead of ctx, which may expire slightly later than the call.
@@ -163,7 +163,7 @@ func askOthers[C, Q, R any](
 		}()
 	}
 	for range peers {
-		if answered(<-answers) {
+		if onResponse(<-answers) {
 			return
 		}
 	}
@@ -172,12 +172,12 @@ func askOthers[C, Q, R any](
 func (p *peer) isSilent() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.silent || time.Now().Before(p.quietUntil)
+	return p.silent || time.Now().Before(p.queriesPausedUntil)
 }
 
-// pauseQueries excludes the node from queries for quietTime.
+// pauseQueries excludes the node from queries for the time queryPause.
 func (p *peer) pauseQueries() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.quietUntil = time.Now().Add(quietTime)
+	p.queriesPausedUntil = time.Now().Add(queryPause)
 }

@@ -46,23 +46,23 @@ func bodySize(m *Message) int {
 		protowire.SizeTag(fieldPayload) + protowire.SizeBytes(len(m.Payload))
 }
 
-func appendField(to []byte, field protowire.Number, value []byte) []byte {
-	return protowire.AppendBytes(protowire.AppendTag(to, field, protowire.BytesType), value)
+func appendField(dst []byte, field protowire.Number, value []byte) []byte {
+	return protowire.AppendBytes(protowire.AppendTag(dst, field, protowire.BytesType), value)
 }
 
-// queued is a message for one listener.
-type queued struct {
+// queuedMessage is a message for one listener.
+type queuedMessage struct {
 	body    *body
 	pattern []byte
 }
 
-// ownSize is the memory that the listener does not share.
-func (q queued) ownSize() int { return len(q.pattern) + messageOverheadBytes }
+// ownSize is the memory of the message without its body, which is shared with other listeners.
+func (q queuedMessage) ownSize() int { return len(q.pattern) + messageOverheadBytes }
 
-func (q queued) size() int { return q.ownSize() + len(q.body.encoded) }
+func (q queuedMessage) size() int { return q.ownSize() + len(q.body.encoded) }
 
 // appendTo adds the message to a flotillav1.SubscribeResponse.
-func (q queued) appendTo(response wire.Encoded) wire.Encoded {
+func (q queuedMessage) appendTo(response wire.Encoded) wire.Encoded {
 	size := len(q.body.encoded) + protowire.SizeTag(fieldPattern) + protowire.SizeBytes(len(q.pattern))
 	head := protowire.AppendTag(make([]byte, 0, 16+len(q.pattern)), fieldMessages, protowire.BytesType)
 	head = appendField(protowire.AppendVarint(head, uint64(size)), fieldPattern, q.pattern)
@@ -71,19 +71,19 @@ func (q queued) appendTo(response wire.Encoded) wire.Encoded {
 
 // backlogs enforces the memory limit for the queued messages of all listeners of a node.
 type backlogs struct {
-	// bytesMax limits the messages of all listeners, including those in flight. If it is exceeded, the listeners that
-	// are furthest behind are evicted.
+	// bytesMax limits the size of the messages of all listeners, including those in flight. If it is exceeded, the
+	// listeners that are furthest behind are evicted.
 	bytesMax int
-	// slow counts the listeners that were evicted because they read too slowly.
-	slow atomic.Uint64
+	// evictions counts the listeners that were evicted because they read too slowly.
+	evictions atomic.Uint64
 
 	// mu guards the fields below, every backlog, and body.refs.
-	mu  sync.Mutex
-	all map[*backlog]struct{}
+	mu           sync.Mutex
+	openBacklogs map[*backlog]struct{}
 	// bytes is the memory of all queued messages.
 	bytes int
-	// bodies is the last body.number that was assigned.
-	bodies uint64
+	// lastBodyNumber is the last body.number that was assigned.
+	lastBodyNumber uint64
 }
 
 // backlog is the queue of messages for one listener.
@@ -92,7 +92,7 @@ type backlog struct {
 	// wake is signaled when a message is added or the backlog ends.
 	wake chan struct{}
 
-	queue []queued
+	queue []queuedMessage
 	// sending is the number of messages at the front of queue that are in flight.
 	sending int
 	// waitingBytes is the size of the messages that are not in flight yet.
@@ -105,11 +105,11 @@ type backlog struct {
 func (s *backlogs) open() *backlog {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.all == nil {
-		s.all = make(map[*backlog]struct{})
+	if s.openBacklogs == nil {
+		s.openBacklogs = make(map[*backlog]struct{})
 	}
 	b := &backlog{owner: s, wake: make(chan struct{}, 1)}
-	s.all[b] = struct{}{}
+	s.openBacklogs[b] = struct{}{}
 	return b
 }
 
@@ -119,15 +119,15 @@ func (s *backlogs) trimLocked() {
 	if fits() {
 		return
 	}
-	var behind []*backlog
-	for b := range s.all {
+	var nonEmpty []*backlog
+	for b := range s.openBacklogs {
 		if len(b.queue) > 0 {
-			behind = append(behind, b)
+			nonEmpty = append(nonEmpty, b)
 		}
 	}
 	oldest := func(b *backlog) uint64 { return b.queue[0].body.number }
-	slices.SortFunc(behind, func(a, b *backlog) int { return cmp.Compare(oldest(a), oldest(b)) })
-	for _, b := range behind {
+	slices.SortFunc(nonEmpty, func(a, b *backlog) int { return cmp.Compare(oldest(a), oldest(b)) })
+	for _, b := range nonEmpty {
 		b.evictLocked()
 		if fits() {
 			return
@@ -138,9 +138,9 @@ func (s *backlogs) trimLocked() {
 // add queues a message. It returns false if the listener has ended or is evicted.
 func (b *backlog) add(m *Message) bool {
 	s := b.owner
-	q := queued{pattern: m.Pattern}
-	shared := bodySize(m)
-	size := q.ownSize() + shared
+	q := queuedMessage{pattern: m.Pattern}
+	bodyBytes := bodySize(m)
+	size := q.ownSize() + bodyBytes
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if b.ended || b.waitingBytes > 0 && b.waitingBytes+size > listenerBytesMax || size > s.bytesMax {
@@ -148,14 +148,14 @@ func (b *backlog) add(m *Message) bool {
 		return false
 	}
 	if m.body == nil {
-		s.bodies++
-		encoded := appendField(make([]byte, 0, shared), fieldChannel, m.Channel)
-		m.body = &body{encoded: appendField(encoded, fieldPayload, m.Payload), number: s.bodies}
+		s.lastBodyNumber++
+		encoded := appendField(make([]byte, 0, bodyBytes), fieldChannel, m.Channel)
+		m.body = &body{encoded: appendField(encoded, fieldPayload, m.Payload), number: s.lastBodyNumber}
 	}
 	q.body = m.body
 	q.body.refs++
 	if q.body.refs == 1 {
-		s.bytes += shared
+		s.bytes += bodyBytes
 	}
 	s.bytes += q.ownSize()
 	b.queue = append(b.queue, q)
@@ -173,7 +173,7 @@ func (b *backlog) signal() {
 }
 
 // take returns the oldest messages, enough to fill a response. Their memory stays charged until the next call.
-func (b *backlog) take() []queued {
+func (b *backlog) take() []queuedMessage {
 	b.owner.mu.Lock()
 	defer b.owner.mu.Unlock()
 	b.releaseLocked(b.sending)
@@ -211,7 +211,7 @@ func (b *backlog) evict() {
 
 func (b *backlog) evictLocked() {
 	if !b.ended {
-		b.owner.slow.Add(1)
+		b.owner.evictions.Add(1)
 		b.endLocked()
 	}
 }
@@ -238,5 +238,5 @@ func (b *backlog) close() {
 	b.owner.mu.Lock()
 	defer b.owner.mu.Unlock()
 	b.endLocked()
-	delete(b.owner.all, b)
+	delete(b.owner.openBacklogs, b)
 }

@@ -10,7 +10,7 @@ import (
 
 // HandleCursors sets the function that looks up this node's SCAN cursors for other nodes; see Cursor. The function
 // returns nil for an unknown cursor. HandleCursors must be called before the node starts serving.
-func (h *Hub) HandleCursors(find func(id uint64) *flotillav1.Cursor) { h.cursors = find }
+func (h *Hub) HandleCursors(find func(id uint64) *flotillav1.Cursor) { h.findCursor = find }
 
 // Self returns this node's ID, or 0 if it has not joined a cluster yet.
 func (h *Hub) Self() raft.NodeID {
@@ -44,8 +44,8 @@ func (s cursorService) GetCursor(_ context.Context, q *flotillav1.GetCursorReque
 		return nil, errNotForUs
 	}
 	r := new(flotillav1.GetCursorResponse)
-	if s.hub.cursors != nil {
-		r.Cursor = s.hub.cursors(q.GetId())
+	if s.hub.findCursor != nil {
+		r.Cursor = s.hub.findCursor(q.GetId())
 	}
 	return r, nil
 }

@@ -7,6 +7,15 @@
 //
 // A subscriber is either a connection to the Redis port, or a streaming call at the gRPC port (see [Listener]).
 //
+// # Terms
+//
+//	listener  a subscriber at the gRPC port
+//	peer      this node's queue and stream for one other node
+//	interest  a bitmap of the channels and patterns that have subscribers at a node
+//	lease     a publishing node's copy of another node's interest, on which it may rely for a second
+//	grant     the record of such a lease at the node that has given it
+//	program   Redis commands that run together: one command, a transaction or a script
+//
 // # Guarantees
 //
 //   - A subscriber gets a message at most once. Messages that one client publishes on one channel arrive in
@@ -40,7 +49,7 @@
 //
 // # Control messages
 //
-// [Hub.Broadcast] runs a function at all nodes. It uses the same streams, so it has the same guarantees.
+// [Hub.Broadcast] runs a function at all nodes. It uses the same streams, so it has the same guarantees as a message.
 //
 // [Hub.Script] and [Hub.Cursor] fetch a script or a SCAN cursor from other nodes, for a client that has switched nodes.
 package pubsub

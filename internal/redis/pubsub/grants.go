@@ -19,30 +19,32 @@ const (
 // grants tracks this node's interest, and the leases that other nodes hold on it.
 type grants struct {
 	// mu guards the fields below and every grant.
-	mu  sync.Mutex
-	own interest
-	// topics counts the subscribed channels and patterns that map to each bit.
-	topics map[uint32]int
-	// number is the version of this node's interest. Every change increments it.
-	number uint64
-	// grown is the latest version that set a bit.
-	grown uint64
-	all   map[*grant]struct{}
+	mu            sync.Mutex
+	localInterest interest
+	// topicCounts counts the subscribed channels and patterns that map to each bit.
+	topicCounts map[uint32]int
+	// version is the version of this node's interest. Every change increments it.
+	version uint64
+	// lastAddVersion is the latest version in which a bit was set, that is, in which the interest grew.
+	lastAddVersion uint64
+	byStream       map[*grant]struct{}
 	// started is when this process started. Leases that were granted before then may still be valid.
 	started time.Time
 	// progress is closed when a node confirms a version. It is created on demand.
 	progress chan struct{}
 }
 
-// grant is the lease of one inbound stream. It outlives the stream, because the other node may not have noticed that
-// the stream has ended.
+// grant is the lease that this node has given to the node at the other end of one inbound stream. It outlives the
+// stream, because the other node may not have noticed that the stream has ended.
 type grant struct {
 	// sent is the interest as last sent to the node. It is nil before the first request and after the stream ends.
 	sent *interest
-	// number is the version that was last sent, and confirmed is the highest version that the node has confirmed.
-	number    uint64
-	confirmed uint64
-	until     time.Time
+	// sentVersion is the version that was last sent, and confirmedVersion is the highest version that the node has
+	// confirmed.
+	sentVersion      uint64
+	confirmedVersion uint64
+	// expiry is when this node stops honoring the lease.
+	expiry time.Time
 	// wake is signaled when the node should be sent the current interest.
 	wake chan struct{}
 }
@@ -50,8 +52,8 @@ type grant struct {
 func newGrant() *grant { return &grant{wake: make(chan struct{}, 1)} }
 
 func (s *grants) start(now time.Time) {
-	s.topics = make(map[uint32]int)
-	s.all = make(map[*grant]struct{})
+	s.topicCounts = make(map[uint32]int)
+	s.byStream = make(map[*grant]struct{})
 	s.started = now
 }
 
@@ -59,11 +61,11 @@ func (s *grants) start(now time.Time) {
 func (s *grants) add(bit uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.topics[bit]++
-	if s.topics[bit] == 1 {
-		s.own.flip(bit)
-		s.number++
-		s.grown = s.number
+	s.topicCounts[bit]++
+	if s.topicCounts[bit] == 1 {
+		s.localInterest.flip(bit)
+		s.version++
+		s.lastAddVersion = s.version
 	}
 }
 
@@ -71,11 +73,11 @@ func (s *grants) add(bit uint32) {
 func (s *grants) remove(bit uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.topics[bit]--
-	if s.topics[bit] == 0 {
-		delete(s.topics, bit)
-		s.own.flip(bit)
-		s.number++
+	s.topicCounts[bit]--
+	if s.topicCounts[bit] == 0 {
+		delete(s.topicCounts, bit)
+		s.localInterest.flip(bit)
+		s.version++
 	}
 }
 
@@ -87,7 +89,7 @@ func (s *grants) answer(g *grant, batch *flotillav1.PublishBatch, now time.Time)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.confirmed = max(g.confirmed, min(batch.Confirmed, g.number))
+	g.confirmedVersion = max(g.confirmedVersion, min(batch.Confirmed, g.sentVersion))
 	if s.progress != nil {
 		close(s.progress)
 		s.progress = nil
@@ -97,9 +99,9 @@ func (s *grants) answer(g *grant, batch *flotillav1.PublishBatch, now time.Time)
 	}
 	if g.sent == nil {
 		g.sent = new(interest)
-		s.all[g] = struct{}{}
+		s.byStream[g] = struct{}{}
 	}
-	g.until = now.Add(grantTime)
+	g.expiry = now.Add(grantTime)
 	update := s.update(g)
 	update.Lease = true
 	return update
@@ -109,17 +111,17 @@ func (s *grants) answer(g *grant, batch *flotillav1.PublishBatch, now time.Time)
 func (s *grants) pendingUpdate(g *grant) *flotillav1.Interest {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if g.number >= s.grown {
+	if g.sentVersion >= s.lastAddVersion {
 		return nil
 	}
 	return s.update(g)
 }
 
 func (s *grants) update(g *grant) *flotillav1.Interest {
-	update := &flotillav1.Interest{Number: s.number}
-	if g.number != s.number {
-		g.number = s.number
-		update.Flipped = g.sent.follow(&s.own)
+	update := &flotillav1.Interest{Number: s.version}
+	if g.sentVersion != s.version {
+		g.sentVersion = s.version
+		update.Flipped = g.sent.copyFrom(&s.localInterest)
 	}
 	return update
 }
@@ -129,20 +131,20 @@ func (s *grants) end(g *grant, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	g.sent = nil
-	maps.DeleteFunc(s.all, func(g *grant, _ struct{}) bool { return g.sent == nil && !now.Before(g.until) })
+	maps.DeleteFunc(s.byStream, func(g *grant, _ struct{}) bool { return g.sent == nil && !now.Before(g.expiry) })
 }
 
 // wakeOutdated wakes the streams of all leaseholders that have not confirmed the given version. It returns the time at
 // which the last of their leases expires, and a channel that is closed at the next confirmation.
-func (s *grants) wakeOutdated(number uint64, now time.Time) (until time.Time, progress <-chan struct{}) {
+func (s *grants) wakeOutdated(version uint64, now time.Time) (lastExpiry time.Time, progress <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for g := range s.all {
-		if g.confirmed >= number || !now.Before(g.until) {
+	for g := range s.byStream {
+		if g.confirmedVersion >= version || !now.Before(g.expiry) {
 			continue
 		}
-		if g.until.After(until) {
-			until = g.until
+		if g.expiry.After(lastExpiry) {
+			lastExpiry = g.expiry
 		}
 		select {
 		case g.wake <- struct{}{}:
@@ -152,37 +154,37 @@ func (s *grants) wakeOutdated(number uint64, now time.Time) (until time.Time, pr
 	if s.progress == nil {
 		s.progress = make(chan struct{})
 	}
-	return until, s.progress
+	return lastExpiry, s.progress
 }
 
-// Announce waits until all existing subscriptions are certain to receive new messages from every node, or until gone is
-// closed. It returns at once if no other node is publishing, after one round trip if the publishers respond, and
-// otherwise after at most grantTime.
-func (h *Hub) Announce(gone <-chan struct{}) {
+// Announce waits until all existing subscriptions are certain to receive new messages from every node, or until the
+// channel canceled is closed. It returns at once if no other node is publishing, after one round trip if the publishers
+// respond, and otherwise after at most grantTime.
+func (h *Hub) Announce(canceled <-chan struct{}) {
 	s := &h.grants
 	s.mu.Lock()
-	number := s.grown
+	version := s.lastAddVersion
 	s.mu.Unlock()
-	var earliest time.Time
+	var restartLeasesEnd time.Time
 	if m := h.options.Map(); m != nil && len(m.Nodes) > 1 {
-		earliest = s.started.Add(grantTime)
+		restartLeasesEnd = s.started.Add(grantTime)
 	}
 	// Leases that are granted from now on include the subscriptions, so there is no need to wait longer than this.
-	latest := time.NewTimer(grantTime)
-	defer latest.Stop()
+	timeout := time.NewTimer(grantTime)
+	defer timeout.Stop()
 	for {
 		now := time.Now()
-		until, progress := s.wakeOutdated(number, now)
-		wait := max(until.Sub(now), earliest.Sub(now))
+		lastExpiry, progress := s.wakeOutdated(version, now)
+		wait := max(lastExpiry.Sub(now), restartLeasesEnd.Sub(now))
 		if wait <= 0 {
 			return
 		}
 		select {
 		case <-progress:
 		case <-time.After(wait):
-		case <-latest.C:
+		case <-timeout.C:
 			return
-		case <-gone:
+		case <-canceled:
 			return
 		case <-h.ctx.Done():
 			return

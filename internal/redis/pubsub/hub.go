@@ -40,25 +40,26 @@ type Options struct {
 
 // Hub passes messages between the clients of its node and those of other nodes.
 type Hub struct {
-	options  Options
-	local    subscriptions
-	handlers map[string]func(payload []byte)
-	scripts  func(sha1 string) (source []byte)
-	cursors  func(id uint64) *flotillav1.Cursor
-	nodes    nodes
-	senders  senders
-	grants   grants
+	options    Options
+	local      subscriptions
+	handlers   map[string]func(payload []byte)
+	findScript func(sha1 string) (source []byte)
+	findCursor func(id uint64) *flotillav1.Cursor
+	nodes      nodes
+	senders    senders
+	grants     grants
+	// programs queues the messages that committed commands, transactions and scripts have published.
 	programs publications
 
-	onListener func(names [][]byte, gone <-chan struct{}) (end func())
+	onListener func(names [][]byte, canceled <-chan struct{}) (end func())
 	backlogs   backlogs
 
 	published, delivered, dropped atomic.Uint64
 
 	// ctx is canceled by Close.
-	ctx     context.Context
-	stop    context.CancelFunc
-	running sync.WaitGroup
+	ctx        context.Context
+	stop       context.CancelFunc
+	goroutines sync.WaitGroup
 }
 
 // New returns a hub. It has no goroutines until something is published.
@@ -83,12 +84,12 @@ func New(o Options) *Hub {
 func (h *Hub) Close() {
 	h.nodes.close()
 	h.stop()
-	h.running.Wait()
+	h.goroutines.Wait()
 }
 
-// Publish sends a message to the subscribers of a channel and of matching patterns. It calls done exactly once,
-// possibly before it returns, with the number of subscriptions that received the message. Nodes that do not respond in
-// time are not counted. Publish retains both slices, and may block while other nodes are busy.
+// Publish sends a message to the subscribers of a channel and of matching patterns. It calls the function done exactly
+// once, possibly before it returns, with the number of subscriptions that received the message. Nodes that do not
+// respond in time are not counted. Publish retains both slices, and may block while other nodes are busy.
 func (h *Hub) Publish(space Space, channel, payload []byte, done func(receivers int)) {
 	h.published.Add(1)
 	h.send(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace(space), Channel: channel, Payload: payload}, done)
@@ -96,21 +97,21 @@ func (h *Hub) Publish(space Space, channel, payload []byte, done func(receivers 
 
 // Filter decides whether a subscriber gets a message. name is the subscribed channel or pattern. A Filter must not use
 // the hub.
-type Filter func(who Subscriber, name []byte) bool
+type Filter func(subscriber Subscriber, name []byte) bool
 
 // PublishHere delivers a message that the node itself has generated to the local subscribers that the filter accepts.
-func (h *Hub) PublishHere(channel, payload []byte, to Filter) {
-	h.delivered.Add(uint64(h.local.deliver(Channels, channel, payload, to)))
+func (h *Hub) PublishHere(channel, payload []byte, filter Filter) {
+	h.delivered.Add(uint64(h.local.deliver(Channels, channel, payload, filter)))
 }
 
 // Handle sets the handler for the control messages on a topic. It must be called before the node starts serving. The
 // handler gets the messages of each node in order, but runs concurrently for different nodes. It must be quick, and
 // must not use the hub.
-func (h *Hub) Handle(topic string, run func(payload []byte)) { h.handlers[topic] = run }
+func (h *Hub) Handle(topic string, handler func(payload []byte)) { h.handlers[topic] = handler }
 
 // HandleScripts sets the function that looks up this node's scripts for other nodes; see Script. It must be called
 // before the node starts serving.
-func (h *Hub) HandleScripts(find func(sha1 string) (source []byte)) { h.scripts = find }
+func (h *Hub) HandleScripts(find func(sha1 string) (source []byte)) { h.findScript = find }
 
 // Broadcast runs the topic's handler at all nodes, including this one. It returns when each node has either responded
 // or become silent. missed counts the nodes that did not confirm the message, because they are down, slow, or too old
@@ -127,8 +128,8 @@ func (h *Hub) Broadcast(topic string, payload []byte) (missed int) {
 func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodes int) {
 	peers := h.peers()
 	t := &tally{done: done}
-	t.left.Store(int32(len(peers) + 1))
-	e := entry{message: newOutgoing(m), at: time.Now(), tally: t}
+	t.pendingNodes.Store(int32(len(peers) + 1))
+	e := entry{message: newOutgoing(m), queuedAt: time.Now(), tally: t}
 	for _, p := range peers {
 		p.push(e)
 	}
@@ -143,8 +144,8 @@ func (h *Hub) receive(m *flotillav1.Publication) (receivers int) {
 		receivers = h.local.deliver(Space(m.Space), m.Channel, m.Payload, nil)
 		h.delivered.Add(uint64(receivers))
 	case flotillav1.SubscriptionSpace_CONTROL:
-		if run := h.handlers[string(m.Channel)]; run != nil {
-			run(m.Payload)
+		if handler := h.handlers[string(m.Channel)]; handler != nil {
+			handler(m.Payload)
 			receivers = 1
 		}
 	}
@@ -153,16 +154,16 @@ func (h *Hub) receive(m *flotillav1.Publication) (receivers int) {
 
 // tally adds up the receivers of a message.
 type tally struct {
-	// left is the number of nodes that have not responded yet.
-	left      atomic.Int32
-	receivers atomic.Int64
-	done      func(receivers int)
+	// pendingNodes is the number of nodes that have not responded yet.
+	pendingNodes atomic.Int32
+	receivers    atomic.Int64
+	done         func(receivers int)
 }
 
 // add counts the receivers of one node.
 func (t *tally) add(receivers int) {
 	t.receivers.Add(int64(receivers))
-	if t.left.Add(-1) == 0 {
+	if t.pendingNodes.Add(-1) == 0 {
 		t.done(int(t.receivers.Load()))
 	}
 }
@@ -186,7 +187,7 @@ type Stats struct {
 // Stats returns the statistics of this node.
 func (h *Hub) Stats() Stats {
 	s := Stats{Published: h.published.Load(), Delivered: h.delivered.Load(), Dropped: h.dropped.Load()}
-	s.SlowListeners = h.backlogs.slow.Load()
+	s.SlowListeners = h.backlogs.evictions.Load()
 	s.Channels = h.local.size(Channels)
 	s.Patterns = h.local.size(Patterns)
 	s.ShardChannels = h.local.size(ShardChannels)

@@ -124,7 +124,7 @@ func TestOrder(t *testing.T) {
 			}
 			for j, m := range got {
 				if m != fmt.Sprint("c=", j) {
-					t.Fatalf("node %d got %s as number %d", i+1, m, j)
+					t.Fatalf("node %d got the message %s at position %d", i+1, m, j)
 				}
 			}
 		}
@@ -136,26 +136,26 @@ func TestOrder(t *testing.T) {
 func TestANodeThatReturns(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
-		here, there := w.nodes[0], w.nodes[1]
+		local, remote := w.nodes[0], w.nodes[1]
 		for round := range 5 {
 			box := new(mailbox)
-			there.Subscribe(Channels, "c", box)
-			wait.For(t, "publishers wait for the node's answers again", func() bool { return here.publish(Channels, "c", "x") == 1 })
+			remote.Subscribe(Channels, "c", box)
+			wait.For(t, "publishers wait for the node's answers again", func() bool { return local.publish(Channels, "c", "x") == 1 })
 			if got := box.take(); len(got) == 0 {
 				t.Fatalf("round %d: the node has not got the message", round)
 			}
-			there.stop()
-			here.publish(Channels, "c", "lost")
+			remote.stop()
+			local.publish(Channels, "c", "lost")
 			for range 100 {
 				// These calls must not wait for the stopped node.
-				here.publish(Channels, "c", "lost")
+				local.publish(Channels, "c", "lost")
 			}
 			// Vary the outage, to hit different phases of the reconnect backoff.
 			time.Sleep(time.Duration(round) * 300 * time.Millisecond)
-			w.start(there, nil)
+			w.start(remote, nil)
 			first := new(mailbox)
-			there.Subscribe(Channels, "first", first)
-			here.publish(Channels, "first", "x")
+			remote.Subscribe(Channels, "first", first)
+			local.publish(Channels, "first", "x")
 			wait.For(t, "the first message after the restart arrives", func() bool { return len(first.take()) == 1 })
 		}
 	})
@@ -178,24 +178,24 @@ func (silentService) Publish(stream flotillav1.PubSub_PublishServer) error {
 func TestANodeThatDoesNotAnswer(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
-		here, there := w.nodes[0], w.nodes[1]
-		there.stop()
-		w.start(there, func(s *grpc.Server) { flotillav1.RegisterPubSubServer(s, silentService{}) })
-		begun := time.Now()
+		local, remote := w.nodes[0], w.nodes[1]
+		remote.stop()
+		w.start(remote, func(s *grpc.Server) { flotillav1.RegisterPubSubServer(s, silentService{}) })
+		start := time.Now()
 		const messages = 100
 		payload, done := make([]byte, 1<<20), make(chan int, 1)
 		for range messages {
-			here.Publish(Channels, []byte("c"), payload, func(receivers int) { done <- receivers })
+			local.Publish(Channels, []byte("c"), payload, func(receivers int) { done <- receivers })
 			<-done
 		}
-		if took := time.Since(begun); took < answerTime || took > answerTime+100*time.Millisecond {
+		if took := time.Since(start); took < answerTime || took > answerTime+100*time.Millisecond {
 			t.Errorf("the publisher has waited for %v", took)
 		}
-		p := here.peers()[0]
+		p := local.peers()[0]
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.bytes > queueBytesMax || here.Stats().Dropped == 0 {
-			t.Errorf("%d bytes wait, and %d messages were dropped", p.bytes, here.Stats().Dropped)
+		if p.bytes > queueBytesMax || local.Stats().Dropped == 0 {
+			t.Errorf("%d bytes wait, and %d messages were dropped", p.bytes, local.Stats().Dropped)
 		}
 	})
 }
@@ -203,11 +203,11 @@ func TestANodeThatDoesNotAnswer(t *testing.T) {
 // hangingService never responds to GetScript.
 type hangingService struct {
 	flotillav1.UnimplementedPubSubServer
-	asked *atomic.Int32
+	queries *atomic.Int32
 }
 
 func (s hangingService) GetScript(ctx context.Context, _ *flotillav1.GetScriptRequest) (*flotillav1.GetScriptResponse, error) {
-	s.asked.Add(1)
+	s.queries.Add(1)
 	<-ctx.Done()
 	return nil, ctx.Err()
 }
@@ -216,16 +216,16 @@ func (s hangingService) GetScript(ctx context.Context, _ *flotillav1.GetScriptRe
 func TestADeafNode(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
-		here, there := w.nodes[0], w.nodes[1]
-		there.stop()
-		var asked atomic.Int32
-		w.start(there, func(s *grpc.Server) { flotillav1.RegisterPubSubServer(s, hangingService{asked: &asked}) })
-		wait.For(t, "the node is asked", func() bool { here.Script("a"); return asked.Load() > 0 })
+		local, remote := w.nodes[0], w.nodes[1]
+		remote.stop()
+		var queries atomic.Int32
+		w.start(remote, func(s *grpc.Server) { flotillav1.RegisterPubSubServer(s, hangingService{queries: &queries}) })
+		wait.For(t, "the node is asked", func() bool { local.Script("a"); return queries.Load() > 0 })
 		for range 3 {
-			here.Script("b")
+			local.Script("b")
 		}
-		if n := asked.Load(); n != 1 {
-			t.Errorf("it was asked %d times", n)
+		if n := queries.Load(); n != 1 {
+			t.Errorf("the unresponsive node was queried %d times, want 1", n)
 		}
 	})
 }
@@ -234,54 +234,55 @@ func TestADeafNode(t *testing.T) {
 func TestAnOldRelease(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
-		here, there := w.nodes[0], w.nodes[1]
-		there.stop()
-		w.start(there, func(*grpc.Server) {})
+		local, remote := w.nodes[0], w.nodes[1]
+		remote.stop()
+		w.start(remote, func(*grpc.Server) {})
 		for range 20 {
-			here.publish(Channels, "c", "x")
+			local.publish(Channels, "c", "x")
 			time.Sleep(10 * time.Millisecond)
 		}
-		if missed := here.Broadcast("topic", nil); missed != 2 {
-			t.Errorf("%d nodes have missed a message that none knows", missed)
+		if missed := local.Broadcast("topic", nil); missed != 2 {
+			t.Errorf("%d nodes have missed a broadcast, want 2, because neither has a handler for the topic", missed)
 		}
-		if dropped := here.Stats().Dropped; dropped != 0 {
+		if dropped := local.Stats().Dropped; dropped != 0 {
 			t.Errorf("%d messages count as dropped", dropped)
 		}
-		there.stop()
-		w.start(there, nil)
+		remote.stop()
+		w.start(remote, nil)
 		box := new(mailbox)
-		there.Subscribe(Channels, "c", box)
-		here.publish(Channels, "c", "new")
+		remote.Subscribe(Channels, "c", box)
+		local.publish(Channels, "c", "new")
 		wait.For(t, "the new release gets the message", func() bool { return slices.Contains(box.take(), "c=new") })
 	})
 }
 
-// TestPrograms checks that the messages of programs arrive in commit order, and before the programs complete.
+// TestPrograms checks that the messages of programs (transactions and scripts) arrive in commit order, and before the
+// programs complete.
 func TestPrograms(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
 		var box, shard mailbox
 		w.nodes[1].Subscribe(Channels, "c", &box)
 		w.nodes[1].Subscribe(ShardChannels, "c", &shard)
-		var left sync.WaitGroup
-		var wrong atomic.Int64
+		var pending sync.WaitGroup
+		var wrongCounts atomic.Int64
 		const programs = 1000
 		var want []string
 		for i := range programs {
 			first, second := fmt.Append(nil, i), fmt.Append(nil, i, "b")
 			want = append(want, fmt.Sprintf("c=%s", first), fmt.Sprintf("c=%s", second))
 			messages := []keyspace.Message{{Channel: []byte("c"), Payload: first}, {Channel: []byte("c"), Shard: true}, {Channel: []byte("none")}, {Channel: []byte("c"), Payload: second}}
-			left.Add(1)
+			pending.Add(1)
 			w.nodes[0].PublishAll(messages, func(receivers []int) {
-				defer left.Done()
+				defer pending.Done()
 				if !slices.Equal(receivers, []int{1, 1, 0, 1}) {
-					wrong.Add(1)
+					wrongCounts.Add(1)
 				}
 			})
 		}
-		left.Wait()
-		if wrong.Load() > 0 {
-			t.Errorf("%d programs were told a wrong number of receivers", wrong.Load())
+		pending.Wait()
+		if wrongCounts.Load() > 0 {
+			t.Errorf("%d programs were told a wrong number of receivers", wrongCounts.Load())
 		}
 		if got := box.take(); !slices.Equal(got, want) {
 			t.Errorf("%d messages, want %d in order: %.300q", len(got), len(want), got)
@@ -300,11 +301,11 @@ func TestBroadcast(t *testing.T) {
 			n.Handle("load", func(payload []byte) { got[i].Add(int64(len(payload))) })
 		}
 		if missed := w.nodes[2].Broadcast("load", []byte("abc")); missed != 0 {
-			t.Errorf("%d nodes have missed it", missed)
+			t.Errorf("%d nodes have missed the broadcast, want 0", missed)
 		}
 		w.nodes[1].stop()
 		if missed := w.nodes[2].Broadcast("load", []byte("d")); missed != 1 {
-			t.Errorf("%d nodes have missed it, want the one that is down", missed)
+			t.Errorf("%d nodes have missed the broadcast, want only the one that is down", missed)
 		}
 		for i, want := range []int64{4, 3, 4} {
 			if got[i].Load() != want {
@@ -319,26 +320,26 @@ func TestBroadcast(t *testing.T) {
 func TestTheMapChanges(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
-		all := w.current.Load()
-		less := *all
-		less.Revision, less.Nodes = 2, slices.Clone(all.Nodes)
-		less.Nodes[2].State = shardmap.NodeRemoved
+		fullMap := w.shardMap.Load()
+		reducedMap := *fullMap
+		reducedMap.Revision, reducedMap.Nodes = 2, slices.Clone(fullMap.Nodes)
+		reducedMap.Nodes[2].State = shardmap.NodeRemoved
 		var boxes [3]mailbox
 		for i, n := range w.nodes {
 			n.Subscribe(Channels, "c", &boxes[i])
 		}
-		here := w.nodes[0]
-		if got := here.publish(Channels, "c", "1"); got != 3 {
+		local := w.nodes[0]
+		if got := local.publish(Channels, "c", "1"); got != 3 {
 			t.Errorf("%d receivers, want 3", got)
 		}
-		w.current.Store(&less)
-		if got := here.publish(Channels, "c", "2"); got != 2 {
+		w.shardMap.Store(&reducedMap)
+		if got := local.publish(Channels, "c", "2"); got != 2 {
 			t.Errorf("%d receivers, want 2", got)
 		}
-		again := *all
-		again.Revision = 3
-		w.current.Store(&again)
-		if got := here.publish(Channels, "c", "3"); got != 3 {
+		restoredMap := *fullMap
+		restoredMap.Revision = 3
+		w.shardMap.Store(&restoredMap)
+		if got := local.publish(Channels, "c", "3"); got != 3 {
 			t.Errorf("%d receivers, want 3", got)
 		}
 		if got := boxes[2].take(); !slices.Equal(got, []string{"c=1", "c=3"}) {
@@ -359,7 +360,7 @@ func TestAnOlderStreamEnds(t *testing.T) {
 		}
 		h.senders.adopt(7, newer)
 		if _, err := h.receiveAll(older, nil); err == nil {
-			t.Error("the older stream goes on")
+			t.Error("the replaced stream still delivers messages")
 		}
 		h.senders.remove(7, older)
 		if _, err := h.receiveAll(newer, nil); err != nil || h.senders.streams[7] != newer {
@@ -371,8 +372,8 @@ func TestAnOlderStreamEnds(t *testing.T) {
 // A publisher that waits for a slow node would wait forever if its message were dropped.
 func TestAMessageThatIsWaitedForDoesNotExpire(t *testing.T) {
 	p := newPeer(new(Hub), 2, func() {})
-	message, long := outgoing{Publication: new(flotillav1.Publication)}, time.Now().Add(-2*keepTime)
-	p.queue = []entry{{message: message, at: long}, {message: message, at: long, tally: new(tally)}}
+	message, longAgo := outgoing{Publication: new(flotillav1.Publication)}, time.Now().Add(-2*keepTime)
+	p.queue = []entry{{message: message, queuedAt: longAgo}, {message: message, queuedAt: longAgo, tally: new(tally)}}
 	p.expire(time.Now())
 	if len(p.queue) != 1 || p.queue[0].tally == nil {
 		t.Errorf("the queue is %+v", p.queue)
@@ -382,20 +383,20 @@ func TestAMessageThatIsWaitedForDoesNotExpire(t *testing.T) {
 func TestTheQueuesOfAllPeersShareALimit(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 17)
-		for _, there := range w.nodes[1:] {
-			there.stop()
+		for _, remote := range w.nodes[1:] {
+			remote.stop()
 		}
-		here, payload := w.nodes[0], make([]byte, 1<<20)
+		local, payload := w.nodes[0], make([]byte, 1<<20)
 		for range 2 * queueBytesMax / len(payload) {
-			here.Publish(Channels, []byte("c"), payload, func(int) {})
+			local.Publish(Channels, []byte("c"), payload, func(int) {})
 		}
 		queued := 0
-		for _, p := range here.peers() {
+		for _, p := range local.peers() {
 			p.mu.Lock()
 			queued += p.bytes
 			p.mu.Unlock()
 		}
-		if limit := here.options.Admission.Share(8); queued > limit || queued < limit/2 {
+		if limit := local.options.Admission.Share(8); queued > limit || queued < limit/2 {
 			t.Errorf("%d bytes are queued, want nearly %d", queued, limit)
 		}
 	})

@@ -21,8 +21,8 @@ const (
 // pattern by its literal prefix. Hashes can collide, so a node may receive a message that has no subscriber.
 type interest struct {
 	words [interestBits / 64]uint64
-	// patterns counts the pattern bits that are set.
-	patterns int
+	// patternBits counts the pattern bits that are set.
+	patternBits int
 }
 
 // hash is FNV-1a, which yields the hashes of all prefixes of a name in one pass.
@@ -60,17 +60,17 @@ func (i *interest) flip(bit uint32) {
 	switch {
 	case bit < 1<<channelBitsLog:
 	case i.has(bit):
-		i.patterns++
+		i.patternBits++
 	default:
-		i.patterns--
+		i.patternBits--
 	}
 }
 
-// follow makes i equal to another interest, and returns the bits that it has flipped.
-func (i *interest) follow(other *interest) (flipped []uint32) {
+// copyFrom makes i equal to another interest, and returns the bits that it has flipped.
+func (i *interest) copyFrom(other *interest) (flipped []uint32) {
 	for w := range i.words {
-		for differ := i.words[w] ^ other.words[w]; differ != 0; differ &= differ - 1 {
-			flipped = append(flipped, uint32(w*64+bits.TrailingZeros64(differ)))
+		for difference := i.words[w] ^ other.words[w]; difference != 0; difference &= difference - 1 {
+			flipped = append(flipped, uint32(w*64+bits.TrailingZeros64(difference)))
 		}
 	}
 	*i = *other
@@ -87,12 +87,12 @@ func newOutgoing(m *flotillav1.Publication) outgoing {
 	return outgoing{m, bitOf(Space(m.Space), m.Channel)}
 }
 
-// wants reports whether a message must go to the node.
+// wants reports whether a message must go to the node that has this interest.
 func (i *interest) wants(m outgoing) bool {
 	if m.Space == flotillav1.SubscriptionSpace_CONTROL || i.has(m.bit) {
 		return true
 	}
-	if m.Space != flotillav1.SubscriptionSpace_CHANNELS || i.patterns == 0 {
+	if m.Space != flotillav1.SubscriptionSpace_CHANNELS || i.patternBits == 0 {
 		return false
 	}
 	h := newHash(Patterns)

@@ -39,7 +39,7 @@ func TestAPatternWantsWhatItMatches(t *testing.T) {
 		var i interest
 		i.flip(bitOf(Patterns, pattern))
 		if glob.Match(pattern, channel) && !i.wants(newOutgoing(&flotillav1.Publication{Channel: channel})) {
-			t.Fatalf("%q does not want %q", pattern, channel)
+			t.Fatalf("the pattern %q matches the channel %q, but its interest excludes that channel", pattern, channel)
 		}
 	}
 }
@@ -47,12 +47,12 @@ func TestAPatternWantsWhatItMatches(t *testing.T) {
 // tap intercepts the Publish streams to a node.
 type tap struct {
 	service
-	// old makes each side treat the other as release 0.3.0.
-	old bool
+	// isOldRelease hides the lease requests, so that each side treats the other as a node of release 0.3.0.
+	isOldRelease bool
 	// delay is added to each reply.
 	delay time.Duration
-	// cut drops all replies.
-	cut               atomic.Bool
+	// dropReplies drops all replies.
+	dropReplies       atomic.Bool
 	batches, messages atomic.Int64
 }
 
@@ -68,7 +68,7 @@ func (t *tap) Publish(stream flotillav1.PubSub_PublishServer) error {
 func (s tappedStream) Recv() (*flotillav1.PublishBatch, error) {
 	batch, err := s.PubSub_PublishServer.Recv()
 	if err == nil {
-		batch.Ask = batch.Ask && !s.old
+		batch.Ask = batch.Ask && !s.isOldRelease
 		s.batches.Add(1)
 		s.messages.Add(int64(len(batch.Messages)))
 	}
@@ -77,7 +77,7 @@ func (s tappedStream) Recv() (*flotillav1.PublishBatch, error) {
 
 func (s tappedStream) Send(r *flotillav1.PublishReply) error {
 	time.Sleep(s.delay)
-	if s.cut.Load() {
+	if s.dropReplies.Load() {
 		return nil
 	}
 	return s.PubSub_PublishServer.Send(r)
@@ -97,20 +97,20 @@ func (w *world) tap(n *testNode, t *tap) *tap {
 func TestMessagesGoOnlyToNodesWithSubscribers(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
-		here, there := w.nodes[0], w.nodes[1]
-		seen, old := w.tap(there, new(tap)), w.tap(w.nodes[2], &tap{old: true})
+		local, remote := w.nodes[0], w.nodes[1]
+		remoteTap, oldReleaseTap := w.tap(remote, new(tap)), w.tap(w.nodes[2], &tap{isOldRelease: true})
 		box := new(mailbox)
-		there.Subscribe(Channels, "news", box)
-		there.Subscribe(ShardChannels, "orders", box)
-		there.Subscribe(Patterns, "user:7:*", box)
+		remote.Subscribe(Channels, "news", box)
+		remote.Subscribe(ShardChannels, "orders", box)
+		remote.Subscribe(Patterns, "user:7:*", box)
 		published := int64(0)
 		publish := func(space Space, channel string, want int) {
 			t.Helper()
 			published++
-			before := seen.messages.Load()
-			receivers := here.publish(space, channel, "x")
-			if sent := seen.messages.Load() - before; receivers != want || sent != int64(want) {
-				t.Fatalf("%s: %d receivers of %d messages, want %d", channel, receivers, sent, want)
+			before := remoteTap.messages.Load()
+			receivers := local.publish(space, channel, "x")
+			if sent := remoteTap.messages.Load() - before; receivers != want || sent != int64(want) {
+				t.Fatalf("%s: %d receivers, and %d messages sent to the node; want %d of each", channel, receivers, sent, want)
 			}
 		}
 		for _, pause := range []time.Duration{0, 10 * leaseTime} {
@@ -123,24 +123,24 @@ func TestMessagesGoOnlyToNodesWithSubscribers(t *testing.T) {
 			publish(Channels, "user:8:mail", 0)
 			publish(ShardChannels, "user:7:mail", 0)
 		}
-		there.Unsubscribe(Channels, "news", box)
+		remote.Unsubscribe(Channels, "news", box)
 		time.Sleep(leaseTime)
 		publish(Channels, "other", 0)
-		before := seen.batches.Load()
+		before := remoteTap.batches.Load()
 		for range 300 {
 			publish(Channels, "news", 0)
 			time.Sleep(10 * time.Millisecond)
 		}
-		if n := seen.batches.Load() - before; n > 5 {
+		if n := remoteTap.batches.Load() - before; n > 5 {
 			t.Errorf("%d batches in three seconds", n)
 		}
-		before = seen.batches.Load()
+		before = remoteTap.batches.Load()
 		time.Sleep(time.Minute)
-		if seen.batches.Load() > before+1 {
+		if remoteTap.batches.Load() > before+1 {
 			t.Error("an idle node renews its lease")
 		}
-		if got := old.messages.Load(); got != published || here.Stats().Dropped != 0 {
-			t.Errorf("an old node has got %d messages of %d: %+v", got, published, here.Stats())
+		if got := oldReleaseTap.messages.Load(); got != published || local.Stats().Dropped != 0 {
+			t.Errorf("an old node has got %d messages of %d: %+v", got, published, local.Stats())
 		}
 	})
 }
@@ -151,17 +151,17 @@ func TestNoMessageAfterASubscriptionIsLost(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const delay = 20 * time.Millisecond
 		w := newWorld(t, 3)
-		there := w.nodes[2]
-		w.tap(there, &tap{delay: delay})
+		remote := w.nodes[2]
+		w.tap(remote, &tap{delay: delay})
 		var clients sync.WaitGroup
 		for client := range 4 {
 			clients.Go(func() {
 				r, box := rand.New(rand.NewPCG(uint64(client), 1)), new(mailbox)
 				for range 100 {
 					time.Sleep(time.Duration(r.IntN(3)*r.IntN(1500)) * time.Millisecond)
-					channel, began := fmt.Sprint("c", r.IntN(3)), time.Now()
-					there.Subscribe(Channels, channel, box)
-					if took := time.Since(began); took > 10*delay {
+					channel, start := fmt.Sprint("c", r.IntN(3)), time.Now()
+					remote.Subscribe(Channels, channel, box)
+					if took := time.Since(start); took > 10*delay {
 						t.Errorf("a subscription took %v", took)
 					}
 					payload := fmt.Sprint(r.Int())
@@ -169,7 +169,7 @@ func TestNoMessageAfterASubscriptionIsLost(t *testing.T) {
 					if !slices.Contains(box.take(), channel+"="+payload) {
 						t.Errorf("a message on %s was lost", channel)
 					}
-					there.Unsubscribe(Channels, channel, box)
+					remote.Unsubscribe(Channels, channel, box)
 				}
 			})
 		}
@@ -177,53 +177,53 @@ func TestNoMessageAfterASubscriptionIsLost(t *testing.T) {
 	})
 }
 
-// TestASubscriptionOutwaitsLeases checks that Subscribe waits for a lease to expire if it cannot notify the
-// holder. The holder may be unreachable, may have ended its stream, or may have got the lease before this node
+// TestASubscriptionOutwaitsLeases checks that Subscribe waits for a lease to expire if it cannot notify the node that
+// holds the lease. That node may be unreachable, may have ended its stream, or may have got the lease before this node
 // restarted.
 func TestASubscriptionOutwaitsLeases(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
-		here, there := w.nodes[0], w.nodes[1]
-		seen := w.tap(there, new(tap))
-		subscribe := func(what string, want time.Duration) {
+		local, remote := w.nodes[0], w.nodes[1]
+		remoteTap := w.tap(remote, new(tap))
+		subscribe := func(channel string, want time.Duration) {
 			t.Helper()
-			began := time.Now()
-			there.Subscribe(Channels, what, new(mailbox))
-			if took := time.Since(began); (took - want).Abs() > 10*time.Millisecond {
-				t.Errorf("%s: a subscription took %v, want %v", what, took, want)
+			start := time.Now()
+			remote.Subscribe(Channels, channel, new(mailbox))
+			if took := time.Since(start); (took - want).Abs() > 10*time.Millisecond {
+				t.Errorf("%s: a subscription took %v, want %v", channel, took, want)
 			}
 		}
 		subscribe("no publisher", 0)
-		here.publish(Channels, "other", "x")
-		seen.cut.Store(true)
+		local.publish(Channels, "other", "x")
+		remoteTap.dropReplies.Store(true)
 		subscribe("deaf", grantTime)
-		if len(here.interested([]keyspace.Message{{Channel: []byte("deaf")}})) == 0 {
-			t.Error("a message is left out after the lease")
+		if len(local.interested([]keyspace.Message{{Channel: []byte("deaf")}})) == 0 {
+			t.Error("the publisher still skips the node after its lease has expired")
 		}
 		// Publishing requests a new lease.
-		here.publish(Channels, "deaf", "x")
-		here.stop()
+		local.publish(Channels, "deaf", "x")
+		local.stop()
 		subscribe("ended", grantTime-answerTime)
 		subscribe("long ended", 0)
-		there.stop()
-		w.start(there, nil)
+		remote.stop()
+		w.start(remote, nil)
 		subscribe("restarted", grantTime)
 	})
 }
 
-// TestProgramsAskOnlyNodesWithSubscribers checks that only interested nodes are asked for their number of
-// receivers.
+// TestProgramsAskOnlyNodesWithSubscribers covers scripts and transactions that use the reply of PUBLISH. It checks that
+// only interested nodes are asked for their number of receivers.
 func TestProgramsAskOnlyNodesWithSubscribers(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
-		here := w.nodes[0]
+		local := w.nodes[0]
 		w.nodes[1].Subscribe(Patterns, "n*", new(mailbox))
-		here.publish(Channels, "news", "x")
+		local.publish(Channels, "news", "x")
 		messages := []keyspace.Message{{Channel: []byte("other")}, {Channel: []byte("news")}}
-		if asked := here.interested(messages); len(asked) != 1 || asked[0].node != 2 {
-			t.Errorf("%d nodes are asked", len(asked))
+		if peers := local.interested(messages); len(peers) != 1 || peers[0].node != 2 {
+			t.Errorf("%d nodes are asked", len(peers))
 		}
-		if got := here.Receivers(messages); !slices.Equal(got, []int{0, 1}) {
+		if got := local.Receivers(messages); !slices.Equal(got, []int{0, 1}) {
 			t.Errorf("the receivers are %v", got)
 		}
 	})

@@ -11,24 +11,25 @@ import (
 const renewBefore = leaseTime / 4
 
 // lease is this node's copy of another node's interest, as received on the current stream. The zero value allows all
-// messages. The lease for a node of release 0.3.0 never gets an interest.
+// messages. A node of release 0.3.0 never reports an interest, so its lease keeps allowing all messages.
 type lease struct {
 	interest *interest
-	// until is when the lease expires. Earlier messages may be skipped if they do not match the interest.
-	until time.Time
-	// asked is when the outstanding lease request was sent, or zero if there is none.
-	asked time.Time
-	// due is true if the next batch must request a new lease.
-	due bool
-	// number is the version of interest.
-	number uint64
-	// confirmed is the last version that this node has confirmed.
-	confirmed uint64
+	// expiry is when the lease expires. Messages that are published before then may be skipped if they do not match the
+	// interest.
+	expiry time.Time
+	// requestTime is when the outstanding lease request was sent, or zero if there is none.
+	requestTime time.Time
+	// needsRenewal is true if the next batch must request a new lease.
+	needsRenewal bool
+	// version is the version of interest.
+	version uint64
+	// confirmedVersion is the last version that this node has confirmed.
+	confirmedVersion uint64
 }
 
 // rulesOut reports whether the lease proves that the node had no subscriber for m when it was published.
-func (l *lease) rulesOut(m outgoing, published time.Time) bool {
-	return published.Before(l.until) && !l.interest.wants(m)
+func (l *lease) rulesOut(m outgoing, publishTime time.Time) bool {
+	return publishTime.Before(l.expiry) && !l.interest.wants(m)
 }
 
 // allows reports whether m should be sent. A message that is neither allowed nor ruled out must wait for a new lease.
@@ -36,32 +37,32 @@ func (l *lease) allows(m outgoing) bool { return l.interest == nil || l.interest
 
 // renew schedules a lease request if the lease is about to expire and no request is pending. It reports whether it has
 // scheduled one.
-func (l *lease) renew(published time.Time) bool {
-	if l.due || !l.asked.IsZero() || l.until.Sub(published) > renewBefore {
+func (l *lease) renew(publishTime time.Time) bool {
+	if l.needsRenewal || !l.requestTime.IsZero() || l.expiry.Sub(publishTime) > renewBefore {
 		return false
 	}
-	l.due = true
+	l.needsRenewal = true
 	return true
 }
 
 // fill adds any pending lease request and confirmation to a batch. It reports whether it added anything.
 func (l *lease) fill(batch *flotillav1.PublishBatch, now time.Time) bool {
-	if l.due {
+	if l.needsRenewal {
 		batch.Ask = true
-		l.due = false
-		l.asked = now
+		l.needsRenewal = false
+		l.requestTime = now
 	}
-	if l.confirmed != l.number {
-		batch.Confirmed = l.number
-		l.confirmed = l.number
+	if l.confirmedVersion != l.version {
+		batch.Confirmed = l.version
+		l.confirmedVersion = l.version
 	}
 	return batch.Ask || batch.Confirmed != 0
 }
 
 // apply applies the interest update from a response. It returns false if the update is invalid.
 func (l *lease) apply(update *flotillav1.Interest) bool {
-	unasked := update.Lease && l.asked.IsZero()
-	if unasked || slices.ContainsFunc(update.Flipped, func(bit uint32) bool { return bit >= interestBits }) {
+	isUnrequested := update.Lease && l.requestTime.IsZero()
+	if isUnrequested || slices.ContainsFunc(update.Flipped, func(bit uint32) bool { return bit >= interestBits }) {
 		return false
 	}
 	if l.interest == nil {
@@ -70,10 +71,10 @@ func (l *lease) apply(update *flotillav1.Interest) bool {
 	for _, bit := range update.Flipped {
 		l.interest.flip(bit)
 	}
-	l.number = update.Number
+	l.version = update.Number
 	if update.Lease {
-		l.until = l.asked.Add(leaseTime)
-		l.asked = time.Time{}
+		l.expiry = l.requestTime.Add(leaseTime)
+		l.requestTime = time.Time{}
 	}
 	return true
 }

@@ -40,9 +40,9 @@ var (
 )
 
 // HandleListeners sets a function that is called with the channels and patterns of each new Listener. The function may
-// block, but must return when gone is closed. Its result is called when the listener ends. HandleListeners must be
-// called before the node starts serving.
-func (h *Hub) HandleListeners(begin func(names [][]byte, gone <-chan struct{}) (end func())) {
+// block, but must return when the channel canceled is closed. It returns another function, which is called when the
+// listener ends. HandleListeners must be called before the node starts serving.
+func (h *Hub) HandleListeners(begin func(names [][]byte, canceled <-chan struct{}) (end func())) {
 	h.onListener = begin
 }
 
@@ -55,7 +55,7 @@ type channelService struct {
 // Subscribe serves a Listener; see flotillav1.Channels.
 func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotillav1.Channels_SubscribeServer) error {
 	h := s.hub
-	gone := stream.Context().Done()
+	canceled := stream.Context().Done()
 	l := &Listener{hub: h, caller: access.CallerOf(stream.Context())}
 	switch cluster, self := h.options.Identity(); {
 	case self == 0 || h.options.Map() == nil:
@@ -75,22 +75,23 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 	defer owner.Release(memory)
 	l.backlog = h.backlogs.open()
 	defer l.backlog.close()
-	defer l.each(h.Unsubscribe)
-	l.each(h.Subscribe)
-	h.Announce(gone)
+	defer l.eachName(h.Unsubscribe)
+	l.eachName(h.Subscribe)
+	h.Announce(canceled)
 	if h.onListener != nil {
-		defer h.onListener(slices.Concat(l.names[:]...), gone)()
+		defer h.onListener(slices.Concat(l.names[:]...), canceled)()
 	}
 	return l.serve(stream)
 }
 
-// refusal returns an error if clients should use another cluster, so that a listener here would miss their messages.
+// refusal returns an error if clients should use another cluster. A listener here would then miss the messages that
+// they publish.
 func (h *Hub) refusal() error {
 	if h.options.Refusal == nil {
 		return nil
 	}
-	if why := h.options.Refusal(); why != "" {
-		return status.Error(codes.Unavailable, why)
+	if reason := h.options.Refusal(); reason != "" {
+		return status.Error(codes.Unavailable, reason)
 	}
 	return nil
 }
@@ -100,9 +101,9 @@ type Listener struct {
 	hub    *Hub
 	caller access.Caller
 	names  [Spaces][][]byte
-	// permitted is the version of the user that last passed the check in permit.
-	permitted *access.User
-	backlog   *backlog
+	// checkedUser is the user, with the rules that it had then, that last passed the check in permit.
+	checkedUser *access.User
+	backlog     *backlog
 }
 
 // setNames validates and deduplicates the names in a request. It returns the memory that the listener needs.
@@ -122,10 +123,10 @@ func (l *Listener) setNames(q *flotillav1.SubscribeRequest) (memory int, err err
 	return listenerOverheadBytes + size + count*nameOverheadBytes, nil
 }
 
-func (l *Listener) each(do func(Space, string, Subscriber)) {
+func (l *Listener) eachName(apply func(Space, string, Subscriber)) {
 	for space, names := range l.names {
 		for _, name := range names {
-			do(Space(space), string(name), l)
+			apply(Space(space), string(name), l)
 		}
 	}
 }
@@ -133,7 +134,7 @@ func (l *Listener) each(do func(Space, string, Subscriber)) {
 // permit returns an error unless the caller's current rules allow all subscriptions.
 func (l *Listener) permit() error {
 	u := l.caller.User()
-	if u == nil || u == l.permitted {
+	if u == nil || u == l.checkedUser {
 		return nil
 	}
 	if r := l.refusal(u); r != nil {
@@ -143,7 +144,7 @@ func (l *Listener) permit() error {
 		}
 		return status.Error(codes.PermissionDenied, r.Error())
 	}
-	l.permitted = u
+	l.checkedUser = u
 	return nil
 }
 
@@ -173,21 +174,21 @@ func (l *Listener) Deliver(m *Message) bool { return l.backlog.add(m) }
 // serve sends responses until the call ends. It checks rights after dequeuing messages, so it never sends a message
 // that was published after the node learned of a revocation.
 func (l *Listener) serve(stream flotillav1.Channels_SubscribeServer) error {
-	responses := make(chan []queued, 1)
-	sent := make(chan error, 1)
+	responses := make(chan []queuedMessage, 1)
+	sendResults := make(chan error, 1)
 	defer close(responses)
 	// Send from another goroutine, because Send may block until the stream ends, which requires Subscribe to return.
 	go func() {
 		for messages := range responses {
-			sent <- respond(stream, messages)
+			sendResults <- respond(stream, messages)
 		}
 	}()
-	beat := time.NewTicker(listenerHeartbeat)
-	defer beat.Stop()
+	heartbeat := time.NewTicker(listenerHeartbeat)
+	defer heartbeat.Stop()
 	// sendingSince is zero if no response is in flight.
 	var sendingSince time.Time
-	for due := true; ; {
-		var messages []queued
+	for heartbeatDue := true; ; {
+		var messages []queuedMessage
 		if sendingSince.IsZero() {
 			messages = l.backlog.take()
 		} else if time.Since(sendingSince) >= sendTimeMax {
@@ -196,23 +197,23 @@ func (l *Listener) serve(stream flotillav1.Channels_SubscribeServer) error {
 		if err := cmp.Or(l.permit(), l.backlog.err()); err != nil {
 			return err
 		}
-		if sendingSince.IsZero() && (due || len(messages) > 0) {
+		if sendingSince.IsZero() && (heartbeatDue || len(messages) > 0) {
 			sendingSince = time.Now()
-			due = false
+			heartbeatDue = false
 			responses <- messages
 		}
 		select {
-		case err := <-sent:
+		case err := <-sendResults:
 			if err != nil {
 				return err
 			}
 			sendingSince = time.Time{}
 		case <-l.backlog.wake:
-		case <-beat.C:
+		case <-heartbeat.C:
 			if err := l.hub.refusal(); err != nil {
 				return err
 			}
-			due = true
+			heartbeatDue = true
 		case <-stream.Context().Done():
 			return status.FromContextError(stream.Context().Err()).Err()
 		case <-l.hub.ctx.Done():
@@ -223,7 +224,7 @@ func (l *Listener) serve(stream flotillav1.Channels_SubscribeServer) error {
 
 // respond sends a response, and returns when most of it has left this node. gRPC buffers a message of any size without
 // blocking. So after a large response, respond sends an empty one, which blocks until the buffer has drained.
-func respond(stream flotillav1.Channels_SubscribeServer, messages []queued) error {
+func respond(stream flotillav1.Channels_SubscribeServer, messages []queuedMessage) error {
 	response := make(wire.Encoded, 0, 2*len(messages))
 	size := 0
 	for _, m := range messages {

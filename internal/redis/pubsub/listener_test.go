@@ -21,9 +21,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// call is a fake Subscribe stream. Like gRPC, it buffers one response even if the client
+// fakeStream is a fake Subscribe stream. Like gRPC, it buffers one response even if the client
 // does not read.
-type call struct {
+type fakeStream struct {
 	flotillav1.Channels_SubscribeServer
 	access.OnBehalfOf
 	ctx context.Context
@@ -31,30 +31,30 @@ type call struct {
 	users   *access.Users
 	owner   *admit.Owner
 	stalled bool
-	// got counts the bytes received.
-	got int
-	err error
+	// receivedBytes counts the bytes received.
+	receivedBytes int
+	err           error
 }
 
-func (c *call) Context() context.Context { return c.ctx }
+func (c *fakeStream) Context() context.Context { return c.ctx }
 
-func (c *call) User() *access.User {
+func (c *fakeStream) User() *access.User {
 	if c.users == nil {
 		return nil
 	}
 	return c.users.Table().UserOrNobody("app")
 }
 
-func (c *call) SendMsg(m any) error {
-	if c.stalled && c.got > 0 {
+func (c *fakeStream) SendMsg(m any) error {
+	if c.stalled && c.receivedBytes > 0 {
 		<-c.ctx.Done()
 		return c.ctx.Err()
 	}
-	c.got += mem.BufferSlice(m.(wire.Encoded)).Len()
+	c.receivedBytes += mem.BufferSlice(m.(wire.Encoded)).Len()
 	return nil
 }
 
-func (c *call) subscribe(t *testing.T, h *Hub, pattern string) *call {
+func (c *fakeStream) subscribe(t *testing.T, h *Hub, pattern string) *fakeStream {
 	ctx, cancel := context.WithCancel(t.Context())
 	c.ctx = access.WithCaller(admit.WithOwner(ctx, c.owner), c)
 	go func() {
@@ -65,7 +65,7 @@ func (c *call) subscribe(t *testing.T, h *Hub, pattern string) *call {
 	return c
 }
 
-func loneHub(t *testing.T) *Hub {
+func singleNodeHub(t *testing.T) *Hub {
 	m := &shardmap.Map{ClusterID: "c"}
 	h := New(Options{Identity: func() (string, raft.NodeID) { return "c", 1 }, Map: func() *shardmap.Map { return m }})
 	t.Cleanup(h.Close)
@@ -79,10 +79,10 @@ func publishAndWait(h *Hub, channel string, payload []byte) {
 
 func TestListenersShareAMessage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		h, payload := loneHub(t), make([]byte, 4<<20)
-		var calls []*call
+		h, payload := singleNodeHub(t), make([]byte, 4<<20)
+		var calls []*fakeStream
 		for i := range 200 {
-			calls = append(calls, (&call{stalled: true}).subscribe(t, h, fmt.Sprintf("[n%d]ews", i/2)))
+			calls = append(calls, (&fakeStream{stalled: true}).subscribe(t, h, fmt.Sprintf("[n%d]ews", i/2)))
 		}
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
@@ -92,8 +92,8 @@ func TestListenersShareAMessage(t *testing.T) {
 			t.Errorf("%d bytes were allocated", n)
 		}
 		for _, c := range calls {
-			if c.err != nil || c.got < len(payload) {
-				t.Fatalf("a listener got %d bytes, %v", c.got, c.err)
+			if c.err != nil || c.receivedBytes < len(payload) {
+				t.Fatalf("a listener got %d bytes, %v", c.receivedBytes, c.err)
 			}
 		}
 	})
@@ -103,42 +103,42 @@ func TestListenersShareAMessage(t *testing.T) {
 // when memory runs out. Messages that are being sent count towards the limit.
 func TestStalledListenersMakeRoom(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		h, payload := loneHub(t), make([]byte, 30<<20)
-		healthy := new(call).subscribe(t, h, "*")
-		var stalled []*call
+		h, payload := singleNodeHub(t), make([]byte, 30<<20)
+		healthy := new(fakeStream).subscribe(t, h, "*")
+		var stalled []*fakeStream
 		for i := range 10 {
-			stalled = append(stalled, (&call{stalled: true}).subscribe(t, h, fmt.Sprint(i)))
+			stalled = append(stalled, (&fakeStream{stalled: true}).subscribe(t, h, fmt.Sprint(i)))
 			publishAndWait(h, fmt.Sprint(i), payload)
 		}
 		for i, c := range stalled {
-			if ended := i < 2; (c.err != nil) != ended || c.got == 0 {
-				t.Errorf("stalled listener %d got %d bytes, %v", i, c.got, c.err)
+			if ended := i < 2; (c.err != nil) != ended || c.receivedBytes == 0 {
+				t.Errorf("stalled listener %d got %d bytes, %v", i, c.receivedBytes, c.err)
 			}
 		}
-		if healthy.err != nil || healthy.got < len(stalled)*len(payload) {
-			t.Errorf("the healthy listener got %d bytes, %v", healthy.got, healthy.err)
+		if healthy.err != nil || healthy.receivedBytes < len(stalled)*len(payload) {
+			t.Errorf("the healthy listener got %d bytes, %v", healthy.receivedBytes, healthy.err)
 		}
 		h.stop()
 		synctest.Wait()
-		if s := &h.backlogs; s.bytes != 0 || len(s.all) != 0 {
-			t.Errorf("%d listeners are left, with %d bytes", len(s.all), s.bytes)
+		if s := &h.backlogs; s.bytes != 0 || len(s.openBacklogs) != 0 {
+			t.Errorf("%d listeners are left, with %d bytes", len(s.openBacklogs), s.bytes)
 		}
 	})
 }
 
 func TestListenersReserveMemory(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		h, gate := loneHub(t), admit.NewCounted(16*listenerOverheadBytes, func() int { return 0 }, nil)
+		h, gate := singleNodeHub(t), admit.NewCounted(16*listenerOverheadBytes, func() int { return 0 }, nil)
 		defer gate.Close()
 		greedy := gate.Connect(admit.GRPC, "greedy", nil)
-		var last *call
+		var last *fakeStream
 		for range 16 {
-			last = (&call{owner: greedy}).subscribe(t, h, "*")
+			last = (&fakeStream{owner: greedy}).subscribe(t, h, "*")
 		}
 		if last.err != errNoRoom {
 			t.Errorf("the last of many listeners got %v", last.err)
 		}
-		if other := (&call{owner: gate.Connect(admit.GRPC, "other", nil)}).subscribe(t, h, "*"); other.err != nil {
+		if other := (&fakeStream{owner: gate.Connect(admit.GRPC, "other", nil)}).subscribe(t, h, "*"); other.err != nil {
 			t.Errorf("the listener of another connection got %v", other.err)
 		}
 		h.stop()
@@ -166,10 +166,10 @@ func TestAStalledListenerEnds(t *testing.T) {
 		}, codes.PermissionDenied},
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			h, users := loneHub(t), access.NewUsers()
+			h, users := singleNodeHub(t), access.NewUsers()
 			app := shardmap.User{Name: "app", Rules: "on\n+@all\n&*", Revision: 1}
 			users.Follow(&shardmap.Map{Revision: 1, Access: shardmap.Access{Revision: 1, Users: []shardmap.User{app}}})
-			l := (&call{stalled: true, users: users}).subscribe(t, h, "*")
+			l := (&fakeStream{stalled: true, users: users}).subscribe(t, h, "*")
 			publishAndWait(h, "news", make([]byte, sendAheadBytes))
 			if h.Stats().Patterns != 1 {
 				t.Fatal(l.err)

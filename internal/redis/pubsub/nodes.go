@@ -50,22 +50,22 @@ func (h *Hub) follow(m *shardmap.Map) []*peer {
 		return nil
 	}
 	set := &peerSet{shardMap: m}
-	before := n.byID
+	oldPeers := n.byID
 	n.byID = make(map[raft.NodeID]*peer, len(m.Nodes))
 	for _, node := range m.Nodes {
 		if node.ID == self || node.State == shardmap.NodeRemoved {
 			continue
 		}
-		p := before[node.ID]
+		p := oldPeers[node.ID]
 		if p == nil {
 			p = h.startPeer(node.ID)
 		}
-		delete(before, node.ID)
+		delete(oldPeers, node.ID)
 		n.byID[node.ID] = p
 		set.peers = append(set.peers, p)
 	}
-	for _, gone := range before {
-		gone.end()
+	for _, removed := range oldPeers {
+		removed.stop()
 	}
 	n.current.Store(set)
 	return set.peers
@@ -82,7 +82,7 @@ func (s *peerSet) list() []*peer {
 func (h *Hub) startPeer(id raft.NodeID) *peer {
 	ctx, end := context.WithCancel(h.ctx)
 	p := newPeer(h, id, end)
-	h.running.Go(func() { p.run(ctx) })
+	h.goroutines.Go(func() { p.run(ctx) })
 	return p
 }
 
@@ -92,7 +92,7 @@ func (n *nodes) close() {
 	defer n.mu.Unlock()
 	n.closed = true
 	for _, p := range n.byID {
-		p.end()
+		p.stop()
 	}
 	n.current.Store(nil)
 }

@@ -20,8 +20,8 @@ const (
 type peer struct {
 	hub  *Hub
 	node raft.NodeID
-	// end stops the peer's goroutine.
-	end context.CancelFunc
+	// stop stops the peer's goroutine.
+	stop context.CancelFunc
 	// work is signaled when there may be something to send.
 	work chan struct{}
 
@@ -31,16 +31,16 @@ type peer struct {
 	room sync.Cond
 	// queue holds the unacknowledged messages, oldest first.
 	queue []entry
-	// sent is the number of messages at the front of queue that are in flight.
-	sent  int
-	bytes int
-	lease lease
+	// inFlight is the number of messages at the front of queue that are in flight.
+	inFlight int
+	bytes    int
+	lease    lease
 	// lastProgress is when the node last responded, or when the queue became non-empty, whichever is later.
 	lastProgress time.Time
 	// silent is true if the node is not responding, so that publishers do not wait for it.
 	silent bool
-	// quietUntil is when queries to the node resume after a timeout.
-	quietUntil time.Time
+	// queriesPausedUntil is when queries to the node resume after a timeout.
+	queriesPausedUntil time.Time
 	// unsupported is true if the node's release does not have the PubSub service.
 	unsupported bool
 	// closed is true once the peer's goroutine has stopped.
@@ -51,16 +51,16 @@ type peer struct {
 
 // entry is a message in a queue.
 type entry struct {
-	message outgoing
-	at      time.Time
+	message  outgoing
+	queuedAt time.Time
 	// tally is nil if the publisher no longer waits for this node.
 	tally *tally
 }
 
 func (e *entry) bytes() int { return entryBytes + len(e.message.Channel) + len(e.message.Payload) }
 
-func newPeer(h *Hub, id raft.NodeID, end context.CancelFunc) *peer {
-	p := &peer{hub: h, node: id, end: end, work: make(chan struct{}, 1)}
+func newPeer(h *Hub, id raft.NodeID, stop context.CancelFunc) *peer {
+	p := &peer{hub: h, node: id, stop: stop, work: make(chan struct{}, 1)}
 	p.room.L = &p.mu
 	p.progressTimer = time.AfterFunc(time.Hour, p.checkProgress)
 	p.progressTimer.Stop()
@@ -74,27 +74,27 @@ func (p *peer) push(e entry) {
 	t := e.tally
 	size := e.bytes()
 	p.mu.Lock()
-	for !p.lease.rulesOut(e.message, e.at) && p.full(size) && !p.silent && !p.closed {
+	for !p.lease.rulesOut(e.message, e.queuedAt) && p.isFull(size) && !p.silent && !p.closed {
 		p.room.Wait()
-		e.at = time.Now()
+		e.queuedAt = time.Now()
 	}
-	if p.lease.rulesOut(e.message, e.at) {
-		if p.lease.renew(e.at) {
+	if p.lease.rulesOut(e.message, e.queuedAt) {
+		if p.lease.renew(e.queuedAt) {
 			p.wake()
 		}
 		p.mu.Unlock()
 		t.add(0)
 		return
 	}
-	if p.full(size) {
-		p.expire(e.at)
+	if p.isFull(size) {
+		p.expire(e.queuedAt)
 	}
-	waits := !p.silent && !p.closed
+	publisherWaits := !p.silent && !p.closed
 	switch {
-	case p.closed || p.full(size):
+	case p.closed || p.isFull(size):
 		p.hub.dropped.Add(1)
 	default:
-		if !waits {
+		if !publisherWaits {
 			e.tally = nil
 		} else if len(p.queue) == 0 {
 			p.lastProgress = time.Now()
@@ -104,13 +104,13 @@ func (p *peer) push(e entry) {
 		p.bytes += size
 	}
 	p.mu.Unlock()
-	if !waits {
+	if !publisherWaits {
 		t.add(0)
 	}
 	p.wake()
 }
 
-func (p *peer) full(size int) bool {
+func (p *peer) isFull(size int) bool {
 	return len(p.queue) > 0 && (len(p.queue) >= queueMax || p.bytes+size > p.hub.queueBytes())
 }
 
@@ -129,19 +129,19 @@ func (p *peer) wake() {
 
 // expire drops unsent messages that are older than keepTime, unless their publishers are still waiting.
 func (p *peer) expire(now time.Time) {
-	n := p.sent
-	for n < len(p.queue) && p.queue[n].tally == nil && now.Sub(p.queue[n].at) > keepTime {
+	n := p.inFlight
+	for n < len(p.queue) && p.queue[n].tally == nil && now.Sub(p.queue[n].queuedAt) > keepTime {
 		n++
 	}
-	p.drop(p.sent, n)
+	p.drop(p.inFlight, n)
 }
 
 // removeUnwanted removes the unsent messages that the lease rules out. The caller must pass the returned tallies to
 // addZero after releasing p.mu.
 func (p *peer) removeUnwanted() (waiting []*tally) {
-	kept := p.queue[:p.sent]
-	for _, e := range p.queue[p.sent:] {
-		if !p.lease.rulesOut(e.message, e.at) {
+	kept := p.queue[:p.inFlight]
+	for _, e := range p.queue[p.inFlight:] {
+		if !p.lease.rulesOut(e.message, e.queuedAt) {
 			kept = append(kept, e)
 			continue
 		}
@@ -178,9 +178,9 @@ func (p *peer) remove(from, to int) {
 func (p *peer) checkProgress() {
 	p.mu.Lock()
 	var waiting []*tally
-	if left := answerTime - time.Since(p.lastProgress); len(p.queue) > 0 && !p.silent {
-		if left > 0 {
-			p.progressTimer.Reset(left)
+	if remaining := answerTime - time.Since(p.lastProgress); len(p.queue) > 0 && !p.silent {
+		if remaining > 0 {
+			p.progressTimer.Reset(remaining)
 		} else {
 			waiting = p.markSilent()
 		}
@@ -203,6 +203,7 @@ func (p *peer) markSilent() (waiting []*tally) {
 	return waiting
 }
 
+// addZero tells each tally that the node has no receivers, so that its publisher stops waiting for the node.
 func addZero(waiting []*tally) {
 	for _, t := range waiting {
 		t.add(0)

@@ -7,8 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// publications queues the messages of committed programs until a goroutine publishes them. Each program's client waits
-// for that, so the node's limit on requests in flight also bounds this queue.
+// publications queues the messages of committed programs (commands, transactions and scripts) until a goroutine
+// publishes them. Each program's client waits until they are published, so the node's limit on requests in flight also
+// bounds this queue.
 type publications struct {
 	mu      sync.Mutex
 	waiting []publication
@@ -22,8 +23,8 @@ type publication struct {
 }
 
 // PublishAll publishes the messages of a committed program, after those of earlier calls. It does not block. When all
-// responsive nodes have the messages, it calls done with the number of receivers of each. The program's client must not
-// get its reply before then, or its next message could overtake these.
+// responsive nodes have the messages, it calls the function done with the number of receivers of each message. The
+// program's client must not get its reply before then, or its next message could overtake these.
 func (h *Hub) PublishAll(messages []keyspace.Message, done func(receivers []int)) {
 	p := &h.programs
 	p.mu.Lock()
@@ -54,13 +55,13 @@ func (h *Hub) publishPrograms() {
 }
 
 func (h *Hub) publishProgram(p publication) {
-	var left atomic.Int32
-	left.Store(int32(len(p.messages)))
+	var remaining atomic.Int32
+	remaining.Store(int32(len(p.messages)))
 	receivers := make([]int, len(p.messages))
 	for i, m := range p.messages {
 		h.Publish(spaceOf(&m), m.Channel, m.Payload, func(n int) {
 			receivers[i] = n
-			if left.Add(-1) == 0 {
+			if remaining.Add(-1) == 0 {
 				p.done(receivers)
 			}
 		})

@@ -51,10 +51,10 @@ var (
 )
 
 // adopt makes a stream the current one from a node, in place of an older one.
-func (s *senders) adopt(from uint64, in *inbound) {
+func (s *senders) adopt(fromNode uint64, in *inbound) {
 	s.mu.Lock()
-	old := s.streams[from]
-	s.streams[from] = in
+	old := s.streams[fromNode]
+	s.streams[fromNode] = in
 	s.mu.Unlock()
 	if old != nil {
 		old.mu.Lock()
@@ -63,11 +63,11 @@ func (s *senders) adopt(from uint64, in *inbound) {
 	}
 }
 
-func (s *senders) remove(from uint64, in *inbound) {
+func (s *senders) remove(fromNode uint64, in *inbound) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.streams[from] == in {
-		delete(s.streams, from)
+	if s.streams[fromNode] == in {
+		delete(s.streams, fromNode)
 	}
 }
 
@@ -86,7 +86,7 @@ func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
 	defer s.hub.senders.remove(e.GetFromNode(), in)
 	g := newGrant()
 	defer func() { s.hub.grants.end(g, time.Now()) }()
-	batches, failed := receiveBatches(stream)
+	batches, errs := receiveBatches(stream)
 	answer := &flotillav1.PublishReply{Interest: s.hub.grants.answer(g, first, time.Now())}
 	for {
 		if answer.Interest != nil || len(answer.Receivers) > 0 || first != nil {
@@ -104,7 +104,7 @@ func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
 			answer.Interest = s.hub.grants.answer(g, batch, time.Now())
 		case <-g.wake:
 			answer = &flotillav1.PublishReply{Interest: s.hub.grants.pendingUpdate(g)}
-		case err := <-failed:
+		case err := <-errs:
 			if errors.Is(err, io.EOF) {
 				return nil
 			}
@@ -116,23 +116,23 @@ func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
 // receiveBatches starts a goroutine that receives batches until the stream ends.
 func receiveBatches(stream flotillav1.PubSub_PublishServer) (<-chan *flotillav1.PublishBatch, <-chan error) {
 	batches := make(chan *flotillav1.PublishBatch)
-	failed := make(chan error, 1)
+	errs := make(chan error, 1)
 	go func() {
 		for {
 			batch, err := stream.Recv()
 			if err != nil {
-				failed <- err
+				errs <- err
 				return
 			}
 			select {
 			case batches <- batch:
 			case <-stream.Context().Done():
-				failed <- stream.Context().Err()
+				errs <- stream.Context().Err()
 				return
 			}
 		}
 	}()
-	return batches, failed
+	return batches, errs
 }
 
 func (h *Hub) receiveAll(in *inbound, messages []*flotillav1.Publication) (*flotillav1.PublishReply, error) {
@@ -165,8 +165,8 @@ func (s service) GetScript(_ context.Context, q *flotillav1.GetScriptRequest) (*
 		return nil, errNotForUs
 	}
 	r := new(flotillav1.GetScriptResponse)
-	if s.hub.scripts != nil {
-		r.Source = s.hub.scripts(q.GetSha1())
+	if s.hub.findScript != nil {
+		r.Source = s.hub.findScript(q.GetSha1())
 	}
 	return r, nil
 }

@@ -36,7 +36,7 @@ func (p *peer) run(ctx context.Context) {
 	for p.wait(ctx) {
 		err := p.exchange(ctx)
 		pause := openPause
-		if p.broken(err) {
+		if p.handleFailure(err) {
 			pause = openPauseUnsupported
 		}
 		_ = tick.Sleep(ctx, pause)
@@ -67,14 +67,14 @@ func (p *peer) wait(ctx context.Context) bool {
 func (p *peer) exchange(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	opening := time.AfterFunc(openTime, cancel)
-	defer opening.Stop()
+	openTimer := time.AfterFunc(openTime, cancel)
+	defer openTimer.Stop()
 	stream, first, err := p.open(ctx)
 	if err != nil {
 		return err
 	}
-	opening.Stop()
-	if !p.answered(first) {
+	openTimer.Stop()
+	if !p.handleResponse(first) {
 		return errReply
 	}
 	ended := make(chan error, 1)
@@ -100,7 +100,7 @@ func (p *peer) open(ctx context.Context) (flotillav1.PubSub_PublishClient, *flot
 	cluster, self := p.hub.options.Identity()
 	envelope := &flotillav1.Envelope{ClusterId: cluster, FromNode: uint64(self), ToNode: uint64(p.node)}
 	p.mu.Lock()
-	p.lease = lease{asked: time.Now()}
+	p.lease = lease{requestTime: time.Now()}
 	p.mu.Unlock()
 	stream.Send(&flotillav1.PublishBatch{Envelope: envelope, Ask: true})
 	// If Send has failed, Recv returns the error.
@@ -120,7 +120,7 @@ func (p *peer) dial() (grpc.ClientConnInterface, error) {
 // feed sends messages until the stream breaks.
 func (p *peer) feed(ctx context.Context, stream flotillav1.PubSub_PublishClient) {
 	for {
-		batch := p.next()
+		batch := p.nextBatch()
 		if batch == nil {
 			select {
 			case <-p.work:
@@ -135,15 +135,15 @@ func (p *peer) feed(ctx context.Context, stream flotillav1.PubSub_PublishClient)
 	}
 }
 
-// next returns the batch to send now, nil if there is none.
-func (p *peer) next() *flotillav1.PublishBatch {
+// nextBatch returns the batch to send now, nil if there is none.
+func (p *peer) nextBatch() *flotillav1.PublishBatch {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
 	batch := new(flotillav1.PublishBatch)
 	p.expire(now)
-	for size := 0; p.sent < len(p.queue); p.sent++ {
-		e := &p.queue[p.sent]
+	for size := 0; p.inFlight < len(p.queue); p.inFlight++ {
+		e := &p.queue[p.inFlight]
 		if !p.lease.allows(e.message) {
 			p.lease.renew(now)
 			break
@@ -167,17 +167,17 @@ func (p *peer) listen(stream flotillav1.PubSub_PublishClient) error {
 		if err != nil {
 			return err
 		}
-		if !p.answered(r) {
+		if !p.handleResponse(r) {
 			return errReply
 		}
 	}
 }
 
-// answered processes a response. It returns false if the response is invalid.
-func (p *peer) answered(r *flotillav1.PublishReply) bool {
+// handleResponse processes a response. It returns false if the response is invalid.
+func (p *peer) handleResponse(r *flotillav1.PublishReply) bool {
 	receivers := r.Receivers
 	p.mu.Lock()
-	if len(receivers) > p.sent || r.Interest != nil && !p.lease.apply(r.Interest) {
+	if len(receivers) > p.inFlight || r.Interest != nil && !p.lease.apply(r.Interest) {
 		p.mu.Unlock()
 		return false
 	}
@@ -185,7 +185,7 @@ func (p *peer) answered(r *flotillav1.PublishReply) bool {
 	for i := range receivers {
 		tallies[i] = p.queue[i].tally
 	}
-	p.sent -= len(receivers)
+	p.inFlight -= len(receivers)
 	p.remove(0, len(receivers))
 	var unwanted []*tally
 	if r.Interest != nil {
@@ -208,27 +208,27 @@ func (p *peer) answered(r *flotillav1.PublishReply) bool {
 	return true
 }
 
-// broken cleans up after a stream has failed. It drops the messages in flight, because resending could deliver them
-// twice. It returns true if the node's release does not have the service.
-func (p *peer) broken(err error) (old bool) {
-	old = status.Code(err) == codes.Unimplemented
+// handleFailure cleans up after a stream has failed. It drops the messages in flight, because resending could deliver
+// them twice. It returns true if the node's release does not have the service.
+func (p *peer) handleFailure(err error) (isOldRelease bool) {
+	isOldRelease = status.Code(err) == codes.Unimplemented
 	p.mu.Lock()
-	p.unsupported = old
+	p.unsupported = isOldRelease
 	p.lease = lease{}
 	var waiting []*tally
 	if len(p.queue) > 0 {
 		waiting = p.markSilent()
 	}
-	gone := p.sent
-	if old {
-		gone = len(p.queue)
+	dropCount := p.inFlight
+	if isOldRelease {
+		dropCount = len(p.queue)
 	}
-	p.sent = 0
-	p.drop(0, gone)
+	p.inFlight = 0
+	p.drop(0, dropCount)
 	p.expire(time.Now())
 	p.mu.Unlock()
 	addZero(waiting)
-	return old
+	return isOldRelease
 }
 
 // close drops the queue, and releases all waiting publishers.
@@ -237,7 +237,7 @@ func (p *peer) close() {
 	p.closed = true
 	waiting := p.markSilent()
 	p.progressTimer.Stop()
-	p.sent = 0
+	p.inFlight = 0
 	p.drop(0, len(p.queue))
 	p.mu.Unlock()
 	addZero(waiting)

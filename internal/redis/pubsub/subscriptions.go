@@ -63,7 +63,7 @@ func (s *subscriptions) makeTopics() {
 
 // Subscribe adds a subscription, which must not exist yet. It may miss messages from other nodes until Announce has
 // returned.
-func (h *Hub) Subscribe(space Space, name string, who Subscriber) {
+func (h *Hub) Subscribe(space Space, name string, subscriber Subscriber) {
 	s := &h.local
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -73,11 +73,11 @@ func (h *Hub) Subscribe(space Space, name string, who Subscriber) {
 		s.topics[space][name] = t
 		h.grants.add(bitOf(space, t.name))
 	}
-	t.subscribers[who] = struct{}{}
+	t.subscribers[subscriber] = struct{}{}
 }
 
 // Unsubscribe removes a subscription. After it has returned, the subscriber gets no message for it.
-func (h *Hub) Unsubscribe(space Space, name string, who Subscriber) {
+func (h *Hub) Unsubscribe(space Space, name string, subscriber Subscriber) {
 	s := &h.local
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -85,39 +85,40 @@ func (h *Hub) Unsubscribe(space Space, name string, who Subscriber) {
 	if t == nil {
 		return
 	}
-	delete(t.subscribers, who)
+	delete(t.subscribers, subscriber)
 	if len(t.subscribers) == 0 {
 		delete(s.topics[space], name)
 		h.grants.remove(bitOf(space, t.name))
 	}
 }
 
-// deliver passes a message to its subscribers, and returns their number. The filter is nil if a client published it.
-func (s *subscriptions) deliver(space Space, channel, payload []byte, to Filter) (receivers int) {
+// deliver passes a message to its subscribers, and returns their number. The filter is nil if a client has published
+// the message.
+func (s *subscriptions) deliver(space Space, channel, payload []byte, filter Filter) (receivers int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var shared *body
+	var sharedBody *body
 	if t := s.topics[space][string(channel)]; t != nil {
-		m := &Message{Space: space, Channel: channel, Payload: payload, Own: to != nil}
-		receivers += t.deliver(m, to)
-		shared = m.body
+		m := &Message{Space: space, Channel: channel, Payload: payload, Own: filter != nil}
+		receivers += t.deliver(m, filter)
+		sharedBody = m.body
 	}
 	if space == Channels {
 		for _, t := range s.topics[Patterns] {
 			if glob.Match(t.name, channel) {
-				m := &Message{Space: Patterns, Pattern: t.name, Channel: channel, Payload: payload, Own: to != nil}
-				m.body = shared
-				receivers += t.deliver(m, to)
-				shared = m.body
+				m := &Message{Space: Patterns, Pattern: t.name, Channel: channel, Payload: payload, Own: filter != nil}
+				m.body = sharedBody
+				receivers += t.deliver(m, filter)
+				sharedBody = m.body
 			}
 		}
 	}
 	return receivers
 }
 
-func (t *topic) deliver(m *Message, to Filter) (receivers int) {
-	for who := range t.subscribers {
-		if (to == nil || to(who, t.name)) && who.Deliver(m) {
+func (t *topic) deliver(m *Message, filter Filter) (receivers int) {
+	for subscriber := range t.subscribers {
+		if (filter == nil || filter(subscriber, t.name)) && subscriber.Deliver(m) {
 			receivers++
 		}
 	}

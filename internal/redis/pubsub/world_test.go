@@ -17,9 +17,9 @@ import (
 
 // world is a small cluster in which each node has a Hub.
 type world struct {
-	t       *testing.T
-	current atomic.Pointer[shardmap.Map]
-	nodes   []*testNode
+	t        *testing.T
+	shardMap atomic.Pointer[shardmap.Map]
+	nodes    []*testNode
 }
 
 type testNode struct {
@@ -44,7 +44,7 @@ func newWorld(t *testing.T, nodes int) *world {
 		w.start(n, nil)
 		m.Nodes = append(m.Nodes, shardmap.Node{ID: n.id, Addr: n.addr})
 	}
-	w.current.Store(m)
+	w.shardMap.Store(m)
 	t.Cleanup(func() {
 		for _, n := range w.nodes {
 			n.stop()
@@ -56,19 +56,19 @@ func newWorld(t *testing.T, nodes int) *world {
 	return w
 }
 
-// start starts a node, at its previous address if it had one. If register is not nil, it
-// replaces the registration of the node's service.
+// start starts a node, at its previous address if it had one. If the function register is not nil, it registers the
+// gRPC services instead of the hub.
 func (w *world) start(n *testNode, register func(*grpc.Server)) {
 	w.t.Helper()
-	at := n.addr
-	if at == "" {
-		at = loopback.Any
+	addr := n.addr
+	if addr == "" {
+		addr = loopback.Any
 	}
-	listener := loopback.Listen(w.t, at)
+	listener := loopback.Listen(w.t, addr)
 	n.addr = listener.Addr().String()
 	n.Hub = New(Options{
 		Identity: func() (string, raft.NodeID) { return "c", n.id },
-		Map:      w.current.Load,
+		Map:      w.shardMap.Load,
 		Dial:     n.dial,
 	})
 	n.server = grpc.NewServer()
@@ -101,9 +101,9 @@ func (n *testNode) dial(addr string) (grpc.ClientConnInterface, error) {
 	return c, err
 }
 
-// Subscribe returns when the subscription would be confirmed to its client.
-func (n *testNode) Subscribe(space Space, name string, who Subscriber) {
-	n.Hub.Subscribe(space, name, who)
+// Subscribe adds a subscription and waits until it is in effect at all nodes, as a server does before it confirms it.
+func (n *testNode) Subscribe(space Space, name string, subscriber Subscriber) {
+	n.Hub.Subscribe(space, name, subscriber)
 	n.Announce(nil)
 }
 
