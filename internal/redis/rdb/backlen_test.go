@@ -29,7 +29,7 @@ func TestBacklensOfRealServers(t *testing.T) {
 		}
 	}
 	if _, err := BacklenOf(nil); err == nil {
-		t.Error("an empty payload has a form")
+		t.Error("BacklenOf accepts an empty payload")
 	}
 }
 

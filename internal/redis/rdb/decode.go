@@ -25,8 +25,8 @@ type Limits struct {
 	MayBuild func(bytes int) bool
 }
 
-// Decode returns the value in a payload, which may share memory with it. If the payload is damaged or exceeds the
-// limits, fault is the error reply for RESTORE.
+// Decode returns the value in a payload. The value may share memory with the payload. If the payload is damaged or
+// exceeds the limits, fault is the error reply for RESTORE.
 //
 // Decode accepts payloads of any version. The format of a type never changes, because later servers must still read it.
 func Decode(payload []byte, limits Limits) (v Value, fault string) {
@@ -37,7 +37,7 @@ func Decode(payload []byte, limits Limits) (v Value, fault string) {
 	if end > 0 && !sameType(payload[0], binary.LittleEndian.Uint16(payload[end:])) {
 		return v, unknownType(payload[0])
 	}
-	d := decoder{rest: payload[:end], left: limits}
+	d := decoder{rest: payload[:end], budget: limits}
 	v = d.checkedValue(d.byte())
 	if d.refusal != "" {
 		return v, reply.Unsupported + d.refusal
@@ -49,8 +49,8 @@ func Decode(payload []byte, limits Limits) (v Value, fault string) {
 }
 
 // checkedValue reads and validates a value with the given type number. The value may be empty.
-func (d *decoder) checkedValue(number byte) Value {
-	v := d.value(number)
+func (d *decoder) checkedValue(valueType byte) Value {
+	v := d.value(valueType)
 	if d.fault == "" && hasDuplicates(v) {
 		d.fail(errFormat)
 	}
@@ -62,8 +62,8 @@ func (d *decoder) checkedValue(number byte) Value {
 
 func (v *Value) isEmpty() bool { return v.Stream == nil && len(v.Items) == 0 }
 
-func unknownType(number byte) string {
-	return fmt.Sprintf("%sthe payload has a value of type %d, which Flotilla cannot store", reply.Unsupported, number)
+func unknownType(valueType byte) string {
+	return fmt.Sprintf("%sthe payload has a value of type %d, which Flotilla cannot store", reply.Unsupported, valueType)
 }
 
 // IsString reports whether a payload has a string.
@@ -71,9 +71,9 @@ func IsString(payload []byte) bool { return len(payload) > 0 && payload[0] == ty
 
 // decoder reads a payload. After an error nothing is left to read, and all results are empty.
 type decoder struct {
-	rest  []byte
-	left  Limits
-	fault string
+	rest   []byte
+	budget Limits
+	fault  string
 	// refusal says why a well-formed value cannot be stored. Unlike a fault, it does not stop decoding.
 	refusal string
 }
@@ -83,19 +83,19 @@ const itemBytes = 32
 
 // mayBuild reports whether the given number of bytes may be allocated. If not, decoding fails.
 func (d *decoder) mayBuild(bytes int) bool {
-	if d.left.MayBuild != nil && !d.left.MayBuild(bytes) {
+	if d.budget.MayBuild != nil && !d.budget.MayBuild(bytes) {
 		d.fail(errTooLarge)
 	}
 	return d.fault == ""
 }
 
-// expand is like mayBuild for decompressed data, which also counts against Limits.Bytes.
-func (d *decoder) expand(bytes uint64) bool {
-	if bytes > uint64(d.left.Bytes) {
+// mayExpand is like mayBuild for decompressed data, which also counts against Limits.Bytes.
+func (d *decoder) mayExpand(bytes uint64) bool {
+	if bytes > uint64(d.budget.Bytes) {
 		d.fail(errTooLarge)
 		return false
 	}
-	d.left.Bytes -= int(bytes)
+	d.budget.Bytes -= int(bytes)
 	return d.mayBuild(int(bytes))
 }
 
@@ -106,8 +106,8 @@ func (d *decoder) fail(fault string) {
 	d.rest = nil
 }
 
-func (d *decoder) value(number byte) Value {
-	switch number {
+func (d *decoder) value(valueType byte) Value {
+	switch valueType {
 	case typeString:
 		return Value{Kind: keyspace.String, Items: [][]byte{d.string()}}
 	case typeList:
@@ -145,9 +145,9 @@ func (d *decoder) value(number byte) Value {
 	case typeListOfListpacks:
 		return d.quicklist(d.node)
 	case typeStream, typeStream2, typeStream3, typeStream4, typeStream5:
-		return Value{Kind: keyspace.KindStream, Stream: d.stream(number)}
+		return Value{Kind: keyspace.KindStream, Stream: d.stream(valueType)}
 	}
-	d.fail(unknownType(number))
+	d.fail(unknownType(valueType))
 	return Value{}
 }
 
@@ -218,16 +218,16 @@ func (d *decoder) string() []byte {
 		d.fail(errFormat)
 		return nil
 	}
-	packed, _ := d.length()
+	compressedBytes, _ := d.length()
 	size, _ := d.length()
-	in := d.take(packed)
-	if size > uint64(len(in))*lzfGrowthMax {
+	compressed := d.take(compressedBytes)
+	if size > uint64(len(compressed))*lzfGrowthMax {
 		d.fail(errFormat)
 	}
-	if d.fault != "" || !d.expand(size) {
+	if d.fault != "" || !d.mayExpand(size) {
 		return nil
 	}
-	s, ok := decompress(in, int(size))
+	s, ok := decompress(compressed, int(size))
 	if !ok {
 		d.fail(errFormat)
 	}
@@ -237,7 +237,8 @@ func (d *decoder) string() []byte {
 // decimal formats a little-endian integer as decimal text.
 func decimal(b []byte) []byte { return strconv.AppendInt(nil, signed(b), 10) }
 
-// each reads a count, and calls read that many times. A false count is harmless, because reading past the end fails.
+// each reads a count, and calls the function read that many times. A wrong count is harmless, because reading past the
+// end fails.
 func (d *decoder) each(read func()) {
 	n, _ := d.length()
 	for ; n > 0 && d.fault == ""; n-- {
@@ -245,21 +246,21 @@ func (d *decoder) each(read func()) {
 	}
 }
 
-// strings reads a count, and then that many elements. parts is the number of strings in each element.
-func (d *decoder) strings(parts int) (items [][]byte) {
+// strings reads a count, and then that many elements. Each consists of stringsPerElement strings.
+func (d *decoder) strings(stringsPerElement int) (items [][]byte) {
 	d.each(func() {
-		for range parts {
+		for range stringsPerElement {
 			items = append(items, d.string())
 		}
 	})
 	return items
 }
 
-func (d *decoder) zset(score func() float64) Value {
+func (d *decoder) zset(readScore func() float64) Value {
 	v := Value{Kind: keyspace.KindZSet}
 	d.each(func() {
 		v.Items = append(v.Items, d.string())
-		v.Scores = append(v.Scores, score())
+		v.Scores = append(v.Scores, readScore())
 		if math.IsNaN(v.Scores[len(v.Scores)-1]) {
 			d.fail(errFormat)
 		}
@@ -311,9 +312,9 @@ func (d *decoder) scored(items [][]byte) Value {
 }
 
 // quicklist reads a list that is stored in nodes.
-func (d *decoder) quicklist(node func() [][]byte) Value {
+func (d *decoder) quicklist(readNode func() [][]byte) Value {
 	v := Value{Kind: keyspace.KindList}
-	d.each(func() { v.Items = append(v.Items, node()...) })
+	d.each(func() { v.Items = append(v.Items, readNode()...) })
 	return v
 }
 
@@ -329,7 +330,7 @@ func (d *decoder) node() [][]byte {
 	return nil
 }
 
-// packed reads a string, and decodes it with unpack as a listpack, ziplist or intset.
+// packed reads a string, and decodes it with the function unpack as a listpack, ziplist or intset.
 func (d *decoder) packed(unpack func(b []byte, add func(item []byte) bool) bool) (items [][]byte) {
 	if !unpack(d.string(), func(item []byte) bool {
 		items = append(items, item)
@@ -359,14 +360,14 @@ func decompress(in []byte, size int) (out []byte, ok bool) {
 			if n == 7 {
 				n += int(d.byte())
 			}
-			from := len(out) - (control&31)<<8 - int(d.byte()) - 1
-			if from < 0 {
+			start := len(out) - (control&31)<<8 - int(d.byte()) - 1
+			if start < 0 {
 				d.fail(errFormat)
 				break
 			}
 			// Copy byte by byte, because the source may overlap the bytes that are being appended.
 			for i := range n + 2 {
-				out = append(out, out[from+i])
+				out = append(out, out[start+i])
 			}
 		}
 		if len(out) > size {

@@ -12,6 +12,9 @@
 // which need Redis 7.4; see timed.go. Other types, such as those of modules, are rejected with an error that includes
 // the type number.
 //
+// In a listpack, each element is followed by its own size, so that the list can be read backwards. Redis calls this
+// size the backlen; see [Backlen].
+//
 // A length has 6, 14, 32 or 64 bits, depending on its first byte. A string is either length-prefixed, encoded as an
 // integer, or compressed with LZF.
 //

@@ -81,10 +81,11 @@ const (
 	specialLZF
 )
 
-// Encode returns the payload of a value, with the backlens of Redis 7.0.
+// Encode returns the payload of a value, in the form that Redis 7.0 reads. The form matters only for some streams; see
+// [Backlen].
 func Encode(v Value) []byte { return EncodeWith(v, PaddedBacklen) }
 
-// EncodeWith returns the payload of a value for a server that expects the given form of backlens.
+// EncodeWith returns the payload of a value for a server that expects the given encoding of the sizes in a listpack.
 func EncodeWith(v Value, form Backlen) []byte {
 	if v.hasExpiries() {
 		return withFooter(encodeTimed(v), versionTimed)

@@ -75,13 +75,13 @@ func OpenFile(data []byte) (*File, error) {
 // readHeader returns the version of a file.
 func readHeader(data []byte) (uint16, error) {
 	header := data[:min(len(data), headerBytes)]
-	digits, known := bytes.CutPrefix(header, []byte("REDIS"))
-	if !known {
-		digits, known = bytes.CutPrefix(header, []byte("VALKEY"))
+	digits, hasMagic := bytes.CutPrefix(header, []byte("REDIS"))
+	if !hasMagic {
+		digits, hasMagic = bytes.CutPrefix(header, []byte("VALKEY"))
 	}
 	version, err := strconv.ParseUint(string(digits), 10, 16)
 	switch {
-	case !known:
+	case !hasMagic:
 		return 0, errors.New("not an RDB file: it does not begin with REDIS or VALKEY")
 	case err != nil || len(data) <= headerBytes+checksumBytes:
 		return 0, fmt.Errorf("%w: it has no complete header and checksum", ErrDamaged)
@@ -113,29 +113,30 @@ type Extras struct {
 	// Database is the database that is selected when the master's replication stream continues after this file.
 	Database uint64
 
-	// HasSlots is true if the file says that it is from a node of a Redis Cluster. Files before Redis 7.4 never do.
+	// HasSlots is true if the file says that it is from a node of a Redis Cluster. Files from before Redis 7.4 never
+	// say so.
 	HasSlots bool
 }
 
 // Walk visits the keys in the order of the file, until visit returns an error. Like a server, it leaves out empty
 // collections. It fails at a type that it does not know, because it cannot find the end of such a value.
 func (f *File) Walk(visit func(*Key) error) (Extras, error) {
-	x, left, err := f.walk(visit)
-	if err == nil && left > 0 {
-		err = fmt.Errorf("%w: %d bytes follow its end mark", ErrDamaged, left)
+	extras, trailingBytes, err := f.walk(visit)
+	if err == nil && trailingBytes > 0 {
+		err = fmt.Errorf("%w: %d bytes follow its end mark", ErrDamaged, trailingBytes)
 	}
-	return x, err
+	return extras, err
 }
 
 // walk reads up to the first end mark, and returns how many bytes of the body are left.
-func (f *File) walk(visit func(*Key) error) (x Extras, left int, err error) {
-	d := decoder{rest: f.body, left: Limits{Bytes: math.MaxInt}}
+func (f *File) walk(visit func(*Key) error) (extras Extras, trailingBytes int, err error) {
+	d := decoder{rest: f.body, budget: Limits{Bytes: math.MaxInt}}
 	var k Key
 	for {
-		began := f.offset(&d)
+		entryOffset := f.offset(&d)
 		switch op := d.byte(); op {
 		case opEnd:
-			return x, len(d.rest), nil
+			return extras, len(d.rest), nil
 		case opDatabase:
 			k.Database = d.number()
 		case opExpiry:
@@ -143,7 +144,7 @@ func (f *File) walk(visit func(*Key) error) (x Extras, left int, err error) {
 		case opExpirySecs:
 			k.Expires = max(1000*signed(d.take(4)), 1)
 		case opSlotInfo, opFunction, opModuleData, opIdle, opFrequency, opField, opSizes:
-			err = d.extra(op, &x)
+			err = d.extra(op, &extras)
 		default:
 			err = f.key(&d, op, &k)
 			if err == nil && d.fault == "" && (k.Refusal != "" || !k.Value.isEmpty()) {
@@ -152,10 +153,10 @@ func (f *File) walk(visit func(*Key) error) (x Extras, left int, err error) {
 			k = Key{Database: k.Database}
 		}
 		if err != nil {
-			return x, 0, err
+			return extras, 0, err
 		}
 		if d.fault != "" {
-			return x, 0, fmt.Errorf("%w: what begins at byte %d is malformed", ErrDamaged, began)
+			return extras, 0, fmt.Errorf("%w: what begins at byte %d is malformed", ErrDamaged, entryOffset)
 		}
 	}
 }
@@ -163,48 +164,48 @@ func (f *File) walk(visit func(*Key) error) (x Extras, left int, err error) {
 func (f *File) offset(d *decoder) int64 { return int64(headerBytes + len(f.body) - len(d.rest)) }
 
 // key reads the name and the value of a key.
-func (f *File) key(d *decoder, number byte, k *Key) error {
+func (f *File) key(d *decoder, valueType byte, k *Key) error {
 	k.Name = d.string()
 	d.refusal = ""
 	switch {
 	case d.fault != "":
-	case number == typeModuleKey:
+	case valueType == typeModuleKey:
 		k.Refusal = "it has the type " + d.skipModule() + " of a module"
-	case !sameType(number, f.version):
-		d.fail(unknownType(number))
+	case !sameType(valueType, f.version):
+		d.fail(unknownType(valueType))
 	default:
-		if v := d.checkedValue(number); d.refusal == "" {
+		if v := d.checkedValue(valueType); d.refusal == "" {
 			k.Value = v
 		} else {
 			k.Refusal = d.refusal
 		}
 	}
-	if d.fault != "" && d.fault == unknownType(number) {
+	if d.fault != "" && d.fault == unknownType(valueType) {
 		return fmt.Errorf("the key %.200q of database %d has a value of type %d, which Flotilla cannot store",
-			k.Name, k.Database, number)
+			k.Name, k.Database, valueType)
 	}
 	k.End = f.offset(d)
 	return nil
 }
 
 // extra reads the operands of a metadata opcode.
-func (d *decoder) extra(op byte, x *Extras) (err error) {
+func (d *decoder) extra(op byte, extras *Extras) (err error) {
 	switch op {
 	case opFunction:
-		first, _, _ := bytes.Cut(d.string(), []byte("\n"))
-		x.Libraries = append(x.Libraries, string(first[:min(len(first), 200)]))
+		firstLine, _, _ := bytes.Cut(d.string(), []byte("\n"))
+		extras.Libraries = append(extras.Libraries, string(firstLine[:min(len(firstLine), 200)]))
 	case opModuleData:
-		if name := d.skipModule(); !slices.Contains(x.Modules, name) {
-			x.Modules = append(x.Modules, name)
+		if name := d.skipModule(); !slices.Contains(extras.Modules, name) {
+			extras.Modules = append(extras.Modules, name)
 		}
 	case opField:
 		switch name, value := d.string(), d.string(); {
 		case d.fault != "":
 		case string(name) == "repl-stream-db":
-			x.Database, err = streamDatabase(string(value))
+			extras.Database, err = streamDatabase(string(value))
 		case string(name) == "slot-info":
 			// Valkey writes this instead of opSlotInfo.
-			x.HasSlots = true
+			extras.HasSlots = true
 		}
 	case opFrequency:
 		d.byte()
@@ -213,7 +214,7 @@ func (d *decoder) extra(op byte, x *Extras) (err error) {
 	case opSizes:
 		d.id()
 	case opSlotInfo:
-		x.HasSlots = true
+		extras.HasSlots = true
 		d.id()
 		d.number()
 	}

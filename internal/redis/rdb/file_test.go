@@ -32,8 +32,8 @@ func serverFiles(t testing.TB) map[string][]byte {
 // withoutChecksum appends the zero checksum that a server writes if checksums are disabled.
 func withoutChecksum(body string) []byte { return append([]byte(body), make([]byte, 8)...) }
 
-// read returns a description of each key in a file, sorted by name.
-func read(data []byte) (keys []string, x rdb.Extras, err error) {
+// describeKeys returns a description of each key in a file, sorted by name.
+func describeKeys(data []byte) (keys []string, x rdb.Extras, err error) {
 	f, err := rdb.OpenFile(data)
 	if err != nil {
 		return nil, x, err
@@ -60,17 +60,17 @@ func read(data []byte) (keys []string, x rdb.Extras, err error) {
 
 func TestFilesOfRealServers(t *testing.T) {
 	for name, data := range serverFiles(t) {
-		keys, x, err := read(data)
+		keys, x, err := describeKeys(data)
 		if err != nil || !slices.Equal(x.Libraries, []string{"#!lua name=library"}) {
 			t.Fatalf("%s: %+v, %v", name, x, err)
 		}
 		// The hash is checked separately, because the order of its fields differs between servers.
-		const hash = 1
-		if name != "redis-7.0" && !strings.Contains(keys[hash], "4102444800000") {
-			t.Errorf("%s: the field does not expire: %s", name, keys[hash])
+		const hashIndex = 1
+		if name != "redis-7.0" && !strings.Contains(keys[hashIndex], "4102444800000") {
+			t.Errorf("%s: the field does not expire: %s", name, keys[hashIndex])
 		}
 		want := []string{
-			"compressed 0 0 string [aaaaa] [] []", keys[hash], "integers 0 0 set [1 2 3] [] []",
+			"compressed 0 0 string [aaaaa] [] []", keys[hashIndex], "integers 0 0 set [1 2 3] [] []",
 			"list 0 0 list [a 1 b] [] []", "number 0 4102444800000 string [12345] [] []",
 			"other 3 0 string [datab] [] []",
 			"set 0 0 set [a b] [] []", "stream 0 0 stream [] [] [] 2 1", "string 0 0 string [text] [] []",
@@ -84,14 +84,14 @@ func TestFilesOfRealServers(t *testing.T) {
 
 func TestNoDamageGoesUnnoticed(t *testing.T) {
 	for name, data := range serverFiles(t) {
-		for at := range data {
+		for offset := range data {
 			flipped := slices.Clone(data)
-			flipped[at] ^= 0x10
-			ended := withoutChecksum(string(data[:min(at, len(data)-9)]))
-			for way, damaged := range map[string][]byte{"cut": data[:at], "flipped": flipped,
-				"cut without a sum": ended} {
-				if _, _, err := read(damaged); err == nil || at > 6 && !errors.Is(err, rdb.ErrDamaged) {
-					t.Fatalf("%s, %s at byte %d: %v", name, way, at, err)
+			flipped[offset] ^= 0x10
+			truncated := withoutChecksum(string(data[:min(offset, len(data)-9)]))
+			for damage, damaged := range map[string][]byte{"cut": data[:offset], "flipped": flipped,
+				"cut without a sum": truncated} {
+				if _, _, err := describeKeys(damaged); err == nil || offset > 6 && !errors.Is(err, rdb.ErrDamaged) {
+					t.Fatalf("%s, %s at byte %d: %v", name, damage, offset, err)
 				}
 			}
 		}
@@ -107,11 +107,12 @@ const (
 
 func TestWhatCannotBeStoredIsNamed(t *testing.T) {
 	const id = "\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01"
-	// nacked is an empty stream, followed by a group that has a pending entry without a consumer.
+	// nacked is an empty stream after the command XNACK. It is followed by a group that has a pending entry without a
+	// consumer.
 	const nacked = "\x1b\x01x\x00\x00\x01\x01\x00\x00\x00\x00\x01" +
 		"\x01\x01g\x01\x01\x01\x01" + id + "\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x01" + id +
 		"\x00\x00\x00\x00\x00"
-	keys, x, err := read(withoutChecksum("REDIS0014\xfa\x0erepl-stream-db\xc0\x07\xf7" + moduleID + moduleData +
+	keys, x, err := describeKeys(withoutChecksum("REDIS0014\xfa\x0erepl-stream-db\xc0\x07\xf7" + moduleID + moduleData +
 		"\x07\x01m" + moduleID + moduleData + nacked + "\x01\x05empty\x00\xfd\x01\x00\x00\x00\x00\x01z\x01v\xff"))
 	want := []string{
 		"m: it has the type ReJSON-RL of a module",
@@ -129,7 +130,7 @@ func TestWhatCannotBeStoredIsNamed(t *testing.T) {
 		"REDIS0009\xff\xff":      "damaged",
 		"*3\r\n$3\r\nSET\r\n":    "not an RDB file",
 	} {
-		if _, _, err := read(withoutChecksum(body)); err == nil || !strings.Contains(err.Error(), want) {
+		if _, _, err := describeKeys(withoutChecksum(body)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", body, err)
 		}
 	}
@@ -139,7 +140,7 @@ func TestWhatCannotBeStoredIsNamed(t *testing.T) {
 // to the wrong database.
 func TestTheDatabaseOfTheStream(t *testing.T) {
 	database := func(text string) (uint64, error) {
-		_, x, err := read(withoutChecksum(fmt.Sprintf("REDIS0010\xfa\x0erepl-stream-db%c%s\xff", len(text), text)))
+		_, x, err := describeKeys(withoutChecksum(fmt.Sprintf("REDIS0010\xfa\x0erepl-stream-db%c%s\xff", len(text), text)))
 		return x.Database, err
 	}
 	for text, want := range map[string]uint64{"-1": 0, "0": 0, "15": 15, "2147483647": 1<<31 - 1} {

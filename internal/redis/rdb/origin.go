@@ -24,10 +24,10 @@ const (
 	DragonflyPart
 )
 
-// OriginOf reads the fields at the beginning of a file. It works even if the rest cannot be read.
+// OriginOf reads the fields at the beginning of a file. It works even if the rest of the file cannot be read.
 func OriginOf(data []byte) Origin {
 	const fieldBytesMax = 64 << 20
-	d := decoder{rest: data[min(len(data), headerBytes):], left: Limits{Bytes: fieldBytesMax}}
+	d := decoder{rest: data[min(len(data), headerBytes):], budget: Limits{Bytes: fieldBytesMax}}
 	isDragonfly := false
 	for IsFile(data) && d.byte() == opField {
 		switch name, value := string(d.string()), d.string(); {
@@ -45,7 +45,8 @@ func OriginOf(data []byte) Origin {
 }
 
 // TrimMark removes the 40 hexadecimal digits with which a master ends a diskless transfer. When redis-cli --rdb writes
-// to a pipe, it leaves them in. No file ends like that, because its last nine bytes include opEnd.
+// to a pipe, it leaves them in. A plain RDB file never ends with such digits, because its last nine bytes include
+// opEnd.
 func TrimMark(data []byte) []byte {
 	const markBytes = 40
 	if end := len(data) - markBytes; end > 0 && len(bytes.Trim(data[end:], "0123456789abcdef")) == 0 {
@@ -62,9 +63,9 @@ func PreambleSize(data []byte, visit func(*Key) error) (int, error) {
 		return 0, err
 	}
 	f := File{body: data[headerBytes:], version: version}
-	_, left, err := f.walk(visit)
-	if err == nil && left < checksumBytes {
+	_, trailingBytes, err := f.walk(visit)
+	if err == nil && trailingBytes < checksumBytes {
 		err = fmt.Errorf("%w: it has no complete checksum", ErrDamaged)
 	}
-	return len(data) - left + checksumBytes, err
+	return len(data) - trailingBytes + checksumBytes, err
 }

@@ -3,8 +3,8 @@ package rdb
 import "encoding/binary"
 
 // Redis stores a small collection in one block of memory, and dumps that block as a string. The functions below decode
-// such strings, and pass each element to add. They return false if add does, or if the string is damaged. Integers are
-// little-endian.
+// such strings, and pass each element to the function add. They return false if add returns false, or if the string is
+// damaged. Integers are little-endian.
 
 // intset reads a set of integers:
 //
@@ -42,11 +42,11 @@ func listpack(b []byte, add func(item []byte) bool) bool {
 	d := decoder{rest: b[6 : len(b)-1]}
 	n := 0
 	for ; len(d.rest) > 0; n++ {
-		before := len(d.rest)
+		restBefore := len(d.rest)
 		if !add(d.listpackItem()) {
 			return false
 		}
-		d.skipBacklen(before - len(d.rest))
+		d.skipBacklen(restBefore - len(d.rest))
 	}
 	return d.fault == "" && (count == 65535 || int(count) == n)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-func signedValue(value []byte) []byte {
+func withVersionAndChecksum(value []byte) []byte {
 	b := slices.Concat(value, []byte{version, 0})
 	return binary.LittleEndian.AppendUint64(b, checksum(b))
 }
@@ -27,13 +27,13 @@ func FuzzDecode(f *testing.F) {
 	stream := Encode(Value{Kind: keyspace.KindStream, Stream: smallStream()})
 	f.Add(stream[:len(stream)-footerBytes])
 	f.Fuzz(func(t *testing.T, value []byte) {
-		v, fault := Decode(signedValue(value), Limits{Bytes: 1 << 20})
+		v, fault := Decode(withVersionAndChecksum(value), Limits{Bytes: 1 << 20})
 		if fault != "" {
 			return
 		}
-		again, fault := Decode(Encode(v), Limits{Bytes: 1 << 20})
-		if fault != "" || !reflect.DeepEqual(v, again) {
-			t.Errorf("%q: %+v is %+v after Encode %s", value, v, again, fault)
+		decoded, fault := Decode(Encode(v), Limits{Bytes: 1 << 20})
+		if fault != "" || !reflect.DeepEqual(v, decoded) {
+			t.Errorf("%q: %+v became %+v in a round trip: %s", value, v, decoded, fault)
 		}
 	})
 }

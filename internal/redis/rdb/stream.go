@@ -127,7 +127,7 @@ func packEntries(entries []Entry, form Backlen) []byte {
 	return p.b
 }
 
-const noConsumer = "the stream has pending entries without a consumer: claim or acknowledge them"
+const errNoConsumer = "the stream has pending entries without a consumer: claim or acknowledge them"
 
 // stream reads a stream with the given type number.
 func (d *decoder) stream(valueType byte) *Stream {
@@ -217,7 +217,7 @@ func (d *decoder) group(valueType byte) *keyspace.GroupValue {
 	if valueType >= typeStream5 {
 		d.each(func() {
 			d.rawID()
-			d.refusal = noConsumer
+			d.refusal = errNoConsumer
 		})
 	}
 	if !ascending(g.Consumers, func(a, b *keyspace.Consumer) int { return bytes.Compare(a.Name, b.Name) }) ||
@@ -245,7 +245,7 @@ func (d *decoder) consumer(g *keyspace.GroupValue, valueType byte) *keyspace.Con
 }
 
 // entries decodes the elements of a node's listpack, and appends the entries to s.
-func (d *decoder) entries(node keyspace.EntryID, elements [][]byte, s *Stream) {
+func (d *decoder) entries(nodeID keyspace.EntryID, elements [][]byte, s *Stream) {
 	e := elementReader{d, elements}
 	// Skip the counts of entries and deleted entries.
 	e.int()
@@ -254,14 +254,14 @@ func (d *decoder) entries(node keyspace.EntryID, elements [][]byte, s *Stream) {
 	e.int()
 	for len(e.rest) > 0 {
 		flags := e.int()
-		id := keyspace.EntryID{Time: node.Time + uint64(e.int()), Number: node.Number + uint64(e.int())}
+		id := keyspace.EntryID{Time: nodeID.Time + uint64(e.int()), Number: nodeID.Number + uint64(e.int())}
 		var fields [][]byte
 		if flags&sameFields == 0 {
 			fields = e.take(2 * e.int())
 		} else {
 			for _, name := range common {
 				fields = append(append(fields, name), e.next())
-				d.expand(uint64(len(name)))
+				d.mayExpand(uint64(len(name)))
 			}
 		}
 		// Skip the entry's element count.

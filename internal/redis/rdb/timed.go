@@ -14,7 +14,7 @@ const (
 	// typeHashTimedValkey has a count, and then each field's name, value and expiry (8 bytes, -1 for never).
 	typeHashTimedValkey = 22
 	// typeHashTimed has the earliest expiry (8 bytes), a count, and then each field's expiry, name and value. A field's
-	// expiry is stored as its offset from the earliest one plus 1, or as 0 for never.
+	// expiry is stored as 1 plus its offset from the earliest expiry, or as 0 for never.
 	typeHashTimed = 24
 	// typeHashTimedListpack has the earliest expiry (8 bytes), and then a listpack with each field's name, value and
 	// expiry (0 for never).
@@ -31,34 +31,34 @@ const (
 
 // sameType reports whether a type number has the same meaning in the given format version as in this package. Redis and
 // Valkey assign the numbers from 22 up independently.
-func sameType(number byte, formatVersion uint16) bool {
+func sameType(valueType byte, formatVersion uint16) bool {
 	if formatVersion >= versionValkey {
-		return number <= typeHashTimedValkey
+		return valueType <= typeHashTimedValkey
 	}
 	// Release candidates of Redis 7.4 used the number 22 for a different format.
-	return number != typeHashTimedValkey || formatVersion < versionTimed
+	return valueType != typeHashTimedValkey || formatVersion < versionTimed
 }
 
 // expiryMax is the latest field expiry that a payload may have.
 const expiryMax = 1<<48 - 1
 
 func (v *Value) hasExpiries() bool {
-	return slices.ContainsFunc(v.Expiries, func(at int64) bool { return at != 0 })
+	return slices.ContainsFunc(v.Expiries, func(expiry int64) bool { return expiry != 0 })
 }
 
 func encodeTimed(v Value) []byte {
 	earliest := int64(math.MaxInt64)
-	for _, at := range v.Expiries {
-		if at != 0 {
-			earliest = min(earliest, at)
+	for _, expiry := range v.Expiries {
+		if expiry != 0 {
+			earliest = min(earliest, expiry)
 		}
 	}
 	b := appendLength(binary.LittleEndian.AppendUint64([]byte{typeHashTimed}, uint64(earliest)), len(v.Expiries))
-	for i, at := range v.Expiries {
-		if at == 0 {
+	for i, expiry := range v.Expiries {
+		if expiry == 0 {
 			b = appendLength(b, 0)
 		} else {
-			b = binary.BigEndian.AppendUint64(append(b, length64), uint64(at-earliest+1))
+			b = binary.BigEndian.AppendUint64(append(b, length64), uint64(expiry-earliest+1))
 		}
 		b = appendString(appendString(b, v.Items[2*i]), v.Items[2*i+1])
 	}
@@ -81,8 +81,8 @@ func (d *decoder) timedHash() (v Value) {
 	earliest := d.time()
 	for n, _ := d.length(); n > 0 && d.fault == ""; n-- {
 		expires := int64(0)
-		if later, _ := d.length(); later != 0 {
-			expires = earliest + int64(later-1)
+		if offset, _ := d.length(); offset != 0 {
+			expires = earliest + int64(offset-1)
 		}
 		d.addField(&v, d.string(), d.string(), expires)
 	}
