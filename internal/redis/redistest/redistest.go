@@ -37,7 +37,7 @@ func Start(t testing.TB, options ...string) *Server {
 	s := new(Server)
 	for try := 1; !s.launch(t, path, options); try++ {
 		if try == launchTries {
-			t.Fatalf("redis-server does not start:\n%s", s.printed())
+			t.Fatalf("redis-server does not start:\n%s", s.logText())
 		}
 	}
 	s.nc, err = net.Dial("tcp", s.Addr)
@@ -58,12 +58,12 @@ const launchTries = 5
 // connection would then go to that test's server.
 func (s *Server) launch(t testing.TB, path string, options []string) bool {
 	t.Helper()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.Addr = free.Addr().String()
-	free.Close()
+	s.Addr = listener.Addr().String()
+	listener.Close()
 	_, port, _ := net.SplitHostPort(s.Addr)
 	dir := t.TempDir()
 	s.log = filepath.Join(dir, "log")
@@ -72,29 +72,29 @@ func (s *Server) launch(t testing.TB, path string, options []string) bool {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	ended := make(chan struct{})
+	exited := make(chan struct{})
 	go func() {
 		cmd.Wait()
-		close(ended)
+		close(exited)
 	}()
 	t.Cleanup(func() {
 		cmd.Process.Kill()
-		<-ended
+		<-exited
 	})
-	for late := time.After(2 * time.Minute); !strings.Contains(s.printed(), "Ready to accept connections"); {
+	for timeout := time.After(2 * time.Minute); !strings.Contains(s.logText(), "Ready to accept connections"); {
 		select {
-		case <-ended:
+		case <-exited:
 			return false
-		case <-late:
-			t.Fatalf("redis-server was not ready in time:\n%s", s.printed())
+		case <-timeout:
+			t.Fatalf("redis-server was not ready in time:\n%s", s.logText())
 		case <-time.After(5 * time.Millisecond):
 		}
 	}
 	return true
 }
 
-// printed returns the log of the server.
-func (s *Server) printed() string {
+// logText returns the log of the server.
+func (s *Server) logText() string {
 	// Ignore errors, because the file may not exist yet.
 	log, _ := os.ReadFile(s.log)
 	return string(log)
@@ -113,55 +113,55 @@ func (s *Server) Do(t testing.TB, args ...string) string {
 	}
 	r, err := s.read(nil)
 	if err != nil {
-		t.Fatalf("%q: %v\nredis-server has logged:\n%s", args, err, s.printed())
+		t.Fatalf("%q: %v\nredis-server has logged:\n%s", args, err, s.logText())
 	}
 	return string(r)
 }
 
 // read appends one reply in RESP 2 or 3.
-func (s *Server) read(to []byte) ([]byte, error) {
+func (s *Server) read(dst []byte) ([]byte, error) {
 	line, err := s.in.ReadString('\n')
 	if err != nil || len(line) < 3 {
-		return to, fmt.Errorf("%q: %w", line, err)
+		return dst, fmt.Errorf("%q: %w", line, err)
 	}
-	to = append(to, line...)
+	dst = append(dst, line...)
 	n, _ := strconv.Atoi(line[1 : len(line)-2])
 	switch line[0] {
 	case '$', '=':
 		if n < 0 {
-			return to, nil
+			return dst, nil
 		}
-		from := len(to)
-		to = append(to, make([]byte, n+2)...)
-		_, err = io.ReadFull(s.in, to[from:])
-		return to, err
+		start := len(dst)
+		dst = append(dst, make([]byte, n+2)...)
+		_, err = io.ReadFull(s.in, dst[start:])
+		return dst, err
 	case '%':
 		n *= 2
 	case '*', '~', '>':
 	default:
-		return to, nil
+		return dst, nil
 	}
 	for range max(n, 0) {
-		to, err = s.read(to)
+		dst, err = s.read(dst)
 		if err != nil {
-			return to, err
+			return dst, err
 		}
 	}
-	return to, nil
+	return dst, nil
 }
 
 // Written returns the bytes that a client would receive for r.
 func Written(r reply.Reply, resp3 bool) string {
-	var out writes
+	var out byteBuffer
 	w := reply.Writer{Out: &out}
 	w.Reply(&r, resp3)
 	w.Flush()
 	return string(out)
 }
 
-type writes []byte
+type byteBuffer []byte
 
-func (w *writes) Write(b []byte) (int, error) {
+func (w *byteBuffer) Write(b []byte) (int, error) {
 	*w = append(*w, b...)
 	return len(b), nil
 }

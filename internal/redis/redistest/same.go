@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// Same reports whether a and b, the replies of two servers to a command, are equivalent. began is when the comparison
+// Same reports whether a and b, the replies of two servers to a command, are equivalent. start is when the comparison
 // of the servers started.
 //
 // Replies must be equal byte for byte, except for TTLs and idle times. The servers run each command at slightly
-// different times, so those may differ by the time since began, plus one unit for rounding.
-func Same(args []string, a, b string, began time.Time) bool {
+// different times, so those may differ by the time since then, plus one unit for rounding.
+func Same(args []string, a, b string, start time.Time) bool {
 	if a == b {
 		return true
 	}
@@ -24,12 +24,12 @@ func Same(args []string, a, b string, began time.Time) bool {
 	default:
 		return false
 	}
-	x, y := count(a), count(b)
-	return x >= 0 && y >= 0 && max(x, y)-min(x, y) <= int64(time.Since(began)/unit)+1
+	x, y := integerOf(a), integerOf(b)
+	return x >= 0 && y >= 0 && max(x, y)-min(x, y) <= int64(time.Since(start)/unit)+1
 }
 
-// count returns the value of an integer reply, or -1 for any other reply.
-func count(reply string) int64 {
+// integerOf returns the value of an integer reply, or -1 for any other reply.
+func integerOf(reply string) int64 {
 	text, isInteger := strings.CutPrefix(strings.TrimSpace(reply), ":")
 	n, err := strconv.ParseInt(text, 10, 64)
 	if !isInteger || err != nil {
