@@ -6,49 +6,50 @@ import (
 )
 
 // AppendCommand appends a command as it is sent to a server, or by a master to its replicas.
-func AppendCommand[T string | []byte](to []byte, args ...T) []byte {
-	to = appendHeader(to, '*', len(args))
+func AppendCommand[T string | []byte](dst []byte, args ...T) []byte {
+	dst = appendHeader(dst, '*', len(args))
 	for _, arg := range args {
-		to = append(append(appendHeader(to, '$', len(arg)), arg...), "\r\n"...)
+		dst = append(append(appendHeader(dst, '$', len(arg)), arg...), "\r\n"...)
 	}
-	return to
+	return dst
 }
 
-func appendHeader(to []byte, mark byte, n int) []byte {
-	return append(strconv.AppendInt(append(to, mark), int64(n), 10), "\r\n"...)
+func appendHeader(dst []byte, mark byte, n int) []byte {
+	return append(strconv.AppendInt(append(dst, mark), int64(n), 10), "\r\n"...)
 }
 
 // ParseCommand parses the first command of a replication stream, and returns its arguments and its encoded size. The
 // size is 0 if the command is incomplete. The arguments share memory with b.
 func ParseCommand(b []byte) (args [][]byte, size int, err error) {
-	count, at, err := parseHeader(b, '*')
+	count, offset, err := parseHeader(b, '*')
 	switch {
-	case at == 0:
+	case offset == 0:
 		return nil, 0, err
 	case count == 0:
 		return nil, 0, malformed(b)
 	}
 	args = make([][]byte, 0, min(count, 16))
 	for range count {
-		n, used, err := parseHeader(b[at:], '$')
-		at += used
-		if used == 0 || n > len(b)-at-2 {
+		n, headerBytes, err := parseHeader(b[offset:], '$')
+		offset += headerBytes
+		if headerBytes == 0 || n > len(b)-offset-2 {
 			return nil, 0, err
 		}
-		if string(b[at+n:at+n+2]) != "\r\n" {
-			return nil, 0, malformed(b[at+n:])
+		if string(b[offset+n:offset+n+2]) != "\r\n" {
+			return nil, 0, malformed(b[offset+n:])
 		}
-		args = append(args, b[at:at+n:at+n])
-		at += n + 2
+		args = append(args, b[offset:offset+n:offset+n])
+		offset += n + 2
 	}
-	return args, at, nil
+	return args, offset, nil
 }
 
 // headerBytesMax is the size of a type byte, ten digits and a line end.
 const headerBytesMax = 13
 
-// parseHeader parses a line with the type byte mark and a number. used is 0 if the line is incomplete or malformed.
-func parseHeader(b []byte, mark byte) (n, used int, err error) {
+// parseHeader parses a line that has the given type byte, followed by a number. headerBytes is 0 if the line is
+// incomplete or malformed.
+func parseHeader(b []byte, mark byte) (n, headerBytes int, err error) {
 	line, _, complete := bytes.Cut(b[:min(len(b), headerBytesMax)], []byte("\r\n"))
 	if len(b) > 0 && b[0] != mark || !complete && len(b) >= headerBytesMax {
 		return 0, 0, malformed(b)

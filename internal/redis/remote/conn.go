@@ -96,20 +96,20 @@ func (c *Conn) Pipeline(ctx context.Context, commands ...[][]byte) (replies []re
 	}
 	err = c.write(request)
 	for err == nil && len(replies) < len(commands) {
-		room := replyBytesMax
+		bytesLeft := replyBytesMax
 		var r reply.Reply
-		r, err = c.read(&room, 0)
+		r, err = c.read(&bytesLeft, 0)
 		replies = append(replies, r)
 	}
 	if err != nil {
-		return nil, c.withCertificateHint(c.failed(ctx, err))
+		return nil, c.withCertificateHint(c.wrapError(ctx, err))
 	}
 	c.lacksCertificate = false
 	return replies, nil
 }
 
-// failed converts an error that has broken the connection into the error to return.
-func (c *Conn) failed(ctx context.Context, err error) error {
+// wrapError converts an error that has broken the connection into the error to return.
+func (c *Conn) wrapError(ctx context.Context, err error) error {
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
@@ -150,20 +150,20 @@ func (c *Conn) line() (string, error) {
 	}
 }
 
-func malformed[T string | []byte](at T) error {
-	return fmt.Errorf("%w: %q", ErrProtocol, at[:min(len(at), 40)])
+func malformed[T string | []byte](input T) error {
+	return fmt.Errorf("%w: %q", ErrProtocol, input[:min(len(input), 40)])
 }
 
-// read reads a reply, and subtracts its memory from the budget *room.
-func (c *Conn) read(room *int, depth int) (reply.Reply, error) {
+// read reads a reply, and subtracts its memory from *bytesLeft.
+func (c *Conn) read(bytesLeft *int, depth int) (reply.Reply, error) {
 	line, err := c.line()
 	if err != nil {
 		return reply.Reply{}, err
 	}
-	*room -= len(line) + elementBytes
+	*bytesLeft -= len(line) + elementBytes
 	n, err := strconv.ParseInt(line[1:], 10, 64)
 	switch mark := line[0]; {
-	case *room < 0:
+	case *bytesLeft < 0:
 	case mark == '+':
 		return reply.Status(line[1:]), nil
 	case mark == '-':
@@ -173,9 +173,9 @@ func (c *Conn) read(room *int, depth int) (reply.Reply, error) {
 		return reply.Int(n), nil
 	case n == -1 && (mark == '$' || mark == '*'):
 		return reply.Null(), nil
-	case n < 0 || n > int64(*room):
+	case n < 0 || n > int64(*bytesLeft):
 	case mark == '$':
-		*room -= int(n)
+		*bytesLeft -= int(n)
 		data := make([]byte, n+2)
 		_, err := io.ReadFull(c.in, data)
 		return reply.Bulk(data[:n]), err
@@ -183,7 +183,7 @@ func (c *Conn) read(room *int, depth int) (reply.Reply, error) {
 		var elements []reply.Reply
 		for ; n > 0 && err == nil; n-- {
 			var e reply.Reply
-			e, err = c.read(room, depth+1)
+			e, err = c.read(bytesLeft, depth+1)
 			elements = append(elements, e)
 		}
 		return reply.Array(elements...), err

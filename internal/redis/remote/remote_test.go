@@ -16,8 +16,8 @@ import (
 func scripted(t *testing.T, pieces ...string) *Conn {
 	t.Helper()
 	c, err := Server{Addr: "redis:1", Connect: func(context.Context, string, string) (net.Conn, error) {
-		ours, _ := net.Pipe()
-		return &script{Conn: ours, pieces: pieces}, nil
+		conn, _ := net.Pipe()
+		return &scriptedConn{Conn: conn, pieces: pieces}, nil
 	}}.Dial(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -55,7 +55,7 @@ func TestBothKindsOfCopy(t *testing.T) {
 	id, mark := strings.Repeat("a", idBytes), strings.Repeat("m", idBytes)
 	data, stream := "REDIS"+mark[1:]+"x", "*1\r\n$4\r\nPING\r\n"
 	head := "+OK\r\n\n\n+FULLRESYNC " + id + " 7\r\n\n"
-	for _, copied := range []string{head + "$45\r\n" + data, head + "$EOF:" + mark + "\r\n" + data + mark} {
+	for _, transfer := range []string{head + "$45\r\n" + data, head + "$EOF:" + mark + "\r\n" + data + mark} {
 		receive := func(pieces ...string) (string, error) {
 			link, err := scripted(t, pieces...).Sync(t.Context(), Point{}, false)
 			if err != nil {
@@ -72,12 +72,12 @@ func TestBothKindsOfCopy(t *testing.T) {
 			link.ReadStream(t.Context(), &got)
 			return got.String(), nil
 		}
-		for at := 1; at < len(copied); at++ {
-			if got, err := receive(copied[:at], copied[at:]+stream); got != data+"|"+stream {
-				t.Fatalf("cut at %d: %q, %v", at, got, err)
+		for offset := 1; offset < len(transfer); offset++ {
+			if got, err := receive(transfer[:offset], transfer[offset:]+stream); got != data+"|"+stream {
+				t.Fatalf("cut at %d: %q, %v", offset, got, err)
 			}
-			if _, err := receive(copied[:at]); err == nil || !strings.Contains(err.Error(), "closed the connection") {
-				t.Fatalf("ended at %d: %v", at, err)
+			if _, err := receive(transfer[:offset]); err == nil || !strings.Contains(err.Error(), "closed the connection") {
+				t.Fatalf("ended at %d: %v", offset, err)
 			}
 		}
 	}
@@ -95,8 +95,8 @@ func FuzzParseCommand(f *testing.F) {
 			return
 		}
 		sent := AppendCommand(nil, args...)
-		if again, n, err := ParseCommand(sent); n != len(sent) || !slices.EqualFunc(args, again, bytes.Equal) {
-			t.Fatalf("%q: %q, %v", sent, again, err)
+		if parsed, n, err := ParseCommand(sent); n != len(sent) || !slices.EqualFunc(args, parsed, bytes.Equal) {
+			t.Fatalf("%q: %q, %v", sent, parsed, err)
 		}
 		for end := range min(size, 200) {
 			if _, n, err := ParseCommand(b[:end]); n != 0 || err != nil {
@@ -106,14 +106,14 @@ func FuzzParseCommand(f *testing.F) {
 	})
 }
 
-type script struct {
+type scriptedConn struct {
 	net.Conn
 	pieces []string
 }
 
-func (s *script) Write(p []byte) (int, error) { return len(p), nil }
+func (s *scriptedConn) Write(p []byte) (int, error) { return len(p), nil }
 
-func (s *script) Read(p []byte) (int, error) {
+func (s *scriptedConn) Read(p []byte) (int, error) {
 	if len(s.pieces) == 0 {
 		return 0, io.EOF
 	}

@@ -32,12 +32,12 @@ type Link struct {
 	conn *Conn
 }
 
-// Sync asks a master for its replication stream after a point, or for a full copy if the point is zero. The returned
-// link owns the connection. Sync announces no listening port, so Sentinel cannot promote the caller.
+// Sync asks a master for its replication stream after the given point, or for a full copy if the point is zero. The
+// returned link owns the connection. Sync announces no listening port, so Sentinel cannot promote the caller.
 //
 // If isValkey is true, Sync also announces version 9, because Valkey 9 sends its own RDB format only to replicas that
 // do. Redis rejects this announcement.
-func (c *Conn) Sync(ctx context.Context, after Point, isValkey bool) (*Link, error) {
+func (c *Conn) Sync(ctx context.Context, point Point, isValkey bool) (*Link, error) {
 	_, err := c.Do(ctx, "REPLCONF", "capa", "eof", "capa", "psync2")
 	// Ignore an error reply. Valkey 7 rejects the command, but also has no format of its own.
 	if err == nil && isValkey {
@@ -46,8 +46,8 @@ func (c *Conn) Sync(ctx context.Context, after Point, isValkey bool) (*Link, err
 	if err != nil {
 		return nil, err
 	}
-	id := after.ID
-	next := after.Offset + 1
+	id := point.ID
+	next := point.Offset + 1
 	if id == "" {
 		id = "?"
 		next = -1
@@ -58,14 +58,14 @@ func (c *Conn) Sync(ctx context.Context, after Point, isValkey bool) (*Link, err
 		return nil, err
 	}
 	switch words := strings.Fields(r.Text); {
-	case len(words) == 2 && words[0] == "CONTINUE" && len(words[1]) == idBytes && after.ID != "":
-		return &Link{Point: Point{words[1], after.Offset}, conn: c}, nil
+	case len(words) == 2 && words[0] == "CONTINUE" && len(words[1]) == idBytes && point.ID != "":
+		return &Link{Point: Point{words[1], point.Offset}, conn: c}, nil
 	case len(words) == 3 && words[0] == "FULLRESYNC" && len(words[1]) == idBytes:
 		if offset, err := strconv.ParseUint(words[2], 10, 62); err == nil {
 			return &Link{Point: Point{words[1], int64(offset)}, Full: true, conn: c}, nil
 		}
 	}
-	return nil, c.failed(ctx, malformed(r.Text))
+	return nil, c.wrapError(ctx, malformed(r.Text))
 }
 
 // Close ends the link.
@@ -78,59 +78,59 @@ func (l *Link) Ack(offset int64) error {
 }
 
 // ReadStream copies the replication stream to a writer until the link fails or ctx is done.
-func (l *Link) ReadStream(ctx context.Context, to io.Writer) error {
+func (l *Link) ReadStream(ctx context.Context, dst io.Writer) error {
 	defer context.AfterFunc(ctx, l.Close)()
-	_, err := io.Copy(to, l.conn.in)
+	_, err := io.Copy(dst, l.conn.in)
 	if err == nil {
 		err = io.EOF
 	}
-	return l.conn.failed(ctx, err)
+	return l.conn.wrapError(ctx, err)
 }
 
-// ReadCopy writes the master's RDB file to a writer. The link must be Full. It calls sized if the master announces the
+// ReadCopy writes the master's RDB file to a writer. The link must be Full. It calls onSize if the master announces the
 // size in advance.
-func (l *Link) ReadCopy(ctx context.Context, to io.Writer, sized func(bytes int64)) error {
+func (l *Link) ReadCopy(ctx context.Context, dst io.Writer, onSize func(bytes int64)) error {
 	defer context.AfterFunc(ctx, l.Close)()
 	line, err := l.conn.line()
 	if err != nil {
-		return l.conn.failed(ctx, err)
+		return l.conn.wrapError(ctx, err)
 	}
 	mark, isMarked := strings.CutPrefix(line, "$EOF:")
 	switch size, errSize := strconv.ParseUint(line[1:], 10, 62); {
 	case isMarked && len(mark) == idBytes:
-		err = l.copyUntil([]byte(mark), to)
+		err = l.copyUntil([]byte(mark), dst)
 	case line[0] == '$' && errSize == nil:
-		sized(int64(size))
-		_, err = io.CopyN(to, l.conn.in, int64(size))
+		onSize(int64(size))
+		_, err = io.CopyN(dst, l.conn.in, int64(size))
 	case line[0] == '-':
 		return &Error{Addr: l.conn.addr, Command: "PSYNC", Text: line[1:]}
 	default:
 		err = malformed(line)
 	}
 	if err != nil {
-		return l.conn.failed(ctx, err)
+		return l.conn.wrapError(ctx, err)
 	}
 	return nil
 }
 
 // copyUntil copies the bytes before mark to a writer. It consumes the mark, but nothing after it.
-func (l *Link) copyUntil(mark []byte, to io.Writer) error {
+func (l *Link) copyUntil(mark []byte, dst io.Writer) error {
 	for in := l.conn.in; ; {
 		if _, err := in.Peek(len(mark)); err != nil {
 			return err
 		}
 		b, _ := in.Peek(in.Buffered())
 		data, _, found := bytes.Cut(b, mark)
-		used := len(data) + len(mark)
+		consumed := len(data) + len(mark)
 		// Hold back the last bytes, which may be the start of the mark.
 		if !found {
 			data = b[:len(b)-len(mark)+1]
-			used = len(data)
+			consumed = len(data)
 		}
-		if _, err := to.Write(data); err != nil {
+		if _, err := dst.Write(data); err != nil {
 			return err
 		}
-		if _, err := in.Discard(used); err != nil || found {
+		if _, err := in.Discard(consumed); err != nil || found {
 			return err
 		}
 	}

@@ -116,10 +116,10 @@ func (s Server) connect(ctx context.Context, onNoCertificate func()) (net.Conn, 
 		}
 		return &config.Certificates[0], nil
 	}
-	secure := tls.Client(nc, config)
-	if err := secure.HandshakeContext(ctx); err != nil {
+	tlsConn := tls.Client(nc, config)
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		nc.Close()
 		return nil, fmt.Errorf("TLS with %s: %w", s.Addr, err)
 	}
-	return secure, nil
+	return tlsConn, nil
 }
