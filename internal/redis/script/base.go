@@ -47,7 +47,7 @@ func baseCollect(c call) int {
 func baseGCInfo(c call) int { return c.resultInt(64) }
 
 func baseError(c call) int {
-	level := c.optional(2, 1)
+	level := c.optionalInteger(2, 1)
 	if s, ok := c.Get(1).(lua.LString); ok && level > 0 {
 		c.failAt(level, string(s))
 	}
@@ -57,7 +57,7 @@ func baseError(c call) int {
 
 func baseGetMetatable(c call) int {
 	mt := c.GetMetatable(c.any(1))
-	if mt == c.in.locked {
+	if mt == c.in.lockedMeta {
 		mt = lua.LNil
 	}
 	return c.results(mt)
@@ -72,7 +72,7 @@ func baseSetMetatable(c call) int {
 	if c.GetMetaField(t, "__metatable") != lua.LNil {
 		c.fail("cannot change a protected metatable")
 	}
-	c.writable(1)
+	c.writableTable(1)
 	t.Metatable = lua.LNil
 	if ok {
 		t.Metatable = mt
@@ -131,7 +131,7 @@ func baseRawGet(c call) int {
 }
 
 func baseRawSet(c call) int {
-	t := c.writable(1)
+	t := c.writableTable(1)
 	key := c.any(2)
 	if n, ok := key.(lua.LNumber); key == lua.LNil || ok && math.IsNaN(float64(n)) {
 		c.fail("table index is nil or NaN")
@@ -167,11 +167,11 @@ func baseToString(c call) int {
 		c.Call(1, 1)
 		return 1
 	}
-	return c.result(textOf(v))
+	return c.resultString(textOf(v))
 }
 
 func baseToNumber(c call) int {
-	base := c.optional(2, 10)
+	base := c.optionalInteger(2, 10)
 	if base == 10 {
 		if n, ok := toNumber(c.any(1)); ok {
 			return c.results(n)
@@ -197,8 +197,8 @@ func baseToNumber(c call) int {
 
 func baseUnpack(c call) int {
 	t := c.table(1)
-	from := c.optional(2, 1)
-	to := c.optional(3, length(t))
+	from := c.optionalInteger(2, 1)
+	to := c.optionalInteger(3, length(t))
 	if from > to {
 		return 0
 	}
@@ -215,15 +215,15 @@ func baseUnpack(c call) int {
 // basePCall implements Redis's version of pcall, which unwraps an error table to its message.
 func basePCall(c call) int {
 	c.any(1)
-	if fault := c.uncallable(c.Get(1)); fault != "" {
-		return c.failed(lua.LString(fault))
+	if fault := c.callFault(c.Get(1)); fault != "" {
+		return c.failedResults(lua.LString(fault))
 	}
 	if err := c.protect(c.GetTop()-1, nil); err != nil {
 		e := errorValue(err)
 		if t, ok := e.(*lua.LTable); ok && isText(t.RawGetString("err")) {
 			e = t.RawGetString("err")
 		}
-		return c.failed(e)
+		return c.failedResults(e)
 	}
 	c.Insert(lua.LTrue, 1)
 	return c.GetTop()
@@ -233,11 +233,11 @@ func baseXPCall(c call) int {
 	c.any(2)
 	handler := c.Get(2)
 	c.SetTop(1)
-	if fault := c.uncallable(c.Get(1)); fault != "" {
-		return c.failed(lua.LString(fault))
+	if fault := c.callFault(c.Get(1)); fault != "" {
+		return c.failedResults(lua.LString(fault))
 	}
 	err := c.protect(0, func(e lua.LValue) lua.LValue {
-		if c.in.ended != "" {
+		if c.in.stopReason != "" {
 			return e
 		}
 		c.Push(handler)
@@ -248,32 +248,33 @@ func baseXPCall(c call) int {
 		return e
 	})
 	if err != nil {
-		return c.failed(errorValue(err))
+		return c.failedResults(errorValue(err))
 	}
 	c.Insert(lua.LTrue, 1)
 	return c.GetTop()
 }
 
 // protect wraps the package-level function protect, and limits how deeply protected calls are nested.
-func (c call) protect(nargs int, failed func(lua.LValue) lua.LValue) error {
+func (c call) protect(nargs int, onError func(lua.LValue) lua.LValue) error {
 	if c.in.protected == protectedMax {
 		c.Error(lua.LString("C stack overflow"), 0)
 	}
 	c.in.protected++
 	defer func() { c.in.protected-- }()
-	return protect(c.LState, nargs, lua.MultRet, failed)
+	return protect(c.LState, nargs, lua.MultRet, onError)
 }
 
-func (c call) uncallable(v lua.LValue) (fault string) {
+// callFault returns Lua's error if v cannot be called, and otherwise "".
+func (c call) callFault(v lua.LValue) (fault string) {
 	if v.Type() == lua.LTFunction || c.GetMetaField(v, "__call") != lua.LNil {
 		return ""
 	}
 	return "attempt to call a " + v.Type().String() + " value"
 }
 
-// failed returns the results of a failed pcall: false and the error. If a limit has stopped the script, it raises that
-// error again instead, so that pcall cannot catch it.
-func (c call) failed(err lua.LValue) int {
+// failedResults returns the results of a failed pcall: false and the error. If a limit has stopped the script, it
+// raises that error again instead, so that pcall cannot catch it.
+func (c call) failedResults(err lua.LValue) int {
 	c.work(1)
 	return c.results(lua.LFalse, err)
 }
@@ -295,14 +296,14 @@ func baseLoadString(c call) int {
 }
 
 func baseLoad(c call) int {
-	read := c.function(1)
+	reader := c.function(1)
 	name := "=(load)"
 	if c.Get(2) != lua.LNil {
 		name = c.text(2)
 	}
 	var source strings.Builder
 	for {
-		c.Push(read)
+		c.Push(reader)
 		c.Call(0, 1)
 		piece := c.Get(-1)
 		c.Pop(1)
@@ -340,8 +341,8 @@ func chunkName(name string) string {
 	if name != "" && (name[0] == '=' || name[0] == '@') {
 		return name[1:min(len(name), 60)]
 	}
-	line, _, more := strings.Cut(name, "\n")
-	if more || len(line) > 45 {
+	line, _, hasMoreLines := strings.Cut(name, "\n")
+	if hasMoreLines || len(line) > 45 {
 		line = line[:min(len(line), 42)] + "..."
 	}
 	return `[string "` + line + `"]`

@@ -9,9 +9,9 @@ import (
 
 // bitLibrary implements bitwise operations on 32-bit integers.
 var bitLibrary = library{
-	"tobit": func(c call) int { return c.bits(c.bitArg(1)) },
-	"bnot":  func(c call) int { return c.bits(^c.bitArg(1)) },
-	"bswap": func(c call) int { return c.bits(bits.ReverseBytes32(c.bitArg(1))) },
+	"tobit": func(c call) int { return c.resultBits(c.bitArg(1)) },
+	"bnot":  func(c call) int { return c.resultBits(^c.bitArg(1)) },
+	"bswap": func(c call) int { return c.resultBits(bits.ReverseBytes32(c.bitArg(1))) },
 	"band":  bitAll(func(a, b uint32) uint32 { return a & b }),
 	"bor":   bitAll(func(a, b uint32) uint32 { return a | b }),
 	"bxor":  bitAll(func(a, b uint32) uint32 { return a ^ b }),
@@ -28,7 +28,7 @@ var bitLibrary = library{
 // the mantissa.
 func (c call) bitArg(i int) uint32 { return uint32(math.Float64bits(c.number(i) + (1<<52 + 1<<51))) }
 
-func (c call) bits(b uint32) int {
+func (c call) resultBits(b uint32) int {
 	return c.results(lua.LNumber(int32(b)))
 }
 
@@ -38,12 +38,12 @@ func bitAll(op func(a, b uint32) uint32) function {
 		for i := c.GetTop(); i > 1; i-- {
 			b = op(b, c.bitArg(i))
 		}
-		return c.bits(b)
+		return c.resultBits(b)
 	}
 }
 
 func bitShift(op func(a uint32, n int) uint32) function {
-	return func(c call) int { return c.bits(op(c.bitArg(1), int(c.bitArg(2)&31))) }
+	return func(c call) int { return c.resultBits(op(c.bitArg(1), int(c.bitArg(2)&31))) }
 }
 
 func bitToHex(c call) int {
@@ -65,5 +65,5 @@ func bitToHex(c call) int {
 		text[i] = digits[b&15]
 		b >>= 4
 	}
-	return c.result(string(text))
+	return c.resultString(string(text))
 }

@@ -20,18 +20,19 @@ type Cache struct {
 
 	// mu guards the fields below.
 	mu      sync.Mutex
-	scripts map[string]*cached
-	// run and loaded are lists of *Script, most recently used first. Get adds to run, and Load adds to loaded.
-	run      list.List
-	loaded   list.List
+	scripts map[string]*cacheEntry
+	// evalList and loadList are lists of *Script, most recently used first. Get adds to evalList, and Load adds to
+	// loadList.
+	evalList list.List
+	loadList list.List
 	bytes    int
 	bytesMax int
 }
 
-// cached locates a script in one of the LRU lists.
-type cached struct {
-	in *list.List
-	at *list.Element
+// cacheEntry locates a script in one of the LRU lists.
+type cacheEntry struct {
+	lru     *list.List
+	element *list.Element
 }
 
 // overheadBytes estimates the memory of a cached script, excluding its source and code.
@@ -41,22 +42,23 @@ func (s *Script) cacheBytes() int { return s.bytes + overheadBytes }
 
 // NewCache returns a cache that takes about bytesMax of memory.
 func NewCache(bytesMax int) *Cache {
-	return &Cache{scripts: make(map[string]*cached), bytesMax: bytesMax}
+	return &Cache{scripts: make(map[string]*cacheEntry), bytesMax: bytesMax}
 }
 
-// Get returns the script for a source, compiling it if it is not cached. fault is as for Compile.
-func (c *Cache) Get(source []byte) (s *Script, fault string) { return c.get(source, &c.run) }
+// Get returns the script for a source, compiling it if it is not cached. If it does not compile, fault is the text of
+// the error reply.
+func (c *Cache) Get(source []byte) (s *Script, fault string) { return c.get(source, &c.evalList) }
 
 // Load is like Get, for SCRIPT LOAD. It makes the script less likely to be evicted.
-func (c *Cache) Load(source []byte) (s *Script, fault string) { return c.get(source, &c.loaded) }
+func (c *Cache) Load(source []byte) (s *Script, fault string) { return c.get(source, &c.loadList) }
 
-func (c *Cache) get(source []byte, in *list.List) (s *Script, fault string) {
+func (c *Cache) get(source []byte, lru *list.List) (s *Script, fault string) {
 	s = c.Find(SHA1(source))
 	if s == nil {
 		s, fault = c.compile(source)
 	}
 	if fault == "" {
-		c.add(s, in)
+		c.add(s, lru)
 	}
 	return s, fault
 }
@@ -76,12 +78,12 @@ func (c *Cache) compile(source []byte) (s *Script, fault string) {
 func (c *Cache) Find(sha string) *Script {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	known := c.scripts[strings.ToLower(sha)]
-	if known == nil {
+	entry := c.scripts[strings.ToLower(sha)]
+	if entry == nil {
 		return nil
 	}
-	known.in.MoveToFront(known.at)
-	return known.at.Value.(*Script)
+	entry.lru.MoveToFront(entry.element)
+	return entry.element.Value.(*Script)
 }
 
 // Flush forgets all scripts.
@@ -89,34 +91,34 @@ func (c *Cache) Flush() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	clear(c.scripts)
-	c.run.Init()
-	c.loaded.Init()
+	c.evalList.Init()
+	c.loadList.Init()
 	c.bytes = 0
 }
 
-// add adds a script to a list, and evicts others if the cache is full. It never moves a script out of c.loaded.
-func (c *Cache) add(s *Script, in *list.List) {
+// add adds a script to a list, and evicts others if the cache is full. It never moves a script out of c.loadList.
+func (c *Cache) add(s *Script, lru *list.List) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if known := c.scripts[s.SHA]; known != nil {
-		if known.in == in || known.in == &c.loaded {
+	if entry := c.scripts[s.SHA]; entry != nil {
+		if entry.lru == lru || entry.lru == &c.loadList {
 			return
 		}
-		c.remove(known)
+		c.remove(entry)
 	}
-	c.scripts[s.SHA] = &cached{in, in.PushFront(s)}
+	c.scripts[s.SHA] = &cacheEntry{lru, lru.PushFront(s)}
 	c.bytes += s.cacheBytes()
 	for c.bytes > c.bytesMax && len(c.scripts) > 1 {
-		oldest := c.run.Back()
+		oldest := c.evalList.Back()
 		if oldest == nil || oldest.Value == s {
-			oldest = c.loaded.Back()
+			oldest = c.loadList.Back()
 		}
 		c.remove(c.scripts[oldest.Value.(*Script).SHA])
 	}
 }
 
-func (c *Cache) remove(known *cached) {
-	s := known.in.Remove(known.at).(*Script)
+func (c *Cache) remove(entry *cacheEntry) {
+	s := entry.lru.Remove(entry.element).(*Script)
 	delete(c.scripts, s.SHA)
 	c.bytes -= s.cacheBytes()
 }

@@ -75,9 +75,9 @@ func (c call) number(i int) float64 {
 // integer returns a number argument without its fraction.
 func (c call) integer(i int) int { return toInt(c.number(i)) }
 
-func (c call) optional(i, otherwise int) int {
+func (c call) optionalInteger(i, defaultValue int) int {
 	if c.Get(i) == lua.LNil {
-		return otherwise
+		return defaultValue
 	}
 	return c.integer(i)
 }
@@ -106,8 +106,8 @@ func (c call) any(i int) lua.LValue {
 	return c.Get(i)
 }
 
-// writable returns a table argument that the function is going to change.
-func (c call) writable(i int) *lua.LTable {
+// writableTable returns a table argument that the function is going to change.
+func (c call) writableTable(i int) *lua.LTable {
 	t := c.table(i)
 	if c.in.isLocked(t) {
 		c.Error(lua.LString(errReadonly), 0)
@@ -130,8 +130,8 @@ func (c call) results(values ...lua.LValue) int {
 	return len(values)
 }
 
-// result pushes a string as a return value. The caller must have checked its length.
-func (c call) result(s string) int {
+// resultString pushes a string as a return value. The caller must have checked its length.
+func (c call) resultString(s string) int {
 	c.allocate(len(s))
 	return c.results(lua.LString(s))
 }

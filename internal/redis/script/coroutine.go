@@ -35,7 +35,7 @@ func (in *interpreter) openCoroutine() {
 		}
 		return yield(c.LState)
 	}))
-	t.Metatable = in.locked
+	t.Metatable = in.lockedMeta
 	in.globals.RawSetString("coroutine", t)
 }
 

@@ -6,6 +6,14 @@
 // Scripts run on the gopher-lua interpreter. This package implements the Lua libraries of Redis 7.0, with the same
 // behavior but with resource limits. A script reads and changes keys through package commands.
 //
+// # Terms
+//
+//	fault   the text of an error, or "" if there is none
+//	step    the unit of a script's work: one Lua instruction, or a similar amount of work in a library function
+//	charge  count steps or bytes against the script's limits
+//	locked  said of a table that scripts must not change
+//	frame   a call frame of the Lua interpreter
+//
 // # Limits
 //
 // The interpreter calls a hook (hook.go) before each instruction. The hook

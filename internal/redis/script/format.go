@@ -40,21 +40,21 @@ func stringFormat(c call) int {
 		c.checkLength(len(b))
 		c.work(1)
 	}
-	return c.result(string(b))
+	return c.resultString(string(b))
 }
 
 // parseDirective parses the directive at format[i], just after its "%". It also returns the index of the verb.
 func parseDirective(c call, format string, i int) (directive, int) {
 	d := directive{precision: -1}
-	from := i
+	flagsStart := i
 	for i < len(format) && strings.IndexByte("-+ #0", format[i]) >= 0 {
 		i++
 	}
-	d.flags = format[from:i]
+	d.flags = format[flagsStart:i]
 	if len(d.flags) > 5 {
 		c.fail("invalid format (repeated flags)")
 	}
-	digits := func() (n int) {
+	parseDigits := func() (n int) {
 		for begin := i; i < len(format) && format[i] >= '0' && format[i] <= '9'; i++ {
 			if i-begin == 2 {
 				c.fail("invalid format (width or precision too long)")
@@ -63,10 +63,10 @@ func parseDirective(c call, format string, i int) (directive, int) {
 		}
 		return n
 	}
-	d.width = digits()
+	d.width = parseDigits()
 	if i < len(format) && format[i] == '.' {
 		i++
-		d.precision = digits()
+		d.precision = parseDigits()
 	}
 	if i < len(format) {
 		d.verb = format[i]
@@ -136,11 +136,11 @@ func (d directive) appendFloat(b []byte, n float64) []byte {
 
 // pad appends s, padded with spaces to the directive's width.
 func (d directive) pad(b []byte, s string) []byte {
-	space := strings.Repeat(" ", max(d.width-len(s), 0))
+	padding := strings.Repeat(" ", max(d.width-len(s), 0))
 	if strings.Contains(d.flags, "-") {
-		return append(append(b, s...), space...)
+		return append(append(b, s...), padding...)
 	}
-	return append(append(b, space...), s...)
+	return append(append(b, padding...), s...)
 }
 
 // toUint converts like C on a 64-bit machine. Negative numbers wrap around.

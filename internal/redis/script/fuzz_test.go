@@ -13,10 +13,10 @@ func fuzz(f *testing.F, source string, seeds ...[2]string) {
 	for _, s := range seeds {
 		f.Add(s[0], s[1])
 	}
-	here := newDatabase()
+	db := newDatabase()
 	f.Fuzz(func(t *testing.T, a, b string) {
 		var text string
-		if took := cputime.Of(func() { text = here.eval(Options{Time: 100 * time.Millisecond}, source, nil, []string{a, b}).Text }); took > 5*time.Second {
+		if took := cputime.Of(func() { text = db.eval(Options{Time: 100 * time.Millisecond}, source, nil, []string{a, b}).Text }); took > 5*time.Second {
 			t.Errorf("%q and %q: the script has run for %v", a, b, took)
 		}
 		if text == "wrong" {
@@ -25,8 +25,8 @@ func fuzz(f *testing.F, source string, seeds ...[2]string) {
 	})
 }
 
-// same is a Lua function that compares two values, including nested tables.
-const same = `
+// luaSame is a Lua function that compares two values, including nested tables.
+const luaSame = `
 	local function same(a, b)
 		if type(a) ~= 'table' or type(b) ~= 'table' then return a == b or a ~= a end
 		for k, v in pairs(a) do if type(k) ~= 'table' and not same(v, b[k]) then return false end end
@@ -35,7 +35,7 @@ const same = `
 `
 
 func FuzzJSON(f *testing.F) {
-	fuzz(f, same+`
+	fuzz(f, luaSame+`
 		local ok, v = pcall(cjson.decode, ARGV[1])
 		if not ok then return v end
 		cjson.encode_sparse_array(true)
@@ -46,7 +46,7 @@ func FuzzJSON(f *testing.F) {
 }
 
 func FuzzMsgpack(f *testing.F) {
-	fuzz(f, same+`
+	fuzz(f, luaSame+`
 		local ok, v = pcall(cmsgpack.unpack_one, ARGV[1])
 		pcall(cmsgpack.unpack_limit, ARGV[1], #ARGV[2], #ARGV[2])
 		local r = {pcall(cmsgpack.unpack, ARGV[1])}
@@ -79,8 +79,8 @@ func FuzzSource(f *testing.F) {
 	for _, s := range []string{unlockScript, enqueueScript, "#!lua flags=no-writes\nreturn 1", "return {1,2,[3]=4,x='y'}", "for i=1,2 do break end"} {
 		f.Add(s)
 	}
-	here := newDatabase()
+	db := newDatabase()
 	f.Fuzz(func(t *testing.T, source string) {
-		here.eval(Options{Time: 100 * time.Millisecond}, source, []string{"a", "b", "c", "d"}, []string{"1", "2"})
+		db.eval(Options{Time: 100 * time.Millisecond}, source, []string{"a", "b", "c", "d"}, []string{"1", "2"})
 	})
 }

@@ -4,9 +4,9 @@ import "strings"
 
 // header is the parsed shebang line of a script, such as "#!lua flags=no-writes,allow-stale".
 type header struct {
-	// declared is true if the script has a shebang. It is then assumed to write unless it has the flag no-writes.
-	declared bool
-	noWrites bool
+	// hasShebang is true if the script has a shebang. It is then assumed to write unless it has the flag no-writes.
+	hasShebang bool
+	noWrites   bool
 }
 
 // cutHeader splits source into its header and its code, preserving line numbers.
@@ -14,11 +14,11 @@ func cutHeader(source string) (h header, code, fault string) {
 	if !strings.HasPrefix(source, "#!") {
 		return h, source, ""
 	}
-	line, _, ended := strings.Cut(source, "\n")
-	if !ended {
+	line, _, hasNewline := strings.Cut(source, "\n")
+	if !hasNewline {
 		return h, "", "Invalid script shebang"
 	}
-	h.declared = true
+	h.hasShebang = true
 	words := strings.Fields(line)
 	if words[0] != "#!lua" {
 		return h, "", "Unexpected engine in script shebang: " + words[0]

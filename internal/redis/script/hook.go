@@ -9,8 +9,8 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// hook runs before each instruction of a coroutine. It poses as a context, because gopher-lua calls Done before each
-// instruction to check for cancellation.
+// hook runs before each instruction of a coroutine. It implements context.Context, because gopher-lua calls Done before
+// each instruction to check for cancellation.
 type hook struct {
 	context.Context
 	in    *interpreter
@@ -34,12 +34,12 @@ func (w *hook) Done() <-chan struct{} {
 		return nil
 	}
 	in := w.in
-	in.steps--
-	if in.steps < 0 {
+	in.stepsToCheck--
+	if in.stepsToCheck < 0 {
 		in.checkLimits()
 	}
 	w.inspect(f)
-	if in.ended == "" && w.fault == "" {
+	if in.stopReason == "" && w.fault == "" {
 		return nil
 	}
 	return cancelled
@@ -49,8 +49,8 @@ func (w *hook) Done() <-chan struct{} {
 func (w *hook) Err() error {
 	fault := w.fault
 	w.fault = ""
-	if w.in.ended != "" {
-		fault = w.in.ended
+	if w.in.stopReason != "" {
+		fault = w.in.stopReason
 	}
 	return errors.New(fault)
 }
@@ -101,14 +101,14 @@ func (w *hook) inspect(f *frame) {
 	case lua.OP_ADD, lua.OP_SUB, lua.OP_MUL, lua.OP_DIV, lua.OP_MOD, lua.OP_POW:
 		w.arithmetic(f, code)
 	case lua.OP_UNM:
-		if v := w.value(f, operandB(code)); !w.isNumber(v) && !w.has(v, "__unm") {
+		if v := w.value(f, operandB(code)); !w.isNumber(v) && !w.hasMetamethod(v, "__unm") {
 			w.wrongType(f, "perform arithmetic on", operandB(code), v)
 		}
 	case lua.OP_LEN:
 		v := w.value(f, operandB(code))
 		if t, ok := v.(*lua.LTable); ok {
 			length(t)
-		} else if v.Type() != lua.LTString && !w.has(v, "__len") {
+		} else if v.Type() != lua.LTString && !w.hasMetamethod(v, "__len") {
 			w.wrongType(f, "get length of", operandB(code), v)
 		}
 	case lua.OP_CONCAT:
@@ -116,11 +116,11 @@ func (w *hook) inspect(f *frame) {
 	case lua.OP_LT, lua.OP_LE:
 		w.compare(f, code)
 	case lua.OP_CALL, lua.OP_TAILCALL:
-		if v := w.value(f, operandA(code)); v.Type() != lua.LTFunction && !w.has(v, "__call") {
+		if v := w.value(f, operandA(code)); v.Type() != lua.LTFunction && !w.hasMetamethod(v, "__call") {
 			w.wrongType(f, "call", operandA(code), v)
 		}
 	case lua.OP_TFORLOOP:
-		if v := w.value(f, operandA(code)); v.Type() != lua.LTFunction && !w.has(v, "__call") {
+		if v := w.value(f, operandA(code)); v.Type() != lua.LTFunction && !w.hasMetamethod(v, "__call") {
 			w.fault = "attempt to call a " + v.Type().String() + " value"
 		}
 	case lua.OP_FORPREP:
@@ -131,7 +131,7 @@ func (w *hook) inspect(f *frame) {
 // chargeRead charges steps for an instruction that may read all of a long string.
 func (w *hook) chargeRead(v lua.LValue) {
 	if s, ok := v.(lua.LString); ok {
-		w.in.steps -= len(s) / 256
+		w.in.stepsToCheck -= len(s) / 256
 	}
 }
 
@@ -141,23 +141,23 @@ func (w *hook) enter(f *frame) {
 	switch {
 	case f.Idx > callsMax || r.top > registersMax/2:
 		w.fault = "stack overflow"
-	case f.Idx == 0 && w.nested() > coroutinesMax:
+	case f.Idx == 0 && w.nestingDepth() > coroutinesMax:
 		w.fault = "C stack overflow"
 	case f.Fn.Proto.IsVarArg != 0:
 		w.in.grow(1024 + 16*(f.LocalBase-f.Base))
 	}
 }
 
-// nested returns the number of coroutines that are waiting for this one.
-func (w *hook) nested() (n int) {
+// nestingDepth returns the number of coroutines that are waiting for this one.
+func (w *hook) nestingDepth() (n int) {
 	for l := w.state.Parent; l != nil; l = l.Parent {
 		n++
 	}
 	return n
 }
 
-// has reports whether a value has a metamethod.
-func (w *hook) has(v lua.LValue, event string) bool {
+// hasMetamethod reports whether a value has a metamethod.
+func (w *hook) hasMetamethod(v lua.LValue, event string) bool {
 	return w.state.GetMetaField(v, event) != lua.LNil
 }
 
@@ -166,7 +166,7 @@ func (w *hook) hasIndex(v lua.LValue) bool {
 	case *lua.LTable, lua.LString:
 		return true
 	}
-	return w.has(v, "__index")
+	return w.hasMetamethod(v, "__index")
 }
 
 func (w *hook) isNumber(v lua.LValue) bool {
@@ -182,7 +182,7 @@ func (w *hook) assign(f *frame, code uint32) {
 	v := w.value(f, operandA(code))
 	t, ok := v.(*lua.LTable)
 	switch {
-	case !ok && !w.has(v, "__newindex"):
+	case !ok && !w.hasMetamethod(v, "__newindex"):
 		w.wrongType(f, "index", operandA(code), v)
 	case !ok:
 	case w.in.isLocked(t):
@@ -201,12 +201,12 @@ func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) {
 		in.grow(entryBytes)
 		return
 	}
-	array := field[[]lua.LValue](t, tableArrayAt)
+	array := field[[]lua.LValue](t, tableArrayOffset)
 	gap := int(n) - 1 - len(*array)
 	if n == arrayMax {
 		// The array part is full, so the table's length would be wrong after this append.
 		if gap == 0 {
-			in.ended = cmp.Or(in.ended, "a table would have too many elements")
+			in.stopReason = cmp.Or(in.stopReason, "a table would have too many elements")
 		}
 		// This index is stored in the hash part.
 		return
@@ -214,7 +214,7 @@ func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) {
 	in.grow(40 * max(gap+1, 0))
 	// Fill the gap here, because gopher-lua would do it slowly.
 	if gap > 0 {
-		in.steps -= gap / 16
+		in.stepsToCheck -= gap / 16
 		*array = slices.Grow(*array, gap+1)
 		for range gap {
 			*array = append(*array, lua.LNil)
@@ -229,7 +229,7 @@ func (w *hook) arithmetic(f *frame, code uint32) {
 	switch {
 	case okA && okB:
 	case w.isNumber(a) && w.isNumber(b):
-	case w.has(a, arithmetics[opcode(code)]) && a.Type() != lua.LTString, w.has(b, arithmetics[opcode(code)]) && b.Type() != lua.LTString:
+	case w.hasMetamethod(a, arithmeticMetamethods[opcode(code)]) && a.Type() != lua.LTString, w.hasMetamethod(b, arithmeticMetamethods[opcode(code)]) && b.Type() != lua.LTString:
 	case w.isNumber(a):
 		w.wrongType(f, "perform arithmetic on", operandC(code), b)
 	default:
@@ -250,7 +250,7 @@ func (w *hook) concat(f *frame, code uint32) {
 		case lua.LString:
 			bytes += len(v)
 		default:
-			if !w.concats(r, i, operandB(code), operandC(code)) {
+			if !w.hasConcatNear(r, i, operandB(code), operandC(code)) {
 				// If both operands are invalid, Lua reports the left one.
 				if i > operandB(code) && i == operandC(code) && !isText(r[i-1]) {
 					i--
@@ -261,22 +261,22 @@ func (w *hook) concat(f *frame, code uint32) {
 		}
 	}
 	if bytes > w.in.stringMax() {
-		w.in.ended = cmp.Or(w.in.ended, errLongString)
+		w.in.stopReason = cmp.Or(w.in.stopReason, errLongString)
 		return
 	}
 	w.in.grow(bytes)
 }
 
-// concats reports whether register i or an adjacent operand has a __concat metamethod.
-func (w *hook) concats(r []lua.LValue, i, from, to int) bool {
-	return w.has(r[i], "__concat") || i < to && w.has(r[i+1], "__concat") || i > from && w.has(r[i-1], "__concat")
+// hasConcatNear reports whether register i or an adjacent operand has a __concat metamethod.
+func (w *hook) hasConcatNear(r []lua.LValue, i, firstOperand, lastOperand int) bool {
+	return w.hasMetamethod(r[i], "__concat") || i < lastOperand && w.hasMetamethod(r[i+1], "__concat") || i > firstOperand && w.hasMetamethod(r[i-1], "__concat")
 }
 
 func (w *hook) compare(f *frame, code uint32) {
 	a, b := w.value(f, operandB(code)), w.value(f, operandC(code))
 	w.chargeRead(a)
 	event := "__lt"
-	if opcode(code) == lua.OP_LE && w.has(a, "__le") {
+	if opcode(code) == lua.OP_LE && w.hasMetamethod(a, "__le") {
 		event = "__le"
 	}
 	w.fault = compareFault(w.state, event, a, b)

@@ -17,8 +17,8 @@ type interpreter struct {
 	globals *lua.LTable
 	// globalMeta is the metatable of globals. It raises the error for undefined globals, and marks the table as locked.
 	globalMeta *lua.LTable
-	// locked is the metatable that marks other tables as locked.
-	locked *lua.LTable
+	// lockedMeta is the metatable that marks other tables as locked.
+	lockedMeta *lua.LTable
 	// ipairs is the iterator function that Lua's ipairs returns.
 	ipairs *lua.LFunction
 
@@ -31,8 +31,8 @@ type interpreter struct {
 	random  random48
 	resp3   bool
 	json    jsonOptions
-	// clean is true if the interpreter can be reused.
-	clean bool
+	// reusable is true if the interpreter can be reused.
+	reusable bool
 }
 
 const errReadonly = "Attempt to modify a readonly table"
@@ -55,7 +55,7 @@ func newInterpreter() *interpreter {
 	})}
 	l := in.state
 	in.globals = l.G.Global
-	in.locked = l.NewTable()
+	in.lockedMeta = l.NewTable()
 	in.globalMeta = l.NewTable()
 	in.ipairs = in.function("?", ipairsNext)
 	in.installHook(l)
@@ -74,7 +74,7 @@ func newInterpreter() *interpreter {
 		c.fail("Script attempted to access nonexistent global variable '" + lua.LVAsString(c.Get(2)) + "'")
 		return 0
 	}))
-	in.globalMeta.Metatable = in.locked
+	in.globalMeta.Metatable = in.lockedMeta
 	in.globals.Metatable = in.globalMeta
 	return in
 }
@@ -85,7 +85,7 @@ func (in *interpreter) open(name string, functions library) *lua.LTable {
 	for name, f := range functions {
 		t.RawSetString(name, in.function(name, f))
 	}
-	t.Metatable = in.locked
+	t.Metatable = in.lockedMeta
 	in.globals.RawSetString(name, t)
 	return t
 }
@@ -97,7 +97,7 @@ func (in *interpreter) function(name string, f function) *lua.LFunction {
 
 // isLocked reports whether scripts must not change a table.
 func (in *interpreter) isLocked(t *lua.LTable) bool {
-	return t.Metatable == in.locked || t.Metatable == in.globalMeta
+	return t.Metatable == in.lockedMeta || t.Metatable == in.globalMeta
 }
 
 // installHook makes a coroutine call a hook before each instruction.
@@ -113,7 +113,7 @@ func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o 
 	in.limits = newLimits(o.Time)
 	in.random = random48{}
 	in.resp3 = false
-	in.clean = false
+	in.reusable = false
 	in.json = defaultJSON
 	in.random.seed(env.Random.Uint32())
 	in.threads = in.threads[:1]
@@ -123,29 +123,29 @@ func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o 
 	l := in.state
 	l.Env = in.globals
 	l.Push(l.NewFunctionFromProto(s.code))
-	where := ""
+	location := ""
 	err := protect(l, 0, 1, func(e lua.LValue) lua.LValue {
-		where = in.whereFailed()
+		location = in.whereFailed()
 		return e
 	})
 	var r reply.Reply
 	var fault string
-	if in.ended == "" && err == nil {
+	if in.stopReason == "" && err == nil {
 		r, fault = in.toReply(l.Get(-1))
 		l.SetTop(0)
 	}
 	switch {
-	case in.ended != "":
-		return reply.Error(reply.Unsupported + in.ended + ", so it was ended and has no effect. script: " + s.SHA)
+	case in.stopReason != "":
+		return reply.Error(reply.Unsupported + in.stopReason + ", so it was ended and has no effect. script: " + s.SHA)
 	case err != nil:
-		if where != "" {
-			where = " script: " + s.SHA + ", on @" + where + "."
+		if location != "" {
+			location = " script: " + s.SHA + ", on @" + location + "."
 		}
-		return reply.Error(errorText(err) + where)
+		return reply.Error(errorText(err) + location)
 	case fault != "":
 		return reply.Error("ERR " + fault)
 	}
-	in.clean = len(in.threads) == 1
+	in.reusable = len(in.threads) == 1
 	return r
 }
 

@@ -63,18 +63,18 @@ func (c call) jsonArgs(n int) {
 	}
 }
 
-func jsonInteger(setting func(*jsonOptions) *int, most int) function {
+func jsonInteger(setting func(*jsonOptions) *int, upper int) function {
 	return func(c call) int {
 		c.jsonArgs(1)
-		return c.jsonSet(1, setting(&c.in.json), 1, most)
+		return c.jsonSet(1, setting(&c.in.json), 1, upper)
 	}
 }
 
-func (c call) jsonSet(i int, setting *int, least, most int) int {
+func (c call) jsonSet(i int, setting *int, lower, upper int) int {
 	if c.Get(i) != lua.LNil {
 		n := c.integer(i)
-		if n < least || n > most {
-			c.failArg(1, "expected integer between "+strconv.Itoa(least)+" and "+strconv.Itoa(most))
+		if n < lower || n > upper {
+			c.failArg(1, "expected integer between "+strconv.Itoa(lower)+" and "+strconv.Itoa(upper))
 		}
 		*setting = n
 	}
@@ -170,7 +170,7 @@ func jsonEncode(c call) int {
 	}
 	w := jsonWriter{call: c, jsonOptions: &c.in.json}
 	w.value(c.Get(1), 0)
-	return c.result(string(w.out))
+	return c.resultString(string(w.out))
 }
 
 func (w *jsonWriter) refuse(v lua.LValue, reason string) {
@@ -250,45 +250,45 @@ var jsonEscapes = [256]byte{'\b': 'b', '\t': 't', '\n': 'n', '\f': 'f', '\r': 'r
 // arrayLength returns the highest index of t if it should be encoded as an array, or 0 for an object. An empty table is
 // an object.
 func (w *jsonWriter) arrayLength(t *lua.LTable) int {
-	most, items := lua.LNumber(0), 0
+	maxIndex, items := lua.LNumber(0), 0
 	for key, _ := next(t, lua.LNil); key != lua.LNil; key, _ = next(t, key) {
 		w.call.work(1)
 		n, ok := key.(lua.LNumber)
 		if !ok || n < 1 || n != lua.LNumber(math.Floor(float64(n))) {
 			return 0
 		}
-		most = max(most, n)
+		maxIndex = max(maxIndex, n)
 		items++
 	}
-	if w.sparseRatio > 0 && most > lua.LNumber(items)*lua.LNumber(w.sparseRatio) && most > lua.LNumber(w.sparseSafe) {
+	if w.sparseRatio > 0 && maxIndex > lua.LNumber(items)*lua.LNumber(w.sparseRatio) && maxIndex > lua.LNumber(w.sparseSafe) {
 		if !w.sparseConvert {
 			w.refuse(t, "excessively sparse array")
 		}
 		return 0
 	}
 	// A longer array would exceed the string limit anyway.
-	return int(min(most, stringBytesMax))
+	return int(min(maxIndex, stringBytesMax))
 }
 
 func (w *jsonWriter) array(t *lua.LTable, n, depth int) {
 	for i := range n {
-		w.separate(i, '[')
+		w.writeSeparator(i, '[')
 		w.value(t.RawGet(lua.LNumber(i+1)), depth)
 	}
 	w.out = append(w.out, ']')
 }
 
-func (w *jsonWriter) separate(i int, begin byte) {
+func (w *jsonWriter) writeSeparator(i int, opener byte) {
 	if i > 0 {
-		begin = ','
+		opener = ','
 	}
-	w.out = append(w.out, begin)
+	w.out = append(w.out, opener)
 }
 
 func (w *jsonWriter) object(t *lua.LTable, depth int) {
 	i := 0
 	for key, value := next(t, lua.LNil); key != lua.LNil; key, value = next(t, key) {
-		w.separate(i, '{')
+		w.writeSeparator(i, '{')
 		i++
 		switch k := key.(type) {
 		case lua.LString:

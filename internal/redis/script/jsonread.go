@@ -12,18 +12,18 @@ import (
 type jsonReader struct {
 	call
 	*jsonOptions
-	in    string
-	at    int
-	depth int
-	token jsonToken
+	input  string
+	offset int
+	depth  int
+	token  jsonToken
 }
 
 type jsonToken struct {
 	// kind is the token's name in error messages. For an invalid token, it describes the problem.
 	kind string
-	// at is the offset of the token, or of the error within it.
-	at    int
-	value lua.LValue
+	// offset is the position of the token, or of the error within it.
+	offset int
+	value  lua.LValue
 }
 
 // The token kinds for strings, numbers and the end of the input.
@@ -41,8 +41,8 @@ func jsonDecode(c call) int {
 	if c.GetTop() != 1 {
 		c.failArg(1, "expected 1 argument")
 	}
-	r := jsonReader{call: c, jsonOptions: &c.in.json, in: c.text(1)}
-	if len(r.in) >= 2 && (r.in[0] == 0 || r.in[1] == 0) {
+	r := jsonReader{call: c, jsonOptions: &c.in.json, input: c.text(1)}
+	if len(r.input) >= 2 && (r.input[0] == 0 || r.input[1] == 0) {
 		c.fail("JSON parser does not support UTF-16 or UTF-32")
 	}
 	r.next()
@@ -55,14 +55,14 @@ func jsonDecode(c call) int {
 }
 
 // expected raises an error about an unexpected token.
-func (r *jsonReader) expected(what string) {
-	r.fail("Expected " + what + " but found " + r.token.kind + " at character " + strconv.Itoa(r.token.at+1))
+func (r *jsonReader) expected(expectation string) {
+	r.fail("Expected " + expectation + " but found " + r.token.kind + " at character " + strconv.Itoa(r.token.offset+1))
 }
 
 // peek returns the byte i places ahead, 0 at the end.
 func (r *jsonReader) peek(i int) byte {
-	if r.at+i < len(r.in) {
-		return r.in[r.at+i]
+	if r.offset+i < len(r.input) {
+		return r.input[r.offset+i]
 	}
 	return 0
 }
@@ -70,15 +70,15 @@ func (r *jsonReader) peek(i int) byte {
 // next reads the next token.
 func (r *jsonReader) next() {
 	for strings.IndexByte(" \t\n\r", r.peek(0)) >= 0 {
-		r.at++
+		r.offset++
 	}
 	r.work(1)
 	b := r.peek(0)
-	r.token = jsonToken{kind: jsonMarks[b], at: r.at}
-	rest := r.in[min(r.at, len(r.in)):]
+	r.token = jsonToken{kind: jsonMarks[b], offset: r.offset}
+	rest := r.input[min(r.offset, len(r.input)):]
 	switch {
 	case r.token.kind != "":
-		r.at++
+		r.offset++
 	case b == 0:
 		r.token.kind = jsonEnd
 	case b == '"':
@@ -101,13 +101,13 @@ func (r *jsonReader) next() {
 func (r *jsonReader) word(kind string, length int, v lua.LValue) {
 	r.token.kind = kind
 	r.token.value = v
-	r.at += length
+	r.offset += length
 }
 
 // invalid marks the token as invalid at the current position.
 func (r *jsonReader) invalid(problem string) {
 	r.token.kind = problem
-	r.token.at = r.at
+	r.token.offset = r.offset
 }
 
 // isInvalidNumber reports whether s begins with a form of number that JSON does not allow.
@@ -148,14 +148,14 @@ func numberEnd(s string) int {
 }
 
 func (r *jsonReader) string() {
-	r.at++
-	plain := r.at
-	for plain < len(r.in) && r.in[plain] != '"' && r.in[plain] != '\\' && r.in[plain] != 0 {
-		plain++
+	r.offset++
+	plainEnd := r.offset
+	for plainEnd < len(r.input) && r.input[plainEnd] != '"' && r.input[plainEnd] != '\\' && r.input[plainEnd] != 0 {
+		plainEnd++
 	}
-	out := []byte(r.in[r.at:plain])
+	out := []byte(r.input[r.offset:plainEnd])
 	r.call.work(len(out) / 64)
-	for r.at = plain; r.peek(0) != '"'; {
+	for r.offset = plainEnd; r.peek(0) != '"'; {
 		switch b := r.peek(0); b {
 		case 0:
 			r.invalid("unexpected end of string")
@@ -169,13 +169,13 @@ func (r *jsonReader) string() {
 			}
 		default:
 			out = append(out, b)
-			r.at++
+			r.offset++
 		}
 		if len(out)%4096 == 0 {
 			r.call.work(64)
 		}
 	}
-	r.at++
+	r.offset++
 	r.call.in.grow(len(out))
 	r.token.kind = jsonString
 	r.token.value = lua.LString(out)
@@ -190,14 +190,14 @@ func (r *jsonReader) escape(out []byte) (_ []byte, problem string) {
 		if length == 0 {
 			return out, "invalid unicode escape code"
 		}
-		r.at += length
+		r.offset += length
 		return appendUTF8(out, code), ""
 	}
 	b := jsonUnescapes[r.peek(1)]
 	if b == 0 {
 		return out, "invalid escape code"
 	}
-	r.at += 2
+	r.offset += 2
 	return append(out, b), ""
 }
 
@@ -218,10 +218,10 @@ func (r *jsonReader) unicode() (code rune, length int) {
 }
 
 func (r *jsonReader) hex4(i int) (rune, bool) {
-	if r.at+i+4 > len(r.in) {
+	if r.offset+i+4 > len(r.input) {
 		return 0, false
 	}
-	n, err := strconv.ParseUint(r.in[r.at+i:r.at+i+4], 16, 16)
+	n, err := strconv.ParseUint(r.input[r.offset+i:r.offset+i+4], 16, 16)
 	return rune(n), err == nil
 }
 
@@ -244,7 +244,7 @@ func (r *jsonReader) value() lua.LValue {
 func (r *jsonReader) descend() *lua.LTable {
 	r.depth++
 	if r.depth > min(r.decodeDepth, jsonDepthMax) {
-		r.fail("Found too many nested data structures (" + strconv.Itoa(r.depth) + ") at character " + strconv.Itoa(r.at))
+		r.fail("Found too many nested data structures (" + strconv.Itoa(r.depth) + ") at character " + strconv.Itoa(r.offset))
 	}
 	r.allocate(128)
 	r.next()

@@ -8,8 +8,9 @@ import (
 	lua "github.com/yuin/gopher-lua"
 )
 
-// The limits of a script. If it exceeds one of the first five, it is stopped and its changes are dropped. Standard Lua
-// also limits results, nesting and stack size, so exceeding those limits raises an ordinary error.
+// The limits of a script. If it exceeds one of the first five (runTimeMax to arrayMax), it is stopped and its changes
+// are dropped. Standard Lua also limits results, nesting and stack size, so exceeding those limits raises an ordinary
+// error.
 const (
 	runTimeMax = 30 * time.Second
 	stepsMax   = 200_000_000
@@ -35,8 +36,8 @@ const (
 	growthMax = 32 << 20
 )
 
-// memoryMax, stringMax and replyMax grow with the largest value that the script has been given. They leave room for the
-// value, a decoded form and an encoded form, and for returning two of these.
+// memoryMax, stringMax and replyMax grow with the largest value that the script has been given. The script can then
+// hold that value, a decoded copy and an encoded copy of it, and can return two of the three.
 func (in *interpreter) memoryMax() int { return memoryBytesMax + 4*in.env.Space.Largest() }
 func (in *interpreter) stringMax() int { return stringBytesMax + in.env.Space.Largest() }
 func (in *interpreter) replyMax() int  { return replyBytesMax + 2*in.env.Space.Largest() }
@@ -48,45 +49,45 @@ func init() {
 
 // limits tracks the resources that a script has used.
 type limits struct {
-	// steps counts down to the next call of checkLimits.
-	steps int
-	// left is the number of steps that the script may still run.
-	left int
-	// held is the live memory at the last measurement.
-	held int
-	// growth is an upper bound on the bytes allocated since the last measurement.
-	growth int
-	end    time.Time
+	// stepsToCheck counts down to the next call of checkLimits.
+	stepsToCheck int
+	// stepsLeft is the number of steps that the script may still run.
+	stepsLeft int
+	// liveBytes is the live memory at the last measurement.
+	liveBytes int
+	// grownBytes is an upper bound on the bytes allocated since the last measurement.
+	grownBytes int
+	deadline   time.Time
 
 	// calls counts the commands that ran before any key was missing.
 	calls int
-	// guesses counts the commands that ran speculatively after that; see guessesMin.
-	guesses int
+	// speculativeCalls counts the commands that ran speculatively, after a key was missing; see speculativeCallsMin.
+	speculativeCalls int
 	// protected is the number of active pcalls.
 	protected int
-	// ended is the reason why the script must stop, or "" if it may continue.
-	ended string
+	// stopReason is the reason why the script must stop, or "" if it may continue.
+	stopReason string
 }
 
 func newLimits(t time.Duration) limits {
-	return limits{steps: checkSteps, left: stepsMax, end: time.Now().Add(cmp.Or(t, runTimeMax))}
+	return limits{stepsToCheck: checkSteps, stepsLeft: stepsMax, deadline: time.Now().Add(cmp.Or(t, runTimeMax))}
 }
 
 // stop ends the script by raising a Lua error. It does not return.
-func (in *interpreter) stop(l *lua.LState, why string) {
-	if in.ended == "" {
-		in.ended = why
+func (in *interpreter) stop(l *lua.LState, reason string) {
+	if in.stopReason == "" {
+		in.stopReason = reason
 	}
-	l.RaiseError("%s", in.ended)
+	l.RaiseError("%s", in.stopReason)
 }
 
 // work charges steps for what a library function is about to do.
 func (in *interpreter) work(l *lua.LState, steps int) {
-	in.steps -= steps
-	if in.steps < 0 {
+	in.stepsToCheck -= steps
+	if in.stepsToCheck < 0 {
 		in.checkLimits()
 	}
-	if in.ended != "" {
+	if in.stopReason != "" {
 		in.stop(l, "")
 	}
 }
@@ -101,30 +102,30 @@ func (in *interpreter) allocate(l *lua.LState, bytes int) {
 }
 
 func (in *interpreter) grow(bytes int) {
-	in.growth += bytes
-	if in.growth > growthMax {
+	in.grownBytes += bytes
+	if in.grownBytes > growthMax {
 		in.measure()
 	}
-	in.env.Space.Holds(in.held + in.growth)
-	if in.env.Space.Short() && in.ended == "" {
-		in.ended = errAbandoned
+	in.env.Space.Holds(in.liveBytes + in.grownBytes)
+	if in.env.Space.Short() && in.stopReason == "" {
+		in.stopReason = errAbandoned
 	}
 }
 
 // checkLimits runs every checkSteps steps. It ends the script if it has run for too long or should be abandoned.
 func (in *interpreter) checkLimits() {
-	in.left -= checkSteps - in.steps
-	in.steps = checkSteps
+	in.stepsLeft -= checkSteps - in.stepsToCheck
+	in.stepsToCheck = checkSteps
 	in.env.Space.TakesLong()
 	if in.env.Space.IsSpeculative() {
-		in.guesses += checkGuesses
+		in.speculativeCalls += speculativeCallsPerCheck
 	}
 	switch {
-	case in.ended != "":
-	case in.left < 0 || time.Now().After(in.end):
-		in.ended = "the script has run for too long"
+	case in.stopReason != "":
+	case in.stepsLeft < 0 || time.Now().After(in.deadline):
+		in.stopReason = "the script has run for too long"
 	case in.shouldAbandon():
-		in.ended = errAbandoned
+		in.stopReason = errAbandoned
 	}
 }
 
@@ -138,21 +139,21 @@ const errAbandoned = "the script has no result"
 // as it ran before the first miss. So a script that reads many key names from data finishes after a few runs, and all
 // runs together take about twice as long as the last one.
 const (
-	// guessesMin is the number of speculative commands that every script may run.
-	guessesMin = 1000
-	// checkGuesses is how many speculative commands each call of checkLimits counts as.
-	checkGuesses = 10
+	// speculativeCallsMin is the number of speculative commands that every script may run.
+	speculativeCallsMin = 1000
+	// speculativeCallsPerCheck is how many speculative commands each call of checkLimits counts as.
+	speculativeCallsPerCheck = 10
 )
 
 // shouldAbandon reports whether the script should stop because its results will be discarded anyway.
 func (in *interpreter) shouldAbandon() bool {
-	return in.env.Space.Stopped() || in.guesses > max(guessesMin, in.calls)
+	return in.env.Space.Stopped() || in.speculativeCalls > max(speculativeCallsMin, in.calls)
 }
 
 // countCall counts a command that has run.
 func (in *interpreter) countCall() {
 	if in.env.Space.IsSpeculative() {
-		in.guesses++
+		in.speculativeCalls++
 	} else {
 		in.calls++
 	}
@@ -170,11 +171,11 @@ func (in *interpreter) measure() {
 	}
 	m.add(in.globals)
 	m.run()
-	in.held = m.bytes
-	in.growth = 0
-	in.steps -= len(m.seen)
-	if m.bytes > in.memoryMax() && in.ended == "" {
-		in.ended = "not enough memory"
+	in.liveBytes = m.bytes
+	in.grownBytes = 0
+	in.stepsToCheck -= len(m.seen)
+	if m.bytes > in.memoryMax() && in.stopReason == "" {
+		in.stopReason = "not enough memory"
 	}
 }
 
@@ -188,7 +189,7 @@ type measurement struct {
 	queue []lua.LValue
 }
 
-func (m *measurement) first(p unsafe.Pointer) bool {
+func (m *measurement) markSeen(p unsafe.Pointer) bool {
 	before := len(m.seen)
 	m.seen[p] = struct{}{}
 	return len(m.seen) > before
@@ -197,15 +198,15 @@ func (m *measurement) first(p unsafe.Pointer) bool {
 func (m *measurement) add(v lua.LValue) {
 	switch v := v.(type) {
 	case lua.LString:
-		if len(v) < 64 || m.first(unsafe.Pointer(unsafe.StringData(string(v)))) {
+		if len(v) < 64 || m.markSeen(unsafe.Pointer(unsafe.StringData(string(v)))) {
 			m.bytes += 16 + len(v)
 		}
 	case *lua.LTable:
-		if m.first(unsafe.Pointer(v)) {
+		if m.markSeen(unsafe.Pointer(v)) {
 			m.queue = append(m.queue, v)
 		}
 	case *lua.LFunction:
-		if m.first(unsafe.Pointer(v)) {
+		if m.markSeen(unsafe.Pointer(v)) {
 			m.queue = append(m.queue, v)
 		}
 	case *lua.LUserData:

@@ -106,57 +106,57 @@ var runawayScripts = lines(`
 	local t = setmetatable({}, {}) getmetatable(t).__call = t t()`)
 
 func TestHungryScriptsEnd(t *testing.T) {
-	here := newDatabase()
+	db := newDatabase()
 	var before, after runtime.MemStats
 	for _, s := range runawayScripts {
 		runtime.GC()
 		runtime.ReadMemStats(&before)
 		var text string
 		took := cputime.Of(func() {
-			text = here.eval(Options{Time: size.Of(t, 30*time.Millisecond, 150*time.Millisecond)}, s, nil, nil).Text
+			text = db.eval(Options{Time: size.Of(t, 30*time.Millisecond, 150*time.Millisecond)}, s, nil, nil).Text
 		})
 		runtime.ReadMemStats(&after)
-		grown := int64(after.Sys) - int64(before.Sys)
-		t.Logf("%6d ms %5d MiB %5d MiB %s\n\t%.150s", took.Milliseconds(), (after.TotalAlloc-before.TotalAlloc)>>20, grown>>20, s,
+		grownBytes := int64(after.Sys) - int64(before.Sys)
+		t.Logf("%6d ms %5d MiB %5d MiB %s\n\t%.150s", took.Milliseconds(), (after.TotalAlloc-before.TotalAlloc)>>20, grownBytes>>20, s,
 			strings.TrimSpace(text))
 		if took > 10*time.Second {
 			t.Errorf("took %v: %s", took, s)
 		}
-		if grown > 600<<20 {
-			t.Errorf("took %d MiB: %s", grown>>20, s)
+		if grownBytes > 600<<20 {
+			t.Errorf("took %d MiB: %s", grownBytes>>20, s)
 		}
 	}
 }
 
 func TestMemoryIsLimited(t *testing.T) {
-	here := newDatabase()
+	db := newDatabase()
 	for _, s := range lines(`
 		local t = {} for i = 1, 1e9 do t[i] = ('x'):rep(1e5) .. i end
 		local t = {} for i = 1, 1e9 do t[i] = coroutine.create(function() end) end
 		local t = {} for i = 1, 1e9 do t[i] = {} t[i][1000000] = 1 end
 		local function keep(n, ...) return keep(n + 1, ('x'):rep(1e6) .. n, ...) end keep(1)
 		local f = function() return 1 end for i = 1, 1e9 do local g, s = f, ('x'):rep(1e6) .. i f = function() return g, s end end`) {
-		if r := here.eval(Options{Time: wait.Deadline}, s, nil, nil); !strings.Contains(r.Text, "not enough memory") {
+		if r := db.eval(Options{Time: wait.Deadline}, s, nil, nil); !strings.Contains(r.Text, "not enough memory") {
 			t.Errorf("%s: the reply is %q", s, r.Text)
 		}
 	}
-	r := here.eval(Options{}, `local n = 0 for i = 1, 1000 do local s = ('x'):rep(1e5) .. i n = n + #s end return n`, nil, nil)
+	r := db.eval(Options{}, `local n = 0 for i = 1, 1000 do local s = ('x'):rep(1e5) .. i n = n + #s end return n`, nil, nil)
 	if r.N != 1000*1e5+2893 {
-		t.Errorf("garbage counts as memory: %q", r.Text)
+		t.Errorf("a script that only produces garbage has failed, or has a wrong result: %q", r.Text)
 	}
 }
 
 func TestLimitsUndoChanges(t *testing.T) {
-	here := newDatabase()
-	r := here.eval(Options{Time: time.Millisecond}, `redis.call('hset', 'h', 'a', '1') pcall(function() while true do end end) return 'survived'`, nil, nil)
+	db := newDatabase()
+	r := db.eval(Options{Time: time.Millisecond}, `redis.call('hset', 'h', 'a', '1') pcall(function() while true do end end) return 'survived'`, nil, nil)
 	if !r.IsError() || !strings.Contains(r.Text, "too long") {
 		t.Errorf("the reply is %q", r.Text)
 	}
-	if len(here.stored) > 0 {
+	if len(db.stored) > 0 {
 		t.Error("changes of a script that was ended are stored")
 	}
-	r = here.eval(Options{}, `redis.call('hset', 'h', 'a', '1') error('x')`, nil, nil)
-	if !r.IsError() || len(here.stored) != 1 {
+	r = db.eval(Options{}, `redis.call('hset', 'h', 'a', '1') error('x')`, nil, nil)
+	if !r.IsError() || len(db.stored) != 1 {
 		t.Errorf("after an ordinary error changes must stay; the reply is %q", r.Text)
 	}
 }
@@ -171,10 +171,10 @@ func (unloadedSource) Load([]byte) (keyspace.Stored, bool, error) {
 func TestMissingKeysEndAScript(t *testing.T) {
 	space := keyspace.New(unloadedSource{}, 1)
 	s, _ := Compile("pcall(redis.call, 'get', 'a') while true do pcall(redis.call, 'get', 'b') end")
-	begun := time.Now()
+	start := time.Now()
 	_, undo := s.Run(&commands.Env{Space: space, Random: newDatabase().random}, nil, nil, Options{})
-	if undo || len(space.Missing()) != 2 || time.Since(begun) > runTimeMax/2 {
-		t.Errorf("undo is %v, %d keys are missing, after %v", undo, len(space.Missing()), time.Since(begun))
+	if undo || len(space.Missing()) != 2 || time.Since(start) > runTimeMax/2 {
+		t.Errorf("undo is %v, %d keys are missing, after %v", undo, len(space.Missing()), time.Since(start))
 	}
 }
 
@@ -188,7 +188,7 @@ func TestMissingKeysSeemAbsent(t *testing.T) {
 }
 
 func BenchmarkScript(b *testing.B) {
-	here := newDatabase()
+	db := newDatabase()
 	s, fault := Compile(fixedWindowScript)
 	if fault != "" {
 		b.Fatal(fault)
@@ -196,7 +196,7 @@ func BenchmarkScript(b *testing.B) {
 	keys, args := bytesOf([]string{"k"}), bytesOf([]string{"100000"})
 	b.ReportAllocs()
 	for b.Loop() {
-		here.run(func(env *commands.Env) (reply.Reply, bool) { return s.Run(env, keys, args, Options{}) })
+		db.run(func(env *commands.Env) (reply.Reply, bool) { return s.Run(env, keys, args, Options{}) })
 	}
 }
 
@@ -210,10 +210,10 @@ func TestLimitsThatLuaLacksEndAScript(t *testing.T) {
 		return loadstring((' '):rep(2^16 + 1))
 		local s = ('x'):rep(1e6) local t = {} for i = 1, 40 do t[i] = s end return t
 		local s = {ok = ('x'):rep(1e6)} local t = {} for i = 1, 40 do t[i] = s end return t`) {
-		here := newDatabase()
-		r := here.eval(Options{}, "redis.call('set', 'k', 'v') "+s, nil, nil)
-		if !strings.HasPrefix(r.Text, reply.Unsupported) || len(here.stored) > 0 {
-			t.Errorf("%s: the reply is %.100q, and %d keys are stored", s, r.Text, len(here.stored))
+		db := newDatabase()
+		r := db.eval(Options{}, "redis.call('set', 'k', 'v') "+s, nil, nil)
+		if !strings.HasPrefix(r.Text, reply.Unsupported) || len(db.stored) > 0 {
+			t.Errorf("%s: the reply is %.100q, and %d keys are stored", s, r.Text, len(db.stored))
 		}
 	}
 }

@@ -53,15 +53,15 @@ func calculate(op int, a, b float64) float64 {
 	return math.Pow(a, b)
 }
 
-func mathExtreme(better func(a, b float64) bool) function {
+func mathExtreme(isBetter func(a, b float64) bool) function {
 	return func(c call) int {
-		most := c.number(1)
+		best := c.number(1)
 		for i := 2; i <= c.GetTop(); i++ {
-			if n := c.number(i); better(n, most) {
-				most = n
+			if n := c.number(i); isBetter(n, best) {
+				best = n
 			}
 		}
-		return c.results(lua.LNumber(most))
+		return c.results(lua.LNumber(best))
 	}
 }
 
@@ -78,11 +78,11 @@ func mathLdexp(c call) int {
 
 func mathModf(c call) int {
 	n := c.number(1)
-	whole, fraction := math.Modf(n)
+	integer, fraction := math.Modf(n)
 	if math.IsInf(n, 0) {
-		whole, fraction = n, 0
+		integer, fraction = n, 0
 	}
-	return c.results(lua.LNumber(whole), lua.LNumber(fraction))
+	return c.results(lua.LNumber(integer), lua.LNumber(fraction))
 }
 
 // random48 is the random number generator of Redis' scripts, drand48. The same seed gives the same numbers.

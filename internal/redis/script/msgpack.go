@@ -42,7 +42,7 @@ func msgpackPack(c call) int {
 	for i := range n {
 		p.value(c.Get(i+1), 0)
 	}
-	return c.result(string(p.out))
+	return c.resultString(string(p.out))
 }
 
 func (p *packer) value(v lua.LValue, depth int) {
@@ -68,13 +68,13 @@ func (p *packer) value(v lua.LValue, depth int) {
 	}
 }
 
-// length appends the header of a string, array or map of length n. If n < short, it is ORed into the type byte fix.
-// Otherwise the type byte is mark8, mark16 or mark16+1, for a length of 1, 2 or 4 bytes. mark8 is 0 if the type has no
-// 1-byte form.
-func (p *packer) length(n int, fix byte, short int, mark8, mark16 byte) {
+// length appends the header of a string, array or map of length n. If n < fixLimit, n is ORed into the type byte
+// fixMark. Otherwise the type byte is mark8, mark16 or mark16+1, for a length of 1, 2 or 4 bytes. mark8 is 0 if the
+// type has no 1-byte form.
+func (p *packer) length(n int, fixMark byte, fixLimit int, mark8, mark16 byte) {
 	switch {
-	case n < short:
-		p.out = append(p.out, fix|byte(n))
+	case n < fixLimit:
+		p.out = append(p.out, fixMark|byte(n))
 	case n <= math.MaxUint8 && mark8 != 0:
 		p.out = append(p.out, mark8, byte(n))
 	case n <= math.MaxUint16:
@@ -122,16 +122,16 @@ func (p *packer) integer(i int64) {
 // table packs a table as an array if its keys are 1 to n, and otherwise as a map.
 func (p *packer) table(t *lua.LTable, depth int) {
 	entries := 0
-	array := true
-	most := lua.LNumber(0)
+	isArray := true
+	maxIndex := lua.LNumber(0)
 	for key, _ := next(t, lua.LNil); key != lua.LNil; key, _ = next(t, key) {
 		p.work(1)
 		n, ok := key.(lua.LNumber)
-		array = array && ok && n > 0 && n == lua.LNumber(int32(n))
-		most = max(most, n)
+		isArray = isArray && ok && n > 0 && n == lua.LNumber(int32(n))
+		maxIndex = max(maxIndex, n)
 		entries++
 	}
-	if array && most == lua.LNumber(entries) {
+	if isArray && maxIndex == lua.LNumber(entries) {
 		p.length(entries, 0x90, 16, 0, 0xdc)
 		for i := range entries {
 			p.value(t.RawGet(lua.LNumber(i+1)), depth)
@@ -147,16 +147,16 @@ func (p *packer) table(t *lua.LTable, depth int) {
 
 type unpacker struct {
 	call
-	in string
+	rest string
 }
 
 func msgpackUnpack(c call) int      { return unpack(c, math.MaxInt32, 0, true) }
-func msgpackUnpackOne(c call) int   { return unpack(c, 1, c.optional(2, 0), false) }
-func msgpackUnpackLimit(c call) int { return unpack(c, c.integer(2), c.optional(3, 0), false) }
+func msgpackUnpackOne(c call) int   { return unpack(c, 1, c.optionalInteger(2, 0), false) }
+func msgpackUnpackLimit(c call) int { return unpack(c, c.integer(2), c.optionalInteger(3, 0), false) }
 
-// unpack decodes up to limit values, starting at offset. If all is false, the first result is the offset after these
-// values, or -1 at the end of the input.
-func unpack(c call, limit, offset int, all bool) int {
+// unpack decodes up to limit values, starting at offset. If unpackAll is false, the first result is the offset after
+// these values, or -1 at the end of the input.
+func unpack(c call, limit, offset int, unpackAll bool) int {
 	data := c.text(1)
 	if offset < 0 || limit < 0 {
 		c.fail("Invalid request to unpack with offset of " + strconv.Itoa(offset) + " and limit of " + strconv.Itoa(len(data)) + ".")
@@ -166,27 +166,27 @@ func unpack(c call, limit, offset int, all bool) int {
 	}
 	if limit == 0 && offset == 0 {
 		limit = math.MaxInt32
-		all = true
+		unpackAll = true
 	}
-	u := unpacker{call: c, in: data[offset:]}
+	u := unpacker{call: c, rest: data[offset:]}
 	var values []lua.LValue
-	for len(u.in) > 0 && len(values) < limit {
+	for len(u.rest) > 0 && len(values) < limit {
 		if len(values) == unpackMax {
 			c.fail("stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)")
 		}
 		values = append(values, u.value(0))
 	}
-	if !all {
-		next := len(data) - len(u.in)
-		if len(u.in) == 0 {
-			next = -1
+	if !unpackAll {
+		nextOffset := len(data) - len(u.rest)
+		if len(u.rest) == 0 {
+			nextOffset = -1
 		}
-		c.resultInt(next)
+		c.resultInt(nextOffset)
 	}
 	for _, v := range values {
 		c.Push(v)
 	}
-	if all {
+	if unpackAll {
 		return len(values)
 	}
 	return len(values) + 1
@@ -194,11 +194,11 @@ func unpack(c call, limit, offset int, all bool) int {
 
 // take returns the next n bytes.
 func (u *unpacker) take(n int) string {
-	if n > len(u.in) {
+	if n > len(u.rest) {
 		u.fail("Missing bytes in input.")
 	}
-	b := u.in[:n]
-	u.in = u.in[n:]
+	b := u.rest[:n]
+	u.rest = u.rest[n:]
 	return b
 }
 

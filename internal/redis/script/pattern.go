@@ -8,6 +8,9 @@ import (
 
 // matcher matches Lua patterns. Its recursion depth depends only on the pattern, not on the subject, and it charges
 // steps for its work. So no input can overflow the stack or run forever.
+//
+// In its methods, s is an offset in the subject, and p is an offset in the pattern. A method that returns an int mostly
+// returns the offset in the subject at which the match ends, or -1 if there is no match.
 type matcher struct {
 	call
 	subject  string
@@ -28,28 +31,28 @@ const (
 	patternDepthMax = 200
 )
 
-// search finds the first match at or after from. end is -1 if there is none.
+// search finds the first match that begins at the offset from, or later. The returned end is -1 if there is none.
 func (m *matcher) search(from int) (start, end int) {
 	if strings.HasPrefix(m.pattern, "^") {
-		return from, m.at(from, 1)
+		return from, m.matchAt(from, 1)
 	}
 	for ; from <= len(m.subject); from++ {
-		if end := m.at(from, 0); end >= 0 {
+		if end := m.matchAt(from, 0); end >= 0 {
 			return from, end
 		}
 	}
 	return 0, -1
 }
 
-// at matches pattern[p:] at offset s of the subject. It returns the end of the match, or -1.
-func (m *matcher) at(s, p int) int {
+// matchAt matches pattern[p:] at offset s of the subject. It returns the end of the match, or -1.
+func (m *matcher) matchAt(s, p int) int {
 	m.captures = m.captures[:0]
 	m.depth = 0
 	return m.match(s, p)
 }
 
-// count counts one step. Steps are charged in batches.
-func (m *matcher) count() {
+// countStep counts one step. Steps are charged in batches.
+func (m *matcher) countStep() {
 	m.steps++
 	if m.steps == 64 {
 		m.work(m.steps)
@@ -64,7 +67,7 @@ func (m *matcher) match(s, p int) int {
 	}
 	defer func() { m.depth-- }()
 	for p < len(m.pattern) {
-		m.count()
+		m.countStep()
 		switch m.pattern[p] {
 		case '(':
 			if p+1 < len(m.pattern) && m.pattern[p+1] == ')' {
@@ -81,11 +84,11 @@ func (m *matcher) match(s, p int) int {
 				return -1
 			}
 		case '%':
-			if next, end, special := m.special(s, p); special {
-				if next < 0 {
+			if nextS, nextP, isSpecial := m.isSpecial(s, p); isSpecial {
+				if nextS < 0 {
 					return -1
 				}
-				s, p = next, end
+				s, p = nextS, nextP
 				continue
 			}
 		}
@@ -96,7 +99,7 @@ func (m *matcher) match(s, p int) int {
 		}
 		switch repeat {
 		case '?':
-			if m.single(s, p, end) {
+			if m.matchesByte(s, p, end) {
 				if e := m.match(s+1, end+1); e >= 0 {
 					return e
 				}
@@ -105,14 +108,14 @@ func (m *matcher) match(s, p int) int {
 		case '*':
 			return m.longest(s, p, end)
 		case '+':
-			if !m.single(s, p, end) {
+			if !m.matchesByte(s, p, end) {
 				return -1
 			}
 			return m.longest(s+1, p, end)
 		case '-':
 			return m.shortest(s, p, end)
 		default:
-			if !m.single(s, p, end) {
+			if !m.matchesByte(s, p, end) {
 				return -1
 			}
 			s, p = s+1, end
@@ -123,7 +126,7 @@ func (m *matcher) match(s, p int) int {
 
 // special matches %b, %f or a back reference such as %1 at pattern[p]. It returns the next offset in the subject (-1
 // for a mismatch) and in the pattern, or false if the item is none of these.
-func (m *matcher) special(s, p int) (next, end int, special bool) {
+func (m *matcher) isSpecial(s, p int) (nextS, nextP int, special bool) {
 	if p+1 >= len(m.pattern) {
 		return 0, 0, false
 	}
@@ -141,7 +144,7 @@ func (m *matcher) special(s, p int) (next, end int, special bool) {
 		}
 		return s, end, true
 	case kind >= '0' && kind <= '9':
-		c := m.finished(int(kind) - '1')
+		c := m.finishedCapture(int(kind) - '1')
 		if strings.HasPrefix(m.subject[s:], c) {
 			return s + len(c), p + 2, true
 		}
@@ -158,8 +161,8 @@ func (m *matcher) byteAt(i int) byte {
 	return m.subject[i]
 }
 
-// finished returns capture i, which must be complete.
-func (m *matcher) finished(i int) string {
+// finishedCapture returns capture i, which must be complete.
+func (m *matcher) finishedCapture(i int) string {
 	if i < 0 || i >= len(m.captures) || m.captures[i].length < 0 {
 		m.fail("invalid capture index")
 	}
@@ -174,18 +177,18 @@ func (m *matcher) balanced(s, p int) int {
 	if s >= len(m.subject) || m.subject[s] != m.pattern[p] {
 		return -1
 	}
-	open := m.pattern[p]
-	shut := m.pattern[p+1]
+	opener := m.pattern[p]
+	closer := m.pattern[p+1]
 	level := 1
 	for s++; s < len(m.subject); s++ {
-		m.count()
+		m.countStep()
 		switch m.subject[s] {
-		case shut:
+		case closer:
 			level--
 			if level == 0 {
 				return s + 1
 			}
-		case open:
+		case opener:
 			level++
 		}
 	}
@@ -194,7 +197,7 @@ func (m *matcher) balanced(s, p int) int {
 
 func (m *matcher) longest(s, p, end int) int {
 	n := 0
-	for m.single(s+n, p, end) {
+	for m.matchesByte(s+n, p, end) {
 		n++
 	}
 	for ; n >= 0; n-- {
@@ -210,7 +213,7 @@ func (m *matcher) shortest(s, p, end int) int {
 		if e := m.match(s, end+1); e >= 0 {
 			return e
 		}
-		if !m.single(s, p, end) {
+		if !m.matchesByte(s, p, end) {
 			return -1
 		}
 		s++
@@ -276,9 +279,9 @@ func (m *matcher) itemEnd(p int) int {
 	return p + 1
 }
 
-// single reports whether subject[s] matches the item pattern[p:end].
-func (m *matcher) single(s, p, end int) bool {
-	m.count()
+// matchesByte reports whether subject[s] matches the item pattern[p:end].
+func (m *matcher) matchesByte(s, p, end int) bool {
+	m.countStep()
 	if s >= len(m.subject) {
 		return false
 	}
@@ -296,62 +299,62 @@ func (m *matcher) single(s, p, end int) bool {
 
 // inSet reports whether b is in the set whose brackets are at pattern[p] and pattern[last].
 func (m *matcher) inSet(b byte, p, last int) bool {
-	in := true
+	ifFound := true
 	p++
 	if m.pattern[p] == '^' {
-		in = false
+		ifFound = false
 		p++
 	}
 	for ; p < last; p++ {
-		m.count()
+		m.countStep()
 		switch {
 		case m.pattern[p] == '%':
 			p++
 			if inClass(b, m.pattern[p]) {
-				return in
+				return ifFound
 			}
 		case p+2 < last && m.pattern[p+1] == '-':
 			if m.pattern[p] <= b && b <= m.pattern[p+2] {
-				return in
+				return ifFound
 			}
 			p += 2
 		case m.pattern[p] == b:
-			return in
+			return ifFound
 		}
 	}
-	return !in
+	return !ifFound
 }
 
 // inClass reports whether b is in a class such as %a. An upper-case letter negates the class.
 func inClass(b, class byte) bool {
 	letter := b|0x20 >= 'a' && b|0x20 <= 'z'
 	digit := b >= '0' && b <= '9'
-	var in bool
+	var isMember bool
 	switch class | 0x20 {
 	case 'a':
-		in = letter
+		isMember = letter
 	case 'c':
-		in = b < ' ' || b == 0x7f
+		isMember = b < ' ' || b == 0x7f
 	case 'd':
-		in = digit
+		isMember = digit
 	case 'l':
-		in = letter && b&0x20 != 0
+		isMember = letter && b&0x20 != 0
 	case 'p':
-		in = b > ' ' && b < 0x7f && !letter && !digit
+		isMember = b > ' ' && b < 0x7f && !letter && !digit
 	case 's':
-		in = strings.IndexByte(spaces, b) >= 0
+		isMember = strings.IndexByte(spaces, b) >= 0
 	case 'u':
-		in = letter && b&0x20 == 0
+		isMember = letter && b&0x20 == 0
 	case 'w':
-		in = letter || digit
+		isMember = letter || digit
 	case 'x':
-		in = digit || b|0x20 >= 'a' && b|0x20 <= 'f'
+		isMember = digit || b|0x20 >= 'a' && b|0x20 <= 'f'
 	case 'z':
-		in = b == 0
+		isMember = b == 0
 	default:
 		return b == class
 	}
-	return in == (class&0x20 != 0)
+	return isMember == (class&0x20 != 0)
 }
 
 // captured returns capture i. If the pattern has no captures, capture 0 is the whole match.
@@ -372,11 +375,11 @@ func (m *matcher) captured(i, start, end int) lua.LValue {
 	return lua.LString(m.subject[c.start : c.start+c.length])
 }
 
-// pushCaptures pushes all captures, and returns their number. If there are none and whole is true, it pushes the whole
-// match.
-func (m *matcher) pushCaptures(start, end int, whole bool) int {
+// pushCaptures pushes all captures, and returns their number. If there are none and orWholeMatch is true, it pushes the
+// whole match.
+func (m *matcher) pushCaptures(start, end int, orWholeMatch bool) int {
 	n := len(m.captures)
-	if n == 0 && whole {
+	if n == 0 && orWholeMatch {
 		n = 1
 	}
 	for i := range n {

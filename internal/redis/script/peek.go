@@ -32,14 +32,14 @@ type registers struct {
 
 // The offsets of private fields in gopher-lua's structs.
 var (
-	frameAt      = offsetOf[lua.LState]("currentFrame", reflect.TypeFor[*frame]())
-	registersAt  = offsetOf[lua.LState]("reg", reflect.TypeFor[*registers]())
-	upvaluesAt   = offsetOf[lua.LState]("uvcache", nil)
-	keepsOpenAt  = offsetOf[lua.LState]("hasErrorFunc", reflect.TypeFor[bool]())
-	tableArrayAt = offsetOf[lua.LTable]("array", reflect.TypeFor[[]lua.LValue]())
-	tableKeysAt  = offsetOf[lua.LTable]("keys", reflect.TypeFor[[]lua.LValue]())
-	nextAt       = offsetOf[lua.Upvalue]("next", nil)
-	indexAt      = offsetOf[lua.Upvalue]("index", reflect.TypeFor[int]())
+	frameOffset        = offsetOf[lua.LState]("currentFrame", reflect.TypeFor[*frame]())
+	registersOffset    = offsetOf[lua.LState]("reg", reflect.TypeFor[*registers]())
+	upvaluesOffset     = offsetOf[lua.LState]("uvcache", nil)
+	keepsOpenOffset    = offsetOf[lua.LState]("hasErrorFunc", reflect.TypeFor[bool]())
+	tableArrayOffset   = offsetOf[lua.LTable]("array", reflect.TypeFor[[]lua.LValue]())
+	tableKeysOffset    = offsetOf[lua.LTable]("keys", reflect.TypeFor[[]lua.LValue]())
+	upvalueNextOffset  = offsetOf[lua.Upvalue]("next", nil)
+	upvalueIndexOffset = offsetOf[lua.Upvalue]("index", reflect.TypeFor[int]())
 )
 
 // offsetOf returns the offset of a field of T. It panics if the field is missing, or if want is not nil and does not
@@ -56,52 +56,54 @@ func offsetOf[T any](name string, want reflect.Type) uintptr {
 }
 
 // checkLayout panics unless our mirror struct matches the leading fields of gopher-lua's struct.
-func checkLayout(theirs, ours reflect.Type) {
-	for i := range ours.NumField() {
-		a, b := theirs.Field(i), ours.Field(i)
+func checkLayout(original, mirror reflect.Type) {
+	for i := range mirror.NumField() {
+		a, b := original.Field(i), mirror.Field(i)
 		if a.Name != b.Name || a.Offset != b.Offset || a.Type.Kind() != b.Type.Kind() {
 			panic("script: gopher-lua has changed its field " + a.Name)
 		}
 	}
 }
 
-func field[F, T any](of *T, offset uintptr) *F { return (*F)(unsafe.Add(unsafe.Pointer(of), offset)) }
+func field[F, T any](object *T, offset uintptr) *F {
+	return (*F)(unsafe.Add(unsafe.Pointer(object), offset))
+}
 
-func frameOf(l *lua.LState) *frame         { return *field[*frame](l, frameAt) }
-func registersOf(l *lua.LState) *registers { return *field[*registers](l, registersAt) }
-func arrayOf(t *lua.LTable) []lua.LValue   { return *field[[]lua.LValue](t, tableArrayAt) }
-func keysOf(t *lua.LTable) []lua.LValue    { return *field[[]lua.LValue](t, tableKeysAt) }
+func frameOf(l *lua.LState) *frame         { return *field[*frame](l, frameOffset) }
+func registersOf(l *lua.LState) *registers { return *field[*registers](l, registersOffset) }
+func arrayOf(t *lua.LTable) []lua.LValue   { return *field[[]lua.LValue](t, tableArrayOffset) }
+func keysOf(t *lua.LTable) []lua.LValue    { return *field[[]lua.LValue](t, tableKeysOffset) }
 
 // closeUpvalues closes the open upvalues of the registers at or above index, which are about to be popped. An open
 // upvalue points to a register, and closing it copies the value. gopher-lua lists them in ascending order.
 func closeUpvalues(l *lua.LState, index int) {
-	link := field[*lua.Upvalue](l, upvaluesAt)
-	for *link != nil && *field[int](*link, indexAt) < index {
-		link = field[*lua.Upvalue](*link, nextAt)
+	link := field[*lua.Upvalue](l, upvaluesOffset)
+	for *link != nil && *field[int](*link, upvalueIndexOffset) < index {
+		link = field[*lua.Upvalue](*link, upvalueNextOffset)
 	}
 	closing := *link
 	*link = nil
 	for closing != nil {
-		next := *field[*lua.Upvalue](closing, nextAt)
+		next := *field[*lua.Upvalue](closing, upvalueNextOffset)
 		closing.Close()
 		closing = next
 	}
 }
 
 // protect calls the function that is below the top nargs values on the stack, and catches its errors. After an error,
-// and before the stack is unwound, it calls failed (which may be nil) and closes the upvalues of the failed frames.
+// and before the stack is unwound, it calls onError (which may be nil) and closes the upvalues of the failed frames.
 //
 // A plain PCall is not enough. After an error, gopher-lua closes the upvalues of all frames, including those that keep
 // running, so that their closures no longer share variables with them.
-func protect(l *lua.LState, nargs, nret int, failed func(err lua.LValue) lua.LValue) error {
+func protect(l *lua.LState, nargs, nret int, onError func(err lua.LValue) lua.LValue) error {
 	base := registersOf(l).top - nargs - 1
-	keepsOpen := field[bool](l, keepsOpenAt)
-	before := *keepsOpen
-	defer func() { *keepsOpen = before }()
+	keepsOpen := field[bool](l, keepsOpenOffset)
+	keptOpen := *keepsOpen
+	defer func() { *keepsOpen = keptOpen }()
 	return l.PCall(nargs, nret, l.NewFunction(func(l *lua.LState) int {
 		err := l.Get(1)
-		if failed != nil {
-			err = failed(err)
+		if onError != nil {
+			err = onError(err)
 		}
 		closeUpvalues(l, base)
 		l.Push(err)

@@ -96,10 +96,10 @@ func (c call) commandArgs() (args [][]byte, fault string) {
 	return args, ""
 }
 
-// forbidden says why a script must not call a command with these arguments.
+// forbidden says why a script must not call a command with these arguments. It returns "" if the call is allowed.
 func (c call) forbidden(command *catalog.Entry, args [][]byte) (fault string) {
 	switch {
-	case command == nil && isForClients(c.Get(1)):
+	case command == nil && isClientOnly(c.Get(1)):
 		return "This Redis command is not allowed from script"
 	case command == nil:
 		return "Unknown Redis command called from script"
@@ -107,20 +107,20 @@ func (c call) forbidden(command *catalog.Entry, args [][]byte) (fault string) {
 		return "Wrong number of args calling Redis command from script"
 	case command.Has("noscript"):
 		return "This Redis command is not allowed from script"
-	case c.in.options.ReadOnly && (writes(command)):
+	case c.in.options.ReadOnly && (countsAsWrite(command)):
 		return "Write commands are not allowed from read-only scripts."
 	}
 	return commands.BlocksStreams(args)
 }
 
-// writes reports whether a command is forbidden in read-only scripts. This includes PUBLISH, although it changes no
-// key.
-func writes(c *catalog.Entry) bool {
+// countsAsWrite reports whether a command is forbidden in read-only scripts. This includes PUBLISH, although it changes
+// no key.
+func countsAsWrite(c *catalog.Entry) bool {
 	return c.Has("write") || c.Name == "publish" || c.Name == "spublish"
 }
 
-// isForClients reports whether name is a connection or server command, which scripts cannot call.
-func isForClients(name lua.LValue) bool {
+// isClientOnly reports whether name is a connection or server command, which scripts cannot call.
+func isClientOnly(name lua.LValue) bool {
 	return strings.Contains(clientCommands, " "+strings.ToLower(textOf(name))+" ")
 }
 
@@ -172,7 +172,7 @@ func redisSHA1Hex(c call) int {
 		s = c.text(1)
 	}
 	c.work(len(s) / 8)
-	return c.result(SHA1([]byte(s)))
+	return c.resultString(SHA1([]byte(s)))
 }
 
 func redisLog(c call) int {
@@ -275,7 +275,8 @@ func (c call) toLua(r *reply.Reply) lua.LValue {
 		if !resp3 {
 			return lua.LString(r.Text)
 		}
-		f, _ := strconv.ParseFloat(r.Text, 64) // A command has formatted it.
+		// Parsing cannot fail, because a command has formatted the number.
+		f, _ := strconv.ParseFloat(r.Text, 64)
 		return c.tagged("double", lua.LNumber(f))
 	case reply.KindBool:
 		if !resp3 {

@@ -38,7 +38,7 @@ func (d *database) List(prefix []byte) (names [][]byte, known bool) {
 	return names, true
 }
 
-// run runs a program, and stores what it changes.
+// run calls a function that runs a script, and stores what the script changes.
 func (d *database) run(program func(env *commands.Env) (reply.Reply, bool)) reply.Reply {
 	space := keyspace.New(d, time.Now().UnixMilli())
 	r, undo := program(&commands.Env{Space: space, Random: d.random})
@@ -87,14 +87,14 @@ func likeRedis(t *testing.T, scripts ...string) {
 	t.Helper()
 	redis := redistest.Start(t)
 	for _, resp3 := range []bool{false, true} {
-		here := newDatabase()
+		db := newDatabase()
 		redis.Do(t, "flushall")
 		if resp3 {
 			redis.Do(t, "hello", "3")
 		}
 		for _, s := range scripts {
 			want := redis.Do(t, "eval", s, "1", "k", "a", "7")
-			got := redistest.Written(here.eval(Options{}, s, []string{"k"}, []string{"a", "7"}), resp3)
+			got := redistest.Written(db.eval(Options{}, s, []string{"k"}, []string{"a", "7"}), resp3)
 			if got != want {
 				t.Errorf("RESP3 %v: %s\n got %q\nwant %q", resp3, s, got, want)
 			}

@@ -16,8 +16,8 @@ const (
 
 const errLargeReply = "the reply of the script is too large"
 
-// result converts what a script returns to a reply.
-type result struct {
+// replyConverter converts what a script returns to a reply.
+type replyConverter struct {
 	in    *interpreter
 	bytes int
 	fault string
@@ -25,12 +25,12 @@ type result struct {
 
 // toReply converts a script's return value to a reply. It fails if the value is too large or too deeply nested.
 func (in *interpreter) toReply(v lua.LValue) (r reply.Reply, fault string) {
-	c := result{in: in}
+	c := replyConverter{in: in}
 	r = c.convert(v, 0)
 	return r, c.fault
 }
 
-func (c *result) convert(v lua.LValue, depth int) reply.Reply {
+func (c *replyConverter) convert(v lua.LValue, depth int) reply.Reply {
 	switch v := v.(type) {
 	case lua.LString:
 		c.charge(len(v))
@@ -59,15 +59,15 @@ func (c *result) convert(v lua.LValue, depth int) reply.Reply {
 	return reply.Null()
 }
 
-func (c *result) charge(bytes int) {
+func (c *replyConverter) charge(bytes int) {
 	c.bytes += bytes
 	if c.bytes > c.in.replyMax() {
 		c.fault = errLargeReply
-		c.in.ended = errLargeReply
+		c.in.stopReason = errLargeReply
 	}
 }
 
-func (c *result) list(t *lua.LTable, depth int) []reply.Reply {
+func (c *replyConverter) list(t *lua.LTable, depth int) []reply.Reply {
 	var list []reply.Reply
 	for i := 1; c.fault == ""; i++ {
 		v := t.RawGet(lua.LNumber(i))
@@ -81,7 +81,7 @@ func (c *result) list(t *lua.LTable, depth int) []reply.Reply {
 }
 
 // tagged converts tables that stand for other kinds of replies, such as {err="..."} and {map={...}}.
-func (c *result) tagged(t *lua.LTable, depth int) (r reply.Reply, ok bool) {
+func (c *replyConverter) tagged(t *lua.LTable, depth int) (r reply.Reply, ok bool) {
 	if len(keysOf(t)) == 0 {
 		return r, false
 	}
@@ -102,8 +102,8 @@ func (c *result) tagged(t *lua.LTable, depth int) (r reply.Reply, ok bool) {
 		return reply.Reply{Kind: reply.KindBigNumber, Text: digits}, true
 	}
 	if v, ok := t.RawGetString("verbatim_string").(*lua.LTable); ok {
-		_, formatted := v.RawGetString("format").(lua.LString)
-		if s, ok := v.RawGetString("string").(lua.LString); ok && formatted {
+		_, hasFormat := v.RawGetString("format").(lua.LString)
+		if s, ok := v.RawGetString("string").(lua.LString); ok && hasFormat {
 			c.charge(len(s))
 			return reply.Verbatim(string(s)), true
 		}
@@ -117,13 +117,13 @@ func (c *result) tagged(t *lua.LTable, depth int) (r reply.Reply, ok bool) {
 	return r, false
 }
 
-// entries converts the keys of a table. If values is true, each key is followed by its value.
-func (c *result) entries(t *lua.LTable, depth int, values bool) []reply.Reply {
+// entries converts the keys of a table. If withValues is true, each key is followed by its value.
+func (c *replyConverter) entries(t *lua.LTable, depth int, withValues bool) []reply.Reply {
 	var list []reply.Reply
 	for key, value := next(t, lua.LNil); key != lua.LNil && c.fault == ""; key, value = next(t, key) {
 		c.charge(64)
 		list = append(list, c.convert(key, depth))
-		if values {
+		if withValues {
 			list = append(list, c.convert(value, depth))
 		}
 	}

@@ -37,10 +37,10 @@ type Script struct {
 	header header
 	// bytes estimates the memory of Source and code.
 	bytes int
-	// slowRuns is how many more quick runs are needed before IsQuick returns true.
-	slowRuns atomic.Int32
-	// unframedCalls is how many more calls must be sent by themselves; see MayShare.
-	unframedCalls atomic.Int32
+	// quickRunsNeeded is how many more quick runs are needed before IsQuick returns true.
+	quickRunsNeeded atomic.Int32
+	// soloCallsLeft is how many more calls must be sent by themselves; see MayShare.
+	soloCallsLeft atomic.Int32
 }
 
 // Options say how a script runs.
@@ -80,7 +80,7 @@ func Compile(source string) (s *Script, fault string) {
 	// The source counts twice, because the code has copies of its names and strings.
 	s.bytes = 2*len(source) + shrink(proto)
 	// A new script counts as slow until its first quick run.
-	s.slowRuns.Store(1)
+	s.quickRunsNeeded.Store(1)
 	return s, ""
 }
 
@@ -95,21 +95,22 @@ const (
 )
 
 // IsQuick reports whether the latest runs of the script have taken only a few thousand steps, and found all their keys.
-func (s *Script) IsQuick() bool { return s.slowRuns.Load() <= 0 }
+func (s *Script) IsQuick() bool { return s.quickRunsNeeded.Load() <= 0 }
 
-// WasRefused records that a group has refused to run the script as part of a frame. The next quickAfter calls are then
-// sent by themselves.
-func (s *Script) WasRefused() { s.unframedCalls.Store(quickAfter) }
+// WasRefused records that a group has refused to run the script in a request that it shares with other callers. The
+// next quickAfter calls are then sent by themselves.
+func (s *Script) WasRefused() { s.soloCallsLeft.Store(quickAfter) }
 
-// MayShare reports whether the next call may share a frame, which is a request with the small commands of many callers.
-func (s *Script) MayShare() bool { return s.unframedCalls.Load() <= 0 || s.unframedCalls.Add(-1) < 0 }
+// MayShare reports whether the next call may share a request with the small commands of many other callers. (The client
+// calls such a request a frame.)
+func (s *Script) MayShare() bool { return s.soloCallsLeft.Load() <= 0 || s.soloCallsLeft.Add(-1) < 0 }
 
 // noteRun records whether a run was quick.
-func (s *Script) noteRun(quick bool) {
-	if !quick {
-		s.slowRuns.Store(quickAfter)
+func (s *Script) noteRun(wasQuick bool) {
+	if !wasQuick {
+		s.quickRunsNeeded.Store(quickAfter)
 	} else if !s.IsQuick() {
-		s.slowRuns.Add(-1)
+		s.quickRunsNeeded.Add(-1)
 	}
 }
 
@@ -125,7 +126,7 @@ func compile(code, name string) (proto *lua.FunctionProto, fault string) {
 	if err != nil {
 		return nil, parseFault(err, code, name)
 	}
-	if nested(reflect.ValueOf(chunk), nestingMax) {
+	if isNestedTooDeeply(reflect.ValueOf(chunk), nestingMax) {
 		return nil, name + ": chunk has too many syntax levels"
 	}
 	proto, err = lua.Compile(chunk, name)
@@ -163,23 +164,23 @@ func parseFault(err error, code, name string) string {
 	return name + ":" + strconv.Itoa(line) + ": " + message + " near '" + near + "'"
 }
 
-// nested reports whether a value is nested more deeply than levels allow.
-func nested(v reflect.Value, levels int) bool {
+// isNestedTooDeeply reports whether a value is nested more deeply than the given number of levels.
+func isNestedTooDeeply(v reflect.Value, levels int) bool {
 	if levels == 0 {
 		return true
 	}
 	switch v.Kind() {
 	case reflect.Interface, reflect.Pointer:
-		return !v.IsNil() && nested(v.Elem(), levels)
+		return !v.IsNil() && isNestedTooDeeply(v.Elem(), levels)
 	case reflect.Slice:
 		for i := range v.Len() {
-			if nested(v.Index(i), levels) {
+			if isNestedTooDeeply(v.Index(i), levels) {
 				return true
 			}
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			if nested(v.Field(i), levels-1) {
+			if isNestedTooDeeply(v.Field(i), levels-1) {
 				return true
 			}
 		}
@@ -187,27 +188,28 @@ func nested(v reflect.Value, levels int) bool {
 	return false
 }
 
-// idle is a pool of interpreters. Reusing them is safe, because a script cannot change what the next one sees.
-var idle = sync.Pool{New: func() any { return newInterpreter() }}
+// idleInterpreters is a pool of interpreters. Reusing them is safe, because a script cannot change what the next one
+// sees.
+var idleInterpreters = sync.Pool{New: func() any { return newInterpreter() }}
 
-// Run runs the script. It retains keys and args no longer than a command would. If undo is true, a limit has stopped
-// the script, and the caller must drop its changes. After any other error the changes stay, as in Redis.
+// Run runs the script. It retains keys and args no longer than a command would. If the result undo is true, a limit has
+// stopped the script, and the caller must drop its changes. After any other error the changes stay, as in Redis.
 //
-// Run returns early if keys are missing or the space has stopped. As with any program, the caller must check the space
+// Run returns early if keys are missing or the space has stopped. As after any command, the caller must check the space
 // for these conditions.
 func (s *Script) Run(env *commands.Env, keys, args [][]byte, o Options) (r reply.Reply, undo bool) {
-	if o.ReadOnly && s.header.declared && !s.header.noWrites {
+	if o.ReadOnly && s.header.hasShebang && !s.header.noWrites {
 		return reply.Error("ERR Can not execute a script with write flag using *_ro command."), false
 	}
-	in := idle.Get().(*interpreter)
+	in := idleInterpreters.Get().(*interpreter)
 	o.ReadOnly = o.ReadOnly || s.header.noWrites
 	r = in.run(s, env, keys, args, o)
-	s.noteRun(in.left == stepsMax && in.calls <= quickCallsMax && in.guesses == 0 && !env.Space.Stopped())
-	undo = in.ended != "" && in.ended != errAbandoned
-	if in.clean {
+	s.noteRun(in.stepsLeft == stepsMax && in.calls <= quickCallsMax && in.speculativeCalls == 0 && !env.Space.Stopped())
+	undo = in.stopReason != "" && in.stopReason != errAbandoned
+	if in.reusable {
 		in.env = nil
 		in.options = Options{}
-		idle.Put(in)
+		idleInterpreters.Put(in)
 	}
 	return r, undo
 }

@@ -19,7 +19,7 @@ func TestCache(t *testing.T) {
 	c := NewCache(4 * one.cacheBytes())
 	c.Load(source(9))
 	if c.Find(SHA1(source(9))) == nil {
-		t.Fatal("a loaded script is not there")
+		t.Fatal("a loaded script is not in the cache")
 	}
 	for i := range 5 {
 		if _, fault := c.Get(source(i)); fault != "" {
@@ -30,7 +30,7 @@ func TestCache(t *testing.T) {
 	}
 	for i, want := range map[int]bool{0: true, 1: false, 2: false, 3: true, 4: true, 9: true} {
 		if got := c.Find(strings.ToUpper(SHA1(source(i)))) != nil; got != want {
-			t.Errorf("script %d is there: %v, want %v", i, got, want)
+			t.Errorf("script %d is cached: %v, want %v", i, got, want)
 		}
 	}
 	for i := range 4 {
@@ -45,15 +45,15 @@ func TestCache(t *testing.T) {
 	}
 	c.Flush()
 	if c.Find(SHA1(source(0))) != nil || c.bytes != 0 {
-		t.Error("a script is there after Flush")
+		t.Error("the cache is not empty after Flush")
 	}
 }
 
 // A script must not be able to leave any state behind that another script can
 // see.
 func TestScriptsLeaveNoTrace(t *testing.T) {
-	here := newDatabase()
-	const look = `
+	db := newDatabase()
+	const describeGlobals = `
 		local seen = {}
 		for name, value in pairs(_G) do
 			seen[#seen + 1] = name
@@ -63,7 +63,7 @@ func TestScriptsLeaveNoTrace(t *testing.T) {
 		end
 		table.sort(seen)
 		return table.concat(seen, ' ') .. cjson.encode(1/3) .. tostring(getmetatable('').__add ~= nil) .. #ARGV`
-	want := here.eval(Options{}, look, nil, nil)
+	want := db.eval(Options{}, describeGlobals, nil, nil)
 	for _, s := range lines(`
 		pcall(function() x = 1 end) pcall(rawset, _G, 'x', 1) pcall(rawset, string, 'x', 1) return 1
 		pcall(table.insert, table, 1) pcall(table.remove, math) pcall(table.sort, redis) return 1
@@ -73,10 +73,10 @@ func TestScriptsLeaveNoTrace(t *testing.T) {
 		ARGV[1] = 'x' KEYS.x = 1 return 1
 		pcall(function() KEYS = 5 end) return 1
 		local f = string.gmatch('abc', '.') f() return 1`) {
-		if r := here.eval(Options{}, s, nil, nil); r.N != 1 {
+		if r := db.eval(Options{}, s, nil, nil); r.N != 1 {
 			t.Errorf("%s: the reply is %q", s, r.Text)
 		}
-		if got := here.eval(Options{}, look, nil, nil); got.Text != want.Text {
+		if got := db.eval(Options{}, describeGlobals, nil, nil); got.Text != want.Text {
 			t.Errorf("after %s\n got %s\nwant %s", s, got.Text, want.Text)
 		}
 	}
@@ -87,10 +87,10 @@ func TestScriptsRunConcurrently(t *testing.T) {
 	var wg sync.WaitGroup
 	for i := range 8 {
 		wg.Go(func() {
-			here := newDatabase()
+			db := newDatabase()
 			for n := range 200 {
 				s, _ := c.Get([]byte("local t = {} for i = 1, ARGV[1] do t[i] = i end return #t"))
-				r := here.run(func(env *commands.Env) (reply.Reply, bool) {
+				r := db.run(func(env *commands.Env) (reply.Reply, bool) {
 					return s.Run(env, nil, bytesOf([]string{fmt.Sprint(i*1000 + n)}), Options{})
 				})
 				if r.N != int64(i*1000+n) {

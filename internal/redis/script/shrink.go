@@ -21,8 +21,8 @@ func shrink(f *lua.FunctionProto) (bytes int) {
 	f.DbgCalls = exactCopy(f.DbgCalls)
 	f.DbgUpvalues = exactCopy(f.DbgUpvalues)
 
-	named := len(f.Constants) + len(f.DbgLocals) + len(f.DbgCalls) + len(f.DbgUpvalues)
-	bytes = functionBytes + instructionBytes*len(f.Code) + namedBytes*named
+	namedItems := len(f.Constants) + len(f.DbgLocals) + len(f.DbgCalls) + len(f.DbgUpvalues)
+	bytes = functionBytes + instructionBytes*len(f.Code) + namedBytes*namedItems
 	for _, inner := range f.FunctionPrototypes {
 		bytes += shrink(inner)
 	}

@@ -31,8 +31,8 @@ func TestTheCacheKeepsToItsSize(t *testing.T) {
 				t.Fatal(fault)
 			}
 		}
-		if taken := liveHeap() - before; taken > size*3/2 {
-			t.Errorf("%d scripts of the kind %q take %d bytes in a cache of %d", len(c.scripts), name, taken, size)
+		if usedBytes := liveHeap() - before; usedBytes > size*3/2 {
+			t.Errorf("%d scripts of the kind %q take %d bytes in a cache of %d", len(c.scripts), name, usedBytes, size)
 		}
 		runtime.KeepAlive(c)
 	}

@@ -19,17 +19,17 @@ func (in *interpreter) openString() {
 	l := in.state
 	methods := l.CreateTable(0, 8)
 	methods.RawSetString("__index", in.open("string", stringLibrary))
-	for op, event := range arithmetics {
+	for op, event := range arithmeticMetamethods {
 		methods.RawSetString(event, in.function("?", func(c call) int { return stringArithmetic(c, op, event) }))
 	}
 	methods.RawSetString("__unm", in.function("?", func(c call) int {
 		return c.results(-lua.LNumber(c.number(1)))
 	}))
-	methods.Metatable = in.locked
+	methods.Metatable = in.lockedMeta
 	l.SetMetatable(lua.LString(""), methods)
 }
 
-var arithmetics = map[int]string{
+var arithmeticMetamethods = map[int]string{
 	lua.OP_ADD: "__add", lua.OP_SUB: "__sub", lua.OP_MUL: "__mul", lua.OP_DIV: "__div", lua.OP_MOD: "__mod", lua.OP_POW: "__pow",
 }
 
@@ -66,14 +66,14 @@ func interval(from, to, length int) (int, int) {
 
 func stringSub(c call) int {
 	s := c.text(1)
-	from, to := interval(c.integer(2), c.optional(3, -1), len(s))
+	from, to := interval(c.integer(2), c.optionalInteger(3, -1), len(s))
 	return c.results(lua.LString(s[from:to]))
 }
 
 func stringByte(c call) int {
 	s := c.text(1)
-	at := c.optional(2, 1)
-	from, to := interval(at, c.optional(3, at), len(s))
+	first := c.optionalInteger(2, 1)
+	from, to := interval(first, c.optionalInteger(3, first), len(s))
 	if to-from > unpackMax {
 		c.fail("string slice too long")
 	}
@@ -92,7 +92,7 @@ func stringChar(c call) int {
 		}
 		b[i] = byte(n)
 	}
-	return c.result(string(b))
+	return c.resultString(string(b))
 }
 
 func stringDump(c call) int {
@@ -142,16 +142,16 @@ func (c call) mapBytes(from, to byte) int {
 func stringFind(c call) int  { return find(c, true) }
 func stringMatch(c call) int { return find(c, false) }
 
-// find implements string.find if positions is true, and otherwise string.match.
-func find(c call, positions bool) int {
+// find implements string.find if withPositions is true, and otherwise string.match.
+func find(c call, withPositions bool) int {
 	s := c.text(1)
 	pattern := c.text(2)
-	from := c.optional(3, 1)
+	from := c.optionalInteger(3, 1)
 	if from < 0 {
 		from = max(from+len(s)+1, 1)
 	}
 	from = min(max(from, 1)-1, len(s))
-	if positions && (lua.LVAsBool(c.Get(4)) || !strings.ContainsAny(pattern, "^$*+?.([%-")) {
+	if withPositions && (lua.LVAsBool(c.Get(4)) || !strings.ContainsAny(pattern, "^$*+?.([%-")) {
 		c.work(len(s) / 64)
 		if i := strings.Index(s[from:], pattern); i >= 0 {
 			c.resultInt(from + i + 1)
@@ -165,7 +165,7 @@ func find(c call, positions bool) int {
 	if end < 0 {
 		return c.results(lua.LNil)
 	}
-	if !positions {
+	if !withPositions {
 		return m.pushCaptures(start, end, true)
 	}
 	c.resultInt(start + 1)
@@ -175,16 +175,16 @@ func find(c call, positions bool) int {
 
 func stringGMatch(c call) int {
 	m := &matcher{subject: c.text(1), pattern: c.text(2)}
-	at := 0
+	offset := 0
 	c.Push(c.in.function("?", func(c call) int {
 		m.call = c
-		for ; at <= len(m.subject); at++ {
-			if end := m.at(at, 0); end >= 0 {
-				start := at
-				at = end
+		for ; offset <= len(m.subject); offset++ {
+			if end := m.matchAt(offset, 0); end >= 0 {
+				start := offset
+				offset = end
 				if end == start {
 					// Advance by one byte after an empty match.
-					at++
+					offset++
 				}
 				return m.pushCaptures(start, end, true)
 			}
@@ -204,35 +204,35 @@ func stringGSub(c call) int {
 	default:
 		c.failArg(3, "string/function/table expected")
 	}
-	limit := c.optional(4, len(s)+1)
+	limit := c.optionalInteger(4, len(s)+1)
 	anchored := strings.HasPrefix(pattern, "^")
-	start, at, n := 0, 0, 0
+	patternStart, offset, n := 0, 0, 0
 	if anchored {
-		start = 1
+		patternStart = 1
 	}
 	for n < limit {
-		end := r.at(at, start)
+		end := r.matchAt(offset, patternStart)
 		if end >= 0 {
 			n++
-			r.add(at, end)
+			r.add(offset, end)
 		}
 		switch {
-		case end > at:
-			at = end
-		case at < len(s):
-			r.out.WriteByte(s[at])
-			at++
+		case end > offset:
+			offset = end
+		case offset < len(s):
+			r.out.WriteByte(s[offset])
+			offset++
 		default:
-			at++
+			offset++
 		}
-		if at > len(s) || anchored {
+		if offset > len(s) || anchored {
 			break
 		}
 		c.checkLength(r.out.Len())
 	}
-	r.out.WriteString(s[min(at, len(s)):])
+	r.out.WriteString(s[min(offset, len(s)):])
 	c.checkLength(r.out.Len())
-	c.result(r.out.String())
+	c.resultString(r.out.String())
 	c.resultInt(n)
 	return 2
 }
@@ -247,14 +247,14 @@ type replacement struct {
 // add appends the replacement of a match.
 func (r *replacement) add(start, end int) {
 	var v lua.LValue
-	switch with := r.value.(type) {
+	switch value := r.value.(type) {
 	case lua.LString:
-		r.addText(string(with), start, end)
+		r.addText(string(value), start, end)
 		return
 	case *lua.LTable:
-		v = r.GetTable(with, r.captured(0, start, end))
+		v = r.GetTable(value, r.captured(0, start, end))
 	default:
-		r.Push(with)
+		r.Push(value)
 		n := r.pushCaptures(start, end, true)
 		r.Call(n, 1)
 		v = r.Get(-1)
@@ -272,14 +272,14 @@ func (r *replacement) add(start, end int) {
 }
 
 // addText appends a text in which %1 stands for the first capture, and %0 for the match.
-func (r *replacement) addText(with string, start, end int) {
-	for i := 0; i < len(with); i++ {
-		if with[i] != '%' || i+1 == len(with) {
-			r.out.WriteByte(with[i])
+func (r *replacement) addText(template string, start, end int) {
+	for i := 0; i < len(template); i++ {
+		if template[i] != '%' || i+1 == len(template) {
+			r.out.WriteByte(template[i])
 			continue
 		}
 		i++
-		switch d := with[i]; {
+		switch d := template[i]; {
 		case d == '0':
 			r.out.WriteString(r.subject[start:end])
 		case d >= '1' && d <= '9':

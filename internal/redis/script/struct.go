@@ -23,19 +23,19 @@ const (
 type layout struct {
 	call
 	rest string
-	// big is true if the byte order is big-endian.
-	big   bool
-	align int
+	// bigEndian is true if the byte order is big-endian.
+	bigEndian bool
+	align     int
 }
 
 // number parses a number in the format.
-func (f *layout) number(otherwise int) int {
+func (f *layout) number(defaultValue int) int {
 	i := 0
 	for i < len(f.rest) && f.rest[i] >= '0' && f.rest[i] <= '9' {
 		i++
 	}
 	if i == 0 {
-		return otherwise
+		return defaultValue
 	}
 	n, err := strconv.ParseInt(f.rest[:i], 10, 32)
 	if err != nil {
@@ -46,7 +46,7 @@ func (f *layout) number(otherwise int) int {
 }
 
 // next returns the next option, its size, and the padding that aligns it at the given offset.
-func (f *layout) next(at int) (option byte, size, padding int) {
+func (f *layout) next(offset int) (option byte, size, padding int) {
 	f.work(1)
 	option = f.rest[0]
 	f.rest = f.rest[1:]
@@ -69,7 +69,7 @@ func (f *layout) next(at int) (option byte, size, padding int) {
 	}
 	if size > 0 {
 		unit := min(size, f.align)
-		padding = (unit - at&(unit-1)) & (unit - 1)
+		padding = (unit - offset&(unit-1)) & (unit - 1)
 	}
 	return option, size, padding
 }
@@ -79,9 +79,9 @@ func (f *layout) control(option byte) {
 	switch option {
 	case ' ':
 	case '>':
-		f.big = true
+		f.bigEndian = true
 	case '<':
-		f.big = false
+		f.bigEndian = false
 	case '!':
 		a := f.number(structAlign)
 		if a <= 0 || a&(a-1) != 0 {
@@ -95,7 +95,7 @@ func (f *layout) control(option byte) {
 
 // order converts b in place between little-endian and the selected byte order.
 func (f *layout) order(b []byte) []byte {
-	if f.big {
+	if f.bigEndian {
 		slices.Reverse(b)
 	}
 	return b
@@ -148,56 +148,56 @@ func structPack(c call) int {
 		arg++
 		c.checkLength(len(out))
 	}
-	return c.result(string(out))
+	return c.resultString(string(out))
 }
 
 func structUnpack(c call) int {
 	f := layout{call: c, rest: cFormat(c.text(1)), align: 1}
 	data := c.text(2)
-	at := c.optional(3, 1)
-	if at < 1 {
+	offset := c.optionalInteger(3, 1)
+	if offset < 1 {
 		c.failArg(3, "offset must be 1 or greater")
 	}
-	at--
-	n := 0
-	need := func(size int) {
-		if size < 0 || size > len(data) || at < 0 || at > len(data)-size {
+	offset--
+	results := 0
+	checkAvailable := func(size int) {
+		if size < 0 || size > len(data) || offset < 0 || offset > len(data)-size {
 			c.failArg(2, "data string too short")
 		}
-		if n > unpackMax {
+		if results > unpackMax {
 			c.fail("stack overflow (too many results)")
 		}
 	}
 	for f.rest != "" {
-		option, size, padding := f.next(at)
-		at += padding
-		need(size)
+		option, size, padding := f.next(offset)
+		offset += padding
+		checkAvailable(size)
 		var v lua.LValue
 		switch option {
 		case 'b', 'B', 'h', 'H', 'l', 'L', 'T', 'i', 'I':
-			v = lua.LNumber(f.integer(data[at:at+size], option >= 'a'))
+			v = lua.LNumber(f.integer(data[offset:offset+size], option >= 'a'))
 		case 'f':
-			v = lua.LNumber(math.Float32frombits(binary.LittleEndian.Uint32(f.order([]byte(data[at : at+size])))))
+			v = lua.LNumber(math.Float32frombits(binary.LittleEndian.Uint32(f.order([]byte(data[offset : offset+size])))))
 		case 'd':
-			v = lua.LNumber(math.Float64frombits(binary.LittleEndian.Uint64(f.order([]byte(data[at : at+size])))))
+			v = lua.LNumber(math.Float64frombits(binary.LittleEndian.Uint64(f.order([]byte(data[offset : offset+size])))))
 		case 'c':
 			if size == 0 {
 				length, ok := toNumber(c.Get(-1))
-				if n == 0 || !ok {
+				if results == 0 || !ok {
 					c.fail("format 'c0' needs a previous size")
 				}
 				c.Pop(1)
-				n--
+				results--
 				size = toInt(float64(length))
-				need(size)
+				checkAvailable(size)
 			}
-			v = lua.LString(data[at : at+size])
+			v = lua.LString(data[offset : offset+size])
 		case 's':
-			length := strings.IndexByte(data[at:], 0)
+			length := strings.IndexByte(data[offset:], 0)
 			if length < 0 {
 				c.fail("unfinished string in data")
 			}
-			v = lua.LString(data[at : at+length])
+			v = lua.LString(data[offset : offset+length])
 			size = length + 1
 		case 'x':
 		default:
@@ -205,12 +205,12 @@ func structUnpack(c call) int {
 		}
 		if v != nil {
 			c.Push(v)
-			n++
+			results++
 		}
-		at += size
+		offset += size
 	}
-	c.resultInt(at + 1)
-	return n + 1
+	c.resultInt(offset + 1)
+	return results + 1
 }
 
 // integer decodes an integer of any size, using only its low 64 bits.
@@ -233,9 +233,9 @@ func isAlphanumeric(b byte) bool { return inClass(b, 'w') }
 
 func structSize(c call) int {
 	f := layout{call: c, rest: cFormat(c.text(1)), align: 1}
-	at := 0
+	offset := 0
 	for f.rest != "" {
-		option, size, padding := f.next(at)
+		option, size, padding := f.next(offset)
 		switch {
 		case option == 's':
 			c.failArg(1, "option 's' has no fixed size")
@@ -244,7 +244,7 @@ func structSize(c call) int {
 		case !isAlphanumeric(option):
 			f.control(option)
 		}
-		at += padding + size
+		offset += padding + size
 	}
-	return c.resultInt(at)
+	return c.resultInt(offset)
 }

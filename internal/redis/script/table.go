@@ -15,7 +15,7 @@ var tableLibrary = library{
 
 // length returns the length of a table's array part. It trims trailing nils, so that later calls need not skip them.
 func length(t *lua.LTable) int {
-	array := field[[]lua.LValue](t, tableArrayAt)
+	array := field[[]lua.LValue](t, tableArrayOffset)
 	n := len(*array)
 	for n > 0 && (*array)[n-1] == lua.LNil {
 		n--
@@ -33,14 +33,14 @@ func tableSetN(c call) int {
 
 func tableMaxN(c call) int {
 	t := c.table(1)
-	most := lua.LNumber(length(t))
+	maxIndex := lua.LNumber(length(t))
 	c.work(len(keysOf(t)))
 	for _, key := range keysOf(t) {
-		if n, ok := key.(lua.LNumber); ok && n > most && t.RawGet(n) != lua.LNil {
-			most = n
+		if n, ok := key.(lua.LNumber); ok && n > maxIndex && t.RawGet(n) != lua.LNil {
+			maxIndex = n
 		}
 	}
-	return c.results(most)
+	return c.results(maxIndex)
 }
 
 func tableConcat(c call) int {
@@ -49,8 +49,8 @@ func tableConcat(c call) int {
 	if c.Get(2) != lua.LNil {
 		separator = c.text(2)
 	}
-	from := c.optional(3, 1)
-	to := c.optional(4, length(t))
+	from := c.optionalInteger(3, 1)
+	to := c.optionalInteger(4, length(t))
 	var b strings.Builder
 	for i := from; i <= to; i++ {
 		v := t.RawGet(lua.LNumber(i))
@@ -64,27 +64,27 @@ func tableConcat(c call) int {
 		c.checkLength(b.Len())
 		c.work(1)
 	}
-	return c.result(b.String())
+	return c.resultString(b.String())
 }
 
 func tableInsert(c call) int {
 	t := c.table(1)
-	c.writable(1)
+	c.writableTable(1)
 	end := length(t) + 1
 	switch c.GetTop() {
 	case 2:
 		c.put(t, lua.LNumber(end), c.Get(2))
 	case 3:
-		at := c.integer(2)
-		if at >= end || at < 1 {
-			c.put(t, lua.LNumber(at), c.Get(3))
+		position := c.integer(2)
+		if position >= end || position < 1 {
+			c.put(t, lua.LNumber(position), c.Get(3))
 			return 0
 		}
 		c.put(t, lua.LNumber(end), t.RawGetInt(end-1))
-		c.work((end - at) / 16)
+		c.work((end - position) / 16)
 		array := arrayOf(t)
-		copy(array[at:end-1], array[at-1:])
-		array[at-1] = c.Get(3)
+		copy(array[position:end-1], array[position-1:])
+		array[position-1] = c.Get(3)
 	default:
 		c.fail("wrong number of arguments to 'insert'")
 	}
@@ -94,13 +94,13 @@ func tableInsert(c call) int {
 func tableRemove(c call) int {
 	t := c.table(1)
 	end := length(t)
-	at := c.optional(2, end)
-	if at < 1 || at > end {
+	position := c.optionalInteger(2, end)
+	if position < 1 || position > end {
 		return 0
 	}
-	c.writable(1)
-	c.work((end - at) / 16)
-	return c.results(t.Remove(at))
+	c.writableTable(1)
+	c.work((end - position) / 16)
+	return c.results(t.Remove(position))
 }
 
 func tableForeach(c call) int {
@@ -148,7 +148,7 @@ func tableSort(c call) int {
 	if n < 2 {
 		return 0
 	}
-	c.writable(1)
+	c.writableTable(1)
 	c.allocate(16 * n)
 	copy(s.items, arrayOf(t))
 	s.sort(0, n-1)
