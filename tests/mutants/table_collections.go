@@ -48,7 +48,7 @@ func collectionMutants() []*mutant {
 		{
 			name:    "scores-of-removed-members-stay",
 			breaks:  "ZREMRANGEBYSCORE removes members from both trees of a sorted set",
-			changes: in("internal/keys/keyspace/ranking.go", "	r.second.removeAll(names)\n", ""),
+			changes: in("internal/keys/keyspace/ranking.go", "	r.second.removeAll(memberKeys)\n", ""),
 			killers: by(commands, "TestLongZSetsInPages"),
 		},
 		{

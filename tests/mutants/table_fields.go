@@ -28,13 +28,13 @@ func fieldMutants() []*mutant {
 		{
 			name:    "fields-keep-the-latest-expiry",
 			breaks:  "a hash knows when its last field expires, after a later one was deleted",
-			changes: in("internal/keys/keyspace/hashexpiry.go", "	if at == h.last {", "	if times.count == 0 {"),
+			changes: in("internal/keys/keyspace/hashexpiry.go", "	if expiry == h.lastExpiry {", "	if expiryTree.count == 0 {"),
 			killers: by(commands, "TestFieldsExpireAsInAModel"),
 		},
 		{
 			name:    "fields-lose-their-expiry",
 			breaks:  "RENAME refuses a name under which fields cannot expire",
-			changes: in("internal/redis/commands/hashexpiry.go", "c.checkFieldExpiry(to, from.LastFieldExpiry())", "c.checkFieldExpiry(to, 0)"),
+			changes: in("internal/redis/commands/hashexpiry.go", "c.checkFieldExpiry(dst, src.LastFieldExpiry())", "c.checkFieldExpiry(dst, 0)"),
 			killers: by(commands, "TestFieldsDoNotLoseTheirExpiry"),
 		},
 		{

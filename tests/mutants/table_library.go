@@ -48,7 +48,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "subscription-outlives-its-rights",
 			breaks:  "a change to a user applies to open subscriptions",
-			changes: in("internal/redis/pubsub/listener.go", "u == l.permitted", "l.permitted != nil"),
+			changes: in("internal/redis/pubsub/listener.go", "u == l.checkedUser", "l.checkedUser != nil"),
 			killers: by("./node", "TestALoginEndsWithItsPassword"),
 		},
 		{

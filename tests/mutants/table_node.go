@@ -178,7 +178,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "change-of-the-map-keeps-old-users",
 			breaks:  "applying a change gives the same map as the sender has",
-			changes: in("internal/keys/mapcodec/history.go", "all.users = all.users || s.users", "all.users = s.users"),
+			changes: in("internal/keys/mapcodec/history.go", "merged.usersChanged = merged.usersChanged || s.usersChanged", "merged.usersChanged = s.usersChanged"),
 			killers: by("./internal/keys/mapcodec", "TestChangesLeadToTheSameMap"),
 		},
 		{
@@ -190,13 +190,13 @@ func nodeMutants() []*mutant {
 		{
 			name:    "subscription-does-not-wait-for-publishers",
 			breaks:  "a message reaches a subscription that was confirmed before it",
-			changes: in("internal/redis/pubsub/grants.go", "if g.confirmed >= number ||", "if g.number >= number || g.confirmed > 0 ||"),
+			changes: in("internal/redis/pubsub/grants.go", "if g.confirmedVersion >= version ||", "if g.sentVersion >= version || g.confirmedVersion > 0 ||"),
 			killers: by("./internal/redis/pubsub", "TestNoMessageAfterASubscriptionIsLost"),
 		},
 		{
 			name:    "lease-on-an-interest-never-ends",
 			breaks:  "a message reaches a subscription that was confirmed before it",
-			changes: in("internal/redis/pubsub/lease.go", "return published.Before(l.until) &&", "return l.interest != nil &&"),
+			changes: in("internal/redis/pubsub/lease.go", "return publishTime.Before(l.expiry) &&", "return l.interest != nil &&"),
 			killers: by("./internal/redis/pubsub", "TestASubscriptionOutwaitsLeases"),
 		},
 		{

@@ -103,7 +103,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-opens-unnamed",
 			breaks:  "a key that may only be written opens only for a command that names it",
-			changes: in(program, " && p.isNamed(stored) {", " {"),
+			changes: in(program, " && p.isArgumentKey(stored) {", " {"),
 			killers: programs,
 		},
 		{
@@ -115,7 +115,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-names-of-last-command",
 			breaks:  "each command has its own named keys",
-			changes: in(program, "	p.named = nil\n", ""),
+			changes: in(program, "	p.argumentKeys = nil\n", ""),
 			killers: programs,
 		},
 		{
@@ -127,7 +127,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-any-database",
 			breaks:  "a pattern counts only in the databases of its selector",
-			changes: in(keys, "s.has(db) && s.hasKey(name, use) {", "s.hasKey(name, use) {"),
+			changes: in(keys, "s.hasDatabase(db) && s.hasKey(name, use) {", "s.hasKey(name, use) {"),
 			killers: programs,
 		},
 		{
@@ -181,13 +181,13 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-operation-in-any-database",
 			breaks:  "an operation needs its database",
-			changes: in(keys, "case !s.has(db):", "case false:"),
+			changes: in(keys, "case !s.hasDatabase(db):", "case false:"),
 			killers: rules,
 		},
 		{
 			name:    "rights-operation-on-any-key",
 			breaks:  "an operation needs its key",
-			changes: in(keys, "case !has(s):", "case false:"),
+			changes: in(keys, "case !allowsKey(s):", "case false:"),
 			killers: rules,
 		},
 		{

@@ -23,13 +23,13 @@ func stringMutants() []*mutant {
 		{
 			name:    "string-is-cached-after-a-write",
 			breaks:  "a program sees what it has written to a string",
-			changes: in("internal/keys/keyspace/text.go", "	t.all = nil\n", ""),
+			changes: in("internal/keys/keyspace/text.go", "	t.cached = nil\n", ""),
 			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
 			name:    "new-string-asks-for-its-pages",
 			breaks:  "a program on keys of several groups ends, although its new strings have other pages each time it runs",
-			changes: in("internal/keys/keyspace/text.go", "	k.loaded = k.loaded || t.key.space.newTexts[t.head.ID]\n", ""),
+			changes: in("internal/keys/keyspace/text.go", "	k.loaded = k.loaded || t.key.space.newStringIDs[t.head.ID]\n", ""),
 			killers: by(keyspace, "TestNewStringsAskForNoPages"),
 		},
 		{
