@@ -8,24 +8,24 @@ import (
 
 // alarm calls the router's Tick when it is due. It may also fire early, which is harmless.
 type alarm struct {
-	// mu guards at.
+	// mu guards next.
 	mu sync.Mutex
-	// at is when the alarm fires next, or zero if it is not set.
-	at   time.Time
+	// next is when the alarm fires next, or zero if it is not set.
+	next time.Time
 	poke chan struct{}
 }
 
 func newAlarm() *alarm { return &alarm{poke: make(chan struct{}, 1)} }
 
-// set makes the alarm fire no later than at. A zero time has no effect.
-func (a *alarm) set(at time.Time) {
-	if at.IsZero() {
+// set makes the alarm fire no later than the given time. A zero time has no effect.
+func (a *alarm) set(due time.Time) {
+	if due.IsZero() {
 		return
 	}
 	a.mu.Lock()
-	sooner := a.at.IsZero() || at.Before(a.at)
+	sooner := a.next.IsZero() || due.Before(a.next)
 	if sooner {
-		a.at = at
+		a.next = due
 	}
 	a.mu.Unlock()
 	if sooner {
@@ -33,18 +33,18 @@ func (a *alarm) set(at time.Time) {
 	}
 }
 
-// run calls ring at the times that were set, until ctx ends. ring sets the next time.
+// run calls the function ring at the times that were set, until ctx ends. That function must set the next time.
 func (a *alarm) run(ctx context.Context, clock func() time.Time, ring func()) {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for {
 		a.mu.Lock()
-		at := a.at
+		next := a.next
 		a.mu.Unlock()
-		if at.IsZero() {
+		if next.IsZero() {
 			timer.Stop()
 		} else {
-			timer.Reset(at.Sub(clock()))
+			timer.Reset(next.Sub(clock()))
 		}
 		select {
 		case <-ctx.Done():
@@ -52,7 +52,7 @@ func (a *alarm) run(ctx context.Context, clock func() time.Time, ring func()) {
 		case <-a.poke:
 		case <-timer.C:
 			a.mu.Lock()
-			a.at = time.Time{}
+			a.next = time.Time{}
 			a.mu.Unlock()
 			ring()
 		}

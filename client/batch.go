@@ -46,77 +46,77 @@ func (c *Client) Batch(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	return c.batch(ctx, "batch", ops, nil)
 }
 
-func (c *Client) batch(ctx context.Context, what string, ops []Op, options []ReadOption) (results []OpResult, err error) {
+func (c *Client) batch(ctx context.Context, method string, ops []Op, options []ReadOption) (results []OpResult, err error) {
 	if c.options.Tracer != nil {
 		var span trace.Span
-		ctx, span = c.startSpan(ctx, strings.ToUpper(what))
+		ctx, span = c.startSpan(ctx, strings.ToUpper(method))
 		defer func() { endSpan(span, err) }()
 	}
 	if err := opsError(ops); err != nil {
-		return nil, fmt.Errorf("%s: %w", what, err)
+		return nil, fmt.Errorf("%s: %w", method, err)
 	}
 	m, err := c.WaitMap(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", what, err)
+		return nil, fmt.Errorf("%s: %w", method, err)
 	}
 	parts := splitBatch(ops, c.database, len(m.Shards))
 	results = make([]OpResult, len(ops))
 	requests, failures := c.runParts(ctx, parts, options, ops, results)
 	if len(failures) > 0 {
-		return results, fmt.Errorf("%s: %d of %d requests failed, the first with: %w", what, len(failures), requests, failures[0])
+		return results, fmt.Errorf("%s: %d of %d requests failed, the first with: %w", method, len(failures), requests, failures[0])
 	}
 	return results, nil
 }
 
 // runParts sends the parts of a batch. If a part is refused as invalid, its values may be too large in total, so its
 // operations are retried one by one. runParts returns the number of requests and the errors of those that failed.
-func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []ReadOption, ops []Op, results []OpResult) (ended int, failures []error) {
+func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []ReadOption, ops []Op, results []OpResult) (requestCount int, failures []error) {
 	requests := make([]*flotillav1.Request, len(parts))
 	for i, part := range parts {
 		requests[i] = readRequest(options, part.wire...)
 	}
 	for i, a := range c.doAll(ctx, requests) {
 		part := parts[i]
-		if len(part.at) > 1 && errors.Is(a.err, ErrInvalid) && !errors.Is(a.err, ErrUnknownOutcome) && part.canFollow(parts[i+1:]) {
-			n, failed := c.runParts(ctx, part.single(), options, ops, results)
-			ended += n
-			failures = append(failures, failed...)
+		if len(part.positions) > 1 && errors.Is(a.err, ErrInvalid) && !errors.Is(a.err, ErrUnknownOutcome) && part.canRetryAfter(parts[i+1:]) {
+			n, partFailures := c.runParts(ctx, part.splitByOp(), options, ops, results)
+			requestCount += n
+			failures = append(failures, partFailures...)
 			continue
 		}
-		ended++
+		requestCount++
 		if err := part.fill(results, ops, a); err != nil {
 			failures = append(failures, err)
 		}
 	}
-	return ended, failures
+	return requestCount, failures
 }
 
 // batchPart is one request of a batch, with operations on one shard.
 type batchPart struct {
 	shard shardmap.ShardID
-	// at holds the position of each operation in the batch.
-	at   []int
-	wire []*flotillav1.Op
-	// values counts the operations that may return a value.
-	values int
-	bytes  int
-	// commands is true if the operations are Redis commands, which cannot share a request with other operations.
-	commands bool
-	// changes is true if the part may write.
-	changes bool
+	// positions holds the position of each operation in the batch.
+	positions []int
+	wire      []*flotillav1.Op
+	// valueCount counts the operations that may return a value.
+	valueCount int
+	bytes      int
+	// hasCommands is true if the operations are Redis commands, which cannot share a request with other operations.
+	hasCommands bool
+	// mayWrite is true if the part has an operation other than a Get.
+	mayWrite bool
 }
 
-// canFollow reports whether the part can be retried after the later parts without reordering conflicting operations on
-// its shard.
-func (p *batchPart) canFollow(later []*batchPart) bool {
-	return !slices.ContainsFunc(later, func(l *batchPart) bool { return l.shard == p.shard && (l.changes || p.changes) })
+// canRetryAfter reports whether p can be retried after the parts that follow it in the batch. That must not reorder
+// conflicting operations on its shard.
+func (p *batchPart) canRetryAfter(laterParts []*batchPart) bool {
+	return !slices.ContainsFunc(laterParts, func(l *batchPart) bool { return l.shard == p.shard && (l.mayWrite || p.mayWrite) })
 }
 
-// single returns a part for each operation.
-func (p *batchPart) single() []*batchPart {
-	parts := make([]*batchPart, len(p.at))
+// splitByOp returns a part for each operation.
+func (p *batchPart) splitByOp() []*batchPart {
+	parts := make([]*batchPart, len(p.positions))
 	for i := range parts {
-		parts[i] = &batchPart{shard: p.shard, at: p.at[i : i+1], wire: p.wire[i : i+1]}
+		parts[i] = &batchPart{shard: p.shard, positions: p.positions[i : i+1], wire: p.wire[i : i+1]}
 	}
 	return parts
 }
@@ -124,25 +124,25 @@ func (p *batchPart) single() []*batchPart {
 // splitBatch distributes ops over requests. It keeps their order within a shard.
 func splitBatch(ops []Op, database, shards int) []*batchPart {
 	var parts []*batchPart
-	open := make(map[shardmap.ShardID]*batchPart)
+	lastParts := make(map[shardmap.ShardID]*batchPart)
 	for i, op := range ops {
-		shard, alone := op.shard(database, shards)
-		part := open[shard]
-		command := op.wire.GetRun() != nil
+		shard, isCrossShard := op.shard(database, shards)
+		part := lastParts[shard]
+		isCommand := op.wire.GetRun() != nil
 		values := returnsValue(op.wire)
 		bytes := wire.Bytes(op.wire)
-		if part == nil || alone || part.commands != command || len(part.at) >= limits.MergedOpsMax || part.values+values > limits.MergedValuesMax || part.bytes+bytes > limits.MergedBytesMax {
-			part = &batchPart{shard: shard, commands: command}
+		if part == nil || isCrossShard || part.hasCommands != isCommand || len(part.positions) >= limits.MergedOpsMax || part.valueCount+values > limits.MergedValuesMax || part.bytes+bytes > limits.MergedBytesMax {
+			part = &batchPart{shard: shard, hasCommands: isCommand}
 			parts = append(parts, part)
-			if !alone {
-				open[shard] = part
+			if !isCrossShard {
+				lastParts[shard] = part
 			}
 		}
-		part.at = append(part.at, i)
+		part.positions = append(part.positions, i)
 		part.wire = append(part.wire, op.wire)
-		part.values += values
+		part.valueCount += values
 		part.bytes += bytes
-		part.changes = part.changes || op.wire.GetGet() == nil
+		part.mayWrite = part.mayWrite || op.wire.GetGet() == nil
 	}
 	return parts
 }
@@ -166,15 +166,15 @@ func returnsValue(op *flotillav1.Op) int {
 
 // fill copies the results of a part to their positions in the batch.
 func (p *batchPart) fill(results []OpResult, ops []Op, a answer) error {
-	if a.err == nil && len(a.response.GetResults()) != len(p.at) {
-		a.err = fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(a.response.GetResults()), len(p.at))
+	if a.err == nil && len(a.response.GetResults()) != len(p.positions) {
+		a.err = fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(a.response.GetResults()), len(p.positions))
 	}
-	for i, at := range p.at {
+	for i, position := range p.positions {
 		if a.err != nil {
-			results[at] = OpResult{Item: Item{Key: ops[at].key}, Err: a.err}
+			results[position] = OpResult{Item: Item{Key: ops[position].key}, Err: a.err}
 			continue
 		}
-		results[at] = opResult(ops[at], a.response.GetResults()[i])
+		results[position] = opResult(ops[position], a.response.GetResults()[i])
 	}
 	return a.err
 }
@@ -184,33 +184,33 @@ func (p *batchPart) fill(results []OpResult, ops []Op, a answer) error {
 func (c *Client) doAll(ctx context.Context, requests []*flotillav1.Request) []answer {
 	answers := make([]answer, len(requests))
 	calls := make([]*pending, 0, len(requests))
-	total := 0
+	totalBytes := 0
 	for _, q := range requests {
-		total += requestBytes(q)
+		totalBytes += requestBytes(q)
 	}
-	end := c.deadlineOf(ctx, total)
+	due := c.deadlineOf(ctx, totalBytes)
 	var lane routing.Lane
-	var left sync.WaitGroup
+	var unanswered sync.WaitGroup
 	for i, q := range requests {
 		q, bytes, err := c.prepare(ctx, q)
 		if err == nil {
-			err = c.enter(ctx, bytes, end)
+			err = c.enterGate(ctx, bytes, due)
 		}
 		if err != nil {
 			answers[i].err = err
 			continue
 		}
-		left.Add(1)
+		unanswered.Add(1)
 		p := &pending{done: func(r *flotillav1.Response, err error) {
 			answers[i] = answer{r, err}
-			left.Done()
+			unanswered.Done()
 		}}
 		p.call = routing.Call{Request: q, Lane: &lane}
 		calls = append(calls, p)
-		c.start(p, bytes, end)
+		c.start(p, bytes, due)
 	}
 	stop := context.AfterFunc(ctx, func() { c.cancelAll(ctx, calls) })
-	left.Wait()
+	unanswered.Wait()
 	stop()
 	return answers
 }

@@ -68,18 +68,18 @@ func TestConditions(t *testing.T) {
 			t.Fatal(err)
 		}
 		_, err := c.CompareAndSwap(ctx, "k", []byte("x"), []byte("b"))
-		var unmet *ConditionError
-		if !errors.Is(err, ErrConditionFailed) || !errors.As(err, &unmet) || !unmet.Present || string(unmet.Found.Value) != "a" {
+		var conditionErr *ConditionError
+		if !errors.Is(err, ErrConditionFailed) || !errors.As(err, &conditionErr) || !conditionErr.Present || string(conditionErr.Found.Value) != "a" {
 			t.Fatalf("cas over another value: %v", err)
 		}
 		if _, err := c.CompareAndSwap(ctx, "k", []byte("a"), []byte("b")); err != nil {
 			t.Fatal(err)
 		}
 		_, err = c.Put(ctx, "absent", nil, IfPresent())
-		if !errors.As(err, &unmet) || unmet.Present {
+		if !errors.As(err, &conditionErr) || conditionErr.Present {
 			t.Fatalf("put if present of an absent key: %v", err)
 		}
-		if _, err := c.Put(ctx, "k", nil, IfVersion(unmet.Found.Version+99)); !errors.Is(err, ErrConditionFailed) {
+		if _, err := c.Put(ctx, "k", nil, IfVersion(conditionErr.Found.Version+99)); !errors.Is(err, ErrConditionFailed) {
 			t.Fatalf("put over another version: %v", err)
 		}
 	})
@@ -110,19 +110,19 @@ func TestEmptyValues(t *testing.T) {
 			t.Fatal(err)
 		}
 		values["MultiGet"] = got[0].Item.Value
-		var unmet *ConditionError
-		if _, err := c.Put(ctx, "k", nil, IfValue([]byte("x"))); !errors.As(err, &unmet) {
+		var conditionErr *ConditionError
+		if _, err := c.Put(ctx, "k", nil, IfValue([]byte("x"))); !errors.As(err, &conditionErr) {
 			t.Fatal(err)
 		}
-		values["ConditionError"] = unmet.Found.Value
+		values["ConditionError"] = conditionErr.Found.Value
 		put, err := c.Put(ctx, "k", nil, Previous())
 		if err != nil {
 			t.Fatal(err)
 		}
 		values["Previous"] = put.Previous
-		for where, value := range values {
+		for method, value := range values {
 			if value == nil || len(value) != 0 {
-				t.Errorf("%s returned %#v, want an empty, non-nil value", where, value)
+				t.Errorf("%s returned %#v, want an empty, non-nil value", method, value)
 			}
 		}
 		if _, err := c.CompareAndSwap(ctx, "k", item.Value, []byte("new")); err != nil {
@@ -199,10 +199,10 @@ func TestLaterExpiryOptions(t *testing.T) {
 			options []PutOption
 			ms      int64
 		}{
-			"a TTL after a passed one": {[]PutOption{TTL(-1), TTL(time.Second)}, 1000},
-			"a passed TTL after one":   {[]PutOption{TTL(time.Second), TTL(-1)}, 1},
-			"none after a passed TTL":  {[]PutOption{TTL(-1), TTL(0)}, 0},
-			"no time after a time":     {[]PutOption{ExpireAt(time.Unix(1, 0)), ExpireAt(time.Time{})}, 0},
+			"a TTL after a negative one":          {[]PutOption{TTL(-1), TTL(time.Second)}, 1000},
+			"a negative TTL after a positive one": {[]PutOption{TTL(time.Second), TTL(-1)}, 1},
+			"TTL 0 after a negative TTL":          {[]PutOption{TTL(-1), TTL(0)}, 0},
+			"the zero time after a real time":     {[]PutOption{ExpireAt(time.Unix(1, 0)), ExpireAt(time.Time{})}, 0},
 		} {
 			if r, err := c.Txn().Then(PutOp("k", nil, x.options...)).Commit(ctx); err != nil || !r.Results[0].Item.Expires.Equal(expiry(x.ms)) {
 				t.Errorf("%s: %+v, %v", name, r.Results, err)
@@ -217,17 +217,17 @@ func TestDeleteVersion(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{})
 		ctx := within(t, 10*time.Second)
 		if deleted, err := c.Delete(ctx, "k", DeleteVersion(0)); err != nil || deleted.Existed {
-			t.Errorf("nothing there: %+v, %v", deleted, err)
+			t.Errorf("version 0 of an absent key: %+v, %v", deleted, err)
 		}
 		put, err := c.Put(ctx, "k", nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := c.Delete(ctx, "k", DeleteVersion(0)); !errors.Is(err, ErrConditionFailed) {
-			t.Errorf("a key that is there: %v", err)
+			t.Errorf("version 0 of an existing key: %v", err)
 		}
 		if deleted, err := c.Delete(ctx, "k", DeleteVersion(put.Version)); err != nil || !deleted.Existed {
-			t.Errorf("its own version: %+v, %v", deleted, err)
+			t.Errorf("the key's current version: %+v, %v", deleted, err)
 		}
 	})
 }
@@ -242,23 +242,23 @@ func TestAnotherCluster(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.change(func() { f.id = "new" })
-		// known counts the writes that are known to have had no effect. Others may hit their deadline during an
+		// noEffectCount counts the writes that are known to have had no effect. Others may hit their deadline during an
 		// attempt.
-		known := 0
+		noEffectCount := 0
 		for range 20 {
 			_, err := c.Incr(within(t, 300*time.Millisecond), "k", 1)
 			if !errors.Is(err, ErrUnknownOutcome) {
-				known++
+				noEffectCount++
 				if !errors.Is(err, ErrOtherCluster) || !errors.Is(err, ErrUnavailable) {
 					t.Errorf("a write ends with: %v", err)
 				}
 			}
-			if known == 3 {
+			if noEffectCount == 3 {
 				break
 			}
 		}
-		if known < 3 {
-			t.Errorf("only %d writes are known to have had no effect", known)
+		if noEffectCount < 3 {
+			t.Errorf("only %d writes are known to have had no effect", noEffectCount)
 		}
 		if _, err := f.client(Options{}).Put(within(t, 10*time.Second), "k", nil); err != nil {
 			t.Errorf("a new client: %v", err)
@@ -310,12 +310,12 @@ func TestTxnOnSeveralShards(t *testing.T) {
 		if err != nil || r.Succeeded || string(r.Results[0].Item.Value) != "x" || string(r.Results[1].Item.Value) != "3" || !errors.Is(r.Results[2].Err, ErrNotFound) {
 			t.Fatalf("second: %+v, %v", r, err)
 		}
-		decided := len(f.decided)
+		decisionsBefore := len(f.decided)
 		r, err = c.Txn().Then(GetOp(high), GetOp(low)).Commit(ctx)
 		if err != nil || string(r.Results[0].Item.Value) != "x" || string(r.Results[1].Item.Value) != "3" || r.Shards != 2 {
 			t.Fatalf("a read: %+v, %v", r, err)
 		}
-		if len(f.decided) != decided {
+		if len(f.decided) != decisionsBefore {
 			t.Error("a read-only transaction wrote a log entry")
 		}
 	})
@@ -348,8 +348,8 @@ func TestTxnSkipsVersions(t *testing.T) {
 	})
 }
 
-// A cross-shard transaction that got no response may have taken effect. Outcome looks it up by the number of its
-// decision.
+// A cross-shard transaction that got no response may have taken effect. Outcome looks it up by the sequence number of
+// the request that carried its DECIDE step.
 func TestTxnOnSeveralShardsWithUnknownOutcome(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		for _, want := range []Outcome{Applied, NotApplied} {
@@ -387,10 +387,10 @@ func TestErrCrossShard(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
 		// The channel is buffered, because the callback may run before Submit returns.
-		scan := make(chan error, 1)
+		errs := make(chan error, 1)
 		c.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}, getOp([]byte(keyOf(0, "a"))), getOp([]byte(keyOf(1, "a")))}},
-			func(_ *flotillav1.Response, err error) { scan <- err })
-		if err := <-scan; !errors.Is(err, ErrCrossShard) {
+			func(_ *flotillav1.Response, err error) { errs <- err })
+		if err := <-errs; !errors.Is(err, ErrCrossShard) {
 			t.Errorf("a clear: %v", err)
 		}
 		f = newFakeCluster(t, 1)
@@ -420,11 +420,11 @@ func TestBadInputIsRefusedBeforeItIsSent(t *testing.T) {
 				_, err := c.CompareAndSwap(ctx, "k", []byte("v"), nil, IfVersion(3))
 				return err
 			},
-			"an expiry kept and set": func() error {
+			"KeepTTL with a TTL": func() error {
 				_, err := c.Put(ctx, "k", nil, KeepTTL(), TTL(time.Hour))
 				return err
 			},
-			"an expiry kept and passed": func() error {
+			"KeepTTL with a negative TTL": func() error {
 				_, err := c.Put(ctx, "k", nil, KeepTTL(), TTL(-time.Hour))
 				return err
 			},
@@ -456,7 +456,7 @@ func TestBadInputIsRefusedBeforeItIsSent(t *testing.T) {
 // unknown outcome.
 type load struct {
 	stop    chan struct{}
-	wait    sync.WaitGroup
+	workers sync.WaitGroup
 	acked   []atomic.Int64
 	unknown []atomic.Int64
 	failed  atomic.Int64
@@ -466,7 +466,7 @@ type load struct {
 func startLoad(c *Client, workers int) *load {
 	l := &load{stop: make(chan struct{}), acked: make([]atomic.Int64, workers), unknown: make([]atomic.Int64, workers)}
 	for i := range workers {
-		l.wait.Go(func() {
+		l.workers.Go(func() {
 			for {
 				select {
 				case <-l.stop:
@@ -496,18 +496,18 @@ func (l *load) total() (n int64) {
 	return n
 }
 
-// progress waits until more increments have been acknowledged.
-func (l *load) progress(t *testing.T) {
+// awaitProgress waits until more increments have been acknowledged.
+func (l *load) awaitProgress(t *testing.T) {
 	t.Helper()
 	before := l.total()
 	wait.For(t, "progress under load", func() bool { return l.total() > before+int64(2*len(l.acked)) })
 }
 
-// end stops the load, and checks that no increment failed, was lost or took effect twice.
-func (l *load) end(t *testing.T, c *Client) {
+// stopAndCheck stops the load, and checks that no increment failed, was lost or took effect twice.
+func (l *load) stopAndCheck(t *testing.T, c *Client) {
 	t.Helper()
 	close(l.stop)
-	l.wait.Wait()
+	l.workers.Wait()
 	if n := l.failed.Load(); n > 0 {
 		t.Errorf("%d increments failed, the last: %v", n, l.err.Load())
 	}
@@ -516,11 +516,11 @@ func (l *load) end(t *testing.T, c *Client) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		acked, open := l.acked[i].Load(), l.unknown[i].Load()
+		acked, unknown := l.acked[i].Load(), l.unknown[i].Load()
 		var value int64
 		fmt.Sscan(string(item.Value), &value)
-		if value < acked || value > acked+open {
-			t.Errorf("counter %d is %d after %d acknowledged and %d unknown increments", i, value, acked, open)
+		if value < acked || value > acked+unknown {
+			t.Errorf("counter %d is %d after %d acknowledged and %d unknown increments", i, value, acked, unknown)
 		}
 	}
 }
@@ -531,14 +531,14 @@ func TestLeadersMoveUnderLoad(t *testing.T) {
 		c := f.client(Options{})
 		l := startLoad(c, 20)
 		for i := range 12 {
-			l.progress(t)
+			l.awaitProgress(t)
 			f.change(func() { f.leaders[uint64(2+i%2)] = uint64(1 + i%3) })
 		}
 		// Group 2 has no leader for 100 ms, as during an election.
 		f.change(func() { f.leaders[2] = 0 })
 		time.AfterFunc(100*time.Millisecond, func() { f.change(func() { f.leaders[2] = 3 }) })
-		l.progress(t)
-		l.end(t, c)
+		l.awaitProgress(t)
+		l.stopAndCheck(t, c)
 	})
 }
 
@@ -548,7 +548,7 @@ func TestShardsMoveUnderLoad(t *testing.T) {
 		c := f.client(Options{})
 		l := startLoad(c, 20)
 		for i := range 30 {
-			l.progress(t)
+			l.awaitProgress(t)
 			f.change(func() {
 				s := f.shards[i%fakeShards]
 				s.group, s.generation = 5-s.group, s.generation+1
@@ -557,7 +557,7 @@ func TestShardsMoveUnderLoad(t *testing.T) {
 				}
 			})
 		}
-		l.end(t, c)
+		l.stopAndCheck(t, c)
 	})
 }
 
@@ -566,14 +566,14 @@ func TestANodeDiesUnderLoad(t *testing.T) {
 		f := newFakeCluster(t, 3)
 		c := f.client(Options{})
 		l := startLoad(c, 20)
-		l.progress(t)
+		l.awaitProgress(t)
 		// Stop the node while it has requests in flight.
 		f.nodes[0].server.Stop()
 		f.change(func() { f.leaders[2], f.leaders[3] = 0, 0 })
 		time.AfterFunc(100*time.Millisecond, func() { f.change(func() { f.leaders[2], f.leaders[3] = 3, 2 }) })
-		l.progress(t)
-		l.progress(t)
-		l.end(t, c)
+		l.awaitProgress(t)
+		l.awaitProgress(t)
+		l.stopAndCheck(t, c)
 	})
 }
 
@@ -600,9 +600,9 @@ func TestLostAnswersAndBusyStormsUnderLoad(t *testing.T) {
 		c := f.client(Options{})
 		l := startLoad(c, 10)
 		for range 5 {
-			l.progress(t)
+			l.awaitProgress(t)
 		}
-		l.end(t, c)
+		l.stopAndCheck(t, c)
 	})
 }
 
@@ -627,7 +627,7 @@ func TestBusyUntilTheDeadline(t *testing.T) {
 			}
 			return
 		}
-		t.Fatal("a write that waits is never known to have had no effect")
+		t.Fatal("all 20 writes had an unknown outcome, want one that fails with ErrBusy")
 	})
 }
 
@@ -748,12 +748,12 @@ func TestNoNodeThere(t *testing.T) {
 			_, err := c.Put(within(t, 100*time.Millisecond), "k", nil)
 			return errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrUnknownOutcome)
 		})
-		lost, err := New(Options{Servers: []string{f.nodes[0].addr}, Dialer: f.dialer()})
+		newClient, err := New(Options{Servers: []string{f.nodes[0].addr}, Dialer: f.dialer()})
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer lost.Close()
-		_, err = lost.Put(within(t, 200*time.Millisecond), "k", nil)
+		defer newClient.Close()
+		_, err = newClient.Put(within(t, 200*time.Millisecond), "k", nil)
 		if !errors.Is(err, ErrUnavailable) || errors.Is(err, ErrUnknownOutcome) || !strings.Contains(err.Error(), f.nodes[0].addr) || strings.Contains(err.Error(), "rpc error") {
 			t.Fatalf("without a map: %v", err)
 		}
@@ -764,7 +764,7 @@ func TestEveryErrorOfSubmitHasACode(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
-		ask := func(q *flotillav1.Request) flotillav1.Code {
+		errorCode := func(q *flotillav1.Request) flotillav1.Code {
 			t.Helper()
 			q.TimeoutMs = 50
 			errs := make(chan error, 1)
@@ -781,24 +781,24 @@ func TestEveryErrorOfSubmitHasACode(t *testing.T) {
 					return &flotillav1.Response{Code: code}, false
 				}
 			})
-			if got := ask(readRequest(nil, getOp([]byte("k")))); got != code {
+			if got := errorCode(readRequest(nil, getOp([]byte("k")))); got != code {
 				t.Errorf("%v became %v", code, got)
 			}
 		}
 		f.change(func() {
 			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
 		})
-		if got := ask(writeRequest(incrOp("k", 1))); got != flotillav1.Code_UNKNOWN {
+		if got := errorCode(writeRequest(incrOp("k", 1))); got != flotillav1.Code_UNKNOWN {
 			t.Errorf("a lost answer became %v", got)
 		}
-		if got := ask(readRequest(nil, getOp([]byte("k")))); got != flotillav1.Code_UNAVAILABLE {
+		if got := errorCode(readRequest(nil, getOp([]byte("k")))); got != flotillav1.Code_UNAVAILABLE {
 			t.Errorf("a lost answer to a read became %v", got)
 		}
-		if got := ask(&flotillav1.Request{}); got != flotillav1.Code_INVALID {
+		if got := errorCode(&flotillav1.Request{}); got != flotillav1.Code_INVALID {
 			t.Errorf("an empty request became %v", got)
 		}
 		c.Close()
-		if got := ask(readRequest(nil, getOp([]byte("k")))); got != flotillav1.Code_UNAVAILABLE {
+		if got := errorCode(readRequest(nil, getOp([]byte("k")))); got != flotillav1.Code_UNAVAILABLE {
 			t.Errorf("a closed client says %v", got)
 		}
 	})

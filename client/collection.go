@@ -8,39 +8,39 @@ import (
 
 // collection is a key with its client. Its methods and functions run commands and convert their replies.
 type collection struct {
-	client *Client
-	key    string
-	read   []ReadOption
+	client      *Client
+	key         string
+	readOptions []ReadOption
 }
 
 func (c collection) do(ctx context.Context, name string, args ...any) (Reply, error) {
-	return c.client.command(ctx, CommandOp(name, args...), c.read)
+	return c.client.command(ctx, CommandOp(name, args...), c.readOptions)
 }
 
-// ask runs a command and converts its reply.
-func ask[T any](ctx context.Context, c collection, convert func(Reply) (T, error), name string, args ...any) (T, error) {
+// runAndConvert runs a command and converts its reply.
+func runAndConvert[T any](ctx context.Context, c collection, convert func(Reply) (T, error), name string, args ...any) (T, error) {
 	op := CommandOp(name, args...)
-	r, err := c.client.command(ctx, op, c.read)
+	r, err := c.client.command(ctx, op, c.readOptions)
 	if err != nil {
 		var none T
 		return none, err
 	}
 	v, err := convert(r)
 	if err != nil {
-		return v, op.failed(err)
+		return v, op.wrapError(err)
 	}
 	return v, nil
 }
 
-// count runs a command on some elements of a key, and returns its integer reply. It sends nothing if elements is empty.
-func count[T string | []byte](ctx context.Context, c collection, name string, elements []T) (int64, error) {
+// runOnElements runs a command on some elements of a key, and returns its integer reply. It sends nothing if elements is empty.
+func runOnElements[T string | []byte](ctx context.Context, c collection, name string, elements []T) (int64, error) {
 	if len(elements) == 0 {
 		return 0, nil
 	}
-	return ask(ctx, c, Reply.Int, name, append([]any{c.key}, anys(elements)...)...)
+	return runAndConvert(ctx, c, Reply.Int, name, append([]any{c.key}, toAnySlice(elements)...)...)
 }
 
-func anys[T any](list []T) []any {
+func toAnySlice[T any](list []T) []any {
 	all := make([]any, len(list))
 	for i, v := range list {
 		all[i] = v

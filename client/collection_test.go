@@ -13,24 +13,24 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// replies checks the results of methods against expected values.
-type replies struct{ t *testing.T }
+// resultChecker checks the results of methods against expected values.
+type resultChecker struct{ t *testing.T }
 
-func (r replies) want(want string, got any, err error) {
+func (r resultChecker) want(want string, got any, err error) {
 	r.t.Helper()
 	if text := fmt.Sprintf("%v", got); text != want || err != nil {
 		r.t.Errorf("got %s, %v; want %s", text, err, want)
 	}
 }
 
-func (r replies) absent(_ any, err error) {
+func (r resultChecker) wantNotFound(_ any, err error) {
 	r.t.Helper()
 	if !errors.Is(err, ErrNotFound) {
 		r.t.Errorf("the error is %v, want ErrNotFound", err)
 	}
 }
 
-func (r replies) done(err error) {
+func (r resultChecker) wantNoError(err error) {
 	r.t.Helper()
 	if err != nil {
 		r.t.Error(err)
@@ -39,24 +39,24 @@ func (r replies) done(err error) {
 
 func TestHash(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		h, r, ctx := newFakeCluster(t, 1).client(Options{}).Hash("h"), replies{t}, within(t, 10*time.Second)
+		h, r, ctx := newFakeCluster(t, 1).client(Options{}).Hash("h"), resultChecker{t}, within(t, 10*time.Second)
 		n, err := h.Len(ctx)
 		r.want("0", n, err)
 		all, err := h.All(ctx)
 		r.want("map[]", all, err)
-		r.absent(h.Get(ctx, "a"))
+		r.wantNotFound(h.Get(ctx, "a"))
 
-		r.done(h.Put(ctx, "a", []byte("1")))
-		r.done(h.MultiPut(ctx, map[string][]byte{"b": nil, "c\x00": []byte("\xff")}))
-		r.done(h.MultiPut(ctx, nil))
+		r.wantNoError(h.Put(ctx, "a", []byte("1")))
+		r.wantNoError(h.MultiPut(ctx, map[string][]byte{"b": nil, "c\x00": []byte("\xff")}))
+		r.wantNoError(h.MultiPut(ctx, nil))
 		all, err = h.All(ctx)
 		r.want(`map["a":"1" "b":"" "c\x00":"\xff"]`, fmt.Sprintf("%q", all), err)
 		value, err := h.Get(ctx, "b")
 		r.want("true", value != nil && len(value) == 0, err)
-		some, err := h.MultiGet(ctx, "x", "a", "b")
-		r.want(`map["a":"1" "b":""]`, fmt.Sprintf("%q", some), err)
-		some, err = h.MultiGet(ctx)
-		r.want("map[]", some, err)
+		fields, err := h.MultiGet(ctx, "x", "a", "b")
+		r.want(`map["a":"1" "b":""]`, fmt.Sprintf("%q", fields), err)
+		fields, err = h.MultiGet(ctx)
+		r.want("map[]", fields, err)
 
 		n, err = h.Incr(ctx, "a", 41)
 		r.want("42", n, err)
@@ -77,9 +77,9 @@ func TestHash(t *testing.T) {
 
 func TestList(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		l, r, ctx := newFakeCluster(t, 1).client(Options{}).List("l"), replies{t}, within(t, 10*time.Second)
-		r.absent(l.PopLeft(ctx))
-		r.absent(l.PopRight(ctx))
+		l, r, ctx := newFakeCluster(t, 1).client(Options{}).List("l"), resultChecker{t}, within(t, 10*time.Second)
+		r.wantNotFound(l.PopLeft(ctx))
+		r.wantNotFound(l.PopRight(ctx))
 		n, err := l.PushRight(ctx, []byte("c"), []byte("d"))
 		r.want("2", n, err)
 		n, err = l.PushLeft(ctx, []byte("b"), []byte("a"))
@@ -94,7 +94,7 @@ func TestList(t *testing.T) {
 		r.want("a", string(first), err)
 		last, err := l.PopRightWait(ctx)
 		r.want("d", string(last), err)
-		r.done(l.Trim(ctx, -1, -1))
+		r.wantNoError(l.Trim(ctx, -1, -1))
 		first, err = l.PopLeftWait(ctx)
 		r.want("c", string(first), err)
 		n, err = l.Len(ctx)
@@ -104,17 +104,17 @@ func TestList(t *testing.T) {
 
 func TestSet(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		s, r, ctx := newFakeCluster(t, 1).client(Options{}).Set("s"), replies{t}, within(t, 10*time.Second)
+		s, r, ctx := newFakeCluster(t, 1).client(Options{}).Set("s"), resultChecker{t}, within(t, 10*time.Second)
 		members, err := s.Members(ctx)
 		r.want("[]", members, err)
 		n, err := s.Add(ctx, "b", "a", "", "b")
 		r.want("3", n, err)
-		has, err := s.Has(ctx, "")
-		r.want("true", has, err)
+		isMember, err := s.Has(ctx, "")
+		r.want("true", isMember, err)
 		n, err = s.Remove(ctx, "", "x")
 		r.want("1", n, err)
-		has, err = s.Has(ctx, "")
-		r.want("false", has, err)
+		isMember, err = s.Has(ctx, "")
+		r.want("false", isMember, err)
 		members, err = s.Members(ctx)
 		r.want("[a b]", slices.Sorted(slices.Values(members)), err)
 		n, err = s.Len(ctx)
@@ -124,29 +124,29 @@ func TestSet(t *testing.T) {
 
 func TestSortedSet(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		z, r, ctx := newFakeCluster(t, 1).client(Options{}).SortedSet("z"), replies{t}, within(t, 10*time.Second)
-		r.absent(z.Score(ctx, "ann"))
-		r.absent(z.Rank(ctx, "ann"))
+		z, r, ctx := newFakeCluster(t, 1).client(Options{}).SortedSet("z"), resultChecker{t}, within(t, 10*time.Second)
+		r.wantNotFound(z.Score(ctx, "ann"))
+		r.wantNotFound(z.Rank(ctx, "ann"))
 		for member, score := range map[string]float64{"ann": 0.1, "bob": math.Inf(1), "cleo": -5} {
-			r.done(z.Add(ctx, member, score))
+			r.wantNoError(z.Add(ctx, member, score))
 		}
 		score, err := z.Incr(ctx, "ann", 0.2)
 		// The score must keep its full precision.
 		r.want("0.30000000000000004", score, err)
 		score, err = z.Score(ctx, "bob")
 		r.want("+Inf", score, err)
-		high := z.Descending()
+		descending := z.Descending()
 		rank, err := z.Rank(ctx, "bob")
 		r.want("2", rank, err)
-		rank, err = high.Rank(ctx, "bob")
+		rank, err = descending.Rank(ctx, "bob")
 		r.want("0", rank, err)
 		members, err := z.Range(ctx, 0, -1)
 		r.want("[{cleo -5} {ann 0.30000000000000004} {bob +Inf}]", members, err)
-		members, err = high.Range(ctx, 0, 0)
+		members, err = descending.Range(ctx, 0, 0)
 		r.want("[{bob +Inf}]", members, err)
 		members, err = z.RangeByScore(ctx, -5, 1, 0)
 		r.want("[{cleo -5} {ann 0.30000000000000004}]", members, err)
-		members, err = high.RangeByScore(ctx, math.Inf(-1), 1, 1)
+		members, err = descending.RangeByScore(ctx, math.Inf(-1), 1, 1)
 		r.want("[{ann 0.30000000000000004}]", members, err)
 		n, err := z.Remove(ctx, "ann", "x")
 		r.want("1", n, err)
@@ -157,14 +157,14 @@ func TestSortedSet(t *testing.T) {
 
 func TestStream(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		s, r, ctx := newFakeCluster(t, 1).client(Options{}).Stream("x"), replies{t}, within(t, 10*time.Second)
+		s, r, ctx := newFakeCluster(t, 1).client(Options{}).Stream("x"), resultChecker{t}, within(t, 10*time.Second)
 		workers := s.Group("workers")
-		r.done(workers.Create(ctx, "0"))
-		r.done(workers.Create(ctx, "0"))
+		r.wantNoError(workers.Create(ctx, "0"))
+		r.wantNoError(workers.Create(ctx, "0"))
 		var ids []string
 		for i := range 5 {
 			id, err := s.Add(ctx, map[string][]byte{"n": fmt.Append(nil, i), "": nil})
-			r.done(err)
+			r.wantNoError(err)
 			ids = append(ids, id)
 		}
 		numbers := func(entries []StreamEntry) (all string) {
@@ -204,8 +204,8 @@ func TestStream(t *testing.T) {
 		r.want("3", n, err)
 		n, err = s.Len(ctx)
 		r.want("2", n, err)
-		var failed *CommandError
-		if _, err := s.Group("nobody").Read(ctx, "w1", 1); !errors.As(err, &failed) || failed.Code != "NOGROUP" {
+		var commandErr *CommandError
+		if _, err := s.Group("nobody").Read(ctx, "w1", 1); !errors.As(err, &commandErr) || commandErr.Code != "NOGROUP" {
 			t.Errorf("a group that does not exist: %v", err)
 		}
 	})

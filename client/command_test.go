@@ -18,7 +18,7 @@ func TestDo(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 2).client(Options{})
 		ctx := within(t, 10*time.Second)
-		text := func(name string, args ...any) string {
+		replyText := func(name string, args ...any) string {
 			t.Helper()
 			r, err := c.Do(ctx, name, args...)
 			if err != nil {
@@ -31,15 +31,15 @@ func TestDo(t *testing.T) {
 			return got
 		}
 		// These bytes are not valid text in any encoding.
-		exact := "\x00\xff\r\n"
-		if got := text("set", exact, []byte(exact)); got != "OK" {
+		binary := "\x00\xff\r\n"
+		if got := replyText("set", binary, []byte(binary)); got != "OK" {
 			t.Errorf("SET replies %q", got)
 		}
-		if got := text("GET", exact); got != exact {
-			t.Errorf("%q became %q", exact, got)
+		if got := replyText("GET", binary); got != binary {
+			t.Errorf("%q became %q", binary, got)
 		}
 		for _, arg := range []any{7, int8(7), int16(7), int32(7), int64(7), uint(7), uint8(7), uint16(7), uint32(7), uint64(7), float32(7), float64(7), "7"} {
-			if got := text("ECHO", arg); got != "7" {
+			if got := replyText("ECHO", arg); got != "7" {
 				t.Errorf("the %T 7 arrives as %q", arg, got)
 			}
 		}
@@ -47,16 +47,16 @@ func TestDo(t *testing.T) {
 			t.Errorf("GET of an absent key: %v, %v", r, err)
 		}
 
-		r, err := c.Do(ctx, "LPUSH", exact, "x")
-		var failed *CommandError
-		if !errors.Is(err, ErrWrongType) || !errors.As(err, &failed) || failed.Code != "WRONGTYPE" || errors.Is(err, ErrOverflow) {
+		r, err := c.Do(ctx, "LPUSH", binary, "x")
+		var commandErr *CommandError
+		if !errors.Is(err, ErrWrongType) || !errors.As(err, &commandErr) || commandErr.Code != "WRONGTYPE" || errors.Is(err, ErrOverflow) {
 			t.Errorf("LPUSH to a string: %v, %v", r, err)
 		}
-		if _, err = c.Do(ctx, "HGET", "key"); !errors.As(err, &failed) || err.Error() != `hget "key": ERR wrong number of arguments for 'hget' command` {
+		if _, err = c.Do(ctx, "HGET", "key"); !errors.As(err, &commandErr) || err.Error() != `hget "key": ERR wrong number of arguments for 'hget' command` {
 			t.Errorf("HGET without a field: %v", err)
 		}
-		if _, err = c.Get(ctx, exact); err != nil {
-			t.Errorf("the key is not a string of Get: %v", err)
+		if _, err = c.Get(ctx, binary); err != nil {
+			t.Errorf("Get of the string that SET wrote: %v", err)
 		}
 	})
 }
@@ -71,19 +71,19 @@ func TestInvalidCommands(t *testing.T) {
 		commit := func(txn *Txn) error { _, err := txn.Commit(ctx); return err }
 		get := CommandOp("GET", "a")
 		for name, err := range map[string]error{
-			"a server's command":    run("CONFIG", "GET", "port"),
-			"a connection's":        run("MULTI"),
-			"a kept script":         run("EVALSHA", "abc", 0),
-			"no name":               run(""),
-			"a duration":            run("EXPIRE", "a", time.Minute),
-			"nil":                   run("SET", "a", nil),
-			"an empty key":          run("HLEN", ""),
-			"too many keys to wait": run("BLPOP", append(slices.Repeat([]any{"a"}, waitKeysMax+1), 0)...),
-			"in a transaction":      commit(c.Txn().Then(get, CommandOp("MULTI"))),
-			"in a batch":            func() error { _, err := c.Batch(ctx, get, CommandOp("SET", "a", true)); return err }(),
-			"with a PutOp":          commit(c.Txn().Then(PutOp("a", nil), get)),
-			"with Else":             commit(c.Txn().If(Absent("a")).Then(get).Else(get)),
-			"only in Else":          commit(c.Txn().If(Absent("a")).Else(get)),
+			"a server's command":     run("CONFIG", "GET", "port"),
+			"a connection's command": run("MULTI"),
+			"a cached script":        run("EVALSHA", "abc", 0),
+			"no name":                run(""),
+			"a duration":             run("EXPIRE", "a", time.Minute),
+			"nil":                    run("SET", "a", nil),
+			"an empty key":           run("HLEN", ""),
+			"too many keys to wait":  run("BLPOP", append(slices.Repeat([]any{"a"}, waitKeysMax+1), 0)...),
+			"in a transaction":       commit(c.Txn().Then(get, CommandOp("MULTI"))),
+			"in a batch":             func() error { _, err := c.Batch(ctx, get, CommandOp("SET", "a", true)); return err }(),
+			"with a PutOp":           commit(c.Txn().Then(PutOp("a", nil), get)),
+			"with Else":              commit(c.Txn().If(Absent("a")).Then(get).Else(get)),
+			"only in Else":           commit(c.Txn().If(Absent("a")).Else(get)),
 		} {
 			if !errors.Is(err, ErrInvalid) {
 				t.Errorf("%s: %v", name, err)
@@ -235,7 +235,7 @@ func TestBatchOfCommands(t *testing.T) {
 
 		// A cross-shard command gets its own request, because sharing one would reorder its neighbours.
 		parts := splitBatch([]Op{CommandOp("LPOP", list), CommandOp("LMOVE", list, other, "LEFT", "LEFT"), CommandOp("LPOP", list)}, 0, fakeShards)
-		if len(parts) != 2 || !slices.Equal(parts[0].at, []int{0, 2}) {
+		if len(parts) != 2 || !slices.Equal(parts[0].positions, []int{0, 2}) {
 			t.Errorf("a command on several shards shares its request: %v", parts)
 		}
 	})

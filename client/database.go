@@ -22,82 +22,83 @@ func (c *Client) Database(n int) *Client {
 	return &Client{shared: c.shared, database: n}
 }
 
-// stored returns a request with the names under which the client's database stores keys.
-func (c *Client) stored(q *flotillav1.Request) (*flotillav1.Request, error) {
+// withStoredKeys returns the request with its keys translated to the names under which the client's database stores
+// them. It cannot translate a frame, which holds commands that are already encoded.
+func (c *Client) withStoredKeys(q *flotillav1.Request) (*flotillav1.Request, error) {
 	if c.database != 0 && len(q.GetFrame()) > 0 {
 		return nil, fmt.Errorf("%w: a frame names its keys as they are stored", ErrInvalid)
 	}
 	if c.database != 0 {
 		q = proto.Clone(q).(*flotillav1.Request)
 	}
-	n := keyMapper{database: c.database}
+	mapper := keyMapper{database: c.database}
 	for _, cmp := range q.GetCompares() {
-		n.key(&cmp.Key)
+		mapper.mapKey(&cmp.Key)
 	}
 	for _, ops := range [2][]*flotillav1.Op{q.GetOps(), q.GetOtherwise()} {
 		for _, op := range ops {
-			n.op(op)
+			mapper.mapOp(op)
 		}
 	}
-	return q, n.fault()
+	return q, mapper.err()
 }
 
 // keyMapper rewrites keys in place to the names under which a database stores them. It never writes for database 0,
 // because such requests are not cloned and may be read concurrently.
 type keyMapper struct {
 	database int
-	// reserved is true if a key with the reserved prefix was seen.
-	reserved bool
+	// sawReserved is true if a key with the reserved prefix was seen.
+	sawReserved bool
 }
 
-func (n *keyMapper) fault() error {
+func (n *keyMapper) err() error {
 	switch {
 	case n.database >= Databases:
 		return fmt.Errorf("%w: there are only the databases 0 to %d", ErrInvalid, Databases-1)
-	case n.reserved:
+	case n.sawReserved:
 		return fmt.Errorf("%w: no key can begin with the bytes ff fe 66 6c 6f 74 00 ff", ErrInvalid)
 	}
 	return nil
 }
 
-// key changes a key, or a bound of a range. An empty one stays empty.
-func (n *keyMapper) key(name *[]byte) {
+// mapKey rewrites a key, or a bound of a range. An empty one stays empty.
+func (n *keyMapper) mapKey(name *[]byte) {
 	if len(*name) > 0 {
-		n.prefix(name)
+		n.mapPrefix(name)
 	}
 }
 
-func (n *keyMapper) prefix(name *[]byte) {
-	n.reserved = n.reserved || keyname.Reserved(*name)
+func (n *keyMapper) mapPrefix(name *[]byte) {
+	n.sawReserved = n.sawReserved || keyname.Reserved(*name)
 	if n.database != 0 {
 		*name = keyname.In(n.database, *name)
 	}
 }
 
-func (n *keyMapper) op(op *flotillav1.Op) {
+func (n *keyMapper) mapOp(op *flotillav1.Op) {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
-		n.key(&o.Get.Key)
+		n.mapKey(&o.Get.Key)
 	case *flotillav1.Op_Put:
-		n.key(&o.Put.Key)
+		n.mapKey(&o.Put.Key)
 	case *flotillav1.Op_Delete:
-		n.key(&o.Delete.Key)
+		n.mapKey(&o.Delete.Key)
 	case *flotillav1.Op_Append:
-		n.key(&o.Append.Key)
+		n.mapKey(&o.Append.Key)
 	case *flotillav1.Op_Incr:
-		n.key(&o.Incr.Key)
+		n.mapKey(&o.Incr.Key)
 	case *flotillav1.Op_Expire:
-		n.key(&o.Expire.Key)
+		n.mapKey(&o.Expire.Key)
 	case *flotillav1.Op_Splice:
-		n.key(&o.Splice.Key)
+		n.mapKey(&o.Splice.Key)
 	case *flotillav1.Op_Scan:
-		n.key(&o.Scan.Start)
-		n.key(&o.Scan.End)
-		n.prefix(&o.Scan.Prefix)
+		n.mapKey(&o.Scan.Start)
+		n.mapKey(&o.Scan.End)
+		n.mapPrefix(&o.Scan.Prefix)
 	case *flotillav1.Op_Clear:
-		n.key(&o.Clear.Start)
-		n.key(&o.Clear.End)
-		n.prefix(&o.Clear.Prefix)
+		n.mapKey(&o.Clear.Start)
+		n.mapKey(&o.Clear.End)
+		n.mapPrefix(&o.Clear.Prefix)
 	case *flotillav1.Op_Run:
 		if n.database != 0 {
 			o.Run.Database = uint32(n.database)

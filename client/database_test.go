@@ -18,14 +18,14 @@ import (
 func TestDatabases(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		zero, ctx := newFakeCluster(t, 1).client(Options{}), within(t, 20*time.Second)
-		r, three, seven := replies{t}, zero.Database(3), zero.Database(7)
+		r, three, seven := resultChecker{t}, zero.Database(3), zero.Database(7)
 		for i, c := range []*Client{zero, three, seven} {
 			_, err := c.Put(ctx, "k", fmt.Append(nil, i))
-			r.done(err)
+			r.wantNoError(err)
 			_, err = c.Hash("h").Incr(ctx, "f", int64(i))
-			r.done(err)
+			r.wantNoError(err)
 			_, err = c.Batch(ctx, PutOp("{a}", nil), IncrOp("b", int64(i)), CommandOp("RPUSH", "l", i))
-			r.done(err)
+			r.wantNoError(err)
 		}
 		for i, c := range []*Client{zero, three, seven} {
 			item, err := c.Get(ctx, "k")
@@ -38,7 +38,7 @@ func TestDatabases(t *testing.T) {
 			r.want(fmt.Sprintf("true b %d", i), fmt.Sprint(result.Succeeded, " ", result.Results[0].Item.Key, " ", string(result.Results[0].Item.Value)), err)
 			var keys []string
 			for item, err := range c.Scan(ctx) {
-				r.done(err)
+				r.wantNoError(err)
 				keys = append(keys, item.Key)
 			}
 			r.want("[b h k l]", keys, nil)
@@ -48,13 +48,13 @@ func TestDatabases(t *testing.T) {
 		}
 
 		reply, err := three.Do(ctx, "COPY", "k", "copy", "DB", 7)
-		r.done(err)
+		r.wantNoError(err)
 		n, err := reply.Int()
 		r.want("1", n, err)
 		item, err := seven.Get(ctx, "copy")
 		r.want("1", string(item.Value), err)
 		_, err = three.Clear(ctx)
-		r.done(err)
+		r.wantNoError(err)
 		for i, c := range []*Client{zero, three, seven} {
 			n, err := c.Count(ctx)
 			r.want([]string{"4", "0", "5"}[i], n, err)
@@ -62,7 +62,7 @@ func TestDatabases(t *testing.T) {
 	})
 }
 
-// TestEveryOperationIsKnown fails if kv.proto has an operation or field that package wire or keyMapper.op does not
+// TestEveryOperationIsKnown fails if kv.proto has an operation or field that package wire or keyMapper.mapOp does not
 // handle. Such an operation would use its key in the wrong database.
 func TestEveryOperationIsKnown(t *testing.T) {
 	kinds := new(flotillav1.Op).ProtoReflect().Descriptor().Oneofs().ByName("op").Fields()
@@ -80,8 +80,8 @@ func TestEveryOperationIsKnown(t *testing.T) {
 		if kind, _, _, _ := wire.Fields(op); kind.Name != string(kinds.Get(i).Name()) || kind.Keyed != (key != nil) || wire.Bytes(op) != size {
 			t.Errorf("package wire describes %s as %+v with %d bytes, not %d", kinds.Get(i).Name(), *kind, wire.Bytes(op), size)
 		}
-		n := keyMapper{database: 3}
-		n.op(op)
+		mapper := keyMapper{database: 3}
+		mapper.mapOp(op)
 		if key != nil && !bytes.Equal(body.Get(key).Bytes(), keyname.In(3, []byte("k"))) {
 			t.Errorf("%s in database 3 uses key %q", kinds.Get(i).Name(), body.Get(key).Bytes())
 		}
@@ -91,23 +91,23 @@ func TestEveryOperationIsKnown(t *testing.T) {
 func TestWrongDatabasesAndNames(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		zero, ctx := newFakeCluster(t, 1).client(Options{}), within(t, 10*time.Second)
-		refused := func(_ any, err error) {
+		wantInvalid := func(_ any, err error) {
 			t.Helper()
 			if !errors.Is(err, ErrInvalid) {
 				t.Errorf("the error is %v, want ErrInvalid", err)
 			}
 		}
 		for _, n := range []int{-1, 16, 259} {
-			refused(zero.Database(n).Get(ctx, "k"))
-			refused(zero.Database(n).Count(ctx))
-			refused(zero.Database(n).Batch(ctx, GetOp("k")))
-			refused(zero.Database(n).Do(ctx, "HLEN", "h"))
+			wantInvalid(zero.Database(n).Get(ctx, "k"))
+			wantInvalid(zero.Database(n).Count(ctx))
+			wantInvalid(zero.Database(n).Batch(ctx, GetOp("k")))
+			wantInvalid(zero.Database(n).Do(ctx, "HLEN", "h"))
 		}
-		others := string(keyname.In(3, []byte("k")))
-		refused(zero.Get(ctx, others))
-		refused(zero.Database(3).Put(ctx, others, nil))
-		refused(zero.Txn().If(Exists(others)).Then(GetOp("k")).Commit(ctx))
-		refused(zero.Count(ctx, Prefix(others[:10])))
-		refused(zero.Do(ctx, "SELECT", 3))
+		storedKey := string(keyname.In(3, []byte("k")))
+		wantInvalid(zero.Get(ctx, storedKey))
+		wantInvalid(zero.Database(3).Put(ctx, storedKey, nil))
+		wantInvalid(zero.Txn().If(Exists(storedKey)).Then(GetOp("k")).Commit(ctx))
+		wantInvalid(zero.Count(ctx, Prefix(storedKey[:10])))
+		wantInvalid(zero.Do(ctx, "SELECT", 3))
 	})
 }

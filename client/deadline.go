@@ -13,24 +13,24 @@ const transferFactor = 30
 
 // deadline is when a call times out, according to Options.Clock. The router enforces it, so a call needs no timer.
 type deadline struct {
-	at time.Time
+	expires time.Time
 	// latest is how far a large transfer may extend the deadline; see routing.Call.DeadlineMax.
 	latest time.Time
 }
 
 // deadlineOf returns the deadline of a context, or else the default one for requests of the given size.
 func (c *Client) deadlineOf(ctx context.Context, bytes int) deadline {
-	if at, given := ctx.Deadline(); given {
-		if c.ownClock {
-			left := time.Until(at)
-			at = c.options.Clock().Add(left)
+	if expires, ok := ctx.Deadline(); ok {
+		if c.hasCustomClock {
+			remaining := time.Until(expires)
+			expires = c.options.Clock().Add(remaining)
 		}
-		return deadline{at: at}
+		return deadline{expires: expires}
 	}
-	d := deadline{at: c.options.Clock().Add(c.options.Timeout).Add(limits.ExtraTime(bytes))}
+	d := deadline{expires: c.options.Clock().Add(c.options.Timeout).Add(limits.ExtraTime(bytes))}
 	// A client inside a node gets no extension, because the node's ports have their own time limits.
 	if c.options.Dialer == Dialer(c.dialer) {
-		d.latest = d.at.Add(transferFactor * min(c.options.Timeout, time.Hour))
+		d.latest = d.expires.Add(transferFactor * min(c.options.Timeout, time.Hour))
 	}
 	return d
 }
@@ -44,12 +44,13 @@ func (c *Client) bounded(ctx context.Context) (context.Context, context.CancelFu
 	return context.WithTimeout(ctx, c.options.Timeout)
 }
 
-// whileReceiving calls wait with a bounded context. It retries after a timeout if a large message was still arriving.
+// whileReceiving calls the function wait with a context that Options.Timeout bounds. After a timeout it calls the
+// function again, if a large message was still arriving.
 func (c *Client) whileReceiving(ctx context.Context, wait func(context.Context) error) (err error) {
 	for range transferFactor {
 		before := c.dialer.longMessages.Load()
-		period, cancel := c.bounded(ctx)
-		err = wait(period)
+		waitCtx, cancel := c.bounded(ctx)
+		err = wait(waitCtx)
 		cancel()
 		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil || c.dialer.longMessages.Load() == before {
 			break

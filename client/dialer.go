@@ -40,22 +40,22 @@ func (t Target) reach() reach.Target {
 }
 
 // Dial implements Dialer.
-func (d *clusterDialer) Dial(ctx context.Context, to Target, deliver func([]*flotillav1.Response, error)) (Conn, error) {
-	in := &inflow{to: deliver, receiving: func() {
+func (d *clusterDialer) Dial(ctx context.Context, target Target, deliver func([]*flotillav1.Response, error)) (Conn, error) {
+	incoming := &inflow{callback: deliver, receiving: func() {
 		d.longMessages.Add(1)
-		d.receiving(to.Addr)
+		d.receiving(target.Addr)
 	}}
-	cc := d.connector.Conn(to.reach(), forCalls, in.count)
-	conn, err := openBatch(ctx, cc, to.ClusterID, in.deliver)
+	cc := d.connector.Conn(target.reach(), forCalls, incoming.count)
+	conn, err := openBatch(ctx, cc, target.ClusterID, incoming.deliver)
 	if err != nil {
 		cc.Close()
-		return nil, foreign(err)
+		return nil, markOtherCluster(err)
 	}
 	return conn, nil
 }
 
 // DialWatches implements WatchDialer.
-func (d *clusterDialer) DialWatches(to Target) (WatchConn, error) {
-	in := newTraffic(func() { d.longMessages.Add(1) })
-	return grpcWatchConn{d.connector.Conn(to.reach(), forWatches, in.count), in}, nil
+func (d *clusterDialer) DialWatches(target Target) (WatchConn, error) {
+	incoming := newTraffic(func() { d.longMessages.Add(1) })
+	return grpcWatchConn{d.connector.Conn(target.reach(), forWatches, incoming.count), incoming}, nil
 }

@@ -38,9 +38,9 @@
 //
 // # Zones
 //
-// With [Options].PreferZone, a replica in the program's zone answers its reads, so that values do not
-// cross zones. The reads stay linearizable, because the replica first asks the leader for its commit
-// index. So latency does not improve. If the replica is down or lags, the leader answers.
+// With [Options].PreferZone, a replica in the application's zone answers the application's reads, so that values do
+// not cross zones. The reads stay linearizable, because the replica first asks the leader for its commit index. So
+// latency does not improve. If the replica is down or lags, the leader answers.
 //
 // Some reads always go to the leader: those with [Lease], Redis commands on keys of several groups, and
 // transactions that compare keys of several shards. The option has no effect on writes and watches.
@@ -91,4 +91,15 @@
 // There is one connection to each node. Requests that are queued while a message is being sent
 // go into the next message together. Large requests get a second connection, and urgent ones a third
 // if the first is congested. Watches share another connection with the stream of shard maps.
+//
+// # Terms in the source
+//
+//   - Shard: a hash bucket of keys. A Raft group serves several shards, and the shard map says which ones.
+//   - Session: numbers the writes of a client, so that a write takes effect once even if it is sent again.
+//   - Lane: the requests of one caller. Those for the same shard take effect in order.
+//   - Link: the client's connections to one node.
+//   - Gate: the semaphore that enforces [Options].CallsMax and [Options].BytesMax.
+//   - Frame: small commands of many callers, which a node's Redis port packs into one request.
+//   - Sign of life: an empty message, with which a node says that it is still working on requests.
+//   - Feature level: a number that says which features a cluster may use. It rises when an upgrade is finished.
 package client

@@ -11,10 +11,9 @@ import (
 
 // Errors that a caller can act on. Match them with errors.Is.
 //
-// If a write fails, look for ErrUnknownOutcome first. Such an error may match others too,
-// for example ErrUnavailable, which say why. If a write or transaction fails with any other
-// error, it had no effect and will have none. Batch and Clear send several requests, of
-// which some may have succeeded.
+// If a write fails, look for ErrUnknownOutcome first. Such an error may match others too, for example ErrUnavailable,
+// which say why the outcome is unknown. If a write or transaction fails with any other error, it had no effect and
+// will have none. Batch and Clear send several requests, of which some may have succeeded.
 var (
 	// ErrNotFound means that the key does not exist, or that it has no such field, member or element.
 	ErrNotFound = errors.New("no such key")
@@ -71,7 +70,7 @@ var (
 	ErrInternal = errors.New("internal error")
 	// ErrClosed means that the Client, Watcher, Mirror or Subscription has been closed.
 	ErrClosed = errors.New("client closed")
-	// ErrLocked means that TryLock has found a holder of the lock, or a waiter.
+	// ErrLocked means that TryLock has found that another caller holds the lock or waits for it.
 	ErrLocked = errors.New("the lock is taken")
 	// ErrNotHeld means that a Lock has ended: it was lost or unlocked.
 	ErrNotHeld = errors.New("the lock is not held")
@@ -82,10 +81,9 @@ var (
 
 // ConditionError reports a condition that was not met. It matches ErrConditionFailed.
 type ConditionError struct {
-	// Found is the current item. Its Value is set if the condition was IfVersion, IfValue
-	// or DeleteVersion, or with the option Previous. It is nil if the answer had no room for
-	// it, which can happen above 11 MiB: then read the key. If the key does not exist, only Key
-	// is set.
+	// Found is the current item. Its Value is set if the condition was IfVersion, IfValue or DeleteVersion, or with
+	// the option Previous. Value is nil if the response had no room for it, which can happen above 11 MiB: then read
+	// the key. If the key does not exist, only Key is set.
 	Found Item
 	// Present says whether the key exists.
 	Present bool

@@ -198,15 +198,15 @@ func ExampleClient_Eval() {
 		if tonumber(redis.call('GET', KEYS[1])) < tonumber(ARGV[1]) then return false end
 		return redis.call('DECRBY', KEYS[1], ARGV[1])`
 	for range 2 {
-		left, err := c.Eval(ctx, take, []string{"stock"}, 3)
+		remaining, err := c.Eval(ctx, take, []string{"stock"}, 3)
 		if err != nil {
 			log.Fatal(err)
 		}
-		if left.IsNull() {
+		if remaining.IsNull() {
 			fmt.Println("not enough")
 			continue
 		}
-		fmt.Println(left.Int())
+		fmt.Println(remaining.Int())
 	}
 	// Output:
 	// 2 <nil>

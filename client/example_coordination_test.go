@@ -21,7 +21,8 @@ func lead(ctx context.Context, c *client.Client, self string, work func(context.
 	return work(lock.Context(), lock)
 }
 
-// configure calls apply with all settings, at first and after each change, until that returns false.
+// configure calls the function apply with all settings, once at the start and then after each change, until apply
+// returns false.
 func configure(ctx context.Context, c *client.Client, apply func([]client.Item) bool) error {
 	m, err := c.Mirror(ctx, "config/")
 	if err != nil {
@@ -59,7 +60,7 @@ func transfer(ctx context.Context, c *client.Client, from, to string, amount int
 	return c.Update(ctx, func(tx *client.Tx) error { return errors.Join(add(tx, from, -amount), add(tx, to, amount)) })
 }
 
-// listen calls handle with each message on a channel, until that returns false.
+// listen calls the function handle with each message on a channel, until handle returns false.
 func listen(ctx context.Context, s *client.Subscription, handle func(client.Message) bool) error {
 	defer s.Close()
 	for {

@@ -99,9 +99,9 @@ func ExampleClient_Put() {
 
 	// With Previous, the error contains the current value.
 	_, err = c.Put(ctx, "lock", []byte("worker 2"), client.IfAbsent(), client.TTL(30*time.Second), client.Previous())
-	var taken *client.ConditionError
-	if errors.As(err, &taken) {
-		fmt.Printf("locked by %s\n", taken.Found.Value)
+	var conditionErr *client.ConditionError
+	if errors.As(err, &conditionErr) {
+		fmt.Printf("locked by %s\n", conditionErr.Found.Value)
 	}
 
 	// Release the lock, but only if it is still ours.
@@ -249,7 +249,7 @@ func ExampleClient_Txn() {
 	// Output: true
 }
 
-// Without AllOrNothing, the first account would lose the 30.
+// If one increment fails, neither takes effect. Without AllOrNothing, the account "from" would lose the 30.
 func ExampleTxn_AllOrNothing() {
 	c, err := client.New(client.Options{Servers: []string{os.Getenv("FLOTILLA_SERVER")}})
 	if err != nil {
@@ -280,7 +280,7 @@ func ExampleClient_Txn_transfer() {
 	defer c.Close()
 	ctx := context.Background()
 
-	// balances reads two accounts as of one moment.
+	// balances reads two accounts atomically.
 	balances := func(a, b string) (values [2]int, versions [2]uint64, err error) {
 		read, err := c.Txn().Then(client.GetOp(a), client.GetOp(b)).Commit(ctx)
 		for i, r := range read.Results {

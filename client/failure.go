@@ -12,14 +12,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// explained is an error that wraps other errors but has its own text, because joining their texts would be repetitive.
-type explained struct {
-	text string
-	is   []error
+// explainedError is an error that wraps other errors but has its own text, because joining their texts would be repetitive.
+type explainedError struct {
+	text    string
+	wrapped []error
 }
 
-func (e *explained) Error() string   { return e.text }
-func (e *explained) Unwrap() []error { return e.is }
+func (e *explainedError) Error() string   { return e.text }
+func (e *explainedError) Unwrap() []error { return e.wrapped }
 
 // callError is the error of a call that had no effect. Code returns the closest response code, for callers that forward
 // responses, such as the Redis port of a node.
@@ -33,8 +33,8 @@ func (e *callError) Unwrap() error         { return e.err }
 func (e *callError) Code() flotillav1.Code { return e.code }
 func (e *callError) NoSpace() bool         { return errors.Is(e.err, ErrNoSpace) }
 
-// refused is the error of a call that the client did not accept.
-func refused(code flotillav1.Code, err error) error { return &callError{err: err, code: code} }
+// refusalError is the error of a call that the client did not accept.
+func refusalError(code flotillav1.Code, err error) error { return &callError{err: err, code: code} }
 
 // errorOf turns a failure of the router into the caller's error.
 func errorOf(f *routing.Failure) error {
@@ -49,7 +49,7 @@ func errorOf(f *routing.Failure) error {
 func explain(f *routing.Failure) error {
 	detail := detailOf(f)
 	if f.Last == routing.CauseNoSpace {
-		return &explained{detail, []error{ErrNoSpace}}
+		return &explainedError{detail, []error{ErrNoSpace}}
 	}
 	switch f.Reason {
 	case routing.ReasonDeadline:
@@ -66,42 +66,42 @@ func explain(f *routing.Failure) error {
 	case routing.ReasonClosed:
 		return ErrClosed
 	case routing.ReasonCrossShard:
-		return &explained{label(ErrCrossShard.Error(), detail), []error{ErrCrossShard}}
+		return &explainedError{withPrefix(ErrCrossShard.Error(), detail), []error{ErrCrossShard}}
 	case routing.ReasonInvalid:
 		return invalidOrDenied(detail)
 	case routing.ReasonSessionExpired:
-		return &explained{label(ErrSessionExpired.Error(), detail), []error{ErrSessionExpired}}
+		return &explainedError{withPrefix(ErrSessionExpired.Error(), detail), []error{ErrSessionExpired}}
 	}
-	return &explained{label(ErrInternal.Error(), detail), []error{ErrInternal}}
+	return &explainedError{withPrefix(ErrInternal.Error(), detail), []error{ErrInternal}}
 }
 
 // invalidOrDenied converts the message of an INVALID response into an error.
 func invalidOrDenied(message string) error {
 	if strings.HasPrefix(message, wire.Denied) {
-		return &explained{message, []error{ErrDenied}}
+		return &explainedError{message, []error{ErrDenied}}
 	}
 	if strings.HasPrefix(message, protocol.ReadOnly) {
-		return &explained{message, []error{ErrInvalid}}
+		return &explainedError{message, []error{ErrInvalid}}
 	}
-	return &explained{label(ErrInvalid.Error(), message), []error{ErrInvalid}}
+	return &explainedError{withPrefix(ErrInvalid.Error(), message), []error{ErrInvalid}}
 }
 
-// interrupted returns the error for an operation whose context ended first. ended is the context's error, and why
-// describes what the operation was waiting for. The result also matches the remaining arguments.
-func interrupted(ended error, why string, is ...error) error {
-	what := "cancelled"
-	if errors.Is(ended, context.DeadlineExceeded) {
-		what = "timed out"
+// interrupted returns the error for an operation whose context ended before it was complete. ctxErr is the context's
+// error, and detail describes what the operation was waiting for. The result also matches the remaining arguments.
+func interrupted(ctxErr error, detail string, wrapped ...error) error {
+	summary := "cancelled"
+	if errors.Is(ctxErr, context.DeadlineExceeded) {
+		summary = "timed out"
 	}
-	return &explained{label(what, why), append([]error{ended}, is...)}
+	return &explainedError{withPrefix(summary, detail), append([]error{ctxErr}, wrapped...)}
 }
 
-// label returns "what: text", or only text if the two are equal.
-func label(what, text string) string {
-	if text == what {
+// withPrefix returns "prefix: text", or only text if the two are equal.
+func withPrefix(prefix, text string) string {
+	if text == prefix {
 		return text
 	}
-	return what + ": " + text
+	return prefix + ": " + text
 }
 
 // detailOf describes the last attempt.
@@ -115,7 +115,7 @@ func detailOf(f *routing.Failure) string {
 		code == flotillav1.Code_NO_QUORUM, code == flotillav1.Code_UNKNOWN:
 		return f.Message
 	}
-	return label(f.Last.String(), f.Message)
+	return withPrefix(f.Last.String(), f.Message)
 }
 
 // causeErrors are the errors that a call matches because of its last attempt.
@@ -139,7 +139,7 @@ func causeErrors(c routing.Cause) []error {
 	return nil
 }
 
-// codeOf is the response code closest to a failure without effect.
+// codeOf returns the response code that best describes the failure of a call that had no effect.
 func codeOf(f *routing.Failure) flotillav1.Code {
 	switch f.Reason {
 	case routing.ReasonInvalid, routing.ReasonCrossShard:

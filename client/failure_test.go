@@ -13,9 +13,9 @@ import (
 func TestErrorsSayEachFactOnce(t *testing.T) {
 	const noQuorum = "group 3 has no quorum: most of its replicas cannot be reached"
 	for _, test := range []struct {
-		failure routing.Failure
-		is      error
-		want    string
+		failure  routing.Failure
+		sentinel error
+		want     string
 	}{
 		{routing.Failure{Last: routing.Cause(flotillav1.Code_NO_QUORUM), Message: noQuorum}, ErrNoQuorum,
 			"timed out: " + noQuorum},
@@ -38,8 +38,8 @@ func TestErrorsSayEachFactOnce(t *testing.T) {
 		{routing.Failure{Reason: routing.ReasonInvalid, Last: routing.Cause(flotillav1.Code_INVALID), Message: "too long"}, ErrInvalid,
 			"invalid request: too long"},
 	} {
-		if err := errorOf(&test.failure); err.Error() != test.want || !errors.Is(err, test.is) {
-			t.Errorf("got  %v\nwant %s, which is %q", err, test.want, test.is)
+		if err := errorOf(&test.failure); err.Error() != test.want || !errors.Is(err, test.sentinel) {
+			t.Errorf("got  %v\nwant %s, which is %q", err, test.want, test.sentinel)
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// commands runs Redis commands as the nodes do, on keys in any shards.
-func (f *fakeCluster) commands(q *flotillav1.Request) *flotillav1.Response {
+// runCommands runs Redis commands as the nodes do, on keys in any shards.
+func (f *fakeCluster) runCommands(q *flotillav1.Request) *flotillav1.Response {
 	env := &commands.Env{Space: keyspace.New(f, 1_000), Random: rand.New(rand.NewPCG(1, 2))}
 	p := &flotillav1.Response{Compared: true}
 	for _, c := range q.GetCompares() {
@@ -31,13 +31,13 @@ func (f *fakeCluster) commands(q *flotillav1.Request) *flotillav1.Response {
 	}
 	changes, _ := env.Space.Take()
 	for _, c := range changes {
-		h := f.shardOf(c.Key)
-		h.count++
+		shard := f.shardOf(c.Key)
+		shard.writeCount++
 		if c.Deleted {
-			delete(h.items, string(c.Key))
+			delete(shard.items, string(c.Key))
 			continue
 		}
-		h.items[string(c.Key)] = &fakeItem{value: c.Body, version: h.count, expire: c.Expires, kind: c.Kind}
+		shard.items[string(c.Key)] = &fakeItem{value: c.Body, version: shard.writeCount, expire: c.Expires, kind: c.Kind}
 	}
 	return p
 }

@@ -39,8 +39,8 @@ type fakeCluster struct {
 	id      string
 	changed chan struct{}
 	noMap   bool
-	// slow delays each map that is sent.
-	slow time.Duration
+	// mapDelay delays each map that is sent.
+	mapDelay time.Duration
 	// level is the feature level of the cluster.
 	level uint32
 	// prepared holds the prepared parts of transactions, keyed by shard, client and sequence number.
@@ -59,10 +59,10 @@ type fakeCluster struct {
 
 type fakeShard struct {
 	group, generation uint64
-	count             uint64
+	writeCount        uint64
 	items             map[string]*fakeItem
-	// answers holds the response to each write, keyed by client and sequence number. A nil response marks a closed
-	// number.
+	// answers holds the response to each write, keyed by client and sequence number. A nil response means that Outcome
+	// has reported the write as not applied, so it must never take effect.
 	answers map[[2]uint64]*flotillav1.Response
 }
 
@@ -154,14 +154,14 @@ func (f *fakeCluster) client(options Options) *Client {
 	return c
 }
 
-// change calls do with the cluster's lock held.
+// change calls the given function with the cluster's lock held.
 func (f *fakeCluster) change(do func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	do()
 }
 
-// publish announces the current state as a new map. It must be called within change.
+// publish announces the current state as a new map. The caller must hold f.mu, as a function passed to f.change does.
 func (f *fakeCluster) publish() {
 	f.revision++
 	close(f.changed)
@@ -189,7 +189,7 @@ func (f *fakeCluster) wireMap() *flotillav1.ShardMap {
 // GetMap implements the Cluster service.
 func (n *fakeNode) GetMap(ctx context.Context, _ *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error) {
 	f := n.cluster
-	if tick.Sleep(ctx, f.slow) != nil {
+	if tick.Sleep(ctx, f.mapDelay) != nil {
 		return nil, ctx.Err()
 	}
 	f.mu.Lock()
@@ -203,17 +203,17 @@ func (n *fakeNode) GetMap(ctx context.Context, _ *flotillav1.GetMapRequest) (*fl
 // WatchMap implements the Cluster service.
 func (n *fakeNode) WatchMap(q *flotillav1.WatchMapRequest, stream grpc.ServerStreamingServer[flotillav1.ShardMap]) error {
 	f := n.cluster
-	after := q.GetAfterRevision()
+	lastRevision := q.GetAfterRevision()
 	for {
 		f.mu.Lock()
-		m, changed, none := f.wireMap(), f.changed, f.noMap
+		m, changed, noMap := f.wireMap(), f.changed, f.noMap
 		f.mu.Unlock()
-		if none {
+		if noMap {
 			return status.Error(codes.FailedPrecondition, "the cluster is not initialised")
 		}
-		if m.GetRevision() > after {
-			after = m.GetRevision()
-			if tick.Sleep(stream.Context(), f.slow) != nil {
+		if m.GetRevision() > lastRevision {
+			lastRevision = m.GetRevision()
+			if tick.Sleep(stream.Context(), f.mapDelay) != nil {
 				return nil
 			}
 			if err := stream.Send(m); err != nil {
@@ -243,9 +243,9 @@ func (n *fakeNode) Batch(stream grpc.BidiStreamingServer[flotillav1.BatchRequest
 		if err != nil {
 			return nil
 		}
-		var foreign bool
-		n.cluster.change(func() { foreign = m.GetClusterId() != n.cluster.id })
-		if foreign {
+		var isOtherCluster bool
+		n.cluster.change(func() { isOtherCluster = m.GetClusterId() != n.cluster.id })
+		if isOtherCluster {
 			return status.Error(codes.FailedPrecondition, "another cluster")
 		}
 		var answers []*flotillav1.Response
@@ -290,19 +290,19 @@ func (n *fakeNode) serve(q *flotillav1.Request) *flotillav1.Response {
 }
 
 // apply executes a request, at most once for each sequence number.
-func (f *fakeCluster) apply(h *fakeShard, q *flotillav1.Request) *flotillav1.Response {
+func (f *fakeCluster) apply(shard *fakeShard, q *flotillav1.Request) *flotillav1.Response {
 	if o := q.GetOutcome(); o != nil {
-		return h.outcome([2]uint64{o.GetClientId(), o.GetSeq()})
+		return shard.outcome([2]uint64{o.GetClientId(), o.GetSeq()})
 	}
 	key := [2]uint64{q.GetSession().GetClientId(), q.GetSession().GetSeq()}
 	if q.GetSession() != nil {
-		if p, ok := h.answers[key]; ok {
+		if p, ok := shard.answers[key]; ok {
 			if p == nil {
 				return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "the number is closed"}
 			}
-			again := *respCopy(p)
-			again.Replayed = true
-			return &again
+			replay := *respCopy(p)
+			replay.Replayed = true
+			return &replay
 		}
 	}
 	var p *flotillav1.Response
@@ -310,12 +310,12 @@ func (f *fakeCluster) apply(h *fakeShard, q *flotillav1.Request) *flotillav1.Res
 	case q.GetTxn() != nil:
 		p = f.transact(q)
 	case len(q.GetOps()) > 0 && q.GetOps()[0].GetRun() != nil:
-		p = f.commands(q)
+		p = f.runCommands(q)
 	default:
-		p = h.transact(q)
+		p = shard.transact(q)
 	}
 	if q.GetSession() != nil {
-		h.answers[key] = respCopy(p)
+		shard.answers[key] = respCopy(p)
 	}
 	return p
 }
@@ -362,28 +362,28 @@ func (h *fakeShard) holds(cmp *flotillav1.Compare) bool {
 func (h *fakeShard) op(op *flotillav1.Op) *flotillav1.Result {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
-		return h.found(o.Get.GetKey())
+		return h.get(o.Get.GetKey())
 	case *flotillav1.Op_Put:
 		return h.put(o.Put)
 	case *flotillav1.Op_Delete:
-		r := h.found(o.Delete.GetKey())
+		r := h.get(o.Delete.GetKey())
 		if v := o.Delete.GetVersion(); v != 0 && r.GetExisted() && v != r.GetVersion() {
 			r.Status = flotillav1.Result_CONDITION_FAILED
 			return r
 		}
 		if r.Status == flotillav1.Result_DONE {
-			h.count++
+			h.writeCount++
 			delete(h.items, string(o.Delete.GetKey()))
 		}
 		return r
 	case *flotillav1.Op_Append:
-		r := h.found(o.Append.GetKey())
+		r := h.get(o.Append.GetKey())
 		value := append(slices.Clone(r.GetValue()), o.Append.GetValue()...)
 		return h.write(o.Append.GetKey(), value, 0, r.GetExisted(), int64(len(value)))
 	case *flotillav1.Op_Incr:
 		return h.incr(o.Incr)
 	case *flotillav1.Op_Expire:
-		r := h.found(o.Expire.GetKey())
+		r := h.get(o.Expire.GetKey())
 		if r.Status == flotillav1.Result_DONE {
 			h.items[string(o.Expire.GetKey())].expire = o.Expire.GetTtlMs() + o.Expire.GetExpireAtMs()
 		}
@@ -403,7 +403,7 @@ func (h *fakeShard) clear(c *flotillav1.Clear) *flotillav1.Result {
 	return &flotillav1.Result{}
 }
 
-func (h *fakeShard) found(key []byte) *flotillav1.Result {
+func (h *fakeShard) get(key []byte) *flotillav1.Result {
 	item := h.items[string(key)]
 	if item == nil {
 		return &flotillav1.Result{Status: flotillav1.Result_ABSENT}
@@ -415,7 +415,7 @@ func (h *fakeShard) found(key []byte) *flotillav1.Result {
 }
 
 func (h *fakeShard) put(p *flotillav1.Put) *flotillav1.Result {
-	r := h.found(p.GetKey())
+	r := h.get(p.GetKey())
 	ok := true
 	switch p.GetCondition() {
 	case flotillav1.Put_IF_ABSENT:
@@ -439,13 +439,13 @@ func (h *fakeShard) put(p *flotillav1.Put) *flotillav1.Result {
 }
 
 func (h *fakeShard) write(key, value []byte, expire int64, existed bool, number int64) *flotillav1.Result {
-	h.count++
-	h.items[string(key)] = &fakeItem{value: value, version: h.count, expire: expire}
-	return &flotillav1.Result{Version: h.count, Existed: existed, Number: number, ExpireAtMs: expire}
+	h.writeCount++
+	h.items[string(key)] = &fakeItem{value: value, version: h.writeCount, expire: expire}
+	return &flotillav1.Result{Version: h.writeCount, Existed: existed, Number: number, ExpireAtMs: expire}
 }
 
 func (h *fakeShard) incr(i *flotillav1.Incr) *flotillav1.Result {
-	r := h.found(i.GetKey())
+	r := h.get(i.GetKey())
 	n := int64(0)
 	if r.GetExisted() {
 		var err error

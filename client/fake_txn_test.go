@@ -12,10 +12,10 @@ func (f *fakeCluster) transact(q *flotillav1.Request) *flotillav1.Response {
 	case flotillav1.Txn_READ:
 		p := &flotillav1.Response{}
 		for _, part := range txn.GetParts() {
-			h := f.shards[part.GetShard()]
-			answer := &flotillav1.TxnAnswer{Shard: part.GetShard(), Writes: h.count, Changed: part.GetCheck() && part.GetSince() != h.count}
+			shard := f.shards[part.GetShard()]
+			answer := &flotillav1.TxnAnswer{Shard: part.GetShard(), Writes: shard.writeCount, Changed: part.GetCheck() && part.GetSince() != shard.writeCount}
 			if !part.GetCheck() {
-				answer.Results = h.ops(part.GetOps())
+				answer.Results = shard.ops(part.GetOps())
 			}
 			p.Parts = append(p.Parts, answer)
 		}
@@ -26,10 +26,10 @@ func (f *fakeCluster) transact(q *flotillav1.Request) *flotillav1.Response {
 	case flotillav1.Txn_DECIDE:
 		verdict := f.verdict(txn.GetVerdict(), txn.GetParts())
 		p := &flotillav1.Response{Verdict: verdict, Compared: verdict == flotillav1.Txn_COMPARED, Results: f.run(txn.GetParts(), verdict)}
-		for _, n := range txn.GetParticipants() {
-			results := f.run(f.prepared[[3]uint64{n.GetShard(), n.GetClientId(), n.GetSeq()}], verdict)
+		for _, participant := range txn.GetParticipants() {
+			results := f.run(f.prepared[[3]uint64{participant.GetShard(), participant.GetClientId(), participant.GetSeq()}], verdict)
 			if txn.GetResults() {
-				p.Parts = append(p.Parts, &flotillav1.TxnAnswer{Shard: n.GetShard(), Results: results})
+				p.Parts = append(p.Parts, &flotillav1.TxnAnswer{Shard: participant.GetShard(), Results: results})
 			}
 		}
 		f.decided = append(f.decided, txn)
@@ -39,7 +39,8 @@ func (f *fakeCluster) transact(q *flotillav1.Request) *flotillav1.Response {
 	return &flotillav1.Response{}
 }
 
-// verdict returns NOT_COMPARED if a comparison in parts fails, and otherwise soFar.
+// verdict returns NOT_COMPARED if a comparison of one of the parts fails. Otherwise it returns soFar, the verdict of
+// the parts that were checked earlier.
 func (f *fakeCluster) verdict(soFar flotillav1.Txn_Verdict, parts []*flotillav1.TxnPart) flotillav1.Txn_Verdict {
 	for _, part := range parts {
 		for _, cmp := range part.GetCompares() {

@@ -116,7 +116,7 @@ func FuzzWatchAnswers(f *testing.F) {
 		if proto.Unmarshal(b, p) != nil || len(p.Parts) > 100 {
 			return
 		}
-		w := &Watcher{client: c, items: make(chan watchItem, 4), back: make(chan watchBack, 2), ready: make(chan struct{}), unready: 2, watchPosition: watchPosition{delivered: make(map[shardmap.ShardID]delivered)}}
+		w := &Watcher{client: c, items: make(chan watchItem, 4), returnedShards: make(chan shardReturn, 2), ready: make(chan struct{}), unreadyShards: 2, watchPosition: watchPosition{positions: make(map[shardmap.ShardID]shardPosition)}}
 		w.ctx, w.stop = context.WithCancel(t.Context())
 		defer w.stop()
 		s := &watchStream{watcher: w, group: 2, ctx: w.ctx, stop: w.stop, shards: map[shardmap.ShardID]*watchShard{
@@ -125,7 +125,7 @@ func FuzzWatchAnswers(f *testing.F) {
 		}}
 		seen := make(map[int]shardEvents)
 		for _, part := range p.GetParts() {
-			if err := s.part(Target{}, part); err != nil {
+			if err := s.handlePart(Target{}, part); err != nil {
 				if !errors.Is(err, ErrInternal) {
 					t.Fatalf("%v: %v", part, err)
 				}
@@ -146,23 +146,23 @@ func FuzzWatchAnswers(f *testing.F) {
 // shardEvents tracks the events that the user of a watch has received for one shard.
 type shardEvents struct {
 	version uint64
-	// keys is true between a reset and its EventComplete, while the current keys are delivered.
-	keys bool
+	// inReset is true between a reset and its EventComplete, while the current keys are delivered.
+	inReset bool
 }
 
 func (h shardEvents) record(t *testing.T, e *Event) shardEvents {
 	switch {
-	case e.Kind == EventReset && !h.keys:
+	case e.Kind == EventReset && !h.inReset:
 		// The version may go back here, because the group may have been recovered.
 		return shardEvents{e.Version, true}
-	case e.Kind == EventComplete && h.keys && e.Version == h.version:
+	case e.Kind == EventComplete && h.inReset && e.Version == h.version:
 		return shardEvents{h.version, false}
-	case h.keys && e.Kind != EventReset && e.Kind != EventComplete:
+	case h.inReset && e.Kind != EventReset && e.Kind != EventComplete:
 		return h
-	case !h.keys && e.Version > h.version:
+	case !h.inReset && e.Version > h.version:
 		return shardEvents{e.Version, false}
 	}
-	t.Fatalf("got %v of version %d after version %d (during a reset: %t)", e.Kind, e.Version, h.version, h.keys)
+	t.Fatalf("got %v of version %d after version %d (during a reset: %t)", e.Kind, e.Version, h.version, h.inReset)
 	return h
 }
 
@@ -179,8 +179,8 @@ func FuzzReplies(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, err := replyOf(&flotillav1.Result{Value: b})
 		if err != nil {
-			var failed *CommandError
-			if !errors.Is(err, ErrInternal) && !errors.As(err, &failed) {
+			var commandErr *CommandError
+			if !errors.Is(err, ErrInternal) && !errors.As(err, &commandErr) {
 				t.Fatal(err)
 			}
 			return
@@ -194,8 +194,8 @@ func FuzzReplies(f *testing.F) {
 		_, _ = r.Float()
 		_, _ = r.Strings()
 		_, _ = fieldsOf(r)
-		_, _ = second(r)
-		_, _ = scored(r)
+		_, _ = poppedElement(r)
+		_, _ = scoredMembers(r)
 		_, _ = entries(r)
 		_, _ = firstEntries(r)
 		_, _ = claimPage(r)

@@ -18,8 +18,8 @@ type gate struct {
 
 type gateWaiter struct {
 	bytes int
-	// in is closed when the call is admitted or the gate is closed.
-	in chan struct{}
+	// done is closed when the call is admitted or the gate is closed.
+	done chan struct{}
 }
 
 func newGate(callsMax, bytesMax int) *gate {
@@ -30,14 +30,14 @@ func newGate(callsMax, bytesMax int) *gate {
 // still run alone.
 func (g *gate) weight(bytes int) int { return min(bytes, g.bytesMax) }
 
-// try admits a call if that is possible without waiting.
-func (g *gate) try(bytes int) bool {
+// tryEnter admits a call if that is possible without waiting.
+func (g *gate) tryEnter(bytes int) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return len(g.waiting) == 0 && g.enter(g.weight(bytes))
+	return len(g.waiting) == 0 && g.takeRoom(g.weight(bytes))
 }
 
-func (g *gate) enter(weight int) bool {
+func (g *gate) takeRoom(weight int) bool {
 	if g.calls >= g.callsMax || g.bytes+weight > g.bytesMax {
 		return false
 	}
@@ -46,9 +46,9 @@ func (g *gate) enter(weight int) bool {
 	return true
 }
 
-// pass admits a call even if the gate is full. It is for lock renewals and for steps that end a transaction, because
+// forceEnter admits a call even if the gate is full. It is for lock renewals and for steps that end a transaction, because
 // the calls that fill the gate may be waiting for that transaction's locks.
-func (g *gate) pass(bytes int) {
+func (g *gate) forceEnter(bytes int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.calls++
@@ -62,22 +62,22 @@ func (g *gate) wait(ctx context.Context, bytes int) error {
 		g.mu.Unlock()
 		return ErrClosed
 	}
-	if len(g.waiting) == 0 && g.enter(g.weight(bytes)) {
+	if len(g.waiting) == 0 && g.takeRoom(g.weight(bytes)) {
 		g.mu.Unlock()
 		return nil
 	}
-	w := &gateWaiter{bytes: bytes, in: make(chan struct{})}
+	w := &gateWaiter{bytes: bytes, done: make(chan struct{})}
 	g.waiting = append(g.waiting, w)
 	g.mu.Unlock()
 	select {
-	case <-w.in:
-		return g.entered()
+	case <-w.done:
+		return g.errIfClosed()
 	case <-ctx.Done():
 		return g.giveUp(ctx, w)
 	}
 }
 
-func (g *gate) entered() error {
+func (g *gate) errIfClosed() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.closed {
@@ -93,17 +93,17 @@ func (g *gate) giveUp(ctx context.Context, w *gateWaiter) error {
 	for i, other := range g.waiting {
 		if other == w {
 			g.waiting = append(g.waiting[:i], g.waiting[i+1:]...)
-			g.admit()
-			return tooMany(ctx)
+			g.admitWaiters()
+			return tooManyCallsError(ctx)
 		}
 	}
 	if !g.closed {
-		g.exit(w.bytes)
+		g.releaseRoom(w.bytes)
 	}
-	return tooMany(ctx)
+	return tooManyCallsError(ctx)
 }
 
-func tooMany(ctx context.Context) error {
+func tooManyCallsError(ctx context.Context) error {
 	return interrupted(ctx.Err(), "too many calls of this client are in progress")
 }
 
@@ -111,18 +111,18 @@ func tooMany(ctx context.Context) error {
 func (g *gate) leave(bytes int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.exit(bytes)
+	g.releaseRoom(bytes)
 }
 
-func (g *gate) exit(bytes int) {
+func (g *gate) releaseRoom(bytes int) {
 	g.calls--
 	g.bytes -= g.weight(bytes)
-	g.admit()
+	g.admitWaiters()
 }
 
-func (g *gate) admit() {
-	for len(g.waiting) > 0 && g.enter(g.weight(g.waiting[0].bytes)) {
-		close(g.waiting[0].in)
+func (g *gate) admitWaiters() {
+	for len(g.waiting) > 0 && g.takeRoom(g.weight(g.waiting[0].bytes)) {
+		close(g.waiting[0].done)
 		g.waiting = g.waiting[1:]
 	}
 }
@@ -133,7 +133,7 @@ func (g *gate) close() {
 	defer g.mu.Unlock()
 	g.closed = true
 	for _, w := range g.waiting {
-		close(w.in)
+		close(w.done)
 	}
 	g.waiting = nil
 }

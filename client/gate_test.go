@@ -17,7 +17,7 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 	if err := g.wait(ctx, 60); err != nil {
 		t.Fatal(err)
 	}
-	if g.try(60) {
+	if g.tryEnter(60) {
 		t.Fatal("a call entered beyond the byte limit")
 	}
 	entered := make(chan int, 2)
@@ -28,13 +28,13 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 				entered <- i
 			}
 		}()
-		wait.For(t, "it waits", func() bool {
+		wait.For(t, "the call to wait at the gate", func() bool {
 			g.mu.Lock()
 			defer g.mu.Unlock()
 			return len(g.waiting) == waiting+1
 		})
 	}
-	if g.try(1) {
+	if g.tryEnter(1) {
 		t.Fatal("a call entered ahead of the waiting calls")
 	}
 	g.leave(60)
@@ -46,14 +46,14 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 	if g.calls != 0 || g.bytes != 0 {
 		t.Fatalf("%d calls and %d bytes left", g.calls, g.bytes)
 	}
-	if !g.try(1000) {
+	if !g.tryEnter(1000) {
 		t.Fatal("a request larger than the bound must go alone")
 	}
 }
 
 func TestOneWhoGivesUpAtTheGateLeavesNothing(t *testing.T) {
 	g := newGate(1, 100)
-	if !g.try(1) {
+	if !g.tryEnter(1) {
 		t.Fatal("an empty gate refused a call")
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -93,19 +93,19 @@ func TestPastItsBoundSubmitIsBusyAndMethodsWait(t *testing.T) {
 
 func TestOneWhoGivesUpAsItsTurnComesMakesRoomAgain(t *testing.T) {
 	g := newGate(1, 100)
-	g.try(1)
-	w := &gateWaiter{bytes: 1, in: make(chan struct{})}
+	g.tryEnter(1)
+	w := &gateWaiter{bytes: 1, done: make(chan struct{})}
 	g.waiting = append(g.waiting, w)
 	// The waiter is admitted.
 	g.leave(1)
-	<-w.in
+	<-w.done
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	// The waiter gives up at the same time.
 	if err := g.giveUp(ctx, w); !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
 	}
-	if !g.try(1) {
+	if !g.tryEnter(1) {
 		t.Fatal("the room of the waiter that gave up was not released")
 	}
 }
@@ -138,9 +138,9 @@ func TestEndsOfTransactionsPassAFullGate(t *testing.T) {
 		c := f.client(Options{CallsMax: 1})
 		c.Submit(writeRequest(incrOp("k", 1)), func(*flotillav1.Response, error) {})
 		for step, passes := range map[flotillav1.Txn_Step]bool{flotillav1.Txn_RESOLVE: true, flotillav1.Txn_ASK: true, flotillav1.Txn_PREPARE: false} {
-			ended := make(chan error, 1)
-			c.Submit(&flotillav1.Request{Txn: &flotillav1.Txn{Step: step}}, func(_ *flotillav1.Response, err error) { ended <- err })
-			if err := <-ended; passes && err != nil || !passes && !errors.Is(err, ErrInvalid) {
+			errs := make(chan error, 1)
+			c.Submit(&flotillav1.Request{Txn: &flotillav1.Txn{Step: step}}, func(_ *flotillav1.Response, err error) { errs <- err })
+			if err := <-errs; passes && err != nil || !passes && !errors.Is(err, ErrInvalid) {
 				t.Errorf("%v: %v", step, err)
 			}
 		}

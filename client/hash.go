@@ -13,7 +13,7 @@ func (c *Client) Hash(key string, options ...ReadOption) Hash {
 
 // Get returns the value of a field. If the field does not exist, the error matches ErrNotFound.
 func (h Hash) Get(ctx context.Context, field string) ([]byte, error) {
-	return ask(ctx, h.collection, Reply.Bytes, "HGET", h.key, field)
+	return runAndConvert(ctx, h.collection, Reply.Bytes, "HGET", h.key, field)
 }
 
 // MultiGet atomically reads the given fields, and returns those that exist.
@@ -22,7 +22,7 @@ func (h Hash) MultiGet(ctx context.Context, fields ...string) (map[string][]byte
 	if len(fields) == 0 {
 		return found, nil
 	}
-	values, err := ask(ctx, h.collection, Reply.bytes, "HMGET", append([]any{h.key}, anys(fields)...)...)
+	values, err := runAndConvert(ctx, h.collection, Reply.bytes, "HMGET", append([]any{h.key}, toAnySlice(fields)...)...)
 	switch {
 	case err != nil:
 		return nil, err
@@ -39,12 +39,12 @@ func (h Hash) MultiGet(ctx context.Context, fields ...string) (map[string][]byte
 
 // All returns all fields.
 func (h Hash) All(ctx context.Context) (map[string][]byte, error) {
-	return ask(ctx, h.collection, fieldsOf, "HGETALL", h.key)
+	return runAndConvert(ctx, h.collection, fieldsOf, "HGETALL", h.key)
 }
 
 // Len returns the number of fields.
 func (h Hash) Len(ctx context.Context) (int64, error) {
-	return ask(ctx, h.collection, Reply.Int, "HLEN", h.key)
+	return runAndConvert(ctx, h.collection, Reply.Int, "HLEN", h.key)
 }
 
 // Put writes a field.
@@ -62,13 +62,13 @@ func (h Hash) MultiPut(ctx context.Context, fields map[string][]byte) error {
 	return err
 }
 
-// Incr adds by to the decimal 64-bit integer in a field and returns the sum. A field that does not exist
+// Incr adds the given amount to the decimal 64-bit integer in a field and returns the sum. A field that does not exist
 // counts as 0. Errors include ErrNotAnInteger and ErrOverflow.
 func (h Hash) Incr(ctx context.Context, field string, by int64) (int64, error) {
-	return ask(ctx, h.collection, Reply.Int, "HINCRBY", h.key, field, by)
+	return runAndConvert(ctx, h.collection, Reply.Int, "HINCRBY", h.key, field, by)
 }
 
 // Delete deletes fields and returns how many of them existed.
 func (h Hash) Delete(ctx context.Context, fields ...string) (int64, error) {
-	return count(ctx, h.collection, "HDEL", fields)
+	return runOnElements(ctx, h.collection, "HDEL", fields)
 }

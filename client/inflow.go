@@ -25,25 +25,25 @@ type inflow struct {
 
 	// mu serializes the deliveries, and guards the fields below.
 	mu sync.Mutex
-	// to is the callback that receives the deliveries. It is nil after the connection has failed.
-	to func([]*flotillav1.Response, error)
-	// since is when bytes reached inflowBytes, or zero.
-	since time.Time
+	// callback is the callback that receives the deliveries. It is nil after the connection has failed.
+	callback func([]*flotillav1.Response, error)
+	// thresholdTime is when bytes reached inflowBytes, or zero.
+	thresholdTime time.Time
 }
 
 func (f *inflow) deliver(responses []*flotillav1.Response, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.restart()
-	f.to(responses, err)
+	f.callback(responses, err)
 	if err != nil {
-		f.to = nil
+		f.callback = nil
 	}
 }
 
 func (f *inflow) restart() {
 	f.bytes.Store(0)
-	f.since = time.Time{}
+	f.thresholdTime = time.Time{}
 }
 
 func (f *inflow) count(bytes int) {
@@ -52,13 +52,13 @@ func (f *inflow) count(bytes int) {
 	}
 	defer f.mu.Unlock()
 	switch {
-	case f.since.IsZero():
-		f.since = time.Now()
-	case f.to != nil && time.Since(f.since) >= inflowPeriod:
+	case f.thresholdTime.IsZero():
+		f.thresholdTime = time.Now()
+	case f.callback != nil && time.Since(f.thresholdTime) >= inflowPeriod:
 		f.restart()
 		if f.receiving != nil {
 			f.receiving()
 		}
-		f.to(nil, nil)
+		f.callback(nil, nil)
 	}
 }

@@ -31,14 +31,14 @@ type exchange struct {
 func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
 	var receivers sync.WaitGroup
 	defer receivers.Wait()
-	open := make(chan struct{}, exchangesMax)
+	slots := make(chan struct{}, exchangesMax)
 	for ctx.Err() == nil {
 		// This cannot block for ever, because all exchanges end with ctx.
-		open <- struct{}{}
+		slots <- struct{}{}
 		x := &exchange{link: l}
 		requests := x.pack(l.large.next(ctx))
 		if len(requests) == 0 {
-			<-open
+			<-slots
 			continue
 		}
 		streamCtx, cancel := context.WithDeadline(ctx, x.deadline)
@@ -49,10 +49,10 @@ func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
 			} else {
 				// Drop the gRPC status. If another cluster now has the address, the router must not conclude that the
 				// link's earlier requests had no effect.
-				x.fail(errors.New(readable(err).Error()))
+				x.fail(errors.New(readableError(err).Error()))
 			}
 			cancel()
-			<-open
+			<-slots
 		})
 		// gRPC buffers the first message immediately, but blocks on the empty second one until the first has been sent.
 		// This keeps exchanges from competing for a slow link. If sending fails, the receiver gets the error.
@@ -63,14 +63,14 @@ func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
 }
 
 // pack returns the requests for the exchange. It refuses those that have used up most of their time in the queue.
-func (x *exchange) pack(requests []*flotillav1.Request, since []time.Time) (packed []*flotillav1.Request) {
+func (x *exchange) pack(requests []*flotillav1.Request, queuedAt []time.Time) (packed []*flotillav1.Request) {
 	for i, q := range requests {
-		patience := time.Duration(max(q.PatienceMs, q.TimeoutMs)) * time.Millisecond
-		if time.Since(since[i]) > patience-min(patience/8, time.Second) {
+		timeout := time.Duration(max(q.PatienceMs, q.TimeoutMs)) * time.Millisecond
+		if time.Since(queuedAt[i]) > timeout-min(timeout/8, time.Second) {
 			x.refuse(flotillav1.Code_BUSY, "the request has waited too long behind other large ones", q.Id)
 			continue
 		}
-		if end := since[i].Add(patience + time.Duration(q.GraceMs)*time.Millisecond); end.After(x.deadline) {
+		if end := queuedAt[i].Add(timeout + time.Duration(q.GraceMs)*time.Millisecond); end.After(x.deadline) {
 			x.deadline = end
 		}
 		x.ids = append(x.ids, q.Id)
@@ -81,12 +81,12 @@ func (x *exchange) pack(requests []*flotillav1.Request, since []time.Time) (pack
 
 // receive passes the node's messages on until all requests are answered.
 func (x *exchange) receive(stream flotillav1.KV_BatchClient) {
-	for left := len(x.ids); left > 0; {
+	for unanswered := len(x.ids); unanswered > 0; {
 		m, err := stream.Recv()
 		switch {
 		case err == nil:
-			left -= len(m.Responses)
-			x.link.client.responses(x.link.target.Addr, m.Responses)
+			unanswered -= len(m.Responses)
+			x.link.client.handleResponses(x.link.target.Addr, m.Responses)
 			continue
 		case len(stream.Trailer().Get(protocol.UnreadTrailer)) == 0:
 			x.fail(err)
@@ -102,15 +102,15 @@ func (x *exchange) receive(stream flotillav1.KV_BatchClient) {
 // fail ends the link, unless the stream has merely reached its deadline. In that case its calls have timed out too.
 func (x *exchange) fail(err error) {
 	if status.Code(err) != codes.DeadlineExceeded && time.Now().Before(x.deadline) {
-		x.link.received(nil, foreign(err))
+		x.link.received(nil, markOtherCluster(err))
 	}
 }
 
 // refuse gives the router an error response for each request that the node has not read.
-func (x *exchange) refuse(code flotillav1.Code, why string, ids ...uint64) {
+func (x *exchange) refuse(code flotillav1.Code, message string, ids ...uint64) {
 	x.link.client.step(func(r *routing.Router, now time.Time) {
 		for _, id := range ids {
-			r.Response(now, &flotillav1.Response{Id: id, Code: code, Message: why})
+			r.Response(now, &flotillav1.Response{Id: id, Code: code, Message: message})
 		}
 	})
 }

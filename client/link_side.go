@@ -28,37 +28,38 @@ type side struct {
 	// mu guards the fields below.
 	mu    sync.Mutex
 	queue []*flotillav1.Request
-	// since has the time at which each request was queued.
-	since []time.Time
+	// queuedAt has the time at which each request was queued.
+	queuedAt []time.Time
 }
 
 func (s *side) push(q *flotillav1.Request) {
 	s.mu.Lock()
-	at := len(s.queue)
+	position := len(s.queue)
 	if len(q.GetTxn().GetParticipants()) > 0 && requestBytes(q) > admit.Small {
-		// A Decide goes first, because other groups hold locks until it arrives.
-		at = 0
+		// The request that decides a transaction on several groups goes first, because the other groups hold locks
+		// until it arrives.
+		position = 0
 	}
-	s.queue = slices.Insert(s.queue, at, q)
-	s.since = slices.Insert(s.since, at, time.Now())
+	s.queue = slices.Insert(s.queue, position, q)
+	s.queuedAt = slices.Insert(s.queuedAt, position, time.Now())
 	s.mu.Unlock()
 	poke(s.poke)
 }
 
 // next waits for the requests of the next message. It returns none if ctx has ended.
-func (s *side) next(ctx context.Context) (requests []*flotillav1.Request, since []time.Time) {
+func (s *side) next(ctx context.Context) (requests []*flotillav1.Request, queuedAt []time.Time) {
 	for ctx.Err() == nil {
 		s.mu.Lock()
 		n, _ := messageLength(s.queue)
 		requests = append(requests, s.queue[:n]...)
-		since = s.since[:n]
+		queuedAt = s.queuedAt[:n]
 		// Drop the references, because the requests may be large.
 		clear(s.queue[:n])
 		s.queue = s.queue[n:]
-		s.since = s.since[n:]
+		s.queuedAt = s.queuedAt[n:]
 		s.mu.Unlock()
 		if n > 0 {
-			return requests, since
+			return requests, queuedAt
 		}
 		select {
 		case <-s.poke:
@@ -72,17 +73,17 @@ func (s *side) takeAll() []*flotillav1.Request {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	queue := s.queue
-	s.queue, s.since = nil, nil
+	s.queue, s.queuedAt = nil, nil
 	return queue
 }
 
 // divertLarge passes the large requests of a message to their own connection, and returns the others and their size.
-func (l *link) divertLarge(ctx context.Context, first Conn, message []*flotillav1.Request) (small []*flotillav1.Request, bytes int) {
+func (l *link) divertLarge(ctx context.Context, firstConn Conn, message []*flotillav1.Request) (small []*flotillav1.Request, bytes int) {
 	small = message[:0]
 	for _, q := range message {
 		size := requestBytes(q)
 		if size > messageBytesMax || l.direct.Load() && size > admit.Small && len(q.Frame) == 0 {
-			l.startLarge.Do(func() { l.client.wait.Go(func() { l.pumpLarge(ctx, first) }) })
+			l.startLarge.Do(func() { l.client.goroutines.Go(func() { l.pumpLarge(ctx, firstConn) }) })
 			l.large.push(q)
 		} else {
 			small = append(small, q)
@@ -93,17 +94,17 @@ func (l *link) divertLarge(ctx context.Context, first Conn, message []*flotillav
 }
 
 // pumpLarge sends large requests until the link ends. If it fails, it ends the link.
-func (l *link) pumpLarge(ctx context.Context, first Conn) {
+func (l *link) pumpLarge(ctx context.Context, firstConn Conn) {
 	conn, err := l.dialSide(ctx)
 	if err == nil {
 		defer closeWith(ctx, conn)()
 	} else {
 		// The node may be at its connection limit, so share the first connection.
-		conn = first
+		conn = firstConn
 	}
-	switch direct, is := conn.(*grpcConn); {
-	case is:
-		l.exchangeAll(ctx, direct)
+	switch directConn, isDirect := conn.(*grpcConn); {
+	case isDirect:
+		l.exchangeAll(ctx, directConn)
 	case err != nil:
 		l.received(nil, err)
 	default:
@@ -112,7 +113,7 @@ func (l *link) pumpLarge(ctx context.Context, first Conn) {
 }
 
 // pumpUrgent sends urgent requests until the link ends. It connects when the first one comes.
-func (l *link) pumpUrgent(ctx context.Context, first *grpcConn) {
+func (l *link) pumpUrgent(ctx context.Context, firstConn *grpcConn) {
 	requests, _ := l.urgent.next(ctx)
 	if len(requests) == 0 {
 		return
@@ -120,7 +121,7 @@ func (l *link) pumpUrgent(ctx context.Context, first *grpcConn) {
 	conn, err := l.dial(ctx)
 	if err != nil {
 		// The node may be at its connection limit. A separate stream on the first connection also helps.
-		conn, err = openBatch(ctx, first.cc, first.cluster, l.received)
+		conn, err = openBatch(ctx, firstConn.cc, firstConn.cluster, l.received)
 	}
 	if err == nil {
 		defer closeWith(ctx, conn)()
@@ -133,8 +134,8 @@ func (l *link) pumpUrgent(ctx context.Context, first *grpcConn) {
 	l.sendAll(ctx, conn, &l.urgent)
 }
 
-func (l *link) sendAll(ctx context.Context, conn Conn, from *side) {
-	for requests, _ := from.next(ctx); len(requests) > 0; requests, _ = from.next(ctx) {
+func (l *link) sendAll(ctx context.Context, conn Conn, queue *side) {
+	for requests, _ := queue.next(ctx); len(requests) > 0; requests, _ = queue.next(ctx) {
 		if err := conn.Send(requests); err != nil {
 			l.received(nil, err)
 			return
@@ -151,7 +152,7 @@ func (l *link) dialSide(ctx context.Context) (Conn, error) {
 	return conn, err
 }
 
-// closeWith closes a connection when ctx ends, or when the result is called.
+// closeWith closes a connection when ctx ends, or when the returned function is called.
 func closeWith(ctx context.Context, conn Conn) (closeNow func()) {
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	return func() {

@@ -110,11 +110,11 @@ func (f fixedMap) Current() *shardmap.Map   { return f.m }
 func (f fixedMap) Changed() <-chan struct{} { return nil }
 func (f fixedMap) Refresh(uint64)           {}
 
-// delayingDialer makes connections that never respond. Each request is followed by a sign of life while signs is
+// delayingDialer makes connections that never respond. Each request is followed by a sign of life while signsLeft is
 // positive.
 type delayingDialer struct {
-	signs   atomic.Int32
-	deliver func([]*flotillav1.Response, error)
+	signsLeft atomic.Int32
+	deliver   func([]*flotillav1.Response, error)
 }
 
 func (d *delayingDialer) Dial(_ context.Context, _ Target, deliver func([]*flotillav1.Response, error)) (Conn, error) {
@@ -123,7 +123,7 @@ func (d *delayingDialer) Dial(_ context.Context, _ Target, deliver func([]*floti
 }
 
 func (d *delayingDialer) Send([]*flotillav1.Request) error {
-	if d.signs.Add(-1) >= 0 {
+	if d.signsLeft.Add(-1) >= 0 {
 		time.Sleep(100 * time.Millisecond)
 		d.deliver(nil, nil)
 	}
@@ -146,7 +146,7 @@ func TestADelayedReadTimesOutAsBusy(t *testing.T) {
 				t.Fatal(err)
 			}
 			d := new(delayingDialer)
-			d.signs.Store(test.signs)
+			d.signsLeft.Store(test.signs)
 			_, err = f.client(Options{Dialer: d, Maps: fixedMap{m}}).Get(within(t, test.timeout), "k")
 			if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrBusy) != (test.signs > 0) {
 				t.Errorf("%s: got %v", test.name, err)

@@ -13,8 +13,8 @@ func (c *Client) List(key string, options ...ReadOption) List {
 	return List{collection{c, key, options}}
 }
 
-// PushLeft adds elements at the beginning and returns the new length. The last one becomes the first of the
-// list.
+// PushLeft adds elements at the beginning and returns the new length. The last argument becomes the first element of
+// the list.
 func (l List) PushLeft(ctx context.Context, elements ...[]byte) (length int64, err error) {
 	return l.push(ctx, "LPUSH", elements)
 }
@@ -28,7 +28,7 @@ func (l List) push(ctx context.Context, name string, elements [][]byte) (int64, 
 	if len(elements) == 0 {
 		return l.Len(ctx)
 	}
-	return count(ctx, l.collection, name, elements)
+	return runOnElements(ctx, l.collection, name, elements)
 }
 
 // PopLeft removes the first element and returns it. If the list is empty, the error matches ErrNotFound.
@@ -36,27 +36,27 @@ func (l List) push(ctx context.Context, name string, elements [][]byte) (int64, 
 // After ErrUnknownOutcome, the element may be gone. If that must not happen, use a StreamGroup, or move the
 // element to another list with the command LMOVE.
 func (l List) PopLeft(ctx context.Context) ([]byte, error) {
-	return ask(ctx, l.collection, Reply.Bytes, "LPOP", l.key)
+	return runAndConvert(ctx, l.collection, Reply.Bytes, "LPOP", l.key)
 }
 
 // PopRight is like PopLeft for the last element.
 func (l List) PopRight(ctx context.Context) ([]byte, error) {
-	return ask(ctx, l.collection, Reply.Bytes, "RPOP", l.key)
+	return runAndConvert(ctx, l.collection, Reply.Bytes, "RPOP", l.key)
 }
 
 // PopLeftWait is like PopLeft, but if the list is empty it waits for an element until ctx ends. See Client.Do
 // for what happens if an element comes at the same time.
 func (l List) PopLeftWait(ctx context.Context) ([]byte, error) {
-	return ask(ctx, l.collection, second, "BLPOP", l.key, 0)
+	return runAndConvert(ctx, l.collection, poppedElement, "BLPOP", l.key, 0)
 }
 
 // PopRightWait is like PopLeftWait for the last element.
 func (l List) PopRightWait(ctx context.Context) ([]byte, error) {
-	return ask(ctx, l.collection, second, "BRPOP", l.key, 0)
+	return runAndConvert(ctx, l.collection, poppedElement, "BRPOP", l.key, 0)
 }
 
-// second returns the element from a [key, element] reply.
-func second(r Reply) ([]byte, error) {
+// poppedElement returns the element from a [key, element] reply.
+func poppedElement(r Reply) ([]byte, error) {
 	list, err := r.bytes()
 	switch {
 	case err != nil:
@@ -69,12 +69,12 @@ func second(r Reply) ([]byte, error) {
 
 // Range returns the elements from position first to position last, inclusive. Range(ctx, 0, -1) returns all.
 func (l List) Range(ctx context.Context, first, last int64) ([][]byte, error) {
-	return ask(ctx, l.collection, Reply.bytes, "LRANGE", l.key, first, last)
+	return runAndConvert(ctx, l.collection, Reply.bytes, "LRANGE", l.key, first, last)
 }
 
 // Len returns the number of elements.
 func (l List) Len(ctx context.Context) (int64, error) {
-	return ask(ctx, l.collection, Reply.Int, "LLEN", l.key)
+	return runAndConvert(ctx, l.collection, Reply.Int, "LLEN", l.key)
 }
 
 // Trim removes all elements except those that Range would return.

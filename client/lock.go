@@ -28,7 +28,8 @@ const (
 	lockTTLMin     = 100 * time.Millisecond
 	// lockValueBytesMax keeps the queue small, which the node reads for each waiter.
 	lockValueBytesMax = 4 << 10
-	// unlockGrace is how long Unlock or a claim continues after its context has ended.
+	// unlockGrace is how long Unlock continues after its context has ended. It also applies to a claim, the write with
+	// which the first waiter in the queue marks itself as the holder.
 	unlockGrace = time.Second
 )
 
@@ -37,8 +38,9 @@ var lockPauses = backoff.Backoff{First: 10 * time.Millisecond, Most: 250 * time.
 
 // LockTTL sets how long others have to wait if the holder dies. The default is 10 s, and the minimum 100 ms.
 //
-// The client renews a lock after a quarter of its TTL, and gives it up after four fifths. So a lock outlasts an outage
-// of half its TTL. With less than 5 s it may be lost when a node fails.
+// The client renews a lock after a quarter of its TTL. It gives the lock up if four fifths of the TTL pass without a
+// successful renewal. So a lock outlasts an outage of half its TTL. With a TTL below 5 s, the lock may be lost when a
+// node fails.
 func LockTTL(ttl time.Duration) LockOption { return func(s *lockSpec) { s.ttl = ttl } }
 
 // LockValue sets what Client.Holder tells others about the holder, such as its address. The limit is 4 KiB.
@@ -62,7 +64,7 @@ type Lock struct {
 
 	// version is the latest known version of key. Only renew changes it.
 	version uint64
-	// claimed is set before the claim is sent.
+	// claimed is set before the write is sent that marks this lock's entry as the holder.
 	claimed atomic.Bool
 
 	// unlocks counts the calls of Unlock.
@@ -70,10 +72,10 @@ type Lock struct {
 	// vanished is true if the first call of Unlock found the key missing.
 	vanished atomic.Bool
 
-	// mu guards renewed.
+	// mu guards renewedAt.
 	mu sync.Mutex
-	// renewed is when the last successful write of key was sent. The TTL starts later, so this errs on the safe side.
-	renewed time.Time
+	// renewedAt is when the last successful write of key was sent. The TTL starts later, so this errs on the safe side.
+	renewedAt time.Time
 }
 
 var (
@@ -96,9 +98,10 @@ var (
 //
 // To elect a leader, let all candidates call Lock. The holder leads, and the others find it with Client.Holder.
 //
-// Each holder or waiter has a key that begins with name, in the shard to which name hashes. The key that equals name is
-// not used, so a lock may have the name of the key that it guards. A Mirror omits lock keys, but Scan, Watch and Clear
-// treat them like any others. If they are deleted, the holder loses the lock, and the waiters queue up again.
+// Each holder or waiter has a key that begins with the lock's name, in the shard to which the name hashes. The key
+// that equals the name is not used, so a lock may have the name of the key that it guards. A Mirror omits lock keys,
+// but Scan, Watch and Clear treat them like any others. If they are deleted, the holder loses the lock, and the
+// waiters queue up again.
 func (c *Client) Lock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
 	return c.lock(ctx, lockSpec{name: name, waits: true}, options)
 }
@@ -130,7 +133,7 @@ func (c *Client) lock(ctx context.Context, spec lockSpec, options []LockOption) 
 			err = tick.Sleep(ctx, lockPauses.Jittered(tries, c.options.Rand()))
 		}
 	}
-	if unknown, is := errors.AsType[*UnknownOutcomeError](err); is {
+	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		// The caller need not resolve the outcome: if a queue entry was created, it expires.
 		err = unknown.Cause
 	}
@@ -150,11 +153,11 @@ func (s *lockSpec) check() error {
 
 // isTransient reports whether an error may go away if the call is retried.
 func isTransient(err error) bool {
-	if unknown, is := errors.AsType[*UnknownOutcomeError](err); is {
+	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		return !errors.Is(unknown.Cause, ErrClosed)
 	}
-	lasting := []error{ErrClosed, ErrInvalid, ErrDenied, ErrNoSpace, ErrOtherCluster, ErrInternal, ErrLocked}
-	return !slices.ContainsFunc(lasting, func(target error) bool { return errors.Is(err, target) })
+	permanentErrors := []error{ErrClosed, ErrInvalid, ErrDenied, ErrNoSpace, ErrOtherCluster, ErrInternal, ErrLocked}
+	return !slices.ContainsFunc(permanentErrors, func(target error) bool { return errors.Is(err, target) })
 }
 
 // Token returns the fencing token. It is greater than that of every earlier holder of this lock, and never 0. Send it
@@ -209,43 +212,43 @@ func (l *Lock) checkExpiry() time.Duration {
 	now := l.client.options.Clock()
 	l.mu.Lock()
 	// The monotonic clock may stop while the machine sleeps, and the wall clock may be set back.
-	age := max(now.Sub(l.renewed), now.Round(0).Sub(l.renewed))
+	age := max(now.Sub(l.renewedAt), now.Round(0).Sub(l.renewedAt))
 	l.mu.Unlock()
-	left := l.spec.ttl - l.spec.ttl/5 - age
+	remaining := l.spec.ttl - l.spec.ttl/5 - age
 	switch {
 	case l.client.ctx.Err() != nil:
 		l.end(errLockClosed)
-	case left <= 0:
+	case remaining <= 0:
 		l.end(errLockLapsed)
 	}
-	return left
+	return remaining
 }
 
 // keepAlive renews the lock until it ends.
 func (l *Lock) keepAlive() {
-	closing := context.AfterFunc(l.client.ctx, func() { l.end(errLockClosed) })
-	defer closing()
-	lapse := time.AfterFunc(l.checkExpiry(), func() { l.end(errLockLapsed) })
-	defer lapse.Stop()
+	stopWatchingClose := context.AfterFunc(l.client.ctx, func() { l.end(errLockClosed) })
+	defer stopWatchingClose()
+	expiryTimer := time.AfterFunc(l.checkExpiry(), func() { l.end(errLockLapsed) })
+	defer expiryTimer.Stop()
 	period := l.spec.ttl / 4
-	for sent, failures := l.renewed, 0; ; {
-		pause := period - l.client.options.Clock().Sub(sent)
+	for sentAt, failures := l.renewedAt, 0; ; {
+		pause := period - l.client.options.Clock().Sub(sentAt)
 		if failures > 0 {
 			pause = min(period, lockPauses.Jittered(failures-1, l.client.options.Rand()))
 		}
 		if tick.Sleep(l.ctx, min(pause, period)) != nil || l.Err() != nil {
 			return
 		}
-		sent = l.client.options.Clock()
+		sentAt = l.client.options.Clock()
 		if l.renew() != nil {
 			failures++
 			continue
 		}
 		failures = 0
 		l.mu.Lock()
-		l.renewed = sent
+		l.renewedAt = sentAt
 		l.mu.Unlock()
-		lapse.Reset(l.checkExpiry())
+		expiryTimer.Reset(l.checkExpiry())
 	}
 }
 
@@ -294,12 +297,12 @@ func (l *Lock) leave(ctx context.Context) (missing bool, err error) {
 	defer stop()
 	ctx, cancel := withGrace(ctx, unlockGrace)
 	defer cancel()
-	for tries, sure := 0, true; ; tries++ {
+	for tries, outcomesKnown := 0, true; ; tries++ {
 		result, err := l.client.Delete(ctx, l.key)
 		if err == nil {
-			return sure && !result.Existed, nil
+			return outcomesKnown && !result.Existed, nil
 		}
-		sure = sure && !errors.Is(err, ErrUnknownOutcome)
+		outcomesKnown = outcomesKnown && !errors.Is(err, ErrUnknownOutcome)
 		if !isTransient(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
 			return false, err
 		}

@@ -18,8 +18,8 @@ type Holder struct {
 	Value []byte
 }
 
-// handoverMax is how long observers wait for the next caller to claim a lock, before they report it as free. It is
-// longer than the pause of a waiter that polls.
+// handoverMax is how long observers wait for the first waiter to claim a lock, that is, to mark its entry as the
+// holder. After that they report the lock as free. It is longer than the pause of a waiter that polls.
 const handoverMax = time.Second
 
 // holderAt returns the holder of a lock, given the first entry of its queue. handover is true if that entry has not
@@ -33,7 +33,8 @@ func holderAt(first lockqueue.Place) (h Holder, handover bool) {
 
 // Holder returns who holds a lock, and so who has won an election. The error matches ErrNotFound if nobody holds it.
 // While the lock passes to the next caller, Holder waits for up to a second. If that caller has died, nobody holds the
-// lock, but nobody can get it either until the caller's TTL is over: Holder says ErrNotFound, and TryLock ErrLocked.
+// lock, but nobody can get it either until the caller's TTL is over. In that time Holder returns ErrNotFound, and
+// TryLock returns ErrLocked.
 //
 // Holder never returns a caller whose TryLock fails with ErrLocked, or one that gave up or died while waiting, unless
 // that caller uses release 0.4.0. A dead holder is reported until its lock expires. The same may happen for a caller
@@ -103,19 +104,19 @@ func (c *Client) watchHolder(ctx context.Context, name string, yield func(Holder
 
 // mirroredHolder is like Client.holder for a mirror of the queue. changed is closed when the result may be outdated.
 func mirroredHolder(ctx context.Context, m *Mirror, prefix string) (h Holder, changed <-chan struct{}, err error) {
-	late := time.After(handoverMax)
+	timeout := time.After(handoverMax)
 	for m.Err() == nil {
 		changed := m.Changed()
-		first := lockqueue.Search{PrefixBytes: len(prefix), Before: lockqueue.Front}
+		search := lockqueue.Search{PrefixBytes: len(prefix), Before: lockqueue.Front}
 		for _, item := range m.Items() {
-			first.Offer(len(item.Key), item.Value, item.Version)
+			search.Offer(len(item.Key), item.Value, item.Version)
 		}
-		if h, handover := holderAt(first.Found); !handover {
+		if h, handover := holderAt(search.Found); !handover {
 			return h, changed, nil
 		}
 		select {
 		case <-changed:
-		case <-late:
+		case <-timeout:
 			return Holder{}, changed, nil
 		case <-ctx.Done():
 			return Holder{}, nil, ctx.Err()

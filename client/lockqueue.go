@@ -32,15 +32,16 @@ func queuePrefix(name string) (string, error) {
 	if name == "" || len(name) > lockNameBytesMax {
 		return "", fmt.Errorf("%w: the name has %d bytes, want 1 to %d", ErrInvalid, len(name), lockNameBytesMax)
 	}
-	prefix, valid := lockqueue.Prefix(name)
-	if !valid {
+	prefix, ok := lockqueue.Prefix(name)
+	if !ok {
 		return "", fmt.Errorf("%w: the name has braces without a tag between them", ErrInvalid)
 	}
 	return prefix, nil
 }
 
-// placeBefore reads the place just before a token or, if there is none, the first place. Its Token is 0 if the queue is
-// empty. The scan is not a snapshot, but it sees every place that exists for its whole duration.
+// placeBefore reads the last place in the queue whose fencing token is lower than the given one. If there is none, it
+// reads the first place. The result's Token is 0 if the queue is empty. The scan is not a snapshot, but it sees every
+// place that exists for its whole duration.
 func (c *Client) placeBefore(ctx context.Context, name string, token uint64) (key string, p lockqueue.Place, err error) {
 	prefix, err := queuePrefix(name)
 	if err != nil {
@@ -66,9 +67,9 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 		return nil, err
 	}
 	spec.value = bytes.Clone(spec.value)
-	l := &Lock{client: c, spec: spec, key: lockqueue.NewKey(prefix), renewed: c.options.Clock()}
+	l := &Lock{client: c, spec: spec, key: lockqueue.NewKey(prefix), renewedAt: c.options.Clock()}
 	put, err := c.Put(ctx, l.key, lockqueue.Place{Value: spec.value}.Encode(), TTL(spec.ttl))
-	if unknown, is := errors.AsType[*UnknownOutcomeError](err); is {
+	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		l.abandon(ctx, unknown.Write)
 	}
 	if err != nil {
@@ -92,24 +93,24 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 }
 
 // abandon removes a place that may or may not have been created, so that others need not wait until it expires.
-func (l *Lock) abandon(ctx context.Context, w WriteID) {
-	asking, cancel := withGrace(ctx, unlockGrace)
+func (l *Lock) abandon(ctx context.Context, writeID WriteID) {
+	graceCtx, cancel := withGrace(ctx, unlockGrace)
 	defer cancel()
-	if outcome, err := l.client.Outcome(asking, w); err == nil && outcome != NotApplied {
+	if outcome, err := l.client.Outcome(graceCtx, writeID); err == nil && outcome != NotApplied {
 		l.leave(ctx)
 	}
 }
 
 // awaitTurn returns nil when the lock's place is the first in the queue, and is claimed.
 func (l *Lock) awaitTurn(ctx context.Context) error {
-	waiting, cancel := context.WithCancel(ctx)
+	waitCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stop := context.AfterFunc(l.ctx, cancel)
 	defer stop()
 	for tries := 0; ; tries++ {
-		claimed, err := l.step(waiting)
-		if lost := l.Err(); lost != nil {
-			return lost
+		claimed, err := l.claimOrWait(waitCtx)
+		if lockErr := l.Err(); lockErr != nil {
+			return lockErr
 		}
 		switch {
 		case claimed:
@@ -120,13 +121,13 @@ func (l *Lock) awaitTurn(ctx context.Context) error {
 			return err
 		default:
 			// Keep the place in the queue during an outage.
-			tick.Sleep(waiting, lockPauses.Jittered(tries, l.client.options.Rand()))
+			tick.Sleep(waitCtx, lockPauses.Jittered(tries, l.client.options.Rand()))
 		}
 	}
 }
 
-// step claims the lock if its place is the first. Otherwise it waits until the place before it may be gone.
-func (l *Lock) step(ctx context.Context) (claimed bool, err error) {
+// claimOrWait claims the lock if its place is the first. Otherwise it waits until the place before it may be gone.
+func (l *Lock) claimOrWait(ctx context.Context) (claimed bool, err error) {
 	switch key, p, err := l.client.placeBefore(ctx, l.spec.name, l.token); {
 	case err != nil:
 		return false, err
@@ -162,15 +163,15 @@ func (l *Lock) claim(ctx context.Context) error {
 // that is unknown.
 func (l *Lock) writePlace(ctx context.Context, claimed bool, condition PutOption) (version uint64, err error) {
 	place := lockqueue.Place{Token: l.token, Claimed: claimed, Value: l.spec.value}
-	k := newPut(l.key, place.Encode(), []PutOption{condition, TTL(l.spec.ttl)})
-	defer k.release()
-	k.call.Urgent = true
-	result, err := k.run(ctx, l.client, "put", l.key)
-	if unmet, is := errors.AsType[*ConditionError](err); is {
-		if !unmet.Present {
+	call := newPut(l.key, place.Encode(), []PutOption{condition, TTL(l.spec.ttl)})
+	defer call.release()
+	call.call.Urgent = true
+	result, err := call.run(ctx, l.client, "put", l.key)
+	if conditionErr, ok := errors.AsType[*ConditionError](err); ok {
+		if !conditionErr.Present {
 			l.end(errLockDeleted)
 		}
-		return unmet.Found.Version, err
+		return conditionErr.Found.Version, err
 	}
 	return result.GetVersion(), err
 }
@@ -216,7 +217,7 @@ func (c *Client) watchAsHolder(ctx context.Context, key string) error {
 }
 
 func (c *Client) watchUntilGone(ctx context.Context, key string) error {
-	if _, able := c.options.Dialer.(WatchDialer); !able {
+	if _, ok := c.options.Dialer.(WatchDialer); !ok {
 		return errNoWatch
 	}
 	w, err := c.Watch(ctx, key, WithState(), endIfBusy)

@@ -26,9 +26,9 @@ func (o *Options) logsIn() bool { return o.User != "" || o.Password != "" }
 
 // addLogin replaces the Dialer by one that sends the user and the password with each call.
 func (o *Options) addLogin() error {
-	dialer, is := o.Dialer.(*GRPCDialer)
+	dialer, ok := o.Dialer.(*GRPCDialer)
 	switch {
-	case !is || o.Maps != nil:
+	case !ok || o.Maps != nil:
 		return errors.New("client: Options.User and Password need a GRPCDialer, and no Maps")
 	case len(o.User) > limits.UserNameBytesMax || len(o.Password) > passwordBytesMax:
 		return fmt.Errorf("client: Options.User may have %d bytes, and Password %d",
@@ -46,8 +46,8 @@ type login struct{ user, password string }
 
 func (l login) GetRequestMetadata(ctx context.Context, _ ...string) (map[string]string, error) {
 	if reach.IsProbe(ctx) {
-		// A probe omits the password. It keeps the name, because a node charges a connection to the user of its first
-		// call.
+		// A probe checks which node listens at an address, which may turn out to be a stranger's. So it omits the
+		// password. It keeps the user name, because a node charges a connection to the user of its first call.
 		l.password = ""
 	}
 	return map[string]string{wire.LoginUser: l.user, wire.LoginPassword: l.password}, nil

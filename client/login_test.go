@@ -37,13 +37,13 @@ func TestALoginIsSentOrRefused(t *testing.T) {
 		{Password: strings.Repeat("x", passwordBytesMax+1)},
 	} {
 		o.Servers = []string{"127.0.0.1:1"}
-		if err := o.complete(); err == nil {
+		if err := o.validateAndSetDefaults(); err == nil {
 			t.Errorf("%.40v is accepted", o)
 		}
 	}
 	shared := new(GRPCDialer)
 	o := Options{Servers: []string{"127.0.0.1:1"}, Dialer: shared, User: "app"}
-	if err := o.complete(); err != nil || len(shared.Options) > 0 {
+	if err := o.validateAndSetDefaults(); err != nil || len(shared.Options) > 0 {
 		t.Errorf("%v; the caller's dialer has %d options", err, len(shared.Options))
 	}
 }
@@ -60,8 +60,8 @@ func TestAStrangerAtAnAdvertisedAddressGetsNoPassword(t *testing.T) {
 		go stranger.Serve(l)
 		defer stranger.Stop()
 		c := newFakeCluster(t, 1).client(Options{Password: "secret"})
-		to := Target{Addr: l.Addr().String(), ClusterID: "ours", Node: 2}
-		if _, err := c.options.Dialer.Dial(t.Context(), to, nil); err == nil {
+		target := Target{Addr: l.Addr().String(), ClusterID: "ours", Node: 2}
+		if _, err := c.options.Dialer.Dial(t.Context(), target, nil); err == nil {
 			t.Error("the client takes the stranger for its node")
 		}
 	})

@@ -20,15 +20,15 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// nodesOnly makes the test binary run only the nodes that the examples connect to.
-const nodesOnly = "FLOTILLA_EXAMPLE_NODES"
+// nodesOnlyEnv is the environment variable that makes the test binary run only the nodes that the examples connect to.
+const nodesOnlyEnv = "FLOTILLA_EXAMPLE_NODES"
 
 // TestMain starts the nodes for the examples if any example will run. The nodes run in their own process, because
 // some tests count goroutines.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	switch {
-	case os.Getenv(nodesOnly) != "":
+	case os.Getenv(nodesOnlyEnv) != "":
 		runNodes()
 	case runsExamples(flag.Lookup("test.run").Value.String()):
 		stop := startNodes()
@@ -43,12 +43,12 @@ func TestMain(m *testing.M) {
 // startNodes starts the process with the nodes, and sets the environment variables of the examples.
 func startNodes() (stop func()) {
 	command := exec.Command(must(os.Executable()))
-	command.Env = append(os.Environ(), nodesOnly+"=1")
+	command.Env = append(os.Environ(), nodesOnlyEnv+"=1")
 	command.Stderr = os.Stderr
-	in, out := must(command.StdinPipe()), must(command.StdoutPipe())
+	stdin, stdout := must(command.StdinPipe()), must(command.StdoutPipe())
 	check(command.Start())
 	var names []string
-	lines := bufio.NewScanner(out)
+	lines := bufio.NewScanner(stdout)
 	for lines.Scan() && lines.Text() != "" {
 		name, value, _ := strings.Cut(lines.Text(), "=")
 		check(os.Setenv(name, value))
@@ -59,7 +59,7 @@ func startNodes() (stop func()) {
 		for _, name := range names {
 			check(os.Unsetenv(name))
 		}
-		check(in.Close())
+		check(stdin.Close())
 		check(command.Wait())
 	}
 }
@@ -83,7 +83,7 @@ func runNodes() {
 
 // runsExamples reports whether the flag -run selects an example. Other runs, such as those of
 // fuzz workers, do not wait for nodes.
-func runsExamples(run string) bool {
+func runsExamples(runFlag string) bool {
 	files, _ := filepath.Glob("example*_test.go")
 	if len(files) == 0 {
 		// The test binary was copied elsewhere, so assume that examples run.
@@ -93,14 +93,14 @@ func runsExamples(run string) bool {
 	for _, file := range files {
 		source = append(source, must(os.ReadFile(file))...)
 	}
-	pattern, _, _ := strings.Cut(run, "/")
-	selected, err := regexp.Compile(pattern)
+	pattern, _, _ := strings.Cut(runFlag, "/")
+	selector, err := regexp.Compile(pattern)
 	if err != nil {
 		// The testing package reports the invalid pattern.
 		return false
 	}
-	for _, found := range regexp.MustCompile(`(?m)^func (Example\w*)`).FindAllSubmatch(source, -1) {
-		if selected.Match(found[1]) {
+	for _, match := range regexp.MustCompile(`(?m)^func (Example\w*)`).FindAllSubmatch(source, -1) {
+		if selector.Match(match[1]) {
 			return true
 		}
 	}

@@ -28,13 +28,13 @@ func TestTheManualQuotesTheExamples(t *testing.T) {
 
 // TestTheExamplesAreShort counts the lines that are neither blank nor comments.
 func TestTheExamplesAreShort(t *testing.T) {
-	function := func(name string) string {
+	functionSource := func(name string) string {
 		_, rest, _ := strings.Cut(fileText(t, "example_coordination_test.go"), "\nfunc "+name+"(")
 		body, _, _ := strings.Cut(rest, "\n}\n")
 		return body + "\n}"
 	}
 	for code, limit := range map[string]int{
-		function("lead"): 15, function("configure"): 20, function("transfer"): 15,
+		functionSource("lead"): 15, functionSource("configure"): 20, functionSource("transfer"): 15,
 		fileText(t, "../examples/bank/main.go"): 60,
 	} {
 		lines := 0

@@ -44,12 +44,12 @@ type mapWatch struct {
 	conns  *watchConns
 	logsIn bool
 	logger *slog.Logger
-	// behind signals that Refresh was called.
-	behind chan struct{}
-	// first is the timeout for the first map of a watch.
-	first timeLimit
-	// refresh is the timeout for one GetMap.
-	refresh timeLimit
+	// refreshSignal signals that Refresh was called.
+	refreshSignal chan struct{}
+	// firstTimeout is the timeout for the first map of a watch.
+	firstTimeout timeLimit
+	// refreshTimeout is the timeout for one GetMap.
+	refreshTimeout timeLimit
 
 	// mu guards the fields below.
 	mu      sync.Mutex
@@ -57,45 +57,47 @@ type mapWatch struct {
 	// digest is the digest of the current map.
 	digest  uint64
 	changed chan struct{}
-	// asked is true if a call of Refresh has not been handled yet.
-	asked bool
-	// wanted is the revision that was passed to Refresh.
-	wanted uint64
-	// watched is the address of the node that is being watched.
-	watched string
+	// refreshPending is true if a call of Refresh has not been handled yet.
+	refreshPending bool
+	// staleRevision is the revision that was passed to Refresh.
+	staleRevision uint64
+	// watchedAddr is the address of the node that is being watched.
+	watchedAddr string
 	// err is the error of the last failed attempt to get a map.
 	err error
 }
 
 func newMapWatch(options Options, dialer *clusterDialer) *mapWatch {
 	return &mapWatch{
-		servers: options.Servers,
-		dialer:  dialer,
-		conns:   new(watchConns),
-		logsIn:  options.logsIn(),
-		logger:  options.Logger,
-		behind:  make(chan struct{}, 1),
-		first:   timeLimit{least: mapFirstTimeout},
-		refresh: timeLimit{least: refreshTimeout},
-		changed: make(chan struct{}),
+		servers:        options.Servers,
+		dialer:         dialer,
+		conns:          new(watchConns),
+		logsIn:         options.logsIn(),
+		logger:         options.Logger,
+		refreshSignal:  make(chan struct{}, 1),
+		firstTimeout:   timeLimit{initial: mapFirstTimeout},
+		refreshTimeout: timeLimit{initial: refreshTimeout},
+		changed:        make(chan struct{}),
 	}
 }
 
 // timeLimit is an adaptive timeout. It doubles after each attempt that times out, and is reset by a success. A slow
 // link may need the extra time for a large map.
 type timeLimit struct {
-	least    time.Duration
-	doubling int
+	initial   time.Duration
+	doublings int
 }
 
-func (l *timeLimit) now() time.Duration { return min(l.least<<l.doubling, mapTimeoutFactorMax*l.least) }
+func (l *timeLimit) timeout() time.Duration {
+	return min(l.initial<<l.doublings, mapTimeoutFactorMax*l.initial)
+}
 
-func (l *timeLimit) learn(ok bool, took time.Duration) {
+func (l *timeLimit) recordAttempt(ok bool, elapsed time.Duration) {
 	switch {
 	case ok:
-		l.doubling = 0
-	case took >= l.now() && l.now() < mapTimeoutFactorMax*l.least:
-		l.doubling++
+		l.doublings = 0
+	case elapsed >= l.timeout() && l.timeout() < mapTimeoutFactorMax*l.initial:
+		l.doublings++
 	}
 }
 
@@ -114,17 +116,17 @@ func (w *mapWatch) Changed() <-chan struct{} {
 }
 
 // Refresh implements MapSource. It does nothing if a newer map has arrived.
-func (w *mapWatch) Refresh(after uint64) {
+func (w *mapWatch) Refresh(staleRevision uint64) {
 	w.mu.Lock()
-	if w.current != nil && w.current.Revision > after {
+	if w.current != nil && w.current.Revision > staleRevision {
 		w.mu.Unlock()
 		return
 	}
-	w.wanted = after
-	w.asked = true
+	w.staleRevision = staleRevision
+	w.refreshPending = true
 	w.mu.Unlock()
 	select {
-	case w.behind <- struct{}{}:
+	case w.refreshSignal <- struct{}{}:
 	default:
 	}
 }
@@ -142,20 +144,20 @@ func (w *mapWatch) lastFailure() error {
 // run watches and refreshes until ctx ends.
 func (w *mapWatch) run(ctx context.Context) {
 	var refresher sync.WaitGroup
-	refresher.Go(func() { w.refreshes(ctx) })
+	refresher.Go(func() { w.refreshLoop(ctx) })
 	defer refresher.Wait()
 	pauses := backoff.Backoff{First: mapRetryMin, Most: mapRetryMax}
 	waits := 0
 	for turn := 0; ctx.Err() == nil; turn++ {
-		addr := pickServer(w.known(), turn)
+		addr := pickServer(w.knownAddrs(), turn)
 		began := time.Now()
-		got, err := w.watch(ctx, addr)
-		w.first.learn(got, time.Since(began))
+		gotMap, err := w.watch(ctx, addr)
+		w.firstTimeout.recordAttempt(gotMap, time.Since(began))
 		if ctx.Err() != nil {
 			return
 		}
-		w.failed(fmt.Errorf("%s: %w", addr, readable(err)))
-		if got {
+		w.recordFailure(fmt.Errorf("%s: %w", addr, readableError(err)))
+		if gotMap {
 			waits = 0
 			w.logger.Info("shard map watch ended", slog.String("addr", addr), slog.Any("error", err))
 		}
@@ -166,8 +168,8 @@ func (w *mapWatch) run(ctx context.Context) {
 	}
 }
 
-// watch watches the map at one node until the stream ends. got says whether a map arrived.
-func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error) {
+// watch watches the map at one node until the stream ends. gotMap says whether a map arrived.
+func (w *mapWatch) watch(ctx context.Context, addr string) (gotMap bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	conn, err := w.conns.acquire(w.dialer, w.target(addr))
@@ -181,11 +183,11 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error)
 	if base.Map != nil {
 		request.AfterRevision = base.Map.Revision
 	}
-	first := time.AfterFunc(w.first.now(), cancel)
-	defer first.Stop()
+	firstMapTimer := time.AfterFunc(w.firstTimeout.timeout(), cancel)
+	defer firstMapTimer.Stop()
 	if request.AfterRevision > 0 {
 		// The client has a map, and there may be no newer one to wait for.
-		first.Stop()
+		firstMapTimer.Stop()
 	}
 	stream, err := flotillav1.NewClusterClient(cc).WatchMap(ctx, request)
 	if err != nil {
@@ -195,54 +197,54 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (got bool, err error)
 	for {
 		m, err := stream.Recv()
 		if err != nil {
-			return got, err
+			return gotMap, err
 		}
 		base, err = w.update(base, m)
 		if err != nil {
-			return got, err
+			return gotMap, err
 		}
-		got = true
-		first.Stop()
+		gotMap = true
+		firstMapTimer.Stop()
 	}
 }
 
-// refreshes asks for a newer map after calls of Refresh.
-func (w *mapWatch) refreshes(ctx context.Context) {
+// refreshLoop asks for a newer map after calls of Refresh.
+func (w *mapWatch) refreshLoop(ctx context.Context) {
 	pauses := backoff.Backoff{First: refreshPauseMin, Most: refreshPauseMax, Factor: 1.5}
-	fruitless := 0
-	var before *shardmap.Map
+	unchangedTries := 0
+	var lastMap *shardmap.Map
 	for turn := 0; ; turn++ {
 		idleSince := time.Now()
 		select {
 		case <-ctx.Done():
 			return
-		case <-w.behind:
+		case <-w.refreshSignal:
 		}
 		if time.Since(idleSince) > refreshPauseMax {
-			fruitless = 0
+			unchangedTries = 0
 		}
-		if w.isWanted() {
+		if w.takeRefreshRequest() {
 			began := time.Now()
-			err := w.get(ctx, pickServer(w.others(), turn))
-			w.refresh.learn(err == nil, time.Since(began))
+			err := w.get(ctx, pickServer(w.otherAddrs(), turn))
+			w.refreshTimeout.recordAttempt(err == nil, time.Since(began))
 			if err != nil {
-				w.failed(err)
+				w.recordFailure(err)
 			}
 		}
-		if now := w.Current(); now != before {
-			before = now
-			fruitless = 0
+		if current := w.Current(); current != lastMap {
+			lastMap = current
+			unchangedTries = 0
 		}
-		if tick.Sleep(ctx, pauses.Wait(fruitless)) != nil {
+		if tick.Sleep(ctx, pauses.Wait(unchangedTries)) != nil {
 			return
 		}
-		fruitless++
+		unchangedTries++
 	}
 }
 
 // get asks one node for its map.
 func (w *mapWatch) get(ctx context.Context, addr string) error {
-	ctx, cancel := context.WithTimeout(ctx, w.refresh.now())
+	ctx, cancel := context.WithTimeout(ctx, w.refreshTimeout.timeout())
 	defer cancel()
 	cc := w.dialer.connector.Conn(w.target(addr).reach(), forMaps, nil)
 	defer cc.Close()
@@ -250,7 +252,7 @@ func (w *mapWatch) get(ctx context.Context, addr string) error {
 	request := &flotillav1.GetMapRequest{ChangesSince: new(base.Digest)}
 	m, err := flotillav1.NewClusterClient(cc).GetMap(ctx, request, grpc.WaitForReady(false))
 	if err != nil {
-		return fmt.Errorf("%s: %w", addr, readable(err))
+		return fmt.Errorf("%s: %w", addr, readableError(err))
 	}
 	_, err = w.update(base, m)
 	return err
@@ -283,7 +285,7 @@ func (w *mapWatch) update(base mapcodec.Version, wire *flotillav1.ShardMap) (map
 	return v, nil
 }
 
-func (w *mapWatch) failed(err error) {
+func (w *mapWatch) recordFailure(err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.err = err
@@ -295,22 +297,23 @@ func (w *mapWatch) version() mapcodec.Version {
 	return mapcodec.Version{Map: w.current, Digest: w.digest}
 }
 
-func (w *mapWatch) isWanted() bool {
+// takeRefreshRequest reports whether Refresh was called and no newer map has arrived since. It clears the request.
+func (w *mapWatch) takeRefreshRequest() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	wanted := w.asked && (w.current == nil || w.current.Revision <= w.wanted)
-	w.asked = false
-	return wanted
+	isNeeded := w.refreshPending && (w.current == nil || w.current.Revision <= w.staleRevision)
+	w.refreshPending = false
+	return isNeeded
 }
 
 func (w *mapWatch) setWatched(addr string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.watched = addr
+	w.watchedAddr = addr
 }
 
-// known returns the addresses in Options.Servers and those in the map.
-func (w *mapWatch) known() []string {
+// knownAddrs returns the addresses in Options.Servers and those in the map.
+func (w *mapWatch) knownAddrs() []string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	addrs := slices.Clone(w.servers)
@@ -327,29 +330,29 @@ func (w *mapWatch) known() []string {
 
 // target returns the node that one of the known addresses should lead to.
 func (w *mapWatch) target(addr string) Target {
-	to := Target{Addr: addr}
+	target := Target{Addr: addr}
 	m := w.Current()
 	if m == nil || slices.Contains(w.servers, addr) {
-		return to
+		return target
 	}
-	to.ClusterID = m.ClusterID
+	target.ClusterID = m.ClusterID
 	for _, n := range m.Nodes {
 		if n.Addr == addr && n.State != shardmap.NodeRemoved {
-			to.Node = n.ID
+			target.Node = n.ID
 		}
 	}
-	return to
+	return target
 }
 
-// others returns the known addresses without that of the watched node, unless it is the only one.
-func (w *mapWatch) others() []string {
-	addrs := w.known()
+// otherAddrs returns the known addresses without that of the watched node, unless it is the only one.
+func (w *mapWatch) otherAddrs() []string {
+	addrs := w.knownAddrs()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(addrs) == 1 {
 		return addrs
 	}
-	return slices.DeleteFunc(addrs, func(a string) bool { return a == w.watched })
+	return slices.DeleteFunc(addrs, func(a string) bool { return a == w.watchedAddr })
 }
 
 func pickServer(addrs []string, turn int) string { return addrs[turn%len(addrs)] }

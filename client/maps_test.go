@@ -21,20 +21,20 @@ func TestAMapThatIsBehindIsAskedForElsewhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.setWatched(f.nodes[0].addr)
-		for _, addr := range w.others() {
+		for _, addr := range w.otherAddrs() {
 			if addr == f.nodes[0].addr {
 				t.Fatal("the node that is watched would be asked again")
 			}
 		}
 		w.Refresh(0)
-		if w.isWanted() {
+		if w.takeRefreshRequest() {
 			t.Fatal("a refresh is wanted, although the current map is newer than requested")
 		}
 		w.Refresh(1)
-		if !w.isWanted() {
+		if !w.takeRefreshRequest() {
 			t.Fatal("no refresh is wanted after Refresh")
 		}
-		if w.isWanted() {
+		if w.takeRefreshRequest() {
 			t.Fatal("one Refresh would cause two requests")
 		}
 	})
@@ -48,11 +48,11 @@ func TestTheWatchAndTheRefreshBringNewMaps(t *testing.T) {
 			t.Fatal(err)
 		}
 		f.change(func() { f.publish() })
-		wait.For(t, "the watch brings it", func() bool { return c.Map().Revision == 2 })
+		wait.For(t, "the watch brings revision 2", func() bool { return c.Map().Revision == 2 })
 		// Change the map without notifying the watch.
 		f.change(func() { f.revision++ })
 		c.maps.Refresh(2)
-		wait.For(t, "the refresh brings it", func() bool { return c.Map().Revision == 3 })
+		wait.For(t, "the refresh brings revision 3", func() bool { return c.Map().Revision == 3 })
 	})
 }
 
@@ -80,9 +80,9 @@ func TestAnotherClustersMapIsRefused(t *testing.T) {
 func TestAMapOverASlowLink(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
-		f.slow = 150 * time.Millisecond
+		f.mapDelay = 150 * time.Millisecond
 		w := testMapWatch(t, Options{Servers: f.addrs(), Dialer: f.dialer()})
-		w.first.least, w.refresh.least = 50*time.Millisecond, 50*time.Millisecond
+		w.firstTimeout.initial, w.refreshTimeout.initial = 50*time.Millisecond, 50*time.Millisecond
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan struct{})
 		go func() {
@@ -92,7 +92,7 @@ func TestAMapOverASlowLink(t *testing.T) {
 		wait.For(t, "the watch brings the first map", func() bool { return w.Current() != nil })
 		// Change the map without notifying the watch.
 		f.change(func() { f.revision++ })
-		wait.For(t, "a refresh brings the next", func() bool {
+		wait.For(t, "a refresh brings the next map", func() bool {
 			w.Refresh(1)
 			return w.Current().Revision == 2
 		})

@@ -27,15 +27,15 @@ import (
 // "config{app}/". All its keys are then in one shard.
 //
 // A string of more than 4 MiB that changes while its shard loads may briefly show a newer value and then an older one;
-// see Event. Collections have their Type but no Value. Virtual etcds and the keys of Client.Lock are omitted.
+// see Event. Collections have their Type but no Value. Keys of TypeEtcd and the keys of Client.Lock are omitted.
 //
 // A node of release 0.4.0 may send a transaction in parts, and the initial keys may lack a transaction that was just
 // acknowledged.
 type Mirror struct {
 	watcher  *Watcher
 	database int
-	// keeps reports whether the key of an EventPut belongs in the mirror.
-	keeps func(Event) bool
+	// shouldKeep reports whether the key of an EventPut belongs in the mirror.
+	shouldKeep func(Event) bool
 	// loading holds the shards that are between an EventReset and its EventComplete. Only advance uses it.
 	loading map[int]shardItems
 	// ended is closed when follow has returned.
@@ -45,10 +45,10 @@ type Mirror struct {
 	mu sync.RWMutex
 	// shards holds the keys of the shards that have been loaded.
 	shards map[int]shardItems
-	// current maps each shard to the shardSet that records when it was last confirmed to be up to date.
-	current map[int]*shardSet
-	changed chan struct{}
-	err     error
+	// freshness maps each shard to the shardSet that records when it was last confirmed to be up to date.
+	freshness map[int]*shardSet
+	changed   chan struct{}
+	err       error
 }
 
 // shardItems holds the keys of a shard. It may be nil if there are none.
@@ -67,14 +67,14 @@ func (c *Client) Mirror(ctx context.Context, prefix string) (*Mirror, error) {
 	return m, nil
 }
 
-// isOrdinary reports whether an EventPut is about neither a lock nor a virtual etcd. A mirror cannot follow etcds,
-// because a clear does not say whether it has spared them.
+// isOrdinary reports whether an EventPut is about neither a lock nor a key of TypeEtcd. A mirror cannot follow the
+// latter: some clears do not delete such keys, and an EventClear does not say whether they were deleted.
 func isOrdinary(e Event) bool {
 	return e.Type != TypeEtcd && (e.Expires.IsZero() || !lockqueue.IsPlace(e.Key, e.Value))
 }
 
-func (c *Client) mirror(ctx context.Context, prefix string, keeps func(Event) bool) (*Mirror, error) {
-	began := &shardSet{confirmed: time.Now()}
+func (c *Client) mirror(ctx context.Context, prefix string, shouldKeep func(Event) bool) (*Mirror, error) {
+	initialSet := &shardSet{confirmedAt: time.Now()}
 	// Wait here, because the watch's own context is not cancelled with ctx.
 	if _, err := c.WaitMap(ctx); err != nil {
 		return nil, err
@@ -84,11 +84,11 @@ func (c *Client) mirror(ctx context.Context, prefix string, keeps func(Event) bo
 		return nil, err
 	}
 	m := &Mirror{
-		watcher: w, database: c.database, keeps: keeps, loading: make(map[int]shardItems), ended: make(chan struct{}),
-		shards: make(map[int]shardItems), current: make(map[int]*shardSet), changed: make(chan struct{}),
+		watcher: w, database: c.database, shouldKeep: shouldKeep, loading: make(map[int]shardItems), ended: make(chan struct{}),
+		shards: make(map[int]shardItems), freshness: make(map[int]*shardSet), changed: make(chan struct{}),
 	}
-	for shard := range w.delivered {
-		m.current[int(shard)] = began
+	for shard := range w.positions {
+		m.freshness[int(shard)] = initialSet
 	}
 	err = m.load(ctx)
 	if err == nil && !c.background(m.follow) {
@@ -103,7 +103,7 @@ func (c *Client) mirror(ctx context.Context, prefix string, keeps func(Event) bo
 
 // load returns when each shard of the watch has sent its keys.
 func (m *Mirror) load(ctx context.Context) error {
-	for len(m.shards) < len(m.watcher.delivered) {
+	for len(m.shards) < len(m.watcher.positions) {
 		err := m.watcher.client.whileReceiving(ctx, m.advance)
 		if errors.Is(err, context.DeadlineExceeded) {
 			return interrupted(err, "the keys could not be loaded"+m.watcher.failureSuffix(), ErrUnavailable)
@@ -134,8 +134,8 @@ func (m *Mirror) advance(ctx context.Context) error {
 		switch item, err := m.watcher.nextItem(ctx); {
 		case err != nil:
 			return err
-		case item.confirms != nil:
-			m.confirm(item.confirms)
+		case item.confirmation != nil:
+			m.confirm(item.confirmation)
 		default:
 			m.applyAll(item.events)
 			return nil
@@ -146,12 +146,12 @@ func (m *Mirror) advance(ctx context.Context) error {
 func (m *Mirror) confirm(c *confirmation) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if c.shards.confirmed.IsZero() {
+	if c.shards.confirmedAt.IsZero() {
 		for _, shard := range c.shards.ids {
-			m.current[shard] = c.shards
+			m.freshness[shard] = c.shards
 		}
 	}
-	c.shards.confirmed = c.time
+	c.shards.confirmedAt = c.time
 }
 
 func (m *Mirror) applyAll(events []Event) {
@@ -169,13 +169,13 @@ func (m *Mirror) applyAll(events []Event) {
 
 // apply carries out an event, and reports whether readers see a difference.
 func (m *Mirror) apply(e Event) (changed bool) {
-	into := m.shards
-	_, loading := m.loading[e.Shard]
-	if loading {
-		into = m.loading
+	target := m.shards
+	_, isLoading := m.loading[e.Shard]
+	if isLoading {
+		target = m.loading
 	}
-	items := into[e.Shard]
-	before := len(items)
+	items := target[e.Shard]
+	countBefore := len(items)
 	switch {
 	case e.Kind == EventReset:
 		m.loading[e.Shard] = nil
@@ -188,22 +188,22 @@ func (m *Mirror) apply(e Event) (changed bool) {
 		maps.DeleteFunc(items, func(key string, _ Item) bool {
 			return strings.HasPrefix(key, e.Prefix) && key >= e.Key && (e.End == "" || key < e.End)
 		})
-	case e.Kind == EventPut && m.keeps(e):
+	case e.Kind == EventPut && m.shouldKeep(e):
 		if items == nil {
 			items = make(shardItems)
-			into[e.Shard] = items
+			target[e.Shard] = items
 		}
 		items[e.Key] = Item{Key: e.Key, Value: e.Value, Version: e.Version, Expires: e.Expires, Type: e.Type}
-		return !loading
+		return !isLoading
 	default:
 		delete(items, e.Key)
 	}
-	return !loading && len(items) != before
+	return !isLoading && len(items) != countBefore
 }
 
 // Get returns a key, given with its prefix, and whether it exists. It sends no request. Do not change the item's Value.
 func (m *Mirror) Get(key string) (Item, bool) {
-	shard := shardmap.Shard(keyname.In(m.database, []byte(key)), m.watcher.shards)
+	shard := shardmap.Shard(keyname.In(m.database, []byte(key)), m.watcher.shardCount)
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	item, found := m.shards[int(shard)][key]
@@ -249,8 +249,8 @@ func (m *Mirror) Age() (age time.Duration) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	now := time.Now()
-	for _, current := range m.current {
-		age = max(age, now.Sub(current.confirmed))
+	for _, set := range m.freshness {
+		age = max(age, now.Sub(set.confirmedAt))
 	}
 	return age
 }

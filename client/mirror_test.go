@@ -20,14 +20,14 @@ func TestAMirrorHoldsBackHalfATransaction(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		id := uint64(shardmap.Shard([]byte("{m}"), len(cluster.Shards)))
+		shard := uint64(shardmap.Shard([]byte("{m}"), len(cluster.Shards)))
 		relay := func(_ *flotillav1.WatchRequest, stream watchSender) {
 			for p := <-messages; p != nil; p = <-messages {
 				_ = stream.Send(p)
 			}
 		}
-		f.scripts(func(q *flotillav1.WatchRequest, stream watchSender) {
-			sendParts(stream, part(partBegin, id, 0, 1), part(partStateEnd, id, 0, 1, 1))
+		f.scriptWatches(func(q *flotillav1.WatchRequest, stream watchSender) {
+			sendParts(stream, part(partBegin, shard, 0, 1), part(partStateEnd, shard, 0, 1, 1))
 			relay(q, stream)
 		}, relay, relay)
 		m, err := c.Mirror(t.Context(), "{m}")
@@ -37,24 +37,24 @@ func TestAMirrorHoldsBackHalfATransaction(t *testing.T) {
 		defer m.Close()
 		const lag = time.Hour
 		began := time.Now()
-		send := func(want uint64, unfinished bool, parts ...*flotillav1.WatchPart) {
+		send := func(wantVersion uint64, unfinished bool, parts ...*flotillav1.WatchPart) {
 			t.Helper()
 			messages <- &flotillav1.WatchResponse{Parts: parts, Unfinished: unfinished, LagMs: uint32(lag.Milliseconds())}
 			time.Sleep(time.Second)
-			if got := string(m.Items()[0].Value); got != fmt.Sprint(want) || m.Err() != nil {
-				t.Fatalf("the mirror has version %s, want %d: %v", got, want, m.Err())
+			if got := string(m.Items()[0].Value); got != fmt.Sprint(wantVersion) || m.Err() != nil {
+				t.Fatalf("the mirror has version %s, want %d: %v", got, wantVersion, m.Err())
 			}
 		}
-		send(1, true, part(partChanges, id, 1, 2, 2))
-		send(3, false, part(partChanges, id, 2, 3, 3))
-		send(3, true, part(partChanges, id, 3, 4, 4))
+		send(1, true, part(partChanges, shard, 1, 2, 2))
+		send(3, false, part(partChanges, shard, 2, 3, 3))
+		send(3, true, part(partChanges, shard, 3, 4, 4))
 		messages <- nil
-		send(3, true, part(partBegin, id, 0, 4))
+		send(3, true, part(partBegin, shard, 0, 4))
 		send(4, false)
-		send(4, false, part(partChanges, id, 4, 5, 5), part(partCompacted, id, 0, 6))
+		send(4, false, part(partChanges, shard, 4, 5, 5), part(partCompacted, shard, 0, 6))
 		messages <- nil
-		send(7, false, part(partBegin, id, 0, 7), part(partStateEnd, id, 0, 7, 7))
-		send(7, false, part(partChanges, id, 7, 8))
+		send(7, false, part(partBegin, shard, 0, 7), part(partStateEnd, shard, 0, 7, 7))
+		send(7, false, part(partChanges, shard, 7, 8))
 		if age := m.Age(); age < time.Since(began) {
 			t.Errorf("the age is %v, although the node lags by %v", age, lag)
 		}

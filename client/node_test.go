@@ -49,8 +49,8 @@ func TestCommandsOnANode(t *testing.T) {
 	for range 4 {
 		workers.Go(func() {
 			for {
-				brief, cancel := context.WithTimeout(ctx, 8*time.Millisecond)
-				_, err := c.Do(brief, "BLMOVE", from, to, "LEFT", "RIGHT", 0)
+				shortCtx, cancel := context.WithTimeout(ctx, 8*time.Millisecond)
+				_, err := c.Do(shortCtx, "BLMOVE", from, to, "LEFT", "RIGHT", 0)
 				cancel()
 				if n, lenErr := c.List(to).Len(ctx); lenErr != nil || n == int64(len(elements)) {
 					return
@@ -78,8 +78,8 @@ func TestCommandsOnANode(t *testing.T) {
 	}
 	if r, err := c.Do(ctx, "TTL", to); err != nil {
 		t.Error(err)
-	} else if left, err := r.Int(); left < 3500 || err != nil {
-		t.Errorf("%d seconds left, %v", left, err)
+	} else if seconds, err := r.Int(); seconds < 3500 || err != nil {
+		t.Errorf("%d seconds left, %v", seconds, err)
 	}
 	if r, err := c.Delete(ctx, to); err != nil || !r.Existed {
 		t.Errorf("delete: %+v, %v", r, err)
@@ -97,28 +97,28 @@ func TestPassedTTL(t *testing.T) {
 	c := connect(t)
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
-	_, far := inTwoGroups(t, c, "passed:k")
-	passed := client.TTL(time.Until(time.Now().Add(-time.Microsecond)))
+	_, otherGroupKey := inTwoGroups(t, c, "passed:k")
+	negativeTTL := client.TTL(time.Until(time.Now().Add(-time.Microsecond)))
 	for name, write := range map[string]func(key string) error{
 		"Put": func(key string) error {
-			_, err := c.Put(ctx, key, []byte("new"), passed)
+			_, err := c.Put(ctx, key, []byte("new"), negativeTTL)
 			return err
 		},
 		"CompareAndSwap": func(key string) error {
-			_, err := c.CompareAndSwap(ctx, key, []byte("old"), []byte("new"), passed)
+			_, err := c.CompareAndSwap(ctx, key, []byte("old"), []byte("new"), negativeTTL)
 			return err
 		},
 		"Expire": func(key string) error { return c.Expire(ctx, key, -time.Microsecond) },
 		"Batch": func(key string) error {
-			_, err := c.Batch(ctx, client.PutOp(key, []byte("new"), passed))
+			_, err := c.Batch(ctx, client.PutOp(key, []byte("new"), negativeTTL))
 			return err
 		},
 		"Txn": func(key string) error {
-			_, err := c.Txn().Then(client.PutOp(key, []byte("new"), passed)).Commit(ctx)
+			_, err := c.Txn().Then(client.PutOp(key, []byte("new"), negativeTTL)).Commit(ctx)
 			return err
 		},
 		"Txn in two groups": func(key string) error {
-			_, err := c.Txn().Then(client.PutOp(key, []byte("new"), passed), client.PutOp(far, nil)).Commit(ctx)
+			_, err := c.Txn().Then(client.PutOp(key, []byte("new"), negativeTTL), client.PutOp(otherGroupKey, nil)).Commit(ctx)
 			return err
 		},
 	} {
@@ -142,10 +142,10 @@ func inTwoGroups(t *testing.T, c *client.Client, prefix string) (a, b string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, home := m.Owner([]byte(prefix))
+	_, prefixOwner := m.Owner([]byte(prefix))
 	for i := 0; ; i++ {
 		key := fmt.Sprint(prefix, i)
-		if _, other := m.Owner([]byte(key)); other.Group != home.Group {
+		if _, keyOwner := m.Owner([]byte(key)); keyOwner.Group != prefixOwner.Group {
 			return prefix, key
 		}
 	}
@@ -156,7 +156,7 @@ func inTwoGroups(t *testing.T, c *client.Client, prefix string) (a, b string) {
 func TestAllOrNothingOnANode(t *testing.T) {
 	c, ctx, rng := connect(t), t.Context(), rand.New(rand.NewPCG(1, 2))
 	a, b := inTwoGroups(t, c, "node:whole")
-	whole, plain := c.Database(1), c.Database(2)
+	allOrNothing, plain := c.Database(1), c.Database(2)
 	keys, values := []string{a, b}, []string{"", "1", "01", "20.50", "9223372036854775807"}
 	content := func(c *client.Client) string {
 		r, err := c.Txn().Then(client.GetOp(a), client.GetOp(b)).Commit(ctx)
@@ -184,30 +184,30 @@ func TestAllOrNothingOnANode(t *testing.T) {
 			}
 			return ops
 		}
-		start := []client.Op{client.CommandOp("DEL", a, b), client.CommandOp("SET", key(), value()),
+		setupOps := []client.Op{client.CommandOp("DEL", a, b), client.CommandOp("SET", key(), value()),
 			client.CommandOp("HSET", key(), "f", 1)}
-		start = start[:1+rng.IntN(3)]
+		setupOps = setupOps[:1+rng.IntN(3)]
 		condition := []client.Compare{client.Exists(key()), client.Absent(key()),
 			client.ValueIs(key(), value())}[rng.IntN(3)]
 		then, otherwise := ops(), ops()
-		for _, c := range []*client.Client{whole, plain} {
-			if _, err := c.Txn().Then(start...).Commit(ctx); err != nil {
+		for _, c := range []*client.Client{allOrNothing, plain} {
+			if _, err := c.Txn().Then(setupOps...).Commit(ctx); err != nil {
 				t.Fatal(err)
 			}
 		}
-		before := content(whole)
+		before := content(allOrNothing)
 		want, err := plain.Txn().If(condition).Then(then...).Else(otherwise...).Commit(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := whole.Txn().If(condition).Then(then...).Else(otherwise...).AllOrNothing().Commit(ctx)
-		var failed, foreseen *client.OpError
-		if errors.As(want.Err(), &failed) {
-			if !errors.As(err, &foreseen) || foreseen.Index != failed.Index ||
-				reason(foreseen.Err) != reason(failed.Err) || content(whole) != before {
-				t.Fatalf("%v, want %v; %s has become %s", err, failed, before, content(whole))
+		got, err := allOrNothing.Txn().If(condition).Then(then...).Else(otherwise...).AllOrNothing().Commit(ctx)
+		var wantErr, gotErr *client.OpError
+		if errors.As(want.Err(), &wantErr) {
+			if !errors.As(err, &gotErr) || gotErr.Index != wantErr.Index ||
+				reason(gotErr.Err) != reason(wantErr.Err) || content(allOrNothing) != before {
+				t.Fatalf("%v, want %v; %s has become %s", err, wantErr, before, content(allOrNothing))
 			}
-		} else if err != nil || outcomes(got) != outcomes(want) || content(whole) != content(plain) {
+		} else if err != nil || outcomes(got) != outcomes(want) || content(allOrNothing) != content(plain) {
 			t.Fatalf("on %s: %s, %v; want %s", before, outcomes(got), err, outcomes(want))
 		}
 	}
@@ -236,27 +236,27 @@ func TestAllOrNothingWhileOthersWrite(t *testing.T) {
 	if _, err := c.Batch(ctx, client.DeleteOp(from), client.DeleteOp(to)); err != nil {
 		t.Fatal(err)
 	}
-	var other sync.WaitGroup
-	other.Go(func() {
+	var writer sync.WaitGroup
+	writer.Go(func() {
 		for i := range 60 {
 			if _, err := c.Put(ctx, to, []byte([]string{"text", "0"}[i%2])); err != nil {
 				t.Error(err)
 			}
 		}
 	})
-	paid := int64(0)
+	transfers := int64(0)
 	for range 30 {
 		r, err := c.Txn().Then(client.IncrOp(from, -1), client.IncrOp(to, 1)).AllOrNothing().Commit(ctx)
 		if err == nil {
-			paid++
+			transfers++
 		}
 		if r.Err() != nil || err != nil && !errors.Is(err, client.ErrNotAnInteger) {
 			t.Error(r.Err(), err)
 		}
 	}
-	other.Wait()
-	if left, err := c.Incr(ctx, from, 0); err != nil || left != -paid {
-		t.Errorf("%d transfers have left %d, %v", paid, left, err)
+	writer.Wait()
+	if balance, err := c.Incr(ctx, from, 0); err != nil || balance != -transfers {
+		t.Errorf("%d transfers have left %d, %v", transfers, balance, err)
 	}
 }
 
@@ -273,7 +273,8 @@ func TestClearCountsOnANode(t *testing.T) {
 	}
 }
 
-// The calls of a lane take effect in order, even if the group refuses some of them in a frame.
+// The calls of a lane take effect in order, even if several of them are packed into one request (a frame) and the
+// group refuses some of these.
 func TestALaneOnANode(t *testing.T) {
 	c := connect(t)
 	wait.For(t, "the cluster has frames", func() bool { return c.Map() != nil && c.Map().Level >= protocol.Level4 })

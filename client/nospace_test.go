@@ -11,21 +11,21 @@ import (
 // A write to a full group fails with ErrNoSpace. If an earlier attempt may have had an effect, its outcome is also
 // unknown.
 func TestNoSpaceIsTyped(t *testing.T) {
-	const why = "no space left on the nodes of group 3 (n1, n2)"
-	f := &routing.Failure{Reason: routing.ReasonInvalid, Last: routing.CauseNoSpace, Message: why}
+	const message = "no space left on the nodes of group 3 (n1, n2)"
+	f := &routing.Failure{Reason: routing.ReasonInvalid, Last: routing.CauseNoSpace, Message: message}
 	err := errorOf(f)
 	var coded interface{ Code() flotillav1.Code }
-	if !errors.Is(err, ErrNoSpace) || errors.Is(err, ErrUnknownOutcome) || err.Error() != why || !errors.As(err, &coded) || coded.Code() != flotillav1.Code_INVALID {
+	if !errors.Is(err, ErrNoSpace) || errors.Is(err, ErrUnknownOutcome) || err.Error() != message || !errors.As(err, &coded) || coded.Code() != flotillav1.Code_INVALID {
 		t.Errorf("got %v", err)
 	}
 	// The Redis port of a node checks for this method.
-	var full interface{ NoSpace() bool }
-	if !errors.As(err, &full) || !full.NoSpace() {
+	var noSpaceErr interface{ NoSpace() bool }
+	if !errors.As(err, &noSpaceErr) || !noSpaceErr.NoSpace() {
 		t.Errorf("%v does not tell that there is no space", err)
 	}
 	f.Possible = true
 	err = errorOf(f)
-	if errors.As(err, &full) || !errors.Is(err, ErrUnknownOutcome) || !errors.Is(err, ErrNoSpace) {
+	if errors.As(err, &noSpaceErr) || !errors.Is(err, ErrUnknownOutcome) || !errors.Is(err, ErrNoSpace) {
 		t.Errorf("after an attempt whose outcome is unknown: %v", err)
 	}
 }

@@ -31,8 +31,9 @@ func Follower() ReadOption {
 	return readOption(func(q *flotillav1.Request) { q.Follower = true })
 }
 
-// Stale lets any replica respond immediately if its data is no older than bound. Otherwise the read works as with
-// Follower. The result may miss writes that are more recent than bound. The bound is rounded up to milliseconds.
+// Stale lets any replica respond immediately if its data is no older than the given bound. Otherwise the read works as
+// with Follower. The result may miss writes that are more recent than the bound. The bound is rounded up to
+// milliseconds.
 func Stale(bound time.Duration) ReadOption {
 	return readOption(func(q *flotillav1.Request) {
 		q.Consistency = flotillav1.Consistency_STALE
@@ -47,7 +48,7 @@ type PutOption func(*flotillav1.Put)
 // twoConditions marks a put with two conditions. checkOp refuses it.
 const twoConditions flotillav1.Put_Condition = -1
 
-func condition(p *flotillav1.Put, c flotillav1.Put_Condition) {
+func setCondition(p *flotillav1.Put, c flotillav1.Put_Condition) {
 	if p.Condition != flotillav1.Put_ALWAYS {
 		c = twoConditions
 	}
@@ -56,18 +57,18 @@ func condition(p *flotillav1.Put, c flotillav1.Put_Condition) {
 
 // IfAbsent writes only if the key does not exist.
 func IfAbsent() PutOption {
-	return func(p *flotillav1.Put) { condition(p, flotillav1.Put_IF_ABSENT) }
+	return func(p *flotillav1.Put) { setCondition(p, flotillav1.Put_IF_ABSENT) }
 }
 
 // IfPresent writes only if the key exists.
 func IfPresent() PutOption {
-	return func(p *flotillav1.Put) { condition(p, flotillav1.Put_IF_PRESENT) }
+	return func(p *flotillav1.Put) { setCondition(p, flotillav1.Put_IF_PRESENT) }
 }
 
 // IfVersion writes only if the key has the given version. 0 means that it must not exist.
 func IfVersion(version uint64) PutOption {
 	return func(p *flotillav1.Put) {
-		condition(p, flotillav1.Put_IF_VERSION)
+		setCondition(p, flotillav1.Put_IF_VERSION)
 		p.Version = version
 	}
 }
@@ -75,7 +76,7 @@ func IfVersion(version uint64) PutOption {
 // IfValue writes only if the key has the given value.
 func IfValue(value []byte) PutOption {
 	return func(p *flotillav1.Put) {
-		condition(p, flotillav1.Put_IF_VALUE)
+		setCondition(p, flotillav1.Put_IF_VALUE)
 		p.Expected = value
 	}
 }

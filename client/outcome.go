@@ -45,9 +45,9 @@ func (o Outcome) String() string {
 // Outcome finds out whether a write or transaction that failed with ErrUnknownOutcome took effect.
 // If it has not taken effect by then, it never will, so the caller can safely repeat it.
 //
-// Ask soon. The shard remembers the write for less than an hour, and only until this client has
-// sent 256 more writes to the shard that w names. If the write has shared a request with others,
-// that can be another shard of its group.
+// Ask soon. The shard remembers the write for less than an hour, and only until this client has sent 256 more writes
+// to the shard w.Shard. If the write has shared a request with other writes, w.Shard may not be the shard of its key,
+// but another shard of the same group.
 func (c *Client) Outcome(ctx context.Context, w WriteID) (Outcome, error) {
 	p, err := c.do(ctx, &flotillav1.Request{
 		Shard:   uint64(w.Shard),
@@ -76,6 +76,6 @@ func conditionsFailed(p *flotillav1.Response) bool {
 	if !p.GetCompared() {
 		return true
 	}
-	unmet := func(r *flotillav1.Result) bool { return r.GetStatus() == flotillav1.Result_CONDITION_FAILED }
-	return len(p.GetResults()) > 0 && !slices.ContainsFunc(p.GetResults(), func(r *flotillav1.Result) bool { return !unmet(r) })
+	conditionFailed := func(r *flotillav1.Result) bool { return r.GetStatus() == flotillav1.Result_CONDITION_FAILED }
+	return len(p.GetResults()) > 0 && !slices.ContainsFunc(p.GetResults(), func(r *flotillav1.Result) bool { return !conditionFailed(r) })
 }

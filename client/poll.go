@@ -25,8 +25,9 @@ var pollPauses = backoff.Backoff{First: 20 * time.Millisecond, Most: 500 * time.
 // endIfBusy is the WatchOption of a caller that can poll.
 func endIfBusy(s *watchSpec) { s.endsIfBusy = true }
 
-// watchOrPoll runs watch. If that fails with errNoWatch, it calls poll repeatedly for a while, and then tries watch
-// again. It returns when watch has any other result, or when poll is done or fails.
+// watchOrPoll calls the function watch. If that fails with errNoWatch, it calls the function poll repeatedly for a
+// while, and then tries to watch again. It returns when the watch has any other result, or when a poll is done or
+// fails.
 func (c *Client) watchOrPoll(ctx context.Context, watch func() error, poll func() (done bool, err error)) error {
 	for tries, polls := 0, 0; ; tries++ {
 		began := time.Now()
@@ -37,7 +38,7 @@ func (c *Client) watchOrPoll(ctx context.Context, watch func() error, poll func(
 			// The watch worked for a while, so reset the backoff.
 			tries, polls = 0, 0
 		}
-		for again := time.Now().Add(rewatchPauses.Jittered(tries, c.options.Rand())); time.Now().Before(again); polls++ {
+		for rewatchAt := time.Now().Add(rewatchPauses.Jittered(tries, c.options.Rand())); time.Now().Before(rewatchAt); polls++ {
 			if err := tick.Sleep(ctx, pollPauses.Jittered(polls, c.options.Rand())); err != nil {
 				return err
 			}

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// stubWatches is a dialer whose requests work, and whose watches go no further than a function.
+// stubWatches is a dialer whose requests work normally. Its watches never reach a node: they only call the function in
+// the field watch.
 type stubWatches struct {
 	Dialer
 	watch                  func(context.Context) (WatchStream, error)
@@ -87,12 +88,12 @@ func TestHoldersLeaveWatchesToWaiters(t *testing.T) {
 func TestShortLocksOpenFewConnections(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		_, c, d := withStubWatches(t, 5, silentWatch)
-		hold := func(duration time.Duration, dials, closes int64) {
+		hold := func(duration time.Duration, wantDials, wantCloses int64) {
 			t.Helper()
 			l := mustLock(t, c, "job")
 			time.Sleep(duration)
-			if err := l.Unlock(t.Context()); err != nil || d.dials.Load() != dials || d.closes.Load() != closes {
-				t.Fatalf("%d dials and %d closes, want %d and %d: %v", d.dials.Load(), d.closes.Load(), dials, closes, err)
+			if err := l.Unlock(t.Context()); err != nil || d.dials.Load() != wantDials || d.closes.Load() != wantCloses {
+				t.Fatalf("%d dials and %d closes, want %d and %d: %v", d.dials.Load(), d.closes.Load(), wantDials, wantCloses, err)
 			}
 		}
 		hold(holderWatchDelay/2, 0, 0)
@@ -150,17 +151,17 @@ func TestAPopWithoutAWatchOutlastsAnOutage(t *testing.T) {
 func TestAFullConnectionGetsNoFurtherWatch(t *testing.T) {
 	const nodeStreamsMax = 1024
 	var conns watchConns
-	var taken []*watchConn
+	var acquired []*watchConn
 	d := new(stubWatches)
 	for range 2*nodeStreamsMax + 1 {
 		conn, err := conns.acquire(d, Target{Addr: "node"})
 		if err != nil || conn.users > nodeStreamsMax {
 			t.Fatalf("got %+v, %v", conn, err)
 		}
-		taken = append(taken, conn)
+		acquired = append(acquired, conn)
 	}
-	conns.release(taken[0], true)
-	for _, conn := range taken[1:] {
+	conns.release(acquired[0], true)
+	for _, conn := range acquired[1:] {
 		conns.releaseHealthy(conn)
 	}
 	conns.close()

@@ -13,7 +13,7 @@ import (
 type Reply struct{ value reply.Reply }
 
 var (
-	errNull            = &explained{"nothing found", []error{ErrNotFound}}
+	errNull            = &explainedError{"nothing found", []error{ErrNotFound}}
 	errNoList          = errors.New("the reply is not a list")
 	errIsAList         = errors.New("the reply is a list")
 	errUnexpectedReply = fmt.Errorf("%w: the reply does not fit the command", ErrInternal)
@@ -85,25 +85,25 @@ func (r Reply) List() ([]Reply, error) {
 	case reply.KindNull, reply.KindNullArray:
 		return nil, errNull
 	case reply.KindBulks, reply.KindBulkMap, reply.KindBulkSet:
-		return each(v.List, 1, func(b [][]byte) reply.Reply {
+		return toReplies(v.List, 1, func(b [][]byte) reply.Reply {
 			if b[0] == nil {
 				return reply.Null()
 			}
 			return reply.Bulk(b[0])
 		}), nil
 	case reply.KindPairMap:
-		return each(v.Elems, 2, func(pair []reply.Reply) reply.Reply { return reply.Array(pair...) }), nil
+		return toReplies(v.Elems, 2, func(pair []reply.Reply) reply.Reply { return reply.Array(pair...) }), nil
 	case reply.KindArray, reply.KindMap, reply.KindSet, reply.KindPairs:
-		return each(v.Elems, 1, func(e []reply.Reply) reply.Reply { return e[0] }), nil
+		return toReplies(v.Elems, 1, func(e []reply.Reply) reply.Reply { return e[0] }), nil
 	}
 	return nil, errNoList
 }
 
-// each converts each group of n elements into one Reply.
-func each[T any](elements []T, n int, of func([]T) reply.Reply) []Reply {
+// toReplies converts each group of n elements into one Reply.
+func toReplies[T any](elements []T, n int, convert func([]T) reply.Reply) []Reply {
 	replies := make([]Reply, 0, len(elements)/n)
 	for ; len(elements) >= n; elements = elements[n:] {
-		replies = append(replies, Reply{of(elements[:n])})
+		replies = append(replies, Reply{convert(elements[:n])})
 	}
 	return replies
 }
@@ -131,7 +131,7 @@ func (r Reply) bytes() ([][]byte, error) {
 		// Avoid a conversion, because the list may be huge.
 		return r.value.List, nil
 	}
-	return groups(r, 1, func(e []Reply) ([]byte, error) {
+	return convertChunks(r, 1, func(e []Reply) ([]byte, error) {
 		if e[0].IsNull() {
 			return nil, nil
 		}
@@ -139,8 +139,8 @@ func (r Reply) bytes() ([][]byte, error) {
 	})
 }
 
-// groups converts the elements of a list, n at a time.
-func groups[T any](r Reply, n int, convert func([]Reply) (T, error)) ([]T, error) {
+// convertChunks converts the elements of a list, n at a time.
+func convertChunks[T any](r Reply, n int, convert func([]Reply) (T, error)) ([]T, error) {
 	list, err := r.List()
 	if err != nil {
 		return nil, err
@@ -150,11 +150,11 @@ func groups[T any](r Reply, n int, convert func([]Reply) (T, error)) ([]T, error
 	}
 	all := make([]T, 0, len(list)/n)
 	for ; len(list) > 0; list = list[n:] {
-		one, err := convert(list[:n])
+		value, err := convert(list[:n])
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, one)
+		all = append(all, value)
 	}
 	return all, nil
 }

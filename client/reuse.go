@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client/routing"
 )
 
-// A call with its request and response takes more than a kilobyte. Allocating that costs more than sending the call in
-// a frame, so the most frequent kinds of calls are pooled.
+// A call with its request and response takes more than a kilobyte. Allocating that costs more than sending the call,
+// if it shares a request with other small calls (a frame). So the most frequent kinds of calls are pooled.
 
 // framePendings pools the calls that have a Request.Frame.
 var framePendings = sync.Pool{New: func() any { return &pending{call: routing.Call{Memory: new(flotillav1.Response)}} }}
@@ -85,7 +85,8 @@ func newPut(key string, value []byte, options []PutOption) *keyCall {
 	return k
 }
 
-// run is like Client.doChecked. The result is valid until release, but its value stays valid afterwards.
+// run is like Client.doChecked. The Result is valid only until k.release is called, but the bytes of its Value stay
+// valid afterwards.
 func (k *keyCall) run(ctx context.Context, c *Client, operation, key string) (*flotillav1.Result, error) {
 	p, err := c.await(ctx, &k.pending)
 	return checkedResult(operation, key, answer{p, err})

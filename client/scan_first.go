@@ -59,24 +59,24 @@ func (s *merge) narrow() {
 
 // readWave reads first pages of up to size keys from some shards, and adds their cursors to the heap.
 func (s *merge) readWave(ctx context.Context, m *shardmap.Map, shards []uint32, size int) error {
-	var all []chan firstPages
+	var pendingReads []chan firstPages
 	for len(shards) > 0 {
-		run, rest := shardscan.Cut(m, shards)
-		read := make(chan firstPages, 1)
-		all = append(all, read)
+		groupShards, rest := shardscan.Cut(m, shards)
+		result := make(chan firstPages, 1)
+		pendingReads = append(pendingReads, result)
 		shards = rest
-		s.wait.Go(func() {
+		s.fetches.Go(func() {
 			select {
 			case s.slots <- struct{}{}:
 				defer func() { <-s.slots }()
-				read <- s.readRun(ctx, run, size)
+				result <- s.readGroupShards(ctx, groupShards, size)
 			case <-ctx.Done():
-				read <- firstPages{err: ctx.Err()}
+				result <- firstPages{err: ctx.Err()}
 			}
 		})
 	}
-	for _, read := range all {
-		first := <-read
+	for _, result := range pendingReads {
+		first := <-result
 		if first.err != nil {
 			return first.err
 		}
@@ -93,18 +93,18 @@ func (s *merge) readWave(ctx context.Context, m *shardmap.Map, shards []uint32, 
 	return nil
 }
 
-// firstPages is the result of readRun. It has a cursor for each shard that may have keys.
+// firstPages is the result of readGroupShards. It has a cursor for each shard that may have keys.
 type firstPages struct {
 	cursors []*cursor
 	err     error
 }
 
-// readRun reads the first pages of some shards of a group.
-func (s *merge) readRun(ctx context.Context, run []uint32, size int) (first firstPages) {
-	for len(run) > 0 {
-		q := shardscan.Ask(s.spec.request(0, s.spec.start, size), run, 0)
+// readGroupShards reads the first pages of some shards of a group.
+func (s *merge) readGroupShards(ctx context.Context, groupShards []uint32, size int) (first firstPages) {
+	for len(groupShards) > 0 {
+		q := shardscan.Ask(s.spec.request(0, s.spec.start, size), groupShards, 0)
 		response, err := s.client.do(ctx, q)
-		pages, done, err := pagesOf(run, answer{response, err})
+		pages, shardsDone, err := pagesOf(groupShards, answer{response, err})
 		if err != nil {
 			return firstPages{err: err}
 		}
@@ -114,12 +114,12 @@ func (s *merge) readRun(ctx context.Context, run []uint32, size int) (first firs
 				return firstPages{err: p.err}
 			}
 			if len(p.items) > 0 || p.next != nil {
-				shard := shardmap.ShardID(run[result.Index])
+				shard := shardmap.ShardID(groupShards[result.Index])
 				size := s.clamp(min(size*4, scanPageMax))
-				first.cursors = append(first.cursors, &cursor{shard: shard, items: p.items, next: p.next, size: size})
+				first.cursors = append(first.cursors, &cursor{shard: shard, items: p.items, next: p.next, pageSize: size})
 			}
 		}
-		run = run[done:]
+		groupShards = groupShards[shardsDone:]
 	}
 	return first
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// filled returns a cluster with n keys spread over all shards, a client, and the keys in order.
-func filled(t *testing.T, n int) (*fakeCluster, *Client, []string) {
+// newFilledCluster returns a cluster with n keys spread over all shards, a client, and the keys in order.
+func newFilledCluster(t *testing.T, n int) (*fakeCluster, *Client, []string) {
 	f := newFakeCluster(t, 2)
 	c := f.client(Options{})
 	var ops []Op
@@ -36,7 +36,7 @@ func filled(t *testing.T, n int) (*fakeCluster, *Client, []string) {
 	return f, c, keys
 }
 
-func scanned(t *testing.T, c *Client, options ...ScanOption) []string {
+func scanKeys(t *testing.T, c *Client, options ...ScanOption) []string {
 	t.Helper()
 	var keys []string
 	for item, err := range c.Scan(within(t, 10*time.Second), options...) {
@@ -50,30 +50,30 @@ func scanned(t *testing.T, c *Client, options ...ScanOption) []string {
 
 func TestScanMergesAllShardsInOrder(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		_, c, keys := filled(t, 3000)
-		if got := scanned(t, c); !slices.Equal(got, keys) {
+		_, c, keys := newFilledCluster(t, 3000)
+		if got := scanKeys(t, c); !slices.Equal(got, keys) {
 			t.Fatalf("%d keys of %d, in order: %v", len(got), len(keys), slices.IsSorted(got))
 		}
-		if got := scanned(t, c, Prefix("key-01")); !slices.Equal(got, keys[100:200]) {
+		if got := scanKeys(t, c, Prefix("key-01")); !slices.Equal(got, keys[100:200]) {
 			t.Fatalf("by prefix: %d keys from %v", len(got), got[:1])
 		}
-		if got := scanned(t, c, Range("key-0500", "key-0510"), KeysOnly()); !slices.Equal(got, keys[500:510]) {
+		if got := scanKeys(t, c, Range("key-0500", "key-0510"), KeysOnly()); !slices.Equal(got, keys[500:510]) {
 			t.Fatalf("by range: %v", got)
 		}
-		if got := scanned(t, c, Limit(7)); !slices.Equal(got, keys[:7]) {
+		if got := scanKeys(t, c, Limit(7)); !slices.Equal(got, keys[:7]) {
 			t.Fatalf("with a limit: %v", got)
 		}
-		if got := scanned(t, c, Prefix("no such")); len(got) != 0 {
+		if got := scanKeys(t, c, Prefix("no such")); len(got) != 0 {
 			t.Fatalf("a prefix without keys: got %v", got)
 		}
-		for i, item := range []string{"key-0000", "key-0001"} {
+		for i, wantKey := range []string{"key-0000", "key-0001"} {
 			n := 0
 			for got, err := range c.Scan(within(t, 5*time.Second)) {
 				n++
 				if n <= i {
 					continue
 				}
-				if err != nil || got.Key != item || string(got.Value) != item {
+				if err != nil || got.Key != wantKey || string(got.Value) != wantKey {
 					t.Fatalf("%+v, %v", got, err)
 				}
 				// Leaving the loop early must not leak goroutines.
@@ -88,11 +88,11 @@ func TestScanMergesAllShardsInOrder(t *testing.T) {
 
 func TestClearDeletesWhatAScanCovers(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		_, c, keys := filled(t, 300)
+		_, c, keys := newFilledCluster(t, 300)
 		if n, err := c.Clear(within(t, 5*time.Second), Prefix("key-01")); err != nil || n != 100 {
 			t.Fatalf("%d, %v", n, err)
 		}
-		if got := scanned(t, c); !slices.Equal(got, slices.Concat(keys[:100], keys[200:])) {
+		if got := scanKeys(t, c); !slices.Equal(got, slices.Concat(keys[:100], keys[200:])) {
 			t.Fatalf("%d keys are left", len(got))
 		}
 	})
@@ -100,7 +100,7 @@ func TestClearDeletesWhatAScanCovers(t *testing.T) {
 
 func TestScanOfARoutingKeyAsksOneShard(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		f, c, _ := filled(t, 10)
+		f, c, _ := newFilledCluster(t, 10)
 		for i := range 5 {
 			if _, err := c.Put(within(t, 5*time.Second), fmt.Sprintf("user:{7}:%d", i), nil); err != nil {
 				t.Fatal(err)
@@ -108,7 +108,7 @@ func TestScanOfARoutingKeyAsksOneShard(t *testing.T) {
 		}
 		before := 0
 		f.change(func() { before = f.requests })
-		if got := scanned(t, c, Prefix("user:{7}")); len(got) != 5 {
+		if got := scanKeys(t, c, Prefix("user:{7}")); len(got) != 5 {
 			t.Fatalf("got %v", got)
 		}
 		f.change(func() {
@@ -126,7 +126,7 @@ func TestScanOfARoutingKeyAsksOneShard(t *testing.T) {
 
 func TestScanGoesOnWhileShardsMove(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		f, c, keys := filled(t, 2000)
+		f, c, keys := newFilledCluster(t, 2000)
 		n := 0
 		f.change(func() {
 			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
@@ -138,7 +138,7 @@ func TestScanGoesOnWhileShardsMove(t *testing.T) {
 				return nil, false
 			}
 		})
-		if got := scanned(t, c); !slices.Equal(got, keys) {
+		if got := scanKeys(t, c); !slices.Equal(got, keys) {
 			t.Fatalf("%d keys of %d", len(got), len(keys))
 		}
 	})
@@ -146,7 +146,7 @@ func TestScanGoesOnWhileShardsMove(t *testing.T) {
 
 func TestScanEndsWithItsError(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		f, c, _ := filled(t, 100)
+		f, c, _ := newFilledCluster(t, 100)
 		f.change(func() {
 			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
 				return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, false
@@ -172,11 +172,11 @@ func TestScanEndsWithItsError(t *testing.T) {
 
 func TestMultiGetFansOut(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		f, c, keys := filled(t, 500)
-		before, messages := 0, 0
-		f.change(func() { before, messages = f.requests, f.messages })
-		asked := append(slices.Clone(keys), "absent")
-		results, err := c.MultiGet(within(t, 5*time.Second), asked, Follower())
+		f, c, keys := newFilledCluster(t, 500)
+		requestsBefore, messagesBefore := 0, 0
+		f.change(func() { requestsBefore, messagesBefore = f.requests, f.messages })
+		requestedKeys := append(slices.Clone(keys), "absent")
+		results, err := c.MultiGet(within(t, 5*time.Second), requestedKeys, Follower())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -189,17 +189,17 @@ func TestMultiGetFansOut(t *testing.T) {
 			t.Fatalf("the absent one: %+v", results[len(keys)])
 		}
 		f.change(func() {
-			if n := f.requests - before; n > len(keys)/4 {
+			if n := f.requests - requestsBefore; n > len(keys)/4 {
 				t.Errorf("%d requests for %d keys", n, len(keys))
 			}
-			t.Logf("%d requests in %d messages", f.requests-before, f.messages-messages)
+			t.Logf("%d requests in %d messages", f.requests-requestsBefore, f.messages-messagesBefore)
 		})
 	})
 }
 
 func TestABatchKeepsTheOrderOfAShardAndTellsWhatFailed(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		f, c, _ := filled(t, 0)
+		f, c, _ := newFilledCluster(t, 0)
 		var ops []Op
 		want := ""
 		for i := range 400 {
@@ -231,7 +231,7 @@ func TestABatchKeepsTheOrderOfAShardAndTellsWhatFailed(t *testing.T) {
 // unless a later operation on the shard has already taken effect.
 func TestValuesThatAreTooLargeTogether(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		f, c, keys := filled(t, 100)
+		f, c, keys := newFilledCluster(t, 100)
 		f.change(func() {
 			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 				if len(q.GetOps()) > 1 {
@@ -280,8 +280,8 @@ func TestARequestOfABatchStaysWithinItsLimits(t *testing.T) {
 		for i, op := range part.wire {
 			values += returnsValue(op)
 			bytes += wire.Bytes(op)
-			if part.at[i] != next {
-				t.Fatalf("got op %d, want op %d", part.at[i], next)
+			if part.positions[i] != next {
+				t.Fatalf("got op %d, want op %d", part.positions[i], next)
 			}
 			next++
 		}
@@ -296,7 +296,7 @@ func TestARequestOfABatchStaysWithinItsLimits(t *testing.T) {
 
 func TestAScanThatIsLeftEarlyWaitsForNothing(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		f, c, _ := filled(t, 2000)
+		f, c, _ := newFilledCluster(t, 2000)
 		f.change(func() {
 			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 				// Drop the requests for the third page of each shard.
@@ -314,7 +314,7 @@ func TestAScanThatIsLeftEarlyWaitsForNothing(t *testing.T) {
 			}
 		}
 		if took := time.Since(start); took > 100*time.Millisecond {
-			t.Fatalf("left after %v", took)
+			t.Fatalf("leaving the scan took %v", took)
 		}
 	})
 }

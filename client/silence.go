@@ -16,7 +16,7 @@ type traffic struct {
 
 // newTraffic returns new counters. If receiving is not nil, it is called periodically while a large message arrives.
 func newTraffic(receiving func()) *traffic {
-	return &traffic{inflow: inflow{receiving: receiving, to: func([]*flotillav1.Response, error) {}}}
+	return &traffic{inflow: inflow{receiving: receiving, callback: func([]*flotillav1.Response, error) {}}}
 }
 
 func (t *traffic) count(bytes int) {
@@ -32,8 +32,8 @@ func (t *traffic) countMessage() {
 // silenceTimer cancels a stream whose next message does not arrive within watchSilence. A large message can take longer
 // on a slow link, so the timer restarts while the connection receives large messages, for up to transferFactor periods.
 type silenceTimer struct {
-	traffic *traffic
-	giveUp  func()
+	traffic   *traffic
+	onSilence func()
 
 	// mu guards the fields below.
 	mu    sync.Mutex
@@ -45,10 +45,10 @@ type silenceTimer struct {
 }
 
 // newSilenceTimer returns a running timer for a stream of the connection.
-func (c *watchConn) newSilenceTimer(giveUp func()) *silenceTimer {
-	s := &silenceTimer{traffic: newTraffic(nil), giveUp: giveUp}
-	if over, is := c.WatchConn.(grpcWatchConn); is {
-		s.traffic = over.traffic
+func (c *watchConn) newSilenceTimer(onSilence func()) *silenceTimer {
+	s := &silenceTimer{traffic: newTraffic(nil), onSilence: onSilence}
+	if conn, ok := c.WatchConn.(grpcWatchConn); ok {
+		s.traffic = conn.traffic
 	}
 	s.start()
 	return s
@@ -80,7 +80,7 @@ func (s *silenceTimer) beginPeriod() {
 	}
 	s.timer = time.AfterFunc(watchSilence, func() {
 		if s.endPeriod() {
-			s.giveUp()
+			s.onSilence()
 		}
 	})
 }

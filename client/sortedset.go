@@ -34,19 +34,19 @@ func (z SortedSet) Add(ctx context.Context, member string, score float64) error 
 	return err
 }
 
-// Incr adds by to the score of a member and returns the sum. A member that does not exist counts as 0.
+// Incr adds the given amount to the score of a member and returns the sum. A member that does not exist counts as 0.
 func (z SortedSet) Incr(ctx context.Context, member string, by float64) (float64, error) {
-	return ask(ctx, z.collection, Reply.Float, "ZINCRBY", z.key, by, member)
+	return runAndConvert(ctx, z.collection, Reply.Float, "ZINCRBY", z.key, by, member)
 }
 
 // Remove removes members and returns how many of them existed.
 func (z SortedSet) Remove(ctx context.Context, members ...string) (int64, error) {
-	return count(ctx, z.collection, "ZREM", members)
+	return runOnElements(ctx, z.collection, "ZREM", members)
 }
 
 // Score returns the score of a member. If the member does not exist, the error matches ErrNotFound.
 func (z SortedSet) Score(ctx context.Context, member string) (float64, error) {
-	return ask(ctx, z.collection, Reply.Float, "ZSCORE", z.key, member)
+	return runAndConvert(ctx, z.collection, Reply.Float, "ZSCORE", z.key, member)
 }
 
 // Rank returns the position of a member, from 0. If the member does not exist, the error matches ErrNotFound.
@@ -55,7 +55,7 @@ func (z SortedSet) Rank(ctx context.Context, member string) (int64, error) {
 	if z.descending {
 		name = "ZREVRANK"
 	}
-	return ask(ctx, z.collection, Reply.Int, name, z.key, member)
+	return runAndConvert(ctx, z.collection, Reply.Int, name, z.key, member)
 }
 
 // Range returns the members from position first to position last, inclusive. Positions count from 0, and
@@ -65,7 +65,7 @@ func (z SortedSet) Range(ctx context.Context, first, last int64) ([]ScoredMember
 	if z.descending {
 		name = "ZREVRANGE"
 	}
-	return ask(ctx, z.collection, scored, name, z.key, first, last, "WITHSCORES")
+	return runAndConvert(ctx, z.collection, scoredMembers, name, z.key, first, last, "WITHSCORES")
 }
 
 // RangeByScore returns the members with scores from low to high, inclusive, but at most limit of them. If limit is
@@ -78,16 +78,16 @@ func (z SortedSet) RangeByScore(ctx context.Context, low, high float64, limit in
 	if limit <= 0 {
 		limit = -1
 	}
-	return ask(ctx, z.collection, scored, name, z.key, from, to, "WITHSCORES", "LIMIT", 0, limit)
+	return runAndConvert(ctx, z.collection, scoredMembers, name, z.key, from, to, "WITHSCORES", "LIMIT", 0, limit)
 }
 
 // Len returns the number of members.
 func (z SortedSet) Len(ctx context.Context) (int64, error) {
-	return ask(ctx, z.collection, Reply.Int, "ZCARD", z.key)
+	return runAndConvert(ctx, z.collection, Reply.Int, "ZCARD", z.key)
 }
 
-func scored(r Reply) ([]ScoredMember, error) {
-	return groups(r, 2, func(pair []Reply) (m ScoredMember, err error) {
+func scoredMembers(r Reply) ([]ScoredMember, error) {
+	return convertChunks(r, 2, func(pair []Reply) (m ScoredMember, err error) {
 		m.Member, err = pair[0].Text()
 		if err == nil {
 			m.Score, err = pair[1].Float()

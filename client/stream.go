@@ -26,7 +26,7 @@ func (c *Client) Stream(key string, options ...ReadOption) Stream {
 
 // Add adds an entry at the end and returns its ID.
 func (s Stream) Add(ctx context.Context, fields map[string][]byte) (id string, err error) {
-	return ask(ctx, s.collection, Reply.Text, "XADD", append([]any{s.key, "*"}, flattenFields(fields)...)...)
+	return runAndConvert(ctx, s.collection, Reply.Text, "XADD", append([]any{s.key, "*"}, flattenFields(fields)...)...)
 }
 
 // Range returns the entries with IDs from first to last, inclusive, but at most limit of them. If limit is not
@@ -36,31 +36,31 @@ func (s Stream) Range(ctx context.Context, first, last string, limit int) ([]Str
 	if limit > 0 {
 		args = append(args, "COUNT", limit)
 	}
-	return ask(ctx, s.collection, entries, "XRANGE", args...)
+	return runAndConvert(ctx, s.collection, entries, "XRANGE", args...)
 }
 
 // Read returns the entries after an ID, but at most limit of them if limit is positive. If there are none, it
 // waits for one until ctx ends. "0" reads from the beginning, "$" only what is added from now on.
 func (s Stream) Read(ctx context.Context, after string, limit int) ([]StreamEntry, error) {
-	return ask(ctx, s.collection, firstEntries, "XREAD", "COUNT", limit, "BLOCK", 0, "STREAMS", s.key, after)
+	return runAndConvert(ctx, s.collection, firstEntries, "XREAD", "COUNT", limit, "BLOCK", 0, "STREAMS", s.key, after)
 }
 
 // Len returns the number of entries.
 func (s Stream) Len(ctx context.Context) (int64, error) {
-	return ask(ctx, s.collection, Reply.Int, "XLEN", s.key)
+	return runAndConvert(ctx, s.collection, Reply.Int, "XLEN", s.key)
 }
 
 // Trim removes the oldest entries so that at most length remain. It returns how many it has removed.
 func (s Stream) Trim(ctx context.Context, length int64) (int64, error) {
-	return ask(ctx, s.collection, Reply.Int, "XTRIM", s.key, "MAXLEN", length)
+	return runAndConvert(ctx, s.collection, Reply.Int, "XTRIM", s.key, "MAXLEN", length)
 }
 
 // StreamGroup shares the entries of a stream among consumers: each entry goes to one of them. Until it is
 // acknowledged, others can claim it. Make it with Stream.Group.
 //
-// So an entry is never lost, but two consumers may process it if the first one is only slow. If its effects are
-// in the cluster, a script can have them exactly once: it does its work only if its XACK returns 1. See
-// Client.Eval.
+// So an entry is never lost, but two consumers may process it if the first one is only slow. If processing an entry
+// only changes keys of the cluster, a script can do that exactly once: it does its work only if its XACK returns 1.
+// See Client.Eval.
 type StreamGroup struct {
 	collection
 	name string
@@ -73,8 +73,8 @@ func (s Stream) Group(name string) StreamGroup { return StreamGroup{s.collection
 // after the given ID: "0" means all entries, "$" only those that are added from now on.
 func (g StreamGroup) Create(ctx context.Context, after string) error {
 	_, err := g.do(ctx, "XGROUP", "CREATE", g.key, g.name, after, "MKSTREAM")
-	var failed *CommandError
-	if errors.As(err, &failed) && failed.Code == "BUSYGROUP" {
+	var commandErr *CommandError
+	if errors.As(err, &commandErr) && commandErr.Code == "BUSYGROUP" {
 		return nil
 	}
 	return err
@@ -83,7 +83,7 @@ func (g StreamGroup) Create(ctx context.Context, after string) error {
 // Read returns entries that no consumer of the group has got yet, but at most limit of them if limit is positive. If
 // there are none, it waits for one until ctx ends. A consumer is created when its name is first used.
 func (g StreamGroup) Read(ctx context.Context, consumer string, limit int) ([]StreamEntry, error) {
-	return ask(ctx, g.collection, firstEntries, "XREADGROUP", "GROUP", g.name, consumer, "COUNT", limit, "BLOCK", 0, "STREAMS", g.key, ">")
+	return runAndConvert(ctx, g.collection, firstEntries, "XREADGROUP", "GROUP", g.name, consumer, "COUNT", limit, "BLOCK", 0, "STREAMS", g.key, ">")
 }
 
 // Ack acknowledges entries, so that they are not delivered again. It returns how many of them were waiting for that.
@@ -91,17 +91,18 @@ func (g StreamGroup) Ack(ctx context.Context, ids ...string) (int64, error) {
 	if len(ids) == 0 {
 		return 0, nil
 	}
-	return ask(ctx, g.collection, Reply.Int, "XACK", append([]any{g.key, g.name}, anys(ids)...)...)
+	return runAndConvert(ctx, g.collection, Reply.Int, "XACK", append([]any{g.key, g.name}, toAnySlice(ids)...)...)
 }
 
-// Claim returns up to limit entries that were delivered to any consumer at least idle ago and not acknowledged,
-// for example because it has crashed. From now on they belong to the given consumer. If limit is not positive, it is 100.
+// Claim takes over entries that were delivered to any consumer and have stayed unacknowledged for at least the
+// duration idle, for example because that consumer has crashed. From now on they belong to the given consumer. Claim
+// returns at most limit entries, or 100 if limit is not positive.
 func (g StreamGroup) Claim(ctx context.Context, consumer string, idle time.Duration, limit int) ([]StreamEntry, error) {
 	if limit <= 0 {
 		limit = claimDefault
 	}
 	for from := "0-0"; ; {
-		page, err := ask(ctx, g.collection, claimPage, "XAUTOCLAIM", g.key, g.name, consumer, millis(idle), from, "COUNT", limit)
+		page, err := runAndConvert(ctx, g.collection, claimPage, "XAUTOCLAIM", g.key, g.name, consumer, millis(idle), from, "COUNT", limit)
 		if err != nil || len(page.entries) > 0 || page.next == "0-0" {
 			return page.entries, err
 		}
@@ -111,14 +112,14 @@ func (g StreamGroup) Claim(ctx context.Context, consumer string, idle time.Durat
 
 const claimDefault = 100
 
-// claimed is one page of results of XAUTOCLAIM.
-type claimed struct {
+// claimResult is one page of results of XAUTOCLAIM.
+type claimResult struct {
 	// next is the ID at which to continue, or "0-0" after the last page.
 	next    string
 	entries []StreamEntry
 }
 
-func claimPage(r Reply) (page claimed, err error) {
+func claimPage(r Reply) (page claimResult, err error) {
 	parts, err := r.List()
 	switch {
 	case err != nil:
@@ -134,7 +135,7 @@ func claimPage(r Reply) (page claimed, err error) {
 }
 
 func entries(r Reply) ([]StreamEntry, error) {
-	return pairs(r, func(id, fields Reply) (e StreamEntry, err error) {
+	return convertPairs(r, func(id, fields Reply) (e StreamEntry, err error) {
 		e.ID, err = id.Text()
 		if err == nil {
 			e.Fields, err = fieldsOf(fields)
@@ -145,7 +146,7 @@ func entries(r Reply) ([]StreamEntry, error) {
 
 // firstEntries returns the entries of the first stream in a reply of XREAD or XREADGROUP.
 func firstEntries(r Reply) ([]StreamEntry, error) {
-	streams, err := pairs(r, func(_, all Reply) ([]StreamEntry, error) { return entries(all) })
+	streams, err := convertPairs(r, func(_, list Reply) ([]StreamEntry, error) { return entries(list) })
 	switch {
 	case err != nil:
 		return nil, err
@@ -155,10 +156,10 @@ func firstEntries(r Reply) ([]StreamEntry, error) {
 	return streams[0], nil
 }
 
-// pairs converts the elements of a list of pairs.
-func pairs[T any](r Reply, convert func(a, b Reply) (T, error)) ([]T, error) {
-	return groups(r, 1, func(one []Reply) (v T, err error) {
-		pair, err := one[0].List()
+// convertPairs converts the elements of a list of pairs.
+func convertPairs[T any](r Reply, convert func(a, b Reply) (T, error)) ([]T, error) {
+	return convertChunks(r, 1, func(chunk []Reply) (v T, err error) {
+		pair, err := chunk[0].List()
 		switch {
 		case err != nil:
 			return v, err

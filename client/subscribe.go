@@ -106,7 +106,7 @@ func bytesOfAll(names []string) [][]byte {
 // begin starts run, and waits until a node has confirmed the subscription.
 func (s *Subscription) begin(ctx context.Context) error {
 	c := s.client
-	if _, able := c.options.Dialer.(WatchDialer); !able {
+	if _, ok := c.options.Dialer.(WatchDialer); !ok {
 		return errNoSubscriptions
 	}
 	ctx, cancel := c.bounded(ctx)
@@ -140,14 +140,14 @@ var (
 // run keeps the subscription at some node until it ends.
 func (s *Subscription) run() {
 	defer close(s.ended)
-	closing := context.AfterFunc(s.client.ctx, func() { s.end(ErrClosed) })
-	defer closing()
+	stopWatchingClose := context.AfterFunc(s.client.ctx, func() { s.end(ErrClosed) })
+	defer stopWatchingClose()
 	pauses := backoff.Backoff{First: watchWaitMin, Most: watchWaitMax}
-	last := ""
+	lastAddr := ""
 	for tries := 0; ; tries++ {
-		if at := s.tryAll(last); at != "" {
+		if addr := s.tryAll(lastAddr); addr != "" {
 			tries = 0
-			last = at
+			lastAddr = addr
 		}
 		if tick.Sleep(s.ctx, pauses.Jittered(tries, s.client.options.Rand())) != nil {
 			return
@@ -158,10 +158,10 @@ func (s *Subscription) run() {
 // tryAll tries the nodes in turn until one serves the subscription. When that stream ends, it returns the node's
 // address. It returns "" if no node served it, and ends the subscription after a permanent error. ErrDenied is
 // permanent only if no other node accepts, because a node may not know of a new user or password yet.
-func (s *Subscription) tryAll(last string) (servedAt string) {
+func (s *Subscription) tryAll(lastAddr string) (servingAddr string) {
 	m := s.client.Map()
-	nodes := subscriptionNodes(m, s.client.options.PreferZone, last)
-	unfit := 0
+	nodes := subscriptionNodes(m, s.client.options.PreferZone, lastAddr)
+	unusableNodes := 0
 	var denial error
 	for _, n := range nodes {
 		served, err := s.listen(Target{Node: n.ID, Addr: n.Addr, ClusterID: m.ClusterID})
@@ -173,8 +173,8 @@ func (s *Subscription) tryAll(last string) (servedAt string) {
 		s.mu.Unlock()
 		switch {
 		case errors.Is(err, errOldNode), errors.Is(err, ErrOtherCluster):
-			unfit++
-			if unfit == len(nodes) {
+			unusableNodes++
+			if unusableNodes == len(nodes) {
 				s.end(err)
 			}
 		case errors.Is(err, ErrInvalid):
@@ -194,14 +194,14 @@ func (s *Subscription) tryAll(last string) (servedAt string) {
 
 // subscriptionNodes returns the nodes in the order in which to try them: those that are up and in the zone first, and
 // the one that has just failed last.
-func subscriptionNodes(m *shardmap.Map, zone, failed string) []shardmap.Node {
+func subscriptionNodes(m *shardmap.Map, zone, failedAddr string) []shardmap.Node {
 	nodes := slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool {
 		return n.Addr == "" || n.State == shardmap.NodeRemoved
 	})
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	rank := func(n shardmap.Node) int {
 		switch {
-		case n.Addr == failed:
+		case n.Addr == failedAddr:
 			return 3
 		case n.State != shardmap.NodeUp:
 			return 2
@@ -215,22 +215,22 @@ func subscriptionNodes(m *shardmap.Map, zone, failed string) []shardmap.Node {
 }
 
 // listen subscribes at one node, and delivers its messages until the stream ends.
-func (s *Subscription) listen(to Target) (served bool, err error) {
-	conn, err := s.client.watchConns.acquire(s.client.options.Dialer.(WatchDialer), to)
+func (s *Subscription) listen(target Target) (served bool, err error) {
+	conn, err := s.client.watchConns.acquire(s.client.options.Dialer.(WatchDialer), target)
 	if err != nil {
 		return false, err
 	}
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	defer cancel(nil)
 	defer func() { s.client.watchConns.release(conn, context.Cause(ctx) == errSilent) }()
-	over, able := conn.WatchConn.(grpcWatchConn)
-	if !able {
+	grpcWatch, ok := conn.WatchConn.(grpcWatchConn)
+	if !ok {
 		return false, errNoSubscriptions
 	}
 	silence := conn.newSilenceTimer(func() { cancel(errSilent) })
 	defer silence.stop()
-	q := &flotillav1.SubscribeRequest{ClusterId: to.ClusterID, Channels: s.channels, Patterns: s.patterns}
-	stream, err := flotillav1.NewChannelsClient(over.cc).Subscribe(ctx, q)
+	q := &flotillav1.SubscribeRequest{ClusterId: target.ClusterID, Channels: s.channels, Patterns: s.patterns}
+	stream, err := flotillav1.NewChannelsClient(grpcWatch.cc).Subscribe(ctx, q)
 	for err == nil {
 		var p *flotillav1.SubscribeResponse
 		p, err = stream.Recv()
@@ -241,7 +241,7 @@ func (s *Subscription) listen(to Target) (served bool, err error) {
 		silence.stop()
 		if !served {
 			served = true
-			s.confirmed()
+			s.handleConfirmation()
 		}
 		for _, m := range p.GetMessages() {
 			s.deliver(delivery{message: Message{string(m.Channel), nonNil(m.Payload), string(m.Pattern)}})
@@ -251,9 +251,9 @@ func (s *Subscription) listen(to Target) (served bool, err error) {
 	return served, cmp.Or(context.Cause(ctx), subscriptionError(err))
 }
 
-// confirmed handles a node's confirmation. The first one unblocks Subscribe, and later ones deliver ErrMissed. The
+// handleConfirmation handles a node's confirmation. The first one unblocks Subscribe, and later ones deliver ErrMissed. The
 // subscription is active again by then, so a program that reloads its data after ErrMissed misses no later change.
-func (s *Subscription) confirmed() {
+func (s *Subscription) handleConfirmation() {
 	select {
 	case <-s.begun:
 		s.deliver(delivery{err: ErrMissed})
@@ -280,9 +280,9 @@ func subscriptionError(err error) error {
 	case codes.Unimplemented:
 		return errOldNode
 	case codes.FailedPrecondition:
-		return &explained{ErrOtherCluster.Error(), []error{ErrUnavailable, ErrOtherCluster}}
+		return &explainedError{ErrOtherCluster.Error(), []error{ErrUnavailable, ErrOtherCluster}}
 	}
-	return readable(err)
+	return readableError(err)
 }
 
 // Next waits for the next message, even while the cluster is unreachable. The subscription continues after ErrMissed

@@ -24,19 +24,19 @@ func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, erro
 	return n, nil
 }
 
-// Clear deletes the keys that a Scan with the same options would return. It is atomic within a shard,
-// but not over several shards. Limit and KeysOnly have no effect. From feature level 4 on, a Clear of all
-// keys spares virtual etcds.
+// Clear deletes the keys that a Scan with the same options would return. It is atomic within a shard, but not over
+// several shards. Limit and KeysOnly have no effect. From feature level 4 on, a Clear of all keys does not delete keys
+// of TypeEtcd.
 //
 // It returns how many keys there were just before. The number is 0 if the user may not read them, or if
 // counting them takes more than half of the call's time.
 func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, error) {
 	ctx, cancel := c.bounded(ctx)
 	defer cancel()
-	end, _ := ctx.Deadline()
-	counting, stop := context.WithTimeout(ctx, time.Until(end)/2)
+	deadline, _ := ctx.Deadline()
+	countCtx, stop := context.WithTimeout(ctx, time.Until(deadline)/2)
 	// Count separately, because a shard deletes a range without looking at its keys.
-	n, _ := c.Count(counting, options...)
+	n, _ := c.Count(countCtx, options...)
 	stop()
 	_, err := c.sweep(ctx, options, func(s *scanSpec, start []byte) *flotillav1.Request {
 		if c.database == 0 && len(start) == 0 && c.Map().Level >= protocol.Level2 {
@@ -53,7 +53,7 @@ func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, erro
 
 // sweep runs an operation in each shard of a scan and adds up the counts. A shard may stop before its
 // last key. sweep then continues from there.
-func (c *Client) sweep(ctx context.Context, options []ScanOption, ask func(s *scanSpec, start []byte) *flotillav1.Request) (uint64, error) {
+func (c *Client) sweep(ctx context.Context, options []ScanOption, newRequest func(s *scanSpec, start []byte) *flotillav1.Request) (uint64, error) {
 	spec := newScanSpec(options)
 	ctx, cancel := c.bounded(ctx)
 	defer cancel()
@@ -65,38 +65,39 @@ func (c *Client) sweep(ctx context.Context, options []ScanOption, ask func(s *sc
 	if err != nil {
 		return 0, err
 	}
-	var runs [][]uint32
+	// Each request covers a list of shards of one group. shardLists[i] is the list of requests[i].
+	var shardLists [][]uint32
 	var requests []*flotillav1.Request
-	add := func(run []uint32, start []byte) {
-		runs = append(runs, run)
-		requests = append(requests, shardscan.Ask(ask(&spec, start), run, 0))
+	add := func(groupShards []uint32, start []byte) {
+		shardLists = append(shardLists, groupShards)
+		requests = append(requests, shardscan.Ask(newRequest(&spec, start), groupShards, 0))
 	}
-	for scans := ask(&spec, nil).Ops[0].GetScan() != nil; len(shards) > 0; {
-		run := shards[:1]
-		if scans {
-			run, _ = shardscan.Cut(m, shards)
+	for isScan := newRequest(&spec, nil).Ops[0].GetScan() != nil; len(shards) > 0; {
+		groupShards := shards[:1]
+		if isScan {
+			groupShards, _ = shardscan.Cut(m, shards)
 		}
-		add(run, spec.start)
-		shards = shards[len(run):]
+		add(groupShards, spec.start)
+		shards = shards[len(groupShards):]
 	}
 	total := uint64(0)
 	for len(requests) > 0 {
-		asked := runs
+		sentLists := shardLists
 		answers := c.doAll(ctx, requests)
-		runs, requests = nil, nil
-		for i, run := range asked {
-			pages, done, err := pagesOf(run, answers[i])
+		shardLists, requests = nil, nil
+		for i, groupShards := range sentLists {
+			pages, shardsDone, err := pagesOf(groupShards, answers[i])
 			if err != nil {
 				return total, err
 			}
 			for _, page := range pages {
 				total += page.GetCount()
 				if next := userKey(page.GetNext()); len(next) > 0 {
-					add(run[page.Index:][:1], next)
+					add(groupShards[page.Index:][:1], next)
 				}
 			}
-			if done < len(run) {
-				add(run[done:], spec.start)
+			if shardsDone < len(groupShards) {
+				add(groupShards[shardsDone:], spec.start)
 			}
 		}
 	}

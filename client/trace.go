@@ -53,29 +53,29 @@ func endSpan(span trace.Span, err error) {
 }
 
 // tracePart records a child span for a completed phase.
-func (c *Client) tracePart(ctx context.Context, name string, from, to time.Time, about ...attribute.KeyValue) context.Context {
-	ctx, span := c.options.Tracer.Tracer(tracerName).Start(ctx, name, trace.WithTimestamp(from), trace.WithAttributes(about...))
+func (c *Client) tracePart(ctx context.Context, name string, from, to time.Time, attributes ...attribute.KeyValue) context.Context {
+	ctx, span := c.options.Tracer.Tracer(tracerName).Start(ctx, name, trace.WithTimestamp(from), trace.WithAttributes(attributes...))
 	span.End(trace.WithTimestamp(to))
 	return ctx
 }
 
-// traceNode records the spans for a node's work on a request that was in flight from began to ended. It assumes equal
-// network latency in both directions.
-func (c *Client) traceNode(ctx context.Context, began, ended time.Time, r *flotillav1.Response) {
+// traceNode records the spans for a node's work on a request that was sent at sentAt and answered at answeredAt. It
+// assumes equal network latency in both directions.
+func (c *Client) traceNode(ctx context.Context, sentAt, answeredAt time.Time, r *flotillav1.Response) {
 	if r.GetNode() == 0 {
 		// Nodes of older releases report no timings.
 		return
 	}
 	micros := func(n uint64) time.Duration { return time.Duration(n) * time.Microsecond }
-	spent := min(micros(r.GetSpentUs()), ended.Sub(began))
-	logged := min(micros(r.GetLogUs()), spent)
-	applied := min(micros(r.GetApplyUs()), logged)
-	end := ended.Add(-(ended.Sub(began) - spent) / 2)
+	nodeTime := min(micros(r.GetSpentUs()), answeredAt.Sub(sentAt))
+	logTime := min(micros(r.GetLogUs()), nodeTime)
+	applyTime := min(micros(r.GetApplyUs()), logTime)
+	nodeEnd := answeredAt.Add(-(answeredAt.Sub(sentAt) - nodeTime) / 2)
 
-	ctx = c.tracePart(ctx, "node", end.Add(-spent), end, attribute.Int64("flotilla.node", int64(r.GetNode())), attribute.Int64("flotilla.group", int64(r.GetGroup())))
-	if logged > 0 {
-		c.tracePart(ctx, "log", end.Add(-logged), end.Add(-applied))
-		c.tracePart(ctx, "apply", end.Add(-applied), end)
+	ctx = c.tracePart(ctx, "node", nodeEnd.Add(-nodeTime), nodeEnd, attribute.Int64("flotilla.node", int64(r.GetNode())), attribute.Int64("flotilla.group", int64(r.GetGroup())))
+	if logTime > 0 {
+		c.tracePart(ctx, "log", nodeEnd.Add(-logTime), nodeEnd.Add(-applyTime))
+		c.tracePart(ctx, "apply", nodeEnd.Add(-applyTime), nodeEnd)
 	}
 }
 

@@ -20,9 +20,9 @@ func TestTrace(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	one, other := inTwoGroups(t, c, "traced")
+	key1, key2 := inTwoGroups(t, c, "traced")
 	// Find the leaders of both groups first, so that the transaction needs no extra requests.
-	for _, key := range []string{one, other} {
+	for _, key := range []string{key1, key2} {
 		if _, err := c.Put(t.Context(), key, nil); err != nil {
 			t.Fatal(err)
 		}
@@ -35,10 +35,10 @@ func TestTrace(t *testing.T) {
 		{func() error { _, err := c.Put(t.Context(), "traced", []byte("1")); return err }, []string{"PUT", "", "apply", "node", "log", "node", "node", "PUT"}},
 		{func() error { _, err := c.Get(t.Context(), "traced"); return err }, []string{"GET", "", "node", "GET"}},
 		{func() error { _, err := c.Do(t.Context(), "hset", "traced:hash", "a", "1"); return err }, []string{"HSET", "", "apply", "node", "log", "node", "node", "HSET"}},
-		{func() error { _, err := c.Batch(t.Context(), client.PutOp(one, nil)); return err }, []string{"BATCH", ""}},
-		{func() error { _, err := c.MultiGet(t.Context(), []string{one}); return err }, []string{"MULTIGET", ""}},
+		{func() error { _, err := c.Batch(t.Context(), client.PutOp(key1, nil)); return err }, []string{"BATCH", ""}},
+		{func() error { _, err := c.MultiGet(t.Context(), []string{key1}); return err }, []string{"MULTIGET", ""}},
 		{func() error {
-			_, err := c.Txn().Then(client.PutOp(one, nil), client.PutOp(other, nil)).Commit(t.Context())
+			_, err := c.Txn().Then(client.PutOp(key1, nil), client.PutOp(key2, nil)).Commit(t.Context())
 			return err
 		}, []string{
 			"TXN", "", "apply", "node", "apply", "node", "decide", "TXN", "log", "node", "log", "node", "node", "prepare", "node", "decide", "prepare", "TXN"}},

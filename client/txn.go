@@ -42,7 +42,7 @@ func DeleteOp(key string, options ...DeleteOption) Op {
 // AppendOp adds value to the end of the key's value.
 func AppendOp(key string, value []byte) Op { return Op{key: key, wire: appendOp(key, value)} }
 
-// IncrOp adds by to the decimal 64-bit integer in a key. If the key has something else, only this
+// IncrOp adds the given amount to the decimal 64-bit integer in a key. If the key holds something else, only this
 // operation fails, and the others take effect; see Txn.AllOrNothing.
 func IncrOp(key string, by int64) Op { return Op{key: key, wire: incrOp(key, by)} }
 
@@ -102,9 +102,10 @@ func ValueIs(key string, value []byte) Compare {
 //
 // A read-only transaction returns a consistent snapshot. Without conditions it normally needs no log write.
 //
-// If one of the operations is a CommandOp, all must be. Such a transaction has no Else. With Exists,
-// ValueIs or Lock.Held it takes one more request, which reads their keys first. The result of a GetOp has the
-// version of a key of any type, for VersionIs. For other decisions, use Client.Eval.
+// If one of the operations is a CommandOp, all must be. Such a transaction has no Else. If it has one of the
+// conditions Exists, ValueIs or Lock.Held, it takes one more request, which reads the keys of the conditions first. To
+// get the version for VersionIs, use a GetOp: its result has the version even if the key holds no string. For other
+// decisions, use Client.Eval.
 //
 // To compute the writes from what you read, use [Client.Update].
 type Txn struct {
@@ -139,10 +140,10 @@ func (t *Txn) Else(ops ...Op) *Txn {
 	return t
 }
 
-// SkipVersions says that the caller does not need Version and Existed in the results of PutOp. They
-// may then be zero. A transaction on several shards is quicker if it writes only with PutOp, without
-// conditions and without Previous: Commit returns when the transaction is decided, and does not wait
-// for the last step. Later reads see its changes all the same.
+// SkipVersions says that the caller does not need Version and Existed in the results of PutOp. They may then be zero.
+// This speeds up a transaction on several shards that writes only with PutOp, without conditions and without Previous:
+// Commit returns when the transaction is decided, and does not wait for the last step. Later reads see its changes all
+// the same.
 func (t *Txn) SkipVersions() *Txn {
 	t.skipsVersions = true
 	return t
@@ -183,11 +184,11 @@ func (t *Txn) commit(ctx context.Context) (TxnResult, error) {
 	if err != nil {
 		return TxnResult{}, err
 	}
-	ran := t.then
+	executedOps := t.then
 	if !p.GetCompared() {
-		ran = t.otherwise
+		executedOps = t.otherwise
 	}
-	results, err := opResults(ran, p.GetResults())
+	results, err := opResults(executedOps, p.GetResults())
 	if err != nil {
 		return TxnResult{}, err
 	}
@@ -218,15 +219,15 @@ func opsError(ops []Op) error {
 
 // shards counts the shards of the transaction's keys. Call it after a success, when there is a map.
 func (t *Txn) shards() int {
-	all := len(t.client.Map().Shards)
+	shardCount := len(t.client.Map().Shards)
 	seen := make(map[shardmap.ShardID]struct{})
 	for _, cmp := range t.compares {
-		seen[shardmap.Shard(keyname.In(t.client.database, cmp.GetKey()), all)] = struct{}{}
+		seen[shardmap.Shard(keyname.In(t.client.database, cmp.GetKey()), shardCount)] = struct{}{}
 	}
 	for _, ops := range [2][]Op{t.then, t.otherwise} {
 		for _, op := range ops {
 			for _, key := range op.keys(t.client.database) {
-				seen[shardmap.Shard(key, all)] = struct{}{}
+				seen[shardmap.Shard(key, shardCount)] = struct{}{}
 			}
 		}
 	}
@@ -267,10 +268,10 @@ func opResult(op Op, r *flotillav1.Result) OpResult {
 		if r.GetStatus() != flotillav1.Result_ABSENT {
 			result.Err = statusError(op.key, r)
 		}
-		result.Item.Value = previous(o.Delete.GetPrevious(), r)
+		result.Item.Value = previousValue(o.Delete.GetPrevious(), r)
 	case *flotillav1.Op_Put:
 		result.Err = statusError(op.key, r)
-		result.Item.Value = previous(o.Put.GetPrevious(), r)
+		result.Item.Value = previousValue(o.Put.GetPrevious(), r)
 	default:
 		result.Err = statusError(op.key, r)
 	}

@@ -77,10 +77,10 @@ func (t *Txn) hasCommands() bool {
 // AllOrNothing. It is also needed for Exists or ValueIs together with Redis commands, where nodes compare only
 // versions.
 func (t *Txn) readsFirst() bool {
-	notOfVersion := func(c *flotillav1.Compare) bool {
+	needsMoreThanVersion := func(c *flotillav1.Compare) bool {
 		return c.GetTarget() != flotillav1.Compare_VERSION && c.GetTarget() != flotillav1.Compare_ABSENT
 	}
-	return t.allOrNothing || slices.ContainsFunc(t.compares, notOfVersion) && t.hasCommands()
+	return t.allOrNothing || slices.ContainsFunc(t.compares, needsMoreThanVersion) && t.hasCommands()
 }
 
 // commitAfterReading is Commit for a transaction that reads first.
@@ -93,16 +93,16 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 		return TxnResult{}, err
 	}
 	// This timeout limits only the retries. Each request has its own default deadline, which depends on its size.
-	retrying, cancel := t.client.bounded(ctx)
+	retryCtx, cancel := t.client.bounded(ctx)
 	defer cancel()
 	for tries := 0; ; tries++ {
-		keys, unchanged, err := t.readFirst(ctx)
+		keys, versionChecks, err := t.readFirst(ctx)
 		if err != nil {
 			return TxnResult{}, err
 		}
-		holds := firstUnmet(t.compares, keys) == nil
+		conditionsHold := firstUnmet(t.compares, keys) == nil
 		ops := t.then
-		if !holds {
+		if !conditionsHold {
 			ops = t.otherwise
 		}
 		for i, op := range ops {
@@ -111,41 +111,41 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 			}
 		}
 		if len(ops) == 0 && len(t.compares) > 0 {
-			return TxnResult{Succeeded: holds, Results: []OpResult{}, Shards: t.shards()}, nil
+			return TxnResult{Succeeded: conditionsHold, Results: []OpResult{}, Shards: t.shards()}, nil
 		}
-		result, err := (&Txn{client: t.client, compares: unchanged, then: ops,
+		result, err := (&Txn{client: t.client, compares: versionChecks, then: ops,
 			skipsVersions: t.skipsVersions}).commit(ctx)
 		if err != nil {
 			return TxnResult{}, err
 		}
 		if result.Succeeded {
-			return TxnResult{Succeeded: holds, Results: result.Results, Shards: t.shards()}, nil
+			return TxnResult{Succeeded: conditionsHold, Results: result.Results, Shards: t.shards()}, nil
 		}
-		if err := tick.Sleep(retrying, rand.N(conflictPauses.Wait(tries))); err != nil {
+		if err := tick.Sleep(retryCtx, rand.N(conflictPauses.Wait(tries))); err != nil {
 			return TxnResult{}, errors.Join(errContended, err)
 		}
 	}
 }
 
-// readFirst reads a snapshot of the keys that determine the transaction's result. The compares in unchanged are true as
-// long as none of these keys is modified.
-func (t *Txn) readFirst(ctx context.Context) (keys map[string]*predictedKey, unchanged []*flotillav1.Compare, err error) {
+// readFirst reads a snapshot of the keys that determine the transaction's result. The conditions in versionChecks are
+// true as long as none of these keys is modified.
+func (t *Txn) readFirst(ctx context.Context) (keys map[string]*predictedKey, versionChecks []*flotillav1.Compare, err error) {
 	var gets []Op
-	asked := make(map[string]*flotillav1.Get)
-	ask := func(key string, value bool) {
-		if asked[key] == nil {
+	getByKey := make(map[string]*flotillav1.Get)
+	addGet := func(key string, needsValue bool) {
+		if getByKey[key] == nil {
 			gets = append(gets, GetOp(key))
-			asked[key] = gets[len(gets)-1].wire.GetGet()
-			asked[key].NoValue = true
+			getByKey[key] = gets[len(gets)-1].wire.GetGet()
+			getByKey[key].NoValue = true
 		}
-		asked[key].NoValue = asked[key].NoValue && !value
+		getByKey[key].NoValue = getByKey[key].NoValue && !needsValue
 	}
 	for _, c := range t.compares {
-		ask(string(c.GetKey()), c.GetTarget() == flotillav1.Compare_VALUE)
+		addGet(string(c.GetKey()), c.GetTarget() == flotillav1.Compare_VALUE)
 	}
 	for _, op := range slices.Concat(t.then, t.otherwise) {
 		if t.allOrNothing && mayFail(op.wire) {
-			ask(op.key, op.wire.GetIncr() != nil || op.wire.GetPut().GetCondition() == flotillav1.Put_IF_VALUE)
+			addGet(op.key, op.wire.GetIncr() != nil || op.wire.GetPut().GetCondition() == flotillav1.Put_IF_VALUE)
 		}
 	}
 	if len(gets) == 0 {
@@ -163,9 +163,9 @@ func (t *Txn) readFirst(ctx context.Context) (keys map[string]*predictedKey, unc
 			nonString: r.GetType() != 0 && r.GetType() != largestring.Type,
 			size:      max(len(r.GetValue()), int(r.GetNumber())),
 		}
-		unchanged = append(unchanged, VersionIs(gets[i].key, r.GetVersion()).wire)
+		versionChecks = append(versionChecks, VersionIs(gets[i].key, r.GetVersion()).wire)
 	}
-	return keys, unchanged, nil
+	return keys, versionChecks, nil
 }
 
 // readAll reads a consistent snapshot of keys.
@@ -205,8 +205,8 @@ type predictedKey struct {
 	exists    bool
 	nonString bool
 	size      int
-	// unknown is true if the key was written with an expiry time, which may already have passed.
-	unknown bool
+	// mayHaveExpired is true if the key was written with an expiry time, which may already have passed.
+	mayHaveExpired bool
 }
 
 func (k *predictedKey) hasValue(value []byte) bool {
@@ -251,32 +251,32 @@ func (k *predictedKey) write(value []byte, size int) {
 // operation on the key can fail. The rules must match those of the state machine, which a test verifies.
 func (t *Txn) predict(op Op, k *predictedKey) error {
 	put, del := op.wire.GetPut(), op.wire.GetDelete()
-	previous := put.GetPrevious() || del.GetPrevious()
+	wantsPrevious := put.GetPrevious() || del.GetPrevious()
 	switch {
 	case k == nil || !t.allOrNothing:
 		return nil
-	case k.unknown && mayFail(op.wire):
+	case k.mayHaveExpired && mayFail(op.wire):
 		return errUnpredictable
 	case !k.allows(put), k.exists && del.GetVersion() != 0 && !k.hasVersion(del.GetVersion()):
 		return &ConditionError{Found: k.item, Present: k.exists}
-	case k.nonString && (previous || put == nil && del == nil):
+	case k.nonString && (wantsPrevious || put == nil && del == nil):
 		return ErrWrongType
-	case previous && k.size > limits.EntryResultBytesMax:
+	case wantsPrevious && k.size > limits.EntryResultBytesMax:
 		return ErrTooLarge
 	}
 	switch o := op.wire.GetOp().(type) {
 	case *flotillav1.Op_Put:
-		unknown := put.GetExpireAtMs() != 0 || k.unknown && put.GetKeepTtl()
+		mayHaveExpired := put.GetExpireAtMs() != 0 || k.mayHaveExpired && put.GetKeepTtl()
 		k.write(put.GetValue(), len(put.GetValue()))
-		k.unknown = unknown
+		k.mayHaveExpired = mayHaveExpired
 	case *flotillav1.Op_Delete:
 		*k = predictedKey{item: Item{Key: op.key}}
 	case *flotillav1.Op_Append:
-		most := limits.ValueBytesMax
+		bytesMax := limits.ValueBytesMax
 		if keyname.HasPages(keyname.In(t.client.database, []byte(op.key))) {
-			most = limits.OfString(t.client.Map().Level)
+			bytesMax = limits.OfString(t.client.Map().Level)
 		}
-		if k.size+len(o.Append.GetValue()) > most {
+		if k.size+len(o.Append.GetValue()) > bytesMax {
 			return ErrTooLarge
 		}
 		k.write(slices.Concat(k.item.Value, o.Append.GetValue()), k.size+len(o.Append.GetValue()))

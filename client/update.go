@@ -29,24 +29,24 @@ func (c *Client) Update(ctx context.Context, f func(tx *Tx) error) error {
 		return fmt.Errorf("update: %w: the function is nil", ErrInvalid)
 	}
 	// This timeout limits only the retries. Each request has its own default deadline, which depends on its size.
-	retrying, cancel := c.bounded(ctx)
+	retryCtx, cancel := c.bounded(ctx)
 	defer cancel()
-	var expected []string
+	var prefetchKeys []string
 	for tries := 0; ; tries++ {
-		tx := &Tx{client: c, ctx: ctx, expected: expected, keys: make(map[string]*txKey)}
+		tx := &Tx{client: c, ctx: ctx, prefetchKeys: prefetchKeys, keys: make(map[string]*txKey)}
 		err := tx.run(f)
-		outage := errors.Is(tx.err, ErrUnknownOutcome) || errors.Is(tx.err, ErrNoQuorum)
+		isOutage := errors.Is(tx.err, ErrUnknownOutcome) || errors.Is(tx.err, ErrNoQuorum)
 		switch {
 		case errors.Is(tx.err, errConflict):
-		case tries > 0 && errors.Is(tx.err, context.DeadlineExceeded) && !outage:
+		case tries > 0 && errors.Is(tx.err, context.DeadlineExceeded) && !isOutage:
 			return fmt.Errorf("update: %w: %w", errContended, tx.err)
 		default:
 			return err
 		}
-		if err := tick.Sleep(retrying, rand.N(conflictPauses.Wait(tries))); err != nil {
+		if err := tick.Sleep(retryCtx, rand.N(conflictPauses.Wait(tries))); err != nil {
 			return fmt.Errorf("update: %w: %w", errContended, err)
 		}
-		expected = tx.readKeys()
+		prefetchKeys = tx.readKeys()
 	}
 }
 
@@ -61,8 +61,8 @@ var (
 type Tx struct {
 	client *Client
 	ctx    context.Context
-	// expected lists the keys that the previous attempt read. The first read prefetches them.
-	expected []string
+	// prefetchKeys lists the keys that the previous attempt read. The first read prefetches them.
+	prefetchKeys []string
 	// keys holds all keys that were read or written.
 	keys       map[string]*txKey
 	writes     []Op
@@ -73,12 +73,12 @@ type Tx struct {
 
 // txKey is what an attempt knows of a key.
 type txKey struct {
-	// read is nil if the key was not read. All results of an attempt were current at the time of its latest read.
-	read *flotillav1.Result
-	// used is true if the function has seen the result, so that the commit depends on it.
-	used bool
-	// written is the last write, or nil if there is none. Its Value is nil after a delete.
-	written *Item
+	// readResult is nil if the key was not read. All results of an attempt were current at the time of its latest read.
+	readResult *flotillav1.Result
+	// isUsed is true if the function has seen the result, so that the commit depends on it.
+	isUsed bool
+	// lastWrite is the last write, or nil if there is none. Its Value is nil after a delete.
+	lastWrite *Item
 }
 
 func (tx *Tx) key(name string) *txKey {
@@ -100,14 +100,14 @@ func (tx *Tx) Get(key string) (Item, error) {
 	var item Item
 	var err error
 	switch {
-	case k.written == nil:
-		k.used = true
-		item = itemOf(key, k.read)
-		err = statusError(key, k.read)
-	case k.written.Value == nil:
+	case k.lastWrite == nil:
+		k.isUsed = true
+		item = itemOf(key, k.readResult)
+		err = statusError(key, k.readResult)
+	case k.lastWrite.Value == nil:
 		err = ErrNotFound
 	default:
-		item = *k.written
+		item = *k.lastWrite
 	}
 	if err != nil {
 		return Item{}, fmt.Errorf("get %q: %w", clip(key), err)
@@ -123,10 +123,10 @@ func (tx *Tx) Prefetch(keys ...string) error {
 	if tx.err != nil || len(missing) == 0 {
 		return tx.err
 	}
-	expected := tx.expected
-	tx.expected = nil
-	err := tx.read(tx.missing(slices.Concat(missing, expected)))
-	if errors.Is(err, ErrInvalid) && len(expected) > 0 {
+	prefetchKeys := tx.prefetchKeys
+	tx.prefetchKeys = nil
+	err := tx.read(tx.missing(slices.Concat(missing, prefetchKeys)))
+	if errors.Is(err, ErrInvalid) && len(prefetchKeys) > 0 {
 		// With the prefetched keys, the response may have been too large.
 		err = tx.read(missing)
 	}
@@ -140,24 +140,24 @@ func (tx *Tx) Prefetch(keys ...string) error {
 func (tx *Tx) missing(keys []string) []string {
 	return slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(keys))), func(name string) bool {
 		k := tx.keys[name]
-		return k != nil && (k.read != nil || k.written != nil)
+		return k != nil && (k.readResult != nil || k.lastWrite != nil)
 	})
 }
 
 // readKeys returns the keys that the attempt has read.
 func (tx *Tx) readKeys() []string {
-	unread := func(name string) bool { return tx.keys[name].read == nil }
+	unread := func(name string) bool { return tx.keys[name].readResult == nil }
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(tx.keys)), unread)
 }
 
 // read reads new keys, and checks in the same snapshot whether the keys read earlier have changed.
-func (tx *Tx) read(fresh []string) error {
-	known := tx.readKeys()
-	names := slices.Concat(known, fresh)
+func (tx *Tx) read(newKeys []string) error {
+	oldKeys := tx.readKeys()
+	names := slices.Concat(oldKeys, newKeys)
 	ops := make([]*flotillav1.Op, len(names))
 	for i, name := range names {
 		ops[i] = getOp([]byte(name))
-		ops[i].GetGet().NoValue = i < len(known)
+		ops[i].GetGet().NoValue = i < len(oldKeys)
 	}
 	results, err := tx.client.readAll(tx.ctx, ops)
 	if err != nil {
@@ -166,13 +166,13 @@ func (tx *Tx) read(fresh []string) error {
 	for i, r := range results {
 		k := tx.key(names[i])
 		switch {
-		case i >= len(known):
-			k.read = r
-		case r.GetVersion() == k.read.GetVersion():
-		case k.used:
+		case i >= len(oldKeys):
+			k.readResult = r
+		case r.GetVersion() == k.readResult.GetVersion():
+		case k.isUsed:
 			err = errConflict
 		default:
-			k.read = nil
+			k.readResult = nil
 		}
 	}
 	return err
@@ -186,13 +186,13 @@ func (tx *Tx) Put(key string, value []byte, options ...PutOption) {
 		tx.err = fmt.Errorf("put %q: %w", clip(key), errTxOptions)
 	}
 	tx.writes = append(tx.writes, op)
-	tx.key(key).written = &Item{Key: key, Value: value}
+	tx.key(key).lastWrite = &Item{Key: key, Value: value}
 }
 
 // Delete deletes a key of any type when the transaction commits. It is not an error if the key does not exist.
 func (tx *Tx) Delete(key string) {
 	tx.writes = append(tx.writes, DeleteOp(key))
-	tx.key(key).written = &Item{Key: key}
+	tx.key(key).lastWrite = &Item{Key: key}
 }
 
 // Require adds conditions, such as Lock.Held, that must hold when the transaction commits. They do not see its writes.
@@ -220,19 +220,19 @@ func (tx *Tx) run(f func(*Tx) error) error {
 }
 
 func (tx *Tx) commit() error {
-	var unchanged []*flotillav1.Compare
+	var versionChecks []*flotillav1.Compare
 	for _, name := range tx.readKeys() {
-		if k := tx.keys[name]; k.used {
-			unchanged = append(unchanged, VersionIs(name, k.read.GetVersion()).wire)
+		if k := tx.keys[name]; k.isUsed {
+			versionChecks = append(versionChecks, VersionIs(name, k.readResult.GetVersion()).wire)
 		}
 	}
 	if len(tx.writes) == 0 {
 		// The reads were consistent at the time of the last one, so only the conditions remain to be checked.
-		return tx.check(unchanged)
+		return tx.check(versionChecks)
 	}
-	txn := &Txn{client: tx.client, compares: slices.Concat(tx.conditions, unchanged), then: tx.writes}
+	txn := &Txn{client: tx.client, compares: slices.Concat(tx.conditions, versionChecks), then: tx.writes}
 	result, err := txn.SkipVersions().commit(tx.ctx)
-	if unknown, is := errors.AsType[*UnknownOutcomeError](err); is {
+	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		result.Succeeded, err = tx.client.tookEffect(tx.ctx, unknown)
 	}
 	if err != nil || result.Succeeded {
@@ -246,18 +246,18 @@ func (tx *Tx) commit() error {
 
 // check reads keys to verify the conditions of Require and the given version compares. It does nothing if Require was
 // not called.
-func (tx *Tx) check(unchanged []*flotillav1.Compare) error {
+func (tx *Tx) check(versionChecks []*flotillav1.Compare) error {
 	if len(tx.conditions) == 0 {
 		return nil
 	}
-	keys, _, err := (&Txn{client: tx.client, compares: slices.Concat(tx.conditions, unchanged)}).readFirst(tx.ctx)
+	keys, _, err := (&Txn{client: tx.client, compares: slices.Concat(tx.conditions, versionChecks)}).readFirst(tx.ctx)
 	if err != nil {
 		return err
 	}
 	if k := firstUnmet(tx.conditions, keys); k != nil {
 		return &ConditionError{Found: k.item, Present: k.exists}
 	}
-	if firstUnmet(unchanged, keys) != nil {
+	if firstUnmet(versionChecks, keys) != nil {
 		return errConflict
 	}
 	return nil

@@ -24,11 +24,11 @@ const (
 	waitKeysMax = 256
 )
 
-// runOrWait runs a command until its reply is not null. keys are the positions of the keys to wait for. The
-// timeout 0 means for ever.
-func (c *Client) runOrWait(ctx context.Context, op Op, keys []int, timeout time.Duration) (Reply, error) {
-	if len(keys) > waitKeysMax {
-		return Reply{}, fmt.Errorf("%w: a command can wait for %d keys, not for %d", ErrInvalid, waitKeysMax, len(keys))
+// runOrWait runs a command until its reply is not null. keyPositions says which of its arguments are the keys to wait
+// for. The timeout 0 means for ever.
+func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeout time.Duration) (Reply, error) {
+	if len(keyPositions) > waitKeysMax {
+		return Reply{}, fmt.Errorf("%w: a command can wait for %d keys, not for %d", ErrInvalid, waitKeysMax, len(keyPositions))
 	}
 	op, err := c.fixLastIDs(ctx, op)
 	if err != nil {
@@ -37,19 +37,19 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keys []int, timeout time.
 	if r, err := c.runToEnd(ctx, op); err != nil || !r.IsNull() {
 		return r, err
 	}
-	waiting, stop := context.WithCancel(ctx)
+	waitCtx, stop := context.WithCancel(ctx)
 	var watches sync.WaitGroup
 	defer watches.Wait()
 	defer stop()
-	var polls atomic.Bool
+	var isPolling atomic.Bool
 	changed := make(chan error, 1)
-	for _, at := range keys {
-		watches.Go(func() { c.follow(waiting, string(op.wire.GetRun().Args[at]), changed, &polls) })
+	for _, position := range keyPositions {
+		watches.Go(func() { c.followKey(waitCtx, string(op.wire.GetRun().Args[position]), changed, &isPolling) })
 	}
 	// Without a timeout the channel stays nil, and never fires.
-	var over <-chan time.Time
+	var timedOut <-chan time.Time
 	if timeout > 0 {
-		over = time.After(timeout)
+		timedOut = time.After(timeout)
 	}
 	for {
 		select {
@@ -60,8 +60,8 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keys []int, timeout time.
 			if r, err := c.runToEnd(ctx, op); err != nil || !r.IsNull() {
 				return r, err
 			}
-		case <-over:
-			if polls.Load() { // An element may have come since the last poll.
+		case <-timedOut:
+			if isPolling.Load() { // An element may have come since the last poll.
 				return c.runToEnd(ctx, op)
 			}
 			return Reply{reply.Null()}, nil
@@ -73,9 +73,9 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keys []int, timeout time.
 
 func waitInterrupted(ctx context.Context) error { return interrupted(ctx.Err(), errNull.Error()) }
 
-// follow sends nil on changed whenever the key may have changed, and the error when the watch ends. It sets polls if it
-// falls back to polling.
-func (c *Client) follow(ctx context.Context, key string, changed chan<- error, polls *atomic.Bool) {
+// followKey sends nil on the channel whenever the key may have changed. When the watch ends, it sends the error. It
+// sets isPolling if it falls back to polling.
+func (c *Client) followKey(ctx context.Context, key string, changed chan<- error, isPolling *atomic.Bool) {
 	signal := func() {
 		select {
 		case changed <- nil:
@@ -85,9 +85,10 @@ func (c *Client) follow(ctx context.Context, key string, changed chan<- error, p
 	}
 	watch := func() error { return c.watchChanges(ctx, key, signal) }
 	err := c.watchOrPoll(ctx, watch, func() (done bool, err error) {
-		// The watch may have failed because of an outage. The command would then fail too, so a read goes first.
+		// The watch may have failed because of an outage. Running the command would then fail too, and end the wait.
+		// So first check with a read that the cluster answers.
 		if _, err := c.Get(ctx, key); ctx.Err() == nil && !errors.Is(err, ErrUnavailable) && !errors.Is(err, context.DeadlineExceeded) {
-			polls.Store(true)
+			isPolling.Store(true)
 			signal()
 		}
 		return false, nil
@@ -98,7 +99,8 @@ func (c *Client) follow(ctx context.Context, key string, changed chan<- error, p
 	}
 }
 
-// watchChanges calls signal when it has begun to watch a key, and after each change. It returns why the watch has ended.
+// watchChanges calls the function signal when it has begun to watch a key, and after each change. It returns why the
+// watch has ended.
 func (c *Client) watchChanges(ctx context.Context, key string, signal func()) error {
 	w, err := c.Watch(ctx, key, endIfBusy)
 	if err != nil {
@@ -117,20 +119,21 @@ func (c *Client) runToEnd(ctx context.Context, op Op) (Reply, error) {
 	if ctx.Err() != nil {
 		return Reply{}, waitInterrupted(ctx)
 	}
-	longer, cancel := withGrace(ctx, answerGrace)
+	graceCtx, cancel := withGrace(ctx, answerGrace)
 	defer cancel()
-	return c.run(longer, op, nil)
+	return c.run(graceCtx, op, nil)
 }
 
-// withGrace returns a context that outlives ctx by grace. If ctx has already ended, the grace period starts now.
+// withGrace returns a context that outlives ctx by the given grace period. If ctx has already ended, the grace period
+// starts now.
 func withGrace(ctx context.Context, grace time.Duration) (context.Context, context.CancelFunc) {
-	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	graceCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	release := func() {}
 	if deadline, ok := ctx.Deadline(); ok {
-		longer, release = context.WithTimeout(longer, max(time.Until(deadline), 0)+grace)
+		graceCtx, release = context.WithTimeout(graceCtx, max(time.Until(deadline), 0)+grace)
 	}
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
-	return longer, func() {
+	return graceCtx, func() {
 		stop()
 		release()
 		cancel()
@@ -140,7 +143,7 @@ func withGrace(ctx context.Context, grace time.Duration) (context.Context, conte
 // fixLastIDs replaces "$" in an XREAD by the last ID that the stream has now.
 func (c *Client) fixLastIDs(ctx context.Context, op Op) (Op, error) {
 	var failure error
-	args, failed := catalog.FixLastIDs(op.wire.GetRun().Args, func(args [][]byte) reply.Reply {
+	args, errorReply := catalog.FixLastIDs(op.wire.GetRun().Args, func(args [][]byte) reply.Reply {
 		r, err := c.run(ctx, commandOp(args), nil)
 		if err != nil {
 			failure = err
@@ -148,7 +151,7 @@ func (c *Client) fixLastIDs(ctx context.Context, op Op) (Op, error) {
 		}
 		return r.value
 	})
-	if failed != nil {
+	if errorReply != nil {
 		return op, failure
 	}
 	run := op.wire.GetRun()

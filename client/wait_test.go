@@ -23,7 +23,7 @@ func TestAPopWaitsForAnElement(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		f.scripts(func(_ *flotillav1.WatchRequest, stream watchSender) {
+		f.scriptWatches(func(_ *flotillav1.WatchRequest, stream watchSender) {
 			sendParts(stream, part(partBegin, 0, 0, 5))
 			wait.For(t, "the key is read again when the watch has begun", func() (read bool) {
 				f.change(func() { read = len(f.shards[0].answers) == 2 })
@@ -43,11 +43,11 @@ func TestHowAWaitEnds(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
 		key := keyOf(0, "queue")
-		begun := func(_ *flotillav1.WatchRequest, stream watchSender) {
+		beginAndIdle := func(_ *flotillav1.WatchRequest, stream watchSender) {
 			sendParts(stream, part(partBegin, 0, 0, 5))
 			<-stream.Context().Done()
 		}
-		f.scripts(begun, begun, begun, begun)
+		f.scriptWatches(beginAndIdle, beginAndIdle, beginAndIdle, beginAndIdle)
 
 		if r, err := c.Do(within(t, 10*time.Second), "BLPOP", key, 0.05); err != nil || !r.IsNull() {
 			t.Errorf("after its timeout: %v, %v", r, err)
@@ -77,7 +77,7 @@ func TestAWaitThatEndsLosesNoElement(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
 		queue := c.List("queue")
-		for _, end := range []func(context.Context) (context.Context, context.CancelFunc){
+		for _, newContext := range []func(context.Context) (context.Context, context.CancelFunc){
 			context.WithCancel,
 			func(ctx context.Context) (context.Context, context.CancelFunc) {
 				return context.WithTimeout(ctx, 100*time.Millisecond)
@@ -86,10 +86,10 @@ func TestAWaitThatEndsLosesNoElement(t *testing.T) {
 			if _, err := queue.PushRight(within(t, 10*time.Second), []byte("job")); err != nil {
 				t.Fatal(err)
 			}
-			ctx, cancel := end(context.Background())
+			ctx, cancel := newContext(context.Background())
 			f.change(func() {
 				f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-					if _, timed := ctx.Deadline(); !timed {
+					if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 						cancel()
 					}
 					<-ctx.Done()

@@ -24,10 +24,9 @@ const (
 	EventDelete
 	// EventExpired means that the key expired.
 	EventExpired
-	// EventClear means that a range of the shard's keys was deleted: those with Prefix,
-	// from Key up to but not including End. An empty field does not limit the range. The
-	// range may include keys that are not watched. From feature level 4 on, a clear of all
-	// keys spares virtual etcds: their keys are in the range, but were not deleted.
+	// EventClear means that a range of the shard's keys was deleted: those with Prefix, from Key up to but not
+	// including End. An empty field does not limit the range. The range may include keys that are not watched. From
+	// feature level 4 on, a clear of all keys does not delete keys of TypeEtcd, although they are in the range.
 	EventClear
 	// EventReset means that changes before Version are missing. Forget all keys of the
 	// shard. The keys as of Version follow, each as an EventPut with its own version, and
@@ -47,10 +46,10 @@ func (k EventKind) String() string {
 	return "unknown"
 }
 
-// Event is a change of a key or of a range of keys. The events of a shard come in the order
-// of their versions. Each comes once, and none is left out. If several Redis commands change a key and take
-// effect together, that is one change. Only strings come with their value. Between an EventReset and an EventComplete, a string of more
-// than 4 MiB may have a later value than that of Version.
+// Event is a change of a key or of a range of keys. The events of a shard come in the order of their versions. Each
+// comes once, and none is left out. If several Redis commands change a key and take effect together, that is one
+// change. Only strings come with their value. Between an EventReset and an EventComplete, the value of a string of
+// more than 4 MiB may be newer than the event's Version says.
 type Event struct {
 	Kind    EventKind
 	Shard   int
@@ -77,8 +76,8 @@ type watchSpec struct {
 	version     uint64
 	token       []byte
 	tokenGiven  bool
-	// names is true for WatchNames.
-	names bool
+	// namesOnly is true for WatchNames.
+	namesOnly bool
 	// endsIfBusy makes the watch end with errNoWatch if a node has no room for it, or if its streams do not begin.
 	// Otherwise it keeps trying.
 	endsIfBusy bool
@@ -129,17 +128,18 @@ type Watcher struct {
 	ctx   context.Context
 	stop  context.CancelFunc
 	items chan watchItem
-	// back returns shards from their streams to the watchPlacer.
-	back chan watchBack
+	// returnedShards carries the shards that a stream no longer serves to the watchPlacer, which starts new streams
+	// for them.
+	returnedShards chan shardReturn
 	// ended is closed after the last item has been queued.
 	ended chan struct{}
-	// ready is closed when unready reaches 0.
+	// ready is closed when unreadyShards reaches 0.
 	ready chan struct{}
 
-	// mu guards unready, err and lastFailure.
+	// mu guards unreadyShards, err and lastFailure.
 	mu sync.Mutex
-	// unready counts the shards with WatchFrom_NOW whose watch has not begun.
-	unready int
+	// unreadyShards counts the shards with WatchFrom_NOW whose watch has not begun.
+	unreadyShards int
 	// err is why the watch ended.
 	err error
 	// lastFailure describes how the last stream ended; see failureSuffix.
@@ -148,34 +148,33 @@ type Watcher struct {
 	watchPosition
 }
 
-// watchPosition is the position of Next. Until the watch is ready, hasBegun updates it under Watcher.mu. After that,
+// watchPosition is the position of Next. Until the watch is ready, recordBegin updates it under Watcher.mu. After that,
 // only the goroutine that calls Next uses it.
 type watchPosition struct {
 	// batch holds the events that Next returns one by one.
 	batch     watchItem
-	delivered map[shardmap.ShardID]delivered
-	// shards is the number of shards in the cluster.
-	shards int
-	// cluster is the cluster's ID.
-	cluster string
+	positions map[shardmap.ShardID]shardPosition
+	// shardCount is the number of shards in the cluster.
+	shardCount int
+	// clusterID is the cluster's ID.
+	clusterID string
 }
 
-// delivered is the position of Next in one shard.
-type delivered struct {
+// shardPosition is the position of Next in one shard.
+type shardPosition struct {
 	version uint64
 	// partial is true between an EventReset and its EventComplete.
 	partial bool
 }
 
-// watchItem is a message for Next: events of one shard. After them, the shard has been
-// delivered up to version through.
+// watchItem is a message for Next: events of one shard. After them, the shard has been delivered up to lastVersion.
 type watchItem struct {
-	shard   shardmap.ShardID
-	events  []Event
-	through uint64
-	partial bool
-	// confirms is set only in the watch of a Mirror. The other fields are then zero.
-	confirms *confirmation
+	shard       shardmap.ShardID
+	events      []Event
+	lastVersion uint64
+	partial     bool
+	// confirmation is set only in the watch of a Mirror. The other fields are then zero.
+	confirmation *confirmation
 }
 
 // Watch watches a key. It returns when the watch has begun. ctx is for the whole watch, not
@@ -208,12 +207,12 @@ func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []Watch
 	for _, o := range options {
 		o(&spec)
 	}
-	n := keyMapper{database: c.database}
-	n.key(&spec.key)
-	if spec.key == nil && !spec.names {
-		n.prefix(&spec.prefix)
+	mapper := keyMapper{database: c.database}
+	mapper.mapKey(&spec.key)
+	if spec.key == nil && !spec.namesOnly {
+		mapper.mapPrefix(&spec.prefix)
 	}
-	if err := n.fault(); err != nil {
+	if err := mapper.err(); err != nil {
 		return nil, err
 	}
 	if _, ok := c.options.Dialer.(WatchDialer); !ok {
@@ -228,26 +227,26 @@ func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []Watch
 		return nil, err
 	}
 	w := &Watcher{
-		client: c,
-		spec:   spec,
-		items:  make(chan watchItem, watchQueue),
-		back:   make(chan watchBack),
-		ready:  make(chan struct{}),
-		ended:  make(chan struct{}),
+		client:         c,
+		spec:           spec,
+		items:          make(chan watchItem, watchQueue),
+		returnedShards: make(chan shardReturn),
+		ready:          make(chan struct{}),
+		ended:          make(chan struct{}),
 		watchPosition: watchPosition{
-			delivered: make(map[shardmap.ShardID]delivered, len(shards)),
-			shards:    len(m.Shards),
-			cluster:   m.ClusterID,
+			positions:  make(map[shardmap.ShardID]shardPosition, len(shards)),
+			shardCount: len(m.Shards),
+			clusterID:  m.ClusterID,
 		},
 	}
 	w.ctx, w.stop = context.WithCancel(ctx)
 	for _, s := range shards {
-		w.delivered[s.id] = delivered{version: s.version, partial: s.start == flotillav1.WatchFrom_STATE}
-		if s.start == flotillav1.WatchFrom_NOW && !spec.names {
-			w.unready++
+		w.positions[s.id] = shardPosition{version: s.version, partial: s.start == flotillav1.WatchFrom_STATE}
+		if s.start == flotillav1.WatchFrom_NOW && !spec.namesOnly {
+			w.unreadyShards++
 		}
 	}
-	if w.unready == 0 {
+	if w.unreadyShards == 0 {
 		close(w.ready)
 	}
 	if !c.runWatcher(w, shards) {
@@ -259,8 +258,8 @@ func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []Watch
 // runWatcher starts the watcher's goroutine, unless the client is closed.
 func (c *Client) runWatcher(w *Watcher, shards []*watchShard) bool {
 	started := c.background(func() {
-		closing := context.AfterFunc(c.ctx, func() { w.fail(ErrClosed) })
-		defer closing()
+		stopWatchingClose := context.AfterFunc(c.ctx, func() { w.fail(ErrClosed) })
+		defer stopWatchingClose()
 		defer close(w.ended)
 		(&watchPlacer{Watcher: w, streams: make(map[*watchStream]struct{})}).run(shards)
 	})
@@ -271,24 +270,24 @@ func (c *Client) runWatcher(w *Watcher, shards []*watchShard) bool {
 }
 
 func (w *Watcher) waitReady(ctx context.Context) error {
-	bounded, cancel := w.client.bounded(ctx)
+	waitCtx, cancel := w.client.bounded(ctx)
 	defer cancel()
 	select {
 	case <-w.ready:
 		return nil
 	case <-w.ended:
-		return w.why()
-	case <-bounded.Done():
+		return w.endError()
+	case <-waitCtx.Done():
 		w.Close()
 		if w.spec.endsIfBusy && ctx.Err() == nil {
 			return errNoWatch
 		}
-		return interrupted(bounded.Err(), "the watch could not begin"+w.failureSuffix(), ErrUnavailable)
+		return interrupted(waitCtx.Err(), "the watch could not begin"+w.failureSuffix(), ErrUnavailable)
 	}
 }
 
-// failureSuffix returns a suffix for error messages that says how the last stream ended. It is empty or starts with ":
-// ".
+// failureSuffix returns a suffix for error messages that says how the last stream ended. It is empty or starts with a
+// colon.
 func (w *Watcher) failureSuffix() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -331,7 +330,7 @@ func (w *Watcher) Next(ctx context.Context) (Event, error) {
 	for {
 		select {
 		case <-w.ended:
-			return Event{}, w.why()
+			return Event{}, w.endError()
 		default:
 		}
 		if len(w.batch.events) > 0 {
@@ -343,7 +342,7 @@ func (w *Watcher) Next(ctx context.Context) (Event, error) {
 			return Event{}, err
 		}
 		if len(w.batch.events) == 0 {
-			w.delivered[w.batch.shard] = delivered{w.batch.through, w.batch.partial}
+			w.positions[w.batch.shard] = shardPosition{w.batch.lastVersion, w.batch.partial}
 		}
 	}
 }
@@ -355,18 +354,18 @@ func (w *Watcher) nextItem(ctx context.Context) (watchItem, error) {
 	case <-ctx.Done():
 		return watchItem{}, ctx.Err()
 	case <-w.ended:
-		return watchItem{}, w.why()
+		return watchItem{}, w.endError()
 	}
 }
 
 func (w *Watcher) pop() Event {
 	e := w.batch.events[0]
 	w.batch.events = w.batch.events[1:]
-	at := delivered{e.Version, w.batch.partial}
+	position := shardPosition{e.Version, w.batch.partial}
 	if len(w.batch.events) == 0 {
-		at.version = w.batch.through
+		position.version = w.batch.lastVersion
 	}
-	w.delivered[w.batch.shard] = at
+	w.positions[w.batch.shard] = position
 	return e
 }
 
@@ -387,7 +386,7 @@ func (w *Watcher) fail(err error) {
 	w.stop()
 }
 
-func (w *Watcher) why() error {
+func (w *Watcher) endError() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.err != nil {
@@ -396,14 +395,14 @@ func (w *Watcher) why() error {
 	return context.Cause(w.ctx)
 }
 
-// hasBegun records the version after which a shard's watch has begun. Next is not called
+// recordBegin records the version after which a shard's watch has begun. Next is not called
 // before all shards have begun.
-func (w *Watcher) hasBegun(id shardmap.ShardID, version uint64) {
+func (w *Watcher) recordBegin(id shardmap.ShardID, version uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.delivered[id] = delivered{version: version}
-	w.unready--
-	if w.unready == 0 {
+	w.positions[id] = shardPosition{version: version}
+	w.unreadyShards--
+	if w.unreadyShards == 0 {
 		close(w.ready)
 	}
 }
@@ -421,14 +420,14 @@ func (w *Watcher) Token() []byte {
 	//   - the hash of the key or prefix (4 bytes)
 	//   - the number of shards in the cluster (uvarint)
 	//   - for each watched shard in ascending order, its version + 1, or 0 if its keys must be read again (uvarint)
-	b := binary.BigEndian.AppendUint32([]byte{tokenVersion}, hashOf(w.cluster))
+	b := binary.BigEndian.AppendUint32([]byte{tokenVersion}, hashOf(w.clusterID))
 	b = binary.BigEndian.AppendUint32(b, w.spec.hash())
-	b = binary.AppendUvarint(b, uint64(w.shards))
-	for id := range shardmap.ShardID(w.shards) {
-		if at, watched := w.delivered[id]; watched && at.partial {
+	b = binary.AppendUvarint(b, uint64(w.shardCount))
+	for id := range shardmap.ShardID(w.shardCount) {
+		if position, watched := w.positions[id]; watched && position.partial {
 			b = binary.AppendUvarint(b, 0)
 		} else if watched {
-			b = binary.AppendUvarint(b, at.version+1)
+			b = binary.AppendUvarint(b, position.version+1)
 		}
 	}
 	return b
@@ -456,29 +455,29 @@ var (
 )
 
 func (s *watchSpec) readToken(shards []*watchShard, m *shardmap.Map) error {
-	const head = 1 + 4 + 4
+	const headerBytes = 1 + 4 + 4
 	b := s.token
 	switch {
-	case len(b) < head || b[0] != tokenVersion:
+	case len(b) < headerBytes || b[0] != tokenVersion:
 		return errToken
 	case binary.BigEndian.Uint32(b[1:]) != hashOf(m.ClusterID):
 		return errTokenCluster
 	case binary.BigEndian.Uint32(b[5:]) != s.hash():
 		return errToken
 	}
-	n, size := binary.Uvarint(b[head:])
+	n, size := binary.Uvarint(b[headerBytes:])
 	if size <= 0 || n != uint64(len(m.Shards)) {
 		return errToken
 	}
-	b = b[head+size:]
+	b = b[headerBytes+size:]
 	for _, sh := range shards {
-		at, size := binary.Uvarint(b)
+		versionPlusOne, size := binary.Uvarint(b)
 		if size <= 0 {
 			return errToken
 		}
 		b = b[size:]
-		sh.start, sh.version = flotillav1.WatchFrom_AFTER, at-1
-		if at == 0 {
+		sh.start, sh.version = flotillav1.WatchFrom_AFTER, versionPlusOne-1
+		if versionPlusOne == 0 {
 			sh.start, sh.version = flotillav1.WatchFrom_STATE, 0
 		}
 	}

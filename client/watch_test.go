@@ -36,9 +36,9 @@ func sendParts(stream watchSender, parts ...*flotillav1.WatchPart) {
 	_ = stream.Send(&flotillav1.WatchResponse{Parts: parts})
 }
 
-// scripts makes the cluster serve each watch stream with the next script. Streams after the last script stay
+// scriptWatches makes the cluster serve each watch stream with the next script. Streams after the last script stay
 // silent. The returned function lists the requests so far.
-func (f *fakeCluster) scripts(of ...func(q *flotillav1.WatchRequest, stream watchSender)) (asked func() []string) {
+func (f *fakeCluster) scriptWatches(scripts ...func(q *flotillav1.WatchRequest, stream watchSender)) (requestsSoFar func() []string) {
 	var mu sync.Mutex
 	var requests []string
 	f.change(func() {
@@ -51,8 +51,8 @@ func (f *fakeCluster) scripts(of ...func(q *flotillav1.WatchRequest, stream watc
 			}
 			requests = append(requests, line)
 			mu.Unlock()
-			if n < len(of) {
-				of[n](q, stream)
+			if n < len(scripts) {
+				scripts[n](q, stream)
 				return nil
 			}
 			<-stream.Context().Done()
@@ -96,7 +96,7 @@ func TestAWatchGoesOnElsewhere(t *testing.T) {
 		f := newFakeCluster(t, 3)
 		moved := part(partMoved, 0, 0, 9)
 		moved.Group = 3
-		asked := f.scripts(
+		requestsSoFar := f.scriptWatches(
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
 				_ = stream.Send(&flotillav1.WatchResponse{Code: flotillav1.Code_NOT_LEADER, LeaderNode: 3, LeaderAddr: f.nodes[2].addr})
 			},
@@ -119,7 +119,7 @@ func TestAWatchGoesOnElsewhere(t *testing.T) {
 		if got := nextEvents(t, w, 4); got != "put@6 put@7 put@8 put@10" {
 			t.Errorf("got the events %s", got)
 		}
-		got := asked()
+		got := requestsSoFar()
 		want := []string{"node 1 group 2: 0 NOW @0", "node 3 group 2: 0 NOW @0", "group 2: 0 AFTER @7", "group 3: 0 AFTER @9"}
 		for i := range max(len(got), len(want)) {
 			if i >= len(got) || i >= len(want) || !strings.HasSuffix(got[i], want[i]) {
@@ -147,19 +147,19 @@ func TestAWatchReadsLargeStrings(t *testing.T) {
 			}
 			v = item.Version
 		}
-		large := func(p *flotillav1.WatchPart) *flotillav1.WatchPart {
+		asLargeStrings := func(p *flotillav1.WatchPart) *flotillav1.WatchPart {
 			for _, e := range p.Events {
 				e.Key, e.Value, e.Type = []byte(key), nil, largestring.Type
 			}
 			return p
 		}
-		asked := f.scripts(
+		requestsSoFar := f.scriptWatches(
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				sendParts(stream, part(partBegin, 0, 0, v-1), large(part(partChanges, 0, v-1, v, v)), large(part(partChanges, 0, v, v+1, v+1)))
+				sendParts(stream, part(partBegin, 0, 0, v-1), asLargeStrings(part(partChanges, 0, v-1, v, v)), asLargeStrings(part(partChanges, 0, v, v+1, v+1)))
 				<-stream.Context().Done()
 			},
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				sendParts(stream, part(partBegin, 0, 0, v+1), large(part(partStateEnd, 0, 0, v+1, v+1)))
+				sendParts(stream, part(partBegin, 0, 0, v+1), asLargeStrings(part(partStateEnd, 0, 0, v+1, v+1)))
 				<-stream.Context().Done()
 			},
 		)
@@ -173,7 +173,7 @@ func TestAWatchReadsLargeStrings(t *testing.T) {
 				t.Fatalf("%v %q, %v, want %v", e.Kind, e.Value, err, kind)
 			}
 		}
-		if got := asked(); len(got) != 2 || !strings.Contains(got[1], "STATE") {
+		if got := requestsSoFar(); len(got) != 2 || !strings.Contains(got[1], "STATE") {
 			t.Errorf("asked %q", got)
 		}
 	})
@@ -183,14 +183,14 @@ func TestAWatchReadsLargeStrings(t *testing.T) {
 func TestAGapEndsAWatch(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		for name, parts := range map[string][]*flotillav1.WatchPart{
-			"changes":  {part(partBegin, 0, 0, 5), part(partChanges, 0, 6, 7, 7)},
-			"begin":    {part(partBegin, 0, 0, 6)},
-			"moved":    {part(partBegin, 0, 0, 5), part(partMoved, 0, 0, 6)},
-			"stranger": {part(partBegin, 1, 0, 5)},
-			"state":    {part(partBegin, 0, 0, 5), part(partState, 0, 0, 5, 1)},
+			"changes":     {part(partBegin, 0, 0, 5), part(partChanges, 0, 6, 7, 7)},
+			"begin":       {part(partBegin, 0, 0, 6)},
+			"moved":       {part(partBegin, 0, 0, 5), part(partMoved, 0, 0, 6)},
+			"other shard": {part(partBegin, 1, 0, 5)},
+			"state":       {part(partBegin, 0, 0, 5), part(partState, 0, 0, 5, 1)},
 		} {
 			f := newFakeCluster(t, 1)
-			f.scripts(func(_ *flotillav1.WatchRequest, stream watchSender) { sendParts(stream, parts...) })
+			f.scriptWatches(func(_ *flotillav1.WatchRequest, stream watchSender) { sendParts(stream, parts...) })
 			w, err := f.client(Options{}).Watch(within(t, 10*time.Second), keyOf(0, "k"), FromVersion(5))
 			// Watch itself fails if the gap arrives before it returns.
 			if err == nil {
@@ -238,14 +238,14 @@ func TestAWatchOfAnotherCluster(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		var streams atomic.Int64
 		// The first streams fail as unavailable, which never ends a watch.
-		const unavailable = 2 * foreignTries
+		const unavailableStreams = 2 * foreignTries
 		f.change(func() {
 			f.watch = func(_ uint64, _ *flotillav1.WatchRequest, stream watchSender) error {
 				n := uint64(streams.Add(1) - 1)
-				if n < unavailable {
+				if n < unavailableStreams {
 					return status.Error(codes.Unavailable, "not yet")
 				}
-				n -= unavailable
+				n -= unavailableStreams
 				// The right cluster responds again just before the limit is reached.
 				if turn := n / foreignTries; n%foreignTries == 0 && turn < 3 {
 					sendParts(stream, part(partBegin, 0, 0, 5+turn), part(partChanges, 0, 5+turn, 6+turn, 6+turn))
@@ -267,12 +267,13 @@ func TestAWatchOfAnotherCluster(t *testing.T) {
 	})
 }
 
-// If a shard's history is compacted, the watch resets the shard, delivers its current keys, and continues from
-// there. A token from during the reset starts with the keys again, and a later token does not.
+// If a shard's history is compacted, the watch resets the shard, delivers its current keys, and continues from there.
+// A watch that resumes from a token taken during the reset delivers the keys again. One that resumes from a later
+// token does not.
 func TestACompactedShardIsReset(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
-		asked := f.scripts(
+		requestsSoFar := f.scriptWatches(
 			func(_ *flotillav1.WatchRequest, stream watchSender) { sendParts(stream, part(partCompacted, 0, 0, 8)) },
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
 				sendParts(stream, part(partBegin, 0, 0, 9), part(partState, 0, 0, 9, 3, 4), part(partStateEnd, 0, 0, 9, 9))
@@ -295,27 +296,27 @@ func TestACompactedShardIsReset(t *testing.T) {
 			tokens = append(tokens, w.Token())
 		}
 		if _, err := w.Next(within(t, 50*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("more: %v", err)
+			t.Fatalf("want no further event, got: %v", err)
 		}
 		// No event matched, but the token has still advanced.
 		tokens = append(tokens, w.Token())
 		for i, want := range []string{"0 AFTER @5", "0 STATE @0", "0 AFTER @9", "0 AFTER @10", "0 AFTER @12"} {
-			again, err := c.Watch(within(t, 10*time.Second), key, FromToken(tokens[i]))
+			resumed, err := c.Watch(within(t, 10*time.Second), key, FromToken(tokens[i]))
 			if err != nil {
 				t.Fatal(err)
 			}
-			wait.For(t, "asked "+want, func() bool { return len(asked()) == 3+i })
-			again.Close()
-			if got := asked()[2+i]; !strings.HasSuffix(got, want) {
+			wait.For(t, "asked "+want, func() bool { return len(requestsSoFar()) == 3+i })
+			resumed.Close()
+			if got := requestsSoFar()[2+i]; !strings.HasSuffix(got, want) {
 				t.Errorf("with token %d it asked %s", i, got)
 			}
 		}
 		if _, err := c.Watch(within(t, time.Second), keyOf(0, "other"), FromToken(tokens[0])); !errors.Is(err, ErrInvalid) {
 			t.Errorf("a token of another key: %v", err)
 		}
-		elsewhere := slices.Clone(tokens[0])
-		elsewhere[1]++
-		if _, err := c.Watch(within(t, time.Second), key, FromToken(elsewhere)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "another cluster") {
+		foreignToken := slices.Clone(tokens[0])
+		foreignToken[1]++
+		if _, err := c.Watch(within(t, time.Second), key, FromToken(foreignToken)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "another cluster") {
 			t.Errorf("a token of another cluster: %v", err)
 		}
 		for i := range tokens[0] {
@@ -365,24 +366,25 @@ func TestAPrefixHasAStreamForEachGroup(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		var mu sync.Mutex
-		// For each group, open counts the streams, and shards counts the shards of the latest one.
-		open, shards := make(map[uint64]int), make(map[uint64]int)
+		// For each group, streamCounts has the number of open streams, and shardCounts the number of shards in the
+		// latest one.
+		streamCounts, shardCounts := make(map[uint64]int), make(map[uint64]int)
 		begun := make(map[uint64]bool)
 		f.change(func() {
 			f.watch = func(_ uint64, q *flotillav1.WatchRequest, stream watchSender) error {
 				mu.Lock()
-				open[q.Group]++
+				streamCounts[q.Group]++
 				// Ignore a stream that the client has already ended.
 				if stream.Context().Err() == nil {
-					shards[q.Group] = len(q.Shards)
+					shardCounts[q.Group] = len(q.Shards)
 				}
 				// An earlier stream may have only some of the group's shards.
-				first := !begun[q.Group] && len(q.Shards) == fakeShards/fakeGroups
-				begun[q.Group] = begun[q.Group] || first
+				isFirstFullStream := !begun[q.Group] && len(q.Shards) == fakeShards/fakeGroups
+				begun[q.Group] = begun[q.Group] || isFirstFullStream
 				mu.Unlock()
 				defer func() {
 					mu.Lock()
-					open[q.Group]--
+					streamCounts[q.Group]--
 					mu.Unlock()
 				}()
 				var parts []*flotillav1.WatchPart
@@ -390,7 +392,7 @@ func TestAPrefixHasAStreamForEachGroup(t *testing.T) {
 					parts = append(parts, part(partBegin, s.Shard, 0, s.Version))
 				}
 				sendParts(stream, parts...)
-				if first && q.Group == 2 {
+				if isFirstFullStream && q.Group == 2 {
 					for i := range 3 {
 						moved := part(partMoved, uint64(2*i), 0, 0)
 						moved.Group = 3
@@ -409,7 +411,7 @@ func TestAPrefixHasAStreamForEachGroup(t *testing.T) {
 		wait.For(t, "5 shards watched at group 2 and 11 at group 3", func() bool {
 			mu.Lock()
 			defer mu.Unlock()
-			return open[2] == 1 && shards[2] == 5 && open[3] == 1 && shards[3] == 11
+			return streamCounts[2] == 1 && shardCounts[2] == 5 && streamCounts[3] == 1 && shardCounts[3] == 11
 		})
 	})
 }
@@ -419,12 +421,12 @@ func TestAPrefixHasAStreamForEachGroup(t *testing.T) {
 func TestWatchesThatDoNotBegin(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
-		f.scripts()
+		f.scriptWatches()
 		c := f.client(Options{Timeout: 50 * time.Millisecond})
 		if _, err := c.Watch(context.Background(), "k"); !errors.Is(err, ErrUnavailable) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("nobody answers: %v", err)
 		}
-		f.scripts(slices.Repeat([]func(*flotillav1.WatchRequest, watchSender){func(_ *flotillav1.WatchRequest, stream watchSender) {
+		f.scriptWatches(slices.Repeat([]func(*flotillav1.WatchRequest, watchSender){func(_ *flotillav1.WatchRequest, stream watchSender) {
 			_ = stream.Send(&flotillav1.WatchResponse{Code: flotillav1.Code_BUSY, Message: "too many watches"})
 		}}, 100)...)
 		if _, err := c.Watch(context.Background(), "k"); !errors.Is(err, ErrUnavailable) || !strings.Contains(err.Error(), "node 1 ") || !strings.Contains(err.Error(), "too many watches") {
@@ -438,13 +440,13 @@ func TestWatchesThatDoNotBegin(t *testing.T) {
 		if _, err := c.WatchPrefix(context.Background(), "k", FromVersion(3)); !errors.Is(err, ErrInvalid) {
 			t.Errorf("a prefix from a version: %v", err)
 		}
-		f.scripts(func(_ *flotillav1.WatchRequest, stream watchSender) {
+		f.scriptWatches(func(_ *flotillav1.WatchRequest, stream watchSender) {
 			_ = stream.Send(&flotillav1.WatchResponse{Code: flotillav1.Code_INVALID, Message: "so it is"})
 		})
 		if _, err := c.Watch(context.Background(), "k"); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "so it is") {
 			t.Errorf("refused: %v", err)
 		}
-		f.scripts(func(q *flotillav1.WatchRequest, stream watchSender) {
+		f.scriptWatches(func(q *flotillav1.WatchRequest, stream watchSender) {
 			sendParts(stream, part(partBegin, q.Shards[0].Shard, 0, 5))
 			<-stream.Context().Done()
 		})
@@ -478,7 +480,7 @@ func TestAWatchThatIsNotReadWaits(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		const messages = 5 * watchQueue
-		f.scripts(func(_ *flotillav1.WatchRequest, stream watchSender) {
+		f.scriptWatches(func(_ *flotillav1.WatchRequest, stream watchSender) {
 			sendParts(stream, part(partBegin, 0, 0, 0))
 			for v := range uint64(messages) {
 				sendParts(stream, part(partChanges, 0, v, v+1, v+1))
@@ -507,7 +509,7 @@ func TestAWatchThatIsNotReadWaits(t *testing.T) {
 func TestASilentNodeIsLeft(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
-		asked := f.scripts(
+		requestsSoFar := f.scriptWatches(
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
 				sendParts(stream, part(partBegin, 0, 0, 5))
 				<-stream.Context().Done()
@@ -523,8 +525,8 @@ func TestASilentNodeIsLeft(t *testing.T) {
 		}
 		defer w.Close()
 		began := time.Now()
-		if got := nextEvents(t, w, 1); got != "put@6" || asked()[0][:6] == asked()[1][:6] {
-			t.Errorf("got the events %s and the requests %q", got, asked())
+		if got := nextEvents(t, w, 1); got != "put@6" || requestsSoFar()[0][:6] == requestsSoFar()[1][:6] {
+			t.Errorf("got the events %s and the requests %q", got, requestsSoFar())
 		}
 		if took := time.Since(began); took > watchSilence+time.Second {
 			t.Errorf("it took %v", took)

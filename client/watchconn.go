@@ -42,7 +42,7 @@ const (
 
 // watchConns are the connections that watches share, usually one for each node.
 type watchConns struct {
-	// mu guards byAddr, and the fields users and idle of each connection.
+	// mu guards byAddr, and the fields users and idleTimer of each connection.
 	mu     sync.Mutex
 	byAddr map[string][]*watchConn
 }
@@ -51,30 +51,30 @@ type watchConn struct {
 	WatchConn
 	addr  string
 	users int
-	// idle closes the connection. It is nil while there are users.
-	idle *time.Timer
+	// idleTimer closes the connection. It is nil while there are users.
+	idleTimer *time.Timer
 }
 
-func (s *watchConns) acquire(d WatchDialer, to Target) (*watchConn, error) {
+func (s *watchConns) acquire(d WatchDialer, target Target) (*watchConn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	conn := s.reuse(to.Addr)
+	conn := s.reuse(target.Addr)
 	if conn == nil {
-		made, err := d.DialWatches(to)
+		newConn, err := d.DialWatches(target)
 		if err != nil {
 			return nil, err
 		}
 		if s.byAddr == nil {
 			s.byAddr = make(map[string][]*watchConn)
 		}
-		conn = &watchConn{WatchConn: made, addr: to.Addr}
-		s.byAddr[to.Addr] = append(s.byAddr[to.Addr], conn)
+		conn = &watchConn{WatchConn: newConn, addr: target.Addr}
+		s.byAddr[target.Addr] = append(s.byAddr[target.Addr], conn)
 	}
-	if over, is := conn.WatchConn.(grpcWatchConn); is {
-		if cc, checks := over.cc.(*reach.Conn); checks {
+	if grpcWatch, ok := conn.WatchConn.(grpcWatchConn); ok {
+		if cc, ok := grpcWatch.cc.(*reach.Conn); ok {
 			// Update the expected node. The connection may have been made for an address in Options.Servers, or for a
 			// node that had the address before.
-			cc.Expect(to.reach())
+			cc.Expect(target.reach())
 		}
 	}
 	conn.users++
@@ -93,18 +93,19 @@ func (s *watchConns) reuse(addr string) *watchConn {
 }
 
 func (c *watchConn) stopIdling() {
-	if c.idle != nil {
-		c.idle.Stop()
-		c.idle = nil
+	if c.idleTimer != nil {
+		c.idleTimer.Stop()
+		c.idleTimer = nil
 	}
 }
 
-// release undoes acquire, and closes the connection if it has no other user. If silent is true, no later watch uses it.
-func (s *watchConns) release(conn *watchConn, silent bool) {
+// release undoes acquire, and closes the connection if it has no other user. If isUnusable is true, for example
+// because the node has gone silent, no later watch uses the connection.
+func (s *watchConns) release(conn *watchConn, isUnusable bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	conn.users--
-	if silent || conn.users == 0 {
+	if isUnusable || conn.users == 0 {
 		s.retire(conn)
 	}
 }
@@ -121,15 +122,15 @@ func (s *watchConns) releaseHealthy(conn *watchConn) {
 		conn.Close()
 		return
 	}
-	var idle *time.Timer
-	idle = time.AfterFunc(watchConnIdleMax, func() {
+	var timer *time.Timer
+	timer = time.AfterFunc(watchConnIdleMax, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if conn.idle == idle {
+		if conn.idleTimer == timer {
 			s.retire(conn)
 		}
 	})
-	conn.idle = idle
+	conn.idleTimer = timer
 }
 
 // retire keeps later watches from using a connection, and closes it if it has no users. The lock must be held.

@@ -22,22 +22,22 @@ type confirmation struct {
 // cost of a heartbeat does not depend on the number of shards.
 type shardSet struct {
 	ids []int
-	// confirmed is the latest confirmation that the mirror has processed, or zero. The mirror's lock guards it.
-	confirmed time.Time
+	// confirmedAt is the latest confirmation that the mirror has processed, or zero. The mirror's lock guards it.
+	confirmedAt time.Time
 }
 
 // hold keeps events back until a message says that their transactions are complete.
 func (s *watchStream) hold(sh *watchShard, events []Event) {
 	sh.held = append(sh.held, events...)
 	if len(sh.held) > 0 {
-		s.holding = append(s.holding, sh.id)
+		s.heldShards = append(s.heldShards, sh.id)
 	}
 }
 
 // release queues the held events. It is called after a message that leaves no transaction unfinished. With that
-// message, the stream is up to date as of the time current.
-func (s *watchStream) release(current time.Time) error {
-	for _, id := range s.holding {
+// message, the stream is up to date as of the given time.
+func (s *watchStream) release(upToDateAt time.Time) error {
+	for _, id := range s.heldShards {
 		// A shard that has left the stream may have done so in the middle of a transaction.
 		if sh := s.shards[id]; sh != nil && len(sh.held) > 0 {
 			if err := s.push(sh, sh.held, false); err != nil {
@@ -46,18 +46,18 @@ func (s *watchStream) release(current time.Time) error {
 			sh.held = nil
 		}
 	}
-	s.holding = s.holding[:0]
-	if current.Sub(s.confirmed) < confirmPeriod {
+	s.heldShards = s.heldShards[:0]
+	if upToDateAt.Sub(s.confirmedAt) < confirmPeriod {
 		return nil
 	}
-	s.confirmed = current
-	if s.followed == nil {
-		s.followed = new(shardSet)
+	s.confirmedAt = upToDateAt
+	if s.confirmedShards == nil {
+		s.confirmedShards = new(shardSet)
 		for _, sh := range s.shards {
 			if sh.begun && sh.start == flotillav1.WatchFrom_AFTER {
-				s.followed.ids = append(s.followed.ids, int(sh.id))
+				s.confirmedShards.ids = append(s.confirmedShards.ids, int(sh.id))
 			}
 		}
 	}
-	return s.queue(watchItem{confirms: &confirmation{shards: s.followed, time: current}})
+	return s.queue(watchItem{confirmation: &confirmation{shards: s.confirmedShards, time: upToDateAt}})
 }

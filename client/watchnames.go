@@ -26,7 +26,7 @@ func (c *Client) WatchNamesWithPrefix(ctx context.Context, prefix string) (*Watc
 	}
 	var w *Watcher
 	if err == nil {
-		w, err = c.newWatcher(ctx, watchSpec{names: true, prefix: []byte(prefix), start: flotillav1.WatchFrom_NOW}, nil)
+		w, err = c.newWatcher(ctx, watchSpec{namesOnly: true, prefix: []byte(prefix), start: flotillav1.WatchFrom_NOW}, nil)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("watch names: %w", err)
@@ -34,25 +34,25 @@ func (c *Client) WatchNamesWithPrefix(ctx context.Context, prefix string) (*Watc
 	return w, nil
 }
 
-// interrupt queues the EventReset with which WatchNames reports that a shard's watch has failed.
-func (s *watchStream) interrupt(sh *watchShard) {
+// reportInterruption queues the EventReset with which WatchNames reports that a shard's watch has failed.
+func (s *watchStream) reportInterruption(sh *watchShard) {
 	sh.continuous = false
-	s.mark(sh, EventReset)
+	s.queueMarker(sh, EventReset)
 }
 
-// resume queues the EventComplete with which WatchNames reports that a shard's watch has begun. It does nothing if the
+// reportResumption queues the EventComplete with which WatchNames reports that a shard's watch has begun. It does nothing if the
 // shard has only changed streams without an interruption.
-func (s *watchStream) resume(sh *watchShard) {
+func (s *watchStream) reportResumption(sh *watchShard) {
 	if !sh.continuous {
 		sh.continuous = true
-		s.mark(sh, EventComplete)
+		s.queueMarker(sh, EventComplete)
 	}
 }
 
-// mark queues an event without a key, even if the stream has ended.
-func (s *watchStream) mark(sh *watchShard, kind EventKind) {
+// queueMarker queues an event without a key, even if the stream has ended.
+func (s *watchStream) queueMarker(sh *watchShard, kind EventKind) {
 	select {
-	case s.watcher.items <- watchItem{shard: sh.id, events: []Event{{Kind: kind, Shard: int(sh.id), Version: sh.version}}, through: sh.version}:
+	case s.watcher.items <- watchItem{shard: sh.id, events: []Event{{Kind: kind, Shard: int(sh.id), Version: sh.version}}, lastVersion: sh.version}:
 	case <-s.watcher.ctx.Done():
 	}
 }

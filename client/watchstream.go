@@ -31,9 +31,9 @@ type watchShard struct {
 	begunAt time.Time
 	// tries counts the failed streams since the last event.
 	tries int
-	// foreign counts the consecutive streams that reached a node of another cluster.
-	foreign int
-	retryAt time.Time
+	// otherClusterTries counts the consecutive streams that reached a node of another cluster.
+	otherClusterTries int
+	retryAt           time.Time
 
 	// continuous is true if WatchNames has queued an EventComplete, and no EventReset since.
 	continuous bool
@@ -42,16 +42,16 @@ type watchShard struct {
 	held []Event
 }
 
-// watchBack returns shards from a stream to the watchPlacer.
-type watchBack struct {
+// shardReturn returns shards from a stream to the watchPlacer.
+type shardReturn struct {
 	stream *watchStream
 	shards []*watchShard
-	// wait is true if the next stream should start after a backoff.
-	wait bool
+	// needsBackoff is true if the next stream should start after a backoff.
+	needsBackoff bool
 	// stopped is true if the watchPlacer stopped the stream, so nothing has failed.
 	stopped bool
-	// last is true if the stream has ended.
-	last bool
+	// streamEnded is true if the stream has ended.
+	streamEnded bool
 }
 
 // watchPlacer puts the shards of a watch into streams: one stream for each group that owns some.
@@ -73,18 +73,18 @@ func (g *watchPlacer) run(shards []*watchShard) {
 		}
 		select {
 		case <-timer.C:
-		case b := <-g.back:
+		case b := <-g.returnedShards:
 			g.takeBack(b)
 		case <-g.ctx.Done():
 		}
 	}
 	for len(g.streams) > 0 {
-		g.takeBack(<-g.back)
+		g.takeBack(<-g.returnedShards)
 	}
 }
 
-func (g *watchPlacer) takeBack(b watchBack) {
-	if b.last {
+func (g *watchPlacer) takeBack(b shardReturn) {
+	if b.streamEnded {
 		delete(g.streams, b.stream)
 	}
 	now := time.Now()
@@ -103,7 +103,7 @@ func (g *watchPlacer) takeBack(b watchBack) {
 	}
 	// All shards wait equally long, so that they share the next stream.
 	var wait time.Duration
-	if b.wait || tries > 1 {
+	if b.needsBackoff || tries > 1 {
 		wait = g.backoff(tries)
 	}
 	for _, s := range b.shards {
@@ -124,9 +124,9 @@ func (g *watchPlacer) startStreams() (next time.Duration) {
 	now := time.Now()
 	byGroup := make(map[raft.GroupID][]*watchShard)
 	var order []raft.GroupID
-	rest := g.idle[:0]
-	later := func(s *watchShard, d time.Duration) {
-		rest = append(rest, s)
+	stillIdle := g.idle[:0]
+	postpone := func(s *watchShard, d time.Duration) {
+		stillIdle = append(stillIdle, s)
 		if next == 0 || d < next {
 			next = d
 		}
@@ -134,12 +134,12 @@ func (g *watchPlacer) startStreams() (next time.Duration) {
 	owners := g.owners()
 	for i, s := range g.idle {
 		if d := s.retryAt.Sub(now); d > 0 {
-			later(s, d)
+			postpone(s, d)
 			continue
 		}
 		group := owners[i]
 		if group == 0 {
-			later(s, watchMapPeriod)
+			postpone(s, watchMapPeriod)
 			continue
 		}
 		if byGroup[group] == nil {
@@ -150,13 +150,13 @@ func (g *watchPlacer) startStreams() (next time.Duration) {
 	for _, group := range order {
 		if s := g.streamOf(group); s != nil {
 			s.stop()
-			rest = append(rest, byGroup[group]...)
+			stillIdle = append(stillIdle, byGroup[group]...)
 			continue
 		}
 		g.open(group, byGroup[group])
 	}
-	clear(g.idle[len(rest):])
-	g.idle = rest
+	clear(g.idle[len(stillIdle):])
+	g.idle = stillIdle
 	return next
 }
 
@@ -202,69 +202,69 @@ type watchStream struct {
 	// served is true once the node has begun to serve any shard.
 	served bool
 
-	// holding lists the shards that may have held events, perhaps more than once.
-	holding []shardmap.ShardID
-	// confirmed is the time in the last confirmation.
-	confirmed time.Time
-	// followed has the shards of the last confirmation. It is nil if they may have changed since.
-	followed *shardSet
+	// heldShards lists the shards that may have held events, perhaps more than once.
+	heldShards []shardmap.ShardID
+	// confirmedAt is the time in the last confirmation.
+	confirmedAt time.Time
+	// confirmedShards has the shards of the last confirmation. It is nil if they may have changed since.
+	confirmedShards *shardSet
 }
 
 // run reads the stream until it ends, and returns the shards.
 func (s *watchStream) run() {
-	wait, stopped := s.read()
+	needsBackoff, stopped := s.read()
 	s.stop()
-	b := watchBack{stream: s, wait: wait, stopped: stopped, last: true}
+	b := shardReturn{stream: s, needsBackoff: needsBackoff, stopped: stopped, streamEnded: true}
 	for _, sh := range s.shards {
 		b.shards = append(b.shards, sh)
-		if s.watcher.spec.names && !stopped {
-			s.interrupt(sh)
+		if s.watcher.spec.namesOnly && !stopped {
+			s.reportInterruption(sh)
 		}
 		if s.watcher.spec.endsIfBusy && !stopped && !sh.begun && (s.silent.Load() || sh.tries >= retriesBeforePolling) {
 			s.watcher.fail(errNoWatch)
 		}
 	}
-	s.watcher.back <- b
+	s.watcher.returnedShards <- b
 }
 
-// read reads the stream until it ends. wait is true if the next stream should back off, because no better node is
+// read reads the stream until it ends. needsBackoff is true if the next stream should back off, because no better node is
 // known. stopped is true if the watchPlacer ended the stream.
-func (s *watchStream) read() (wait, stopped bool) {
+func (s *watchStream) read() (needsBackoff, stopped bool) {
 	w := s.watcher
-	to := w.leaderOf(s)
-	if to.Addr == "" {
+	leader := w.leaderOf(s)
+	if leader.Addr == "" {
 		return true, false
 	}
-	target := Target{Node: to.Node, Addr: to.Addr}
+	target := Target{Node: leader.Node, Addr: leader.Addr}
 	if m := w.client.Map(); m != nil {
 		target.ClusterID = m.ClusterID
 	}
 	conn, err := w.client.watchConns.acquire(w.client.options.Dialer.(WatchDialer), target)
 	if err != nil {
 		s.recordFailure(target, nil, err)
-		s.reportEnd(to, &flotillav1.WatchResponse{Code: flotillav1.Code_UNAVAILABLE})
+		s.reportEnd(leader, &flotillav1.WatchResponse{Code: flotillav1.Code_UNAVAILABLE})
 		return true, false
 	}
-	last, err := s.receive(conn, target)
-	if silent := s.silent.Load(); !silent && (last != nil || s.ctx.Err() != nil) {
+	lastMessage, err := s.receive(conn, target)
+	if silent := s.silent.Load(); !silent && (lastMessage != nil || s.ctx.Err() != nil) {
 		w.client.watchConns.releaseHealthy(conn)
 	} else {
 		w.client.watchConns.release(conn, silent)
 	}
-	s.recordFailure(target, last, err)
+	s.recordFailure(target, lastMessage, err)
 	switch {
 	case s.ctx.Err() != nil && !s.silent.Load():
 		return false, true
-	case last.GetCode() == flotillav1.Code_BUSY && w.spec.endsIfBusy:
+	case lastMessage.GetCode() == flotillav1.Code_BUSY && w.spec.endsIfBusy:
 		w.fail(errNoWatch)
 		return true, false
 	case errors.Is(err, errQueueFull) || errors.Is(err, errStringNotRead):
 		return true, false
-	case errors.Is(err, ErrInternal) || errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || s.foreign(errors.Is(err, ErrOtherCluster)):
+	case errors.Is(err, ErrInternal) || errors.Is(err, ErrInvalid) || errors.Is(err, ErrDenied) || s.recordOtherCluster(errors.Is(err, ErrOtherCluster)):
 		w.fail(err)
 		return true, false
 	}
-	return s.reportEnd(to, last), false
+	return s.reportEnd(leader, lastMessage), false
 }
 
 // foreignTries is how many streams in a row may meet a node of another cluster before the watch
@@ -272,64 +272,64 @@ func (s *watchStream) read() (wait, stopped bool) {
 // next map arrives.
 const foreignTries = 10
 
-// foreign records whether this stream met a node of another cluster. It returns true if that
+// recordOtherCluster records whether this stream met a node of another cluster. It returns true if that
 // has happened too often to all shards.
-func (s *watchStream) foreign(met bool) (hopeless bool) {
-	hopeless = met
+func (s *watchStream) recordOtherCluster(isOtherCluster bool) (shouldFail bool) {
+	shouldFail = isOtherCluster
 	for _, sh := range s.shards {
-		if !met {
-			sh.foreign = 0
+		if !isOtherCluster {
+			sh.otherClusterTries = 0
 			continue
 		}
-		sh.foreign++
-		hopeless = hopeless && sh.foreign >= foreignTries
+		sh.otherClusterTries++
+		shouldFail = shouldFail && sh.otherClusterTries >= foreignTries
 	}
-	return hopeless
+	return shouldFail
 }
 
 // recordFailure records how the stream ended, for the error of a watch that cannot begin.
-func (s *watchStream) recordFailure(at Target, last *flotillav1.WatchResponse, err error) {
-	why := ""
+func (s *watchStream) recordFailure(target Target, lastMessage *flotillav1.WatchResponse, err error) {
+	reason := ""
 	switch {
-	case last.GetMessage() != "":
-		why = last.GetMessage()
-	case last != nil:
-		why = last.GetCode().String()
+	case lastMessage.GetMessage() != "":
+		reason = lastMessage.GetMessage()
+	case lastMessage != nil:
+		reason = lastMessage.GetCode().String()
 	case s.ctx.Err() != nil && !s.silent.Load() || err == nil:
 		return
 	case s.silent.Load():
-		why = "no answer"
+		reason = "no answer"
 	default:
-		why = err.Error()
+		reason = err.Error()
 	}
 	w := s.watcher
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.lastFailure = fmt.Sprintf(": node %d at %s: %s", at.Node, at.Addr, why)
+	w.lastFailure = fmt.Sprintf(": node %d at %s: %s", target.Node, target.Addr, reason)
 }
 
 // reportEnd tells the router how the stream ended. It returns whether to wait before the next one.
-func (s *watchStream) reportEnd(at routing.Target, last *flotillav1.WatchResponse) (wait bool) {
+func (s *watchStream) reportEnd(target routing.Target, lastMessage *flotillav1.WatchResponse) (needsBackoff bool) {
 	if len(s.shards) == 0 {
 		// All shards have already been returned individually.
 		return false
 	}
-	code := last.GetCode()
+	code := lastMessage.GetCode()
 	s.watcher.client.step(func(r *routing.Router, _ time.Time) {
-		r.WatchEnded(s.group, at, code, raft.NodeID(last.GetLeaderNode()), last.GetLeaderAddr())
+		r.WatchEnded(s.group, target, code, raft.NodeID(lastMessage.GetLeaderNode()), lastMessage.GetLeaderAddr())
 	})
-	return code != flotillav1.Code_NOT_LEADER || last.GetLeaderNode() == 0
+	return code != flotillav1.Code_NOT_LEADER || lastMessage.GetLeaderNode() == 0
 }
 
-// receive processes messages until the stream ends. last is the message that says why, if there
+// receive processes messages until the stream ends. lastMessage is the message that says why, if there
 // is one.
-func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.WatchResponse, err error) {
+func (s *watchStream) receive(conn *watchConn, target Target) (lastMessage *flotillav1.WatchResponse, err error) {
 	silence := conn.newSilenceTimer(func() {
 		s.silent.Store(true)
 		s.stop()
 	})
 	defer silence.stop()
-	stream, err := conn.Watch(s.ctx, s.request(to))
+	stream, err := conn.Watch(s.ctx, s.request(target))
 	for err == nil {
 		silence.start()
 		var p *flotillav1.WatchResponse
@@ -349,16 +349,17 @@ func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.Watc
 			return p, nil
 		}
 		if len(p.GetParts()) > 0 {
+			// The router must know the group's logical clock, so that later requests are ordered after these events.
 			s.watcher.client.step(func(r *routing.Router, _ time.Time) { r.Learn(p.GetMoment()) })
 		}
-		current := time.Now().Add(-time.Duration(p.GetLagMs()) * time.Millisecond)
+		upToDateAt := time.Now().Add(-time.Duration(p.GetLagMs()) * time.Millisecond)
 		for _, part := range p.GetParts() {
-			if err := s.part(to, part); err != nil {
+			if err := s.handlePart(target, part); err != nil {
 				return nil, err
 			}
 		}
 		if s.watcher.spec.forMirror && !p.GetUnfinished() {
-			err = s.release(current)
+			err = s.release(upToDateAt)
 		}
 	}
 	// Other codes, even Internal, may come from the connection instead of the node.
@@ -373,8 +374,8 @@ func (s *watchStream) receive(conn *watchConn, to Target) (last *flotillav1.Watc
 	return nil, err
 }
 
-func (s *watchStream) request(to Target) *flotillav1.WatchRequest {
-	q := &flotillav1.WatchRequest{ClusterId: to.ClusterID, Group: uint64(s.group), Key: s.watcher.spec.key, Prefix: s.watcher.spec.prefix, Names: s.watcher.spec.names}
+func (s *watchStream) request(target Target) *flotillav1.WatchRequest {
+	q := &flotillav1.WatchRequest{ClusterId: target.ClusterID, Group: uint64(s.group), Key: s.watcher.spec.key, Prefix: s.watcher.spec.prefix, Names: s.watcher.spec.namesOnly}
 	all := make([]flotillav1.WatchFrom, len(s.shards))
 	q.Shards = make([]*flotillav1.WatchFrom, 0, len(all))
 	for _, sh := range s.shards {
@@ -387,38 +388,38 @@ func (s *watchStream) request(to Target) *flotillav1.WatchRequest {
 	return q
 }
 
-// part processes the part of a message about one shard.
-func (s *watchStream) part(to Target, p *flotillav1.WatchPart) error {
+// handlePart processes the part of a message about one shard.
+func (s *watchStream) handlePart(target Target, p *flotillav1.WatchPart) error {
 	sh := s.shards[shardmap.ShardID(p.GetShard())]
 	if sh == nil {
 		return fmt.Errorf("%w: the node sent events of shard %d, which is not in this watch", ErrInternal, p.GetShard())
 	}
 	if p.GetKind() != flotillav1.WatchPart_CHANGES {
-		s.followed = nil
+		s.confirmedShards = nil
 	}
 	switch p.GetKind() {
 	case flotillav1.WatchPart_BEGIN:
-		return s.startShard(to, sh, p.GetVersion())
+		return s.startShard(target, sh, p.GetVersion())
 	case flotillav1.WatchPart_CHANGES:
-		return s.changes(sh, p)
+		return s.handleChanges(sh, p)
 	case flotillav1.WatchPart_STATE, flotillav1.WatchPart_STATE_END:
-		return s.state(sh, p)
+		return s.handleState(sh, p)
 	case flotillav1.WatchPart_MOVED:
 		if sh.begun && sh.start == flotillav1.WatchFrom_AFTER && p.GetVersion() != sh.version {
-			return s.gap(sh, p.GetVersion())
+			return s.gapError(sh, p.GetVersion())
 		}
 		s.watcher.client.step(func(r *routing.Router, _ time.Time) { r.WatchMoved(sh.id, s.group, raft.GroupID(p.GetGroup())) })
-		if s.watcher.spec.names && !sh.begun {
+		if s.watcher.spec.namesOnly && !sh.begun {
 			// Report an interruption, because it may be long before any group serves the shard.
-			s.interrupt(sh)
+			s.reportInterruption(sh)
 		}
 		s.giveBack(sh, false)
 		return nil
 	case flotillav1.WatchPart_COMPACTED:
 		sh.start = flotillav1.WatchFrom_STATE
-		if s.watcher.spec.names {
+		if s.watcher.spec.namesOnly {
 			sh.start = flotillav1.WatchFrom_NOW
-			s.interrupt(sh)
+			s.reportInterruption(sh)
 		}
 		s.giveBack(sh, true)
 		return nil
@@ -426,27 +427,27 @@ func (s *watchStream) part(to Target, p *flotillav1.WatchPart) error {
 	return fmt.Errorf("%w: unknown kind of message in a watch: %v", ErrInternal, p.GetKind())
 }
 
-func (s *watchStream) gap(sh *watchShard, version uint64) error {
+func (s *watchStream) gapError(sh *watchShard, version uint64) error {
 	return fmt.Errorf("%w: %w: shard %d continues after version %d, but the last version received is %d", ErrInternal, errWatchGap, sh.id, version, sh.version)
 }
 
 // giveBack returns one shard. The stream continues with the others.
-func (s *watchStream) giveBack(sh *watchShard, wait bool) {
+func (s *watchStream) giveBack(sh *watchShard, needsBackoff bool) {
 	delete(s.shards, sh.id)
 	select {
-	case s.watcher.back <- watchBack{stream: s, shards: []*watchShard{sh}, wait: wait}:
+	case s.watcher.returnedShards <- shardReturn{stream: s, shards: []*watchShard{sh}, needsBackoff: needsBackoff}:
 	case <-s.watcher.ctx.Done():
 	}
 }
 
-func (s *watchStream) startShard(to Target, sh *watchShard, version uint64) error {
+func (s *watchStream) startShard(target Target, sh *watchShard, version uint64) error {
 	if sh.begun {
-		return s.gap(sh, version)
+		return s.gapError(sh, version)
 	}
 	if !s.served {
 		s.served = true
 		s.watcher.client.step(func(r *routing.Router, _ time.Time) {
-			r.Watching(s.group, routing.Target{Node: to.Node, Addr: to.Addr})
+			r.Watching(s.group, routing.Target{Node: target.Node, Addr: target.Addr})
 		})
 	}
 	sh.begun = true
@@ -454,8 +455,8 @@ func (s *watchStream) startShard(to Target, sh *watchShard, version uint64) erro
 	switch sh.start {
 	case flotillav1.WatchFrom_NOW:
 		sh.start, sh.version = flotillav1.WatchFrom_AFTER, version
-		if !s.watcher.spec.names {
-			s.watcher.hasBegun(sh.id, version)
+		if !s.watcher.spec.namesOnly {
+			s.watcher.recordBegin(sh.id, version)
 		}
 	case flotillav1.WatchFrom_STATE:
 		sh.version = version
@@ -463,22 +464,22 @@ func (s *watchStream) startShard(to Target, sh *watchShard, version uint64) erro
 		return s.push(sh, []Event{{Kind: EventReset, Shard: int(sh.id), Version: version}}, true)
 	default:
 		if version != sh.version {
-			return s.gap(sh, version)
+			return s.gapError(sh, version)
 		}
 		s.hold(sh, nil) // An earlier stream may have left events.
 	}
-	if s.watcher.spec.names {
-		s.resume(sh)
+	if s.watcher.spec.namesOnly {
+		s.reportResumption(sh)
 	}
 	return nil
 }
 
-// changes queues the events after the shard's version. Earlier ones are duplicates.
-func (s *watchStream) changes(sh *watchShard, p *flotillav1.WatchPart) error {
+// handleChanges queues the events after the shard's version. Earlier ones are duplicates.
+func (s *watchStream) handleChanges(sh *watchShard, p *flotillav1.WatchPart) error {
 	if !sh.begun || sh.start != flotillav1.WatchFrom_AFTER || p.GetAfter() > sh.version {
-		return s.gap(sh, p.GetAfter())
+		return s.gapError(sh, p.GetAfter())
 	}
-	before := sh.version
+	versionBefore := sh.version
 	var events []Event
 	for _, received := range p.GetEvents() {
 		if received.GetVersion() <= sh.version {
@@ -496,7 +497,7 @@ func (s *watchStream) changes(sh *watchShard, p *flotillav1.WatchPart) error {
 				err = errStringNotRead
 			}
 			if err != nil {
-				sh.version = before
+				sh.version = versionBefore
 				return err
 			}
 		}
@@ -507,17 +508,17 @@ func (s *watchStream) changes(sh *watchShard, p *flotillav1.WatchPart) error {
 	if s.watcher.spec.forMirror {
 		s.hold(sh, events)
 	} else if err := s.push(sh, events, false); err != nil {
-		sh.version = before
+		sh.version = versionBefore
 		return err
 	}
 	sh.tries = 0
 	return nil
 }
 
-// state queues the current keys, as of the version at which the shard began.
-func (s *watchStream) state(sh *watchShard, p *flotillav1.WatchPart) error {
+// handleState queues the current keys, as of the version at which the shard began.
+func (s *watchStream) handleState(sh *watchShard, p *flotillav1.WatchPart) error {
 	if !sh.begun || sh.start != flotillav1.WatchFrom_STATE || p.GetVersion() != sh.version {
-		return s.gap(sh, p.GetVersion())
+		return s.gapError(sh, p.GetVersion())
 	}
 	var events []Event
 	for _, received := range p.GetEvents() {
@@ -575,7 +576,7 @@ var errQueueFull = errors.New("the queue is full before the watch is ready")
 // push queues events for Next, and blocks if the queue is full. Before Watch has returned, nothing drains the queue. So
 // in that case a full queue ends the stream, and another stream begins later.
 func (s *watchStream) push(sh *watchShard, events []Event, partial bool) error {
-	return s.queue(watchItem{shard: sh.id, events: events, through: sh.version, partial: partial})
+	return s.queue(watchItem{shard: sh.id, events: events, lastVersion: sh.version, partial: partial})
 }
 
 func (s *watchStream) queue(item watchItem) error {
@@ -599,7 +600,7 @@ func (s *watchStream) queue(item watchItem) error {
 }
 
 // leaderOf returns the node to watch a stream's group at.
-func (w *Watcher) leaderOf(s *watchStream) (to routing.Target) {
-	w.client.step(func(r *routing.Router, now time.Time) { to = r.Leader(now, s.group) })
-	return to
+func (w *Watcher) leaderOf(s *watchStream) (leader routing.Target) {
+	w.client.step(func(r *routing.Router, now time.Time) { leader = r.Leader(now, s.group) })
+	return leader
 }
