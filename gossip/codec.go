@@ -55,9 +55,9 @@ const (
 var errMalformed = errors.New("malformed")
 
 // encode encodes the metadata in the format that the package comment describes. It truncates Zone and Release if they
-// are too long, and fails if ClusterID or Addr is. An address longer than shortAddrMax is stored in longAddr, and the
-// addr field then holds fallback.
-func (m Meta) encode(fallback string) ([]byte, error) {
+// are too long, and fails if ClusterID or Addr is too long. An address longer than shortAddrMax is stored in longAddr,
+// and the addr field then holds fallbackAddr.
+func (m Meta) encode(fallbackAddr string) ([]byte, error) {
 	if len(m.ClusterID) > clusterMax {
 		return nil, fmt.Errorf("the cluster id has %d bytes, at most %d are allowed", len(m.ClusterID), clusterMax)
 	}
@@ -65,9 +65,9 @@ func (m Meta) encode(fallback string) ([]byte, error) {
 		return nil, fmt.Errorf("the address %s has %d bytes, at most %d are allowed", m.Addr, len(m.Addr), limits.AddressBytesMax)
 	}
 	node, addr := m.Node, m.Addr
-	long := len(addr) > shortAddrMax
-	if long {
-		node, addr = 0, fallback
+	isLongAddr := len(addr) > shortAddrMax
+	if isLongAddr {
+		node, addr = 0, fallbackAddr
 	}
 	b := make([]byte, 0, metaBytesMax)
 	b = append(b, metaVersion)
@@ -75,11 +75,11 @@ func (m Meta) encode(fallback string) ([]byte, error) {
 	b = binary.BigEndian.AppendUint64(b, uint64(node))
 	b = binary.BigEndian.AppendUint16(b, m.RespPort)
 	b = binary.BigEndian.AppendUint16(b, m.HTTPPort)
-	for _, field := range []string{m.ClusterID, cut(addr, shortAddrMax), cut(m.Zone, zoneMax), cut(m.Release, releaseMax)} {
+	for _, field := range []string{m.ClusterID, truncate(addr, shortAddrMax), truncate(m.Zone, zoneMax), truncate(m.Release, releaseMax)} {
 		b = append(b, byte(len(field)))
 		b = append(b, field...)
 	}
-	if long {
+	if isLongAddr {
 		b = binary.BigEndian.AppendUint64(b, uint64(m.Node))
 		b = append(b, byte(len(m.Addr)))
 		b = append(b, m.Addr...)
@@ -99,7 +99,7 @@ func (m Meta) encode(fallback string) ([]byte, error) {
 	return b, nil
 }
 
-func cut(s string, bytes int) string { return s[:min(len(s), bytes)] }
+func truncate(s string, bytes int) string { return s[:min(len(s), bytes)] }
 
 // decodeMeta decodes the result of encode. It ignores the fields that a newer release adds at
 // the end.
@@ -115,13 +115,13 @@ func decodeMeta(b []byte) (Meta, error) {
 	}
 	rest := b[metaFixedBytes:]
 	for _, field := range []struct {
-		to  *string
-		max int
+		target   *string
+		bytesMax int
 	}{{&m.ClusterID, clusterMax}, {&m.Addr, shortAddrMax}, {&m.Zone, zoneMax}, {&m.Release, releaseMax}} {
-		if len(rest) == 0 || int(rest[0]) > field.max || len(rest) < 1+int(rest[0]) {
+		if len(rest) == 0 || int(rest[0]) > field.bytesMax || len(rest) < 1+int(rest[0]) {
 			return Meta{}, errMalformed
 		}
-		*field.to = string(rest[1 : 1+rest[0]])
+		*field.target = string(rest[1 : 1+rest[0]])
 		rest = rest[1+rest[0]:]
 	}
 	if len(rest) < 9 || len(rest) < 9+int(rest[8]) {

@@ -14,10 +14,10 @@ type delegate struct{ gossip *Gossip }
 func (d *delegate) NodeMeta(limit int) []byte {
 	d.gossip.mu.Lock()
 	defer d.gossip.mu.Unlock()
-	if len(d.gossip.encoded) > limit {
+	if len(d.gossip.encodedMeta) > limit {
 		return nil
 	}
-	return d.gossip.encoded
+	return d.gossip.encodedMeta
 }
 
 // NotifyMsg handles a broadcast of another node.
@@ -26,16 +26,16 @@ func (d *delegate) NotifyMsg(b []byte) {
 	switch {
 	case err != nil:
 	case revision != 0:
-		d.highWater(revision, b)
+		d.handleRevision(revision, b)
 	case d.gossip.options.OnHint != nil:
 		d.gossip.options.OnHint(hint)
 	}
 }
 
-// highWater handles a revision of the shard map. If the revision is new, it rebroadcasts the message and calls
+// handleRevision handles a revision of the shard map. If the revision is new, it rebroadcasts the message and calls
 // Options.OnHighWater.
-func (d *delegate) highWater(revision uint64, message []byte) {
-	if !d.gossip.raise(revision) {
+func (d *delegate) handleRevision(revision uint64, message []byte) {
+	if !d.gossip.raiseHighWater(revision) {
 		return
 	}
 	d.gossip.queue.QueueBroadcast(&broadcast{subject: "revision", message: append([]byte(nil), message...)})
@@ -56,7 +56,7 @@ func (d *delegate) LocalState(bool) []byte { return encodeHighWater(d.gossip.Hig
 // MergeRemoteState handles the LocalState of another node.
 func (d *delegate) MergeRemoteState(b []byte, _ bool) {
 	if _, revision, err := decodeMessage(b); err == nil && revision != 0 {
-		d.highWater(revision, b)
+		d.handleRevision(revision, b)
 	}
 }
 
@@ -103,9 +103,9 @@ func (d *delegate) check(peer *memberlist.Node) error {
 		return fmt.Errorf("%s: %w metadata", peer.Name, err)
 	}
 	d.gossip.mu.Lock()
-	own := d.gossip.meta.ClusterID
+	ownClusterID := d.gossip.meta.ClusterID
 	d.gossip.mu.Unlock()
-	if own != "" && meta.ClusterID != "" && own != meta.ClusterID {
+	if ownClusterID != "" && meta.ClusterID != "" && ownClusterID != meta.ClusterID {
 		return fmt.Errorf("%s at %s belongs to another cluster (%s)", peer.Name, peer.Address(), meta.ClusterID)
 	}
 	return nil

@@ -1,6 +1,6 @@
-// Package gossip lets the nodes of a cluster find each other, using hashicorp/memberlist.
-// It reports which nodes are up and at which addresses. It also spreads two kinds of hints
-// that save requests: which node leads a group, and the newest revision of the shard map.
+// Package gossip lets the nodes of a cluster find each other, using hashicorp/memberlist. It reports which nodes are
+// up and at which addresses. It also spreads two kinds of hints that save requests: which node leads a group, and the
+// newest revision of the shard map (the "high water" mark).
 //
 // Gossip is only advisory. A member may be down, a node that is not a member may be up, and a
 // hint may be old. Callers must be correct without gossip, and must not wait for it to
@@ -8,11 +8,10 @@
 //
 // # Names
 //
-// A memberlist name must be unique and cannot change. A process uses its node's random id
-// and its boot number. So a restarted node is a new member: others find it at once at its
-// new address, and memberlist's incarnation numbers from before the restart do not matter.
-// The NodeID is in the metadata, because it is known only after registration. If a node has
-// several members, Members reports the latest.
+// A memberlist name must be unique and cannot change. A process builds its name from its node's random id and its boot
+// number, which grows with each start. So a restarted node is a new member: others find it at once at its new address,
+// and memberlist's incarnation numbers from before the restart do not matter. The NodeID is in the metadata, because
+// it is known only after registration. If a node has several members, Members reports the latest.
 //
 // # Metadata, at most 480 bytes
 //

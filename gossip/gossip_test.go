@@ -72,9 +72,9 @@ func TestNodesFindEachOther(t *testing.T) {
 
 // An address at which no node listens yet is tried until one does.
 func TestJoinIsRetriedForEver(t *testing.T) {
-	later := porttest.Closed(t)
-	a := start(t, "1", func(o *Options) { o.Join = []string{later} })
-	b := start(t, "2", func(o *Options) { o.Listen = later })
+	unusedAddr := porttest.Closed(t)
+	a := start(t, "1", func(o *Options) { o.Join = []string{unusedAddr} })
+	b := start(t, "2", func(o *Options) { o.Listen = unusedAddr })
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 && len(b.Members()) == 1 })
 }
 
@@ -82,16 +82,16 @@ func TestJoinIsRetriedForEver(t *testing.T) {
 // another name does not count.
 func TestLonely(t *testing.T) {
 	t.Parallel()
-	later, self := porttest.Closed(t), porttest.Closed(t)
-	_, port, _ := net.SplitHostPort(self)
+	unusedAddr, ownAddr := porttest.Closed(t), porttest.Closed(t)
+	_, port, _ := net.SplitHostPort(ownAddr)
 	var logs syncBuffer
 	a := start(t, "1", func(o *Options) {
-		o.Listen, o.Join = self, []string{later, "localhost:" + port}
+		o.Listen, o.Join = ownAddr, []string{unusedAddr, "localhost:" + port}
 		o.Logger = slog.New(slog.NewTextHandler(&logs, nil))
 	})
-	wait.For(t, "it is lonely", func() bool { return slices.Equal(a.Lonely(), []string{later}) })
+	wait.For(t, "it is lonely", func() bool { return slices.Equal(a.Lonely(), []string{unusedAddr}) })
 	wait.For(t, "it says so", func() bool { return strings.Contains(logs.String(), "no node answers at the gossip addresses") })
-	start(t, "2", func(o *Options) { o.Listen = later })
+	start(t, "2", func(o *Options) { o.Listen = unusedAddr })
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 && a.Lonely() == nil })
 }
 
@@ -110,16 +110,16 @@ func TestUpdatedMetaSpreads(t *testing.T) {
 }
 
 func TestAnotherClusterIsRefused(t *testing.T) {
-	in := func(cluster string, o ...*Gossip) func(*Options) {
+	inCluster := func(cluster string, seeds ...*Gossip) func(*Options) {
 		return func(options *Options) {
-			joins(o...)(options)
+			joins(seeds...)(options)
 			options.Meta.ClusterID = cluster
 		}
 	}
-	a := start(t, "1", in("red"))
-	fresh := start(t, "2", in("", a))
+	a := start(t, "1", inCluster("red"))
+	fresh := start(t, "2", inCluster("", a))
 	wait.For(t, "a node without a cluster may join", func() bool { return len(a.Members()) == 1 && len(fresh.Members()) == 1 })
-	blue := start(t, "3", in("blue", a))
+	blue := start(t, "3", inCluster("blue", a))
 	if _, err := blue.list.Join([]string{a.Addr()}); err == nil {
 		t.Error("a member of blue joined red")
 	}
@@ -137,13 +137,13 @@ func TestAnotherClusterIsRefused(t *testing.T) {
 func TestNodeComesBackElsewhere(t *testing.T) {
 	t.Parallel()
 	a := start(t, "1", nil)
-	as := func(addr string) func(*Options) {
+	asNode2At := func(addr string) func(*Options) {
 		return func(o *Options) {
 			joins(a)(o)
 			o.Meta.Node, o.Meta.Addr = 2, addr
 		}
 	}
-	first := start(t, "2", as("127.0.0.1:1000"))
+	first := start(t, "2", asNode2At("127.0.0.1:1000"))
 	wait.For(t, "it is found", func() bool { return len(a.Members()) == 1 })
 	// Stop the node without leaving the cluster, as kill -9 would.
 	first.stop()
@@ -151,7 +151,7 @@ func TestNodeComesBackElsewhere(t *testing.T) {
 		t.Fatal(err)
 	}
 	first.running.Wait()
-	second := start(t, "2", as("127.0.0.1:2000"))
+	second := start(t, "2", asNode2At("127.0.0.1:2000"))
 	wait.For(t, "it is found elsewhere", func() bool {
 		members := a.Members()
 		return len(members) == 1 && members[0].Addr == "127.0.0.1:2000" && members[0].GossipAddr == second.Addr()
@@ -163,13 +163,13 @@ func TestNodeComesBackElsewhere(t *testing.T) {
 func TestLossAndFalseSuspicion(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		network, ips := memnet.New(), []string{"127.0.0.1", "127.0.0.2", "127.0.0.3"}
-		on := func(ip string, others ...*Gossip) func(*Options) {
+		onHost := func(ip string, others ...*Gossip) func(*Options) {
 			return func(o *Options) {
 				joins(others...)(o)
 				o.Network, o.Listen = network.Host(ip), ip+":7001"
 			}
 		}
-		lose := func(fraction float64) {
+		setLossRate := func(fraction float64) {
 			for _, from := range ips {
 				for _, to := range ips {
 					network.Lose(from, to, fraction)
@@ -178,30 +178,30 @@ func TestLossAndFalseSuspicion(t *testing.T) {
 		}
 		// Probes outlive their nodes, so let them end.
 		t.Cleanup(func() { time.Sleep(time.Minute) })
-		a := start(t, "1", on(ips[0]))
-		b := start(t, "2", on(ips[1], a))
-		c := start(t, "3", on(ips[2], a))
-		see := func(n int, of ...*Gossip) func() bool {
+		a := start(t, "1", onHost(ips[0]))
+		b := start(t, "2", onHost(ips[1], a))
+		c := start(t, "3", onHost(ips[2], a))
+		allSee := func(n int, nodes ...*Gossip) func() bool {
 			return func() bool {
-				return !slices.ContainsFunc(of, func(g *Gossip) bool { return len(g.Members()) != n })
+				return !slices.ContainsFunc(nodes, func(g *Gossip) bool { return len(g.Members()) != n })
 			}
 		}
-		wait.For(t, "all see two others", see(2, a, b, c))
-		lose(0.5)
+		wait.For(t, "all see two others", allSee(2, a, b, c))
+		setLossRate(0.5)
 		for range 30 {
 			time.Sleep(100 * time.Millisecond)
-			if !see(2, a, b, c)() {
+			if !allSee(2, a, b, c)() {
 				t.Fatal("a node that half of the packets reach was given up")
 			}
 		}
-		lose(0)
+		setLossRate(0)
 		for _, ip := range ips[:2] {
 			network.Cut(ip, ips[2])
 			network.Cut(ips[2], ip)
 		}
-		wait.For(t, "c is taken for dead", see(1, a, b))
+		wait.For(t, "c is taken for dead", allSee(1, a, b))
 		network.HealAll()
-		wait.For(t, "all see two others again", see(2, a, b, c))
+		wait.For(t, "all see two others again", allSee(2, a, b, c))
 	})
 }
 
@@ -284,17 +284,17 @@ func TestHintsAndHighWater(t *testing.T) {
 }
 
 func TestKey(t *testing.T) {
-	with := func(key string, o ...*Gossip) func(*Options) {
+	withKey := func(key string, seeds ...*Gossip) func(*Options) {
 		return func(options *Options) {
-			joins(o...)(options)
+			joins(seeds...)(options)
 			options.Key = []byte(key)
 		}
 	}
-	a := start(t, "1", with("0123456789abcdef"))
-	friend := start(t, "2", with("0123456789abcdef", a))
+	a := start(t, "1", withKey("0123456789abcdef"))
+	friend := start(t, "2", withKey("0123456789abcdef", a))
 	wait.For(t, "the same key meets", func() bool { return len(friend.Members()) == 1 })
 	for _, key := range []string{"fedcba9876543210", ""} {
-		stranger := start(t, "3", with(key, a))
+		stranger := start(t, "3", withKey(key, a))
 		if _, err := stranger.list.Join([]string{a.Addr()}); err == nil {
 			t.Errorf("key %q joined", key)
 		}
@@ -332,8 +332,8 @@ func TestOversizeStreams(t *testing.T) {
 	a := start(t, "1", nil)
 	b := start(t, "2", joins(a))
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
-	// number encodes an entry of a msgpack map.
-	number := func(name string, n uint64) []byte {
+	// mapEntry encodes an entry of a msgpack map.
+	mapEntry := func(name string, n uint64) []byte {
 		return binary.BigEndian.AppendUint64(append(append([]byte{0xa0 | byte(len(name))}, name...), 0xcf), n)
 	}
 	// These are memberlist's message types.
@@ -341,10 +341,10 @@ func TestOversizeStreams(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	for _, stream := range [][]byte{
-		slices.Concat([]byte{pushPull, 0x82}, number("Nodes", 1<<40), number("UserStateLen", 0)),
-		slices.Concat([]byte{pushPull, 0x82}, number("Nodes", 1<<63), number("UserStateLen", 0)),
-		slices.Concat([]byte{pushPull, 0x82}, number("Nodes", 0), number("UserStateLen", 1<<34)),
-		slices.Concat([]byte{user, 0x81}, number("UserMsgLen", 1<<34)),
+		slices.Concat([]byte{pushPull, 0x82}, mapEntry("Nodes", 1<<40), mapEntry("UserStateLen", 0)),
+		slices.Concat([]byte{pushPull, 0x82}, mapEntry("Nodes", 1<<63), mapEntry("UserStateLen", 0)),
+		slices.Concat([]byte{pushPull, 0x82}, mapEntry("Nodes", 0), mapEntry("UserStateLen", 1<<34)),
+		slices.Concat([]byte{user, 0x81}, mapEntry("UserMsgLen", 1<<34)),
 		{compressed, 0xdf, 0xff, 0xff, 0xff, 0xff},
 		{encrypted, 0xff, 0xff, 0xff, 0xff},
 		{pushPull, 0xdd, 0xff, 0xff, 0xff, 0xff},
@@ -368,8 +368,8 @@ func TestOversizeStreams(t *testing.T) {
 		conn.Close()
 	}
 	runtime.ReadMemStats(&after)
-	if took := after.TotalAlloc - before.TotalAlloc; took > 256<<20 {
-		t.Errorf("%d MB were allocated for a few bytes", took>>20)
+	if allocatedBytes := after.TotalAlloc - before.TotalAlloc; allocatedBytes > 256<<20 {
+		t.Errorf("%d MB were allocated for a few bytes", allocatedBytes>>20)
 	}
 	a.SetHighWater(5)
 	wait.For(t, "gossip goes on", func() bool { return b.HighWater() == 5 })
@@ -383,11 +383,11 @@ func TestPortInUse(t *testing.T) {
 }
 
 func TestLatestLives(t *testing.T) {
-	life := func(node raft.NodeID, addr string, boot uint64) Member {
+	member := func(node raft.NodeID, addr string, boot uint64) Member {
 		return Member{Meta: Meta{Node: node, Addr: addr, Boot: boot}}
 	}
 	got := latestBoots([]Member{
-		life(1, "a", 5), life(1, "b", 7), life(2, "c", 1), life(0, "d", 1), life(0, "d", 2), life(0, "e", 1), life(1, "c2", 6),
+		member(1, "a", 5), member(1, "b", 7), member(2, "c", 1), member(0, "d", 1), member(0, "d", 2), member(0, "e", 1), member(1, "c2", 6),
 	})
 	var text []string
 	for _, m := range got {
@@ -474,7 +474,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add(encodeHighWater(4))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if m, err := decodeMeta(b); err == nil {
-			if again, err := m.encode("127.0.0.1:1"); err != nil || len(again) > metaBytesMax {
+			if encoded, err := m.encode("127.0.0.1:1"); err != nil || len(encoded) > metaBytesMax {
 				t.Errorf("%+v was decoded and does not encode: %v", m, err)
 			}
 		}

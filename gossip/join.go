@@ -45,11 +45,11 @@ func (g *Gossip) joinForever() {
 	lastContact := time.Now()
 	wasMember := false
 	for turn := 0; ; turn++ {
-		silent := g.join(g.ctx, append(slices.Clone(g.options.Join), g.remembered(turn)...))
+		failedAttempts := g.join(g.ctx, append(slices.Clone(g.options.Join), g.nextRememberedAddrs(turn)...))
 		if g.ctx.Err() != nil {
 			return
 		}
-		g.setSilent(silent)
+		g.setSilent(failedAttempts)
 		pause := joinPauseMax
 		if g.list.NumMembers() > 1 {
 			lastContact = time.Now()
@@ -59,10 +59,10 @@ func (g *Gossip) joinForever() {
 			if !wasMember {
 				pause = backoff.Backoff{First: joinPauseMin, Most: joinPauseMax}.Wait(turn + 1)
 			}
-			g.diagnose(silent)
-			known := slices.ContainsFunc(silent, func(a attempt) bool { return a.diagnosis != "" })
-			if known || time.Since(lastContact) > lonelyAfter {
-				g.setLonely(silent)
+			g.diagnose(failedAttempts)
+			hasDiagnosis := slices.ContainsFunc(failedAttempts, func(a attempt) bool { return a.diagnosis != "" })
+			if hasDiagnosis || time.Since(lastContact) > lonelyAfter {
+				g.setLonely(failedAttempts)
 			}
 		}
 		select {
@@ -73,8 +73,8 @@ func (g *Gossip) joinForever() {
 	}
 }
 
-// remembered returns the next few addresses from Options.Remembered. Successive rounds cycle through all of them.
-func (g *Gossip) remembered(turn int) []string {
+// nextRememberedAddrs returns the next few addresses from Options.Remembered. Successive rounds cycle through all of them.
+func (g *Gossip) nextRememberedAddrs(turn int) []string {
 	if g.options.Remembered == nil {
 		return nil
 	}
@@ -82,36 +82,36 @@ func (g *Gossip) remembered(turn int) []string {
 	if len(all) <= rememberedMax {
 		return all
 	}
-	some := make([]string, rememberedMax)
-	for i := range some {
-		some[i] = all[(turn*rememberedMax+i)%len(all)]
+	selected := make([]string, rememberedMax)
+	for i := range selected {
+		selected[i] = all[(turn*rememberedMax+i)%len(all)]
 	}
-	return some
+	return selected
 }
 
 // Meet immediately tries each seed address whose node is not a member, and returns those that do not answer. Members
 // then contains the nodes that have answered, and all nodes that they know.
-func (g *Gossip) Meet(ctx context.Context) (silent []string) {
+func (g *Gossip) Meet(ctx context.Context) (silentAddrs []string) {
 	for _, a := range g.join(ctx, g.options.Join) {
-		silent = append(silent, a.addr)
+		silentAddrs = append(silentAddrs, a.addr)
 	}
-	return silent
+	return silentAddrs
 }
 
 // join tries each address whose node is not a member, and returns the failed attempts. It resolves host names on each
 // attempt.
-func (g *Gossip) join(ctx context.Context, addrs []string) (silent []attempt) {
+func (g *Gossip) join(ctx context.Context, addrs []string) (failedAttempts []attempt) {
 	attempts := make([]attempt, len(addrs))
 	slots := make(chan struct{}, joinsMax)
-	var trying sync.WaitGroup
+	var joins sync.WaitGroup
 	for i, addr := range addrs {
 		slots <- struct{}{}
-		trying.Go(func() {
+		joins.Go(func() {
 			defer func() { <-slots }()
 			attempts[i] = attempt{addr: addr, err: g.joinOne(ctx, addr)}
 		})
 	}
-	trying.Wait()
+	joins.Wait()
 	return slices.DeleteFunc(attempts, func(a attempt) bool { return a.err == nil })
 }
 
@@ -131,23 +131,23 @@ func (g *Gossip) joinOne(ctx context.Context, addr string) error {
 		return err
 	}
 	errs := make([]error, min(len(targets), joinsMax))
-	var trying sync.WaitGroup
+	var joins sync.WaitGroup
 	answered := false
-	others := 0
+	nonMembers := 0
 	for i, target := range targets[:len(errs)] {
-		switch at := target.String(); {
-		case at == g.addr:
-		case g.isMember(at):
+		switch gossipAddr := target.String(); {
+		case gossipAddr == g.addr:
+		case g.isMember(gossipAddr):
 			answered = true
 		default:
-			others++
-			trying.Go(func() { _, errs[i] = g.list.Join([]string{at}) })
+			nonMembers++
+			joins.Go(func() { _, errs[i] = g.list.Join([]string{gossipAddr}) })
 		}
 	}
-	trying.Wait()
-	failed := slices.DeleteFunc(errs, func(err error) bool { return err == nil })
-	if !answered && others > 0 && len(failed) == others {
-		return errors.Join(failed...)
+	joins.Wait()
+	failures := slices.DeleteFunc(errs, func(err error) bool { return err == nil })
+	if !answered && nonMembers > 0 && len(failures) == nonMembers {
+		return errors.Join(failures...)
 	}
 	if len(targets) == 1 {
 		g.mu.Lock()
@@ -160,95 +160,95 @@ func (g *Gossip) joinOne(ctx context.Context, addr string) error {
 // isJoined reports whether the node that was last found at a seed address is still a member.
 func (g *Gossip) isJoined(addr string) bool {
 	g.mu.Lock()
-	at := g.resolved[addr]
+	gossipAddr := g.resolved[addr]
 	g.mu.Unlock()
-	return at != "" && g.isMember(at)
+	return gossipAddr != "" && g.isMember(gossipAddr)
 }
 
 // isMember reports whether another member has this gossip address.
-func (g *Gossip) isMember(at string) bool {
+func (g *Gossip) isMember(gossipAddr string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, m := range g.seen {
-		if m.GossipAddr == at {
+	for _, m := range g.membersByName {
+		if m.GossipAddr == gossipAddr {
 			return true
 		}
 	}
 	return false
 }
 
-// expects reports whether host belongs to a member or a seed address.
-func (g *Gossip) expects(host string) bool {
+// isExpectedHost reports whether host belongs to a member or a seed address.
+func (g *Gossip) isExpectedHost(host string) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	is := func(addr string) bool {
-		known, _, _ := net.SplitHostPort(addr)
-		return known == host
+	isOnHost := func(addr string) bool {
+		addrHost, _, _ := net.SplitHostPort(addr)
+		return addrHost == host
 	}
-	for _, m := range g.seen {
-		if is(m.GossipAddr) {
+	for _, m := range g.membersByName {
+		if isOnHost(m.GossipAddr) {
 			return true
 		}
 	}
-	for addr, at := range g.resolved {
-		if is(addr) || is(at) {
+	for addr, gossipAddr := range g.resolved {
+		if isOnHost(addr) || isOnHost(gossipAddr) {
 			return true
 		}
 	}
-	return slices.ContainsFunc(g.options.Join, is)
+	return slices.ContainsFunc(g.options.Join, isOnHost)
 }
 
 // diagnose adds the diagnosis of Options.Diagnose to each attempt.
-func (g *Gossip) diagnose(silent []attempt) {
+func (g *Gossip) diagnose(failedAttempts []attempt) {
 	if g.options.Diagnose == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(g.ctx, diagnoseMax)
 	defer cancel()
-	var asking sync.WaitGroup
-	for i := range silent[:min(len(silent), joinsMax)] {
-		asking.Go(func() { silent[i].diagnosis = g.options.Diagnose(ctx, silent[i].addr) })
+	var diagnoses sync.WaitGroup
+	for i := range failedAttempts[:min(len(failedAttempts), joinsMax)] {
+		diagnoses.Go(func() { failedAttempts[i].diagnosis = g.options.Diagnose(ctx, failedAttempts[i].addr) })
 	}
-	asking.Wait()
+	diagnoses.Wait()
 }
 
-// setLonely records the failed attempts for Lonely; silent is nil if there are other members. It logs a warning when
-// the node becomes isolated.
-func (g *Gossip) setLonely(silent []attempt) {
+// setLonely records the failed attempts that Lonely reports. The argument is nil if there are other members. setLonely
+// logs a warning when the node becomes isolated.
+func (g *Gossip) setLonely(failedAttempts []attempt) {
 	var lonely []string
 	var errs []error
-	for _, a := range silent {
+	for _, a := range failedAttempts {
 		lonely = append(lonely, a.String())
 		errs = append(errs, a.err)
 	}
 	g.mu.Lock()
-	changed := len(lonely) > 0 && len(g.lonely) == 0
-	g.lonely = lonely
+	becameLonely := len(lonely) > 0 && len(g.lonelyAddrs) == 0
+	g.lonelyAddrs = lonely
 	g.mu.Unlock()
-	if changed {
+	if becameLonely {
 		g.logger.Warn("no node answers at the gossip addresses to join: check the addresses, and that all nodes have the same gossip key", "addresses", lonely,
 			"error", strings.Join(strings.Fields(errors.Join(errs...).Error()), " "))
 	}
 }
 
 // setSilent records which of the addresses in Options.Join have not answered.
-func (g *Gossip) setSilent(silent []attempt) {
+func (g *Gossip) setSilent(failedAttempts []attempt) {
 	var addrs []string
-	for _, a := range silent {
+	for _, a := range failedAttempts {
 		if slices.Contains(g.options.Join, a.addr) {
 			addrs = append(addrs, a.addr)
 		}
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.silent = addrs
+	g.silentAddrs = addrs
 }
 
 // Silent returns the seed addresses at which no node has answered. Unlike Lonely, it reports them from the start, and
 // even if there are other members.
 func (g *Gossip) Silent() []string {
 	g.mu.Lock()
-	silent := slices.Clone(g.silent)
+	silent := slices.Clone(g.silentAddrs)
 	g.mu.Unlock()
 	return slices.DeleteFunc(silent, func(addr string) bool { return g.isJoined(addr) || g.isMember(addr) })
 }
@@ -258,8 +258,8 @@ func (g *Gossip) Silent() []string {
 func (g *Gossip) Lonely() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(g.seen) > 0 {
+	if len(g.membersByName) > 0 {
 		return nil
 	}
-	return g.lonely
+	return g.lonelyAddrs
 }

@@ -64,9 +64,9 @@ func TestAdvertisedName(t *testing.T) {
 			t.Errorf("--advertise %s: others are told %s, want %s", advertise, host, want)
 		}
 		// If the port is open at all addresses, an IP address is advertised as it was given.
-		everywhere := g.advertised(netip.IPv4Unspecified()).String()
-		if isAddress := !hosts.IsName(advertise); isAddress && everywhere != advertise {
-			t.Errorf("--advertise %s: others are told %s of a port that is open everywhere", advertise, everywhere)
+		advertised := g.advertised(netip.IPv4Unspecified()).String()
+		if isAddress := !hosts.IsName(advertise); isAddress && advertised != advertise {
+			t.Errorf("--advertise %s: others are told %s of a port that is open everywhere", advertise, advertised)
 		}
 	}
 }
@@ -75,21 +75,21 @@ func TestAdvertisedName(t *testing.T) {
 func TestOneLivingAddressIsEnough(t *testing.T) {
 	t.Parallel()
 	// This listener accepts connections and never responds.
-	silent, err := net.Listen("tcp", "127.0.0.1:0")
+	silentListener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer silent.Close()
-	dead := []string{porttest.Closed(t), "a..b:7001", silent.Addr().String()}
+	defer silentListener.Close()
+	dead := []string{porttest.Closed(t), "a..b:7001", silentListener.Addr().String()}
 	a := start(t, "1", nil)
 	_, port, _ := net.SplitHostPort(a.Addr())
-	given := start(t, "2", func(o *Options) { o.Join = append(slices.Clone(dead), "localhost:"+port) })
-	wait.For(t, "it is found among the addresses given", func() bool { return len(given.Members()) == 1 })
-	remembers := start(t, "3", func(o *Options) {
+	withSeed := start(t, "2", func(o *Options) { o.Join = append(slices.Clone(dead), "localhost:"+port) })
+	wait.For(t, "it is found among the addresses given", func() bool { return len(withSeed.Members()) == 1 })
+	withRemembered := start(t, "3", func(o *Options) {
 		o.Join = dead
 		o.Remembered = func() []string { return append(slices.Repeat(dead[:1], 5), a.Addr()) }
 	})
-	wait.For(t, "it is found among those remembered", func() bool { return len(remembers.Members()) == 2 })
+	wait.For(t, "it is found among those remembered", func() bool { return len(withRemembered.Members()) == 2 })
 }
 
 // One name may resolve to all nodes, as the name of a service does. All nodes meet, although each finds itself
@@ -137,7 +137,7 @@ func TestNamesThatAreLong(t *testing.T) {
 	long := strings.Repeat("n", 63) + "." + strings.Repeat("s", 63) + ".namespace.svc.cluster.local:7000"
 	a := start(t, "1", func(o *Options) { o.Meta.Node, o.Meta.Addr = 1, long })
 	b := start(t, "2", joins(a))
-	wait.For(t, "the name has come", func() bool {
+	wait.For(t, "the long name has arrived", func() bool {
 		members := b.Members()
 		return len(members) == 1 && members[0].Addr == long && members[0].Node == 1
 	})
@@ -183,7 +183,7 @@ func TestComplaintsAreCounted(t *testing.T) {
 	var logs syncBuffer
 	now := time.Unix(1e9, 0)
 	w := &logWriter{logger: slog.New(slog.NewTextHandler(&logs, nil)), now: func() time.Time { return now },
-		expects: func(host string) bool { return host == "10.0.0.1" }, keyWarnedAt: make(map[string]time.Time)}
+		isExpectedHost: func(host string) bool { return host == "10.0.0.1" }, keyWarnedAt: make(map[string]time.Time)}
 	for range 2 {
 		for range 100 {
 			for _, line := range []string{

@@ -23,8 +23,8 @@ const (
 type logWriter struct {
 	logger *slog.Logger
 	now    func() time.Time
-	// expects reports whether a node of the cluster is expected at the host.
-	expects func(host string) bool
+	// isExpectedHost reports whether a node of the cluster is expected at the host.
+	isExpectedHost func(host string) bool
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -44,12 +44,12 @@ func (w *logWriter) Write(line []byte) (int, error) {
 		rest = text
 	}
 	rest = strings.TrimPrefix(rest, "memberlist: ")
-	what, from, hasSender := cutLast(rest, " from=")
+	message, sender, hasSender := cutLast(rest, " from=")
 	switch {
 	case level != "[ERR":
 		w.logger.Debug("gossip: " + rest)
 	case hasSender:
-		w.logInvalidPacket(what, from)
+		w.logInvalidPacket(message, sender)
 	default:
 		w.logger.Info("gossip: " + rest)
 	}
@@ -57,37 +57,37 @@ func (w *logWriter) Write(line []byte) (int, error) {
 }
 
 // logInvalidPacket logs an invalid packet, unless too many were logged recently.
-func (w *logWriter) logInvalidPacket(what, from string) {
-	host, _, err := net.SplitHostPort(from)
+func (w *logWriter) logInvalidPacket(message, sender string) {
+	host, _, err := net.SplitHostPort(sender)
 	if err != nil {
-		host = from
+		host = sender
 	}
-	if isKeyMismatch(what, w.expects(host)) {
+	if isKeyMismatch(message, w.isExpectedHost(host)) {
 		if w.shouldLogKey(host) {
-			w.logger.Warn("a node has a different gossip key, or none: give all nodes the same --gossip-key-file", "from", host, "error", what)
+			w.logger.Warn("a node has a different gossip key, or none: give all nodes the same --gossip-key-file", "from", host, "error", message)
 		}
 		return
 	}
 	w.mu.Lock()
 	now := w.now()
 	suppressed := w.suppressed
-	due := now.Sub(w.lastLogged) >= logInterval
-	if due {
+	isDue := now.Sub(w.lastLogged) >= logInterval
+	if isDue {
 		w.lastLogged = now
 		w.suppressed = 0
 	} else {
 		w.suppressed++
 	}
 	w.mu.Unlock()
-	if due {
-		w.logger.Info("the gossip port ignored an invalid packet", "from", from, "error", what, "not_logged_before", suppressed)
+	if isDue {
+		w.logger.Info("the gossip port ignored an invalid packet", "from", sender, "error", message, "not_logged_before", suppressed)
 	}
 }
 
 // isKeyMismatch reports whether an error from memberlist means that the sender is a node with a different key. Some
 // errors can only be caused by a real node. Others can also be caused by random traffic, and count only if the host is
 // known.
-func isKeyMismatch(message string, known bool) bool {
+func isKeyMismatch(message string, isKnownHost bool) bool {
 	message = strings.ToLower(message)
 	switch {
 	case strings.Contains(message, "remote state is encrypted and encryption is not configured"):
@@ -95,7 +95,7 @@ func isKeyMismatch(message string, known bool) bool {
 	case strings.Contains(message, "failed to receive: no installed keys could decrypt"):
 		return true
 	}
-	return known && (strings.Contains(message, "decrypt") || strings.Contains(message, "not encrypted"))
+	return isKnownHost && (strings.Contains(message, "decrypt") || strings.Contains(message, "not encrypted"))
 }
 
 // shouldLogKey reports whether a warning about the key of a host is due, and records the time if so.
@@ -103,8 +103,8 @@ func (w *logWriter) shouldLogKey(host string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.now()
-	for host, warned := range w.keyWarnedAt {
-		if now.Sub(warned) >= logInterval {
+	for host, warnedAt := range w.keyWarnedAt {
+		if now.Sub(warnedAt) >= logInterval {
 			delete(w.keyWarnedAt, host)
 		}
 	}
