@@ -27,11 +27,11 @@ func transfer(s *rsm.State, command []byte) ([]byte, error) {
 		s.Set(account, []byte(strconv.Itoa(balance+amount)))
 		return balance + amount
 	}
-	left, sum := add(from, -int(amount)), add(to, int(amount))
-	if left < 0 && from != "mint" {
-		return nil, fmt.Errorf("%s lacks %d", from, -left) // The error discards both changes.
+	fromBalance, toBalance := add(from, -int(amount)), add(to, int(amount))
+	if fromBalance < 0 && from != "mint" {
+		return nil, fmt.Errorf("%s lacks %d", from, -fromBalance) // The error discards both changes.
 	}
-	return fmt.Appendf(nil, "%s has %d, %s has %d", from, left, to, sum), nil
+	return fmt.Appendf(nil, "%s has %d, %s has %d", from, fromBalance, to, toBalance), nil
 }
 
 func main() {

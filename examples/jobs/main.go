@@ -25,7 +25,7 @@ import (
 	"github.com/redis/go-redis/v9/logging"
 )
 
-// A job stays in the second list while a worker does it. Valkey Cluster needs the common {tag}.
+// A job stays in the list "working" while a worker does it. Valkey Cluster needs the common {tag}.
 const waiting, working = "{jobs}:waiting", "{jobs}:working"
 
 var ctx = context.Background()
@@ -45,7 +45,7 @@ func main() {
 	fmt.Println("Kill servers now, and start them again.")
 	// pushed holds the jobs whose push was acknowledged, and done holds those that were processed.
 	var pushed, done sync.Map
-	var twice atomic.Int64
+	var doneTwice atomic.Int64
 	end := time.Now().Add(*duration)
 	var workers sync.WaitGroup
 	for worker := range 8 {
@@ -60,8 +60,8 @@ func main() {
 					continue
 				}
 				if job, err := queue.LMove(ctx, waiting, working, "RIGHT", "LEFT").Result(); err == nil {
-					if _, before := done.LoadOrStore(job, true); before {
-						twice.Add(1)
+					if _, wasDone := done.LoadOrStore(job, true); wasDone {
+						doneTwice.Add(1)
 					}
 					queue.LRem(ctx, working, 1, job)
 				}
@@ -71,14 +71,14 @@ func main() {
 	workers.Wait()
 
 	acknowledged, lost := 0, 0
-	left := append(all(queue, waiting), all(queue, working)...)
+	remaining := append(jobsIn(queue, waiting), jobsIn(queue, working)...)
 	for job := range pushed.Range {
 		acknowledged++
-		if _, is := done.Load(job); !is && !slices.Contains(left, job.(string)) {
+		if _, isDone := done.Load(job); !isDone && !slices.Contains(remaining, job.(string)) {
 			lost++
 		}
 	}
-	fmt.Printf("%d jobs acknowledged: %d LOST, %d done twice\n", acknowledged, lost, twice.Load())
+	fmt.Printf("%d jobs acknowledged: %d LOST, %d done twice\n", acknowledged, lost, doneTwice.Load())
 }
 
 // connect returns a client that does not push a job again if the reply is lost. The cluster client may still do so.
@@ -95,8 +95,8 @@ func connect(servers []string, sentinel string, cluster bool) redis.UniversalCli
 	return redis.NewClient(&redis.Options{Dialer: anyNode, MaxRetries: -1})
 }
 
-// all returns the jobs in a list. It retries until the servers respond.
-func all(queue redis.UniversalClient, list string) []string {
+// jobsIn returns the jobs in a list. It retries until the servers respond.
+func jobsIn(queue redis.UniversalClient, list string) []string {
 	for {
 		jobs, err := queue.LRange(ctx, list, 0, -1).Result()
 		if err == nil {
