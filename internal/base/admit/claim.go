@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// claimFreeBytes is what a claim may use without asking.
+	// claimFreeBytes is how much a claim may use without asking the gate.
 	claimFreeBytes = 1 << 20
 	// A claim waits for claimGrowth times its last known need, because the work stopped
 	// before its full need was known.
@@ -36,18 +36,19 @@ type claims struct {
 //
 // A claim without a Gate always gets memory. A claim must not be used concurrently.
 type Claim struct {
-	Gate    *Gate
-	bytes   int
-	refused int
+	Gate        *Gate
+	bytes       int
+	refusedNeed int
 }
 
-// Grant returns how many bytes the work may use in all. It does not wait, so that may be less than need.
+// Grant tries to raise the claim to the needed number of bytes, and returns how many bytes the work may use in all. It
+// does not wait, so the result may be less than the work needs.
 func (c *Claim) Grant(need int) (granted int) {
 	if c.Gate == nil {
 		return math.MaxInt
 	}
 	if need > claimFreeBytes+c.bytes && !c.grow(need-c.bytes) {
-		c.refused = need
+		c.refusedNeed = need
 	}
 	return claimFreeBytes + c.bytes
 }
@@ -56,8 +57,8 @@ func (c *Claim) grow(bytes int) bool {
 	g := c.Gate
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	overtakes := c.bytes == 0 && g.claims.queue.length > 0
-	if overtakes || c.bytes+bytes > g.largestClaim() || !g.claimFits(c.bytes, bytes) {
+	wouldOvertake := c.bytes == 0 && g.claims.queue.length > 0
+	if wouldOvertake || c.bytes+bytes > g.largestClaim() || !g.claimFits(c.bytes, bytes) {
 		return false
 	}
 	c.bytes += bytes
@@ -66,10 +67,10 @@ func (c *Claim) grow(bytes int) bool {
 }
 
 // Lacks returns the last need that Grant has refused.
-func (c *Claim) Lacks() int { return c.refused }
+func (c *Claim) Lacks() int { return c.refusedNeed }
 
-// Wait waits until the claim has at least need bytes. The tag decides its place in the queue, and may be zero. The
-// error is ErrTooLarge or ErrBusy. The wait ends with ctx, or if the connection closes meanwhile.
+// Wait waits until the claim has at least the needed number of bytes. The tag decides its place in the queue, and may
+// be zero. The error is ErrTooLarge or ErrBusy. The wait ends with ctx, or if the connection closes meanwhile.
 func (c *Claim) Wait(ctx context.Context, tag Tag, need int) error {
 	g := c.Gate
 	if g == nil || need <= c.bytes {
@@ -84,7 +85,7 @@ func (c *Claim) Wait(ctx context.Context, tag Tag, need int) error {
 		return o.refuseSize(need)
 	}
 	w := newWaiter(o, max(need, claimGrowth*min(need, g.largestClaim()/claimGrowth)))
-	w.least = need
+	w.minCost = need
 	g.mu.Lock()
 	if g.claims.queue.length == 0 {
 		g.claims.progressAt = time.Now()
@@ -125,16 +126,16 @@ func (g *Gate) addClaimed(bytes int) {
 // such work leaves much garbage.
 func (g *Gate) largestClaim() int { return percent(g.options.Budget.peak(), 70) }
 
-// claimFits reports whether a claim that already holds own bytes can get more bytes.
-func (g *Gate) claimFits(own, more int) bool {
-	if g.memory.queue.length == 0 && more <= g.free() {
+// claimFits reports whether a claim that already has heldBytes can get extraBytes in addition.
+func (g *Gate) claimFits(heldBytes, extraBytes int) bool {
+	if g.memory.queue.length == 0 && extraBytes <= g.free() {
 		return true
 	}
-	budget, others := g.options.Budget, g.claims.promised-own
-	if others > 0 && g.claims.promised+more > budget.Share(10) {
+	budget, otherClaimBytes := g.options.Budget, g.claims.promised-heldBytes
+	if otherClaimBytes > 0 && g.claims.promised+extraBytes > budget.Share(10) {
 		return false
 	}
-	return more <= budget.RuntimeLimit()-g.options.Heap.Bytes()-others
+	return extraBytes <= budget.RuntimeLimit()-g.options.Heap.Bytes()-otherClaimBytes
 }
 
 // grantClaims grants claims from the head of their queue while they fit.
@@ -154,17 +155,18 @@ func (g *Gate) grantClaim(w *waiter) {
 	w.finishWait(nil)
 }
 
-// grantClaimAlone is like grantAlone, for claims. The head of the queue gets all remaining
-// memory, if that covers its known need.
+// grantClaimAlone handles a claim at the head of the queue that does not fit although no other claim holds memory. It
+// gives that claim all remaining memory, if this covers its known need. It refuses the claim if the queue has made no
+// progress for a long time.
 func (g *Gate) grantClaimAlone() {
 	for g.claims.queue.length > 0 && g.claims.promised == 0 {
 		w := g.claims.queue.head()
-		left := percent(g.options.Budget.peak(), 85) - g.options.Heap.Bytes()
-		switch idle := time.Since(g.claims.progressAt); {
-		case idle >= settleTime && w.least <= left:
-			w.cost = min(w.cost, left)
+		remainingBytes := percent(g.options.Budget.peak(), 85) - g.options.Heap.Bytes()
+		switch idleTime := time.Since(g.claims.progressAt); {
+		case idleTime >= settleTime && w.minCost <= remainingBytes:
+			w.cost = min(w.cost, remainingBytes)
 			g.grantClaim(w)
-		case idle < 2*StallTime: // Stalled clients are disconnected first.
+		case idleTime < 2*StallTime: // Stalled clients are disconnected first.
 			return
 		default:
 			g.claims.queue.cancel(w)
@@ -173,8 +175,9 @@ func (g *Gate) grantClaimAlone() {
 	}
 }
 
-// Short reports whether a leader should refuse large work that the port of another node has admitted. It disregards
-// promises and waiters, because two nodes whose ports are full must still serve each other.
+// Short reports whether the node is so short of memory that, as a leader, it should refuse large work that the port of
+// another node has admitted. It disregards promises and waiters, because two nodes whose ports are full must still
+// serve each other.
 func (g *Gate) Short() bool {
 	if g == nil {
 		return false

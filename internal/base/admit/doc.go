@@ -7,14 +7,23 @@
 // the heap.
 //
 // Each connection is an [Owner]. Work that does not fit waits in one queue. Users take turns in it, and so do the
-// connections of a user.
+// connections of a user. A port is a server for one protocol: gRPC, Redis or etcd.
 //
 // Callers must follow three rules:
 //
-//   - Work within [Owner.Allowance] does not ask.
-//   - Only ports wait. Raft, moves, later steps of transactions and renewals of leases never do.
+//   - Work within [Owner.Allowance] needs no promise.
+//   - Only ports wait for memory. Raft, shard moves, later steps of transactions and renewals of leases never do.
 //   - Work that waits holds no promise, because that could deadlock. [Promise.Grow] does not wait.
-//     Programs at a leader, whose port may hold a promise, use a [Claim].
+//     Redis commands and scripts that run at a leader use a [Claim] instead, because the port that received
+//     them may already hold a promise.
 //
 // All methods may be called concurrently. A nil *Gate and a nil *Owner admit everything.
+//
+// Other terms in this package:
+//
+//   - Ceiling: the size of the heap up to which large work is admitted. It is 60% of the [Budget].
+//   - Modest promise: a small one that is granted from a reserve above the ceiling, without waiting.
+//   - Standing memory: what long-lived objects take, such as connections, watches and subscriptions.
+//   - Pending bytes: memory that is freed only when the client reads its replies or sends the rest of a request.
+//   - Relief: a goroutine that collects garbage and disconnects stalled clients while work waits for memory.
 package admit

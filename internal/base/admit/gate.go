@@ -87,7 +87,7 @@ func (g *Gate) Share(divisor int) int {
 	return g.options.Budget.Share(divisor)
 }
 
-// await waits until w has left q. It returns nil if w was granted.
+// await waits until the waiter has left the queue. It returns nil if its request was granted.
 func (g *Gate) await(ctx context.Context, q *queue, w *waiter) error {
 	var cause error
 	select {
@@ -112,7 +112,7 @@ func (g *Gate) await(ctx context.Context, q *queue, w *waiter) error {
 
 // finishWait wakes a waiter that has left its queue. The gate's lock must be held.
 func (w *waiter) finishWait(err error) {
-	w.owner.counters.waited.Add(int64(time.Since(w.since)))
+	w.owner.counters.waited.Add(int64(time.Since(w.queuedAt)))
 	if err != nil {
 		w.owner.CountRefusal()
 	}

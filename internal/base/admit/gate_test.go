@@ -47,14 +47,14 @@ type pendingTake struct {
 	err     error
 }
 
-func (n *testNode) ask(o *Owner, bytes int) *pendingTake {
-	a := new(pendingTake)
+func (n *testNode) startTake(o *Owner, bytes int) *pendingTake {
+	take := new(pendingTake)
 	go func() {
-		a.promise, a.err = o.Take(n.t.Context(), bytes)
-		a.done.Store(true)
+		take.promise, take.err = o.Take(n.t.Context(), bytes)
+		take.done.Store(true)
 	}()
 	synctest.Wait()
-	return a
+	return take
 }
 
 func (a *pendingTake) granted() bool {
@@ -66,7 +66,7 @@ func TestWorkWaitsForPromisesAndTheHeap(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		n.live.Store(100)
 		n.garbage.Store(450)
-		first, second := n.ask(n.connect(""), 300*mib), n.ask(n.connect(""), 300*mib)
+		first, second := n.startTake(n.connect(""), 300*mib), n.startTake(n.connect(""), 300*mib)
 		time.Sleep(time.Minute)
 		if !first.granted() || second.granted() {
 			t.Fatalf("granted: %v and %v, want only the first", first.granted(), second.granted())
@@ -87,17 +87,17 @@ func TestWorkWaitsForPromisesAndTheHeap(t *testing.T) {
 
 func TestAWaitEndsWithItsDeadlineOrConnection(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
-		n.ask(n.connect(""), 600*mib)
+		n.startTake(n.connect(""), 600*mib)
 		o := n.connect("")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := o.Take(ctx, mib); !errors.Is(err, ErrBusy) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("at the deadline: %v", err)
 		}
-		a := n.ask(o, mib)
+		take := n.startTake(o, mib)
 		o.Close()
-		if a.granted() || !errors.Is(a.err, ErrBusy) || !n.ByTag(o.Tag()).Gone() {
-			t.Errorf("after the connection has closed: %v", a.err)
+		if take.granted() || !errors.Is(take.err, ErrBusy) || !n.ByTag(o.Tag()).Gone() {
+			t.Errorf("after the connection has closed: %v", take.err)
 		}
 		if s := n.Stats(); s.MemoryWaiters != 0 || s.Promised != 600*mib || s.Refusals != 2 {
 			t.Errorf("%+v", s)
@@ -112,7 +112,7 @@ func TestAHugeRequestRunsAloneOrIsRefused(t *testing.T) {
 		if _, err := o.Take(t.Context(), 900*mib); !errors.Is(err, ErrTooLarge) {
 			t.Errorf("more than the node has: %v", err)
 		}
-		other, huge := n.ask(n.connect(""), 10*mib), n.ask(o, 700*mib)
+		other, huge := n.startTake(n.connect(""), 10*mib), n.startTake(o, 700*mib)
 		time.Sleep(time.Minute)
 		if huge.granted() {
 			t.Fatal("the huge request runs beside other large work")
@@ -148,17 +148,17 @@ func TestOnlyAStalledClientIsDisconnected(t *testing.T) {
 		if stalled.Gone() {
 			t.Fatal("the stalled client was disconnected although nobody waited")
 		}
-		a := n.ask(n.connect(""), 10*mib)
+		take := n.startTake(n.connect(""), 10*mib)
 		for range 10 {
 			time.Sleep(time.Second)
 			slow.CountSent(mib)
 		}
-		if !stalled.Gone() || slow.Gone() || idle.Gone() || a.granted() {
-			t.Fatalf("gone: stalled %v, slow %v, idle %v; granted: %v", stalled.Gone(), slow.Gone(), idle.Gone(), a.granted())
+		if !stalled.Gone() || slow.Gone() || idle.Gone() || take.granted() {
+			t.Fatalf("gone: stalled %v, slow %v, idle %v; granted: %v", stalled.Gone(), slow.Gone(), idle.Gone(), take.granted())
 		}
 		n.live.Store(310)
 		time.Sleep(time.Second)
-		if !a.granted() {
+		if !take.granted() {
 			t.Error("the freed memory was not granted")
 		}
 	})
@@ -171,12 +171,12 @@ func TestTheQueueIsFair(t *testing.T) {
 		q.push(w, user, f)
 		return w
 	}
-	// ahead serves the queue until w is at its head, and returns how many waiters went
-	// first. It calls each after serving one.
-	ahead := func(w *waiter, each func()) (n int) {
+	// serveUntil serves the queue until w is at its head, and returns how many waiters were served before w. It calls
+	// the function afterEach after serving each of them.
+	serveUntil := func(w *waiter, afterEach func()) (n int) {
 		for ; q.head() != w && n < 1000; n++ {
 			q.serve(q.head())
-			each()
+			afterEach()
 		}
 		return n
 	}
@@ -192,17 +192,17 @@ func TestTheQueueIsFair(t *testing.T) {
 	} {
 		q = queue{}
 		f := new(flow)
-		crowd := func() {
+		addCompetitor := func() {
 			if !c.oneConnection {
 				f = new(flow)
 			}
 			push(1, f, 100)
 		}
 		for range 100 {
-			crowd()
+			addCompetitor()
 		}
 		q.serve(q.head())
-		if n := ahead(push(c.user, new(flow), c.cost), crowd); n > c.aheadMax {
+		if n := serveUntil(push(c.user, new(flow), c.cost), addCompetitor); n > c.aheadMax {
 			t.Errorf("%s: %d went first, want at most %d", name, n, c.aheadMax)
 		}
 	}
@@ -211,7 +211,7 @@ func TestTheQueueIsFair(t *testing.T) {
 func TestProcessorsGoToThoseWhoUsedLeast(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		order := make(chan string, 8)
-		read := func(name string, o *Owner, takes time.Duration) {
+		read := func(name string, o *Owner, duration time.Duration) {
 			go func() {
 				end, err := o.Turn(t.Context())
 				if err != nil {
@@ -219,7 +219,7 @@ func TestProcessorsGoToThoseWhoUsedLeast(t *testing.T) {
 					return
 				}
 				order <- name
-				time.Sleep(takes)
+				time.Sleep(duration)
 				end()
 			}()
 			synctest.Wait()
@@ -242,12 +242,12 @@ func TestWatchesLeaveRoomForOthers(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		var crowd []*Owner
 		for i := range 20 {
-			o, held := n.connect("greedy"), 0
-			for held < 1000 && o.Reserve(mib) == nil {
-				held++
+			o, reservedMiB := n.connect("greedy"), 0
+			for reservedMiB < 1000 && o.Reserve(mib) == nil {
+				reservedMiB++
 			}
-			if i == 0 && held != 125 {
-				t.Errorf("one connection got %d MiB, want half of 250", held)
+			if i == 0 && reservedMiB != 125 {
+				t.Errorf("one connection got %d MiB, want half of 250", reservedMiB)
 			}
 			crowd = append(crowd, o)
 		}

@@ -4,8 +4,8 @@ import "testing"
 
 func TestTheBudgetFollowsTheContainerOrTheMachine(t *testing.T) {
 	for _, c := range []struct {
-		wanted, container, machine int64
-		bytes, peak                int
+		configured, container, machine int64
+		bytes, peak                    int
 	}{
 		{0, 0, 64, 32, 64},
 		{0, 8, 64, 8, 8},
@@ -15,7 +15,7 @@ func TestTheBudgetFollowsTheContainerOrTheMachine(t *testing.T) {
 		{128, 0, 64, 64, 64},
 		{16, 0, 0, 16, 16},
 	} {
-		if got := chooseBudget(c.wanted, c.container, c.machine); got.Bytes != c.bytes || got.Peak != c.peak {
+		if got := chooseBudget(c.configured, c.container, c.machine); got.Bytes != c.bytes || got.Peak != c.peak {
 			t.Errorf("%+v: got %+v", c, got)
 		}
 	}

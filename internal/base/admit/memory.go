@@ -18,8 +18,8 @@ var errNoMemory = fmt.Errorf("%w: it has no free memory (see flotilla top, and s
 type memory struct {
 	queue    queue
 	promised int
-	// modest is the part of promised that was granted from the reserve.
-	modest int
+	// modestPromised is the part of the promised bytes that was granted from the reserve for small requests.
+	modestPromised int
 	// relieving is true while the goroutine of relieve runs.
 	relieving bool
 	// progressAt is when the queue became non-empty, a promise was last granted from it, or
@@ -32,9 +32,9 @@ type memory struct {
 type Promise struct {
 	owner *Owner
 	// The gate's lock guards the following fields.
-	bytes  int
-	modest bool
-	ended  bool
+	bytes    int
+	isModest bool
+	ended    bool
 }
 
 // Allowance returns how many bytes of requests the connection may have in progress without asking, and likewise of
@@ -81,8 +81,8 @@ func (o *Owner) Take(ctx context.Context, bytes int) (*Promise, error) {
 	return &Promise{owner: o, bytes: bytes}, nil
 }
 
-// TakeEvenIfGone is like Take, but keeps waiting if the client disconnects. It is for a
-// write that must still run, because the client's later writes will.
+// TakeEvenIfGone is like Take, but keeps waiting if the client disconnects. It is for a write that must still run,
+// because the writes that the client sent after it will run too.
 func (o *Owner) TakeEvenIfGone(ctx context.Context, bytes int) (*Promise, error) {
 	promise, err := o.Take(ctx, bytes)
 	if err != nil && ctx.Err() == nil && o.Gone() {
@@ -127,8 +127,8 @@ func (o *Owner) refuseSize(bytes int) error {
 		ErrTooLarge, bytesize.Text(bytes), bytesize.Text(o.gate.options.Budget.peak()))
 }
 
-// TryTake is like Take, but does not wait. It always grants zero bytes, which can then
-// Grow.
+// TryTake is like Take, but does not wait. A request for zero bytes always succeeds, and the caller can then Grow that
+// promise.
 func (o *Owner) TryTake(bytes int) (*Promise, bool) {
 	if o == nil {
 		return nil, true
@@ -143,12 +143,12 @@ func (o *Owner) TryTake(bytes int) (*Promise, bool) {
 }
 
 func (o *Owner) tryTake(bytes int) *Promise {
-	fits, modest := o.fits(bytes)
+	fits, isModest := o.fits(bytes)
 	if !fits {
 		return nil
 	}
-	o.addPromised(bytes, modest)
-	return &Promise{owner: o, bytes: bytes, modest: modest}
+	o.addPromised(bytes, isModest)
+	return &Promise{owner: o, bytes: bytes, isModest: isModest}
 }
 
 // Fits reports whether an existing reply of the given length may be kept. If not, the
@@ -163,9 +163,9 @@ func (o *Owner) Fits(length int) bool {
 	return fits
 }
 
-// fits reports whether the owner can have bytes without waiting. modest is true if they fit
+// fits reports whether the owner can have bytes without waiting. isModest is true if they fit
 // only into the reserve for modest requests.
-func (o *Owner) fits(bytes int) (fits, modest bool) {
+func (o *Owner) fits(bytes int) (fits, isModest bool) {
 	g := o.gate
 	if g.memory.queue.length == 0 && bytes <= g.free() {
 		return true, false
@@ -175,7 +175,7 @@ func (o *Owner) fits(bytes int) (fits, modest bool) {
 	}
 	budget := g.options.Budget
 	spare := budget.reserve() - max(g.options.Heap.Bytes()-budget.ceiling(), 0)
-	return g.memory.modest+bytes <= spare, true
+	return g.memory.modestPromised+bytes <= spare, true
 }
 
 // Grow adds bytes to a promise if they are free, and reports whether it did. Work that
@@ -188,18 +188,18 @@ func (p *Promise) Grow(bytes int) bool {
 	g := p.owner.gate
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	fits, modest := p.owner.fits(bytes)
+	fits, isModest := p.owner.fits(bytes)
 	if !fits && p.bytes > modestBytes {
 		fits = bytes <= g.free()
-		modest = false
+		isModest = false
 	}
 	if !fits || p.ended {
 		return false
 	}
-	p.owner.addPromised(-p.bytes, p.modest)
+	p.owner.addPromised(-p.bytes, p.isModest)
 	p.bytes += bytes
-	p.modest = modest
-	p.owner.addPromised(p.bytes, p.modest)
+	p.isModest = isModest
+	p.owner.addPromised(p.bytes, p.isModest)
 	return true
 }
 
@@ -215,18 +215,18 @@ func (p *Promise) End() {
 		return
 	}
 	p.ended = true
-	p.owner.addPromised(-p.bytes, p.modest)
+	p.owner.addPromised(-p.bytes, p.isModest)
 	if g.memory.queue.length > 0 && p.bytes > modestBytes {
 		g.memory.progressAt = time.Now()
 	}
 	g.grantMemory()
 }
 
-func (o *Owner) addPromised(bytes int, modest bool) {
+func (o *Owner) addPromised(bytes int, isModest bool) {
 	o.promised += bytes
 	o.gate.memory.promised += bytes
-	if modest {
-		o.gate.memory.modest += bytes
+	if isModest {
+		o.gate.memory.modestPromised += bytes
 	}
 }
 

@@ -88,10 +88,9 @@ func (g *Gate) newOwner(tag Tag) *Owner {
 	return o
 }
 
-// Connect returns the owner for a new connection from address. The caller must Close it.
-// The gate calls disconnect, which must not block, if the client stalls while it holds
-// memory that others wait for; see AddPending. The gate repeats the call after each further
-// StallTime.
+// Connect returns the owner for a new connection from the given address. The caller must Close it. The gate calls the
+// function disconnect, which must not block, if the client stalls while it holds memory that others wait for; see
+// AddPending. The gate repeats the call after each further StallTime.
 func (g *Gate) Connect(port Port, address string, disconnect func()) *Owner {
 	if g == nil {
 		return nil
@@ -114,8 +113,8 @@ func (g *Gate) Connect(port Port, address string, disconnect func()) *Owner {
 // updateAllowance sets the allowance so that all work that needs no promise stays within an
 // eighth of the memory.
 func (g *Gate) updateAllowance() {
-	each := g.Share(8) / RequestCopies / max(len(g.owners.connected), 1)
-	g.allowance.Store(int64(min(max(each, allowanceMin), Small)))
+	bytesPerConnection := g.Share(8) / RequestCopies / max(len(g.owners.connected), 1)
+	g.allowance.Store(int64(min(max(bytesPerConnection, allowanceMin), Small)))
 }
 
 // ByTag returns the owner of a forwarded request, or nil for the zero tag. It returns a
@@ -166,9 +165,9 @@ func (o *Owner) Close() {
 	for s := range g.owners.samples {
 		s.add(o)
 	}
-	gone := g.newOwner(o.Tag()) // The owner itself would keep the connection's buffers alive.
-	gone.cancel()
-	g.owners.remember(gone)
+	placeholder := g.newOwner(o.Tag()) // The owner itself would keep the connection's buffers alive.
+	placeholder.cancel()
+	g.owners.remember(placeholder)
 }
 
 // Gone reports whether the connection has closed, so that nobody waits for its reads.
@@ -182,7 +181,8 @@ func (o *Owner) Tag() Tag {
 	return Tag(o.tag.Load())
 }
 
-// SetUser names the user or the virtual etcd of the connection. It is cheap if the name does not change.
+// SetUser sets the name under which the connection gets its fair share: that of its user or, at the etcd port, that of
+// its emulated etcd cluster. It is cheap if the name does not change.
 func (o *Owner) SetUser(user string) {
 	if o == nil || *o.user.Load() == user {
 		return

@@ -17,8 +17,8 @@ type processors struct {
 }
 
 // Turn waits for one of the node's processors, for a read that takes long. Owners that have used less time go first.
-// The caller must call end, and must not wait for memory before that. The error is ErrBusy. The wait ends with ctx
-// or the connection.
+// The caller must call the returned function, and must not wait for memory before that. The error is ErrBusy. The wait
+// ends with ctx or the connection.
 func (o *Owner) Turn(ctx context.Context) (end func(), err error) {
 	if o == nil {
 		return func() {}, nil

@@ -11,10 +11,10 @@ import (
 //
 // The zero value is an empty queue. It is not safe for concurrent use.
 type queue struct {
-	// users has the users with waiters, and idle users who are ahead of the clock.
+	// users has the users with waiters, and idle users who have received more service than the queue's virtual time.
 	users map[userID]*userQueue
-	// waiting has the users with waiters.
-	waiting indexedHeap[*userQueue]
+	// waitingUsers has the users with waiters.
+	waitingUsers indexedHeap[*userQueue]
 	// clock is the queue's virtual time: the service that the most recently served user had
 	// received before its turn. A user who was idle starts from it.
 	clock    int64
@@ -28,9 +28,9 @@ const idleUsersMax = 64
 // userQueue holds the waiters of one user.
 type userQueue struct {
 	heapPosition
-	queue   *queue
-	waiters indexedHeap[*waiter]
-	served  int64
+	queue      *queue
+	waiters    indexedHeap[*waiter]
+	servedCost int64
 	// clock is the user's virtual time: the service that each waiting connection would have
 	// received if all were served at once.
 	clock int64
@@ -41,32 +41,33 @@ type userQueue struct {
 // flow is the position of one connection in a userQueue.
 type flow struct {
 	user *userQueue
-	// finish is the value of the user's clock at which all requests of the connection are served.
-	finish  int64
-	waiters int
+	// virtualFinish is the value of the user's clock at which all requests of the connection are served.
+	virtualFinish int64
+	waiters       int
 }
 
 // waiter is one request in a queue.
 type waiter struct {
-	owner *Owner
-	cost  int
-	since time.Time
-	// least is the minimum that a claim needs, which may be less than cost.
-	least int
+	owner    *Owner
+	cost     int
+	queuedAt time.Time
+	// minCost is the minimum that a claim needs, which may be less than cost.
+	minCost int
 	// result receives nil if the request is granted, and otherwise the reason for its refusal.
 	result chan error
 
-	flow    *flow
-	finish  int64
-	arrival uint64
+	flow          *flow
+	virtualFinish int64
+	arrival       uint64
 	heapPosition
 }
 
 func newWaiter(o *Owner, cost int) *waiter {
-	return &waiter{owner: o, cost: cost, since: time.Now(), result: make(chan error, 1)}
+	return &waiter{owner: o, cost: cost, queuedAt: time.Now(), result: make(chan error, 1)}
 }
 
-// push adds a waiter. A connection that changes its user keeps the old one while it has waiters.
+// push adds a waiter. If a connection changes its user while it has waiters, it stays in the old user's queue until
+// they have left.
 func (q *queue) push(w *waiter, user userID, f *flow) {
 	if f.waiters == 0 {
 		if u := q.activate(user); u != f.user {
@@ -75,11 +76,11 @@ func (q *queue) push(w *waiter, user userID, f *flow) {
 		f.user.flows++
 	}
 	f.waiters++
-	f.finish = max(f.finish, f.user.clock) + int64(w.cost)
+	f.virtualFinish = max(f.virtualFinish, f.user.clock) + int64(w.cost)
 	q.arrivals++
 	q.length++
 	w.flow = f
-	w.finish = f.finish
+	w.virtualFinish = f.virtualFinish
 	w.arrival = q.arrivals
 	heap.Push(&f.user.waiters, w)
 	f.user.reorder()
@@ -96,35 +97,35 @@ func (q *queue) activate(user userID) *userQueue {
 		u = &userQueue{queue: q}
 		q.users[user] = u
 	}
-	u.served = max(u.served, q.clock)
+	u.servedCost = max(u.servedCost, q.clock)
 	return u
 }
 
 func (q *queue) forgetIdleUsers() {
-	if len(q.users) > 2*len(q.waiting)+idleUsersMax {
+	if len(q.users) > 2*len(q.waitingUsers)+idleUsersMax {
 		maps.DeleteFunc(q.users, func(_ userID, u *userQueue) bool { return !u.inHeap })
 	}
 }
 
 // head returns the waiter that is next, or nil.
 func (q *queue) head() *waiter {
-	if len(q.waiting) == 0 {
+	if len(q.waitingUsers) == 0 {
 		return nil
 	}
-	return q.waiting[0].waiters[0]
+	return q.waitingUsers[0].waiters[0]
 }
 
 // serve removes the head, and charges its cost.
 func (q *queue) serve(w *waiter) {
 	u := w.flow.user
-	q.clock = max(q.clock, u.served)
+	q.clock = max(q.clock, u.servedCost)
 	u.charge(w.cost)
 	q.remove(w)
 }
 
 // cancel removes a waiter without charging it.
 func (q *queue) cancel(w *waiter) {
-	w.flow.finish -= int64(w.cost)
+	w.flow.virtualFinish -= int64(w.cost)
 	q.remove(w)
 }
 
@@ -140,12 +141,12 @@ func (q *queue) remove(w *waiter) {
 
 // charge adds a cost that was not known when the connection's request was served.
 func (f *flow) charge(cost int) {
-	f.finish += int64(cost)
+	f.virtualFinish += int64(cost)
 	f.user.charge(cost)
 }
 
 func (u *userQueue) charge(cost int) {
-	u.served += int64(cost)
+	u.servedCost += int64(cost)
 	u.clock += int64(cost / max(u.flows, 1))
 	u.reorder()
 }
@@ -153,10 +154,10 @@ func (u *userQueue) charge(cost int) {
 // reorder updates the user's position in the queue after its service or its waiters have
 // changed.
 func (u *userQueue) reorder() {
-	switch users, waits := &u.queue.waiting, len(u.waiters) > 0; {
-	case waits && u.inHeap:
+	switch users, hasWaiters := &u.queue.waitingUsers, len(u.waiters) > 0; {
+	case hasWaiters && u.inHeap:
 		heap.Fix(users, u.index)
-	case waits:
+	case hasWaiters:
 		heap.Push(users, u)
 	case u.inHeap:
 		heap.Remove(users, u.index)
@@ -164,15 +165,15 @@ func (u *userQueue) reorder() {
 }
 
 func (u *userQueue) before(other *userQueue) bool {
-	if u.served != other.served {
-		return u.served < other.served
+	if u.servedCost != other.servedCost {
+		return u.servedCost < other.servedCost
 	}
 	return u.waiters[0].arrival < other.waiters[0].arrival
 }
 
 func (w *waiter) before(other *waiter) bool {
-	if w.finish != other.finish {
-		return w.finish < other.finish
+	if w.virtualFinish != other.virtualFinish {
+		return w.virtualFinish < other.virtualFinish
 	}
 	return w.arrival < other.arrival
 }

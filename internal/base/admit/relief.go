@@ -17,7 +17,7 @@ const (
 	StallTime = 5 * time.Second
 )
 
-// startRelief starts relieve unless it runs. The gate's lock must be held.
+// startRelief starts the goroutine that frees memory, unless it is already running. The gate's lock must be held.
 func (g *Gate) startRelief() {
 	if !g.memory.relieving && g.ctx.Err() == nil {
 		g.memory.relieving = true
@@ -72,18 +72,18 @@ func (g *Gate) grantAlone(holders map[*Owner]progress) {
 	for o := range holders {
 		pending += int(o.pending.Load())
 	}
-	for g.memory.queue.length > 0 && g.memory.promised == g.memory.modest+g.claims.promised {
+	for g.memory.queue.length > 0 && g.memory.promised == g.memory.modestPromised+g.claims.promised {
 		w := g.memory.queue.head()
-		heap := g.options.Heap.Bytes() + g.claims.promised
-		idle := time.Since(g.memory.progressAt)
+		usedBytes := g.options.Heap.Bytes() + g.claims.promised
+		idleTime := time.Since(g.memory.progressAt)
 		switch {
-		case heap < budget.ceiling() && w.cost <= budget.softLimit()-heap:
+		case usedBytes < budget.ceiling() && w.cost <= budget.softLimit()-usedBytes:
 			g.promiseTo(w)
-		case pending > budget.reserve() || idle < settleTime:
+		case pending > budget.reserve() || idleTime < settleTime:
 			return
-		case heap < percent(budget.peak(), 65) && w.cost <= percent(budget.peak(), 95)-heap:
+		case usedBytes < percent(budget.peak(), 65) && w.cost <= percent(budget.peak(), 95)-usedBytes:
 			g.promiseTo(w)
-		case idle < StallTime || pending > 0 || g.claims.promised > 0:
+		case idleTime < StallTime || pending > 0 || g.claims.promised > 0:
 			return
 		default:
 			g.memory.queue.cancel(w)
@@ -100,19 +100,19 @@ type progress struct {
 }
 
 // observeHolders returns the progress of the connections that hold much memory which only their client can free.
-func (g *Gate) observeHolders(before map[*Owner]progress) map[*Owner]progress {
+func (g *Gate) observeHolders(previous map[*Owner]progress) map[*Owner]progress {
 	now := time.Now()
-	holders := make(map[*Owner]progress, len(before))
+	holders := make(map[*Owner]progress, len(previous))
 	for _, o := range g.owners.connected {
 		if o.pending.Load() <= g.allowance.Load() {
 			continue
 		}
 		transferred := o.counters.received.Load() + o.counters.sent.Load()
-		last, known := before[o]
-		if !known || transferred-last.bytes >= Small {
-			last = progress{now, transferred}
+		lastProgress, ok := previous[o]
+		if !ok || transferred-lastProgress.bytes >= Small {
+			lastProgress = progress{now, transferred}
 		}
-		holders[o] = last
+		holders[o] = lastProgress
 	}
 	return holders
 }
@@ -132,13 +132,13 @@ func (g *Gate) pickStalled(holders map[*Owner]progress) []*Owner {
 	slices.SortFunc(stalled, func(a, b *Owner) int {
 		return cmp.Or(holders[a].at.Compare(holders[b].at), cmp.Compare(b.pending.Load(), a.pending.Load()))
 	})
-	missing := head.cost - g.free()
+	missingBytes := head.cost - g.free()
 	for i, o := range stalled {
-		if missing <= 0 {
+		if missingBytes <= 0 {
 			return stalled[:i]
 		}
 		delete(holders, o)
-		missing -= max(int(o.pending.Load()), o.promised)
+		missingBytes -= max(int(o.pending.Load()), o.promised)
 	}
 	return stalled
 }

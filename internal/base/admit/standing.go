@@ -24,19 +24,21 @@ func (g *Gate) standingLimit() int { return g.options.Budget.Share(4) }
 // ReserveConnection reserves the memory of the connection itself until Close, or returns ErrBusy. The other ports
 // leave some room for the gRPC port, which the commands of operators need.
 func (o *Owner) ReserveConnection(bytes int) error {
-	return o.reserve(bytes, func(left int) bool { return left >= o.gate.standingLimit()/64 || left >= 0 && o.port == GRPC })
+	return o.reserve(bytes, func(freeBytes int) bool {
+		return freeBytes >= o.gate.standingLimit()/64 || freeBytes >= 0 && o.port == GRPC
+	})
 }
 
 // Reserve reserves memory for a watch or a subscription until Release or Close, or returns ErrBusy.
 //
-// A connection may hold at most as much as remains free, and a user 15 times as much. So
-// the largest holders are refused first, while there is still room for new connections.
+// A connection may hold at most as much as remains free, and a user 15 times as much. So those who already hold the
+// most are refused first, while there is still room for new connections.
 func (o *Owner) Reserve(bytes int) error {
-	return o.reserve(bytes, func(left int) bool { return o.isWithinShare(bytes, left) })
+	return o.reserve(bytes, func(freeBytes int) bool { return o.isWithinShare(bytes, freeBytes) })
 }
 
-func (o *Owner) isWithinShare(bytes, left int) bool {
-	return o.reserved+bytes <= left && (o.gate.standing.byUser[o.Tag().user()]+bytes)/15 <= left
+func (o *Owner) isWithinShare(bytes, freeBytes int) bool {
+	return o.reserved+bytes <= freeBytes && (o.gate.standing.byUser[o.Tag().user()]+bytes)/15 <= freeBytes
 }
 
 // ReserveForRequest is like Reserve, for a request that grows over time, such as a queued
@@ -64,8 +66,8 @@ func (o *Owner) reserveExcess(bytes int) bool {
 	return false
 }
 
-// reserve reserves bytes if allowed returns true for the amount that would remain.
-func (o *Owner) reserve(bytes int, allowed func(left int) bool) error {
+// reserve reserves memory if the function isAllowed returns true for the amount that would remain free.
+func (o *Owner) reserve(bytes int, isAllowed func(freeBytes int) bool) error {
 	if o == nil {
 		return nil
 	}
@@ -80,7 +82,7 @@ func (o *Owner) reserve(bytes int, allowed func(left int) bool) error {
 		o.CountRefusal()
 		return errNoMemory
 	}
-	if !allowed(g.standingLimit() - g.standing.total - bytes) {
+	if !isAllowed(g.standingLimit() - g.standing.total - bytes) {
 		o.CountRefusal()
 		return errNoStandingRoom
 	}

@@ -18,8 +18,8 @@ type Throttle struct {
 	// Rate returns the present limit in bytes a second, or zero if there is none. It must not block.
 	Rate func() int64
 
-	// waiting is used only for its queue and flows. Its size limit does not apply.
-	waiting Window
+	// window is used only for its queue and flows. Its size limit does not apply.
+	window Window
 	// next is when the next write may pass.
 	next time.Time
 	// armed is true while a timer is about to call grant.
@@ -38,25 +38,25 @@ func (o *Owner) Pass(ctx context.Context, t *Throttle, bytes int) error {
 	}
 	w := newWaiter(o, bytes)
 	g.mu.Lock()
-	t.waiting.queue.push(w, o.Tag().user(), t.waiting.flowOf(o))
+	t.window.queue.push(w, o.Tag().user(), t.window.flowOf(o))
 	t.grant(g)
 	g.mu.Unlock()
 
-	err := g.await(ctx, &t.waiting.queue, w)
+	err := g.await(ctx, &t.window.queue, w)
 
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if t.waiting.flowOf(o).waiters == 0 {
-		delete(t.waiting.flows, o)
+	if t.window.flowOf(o).waiters == 0 {
+		delete(t.window.flows, o)
 	}
 	return err
 }
 
 // grant lets the writes pass that are due.
 func (t *Throttle) grant(g *Gate) {
-	q, rate, now := &t.waiting.queue, t.Rate(), time.Now()
-	if saved := now.Add(-throttleBurst); rate == 0 || t.next.Before(saved) {
-		t.next = saved
+	q, rate, now := &t.window.queue, t.Rate(), time.Now()
+	if earliest := now.Add(-throttleBurst); rate == 0 || t.next.Before(earliest) {
+		t.next = earliest
 	}
 	for q.length > 0 && !t.next.After(now) {
 		w := q.head()

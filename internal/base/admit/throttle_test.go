@@ -20,7 +20,7 @@ func TestAThrottleSharesItsRateEvenly(t *testing.T) {
 		throttle := &Throttle{Rate: rate.Load}
 		ctx, cancel := context.WithCancel(t.Context())
 		var writers sync.WaitGroup
-		passed := map[string]*atomic.Int64{"crowd": {}, "pair": {}}
+		passedBytes := map[string]*atomic.Int64{"crowd": {}, "pair": {}}
 		for user, connections := range map[string]int{"crowd": 20, "pair": 2} {
 			for range connections {
 				o := g.Connect(GRPC, "client:1", func() {})
@@ -28,7 +28,7 @@ func TestAThrottleSharesItsRateEvenly(t *testing.T) {
 				writers.Go(func() {
 					err := o.Pass(ctx, throttle, 1000)
 					for ; err == nil; err = o.Pass(ctx, throttle, 1000) {
-						passed[user].Add(1000)
+						passedBytes[user].Add(1000)
 					}
 					if !errors.Is(err, ErrBusy) {
 						t.Errorf("the wait has ended with %v", err)
@@ -39,7 +39,7 @@ func TestAThrottleSharesItsRateEvenly(t *testing.T) {
 		for _, limit := range []int64{1_000_000, 200_000, 2_000_000} {
 			rate.Store(limit)
 			time.Sleep(time.Second / 2)
-			for user, bytes := range passed {
+			for user, bytes := range passedBytes {
 				if got := bytes.Swap(0); got < limit/4*9/10 || got > limit/4*11/10 {
 					t.Errorf("at %d bytes a second, the %s has passed %d in half a second", limit, user, got)
 				}
@@ -47,7 +47,7 @@ func TestAThrottleSharesItsRateEvenly(t *testing.T) {
 		}
 		cancel()
 		writers.Wait()
-		if n := len(throttle.waiting.flows); n > 0 {
+		if n := len(throttle.window.flows); n > 0 {
 			t.Errorf("%d flows are left", n)
 		}
 	})

@@ -84,17 +84,17 @@ type Usage struct {
 
 // sample collects the usage during an interval. The gate's lock guards it.
 type sample struct {
-	before  map[*Owner]Usage
-	clients map[Client]Usage
+	startUsage map[*Owner]Usage
+	clients    map[Client]Usage
 }
 
 // Sample observes the clients for the given time, including those that disconnect meanwhile.
 func (g *Gate) Sample(ctx context.Context, interval time.Duration) (map[Client]Usage, error) {
-	s := &sample{before: make(map[*Owner]Usage), clients: make(map[Client]Usage)}
+	s := &sample{startUsage: make(map[*Owner]Usage), clients: make(map[Client]Usage)}
 	g.mu.Lock()
 	g.owners.samples[s] = struct{}{}
 	for _, o := range g.owners.connected {
-		s.before[o] = o.counters.load()
+		s.startUsage[o] = o.counters.load()
 	}
 	g.mu.Unlock()
 
@@ -129,20 +129,20 @@ func (s *sample) add(o *Owner) {
 		host = o.address
 	}
 	client := Client{Port: o.port, User: *o.user.Load(), Host: host, Name: o.name}
-	if _, known := s.clients[client]; !known && len(s.clients) >= clientsMax {
+	if _, ok := s.clients[client]; !ok && len(s.clients) >= clientsMax {
 		client = Client{Port: o.port}
 	}
-	sum, now, before := s.clients[client], o.counters.load(), s.before[o]
-	sum.Requests += now.Requests - before.Requests
-	sum.Refusals += now.Refusals - before.Refusals
-	sum.ReceivedBytes += now.ReceivedBytes - before.ReceivedBytes
-	sum.SentBytes += now.SentBytes - before.SentBytes
-	sum.Waited += now.Waited - before.Waited
+	sum, current, before := s.clients[client], o.counters.load(), s.startUsage[o]
+	sum.Requests += current.Requests - before.Requests
+	sum.Refusals += current.Refusals - before.Refusals
+	sum.ReceivedBytes += current.ReceivedBytes - before.ReceivedBytes
+	sum.SentBytes += current.SentBytes - before.SentBytes
+	sum.Waited += current.Waited - before.Waited
 	if !o.Gone() {
 		sum.Connections++
 		sum.Waiting += o.memoryFlow.waiters + o.claimFlow.waiters + o.processorFlow.waiters
 		sum.HeldBytes += int64(o.promised+o.reserved) + o.pending.Load()
 	}
 	s.clients[client] = sum
-	delete(s.before, o)
+	delete(s.startUsage, o)
 }

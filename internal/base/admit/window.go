@@ -16,8 +16,8 @@ import (
 type Window struct {
 	queue queue
 	// flows has an entry for each connection with waiters.
-	flows map[*Owner]*flow
-	used  int
+	flows     map[*Owner]*flow
+	usedBytes int
 }
 
 // WindowBytes is the size of a Window. It equals what a leader may have in flight to a
@@ -28,7 +28,8 @@ const WindowBytes = 4 << 20
 const WindowPartMax = WindowBytes * 3 / 4
 
 // Enter waits until a write fits into the window, or the window is empty. The caller may hold a promise, but must not
-// wait for one before it calls leave. The error is ErrBusy. The wait ends with ctx, or if the connection closes meanwhile.
+// wait for one before it calls the returned function. The error is ErrBusy. The wait ends with ctx, or if the
+// connection closes meanwhile.
 func (o *Owner) Enter(ctx context.Context, window *Window, bytes int) (leave func(), err error) {
 	if o == nil {
 		return func() {}, nil
@@ -57,7 +58,7 @@ func (o *Owner) Enter(ctx context.Context, window *Window, bytes int) (leave fun
 	return sync.OnceFunc(func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		window.used -= bytes
+		window.usedBytes -= bytes
 		window.grant()
 	}), nil
 }
@@ -75,25 +76,25 @@ func (w *Window) flowOf(o *Owner) *flow {
 func (w *Window) grant() {
 	for w.queue.length > 0 {
 		next := w.queue.head()
-		if w.used > 0 && w.used+next.cost > WindowBytes {
+		if w.usedBytes > 0 && w.usedBytes+next.cost > WindowBytes {
 			return
 		}
 		w.queue.serve(next)
-		w.used += next.cost
+		w.usedBytes += next.cost
 		next.finishWait(nil)
 	}
 }
 
-// usualMargin is how long before a call's deadline the wait of a small request ends. The
-// actual margin is between an eighth and a quarter of the remaining time, because the
-// deadline of a busy client arrives late.
+// usualMargin is how long before a call's deadline the wait of a small request ends. The actual margin is between an
+// eighth and a quarter of the remaining time. A margin is needed because the request of a busy client arrives late, so
+// its real deadline is earlier than it seems.
 const usualMargin = 2 * time.Second
 
 // BeforeDeadline returns a context for a wait that ends earlier than ctx. A client that times out cannot know that its
 // request had no effect, but one that is refused does. The margin leaves time to commit a request of the given length.
 func BeforeDeadline(ctx context.Context, length int) (context.Context, context.CancelFunc) {
-	deadline, has := ctx.Deadline()
-	if !has {
+	deadline, ok := ctx.Deadline()
+	if !ok {
 		return ctx, func() {}
 	}
 	quarter := time.Until(deadline) / 4

@@ -8,10 +8,10 @@ import (
 
 func TestWaitsGrowToTheirLimit(t *testing.T) {
 	b := Backoff{First: 10, Most: 1000}
-	for earlier, want := range map[int]time.Duration{-1: 10, 0: 10, 1: 20, 6: 640, 7: 1000, 64: 1000,
+	for retries, want := range map[int]time.Duration{-1: 10, 0: 10, 1: 20, 6: 640, 7: 1000, 64: 1000,
 		math.MaxInt: 1000} {
-		if got := b.Wait(earlier); got != want {
-			t.Errorf("after %d waits: %d, want %d", earlier, got, want)
+		if got := b.Wait(retries); got != want {
+			t.Errorf("after %d waits: %d, want %d", retries, got, want)
 		}
 	}
 	if got := (Backoff{First: 100, Most: 1000, Factor: 1.5}).Wait(2); got != 225 {

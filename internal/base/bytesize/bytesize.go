@@ -45,8 +45,8 @@ func Text[T int | int64 | uint64](bytes T) string {
 	return fmt.Sprintf("%d B", bytes)
 }
 
-// Exact returns a size that Parse reads back unchanged. The config group stores it in events, so it must
-// not change.
+// Exact formats a size so that Parse reads it back unchanged. The config group stores the text in its events, so the
+// format must not change.
 func Exact(bytes uint64) string {
 	unit := "B"
 	for _, next := range []string{"KiB", "MiB", "GiB"} {

@@ -11,7 +11,7 @@ import (
 
 // MemoryBytes returns the limit of memory.
 func MemoryBytes(root fs.FS) int64 {
-	return lowest(root, "memory", func(dir string) int64 {
+	return lowestLimit(root, "memory", func(dir string) int64 {
 		n := numbers(root, dir, "memory.max", "memory.limit_in_bytes")
 		if len(n) != 1 || n[0] >= 1<<60 { // Version 1 has a huge number for "none".
 			return 0
@@ -20,9 +20,10 @@ func MemoryBytes(root fs.FS) int64 {
 	})
 }
 
-// Millicores returns the limit of CPU time in thousandths of a core. Go's GOMAXPROCS rounds it up, to at least 2.
+// Millicores returns the limit of CPU time in thousandths of a core. GOMAXPROCS is no substitute, because Go rounds it
+// up to whole cores, and to at least 2.
 func Millicores(root fs.FS) int {
-	return int(lowest(root, "cpu", func(dir string) int64 {
+	return int(lowestLimit(root, "cpu", func(dir string) int64 {
 		n := numbers(root, dir, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
 		if len(n) != 2 {
 			return 0
@@ -31,9 +32,9 @@ func Millicores(root fs.FS) int {
 	}))
 }
 
-// lowest returns the lowest positive limit of the process's cgroup and those above it. A container may see only its
-// own, at the top.
-func lowest(root fs.FS, controller string, limitIn func(dir string) int64) (limit int64) {
+// lowestLimit returns the lowest positive limit of the process's cgroup and of its ancestors. A container may see only
+// its own cgroup, which then appears as the root.
+func lowestLimit(root fs.FS, controller string, limitIn func(dir string) int64) (limit int64) {
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // Only Linux has it.
 	for line := range strings.Lines(string(groups)) {
 		_, rest, _ := strings.Cut(strings.TrimSpace(line), ":")

@@ -7,7 +7,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// Kind is a kind of concern. Each has an alert, whose name is "Flotilla" and the kind.
+// Kind is a kind of concern. Each has an alert, whose name is "Flotilla" followed by the kind.
 type Kind string
 
 // The runbooks in docs/monitoring.md and docs/damage.md explain the kinds. Their values must not change.
@@ -75,14 +75,14 @@ func Kinds() []Kind {
 }
 
 // Problems returns a problem of this kind for each text.
-func (k Kind) Problems(texts ...string) []*flotillav1.Concern { return k.each(true, texts) }
+func (k Kind) Problems(texts ...string) []*flotillav1.Concern { return k.toConcerns(true, texts) }
 
 // Warnings returns a warning of this kind for each text.
-func (k Kind) Warnings(texts ...string) []*flotillav1.Concern { return k.each(false, texts) }
+func (k Kind) Warnings(texts ...string) []*flotillav1.Concern { return k.toConcerns(false, texts) }
 
-func (k Kind) each(problem bool, texts []string) (all []*flotillav1.Concern) {
+func (k Kind) toConcerns(isProblem bool, texts []string) (all []*flotillav1.Concern) {
 	for _, text := range texts {
-		all = append(all, &flotillav1.Concern{Kind: string(k), Problem: problem, Text: strings.ToValidUTF8(text, "?")})
+		all = append(all, &flotillav1.Concern{Kind: string(k), Problem: isProblem, Text: strings.ToValidUTF8(text, "?")})
 	}
 	return all
 }

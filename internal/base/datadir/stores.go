@@ -25,23 +25,24 @@ func Replicas(log *logstore.Store) (keys []raft.ReplicaKey) {
 	return keys
 }
 
-// Files implements filecheck.Options.List. For group 0 the result lists all files, including those of the log.
+// Files returns the function for filecheck.Options.List, which lists the files with data of a group. For group 0 it
+// lists all files, including those of the log.
 func Files(log *logstore.Store, states *statestore.Store) func(context.Context, raft.GroupID) ([]filecheck.File, error) {
 	flush := func(ctx context.Context, key raft.ReplicaKey) (raft.Index, error) {
 		return flushState(ctx, states, key)
 	}
 	return func(ctx context.Context, group raft.GroupID) ([]filecheck.File, error) {
-		ofStates, err := states.Files(group)
+		stateFiles, err := states.Files(group)
 		if err != nil || group != 0 {
-			return ofStates, err
+			return stateFiles, err
 		}
-		ofLog, err := log.Files(ctx, flush)
-		return append(ofStates, ofLog...), err
+		logFiles, err := log.Files(ctx, flush)
+		return append(stateFiles, logFiles...), err
 	}
 }
 
-// Applied implements logstore.Options.Applied. The log is opened before the state store, so the returned function
-// briefly opens that store itself.
+// Applied returns the function for logstore.Options.Applied, which reports the last entry that each replica has
+// applied. The log is opened before the state store, so the function briefly opens that store itself.
 func Applied(fs vfs.FS, dataDir string) func([]raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
 	return func(replicas []raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
 		states, err := OpenStatesQuietly(fs, dataDir, func() []raft.ReplicaKey { return replicas })
@@ -61,7 +62,8 @@ func Applied(fs vfs.FS, dataDir string) func([]raft.ReplicaKey) (map[raft.Replic
 	}
 }
 
-// flushState implements logstore.FlushState. It gives up after flushWait, because a flush needs room on the disk.
+// flushState flushes the state of a replica to the disk, and returns the applied index that is then durable. It gives
+// up after flushWait, because a flush needs room on the disk.
 func flushState(ctx context.Context, states *statestore.Store, key raft.ReplicaKey) (raft.Index, error) {
 	const flushWait, flushPoll = time.Minute, 50 * time.Millisecond
 	ctx, cancel := context.WithTimeout(ctx, flushWait)

@@ -27,15 +27,15 @@ type FormatError struct {
 }
 
 func (e *FormatError) Error() string {
-	what := fmt.Sprintf("%s %d, this version supports up to %d", cmp.Or(e.What, "format"), e.Found, e.Known)
+	detail := fmt.Sprintf("%s %d, this version supports up to %d", cmp.Or(e.What, "format"), e.Found, e.Known)
 	if e.Found == 0 {
-		what = e.What
+		detail = e.What
 	}
-	start := "the newer version again"
+	advice := "the newer version again"
 	if e.Release != "" {
-		start = "release " + e.Release + " or a later one"
+		advice = "release " + e.Release + " or a later one"
 	}
-	return fmt.Sprintf("%s was written by a newer version of flotilla (%s). The data is intact: start %s", e.Dir, what, start)
+	return fmt.Sprintf("%s was written by a newer version of flotilla (%s). The data is intact: start %s", e.Dir, detail, advice)
 }
 
 // formatBytesMax limits how much of a FORMAT file is read.
@@ -49,18 +49,18 @@ func readFormat(fs vfs.FS, dir, kind string) (level uint32, err error) {
 		return 0, fmt.Errorf("read %s: %w", name, err)
 	}
 	var foundKind string
-	var found int
+	var foundLevel int
 	// A newer version may add something after the number, or use another syntax after "flotilla ".
-	_, err = fmt.Sscanf(string(text), "flotilla %s %d", &foundKind, &found)
+	_, err = fmt.Sscanf(string(text), "flotilla %s %d", &foundKind, &foundLevel)
 	switch {
 	case err != nil && strings.HasPrefix(string(text), "flotilla "):
 		return 0, &FormatError{Dir: dir, What: fmt.Sprintf("its format is %.40q", strings.TrimSpace(string(text))), Release: releaseIn(string(text))}
-	case err != nil || foundKind != kind || found < protocol.Lowest:
+	case err != nil || foundKind != kind || foundLevel < protocol.Lowest:
 		return 0, fmt.Errorf("%s: %w: its FORMAT file contains %.40q, want %q", dir, ErrForeign, text, formatText(kind, protocol.Lowest))
-	case found > protocol.Highest:
-		return 0, &FormatError{Dir: dir, Found: found, Known: protocol.Highest, Release: releaseIn(string(text))}
+	case foundLevel > protocol.Highest:
+		return 0, &FormatError{Dir: dir, Found: foundLevel, Known: protocol.Highest, Release: releaseIn(string(text))}
 	}
-	return uint32(found), nil
+	return uint32(foundLevel), nil
 }
 
 // formatText returns the content of a FORMAT file. Release 0.1.0 writes no release, and
@@ -80,8 +80,8 @@ func writeFormat(fs vfs.FS, dir, kind string, level uint32) error {
 // be shown to a user.
 func releaseIn(text string) string {
 	_, after, _ := strings.Cut(text, "(")
-	release, _, closed := strings.Cut(after, ")")
-	if !closed || len(release) > releaseBytesMax || strings.Trim(release, releaseChars) != "" {
+	release, _, hasClosingBracket := strings.Cut(after, ")")
+	if !hasClosingBracket || len(release) > releaseBytesMax || strings.Trim(release, releaseChars) != "" {
 		return ""
 	}
 	return release

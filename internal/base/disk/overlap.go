@@ -13,15 +13,15 @@ import (
 const (
 	// One of timedEvery reads is timed.
 	timedEvery = 8
-	// A read has waited for the disk if it took longer than waitedFrom, plus a nanosecond for each byte.
-	waitedFrom = 50 * time.Microsecond
-	// A timed read adds waitScore to the score if it has waited, and otherwise takes one away. So the score rises
+	// A read has waited for the disk if it took longer than waitThreshold, plus a nanosecond for each byte.
+	waitThreshold = 50 * time.Microsecond
+	// A timed read adds waitScore to OverlapFS.score if it has waited, and otherwise subtracts 1. So the score rises
 	// if more than a fifth of the reads wait.
 	waitScore = 4
-	// Reads are slow from scoreSlow on. The score stays between zero and twice that.
+	// Reads count as slow if the score is at least scoreSlow. The score stays between zero and twice that.
 	scoreSlow = 4 * waitScore
-	// slowFor is how long reads count as slow after the last read that waited.
-	slowFor = time.Second
+	// slowDuration is how long reads count as slow after the last read that waited.
+	slowDuration = time.Second
 )
 
 // OverlapFS lets many random reads wait for the disk at the same time.
@@ -41,14 +41,14 @@ func (fs *OverlapFS) Unwrap() vfs.FS { return fs.FS }
 
 // Slow reports whether many of the latest random reads have waited for the disk.
 func (fs *OverlapFS) Slow() bool {
-	return fs.score.Load() >= scoreSlow && time.Since(*fs.waitedAt.Load()) < slowFor
+	return fs.score.Load() >= scoreSlow && time.Since(*fs.waitedAt.Load()) < slowDuration
 }
 
 // record counts a timed read. Concurrent calls may lose a count.
 func (fs *OverlapFS) record(began time.Time, bytes int) {
 	score := fs.score.Load()
 	switch {
-	case time.Since(began) > waitedFrom+time.Duration(bytes):
+	case time.Since(began) > waitThreshold+time.Duration(bytes):
 		fs.waitedAt.Store(new(time.Now()))
 		fs.score.Store(min(score+waitScore, 2*scoreSlow))
 	case score > 0:
@@ -70,14 +70,14 @@ type overlapFile struct {
 	fs *OverlapFS
 }
 
-func (f overlapFile) ReadAt(p []byte, at int64) (int, error) {
+func (f overlapFile) ReadAt(p []byte, offset int64) (int, error) {
 	switch {
 	case rand.N(timedEvery) == 0:
 		// A timed read must not yield, because yielding takes long on a busy node.
 		defer f.fs.record(time.Now(), len(p))
-	case f.fs.Slow() && !isCached(f.Fd(), p, at):
-		_ = f.Prefetch(at, int64(len(p))) // It is only a hint.
+	case f.fs.Slow() && !isCached(f.Fd(), p, offset):
+		_ = f.Prefetch(offset, int64(len(p))) // It is only a hint.
 		runtime.Gosched()
 	}
-	return f.File.ReadAt(p, at)
+	return f.File.ReadAt(p, offset)
 }

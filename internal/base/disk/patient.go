@@ -31,14 +31,14 @@ func (e *FullError) Unwrap() error { return e.Err }
 // *FullError, because half a table would occupy space that another one needs.
 //
 // FS does not change syncs: a failed sync is never retried, whatever the reason.
-func (s *Space) FS(fs vfs.FS) vfs.FS { return patientFS{FS: fs, space: s} }
+func (s *Space) FS(fs vfs.FS) vfs.FS { return retryingFS{FS: fs, space: s} }
 
-type patientFS struct {
+type retryingFS struct {
 	vfs.FS
 	space *Space
 }
 
-func (p patientFS) Unwrap() vfs.FS { return p.FS }
+func (p retryingFS) Unwrap() vfs.FS { return p.FS }
 
 // isTable reports whether a file is one of Pebble's tables.
 func isTable(name string) bool {
@@ -46,10 +46,10 @@ func isTable(name string) bool {
 	return ext == ".sst" || ext == ".blob"
 }
 
-// try runs do, and retries it while the disk is full.
-func (s *Space) try(name string, do func() error) error {
+// retryWhileFull runs an operation on the named file, and retries it while the disk is full.
+func (s *Space) retryWhileFull(name string, operation func() error) error {
 	for {
-		err := do()
+		err := operation()
 		if !IsFull(err) {
 			return err
 		}
@@ -63,57 +63,57 @@ func (s *Space) try(name string, do func() error) error {
 	}
 }
 
-// pause delays a new table if a write has just failed on a full disk.
-func (s *Space) pause(name string) {
-	if at := s.fullAt.Load(); at != nil && isTable(name) {
-		if left := tableRetry - time.Since(*at); left > 0 {
-			s.wait(left)
+// delayNewTable delays a new table if a write has just failed on a full disk.
+func (s *Space) delayNewTable(name string) {
+	if fullAt := s.fullAt.Load(); fullAt != nil && isTable(name) {
+		if remaining := tableRetry - time.Since(*fullAt); remaining > 0 {
+			s.wait(remaining)
 		}
 	}
 }
 
-func (p patientFS) file(name string, do func() (vfs.File, error)) (f vfs.File, err error) {
-	p.space.pause(name)
-	err = p.space.try(name, func() error { f, err = do(); return err })
+func (p retryingFS) openFile(name string, open func() (vfs.File, error)) (f vfs.File, err error) {
+	p.space.delayNewTable(name)
+	err = p.space.retryWhileFull(name, func() error { f, err = open(); return err })
 	if err != nil {
 		return nil, err
 	}
-	return &patientFile{File: f, name: name, space: p.space}, nil
+	return &retryingFile{File: f, name: name, space: p.space}, nil
 }
 
-func (p patientFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return p.file(name, func() (vfs.File, error) { return p.FS.Create(name, category) })
+func (p retryingFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return p.openFile(name, func() (vfs.File, error) { return p.FS.Create(name, category) })
 }
 
-func (p patientFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, options ...vfs.OpenOption) (vfs.File, error) {
-	return p.file(name, func() (vfs.File, error) { return p.FS.OpenReadWrite(name, category, options...) })
+func (p retryingFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, options ...vfs.OpenOption) (vfs.File, error) {
+	return p.openFile(name, func() (vfs.File, error) { return p.FS.OpenReadWrite(name, category, options...) })
 }
 
-func (p patientFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return p.file(to, func() (vfs.File, error) { return p.FS.ReuseForWrite(from, to, category) })
+func (p retryingFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	return p.openFile(to, func() (vfs.File, error) { return p.FS.ReuseForWrite(from, to, category) })
 }
 
 // Link, like Rename and MkdirAll, may need another block for the directory.
-func (p patientFS) Link(from, to string) error {
-	return p.space.try("", func() error { return p.FS.Link(from, to) })
+func (p retryingFS) Link(from, to string) error {
+	return p.space.retryWhileFull("", func() error { return p.FS.Link(from, to) })
 }
 
-func (p patientFS) Rename(from, to string) error {
-	return p.space.try("", func() error { return p.FS.Rename(from, to) })
+func (p retryingFS) Rename(from, to string) error {
+	return p.space.retryWhileFull("", func() error { return p.FS.Rename(from, to) })
 }
 
-func (p patientFS) MkdirAll(dir string, mode os.FileMode) error {
-	return p.space.try("", func() error { return p.FS.MkdirAll(dir, mode) })
+func (p retryingFS) MkdirAll(dir string, mode os.FileMode) error {
+	return p.space.retryWhileFull("", func() error { return p.FS.MkdirAll(dir, mode) })
 }
 
-type patientFile struct {
+type retryingFile struct {
 	vfs.File
 	name  string
 	space *Space
 }
 
-func (f *patientFile) Write(p []byte) (written int, err error) {
-	err = f.space.try(f.name, func() error {
+func (f *retryingFile) Write(p []byte) (written int, err error) {
+	err = f.space.retryWhileFull(f.name, func() error {
 		n, err := f.File.Write(p[written:])
 		written += n
 		return err
@@ -121,9 +121,9 @@ func (f *patientFile) Write(p []byte) (written int, err error) {
 	return written, err
 }
 
-func (f *patientFile) WriteAt(p []byte, at int64) (written int, err error) {
-	err = f.space.try(f.name, func() error {
-		n, err := f.File.WriteAt(p[written:], at+int64(written))
+func (f *retryingFile) WriteAt(p []byte, offset int64) (written int, err error) {
+	err = f.space.retryWhileFull(f.name, func() error {
+		n, err := f.File.WriteAt(p[written:], offset+int64(written))
 		written += n
 		return err
 	})

@@ -13,9 +13,9 @@ import (
 
 // Permissions of files and directories with data. Only the owner has access.
 const (
-	privateDir  os.FileMode = 0o700
-	privateFile os.FileMode = 0o600
-	othersMay   os.FileMode = 0o077
+	privateDir        os.FileMode = 0o700
+	privateFile       os.FileMode = 0o600
+	groupAndOtherBits os.FileMode = 0o077
 )
 
 // Private wraps fs so that only the owner has access to new files and directories, including those
@@ -104,7 +104,7 @@ func isShared(dir string, stores []string) bool {
 // last, so that the next start continues after a crash.
 func protectTree(dir string) error {
 	info, err := os.Stat(dir)
-	if errors.Is(err, os.ErrNotExist) || err == nil && info.Mode()&othersMay == 0 {
+	if errors.Is(err, os.ErrNotExist) || err == nil && info.Mode()&groupAndOtherBits == 0 {
 		return nil
 	}
 	if err != nil {
@@ -126,7 +126,7 @@ func protectTree(dir string) error {
 		return fmt.Errorf("other users may be able to read %s: %w", dir, err)
 	}
 	info, err = os.Stat(dir)
-	if err == nil && info.Mode()&othersMay != 0 {
+	if err == nil && info.Mode()&groupAndOtherBits != 0 {
 		return fmt.Errorf("other users can read %s: its file system does not support permissions", dir)
 	}
 	return err

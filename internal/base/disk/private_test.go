@@ -54,8 +54,8 @@ func TestNewDirectoriesAreTheirOwners(t *testing.T) {
 	}
 }
 
-// openDir creates a world-readable data dir, as earlier versions did.
-func openDir(t *testing.T) string {
+// newWorldReadableDir creates a world-readable data dir, as earlier versions did.
+func newWorldReadableDir(t *testing.T) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "data")
 	for _, d := range []string{dir, filepath.Join(dir, "log"), filepath.Join(dir, "log", "segments")} {
@@ -70,7 +70,7 @@ func openDir(t *testing.T) string {
 }
 
 func TestOldDirectoriesAreClosed(t *testing.T) {
-	dir := openDir(t)
+	dir := newWorldReadableDir(t)
 	if err := Protect(vfs.Default, dir, "log", "state"); err != nil {
 		t.Fatal(err)
 	}
@@ -83,15 +83,15 @@ func TestOldDirectoriesAreClosed(t *testing.T) {
 // TestSharedDirectoriesStayOpen checks that Protect does not lock other users out if the
 // data dir is a shared directory.
 func TestSharedDirectoriesStayOpen(t *testing.T) {
-	beside := openDir(t)
-	if err := os.Mkdir(filepath.Join(beside, "public"), 0o755); err != nil {
+	withOtherDir := newWorldReadableDir(t)
+	if err := os.Mkdir(filepath.Join(withOtherDir, "public"), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	sticky := openDir(t)
+	sticky := newWorldReadableDir(t)
 	if err := os.Chmod(sticky, 0o777|os.ModeSticky); err != nil {
 		t.Fatal(err)
 	}
-	for dir, mode := range map[string]os.FileMode{beside: 0o755, sticky: 0o777} {
+	for dir, mode := range map[string]os.FileMode{withOtherDir: 0o755, sticky: 0o777} {
 		if err := Protect(vfs.Default, dir, "log"); err != nil {
 			t.Fatal(err)
 		}

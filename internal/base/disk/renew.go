@@ -15,13 +15,13 @@ const renewStepBytes = 1 << 20
 // the page cache treats the pages as clean. A crash during Renew does no harm, because it
 // never changes data that is already on the disk.
 func Renew(f vfs.File, from, to int64) error {
-	step := make([]byte, min(renewStepBytes, max(to-from, 0)))
+	buf := make([]byte, min(renewStepBytes, max(to-from, 0)))
 	for from < to {
-		n, err := f.ReadAt(step[:min(int64(len(step)), to-from)], from)
-		if n == 0 { // After a partial read, the next step reports the error.
+		n, err := f.ReadAt(buf[:min(int64(len(buf)), to-from)], from)
+		if n == 0 { // After a partial read, the next read reports the error.
 			return fmt.Errorf("read at %d: %w", from, err)
 		}
-		if _, err := f.WriteAt(step[:n], from); err != nil {
+		if _, err := f.WriteAt(buf[:n], from); err != nil {
 			return fmt.Errorf("write at %d: %w", from, err)
 		}
 		from += int64(n)

@@ -13,15 +13,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// everySync returns an argument for FailSync that matches one name.
-func everySync(of string) func(string) bool { return func(name string) bool { return name == of } }
+// matchName returns an argument for FailSync that matches one name.
+func matchName(wantName string) func(string) bool {
+	return func(name string) bool { return name == wantName }
+}
 
 // In TestNamesThatWereNotSynced, a process creates a directory and replaces a file, and the
 // last sync fails. The next process finds both. Once it relies on them, they must survive a
 // power failure.
 func TestNamesThatWereNotSynced(t *testing.T) {
 	fs := disktest.New(1)
-	fs.FailSync(everySync("a"))
+	fs.FailSync(matchName("a"))
 	if err := MakeDir(fs, "a/b"); !errors.Is(err, syscall.EIO) {
 		t.Fatalf("make: %v", err)
 	}
@@ -38,12 +40,12 @@ func TestNamesThatWereNotSynced(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	fs.FailSync(everySync("a/b"))
+	fs.FailSync(matchName("a/b"))
 	if err := claim.Prepare(protocol.Highest); !errors.Is(err, syscall.EIO) {
 		t.Fatalf("prepare: %v", err)
 	}
-	for _, next := range []func(int) *disktest.FS{fs.AfterKill, func(int) *disktest.FS { return fs.AfterPowerCut(0) }} {
-		fs = next(0)
+	for _, restart := range []func(int) *disktest.FS{fs.AfterKill, func(int) *disktest.FS { return fs.AfterPowerCut(0) }} {
+		fs = restart(0)
 		claim, err := Take(fs, "a/b", "logstore")
 		if err != nil {
 			t.Fatal(err)
@@ -70,7 +72,7 @@ func TestRenew(t *testing.T) {
 		if _, err := f.Write(want); err != nil {
 			t.Fatal(err)
 		}
-		fs.FailSync(everySync("file"))
+		fs.FailSync(matchName("file"))
 		if err := f.Sync(); !errors.Is(err, syscall.EIO) {
 			t.Fatalf("sync: %v", err)
 		}
@@ -89,7 +91,7 @@ func TestRenew(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, err := io.ReadAll(f); err != nil || bytes.Equal(got, want) != renewed {
-			t.Errorf("renewed %v: the content is right: %v, %v", renewed, !renewed, err)
+			t.Errorf("renewed %v: content intact: %v, want the opposite; error: %v", renewed, !renewed, err)
 		}
 	}
 }

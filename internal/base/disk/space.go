@@ -50,19 +50,19 @@ func Reserve(total uint64) uint64 { return min(reserveBytes, total/reservePart) 
 
 // levelOf returns the new level of a disk. It applies hysteresis, so that the level does
 // not change with each file.
-func levelOf(before Level, free, total uint64) Level {
-	low := Reserve(total)
-	out := low / outPart
-	if before >= Low {
-		low += low / 8
+func levelOf(previous Level, free, total uint64) Level {
+	lowThreshold := Reserve(total)
+	outThreshold := lowThreshold / outPart
+	if previous >= Low {
+		lowThreshold += lowThreshold / 8
 	}
-	if before == Out {
-		out += out / 2
+	if previous == Out {
+		outThreshold += outThreshold / 2
 	}
 	switch {
-	case free < out:
+	case free < outThreshold:
 		return Out
-	case free < low:
+	case free < lowThreshold:
 		return Low
 	}
 	return Roomy
@@ -80,8 +80,8 @@ type Space struct {
 
 	level       atomic.Uint32
 	free, total atomic.Uint64
-	// refused counts the writes that failed for lack of space.
-	refused atomic.Uint64
+	// failedWrites counts the writes that failed for lack of space.
+	failedWrites atomic.Uint64
 	// fullAt is when the last such write failed, or nil.
 	fullAt atomic.Pointer[time.Time]
 
@@ -89,8 +89,8 @@ type Space struct {
 	closed bool
 	// closing is closed by Close.
 	closing chan struct{}
-	// patient is true once writes may wait for space; see Opened.
-	patient atomic.Bool
+	// writesMayWait is true once writes may wait for space; see Opened.
+	writesMayWait atomic.Bool
 }
 
 // NewSpace returns a Space for the disk of dir. The caller has to call Refresh regularly.
@@ -109,7 +109,7 @@ func (s *Space) Refresh(now time.Time) Level {
 		s.total.Store(usage.TotalBytes)
 		level = levelOf(before, usage.AvailBytes, usage.TotalBytes)
 	}
-	if at := s.fullAt.Load(); at != nil && now.Sub(*at) < fullHold {
+	if fullAt := s.fullAt.Load(); fullAt != nil && now.Sub(*fullAt) < fullHold {
 		level = Out
 	}
 	if s.level.Swap(uint32(level)) != uint32(level) {
@@ -119,14 +119,14 @@ func (s *Space) Refresh(now time.Time) Level {
 }
 
 func (s *Space) logLevel(level Level) {
-	about := []any{"dir", s.dir, "free_bytes", s.free.Load(), "reserve_bytes", Reserve(s.total.Load())}
+	attrs := []any{"dir", s.dir, "free_bytes", s.free.Load(), "reserve_bytes", Reserve(s.total.Load())}
 	switch level {
 	case Roomy:
-		s.log.Info("the disk has enough free space again", about...)
+		s.log.Info("the disk has enough free space again", attrs...)
 	case Low:
-		s.log.Warn("the disk is nearly full: the node refuses new data, reads and deletes still work. Delete data or free disk space", about...)
+		s.log.Warn("the disk is nearly full: the node refuses new data, reads and deletes still work. Delete data or free disk space", attrs...)
 	case Out:
-		s.log.Error("the disk is full: delete data or free disk space", about...)
+		s.log.Error("the disk is full: delete data or free disk space", attrs...)
 	}
 }
 
@@ -142,11 +142,11 @@ func (s *Space) Free() (free, reserve uint64) { return s.free.Load(), Reserve(s.
 func (s *Space) Size() (free, total uint64) { return s.free.Load(), s.total.Load() }
 
 // Refused returns how many writes have failed for lack of space.
-func (s *Space) Refused() uint64 { return s.refused.Load() }
+func (s *Space) Refused() uint64 { return s.failedWrites.Load() }
 
 // Opened must be called when the stores are open. From then on writes wait for space.
 // Before that they fail, so that the start fails too.
-func (s *Space) Opened() { s.patient.Store(true) }
+func (s *Space) Opened() { s.writesMayWait.Store(true) }
 
 // Close ends all waits. From now on, writes fail if the disk is full.
 func (s *Space) Close() {
@@ -160,7 +160,7 @@ func (s *Space) Close() {
 
 // noteFull counts a write that failed for lack of space.
 func (s *Space) noteFull(err error) {
-	s.refused.Add(1)
+	s.failedWrites.Add(1)
 	now := time.Now()
 	s.fullAt.Store(&now)
 	if s.level.Swap(uint32(Out)) != uint32(Out) {
@@ -170,7 +170,7 @@ func (s *Space) noteFull(err error) {
 
 // wait waits for d. It returns false if writes must not wait for space.
 func (s *Space) wait(d time.Duration) bool {
-	if !s.patient.Load() {
+	if !s.writesMayWait.Load() {
 		return false
 	}
 	timer := time.NewTimer(d)

@@ -21,7 +21,7 @@ const gib = 1 << 30
 
 func TestLevels(t *testing.T) {
 	for _, c := range []struct {
-		about       string
+		name        string
 		before      Level
 		free, total uint64
 		want        Level
@@ -30,15 +30,15 @@ func TestLevels(t *testing.T) {
 		{"a small disk", Roomy, 250 << 20, 300 << 20, Roomy},
 		{"a small disk that fills up", Roomy, 70 << 20, 300 << 20, Low},
 		{"below the reserve", Roomy, 511 << 20, 100 * gib, Low},
-		{"a little above it, it stays low", Low, 513 << 20, 100 * gib, Low},
-		{"and is roomy with some more", Low, 577 << 20, 100 * gib, Roomy},
-		{"next to nothing", Low, 100 << 20, 100 * gib, Out},
-		{"and some more is not enough to leave that", Out, 150 << 20, 100 * gib, Out},
-		{"nothing at once", Roomy, 0, 100 * gib, Out},
-		{"all at once", Out, 50 * gib, 100 * gib, Roomy},
+		{"a little above the reserve stays Low", Low, 513 << 20, 100 * gib, Low},
+		{"well above the reserve becomes Roomy", Low, 577 << 20, 100 * gib, Roomy},
+		{"below a quarter of the reserve", Low, 100 << 20, 100 * gib, Out},
+		{"a little above a quarter of the reserve stays Out", Out, 150 << 20, 100 * gib, Out},
+		{"from Roomy straight to Out", Roomy, 0, 100 * gib, Out},
+		{"from Out straight to Roomy", Out, 50 * gib, 100 * gib, Roomy},
 	} {
 		if got := levelOf(c.before, c.free, c.total); got != c.want {
-			t.Errorf("%s: level %d, want %d", c.about, got, c.want)
+			t.Errorf("%s: level %d, want %d", c.name, got, c.want)
 		}
 	}
 }
@@ -66,11 +66,11 @@ func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: d.free.Load(), TotalBytes: 100 * gib}, nil
 }
 
-func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
+func discardLogger() *slog.Logger { return slog.New(slog.DiscardHandler) }
 
 func TestSpaceFollowsTheDisk(t *testing.T) {
 	d := newSmallDisk(10 * gib)
-	s := NewSpace(d, "data", quiet())
+	s := NewSpace(d, "data", discardLogger())
 	for _, step := range []struct {
 		free uint64
 		want Level
@@ -87,7 +87,7 @@ func TestSpaceFollowsTheDisk(t *testing.T) {
 func TestWritesWaitForRoom(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		d := newSmallDisk(10 * gib)
-		s := NewSpace(d, "data", quiet())
+		s := NewSpace(d, "data", discardLogger())
 		s.Opened()
 		fs := s.FS(d)
 		f, err := fs.Create("log", vfs.WriteCategoryUnspecified)
@@ -117,11 +117,11 @@ func TestWritesWaitForRoom(t *testing.T) {
 		if err := <-written; err != nil {
 			t.Fatal(err)
 		}
-		in, err := fs.Open("log")
+		reader, err := fs.Open("log")
 		if err != nil {
 			t.Fatal(err)
 		}
-		if text, err := io.ReadAll(in); err != nil || string(text) != "Jello" {
+		if text, err := io.ReadAll(reader); err != nil || string(text) != "Jello" {
 			t.Errorf("the file holds %q, %v", text, err)
 		}
 		if s.Refresh(time.Now()) != Out {
@@ -136,14 +136,14 @@ func TestWritesWaitForRoom(t *testing.T) {
 // TestSpaceWithAClockSetBack checks that setting the wall clock back does not prolong
 // fullHold.
 func TestSpaceWithAClockSetBack(t *testing.T) {
-	s := NewSpace(newSmallDisk(10*gib), "data", quiet())
+	s := NewSpace(newSmallDisk(10*gib), "data", discardLogger())
 	s.noteFull(syscall.ENOSPC)
 	later := time.Now().Add(fullHold)
 	// This is one second in the first word of a time.Time that has a monotonic reading.
 	const second = 1 << 30
 	*(*uint64)(unsafe.Pointer(&later)) -= 3600 * second
-	if by := time.Until(later.Round(0)); by > -time.Minute {
-		t.Fatalf("the clock was not set back: %v", by)
+	if shift := time.Until(later.Round(0)); shift > -time.Minute {
+		t.Fatalf("the clock was not set back: %v", shift)
 	}
 	if level := s.Refresh(later); level != Roomy {
 		t.Errorf("level %d", level)
@@ -154,21 +154,21 @@ func TestSpaceWithAClockSetBack(t *testing.T) {
 // writes to tables, which Pebble repeats, writes before Opened or after Close, and syncs.
 func TestWhatDoesNotWait(t *testing.T) {
 	d := newSmallDisk(0)
-	s := NewSpace(d, "data", quiet())
+	s := NewSpace(d, "data", discardLogger())
 	fs := s.FS(d)
-	fails := func(when, name string, table bool) {
+	wantCreateFails := func(when, name string, isTable bool) {
 		t.Helper()
 		_, err := fs.Create(name, vfs.WriteCategoryUnspecified)
 		var full *FullError
-		if !IsFull(err) || errors.As(err, &full) != table {
+		if !IsFull(err) || errors.As(err, &full) != isTable {
 			t.Errorf("%s: %v", when, err)
 		}
 	}
-	fails("before the stores are open", "log", false)
+	wantCreateFails("before the stores are open", "log", false)
 	s.Opened()
-	fails("a table", "000001.sst", true)
+	wantCreateFails("a table", "000001.sst", true)
 	s.Close()
-	fails("after the end", "log", false)
+	wantCreateFails("after Close", "log", false)
 
 	broken := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileSync {
@@ -176,7 +176,7 @@ func TestWhatDoesNotWait(t *testing.T) {
 		}
 		return nil
 	}))
-	s = NewSpace(broken, "data", quiet())
+	s = NewSpace(broken, "data", discardLogger())
 	s.Opened()
 	f, err := s.FS(broken).Create("log", vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -188,7 +188,7 @@ func TestWhatDoesNotWait(t *testing.T) {
 }
 
 func TestAFullTableDoesNotStopTheStore(t *testing.T) {
-	stop := NewStop(quiet(), func(error) {})
+	stop := NewStop(discardLogger(), func(error) {})
 	stop.Listener().BackgroundError(&FullError{syscall.ENOSPC})
 	if err := stop.Err(); err != nil {
 		t.Errorf("the store has stopped: %v", err)

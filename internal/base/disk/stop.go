@@ -44,13 +44,13 @@ func NewStop(log *slog.Logger, onFatal func(error)) *Stop {
 // may be called under any lock.
 func (s *Stop) Fail(err error) {
 	s.mu.Lock()
-	first := s.err == nil
-	if first {
+	isFirst := s.err == nil
+	if isFirst {
 		s.err = err
 		close(s.failed)
 	}
 	s.mu.Unlock()
-	if !first {
+	if !isFirst {
 		return
 	}
 	s.log.Error("the store stops after a disk error", "err", err)
@@ -104,11 +104,11 @@ func (s *Stop) Listener() pebble.EventListener {
 	}
 }
 
-// Try runs do and returns its result. If the disk fails first, it returns the failure, and do may
-// never return.
-func (s *Stop) Try(do func() error) error {
+// Try runs an operation and returns its result. If the disk fails before the operation has ended, Try returns the
+// failure, and the operation may never return.
+func (s *Stop) Try(operation func() error) error {
 	done := make(chan error, 1)
-	go func() { done <- do() }()
+	go func() { done <- operation() }()
 	select {
 	case err := <-done:
 		return err

@@ -38,14 +38,14 @@ func (c *Checker) SetPeriod(period time.Duration) {
 // Run does the background work until ctx ends. It then waits for the call of Check that is reading, and lets no
 // other one begin, so that the stores can be closed.
 func (c *Checker) Run(ctx context.Context) {
-	defer func() { c.reading <- struct{}{} }()
+	defer func() { c.readSlot <- struct{}{} }()
 	var retries sync.WaitGroup
 	defer retries.Wait()
 	retries.Go(func() { c.retryProblems(ctx) })
 	for c.wait(ctx, time.Now(), func(period time.Duration) time.Duration { return min(period, firstPause) }) == nil {
 		var err error
 		for err == nil {
-			err = c.pass(ctx)
+			err = c.runPass(ctx)
 		}
 		if ctx.Err() == nil && !errors.Is(err, errTurnedOff) {
 			c.options.Logger.Warn("could not check the files, will retry", "err", err)
@@ -53,13 +53,13 @@ func (c *Checker) Run(ctx context.Context) {
 	}
 }
 
-// wait returns once the passes are enabled and a pause has passed since from. The pause is
-// a function of the current period.
-func (c *Checker) wait(ctx context.Context, from time.Time, pause func(period time.Duration) time.Duration) error {
+// wait returns once the passes are enabled and a pause has elapsed since the start time. The function pauseFor
+// computes the pause from the current period.
+func (c *Checker) wait(ctx context.Context, start time.Time, pauseFor func(period time.Duration) time.Duration) error {
 	for ctx.Err() == nil {
 		var due <-chan time.Time
 		if period := time.Duration(c.period.Load()); period > 0 {
-			due = time.After(pause(period) - time.Since(from))
+			due = time.After(pauseFor(period) - time.Since(start))
 		}
 		select {
 		case <-due:
@@ -85,36 +85,36 @@ func (c *Checker) waitForPass(ctx context.Context) error {
 	}
 }
 
-// pass finishes the current pass. If there is none, it waits for the next one and runs it.
-func (c *Checker) pass(ctx context.Context) error {
-	at := c.record.Load().Current
-	if at.Began.IsZero() {
+// runPass finishes the current pass. If there is none, it waits for the next one and runs it.
+func (c *Checker) runPass(ctx context.Context) error {
+	progress := c.record.Load().Current
+	if progress.Began.IsZero() {
 		if err := c.waitForPass(ctx); err != nil {
 			return err
 		}
-		at.Began = time.Now()
+		progress.Began = time.Now()
 	}
 	files, err := c.list(ctx, 0)
 	if err != nil {
 		return err
 	}
-	if at.Done == 0 {
+	if progress.Done == 0 {
 		for _, f := range files {
-			at.Through = max(at.Through, f.Number)
+			progress.Through = max(progress.Through, f.Number)
 		}
 	}
-	files = slices.DeleteFunc(files, func(f File) bool { return f.Number != 0 && (f.Number <= at.Done || f.Number > at.Through) })
-	total := max(1, at.Bytes+totalBytes(files))
+	files = slices.DeleteFunc(files, func(f File) bool { return f.Number != 0 && (f.Number <= progress.Done || f.Number > progress.Through) })
+	total := max(1, progress.Bytes+totalBytes(files))
 	for i, f := range files {
 		began := time.Now()
-		found, err := c.checkSlowly(ctx, f, total)
+		finding, err := c.checkSlowly(ctx, f, total)
 		if err != nil {
 			return err
 		}
-		at.add(f, found)
+		progress.add(f, finding)
 		if f.Number != 0 {
-			at.Done = f.Number
-			c.update(func(r *record) { r.Current = at })
+			progress.Done = f.Number
+			c.update(func(r *record) { r.Current = progress })
 		}
 		if i == len(files)-1 {
 			break
@@ -124,17 +124,17 @@ func (c *Checker) pass(ctx context.Context) error {
 			return err
 		}
 	}
-	at.Ended = time.Now()
+	progress.Ended = time.Now()
 	c.update(func(r *record) {
-		r.complete(at.Pass)
+		r.complete(progress.Pass)
 		r.Current = position{}
 	})
 	return nil
 }
 
-// timeFor returns the share of a pass's duration that is allotted to bytes out of total.
-func timeFor(bytes, total int64, period time.Duration) time.Duration {
-	return time.Duration(passShare * float64(period) * min(1, float64(bytes)/float64(total)))
+// timeFor returns the share of a pass's duration that is allotted to some bytes, if the whole pass has passBytes.
+func timeFor(bytes, passBytes int64, period time.Duration) time.Duration {
+	return time.Duration(passShare * float64(period) * min(1, float64(bytes)/float64(passBytes)))
 }
 
 // readTime returns how long it takes to read bytes at bytesPerSecond.
@@ -145,17 +145,17 @@ func readTime(bytes int64) time.Duration {
 // checkSlowly checks a file as part of a pass over total bytes.
 func (c *Checker) checkSlowly(ctx context.Context, f File, total int64) (Finding, error) {
 	began := time.Now()
-	found, err := c.check(ctx, f, func(read int64) error {
+	finding, err := c.check(ctx, f, func(bytesRead int64) error {
 		period := time.Duration(c.period.Load())
 		if period <= 0 {
 			return errTurnedOff
 		}
-		return tick.Sleep(ctx, min(readTime(read), timeFor(read, total, period))-time.Since(began))
+		return tick.Sleep(ctx, min(readTime(bytesRead), timeFor(bytesRead, total, period))-time.Since(began))
 	})
 	if err == nil {
-		c.note(f, found)
+		c.recordFinding(f, finding)
 	}
-	return found, err
+	return finding, err
 }
 
 // retryProblems checks suspect files and those with open problems, even if the passes are off. A repair may have become
@@ -183,13 +183,13 @@ func (c *Checker) retryProblems(ctx context.Context) {
 func (c *Checker) retry(ctx context.Context) {
 	files, _ := c.list(ctx, 0) // If that fails, the problems stay open.
 	for _, f := range files {
-		if !f.Suspect && !slices.ContainsFunc(c.Problems(), f.has) {
+		if !f.Suspect && !slices.ContainsFunc(c.Problems(), f.hasProblem) {
 			continue
 		}
 		began := time.Now()
-		found, err := c.check(ctx, f, func(read int64) error { return tick.Sleep(ctx, readTime(read)-time.Since(began)) })
+		finding, err := c.check(ctx, f, func(bytesRead int64) error { return tick.Sleep(ctx, readTime(bytesRead)-time.Since(began)) })
 		if err == nil {
-			c.note(f, found)
+			c.recordFinding(f, finding)
 		}
 	}
 }

@@ -48,20 +48,20 @@ type Problem struct {
 }
 
 // add records the check of a file. Copies of p are not affected.
-func (p *Pass) add(f File, found Finding) {
+func (p *Pass) add(f File, finding Finding) {
 	p.Bytes += f.Bytes
-	p.Damaged = slices.Concat(p.Damaged, found.Replicas)
+	p.Damaged = slices.Concat(p.Damaged, finding.Replicas)
 	slices.SortFunc(p.Damaged, func(a, b raft.ReplicaKey) int {
 		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Replica, b.Replica))
 	})
 	p.Damaged = slices.Compact(p.Damaged)
-	if found.Cause != nil && len(p.Problems) < problemsMax {
-		p.Problems = append(slices.Clip(p.Problems), found.problem(f))
+	if finding.Cause != nil && len(p.Problems) < problemsMax {
+		p.Problems = append(slices.Clip(p.Problems), finding.problem(f))
 	}
 }
 
-func (found Finding) problem(f File) Problem {
-	return Problem{Path: f.Path, Cause: found.Cause.Error(), Repaired: found.Repaired, Damage: IsDamage(found.Cause)}
+func (finding Finding) problem(f File) Problem {
+	return Problem{Path: f.Path, Cause: finding.Cause.Error(), Repaired: finding.Repaired, Damage: IsDamage(finding.Cause)}
 }
 
 // Options configures a Checker. All fields but Alarm are required.
@@ -86,13 +86,12 @@ type Checker struct {
 	period  atomic.Int64
 	// periodChanged and problemFound wake the background work.
 	periodChanged, problemFound chan struct{}
-	// callers is a semaphore for all calls of Check, and reading is one for the single call
-	// that reads.
-	callers, reading chan struct{}
+	// callerSlots is a semaphore for all calls of Check, and readSlot is one for the single call that reads.
+	callerSlots, readSlot chan struct{}
 
-	// record is replaced while updating is held. It is read without the lock, so that
-	// readers never wait for the disk.
-	updating sync.Mutex
+	// updateMu is held while the record is replaced. The record is read without the lock, so that readers never wait
+	// for the disk.
+	updateMu sync.Mutex
 	record   atomic.Pointer[record]
 }
 
@@ -101,7 +100,7 @@ func New(options Options) *Checker {
 	c := &Checker{
 		options:       options,
 		periodChanged: make(chan struct{}, 1), problemFound: make(chan struct{}, 1),
-		callers: make(chan struct{}, callersMax), reading: make(chan struct{}, 1),
+		callerSlots: make(chan struct{}, callersMax), readSlot: make(chan struct{}, 1),
 	}
 	c.load()
 	return c
@@ -113,19 +112,18 @@ func (c *Checker) Last() Pass { return c.record.Load().Last }
 // Problems returns the problems that are not solved yet. The caller must not change them.
 func (c *Checker) Problems() []Problem { return c.record.Load().Open }
 
-// Check reads the files of a group at full speed, or all files for group 0. Unless progress
-// is nil, it is called with the bytes done and the total. After an error, the result has
-// what was found until then.
+// Check reads the files of a group at full speed, or all files for group 0. Unless the function progress is nil, it is
+// called with the bytes done and the total. After an error, the result has what was found until then.
 func (c *Checker) Check(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (Pass, error) {
 	select {
-	case c.callers <- struct{}{}:
-		defer func() { <-c.callers }()
+	case c.callerSlots <- struct{}{}:
+		defer func() { <-c.callerSlots }()
 	default:
 		return Pass{}, ErrBusy
 	}
 	select {
-	case c.reading <- struct{}{}:
-		defer func() { <-c.reading }()
+	case c.readSlot <- struct{}{}:
+		defer func() { <-c.readSlot }()
 	case <-ctx.Done():
 		return Pass{}, ctx.Err()
 	}
@@ -140,17 +138,17 @@ func (c *Checker) Check(ctx context.Context, group raft.GroupID, progress func(d
 	total := totalBytes(files)
 	progress(0, total)
 	for _, f := range files {
-		found, err := c.check(ctx, f, func(read int64) error {
-			progress(pass.Bytes+min(read, f.Bytes), total)
+		finding, err := c.check(ctx, f, func(bytesRead int64) error {
+			progress(pass.Bytes+min(bytesRead, f.Bytes), total)
 			return nil
 		})
 		if err != nil {
 			return pass, err
 		}
-		if group == 0 || found.Cause != nil { // The check of a group may skip the damaged part of a file.
-			c.note(f, found)
+		if group == 0 || finding.Cause != nil { // The check of a group may skip the damaged part of a file.
+			c.recordFinding(f, finding)
 		}
-		pass.add(f, found)
+		pass.add(f, finding)
 		progress(pass.Bytes, total)
 	}
 	pass.Ended = time.Now()
@@ -162,37 +160,37 @@ func (c *Checker) Check(ctx context.Context, group raft.GroupID, progress func(d
 
 // list returns files in the order of a pass. It forgets the problems of files that are no longer needed.
 func (c *Checker) list(ctx context.Context, group raft.GroupID) ([]File, error) {
-	open := c.Problems()
+	openProblems := c.Problems()
 	files, err := c.options.List(ctx, group)
 	if err != nil {
 		return nil, err
 	}
-	for _, p := range open {
+	for _, p := range openProblems {
 		if group == 0 && !slices.ContainsFunc(files, func(f File) bool { return f.Path == p.Path }) {
-			c.note(File{Path: p.Path}, Finding{})
+			c.recordFinding(File{Path: p.Path}, Finding{})
 		}
 	}
 	slices.SortStableFunc(files, func(a, b File) int { return cmp.Compare(a.Number-1, b.Number-1) }) // Number 0 wraps around, so it sorts last.
 	return files, nil
 }
 
-// check checks one file. After each stepBytes it calls step with the number of bytes so far.
-func (c *Checker) check(ctx context.Context, f File, step func(read int64) error) (Finding, error) {
-	var read, stepped int64
-	ended := ctx.Err()
-	if ended != nil {
-		return Finding{}, ended
+// check checks one file. After each stepBytes it calls the function onStep with the number of bytes read so far.
+func (c *Checker) check(ctx context.Context, f File, onStep func(bytesRead int64) error) (Finding, error) {
+	var bytesRead, bytesAtLastStep int64
+	stopErr := ctx.Err()
+	if stopErr != nil {
+		return Finding{}, stopErr
 	}
-	found, err := f.Check(ctx, func(bytes int) error {
-		ended = cmp.Or(ended, ctx.Err())
-		read += int64(bytes)
-		if ended == nil && read-stepped >= stepBytes {
-			stepped = read
-			ended = step(read)
+	finding, err := f.Check(ctx, func(bytes int) error {
+		stopErr = cmp.Or(stopErr, ctx.Err())
+		bytesRead += int64(bytes)
+		if stopErr == nil && bytesRead-bytesAtLastStep >= stepBytes {
+			bytesAtLastStep = bytesRead
+			stopErr = onStep(bytesRead)
 		}
-		return ended
+		return stopErr
 	})
-	return found, cmp.Or(ended, err)
+	return finding, cmp.Or(stopErr, err)
 }
 
 func totalBytes(files []File) (total int64) {

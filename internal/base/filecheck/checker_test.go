@@ -72,17 +72,17 @@ func (r *rig) files(context.Context, raft.GroupID) (files []File, _ error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, gone := range r.gone {
-		check := func(_ context.Context, meter Meter) (found Finding, err error) {
+		check := func(_ context.Context, meter Meter) (finding Finding, err error) {
 			for range 16 {
 				if err := meter(int(r.bytes / 16)); err != nil {
-					return found, err
+					return finding, err
 				}
 			}
 			r.locked(func() {
 				r.reads[i]++
-				found = r.findings[i]
+				finding = r.findings[i]
 			})
-			return found, nil
+			return finding, nil
 		}
 		if !gone {
 			files = append(files, File{Path: fmt.Sprint(i), Bytes: r.bytes, Number: uint64(i), Check: check})
@@ -91,9 +91,9 @@ func (r *rig) files(context.Context, raft.GroupID) (files []File, _ error) {
 	return files, nil
 }
 
-func (r *rig) expectReads(after time.Duration, want ...int) {
+func (r *rig) expectReads(delay time.Duration, want ...int) {
 	r.t.Helper()
-	time.Sleep(after)
+	time.Sleep(delay)
 	synctest.Wait()
 	r.mu.Lock()
 	defer r.mu.Unlock()

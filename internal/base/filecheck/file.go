@@ -56,11 +56,11 @@ type meteredFile struct {
 	meter Meter
 }
 
-func (f meteredFile) ReadAt(p []byte, at int64) (int, error) {
+func (f meteredFile) ReadAt(p []byte, offset int64) (int, error) {
 	if err := f.meter(len(p)); err != nil {
 		return 0, err
 	}
-	return f.File.ReadAt(p, at)
+	return f.File.ReadAt(p, offset)
 }
 
 // ReadSmall reads at most limit bytes of a file from the disk.
@@ -79,7 +79,8 @@ func IsDamage(cause error) bool {
 	return cause != nil && (!disk.Refused(cause) || errors.Is(cause, syscall.EIO))
 }
 
-// Repair calls repair if cause is damage, and returns the outcome. cause is nil for an intact file.
+// Repair calls the function repair if the cause of a problem is damage, and returns the outcome. The cause is nil for
+// an intact file.
 func Repair(cause error, repair func() error) Finding {
 	if !IsDamage(cause) {
 		return Finding{Cause: cause}

@@ -19,9 +19,9 @@ type record struct {
 	Open    []Problem `json:"open,omitempty"`
 }
 
-// position is the progress of a background pass. The pass has read the numbered files up to
-// Done, and ends with the file Through. Without that limit, new files could keep it from
-// ever ending. It is zero between two passes.
+// position is the progress of a background pass. Done is the number of the last file that the pass has read, and
+// Through is the number of the last file that it will read. Without that limit, new files could keep it from ever
+// ending. The position is zero between two passes.
 type position struct {
 	Pass
 	Done    uint64 `json:"done"`
@@ -50,8 +50,8 @@ func (c *Checker) load() {
 
 // update changes the record, and writes it to the disk.
 func (c *Checker) update(change func(*record)) {
-	c.updating.Lock()
-	defer c.updating.Unlock()
+	c.updateMu.Lock()
+	defer c.updateMu.Unlock()
 	r := *c.record.Load()
 	change(&r)
 	c.record.Store(&r)
@@ -64,32 +64,32 @@ func (c *Checker) update(change func(*record)) {
 	}
 }
 
-func (f File) has(p Problem) bool { return p.Path == f.Path }
+func (f File) hasProblem(p Problem) bool { return p.Path == f.Path }
 
-// note updates the open problems after a file was checked, and reports what is new.
-func (c *Checker) note(f File, found Finding) {
-	if found.Cause == nil && !slices.ContainsFunc(c.Problems(), f.has) {
+// recordFinding updates the open problems after a file was checked, and reports what is new.
+func (c *Checker) recordFinding(f File, finding Finding) {
+	if finding.Cause == nil && !slices.ContainsFunc(c.Problems(), f.hasProblem) {
 		return
 	}
-	var known bool
+	var wasKnown bool
 	c.update(func(r *record) {
-		known = slices.ContainsFunc(r.Open, f.has)
-		r.Open = slices.DeleteFunc(slices.Clone(r.Open), f.has)
-		if found.Cause != nil && !found.Repaired && len(r.Open) < problemsMax {
-			r.Open = append(r.Open, found.problem(f))
+		wasKnown = slices.ContainsFunc(r.Open, f.hasProblem)
+		r.Open = slices.DeleteFunc(slices.Clone(r.Open), f.hasProblem)
+		if finding.Cause != nil && !finding.Repaired && len(r.Open) < problemsMax {
+			r.Open = append(r.Open, finding.problem(f))
 		}
 	})
 	switch {
-	case found.Cause == nil:
+	case finding.Cause == nil:
 		c.options.Logger.Info("a file no longer has a problem", "file", f.Path)
 		return
-	case found.Repaired:
-		c.options.Logger.Warn("a file was damaged and has been repaired", "file", f.Path, "err", found.Cause.Error())
-	case known:
+	case finding.Repaired:
+		c.options.Logger.Warn("a file was damaged and has been repaired", "file", f.Path, "err", finding.Cause.Error())
+	case wasKnown:
 		return
 	default:
-		c.options.Logger.Error("a file is damaged or cannot be read", "file", f.Path, "err", found.Cause.Error())
+		c.options.Logger.Error("a file is damaged or cannot be read", "file", f.Path, "err", finding.Cause.Error())
 		signal(c.problemFound)
 	}
-	c.options.OnProblem(found.problem(f), !known && IsDamage(found.Cause))
+	c.options.OnProblem(finding.problem(f), !wasKnown && IsDamage(finding.Cause))
 }

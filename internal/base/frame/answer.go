@@ -23,19 +23,19 @@ type Result struct {
 	Number, Expires int64
 }
 
-const existed = 1
+const existedFlag = 1
 
 // Append appends the result to an answer.
-func (r *Result) Append(to []byte) []byte {
+func (r *Result) Append(buf []byte) []byte {
 	flags := byte(0)
 	if r.Existed {
-		flags = existed
+		flags = existedFlag
 	}
 	if r.Type == 0 && r.Number|r.Expires == 0 {
-		return appendBytes(binary.AppendUvarint(append(to, r.Status, flags), r.Version), r.Value)
+		return appendBytes(binary.AppendUvarint(append(buf, r.Status, flags), r.Version), r.Value)
 	}
-	to = appendBytes(binary.AppendUvarint(append(to, r.Status, flags|hasMore), r.Version), r.Value)
-	return binary.AppendVarint(binary.AppendVarint(append(to, r.Type), r.Number), r.Expires)
+	buf = appendBytes(binary.AppendUvarint(append(buf, r.Status, flags|hasMore), r.Version), r.Value)
+	return binary.AppendVarint(binary.AppendVarint(append(buf, r.Type), r.Number), r.Expires)
 }
 
 // Cut decodes the first result of a response into r, which then aliases the input. ok is false if the result is
@@ -44,7 +44,7 @@ func (r *Result) Cut(answer []byte) (rest []byte, ok bool) {
 	d := decoder{b: answer}
 	status := d.byte()
 	flags := d.byte()
-	*r = Result{Status: status, Existed: flags&existed != 0, Version: d.uint(), Value: d.bytes()}
+	*r = Result{Status: status, Existed: flags&existedFlag != 0, Version: d.uint(), Value: d.bytes()}
 	if flags&hasMore != 0 {
 		r.Type = d.byte()
 		r.Number = d.int()
@@ -54,12 +54,12 @@ func (r *Result) Cut(answer []byte) (rest []byte, ok bool) {
 }
 
 // BeginAnswer appends an empty response, which means that the command was refused. To return results instead, the
-// caller appends them and then calls EndAnswer with the original len(to).
-func BeginAnswer(to []byte) []byte { return append(to, 0, 0, 0, 0) }
+// caller appends them and then calls EndAnswer with the original len(buf).
+func BeginAnswer(buf []byte) []byte { return append(buf, 0, 0, 0, 0) }
 
-// EndAnswer completes the answer that begins at from.
-func EndAnswer(answers []byte, from int) []byte {
-	binary.LittleEndian.PutUint32(answers[from:], uint32(len(answers)-from-answerHead))
+// EndAnswer completes the answer that begins at the offset start.
+func EndAnswer(answers []byte, start int) []byte {
+	binary.LittleEndian.PutUint32(answers[start:], uint32(len(answers)-start-answerHead))
 	return answers
 }
 
@@ -92,13 +92,13 @@ func CutAnswers(answers []byte, n int) (first, rest []byte, ok bool) {
 // Shorten returns a copy of the answers to a frame of reads. The first answer that ends beyond limit bytes is replaced
 // by a refusal, and so are all that follow it.
 func Shorten(answers []byte, limit int) []byte {
-	kept, refused := 0, 0
+	keptBytes, refusedCount := 0, 0
 	for _, rest, ok := CutAnswer(answers); ok; _, rest, ok = CutAnswer(rest) {
 		if end := len(answers) - len(rest); end <= limit {
-			kept = end
+			keptBytes = end
 		} else {
-			refused++
+			refusedCount++
 		}
 	}
-	return slices.Concat(answers[:kept], Refusals(refused))
+	return slices.Concat(answers[:keptBytes], Refusals(refusedCount))
 }

@@ -30,8 +30,8 @@ const (
 
 // Further flags of a command.
 const (
-	follows = 4
-	skipped = 8
+	followsFlag = 4
+	skippedFlag = 8
 )
 
 const commandHead = 1 + 4 + 2
@@ -53,34 +53,34 @@ type Command struct {
 }
 
 // Skip changes the frame, so that the command is refused.
-func (c Command) Skip() { *c.flags |= skipped }
+func (c Command) Skip() { *c.flags |= skippedFlag }
 
 // IsSkipped reports whether the command has to be refused.
-func (c Command) IsSkipped() bool { return *c.flags&skipped != 0 }
+func (c Command) IsSkipped() bool { return *c.flags&skippedFlag != 0 }
 
-// Begin appends the header of a command. The caller appends the body, and then calls End with the original len(to).
-func Begin(to []byte, h Head) []byte {
+// Begin appends the header of a command. The caller appends the body, and then calls End with the original len(buf).
+func Begin(buf []byte, h Head) []byte {
 	flags := byte(h.Kind)
 	if h.Follows {
-		flags |= follows
+		flags |= followsFlag
 	}
-	return append(binary.LittleEndian.AppendUint32(append(to, flags), h.Shard), 0, 0)
+	return append(binary.LittleEndian.AppendUint32(append(buf, flags), h.Shard), 0, 0)
 }
 
-// End completes the command that begins at from.
-func End(frame []byte, from int) []byte {
-	binary.LittleEndian.PutUint16(frame[from+5:], uint16(len(frame)-from-commandHead))
+// End completes the command that begins at the offset start.
+func End(frame []byte, start int) []byte {
+	binary.LittleEndian.PutUint16(frame[start+5:], uint16(len(frame)-start-commandHead))
 	return frame
 }
 
 // Join appends the commands of another caller.
-func Join(to, commands []byte) []byte {
-	from := len(to)
-	to = append(to, commands...)
+func Join(buf, commands []byte) []byte {
+	start := len(buf)
+	buf = append(buf, commands...)
 	if len(commands) > 0 {
-		to[from] &^= follows
+		buf[start] &^= followsFlag
 	}
-	return to
+	return buf
 }
 
 // All returns the commands of a frame, up to the first one that is truncated.
@@ -91,7 +91,7 @@ func All(frame []byte) iter.Seq2[int, Command] {
 			if end > len(b) {
 				return
 			}
-			head := Head{Kind: Kind(b[0] % Kinds), Shard: binary.LittleEndian.Uint32(b[1:]), Follows: b[0]&follows != 0}
+			head := Head{Kind: Kind(b[0] % Kinds), Shard: binary.LittleEndian.Uint32(b[1:]), Follows: b[0]&followsFlag != 0}
 			if !yield(i, Command{Head: head, Body: b[commandHead:end:end], flags: &b[0]}) {
 				return
 			}
@@ -100,8 +100,8 @@ func All(frame []byte) iter.Seq2[int, Command] {
 	}
 }
 
-// Check returns the kind of a frame and the number of its commands. That is 0 if the frame is malformed or too large,
-// or names a shard that does not exist. It does not look into the bodies.
+// Check returns the kind of a frame and the number of its commands. The number is 0 if the frame is malformed or too
+// large, or names a shard that does not exist. Check does not look into the bodies.
 func Check(frame []byte, shards int) (kind Kind, commands int) {
 	size := 0
 	for i, c := range All(frame) {
@@ -119,20 +119,20 @@ func Check(frame []byte, shards int) (kind Kind, commands int) {
 }
 
 // Order finds the commands that follow a refused one. The zero value is for the beginning of a frame.
-type Order struct{ refused []uint32 }
+type Order struct{ refusedShards []uint32 }
 
 // Allows reports whether the next command may run. It must be called for each one.
 func (o *Order) Allows(h Head) bool {
 	if !h.Follows {
-		o.refused = o.refused[:0]
+		o.refusedShards = o.refusedShards[:0]
 	}
-	return !slices.Contains(o.refused, h.Shard)
+	return !slices.Contains(o.refusedShards, h.Shard)
 }
 
 // Refuse records that a command is refused, and appends the refusal to answers.
 func (o *Order) Refuse(h Head, answers []byte) []byte {
-	if !slices.Contains(o.refused, h.Shard) {
-		o.refused = append(o.refused, h.Shard)
+	if !slices.Contains(o.refusedShards, h.Shard) {
+		o.refusedShards = append(o.refusedShards, h.Shard)
 	}
 	return BeginAnswer(answers)
 }

@@ -1,6 +1,7 @@
 // Package frame defines the encoding of frames. A frame batches small commands of many callers for one group. They
 // share one request, one sequence number, and one log command or read index. Clients, leaders and the state machine
-// work directly on the bytes, so that a command needs no allocations.
+// work directly on the bytes, so that a command needs no allocations. A command is either a list of operations on
+// keys, or a program, which here means one Redis command.
 //
 // Each command either takes effect atomically or is refused on its own. A command is refused whenever anything is
 // unusual: a key is locked, its shard has moved, its value is large, or its user lacks permission. A refusal carries no
@@ -13,7 +14,7 @@
 //
 //	frame    command ...
 //	command  flags 1 | shard 4 | size 2 | body
-//	flags    1 it writes, 2 it is a program, 4 it follows, 8 it is skipped
+//	flags    1 it writes, 2 it is a program, 4 it has the same caller as the previous command, 8 it must be refused
 //	body     operation ...; of a program: a flotillav1.Run, encoded as protobuf
 //	operation  kind 1 | flags 1 | key bytes | value bytes |
 //	           with flag 128: condition 1 | version uv | expected bytes | ttl v | expiry v | increment v

@@ -7,13 +7,13 @@ import (
 	"testing"
 )
 
-func commandOf(to []byte, h Head, ops ...Op) []byte {
-	from := len(to)
-	to = Begin(to, h)
+func commandOf(buf []byte, h Head, ops ...Op) []byte {
+	start := len(buf)
+	buf = Begin(buf, h)
 	for _, o := range ops {
-		to = o.Append(to)
+		buf = o.Append(buf)
 	}
-	return End(to, from)
+	return End(buf, start)
 }
 
 // TestTheFormatStays pins the encoding, because logs and recorded responses store it.
@@ -51,13 +51,13 @@ func TestTheFormatStays(t *testing.T) {
 // In TestARefusalConcernsOneCallerAndOneShard, each of two callers has commands for shards
 // 1, 2 and 1.
 func TestARefusalConcernsOneCallerAndOneShard(t *testing.T) {
-	var own []byte
+	var callerCommands []byte
 	for _, shard := range []uint32{1, 2, 1} {
-		own = commandOf(own, Head{Shard: shard, Follows: true}, Op{Kind: Get, Key: []byte("k")})
+		callerCommands = commandOf(callerCommands, Head{Shard: shard, Follows: true}, Op{Kind: Get, Key: []byte("k")})
 	}
 	var order Order
 	var allowed []int
-	for i, c := range All(Join(Join(nil, own), own)) {
+	for i, c := range All(Join(Join(nil, callerCommands), callerCommands)) {
 		if order.Allows(c.Head) && i != 0 {
 			allowed = append(allowed, i)
 		} else {
@@ -70,17 +70,17 @@ func TestARefusalConcernsOneCallerAndOneShard(t *testing.T) {
 }
 
 func TestCheckRefuses(t *testing.T) {
-	one := commandOf(nil, Head{Shard: 3}, Op{Kind: Get, Key: []byte("k")})
-	if kind, n := Check(bytes.Repeat(one, CommandsMax), 4); kind != 0 || n != CommandsMax {
+	command := commandOf(nil, Head{Shard: 3}, Op{Kind: Get, Key: []byte("k")})
+	if kind, n := Check(bytes.Repeat(command, CommandsMax), 4); kind != 0 || n != CommandsMax {
 		t.Errorf("a full frame has kind %d and %d commands", kind, n)
 	}
 	for name, b := range map[string][]byte{
-		"cut off":       one[:len(one)-1],
-		"a byte behind": append(slices.Clone(one), 0),
-		"two kinds":     commandOf(slices.Clone(one), Head{Kind: Writes}),
-		"no such shard": commandOf(nil, Head{Shard: 4}),
-		"too many":      bytes.Repeat(one, CommandsMax+1),
-		"too large":     bytes.Repeat(commandOf(nil, Head{}, Op{Kind: Put, Value: make([]byte, 16<<10)}), 64),
+		"cut off":         command[:len(command)-1],
+		"a trailing byte": append(slices.Clone(command), 0),
+		"two kinds":       commandOf(slices.Clone(command), Head{Kind: Writes}),
+		"no such shard":   commandOf(nil, Head{Shard: 4}),
+		"too many":        bytes.Repeat(command, CommandsMax+1),
+		"too large":       bytes.Repeat(commandOf(nil, Head{}, Op{Kind: Put, Value: make([]byte, 16<<10)}), 64),
 	} {
 		if _, n := Check(b, 4); n != 0 {
 			t.Errorf("%s: %d commands are accepted", name, n)

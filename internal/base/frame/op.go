@@ -53,13 +53,13 @@ type Op struct {
 }
 
 // Append appends the operation to the body of a command.
-func (o *Op) Append(to []byte) []byte {
+func (o *Op) Append(buf []byte) []byte {
 	if o.Condition == 0 && o.Version == 0 && len(o.Expected) == 0 && o.TTL|o.ExpireAt|o.By == 0 {
-		return appendBytes(appendBytes(append(to, byte(o.Kind), byte(o.Flags)), o.Key), o.Value)
+		return appendBytes(appendBytes(append(buf, byte(o.Kind), byte(o.Flags)), o.Key), o.Value)
 	}
-	to = appendBytes(appendBytes(append(to, byte(o.Kind), byte(o.Flags)|hasMore), o.Key), o.Value)
-	to = appendBytes(binary.AppendUvarint(append(to, o.Condition), o.Version), o.Expected)
-	return binary.AppendVarint(binary.AppendVarint(binary.AppendVarint(to, o.TTL), o.ExpireAt), o.By)
+	buf = appendBytes(appendBytes(append(buf, byte(o.Kind), byte(o.Flags)|hasMore), o.Key), o.Value)
+	buf = appendBytes(binary.AppendUvarint(append(buf, o.Condition), o.Version), o.Expected)
+	return binary.AppendVarint(binary.AppendVarint(binary.AppendVarint(buf, o.TTL), o.ExpireAt), o.By)
 }
 
 // Cut decodes the first operation of body into o, which then aliases body. ok is false if the operation is malformed.
@@ -87,7 +87,9 @@ func (o *Op) IsUsual() bool {
 	return o.TTL >= 0 && o.ExpireAt >= 0
 }
 
-func appendBytes(to, b []byte) []byte { return append(binary.AppendUvarint(to, uint64(len(b))), b...) }
+func appendBytes(buf, b []byte) []byte {
+	return append(binary.AppendUvarint(buf, uint64(len(b))), b...)
+}
 
 // decoder reads fields. After the first failure it returns zero values.
 type decoder struct {

@@ -72,27 +72,27 @@ type Finder struct {
 	Interfaces func() []netip.Addr
 }
 
-// anywhere has addresses that are reserved for documentation (RFC 5737, RFC 3849). No machine has
+// defaultRouteTargets has addresses that are reserved for documentation (RFC 5737, RFC 3849). No machine has
 // them, so their route is the default route.
-var anywhere = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"), netip.MustParseAddrPort("[2001:db8::1]:9")}
+var defaultRouteTargets = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"), netip.MustParseAddrPort("[2001:db8::1]:9")}
 
 // Own returns the address at which other machines can reach a port that listens on all interfaces. That is the source
-// address of packets to the HOST:PORTs in others or, if none can be resolved, of packets on the default route. It is a
-// loopback address if all others are on this machine. If there is no route, sure is false, and Own returns the address
-// of some interface or a loopback address.
-func (f Finder) Own(ctx context.Context, others []string, onlyIPv4 bool) (own netip.Addr, sure bool) {
+// address of packets to the peers, which are HOST:PORTs. If no peer can be resolved, it is the source address of
+// packets on the default route. It is a loopback address if all peers are on this machine. If there is no route,
+// hasRoute is false, and Own returns the address of some interface or a loopback address.
+func (f Finder) Own(ctx context.Context, peers []string, onlyIPv4 bool) (addr netip.Addr, hasRoute bool) {
 	if f.Source == nil {
 		f.Source = routeSource
 	}
 	if f.Interfaces == nil {
 		f.Interfaces = interfaceAddrs
 	}
-	targets, all := lookupOthers(ctx, others)
-	if own := f.towards(targets, onlyIPv4); own.IsValid() && (all || !own.IsLoopback()) {
-		return own, true
+	targets, allResolved := lookupPeers(ctx, peers)
+	if source := f.sourceFor(targets, onlyIPv4); source.IsValid() && (allResolved || !source.IsLoopback()) {
+		return source, true
 	}
-	if own := f.towards(anywhere, onlyIPv4); own.IsValid() {
-		return own, true
+	if source := f.sourceFor(defaultRouteTargets, onlyIPv4); source.IsValid() {
+		return source, true
 	}
 	for _, addr := range f.Interfaces() {
 		if addr.IsGlobalUnicast() && (addr.Is4() || !onlyIPv4) {
@@ -102,40 +102,40 @@ func (f Finder) Own(ctx context.Context, others []string, onlyIPv4 bool) (own ne
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1}), false
 }
 
-// towards returns the source address of packets to one of the targets. It prefers addresses that
+// sourceFor returns the source address of packets to one of the targets. It prefers addresses that
 // are not loopback addresses.
-func (f Finder) towards(targets []netip.AddrPort, onlyIPv4 bool) (own netip.Addr) {
-	for _, to := range targets {
-		from, ok := f.Source(to)
-		if !ok || onlyIPv4 && !from.Is4() {
+func (f Finder) sourceFor(targets []netip.AddrPort, onlyIPv4 bool) (loopbackSource netip.Addr) {
+	for _, target := range targets {
+		source, ok := f.Source(target)
+		if !ok || onlyIPv4 && !source.Is4() {
 			continue
 		}
-		if !from.IsLoopback() {
-			return from
+		if !source.IsLoopback() {
+			return source
 		}
-		if !own.IsValid() {
-			own = from
+		if !loopbackSource.IsValid() {
+			loopbackSource = source
 		}
 	}
-	return own
+	return loopbackSource
 }
 
-// lookupOthers resolves HOST:PORTs in parallel. all is true if each has an address. It ignores
-// OwnName, which does not tell where others are.
-func lookupOthers(ctx context.Context, hostports []string) (addrs []netip.AddrPort, all bool) {
+// lookupPeers resolves HOST:PORTs in parallel. allResolved is true if each has an address. It ignores the address
+// OwnName, which says nothing about where a peer is.
+func lookupPeers(ctx context.Context, hostports []string) (addrs []netip.AddrPort, allResolved bool) {
 	found := make([][]netip.AddrPort, len(hostports))
 	var lookups sync.WaitGroup
 	for i, hostport := range hostports {
 		lookups.Go(func() { found[i], _ = LookupPort(ctx, hostport) })
 	}
 	lookups.Wait()
-	all = true
-	for _, of := range found {
-		of = slices.DeleteFunc(of, func(a netip.AddrPort) bool { return a.Addr() == OwnName })
-		all = all && len(of) > 0
-		addrs = append(addrs, of...)
+	allResolved = true
+	for _, peerAddrs := range found {
+		peerAddrs = slices.DeleteFunc(peerAddrs, func(a netip.AddrPort) bool { return a.Addr() == OwnName })
+		allResolved = allResolved && len(peerAddrs) > 0
+		addrs = append(addrs, peerAddrs...)
 	}
-	return addrs, all
+	return addrs, allResolved
 }
 
 // OwnName is the address of the machine's own name in Debian's /etc/hosts, if the machine has no
@@ -161,11 +161,11 @@ func isIPv6(host string) bool {
 
 // LookupPort returns the addresses of a HOST:PORT, in the order of Lookup.
 func LookupPort(ctx context.Context, hostport string) ([]netip.AddrPort, error) {
-	host, text, err := net.SplitHostPort(hostport)
+	host, portText, err := net.SplitHostPort(hostport)
 	if err != nil {
 		return nil, NotHostPort(hostport)
 	}
-	port, err := net.DefaultResolver.LookupPort(ctx, "tcp", text)
+	port, err := net.DefaultResolver.LookupPort(ctx, "tcp", portText)
 	if err != nil {
 		return nil, fmt.Errorf("%q: no such port", hostport)
 	}
@@ -205,9 +205,8 @@ func interfaceAddrs() (addrs []netip.Addr) {
 	return addrs
 }
 
-// Beyond reports whether any of the others is on another machine. It ignores hosts that cannot be
-// resolved.
-func Beyond(ctx context.Context, others []string) bool {
-	addrs, _ := lookupOthers(ctx, others)
+// Beyond reports whether any of the peers is on another machine. It ignores hosts that cannot be resolved.
+func Beyond(ctx context.Context, peers []string) bool {
+	addrs, _ := lookupPeers(ctx, peers)
 	return slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return !a.Addr().IsLoopback() })
 }

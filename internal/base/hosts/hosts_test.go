@@ -58,31 +58,31 @@ func TestOwn(t *testing.T) {
 		return []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("169.254.0.1"), netip.MustParseAddr("10.0.0.5"), netip.MustParseAddr("192.168.0.5")}
 	}
 	for name, test := range map[string]struct {
-		others   []string
-		onlyIPv4 bool
-		noRoute  bool
-		want     string
-		unsure   bool
+		others      []string
+		onlyIPv4    bool
+		noRoute     bool
+		want        string
+		wantNoRoute bool
 	}{
 		"nobody else":               {want: "10.0.0.5"},
 		"towards the others":        {others: []string{"192.168.0.7:7001"}, want: "192.168.0.5"},
 		"the default route":         {others: []string{"10.9.9.9:7001"}, want: "10.0.0.5"},
 		"all on this machine":       {others: []string{"127.0.0.1:7011", "localhost:7021"}, want: "127.0.0.1"},
 		"one on this machine":       {others: []string{"127.0.0.1:7011", "192.168.0.7:7001"}, want: "192.168.0.5"},
-		"its own name, of Debian":   {others: []string{"127.0.1.1:7001"}, want: "10.0.0.5"},
+		"Debian's own-name address": {others: []string{"127.0.1.1:7001"}, want: "10.0.0.5"},
 		"one that is not known yet": {others: []string{"127.0.0.1:7011", "a..b:7001"}, want: "10.0.0.5"},
 		"over IPv6":                 {others: []string{"[fd00::7]:7001"}, want: "fd00::5"},
-		"over IPv6, listening at 4": {others: []string{"[fd00::7]:7001"}, onlyIPv4: true, want: "10.0.0.5"},
-		"no route":                  {noRoute: true, want: "10.0.0.5", unsure: true},
+		"IPv6 peer, IPv4 port":      {others: []string{"[fd00::7]:7001"}, onlyIPv4: true, want: "10.0.0.5"},
+		"no route":                  {noRoute: true, want: "10.0.0.5", wantNoRoute: true},
 	} {
 		f := Finder{Source: routes(!test.noRoute), Interfaces: interfaces}
-		own, sure := f.Own(t.Context(), test.others, test.onlyIPv4)
-		if own.String() != test.want || sure == test.unsure {
-			t.Errorf("%s: %v (sure %v), want %s", name, own, sure, test.want)
+		addr, hasRoute := f.Own(t.Context(), test.others, test.onlyIPv4)
+		if addr.String() != test.want || hasRoute == test.wantNoRoute {
+			t.Errorf("%s: %v (has a route: %v), want %s", name, addr, hasRoute, test.want)
 		}
 	}
 	alone := Finder{Source: routes(false), Interfaces: func() []netip.Addr { return nil }}
-	if own, sure := alone.Own(t.Context(), nil, false); own.String() != "127.0.0.1" || sure {
-		t.Errorf("without a network: %v (sure %v)", own, sure)
+	if addr, hasRoute := alone.Own(t.Context(), nil, false); addr.String() != "127.0.0.1" || hasRoute {
+		t.Errorf("without a network: %v (has a route: %v)", addr, hasRoute)
 	}
 }

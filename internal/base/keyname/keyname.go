@@ -6,8 +6,11 @@
 //	prefix 'p' owner end collection number   a page of a large collection, or a receipt; see package keyspace
 //	prefix 'r' owner end collection          says that the pages of a deleted collection are to be removed
 //
-// The owner is the key that holds the collection. It is escaped so that it never contains the terminator 00 01, which
-// makes pages sort in the order of their owners. A page is in the shard of its owner.
+// A large collection is stored in parts, called pages. A receipt is the stored reply of a command that must run only
+// once. A "rest" is what remains of a deleted collection until its pages are removed.
+//
+// The owner is the key that holds the collection. It is escaped so that it never contains the terminator 00 01 ("end"
+// above), which makes pages sort in the order of their owners. A page is in the shard of its owner.
 package keyname
 
 import (
@@ -19,26 +22,26 @@ import (
 
 const (
 	prefix = "\xff\xfeflot\x00\xff"
-	// after is the lowest name above all names with the prefix.
-	after = "\xff\xfeflot\x01"
+	// afterPrefix is the lowest name above all names with the prefix.
+	afterPrefix = "\xff\xfeflot\x01"
 
-	database = 'd'
-	page     = 'p'
-	rest     = 'r'
+	kindDatabase = 'd'
+	kindPage     = 'p'
+	kindRest     = 'r'
 
 	headBytes       = len(prefix) + 1
 	collectionBytes = 8
 	numberBytes     = 4
 )
 
-// end terminates an encoded owner. Each zero byte within the owner is followed by the byte escaped.
+// terminator ends an encoded owner. Each zero byte within the owner is followed by escapeByte.
 const (
-	end     = "\x00\x01"
-	escaped = 0xff
+	terminator = "\x00\x01"
+	escapeByte = 0xff
 )
 
 // More is the number of bytes that a page name adds to its owner's name, not counting escapes.
-const More = headBytes + len(end) + collectionBytes + numberBytes
+const More = headBytes + len(terminator) + collectionBytes + numberBytes
 
 // Reserved reports whether clients cannot choose the name.
 func Reserved(name []byte) bool {
@@ -46,25 +49,25 @@ func Reserved(name []byte) bool {
 }
 
 // Span is the range of all reserved names.
-func Span() (from, to []byte) { return []byte(prefix), []byte(after) }
+func Span() (from, to []byte) { return []byte(prefix), []byte(afterPrefix) }
 
 // Pages is the range of all pages.
-func Pages() (from, to []byte) { return head(page, 0), append([]byte(prefix), page+1) }
+func Pages() (from, to []byte) { return head(kindPage, 0), append([]byte(prefix), kindPage+1) }
 
 // Rests is the range of all names that Rest returns.
-func Rests() (from, to []byte) { return head(rest, 0), append([]byte(prefix), rest+1) }
+func Rests() (from, to []byte) { return head(kindRest, 0), append([]byte(prefix), kindRest+1) }
 
-func head(kind byte, room int) []byte {
-	return append(append(make([]byte, 0, headBytes+room), prefix...), kind)
+func head(kind byte, extraCapacity int) []byte {
+	return append(append(make([]byte, 0, headBytes+extraCapacity), prefix...), kind)
 }
 
-func is(name []byte, kind byte) bool {
+func hasKind(name []byte, kind byte) bool {
 	return len(name) > headBytes && Reserved(name) && name[len(prefix)] == kind
 }
 
 // Hidden reports whether a stored name is internal, so that no client may see it.
 func Hidden(name []byte) bool {
-	if is(name, database) {
+	if hasKind(name, kindDatabase) {
 		db, plain := Split(name)
 		return db == 0 || db >= Databases || Reserved(plain)
 	}
@@ -73,7 +76,7 @@ func Hidden(name []byte) bool {
 
 // Page is the name of a page.
 func Page(owner []byte, collection uint64, number uint32) []byte {
-	b := appendOwner(head(page, len(owner)+More), owner)
+	b := appendOwner(head(kindPage, len(owner)+More), owner)
 	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(b, collection), number)
 }
 
@@ -99,35 +102,35 @@ func Collection(name []byte) uint64 {
 }
 
 // IsPage reports whether a name is that of a page.
-func IsPage(name []byte) bool { return is(name, page) }
+func IsPage(name []byte) bool { return hasKind(name, kindPage) }
 
 // Rest is the name under which a deleted collection is kept until its pages are removed.
 func Rest(owner []byte, collection uint64) []byte {
-	return binary.BigEndian.AppendUint64(appendOwner(head(rest, len(owner)+More), owner), collection)
+	return binary.BigEndian.AppendUint64(appendOwner(head(kindRest, len(owner)+More), owner), collection)
 }
 
 // SplitRest is the inverse of Rest.
 func SplitRest(name []byte) (owner []byte, collection uint64, ok bool) {
-	if !is(name, rest) || len(name) < headBytes+len(end)+collectionBytes {
+	if !hasKind(name, kindRest) || len(name) < headBytes+len(terminator)+collectionBytes {
 		return nil, 0, false
 	}
-	at := len(name) - collectionBytes
-	owner, ok = ownerIn(name[headBytes:at])
-	return owner, binary.BigEndian.Uint64(name[at:]), ok
+	ownerEnd := len(name) - collectionBytes
+	owner, ok = ownerIn(name[headBytes:ownerEnd])
+	return owner, binary.BigEndian.Uint64(name[ownerEnd:]), ok
 }
 
 // Owner returns the key that determines a name's shard: the owner for a page, and otherwise the name itself.
 func Owner(name []byte) []byte {
-	after := collectionBytes
+	suffixBytes := collectionBytes
 	switch {
-	case !Reserved(name) || len(name) <= headBytes+len(end)+collectionBytes:
+	case !Reserved(name) || len(name) <= headBytes+len(terminator)+collectionBytes:
 		return name
-	case is(name, page):
-		after += numberBytes
-	case !is(name, rest):
+	case hasKind(name, kindPage):
+		suffixBytes += numberBytes
+	case !hasKind(name, kindRest):
 		return name
 	}
-	if owner, ok := ownerIn(name[headBytes:max(headBytes, len(name)-after)]); ok {
+	if owner, ok := ownerIn(name[headBytes:max(headBytes, len(name)-suffixBytes)]); ok {
 		return owner
 	}
 	return name
@@ -135,33 +138,33 @@ func Owner(name []byte) []byte {
 
 // PagesBetween returns the range of the pages whose owners are in [from, to).
 func PagesBetween(from, to []byte) (lo, hi []byte) {
-	return appendOwner(head(page, len(from)+len(end)), from), appendOwner(head(page, len(to)+len(end)), to)
+	return appendOwner(head(kindPage, len(from)+len(terminator)), from), appendOwner(head(kindPage, len(to)+len(terminator)), to)
 }
 
 // PagesWithPrefix returns the common prefix of the pages whose owners begin with prefix.
 func PagesWithPrefix(prefix []byte) []byte {
-	return bytes.TrimSuffix(appendOwner(head(page, len(prefix)+len(end)), prefix), []byte(end))
+	return bytes.TrimSuffix(appendOwner(head(kindPage, len(prefix)+len(terminator)), prefix), []byte(terminator))
 }
 
 // appendOwner appends an escaped and terminated owner. The encoding preserves the sort order, whatever follows it.
-func appendOwner(to, owner []byte) []byte {
+func appendOwner(buf, owner []byte) []byte {
 	for {
 		zero := bytes.IndexByte(owner, 0)
 		if zero < 0 {
-			return append(append(to, owner...), end...)
+			return append(append(buf, owner...), terminator...)
 		}
-		to = append(append(to, owner[:zero+1]...), escaped)
+		buf = append(append(buf, owner[:zero+1]...), escapeByte)
 		owner = owner[zero+1:]
 	}
 }
 
 // ownerIn is the inverse of appendOwner.
 func ownerIn(b []byte) (owner []byte, ok bool) {
-	b, ok = bytes.CutSuffix(b, []byte(end))
+	b, ok = bytes.CutSuffix(b, []byte(terminator))
 	if !ok || bytes.IndexByte(b, 0) < 0 {
 		return b, ok
 	}
-	return bytes.ReplaceAll(b, []byte{0, escaped}, []byte{0}), true
+	return bytes.ReplaceAll(b, []byte{0, escapeByte}, []byte{0}), true
 }
 
 // Etcds is the prefix of the keys of all virtual etcd clusters. They are in database 0.
@@ -176,19 +179,19 @@ func In(db int, name []byte) []byte {
 	if db == 0 && !Reserved(name) {
 		return name
 	}
-	return append(append(head(database, 1+len(name)), byte(db)), name...)
+	return append(append(head(kindDatabase, 1+len(name)), byte(db)), name...)
 }
 
 // Split is the inverse of In: it returns the database and the client-visible name of a stored key.
 func Split(name []byte) (db int, plain []byte) {
-	if !is(name, database) {
+	if !hasKind(name, kindDatabase) {
 		return 0, name
 	}
 	return int(name[headBytes]), name[headBytes+1:]
 }
 
 // OtherDatabases returns the common prefix of all keys outside database 0.
-func OtherDatabases() []byte { return head(database, 0) }
+func OtherDatabases() []byte { return head(kindDatabase, 0) }
 
 // Command is a Redis command of a request.
 type Command interface {
@@ -204,8 +207,8 @@ type Command interface {
 func Of(c Command) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		args, db := c.GetArgs(), int(c.GetDatabase())
-		for _, at := range c.GetKeys() {
-			if int(at) < len(args) && !yield(In(db, args[at])) {
+		for _, position := range c.GetKeys() {
+			if int(position) < len(args) && !yield(In(db, args[position])) {
 				return
 			}
 		}

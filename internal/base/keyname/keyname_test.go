@@ -27,8 +27,8 @@ func TestPages(t *testing.T) {
 			t.Fatalf("a page of %q is among those of %q: %v", other, owner, within)
 		}
 		r := Rest(owner, id)
-		if who, collection, ok := SplitRest(r); !ok || collection != id || !bytes.Equal(who, owner) || !bytes.Equal(Owner(r), owner) {
-			t.Fatalf("%q is read as %q %d %v", r, who, collection, ok)
+		if gotOwner, collection, ok := SplitRest(r); !ok || collection != id || !bytes.Equal(gotOwner, owner) || !bytes.Equal(Owner(r), owner) {
+			t.Fatalf("%q is read as %q %d %v", r, gotOwner, collection, ok)
 		}
 		if _, _, ok := SplitRest(p); ok || IsPage(r) {
 			t.Fatal("a page is taken for the rest of a collection, or the other way round")
@@ -54,10 +54,10 @@ func TestDatabases(t *testing.T) {
 // TestDamagedNames checks that truncated names cause no panic, because clients may send
 // anything.
 func TestDamagedNames(t *testing.T) {
-	whole := Page([]byte("a\x00b"), 1, 2)
-	for n := range whole {
-		Owner(whole[:n])
-		SplitRest(whole[:n])
-		Split(whole[:n])
+	name := Page([]byte("a\x00b"), 1, 2)
+	for n := range name {
+		Owner(name[:n])
+		SplitRest(name[:n])
+		Split(name[:n])
 	}
 }

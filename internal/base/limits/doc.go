@@ -23,7 +23,10 @@
 //	AddressBytesMax         gossip, which has one byte for the length                the node does not start
 //	User...Max              shard maps and segments of the log, which have all users refused
 //
-// EntryOpsMax and EntryDataBytesMax limit requests below feature level 3, and messages with records of a backup.
+// EntryOpsMax and EntryDataBytesMax limit requests below feature level 3. They also limit the messages that carry the
+// records of a backup.
+//
+// "Program" in a name means Redis commands that run together, such as a MULTI or a script.
 //
 // "Refused" means that the request fails with INVALID and has no effect. docs/sizing.md lists the user-visible limits.
 //

@@ -55,8 +55,8 @@ func OfString(level uint32) int {
 	return StringBytesMax
 }
 
-// OfReplies returns how many bytes Redis commands that write may reply in a group of a feature level. The replies are
-// recorded, and below level 3 they must fit into one log entry when their shard moves.
+// OfReplies returns the limit of the replies to Redis commands that write, in a group of the given feature level. The
+// replies are recorded, and below level 3 they must fit into one log entry when their shard moves.
 func OfReplies(level uint32) int {
 	if level < protocol.Level3 {
 		return EntryResultBytesMax
@@ -122,7 +122,7 @@ const (
 	AddressBytesMax = 255
 )
 
-// Limits of ONCE.
+// Limits of ONCE, the Redis command that stores the reply of another command, so that a retry does not run it again.
 const (
 	OnceIDBytesMax    = 128
 	OnceSecondsMax    = 7 * 24 * 60 * 60

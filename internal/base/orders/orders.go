@@ -11,7 +11,8 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 )
 
-// header is the gRPC metadata key of a stamp. Its values are the decimal ID and, if the stamp is numbered, After.
+// header is the gRPC metadata key of a stamp. Its values are the decimal Stamp.ID and, if the stamp is numbered,
+// Stamp.After.
 const header = "flotilla-order"
 
 // Stamp is what all attempts of one order carry.
@@ -28,8 +29,8 @@ func New() *Stamp { return &Stamp{ID: rand.Uint64() | 1} }
 
 type stampKey struct{}
 
-// Send calls attempt until the result is anything but Overtaken. After a failure it may be called again, also with
-// another node as the receiver.
+// Send calls the function attempt until the result is anything but Overtaken. After a failure, Send may be called
+// again with the same stamp, also with another node as the receiver.
 func Send[A any](ctx context.Context, s *Stamp, attempt func(context.Context) (A, error)) (A, error) {
 	for {
 		answer, err := attempt(PassOn(context.WithValue(ctx, stampKey{}, *s)))
@@ -90,7 +91,7 @@ func Overtaken(latest uint64) error {
 func numberIn(err error) (latest uint64, overtaken bool) {
 	if s := status.Convert(err); s.Code() == codes.Aborted {
 		for _, detail := range s.Details() {
-			if number, is := detail.(*wrapperspb.UInt64Value); is {
+			if number, ok := detail.(*wrapperspb.UInt64Value); ok {
 				return number.Value, true
 			}
 		}

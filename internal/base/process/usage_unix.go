@@ -15,7 +15,7 @@ func Usage() (user, system time.Duration, peak uint64) {
 		return 0, 0, 0
 	}
 	peak = uint64(u.Maxrss)
-	if runtime.GOOS != "darwin" { // which counts bytes
+	if runtime.GOOS != "darwin" { // Maxrss is in bytes on macOS, and in KiB elsewhere.
 		peak <<= 10
 	}
 	return time.Duration(u.Utime.Nano()), time.Duration(u.Stime.Nano()), peak

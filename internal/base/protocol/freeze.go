@@ -2,8 +2,8 @@ package protocol
 
 import "strings"
 
-// The name under which a group is frozen says what may happen next. From level 5 on, a frozen group can change its
-// name without serving in between:
+// A frozen group refuses clients, for example while another cluster takes over. The name under which it is frozen says
+// what may happen next. From level 5 on, a frozen group can change that name without serving in between:
 //
 //	Frozen <-> Thawing
 //	Frozen or Thawing -> Exported or ReplacedBy

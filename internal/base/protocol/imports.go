@@ -5,16 +5,16 @@ import (
 	"encoding/binary"
 )
 
-// The writes of an import carry its name in the IDs of their sessions: the upper 40 bits
-// are a digest of the name. So every group that handles such a write can check the name,
-// however the write arrives. The check guards against mistakes, and grants no rights.
+// The writes of an import carry its name in the IDs of their sessions: the upper 40 bits are a digest of the name, and
+// the lowest importRandomBits are random. So every group that handles such a write can check the name, however the
+// write arrives. The check guards against mistakes, and grants no rights.
 const importRandomBits = 24
 
-// ImportClient returns a client ID for a session of an import. It keeps the lowest bits of random.
+// ImportClient returns a client ID for a session of an import. Its lowest bits are those of the given random number.
 func ImportClient(name string, random uint64) uint64 {
 	sum := sha256.Sum256([]byte(name))
-	const low = 1<<importRandomBits - 1
-	return binary.BigEndian.Uint64(sum[:])&^low | random&low
+	const randomMask = 1<<importRandomBits - 1
+	return binary.BigEndian.Uint64(sum[:])&^randomMask | random&randomMask
 }
 
 // IsImportClient reports whether a client ID belongs to an import.

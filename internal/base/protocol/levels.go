@@ -15,13 +15,13 @@ import (
 type Levels struct {
 	highest  uint32
 	prepared atomic.Uint32
-	// saving is held while the files are being prepared.
-	saving sync.Mutex
+	// saveMu is held while the files are being prepared.
+	saveMu sync.Mutex
 	save   func(level uint32) error
 }
 
-// NewLevels returns the levels of a node whose files are prepared for a level. save durably prepares
-// them for a higher one. highest is [Highest], except in tests and simulations.
+// NewLevels returns the levels of a node whose files are prepared for a level. The function save durably prepares them
+// for a higher one. The argument highest is [Highest], except in tests and simulations.
 func NewLevels(highest, prepared uint32, save func(level uint32) error) *Levels {
 	l := &Levels{highest: highest, save: save}
 	l.prepared.Store(max(Lowest, prepared))
@@ -47,8 +47,8 @@ func (l *Levels) Prepare(level uint32) error {
 	if level > l.highest {
 		return &TooOldError{Needed: level, Highest: l.highest}
 	}
-	l.saving.Lock()
-	defer l.saving.Unlock()
+	l.saveMu.Lock()
+	defer l.saveMu.Unlock()
 	if level <= l.Prepared() {
 		return nil
 	}

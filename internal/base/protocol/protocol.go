@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// These are the feature levels. Each includes the lower ones.
+// These are the feature levels. Each includes the lower ones. "Terms" in docs/architecture.md explains the words.
 const (
 	// Level1 has keys with strings, transactions in one shard, and moves of shards.
 	Level1 = 1
@@ -14,18 +14,20 @@ const (
 	//   - transactions on several shards
 	//   - Redis commands that run at the leader, and so collections, scripts and databases
 	//   - backups
-	//   - clocks that may be wrong: the time of a group can step back, and no session ends by it
+	//   - clocks that may be wrong: the time of a group can step back, and such a step ends no session
 	Level2 = 2
 	// Level3 brings
-	//   - requests and strings that are too large for one log entry, and spread requests
-	//   - fields of hashes that expire, receipts of ONCE, and watches of names
+	//   - requests and strings that are too large for one log entry, and one request for a pipeline's commands
+	//     to a group (spread requests)
+	//   - fields of hashes that expire, stored replies of ONCE, and watches that report only the names of keys
 	//   - users, and their names in events
 	Level3 = 3
 	// Level4 brings
-	//   - settings of the cluster, and receipts of orders
+	//   - settings of the cluster, and stored responses to administrative commands
 	//   - scans of several shards in one request
 	//   - compacted sessions
-	//   - frames, and batches of programs with a basis
+	//   - small commands that share a request (frames), and batches of Redis commands that name the state that
+	//     they have read (a basis)
 	//   - large values without a stored page, which leave nothing behind
 	//   - a planner that knows bytes and owns the number of groups
 	//   - FLUSHALL and FLUSHDB that spare virtual etcds
@@ -34,7 +36,7 @@ const (
 	// Level5 brings
 	//   - frozen groups that remember that their cluster was replaced
 	//   - standbys that know their source and how complete they are
-	//   - shortcuts in the index of virtual etcds, and transactions that put a key and delete from it on
+	//   - shortcuts in the index of virtual etcds, and etcd transactions that put a key and also delete it with an open-ended range
 	//   - failures of nodes, and probation
 	//   - the setting verify-every, and the records of checks and findings in the config group
 	//   - a planner that knows missing zones, restarts, fractions of cores and second copies, and may give each shard a group
@@ -118,27 +120,27 @@ type Refusals struct {
 	logged map[refusal]bool
 }
 
-type refusal struct{ who, why string }
+type refusal struct{ node, reason string }
 
 // Record records a refusal and reports whether it is new.
-func (r *Refusals) Record(who, why string) bool {
+func (r *Refusals) Record(node, reason string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.logged[refusal{who, why}] {
+	if r.logged[refusal{node, reason}] {
 		return false
 	}
 	if r.logged == nil || len(r.logged) >= refusalsMax {
 		r.logged = make(map[refusal]bool)
 	}
-	r.logged[refusal{who, why}] = true
+	r.logged[refusal{node, reason}] = true
 	return true
 }
 
 // Forget must be called when a node was accepted. A later refusal is then new again.
-func (r *Refusals) Forget(who string) {
+func (r *Refusals) Forget(node string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.logged, func(said refusal, _ bool) bool { return said.who == who })
+	maps.DeleteFunc(r.logged, func(entry refusal, _ bool) bool { return entry.node == node })
 }
 
 // Damaged is the prefix of the message of an UNAVAILABLE response if the request needs data

@@ -17,7 +17,7 @@ func TestUpgrade(t *testing.T) {
 	}
 	const want = "a supports feature levels up to 1, but c requires level 2: upgrade a first, to release 0.2.0 or a later one"
 	for _, err := range []error{Check(old, prepared), Check(prepared, old)} {
-		if _, typed := errors.AsType[*MismatchError](err); !typed || err.Error() != want {
+		if _, ok := errors.AsType[*MismatchError](err); !ok || err.Error() != want {
 			t.Errorf("refused with %v, want %s", err, want)
 		}
 	}
@@ -36,10 +36,10 @@ func TestSilenceIsProtocolOne(t *testing.T) {
 func TestRefusalsAreNewOnce(t *testing.T) {
 	var r Refusals
 	for i, c := range []struct {
-		who, why string
-		isNew    bool
+		node, reason string
+		isNew        bool
 	}{{"a", "x", true}, {"a", "x", false}, {"a", "y", true}, {"b", "x", true}, {"a", "x", false}} {
-		if r.Record(c.who, c.why) != c.isNew {
+		if r.Record(c.node, c.reason) != c.isNew {
 			t.Errorf("%d: %+v", i, c)
 		}
 	}

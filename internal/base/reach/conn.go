@@ -38,36 +38,36 @@ type Conn struct {
 	target Target
 	link   *link
 	// dialing is nil unless the Conn is connecting.
-	dialing *dialing
+	dialing *dialAttempt
 }
 
-// dialing is a connection attempt whose result several calls wait for.
-type dialing struct {
+// dialAttempt is a connection attempt whose result several calls wait for.
+type dialAttempt struct {
 	done chan struct{}
 	link *link
 	err  error
 }
 
 // Conn returns a connection that has sent nothing yet. If received is not nil, it is called as bytes arrive.
-func (c *Connector) Conn(to Target, purpose Purpose, received func(bytes int)) *Conn {
-	conn := &Conn{connector: c, purpose: purpose, received: received, target: to}
+func (c *Connector) Conn(target Target, purpose Purpose, received func(bytes int)) *Conn {
+	conn := &Conn{connector: c, purpose: purpose, received: received, target: target}
 	conn.ctx, conn.cancel = context.WithCancel(c.ctx)
 	return conn
 }
 
 // Expect sets the node that later calls are meant for, if the target names one. The address
 // must be the same as before.
-func (c *Conn) Expect(to Target) {
+func (c *Conn) Expect(target Target) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !to.isServer() {
-		c.target = to
+	if !target.isServer() {
+		c.target = target
 	}
 }
 
 // Invoke implements grpc.ClientConnInterface.
 func (c *Conn) Invoke(ctx context.Context, method string, request, response any, options ...grpc.CallOption) error {
-	l, err := c.ready(ctx)
+	l, err := c.waitForLink(ctx)
 	if err != nil {
 		return err
 	}
@@ -78,7 +78,7 @@ func (c *Conn) Invoke(ctx context.Context, method string, request, response any,
 
 // NewStream implements grpc.ClientConnInterface.
 func (c *Conn) NewStream(ctx context.Context, d *grpc.StreamDesc, method string, options ...grpc.CallOption) (grpc.ClientStream, error) {
-	l, err := c.ready(ctx)
+	l, err := c.waitForLink(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -101,15 +101,15 @@ func (c *Conn) Close() error {
 
 var errClosed = status.Error(codes.Canceled, "the connection is closed")
 
-// ready waits for a link to the target.
-func (c *Conn) ready(ctx context.Context) (*link, error) {
-	l, d, to := c.linkOrDialing()
+// waitForLink waits for a link to the target.
+func (c *Conn) waitForLink(ctx context.Context) (*link, error) {
+	l, d, target := c.linkOrDialing()
 	if l != nil {
 		return l, nil
 	}
 	select {
 	case <-d.done:
-		if d.err == nil && !d.link.serves(to) { // The link has broken, or was dialed before a call of Expect.
+		if d.err == nil && !d.link.serves(target) { // The link has broken, or was dialed before a call of Expect.
 			return nil, status.Error(codes.Unavailable, errLost.Error())
 		}
 		return d.link, d.err
@@ -120,31 +120,31 @@ func (c *Conn) ready(ctx context.Context) (*link, error) {
 	}
 }
 
-func (c *Conn) linkOrDialing() (*link, *dialing, Target) {
+func (c *Conn) linkOrDialing() (*link, *dialAttempt, Target) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	to := c.target
-	if c.link != nil && c.link.serves(to) {
-		return c.link, nil, to
+	target := c.target
+	if c.link != nil && c.link.serves(target) {
+		return c.link, nil, target
 	}
 	if c.dialing == nil {
-		d := &dialing{done: make(chan struct{})}
+		d := &dialAttempt{done: make(chan struct{})}
 		c.dialing = d
 		if c.ctx.Err() == nil {
-			c.connector.background(func() { c.dial(d, to) })
+			c.connector.background(func() { c.dial(d, target) })
 		}
 	}
-	return nil, c.dialing, to
+	return nil, c.dialing, target
 }
 
-func (c *Conn) dial(d *dialing, to Target) {
+func (c *Conn) dial(d *dialAttempt, target Target) {
 	ctx := c.ctx
 	if patience := c.connector.patience(); patience > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, patience)
 		defer cancel()
 	}
-	d.link, d.err = c.connector.connect(ctx, spareKey{to, c.purpose})
+	d.link, d.err = c.connector.connect(ctx, spareKey{target, c.purpose})
 	var unused *link
 	c.mu.Lock()
 	if d.err == nil || !c.link.works() { // A link to another node at this address may still be needed.

@@ -53,8 +53,8 @@ type Connector struct {
 	network network
 	history history
 	pacer   pacer
-	// took is the duration of the last attempt that succeeded.
-	took atomic.Int64
+	// lastConnectTime is the duration of the last attempt that succeeded.
+	lastConnectTime atomic.Int64
 
 	// ctx is canceled by Close.
 	ctx     context.Context
@@ -120,7 +120,7 @@ func (c *Connector) start(key spareKey) *attempt {
 			a.failed <- err
 			return
 		}
-		c.took.Store(int64(time.Since(began)))
+		c.lastConnectTime.Store(int64(time.Since(began)))
 		select {
 		case a.link <- l:
 		case <-time.After(spareTime):
@@ -141,8 +141,8 @@ func (c *Connector) end(key spareKey, a *attempt) {
 	}
 }
 
-// leave lets an attempt continue without its caller, unless an older attempt already does.
-func (c *Connector) leave(key spareKey, a *attempt) {
+// keepAsSpare lets an attempt continue without its caller, unless an older attempt already does.
+func (c *Connector) keepAsSpare(key spareKey, a *attempt) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.spares[key] == nil && a.ctx.Err() == nil {
@@ -166,8 +166,8 @@ func (c *Connector) spare(key spareKey) <-chan *link {
 // known to be slow. Otherwise a caller that tries nodes in turn, and closes the connections
 // to the wrong ones, would time out at each of them again and again.
 func (c *Connector) patience() time.Duration {
-	usual := c.options.Patience
-	return min(max(usual, 2*time.Duration(c.took.Load())), 3*usual)
+	configured := c.options.Patience
+	return min(max(configured, 2*time.Duration(c.lastConnectTime.Load())), 3*configured)
 }
 
 var errTimeout = status.Error(codes.Unavailable, "timed out while connecting")
@@ -177,23 +177,23 @@ var errTimeout = status.Error(codes.Unavailable, "timed out while connecting")
 // is closed.
 func (c *Connector) connect(ctx context.Context, key spareKey) (*link, error) {
 	spare := c.spare(key)
-	own := c.start(key)
+	newAttempt := c.start(key)
 	for {
 		select {
-		case l := <-own.link:
+		case l := <-newAttempt.link:
 			return l, nil
 		case l := <-spare:
 			if l.serves(key.target) {
-				own.cancel()
+				newAttempt.cancel()
 				return l, nil
 			}
 			l.Close()
-		case err := <-own.failed:
-			c.history.failed(key.target)
+		case err := <-newAttempt.failed:
+			c.history.recordFailure(key.target)
 			return nil, err
 		case <-ctx.Done():
-			c.history.failed(key.target)
-			c.leave(key, own)
+			c.history.recordFailure(key.target)
+			c.keepAsSpare(key, newAttempt)
 			return nil, errTimeout
 		}
 	}

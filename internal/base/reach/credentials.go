@@ -46,8 +46,8 @@ func (c countingConn) Read(b []byte) (int, error) {
 type sealable struct {
 	credentials.TransportCredentials
 	sealed atomic.Bool
-	// accepted is called when the socket is connected, before the handshake.
-	accepted func()
+	// onConnected is called when the socket is connected, before the handshake.
+	onConnected func()
 }
 
 var errLost = errors.New("the connection was lost")
@@ -57,7 +57,7 @@ func (s *sealable) ClientHandshake(ctx context.Context, authority string, raw ne
 	if s.sealed.Load() {
 		return nil, nil, errLost
 	}
-	s.accepted()
+	s.onConnected()
 	return s.TransportCredentials.ClientHandshake(ctx, authority, raw)
 }
 

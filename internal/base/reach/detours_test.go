@@ -17,15 +17,15 @@ const thirdIP = "10.0.0.3"
 func TestADeadNodeCausesFewRequestsForTunnels(t *testing.T) {
 	for _, silent := range []bool{false, true} {
 		bubble.Test(t, func(t *testing.T) {
-			in := memnet.New()
-			in.Host(firstIP)
+			network := memnet.New()
+			network.Host(firstIP)
 			if silent {
-				in.Cut(clientIP, firstIP)
+				network.Cut(clientIP, firstIP)
 			}
 			var refusals atomic.Int64
-			fakeNode{ip: secondIP, cluster: "ours", id: 2, refusals: &refusals}.serve(t, in)
-			fakeNode{ip: thirdIP, cluster: "ours", id: 3, refusals: &refusals}.serve(t, in)
-			dead := connTo(t, in, firstIP, 0, secondIP+":7000", thirdIP+":7000")
+			fakeNode{ip: secondIP, cluster: "ours", id: 2, refusals: &refusals}.serve(t, network)
+			fakeNode{ip: thirdIP, cluster: "ours", id: 3, refusals: &refusals}.serve(t, network)
+			dead := connTo(t, network, firstIP, 0, secondIP+":7000", thirdIP+":7000")
 			dead.connector.history.prefer(secondIP + ":7000")
 			relayed := dead.connector.Conn(Target{Addr: firstIP + ":7002", ClusterID: "ours", Node: 2}, "tests", nil)
 			defer relayed.Close()
@@ -44,12 +44,12 @@ func TestADeadNodeCausesFewRequestsForTunnels(t *testing.T) {
 
 func TestASilentServerDoesNotDelayARefusal(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		in := memnet.New()
-		in.Host(firstIP)
-		fakeNode{ip: secondIP, cluster: "ours", id: 2}.serve(t, in)
-		listen(t, in, thirdIP)
+		network := memnet.New()
+		network.Host(firstIP)
+		fakeNode{ip: secondIP, cluster: "ours", id: 2}.serve(t, network)
+		listen(t, network, thirdIP)
 		for _, first := range []string{secondIP, thirdIP} {
-			conn := connTo(t, in, firstIP, 0, secondIP+":7000", thirdIP+":7000")
+			conn := connTo(t, network, firstIP, 0, secondIP+":7000", thirdIP+":7000")
 			conn.connector.history.prefer(first + ":7000")
 			if _, err := call(t, conn, 1); err == nil || errors.Is(err, errTimeout) {
 				t.Errorf("%s is asked first: got %v, want a refusal", first, err)
@@ -61,14 +61,14 @@ func TestASilentServerDoesNotDelayARefusal(t *testing.T) {
 func TestPausesAreRandomAndGrow(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var h history
-		to := Target{Addr: firstIP, ClusterID: "ours", Node: 1}
+		target := Target{Addr: firstIP, ClusterID: "ours", Node: 1}
 		seen := make(map[time.Duration]bool)
 		for range 10 {
-			h.reached(to, false)
-			h.failed(to)
-			first := time.Until(h.of(to).detourAt)
-			h.detourFailed(to, h.of(to).round, errLost)
-			second := time.Until(h.of(to).detourAt)
+			h.recordSuccess(target, false)
+			h.recordFailure(target)
+			first := time.Until(h.lookup(target).detourAt)
+			h.detourFailed(target, h.lookup(target).round, errLost)
+			second := time.Until(h.lookup(target).detourAt)
 			if first < 2*time.Second || first > 4*time.Second || second < 4*time.Second || second > 8*time.Second {
 				t.Errorf("the pauses are %v and %v, want 2 to 4 and 4 to 8 seconds", first, second)
 			}
@@ -97,13 +97,13 @@ func watch(t *testing.T, conn *Conn) (wasCut func() bool) {
 func TestLeavingADetourCutsOnlyResumableStreams(t *testing.T) {
 	for _, resumable := range [][]string{nil, {flotillav1.Cluster_WatchMap_FullMethodName}} {
 		bubble.Test(t, func(t *testing.T) {
-			in := memnet.New()
-			fakeNode{ip: secondIP, cluster: "ours"}.serve(t, in)
-			conn := connTo(t, in, firstIP, 0, secondIP+":7000")
+			network := memnet.New()
+			fakeNode{ip: secondIP, cluster: "ours"}.serve(t, network)
+			conn := connTo(t, network, firstIP, 0, secondIP+":7000")
 			conn.connector.options.Resumable = resumable
 			wasCut := watch(t, conn)
 			detour, _, _ := conn.linkOrDialing()
-			fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
+			fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
 			if cut := wasCut(); cut != (resumable != nil) {
 				t.Errorf("resumable=%v: cut=%v", resumable, cut)
 			}
@@ -117,9 +117,9 @@ func TestLeavingADetourCutsOnlyResumableStreams(t *testing.T) {
 
 func TestACallForAnEarlierNodeLeavesStreamsAlone(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		in := memnet.New()
-		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
-		conn := connTo(t, in, firstIP, 0)
+		network := memnet.New()
+		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
+		conn := connTo(t, network, firstIP, 0)
 		wasCut := watch(t, conn)
 		conn.Expect(Target{Addr: firstIP + ":7000", ClusterID: "ours", Node: 2})
 		if _, err := call(t, conn, 1); err == nil {

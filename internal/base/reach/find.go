@@ -13,42 +13,43 @@ import (
 )
 
 // find connects to a node by its own address or through a server, whichever works first.
-func (c *Connector) find(ctx context.Context, to Target, p plan) (*link, error) {
+func (c *Connector) find(ctx context.Context, target Target, p plan) (*link, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	direct, directFailed := context.WithCancel(context.Background())
-	defer directFailed()
+	directCtx, markDirectFailed := context.WithCancel(context.Background())
+	defer markDirectFailed()
 	var detourErr error
 	l, err := race(ctx, 1+min(len(p.servers), 1), p.headStart, func(ctx context.Context, way int) (l *link, err error) {
 		if way == 1 {
-			l, detourErr = c.askServers(ctx, direct, to, p.servers)
+			l, detourErr = c.askServers(ctx, directCtx, target, p.servers)
 			return l, detourErr
 		}
-		l, err = c.openChecked(ctx, to, nil)
+		l, err = c.openChecked(ctx, target, nil)
 		if err != nil {
-			directFailed()
+			markDirectFailed()
 		}
 		return l, err
 	})
 	switch {
-	case err == nil && to.isServer():
-		c.history.prefer(to.Addr)
+	case err == nil && target.isServer():
+		c.history.prefer(target.Addr)
 	case err == nil:
-		c.history.reached(to, l.detour)
-	case detourErr != nil && c.history.isRemote(to):
+		c.history.recordSuccess(target, l.detour)
+	case detourErr != nil && c.history.isRemote(target):
 		// The error of the direct attempt is irrelevant, because this client needs a detour
 		// anyway.
 		return nil, status.Error(codes.Unavailable, detourErr.Error())
 	default:
 		return nil, err
 	}
-	l.target = to
+	l.target = target
 	return l, nil
 }
 
-// askServers connects to a node through one of the servers. direct ends when the node's own address has failed.
-func (c *Connector) askServers(ctx, direct context.Context, to Target, servers []string) (*link, error) {
-	before, err := c.awaitPause(ctx, direct, to)
+// askServers connects to a node through one of the servers. directCtx ends when the attempt at the node's own address
+// has failed.
+func (c *Connector) askServers(ctx, directCtx context.Context, target Target, servers []string) (*link, error) {
+	past, err := c.awaitPause(ctx, directCtx, target)
 	if err != nil {
 		return nil, err
 	}
@@ -58,41 +59,41 @@ func (c *Connector) askServers(ctx, direct context.Context, to Target, servers [
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-		l, err := c.detour(ctx, to, servers[i])
+		l, err := c.detour(ctx, target, servers[i])
 		if err == nil {
 			return l, nil
 		}
-		why := fmt.Errorf("through %s: %s", servers[i], status.Convert(err).Message())
+		detourErr := fmt.Errorf("through %s: %s", servers[i], status.Convert(err).Message())
 		if status.Code(err) == Unreachable {
 			// One member's report is enough if the node's address fails too, or has failed before. That member may be
 			// cut off itself, so the next attempt begins at a random one.
 			c.history.prefer("")
-			if direct.Err() != nil || before.pauses > 0 {
-				giveUp(why)
+			if directCtx.Err() != nil || past.pauses > 0 {
+				giveUp(detourErr)
 			} else {
-				context.AfterFunc(direct, func() { giveUp(why) })
+				context.AfterFunc(directCtx, func() { giveUp(detourErr) })
 			}
 		}
-		return nil, why
+		return nil, detourErr
 	})
 	if err != nil {
 		err = cmp.Or(context.Cause(ctx), err)
-		c.history.detourFailed(to, before.round, err)
+		c.history.detourFailed(target, past.round, err)
 	}
 	return l, err
 }
 
 // awaitPause waits until the servers may be asked for a tunnel, but only as long as the node's own address may still work.
-func (c *Connector) awaitPause(ctx, direct context.Context, to Target) (targetHistory, error) {
+func (c *Connector) awaitPause(ctx, directCtx context.Context, target Target) (targetHistory, error) {
 	for {
-		t := c.history.of(to)
+		t := c.history.lookup(target)
 		if !time.Now().Before(t.detourAt) {
 			return t, nil
 		}
 		select {
 		case <-time.After(time.Until(t.detourAt)):
 			continue
-		case <-direct.Done():
+		case <-directCtx.Done():
 		case <-ctx.Done():
 		}
 		return t, cmp.Or(t.detourErr, errLost)
@@ -100,15 +101,15 @@ func (c *Connector) awaitPause(ctx, direct context.Context, to Target) (targetHi
 }
 
 // openChecked is like open, but fails unless the target is at the other end.
-func (c *Connector) openChecked(ctx context.Context, to Target, through *tunnel) (*link, error) {
-	l, err := c.open(ctx, to.Addr, through)
+func (c *Connector) openChecked(ctx context.Context, target Target, viaTunnel *tunnel) (*link, error) {
+	l, err := c.open(ctx, target.Addr, viaTunnel)
 	if err != nil {
 		return nil, err
 	}
-	if l.identity == nil && slices.Contains(c.options.Servers, to.Addr) { // The node is too old to identify itself, but the user has named it.
+	if l.identity == nil && slices.Contains(c.options.Servers, target.Addr) { // The node is too old to identify itself, but the user has named it.
 		return l, nil
 	}
-	err = l.check(ctx, to)
+	err = l.check(ctx, target)
 	if errors.Is(err, errNoMaps) && len(c.options.Servers) == 0 { // A program with its own maps needs only the KV service.
 		return l, nil
 	}
@@ -120,30 +121,30 @@ func (c *Connector) openChecked(ctx context.Context, to Target, through *tunnel)
 }
 
 // detour connects to a node through a server. It needs no tunnel if the server is that node.
-func (c *Connector) detour(ctx context.Context, to Target, server string) (*link, error) {
+func (c *Connector) detour(ctx context.Context, target Target, server string) (*link, error) {
 	l, err := c.open(ctx, server, nil)
-	if err == nil && !l.is(to) {
-		l, err = c.tunnelTo(ctx, to, l)
+	if err == nil && !l.leadsTo(target) {
+		l, err = c.tunnelTo(ctx, target, l)
 	}
 	if err != nil {
 		return nil, err
 	}
 	c.history.prefer(server)
-	l.detour = l.tunnel != nil || server != to.Addr
+	l.detour = l.tunnel != nil || server != target.Addr
 	return l, nil
 }
 
 var errNoTunnels = errors.New("it is not a member of the cluster with release 0.5.0 or later")
 
 // tunnelTo connects to a node through a tunnel. It takes over the link to the server.
-func (c *Connector) tunnelTo(ctx context.Context, to Target, server *link) (*link, error) {
-	if server.identity.GetClusterId() != to.ClusterID {
+func (c *Connector) tunnelTo(ctx context.Context, target Target, server *link) (*link, error) {
+	if server.identity.GetClusterId() != target.ClusterID {
 		server.Close()
 		return nil, errNoTunnels
 	}
-	t, err := openTunnel(ctx, server, to)
+	t, err := openTunnel(ctx, server, target)
 	if err != nil {
 		return nil, err
 	}
-	return c.openChecked(ctx, to, t)
+	return c.openChecked(ctx, target, t)
 }

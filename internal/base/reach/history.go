@@ -15,8 +15,8 @@ const (
 	// pauseMax is below the default timeout of a call.
 	pauseMin = 250 * time.Millisecond
 	pauseMax = 8 * time.Second
-	// pausesSkipped makes the first pause 4 seconds if the node's own address has worked before. Such a node is
-	// probably down, and its groups have other leaders by then.
+	// pausesSkipped is the number of doublings that are skipped if the node's own address has worked before, which
+	// makes the first pause 4 seconds. Such a node is probably down, and its groups have other leaders by then.
 	pausesSkipped = 4
 	// serversMax is how many servers one attempt asks for a tunnel.
 	serversMax = 3
@@ -64,12 +64,12 @@ type plan struct {
 	headStart time.Duration
 }
 
-func (h *history) plan(to Target, servers []string, headStart time.Duration) plan {
+func (h *history) plan(target Target, servers []string, headStart time.Duration) plan {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	t := h.targets[to]
+	t := h.targets[target]
 	p := plan{headStart: headStart}
-	if to.isServer() || to.Node == 0 || t.direct {
+	if target.isServer() || target.Node == 0 || t.direct {
 		return p
 	}
 	if t.detour {
@@ -87,7 +87,7 @@ func (h *history) plan(to Target, servers []string, headStart time.Duration) pla
 }
 
 // isRemote reports whether the caller is known to need a detour to a target, or has reached nodes only that way.
-func (h *history) isRemote(to Target) bool {
+func (h *history) isRemote(target Target) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	anyDetour, anyDirect := false, false
@@ -95,19 +95,19 @@ func (h *history) isRemote(to Target) bool {
 		anyDetour = anyDetour || t.detour
 		anyDirect = anyDirect || t.direct
 	}
-	return h.targets[to].detour || anyDetour && !anyDirect
+	return h.targets[target].detour || anyDetour && !anyDirect
 }
 
-func (h *history) reached(to Target, detour bool) {
-	h.update(to, func(t *targetHistory) {
-		*t = targetHistory{direct: !detour, detour: detour, round: t.round + 1}
+func (h *history) recordSuccess(target Target, isDetour bool) {
+	h.update(target, func(t *targetHistory) {
+		*t = targetHistory{direct: !isDetour, detour: isDetour, round: t.round + 1}
 	})
 }
 
-// failed records that a caller got no connection.
-func (h *history) failed(to Target) {
-	h.update(Target{Addr: to.Addr}, func(t *targetHistory) { t.failures++ })
-	h.update(to, func(t *targetHistory) {
+// recordFailure records that a caller got no connection.
+func (h *history) recordFailure(target Target) {
+	h.update(Target{Addr: target.Addr}, func(t *targetHistory) { t.failures++ })
+	h.update(target, func(t *targetHistory) {
 		if t.direct {
 			t.direct = false
 			t.pauses = pausesSkipped
@@ -117,8 +117,8 @@ func (h *history) failed(to Target) {
 }
 
 // detourFailed begins a pause, unless the round in which the servers were asked is over.
-func (h *history) detourFailed(to Target, round int, err error) {
-	h.update(to, func(t *targetHistory) {
+func (h *history) detourFailed(target Target, round int, err error) {
+	h.update(target, func(t *targetHistory) {
 		if t.round == round {
 			t.detourErr = err
 			t.pause()
@@ -126,24 +126,24 @@ func (h *history) detourFailed(to Target, round int, err error) {
 	})
 }
 
-func (h *history) update(to Target, change func(*targetHistory)) {
+func (h *history) update(target Target, change func(*targetHistory)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.targets == nil || len(h.targets) >= targetsMax {
 		h.targets = make(map[Target]targetHistory)
 	}
-	t := h.targets[to]
+	t := h.targets[target]
 	change(&t)
-	h.targets[to] = t
+	h.targets[target] = t
 }
 
-func (h *history) of(to Target) targetHistory {
+func (h *history) lookup(target Target) targetHistory {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.targets[to]
+	return h.targets[target]
 }
 
-func (h *history) failures(addr string) int { return h.of(Target{Addr: addr}).failures }
+func (h *history) failures(addr string) int { return h.lookup(Target{Addr: addr}).failures }
 
 func (h *history) prefer(server string) {
 	h.mu.Lock()

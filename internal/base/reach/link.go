@@ -35,9 +35,9 @@ type link struct {
 
 // open connects to an address, through a tunnel unless that is nil, and asks the node to
 // identify itself. It takes over the tunnel.
-func (c *Connector) open(ctx context.Context, addr string, through *tunnel) (*link, error) {
-	if through != nil { // Tunnels have their own pauses.
-		return c.identify(ctx, addr, through, func() {})
+func (c *Connector) open(ctx context.Context, addr string, viaTunnel *tunnel) (*link, error) {
+	if viaTunnel != nil { // Tunnels have their own pauses.
+		return c.identify(ctx, addr, viaTunnel, func() {})
 	}
 	if err := c.pacer.check(addr); err != nil {
 		return nil, err
@@ -56,23 +56,25 @@ func (c *Connector) open(ctx context.Context, addr string, through *tunnel) (*li
 	return l, err
 }
 
-// identify is like open, without the pacer. It calls accepted when the socket is connected.
-func (c *Connector) identify(ctx context.Context, addr string, through *tunnel, accepted func()) (*link, error) {
-	l := &link{tunnel: through}
-	creds := &sealable{accepted: accepted, TransportCredentials: Counting(c.options.Credentials, l.received)}
-	skip := c.history.failures(addr) // An address may accept connections and then never respond.
+// identify is like open, without the pacer. It calls the function onConnected when the socket is connected.
+func (c *Connector) identify(ctx context.Context, addr string, viaTunnel *tunnel, onConnected func()) (*link, error) {
+	l := &link{tunnel: viaTunnel}
+	creds := &sealable{onConnected: onConnected, TransportCredentials: Counting(c.options.Credentials, l.received)}
+	addrsToSkip := c.history.failures(addr) // An address may accept connections and then never respond.
 	options := slices.Concat([]grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: attemptTimeout}),
-		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return c.network.dial(ctx, addr, skip) }),
+		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			return c.network.dial(ctx, addr, addrsToSkip)
+		}),
 	}, c.options.DialOptions)
-	if through != nil {
-		options = append(options, grpc.WithContextDialer(through.dial))
+	if viaTunnel != nil {
+		options = append(options, grpc.WithContextDialer(viaTunnel.dial))
 	}
 	var err error
 	l.cc, err = grpc.NewClient("passthrough:///"+addr, options...)
 	if err == nil {
-		l.identity, err = flotillav1.NewTunnelsClient(l.cc).Identify(probing(ctx), new(flotillav1.IdentifyRequest), grpc.WaitForReady(false))
+		l.identity, err = flotillav1.NewTunnelsClient(l.cc).Identify(probeContext(ctx), new(flotillav1.IdentifyRequest), grpc.WaitForReady(false))
 	}
 	if err != nil && status.Code(err) != codes.Unimplemented {
 		l.Close()
@@ -82,7 +84,9 @@ func (c *Connector) identify(ctx context.Context, addr string, through *tunnel, 
 	return l, nil
 }
 
-func probing(ctx context.Context) context.Context { return context.WithValue(ctx, probeKey{}, true) }
+func probeContext(ctx context.Context) context.Context {
+	return context.WithValue(ctx, probeKey{}, true)
+}
 
 var (
 	errOtherCluster = status.Error(codes.FailedPrecondition, "the address leads to a node of another cluster")
@@ -91,13 +95,13 @@ var (
 )
 
 // check returns an error unless the link leads to a target. An old node can only name its cluster.
-func (l *link) check(ctx context.Context, to Target) error {
-	if l.is(to) {
+func (l *link) check(ctx context.Context, target Target) error {
+	if l.leadsTo(target) {
 		return nil
 	}
 	cluster := l.identity.GetClusterId()
 	if l.identity == nil {
-		m, err := flotillav1.NewClusterClient(l.cc).GetMap(probing(ctx), new(flotillav1.GetMapRequest))
+		m, err := flotillav1.NewClusterClient(l.cc).GetMap(probeContext(ctx), new(flotillav1.GetMapRequest))
 		if status.Code(err) == codes.Unimplemented {
 			return errNoMaps
 		}
@@ -105,27 +109,27 @@ func (l *link) check(ctx context.Context, to Target) error {
 			return status.Error(codes.Unavailable, status.Convert(err).Message())
 		}
 		cluster = m.ClusterId
-		if cluster == to.ClusterID {
+		if cluster == target.ClusterID {
 			return nil
 		}
 	}
-	if cluster != "" && cluster != to.ClusterID {
+	if cluster != "" && cluster != target.ClusterID {
 		return errOtherCluster
 	}
 	return errOtherNode
 }
 
-// is reports whether the node has identified itself as a target.
-func (l *link) is(to Target) bool {
-	return to.isServer() || l.identity.GetClusterId() == to.ClusterID && (to.Node == 0 || l.identity.GetNode() == to.Node)
+// leadsTo reports whether the node has identified itself as a target.
+func (l *link) leadsTo(target Target) bool {
+	return target.isServer() || l.identity.GetClusterId() == target.ClusterID && (target.Node == 0 || l.identity.GetNode() == target.Node)
 }
 
 func (l *link) works() bool { return l != nil && l.cc.GetState() == connectivity.Ready }
 
 // serves reports whether the link still works, and can be used for a target.
-func (l *link) serves(to Target) bool {
-	oldServer := l.identity == nil && l.target.isServer()
-	return l.works() && (l.target == to || l.is(to) || oldServer)
+func (l *link) serves(target Target) bool {
+	isOldServer := l.identity == nil && l.target.isServer()
+	return l.works() && (l.target == target || l.leadsTo(target) || isOldServer)
 }
 
 func (l *link) received(bytes int) {

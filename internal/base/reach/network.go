@@ -25,8 +25,9 @@ func DialTCP(ctx context.Context, addr string) (net.Conn, error) {
 	return systemNetwork().dial(ctx, addr, 0)
 }
 
-// dial is like DialTCP, but tries the first skip addresses last.
-func (n network) dial(ctx context.Context, addr string, skip int) (net.Conn, error) {
+// dial is like DialTCP, but moves the given number of the host's addresses from the front to the end of the order in
+// which it tries them.
+func (n network) dial(ctx context.Context, addr string, addrsToSkip int) (net.Conn, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil || host == "" {
 		return n.open(ctx, "tcp", addr)
@@ -39,6 +40,6 @@ func (n network) dial(ctx context.Context, addr string, skip int) (net.Conn, err
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: err}
 	}
 	return race(ctx, len(ips), headStart, func(ctx context.Context, i int) (net.Conn, error) {
-		return n.open(ctx, "tcp", net.JoinHostPort(ips[(skip+i)%len(ips)], port))
+		return n.open(ctx, "tcp", net.JoinHostPort(ips[(addrsToSkip+i)%len(ips)], port))
 	})
 }

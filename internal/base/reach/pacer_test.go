@@ -19,8 +19,8 @@ func callForAMinute(t *testing.T, conn *Conn) {
 func TestAnOverloadedNodeGetsFewConnections(t *testing.T) {
 	for _, closes := range []bool{false, true} {
 		bubble.Test(t, func(t *testing.T) {
-			in := memnet.New()
-			overloaded := listen(t, in, firstIP)
+			network := memnet.New()
+			overloaded := listen(t, network, firstIP)
 			if closes {
 				go func() {
 					for c, err := overloaded.Accept(); err == nil; c, err = overloaded.Accept() {
@@ -28,13 +28,13 @@ func TestAnOverloadedNodeGetsFewConnections(t *testing.T) {
 					}
 				}()
 			}
-			conn := connTo(t, in, firstIP, 0)
+			conn := connTo(t, network, firstIP, 0)
 			callForAMinute(t, conn)
-			if n := in.Connections(firstIP + ":7000"); n > 35 {
+			if n := network.Connections(firstIP + ":7000"); n > 35 {
 				t.Errorf("closes=%v: %d connections in a minute", closes, n)
 			}
 			overloaded.Close()
-			fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
+			fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
 			time.Sleep(pauseMax)
 			if _, err := call(t, conn, 1); err != nil {
 				t.Errorf("closes=%v: after the overload: %v", closes, err)
@@ -45,11 +45,11 @@ func TestAnOverloadedNodeGetsFewConnections(t *testing.T) {
 
 func TestARestartedNodeIsFoundAtOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		in := memnet.New()
-		listen(t, in, firstIP).Close()
-		conn := connTo(t, in, firstIP, 0)
+		network := memnet.New()
+		listen(t, network, firstIP).Close()
+		conn := connTo(t, network, firstIP, 0)
 		callForAMinute(t, conn)
-		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
+		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
 		if _, err := call(t, conn, 1); err != nil {
 			t.Error(err)
 		}

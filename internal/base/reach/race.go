@@ -7,8 +7,9 @@ import (
 )
 
 // race tries n ways to connect, and returns the first connection. Each way starts when an earlier one has failed, or
-// has had its head start. If all fail, the error is that of way 0. n must be positive, and try must end with its context.
-func race[C io.Closer](ctx context.Context, n int, headStart time.Duration, try func(context.Context, int) (C, error)) (winner C, err error) {
+// has had its head start. If all fail, the error is that of way 0. n must be positive. The function connect must
+// return when its context ends.
+func race[C io.Closer](ctx context.Context, n int, headStart time.Duration, connect func(context.Context, int) (C, error)) (winner C, err error) {
 	type result struct {
 		way  int
 		conn C
@@ -20,8 +21,8 @@ func race[C io.Closer](ctx context.Context, n int, headStart time.Duration, try 
 	defer func() {
 		cancel()
 		for range running {
-			if late := <-results; late.err == nil {
-				late.conn.Close()
+			if loser := <-results; loser.err == nil {
+				loser.conn.Close()
 			}
 		}
 	}()
@@ -29,7 +30,7 @@ func race[C io.Closer](ctx context.Context, n int, headStart time.Duration, try 
 		var next <-chan time.Time
 		if way := started; way < n {
 			go func() {
-				conn, err := try(ctx, way)
+				conn, err := connect(ctx, way)
 				results <- result{way, conn, err}
 			}()
 			started++

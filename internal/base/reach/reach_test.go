@@ -26,9 +26,9 @@ const clientIP, firstIP, secondIP = "10.0.0.9", "10.0.0.1", "10.0.0.2"
 type fakeNode struct {
 	flotillav1.UnimplementedTunnelsServer
 	flotillav1.UnimplementedClusterServer
-	ip, cluster string
-	old         bool
-	id          uint64
+	ip, cluster  string
+	isOldRelease bool
+	id           uint64
 	// refusals counts the requests for tunnels, unless it is nil.
 	refusals *atomic.Int64
 }
@@ -58,8 +58,8 @@ func (n fakeNode) WatchMap(_ *flotillav1.WatchMapRequest, s flotillav1.Cluster_W
 	return nil
 }
 
-func listen(t *testing.T, in *memnet.Network, ip string) net.Listener {
-	l, err := in.Host(ip).Listen(t.Context(), "tcp", ip+":7000")
+func listen(t *testing.T, network *memnet.Network, ip string) net.Listener {
+	l, err := network.Host(ip).Listen(t.Context(), "tcp", ip+":7000")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,21 +67,21 @@ func listen(t *testing.T, in *memnet.Network, ip string) net.Listener {
 	return l
 }
 
-func (n fakeNode) serve(t *testing.T, in *memnet.Network) (stop func()) {
+func (n fakeNode) serve(t *testing.T, network *memnet.Network) (stop func()) {
 	server := grpc.NewServer()
 	flotillav1.RegisterClusterServer(server, n)
-	if !n.old {
+	if !n.isOldRelease {
 		flotillav1.RegisterTunnelsServer(server, n)
 	}
-	go server.Serve(listen(t, in, n.ip))
+	go server.Serve(listen(t, network, n.ip))
 	t.Cleanup(server.Stop)
 	return server.Stop
 }
 
 // connTo returns a connection to node 1 of the cluster "ours". The name "both" has two addresses.
-func connTo(t *testing.T, in *memnet.Network, host string, lookUpTime time.Duration, servers ...string) *Conn {
+func connTo(t *testing.T, network *memnet.Network, host string, lookUpTime time.Duration, servers ...string) *Conn {
 	c := New(Options{Servers: servers, Credentials: insecure.NewCredentials(), Patience: time.Second})
-	c.network.open = in.Host(clientIP).DialContext
+	c.network.open = network.Host(clientIP).DialContext
 	c.network.lookUp = func(ctx context.Context, host string) ([]string, error) {
 		if host == "both" {
 			return []string{firstIP, secondIP}, tick.Sleep(ctx, lookUpTime)
@@ -118,13 +118,13 @@ func TestANameWithABadFirstAddress(t *testing.T) {
 		"very slow look-up":        {lookUpTime: 5 * time.Second, calls: 6},
 	} {
 		bubble.Test(t, func(t *testing.T) {
-			in := memnet.New()
-			listen(t, in, firstIP)
+			network := memnet.New()
+			listen(t, network, firstIP)
 			if !test.accepts {
-				in.Cut(clientIP, firstIP)
+				network.Cut(clientIP, firstIP)
 			}
-			fakeNode{ip: secondIP, cluster: "ours"}.serve(t, in)
-			if _, err := call(t, connTo(t, in, "both", test.lookUpTime), test.calls); err != nil {
+			fakeNode{ip: secondIP, cluster: "ours"}.serve(t, network)
+			if _, err := call(t, connTo(t, network, "both", test.lookUpTime), test.calls); err != nil {
 				t.Errorf("%s: %v", name, err)
 			}
 		})
@@ -134,14 +134,14 @@ func TestANameWithABadFirstAddress(t *testing.T) {
 func TestNoCallReachesAnotherCluster(t *testing.T) {
 	for _, old := range []bool{false, true} {
 		bubble.Test(t, func(t *testing.T) {
-			in := memnet.New()
-			stop := fakeNode{ip: firstIP, cluster: "ours", old: old}.serve(t, in)
-			conn := connTo(t, in, firstIP, 0)
+			network := memnet.New()
+			stop := fakeNode{ip: firstIP, cluster: "ours", isOldRelease: old}.serve(t, network)
+			conn := connTo(t, network, firstIP, 0)
 			if _, err := call(t, conn, 1); err != nil {
 				t.Fatal(err)
 			}
 			stop()
-			fakeNode{ip: firstIP, cluster: "theirs", old: old}.serve(t, in)
+			fakeNode{ip: firstIP, cluster: "theirs", isOldRelease: old}.serve(t, network)
 			if _, err := call(t, conn, 3); status.Code(err) != codes.FailedPrecondition {
 				t.Errorf("old=%v: got %v, want FailedPrecondition", old, err)
 			}
@@ -151,13 +151,13 @@ func TestNoCallReachesAnotherCluster(t *testing.T) {
 
 func TestADetourEndsWhenTheAddressWorks(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		in := memnet.New()
-		fakeNode{ip: secondIP, cluster: "ours"}.serve(t, in)
-		conn := connTo(t, in, firstIP, 0, secondIP+":7000")
+		network := memnet.New()
+		fakeNode{ip: secondIP, cluster: "ours"}.serve(t, network)
+		conn := connTo(t, network, firstIP, 0, secondIP+":7000")
 		if ip, err := call(t, conn, 1); ip != secondIP {
 			t.Fatalf("%q responds, want the server: %v", ip, err)
 		}
-		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, in)
+		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
 		time.Sleep(directPeriod + time.Second)
 		if ip, err := call(t, conn, 1); ip != firstIP {
 			t.Errorf("%q responds, want the node's own address: %v", ip, err)

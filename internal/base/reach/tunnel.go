@@ -25,12 +25,12 @@ type Stream interface {
 }
 
 // SendAll copies from a socket to a stream until one of them fails.
-func SendAll(to Stream, from io.Reader) error {
+func SendAll(stream Stream, socket io.Reader) error {
 	buffer := make([]byte, PieceBytes)
 	for {
-		n, err := from.Read(buffer)
+		n, err := socket.Read(buffer)
 		if n > 0 {
-			if err := to.Send(&flotillav1.TunnelPiece{Data: buffer[:n]}); err != nil {
+			if err := stream.Send(&flotillav1.TunnelPiece{Data: buffer[:n]}); err != nil {
 				return err
 			}
 		}
@@ -41,13 +41,13 @@ func SendAll(to Stream, from io.Reader) error {
 }
 
 // ReceiveAll copies from a stream to a socket until one of them fails.
-func ReceiveAll(to io.Writer, from Stream) error {
+func ReceiveAll(socket io.Writer, stream Stream) error {
 	for {
-		piece, err := from.Recv()
+		piece, err := stream.Recv()
 		if err != nil {
 			return err
 		}
-		if _, err := to.Write(piece.Data); err != nil {
+		if _, err := socket.Write(piece.Data); err != nil {
 			return err
 		}
 	}
@@ -62,27 +62,27 @@ type tunnel struct {
 }
 
 // openTunnel asks a server for a tunnel before ctx ends. It takes over the link.
-func openTunnel(ctx context.Context, server *link, to Target) (*tunnel, error) {
+func openTunnel(ctx context.Context, server *link, target Target) (*tunnel, error) {
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 	stream, err := flotillav1.NewTunnelsClient(server.cc).Open(context.Background()) // The stream ends with the link.
 	if err == nil {
 		// If Send fails, Recv returns the reason.
-		_ = stream.Send(&flotillav1.TunnelPiece{To: &flotillav1.NodeIdentity{ClusterId: to.ClusterID, Node: to.Node}})
+		_ = stream.Send(&flotillav1.TunnelPiece{To: &flotillav1.NodeIdentity{ClusterId: target.ClusterID, Node: target.Node}})
 		_, err = stream.Recv()
 	}
 	if err != nil {
 		server.Close()
 		return nil, err
 	}
-	near, far := net.Pipe()
-	t := &tunnel{server: server, socket: near}
+	grpcEnd, streamEnd := net.Pipe()
+	t := &tunnel{server: server, socket: grpcEnd}
 	t.copying.Go(func() {
 		defer server.Close()
-		_ = SendAll(stream, far)
+		_ = SendAll(stream, streamEnd)
 	})
 	t.copying.Go(func() {
-		defer far.Close()
-		_ = ReceiveAll(far, stream)
+		defer streamEnd.Close()
+		_ = ReceiveAll(streamEnd, stream)
 	})
 	return t, nil
 }

@@ -28,31 +28,31 @@ func (k Kind) String() string {
 	return [Kinds]string{"read", "write", "script", "transaction", "blocking", "pubsub", "other"}[k]
 }
 
-// Latencies use the same buckets as the node's other histograms. The first upper bound is shortest, each further bound
-// doubles, and the last bucket is unbounded.
+// Latencies use the same buckets as the node's other histograms. The first upper bound is firstBucketBound, each
+// further bound doubles, and the last bucket is unbounded.
 const (
-	shortest = 50 * time.Microsecond
-	buckets  = 20
+	firstBucketBound = 50 * time.Microsecond
+	bucketCount      = 20
 )
 
 func bucketOf(latency time.Duration) int {
-	return min(bits.Len64(uint64((max(latency, 1)-1)/shortest)), buckets-1)
+	return min(bits.Len64(uint64((max(latency, 1)-1)/firstBucketBound)), bucketCount-1)
 }
 
 // Counter counts requests of one sort. Its methods may be called concurrently.
 type Counter struct {
-	latencies     [buckets]atomic.Uint64
-	nanos         atomic.Uint64
-	wrong, failed atomic.Uint64
+	latencies       [bucketCount]atomic.Uint64
+	nanos           atomic.Uint64
+	invalid, failed atomic.Uint64
 }
 
-// Add counts n requests with the same latency. wrong is how many of them were invalid, and failed is how many the
-// cluster could not carry out.
-func (c *Counter) Add(latency time.Duration, n, wrong, failed int) {
+// Add counts n requests with the same latency. The last two arguments say how many of them were invalid, and how many
+// the cluster could not carry out.
+func (c *Counter) Add(latency time.Duration, n, invalid, failed int) {
 	c.latencies[bucketOf(latency)].Add(uint64(n))
 	c.nanos.Add(uint64(max(latency, 0)) * uint64(n))
-	if wrong > 0 {
-		c.wrong.Add(uint64(wrong))
+	if invalid > 0 {
+		c.invalid.Add(uint64(invalid))
 	}
 	if failed > 0 {
 		c.failed.Add(uint64(failed))
@@ -61,7 +61,7 @@ func (c *Counter) Add(latency time.Duration, n, wrong, failed int) {
 
 // Count returns the current values.
 func (c *Counter) Count() Count {
-	n := Count{Time: time.Duration(c.nanos.Load()), Wrong: c.wrong.Load(), Failed: c.failed.Load()}
+	n := Count{Time: time.Duration(c.nanos.Load()), Wrong: c.invalid.Load(), Failed: c.failed.Load()}
 	for i := range c.latencies {
 		n.Latencies[i] = c.latencies[i].Load()
 	}
@@ -70,7 +70,7 @@ func (c *Counter) Count() Count {
 
 // Count has the values of a Counter.
 type Count struct {
-	Latencies [buckets]uint64
+	Latencies [bucketCount]uint64
 	// Time is the sum of all latencies.
 	Time time.Duration
 	// Wrong counts the requests that were rejected as invalid.
@@ -90,7 +90,7 @@ func (c *Count) All() (all uint64) {
 // Above estimates how many requests took longer than limit. It interpolates within a bucket, as Prometheus does.
 func (c *Count) Above(limit time.Duration) uint64 {
 	i := bucketOf(limit)
-	upper := shortest << i
+	upper := firstBucketBound << i
 	above := uint64(float64(c.Latencies[i]) * min(1, max(0, float64(upper-limit)/float64(upper/2))))
 	for _, n := range c.Latencies[i+1:] {
 		above += n
@@ -106,12 +106,12 @@ func (c Count) Plus(other Count) Count {
 	return Count{c.Latencies, c.Time + other.Time, c.Wrong + other.Wrong, c.Failed + other.Failed}
 }
 
-// Since returns what was counted after before.
-func (c Count) Since(before Count) Count {
-	for i, n := range before.Latencies {
+// Since returns what was counted after an earlier count was taken.
+func (c Count) Since(earlier Count) Count {
+	for i, n := range earlier.Latencies {
 		c.Latencies[i] -= n
 	}
-	return Count{c.Latencies, c.Time - before.Time, c.Wrong - before.Wrong, c.Failed - before.Failed}
+	return Count{c.Latencies, c.Time - earlier.Time, c.Wrong - earlier.Wrong, c.Failed - earlier.Failed}
 }
 
 // Counts has a count for each kind.

@@ -27,7 +27,7 @@ type History struct {
 	last Counts
 }
 
-// NewHistory returns a History that samples the function counts.
+// NewHistory returns a History that takes its samples from the given function.
 func NewHistory(counts func() Counts) *History { return &History{counts: counts, last: counts()} }
 
 // Follow takes samples until ctx ends.
@@ -45,16 +45,16 @@ func (h *History) Follow(ctx context.Context) {
 }
 
 // addSample adds a sample that ends now.
-func (h *History) addSample(end int64) {
+func (h *History) addSample(endMs int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	now := h.counts()
-	sample := sampleOf(&now, &h.last)
-	sample.EndMs = end
-	h.last = now
-	if len(h.samples) > 0 && h.samples[len(h.samples)-1].EndMs >= end {
+	current := h.counts()
+	sample := sampleOf(&current, &h.last)
+	sample.EndMs = endMs
+	h.last = current
+	if len(h.samples) > 0 && h.samples[len(h.samples)-1].EndMs >= endMs {
 		// The clock was set back.
-		h.samples = slices.DeleteFunc(h.samples, func(s *flotillav1.Requests) bool { return s.EndMs >= end })
+		h.samples = slices.DeleteFunc(h.samples, func(s *flotillav1.Requests) bool { return s.EndMs >= endMs })
 	}
 	if len(h.samples) == samplesMax {
 		h.samples = slices.Delete(h.samples, 0, 1)
@@ -62,11 +62,11 @@ func (h *History) addSample(end int64) {
 	h.samples = append(h.samples, sample)
 }
 
-func sampleOf(now, before *Counts) *flotillav1.Requests {
+func sampleOf(current, previous *Counts) *flotillav1.Requests {
 	s := new(flotillav1.Requests)
-	var timed Count
+	var nonBlocking Count
 	for k := range Kinds {
-		n := now[k].Since(before[k])
+		n := current[k].Since(previous[k])
 		switch k {
 		case Read:
 			s.Reads += n.All()
@@ -77,14 +77,14 @@ func sampleOf(now, before *Counts) *flotillav1.Requests {
 		}
 		s.Errors += n.Wrong + n.Failed
 		if k != Blocking {
-			timed = timed.Plus(n)
+			nonBlocking = nonBlocking.Plus(n)
 		}
 	}
-	used := buckets
-	for used > 0 && timed.Latencies[used-1] == 0 {
-		used--
+	usedBuckets := bucketCount
+	for usedBuckets > 0 && nonBlocking.Latencies[usedBuckets-1] == 0 {
+		usedBuckets--
 	}
-	s.Latencies = slices.Clone(timed.Latencies[:used])
+	s.Latencies = slices.Clone(nonBlocking.Latencies[:usedBuckets])
 	return s
 }
 

@@ -11,7 +11,7 @@ import (
 func TestBuckets(t *testing.T) {
 	for latency, want := range map[time.Duration]int{
 		-time.Second: 0, 0: 0, 50 * time.Microsecond: 0, 51 * time.Microsecond: 1, 100 * time.Microsecond: 1, 101 * time.Microsecond: 2,
-		shortest << 18: 18, shortest<<18 + 1: 19, time.Hour: 19,
+		firstBucketBound << 18: 18, firstBucketBound<<18 + 1: 19, time.Hour: 19,
 	} {
 		if got := bucketOf(latency); got != want {
 			t.Errorf("%v is in bucket %d, want %d", latency, got, want)

@@ -49,12 +49,12 @@ func orderOf(content []byte) binary.ByteOrder {
 	case len(content) < 2:
 		return nil
 	}
-	// other[0] and other[1] are true if a non-zero byte occurs at an even or an odd offset.
-	var other [2]bool
+	// hasNonZero[0] and hasNonZero[1] are true if a non-zero byte occurs at an even or an odd offset.
+	var hasNonZero [2]bool
 	for i, b := range content {
-		other[i%2] = other[i%2] || b != 0
+		hasNonZero[i%2] = hasNonZero[i%2] || b != 0
 	}
-	switch other {
+	switch hasNonZero {
 	case [2]bool{true, false}:
 		return binary.LittleEndian
 	case [2]bool{false, true}:

@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// began is the origin of all ticks: the start of the process, rounded down to a minute. So nodes with synchronized
+// origin is the origin of all ticks: the start of the process, rounded down to a minute. So nodes with synchronized
 // clocks tick together, and pings arrive while a node is awake anyway. It has a monotonic reading, so later clock
 // changes do not shift the ticks.
-var began = func() time.Time {
+var origin = func() time.Time {
 	now := time.Now()
 	return now.Add(-now.Sub(now.Truncate(time.Minute)))
 }()
@@ -18,26 +18,26 @@ var began = func() time.Time {
 // Ticker ticks at multiples of its interval, so the first tick comes
 // early. The receiver must call Again after each tick.
 type Ticker struct {
-	C     <-chan time.Time
-	timer *time.Timer
-	every time.Duration
+	C        <-chan time.Time
+	timer    *time.Timer
+	interval time.Duration
 }
 
 // New starts a Ticker.
-func New(every time.Duration) *Ticker {
-	t := &Ticker{timer: time.NewTimer(Until(every)), every: every}
+func New(interval time.Duration) *Ticker {
+	t := &Ticker{timer: time.NewTimer(Until(interval)), interval: interval}
 	t.C = t.timer.C
 	return t
 }
 
 // Again schedules the next tick.
-func (t *Ticker) Again() { t.timer.Reset(Until(t.every)) }
+func (t *Ticker) Again() { t.timer.Reset(Until(t.interval)) }
 
 // Stop stops the Ticker.
 func (t *Ticker) Stop() { t.timer.Stop() }
 
 // Until returns the time until the next tick of a Ticker with this interval.
-func Until(every time.Duration) time.Duration { return untilNext(time.Since(began), every) }
+func Until(interval time.Duration) time.Duration { return untilNext(time.Since(origin), interval) }
 
 // Sleep waits for d. It returns the error of ctx if that ends first.
 func Sleep(ctx context.Context, d time.Duration) error {
@@ -54,6 +54,8 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// untilNext returns the time from now to the next multiple of every. now may be negative, because the virtual time of a
-// test may begin before the process.
-func untilNext(now, every time.Duration) time.Duration { return every - (now%every+every)%every }
+// untilNext returns the time that remains until the elapsed time reaches the next multiple of the interval. The
+// elapsed time may be negative, because the virtual time of a test may begin before the process.
+func untilNext(elapsed, interval time.Duration) time.Duration {
+	return interval - (elapsed%interval+interval)%interval
+}

@@ -11,14 +11,14 @@ import (
 // they were started.
 func TestTicksFallTogether(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const every = 50 * time.Millisecond
+		const interval = 50 * time.Millisecond
 		for range 3 {
 			time.Sleep(7 * time.Millisecond)
-			ticker := New(every)
+			ticker := New(interval)
 			defer ticker.Stop()
 			for range 2 {
 				<-ticker.C
-				if late := time.Since(began) % every; late != 0 {
+				if late := time.Since(origin) % interval; late != 0 {
 					t.Errorf("a tick is %v late", late)
 				}
 				ticker.Again()

@@ -10,7 +10,7 @@
 //     valid now and signed by a CA of the CA file, and it names the host at which others reach the process, if
 //     they do. Load refuses other files. If later files are invalid, the previous ones stay in use, and the log
 //     says why, once.
-//   - A handshake checks whether the files have changed, but at most once every lookInterval. Only one handshake
+//   - A handshake checks whether the files have changed, but at most once every checkInterval. Only one handshake
 //     at a time does it, and others do not wait. The files are read again only if one of them has changed or the
 //     last ones were invalid. [Files.Watch] checks them too, so that a mistake shows before a client connects.
 //   - Established connections are not checked again.

@@ -19,28 +19,28 @@ type failures struct {
 	now    func() time.Time
 
 	// mu guards the following fields.
-	mu     sync.Mutex
-	logged time.Time
-	// since counts the failures that were suppressed since the last log line.
-	since int
+	mu         sync.Mutex
+	lastLogged time.Time
+	// suppressed counts the failures that were suppressed since the last log line.
+	suppressed int
 }
 
-// note records the result of a handshake. It ignores callers that hang up at once, because they
+// record records the result of a handshake. It ignores callers that hang up at once, because they
 // only check whether the port is open, and calls that were cancelled.
-func (f *failures) note(what, addr string, err error) {
+func (f *failures) record(message, addr string, err error) {
 	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, context.Canceled) {
 		return
 	}
 	now := f.now()
 	f.mu.Lock()
-	if !f.logged.IsZero() && now.Sub(f.logged) < failuresInterval {
-		f.since++
+	if !f.lastLogged.IsZero() && now.Sub(f.lastLogged) < failuresInterval {
+		f.suppressed++
 		f.mu.Unlock()
 		return
 	}
-	more := f.since
-	f.logged = now
-	f.since = 0
+	suppressed := f.suppressed
+	f.lastLogged = now
+	f.suppressed = 0
 	f.mu.Unlock()
-	f.logger.Warn(what, "addr", addr, "error", err, "not_logged_before", more)
+	f.logger.Warn(message, "addr", addr, "error", err, "not_logged_before", suppressed)
 }

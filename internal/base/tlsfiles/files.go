@@ -14,8 +14,8 @@ import (
 
 // Intervals at which the files are checked for changes.
 const (
-	// lookInterval is the minimum time between checks that handshakes trigger.
-	lookInterval = time.Second
+	// checkInterval is the minimum time between checks that handshakes trigger.
+	checkInterval = time.Second
 	// watchInterval is the time between checks by Watch.
 	watchInterval = 10 * time.Second
 )
@@ -41,8 +41,8 @@ func (p Paths) Check() error {
 	return nil
 }
 
-// each returns the paths with their flags.
-func (p Paths) each() [3]struct{ flag, path string } {
+// withFlags returns the paths with their flags.
+func (p Paths) withFlags() [3]struct{ flag, path string } {
 	return [3]struct{ flag, path string }{{"--tls-ca", p.CA}, {"--tls-cert", p.Cert}, {"--tls-key", p.Key}}
 }
 
@@ -62,15 +62,15 @@ type Files struct {
 	options Options
 	logger  *slog.Logger
 	now     func() time.Time
-	// calls logs failed outgoing handshakes.
-	calls failures
-	// callers logs failed incoming handshakes.
-	callers failures
+	// outgoingFailures logs failed outgoing handshakes.
+	outgoingFailures failures
+	// incomingFailures logs failed incoming handshakes.
+	incomingFailures failures
 
 	current atomic.Pointer[set]
 	changes atomic.Uint64
-	// looked is when the files were last checked, in Unix nanoseconds.
-	looked atomic.Int64
+	// checkedAt is when the files were last checked, in Unix nanoseconds.
+	checkedAt atomic.Int64
 
 	// mu is held while the files are checked. It guards the following fields.
 	mu     sync.Mutex
@@ -94,27 +94,27 @@ func load(options Options, now func() time.Time) (*Files, error) {
 	}
 	f := &Files{options: options, logger: options.Logger, now: now}
 	f.logger = cmp.Or(f.logger, slog.New(slog.DiscardHandler))
-	f.calls.logger = f.logger
-	f.calls.now = now
-	f.callers.logger = f.logger
-	f.callers.now = now
+	f.outgoingFailures.logger = f.logger
+	f.outgoingFailures.now = now
+	f.incomingFailures.logger = f.logger
+	f.incomingFailures.now = now
 	f.stamps = stampsOf(options.Paths)
 	s, err := readSet(options, now())
 	if err != nil {
 		return nil, err
 	}
 	f.current.Store(s)
-	f.looked.Store(now().UnixNano())
+	f.checkedAt.Store(now().UnixNano())
 	return f, nil
 }
 
-// latest returns the set to use. If lookInterval has passed since the last check, it first checks
+// latest returns the set to use. If checkInterval has passed since the last check, it first checks
 // the files, unless another goroutine is already doing so.
 func (f *Files) latest() *set {
 	now := f.now()
-	since := time.Duration(now.UnixNano() - f.looked.Load())
-	// since is negative if the clock was set back.
-	if (since >= lookInterval || since < 0) && f.mu.TryLock() {
+	sinceCheck := time.Duration(now.UnixNano() - f.checkedAt.Load())
+	// sinceCheck is negative if the clock was set back.
+	if (sinceCheck >= checkInterval || sinceCheck < 0) && f.mu.TryLock() {
 		f.reload(now)
 		f.mu.Unlock()
 	}
@@ -127,12 +127,12 @@ func (f *Files) reload(now time.Time) {
 	// read again next time.
 	stamps := stampsOf(f.options.Paths)
 	if f.loadError == "" && sameStamps(stamps, f.stamps) {
-		f.looked.Store(now.UnixNano())
+		f.checkedAt.Store(now.UnixNano())
 		return
 	}
 	f.stamps = stamps
 	s, err := readSet(f.options, now)
-	f.looked.Store(now.UnixNano())
+	f.checkedAt.Store(now.UnixNano())
 	if err != nil {
 		if f.loadError != err.Error() {
 			f.loadError = err.Error()
@@ -140,8 +140,8 @@ func (f *Files) reload(now time.Time) {
 		}
 		return
 	}
-	before := f.current.Swap(s)
-	if f.loadError != "" || !before.equal(s) {
+	previous := f.current.Swap(s)
+	if f.loadError != "" || !previous.equal(s) {
 		f.changes.Add(1)
 		f.logger.Info("now using new TLS files", "serial", s.leaf.SerialNumber.Text(16), "not_after", s.expires.UTC().Format(time.RFC3339))
 	}
@@ -150,7 +150,7 @@ func (f *Files) reload(now time.Time) {
 
 // stampsOf returns the file information of the files; nil for a file that does not exist.
 func stampsOf(paths Paths) (stamps [3]os.FileInfo) {
-	for i, file := range paths.each() {
+	for i, file := range paths.withFlags() {
 		if info, err := os.Stat(file.path); err == nil {
 			stamps[i] = info
 		}
@@ -201,7 +201,7 @@ func (f *Files) Watch(ctx context.Context) {
 
 // warning identifies the last warning about the expiry.
 type warning struct {
-	about *set
+	files *set
 	stage lifeStage
 }
 
@@ -219,12 +219,12 @@ const (
 func (f *Files) warn(s *set) {
 	stage := s.stage(f.now())
 	f.mu.Lock()
-	known := f.warned == warning{s, stage}
+	alreadyWarned := f.warned == warning{s, stage}
 	f.warned = warning{s, stage}
 	f.mu.Unlock()
 	expires := s.expires.UTC().Format(time.RFC3339)
 	switch {
-	case known:
+	case alreadyWarned:
 	case stage == stageSoon:
 		f.logger.Warn("the TLS certificate or its CA expires soon: replace the files, no restart is needed", "not_after", expires)
 	case stage == stageExpired:
@@ -247,24 +247,24 @@ const (
 func (f *Files) AskingConfig(protocols []string) *tls.Config {
 	c := f.ServerConfig(Certified)
 	c.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		asking := f.latest().mutual.Clone()
-		asking.ClientAuth = tls.VerifyClientCertIfGiven
-		asking.NextProtos = protocols
-		return asking, nil
+		config := f.latest().mutual.Clone()
+		config.ClientAuth = tls.VerifyClientCertIfGiven
+		config.NextProtos = protocols
+		return config, nil
 	}
 	return c
 }
 
 // ServerConfig returns the TLS configuration for a server other than gRPC's.
-func (f *Files) ServerConfig(who ClientCertificates) *tls.Config {
+func (f *Files) ServerConfig(clients ClientCertificates) *tls.Config {
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			if who == Certified {
+			if clients == Certified {
 				return f.latest().mutual, nil
 			}
-			return f.latest().open, nil
+			return f.latest().serverOnly, nil
 		},
 	}
 }

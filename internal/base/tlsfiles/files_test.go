@@ -261,24 +261,24 @@ func TestChangedFilesAreTaken(t *testing.T) {
 	next := newCA.Node(t, host)
 	w.paths.Write(t, next, newCA)
 	if w.serial().Cmp(next.Serial(t)) == 0 {
-		t.Error("the files were reloaded before lookInterval had passed")
+		t.Error("the files were reloaded before checkInterval had passed")
 	}
-	w.advance(lookInterval)
+	w.advance(checkInterval)
 	if w.serial().Cmp(next.Serial(t)) != 0 {
-		t.Error("the new files are not in use after lookInterval")
+		t.Error("the new files are not in use after checkInterval")
 	}
 	if lines := w.log.lines("now using new TLS files"); len(lines) != 1 {
 		t.Errorf("logged %q", lines)
 	}
 	// Replace the files with symbolic links, as a secret in a container does. Their targets
 	// have the same size and modification time as the old files.
-	w.advance(lookInterval)
+	w.advance(checkInterval)
 	info, err := os.Stat(w.paths.Cert)
 	if err != nil {
 		t.Fatal(err)
 	}
-	turned := newCA.Node(t, host)
-	for path, content := range map[string][]byte{w.paths.Cert: turned.Cert, w.paths.Key: turned.Key} {
+	linked := newCA.Node(t, host)
+	for path, content := range map[string][]byte{w.paths.Cert: linked.Cert, w.paths.Key: linked.Key} {
 		target := filepath.Join(t.TempDir(), "file")
 		write(t, target, content)
 		if err := os.Chtimes(target, info.ModTime(), info.ModTime()); err != nil {
@@ -289,7 +289,7 @@ func TestChangedFilesAreTaken(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if w.serial().Cmp(turned.Serial(t)) != 0 {
+	if w.serial().Cmp(linked.Serial(t)) != 0 {
 		t.Error("the targets of the new links are not in use")
 	}
 }
@@ -309,7 +309,7 @@ func TestUnchangedFilesAreNotRead(t *testing.T) {
 	w := newWorld(t)
 	before := w.latest()
 	for range 10 {
-		w.advance(lookInterval)
+		w.advance(checkInterval)
 		if w.latest() != before {
 			t.Fatal("the files were read again")
 		}
@@ -322,7 +322,7 @@ func TestUnchangedFilesAreNotRead(t *testing.T) {
 		}
 		tlstest.Replace(t, path, content)
 	}
-	w.advance(lookInterval)
+	w.advance(checkInterval)
 	w.latest()
 	if lines := w.log.lines("TLS files"); len(lines) != 0 {
 		t.Errorf("logged %q", lines)
@@ -349,8 +349,8 @@ func TestBrokenFilesKeepTheOld(t *testing.T) {
 	old := w.serial()
 	next := w.ca.Node(t, host)
 	broken := []struct {
-		what  string
-		write func()
+		wantInLog string
+		write     func()
 	}{
 		{"node.crt", func() { tlstest.Replace(t, w.paths.Cert, []byte("nonsense")) }},
 		{"does not belong", func() { tlstest.Replace(t, w.paths.Cert, next.Cert) }},
@@ -362,17 +362,17 @@ func TestBrokenFilesKeepTheOld(t *testing.T) {
 	for i, b := range broken {
 		b.write()
 		for range 5 {
-			w.advance(lookInterval)
+			w.advance(checkInterval)
 			if w.serial().Cmp(old) != 0 {
-				t.Fatalf("%s: the old certificate is not in use any more", b.what)
+				t.Fatalf("%s: the old certificate is not in use any more", b.wantInLog)
 			}
 		}
-		if lines := w.log.lines("are invalid"); len(lines) != i+1 || !strings.Contains(lines[i], b.what) {
-			t.Fatalf("%s: logged %q, want one new line about this problem", b.what, lines)
+		if lines := w.log.lines("are invalid"); len(lines) != i+1 || !strings.Contains(lines[i], b.wantInLog) {
+			t.Fatalf("%s: logged %q, want one new line about this problem", b.wantInLog, lines)
 		}
 	}
 	w.paths.Write(t, next, w.ca)
-	w.advance(lookInterval)
+	w.advance(checkInterval)
 	if w.serial().Cmp(next.Serial(t)) != 0 {
 		t.Error("the repaired files are not in use")
 	}
@@ -387,7 +387,7 @@ func TestCertificateOfTheFuture(t *testing.T) {
 	w := newWorld(t)
 	next := node(t, w.ca, tlstest.NotYetValid)
 	w.paths.Write(t, next, w.ca)
-	w.advance(lookInterval)
+	w.advance(checkInterval)
 	if w.serial().Cmp(next.Serial(t)) == 0 {
 		t.Fatal("the certificate is in use before it is valid")
 	}
@@ -400,25 +400,25 @@ func TestCertificateOfTheFuture(t *testing.T) {
 // The expiry of a certificate must be logged once for each stage.
 func TestExpiryIsAnnounced(t *testing.T) {
 	w := newWorld(t)
-	if left := w.Expires().Sub(w.time()); left <= 0 || left > tlstest.Life {
-		t.Errorf("%s of life left, of %s", left, tlstest.Life)
+	if remaining := w.Expires().Sub(w.time()); remaining <= 0 || remaining > tlstest.Life {
+		t.Errorf("%s of life left, of %s", remaining, tlstest.Life)
 	}
-	turn := func() {
+	warnRepeatedly := func() {
 		for range 3 {
 			w.warn(w.latest())
 		}
 	}
-	turn()
+	warnRepeatedly()
 	if lines := w.log.lines("expire"); len(lines) != 0 {
 		t.Errorf("with half its life to go: %q", lines)
 	}
 	w.advance(tlstest.Life - 5*time.Minute)
-	turn()
+	warnRepeatedly()
 	if lines := w.log.lines("expires soon"); len(lines) != 1 {
 		t.Errorf("five minutes before the end: %q", lines)
 	}
 	w.advance(10 * time.Minute)
-	turn()
+	warnRepeatedly()
 	if lines := w.log.lines("has expired"); len(lines) != 1 {
 		t.Errorf("after the end: %q", lines)
 	}
@@ -447,10 +447,10 @@ func TestWatchLooks(t *testing.T) {
 func TestFailuresAreLoggedSparingly(t *testing.T) {
 	w := newWorld(t)
 	for range 100 {
-		w.callers.note("refused", "addr", fmt.Errorf("flood"))
+		w.incomingFailures.record("refused", "addr", fmt.Errorf("flood"))
 	}
 	w.advance(failuresInterval)
-	w.callers.note("refused", "addr", fmt.Errorf("flood"))
+	w.incomingFailures.record("refused", "addr", fmt.Errorf("flood"))
 	lines := w.log.lines("flood")
 	if len(lines) != 2 || !strings.Contains(lines[1], "not_logged_before=99") {
 		t.Errorf("logged %q", lines)
@@ -459,15 +459,15 @@ func TestFailuresAreLoggedSparingly(t *testing.T) {
 
 func TestServerConfigIsTLS13Only(t *testing.T) {
 	w := newWorld(t)
-	for _, who := range []ClientCertificates{Anybody, Certified} {
-		config := w.ServerConfig(who)
+	for _, clients := range []ClientCertificates{Anybody, Certified} {
+		config := w.ServerConfig(clients)
 		inner, err := config.GetConfigForClient(nil)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, c := range []*tls.Config{config, inner} {
 			if c.MinVersion != tls.VersionTLS13 || !c.SessionTicketsDisabled {
-				t.Errorf("%v: version %x, tickets disabled %v", who, c.MinVersion, c.SessionTicketsDisabled)
+				t.Errorf("%v: version %x, tickets disabled %v", clients, c.MinVersion, c.SessionTicketsDisabled)
 			}
 		}
 	}

@@ -21,7 +21,7 @@ type grpcCredentials struct{ files *Files }
 // ClientHandshake does the client's part of a handshake. ctx limits its duration.
 func (c grpcCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := c.files.latest().grpc.ClientHandshake(ctx, authority, raw)
-	c.files.calls.note("TLS handshake with a node failed", authority, err)
+	c.files.outgoingFailures.record("TLS handshake with a node failed", authority, err)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -32,7 +32,7 @@ func (c grpcCredentials) ClientHandshake(ctx context.Context, authority string, 
 // limits its duration.
 func (c grpcCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	conn, info, err := c.files.latest().grpc.ServerHandshake(raw)
-	c.files.callers.note("TLS handshake refused", raw.RemoteAddr().String(), err)
+	c.files.incomingFailures.record("TLS handshake refused", raw.RemoteAddr().String(), err)
 	return conn, info, err
 }
 
@@ -41,15 +41,15 @@ func (c grpcCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.Au
 // the client has read the alert.
 type callerConn struct {
 	net.Conn
-	// heard is true once the server has sent data, which means that it has accepted the certificate.
-	heard atomic.Bool
+	// hasReceived is true once the server has sent data, which means that it has accepted the certificate.
+	hasReceived atomic.Bool
 }
 
 // Read records that the server has sent data.
 func (c *callerConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	if n > 0 && !c.heard.Load() {
-		c.heard.Store(true)
+	if n > 0 && !c.hasReceived.Load() {
+		c.hasReceived.Store(true)
 	}
 	return n, err
 }
@@ -57,7 +57,7 @@ func (c *callerConn) Read(b []byte) (int, error) {
 // Write returns the alert, if there is one, instead of the error that it has caused.
 func (c *callerConn) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
-	if err != nil && !c.heard.Load() {
+	if err != nil && !c.hasReceived.Load() {
 		c.Conn.SetReadDeadline(time.Now().Add(alertWait))
 		if _, reason := c.Conn.Read(make([]byte, 1)); reason != nil && !errors.Is(reason, os.ErrDeadlineExceeded) {
 			err = reason

@@ -73,19 +73,19 @@ func TestCallerRefuses(t *testing.T) {
 		change(config)
 		return config
 	}
-	none := func(*tls.Config) {}
+	noChange := func(*tls.Config) {}
 	for name, test := range map[string]struct {
 		// server is nil for a server without TLS.
 		server *tls.Config
 		want   string
 	}{
-		"good":          {server(w.ca.Node(t, host), none), ""},
-		"expired":       {server(node(t, w.ca, tlstest.Expired), none), "expired"},
-		"not yet valid": {server(node(t, w.ca, tlstest.NotYetValid), none), "not yet valid"},
-		"wrong CA":      {server(other.Node(t, host), none), "unknown authority"},
-		"wrong SAN":     {server(w.ca.Node(t, "10.0.0.1", "n2.example"), none), "valid for 10.0.0.1"},
-		"no SAN":        {server(w.ca.Node(t), none), host},
-		"no server":     {server(node(t, w.ca, func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth} }), none), "usage"},
+		"good":          {server(w.ca.Node(t, host), noChange), ""},
+		"expired":       {server(node(t, w.ca, tlstest.Expired), noChange), "expired"},
+		"not yet valid": {server(node(t, w.ca, tlstest.NotYetValid), noChange), "not yet valid"},
+		"wrong CA":      {server(other.Node(t, host), noChange), "unknown authority"},
+		"wrong SAN":     {server(w.ca.Node(t, "10.0.0.1", "n2.example"), noChange), "valid for 10.0.0.1"},
+		"no SAN":        {server(w.ca.Node(t), noChange), host},
+		"no server":     {server(node(t, w.ca, func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth} }), noChange), "usage"},
 		"TLS 1.0":       {server(w.ca.Node(t, host), func(c *tls.Config) { c.MinVersion, c.MaxVersion = tls.VersionTLS10, tls.VersionTLS10 }), "version"},
 		"TLS 1.2":       {server(w.ca.Node(t, host), func(c *tls.Config) { c.MaxVersion = tls.VersionTLS12 }), "version"},
 		"plain text":    {nil, "does not look like a TLS handshake"},
@@ -159,8 +159,8 @@ func TestRotation(t *testing.T) {
 	serverPair, callerPair := server.ca.Node(t, host), caller.ca.Client(t)
 	server.paths.Write(t, serverPair, both...)
 	caller.paths.Write(t, caller.ca.Node(t, host), both...)
-	server.advance(lookInterval)
-	caller.advance(lookInterval)
+	server.advance(checkInterval)
+	caller.advance(checkInterval)
 	addr := serve(t, server.Credentials())
 	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(caller.Credentials()))
 	if err != nil {
@@ -179,7 +179,7 @@ func TestRotation(t *testing.T) {
 
 	next := tlstest.NewCA(t, "next")
 	server.paths.Write(t, next.Node(t, host), next)
-	server.advance(lookInterval)
+	server.advance(checkInterval)
 	if err := call(t, addr, caller.Credentials()); err == nil {
 		t.Error("the server still takes a certificate of the CA that is gone, or the caller takes a server of a CA it does not know")
 	}
@@ -191,7 +191,7 @@ func TestRotation(t *testing.T) {
 		t.Errorf("on the established connection: %v", err)
 	}
 	caller.paths.Write(t, next.Node(t, host), next)
-	caller.advance(lookInterval)
+	caller.advance(checkInterval)
 	if err := call(t, addr, caller.Credentials()); err != nil {
 		t.Errorf("with new files at both ends: %v", err)
 	}
@@ -204,7 +204,7 @@ func TestRefusedCallerLearnsWhy(t *testing.T) {
 	stranger.ca = tlstest.NewCA(t, "strange") // The caller presents its certificate although the CA has another name.
 	stranger.paths.Write(t, stranger.ca.Client(t), w.ca, stranger.ca)
 	stranger.options.Host = ""
-	stranger.advance(lookInterval)
+	stranger.advance(checkInterval)
 	listener, err := net.Listen("tcp", host+":0")
 	if err != nil {
 		t.Fatal(err)

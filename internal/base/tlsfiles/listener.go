@@ -8,8 +8,8 @@ import (
 
 // Listener wraps a listener with TLS. Before using a connection, the caller has to call its
 // HandshakeContext, with a time limit in the context.
-func (f *Files) Listener(inner net.Listener, who ClientCertificates) net.Listener {
-	return &listener{Listener: inner, files: f, config: f.ServerConfig(who)}
+func (f *Files) Listener(inner net.Listener, clients ClientCertificates) net.Listener {
+	return &listener{Listener: inner, files: f, config: f.ServerConfig(clients)}
 }
 
 type listener struct {
@@ -36,6 +36,6 @@ type conn struct {
 // HandshakeContext does the handshake. ctx limits its duration.
 func (c *conn) HandshakeContext(ctx context.Context) error {
 	err := c.Conn.HandshakeContext(ctx)
-	c.listener.files.callers.note("TLS handshake refused", c.RemoteAddr().String(), err)
+	c.listener.files.incomingFailures.record("TLS handshake refused", c.RemoteAddr().String(), err)
 	return err
 }

@@ -31,9 +31,9 @@ type set struct {
 
 	// mutual requires certificates from both ends.
 	mutual *tls.Config
-	// open requires only the server's certificate.
-	open *tls.Config
-	grpc credentials.TransportCredentials
+	// serverOnly requires only the server's certificate.
+	serverOnly *tls.Config
+	grpc       credentials.TransportCredentials
 }
 
 // equal reports whether two sets have the same certificate and CAs.
@@ -42,10 +42,10 @@ func (s *set) equal(other *set) bool {
 }
 
 func (s *set) stage(now time.Time) lifeStage {
-	switch left := s.expires.Sub(now); {
-	case left <= 0:
+	switch remaining := s.expires.Sub(now); {
+	case remaining <= 0:
 		return stageExpired
-	case left < s.expires.Sub(s.leaf.NotBefore)/10:
+	case remaining < s.expires.Sub(s.leaf.NotBefore)/10:
 		return stageSoon
 	}
 	return stageFresh
@@ -56,7 +56,7 @@ func (s *set) stage(now time.Time) lifeStage {
 func readSet(options Options, now time.Time) (*set, error) {
 	paths := options.Paths
 	var content [3][]byte
-	for i, file := range paths.each() {
+	for i, file := range paths.withFlags() {
 		var err error
 		content[i], err = readPEM(file.path)
 		if err != nil {
@@ -163,7 +163,7 @@ func parseCertificates(content []byte) ([]*x509.Certificate, error) {
 		}
 		all = append(all, certificate)
 	}
-	if begun := bytes.Count(content, []byte("-----BEGIN CERTIFICATE-----")); begun > len(all) {
+	if beginLines := bytes.Count(content, []byte("-----BEGIN CERTIFICATE-----")); beginLines > len(all) {
 		return nil, fmt.Errorf("certificate %d in the file is damaged or cut off", len(all)+1)
 	}
 	switch {
@@ -253,14 +253,14 @@ func (s *set) check(options Options, authorities, intermediates []*x509.Certific
 // expiry returns when the last chain expires. A chain expires with the first of its certificates.
 func expiry(chains [][]*x509.Certificate) (last time.Time) {
 	for _, chain := range chains {
-		breaks := chain[0].NotAfter
+		chainExpiry := chain[0].NotAfter
 		for _, c := range chain[1:] {
-			if c.NotAfter.Before(breaks) {
-				breaks = c.NotAfter
+			if c.NotAfter.Before(chainExpiry) {
+				chainExpiry = c.NotAfter
 			}
 		}
-		if breaks.After(last) {
-			last = breaks
+		if chainExpiry.After(last) {
+			last = chainExpiry
 		}
 	}
 	return last
@@ -301,13 +301,13 @@ func namesOf(c *x509.Certificate) string {
 
 // configure makes the TLS configurations that all handshakes with this set share.
 func (s *set) configure(authorities *x509.CertPool) {
-	s.open = &tls.Config{
+	s.serverOnly = &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		Certificates:           []tls.Certificate{s.certificate},
 		RootCAs:                authorities,
 		SessionTicketsDisabled: true,
 	}
-	s.mutual = s.open.Clone()
+	s.mutual = s.serverOnly.Clone()
 	s.mutual.ClientAuth = tls.RequireAndVerifyClientCert
 	s.mutual.ClientCAs = authorities
 	// Show the certificate to every server that asks. By default the library does not show it to a

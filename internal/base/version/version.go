@@ -45,10 +45,10 @@ func Current() Build {
 
 // describe determines the build's commit. If this module is a dependency of another program, it ignores the VCS
 // settings, which describe that program.
-func describe(info *debug.BuildInfo, linked string) Build {
-	linked, modified := strings.CutSuffix(linked, dirty)
-	b := Build{Commit: linked, Modified: modified, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
-	if info == nil || linked != "" {
+func describe(info *debug.BuildInfo, linkerCommit string) Build {
+	linkerCommit, modified := strings.CutSuffix(linkerCommit, dirty)
+	b := Build{Commit: linkerCommit, Modified: modified, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+	if info == nil || linkerCommit != "" {
 		return b
 	}
 	if info.Main.Path != module {
@@ -71,13 +71,13 @@ func describe(info *debug.BuildInfo, linked string) Build {
 	return b
 }
 
-// pseudo is a version that Go makes up for a commit without a tag, such as
+// pseudoVersionPattern matches a version that Go makes up for a commit without a tag, such as
 // v0.0.0-20261220194940-5168846c7bcc.
-var pseudo = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+|$)`)
+var pseudoVersionPattern = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+|$)`)
 
 func pseudoCommit(version string) string {
-	if found := pseudo.FindStringSubmatch(version); found != nil {
-		return found[1]
+	if match := pseudoVersionPattern.FindStringSubmatch(version); match != nil {
+		return match[1]
 	}
 	return ""
 }

@@ -12,10 +12,10 @@ func TestEveryWayToBuild(t *testing.T) {
 	ours := func(version string) debug.Module { return debug.Module{Path: module, Version: version} }
 	other := debug.Module{Path: "example.com/shop", Version: "v1.0.0-20200101000000-aaaaaaaaaaaa"}
 	for _, test := range []struct {
-		how    string
-		info   *debug.BuildInfo
-		linked string
-		want   string
+		name         string
+		info         *debug.BuildInfo
+		linkerCommit string
+		want         string
 	}{
 		{"in a checkout", &debug.BuildInfo{Main: ours("v0.0.0-20261220194940-5168846c7bcc"), Settings: vcs("false")}, "", "0.5.0+5168846c"},
 		{"in a checkout with changes", &debug.BuildInfo{Main: ours("v0.2.0+dirty"), Settings: vcs("true")}, "", "0.5.0+5168846c-dirty"},
@@ -28,8 +28,8 @@ func TestEveryWayToBuild(t *testing.T) {
 		{"inside another program, replaced", &debug.BuildInfo{Main: other, Settings: vcs("true"), Deps: []*debug.Module{{Path: module, Version: "v0.0.0-20261220194940-0123456789ab", Replace: &debug.Module{Path: "../flotilla"}}}}, "", "0.5.0"},
 		{"without modules", nil, "", "0.5.0"},
 	} {
-		if got := describe(test.info, test.linked).String(); got != test.want {
-			t.Errorf("%s: %s, want %s", test.how, got, test.want)
+		if got := describe(test.info, test.linkerCommit).String(); got != test.want {
+			t.Errorf("%s: %s, want %s", test.name, got, test.want)
 		}
 	}
 }

@@ -8,8 +8,8 @@ import (
 // buffers is a buffer pool for encoding and decoding messages. gRPC's own pool zeroes each buffer and has no size class
 // between 32 KiB and 1 MiB, so it would zero a megabyte for most batches of requests.
 type buffers struct {
-	// sized[i] holds *[]byte values with capacity 1<<i.
-	sized [pooledBitsMax + 1]sync.Pool
+	// bySize[i] holds *[]byte values with capacity 1<<i.
+	bySize [pooledBitsMax + 1]sync.Pool
 }
 
 // pooledBitsMax is log2 of the size of the largest pooled buffer.
@@ -24,7 +24,7 @@ func (p *buffers) Get(length int) *[]byte {
 		b := make([]byte, length)
 		return &b
 	}
-	if b, there := p.sized[class].Get().(*[]byte); there {
+	if b, ok := p.bySize[class].Get().(*[]byte); ok {
 		*b = (*b)[:length]
 		return b
 	}
@@ -35,6 +35,6 @@ func (p *buffers) Get(length int) *[]byte {
 // Put returns a buffer from Get to the pool.
 func (p *buffers) Put(b *[]byte) {
 	if size := uint(cap(*b)); bits.OnesCount(size) == 1 && size <= 1<<pooledBitsMax {
-		p.sized[bits.TrailingZeros(size)].Put(b)
+		p.bySize[bits.TrailingZeros(size)].Put(b)
 	}
 }

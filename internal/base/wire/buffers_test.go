@@ -16,8 +16,8 @@ func TestAResponseTakesAtMostTwiceItsSize(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if taken := cap(encoded[0].ReadOnlyData()); taken > 2*size {
-			t.Errorf("a value of %d bytes takes %d", size, taken)
+		if capacity := cap(encoded[0].ReadOnlyData()); capacity > 2*size {
+			t.Errorf("a value of %d bytes takes %d", size, capacity)
 		}
 		got := new(wrapperspb.BytesValue)
 		if err := codec.Unmarshal(encoded, got); err != nil || !proto.Equal(got, sent) {

@@ -53,11 +53,11 @@ func (e Encoded) Append(piece []byte) Encoded { return append(e, mem.SliceBuffer
 
 // Marshal encodes a message.
 func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
-	if pieces, is := v.(Encoded); is {
+	if pieces, ok := v.(Encoded); ok {
 		return mem.BufferSlice(pieces), nil
 	}
-	m, fast := v.(fastMarshaler)
-	if !fast {
+	m, ok := v.(fastMarshaler)
+	if !ok {
 		return Marshal(v)
 	}
 	size := m.SizeVT()
@@ -98,10 +98,10 @@ func Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.NewBuffer(b, &pool)}, nil
 }
 
-func fill(m fastMarshaler, to []byte) error {
-	n, err := m.MarshalToSizedBufferVT(to)
-	if err == nil && n != len(to) {
-		err = fmt.Errorf("%T took %d bytes instead of %d", m, n, len(to))
+func fill(m fastMarshaler, buf []byte) error {
+	n, err := m.MarshalToSizedBufferVT(buf)
+	if err == nil && n != len(buf) {
+		err = fmt.Errorf("%T took %d bytes instead of %d", m, n, len(buf))
 	}
 	return err
 }
@@ -137,8 +137,8 @@ func (b *Borrowed[M]) Free() {
 // Unmarshal decodes a message into v and overwrites it.
 func (c Codec) Unmarshal(data mem.BufferSlice, v any) error { return c.UnmarshalIf(data, v, nil) }
 
-// UnmarshalIf is Unmarshal for the request of a client. Before it decodes a large message, it tells allow how much
-// memory the parts will take. It returns the error of allow.
+// UnmarshalIf is Unmarshal for the request of a client. Before it decodes a large message, it tells the function allow
+// how much memory the message's parts will take. If that function returns an error, so does UnmarshalIf.
 func (c Codec) UnmarshalIf(data mem.BufferSlice, v any, allow func(partsBytes int) error) error {
 	g := guard{limit: c.partsBytesMax, allow: allow}
 	switch m := v.(type) {
@@ -156,7 +156,7 @@ func (c Codec) UnmarshalIf(data mem.BufferSlice, v any, allow func(partsBytes in
 			return m.UnmarshalVTUnsafe(b)
 		})
 	case proto.Message:
-		if g.looksAt(data) {
+		if g.shouldCheck(data) {
 			return g.decode(data, v, func(b []byte) error { return proto.Unmarshal(b, m) })
 		}
 	}

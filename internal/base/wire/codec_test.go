@@ -15,9 +15,9 @@ import (
 // fillDefault sets every field of a message. member selects the member of each oneof.
 func fillDefault(m protoreflect.Message, member, depth int) { fillSized(m, member, depth, 3, 100) }
 
-// fillSized is like fillDefault. Lists get the length list, and byte fields twice the length
-// size.
-func fillSized(m protoreflect.Message, member, depth, list, size int) {
+// fillSized is like fillDefault. Lists get listLength elements, and byte fields repeat a pattern of two bytes
+// patternRepeats times.
+func fillSized(m protoreflect.Message, member, depth, listLength, patternRepeats int) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
 		f := fields.Get(i)
@@ -27,20 +27,20 @@ func fillSized(m protoreflect.Message, member, depth, list, size int) {
 		switch {
 		case f.IsList():
 			elements := m.Mutable(f).List()
-			for n := range list {
-				if v := value(elements.NewElement(), f, member+n, depth, list, size); v.IsValid() {
+			for n := range listLength {
+				if v := sampleValue(elements.NewElement(), f, member+n, depth, listLength, patternRepeats); v.IsValid() {
 					elements.Append(v)
 				}
 			}
 		default:
-			if v := value(m.NewField(f), f, member, depth, list, size); v.IsValid() {
+			if v := sampleValue(m.NewField(f), f, member, depth, listLength, patternRepeats); v.IsValid() {
 				m.Set(f, v)
 			}
 		}
 	}
 }
 
-func value(empty protoreflect.Value, f protoreflect.FieldDescriptor, member, depth, list, size int) protoreflect.Value {
+func sampleValue(empty protoreflect.Value, f protoreflect.FieldDescriptor, member, depth, listLength, patternRepeats int) protoreflect.Value {
 	switch f.Kind() {
 	case protoreflect.BoolKind:
 		return protoreflect.ValueOfBool(true)
@@ -55,12 +55,12 @@ func value(empty protoreflect.Value, f protoreflect.FieldDescriptor, member, dep
 	case protoreflect.StringKind:
 		return protoreflect.ValueOfString("täxt")
 	case protoreflect.BytesKind:
-		return protoreflect.ValueOfBytes(bytes.Repeat([]byte{0xfe, 0}, size))
+		return protoreflect.ValueOfBytes(bytes.Repeat([]byte{0xfe, 0}, patternRepeats))
 	case protoreflect.MessageKind:
 		if depth == 0 {
 			return protoreflect.Value{}
 		}
-		fillSized(empty.Message(), member, depth-1, list, size)
+		fillSized(empty.Message(), member, depth-1, listLength, patternRepeats)
 		return empty
 	}
 	panic(f.Kind().String())
@@ -97,7 +97,7 @@ func TestCodecIsThatOfProtobuf(t *testing.T) {
 					t.Errorf("%s: %T is\n%v\nwant\n%v", way.name, m, got, m)
 				}
 				if err := way.to.Unmarshal(encoded, got); err != nil || !proto.Equal(got, m) {
-					t.Errorf("%s: %T over another is\n%v, %v\nwant\n%v", way.name, m, got, err, m)
+					t.Errorf("%s: %T decoded into a used message is\n%v, %v\nwant\n%v", way.name, m, got, err, m)
 				}
 				encoded.Free()
 			}

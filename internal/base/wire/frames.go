@@ -7,7 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/frame"
 )
 
-// This file turns operations into commands of frames and back, and answers of frames into results.
+// A frame packs the small commands of many callers into one request; package frame defines its encoding. This file
+// converts operations into such commands and back, and the answers to them into results.
 
 // FitsFrame reports whether operations on one shard may be a command of a frame.
 func FitsFrame(ops ...*flotillav1.Op) bool {
@@ -15,8 +16,8 @@ func FitsFrame(ops ...*flotillav1.Op) bool {
 		return false
 	}
 	if run := ops[0].GetRun(); run != nil {
-		plain := run.Quick && len(run.Keys) > 0 && len(run.Others) == 0
-		return plain && len(ops) == 1 && run.SizeVT() <= frame.CommandBytesMax
+		isSimple := run.Quick && len(run.Keys) > 0 && len(run.Others) == 0
+		return isSimple && len(ops) == 1 && run.SizeVT() <= frame.CommandBytesMax
 	}
 	size := 0
 	var o frame.Op
@@ -30,58 +31,59 @@ func FitsFrame(ops ...*flotillav1.Op) bool {
 }
 
 // AppendCommand appends a command whose operations fit a frame.
-func AppendCommand(to []byte, head frame.Head, ops ...*flotillav1.Op) []byte {
-	from := len(to)
-	to = frame.Begin(to, head)
+func AppendCommand(buf []byte, head frame.Head, ops ...*flotillav1.Op) []byte {
+	start := len(buf)
+	buf = frame.Begin(buf, head)
 	if run := ops[0].GetRun(); run != nil {
 		size := run.SizeVT()
-		to = slices.Grow(to, size)[:len(to)+size]
+		buf = slices.Grow(buf, size)[:len(buf)+size]
 		// Marshaling into a buffer of the right size cannot fail.
-		_, _ = run.MarshalToSizedBufferVT(to[len(to)-size:])
-		return frame.End(to, from)
+		_, _ = run.MarshalToSizedBufferVT(buf[len(buf)-size:])
+		return frame.End(buf, start)
 	}
 	var o frame.Op
 	for _, op := range ops {
 		flatten(op, &o)
-		to = o.Append(to)
+		buf = o.Append(buf)
 	}
-	return frame.End(to, from)
+	return frame.End(buf, start)
 }
 
-func flagIf[T ~byte](set bool, flag T) T {
-	if set {
+func flagIf[T ~byte](isSet bool, flag T) T {
+	if isSet {
 		return flag
 	}
 	return 0
 }
 
-// flatten converts op to a frame operation in *to. It returns false if frames do not support the operation.
-func flatten(op *flotillav1.Op, to *frame.Op) bool {
+// flatten converts op to a frame operation, and stores that in *out. It returns false if frames do not support the
+// operation.
+func flatten(op *flotillav1.Op, out *frame.Op) bool {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
 		flags := flagIf(o.Get.GetNoValue(), frame.NoValue) | flagIf(o.Get.GetAnyType(), frame.AnyType)
-		*to = frame.Op{Kind: frame.Get, Flags: flags, Key: o.Get.GetKey()}
+		*out = frame.Op{Kind: frame.Get, Flags: flags, Key: o.Get.GetKey()}
 	case *flotillav1.Op_Put:
 		p := o.Put
-		*to = frame.Op{
+		*out = frame.Op{
 			Kind: frame.Put, Flags: flagIf(p.GetKeepTtl(), frame.KeepTTL) | flagIf(p.GetPrevious(), frame.Previous),
 			Key: p.GetKey(), Value: p.GetValue(), Condition: byte(p.GetCondition()), Version: p.GetVersion(),
 			Expected: p.GetExpected(), TTL: p.GetTtlMs(), ExpireAt: p.GetExpireAtMs(),
 		}
-		return p.GetType() == 0 && flotillav1.Put_Condition(to.Condition) == p.GetCondition()
+		return p.GetType() == 0 && flotillav1.Put_Condition(out.Condition) == p.GetCondition()
 	case *flotillav1.Op_Delete:
 		flags := flagIf(o.Delete.GetPrevious(), frame.Previous)
-		*to = frame.Op{Kind: frame.Delete, Flags: flags, Key: o.Delete.GetKey(), Version: o.Delete.GetVersion()}
+		*out = frame.Op{Kind: frame.Delete, Flags: flags, Key: o.Delete.GetKey(), Version: o.Delete.GetVersion()}
 	case *flotillav1.Op_Append:
-		*to = frame.Op{Kind: frame.Append, Key: o.Append.GetKey(), Value: o.Append.GetValue()}
+		*out = frame.Op{Kind: frame.Append, Key: o.Append.GetKey(), Value: o.Append.GetValue()}
 	case *flotillav1.Op_Incr:
-		*to = frame.Op{Kind: frame.Incr, Key: o.Incr.GetKey(), By: o.Incr.GetBy()}
+		*out = frame.Op{Kind: frame.Incr, Key: o.Incr.GetKey(), By: o.Incr.GetBy()}
 	case *flotillav1.Op_Expire:
 		e := o.Expire
-		only := flagIf[byte](e.GetIfNone(), frame.IfNone) | flagIf[byte](e.GetIfAny(), frame.IfAny) |
+		conditions := flagIf[byte](e.GetIfNone(), frame.IfNone) | flagIf[byte](e.GetIfAny(), frame.IfAny) |
 			flagIf[byte](e.GetIfLater(), frame.IfLater) | flagIf[byte](e.GetIfSooner(), frame.IfSooner)
-		*to = frame.Op{Kind: frame.Expire, Key: e.GetKey(), TTL: e.GetTtlMs(), ExpireAt: e.GetExpireAtMs(),
-			Condition: only}
+		*out = frame.Op{Kind: frame.Expire, Key: e.GetKey(), TTL: e.GetTtlMs(), ExpireAt: e.GetExpireAtMs(),
+			Condition: conditions}
 	default:
 		return false
 	}
@@ -89,38 +91,38 @@ func flatten(op *flotillav1.Op, to *frame.Op) bool {
 }
 
 // AppendOps appends the operations of a command, which share its memory. ok is false if it is malformed.
-func AppendOps(to []*flotillav1.Op, c frame.Command) (_ []*flotillav1.Op, ok bool) {
+func AppendOps(ops []*flotillav1.Op, c frame.Command) (_ []*flotillav1.Op, ok bool) {
 	if c.Kind&frame.Programs != 0 {
 		run := new(flotillav1.Run)
-		return append(to, &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}), run.UnmarshalVTUnsafe(c.Body) == nil
+		return append(ops, &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}), run.UnmarshalVTUnsafe(c.Body) == nil
 	}
 	var o frame.Op
 	for body := c.Body; len(body) > 0; {
 		body, ok = o.Cut(body)
 		if !ok {
-			return to, false
+			return ops, false
 		}
-		to = append(to, expand(&o))
+		ops = append(ops, expand(&o))
 	}
-	return to, ok
+	return ops, ok
 }
 
 // expand undoes flatten.
 func expand(o *frame.Op) *flotillav1.Op {
-	has := func(f frame.Flags) bool { return o.Flags&f != 0 }
+	hasFlag := func(f frame.Flags) bool { return o.Flags&f != 0 }
 	op := new(flotillav1.Op)
 	switch o.Kind {
 	case frame.Get:
-		op.Op = &flotillav1.Op_Get{Get: &flotillav1.Get{Key: o.Key, NoValue: has(frame.NoValue),
-			AnyType: has(frame.AnyType)}}
+		op.Op = &flotillav1.Op_Get{Get: &flotillav1.Get{Key: o.Key, NoValue: hasFlag(frame.NoValue),
+			AnyType: hasFlag(frame.AnyType)}}
 	case frame.Put:
 		op.Op = &flotillav1.Op_Put{Put: &flotillav1.Put{
 			Key: o.Key, Value: o.Value, Condition: flotillav1.Put_Condition(o.Condition), Version: o.Version,
 			Expected: o.Expected, TtlMs: o.TTL, ExpireAtMs: o.ExpireAt,
-			KeepTtl: has(frame.KeepTTL), Previous: has(frame.Previous),
+			KeepTtl: hasFlag(frame.KeepTTL), Previous: hasFlag(frame.Previous),
 		}}
 	case frame.Delete:
-		op.Op = &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: o.Key, Previous: has(frame.Previous),
+		op.Op = &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: o.Key, Previous: hasFlag(frame.Previous),
 			Version: o.Version}}
 	case frame.Append:
 		op.Op = &flotillav1.Op_Append{Append: &flotillav1.Append{Key: o.Key, Value: o.Value}}
@@ -137,40 +139,40 @@ func expand(o *frame.Op) *flotillav1.Op {
 }
 
 // AppendAnswer appends the answer to a command that has these results.
-func AppendAnswer(to []byte, results []*flotillav1.Result) []byte {
-	from := len(to)
-	to = frame.BeginAnswer(to)
-	for _, w := range results {
+func AppendAnswer(buf []byte, results []*flotillav1.Result) []byte {
+	start := len(buf)
+	buf = frame.BeginAnswer(buf)
+	for _, result := range results {
 		r := frame.Result{
-			Status: byte(w.GetStatus()), Type: byte(w.GetType()), Existed: w.GetExisted(), Version: w.GetVersion(),
-			Value: w.GetValue(), Number: w.GetNumber(), Expires: w.GetExpireAtMs(),
+			Status: byte(result.GetStatus()), Type: byte(result.GetType()), Existed: result.GetExisted(), Version: result.GetVersion(),
+			Value: result.GetValue(), Number: result.GetNumber(), Expires: result.GetExpireAtMs(),
 		}
-		to = r.Append(to)
+		buf = r.Append(buf)
 	}
-	return frame.EndAnswer(to, from)
+	return frame.EndAnswer(buf, start)
 }
 
 // AppendResults decodes the response to a command and appends its results, which alias the input. It reuses the Result
-// objects in the spare capacity of to. ok is false if the response is malformed.
-func AppendResults(to []*flotillav1.Result, answer []byte) (_ []*flotillav1.Result, ok bool) {
+// objects in the spare capacity of the slice. ok is false if the response is malformed.
+func AppendResults(results []*flotillav1.Result, answer []byte) (_ []*flotillav1.Result, ok bool) {
 	var r frame.Result
 	for len(answer) > 0 {
 		answer, ok = r.Cut(answer)
 		if !ok {
-			return to, false
+			return results, false
 		}
-		to = slices.Grow(to, 1)[:len(to)+1]
-		if to[len(to)-1] == nil {
-			to[len(to)-1] = new(flotillav1.Result)
+		results = slices.Grow(results, 1)[:len(results)+1]
+		if results[len(results)-1] == nil {
+			results[len(results)-1] = new(flotillav1.Result)
 		}
-		w := to[len(to)-1]
-		w.Status = flotillav1.Result_Status(r.Status)
-		w.Type = uint32(r.Type)
-		w.Existed = r.Existed
-		w.Version = r.Version
-		w.Value = r.Value
-		w.Number = r.Number
-		w.ExpireAtMs = r.Expires
+		result := results[len(results)-1]
+		result.Status = flotillav1.Result_Status(r.Status)
+		result.Type = uint32(r.Type)
+		result.Existed = r.Existed
+		result.Version = r.Version
+		result.Value = r.Value
+		result.Number = r.Number
+		result.ExpireAtMs = r.Expires
 	}
-	return to, true
+	return results, true
 }

@@ -28,19 +28,20 @@ type guard struct {
 	allow func(partsBytes int) error
 }
 
-// looksAt reports whether the guard checks a message.
-func (g guard) looksAt(data mem.BufferSlice) bool {
+// shouldCheck reports whether the guard checks a message.
+func (g guard) shouldCheck(data mem.BufferSlice) bool {
 	if g.allow != nil {
 		return data.Len() >= clientBytesMin
 	}
 	return g.limit > 0 && data.Len() >= guardedBytesMin
 }
 
-// decode calls unmarshal with a copy of data, unless the parts of the message would take too much memory.
-func (g guard) decode(data mem.BufferSlice, into any, unmarshal func([]byte) error) error {
+// decode calls the function unmarshal with a copy of the data, unless the parts of the message would take too much
+// memory.
+func (g guard) decode(data mem.BufferSlice, target any, unmarshal func([]byte) error) error {
 	b := data.Materialize()
-	m, is := into.(proto.Message)
-	if !is || !g.looksAt(data) {
+	m, ok := target.(proto.Message)
+	if !ok || !g.shouldCheck(data) {
 		return unmarshal(b)
 	}
 	bytes, err := PartsBytes(b, m, g.limit)
@@ -56,43 +57,44 @@ func (g guard) decode(data mem.BufferSlice, into any, unmarshal func([]byte) err
 // PartsBytes estimates the memory that the parts of an encoded message would take in m. It returns an error if that is
 // more than limit.
 func PartsBytes(encoded []byte, m proto.Message, limit int) (int, error) {
-	left := limit
-	weigh(encoded, m.ProtoReflect().Descriptor(), nestingMax, &left)
-	if left < 0 {
+	remainingBytes := limit
+	subtractPartsBytes(encoded, m.ProtoReflect().Descriptor(), nestingMax, &remainingBytes)
+	if remainingBytes < 0 {
 		return 0, fmt.Errorf("the message has too many parts: they would take more than %d MiB", limit>>20)
 	}
-	return limit - left, nil
+	return limit - remainingBytes, nil
 }
 
-// weigh subtracts the decoded size of a message's parts from *left. Like the decoder, it stops at malformed input.
-func weigh(b []byte, message protoreflect.MessageDescriptor, levels int, left *int) {
-	if levels == 0 {
-		*left = -1
+// subtractPartsBytes subtracts the decoded size of a message's parts from *remainingBytes. Like the decoder, it stops
+// at malformed input.
+func subtractPartsBytes(b []byte, message protoreflect.MessageDescriptor, levelsLeft int, remainingBytes *int) {
+	if levelsLeft == 0 {
+		*remainingBytes = -1
 	}
 	fields := message.Fields()
-	for len(b) > 0 && *left >= 0 {
-		number, kind, head := protowire.ConsumeTag(b)
-		if head < 0 {
+	for len(b) > 0 && *remainingBytes >= 0 {
+		number, kind, tagBytes := protowire.ConsumeTag(b)
+		if tagBytes < 0 {
 			return
 		}
-		size := protowire.ConsumeFieldValue(number, kind, b[head:])
+		size := protowire.ConsumeFieldValue(number, kind, b[tagBytes:])
 		if size < 0 {
 			return
 		}
 		switch f := fields.ByNumber(number); {
 		case f == nil:
 		case f.Message() != nil && kind == protowire.BytesType:
-			part, _ := protowire.ConsumeBytes(b[head:])
-			*left -= structBytes(f.Message())
-			weigh(part, f.Message(), levels-1, left)
+			part, _ := protowire.ConsumeBytes(b[tagBytes:])
+			*remainingBytes -= structBytes(f.Message())
+			subtractPartsBytes(part, f.Message(), levelsLeft-1, remainingBytes)
 		case !f.IsList():
 		case f.Kind() == protoreflect.BytesKind || f.Kind() == protoreflect.StringKind:
-			*left -= 24
+			*remainingBytes -= 24
 		default:
 			// Assume the worst case: each byte decodes to an 8-byte number.
-			*left -= 8 * size
+			*remainingBytes -= 8 * size
 		}
-		b = b[head+size:]
+		b = b[tagBytes+size:]
 	}
 }
 

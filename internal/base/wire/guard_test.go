@@ -12,7 +12,7 @@ import (
 )
 
 func TestAServerRefusesTooManyParts(t *testing.T) {
-	times := func(n int, m proto.Message) mem.BufferSlice {
+	repeated := func(n int, m proto.Message) mem.BufferSlice {
 		b, err := proto.Marshal(m)
 		if err != nil {
 			t.Fatal(err)
@@ -21,23 +21,23 @@ func TestAServerRefusesTooManyParts(t *testing.T) {
 	}
 	empty := &flotillav1.BatchRequest{Requests: []*flotillav1.Request{{}}}
 	got := new(flotillav1.BatchRequest)
-	if err := NewServerCodec(PartsBytesMax).Unmarshal(times(3_000_000, empty), got); err == nil || len(got.Requests) > 0 {
+	if err := NewServerCodec(PartsBytesMax).Unmarshal(repeated(3_000_000, empty), got); err == nil || len(got.Requests) > 0 {
 		t.Errorf("%d empty requests are decoded: %v", len(got.Requests), err)
 	}
-	if err := NewServerCodec(PartsBytesMax).Unmarshal(times(150_000, empty), got); err != nil || len(got.Requests) != 150_000 {
+	if err := NewServerCodec(PartsBytesMax).Unmarshal(repeated(150_000, empty), got); err != nil || len(got.Requests) != 150_000 {
 		t.Errorf("%d requests are decoded: %v", len(got.Requests), err)
 	}
 }
 
-// A program compares and writes each of its keys, and may use twice as many keys as a
-// request.
+// The transaction that commits Redis commands compares and writes each of their keys, and may use twice as many keys
+// as a request.
 func TestTheLargestTransactionPassesTheGuard(t *testing.T) {
 	put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}
 	part := &flotillav1.TxnPart{Compares: []*flotillav1.Compare{{}}, Ops: []*flotillav1.Op{put}}
 	b, _ := part.MarshalVT()
-	left := PartsBytesMax
-	weigh(b, part.ProtoReflect().Descriptor(), nestingMax, &left)
-	if each := PartsBytesMax - left; each*(2*limits.RequestOpsMax+1<<17) > PartsBytesMax {
-		t.Errorf("a key takes %d bytes", each)
+	remainingBytes := PartsBytesMax
+	subtractPartsBytes(b, part.ProtoReflect().Descriptor(), nestingMax, &remainingBytes)
+	if bytesPerKey := PartsBytesMax - remainingBytes; bytesPerKey*(2*limits.RequestOpsMax+1<<17) > PartsBytesMax {
+		t.Errorf("a key takes %d bytes", bytesPerKey)
 	}
 }

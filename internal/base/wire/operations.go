@@ -29,7 +29,7 @@ var (
 
 // Fields returns what both ends of a connection must know about an operation: its kind; its key, or
 // where its range begins; the value that it stores; and the size of its other names and values.
-func Fields(op *flotillav1.Op) (kind *Kind, key, value []byte, others int) {
+func Fields(op *flotillav1.Op) (kind *Kind, key, value []byte, otherBytes int) {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
 		return &opGet, o.Get.GetKey(), nil, 0
@@ -51,12 +51,12 @@ func Fields(op *flotillav1.Op) (kind *Kind, key, value []byte, others int) {
 		return &opClear, o.Clear.GetStart(), nil, len(o.Clear.GetEnd()) + len(o.Clear.GetPrefix())
 	case *flotillav1.Op_Run:
 		for _, arg := range o.Run.GetArgs() {
-			others += len(arg)
+			otherBytes += len(arg)
 		}
 		if o.Run.GetReads() {
-			return &opRunRead, nil, nil, others
+			return &opRunRead, nil, nil, otherBytes
 		}
-		return &opRun, nil, nil, others
+		return &opRun, nil, nil, otherBytes
 	}
 	return &opUnknown, nil, nil, 0
 }
@@ -72,8 +72,8 @@ func Key(op *flotillav1.Op) (key []byte, ok bool) {
 
 // Bytes is the size of all names, values and arguments of an operation.
 func Bytes(op *flotillav1.Op) int {
-	_, key, value, others := Fields(op)
-	return len(key) + len(value) + others
+	_, key, value, otherBytes := Fields(op)
+	return len(key) + len(value) + otherBytes
 }
 
 // Writes reports whether an operation may change something.

@@ -30,22 +30,22 @@ const (
 )
 
 // ReadPreface reads the first settings that a client sends. It returns the bytes that it has consumed.
-func ReadPreface(from io.Reader) (Dialer, []byte, error) {
+func ReadPreface(r io.Reader) (Dialer, []byte, error) {
 	head := make([]byte, len(prefaceText)+frameHeaderBytes)
 	text, header := head[:len(prefaceText)], head[len(prefaceText):]
-	if _, err := io.ReadFull(from, text); err != nil {
+	if _, err := io.ReadFull(r, text); err != nil {
 		return OtherDialer, nil, err
 	}
 	if string(text) != prefaceText {
 		// Let gRPC handle it. It responds before it closes the connection, which shows a TLS client what is wrong.
 		return OtherDialer, text, nil
 	}
-	if _, err := io.ReadFull(from, header); err != nil {
+	if _, err := io.ReadFull(r, header); err != nil {
 		return OtherDialer, nil, err
 	}
 	length := binary.BigEndian.Uint32(header) >> 8
 	settings := make([]byte, min(length/settingBytes, settingsMax)*settingBytes)
-	if _, err := io.ReadFull(from, settings); err != nil {
+	if _, err := io.ReadFull(r, settings); err != nil {
 		return OtherDialer, nil, err
 	}
 	return dialerOf(settings), append(head, settings...), nil

@@ -16,7 +16,7 @@ import (
 // TestConnectionsAreDirect checks that a proxy in the environment is ignored. It dials
 // 0.0.0.0, which is this machine, because gRPC never uses a proxy for 127.0.0.1.
 func TestConnectionsAreDirect(t *testing.T) {
-	var asked atomic.Int64
+	var proxyConnections atomic.Int64
 	proxy := listen(t)
 	go func() {
 		for {
@@ -24,18 +24,18 @@ func TestConnectionsAreDirect(t *testing.T) {
 			if err != nil {
 				return
 			}
-			asked.Add(1)
+			proxyConnections.Add(1)
 			conn.Close()
 		}
 	}()
 	t.Setenv("HTTPS_PROXY", "http://"+proxy.Addr().String())
 	t.Setenv("NO_PROXY", "")
 	server := grpc.NewServer(ServerOptions()...)
-	at := listen(t)
-	go server.Serve(at)
+	listener := listen(t)
+	go server.Serve(listener)
 	defer server.Stop()
 
-	_, port, _ := net.SplitHostPort(at.Addr().String())
+	_, port, _ := net.SplitHostPort(listener.Addr().String())
 	conn, err := grpc.NewClient("passthrough:///0.0.0.0:"+port, append(DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 	if err != nil {
 		t.Fatal(err)
@@ -44,12 +44,12 @@ func TestConnectionsAreDirect(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	conn.Connect()
-	for state := conn.GetState(); state != connectivity.Ready && asked.Load() == 0; state = conn.GetState() {
+	for state := conn.GetState(); state != connectivity.Ready && proxyConnections.Load() == 0; state = conn.GetState() {
 		if !conn.WaitForStateChange(ctx, state) {
 			t.Fatalf("the connection is %v", state)
 		}
 	}
-	if asked.Load() != 0 {
+	if proxyConnections.Load() != 0 {
 		t.Error("the proxy was asked")
 	}
 }

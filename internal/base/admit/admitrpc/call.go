@@ -21,16 +21,16 @@ const (
 type Call struct {
 	context.Context
 	conn *Conn
-	// single is true if the client sends only one request.
-	single bool
-	urgent bool
+	// isSingleRequest is true if the client sends only one request.
+	isSingleRequest bool
+	urgent          bool
 	// waitMax is set by LimitWaits, or nil.
 	waitMax func(length int) (time.Duration, bool)
 	// header receives the prefix of a message. A local variable would be allocated for each message.
 	header  [5]byte
 	waiting atomic.Bool
-	// uncounted is the size of the replies since the last one that was counted as unsent.
-	uncounted int
+	// uncountedBytes is the size of the replies since the last one that was counted as unsent.
+	uncountedBytes int
 
 	// mu guards the following fields. A goroutine that receives may outlive the handler.
 	mu    sync.Mutex
@@ -71,7 +71,7 @@ type callKey struct{}
 
 // Value implements context.Context.
 func (c *Call) Value(key any) any {
-	if _, is := key.(callKey); is {
+	if _, ok := key.(callKey); ok {
 		return c
 	}
 	return c.Context.Value(key)
@@ -82,18 +82,19 @@ func callOf(ctx context.Context) *Call {
 	return c
 }
 
-// Keep takes over the memory of the request that was received last. The caller must call end when the request is
-// answered, even if the call has ended by then. Further calls of end do nothing. Keep must precede the next RecvMsg.
+// Keep takes over the memory of the request that was received last. The caller must call the returned function when
+// the request is answered, even if the call has ended by then. Calling that function again does nothing. Keep must
+// precede the next RecvMsg.
 func Keep(ctx context.Context) (end func()) {
 	c := callOf(ctx)
 	if c == nil {
 		return func() {}
 	}
-	kept := c.swap(grant{})
+	requestGrant := c.swap(grant{})
 	var ended atomic.Bool
 	return func() {
 		if !ended.Swap(true) {
-			c.conn.endGrant(kept)
+			c.conn.endGrant(requestGrant)
 		}
 	}
 }
@@ -112,19 +113,18 @@ func Waiting(ctx context.Context) bool {
 	return c != nil && c.waiting.Load()
 }
 
-// Admit waits until there is memory for an unread request of the given length. It first
-// releases the memory of the previous request. asked is false if the request fits into the
-// connection's allowance.
-func (c *Call) Admit(length int) (asked bool, err error) {
+// Admit waits until there is memory for an unread request of the given length. It first releases the memory of the
+// previous request. tookPromise is false if the request fits into the connection's allowance.
+func (c *Call) Admit(length int) (tookPromise bool, err error) {
 	c.Release()
 	if c.urgent && length <= urgentBytesMax {
 		return false, nil
 	}
-	buffered := c.conn.window
-	if _, hasDeadline := c.Deadline(); c.single || hasDeadline { // The Go client sends one message on such a stream.
-		buffered = min(buffered, length)
+	bufferedBytes := c.conn.window
+	if _, hasDeadline := c.Deadline(); c.isSingleRequest || hasDeadline { // The Go client sends one message on such a stream.
+		bufferedBytes = min(bufferedBytes, length)
 	}
-	if c.single {
+	if c.isSingleRequest {
 		length += unaryLength
 	}
 	if allowance := c.conn.owner.Allowance(); length <= allowance {
@@ -134,12 +134,12 @@ func (c *Call) Admit(length int) (asked bool, err error) {
 		}
 		c.conn.allowanceUsed.Add(-int64(length))
 	}
-	return true, c.ask(length, 0, buffered)
+	return true, c.takePromise(length, 0, bufferedBytes)
 }
 
-// ask replaces the call's memory with a promise for a request and its decoded parts.
-// buffered is how much of the request may be in memory during the wait.
-func (c *Call) ask(length, parts, buffered int) error {
+// takePromise replaces the call's memory with a promise for a request and for the decodedBytes that its decoded form
+// takes. bufferedBytes is how much of the request may be in memory during the wait.
+func (c *Call) takePromise(length, decodedBytes, bufferedBytes int) error {
 	c.Release()
 	if err := c.conn.owner.CheckRequest(length); err != nil {
 		return Refusal(err)
@@ -149,12 +149,12 @@ func (c *Call) ask(length, parts, buffered int) error {
 	if c.waitMax != nil {
 		if limit, limited := c.waitMax(length); limited {
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithCancel(ctx) // With a deadline, take would subtract a margin.
+			ctx, cancel = context.WithCancel(ctx) // With a deadline, the function take would subtract a margin.
 			defer cancel()
 			defer time.AfterFunc(limit, cancel).Stop()
 		}
 	}
-	promise, err := take(ctx, c.conn.owner, length*admit.RequestCopies+parts, buffered)
+	promise, err := take(ctx, c.conn.owner, length*admit.RequestCopies+decodedBytes, bufferedBytes)
 	c.hold(grant{promise: promise})
 	return err
 }

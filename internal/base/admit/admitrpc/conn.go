@@ -42,21 +42,21 @@ func alreadyAccepted(c net.Conn) (*Conn, error) { return c.(*Conn), nil }
 
 // accept admits the connection of a client, or passes that of a node to the other server.
 func (s *Server) accept(raw net.Conn) (*Conn, error) {
-	secured, auth, err := s.options.Credentials.ServerHandshake(raw)
+	securedConn, auth, err := s.options.Credentials.ServerHandshake(raw)
 	if err != nil {
 		return nil, err
 	}
 	if s.options.MayBeNode == nil {
-		return s.Connect(secured, auth)
+		return s.Connect(securedConn, auth)
 	}
-	if err := s.greet(secured); err != nil {
+	if err := s.greet(securedConn); err != nil {
 		return nil, err
 	}
-	dialer, preface, err := wire.ReadPreface(secured)
+	dialer, preface, err := wire.ReadPreface(securedConn)
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{Conn: secured, server: s, auth: auth, unread: preface, window: s.options.WindowBytes}
+	c := &Conn{Conn: securedConn, server: s, auth: auth, unread: preface, window: s.options.WindowBytes}
 	if !s.options.MayBeNode(dialer) {
 		return c, c.register()
 	}
@@ -74,7 +74,7 @@ const emptySettings = "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
 // has sent nothing.
 func (s *Server) greet(c net.Conn) error {
 	if gate := s.options.Gate; gate != nil {
-		if now := gate.Stats(); now.Heap >= now.Limit/10*7 || now.Standing >= now.StandingLimit/8*7 {
+		if stats := gate.Stats(); stats.Heap >= stats.Limit/10*7 || stats.Standing >= stats.StandingLimit/8*7 {
 			return nil
 		}
 	}
@@ -83,9 +83,9 @@ func (s *Server) greet(c net.Conn) error {
 }
 
 // Connect admits a client's connection after its handshake. The server does this itself for the connections that it
-// serves. The caller must close the result, or secured if there is an error.
-func (s *Server) Connect(secured net.Conn, auth credentials.AuthInfo) (*Conn, error) {
-	c := &Conn{Conn: secured, server: s, auth: auth, window: s.options.WindowBytes}
+// serves. The caller must close the result. After an error it must close securedConn instead.
+func (s *Server) Connect(securedConn net.Conn, auth credentials.AuthInfo) (*Conn, error) {
+	c := &Conn{Conn: securedConn, server: s, auth: auth, window: s.options.WindowBytes}
 	return c, c.register()
 }
 
@@ -98,9 +98,9 @@ type Conn struct {
 	// unread has the bytes that were read to select the server.
 	unread []byte
 
-	// registered is nil as long as the connection may belong to a node.
-	registered atomic.Pointer[admit.Owner]
-	closed     atomic.Bool
+	// registeredOwner is nil as long as the connection may belong to a node.
+	registeredOwner atomic.Pointer[admit.Owner]
+	closed          atomic.Bool
 
 	// The first call sets the following fields.
 	identified sync.Once
@@ -128,7 +128,7 @@ func (c *Conn) register() error {
 		c.server.refusalLog.Do(func() { o.Logger.Warn("closing new connections of clients", "port", o.Port, "error", err) })
 		return Refusal(err)
 	}
-	c.registered.Store(owner)
+	c.registeredOwner.Store(owner)
 	if c.closed.Load() {
 		owner.Close()
 	}
@@ -152,17 +152,17 @@ func (c *Conn) identify(ctx context.Context) {
 	o := &c.server.options
 	if o.IsNode != nil && o.IsNode(ctx) {
 		c.fromNode = true
-		c.registered.Swap(nil).Close()
+		c.registeredOwner.Swap(nil).Close()
 		return
 	}
-	if c.registered.Load() == nil {
+	if c.registeredOwner.Load() == nil {
 		c.refusal = c.register()
 		if c.refusal != nil {
 			c.disconnect()
 			return
 		}
 	}
-	c.owner = c.registered.Load()
+	c.owner = c.registeredOwner.Load()
 	c.owner.SetUser(o.User(ctx))
 	if agent := metadata.ValueFromIncomingContext(ctx, "user-agent"); len(agent) > 0 {
 		c.owner.SetName(agent[0])
@@ -177,7 +177,7 @@ func (c *Conn) Read(b []byte) (n int, err error) {
 	} else {
 		n, err = c.Conn.Read(b)
 	}
-	c.registered.Load().CountReceived(n)
+	c.registeredOwner.Load().CountReceived(n)
 	return n, err
 }
 
@@ -185,7 +185,7 @@ func (c *Conn) Read(b []byte) (n int, err error) {
 func (c *Conn) Write(b []byte) (written int, err error) {
 	for piece := range slices.Chunk(b, admit.Small) {
 		n, err := c.Conn.Write(piece)
-		c.registered.Load().CountSent(n)
+		c.registeredOwner.Load().CountSent(n)
 		written += n
 		if err != nil {
 			return written, err
@@ -197,7 +197,7 @@ func (c *Conn) Write(b []byte) (written int, err error) {
 // Close implements net.Conn.
 func (c *Conn) Close() error {
 	c.closed.Store(true)
-	c.registered.Load().Close()
+	c.registeredOwner.Load().Close()
 	return c.Conn.Close()
 }
 
@@ -217,10 +217,10 @@ func (c *Conn) Peer() *peer.Peer {
 }
 
 func connOf(ctx context.Context) *Conn {
-	from, known := peer.FromContext(ctx)
-	if !known {
+	client, ok := peer.FromContext(ctx)
+	if !ok {
 		return nil
 	}
-	addr, _ := from.LocalAddr.(connAddr)
+	addr, _ := client.LocalAddr.(connAddr)
 	return addr.conn
 }

@@ -6,8 +6,9 @@
 //
 // # Requests
 //
-// The server reads the length of a message first. If the message exceeds what is left of the connection's allowance,
-// it waits for a promise before the body is read. The memory of a request is held
+// The server reads the length of a message first. A connection may have some bytes of requests in progress without
+// asking the gate: its allowance. If the message exceeds what is left of that, it waits for a reservation of memory
+// (an [admit.Promise]) before the body is read. The memory of a request is held
 //
 //   - in a unary call, until the reply is encoded;
 //   - in a stream of requests, until the next RecvMsg;

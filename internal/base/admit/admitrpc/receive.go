@@ -27,18 +27,18 @@ type transportStream interface {
 
 const gzipEncoding = "gzip"
 
-// receive reads the next request into m. standard is gRPC's own way to do that.
-func (c *Call) receive(m any, standard func(any) error) error {
+// receive reads the next request into m. grpcReceive is gRPC's own function for that, which is the fallback.
+func (c *Call) receive(m any, grpcReceive func(any) error) error {
 	defer c.waiting.Store(false)
-	from, ok := grpc.ServerTransportStreamFromContext(c.Context).(transportStream)
-	if !ok || !isKnownEncoding(from.RecvCompress()) {
-		return c.receiveBeforeAsking(m, standard)
+	source, ok := grpc.ServerTransportStreamFromContext(c.Context).(transportStream)
+	if !ok || !isKnownEncoding(source.RecvCompress()) {
+		return c.receiveBeforeAsking(m, grpcReceive)
 	}
-	length, compressed, err := c.readHeader(from)
+	length, compressed, err := c.readHeader(source)
 	if err != nil {
 		return err
 	}
-	body, err := c.readBody(from, length)
+	body, err := c.readBody(source, length)
 	if err != nil {
 		return err
 	}
@@ -55,8 +55,8 @@ func isKnownEncoding(name string) bool {
 
 // receiveBeforeAsking is the fallback of receive. It reads a request before admitting it,
 // so it bounds only the memory for processing the request.
-func (c *Call) receiveBeforeAsking(m any, standard func(any) error) error {
-	if err := standard(m); err != nil {
+func (c *Call) receiveBeforeAsking(m any, grpcReceive func(any) error) error {
+	if err := grpcReceive(m); err != nil {
 		return err
 	}
 	message, _ := m.(proto.Message)
@@ -64,18 +64,18 @@ func (c *Call) receiveBeforeAsking(m any, standard func(any) error) error {
 	return err
 }
 
-func (c *Call) readHeader(from transportStream) (length int, compressed bool, err error) {
-	if err := from.ReadMessageHeader(c.header[:]); err != nil {
-		if errors.Is(err, io.EOF) && !c.single {
+func (c *Call) readHeader(source transportStream) (length int, compressed bool, err error) {
+	if err := source.ReadMessageHeader(c.header[:]); err != nil {
+		if errors.Is(err, io.EOF) && !c.isSingleRequest {
 			return 0, false, io.EOF
 		}
 		return 0, false, readError(err)
 	}
-	format, announced := c.header[0], int64(binary.BigEndian.Uint32(c.header[1:]))
-	if format > 1 || format == 1 && from.RecvCompress() != gzipEncoding {
+	format, declaredLength := c.header[0], int64(binary.BigEndian.Uint32(c.header[1:]))
+	if format > 1 || format == 1 && source.RecvCompress() != gzipEncoding {
 		return 0, false, status.Errorf(codes.Internal, "grpc: received unexpected payload format %d", format)
 	}
-	return int(announced), format == 1, c.checkLength("message", announced)
+	return int(declaredLength), format == 1, c.checkLength("message", declaredLength)
 }
 
 // checkLength refuses a message that is too large. It uses gRPC's wording, because clients
@@ -88,33 +88,34 @@ func (c *Call) checkLength(what string, length int64) error {
 }
 
 // readBody waits for memory, and then lets the client send the message.
-func (c *Call) readBody(from transportStream, length int) (mem.BufferSlice, error) {
-	asked, err := c.Admit(length)
+func (c *Call) readBody(source transportStream, length int) (mem.BufferSlice, error) {
+	tookPromise, err := c.Admit(length)
 	if err != nil {
 		return nil, err
 	}
-	if asked {
+	if tookPromise {
 		c.conn.owner.AddPending(length + unaryLength)
 		defer c.conn.owner.AddPending(-length - unaryLength)
 	}
-	if !asked || length < uploadBytesMin {
-		return readMessage(from, length, c.single, c.header[:])
+	if !tookPromise || length < uploadBytesMin {
+		return readMessage(source, length, c.isSingleRequest, c.header[:])
 	}
 	return c.conn.uploads.read(func() (mem.BufferSlice, error) {
-		return readMessage(from, length, c.single, c.header[:])
+		return readMessage(source, length, c.isSingleRequest, c.header[:])
 	})
 }
 
-// readMessage reads the body of a message. If last is true, it also reads the end of the stream, into header.
-func readMessage(from transportStream, length int, last bool, header []byte) (mem.BufferSlice, error) {
-	body, err := from.Read(length)
+// readMessage reads the body of a message. If isLast is true, it also checks that the stream ends there, and uses the
+// buffer header for that read.
+func readMessage(source transportStream, length int, isLast bool, header []byte) (mem.BufferSlice, error) {
+	body, err := source.Read(length)
 	if err != nil {
 		return nil, readError(err)
 	}
-	if !last {
+	if !isLast {
 		return body, nil
 	}
-	err = from.ReadMessageHeader(header)
+	err = source.ReadMessageHeader(header)
 	if errors.Is(err, io.EOF) {
 		return body, nil
 	}
@@ -150,7 +151,7 @@ func (c *Call) decodeGzip(body mem.BufferSlice, m any) error {
 	case length <= admit.Small:
 		_, err = c.Admit(int(length))
 	case !c.grow(max(int(length)-body.Len(), 0) * admit.RequestCopies):
-		err = c.askAgain(int(length), 0, body)
+		err = c.takeLargerPromise(int(length), 0, body)
 	}
 	if err != nil {
 		return err
@@ -179,25 +180,25 @@ func gunzip(body mem.BufferSlice, read func(io.Reader) error) error {
 	return nil
 }
 
-// decode decodes a message. The promise for a request covers decoded parts up to the
-// request's own length.
+// decode decodes a message. The promise for a request already covers a decoded form that is as large as the request
+// itself. A larger one needs more memory.
 func (c *Call) decode(body mem.BufferSlice, m any) error {
-	var refused error
-	err := c.conn.server.codec.UnmarshalIf(body, m, func(parts int) error {
-		if parts > body.Len() && !c.grow(parts) {
-			refused = c.askAgain(body.Len(), parts, body)
+	var admissionErr error
+	err := c.conn.server.codec.UnmarshalIf(body, m, func(decodedBytes int) error {
+		if decodedBytes > body.Len() && !c.grow(decodedBytes) {
+			admissionErr = c.takeLargerPromise(body.Len(), decodedBytes, body)
 		}
-		return refused
+		return admissionErr
 	})
-	if err != nil && refused == nil {
+	if err != nil && admissionErr == nil {
 		return status.Errorf(codes.Internal, "grpc: failed to unmarshal the received message: %v", err)
 	}
-	return refused
+	return admissionErr
 }
 
-// askAgain waits for the memory of a request that has turned out to need more. While it
+// takeLargerPromise waits for the memory of a request that has turned out to need more. While it
 // waits, it reserves only a part of a huge body. Otherwise the reservation would fail, and
 // the request could never run.
-func (c *Call) askAgain(length, parts int, body mem.BufferSlice) error {
-	return c.ask(length, parts, min(body.Len(), c.conn.server.options.Gate.Share(16)))
+func (c *Call) takeLargerPromise(length, decodedBytes int, body mem.BufferSlice) error {
+	return c.takePromise(length, decodedBytes, min(body.Len(), c.conn.server.options.Gate.Share(16)))
 }

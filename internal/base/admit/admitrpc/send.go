@@ -21,10 +21,10 @@ func (c *Call) encode(reply any) (wire.Encoded, error) {
 	if err != nil {
 		return nil, status.Errorf(codes.Internal, "grpc: error while marshaling: %v", err)
 	}
-	c.uncounted += pieces.Len()
-	if c.uncounted >= countedBytesMin {
-		pieces = append(slices.Clip(pieces), c.conn.newEndMarker(c.uncounted)) // Other streams may share the slice.
-		c.uncounted = 0
+	c.uncountedBytes += pieces.Len()
+	if c.uncountedBytes >= countedBytesMin {
+		pieces = append(slices.Clip(pieces), c.conn.newEndMarker(c.uncountedBytes)) // Other streams may share the slice.
+		c.uncountedBytes = 0
 	}
 	return wire.Encoded(pieces), nil
 }

@@ -53,17 +53,17 @@ type Server struct {
 	refusalLog rate.Sometimes
 }
 
-// NewServer returns a server. Interceptors in more must be chained ones, and run after the admission. The windows in
-// more apply to nodes.
-func NewServer(o Options, more ...grpc.ServerOption) *Server {
+// NewServer returns a server. Interceptors in grpcOptions must be chained ones, and run after the admission. Window
+// sizes in grpcOptions apply only to the connections of nodes.
+func NewServer(o Options, grpcOptions ...grpc.ServerOption) *Server {
 	s := &Server{
 		options:    o,
 		codec:      wire.NewServerCodec(o.PartsBytesMax),
 		nodeConns:  NewBranch(context.Background(), new(net.TCPAddr)),
 		refusalLog: rate.Sometimes{Interval: time.Minute},
 	}
-	newServer := func(own ...grpc.ServerOption) *grpc.Server {
-		return grpc.NewServer(slices.Concat(more, own, []grpc.ServerOption{
+	newServer := func(specificOptions ...grpc.ServerOption) *grpc.Server {
+		return grpc.NewServer(slices.Concat(grpcOptions, specificOptions, []grpc.ServerOption{
 			grpc.StreamInterceptor(s.interceptStream),
 			grpc.ForceServerCodecV2(s.codec),
 			grpc.MaxRecvMsgSize(o.MessageBytesMax),
@@ -124,7 +124,7 @@ func (s *Server) wrapUnary(handle grpc.MethodHandler) grpc.MethodHandler {
 		}
 		defer call.End()
 		call.conn.owner.CountRequests(1)
-		call.single = true
+		call.isSingleRequest = true
 		growStack(0)
 		reply, err := handle(service, call, func(m any) error { return call.receive(m, decode) }, intercept)
 		if err != nil {
@@ -154,7 +154,7 @@ func (s *Server) interceptStream(service any, inner grpc.ServerStream, info *grp
 		return handle(service, inner)
 	}
 	defer call.End()
-	call.single = !info.IsClientStream
+	call.isSingleRequest = !info.IsClientStream
 	call.urgent = slices.Contains(s.options.Urgent, info.FullMethod)
 	return handle(service, &stream{ServerStream: inner, call: call})
 }
@@ -177,7 +177,7 @@ func (s *stream) RecvMsg(m any) error {
 	}
 	s.call.Release()
 	s.failure = s.call.receive(m, s.ServerStream.RecvMsg)
-	if s.failure != nil || s.call.single {
+	if s.failure != nil || s.call.isSingleRequest {
 		s.call.Release()
 	}
 	return s.failure

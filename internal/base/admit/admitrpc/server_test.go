@@ -23,24 +23,24 @@ func TestGRPCLetsUsReadTheLengthFirst(t *testing.T) {
 	withServer(t, func(w *world) {
 		w.heap.Store(fullHeap)
 		conn := w.dial()
-		ended := startCall(w.Context(), conn, request(large))
-		if sent := w.network.Sent(clientIP, serverIP); len(ended) > 0 || sent > 70<<10 {
+		result := startCall(w.Context(), conn, request(largeBytes))
+		if sent := w.network.Sent(clientIP, serverIP); len(result) > 0 || sent > 70<<10 {
 			w.Fatalf("the client has sent %d bytes to a full node: does gRPC's stream still implement transportStream?", sent)
 		}
 		w.must(<-startCall(w.Context(), conn, request(100)))
 		w.heap.Store(0)
-		w.must(<-ended)
+		w.must(<-result)
 	})
 }
 
 func TestTheFallbackAsksAfterReading(t *testing.T) {
 	withServer(t, func(w *world) {
-		_, far := w.open(w.dial())
-		call, err := BeginCall(grpc.NewContextWithServerTransportStream(far.Context(), nil))
+		_, serverEnd := w.open(w.dial())
+		call, err := BeginCall(grpc.NewContextWithServerTransportStream(serverEnd.Context(), nil))
 		w.must(err)
 		defer call.End()
-		w.must(call.receive(request(large), func(any) error { return nil }))
-		if promised := w.gate.Stats().Promised; promised < admit.RequestCopies*large {
+		w.must(call.receive(request(largeBytes), func(any) error { return nil }))
+		if promised := w.gate.Stats().Promised; promised < admit.RequestCopies*largeBytes {
 			w.Errorf("%d bytes are promised", promised)
 		}
 	})
@@ -52,7 +52,7 @@ func TestRefusalsAreClearAndHaveNoEffect(t *testing.T) {
 		code  codes.Code
 		text  string
 	}{
-		{large, codes.Unavailable, "had no effect"},
+		{largeBytes, codes.Unavailable, "had no effect"},
 		{14 << 20, codes.ResourceExhausted, "--memory"},
 		{17 << 20, codes.ResourceExhausted, "larger than max"},
 	} {
@@ -89,11 +89,11 @@ func TestStreamsShareTheAllowance(t *testing.T) {
 		w.heap.Store(fullHeap)
 		conn := w.dial()
 		for _, waits := range []bool{false, true} {
-			near, far := w.open(conn)
-			w.must(near.Send(batch(admit.Small * 2 / 3)))
-			received := startReceiving(far)
-			if Waiting(far.Context()) != waits || (len(received) == 0) != waits {
-				w.Errorf("Waiting is %v and %d messages have arrived, want waiting: %v", Waiting(far.Context()), len(received), waits)
+			clientEnd, serverEnd := w.open(conn)
+			w.must(clientEnd.Send(batch(admit.Small * 2 / 3)))
+			received := startReceiving(serverEnd)
+			if Waiting(serverEnd.Context()) != waits || (len(received) == 0) != waits {
+				w.Errorf("Waiting is %v and %d messages have arrived, want waiting: %v", Waiting(serverEnd.Context()), len(received), waits)
 			}
 		}
 	})
@@ -102,16 +102,16 @@ func TestStreamsShareTheAllowance(t *testing.T) {
 func TestAPromiseLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
 	for _, keeps := range []bool{false, true} {
 		withServer(t, func(w *world) {
-			near, far := w.open(w.dial())
-			w.must(near.Send(batch(large)))
-			w.must(<-startReceiving(far))
-			if w.gate.Stats().Promised < admit.RequestCopies*large || Waiting(far.Context()) {
+			clientEnd, serverEnd := w.open(w.dial())
+			w.must(clientEnd.Send(batch(largeBytes)))
+			w.must(<-startReceiving(serverEnd))
+			if w.gate.Stats().Promised < admit.RequestCopies*largeBytes || Waiting(serverEnd.Context()) {
 				w.Errorf("after a large message: %+v", w.gate.Stats())
 			}
 			if keeps {
-				defer Keep(far.Context())()
+				defer Keep(serverEnd.Context())()
 			}
-			startReceiving(far)
+			startReceiving(serverEnd)
 			if promised := w.gate.Stats().Promised; (promised > 0) != keeps {
 				w.Errorf("kept: %v, and %d bytes are promised", keeps, promised)
 			}
@@ -121,13 +121,13 @@ func TestAPromiseLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
 
 func TestWaitersAreBounded(t *testing.T) {
 	withServer(t, func(w *world) {
-		near, far := w.open(w.dial())
-		for admit.OwnerOf(far.Context()).Reserve(admit.Small) == nil {
+		clientEnd, serverEnd := w.open(w.dial())
+		for admit.OwnerOf(serverEnd.Context()).Reserve(admit.Small) == nil {
 		}
 		w.heap.Store(fullHeap)
-		w.must(near.Send(batch(large)))
+		w.must(clientEnd.Send(batch(largeBytes)))
 		for range 2 {
-			if err := <-startReceiving(far); !errors.Is(err, errTooManyWaiters) {
+			if err := <-startReceiving(serverEnd); !errors.Is(err, errTooManyWaiters) {
 				w.Errorf("without room for its window: %v", err)
 			}
 		}
@@ -141,19 +141,19 @@ func TestARequestCountsAsWhatItBecomes(t *testing.T) {
 		option  grpc.DialOption
 		message *flotillav1.BatchRequest
 	}{
-		"gzip":  {gzipped, batch(large)},
+		"gzip":  {gzipped, batch(largeBytes)},
 		"parts": {grpc.EmptyDialOption{}, &flotillav1.BatchRequest{Requests: slices.Repeat([]*flotillav1.Request{{}}, 40_000)}},
 	} {
 		withServer(t, func(w *world) {
-			near, far := w.open(w.dial(test.option))
-			other, _ := admit.OwnerOf(far.Context()).TryTake(w.gate.Stats().Free - large)
-			w.must(near.Send(test.message))
+			clientEnd, serverEnd := w.open(w.dial(test.option))
+			otherPromise, _ := admit.OwnerOf(serverEnd.Context()).TryTake(w.gate.Stats().Free - largeBytes)
+			w.must(clientEnd.Send(test.message))
 			got := new(flotillav1.BatchRequest)
-			received := start(func() error { return far.RecvMsg(got) })
+			received := start(func() error { return serverEnd.RecvMsg(got) })
 			if len(received) > 0 {
 				w.Errorf("%s: the request has not waited", name)
 			}
-			other.End()
+			otherPromise.End()
 			if err := <-received; err != nil || got.SizeVT() != test.message.SizeVT() {
 				w.Errorf("%s: %d bytes have arrived: %v", name, got.SizeVT(), err)
 			}
@@ -163,13 +163,13 @@ func TestARequestCountsAsWhatItBecomes(t *testing.T) {
 
 func TestAReplyIsUnsentUntilItIsRead(t *testing.T) {
 	withServer(t, func(w *world) {
-		near, far := w.open(w.dial(grpc.WithStaticStreamWindowSize(64 << 10)))
-		w.must(far.Send(&flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Frame: make([]byte, large)}}}))
+		clientEnd, serverEnd := w.open(w.dial(grpc.WithStaticStreamWindowSize(64 << 10)))
+		w.must(serverEnd.Send(&flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Frame: make([]byte, largeBytes)}}}))
 		settle()
-		before := Unsent(far.Context())
-		_, err := near.Recv()
+		before := Unsent(serverEnd.Context())
+		_, err := clientEnd.Recv()
 		settle()
-		if after := Unsent(far.Context()); err != nil || before < large || after != 0 {
+		if after := Unsent(serverEnd.Context()); err != nil || before < largeBytes || after != 0 {
 			w.Errorf("%d bytes are unsent before, and %d after: %v", before, after, err)
 		}
 	})
@@ -177,7 +177,7 @@ func TestAReplyIsUnsentUntilItIsRead(t *testing.T) {
 
 func TestAReplyThatGRPCDropsIsNotUnsent(t *testing.T) {
 	c := new(Conn)
-	c.newEndMarker(large)
+	c.newEndMarker(largeBytes)
 	wait.For(t, "the reply is forgotten", func() bool {
 		runtime.GC()
 		return c.unsent.Load() == 0
@@ -186,44 +186,44 @@ func TestAReplyThatGRPCDropsIsNotUnsent(t *testing.T) {
 
 func TestAStalledClientIsDisconnectedIfOthersWait(t *testing.T) {
 	withServer(t, func(w *world) {
-		_, far := w.open(w.dial(grpc.WithStaticStreamWindowSize(64 << 10)))
+		_, serverEnd := w.open(w.dial(grpc.WithStaticStreamWindowSize(64 << 10)))
 		_, other := w.open(w.dial())
-		w.must(far.Send(&flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Frame: make([]byte, large)}}}))
+		w.must(serverEnd.Send(&flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Frame: make([]byte, largeBytes)}}}))
 		time.Sleep(2 * admit.StallTime)
-		w.must(far.Context().Err())
+		w.must(serverEnd.Context().Err())
 		w.heap.Store(fullHeap)
-		go Take(other.Context(), large)
+		go Take(other.Context(), largeBytes)
 		time.Sleep(2 * admit.StallTime)
-		if far.Context().Err() == nil || other.Context().Err() != nil {
-			w.Errorf("the client that has stopped reading: %v; the other: %v", far.Context().Err(), other.Context().Err())
+		if serverEnd.Context().Err() == nil || other.Context().Err() != nil {
+			w.Errorf("the client that has stopped reading: %v; the other: %v", serverEnd.Context().Err(), other.Context().Err())
 		}
 	})
 }
 
 func TestAStalledRequestIsRefusedIfOthersWait(t *testing.T) {
 	withServer(t, func(w *world) {
-		near, far := w.open(w.dial())
+		clientEnd, serverEnd := w.open(w.dial())
 		_, other := w.open(w.dial())
-		w.must(near.Send(batch(large)))
+		w.must(clientEnd.Send(batch(largeBytes)))
 		settle()
 		w.network.Cut(clientIP, serverIP)
-		received := startReceiving(far)
+		received := startReceiving(serverEnd)
 		time.Sleep(2 * admit.StallTime)
 		if len(received) > 0 {
 			w.Fatalf("the request has ended although nobody waits: %v", <-received)
 		}
 		w.heap.Store(fullHeap)
-		go Take(other.Context(), large)
-		if err := <-received; !errors.Is(err, errStalled) || far.Context().Err() != nil {
-			w.Errorf("the request has ended with %v, and its stream with %v", err, far.Context().Err())
+		go Take(other.Context(), largeBytes)
+		if err := <-received; !errors.Is(err, errStalled) || serverEnd.Context().Err() != nil {
+			w.Errorf("the request has ended with %v, and its stream with %v", err, serverEnd.Context().Err())
 		}
 	})
 }
 
 func TestOnlyNodesGetIntoAnExhaustedNode(t *testing.T) {
 	withServer(t, func(w *world) {
-		w.heap.Store(memory)
-		w.must(<-startCall(w.Context(), w.dial(wire.NodeDialOptions()...), request(large)))
+		w.heap.Store(budgetBytes)
+		w.must(<-startCall(w.Context(), w.dial(wire.NodeDialOptions()...), request(largeBytes)))
 		likeANode := append(wire.NodeDialOptions(), grpc.WithUserAgent("a client"))
 		for _, conn := range []*grpc.ClientConn{w.dial(), w.dial(likeANode...)} {
 			if err := <-startCall(w.Context(), conn, request(1)); status.Code(err) != codes.Unavailable {
@@ -238,12 +238,12 @@ func TestOnlyClientsAreListed(t *testing.T) {
 		for _, options := range [][]grpc.DialOption{{grpc.WithUserAgent("billing")}, {grpc.WithUserAgent(wire.NodeAgent)}, wire.NodeDialOptions()} {
 			conn := w.dial(options...)
 			w.open(conn)
-			time.AfterFunc(time.Second, func() { startCall(w.Context(), conn, request(large)) })
+			time.AfterFunc(time.Second, func() { startCall(w.Context(), conn, request(largeBytes)) })
 		}
 		clients, err := w.gate.Sample(w.Context(), time.Minute)
 		w.must(err)
 		usage := clients[admit.Client{Port: admit.GRPC, User: "ada", Host: clientIP, Name: "billing grpc-go/" + grpc.Version}]
-		if len(clients) != 1 || usage.Requests != 1 || usage.ReceivedBytes < large || usage.SentBytes < large {
+		if len(clients) != 1 || usage.Requests != 1 || usage.ReceivedBytes < largeBytes || usage.SentBytes < largeBytes {
 			w.Errorf("the clients are %+v", clients)
 		}
 	})
@@ -255,22 +255,22 @@ func TestADistantNodeIsNoSlowerThanWithoutAdmission(t *testing.T) {
 		withServerOf(t, newServer, func(w *world) {
 			w.network.Delay(clientIP, serverIP, 50*time.Millisecond)
 			w.network.Delay(serverIP, clientIP, 50*time.Millisecond)
-			near, far := w.open(w.dial(wire.NodeDialOptions()...))
+			clientEnd, serverEnd := w.open(w.dial(wire.NodeDialOptions()...))
 			began := time.Now()
 			go func() {
-				for i := 0; i < messages && near.Send(batch(bytes)) == nil; i++ {
+				for i := 0; i < messages && clientEnd.Send(batch(bytes)) == nil; i++ {
 				}
 			}()
 			for range messages {
-				w.must(far.RecvMsg(new(flotillav1.BatchRequest)))
+				w.must(serverEnd.RecvMsg(new(flotillav1.BatchRequest)))
 			}
 			took = time.Since(began)
 		})
 		return took
 	}
-	without, with := measure(newPlainServer), measure(newAdmittingServer)
-	t.Logf("%v without admission, %v with it", without, with)
-	if with > 2*without { // With the window of a client, each message or two would take a round trip.
+	plainTime, admittedTime := measure(newPlainServer), measure(newAdmittingServer)
+	t.Logf("%v without admission, %v with it", plainTime, admittedTime)
+	if admittedTime > 2*plainTime { // With the window of a client, each message or two would take a round trip.
 		t.Error("admission slows a node down")
 	}
 }

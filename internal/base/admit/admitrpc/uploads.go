@@ -22,9 +22,9 @@ type uploads struct {
 	aborts map[chan struct{}]struct{}
 }
 
-// read returns the result of receive, or a Refusal after abort. gRPC cannot interrupt
-// receive. After an abort it therefore keeps running until the stream ends, and its result
-// is left to the garbage collector.
+// read calls the function receive and returns its result, or a Refusal if the upload is aborted. gRPC cannot interrupt
+// that function. After an abort it therefore keeps running until the stream ends, and its result is left to the
+// garbage collector.
 func (u *uploads) read(receive func() (mem.BufferSlice, error)) (mem.BufferSlice, error) {
 	aborted := u.add()
 	defer u.remove(aborted)

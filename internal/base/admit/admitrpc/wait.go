@@ -22,14 +22,14 @@ func Take(ctx context.Context, bytes int) (*admit.Promise, error) {
 
 // take waits for a promise. Meanwhile it reserves the memory that the waiting call
 // occupies, so that waiters cannot fill the heap.
-func take(ctx context.Context, owner *admit.Owner, bytes, buffered int) (*admit.Promise, error) {
+func take(ctx context.Context, owner *admit.Owner, bytes, bufferedBytes int) (*admit.Promise, error) {
 	if promise, granted := owner.TryTake(bytes); granted {
 		return promise, nil
 	}
-	if err := owner.Reserve(callBytes + buffered); err != nil {
+	if err := owner.Reserve(callBytes + bufferedBytes); err != nil {
 		return nil, Refusal(errTooManyWaiters)
 	}
-	defer owner.Release(callBytes + buffered)
+	defer owner.Release(callBytes + bufferedBytes)
 	ctx, cancel := admit.BeforeDeadline(ctx, bytes/admit.RequestCopies)
 	defer cancel()
 	promise, err := owner.Take(ctx, bytes)

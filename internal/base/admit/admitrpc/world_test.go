@@ -20,10 +20,10 @@ import (
 )
 
 const (
-	memory = 100 << 20
+	budgetBytes = 100 << 20
 	// fullHeap leaves room for waiters and connections, but for no promise.
-	fullHeap = 70 << 20
-	large    = 1 << 20
+	fullHeap   = 70 << 20
+	largeBytes = 1 << 20
 
 	serverIP, clientIP = "10.0.0.1", "10.0.0.2"
 	serverAddr         = serverIP + ":1"
@@ -90,7 +90,7 @@ func withServerOf(t *testing.T, newServer func(*admit.Gate) anyServer, test func
 		w := &world{T: t, network: memnet.New()}
 		w.client = w.network.Host(clientIP)
 		w.streams = make(chan flotillav1.KV_BatchServer)
-		w.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: memory}, Heap: &w.heap})
+		w.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: budgetBytes}, Heap: &w.heap})
 		listener, err := w.network.Host(serverIP).Listen(t.Context(), "tcp", serverAddr)
 		w.must(err)
 		server := newServer(w.gate)
@@ -140,10 +140,10 @@ func batch(bytes int) *flotillav1.BatchRequest {
 
 // start runs a function in the background, and waits until it has ended or blocks.
 func start(do func() error) <-chan error {
-	ended := make(chan error, 1)
-	go func() { ended <- do() }()
+	result := make(chan error, 1)
+	go func() { result <- do() }()
 	settle()
-	return ended
+	return result
 }
 
 func startCall(ctx context.Context, conn *grpc.ClientConn, q *flotillav1.Request) <-chan error {

@@ -28,15 +28,15 @@ func (i *inode) clone() *inode {
 	return &inode{cache: bytes.Clone(i.cache), disk: bytes.Clone(i.disk), dirty: maps.Clone(i.dirty)}
 }
 
-func (i *inode) writeAt(p []byte, at int) {
+func (i *inode) writeAt(p []byte, offset int) {
 	if len(p) == 0 {
 		return
 	}
-	if grow := at + len(p) - len(i.cache); grow > 0 {
-		i.cache = append(i.cache, make([]byte, grow)...)
+	if missingBytes := offset + len(p) - len(i.cache); missingBytes > 0 {
+		i.cache = append(i.cache, make([]byte, missingBytes)...)
 	}
-	copy(i.cache[at:], p)
-	for block := at / blockBytes; block*blockBytes < at+len(p); block++ {
+	copy(i.cache[offset:], p)
+	for block := offset / blockBytes; block*blockBytes < offset+len(p); block++ {
 		i.dirty[block] = true
 	}
 }
@@ -68,37 +68,37 @@ func (i *inode) evict(rng *rand.Rand, percent int) {
 // copyBlock copies a block. Bytes beyond the end of the source are zero.
 func copyBlock(to, from []byte, block int) []byte {
 	content := make([]byte, blockBytes)
-	at := block * blockBytes
-	size := copy(content, from[min(at, len(from)):])
-	if grow := at + size - len(to); grow > 0 {
-		to = append(to, make([]byte, grow)...)
+	offset := block * blockBytes
+	size := copy(content, from[min(offset, len(from)):])
+	if missingBytes := offset + size - len(to); missingBytes > 0 {
+		to = append(to, make([]byte, missingBytes)...)
 	}
-	copy(to[min(at, len(to)):], content)
+	copy(to[min(offset, len(to)):], content)
 	return to
 }
 
 // file is an open file.
 type file struct {
 	vfs.File
-	fs    *FS
-	name  string
-	inode *inode
-	at    int
+	fs     *FS
+	name   string
+	inode  *inode
+	offset int
 }
 
 func (f *file) Read(p []byte) (int, error) {
-	n, err := f.ReadAt(p, int64(f.at))
-	f.at += n
+	n, err := f.ReadAt(p, int64(f.offset))
+	f.offset += n
 	if n > 0 {
 		err = nil
 	}
 	return n, err
 }
 
-func (f *file) ReadAt(p []byte, at int64) (int, error) {
+func (f *file) ReadAt(p []byte, offset int64) (int, error) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	n := copy(p, f.inode.cache[min(int(at), len(f.inode.cache)):])
+	n := copy(p, f.inode.cache[min(int(offset), len(f.inode.cache)):])
 	if n < len(p) {
 		return n, io.EOF
 	}
@@ -106,15 +106,15 @@ func (f *file) ReadAt(p []byte, at int64) (int, error) {
 }
 
 func (f *file) Write(p []byte) (int, error) {
-	n, err := f.WriteAt(p, int64(f.at))
-	f.at += n
+	n, err := f.WriteAt(p, int64(f.offset))
+	f.offset += n
 	return n, err
 }
 
-func (f *file) WriteAt(p []byte, at int64) (int, error) {
+func (f *file) WriteAt(p []byte, offset int64) (int, error) {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	f.inode.writeAt(p, int(at))
+	f.inode.writeAt(p, int(offset))
 	return len(p), nil
 }
 
@@ -135,16 +135,16 @@ func (f *file) Stat() (vfs.FileInfo, error) {
 	info, err := f.File.Stat()
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
-	return sized{info, int64(len(f.inode.cache))}, err
+	return sizedFileInfo{info, int64(len(f.inode.cache))}, err
 }
 
-// sized is a FileInfo with the right size.
-type sized struct {
+// sizedFileInfo is a FileInfo with the right size.
+type sizedFileInfo struct {
 	vfs.FileInfo
 	size int64
 }
 
-func (s sized) Size() int64 { return s.size }
+func (s sizedFileInfo) Size() int64 { return s.size }
 
 // Stat implements vfs.FS.
 func (fs *FS) Stat(name string) (vfs.FileInfo, error) {
@@ -155,7 +155,7 @@ func (fs *FS) Stat(name string) (vfs.FileInfo, error) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	if i := fs.files[clean(name)]; i != nil {
-		return sized{info, int64(len(i.cache))}, nil
+		return sizedFileInfo{info, int64(len(i.cache))}, nil
 	}
 	return info, nil
 }

@@ -23,9 +23,9 @@ type FS struct {
 	// synced holds the entries of each directory at its last sync. A nil inode is a
 	// directory.
 	synced map[string]map[string]*inode
-	// fails is the argument of FailSync.
-	fails  func(name string) bool
-	failed bool
+	// shouldFail is the argument of FailSync.
+	shouldFail func(name string) bool
+	failed     bool
 }
 
 // New returns an empty file system. The seed decides what reaches the disk without a successful sync.
@@ -41,7 +41,7 @@ func New(seed uint64) *FS {
 func (fs *FS) FailSync(matches func(name string) bool) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	fs.fails = matches
+	fs.shouldFail = matches
 	fs.failed = false
 }
 
@@ -54,42 +54,42 @@ func (fs *FS) Failed() bool {
 
 // mustFail reports whether this sync fails. The caller holds mu.
 func (fs *FS) mustFail(name string) bool {
-	if fs.fails == nil || !fs.fails(name) {
+	if fs.shouldFail == nil || !fs.shouldFail(name) {
 		return false
 	}
-	fs.fails = nil
+	fs.shouldFail = nil
 	fs.failed = true
 	return true
 }
 
 // AfterKill returns the file system that the next process finds if all processes end now.
-// evicted is the probability, in percent, that the kernel has dropped a clean page.
-func (fs *FS) AfterKill(evicted int) *FS {
+// evictPercent is the probability, in percent, that the kernel has dropped a clean page.
+func (fs *FS) AfterKill(evictPercent int) *FS {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	next, copies := New(fs.rng.Uint64()), copier{}
 	fs.copyDirs(next, ".")
 	for name, i := range fs.files {
-		next.adopt(name, copies.of(i))
+		next.adopt(name, copies.copyOf(i))
 	}
 	for dir, entries := range fs.synced {
-		next.synced[dir] = copies.entries(entries)
+		next.synced[dir] = copies.copyEntries(entries)
 	}
 	for _, i := range copies {
-		i.evict(fs.rng, evicted)
+		i.evict(fs.rng, evictPercent)
 	}
 	return next
 }
 
-// AfterPowerCut returns the content of the disk if the power fails now. written is the
-// probability, in percent, that an unsynced block has reached the disk.
-func (fs *FS) AfterPowerCut(written int) *FS {
+// AfterPowerCut returns the content of the disk if the power fails now. writtenPercent is the probability that an
+// unsynced block has reached the disk.
+func (fs *FS) AfterPowerCut(writtenPercent int) *FS {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	next, copies := New(fs.rng.Uint64()), copier{}
 	fs.restore(next, copies, ".")
 	for _, i := range copies {
-		i.writeSome(fs.rng, written)
+		i.writeSome(fs.rng, writtenPercent)
 		i.evict(fs.rng, 100)
 	}
 	return next
@@ -97,7 +97,7 @@ func (fs *FS) AfterPowerCut(written int) *FS {
 
 // restore copies the durable content of a directory.
 func (fs *FS) restore(next *FS, copies copier, dir string) {
-	next.synced[dir] = copies.entries(fs.synced[dir])
+	next.synced[dir] = copies.copyEntries(fs.synced[dir])
 	for name, i := range next.synced[dir] {
 		name = path.Join(dir, name)
 		if i != nil {
@@ -134,19 +134,19 @@ func (fs *FS) adopt(name string, i *inode) {
 // copier holds the copies of inodes, so that a file with two names stays one file.
 type copier map[*inode]*inode
 
-func (c copier) of(i *inode) *inode {
+func (c copier) copyOf(i *inode) *inode {
 	if c[i] == nil {
 		c[i] = i.clone()
 	}
 	return c[i]
 }
 
-func (c copier) entries(from map[string]*inode) map[string]*inode {
+func (c copier) copyEntries(from map[string]*inode) map[string]*inode {
 	to := map[string]*inode{}
 	for name, i := range from {
 		to[name] = nil
 		if i != nil {
-			to[name] = c.of(i)
+			to[name] = c.copyOf(i)
 		}
 	}
 	return to
@@ -173,7 +173,7 @@ func (fs *FS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	f, err := fs.FS.Open(name, options...)
-	return fs.opened(name, f, err)
+	return fs.wrapFile(name, f, err)
 }
 
 // OpenReadWrite implements vfs.FS.
@@ -181,10 +181,10 @@ func (fs *FS) OpenReadWrite(name string, category vfs.DiskWriteCategory, options
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
 	f, err := fs.FS.OpenReadWrite(name, category, options...)
-	return fs.opened(name, f, err)
+	return fs.wrapFile(name, f, err)
 }
 
-func (fs *FS) opened(name string, f vfs.File, err error) (vfs.File, error) {
+func (fs *FS) wrapFile(name string, f vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -284,12 +284,12 @@ func (d *directory) Sync() error {
 	}
 	entries := map[string]*inode{}
 	for _, name := range names {
-		full := path.Join(d.name, name)
-		if info, err := d.fs.FS.Stat(full); err != nil {
+		fullPath := path.Join(d.name, name)
+		if info, err := d.fs.FS.Stat(fullPath); err != nil {
 			return err
 		} else if info.IsDir() {
 			entries[name] = nil
-		} else if entries[name] = d.fs.files[full]; entries[name] == nil {
+		} else if entries[name] = d.fs.files[fullPath]; entries[name] == nil {
 			// The entry is a lock file.
 			entries[name] = &inode{dirty: map[int]bool{}}
 		}
