@@ -45,20 +45,20 @@ func Edit(t testing.TB, dataDir string, group uint64, edits ...func(*statestore.
 }
 
 // Replacing returns an edit that replaces a text in all values. The edit fails if no value contains the text.
-func Replacing(old, with string) func(*statestore.Replica) error {
+func Replacing(old, replacement string) func(*statestore.Replica) error {
 	return func(r *statestore.Replica) error {
 		index, term, membership, err := r.Applied()
-		missing := fmt.Errorf("no value contains %.40q", old)
+		errNotFound := fmt.Errorf("no value contains %.40q", old)
 		text := []byte(old)
 		batch, iter := r.NewBatch(), r.NewIter(nil, nil)
 		defer batch.Close()
 		for valid := iter.First(); valid; valid = iter.Next() {
 			if bytes.Contains(iter.Value(), text) {
-				batch.Set(iter.Key(), bytes.ReplaceAll(iter.Value(), text, []byte(with)))
-				missing = nil
+				batch.Set(iter.Key(), bytes.ReplaceAll(iter.Value(), text, []byte(replacement)))
+				errNotFound = nil
 			}
 		}
 		batch.SetApplied(index, term, membership)
-		return errors.Join(err, missing, iter.Close(), batch.Commit())
+		return errors.Join(err, errNotFound, iter.Close(), batch.Commit())
 	}
 }

@@ -24,22 +24,22 @@ const tailBytes = 2 << 10
 
 // Draw chooses a random bit of a random table, and returns the groups that may lose records if it flips. One draw in
 // eight is from the end of the file. It returns false if there is no table, or the chosen one has been deleted.
-func Draw(t testing.TB, random *rand.Rand, dataDir string) (b Bit, harmed Groups, ok bool) {
+func Draw(t testing.TB, random *rand.Rand, dataDir string) (b Bit, affected Groups, ok bool) {
 	t.Helper()
 	tables := Tables(dataDir)
 	if len(tables) == 0 {
-		return b, harmed, false
+		return b, affected, false
 	}
 	b.Path = tables[random.IntN(len(tables))]
 	content := read(t, b.Path)
 	if len(content) == 0 {
-		return b, harmed, false
+		return b, affected, false
 	}
-	among := len(content)
+	rangeBytes := len(content)
 	if random.IntN(8) == 0 {
-		among = min(among, tailBytes)
+		rangeBytes = min(rangeBytes, tailBytes)
 	}
-	b.Offset = int64(len(content) - 1 - random.IntN(among))
+	b.Offset = int64(len(content) - 1 - random.IntN(rangeBytes))
 	b.Mask = 1 << random.IntN(8)
 	return b, harmedBy(content, b.Offset), true
 }
@@ -62,17 +62,17 @@ func harmedBy(table []byte, offset int64) Groups {
 		return all
 	}
 	defer iter.Close()
-	harmed := all
+	affected := all
 	for kv := iter.First(); kv != nil; kv = iter.Next() {
-		harmed.First = binary.BigEndian.Uint64(kv.K.UserKey)
+		affected.First = binary.BigEndian.Uint64(kv.K.UserKey)
 	}
 	if iter.Error() == nil {
 		return all
 	}
 	for kv := iter.Last(); kv != nil; kv = iter.Prev() {
-		harmed.Last = binary.BigEndian.Uint64(kv.K.UserKey)
+		affected.Last = binary.BigEndian.Uint64(kv.K.UserKey)
 	}
-	return harmed
+	return affected
 }
 
 // holedFile fails each read that includes the byte at the offset hole.
@@ -81,9 +81,9 @@ type holedFile struct {
 	hole int64
 }
 
-func (f holedFile) ReadAt(p []byte, at int64) (int, error) {
-	if at <= f.hole && f.hole < at+int64(len(p)) {
+func (f holedFile) ReadAt(p []byte, offset int64) (int, error) {
+	if offset <= f.hole && f.hole < offset+int64(len(p)) {
 		return 0, errors.New("the read includes the hole")
 	}
-	return f.File.ReadAt(p, at)
+	return f.File.ReadAt(p, offset)
 }

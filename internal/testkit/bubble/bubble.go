@@ -15,21 +15,21 @@ import (
 func Test(t *testing.T, f func(*testing.T)) {
 	t.Helper()
 	if race {
-		single.enter()
-		defer single.leave()
+		singleProcessor.enter()
+		defer singleProcessor.leave()
 	}
 	synctest.Test(t, f)
 }
 
-var single processors
+var singleProcessor processors
 
 // processors limits the process to one processor while any bubble is running.
 type processors struct {
 	// mu guards the fields below.
 	mu      sync.Mutex
 	bubbles int
-	// before is the value of GOMAXPROCS before the first bubble began.
-	before int
+	// originalProcs is the value of GOMAXPROCS before the first bubble began.
+	originalProcs int
 }
 
 func (p *processors) enter() {
@@ -37,7 +37,7 @@ func (p *processors) enter() {
 	defer p.mu.Unlock()
 	p.bubbles++
 	if p.bubbles == 1 {
-		p.before = runtime.GOMAXPROCS(1)
+		p.originalProcs = runtime.GOMAXPROCS(1)
 	}
 }
 
@@ -46,6 +46,6 @@ func (p *processors) leave() {
 	defer p.mu.Unlock()
 	p.bubbles--
 	if p.bubbles == 0 {
-		runtime.GOMAXPROCS(p.before)
+		runtime.GOMAXPROCS(p.originalProcs)
 	}
 }

@@ -10,7 +10,7 @@ import (
 // A jump moves only the wall clock, and a rate affects both clocks. Neither makes the monotonic clock jump.
 func TestClock(t *testing.T) {
 	start := time.Now()
-	c := clock{real: start, began: start, rate: 1}
+	c := clock{realStart: start, shownStart: start, rate: 1}
 	for _, jump := range []time.Duration{time.Hour, -time.Hour, 0} {
 		c = c.adjusted(start, 1, jump)
 		got := c.at(start.Add(time.Second))
@@ -23,7 +23,7 @@ func TestClock(t *testing.T) {
 	}
 	c = c.adjusted(start.Add(time.Second), 0.5, 0).adjusted(start.Add(3*time.Second), 1, 0)
 	if got := c.at(start.Add(4 * time.Second)).Sub(start); got != 3*time.Second {
-		t.Errorf("a second, two at half speed and a third are %v, want 3 s", got)
+		t.Errorf("1 s at full speed, 2 s at half speed and 1 s at full speed add up to %v, want 3 s", got)
 	}
 }
 

@@ -45,7 +45,7 @@ func Open() (*Node, error) {
 	}
 	n := &Node{path: path, initial: settings}
 	start := time.Now()
-	n.apply(settings, clock{real: start, began: start, rate: 1})
+	n.apply(settings, clock{realStart: start, shownStart: start, rate: 1})
 	go n.follow()
 	return n, nil
 }
@@ -75,8 +75,8 @@ func (n *Node) Clock() time.Time { return n.current.Load().clock.at(time.Now()) 
 
 // Dial connects to an address, or to its replacement in the settings.
 func (n *Node) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	if instead, ok := n.current.Load().settings.Dial[addr]; ok {
-		addr = instead
+	if replacement, ok := n.current.Load().settings.Dial[addr]; ok {
+		addr = replacement
 	}
 	var dialer net.Dialer
 	return dialer.DialContext(ctx, "tcp", addr)

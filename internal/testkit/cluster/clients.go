@@ -180,8 +180,8 @@ type cachedConn struct {
 
 func (c *conns) get(addr string, config *tls.Config, open func() *grpc.ClientConn) *grpc.ClientConn {
 	c.mu.Lock()
-	old, kept := c.byAddr[addr]
-	if kept && old.config == config {
+	old, ok := c.byAddr[addr]
+	if ok && old.config == config {
 		c.mu.Unlock()
 		return old.ClientConn
 	}
@@ -191,7 +191,7 @@ func (c *conns) get(addr string, config *tls.Config, open func() *grpc.ClientCon
 	conn := open()
 	c.byAddr[addr] = cachedConn{conn, config}
 	c.mu.Unlock()
-	if kept {
+	if ok {
 		old.Close()
 	}
 	return conn
@@ -199,10 +199,10 @@ func (c *conns) get(addr string, config *tls.Config, open func() *grpc.ClientCon
 
 func (c *conns) forget(addr string) {
 	c.mu.Lock()
-	conn, kept := c.byAddr[addr]
+	conn, ok := c.byAddr[addr]
 	delete(c.byAddr, addr)
 	c.mu.Unlock()
-	if kept {
+	if ok {
 		conn.Close()
 	}
 }

@@ -48,8 +48,8 @@ type Node struct {
 	// Port is the gRPC port. The other ports follow it, in the same order as with flotilla start.
 	Port int
 
-	// life is the node's latest run, or nil before the first start.
-	life Life
+	// latestRun is the node's latest run, or nil before the first start.
+	latestRun Life
 }
 
 // Cluster is a set of nodes for one test.
@@ -108,31 +108,31 @@ func (c *Cluster) Start(i int) {
 		c.t.Fatalf("%s runs already", c.Nodes[i].Name)
 	}
 	c.conns.forget(c.GRPC(i))
-	c.Nodes[i].life = c.backend.Launch(i)
+	c.Nodes[i].latestRun = c.backend.Launch(i)
 }
 
 // WaitReady waits until a node that was started is ready.
 func (c *Cluster) WaitReady(i int) {
 	c.t.Helper()
-	wait.NoError(c.t, c.Nodes[i].life.Ready)
+	wait.NoError(c.t, c.Nodes[i].latestRun.Ready)
 }
 
 // Kill ends a node as kill -9 does.
 func (c *Cluster) Kill(i int) {
 	c.t.Helper()
-	c.Nodes[i].life.Kill()
+	c.Nodes[i].latestRun.Kill()
 	c.conns.forget(c.GRPC(i))
 }
 
 // Stop ends a node as SIGTERM does.
 func (c *Cluster) Stop(i int) {
 	c.t.Helper()
-	c.Nodes[i].life.Stop()
+	c.Nodes[i].latestRun.Stop()
 	c.conns.forget(c.GRPC(i))
 }
 
 // Runs reports whether a node was started and has not ended.
-func (c *Cluster) Runs(i int) bool { return c.Nodes[i].life != nil && c.Nodes[i].life.Runs() }
+func (c *Cluster) Runs(i int) bool { return c.Nodes[i].latestRun != nil && c.Nodes[i].latestRun.Runs() }
 
 // Running lists the nodes that run.
 func (c *Cluster) Running() (nodes []int) {
@@ -145,24 +145,24 @@ func (c *Cluster) Running() (nodes []int) {
 }
 
 // GRPC returns the address of a node's port for Go clients and commands.
-func (c *Cluster) GRPC(i int) string { return c.at(i, 0) }
+func (c *Cluster) GRPC(i int) string { return c.addrAt(i, 0) }
 
 // Gossip returns the address of a node's gossip port.
-func (c *Cluster) Gossip(i int) string { return c.at(i, 1) }
+func (c *Cluster) Gossip(i int) string { return c.addrAt(i, 1) }
 
 // RESP returns the address of a node's Redis port.
-func (c *Cluster) RESP(i int) string { return c.at(i, 2) }
+func (c *Cluster) RESP(i int) string { return c.addrAt(i, 2) }
 
 // HTTP returns the address of a node's web page and metrics.
-func (c *Cluster) HTTP(i int) string { return c.at(i, 3) }
+func (c *Cluster) HTTP(i int) string { return c.addrAt(i, 3) }
 
 // Finder returns the address of a node's port for Sentinel and Cluster clients.
-func (c *Cluster) Finder(i int) string { return c.at(i, 4) }
+func (c *Cluster) Finder(i int) string { return c.addrAt(i, 4) }
 
 // Etcd returns the address that is kept free for a node's etcd port.
-func (c *Cluster) Etcd(i int) string { return c.at(i, 5) }
+func (c *Cluster) Etcd(i int) string { return c.addrAt(i, 5) }
 
-func (c *Cluster) at(i, offset int) string {
+func (c *Cluster) addrAt(i, offset int) string {
 	return net.JoinHostPort(c.Nodes[i].Host, strconv.Itoa(c.Nodes[i].Port+offset))
 }
 

@@ -1,5 +1,6 @@
-// Package cluster is the harness for all tests that need whole nodes. A [Cluster] starts, kills and
-// restarts nodes, connects clients, gives orders, and waits until it has settled.
+// Package cluster is the harness for all tests that need whole nodes. A [Cluster] starts, kills and restarts nodes,
+// connects clients, sends administrative commands, and waits until the cluster has settled. [Cluster.Found] founds,
+// that is, creates and initialises a cluster. A [Life] is one run of a node.
 //
 // A [Backend] runs the nodes:
 //

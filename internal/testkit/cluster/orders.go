@@ -17,13 +17,13 @@ func (c *Cluster) Operator(i int) flotillav1.ClusterClient {
 	return flotillav1.NewClusterClient(c.Conn(i))
 }
 
-// atAny calls ask for each running node in turn, and repeats that until a call succeeds.
-func (c *Cluster) atAny(ask func(i int) error) {
+// callAnyNode calls the given function for each running node in turn, and repeats that until a call succeeds.
+func (c *Cluster) callAnyNode(call func(i int) error) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
 		errs := []error{errors.New("no node answers")}
 		for _, i := range c.Running() {
-			err := ask(i)
+			err := call(i)
 			if err == nil {
 				return nil
 			}
@@ -36,7 +36,7 @@ func (c *Cluster) atAny(ask func(i int) error) {
 // Map returns the newest shard map.
 func (c *Cluster) Map() (m *flotillav1.ShardMap) {
 	c.t.Helper()
-	c.atAny(func(i int) (err error) {
+	c.callAnyNode(func(i int) (err error) {
 		m, err = c.mapAt(i, true)
 		return err
 	})
@@ -46,7 +46,7 @@ func (c *Cluster) Map() (m *flotillav1.ShardMap) {
 // Status returns the status as the first node that responds sees it.
 func (c *Cluster) Status() (s *flotillav1.ClusterStatus) {
 	c.t.Helper()
-	c.atAny(func(i int) (err error) {
+	c.callAnyNode(func(i int) (err error) {
 		s, err = c.StatusAt(i)
 		return err
 	})
@@ -56,7 +56,7 @@ func (c *Cluster) Status() (s *flotillav1.ClusterStatus) {
 // Set changes a setting, as flotilla settings set does.
 func (c *Cluster) Set(name, value string) {
 	c.t.Helper()
-	c.atAny(func(i int) error {
+	c.callAnyNode(func(i int) error {
 		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
 		defer cancel()
 		_, err := flotillav1.NewSettingsClient(c.Conn(i)).SetSetting(ctx, &flotillav1.SetSettingRequest{Name: name, Value: value})
@@ -89,10 +89,10 @@ func (c *Cluster) Locate(key string) (shard, group uint64) {
 func (c *Cluster) Leader(group uint64) (leader int) {
 	c.t.Helper()
 	m := c.Map()
-	c.atAny(func(i int) error {
+	c.callAnyNode(func(i int) error {
 		s, err := c.StatusAt(i)
 		for _, g := range s.GetGroups() {
-			if g.Id == group && c.runsID(m, g.LeaderNode) {
+			if g.Id == group && c.isNodeRunning(m, g.LeaderNode) {
 				leader = c.index(m, g.LeaderNode)
 				return nil
 			}
@@ -112,13 +112,13 @@ func (c *Cluster) LeaderOf(key string) int {
 // Busiest returns the running node that leads the most groups.
 func (c *Cluster) Busiest() int {
 	c.t.Helper()
-	m, led := c.Map(), make([]int, len(c.Nodes))
+	m, groupsLed := c.Map(), make([]int, len(c.Nodes))
 	for _, g := range c.Status().Groups {
-		if c.runsID(m, g.LeaderNode) {
-			led[c.index(m, g.LeaderNode)]++
+		if c.isNodeRunning(m, g.LeaderNode) {
+			groupsLed[c.index(m, g.LeaderNode)]++
 		}
 	}
-	return slices.MaxFunc(c.Running(), func(a, b int) int { return led[a] - led[b] })
+	return slices.MaxFunc(c.Running(), func(a, b int) int { return groupsLed[a] - groupsLed[b] })
 }
 
 // MoveShardOf moves the shard of a key to the next group, and returns the move when it is done.
@@ -126,20 +126,20 @@ func (c *Cluster) MoveShardOf(key string) *flotillav1.Move {
 	c.t.Helper()
 	shard, from := c.Locate(key)
 	groups := slices.DeleteFunc(c.Map().Groups, func(g *flotillav1.Group) bool { return g.Id == uint64(raft.ConfigGroup) })
-	at := slices.IndexFunc(groups, func(g *flotillav1.Group) bool { return g.Id == from })
-	return c.MoveShard(shard, groups[(at+1)%len(groups)].Id)
+	position := slices.IndexFunc(groups, func(g *flotillav1.Group) bool { return g.Id == from })
+	return c.MoveShard(shard, groups[(position+1)%len(groups)].Id)
 }
 
 // MoveShard moves a shard to a group, and returns the move when it is done.
-func (c *Cluster) MoveShard(shard, to uint64) *flotillav1.Move {
+func (c *Cluster) MoveShard(shard, toGroup uint64) *flotillav1.Move {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
-	order, err := c.Operator(c.Leader(uint64(raft.ConfigGroup))).MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: to})
+	response, err := c.Operator(c.Leader(uint64(raft.ConfigGroup))).MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: toGroup})
 	if err != nil {
-		c.t.Fatalf("move shard %d to group %d: %v", shard, to, err)
+		c.t.Fatalf("move shard %d to group %d: %v", shard, toGroup, err)
 	}
-	move := c.WaitMove(order.MoveId)
+	move := c.WaitMove(response.MoveId)
 	if move.Phase != "done" {
 		c.t.Fatalf("the move ended as %v", move)
 	}
@@ -149,7 +149,7 @@ func (c *Cluster) MoveShard(shard, to uint64) *flotillav1.Move {
 // WaitMove waits until a move has ended in any way, and returns it.
 func (c *Cluster) WaitMove(id uint64) (move *flotillav1.Move) {
 	c.t.Helper()
-	c.atAny(func(i int) error {
+	c.callAnyNode(func(i int) error {
 		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
 		defer cancel()
 		all, err := c.Operator(i).ListMoves(ctx, new(flotillav1.ListMovesRequest))

@@ -38,7 +38,7 @@ func (c *Cluster) Unsettled() error {
 		return wait.Final(errors.New("no node runs"))
 	}
 	for _, i := range running {
-		if err := c.Nodes[i].life.Ready(); err != nil {
+		if err := c.Nodes[i].latestRun.Ready(); err != nil {
 			return err
 		}
 	}
@@ -56,18 +56,18 @@ func (c *Cluster) Unsettled() error {
 	if len(s.Moves) > 0 {
 		return fmt.Errorf("shard %d is moving", s.Moves[0].Shard)
 	}
-	allRun := !slices.ContainsFunc(m.Nodes, func(n *flotillav1.Node) bool { return n.State != "removed" && !c.runsID(m, n.Id) })
+	allRun := !slices.ContainsFunc(m.Nodes, func(n *flotillav1.Node) bool { return n.State != "removed" && !c.isNodeRunning(m, n.Id) })
 	if problems := unfinished(s); allRun && len(problems) > 0 {
 		return fmt.Errorf("the status has problems: %q", problems)
 	}
 	// This comes last, so that the map has not changed during the other checks.
 	for _, i := range running {
-		own, err := c.mapAt(i, false)
+		nodeMap, err := c.mapAt(i, false)
 		if err != nil {
 			return err
 		}
-		if own.Revision != m.Revision {
-			return fmt.Errorf("%s has revision %d of the map, not %d", c.Nodes[i].Name, own.Revision, m.Revision)
+		if nodeMap.Revision != m.Revision {
+			return fmt.Errorf("%s has revision %d of the map, not %d", c.Nodes[i].Name, nodeMap.Revision, m.Revision)
 		}
 	}
 	return nil
@@ -88,7 +88,7 @@ func unfinished(s *flotillav1.ClusterStatus) []string {
 
 func (c *Cluster) unsettledNodes(m *flotillav1.ShardMap) error {
 	for _, n := range m.Nodes {
-		if runs := c.runsID(m, n.Id); n.State == "up" && !runs || n.State == "down" && runs {
+		if runs := c.isNodeRunning(m, n.Id); n.State == "up" && !runs || n.State == "down" && runs {
 			return fmt.Errorf("%s counts as %s", n.Name, n.State)
 		}
 	}
@@ -97,17 +97,17 @@ func (c *Cluster) unsettledNodes(m *flotillav1.ShardMap) error {
 
 func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterStatus) error {
 	for _, planned := range m.Groups {
-		at := slices.IndexFunc(s.Groups, func(g *flotillav1.GroupStatus) bool { return g.Id == planned.Id })
-		if at < 0 {
+		position := slices.IndexFunc(s.Groups, func(g *flotillav1.GroupStatus) bool { return g.Id == planned.Id })
+		if position < 0 {
 			return fmt.Errorf("the status lacks group %d", planned.Id)
 		}
-		g := s.Groups[at]
+		g := s.Groups[position]
 		// While a member is down, another node may lead instead of the preferred one.
-		allRun := !slices.ContainsFunc(g.Replicas, func(r *flotillav1.ReplicaStatus) bool { return !c.runsID(m, r.NodeId) })
+		allRun := !slices.ContainsFunc(g.Replicas, func(r *flotillav1.ReplicaStatus) bool { return !c.isNodeRunning(m, r.NodeId) })
 		switch {
-		case !c.runsID(m, g.LeaderNode):
+		case !c.isNodeRunning(m, g.LeaderNode):
 			return fmt.Errorf("group %d has no leader", g.Id)
-		case c.LeadersRest && allRun && g.LeaderNode != planned.PreferredNode && c.runsID(m, planned.PreferredNode):
+		case c.LeadersRest && allRun && g.LeaderNode != planned.PreferredNode && c.isNodeRunning(m, planned.PreferredNode):
 			return fmt.Errorf("node %d leads group %d, but node %d is preferred", g.LeaderNode, g.Id, planned.PreferredNode)
 		case g.Level != 0 && g.Level < s.Level:
 			return fmt.Errorf("group %d has feature level %d of %d", g.Id, g.Level, s.Level)
@@ -115,12 +115,12 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 			return fmt.Errorf("the membership of group %d is changing", g.Id)
 		}
 		for _, r := range g.Replicas {
-			if c.runsID(m, r.NodeId) && (r.Role == "learner" || r.Suspect || r.Damaged || r.MatchLag < 0) {
+			if c.isNodeRunning(m, r.NodeId) && (r.Role == "learner" || r.Suspect || r.Damaged || r.MatchLag < 0) {
 				return fmt.Errorf("the replica of group %d on node %d is catching up", g.Id, r.NodeId)
 			}
 		}
 		for _, member := range planned.Members {
-			if member.Learner && c.runsID(m, member.NodeId) {
+			if member.Learner && c.isNodeRunning(m, member.NodeId) {
 				return fmt.Errorf("the replica of group %d on node %d is a learner in the map", g.Id, member.NodeId)
 			}
 		}
@@ -128,7 +128,7 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 	return nil
 }
 
-func (c *Cluster) runsID(m *flotillav1.ShardMap, id uint64) bool {
+func (c *Cluster) isNodeRunning(m *flotillav1.ShardMap, id uint64) bool {
 	i := c.index(m, id)
 	return i >= 0 && c.Runs(i)
 }
@@ -137,7 +137,7 @@ func (c *Cluster) runsID(m *flotillav1.ShardMap, id uint64) bool {
 func (c *Cluster) index(m *flotillav1.ShardMap, id uint64) int {
 	for _, n := range m.Nodes {
 		if n.Id == id && n.State != "removed" {
-			return slices.IndexFunc(c.Nodes, func(own *Node) bool { return own.Name == n.Name })
+			return slices.IndexFunc(c.Nodes, func(node *Node) bool { return node.Name == n.Name })
 		}
 	}
 	return -1
@@ -154,11 +154,11 @@ func (c *Cluster) StatusAt(i int) (*flotillav1.ClusterStatus, error) {
 	return s, nil
 }
 
-// mapAt returns a node's own shard map, or the cluster's latest one if newest is true.
-func (c *Cluster) mapAt(i int, newest bool) (*flotillav1.ShardMap, error) {
+// mapAt returns a node's own shard map, or the cluster's latest one if linearizable is true.
+func (c *Cluster) mapAt(i int, linearizable bool) (*flotillav1.ShardMap, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
 	defer cancel()
-	m, err := c.Operator(i).GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: newest})
+	m, err := c.Operator(i).GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: linearizable})
 	if err != nil {
 		return nil, fmt.Errorf("the map at %s: %w", c.Nodes[i].Name, err)
 	}

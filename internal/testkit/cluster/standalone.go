@@ -48,7 +48,7 @@ func (p *Standalone) Errorf(format string, args ...any) {
 	p.Logf(format, args...)
 }
 
-// Fatalf prints an error, closes the program and exits.
+// Fatalf prints an error, runs the cleanups and exits.
 func (p *Standalone) Fatalf(format string, args ...any) {
 	p.Errorf(format, args...)
 	p.Close()

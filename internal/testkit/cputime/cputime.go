@@ -4,7 +4,7 @@ package cputime
 
 import "time"
 
-// Of returns the CPU time that the process uses while work runs. The test must not be parallel.
+// Of returns the CPU time that the process uses while the given function runs. The test must not be parallel.
 func Of(work func()) time.Duration {
 	before := used()
 	work()

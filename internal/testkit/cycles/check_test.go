@@ -196,8 +196,8 @@ func serial(rng *rand.Rand, txns, keys, clients int) []Txn {
 	lists, versions := make(map[string]string), make(map[string]uint64)
 	history := make([]Txn, 0, txns+1)
 	for i := range txns {
-		at := time.Duration(10 * i)
-		t := Txn{Name: fmt.Sprint("T", i), Begin: max(0, at-time.Duration(rng.IntN(10*clients))), End: at + time.Duration(rng.IntN(10*clients))}
+		effectTime := time.Duration(10 * i)
+		t := Txn{Name: fmt.Sprint("T", i), Begin: max(0, effectTime-time.Duration(rng.IntN(10*clients))), End: effectTime + time.Duration(rng.IntN(10*clients))}
 		applied := true
 		if rng.IntN(20) == 0 {
 			t.Outcome, applied = Unknown, rng.IntN(2) == 0
@@ -271,9 +271,9 @@ func TestWrongHistories(t *testing.T) {
 			if o == nil {
 				return false
 			}
-			at := strings.LastIndexByte(strings.TrimSuffix(o.Value, ","), ',') + 1
-			lost := o.Value[at:]
-			o.Value = o.Value[:at]
+			offset := strings.LastIndexByte(strings.TrimSuffix(o.Value, ","), ',') + 1
+			lost := o.Value[offset:]
+			o.Value = o.Value[:offset]
 			return slices.ContainsFunc(h, func(t Txn) bool {
 				return h[i].Outcome == Committed && t.Outcome == Committed && t.End < h[i].Begin && slices.ContainsFunc(t.Ops, func(o Op) bool { return o.Kind == Append && o.Value == lost })
 			})
@@ -312,7 +312,7 @@ func TestWrongHistories(t *testing.T) {
 	}
 }
 
-// pick returns a random operation for which fits returns true, or nil.
+// pick returns a random operation for which the given function returns true, or nil.
 func pick(rng *rand.Rand, h []Txn, fits func(Op) bool) *Op {
 	var all []*Op
 	for i := range h {

@@ -24,20 +24,20 @@ const (
 // weights are chosen so that the cheapest cycle is the one that violates the weakest isolation level.
 var weights = [...]int64{auxiliary: 0, overwrites: 1, reads: 1e4, misses: 1e8, follows: 1e12}
 
-// edge leads to a node that comes later. key is the index of the object that causes the dependency, and at is the
-// offset or version in it.
+// edge leads to a node that comes later. key is the index of the object that causes the dependency, and position is
+// the offset or version in that object.
 type edge struct {
-	to  int32
-	why reason
-	key int32
-	at  int64
+	to       int32
+	why      reason
+	key      int32
+	position int64
 }
 
 // graph is an adjacency list. Its first nodes are the transactions, and further nodes are points in time between
 // them.
 type graph [][]edge
 
-func (g *graph) node() int32 {
+func (g *graph) addNode() int32 {
 	*g = append(*g, nil)
 	return int32(len(*g) - 1)
 }
@@ -57,18 +57,18 @@ func (g graph) cyclicComponent() []int32 {
 		number = make([]int32, len(g))
 		// lowest is the lowest number that is reachable from each node.
 		lowest = make([]int32, len(g))
-		// done counts the edges of each node that have been followed.
-		done = make([]int, len(g))
-		path []int32
-		// open holds the reached nodes whose component is not complete.
-		open   []int32
-		isOpen = make([]bool, len(g))
+		// edgesFollowed counts the edges of each node that have been followed.
+		edgesFollowed = make([]int, len(g))
+		path          []int32
+		// stack holds the reached nodes whose component is not complete.
+		stack     []int32
+		isOnStack = make([]bool, len(g))
 	)
 	enter := func(n int32) {
-		number[n], lowest[n], isOpen[n] = next, next, true
+		number[n], lowest[n], isOnStack[n] = next, next, true
 		next++
 		path = append(path, n)
-		open = append(open, n)
+		stack = append(stack, n)
 	}
 	for root := range g {
 		if number[root] == 0 {
@@ -76,31 +76,31 @@ func (g graph) cyclicComponent() []int32 {
 		}
 		for len(path) > 0 {
 			n := path[len(path)-1]
-			if done[n] < len(g[n]) {
-				to := g[n][done[n]].to
-				done[n]++
+			if edgesFollowed[n] < len(g[n]) {
+				to := g[n][edgesFollowed[n]].to
+				edgesFollowed[n]++
 				if number[to] == 0 {
 					enter(to)
-				} else if isOpen[to] {
+				} else if isOnStack[to] {
 					lowest[n] = min(lowest[n], number[to])
 				}
 				continue
 			}
 			path = path[:len(path)-1]
 			if len(path) > 0 {
-				before := path[len(path)-1]
-				lowest[before] = min(lowest[before], lowest[n])
+				parent := path[len(path)-1]
+				lowest[parent] = min(lowest[parent], lowest[n])
 			}
 			if lowest[n] == number[n] {
-				at := len(open) - 1
-				for open[at] != n {
-					at--
+				start := len(stack) - 1
+				for stack[start] != n {
+					start--
 				}
-				if len(open)-at > 1 {
-					return open[at:]
+				if len(stack)-start > 1 {
+					return stack[start:]
 				}
-				open = open[:at]
-				isOpen[n] = false
+				stack = stack[:start]
+				isOnStack[n] = false
 			}
 		}
 	}
@@ -118,26 +118,26 @@ const startsMax = 300
 
 // cycle returns the cheapest cycle in a strongly connected component.
 func (g graph) cycle(component []int32) (best []step) {
-	within := make(map[int32]bool, len(component))
+	inComponent := make(map[int32]bool, len(component))
 	for _, n := range component {
-		within[n] = true
+		inComponent[n] = true
 	}
 	var cheapest int64
 	for _, start := range component[:min(len(component), startsMax)] {
-		if steps, cost := g.through(start, within); best == nil || cost < cheapest {
+		if steps, cost := g.cheapestCycleThrough(start, inComponent); best == nil || cost < cheapest {
 			best, cheapest = steps, cost
 		}
 	}
 	return best
 }
 
-// through returns the cheapest cycle through a node (Dijkstra).
-func (g graph) through(start int32, within map[int32]bool) ([]step, int64) {
-	into := make(map[int32]step)
+// cheapestCycleThrough returns the cheapest cycle through a node (Dijkstra).
+func (g graph) cheapestCycleThrough(start int32, inComponent map[int32]bool) ([]step, int64) {
+	stepInto := make(map[int32]step)
 	costs := make(map[int32]int64)
 	queue := reachedHeap{{start, 0}}
 	for len(queue) > 0 {
-		r := heap.Pop(&queue).(reached)
+		r := heap.Pop(&queue).(reachedNode)
 		if r.node == start && r.cost > 0 {
 			break
 		}
@@ -146,36 +146,36 @@ func (g graph) through(start int32, within map[int32]bool) ([]step, int64) {
 		}
 		for _, e := range g[r.node] {
 			cost := r.cost + weights[e.why]
-			if known, ok := costs[e.to]; within[e.to] && (!ok || cost < known) {
-				costs[e.to], into[e.to] = cost, step{r.node, e}
-				heap.Push(&queue, reached{e.to, cost})
+			if knownCost, ok := costs[e.to]; inComponent[e.to] && (!ok || cost < knownCost) {
+				costs[e.to], stepInto[e.to] = cost, step{r.node, e}
+				heap.Push(&queue, reachedNode{e.to, cost})
 			}
 		}
 	}
 	var steps []step
-	for at := start; ; {
-		s := into[at]
+	for node := start; ; {
+		s := stepInto[node]
 		steps = append(steps, s)
-		at = s.from
-		if at == start {
+		node = s.from
+		if node == start {
 			slices.Reverse(steps)
 			return steps, costs[start]
 		}
 	}
 }
 
-// reached is a node with the cost of the path to it.
-type reached struct {
+// reachedNode is a node with the cost of the path to it.
+type reachedNode struct {
 	node int32
 	cost int64
 }
 
-type reachedHeap []reached
+type reachedHeap []reachedNode
 
 func (h reachedHeap) Len() int           { return len(h) }
 func (h reachedHeap) Less(i, j int) bool { return h[i].cost < h[j].cost }
 func (h reachedHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
-func (h *reachedHeap) Push(x any)        { *h = append(*h, x.(reached)) }
+func (h *reachedHeap) Push(x any)        { *h = append(*h, x.(reachedNode)) }
 func (h *reachedHeap) Pop() any {
 	last := (*h)[len(*h)-1]
 	*h = (*h)[:len(*h)-1]

@@ -12,14 +12,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// DialOption returns an option for client.GRPCDialer. It calls lose for each response to a write or to the decision
-// of a transaction that writes, from any goroutine. If lose returns true, the call fails at once with
-// client.ErrUnknownOutcome.
+// DialOption returns an option for client.GRPCDialer. It calls the function shouldLose, from any goroutine, for each
+// response to a write or to the decision of a transaction that writes. If that function returns true, the client's
+// call fails at once with client.ErrUnknownOutcome.
 //
 // Dropping the response would not have that effect, because the client would send the write again and get the
 // recorded response. So the response is replaced by an error that makes the client give up.
-func DialOption(lose func() bool) grpc.DialOption {
-	losses := &losses{lose: lose, lost: make(map[writeID]bool), prepared: make(map[writeID]bool)}
+func DialOption(shouldLose func() bool) grpc.DialOption {
+	losses := &losses{shouldLose: shouldLose, lost: make(map[writeID]bool), prepared: make(map[writeID]bool)}
 	return grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn,
 		method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
 		inner, err := open(ctx, desc, cc, method, options...)
@@ -36,7 +36,7 @@ type writeID struct{ client, seq uint64 }
 // losses tracks the writes whose responses are lost. The client ignores the response to an attempt that it has
 // abandoned, so later attempts must lose their responses too.
 type losses struct {
-	lose func() bool
+	shouldLose func() bool
 
 	// mu guards lost and prepared.
 	mu   sync.Mutex
@@ -45,10 +45,10 @@ type losses struct {
 	prepared map[writeID]bool
 }
 
-func (l *losses) has(write writeID) bool {
+func (l *losses) isLost(write writeID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.lost[write] && l.lose() {
+	if !l.lost[write] && l.shouldLose() {
 		l.lost[write] = true
 	}
 	return l.lost[write]
@@ -84,19 +84,19 @@ func (l *losses) decides(q *flotillav1.Request) bool {
 	for _, p := range q.GetTxn().GetParts() {
 		ops = append(ops, slices.Concat(p.GetOps(), p.GetOtherwise())...)
 	}
-	writes := slices.ContainsFunc(ops, wire.Writes)
+	hasWrites := slices.ContainsFunc(ops, wire.Writes)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch txn := q.GetTxn(); txn.GetStep() {
 	case flotillav1.Txn_PREPARE:
-		if writes {
+		if hasWrites {
 			l.prepared[writeID{txn.GetHome().GetClientId(), txn.GetHome().GetSeq()}] = true
 		}
 		return false
 	case flotillav1.Txn_DECIDE:
-		return writes || l.prepared[writeID{q.GetSession().GetClientId(), q.GetSession().GetSeq()}]
+		return hasWrites || l.prepared[writeID{q.GetSession().GetClientId(), q.GetSession().GetSeq()}]
 	}
-	return writes
+	return hasWrites
 }
 
 // RecvMsg implements grpc.ClientStream.
@@ -107,17 +107,17 @@ func (s *stream) RecvMsg(m any) error {
 	responses := m.(*flotillav1.BatchResponse).GetResponses()
 	for i, p := range responses {
 		decided := p.GetCode() == flotillav1.Code_OK && p.GetVerdict() != flotillav1.Txn_ABORTED
-		if write, isWrite := s.answered(p.GetId()); isWrite && decided && s.losses.has(write) {
-			responses[i] = &flotillav1.Response{Id: p.GetId(), Code: flotillav1.Code_INTERNAL, Message: lost}
+		if write, isWrite := s.takeRequest(p.GetId()); isWrite && decided && s.losses.isLost(write) {
+			responses[i] = &flotillav1.Response{Id: p.GetId(), Code: flotillav1.Code_INTERNAL, Message: lostMessage}
 		}
 	}
 	return nil
 }
 
-const lost = "the test has lost the answer on purpose"
+const lostMessage = "the test has lost the answer on purpose"
 
-// answered forgets a request, and reports whether it was a write.
-func (s *stream) answered(id uint64) (write writeID, isWrite bool) {
+// takeRequest forgets a request, and reports whether it was a write.
+func (s *stream) takeRequest(id uint64) (write writeID, isWrite bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	write, isWrite = s.writes[id]

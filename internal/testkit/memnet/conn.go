@@ -30,9 +30,9 @@ type stream struct {
 }
 
 type chunk struct {
-	// at is when the chunk arrives.
-	at   time.Time
-	data []byte
+	// arrivesAt is when the chunk arrives.
+	arrivesAt time.Time
+	data      []byte
 }
 
 // piecesPerSecond is the number of pieces in which a rate-limited link delivers one second of data.
@@ -63,22 +63,22 @@ func (s *stream) arrival(bytes int) time.Time {
 }
 
 // arrived reports whether the link has delivered what was due at a time.
-func (s *stream) arrived(at time.Time) bool { return passed(s.link.due(at)) && !s.link.holds(at) }
+func (s *stream) arrived(due time.Time) bool { return passed(s.link.due(due)) && !s.link.holds(due) }
 
 // next returns when the reader should check again, or zero if it must wait to be woken.
 func (s *stream) next() time.Time {
-	at := s.endAt
+	due := s.endAt
 	if len(s.chunks) > 0 {
-		at = s.chunks[0].at
+		due = s.chunks[0].arrivesAt
 	}
-	if s.link.holds(at) {
+	if s.link.holds(due) {
 		return time.Time{}
 	}
-	return s.link.due(at)
+	return s.link.due(due)
 }
 
 func (s *stream) take(p []byte) (n int) {
-	for n < len(p) && len(s.chunks) > 0 && s.arrived(s.chunks[0].at) {
+	for n < len(p) && len(s.chunks) > 0 && s.arrived(s.chunks[0].arrivesAt) {
 		first := &s.chunks[0]
 		copied := copy(p[n:], first.data)
 		n += copied
@@ -108,9 +108,9 @@ func (c *conn) Read(p []byte) (int, error) {
 	for {
 		switch {
 		case c.closed:
-			return 0, c.failed("read", net.ErrClosed)
+			return 0, c.opError("read", net.ErrClosed)
 		case passed(c.readDeadline):
-			return 0, c.failed("read", os.ErrDeadlineExceeded)
+			return 0, c.opError("read", os.ErrDeadlineExceeded)
 		}
 		if taken := c.in.take(p); taken > 0 || len(p) == 0 {
 			n.wake(&c.in.writable)
@@ -130,20 +130,20 @@ func (c *conn) Write(p []byte) (written int, err error) {
 	for {
 		switch {
 		case !c.out.endAt.IsZero():
-			return written, c.failed("write", net.ErrClosed)
+			return written, c.opError("write", net.ErrClosed)
 		case passed(c.writeDeadline):
-			return written, c.failed("write", os.ErrDeadlineExceeded)
+			return written, c.opError("write", os.ErrDeadlineExceeded)
 		case c.out.readerClosed && c.in.arrived(c.in.endAt):
-			return written, c.failed("write", os.NewSyscallError("write", syscall.ECONNRESET))
+			return written, c.opError("write", os.NewSyscallError("write", syscall.ECONNRESET))
 		}
-		if fits := min(len(p)-written, windowBytes-c.out.bytes); fits > 0 {
+		if fitBytes := min(len(p)-written, windowBytes-c.out.bytes); fitBytes > 0 {
 			// If there are earlier chunks, the reader is already waiting for the first of them.
 			if len(c.out.chunks) == 0 {
 				n.wake(&c.out.readable)
 			}
-			c.out.add(bytes.Clone(p[written : written+fits]))
-			c.out.bytes += fits
-			written += fits
+			c.out.add(bytes.Clone(p[written : written+fitBytes]))
+			c.out.bytes += fitBytes
+			written += fitBytes
 		}
 		if written == len(p) {
 			return written, nil
@@ -156,7 +156,7 @@ func (c *conn) Write(p []byte) (written int, err error) {
 	}
 }
 
-func (c *conn) failed(op string, err error) error {
+func (c *conn) opError(op string, err error) error {
 	return &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: err}
 }
 
@@ -189,11 +189,11 @@ func (c *conn) LocalAddr() net.Addr  { return net.TCPAddrFromAddrPort(c.local) }
 func (c *conn) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(c.remote) }
 
 func (c *conn) SetReadDeadline(t time.Time) error {
-	return c.host.net.set(&c.readDeadline, t, &c.in.readable)
+	return c.host.net.setDeadline(&c.readDeadline, t, &c.in.readable)
 }
 
 func (c *conn) SetWriteDeadline(t time.Time) error {
-	return c.host.net.set(&c.writeDeadline, t, &c.out.writable)
+	return c.host.net.setDeadline(&c.writeDeadline, t, &c.out.writable)
 }
 
 func (c *conn) SetDeadline(t time.Time) error {

@@ -52,37 +52,37 @@ const (
 func (n *Network) freePort(ip netip.Addr) netip.AddrPort {
 	for {
 		n.lastPort = max(n.lastPort+portStep, portFirst)
-		if at := netip.AddrPortFrom(ip, n.lastPort); n.listeners[at] == nil && n.mailboxes[at] == nil {
-			return at
+		if addr := netip.AddrPortFrom(ip, n.lastPort); n.listeners[addr] == nil && n.mailboxes[addr] == nil {
+			return addr
 		}
 	}
 }
 
 // bind returns the address of a new port, if it is not taken.
-func (h *Host) bind(address string, taken func(netip.AddrPort) bool) (netip.AddrPort, error) {
+func (h *Host) bind(address string, isTaken func(netip.AddrPort) bool) (netip.AddrPort, error) {
 	if len(address) > 0 && address[0] == ':' {
 		address = "0.0.0.0" + address
 	}
-	at, err := netip.ParseAddrPort(address)
+	addr, err := netip.ParseAddrPort(address)
 	switch {
 	case err != nil:
-		return at, fmt.Errorf("listen: %w", err)
+		return addr, fmt.Errorf("listen: %w", err)
 	case h.killed:
-		return at, &net.OpError{Op: "listen", Net: "tcp", Err: net.ErrClosed}
-	case at.Addr() != h.ip && !at.Addr().IsUnspecified():
-		return at, failed("listen", at, syscall.EADDRNOTAVAIL)
-	case at.Port() == 0:
+		return addr, &net.OpError{Op: "listen", Net: "tcp", Err: net.ErrClosed}
+	case addr.Addr() != h.ip && !addr.Addr().IsUnspecified():
+		return addr, syscallError("listen", addr, syscall.EADDRNOTAVAIL)
+	case addr.Port() == 0:
 		return h.net.freePort(h.ip), nil
 	}
-	at = netip.AddrPortFrom(h.ip, at.Port())
-	if taken(at) {
-		return at, failed("listen", at, syscall.EADDRINUSE)
+	addr = netip.AddrPortFrom(h.ip, addr.Port())
+	if isTaken(addr) {
+		return addr, syscallError("listen", addr, syscall.EADDRINUSE)
 	}
-	return at, nil
+	return addr, nil
 }
 
-func failed(op string, at netip.AddrPort, errno syscall.Errno) error {
-	return &net.OpError{Op: op, Net: "tcp", Addr: net.TCPAddrFromAddrPort(at), Err: os.NewSyscallError(op, errno)}
+func syscallError(op string, addr netip.AddrPort, errno syscall.Errno) error {
+	return &net.OpError{Op: op, Net: "tcp", Addr: net.TCPAddrFromAddrPort(addr), Err: os.NewSyscallError(op, errno)}
 }
 
 // Listen opens a port for streams.
@@ -90,18 +90,18 @@ func (h *Host) Listen(_ context.Context, _, address string) (net.Listener, error
 	n := h.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	at, err := h.bind(address, func(at netip.AddrPort) bool { return n.listeners[at] != nil })
+	addr, err := h.bind(address, func(at netip.AddrPort) bool { return n.listeners[at] != nil })
 	if err != nil {
 		return nil, err
 	}
-	l := &listener{host: h, at: at}
-	n.listeners[at], h.open[l] = l, struct{}{}
+	l := &listener{host: h, addr: addr}
+	n.listeners[addr], h.open[l] = l, struct{}{}
 	return l, nil
 }
 
 // DialContext opens a stream. That takes a round trip, and waits while a direction is cut.
 func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, error) {
-	to, err := netip.ParseAddrPort(address)
+	addr, err := netip.ParseAddrPort(address)
 	if err != nil {
 		return nil, fmt.Errorf("dial: %w", err)
 	}
@@ -116,21 +116,21 @@ func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, er
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	defer n.wake(&dialing)
-	there, back := n.link(h.ip, to.Addr()), n.link(to.Addr(), h.ip)
-	for done := time.Now().Add(there.delay + back.delay); ; {
+	outbound, inbound := n.link(h.ip, addr.Addr()), n.link(addr.Addr(), h.ip)
+	for connectedAt := time.Now().Add(outbound.delay + inbound.delay); ; {
 		switch {
 		case ctx.Err() != nil:
-			return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(to), Err: ctx.Err()}
-		case !passed(done):
-			n.sleep(&dialing, done)
+			return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(addr), Err: ctx.Err()}
+		case !passed(connectedAt):
+			n.sleep(&dialing, connectedAt)
 		case h.killed:
-			return nil, failed("dial", to, syscall.ENETDOWN)
-		case there.cut() || back.cut():
+			return nil, syscallError("dial", addr, syscall.ENETDOWN)
+		case outbound.cut() || inbound.cut():
 			n.sleep(&dialing)
-		case n.listeners[to] == nil:
-			return nil, failed("dial", to, syscall.ECONNREFUSED)
+		case n.listeners[addr] == nil:
+			return nil, syscallError("dial", addr, syscall.ECONNREFUSED)
 		default:
-			return n.listeners[to].connect(h), nil
+			return n.listeners[addr].connect(h), nil
 		}
 	}
 }
@@ -138,7 +138,7 @@ func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, er
 // listener implements net.Listener.
 type listener struct {
 	host     *Host
-	at       netip.AddrPort
+	addr     netip.AddrPort
 	arrived  signal
 	queue    []*conn
 	deadline time.Time
@@ -151,14 +151,14 @@ type listener struct {
 // connect makes both ends of a stream, and returns the caller's.
 func (l *listener) connect(from *Host) *conn {
 	n := l.host.net
-	there, back := &stream{link: n.link(from.ip, l.host.ip)}, &stream{link: n.link(l.host.ip, from.ip)}
-	near := &conn{host: from, in: back, out: there, local: n.freePort(from.ip), remote: l.at}
-	far := &conn{host: l.host, in: there, out: back, local: l.at, remote: near.local}
-	from.open[near], l.host.open[far] = struct{}{}, struct{}{}
-	l.queue = append(l.queue, far)
+	toServer, toClient := &stream{link: n.link(from.ip, l.host.ip)}, &stream{link: n.link(l.host.ip, from.ip)}
+	clientEnd := &conn{host: from, in: toClient, out: toServer, local: n.freePort(from.ip), remote: l.addr}
+	serverEnd := &conn{host: l.host, in: toServer, out: toClient, local: l.addr, remote: clientEnd.local}
+	from.open[clientEnd], l.host.open[serverEnd] = struct{}{}, struct{}{}
+	l.queue = append(l.queue, serverEnd)
 	l.connections++
 	n.wake(&l.arrived)
-	return near
+	return clientEnd
 }
 
 func (l *listener) Accept() (net.Conn, error) {
@@ -182,18 +182,18 @@ func (l *listener) Accept() (net.Conn, error) {
 
 // SetDeadline works like net.TCPListener.SetDeadline.
 func (l *listener) SetDeadline(t time.Time) error {
-	return l.host.net.set(&l.deadline, t, &l.arrived)
+	return l.host.net.setDeadline(&l.deadline, t, &l.arrived)
 }
 
-func (n *Network) set(deadline *time.Time, to time.Time, waiters *signal) error {
+func (n *Network) setDeadline(deadline *time.Time, t time.Time, waiters *signal) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	*deadline = to
+	*deadline = t
 	n.wake(waiters)
 	return nil
 }
 
-func (l *listener) Addr() net.Addr { return net.TCPAddrFromAddrPort(l.at) }
+func (l *listener) Addr() net.Addr { return net.TCPAddrFromAddrPort(l.addr) }
 
 func (l *listener) Close() error { return l.host.close(l) }
 
@@ -213,8 +213,8 @@ func (l *listener) close() {
 
 // release frees the port.
 func (l *listener) release() {
-	if n := l.host.net; n.listeners[l.at] == l {
-		delete(n.listeners, l.at)
+	if n := l.host.net; n.listeners[l.addr] == l {
+		delete(n.listeners, l.addr)
 	}
 	for _, c := range l.queue {
 		c.close()

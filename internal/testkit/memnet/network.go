@@ -65,14 +65,14 @@ type link struct {
 func (l *link) cut() bool { return !l.cutAt.IsZero() }
 
 // holds reports whether the link holds back data that would arrive at the given time.
-func (l *link) holds(at time.Time) bool { return l.cut() && at.After(l.cutAt) }
+func (l *link) holds(arrival time.Time) bool { return l.cut() && arrival.After(l.cutAt) }
 
 // due returns the actual arrival time of data that would arrive at the given time without a Replay.
-func (l *link) due(at time.Time) time.Time {
-	if at.After(l.replayFrom) && !at.After(l.replayTo) {
-		return at.Add(l.replayTo.Sub(l.replayFrom))
+func (l *link) due(arrival time.Time) time.Time {
+	if arrival.After(l.replayFrom) && !arrival.After(l.replayTo) {
+		return arrival.Add(l.replayTo.Sub(l.replayFrom))
 	}
-	return at
+	return arrival
 }
 
 func (l *link) loses() bool { return l.cut() || l.loss > 0 && rand.Float64() < l.loss }

@@ -19,9 +19,9 @@ const a, b = "10.0.0.1", "10.0.0.2"
 // pair is a connection from host a to host b.
 type pair struct {
 	*testing.T
-	net       *Network
-	a, b      *Host
-	near, far net.Conn
+	net        *Network
+	a, b       *Host
+	endA, endB net.Conn
 }
 
 func withPair(t *testing.T, test func(p pair)) {
@@ -29,69 +29,69 @@ func withPair(t *testing.T, test func(p pair)) {
 		p := pair{T: t, net: New()}
 		p.a, p.b = p.net.Host(a), p.net.Host(b)
 		l, err := p.b.Listen(t.Context(), "tcp", b+":7000")
-		p.is(err, nil)
-		p.near, err = p.a.DialContext(t.Context(), "tcp", b+":7000")
-		p.is(err, nil)
-		p.far, err = l.Accept()
-		p.is(err, nil)
+		p.wantErr(err, nil)
+		p.endA, err = p.a.DialContext(t.Context(), "tcp", b+":7000")
+		p.wantErr(err, nil)
+		p.endB, err = l.Accept()
+		p.wantErr(err, nil)
 		test(p)
 	})
 }
 
-func (p pair) is(err, want error) {
+func (p pair) wantErr(err, want error) {
 	p.Helper()
 	if !errors.Is(err, want) {
 		p.Fatalf("got %v, want %v", err, want)
 	}
 }
 
-// reads checks what one read returns, and how long it takes. It gives up after a second.
-func (p pair) reads(c net.Conn, text string, want error, after time.Duration) {
+// wantRead checks what one read returns, and how long it takes. It gives up after a second.
+func (p pair) wantRead(c net.Conn, text string, want error, wantDuration time.Duration) {
 	p.Helper()
 	began, buffer := time.Now(), make([]byte, 100)
 	c.SetReadDeadline(began.Add(time.Second))
 	n, err := c.Read(buffer)
-	if took := time.Since(began); string(buffer[:n]) != text || !errors.Is(err, want) || took != after {
-		p.Fatalf("read %q, %v after %v; want %q, %v after %v", buffer[:n], err, took, text, want, after)
+	if took := time.Since(began); string(buffer[:n]) != text || !errors.Is(err, want) || took != wantDuration {
+		p.Fatalf("read %q, %v after %v; want %q, %v after %v", buffer[:n], err, took, text, want, wantDuration)
 	}
 }
 
 func TestDelaysKeepTheOrder(t *testing.T) {
 	withPair(t, func(p pair) {
 		p.net.Delay(a, b, 50*time.Millisecond)
-		io.WriteString(p.near, "slow ")
+		io.WriteString(p.endA, "slow ")
 		p.net.Delay(a, b, 0)
-		io.WriteString(p.near, "fast")
-		p.near.Close()
-		p.reads(p.far, "slow fast", nil, 50*time.Millisecond)
-		p.reads(p.far, "", io.EOF, 0)
+		io.WriteString(p.endA, "fast")
+		p.endA.Close()
+		p.wantRead(p.endB, "slow fast", nil, 50*time.Millisecond)
+		p.wantRead(p.endB, "", io.EOF, 0)
 	})
 }
 
 func TestALimitSlowsAStream(t *testing.T) {
 	withPair(t, func(p pair) {
 		p.net.Limit(a, b, 10)
-		io.WriteString(p.near, "12")
-		io.WriteString(p.near, "3")
-		p.reads(p.far, "1", nil, 100*time.Millisecond+Latency)
-		p.reads(p.far, "2", nil, 100*time.Millisecond)
-		p.reads(p.far, "3", nil, 100*time.Millisecond)
+		io.WriteString(p.endA, "12")
+		io.WriteString(p.endA, "3")
+		p.wantRead(p.endB, "1", nil, 100*time.Millisecond+Latency)
+		p.wantRead(p.endB, "2", nil, 100*time.Millisecond)
+		p.wantRead(p.endB, "3", nil, 100*time.Millisecond)
 	})
 }
 
 func TestACutHoldsOneDirection(t *testing.T) {
 	withPair(t, func(p pair) {
 		p.net.Cut(a, b)
-		io.WriteString(p.near, "held")
-		io.WriteString(p.far, "passes")
-		p.reads(p.near, "passes", nil, Latency)
-		p.reads(p.far, "", os.ErrDeadlineExceeded, time.Second)
+		io.WriteString(p.endA, "held")
+		io.WriteString(p.endB, "passes")
+		p.wantRead(p.endA, "passes", nil, Latency)
+		p.wantRead(p.endB, "", os.ErrDeadlineExceeded, time.Second)
 		ctx, cancel := context.WithTimeout(p.Context(), time.Second)
 		defer cancel()
 		_, err := p.b.DialContext(ctx, "tcp", a+":1")
-		p.is(err, context.DeadlineExceeded)
+		p.wantErr(err, context.DeadlineExceeded)
 		time.AfterFunc(time.Second/2, func() { p.net.Heal(a, b) })
-		p.reads(p.far, "held", nil, time.Second/2)
+		p.wantRead(p.endB, "held", nil, time.Second/2)
 	})
 }
 
@@ -99,34 +99,34 @@ func TestAKillIsHeardUnlessTheLinkIsCut(t *testing.T) {
 	withPair(t, func(p pair) {
 		p.net.Cut(b, a)
 		p.b.Kill()
-		p.reads(p.near, "", os.ErrDeadlineExceeded, time.Second)
+		p.wantRead(p.endA, "", os.ErrDeadlineExceeded, time.Second)
 		p.net.HealAll()
-		p.reads(p.near, "", io.EOF, 0)
-		_, err := io.WriteString(p.near, "late")
-		p.is(err, syscall.ECONNRESET)
+		p.wantRead(p.endA, "", io.EOF, 0)
+		_, err := io.WriteString(p.endA, "late")
+		p.wantErr(err, syscall.ECONNRESET)
 		_, err = p.a.DialContext(p.Context(), "tcp", b+":7000")
-		p.is(err, syscall.ECONNREFUSED)
+		p.wantErr(err, syscall.ECONNREFUSED)
 		_, err = p.net.Host(b).Listen(p.Context(), "tcp", b+":7000")
-		p.is(err, nil)
+		p.wantErr(err, nil)
 		_, err = p.net.Host(b).Listen(p.Context(), "tcp", ":7000")
-		p.is(err, syscall.EADDRINUSE)
+		p.wantErr(err, syscall.EADDRINUSE)
 		_, err = p.b.DialContext(p.Context(), "tcp", b+":7000")
-		p.is(err, syscall.ENETDOWN)
+		p.wantErr(err, syscall.ENETDOWN)
 	})
 }
 
 func TestAWriterWaitsForItsReader(t *testing.T) {
 	withPair(t, func(p pair) {
 		data := bytes.Repeat([]byte("0123456789"), windowBytes/4)
-		p.near.SetWriteDeadline(time.Now().Add(time.Second))
-		n, err := p.near.Write(data)
-		p.is(err, os.ErrDeadlineExceeded)
-		p.near.SetWriteDeadline(time.Time{})
+		p.endA.SetWriteDeadline(time.Now().Add(time.Second))
+		n, err := p.endA.Write(data)
+		p.wantErr(err, os.ErrDeadlineExceeded)
+		p.endA.SetWriteDeadline(time.Time{})
 		go func() {
-			p.near.Write(data[n:])
-			p.near.Close()
+			p.endA.Write(data[n:])
+			p.endA.Close()
 		}()
-		if got, err := io.ReadAll(p.far); n != windowBytes || err != nil || !bytes.Equal(got, data) {
+		if got, err := io.ReadAll(p.endB); n != windowBytes || err != nil || !bytes.Equal(got, data) {
 			p.Errorf("%d bytes fit, and %d of %d arrived: %v", n, len(got), len(data), err)
 		}
 	})
@@ -135,9 +135,9 @@ func TestAWriterWaitsForItsReader(t *testing.T) {
 func TestPacketsAreLostOnACutLink(t *testing.T) {
 	withPair(t, func(p pair) {
 		from, err := p.a.ListenPacket(p.Context(), "udp", a+":0")
-		p.is(err, nil)
+		p.wantErr(err, nil)
 		to, err := p.b.ListenPacket(p.Context(), "udp", b+":7000")
-		p.is(err, nil)
+		p.wantErr(err, nil)
 		p.net.Cut(a, b)
 		from.WriteTo([]byte("cut"), to.LocalAddr())
 		p.net.Heal(a, b)

@@ -17,7 +17,7 @@ const packetsMax = 1024
 // mailbox implements net.PacketConn.
 type mailbox struct {
 	host    *Host
-	at      netip.AddrPort
+	addr    netip.AddrPort
 	arrived signal
 	// packets is sorted by arrival time.
 	packets  []packet
@@ -35,12 +35,12 @@ func (h *Host) ListenPacket(_ context.Context, _, address string) (net.PacketCon
 	n := h.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	at, err := h.bind(address, func(at netip.AddrPort) bool { return n.mailboxes[at] != nil })
+	addr, err := h.bind(address, func(at netip.AddrPort) bool { return n.mailboxes[at] != nil })
 	if err != nil {
 		return nil, err
 	}
-	m := &mailbox{host: h, at: at}
-	n.mailboxes[at], h.open[m] = m, struct{}{}
+	m := &mailbox{host: h, addr: addr}
+	n.mailboxes[addr], h.open[m] = m, struct{}{}
 	return m, nil
 }
 
@@ -56,8 +56,8 @@ func (m *mailbox) ReadFrom(p []byte) (int, net.Addr, error) {
 			return 0, nil, os.ErrDeadlineExceeded
 		case len(m.packets) == 0:
 			n.sleep(&m.arrived, m.deadline)
-		case !passed(m.packets[0].at):
-			n.sleep(&m.arrived, m.deadline, m.packets[0].at)
+		case !passed(m.packets[0].arrivesAt):
+			n.sleep(&m.arrived, m.deadline, m.packets[0].arrivesAt)
 		default:
 			first := m.packets[0]
 			m.packets = m.packets[1:]
@@ -82,8 +82,8 @@ func (m *mailbox) WriteTo(p []byte, addr net.Addr) (int, error) {
 	if m.host.killed || receiver == nil || len(receiver.packets) == packetsMax || link.loses() {
 		return len(p), nil
 	}
-	receiver.packets = append(receiver.packets, packet{chunk{time.Now().Add(link.delay), bytes.Clone(p)}, m.at})
-	slices.SortStableFunc(receiver.packets, func(a, b packet) int { return a.at.Compare(b.at) })
+	receiver.packets = append(receiver.packets, packet{chunk{time.Now().Add(link.delay), bytes.Clone(p)}, m.addr})
+	slices.SortStableFunc(receiver.packets, func(a, b packet) int { return a.arrivesAt.Compare(b.arrivesAt) })
 	n.wake(&receiver.arrived)
 	return len(p), nil
 }
@@ -98,18 +98,18 @@ func (m *mailbox) close() {
 
 // release frees the port.
 func (m *mailbox) release() {
-	if n := m.host.net; n.mailboxes[m.at] == m {
-		delete(n.mailboxes, m.at)
+	if n := m.host.net; n.mailboxes[m.addr] == m {
+		delete(n.mailboxes, m.addr)
 	}
 	m.packets = nil
 }
 
-func (m *mailbox) LocalAddr() net.Addr { return net.UDPAddrFromAddrPort(m.at) }
+func (m *mailbox) LocalAddr() net.Addr { return net.UDPAddrFromAddrPort(m.addr) }
 
 func (m *mailbox) SetDeadline(t time.Time) error { return m.SetReadDeadline(t) }
 
 func (m *mailbox) SetReadDeadline(t time.Time) error {
-	return m.host.net.set(&m.deadline, t, &m.arrived)
+	return m.host.net.setDeadline(&m.deadline, t, &m.arrived)
 }
 
 // SetWriteDeadline does nothing, because a write never waits.

@@ -13,14 +13,14 @@ const Forwarded = "127.0.0.1:17000"
 type Dialer = func(ctx context.Context, addr string) (net.Conn, error)
 
 // Forward returns a dialer that connects Forwarded to the gRPC port of node i, as kubectl port-forward would. It
-// passes all other addresses to the dialer elsewhere.
-func (c *Cluster) Forward(i int, elsewhere Dialer) Dialer {
+// passes all other addresses to the fallback dialer.
+func (c *Cluster) Forward(i int, fallback Dialer) Dialer {
 	target := c.GRPC(i)
 	return func(ctx context.Context, addr string) (net.Conn, error) {
 		if addr == Forwarded {
 			return c.Dial(ctx, "tcp", target)
 		}
-		return elsewhere(ctx, addr)
+		return fallback(ctx, addr)
 	}
 }
 

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// BlockPorts is the number of ports in a block. A node needs six: gRPC, gossip, Redis, HTTP, the
-// finder port and etcd.
+// BlockPorts is the number of ports in a block. A node needs six: gRPC, gossip, Redis, HTTP, the port for Sentinel and
+// Cluster clients, and etcd.
 const BlockPorts = 7
 
 // DevPorts is the number of ports in a block for flotilla dev, whose nodes lie ten ports apart.
@@ -37,15 +37,15 @@ func DevBlock(t testing.TB) int {
 	return reserve(t, devFirst, devBlocks, DevPorts)
 }
 
-func reserve(t testing.TB, from, blocks, ports int) int {
+func reserve(t testing.TB, firstPort, blocks, ports int) int {
 	t.Helper()
 	for _, i := range rand.Perm(blocks) {
-		first := from + i*(ports+1)
+		first := firstPort + i*(ports+1)
 		lock, err := net.Listen("tcp", loopback(first+ports))
 		if err != nil {
 			continue
 		}
-		if free(first, ports) {
+		if areFree(first, ports) {
 			t.Cleanup(func() { lock.Close() })
 			return first
 		}
@@ -55,7 +55,7 @@ func reserve(t testing.TB, from, blocks, ports int) int {
 	return 0
 }
 
-func free(first, ports int) bool {
+func areFree(first, ports int) bool {
 	for port := first; port < first+ports; port++ {
 		listener, err := net.Listen("tcp", loopback(port))
 		if err != nil {

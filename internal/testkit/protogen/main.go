@@ -39,8 +39,8 @@ func main() {
 type plugin struct {
 	name      string
 	parameter string
-	// only lists the base names of the files to run the plugin on. If it is nil, the plugin runs on all files.
-	only []string
+	// onlyFiles lists the base names of the files to run the plugin on. If it is nil, the plugin runs on all files.
+	onlyFiles []string
 }
 
 // plugins generate the messages, the services, and an encoding without reflection for the most
@@ -48,9 +48,9 @@ type plugin struct {
 var plugins = []plugin{
 	{name: "protoc-gen-go"},
 	{name: "protoc-gen-go-grpc"},
-	{name: "protoc-gen-go-vtproto", parameter: ",features=marshal+size+unmarshal+unmarshal_unsafe", only: []string{"kv.proto"}},
-	{name: "protoc-gen-go-vtproto", parameter: ",features=marshal+size+unmarshal_unsafe+pool" + pooled("RaftBatch", "RaftMessage", "AppendEntries", "AppendEntriesReply", "RaftEntry"), only: []string{"raft.proto"}},
-	{name: "protoc-gen-go-vtproto", parameter: ",features=marshal+size+unmarshal_unsafe", only: []string{"pubsub.proto"}},
+	{name: "protoc-gen-go-vtproto", parameter: ",features=marshal+size+unmarshal+unmarshal_unsafe", onlyFiles: []string{"kv.proto"}},
+	{name: "protoc-gen-go-vtproto", parameter: ",features=marshal+size+unmarshal_unsafe+pool" + pooled("RaftBatch", "RaftMessage", "AppendEntries", "AppendEntriesReply", "RaftEntry"), onlyFiles: []string{"raft.proto"}},
+	{name: "protoc-gen-go-vtproto", parameter: ",features=marshal+size+unmarshal_unsafe", onlyFiles: []string{"pubsub.proto"}},
 }
 
 // pooled returns the parameter for messages whose memory is reused.
@@ -62,10 +62,10 @@ func pooled(messages ...string) (parameter string) {
 }
 
 func (p plugin) files(all []string) []string {
-	if p.only == nil {
+	if p.onlyFiles == nil {
 		return all
 	}
-	return slices.DeleteFunc(slices.Clone(all), func(file string) bool { return !slices.Contains(p.only, path.Base(file)) })
+	return slices.DeleteFunc(slices.Clone(all), func(file string) bool { return !slices.Contains(p.onlyFiles, path.Base(file)) })
 }
 
 func run(root string, files []string) error {

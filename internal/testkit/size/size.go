@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// Of returns long if the name of the running test begins with TestLong, and otherwise quick.
+// Of returns its argument long if the name of the running test begins with TestLong, and otherwise its argument quick.
 func Of[T any](t testing.TB, quick, long T) T {
 	if strings.HasPrefix(t.Name(), "TestLong") {
 		return long

@@ -69,11 +69,11 @@ type file struct {
 	fs *FS
 }
 
-func (f file) ReadAt(p []byte, at int64) (int, error) {
+func (f file) ReadAt(p []byte, offset int64) (int, error) {
 	time.Sleep(f.fs.addInFlight(1))
 	defer f.fs.addInFlight(-1)
 	f.fs.Read.Add(int64(len(p)))
-	return f.File.ReadAt(p, at)
+	return f.File.ReadAt(p, offset)
 }
 
 func (f file) Write(p []byte) (int, error) {
@@ -81,7 +81,7 @@ func (f file) Write(p []byte) (int, error) {
 	return f.File.Write(p)
 }
 
-func (f file) Prefetch(at, length int64) error {
+func (f file) Prefetch(offset, length int64) error {
 	f.fs.Announced.Add(1)
-	return f.File.Prefetch(at, length)
+	return f.File.Prefetch(offset, length)
 }

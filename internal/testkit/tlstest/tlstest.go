@@ -112,7 +112,7 @@ func (ca *CA) User(t testing.TB, name string) Pair {
 	return ca.Issue(t, func(c *x509.Certificate) { c.Subject.CommonName = name })
 }
 
-// Issue issues a client's certificate after change has modified it.
+// Issue issues a client's certificate. The given function may modify it before it is signed.
 func (ca *CA) Issue(t testing.TB, change func(*x509.Certificate)) Pair {
 	t.Helper()
 	template := &x509.Certificate{
@@ -164,7 +164,7 @@ func FilesIn(dir string) Files {
 	return Files{filepath.Join(dir, "ca.crt"), filepath.Join(dir, "node.crt"), filepath.Join(dir, "node.key")}
 }
 
-// Write replaces the three files, each atomically. The CA file contains all of cas.
+// Write replaces the three files, each atomically. The CA file contains all the given CAs.
 func (f Files) Write(t testing.TB, pair Pair, cas ...*CA) {
 	t.Helper()
 	var bundle [][]byte

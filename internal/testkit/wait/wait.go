@@ -21,18 +21,18 @@ const (
 	pauseMax = 50 * time.Millisecond
 )
 
-// For waits until holds returns true. At the Deadline it fails the test with what.
-func For(t testing.TB, what string, holds func() bool) {
+// For waits until the condition returns true. At the Deadline it fails the test, with the description in the message.
+func For(t testing.TB, description string, condition func() bool) {
 	t.Helper()
 	NoError(t, func() error {
-		if !holds() {
-			return fmt.Errorf("still waiting: %s", what)
+		if !condition() {
+			return fmt.Errorf("still waiting: %s", description)
 		}
 		return nil
 	})
 }
 
-// NoError waits until check returns nil. At the Deadline it fails the test with the last error.
+// NoError waits until the function check returns nil. At the Deadline it fails the test with the last error.
 func NoError(t testing.TB, check func() error) {
 	t.Helper()
 	Within(t, Deadline, check)
@@ -57,12 +57,12 @@ func Promised(t testing.TB, limit time.Duration, check func() error) {
 	}
 }
 
-// Poll calls check until it returns nil or a [Final] error, or until a call that began at the limit or later has
-// failed. So a process that was suspended gets one more check. Any goroutine may call it.
+// Poll calls the function check until it returns nil or a [Final] error, or until a call that began at the limit or
+// later has failed. So a process that was suspended gets one more check. Any goroutine may call Poll.
 func Poll(limit time.Duration, check func() error) error {
 	end := time.Now().Add(limit)
 	for pause := pauseMin; ; pause = min(2*pause, pauseMax) {
-		last := !time.Now().Before(end)
+		isLastCheck := !time.Now().Before(end)
 		err := check()
 		if f, ok := errors.AsType[final](err); ok {
 			return f.error
@@ -70,7 +70,7 @@ func Poll(limit time.Duration, check func() error) error {
 		if err == nil {
 			return nil
 		}
-		if last {
+		if isLastCheck {
 			return fmt.Errorf("after %v: %w", limit, err)
 		}
 		time.Sleep(min(pause, time.Until(end)))

@@ -12,18 +12,18 @@ import (
 func TestPoll(t *testing.T) {
 	const limit = 1234 * time.Millisecond
 	for name, c := range map[string]struct {
-		check func(since time.Duration) error
+		check func(elapsed time.Duration) error
 		want  error
 		took  time.Duration
 	}{
-		"at once":   {func(time.Duration) error { return nil }, nil, 0},
-		"never":     {func(time.Duration) error { return io.EOF }, io.EOF, limit},
-		"final":     {func(time.Duration) error { return Final(io.EOF) }, io.EOF, 0},
-		"just so":   {func(since time.Duration) error { return unless(since >= limit) }, nil, limit},
-		"just late": {func(since time.Duration) error { return unless(since > limit) }, io.EOF, limit},
-		"stood still during a check": {func(since time.Duration) error {
-			time.Sleep(time.Hour - since)
-			return unless(since > 0)
+		"at once":              {func(time.Duration) error { return nil }, nil, 0},
+		"never":                {func(time.Duration) error { return io.EOF }, io.EOF, limit},
+		"final":                {func(time.Duration) error { return Final(io.EOF) }, io.EOF, 0},
+		"exactly at the limit": {func(elapsed time.Duration) error { return errUnless(elapsed >= limit) }, nil, limit},
+		"just after the limit": {func(elapsed time.Duration) error { return errUnless(elapsed > limit) }, io.EOF, limit},
+		"stood still during a check": {func(elapsed time.Duration) error {
+			time.Sleep(time.Hour - elapsed)
+			return errUnless(elapsed > 0)
 		}, nil, time.Hour},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -38,7 +38,7 @@ func TestPoll(t *testing.T) {
 	}
 }
 
-func unless(ok bool) error {
+func errUnless(ok bool) error {
 	if ok {
 		return nil
 	}

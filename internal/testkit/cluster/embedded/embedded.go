@@ -64,15 +64,15 @@ type Cluster[N Node] struct {
 	start   Starter[N]
 	clients *memnet.Host
 	log     *tail
-	// lives holds the latest run of each node.
-	lives map[int]*life[N]
-	// ending tracks the nodes that were killed and are still closing their stores.
-	ending sync.WaitGroup
+	// latestRuns holds the latest run of each node.
+	latestRuns map[int]*nodeRun[N]
+	// stopping tracks the nodes that were killed and are still closing their stores.
+	stopping sync.WaitGroup
 }
 
 // OnLoopback returns a cluster without nodes, in real time. A node that is killed there still closes its stores.
 func OnLoopback[N Node](t testing.TB, start Starter[N]) *Cluster[N] {
-	c := &Cluster[N]{t: t, start: start, log: new(tail), lives: make(map[int]*life[N])}
+	c := &Cluster[N]{t: t, start: start, log: new(tail), latestRuns: make(map[int]*nodeRun[N])}
 	c.Cluster = cluster.New(t, backend[N]{c})
 	t.Cleanup(c.close)
 	return c
@@ -80,20 +80,20 @@ func OnLoopback[N Node](t testing.TB, start Starter[N]) *Cluster[N] {
 
 // close ends all nodes. It runs after the cleanups of the clients.
 func (c *Cluster[N]) close() {
-	for _, l := range c.lives {
+	for _, l := range c.latestRuns {
 		if l.Runs() {
 			l.checkHealth()
-			c.ending.Go(l.end)
+			c.stopping.Go(l.end)
 		}
 	}
-	c.ending.Wait()
+	c.stopping.Wait()
 	if c.t.Failed() {
 		c.t.Logf("the last lines of the nodes' logs:\n%s", c.log)
 	}
 }
 
 // Node returns the latest instance of node i, whether or not it is running.
-func (c *Cluster[N]) Node(i int) N { return c.lives[i].node }
+func (c *Cluster[N]) Node(i int) N { return c.latestRuns[i].node }
 
 // Failure waits until a node fails by itself, stops it, and returns its error. Any other failure of a
 // node fails the test.
@@ -101,8 +101,8 @@ func (c *Cluster[N]) Failure(i int) error {
 	c.t.Helper()
 	select {
 	case err := <-c.Node(i).Failed():
-		c.lives[i].failed = true
-		c.lives[i].end()
+		c.latestRuns[i].failed = true
+		c.latestRuns[i].end()
 		return err
 	case <-time.After(wait.Deadline):
 		c.t.Fatalf("%s has not failed", c.Nodes[i].Name)
@@ -141,9 +141,9 @@ func (b backend[N]) Launch(i int) cluster.Life {
 	if err != nil {
 		b.t.Fatalf("start %s: %v", o.Name, err)
 	}
-	l := &life[N]{c: b.Cluster, spec: b.Nodes[i], node: n}
+	l := &nodeRun[N]{c: b.Cluster, spec: b.Nodes[i], node: n}
 	l.host, _ = o.Network.(*memnet.Host)
-	b.lives[i] = l
+	b.latestRuns[i] = l
 	return l
 }
 

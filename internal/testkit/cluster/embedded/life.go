@@ -18,8 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// life implements cluster.Life.
-type life[N Node] struct {
+// nodeRun implements cluster.Life.
+type nodeRun[N Node] struct {
 	c    *Cluster[N]
 	spec *cluster.Node
 	node N
@@ -30,9 +30,9 @@ type life[N Node] struct {
 	failed bool
 }
 
-func (l *life[N]) Runs() bool { return !l.ended.Load() }
+func (l *nodeRun[N]) Runs() bool { return !l.ended.Load() }
 
-func (l *life[N]) Ready() error {
+func (l *nodeRun[N]) Ready() error {
 	if !l.Runs() {
 		return wait.Final(fmt.Errorf("%s does not run", l.spec.Name))
 	}
@@ -48,7 +48,7 @@ func (l *life[N]) Ready() error {
 }
 
 // checkHealth fails the test if the node has failed unexpectedly.
-func (l *life[N]) checkHealth() {
+func (l *nodeRun[N]) checkHealth() {
 	select {
 	case err := <-l.node.Failed():
 		l.c.t.Errorf("%s has failed: %v", l.spec.Name, err)
@@ -56,13 +56,13 @@ func (l *life[N]) checkHealth() {
 	}
 }
 
-func (l *life[N]) Stop() {
+func (l *nodeRun[N]) Stop() {
 	l.checkHealth()
 	l.node.HandOver(context.Background())
 	l.end()
 }
 
-func (l *life[N]) end() {
+func (l *nodeRun[N]) end() {
 	l.ended.Store(true)
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
@@ -76,7 +76,7 @@ func (l *life[N]) end() {
 // blocked. The copy has what the kernel would keep of a killed process.
 //
 // On loopback, the node stops without handing over its leaderships. The caller may cut off its network first.
-func (l *life[N]) Kill() {
+func (l *nodeRun[N]) Kill() {
 	t := l.c.t
 	t.Helper()
 	if !l.Runs() {
@@ -87,18 +87,18 @@ func (l *life[N]) Kill() {
 		l.end()
 		return
 	}
-	old, kept := l.spec.DataDir, filepath.Join(t.TempDir(), l.spec.Name)
+	oldDir, newDir := l.spec.DataDir, filepath.Join(t.TempDir(), l.spec.Name)
 	synctest.Wait()
-	if err := copyDir(kept, old); err != nil {
+	if err := copyDir(newDir, oldDir); err != nil {
 		t.Fatal(err)
 	}
 	l.host.Kill()
 	l.ended.Store(true)
-	l.spec.DataDir = kept
-	l.c.ending.Go(func() {
+	l.spec.DataDir = newDir
+	l.c.stopping.Go(func() {
 		l.end()
 		// If this fails, the test's cleanup removes the directory.
-		os.RemoveAll(old)
+		os.RemoveAll(oldDir)
 	})
 }
 
@@ -128,17 +128,17 @@ func copyFile(to, from string) error {
 	}
 	const blockBytes = 64 << 10
 	block, zeros := make([]byte, blockBytes), make([]byte, blockBytes)
-	for at := int64(0); ; {
+	for offset := int64(0); ; {
 		n, err := source.Read(block)
 		if err == io.EOF {
-			return errors.Join(target.Truncate(at), target.Close())
+			return errors.Join(target.Truncate(offset), target.Close())
 		}
 		if err == nil && !bytes.Equal(block[:n], zeros[:n]) {
-			_, err = target.WriteAt(block[:n], at)
+			_, err = target.WriteAt(block[:n], offset)
 		}
 		if err != nil {
 			return errors.Join(err, target.Close())
 		}
-		at += int64(n)
+		offset += int64(n)
 	}
 }

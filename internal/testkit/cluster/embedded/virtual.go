@@ -14,9 +14,9 @@ import (
 const ClientHost = "10.1.0.1"
 
 const (
-	// hangsAfter ends a test that would wait forever. Nodes keep virtual time running, so the runtime detects no
+	// hangTimeout ends a test that would wait forever. Nodes keep virtual time running, so the runtime detects no
 	// deadlock.
-	hangsAfter = time.Hour
+	hangTimeout = time.Hour
 	// lingerMax is how long goroutines may outlive their node. A goroutine that is left after that fails the test.
 	lingerMax = time.Minute
 )
@@ -37,12 +37,12 @@ func InBubble[N Node](t *testing.T, start Starter[N]) *Cluster[N] {
 	net := memnet.New()
 	clients := net.Host(ClientHost)
 	var c *Cluster[N]
-	hung := time.AfterFunc(hangsAfter, func() {
+	hangTimer := time.AfterFunc(hangTimeout, func() {
 		debug.SetTraceback("all")
-		panic(fmt.Sprintf("%s has not ended after %v of virtual time. The nodes' logs end with:\n%s", t.Name(), hangsAfter, c.log))
+		panic(fmt.Sprintf("%s has not ended after %v of virtual time. The nodes' logs end with:\n%s", t.Name(), hangTimeout, c.log))
 	})
 	t.Cleanup(func() {
-		hung.Stop()
+		hangTimer.Stop()
 		clients.Kill()
 		time.Sleep(lingerMax)
 	})
