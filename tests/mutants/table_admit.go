@@ -24,19 +24,19 @@ func admitMutants() []*mutant {
 		{
 			name:    "admit-huge-not-alone",
 			breaks:  "a request beyond the ceiling runs alone",
-			changes: in("internal/base/admit/relief.go", " && g.memory.promised == g.memory.modest", ""),
+			changes: in("internal/base/admit/relief.go", " && g.memory.promised == g.memory.modestPromised", ""),
 			killers: by("./internal/base/admit", "TestAHugeRequestRunsAloneOrIsRefused"),
 		},
 		{
 			name:    "admit-evicts-slow",
 			breaks:  "a client that still reads is not disconnected",
-			changes: in("internal/base/admit/relief.go", " || transferred-last.bytes >= Small", ""),
+			changes: in("internal/base/admit/relief.go", " || transferred-lastProgress.bytes >= Small", ""),
 			killers: by("./internal/base/admit", "TestOnlyAStalledClientIsDisconnected"),
 		},
 		{
 			name:    "admit-users-unfair",
 			breaks:  "users take turns",
-			changes: in("internal/base/admit/queue.go", "u.served += int64(cost)", ""),
+			changes: in("internal/base/admit/queue.go", "u.servedCost += int64(cost)", ""),
 			killers: by("./internal/base/admit", "TestTheQueueIsFair"),
 		},
 		{
@@ -48,7 +48,7 @@ func admitMutants() []*mutant {
 		{
 			name:    "admit-watches-take-all",
 			breaks:  "one connection cannot take all the memory for watches",
-			changes: in("internal/base/admit/standing.go", "o.reserved+bytes <= left && ", ""),
+			changes: in("internal/base/admit/standing.go", "o.reserved+bytes <= freeBytes && ", ""),
 			killers: by("./internal/base/admit", "TestWatchesLeaveRoomForOthers"),
 		},
 	}

@@ -31,7 +31,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "interrupted-watch-keeps-caches",
 			breaks:  "clients with caches are notified if invalidations may be late",
-			changes: in("client/watchstream.go", "if s.watcher.spec.names && !stopped {", "if false {"),
+			changes: in("client/watchstream.go", "if s.watcher.spec.namesOnly && !stopped {", "if false {"),
 			killers: append(by(node, "TestAWatchOfNamesTellsWhenItIsInterrupted"), by("./tests/virtual", "TestCachesAreOutdatedOnlyBriefly")...),
 		},
 		{

@@ -57,13 +57,13 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-command-overtakes-a-refused-one",
 			breaks:  "the commands of a connection on one shard take effect in order",
-			changes: in("internal/base/frame/command.go", "return !slices.Contains(o.refused, h.Shard)", "return true"),
+			changes: in("internal/base/frame/command.go", "return !slices.Contains(o.refusedShards, h.Shard)", "return true"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
 			name:    "frame-refusal-concerns-other-callers",
 			breaks:  "a refused command holds up no command of another caller",
-			changes: in("internal/base/frame/command.go", "to[from] &^= follows", "to[from] |= follows"),
+			changes: in("internal/base/frame/command.go", "buf[start] &^= followsFlag", "buf[start] |= followsFlag"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{

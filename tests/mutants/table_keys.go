@@ -235,7 +235,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "resume-skips-one",
 			breaks:  "a resumed watch continues after the last reported event",
-			changes: in("client/watch.go", "sh.start, sh.version = flotillav1.WatchFrom_AFTER, at-1", "sh.start, sh.version = flotillav1.WatchFrom_AFTER, at"),
+			changes: in("client/watch.go", "sh.start, sh.version = flotillav1.WatchFrom_AFTER, versionPlusOne-1", "sh.start, sh.version = flotillav1.WatchFrom_AFTER, versionPlusOne"),
 			killers: by(client, "TestACompactedShardIsReset"),
 		},
 		{

@@ -18,7 +18,7 @@ func nameMutants() []*mutant {
 		{
 			name:    "long-name-in-the-short-field",
 			breaks:  "an address that older releases cannot read comes after the part that they read",
-			changes: in("gossip/codec.go", "long := len(addr) > shortAddrMax", "long := false"),
+			changes: in("gossip/codec.go", "isLongAddr := len(addr) > shortAddrMax", "isLongAddr := false"),
 			killers: by("./gossip", "TestMetaFitsAndRoundTrips"),
 		},
 		{

@@ -12,7 +12,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-slow-look-up",
 			breaks:  "a client connects even if each DNS lookup takes longer than a call waits",
-			changes: in("internal/base/reach/connector.go", "c.leave(key, own)", "own.cancel()"),
+			changes: in("internal/base/reach/connector.go", "c.keepAsSpare(key, newAttempt)", "newAttempt.cancel()"),
 			killers: by("./internal/base/reach", "TestANameWithABadFirstAddress"),
 		},
 		{
@@ -30,7 +30,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-batch-ignores-its-size",
 			breaks:  "a large batch gets through a slow link",
-			changes: in("client/batch.go", "c.start(p, bytes, end)", "c.start(p, 0, c.deadlineOf(ctx, 0))"),
+			changes: in("client/batch.go", "c.start(p, bytes, due)", "c.start(p, 0, c.deadlineOf(ctx, 0))"),
 			killers: by("./tests/virtual", "TestLargeWritesPassASlowLink"),
 		},
 		{
@@ -90,7 +90,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-mirror-changes-silently",
 			breaks:  "Changed signals each change",
-			changes: in("client/mirror.go", "\t\treturn !loading\n", "\t\treturn false\n"),
+			changes: in("client/mirror.go", "\t\treturn !isLoading\n", "\t\treturn false\n"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
@@ -102,19 +102,19 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-token-skips-events",
 			breaks:  "a resumed watch skips no change",
-			changes: in("client/watch.go", "at := delivered{e.Version,", "at := delivered{w.batch.through,"),
+			changes: in("client/watch.go", "position := shardPosition{e.Version,", "position := shardPosition{w.batch.lastVersion,"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
 			name:    "promise-update-ignores-conflicts",
 			breaks:  "Updates are serializable",
-			changes: in("client/update.go", "slices.Concat(tx.conditions, unchanged), then", "tx.conditions, then"),
+			changes: in("client/update.go", "slices.Concat(tx.conditions, versionChecks), then", "tx.conditions, then"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
 			name:    "promise-update-ignores-conditions",
 			breaks:  "a former holder cannot write",
-			changes: in("client/update.go", "slices.Concat(tx.conditions, unchanged), then", "unchanged, then"),
+			changes: in("client/update.go", "slices.Concat(tx.conditions, versionChecks), then", "versionChecks, then"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
