@@ -20,12 +20,12 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 		must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, i%20), Value: make([]byte, 100), Lease: lease})
 	}
 	all := &pb.RangeRequest{Key: everything, RangeEnd: everything}
-	before, want := w.info(), must(w, Range, all)
+	infoBefore, want := w.info(), must(w, Range, all)
 	w.commit()
 	r := w.records[Key(testName)]
 	kind, body := Restored(byte(r.Kind), r.Body, 0, RestoreRaises)
 	if _, again := Restored(byte(r.Kind), r.Body, 0, RestoreRaises); string(again) != string(body) {
-		t.Error("a restore that is repeated writes something else")
+		t.Error("a repeated restore writes a different value")
 	}
 	r.Kind, r.Body = keyspace.Kind(kind), body
 	w.records[Key(testName)] = r
@@ -36,7 +36,7 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 		}
 	}
 	want.Header.Revision += RestoreRaises
-	a := must(w, ReadEvents, &EventsQuery{End: everything, From: before.Revision + 5})
+	a := must(w, ReadEvents, &EventsQuery{End: everything, From: infoBefore.Revision + 5})
 	if a.Compacted != want.Header.Revision {
 		t.Errorf("a watcher that resumes after the backup gets %+v", a)
 	}
@@ -45,9 +45,9 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 		t.Errorf("a read of an old revision: %v", err)
 	}
 	w.advance(0)
-	if got := must(w, Range, all); !proto.Equal(got, want) || w.info().Bytes > before.Bytes/2 || w.info().Leases != 1 ||
+	if got := must(w, Range, all); !proto.Equal(got, want) || w.info().Bytes > infoBefore.Bytes/2 || w.info().Leases != 1 ||
 		w.lostPages() != 0 {
-		t.Errorf("%v, %d keys, %+v; before %+v", got.Header, len(got.Kvs), w.info(), before)
+		t.Errorf("%v, %d keys, %+v; before %+v", got.Header, len(got.Kvs), w.info(), infoBefore)
 	}
 	if kind, body := Restored(byte(keyspace.KindHash), []byte("x"), 0, 1); kind != byte(keyspace.KindHash) ||
 		string(body) != "x" {

@@ -36,11 +36,11 @@ func (s keyRange) has(key []byte) bool {
 // isOpenEnded reports whether the range has no upper bound.
 func (s keyRange) isOpenEnded() bool { return string(s.end) == "\x00" }
 
-// InRange reports whether key is in the range from..end, which is in etcd's notation.
+// InRange reports whether key is in the range that starts at from and ends at end, in etcd's notation.
 func InRange(from, end, key []byte) bool { return keyRange{from, end}.has(key) }
 
-// in returns the bounds of the range among the index keys with the given prefix.
-func (s keyRange) in(letter byte) (from, to []byte) {
+// indexBounds returns the bounds of the range among the index keys with the given prefix.
+func (s keyRange) indexBounds(letter byte) (from, to []byte) {
 	from = indexKey(letter, s.key)
 	switch string(s.end) {
 	case "":
@@ -75,17 +75,17 @@ func positionOf(key []byte) historyPosition {
 
 // change is a put or a deletion. It holds the resulting state of the key.
 type change struct {
-	at historyPosition
-	// before is the position of the key's previous change. It is stored only in the history, not in the index.
-	before  historyPosition
-	created int64
+	position historyPosition
+	// previous is the position of the key's previous change. It is stored only in the history, not in the index.
+	previous       historyPosition
+	createRevision int64
 	// version is 0 for a deletion.
 	version int64
 	lease   int64
 	key     []byte
 	value   []byte
-	// large is true if value is missing and must be read from the history.
-	large bool
+	// valueOmitted is true if value is missing and must be read from the history.
+	valueOmitted bool
 }
 
 // smallBytesMax is the size up to which a value is also kept in the index, so that a list reads few pages.
@@ -94,19 +94,20 @@ const smallBytesMax = 512
 func (c *change) exists() bool { return c.version != 0 }
 
 // appendNumbers encodes the fields that index and history entries have in common. p is the change's own position in an
-// index entry, and that of the previous change in a history entry. room is extra capacity for the caller.
-func (c *change) appendNumbers(p historyPosition, last int64, room int) []byte {
-	b := make([]byte, 0, 24+room)
-	for _, n := range [...]int64{p.revision, int64(p.number), c.created, c.version, c.lease, last} {
+// index entry, and the position of the previous change in a history entry. trailingSize is the size of the value in an
+// index entry, and the size of the key in a history entry. extraBytes is spare capacity for the caller.
+func (c *change) appendNumbers(p historyPosition, trailingSize int64, extraBytes int) []byte {
+	b := make([]byte, 0, 24+extraBytes)
+	for _, n := range [...]int64{p.revision, int64(p.number), c.createRevision, c.version, c.lease, trailingSize} {
 		b = binary.AppendVarint(b, n)
 	}
 	return b
 }
 
-func (c *change) readNumbers(r *reader, p *historyPosition) (last int64) {
+func (c *change) readNumbers(r *reader, p *historyPosition) (trailingSize int64) {
 	p.revision = r.int()
 	p.number = uint32(r.int())
-	c.created = r.int()
+	c.createRevision = r.int()
 	c.version = r.int()
 	c.lease = r.int()
 	return r.int()
@@ -118,25 +119,25 @@ func (c *change) forIndex() []byte {
 	if len(small) > smallBytesMax {
 		small = nil
 	}
-	return append(c.appendNumbers(c.at, int64(len(c.value)), len(small)), small...)
+	return append(c.appendNumbers(c.position, int64(len(c.value)), len(small)), small...)
 }
 
 func fromIndex(key, b []byte) change {
 	c, r := change{key: key}, reader(b)
-	size := c.readNumbers(&r, &c.at)
+	size := c.readNumbers(&r, &c.position)
 	c.value = r
-	c.large = size > int64(len(r))
+	c.valueOmitted = size > int64(len(r))
 	return c
 }
 
 // forHistory encodes the change for the history: the common fields, the size of the key, the key and the value.
 func (c *change) forHistory() []byte {
-	return append(append(c.appendNumbers(c.before, int64(len(c.key)), len(c.key)+len(c.value)), c.key...), c.value...)
+	return append(append(c.appendNumbers(c.previous, int64(len(c.key)), len(c.key)+len(c.value)), c.key...), c.value...)
 }
 
-func fromHistory(at historyPosition, b []byte) change {
-	c, r := change{at: at}, reader(b)
-	c.key = r.bytes(c.readNumbers(&r, &c.before))
+func fromHistory(position historyPosition, b []byte) change {
+	c, r := change{position: position}, reader(b)
+	c.key = r.bytes(c.readNumbers(&r, &c.previous))
 	c.value = r
 	return c
 }
@@ -158,15 +159,15 @@ func (e *etcd) changeAt(p historyPosition) change {
 
 // valueOf returns the value of a change.
 func (e *etcd) valueOf(c *change) []byte {
-	if c.large {
-		return e.changeAt(c.at).value
+	if c.valueOmitted {
+		return e.changeAt(c.position).value
 	}
 	return c.value
 }
 
 // keyValue converts a change to etcd's message, and counts it towards the size of the response.
 func (e *etcd) keyValue(c *change, withValue bool) *mvccpb.KeyValue {
-	kv := &mvccpb.KeyValue{Key: c.key, CreateRevision: c.created, ModRevision: c.at.revision, Version: c.version, Lease: c.lease}
+	kv := &mvccpb.KeyValue{Key: c.key, CreateRevision: c.createRevision, ModRevision: c.position.revision, Version: c.version, Lease: c.lease}
 	if withValue {
 		kv.Value = e.valueOf(c)
 	}
@@ -174,29 +175,29 @@ func (e *etcd) keyValue(c *change, withValue bool) *mvccpb.KeyValue {
 	return kv
 }
 
-// next allocates the position of the operation's next change.
-func (e *etcd) next() historyPosition {
-	e.changes++
-	return historyPosition{e.revision + 1, e.changes - 1}
+// nextPosition allocates the position of the operation's next change.
+func (e *etcd) nextPosition() historyPosition {
+	e.changeCount++
+	return historyPosition{e.revision + 1, e.changeCount - 1}
 }
 
 // write stores the change c. old is the current state of the key.
 func (e *etcd) write(old, c *change) {
-	c.before = old.at
+	c.previous = old.position
 	if !old.exists() {
-		gone := indexKey(deletedKeys, c.key)
-		if at, there := e.index.Get(gone); there {
-			c.before = positionOf(at)
-			e.index.Delete(gone)
+		deletedKey := indexKey(deletedKeys, c.key)
+		if deletion, ok := e.index.Get(deletedKey); ok {
+			c.previous = positionOf(deletion)
+			e.index.Delete(deletedKey)
 		}
 	}
-	e.history.Put(c.at.key(), c.forHistory())
+	e.history.Put(c.position.key(), c.forHistory())
 	e.addShortcut(c)
 	if c.exists() {
 		e.index.Put(indexKey(liveKeys, c.key), c.forIndex())
 	} else {
 		e.index.Delete(indexKey(liveKeys, c.key))
-		e.index.Put(indexKey(deletedKeys, c.key), c.at.key())
+		e.index.Put(indexKey(deletedKeys, c.key), c.position.key())
 	}
 	if old.lease != c.lease && old.lease != 0 {
 		e.index.Delete(leasedKey(old.lease, c.key))
@@ -207,4 +208,4 @@ func (e *etcd) write(old, c *change) {
 }
 
 // remove deletes a key that exists.
-func (e *etcd) remove(old *change) { e.write(old, &change{at: e.next(), key: old.key}) }
+func (e *etcd) remove(old *change) { e.write(old, &change{position: e.nextPosition(), key: old.key}) }

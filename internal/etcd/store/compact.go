@@ -43,42 +43,42 @@ func (e *etcd) sweepHistory() {
 	if e.sweepAt == 0 || e.sweepAt > e.now {
 		return
 	}
-	var found []change
+	var changes []change
 	size := 0
 	from := e.swept
 	e.swept = historyPosition{revision: e.sweepTo}
 	e.sweepAt = 0
-	e.history.Each(from.key(), historyPosition{revision: e.sweepTo + 1}.key(), func(at, b []byte) bool {
-		if len(found) == sweptChangesMax || size > sweptBytesMax {
-			e.swept = positionOf(at)
+	e.history.Each(from.key(), historyPosition{revision: e.sweepTo + 1}.key(), func(positionKey, b []byte) bool {
+		if len(changes) == sweptChangesMax || size > sweptBytesMax {
+			e.swept = positionOf(positionKey)
 			e.sweepAt = e.now + 1
 			return false
 		}
-		found = append(found, fromHistory(positionOf(at), b))
+		changes = append(changes, fromHistory(positionOf(positionKey), b))
 		size += len(b)
 		return true
 	})
 	size = e.tables.Bytes()
-	for _, c := range found {
+	for _, c := range changes {
 		// Limit the removed bytes too, because small changes may have replaced large values.
 		if size-e.tables.Bytes() > sweptBytesMax {
-			e.swept = c.at
+			e.swept = c.position
 			e.sweepAt = e.now + 1
 			break
 		}
 		// The previous change can be in the same revision, because a transaction can change a key twice.
-		if c.before.revision < e.sweepTo {
-			e.forget(c.key, c.before)
+		if c.previous.revision < e.sweepTo {
+			e.forget(c.key, c.previous)
 		}
 		if c.exists() {
 			continue
 		}
-		if c.at.revision < e.sweepTo {
-			e.forget(c.key, c.at)
+		if c.position.revision < e.sweepTo {
+			e.forget(c.key, c.position)
 		}
-		gone := indexKey(deletedKeys, c.key)
-		if at, _ := e.index.Get(gone); positionOf(at) == c.at {
-			e.index.Delete(gone)
+		deletedKey := indexKey(deletedKeys, c.key)
+		if deletion, _ := e.index.Get(deletedKey); positionOf(deletion) == c.position {
+			e.index.Delete(deletedKey)
 		}
 	}
 	e.planSweep()

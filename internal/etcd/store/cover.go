@@ -25,12 +25,12 @@ func (b Bounds) endsAfter(key []byte) bool { return len(b.To) == 0 || string(key
 // onlyBytesMax limits EventsQuery.Only.
 const onlyBytesMax = 1 << 20
 
-// Cover sets the query to the union of the given ranges, of which there must be at least one. If the list exceeds
-// onlyBytesMax, the query also includes the keys between the ranges. Cover overwrites the slice.
-func (q *EventsQuery) Cover(all []Bounds) {
-	slices.SortFunc(all, func(a, b Bounds) int { return bytes.Compare(a.From, b.From) })
-	joined := all[:1]
-	for _, b := range all[1:] {
+// Cover sets the query to the union of the given ranges, of which there must be at least one. If the list of ranges
+// exceeds onlyBytesMax, the query also includes the keys between the ranges. Cover overwrites the slice.
+func (q *EventsQuery) Cover(ranges []Bounds) {
+	slices.SortFunc(ranges, func(a, b Bounds) int { return bytes.Compare(a.From, b.From) })
+	joined := ranges[:1]
+	for _, b := range ranges[1:] {
 		switch last := &joined[len(joined)-1]; {
 		case !last.endsAfter(b.From):
 			joined = append(joined, b)
@@ -54,7 +54,7 @@ func (q *EventsQuery) Cover(all []Bounds) {
 }
 
 // inBounds reports whether key is in one of the ranges, which must be sorted and disjoint.
-func inBounds(all []Bounds, key []byte) bool {
-	i := sort.Search(len(all), func(i int) bool { return all[i].endsAfter(key) })
-	return i < len(all) && string(all[i].From) <= string(key)
+func inBounds(ranges []Bounds, key []byte) bool {
+	i := sort.Search(len(ranges), func(i int) bool { return ranges[i].endsAfter(key) })
+	return i < len(ranges) && string(ranges[i].From) <= string(key)
 }

@@ -24,7 +24,7 @@ func TestACoverHasExactlyTheKeysOfItsRanges(t *testing.T) {
 		for _, key := range keys {
 			got := InRange(q.Key, q.End, key) && (len(q.Only) == 0 || inBounds(q.Only, key))
 			if got != slices.ContainsFunc(spans, func(s keyRange) bool { return s.has(key) }) {
-				t.Fatalf("the cover of %q has %q: %v", spans, key, got)
+				t.Fatalf("the query that covers %q selects the key %q: %v, want the opposite", spans, key, got)
 			}
 		}
 	}

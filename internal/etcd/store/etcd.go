@@ -21,11 +21,11 @@ type etcd struct {
 
 	// now is the current time, in Unix milliseconds.
 	now int64
-	// leadsSince is commands.Env.LeadsSince.
+	// leadsSince is when the current leader ran its first write, in Unix milliseconds.
 	leadsSince int64
 	random     *rand.Rand
-	// changes counts the changes that the operation has made. They all belong to the next revision.
-	changes uint32
+	// changeCount counts the changes that the operation has made. They all belong to the next revision.
+	changeCount uint32
 	// responseBytesLeft is how many more bytes of keys and values the response may contain.
 	responseBytesLeft int
 
@@ -38,15 +38,15 @@ type head struct {
 	revision int64
 	// compacted is the oldest revision that can be read.
 	compacted int64
-	// swept is how far sweeps have advanced. All changes from this position on still exist. For changes of later
-	// revisions, so does the previous change of their key.
+	// swept is how far sweeps have advanced. All changes from this position on are still in the history. For each
+	// change of a revision above swept.revision, the previous change of the same key is still in the history too.
 	swept historyPosition
 	// sweepTo is the revision at which the current sweep ends.
 	sweepTo int64
 	// sweepAt is when the current sweep continues, in Unix milliseconds, or 0 if no sweep is in progress.
 	sweepAt int64
-	// leaseEnds is when the next lease expires, or 0 if there are no leases.
-	leaseEnds int64
+	// nextLeaseExpiry is when the next lease expires, or 0 if there are no leases.
+	nextLeaseExpiry int64
 	// loading is 1 while an import is in progress.
 	loading int64
 	Settings
@@ -54,10 +54,10 @@ type head struct {
 	importedAt int64
 }
 
-// numbers returns the fields in their stored order. number stands in for swept.number, which is not an int64. Later
-// releases may append fields.
-func (h *head) numbers(number *int64) [13]*int64 {
-	return [...]*int64{&h.revision, &h.compacted, &h.swept.revision, number, &h.sweepTo, &h.sweepAt, &h.leaseEnds, &h.loading,
+// numbers returns the fields in their stored order. sweptNumber stands in for swept.number, which is not an int64.
+// Future releases may append fields.
+func (h *head) numbers(sweptNumber *int64) [13]*int64 {
+	return [...]*int64{&h.revision, &h.compacted, &h.swept.revision, sweptNumber, &h.sweepTo, &h.sweepAt, &h.nextLeaseExpiry, &h.loading,
 		&h.MaxBytes, &h.MaxRequestBytes, &h.MaxWatches, &h.MaxRate, (*int64)(&h.ProgressInterval)}
 }
 
@@ -77,7 +77,7 @@ func (e *etcd) open() {
 // save completes the pending revision, stores the head, and schedules the next sweep.
 func (e *etcd) save() {
 	e.revision = e.current()
-	e.changes = 0
+	e.changeCount = 0
 	number := int64(e.swept.number)
 	b := make([]byte, 0, 64)
 	for _, n := range e.numbers(&number) {
@@ -86,12 +86,12 @@ func (e *etcd) save() {
 	if e.importedAt != 0 {
 		b = binary.AppendVarint(b, e.importedAt)
 	}
-	due := e.leaseEnds
+	due := e.nextLeaseExpiry
 	if due == 0 || e.sweepAt != 0 && e.sweepAt < due {
 		due = e.sweepAt
 	}
 	if e.loading != 0 {
-		// During an import a sweep does nothing, so it would be requested over and over.
+		// During an import a sweep does nothing, so a sweep that is due would be requested over and over.
 		due = 0
 	}
 	e.tables.SetHead(b, due)
@@ -99,7 +99,7 @@ func (e *etcd) save() {
 
 // current returns the revision, including the changes that the operation has made so far.
 func (e *etcd) current() int64 {
-	if e.changes > 0 {
+	if e.changeCount > 0 {
 		return e.revision + 1
 	}
 	return e.revision

@@ -47,22 +47,22 @@ var EventBytes = 1 << 20
 func (e *etcd) runEvents(q *EventsQuery) (*Events, error) {
 	a := &Events{ID: e.tables.ID(), Revision: e.revision, Next: max(min(q.Through, e.revision)+1, q.From)}
 	from := historyPosition{max(q.From, 0), q.Skip}
-	swept := from.revision < e.swept.revision || from.revision == e.swept.revision && from.number < e.swept.number
-	if from.revision < e.compacted && (!q.Live || swept) {
+	isSwept := from.revision < e.swept.revision || from.revision == e.swept.revision && from.number < e.swept.number
+	if from.revision < e.compacted && (!q.Live || isSwept) {
 		a.Compacted = e.compacted
 		return a, nil
 	}
 	s := keyRange{q.Key, q.End}
 	size := 0
-	e.history.Each(from.key(), historyPosition{revision: a.Next}.key(), func(at, b []byte) bool {
-		c := fromHistory(positionOf(at), b)
+	e.history.Each(from.key(), historyPosition{revision: a.Next}.key(), func(positionKey, b []byte) bool {
+		c := fromHistory(positionOf(positionKey), b)
 		if size > EventBytes {
-			a.Next, a.Skip = c.at.revision, c.at.number
+			a.Next, a.Skip = c.position.revision, c.position.number
 			return false
 		}
 		size += 32 + len(b)
 		if s.has(c.key) && (len(q.Only) == 0 || inBounds(q.Only, c.key)) {
-			event := e.eventOf(&c, q.Previous && (q.Live || c.at.revision > e.compacted))
+			event := e.eventOf(&c, q.Previous && (q.Live || c.position.revision > e.compacted))
 			a.List = append(a.List, event)
 			size += len(event.PrevKv.GetValue())
 		}
@@ -71,13 +71,13 @@ func (e *etcd) runEvents(q *EventsQuery) (*Events, error) {
 	return a, nil
 }
 
-func (e *etcd) eventOf(c *change, previous bool) *mvccpb.Event {
+func (e *etcd) eventOf(c *change, withPrevious bool) *mvccpb.Event {
 	event := &mvccpb.Event{Kv: e.keyValue(c, true)}
 	if !c.exists() {
 		event.Type = mvccpb.Event_DELETE
 	}
-	if previous && c.version != 1 {
-		if before := e.asOf(e.changeAt(c.before), c.at.revision-1); before.exists() {
+	if withPrevious && c.version != 1 {
+		if before := e.asOf(e.changeAt(c.previous), c.position.revision-1); before.exists() {
 			event.PrevKv = e.keyValue(&before, true)
 		}
 	}

@@ -22,15 +22,15 @@ const leasesAtOnce = 64
 // leasedKeysAtOnce limits how many keys of a lease one sweep deletes.
 var leasedKeysAtOnce = 10_000
 
-// ending is a special deadline that marks a partly revoked lease. Such a lease cannot be renewed.
-const ending = 1
+// partlyRevoked is a special deadline that marks a partly revoked lease. Such a lease cannot be renewed.
+const partlyRevoked = 1
 
 type lease struct {
 	id int64
 	// ttl is the time to live in seconds, or 0 if the lease does not exist.
 	ttl int64
-	// ends is the deadline, in Unix milliseconds.
-	ends int64
+	// deadline is when the lease expires, in Unix milliseconds.
+	deadline int64
 }
 
 // numericKey returns an index key that consists of a prefix and big-endian numbers.
@@ -55,7 +55,7 @@ func leasedKey(id int64, key []byte) []byte { return append(numericKey(leasedKey
 func (e *etcd) lease(id int64) lease {
 	b, _ := e.index.Get(numericKey(leases, id))
 	r := reader(b)
-	return lease{id: id, ttl: r.int(), ends: r.int()}
+	return lease{id: id, ttl: r.int(), deadline: r.int()}
 }
 
 // firstLease returns the lease that ends first.
@@ -68,63 +68,63 @@ func (e *etcd) firstLease() (first lease) {
 }
 
 // setEnd stores a lease with a new deadline. A deadline of 0 removes the lease.
-func (e *etcd) setEnd(l lease, ends int64) {
-	e.moveEnd(l, ends)
-	e.leaseEnds = e.firstLease().ends
+func (e *etcd) setEnd(l lease, deadline int64) {
+	e.moveEnd(l, deadline)
+	e.nextLeaseExpiry = e.firstLease().deadline
 }
 
 // moveEnd is like setEnd, but does not update e.leaseEnds.
-func (e *etcd) moveEnd(l lease, ends int64) {
-	e.index.Delete(numericKey(leaseEnds, l.ends, l.id))
-	if ends == 0 {
+func (e *etcd) moveEnd(l lease, deadline int64) {
+	e.index.Delete(numericKey(leaseEnds, l.deadline, l.id))
+	if deadline == 0 {
 		e.index.Delete(numericKey(leases, l.id))
 	} else {
-		e.index.Put(numericKey(leases, l.id), binary.AppendVarint(binary.AppendVarint(nil, l.ttl), ends))
-		e.index.Put(numericKey(leaseEnds, ends, l.id), nil)
+		e.index.Put(numericKey(leases, l.id), binary.AppendVarint(binary.AppendVarint(nil, l.ttl), deadline))
+		e.index.Put(numericKey(leaseEnds, deadline, l.id), nil)
 	}
 }
 
 func (e *etcd) renew(l lease) { e.setEnd(l, e.now+1000*l.ttl) }
 
 // keysOf returns the keys that are attached to a lease, up to the given number.
-func (e *etcd) keysOf(id int64, most int) (keys [][]byte) {
+func (e *etcd) keysOf(id int64, limit int) (keys [][]byte) {
 	from := leasedKey(id, nil)
 	e.index.Each(from, []byte{leasedKeys + 1}, func(key, _ []byte) bool {
 		if numberAt(key, 0) != id {
 			return false
 		}
 		keys = append(keys, key[len(from):])
-		return len(keys) < most && e.spend(0)
+		return len(keys) < limit && e.spend(0)
 	})
 	return keys
 }
 
-// revoke removes a lease and its keys, and returns the number of deleted keys. If there are more keys than the given
-// limit, it deletes only that many and marks the lease as ending, so that the next sweep continues.
-func (e *etcd) revoke(l lease, most int) (removed int) {
-	keys := e.keysOf(l.id, most+1)
-	ends := int64(0)
-	if len(keys) > most {
-		keys = keys[:most]
-		ends = ending
+// revoke removes a lease and its keys, and returns the number of deleted keys. If there are more keys than the
+// limit, it deletes only that many and marks the lease as partly revoked, so that the next sweep continues.
+func (e *etcd) revoke(l lease, limit int) (removed int) {
+	keys := e.keysOf(l.id, limit+1)
+	deadline := int64(0)
+	if len(keys) > limit {
+		keys = keys[:limit]
+		deadline = partlyRevoked
 	}
 	for _, key := range keys {
 		old := e.live(key)
 		e.remove(&old)
 	}
-	e.setEnd(l, ends)
+	e.setEnd(l, deadline)
 	return len(keys)
 }
 
 // endLeases revokes expired leases, each in a separate revision. A lease with very many keys takes several revisions.
 func (e *etcd) endLeases() {
-	for n, keys := 0, 0; n < leasesAtOnce && keys < leasedKeysAtOnce && e.leaseEnds != 0 && e.leaseEnds <= e.now; n++ {
+	for n, deletedKeyCount := 0, 0; n < leasesAtOnce && deletedKeyCount < leasedKeysAtOnce && e.nextLeaseExpiry != 0 && e.nextLeaseExpiry <= e.now; n++ {
 		l := e.firstLease()
-		if grace := e.leadsSince + 1000*min(l.ttl, graceMax); grace > e.now && l.ends != ending {
+		if grace := e.leadsSince + 1000*min(l.ttl, graceMax); grace > e.now && l.deadline != partlyRevoked {
 			e.setEnd(l, grace)
 			continue
 		}
-		keys += e.revoke(l, leasedKeysAtOnce)
+		deletedKeyCount += e.revoke(l, leasedKeysAtOnce)
 		e.save()
 	}
 }
@@ -177,12 +177,12 @@ func (e *etcd) runKeepAlives(q *Renewals) (*Renewed, error) {
 	}
 	a := &Renewed{ID: e.tables.ID(), Revision: e.revision, TTLs: make([]int64, len(q.IDs))}
 	for i, id := range q.IDs {
-		if l := e.lease(id); l.ttl != 0 && l.ends != ending {
+		if l := e.lease(id); l.ttl != 0 && l.deadline != partlyRevoked {
 			a.TTLs[i] = l.ttl
 			e.moveEnd(l, e.now+1000*l.ttl)
 		}
 	}
-	e.leaseEnds = e.firstLease().ends
+	e.nextLeaseExpiry = e.firstLease().deadline
 	return a, nil
 }
 
@@ -198,7 +198,7 @@ func (e *etcd) runTimeToLive(q *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveR
 	l := e.lease(q.ID)
 	a := &pb.LeaseTimeToLiveResponse{Header: e.header(), ID: q.ID, TTL: -1, GrantedTTL: l.ttl}
 	if l.ttl != 0 {
-		a.TTL = max(l.ends-e.now, 0) / 1000
+		a.TTL = max(l.deadline-e.now, 0) / 1000
 	}
 	if q.Keys {
 		a.Keys = e.keysOf(q.ID, math.MaxInt)

@@ -24,7 +24,8 @@ type Info struct {
 	Bytes     int64  `json:"bytes"`
 	// Loading is true while an import is in progress.
 	Loading bool `json:"loading"`
-	// Rewound is true for a day after an import. Clients of the original etcd may know later revisions.
+	// Rewound is true for a day after an import. Clients of the original etcd may have seen revisions that the
+	// imported snapshot lacks.
 	Rewound bool `json:"rewound,omitempty"`
 	Settings
 }
@@ -57,8 +58,9 @@ func (e *etcd) runDescribe(*Nothing) (*Info, error) {
 // rewoundMs is how long after an import watchers of the original etcd are expected to come back.
 const rewoundMs = 24 * 60 * 60 * 1000
 
-// futureRevisionsMax is how far ahead of a restored etcd a watch may start. A restore begins above the revisions that
-// clients know, unless an earlier restore had a later clock or a larger bump. Its clients are then far ahead.
+// futureRevisionsMax is how far ahead of a restored etcd's revision a watch may start. Normally a restore raises the
+// revision above all that clients have seen. That fails if an earlier restore ran with a clock that was ahead, or
+// raised the revision further. The clients from before the latest restore are then far ahead of the etcd.
 const futureRevisionsMax = 1_000_000
 
 // IsLostHistory reports whether seen, the last revision that a watcher has received, probably dates from before an
@@ -104,7 +106,8 @@ type Deletion struct {
 	AcceptLoss bool
 }
 
-// HasData reports whether deleting the etcd would lose keys. Those of an incomplete import are still in its file.
+// HasData reports whether deleting the etcd would lose keys. The keys of an incomplete import do not count,
+// because they are still in the imported file.
 func (i *Info) HasData() bool { return i.Keys > 0 && !i.Loading }
 
 func (e *etcd) runDropIf(q *Deletion) (*Nothing, error) {
@@ -125,7 +128,7 @@ func (e *etcd) runLoad(q *Part) (*Info, error) {
 	}
 	for _, kv := range q.Keys {
 		old := e.live(kv.Key)
-		c := change{at: historyPosition{kv.ModRevision, uint32(e.history.Len())}, created: kv.CreateRevision, version: kv.Version, key: kv.Key, value: kv.Value}
+		c := change{position: historyPosition{kv.ModRevision, uint32(e.history.Len())}, createRevision: kv.CreateRevision, version: kv.Version, key: kv.Key, value: kv.Value}
 		if e.lease(kv.Lease).ttl != 0 {
 			c.lease = kv.Lease
 		}

@@ -17,8 +17,8 @@ type model struct {
 	id uint64
 	// revisions is indexed by revision number.
 	revisions []modelRevision
-	// open is the last revision plus the changes of the current operation.
-	open      modelRevision
+	// pending is the last revision plus the changes of the current operation.
+	pending   modelRevision
 	compacted int64
 	leases    map[int64]*modelLease
 }
@@ -28,23 +28,23 @@ type modelRevision struct {
 	events []*mvccpb.Event
 }
 
-type modelLease struct{ ttl, ends int64 }
+type modelLease struct{ ttl, deadline int64 }
 
 func newModel(id uint64) *model {
-	return &model{id: id, revisions: make([]modelRevision, 2), open: modelRevision{keys: map[string]*mvccpb.KeyValue{}}, leases: map[int64]*modelLease{}}
+	return &model{id: id, revisions: make([]modelRevision, 2), pending: modelRevision{keys: map[string]*mvccpb.KeyValue{}}, leases: map[int64]*modelLease{}}
 }
 
 func (m *model) last() int64 { return int64(len(m.revisions) - 1) }
 
 func (m *model) header() *pb.ResponseHeader {
-	return &pb.ResponseHeader{ClusterId: m.id, MemberId: m.id, RaftTerm: 1, Revision: m.last() + int64(min(len(m.open.events), 1))}
+	return &pb.ResponseHeader{ClusterId: m.id, MemberId: m.id, RaftTerm: 1, Revision: m.last() + int64(min(len(m.pending.events), 1))}
 }
 
-// end commits the changes of the current operation as a new revision.
-func (m *model) end() {
-	if len(m.open.events) > 0 {
-		m.revisions = append(m.revisions, m.open)
-		m.open = modelRevision{keys: maps.Clone(m.open.keys)}
+// commitRevision commits the changes of the current operation as a new revision.
+func (m *model) commitRevision() {
+	if len(m.pending.events) > 0 {
+		m.revisions = append(m.revisions, m.pending)
+		m.pending = modelRevision{keys: maps.Clone(m.pending.keys)}
 	}
 }
 
@@ -68,11 +68,11 @@ func (r *modelRevision) between(from, end []byte) (kvs []*mvccpb.KeyValue) {
 }
 
 func (m *model) list(q *pb.RangeRequest) *pb.RangeResponse {
-	at := &m.open
+	state := &m.pending
 	if q.Revision > 0 {
-		at = &m.revisions[q.Revision]
+		state = &m.revisions[q.Revision]
 	}
-	kvs := at.between(q.Key, q.RangeEnd)
+	kvs := state.between(q.Key, q.RangeEnd)
 	a := &pb.RangeResponse{Header: m.header(), Count: int64(len(kvs))}
 	kvs = slices.DeleteFunc(kvs, func(kv *mvccpb.KeyValue) bool {
 		return q.CountOnly || kv.ModRevision < q.MinModRevision || kv.CreateRevision < q.MinCreateRevision ||
@@ -103,7 +103,7 @@ func (m *model) list(q *pb.RangeRequest) *pb.RangeResponse {
 }
 
 func (m *model) put(q *pb.PutRequest) *pb.PutResponse {
-	old, revision := m.open.keys[string(q.Key)], m.last()+1
+	old, revision := m.pending.keys[string(q.Key)], m.last()+1
 	kv := &mvccpb.KeyValue{Key: q.Key, Value: q.Value, Lease: q.Lease, ModRevision: revision, CreateRevision: cmp.Or(old.GetCreateRevision(), revision), Version: old.GetVersion() + 1}
 	if q.IgnoreValue {
 		kv.Value = old.Value
@@ -111,8 +111,8 @@ func (m *model) put(q *pb.PutRequest) *pb.PutResponse {
 	if q.IgnoreLease {
 		kv.Lease = old.Lease
 	}
-	m.open.keys[string(q.Key)] = kv
-	m.open.events = append(m.open.events, &mvccpb.Event{Kv: kv, PrevKv: old})
+	m.pending.keys[string(q.Key)] = kv
+	m.pending.events = append(m.pending.events, &mvccpb.Event{Kv: kv, PrevKv: old})
 	if !q.PrevKv {
 		old = nil
 	}
@@ -120,10 +120,10 @@ func (m *model) put(q *pb.PutRequest) *pb.PutResponse {
 }
 
 func (m *model) delete(q *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
-	old := m.open.between(q.Key, q.RangeEnd)
+	old := m.pending.between(q.Key, q.RangeEnd)
 	for _, kv := range old {
-		delete(m.open.keys, string(kv.Key))
-		m.open.events = append(m.open.events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: m.last() + 1},
+		delete(m.pending.keys, string(kv.Key))
+		m.pending.events = append(m.pending.events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: m.last() + 1},
 			PrevKv: m.revisions[m.last()].keys[string(kv.Key)]})
 	}
 	a := &pb.DeleteRangeResponse{Header: m.header(), Deleted: int64(len(old))}
@@ -166,14 +166,14 @@ func flatten(op *pb.RequestOp) []*pb.RequestOp {
 	return all
 }
 
-// overwrites reports whether one may write a key that other may put. An open-ended deletion only counts if it comes
+// overwrites reports whether writer may write a key that putter may put. An open-ended deletion counts only if it comes
 // first and the put needs the old value or lease.
-func overwrites(one, other *pb.RequestOp, first bool) bool {
-	for _, x := range flatten(one) {
-		for _, y := range flatten(other) {
+func overwrites(writer, putter *pb.RequestOp, writerIsFirst bool) bool {
+	for _, x := range flatten(writer) {
+		for _, y := range flatten(putter) {
 			p, d, key := x.GetRequestPut(), x.GetRequestDeleteRange(), y.GetRequestPut().GetKey()
 			needsOld := y.GetRequestPut().GetIgnoreValue() || y.GetRequestPut().GetIgnoreLease()
-			if bytes.Equal(d.GetRangeEnd(), everything) && (!first || !needsOld) {
+			if bytes.Equal(d.GetRangeEnd(), everything) && (!writerIsFirst || !needsOld) {
 				continue
 			}
 			if key != nil && (p != nil && bytes.Equal(p.Key, key) || d != nil && covers(d.Key, d.RangeEnd, key)) {
@@ -199,7 +199,7 @@ func hasDuplicates(op *pb.RequestOp) bool {
 	return false
 }
 
-func (m *model) refuses(op *pb.RequestOp) error {
+func (m *model) check(op *pb.RequestOp) error {
 	r, p := op.GetRequestRange(), op.GetRequestPut()
 	switch {
 	case r.GetRevision() > m.last():
@@ -208,12 +208,12 @@ func (m *model) refuses(op *pb.RequestOp) error {
 		return rpctypes.ErrGRPCCompacted
 	case p.GetLease() != 0 && m.leases[p.Lease] == nil:
 		return rpctypes.ErrGRPCLeaseNotFound
-	case (p.GetIgnoreLease() || p.GetIgnoreValue()) && m.open.keys[string(p.Key)] == nil:
+	case (p.GetIgnoreLease() || p.GetIgnoreValue()) && m.pending.keys[string(p.Key)] == nil:
 		return rpctypes.ErrGRPCKeyNotFound
 	case op.GetRequestTxn() != nil:
 		ops, _ := m.branch(op.GetRequestTxn())
 		for _, inner := range ops {
-			if err := m.refuses(inner); err != nil {
+			if err := m.check(inner); err != nil {
 				return err
 			}
 		}
@@ -226,10 +226,10 @@ func (m *model) call(op *pb.RequestOp) (*pb.ResponseOp, error) {
 	if hasDuplicates(op) {
 		return nil, rpctypes.ErrGRPCDuplicateKey
 	}
-	if err := m.refuses(op); err != nil {
+	if err := m.check(op); err != nil {
 		return nil, err
 	}
-	defer m.end()
+	defer m.commitRevision()
 	return m.apply(op), nil
 }
 
@@ -251,8 +251,8 @@ func (m *model) apply(op *pb.RequestOp) *pb.ResponseOp {
 	return &pb.ResponseOp{Response: &pb.ResponseOp_ResponseTxn{ResponseTxn: a}}
 }
 
-func (m *model) attached(id int64) (keys [][]byte) {
-	for _, kv := range m.open.between(nil, everything) {
+func (m *model) keysOfLease(id int64) (keys [][]byte) {
+	for _, kv := range m.pending.between(nil, everything) {
 		if kv.Lease == id {
 			keys = append(keys, kv.Key)
 		}
@@ -261,28 +261,28 @@ func (m *model) attached(id int64) (keys [][]byte) {
 }
 
 func (m *model) revoke(id int64) {
-	for _, key := range m.attached(id) {
+	for _, key := range m.keysOfLease(id) {
 		m.delete(&pb.DeleteRangeRequest{Key: key})
 	}
 	delete(m.leases, id)
-	m.end()
+	m.commitRevision()
 }
 
-// byEnd returns the lease IDs in order of expiry.
-func (m *model) byEnd() []int64 {
+// leasesByDeadline returns the lease IDs in order of expiry.
+func (m *model) leasesByDeadline() []int64 {
 	return slices.SortedFunc(maps.Keys(m.leases), func(x, y int64) int {
-		return cmp.Or(cmp.Compare(m.leases[x].ends, m.leases[y].ends), cmp.Compare(uint64(x), uint64(y)))
+		return cmp.Or(cmp.Compare(m.leases[x].deadline, m.leases[y].deadline), cmp.Compare(uint64(x), uint64(y)))
 	})
 }
 
 // expire revokes the expired leases. A new leader first grants each lease a grace period of its TTL, but at most a
 // minute.
 func (m *model) expire(now, leadsSince int64) {
-	for _, id := range m.byEnd() {
+	for _, id := range m.leasesByDeadline() {
 		switch l := m.leases[id]; {
-		case l.ends > now:
+		case l.deadline > now:
 		case now-leadsSince < min(l.ttl, 60)*1000:
-			l.ends = leadsSince + min(l.ttl, 60)*1000
+			l.deadline = leadsSince + min(l.ttl, 60)*1000
 		default:
 			m.revoke(id)
 		}

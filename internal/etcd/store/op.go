@@ -183,11 +183,11 @@ func replyOf(response []byte, err error) reply.Reply {
 }
 
 func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, error) {
-	name, named := NameOf(string(key))
+	name, isEtcdKey := NameOf(string(key))
 	switch {
 	case env.Level < protocol.Level3:
 		return nil, errLevel
-	case op.run == nil || !named:
+	case op.run == nil || !isEtcdKey:
 		return nil, status.Error(codes.Unimplemented, "the leader does not know this operation")
 	}
 	e := newEtcd(env, env.Space.Key(key))
@@ -197,7 +197,7 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 	}
 	switch exists := e.key.Exists(); {
 	case !e.key.Is(keyspace.KindEtcd):
-		return nil, status.Errorf(codes.FailedPrecondition, "the key %s has a value of the type %v"+otherType, key,
+		return nil, status.Errorf(codes.FailedPrecondition, "the key %s has a value of the type %v"+otherTypeSuffix, key,
 			e.key.Kind())
 	case exists && op.flags&creates != 0:
 		return nil, status.Errorf(codes.AlreadyExists, "the virtual etcd %s exists already", name)
@@ -214,7 +214,7 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 	}
 	before := e.head
 	response, err := op.run(e, request)
-	if err == nil && (e.changes > 0 || e.head != before) {
+	if err == nil && (e.changeCount > 0 || e.head != before) {
 		e.save()
 	}
 	return response, err

@@ -31,13 +31,13 @@ func TestAsInAModel(t *testing.T) {
 			}
 			set(t, &PageBytes, 100<<(seed%7))
 			set(t, &EventBytes, 20<<(seed%9))
-			x := &trial{world: newWorld(t, Settings{}), Rand: rand.New(rand.NewPCG(uint64(seed), 0)), keys: 4 << (seed % 5), compactedAt: map[int64]int64{}}
-			x.m = newModel(x.info().ID)
+			x := &trial{world: newWorld(t, Settings{}), Rand: rand.New(rand.NewPCG(uint64(seed), 0)), keyCount: 4 << (seed % 5), compactedAt: map[int64]int64{}}
+			x.model = newModel(x.info().ID)
 			x.commit()
 			if seed%3 == 0 {
 				x.fetched = make(map[string]bool)
 			}
-			for x.steps = range 1200 {
+			for x.stepNumber = range 1200 {
 				x.step()
 			}
 			x.shrink()
@@ -49,8 +49,8 @@ func TestAsInAModel(t *testing.T) {
 type trial struct {
 	*world
 	*rand.Rand
-	m           *model
-	keys, steps int
+	model                *model
+	keyCount, stepNumber int
 	// compactedAt maps each compacted revision to the time of its compaction.
 	compactedAt map[int64]int64
 }
@@ -68,11 +68,11 @@ func (x *trial) rarely(n int64) int64 {
 // key returns a random key. Some keys are prefixes of others, and some contain the bytes that the index treats
 // specially.
 func (x *trial) key() []byte {
-	n := x.IntN(x.keys)
+	n := x.IntN(x.keyCount)
 	return fmt.Appendf(nil, "%s%s", []string{"k", "\x00", "\xff", "g"}[n/4%4], []string{"", "\x00", fmt.Sprint(n), fmt.Sprintf("%0*d", 3*n, n)}[n%4])
 }
 
-func (x *trial) end() []byte { return [][]byte{nil, nil, everything, x.key(), x.key()}[x.IntN(5)] }
+func (x *trial) rangeEnd() []byte { return [][]byte{nil, nil, everything, x.key(), x.key()}[x.IntN(5)] }
 
 func (x *trial) value() []byte {
 	return bytes.Repeat([]byte{byte(x.IntN(3))}, []int{0, 1, 1, 1, 20, smallBytesMax, smallBytesMax + 1, 3000}[x.IntN(8)])
@@ -82,7 +82,7 @@ func (x *trial) leaseID() int64 { return []int64{1, 2, 3, -1, math.MaxInt64}[x.I
 
 // revision returns a random revision near the compacted one, near the current one, or between the two.
 func (x *trial) revision() int64 {
-	from, to := x.m.compacted, x.m.last()
+	from, to := x.model.compacted, x.model.last()
 	return max([]int64{from - x.Int64N(3), from - x.Int64N(20), to + 1 - x.Int64N(5), from + x.Int64N(to-from+1), from + x.Int64N(to-from+1)}[x.IntN(5)], 1)
 }
 
@@ -100,12 +100,12 @@ func (x *trial) op(depth int) *pb.RequestOp {
 	case n < 6:
 		q := &pb.DeleteRangeRequest{Key: x.key(), PrevKv: x.oneIn(2)}
 		if x.oneIn(3) {
-			q.RangeEnd = x.end()
+			q.RangeEnd = x.rangeEnd()
 		}
 		return deleteOp(q)
 	case n < 10 || depth == 3:
 		return rangeOp(&pb.RangeRequest{
-			Key: x.key(), RangeEnd: x.end(), Revision: x.revision() * x.Int64N(2), Limit: x.Int64N(5) * x.Int64N(2), KeysOnly: x.oneIn(5), CountOnly: x.oneIn(5),
+			Key: x.key(), RangeEnd: x.rangeEnd(), Revision: x.revision() * x.Int64N(2), Limit: x.Int64N(5) * x.Int64N(2), KeysOnly: x.oneIn(5), CountOnly: x.oneIn(5),
 			SortOrder: pb.RangeRequest_SortOrder(x.rarely(x.Int64N(3))), SortTarget: pb.RangeRequest_SortTarget(x.rarely(x.Int64N(5))),
 			MinModRevision: x.rarely(x.rarely(x.revision())), MaxModRevision: x.rarely(x.revision()),
 			MinCreateRevision: x.rarely(x.rarely(x.revision())), MaxCreateRevision: x.rarely(x.revision()),
@@ -125,19 +125,19 @@ func (x *trial) op(depth int) *pb.RequestOp {
 }
 
 func (x *trial) compare() *pb.Compare {
-	c := &pb.Compare{Key: x.key(), RangeEnd: x.end(), Result: pb.Compare_CompareResult(x.IntN(4)), Target: pb.Compare_CompareTarget(x.IntN(5))}
-	kv, off := x.m.open.keys[string(c.Key)], x.Int64N(3)-1
+	c := &pb.Compare{Key: x.key(), RangeEnd: x.rangeEnd(), Result: pb.Compare_CompareResult(x.IntN(4)), Target: pb.Compare_CompareTarget(x.IntN(5))}
+	kv, offset := x.model.pending.keys[string(c.Key)], x.Int64N(3)-1
 	switch c.Target {
 	case pb.Compare_VALUE:
 		c.TargetUnion = &pb.Compare_Value{Value: [][]byte{kv.GetValue(), x.value()}[x.IntN(2)]}
 	case pb.Compare_VERSION:
-		c.TargetUnion = &pb.Compare_Version{Version: kv.GetVersion() + off}
+		c.TargetUnion = &pb.Compare_Version{Version: kv.GetVersion() + offset}
 	case pb.Compare_CREATE:
-		c.TargetUnion = &pb.Compare_CreateRevision{CreateRevision: kv.GetCreateRevision() + off}
+		c.TargetUnion = &pb.Compare_CreateRevision{CreateRevision: kv.GetCreateRevision() + offset}
 	case pb.Compare_MOD:
-		c.TargetUnion = &pb.Compare_ModRevision{ModRevision: kv.GetModRevision() + off}
+		c.TargetUnion = &pb.Compare_ModRevision{ModRevision: kv.GetModRevision() + offset}
 	case pb.Compare_LEASE:
-		c.TargetUnion = &pb.Compare_Lease{Lease: kv.GetLease() + off}
+		c.TargetUnion = &pb.Compare_Lease{Lease: kv.GetLease() + offset}
 	}
 	return c
 }
@@ -151,7 +151,7 @@ func (x *trial) step() {
 	case n < 60:
 		x.call(x.op(0))
 	case n < 65:
-		// Run a program that the leader then rolls back.
+		// Run a transaction that the leader then rolls back.
 		attemptOp(x.world, Txn, txnOf(x.op(1), x.op(1)))
 		x.batch.Space.Undo()
 	case n < 75:
@@ -167,7 +167,7 @@ func (x *trial) step() {
 			x.leadsSince = x.now
 		}
 		x.advance([]int64{1, 500, 1000, 1000, 3000, 30_000}[x.IntN(6)])
-		x.m.expire(x.now, x.leadsSince)
+		x.model.expire(x.now, x.leadsSince)
 		x.describe()
 	}
 }
@@ -176,18 +176,18 @@ func (x *trial) step() {
 func expect[Q, A any](x *trial, op Op[Q, A], q *Q, want *A, wantErr error) {
 	x.t.Helper()
 	got, err := do(x.world, op, q)
-	x.same(q, any(got).(proto.Message), any(want).(proto.Message), err, wantErr)
+	x.expectEqual(q, any(got).(proto.Message), any(want).(proto.Message), err, wantErr)
 }
 
-func (x *trial) same(q any, got, want proto.Message, err, wantErr error) {
+func (x *trial) expectEqual(q any, got, want proto.Message, err, wantErr error) {
 	x.t.Helper()
 	if !errors.Is(err, wantErr) || err == nil && !proto.Equal(got, want) {
-		x.t.Fatalf("step %d, revision %d, compacted %d: %T %.2000v\n got %.2000v, %v\nwant %.2000v, %v", x.steps, x.m.last(), x.m.compacted, q, q, got, err, want, wantErr)
+		x.t.Fatalf("step %d, revision %d, compacted %d: %T %.2000v\n got %.2000v, %v\nwant %.2000v, %v", x.stepNumber, x.model.last(), x.model.compacted, q, q, got, err, want, wantErr)
 	}
 }
 
 func (x *trial) call(op *pb.RequestOp) {
-	want, err := x.m.call(op)
+	want, err := x.model.call(op)
 	switch op := op.Request.(type) {
 	case *pb.RequestOp_RequestRange:
 		x.list(op.RequestRange, want.GetResponseRange(), err)
@@ -210,7 +210,7 @@ func (x *trial) list(q *pb.RangeRequest, want *pb.RangeResponse, wantErr error) 
 	if size > PageBytes && len(got.Kvs) < len(want.GetKvs()) && q.SortTarget == pb.RangeRequest_KEY && q.SortOrder != pb.RangeRequest_DESCEND {
 		want.Kvs, want.More = want.Kvs[:len(got.Kvs)], true
 	}
-	x.same(q, got, want, err, wantErr)
+	x.expectEqual(q, got, want, err, wantErr)
 }
 
 func failsIf(condition bool, err error) error {
@@ -221,7 +221,7 @@ func failsIf(condition bool, err error) error {
 }
 
 func (x *trial) lease(id int64) {
-	m := x.m
+	m := x.model
 	l, exists := m.leases[id]
 	switch x.IntN(8) {
 	case 0, 1, 2:
@@ -236,18 +236,18 @@ func (x *trial) lease(id int64) {
 		want := &pb.LeaseKeepAliveResponse{Header: m.header(), ID: id}
 		if exists {
 			want.TTL = l.ttl
-			l.ends = x.now + 1000*l.ttl
+			l.deadline = x.now + 1000*l.ttl
 		}
 		expect(x, KeepAlive, &pb.LeaseKeepAliveRequest{ID: id}, want, nil)
 	case 6:
-		want := &pb.LeaseTimeToLiveResponse{Header: m.header(), ID: id, TTL: -1, Keys: m.attached(id)}
+		want := &pb.LeaseTimeToLiveResponse{Header: m.header(), ID: id, TTL: -1, Keys: m.keysOfLease(id)}
 		if exists {
-			want.TTL, want.GrantedTTL = (l.ends-x.now)/1000, l.ttl
+			want.TTL, want.GrantedTTL = (l.deadline-x.now)/1000, l.ttl
 		}
 		expect(x, TimeToLive, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true}, want, nil)
 	default:
 		want := &pb.LeaseLeasesResponse{Header: m.header()}
-		for _, id := range m.byEnd() {
+		for _, id := range m.leasesByDeadline() {
 			want.Leases = append(want.Leases, &pb.LeaseStatus{ID: id})
 		}
 		expect(x, Leases, new(pb.LeaseLeasesRequest), want, nil)
@@ -255,51 +255,51 @@ func (x *trial) lease(id int64) {
 }
 
 func (x *trial) compact(revision int64) {
-	err := cmp.Or(failsIf(revision < 0 || revision <= x.m.compacted && x.m.compacted > 0, rpctypes.ErrGRPCCompacted),
-		failsIf(revision > x.m.last(), rpctypes.ErrGRPCFutureRev))
-	expect(x, Compact, &pb.CompactionRequest{Revision: revision}, &pb.CompactionResponse{Header: x.m.header()}, err)
+	err := cmp.Or(failsIf(revision < 0 || revision <= x.model.compacted && x.model.compacted > 0, rpctypes.ErrGRPCCompacted),
+		failsIf(revision > x.model.last(), rpctypes.ErrGRPCFutureRev))
+	expect(x, Compact, &pb.CompactionRequest{Revision: revision}, &pb.CompactionResponse{Header: x.model.header()}, err)
 	if err == nil {
-		x.m.compacted, x.compactedAt[revision] = revision, x.now
+		x.model.compacted, x.compactedAt[revision] = revision, x.now
 	}
 }
 
 // events reads a part of the history piece by piece. A live watcher may only miss changes that were compacted at least
 // three seconds ago.
 func (x *trial) events() {
-	first := EventsQuery{Key: x.key(), End: x.end(), From: x.revision(), Previous: !x.oneIn(3), Live: x.oneIn(2)}
-	first.Through = first.From + x.Int64N(12)
-	mustFail, mayFail := !first.Live && first.From < x.m.compacted, false
-	for revision, at := range x.compactedAt {
-		mayFail = mayFail || first.From < revision && at+3000 <= x.now
+	firstQuery := EventsQuery{Key: x.key(), End: x.rangeEnd(), From: x.revision(), Previous: !x.oneIn(3), Live: x.oneIn(2)}
+	firstQuery.Through = firstQuery.From + x.Int64N(12)
+	mustFail, mayFail := !firstQuery.Live && firstQuery.From < x.model.compacted, false
+	for revision, compactionTime := range x.compactedAt {
+		mayFail = mayFail || firstQuery.From < revision && compactionTime+3000 <= x.now
 	}
 	var got []*mvccpb.Event
-	for q := first; q.From <= min(q.Through, x.m.last()); {
+	for q := firstQuery; q.From <= min(q.Through, x.model.last()); {
 		a := must(x.world, ReadEvents, &q)
-		if a.Compacted == x.m.compacted && a.Compacted != 0 && (mustFail || mayFail) {
+		if a.Compacted == x.model.compacted && a.Compacted != 0 && (mustFail || mayFail) {
 			return
 		}
-		if mustFail || a.Compacted != 0 || a.Revision != x.m.last() || a.Next < q.From || a.Next == q.From && a.Skip <= q.Skip {
-			x.t.Fatalf("step %d, revision %d, compacted %d: %+v returns %+v", x.steps, x.m.last(), x.m.compacted, q, a)
+		if mustFail || a.Compacted != 0 || a.Revision != x.model.last() || a.Next < q.From || a.Next == q.From && a.Skip <= q.Skip {
+			x.t.Fatalf("step %d, revision %d, compacted %d: %+v returns %+v", x.stepNumber, x.model.last(), x.model.compacted, q, a)
 		}
 		got = slices.Concat(got, a.List)
 		q.From = a.Next
 		q.Skip = a.Skip
 	}
-	want := x.m.events(&first)
+	want := x.model.events(&firstQuery)
 	// A sweep may have removed the previous values of a compacted revision.
 	for i, e := range got[:min(len(got), len(want))] {
-		if at, is := x.compactedAt[e.Kv.ModRevision]; is && at+3000 <= x.now && e.PrevKv == nil {
+		if compactionTime, ok := x.compactedAt[e.Kv.ModRevision]; ok && compactionTime+3000 <= x.now && e.PrevKv == nil {
 			want[i] = &mvccpb.Event{Type: want[i].Type, Kv: want[i].Kv}
 		}
 	}
-	x.same(first, &pb.WatchResponse{Events: got}, &pb.WatchResponse{Events: want}, nil, nil)
+	x.expectEqual(firstQuery, &pb.WatchResponse{Events: got}, &pb.WatchResponse{Events: want}, nil, nil)
 }
 
 func (x *trial) describe() {
 	got := x.info()
-	want := Info{ID: x.m.id, Revision: x.m.last(), Compacted: x.m.compacted, Keys: int64(len(x.m.open.keys)), Leases: int64(len(x.m.leases)), Bytes: got.Bytes, Settings: Defaults}
+	want := Info{ID: x.model.id, Revision: x.model.last(), Compacted: x.model.compacted, Keys: int64(len(x.model.pending.keys)), Leases: int64(len(x.model.leases)), Bytes: got.Bytes, Settings: Defaults}
 	if *got != want {
-		x.t.Fatalf("step %d:\n got %+v\nwant %+v", x.steps, *got, want)
+		x.t.Fatalf("step %d:\n got %+v\nwant %+v", x.stepNumber, *got, want)
 	}
 }
 
@@ -308,18 +308,18 @@ func (x *trial) shrink() {
 	if n := x.lostPages(); n != 0 {
 		x.t.Fatalf("%d pages are lost", n)
 	}
-	for _, id := range x.m.byEnd() {
-		x.m.revoke(id)
+	for _, id := range x.model.leasesByDeadline() {
+		x.model.revoke(id)
 		must(x.world, Revoke, &pb.LeaseRevokeRequest{ID: id})
 	}
 	x.call(deleteOp(&pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}))
 	x.call(putOp(&pb.PutRequest{Key: []byte("z")}))
-	x.compact(x.m.last())
-	for i := 0; x.due() != 0 && i < 100; i++ {
+	x.compact(x.model.last())
+	for i := 0; x.nextSweepAt() != 0 && i < 100; i++ {
 		x.advance(sweepAfterMs)
 	}
 	x.describe()
-	if size := x.info().Bytes; size > 50 || x.lostPages() != 0 || x.due() != 0 {
-		x.t.Fatalf("one empty key takes %d bytes, %d pages are lost, and a sweep is due at %d", size, x.lostPages(), x.due())
+	if size := x.info().Bytes; size > 50 || x.lostPages() != 0 || x.nextSweepAt() != 0 {
+		x.t.Fatalf("one empty key takes %d bytes, %d pages are lost, and a sweep is due at %d", size, x.lostPages(), x.nextSweepAt())
 	}
 }

@@ -15,18 +15,20 @@ var PageBytes = 2 << 20
 
 // Limits that keep a read of an old revision within the work that one operation may do.
 const (
-	// pageMemoryMax limits the memory used to read one page. A few keys can require much history to be loaded.
+	// pageMemoryMax limits the memory used to read one page of a response. A few keys can require much history to be
+	// loaded.
 	pageMemoryMax = 32 << 20
-	// countBytesMax is the estimated size of later changes above which countAt scans the keys instead of the history.
+	// countBytesMax limits the history that countAt scans. If the changes after the requested revision are estimated to
+	// be larger, countAt scans the keys instead.
 	countBytesMax = 8 << 20
 )
 
 // keyWork is the fixed cost of visiting a key or adding it to a response.
 const keyWork = 64
 
-// spend charges work to the operation, and reports whether it may continue. Stored pages are charged only when they are
-// first loaded, but a transaction can visit the same pages thousands of times. If the limit is reached, the leader
-// refuses the whole operation.
+// spend charges work to the operation, and reports whether it may continue. The keyspace charges for a stored page only
+// when it is first loaded. That is not enough, because a transaction can visit the same pages thousands of times. If
+// the limit is reached, the leader refuses the whole operation.
 func (e *etcd) spend(bytes int) bool {
 	e.space.Work(keyWork + bytes)
 	return !e.space.TooMuch() && !e.space.Short()
@@ -50,7 +52,7 @@ func (e *etcd) each(s keyRange, revision int64, visit func(*change) bool) {
 // eachWith is like each, but uses asOf to find the old state of a key.
 func (e *etcd) eachWith(asOf func(change, int64) change, s keyRange, revision int64, visit func(*change) bool) {
 	var c change
-	from, to := s.in(liveKeys)
+	from, to := s.indexBounds(liveKeys)
 	if revision >= e.current() {
 		e.index.Each(from, to, func(key, b []byte) bool {
 			c = fromIndex(key[1:], b)
@@ -66,46 +68,46 @@ func (e *etcd) eachWith(asOf func(change, int64) change, s keyRange, revision in
 			more = visit(&c)
 		}
 	}
-	goneFrom, goneTo := s.in(deletedKeys)
+	deletedFrom, deletedTo := s.indexBounds(deletedKeys)
 	// Merge the deleted keys with the live ones, in key order. No key is in both sets.
-	visitGone := func(before []byte) {
-		e.index.Each(goneFrom, before, func(key, at []byte) bool {
-			if p := positionOf(at); p.revision > revision {
-				visitOld(change{at: p, key: key[1:]})
+	visitDeleted := func(end []byte) {
+		e.index.Each(deletedFrom, end, func(key, deletion []byte) bool {
+			if p := positionOf(deletion); p.revision > revision {
+				visitOld(change{position: p, key: key[1:]})
 			}
 			return more && e.spend(0)
 		})
-		goneFrom = before
+		deletedFrom = end
 	}
-	anyGone := e.count(s, deletedKeys) > 0
+	hasDeleted := e.count(s, deletedKeys) > 0
 	e.index.Each(from, to, func(key, b []byte) bool {
-		if anyGone {
-			visitGone(indexKey(deletedKeys, key[1:]))
+		if hasDeleted {
+			visitDeleted(indexKey(deletedKeys, key[1:]))
 		}
 		if more {
 			visitOld(fromIndex(key[1:], b))
 		}
 		return more
 	})
-	if more && anyGone {
-		visitGone(goneTo)
+	if more && hasDeleted {
+		visitDeleted(deletedTo)
 	}
 }
 
 // asOf returns the state of a key at a revision. It searches backwards from the change c.
 func (e *etcd) asOf(c change, revision int64) change {
-	if c.at.revision > revision {
-		c = e.changeAt(e.earliestAfter(c.key, revision, c.at))
+	if c.position.revision > revision {
+		c = e.changeAt(e.earliestAfter(c.key, revision, c.position))
 	}
-	for c.at.revision > revision && e.spend(0) {
-		c = e.changeAt(c.before)
+	for c.position.revision > revision && e.spend(0) {
+		c = e.changeAt(c.previous)
 	}
 	return c
 }
 
 // existenceAsOf is like asOf, but the result only tells whether the key existed. It rarely needs to read the history.
 func (e *etcd) existenceAsOf(c change, revision int64) change {
-	if c.exists() && c.created <= revision {
+	if c.exists() && c.createRevision <= revision {
 		return c
 	}
 	return e.asOf(c, revision)
@@ -113,31 +115,31 @@ func (e *etcd) existenceAsOf(c change, revision int64) change {
 
 // count returns the number of keys in the range s, among the index keys with the given prefix.
 func (e *etcd) count(s keyRange, letter byte) int {
-	from, to := s.in(letter)
+	from, to := s.indexBounds(letter)
 	return max(e.index.Rank(to)-e.index.Rank(from), 0)
 }
 
-// countAt returns the number of keys that a range had at a revision. It scans either the keys or the later changes,
-// whichever is cheaper.
+// countAt returns the number of keys that a range had at a revision. It scans either the keys or the changes since
+// then, whichever is cheaper.
 func (e *etcd) countAt(s keyRange, revision int64) (n int) {
-	now := e.count(s, liveKeys)
-	since := historyPosition{revision: revision + 1}.key()
+	keyCount := e.count(s, liveKeys)
+	firstLaterPosition := historyPosition{revision: revision + 1}.key()
 	if revision >= e.current() {
-		return now
+		return keyCount
 	}
-	later := e.history.Len() - e.history.Rank(since)
-	if later > now || later*(e.tables.Bytes()/max(e.history.Len(), 1)) > max(countBytesMax, now*smallBytesMax) {
+	laterChanges := e.history.Len() - e.history.Rank(firstLaterPosition)
+	if laterChanges > keyCount || laterChanges*(e.tables.Bytes()/max(e.history.Len(), 1)) > max(countBytesMax, keyCount*smallBytesMax) {
 		e.eachWith(e.existenceAsOf, s, revision, func(*change) bool { n++; return true })
 		return n
 	}
-	e.history.Each(since, historyEnd, func(at, b []byte) bool {
-		if c := fromHistory(positionOf(at), b); s.has(c.key) && c.version <= 1 {
+	e.history.Each(firstLaterPosition, historyEnd, func(positionKey, b []byte) bool {
+		if c := fromHistory(positionOf(positionKey), b); s.has(c.key) && c.version <= 1 {
 			// Undo the change: add one for a deletion (version 0), and subtract one for a creation (version 1).
-			now += 1 - 2*int(c.version)
+			keyCount += 1 - 2*int(c.version)
 		}
 		return e.spend(0)
 	})
-	return now
+	return keyCount
 }
 
 func checkRange(q *pb.RangeRequest) error {
@@ -180,15 +182,15 @@ func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
 		a.Count = int64(e.countAt(s, revision))
 		return a
 	}
-	sorted := q.SortTarget != pb.RangeRequest_KEY || q.SortOrder == pb.RangeRequest_DESCEND
+	needsSort := q.SortTarget != pb.RangeRequest_KEY || q.SortOrder == pb.RangeRequest_DESCEND
 	var found []change
 	size := 0
 	memoryMax := e.space.Memory() + pageMemoryMax
 	e.each(s, revision, func(c *change) bool {
 		a.Count++
 		switch {
-		case !within(c.at.revision, q.MinModRevision, q.MaxModRevision) || !within(c.created, q.MinCreateRevision, q.MaxCreateRevision):
-		case sorted:
+		case !within(c.position.revision, q.MinModRevision, q.MaxModRevision) || !within(c.createRevision, q.MinCreateRevision, q.MaxCreateRevision):
+		case needsSort:
 			found = append(found, *c)
 		case q.Limit > 0 && int64(len(a.Kvs)) == q.Limit, inPages && size > PageBytes,
 			inPages && size > 0 && revision < e.current() && e.space.Memory() > memoryMax:
@@ -203,7 +205,7 @@ func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
 	if a.More {
 		a.Count = int64(e.countAt(s, revision))
 	}
-	if sorted {
+	if needsSort {
 		e.sortInto(a, found, q)
 	}
 	return a
@@ -213,14 +215,14 @@ func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
 func within(n, low, high int64) bool { return n >= low && (high == 0 || n <= high) }
 
 // sortInto sorts found in the requested order, applies the limit, and adds the keys to the response.
-func (e *etcd) sortInto(a *pb.RangeResponse, found []change, q *pb.RangeRequest) {
+func (e *etcd) sortInto(a *pb.RangeResponse, changes []change, q *pb.RangeRequest) {
 	if q.SortTarget == pb.RangeRequest_VALUE {
-		for i := 0; i < len(found) && e.spend(0); i++ {
-			found[i].value = e.valueOf(&found[i])
-			found[i].large = false
+		for i := 0; i < len(changes) && e.spend(0); i++ {
+			changes[i].value = e.valueOf(&changes[i])
+			changes[i].valueOmitted = false
 		}
 	}
-	slices.SortStableFunc(found, func(x, y change) int {
+	slices.SortStableFunc(changes, func(x, y change) int {
 		if q.SortOrder == pb.RangeRequest_DESCEND {
 			x, y = y, x
 		}
@@ -228,19 +230,19 @@ func (e *etcd) sortInto(a *pb.RangeResponse, found []change, q *pb.RangeRequest)
 		case pb.RangeRequest_VERSION:
 			return cmp.Compare(x.version, y.version)
 		case pb.RangeRequest_CREATE:
-			return cmp.Compare(x.created, y.created)
+			return cmp.Compare(x.createRevision, y.createRevision)
 		case pb.RangeRequest_MOD:
-			return cmp.Compare(x.at.revision, y.at.revision)
+			return cmp.Compare(x.position.revision, y.position.revision)
 		case pb.RangeRequest_VALUE:
 			return bytes.Compare(x.value, y.value)
 		}
 		return bytes.Compare(x.key, y.key)
 	})
-	a.More = q.Limit > 0 && int64(len(found)) > q.Limit
+	a.More = q.Limit > 0 && int64(len(changes)) > q.Limit
 	if a.More {
-		found = found[:q.Limit]
+		changes = changes[:q.Limit]
 	}
-	for i := 0; i < len(found) && !e.space.TooMuch(); i++ {
-		a.Kvs = append(a.Kvs, e.keyValue(&found[i], !q.KeysOnly))
+	for i := 0; i < len(changes) && !e.space.TooMuch(); i++ {
+		a.Kvs = append(a.Kvs, e.keyValue(&changes[i], !q.KeysOnly))
 	}
 }

@@ -29,15 +29,15 @@ func TestAFullEtcdTakesWritesAgain(t *testing.T) {
 		keys := fill()
 		revision := must(w, Delete, &pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}).Header.Revision
 		must(w, Compact, &pb.CompactionRequest{Revision: revision})
-		for w.due() != 0 {
+		for w.nextSweepAt() != 0 {
 			w.advance(sweepAfterMs)
 		}
 		a := must(w, ReadEvents, &EventsQuery{End: everything, From: revision, Through: revision})
 		if len(a.List) != keys {
 			t.Errorf("a watcher at the compacted revision gets %d of %d deletions", len(a.List), keys)
 		}
-		if again := fill(); again < keys/3 {
-			t.Errorf("values of %d bytes: there was room for %d, and now for %d", size, keys, again)
+		if keysAfterCompaction := fill(); keysAfterCompaction < keys/3 {
+			t.Errorf("values of %d bytes: %d keys fit at first, but only %d after the compaction", size, keys, keysAfterCompaction)
 		}
 	}
 }
@@ -51,7 +51,7 @@ func TestResponsesStopAtTheirLimit(t *testing.T) {
 	w.commit()
 	var responseBytes int
 	var refused bool
-	count := define("count", reads, func(e *etcd, q *pb.TxnRequest) (*Nothing, error) {
+	countOp := define("count", reads, func(e *etcd, q *pb.TxnRequest) (*Nothing, error) {
 		a, err := e.runTxn(q)
 		for _, inner := range a.GetResponses() {
 			for _, r := range inner.GetResponseTxn().GetResponses() {
@@ -61,9 +61,9 @@ func TestResponsesStopAtTheirLimit(t *testing.T) {
 		refused = e.space.TooMuch()
 		return new(Nothing), err
 	})
-	defer delete(operations, count.name)
+	defer delete(operations, countOp.name)
 	gets := txnOp(txnOf(slices.Repeat([]*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: []byte("k")})}, 30)...))
-	must(w, count, txnOf(slices.Repeat([]*pb.RequestOp{gets}, 30)...))
+	must(w, countOp, txnOf(slices.Repeat([]*pb.RequestOp{gets}, 30)...))
 	if !refused || responseBytes > limits.RequestResultBytesMax+size {
 		t.Errorf("the response has %d bytes, refused: %v", responseBytes, refused)
 	}

@@ -10,7 +10,7 @@ import (
 
 // Each change of a key links to the previous one. A read of an old revision cannot follow a long chain of these links,
 // because it would load every later value of the key. So the index has shortcuts to some of the changes, and the read
-// starts at the first shortcut after its revision. A missing shortcut only makes the way longer.
+// starts at the first shortcut after its revision. A missing shortcut only makes the read follow more links.
 const (
 	// shortcutEvery is the average number of small changes of a key from one shortcut to the next.
 	shortcutEvery = 16
@@ -30,19 +30,19 @@ func needsShortcut(p historyPosition, bytes int) bool {
 	return bytes > shortcutBytes || xxhash.Sum64(p.key())%shortcutEvery == 0
 }
 
-// addShortcut adds a shortcut to a new change, if it needs one. The first change of a key does not. Below
-// level 5 there are none, because the sweeps of an earlier release would leave them behind.
+// addShortcut adds a shortcut to a new change, if it needs one. The first change of a key never does. Below feature
+// level 5 no shortcuts are written, because the sweeps of an older release would not remove them.
 func (e *etcd) addShortcut(c *change) {
-	if e.level >= protocol.Level5 && c.before.revision != 0 && needsShortcut(c.at, len(c.value)) {
-		e.index.Put(shortcutKey(c.key, c.at), nil)
+	if e.level >= protocol.Level5 && c.previous.revision != 0 && needsShortcut(c.position, len(c.value)) {
+		e.index.Put(shortcutKey(c.key, c.position), nil)
 	}
 }
 
 // forget removes a change of a key from the history, together with its shortcut.
 func (e *etcd) forget(key []byte, p historyPosition) {
-	before := e.tables.Bytes()
+	bytesBefore := e.tables.Bytes()
 	e.history.Delete(p.key())
-	if removed := before - e.tables.Bytes(); removed > 0 && needsShortcut(p, removed) {
+	if removed := bytesBefore - e.tables.Bytes(); removed > 0 && needsShortcut(p, removed) {
 		e.index.Delete(shortcutKey(key, p))
 	}
 }

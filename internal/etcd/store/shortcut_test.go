@@ -33,8 +33,8 @@ func TestOldRevisionsSkipLaterChanges(t *testing.T) {
 			if err != nil || len(a.Kvs) != 1 || a.Kvs[0].ModRevision != revision {
 				t.Fatalf("%s: revision %d: %.100v, %v", name, revision, a, err)
 			}
-			if used, all := w.batch.Space.Memory(), test.puts*test.bytes; used > all/4 {
-				t.Errorf("%s: revision %d needs %d bytes, with a history of %d", name, revision, used, all)
+			if usedBytes, historyBytes := w.batch.Space.Memory(), test.puts*test.bytes; usedBytes > historyBytes/4 {
+				t.Errorf("%s: revision %d needs %d bytes, with a history of %d", name, revision, usedBytes, historyBytes)
 			}
 			w.keep()
 			w.commit()
@@ -42,11 +42,11 @@ func TestOldRevisionsSkipLaterChanges(t *testing.T) {
 		must(w, Delete, &pb.DeleteRangeRequest{Key: key})
 		w.put("z", nil)
 		must(w, Compact, &pb.CompactionRequest{Revision: w.info().Revision})
-		for w.due() != 0 {
+		for w.nextSweepAt() != 0 {
 			w.advance(sweepAfterMs)
 		}
-		if left := w.info().Bytes; left > 50 {
-			t.Errorf("%s: %d bytes are left after a compaction", name, left)
+		if bytesLeft := w.info().Bytes; bytesLeft > 50 {
+			t.Errorf("%s: %d bytes are left after a compaction", name, bytesLeft)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 // This file runs operations outside a Raft group: on an empty etcd, and on an etcd that is being restored.
 
-// oneKey is a source that has only the key of a virtual etcd, without its pages.
+// oneKey is a keyspace.Source that has only the key of a virtual etcd, without the pages of its maps.
 type oneKey struct {
 	name   string
 	stored keyspace.Stored
@@ -41,7 +41,8 @@ func RunOnEmpty(args [][]byte) reply.Reply {
 	return Run(env, args)
 }
 
-// RestoreRaises is how far a restore raises the revision by default. Clients may know later revisions than a backup has.
+// RestoreRaises is how far a restore raises the revision by default. The raise is needed because clients may
+// have seen revisions that the backup lacks.
 const RestoreRaises = 10_000_000_000
 
 // RestoreBase returns the base revision for a restore at the given time. The base grows by 100,000 a second, which is
@@ -55,10 +56,10 @@ func RestoreBase(unixMs int64) int64 {
 // RaiseMax limits how far an operator can raise a revision at once, to keep revisions from overflowing.
 const RaiseMax = 1_000_000_000_000_000
 
-// Restored returns the type and value with which a key of a backup is restored. The revision of a virtual etcd is
-// raised to start, or by raise if it has reached start already. All earlier revisions count as compacted, so watchers
-// that resume learn that they have to read everything again. Other keys stay as they are.
-func Restored(kind byte, value []byte, start, raise int64) (byte, []byte) {
+// Restored returns the type and value with which a key of a backup is restored. If the revision of a virtual etcd is
+// below startRevision, it is set to startRevision. Otherwise, increment is added to it. All older revisions count as
+// compacted, so watchers that resume learn that they have to read everything again. Other keys stay as they are.
+func Restored(kind byte, value []byte, startRevision, increment int64) (byte, []byte) {
 	if keyspace.Kind(kind).Plain() != keyspace.KindEtcd {
 		return kind, value
 	}
@@ -69,10 +70,10 @@ func Restored(kind byte, value []byte, start, raise int64) (byte, []byte) {
 	if e.loading != 0 {
 		return kind, value
 	}
-	if e.revision < start {
-		e.revision = start
+	if e.revision < startRevision {
+		e.revision = startRevision
 	} else {
-		e.revision += raise
+		e.revision += increment
 	}
 	e.compacted = e.revision
 	e.planSweep()

@@ -49,12 +49,12 @@ func TestErrors(t *testing.T) {
 	put, get := putOp(&pb.PutRequest{Key: k}), rangeOp(&pb.RangeRequest{Key: k})
 	gets := func(n int) []*pb.RequestOp { return slices.Repeat([]*pb.RequestOp{get}, n) }
 	code := func(c codes.Code) error { return status.Error(c, "") }
-	after := func(first func(*world), call func(*world) error) func(*world) error {
-		return func(w *world) error { first(w); w.commit(); return call(w) }
+	after := func(setUp func(*world), call func(*world) error) func(*world) error {
+		return func(w *world) error { setUp(w); w.commit(); return call(w) }
 	}
-	full := func(w *world) { must(w, Configure, &Settings{MaxBytes: 1}) }
+	makeFull := func(w *world) { must(w, Configure, &Settings{MaxBytes: 1}) }
 	drop := func(w *world) { must(w, Drop, new(Nothing)) }
-	load := func(w *world) { drop(w); must(w, Create, &Creation{Loading: true}) }
+	startImport := func(w *world) { drop(w); must(w, Create, &Creation{Loading: true}) }
 	for _, c := range []struct {
 		name string
 		call func(*world) error
@@ -72,7 +72,7 @@ func TestErrors(t *testing.T) {
 		{"ignored lease is given", calling(Put, &pb.PutRequest{Key: k, Lease: 7, IgnoreLease: true}), rpctypes.ErrGRPCLeaseProvided},
 		{"no value to keep", calling(Put, &pb.PutRequest{Key: absent, IgnoreValue: true}), rpctypes.ErrGRPCKeyNotFound},
 		{"no lease to keep", calling(Put, &pb.PutRequest{Key: absent, IgnoreLease: true}), rpctypes.ErrGRPCKeyNotFound},
-		{"the lease is checked first", calling(Put, &pb.PutRequest{Key: absent, IgnoreValue: true, Lease: 8}), rpctypes.ErrGRPCLeaseNotFound},
+		{"the lease is checked before the key", calling(Put, &pb.PutRequest{Key: absent, IgnoreValue: true, Lease: 8}), rpctypes.ErrGRPCLeaseNotFound},
 		{"large put", calling(Put, &pb.PutRequest{Key: k, Value: make([]byte, Defaults.MaxRequestBytes)}), rpctypes.ErrGRPCRequestTooLarge},
 		{"delete without a key", calling(Delete, &pb.DeleteRangeRequest{}), rpctypes.ErrGRPCEmptyKey},
 
@@ -84,34 +84,34 @@ func TestErrors(t *testing.T) {
 		{"two puts", calling(Txn, txnOf(put, txnOp(txnOf(put)))), rpctypes.ErrGRPCDuplicateKey},
 		{"put and delete", calling(Txn, txnOf(put, deleteOp(&pb.DeleteRangeRequest{Key: absent, RangeEnd: []byte("z")}))), rpctypes.ErrGRPCDuplicateKey},
 		{"a put in each branch", calling(Txn, &pb.TxnRequest{Success: []*pb.RequestOp{put}, Failure: []*pb.RequestOp{put}}), nil},
-		{"fault in the other branch", calling(Txn, &pb.TxnRequest{Failure: []*pb.RequestOp{putOp(&pb.PutRequest{})}}), rpctypes.ErrGRPCEmptyKey},
-		{"fault after a put", calling(Txn, txnOf(put, rangeOp(&pb.RangeRequest{Key: k, Revision: 2}))), rpctypes.ErrGRPCCompacted},
+		{"invalid put in the branch that does not run", calling(Txn, &pb.TxnRequest{Failure: []*pb.RequestOp{putOp(&pb.PutRequest{})}}), rpctypes.ErrGRPCEmptyKey},
+		{"compacted range after a put", calling(Txn, txnOf(put, rangeOp(&pb.RangeRequest{Key: k, Revision: 2}))), rpctypes.ErrGRPCCompacted},
 
 		{"second compaction", calling(Compact, &pb.CompactionRequest{Revision: 3}), rpctypes.ErrGRPCCompacted},
 		{"future compaction", calling(Compact, &pb.CompactionRequest{Revision: 5}), rpctypes.ErrGRPCFutureRev},
 		{"second grant", calling(Grant, &pb.LeaseGrantRequest{ID: 7}), rpctypes.ErrGRPCLeaseExist},
 		{"long lease", calling(Grant, &pb.LeaseGrantRequest{TTL: ttlMax + 1}), rpctypes.ErrGRPCLeaseTTLTooLarge},
-		{"revoke of no lease", calling(Revoke, &pb.LeaseRevokeRequest{ID: 8}), rpctypes.ErrGRPCLeaseNotFound},
+		{"revoke of an unknown lease", calling(Revoke, &pb.LeaseRevokeRequest{ID: 8}), rpctypes.ErrGRPCLeaseNotFound},
 
-		{"put when full", after(full, calling(Put, &pb.PutRequest{Key: k})), rpctypes.ErrGRPCNoSpace},
-		{"transaction when full", after(full, calling(Txn, txnOf(put))), rpctypes.ErrGRPCNoSpace},
-		{"grant when full", after(full, calling(Grant, &pb.LeaseGrantRequest{})), rpctypes.ErrGRPCNoSpace},
-		{"delete when full", after(full, calling(Delete, &pb.DeleteRangeRequest{Key: k})), nil},
-		{"keep-alive when full", after(full, calling(KeepAlive, &pb.LeaseKeepAliveRequest{ID: 7})), nil},
+		{"put when full", after(makeFull, calling(Put, &pb.PutRequest{Key: k})), rpctypes.ErrGRPCNoSpace},
+		{"transaction when full", after(makeFull, calling(Txn, txnOf(put))), rpctypes.ErrGRPCNoSpace},
+		{"grant when full", after(makeFull, calling(Grant, &pb.LeaseGrantRequest{})), rpctypes.ErrGRPCNoSpace},
+		{"delete when full", after(makeFull, calling(Delete, &pb.DeleteRangeRequest{Key: k})), nil},
+		{"keep-alive when full", after(makeFull, calling(KeepAlive, &pb.LeaseKeepAliveRequest{ID: 7})), nil},
 
 		{"second creation", calling(Create, &Creation{}), code(codes.AlreadyExists)},
 		{"creation with a bad limit", after(drop, calling(Create, &Creation{Settings: Settings{MaxRate: -1}})), code(codes.InvalidArgument)},
 		{"request limit", calling(Configure, &Settings{MaxRequestBytes: RequestBytesMax + 1}), code(codes.InvalidArgument)},
 		{"short interval", calling(Configure, &Settings{ProgressInterval: time.Millisecond}), code(codes.InvalidArgument)},
 		{"dropped", after(drop, calling(Put, &pb.PutRequest{Key: k})), ErrMissing(testName)},
-		{"a string", after(func(w *world) { w.redis("set", Key(testName), "x") }, calling(Drop, new(Nothing))), code(codes.FailedPrecondition)},
+		{"the key holds a string", after(func(w *world) { w.redis("set", Key(testName), "x") }, calling(Drop, new(Nothing))), code(codes.FailedPrecondition)},
 		{"old level", after(func(w *world) { w.level = protocol.Level3 - 1 }, calling(Range, &pb.RangeRequest{Key: k})), errLevel},
 		{"unknown operation", calling(Op[Nothing, Nothing]{name: "later"}, new(Nothing)), code(codes.Unimplemented)},
 		{"malformed request", calling(Op[Nothing, Nothing]{name: "put"}, new(Nothing)), code(codes.InvalidArgument)},
-		{"range during an import", after(load, calling(Range, &pb.RangeRequest{Key: k})), code(codes.FailedPrecondition)},
-		{"part of another import", after(load, calling(Load, &Part{ID: 2})), code(codes.FailedPrecondition)},
+		{"range during an import", after(startImport, calling(Range, &pb.RangeRequest{Key: k})), code(codes.FailedPrecondition)},
+		{"part of another import", after(startImport, calling(Load, &Part{ID: 2})), code(codes.FailedPrecondition)},
 		{"part without an import", func(w *world) error { return calling(Load, &Part{ID: w.info().ID})(w) }, code(codes.FailedPrecondition)},
-		{"part with a bad key", after(load, func(w *world) error {
+		{"part with a bad key", after(startImport, func(w *world) error {
 			return calling(Load, &Part{ID: w.info().ID, Keys: []*mvccpb.KeyValue{nil}})(w)
 		}), code(codes.InvalidArgument)},
 	} {
@@ -134,8 +134,8 @@ func TestNames(t *testing.T) {
 		"a": true, "team-7": true, Default: true, strings.Repeat("a", 63): true,
 		"": false, "-a": false, "a-": false, "A": false, "a.b": false, "a}": false, "*": false, "localhost": false, strings.Repeat("a", 64): false,
 	} {
-		if back, named := NameOf(Key(name)); named != want || named && back != name || (CheckName(name) == nil) != want {
-			t.Errorf("%q: NameOf returns %q, %v, and CheckName %v", name, back, named, CheckName(name))
+		if parsedName, ok := NameOf(Key(name)); ok != want || ok && parsedName != name || (CheckName(name) == nil) != want {
+			t.Errorf("%q: NameOf returns %q, %v, and CheckName %v", name, parsedName, ok, CheckName(name))
 		}
 	}
 }
@@ -150,11 +150,11 @@ func TestManyLeasesEndAtOnce(t *testing.T) {
 	w.leadsSince = w.now + 1000
 	w.advance(5999)
 	if w.info().Leases != n {
-		t.Fatalf("before the new leader has led for their time to live: %+v", w.info())
+		t.Fatalf("leases have ended before the new leader has led for their time to live: %+v", w.info())
 	}
 	w.advance(1)
-	if w.info().Leases != 0 || w.info().Keys != 0 || w.info().Revision != 1+2*n || w.due() != 0 {
-		t.Fatalf("afterwards: %+v", w.info())
+	if w.info().Leases != 0 || w.info().Keys != 0 || w.info().Revision != 1+2*n || w.nextSweepAt() != 0 {
+		t.Fatalf("want all leases and keys gone after the grace period, got %+v", w.info())
 	}
 }
 
@@ -200,11 +200,11 @@ func TestSweepsAreSmall(t *testing.T) {
 	revision := must(w, Delete, &pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}).Header.Revision
 	w.put("z", nil)
 	must(w, Compact, &pb.CompactionRequest{Revision: revision + 1})
-	for w.due() != 0 {
-		before := w.info().Bytes
+	for w.nextSweepAt() != 0 {
+		bytesBefore := w.info().Bytes
 		w.advance(sweepAfterMs)
-		if before-w.info().Bytes > sweptBytesMax+2*size {
-			t.Fatalf("one sweep has removed %d bytes", before-w.info().Bytes)
+		if bytesBefore-w.info().Bytes > sweptBytesMax+2*size {
+			t.Fatalf("one sweep has removed %d bytes", bytesBefore-w.info().Bytes)
 		}
 	}
 	if w.info().Bytes > 50 || len(w.records) > 1 {
@@ -229,14 +229,15 @@ func TestLiveEventsAreWholeOrRefused(t *testing.T) {
 		t.Error("events are gone before the sweep")
 	}
 	w.advance(1)
-	if w.due() == 0 || must(w, ReadEvents, q).Compacted != revision+1 {
-		t.Errorf("%d of %d events are told, and the next sweep is at %d", len(must(w, ReadEvents, q).List), keys, w.due())
+	if w.nextSweepAt() == 0 || must(w, ReadEvents, q).Compacted != revision+1 {
+		t.Errorf("the watcher gets %d of %d events, and the next sweep is at %d", len(must(w, ReadEvents, q).List), keys, w.nextSweepAt())
 	}
 }
 
-// cube returns a nested transaction with 42 * 42 * 42 operations, which is within etcd's limit of 128.
-func cube(op func() *pb.RequestOp) *pb.TxnRequest {
-	many := func(op func() *pb.RequestOp) func() *pb.RequestOp {
+// threeLevelTxn returns a nested transaction with 42 * 42 * 42 operations, which is within etcd's limit of 128.
+// That limit applies to the sum of the three levels, not to their product.
+func threeLevelTxn(op func() *pb.RequestOp) *pb.TxnRequest {
+	nest := func(op func() *pb.RequestOp) func() *pb.RequestOp {
 		return func() *pb.RequestOp {
 			q := new(pb.TxnRequest)
 			for range 42 {
@@ -245,7 +246,7 @@ func cube(op func() *pb.RequestOp) *pb.TxnRequest {
 			return txnOp(q)
 		}
 	}
-	return many(many(many(op)))().GetRequestTxn()
+	return nest(nest(nest(op)))().GetRequestTxn()
 }
 
 // TestRepeatedRangesAreBounded sends a transaction whose full response would be 700 GB.
@@ -259,7 +260,7 @@ func TestRepeatedRangesAreBounded(t *testing.T) {
 		q.Key, q.RangeEnd = everything, everything
 		e := newEtcd(w.env(), w.env().Space.Key([]byte(Key(testName))))
 		e.open()
-		a, err := e.runTxn(cube(func() *pb.RequestOp { return rangeOp(q) }))
+		a, err := e.runTxn(threeLevelTxn(func() *pb.RequestOp { return rangeOp(q) }))
 		e.space.Handles(RequestBytesMax)
 		if err != nil || proto.Size(a) > 300<<20 || !e.space.TooMuch() {
 			t.Errorf("%v: the response has %d bytes, refused: %v, error: %v", q, proto.Size(a), e.space.TooMuch(), err)
@@ -272,7 +273,7 @@ func TestRepeatedRangesAreBounded(t *testing.T) {
 // steps and block the group.
 func TestManyPutsAreCheckedQuickly(t *testing.T) {
 	n := 0
-	q := cube(func() *pb.RequestOp { n++; return putOp(&pb.PutRequest{Key: fmt.Appendf(nil, "%06d", n)}) })
+	q := threeLevelTxn(func() *pb.RequestOp { n++; return putOp(&pb.PutRequest{Key: fmt.Appendf(nil, "%06d", n)}) })
 	var err error
 	if took := cputime.Of(func() { _, err = checkTxn(q, txnOpsMax) }); err != nil || took > 15*time.Second {
 		t.Errorf("%d puts are checked in %v: %v", n, took, err)
@@ -289,7 +290,7 @@ func TestRedisCommandsLeaveItWhole(t *testing.T) {
 	}
 	must(w, Grant, &pb.LeaseGrantRequest{ID: 7})
 	all := &pb.RangeRequest{Key: everything, RangeEnd: everything, Revision: 15}
-	want, due := must(w, Range, all), w.due()
+	want, sweepAt := must(w, Range, all), w.nextSweepAt()
 	records := maps.Clone(w.records)
 	for _, c := range catalog.All() {
 		for _, words := range [][]string{{key}, {"1", key}, {"other", key}, {"other", "1", key}} {
@@ -312,8 +313,8 @@ func TestRedisCommandsLeaveItWhole(t *testing.T) {
 	w.redis("rename", key, "other")
 	w.commit()
 	w.redis("copy", "other", key)
-	if got := must(w, Range, all); !proto.Equal(&pb.RangeResponse{Kvs: got.Kvs}, &pb.RangeResponse{Kvs: want.Kvs}) || got.Header.ClusterId == want.Header.ClusterId || w.due() != due {
-		t.Errorf("a copy has the header %v, %d of %d keys, and its sweep at %d instead of %d", got.Header, len(got.Kvs), len(want.Kvs), w.due(), due)
+	if got := must(w, Range, all); !proto.Equal(&pb.RangeResponse{Kvs: got.Kvs}, &pb.RangeResponse{Kvs: want.Kvs}) || got.Header.ClusterId == want.Header.ClusterId || w.nextSweepAt() != sweepAt {
+		t.Errorf("a copy has the header %v, %d of %d keys, and its sweep at %d instead of %d", got.Header, len(got.Kvs), len(want.Kvs), w.nextSweepAt(), sweepAt)
 	}
 }
 

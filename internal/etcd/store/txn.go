@@ -49,8 +49,9 @@ func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
 	if err != nil {
 		return nil, err
 	}
-	// A leader of release 0.4.0 would lose the first change in a compaction, and report wrong previous values.
-	if w.twice && e.level < protocol.Level5 {
+	// If a key changed twice in one revision, a leader of release 0.4.0 would lose the first of the two changes in a
+	// compaction, and report wrong previous values.
+	if w.changesKeyTwice && e.level < protocol.Level5 {
 		return nil, rpctypes.ErrGRPCDuplicateKey
 	}
 	a, err := e.chooseBranches(q)
@@ -67,8 +68,8 @@ type writeSet struct {
 	// updates are the puts that keep the value or the lease, so their key must exist.
 	updates sortedKeys
 	deletes []keyRange
-	// twice is true if a key may be both put and deleted.
-	twice bool
+	// changesKeyTwice is true if a key may be both put and deleted.
+	changesKeyTwice bool
 }
 
 // sortedKeys is a set of keys for binary search. Nested transactions can have a hundred thousand keys.
@@ -86,7 +87,8 @@ func (keys *sortedKeys) add(more sortedKeys) {
 	}
 }
 
-// conflictsWith reports whether w writes a key that others puts. As in etcd, an open-ended deletion does not count.
+// conflictsWith reports whether w puts or deletes a key that the other set puts.
+// As in etcd, an open-ended deletion does not count.
 func (w *writeSet) conflictsWith(others *writeSet) bool {
 	return slices.ContainsFunc(others.puts, func(key []byte) bool { return w.puts.anyIn(keyRange{key: key}) }) ||
 		slices.ContainsFunc(w.deletes, func(s keyRange) bool { return !s.isOpenEnded() && others.puts.anyIn(s) })
@@ -96,7 +98,7 @@ func (w *writeSet) add(more *writeSet) {
 	w.puts.add(more.puts)
 	w.updates.add(more.updates)
 	w.deletes = append(w.deletes, more.deletes...)
-	w.twice = w.twice || more.twice
+	w.changesKeyTwice = w.changesKeyTwice || more.changesKeyTwice
 }
 
 // checkTxn checks a transaction. No key may change twice in a revision, except by an open-ended deletion.
@@ -109,21 +111,21 @@ func checkTxn(q *pb.TxnRequest, opsMax int) (all writeSet, err error) {
 		return all, rpctypes.ErrGRPCEmptyKey
 	}
 	for _, branch := range [...][]*pb.RequestOp{q.Success, q.Failure} {
-		var before writeSet
+		var earlierWrites writeSet
 		for _, op := range branch {
 			w, err := checkOp(op, opsMax-ops)
 			if err != nil {
 				return all, err
 			}
-			if before.conflictsWith(&w) || w.conflictsWith(&before) || slices.ContainsFunc(before.deletes, w.updates.anyIn) {
+			if earlierWrites.conflictsWith(&w) || w.conflictsWith(&earlierWrites) || slices.ContainsFunc(earlierWrites.deletes, w.updates.anyIn) {
 				return all, rpctypes.ErrGRPCDuplicateKey
 			}
-			if slices.ContainsFunc(before.deletes, w.puts.anyIn) || slices.ContainsFunc(w.deletes, before.puts.anyIn) {
-				before.twice = true
+			if slices.ContainsFunc(earlierWrites.deletes, w.puts.anyIn) || slices.ContainsFunc(w.deletes, earlierWrites.puts.anyIn) {
+				earlierWrites.changesKeyTwice = true
 			}
-			before.add(&w)
+			earlierWrites.add(&w)
 		}
-		all.add(&before)
+		all.add(&earlierWrites)
 	}
 	return all, nil
 }
@@ -199,16 +201,16 @@ func (e *etcd) runBranches(q *pb.TxnRequest, a *pb.TxnResponse) {
 // holds reports whether a compare holds for all keys in its range. If the range is empty, a compare of values fails,
 // and any other compare is made against zero.
 func (e *etcd) holds(q *pb.Compare) bool {
-	any, all := false, true
+	hasKeys, allHold := false, true
 	e.each(keyRange{q.Key, q.RangeEnd}, e.current(), func(c *change) bool {
-		any = true
-		all = e.holdsFor(q, c)
-		return all
+		hasKeys = true
+		allHold = e.holdsFor(q, c)
+		return allHold
 	})
-	if !any {
+	if !hasKeys {
 		return q.Target != pb.Compare_VALUE && e.holdsFor(q, new(change))
 	}
-	return all
+	return allHold
 }
 
 func (e *etcd) holdsFor(q *pb.Compare, c *change) bool {
@@ -217,9 +219,9 @@ func (e *etcd) holdsFor(q *pb.Compare, c *change) bool {
 	case pb.Compare_VALUE:
 		order = bytes.Compare(e.valueOf(c), q.GetValue())
 	case pb.Compare_CREATE:
-		order = cmp.Compare(c.created, q.GetCreateRevision())
+		order = cmp.Compare(c.createRevision, q.GetCreateRevision())
 	case pb.Compare_MOD:
-		order = cmp.Compare(c.at.revision, q.GetModRevision())
+		order = cmp.Compare(c.position.revision, q.GetModRevision())
 	case pb.Compare_VERSION:
 		order = cmp.Compare(c.version, q.GetVersion())
 	case pb.Compare_LEASE:

@@ -15,7 +15,8 @@ import (
 
 const testName = "test"
 
-// world simulates a group. It stores records and runs programs in batches, as a leader does.
+// world simulates a Raft group. It stores records and runs programs in batches, as a leader does. A program is one
+// command, which here is usually an Op. A batch is a series of programs whose changes are stored together.
 type world struct {
 	t          testing.TB
 	records    map[string]keyspace.Stored
@@ -55,7 +56,7 @@ func (w *world) env() *commands.Env {
 }
 
 // attempt reruns a program until it has loaded all records that it needs. The caller must
-// then call keep or Undo.
+// then call keep to accept the program's changes, or Space.Undo to discard them.
 func (w *world) attempt(program func(*commands.Env)) {
 	w.t.Helper()
 	for {
@@ -115,8 +116,8 @@ func (w *world) lostPages() int {
 	return len(w.records) - len(space.Reads())
 }
 
-// due returns the time of the next sweep, or 0 if none is needed.
-func (w *world) due() int64 {
+// nextSweepAt returns the time of the next sweep, or 0 if none is needed.
+func (w *world) nextSweepAt() int64 {
 	w.commit()
 	if r := w.records[Key(testName)]; r.Kind&keyspace.Timed != 0 {
 		return int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:]))
@@ -129,7 +130,7 @@ func (w *world) advance(ms int64) {
 	w.t.Helper()
 	w.commit()
 	w.now += ms
-	for n := 0; w.due() != 0 && w.due() <= w.now; n++ {
+	for n := 0; w.nextSweepAt() != 0 && w.nextSweepAt() <= w.now; n++ {
 		if n == 1000 {
 			w.t.Fatal("sweeps do not end")
 		}
@@ -178,10 +179,10 @@ func (w *world) put(key string, value []byte) {
 func (w *world) info() *Info { return must(w, Describe, new(Nothing)) }
 
 // set changes a variable for the duration of a test.
-func set(t testing.TB, variable *int, to int) {
-	before := *variable
-	*variable = to
-	t.Cleanup(func() { *variable = before })
+func set(t testing.TB, variable *int, value int) {
+	oldValue := *variable
+	*variable = value
+	t.Cleanup(func() { *variable = oldValue })
 }
 
 func putOp(q *pb.PutRequest) *pb.RequestOp {

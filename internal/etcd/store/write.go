@@ -49,9 +49,9 @@ func (e *etcd) runPut(q *pb.PutRequest) (*pb.PutResponse, error) {
 func (e *etcd) put(q *pb.PutRequest) *pb.PutResponse {
 	a := new(pb.PutResponse)
 	old := e.live(q.Key)
-	c := change{at: e.next(), created: old.created, version: old.version + 1, lease: q.Lease, key: q.Key, value: q.Value}
+	c := change{position: e.nextPosition(), createRevision: old.createRevision, version: old.version + 1, lease: q.Lease, key: q.Key, value: q.Value}
 	if !old.exists() {
-		c.created = c.at.revision
+		c.createRevision = c.position.revision
 	}
 	if q.IgnoreValue {
 		c.value = e.valueOf(&old)
