@@ -13,14 +13,14 @@ import (
 type admittedBody struct {
 	request *http.Request
 	call    *admitrpc.Call
-	// timed sets the read deadline. It is nil for a stream, which has no deadline.
-	timed *http.ResponseController
+	// deadlineSetter sets the read deadline. It is nil for a stream, which has no deadline.
+	deadlineSetter *http.ResponseController
 
 	// allowance is how many more bytes of the current message may be read before memory must be requested.
 	allowance int
-	// admitted is the number of bytes admitted for the current message, or zero.
-	admitted int
-	refusal  error
+	// admittedBytes is the number of bytes admitted for the current message, or zero.
+	admittedBytes int
+	refusal       error
 }
 
 // beginMessage releases the previous message. endMessage must follow.
@@ -30,8 +30,8 @@ func (b *admittedBody) beginMessage() {
 }
 
 func (b *admittedBody) endMessage() {
-	admit.OwnerOf(b.call).AddPending(-b.admitted)
-	b.admitted = 0
+	admit.OwnerOf(b.call).AddPending(-b.admittedBytes)
+	b.admittedBytes = 0
 }
 
 // Read implements io.Reader.
@@ -41,8 +41,8 @@ func (b *admittedBody) Read(p []byte) (int, error) {
 		b.allowance -= n
 		return n, err
 	}
-	if b.admitted == 0 && b.refusal == nil {
-		b.refusal = b.ask()
+	if b.admittedBytes == 0 && b.refusal == nil {
+		b.refusal = b.requestMemory()
 	}
 	if b.refusal != nil {
 		return 0, b.refusal
@@ -50,18 +50,18 @@ func (b *admittedBody) Read(p []byte) (int, error) {
 	return b.request.Body.Read(p)
 }
 
-func (b *admittedBody) ask() error {
+func (b *admittedBody) requestMemory() error {
 	length := bodyBytesMax
-	if announced := b.request.ContentLength; announced > 0 {
-		length = int(min(announced, bodyBytesMax))
+	if contentLength := b.request.ContentLength; contentLength > 0 {
+		length = int(min(contentLength, bodyBytesMax))
 	}
 	_, err := b.call.Admit(length)
 	// Restart the timeout, so that the wait for memory does not count against the client.
 	b.startTimeout()
 	if err == nil {
-		b.admitted = length
+		b.admittedBytes = length
 		admit.OwnerOf(b.call).AddPending(length)
-	} else if b.timed != nil {
+	} else if b.deadlineSetter != nil {
 		// Drain the body, because many clients read no response until they have sent the whole request.
 		_, _ = io.CopyN(io.Discard, b.request.Body, bodyBytesMax)
 	}
@@ -69,8 +69,8 @@ func (b *admittedBody) ask() error {
 }
 
 func (b *admittedBody) startTimeout() {
-	if b.timed != nil {
+	if b.deadlineSetter != nil {
 		// This fails only if the connection is broken.
-		_ = b.timed.SetReadDeadline(time.Now().Add(bodyTimeout))
+		_ = b.deadlineSetter.SetReadDeadline(time.Now().Add(bodyTimeout))
 	}
 }

@@ -57,9 +57,9 @@ func callerOf(ctx context.Context) (c caller, err error) {
 	}
 	c.user = access.Default
 	c.anonymous = true
-	if from, known := peer.FromContext(ctx); known {
-		c.addr = from.Addr
-		if info, _ := from.AuthInfo.(credentials.TLSInfo); len(info.State.VerifiedChains) > 0 {
+	if remote, ok := peer.FromContext(ctx); ok {
+		c.addr = remote.Addr
+		if info, _ := remote.AuthInfo.(credentials.TLSInfo); len(info.State.VerifiedChains) > 0 {
 			c.user = info.State.VerifiedChains[0][0].Subject.CommonName
 			c.certified = true
 			c.anonymous = false
@@ -83,8 +83,8 @@ func tokenOf(user, password string) string {
 
 func (c *caller) readToken(token string) error {
 	text, err := base64.RawURLEncoding.DecodeString(token)
-	user, password, whole := strings.Cut(string(text), " ")
-	if err != nil || !whole {
+	user, password, hasSeparator := strings.Cut(string(text), " ")
+	if err != nil || !hasSeparator {
 		return rpctypes.ErrGRPCInvalidAuthToken
 	}
 	c.login(user, password)
@@ -101,26 +101,26 @@ func (c *caller) login(user, password string) {
 // userOf authenticates a caller. It returns nil if that fails.
 func (s *Server) userOf(t *access.Table, c *caller) *access.User {
 	u := t.User(c.user)
-	proved := false
+	isAuthenticated := false
 	switch {
 	case u == nil || !u.On:
 	case c.certified:
 		// A certificate with the name "default" is accepted only if an operator has configured that user.
-		proved = u.Revision != 0
+		isAuthenticated = u.Revision != 0
 	case s.options.Passwords.StandFor(u), !u.NoPass:
-		proved = !c.anonymous && s.options.Passwords.Accepts(t, u, c.password)
+		isAuthenticated = !c.anonymous && s.options.Passwords.Accepts(t, u, c.password)
 	default:
 		// With TLS, a user without a password can log in only with a certificate.
-		proved = s.options.TLS == nil && t.Accepts(u, c.password)
+		isAuthenticated = s.options.TLS == nil && t.Accepts(u, c.password)
 	}
-	if !proved {
+	if !isAuthenticated {
 		return nil
 	}
 	return u
 }
 
 // identify returns the sender of a call, and whether it may use its virtual etcd. Unlike permit, it records no refusal.
-func (s *Server) identify(ctx context.Context, use catalog.Use) (c caller, may bool) {
+func (s *Server) identify(ctx context.Context, use catalog.Use) (c caller, isAllowed bool) {
 	c, err := callerOf(ctx)
 	t := s.options.Users.Table()
 	c.chooseEtcd(t)
@@ -134,7 +134,7 @@ func (s *Server) identify(ctx context.Context, use catalog.Use) (c caller, may b
 // etcdOf returns the virtual etcd of a call. Admission control treats each etcd as one user. Callers without rights all
 // get the empty name.
 func (s *Server) etcdOf(ctx context.Context) string {
-	if c, may := s.identify(ctx, catalog.Read); may {
+	if c, isAllowed := s.identify(ctx, catalog.Read); isAllowed {
 		return c.etcd
 	}
 	return ""
@@ -146,14 +146,15 @@ func (s *Server) isOpen(t *access.Table) bool {
 }
 
 // ignoresLogin reports whether a login should get etcd's error "authentication is not enabled". Clients then continue
-// anonymously. That must not happen if the user selects the etcd, because a mistyped name would lead to the wrong etcd.
+// anonymously. That must not happen if the user name determines which virtual etcd is used, because a mistyped user
+// name would then lead to the wrong etcd.
 func (s *Server) ignoresLogin(t *access.Table, c *caller) bool {
 	if !s.isOpen(t) || t.User(c.user) != nil {
 		return false
 	}
 	return c.etcd != "" || !slices.ContainsFunc(t.Users(), func(u *access.User) bool {
-		name, selects := store.NameOf(u.OnlyKey(etcdCommand, store.KeyPrefix))
-		return selects && name != store.Default
+		name, ok := store.NameOf(u.OnlyKey(etcdCommand, store.KeyPrefix))
+		return ok && name != store.Default
 	})
 }
 
@@ -168,7 +169,7 @@ func (s *Server) permit(t *access.Table, c *caller, use catalog.Use) error {
 	}
 	u := s.userOf(t, c)
 	if u == nil {
-		s.refused(c, &access.Refusal{User: c.user, Reason: access.ReasonAuth, Object: store.Key(c.etcd)})
+		s.logRefusal(c, &access.Refusal{User: c.user, Reason: access.ReasonAuth, Object: store.Key(c.etcd)})
 		switch {
 		case c.anonymous:
 			return rpctypes.ErrGRPCUserEmpty
@@ -181,17 +182,17 @@ func (s *Server) permit(t *access.Table, c *caller, use catalog.Use) error {
 		return nil
 	}
 	if r := u.PermitKey(etcdCommand, use, []byte(store.Key(c.etcd))); r != nil {
-		s.refused(c, r)
+		s.logRefusal(c, r)
 		return rpctypes.ErrGRPCPermissionDenied
 	}
 	return nil
 }
 
-// nameBytesLogged limits the length of a client-supplied user name in the log of refusals.
-const nameBytesLogged = 256
+// loggedNameBytesMax limits the length of a client-supplied user name in the log of refusals.
+const loggedNameBytesMax = 256
 
-func (s *Server) refused(c *caller, r *access.Refusal) {
-	r.User = strings.Clone(r.User[:min(len(r.User), nameBytesLogged)])
+func (s *Server) logRefusal(c *caller, r *access.Refusal) {
+	r.User = strings.Clone(r.User[:min(len(r.User), loggedNameBytesMax)])
 	client := "user=" + r.User
 	if c.addr != nil {
 		client = "addr=" + c.addr.String() + " " + client

@@ -28,19 +28,19 @@ const (
 	clusterVersion = "3.6.0"
 )
 
-// described is a call that has been admitted, with the state of its virtual etcd.
-type described struct {
+// describedCall is a call that has been admitted, with the state of its virtual etcd.
+type describedCall struct {
 	*admitted
 	*store.Info
 }
 
-func (d described) header() *pb.ResponseHeader { return store.Header(d.ID, d.Revision) }
+func (d describedCall) header() *pb.ResponseHeader { return store.Header(d.ID, d.Revision) }
 
-func (s *Server) admitAndDescribe(ctx context.Context) (described, error) {
+func (s *Server) admitAndDescribe(ctx context.Context) (describedCall, error) {
 	return s.admitAndDescribeAs(ctx, purpose{scheduler: s.scheduler, use: catalog.Read})
 }
 
-func (s *Server) admitAndDescribeAs(ctx context.Context, p purpose) (d described, err error) {
+func (s *Server) admitAndDescribeAs(ctx context.Context, p purpose) (d describedCall, err error) {
 	if d.admitted, err = s.admitAs(ctx, p); err == nil {
 		d.Info, err = s.describe(ctx, d.admitted)
 	}
@@ -60,7 +60,7 @@ type clusterService struct {
 // only the addresses that it has dialed.
 func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
 	d, err := v.s.admitAndDescribe(ctx)
-	// If this fails, err already holds the same error.
+	// If callerOf fails, admitAndDescribe has failed in the same way, so err already holds the error.
 	c, _ := callerOf(ctx)
 	header := store.Header(0, 0)
 	m := &pb.Member{Name: cmp.Or(c.etcd, store.Default)}
@@ -72,8 +72,8 @@ func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest
 		m.Name = d.Name
 		fallthrough
 	case errors.Is(err, store.ErrUnnamed):
-		up := v.s.options.Nodes()
-		addrs = addressesFor(c.endpoints, m.Name, up, v.s.roster.former(up, v.s.options.Client.Map()))
+		liveAddrs := v.s.options.Nodes()
+		addrs = addressesFor(c.endpoints, m.Name, liveAddrs, v.s.roster.former(liveAddrs, v.s.options.Client.Map()))
 	case !errors.Is(err, rpctypes.ErrGRPCUserEmpty):
 		return nil, err
 	}
@@ -124,8 +124,8 @@ func (v *maintenanceService) Defragment(ctx context.Context, _ *pb.DefragmentReq
 	return &pb.DefragmentResponse{Header: d.header()}, nil
 }
 
-// HashKV returns a checksum of the keys at a revision. etcd also includes its history, so the result can be compared
-// only with that of another virtual etcd.
+// HashKV returns a checksum of the keys at a revision. The checksum of a real etcd also includes its history, so
+// this result can be compared only with the checksum of another virtual etcd.
 func (v *maintenanceService) HashKV(ctx context.Context, q *pb.HashKVRequest) (*pb.HashKVResponse, error) {
 	d, err := v.s.admitAndDescribe(ctx)
 	if err != nil {
@@ -180,12 +180,12 @@ type snapshotSender struct {
 	s      *Server
 	call   *admitted
 	stream pb.Maintenance_SnapshotServer
-	// left is the number of bytes still to be sent.
-	left int64
+	// bytesLeft is the number of bytes still to be sent.
+	bytesLeft int64
 }
 
-// Expect takes the size of the snapshot; see snapshot.Save.
-func (b *snapshotSender) Expect(bytes int64) { b.left = bytes }
+// Expect records the size of the snapshot. snapshot.Save calls it before the first Write.
+func (b *snapshotSender) Expect(bytes int64) { b.bytesLeft = bytes }
 
 // Write implements io.Writer.
 func (b *snapshotSender) Write(data []byte) (int, error) {
@@ -193,8 +193,8 @@ func (b *snapshotSender) Write(data []byte) (int, error) {
 		if err := b.s.mayRead(b.call); err != nil {
 			return 0, err
 		}
-		b.left -= int64(len(blob))
-		r := &pb.SnapshotResponse{Blob: bytes.Clone(blob), RemainingBytes: uint64(max(b.left, 0)),
+		b.bytesLeft -= int64(len(blob))
+		r := &pb.SnapshotResponse{Blob: bytes.Clone(blob), RemainingBytes: uint64(max(b.bytesLeft, 0)),
 			Version: clusterVersion}
 		// A stalled client must not keep other snapshots waiting.
 		if err := sendInTime(func() error { return b.stream.Send(r) }); err != nil {
@@ -237,7 +237,7 @@ func (v *authService) Authenticate(ctx context.Context, q *pb.AuthenticateReques
 		return nil, rpctypes.ErrGRPCAuthNotEnabled
 	}
 	if v.s.userOf(v.s.options.Users.Table(), &c) == nil {
-		v.s.refused(&c, &access.Refusal{User: q.Name, Reason: access.ReasonAuth, Object: "Authenticate"})
+		v.s.logRefusal(&c, &access.Refusal{User: q.Name, Reason: access.ReasonAuth, Object: "Authenticate"})
 		return nil, rpctypes.ErrGRPCAuthFailed
 	}
 	return &pb.AuthenticateResponse{Header: store.Header(0, 0), Token: tokenOf(q.Name, q.Password)}, nil
@@ -247,6 +247,6 @@ func (v *authService) AuthStatus(context.Context, *pb.AuthStatusRequest) (*pb.Au
 	if v.s.options.Users.Table().Provisional {
 		return nil, errStarting
 	}
-	open := v.s.isOpen(v.s.options.Users.Table())
-	return &pb.AuthStatusResponse{Header: store.Header(0, 0), Enabled: !open}, nil
+	isOpen := v.s.isOpen(v.s.options.Users.Table())
+	return &pb.AuthStatusResponse{Header: store.Header(0, 0), Enabled: !isOpen}, nil
 }

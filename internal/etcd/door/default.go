@@ -18,7 +18,8 @@ import (
 // Otherwise it goes to store.Default.
 //
 // The default etcd is created on demand, but only if no other etcd exists, and only for a write or a watch. Until then,
-// readers see an empty etcd. So a health probe creates no key, which would prevent a restore.
+// readers see an empty etcd. So a health probe creates no key. That matters because a backup can be restored only into
+// a cluster without keys.
 
 // need says how a call is handled if the default etcd does not exist.
 //
@@ -40,7 +41,7 @@ func (c *caller) chooseEtcd(t *access.Table) {
 		return
 	}
 	c.etcd = store.Default
-	if name, is := store.NameOf(t.UserOrNobody(c.user).OnlyKey(etcdCommand, store.KeyPrefix)); is {
+	if name, ok := store.NameOf(t.UserOrNobody(c.user).OnlyKey(etcdCommand, store.KeyPrefix)); ok {
 		c.etcd = name
 	}
 }
@@ -53,10 +54,10 @@ func (s *Server) describe(ctx context.Context, a *admitted) (*store.Info, error)
 		return info, err
 	}
 	if a.need != needsResponse {
-		switch named, err := s.hasNamedEtcds(ctx, a.need == needsEtcd); {
+		switch hasNamed, err := s.hasNamedEtcds(ctx, a.need == needsEtcd); {
 		case err != nil:
 			return nil, err
-		case named:
+		case hasNamed:
 			return nil, store.ErrUnnamed
 		}
 	}
@@ -79,50 +80,50 @@ func (s *Server) describe(ctx context.Context, a *admitted) (*store.Info, error)
 type namedEtcdCache struct {
 	// lock guards the fields below. It is a channel, so that waiting for it can be canceled.
 	lock      chan struct{}
-	named     bool
+	hasNamed  bool
 	checkedAt time.Time
 }
 
 // namedEtcdCacheTTL is how long the cached result is used.
 const namedEtcdCacheTTL = time.Second
 
-// hasNamedEtcds reports whether any virtual etcd other than the default exists. If sure is true, a negative result
-// comes from a scan that started after this call.
-func (s *Server) hasNamedEtcds(ctx context.Context, sure bool) (bool, error) {
+// hasNamedEtcds reports whether any virtual etcd other than the default exists. If mustBeFresh is true, a negative
+// result comes from a scan that started after this call.
+func (s *Server) hasNamedEtcds(ctx context.Context, mustBeFresh bool) (bool, error) {
 	c := &s.namedEtcds
-	asked := time.Now()
+	calledAt := time.Now()
 	select {
 	case c.lock <- struct{}{}:
 		defer func() { <-c.lock }()
 	case <-ctx.Done():
 		return false, status.FromContextError(ctx.Err()).Err()
 	}
-	if c.checkedAt.After(asked) || time.Since(c.checkedAt) < namedEtcdCacheTTL && (c.named || !sure) {
-		return c.named, nil
+	if c.checkedAt.After(calledAt) || time.Since(c.checkedAt) < namedEtcdCacheTTL && (c.hasNamed || !mustBeFresh) {
+		return c.hasNamed, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, virtual.TimeoutMax)
 	defer cancel()
-	began := time.Now()
-	named := false
+	scanStart := time.Now()
+	hasNamed := false
 	for item, err := range s.options.Client.Scan(ctx, client.Prefix(store.KeyPrefix), client.KeysOnly()) {
 		if err != nil {
 			return false, virtual.StatusOf(err)
 		}
-		name, is := store.NameOf(item.Key)
-		if !is || name == store.Default {
+		name, ok := store.NameOf(item.Key)
+		if !ok || name == store.Default {
 			continue
 		}
 		// Check that the key really holds an etcd, because a scan does not return types.
 		_, err := virtual.Etcd{Cluster: s.options.Client, Name: name}.Describe(ctx)
-		named = err == nil
-		if named {
+		hasNamed = err == nil
+		if hasNamed {
 			break
 		}
 		if !store.IsMissing(err) && !store.IsOtherType(err) {
 			return false, err
 		}
 	}
-	c.named = named
-	c.checkedAt = began
-	return named, nil
+	c.hasNamed = hasNamed
+	c.checkedAt = scanStart
+	return hasNamed, nil
 }

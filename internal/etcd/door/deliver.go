@@ -17,74 +17,75 @@ import (
 // round sends each watcher its events from the feed or from the last lookup. It starts a new lookup if watchers are
 // still behind.
 func (w *watchStream) round() error {
-	now := w.feed.now()
+	state := w.feed.currentState()
 	switch {
-	case errors.Is(now.err, virtual.ErrReplaced):
-		return now.err
-	case now.err != nil && w.wantsLeader && !errors.Is(now.err, virtual.ErrOverloaded):
+	case errors.Is(state.err, virtual.ErrReplaced):
+		return state.err
+	case state.err != nil && w.wantsLeader && !errors.Is(state.err, virtual.ErrOverloaded):
 		return rpctypes.ErrGRPCNoLeader
-	case now.err != nil:
-		if why := w.s.options.Refusal(); why != "" {
+	case state.err != nil:
+		if reason := w.s.options.Refusal(); reason != "" {
 			// End the stream, because later events will happen at another cluster.
-			return status.Error(codes.Unavailable, why)
+			return status.Error(codes.Unavailable, reason)
 		}
 	}
 	if err := w.catchUp(); err != nil {
 		return err
 	}
 	allCurrent := true
-	var behind *watcher
+	var furthestBehind *watcher
 	for _, x := range w.watchers {
-		if !x.isBehind(&now) {
-			if err := w.advance(x, &now); err != nil {
+		if !x.isBehind(&state) {
+			if err := w.advance(x, &state); err != nil {
 				return err
 			}
-		} else if behind == nil || x.next < behind.next {
-			behind = x
+		} else if furthestBehind == nil || x.next < furthestBehind.next {
+			furthestBehind = x
 		}
-		allCurrent = allCurrent && x.next == now.revision+1
+		allCurrent = allCurrent && x.next == state.revision+1
 	}
-	if behind != nil && w.lookup == nil {
-		w.lookUp(behind, &now)
+	if furthestBehind != nil && w.lookup == nil {
+		w.lookUp(furthestBehind, &state)
 	}
-	if !allCurrent || w.progressAt == 0 || w.progressAt > now.revision {
+	if !allCurrent || w.progressRevision == 0 || w.progressRevision > state.revision {
 		return nil
 	}
-	w.progressAt = 0
-	return w.send(now.revision, &pb.WatchResponse{WatchId: allWatchers})
+	w.progressRevision = 0
+	return w.send(state.revision, &pb.WatchResponse{WatchId: allWatchers})
 }
 
-// isLive reports whether the watcher's next revision is newer than the watcher itself.
-func (x *watcher) isLive() bool { return x.next > x.createdAt }
+// isLive reports whether the watcher's next revision is newer than the watcher itself, which means that the
+// watcher already existed when that revision was written.
+func (x *watcher) isLive() bool { return x.next > x.creationRevision }
 
 // isBehind reports whether the watcher must read from the history instead of the feed. Revisions from before the
 // watcher was created always come from the history, so that it notices if they are compacted.
-func (x *watcher) isBehind(now *feedState) bool {
-	return x.next <= now.revision && (!x.isLive() || len(now.pieces) == 0 || x.next < now.pieces[0].from)
+func (x *watcher) isBehind(state *feedState) bool {
+	return x.next <= state.revision && (!x.isLive() || len(state.pieces) == 0 || x.next < state.pieces[0].from)
 }
 
 // advance sends a watcher its new events from the feed.
-func (w *watchStream) advance(x *watcher, now *feedState) error {
-	if x.next > now.revision {
+func (w *watchStream) advance(x *watcher, state *feedState) error {
+	if x.next > state.revision {
 		return nil
 	}
-	first := len(now.pieces) - 1
-	for now.pieces[first].from > x.next {
+	first := len(state.pieces) - 1
+	for state.pieces[first].from > x.next {
 		first--
 	}
-	for i := first; i < len(now.pieces); i++ {
-		if err := w.sendEvents(x, now.pieces[i].events, now.pieces[i].through); err != nil {
+	for i := first; i < len(state.pieces); i++ {
+		if err := w.sendEvents(x, state.pieces[i].events, state.pieces[i].through); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// lookUp requests history for first, which is the watcher furthest behind, and for all that can share the result.
-func (w *watchStream) lookUp(first *watcher, now *feedState) {
-	l := &lookup{from: first.next, live: first.isLive(), wake: w.wake}
+// lookUp requests history for the watcher that is furthest behind, and for all watchers that can share the result.
+func (w *watchStream) lookUp(furthestBehind *watcher, state *feedState) {
+	l := &lookup{from: furthestBehind.next, live: furthestBehind.isLive(), wake: w.wake}
 	for _, x := range w.watchers {
-		if x.isBehind(now) && x.isLive() == l.live {
+		if x.isBehind(state) && x.isLive() == l.live {
 			l.watchers = append(l.watchers, x)
 			l.keys = append(l.keys, store.BoundsOf(x.Key, x.RangeEnd))
 			l.previous = l.previous || x.PrevKv
@@ -128,9 +129,9 @@ func (w *watchStream) checkRead(a *store.Events, err error) error {
 	return w.s.mayRead(w.call)
 }
 
-// sendExcerpt sends a watcher its events from an excerpt. If the excerpt ends inside a large revision, the watcher
-// reads that revision separately. However, if none of that revision's events so far are for this watcher, it first
-// tries one more shared lookup.
+// sendExcerpt sends a watcher its events from an excerpt, which is the result of a shared read of the history. If the
+// excerpt ends inside a large revision, the watcher reads that revision separately. However, if none of that revision's
+// events so far are for this watcher, it first tries one more shared lookup.
 func (w *watchStream) sendExcerpt(x *watcher, e *excerpt) error {
 	if e.Compacted != 0 {
 		return w.cancel(x.WatchId, e.Compacted, "")
@@ -138,8 +139,8 @@ func (w *watchStream) sendExcerpt(x *watcher, e *excerpt) error {
 	if err := w.sendEvents(x, e.List, e.Next-1); err != nil || e.Skip == 0 {
 		return err
 	}
-	if x.stoppedAt != x.next && !slices.ContainsFunc(e.List, x.wants) {
-		x.stoppedAt = x.next
+	if x.oversizedRevision != x.next && !slices.ContainsFunc(e.List, x.wants) {
+		x.oversizedRevision = x.next
 		return nil
 	}
 	return w.sendLargeRevision(x)
@@ -149,13 +150,13 @@ func (w *watchStream) sendExcerpt(x *watcher, e *excerpt) error {
 // stream sends nothing else meanwhile. If the watcher does not accept fragments, the whole revision must fit in memory.
 func (w *watchStream) sendLargeRevision(x *watcher) (err error) {
 	defer w.memory.release()
-	var whole *response
+	var fullResponse *response
 	var compacted int64
 	if x.Fragment {
-		whole, compacted, err = w.readLarge(x, func(int) error { return nil })
+		fullResponse, compacted, err = w.readLarge(x, func(int) error { return nil })
 	} else {
 		err = w.memory.join(func() (err error) {
-			whole, compacted, err = w.readLarge(x, w.memory.keep)
+			fullResponse, compacted, err = w.readLarge(x, w.memory.keep)
 			return err
 		})
 	}
@@ -168,12 +169,12 @@ func (w *watchStream) sendLargeRevision(x *watcher) (err error) {
 	case compacted != 0:
 		return w.cancel(x.WatchId, compacted, "")
 	}
-	return whole.end()
+	return fullResponse.end()
 }
 
-// readLarge reads a watcher's next revision, unless it is compacted. After each piece it calls keep with the size of
-// the unsent events.
-func (w *watchStream) readLarge(x *watcher, keep func(bytes int) error) (_ *response, compacted int64, _ error) {
+// readLarge reads a watcher's next revision, unless it is compacted. After each piece it calls holdMemory with the size
+// of the unsent events.
+func (w *watchStream) readLarge(x *watcher, holdMemory func(bytes int) error) (_ *response, compacted int64, _ error) {
 	q := store.EventsQuery{Key: x.Key, End: x.RangeEnd, From: x.next, Through: x.next, Previous: x.PrevKv,
 		Live: x.isLive()}
 	r := &response{w: w, x: x, through: x.next}
@@ -189,7 +190,7 @@ func (w *watchStream) readLarge(x *watcher, keep func(bytes int) error) (_ *resp
 		if err := r.add(a.List); err != nil {
 			return nil, 0, err
 		}
-		if err := keep(r.bytes); err != nil {
+		if err := holdMemory(r.bytes); err != nil {
 			return nil, 0, err
 		}
 		q.Skip = a.Skip
@@ -198,8 +199,8 @@ func (w *watchStream) readLarge(x *watcher, keep func(bytes int) error) (_ *resp
 	return r, 0, nil
 }
 
-// sendEvents sends a watcher its matching events up to the given revision, and advances it past that revision. So
-// events must include all of them.
+// sendEvents sends a watcher its matching events up to the given revision, and advances it past that revision. So the
+// slice must contain every event up to that revision that the watcher has not received yet.
 func (w *watchStream) sendEvents(x *watcher, events []*mvccpb.Event, through int64) error {
 	r := response{w: w, x: x, through: through}
 	if err := r.add(events); err != nil {
@@ -211,15 +212,15 @@ func (w *watchStream) sendEvents(x *watcher, events []*mvccpb.Event, through int
 // fragmentBytes is the size at which a response is split, for watchers that accept fragments.
 const fragmentBytes = 1 << 20
 
-// response collects a watcher's events up to the revision through. The header carries that revision instead of the
-// current one, because some clients resume from the header's revision.
+// response collects a watcher's events up to the revision r.through. The header carries that revision instead of
+// the current one, because some clients resume from the header's revision.
 type response struct {
 	w       *watchStream
 	x       *watcher
 	through int64
-	// list holds the unsent events, and bytes is their size.
-	list  []*mvccpb.Event
-	bytes int
+	// events holds the unsent events, and bytes is their size.
+	events []*mvccpb.Event
+	bytes  int
 }
 
 func (r *response) add(events []*mvccpb.Event) error {
@@ -231,34 +232,34 @@ func (r *response) add(events []*mvccpb.Event) error {
 			e = &mvccpb.Event{Type: e.Type, Kv: e.Kv}
 		}
 		size := virtual.SizeOf(e)
-		if r.x.Fragment && r.bytes+size > fragmentBytes && len(r.list) > 0 {
-			fragment := &pb.WatchResponse{WatchId: r.x.WatchId, Events: r.list, Fragment: true}
+		if r.x.Fragment && r.bytes+size > fragmentBytes && len(r.events) > 0 {
+			fragment := &pb.WatchResponse{WatchId: r.x.WatchId, Events: r.events, Fragment: true}
 			if err := r.w.send(r.through, fragment); err != nil {
 				return err
 			}
-			r.list, r.bytes = nil, 0
+			r.events, r.bytes = nil, 0
 		}
-		r.list = append(r.list, e)
+		r.events = append(r.events, e)
 		r.bytes += size
 	}
 	return nil
 }
 
 func (r *response) end() error {
-	if last := r.last(); last != nil {
+	if last := r.finish(); last != nil {
 		return r.w.send(r.through, last)
 	}
 	return nil
 }
 
-// last moves the watcher past the response, and returns what is left to send, or nil.
-func (r *response) last() *pb.WatchResponse {
+// finish moves the watcher past the response, and returns what is left to send, or nil.
+func (r *response) finish() *pb.WatchResponse {
 	r.x.next = r.through + 1
-	if len(r.list) == 0 {
+	if len(r.events) == 0 {
 		return nil
 	}
 	r.x.sentEvents = true
-	return &pb.WatchResponse{WatchId: r.x.WatchId, Events: r.list}
+	return &pb.WatchResponse{WatchId: r.x.WatchId, Events: r.events}
 }
 
 func (x *watcher) wants(e *mvccpb.Event) bool {
@@ -273,10 +274,10 @@ func (x *watcher) wants(e *mvccpb.Event) bool {
 // sendIdleProgress sends a progress notification to each watcher that wants them and has had no events since the last
 // tick.
 func (w *watchStream) sendIdleProgress() error {
-	now := w.feed.now()
+	state := w.feed.currentState()
 	for id, x := range w.watchers {
-		if x.ProgressNotify && !x.sentEvents && x.next == now.revision+1 && now.err == nil {
-			if err := w.send(now.revision, &pb.WatchResponse{WatchId: id}); err != nil {
+		if x.ProgressNotify && !x.sentEvents && x.next == state.revision+1 && state.err == nil {
+			if err := w.send(state.revision, &pb.WatchResponse{WatchId: id}); err != nil {
 				return err
 			}
 		}

@@ -1,7 +1,23 @@
 // Package door implements the etcd port: etcd's gRPC services, and their JSON form under /v3. It stores no keys. The
 // data model is in package store.
 //
-// Memory is accounted for with package admit. A promise is memory that admit has granted to a call.
+// # Terms
+//
+// Memory is accounted for with package admit.
+//
+//   - A virtual etcd is one of the independent etcds that a cluster serves. At this port it is also called a tenant.
+//   - The gate is the node's memory budget, an admit.Gate.
+//   - An owner is the client connection to which the gate charges memory.
+//   - A promise is memory that the gate has granted to a call for a short time.
+//   - A reservation is memory that a stream or a watcher holds for its whole life.
+//   - The allowance is how much an owner may use without asking for a promise.
+//   - A turn is the right to have calls in flight to a group. virtual.Scheduler hands turns to the etcds.
+//   - A feed reads the new events of one virtual etcd for all its watchers at this node.
+//   - A piece is the events that one read of the history returns. A page is the keys that one read of a range returns.
+//
+// Throughout the package, q is a request. The name a is a response or, next to admit, the admitted call.
+//
+// # Files
 //
 //	split.go     TLS, and whether a connection speaks gRPC or HTTP/1
 //	gateway.go   JSON

@@ -62,7 +62,7 @@ type piece struct {
 	from, through int64
 	events        []*mvccpb.Event
 	bytes         int
-	read          time.Time
+	readAt        time.Time
 }
 
 // signal wakes a goroutine. Pending signals are coalesced.
@@ -79,8 +79,8 @@ func (s signal) raise() {
 
 // feeds are the feeds of a node.
 type feeds struct {
-	// names watches the keys of all virtual etcds. Each running feed holds a reference to it.
-	names *follow.Follower
+	// keyWatch watches the keys of all virtual etcds. Each running feed holds a reference to it.
+	keyWatch *follow.Follower
 
 	// mu guards the fields below. It must be acquired before feed.mu.
 	mu      sync.Mutex
@@ -105,7 +105,7 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 	if f == nil {
 		f = &feed{etcd: e, id: info.ID, changed: newSignal(), state: feedState{revision: info.Revision}, streams: make(map[signal]struct{})}
 		f.shard = int(shardmap.Shard([]byte(store.Key(e.Name)), len(s.options.Client.Map().Shards)))
-		f.lookups.asked = newSignal()
+		f.lookups.added = newSignal()
 		var ctx context.Context
 		ctx, f.stop = context.WithCancel(s.ctx)
 		if all.byName == nil {
@@ -116,9 +116,9 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 		all.byShard[f.shard] = append(all.byShard[f.shard], f)
 		// The etcd may have changed since info was read.
 		f.changed.raise()
-		all.names.Join()
+		all.keyWatch.Join()
 		s.running.Go(func() {
-			defer all.names.Leave()
+			defer all.keyWatch.Leave()
 			defer all.remove(f)
 			f.run(ctx)
 		})
@@ -156,9 +156,9 @@ func (all *feeds) removeLocked(f *feed) {
 	}
 }
 
-// newNames returns the follower that wakes a feed when its virtual etcd changes. The watch starts with an event for
-// each shard, which wakes all feeds. So changes made before the watch starts are not missed.
-func (s *Server) newNames() *follow.Follower {
+// newKeyWatch returns the follower that wakes a feed when its virtual etcd changes. The watch starts with an event for
+// each shard, and these events wake all feeds. So changes made before the watch starts are not missed.
+func (s *Server) newKeyWatch() *follow.Follower {
 	watch := func(ctx context.Context, _ func()) error {
 		w, err := s.options.Client.WatchNamesWithPrefix(ctx, store.KeyPrefix)
 		if err != nil {
@@ -211,12 +211,12 @@ func (f *feed) run(ctx context.Context) {
 
 // read reads the next piece, and wakes the streams if the feed's state has changed.
 func (f *feed) read(ctx context.Context) error {
-	before := f.now()
-	a, err := f.etcd.Events(ctx, store.EventsQuery{End: []byte{0}, From: before.revision + 1, Previous: true, Live: true})
+	oldState := f.currentState()
+	a, err := f.etcd.Events(ctx, store.EventsQuery{End: []byte{0}, From: oldState.revision + 1, Previous: true, Live: true})
 	if status.Code(err) == codes.FailedPrecondition || store.IsMissing(err) || err == nil && a.ID != f.id {
 		err = virtual.ErrReplaced
 	}
-	if err == nil && before.err == nil && a.Revision <= before.revision {
+	if err == nil && oldState.err == nil && a.Revision <= oldState.revision {
 		return nil
 	}
 	f.update(func(s *feedState) {
@@ -250,7 +250,7 @@ func (f *feed) update(change func(*feedState)) {
 	change(&f.state)
 }
 
-func (f *feed) now() feedState {
+func (f *feed) currentState() feedState {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.state
@@ -261,21 +261,21 @@ const piecesMax = 64
 
 // add appends a piece, and drops those that no stream should need any more.
 func (s *feedState) add(a *store.Events) {
-	p := piece{from: s.revision + 1, through: a.Next - 1, events: a.List, read: time.Now()}
+	p := piece{from: s.revision + 1, through: a.Next - 1, events: a.List, readAt: time.Now()}
 	for _, e := range a.List {
 		p.bytes += virtual.SizeOf(e)
 	}
-	keep := len(s.pieces)
+	firstKept := len(s.pieces)
 	bytes := p.bytes
-	for ; keep > 0 && len(s.pieces)-keep < piecesMax; keep-- {
-		older := &s.pieces[keep-1]
+	for ; firstKept > 0 && len(s.pieces)-firstKept < piecesMax; firstKept-- {
+		older := &s.pieces[firstKept-1]
 		bytes += older.bytes
-		if bytes > feedBytesMax || p.read.Sub(older.read) > feedRetention {
+		if bytes > feedBytesMax || p.readAt.Sub(older.readAt) > feedRetention {
 			break
 		}
 	}
 	s.revision = p.through
-	s.pieces = slices.Concat(s.pieces[keep:], []piece{p})
+	s.pieces = slices.Concat(s.pieces[firstKept:], []piece{p})
 }
 
 // addWatchers adds n, which may be negative, to the number of watchers. If that would exceed limit, it changes nothing

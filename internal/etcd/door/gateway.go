@@ -89,9 +89,9 @@ func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
 	for _, m := range d.Methods {
 		g.route(d.ServiceName, m.MethodName, func(x *exchange) error {
 			admit.OwnerOf(x.call).CountRequests(1)
-			x.source.timed = http.NewResponseController(x.w)
+			x.source.deadlineSetter = http.NewResponseController(x.w)
 			x.source.startTimeout()
-			a, err := m.Handler(service, x.call, x.receiveOnly, g.s.observeCall)
+			a, err := m.Handler(service, x.call, x.receiveSingle, g.s.observeCall)
 			if err != nil {
 				return err
 			}
@@ -101,7 +101,7 @@ func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
 	for _, m := range d.Streams {
 		info := &grpc.StreamServerInfo{FullMethod: "/" + d.ServiceName + "/" + m.StreamName}
 		g.route(d.ServiceName, m.StreamName, func(x *exchange) error {
-			x.single = !m.ClientStreams
+			x.expectsOneMessage = !m.ClientStreams
 			// A stream may end with part of its body unread, which would break the next request on the connection.
 			x.w.Header().Set("Connection", "close")
 			if err := http.NewResponseController(x.w).EnableFullDuplex(); err != nil {
@@ -114,8 +114,8 @@ func (g *gateway) RegisterService(d *grpc.ServiceDesc, service any) {
 
 // pathsOf returns the paths of a method, without /v3/.
 func pathsOf(service, method string) (paths []string) {
-	if folder, is := lockPaths[service]; is {
-		return []string{folder + strings.ToLower(method)}
+	if pathPrefix, ok := lockPaths[service]; ok {
+		return []string{pathPrefix + strings.ToLower(method)}
 	}
 	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(service + "." + method))
 	if err != nil {
@@ -123,7 +123,7 @@ func pathsOf(service, method string) (paths []string) {
 	}
 	rule, _ := proto.GetExtension(d.Options(), annotations.E_Http).(*annotations.HttpRule)
 	for _, rule := range append([]*annotations.HttpRule{rule}, rule.GetAdditionalBindings()...) {
-		if path, has := strings.CutPrefix(rule.GetPost(), "/v3/"); has {
+		if path, ok := strings.CutPrefix(rule.GetPost(), "/v3/"); ok {
 			paths = append(paths, path)
 		}
 	}
@@ -161,7 +161,7 @@ func serveCall(w http.ResponseWriter, r *http.Request, handle func(*exchange) er
 func contextOf(r *http.Request) context.Context {
 	md := metadata.Pairs(authorityHeader, r.Host, "authorization", r.Header.Get("Authorization"), "user-agent", r.UserAgent())
 	for name, values := range r.Header {
-		if name, is := strings.CutPrefix(name, runtime.MetadataHeaderPrefix); is {
+		if name, ok := strings.CutPrefix(name, runtime.MetadataHeaderPrefix); ok {
 			md.Append(name, values...)
 		}
 	}
@@ -177,17 +177,17 @@ type exchange struct {
 	grpc.ServerStream
 	call *admitrpc.Call
 	w    http.ResponseWriter
-	// begun is true once part of the response has been written.
-	begun bool
-	// single is true if the client sends exactly one message. An empty body then means an empty message.
-	single bool
+	// responseStarted is true once part of the response has been written.
+	responseStarted bool
+	// expectsOneMessage is true if the client sends exactly one message. An empty body then means an empty message.
+	expectsOneMessage bool
 
-	// sending guards ended.
-	sending sync.Mutex
-	ended   bool
+	// sendMu guards ended.
+	sendMu sync.Mutex
+	ended  bool
 
-	// reading guards the fields below.
-	reading  sync.Mutex
+	// readMu guards the fields below.
+	readMu   sync.Mutex
 	source   admittedBody
 	body     io.LimitedReader
 	requests *json.Decoder
@@ -200,8 +200,8 @@ func (x *exchange) Context() context.Context { return x.call }
 
 // RecvMsg implements grpc.ServerStream.
 func (x *exchange) RecvMsg(m any) error {
-	x.reading.Lock()
-	defer x.reading.Unlock()
+	x.readMu.Lock()
+	defer x.readMu.Unlock()
 	if x.drained {
 		return io.EOF
 	}
@@ -221,7 +221,7 @@ func (x *exchange) RecvMsg(m any) error {
 		return status.Errorf(codes.ResourceExhausted, "the request has more than %d bytes", bodyBytesMax)
 	case errors.Is(err, io.EOF):
 		x.drained = true
-		if x.single {
+		if x.expectsOneMessage {
 			return nil
 		}
 		return io.EOF
@@ -243,16 +243,16 @@ func (x *exchange) admitParts(text []byte) (err error) {
 	return err
 }
 
-// receiveOnly reads the request of a unary call. An empty body means an empty message.
-func (x *exchange) receiveOnly(m any) error {
-	x.single = true
+// receiveSingle reads the request of a unary call. An empty body means an empty message.
+func (x *exchange) receiveSingle(m any) error {
+	x.expectsOneMessage = true
 	return x.RecvMsg(m)
 }
 
 // SendMsg implements grpc.ServerStream.
 func (x *exchange) SendMsg(m any) error {
-	x.sending.Lock()
-	defer x.sending.Unlock()
+	x.sendMu.Lock()
+	defer x.sendMu.Unlock()
 	if x.ended {
 		return io.ErrClosedPipe
 	}
@@ -262,44 +262,45 @@ func (x *exchange) SendMsg(m any) error {
 	return http.NewResponseController(x.w).Flush()
 }
 
-func (x *exchange) write(before string, m any, after string) error {
+func (x *exchange) write(prefix string, m any, suffix string) error {
 	text, err := toJSON.Marshal(m.(proto.Message))
 	if err != nil {
 		return err
 	}
-	// Release the promise now, because the client may read slowly. The encoded text already counts as part of the heap.
+	// Release the call's memory now, because the client may read slowly. The encoded text is already counted
+	// as part of the heap.
 	x.call.ReleaseReply()
-	if x.single {
+	if x.expectsOneMessage {
 		x.call.Release()
 	}
 	owner := admit.OwnerOf(x.call)
 	owner.AddPending(len(text))
 	defer owner.AddPending(-len(text))
-	x.begun = true
+	x.responseStarted = true
 	x.w.Header().Set("Content-Type", "application/json")
-	_, err = (&net.Buffers{[]byte(before), text, []byte(after)}).WriteTo(x.w)
+	_, err = (&net.Buffers{[]byte(prefix), text, []byte(suffix)}).WriteTo(x.w)
 	return err
 }
 
 // end stops any goroutines that are still reading or sending. It then sends err to the client, if it is not nil.
 func (x *exchange) end(err error) {
-	if !x.reading.TryLock() {
+	if !x.readMu.TryLock() {
 		// Interrupt the blocked read. This fails only if the connection is broken.
 		_ = http.NewResponseController(x.w).SetReadDeadline(time.Now())
-		x.reading.Lock()
+		x.readMu.Lock()
 	}
 	x.drained = true
-	x.reading.Unlock()
-	if !x.sending.TryLock() {
+	x.readMu.Unlock()
+	if !x.sendMu.TryLock() {
 		// Interrupt the blocked write.
 		_ = http.NewResponseController(x.w).SetWriteDeadline(time.Now())
-		x.sending.Lock()
+		x.sendMu.Lock()
 	}
 	x.ended = true
-	x.sending.Unlock()
+	x.sendMu.Unlock()
 	switch s := status.Convert(err); {
 	case err == nil:
-	case !x.begun:
+	case !x.responseStarted:
 		writeError(x.w, err)
 	default:
 		// The error is ignored, because the client may have disconnected.

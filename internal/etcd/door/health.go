@@ -30,8 +30,8 @@ func (s *Server) checkHealth(ctx context.Context) error {
 	if s.options.Users.Table().Provisional {
 		return errStarting
 	}
-	c, may := s.identify(ctx, catalog.Read)
-	if may {
+	c, isAllowed := s.identify(ctx, catalog.Read)
+	if isAllowed {
 		_, err := s.admitAndDescribeAs(ctx, purpose{scheduler: s.scheduler, use: catalog.Read, need: needsResponse})
 		return err
 	}

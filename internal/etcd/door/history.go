@@ -23,7 +23,8 @@ type lookup struct {
 	keys     []store.Bounds
 	// from is the earliest revision that any of the watchers needs.
 	from int64
-	// live and previous have the same meaning as in store.EventsQuery.
+	// live is true if the watchers already existed when the requested changes were made. previous is true if some
+	// watcher wants the previous state of each key.
 	live, previous bool
 
 	wake   signal
@@ -52,7 +53,7 @@ func (e *excerpt) covers(next int64, live bool) bool {
 
 // lookups holds the pending lookups of a feed.
 type lookups struct {
-	asked signal
+	added signal
 
 	mu sync.Mutex
 	// waiting is in order of arrival, and is guarded by mu.
@@ -63,54 +64,54 @@ func (all *lookups) add(l *lookup) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	all.waiting = append(all.waiting, l)
-	all.asked.raise()
+	all.added.raise()
 }
 
-func (all *lookups) remove(which func(*lookup) bool) {
+func (all *lookups) remove(shouldRemove func(*lookup) bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	all.waiting = slices.DeleteFunc(all.waiting, which)
+	all.waiting = slices.DeleteFunc(all.waiting, shouldRemove)
 }
 
 // One in oldestEvery reads starts at the lookup that has waited longest, so that lookups of earlier revisions cannot
 // starve it.
 const oldestEvery = 4
 
-// gather selects the lookups for the read with the given sequence number. The read starts at first. The lookups stay in
-// the queue until they have a result.
-func (all *lookups) gather(read int) (first *lookup, together []*lookup) {
+// gather selects the lookups for the read with the given sequence number. The read starts at the revision of
+// startLookup. The lookups stay in the queue until they have a result.
+func (all *lookups) gather(readNumber int) (startLookup *lookup, batch []*lookup) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if len(all.waiting) == 0 {
 		return nil, nil
 	}
-	first = all.waiting[0]
-	if read%oldestEvery != 0 {
-		first = slices.MinFunc(all.waiting, func(a, b *lookup) int { return cmp.Compare(a.from, b.from) })
+	startLookup = all.waiting[0]
+	if readNumber%oldestEvery != 0 {
+		startLookup = slices.MinFunc(all.waiting, func(a, b *lookup) int { return cmp.Compare(a.from, b.from) })
 	}
 	for _, l := range all.waiting {
-		if l.live == first.live && l.from >= first.from {
-			together = append(together, l)
+		if l.live == startLookup.live && l.from >= startLookup.from {
+			batch = append(batch, l)
 		}
 	}
-	return first, together
+	return startLookup, batch
 }
 
 // readHistory serves lookups until ctx ends. A read never serves lookups that arrive after it has started, because they
 // must observe any compaction that preceded them.
 func (f *feed) readHistory(ctx context.Context) {
-	for read := 1; ctx.Err() == nil; read++ {
-		first, together := f.lookups.gather(read)
+	for readNumber := 1; ctx.Err() == nil; readNumber++ {
+		first, batch := f.lookups.gather(readNumber)
 		if first == nil {
 			select {
-			case <-f.lookups.asked:
+			case <-f.lookups.added:
 			case <-ctx.Done():
 			}
 			continue
 		}
-		q := store.EventsQuery{From: first.from, Through: f.now().revision, Live: first.live}
+		q := store.EventsQuery{From: first.from, Through: f.currentState().revision, Live: first.live}
 		var keys []store.Bounds
-		for _, l := range together {
+		for _, l := range batch {
 			keys = append(keys, l.keys...)
 			q.Previous = q.Previous || l.previous
 		}
@@ -121,7 +122,7 @@ func (f *feed) readHistory(ctx context.Context) {
 			// The streams get the reason from the feed.
 			return
 		}
-		for _, l := range together {
+		for _, l := range batch {
 			if e.covers(l.from, l.live) {
 				l.result.Store(e)
 				l.wake.raise()

@@ -80,7 +80,7 @@ type fakeWatchStream = stream[pb.WatchRequest, pb.WatchResponse]
 
 // watchAll opens one stream that creates all the given watchers.
 func (c *fakeCluster) watchAll(watchers ...*pb.WatchCreateRequest) *fakeWatchStream {
-	s := &fakeWatchStream{ctx: c.caller(idleGroup, "a"), requests: make(chan *pb.WatchRequest, len(watchers)),
+	s := &fakeWatchStream{ctx: c.callContext(idleGroup, "a"), requests: make(chan *pb.WatchRequest, len(watchers)),
 		responses: make(chan *pb.WatchResponse, 5000)}
 	for _, q := range watchers {
 		s.requests <- &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: q}}
@@ -101,14 +101,14 @@ func TestWatchersResumeTogether(t *testing.T) {
 			}
 			c.withHistory(p)
 			var streams []*fakeWatchStream
-			var next []*pb.WatchCreateRequest
+			var batch []*pb.WatchCreateRequest
 			for i := range watchers {
 				q := &pb.WatchCreateRequest{Key: fmt.Append(nil, i), WatchId: int64(i + 1),
 					StartRevision: int64(1 + i*37%watchers*5)}
-				next = append(next, q)
-				if len(next) == perStream {
-					streams = append(streams, c.watchAll(next...))
-					next = nil
+				batch = append(batch, q)
+				if len(batch) == perStream {
+					streams = append(streams, c.watchAll(batch...))
+					batch = nil
 					time.Sleep(100 * time.Microsecond)
 				}
 			}
@@ -131,7 +131,7 @@ func TestWatchersResumeTogether(t *testing.T) {
 						wantNext[i] += watchers
 					}
 					if r.Header.Revision < wantNext[i]-watchers || r.Header.Revision >= wantNext[i] {
-						c.Fatalf("watcher %d lacks revision %d, and its header has %d", i, wantNext[i], r.Header.Revision)
+						c.Fatalf("watcher %d expects revision %d next, but the header of its response has revision %d", i, wantNext[i], r.Header.Revision)
 					}
 				}
 			}
@@ -140,7 +140,7 @@ func TestWatchersResumeTogether(t *testing.T) {
 					c.Errorf("watcher %d lacks revision %d", i, wantNext[i])
 				}
 			}
-			c.locked(func() {})
+			c.locked(func() {}) // Synchronize with the goroutines that have updated p.
 			if p.reads > 4*revisions/perRead {
 				c.Errorf("with %d watchers per stream: got %d reads for a history of %d pieces", perStream, p.reads,
 					revisions/perRead)
@@ -152,12 +152,12 @@ func TestWatchersResumeTogether(t *testing.T) {
 // TestEarlierLookupsStarveNone checks that a lookup is served although lookups for earlier revisions keep
 // arriving.
 func TestEarlierLookupsStarveNone(t *testing.T) {
-	all, late := &lookups{asked: newSignal()}, &lookup{from: 1000}
-	all.add(late)
+	all, lateLookup := &lookups{added: newSignal()}, &lookup{from: 1000}
+	all.add(lateLookup)
 	for read := 1; read <= oldestEvery; read++ {
 		all.add(&lookup{from: 1})
 		first, _ := all.gather(read)
-		if first == late {
+		if first == lateLookup {
 			return
 		}
 		all.remove(func(l *lookup) bool { return l == first })
@@ -169,10 +169,10 @@ func TestEarlierLookupsStarveNone(t *testing.T) {
 // MiB. The values must only be read for watchers that need them.
 func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 	const keys, size = 40, 512 << 10
-	all := func(previous, fragments bool) *pb.WatchCreateRequest {
+	watchAllKeys := func(previous, fragments bool) *pb.WatchCreateRequest {
 		return &pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: previous, Fragment: fragments}
 	}
-	other := func(key string) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: []byte(key), PrevKv: true} }
+	watchOneKey := func(key string) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: []byte(key), PrevKv: true} }
 	for name, test := range map[string]struct {
 		watchers []*pb.WatchCreateRequest
 		// limit is the maximum size of a response.
@@ -180,17 +180,17 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 		want    string
 		readMax int
 	}{
-		"another key": {[]*pb.WatchCreateRequest{other("z")}, size, "1 events, 1 whole, compacted 0",
+		"another key": {[]*pb.WatchCreateRequest{watchOneKey("z")}, size, "1 events, 1 whole, compacted 0",
 			keys * size / 3},
-		"keys on both sides": {[]*pb.WatchCreateRequest{other("a"), other("z")}, size,
+		"keys on both sides": {[]*pb.WatchCreateRequest{watchOneKey("a"), watchOneKey("z")}, size,
 			"1 events, 1 whole, compacted 0", keys * size},
-		"no old values": {[]*pb.WatchCreateRequest{all(false, false)}, size, "40 events, 1 whole, compacted 0",
+		"no old values": {[]*pb.WatchCreateRequest{watchAllKeys(false, false)}, size, "40 events, 1 whole, compacted 0",
 			keys * size / 3},
-		"fragments": {[]*pb.WatchCreateRequest{all(true, true)}, size, "40 events, 1 whole, compacted 0",
+		"fragments": {[]*pb.WatchCreateRequest{watchAllKeys(true, true)}, size, "40 events, 1 whole, compacted 0",
 			math.MaxInt},
-		"one response": {[]*pb.WatchCreateRequest{all(true, false)}, 2 * keys * size,
+		"one response": {[]*pb.WatchCreateRequest{watchAllKeys(true, false)}, 2 * keys * size,
 			"40 events, 1 whole, compacted 0", math.MaxInt},
-		"too large": {[]*pb.WatchCreateRequest{all(true, false)}, size, "0 events, 0 whole, compacted 3",
+		"too large": {[]*pb.WatchCreateRequest{watchAllKeys(true, false)}, size, "0 events, 0 whole, compacted 3",
 			keys * size},
 	} {
 		withPort(t, func(c *fakeCluster) {
@@ -211,17 +211,17 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 			})
 			c.server.feeds.wake(client.Event{Kind: client.EventReset, Shard: 1})
 			time.Sleep(time.Minute)
-			events, whole, compacted := 0, 0, int64(0)
+			events, completeResponses, compacted := 0, 0, int64(0)
 			for len(s.responses) > 0 {
 				r := <-s.responses
 				events = events + len(r.Events)
 				compacted = compacted + r.CompactRevision
 				if len(r.Events) > 0 && !r.Fragment {
-					whole++
+					completeResponses++
 				}
 			}
-			c.locked(func() {})
-			got := fmt.Sprintf("%d events, %d whole, compacted %d", events, whole, compacted)
+			c.locked(func() {}) // Synchronize with the goroutines that have updated p.
+			got := fmt.Sprintf("%d events, %d whole, compacted %d", events, completeResponses, compacted)
 			if got != test.want || p.bytes > test.readMax {
 				c.Errorf("%s: %s, and %d bytes were read; want %s", name, got, p.bytes, test.want)
 			}

@@ -21,17 +21,17 @@ func endpointsOf(authority string) []string {
 	if plain, err := url.PathUnescape(authority); err == nil {
 		authority = plain
 	}
-	if list, is := strings.CutPrefix(authority, "#initially=["); is {
+	if list, ok := strings.CutPrefix(authority, "#initially=["); ok {
 		authority = strings.TrimSuffix(list, "]")
 	}
-	all := strings.SplitN(strings.ReplaceAll(authority, ";", ","), ",", urlsMax+1)
-	all = all[:min(len(all), urlsMax)]
-	for i, endpoint := range all {
-		if _, rest, has := strings.Cut(endpoint, "://"); has {
-			all[i] = strings.Trim(rest, "/")
+	endpoints := strings.SplitN(strings.ReplaceAll(authority, ";", ","), ",", urlsMax+1)
+	endpoints = endpoints[:min(len(endpoints), urlsMax)]
+	for i, endpoint := range endpoints {
+		if _, rest, ok := strings.Cut(endpoint, "://"); ok {
+			endpoints[i] = strings.Trim(rest, "/")
 		}
 	}
-	return all
+	return endpoints
 }
 
 // etcdAt returns the virtual etcd that an address names: the first label of its host. It returns "" for an IP address
@@ -55,44 +55,44 @@ const urlsMax = 5
 // etcd ports that are up. They are added only if the client has dialed a current or former node directly, with or
 // without its etcd's name as a prefix. Any other client uses a load balancer or a shared DNS name, and may be unable to
 // reach individual nodes.
-func addressesFor(called []string, etcd string, nodes, former []string) []string {
-	first := strings.ToLower(called[0])
+func addressesFor(dialed []string, etcd string, nodes, former []string) []string {
+	first := strings.ToLower(dialed[0])
 	// The name was validated when the call was admitted.
-	named, _ := etcdAt(first)
-	known := slices.Concat(nodes, former)
-	for i, node := range known {
-		if port, is := strings.CutPrefix(node, "127.0.0.1:"); is && strings.Contains("."+first, ".localhost:") {
+	dialedEtcd, _ := etcdAt(first)
+	nodeAddrs := slices.Concat(nodes, former)
+	for i, node := range nodeAddrs {
+		if port, ok := strings.CutPrefix(node, "127.0.0.1:"); ok && strings.Contains("."+first, ".localhost:") {
 			node = "localhost:" + port
 		}
-		known[i] = strings.ToLower(node)
-		if named != "" {
-			known[i] = named + "." + known[i]
+		nodeAddrs[i] = strings.ToLower(node)
+		if dialedEtcd != "" {
+			nodeAddrs[i] = dialedEtcd + "." + nodeAddrs[i]
 		}
 	}
-	if !slices.Contains(known, first) {
-		return called
+	if !slices.Contains(nodeAddrs, first) {
+		return dialed
 	}
-	nodes = known[:len(nodes)]
+	nodes = nodeAddrs[:len(nodes)]
 	// Order the nodes differently for each etcd, to spread the load.
 	rank := func(node string) uint32 { return crc32.ChecksumIEEE([]byte(node + etcd)) }
 	slices.SortFunc(nodes, func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
-	all := slices.Clone(called)
+	addrs := slices.Clone(dialed)
 	for _, node := range nodes {
-		listed := slices.ContainsFunc(all, func(other string) bool { return strings.EqualFold(other, node) })
-		if len(all) < urlsMax && !listed && leadsTo(node, named) {
-			all = append(all, node)
+		listed := slices.ContainsFunc(addrs, func(other string) bool { return strings.EqualFold(other, node) })
+		if len(addrs) < urlsMax && !listed && leadsTo(node, dialedEtcd) {
+			addrs = append(addrs, node)
 		}
 	}
-	return all
+	return addrs
 }
 
-// leadsTo reports whether endpoint is a usable address that selects the etcd named. If named is empty, the address must
-// select no etcd.
-func leadsTo(endpoint, named string) bool {
-	if name, err := etcdAt(endpoint); err != nil || name != named {
+// leadsTo reports whether endpoint is a usable address that selects the given virtual etcd. If etcd is empty, the
+// address must select no virtual etcd.
+func leadsTo(endpoint, etcd string) bool {
+	if name, err := etcdAt(endpoint); err != nil || name != etcd {
 		return false
 	}
-	_, err := netip.ParseAddrPort(strings.TrimPrefix(endpoint, named+"."))
+	_, err := netip.ParseAddrPort(strings.TrimPrefix(endpoint, etcd+"."))
 	// An IP address cannot be prefixed with a name.
-	return named == "" || err != nil
+	return etcd == "" || err != nil
 }

@@ -21,7 +21,7 @@ func (v *kvService) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeRes
 	}
 	memory := v.s.newReplyMemory(ctx)
 	defer memory.handOver()
-	memory.expected = v.s.sizes.find(ctx, a.Name, q)
+	memory.expectedSize = v.s.sizes.find(ctx, a.Name, q)
 	var response *pb.RangeResponse
 	err = memory.join(func() (err error) {
 		response, err = a.Within(memory).Range(ctx, q, memory.keep)
@@ -40,7 +40,7 @@ func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServ
 	memory := v.s.newReplyMemory(stream.Context())
 	defer memory.release()
 	var header *pb.ResponseHeader
-	var count, sent int64
+	var count, sentKeys int64
 	return v.s.forgetIfMissing(a, a.Within(memory).Pages(stream.Context(), q, func(page *pb.RangeResponse) error {
 		if err := v.s.mayRead(a); err != nil {
 			return err
@@ -49,8 +49,8 @@ func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServ
 			header, count = page.Header, page.Count
 		}
 		part := &pb.RangeResponse{Kvs: page.Kvs}
-		sent += int64(len(page.Kvs))
-		if !page.More || sent == q.Limit {
+		sentKeys += int64(len(page.Kvs))
+		if !page.More || sentKeys == q.Limit {
 			part.Header = header
 			part.Count = count
 			part.More = page.More

@@ -42,23 +42,23 @@ func (v *leaseService) LeaseLeases(ctx context.Context, q *pb.LeaseLeasesRequest
 // thousands of leases alive even if writes are slow: the further it falls behind, the less each renewal costs.
 func (v *leaseService) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	// A caller without rights gets its error from the first request instead.
-	if c, may := v.s.identify(stream.Context(), useOf(false)); may {
+	if c, isAllowed := v.s.identify(stream.Context(), useOf(false)); isAllowed {
 		if err := v.s.checkLeader(stream.Context(), c.etcd); err != nil {
 			return err
 		}
 	}
-	waiting := &keepAlives{added: newSignal(), taken: newSignal()}
+	queue := &keepAlives{added: newSignal(), taken: newSignal()}
 	ended := make(chan error, 1)
 	// The goroutine exits when the call ends.
-	go func() { ended <- waiting.receive(stream) }()
+	go func() { ended <- queue.receive(stream) }()
 	for {
 		select {
-		case <-waiting.added:
-			if err := v.renewAll(stream, waiting.take()); err != nil {
+		case <-queue.added:
+			if err := v.renewAll(stream, queue.take()); err != nil {
 				return err
 			}
 		case err := <-ended:
-			return cmp.Or(v.renewAll(stream, waiting.take()), err)
+			return cmp.Or(v.renewAll(stream, queue.take()), err)
 		case <-v.s.stopping:
 			return errStopping
 		}
@@ -120,10 +120,11 @@ func (k *keepAlives) take() (ids []int64) {
 // client repeats a pending request twice a second. It sorts the IDs, so that each write changes few pages.
 func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, requests []int64) error {
 	admit.OwnerOf(stream.Context()).CountRequests(len(requests))
-	// Remove the owner, so that the leader does not queue renewals behind the client's other work.
+	// Detach the context from the client's connection (its owner), so that the leader does not queue renewals behind
+	// the client's other work.
 	ctx := admit.WithOwner(stream.Context(), nil)
 	for ids := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(requests))), store.RenewalsMax) {
-		a, err := v.s.admitAs(ctx, purpose{scheduler: v.s.leaseScheduler, use: useOf(false), continues: true})
+		a, err := v.s.admitAs(ctx, purpose{scheduler: v.s.leaseScheduler, use: useOf(false), isLaterRequest: true})
 		if err != nil {
 			return err
 		}

@@ -35,7 +35,7 @@ func TestRepeatedKeepAlivesShareARenewal(t *testing.T) {
 			return reply.Bulk(args[3]), true
 		}
 		s := &stream[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]{
-			ctx:       c.caller(idleGroup, "a"),
+			ctx:       c.callContext(idleGroup, "a"),
 			requests:  make(chan *pb.LeaseKeepAliveRequest, 1),
 			responses: make(chan *pb.LeaseKeepAliveResponse),
 		}
@@ -52,7 +52,7 @@ func TestRepeatedKeepAlivesShareARenewal(t *testing.T) {
 				c.Fatalf("unexpected response number %d for a lease: %v", responses[a.ID], a)
 			}
 		}
-		c.locked(func() {})
+		c.locked(func() {}) // Synchronize with the goroutines that have appended to writes.
 		if fmt.Sprint(writes) != fmt.Sprint([]int{store.RenewalsMax, 10}) {
 			c.Errorf("the writes have renewed %v leases", writes)
 		}

@@ -46,11 +46,11 @@ type lockService struct {
 }
 
 // registerLocks registers both services under etcd's names.
-func registerLocks(to grpc.ServiceRegistrar, s *Server) {
+func registerLocks(registrar grpc.ServiceRegistrar, s *Server) {
 	lock, election := lockpb.Lock_ServiceDesc, lockpb.Election_ServiceDesc
 	lock.ServiceName, election.ServiceName = "v3lockpb.Lock", "v3electionpb.Election"
-	to.RegisterService(&lock, &lockService{s: s})
-	to.RegisterService(&election, &lockService{s: s})
+	registrar.RegisterService(&lock, &lockService{s: s})
+	registrar.RegisterService(&election, &lockService{s: s})
 }
 
 // lockPaths maps each service to its path prefix in the JSON gateway.
@@ -120,13 +120,13 @@ func (v *lockService) Leader(ctx context.Context, q *lockpb.Name) (*lockpb.Holde
 // Observe streams the current leader, each value that it proclaims, and then its successors.
 func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServer) error {
 	ctx := stream.Context()
-	first := queueOf(q.Name, pb.RangeRequest_ASCEND)
+	firstKeyQuery := queueOf(q.Name, pb.RangeRequest_ASCEND)
 	for {
-		a, err := call(ctx, v.s, store.Range, first)
+		a, err := call(ctx, v.s, store.Range, firstKeyQuery)
 		if err != nil {
 			return err
 		}
-		watch := &pb.WatchCreateRequest{Key: first.Key, RangeEnd: first.RangeEnd, StartRevision: a.Header.Revision + 1}
+		watch := &pb.WatchCreateRequest{Key: firstKeyQuery.Key, RangeEnd: firstKeyQuery.RangeEnd, StartRevision: a.Header.Revision + 1}
 		var leader *mvccpb.KeyValue
 		if len(a.Kvs) > 0 {
 			leader = a.Kvs[0]
@@ -157,15 +157,16 @@ func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServ
 	}
 }
 
-// acquire joins a queue, and waits until the claim is first. It returns lost if the claim's key is deleted meanwhile.
+// acquire joins a queue, and waits until the claim is first. It returns errLost if the claim's key is deleted
+// meanwhile.
 func (v *lockService) acquire(
-	ctx context.Context, q *lockpb.Claim, lost error,
+	ctx context.Context, q *lockpb.Claim, errLost error,
 ) (*lockpb.Mandate, *pb.ResponseHeader, error) {
 	m, header, err := v.join(ctx, q)
 	if err != nil || header != nil {
 		return m, header, err
 	}
-	header, err = v.await(ctx, m, lost)
+	header, err = v.await(ctx, m, errLost)
 	if err != nil {
 		// Remove the key. Otherwise it would block the queue for as long as its lease is kept alive.
 		ctx, cancel := v.s.detach(ctx)
@@ -188,16 +189,16 @@ func (v *lockService) join(ctx context.Context, q *lockpb.Claim) (*lockpb.Mandat
 		m.Lease = l.ID
 	}
 	m.Key = fmt.Appendf(nil, "%s/%x", q.Name, m.Lease)
-	own := rangeOp(&pb.RangeRequest{Key: m.Key})
-	first := rangeOp(queueOf(q.Name, pb.RangeRequest_ASCEND))
-	same := &pb.Compare{Key: m.Key, Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: q.Value}}
+	getOwnKey := rangeOp(&pb.RangeRequest{Key: m.Key})
+	getFirstKey := rangeOp(queueOf(q.Name, pb.RangeRequest_ASCEND))
+	hasSameValue := &pb.Compare{Key: m.Key, Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: q.Value}}
 	// Wait for the result even if the client cancels, so that acquire can remove the key again.
 	ctx, cancel := v.s.detach(ctx)
 	defer cancel()
 	a, err := callAsStep(ctx, v.s, store.Txn, &pb.TxnRequest{
-		Compare: []*pb.Compare{same},
-		Success: []*pb.RequestOp{own, first},
-		Failure: []*pb.RequestOp{putOp(m, q.Value), own, first},
+		Compare: []*pb.Compare{hasSameValue},
+		Success: []*pb.RequestOp{getOwnKey, getFirstKey},
+		Failure: []*pb.RequestOp{putOp(m, q.Value), getOwnKey, getFirstKey},
 	})
 	if err != nil {
 		return nil, nil, err
@@ -217,23 +218,23 @@ func (v *lockService) join(ctx context.Context, q *lockpb.Claim) (*lockpb.Mandat
 }
 
 // await waits until the key of m is the first in its queue.
-func (v *lockService) await(ctx context.Context, m *lockpb.Mandate, lost error) (*pb.ResponseHeader, error) {
-	before := queueOf(m.Name, pb.RangeRequest_DESCEND)
-	before.MaxCreateRevision = m.Rev - 1
-	before.KeysOnly = true
+func (v *lockService) await(ctx context.Context, m *lockpb.Mandate, errLost error) (*pb.ResponseHeader, error) {
+	predecessorQuery := queueOf(m.Name, pb.RangeRequest_DESCEND)
+	predecessorQuery.MaxCreateRevision = m.Rev - 1
+	predecessorQuery.KeysOnly = true
 	for {
-		a, err := callAsStep(ctx, v.s, store.ReadTxn, whileHeld(m, rangeOp(before)))
+		a, err := callAsStep(ctx, v.s, store.ReadTxn, whileHeld(m, rangeOp(predecessorQuery)))
 		switch {
 		case err != nil:
 			return nil, err
 		case !a.Succeeded || len(a.Responses) == 0:
-			return nil, lost
+			return nil, errLost
 		}
-		ahead := a.Responses[0].GetResponseRange().GetKvs()
-		if len(ahead) == 0 {
+		predecessors := a.Responses[0].GetResponseRange().GetKvs()
+		if len(predecessors) == 0 {
 			return a.Header, nil
 		}
-		watch := &pb.WatchCreateRequest{Key: ahead[0].Key, StartRevision: a.Header.Revision + 1,
+		watch := &pb.WatchCreateRequest{Key: predecessors[0].Key, StartRevision: a.Header.Revision + 1,
 			Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}}
 		if err := v.s.follow(ctx, watch, func(*mvccpb.Event) error { return io.EOF }); err != nil {
 			return nil, err
@@ -249,9 +250,9 @@ func queueOf(name []byte, order pb.RangeRequest_SortOrder) *pb.RangeRequest {
 
 // whileHeld returns a transaction that runs op only if the key of m has not been deleted or recreated.
 func whileHeld(m *lockpb.Mandate, op *pb.RequestOp) *pb.TxnRequest {
-	created := &pb.Compare{Key: m.Key, Target: pb.Compare_CREATE,
+	sameCreation := &pb.Compare{Key: m.Key, Target: pb.Compare_CREATE,
 		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: m.Rev}}
-	return &pb.TxnRequest{Compare: []*pb.Compare{created}, Success: []*pb.RequestOp{op}}
+	return &pb.TxnRequest{Compare: []*pb.Compare{sameCreation}, Success: []*pb.RequestOp{op}}
 }
 
 func putOp(m *lockpb.Mandate, value []byte) *pb.RequestOp {
@@ -280,15 +281,15 @@ type detached struct{}
 
 // detach returns a context that outlives the client's call, and ends when the server closes.
 func (s *Server) detach(call context.Context) (context.Context, context.CancelFunc) {
-	// Remove the owner, because the leader drops the work of an owner that has disconnected.
+	// Remove the owner (the client's connection), because the leader drops the work of an owner that has disconnected.
 	ownerless := admit.WithOwner(context.WithoutCancel(call), nil)
 	ctx, cancel := context.WithCancel(context.WithValue(ownerless, detached{}, true))
 	stop := context.AfterFunc(s.ctx, cancel)
 	return ctx, func() { stop(); cancel() }
 }
 
-// follow runs a watcher for a call, and visits its events. It returns nil if the caller should read its keys again:
-// visit has returned io.EOF, or the history is compacted.
+// follow runs a watcher for a call, and calls visit for each event. It returns nil if the caller should read its
+// keys again. That is the case if visit has returned io.EOF, or if the history is compacted.
 func (s *Server) follow(ctx context.Context, q *pb.WatchCreateRequest, visit func(*mvccpb.Event) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -297,7 +298,7 @@ func (s *Server) follow(ctx context.Context, q *pb.WatchCreateRequest, visit fun
 		return err
 	}
 	defer release()
-	// Release the request's promise, because the wait may take hours.
+	// Release the memory that was promised for the request, because the wait may take hours.
 	admitrpc.Keep(ctx)()
 	// The watcher needs no reservation of its own, and sends nothing to the client.
 	ctx = admit.WithOwner(ctx, nil)

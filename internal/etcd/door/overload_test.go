@@ -48,7 +48,7 @@ type fakeCluster struct {
 	calls  sync.WaitGroup
 	// intercept, if set, gets the first chance to handle each operation.
 	intercept func(op string, request []byte) (r reply.Reply, answered bool)
-	// ignoresReplyBytes makes the leader behave like that of release 0.4.0.
+	// ignoresReplyBytes makes the leader ignore the size limit for a response, as release 0.4.0 does.
 	ignoresReplyBytes bool
 
 	heap fakeHeap
@@ -58,8 +58,8 @@ type fakeCluster struct {
 	// mu guards the fields below.
 	mu   sync.Mutex
 	puts []func()
-	// refuse maps operations to the errors with which they fail.
-	refuse map[string]error
+	// errorsByOp maps operations to the errors with which they fail.
+	errorsByOp map[string]error
 	// onPage runs before the first page of a range is returned.
 	onPage func()
 	// nodes lists the addresses of the nodes that are up.
@@ -81,7 +81,7 @@ func withPortOf(t *testing.T, memory int, test func(*fakeCluster)) {
 		}
 		c.server = Serve(Options{
 			Listener: listener, Gate: c.gate, Client: c, Users: c.users, TempDir: t.TempDir(), Logger: slog.New(slog.DiscardHandler),
-			RosterFile: filepath.Join(t.TempDir(), "roster"), Nodes: c.up, Observe: func(string, time.Duration, error) {},
+			RosterFile: filepath.Join(t.TempDir(), "roster"), Nodes: c.liveNodes, Observe: func(string, time.Duration, error) {},
 			Refusal: func() string { return "" },
 		})
 		// t.Context has canceled all calls by the time this runs.
@@ -95,7 +95,7 @@ func withPortOf(t *testing.T, memory int, test func(*fakeCluster)) {
 	})
 }
 
-func (c *fakeCluster) up() []string {
+func (c *fakeCluster) liveNodes() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.nodes
@@ -110,7 +110,7 @@ func (c *fakeCluster) WatchNamesWithPrefix(context.Context, string) (*client.Wat
 func (c *fakeCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	args := q.Ops[0].GetRun().Args
 	// Responses use the same encoding as requests.
-	answer := func(args [][]byte, _ error) {
+	respond := func(args [][]byte, _ error) {
 		r := reply.Bulk(args[len(args)-1])
 		done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
 	}
@@ -125,7 +125,7 @@ func (c *fakeCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respon
 		}
 	}
 	c.mu.Lock()
-	refusal, onPage := c.refuse[string(args[2])], c.onPage
+	refusal, onPage := c.errorsByOp[string(args[2])], c.onPage
 	c.mu.Unlock()
 	switch op := string(args[2]); {
 	case refusal != nil:
@@ -133,19 +133,19 @@ func (c *fakeCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respon
 	case op == "put":
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.puts = append(c.puts, func() { answer(encode(new(pb.PutResponse))) })
+		c.puts = append(c.puts, func() { respond(encode(new(pb.PutResponse))) })
 	case op == "describe":
-		answer(encode(&store.Info{ID: 1, Revision: 2, Settings: store.Defaults}))
+		respond(encode(&store.Info{ID: 1, Revision: 2, Settings: store.Defaults}))
 	case op == "events":
-		answer(encode(&store.Events{ID: 1, Revision: 2, Next: 3, List: []*mvccpb.Event{{Kv: &mvccpb.KeyValue{Key: []byte("a"), ModRevision: 2}}}}))
+		respond(encode(&store.Events{ID: 1, Revision: 2, Next: 3, List: []*mvccpb.Event{{Kv: &mvccpb.KeyValue{Key: []byte("a"), ModRevision: 2}}}}))
 	case op == "range" && onPage != nil:
 		c.locked(func() { c.onPage = nil })
 		onPage()
-		answer(encode(&pb.RangeResponse{Header: store.Header(1, 2), Kvs: []*mvccpb.KeyValue{{Key: []byte("a")}}, More: true}))
+		respond(encode(&pb.RangeResponse{Header: store.Header(1, 2), Kvs: []*mvccpb.KeyValue{{Key: []byte("a")}}, More: true}))
 	case op == "range":
-		answer(encode(&pb.RangeResponse{Header: store.Header(1, 2), Kvs: []*mvccpb.KeyValue{{Key: []byte("b")}}}))
+		respond(encode(&pb.RangeResponse{Header: store.Header(1, 2), Kvs: []*mvccpb.KeyValue{{Key: []byte("b")}}}))
 	default:
-		answer(encode(new(pb.LeaseKeepAliveResponse)))
+		respond(encode(new(pb.LeaseKeepAliveResponse)))
 	}
 }
 
@@ -157,8 +157,8 @@ func (c *fakeCluster) locked(do func()) {
 	do()
 }
 
-// caller returns the context for a call to a virtual etcd in the given group. The etcd's name begins with prefix.
-func (c *fakeCluster) caller(group raft.GroupID, prefix string) context.Context {
+// callContext returns the context for a call to a virtual etcd in the given group. The etcd's name begins with prefix.
+func (c *fakeCluster) callContext(group raft.GroupID, prefix string) context.Context {
 	for name := prefix + "-"; ; {
 		name += "x"
 		if _, owner := c.shards.Owner([]byte(store.Key(name))); owner.Group == group {
@@ -181,7 +181,8 @@ func (c *fakeCluster) get(ctx context.Context) error {
 	return err
 }
 
-// cacheSettings makes the port read the settings of a virtual etcd, so that each later call needs only one turn.
+// cacheSettings makes the port read the settings of a virtual etcd, so that each later call needs only one turn of
+// the scheduler, which limits the calls in flight to a group.
 func (c *fakeCluster) cacheSettings(ctx context.Context) {
 	c.Helper()
 	if err := c.get(ctx); err != nil {
@@ -196,7 +197,7 @@ const saturatingCalls = 30
 func (c *fakeCluster) saturate() {
 	var crowd []context.Context
 	for i := range turnsPerCPU * runtime.GOMAXPROCS(0) {
-		crowd = append(crowd, c.caller(busyGroup, fmt.Sprint("crowd", i)))
+		crowd = append(crowd, c.callContext(busyGroup, fmt.Sprint("crowd", i)))
 		c.cacheSettings(crowd[i])
 	}
 	for _, ctx := range append(slices.Repeat(crowd[:1], saturatingCalls-1), crowd...) {
@@ -264,10 +265,10 @@ func TestOverloadStaysInItsGroup(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		c.saturate()
 		began := time.Now()
-		if err := c.get(c.caller(idleGroup, "a")); err != nil || time.Since(began) != 0 {
+		if err := c.get(c.callContext(idleGroup, "a")); err != nil || time.Since(began) != 0 {
 			c.Errorf("in another group, after %v: %v", time.Since(began), err)
 		}
-		refused := c.start(func() error { return c.get(c.caller(busyGroup, "a")) })
+		refused := c.start(func() error { return c.get(c.callContext(busyGroup, "a")) })
 		c.completeSlowly()
 		if err := <-refused; !errors.Is(err, virtual.ErrOverloaded) {
 			c.Errorf("in the same group: %v", err)
@@ -278,7 +279,7 @@ func TestOverloadStaysInItsGroup(t *testing.T) {
 func TestKeepAlivesDoNotWaitForOtherCalls(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		c.saturate()
-		s := newStream[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse](c.caller(busyGroup, "a"))
+		s := newStream[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse](c.callContext(busyGroup, "a"))
 		s.requests <- new(pb.LeaseKeepAliveRequest)
 		c.start(func() error { return (&leaseService{s: c.server}).LeaseKeepAlive(s) })
 		if len(s.responses) != 1 {
@@ -289,7 +290,7 @@ func TestKeepAlivesDoNotWaitForOtherCalls(t *testing.T) {
 
 // watch opens a stream that requires a leader, saturates its group, and wakes its feed.
 func (c *fakeCluster) watch() (*stream[pb.WatchRequest, pb.WatchResponse], <-chan error) {
-	s := newStream[pb.WatchRequest, pb.WatchResponse](c.caller(busyGroup, "a"))
+	s := newStream[pb.WatchRequest, pb.WatchResponse](c.callContext(busyGroup, "a"))
 	ended := c.start(func() error { return (&watchService{s: c.server}).Watch(s) })
 	c.saturate()
 	c.server.feeds.wake(client.Event{Kind: client.EventReset})
@@ -306,9 +307,9 @@ func TestAWatchOutlastsAnOverload(t *testing.T) {
 		request   *pb.WatchRequest
 		responses int
 	}{
-		"only the feed reads":   {new(pb.WatchRequest), 0},
-		"it reads the revision": {watchFrom(0), 1},
-		"it reads the history":  {watchFrom(1), 2},
+		"only the feed reads":                      {new(pb.WatchRequest), 0},
+		"a new watcher reads the current revision": {watchFrom(0), 1},
+		"a new watcher reads the history":          {watchFrom(1), 2},
 	} {
 		withPort(t, func(c *fakeCluster) {
 			s, ended := c.watch()
@@ -365,7 +366,7 @@ func TestARangeThatHasBegunOutlastsAnOverload(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		saturated := make(chan struct{})
 		c.locked(func() { c.onPage = func() { <-saturated } })
-		ended := c.start(func() error { return c.get(c.caller(busyGroup, "a")) })
+		ended := c.start(func() error { return c.get(c.callContext(busyGroup, "a")) })
 		c.saturate()
 		// A waiting put now takes the turn that the first page had.
 		close(saturated)
@@ -382,7 +383,7 @@ func TestARangeThatHasBegunOutlastsAnOverload(t *testing.T) {
 
 func TestASnapshotOutlastsAnOverload(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		s := newStream[pb.SnapshotRequest, pb.SnapshotResponse](c.caller(busyGroup, "a"))
+		s := newStream[pb.SnapshotRequest, pb.SnapshotResponse](c.callContext(busyGroup, "a"))
 		c.cacheSettings(s.ctx)
 		c.saturate()
 		ended := c.start(func() error { return (&maintenanceService{s: c.server}).Snapshot(nil, s) })
@@ -397,8 +398,8 @@ func TestASnapshotOutlastsAnOverload(t *testing.T) {
 // A snapshot that retried forever would block the snapshots of other groups.
 func TestRetriesEnd(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		c.locked(func() { c.refuse = map[string]error{"range": client.ErrBusy} })
-		s := newStream[pb.SnapshotRequest, pb.SnapshotResponse](c.caller(busyGroup, "a"))
+		c.locked(func() { c.errorsByOp = map[string]error{"range": client.ErrBusy} })
+		s := newStream[pb.SnapshotRequest, pb.SnapshotResponse](c.callContext(busyGroup, "a"))
 		ended := c.start(func() error { return (&maintenanceService{s: c.server}).Snapshot(nil, s) })
 		if len(ended) > 0 {
 			c.Fatalf("the first refusal has ended the snapshot: %v", <-ended)
@@ -412,15 +413,15 @@ func TestRetriesEnd(t *testing.T) {
 
 func TestOldSettingsDoIfNewOnesCannotBeRead(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		known := c.caller(busyGroup, "a")
-		c.cacheSettings(known)
-		c.locked(func() { c.refuse = map[string]error{"describe": client.ErrNoQuorum} })
+		cachedEtcdCtx := c.callContext(busyGroup, "a")
+		c.cacheSettings(cachedEtcdCtx)
+		c.locked(func() { c.errorsByOp = map[string]error{"describe": client.ErrNoQuorum} })
 		time.Sleep(settingsTTL + time.Second)
-		if err := c.get(known); err != nil {
+		if err := c.get(cachedEtcdCtx); err != nil {
 			c.Errorf("with old settings: %v", err)
 		}
-		if err := c.get(c.caller(busyGroup, "b")); !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
-			c.Errorf("without any: %v", err)
+		if err := c.get(c.callContext(busyGroup, "b")); !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
+			c.Errorf("without cached settings: %v", err)
 		}
 	})
 }

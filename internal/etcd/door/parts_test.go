@@ -12,9 +12,9 @@ func TestARequestWithVeryManyPartsIsNotDecoded(t *testing.T) {
 	for parts, fits := range map[int]bool{20_000: true, 200_000: false} {
 		withPort(t, func(c *fakeCluster) {
 			q := &pb.TxnRequest{Compare: slices.Repeat([]*pb.Compare{{Key: []byte("a key")}}, parts)}
-			_, overGRPC := pb.NewKVClient(c.dial(0)).Txn(c.Context(), q)
-			overJSON := c.post("kv/txn", `{"compare":[{}`+strings.Repeat(",{}", parts-1)+"]}")
-			for _, err := range []error{overGRPC, overJSON} {
+			_, grpcErr := pb.NewKVClient(c.dial(0)).Txn(c.Context(), q)
+			jsonErr := c.post("kv/txn", `{"compare":[{}`+strings.Repeat(",{}", parts-1)+"]}")
+			for _, err := range []error{grpcErr, jsonErr} {
 				if (err == nil) != fits || !fits && !strings.Contains(err.Error(), "too many parts") {
 					c.Errorf("%d parts: %v", parts, err)
 				}

@@ -42,25 +42,25 @@ var (
 )
 
 // replyMemory accounts for the memory of a call's next reply. It implements virtual.Room. All sizes are reply lengths,
-// and are multiplied by copies to get the memory.
+// and are multiplied by the field copies to get the memory.
 type replyMemory struct {
 	server *Server
 	ctx    context.Context
 	owner  *admit.Owner
 	copies int
-	// take waits for a promise.
+	// take waits for a promise of the given number of bytes.
 	take func(context.Context, int) (*admit.Promise, error)
 
-	promise *admit.Promise
-	granted int
-	// joining is true while the reply is assembled from several responses, and kept is their size so far.
-	joining bool
-	kept    int
-	// latest is the size of the latest response.
-	latest  int
-	onTrial bool
-	// expected is the cached size of the range that is being read, or nil.
-	expected *rangeSize
+	promise      *admit.Promise
+	grantedBytes int
+	// joining is true while the reply is assembled from several responses, and keptBytes is their size so far.
+	joining   bool
+	keptBytes int
+	// latestBytes is the size of the latest response.
+	latestBytes int
+	isTrialRead bool
+	// expectedSize is the cached size of the range that is being read, or nil.
+	expectedSize *rangeSize
 }
 
 // newReplyMemory returns the memory for the replies of a call. The caller must release it.
@@ -83,13 +83,13 @@ func replyLimit(gate *admit.Gate) int {
 	return min(max(gate.Share(replyShare), replyBytesMax), math.MaxInt32)
 }
 
-// Offer implements virtual.Room.
+// Offer implements virtual.Room. It returns the size limit for the next response of the leader.
 func (m *replyMemory) Offer() int {
-	if m.latest > 0 {
+	if m.latestBytes > 0 {
 		// Assume that the next response is about as large as the last.
-		m.fits(m.kept + withSlack(m.latest))
+		m.tryEnsure(m.keptBytes + withSlack(m.latestBytes))
 	}
-	room := max(m.granted-m.kept, m.owner.Allowance())
+	room := max(m.grantedBytes-m.keptBytes, m.owner.Allowance())
 	if room >= trialBytes {
 		return room
 	}
@@ -97,22 +97,22 @@ func (m *replyMemory) Offer() int {
 		m.server.trials.Add(-1)
 		return room
 	}
-	m.onTrial = true
+	m.isTrialRead = true
 	return trialBytes
 }
 
-// Accept implements virtual.Room.
+// Accept implements virtual.Room. It reports whether there is memory for a response that has arrived.
 func (m *replyMemory) Accept(length int) bool {
-	if m.onTrial {
-		m.onTrial = false
+	if m.isTrialRead {
+		m.isTrialRead = false
 		m.server.trials.Add(-1)
 	}
-	m.latest = length
-	m.expected.suggest(m.guess(length))
-	return length <= tinyBytes || m.fits(m.kept+length)
+	m.latestBytes = length
+	m.expectedSize.suggest(m.guess(length))
+	return length <= tinyBytes || m.tryEnsure(m.keptBytes+length)
 }
 
-// Await implements virtual.Room.
+// Await implements virtual.Room. It waits for the memory of a response that did not fit.
 func (m *replyMemory) Await(length int) error {
 	if m.joining {
 		return errStartOver
@@ -123,18 +123,18 @@ func (m *replyMemory) Await(length int) error {
 // withSlack adds a margin, because a response may have grown by the time it is read again.
 func withSlack(length int) int { return length + length/8 }
 
-// fits tries to get memory for a reply without waiting, and reports whether it succeeded.
-func (m *replyMemory) fits(length int) bool {
-	if length <= m.granted || length <= m.owner.Allowance()-admitrpc.Unsent(m.ctx) {
+// tryEnsure tries to get memory for a reply without waiting, and reports whether it succeeded.
+func (m *replyMemory) tryEnsure(length int) bool {
+	if length <= m.grantedBytes || length <= m.owner.Allowance()-admitrpc.Unsent(m.ctx) {
 		return true
 	}
 	if m.promise == nil {
 		m.promise, _ = m.owner.TryTake(0)
 	}
-	if !m.promise.Grow((length - m.granted) * m.copies) {
+	if !m.promise.Grow((length - m.grantedBytes) * m.copies) {
 		return false
 	}
-	m.granted = length
+	m.grantedBytes = length
 	return true
 }
 
@@ -146,14 +146,14 @@ func (m *replyMemory) wait(length int) (err error) {
 	case errors.Is(err, admit.ErrTooLarge):
 		return errTooLarge
 	case err == nil:
-		m.granted = length
+		m.grantedBytes = length
 	}
 	return err
 }
 
 // ensure gets memory for a reply of known length, waiting if necessary.
 func (m *replyMemory) ensure(length int) error {
-	if m.fits(length) {
+	if m.tryEnsure(length) {
 		return nil
 	}
 	return m.wait(length)
@@ -161,7 +161,7 @@ func (m *replyMemory) ensure(length int) error {
 
 // join calls build, and retries with more memory until all responses fit. build must call keep after each response.
 func (m *replyMemory) join(build func() error) error {
-	if expected := m.bounded(m.expected.get()); expected > tinyBytes {
+	if expected := m.capEstimate(m.expectedSize.get()); expected > tinyBytes {
 		if err := m.ensure(expected); err != nil {
 			return err
 		}
@@ -170,16 +170,16 @@ func (m *replyMemory) join(build func() error) error {
 		m.joining = true
 		err := build()
 		if err == nil {
-			m.expected.set(withSlack(m.kept))
+			m.expectedSize.set(withSlack(m.keptBytes))
 		}
-		need := m.kept + m.latest
+		neededBytes := m.keptBytes + m.latestBytes
 		m.joining = false
-		m.kept = 0
-		m.latest = 0
+		m.keptBytes = 0
+		m.latestBytes = 0
 		if !errors.Is(err, errStartOver) {
 			return err
 		}
-		if err := m.wait(m.guess(need)); err != nil {
+		if err := m.wait(m.guess(neededBytes)); err != nil {
 			return err
 		}
 	}
@@ -187,11 +187,11 @@ func (m *replyMemory) join(build func() error) error {
 
 // keep records the total size of the responses joined so far, and gets memory for them.
 func (m *replyMemory) keep(length int) error {
-	m.kept = length
+	m.keptBytes = length
 	switch {
 	case length > m.limit():
 		return errTooLarge
-	case length > tinyBytes && !m.fits(length):
+	case length > tinyBytes && !m.tryEnsure(length):
 		return errStartOver
 	}
 	return nil
@@ -199,17 +199,17 @@ func (m *replyMemory) keep(length int) error {
 
 func (m *replyMemory) limit() int { return m.server.replyLimit / m.copies * admit.ReplyCopies }
 
-// guess estimates the length of a joined reply that has at least need bytes. The estimate is generous, so that a reply
-// starts over only a few times. It exceeds half of the node's memory only if need requires that.
-func (m *replyMemory) guess(need int) int {
-	if need < store.PageBytes/2 {
-		return withSlack(need)
+// guess estimates the length of a joined reply that has at least neededBytes. The estimate is generous, so that a reply
+// starts over only a few times. It exceeds half of the node's memory only if neededBytes requires that.
+func (m *replyMemory) guess(neededBytes int) int {
+	if neededBytes < store.PageBytes/2 {
+		return withSlack(neededBytes)
 	}
-	return max(withSlack(need), min(4*need, m.limit(), m.server.options.Gate.Share(2)/m.copies))
+	return max(withSlack(neededBytes), min(4*neededBytes, m.limit(), m.server.options.Gate.Share(2)/m.copies))
 }
 
-// bounded caps an estimate from other calls, so that a wrong estimate cannot make this call fail as too large.
-func (m *replyMemory) bounded(length int) int {
+// capEstimate caps an estimate from other calls, so that a wrong estimate cannot make this call fail as too large.
+func (m *replyMemory) capEstimate(length int) int {
 	return min(length, m.server.options.Gate.Share(4)/m.copies)
 }
 
@@ -219,10 +219,10 @@ func (m *replyMemory) handOver() {
 	if m.promise != nil {
 		admitrpc.HoldForReply(m.ctx, m.promise)
 	}
-	m.promise, m.granted = nil, 0
+	m.promise, m.grantedBytes = nil, 0
 }
 
 func (m *replyMemory) release() {
 	m.promise.End()
-	m.promise, m.granted = nil, 0
+	m.promise, m.grantedBytes = nil, 0
 }

@@ -27,9 +27,9 @@ const largeBytes = 1 << 20
 // withLargeValues makes a range return the given number of pages, each with one large value. A transaction returns
 // one such page. The returned counter counts the pages that were read.
 func (c *fakeCluster) withLargeValues(pages byte) *atomic.Int64 {
-	runs, value := new(atomic.Int64), make([]byte, largeBytes)
+	pageReads, value := new(atomic.Int64), make([]byte, largeBytes)
 	page := func(n byte) *pb.RangeResponse {
-		runs.Add(1)
+		pageReads.Add(1)
 		return &pb.RangeResponse{Header: store.Header(1, 2), More: n < pages, Kvs: []*mvccpb.KeyValue{{Key: []byte{n}, Value: value}}}
 	}
 	c.intercept = func(op string, request []byte) (reply.Reply, bool) {
@@ -44,7 +44,7 @@ func (c *fakeCluster) withLargeValues(pages byte) *atomic.Int64 {
 		}
 		return reply.Bulk(args[3]), true
 	}
-	return runs
+	return pageReads
 }
 
 const allAsJSON = `{"key":"AA==","range_end":"AA=="}`
@@ -59,15 +59,15 @@ func (c *fakeCluster) begin(ctx context.Context, method string, q proto.Message)
 	return s
 }
 
-func (c *fakeCluster) expectGate(when string, waiters, promised int) {
+func (c *fakeCluster) expectGate(stage string, waiters, promisedBytes int) {
 	c.Helper()
 	synctest.Wait()
-	if s := c.gate.Stats(); s.MemoryWaiters != waiters || s.Promised != promised {
-		c.Errorf("%s: got %d waiters and %d reserved bytes, want %d and %d", when, s.MemoryWaiters, s.Promised, waiters, promised)
+	if s := c.gate.Stats(); s.MemoryWaiters != waiters || s.Promised != promisedBytes {
+		c.Errorf("%s: got %d waiters and %d reserved bytes, want %d and %d", stage, s.MemoryWaiters, s.Promised, waiters, promisedBytes)
 	}
 }
 
-func putAnd(q *pb.RangeRequest) *pb.TxnRequest {
+func putAndRange(q *pb.RangeRequest) *pb.TxnRequest {
 	return &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: new(pb.PutRequest)}}, rangeOp(q)}}
 }
 
@@ -80,9 +80,10 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 		"stream":      {pb.KV_RangeStream_FullMethodName, virtual.All(0), new(pb.RangeStreamResponse)},
 		"hash":        {pb.Maintenance_HashKV_FullMethodName, new(pb.HashKVRequest), new(pb.HashKVResponse)},
 		"transaction": {pb.KV_Txn_FullMethodName, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(virtual.All(0))}}, new(pb.TxnResponse)},
-		"write":       {pb.KV_Txn_FullMethodName, putAnd(virtual.All(0)), new(pb.TxnResponse)},
+		"write":       {pb.KV_Txn_FullMethodName, putAndRange(virtual.All(0)), new(pb.TxnResponse)},
 	} {
-		// Only the leader can drop the reply to a write, so that case needs a new leader.
+		// Only the leader can drop the reply to a write, because a write cannot simply run again. So that case is not
+		// tried with an old leader, which ignores size limits.
 		for _, oldLeader := range []bool{false, name != "write"} {
 			withPort(t, func(c *fakeCluster) {
 				c.ignoresReplyBytes = oldLeader
@@ -103,9 +104,9 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 
 func TestANodeWithFreeMemoryReadsEachPageOnce(t *testing.T) {
 	withPortOf(t, 128<<20, func(c *fakeCluster) {
-		runs := c.withLargeValues(3)
+		pageReads := c.withLargeValues(3)
 		for range 2 {
-			if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.All(0)); err != nil || runs.Swap(0) != 3 {
+			if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.All(0)); err != nil || pageReads.Swap(0) != 3 {
 				c.Errorf("want three page reads and no error, got error %v", err)
 			}
 		}
@@ -114,21 +115,21 @@ func TestANodeWithFreeMemoryReadsEachPageOnce(t *testing.T) {
 
 func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		runs := c.withLargeValues(1)
-		answer := c.intercept
+		pageReads := c.withLargeValues(1)
+		originalIntercept := c.intercept
 		c.intercept = func(op string, request []byte) (reply.Reply, bool) {
 			time.Sleep(sizeWaitMax / 10)
-			return answer(op, request)
+			return originalIntercept(op, request)
 		}
 		c.heap.Store(fullHeap)
 		for range 5 {
-			c.start(func() error { return c.get(admit.WithOwner(c.caller(idleGroup, "a"), c.gate.ByTag(1))) })
+			c.start(func() error { return c.get(admit.WithOwner(c.callContext(idleGroup, "a"), c.gate.ByTag(1))) })
 			time.Sleep(time.Millisecond)
 		}
 		time.Sleep(sizeWaitMax / 2)
 		c.expectGate("at a full node", 5, 0)
-		if runs.Load() != 1 {
-			c.Errorf("%d pages were read", runs.Load())
+		if pageReads.Load() != 1 {
+			c.Errorf("%d pages were read", pageReads.Load())
 		}
 	})
 }
@@ -136,11 +137,11 @@ func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		c.withLargeValues(4)
-		other := c.leaveFree(8 * largeBytes)
+		otherPromise := c.leaveFree(8 * largeBytes)
 		promised := c.gate.Stats().Promised
 		s := c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.All(0))
 		c.expectGate("after two pages", 1, promised)
-		other.End()
+		otherPromise.End()
 		a := new(pb.RangeResponse)
 		if err := s.RecvMsg(a); err != nil || len(a.Kvs) != 4 || a.More {
 			c.Errorf("%d keys: %v", len(a.Kvs), err)
@@ -152,7 +153,7 @@ func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		c.withLargeValues(1)
 		c.server.replyLimit = 2 * largeBytes
-		c.cacheSettings(c.caller(idleGroup, "a"))
+		c.cacheSettings(c.callContext(idleGroup, "a"))
 		if err := c.post("kv/range", allAsJSON); !strings.Contains(fmt.Sprint(err), "too large") {
 			c.Errorf("the same range as JSON: %v", err)
 		}
@@ -167,16 +168,16 @@ func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
 
 func TestNothingIsReadForACallerThatHasGone(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		runs := c.withLargeValues(2)
+		pageReads := c.withLargeValues(2)
 		c.heap.Store(fullHeap)
-		ctx, leave := context.WithCancel(c.Context())
+		ctx, cancel := context.WithCancel(c.Context())
 		c.begin(ctx, pb.KV_Range_FullMethodName, virtual.All(0))
-		leave()
+		cancel()
 		time.Sleep(time.Second)
 		c.heap.Store(0)
 		time.Sleep(time.Second)
-		if runs.Load() != 1 {
-			c.Errorf("%d pages were read", runs.Load())
+		if pageReads.Load() != 1 {
+			c.Errorf("%d pages were read", pageReads.Load())
 		}
 	})
 }
@@ -241,10 +242,10 @@ func TestALargeRequestInJSONWaitsForMemory(t *testing.T) {
 			}
 		}
 		c.heap.Store(0)
-		other := c.leaveFree(0)
+		otherPromise := c.leaveFree(0)
 		ended := c.start(put)
 		time.Sleep(2 * bodyTimeout)
-		other.End()
+		otherPromise.End()
 		c.completeAll()
 		if err := <-ended; err != nil {
 			c.Errorf("after a long wait: %v", err)

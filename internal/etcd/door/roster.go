@@ -35,7 +35,7 @@ const (
 func (s *Server) followNodes() {
 	unsaved := false
 	for tick.Sleep(s.ctx, rosterEvery) == nil {
-		unsaved = s.roster.note(s.options.Nodes()) || unsaved
+		unsaved = s.roster.record(s.options.Nodes()) || unsaved
 		if !unsaved {
 			continue
 		}
@@ -52,16 +52,16 @@ func (s *Server) followNodes() {
 // learn no other addresses.
 func (r *roster) load(path string) {
 	saved, _ := os.ReadFile(path)
-	r.note(strings.Fields(string(saved)))
+	r.record(strings.Fields(string(saved)))
 }
 
-// note adds the addresses of the nodes that are up, and reports whether one is new. If there are too many, it
+// record adds the addresses of the nodes that are up, and reports whether one is new. If there are too many, it
 // forgets those seen longest ago.
-func (r *roster) note(up []string) (added bool) {
+func (r *roster) record(liveAddrs []string) (added bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := time.Now()
-	for _, addr := range up {
+	for _, addr := range liveAddrs {
 		_, known := r.seen[addr]
 		r.seen[addr] = now
 		added = added || !known
@@ -77,21 +77,22 @@ func (r *roster) note(up []string) (added bool) {
 }
 
 // former returns the addresses that nodes have had. A node may have failed before this one joined, and the shard map
-// lists no etcd ports. So former also guesses an address for each node that is down: its host, with the port of up[0].
-func (r *roster) former(up []string, m *shardmap.Map) []string {
+// lists no etcd ports. So former also guesses an address for each node that is down: its host, with the port of
+// this node, which is first in liveAddrs.
+func (r *roster) former(liveAddrs []string, m *shardmap.Map) []string {
 	r.mu.Lock()
-	all := slices.Collect(maps.Keys(r.seen))
+	addrs := slices.Collect(maps.Keys(r.seen))
 	r.mu.Unlock()
-	if m == nil || len(up) == 0 {
-		return all
+	if m == nil || len(liveAddrs) == 0 {
+		return addrs
 	}
 	// On an error the port is empty, and the resulting addresses match no client's endpoint.
-	_, port, _ := net.SplitHostPort(up[0])
+	_, port, _ := net.SplitHostPort(liveAddrs[0])
 	for _, n := range m.Nodes {
 		host, _, err := net.SplitHostPort(n.Addr)
 		if err == nil && n.State == shardmap.NodeDown {
-			all = append(all, net.JoinHostPort(host, port))
+			addrs = append(addrs, net.JoinHostPort(host, port))
 		}
 	}
-	return all
+	return addrs
 }

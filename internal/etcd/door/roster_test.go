@@ -49,12 +49,12 @@ func TestAClientThatNamesAFailedNodeIsToldTheOthers(t *testing.T) {
 
 func TestARosterForgetsTheOldestAddresses(t *testing.T) {
 	r := &roster{seen: map[string]time.Time{"old:1": {}}}
-	var up []string
+	var liveAddrs []string
 	for i := range rosterMax {
-		up = append(up, fmt.Sprint("new:", i))
+		liveAddrs = append(liveAddrs, fmt.Sprint("new:", i))
 	}
-	r.note(up)
-	if all := r.former(up, nil); len(all) != rosterMax || slices.Contains(all, "old:1") {
-		t.Errorf("it has %d addresses, or the old one", len(all))
+	r.record(liveAddrs)
+	if all := r.former(liveAddrs, nil); len(all) != rosterMax || slices.Contains(all, "old:1") {
+		t.Errorf("the roster has %d addresses; want rosterMax, without the oldest", len(all))
 	}
 }

@@ -98,7 +98,7 @@ type Server struct {
 
 	// replyLimit is the length of the largest reply.
 	replyLimit int
-	// trials counts the trial reads in progress. See trialBytes.
+	// trials counts the trial reads in progress. Such a read has no promise yet; see trialBytes.
 	trials atomic.Int64
 	spares spares
 	sizes  rangeSizes
@@ -120,7 +120,8 @@ const (
 	bufferBytes = 4 << 10
 	// workers is the number of goroutines that gRPC reuses for calls, to avoid growing a new stack for each.
 	workers = 256
-	// turnsPerCPU sets the number of turns of each group. See virtual.Scheduler.
+	// turnsPerCPU sets the number of turns of each group, which limits the calls in flight to it. See
+	// virtual.Scheduler.
 	turnsPerCPU = 8
 )
 
@@ -140,21 +141,21 @@ func Serve(o Options) *Server {
 	s.roster.load(o.RosterFile)
 	s.namedEtcds.lock = make(chan struct{}, 1)
 	s.ctx, s.stop = context.WithCancel(context.Background())
-	s.feeds.names = s.newNames()
+	s.feeds.keyWatch = s.newKeyWatch()
 	turns := turnsPerCPU * runtime.GOMAXPROCS(0)
 	s.scheduler = virtual.NewScheduler(turns, s.groupOf)
 	s.leaseScheduler = virtual.NewScheduler(turns, s.groupOf)
 	s.healthScheduler = virtual.NewScheduler(1, s.groupOf)
 	s.grpc = s.newGRPCServer()
 	json := newGateway(s)
-	for _, to := range []grpc.ServiceRegistrar{s.grpc, json} {
-		pb.RegisterKVServer(to, &kvService{s: s})
-		pb.RegisterLeaseServer(to, &leaseService{s: s})
-		pb.RegisterWatchServer(to, &watchService{s: s})
-		pb.RegisterClusterServer(to, &clusterService{s: s})
-		pb.RegisterMaintenanceServer(to, &maintenanceService{s: s})
-		pb.RegisterAuthServer(to, &authService{s: s})
-		registerLocks(to, s)
+	for _, registrar := range []grpc.ServiceRegistrar{s.grpc, json} {
+		pb.RegisterKVServer(registrar, &kvService{s: s})
+		pb.RegisterLeaseServer(registrar, &leaseService{s: s})
+		pb.RegisterWatchServer(registrar, &watchService{s: s})
+		pb.RegisterClusterServer(registrar, &clusterService{s: s})
+		pb.RegisterMaintenanceServer(registrar, &maintenanceService{s: s})
+		pb.RegisterAuthServer(registrar, &authService{s: s})
+		registerLocks(registrar, s)
 	}
 	healthv1.RegisterHealthServer(s.grpc, health.NewServer())
 	s.http = &http.Server{
@@ -162,12 +163,12 @@ func Serve(o Options) *Server {
 		BaseContext: func(net.Listener) context.Context { return s.ctx }, ConnContext: withPeer,
 		ErrorLog: slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
 	}
-	forGRPC := admitrpc.NewBranch(s.ctx, o.Listener.Addr())
-	forHTTP := admitrpc.NewBranch(s.ctx, o.Listener.Addr())
+	grpcListener := admitrpc.NewBranch(s.ctx, o.Listener.Addr())
+	httpListener := admitrpc.NewBranch(s.ctx, o.Listener.Addr())
 	// Serve fails only when its listener is closed.
-	s.running.Go(func() { _ = s.grpc.Serve(forGRPC) })
-	s.running.Go(func() { _ = s.http.Serve(forHTTP) })
-	s.running.Go(func() { s.split(forGRPC, forHTTP) })
+	s.running.Go(func() { _ = s.grpc.Serve(grpcListener) })
+	s.running.Go(func() { _ = s.http.Serve(httpListener) })
+	s.running.Go(func() { s.split(grpcListener, httpListener) })
 	s.running.Go(s.followNodes)
 	s.running.Go(func() { s.tenants.forgetIdle(s.ctx) })
 	return s
@@ -177,7 +178,7 @@ func (s *Server) newGRPCServer() *admitrpc.Server {
 	o := admitrpc.Options{
 		Gate:            s.options.Gate,
 		Port:            admit.Etcd,
-		Credentials:     handshaken{},
+		Credentials:     handshakeDone{},
 		MessageBytesMax: messageBytesMax,
 		PartsBytesMax:   partsBytesMax,
 		WindowBytes:     windowBytes,
@@ -194,7 +195,7 @@ func (s *Server) newGRPCServer() *admitrpc.Server {
 }
 
 // acceptGzip lets clients compress their requests. Package encoding/gzip would turn gzip on for all ports of the
-// process, and compress responses, which would then not count as unsent.
+// process, and would compress responses. The memory accounting would then miss those that wait to be sent.
 func acceptGzip() grpc.ServerOption {
 	//lint:ignore SA1019 gRPC supports this throughout 1.x, and has no other option for a single server.
 	return grpc.RPCDecompressor(grpc.NewGZIPDecompressor())
@@ -239,9 +240,9 @@ func (s *Server) drain(ctx context.Context) {
 		servers.Wait()
 		cancel()
 	})
-	for quiet := 0; quiet < 2 && tick.Sleep(ctx, drainQuiet) == nil; quiet++ {
+	for quietPolls := 0; quietPolls < 2 && tick.Sleep(ctx, drainQuiet) == nil; quietPolls++ {
 		if s.calls.Load() > 0 {
-			quiet = -1
+			quietPolls = -1
 		}
 	}
 }

@@ -35,8 +35,8 @@ type sharingStream struct{ grpc.ServerStream }
 
 // SendMsg implements grpc.ServerStream.
 func (s sharingStream) SendMsg(m any) error {
-	r, is := m.(*pb.WatchResponse)
-	if !is || !slices.ContainsFunc(r.Events, hasSharedValue) {
+	r, ok := m.(*pb.WatchResponse)
+	if !ok || !slices.ContainsFunc(r.Events, hasSharedValue) {
 		return s.ServerStream.SendMsg(m)
 	}
 	encoded, err := encodeShared(r)

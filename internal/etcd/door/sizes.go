@@ -30,8 +30,8 @@ type rangeSize struct {
 	hash  uint64
 	bytes atomic.Int64
 	// known is closed when bytes is first set.
-	known chan struct{}
-	first sync.Once
+	known     chan struct{}
+	closeOnce sync.Once
 }
 
 // find returns the cache entry for a range, or nil if the request returns at most one key. The caller must set the
@@ -41,10 +41,10 @@ func (all *rangeSizes) find(ctx context.Context, etcd string, q *pb.RangeRequest
 		return nil
 	}
 	hash := maphash.Comparable(all.seed, struct {
-		etcd         string
-		key, end     uint64
-		limit, since int64
-		keysOnly     bool
+		etcd                  string
+		key, end              uint64
+		limit, minModRevision int64
+		keysOnly              bool
 	}{etcd, maphash.Bytes(all.seed, q.Key), maphash.Bytes(all.seed, q.RangeEnd), q.Limit, q.MinModRevision, q.KeysOnly})
 	slot := &all.slots[hash%rangeSizesMax]
 	size := slot.Load()
@@ -78,6 +78,6 @@ func (s *rangeSize) suggest(bytes int) {
 func (s *rangeSize) set(bytes int) {
 	if s != nil {
 		s.bytes.Store(int64(bytes))
-		s.first.Do(func() { close(s.known) })
+		s.closeOnce.Do(func() { close(s.known) })
 	}
 }

@@ -29,7 +29,7 @@ const http2Prefix = "PRI"
 const acceptPause = 100 * time.Millisecond
 
 // split gives each connection to the server for its protocol.
-func (s *Server) split(forGRPC, forHTTP *admitrpc.Branch) {
+func (s *Server) split(grpcListener, httpListener *admitrpc.Branch) {
 	for {
 		raw, err := s.options.Listener.Accept()
 		if err != nil {
@@ -44,9 +44,9 @@ func (s *Server) split(forGRPC, forHTTP *admitrpc.Branch) {
 				s.options.Logger.Debug("a client of the etcd port did not begin", "from", raw.RemoteAddr(), "error", err)
 				raw.Close()
 			case string(c.peeked) == http2Prefix:
-				forGRPC.Give(c)
+				grpcListener.Give(c)
 			default:
-				s.giveToHTTP(c, forHTTP)
+				s.giveToHTTP(c, httpListener)
 			}
 		})
 	}
@@ -55,11 +55,12 @@ func (s *Server) split(forGRPC, forHTTP *admitrpc.Branch) {
 // refusalTime is how long a refused client has to read the error response.
 const refusalTime = 500 * time.Millisecond
 
-// giveToHTTP passes a connection on if the node has memory for it. Otherwise it answers the first request with the reason.
-func (s *Server) giveToHTTP(c *conn, forHTTP *admitrpc.Branch) {
-	counted, err := s.grpc.Connect(c, c.tls)
+// giveToHTTP passes a connection on if the node has memory for it. Otherwise it responds to the first
+// request with an error that gives the reason.
+func (s *Server) giveToHTTP(c *conn, httpListener *admitrpc.Branch) {
+	accountedConn, err := s.grpc.Connect(c, c.tls)
 	if err == nil {
-		forHTTP.Give(counted)
+		httpListener.Give(accountedConn)
 		return
 	}
 	defer c.Close()
@@ -92,12 +93,12 @@ func (s *Server) open(raw net.Conn) (*conn, error) {
 	}
 	c := &conn{Conn: raw, peeked: make([]byte, len(http2Prefix))}
 	if s.options.TLS != nil {
-		secure := tls.Server(raw, s.options.TLS)
-		if err := secure.Handshake(); err != nil {
+		tlsConn := tls.Server(raw, s.options.TLS)
+		if err := tlsConn.Handshake(); err != nil {
 			return nil, err
 		}
-		c.Conn = secure
-		c.tls.State = secure.ConnectionState()
+		c.Conn = tlsConn
+		c.tls.State = tlsConn.ConnectionState()
 	}
 	if _, err := io.ReadFull(c.Conn, c.peeked); err != nil {
 		return nil, err
@@ -115,19 +116,19 @@ func (c *conn) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// handshaken provides gRPC credentials for connections on which open has already done the handshake. The server calls
-// only the two methods below.
-type handshaken struct {
+// handshakeDone provides gRPC credentials for connections on which Server.open has already done the handshake. The
+// server calls only the two methods below.
+type handshakeDone struct {
 	credentials.TransportCredentials
 }
 
 // ServerHandshake implements credentials.TransportCredentials.
-func (handshaken) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (handshakeDone) ServerHandshake(c net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	return c, c.(*conn).tls, nil
 }
 
 // Info implements credentials.TransportCredentials.
-func (handshaken) Info() credentials.ProtocolInfo { return credentials.ProtocolInfo{} }
+func (handshakeDone) Info() credentials.ProtocolInfo { return credentials.ProtocolInfo{} }
 
 // withPeer adds the peer to the context of an HTTP/1 connection, as gRPC does.
 func withPeer(ctx context.Context, c net.Conn) context.Context {

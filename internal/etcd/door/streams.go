@@ -11,7 +11,8 @@ import (
 const (
 	// streamBytes is the heap and stack memory of an idle stream.
 	streamBytes = 20 << 10
-	// Vital streams without a reservation (see reserveVitalStream) may use 1/spareShare of the node's memory in total.
+	// A vital stream renews leases or waits for a lock. Vital streams that get no reservation may use 1/spareShare of
+	// the node's memory in total.
 	// Each connection may have sparesMax of them.
 	spareShare = 32
 	sparesMax  = 64

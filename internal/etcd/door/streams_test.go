@@ -26,8 +26,7 @@ func createRequest(q *pb.WatchCreateRequest) *pb.WatchRequest {
 
 func TestLargeEventsWaitForMemory(t *testing.T) {
 	for _, test := range []struct {
-		// events is the size of the revision. Five events need more than one read
-		// of the history.
+		// events is the number of events in the revision. Five events need more than one read of the history.
 		events    int
 		fragments bool
 	}{{1, false}, {5, false}, {5, true}} {
@@ -116,7 +115,7 @@ func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 		if err != nil {
 			c.Errorf("a renewal: %v", err)
 		}
-		waiter := admit.WithOwner(c.caller(idleGroup, "a"), c.gate.ByTag(1))
+		waiter := admit.WithOwner(c.callContext(idleGroup, "a"), c.gate.ByTag(1))
 		if err := c.server.follow(waiter, watchFrom(1).GetCreateRequest(), func(*mvccpb.Event) error { return io.EOF }); err != nil {
 			c.Errorf("waiting for a lock: %v", err)
 		}
@@ -125,16 +124,16 @@ func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 
 func TestAWatchReservesMemoryForItsVirtualEtcdUntilItEnds(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		held := func() int64 {
+		heldBytes := func() int64 {
 			clients, _ := c.gate.Sample(c.Context(), time.Second)
 			return clients[admit.Client{Port: admit.Etcd, User: "a", Host: "10.0.0.1", Name: "grpc-go/" + grpc.Version}].HeldBytes
 		}
 		ctx, cancel := context.WithCancel(c.Context())
 		c.begin(ctx, pb.Watch_Watch_FullMethodName, watchFrom(0))
-		before := held()
+		bytesBefore := heldBytes()
 		cancel()
-		if freed := before - held(); freed != streamBytes+emptyWatcherBytes+1 {
-			c.Errorf("the end of a watch frees %d of %d bytes", freed, before)
+		if freed := bytesBefore - heldBytes(); freed != streamBytes+emptyWatcherBytes+1 {
+			c.Errorf("the end of a watch frees %d of %d bytes", freed, bytesBefore)
 		}
 	})
 }

@@ -20,7 +20,7 @@ import (
 
 // tenant holds this node's rate limiter for a virtual etcd.
 type tenant struct {
-	calls *rate.Limiter
+	limiter *rate.Limiter
 	// readAt is when the etcd's settings were last read, in Unix milliseconds.
 	readAt atomic.Int64
 }
@@ -48,13 +48,13 @@ func (all *tenants) forgetIdle(ctx context.Context) {
 	}
 }
 
-// note creates or updates a tenant from settings that were just read.
-func (all *tenants) note(name string, info *store.Info) *tenant {
+// record creates or updates a tenant from settings that were just read.
+func (all *tenants) record(name string, info *store.Info) *tenant {
 	burst := int(min(info.MaxRate, 1<<30))
-	known, _ := all.byName.LoadOrStore(name, &tenant{calls: rate.NewLimiter(rate.Limit(info.MaxRate), burst)})
-	t := known.(*tenant)
-	t.calls.SetLimit(rate.Limit(info.MaxRate))
-	t.calls.SetBurst(burst)
+	stored, _ := all.byName.LoadOrStore(name, &tenant{limiter: rate.NewLimiter(rate.Limit(info.MaxRate), burst)})
+	t := stored.(*tenant)
+	t.limiter.SetLimit(rate.Limit(info.MaxRate))
+	t.limiter.SetBurst(burst)
 	t.readAt.Store(time.Now().UnixMilli())
 	return t
 }
@@ -64,11 +64,12 @@ type purpose struct {
 	scheduler *virtual.Scheduler
 	use       catalog.Use
 	need      need
-	// continues is true for later requests of a stream. They wait for a leader, even if the stream requires one.
-	continues bool
+	// isLaterRequest is true for later requests of a stream. They wait for a leader, even if the client has asked
+	// that the stream fail at once without one.
+	isLaterRequest bool
 }
 
-// admitted is a call that has passed the checks of admit.
+// admitted is a call that has passed the checks of Server.admit.
 type admitted struct {
 	caller
 	virtual.Etcd
@@ -96,12 +97,12 @@ func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
 		return nil, err
 	}
 	admit.OwnerOf(ctx).SetUser(a.Name)
-	if !p.continues {
+	if !p.isLaterRequest {
 		if err := s.checkLeader(ctx, a.Name); err != nil {
 			return nil, err
 		}
 	}
-	return a, s.count(ctx, a)
+	return a, s.chargeRateLimit(ctx, a)
 }
 
 // mayRead checks the rights of a long call again.
@@ -119,10 +120,10 @@ func (s *Server) groupOf(etcd string) raft.GroupID {
 	return owner.Group
 }
 
-// count charges a call to the rate limit of its virtual etcd.
-func (s *Server) count(ctx context.Context, a *admitted) error {
-	known, _ := s.tenants.byName.Load(a.Name)
-	t, _ := known.(*tenant)
+// chargeRateLimit charges a call to the rate limit of its virtual etcd.
+func (s *Server) chargeRateLimit(ctx context.Context, a *admitted) error {
+	stored, _ := s.tenants.byName.Load(a.Name)
+	t, _ := stored.(*tenant)
 	now := time.Now()
 	if t == nil || t.isDue(now) {
 		switch info, err := s.describe(ctx, a); {
@@ -130,13 +131,13 @@ func (s *Server) count(ctx context.Context, a *admitted) error {
 			s.tenants.byName.Delete(a.Name)
 			return nil
 		case err == nil:
-			t = s.tenants.note(a.Name, info)
+			t = s.tenants.record(a.Name, info)
 		case t == nil || store.IsMissing(err) || ctx.Err() != nil:
-			// In all other cases, the call continues with the cached settings.
+			// After any other error, the call does not fail, but continues with the cached settings.
 			return err
 		}
 	}
-	if !t.calls.Allow() {
+	if !t.limiter.Allow() {
 		return rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	return nil
@@ -144,8 +145,8 @@ func (s *Server) count(ctx context.Context, a *admitted) error {
 
 // isDue reports whether the settings should be read again. It returns true to only one of several concurrent callers.
 func (t *tenant) isDue(now time.Time) bool {
-	asked := t.readAt.Load()
-	return now.UnixMilli()-asked > settingsTTL.Milliseconds() && t.readAt.CompareAndSwap(asked, now.UnixMilli())
+	readAt := t.readAt.Load()
+	return now.UnixMilli()-readAt > settingsTTL.Milliseconds() && t.readAt.CompareAndSwap(readAt, now.UnixMilli())
 }
 
 // call admits and runs an operation. The memory of the response stays reserved until the reply is encoded.

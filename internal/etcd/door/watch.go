@@ -43,15 +43,15 @@ type watchStream struct {
 	wake   signal
 	// info is the most recently read state of the etcd.
 	info *store.Info
-	// limit throttles the stream's requests.
-	limit *rate.Limiter
+	// limiter throttles the stream's requests.
+	limiter *rate.Limiter
 
 	watchers map[int64]*watcher
 	nextID   int64
 	// lookup is the pending history lookup for lagging watchers, or nil.
 	lookup *lookup
-	// progressAt is the revision at the time of the pending progress request, or 0 if there is none.
-	progressAt int64
+	// progressRevision is the revision at the time of the pending progress request, or 0 if there is none.
+	progressRevision int64
 	// wantsLeader is true if the stream must end when the group has no leader.
 	wantsLeader    bool
 	progressTicker *time.Ticker
@@ -62,13 +62,13 @@ type watcher struct {
 	*pb.WatchCreateRequest
 	// next is the first revision that has not been sent.
 	next int64
-	// createdAt is the etcd's revision when the watcher was created.
-	createdAt int64
+	// creationRevision is the etcd's revision when the watcher was created.
+	creationRevision int64
 	// sentEvents is true if events were sent since the last progress tick.
 	sentEvents bool
 
-	// stoppedAt is the last revision that was too large for a shared lookup.
-	stoppedAt int64
+	// oversizedRevision is the last revision that was too large for a shared lookup.
+	oversizedRevision int64
 }
 
 func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
@@ -98,7 +98,7 @@ func (w *watchStream) serve() error {
 		return err
 	}
 	defer w.s.feeds.leave(w.feed, w.wake)
-	w.note(d.Info)
+	w.setInfo(d.Info)
 	defer func() {
 		for _, x := range w.watchers {
 			w.release(x)
@@ -146,7 +146,8 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, failed chan<- er
 			return
 		}
 		w.memory.owner.CountRequests(1)
-		// Release the request's promise. The stream may be waiting for memory, and must not hold one meanwhile.
+		// Release the memory that was promised for the request. The stream may be waiting for memory, and must not hold
+		// a promise meanwhile.
 		admitrpc.Keep(w.ctx)()
 		select {
 		case requests <- q:
@@ -169,7 +170,7 @@ func weigh(q *pb.WatchCreateRequest) (count int64, bytes int) {
 }
 
 // reserve accounts for a new watcher. If a limit is reached, it returns the reason for the refusal.
-func (w *watchStream) reserve(q *pb.WatchCreateRequest) (why string) {
+func (w *watchStream) reserve(q *pb.WatchCreateRequest) (reason string) {
 	count, bytes := weigh(q)
 	if err := w.memory.owner.Reserve(bytes); err != nil {
 		return err.Error()
@@ -204,7 +205,8 @@ func (w *watchStream) send(revision int64, r *pb.WatchResponse) error {
 	return w.stream.Send(r)
 }
 
-// takeForWatch waits for a promise. Unlike other calls, a watch has reserved its memory already.
+// takeForWatch waits for a promise for a response. Unlike replaceRequestPromise, it has no promise of a request
+// to release first, because the memory of a watch is reserved separately.
 func takeForWatch(ctx context.Context, bytes int) (*admit.Promise, error) {
 	promise, err := admit.OwnerOf(ctx).Take(ctx, bytes)
 	return promise, admitrpc.Refusal(err)
@@ -217,14 +219,14 @@ func (w *watchStream) handle(q *pb.WatchRequest) error {
 	if q.GetRequestUnion() == nil {
 		return nil
 	}
-	if err := w.limit.Wait(w.ctx); err != nil {
+	if err := w.limiter.Wait(w.ctx); err != nil {
 		return status.Error(codes.DeadlineExceeded, err.Error())
 	}
 	create := q.GetCreateRequest()
-	known := max(w.info.Revision, w.feed.now().revision)
+	knownRevision := max(w.info.Revision, w.feed.currentState().revision)
 	// A watcher with a start revision does not need the current one. That saves reads when thousands resume at once.
-	if create.GetStartRevision() > 0 && !w.resumesLostHistory(create, known) {
-		return w.create(create, known)
+	if create.GetStartRevision() > 0 && !w.resumesLostHistory(create, knownRevision) {
+		return w.create(create, knownRevision)
 	}
 	if err := w.describe(); err != nil {
 		return err
@@ -232,12 +234,12 @@ func (w *watchStream) handle(q *pb.WatchRequest) error {
 	if create != nil {
 		return w.create(create, w.info.Revision)
 	}
-	w.progressAt = cmp.Or(w.progressAt, w.info.Revision)
+	w.progressRevision = cmp.Or(w.progressRevision, w.info.Revision)
 	return nil
 }
 
 // resumesLostHistory reports whether a watcher seems to have seen revisions that an import or a restore has undone.
-// It would keep its outdated keys, and miss all events until the etcd reaches its revision again.
+// Such a watcher would keep its outdated keys, and miss all events until the etcd reaches its revision again.
 func (w *watchStream) resumesLostHistory(q *pb.WatchCreateRequest, revision int64) bool {
 	return q.StartRevision > 0 && w.info.IsLostHistory(q.StartRevision-1, revision)
 }
@@ -251,14 +253,14 @@ func (w *watchStream) describe() error {
 	case info.ID != w.feed.id:
 		return virtual.ErrReplaced
 	}
-	w.note(info)
+	w.setInfo(info)
 	return nil
 }
 
-func (w *watchStream) note(info *store.Info) {
+func (w *watchStream) setInfo(info *store.Info) {
 	w.info = info
-	w.limit = w.s.tenants.note(w.call.Name, info).calls
-	if info.Revision > w.feed.now().revision {
+	w.limiter = w.s.tenants.record(w.call.Name, info).limiter
+	if info.Revision > w.feed.currentState().revision {
 		w.feed.changed.raise()
 	}
 }
@@ -268,19 +270,19 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 	if len(q.Key) == 0 {
 		q.Key = []byte{0}
 	}
-	why := ""
+	reason := ""
 	switch end := string(q.RangeEnd); {
 	case q.StartRevision < 0:
-		why = rpctypes.ErrCompacted.Error()
+		reason = rpctypes.ErrCompacted.Error()
 	case end != "" && end != "\x00" && end <= string(q.Key):
-		why = "mvcc: watcher range is empty"
+		reason = "mvcc: watcher range is empty"
 	case q.WatchId != 0 && w.watchers[q.WatchId] != nil:
-		why = "mvcc: duplicate watch ID provided on the WatchStream"
+		reason = "mvcc: duplicate watch ID provided on the WatchStream"
 	default:
-		why = w.reserve(q)
+		reason = w.reserve(q)
 	}
-	if why != "" {
-		return w.send(revision, &pb.WatchResponse{WatchId: allWatchers, Created: true, Canceled: true, CancelReason: why})
+	if reason != "" {
+		return w.send(revision, &pb.WatchResponse{WatchId: allWatchers, Created: true, Canceled: true, CancelReason: reason})
 	}
 	if q.WatchId == 0 {
 		for w.watchers[w.nextID] != nil {
@@ -289,7 +291,7 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 		q.WatchId = w.nextID
 		w.nextID++
 	}
-	x := &watcher{WatchCreateRequest: q, next: q.StartRevision, createdAt: revision}
+	x := &watcher{WatchCreateRequest: q, next: q.StartRevision, creationRevision: revision}
 	if x.next == 0 {
 		x.next = revision + 1
 	}
@@ -303,16 +305,16 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 }
 
 // cancel ends a watcher. If the reason is a compaction, compacted is the oldest revision that can be watched.
-func (w *watchStream) cancel(id, compacted int64, why string) error {
+func (w *watchStream) cancel(id, compacted int64, reason string) error {
 	if w.watchers[id] == nil {
 		return nil
 	}
 	w.release(w.watchers[id])
 	delete(w.watchers, id)
-	r := &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: compacted, CancelReason: why}
+	r := &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: compacted, CancelReason: reason}
 	if compacted != 0 {
 		// As in etcd, the header has no revision, so that a client cannot resume from it.
 		return w.send(0, r)
 	}
-	return w.send(w.feed.now().revision, r)
+	return w.send(w.feed.currentState().revision, r)
 }
