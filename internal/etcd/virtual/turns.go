@@ -47,29 +47,29 @@ var (
 )
 
 // NewScheduler returns a Scheduler with the given number of turns for each group.
-func NewScheduler(each int, groupOf func(etcd string) raft.GroupID) *Scheduler {
-	return &Scheduler{perGroup: each, groupOf: groupOf, queues: make(map[raft.GroupID]*queue)}
+func NewScheduler(turnsPerGroup int, groupOf func(etcd string) raft.GroupID) *Scheduler {
+	return &Scheduler{perGroup: turnsPerGroup, groupOf: groupOf, queues: make(map[raft.GroupID]*queue)}
 }
 
-// queue has the turns of a group.
+// queue holds the turns of one group, and the calls that wait for them.
 type queue struct {
-	taken int
+	turnsInUse int
 	// responses counts the calls that the group has responded to.
 	responses uint64
-	// order lists the shares that have waiters, in the order in which they get turns.
-	order       []*share
-	byName      map[string]*share
+	// order lists the etcds that have waiters, in the order in which they get turns.
+	order       []*etcdState
+	byName      map[string]*etcdState
 	largeWrites admit.Window
 }
 
-// share is the state of one etcd in a queue. It exists while the etcd has turns or waiters.
-type share struct {
-	queue *queue
-	name  string
-	taken int
-	// latest is the etcd's most recent turn, which may have ended.
-	latest  *turn
-	waiters []*waiter
+// etcdState is the state of one etcd in a queue. It exists while the etcd has turns or waiters.
+type etcdState struct {
+	queue      *queue
+	name       string
+	turnsInUse int
+	// latestTurn is the etcd's most recent turn, which may have ended.
+	latestTurn *turn
+	waiters    []*waiter
 }
 
 type waiter struct {
@@ -83,7 +83,7 @@ type waiter struct {
 
 // turn allows a batch of calls to run. It lasts until all of them have ended.
 type turn struct {
-	share *share
+	etcd *etcdState
 	// calls counts the calls in progress.
 	calls int
 	// joinsLeft is how many more calls may join the turn.
@@ -96,16 +96,16 @@ func (all *Scheduler) take(ctx context.Context, etcd string) (*turn, error) {
 		return nil, nil
 	}
 	w := &waiter{admitted: make(chan struct{})}
-	s, waits := all.enter(all.groupOf(etcd), etcd, w)
-	if !waits {
+	s, mustWait := all.enter(all.groupOf(etcd), etcd, w)
+	if !mustWait {
 		return w.turn, nil
 	}
-	late := time.NewTimer(waitMax)
-	defer late.Stop()
+	timeout := time.NewTimer(waitMax)
+	defer timeout.Stop()
 	select {
 	case <-w.admitted:
 		return w.turn, nil
-	case <-late.C:
+	case <-timeout.C:
 	case <-ctx.Done():
 	}
 	t, err := all.leave(s, w)
@@ -120,13 +120,13 @@ func (all *Scheduler) take(ctx context.Context, etcd string) (*turn, error) {
 func (all *Scheduler) queueOf(group raft.GroupID) *queue {
 	q := all.queues[group]
 	if q == nil {
-		q = &queue{byName: make(map[string]*share)}
+		q = &queue{byName: make(map[string]*etcdState)}
 		all.queues[group] = q
 	}
 	return q
 }
 
-// window returns the window for large writes to the group of an etcd.
+// window returns the admission window of an etcd's group. It limits the bytes of large writes that are in flight.
 func (all *Scheduler) window(etcd string) *admit.Window {
 	group := all.groupOf(etcd)
 	all.mu.Lock()
@@ -135,15 +135,15 @@ func (all *Scheduler) window(etcd string) *admit.Window {
 }
 
 // enter gives a call a turn, or a place in the queue.
-func (all *Scheduler) enter(group raft.GroupID, etcd string, w *waiter) (s *share, waits bool) {
+func (all *Scheduler) enter(group raft.GroupID, etcd string, w *waiter) (s *etcdState, mustWait bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	q := all.queueOf(group)
 	s = q.byName[etcd]
 	if s == nil {
-		s = &share{queue: q, name: etcd}
+		s = &etcdState{queue: q, name: etcd}
 	}
-	if t := s.latest; t != nil && t.calls > 0 && t.joinsLeft > 0 && len(q.order) == 0 {
+	if t := s.latestTurn; t != nil && t.calls > 0 && t.joinsLeft > 0 && len(q.order) == 0 {
 		// Waiting would only make the leader's batches smaller.
 		w.turn = t
 		t.calls++
@@ -162,7 +162,7 @@ func (all *Scheduler) enter(group raft.GroupID, etcd string, w *waiter) (s *shar
 
 // leave removes a call from the queue, and returns an error that explains why it got no turn. If the call was admitted
 // meanwhile, leave returns its turn instead.
-func (all *Scheduler) leave(s *share, w *waiter) (*turn, error) {
+func (all *Scheduler) leave(s *etcdState, w *waiter) (*turn, error) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if w.turn != nil {
@@ -186,14 +186,14 @@ func (all *Scheduler) end(t *turn, answered bool) {
 	}
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	s, q := t.share, t.share.queue
+	s, q := t.etcd, t.etcd.queue
 	if answered {
 		q.responses++
 	}
 	t.calls--
 	if t.calls == 0 {
-		s.taken--
-		q.taken--
+		s.turnsInUse--
+		q.turnsInUse--
 		s.forgetIfEmpty()
 		all.admit(q)
 	}
@@ -201,21 +201,21 @@ func (all *Scheduler) end(t *turn, answered bool) {
 
 // admit assigns the free turns to waiting calls.
 func (all *Scheduler) admit(q *queue) {
-	for q.taken < all.perGroup {
-		i := slices.IndexFunc(q.order, func(s *share) bool { return 2*s.taken < all.perGroup })
+	for q.turnsInUse < all.perGroup {
+		i := slices.IndexFunc(q.order, func(s *etcdState) bool { return 2*s.turnsInUse < all.perGroup })
 		if i < 0 {
 			return
 		}
 		s := q.order[i]
-		t := &turn{share: s, calls: min(len(s.waiters), turnCallsMax)}
-		s.latest = t
+		t := &turn{etcd: s, calls: min(len(s.waiters), turnCallsMax)}
+		s.latestTurn = t
 		t.joinsLeft = turnCallsMax - t.calls
 		for _, w := range s.waiters[:t.calls] {
 			w.turn = t
 			close(w.admitted)
 		}
-		s.taken++
-		q.taken++
+		s.turnsInUse++
+		q.turnsInUse++
 		s.waiters = slices.Delete(s.waiters, 0, t.calls)
 		q.order = slices.Delete(q.order, i, i+1)
 		if len(s.waiters) > 0 {
@@ -224,8 +224,8 @@ func (all *Scheduler) admit(q *queue) {
 	}
 }
 
-func (s *share) forgetIfEmpty() {
-	if s.taken == 0 && len(s.waiters) == 0 {
+func (s *etcdState) forgetIfEmpty() {
+	if s.turnsInUse == 0 && len(s.waiters) == 0 {
 		delete(s.queue.byName, s.name)
 	}
 }

@@ -39,15 +39,15 @@ type heldRequest struct {
 func byLength(etcd string) raft.GroupID { return raft.GroupID(len(etcd)) }
 
 // withTurns runs a test in virtual time. It then checks that all turns are free and no call is waiting.
-func withTurns(t *testing.T, each int, test func(*slowCluster)) {
+func withTurns(t *testing.T, turnsPerGroup int, test func(*slowCluster)) {
 	bubble.Test(t, func(t *testing.T) {
-		c := &slowCluster{t: t, turns: NewScheduler(each, byLength)}
+		c := &slowCluster{t: t, turns: NewScheduler(turnsPerGroup, byLength)}
 		test(c)
 		for c.endAll() != "" {
 		}
 		c.calls.Wait()
 		for group, q := range c.turns.queues {
-			if q.taken != 0 || len(q.order) != 0 || len(q.byName) != 0 {
+			if q.turnsInUse != 0 || len(q.order) != 0 || len(q.byName) != 0 {
 				t.Errorf("group %d is left with %+v", group, *q)
 			}
 		}
@@ -115,9 +115,9 @@ func TestEachGroupHasItsTurns(t *testing.T) {
 
 func TestABusyEtcdStarvesNoOther(t *testing.T) {
 	withTurns(t, 1, func(c *slowCluster) {
-		full := strings.Repeat("a ", turnCallsMax)
-		c.start(full + full + "a a b c b")
-		c.expect(full, full, "b b", "c", "a a")
+		fullTurn := strings.Repeat("a ", turnCallsMax)
+		c.start(fullTurn + fullTurn + "a a b c b")
+		c.expect(fullTurn, fullTurn, "b b", "c", "a a")
 		c.start("a a b a")
 		c.expect("a a", "b", "a")
 	})
@@ -125,9 +125,9 @@ func TestABusyEtcdStarvesNoOther(t *testing.T) {
 
 func TestAStalledEtcdLeavesTurnsToOthers(t *testing.T) {
 	withTurns(t, 4, func(c *slowCluster) {
-		half := strings.Repeat("a ", 2*turnCallsMax)
-		c.start(half + "a a b c d")
-		c.expect(half+"b c", "a a d")
+		twoFullTurns := strings.Repeat("a ", 2*turnCallsMax)
+		c.start(twoFullTurns + "a a b c d")
+		c.expect(twoFullTurns+"b c", "a a d")
 	})
 }
 
@@ -139,9 +139,9 @@ func TestACallWithoutATurnHasNoEffect(t *testing.T) {
 			c.t.Errorf("after %v without answers: %v", time.Since(began), err)
 		}
 		c.start("c")
-		late := c.put(c.t.Context(), "d", nil)
+		lateResult := c.put(c.t.Context(), "d", nil)
 		c.endAll()
-		if err := <-late; !errors.Is(err, ErrOverloaded) {
+		if err := <-lateResult; !errors.Is(err, ErrOverloaded) {
 			c.t.Errorf("after an answer: %v", err)
 		}
 		c.expect("c")
@@ -173,19 +173,19 @@ func TestATurnOutlastsItsCaller(t *testing.T) {
 
 // Callers give up just as they get a turn. No turn may be leaked or granted twice.
 func TestTurnsWithCallersThatLeave(t *testing.T) {
-	const each = 3
-	withTurns(t, each, func(c *slowCluster) {
-		var inside, served atomic.Int64
+	const turnsPerGroup = 3
+	withTurns(t, turnsPerGroup, func(c *slowCluster) {
+		var running, served atomic.Int64
 		for etcd := range 26 {
 			c.calls.Go(func() {
 				for range 200 {
 					ctx, cancel := context.WithTimeout(c.t.Context(), rand.N[time.Duration](8))
 					if turn, err := c.turns.take(ctx, string(rune('a'+etcd))); err == nil {
-						if n := inside.Add(1); n > each {
+						if n := running.Add(1); n > turnsPerGroup {
 							c.t.Errorf("%d etcds have a turn", n)
 						}
 						time.Sleep(time.Nanosecond)
-						inside.Add(-1)
+						running.Add(-1)
 						served.Add(1)
 						c.turns.end(turn, true)
 					}

@@ -1,4 +1,8 @@
 // Package virtual calls a virtual etcd through a cluster client. It is used by the etcd port and the command line.
+//
+// A virtual etcd is one of the independent etcds that a cluster serves; see package store. A turn is the right to have
+// calls in flight to a group, and a [Scheduler] hands turns out. A page is the part of a range that one call returns.
+// Throughout the package, q is a request and a is the response.
 package virtual
 
 import (
@@ -44,9 +48,9 @@ type Etcd struct {
 	// Scheduler limits concurrent calls. If it is nil, there is no limit.
 	Scheduler *Scheduler
 
-	// retries points to the number of retries that are left. See Retrying.
-	retries *int
-	room    Room
+	// retriesLeft points to the number of retries that are left. See Retrying.
+	retriesLeft *int
+	room        Room
 }
 
 // Room accounts for the memory of the responses that one goroutine receives.
@@ -59,7 +63,7 @@ type Room interface {
 	Await(length int) error
 }
 
-// Within returns an Etcd whose calls are retried until room accepts their responses.
+// Within returns an Etcd whose calls are retried until the given Room accepts their responses.
 func (e Etcd) Within(room Room) Etcd {
 	e.room = room
 	return e
@@ -75,9 +79,9 @@ const (
 // single goroutine in the middle of work that would be expensive to restart. If e already retries, the result shares
 // its count.
 func (e Etcd) Retrying() Etcd {
-	if e.retries == nil {
-		left := retriesMax
-		e.retries = &left
+	if e.retriesLeft == nil {
+		retriesLeft := retriesMax
+		e.retriesLeft = &retriesLeft
 	}
 	return e
 }
@@ -90,10 +94,10 @@ const TimeoutMax = 7 * time.Second
 func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, error) {
 	for {
 		a, err := try(ctx, e, op, q)
-		if e.retries == nil || *e.retries == 0 || !errors.Is(err, ErrOverloaded) {
+		if e.retriesLeft == nil || *e.retriesLeft == 0 || !errors.Is(err, ErrOverloaded) {
 			return a, err
 		}
-		*e.retries--
+		*e.retriesLeft--
 		if err := tick.Sleep(ctx, retryPause); err != nil {
 			return nil, status.FromContextError(err).Err()
 		}
@@ -132,10 +136,10 @@ func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
 			answer, _, err := e.submit(ctx, turn, run, 0, func() {})
 			return answer, err
 		}
-		answer, need, err := e.submit(ctx, turn, run, e.room.Offer(), func() {})
-		length := max(len(answer), need)
+		answer, neededBytes, err := e.submit(ctx, turn, run, e.room.Offer(), func() {})
+		length := max(len(answer), neededBytes)
 		switch accepted := e.room.Accept(length); {
-		case err != nil, accepted && need == 0:
+		case err != nil, accepted && neededBytes == 0:
 			return answer, err
 		case !accepted:
 			if err := e.room.Await(length); err != nil {
@@ -146,9 +150,9 @@ func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
 	return nil, status.FromContextError(ctx.Err()).Err()
 }
 
-// submit sends a command. When the cluster is done with it, submit ends the turn and calls ended. If limit is not zero
-// and the response exceeds it, the leader may return only the response's size, in need.
-func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit int, ended func()) (answer []byte, need int, err error) {
+// submit sends a command. When the cluster is done with it, submit ends the turn and calls onEnd. If limit is not zero
+// and the response exceeds it, the leader may return only the response's size, in neededBytes.
+func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit int, onEnd func()) (answer []byte, neededBytes int, err error) {
 	request := &flotillav1.Request{
 		Ops:        []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}},
 		TimeoutMs:  uint32(TimeoutMax.Milliseconds()),
@@ -160,7 +164,7 @@ func (e Etcd) submit(ctx context.Context, turn *turn, run *flotillav1.Run, limit
 	e.Cluster.Submit(request, func(r *flotillav1.Response, err error) {
 		// Hold the turn until now, because the cluster keeps working even if the caller has given up.
 		e.Scheduler.end(turn, err == nil)
-		ended()
+		onEnd()
 		response = r
 		done <- err
 	})
@@ -209,7 +213,7 @@ func (e Etcd) Describe(ctx context.Context) (*store.Info, error) {
 }
 
 // Drop deletes the etcd if it meets the conditions. The caller must have checked them just before, because a leader of
-// release 0.4.0 cannot.
+// release 0.4.0 deletes the etcd without checking them.
 func (e Etcd) Drop(ctx context.Context, q store.Deletion) error {
 	_, err := Call(ctx, e, store.DropIf, &q)
 	if status.Code(err) == codes.Unimplemented {
@@ -237,21 +241,21 @@ func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.Renewed, error
 
 // keepEachAlive renews each lease with a separate call, up to turnCallsMax at a time.
 func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.Renewed, error) {
-	all := &store.Renewed{TTLs: make([]int64, len(ids))}
+	renewed := &store.Renewed{TTLs: make([]int64, len(ids))}
 	calls, ctx := errgroup.WithContext(ctx)
 	calls.SetLimit(turnCallsMax)
 	for i, id := range ids {
 		calls.Go(func() error {
 			a, err := Call(ctx, e, store.KeepAlive, &pb.LeaseKeepAliveRequest{ID: id})
-			all.TTLs[i] = a.GetTTL()
+			renewed.TTLs[i] = a.GetTTL()
 			if i == 0 {
-				all.ID = a.GetHeader().GetClusterId()
-				all.Revision = a.GetHeader().GetRevision()
+				renewed.ID = a.GetHeader().GetClusterId()
+				renewed.Revision = a.GetHeader().GetRevision()
 			}
 			return err
 		})
 	}
-	return all, calls.Wait()
+	return renewed, calls.Wait()
 }
 
 // Pages reads a range page by page, at the revision of the first page. Only the first page has the correct header and
@@ -297,37 +301,37 @@ func nextPageRequest(q *pb.RangeRequest, page *pb.RangeResponse) *pb.RangeReques
 // between two pages.
 const rangeTries = 4
 
-// Range reads a range of any size. After each page it calls fits with the approximate size so far, and stops if fits
-// returns an error.
-func (e Etcd) Range(ctx context.Context, q *pb.RangeRequest, fits func(bytes int) error) (*pb.RangeResponse, error) {
+// Range reads a range of any size. After each page it calls checkSize with the approximate size so far, and stops if
+// that returns an error.
+func (e Etcd) Range(ctx context.Context, q *pb.RangeRequest, checkSize func(bytes int) error) (*pb.RangeResponse, error) {
 	for range rangeTries {
-		if all, err := e.joinPages(ctx, q, fits); q.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			return all, err
+		if response, err := e.joinPages(ctx, q, checkSize); q.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted) {
+			return response, err
 		}
 	}
 	return nil, status.Error(codes.Unavailable, "compactions follow each other faster than the range can be read")
 }
 
 func (e Etcd) joinPages(
-	ctx context.Context, q *pb.RangeRequest, fits func(int) error,
-) (all *pb.RangeResponse, err error) {
+	ctx context.Context, q *pb.RangeRequest, checkSize func(int) error,
+) (joined *pb.RangeResponse, err error) {
 	bytes := 0
 	err = e.Pages(ctx, q, func(a *pb.RangeResponse) error {
-		if all == nil {
-			all = a
+		if joined == nil {
+			joined = a
 		} else {
-			all.Kvs = append(all.Kvs, a.Kvs...)
-			all.More = a.More
+			joined.Kvs = append(joined.Kvs, a.Kvs...)
+			joined.More = a.More
 		}
 		for _, kv := range a.Kvs {
 			bytes += keyValueBytes + len(kv.GetKey()) + len(kv.GetValue())
 		}
-		return fits(bytes)
+		return checkSize(bytes)
 	})
 	if err != nil {
 		return nil, err
 	}
-	return all, nil
+	return joined, nil
 }
 
 // All returns a request for all keys at a revision. 0 means the current revision.
@@ -343,14 +347,14 @@ func SizeOf(e *mvccpb.Event) int {
 	return keyValueBytes + 2*len(e.Kv.GetKey()) + len(e.Kv.GetValue()) + len(e.PrevKv.GetValue())
 }
 
-// wholeBytesMax is the size at which Events stops in the middle of a revision. One deletion can produce gigabytes of
+// revisionBytesMax is the size at which Events stops in the middle of a revision. One deletion can produce gigabytes of
 // events.
-const wholeBytesMax = 4 << 20
+const revisionBytesMax = 4 << 20
 
-// Events reads the next piece of the history. The piece ends at a revision boundary unless it exceeds wholeBytesMax, in
-// which case Skip is not 0.
+// Events reads the next piece of the history. The piece ends at a revision boundary unless it exceeds revisionBytesMax,
+// in which case Skip is not 0.
 func (e Etcd) Events(ctx context.Context, q store.EventsQuery) (*store.Events, error) {
-	var list []*mvccpb.Event
+	var events []*mvccpb.Event
 	bytes := 0
 	if q.Through == 0 {
 		q.Through = math.MaxInt64
@@ -360,12 +364,12 @@ func (e Etcd) Events(ctx context.Context, q store.EventsQuery) (*store.Events, e
 		if err != nil || a.Compacted != 0 {
 			return a, err
 		}
-		list = append(list, a.List...)
+		events = append(events, a.List...)
 		for _, event := range a.List {
 			bytes += SizeOf(event)
 		}
-		if a.Skip == 0 || bytes > wholeBytesMax {
-			a.List = list
+		if a.Skip == 0 || bytes > revisionBytesMax {
+			a.List = events
 			return a, nil
 		}
 		q.From = a.Next

@@ -23,28 +23,28 @@ const (
 
 // write runs a command that may change data, and returns its response. If the response exceeds the reserved memory, the
 // leader refuses the command. write then waits for more memory and retries.
-func (e Etcd) write(ctx context.Context, run *flotillav1.Run, guess int) (answer []byte, err error) {
-	for need := 0; ctx.Err() == nil; {
-		answer, need, err = e.submitWrite(ctx, run, need, run.SizeVT()+max(need, guess))
-		if need == 0 {
+func (e Etcd) write(ctx context.Context, run *flotillav1.Run, guessedBytes int) (answer []byte, err error) {
+	for neededBytes := 0; ctx.Err() == nil; {
+		answer, neededBytes, err = e.submitWrite(ctx, run, neededBytes, run.SizeVT()+max(neededBytes, guessedBytes))
+		if neededBytes == 0 {
 			return answer, err
 		}
-		if e.room.Accept(need) {
+		if e.room.Accept(neededBytes) {
 			continue
 		}
-		if err := e.room.Await(need); err != nil {
+		if err := e.room.Await(neededBytes); err != nil {
 			return nil, err
 		}
 	}
 	return nil, status.FromContextError(ctx.Err()).Err()
 }
 
-// submitWrite gets a turn and submits a write. expected is the approximate size of the response, if known. A large
-// write first reserves the given number of bytes in the window.
-func (e Etcd) submitWrite(ctx context.Context, run *flotillav1.Run, expected, bytes int) (answer []byte, need int, err error) {
+// submitWrite gets a turn and submits a write. responseBytes is the approximate size of the response, if known. A large
+// write first reserves windowBytes in the admission window of its group.
+func (e Etcd) submitWrite(ctx context.Context, run *flotillav1.Run, responseBytes, windowBytes int) (answer []byte, neededBytes int, err error) {
 	leave := func() {}
-	if bytes > largeWriteBytes && e.Scheduler != nil {
-		leave, err = e.enterWindow(ctx, bytes)
+	if windowBytes > largeWriteBytes && e.Scheduler != nil {
+		leave, err = e.enterWindow(ctx, windowBytes)
 		if err != nil {
 			return nil, 0, ErrOverloaded
 		}
@@ -57,7 +57,7 @@ func (e Etcd) submitWrite(ctx context.Context, run *flotillav1.Run, expected, by
 	if e.room == nil {
 		return e.submit(ctx, turn, run, 0, leave)
 	}
-	return e.submit(ctx, turn, run, max(admit.Small, expected+expected/8), leave)
+	return e.submit(ctx, turn, run, max(admit.Small, responseBytes+responseBytes/8), leave)
 }
 
 func (e Etcd) enterWindow(ctx context.Context, bytes int) (leave func(), err error) {
