@@ -19,7 +19,7 @@ func (f *File) Load(ctx context.Context, e virtual.Etcd, settings store.Settings
 		return nil, err
 	}
 	id := info.ID
-	err = f.parts(ctx, func(part *store.Part) (err error) {
+	err = f.sendParts(ctx, func(part *store.Part) (err error) {
 		part.ID = id
 		info, err = virtual.Call(ctx, e, store.Load, part)
 		return err
@@ -30,7 +30,7 @@ func (f *File) Load(ctx context.Context, e virtual.Etcd, settings store.Settings
 	return info, nil
 }
 
-// abandon removes the etcd of an import that has failed with cause.
+// abandon removes the etcd of an import that has failed. cause is the error of the import.
 func abandon(ctx context.Context, e virtual.Etcd, id uint64, cause error) (*store.Info, error) {
 	info, err := e.Describe(ctx)
 	switch {
@@ -56,8 +56,8 @@ const (
 	entryBytes = 256
 )
 
-// parts sends the content of the file in order.
-func (f *File) parts(ctx context.Context, send func(*store.Part) error) error {
+// sendParts sends the content of the file in parts: first the leases, then the keys, and the revision in the last part.
+func (f *File) sendParts(ctx context.Context, send func(*store.Part) error) error {
 	part, size := &store.Part{Leases: make(map[int64]int64)}, 0
 	makeRoom := func(bytes int) (err error) {
 		bytes += entryBytes

@@ -38,8 +38,8 @@ type File struct {
 	latest map[string]int64
 	// leases maps lease IDs to their time to live.
 	leases map[int64]int64
-	// applied is the index of the last Raft entry that the database contains.
-	applied uint64
+	// appliedIndex is the index of the last Raft entry that the database contains.
+	appliedIndex uint64
 }
 
 // Open reads and checks the file of etcdctl snapshot save, or the file member/snap/db of an etcd that is stopped.
@@ -58,7 +58,7 @@ func Open(ctx context.Context, path string) (*File, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if !f.HasChecksum {
-		f.LaterWrites = laterWrites(ctx, path, f.applied)
+		f.LaterWrites = laterWrites(ctx, path, f.appliedIndex)
 	}
 	return f, nil
 }
@@ -72,8 +72,8 @@ func (f *File) Close() {
 }
 
 const (
-	wanted      = "want a file from etcdctl snapshot save"
-	lockTimeout = 200 * time.Millisecond
+	wantSnapshot = "want a file from etcdctl snapshot save"
+	lockTimeout  = 200 * time.Millisecond
 	// A database's size is a multiple of sectorBytes, so any remainder is the checksum.
 	sectorBytes = 512
 )
@@ -82,9 +82,9 @@ const (
 func (f *File) open(path string, info os.FileInfo) (err error) {
 	switch {
 	case !info.Mode().IsRegular():
-		return errors.New("this is not a regular file: " + wanted)
+		return errors.New("this is not a regular file: " + wantSnapshot)
 	case info.Size() == 0:
-		return errors.New("the file is empty: " + wanted)
+		return errors.New("the file is empty: " + wantSnapshot)
 	}
 	if f.file, err = os.Open(path); err != nil {
 		// Strip the path from the error, because the caller adds it.
@@ -96,25 +96,25 @@ func (f *File) open(path string, info os.FileInfo) (err error) {
 	case errors.Is(err, bolterrors.ErrTimeout):
 		return errors.New("a running etcd has locked the file: stop it, or use etcdctl snapshot save")
 	case errors.Is(err, bolterrors.ErrInvalid):
-		return errors.New("this is not an etcd snapshot: " + wanted + ", not compressed")
+		return errors.New("this is not an etcd snapshot: " + wantSnapshot + ", not compressed")
 	case err != nil:
 		return fmt.Errorf("the file is damaged or cannot be read: %w", err)
 	}
 	var root uint64
-	var used int64
+	var usedBytes int64
 	err = f.lock.View(func(tx *bbolt.Tx) error {
 		root = uint64(tx.Cursor().Bucket().Root())
-		used = tx.Size()
+		usedBytes = tx.Size()
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	if err := f.checkSize(info.Size(), used); err != nil {
+	if err := f.checkSize(info.Size(), usedBytes); err != nil {
 		return err
 	}
 	size := uint64(f.lock.Info().PageSize)
-	f.pages = pages{f.file, size, uint64(used) / size}
+	f.pages = pages{f.file, size, uint64(usedBytes) / size}
 	addBucket := func(name, bucket []byte) error {
 		f.buckets[string(name)] = bucket
 		return nil
@@ -123,24 +123,24 @@ func (f *File) open(path string, info os.FileInfo) (err error) {
 }
 
 // checkSize checks that the file is complete, and verifies its checksum if it has one.
-func (f *File) checkSize(size, used int64) error {
-	rest := size % sectorBytes
+func (f *File) checkSize(size, usedBytes int64) error {
+	trailingBytes := size % sectorBytes
 	switch {
-	case used < 0 || size < used:
-		return fmt.Errorf("the file is incomplete: it has %d of at least %d bytes", size, used)
-	case rest == 0:
+	case usedBytes < 0 || size < usedBytes:
+		return fmt.Errorf("the file is incomplete: it has %d of at least %d bytes", size, usedBytes)
+	case trailingBytes == 0:
 		return nil
-	case rest != sha256.Size:
-		return damaged("it ends with %d bytes that are no checksum", rest)
+	case trailingBytes != sha256.Size:
+		return damaged("it ends with %d bytes that are no checksum", trailingBytes)
 	}
-	sum, stored := sha256.New(), make([]byte, sha256.Size)
-	if _, err := io.CopyN(sum, f.file, size-rest); err != nil {
+	sum, storedSum := sha256.New(), make([]byte, sha256.Size)
+	if _, err := io.CopyN(sum, f.file, size-trailingBytes); err != nil {
 		return err
 	}
-	if _, err := io.ReadFull(f.file, stored); err != nil {
+	if _, err := io.ReadFull(f.file, storedSum); err != nil {
 		return err
 	}
-	if !bytes.Equal(sum.Sum(nil), stored) {
+	if !bytes.Equal(sum.Sum(nil), storedSum) {
 		return damaged("its SHA-256 does not match")
 	}
 	f.HasChecksum = true
@@ -153,7 +153,7 @@ func (f *File) each(bucket []byte, visit visitor) error {
 
 func (f *File) read(ctx context.Context) error {
 	if f.buckets[string(keyBucket)] == nil || f.buckets[string(metaBucket)] == nil {
-		return errors.New("this is the bbolt database of another program: " + wanted)
+		return errors.New("this is the bbolt database of another program: " + wantSnapshot)
 	}
 	f.Revision = 1
 	err := f.eachChange(ctx, func(position int64, kv *mvccpb.KeyValue) error {
@@ -219,7 +219,7 @@ func revisionOf(key []byte) (revision int64, deleted, ok bool) {
 // deletions. It also reads the applied index.
 func (f *File) readMeta(key, value []byte) error {
 	if string(key) == "consistent_index" && len(value) == 8 {
-		f.applied = binary.BigEndian.Uint64(value)
+		f.appliedIndex = binary.BigEndian.Uint64(value)
 	}
 	if !bytes.Equal(key, compactionFinished) && !bytes.Equal(key, compactionScheduled) {
 		return nil

@@ -15,8 +15,8 @@ import (
 //	bucket          root page 8, sequence 8; if the root is 0, a leaf page follows
 type pages struct {
 	file io.ReaderAt
-	// size is the page size in bytes, and count is the number of pages in use.
-	size, count uint64
+	// pageBytes is the page size in bytes, and pageCount is the number of pages in use.
+	pageBytes, pageCount uint64
 }
 
 const (
@@ -56,8 +56,8 @@ type walk struct {
 	pages
 	visit visitor
 	seen  map[uint64]bool
-	// last is the most recently visited key.
-	last []byte
+	// lastKey is the most recently visited key.
+	lastKey []byte
 }
 
 func (p pages) newWalk(visit visitor) *walk {
@@ -65,20 +65,20 @@ func (p pages) newWalk(visit visitor) *walk {
 }
 
 func (w *walk) page(id uint64, depth int) error {
-	if id >= w.count || w.seen[id] || depth > depthMax {
+	if id >= w.pageCount || w.seen[id] || depth > depthMax {
 		return damaged("a link to page %d is wrong", id)
 	}
 	w.seen[id] = true
-	page := make([]byte, w.size)
-	if _, err := w.file.ReadAt(page, int64(id*w.size)); err != nil {
+	page := make([]byte, w.pageBytes)
+	if _, err := w.file.ReadAt(page, int64(id*w.pageBytes)); err != nil {
 		return err
 	}
-	further := uint64(native.Uint32(page[12:]))
-	if native.Uint64(page) != id || further >= w.count-id {
+	overflowPages := uint64(native.Uint32(page[12:]))
+	if native.Uint64(page) != id || overflowPages >= w.pageCount-id {
 		return damaged("page %d has a wrong header", id)
 	}
-	page = append(page, make([]byte, further*w.size)...)
-	if _, err := w.file.ReadAt(page[w.size:], int64((id+1)*w.size)); err != nil {
+	page = append(page, make([]byte, overflowPages*w.pageBytes)...)
+	if _, err := w.file.ReadAt(page[w.pageBytes:], int64((id+1)*w.pageBytes)); err != nil {
 		return err
 	}
 	return w.elements(id, page, depth)
@@ -107,12 +107,12 @@ func (w *walk) elements(id uint64, page []byte, depth int) error {
 }
 
 func (w *walk) entry(id uint64, element []byte) error {
-	key := uint64(native.Uint32(element[4:]))
-	value := key + uint64(native.Uint32(element[8:]))
-	end := value + uint64(native.Uint32(element[12:]))
-	if end > uint64(len(element)) || string(element[key:value]) <= string(w.last) {
+	keyStart := uint64(native.Uint32(element[4:]))
+	valueStart := keyStart + uint64(native.Uint32(element[8:]))
+	end := valueStart + uint64(native.Uint32(element[12:]))
+	if end > uint64(len(element)) || string(element[keyStart:valueStart]) <= string(w.lastKey) {
 		return damaged("page %d has a wrong entry", id)
 	}
-	w.last = element[key:value]
-	return w.visit(element[key:value:value], element[value:end:end])
+	w.lastKey = element[keyStart:valueStart]
+	return w.visit(element[keyStart:valueStart:valueStart], element[valueStart:end:end])
 }

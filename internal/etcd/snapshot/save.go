@@ -41,7 +41,7 @@ func revisionKey(revision, number int64) []byte {
 
 // Save writes the keys and leases of a virtual etcd as of one revision. Earlier revisions count as compacted. It builds
 // the snapshot in a temporary file in dir. If the writer has an Expect method, Save first calls it with the size.
-func Save(ctx context.Context, e virtual.Etcd, dir string, to io.Writer) (err error) {
+func Save(ctx context.Context, e virtual.Etcd, dir string, out io.Writer) (err error) {
 	file, err := os.CreateTemp(dir, "etcd-snapshot-")
 	if err != nil {
 		return err
@@ -57,16 +57,16 @@ func Save(ctx context.Context, e virtual.Etcd, dir string, to io.Writer) (err er
 	}
 	sum := sha256.New()
 	err = db.View(func(tx *bbolt.Tx) error {
-		if w, asks := to.(interface{ Expect(bytes int64) }); asks {
+		if w, ok := out.(interface{ Expect(bytes int64) }); ok {
 			w.Expect(tx.Size() + sha256.Size)
 		}
-		_, err := tx.WriteTo(io.MultiWriter(to, sum))
+		_, err := tx.WriteTo(io.MultiWriter(out, sum))
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	_, err = to.Write(sum.Sum(nil))
+	_, err = out.Write(sum.Sum(nil))
 	return err
 }
 
@@ -111,11 +111,11 @@ func fill(ctx context.Context, e virtual.Etcd, db *bbolt.DB) error {
 // saveLeases saves all current leases, and the leases in ids, which the saved keys refer to. A lease that has expired
 // meanwhile gets a time to live of one second.
 func saveLeases(ctx context.Context, e virtual.Etcd, db *bbolt.DB, ids map[int64]bool) error {
-	all, err := virtual.Call(ctx, e, store.Leases, new(pb.LeaseLeasesRequest))
+	response, err := virtual.Call(ctx, e, store.Leases, new(pb.LeaseLeasesRequest))
 	if err != nil {
 		return err
 	}
-	for _, l := range all.Leases {
+	for _, l := range response.Leases {
 		ids[l.ID] = true
 	}
 	delete(ids, 0)

@@ -112,7 +112,7 @@ func TestLatestVersionsAndRevision(t *testing.T) {
 			f, err := open(t, content)
 			must(t, err)
 			var got []string
-			must(t, f.parts(t.Context(), func(p *store.Part) error {
+			must(t, f.sendParts(t.Context(), func(p *store.Part) error {
 				if len(p.Leases) > 0 {
 					got = append(got, fmt.Sprint(p.Leases))
 				}
@@ -148,7 +148,7 @@ func TestPartsAreBounded(t *testing.T) {
 	f, err := open(t, d.snapshot(t))
 	must(t, err)
 	var gotLeases, gotKeys int
-	must(t, f.parts(t.Context(), func(p *store.Part) error {
+	must(t, f.sendParts(t.Context(), func(p *store.Part) error {
 		gotLeases = gotLeases + len(p.Leases)
 		gotKeys = gotKeys + len(p.Keys)
 		size := len(p.Leases) * entryBytes
@@ -179,8 +179,8 @@ func TestBadFilesNameTheCause(t *testing.T) {
 	flipped := slices.Clone(good)
 	flipped[len(good)/2] ^= 1
 	looped := deepDatabase().dbFile(t)
-	for at := 2 * testPageBytes; at < len(looped); at += testPageBytes {
-		if page := looped[at:]; native.Uint16(page[8:]) == branchPage {
+	for offset := 2 * testPageBytes; offset < len(looped); offset += testPageBytes {
+		if page := looped[offset:]; native.Uint16(page[8:]) == branchPage {
 			// Make the page its own first child.
 			copy(page[headerBytes+8:], page[:8])
 		}
@@ -241,7 +241,7 @@ func TestDamageNeverCrashes(t *testing.T) {
 			refused++
 			continue
 		}
-		must(t, f.parts(t.Context(), func(*store.Part) error { return nil }))
+		must(t, f.sendParts(t.Context(), func(*store.Part) error { return nil }))
 		f.Close()
 	}
 	if refused < files/3 {
@@ -249,19 +249,19 @@ func TestDamageNeverCrashes(t *testing.T) {
 	}
 }
 
-// lossyCluster loses the response to "load". Afterwards it describes the virtual etcd with the field after.
+// lossyCluster loses the response to "load". Afterwards it describes the virtual etcd with infoAfterLoad.
 type lossyCluster struct {
-	after store.Info
-	// fails names another operation whose response is lost.
-	fails  string
-	called []string
+	infoAfterLoad store.Info
+	// failingOp names another operation whose response is lost.
+	failingOp string
+	calls     []string
 }
 
 func (c *lossyCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
-	op, info := string(q.Ops[0].GetRun().Args[2]), c.after
-	c.called = append(c.called, op)
+	op, info := string(q.Ops[0].GetRun().Args[2]), c.infoAfterLoad
+	c.calls = append(c.calls, op)
 	switch op {
-	case "load", c.fails:
+	case "load", c.failingOp:
 		done(nil, errors.New("lost"))
 		return
 	case "create":
@@ -279,14 +279,14 @@ func TestFailedImportRemovesOnlyItsOwnEtcd(t *testing.T) {
 		cluster     lossyCluster
 		calls, want string
 	}{
-		{lossyCluster{after: store.Info{ID: 1, Loading: true}}, "create load describe dropif", "lost"},
-		{lossyCluster{after: store.Info{ID: 2, Loading: true}}, "create load describe", "lost"},
-		{lossyCluster{after: store.Info{ID: 1}}, "create load describe", "<nil>"},
-		{lossyCluster{after: store.Info{ID: 1, Loading: true}, fails: "dropif"}, "create load describe dropif", "flotilla etcd delete a"},
-		{lossyCluster{fails: "create"}, "create", "lost"},
+		{lossyCluster{infoAfterLoad: store.Info{ID: 1, Loading: true}}, "create load describe dropif", "lost"},
+		{lossyCluster{infoAfterLoad: store.Info{ID: 2, Loading: true}}, "create load describe", "lost"},
+		{lossyCluster{infoAfterLoad: store.Info{ID: 1}}, "create load describe", "<nil>"},
+		{lossyCluster{infoAfterLoad: store.Info{ID: 1, Loading: true}, failingOp: "dropif"}, "create load describe dropif", "flotilla etcd delete a"},
+		{lossyCluster{failingOp: "create"}, "create", "lost"},
 	} {
 		_, err := f.Load(context.Background(), virtual.Etcd{Cluster: &c.cluster, Name: "a"}, store.Settings{})
-		if calls := strings.Join(c.cluster.called, " "); calls != c.calls || !strings.Contains(fmt.Sprint(err), c.want) {
+		if calls := strings.Join(c.cluster.calls, " "); calls != c.calls || !strings.Contains(fmt.Sprint(err), c.want) {
 			t.Errorf("%s: %v; want %s: %s", calls, err, c.calls, c.want)
 		}
 	}

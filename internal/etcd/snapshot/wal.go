@@ -13,8 +13,8 @@ import (
 )
 
 // etcd acknowledges a write once it is in the write-ahead log, and stores it in member/snap/db a moment later. The log
-// is a series of files in member/wal. Each has frames: a little-endian word of 8 bytes whose lower 7 bytes are the size
-// of a record, then the record, and padding to a multiple of 8 bytes.
+// is a series of files in member/wal. Each file is a series of frames. A frame is a little-endian word of 8 bytes whose
+// lower 7 bytes are the size of a record, then the record, and padding to a multiple of 8 bytes.
 
 // These are the numbers of the protobuf fields in a record, in the Raft entry that it holds, and in the entry's request.
 const (
@@ -35,7 +35,7 @@ const (
 
 // laterWrites counts the writes after the applied index, in the log of the database at path. It ignores what it cannot
 // read, so the result is 0 for a database that was copied without its log.
-func laterWrites(ctx context.Context, path string, applied uint64) (n int) {
+func laterWrites(ctx context.Context, path string, appliedIndex uint64) (n int) {
 	path, err := filepath.Abs(path)
 	if err != nil || filepath.Base(filepath.Dir(path)) != "snap" {
 		return 0
@@ -47,7 +47,7 @@ func laterWrites(ctx context.Context, path string, applied uint64) (n int) {
 	})
 	for _, f := range files[max(len(files)-logFilesRead, 0):] {
 		if log, err := os.Open(filepath.Join(dir, f.Name())); err == nil {
-			n += countWrites(ctx, bufio.NewReader(log), applied)
+			n += countWrites(ctx, bufio.NewReader(log), appliedIndex)
 			_ = log.Close()
 		}
 	}
@@ -55,7 +55,7 @@ func laterWrites(ctx context.Context, path string, applied uint64) (n int) {
 }
 
 // countWrites is laterWrites for one file. It stops at the first frame that is empty or incomplete.
-func countWrites(ctx context.Context, log io.Reader, applied uint64) (n int) {
+func countWrites(ctx context.Context, log io.Reader, appliedIndex uint64) (n int) {
 	var word uint64
 	for ctx.Err() == nil && binary.Read(log, binary.LittleEndian, &word) == nil {
 		size := word & (1<<56 - 1)
@@ -66,16 +66,16 @@ func countWrites(ctx context.Context, log io.Reader, applied uint64) (n int) {
 		if _, err := io.ReadFull(log, frame); err != nil {
 			break
 		}
-		if isWriteAfter(frame[:size], applied) {
+		if isWriteAfter(frame[:size], appliedIndex) {
 			n++
 		}
 	}
 	return n
 }
 
-func isWriteAfter(record message, applied uint64) bool {
+func isWriteAfter(record message, appliedIndex uint64) bool {
 	entry := record.inner(recordData)
-	if record.number(recordType) != entryRecord || entry.number(entryType) != 0 || entry.number(entryIndex) <= applied {
+	if record.number(recordType) != entryRecord || entry.number(entryType) != 0 || entry.number(entryIndex) <= appliedIndex {
 		return false
 	}
 	request := entry.inner(entryData)
