@@ -59,11 +59,11 @@ func benchmark(b *testing.B, prepare func(*Repository, []byte) func()) {
 			data := pairs(256 << 20)
 			b.SetBytes(int64(len(data)))
 			run := prepare(r, data)
-			before := cpu()
+			cpuBefore := cpuTime()
 			for b.Loop() {
 				run()
 			}
-			b.ReportMetric((cpu()-before).Seconds()/float64(b.N)/float64(len(data))*1e9, "cpu-s/GB")
+			b.ReportMetric((cpuTime()-cpuBefore).Seconds()/float64(b.N)/float64(len(data))*1e9, "cpu-s/GB")
 		})
 	}
 }
@@ -81,7 +81,7 @@ func pairs(n int) []byte {
 	return data[:n]
 }
 
-func cpu() time.Duration {
+func cpuTime() time.Duration {
 	var u syscall.Rusage
 	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u)
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())

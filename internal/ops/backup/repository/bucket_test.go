@@ -87,7 +87,7 @@ func (s *s3Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !strings.HasPrefix(r.Host, "safe.") {
 		key = strings.TrimPrefix(key, "safe/")
 	}
-	found, exists := s.objects[key]
+	object, exists := s.objects[key]
 	switch {
 	case r.Method == http.MethodPut:
 		if exists && r.Header.Get("If-None-Match") == "*" {
@@ -107,8 +107,8 @@ func (s *s3Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case !exists:
 		refuseS3(w, http.StatusNotFound, "NoSuchKey")
 	default:
-		w.Header().Set("Last-Modified", found.LastModified.Format(http.TimeFormat))
-		_, _ = w.Write(found.data)
+		w.Header().Set("Last-Modified", object.LastModified.Format(http.TimeFormat))
+		_, _ = w.Write(object.data)
 	}
 }
 
@@ -248,8 +248,8 @@ func TestBucketInTheHostName(t *testing.T) {
 
 // TestRisks checks that Risks reports exactly the lifecycle rules that would remove files that backups need.
 func TestRisks(t *testing.T) {
-	rule := func(status, filter, does string) string {
-		return "<Rule><ID>old</ID><Status>" + status + "</Status>" + filter + does + "</Rule>"
+	rule := func(status, filter, action string) string {
+		return "<Rule><ID>old</ID><Status>" + status + "</Status>" + filter + action + "</Rule>"
 	}
 	const expire = "<Expiration><Days>30</Days></Expiration>"
 	for rules, want := range map[string]string{
@@ -282,14 +282,14 @@ func TestRisks(t *testing.T) {
 
 // TestRootsIfNone checks that HTTPS works in a container that has no system certificates.
 func TestRootsIfNone(t *testing.T) {
-	for _, none := range []*x509.CertPool{nil, x509.NewCertPool()} {
-		if roots := rootsIfNone(none); roots.Equal(x509.NewCertPool()) {
+	for _, emptyPool := range []*x509.CertPool{nil, x509.NewCertPool()} {
+		if roots := rootsIfNone(emptyPool); roots.Equal(x509.NewCertPool()) {
 			t.Error("there are no certificates")
 		}
 	}
 	system := x509.NewCertPool()
 	system.AddCert(startS3(t).Certificate())
 	if rootsIfNone(system) != system {
-		t.Error("the system's certificates do not count")
+		t.Error("the system's certificates are not used")
 	}
 }

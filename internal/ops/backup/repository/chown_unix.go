@@ -8,7 +8,8 @@ import (
 )
 
 // giveToOwner transfers a file created by root to the user who created the repository. Files are readable only by their
-// owner. Without this, the old primary's archive could not see that "sudo flotilla take-over" has replaced it.
+// owner. Without this, the old primary's archive could not read the file in which "sudo flotilla take-over" records
+// that a standby has replaced the primary.
 func (d dir) giveToOwner(f *os.File) {
 	if os.Geteuid() != 0 {
 		return

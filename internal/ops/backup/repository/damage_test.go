@@ -45,26 +45,26 @@ func TestEachDamageIsFound(t *testing.T) {
 		if err := check(t, r, b, data); err != nil {
 			t.Fatal(err)
 		}
-		damages := map[string]func(path string, was []byte) []byte{
-			"changed": func(_ string, was []byte) []byte { was[len(was)/2] ^= 1; return was },
-			"cut":     func(_ string, was []byte) []byte { return was[:len(was)-1] },
+		damages := map[string]func(path string, original []byte) []byte{
+			"changed": func(_ string, original []byte) []byte { original[len(original)/2] ^= 1; return original },
+			"cut":     func(_ string, original []byte) []byte { return original[:len(original)-1] },
 			"empty":   func(string, []byte) []byte { return nil },
-			"longer":  func(_ string, was []byte) []byte { return append(was, 0) },
-			"swapped": func(path string, was []byte) []byte {
+			"longer":  func(_ string, original []byte) []byte { return append(original, 0) },
+			"swapped": func(path string, original []byte) []byte {
 				for other, f := range m.files {
 					if other != path && strings.HasPrefix(other, path[:6]) {
 						return f.data
 					}
 				}
-				return was
+				return original
 			},
 		}
-		seen := 0
+		damagedFiles := 0
 		for path, f := range m.files {
 			if path == formatFile {
 				continue
 			}
-			seen++
+			damagedFiles++
 			for name, damage := range damages {
 				m.files[path] = memoryFile{data: damage(path, bytes.Clone(f.data))}
 				if err := check(t, r, b, data); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), path) {
@@ -77,8 +77,8 @@ func TestEachDamageIsFound(t *testing.T) {
 			}
 			m.files[path] = f
 		}
-		if seen != 4 {
-			t.Errorf("damaged %d files, want 2 pieces and 2 records", seen)
+		if damagedFiles != 4 {
+			t.Errorf("damaged %d files, want 2 pieces and 2 records", damagedFiles)
 		}
 	})
 }
@@ -88,8 +88,8 @@ func TestVerifyTellsWhichBackupsAreWhole(t *testing.T) {
 		m := newMemory()
 		r := openMemory(t, m, key)
 		unlock := lockFor(t, r)
-		shared, own := write(t, r, content(1, 1000)), write(t, r, content(2, 1000))
-		save(t, r, "both", []Stream{shared, own})
+		shared, unshared := write(t, r, content(1, 1000)), write(t, r, content(2, 1000))
+		save(t, r, "both", []Stream{shared, unshared})
 		save(t, r, "shared", []Stream{shared})
 		save(t, r, "damaged", []Stream{shared})
 		unlock()
@@ -110,8 +110,8 @@ func TestVerifyTellsWhichBackupsAreWhole(t *testing.T) {
 		if got := verify(); !maps.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
-		delete(m.files, own.Pieces[0])
-		want["both"] = "memory/" + own.Pieces[0] + ": missing"
+		delete(m.files, unshared.Pieces[0])
+		want["both"] = "memory/" + unshared.Pieces[0] + ": missing"
 		if got := verify(); !maps.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
@@ -126,13 +126,13 @@ func TestVerifyTellsWhichBackupsAreWhole(t *testing.T) {
 func TestADamagedFormatIsRefused(t *testing.T) {
 	m := newMemory()
 	openMemory(t, m, testKey)
-	was := m.files[formatFile]
-	for i := range was.data {
-		damaged := bytes.Clone(was.data)
+	original := m.files[formatFile]
+	for i := range original.data {
+		damaged := bytes.Clone(original.data)
 		damaged[i] ^= 1
 		m.files[formatFile] = memoryFile{data: damaged}
 		if _, err := openIn(t.Context(), m, "memory", Options{Key: testKey}, true); err == nil {
-			t.Fatalf("byte %d changed, and nobody noticed", i)
+			t.Fatalf("byte %d changed, but the repository opened without an error", i)
 		}
 		if !bytes.Equal(m.files[formatFile].data, damaged) {
 			t.Fatal("the file was replaced")
@@ -160,22 +160,22 @@ func FuzzDamage(f *testing.F) {
 	f.Add(uint8(2), uint16(9), []byte("\x28\xb5\x2f\xfd\x00\x00\x01\x00\x00"))
 	m := newMemory()
 	r, b, data := storeBackup(f, m, nil)
-	sealed := newMemory()
-	secret, bs, _ := storeBackup(f, sealed, testKey)
-	paths, sealedPaths := m.paths(), sealed.paths()
-	f.Fuzz(func(t *testing.T, which uint8, at uint16, with []byte) {
+	encryptedStore := newMemory()
+	encryptedRepo, encryptedBackup, _ := storeBackup(f, encryptedStore, testKey)
+	paths, encryptedPaths := m.paths(), encryptedStore.paths()
+	f.Fuzz(func(t *testing.T, fileIndex uint8, offset uint16, tail []byte) {
 		replace := func(m *memory, paths []string, r *Repository, b backup) {
-			path := paths[int(which)%len(paths)]
-			was := m.files[path]
-			defer func() { m.files[path] = was }()
-			start := int(at) % (len(was.data) + 1)
-			m.files[path] = memoryFile{data: append(bytes.Clone(was.data[:start]), with...)}
+			path := paths[int(fileIndex)%len(paths)]
+			original := m.files[path]
+			defer func() { m.files[path] = original }()
+			start := int(offset) % (len(original.data) + 1)
+			m.files[path] = memoryFile{data: append(bytes.Clone(original.data[:start]), tail...)}
 			_ = check(t, r, b, data)
 			_, _ = openIn(t.Context(), m, "memory", Options{Key: testKey}, false)
 			_, _ = openIn(t.Context(), m, "memory", Options{}, false)
 		}
 		replace(m, paths, r, b)
-		replace(sealed, sealedPaths, secret, bs)
+		replace(encryptedStore, encryptedPaths, encryptedRepo, encryptedBackup)
 	})
 }
 

@@ -26,8 +26,8 @@ const (
 	privateDir  os.FileMode = 0o700
 )
 
-// incomplete is the folder of files that are being written.
-const incomplete = "incomplete"
+// incompleteFolder is the folder of files that are being written.
+const incompleteFolder = "incomplete"
 
 // dir keeps files in a directory. The directory stays open, so that nothing is written to the
 // mount point if a share is unmounted meanwhile.
@@ -50,7 +50,7 @@ func openDir(name string, create bool) (files, string, error) {
 		return nil, "", fmt.Errorf("%s: %w: no such directory", name, ErrNoRepository)
 	}
 	if err != nil {
-		return nil, "", fmt.Errorf("%s: %w", name, cause(err))
+		return nil, "", fmt.Errorf("%s: %w", name, withoutPath(err))
 	}
 	return dir{root, new(sync.Map), (*os.File).Sync}, name, nil
 }
@@ -68,10 +68,10 @@ func (d dir) put(ctx context.Context, name string, data []byte, replace bool) er
 		return err
 	}
 	folder := path.Dir(name)
-	if err := errors.Join(d.makeFolder(incomplete), d.makeFolder(folder)); err != nil {
-		return cause(err)
+	if err := errors.Join(d.makeFolder(incompleteFolder), d.makeFolder(folder)); err != nil {
+		return withoutPath(err)
 	}
-	temp := path.Join(incomplete, randomHex(16))
+	temp := path.Join(incompleteFolder, randomHex(16))
 	err := d.write(temp, data)
 	if err == nil {
 		err = d.rename(temp, name, replace)
@@ -79,10 +79,10 @@ func (d dir) put(ctx context.Context, name string, data []byte, replace bool) er
 	// The temporary file remains after a link or a failure.
 	_ = d.root.Remove(temp)
 	if err != nil && !errors.Is(err, ErrExists) {
-		return cause(err)
+		return withoutPath(err)
 	}
 	if err := d.sync(folder); err != nil {
-		return cause(err)
+		return withoutPath(err)
 	}
 	// err may be ErrExists. The folder is synced in that case too, because the caller may rely on the existing file.
 	return err
@@ -120,31 +120,32 @@ func (d dir) rename(temp, name string, replace bool) error {
 // makeFolder durably creates a folder and its parents. It also syncs the entry of an existing folder, because the
 // process that created it may not have done so.
 func (d dir) makeFolder(folder string) error {
-	_, missing := d.root.Stat(folder)
-	if _, synced := d.synced.Load(folder); missing == nil && synced || folder == "." {
+	_, statErr := d.root.Stat(folder)
+	if _, synced := d.synced.Load(folder); statErr == nil && synced || folder == "." {
 		return nil
 	}
 	parent := path.Dir(folder)
 	if err := d.makeFolder(parent); err != nil {
 		return err
 	}
-	if missing != nil {
+	if statErr != nil {
 		if err := d.root.Mkdir(folder, privateDir); err != nil && !errors.Is(err, fs.ErrExist) {
-			return cause(err)
+			return withoutPath(err)
 		}
 	}
 	if err := d.sync(parent); err != nil {
-		return cause(err)
+		return withoutPath(err)
 	}
 	d.synced.Store(folder, true)
 	return nil
 }
 
+// confirm makes a folder and the names in it durable.
 func (d dir) confirm(folder string) error {
 	if err := d.makeFolder(folder); err != nil {
 		return err
 	}
-	return cause(d.sync(folder))
+	return withoutPath(d.sync(folder))
 }
 
 // sync makes the names in a folder durable.
@@ -170,19 +171,19 @@ func (d dir) get(ctx context.Context, name string, limit int64) ([]byte, error) 
 		return nil, ErrMissing
 	}
 	if err != nil {
-		return nil, cause(err)
+		return nil, withoutPath(err)
 	}
 	defer f.Close()
 	info, err := f.Stat()
 	if err != nil {
-		return nil, cause(err)
+		return nil, withoutPath(err)
 	}
 	if !info.Mode().IsRegular() || info.Size() > limit {
 		return nil, ErrDamaged
 	}
 	data := make([]byte, info.Size())
 	_, err = io.ReadFull(f, data)
-	return data, cause(err)
+	return data, withoutPath(err)
 }
 
 func (d dir) list(ctx context.Context, folder, after string) iter.Seq2[file, error] {
@@ -213,23 +214,23 @@ func (d dir) list(ctx context.Context, folder, after string) iter.Seq2[file, err
 			return nil
 		})
 		if err != nil {
-			yield(file{}, cause(err))
+			yield(file{}, withoutPath(err))
 		}
 	}
 }
 
 func (d dir) remove(_ context.Context, name string) error {
 	if err := d.root.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return cause(err)
+		return withoutPath(err)
 	}
 	return nil
 }
 
 func (d dir) close() error { return d.root.Close() }
 
-// cause removes the path from an error of the operating system: the caller names the file that
+// withoutPath removes the path from an error of the operating system: the caller names the file that
 // matters, not a temporary one.
-func cause(err error) error {
+func withoutPath(err error) error {
 	if e := (*fs.PathError)(nil); errors.As(err, &e) {
 		return e.Err
 	}

@@ -28,12 +28,12 @@ var (
 // methods are safe for concurrent use. The caller adds the path to errors.
 type files interface {
 	// put stores a file atomically and durably. If replace is false and the file exists, it returns ErrExists. It does
-	// not retain data.
+	// not retain the slice data.
 	put(ctx context.Context, path string, data []byte, replace bool) error
 	// get returns the content of a file, ErrMissing, or ErrDamaged if it has more than limit bytes.
 	get(ctx context.Context, path string, limit int64) ([]byte, error)
-	// list yields all files below a folder, or in the whole repository if folder is empty. It may skip files with path
-	// <= after.
+	// list yields all files below a folder, or in the whole repository if folder is empty. It may skip files whose path
+	// sorts at or before the argument after.
 	list(ctx context.Context, folder, after string) iter.Seq2[file, error]
 	// confirm makes the files in a folder durable. The process that stored them may have failed before it synced them.
 	confirm(folder string) error
@@ -79,7 +79,7 @@ func dirName(dest string) (string, error) {
 	return strings.TrimPrefix(dest, "file:"), nil
 }
 
-// Place returns what Repository.String does for a destination, without opening it.
+// Place returns the name that Repository.String would return for a destination, without opening it.
 func Place(dest string) (string, error) {
 	if strings.HasPrefix(dest, "s3://") {
 		place, err := parseBucket(dest)

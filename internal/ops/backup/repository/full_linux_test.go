@@ -37,8 +37,8 @@ func TestAFullDisk(t *testing.T) {
 	if !errors.Is(err, syscall.ENOSPC) || !strings.Contains(err.Error(), dir+"/pieces/") {
 		t.Errorf("error %v, want one that names the file and the reason", err)
 	}
-	if left, err := os.ReadDir(filepath.Join(dir, incomplete)); err != nil || len(left) > 0 {
-		t.Errorf("half files were left: %v, %v", left, err)
+	if leftovers, err := os.ReadDir(filepath.Join(dir, incompleteFolder)); err != nil || len(leftovers) > 0 {
+		t.Errorf("incomplete files were left: %v, %v", leftovers, err)
 	}
 	unlock()
 	if freed, err := r.Sweep(t.Context()); err != nil || freed < 1<<20 {

@@ -21,8 +21,8 @@ const (
 
 // The folders of pieces, and the patterns of the file names that this package creates. Sweep removes no other files.
 const (
-	pieces = "pieces"
-	lists  = "lists"
+	piecesFolder = "pieces"
+	listsFolder  = "lists"
 )
 
 var (
@@ -43,10 +43,10 @@ func nameOf(path string) string {
 // loadIndex lists the existing pieces. It ignores empty files, which some file systems leave after a power failure.
 func (r *Repository) loadIndex(ctx context.Context) (map[string]pieceState, error) {
 	known := make(map[string]pieceState)
-	for _, folder := range []string{pieces, lists} {
+	for _, folder := range []string{piecesFolder, listsFolder} {
 		for f, err := range r.files.list(ctx, folder, "") {
 			if err != nil {
-				return nil, r.failed(folder, err)
+				return nil, r.fileError(folder, err)
 			}
 			if f.bytes > 0 && isPiece(f.path) {
 				known[f.path] = preexisting
@@ -56,24 +56,24 @@ func (r *Repository) loadIndex(ctx context.Context) (map[string]pieceState, erro
 	return known, nil
 }
 
-// claim returns the path for a piece of a stream, and whether that file already exists. If reuse is disabled or own is
-// true, the path ends in the stream's suffix, so no other process ever uses it.
-func (r *Repository) claim(folder, name, suffix string, own bool) (path string, there bool) {
+// claim returns the path for a piece of a stream, and whether that file already exists. If reuse is disabled or
+// unshared is true, the path ends in the stream's suffix, so no other process ever uses it.
+func (r *Repository) claim(folder, name, suffix string, unshared bool) (path string, exists bool) {
 	path = folder + "/" + name[:2] + "/" + name[2:]
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.reuse || own {
+	if !r.reuse || unshared {
 		return path + "-" + suffix, false
 	}
 	state, found := r.known[path]
-	there = found && state != beingStored
-	if there {
+	exists = found && state != beingStored
+	if exists {
 		r.known[path] = inUse
 	} else {
 		// If two streams claim the same piece, both store it, because either may fail.
 		r.known[path] = beingStored
 	}
-	return path, there
+	return path, exists
 }
 
 // confirm makes a preexisting piece durable.
@@ -86,7 +86,7 @@ func (r *Repository) confirm(file string) error {
 		return nil
 	}
 	if err := r.files.confirm(folder); err != nil {
-		return r.failed(file, err)
+		return r.fileError(file, err)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

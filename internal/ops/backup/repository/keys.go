@@ -25,10 +25,10 @@ const sealBytes = 12 + 16
 
 // keys are derived from the user's key. The zero value does not encrypt.
 type keys struct {
-	data  cipher.AEAD
-	names []byte
-	split []byte
-	check string
+	dataCipher cipher.AEAD
+	nameKey    []byte
+	splitKey   []byte
+	check      string
 }
 
 // newKeys derives the keys of a new repository from a key file. It uses only the visible text, so that the key still
@@ -69,46 +69,46 @@ func checkKeyBytes(n int) error {
 
 func deriveKeys(key, salt string) (keys, error) {
 	var errs []error
-	derive := func(use string) []byte {
-		derived, err := hkdf.Key(sha256.New, []byte(key), []byte(salt), "flotilla backup "+use, sha256.Size)
+	derive := func(purpose string) []byte {
+		derived, err := hkdf.Key(sha256.New, []byte(key), []byte(salt), "flotilla backup "+purpose, sha256.Size)
 		errs = append(errs, err)
 		return derived
 	}
-	k := keys{names: derive("names"), split: derive("split"), check: hex.EncodeToString(derive("check"))}
+	k := keys{nameKey: derive("names"), splitKey: derive("split"), check: hex.EncodeToString(derive("check"))}
 	block, err := aes.NewCipher(derive("data"))
 	err = errors.Join(append(errs, err)...)
 	if err != nil {
 		return keys{}, err
 	}
-	k.data, err = cipher.NewGCMWithRandomNonce(block)
+	k.dataCipher, err = cipher.NewGCMWithRandomNonce(block)
 	return k, err
 }
 
 // name returns the name of a piece, 64 hex digits.
 func (k keys) name(content []byte) string {
-	if k.names == nil {
+	if k.nameKey == nil {
 		sum := sha256.Sum256(content)
 		return hex.EncodeToString(sum[:])
 	}
-	mac := hmac.New(sha256.New, k.names)
+	mac := hmac.New(sha256.New, k.nameKey)
 	mac.Write(content)
 	return hex.EncodeToString(mac.Sum(nil))
 }
 
 // seal encrypts a file. It may reuse the memory of data.
 func (k keys) seal(path string, data []byte) []byte {
-	if k.data == nil {
+	if k.dataCipher == nil {
 		return data
 	}
-	return k.data.Seal(data[:0], nil, data, []byte(path))
+	return k.dataCipher.Seal(data[:0], nil, data, []byte(path))
 }
 
 // open decrypts a file. It reuses the memory of data.
 func (k keys) open(path string, data []byte) ([]byte, error) {
-	if k.data == nil {
+	if k.dataCipher == nil {
 		return data, nil
 	}
-	data, err := k.data.Open(data[:0], nil, data, []byte(path))
+	data, err := k.dataCipher.Open(data[:0], nil, data, []byte(path))
 	if err != nil {
 		return nil, ErrDamaged
 	}
@@ -119,7 +119,7 @@ func (k keys) open(path string, data []byte) ([]byte, error) {
 func (k keys) gear() *[256]uint64 {
 	var table [256]uint64
 	for i := range table {
-		mac := hmac.New(sha256.New, k.split)
+		mac := hmac.New(sha256.New, k.splitKey)
 		mac.Write([]byte{byte(i)})
 		table[i] = binary.BigEndian.Uint64(mac.Sum(nil))
 	}

@@ -19,56 +19,57 @@ import (
 var ErrInUse = errors.New("in use")
 
 const (
-	locks = "locks"
-	// backups is the purpose of the main lock, whose holder may reuse and remove existing pieces.
-	backups = "backup"
+	locksFolder = "locks"
+	// backupPurpose is the purpose of the backup lock. That is the main lock, whose holder may reuse and remove
+	// existing pieces.
+	backupPurpose = "backup"
 )
 
 // A lock is a file that its holder rewrites periodically. Expiry is judged only by modification times, which all come
 // from the server's clock. If the holder is on the same machine, its process is also checked directly.
 const (
-	// lockLife is how long after its last refresh the backup lock expires.
-	lockLife = 3 * time.Minute
-	// lockLifeOther is the lifetime of all other locks.
-	lockLifeOther = time.Minute
-	// refreshesPerLife is how many times a lock is refreshed within its lifetime.
-	refreshesPerLife = 9
+	// backupLockLifetime is how long after its last refresh the backup lock expires.
+	backupLockLifetime = 3 * time.Minute
+	// otherLockLifetime is the lifetime of all other locks.
+	otherLockLifetime = time.Minute
+	// refreshesPerLifetime is how many times a lock is refreshed within its lifetime.
+	refreshesPerLifetime = 9
 	// lockTries limits the attempts to get a lock. Two processes that start at once see each other's file, and both
 	// retry.
 	lockTries = 3
 	// lockPause is the average delay between attempts.
 	lockPause = time.Second
-	// unlockTime is the timeout for removing a lock.
-	unlockTime = 10 * time.Second
+	// unlockTimeout is the timeout for removing a lock.
+	unlockTimeout = 10 * time.Second
 )
 
 // lock is a lock that this process holds.
 type lock struct {
-	purpose string
-	path    string
-	data    []byte
-	life    time.Duration
-	// since is the Unix time at which the last successful refresh started. It uses the wall clock, because the
+	purpose  string
+	path     string
+	data     []byte
+	lifetime time.Duration
+	// refreshedAt is the Unix time at which the last successful refresh started. It uses the wall clock, because the
 	// monotonic clock stops while a machine is suspended.
-	since atomic.Int64
-	// failed is the error of the last refresh, or nil.
-	failed atomic.Pointer[error]
-	// held is canceled once another process may have taken the lock.
-	held context.Context
-	lose context.CancelFunc
-	stop context.CancelFunc
-	// ended is closed when refreshing has stopped.
-	ended chan struct{}
+	refreshedAt atomic.Int64
+	// refreshErr is the error of the last refresh, or nil.
+	refreshErr atomic.Pointer[error]
+	// heldCtx is canceled once another process may have taken the lock.
+	heldCtx        context.Context
+	markLost       context.CancelFunc
+	stopRefreshing context.CancelFunc
+	// refreshDone is closed when refreshing has stopped.
+	refreshDone chan struct{}
 }
 
-func (l *lock) refreshEvery() time.Duration { return l.life / refreshesPerLife }
+func (l *lock) refreshEvery() time.Duration { return l.lifetime / refreshesPerLifetime }
 
 // safePeriod returns how long the holder may rely on the lock without a refresh. The rest of the lifetime lets its
 // requests in flight finish.
-func (l *lock) safePeriod() time.Duration { return l.life - 2*l.refreshEvery() }
+func (l *lock) safePeriod() time.Duration { return l.lifetime - 2*l.refreshEvery() }
 
 func (l *lock) isLost() bool {
-	return l.held.Err() != nil || time.Now().Unix()-l.since.Load() > int64(l.safePeriod()/time.Second)
+	return l.heldCtx.Err() != nil || time.Now().Unix()-l.refreshedAt.Load() > int64(l.safePeriod()/time.Second)
 }
 
 // holder is the content of a lock.
@@ -76,24 +77,25 @@ type holder struct {
 	Host  string    `json:"host"`
 	PID   int       `json:"pid"`
 	Since time.Time `json:"since"`
-	// Life is the lock's lifetime in seconds. 0 means lockLife.
+	// Life is the lock's lifetime in seconds. 0 means backupLockLifetime.
 	Life int `json:"life,omitempty"`
-	// Process is the result of processName.
+	// Process identifies the holder's process, so that others on its machine can tell whether it has exited. See
+	// processName.
 	Process string `json:"process,omitempty"`
 }
 
-func (h holder) life() time.Duration {
+func (h holder) lifetime() time.Duration {
 	if h.Life <= 0 {
-		return lockLife
+		return backupLockLifetime
 	}
-	return min(time.Duration(h.Life)*time.Second, lockLife)
+	return min(time.Duration(h.Life)*time.Second, backupLockLifetime)
 }
 
 // Lock acquires the backup lock. If another process holds it, Lock returns ErrInUse with that process's host and ID.
 // The lock of a killed process expires after 3 minutes, or at once if the process ran on this machine. Records must be
 // saved before unlock is called.
 func (r *Repository) Lock(ctx context.Context) (unlock func(), err error) {
-	unlock, err = r.LockAs(ctx, backups, nil)
+	unlock, err = r.LockAs(ctx, backupPurpose, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -107,34 +109,34 @@ func (r *Repository) Lock(ctx context.Context) (unlock func(), err error) {
 }
 
 // LockAs acquires the lock for a purpose, such as running an archive. Locks for different purposes are independent. If
-// another process seems to hold the lock, LockAs calls waits, unless that is nil. It then waits for the lock to expire,
-// which takes at most a minute. If the holder refreshes the lock meanwhile, LockAs returns ErrInUse.
-func (r *Repository) LockAs(ctx context.Context, purpose string, waits func(error)) (unlock func(), err error) {
+// another process seems to hold the lock, LockAs calls onWait, unless that is nil. It then waits for the lock to
+// expire, which takes at most a minute. If the holder refreshes the lock meanwhile, LockAs returns ErrInUse.
+func (r *Repository) LockAs(ctx context.Context, purpose string, onWait func(error)) (unlock func(), err error) {
 	if !namePattern.MatchString(purpose) {
 		return nil, fmt.Errorf("purpose of a lock %.140q: want letters and digits", purpose)
 	}
 	l, err := r.tryLock(ctx, purpose)
-	// found is the holder's lock file as first seen.
-	var found file
+	// holderFile is the holder's lock file as first seen.
+	var holderFile file
 	for try := 1; ; {
 		var other *inUseError
 		if !errors.As(err, &other) {
 			break
 		}
-		same := other.lock.path == found.path
-		if same && other.lock.modified.After(found.modified) {
+		isSameHolder := other.lock.path == holderFile.path
+		if isSameHolder && other.lock.modified.After(holderFile.modified) {
 			// The holder has refreshed the lock, so it is alive.
 			return nil, err
 		}
-		if !same || purpose == backups {
+		if !isSameHolder || purpose == backupPurpose {
 			try++
 			if try > lockTries {
 				return nil, err
 			}
-			found = other.lock
-			if waits != nil {
-				waits(err)
-				waits = nil
+			holderFile = other.lock
+			if onWait != nil {
+				onWait(err)
+				onWait = nil
 			}
 		}
 		if err := tick.Sleep(ctx, rand.N(2*lockPause)); err != nil {
@@ -153,31 +155,31 @@ func (r *Repository) LockAs(ctx context.Context, purpose string, waits func(erro
 
 func (r *Repository) tryLock(ctx context.Context, purpose string) (*lock, error) {
 	host, _ := os.Hostname()
-	l := &lock{purpose: purpose, path: path.Join(locks, purpose, randomHex(16)), life: lockLifeOther, ended: make(chan struct{})}
-	if purpose == backups {
-		l.life = lockLife
+	l := &lock{purpose: purpose, path: path.Join(locksFolder, purpose, randomHex(16)), lifetime: otherLockLifetime, refreshDone: make(chan struct{})}
+	if purpose == backupPurpose {
+		l.lifetime = backupLockLifetime
 	}
 	text, err := encodeText(l.path, holder{Host: host, PID: os.Getpid(), Since: time.Now().UTC().Truncate(time.Second),
-		Life: int(l.life / time.Second), Process: processName()})
+		Life: int(l.lifetime / time.Second), Process: processName()})
 	if err != nil {
 		return nil, err
 	}
 	l.data = r.keys.seal(l.path, text)
-	l.held, l.lose = context.WithCancel(context.WithoutCancel(ctx))
+	l.heldCtx, l.markLost = context.WithCancel(context.WithoutCancel(ctx))
 	if err := r.touch(ctx, l, l.safePeriod()); err != nil {
-		l.lose()
+		l.markLost()
 		// The file may have been written despite the error.
 		r.drop(ctx, l)
-		return nil, r.failed(l.path, err)
+		return nil, r.fileError(l.path, err)
 	}
 	if err := r.findOther(ctx, l); err != nil {
-		l.lose()
+		l.markLost()
 		r.drop(ctx, l)
 		return nil, err
 	}
-	var refreshing context.Context
-	refreshing, l.stop = context.WithCancel(context.WithoutCancel(ctx))
-	go r.refresh(refreshing, l)
+	var refreshCtx context.Context
+	refreshCtx, l.stopRefreshing = context.WithCancel(context.WithoutCancel(ctx))
+	go r.refresh(refreshCtx, l)
 	return l, nil
 }
 
@@ -188,16 +190,16 @@ func (r *Repository) touch(ctx context.Context, l *lock, timeout time.Duration) 
 	began := time.Now().Unix()
 	err := r.files.put(ctx, l.path, l.data, true)
 	if err == nil {
-		l.since.Store(began)
-		l.failed.Store(nil)
+		l.refreshedAt.Store(began)
+		l.refreshErr.Store(nil)
 	} else {
-		l.failed.Store(&err)
+		l.refreshErr.Store(&err)
 	}
 	return err
 }
 
 func (r *Repository) refresh(ctx context.Context, l *lock) {
-	defer close(l.ended)
+	defer close(l.refreshDone)
 	ticker := time.NewTicker(l.refreshEvery())
 	defer ticker.Stop()
 	for {
@@ -206,37 +208,37 @@ func (r *Repository) refresh(ctx context.Context, l *lock) {
 		case <-ctx.Done():
 			return
 		}
-		left := l.safePeriod() - time.Duration(time.Now().Unix()-l.since.Load())*time.Second
-		if l.isLost() || left <= 0 {
+		timeLeft := l.safePeriod() - time.Duration(time.Now().Unix()-l.refreshedAt.Load())*time.Second
+		if l.isLost() || timeLeft <= 0 {
 			// Another process may have taken the lock.
-			l.lose()
+			l.markLost()
 			return
 		}
 		// If refreshes keep failing, isLost becomes true.
-		_ = r.touch(ctx, l, left)
+		_ = r.touch(ctx, l, timeLeft)
 	}
 }
 
 // putLocked stores a file, but aborts if any held lock is lost. So nothing is stored after another process has taken
 // the lock.
 func (r *Repository) putLocked(ctx context.Context, name string, data []byte, replace bool) error {
-	locked, cancel := context.WithCancelCause(ctx)
+	lockCtx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	r.mu.Lock()
 	for _, l := range r.locks {
-		defer context.AfterFunc(l.held, func() { cancel(r.lostError(l)) })()
+		defer context.AfterFunc(l.heldCtx, func() { cancel(r.lostError(l)) })()
 	}
 	r.mu.Unlock()
-	err := r.files.put(locked, name, data, replace)
-	if err != nil && ctx.Err() == nil && locked.Err() != nil {
-		return context.Cause(locked)
+	err := r.files.put(lockCtx, name, data, replace)
+	if err != nil && ctx.Err() == nil && lockCtx.Err() != nil {
+		return context.Cause(lockCtx)
 	}
 	return err
 }
 
 // Holds reports whether this Repository has the lock for a purpose.
 func (r *Repository) Holds(purpose string) bool {
-	l := r.held(purpose)
+	l := r.heldLock(purpose)
 	return l != nil && !l.isLost()
 }
 
@@ -257,12 +259,12 @@ func (r *Repository) findOther(ctx context.Context, l *lock) error {
 	}
 	mayRemove := true
 	for _, other := range others {
-		// An empty file is a lock that drop has released.
-		if age := now.Sub(other.modified); age < lockLife && other.bytes > 0 {
-			h, about := r.holderOf(ctx, other.path)
-			if left := h.life() - max(age, 0); left > 0 && !isGone(h.Process) {
+		// An empty file is a lock that Repository.drop has released.
+		if age := now.Sub(other.modified); age < backupLockLifetime && other.bytes > 0 {
+			h, description := r.holderOf(ctx, other.path)
+			if timeLeft := h.lifetime() - max(age, 0); timeLeft > 0 && !isGone(h.Process) {
 				return &inUseError{fmt.Sprintf("%s: %v: another %s is running%s. If it was killed, its lock ends in %s", r.dest, ErrInUse, l.purpose,
-					about, left.Round(time.Second)), other}
+					description, timeLeft.Round(time.Second)), other}
 			}
 		}
 		mayRemove = mayRemove && r.files.remove(ctx, other.path) == nil
@@ -272,11 +274,11 @@ func (r *Repository) findOther(ctx context.Context, l *lock) error {
 
 // lockFiles returns the server's time when l was last refreshed, and the other locks for its purpose.
 func (r *Repository) lockFiles(ctx context.Context, l *lock) (now time.Time, others []file, err error) {
-	folder := path.Join(locks, l.purpose)
+	folder := path.Join(locksFolder, l.purpose)
 	for f, err := range r.files.list(ctx, folder, "") {
 		switch {
 		case err != nil:
-			return now, nil, r.failed(folder, err)
+			return now, nil, r.fileError(folder, err)
 		case f.path == l.path:
 			now = f.modified
 		case lockPattern.MatchString(f.path):
@@ -284,14 +286,14 @@ func (r *Repository) lockFiles(ctx context.Context, l *lock) (now time.Time, oth
 		}
 	}
 	if now.IsZero() {
-		return now, nil, r.failed(l.path, fmt.Errorf("%w: it was stored just now", ErrMissing))
+		return now, nil, r.fileError(l.path, fmt.Errorf("%w: it was stored just now", ErrMissing))
 	}
 	return now, others, nil
 }
 
 // holderOf reads a lock file, and describes its holder. It returns zero values if the file cannot be read.
-func (r *Repository) holderOf(ctx context.Context, file string) (h holder, about string) {
-	text, err := r.text(ctx, file)
+func (r *Repository) holderOf(ctx context.Context, file string) (h holder, description string) {
+	text, err := r.readText(ctx, file)
 	if err != nil || json.Unmarshal(firstLine(text), &h) != nil {
 		return holder{}, ""
 	}
@@ -299,11 +301,11 @@ func (r *Repository) holderOf(ctx context.Context, file string) (h holder, about
 }
 
 func (r *Repository) unlock(ctx context.Context, l *lock) {
-	if l.purpose == backups {
+	if l.purpose == backupPurpose {
 		r.setIndex(nil)
 	}
-	l.stop()
-	<-l.ended
+	l.stopRefreshing()
+	<-l.refreshDone
 	r.drop(ctx, l)
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -313,15 +315,15 @@ func (r *Repository) unlock(ctx context.Context, l *lock) {
 // drop removes a lock file, even if ctx has ended. If the file cannot be deleted, drop empties it. If that fails too,
 // the lock eventually expires.
 func (r *Repository) drop(ctx context.Context, l *lock) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTime)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
 	defer cancel()
 	if err := r.files.remove(ctx, l.path); err != nil {
 		_ = r.files.put(ctx, l.path, nil, true)
 	}
 }
 
-// held returns the lock for a purpose, or nil.
-func (r *Repository) held(purpose string) *lock {
+// heldLock returns the lock for a purpose, or nil.
+func (r *Repository) heldLock(purpose string) *lock {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.locks[purpose]
@@ -340,9 +342,9 @@ func (r *Repository) stillLocked() error {
 }
 
 func (r *Repository) lostError(l *lock) error {
-	why := ""
-	if err := l.failed.Load(); err != nil {
-		why = fmt.Sprintf(" (%v)", *err)
+	detail := ""
+	if err := l.refreshErr.Load(); err != nil {
+		detail = fmt.Sprintf(" (%v)", *err)
 	}
-	return awayError{fmt.Errorf("%s: the lock of this %s could not be refreshed for %s%s, others may have it now: %w", r.dest, l.purpose, l.safePeriod().Round(time.Second), why, ErrInUse)}
+	return awayError{fmt.Errorf("%s: the lock of this %s could not be refreshed for %s%s, others may have it now: %w", r.dest, l.purpose, l.safePeriod().Round(time.Second), detail, ErrInUse)}
 }

@@ -29,16 +29,16 @@ func TestOneBackupAtATime(t *testing.T) {
 		if _, err := second.Sweep(t.Context()); !errors.Is(err, ErrInUse) {
 			t.Errorf("sweep during a backup: %v", err)
 		}
-		archive, err := second.LockAs(t.Context(), "archive", nil)
+		unlockArchive, err := second.LockAs(t.Context(), "archive", nil)
 		if err != nil {
 			t.Fatal("an archive beside a backup:", err)
 		}
-		archive()
+		unlockArchive()
 		unlock()
 		unlock = lockFor(t, second)
 		unlock()
-		if left := m.paths(); len(left) != 1 {
-			t.Errorf("locks were left: %q", left)
+		if leftovers := m.paths(); len(leftovers) != 1 {
+			t.Errorf("locks were left: %q", leftovers)
 		}
 	})
 }
@@ -49,8 +49,8 @@ func TestTheLockOfAKilledProcessEnds(t *testing.T) {
 		killed, next := openMemory(t, m, nil), openMemory(t, m, nil)
 		lockFor(t, killed)
 		// Stop refreshing the lock, as if the process had been killed.
-		killed.locks[backups].stop()
-		m.advance(lockLife - time.Second)
+		killed.locks[backupPurpose].stopRefreshing()
+		m.advance(backupLockLifetime - time.Second)
 		if _, err := next.Lock(t.Context()); !errors.Is(err, ErrInUse) {
 			t.Errorf("error %v", err)
 		}
@@ -65,8 +65,8 @@ func TestALockIsRefreshed(t *testing.T) {
 		r := openMemory(t, m, nil)
 		lockFor(t, r)
 		for range 100 {
-			m.advance(lockLife / refreshesPerLife)
-			time.Sleep(lockLife / refreshesPerLife)
+			m.advance(backupLockLifetime / refreshesPerLifetime)
+			time.Sleep(backupLockLifetime / refreshesPerLifetime)
 			synctest.Wait()
 		}
 		if _, err := openMemory(t, m, nil).Lock(t.Context()); !errors.Is(err, ErrInUse) {
@@ -86,13 +86,13 @@ func TestALostLock(t *testing.T) {
 		s := write(t, r, content(1, 10))
 		m.mu.Lock()
 		m.fail = func(path string) error {
-			if strings.HasPrefix(path, locks) {
+			if strings.HasPrefix(path, locksFolder) {
 				return errors.New("unreachable")
 			}
 			return nil
 		}
 		m.mu.Unlock()
-		time.Sleep(lockLife)
+		time.Sleep(backupLockLifetime)
 		if err := r.Save(t.Context(), "one", s); !errors.Is(err, ErrInUse) {
 			t.Errorf("saved a record without the lock: %v", err)
 		}
@@ -135,11 +135,11 @@ func TestTwoThatBeginAtOnce(t *testing.T) {
 // hookedStore calls a function before each listing.
 type hookedStore struct {
 	*memory
-	before func()
+	beforeList func()
 }
 
 func (o hookedStore) list(ctx context.Context, folder, after string) iter.Seq2[file, error] {
-	o.before()
+	o.beforeList()
 	return o.memory.list(ctx, folder, after)
 }
 
@@ -174,22 +174,22 @@ func TestANewArchiveTakesOver(t *testing.T) {
 		if _, err := old.LockAs(t.Context(), "archive", nil); err != nil {
 			t.Fatal(err)
 		}
-		defer old.locks["archive"].stop()
-		var waits []error
-		note := func(err error) { waits = append(waits, err) }
+		defer old.locks["archive"].stopRefreshing()
+		var waitReasons []error
+		onWait := func(err error) { waitReasons = append(waitReasons, err) }
 		began := time.Now()
-		if _, err := next.LockAs(t.Context(), "archive", note); !errors.Is(err, ErrInUse) || time.Since(began) > 10*time.Second || len(waits) != 1 {
-			t.Errorf("%v, after %v, and %v: want to be refused soon, because the other one lives", err, time.Since(began), waits)
+		if _, err := next.LockAs(t.Context(), "archive", onWait); !errors.Is(err, ErrInUse) || time.Since(began) > 10*time.Second || len(waitReasons) != 1 {
+			t.Errorf("%v, after %v, and %v: want to be refused soon, because the old archive is alive", err, time.Since(began), waitReasons)
 		}
 		began = time.Now()
 		// Simulate a kill of the old archive.
-		old.locks["archive"].stop()
-		unlock, err := next.LockAs(t.Context(), "archive", note)
-		if took := time.Since(began); err != nil || took > lockLifeOther+2*lockPause || took < old.locks["archive"].safePeriod() {
-			t.Fatalf("%v, after %v, want the lock when it has ended", err, took)
+		old.locks["archive"].stopRefreshing()
+		unlock, err := next.LockAs(t.Context(), "archive", onWait)
+		if took := time.Since(began); err != nil || took > otherLockLifetime+2*lockPause || took < old.locks["archive"].safePeriod() {
+			t.Fatalf("%v, after %v, want the lock when the old archive's lock has expired", err, took)
 		}
 		if old.Holds("archive") || !next.Holds("archive") {
-			t.Error("two have the lock, or nobody")
+			t.Error("want only the new archive to hold the lock")
 		}
 		unlock()
 	})
@@ -204,13 +204,13 @@ func TestNothingIsStoredWithoutTheLock(t *testing.T) {
 		if _, err := r.LockAs(t.Context(), "archive", nil); err != nil {
 			t.Fatal(err)
 		}
-		defer r.locks["archive"].stop()
+		defer r.locks["archive"].stopRefreshing()
 		m.mu.Lock()
 		m.stuck = true
 		m.mu.Unlock()
 		began := time.Now()
 		err := r.Save(t.Context(), "one", "late")
-		if took := time.Since(began); !errors.Is(err, ErrInUse) || took >= lockLifeOther {
+		if took := time.Since(began); !errors.Is(err, ErrInUse) || took >= otherLockLifetime {
 			t.Errorf("%v, after %v, want the request to be given up before somebody else can have the lock", err, took)
 		}
 	})
@@ -219,22 +219,22 @@ func TestNothingIsStoredWithoutTheLock(t *testing.T) {
 // TestTheLockOfADeadProcess checks that a dead process's lock is released at once if the process ran on this
 // machine.
 func TestTheLockOfADeadProcess(t *testing.T) {
-	own := processName()
-	if own == "" {
+	self := processName()
+	if self == "" {
 		t.Skip("this system does not name processes")
 	}
-	machine, _, _ := strings.Cut(own, " ")
+	machine, _, _ := strings.Cut(self, " ")
 	child := exec.Command("true")
 	if err := child.Run(); err != nil {
 		t.Skip(err)
 	}
 	for _, test := range []struct {
-		process string
-		gone    bool
+		process  string
+		wantGone bool
 	}{
-		{own, false},
+		{self, false},
 		// This is a different process that had the same PID.
-		{own + "0", true},
+		{self + "0", true},
 		{machine + " " + strconv.Itoa(child.Process.Pid) + " 1", true},
 		{"another-machine " + strconv.Itoa(child.Process.Pid) + " 1", false},
 		{"", false},
@@ -249,12 +249,12 @@ func TestTheLockOfADeadProcess(t *testing.T) {
 			t.Fatal(err)
 		}
 		m.files[path] = memoryFile{text, m.now}
-		unlock, err := r.tryLock(t.Context(), backups)
-		if gone := err == nil; gone != test.gone || !gone && !errors.Is(err, ErrInUse) {
-			t.Errorf("process %q: %v, want its lock to have ended: %v", test.process, err, test.gone)
+		l, err := r.tryLock(t.Context(), backupPurpose)
+		if gone := err == nil; gone != test.wantGone || !gone && !errors.Is(err, ErrInUse) {
+			t.Errorf("process %q: %v, want its lock to have ended: %v", test.process, err, test.wantGone)
 		}
 		if err == nil {
-			unlock.stop()
+			l.stopRefreshing()
 		}
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"time"
 )
 
-// owners is the folder of the files that record which cluster owns the repository. The files are numbered, and the
-// highest number is current. A file is never replaced, so only one of two concurrent claims succeeds.
-const owners = "owners"
+// ownersFolder is the folder of the files that record which cluster owns the repository. The files are numbered, and
+// the highest number is current. A file is never replaced, so only one of two concurrent claims succeeds.
+const ownersFolder = "owners"
 
 var ownerPattern = regexp.MustCompile(`^owners/[0-9]{8}$`)
 
@@ -22,7 +22,7 @@ var ownerPattern = regexp.MustCompile(`^owners/[0-9]{8}$`)
 type Ownership struct {
 	// ID is the cluster that owns the repository, or "" if none has claimed it.
 	ID string `json:"id"`
-	// Place is the value of Repository.ID.
+	// Place is the repository's permanent random identifier, which Repository.ID returns.
 	Place string    `json:"place"`
 	Since time.Time `json:"since"`
 
@@ -67,9 +67,9 @@ func (r *Repository) Ownership(ctx context.Context) (Ownership, error) {
 // FindOwnership returns the latest ownership that matches, or the zero value.
 func (r *Repository) FindOwnership(ctx context.Context, matches func(Ownership) bool) (Ownership, error) {
 	var files []string
-	for f, err := range r.files.list(ctx, owners, "") {
+	for f, err := range r.files.list(ctx, ownersFolder, "") {
 		if err != nil {
-			return Ownership{}, r.failed(owners, err)
+			return Ownership{}, r.fileError(ownersFolder, err)
 		}
 		if ownerPattern.MatchString(f.path) {
 			files = append(files, f.path)
@@ -85,7 +85,7 @@ func (r *Repository) FindOwnership(ctx context.Context, matches func(Ownership) 
 }
 
 func (r *Repository) readOwnership(ctx context.Context, file string) (o Ownership, err error) {
-	text, err := r.text(ctx, file)
+	text, err := r.readText(ctx, file)
 	if err == nil {
 		err = decodeText(file, text, &o)
 	}
@@ -96,24 +96,25 @@ func (r *Repository) readOwnership(ctx context.Context, file string) (o Ownershi
 	return o, err
 }
 
-// Claim gives the repository to id, if it still belongs to from. Otherwise it returns ErrInUse.
-func (r *Repository) Claim(ctx context.Context, id, from string) error {
+// Claim gives the repository to the cluster with the given ID, if it still belongs to previousOwner. Otherwise it
+// returns ErrInUse.
+func (r *Repository) Claim(ctx context.Context, id, previousOwner string) error {
 	current, err := r.Ownership(ctx)
 	switch {
 	case err != nil || current.ID == id:
 		return err
-	case current.ID != from:
+	case current.ID != previousOwner:
 		return r.claimedByOther()
 	}
 	return r.SwapOwnership(ctx, current, Ownership{ID: id})
 }
 
-// SwapOwnership is a compare-and-swap. It returns ErrInUse if any other swap has succeeded since current was read, even
-// one that changed no field.
+// SwapOwnership is a compare-and-swap. It returns ErrInUse if any other swap has succeeded since the argument current
+// was read, even one that changed no field.
 func (r *Repository) SwapOwnership(ctx context.Context, current, next Ownership) error {
 	next.Place = cmp.Or(current.Place, randomHex(8))
 	next.Since = time.Now().UTC().Truncate(time.Second)
-	file := path.Join(owners, fmt.Sprintf("%08d", current.number+1))
+	file := path.Join(ownersFolder, fmt.Sprintf("%08d", current.number+1))
 	text, err := encodeText(file, next)
 	if err != nil {
 		return err
@@ -122,9 +123,9 @@ func (r *Repository) SwapOwnership(ctx context.Context, current, next Ownership)
 	switch err := r.files.put(ctx, file, data, false); {
 	case err == nil:
 	case !errors.Is(err, ErrExists):
-		return r.failed(file, err)
-	case !r.has(ctx, file, data):
-		// The file is not ours. It would be if the request had been retried after a lost response.
+		return r.fileError(file, err)
+	case !r.hasContent(ctx, file, data):
+		// The existing file is not ours. (It can be ours, if the request was retried after a lost response.)
 		return r.claimedByOther()
 	}
 	return nil

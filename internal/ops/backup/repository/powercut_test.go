@@ -17,13 +17,13 @@ type namesOnDisk struct {
 	// mu guards the fields below.
 	mu     sync.Mutex
 	synced map[string]bool
-	// fails selects the file or directory whose next sync fails.
-	fails  func(name string) bool
-	failed bool
+	// shouldFail selects the file or directory whose next sync fails.
+	shouldFail func(name string) bool
+	hasFailed  bool
 }
 
-// use routes a repository's syncs through n.
-func (n *namesOnDisk) use(r *Repository) {
+// intercept routes a repository's syncs through n.
+func (n *namesOnDisk) intercept(r *Repository) {
 	d := r.files.(dir)
 	d.fsync = n.fsync
 	r.files = d
@@ -33,8 +33,8 @@ func (n *namesOnDisk) fsync(f *os.File) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	folder := filepath.Clean(f.Name())
-	if n.fails != nil && n.fails(folder) {
-		n.fails, n.failed = nil, true
+	if n.shouldFail != nil && n.shouldFail(folder) {
+		n.shouldFail, n.hasFailed = nil, true
 		return syscall.EIO
 	}
 	entries, err := os.ReadDir(folder)
@@ -80,7 +80,7 @@ func TestAFailedSyncIsNotABackup(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer r.Close()
-			disk.use(r)
+			disk.intercept(r)
 			unlock, err := r.Lock(t.Context())
 			if err != nil {
 				return err
@@ -94,15 +94,15 @@ func TestAFailedSyncIsNotABackup(t *testing.T) {
 			}
 			return r.Save(t.Context(), name, map[string]Stream{"data": s})
 		}
-		left := n
-		disk.fails = func(name string) bool { left--; return left < 0 && !strings.Contains(name, "incomplete/") }
-		if err := backup("first"); (err != nil) != disk.failed {
-			t.Fatalf("a sync has failed: %v, the backup: %v", disk.failed, err)
+		syncsLeft := n
+		disk.shouldFail = func(name string) bool { syncsLeft--; return syncsLeft < 0 && !strings.Contains(name, "incomplete/") }
+		if err := backup("first"); (err != nil) != disk.hasFailed {
+			t.Fatalf("a sync has failed: %v, the backup: %v", disk.hasFailed, err)
 		}
-		if disk.failed {
+		if disk.hasFailed {
 			failures++
 		}
-		disk.fails = nil
+		disk.shouldFail = nil
 		if err := backup("second"); err != nil {
 			t.Fatal(err)
 		}

@@ -33,21 +33,21 @@ func isGone(name string) bool {
 	if errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
 		return true
 	}
-	now, ended := startOf(pid)
-	return ended || now != "" && now != start
+	currentStart, isZombie := startOf(pid)
+	return isZombie || currentStart != "" && currentStart != start
 }
 
 func machineName() string {
-	boot, errBoot := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	ids, errIDs := os.Readlink("/proc/self/ns/pid")
-	if errBoot != nil || errIDs != nil {
+	bootID, errBoot := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	pidNamespace, errNamespace := os.Readlink("/proc/self/ns/pid")
+	if errBoot != nil || errNamespace != nil {
 		return ""
 	}
-	return string(bytes.TrimSpace(boot)) + "/" + ids
+	return string(bytes.TrimSpace(bootID)) + "/" + pidNamespace
 }
 
-// startOf returns the start time of a process, or "" if it is unknown. ended is true if the process is a zombie.
-func startOf(pid int) (start string, ended bool) {
+// startOf returns the start time of a process, or "" if it is unknown. isZombie is true if the process is a zombie.
+func startOf(pid int) (start string, isZombie bool) {
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	// Skip the program name, which is in parentheses and may contain any character.
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))

@@ -13,8 +13,8 @@ import (
 // readAhead is how many pieces of a stream are read before they are needed.
 const readAhead = 3
 
-// fetched is the result of reading a piece.
-type fetched struct {
+// fetchResult is the result of reading a piece.
+type fetchResult struct {
 	piece []byte
 	err   error
 }
@@ -24,11 +24,11 @@ type streamReader struct {
 	r      *Repository
 	ctx    context.Context
 	cancel context.CancelFunc
-	// left is the number of bytes of the stream that are still expected.
-	left    int64
-	loading sync.WaitGroup
+	// bytesLeft is the number of bytes of the stream that are still expected.
+	bytesLeft int64
+	loading   sync.WaitGroup
 	// prefetched delivers the pending reads in stream order. It is closed after the last one.
-	prefetched chan chan fetched
+	prefetched chan chan fetchResult
 	// piece is the current piece, and rest is its unread part.
 	piece []byte
 	rest  []byte
@@ -41,7 +41,7 @@ type streamReader struct {
 // may use it.
 func (r *Repository) Read(ctx context.Context, s Stream) io.ReadCloser {
 	ctx, cancel := context.WithCancel(ctx)
-	sr := &streamReader{r: r, ctx: ctx, cancel: cancel, left: s.Bytes, prefetched: make(chan chan fetched, readAhead)}
+	sr := &streamReader{r: r, ctx: ctx, cancel: cancel, bytesLeft: s.Bytes, prefetched: make(chan chan fetchResult, readAhead)}
 	sr.loading.Go(func() { sr.load(s) })
 	return sr
 }
@@ -50,19 +50,19 @@ func (r *Repository) Read(ctx context.Context, s Stream) io.ReadCloser {
 func (sr *streamReader) load(s Stream) {
 	defer close(sr.prefetched)
 	for path, err := range sr.r.piecesOf(sr.ctx, s) {
-		next := make(chan fetched, 1)
+		next := make(chan fetchResult, 1)
 		select {
 		case sr.prefetched <- next:
 		case <-sr.ctx.Done():
 			return
 		}
 		if err != nil {
-			next <- fetched{err: err}
+			next <- fetchResult{err: err}
 			return
 		}
 		sr.loading.Go(func() {
 			piece, err := sr.r.loadPiece(sr.ctx, path)
-			next <- fetched{piece, err}
+			next <- fetchResult{piece, err}
 		})
 	}
 }
@@ -93,15 +93,15 @@ func (sr *streamReader) next() {
 	sr.piece = f.piece
 	sr.rest = f.piece
 	sr.err = f.err
-	sr.left -= int64(len(f.piece))
+	sr.bytesLeft -= int64(len(f.piece))
 }
 
 func (sr *streamReader) checkEnd() error {
 	if err := sr.ctx.Err(); err != nil {
 		return err
 	}
-	if sr.left != 0 {
-		return fmt.Errorf("%s: a stream has %d bytes less than its record says: %w", sr.r.dest, sr.left, ErrDamaged)
+	if sr.bytesLeft != 0 {
+		return fmt.Errorf("%s: a stream has %d bytes less than its record says: %w", sr.r.dest, sr.bytesLeft, ErrDamaged)
 	}
 	return io.EOF
 }
@@ -148,11 +148,11 @@ func (r *Repository) loadPiece(ctx context.Context, path string) ([]byte, error)
 		data, err = r.keys.open(path, data)
 	}
 	if err != nil {
-		return nil, r.failed(path, err)
+		return nil, r.fileError(path, err)
 	}
-	content, err := r.unzip.DecodeAll(data, r.buffer())
+	content, err := r.decompressor.DecodeAll(data, r.buffer())
 	if err != nil || r.keys.name(content) != nameOf(path) {
-		return nil, r.failed(path, ErrDamaged)
+		return nil, r.fileError(path, ErrDamaged)
 	}
 	return content, nil
 }

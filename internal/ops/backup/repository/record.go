@@ -16,7 +16,7 @@ import (
 // recordBytesMax limits a record. Long streams have lists, so records stay small.
 const recordBytesMax = 64 << 20
 
-const records = "records"
+const recordsFolder = "records"
 
 // namePattern matches the names that are valid in every file system and bucket.
 var namePattern = regexp.MustCompile(`^[0-9A-Za-z_][0-9A-Za-z_.-]{0,127}$`)
@@ -30,47 +30,47 @@ func (r *Repository) Save(ctx context.Context, name string, record any) error {
 	if err := r.stillLocked(); err != nil {
 		return err
 	}
-	file := path.Join(records, name)
+	file := path.Join(recordsFolder, name)
 	text, err := encodeText(file, record)
 	if err != nil {
 		return err
 	}
 	if len(text) > recordBytesMax {
-		return r.failed(file, fmt.Errorf("the record has %d bytes, at most %d are possible", len(text), recordBytesMax))
+		return r.fileError(file, fmt.Errorf("the record has %d bytes, at most %d are possible", len(text), recordBytesMax))
 	}
 	data := r.keys.seal(file, text)
 	err = r.putLocked(ctx, file, data, false)
-	if errors.Is(err, ErrExists) && r.has(ctx, file, data) {
+	if errors.Is(err, ErrExists) && r.hasContent(ctx, file, data) {
 		// An earlier attempt stored the record, but its response was lost.
 		return nil
 	}
 	if err != nil {
-		return r.failed(file, err)
+		return r.fileError(file, err)
 	}
 	return nil
 }
 
-// has reports whether a file has this content.
-func (r *Repository) has(ctx context.Context, file string, data []byte) bool {
-	found, err := r.files.get(ctx, file, int64(len(data)))
-	return err == nil && bytes.Equal(found, data)
+// hasContent reports whether a file has this content.
+func (r *Repository) hasContent(ctx context.Context, file string, data []byte) bool {
+	content, err := r.files.get(ctx, file, int64(len(data)))
+	return err == nil && bytes.Equal(content, data)
 }
 
 // Names returns the names of all records in ascending order.
 func (r *Repository) Names(ctx context.Context) ([]string, error) { return r.NamesAfter(ctx, "") }
 
-// NamesAfter is like Names, but returns only the names that sort after the given one, which is cheaper.
+// NamesAfter is like Names, but returns only the names that sort after the given one, and so is cheaper.
 func (r *Repository) NamesAfter(ctx context.Context, after string) ([]string, error) {
 	var names []string
-	from := ""
+	afterPath := ""
 	if after != "" {
-		from = records + "/" + after
+		afterPath = recordsFolder + "/" + after
 	}
-	for f, err := range r.files.list(ctx, records, from) {
+	for f, err := range r.files.list(ctx, recordsFolder, afterPath) {
 		if err != nil {
-			return nil, r.failed(records, err)
+			return nil, r.fileError(recordsFolder, err)
 		}
-		if dir, name := path.Split(f.path); dir == records+"/" && name > after && namePattern.MatchString(name) {
+		if dir, name := path.Split(f.path); dir == recordsFolder+"/" && name > after && namePattern.MatchString(name) {
 			names = append(names, name)
 		}
 	}
@@ -80,26 +80,26 @@ func (r *Repository) NamesAfter(ctx context.Context, after string) ([]string, er
 
 // Load reads a record. It returns ErrMissing if there is none of this name.
 func (r *Repository) Load(ctx context.Context, name string, record any) error {
-	text, err := r.record(ctx, name)
+	text, err := r.readRecord(ctx, name)
 	if err != nil {
 		return err
 	}
 	if err := json.Unmarshal(firstLine(text), record); err != nil {
-		return r.failed(path.Join(records, name), err)
+		return r.fileError(path.Join(recordsFolder, name), err)
 	}
 	return nil
 }
 
-// record reads and verifies the file of a record.
-func (r *Repository) record(ctx context.Context, name string) ([]byte, error) {
+// readRecord reads and verifies the file of a record.
+func (r *Repository) readRecord(ctx context.Context, name string) ([]byte, error) {
 	if !namePattern.MatchString(name) {
 		return nil, fmt.Errorf("%s: backup %.140q: %w", r.dest, name, ErrMissing)
 	}
-	return r.text(ctx, path.Join(records, name))
+	return r.readText(ctx, path.Join(recordsFolder, name))
 }
 
-// text reads, decrypts and verifies a file in the format of encodeText.
-func (r *Repository) text(ctx context.Context, file string) ([]byte, error) {
+// readText reads, decrypts and verifies a file in the format of encodeText.
+func (r *Repository) readText(ctx context.Context, file string) ([]byte, error) {
 	text, err := r.files.get(ctx, file, recordBytesMax+sealBytes)
 	if err == nil {
 		text, err = r.keys.open(file, text)
@@ -108,7 +108,7 @@ func (r *Repository) text(ctx context.Context, file string) ([]byte, error) {
 		err = ErrDamaged
 	}
 	if err != nil {
-		return nil, r.failed(file, err)
+		return nil, r.fileError(file, err)
 	}
 	return text, nil
 }
@@ -116,13 +116,13 @@ func (r *Repository) text(ctx context.Context, file string) ([]byte, error) {
 // Delete deletes records, and ignores those that do not exist. A later Sweep frees the space of their pieces.
 func (r *Repository) Delete(ctx context.Context, names ...string) error {
 	for _, name := range names {
-		file := path.Join(records, name)
+		file := path.Join(recordsFolder, name)
 		if !namePattern.MatchString(name) {
 			// No such record can exist, because Save refuses the name.
 			continue
 		}
 		if err := r.files.remove(ctx, file); err != nil {
-			return r.failed(file, err)
+			return r.fileError(file, err)
 		}
 	}
 	return nil

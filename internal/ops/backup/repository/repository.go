@@ -30,12 +30,12 @@ const storeConcurrency = 8
 // Repository is a location that holds backups. It is safe for concurrent use.
 type Repository struct {
 	// dest names the location in messages.
-	dest  string
-	files files
-	keys  keys
-	gear  *[256]uint64
-	zip   *zstd.Encoder
-	unzip *zstd.Decoder
+	dest         string
+	files        files
+	keys         keys
+	gear         *[256]uint64
+	compressor   *zstd.Encoder
+	decompressor *zstd.Decoder
 
 	// slots is a semaphore for the pieces that are being stored.
 	slots chan struct{}
@@ -53,7 +53,7 @@ type Repository struct {
 	// confirmed is the set of piece folders that have been synced under the current lock.
 	confirmed map[string]bool
 
-	read, added, stored atomic.Int64
+	readBytes, addedBytes, storedBytes atomic.Int64
 }
 
 // Open opens the repository at dest: a directory, file:///DIRECTORY, or s3://BUCKET/PREFIX. It
@@ -95,11 +95,11 @@ func openIn(ctx context.Context, files files, dest string, o Options, create boo
 
 func (r *Repository) prepare() (err error) {
 	r.gear = r.keys.gear()
-	r.zip, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false))
+	r.compressor, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false))
 	if err != nil {
 		return err
 	}
-	r.unzip, err = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(pieceBytesMax))
+	r.decompressor, err = zstd.NewReader(nil, zstd.WithDecoderMaxMemory(pieceBytesMax))
 	return err
 }
 
@@ -120,26 +120,26 @@ func fullPath(dir string) string {
 
 // Close releases the repository's resources. All streams and locks must be closed first.
 func (r *Repository) Close() error {
-	r.unzip.Close()
+	r.decompressor.Close()
 	return r.files.close()
 }
 
 // Stats returns three byte counts: the input of all streams, the part of it that was new, and the size of that part
 // after compression and encryption.
 func (r *Repository) Stats() (read, added, stored int64) {
-	return r.read.Load(), r.added.Load(), r.stored.Load()
+	return r.readBytes.Load(), r.addedBytes.Load(), r.storedBytes.Load()
 }
 
 // Risks returns a warning for each lifecycle rule of a bucket that would damage backups, if the rules can be read.
 func (r *Repository) Risks(ctx context.Context) []string {
-	if b, is := r.files.(*bucket); is {
+	if b, ok := r.files.(*bucket); ok {
 		return b.risks(ctx)
 	}
 	return nil
 }
 
-// failed adds the file to an error.
-func (r *Repository) failed(path string, err error) error {
+// fileError adds the file to an error.
+func (r *Repository) fileError(path string, err error) error {
 	return fmt.Errorf("%s/%s: %w", r.dest, path, err)
 }
 
@@ -171,15 +171,15 @@ func (r *Repository) readFormat(ctx context.Context, key []byte) (keys, error) {
 		return keys{}, fmt.Errorf("%s: %w", r.dest, ErrNoRepository)
 	}
 	if err != nil {
-		return keys{}, r.failed(formatFile, err)
+		return keys{}, r.fileError(formatFile, err)
 	}
 	f, err := parseFormat(text)
-	if newer := (*disk.FormatError)(nil); errors.As(err, &newer) {
-		newer.Dir = r.dest
-		return keys{}, newer
+	if versionErr := (*disk.FormatError)(nil); errors.As(err, &versionErr) {
+		versionErr.Dir = r.dest
+		return keys{}, versionErr
 	}
 	if err != nil {
-		return keys{}, r.failed(formatFile, err)
+		return keys{}, r.fileError(formatFile, err)
 	}
 	return r.checkKey(f, key)
 }
@@ -222,13 +222,13 @@ func (r *Repository) checkKey(f format, key []byte) (keys, error) {
 // createOrJoin creates a repository, or opens one that another process has just created. If create finds files in the
 // way, they may belong to that process, so the format file is read in either case.
 func (r *Repository) createOrJoin(ctx context.Context, key []byte) (keys, error) {
-	refusal := r.create(ctx, key)
-	if refusal != nil && !errors.Is(refusal, ErrNoRepository) {
-		return keys{}, refusal
+	createErr := r.create(ctx, key)
+	if createErr != nil && !errors.Is(createErr, ErrNoRepository) {
+		return keys{}, createErr
 	}
 	k, err := r.readFormat(ctx, key)
-	if refusal != nil && errors.Is(err, ErrNoRepository) {
-		return keys{}, refusal
+	if createErr != nil && errors.Is(err, ErrNoRepository) {
+		return keys{}, createErr
 	}
 	return k, err
 }
@@ -260,7 +260,7 @@ func (r *Repository) create(ctx context.Context, key []byte) error {
 	err = r.files.put(ctx, formatFile, text, false)
 	// ErrExists means that another process has just created the repository.
 	if err != nil && !errors.Is(err, ErrExists) {
-		return r.failed(formatFile, err)
+		return r.fileError(formatFile, err)
 	}
 	return nil
 }

@@ -63,14 +63,14 @@ func TestTheNextBackupStoresOnlyWhatIsNew(t *testing.T) {
 		data := content(1, 24<<20)
 		save(t, r, "one", write(t, r, data))
 		unlock()
-		_, first, _ := r.Stats()
+		_, firstBytes, _ := r.Stats()
 
 		lockFor(t, r)
 		changed := slices.Insert(slices.Clone(data), len(data)/2, []byte("something new")...)
 		s := write(t, r, changed)
-		_, both, _ := r.Stats()
-		if first != int64(len(data)) || both == first || both-first > 2*pieceBytesMax {
-			t.Errorf("stored %d bytes, and %d for 13 new ones", first, both-first)
+		_, totalBytes, _ := r.Stats()
+		if firstBytes != int64(len(data)) || totalBytes == firstBytes || totalBytes-firstBytes > 2*pieceBytesMax {
+			t.Errorf("stored %d bytes, and %d for 13 new ones", firstBytes, totalBytes-firstBytes)
 		}
 		wantContent(t, r, s, changed)
 	})
@@ -120,8 +120,8 @@ func TestPiecesAreNamedInListsIfTheyAreMany(t *testing.T) {
 
 func TestKeys(t *testing.T) {
 	for name, test := range map[string]struct {
-		made, opened []byte
-		want         string
+		createKey, openKey []byte
+		want               string
 	}{
 		"another key": {testKey, bytes.Repeat([]byte("k"), 32), "another one"},
 		"no key":      {testKey, nil, "no key was given"},
@@ -131,8 +131,8 @@ func TestKeys(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := newMemory()
-			openMemory(t, m, test.made)
-			_, err := openIn(t.Context(), m, "memory", Options{Key: test.opened}, true)
+			openMemory(t, m, test.createKey)
+			_, err := openIn(t.Context(), m, "memory", Options{Key: test.openKey}, true)
 			if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
 				t.Errorf("error %v, want %q", err, test.want)
 			}
@@ -143,13 +143,13 @@ func TestKeys(t *testing.T) {
 // TestKeyFilesSavedInOtherWays checks that a key still works after a user has retyped it or saved it with another
 // editor.
 func TestKeyFilesSavedInOtherWays(t *testing.T) {
-	ways := saved.Ways("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5\ndGVzLCBvciBtb3Jl\n")
-	for made, key := range ways {
+	keyFiles := saved.Ways("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5\ndGVzLCBvciBtb3Jl\n")
+	for createForm, key := range keyFiles {
 		m := newMemory()
 		openMemory(t, m, key)
-		for opened, key := range ways {
+		for openForm, key := range keyFiles {
 			if _, err := openIn(t.Context(), m, "memory", Options{Key: key}, false); err != nil {
-				t.Errorf("made with the file %s, opened with that %s: %v", made, opened, err)
+				t.Errorf("created with the key file in the form %s, opened with the form %s: %v", createForm, openForm, err)
 			}
 		}
 	}
@@ -158,24 +158,24 @@ func TestKeyFilesSavedInOtherWays(t *testing.T) {
 // TestKeysOfRelease0_2 opens repositories of release 0.2.0, which used the raw bytes of the key file without
 // trailing newlines.
 func TestKeysOfRelease0_2(t *testing.T) {
-	ways := saved.Ways("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5dGVz\n")
-	ways["random"] = []byte("\xff\xfe\x01\x00 0123456789 0123456789 012\r\n")
-	opens := func(made, opened string) {
-		old, err := deriveKeys(strings.TrimRight(string(ways[made]), "\r\n"), "salt")
+	keyFiles := saved.Ways("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5dGVz\n")
+	keyFiles["random"] = []byte("\xff\xfe\x01\x00 0123456789 0123456789 012\r\n")
+	expectOpens := func(createForm, openForm string) {
+		old, err := deriveKeys(strings.TrimRight(string(keyFiles[createForm]), "\r\n"), "salt")
 		if err != nil {
 			t.Fatal(err)
 		}
 		f := format{Format: formatName, Version: formatVersion, Release: firstRelease, Salt: "salt", Check: old.check}
-		if _, err := (&Repository{}).checkKey(f, ways[opened]); err != nil {
-			t.Errorf("made with the file %q, opened with %q: %v", made, opened, err)
+		if _, err := (&Repository{}).checkKey(f, keyFiles[openForm]); err != nil {
+			t.Errorf("made with the file %q, opened with %q: %v", createForm, openForm, err)
 		}
 	}
-	for way := range ways {
-		opens(way, way)
+	for form := range keyFiles {
+		expectOpens(form, form)
 	}
-	for _, way := range []string{"Windows", "Notepad", "PowerShell", "with a blank at the end"} {
+	for _, form := range []string{"Windows", "Notepad", "PowerShell", "with a blank at the end"} {
 		// The user has since saved the file as plain text.
-		opens(way, "plain")
+		expectOpens(form, "plain")
 	}
 }
 
@@ -196,7 +196,7 @@ func TestNothingIsLegibleWithoutTheKey(t *testing.T) {
 	name := write(t, plain, []byte("a secret")).Pieces[0]
 	for path, f := range m.files {
 		if bytes.Contains(f.data, []byte("secret")) || path == name {
-			t.Errorf("%s tells what is stored", path)
+			t.Errorf("%s reveals what is stored", path)
 		}
 	}
 }
@@ -212,8 +212,8 @@ func TestANewerVersionIsRefused(t *testing.T) {
 		func() (*Repository, error) { return Create(t.Context(), dir, Options{Key: testKey}) },
 	} {
 		_, err := open()
-		newer := (*disk.FormatError)(nil)
-		if !errors.As(err, &newer) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "0.9.0") {
+		versionErr := (*disk.FormatError)(nil)
+		if !errors.As(err, &versionErr) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "0.9.0") {
 			t.Errorf("error %v, want one that names the directory and the release", err)
 		}
 	}
@@ -304,7 +304,7 @@ func TestID(t *testing.T) {
 			}
 			id, err := r.ID(t.Context())
 			if err != nil || (id == "") != (owner == "") {
-				t.Errorf("of %q: ID %q, %v", owner, id, err)
+				t.Errorf("with the owner %q: ID %q, %v", owner, id, err)
 			}
 			ids[id] = true
 		}

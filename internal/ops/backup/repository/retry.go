@@ -17,11 +17,11 @@ import (
 // Requests to a bucket are retried after errors that may be temporary: broken connections, truncated responses, and an
 // overloaded or restarting server. The pauses add up to about a minute.
 const (
-	tries = 10
-	// triesFirst applies until the server has responded once, because its address may be wrong.
-	triesFirst = 3
-	pauseFirst = 100 * time.Millisecond
-	pauseMax   = 15 * time.Second
+	triesMax = 10
+	// triesBeforeContact applies until the server has responded once, because its address may be wrong.
+	triesBeforeContact = 3
+	pauseFirst         = 100 * time.Millisecond
+	pauseMax           = 15 * time.Second
 	// responseTimeout limits the wait for the start of a response.
 	responseTimeout = time.Minute
 	// attemptTimeout limits a request and its whole response.
@@ -36,32 +36,32 @@ type awayError struct{ error }
 
 func (e awayError) Unwrap() []error { return []error{ErrAway, e.error} }
 
-// try calls do until it succeeds, fails permanently, or runs out of attempts.
+// try calls the function do until it succeeds, fails permanently, or runs out of attempts.
 func (b *bucket) try(ctx context.Context, do func(context.Context) error) error {
-	var before error
+	var previousErr error
 	for n := 1; ; n++ {
-		err := once(ctx, do)
+		err := attemptOnce(ctx, do)
 		if err == nil || responseOf(err).StatusCode != 0 {
-			b.reached.Store(true)
+			b.hasResponded.Store(true)
 		}
 		switch {
 		case err == nil || isFinal(err):
 			return err
-		case ctx.Err() != nil && before != nil:
+		case ctx.Err() != nil && previousErr != nil:
 			// Include the previous error, which is more informative than the cancellation.
-			return fmt.Errorf("%w (%w)", ctx.Err(), before)
+			return fmt.Errorf("%w (%w)", ctx.Err(), previousErr)
 		case ctx.Err() != nil:
 			return err
-		case n == tries || n == triesFirst && !b.reached.Load():
+		case n == triesMax || n == triesBeforeContact && !b.hasResponded.Load():
 			return awayError{fmt.Errorf("%w (tried %d times)", err, n)}
 		}
-		before = err
+		previousErr = err
 		pause := backoff.Backoff{First: pauseFirst, Most: pauseMax}.Wait(n - 1)
 		_ = tick.Sleep(ctx, pause/2+rand.N(pause))
 	}
 }
 
-func once(ctx context.Context, do func(context.Context) error) error {
+func attemptOnce(ctx context.Context, do func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	return do(ctx)

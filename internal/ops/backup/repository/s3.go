@@ -30,19 +30,19 @@ type bucket struct {
 	name      string
 	// prefix is prepended to all paths. It is empty or ends in a slash.
 	prefix string
-	// reached is true once the server has responded. Later failures are probably temporary.
-	reached atomic.Bool
-	// inHost is true if the server requires the bucket in the host name.
-	inHost atomic.Bool
+	// hasResponded is true once the server has responded. Later failures are probably temporary.
+	hasResponded atomic.Bool
+	// needsBucketInHost is true if the server requires the bucket in the host name.
+	needsBucketInHost atomic.Bool
 }
 
 // openBucket opens s3://BUCKET/PREFIX?endpoint=URL&region=REGION&style=STYLE. It sends no request to the server.
 func openBucket(dest string) (files, string, error) {
-	place, err := parseBucket(dest)
+	location, err := parseBucket(dest)
 	if err != nil {
 		return nil, "", err
 	}
-	transport, err := minio.DefaultTransport(place.secure)
+	transport, err := minio.DefaultTransport(location.secure)
 	if err != nil {
 		return nil, "", err
 	}
@@ -52,22 +52,22 @@ func openBucket(dest string) (files, string, error) {
 		system, _ := x509.SystemCertPool()
 		c.RootCAs = rootsIfNone(system)
 	}
-	chain := credentials.NewChainCredentials(place.credentials())
-	if found, err := chain.GetWithContext(nil); err != nil || found.AccessKeyID == "" {
-		return nil, "", fmt.Errorf("%s: no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use ~/.aws/credentials", place)
+	chain := credentials.NewChainCredentials(location.credentials())
+	if keys, err := chain.GetWithContext(nil); err != nil || keys.AccessKeyID == "" {
+		return nil, "", fmt.Errorf("%s: no S3 credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use ~/.aws/credentials", location)
 	}
-	b := &bucket{transport: transport, name: place.bucket, prefix: place.prefix}
-	b.client, err = minio.New(place.host, &minio.Options{Creds: chain, Secure: place.secure, Region: place.region, Transport: transport, MaxRetries: 1,
+	b := &bucket{transport: transport, name: location.bucket, prefix: location.prefix}
+	b.client, err = minio.New(location.host, &minio.Options{Creds: chain, Secure: location.secure, Region: location.region, Transport: transport, MaxRetries: 1,
 		BucketLookupViaURL: func(url.URL, string) minio.BucketLookupType {
-			if b.inHost.Load() {
+			if b.needsBucketInHost.Load() {
 				return minio.BucketLookupDNS
 			}
-			return place.style
+			return location.style
 		}})
 	if err != nil {
-		return nil, "", fmt.Errorf("%s: %w", place, err)
+		return nil, "", fmt.Errorf("%s: %w", location, err)
 	}
-	return b, place.String(), nil
+	return b, location.String(), nil
 }
 
 // rootsIfNone returns the system's root certificates, or Mozilla's if it has none, as in a container with nothing but
@@ -97,9 +97,9 @@ type bucketLocation struct {
 	secure         bool
 	// region is empty if it must be requested from the server.
 	region string
-	// instance is true if credentials may be fetched from the cloud's metadata service.
-	instance bool
-	style    minio.BucketLookupType
+	// usesInstanceCredentials is true if credentials may be fetched from the cloud's metadata service.
+	usesInstanceCredentials bool
+	style                   minio.BucketLookupType
 }
 
 func (p bucketLocation) String() string {
@@ -128,11 +128,11 @@ func parseBucket(dest string) (p bucketLocation, err error) {
 		}
 	}
 	p.region = cmp.Or(query.Get("region"), os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
-	switch from := query.Get("credentials"); from {
+	switch source := query.Get("credentials"); source {
 	case "", "instance":
-		p.instance = from != ""
+		p.usesInstanceCredentials = source != ""
 	default:
-		return p, fmt.Errorf("%s: credentials=%.20q: want credentials=instance to ask the cloud for them", p, from)
+		return p, fmt.Errorf("%s: credentials=%.20q: want credentials=instance to ask the cloud for them", p, source)
 	}
 	switch style := query.Get("style"); style {
 	case "":
@@ -163,11 +163,11 @@ func (p *bucketLocation) setEndpoint(endpoint string) error {
 // credentials returns the credential providers. The metadata service is used only on request, because outside a cloud
 // its address may belong to an untrusted host.
 func (p bucketLocation) credentials() []credentials.Provider {
-	from := []credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}}
-	if p.instance {
-		from = append(from, &credentials.IAM{Client: &http.Client{Timeout: responseTimeout}})
+	providers := []credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}}
+	if p.usesInstanceCredentials {
+		providers = append(providers, &credentials.IAM{Client: &http.Client{Timeout: responseTimeout}})
 	}
-	return from
+	return providers
 }
 
 // request runs a request with retries. It switches to virtual-hosted style if the server requires that, and explains a
@@ -175,10 +175,10 @@ func (p bucketLocation) credentials() []credentials.Provider {
 func (b *bucket) request(ctx context.Context, do func(context.Context) error) error {
 	err := b.try(ctx, do)
 	answer := responseOf(err)
-	if slices.Contains(wantsHost, answer.Code) && !b.inHost.Swap(true) {
+	if slices.Contains(bucketInHostCodes, answer.Code) && !b.needsBucketInHost.Swap(true) {
 		return b.request(ctx, do)
 	}
-	if wrongRegion := answer.StatusCode/100 == 3 || slices.Contains(saysRegion, answer.Code); wrongRegion && answer.Region != "" {
+	if wrongRegion := answer.StatusCode/100 == 3 || slices.Contains(wrongRegionCodes, answer.Code); wrongRegion && answer.Region != "" {
 		return fmt.Errorf("the bucket is in another region: add region=%s (%w)", answer.Region, err)
 	}
 	return err
@@ -186,8 +186,8 @@ func (b *bucket) request(ctx context.Context, do func(context.Context) error) er
 
 // Error codes that ask for the bucket in the host name, and error codes that report the bucket's region.
 var (
-	wantsHost  = []string{"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "PathStyleRequestNotAllowed"}
-	saysRegion = []string{minio.AuthorizationHeaderMalformed, minio.InvalidRegion, "IllegalLocationConstraintException"}
+	bucketInHostCodes = []string{"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "PathStyleRequestNotAllowed"}
+	wrongRegionCodes  = []string{minio.AuthorizationHeaderMalformed, minio.InvalidRegion, "IllegalLocationConstraintException"}
 )
 
 func (b *bucket) put(ctx context.Context, path string, data []byte, replace bool) error {
@@ -287,7 +287,7 @@ func (b *bucket) list(ctx context.Context, folder, after string) iter.Seq2[file,
 	}
 }
 
-// page returns the next files after a name. There are no more if it returns less than pageFiles.
+// page returns the next files after a name. There are no more if it returns fewer than pageFiles.
 func (b *bucket) page(ctx context.Context, prefix, after string) (page []minio.ObjectInfo, err error) {
 	options := minio.ListObjectsOptions{Prefix: prefix, Recursive: true, StartAfter: after, MaxKeys: pageFiles}
 	err = b.request(ctx, func(ctx context.Context) error {
@@ -313,27 +313,28 @@ func (b *bucket) remove(ctx context.Context, path string) error {
 	})
 }
 
-// lifecycleTime is the timeout for reading a bucket's lifecycle rules.
-const lifecycleTime = 10 * time.Second
+// lifecycleTimeout is the timeout for reading a bucket's lifecycle rules.
+const lifecycleTimeout = 10 * time.Second
 
 // risks implements Repository.Risks. It returns nothing if the rules cannot be read.
 func (b *bucket) risks(ctx context.Context) (risks []string) {
-	ctx, cancel := context.WithTimeout(ctx, lifecycleTime)
+	ctx, cancel := context.WithTimeout(ctx, lifecycleTimeout)
 	defer cancel()
 	rules, err := b.client.GetBucketLifecycle(ctx, b.name)
 	if err != nil {
 		return nil
 	}
 	for _, r := range rules.Rules {
-		if does := harm(&r); does != "" && b.concerns(&r) {
-			risks = append(risks, fmt.Sprintf("rule %q of the bucket's lifecycle %s. New backups use old files too, so this will damage them: %s", r.ID, does, b.exclude()))
+		if effect := harm(&r); effect != "" && b.isAffectedBy(&r) {
+			risks = append(risks, fmt.Sprintf("rule %q of the bucket's lifecycle %s. New backups use old files too, so this will damage them: %s", r.ID, effect, b.exclusionAdvice()))
 		}
 	}
 	return risks
 }
 
-// exclude returns advice on how to exempt the backups from a rule. Rules can include prefixes, but not exclude them.
-func (b *bucket) exclude() string {
+// exclusionAdvice returns advice on how to exempt the backups from a rule. Rules can include prefixes, but not exclude
+// them.
+func (b *bucket) exclusionAdvice() string {
 	if b.prefix == "" {
 		return "remove the rule, or keep the backups in another bucket"
 	}
@@ -358,15 +359,15 @@ func harm(r *lifecycle.Rule) string {
 	return ""
 }
 
-// concerns reports whether a rule applies to the files of backups. Rules with a tag filter do not, because the files
-// have no tags.
-func (b *bucket) concerns(r *lifecycle.Rule) bool {
+// isAffectedBy reports whether a rule applies to the files of backups. Rules with a tag filter do not, because the
+// files have no tags.
+func (b *bucket) isAffectedBy(r *lifecycle.Rule) bool {
 	f := r.RuleFilter
 	if f.Tag.Key != "" || len(f.And.Tags) > 0 {
 		return false
 	}
 	prefix := cmp.Or(r.Prefix, f.Prefix, f.And.Prefix)
-	return slices.ContainsFunc([]string{formatFile, records + "/", pieces + "/", lists + "/"}, func(path string) bool {
+	return slices.ContainsFunc([]string{formatFile, recordsFolder + "/", piecesFolder + "/", listsFolder + "/"}, func(path string) bool {
 		return strings.HasPrefix(b.prefix+path, prefix) || strings.HasPrefix(prefix, b.prefix+path)
 	})
 }

@@ -18,7 +18,7 @@ func TestPlacesOfBuckets(t *testing.T) {
 		"s3://b/":                     {bucket: "b", host: "s3.amazonaws.com", secure: true},
 		"s3://b/x/y/?region=r":        {bucket: "b", prefix: "x/y/", host: "s3.amazonaws.com", secure: true, region: "r"},
 		"s3://b?endpoint=http://h:1/": {bucket: "b", host: "h:1"},
-		"s3://b?endpoint=h:1&credentials=instance":     {bucket: "b", host: "h:1", secure: true, instance: true},
+		"s3://b?endpoint=h:1&credentials=instance":     {bucket: "b", host: "h:1", secure: true, usesInstanceCredentials: true},
 		"s3://b?endpoint=https%3A%2F%2Fh%3A1&region=r": {bucket: "b", host: "h:1", secure: true, region: "r"},
 	} {
 		if got, err := parseBucket(dest); err != nil || got != want {
@@ -37,16 +37,16 @@ func TestPlacesOfBuckets(t *testing.T) {
 // address may belong to somebody else.
 func TestTheCloudIsAskedOnRequest(t *testing.T) {
 	for _, instance := range []bool{false, true} {
-		asks := false
-		for _, from := range (bucketLocation{instance: instance}).credentials() {
-			switch from.(type) {
+		usesMetadataService := false
+		for _, provider := range (bucketLocation{usesInstanceCredentials: instance}).credentials() {
+			switch provider.(type) {
 			case *credentials.EnvAWS, *credentials.FileAWSCredentials:
 			default:
-				asks = true
+				usesMetadataService = true
 			}
 		}
-		if asks != instance {
-			t.Errorf("the cloud is asked: %v, want %v", asks, instance)
+		if usesMetadataService != instance {
+			t.Errorf("the cloud is asked: %v, want %v", usesMetadataService, instance)
 		}
 	}
 }

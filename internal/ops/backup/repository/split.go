@@ -15,11 +15,11 @@ type splitter struct {
 	hash uint64
 }
 
-// cut returns how many bytes of next belong to the current piece, and whether the piece ends there. has is the piece's
-// size so far.
-func (s *splitter) cut(has int, next []byte) (n int, ends bool) {
-	next = next[:min(len(next), pieceBytesMax-has)]
-	skip := min(max(pieceBytesMin-has, 0), len(next))
+// cut returns how many bytes of the slice next belong to the current piece, and whether the piece ends there.
+// pieceBytes is the piece's size so far.
+func (s *splitter) cut(pieceBytes int, next []byte) (n int, ends bool) {
+	next = next[:min(len(next), pieceBytesMax-pieceBytes)]
+	skip := min(max(pieceBytesMin-pieceBytes, 0), len(next))
 	hash, gear := s.hash, s.gear
 	for i, b := range next[skip:] {
 		hash = hash<<1 + gear[b]
@@ -30,5 +30,5 @@ func (s *splitter) cut(has int, next []byte) (n int, ends bool) {
 	}
 	s.hash = hash
 	// The hash needs no reset at a forced cut, because old bytes soon shift out of it.
-	return len(next), has+len(next) == pieceBytesMax
+	return len(next), pieceBytes+len(next) == pieceBytesMax
 }

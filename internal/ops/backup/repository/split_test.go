@@ -6,19 +6,18 @@ import (
 	"testing"
 )
 
-// splitAll feeds data to a splitter in random parts of up to max bytes, and
-// returns the pieces.
-func splitAll(data []byte, max int) (pieces [][]byte) {
+// splitAll feeds data to a splitter in random parts of up to partBytesMax bytes, and returns the pieces.
+func splitAll(data []byte, partBytesMax int) (pieces [][]byte) {
 	s := splitter{gear: keys{}.gear()}
-	start, has := 0, 0
-	for start+has < len(data) {
-		next := data[start+has:]
-		n, ends := s.cut(has, next[:min(len(next), 1+rand.N(max))])
-		has += n
+	start, pieceBytes := 0, 0
+	for start+pieceBytes < len(data) {
+		next := data[start+pieceBytes:]
+		n, ends := s.cut(pieceBytes, next[:min(len(next), 1+rand.N(partBytesMax))])
+		pieceBytes += n
 		if ends {
-			pieces = append(pieces, data[start:start+has])
-			start = start + has
-			has = 0
+			pieces = append(pieces, data[start:start+pieceBytes])
+			start = start + pieceBytes
+			pieceBytes = 0
 		}
 	}
 	return append(pieces, data[start:])
@@ -27,28 +26,28 @@ func splitAll(data []byte, max int) (pieces [][]byte) {
 func TestPiecesDependOnTheContentOnly(t *testing.T) {
 	data := make([]byte, 64<<20)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
-	whole, parts := splitAll(data, len(data)), splitAll(data, 100_000)
-	if len(whole) != len(parts) || len(whole) < 64/4 || len(whole) > 64 {
-		t.Fatalf("%d pieces, and %d if it comes in parts", len(whole), len(parts))
+	piecesAtOnce, piecesInParts := splitAll(data, len(data)), splitAll(data, 100_000)
+	if len(piecesAtOnce) != len(piecesInParts) || len(piecesAtOnce) < 64/4 || len(piecesAtOnce) > 64 {
+		t.Fatalf("%d pieces, and %d if the data comes in parts", len(piecesAtOnce), len(piecesInParts))
 	}
-	known := make(map[string]bool)
-	for i, piece := range whole {
-		if !bytes.Equal(piece, parts[i]) {
-			t.Fatalf("piece %d has %d bytes, and %d if it comes in parts", i, len(piece), len(parts[i]))
+	knownPieces := make(map[string]bool)
+	for i, piece := range piecesAtOnce {
+		if !bytes.Equal(piece, piecesInParts[i]) {
+			t.Fatalf("piece %d has %d bytes, and %d if the data comes in parts", i, len(piece), len(piecesInParts[i]))
 		}
-		if len(piece) > pieceBytesMax || i < len(whole)-1 && len(piece) < pieceBytesMin {
+		if len(piece) > pieceBytesMax || i < len(piecesAtOnce)-1 && len(piece) < pieceBytesMin {
 			t.Errorf("piece %d has %d bytes", i, len(piece))
 		}
-		known[string(piece)] = true
+		knownPieces[string(piece)] = true
 	}
-	changed := 0
+	changedBytes := 0
 	for _, piece := range splitAll(append([]byte("new"), data...), len(data)) {
-		if !known[string(piece)] {
-			changed += len(piece)
+		if !knownPieces[string(piece)] {
+			changedBytes += len(piece)
 		}
 	}
-	if changed > 3*pieceBytesMax {
-		t.Errorf("3 new bytes change %d bytes of pieces", changed)
+	if changedBytes > 3*pieceBytesMax {
+		t.Errorf("3 new bytes change %d bytes of pieces", changedBytes)
 	}
 }
 

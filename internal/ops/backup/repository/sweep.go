@@ -24,14 +24,14 @@ const sweepConcurrency = 8
 // takes the backup lock unless this Repository already holds it. After Sweep, streams reuse no pieces until the lock is
 // taken again.
 func (r *Repository) Sweep(ctx context.Context) (freed int64, err error) {
-	l := r.held(backups)
+	l := r.heldLock(backupPurpose)
 	if l == nil {
-		unlock, err := r.LockAs(ctx, backups, nil)
+		unlock, err := r.LockAs(ctx, backupPurpose, nil)
 		if err != nil {
 			return 0, err
 		}
 		defer unlock()
-		l = r.held(backups)
+		l = r.heldLock(backupPurpose)
 	}
 	r.stopReuse()
 	now, _, err := r.lockFiles(ctx, l)
@@ -43,7 +43,7 @@ func (r *Repository) Sweep(ctx context.Context) (freed int64, err error) {
 		return 0, err
 	}
 	used, err := r.usedPieces(ctx, names, func(ctx context.Context, name string) ([]byte, error) {
-		text, err := r.record(ctx, name)
+		text, err := r.readRecord(ctx, name)
 		if errors.Is(err, ErrMissing) {
 			// The record was deleted meanwhile.
 			return nil, nil
@@ -64,7 +64,7 @@ func (r *Repository) Sweep(ctx context.Context) (freed int64, err error) {
 		// Only the lock's holder stores pieces without a suffix, so those need no grace period.
 		return isOld || !strings.Contains(f.path, "-")
 	}
-	for _, folder := range []string{pieces, lists, incomplete} {
+	for _, folder := range []string{piecesFolder, listsFolder, incompleteFolder} {
 		n, err := r.removeAll(ctx, folder, isGarbage)
 		freed += n
 		if err != nil {
@@ -83,13 +83,13 @@ func (r *Repository) usedPieces(ctx context.Context, names []string, read readFu
 	if err != nil {
 		return nil, err
 	}
-	var listed []string
+	var listPaths []string
 	for path := range inRecords {
-		if strings.HasPrefix(path, lists) {
-			listed = append(listed, path)
+		if strings.HasPrefix(path, listsFolder) {
+			listPaths = append(listPaths, path)
 		}
 	}
-	inLists, err := referencedPieces(ctx, listed, r.loadPiece)
+	inLists, err := referencedPieces(ctx, listPaths, r.loadPiece)
 	maps.Copy(inRecords, inLists)
 	return inRecords, err
 }
@@ -125,14 +125,14 @@ func (r *Repository) removeAll(ctx context.Context, folder string, isGarbage fun
 			err = r.stillLocked()
 		}
 		if err != nil {
-			return freed.Load(), errors.Join(r.failed(folder, err), group.Wait())
+			return freed.Load(), errors.Join(r.fileError(folder, err), group.Wait())
 		}
 		if !isGarbage(f) {
 			continue
 		}
 		group.Go(func() error {
 			if err := r.files.remove(ctx, f.path); err != nil {
-				return r.failed(f.path, err)
+				return r.fileError(f.path, err)
 			}
 			freed.Add(f.bytes)
 			return nil

@@ -22,8 +22,8 @@ func TestSweepRemovesWhatNoRecordHas(t *testing.T) {
 		save(t, r, "new", []Stream{write(t, r, shared)})
 		write(t, r, killed)
 		unlock()
-		for _, mine := range []string{"pieces/ab/mine", "pieces/notes.txt", "incomplete/mine", "mine"} {
-			m.files[mine] = memoryFile{data: []byte("somebody's")}
+		for _, foreignPath := range []string{"pieces/ab/mine", "pieces/notes.txt", "incomplete/mine", "mine"} {
+			m.files[foreignPath] = memoryFile{data: []byte("somebody's")}
 		}
 		m.files["incomplete/0123456789abcdef0123456789abcdef"] = memoryFile{data: killed}
 		before := m.paths()
@@ -40,11 +40,11 @@ func TestSweepRemovesWhatNoRecordHas(t *testing.T) {
 		if len(removed) != 4 {
 			t.Errorf("removed %q", removed)
 		}
-		var left []Stream
-		if err := r.Load(t.Context(), "new", &left); err != nil {
+		var streams []Stream
+		if err := r.Load(t.Context(), "new", &streams); err != nil {
 			t.Fatal(err)
 		}
-		wantContent(t, r, left[0], shared)
+		wantContent(t, r, streams[0], shared)
 	})
 }
 
@@ -81,14 +81,14 @@ func TestAnyOrder(t *testing.T) {
 			}
 			return s
 		}
-		keep := func(r *Repository, s Stream, data []byte) {
+		saveRecord := func(r *Repository, s Stream, data []byte) {
 			n := name()
 			if err := r.Save(t.Context(), n, s); err != nil {
 				rt.Fatal(err)
 			}
 			saved[n] = data
 		}
-		locked := func(do func(r *Repository)) {
+		withLock := func(do func(r *Repository)) {
 			r := openMemory(t, m, nil)
 			unlock, err := r.Lock(t.Context())
 			if err != nil {
@@ -97,33 +97,33 @@ func TestAnyOrder(t *testing.T) {
 			defer unlock()
 			do(r)
 		}
-		some := rapid.Custom(func(rt *rapid.T) []byte { return content(rapid.Uint64Range(1, 4).Draw(rt, "content"), 40) })
+		contents := rapid.Custom(func(rt *rapid.T) []byte { return content(rapid.Uint64Range(1, 4).Draw(rt, "content"), 40) })
 		archive := openMemory(t, m, nil)
 		rt.Repeat(map[string]func(*rapid.T){
 			"backup": func(rt *rapid.T) {
-				locked(func(r *Repository) {
-					a, b := some.Draw(rt, "a"), some.Draw(rt, "b")
+				withLock(func(r *Repository) {
+					a, b := contents.Draw(rt, "a"), contents.Draw(rt, "b")
 					sa, sb := store(r, a), store(r, b)
-					keep(r, sa, a)
+					saveRecord(r, sa, a)
 					if rapid.Bool().Draw(rt, "sweep before the second record") {
 						if _, err := r.Sweep(t.Context()); err != nil {
 							rt.Fatal(err)
 						}
 					}
-					keep(r, sb, b)
+					saveRecord(r, sb, b)
 				})
 			},
-			"killed": func(rt *rapid.T) { locked(func(r *Repository) { store(r, some.Draw(rt, "data")) }) },
+			"killed": func(rt *rapid.T) { withLock(func(r *Repository) { store(r, contents.Draw(rt, "data")) }) },
 			"archive": func(rt *rapid.T) {
-				data := some.Draw(rt, "data")
+				data := contents.Draw(rt, "data")
 				s := store(archive, data)
 				if rapid.Bool().Draw(rt, "sweep meanwhile") {
-					m.advance(unlockedMax)
+					m.advance(unlockedStreamTimeMax)
 					if _, err := openMemory(t, m, nil).Sweep(t.Context()); err != nil {
 						rt.Fatal(err)
 					}
 				}
-				keep(archive, s, data)
+				saveRecord(archive, s, data)
 			},
 			"delete": func(rt *rapid.T) {
 				if len(saved) == 0 {
@@ -144,8 +144,8 @@ func TestAnyOrder(t *testing.T) {
 				for n := range saved {
 					used[fmt.Sprint(saved[n])] = true
 				}
-				if left := len(m.paths()) - 1 - len(saved); left < len(used) || left > len(saved) {
-					rt.Fatalf("%d pieces for %d records with %d contents: %q", left, len(saved), len(used), m.paths())
+				if pieceCount := len(m.paths()) - 1 - len(saved); pieceCount < len(used) || pieceCount > len(saved) {
+					rt.Fatalf("%d pieces for %d records with %d contents: %q", pieceCount, len(saved), len(used), m.paths())
 				}
 			},
 			"": func(rt *rapid.T) {

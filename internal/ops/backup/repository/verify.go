@@ -19,16 +19,16 @@ const reportedMax = 10
 // Verify reads all files of the given records. For each record it yields nil, or an error that names the missing and
 // damaged files. Shared pieces are read only once. progress, if not nil, is called concurrently with the number of
 // bytes read so far.
-func (r *Repository) Verify(ctx context.Context, progress func(read int64), names ...string) iter.Seq2[string, error] {
+func (r *Repository) Verify(ctx context.Context, progress func(bytesRead int64), names ...string) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
 		checked := make(map[string]error)
-		var read atomic.Int64
+		var bytesRead atomic.Int64
 		for _, name := range names {
-			used, err := r.usedPieces(ctx, []string{name}, r.record)
+			used, err := r.usedPieces(ctx, []string{name}, r.readRecord)
 			if err == nil {
 				err = r.check(ctx, used, checked, func(piece []byte) {
-					if now := read.Add(int64(len(piece))); progress != nil {
-						progress(now)
+					if total := bytesRead.Add(int64(len(piece))); progress != nil {
+						progress(total)
 					}
 				})
 			}
@@ -39,40 +39,40 @@ func (r *Repository) Verify(ctx context.Context, progress func(read int64), name
 	}
 }
 
-// check reads the pieces in used that are not yet in checked, and adds their results. It returns the errors of all
-// pieces in used.
-func (r *Repository) check(ctx context.Context, used map[string]bool, checked map[string]error, intact func(piece []byte)) error {
-	// mu guards found.
+// check reads the pieces at the given paths, unless they have a result already, and adds their results. It calls
+// onIntact with each piece that it has verified. It returns the errors of all the given paths.
+func (r *Repository) check(ctx context.Context, paths map[string]bool, results map[string]error, onIntact func(piece []byte)) error {
+	// mu guards newResults.
 	var mu sync.Mutex
-	found := make(map[string]error)
+	newResults := make(map[string]error)
 	var group errgroup.Group
 	group.SetLimit(sweepConcurrency)
-	for path := range used {
-		if _, done := checked[path]; done || ctx.Err() != nil {
+	for path := range paths {
+		if _, done := results[path]; done || ctx.Err() != nil {
 			continue
 		}
 		group.Go(func() error {
 			piece, err := r.loadPiece(ctx, path)
 			if err == nil {
-				intact(piece)
+				onIntact(piece)
 				r.recycle(piece)
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			found[path] = err
+			newResults[path] = err
 			return nil
 		})
 	}
 	_ = group.Wait()
-	maps.Copy(checked, found)
-	return errors.Join(ctx.Err(), problems(used, checked))
+	maps.Copy(results, newResults)
+	return errors.Join(ctx.Err(), problems(paths, results))
 }
 
-// problems joins the errors of the used pieces, up to reportedMax.
-func problems(used map[string]bool, checked map[string]error) error {
+// problems joins the errors of the given pieces, up to reportedMax.
+func problems(paths map[string]bool, results map[string]error) error {
 	var errs []error
-	for _, path := range slices.Sorted(maps.Keys(used)) {
-		if err := checked[path]; err != nil {
+	for _, path := range slices.Sorted(maps.Keys(paths)) {
+		if err := results[path]; err != nil {
 			errs = append(errs, err)
 		}
 	}

@@ -21,7 +21,7 @@ type memory struct {
 	mu    sync.Mutex
 	files map[string]memoryFile
 	now   time.Time
-	// clock, if set, replaces now.
+	// clock, if set, replaces the field now.
 	clock func() time.Time
 	// fail, if set, is called before a file is stored, and can return an error.
 	fail func(path string) error

@@ -25,9 +25,9 @@ const (
 	listPiecesMax = 50_000
 )
 
-// unlockedMax is how long a stream can take if the repository is not locked. Sweep spares its pieces
+// unlockedStreamTimeMax is how long a stream can take if the repository is not locked. Sweep spares its pieces
 // for sweepAfter.
-const unlockedMax = sweepAfter / 2
+const unlockedStreamTimeMax = sweepAfter / 2
 
 // StreamWriter stores a stream. It keeps up to 8 MiB in memory, besides the pieces that are being
 // stored. One goroutine at a time may use it.
@@ -36,10 +36,11 @@ type StreamWriter struct {
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	began  time.Time
-	// suffix and own are passed to Repository.claim.
-	suffix string
-	own    bool
-	split  splitter
+	// suffix ends the path of each piece that other streams must not reuse. unshared is true if that applies to all
+	// pieces of this stream, even while the lock is held.
+	suffix   string
+	unshared bool
+	split    splitter
 	// piece is the piece that is being filled.
 	piece []byte
 	bytes int64
@@ -58,7 +59,7 @@ func (r *Repository) NewStream(ctx context.Context) *StreamWriter {
 // NewOwnStream is NewStream for a stream whose record may be saved after the lock is gone. It shares no pieces.
 func (r *Repository) NewOwnStream(ctx context.Context) *StreamWriter {
 	w := r.NewStream(ctx)
-	w.own = true
+	w.unshared = true
 	return w
 }
 
@@ -93,11 +94,11 @@ func (w *StreamWriter) endPiece() error {
 	path := new(string)
 	w.piece = nil
 	w.bytes += int64(len(content))
-	w.r.read.Add(int64(len(content)))
+	w.r.readBytes.Add(int64(len(content)))
 	w.paths = append(w.paths, path)
 	w.storing.Go(func() {
 		var err error
-		*path, err = w.r.storePiece(w.ctx, pieces, content, w.suffix, w.own)
+		*path, err = w.r.storePiece(w.ctx, piecesFolder, content, w.suffix, w.unshared)
 		if err != nil {
 			w.cancel(err)
 		}
@@ -122,7 +123,7 @@ func (w *StreamWriter) Close() (Stream, error) {
 	if err != nil {
 		return Stream{}, err
 	}
-	if took := time.Since(w.began); took > unlockedMax && w.r.held(backups) == nil {
+	if took := time.Since(w.began); took > unlockedStreamTimeMax && w.r.heldLock(backupPurpose) == nil {
 		return Stream{}, errors.New("the stream took " + took.Round(time.Second).String() + ", which is only possible with the lock")
 	}
 	return s, nil
@@ -136,8 +137,8 @@ func (w *StreamWriter) stream() (Stream, error) {
 	if len(s.Pieces) <= recordPiecesMax {
 		return s, nil
 	}
-	for named := range slices.Chunk(s.Pieces, listPiecesMax) {
-		list, err := w.r.storePiece(w.ctx, lists, []byte(strings.Join(named, "\n")), w.suffix, w.own)
+	for paths := range slices.Chunk(s.Pieces, listPiecesMax) {
+		list, err := w.r.storePiece(w.ctx, listsFolder, []byte(strings.Join(paths, "\n")), w.suffix, w.unshared)
 		if err != nil {
 			return Stream{}, err
 		}
@@ -148,22 +149,22 @@ func (w *StreamWriter) stream() (Stream, error) {
 }
 
 // storePiece stores a piece unless it is there already.
-func (r *Repository) storePiece(ctx context.Context, folder string, content []byte, suffix string, own bool) (path string, err error) {
+func (r *Repository) storePiece(ctx context.Context, folder string, content []byte, suffix string, unshared bool) (path string, err error) {
 	if err := r.stillLocked(); err != nil {
 		return "", err
 	}
-	path, there := r.claim(folder, r.keys.name(content), suffix, own)
-	if there && r.isReusable(ctx, path) {
+	path, exists := r.claim(folder, r.keys.name(content), suffix, unshared)
+	if exists && r.isReusable(ctx, path) {
 		return path, r.confirm(path)
 	}
-	data := r.keys.seal(path, r.zip.EncodeAll(content, r.buffer()))
+	data := r.keys.seal(path, r.compressor.EncodeAll(content, r.buffer()))
 	defer r.recycle(data)
 	if err := r.putLocked(ctx, path, data, true); err != nil {
-		return "", r.failed(path, err)
+		return "", r.fileError(path, err)
 	}
 	r.markStored(path)
-	r.added.Add(int64(len(content)))
-	r.stored.Add(int64(len(data)))
+	r.addedBytes.Add(int64(len(content)))
+	r.storedBytes.Add(int64(len(data)))
 	return path, nil
 }
 
