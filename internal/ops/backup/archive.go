@@ -36,18 +36,18 @@ type Archive struct {
 	Save func(context.Context, *Record) error
 	// Saved is called after Save, once the backup lock is released.
 	Saved func(context.Context, *Record) error
-	// Waits is called with a reason when the archive stalls, occasionally while it stays stalled, and with nil when it
-	// resumes. It may be called concurrently.
+	// Waits is called with a reason when the archive stalls, and again occasionally while it stays stalled. It is
+	// called with nil when the archive resumes. It may be called concurrently.
 	Waits func(reason error, waited time.Duration)
 	// Full is called when the location is out of space. It should delete outdated backups.
 	Full func(context.Context)
 
-	waits  *waiting
+	waits  *stallReporter
 	keeper *logKeeper
 	// unlock releases archiveLock. It is nil until the lock is first acquired.
 	unlock func()
-	// begun is true once this archive or an earlier one has saved a record.
-	begun bool
+	// hasSavedRecord is true once this archive or an earlier one has saved a record.
+	hasSavedRecord bool
 	// shardMap is the cluster's map as of the last record or attempt. It is nil until the cluster has answered.
 	shardMap atomic.Pointer[shardmap.Map]
 }
@@ -61,10 +61,10 @@ type Archive struct {
 //
 // If a standby has taken over, Run freezes the cluster, and returns an error that matches ErrOtherCluster.
 func (a *Archive) Run(ctx context.Context) error {
-	a.waits = &waiting{report: a.Waits}
+	a.waits = &stallReporter{report: a.Waits}
 	err := a.runUntilReplaced(ctx)
-	replaced, is := errors.AsType[replacedError](err)
-	if !is {
+	replaced, ok := errors.AsType[replacedError](err)
+	if !ok {
 		return err
 	}
 	for {
@@ -72,7 +72,7 @@ func (a *Archive) Run(ctx context.Context) error {
 		if err == nil || IsLasting(err) {
 			return replaced.afterRetiring(err)
 		}
-		a.waits.note(a, fmt.Errorf("%w, but not all groups are frozen yet: %w", replaced, err))
+		a.waits.markStalled(a, fmt.Errorf("%w, but not all groups are frozen yet: %w", replaced, err))
 		if tick.Sleep(ctx, time.Second) != nil {
 			return replaced.afterRetiring(err)
 		}
@@ -113,15 +113,15 @@ func (a *Archive) awaitSuccessor(ctx context.Context) error {
 // runAndRetry saves records until ctx ends or a permanent error occurs.
 func (a *Archive) runAndRetry(ctx context.Context) error {
 	a.keeper = newLogKeeper(a.Cluster, a.Every)
-	telling, stop := context.WithCancel(ctx)
-	told := make(chan struct{})
+	keeperCtx, stop := context.WithCancel(ctx)
+	keeperDone := make(chan struct{})
 	go func() {
-		defer close(told)
-		a.keeper.run(telling)
+		defer close(keeperDone)
+		a.keeper.run(keeperCtx)
 	}()
 	defer func() {
 		stop()
-		<-told
+		<-keeperDone
 		if a.unlock != nil {
 			a.unlock()
 		}
@@ -131,12 +131,12 @@ func (a *Archive) runAndRetry(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		full := a.Full != nil && repository.IsFull(err) && Owns(ctx, a.Cluster, a.To)
-		if !a.begun && !full && !(a.unlock != nil && errors.Is(err, repository.ErrAway)) || errors.Is(err, ErrOtherCluster) {
+		isFull := a.Full != nil && repository.IsFull(err) && Owns(ctx, a.Cluster, a.To)
+		if !a.hasSavedRecord && !isFull && !(a.unlock != nil && errors.Is(err, repository.ErrAway)) || errors.Is(err, ErrOtherCluster) {
 			return err
 		}
-		a.waits.note(a, err)
-		if full {
+		a.waits.markStalled(a, err)
+		if isFull {
 			a.Full(ctx)
 		}
 		if err := tick.Sleep(ctx, archivePause); err != nil {
@@ -167,8 +167,8 @@ func (a *Archive) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	a.noteBegun(records)
-	s, err := follow(ctx, a.Cluster, a.To, records, a.waits)
+	a.noteEarlierArchive(records)
+	s, err := startSeries(ctx, a.Cluster, a.To, records, a.waits)
 	if err != nil {
 		return err
 	}
@@ -180,13 +180,13 @@ func (a *Archive) run(ctx context.Context) error {
 	a.keeper.setArchive(a.To.String() + "@" + id)
 	s.pace.perSecond = a.Options.BytesPerSecond
 	s.options = a.Options
-	s.archive = true
-	if len(s.before) > 0 && s.before[0].Archived {
-		a.keeper.setRecord(s.before[0], s.m)
+	s.isArchive = true
+	if len(s.resumeFrom) > 0 && s.resumeFrom[0].Archived {
+		a.keeper.setRecord(s.resumeFrom[0], s.m)
 	}
 	previous := new(Record)
-	if len(s.before) > 0 {
-		previous = s.before[0]
+	if len(s.resumeFrom) > 0 {
+		previous = s.resumeFrom[0]
 	}
 	var rights freezeRights
 	for {
@@ -198,26 +198,26 @@ func (a *Archive) run(ctx context.Context) error {
 		}
 		if err == nil {
 			r.Archived = true
-			r.CannotFreeze = rights.missing
+			r.CannotFreeze = rights.areMissing
 			err = a.Save(ctx, r)
 		}
 		if err != nil {
 			return s.cause(err)
 		}
-		a.begun = true
+		a.hasSavedRecord = true
 		previous = r
 		a.shardMap.Store(s.m)
 		unlock()
 		a.keeper.setRecord(r, s.m)
-		a.waits.over(a)
+		a.waits.markResumed(a)
 		if err := a.Saved(ctx, r); err != nil {
 			return s.cause(err)
 		}
-		every := a.Every
+		interval := a.Every
 		if r.isClosed() {
-			every = min(every, frozenEveryMax)
+			interval = min(interval, frozenEveryMax)
 		}
-		if err := s.waitUntil(began.Add(every)); err != nil {
+		if err := s.waitUntil(began.Add(interval)); err != nil {
 			return s.cause(err)
 		}
 	}
@@ -230,22 +230,22 @@ func (a *Archive) checkOwner(ctx context.Context) error {
 		a.shardMap.Store(m)
 		err = takeOwnership(ctx, a.Cluster, m, a.To, Options{})
 	}
-	if err != nil && !a.begun && !errors.Is(err, ErrOtherCluster) {
-		// If the records cannot be read, begun stays false and the archive ends with err.
+	if err != nil && !a.hasSavedRecord && !errors.Is(err, ErrOtherCluster) {
+		// If the records cannot be read, hasSavedRecord stays false and the archive ends with err.
 		records, _ := Records(ctx, a.To)
-		a.noteBegun(records)
+		a.noteEarlierArchive(records)
 	}
 	return err
 }
 
-// noteBegun notes whether an earlier archive has saved one of the records.
-func (a *Archive) noteBegun(records []*Record) {
-	a.begun = a.begun || slices.ContainsFunc(records, func(r *Record) bool { return r.Archived })
+// noteEarlierArchive sets a.hasSavedRecord if an earlier archive has saved one of the records.
+func (a *Archive) noteEarlierArchive(records []*Record) {
+	a.hasSavedRecord = a.hasSavedRecord || slices.ContainsFunc(records, func(r *Record) bool { return r.Archived })
 }
 
-// followFreeze acts on behalf of a Thaw that cannot reach the location. It runs before r is saved. If a freeze has
-// ended, it revokes the freeze at the location. It also sets r.Exported if the location shows a finished export. The
-// location keeps that mark until the cluster serves again.
+// followFreeze acts on behalf of a Thaw that cannot reach the location. It runs before the new record r is saved. If a
+// freeze has ended, it revokes the freeze at the location. It also sets r.Exported if the location shows a finished
+// export. The location keeps that mark until the cluster serves again.
 func (a *Archive) followFreeze(ctx context.Context, previous, r *Record) error {
 	switch {
 	case previous.Frozen && !r.Frozen, previous.isClosed() && !r.isClosed():
@@ -267,20 +267,20 @@ const rightsCheckEvery = 10 * time.Minute
 
 // freezeRights caches whether the archive's user may freeze the cluster.
 type freezeRights struct {
-	missing bool
-	checked time.Time
+	areMissing bool
+	checkedAt  time.Time
 }
 
 func (r *freezeRights) refresh(ctx context.Context, cluster Cluster, m *shardmap.Map) {
-	if time.Since(r.checked) < rightsCheckEvery {
+	if time.Since(r.checkedAt) < rightsCheckEvery {
 		return
 	}
-	r.checked = time.Now()
+	r.checkedAt = time.Now()
 	// Use a short timeout, so that a dead node does not hold up the next record.
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout/4)
 	defer cancel()
 	if responses, _ := describe(ctx, cluster, m); len(responses) > 0 {
-		r.missing = !responses[0].GetMayFreeze()
+		r.areMissing = !responses[0].GetMayFreeze()
 	}
 }
 
@@ -292,10 +292,10 @@ func (a *Archive) lock(ctx context.Context) error {
 	if a.unlock != nil {
 		a.unlock()
 	}
-	unlock, err := a.To.LockAs(ctx, archiveLock, func(reason error) { a.waits.note(archiveLock, reason) })
+	unlock, err := a.To.LockAs(ctx, archiveLock, func(reason error) { a.waits.markStalled(archiveLock, reason) })
 	if err == nil {
 		a.unlock = unlock
-		a.waits.over(archiveLock)
+		a.waits.markResumed(archiveLock)
 	}
 	return err
 }
@@ -311,22 +311,22 @@ func (s *series) cause(err error) error {
 // EndArchive unregisters an archive that will not continue. The nodes stop retaining logs for it, and no longer report
 // it as late. The location need not exist. If an archive is still running at another location with the same name, it
 // registers again. If the location is a directory that shows a successor, the cluster is frozen first.
-func EndArchive(ctx context.Context, cluster Cluster, place string) error {
+func EndArchive(ctx context.Context, cluster Cluster, location string) error {
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return err
 	}
 	// This is the last chance to notice a successor, because neither an archive nor Thaw will check this location
 	// again.
-	if at, err := (Location{}).orDirectory(place).open(ctx); err == nil {
-		defer at.Close()
-		if replaced, is := errors.AsType[replacedError](checkNotReplaced(ctx, at, m.ClusterID)); is {
+	if repo, err := (Location{}).orDirectory(location).open(ctx); err == nil {
+		defer repo.Close()
+		if replaced, ok := errors.AsType[replacedError](checkNotReplaced(ctx, repo, m.ClusterID)); ok {
 			if err := retire(ctx, cluster, m, replaced.successor); err != nil && !IsLasting(err) {
 				return replaced.afterRetiring(err)
 			}
 		}
 	}
-	return tellNodes(ctx, cluster, m, &flotillav1.KeepLogRequest{ClusterId: m.ClusterID, Archive: place, Ended: true})
+	return tellNodes(ctx, cluster, m, &flotillav1.KeepLogRequest{ClusterId: m.ClusterID, Archive: location, Ended: true})
 }
 
 // newGroupsEvery is how often an archive checks for new groups. It must start copying their logs before the first
@@ -339,14 +339,14 @@ const newGroupsPauseFactor = 50
 
 // waitUntil waits until the next record is due. Meanwhile it starts copying any new groups.
 func (s *series) waitUntil(until time.Time) error {
-	every := newGroupsEvery
+	interval := newGroupsEvery
 	for left := time.Until(until); left > 0; left = time.Until(until) {
-		if err := tick.Sleep(s.ctx, min(left, every)); err != nil {
+		if err := tick.Sleep(s.ctx, min(left, interval)); err != nil {
 			return err
 		}
 		began := time.Now()
 		m, err := s.cluster.Map(s.ctx)
-		every = max(newGroupsEvery, newGroupsPauseFactor*time.Since(began))
+		interval = max(newGroupsEvery, newGroupsPauseFactor*time.Since(began))
 		if err != nil {
 			// The next record fetches the map again, and waits for it if necessary.
 			continue

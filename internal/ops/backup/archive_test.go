@@ -20,35 +20,35 @@ import (
 )
 
 // TestAnArchiveGoesOn checks that an error ends an archive only before its first record. After that the archive retries
-// forever, and reports each outage once.
+// forever, and reports each outage once. In the table, "on" is the report that the archive has resumed.
 func TestAnArchiveGoesOn(t *testing.T) {
-	broken := errors.New("the disk is full")
+	errDiskFull := errors.New("the disk is full")
 	for _, test := range []struct {
 		name string
-		// fails lists the attempts to save a record that fail.
-		fails   []int
-		reports string
+		// failingAttempts lists the attempts to save a record that fail.
+		failingAttempts []int
+		reports         string
 	}{
 		{"at the start", []int{1}, ""},
 		{"later", []int{3, 4, 5}, "the disk is full, on"},
 		{"twice", []int{2, 4}, "the disk is full, on, the disk is full, on"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			to, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
+			repo, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer to.Close()
+			defer repo.Close()
 			bubble.Test(t, func(t *testing.T) {
 				ctx, stop := context.WithCancel(t.Context())
 				defer stop()
 				var reports []string
 				attempts := 0
-				a := Archive{Cluster: &mapOnly{ClusterID: "c"}, To: to, Every: 10 * time.Second,
+				a := Archive{Cluster: &mapOnly{ClusterID: "c"}, To: repo, Every: 10 * time.Second,
 					Save: func(context.Context, *Record) error {
 						attempts++
-						if slices.Contains(test.fails, attempts) {
-							return broken
+						if slices.Contains(test.failingAttempts, attempts) {
+							return errDiskFull
 						}
 						return nil
 					},
@@ -67,11 +67,11 @@ func TestAnArchiveGoesOn(t *testing.T) {
 					},
 				}
 				err := a.Run(ctx)
-				if atStart := test.reports == ""; atStart != errors.Is(err, broken) || atStart == errors.Is(err, context.Canceled) {
-					t.Errorf("it ended with %v", err)
+				if atStart := test.reports == ""; atStart != errors.Is(err, errDiskFull) || atStart == errors.Is(err, context.Canceled) {
+					t.Errorf("the archive ended with %v", err)
 				}
 				if strings.Join(reports, ", ") != test.reports {
-					t.Errorf("it said %q, want %s", reports, test.reports)
+					t.Errorf("the archive reported %q, want %s", reports, test.reports)
 				}
 			})
 		})
@@ -83,20 +83,20 @@ func TestAnArchiveGoesOn(t *testing.T) {
 func TestAnArchiveNeverGivesUp(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		reports := 0
-		back := time.Now().Add(5 * time.Hour)
-		away := func(flotillav1.BackupClient) error {
-			if time.Now().Before(back) {
+		availableAt := time.Now().Add(5 * time.Hour)
+		callNode := func(flotillav1.BackupClient) error {
+			if time.Now().Before(availableAt) {
 				return status.Error(codes.Unavailable, "connection refused")
 			}
 			return nil
 		}
 		r := replicas{cluster: twoNodes(), id: 2}
-		if err := r.ask(t.Context(), away); err == nil || time.Now().After(back) {
+		if err := r.ask(t.Context(), callNode); err == nil || time.Now().After(availableAt) {
 			t.Errorf("a backup has waited until %v", time.Now())
 		}
-		r.waits = &waiting{report: func(error, time.Duration) { reports++ }}
-		if err := r.ask(t.Context(), away); err != nil || reports < 20 || reports > 40 {
-			t.Errorf("%v, and it has said so %d times", err, reports)
+		r.waits = &stallReporter{report: func(error, time.Duration) { reports++ }}
+		if err := r.ask(t.Context(), callNode); err != nil || reports < 20 || reports > 40 {
+			t.Errorf("the archive got the error %v and reported the stall %d times, want no error and 20 to 40 reports", err, reports)
 		}
 	})
 }
@@ -104,11 +104,11 @@ func TestAnArchiveNeverGivesUp(t *testing.T) {
 // downCluster is a cluster whose config group is unavailable for a while.
 type downCluster struct {
 	*mapOnly
-	until time.Time
+	availableAt time.Time
 }
 
 func (a *downCluster) Map(ctx context.Context) (*shardmap.Map, error) {
-	if time.Now().Before(a.until) {
+	if time.Now().Before(a.availableAt) {
 		return nil, errors.New("no node answers")
 	}
 	return a.mapOnly.Map(ctx)
@@ -117,25 +117,25 @@ func (a *downCluster) Map(ctx context.Context) (*shardmap.Map, error) {
 // TestARestartedArchiveWaitsForTheCluster checks that an archive with earlier records waits for an unavailable cluster
 // instead of failing at startup.
 func TestARestartedArchiveWaitsForTheCluster(t *testing.T) {
-	to, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
+	repo, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer to.Close()
-	if err := Save(t.Context(), to, &Record{ClusterID: "c", Cut: 1000, Archived: true, Groups: []Group{{ID: 2}}}); err != nil {
+	defer repo.Close()
+	if err := Save(t.Context(), repo, &Record{ClusterID: "c", Cut: 1000, Archived: true, Groups: []Group{{ID: 2}}}); err != nil {
 		t.Fatal(err)
 	}
 	bubble.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		saved := false
-		a := Archive{Cluster: &downCluster{&mapOnly{ClusterID: "c"}, time.Now().Add(time.Hour)}, To: to, Every: 10 * time.Second,
+		a := Archive{Cluster: &downCluster{&mapOnly{ClusterID: "c"}, time.Now().Add(time.Hour)}, To: repo, Every: 10 * time.Second,
 			Save:  func(context.Context, *Record) error { saved = true; return nil },
 			Saved: func(context.Context, *Record) error { stop(); return nil },
 			Waits: func(error, time.Duration) {},
 		}
 		if err := a.Run(ctx); !errors.Is(err, context.Canceled) || !saved {
-			t.Errorf("it ended with %v, and has saved a record: %v", err, saved)
+			t.Errorf("the archive ended with %v, and has saved a record: %v", err, saved)
 		}
 	})
 }
@@ -143,9 +143,9 @@ func TestARestartedArchiveWaitsForTheCluster(t *testing.T) {
 // mixedCluster is a cluster whose first node runs release 0.2.0.
 type mixedCluster struct {
 	*mapOnly
-	// mu guards asked.
-	mu    sync.Mutex
-	asked []*flotillav1.KeepLogRequest
+	// mu guards requests.
+	mu       sync.Mutex
+	requests []*flotillav1.KeepLogRequest
 }
 
 func (m *mixedCluster) Conn(addr string) (grpc.ClientConnInterface, error) {
@@ -167,7 +167,7 @@ func (n mixedNode) Invoke(_ context.Context, _ string, q, _ any, _ ...grpc.CallO
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.asked = append(n.asked, q.(*flotillav1.KeepLogRequest))
+	n.requests = append(n.requests, q.(*flotillav1.KeepLogRequest))
 	return nil
 }
 
@@ -175,8 +175,8 @@ func (n mixedNode) Invoke(_ context.Context, _ string, q, _ any, _ ...grpc.CallO
 // ignore nodes of release 0.2.0, which do not know about archives.
 func TestEndAnArchive(t *testing.T) {
 	cluster := &mixedCluster{mapOnly: &mapOnly{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Addr: "old"}, {ID: 2, Addr: "new"}}}}
-	if err := EndArchive(t.Context(), cluster, "/mnt/gone"); err != nil || len(cluster.asked) != 1 || !cluster.asked[0].Ended || cluster.asked[0].Archive != "/mnt/gone" {
-		t.Errorf("%v, the nodes were asked %v", err, cluster.asked)
+	if err := EndArchive(t.Context(), cluster, "/mnt/gone"); err != nil || len(cluster.requests) != 1 || !cluster.requests[0].Ended || cluster.requests[0].Archive != "/mnt/gone" {
+		t.Errorf("%v, the nodes were asked %v", err, cluster.requests)
 	}
 }
 
@@ -185,12 +185,12 @@ func TestEndAnArchive(t *testing.T) {
 func TestABackupWaitsForTheConfigGroup(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for _, test := range []struct {
-			lasts time.Duration
-			ends  bool
+			outage      time.Duration
+			wantSuccess bool
 		}{{groupTimeout - 5*time.Second, true}, {groupTimeout + 5*time.Second, false}} {
-			s := series{cluster: &downCluster{twoNodes(), time.Now().Add(test.lasts)}, ctx: t.Context()}
-			if err := s.newMap(); (err == nil) != test.ends {
-				t.Errorf("after %v: %v", test.lasts, err)
+			s := series{cluster: &downCluster{twoNodes(), time.Now().Add(test.outage)}, ctx: t.Context()}
+			if err := s.newMap(); (err == nil) != test.wantSuccess {
+				t.Errorf("after %v: %v", test.outage, err)
 			}
 		}
 	})
@@ -201,12 +201,12 @@ func TestABackupWaitsForTheConfigGroup(t *testing.T) {
 func TestALogIsGoneOnlyIfNoReplicaHasIt(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := replicas{cluster: twoNodes(), id: 2}
-		calls, starts := 0, time.Now().Add(10*time.Second)
+		calls, startsAt := 0, time.Now().Add(10*time.Second)
 		err := r.ask(t.Context(), func(flotillav1.BackupClient) error {
 			switch calls++; {
 			case calls%2 == 1:
 				return errLogGone
-			case time.Now().Before(starts):
+			case time.Now().Before(startsAt):
 				return status.Error(codes.Unavailable, "connection refused")
 			}
 			return nil

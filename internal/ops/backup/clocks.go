@@ -19,20 +19,20 @@ const clockSlack = 10 * time.Second
 // hostSlack replaces clockSlack for records of release 0.2.0. They only have the time of the host that ran the command.
 const hostSlack = time.Minute
 
-// reading is a sample of the nodes' clocks, taken at the local time at.
-type reading struct {
-	// shown is the nodes' time in Unix milliseconds, or 0 if it is unknown.
-	shown int64
-	at    time.Time
+// clockReading is a sample of the nodes' clocks, taken at the local time takenAt.
+type clockReading struct {
+	// nodesTime is the nodes' time in Unix milliseconds, or 0 if it is unknown.
+	nodesTime int64
+	takenAt   time.Time
 }
 
 // leapSince returns how far the clocks have jumped since an earlier reading, in milliseconds. A backward jump is
 // negative.
-func (r reading) leapSince(before reading) int64 {
-	if r.shown == 0 || before.shown == 0 {
+func (r clockReading) leapSince(previous clockReading) int64 {
+	if r.nodesTime == 0 || previous.nodesTime == 0 {
 		return 0
 	}
-	leap := r.shown - before.shown - r.at.Sub(before.at).Milliseconds()
+	leap := r.nodesTime - previous.nodesTime - r.takenAt.Sub(previous.takenAt).Milliseconds()
 	if max(leap, -leap) < clockSlack.Milliseconds() {
 		return 0
 	}
@@ -47,14 +47,14 @@ type Step struct {
 	Leap  int64 `json:"leap,omitempty"`
 }
 
-// step returns the record's clock information. before is the previous record, or nil.
+// step returns the record's clock information. The argument is the previous record, or nil.
 //
 // If the record has no Clock, step infers it. The clocks were behind the cut if the cut is ahead of the backup host's
 // time and has barely advanced since the previous record. If the cut has advanced normally, the host's clock was slow
 // instead.
-func (r *Record) step(before *Record) Step {
+func (r *Record) step(previous *Record) Step {
 	s := Step{Cut: r.Cut, Clock: r.Clock, Leap: r.Leap}
-	if s.Clock == 0 && r.aheadOfHost() > hostSlack.Milliseconds() && r.standsStill(before) {
+	if s.Clock == 0 && r.aheadOfHost() > hostSlack.Milliseconds() && r.cutHasStalled(previous) {
 		s.Clock = r.Ended.UnixMilli()
 	}
 	if s.Clock == 0 || s.Cut-s.Clock < clockSlack.Milliseconds() {
@@ -63,12 +63,13 @@ func (r *Record) step(before *Record) Step {
 	return s
 }
 
-// standsStill reports whether the cut has hardly advanced since the record before, compared with the time that has passed.
-func (r *Record) standsStill(before *Record) bool {
-	if before == nil {
+// cutHasStalled reports whether the cut has hardly advanced since the previous record, compared with the time that has
+// passed.
+func (r *Record) cutHasStalled(previous *Record) bool {
+	if previous == nil {
 		return false
 	}
-	return 100*(r.Cut-before.Cut) < r.Ended.Sub(before.Ended).Milliseconds()
+	return 100*(r.Cut-previous.Cut) < r.Ended.Sub(previous.Ended).Milliseconds()
 }
 
 // aheadOfHost returns how far the cut was ahead of the clock of the host that ran the command, in milliseconds.
@@ -87,96 +88,96 @@ func (s Step) matters() bool { return s.isBehind() || s.Leap != 0 }
 // era is the period between two backward corrections of the clocks. Times and offsets are in milliseconds.
 type era struct {
 	steps []Step
-	// host is the smallest Record.aheadOfHost in the era.
-	host int64
-	// until is the moment at which the clocks were set back, or never.
-	until int64
-	// ahead is how far the clocks were ahead before they were set back.
-	ahead int64
-	// known is true if since is valid.
-	known bool
-	// since is the real time from which the clocks were ahead.
-	since int64
+	// aheadOfHost is the smallest Record.aheadOfHost in the era.
+	aheadOfHost int64
+	// correctedAt is the moment at which the clocks were set back, or the constant never if they were not.
+	correctedAt int64
+	// aheadMs is how far the clocks were ahead before they were set back.
+	aheadMs int64
+	// isSinceKnown is true if aheadSince is valid.
+	isSinceKnown bool
+	// aheadSince is the real time from which the clocks were ahead.
+	aheadSince int64
 }
 
 // eras returns the eras of a cluster, in ascending order.
-func eras(records []*Record) (all []era) {
-	type dated struct {
+func eras(records []*Record) (result []era) {
+	type stepWithOffset struct {
 		Step
-		host int64
+		aheadOfHost int64
 	}
-	var steps []dated
-	var before *Record
+	var steps []stepWithOffset
+	var previous *Record
 	for _, r := range records {
 		for _, s := range r.Steps {
-			steps = append(steps, dated{s, never})
+			steps = append(steps, stepWithOffset{s, never})
 		}
-		steps = append(steps, dated{r.step(before), r.aheadOfHost()})
-		before = r
+		steps = append(steps, stepWithOffset{r.step(previous), r.aheadOfHost()})
+		previous = r
 	}
-	slices.SortStableFunc(steps, func(a, b dated) int { return cmp.Compare(a.Cut, b.Cut) })
+	slices.SortStableFunc(steps, func(a, b stepWithOffset) int { return cmp.Compare(a.Cut, b.Cut) })
 	for i, s := range steps {
 		if i == 0 || s.isBehind() && (!steps[i-1].isBehind() || s.Clock < steps[i-1].Clock) {
 			if i > 0 {
-				all[len(all)-1].endBefore(s.Step)
+				result[len(result)-1].endBefore(s.Step)
 			}
-			all = append(all, era{until: never, host: never})
+			result = append(result, era{correctedAt: never, aheadOfHost: never})
 		}
-		e := &all[len(all)-1]
+		e := &result[len(result)-1]
 		e.steps = append(e.steps, s.Step)
-		e.host = min(e.host, s.host)
+		e.aheadOfHost = min(e.aheadOfHost, s.aheadOfHost)
 	}
-	return all
+	return result
 }
 
 // endBefore ends an era. next is the first step after the clocks were corrected.
 func (e *era) endBefore(next Step) {
-	e.until = next.Cut
-	e.ahead = next.Cut - next.Clock
+	e.correctedAt = next.Cut
+	e.aheadMs = next.Cut - next.Clock
 	if next.Leap < 0 {
-		e.ahead = -next.Leap
+		e.aheadMs = -next.Leap
 	}
 	explainsOffset := func(leap int64) bool {
-		return max(leap-e.ahead, e.ahead-leap) <= max(clockSlack.Milliseconds(), e.ahead/10)
+		return max(leap-e.aheadMs, e.aheadMs-leap) <= max(clockSlack.Milliseconds(), e.aheadMs/10)
 	}
 	for _, s := range slices.Backward(e.steps) {
 		if explainsOffset(s.Leap) {
-			e.known = true
-			e.since = s.Clock - s.Leap
+			e.isSinceKnown = true
+			e.aheadSince = s.Clock - s.Leap
 			return
 		}
 	}
-	if explainsOffset(e.host) {
-		e.known = true
-		e.since = e.steps[0].Clock - e.ahead
+	if explainsOffset(e.aheadOfHost) {
+		e.isSinceKnown = true
+		e.aheadSince = e.steps[0].Clock - e.aheadMs
 	}
 }
 
 // wasAhead reports whether the clocks are known to have been ahead when they showed the given time.
-func (e *era) wasAhead(shown int64) bool { return e.known && shown > e.since }
+func (e *era) wasAhead(clockTime int64) bool { return e.isSinceKnown && clockTime > e.aheadSince }
 
-// last returns the last moment at which the clocks showed at most the given time. It returns false if that time is not
-// in this era.
-func (e *era) last(shown int64) (moment int64, there bool) {
-	if shown >= e.until {
+// lastMomentAt returns the last moment at which the clocks showed at most the given time. It returns false if that time
+// is not in this era.
+func (e *era) lastMomentAt(clockTime int64) (moment int64, ok bool) {
+	if clockTime >= e.correctedAt {
 		return 0, false
 	}
 	for i, s := range slices.Backward(e.steps) {
 		switch next := i + 1; {
-		case s.Clock > shown:
+		case s.Clock > clockTime:
 			continue
 		case next < len(e.steps):
-			return min(max(s.Cut, shown), e.steps[next].Cut), true
+			return min(max(s.Cut, clockTime), e.steps[next].Cut), true
 		default:
-			return max(s.Cut, shown), !s.isBehind() || s.Clock == shown
+			return max(s.Cut, clockTime), !s.isBehind() || s.Clock == clockTime
 		}
 	}
 	// The time is before the era's first step, but the log may still cover it.
-	return shown, !e.steps[0].isBehind()
+	return clockTime, !e.steps[0].isBehind()
 }
 
-// shows returns what the clocks showed at a moment of the era.
-func (e *era) shows(moment int64) int64 {
+// clockTimeAt returns what the clocks showed at a moment of the era.
+func (e *era) clockTimeAt(moment int64) int64 {
 	if i := slices.IndexFunc(e.steps, func(s Step) bool { return s.Cut == moment }); i >= 0 {
 		return e.steps[i].Clock
 	}
@@ -192,20 +193,20 @@ type Period struct {
 
 // Periods returns the periods of a cluster in the order in which they occurred. The records must be sorted by cut.
 func Periods(records []*Record) (periods []Period) {
-	all := eras(records)
+	allEras := eras(records)
 	for _, s := range Spans(records) {
-		for i := range all {
-			e := &all[i]
-			from, to := s.From, min(s.To, e.until-1)
+		for i := range allEras {
+			e := &allEras[i]
+			from, to := s.From, min(s.To, e.correctedAt-1)
 			if i > 0 {
 				from = max(from, e.steps[0].Cut)
 			}
 			if from > to {
 				continue
 			}
-			p := Period{From: e.shows(from), To: e.shows(to)}
+			p := Period{From: e.clockTimeAt(from), To: e.clockTimeAt(to)}
 			if to < s.To {
-				p.Ahead = e.ahead
+				p.Ahead = e.aheadMs
 			}
 			periods = append(periods, p)
 		}
@@ -241,38 +242,38 @@ func milliseconds(n int64) time.Duration {
 
 // Choices returns the moments that a time can refer to, in ascending order. Usually there is one. If the clocks were
 // ahead, the time can mean either what they showed or the real time.
-func Choices(records []*Record, at int64) (choices []Choice) {
-	all := eras(records)
-	first := starts(records)
-	covered := func(moment int64) bool {
-		for i, from := range first {
+func Choices(records []*Record, wallTime int64) (choices []Choice) {
+	allEras := eras(records)
+	intervalStarts := starts(records)
+	isRestorable := func(moment int64) bool {
+		for i, from := range intervalStarts {
 			if from <= moment && moment <= records[i].Cut {
 				return true
 			}
 		}
 		return false
 	}
-	add := func(e *era, shown int64) {
-		moment, there := e.last(shown)
+	add := func(e *era, clockTime int64) {
+		moment, ok := e.lastMomentAt(clockTime)
 		// An inexact match counts only if no gap follows it, because the requested time would be in that gap.
-		there = there && covered(moment) && (e.shows(moment) == shown || moment == shown || covered(moment+1))
-		if !there || slices.ContainsFunc(choices, func(c Choice) bool { return c.Moment == moment }) {
+		ok = ok && isRestorable(moment) && (e.clockTimeAt(moment) == clockTime || moment == clockTime || isRestorable(moment+1))
+		if !ok || slices.ContainsFunc(choices, func(c Choice) bool { return c.Moment == moment }) {
 			return
 		}
-		c := Choice{Moment: moment, Shown: e.shows(moment), Until: e.until}
-		if e.wasAhead(shown) {
-			c.Ahead = e.ahead
+		c := Choice{Moment: moment, Shown: e.clockTimeAt(moment), Until: e.correctedAt}
+		if e.wasAhead(clockTime) {
+			c.Ahead = e.aheadMs
 		}
 		choices = append(choices, c)
 	}
-	for i := range all {
-		e := &all[i]
+	for i := range allEras {
+		e := &allEras[i]
 		// The clocks never showed a time that they jumped over.
-		if skipped := e.known && at > e.since && at <= e.since+e.ahead; !skipped {
-			add(e, at)
+		if skipped := e.isSinceKnown && wallTime > e.aheadSince && wallTime <= e.aheadSince+e.aheadMs; !skipped {
+			add(e, wallTime)
 		}
-		if e.wasAhead(at) {
-			add(e, at+e.ahead)
+		if e.wasAhead(wallTime) {
+			add(e, wallTime+e.aheadMs)
 		}
 	}
 	slices.SortFunc(choices, func(a, b Choice) int { return cmp.Compare(a.Moment, b.Moment) })
@@ -285,13 +286,13 @@ var ErrAmbiguous = errors.New("this time can stand for several moments, because 
 // Back returns the plan for restoring a wall-clock time, and the moment that the time refers to. If there are several
 // moments, occurrence selects one, counting from 1. If occurrence is 0, the time must be unambiguous. All records must
 // belong to one cluster.
-func Back(records []*Record, at int64, occurrence int) (*Plan, Choice, error) {
-	choices := Choices(records, at)
+func Back(records []*Record, wallTime int64, occurrence int) (*Plan, Choice, error) {
+	choices := Choices(records, wallTime)
 	if len(choices) == 0 {
-		return nil, Choice{}, noTime(records, at)
+		return nil, Choice{}, noTime(records, wallTime)
 	}
 	if occurrence > len(choices) {
-		return nil, Choice{}, fmt.Errorf("%s stands for %d moments, not for %d", TimeText(at), len(choices), occurrence)
+		return nil, Choice{}, fmt.Errorf("%s stands for %d moments, not for %d", TimeText(wallTime), len(choices), occurrence)
 	}
 	if occurrence == 0 && len(choices) > 1 {
 		text := ""
@@ -306,4 +307,6 @@ func Back(records []*Record, at int64, occurrence int) (*Plan, Choice, error) {
 }
 
 // IsPlain reports whether the moment equals the requested time, with no clock correction involved.
-func (c Choice) IsPlain(at int64) bool { return c.Moment == at && c.Ahead == 0 && c.Until == never }
+func (c Choice) IsPlain(wallTime int64) bool {
+	return c.Moment == wallTime && c.Ahead == 0 && c.Until == never
+}

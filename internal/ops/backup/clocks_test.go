@@ -15,7 +15,7 @@ type timeline struct {
 	writes  []timelineWrite
 }
 
-type timelineWrite struct{ real, shown, moment int64 }
+type timelineWrite struct{ realTime, clockTime, moment int64 }
 
 const (
 	second = int64(1000)
@@ -24,28 +24,28 @@ const (
 	noon   = 1_800_000_000_000
 )
 
-// archived returns the timeline of an archive that starts at noon. ahead returns how far the node clocks are ahead at a
-// given real time. If sameHost is true, the archive's own clock has the same error.
-func archived(until int64, sameHost bool, ahead func(real int64) int64) *timeline {
+// newTimeline returns the timeline of an archive that starts at noon. The function ahead returns how far the node
+// clocks are ahead at a given real time. If sameHost is true, the archive's own clock has the same error.
+func newTimeline(endTime int64, sameHost bool, ahead func(real int64) int64) *timeline {
 	p := new(timeline)
-	moment, saved := int64(0), uint64(0)
-	var before reading
+	moment, savedIndex := int64(0), uint64(0)
+	var previousReading clockReading
 	began := time.Now()
-	for real := int64(noon); real < until; real += second {
-		shown := real + ahead(real)
-		moment = max(moment, shown)
-		p.writes = append(p.writes, timelineWrite{real, shown, moment})
-		if (real-noon)%(10*second) != 0 {
+	for realTime := int64(noon); realTime < endTime; realTime += second {
+		clockTime := realTime + ahead(realTime)
+		moment = max(moment, clockTime)
+		p.writes = append(p.writes, timelineWrite{realTime, clockTime, moment})
+		if (realTime-noon)%(10*second) != 0 {
 			continue
 		}
 		last := uint64(len(p.writes))
-		now := reading{shown + cutAhead.Milliseconds(), began.Add(time.Duration(real-noon) * time.Millisecond)}
-		r := &Record{Cut: max(moment, now.shown), Clock: now.shown, Leap: now.leapSince(before), Ended: time.UnixMilli(real)}
+		reading := clockReading{clockTime + cutAhead.Milliseconds(), began.Add(time.Duration(realTime-noon) * time.Millisecond)}
+		r := &Record{Cut: max(moment, reading.nodesTime), Clock: reading.nodesTime, Leap: reading.leapSince(previousReading), Ended: time.UnixMilli(realTime)}
 		if sameHost {
-			r.Ended = time.UnixMilli(shown)
+			r.Ended = time.UnixMilli(clockTime)
 		}
-		g := Group{ID: 2, After: saved, Last: last}
-		if saved == 0 {
+		g := Group{ID: 2, After: savedIndex, Last: last}
+		if savedIndex == 0 {
 			g.After = last
 			g.Index = last
 			g.State = repository.Stream{Bytes: 1}
@@ -53,26 +53,26 @@ func archived(until int64, sameHost bool, ahead func(real int64) int64) *timelin
 		r.Groups = []Group{g}
 		p.records = append(p.records, r)
 		moment = r.Cut + 1
-		saved = last
-		before = now
+		savedIndex = last
+		previousReading = reading
 	}
 	return p
 }
 
-// at returns the real time of the last write that a restore to the given moment includes.
-func (p *timeline) at(moment int64) int64 {
+// lastWriteAt returns the real time of the last write that a restore to the given moment includes.
+func (p *timeline) lastWriteAt(moment int64) int64 {
 	i, _ := slices.BinarySearchFunc(p.writes, moment+1, func(w timelineWrite, m int64) int { return int(min(max(w.moment-m, -1), 1)) })
-	return p.writes[i-1].real
+	return p.writes[i-1].realTime
 }
 
 // joined returns a copy of p in which the records of each hour are joined.
 func (p *timeline) joined() *timeline {
 	j := &timeline{writes: p.writes, records: slices.Clone(p.records[:1])}
-	for some := range slices.Chunk(p.records[1:], 360) {
-		if one := Join(some); one != nil {
-			some = []*Record{one}
+	for batch := range slices.Chunk(p.records[1:], 360) {
+		if joined := Join(batch); joined != nil {
+			batch = []*Record{joined}
 		}
-		j.records = append(j.records, some...)
+		j.records = append(j.records, batch...)
 	}
 	return j
 }
@@ -83,30 +83,33 @@ func (p *timeline) joined() *timeline {
 func TestTimesWhenClocksWereAhead(t *testing.T) {
 	const wrongFrom, correctedAt, end = noon + hour, noon + 4*hour, noon + 9*hour
 	for name, x := range map[string]struct {
-		since    int64
-		sameHost bool
+		aheadSince int64
+		sameHost   bool
 	}{
-		"they leap":                              {wrongFrom, true},
-		"the archive's clock is right":           {wrongFrom, false},
-		"they are ahead when the archive begins": {0, false},
+		"the clocks jump ahead":                        {wrongFrom, true},
+		"the archive's clock is right":                 {wrongFrom, false},
+		"the clocks are ahead when the archive begins": {0, false},
 	} {
-		p := archived(end, x.sameHost, func(real int64) int64 {
-			if real >= x.since && real < correctedAt {
+		p := newTimeline(end, x.sameHost, func(real int64) int64 {
+			if real >= x.aheadSince && real < correctedAt {
 				return 2 * hour
 			}
 			return 0
 		})
 		for _, p := range []*timeline{p, p.joined()} {
-			for at := int64(noon) + minute; at < end-minute; at += 17*minute + 1234 {
-				choices := Choices(p.records, at)
-				isReal := func(c Choice) bool { got := p.at(c.Moment); return got <= at && got > at-11*second }
-				if !slices.ContainsFunc(choices, isReal) {
-					t.Errorf("%s, %d records: %s is not among %v", name, len(p.records), TimeText(at), choices)
+			for wallTime := int64(noon) + minute; wallTime < end-minute; wallTime += 17*minute + 1234 {
+				choices := Choices(p.records, wallTime)
+				matchesRealTime := func(c Choice) bool {
+					got := p.lastWriteAt(c.Moment)
+					return got <= wallTime && got > wallTime-11*second
+				}
+				if !slices.ContainsFunc(choices, matchesRealTime) {
+					t.Errorf("%s, %d records: %s is not among %v", name, len(p.records), TimeText(wallTime), choices)
 				}
 				// The wrong clocks showed this time two hours before it really came.
-				shownBefore := at >= max(x.since, noon)+2*hour && at < correctedAt+2*hour
-				if want := 1 + boolToInt(shownBefore); len(choices) != want {
-					t.Errorf("%s, %d records: %s: %v, want %d", name, len(p.records), TimeText(at), choices, want)
+				wasShownEarlier := wallTime >= max(x.aheadSince, noon)+2*hour && wallTime < correctedAt+2*hour
+				if want := 1 + boolToInt(wasShownEarlier); len(choices) != want {
+					t.Errorf("%s, %d records: %s: %v, want %d", name, len(p.records), TimeText(wallTime), choices, want)
 				}
 			}
 		}
@@ -122,13 +125,13 @@ func boolToInt(b bool) int {
 
 // asRelease0_2 returns the records as release 0.2.0 would have written them, on a host whose clock is slow by the given
 // amount.
-func (p *timeline) asRelease0_2(slow int64) *timeline {
+func (p *timeline) asRelease0_2(slowByMs int64) *timeline {
 	old := &timeline{writes: p.writes}
 	for _, r := range p.records {
 		r := *r
 		r.Clock = 0
 		r.Leap = 0
-		r.Ended = r.Ended.Add(-time.Duration(slow) * time.Millisecond)
+		r.Ended = r.Ended.Add(-time.Duration(slowByMs) * time.Millisecond)
 		r.Began = r.Ended.Add(-time.Second)
 		old.records = append(old.records, &r)
 	}
@@ -138,11 +141,11 @@ func (p *timeline) asRelease0_2(slow int64) *timeline {
 // TestASlowComputerChangesNoTimes uses records of release 0.2.0, which lack the nodes' clocks. The clock of the
 // archive's host may be wrong, and must not affect the choice.
 func TestASlowComputerChangesNoTimes(t *testing.T) {
-	p := archived(noon+3*hour, true, func(int64) int64 { return 0 }).asRelease0_2(5 * minute)
+	p := newTimeline(noon+3*hour, true, func(int64) int64 { return 0 }).asRelease0_2(5 * minute)
 	for _, p := range []*timeline{p, p.joined()} {
-		for at := int64(noon) + minute; at < noon+3*hour-minute; at += 61234 {
-			if c := Choices(p.records, at); len(c) != 1 || c[0].Moment != at {
-				t.Fatalf("%s: %v", TimeText(at), c)
+		for wallTime := int64(noon) + minute; wallTime < noon+3*hour-minute; wallTime += 61234 {
+			if c := Choices(p.records, wallTime); len(c) != 1 || c[0].Moment != wallTime {
+				t.Fatalf("%s: %v", TimeText(wallTime), c)
 			}
 		}
 	}
@@ -152,16 +155,19 @@ func TestASlowComputerChangesNoTimes(t *testing.T) {
 // corrected later. In records of release 0.2.0 the only sign of this is that the cuts stop advancing.
 func TestReleasedTimesWhenClocksWereAhead(t *testing.T) {
 	const correctedAt, end = noon + 3*hour, noon + 8*hour
-	p := archived(end, false, func(real int64) int64 {
+	p := newTimeline(end, false, func(real int64) int64 {
 		if real < correctedAt {
 			return 2 * hour
 		}
 		return 0
 	}).asRelease0_2(0)
-	for at := int64(noon) + minute; at < end-minute; at += 17*minute + 1234 {
-		choices := Choices(p.records, at)
-		if !slices.ContainsFunc(choices, func(c Choice) bool { got := p.at(c.Moment); return got <= at && got > at-21*second }) {
-			t.Errorf("%s is not among %v", TimeText(at), choices)
+	for wallTime := int64(noon) + minute; wallTime < end-minute; wallTime += 17*minute + 1234 {
+		choices := Choices(p.records, wallTime)
+		if !slices.ContainsFunc(choices, func(c Choice) bool {
+			got := p.lastWriteAt(c.Moment)
+			return got <= wallTime && got > wallTime-21*second
+		}) {
+			t.Errorf("%s is not among %v", TimeText(wallTime), choices)
 		}
 	}
 }
@@ -169,11 +175,11 @@ func TestReleasedTimesWhenClocksWereAhead(t *testing.T) {
 // TestTimesOfRightClocks checks that with correct clocks each time maps to exactly one moment, which equals the time.
 func TestTimesOfRightClocks(t *testing.T) {
 	// The clocks differ by a few seconds.
-	p := archived(noon+2*hour, true, func(real int64) int64 { return real % 7 * second })
+	p := newTimeline(noon+2*hour, true, func(real int64) int64 { return real % 7 * second })
 	for _, p := range []*timeline{p, p.joined()} {
-		for at := int64(noon) + minute; at < noon+2*hour-minute; at += 61234 {
-			if c := Choices(p.records, at); len(c) != 1 || c[0].Moment != at || c[0].Ahead != 0 {
-				t.Fatalf("%s: %v", TimeText(at), c)
+		for wallTime := int64(noon) + minute; wallTime < noon+2*hour-minute; wallTime += 61234 {
+			if c := Choices(p.records, wallTime); len(c) != 1 || c[0].Moment != wallTime || c[0].Ahead != 0 {
+				t.Fatalf("%s: %v", TimeText(wallTime), c)
 			}
 		}
 		if periods := Periods(p.records); len(periods) != 1 {

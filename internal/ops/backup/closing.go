@@ -35,9 +35,9 @@ func (l *loader) check(ctx context.Context, m *shardmap.Map) (restored bool, err
 }
 
 // notEmpty reopens the groups that have no keys, and returns the error for a cluster that is not empty.
-func (l *loader) notEmpty(ctx context.Context, m *shardmap.Map, why error) error {
+func (l *loader) notEmpty(ctx context.Context, m *shardmap.Map, cause error) error {
 	_, _ = l.stepAll(context.WithoutCancel(ctx), m, flotillav1.CloseRequest_OPEN_EMPTY)
-	return fmt.Errorf("a backup can only be restored into a cluster without keys: %w", why)
+	return fmt.Errorf("a backup can only be restored into a cluster without keys: %w", cause)
 }
 
 // Close closes a cluster to all clients until a backup is restored. It refuses in the same cases as Check, and then
@@ -58,6 +58,7 @@ func Close(ctx context.Context, name string, cluster Cluster) (restored bool, er
 	return false, staysClosed(err, name)
 }
 
+// newCloser returns a loader that only closes and opens groups under the given name, and the current shard map.
 func newCloser(ctx context.Context, name string, cluster Cluster) (*loader, *shardmap.Map, error) {
 	cluster = shareMaps(ctx, cluster)
 	m, err := cluster.Map(ctx)
@@ -105,12 +106,12 @@ func (l *loader) openAll(ctx context.Context, m *shardmap.Map) error {
 
 // stepAll sends a step to all data groups, one after another. It continues after a refusal, unless the step is CLOSE.
 // restored is true if any group reports that the restore is complete.
-func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.CloseRequest_Step) (restored bool, refused error) {
+func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.CloseRequest_Step) (restored bool, firstErr error) {
 	for _, g := range m.Groups {
 		if g.ID == raft.ConfigGroup {
 			continue
 		}
-		q := &flotillav1.CloseRequest{Step: step, Reason: l.reason, Until: l.until}
+		q := &flotillav1.CloseRequest{Step: step, Reason: l.reason, Until: l.clockLimit}
 		if step == flotillav1.CloseRequest_OPEN_SOON && l.reason == flotillav1.Closure_FOLLOW {
 			q.Round = l.round.last.Load()
 		}
@@ -119,14 +120,14 @@ func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.C
 		if err != nil && (step == flotillav1.CloseRequest_CLOSE || !errors.Is(err, errRefused)) {
 			return restored, err
 		}
-		if refused == nil {
-			refused = err
+		if firstErr == nil {
+			firstErr = err
 		}
 	}
-	return restored, refused
+	return restored, firstErr
 }
 
-// step sends a step to one group. A group that has been removed had no shards, and needs none.
+// step sends a step to one group. A group that has been removed had no shards, and needs no step.
 func (l *loader) step(ctx context.Context, id raft.GroupID,
 	q *flotillav1.CloseRequest) (a *flotillav1.LoadResponse, err error) {
 	q.ClusterId = l.clusterID
@@ -141,8 +142,8 @@ func (l *loader) step(ctx context.Context, id raft.GroupID,
 	if errors.Is(err, errGroupGone) {
 		return nil, nil
 	}
-	freezes := q.GetReason() == flotillav1.Closure_FREEZE && q.GetStep() != flotillav1.CloseRequest_THAW
-	if freezes && errors.Is(err, errRefused) && a.GetClosure().GetReason() == flotillav1.Closure_FREEZE {
+	isFreezeStep := q.GetReason() == flotillav1.Closure_FREEZE && q.GetStep() != flotillav1.CloseRequest_THAW
+	if isFreezeStep && errors.Is(err, errRefused) && a.GetClosure().GetReason() == flotillav1.Closure_FREEZE {
 		// The group is already frozen, and keeps the name of that freeze.
 		return a, nil
 	}
@@ -150,9 +151,9 @@ func (l *loader) step(ctx context.Context, id raft.GroupID,
 	case q.GetStep() != flotillav1.CloseRequest_CLOSE:
 		// Adopt the group's round only when closing. Doing so later would let a fenced-off process continue.
 	case l.reason == flotillav1.Closure_FOLLOW:
-		l.round.granted(round)
+		l.round.adoptGrant(round)
 	default:
-		l.round.saw(round + roundsApart)
+		l.round.raiseTo(round + roundsApart)
 	}
 	return a, err
 }

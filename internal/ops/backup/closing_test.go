@@ -58,19 +58,19 @@ func (c *closableCluster) Invoke(_ context.Context, _ string, in, out any, _ ...
 func TestOnlyAnEmptyClusterIsClosed(t *testing.T) {
 	empty, full := new(flotillav1.LoadResponse), &flotillav1.LoadResponse{Code: flotillav1.Code_INVALID, Message: "shard 1 has keys"}
 	for _, c := range []struct {
-		last       *flotillav1.LoadResponse
-		why, steps string
+		lastGroupResponse *flotillav1.LoadResponse
+		wantErr, steps    string
 	}{
 		{empty, "", "CLOSE 2, CLOSE 3, CLOSE 4"},
 		{full, "shard 1 has keys", "OPEN_EMPTY 2, OPEN_EMPTY 3, OPEN_EMPTY 4"},
 		{nil, "go away", ""},
 	} {
-		to := &closableCluster{checks: map[uint64]*flotillav1.LoadResponse{2: empty, 3: empty, 4: c.last}}
-		_, err := Close(t.Context(), "monday", to)
-		if (err == nil) != (c.why == "") || err != nil && !strings.Contains(err.Error(), c.why) || strings.Contains(fmt.Sprint(err), "stays closed") {
-			t.Errorf("%v, want %q", err, c.why)
+		cluster := &closableCluster{checks: map[uint64]*flotillav1.LoadResponse{2: empty, 3: empty, 4: c.lastGroupResponse}}
+		_, err := Close(t.Context(), "monday", cluster)
+		if (err == nil) != (c.wantErr == "") || err != nil && !strings.Contains(err.Error(), c.wantErr) || strings.Contains(fmt.Sprint(err), "stays closed") {
+			t.Errorf("%v, want %q", err, c.wantErr)
 		}
-		if got := strings.Join(to.steps, ", "); got != c.steps {
+		if got := strings.Join(cluster.steps, ", "); got != c.steps {
 			t.Errorf("%v: steps %s, want %s", err, got, c.steps)
 		}
 	}
@@ -79,21 +79,21 @@ func TestOnlyAnEmptyClusterIsClosed(t *testing.T) {
 // TestAnotherAttemptOpensTheOtherGroups resumes a restore that was interrupted after it had opened the first of three
 // groups.
 func TestAnotherAttemptOpensTheOtherGroups(t *testing.T) {
-	again := func() *closableCluster {
+	interruptedCluster := func() *closableCluster {
 		return &closableCluster{checks: map[uint64]*flotillav1.LoadResponse{
 			2: {Code: flotillav1.Code_INVALID, Message: "backup monday is already restored"},
 			3: {Restored: true},
 			4: {Restored: true},
 		}}
 	}
-	const opened = "OPEN_SOON 2, OPEN_SOON 3, OPEN_SOON 4, OPEN_RESTORED 2, OPEN_RESTORED 3, OPEN_RESTORED 4"
-	to := again()
-	if restored, err := Close(t.Context(), "monday", to); !restored || err != nil || strings.Join(to.steps, ", ") != opened {
-		t.Errorf("restored %v, %v, steps %v", restored, err, to.steps)
+	const openingSteps = "OPEN_SOON 2, OPEN_SOON 3, OPEN_SOON 4, OPEN_RESTORED 2, OPEN_RESTORED 3, OPEN_RESTORED 4"
+	cluster := interruptedCluster()
+	if restored, err := Close(t.Context(), "monday", cluster); !restored || err != nil || strings.Join(cluster.steps, ", ") != openingSteps {
+		t.Errorf("restored %v, %v, steps %v", restored, err, cluster.steps)
 	}
-	to = again()
-	if err := Abandon(t.Context(), "monday", to); err == nil || !strings.Contains(err.Error(), "nothing was deleted") || strings.Join(to.steps, ", ") != opened {
-		t.Errorf("abandon: %v, steps %v", err, to.steps)
+	cluster = interruptedCluster()
+	if err := Abandon(t.Context(), "monday", cluster); err == nil || !strings.Contains(err.Error(), "nothing was deleted") || strings.Join(cluster.steps, ", ") != openingSteps {
+		t.Errorf("abandon: %v, steps %v", err, cluster.steps)
 	}
 }
 
@@ -101,11 +101,11 @@ func TestAnotherAttemptOpensTheOtherGroups(t *testing.T) {
 // if they reach two groups in opposite order.
 func TestFollowersThatOvertakeEachOtherGetOtherRounds(t *testing.T) {
 	var a, b rounds
-	a.granted(roundsOfGrant)
-	b.granted(2 * roundsOfGrant)
-	b.granted(roundsOfGrant)
-	a.granted(2 * roundsOfGrant)
-	if a, b := a.next(), b.next(); a < 2*roundsOfGrant || b < a+roundsApart {
+	a.adoptGrant(roundsPerGrant)
+	b.adoptGrant(2 * roundsPerGrant)
+	b.adoptGrant(roundsPerGrant)
+	a.adoptGrant(2 * roundsPerGrant)
+	if a, b := a.next(), b.next(); a < 2*roundsPerGrant || b < a+roundsApart {
 		t.Errorf("the rounds are %d and %d", a, b)
 	}
 }

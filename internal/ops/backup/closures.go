@@ -35,7 +35,7 @@ func Closed(ctx context.Context, cluster Cluster) (*flotillav1.Closure, error) {
 }
 
 // closureOf returns the closure of a group, or nil if it is open. The loader must have no name. The group then refuses
-// the step, but the refusal passes through its log and includes its closure.
+// the CHECK step, but the refusal passes through its log and includes its closure.
 func (l *loader) closureOf(ctx context.Context, id raft.GroupID) (*flotillav1.Closure, error) {
 	a, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
 	if err != nil && a.GetCode() != flotillav1.Code_INVALID {
@@ -67,27 +67,32 @@ func closuresOf(ctx context.Context, cluster Cluster) (map[raft.GroupID]*flotill
 
 // eachDataGroup calls do for many groups at once, and returns the first error. A failure does not stop the other calls.
 func eachDataGroup(m *shardmap.Map, do func(raft.GroupID) error) error {
-	var all errgroup.Group
-	all.SetLimit(marksAtOnce)
+	var calls errgroup.Group
+	calls.SetLimit(marksAtOnce)
 	for _, g := range m.Groups {
 		if g.ID != raft.ConfigGroup {
-			all.Go(func() error { return do(g.ID) })
+			calls.Go(func() error { return do(g.ID) })
 		}
 	}
-	return all.Wait()
+	return calls.Wait()
 }
 
-// standbyState combines the closures of a standby's groups. See flotillav1.Closure for the fields. Below level 5,
-// source, cut, rewriting and finishing are not available.
+// standbyState combines the closures of a standby's groups. Below feature level 5, source, cut, rewriting and finishing
+// are not available.
 type standbyState struct {
-	// primary is the cluster that the standby follows, or "" if it is no standby.
+	// primary is the cluster that the standby follows, or "" if it is not a standby.
 	primary string
 	// filled is true if the standby has received a complete copy, and no group has been opened since.
 	filled bool
 
-	source                 string
+	// source is the location that the follower reads.
+	source string
+	// cut is the cut of the latest record that the standby has completely. reached is the primary's time that the
+	// follower has reached, and reported is when the follower last reported. All are in Unix milliseconds.
 	cut, reached, reported int64
-	rewriting, finishing   bool
+	// rewriting is true while the follower rewrites shards. finishing is true once a take-over has asked the follower
+	// to finish without the archive.
+	rewriting, finishing bool
 }
 
 // readStandby returns the state of a standby, and its cluster ID.
@@ -125,17 +130,17 @@ const describeTimeout = 2 * time.Second
 // release 0.4.0 do not implement the call: they count as responding, but add nothing to the result.
 func describe(ctx context.Context, cluster Cluster, m *shardmap.Map) (responses []*flotillav1.DescribeClosureResponse, err error) {
 	var (
-		all errgroup.Group
+		calls errgroup.Group
 		// mu guards responses and answered.
 		mu       sync.Mutex
 		answered bool
 	)
-	all.SetLimit(keepAtOnce)
+	calls.SetLimit(keepAtOnce)
 	for _, n := range m.Nodes {
 		if n.State == shardmap.NodeRemoved {
 			continue
 		}
-		all.Go(func() error {
+		calls.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, describeTimeout)
 			defer cancel()
 			conn, err := cluster.Conn(n.Addr)
@@ -153,7 +158,7 @@ func describe(ctx context.Context, cluster Cluster, m *shardmap.Map) (responses 
 			return nil
 		})
 	}
-	if err := all.Wait(); !answered {
+	if err := calls.Wait(); !answered {
 		return nil, err
 	}
 	return responses, nil

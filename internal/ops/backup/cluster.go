@@ -22,12 +22,13 @@ import (
 const (
 	callTimeout = 5 * time.Second
 	retryPause  = 100 * time.Millisecond
-	// goneAfter is how long to wait for silent replicas when the others have compacted the required log.
-	goneAfter = 30 * time.Second
+	// silentReplicaWait is how long to wait for silent replicas when the others have compacted the required log.
+	silentReplicaWait = 30 * time.Second
 	// groupTimeout is how long to retry a group that does not respond.
 	groupTimeout = 2 * time.Minute
-	// longCalls is how many long-running calls may fail and restart groupTimeout. Nodes may restart during a long copy.
-	longCalls = 5
+	// longCallsMax is how many long-running calls may fail and still reset the timer of groupTimeout. The reset is
+	// needed because nodes may restart during a long copy.
+	longCallsMax = 5
 )
 
 // Cluster finds the nodes of a cluster.
@@ -43,13 +44,13 @@ type replicas struct {
 	cluster Cluster
 	id      raft.GroupID
 	// waits is set for an archive, which retries forever. If it is nil, groupTimeout applies.
-	waits *waiting
+	waits *stallReporter
 
 	// mu guards the fields below.
-	mu      sync.Mutex
-	current *shardmap.Map
-	// last is the node that most recently responded.
-	last raft.NodeID
+	mu       sync.Mutex
+	shardMap *shardmap.Map
+	// lastResponder is the node that most recently responded.
+	lastResponder raft.NodeID
 }
 
 var errGroupGone = errors.New("the group has been removed")
@@ -61,13 +62,13 @@ func (r *replicas) nodes(ctx context.Context, refresh bool) (nodes []shardmap.No
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	g, there := r.current.Group(r.id)
-	if !there {
+	g, ok := r.shardMap.Group(r.id)
+	if !ok {
 		return nil, errGroupGone
 	}
-	for _, id := range g.LikelyLeaders(r.last) {
+	for _, id := range g.LikelyLeaders(r.lastResponder) {
 		isMember := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id })
-		if n, known := r.current.Node(id); known && isMember {
+		if n, known := r.shardMap.Node(id); known && isMember {
 			nodes = append(nodes, n)
 		}
 	}
@@ -78,41 +79,41 @@ func (r *replicas) nodes(ctx context.Context, refresh bool) (nodes []shardmap.No
 // callers can continue or cancel.
 func (r *replicas) loadMap(ctx context.Context, refresh bool) error {
 	r.mu.Lock()
-	before := r.current
+	oldMap := r.shardMap
 	r.mu.Unlock()
-	if before != nil && !refresh {
+	if oldMap != nil && !refresh {
 		return nil
 	}
 	m, err := r.cluster.Map(ctx)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if err == nil && r.current == before {
-		r.current = m
+	if err == nil && r.shardMap == oldMap {
+		r.shardMap = m
 	}
-	if r.current != nil {
+	if r.shardMap != nil {
 		// Keep using the old map until the config group is back.
 		return nil
 	}
 	return err
 }
 
-func (r *replicas) answered(node raft.NodeID) {
+func (r *replicas) setLastResponder(node raft.NodeID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.last = node
+	r.lastResponder = node
 }
 
-// ask calls do for each replica in turn, until one call succeeds. It stops at an error that another replica would
-// return too. It also gives up after groupTimeout, unless r.waits is set.
+// ask calls the function do for each replica in turn, until one call succeeds. It stops at an error that another
+// replica would return too. It also gives up after groupTimeout, unless r.waits is set.
 func (r *replicas) ask(ctx context.Context, do func(flotillav1.BackupClient) error) error {
-	last := errors.New("it has no replicas")
-	long := 0
-	// unreadySince is when all nodes became unready. goneSince is when a node first reported the log as compacted.
-	var unreadySince, goneSince time.Time
-	defer r.waits.over(r)
+	lastErr := errors.New("it has no replicas")
+	longCallCount := 0
+	// unreadySince is when all nodes became unready. compactedSince is when a node first reported the log as compacted.
+	var unreadySince, compactedSince time.Time
+	defer r.waits.markResumed(r)
 	for began, refresh := time.Now(), false; r.waits != nil || time.Since(began) < groupTimeout; refresh = true {
-		if time.Since(began) > waitsAfter {
-			r.waits.note(r, fmt.Errorf("group %d does not answer: %w", r.id, last))
+		if time.Since(began) > stallReportAfter {
+			r.waits.markStalled(r, fmt.Errorf("group %d does not answer: %w", r.id, lastErr))
 		}
 		if err := ctx.Err(); err != nil {
 			return err
@@ -121,59 +122,59 @@ func (r *replicas) ask(ctx context.Context, do func(flotillav1.BackupClient) err
 		if err != nil {
 			return err
 		}
-		gone, unready := 0, 0
+		compactedCount, unreadyCount := 0, 0
 		for _, n := range nodes {
-			asked := time.Now()
+			callStart := time.Now()
 			conn, err := r.cluster.Conn(n.Addr)
 			if err == nil {
 				err = do(flotillav1.NewBackupClient(conn))
 			}
 			if err == nil {
-				r.answered(n.ID)
+				r.setLastResponder(n.ID)
 				return nil
 			}
 			if errors.As(err, new(repositoryError)) {
 				return err
 			}
-			last = fmt.Errorf("node %s: %w", n.Name, plainError(err))
+			lastErr = fmt.Errorf("node %s: %w", n.Name, plainError(err))
 			if isFinal(err) {
-				return finalError{last}
+				return finalError{lastErr}
 			}
 			if ctx.Err() != nil {
-				return last
+				return lastErr
 			}
-			if time.Since(asked) > 2*callTimeout && long < longCalls {
+			if time.Since(callStart) > 2*callTimeout && longCallCount < longCallsMax {
 				// The call ran long enough to have made progress.
 				began = time.Now()
-				long++
+				longCallCount++
 			}
 			if errors.Is(err, errLogGone) {
-				gone++
+				compactedCount++
 			}
 			if status.Code(err) == codes.FailedPrecondition {
-				unready++
+				unreadyCount++
 			}
 		}
-		if gone > 0 && goneSince.IsZero() {
-			goneSince = time.Now()
+		if compactedCount > 0 && compactedSince.IsZero() {
+			compactedSince = time.Now()
 		}
 		// Give silent replicas some time. One that is restarting may still have the log.
-		if gone > 0 && (gone == len(nodes) || time.Since(goneSince) > goneAfter) {
+		if compactedCount > 0 && (compactedCount == len(nodes) || time.Since(compactedSince) > silentReplicaWait) {
 			return errLogGone
 		}
-		if unready == 0 || unready < len(nodes) {
+		if unreadyCount == 0 || unreadyCount < len(nodes) {
 			unreadySince = time.Time{}
 		} else if unreadySince.IsZero() {
 			unreadySince = time.Now()
 		} else if time.Since(unreadySince) > callTimeout {
 			// This has lasted too long for nodes that are merely starting.
-			return last
+			return lastErr
 		}
 		if err := tick.Sleep(ctx, retryPause); err != nil {
 			return err
 		}
 	}
-	return fmt.Errorf("group %d has not answered for %v: %w", r.id, groupTimeout, last)
+	return fmt.Errorf("group %d has not answered for %v: %w", r.id, groupTimeout, lastErr)
 }
 
 // isFinal reports whether every replica would return the same error.
@@ -205,7 +206,7 @@ func plainError(err error) error {
 	if status.Code(err) == codes.Unimplemented {
 		return errors.New("its release does not know backups: upgrade it first")
 	}
-	if s, is := status.FromError(err); is && s.Code() != codes.Unknown {
+	if s, ok := status.FromError(err); ok && s.Code() != codes.Unknown {
 		return errors.New(s.Message())
 	}
 	return err

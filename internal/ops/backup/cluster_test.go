@@ -33,10 +33,10 @@ func twoNodes() *mapOnly {
 func TestAStartingReplicaIsAskedAgain(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := replicas{cluster: twoNodes(), id: 2}
-		ready := time.Now().Add(time.Second)
+		readyAt := time.Now().Add(time.Second)
 		notReady := status.Error(codes.FailedPrecondition, "not ready")
 		if err := r.ask(t.Context(), func(flotillav1.BackupClient) error {
-			if time.Now().Before(ready) {
+			if time.Now().Before(readyAt) {
 				return notReady
 			}
 			return nil

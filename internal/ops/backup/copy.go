@@ -29,12 +29,12 @@ const (
 type copier struct {
 	replicas
 	clusterID string
-	to        *repository.Repository
+	repo      *repository.Repository
 
 	// resume lists log positions from which the copy can continue without a new state. They are tried in order.
 	resume []logEnd
-	// archive is true if the copied data must be kept when the group is removed.
-	archive bool
+	// isArchive is true if the copied data must be kept when the group is removed.
+	isArchive bool
 	// pollPause is the interval between polls of the log. See logPause.
 	pollPause time.Duration
 	// wake interrupts the pause between polls. Its capacity is 1.
@@ -62,8 +62,8 @@ type logEnd struct{ index, term uint64 }
 type copyStatus struct {
 	// attempt counts how often the copy has started over.
 	attempt int
-	// whole is true once the state is copied, or if none is needed.
-	whole bool
+	// hasState is true once the state is copied, or if none is needed.
+	hasState bool
 	// sealed is true if copier.copied contains the log through copier.sealAt.
 	sealed bool
 	// removed is true if the group no longer exists and its copy was discarded.
@@ -76,8 +76,8 @@ type copyStatus struct {
 	bytes int64
 }
 
-func newCopier(cluster Cluster, clusterID string, id raft.GroupID, to *repository.Repository) *copier {
-	return &copier{replicas: replicas{cluster: cluster, id: id}, clusterID: clusterID, to: to, copied: Group{ID: uint64(id)}, pollPause: logPause, wake: make(chan struct{}, 1),
+func newCopier(cluster Cluster, clusterID string, id raft.GroupID, repo *repository.Repository) *copier {
+	return &copier{replicas: replicas{cluster: cluster, id: id}, clusterID: clusterID, repo: repo, copied: Group{ID: uint64(id)}, pollPause: logPause, wake: make(chan struct{}, 1),
 		marks: replicas{cluster: cluster, id: id}}
 }
 
@@ -87,7 +87,8 @@ func (c *copier) status() copyStatus {
 	return c.state
 }
 
-// seal asks the copier to close its current log stream once it has reached index.
+// seal asks the copier to close its current log stream once it has reached the given index. A sealed stream is
+// complete, and can become part of a record.
 func (c *copier) seal(index uint64) {
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
@@ -106,8 +107,8 @@ func (c *copier) markLeaving() {
 	c.state.leaving = true
 }
 
-// errTorn means that a copy had to start over after it was found complete.
-var errTorn = errors.New("the log was lost at the last moment: run the command again")
+// errRestarted means that a copy had to start over after it was found complete.
+var errRestarted = errors.New("the log was lost at the last moment: run the command again")
 
 // takeSealed returns the data sealed since the last call. It fails if the copy has started over since the given
 // attempt.
@@ -115,7 +116,7 @@ func (c *copier) takeSealed(attempt int) (Group, error) {
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
 	if c.state.attempt != attempt || !c.state.sealed && !c.state.ended {
-		return Group{}, fmt.Errorf("group %d: %w", c.id, errTorn)
+		return Group{}, fmt.Errorf("group %d: %w", c.id, errRestarted)
 	}
 	g := c.copied
 	c.copied = Group{ID: g.ID, After: g.Last, Last: g.Last, LastTerm: g.LastTerm, Ended: g.Ended}
@@ -151,42 +152,42 @@ func (c *copier) copy(ctx context.Context) error {
 		c.setLogStart(end.index, true)
 		return c.follow(ctx, end.index, end.term)
 	}
-	var begin uint64
-	err := c.ask(ctx, func(from flotillav1.BackupClient) error {
-		r, err := c.readLog(ctx, from, math.MaxInt64, 0)
-		begin = r.GetApplied()
+	var startIndex uint64
+	err := c.ask(ctx, func(replica flotillav1.BackupClient) error {
+		r, err := c.readLog(ctx, replica, math.MaxInt64, 0)
+		startIndex = r.GetApplied()
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	c.setLogStart(begin, false)
-	both, ctx := errgroup.WithContext(ctx)
-	both.Go(func() error { return c.follow(ctx, begin, 0) })
-	both.Go(func() error {
-		return c.ask(ctx, func(from flotillav1.BackupClient) error { return c.copyState(ctx, from, begin) })
+	c.setLogStart(startIndex, false)
+	tasks, ctx := errgroup.WithContext(ctx)
+	tasks.Go(func() error { return c.follow(ctx, startIndex, 0) })
+	tasks.Go(func() error {
+		return c.ask(ctx, func(replica flotillav1.BackupClient) error { return c.copyState(ctx, replica, startIndex) })
 	})
-	return both.Wait()
+	return tasks.Wait()
 }
 
 // setLogStart records the index after which the log is copied.
-func (c *copier) setLogStart(after uint64, whole bool) {
+func (c *copier) setLogStart(afterIndex uint64, hasState bool) {
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
-	c.copied.After = after
-	c.copied.Last = after
-	c.state.whole = whole
+	c.copied.After = afterIndex
+	c.copied.Last = afterIndex
+	c.state.hasState = hasState
 }
 
-func (c *copier) readLog(ctx context.Context, from flotillav1.BackupClient, after, term uint64) (*flotillav1.ReadLogResponse, error) {
-	q := &flotillav1.ReadLogRequest{ClusterId: c.clusterID, Group: uint64(c.id), After: after, Term: term}
+func (c *copier) readLog(ctx context.Context, replica flotillav1.BackupClient, afterIndex, term uint64) (*flotillav1.ReadLogResponse, error) {
+	q := &flotillav1.ReadLogRequest{ClusterId: c.clusterID, Group: uint64(c.id), After: afterIndex, Term: term}
 	if c.timeout > 0 {
 		// Request smaller pages after timeouts. This also shortens the time for which nodes must hold the log.
 		q.BytesMax = max(logPageBytes>>c.timeout, logPageBytesMin)
 	}
 	var r *flotillav1.ReadLogResponse
 	err := c.timeout.call(ctx, callTimeout, func(ctx context.Context) (err error) {
-		r, err = from.ReadLog(ctx, q)
+		r, err = replica.ReadLog(ctx, q)
 		return err
 	})
 	return r, err
@@ -199,15 +200,15 @@ const (
 	logPageBytesMin uint32 = 16 << 10
 )
 
-// copyState copies the state of a replica that has applied the entries through begin.
-func (c *copier) copyState(ctx context.Context, from flotillav1.BackupClient, begin uint64) error {
+// copyState copies the state of a replica that has applied the entries through startIndex.
+func (c *copier) copyState(ctx context.Context, replica flotillav1.BackupClient, startIndex uint64) error {
 	ctx, cancel := context.WithCancel(ctx)
-	to := c.to.NewStream(ctx)
-	defer to.Close()
+	out := c.repo.NewStream(ctx)
+	defer out.Close()
 	defer cancel()
 	// Reset the progress of any earlier attempt at another replica.
-	c.count(0)
-	pieces, err := from.ReadState(ctx, &flotillav1.ReadStateRequest{ClusterId: c.clusterID, Group: uint64(c.id)})
+	c.setCopiedBytes(0)
+	pieces, err := replica.ReadState(ctx, &flotillav1.ReadStateRequest{ClusterId: c.clusterID, Group: uint64(c.id)})
 	if err != nil {
 		return err
 	}
@@ -222,20 +223,20 @@ func (c *copier) copyState(ctx context.Context, from flotillav1.BackupClient, be
 		}
 		if mark == nil {
 			mark = piece.GetMark()
-			if mark.GetIndex() < begin {
-				return fmt.Errorf("the replica lags: it has applied %d entries of %d", mark.GetIndex(), begin)
+			if mark.GetIndex() < startIndex {
+				return fmt.Errorf("the replica lags: it has applied %d entries of %d", mark.GetIndex(), startIndex)
 			}
 		}
-		if _, err := to.Write(piece.GetData()); err != nil && ctx.Err() == nil {
+		if _, err := out.Write(piece.GetData()); err != nil && ctx.Err() == nil {
 			return repositoryError{err}
 		}
 		copied += int64(len(piece.GetData()))
-		c.count(copied)
+		c.setCopiedBytes(copied)
 		if err := c.pace.wait(ctx, len(piece.GetData())); err != nil {
 			return err
 		}
 	}
-	state, err := to.Close()
+	state, err := out.Close()
 	if err != nil {
 		return repositoryError{err}
 	}
@@ -245,73 +246,73 @@ func (c *copier) copyState(ctx context.Context, from flotillav1.BackupClient, be
 	c.copied.Term = mark.GetTerm()
 	c.copied.Membership = mark.GetMembership()
 	c.copied.State = state
-	c.state.whole = true
+	c.state.hasState = true
 	return nil
 }
 
-// count notes how much of the state is copied.
-func (c *copier) count(bytes int64) {
+// setCopiedBytes records how much of the state is copied.
+func (c *copier) setCopiedBytes(bytes int64) {
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
 	c.state.bytes = bytes
 }
 
 // follow copies the log after an index until ctx ends.
-func (c *copier) follow(ctx context.Context, after, term uint64) error {
+func (c *copier) follow(ctx context.Context, afterIndex, term uint64) error {
 	ctx, cancel := context.WithCancel(ctx)
-	to := c.to.NewOwnStream(ctx)
+	out := c.repo.NewOwnStream(ctx)
 	defer func() {
 		cancel()
-		to.Close()
+		out.Close()
 	}()
 	var (
-		// asked is when the last read started.
-		asked time.Time
-		// all is true if the last read reached the replica's applied index.
-		all bool
-		// empty is true if the group had no shards at the last read. If a removed group still had shards, the replica
-		// was lagging or more entries followed.
-		empty bool
-		// looked is the value of c.sealAt at the last read.
-		looked uint64
+		// lastReadAt is when the last read started.
+		lastReadAt time.Time
+		// isCaughtUp is true if the last read reached the replica's applied index.
+		isCaughtUp bool
+		// hasNoShards is true if the group had no shards at the last read. If a removed group still had shards, the
+		// replica was lagging or more entries followed, so the log may be incomplete.
+		hasNoShards bool
+		// sealAtLastRead is the value of c.sealAt at the last read.
+		sealAtLastRead uint64
 	)
 	for {
 		c.statusMu.Lock()
-		wants := c.sealAt
+		sealAt := c.sealAt
 		// Read at least once after the request to seal, because a recovered group may have a different log now.
-		due := wants != 0 && after >= wants && wants == looked && !c.state.sealed
+		shouldSeal := sealAt != 0 && afterIndex >= sealAt && sealAt == sealAtLastRead && !c.state.sealed
 		// The log goes back if the group was recovered from a lagging replica.
-		wentBack := wants != 0 && wants < c.copied.After && !c.state.sealed
+		wentBack := sealAt != 0 && sealAt < c.copied.After && !c.state.sealed
 		c.statusMu.Unlock()
 		if wentBack {
 			return errLogGone
 		}
-		if due {
-			if err := c.endPart(to, after, term); err != nil {
+		if shouldSeal {
+			if err := c.endPart(out, afterIndex, term); err != nil {
 				return err
 			}
-			to = c.to.NewOwnStream(ctx)
+			out = c.repo.NewOwnStream(ctx)
 		}
 		began := time.Now()
-		answer, err := c.entriesAfter(ctx, after, term, wants)
-		if errors.Is(err, errGroupGone) && c.archive && all && empty && after >= wants && began.Sub(asked) < keptFor {
-			return c.conclude(to, after, term)
+		answer, err := c.entriesAfter(ctx, afterIndex, term, sealAt)
+		if errors.Is(err, errGroupGone) && c.isArchive && isCaughtUp && hasNoShards && afterIndex >= sealAt && began.Sub(lastReadAt) < removedGroupRetention {
+			return c.conclude(out, afterIndex, term)
 		}
 		if err != nil {
 			return err
 		}
-		asked = began
-		looked = wants
+		lastReadAt = began
+		sealAtLastRead = sealAt
 		c.resume = nil
 		for _, e := range answer.GetEntries() {
-			if _, err := protodelim.MarshalTo(to, e); err != nil {
+			if _, err := protodelim.MarshalTo(out, e); err != nil {
 				return err
 			}
-			after, term = e.GetIndex(), e.GetTerm()
+			afterIndex, term = e.GetIndex(), e.GetTerm()
 		}
-		all = after >= answer.GetApplied()
-		empty = !answer.GetHasShards()
-		if all {
+		isCaughtUp = afterIndex >= answer.GetApplied()
+		hasNoShards = !answer.GetHasShards()
+		if isCaughtUp {
 			select {
 			case <-time.After(c.pollPause):
 			case <-c.wake:
@@ -322,13 +323,13 @@ func (c *copier) follow(ctx context.Context, after, term uint64) error {
 	}
 }
 
-// keptFor is how long a node keeps the replica of a removed group for a backup that lacks its last entries. It is
-// multiraft.FollowedFor.
-const keptFor = 10 * time.Second
+// removedGroupRetention is how long a node keeps the replica of a removed group for a backup that lacks its last
+// entries. It is multiraft.FollowedFor.
+const removedGroupRetention = 10 * time.Second
 
 // conclude ends the log of a group that was removed.
 func (c *copier) conclude(part *repository.StreamWriter, last, term uint64) error {
-	if !c.status().whole {
+	if !c.status().hasState {
 		// The group was removed while its state was being copied.
 		return errGroupGone
 	}
@@ -359,19 +360,19 @@ func (c *copier) endPart(part *repository.StreamWriter, last, term uint64) error
 	return nil
 }
 
-// entriesAfter reads the entries after an index, from a replica whose applied index is at least wants.
+// entriesAfter reads the entries after an index, from a replica whose applied index is at least appliedMin.
 func (c *copier) entriesAfter(
-	ctx context.Context, after, term, wants uint64,
+	ctx context.Context, afterIndex, term, appliedMin uint64,
 ) (answer *flotillav1.ReadLogResponse, err error) {
-	err = c.ask(ctx, func(from flotillav1.BackupClient) (err error) {
-		answer, err = c.readLog(ctx, from, after, term)
+	err = c.ask(ctx, func(replica flotillav1.BackupClient) (err error) {
+		answer, err = c.readLog(ctx, replica, afterIndex, term)
 		switch {
 		case err != nil:
 			return err
 		case answer.GetGone():
 			return errLogGone
-		case answer.GetApplied() < wants:
-			return fmt.Errorf("the replica lags: it has applied %d entries of %d", answer.GetApplied(), wants)
+		case answer.GetApplied() < appliedMin:
+			return fmt.Errorf("the replica lags: it has applied %d entries of %d", answer.GetApplied(), appliedMin)
 		}
 		return nil
 	})

@@ -15,30 +15,31 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestNodesWaitForCopies checks that keptFor matches the constant in multiraft, which this package must not import.
+// TestNodesWaitForCopies checks that removedGroupRetention matches the constant in multiraft, which this package must
+// not import.
 func TestNodesWaitForCopies(t *testing.T) {
-	if keptFor != multiraft.FollowedFor || logPauseMax >= keptFor {
-		t.Errorf("nodes keep removed groups for %v, not %v, and are asked after %v", multiraft.FollowedFor, keptFor, logPauseMax)
+	if removedGroupRetention != multiraft.FollowedFor || logPauseMax >= removedGroupRetention {
+		t.Errorf("nodes keep removed groups for %v, but this package assumes %v; both must exceed the longest pause between polls, %v", multiraft.FollowedFor, removedGroupRetention, logPauseMax)
 	}
 }
 
 // TestFollowAfterARecovery recovers a group from a replica whose log is shorter than the copy. The copy must start over
 // rather than mix old and new entries. It need not start over if the lost entries all follow the last mark.
 func TestFollowAfterARecovery(t *testing.T) {
-	to, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
+	repo, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer to.Close()
+	defer repo.Close()
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, sealed := range []bool{false, true} {
-		c := newCopier(twoNodes(), "", 2, to)
+		c := newCopier(twoNodes(), "", 2, repo)
 		c.setLogStart(2000, true)
 		c.seal(1520)
 		c.state.sealed = sealed
 		if err := c.follow(canceled, 2000, 5); err == nil || errors.Is(err, errLogGone) == sealed {
-			t.Errorf("the last mark is copied: %v; the copy ended with %v", sealed, err)
+			t.Errorf("the log is sealed at the last mark: %v; the copy ended with %v", sealed, err)
 		}
 	}
 }
@@ -71,15 +72,15 @@ func (l *vanishingGroup) Invoke(_ context.Context, _ string, _, response any, _ 
 // TestALogEndsOnlyWithoutShards covers an archive whose last response for a group came from a partitioned replica. The
 // copy then lacks the entries that gave the group's shards away, so it must not count as ended.
 func TestALogEndsOnlyWithoutShards(t *testing.T) {
-	to, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
+	repo, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer to.Close()
+	defer repo.Close()
 	bubble.Test(t, func(t *testing.T) {
 		for _, hasShards := range []bool{false, true} {
-			c := newCopier(&vanishingGroup{response: &flotillav1.ReadLogResponse{Applied: 7, HasShards: hasShards}}, "", 2, to)
-			c.archive, c.resume = true, []logEnd{{7, 1}}
+			c := newCopier(&vanishingGroup{response: &flotillav1.ReadLogResponse{Applied: 7, HasShards: hasShards}}, "", 2, repo)
+			c.isArchive, c.resume = true, []logEnd{{7, 1}}
 			if err := c.run(t.Context()); err != nil || c.status().ended == hasShards ||
 				c.status().removed != hasShards {
 				t.Errorf("with shards: %v; the copy is %+v, %v", hasShards, c.status(), err)
@@ -89,15 +90,15 @@ func TestALogEndsOnlyWithoutShards(t *testing.T) {
 }
 
 func TestARecordWithTooManyShards(t *testing.T) {
-	to, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
+	repo, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer to.Close()
-	if err := Save(t.Context(), to, &Record{Version: recordVersion, Shards: 1 << 30}); err != nil {
+	defer repo.Close()
+	if err := Save(t.Context(), repo, &Record{Version: recordVersion, Shards: 1 << 30}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Records(t.Context(), to); !errors.Is(err, repository.ErrDamaged) {
+	if _, err := Records(t.Context(), repo); !errors.Is(err, repository.ErrDamaged) {
 		t.Errorf("the error is %v", err)
 	}
 }

@@ -41,16 +41,16 @@ type Options struct {
 
 // Create copies the cluster into a repository, and returns the record. The caller must hold the repository's lock, and
 // must save the record.
-func Create(ctx context.Context, cluster Cluster, to *repository.Repository, o Options) (*Record, error) {
-	s, err := follow(ctx, cluster, to, nil, nil)
+func Create(ctx context.Context, cluster Cluster, repo *repository.Repository, o Options) (*Record, error) {
+	s, err := startSeries(ctx, cluster, repo, nil, nil)
 	if err != nil {
 		return nil, err
 	}
 	defer s.stop()
-	if err := takeOwnership(ctx, cluster, s.m, to, o); err != nil {
-		if replaced, is := errors.AsType[replacedError](err); is {
-			if failed := retire(ctx, cluster, s.m, replaced.successor); failed != nil || !o.TakeOver {
-				return nil, replaced.afterRetiring(failed)
+	if err := takeOwnership(ctx, cluster, s.m, repo, o); err != nil {
+		if replaced, ok := errors.AsType[replacedError](err); ok {
+			if retireErr := retire(ctx, cluster, s.m, replaced.successor); retireErr != nil || !o.TakeOver {
+				return nil, replaced.afterRetiring(retireErr)
 			}
 			return nil, fmt.Errorf("%w. Until then this cluster is frozen", err)
 		}
@@ -60,7 +60,7 @@ func Create(ctx context.Context, cluster Cluster, to *repository.Repository, o O
 	s.options = o
 	r, err := s.next()
 	if err == nil && !r.IsWhole() {
-		err = errTorn
+		err = errRestarted
 	}
 	return r, err
 }
@@ -69,7 +69,7 @@ func Create(ctx context.Context, cluster Cluster, to *repository.Repository, o O
 type series struct {
 	cluster   Cluster
 	clusterID string
-	to        *repository.Repository
+	repo      *repository.Repository
 	running   *errgroup.Group
 	// ctx is the context of the copiers in running.
 	ctx context.Context
@@ -77,31 +77,31 @@ type series struct {
 	stop    func()
 	copiers map[raft.GroupID]*copier
 	m       *shardmap.Map
-	// before lists the records that the series may continue from, in order of preference.
-	before  []*Record
-	archive bool
+	// resumeFrom lists the records that the series may continue from, in order of preference.
+	resumeFrom []*Record
+	isArchive  bool
 	// waits is set only for an archive, which retries forever.
-	waits   *waiting
+	waits   *stallReporter
 	pace    pace
 	options Options
 	// clocks is the reading of the nodes' clocks at the last cut.
-	clocks reading
+	clocks clockReading
 	// frozen is true if all groups were frozen before the last cut.
 	frozen bool
-	// freeze is Record.Freeze for the last cut.
+	// freeze is the name of the freeze at the last cut, or "" if no group was frozen.
 	freeze string
 }
 
-// follow starts a series. It continues from this cluster's last archive record or last backup, if the nodes still have
-// the log since then.
-func follow(ctx context.Context, cluster Cluster, to *repository.Repository, records []*Record, waits *waiting) (*series, error) {
+// startSeries starts a series. It continues from this cluster's last archive record or last backup, if the nodes still
+// have the log since then.
+func startSeries(ctx context.Context, cluster Cluster, repo *repository.Repository, records []*Record, waits *stallReporter) (*series, error) {
 	cluster = shareMaps(ctx, cluster)
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return nil, err
 	}
-	s := &series{cluster: cluster, clusterID: m.ClusterID, to: to, copiers: make(map[raft.GroupID]*copier), m: m, waits: waits}
-	s.before = continued(Of(m.ClusterID, records))
+	s := &series{cluster: cluster, clusterID: m.ClusterID, repo: repo, copiers: make(map[raft.GroupID]*copier), m: m, waits: waits}
+	s.resumeFrom = resumeCandidates(Of(m.ClusterID, records))
 	ctx, cancel := context.WithCancel(ctx)
 	s.running, s.ctx = errgroup.WithContext(ctx)
 	s.stop = func() {
@@ -111,10 +111,10 @@ func follow(ctx context.Context, cluster Cluster, to *repository.Repository, rec
 	return s, nil
 }
 
-// continued returns the records that a series may continue from: the last archive record, and the last backup if that
-// is later.
-func continued(own []*Record) (records []*Record) {
-	for _, r := range slices.Backward(own) {
+// resumeCandidates returns the records that a series may continue from: the last archive record, and the last backup if
+// that is later.
+func resumeCandidates(clusterRecords []*Record) (records []*Record) {
+	for _, r := range slices.Backward(clusterRecords) {
 		if r.Archived || len(records) == 0 {
 			records = slices.Insert(records, 0, r)
 		}
@@ -128,9 +128,9 @@ func continued(own []*Record) (records []*Record) {
 // next returns a record that covers everything from the previous record to a new cut.
 func (s *series) next() (*Record, error) {
 	r := &Record{Version: recordVersion, ClusterID: s.clusterID, Began: time.Now(), Shards: len(s.m.Shards)}
-	before := s.clocks
+	previousClocks := s.clocks
 	s.freeze = ""
-	cut, at, err := s.cut()
+	cut, statuses, err := s.cut()
 	if err != nil {
 		return nil, err
 	}
@@ -138,15 +138,15 @@ func (s *series) next() (*Record, error) {
 	r.Ended = time.Now()
 	r.Frozen = s.frozen
 	r.Freeze = s.freeze
-	r.Clock = s.clocks.shown
-	r.Leap = s.clocks.leapSince(before)
+	r.Clock = s.clocks.nodesTime
+	r.Leap = s.clocks.leapSince(previousClocks)
 	for _, id := range slices.Sorted(maps.Keys(s.copiers)) {
-		g, err := s.copiers[id].takeSealed(at[id].attempt)
+		g, err := s.copiers[id].takeSealed(statuses[id].attempt)
 		if err != nil {
 			return nil, err
 		}
-		// If the group ended after the cut was chosen, the next record sets Over.
-		if at[id].ended {
+		// If the group ended after the cut was chosen, the next record sets Over instead.
+		if statuses[id].ended {
 			g.Over = true
 			s.forget(id)
 		}
@@ -168,16 +168,16 @@ func (s *series) forget(id raft.GroupID) {
 	s.m = &m
 }
 
-// cut chooses a cut, and waits until all copies have reached it. at has the status of each copy just before the cut was
-// chosen.
-func (s *series) cut() (cut int64, at map[raft.GroupID]copyStatus, err error) {
+// cut chooses a cut, and waits until all copies have reached it. It also returns the status of each copy just before
+// the cut was chosen.
+func (s *series) cut() (cut int64, statuses map[raft.GroupID]copyStatus, err error) {
 	for {
 		s.startCopies()
-		at = make(map[raft.GroupID]copyStatus)
+		statuses = make(map[raft.GroupID]copyStatus)
 		if err := s.await(func(c *copier) bool {
-			now := c.status()
-			at[c.id] = now
-			return now.whole || now.removed
+			status := c.status()
+			statuses[c.id] = status
+			return status.hasState || status.removed
 		}); err != nil {
 			return 0, nil, err
 		}
@@ -187,9 +187,9 @@ func (s *series) cut() (cut int64, at map[raft.GroupID]copyStatus, err error) {
 		}
 		lost := false
 		if err := s.await(func(c *copier) bool {
-			now := c.status()
-			lost = lost || now.attempt != at[c.id].attempt || now.removed
-			return lost || now.ended || now.sealed && !now.leaving
+			status := c.status()
+			lost = lost || status.attempt != statuses[c.id].attempt || status.removed
+			return lost || status.ended || status.sealed && !status.leaving
 		}); err != nil {
 			return 0, nil, err
 		}
@@ -197,15 +197,15 @@ func (s *series) cut() (cut int64, at map[raft.GroupID]copyStatus, err error) {
 		if err := s.newMap(); err != nil {
 			return 0, nil, err
 		}
-		if !lost && !slices.ContainsFunc(s.m.Groups, s.lacks) {
-			return cut, at, nil
+		if !lost && !slices.ContainsFunc(s.m.Groups, s.lacksCopier) {
+			return cut, statuses, nil
 		}
 	}
 }
 
-// newMap refreshes the shard map. It retries the config group for as long as any other group.
+// newMap refreshes the shard map. It retries the config group for as long as the copiers retry any other group.
 func (s *series) newMap() error {
-	defer s.waits.over(s)
+	defer s.waits.markResumed(s)
 	for began := time.Now(); ; {
 		m, err := s.cluster.Map(s.ctx)
 		switch {
@@ -216,8 +216,8 @@ func (s *series) newMap() error {
 			return context.Cause(s.ctx)
 		case s.waits == nil && time.Since(began) > groupTimeout:
 			return err
-		case time.Since(began) > waitsAfter:
-			s.waits.note(s, err)
+		case time.Since(began) > stallReportAfter:
+			s.waits.markStalled(s, err)
 		}
 		if err := tick.Sleep(s.ctx, retryPause); err != nil {
 			return context.Cause(s.ctx)
@@ -225,32 +225,32 @@ func (s *series) newMap() error {
 	}
 }
 
-// lacks reports whether g is a data group without a copier.
-func (s *series) lacks(g shardmap.Group) bool {
+// lacksCopier reports whether g is a data group without a copier.
+func (s *series) lacksCopier(g shardmap.Group) bool {
 	return g.ID != raft.ConfigGroup && s.copiers[g.ID] == nil
 }
 
 // startCopies starts a copier for each group that has none. It drops the copiers of removed groups, whose shards have
 // moved to other groups.
 func (s *series) startCopies() {
-	first := len(s.copiers) == 0
+	isFirstCall := len(s.copiers) == 0
 	maps.DeleteFunc(s.copiers, func(_ raft.GroupID, c *copier) bool { return c.status().removed })
 	for _, g := range s.m.Groups {
-		if s.lacks(g) {
-			c := newCopier(s.cluster, s.clusterID, g.ID, s.to)
+		if s.lacksCopier(g) {
+			c := newCopier(s.cluster, s.clusterID, g.ID, s.repo)
 			c.pace = &s.pace
-			c.archive = s.archive
-			c.current = s.m
-			c.marks.current = s.m
+			c.isArchive = s.isArchive
+			c.shardMap = s.m
+			c.marks.shardMap = s.m
 			c.waits = s.waits
 			c.marks.waits = s.waits
 			c.pollPause = min(logPause*time.Duration(1+len(s.m.Groups)/groupsPerLogPause), logPauseMax)
-			for _, r := range s.before {
-				if before, there := r.group(uint64(g.ID)); there {
-					c.resume = append(c.resume, logEnd{before.Last, before.LastTerm})
+			for _, r := range s.resumeFrom {
+				if groupCopy, ok := r.group(uint64(g.ID)); ok {
+					c.resume = append(c.resume, logEnd{groupCopy.Last, groupCopy.LastTerm})
 				}
 			}
-			if s.archive && len(c.resume) == 0 && (!first || len(s.before) > 0) {
+			if s.isArchive && len(c.resume) == 0 && (!isFirstCall || len(s.resumeFrom) > 0) {
 				// A newly created group still has its whole log, so try to do without a state.
 				c.resume = append(c.resume, logEnd{})
 			}
@@ -260,7 +260,7 @@ func (s *series) startCopies() {
 	}
 }
 
-// await waits until ready has returned true for each copier.
+// await waits until the function ready has returned true for each copier.
 func (s *series) await(ready func(*copier) bool) error {
 	for _, c := range s.copiers {
 		for !ready(c) {
@@ -276,21 +276,21 @@ func (s *series) await(ready func(*copier) bool) error {
 // report reports the progress of copying the states, until all are complete.
 func (s *series) report() {
 	var copied, expected int64
-	whole := true
+	allHaveStates := true
 	for id, c := range s.copiers {
-		now := c.status()
-		copied += now.bytes
-		expected += now.bytes
-		if !now.whole {
-			whole = false
-			expected += max(0, s.options.Sizes[id]-now.bytes)
+		status := c.status()
+		copied += status.bytes
+		expected += status.bytes
+		if !status.hasState {
+			allHaveStates = false
+			expected += max(0, s.options.Sizes[id]-status.bytes)
 		}
 	}
 	if expected == copied {
 		// The total is unknown, or the estimate has been exceeded.
 		expected = 0
 	}
-	if !whole {
+	if !allHaveStates {
 		s.options.Progress.report(copied, expected)
 	}
 }
@@ -301,28 +301,28 @@ const cutAhead = 200 * time.Millisecond
 
 // mark chooses the cut, marks it in the log of each group, and tells each copier to seal its log after the mark.
 func (s *series) mark() (cut int64, err error) {
-	now, err := s.markAll(0)
+	currentMoments, err := s.markAll(0)
 	if err != nil {
 		return 0, err
 	}
-	s.clocks = reading{at: time.Now()}
-	s.frozen = len(now) > 0
-	for id, r := range now {
+	s.clocks = clockReading{takenAt: time.Now()}
+	s.frozen = len(currentMoments) > 0
+	for id, r := range currentMoments {
 		s.frozen = s.frozen && (r.GetFrozen() || !s.hasShards(id))
 		if name := r.GetFreeze(); name != "" && (s.freeze == "" || protocol.MayRenameFreeze(s.freeze, name)) {
 			s.freeze = name
 		}
 		if r.GetClock() != 0 {
-			s.clocks.shown = max(s.clocks.shown, r.GetClock()+cutAhead.Milliseconds())
+			s.clocks.nodesTime = max(s.clocks.nodesTime, r.GetClock()+cutAhead.Milliseconds())
 		}
-		cut = max(cut, r.GetMoment(), s.clocks.shown)
+		cut = max(cut, r.GetMoment(), s.clocks.nodesTime)
 	}
 	if err := tick.Sleep(s.ctx, cutAhead); err != nil {
 		return 0, err
 	}
 	marked, err := s.markAll(cut)
 	for id, c := range s.copiers {
-		if r, there := marked[id]; there {
+		if r, ok := marked[id]; ok {
 			c.seal(r.GetIndex())
 		} else if err == nil {
 			c.markLeaving()
@@ -338,13 +338,13 @@ func (s *series) hasShards(id raft.GroupID) bool {
 
 // markAll sends a mark to the leaders of all groups concurrently. Removed groups are missing from the result.
 func (s *series) markAll(cut int64) (answers map[raft.GroupID]*flotillav1.MarkResponse, err error) {
-	all, ctx := errgroup.WithContext(s.ctx)
-	all.SetLimit(marksAtOnce)
+	calls, ctx := errgroup.WithContext(s.ctx)
+	calls.SetLimit(marksAtOnce)
 	answers = make(map[raft.GroupID]*flotillav1.MarkResponse)
 	// mu guards the result.
 	var mu sync.Mutex
 	for id, c := range s.copiers {
-		all.Go(func() error {
+		calls.Go(func() error {
 			r, err := c.mark(ctx, cut)
 			if errors.Is(err, errGroupGone) {
 				return nil
@@ -355,7 +355,7 @@ func (s *series) markAll(cut int64) (answers map[raft.GroupID]*flotillav1.MarkRe
 			return err
 		})
 	}
-	return answers, all.Wait()
+	return answers, calls.Wait()
 }
 
 // mark asks the group's leader to mark a cut. If cut is 0, it only reads the group's current moment.
@@ -370,11 +370,11 @@ func Complete(ctx context.Context, cluster Cluster, r *Record) error {
 	if err != nil {
 		return err
 	}
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(marksAtOnce)
+	calls, ctx := errgroup.WithContext(ctx)
+	calls.SetLimit(marksAtOnce)
 	for _, g := range r.Groups {
-		all.Go(func() error {
-			group := replicas{cluster: cluster, id: raft.GroupID(g.ID), current: m}
+		calls.Go(func() error {
+			group := replicas{cluster: cluster, id: raft.GroupID(g.ID), shardMap: m}
 			_, err := group.mark(ctx, &flotillav1.MarkRequest{ClusterId: r.ClusterID, Group: g.ID, BackedUp: r.Time().UnixMilli()})
 			if errors.Is(err, errGroupGone) {
 				return nil
@@ -382,7 +382,7 @@ func Complete(ctx context.Context, cluster Cluster, r *Record) error {
 			return err
 		})
 	}
-	return all.Wait()
+	return calls.Wait()
 }
 
 func (r *replicas) mark(ctx context.Context, q *flotillav1.MarkRequest) (answer *flotillav1.MarkResponse, err error) {

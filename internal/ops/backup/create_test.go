@@ -12,12 +12,12 @@ import (
 // after that record is gone. In the table, "a" is an archive record and "b" a backup.
 func TestWhatAnArchiveContinues(t *testing.T) {
 	for records, want := range map[string]string{"": "", "b": "b1", "bb": "b2", "a": "a1", "aa": "a2", "baa": "a3", "aab": "a2 b3", "aabb": "a2 b4", "aaba": "a4"} {
-		var own []*Record
+		var clusterRecords []*Record
 		for i, kind := range records {
-			own = append(own, &Record{Name: fmt.Sprintf("%c%d", kind, i+1), Archived: kind == 'a'})
+			clusterRecords = append(clusterRecords, &Record{Name: fmt.Sprintf("%c%d", kind, i+1), Archived: kind == 'a'})
 		}
 		var got []string
-		for _, r := range continued(own) {
+		for _, r := range resumeCandidates(clusterRecords) {
 			got = append(got, r.Name)
 		}
 		if strings.Join(got, " ") != want {
@@ -30,7 +30,7 @@ func TestWhatAnArchiveContinues(t *testing.T) {
 func TestProgressOfStates(t *testing.T) {
 	for size, want := range map[int64]int64{0: 0, 5: 0, 100: 110} {
 		got := int64(-1)
-		s := series{copiers: map[raft.GroupID]*copier{2: {state: copyStatus{bytes: 10}}, 3: {state: copyStatus{bytes: 10, whole: true}}}}
+		s := series{copiers: map[raft.GroupID]*copier{2: {state: copyStatus{bytes: 10}}, 3: {state: copyStatus{bytes: 10, hasState: true}}}}
 		s.options.Sizes = map[raft.GroupID]int64{2: size, 3: 7}
 		s.options.Progress = func(_, expected int64) { got = expected }
 		s.report()

@@ -3,13 +3,23 @@
 // # Terms
 //
 //   - A moment is a value of the groups' hybrid logical clocks. The cut is the moment that a backup represents.
+//     A mark is the log entry that records a cut in one group.
 //   - A state is a snapshot of one group.
-//   - A [Record] describes a backup, or one increment of an archive. A rebuild.Record is a stored key or page.
+//   - A location is the directory or bucket of a repository. Its ownership says which cluster stores backups there.
+//   - A [Record] describes a backup, or one increment of an archive. A rebuild.Record is a stored key or page. A page
+//     is a part of a large value, and is stored like a key.
 //   - A slice is a set of source shards and target shards that cover the same keys. The two clusters may have
 //     different numbers of shards, so one side of a slice has a single shard, and the other has one or more.
 //   - A closed cluster refuses clients during a restore, as a standby, or while frozen. During an import it is
-//     read-only. A closure says why a group is closed.
+//     read-only. A closure says why a group is closed, and under which name. A step is a request that checks or changes
+//     a closure.
+//   - A primary is a cluster that archives, and a standby is a cluster that follows the archive. A take-over makes the
+//     standby replace the primary. To thaw is to undo a freeze.
+//   - To hold a clock is to keep a closed cluster's time from passing a limit, so that no key expires early.
+//   - To settle is to resolve the transactions and shard moves that were in progress at a cut.
 //   - A round is a fencing token. A closed group refuses loads from a lower round than the highest that it has seen.
+//     The process with the lower round is then fenced off.
+//   - The feature level, or level, is a cluster-wide number that says which formats and requests the nodes may use.
 //
 // # Create
 //

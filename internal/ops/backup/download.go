@@ -20,31 +20,31 @@ type download struct {
 }
 
 // downloadLogs copies the logs of a record into a directory. The caller must close the result.
-func downloadLogs(ctx context.Context, from *repository.Repository, r *Record, dir string) (*download, error) {
+func downloadLogs(ctx context.Context, repo *repository.Repository, r *Record, dir string) (*download, error) {
 	file, err := os.CreateTemp(dir, "record-")
 	if err != nil {
 		return nil, err
 	}
 	d := &download{file: file, logs: make(map[uint64]*io.SectionReader)}
-	all, ctx := errgroup.WithContext(ctx)
+	downloads, ctx := errgroup.WithContext(ctx)
 	// Use high concurrency, because most of the time is spent waiting for small files.
-	all.SetLimit(marksAtOnce)
+	downloads.SetLimit(marksAtOnce)
 	offset := int64(0)
 	for _, g := range r.Groups {
 		start := offset
 		for _, part := range g.Log {
-			to := io.NewOffsetWriter(file, offset)
+			out := io.NewOffsetWriter(file, offset)
 			offset += part.Bytes
-			all.Go(func() error {
-				stream := from.Read(ctx, part)
+			downloads.Go(func() error {
+				stream := repo.Read(ctx, part)
 				defer stream.Close()
-				_, err := io.Copy(to, stream)
+				_, err := io.Copy(out, stream)
 				return err
 			})
 		}
 		d.logs[g.ID] = io.NewSectionReader(file, start, offset-start)
 	}
-	if err := all.Wait(); err != nil {
+	if err := downloads.Wait(); err != nil {
 		return nil, errors.Join(err, d.close())
 	}
 	return d, nil

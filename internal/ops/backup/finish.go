@@ -30,7 +30,7 @@ func (f *Follower) finishClaimed(ctx context.Context) error {
 		return err
 	}
 	if !f.isClaimed(claim) {
-		return broken(errTakenBack)
+		return asGap(errTakenBack)
 	}
 	return f.finish(ctx, claim.FrozenAt != 0 && f.standby.mirror.Last.Cut >= claim.FrozenAt)
 }
@@ -54,22 +54,23 @@ func (f *Follower) amendClaim(ctx context.Context, change func(*repository.Owner
 	return f.From.SwapOwnership(ctx, current, next)
 }
 
-// finishFromMirror completes the standby after a take-over has given up the archive. The location may still work from
-// this machine, so it first tries to claim it, and to read the last records.
+// finishFromMirror completes the standby after a take-over has decided to continue without the archive. The location
+// may still work from this machine, so finishFromMirror first tries to claim the location, and to read the last
+// records.
 func (f *Follower) finishFromMirror(ctx context.Context) error {
-	trying, cancel := context.WithTimeout(ctx, lastTryTimeout)
+	attemptCtx, cancel := context.WithTimeout(ctx, lastTryTimeout)
 	defer cancel()
 	// If this fails, the take-over warns that the old primary may keep running.
-	_ = f.tryToClaim(trying)
+	_ = f.tryToClaim(attemptCtx)
 	s := f.standby
 	if s == nil {
 		return errCannotFinish
 	}
 	for moved := !s.settled; moved; {
 		// Errors are ignored, because the take-over has accepted the loss of unreadable records.
-		moved, _ = s.mirror.CatchUp(trying, true)
+		moved, _ = s.mirror.CatchUp(attemptCtx, true)
 	}
-	if s.mirror.torn {
+	if s.mirror.isTorn {
 		return errCannotFinish
 	}
 	return f.finish(ctx, false)
@@ -79,7 +80,7 @@ func (f *Follower) finishFromMirror(ctx context.Context) error {
 func (f *Follower) tryToClaim(ctx context.Context) error {
 	current, err := f.ownership(ctx)
 	if err == nil && !(f.isClaimed(current) && current.Unread) {
-		err = f.From.SwapOwnership(ctx, current, repository.Ownership{ID: f.own, Replaces: f.primary, Unread: true})
+		err = f.From.SwapOwnership(ctx, current, repository.Ownership{ID: f.standbyID, Replaces: f.primary, Unread: true})
 	}
 	return err
 }
@@ -110,16 +111,16 @@ func (f *Follower) finish(ctx context.Context, lossless bool) error {
 // repeat.
 func (f *Follower) raiseRevisions(ctx context.Context) error {
 	w := f.target.Writer(ctx)
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(changesAtOnce)
-	for shard := range f.target.total {
-		all.Go(func() error { return f.raiseRevisionsIn(ctx, shardmap.ShardID(shard), w) })
+	tasks, ctx := errgroup.WithContext(ctx)
+	tasks.SetLimit(changesAtOnce)
+	for shard := range f.target.shardCount {
+		tasks.Go(func() error { return f.raiseRevisionsIn(ctx, shardmap.ShardID(shard), w) })
 	}
-	return closeWriter(w, all.Wait())
+	return closeWriter(w, tasks.Wait())
 }
 
 func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID, w *Writer) error {
-	q := &flotillav1.ListKeysRequest{ClusterId: f.own, Shard: uint32(shard), Prefix: []byte(store.KeyPrefix), WithRecords: true}
+	q := &flotillav1.ListKeysRequest{ClusterId: f.standbyID, Shard: uint32(shard), Prefix: []byte(store.KeyPrefix), WithRecords: true}
 	start := store.RestoreBase(time.Now().UnixMilli()) + store.RestoreRaises
 	for {
 		var page *flotillav1.ListKeysResponse

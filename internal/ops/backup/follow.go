@@ -34,24 +34,25 @@ type Follower struct {
 	Dir string
 	// Say tells the user what happens. Several goroutines may call it.
 	Say func(format string, args ...any)
-	// Stage, if not nil, is called when a long step begins: "read" or "written". end is called after it.
+	// Stage, if not nil, is called when a long step begins. Its argument is "read" for reading the archive, and
+	// "written" for writing the standby. The returned function end is called after the step.
 	Stage func(what string) (progress Progress, end func())
 
 	// primary and own are the cluster IDs of the primary and of the standby.
-	primary, own string
-	target       *Target
+	primary, standbyID string
+	target             *Target
 	// standby is nil while there is no mirror.
 	standby *standby
-	waits   *waiting
+	waits   *stallReporter
 	report  *reporter
-	// unusable counts how often the archive was unusable after a take-over. See isStuck.
-	unusable int
+	// unusableCount counts how often the archive was unusable after a take-over. See isStuck.
+	unusableCount int
 	// takeOver holds the options of TakeOver, if TakeOver itself is running this follower.
 	takeOver TakeOverOptions
 	// claimed is true while that TakeOver depends on having claimed the location.
 	claimed bool
-	// intact holds the usable records after a take-over has rolled back to an earlier cut. Otherwise it is nil.
-	intact []*Record
+	// intactRecords holds the usable records after a take-over has rolled back to an earlier cut. Otherwise it is nil.
+	intactRecords []*Record
 	// warned is true once the user has been warned that the archive cannot freeze the primary.
 	warned bool
 }
@@ -73,7 +74,7 @@ func (f *Follower) Run(ctx context.Context) error {
 
 // identify sets the IDs of both clusters, and returns the standby's state.
 func (f *Follower) identify(ctx context.Context) (s standbyState, err error) {
-	s, f.own, err = readStandby(ctx, f.Standby)
+	s, f.standbyID, err = readStandby(ctx, f.Standby)
 	f.primary = s.primary
 	return s, err
 }
@@ -95,7 +96,7 @@ func (f *Follower) begin(ctx context.Context) error {
 	if err != nil {
 		return WithTakeOverAdvice(err)
 	}
-	f.report = &reporter{source: f.From.String(), wake: make(chan struct{}, 1), sent: sent{cut: state.cut}}
+	f.report = &reporter{source: f.From.String(), wake: make(chan struct{}, 1), progress: sendProgress{cut: state.cut}}
 	return f.closeStandby(ctx)
 }
 
@@ -113,7 +114,7 @@ func (f *Follower) choosePrimary(ctx context.Context) (string, error) {
 		return "", err
 	case owner == "":
 		return "", fmt.Errorf("no cluster archives to %s: run flotilla backup archive at the primary first", f.From)
-	case owner == f.own:
+	case owner == f.standbyID:
 		return "", fmt.Errorf("%s belongs to this cluster, so it cannot follow it: name the standby with --server", f.From)
 	}
 	return owner, nil
@@ -122,7 +123,7 @@ func (f *Follower) choosePrimary(ctx context.Context) (string, error) {
 // ownership returns the ownership of the location, if that belongs to the primary or to the standby.
 func (f *Follower) ownership(ctx context.Context) (repository.Ownership, error) {
 	o, err := f.From.Ownership(ctx)
-	if err != nil || o.ID == f.primary || o.ID == f.own {
+	if err != nil || o.ID == f.primary || o.ID == f.standbyID {
 		return o, err
 	}
 	mention, err := lastMention(ctx, f.From, f.primary)
@@ -138,7 +139,7 @@ func (f *Follower) ownership(ctx context.Context) (repository.Ownership, error) 
 
 // isClaimed reports whether a take-over has given the location to the standby.
 func (f *Follower) isClaimed(o repository.Ownership) bool {
-	return o.ID == f.own && o.Replaces == f.primary
+	return o.ID == f.standbyID && o.Replaces == f.primary
 }
 
 // follow runs the follower and its reporter. It returns nil when a take-over has completed the standby.
@@ -148,29 +149,29 @@ func (f *Follower) follow(ctx context.Context) error {
 	defer reporting.Wait()
 	defer stop(nil)
 	defer f.dropMirror()
-	f.waits = &waiting{report: f.sayWaits}
-	reading, stopReading := context.WithCancel(ctx)
+	f.waits = &stallReporter{report: f.sayWaits}
+	readCtx, stopReading := context.WithCancel(ctx)
 	defer stopReading()
 	finish := func() {
-		// A take-over ignores the request. It comes from an earlier take-over, and this one has found the archive
-		// again.
+		// If this follower runs inside a take-over, it ignores the request to finish. That request comes from an
+		// earlier take-over, and the current one has found the archive again.
 		if !f.takeOver.AcceptLoss {
 			stopReading()
 		}
 	}
 	reporting.Go(func() { stop(f.report.run(ctx, f.target, finish)) })
-	err := f.followArchive(reading)
-	if err != nil && reading.Err() != nil && ctx.Err() == nil {
+	err := f.followArchive(readCtx)
+	if err != nil && readCtx.Err() != nil && ctx.Err() == nil {
 		return f.finishFromMirror(ctx)
 	}
 	return err
 }
 
-// followArchive calls turn until the standby is complete.
+// followArchive calls f.turn until the standby is complete.
 func (f *Follower) followArchive(ctx context.Context) error {
 	for {
 		complete, err := f.turn(ctx)
-		if f.takeOver.AcceptLoss && f.intact == nil && isUnusable(err) {
+		if f.takeOver.AcceptLoss && f.intactRecords == nil && isUnusable(err) {
 			if err = f.goBack(ctx); err == nil {
 				continue
 			}
@@ -190,10 +191,10 @@ func (f *Follower) followArchive(ctx context.Context) error {
 			return fmt.Errorf("the primary's archive has ended, and cannot be used to its end: %w. "+
 				"With --accept-loss, flotilla take-over goes back to the last time before damaged files", err)
 		case err != nil:
-			f.waits.note(f, f.withAdvice(err))
+			f.waits.markStalled(f, f.withAdvice(err))
 			pause = followPause
 		default:
-			f.waits.over(f)
+			f.waits.markResumed(f)
 			if f.standby.mirror.IsBehind() {
 				pause = 0
 			}
@@ -207,40 +208,40 @@ func (f *Follower) followArchive(ctx context.Context) error {
 // isUnusable reports whether an error may mean that the archive is damaged.
 func isUnusable(err error) bool { return errors.Is(err, ErrGap) || isDamage(err) }
 
-// goBackMax is how much of the standby's own copy a take-over may discard because of damaged files, without
-// TakeOverOptions.GoBack.
+// goBackMax is how much of the standby's own copy a take-over may discard because of damaged files, unless the operator
+// has set TakeOverOptions.GoBack.
 const goBackMax = time.Minute
 
 // goBack rolls back to the latest cut that needs no damaged file. If that loses writes, it first records the loss at
 // the location, so that a repeated take-over reports it too.
 func (f *Follower) goBack(ctx context.Context) error {
 	f.dropMirror()
-	intact, lost, err := intactRecords(ctx, f.From, f.primary, func(name string, why error) {
-		f.Say("WARNING: record %s cannot be used: %v", name, why)
+	intact, lost, err := intactRecords(ctx, f.From, f.primary, func(name string, cause error) {
+		f.Say("WARNING: record %s cannot be used: %v", name, cause)
 	})
 	if err != nil {
 		return err
 	}
 	last := intact[len(intact)-1]
-	has := f.report.current().cut
-	at := last.Time().UnixMilli()
-	ahead := time.Duration(has-last.Cut) * time.Millisecond
+	standbyCut := f.report.current().cut
+	intactUntil := last.Time().UnixMilli()
+	ahead := time.Duration(standbyCut-last.Cut) * time.Millisecond
 	if (ahead > goBackMax || ahead > 0 && !lost) && !f.takeOver.GoBack {
 		return finalError{fmt.Errorf("the archive is intact only until %s, and the standby has the only copy of the "+
 			"writes until %s. Add --ignore-archive to keep them, although the last transactions may be incomplete. "+
 			"The help describes the alternative",
-			TimeText(at), TimeText(has))}
+			TimeText(intactUntil), TimeText(standbyCut))}
 	}
 	if ahead > 0 {
 		f.Say("WARNING: to have only complete transactions, the standby discards the writes of its last %v", ahead)
 	}
 	if lost || ahead > 0 {
-		f.Say("WARNING: the end of the archive is damaged, so the take-over goes back to %s", TimeText(at))
-		if err := f.amendClaim(ctx, func(o *repository.Ownership) { o.LostAfter = at }); err != nil {
+		f.Say("WARNING: the end of the archive is damaged, so the take-over goes back to %s", TimeText(intactUntil))
+		if err := f.amendClaim(ctx, func(o *repository.Ownership) { o.LostAfter = intactUntil }); err != nil {
 			return err
 		}
 	}
-	f.intact = intact
+	f.intactRecords = intact
 	return nil
 }
 
@@ -250,10 +251,10 @@ func (f *Follower) isStuck(ctx context.Context, err error) bool {
 	if !isUnusable(err) {
 		return false
 	}
-	if owner, err := f.From.Owner(ctx); err == nil && owner == f.own {
-		f.unusable++
+	if owner, err := f.From.Owner(ctx); err == nil && owner == f.standbyID {
+		f.unusableCount++
 	}
-	return f.unusable > 1
+	return f.unusableCount > 1
 }
 
 // IsLasting reports whether an error of a Mirror or a Target is permanent.
@@ -281,7 +282,7 @@ func (f *Follower) sayWaits(reason error, waited time.Duration) {
 // giveUpMirror drops a mirror that cannot continue. It may be impossible to build another one, so giveUpMirror first
 // tries to complete the standby's transactions.
 func (f *Follower) giveUpMirror(ctx context.Context) {
-	if s := f.standby; s != nil && !s.mirror.torn && s.settle() == nil && s.collect() == nil {
+	if s := f.standby; s != nil && !s.mirror.isTorn && s.settle() == nil && s.collect() == nil {
 		// A failure is harmless, because the next mirror compares all shards.
 		_ = s.send(ctx, nil)
 	}
@@ -296,11 +297,11 @@ func (f *Follower) dropMirror() {
 	}
 }
 
-func (f *Follower) stage(what string) (Progress, func()) {
+func (f *Follower) stage(name string) (Progress, func()) {
 	if f.Stage == nil {
 		return nil, func() {}
 	}
-	return f.Stage(what)
+	return f.Stage(name)
 }
 
 // turn brings the standby up to date once. complete is true if the standby can be opened.
@@ -311,7 +312,7 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 		}
 	}
 	s := f.standby
-	if f.intact != nil || s.settled {
+	if f.intactRecords != nil || s.settled {
 		err := f.finishClaimed(ctx)
 		return err == nil, err
 	}
@@ -320,19 +321,19 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	last := f.isClaimed(o)
-	if f.claimed && !last {
+	isClaimed := f.isClaimed(o)
+	if f.claimed && !isClaimed {
 		return false, finalError{errTakenBack}
 	}
-	moved, err := s.mirror.CatchUp(ctx, last)
+	moved, err := s.mirror.CatchUp(ctx, isClaimed)
 	if err != nil {
 		return false, err
 	}
-	if last && !s.mirror.IsBehind() {
+	if isClaimed && !s.mirror.IsBehind() {
 		err := f.finishClaimed(ctx)
 		return err == nil, err
 	}
-	if f.report.current().last != s.mirror.Last || moved || len(s.names)+len(s.dirty) > 0 {
+	if f.report.current().last != s.mirror.Last || moved || len(s.unsentNames)+len(s.dirty) > 0 {
 		if err := f.send(ctx, nil); err != nil {
 			return false, err
 		}
@@ -355,22 +356,23 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 func (f *Follower) rebuild(ctx context.Context) (*Mirror, error) {
 	progress, end := f.stage("read")
 	defer end()
-	if f.intact != nil {
-		return openMirror(ctx, f.From, f.primary, f.intact, f.Dir, progress)
+	if f.intactRecords != nil {
+		return openMirror(ctx, f.From, f.primary, f.intactRecords, f.Dir, progress)
 	}
 	records, err := Records(ctx, f.From)
 	if err != nil {
 		return nil, err
 	}
 	// The location may have lost its last records, or may have been restored from an old copy.
-	if own, has := Of(f.primary, records), f.report.current().cut; len(own) > 0 && own[len(own)-1].Cut < has {
-		return nil, broken(fmt.Errorf("it ends at %s, but the standby already has the writes until %s, and keeps them",
-			TimeText(own[len(own)-1].Cut), TimeText(has)))
+	if primaryRecords, standbyCut := Of(f.primary, records), f.report.current().cut; len(primaryRecords) > 0 && primaryRecords[len(primaryRecords)-1].Cut < standbyCut {
+		return nil, asGap(fmt.Errorf("it ends at %s, but the standby already has the writes until %s, and keeps them",
+			TimeText(primaryRecords[len(primaryRecords)-1].Cut), TimeText(standbyCut)))
 	}
 	return openMirror(ctx, f.From, f.primary, records, f.Dir, progress)
 }
 
-// load rebuilds the primary, and writes the slices that the standby does not have. After goBack, finish writes them.
+// load rebuilds the primary, and writes the slices that the standby does not have. If goBack has rolled the follower
+// back, load leaves the writing to Follower.finish.
 func (f *Follower) load(ctx context.Context) error {
 	m, err := f.rebuild(ctx)
 	if err != nil {
@@ -382,18 +384,18 @@ func (f *Follower) load(ctx context.Context) error {
 	}
 	if err == nil {
 		// An earlier follower may have completed the standby before it was fenced off.
-		f.target.Complete, err = f.target.stepAll(ctx, f.target.closed, flotillav1.CloseRequest_CHECK)
+		f.target.Complete, err = f.target.stepAll(ctx, f.target.closedMap, flotillav1.CloseRequest_CHECK)
 	}
 	if f.target.Complete {
 		return nil
 	}
-	if err == nil && f.intact != nil {
-		err = f.standby.notePassed(ctx, f.report.current().until)
+	if err == nil && f.intactRecords != nil {
+		err = f.standby.updateClockReached(ctx, f.report.current().clockLimit)
 	}
 	if err != nil {
 		f.dropMirror()
 	}
-	if err != nil || f.intact != nil {
+	if err != nil || f.intactRecords != nil {
 		return err
 	}
 	progress, end := f.stage("written")
@@ -415,13 +417,13 @@ func (f *Follower) send(ctx context.Context, progress Progress) error {
 	if err := s.send(ctx, progress); err != nil {
 		return err
 	}
-	reached := sent{last: s.mirror.Last, round: s.round.last.Load()}
+	sentSoFar := sendProgress{last: s.mirror.Last, round: s.round.last.Load()}
 	if s.comparing == nil {
-		reached.until = s.time - ClockMargin.Milliseconds()
+		sentSoFar.clockLimit = s.time - ClockMargin.Milliseconds()
 	}
-	if len(s.names) == 0 {
-		reached.cut = s.mirror.Last.Cut
+	if len(s.unsentNames) == 0 {
+		sentSoFar.cut = s.mirror.Last.Cut
 	}
-	f.report.update(reached)
+	f.report.update(sentSoFar)
 	return nil
 }

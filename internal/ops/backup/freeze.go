@@ -32,8 +32,8 @@ func Freeze(ctx context.Context, cluster Cluster) error {
 	return nil
 }
 
-// freezeAs freezes all groups under a name, or renames their freeze; see protocol.Frozen. A group without a leader
-// does not delay the others, and the config group need not answer.
+// freezeAs freezes all groups under a name, or renames their freeze; the name says why the cluster is frozen (see
+// protocol.Frozen). A group without a leader does not delay the others, and the config group need not answer.
 func freezeAs(ctx context.Context, cluster Cluster, m *shardmap.Map, name string) error {
 	if err := needsLevel4(m); err != nil {
 		return finalError{err}
@@ -56,16 +56,17 @@ func (replacedError) Error() string { return "a standby has taken over from this
 func (replacedError) Unwrap() error { return ErrOtherCluster }
 
 // lastMention returns the latest ownership of a location that names a cluster, as its owner or as the one that was
-// replaced. The location may have changed hands again since. The result is the zero value if none does.
-func lastMention(ctx context.Context, at *repository.Repository, cluster string) (repository.Ownership, error) {
+// replaced. The location may have changed hands again since. The result is the zero value if no ownership names the
+// cluster.
+func lastMention(ctx context.Context, repo *repository.Repository, cluster string) (repository.Ownership, error) {
 	ctx, cancel := context.WithTimeout(ctx, locationTimeout)
 	defer cancel()
-	return at.FindOwnership(ctx, func(o repository.Ownership) bool { return o.ID == cluster || o.Replaces == cluster })
+	return repo.FindOwnership(ctx, func(o repository.Ownership) bool { return o.ID == cluster || o.Replaces == cluster })
 }
 
 // checkNotReplaced returns a replacedError if a location shows that a standby has taken over from a cluster.
-func checkNotReplaced(ctx context.Context, at *repository.Repository, cluster string) error {
-	o, err := lastMention(ctx, at, cluster)
+func checkNotReplaced(ctx context.Context, repo *repository.Repository, cluster string) error {
+	o, err := lastMention(ctx, repo, cluster)
 	if err == nil && o.Replaces == cluster {
 		return replacedError{o.ID}
 	}
@@ -73,19 +74,19 @@ func checkNotReplaced(ctx context.Context, at *repository.Repository, cluster st
 }
 
 // IsReplaced reports whether a location is known to show that a standby has taken over from a cluster.
-func IsReplaced(ctx context.Context, at *repository.Repository, cluster string) bool {
-	return cluster != "" && errors.As(checkNotReplaced(ctx, at, cluster), new(replacedError))
+func IsReplaced(ctx context.Context, repo *repository.Repository, cluster string) bool {
+	return cluster != "" && errors.As(checkNotReplaced(ctx, repo, cluster), new(replacedError))
 }
 
 // retire freezes a cluster that has been replaced, so that only its successor takes writes. m may be out of date.
 func retire(ctx context.Context, cluster Cluster, m *shardmap.Map, successor string) error {
-	failed := freezeAs(ctx, cluster, m, protocol.ReplacedBy+successor)
-	if IsLasting(failed) {
-		return failed
+	freezeErr := freezeAs(ctx, cluster, m, protocol.ReplacedBy+successor)
+	if IsLasting(freezeErr) {
+		return freezeErr
 	}
 	m, err := cluster.Map(ctx)
 	if err != nil {
-		return errors.Join(failed, err)
+		return errors.Join(freezeErr, err)
 	}
 	return freezeAs(ctx, cluster, m, protocol.ReplacedBy+successor)
 }

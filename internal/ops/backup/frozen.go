@@ -16,15 +16,15 @@ var ErrThawed = errors.New("the freeze was undone, or the archive has a gap")
 // that, because a freeze may be undone and set again between two records. So it reads the logs.
 type FreezeWatch struct {
 	mirror *Mirror
-	// read maps each group to the index of the last entry that was read.
-	read map[uint64]uint64
+	// lastReadIndex maps each group to the index of the last entry that was read.
+	lastReadIndex map[uint64]uint64
 }
 
 // WatchFreeze returns nil unless the cluster is known to be frozen at the mirror's cut.
 func (m *Mirror) WatchFreeze(ctx context.Context) (*FreezeWatch, error) {
-	w := &FreezeWatch{mirror: m, read: make(map[uint64]uint64)}
+	w := &FreezeWatch{mirror: m, lastReadIndex: make(map[uint64]uint64)}
 	for _, g := range m.Last.Groups {
-		w.read[g.ID] = g.After
+		w.lastReadIndex[g.ID] = g.After
 	}
 	switch err := w.check(ctx, m.Last); {
 	case errors.Is(err, ErrThawed):
@@ -42,7 +42,7 @@ func (w *FreezeWatch) Until(ctx context.Context) (cut int64, err error) {
 		return 0, err
 	}
 	cut = w.mirror.Last.Cut
-	for _, r := range w.mirror.waiting {
+	for _, r := range w.mirror.pending {
 		if r.Archived {
 			if err := w.check(ctx, r); err != nil {
 				return 0, err
@@ -53,21 +53,22 @@ func (w *FreezeWatch) Until(ctx context.Context) (cut int64, err error) {
 	return cut, nil
 }
 
-// check returns ErrThawed unless a record is frozen, continues what was read, and has no entry that undoes a freeze.
+// check returns ErrThawed unless a record is frozen, continues the logs where the last check ended, and has no entry
+// that undoes a freeze.
 func (w *FreezeWatch) check(ctx context.Context, r *Record) error {
 	if !r.Frozen {
 		return ErrThawed
 	}
 	for _, g := range r.Groups {
-		read := w.read[g.ID]
-		if g.After > read {
+		lastIndex := w.lastReadIndex[g.ID]
+		if g.After > lastIndex {
 			return ErrThawed
 		}
-		if g.Last > read {
+		if g.Last > lastIndex {
 			source := w.mirror.storedEntries(ctx, &g, io.Discard)
 			err := source(func(entries []raft.Entry) error {
 				for _, e := range entries {
-					if uint64(e.Index) > read && rebuild.Thaws(e) {
+					if uint64(e.Index) > lastIndex && rebuild.Thaws(e) {
 						return ErrThawed
 					}
 				}
@@ -77,7 +78,7 @@ func (w *FreezeWatch) check(ctx context.Context, r *Record) error {
 				return err
 			}
 		}
-		w.read[g.ID] = max(read, g.Last)
+		w.lastReadIndex[g.ID] = max(lastIndex, g.Last)
 	}
 	return nil
 }

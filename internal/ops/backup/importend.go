@@ -66,8 +66,8 @@ func HasImported(ctx context.Context, cluster Cluster, name string) (bool, error
 func (l *loader) decision(ctx context.Context) (_ ImportState, round uint64, err error) {
 	_, group := l.decider()
 	a, err := l.step(ctx, group, checkImport())
-	closed := l.isImport(a)
-	if !closed && (err == nil || errors.Is(err, errRefused)) {
+	isClosed := l.isImport(a)
+	if !isClosed && (err == nil || errors.Is(err, errRefused)) {
 		// An open group reports how its last import ended only when it refuses a HOLD.
 		a, err = l.step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: -1})
 	}
@@ -76,7 +76,7 @@ func (l *loader) decision(ctx context.Context) (_ ImportState, round uint64, err
 		return ImportUndecided, 0, err
 	case a.GetRestored():
 		return ImportComplete, 0, nil
-	case !closed:
+	case !isClosed:
 		return ImportAbandoned, 0, nil
 	}
 	return ImportUndecided, a.GetClosure().GetRound(), nil
@@ -91,26 +91,26 @@ func (t *Target) CompleteImport(ctx context.Context, isWhole func() (bool, error
 			return err
 		}
 	}
-	return t.stepEach(ctx, t.closed.Groups, flotillav1.CloseRequest_OPEN_SOON, 0)
+	return t.stepEach(ctx, t.closedMap.Groups, flotillav1.CloseRequest_OPEN_SOON, 0)
 }
 
 func (l *loader) decideComplete(ctx context.Context, isWhole func() (bool, error)) error {
 	_, group := l.decider()
-	whole := true
+	hasAllKeys := true
 	for range decideTries {
 		state, round, err := l.decision(ctx)
 		switch {
 		case err != nil || state == ImportComplete:
 			return err
-		case state == ImportAbandoned || !whole:
-			// Trust a negative isWhole only after reading the state again, because a completed import also deletes
-			// ImportKey.
+		case state == ImportAbandoned || !hasAllKeys:
+			// If isWhole has returned false, trust that only after reading the state again, because a completed import
+			// also deletes ImportKey.
 			return ErrAbandoned
 		}
-		if whole, err = isWhole(); err != nil {
+		if hasAllKeys, err = isWhole(); err != nil {
 			return err
 		}
-		if !whole {
+		if !hasAllKeys {
 			continue
 		}
 		a, err := l.step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: round})
@@ -125,18 +125,18 @@ func (l *loader) decideComplete(ctx context.Context, isWhole func() (bool, error
 // of ImportKey opens last, so that this key cannot expire while any group is closed.
 func (t *Target) OpenImport(ctx context.Context) error {
 	_, decider := t.decider()
-	var first, last []shardmap.Group
-	for _, g := range t.closed.Groups {
+	var otherGroups, decidingGroup []shardmap.Group
+	for _, g := range t.closedMap.Groups {
 		if g.ID == decider {
-			last = append(last, g)
+			decidingGroup = append(decidingGroup, g)
 		} else {
-			first = append(first, g)
+			otherGroups = append(otherGroups, g)
 		}
 	}
-	if err := t.stepEach(ctx, first, flotillav1.CloseRequest_OPEN_RESTORED, 0); err != nil {
+	if err := t.stepEach(ctx, otherGroups, flotillav1.CloseRequest_OPEN_RESTORED, 0); err != nil {
 		return err
 	}
-	return t.stepEach(ctx, last, flotillav1.CloseRequest_OPEN_RESTORED, 0)
+	return t.stepEach(ctx, decidingGroup, flotillav1.CloseRequest_OPEN_RESTORED, 0)
 }
 
 // ClearImport deletes all keys, before an import writes a copy. It fails if the import is complete.
@@ -152,13 +152,13 @@ func (t *Target) ClearImport(ctx context.Context) error {
 // are no such groups.
 func (l *loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool, err error) {
 	for range decideTries {
-		closed, round, failed := l.closedForImport(ctx, m)
-		found = found || len(closed) > 0
-		if failed != nil || !found {
-			return found, failed
+		closedGroups, round, checkErr := l.closedForImport(ctx, m)
+		found = found || len(closedGroups) > 0
+		if checkErr != nil || !found {
+			return found, checkErr
 		}
-		// Read the decision after the rounds. If the deciding group is open, those rounds are then lower than any round
-		// of a later import.
+		// Read the decision only after closedForImport has read the groups' rounds. If the deciding group is open,
+		// those rounds are then lower than any round of a later import.
 		switch state, _, err := l.decision(ctx); {
 		case err != nil:
 			return true, err
@@ -166,8 +166,8 @@ func (l *loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool
 			return true, errors.New("nothing was deleted, because the import has all keys: " +
 				"if the cluster is not open, run flotilla import finish again, or the import of the file")
 		}
-		if err = l.clearImport(ctx, m, closed, round); err == nil {
-			err = l.stepEach(ctx, closed, flotillav1.CloseRequest_OPEN_CLEARED, round)
+		if err = l.clearImport(ctx, m, closedGroups, round); err == nil {
+			err = l.stepEach(ctx, closedGroups, flotillav1.CloseRequest_OPEN_CLEARED, round)
 		}
 		if !errors.Is(err, errRefused) {
 			break
@@ -182,24 +182,24 @@ func (l *loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool
 // closedForImport returns the groups that are closed for an import, and a round above those that the import has used.
 // This round fences off the current importer, but not one that starts later; see Target.Outrank.
 func (l *loader) closedForImport(ctx context.Context, m *shardmap.Map) ([]shardmap.Group, uint64, error) {
-	var closed []shardmap.Group
+	var closedGroups []shardmap.Group
 	var round uint64
 	answers, err := l.checkEach(ctx, m.Groups)
 	for i, a := range answers {
 		if l.isImport(a) {
-			closed = append(closed, m.Groups[i])
+			closedGroups = append(closedGroups, m.Groups[i])
 			round = max(round, a.GetClosure().GetRound())
 		}
 	}
-	return closed, max(1, (round+roundsOfRank-1)/roundsOfRank*roundsOfRank), err
+	return closedGroups, max(1, (round+roundsPerRank-1)/roundsPerRank*roundsPerRank), err
 }
 
 // clearImport deletes the keys of the given groups, without opening them. It deletes ImportKey first, so that a running
 // importer can no longer write, and a later one does not resume from incomplete data.
 func (l *loader) clearImport(ctx context.Context, m *shardmap.Map, groups []shardmap.Group, round uint64) error {
-	first, _ := l.decider()
+	firstShard, _ := l.decider()
 	for i := range m.Shards {
-		shard := (int(first) + i) % len(m.Shards)
+		shard := (int(firstShard) + i) % len(m.Shards)
 		if slices.ContainsFunc(groups, func(g shardmap.Group) bool { return g.ID == m.Shards[shard].Group }) {
 			q := &flotillav1.LoadRequest{Changes: true, Clear: true, Round: round}
 			if err := l.load(ctx, shardmap.ShardID(shard), q); err != nil {

@@ -23,24 +23,24 @@ func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, err
 	if err != nil {
 		return nil, err
 	}
-	l.total = len(m.Shards)
+	l.shardCount = len(m.Shards)
 	l.reason = flotillav1.Closure_IMPORT
 	answers, err := l.checkEach(ctx, m.Groups)
 	if err != nil {
 		return nil, err
 	}
-	t := &Target{loader: l, closed: &shardmap.Map{}}
-	whole := true
+	t := &Target{loader: l, closedMap: &shardmap.Map{}}
+	allClosed := true
 	for i, g := range m.Groups {
 		if a := answers[i]; l.isImport(a) {
-			t.closed.Groups = append(t.closed.Groups, g)
+			t.closedMap.Groups = append(t.closedMap.Groups, g)
 			t.Complete = t.Complete || a.GetRestored()
-			whole = whole && a.GetClosure().GetReached() != 0
+			allClosed = allClosed && a.GetClosure().GetReached() != 0
 		} else if shardOf(m, g.ID) >= 0 {
-			whole = false
+			allClosed = false
 		}
 	}
-	if !whole && !t.Complete {
+	if !allClosed && !t.Complete {
 		return nil, nil
 	}
 	return t, nil
@@ -96,7 +96,8 @@ func (l *loader) isImport(a *flotillav1.LoadResponse) bool {
 	return a.GetClosure().GetName() == l.backup && a.GetClosure().GetReason() == flotillav1.Closure_IMPORT
 }
 
-// checkEach sends checkImport to each group, and returns the responses, including refusals. The config group's is nil.
+// checkEach sends checkImport to each group, and returns the responses, including refusals. The response of the config
+// group is nil.
 func (l *loader) checkEach(ctx context.Context, groups []shardmap.Group) ([]*flotillav1.LoadResponse, error) {
 	answers := make([]*flotillav1.LoadResponse, len(groups))
 	return answers, eachGroup(groups, func(i int) (err error) {
@@ -118,14 +119,14 @@ func (l *loader) stepEach(ctx context.Context, groups []shardmap.Group, step flo
 
 // eachGroup calls do concurrently for each group except the config group. It returns the first error.
 func eachGroup(groups []shardmap.Group, do func(i int) error) error {
-	var all errgroup.Group
-	all.SetLimit(marksAtOnce)
+	var calls errgroup.Group
+	calls.SetLimit(marksAtOnce)
 	for i, g := range groups {
 		if g.ID != raft.ConfigGroup {
-			all.Go(func() error { return do(i) })
+			calls.Go(func() error { return do(i) })
 		}
 	}
-	return all.Wait()
+	return calls.Wait()
 }
 
 // shardOf returns a shard of a group, -1 if it has none.
@@ -133,12 +134,13 @@ func shardOf(m *shardmap.Map, id raft.GroupID) int {
 	return slices.IndexFunc(m.Shards, func(s shardmap.Assignment) bool { return s.Group == id })
 }
 
-// roundsOfRank is how many rounds may follow Outrank: each Fence and Writer takes one, and ClearImport two.
-const roundsOfRank = 8
+// roundsPerRank is how many rounds a process may use after calling Outrank. Each Fence and each Writer takes one, and
+// ClearImport takes two.
+const roundsPerRank = 8
 
 // Outrank sets this process's rank. Its next rounds are above those of all lower ranks, and below those of all higher
 // ranks. Every process of an import must call it with a unique rank before writing.
-func (t *Target) Outrank(rank uint64) { t.round.last.Store(rank * roundsOfRank) }
+func (t *Target) Outrank(rank uint64) { t.round.last.Store(rank * roundsPerRank) }
 
 // ErrOutranked means that a process with a higher rank has called Fence, or that the cluster is no longer closed.
 var ErrOutranked = errors.New("another process has taken over")

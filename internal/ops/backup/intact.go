@@ -16,38 +16,38 @@ func isDamage(err error) bool {
 }
 
 // intactRecords returns the records of a cluster up to the latest cut that can be rebuilt without damaged files. It
-// calls damaged for each damaged record that it skips. lost is true if the archive may have had later cuts.
-func intactRecords(ctx context.Context, from *repository.Repository, cluster string,
-	damaged func(name string, why error)) (own []*Record, lost bool, err error) {
-	records, err := loadAllRecords(ctx, from, func(name string, why error) {
+// calls onDamage for each damaged record that it skips. lost is true if the archive may have had later cuts.
+func intactRecords(ctx context.Context, repo *repository.Repository, cluster string,
+	onDamage func(name string, cause error)) (intact []*Record, lost bool, err error) {
+	records, err := loadAllRecords(ctx, repo, func(name string, cause error) {
 		lost = true
-		damaged(name, why)
+		onDamage(name, cause)
 	})
 	if err != nil {
 		return nil, false, err
 	}
-	all := Of(cluster, records)
+	clusterRecords := Of(cluster, records)
 	verified := make(map[string]bool)
-	for own = slices.Clone(all); ; {
-		spans := Spans(own)
+	for intact = slices.Clone(clusterRecords); ; {
+		spans := Spans(intact)
 		if len(spans) == 0 {
-			return nil, false, broken(fmt.Errorf("%s has %w of cluster %s that is intact", from, errNoArchive, cluster))
+			return nil, false, asGap(fmt.Errorf("%s has %w of cluster %s that is intact", repo, errNoArchive, cluster))
 		}
 		cut := spans[len(spans)-1].To
-		own = slices.DeleteFunc(own, func(r *Record) bool { return r.Cut > cut })
-		p, err := At(own, cut)
+		intact = slices.DeleteFunc(intact, func(r *Record) bool { return r.Cut > cut })
+		p, err := At(intact, cut)
 		if err != nil {
-			return nil, false, broken(err)
+			return nil, false, asGap(err)
 		}
-		names := slices.DeleteFunc(p.reads(own), func(name string) bool { return verified[name] })
+		names := slices.DeleteFunc(p.recordsNeeded(intact), func(name string) bool { return verified[name] })
 		if len(names) == 0 {
-			return own, lost || cut < all[len(all)-1].Cut, nil
+			return intact, lost || cut < clusterRecords[len(clusterRecords)-1].Cut, nil
 		}
-		for name, err := range from.Verify(ctx, nil, names...) {
+		for name, err := range repo.Verify(ctx, nil, names...) {
 			verified[name] = true
 			if isDamage(err) {
-				damaged(name, err)
-				own = slices.DeleteFunc(own, func(r *Record) bool { return r.Name == name })
+				onDamage(name, err)
+				intact = slices.DeleteFunc(intact, func(r *Record) bool { return r.Name == name })
 			} else if err != nil {
 				return nil, false, err
 			}
@@ -58,8 +58,8 @@ func intactRecords(ctx context.Context, from *repository.Repository, cluster str
 	}
 }
 
-// reads returns the names of the records whose streams the plan reads.
-func (p *Plan) reads(records []*Record) (names []string) {
+// recordsNeeded returns the names of the records whose streams the plan reads.
+func (p *Plan) recordsNeeded(records []*Record) (names []string) {
 	used := make(map[string]bool)
 	for _, file := range firstFiles(p.groups) {
 		used[file] = true

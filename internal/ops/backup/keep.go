@@ -23,11 +23,11 @@ func Outdated(records []*Record, moment int64) (outdated []*Record) {
 	return outdated
 }
 
-// goesBeyond reports whether g has log entries after the end of base. An archive that ran concurrently with that backup
-// may continue from them.
+// goesBeyond reports whether g has log entries after the end of the backup base. An archive that ran concurrently with
+// that backup may continue from them.
 func goesBeyond(g *Group, base *Record) bool {
-	has, there := base.group(g.ID)
-	return there && g.Last > has.Last
+	baseGroup, ok := base.group(g.ID)
+	return ok && g.Last > baseGroup.Last
 }
 
 // Join merges consecutive archive records into one equivalent record. It returns nil if there are fewer than two, if
@@ -36,42 +36,42 @@ func Join(records []*Record) *Record {
 	if len(records) < 2 {
 		return nil
 	}
-	last := *records[len(records)-1]
-	last.Began = records[0].Began
-	last.Bytes = 0
-	last.Stored = 0
-	last.Groups = slices.Clone(records[0].Groups)
-	for i := range last.Groups {
-		last.Groups[i].Log = slices.Clone(last.Groups[i].Log)
+	joined := *records[len(records)-1]
+	joined.Began = records[0].Began
+	joined.Bytes = 0
+	joined.Stored = 0
+	joined.Groups = slices.Clone(records[0].Groups)
+	for i := range joined.Groups {
+		joined.Groups[i].Log = slices.Clone(joined.Groups[i].Log)
 	}
-	last.Steps = nil
-	var before *Record
+	joined.Steps = nil
+	var previous *Record
 	for n, r := range records {
-		last.Steps = append(last.Steps, r.Steps...)
-		if own := r.step(before); n < len(records)-1 && own.matters() {
-			last.Steps = append(last.Steps, own)
+		joined.Steps = append(joined.Steps, r.Steps...)
+		if step := r.step(previous); n < len(records)-1 && step.matters() {
+			joined.Steps = append(joined.Steps, step)
 		}
-		before = r
-		if !sameGroups(r.Groups, last.Groups) {
+		previous = r
+		if !sameGroups(r.Groups, joined.Groups) {
 			return nil
 		}
-		last.Bytes += r.Bytes
-		last.Stored += r.Stored
+		joined.Bytes += r.Bytes
+		joined.Stored += r.Stored
 		for i, g := range r.Groups {
-			to := &last.Groups[i]
+			joinedGroup := &joined.Groups[i]
 			switch {
-			case g.State.Bytes > 0 || n > 0 && g.After != to.Last:
+			case g.State.Bytes > 0 || n > 0 && g.After != joinedGroup.Last:
 				return nil
 			case n > 0:
-				to.Log = append(to.Log, g.Log...)
-				to.Last = g.Last
-				to.LastTerm = g.LastTerm
-				to.Ended = g.Ended
-				to.Over = g.Over
+				joinedGroup.Log = append(joinedGroup.Log, g.Log...)
+				joinedGroup.Last = g.Last
+				joinedGroup.LastTerm = g.LastTerm
+				joinedGroup.Ended = g.Ended
+				joinedGroup.Over = g.Over
 			}
 		}
 	}
-	return &last
+	return &joined
 }
 
 // Runs splits records into consecutive runs with the same groups, as Join requires.

@@ -26,8 +26,8 @@ const (
 // retain the log after its last record for a while, so that it can resume without a gap. They also report the archive
 // as late.
 type logKeeper struct {
-	cluster Cluster
-	every   time.Duration
+	cluster        Cluster
+	recordInterval time.Duration
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -40,8 +40,8 @@ type logKeeper struct {
 	changed chan struct{}
 }
 
-func newLogKeeper(cluster Cluster, every time.Duration) *logKeeper {
-	return &logKeeper{cluster: cluster, every: every, changed: make(chan struct{}, 1)}
+func newLogKeeper(cluster Cluster, recordInterval time.Duration) *logKeeper {
+	return &logKeeper{cluster: cluster, recordInterval: recordInterval, changed: make(chan struct{}, 1)}
 }
 
 func (k *logKeeper) setArchive(archive string) {
@@ -81,7 +81,7 @@ func (k *logKeeper) run(ctx context.Context) {
 		if r == nil {
 			continue
 		}
-		q := &flotillav1.KeepLogRequest{ClusterId: r.ClusterID, Archive: archive, Every: k.every.Milliseconds(), Cut: r.Cut,
+		q := &flotillav1.KeepLogRequest{ClusterId: r.ClusterID, Archive: archive, Every: k.recordInterval.Milliseconds(), Cut: r.Cut,
 			Frozen: r.Frozen, Exported: r.Exported}
 		for _, g := range r.Groups {
 			q.Logs = append(q.Logs, &flotillav1.StoredLog{Group: g.ID, Last: g.Last})
@@ -94,17 +94,17 @@ func (k *logKeeper) run(ctx context.Context) {
 // tellNodes sends a request to all nodes, and returns an error if any of them fails. It ignores nodes of release 0.2.0,
 // which retain no log for archives.
 func tellNodes(ctx context.Context, cluster Cluster, m *shardmap.Map, q *flotillav1.KeepLogRequest) error {
-	var all errgroup.Group
-	all.SetLimit(keepAtOnce)
+	var calls errgroup.Group
+	calls.SetLimit(keepAtOnce)
 	for _, n := range m.Nodes {
-		all.Go(func() error {
+		calls.Go(func() error {
 			if err := tellNode(ctx, cluster, n, q); err != nil && status.Code(err) != codes.Unimplemented {
 				return fmt.Errorf("node %s: %w", n.Name, plainError(err))
 			}
 			return nil
 		})
 	}
-	return all.Wait()
+	return calls.Wait()
 }
 
 func tellNode(ctx context.Context, cluster Cluster, n shardmap.Node, q *flotillav1.KeepLogRequest) error {

@@ -16,8 +16,8 @@ import (
 // default.
 const newRecordTimeout = 15 * time.Second
 
-// stoppedRecently is how long a healthy follower's last report counts as evidence that the archive exists.
-const stoppedRecently = time.Minute
+// recentReportAge is how long a healthy follower's last report counts as evidence that the archive exists.
+const recentReportAge = time.Minute
 
 // IsStandbyName reports whether a cluster that is closed under this name is a standby.
 func IsStandbyName(name string) bool { return strings.HasPrefix(name, standbyPrefix) }
@@ -63,16 +63,16 @@ func findOtherCopy(ctx context.Context, cluster Cluster, state standbyState, o A
 	if advances || err != nil {
 		return err
 	}
-	at, err := o.Archive.orDirectory(state.source).open(ctx)
+	repo, err := o.Archive.orDirectory(state.source).open(ctx)
 	if err == nil {
-		defer at.Close()
-		return checkArchiveCovers(ctx, at, state)
+		defer repo.Close()
+		return checkArchiveCovers(ctx, repo, state)
 	}
-	// Only warn if a healthy follower has just stopped. Scripts stop it and then abandon the standby, without passing a
-	// bucket or key.
+	// If a healthy follower has just stopped, warn instead of refusing. Scripts stop the follower and then abandon the
+	// standby, without passing a bucket or key.
 	uncheckable := o.Archive.Name == "" && (errors.Is(err, errNoLocation) || !meansArchiveLost(err))
 	wasHealthy := state.reported-state.reached < newRecordTimeout.Milliseconds()
-	if uncheckable && !followerRuns && wasHealthy && time.Since(time.UnixMilli(state.reported)) < stoppedRecently {
+	if uncheckable && !followerRuns && wasHealthy && time.Since(time.UnixMilli(state.reported)) < recentReportAge {
 		if o.Warn == nil {
 			return nil
 		}
@@ -82,20 +82,21 @@ func findOtherCopy(ctx context.Context, cluster Cluster, state standbyState, o A
 }
 
 // awaitNewRecord reports whether the standby receives a record that was made after the given state was read.
-func awaitNewRecord(ctx context.Context, cluster Cluster, before standbyState,
+func awaitNewRecord(ctx context.Context, cluster Cluster, oldState standbyState,
 	timeout time.Duration) (advances, followerRuns bool, err error) {
-	// since becomes the time of the follower's first new report, by the standby's clocks.
-	since := int64(0)
+	// firstReportAt is the time of the follower's first new report, by the standby's clocks. It is 0 until that report
+	// arrives.
+	firstReportAt := int64(0)
 	for began := time.Now(); time.Since(began) < timeout; {
-		now, err := Closed(ctx, cluster)
+		closure, err := Closed(ctx, cluster)
 		switch {
 		case err != nil:
 			return false, false, err
-		case since != 0 && now.GetReached() > since:
+		case firstReportAt != 0 && closure.GetReached() > firstReportAt:
 			return true, true, nil
-		case since == 0 && now.GetReported() > before.reported:
-			since = now.GetReported()
-		case since == 0 && time.Since(began) > followerDeadAfter:
+		case firstReportAt == 0 && closure.GetReported() > oldState.reported:
+			firstReportAt = closure.GetReported()
+		case firstReportAt == 0 && time.Since(began) > followerDeadAfter:
 			return false, false, nil
 		}
 		if err := tick.Sleep(ctx, LookEvery); err != nil {
@@ -106,20 +107,20 @@ func awaitNewRecord(ctx context.Context, cluster Cluster, before standbyState,
 }
 
 // checkArchiveCovers reads the files that a restore would need. It returns nil if they have all that the standby has.
-func checkArchiveCovers(ctx context.Context, at *repository.Repository, state standbyState) error {
+func checkArchiveCovers(ctx context.Context, repo *repository.Repository, state standbyState) error {
 	ignore := func(string, error) {}
-	intact, _, err := intactRecords(ctx, at, state.primary, ignore)
+	intact, _, err := intactRecords(ctx, repo, state.primary, ignore)
 	if errors.Is(err, errNoArchive) {
 		// The primary's successor may have deleted these records as outdated.
-		if mention, _ := lastMention(ctx, at, state.primary); mention.Replaces == state.primary {
-			intact, _, err = intactRecords(ctx, at, mention.ID, ignore)
+		if mention, _ := lastMention(ctx, repo, state.primary); mention.Replaces == state.primary {
+			intact, _, err = intactRecords(ctx, repo, mention.ID, ignore)
 		}
 	}
 	if err != nil {
 		return err
 	}
 	if last := intact[len(intact)-1]; last.Cut < state.cut {
-		return fmt.Errorf("%s is intact only until %s", at, TimeText(last.Time().UnixMilli()))
+		return fmt.Errorf("%s is intact only until %s", repo, TimeText(last.Time().UnixMilli()))
 	}
 	return nil
 }

@@ -33,36 +33,36 @@ type Contents struct {
 
 // Load writes a backup into a cluster, verifies it, and reopens the cluster. If Load is interrupted, calling it again
 // with the same backup resumes it.
-func (b *Rebuilt) Load(ctx context.Context, to Cluster, progress Progress) (Contents, error) {
-	if err := b.checkLevel(ctx, to, nil); err != nil {
+func (b *Rebuilt) Load(ctx context.Context, cluster Cluster, progress Progress) (Contents, error) {
+	if err := b.checkLevel(ctx, cluster, nil); err != nil {
 		return Contents{}, err
 	}
 	// Close the cluster again, because groups may have been created since the caller closed it.
-	if restored, err := Close(ctx, b.Name, to); err != nil || restored {
+	if restored, err := Close(ctx, b.Name, cluster); err != nil || restored {
 		return Contents{}, err
 	}
-	has, err := b.loadAll(ctx, to, progress)
-	return has, staysClosed(err, b.Name)
+	contents, err := b.loadAll(ctx, cluster, progress)
+	return contents, staysClosed(err, b.Name)
 }
 
 // checkLevel returns an error if some keys need a higher feature level than the cluster has. Its nodes may run release
 // 0.2.0, which would accept such keys and misread them.
-func (b *Rebuilt) checkLevel(ctx context.Context, to Cluster, only *Keys) error {
-	m, err := to.Map(ctx)
+func (b *Rebuilt) checkLevel(ctx context.Context, cluster Cluster, selection *Keys) error {
+	m, err := cluster.Map(ctx)
 	// No key needs a level above 3.
 	if err != nil || m.Level >= protocol.Level3 {
 		return err
 	}
 	check := func(r rebuild.Record) error {
-		if level := r.Level(); level > m.Level && only.contains(r.Name) {
+		if level := r.Level(); level > m.Level && selection.contains(r.Name) {
 			return fmt.Errorf("the backup has keys that need feature level %d, and the cluster has level %d: run flotilla upgrade finish first", level, m.Level)
 		}
 		return ctx.Err()
 	}
 	for shard := range b.Shards {
 		// Check the pages too, because only they show whether a collection has large elements.
-		for _, pages := range [2]bool{false, true} {
-			if err := b.cluster.Records(shardmap.ShardID(shard), 0, pages, check); err != nil {
+		for _, wantPages := range [2]bool{false, true} {
+			if err := b.cluster.Records(shardmap.ShardID(shard), 0, wantPages, check); err != nil {
 				return err
 			}
 		}
@@ -70,38 +70,38 @@ func (b *Rebuilt) checkLevel(ctx context.Context, to Cluster, only *Keys) error 
 	return nil
 }
 
-func (b *Rebuilt) loadAll(ctx context.Context, to Cluster, progress Progress) (Contents, error) {
-	l, err := b.loader(ctx, to, progress)
+func (b *Rebuilt) loadAll(ctx context.Context, cluster Cluster, progress Progress) (Contents, error) {
+	l, err := b.loader(ctx, cluster, progress)
 	if err != nil {
 		return Contents{}, err
 	}
 	l.backup = b.Name
-	l.written.guess = b.bytes
-	if err := l.each(ctx, l.slice); err != nil {
-		return l.has, err
+	l.written.estimatedBytes = b.bytes
+	if err := l.eachSlice(ctx, l.restoreSlice); err != nil {
+		return l.restored, err
 	}
-	m, err := to.Map(ctx)
+	m, err := cluster.Map(ctx)
 	if err != nil {
-		return l.has, err
+		return l.restored, err
 	}
 	if err := l.checkStillClosed(ctx, m); err != nil {
-		return l.has, err
+		return l.restored, err
 	}
 	if err := l.markRestored(ctx, m); err != nil {
-		return l.has, err
+		return l.restored, err
 	}
-	return l.has, l.openAll(ctx, m)
+	return l.restored, l.openAll(ctx, m)
 }
 
 // checkStillClosed returns an error if Abandon has emptied a group since its shards were compared. It sends each group
 // a load that changes nothing, and that only a closed group accepts.
 func (l *loader) checkStillClosed(ctx context.Context, m *shardmap.Map) error {
 	checked := make(map[raft.GroupID]bool)
-	for shard, at := range m.Shards {
-		if checked[at.Group] {
+	for shard, assignment := range m.Shards {
+		if checked[assignment.Group] {
 			continue
 		}
-		checked[at.Group] = true
+		checked[assignment.Group] = true
 		if err := l.load(ctx, shardmap.ShardID(shard), &flotillav1.LoadRequest{VersionsAfter: 1}); err != nil {
 			return err
 		}
@@ -109,65 +109,65 @@ func (l *loader) checkStillClosed(ctx context.Context, m *shardmap.Map) error {
 	return nil
 }
 
-// loader writes a backup into a cluster.
+// loader writes a backup into a cluster. It also sends the steps that close and open the cluster's groups.
 type loader struct {
 	cluster   Cluster
 	clusterID string
-	// total is the number of shards in the target cluster.
-	total int
-	from  *Rebuilt
+	// shardCount is the number of shards in the target cluster.
+	shardCount int
+	source     *Rebuilt
 	// backup is the name under which the cluster is closed, or "" if it stays open.
 	backup string
-	// only selects the keys to restore. nil means all keys.
-	only *Keys
+	// selection selects the keys to restore. nil means all keys.
+	selection *Keys
 	// written tracks progress, with one part for each slice.
 	written   meter
 	scheduler *sliceScheduler
 	reason    flotillav1.Closure_Reason
-	// until is the time at which the cluster's clock is held while it is closed.
-	until int64
-	round rounds
+	// clockLimit is the time at which the cluster's clock is held while it is closed.
+	clockLimit int64
+	round      rounds
 
 	// mu guards the fields below.
 	mu     sync.Mutex
 	m      *shardmap.Map
 	groups map[raft.GroupID]*replicas
-	// has counts the contents of the slices that are completely restored.
-	has Contents
+	// restored counts the contents of the slices that are completely restored.
+	restored Contents
 }
 
-func (b *Rebuilt) loader(ctx context.Context, to Cluster, progress Progress) (*loader, error) {
-	to = shareMaps(ctx, to)
-	m, err := to.Map(ctx)
+func (b *Rebuilt) loader(ctx context.Context, cluster Cluster, progress Progress) (*loader, error) {
+	cluster = shareMaps(ctx, cluster)
+	m, err := cluster.Map(ctx)
 	if err != nil {
 		return nil, err
 	}
-	total := len(m.Shards)
-	l := &loader{cluster: to, clusterID: m.ClusterID, total: total, from: b, m: m, groups: make(map[raft.GroupID]*replicas),
-		written: meter{progress: progress, parts: min(b.Shards, total)}}
+	shardCount := len(m.Shards)
+	l := &loader{cluster: cluster, clusterID: m.ClusterID, shardCount: shardCount, source: b, m: m, groups: make(map[raft.GroupID]*replicas),
+		written: meter{progress: progress, parts: min(b.Shards, shardCount)}}
 	owners := make([]raft.GroupID, l.written.parts)
 	for i := range owners {
-		owners[i] = m.Shards[l.toShards(i)[0]].Group
+		owners[i] = m.Shards[l.targetShards(i)[0]].Group
 	}
 	l.scheduler = newSliceScheduler(owners)
 	return l, nil
 }
 
-// each calls do for all slices, several at once.
-func (l *loader) each(ctx context.Context, do func(context.Context, int) error) error {
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(slicesAtOnce)
+// eachSlice calls the function do for all slices, several at once.
+func (l *loader) eachSlice(ctx context.Context, do func(context.Context, int) error) error {
+	tasks, ctx := errgroup.WithContext(ctx)
+	tasks.SetLimit(slicesAtOnce)
 	for _, i := range l.scheduler.order() {
-		all.Go(func() error { return do(ctx, i) })
+		tasks.Go(func() error { return do(ctx, i) })
 	}
-	return all.Wait()
+	return tasks.Wait()
 }
 
 // addRestored counts the contents of a completely restored slice.
 func (l *loader) addRestored(slice Contents) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.has.join(slice)
+	l.restored.join(slice)
 }
 
 // responseError returns err, or the error that the response reports, or nil.
@@ -181,26 +181,27 @@ func responseError(a interface {
 	return refusal(a.GetCode(), a.GetMessage())
 }
 
-// slice restores and verifies one slice: a set of shards of the backup and of the cluster that cover the same keys.
-func (l *loader) slice(ctx context.Context, i int) error {
-	until := time.Now().Add(compareTimeout).UnixMilli()
-	there, err := l.sums(ctx, i, until)
+// restoreSlice restores and verifies one slice: a set of shards of the backup and of the cluster that cover the same
+// keys.
+func (l *loader) restoreSlice(ctx context.Context, i int) error {
+	expiryCutoff := time.Now().Add(compareTimeout).UnixMilli()
+	storedSums, err := l.sums(ctx, i, expiryCutoff)
 	if err != nil {
 		return err
 	}
-	if len(there) > 0 {
+	if len(storedSums) > 0 {
 		// An earlier attempt has written to this slice. Skip the slice if it is complete.
-		has, equal, err := l.compare(ctx, i, there, until)
+		contents, equal, err := l.compare(ctx, i, storedSums, expiryCutoff)
 		if err != nil {
 			return err
 		}
 		if equal {
-			soon, err := l.expireSoon(ctx, i, has)
-			if err == nil && !soon {
+			hasExpiringKeys, err := l.hasKeysExpiringSoon(ctx, i, contents)
+			if err == nil && !hasExpiringKeys {
 				l.written.leaveOut()
-				l.addRestored(has)
+				l.addRestored(contents)
 			}
-			if err != nil || !soon {
+			if err != nil || !hasExpiringKeys {
 				return err
 			}
 		}
@@ -208,121 +209,124 @@ func (l *loader) slice(ctx context.Context, i int) error {
 	if err := l.raiseVersions(ctx, i); err != nil {
 		return err
 	}
-	has, err := l.write(ctx, i)
+	contents, err := l.write(ctx, i)
 	if err != nil {
 		return err
 	}
-	l.written.measure(has.Bytes)
-	until = time.Now().Add(compareTimeout).UnixMilli()
-	there, err = l.sums(ctx, i, until)
+	l.written.measure(contents.Bytes)
+	expiryCutoff = time.Now().Add(compareTimeout).UnixMilli()
+	storedSums, err = l.sums(ctx, i, expiryCutoff)
 	if err != nil {
 		return err
 	}
-	_, equal, err := l.compare(ctx, i, there, until)
+	_, equal, err := l.compare(ctx, i, storedSums, expiryCutoff)
 	if err == nil && !equal {
-		err = fmt.Errorf("what was stored in shard %d differs from the backup", l.toShards(i)[0])
+		err = fmt.Errorf("what was stored in shard %d differs from the backup", l.targetShards(i)[0])
 	}
 	if err == nil {
-		l.addRestored(has)
+		l.addRestored(contents)
 	}
 	return err
 }
 
-// expireSoon reports whether the comparison of a slice skipped keys because they expire soon. has counts the keys that
-// were compared.
-func (l *loader) expireSoon(ctx context.Context, i int, has Contents) (bool, error) {
-	all, err := l.records(ctx, i, time.Now().UnixMilli(), func(shardmap.ShardID, rebuild.Record) error { return nil })
-	return all.Keys > has.Keys, err
+// hasKeysExpiringSoon reports whether the comparison of a slice skipped keys because they expire soon. The argument
+// compared counts the keys that were compared.
+func (l *loader) hasKeysExpiringSoon(ctx context.Context, i int, compared Contents) (bool, error) {
+	unexpired, err := l.records(ctx, i, time.Now().UnixMilli(), func(shardmap.ShardID, rebuild.Record) error { return nil })
+	return unexpired.Keys > compared.Keys, err
 }
 
-// laterVersions is how many versions a shard may have issued since the backup. A shard that is recreated empty starts
-// its versions 1<<32 higher for each generation, and several consecutive restores must stay below that.
-const laterVersions = 1 << 31
+// versionMargin is how many versions a shard may have issued since the backup. A shard that is recreated empty starts
+// its versions 1<<32 higher for each generation, and several consecutive restores must together raise the versions by
+// less than that.
+const versionMargin = 1 << 31
 
 // raiseVersions raises the versions of a slice above any that clients may know from the backed-up cluster.
 func (l *loader) raiseVersions(ctx context.Context, i int) error {
-	last := uint64(0)
-	for _, shard := range l.fromShards(i) {
-		last = max(last, l.from.cluster.Version(shard))
+	highestVersion := uint64(0)
+	for _, shard := range l.sourceShards(i) {
+		highestVersion = max(highestVersion, l.source.cluster.Version(shard))
 	}
-	for _, shard := range l.toShards(i) {
-		if err := l.load(ctx, shard, &flotillav1.LoadRequest{VersionsAfter: last + laterVersions}); err != nil {
+	for _, shard := range l.targetShards(i) {
+		if err := l.load(ctx, shard, &flotillav1.LoadRequest{VersionsAfter: highestVersion + versionMargin}); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (l *loader) toShards(i int) []shardmap.ShardID { return shardsOfSlice(i, l.total, l.from.Shards) }
-func (l *loader) fromShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, l.from.Shards, l.total)
+func (l *loader) targetShards(i int) []shardmap.ShardID {
+	return shardsOfSlice(i, l.shardCount, l.source.Shards)
+}
+func (l *loader) sourceShards(i int) []shardmap.ShardID {
+	return shardsOfSlice(i, l.source.Shards, l.shardCount)
 }
 
-// shardsOfSlice returns the shards of slice i in a cluster with n shards. others is the other cluster's shard count.
-func shardsOfSlice(i, n, others int) (shards []shardmap.ShardID) {
-	each := n / min(n, others)
-	for s := range each {
-		shards = append(shards, shardmap.ShardID(i*each+s))
+// shardsOfSlice returns the shards of slice i in a cluster with n shards.
+func shardsOfSlice(i, n, otherShardCount int) (shards []shardmap.ShardID) {
+	shardsPerSlice := n / min(n, otherShardCount)
+	for s := range shardsPerSlice {
+		shards = append(shards, shardmap.ShardID(i*shardsPerSlice+s))
 	}
 	return shards
 }
 
 // sums returns the digests of the cluster's non-empty shards in a slice. They exclude keys that expire by the given
 // time.
-func (l *loader) sums(ctx context.Context, i int, until int64) (map[shardmap.ShardID]rebuild.Sum, error) {
-	there := make(map[shardmap.ShardID]rebuild.Sum)
-	for _, shard := range l.toShards(i) {
-		s, err := l.sum(ctx, shard, until)
+func (l *loader) sums(ctx context.Context, i int, expiryCutoff int64) (map[shardmap.ShardID]rebuild.Sum, error) {
+	sums := make(map[shardmap.ShardID]rebuild.Sum)
+	for _, shard := range l.targetShards(i) {
+		s, err := l.sum(ctx, shard, expiryCutoff)
 		if err != nil {
 			return nil, err
 		}
 		if s.Count > 0 {
-			there[shard] = s
+			sums[shard] = s
 		}
 	}
-	return there, nil
+	return sums, nil
 }
 
-// compare reports whether the cluster's digests of a slice match the backup. has counts the slice's contents in the
+// compare reports whether the cluster's digests of a slice match the backup. It also counts the slice's contents in the
 // backup.
-func (l *loader) compare(ctx context.Context, i int, there map[shardmap.ShardID]rebuild.Sum, until int64) (has Contents, equal bool, err error) {
+func (l *loader) compare(ctx context.Context, i int, storedSums map[shardmap.ShardID]rebuild.Sum, expiryCutoff int64) (contents Contents, equal bool, err error) {
 	want := make(map[shardmap.ShardID]rebuild.Sum)
-	has, err = l.records(ctx, i, until, func(to shardmap.ShardID, r rebuild.Record) error {
-		s := want[to]
+	contents, err = l.records(ctx, i, expiryCutoff, func(shard shardmap.ShardID, r rebuild.Record) error {
+		s := want[shard]
 		r.AddTo(&s)
-		want[to] = s
+		want[shard] = s
 		return nil
 	})
-	return has, maps.Equal(there, want), err
+	return contents, maps.Equal(storedSums, want), err
 }
 
 // records visits the backup's records of a slice that are to be restored, and counts them.
-func (l *loader) records(ctx context.Context, i int, until int64, visit func(shardmap.ShardID, rebuild.Record) error) (has Contents, err error) {
+func (l *loader) records(ctx context.Context, i int, expiryCutoff int64, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
 	for _, pages := range []bool{true, false} {
-		some, err := l.recordsOfKind(ctx, i, until, pages, visit)
+		kindContents, err := l.recordsOfKind(ctx, i, expiryCutoff, pages, visit)
 		if err != nil {
-			return has, err
+			return contents, err
 		}
-		has.join(some)
+		contents.join(kindContents)
 	}
-	return has, nil
+	return contents, nil
 }
 
 // recordsOfKind is like records, but visits either only the pages of large collections, or only the other records.
-func (l *loader) recordsOfKind(ctx context.Context, i int, until int64, pages bool, visit func(shardmap.ShardID, rebuild.Record) error) (has Contents, err error) {
-	for _, shard := range l.fromShards(i) {
-		err := l.from.cluster.Records(shard, until, pages, func(r rebuild.Record) error {
-			if err := ctx.Err(); err != nil || !l.only.contains(r.Name) {
+func (l *loader) recordsOfKind(ctx context.Context, i int, expiryCutoff int64, pages bool, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
+	for _, shard := range l.sourceShards(i) {
+		err := l.source.cluster.Records(shard, expiryCutoff, pages, func(r rebuild.Record) error {
+			if err := ctx.Err(); err != nil || !l.selection.contains(r.Name) {
 				return err
 			}
-			has.add(r, pages)
-			return visit(shardmap.Shard(r.Name, l.total), r)
+			contents.add(r, pages)
+			return visit(shardmap.Shard(r.Name, l.shardCount), r)
 		})
 		if err != nil {
-			return has, err
+			return contents, err
 		}
 	}
-	return has, nil
+	return contents, nil
 }
 
 func (c *Contents) join(other Contents) {
@@ -338,51 +342,51 @@ func (c *Contents) add(r rebuild.Record, page bool) {
 }
 
 // write writes the records of a slice.
-func (l *loader) write(ctx context.Context, i int) (has Contents, err error) {
+func (l *loader) write(ctx context.Context, i int) (contents Contents, err error) {
 	end, err := l.scheduler.acquire(ctx, i)
 	if err != nil {
-		return has, err
+		return contents, err
 	}
 	defer end()
 	// Write the pages first, so that no client sees a collection without its pages.
 	for _, pages := range []bool{true, false} {
-		some, err := l.writeKind(ctx, i, pages)
+		kindContents, err := l.writeKind(ctx, i, pages)
 		if err != nil {
-			return has, err
+			return contents, err
 		}
-		has.join(some)
+		contents.join(kindContents)
 	}
-	return has, nil
+	return contents, nil
 }
 
 // writeKind writes the pages of a slice, or all other records.
-func (l *loader) writeKind(ctx context.Context, i int, pages bool) (has Contents, err error) {
+func (l *loader) writeKind(ctx context.Context, i int, pages bool) (contents Contents, err error) {
 	sends, ctx := errgroup.WithContext(ctx)
 	sends.SetLimit(sendsAtOnce)
 	out := outbox{batches: make(map[shardmap.ShardID]*batch)}
-	out.send = func(to shardmap.ShardID, records []*flotillav1.LoadRecord) error {
-		sends.Go(func() error { return l.load(ctx, to, &flotillav1.LoadRequest{Records: records}) })
+	out.send = func(shard shardmap.ShardID, records []*flotillav1.LoadRecord) error {
+		sends.Go(func() error { return l.load(ctx, shard, &flotillav1.LoadRequest{Records: records}) })
 		return ctx.Err()
 	}
-	has, err = l.recordsOfKind(ctx, i, time.Now().UnixMilli(), pages, func(to shardmap.ShardID, r rebuild.Record) error {
+	contents, err = l.recordsOfKind(ctx, i, time.Now().UnixMilli(), pages, func(shard shardmap.ShardID, r rebuild.Record) error {
 		l.written.add(len(r.Name) + len(r.Value))
-		return out.add(to, r)
+		return out.add(shard, r)
 	})
 	if err == nil {
 		err = out.sendAll()
 	}
 	// Prefer the error of a request, because err may only be the resulting cancellation.
-	if failed := sends.Wait(); failed != nil {
-		err = failed
+	if sendErr := sends.Wait(); sendErr != nil {
+		err = sendErr
 	}
-	return has, err
+	return contents, err
 }
 
 func (l *loader) replicasOf(id raft.GroupID) *replicas {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.groups[id] == nil {
-		l.groups[id] = &replicas{cluster: l.cluster, id: id, current: l.m}
+		l.groups[id] = &replicas{cluster: l.cluster, id: id, shardMap: l.m}
 	}
 	return l.groups[id]
 }
@@ -400,9 +404,9 @@ func (l *loader) load(ctx context.Context, shard shardmap.ShardID, q *flotillav1
 }
 
 // sum asks for the digest of a shard.
-func (l *loader) sum(ctx context.Context, shard shardmap.ShardID, until int64) (s rebuild.Sum, err error) {
+func (l *loader) sum(ctx context.Context, shard shardmap.ShardID, expiryCutoff int64) (s rebuild.Sum, err error) {
 	err = l.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
-		a, err := leader.Sum(ctx, &flotillav1.SumRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Time: until})
+		a, err := leader.Sum(ctx, &flotillav1.SumRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Time: expiryCutoff})
 		s = sumOf(a.GetSum())
 		return a.GetCode(), responseError(a, err)
 	})
@@ -416,14 +420,14 @@ func sumOf(d *flotillav1.CopyDigest) rebuild.Sum {
 // askOwner calls the leader of the group that serves a shard. If the shard has moved, it refreshes the map and retries.
 func (l *loader) askOwner(ctx context.Context, shard shardmap.ShardID, do func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error)) error {
 	// Computing the digest of a large shard can take a long time.
-	var slow adaptiveTimeout
+	var timeout adaptiveTimeout
 	for began := time.Now(); ; {
 		l.mu.Lock()
 		id := l.m.Shards[shard].Group
 		l.mu.Unlock()
 		moved := false
 		err := l.replicasOf(id).ask(ctx, func(leader flotillav1.BackupClient) error {
-			err := slow.call(ctx, compareTimeout, func(ctx context.Context) error {
+			err := timeout.call(ctx, compareTimeout, func(ctx context.Context) error {
 				code, err := do(ctx, uint64(id), leader)
 				moved = code == flotillav1.Code_MOVED
 				return err

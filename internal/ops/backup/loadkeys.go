@@ -38,59 +38,60 @@ func (k *Keys) contains(name []byte) bool {
 // LoadKeys writes the selected keys of a backup into a cluster that is serving clients. It writes nothing if a selected
 // key in the cluster differs from the backup. Identical keys are allowed, so an interrupted call can be repeated, and
 // resumes.
-func (b *Rebuilt) LoadKeys(ctx context.Context, keys Keys, to Cluster, progress Progress) (Contents, error) {
-	if err := b.checkLevel(ctx, to, &keys); err != nil {
+func (b *Rebuilt) LoadKeys(ctx context.Context, keys Keys, cluster Cluster, progress Progress) (Contents, error) {
+	if err := b.checkLevel(ctx, cluster, &keys); err != nil {
 		return Contents{}, err
 	}
-	l, err := b.loader(ctx, to, progress)
+	l, err := b.loader(ctx, cluster, progress)
 	if err != nil {
 		return Contents{}, err
 	}
-	l.only = &keys
-	until := time.Now().Add(compareTimeout).UnixMilli()
+	l.selection = &keys
+	expiryCutoff := time.Now().Add(compareTimeout).UnixMilli()
 	// Count the selected keys that the cluster already has in each slice.
-	there := make([]int64, l.written.parts)
-	err = l.each(ctx, func(ctx context.Context, i int) (err error) {
-		there[i], err = l.countRestored(ctx, i, until)
+	presentKeys := make([]int64, l.written.parts)
+	err = l.eachSlice(ctx, func(ctx context.Context, i int) (err error) {
+		presentKeys[i], err = l.countRestored(ctx, i, expiryCutoff)
 		return err
 	})
 	if err == nil {
-		err = l.each(ctx, func(ctx context.Context, i int) error { return l.fill(ctx, i, there[i], until) })
+		err = l.eachSlice(ctx, func(ctx context.Context, i int) error { return l.fill(ctx, i, presentKeys[i], expiryCutoff) })
 	}
-	return l.has, err
+	return l.restored, err
 }
 
-// fill writes the keys of a slice, unless the cluster already has all of them.
-func (l *loader) fill(ctx context.Context, i int, there, until int64) error {
-	has, err := l.records(ctx, i, until, func(shardmap.ShardID, rebuild.Record) error { return nil })
+// fill writes the keys of a slice, unless the cluster already has all of them. presentKeys is how many of them it had
+// at the first check.
+func (l *loader) fill(ctx context.Context, i int, presentKeys, expiryCutoff int64) error {
+	contents, err := l.records(ctx, i, expiryCutoff, func(shardmap.ShardID, rebuild.Record) error { return nil })
 	if err != nil {
 		return err
 	}
-	if there == has.Keys {
-		if soon, err := l.expireSoon(ctx, i, has); err != nil {
+	if presentKeys == contents.Keys {
+		if hasExpiringKeys, err := l.hasKeysExpiringSoon(ctx, i, contents); err != nil {
 			return err
-		} else if !soon {
+		} else if !hasExpiringKeys {
 			l.written.leaveOut()
-			l.addRestored(has)
+			l.addRestored(contents)
 			return nil
 		}
 	}
 	// The first check may be minutes old, and the write would replace what clients have written since.
-	if _, err := l.countRestored(ctx, i, until); err != nil {
+	if _, err := l.countRestored(ctx, i, expiryCutoff); err != nil {
 		return fmt.Errorf("the restore has stopped, and may have written some keys: %w", err)
 	}
-	l.written.measure(has.Bytes)
-	has, err = l.write(ctx, i)
+	l.written.measure(contents.Bytes)
+	contents, err = l.write(ctx, i)
 	if err == nil {
-		l.addRestored(has)
+		l.addRestored(contents)
 	}
 	return err
 }
 
 // countRestored counts the cluster's selected keys in a slice, except those that expire by the given time. It returns
 // an error if any key differs from the backup.
-func (l *loader) countRestored(ctx context.Context, i int, until int64) (n int64, err error) {
-	for _, shard := range l.toShards(i) {
+func (l *loader) countRestored(ctx context.Context, i int, expiryCutoff int64) (n int64, err error) {
+	for _, shard := range l.targetShards(i) {
 		for after, more := []byte(nil), true; more; {
 			page, err := l.list(ctx, shard, after)
 			if err != nil {
@@ -98,13 +99,13 @@ func (l *loader) countRestored(ctx context.Context, i int, until int64) (n int64
 			}
 			for _, k := range page.GetKeys() {
 				after = k.GetName()
-				if !l.only.contains(after) {
+				if !l.selection.contains(after) {
 					continue
 				}
 				if err := l.checkRestored(k); err != nil {
 					return 0, err
 				}
-				if k.GetExpireAt() == 0 || k.GetExpireAt() > until {
+				if k.GetExpireAt() == 0 || k.GetExpireAt() > expiryCutoff {
 					n++
 				}
 			}
@@ -116,23 +117,23 @@ func (l *loader) countRestored(ctx context.Context, i int, until int64) (n int64
 
 // checkRestored returns an error if a key in the cluster differs from the backup.
 func (l *loader) checkRestored(k *flotillav1.KeyDigest) error {
-	s, there, err := l.from.cluster.KeySum(k.GetName())
-	if err != nil || there && s == sumOf(k.GetSum()) {
+	s, inBackup, err := l.source.cluster.KeySum(k.GetName())
+	if err != nil || inBackup && s == sumOf(k.GetSum()) {
 		return err
 	}
-	why := "differs"
-	if !there {
-		why = "is not in this backup at all"
+	problem := "differs"
+	if !inBackup {
+		problem = "is not in this backup at all"
 	}
 	_, name := keyname.Split(k.GetName())
 	return fmt.Errorf("the key %.200q in the cluster is not from this backup (it %s), so the cluster may have its only copy. "+
 		"Choose a longer prefix or another cluster. To replace the %s, make a new backup, delete them, "+
-		"and select the old backup with --backup or --at", name, why, l.only)
+		"and select the old backup with --backup or --at", name, problem, l.selection)
 }
 
-// list returns the page of a shard's keys that follows the given key.
+// list returns the batch of a shard's keys that follows the given key.
 func (l *loader) list(ctx context.Context, shard shardmap.ShardID, after []byte) (page *flotillav1.ListKeysResponse, err error) {
-	prefix := keyname.In(l.only.Database, []byte(l.only.Prefix))
+	prefix := keyname.In(l.selection.Database, []byte(l.selection.Prefix))
 	err = l.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
 		page, err = leader.ListKeys(ctx, &flotillav1.ListKeysRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Prefix: prefix, After: after})
 		return page.GetCode(), responseError(page, err)

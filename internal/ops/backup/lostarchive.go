@@ -43,20 +43,20 @@ func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, fai
 			return fmt.Errorf("%w. But the follower still receives new records: name the location that it reads", failure)
 		}
 	}
-	named, err := repository.Place(f.takeOver.Archive.Name)
+	namedLocation, err := repository.Place(f.takeOver.Archive.Name)
 	// err is set if the operator has named no location.
-	if err != nil || state.source == "" || named == state.source {
+	if err != nil || state.source == "" || namedLocation == state.source {
 		return nil
 	}
 	if filepath.IsAbs(state.source) {
 		// Machines may mount the same directory under different names, so check whether the follower's path still
 		// exists.
-		at, err := Location{Name: state.source, Options: f.takeOver.Archive.Options}.open(ctx)
+		repo, err := Location{Name: state.source, Options: f.takeOver.Archive.Options}.open(ctx)
 		if meansArchiveLost(err) {
 			return nil
 		}
 		if err == nil {
-			defer at.Close()
+			defer repo.Close()
 		}
 	}
 	return fmt.Errorf("%w. This standby follows %s: name that location", failure, state.source)
@@ -80,14 +80,14 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 	if state.primary != "" {
 		r.Last = &Record{ClusterID: f.primary, Cut: state.time()}
 	}
-	open := state.primary == ""
+	isOpen := state.primary == ""
 	// If source is empty, the groups or the follower are too old to understand the request.
 	if !complete && state.source != "" {
-		if open, err = f.askFollowerToFinish(ctx); err != nil {
+		if isOpen, err = f.askFollowerToFinish(ctx); err != nil {
 			return r, err
 		}
 	}
-	if !open {
+	if !isOpen {
 		if r.Warnings, err = f.openAsItIs(ctx); err != nil {
 			return r, err
 		}
@@ -98,15 +98,15 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 	if !complete {
 		return r, errAbandoned
 	}
-	claiming, cancel := context.WithTimeout(ctx, lastTryTimeout)
+	claimCtx, cancel := context.WithTimeout(ctx, lastTryTimeout)
 	defer cancel()
-	unclaimed := errNoLocation
+	claimErr := errNoLocation
 	if f.From != nil {
-		unclaimed = f.tryToClaim(claiming)
+		claimErr = f.tryToClaim(claimCtx)
 	}
-	if errors.Is(unclaimed, ErrOtherCluster) {
-		r.Warnings = append(r.Warnings, fmt.Sprintf("another successor may be taking writes, so switch it off (%v)", unclaimed))
-	} else if unclaimed != nil {
+	if errors.Is(claimErr, ErrOtherCluster) {
+		r.Warnings = append(r.Warnings, fmt.Sprintf("another successor may be taking writes, so switch it off (%v)", claimErr))
+	} else if claimErr != nil {
 		r.Warnings = append(r.Warnings, "without the archive's location, this command cannot stop the old primary. "+
 			switchOffAdvice+". If the location comes back, run this command again with it")
 	}
@@ -114,7 +114,7 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 }
 
 // askFollowerToFinish signals the follower through the standby's groups, and then calls awaitFollower.
-func (f *Follower) askFollowerToFinish(ctx context.Context) (open bool, err error) {
+func (f *Follower) askFollowerToFinish(ctx context.Context) (isOpen bool, err error) {
 	l, m, err := newCloser(ctx, standbyPrefix+f.primary, f.Standby)
 	if err != nil {
 		return false, err

@@ -43,13 +43,13 @@ func shareMaps(ctx context.Context, c Cluster) Cluster {
 func (s *sharedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
 	s.mu.Lock()
 	answer := s.next
-	first := s.next == nil
-	if first {
+	isFirst := s.next == nil
+	if isFirst {
 		answer = &mapResponse{done: make(chan struct{})}
 		s.next = answer
 	}
 	s.mu.Unlock()
-	if first {
+	if isFirst {
 		s.ask(answer)
 	}
 	select {

@@ -15,11 +15,11 @@ import (
 // countedMaps takes a second to return each map, and numbers the maps.
 type countedMaps struct {
 	Cluster
-	asked atomic.Uint64
+	requests atomic.Uint64
 }
 
 func (c *countedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
-	m := &shardmap.Map{Revision: c.asked.Add(1)}
+	m := &shardmap.Map{Revision: c.requests.Add(1)}
 	return m, tick.Sleep(ctx, time.Second)
 }
 
@@ -29,20 +29,20 @@ func TestThousandsShareAMap(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		cluster := new(countedMaps)
 		shared := shareMaps(t.Context(), cluster)
-		var asking sync.WaitGroup
+		var callers sync.WaitGroup
 		for range 3 {
 			for range 1000 {
-				asking.Go(func() {
-					before := cluster.asked.Load()
-					if m, err := shared.Map(t.Context()); err != nil || m.Revision <= before {
-						t.Errorf("map %v (%v) is not newer than %d", m, err, before)
+				callers.Go(func() {
+					requestsBefore := cluster.requests.Load()
+					if m, err := shared.Map(t.Context()); err != nil || m.Revision <= requestsBefore {
+						t.Errorf("map %v (%v) is not newer than %d", m, err, requestsBefore)
 					}
 				})
 			}
 			time.Sleep(500 * time.Millisecond)
 		}
-		asking.Wait()
-		if n := cluster.asked.Load(); n > 4 {
+		callers.Wait()
+		if n := cluster.requests.Load(); n > 4 {
 			t.Errorf("the cluster was asked %d times", n)
 		}
 	})

@@ -11,15 +11,15 @@ import (
 // it skips no entry of any group.
 func TestWhichRecordsContinueAMirror(t *testing.T) {
 	m := &Mirror{Last: &Record{Shards: 4},
-		logs: map[raft.GroupID]*mirroredLog{2: {last: 10}, 3: {last: 5, ended: true}}}
+		logs: map[raft.GroupID]*mirroredLog{2: {lastIndex: 10}, 3: {lastIndex: 5, ended: true}}}
 	next := Group{ID: 2, After: 10, Last: 12}
 	for _, c := range []struct {
 		name   string
 		groups []Group
 		want   bool
 	}{
-		{"the next one", []Group{next}, true},
-		{"joined with earlier ones", []Group{{ID: 2, After: 3, Last: 12}, {ID: 3, After: 1, Last: 5, Ended: true}},
+		{"the next record", []Group{next}, true},
+		{"a record that is joined with earlier ones", []Group{{ID: 2, After: 3, Last: 12}, {ID: 3, After: 1, Last: 5, Ended: true}},
 			true},
 		{"a new group with all its log", []Group{next, {ID: 4, Last: 3}}, true},
 		{"a new group without its beginning", []Group{next, {ID: 4, After: 1, Last: 3}}, false},
@@ -28,8 +28,8 @@ func TestWhichRecordsContinueAMirror(t *testing.T) {
 		{"the group was copied anew", []Group{{ID: 2, After: 10, Last: 12, State: repository.Stream{Bytes: 1}}}, false},
 		{"a group is gone without the end of its log", []Group{{ID: 4, Last: 3}}, false},
 	} {
-		if has := m.continues(&Record{Cut: 200, Shards: 4, Groups: c.groups}); has != c.want {
-			t.Errorf("%s: %v", c.name, has)
+		if got := m.continues(&Record{Cut: 200, Shards: 4, Groups: c.groups}); got != c.want {
+			t.Errorf("%s: %v", c.name, got)
 		}
 	}
 }

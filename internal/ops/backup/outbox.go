@@ -12,7 +12,8 @@ const (
 	// loadBytes is the approximate size of one request.
 	loadBytes      = 512 << 10
 	loadRecordsMax = 4096
-	// outboxBytesMax limits the memory for each slice. At the limit, batches are sent before they are full.
+	// outboxBytesMax limits the memory of one outbox. A restore has an outbox for each slice in progress. At the limit,
+	// batches are sent before they are full.
 	outboxBytesMax = 64 << 20 / slicesAtOnce
 	// recordBytes is the approximate memory overhead of a record.
 	recordBytes = 256
@@ -24,8 +25,8 @@ type outbox struct {
 	batches map[shardmap.ShardID]*batch
 	// bytes is the approximate memory use of all batches.
 	bytes int
-	// more is added to the limit outboxBytesMax.
-	more int
+	// extraBytesMax is added to the limit outboxBytesMax.
+	extraBytesMax int
 }
 
 // batch holds records for one shard.
@@ -36,22 +37,22 @@ type batch struct {
 }
 
 // add queues a record, and sends its batch if that is full.
-func (o *outbox) add(to shardmap.ShardID, r rebuild.Record) error {
-	return o.queue(to, &flotillav1.LoadRecord{
+func (o *outbox) add(shard shardmap.ShardID, r rebuild.Record) error {
+	return o.queue(shard, &flotillav1.LoadRecord{
 		Name: bytes.Clone(r.Name), Type: uint32(r.Type), Value: bytes.Clone(r.Value), ExpireAt: r.Expires,
 	})
 }
 
 // delete queues the deletion of a record.
-func (o *outbox) delete(to shardmap.ShardID, name []byte) error {
-	return o.queue(to, &flotillav1.LoadRecord{Name: bytes.Clone(name), Deleted: true})
+func (o *outbox) delete(shard shardmap.ShardID, name []byte) error {
+	return o.queue(shard, &flotillav1.LoadRecord{Name: bytes.Clone(name), Deleted: true})
 }
 
-func (o *outbox) queue(to shardmap.ShardID, r *flotillav1.LoadRecord) error {
-	b := o.batches[to]
+func (o *outbox) queue(shard shardmap.ShardID, r *flotillav1.LoadRecord) error {
+	b := o.batches[shard]
 	if b == nil {
 		b = new(batch)
-		o.batches[to] = b
+		o.batches[shard] = b
 	}
 	size := len(r.Name) + len(r.Value)
 	b.records = append(b.records, r)
@@ -59,24 +60,24 @@ func (o *outbox) queue(to shardmap.ShardID, r *flotillav1.LoadRecord) error {
 	o.bytes += size + recordBytes
 	switch {
 	case b.bytes >= loadBytes || len(b.records) >= loadRecordsMax:
-		return o.sendBatch(to)
-	case o.bytes >= outboxBytesMax+o.more:
+		return o.sendBatch(shard)
+	case o.bytes >= outboxBytesMax+o.extraBytesMax:
 		return o.sendAll()
 	}
 	return nil
 }
 
-func (o *outbox) sendBatch(to shardmap.ShardID) error {
-	b := o.batches[to]
-	delete(o.batches, to)
+func (o *outbox) sendBatch(shard shardmap.ShardID) error {
+	b := o.batches[shard]
+	delete(o.batches, shard)
 	o.bytes -= b.bytes + len(b.records)*recordBytes
-	return o.send(to, b.records)
+	return o.send(shard, b.records)
 }
 
 // sendAll sends everything that was added.
 func (o *outbox) sendAll() error {
-	for to := range o.batches {
-		if err := o.sendBatch(to); err != nil {
+	for shard := range o.batches {
+		if err := o.sendBatch(shard); err != nil {
 			return err
 		}
 	}

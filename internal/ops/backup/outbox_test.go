@@ -12,24 +12,24 @@ import (
 // TestMemoryDoesNotGrowWithTheShards restores one shard into a thousand shards.
 func TestMemoryDoesNotGrowWithTheShards(t *testing.T) {
 	const records, shards = 1000, 1000
-	waiting, peak, sent := 0, 0, make(map[string]bool)
-	o := outbox{batches: make(map[shardmap.ShardID]*batch), send: func(to shardmap.ShardID, records []*flotillav1.LoadRecord) error {
+	queuedBytes, peak, sent := 0, 0, make(map[string]bool)
+	o := outbox{batches: make(map[shardmap.ShardID]*batch), send: func(shard shardmap.ShardID, records []*flotillav1.LoadRecord) error {
 		for _, r := range records {
-			waiting -= len(r.GetValue())
-			sent[fmt.Sprint(to, string(r.GetName()))] = true
+			queuedBytes -= len(r.GetValue())
+			sent[fmt.Sprint(shard, string(r.GetName()))] = true
 		}
 		return nil
 	}}
 	value := make([]byte, 200<<10)
 	for i := range records {
-		waiting += len(value)
+		queuedBytes += len(value)
 		if err := o.add(shardmap.ShardID(i%shards), rebuild.Record{Name: fmt.Append(nil, " ", i), Value: value}); err != nil {
 			t.Fatal(err)
 		}
-		peak = max(peak, waiting)
+		peak = max(peak, queuedBytes)
 	}
-	if err := o.sendAll(); err != nil || o.bytes != 0 || waiting != 0 {
-		t.Errorf("%d bytes are counted, and %d wait, after all was sent (%v)", o.bytes, waiting, err)
+	if err := o.sendAll(); err != nil || o.bytes != 0 || queuedBytes != 0 {
+		t.Errorf("%d bytes are counted, and %d wait, after all was sent (%v)", o.bytes, queuedBytes, err)
 	}
 	if peak > outboxBytesMax {
 		t.Errorf("%d bytes waited at once, more than %d", peak, outboxBytesMax)

@@ -17,13 +17,13 @@ var ErrOtherCluster = errors.New("these backups belong to another cluster")
 // Own ensures that a location belongs to a cluster, and must be called before storing anything there. It claims an
 // empty location, or one from release 0.2.0 that has backups of this cluster. If takeOver is true, it also takes the
 // location from another owner, for example from a lost cluster.
-func Own(ctx context.Context, at *repository.Repository, cluster string, takeOver bool) error {
-	owner, err := at.Owner(ctx)
+func Own(ctx context.Context, repo *repository.Repository, cluster string, takeOver bool) error {
+	owner, err := repo.Owner(ctx)
 	if err != nil || owner == cluster {
 		return err
 	}
 	if owner == "" && !takeOver {
-		records, err := Records(ctx, at)
+		records, err := Records(ctx, repo)
 		if err != nil {
 			return err
 		}
@@ -34,56 +34,56 @@ func Own(ctx context.Context, at *repository.Repository, cluster string, takeOve
 	if owner != "" && !takeOver {
 		return fmt.Errorf("%w (%s): choose another place. If this cluster permanently replaces that one, or is that one after flotilla config recover, run flotilla backup create with --take-over once", ErrOtherCluster, owner)
 	}
-	return at.Claim(ctx, cluster, owner)
+	return repo.Claim(ctx, cluster, owner)
 }
 
 // takeOwnership is Own for a cluster that may have replaced the location's owner, or may have been replaced itself.
-func takeOwnership(ctx context.Context, cluster Cluster, m *shardmap.Map, at *repository.Repository, o Options) error {
-	mention, err := lastMention(ctx, at, m.ClusterID)
+func takeOwnership(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *repository.Repository, o Options) error {
+	mention, err := lastMention(ctx, repo, m.ClusterID)
 	switch {
 	case err != nil:
 		return err
 	case mention.ID == "":
-		if err := claimLate(ctx, cluster, m, at, false); err != nil {
+		if err := claimLate(ctx, cluster, m, repo, false); err != nil {
 			return err
 		}
 	case mention.Replaces == m.ClusterID && o.TakeOver:
-		return takeBack(ctx, at, mention, o.AcceptLoss)
+		return takeBack(ctx, repo, mention, o.AcceptLoss)
 	case mention.Replaces == m.ClusterID:
 		return replacedError{mention.ID}
 	}
-	return Own(ctx, at, m.ClusterID, o.TakeOver)
+	return Own(ctx, repo, m.ClusterID, o.TakeOver)
 }
 
-// takeBack returns a location to the primary from which a standby has claimed it. Unless the standby is known to be
+// takeBack returns a location to the primary after a standby has claimed it. Unless the standby is known to be
 // abandoned, this requires acceptLoss, and marks the current owner as replaced.
-func takeBack(ctx context.Context, at *repository.Repository, claim repository.Ownership, acceptLoss bool) error {
-	current, err := at.Ownership(ctx)
+func takeBack(ctx context.Context, repo *repository.Repository, claim repository.Ownership, acceptLoss bool) error {
+	current, err := repo.Ownership(ctx)
 	switch {
 	case err != nil:
 		return err
 	case current.Abandoned && current.ID == claim.ID:
-		return at.SwapOwnership(ctx, current, repository.Ownership{ID: claim.Replaces})
+		return repo.SwapOwnership(ctx, current, repository.Ownership{ID: claim.Replaces})
 	case acceptLoss:
-		return at.SwapOwnership(ctx, current, repository.Ownership{ID: claim.Replaces, Replaces: current.ID, TakenBack: true})
+		return repo.SwapOwnership(ctx, current, repository.Ownership{ID: claim.Replaces, Replaces: current.ID, TakenBack: true})
 	}
 	return fmt.Errorf("%w, and may have newer writes. Taking %s back would freeze that cluster. "+
-		"If it is permanently lost or was abandoned, add --accept-loss", replacedError{claim.ID}, at)
+		"If it is permanently lost or was abandoned, add --accept-loss", replacedError{claim.ID}, repo)
 }
 
 // claimLate records an earlier take-over at a location that was lost at the time, and has since come back or been
 // recreated. The old primary's archive then freezes the old primary. Unless anyLocation is set, this must be the
 // location that the standby followed, so that a drill with a copy of the archive cannot stop the primary. claimLate
 // does nothing if the cluster was never a standby.
-func claimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, at *repository.Repository, anyLocation bool) error {
+func claimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *repository.Repository, anyLocation bool) error {
 	// If no node responds, the caller fails in its next step.
 	responses, _ := describe(ctx, cluster, m)
 	for _, r := range responses {
 		primary, wasStandby := strings.CutPrefix(r.GetRestored(), standbyPrefix)
-		if !wasStandby || !anyLocation && r.GetFollowed() != at.String() {
+		if !wasStandby || !anyLocation && r.GetFollowed() != repo.String() {
 			continue
 		}
-		current, err := at.Ownership(ctx)
+		current, err := repo.Ownership(ctx)
 		if err != nil {
 			return err
 		}
@@ -91,23 +91,23 @@ func claimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, at *reposi
 		if !isNew && (current.ID != primary || current.TakenBack) {
 			return nil
 		}
-		return at.SwapOwnership(ctx, current, repository.Ownership{ID: m.ClusterID, Replaces: primary, Unread: true})
+		return repo.SwapOwnership(ctx, current, repository.Ownership{ID: m.ClusterID, Replaces: primary, Unread: true})
 	}
 	return nil
 }
 
 // Owns reports whether a location belongs to a cluster. It stores nothing, so it also works on a full disk.
-func Owns(ctx context.Context, cluster Cluster, at *repository.Repository) bool {
+func Owns(ctx context.Context, cluster Cluster, repo *repository.Repository) bool {
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return false
 	}
-	owner, err := at.Owner(ctx)
+	owner, err := repo.Owner(ctx)
 	if err != nil || owner != "" {
 		return err == nil && owner == m.ClusterID
 	}
 	// A location from release 0.2.0 has no owner file, so its records decide.
-	records, err := Records(ctx, at)
+	records, err := Records(ctx, repo)
 	return err == nil && len(records) > 0 && len(Of(m.ClusterID, records)) == len(records)
 }
 
@@ -117,54 +117,54 @@ type clusterSpan struct {
 	from, to int64
 }
 
-func (l *clusterSpan) id() string { return l.records[0].ClusterID }
+func (s *clusterSpan) id() string { return s.records[0].ClusterID }
 
 // clusterSpans returns a span for each cluster that has records, sorted by start.
-func clusterSpans(records []*Record) (all []clusterSpan) {
-	for own := range ByCluster(records) {
-		l := clusterSpan{records: own, from: never}
-		var before *Record
-		for _, r := range own {
-			at := r.step(before).Clock
-			before = r
-			l.from = min(l.from, at)
-			l.to = max(l.to, at)
+func clusterSpans(records []*Record) (spans []clusterSpan) {
+	for clusterRecords := range ByCluster(records) {
+		span := clusterSpan{records: clusterRecords, from: never}
+		var previous *Record
+		for _, r := range clusterRecords {
+			clockTime := r.step(previous).Clock
+			previous = r
+			span.from = min(span.from, clockTime)
+			span.to = max(span.to, clockTime)
 		}
-		all = append(all, l)
+		spans = append(spans, span)
 	}
-	slices.SortFunc(all, func(a, b clusterSpan) int { return int(min(max(a.from-b.from, -1), 1)) })
-	return all
+	slices.SortFunc(spans, func(a, b clusterSpan) int { return int(min(max(a.from-b.from, -1), 1)) })
+	return spans
 }
 
 // Belonging returns the records of the cluster that used a location at the given time. That is either the current
 // owner, or a predecessor from which the owner was restored. It returns an error if several clusters used the location
 // at that time, and none of them is the owner.
-func Belonging(records []*Record, owner string, at int64) ([]*Record, error) {
-	// together is the last set of overlapping spans that starts by the given time.
-	var together []clusterSpan
-	until := int64(0)
-	for _, l := range clusterSpans(records) {
-		if len(together) > 0 && l.from > until {
-			if l.from > at {
+func Belonging(records []*Record, owner string, wallTime int64) ([]*Record, error) {
+	// overlapping is the last set of overlapping spans that starts by the given time.
+	var overlapping []clusterSpan
+	overlapEnd := int64(0)
+	for _, span := range clusterSpans(records) {
+		if len(overlapping) > 0 && span.from > overlapEnd {
+			if span.from > wallTime {
 				break
 			}
-			together = nil
+			overlapping = nil
 		}
-		together = append(together, l)
-		until = max(until, l.to)
+		overlapping = append(overlapping, span)
+		overlapEnd = max(overlapEnd, span.to)
 	}
-	if len(together) == 0 {
+	if len(overlapping) == 0 {
 		return nil, nil
 	}
-	if i := slices.IndexFunc(together, func(l clusterSpan) bool { return l.id() == owner }); i >= 0 {
-		return together[i].records, nil
+	if i := slices.IndexFunc(overlapping, func(span clusterSpan) bool { return span.id() == owner }); i >= 0 {
+		return overlapping[i].records, nil
 	}
-	if len(together) == 1 {
-		return together[0].records, nil
+	if len(overlapping) == 1 {
+		return overlapping[0].records, nil
 	}
 	var ids []string
-	for _, l := range together {
-		ids = append(ids, l.id())
+	for _, span := range overlapping {
+		ids = append(ids, span.id())
 	}
 	return nil, fmt.Errorf("several clusters have stored backups here: choose one with --cluster: %s", strings.Join(ids, ", "))
 }

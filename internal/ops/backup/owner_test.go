@@ -31,16 +31,16 @@ func TestAPlaceBelongsToOneCluster(t *testing.T) {
 		}
 	}
 	for i, x := range []struct {
-		at       *repository.Repository
-		cluster  string
-		takeOver bool
-		refused  bool
+		repo        *repository.Repository
+		cluster     string
+		takeOver    bool
+		wantRefusal bool
 	}{
 		{current, "a", false, false}, {current, "a", false, false}, {current, "b", false, true}, {current, "b", true, false}, {current, "b", false, false}, {current, "a", false, true},
 		{legacy, "c", false, true}, {legacy, "a", false, false}, {legacy, "b", false, true}, {legacy, "b", true, false},
 	} {
-		if err := Own(t.Context(), x.at, x.cluster, x.takeOver); errors.Is(err, ErrOtherCluster) != x.refused || !x.refused && err != nil {
-			t.Errorf("step %d: %v, want it to be refused: %v", i, err, x.refused)
+		if err := Own(t.Context(), x.repo, x.cluster, x.takeOver); errors.Is(err, ErrOtherCluster) != x.wantRefusal || !x.wantRefusal && err != nil {
+			t.Errorf("step %d: %v, want it to be refused: %v", i, err, x.wantRefusal)
 		}
 	}
 	// An archive of the previous owner may still be running.
@@ -55,28 +55,28 @@ func TestAPlaceBelongsToOneCluster(t *testing.T) {
 // TestBelonging checks that a restore uses the backups of the cluster that owned the location at the
 // requested time.
 func TestBelonging(t *testing.T) {
-	of := func(cluster string, cuts ...int64) (records []*Record) {
+	recordsOf := func(cluster string, cuts ...int64) (records []*Record) {
 		for _, cut := range cuts {
 			records = append(records, &Record{ClusterID: cluster, Cut: cut})
 		}
 		return records
 	}
 	// Cluster b was restored from the backups of a.
-	replaced := append(of("a", 1000, 2000, 3000), of("b", 4000, 5000)...)
-	both := append(of("a", 1000, 3000, 5000), of("b", 2000, 4000, 6000)...)
+	replaced := append(recordsOf("a", 1000, 2000, 3000), recordsOf("b", 4000, 5000)...)
+	overlapping := append(recordsOf("a", 1000, 3000, 5000), recordsOf("b", 2000, 4000, 6000)...)
 	for _, x := range []struct {
-		records []*Record
-		owner   string
-		at      int64
+		records  []*Record
+		owner    string
+		wallTime int64
 		// want is empty if the user has to choose a cluster.
 		want string
 	}{
 		{replaced, "", never, "b"}, {replaced, "b", never, "b"}, {replaced, "b", 2500, "a"}, {replaced, "b", 500, "a"}, {replaced, "b", 3500, "a"}, {replaced, "b", 4500, "b"},
-		{both, "a", never, "a"}, {both, "b", never, "b"}, {both, "a", 4000, "a"}, {both, "", never, ""}, {both, "c", 3000, ""},
+		{overlapping, "a", never, "a"}, {overlapping, "b", never, "b"}, {overlapping, "a", 4000, "a"}, {overlapping, "", never, ""}, {overlapping, "c", 3000, ""},
 	} {
-		own, err := Belonging(x.records, x.owner, x.at)
-		if x.want == "" && err == nil || x.want != "" && (err != nil || own[0].ClusterID != x.want) {
-			t.Errorf("owner %q, at %d: %v, %v, want %q", x.owner, x.at, own, err, x.want)
+		got, err := Belonging(x.records, x.owner, x.wallTime)
+		if x.want == "" && err == nil || x.want != "" && (err != nil || got[0].ClusterID != x.want) {
+			t.Errorf("owner %q, at %d: %v, %v, want %q", x.owner, x.wallTime, got, err, x.want)
 		}
 	}
 }

@@ -33,10 +33,10 @@ func (p *pace) wait(ctx context.Context, n int) error {
 		p.next = earliest
 	}
 	p.next = p.next.Add(time.Duration(int64(n) * int64(time.Second) / p.perSecond))
-	until := p.next.Sub(now)
+	delay := p.next.Sub(now)
 	p.mu.Unlock()
-	if until <= 0 {
+	if delay <= 0 {
 		return nil
 	}
-	return tick.Sleep(ctx, until)
+	return tick.Sleep(ctx, delay)
 }

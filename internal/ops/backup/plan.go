@@ -27,48 +27,48 @@ var ErrNoTime = errors.New("there is no backup of that time")
 // clusters.
 func At(records []*Record, cut int64) (*Plan, error) {
 	var last *Record
-	var until []*Record
-	for own := range ByCluster(records) {
-		for i, from := range starts(own) {
-			if r := own[i]; from <= cut && cut <= r.Cut && (last == nil || r.Cut < last.Cut) {
+	var recordsUpToLast []*Record
+	for clusterRecords := range ByCluster(records) {
+		for i, start := range starts(clusterRecords) {
+			if r := clusterRecords[i]; start <= cut && cut <= r.Cut && (last == nil || r.Cut < last.Cut) {
 				last = r
-				until = own[:i+1]
+				recordsUpToLast = clusterRecords[:i+1]
 			}
 		}
 	}
 	if last == nil {
 		return nil, noTime(records, cut)
 	}
-	return planFor(until, cut)
+	return planFor(recordsUpToLast, cut)
 }
 
 // noTime returns ErrNoTime with the nearest times that can be restored.
 func noTime(records []*Record, cut int64) error {
-	before, after := "there is none before it", "there is none after it"
-	earlier, later := int64(math.MinInt64), int64(math.MaxInt64)
-	for own := range ByCluster(records) {
-		for _, s := range Periods(own) {
-			if s.To < cut && s.To > earlier {
-				earlier = s.To
-				before = "the last one before it is " + TimeText(s.To)
+	textBefore, textAfter := "there is none before it", "there is none after it"
+	nearestBefore, nearestAfter := int64(math.MinInt64), int64(math.MaxInt64)
+	for clusterRecords := range ByCluster(records) {
+		for _, s := range Periods(clusterRecords) {
+			if s.To < cut && s.To > nearestBefore {
+				nearestBefore = s.To
+				textBefore = "the last one before it is " + TimeText(s.To)
 			}
-			if s.From > cut && s.From < later {
-				later = s.From
-				after = "the first one after it is " + TimeText(s.From)
+			if s.From > cut && s.From < nearestAfter {
+				nearestAfter = s.From
+				textAfter = "the first one after it is " + TimeText(s.From)
 			}
 		}
 	}
-	return fmt.Errorf("%w: %s, and %s", ErrNoTime, before, after)
+	return fmt.Errorf("%w: %s, and %s", ErrNoTime, textBefore, textAfter)
 }
 
 // Of returns the records of one cluster. A location can also hold records of other clusters, such as a predecessor.
-func Of(cluster string, records []*Record) (own []*Record) {
+func Of(cluster string, records []*Record) (clusterRecords []*Record) {
 	for _, r := range records {
 		if r.ClusterID == cluster {
-			own = append(own, r)
+			clusterRecords = append(clusterRecords, r)
 		}
 	}
-	return own
+	return clusterRecords
 }
 
 // planFor takes the latest state of each group that is not later than the cut, and the log from there to the last record.
@@ -86,8 +86,8 @@ func planFor(records []*Record, cut int64) (*Plan, error) {
 	return p, nil
 }
 
-// copied is one record's data for a group, with that record's cut.
-type copied struct {
+// groupPart is one record's data for a group, with that record's cut.
+type groupPart struct {
 	Group
 	cut int64
 }
@@ -96,42 +96,42 @@ type copied struct {
 // records in the order of their cuts, because after a recovery an old log may end at a higher index than newer ones. If
 // that fails, it orders them by their last index, because logs extend slightly beyond their cuts.
 func planGroup(records []*Record, id uint64, cut int64) (Group, error) {
-	var parts []copied
+	var parts []groupPart
 	for _, r := range records {
-		if g, there := r.group(id); there {
-			parts = append(parts, copied{g, r.Cut})
+		if g, ok := r.group(id); ok {
+			parts = append(parts, groupPart{g, r.Cut})
 		}
 	}
 	ended := parts[len(parts)-1].Ended
-	if g, found := goBack(parts, cut); found {
+	if g, found := stateAndLog(parts, cut); found {
 		g.Ended = ended
 		return g, nil
 	}
-	slices.SortStableFunc(parts[:len(parts)-1], func(a, b copied) int { return cmp.Compare(a.Last, b.Last) })
-	if g, found := goBack(parts, cut); found {
+	slices.SortStableFunc(parts[:len(parts)-1], func(a, b groupPart) int { return cmp.Compare(a.Last, b.Last) })
+	if g, found := stateAndLog(parts, cut); found {
 		g.Ended = ended
 		return g, nil
 	}
-	// This can happen only if starts has a bug.
+	// This can happen only if the function starts has a bug.
 	return Group{}, fmt.Errorf("%w: the log of group %d is missing", ErrNoTime, id)
 }
 
-// goBack returns the latest state at or before the cut, with the log from there through the last part. No state is
+// stateAndLog returns the latest state at or before the cut, with the log from there through the last part. No state is
 // needed if the log is complete from its first entry.
-func goBack(parts []copied, cut int64) (Group, bool) {
+func stateAndLog(parts []groupPart, cut int64) (Group, bool) {
 	var log []repository.Stream
 	// log contains all entries after this index.
-	after := uint64(math.MaxUint64)
+	logStart := uint64(math.MaxUint64)
 	for _, g := range slices.Backward(parts) {
-		if after == math.MaxUint64 || g.After < after && after <= g.Last {
+		if logStart == math.MaxUint64 || g.After < logStart && logStart <= g.Last {
 			log = append(slices.Clone(g.Log), log...)
-			after = g.After
+			logStart = g.After
 		}
-		if g.State.Bytes > 0 && g.Index >= after && g.cut <= cut {
+		if g.State.Bytes > 0 && g.Index >= logStart && g.cut <= cut {
 			g.Log = log
 			return g.Group, true
 		}
-		if after == 0 {
+		if logStart == 0 {
 			return Group{ID: g.ID, Log: log}, true
 		}
 	}

@@ -16,7 +16,8 @@ func piece(name string) []repository.Stream {
 	return []repository.Stream{{Bytes: 1, Pieces: []string{name}}}
 }
 
-// backupRecord returns the record of a backup. archiveRecord returns one of an archive, which has only log entries.
+// backupRecord returns the record of a backup. archiveRecord returns a record of an archive, which has only log
+// entries.
 func backupRecord(name string, cut int64, after, last uint64) *Record {
 	return &Record{Name: name, Cut: cut, Shards: 4, Groups: []Group{{ID: 2, Index: after + 1, State: piece(name)[0], After: after, Last: last, Log: piece(name)}}}
 }
@@ -25,9 +26,9 @@ func archiveRecord(name string, cut int64, after, last uint64) *Record {
 	return &Record{Name: name, Cut: cut, Shards: 4, Groups: []Group{{ID: 2, After: after, Last: last, Log: piece(name)}}}
 }
 
-// recorded returns the records of three backups and an archive. Each stream has one piece, which is named after its
-// record.
-func recorded() []*Record {
+// sampleRecords returns the records of three backups and an archive. Each stream has one piece, which is named after
+// its record.
+func sampleRecords() []*Record {
 	return []*Record{
 		backupRecord("monday", 100, 10, 20),
 		archiveRecord("log-1", 110, 20, 30),
@@ -61,7 +62,7 @@ func TestPlans(t *testing.T) {
 		{205, "wednesday", []string{"wednesday", "log-4"}},
 		{211, "", nil},
 	} {
-		p, err := At(recorded(), x.cut)
+		p, err := At(sampleRecords(), x.cut)
 		if x.state == "" {
 			if !errors.Is(err, ErrNoTime) {
 				t.Errorf("%d: %+v, %v", x.cut, p, err)
@@ -97,14 +98,14 @@ func TestPlanAfterARecovery(t *testing.T) {
 // TestNothingNeededIsOutdated checks that the same times can be restored after the outdated records are deleted.
 func TestNothingNeededIsOutdated(t *testing.T) {
 	// In this variant log-2 has an earlier cut than tuesday, but its log ends later.
-	overlapping := recorded()
+	overlapping := sampleRecords()
 	overlapping[2].Cut, overlapping[2].Groups[0].Last, overlapping[4].Groups[0].After = 124, 45, 45
 	for _, x := range []struct {
 		records  []*Record
 		moment   int64
 		outdated int
 	}{
-		{recorded(), 90, 0}, {recorded(), 100, 0}, {recorded(), 124, 0}, {recorded(), 125, 3}, {recorded(), 199, 3}, {recorded(), 200, 5}, {recorded(), 1000, 5},
+		{sampleRecords(), 90, 0}, {sampleRecords(), 100, 0}, {sampleRecords(), 124, 0}, {sampleRecords(), 125, 3}, {sampleRecords(), 199, 3}, {sampleRecords(), 200, 5}, {sampleRecords(), 1000, 5},
 		{overlapping, 124, 0}, {overlapping, 125, 2}, {overlapping, 199, 2}, {overlapping, 200, 5},
 	} {
 		outdated, rest := prune(x.records, x.moment)
@@ -112,9 +113,9 @@ func TestNothingNeededIsOutdated(t *testing.T) {
 			t.Errorf("%d: %d records are outdated, want %d", x.moment, outdated, x.outdated)
 		}
 		for cut := x.moment; cut < 220; cut++ {
-			_, before := At(x.records, cut)
-			if _, after := At(rest, cut); (before == nil) != (after == nil) {
-				t.Errorf("%d: restoring to %d: %v, before %v", x.moment, cut, after, before)
+			_, errBefore := At(x.records, cut)
+			if _, errAfter := At(rest, cut); (errBefore == nil) != (errAfter == nil) {
+				t.Errorf("%d: restoring to %d: got %v after pruning, and %v before", x.moment, cut, errAfter, errBefore)
 			}
 		}
 	}
@@ -122,8 +123,8 @@ func TestNothingNeededIsOutdated(t *testing.T) {
 
 // prune returns the records that are not outdated.
 func prune(records []*Record, moment int64) (outdated int, rest []*Record) {
-	gone := Outdated(records, moment)
-	return len(gone), slices.DeleteFunc(slices.Clone(records), func(r *Record) bool { return slices.Contains(gone, r) })
+	outdatedRecords := Outdated(records, moment)
+	return len(outdatedRecords), slices.DeleteFunc(slices.Clone(records), func(r *Record) bool { return slices.Contains(outdatedRecords, r) })
 }
 
 // TestInterleavedRecords lets an archive and concurrent backups finish in random order. After pruning, the same times
@@ -134,23 +135,23 @@ func TestInterleavedRecords(t *testing.T) {
 		records, moment := interleaved(random), random.Int64N(100)
 		_, rest := prune(records, moment)
 		for cut := moment; cut < 110; cut++ {
-			_, before := At(records, cut)
-			p, after := At(rest, cut)
-			if (before == nil) != (after == nil) {
-				t.Fatalf("seed %d: restoring to %d: %v, before %v", seed, cut, after, before)
+			_, errBefore := At(records, cut)
+			p, errAfter := At(rest, cut)
+			if (errBefore == nil) != (errAfter == nil) {
+				t.Fatalf("seed %d: restoring to %d: got %v after pruning, and %v before", seed, cut, errAfter, errBefore)
 			}
-			if after != nil {
+			if errAfter != nil {
 				continue
 			}
-			reached := p.groups[0].Index
+			lastIndex := p.groups[0].Index
 			for _, part := range p.groups[0].Log {
 				var from, to uint64
-				if _, err := fmt.Sscan(part.Pieces[0], &from, &to); err == nil && from <= reached {
-					reached = max(reached, to)
+				if _, err := fmt.Sscan(part.Pieces[0], &from, &to); err == nil && from <= lastIndex {
+					lastIndex = max(lastIndex, to)
 				}
 			}
-			if p.groups[0].Index > uint64(cut) || reached <= uint64(cut) {
-				t.Fatalf("seed %d: restoring to %d: the log from %d on ends at %d", seed, cut, p.groups[0].Index, reached)
+			if p.groups[0].Index > uint64(cut) || lastIndex <= uint64(cut) {
+				t.Fatalf("seed %d: restoring to %d: the log from %d on ends at %d", seed, cut, p.groups[0].Index, lastIndex)
 			}
 		}
 	}
@@ -159,11 +160,11 @@ func TestInterleavedRecords(t *testing.T) {
 // interleaved returns random records of an archive and of backups. The moment of each log entry equals its index. Each
 // log ends shortly after its cut.
 func interleaved(random *rand.Rand) (records []*Record) {
-	add := func(after, state, cut int) (last int) {
+	add := func(afterIndex, stateIndex, cut int) (last int) {
 		last = cut + 1 + random.IntN(4)
-		g := Group{ID: 2, After: uint64(after), Last: uint64(last), Log: []repository.Stream{{Bytes: 1, Pieces: []string{fmt.Sprint(after, last)}}}}
-		if state > 0 {
-			g.Index, g.State.Bytes = uint64(state), 1
+		g := Group{ID: 2, After: uint64(afterIndex), Last: uint64(last), Log: []repository.Stream{{Bytes: 1, Pieces: []string{fmt.Sprint(afterIndex, last)}}}}
+		if stateIndex > 0 {
+			g.Index, g.State.Bytes = uint64(stateIndex), 1
 		}
 		records = append(records, &Record{Cut: int64(cut), Groups: []Group{g}})
 		return last
@@ -187,59 +188,59 @@ func interleaved(random *rand.Rand) (records []*Record) {
 
 // TestSpans checks that the spans cover exactly the restorable times.
 func TestSpans(t *testing.T) {
-	away := recorded()
-	for _, r := range away {
+	withOutage := sampleRecords()
+	for _, r := range withOutage {
 		r.Archived = strings.HasPrefix(r.Name, "log")
 	}
-	log := func(cut int64, groups ...Group) *Record {
+	record := func(cut int64, groups ...Group) *Record {
 		return &Record{Cut: cut, Archived: true, Shards: 4, Groups: groups}
 	}
-	state := func(id, index uint64) Group {
+	withState := func(id, index uint64) Group {
 		return Group{ID: id, Index: index, After: index, Last: index + 5, State: repository.Stream{Bytes: 1}}
 	}
-	more := func(id, after, last uint64) Group { return Group{ID: id, After: after, Last: last} }
+	logOnly := func(id, after, last uint64) Group { return Group{ID: id, After: after, Last: last} }
 	for name, x := range map[string]struct {
 		records []*Record
 		spans   []Restorable
 	}{
-		"archive away": {away, []Restorable{{100, 130}, {200, 210}}},
-		"backup while it was away": {[]*Record{
-			log(100, state(2, 10)), log(110, more(2, 15, 20)),
-			log(150, state(2, 30)),
-			log(160, more(2, 35, 40)),
+		"the archive was down": {withOutage, []Restorable{{100, 130}, {200, 210}}},
+		"a backup while the archive was down": {[]*Record{
+			record(100, withState(2, 10)), record(110, logOnly(2, 15, 20)),
+			record(150, withState(2, 30)),
+			record(160, logOnly(2, 35, 40)),
 		}, []Restorable{{100, 110}, {150, 160}}},
 		"the log of one group is lost": {[]*Record{
-			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), more(3, 15, 20)),
-			log(150, state(2, 30), more(3, 20, 40)), log(160, more(2, 35, 40), more(3, 40, 50)),
+			record(100, withState(2, 10), withState(3, 10)), record(110, logOnly(2, 15, 20), logOnly(3, 15, 20)),
+			record(150, withState(2, 30), logOnly(3, 20, 40)), record(160, logOnly(2, 35, 40), logOnly(3, 40, 50)),
 		}, []Restorable{{100, 110}, {150, 160}}},
-		"a group is founded": {[]*Record{
-			log(100, state(2, 10)), log(110, more(2, 15, 20)),
-			log(120, more(2, 20, 30), state(3, 10)), log(130, more(2, 30, 40), more(3, 15, 20)),
+		"a group is created": {[]*Record{
+			record(100, withState(2, 10)), record(110, logOnly(2, 15, 20)),
+			record(120, logOnly(2, 20, 30), withState(3, 10)), record(130, logOnly(2, 30, 40), logOnly(3, 15, 20)),
 		}, []Restorable{{100, 110}, {120, 130}}},
-		"the whole log of a group is there": {[]*Record{
-			log(100, state(2, 10)), log(110, more(2, 15, 20)),
-			log(120, more(2, 20, 30), more(3, 0, 10)), log(130, more(2, 30, 40), more(3, 10, 20)),
+		"the whole log of a new group is archived": {[]*Record{
+			record(100, withState(2, 10)), record(110, logOnly(2, 15, 20)),
+			record(120, logOnly(2, 20, 30), logOnly(3, 0, 10)), record(130, logOnly(2, 30, 40), logOnly(3, 10, 20)),
 		}, []Restorable{{100, 130}}},
-		"the end of a group is there": {[]*Record{
-			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), more(3, 15, 20)),
+		"the log of a removed group is archived to its end": {[]*Record{
+			record(100, withState(2, 10), withState(3, 10)), record(110, logOnly(2, 15, 20), logOnly(3, 15, 20)),
 			// This backup was made while the archive was running.
 			{Cut: 115, Shards: 4, Groups: []Group{{ID: 2, Index: 25, After: 25, Last: 27, State: repository.Stream{Bytes: 1}}}},
-			log(120, more(2, 20, 30), Group{ID: 3, After: 20, Last: 22, Ended: true, Over: true}), log(130, more(2, 30, 40)),
+			record(120, logOnly(2, 20, 30), Group{ID: 3, After: 20, Last: 22, Ended: true, Over: true}), record(130, logOnly(2, 30, 40)),
 		}, []Restorable{{100, 130}}},
-		"the end of a group came during the cut": {[]*Record{
-			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), Group{ID: 3, After: 15, Last: 20, Ended: true}),
-			log(120, more(2, 20, 30)), log(130, more(2, 30, 40)),
+		"a group is removed during the cut": {[]*Record{
+			record(100, withState(2, 10), withState(3, 10)), record(110, logOnly(2, 15, 20), Group{ID: 3, After: 15, Last: 20, Ended: true}),
+			record(120, logOnly(2, 20, 30)), record(130, logOnly(2, 30, 40)),
 		}, []Restorable{{100, 110}, {120, 130}}},
 		"a group with a gap is removed": {[]*Record{
-			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), more(3, 15, 20)),
-			log(150, more(2, 20, 30), state(3, 30)), log(160, more(2, 30, 40), Group{ID: 3, After: 35, Last: 40, Ended: true, Over: true}),
-			log(170, more(2, 40, 50)),
+			record(100, withState(2, 10), withState(3, 10)), record(110, logOnly(2, 15, 20), logOnly(3, 15, 20)),
+			record(150, logOnly(2, 20, 30), withState(3, 30)), record(160, logOnly(2, 30, 40), Group{ID: 3, After: 35, Last: 40, Ended: true, Over: true}),
+			record(170, logOnly(2, 40, 50)),
 		}, []Restorable{{100, 110}, {150, 170}}},
 		"a group is removed": {[]*Record{
-			log(100, state(2, 10), state(3, 10)), log(110, more(2, 15, 20), more(3, 15, 20)),
-			log(120, more(2, 20, 30)), log(130, more(2, 30, 40)),
+			record(100, withState(2, 10), withState(3, 10)), record(110, logOnly(2, 15, 20), logOnly(3, 15, 20)),
+			record(120, logOnly(2, 20, 30)), record(130, logOnly(2, 30, 40)),
 		}, []Restorable{{100, 110}, {120, 130}}},
-		"no archive": {[]*Record{away[0], away[3], away[5]}, []Restorable{{100, 100}, {125, 125}, {200, 200}}},
+		"no archive": {[]*Record{withOutage[0], withOutage[3], withOutage[5]}, []Restorable{{100, 100}, {125, 125}, {200, 200}}},
 		"nothing":    {nil, nil},
 	} {
 		spans := Spans(x.records)
@@ -262,7 +263,7 @@ func TestNearestTimes(t *testing.T) {
 		131: "the last one before it is 1970-01-01T00:00:00.130Z, and the first one after it is 1970-01-01T00:00:00.200Z",
 		300: "the last one before it is 1970-01-01T00:00:00.210Z, and there is none after it",
 	} {
-		if _, err := At(recorded(), cut); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := At(sampleRecords(), cut); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%d: %v, want %q", cut, err, want)
 		}
 	}
@@ -270,7 +271,7 @@ func TestNearestTimes(t *testing.T) {
 
 // TestJoin checks that a joined record can restore the same times as its parts.
 func TestJoin(t *testing.T) {
-	records := recorded()
+	records := sampleRecords()
 	records[4].Groups[0].LastTerm = 3
 	joined := Join([]*Record{records[1], records[2], records[4]})
 	if joined == nil || Join(records[1:4]) != nil || Join([]*Record{records[1], records[4]}) != nil || Join(records[1:2]) != nil {
@@ -280,10 +281,10 @@ func TestJoin(t *testing.T) {
 		t.Errorf("an archive that continues it would begin at %+v", g)
 	}
 	for cut := int64(90); cut < 220; cut++ {
-		_, before := At(records, cut)
-		p, after := At([]*Record{records[0], joined, records[3], records[5], records[6]}, cut)
-		if (before == nil) != (after == nil) {
-			t.Errorf("restoring to %d: %v, before %v", cut, after, before)
+		_, errBefore := At(records, cut)
+		p, errAfter := At([]*Record{records[0], joined, records[3], records[5], records[6]}, cut)
+		if (errBefore == nil) != (errAfter == nil) {
+			t.Errorf("restoring to %d: got %v after joining, and %v before", cut, errAfter, errBefore)
 		}
 		if cut == 105 && len(p.groups[0].Log) != 4 {
 			t.Errorf("the log has %d parts, want all 4", len(p.groups[0].Log))

@@ -19,36 +19,36 @@ type meter struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// guess is the estimated total until the first part is measured, or 0 if there is no estimate.
-	guess int64
-	// measured is the number of parts whose size is known, and size is their total.
-	measured int
-	size     int64
-	done     int64
+	// estimatedBytes is the estimated total until the first part is measured, or 0 if there is no estimate.
+	estimatedBytes int64
+	// measuredParts is the number of parts whose size is known, and measuredBytes is their total.
+	measuredParts int
+	measuredBytes int64
+	doneBytes     int64
 }
 
 // measure notes the size of a part.
 func (m *meter) measure(bytes int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.measured++
-	m.size += bytes
+	m.measuredParts++
+	m.measuredBytes += bytes
 }
 
 // leaveOut removes an unmeasured part from the total.
 func (m *meter) leaveOut() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.guess -= m.guess / int64(m.parts)
+	m.estimatedBytes -= m.estimatedBytes / int64(m.parts)
 	m.parts--
 }
 
 func (m *meter) add(bytes int) {
 	m.mu.Lock()
-	m.done += int64(bytes)
-	done, expected := m.done, m.guess
-	if m.measured > 0 {
-		expected = int64(float64(m.size) / float64(m.measured) * float64(m.parts))
+	m.doneBytes += int64(bytes)
+	done, expected := m.doneBytes, m.estimatedBytes
+	if m.measuredParts > 0 {
+		expected = int64(float64(m.measuredBytes) / float64(m.measuredParts) * float64(m.parts))
 	}
 	if expected > 0 {
 		expected = max(done, expected)

@@ -40,7 +40,7 @@ type Record struct {
 	// Stored is the number of bytes that this record has added to the repository.
 	Stored int64 `json:"stored"`
 
-	// Freeze is the name of the freeze, if any group was frozen; see protocol.Frozen.
+	// Freeze is the name of the freeze, if any group was frozen; the name says why (see protocol.Frozen).
 	Freeze string `json:"freeze,omitempty"`
 	// Exported is true if the location showed that an export had finished during that freeze.
 	Exported bool `json:"exported,omitempty"`
@@ -58,7 +58,7 @@ func (r *Record) HasState() bool {
 	return slices.ContainsFunc(r.Groups, func(g Group) bool { return g.State.Bytes > 0 })
 }
 
-// IsWhole reports whether the record alone is a backup. Others continue earlier ones, or lack shards.
+// IsWhole reports whether the record alone is a backup. Other records continue earlier ones, or lack shards.
 func (r *Record) IsWhole() bool {
 	return !r.LacksShards && !slices.ContainsFunc(r.Groups, func(g Group) bool { return g.State.Bytes == 0 })
 }

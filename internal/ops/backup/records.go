@@ -23,11 +23,11 @@ const (
 )
 
 // Save names a record and saves it. It refuses if another cluster has taken over the location.
-func Save(ctx context.Context, to *repository.Repository, r *Record) error {
-	if owner, err := to.Owner(ctx); err != nil {
+func Save(ctx context.Context, repo *repository.Repository, r *Record) error {
+	if owner, err := repo.Owner(ctx); err != nil {
 		return err
 	} else if owner != "" && owner != r.ClusterID {
-		if err := checkNotReplaced(ctx, to, r.ClusterID); err != nil {
+		if err := checkNotReplaced(ctx, repo, r.ClusterID); err != nil {
 			return err
 		}
 		return fmt.Errorf("%w (%s), which has taken the place over", ErrOtherCluster, owner)
@@ -36,24 +36,24 @@ func Save(ctx context.Context, to *repository.Repository, r *Record) error {
 	if !r.IsWhole() {
 		r.Name = logPrefix + r.Name + "-" + strconv.FormatInt(r.Began.Unix(), 36)
 	}
-	return to.Save(ctx, r.Name, r)
+	return repo.Save(ctx, r.Name, r)
 }
 
 // errNewerRecord means that a record cannot be read before the program is upgraded.
 var errNewerRecord = errors.New("this is an older version: use that one")
 
 // Records loads all records, sorted by cut. It is safe to call while an archive is joining records.
-func Records(ctx context.Context, from *repository.Repository) ([]*Record, error) {
-	return loadAllRecords(ctx, from, nil)
+func Records(ctx context.Context, repo *repository.Repository) ([]*Record, error) {
+	return loadAllRecords(ctx, repo, nil)
 }
 
-// loadAllRecords implements Records. If damaged is not nil, damaged records are reported to it and skipped.
-func loadAllRecords(ctx context.Context, from *repository.Repository,
-	damaged func(name string, why error)) (records []*Record, err error) {
+// loadAllRecords implements Records. If onDamage is not nil, damaged records are reported to it and skipped.
+func loadAllRecords(ctx context.Context, repo *repository.Repository,
+	onDamage func(name string, cause error)) (records []*Record, err error) {
 	tried := make(map[string]bool)
 	// If a record has disappeared, list again to find the joined record that replaces it.
-	for deleted := true; deleted; {
-		names, err := from.Names(ctx)
+	for someDeleted := true; someDeleted; {
+		names, err := repo.Names(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -61,31 +61,31 @@ func loadAllRecords(ctx context.Context, from *repository.Repository,
 		for _, name := range names {
 			tried[name] = true
 		}
-		var some []*Record
-		if some, deleted, err = loadRecords(ctx, from, names, damaged); err != nil {
+		var batch []*Record
+		if batch, someDeleted, err = loadRecords(ctx, repo, names, onDamage); err != nil {
 			return nil, err
 		}
-		records = append(records, some...)
+		records = append(records, batch...)
 	}
 	slices.SortFunc(records, func(a, b *Record) int { return cmp.Compare(a.Cut, b.Cut) })
 	return records, nil
 }
 
-// loadRecords loads the named records. deleted is true if any is missing from the result. See loadAllRecords for
-// damaged.
-func loadRecords(ctx context.Context, from *repository.Repository, names []string,
-	damaged func(name string, why error)) (records []*Record, deleted bool, err error) {
+// loadRecords loads the named records. someDeleted is true if any is missing from the result. If onDamage is not nil,
+// damaged records are reported to it and skipped.
+func loadRecords(ctx context.Context, repo *repository.Repository, names []string,
+	onDamage func(name string, cause error)) (records []*Record, someDeleted bool, err error) {
 	records = make([]*Record, len(names))
 	damages := make([]error, len(names))
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(loadsAtOnce)
+	loads, ctx := errgroup.WithContext(ctx)
+	loads.SetLimit(loadsAtOnce)
 	for i, name := range names {
-		all.Go(func() error {
+		loads.Go(func() error {
 			r := &Record{Name: name}
-			switch err := from.Load(ctx, name, r); {
+			switch err := repo.Load(ctx, name, r); {
 			case errors.Is(err, repository.ErrMissing):
 				return nil
-			case errors.Is(err, repository.ErrDamaged) && damaged != nil:
+			case errors.Is(err, repository.ErrDamaged) && onDamage != nil:
 				damages[i] = err
 				return nil
 			case err != nil:
@@ -100,12 +100,12 @@ func loadRecords(ctx context.Context, from *repository.Repository, names []strin
 			return nil
 		})
 	}
-	if err := all.Wait(); err != nil {
+	if err := loads.Wait(); err != nil {
 		return nil, false, err
 	}
-	for i, why := range damages {
-		if why != nil {
-			damaged(names[i], why)
+	for i, cause := range damages {
+		if cause != nil {
+			onDamage(names[i], cause)
 		}
 	}
 	records = slices.DeleteFunc(records, func(r *Record) bool { return r == nil })

@@ -18,58 +18,59 @@ type reporter struct {
 	// wake has an element if there is something new to report.
 	wake chan struct{}
 
-	// mu guards sent.
-	mu   sync.Mutex
-	sent sent
+	// mu guards progress.
+	mu       sync.Mutex
+	progress sendProgress
 }
 
-// sent says what a follower has sent to the standby.
-type sent struct {
+// sendProgress says what a follower has sent to the standby.
+type sendProgress struct {
 	// last is the record that the standby has, except for a slice that is being compared. It is nil at first.
 	last *Record
 	// cut is the cut of the latest record that the standby has in all slices.
 	cut int64
-	// until is how far the standby's clock may go.
-	until int64
+	// clockLimit is how far the standby's clock may go.
+	clockLimit int64
 	// round is the last round that has been written completely.
 	round uint64
 }
 
 // update records the progress of a send. The cut and the clock limit never decrease.
-func (r *reporter) update(s sent) {
+func (r *reporter) update(s sendProgress) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if s.last != r.sent.last {
+	if s.last != r.progress.last {
 		select {
 		case r.wake <- struct{}{}:
 		default:
 		}
 	}
-	s.cut = max(s.cut, r.sent.cut)
-	s.until = max(s.until, r.sent.until)
-	r.sent = s
+	s.cut = max(s.cut, r.progress.cut)
+	s.clockLimit = max(s.clockLimit, r.progress.clockLimit)
+	r.progress = s
 }
 
-func (r *reporter) current() sent {
+func (r *reporter) current() sendProgress {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.sent
+	return r.progress
 }
 
-// run reports until ctx ends, or the standby refuses. It calls finish if a take-over has given up the archive.
-func (r *reporter) run(ctx context.Context, to *Target, finish func()) error {
+// run reports until ctx ends, or the standby refuses. It calls onFinishRequest if a take-over has asked the follower to
+// finish without the archive.
+func (r *reporter) run(ctx context.Context, target *Target, onFinishRequest func()) error {
 	for {
 		s := r.current()
 		lag := unknownLag
 		if s.last != nil {
 			lag = max(0, time.Since(s.last.Time()))
 		}
-		finishing, err := to.hold(ctx, s.until, lag, &flotillav1.StandbyReport{Source: r.source, Cut: s.cut, WrittenRound: s.round})
+		finishing, err := target.hold(ctx, s.clockLimit, lag, &flotillav1.StandbyReport{Source: r.source, Cut: s.cut, WrittenRound: s.round})
 		if IsLasting(err) {
 			return err
 		}
 		if finishing {
-			finish()
+			onFinishRequest()
 		}
 		select {
 		case <-ctx.Done():

@@ -38,19 +38,19 @@ type Rebuilt struct {
 }
 
 // Rebuild reconstructs a cluster's data as of a plan's cut. dir is for temporary files, about as large as the data.
-func Rebuild(ctx context.Context, from *repository.Repository, name string, p *Plan, dir string, progress Progress) (*Rebuilt, error) {
+func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *Plan, dir string, progress Progress) (*Rebuilt, error) {
 	c, err := rebuild.Open(dir, p.Cut)
 	if err != nil {
 		return nil, err
 	}
-	b := &builder{from: from, to: c, read: meter{progress: progress, parts: 1}}
-	b.read.measure(p.Bytes)
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(groupsAtOnce)
+	b := &builder{repo: repo, cluster: c, bytesRead: meter{progress: progress, parts: 1}}
+	b.bytesRead.measure(p.Bytes)
+	tasks, ctx := errgroup.WithContext(ctx)
+	tasks.SetLimit(groupsAtOnce)
 	for i := range p.groups {
-		all.Go(func() error { return b.group(ctx, &p.groups[i]) })
+		tasks.Go(func() error { return b.installGroup(ctx, &p.groups[i]) })
 	}
-	err = all.Wait()
+	err = tasks.Wait()
 	if err == nil {
 		err = c.Settle(p.Shards)
 	}
@@ -66,78 +66,78 @@ func Rebuild(ctx context.Context, from *repository.Repository, name string, p *P
 
 // RaiseRevisions makes virtual etcds start the given number of revisions above store.RestoreBase for the current time.
 // It must be called before any other method.
-func (b *Rebuilt) RaiseRevisions(by int64) {
-	b.cluster.RaiseRevisionsAt(time.Now().UnixMilli(), by)
+func (b *Rebuilt) RaiseRevisions(increment int64) {
+	b.cluster.RaiseRevisionsAt(time.Now().UnixMilli(), increment)
 }
 
 // Close frees what Rebuild has stored. The directory can then be deleted.
 func (b *Rebuilt) Close() error { return b.cluster.Close() }
 
 // Count counts the keys and bytes in the backup.
-func (b *Rebuilt) Count(ctx context.Context, progress Progress) (all Contents, err error) {
-	read := meter{progress: progress, parts: b.Shards}
+func (b *Rebuilt) Count(ctx context.Context, progress Progress) (contents Contents, err error) {
+	bytesRead := meter{progress: progress, parts: b.Shards}
 	for shard := range b.Shards {
-		before := all.Bytes
+		bytesBefore := contents.Bytes
 		for _, page := range []bool{true, false} {
 			err := b.cluster.Records(shardmap.ShardID(shard), 0, page, func(r rebuild.Record) error {
-				all.add(r, page)
-				read.add(len(r.Name) + len(r.Value))
+				contents.add(r, page)
+				bytesRead.add(len(r.Name) + len(r.Value))
 				return ctx.Err()
 			})
 			if err != nil {
-				return all, err
+				return contents, err
 			}
 		}
-		read.measure(all.Bytes - before)
+		bytesRead.measure(contents.Bytes - bytesBefore)
 	}
-	return all, nil
+	return contents, nil
 }
 
 // builder installs the groups of a backup.
 type builder struct {
-	from *repository.Repository
-	to   *rebuild.Cluster
-	read meter
+	repo      *repository.Repository
+	cluster   *rebuild.Cluster
+	bytesRead meter
 }
 
 // begin gives a group the state from which its log continues.
 func (b *builder) begin(ctx context.Context, g *Group) error {
 	if g.State.Bytes == 0 {
-		return b.to.Found(raft.GroupID(g.ID))
+		return b.cluster.Found(raft.GroupID(g.ID))
 	}
-	if err := b.state(ctx, g); err != nil {
+	if err := b.installState(ctx, g); err != nil {
 		return fmt.Errorf("state of group %d: %w", g.ID, err)
 	}
 	return nil
 }
 
-func (b *builder) group(ctx context.Context, g *Group) error {
+func (b *builder) installGroup(ctx context.Context, g *Group) error {
 	id := raft.GroupID(g.ID)
 	if err := b.begin(ctx, g); err != nil {
 		return err
 	}
 	for _, part := range g.Log {
-		if passed, err := b.log(ctx, part, id); passed || err != nil {
+		if passedCut, err := b.applyLog(ctx, part, id); passedCut || err != nil {
 			return err
 		}
 	}
 	if g.Ended {
-		return b.to.End(id)
+		return b.cluster.End(id)
 	}
 	return fmt.Errorf("the log of group %d ends before the time to go back to", id)
 }
 
-func (b *builder) state(ctx context.Context, g *Group) error {
+func (b *builder) installState(ctx context.Context, g *Group) error {
 	membership, err := raft.DecodeMembership(g.Membership)
 	if err != nil {
 		return err
 	}
-	stream := b.from.Read(ctx, g.State)
+	stream := b.repo.Read(ctx, g.State)
 	defer stream.Close()
-	state := io.TeeReader(stream, &b.read)
+	state := io.TeeReader(stream, &b.bytesRead)
 	piece := make([]byte, pieceBytes)
 	mark := raft.SnapshotMark{Index: raft.Index(g.Index), Term: raft.Term(g.Term), Membership: membership}
-	return b.to.Install(raft.GroupID(g.ID), mark, func() ([]byte, error) {
+	return b.cluster.Install(raft.GroupID(g.ID), mark, func() ([]byte, error) {
 		n, err := io.ReadFull(state, piece)
 		if n > 0 && errors.Is(err, io.ErrUnexpectedEOF) {
 			err = nil
@@ -146,11 +146,11 @@ func (b *builder) state(ctx context.Context, g *Group) error {
 	})
 }
 
-// log applies a part of a group's log. It returns true if that reaches the cut.
-func (b *builder) log(ctx context.Context, part repository.Stream, id raft.GroupID) (passed bool, err error) {
-	stream := b.from.Read(ctx, part)
+// applyLog applies a part of a group's log. It returns true if that reaches the cut.
+func (b *builder) applyLog(ctx context.Context, part repository.Stream, id raft.GroupID) (passedCut bool, err error) {
+	stream := b.repo.Read(ctx, part)
 	defer stream.Close()
-	entries := bufio.NewReader(io.TeeReader(stream, &b.read))
+	entries := bufio.NewReader(io.TeeReader(stream, &b.bytesRead))
 	for {
 		next, err := readEntries(entries)
 		if err != nil {
@@ -159,17 +159,17 @@ func (b *builder) log(ctx context.Context, part repository.Stream, id raft.Group
 		if len(next) == 0 {
 			return false, nil
 		}
-		if passed, err := b.to.Apply(id, next); passed || err != nil {
-			return passed, err
+		if passedCut, err := b.cluster.Apply(id, next); passedCut || err != nil {
+			return passedCut, err
 		}
 	}
 }
 
 // readEntries reads up to entriesAtOnce entries. It returns none at the end of the log.
-func readEntries(from *bufio.Reader) (entries []raft.Entry, err error) {
+func readEntries(in *bufio.Reader) (entries []raft.Entry, err error) {
 	for len(entries) < entriesAtOnce {
 		e := new(flotillav1.LogEntry)
-		err := protodelim.UnmarshalOptions{MaxSize: entryBytesMax}.UnmarshalFrom(from, e)
+		err := protodelim.UnmarshalOptions{MaxSize: entryBytesMax}.UnmarshalFrom(in, e)
 		if errors.Is(err, io.EOF) {
 			break
 		}

@@ -10,24 +10,25 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// From level 5 on, the group of shard 0 decides whether a restore is completed or abandoned. Both commands go to that
-// group first, and it accepts only the earlier one.
+// From feature level 5 on, the group of shard 0 decides whether a restore is completed or abandoned. Both commands go
+// to that group first, and it accepts only the one that arrives first.
 
 // restoreRound makes a group say in its response whether it has the complete backup. Restores have no other rounds.
 const restoreRound = 1
 
-// markRestored tells the groups with shards that the restore is complete. It fails if Abandon was earlier.
+// markRestored tells the groups with shards that the restore is complete. It fails if Abandon has reached the deciding
+// group first.
 func (l *loader) markRestored(ctx context.Context, m *shardmap.Map) error {
 	if m.Level < protocol.Level5 {
 		return nil
 	}
 	marked := make(map[raft.GroupID]bool)
-	for _, at := range m.Shards {
-		if marked[at.Group] {
+	for _, assignment := range m.Shards {
+		if marked[assignment.Group] {
 			continue
 		}
-		marked[at.Group] = true
-		a, err := l.step(ctx, at.Group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: restoreRound})
+		marked[assignment.Group] = true
+		a, err := l.step(ctx, assignment.Group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: restoreRound})
 		if err != nil {
 			return err
 		}
@@ -45,14 +46,14 @@ func (l *loader) decideAbandon(ctx context.Context, m *shardmap.Map) (restored b
 		return l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	}
 	decider := m.Shards[0].Group
-	checked, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
+	checkResponse, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
 	if err != nil && !errors.Is(err, errRefused) {
 		return false, err
 	}
-	closure := checked.GetClosure()
-	decides := closure != nil && closure.GetName() == l.backup && closure.GetReason() == flotillav1.Closure_RESTORE
+	closure := checkResponse.GetClosure()
+	isDeciderClosed := closure != nil && closure.GetName() == l.backup && closure.GetReason() == flotillav1.Closure_RESTORE
 	restored, checkErr := l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
-	if restored || !decides || checkErr != nil && !errors.Is(checkErr, errRefused) {
+	if restored || !isDeciderClosed || checkErr != nil && !errors.Is(checkErr, errRefused) {
 		return restored, checkErr
 	}
 	a, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_CLEARED, Round: restoreRound})

@@ -28,14 +28,14 @@ func newSliceScheduler(groups []raft.GroupID) *sliceScheduler {
 // order returns all slices, interleaved so that neighbors belong to different groups where possible.
 func (t *sliceScheduler) order() []int {
 	order := make([]int, len(t.groups))
-	place := make([]int, len(t.groups))
-	before := make(map[raft.GroupID]int)
+	positionInGroup := make([]int, len(t.groups))
+	slicesSeen := make(map[raft.GroupID]int)
 	for i, id := range t.groups {
 		order[i] = i
-		place[i] = before[id]
-		before[id]++
+		positionInGroup[i] = slicesSeen[id]
+		slicesSeen[id]++
 	}
-	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(place[a], place[b]) })
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(positionInGroup[a], positionInGroup[b]) })
 	return order
 }
 

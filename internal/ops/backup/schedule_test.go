@@ -12,31 +12,31 @@ import (
 // TestGroupsTakeTurns checks that the slices of one group are written in order, and those of different groups
 // concurrently.
 func TestGroupsTakeTurns(t *testing.T) {
-	turns := newSliceScheduler([]raft.GroupID{2, 2, 2, 3, 3, 4})
-	if got, want := turns.order(), []int{0, 3, 5, 1, 4, 2}; !slices.Equal(got, want) {
+	scheduler := newSliceScheduler([]raft.GroupID{2, 2, 2, 3, 3, 4})
+	if got, want := scheduler.order(), []int{0, 3, 5, 1, 4, 2}; !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	end, err := turns.acquire(ctx, 0)
+	end, err := scheduler.acquire(ctx, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if endOther, err := turns.acquire(ctx, 3); err != nil {
+	if endOther, err := scheduler.acquire(ctx, 3); err != nil {
 		t.Errorf("another group has to wait: %v", err)
 	} else {
 		endOther()
 	}
-	waited := make(chan error)
+	result := make(chan error)
 	go func() {
-		_, err := turns.acquire(ctx, 1)
-		waited <- err
+		_, err := scheduler.acquire(ctx, 1)
+		result <- err
 	}()
 	cancel()
-	if err := <-waited; !errors.Is(err, context.Canceled) {
+	if err := <-result; !errors.Is(err, context.Canceled) {
 		t.Errorf("two slices of a group are written at the same time (%v)", err)
 	}
 	end()
-	if _, err := turns.acquire(t.Context(), 1); err != nil {
+	if _, err := scheduler.acquire(t.Context(), 1); err != nil {
 		t.Error(err)
 	}
 }

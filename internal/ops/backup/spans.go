@@ -13,9 +13,9 @@ type Restorable struct{ From, To int64 }
 
 // Spans returns the restorable intervals of a cluster in ascending order. The records must be sorted by cut.
 func Spans(records []*Record) (spans []Restorable) {
-	for i, from := range starts(records) {
-		if from <= records[i].Cut {
-			spans = append(spans, Restorable{from, records[i].Cut})
+	for i, start := range starts(records) {
+		if start <= records[i].Cut {
+			spans = append(spans, Restorable{start, records[i].Cut})
 		}
 	}
 	slices.SortFunc(spans, func(a, b Restorable) int { return cmp.Compare(a.From, b.From) })
@@ -30,26 +30,27 @@ func Spans(records []*Record) (spans []Restorable) {
 	return merged
 }
 
+// never stands for a moment that does not come.
 const never = math.MaxInt64
 
 // starts returns, for each record, the start of the restorable interval that ends at its cut. From that moment on,
 // every group has a state and a log without gaps.
 func starts(records []*Record) []int64 {
-	all := make([]int64, len(records))
+	result := make([]int64, len(records))
 	logs := make(map[uint64]*groupLog)
 	for i, r := range records {
-		all[i] = math.MinInt64
+		result[i] = math.MinInt64
 		for id, log := range logs {
-			if _, there := r.group(id); there {
+			if _, ok := r.group(id); ok {
 				continue
 			}
-			until := log.record
+			recordIndex := log.record
 			if !log.over {
 				// The group has disappeared without the end of its log, so the time until the next record cannot be
 				// restored.
-				until++
+				recordIndex++
 			}
-			all[i] = max(all[i], records[until].Cut)
+			result[i] = max(result[i], records[recordIndex].Cut)
 		}
 		for _, g := range r.Groups {
 			if logs[g.ID] == nil {
@@ -57,17 +58,17 @@ func starts(records []*Record) []int64 {
 			}
 			logs[g.ID].record = i
 			logs[g.ID].over = g.Over
-			all[i] = max(all[i], logs[g.ID].add(&g, r.Cut))
+			result[i] = max(result[i], logs[g.ID].add(&g, r.Cut))
 		}
 	}
-	return all
+	return result
 }
 
 // groupLog tracks which parts of a group's log the records contain.
 type groupLog struct {
 	// record is the index of the last record that contains the group.
 	record int
-	// over is Group.Over of that record.
+	// over is true if, according to that record, the group had been removed before the cut was chosen.
 	over bool
 	// parts are disjoint, with gaps between them.
 	parts []logPart
@@ -81,7 +82,7 @@ type logPart struct {
 	start int64
 }
 
-// add merges a record's log into parts, and returns the start of the resulting part.
+// add merges a record's log into l.parts, and returns the start of the resulting part.
 func (l *groupLog) add(g *Group, cut int64) int64 {
 	p := logPart{g.After, g.Last, never}
 	if g.State.Bytes > 0 && g.Index >= g.After {
@@ -91,11 +92,11 @@ func (l *groupLog) add(g *Group, cut int64) int64 {
 		p.start = math.MinInt64
 	}
 	l.parts = slices.DeleteFunc(l.parts, func(o logPart) bool {
-		joins := o.after <= p.last && p.after <= o.last
-		if joins {
+		overlaps := o.after <= p.last && p.after <= o.last
+		if overlaps {
 			p = logPart{min(p.after, o.after), max(p.last, o.last), min(p.start, o.start)}
 		}
-		return joins
+		return overlaps
 	})
 	l.parts = append(l.parts, p)
 	return p.start

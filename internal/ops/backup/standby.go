@@ -29,23 +29,24 @@ const unsentNamesMax = 1 << 20
 // standby keeps a Target equal to a Mirror. It works on slices: sets of shards on both sides that cover the same keys.
 type standby struct {
 	*Target
-	mirror *Mirror
-	slices int
+	mirror     *Mirror
+	sliceCount int
 
-	// names holds the names of changed records that have not been sent, by shard of the mirror.
-	names map[shardmap.ShardID]map[string]struct{}
+	// unsentNames holds the names of changed records that have not been sent, by shard of the mirror.
+	unsentNames map[shardmap.ShardID]map[string]struct{}
 	// dirty is the set of slices that may differ in unknown records, and must be compared in full.
 	dirty map[int]bool
 	// time is the mirror's time at the last call of Changes.
 	time int64
-	// passed is a time that the cluster's clock may have reached, even though the mirror was rolled back to before it.
-	passed int64
+	// clockReached is a time that the cluster's clock may have reached, even though the mirror was rolled back to
+	// before it.
+	clockReached int64
 
 	// comparing is the comparison in progress, or nil.
 	comparing *comparison
-	// next is the next slice to compare, and nextAt is when.
-	next   int
-	nextAt time.Time
+	// nextSlice is the next slice to compare, and nextAt is when that comparison is due.
+	nextSlice int
+	nextAt    time.Time
 
 	// settled is true once the mirror has resolved its transactions. It then accepts no more records.
 	settled bool
@@ -65,34 +66,36 @@ type comparison struct {
 }
 
 func newStandby(t *Target, m *Mirror) *standby {
-	s := &standby{Target: t, mirror: m, slices: min(t.total, m.Last.Shards), dirty: make(map[int]bool)}
-	s.names = make(map[shardmap.ShardID]map[string]struct{})
-	for i := range s.slices {
+	s := &standby{Target: t, mirror: m, sliceCount: min(t.shardCount, m.Last.Shards), dirty: make(map[int]bool)}
+	s.unsentNames = make(map[shardmap.ShardID]map[string]struct{})
+	for i := range s.sliceCount {
 		s.dirty[i] = true
 	}
 	return s
 }
 
-func (s *standby) sliceOf(from shardmap.ShardID) int {
-	return int(from) / (s.mirror.Last.Shards / s.slices)
+func (s *standby) sliceOf(sourceShard shardmap.ShardID) int {
+	return int(sourceShard) / (s.mirror.Last.Shards / s.sliceCount)
 }
 
-func (s *standby) fromShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, s.mirror.Last.Shards, s.total)
+func (s *standby) sourceShards(i int) []shardmap.ShardID {
+	return shardsOfSlice(i, s.mirror.Last.Shards, s.shardCount)
 }
-func (s *standby) toShards(i int) []shardmap.ShardID {
-	return shardsOfSlice(i, s.total, s.mirror.Last.Shards)
+func (s *standby) targetShards(i int) []shardmap.ShardID {
+	return shardsOfSlice(i, s.shardCount, s.mirror.Last.Shards)
 }
 
-// expired returns the time up to which keys count as expired. A key that expires later must be copied, because a write
-// may still renew it. The cluster's clock is held well before this time.
-func (s *standby) expired() int64 { return max(s.time-ClockMargin.Milliseconds()/2, s.passed) }
+// expiryCutoff returns the time up to which keys count as expired. A key that expires later must be copied, because a
+// write may still renew it. The cluster's clock is held well before this time.
+func (s *standby) expiryCutoff() int64 {
+	return max(s.time-ClockMargin.Milliseconds()/2, s.clockReached)
+}
 
-// notePassed sets s.passed to the latest time that any group's clock may reach, and at least to until. Keys that expire
-// by then are no longer copied, so the mirror must be settled before it is sent.
-func (s *standby) notePassed(ctx context.Context, until int64) error {
-	s.passed = until
-	for _, g := range s.closed.Groups {
+// updateClockReached sets s.clockReached to the latest time that any group's clock may reach, and at least to
+// clockLimit. Keys that expire by then are no longer copied, so the mirror must be settled before it is sent.
+func (s *standby) updateClockReached(ctx context.Context, clockLimit int64) error {
+	s.clockReached = clockLimit
+	for _, g := range s.closedMap.Groups {
 		if g.ID == raft.ConfigGroup {
 			continue
 		}
@@ -100,16 +103,16 @@ func (s *standby) notePassed(ctx context.Context, until int64) error {
 		if err != nil {
 			return err
 		}
-		s.passed = max(s.passed, a.GetClosure().GetUntil())
+		s.clockReached = max(s.clockReached, a.GetClosure().GetUntil())
 	}
 	return nil
 }
 
-// collect moves the mirror's changes into s.names and s.dirty.
+// collect moves the mirror's changes into s.unsentNames and s.dirty.
 func (s *standby) collect() error {
 	changes, err := s.mirror.Changes(s.mirror.Last.Shards)
 	if err != nil {
-		return broken(err)
+		return asGap(err)
 	}
 	s.time = changes.Time
 	for shard := range changes.Whole {
@@ -119,24 +122,24 @@ func (s *standby) collect() error {
 	return nil
 }
 
-// addNames adds the names of changed records. If more than limit earlier names are still unsent, it drops those and
-// marks their slices as dirty.
+// addNames adds the names of changed records. If the number of earlier names that are still unsent exceeds the limit,
+// it drops those and marks their slices as dirty.
 func (s *standby) addNames(changed map[shardmap.ShardID]map[string]struct{}, limit int) {
 	unsent := 0
-	for _, names := range s.names {
+	for _, names := range s.unsentNames {
 		unsent += len(names)
 	}
 	if unsent > limit {
-		for shard := range s.names {
+		for shard := range s.unsentNames {
 			s.dirty[s.sliceOf(shard)] = true
 		}
-		clear(s.names)
+		clear(s.unsentNames)
 	}
 	for shard, names := range changed {
-		if s.names[shard] == nil {
-			s.names[shard] = names
+		if s.unsentNames[shard] == nil {
+			s.unsentNames[shard] = names
 		} else {
-			maps.Copy(s.names[shard], names)
+			maps.Copy(s.unsentNames[shard], names)
 		}
 	}
 }
@@ -148,32 +151,32 @@ func (s *standby) send(ctx context.Context, progress Progress) error {
 		if err := s.reload(ctx, slices.Sorted(maps.Keys(s.dirty)), progress); err != nil {
 			return err
 		}
-		maps.DeleteFunc(s.names, func(shard shardmap.ShardID, _ map[string]struct{}) bool {
+		maps.DeleteFunc(s.unsentNames, func(shard shardmap.ShardID, _ map[string]struct{}) bool {
 			return s.dirty[s.sliceOf(shard)]
 		})
 		clear(s.dirty)
 	}
-	isSent := func(shard shardmap.ShardID, _ map[string]struct{}) bool {
+	shouldSend := func(shard shardmap.ShardID, _ map[string]struct{}) bool {
 		return s.comparing == nil || s.comparing.slice != s.sliceOf(shard)
 	}
 	w := s.Writer(ctx)
 	var err error
-	for shard, names := range s.names {
-		if err == nil && isSent(shard, names) {
+	for shard, names := range s.unsentNames {
+		if err == nil && shouldSend(shard, names) {
 			err = s.sendNames(w, shard, names)
 		}
 	}
 	if err := closeWriter(w, err); err != nil {
 		return err
 	}
-	maps.DeleteFunc(s.names, isSent)
+	maps.DeleteFunc(s.unsentNames, shouldSend)
 	return nil
 }
 
 // closeWriter closes w. It prefers the writer's error to err, which may only be a consequence of it.
 func closeWriter(w *Writer, err error) error {
-	if failed := w.Close(); failed != nil {
-		return failed
+	if closeErr := w.Close(); closeErr != nil {
+		return closeErr
 	}
 	return err
 }
@@ -182,15 +185,15 @@ func closeWriter(w *Writer, err error) error {
 func (s *standby) sendNames(w *Writer, shard shardmap.ShardID, names map[string]struct{}) error {
 	view, err := s.mirror.View(shard)
 	if err != nil {
-		return broken(err)
+		return asGap(err)
 	}
 	defer view.Close()
 	for name := range names {
-		r, there, err := view.Get([]byte(name))
+		r, found, err := view.Get([]byte(name))
 		switch {
 		case err != nil:
-			return broken(err)
-		case there:
+			return asGap(err)
+		case found:
 			err = w.Put(r)
 		default:
 			err = w.Delete([]byte(name))
@@ -203,24 +206,24 @@ func (s *standby) sendNames(w *Writer, shard shardmap.ShardID, names map[string]
 }
 
 // reload compares the given slices with the mirror. It rewrites and verifies those that differ.
-func (s *standby) reload(ctx context.Context, some []int, progress Progress) error {
-	some, err := s.differing(ctx, some)
-	if err != nil || len(some) == 0 {
+func (s *standby) reload(ctx context.Context, sliceIDs []int, progress Progress) error {
+	sliceIDs, err := s.differing(ctx, sliceIDs)
+	if err != nil || len(sliceIDs) == 0 {
 		return err
 	}
 	var shards []shardmap.ShardID
-	for _, i := range some {
-		shards = append(shards, s.toShards(i)...)
+	for _, i := range sliceIDs {
+		shards = append(shards, s.targetShards(i)...)
 	}
 	if err := s.clear(ctx, shards); err != nil {
 		return err
 	}
 	w := s.Writer(ctx)
-	written := meter{progress: progress, parts: len(some)}
-	err = s.eachSlice(ctx, some, func(ctx context.Context, _ int, views []*rebuild.View) error {
+	written := meter{progress: progress, parts: len(sliceIDs)}
+	err = s.eachSlice(ctx, sliceIDs, func(ctx context.Context, _ int, views []*rebuild.View) error {
 		bytes := 0
 		defer func() { written.measure(int64(bytes)) }()
-		return eachRecord(ctx, views, s.expired(), func(r rebuild.Record) error {
+		return eachRecord(ctx, views, s.expiryCutoff(), func(r rebuild.Record) error {
 			bytes += len(r.Name) + len(r.Value)
 			written.add(len(r.Name) + len(r.Value))
 			return w.Put(r)
@@ -229,36 +232,36 @@ func (s *standby) reload(ctx context.Context, some []int, progress Progress) err
 	if err := closeWriter(w, err); err != nil {
 		return err
 	}
-	if some, err = s.differing(ctx, some); err == nil && len(some) > 0 {
-		err = fmt.Errorf("what was stored in shard %d differs from the archive", s.toShards(some[0])[0])
+	if sliceIDs, err = s.differing(ctx, sliceIDs); err == nil && len(sliceIDs) > 0 {
+		err = fmt.Errorf("what was stored in shard %d differs from the archive", s.targetShards(sliceIDs[0])[0])
 	}
 	return err
 }
 
 // differing returns the subset of the given slices whose digests differ between the cluster and the mirror.
-func (s *standby) differing(ctx context.Context, some []int) (differ []int, err error) {
-	// mu guards differ.
+func (s *standby) differing(ctx context.Context, sliceIDs []int) (unequal []int, err error) {
+	// mu guards unequal.
 	var mu sync.Mutex
-	err = s.eachSlice(ctx, some, func(ctx context.Context, i int, views []*rebuild.View) error {
-		equal, err := s.isEqual(ctx, s.toShards(i), views, s.expired())
+	err = s.eachSlice(ctx, sliceIDs, func(ctx context.Context, i int, views []*rebuild.View) error {
+		equal, err := s.isEqual(ctx, s.targetShards(i), views, s.expiryCutoff())
 		mu.Lock()
 		defer mu.Unlock()
 		if !equal {
-			differ = append(differ, i)
+			unequal = append(unequal, i)
 		}
 		return err
 	})
-	slices.Sort(differ)
-	return differ, err
+	slices.Sort(unequal)
+	return unequal, err
 }
 
 // eachSlice calls do concurrently for the given slices, with the mirror's views of each.
-func (s *standby) eachSlice(ctx context.Context, some []int,
+func (s *standby) eachSlice(ctx context.Context, sliceIDs []int,
 	do func(context.Context, int, []*rebuild.View) error) error {
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(slicesAtOnce)
-	for _, i := range some {
-		all.Go(func() error {
+	tasks, ctx := errgroup.WithContext(ctx)
+	tasks.SetLimit(slicesAtOnce)
+	for _, i := range sliceIDs {
+		tasks.Go(func() error {
 			views, err := s.views(i)
 			if err != nil {
 				return err
@@ -267,16 +270,16 @@ func (s *standby) eachSlice(ctx context.Context, some []int,
 			return do(ctx, i, views)
 		})
 	}
-	return all.Wait()
+	return tasks.Wait()
 }
 
 // views returns a view of each of the mirror's shards in a slice.
 func (s *standby) views(i int) (views []*rebuild.View, err error) {
-	for _, shard := range s.fromShards(i) {
+	for _, shard := range s.sourceShards(i) {
 		v, err := s.mirror.View(shard)
 		if err != nil {
 			closeViews(views)
-			return nil, broken(err)
+			return nil, asGap(err)
 		}
 		views = append(views, v)
 	}
@@ -289,11 +292,11 @@ func closeViews(views []*rebuild.View) {
 	}
 }
 
-// eachRecord visits all pages and keys that have not expired by a time.
-func eachRecord(ctx context.Context, views []*rebuild.View, time int64, visit func(rebuild.Record) error) error {
+// eachRecord visits all pages and keys that have not expired by expiryCutoff.
+func eachRecord(ctx context.Context, views []*rebuild.View, expiryCutoff int64, visit func(rebuild.Record) error) error {
 	for _, v := range views {
 		for _, pages := range [2]bool{true, false} {
-			err := v.Records(time, pages, func(r rebuild.Record) error {
+			err := v.Records(expiryCutoff, pages, func(r rebuild.Record) error {
 				if err := ctx.Err(); err != nil {
 					return err
 				}
@@ -309,21 +312,21 @@ func eachRecord(ctx context.Context, views []*rebuild.View, time int64, visit fu
 
 // isEqual reports whether the cluster's shards match the views, ignoring keys that expire by the given time.
 func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views []*rebuild.View,
-	time int64) (bool, error) {
+	expiryCutoff int64) (bool, error) {
 	want := make(map[shardmap.ShardID]rebuild.Sum)
-	err := eachRecord(ctx, views, time, func(r rebuild.Record) error {
-		to := shardmap.Shard(r.Name, t.total)
-		sum := want[to]
+	err := eachRecord(ctx, views, expiryCutoff, func(r rebuild.Record) error {
+		shard := shardmap.Shard(r.Name, t.shardCount)
+		sum := want[shard]
 		r.AddTo(&sum)
-		want[to] = sum
+		want[shard] = sum
 		return nil
 	})
 	for _, shard := range shards {
-		var has rebuild.Sum
+		var got rebuild.Sum
 		if err == nil {
-			has, err = t.sum(ctx, shard, time)
+			got, err = t.sum(ctx, shard, expiryCutoff)
 		}
-		if err != nil || has != want[shard] {
+		if err != nil || got != want[shard] {
 			return false, err
 		}
 	}
@@ -340,26 +343,26 @@ func (s *standby) compare(ctx context.Context) (shard shardmap.ShardID, differs 
 			return 0, false
 		}
 		s.endComparison()
-		return s.toShards(c.slice)[0], s.dirty[c.slice]
+		return s.targetShards(c.slice)[0], s.dirty[c.slice]
 	}
 	if time.Now().Before(s.nextAt) {
 		return 0, false
 	}
-	views, err := s.views(s.next)
+	views, err := s.views(s.nextSlice)
 	if err != nil {
 		// The next send fails too, and reports the error.
 		return 0, false
 	}
 	ctx, stop := context.WithCancel(ctx)
-	c := &comparison{slice: s.next, began: time.Now(), stop: stop, done: make(chan struct{})}
+	c := &comparison{slice: s.nextSlice, began: time.Now(), stop: stop, done: make(chan struct{})}
 	s.comparing = c
-	s.next = (s.next + 1) % s.slices
-	shards := s.toShards(c.slice)
-	expired := s.expired()
+	s.nextSlice = (s.nextSlice + 1) % s.sliceCount
+	shards := s.targetShards(c.slice)
+	expiryCutoff := s.expiryCutoff()
 	go func() {
 		defer close(c.done)
 		defer closeViews(views)
-		c.equal, c.err = s.isEqual(ctx, shards, views, expired)
+		c.equal, c.err = s.isEqual(ctx, shards, views, expiryCutoff)
 	}()
 	return 0, false
 }
@@ -381,20 +384,20 @@ func (s *standby) endComparison() {
 // raiseVersions raises the cluster's versions above any that clients may know from the primary. Because it writes to
 // every shard, it also fences off earlier followers.
 func (s *standby) raiseVersions(ctx context.Context) error {
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(changesAtOnce)
+	loads, ctx := errgroup.WithContext(ctx)
+	loads.SetLimit(changesAtOnce)
 	round := s.round.next()
-	for i := range s.slices {
-		last := uint64(0)
-		for _, shard := range s.fromShards(i) {
-			last = max(last, s.mirror.Version(shard))
+	for i := range s.sliceCount {
+		highestVersion := uint64(0)
+		for _, shard := range s.sourceShards(i) {
+			highestVersion = max(highestVersion, s.mirror.Version(shard))
 		}
-		for _, shard := range s.toShards(i) {
-			q := &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: last + laterVersions}
-			all.Go(func() error { return s.load(ctx, shard, q) })
+		for _, shard := range s.targetShards(i) {
+			q := &flotillav1.LoadRequest{Changes: true, Round: round, VersionsAfter: highestVersion + versionMargin}
+			loads.Go(func() error { return s.load(ctx, shard, q) })
 		}
 	}
-	if err := all.Wait(); err != nil {
+	if err := loads.Wait(); err != nil {
 		return err
 	}
 	s.versionsRaised = time.Now()
@@ -409,8 +412,8 @@ func (s *standby) settle() error {
 		return nil
 	}
 	if err := s.mirror.Settle(s.mirror.Last.Shards); err != nil {
-		s.mirror.torn = true
-		return broken(fmt.Errorf("cannot end the transactions of record %s: %w", s.mirror.Last.Name, err))
+		s.mirror.isTorn = true
+		return asGap(fmt.Errorf("cannot end the transactions of record %s: %w", s.mirror.Last.Name, err))
 	}
 	s.settled = true
 	return nil

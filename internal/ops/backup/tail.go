@@ -22,50 +22,50 @@ const listAllEvery = time.Hour
 
 // tail finds the records that a cluster adds to a location. It usually lists only the names after the last record.
 type tail struct {
-	from    *repository.Repository
+	repo    *repository.Repository
 	cluster string
 	seen    map[string]bool
-	// after is the name of the last record that starts with logPrefix.
-	after string
-	// heard is when tail last found a record or listed all names.
-	heard time.Time
-	// listed is when tail last listed all names.
-	listed time.Time
+	// lastLogName is the name of the last record that starts with logPrefix.
+	lastLogName string
+	// activeAt is when tail last found a record or listed all names.
+	activeAt time.Time
+	// listedAt is when tail last listed all names.
+	listedAt time.Time
 }
 
 // newTail returns a tail that treats the given names as already seen.
-func newTail(from *repository.Repository, cluster string, names []string) *tail {
-	t := &tail{from: from, cluster: cluster, seen: make(map[string]bool), after: logPrefix}
-	t.heard = time.Now()
-	t.listed = time.Now()
+func newTail(repo *repository.Repository, cluster string, names []string) *tail {
+	t := &tail{repo: repo, cluster: cluster, seen: make(map[string]bool), lastLogName: logPrefix}
+	t.activeAt = time.Now()
+	t.listedAt = time.Now()
 	for _, name := range names {
 		t.seen[name] = true
 		if strings.HasPrefix(name, logPrefix) {
-			t.after = max(t.after, name)
+			t.lastLogName = max(t.lastLogName, name)
 		}
 	}
 	return t
 }
 
-// next returns new records, sorted by cut. If all is true, it lists all names, and so misses no record.
-func (t *tail) next(ctx context.Context, all bool) ([]*Record, error) {
-	after := t.after
-	all = all || time.Since(t.heard) > listAllAfter || time.Since(t.listed) > listAllEvery
-	if all {
+// next returns new records, sorted by cut. If listAll is true, it lists all names, and so misses no record.
+func (t *tail) next(ctx context.Context, listAll bool) ([]*Record, error) {
+	after := t.lastLogName
+	listAll = listAll || time.Since(t.activeAt) > listAllAfter || time.Since(t.listedAt) > listAllEvery
+	if listAll {
 		after = ""
 	}
-	names, err := t.from.NamesAfter(ctx, after)
+	names, err := t.repo.NamesAfter(ctx, after)
 	if err != nil {
 		return nil, err
 	}
-	fresh := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return t.seen[name] })
-	records, _, err := loadRecords(ctx, t.from, fresh, nil)
+	newNames := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return t.seen[name] })
+	records, _, err := loadRecords(ctx, t.repo, newNames, nil)
 	if err != nil {
 		return nil, err
 	}
-	if all {
+	if listAll {
 		clear(t.seen)
-		t.listed = time.Now()
+		t.listedAt = time.Now()
 	}
 	for _, name := range names {
 		t.seen[name] = true
@@ -74,11 +74,11 @@ func (t *tail) next(ctx context.Context, all bool) ([]*Record, error) {
 	slices.SortStableFunc(records, func(a, b *Record) int { return cmp.Compare(a.Cut, b.Cut) })
 	for _, r := range records {
 		if strings.HasPrefix(r.Name, logPrefix) {
-			t.after = r.Name
+			t.lastLogName = r.Name
 		}
 	}
-	if all || len(records) > 0 {
-		t.heard = time.Now()
+	if listAll || len(records) > 0 {
+		t.activeAt = time.Now()
 	}
 	return records, nil
 }

@@ -94,7 +94,7 @@ func (e unreadError) Unwrap() error { return e.error }
 
 // takeOverFromArchive claims the location, and lets the standby apply the last records.
 func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, error) {
-	before, err := f.claim(ctx)
+	lastBeforeClaim, err := f.claim(ctx)
 	if err != nil {
 		return TakeOverResult{}, err
 	}
@@ -103,7 +103,7 @@ func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, err
 	if err := f.awaitOpening(ctx); err != nil {
 		return TakeOverResult{}, f.afterClaim(err)
 	}
-	return f.conclude(ctx, before)
+	return f.conclude(ctx, lastBeforeClaim)
 }
 
 // repeatTakeOver handles a cluster that is open. It may have taken over before, with or without the location.
@@ -119,32 +119,33 @@ func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 	if err != nil {
 		return TakeOverResult{}, err
 	}
-	if current.ID != f.own || current.Replaces == "" || current.TakenBack {
+	if current.ID != f.standbyID || current.Replaces == "" || current.TakenBack {
 		return TakeOverResult{}, errors.New("this cluster is no standby: name one with --server, or run flotilla follow first")
 	}
 	f.primary = current.Replaces
 	return f.conclude(ctx, nil)
 }
 
-// conclude checks a standby that has opened after a claim, and builds the result. It passes before to f.reached.
-func (f *Follower) conclude(ctx context.Context, before *Record) (r TakeOverResult, err error) {
+// conclude checks a standby that has opened after a claim, and builds the result. lastBeforeClaim is the last record
+// before the claim, or nil if that is unknown.
+func (f *Follower) conclude(ctx context.Context, lastBeforeClaim *Record) (r TakeOverResult, err error) {
 	complete, err := wasCompleted(ctx, f.Standby, f.primary)
 	if err == nil && !complete {
 		// A cluster that has stored records of its own is in use, and must not be marked as abandoned.
-		if _, err := lastRecord(ctx, f.From, f.own); errors.Is(err, errNoArchive) {
-			// Without this note, taking the location back needs --accept-loss.
+		if _, err := lastRecord(ctx, f.From, f.standbyID); errors.Is(err, errNoArchive) {
+			// The error is ignored. If the flag Abandoned is not stored, taking the location back needs --accept-loss.
 			_ = f.amendClaim(ctx, func(o *repository.Ownership) { o.Abandoned = true })
 		}
 		return r, fmt.Errorf("%w. %s is claimed for it. If the primary still exists, give the location back with "+
 			"flotilla backup create --take-over there. Otherwise restore its archive", errAbandoned, f.From)
 	}
 	if err == nil {
-		r.Last, err = f.reached(ctx, before)
+		r.Last, err = f.lastRecordReached(ctx, lastBeforeClaim)
 	}
 	if err != nil {
 		return r, f.afterClaim(err)
 	}
-	r.SawFreeze = before != nil && !f.takeOver.AcceptLoss
+	r.SawFreeze = lastBeforeClaim != nil && !f.takeOver.AcceptLoss
 	if r.Last != nil && r.Last.CannotFreeze && !r.Last.Frozen {
 		r.Warnings = append(r.Warnings, "the old primary's archive lacks the rights to freeze it. "+switchOffAdvice)
 	}
@@ -155,9 +156,10 @@ const switchOffAdvice = "Switch the old primary off, or both clusters take write
 
 var errAbandoned = errors.New("the standby was abandoned, so this cluster does not have the keys of the primary")
 
-// reached returns the last record that the standby is known to have. before is the last record before the claim, or nil
-// if it is unknown. It is preferred, because the archive may have saved another record after the follower finished.
-func (f *Follower) reached(ctx context.Context, before *Record) (*Record, error) {
+// lastRecordReached returns the last record that the standby is known to have. lastBeforeClaim is the last record
+// before the claim, or nil if it is unknown. It is preferred to the latest record, because the archive may have saved
+// another record after the follower finished.
+func (f *Follower) lastRecordReached(ctx context.Context, lastBeforeClaim *Record) (*Record, error) {
 	claim, err := f.From.Ownership(ctx)
 	switch {
 	case err != nil || claim.Unread:
@@ -166,11 +168,11 @@ func (f *Follower) reached(ctx context.Context, before *Record) (*Record, error)
 		return &Record{ClusterID: f.primary, Cut: claim.LostAfter}, nil
 	}
 	last, err := lastRecord(ctx, f.From, f.primary)
-	if err != nil || before == nil {
+	if err != nil || lastBeforeClaim == nil {
 		return last, err
 	}
-	before.Frozen = before.Frozen && last.Frozen
-	return before, nil
+	lastBeforeClaim.Frozen = lastBeforeClaim.Frozen && last.Frozen
+	return lastBeforeClaim, nil
 }
 
 // afterClaim adds advice to an error that occurred after the location was claimed.
@@ -220,7 +222,7 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 		if f.isClaimed(current) {
 			return nil, nil
 		}
-		claim := repository.Ownership{ID: f.own, Replaces: f.primary}
+		claim := repository.Ownership{ID: f.standbyID, Replaces: f.primary}
 		if !f.takeOver.AcceptLoss {
 			if current.ExportedTo != "" {
 				return nil, fmt.Errorf("the primary was exported to %s, which may have newer writes. "+
@@ -251,14 +253,14 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 //
 // Older records prove nothing, because the freeze may have been undone since. The first new record may also have been
 // started long ago, so awaitFreeze waits for the second. Separate backups do not count, because a Mirror may skip them.
-func awaitFreeze(ctx context.Context, from *repository.Repository, last *Record) (*Record, error) {
-	names, err := from.Names(ctx)
+func awaitFreeze(ctx context.Context, repo *repository.Repository, last *Record) (*Record, error) {
+	names, err := repo.Names(ctx)
 	if err != nil {
 		return nil, err
 	}
-	t := newTail(from, last.ClusterID, names)
-	why := "it has stored nothing. Start flotilla backup archive at the primary"
-	found := 0
+	t := newTail(repo, last.ClusterID, names)
+	reason := "it has stored nothing. Start flotilla backup archive at the primary"
+	newRecords := 0
 	for began := time.Now(); time.Since(began) < freezeTimeout; {
 		records, err := t.next(ctx, false)
 		if err != nil {
@@ -268,46 +270,46 @@ func awaitFreeze(ctx context.Context, from *repository.Repository, last *Record)
 			// Compare the cuts, because joining old records also produces a new name.
 			if r.Archived && r.Cut > last.Cut {
 				last = r
-				why = "it stores records too seldom. Run it with --every 1s"
-				found++
+				reason = "it stores records too seldom. Run it with --every 1s"
+				newRecords++
 			}
 		}
-		if found > 1 && last.Frozen {
+		if newRecords > 1 && last.Frozen {
 			return last, nil
-		} else if found > 0 && !last.Frozen {
-			why = "the primary still serves. Run flotilla freeze there"
+		} else if newRecords > 0 && !last.Frozen {
+			reason = "the primary still serves. Run flotilla freeze there"
 		}
 		if err := tick.Sleep(ctx, LookEvery); err != nil {
 			return nil, err
 		}
 	}
 	return nil, fmt.Errorf("%w after %v: %s, or use --accept-loss if the primary is lost",
-		ErrNotFrozen, freezeTimeout, why)
+		ErrNotFrozen, freezeTimeout, reason)
 }
 
 // awaitFollower waits until the standby is open, or no follower reports any more.
-func (f *Follower) awaitFollower(ctx context.Context) (open bool, err error) {
-	reported := int64(0)
-	heard := time.Now()
-	said := false
-	for began := heard; ; {
-		if !said && time.Since(began) > waitsAfter {
-			said = true
+func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
+	lastReport := int64(0)
+	heardAt := time.Now()
+	hasWarned := false
+	for began := heardAt; ; {
+		if !hasWarned && time.Since(began) > stallReportAfter {
+			hasWarned = true
 			f.Say("The take-over waits for the follower, which has not finished yet: see its output. " +
 				"If it fails and is restarted, stop it. If the archive has been lost meanwhile, run this command again")
 		}
-		closed, err := Closed(ctx, f.Standby)
-		if err != nil || closed.GetReason() != flotillav1.Closure_FOLLOW {
+		closure, err := Closed(ctx, f.Standby)
+		if err != nil || closure.GetReason() != flotillav1.Closure_FOLLOW {
 			return err == nil, err
 		}
-		if closed.GetReported() != reported {
+		if closure.GetReported() != lastReport {
 			if f.claimed && f.isTakenBack(ctx) {
 				return false, errTakenBack
 			}
-			reported = closed.GetReported()
-			heard = time.Now()
+			lastReport = closure.GetReported()
+			heardAt = time.Now()
 		}
-		if time.Since(heard) > followerDeadAfter {
+		if time.Since(heardAt) > followerDeadAfter {
 			return false, nil
 		}
 		if err := tick.Sleep(ctx, LookEvery); err != nil {
@@ -326,7 +328,7 @@ func (f *Follower) isTakenBack(ctx context.Context) bool {
 
 // awaitOpening waits for the follower to open the standby. If no follower reports, it runs one itself.
 func (f *Follower) awaitOpening(ctx context.Context) error {
-	if open, err := f.awaitFollower(ctx); open || err != nil {
+	if isOpen, err := f.awaitFollower(ctx); isOpen || err != nil {
 		return err
 	}
 	f.Say("No follower runs, so this command reads the archive. That takes about as long as a restore")
@@ -334,7 +336,7 @@ func (f *Follower) awaitOpening(ctx context.Context) error {
 	err := f.Run(ctx)
 	// Run clears f.primary if the standby has just opened.
 	f.primary = primary
-	if closed, failed := Closed(ctx, f.Standby); err != nil && failed == nil && closed == nil {
+	if closure, checkErr := Closed(ctx, f.Standby); err != nil && checkErr == nil && closure == nil {
 		// The follower was only slow, and has opened the standby.
 		return nil
 	}
@@ -343,15 +345,15 @@ func (f *Follower) awaitOpening(ctx context.Context) error {
 
 // lastRecord returns the latest record of a cluster, judging by names. It loads only a few records, and skips damaged
 // ones.
-func lastRecord(ctx context.Context, from *repository.Repository, cluster string) (last *Record, err error) {
-	names, err := from.Names(ctx)
+func lastRecord(ctx context.Context, repo *repository.Repository, cluster string) (last *Record, err error) {
+	names, err := repo.Names(ctx)
 	if err != nil {
 		return nil, err
 	}
-	logs, _ := slices.BinarySearch(names, logPrefix)
-	for _, kind := range [][]string{names[:logs], names[logs:]} {
-		for _, name := range slices.Backward(kind) {
-			records, _, err := loadRecords(ctx, from, []string{name}, func(string, error) {})
+	firstLog, _ := slices.BinarySearch(names, logPrefix)
+	for _, namesOfKind := range [][]string{names[:firstLog], names[firstLog:]} {
+		for _, name := range slices.Backward(namesOfKind) {
+			records, _, err := loadRecords(ctx, repo, []string{name}, func(string, error) {})
 			if err != nil {
 				return nil, err
 			}
@@ -367,7 +369,7 @@ func lastRecord(ctx context.Context, from *repository.Repository, cluster string
 		}
 	}
 	if last == nil {
-		return nil, fmt.Errorf("%s has %w of cluster %s", from, errNoArchive, cluster)
+		return nil, fmt.Errorf("%s has %w of cluster %s", repo, errNoArchive, cluster)
 	}
 	return last, nil
 }

@@ -33,16 +33,16 @@ const importBytes = 88 << 20
 // must not overlap.
 type Target struct {
 	*loader
-	// closed is a shard map with all groups that were closed.
-	closed *shardmap.Map
+	// closedMap is a shard map with all groups that were closed.
+	closedMap *shardmap.Map
 	// Complete is true if an earlier attempt called MarkComplete. Some groups may be open, and only Open remains to be
 	// called.
 	Complete bool
 }
 
 // CloseForImport closes an empty cluster, or continues with one that is already closed under this name. All clients may
-// read, but only those created with ImportRand may write. The clock is held at until (Unix ms), unless it is already
-// held at a later time.
+// read, but only those created with ImportRand may write. The clock is held at the time until (Unix ms), unless it is
+// already held at a later time.
 func CloseForImport(ctx context.Context, cluster Cluster, name string, until int64) (*Target, error) {
 	return closeTarget(ctx, cluster, name, flotillav1.Closure_IMPORT, until)
 }
@@ -52,25 +52,25 @@ func ImportRand(name string) func() uint64 {
 	return func() uint64 { return protocol.ImportClient(name, rand.Uint64()) }
 }
 
-func closeTarget(ctx context.Context, to Cluster, name string, why flotillav1.Closure_Reason,
+func closeTarget(ctx context.Context, cluster Cluster, name string, reason flotillav1.Closure_Reason,
 	until int64) (*Target, error) {
-	l, m, err := newCloser(ctx, name, to)
+	l, m, err := newCloser(ctx, name, cluster)
 	if err == nil {
 		err = needsLevel4(m)
 	}
 	if err != nil {
 		return nil, err
 	}
-	l.total = len(m.Shards)
-	l.reason = why
-	l.until = max(until, 1)
-	t := &Target{loader: l, closed: m}
+	l.shardCount = len(m.Shards)
+	l.reason = reason
+	l.clockLimit = max(until, 1)
+	t := &Target{loader: l, closedMap: m}
 	t.Complete, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	if t.Complete {
 		return t, nil
 	}
 	if err == nil {
-		t.closed, err = l.closeAll(ctx, m)
+		t.closedMap, err = l.closeAll(ctx, m)
 	}
 	if errors.Is(err, errRefused) {
 		// Clients may have written to some groups after others were closed.
@@ -102,13 +102,13 @@ func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, 
 		if err != nil {
 			return nil, err
 		}
-		founded := false
+		hasNewGroups := false
 		for _, g := range next.Groups {
 			_, known := m.Group(g.ID)
-			founded = founded || !known
+			hasNewGroups = hasNewGroups || !known
 		}
 		m = next
-		if !founded {
+		if !hasNewGroups {
 			return m, nil
 		}
 		l.mu.Lock()
@@ -118,13 +118,14 @@ func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, 
 }
 
 // Shards is the number of shards of the cluster.
-func (t *Target) Shards() int { return t.total }
+func (t *Target) Shards() int { return t.shardCount }
 
-// unknownLag keeps the last reported lag. If none has been reported, the lag is measured from now.
+// unknownLag is the lag argument of Hold that makes the cluster keep the last reported lag. If none has been reported,
+// the lag is measured from now.
 const unknownLag = -time.Millisecond
 
-// Hold lets the cluster's clock advance to until (Unix ms), and tells the cluster how far it lags behind its source.
-// The clock never goes back. Hold fails if the cluster is no longer closed under this name.
+// Hold lets the cluster's clock advance up to the given time (Unix ms), and tells the cluster how far it lags behind
+// its source. The clock never goes back. Hold fails if the cluster is no longer closed under this name.
 func (t *Target) Hold(ctx context.Context, until int64, lag time.Duration) error {
 	_, err := t.hold(ctx, until, lag, nil)
 	return err
@@ -134,14 +135,14 @@ func (t *Target) Hold(ctx context.Context, until int64, lag time.Duration) error
 // finish without the archive.
 func (t *Target) hold(ctx context.Context, until int64, lag time.Duration,
 	report *flotillav1.StandbyReport) (finishing bool, err error) {
-	var asked atomic.Bool
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(marksAtOnce)
-	for _, g := range t.closed.Groups {
+	var isFinishRequested atomic.Bool
+	calls, ctx := errgroup.WithContext(ctx)
+	calls.SetLimit(marksAtOnce)
+	for _, g := range t.closedMap.Groups {
 		if g.ID == raft.ConfigGroup {
 			continue
 		}
-		all.Go(func() error {
+		calls.Go(func() error {
 			q := &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, Until: until, LagMs: lag.Milliseconds(),
 				Standby: report}
 			if t.reason == flotillav1.Closure_FOLLOW {
@@ -149,18 +150,18 @@ func (t *Target) hold(ctx context.Context, until int64, lag time.Duration,
 			}
 			a, err := t.step(ctx, g.ID, q)
 			if a.GetClosure().GetFinishing() {
-				asked.Store(true)
+				isFinishRequested.Store(true)
 			}
 			return err
 		})
 	}
-	err = all.Wait()
-	return asked.Load(), err
+	err = calls.Wait()
+	return isFinishRequested.Load(), err
 }
 
 // Clear deletes all keys of the cluster.
 func (t *Target) Clear(ctx context.Context) error {
-	shards := make([]shardmap.ShardID, t.total)
+	shards := make([]shardmap.ShardID, t.shardCount)
 	for i := range shards {
 		shards[i] = shardmap.ShardID(i)
 	}
@@ -168,26 +169,26 @@ func (t *Target) Clear(ctx context.Context) error {
 }
 
 func (t *Target) clear(ctx context.Context, shards []shardmap.ShardID) error {
-	all, ctx := errgroup.WithContext(ctx)
-	all.SetLimit(changesAtOnce)
+	loads, ctx := errgroup.WithContext(ctx)
+	loads.SetLimit(changesAtOnce)
 	round := t.round.next()
 	for _, shard := range shards {
-		all.Go(func() error {
+		loads.Go(func() error {
 			return t.load(ctx, shard, &flotillav1.LoadRequest{Changes: true, Clear: true, Round: round})
 		})
 	}
-	return all.Wait()
+	return loads.Wait()
 }
 
 // MarkComplete notes in all groups that the cluster has everything. From then on it cannot be abandoned, and a later
 // attempt finds Complete set. The cluster stays closed.
 func (t *Target) MarkComplete(ctx context.Context) error {
-	_, err := t.stepAll(ctx, t.closed, flotillav1.CloseRequest_OPEN_SOON)
+	_, err := t.stepAll(ctx, t.closedMap, flotillav1.CloseRequest_OPEN_SOON)
 	return err
 }
 
 // Open marks the cluster as complete, releases its clock, and opens it to all clients.
-func (t *Target) Open(ctx context.Context) error { return t.openAll(ctx, t.closed) }
+func (t *Target) Open(ctx context.Context) error { return t.openAll(ctx, t.closedMap) }
 
 // roundsApart is the gap between an import's first round and the rounds of an earlier import, which may still be
 // running.
@@ -196,26 +197,26 @@ const roundsApart = 1 << 20
 // rounds issues the fencing tokens for writes to a Target. See flotillav1.LoadRequest.
 type rounds struct{ last, firstGrant atomic.Uint64 }
 
-// A group's state machine grants each follower a range of roundsOfGrant rounds. The follower divides the range into
-// partsOfGrant parts, and uses one from the lower half, so that the next grant is far above its rounds.
+// A group's state machine grants each follower a range of roundsPerGrant rounds. The follower divides the range into
+// partsPerGrant parts, and uses one from the lower half, so that the next grant is far above its rounds.
 const (
-	roundsOfGrant = 1 << 36
-	partsOfGrant  = 256
+	roundsPerGrant = 1 << 36
+	partsPerGrant  = 256
 )
 
-// granted adopts a range that a group has granted, if it is the highest so far. Two racing followers may get the same
-// highest range from different groups. Their grants from the first group always differ, so that grant selects the part
-// of the range.
-func (r *rounds) granted(round uint64) {
+// adoptGrant adopts a range that a group has granted, if it is the highest so far. Two racing followers may get the
+// same highest range from different groups. Their grants from the first group always differ, so that grant selects the
+// part of the range.
+func (r *rounds) adoptGrant(round uint64) {
 	r.firstGrant.CompareAndSwap(0, round)
-	part := r.firstGrant.Load() / roundsOfGrant % (partsOfGrant / 2)
-	r.saw(round + part*(roundsOfGrant/partsOfGrant))
+	part := r.firstGrant.Load() / roundsPerGrant % (partsPerGrant / 2)
+	r.raiseTo(round + part*(roundsPerGrant/partsPerGrant))
 }
 
 func (r *rounds) next() uint64 { return r.last.Add(1) }
 
-// saw ensures that later rounds are higher than the given one.
-func (r *rounds) saw(round uint64) {
+// raiseTo ensures that later rounds are higher than the given one.
+func (r *rounds) raiseTo(round uint64) {
 	for last := r.last.Load(); round > last && !r.last.CompareAndSwap(last, round); {
 		last = r.last.Load()
 	}
@@ -237,13 +238,13 @@ func (t *Target) Writer(ctx context.Context) *Writer {
 	sends, ctx := errgroup.WithContext(ctx)
 	sends.SetLimit(changesAtOnce)
 	round := t.round.next()
-	w := &Writer{sends: sends, shards: t.total, out: outbox{batches: make(map[shardmap.ShardID]*batch)}}
+	w := &Writer{sends: sends, shards: t.shardCount, out: outbox{batches: make(map[shardmap.ShardID]*batch)}}
 	if t.reason == flotillav1.Closure_IMPORT {
-		w.out.more = importBytes
+		w.out.extraBytesMax = importBytes
 	}
-	w.out.send = func(to shardmap.ShardID, records []*flotillav1.LoadRecord) error {
+	w.out.send = func(shard shardmap.ShardID, records []*flotillav1.LoadRecord) error {
 		sends.Go(func() error {
-			return t.load(ctx, to, &flotillav1.LoadRequest{Records: records, Changes: true, Round: round})
+			return t.load(ctx, shard, &flotillav1.LoadRequest{Records: records, Changes: true, Round: round})
 		})
 		return context.Cause(ctx)
 	}
@@ -270,8 +271,8 @@ func (w *Writer) Close() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	err := w.out.sendAll()
-	if failed := w.sends.Wait(); failed != nil {
-		return failed
+	if sendErr := w.sends.Wait(); sendErr != nil {
+		return sendErr
 	}
 	return err
 }

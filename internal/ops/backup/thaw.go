@@ -76,8 +76,8 @@ type thaw struct {
 	// successor is the cluster that has replaced this one, according to the groups. It is cleared if a location turns
 	// out to have been given back.
 	successor string
-	// reached has the names of the locations at which the freeze has been revoked.
-	reached []string
+	// revokedLocations has the names of the locations at which the freeze has been revoked.
+	revokedLocations []string
 	// oldNodes is true if no node could name the cluster's archives.
 	oldNodes bool
 }
@@ -94,13 +94,13 @@ func (t *thaw) stepFrozen(ctx context.Context, step flotillav1.CloseRequest_Step
 }
 
 // rename renames the freeze of the groups that allow it.
-func (t *thaw) rename(ctx context.Context, to string) error {
+func (t *thaw) rename(ctx context.Context, newName string) error {
 	if t.m.Level < protocol.Level5 {
 		return nil
 	}
-	for id, from := range t.names {
-		if protocol.MayRenameFreeze(from, to) {
-			t.names[id] = to
+	for id, oldName := range t.names {
+		if protocol.MayRenameFreeze(oldName, newName) {
+			t.names[id] = newName
 		}
 	}
 	return t.stepFrozen(ctx, flotillav1.CloseRequest_CLOSE)
@@ -134,7 +134,7 @@ func (t *thaw) excludeSuccessors(ctx context.Context) error {
 
 // checkArchives revokes the freeze at all locations, directly or through their archives.
 func (t *thaw) checkArchives(ctx context.Context) error {
-	left, err := t.revokeEverywhere(ctx)
+	unreached, err := t.revokeEverywhere(ctx)
 	if err != nil {
 		return err
 	}
@@ -144,18 +144,18 @@ func (t *thaw) checkArchives(ctx context.Context) error {
 	if t.oldNodes && t.Archive.Name == "" && t.Warn != nil {
 		return t.Warn("cannot check whether a standby has taken over: with nodes of release 0.4.0, that needs --archive")
 	}
-	if err := t.awaitArchives(ctx, left); err != nil {
+	if err := t.awaitArchives(ctx, unreached); err != nil {
 		return err
 	}
-	for _, name := range slices.Sorted(maps.Keys(left)) {
+	for _, name := range slices.Sorted(maps.Keys(unreached)) {
 		problem := fmt.Sprintf("cannot check whether a standby has taken over: the archive at %s has saved no new record, "+
 			"and this command cannot reach that location", locationOf(name))
 		advice := "Start the archive, or pass --archive and its --key-file"
-		if slices.Contains(t.reached, locationOf(name)) {
+		if slices.Contains(t.revokedLocations, locationOf(name)) {
 			problem = fmt.Sprintf("%s was lost and made anew, so it cannot show whether a standby has taken over", locationOf(name))
 			advice = "Run flotilla status at the standby"
 		}
-		if last := left[name]; last.GetFrozen() || last.GetCut() == 0 {
+		if last := unreached[name]; last.GetFrozen() || last.GetCut() == 0 {
 			return fmt.Errorf("%s. %s", problem, advice)
 		}
 		if t.Warn != nil {
@@ -186,13 +186,14 @@ func (t *thaw) knownArchives(ctx context.Context) (map[string]*flotillav1.KnownA
 	return known, err
 }
 
-// revokeEverywhere revokes the freeze at the locations that it can reach, and returns the archives of the others.
-func (t *thaw) revokeEverywhere(ctx context.Context) (left map[string]*flotillav1.KnownArchive, err error) {
-	if left, err = t.knownArchives(ctx); err != nil {
+// revokeEverywhere revokes the freeze at the locations that it can reach, and returns the archives at the locations
+// that it cannot reach.
+func (t *thaw) revokeEverywhere(ctx context.Context) (unreached map[string]*flotillav1.KnownArchive, err error) {
+	if unreached, err = t.knownArchives(ctx); err != nil {
 		return nil, err
 	}
 	forget := func(id string) {
-		maps.DeleteFunc(left, func(name string, _ *flotillav1.KnownArchive) bool { return strings.HasSuffix(name, "@"+id) })
+		maps.DeleteFunc(unreached, func(name string, _ *flotillav1.KnownArchive) bool { return strings.HasSuffix(name, "@"+id) })
 	}
 	if t.Archive.Name != "" {
 		id, err := t.revokeAt(ctx, t.Archive)
@@ -201,7 +202,7 @@ func (t *thaw) revokeEverywhere(ctx context.Context) (left map[string]*flotillav
 		}
 		forget(id)
 	}
-	for name := range left {
+	for name := range unreached {
 		switch id, err := t.revokeAt(ctx, Location{Options: t.Archive.Options}.orDirectory(locationOf(name))); {
 		case err == nil:
 			forget(id)
@@ -209,24 +210,24 @@ func (t *thaw) revokeEverywhere(ctx context.Context) (left map[string]*flotillav
 			return nil, err
 		}
 	}
-	return left, nil
+	return unreached, nil
 }
 
 // revokeAt revokes the freeze at one location, and returns the location's ID.
 func (t *thaw) revokeAt(ctx context.Context, l Location) (id string, err error) {
-	at, err := l.open(ctx)
+	repo, err := l.open(ctx)
 	if err != nil {
 		return "", err
 	}
-	defer at.Close()
-	id, err = revokeFreeze(ctx, at, t.m.ClusterID, t.AcceptLoss)
+	defer repo.Close()
+	id, err = revokeFreeze(ctx, repo, t.m.ClusterID, t.AcceptLoss)
 	if err == nil {
-		t.reached = append(t.reached, at.String())
+		t.revokedLocations = append(t.revokedLocations, repo.String())
 	}
 	if err != nil || t.successor == "" {
 		return id, err
 	}
-	earlier, err := at.FindOwnership(ctx, func(o repository.Ownership) bool { return o.ID == t.successor })
+	earlier, err := repo.FindOwnership(ctx, func(o repository.Ownership) bool { return o.ID == t.successor })
 	if earlier.Replaces == t.m.ClusterID {
 		t.successor = ""
 	}
@@ -237,36 +238,38 @@ func (t *thaw) revokeAt(ctx context.Context, l Location) (id string, err error) 
 const swapTries = 5
 
 // revokeFreeze makes the claims of all running take-overs fail, and returns the location's ID. It returns a
-// replacedError if it comes too late. If an export has finished, it returns errExported unless forgetExport is set.
-func revokeFreeze(ctx context.Context, at *repository.Repository, cluster string, forgetExport bool) (id string, err error) {
+// replacedError if a take-over has already claimed the location. If an export has finished, it returns errExported
+// unless forgetExport is set.
+func revokeFreeze(ctx context.Context, repo *repository.Repository, cluster string, forgetExport bool) (id string, err error) {
 	for try := 1; ; try++ {
-		current, err := lastMention(ctx, at, cluster)
+		current, err := lastMention(ctx, repo, cluster)
 		switch {
 		case err != nil:
 			return "", err
 		case current.Replaces == cluster:
 			return "", replacedError{current.ID}
 		case current.ID != cluster:
-			return "", fmt.Errorf("%s has no archive of this cluster", at)
+			return "", fmt.Errorf("%s has no archive of this cluster", repo)
 		case current.ExportedTo != "" && !forgetExport:
 			return "", errExported
 		}
 		next := current
 		next.ExportedTo = ""
-		err = at.SwapOwnership(ctx, current, next)
+		err = repo.SwapOwnership(ctx, current, next)
 		if !errors.Is(err, repository.ErrInUse) || try == swapTries {
 			return current.Place, err
 		}
 	}
 }
 
-// awaitArchives waits for each archive in left to save a new record without the freeze, and removes those that do.
-func (t *thaw) awaitArchives(ctx context.Context, left map[string]*flotillav1.KnownArchive) error {
-	var patience time.Duration
-	for _, a := range left {
-		patience = max(patience, callTimeout+2*time.Duration(a.GetEvery())*time.Millisecond)
+// awaitArchives waits for each of the given archives to save a new record without the freeze, and removes those that do
+// from the map.
+func (t *thaw) awaitArchives(ctx context.Context, unreached map[string]*flotillav1.KnownArchive) error {
+	var timeout time.Duration
+	for _, a := range unreached {
+		timeout = max(timeout, callTimeout+2*time.Duration(a.GetEvery())*time.Millisecond)
 	}
-	for began := time.Now(); len(left) > 0 && time.Since(began) < min(patience, freezeTimeout); {
+	for began := time.Now(); len(unreached) > 0 && time.Since(began) < min(timeout, freezeTimeout); {
 		if err := tick.Sleep(ctx, 5*LookEvery); err != nil {
 			return err
 		}
@@ -277,16 +280,16 @@ func (t *thaw) awaitArchives(ctx context.Context, left map[string]*flotillav1.Kn
 		if err != nil {
 			return err
 		}
-		for name, before := range left {
-			switch now := known[name]; {
-			case now.GetCut() <= before.GetCut():
-			case now.GetExported():
+		for name, oldState := range unreached {
+			switch newState := known[name]; {
+			case newState.GetCut() <= oldState.GetCut():
+			case newState.GetExported():
 				return errExported
-			case before.GetCut() == 0, now.GetFrozen() && t.m.Level >= protocol.Level5:
+			case oldState.GetCut() == 0, newState.GetFrozen() && t.m.Level >= protocol.Level5:
 				// The record may have been started before the thaw, so wait for another.
-				left[name] = now
+				unreached[name] = newState
 			default:
-				delete(left, name)
+				delete(unreached, name)
 			}
 		}
 	}

@@ -11,8 +11,8 @@ type adaptiveTimeout int
 
 const doublingsMax = 8
 
-// call runs do with the current timeout. It doubles the timeout if the call times out. If the call succeeds quickly, it
-// halves the timeout, down to base.
+// call runs the function do with the current timeout. It doubles the timeout if the call times out. If the call
+// succeeds quickly, it halves the timeout, down to base.
 func (s *adaptiveTimeout) call(ctx context.Context, base time.Duration, do func(context.Context) error) error {
 	limit := base << *s
 	began := time.Now()

@@ -6,61 +6,62 @@ import (
 )
 
 const (
-	// waitsAfter is how long a stall must last before the user is told.
-	waitsAfter = 15 * time.Second
-	// waitsEvery is how often the message is repeated.
-	waitsEvery = 10 * time.Minute
+	// stallReportAfter is how long a stall must last before the user is told.
+	stallReportAfter = 15 * time.Second
+	// stallReportEvery is how often the message is repeated.
+	stallReportEvery = 10 * time.Minute
 )
 
-// waiting tells the user about stalls of an archive or follower: when they start, periodically, and when they end.
-type waiting struct {
+// stallReporter tells the user about stalls of an archive or follower: when they start, periodically, and when they
+// end.
+type stallReporter struct {
 	// report is called with a nil reason when the stall ends.
 	report func(reason error, waited time.Duration)
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// who is the set of stalled components.
-	who map[any]bool
-	// since is when the stall started, and reported is when it was last reported.
-	since, reported time.Time
+	// stalled is the set of stalled components.
+	stalled map[any]bool
+	// startedAt is when the stall started, and reportedAt is when it was last reported.
+	startedAt, reportedAt time.Time
 }
 
-// note records that a component is stalled, and why.
-func (w *waiting) note(who any, reason error) {
+// markStalled records that a component is stalled, and why.
+func (w *stallReporter) markStalled(component any, reason error) {
 	if w == nil {
 		return
 	}
 	now := time.Now()
 	w.mu.Lock()
-	if len(w.who) == 0 {
-		w.who = make(map[any]bool)
-		w.since = now
-		w.reported = time.Time{}
+	if len(w.stalled) == 0 {
+		w.stalled = make(map[any]bool)
+		w.startedAt = now
+		w.reportedAt = time.Time{}
 	}
-	w.who[who] = true
-	due := now.Sub(w.reported) >= waitsEvery
+	w.stalled[component] = true
+	due := now.Sub(w.reportedAt) >= stallReportEvery
 	if due {
-		w.reported = now
+		w.reportedAt = now
 	}
-	waited := now.Sub(w.since)
+	waited := now.Sub(w.startedAt)
 	w.mu.Unlock()
 	if due {
 		w.report(reason, waited)
 	}
 }
 
-// over records that a component is no longer stalled.
-func (w *waiting) over(who any) {
+// markResumed records that a component is no longer stalled.
+func (w *stallReporter) markResumed(component any) {
 	if w == nil {
 		return
 	}
 	w.mu.Lock()
-	waited := w.who[who]
-	delete(w.who, who)
-	last := waited && len(w.who) == 0
-	since := w.since
+	wasStalled := w.stalled[component]
+	delete(w.stalled, component)
+	wasLast := wasStalled && len(w.stalled) == 0
+	startedAt := w.startedAt
 	w.mu.Unlock()
-	if last {
-		w.report(nil, time.Since(since))
+	if wasLast {
+		w.report(nil, time.Since(startedAt))
 	}
 }
