@@ -19,12 +19,12 @@ const (
 	commitTarget = requestTimeout / 2
 	// stepsMin is the number of steps in the first transaction, and the lower bound for resize.
 	stepsMin = 256
-	// aloneTries is how often a single command is tried in a transaction of its own. A newly elected leader may refuse
-	// it wrongly.
-	aloneTries = 3
-	// announcedBytes is the size above which a transaction must be announced first, because its timeout may exceed
-	// quietTime. Only a single large command can make a transaction this large.
-	announcedBytes = 2 * stepBytesMax
+	// singleStepTries is how often a single command is tried in a transaction of its own. A newly elected leader may
+	// refuse it wrongly.
+	singleStepTries = 3
+	// announceBytesMin is the size above which a transaction must be announced first (see applier.announce), because
+	// its timeout may exceed quietTime. Only a single large command can make a transaction this large.
+	announceBytesMin = 2 * stepBytesMax
 )
 
 // applier commits the commands of a stream.
@@ -32,65 +32,65 @@ type applier struct {
 	*stream
 	queue queue
 	guard evictionGuard
-	// at is the position as last read from the cluster.
-	at position
+	// position is the value that was last read from the position key.
+	position position
 
-	// wanted is the target number of steps in a transaction. See resize.
-	wanted int
+	// targetSteps is the target number of steps in a transaction. See resize.
+	targetSteps int
 	// stepLimit is the hard limit of steps, which may split a transaction of the source. It halves after a failure, and
 	// doubles after a success.
 	stepLimit int
 
-	// announced is true if announce has run since the last attempt.
-	announced bool
+	// hasAnnounced is true if the method announce has run since the last attempt.
+	hasAnnounced bool
 
 	// failures counts the consecutive failed attempts.
 	failures int
-	// alone counts those failures that had a single step.
-	alone int
-	// since is the time of the first of those failures.
-	since time.Time
+	// singleStepFailures counts the consecutive failed attempts that had a single step.
+	singleStepFailures int
+	// firstFailureAt is the time of the first of the consecutive failures.
+	firstFailureAt time.Time
 }
 
 // apply commits the commands in the spool as they arrive. It starts at the given position, which this process must own.
-func (s *stream) apply(ctx context.Context, at position) (err error) {
-	a := applier{stream: s, at: at, wanted: stepsMin, stepLimit: stepsMax}
-	a.queue = queue{take: s.spool.take, slots: s.slots, end: at.cursor}
-	a.guard = evictionGuard{stream: s, count: at.Evictions}
+func (s *stream) apply(ctx context.Context, start position) (err error) {
+	a := applier{stream: s, position: start, targetSteps: stepsMin, stepLimit: stepsMax}
+	a.queue = queue{take: s.spool.take, slots: s.slots, end: start.cursor}
+	a.guard = evictionGuard{stream: s, count: start.Evictions}
 	defer a.guard.close()
 	for err == nil {
-		arrived := s.spool.size()
-		known := len(a.queue.lacking)
+		arrivedBytes := s.spool.size()
+		warnedCount := len(a.queue.missingFeatures)
 		a.queue.fill()
-		s.im.warnOfLacking(a.queue.lacking[known:])
-		switch steps := a.queue.next(a.wanted, a.stepLimit); {
+		s.im.warnOfMissingFeatures(a.queue.missingFeatures[warnedCount:])
+		switch steps := a.queue.next(a.targetSteps, a.stepLimit); {
 		case len(steps) > 0 && a.mustAnnounce(steps):
 			err = a.announce(ctx)
 		case len(steps) > 0:
 			err = a.tryGuarded(ctx, steps)
-		case a.queue.stop != nil:
-			return a.queue.stop
+		case a.queue.stopErr != nil:
+			return a.queue.stopErr
 		default:
-			err = a.idle(ctx, arrived)
+			err = a.idle(ctx, arrivedBytes)
 		}
 	}
 	return err
 }
 
 // idle waits for more commands. If the stored position has an outdated replication ID, More flag or list of servers,
-// idle updates it instead, because Finish depends on these. handled is the number of bytes of the spool in which
+// idle updates it instead, because Finish depends on these. handledBytes is the number of bytes of the spool in which
 // nothing is left to apply.
-func (a *applier) idle(ctx context.Context, handled int64) error {
-	if _, start := a.link(); start.ID != a.at.ID || a.at.More || a.knownServers() != a.at.Servers {
+func (a *applier) idle(ctx context.Context, handledBytes int64) error {
+	if _, start := a.link(); start.ID != a.position.ID || a.position.More || a.knownServers() != a.position.Servers {
 		return a.try(ctx, nil)
 	}
-	a.handled.Store(handled)
-	look := time.NewTimer(positionCheckEvery)
-	defer look.Stop()
+	a.handledBytes.Store(handledBytes)
+	checkTimer := time.NewTimer(positionCheckEvery)
+	defer checkTimer.Stop()
 	select {
 	case <-a.spool.grown:
 		return nil
-	case <-look.C:
+	case <-checkTimer.C:
 		return a.reload(ctx)
 	case <-ctx.Done():
 		return ctx.Err()
@@ -100,20 +100,21 @@ func (a *applier) idle(ctx context.Context, handled int64) error {
 // mustAnnounce reports whether the next commit may take so long that Finish would wrongly consider the stream fully
 // applied.
 func (a *applier) mustAnnounce(steps []step) bool {
-	return !a.at.More && !a.announced && (a.failures > 0 || bytesOf(steps) > announcedBytes)
+	return !a.position.More && !a.hasAnnounced && (a.failures > 0 || bytesOf(steps) > announceBytesMin)
 }
 
-// announce makes one attempt to set More in the stored position.
+// announce makes one attempt to set More in the stored position. That flag tells Finish that commands are still
+// waiting, even if the position does not advance for a long time.
 func (a *applier) announce(ctx context.Context) error {
-	next := a.at
+	next := a.position
 	next.More = true
-	a.announced = true
+	a.hasAnnounced = true
 	// If this fails, announce runs again after the next attempt.
-	_ = a.im.commit(ctx, a.index, a.at.version, next, nil)
+	_ = a.im.commit(ctx, a.index, a.position.version, next, nil)
 	err := a.reload(ctx)
-	if a.at.Offset != next.Offset {
-		// An earlier attempt has succeeded after all.
-		a.failures, a.alone = 0, 0
+	if a.position.Offset != next.Offset {
+		// An earlier attempt to commit steps has succeeded after all.
+		a.failures, a.singleStepFailures = 0, 0
 	}
 	return err
 }
@@ -121,22 +122,22 @@ func (a *applier) announce(ctx context.Context) error {
 // tryGuarded is like try, but applies no steps if they may contain unexpected evictions. It still stores the eviction
 // count, because the master may reset its counter.
 func (a *applier) tryGuarded(ctx context.Context, steps []step) error {
-	evicted := a.guard.admit(ctx, steps)
-	if evicted != nil {
+	evictionErr := a.guard.admit(ctx, steps)
+	if evictionErr != nil {
 		steps = nil
 	}
-	return cmp.Or(evicted, a.try(ctx, steps))
+	return cmp.Or(evictionErr, a.try(ctx, steps))
 }
 
 // try makes one attempt to commit steps. It returns nil on success, and also if the caller should retry.
 func (a *applier) try(ctx context.Context, steps []step) error {
 	server, start := a.link()
-	next := a.at
-	before := a.at.version
+	next := a.position
+	oldVersion := a.position.version
 	next.ID = start.ID
-	next.Time = a.gauge.read(time.Now()).source
+	next.Time = a.gauge.read(time.Now()).sourceTime
 	next.More = a.queue.hasMore(len(steps))
-	a.announced = false
+	a.hasAnnounced = false
 	next.Servers = a.knownServers()
 	next.TLS = server.TLS != nil
 	next.Evictions = a.guard.count
@@ -149,70 +150,70 @@ func (a *applier) try(ctx context.Context, steps []step) error {
 		}
 	}
 	began := time.Now()
-	failure := a.im.commit(ctx, a.index, before, next, steps)
+	failure := a.im.commit(ctx, a.index, oldVersion, next, steps)
 	a.resize(len(steps), time.Since(began))
 	if err := a.reload(ctx); err != nil {
 		return err
 	}
-	if a.at.version != before {
+	if a.position.version != oldVersion {
 		// This attempt has succeeded, or an earlier one whose response was lost.
 		a.stepLimit = min(2*a.stepLimit, stepsMax)
 		a.failures = 0
-		a.alone = 0
+		a.singleStepFailures = 0
 		return nil
 	}
 	if failure == nil {
 		failure = errors.New("a transaction had no effect")
 	}
-	return a.failed(ctx, steps, failure)
+	return a.handleFailure(ctx, steps, failure)
 }
 
 // resize makes transactions as large as the cluster can take within commitTarget. That depends on the commands.
 func (a *applier) resize(steps int, took time.Duration) {
 	switch {
 	case took > commitTarget:
-		a.wanted = max(int(time.Duration(steps)*commitTarget/took/2), stepsMin)
+		a.targetSteps = max(int(time.Duration(steps)*commitTarget/took/2), stepsMin)
 	case took < commitTarget/2:
-		a.wanted = min(max(a.wanted, 2*steps), stepsMax)
+		a.targetSteps = min(max(a.targetSteps, 2*steps), stepsMax)
 	}
 }
 
 // reload reads the position, and forgets the steps before it.
 func (a *applier) reload(ctx context.Context) (err error) {
-	if a.at, err = a.im.readPosition(ctx, a.index); err != nil {
+	if a.position, err = a.im.readPosition(ctx, a.index); err != nil {
 		return err
 	}
-	if a.at.Run != a.im.run || a.at.sealed {
+	if a.position.Run != a.im.runID || a.position.sealed {
 		return errRival
 	}
-	a.im.commands.Add(a.queue.drop(a.at.Offset))
-	a.gauge.apply(a.at.Offset)
+	a.im.commands.Add(a.queue.drop(a.position.Offset))
+	a.gauge.apply(a.position.Offset)
 	signal(a.applied)
 	return nil
 }
 
-// failed handles an attempt that had no effect. Either the transaction was too large, or one of its commands failed.
-// Halving it cures the first problem, and isolates the command in the second.
-func (a *applier) failed(ctx context.Context, steps []step, failure error) error {
+// handleFailure handles an attempt that had no effect. Either the transaction was too large, or one of its commands
+// failed. Halving the transaction cures the first problem, and isolates the command in the second.
+func (a *applier) handleFailure(ctx context.Context, steps []step, failure error) error {
 	a.failures++
 	if a.failures == 1 {
-		a.since = time.Now()
+		a.firstFailureAt = time.Now()
 	}
 	a.stepLimit = max(len(steps)/2, 1)
 	if len(steps) == 1 {
-		a.alone++
+		a.singleStepFailures++
 	}
-	refused := errors.Is(failure, client.ErrInvalid) && !errors.Is(failure, client.ErrDenied)
+	isRefused := errors.Is(failure, client.ErrInvalid) && !errors.Is(failure, client.ErrDenied)
 	switch {
-	case refused && len(steps) > 1:
+	case isRefused && len(steps) > 1:
 		return nil
-	case len(steps) == 1 && a.alone < aloneTries:
-	case len(steps) == 1 && steps[0].flushes && (refused || !isFinal(failure)):
+	case len(steps) == 1 && a.singleStepFailures < singleStepTries:
+	case len(steps) == 1 && steps[0].flushes && (isRefused || !isFinal(failure)):
 		return copyAgainError{errors.New("the source was flushed, and that deletes too many keys for one step"), false}
-	case refused && len(steps) == 1:
+	case isRefused && len(steps) == 1:
 		return stuck("cannot apply %v: %w", steps[0], failure)
-	case isFinal(failure) || time.Since(a.since) > outageMax:
+	case isFinal(failure) || time.Since(a.firstFailureAt) > outageMax:
 		return fmt.Errorf("the cluster does not take the commands: %w", failure)
 	}
-	return tick.Sleep(ctx, retryPauses.Wait(a.alone))
+	return tick.Sleep(ctx, retryPauses.Wait(a.singleStepFailures))
 }

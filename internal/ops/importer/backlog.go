@@ -24,7 +24,8 @@ func (m *master) backlog() int64 { return m.info.Int("repl_backlog_size") }
 
 func (m *master) maxMemory() int64 { return m.info.Int("maxmemory") }
 
-// backlogRoom returns how much of maxmemory is left for the backlog, including what that already takes.
+// backlogRoom returns how much of maxmemory is left for the backlog, including the memory that the backlog already
+// takes.
 func (m *master) backlogRoom() int64 {
 	used := m.info.Int("used_memory") - m.info.Int("mem_not_counted_for_evict")
 	return max(0, m.maxMemory()-used) + m.info.Int("mem_replication_backlog")

@@ -29,12 +29,12 @@ type dump struct {
 
 	// file is set when the dump is first read.
 	file *rdb.File
-	// database is set by checkDump, from rdb.Extras.Database.
+	// database is the database that is selected when the commands after the dump begin. checkDump sets it.
 	database int
 
 	// flushes records the databases that later commands of the same AOF have flushed. Their keys are skipped.
 	flushes flushes
-	// isSpare is true if the file must outlive the process; see spare.go.
+	// isSpare is true if the file must outlive the process, as a spare copy of the source's keys; see spare.go.
 	isSpare bool
 	// sparePath names that file once it exists.
 	sparePath string
@@ -70,8 +70,8 @@ func (d *dump) close() { unmapFile(d.data) }
 
 var errFileChanged = errors.New("the file has changed, or its disk has failed")
 
-// guarded calls read, and returns an error if the mapped file has shrunk or cannot be read.
-func guarded(read func() error) (err error) {
+// catchFaults calls the function read, and returns an error if the mapped file has shrunk or cannot be read.
+func catchFaults(read func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		failure := recover()
@@ -85,17 +85,17 @@ func guarded(read func() error) (err error) {
 }
 
 // walk visits the keys of a dump, and reports its progress.
-func (im *Import) walk(ctx context.Context, d *dump, visit func(*rdb.Key, int64) error) (x rdb.Extras, err error) {
-	before := int64(0)
-	err = guarded(func() (err error) {
+func (im *Import) walk(ctx context.Context, d *dump, visit func(*rdb.Key, int64) error) (extras rdb.Extras, err error) {
+	previousEnd := int64(0)
+	err = catchFaults(func() (err error) {
 		if d.file == nil {
 			if d.file, err = rdb.OpenFile(d.data); err != nil {
 				return err
 			}
 		}
-		x, err = d.file.Walk(func(k *rdb.Key) error {
-			size := k.End - before
-			before = k.End
+		extras, err = d.file.Walk(func(k *rdb.Key) error {
+			size := k.End - previousEnd
+			previousEnd = k.End
 			im.done.Add(size)
 			if err := ctx.Err(); err != nil || d.flushes.erases(0, int(k.Database)) {
 				return err
@@ -105,9 +105,9 @@ func (im *Import) walk(ctx context.Context, d *dump, visit func(*rdb.Key, int64)
 		return err
 	})
 	if err != nil {
-		return x, fmt.Errorf("%s: %w", d.name, err)
+		return extras, fmt.Errorf("%s: %w", d.name, err)
 	}
-	return x, nil
+	return extras, nil
 }
 
 func sizeOf(dumps []*dump) (bytes int64) {
@@ -117,28 +117,29 @@ func sizeOf(dumps []*dump) (bytes int64) {
 	return bytes
 }
 
-// replace replaces the cluster's keys with those of the dumps, which must have been checked. own has the positions that
-// this process has claimed. replace returns the new positions, which still mark the copy as incomplete.
+// replace replaces the cluster's keys with those of the dumps, which must have been checked. The given positions are
+// those that this process has claimed. replace returns the new positions, which still mark the copy as incomplete.
 //
-// Another importer may claim the positions at any time, and then also fences and clears the cluster. So this process's
-// copy is intact only if its last fence succeeds, and the positions are unchanged since it cleared the cluster.
-func (im *Import) replace(ctx context.Context, own []position, dumps []*dump) (_ []position, n Counts, err error) {
+// Another importer may claim the positions at any time, and then also fences the cluster (makes it refuse the writes of
+// earlier importers) and clears it. So this process's copy is intact only if its last fence succeeds, and the positions
+// are unchanged since it cleared the cluster.
+func (im *Import) replace(ctx context.Context, positions []position, dumps []*dump) (_ []position, n Counts, err error) {
 	im.begin(Writing, sizeOf(dumps))
-	own, err = im.swap(ctx, own, make([]position, len(own)))
+	positions, err = im.swap(ctx, positions, make([]position, len(positions)))
 	if err != nil {
 		return nil, n, err
 	}
-	if now, err := backup.FindImport(ctx, im.o.Nodes, Name); err != nil || now == nil || now.Complete {
+	if current, err := backup.FindImport(ctx, im.o.Nodes, Name); err != nil || current == nil || current.Complete {
 		// The import has already ended, which is why the position key was absent. Remove it again.
 		return nil, n, cmp.Or(err, im.deletePositions(ctx), errRival)
 	}
-	rank := own[0].version
+	rank := positions[0].version
 	im.target.Outrank(rank)
 	if err = im.target.Fence(ctx); err == nil {
 		err = im.target.ClearImport(ctx)
 	}
 	if err == nil {
-		own, err = im.reclaim(ctx, rank)
+		positions, err = im.reclaim(ctx, rank)
 	}
 	if err == nil {
 		n, err = im.write(ctx, dumps)
@@ -150,22 +151,22 @@ func (im *Import) replace(ctx context.Context, own []position, dumps []*dump) (_
 	if err != nil && ctx.Err() == nil && errors.Is(im.target.Fence(ctx), backup.ErrOutranked) {
 		err = errRival
 	}
-	return own, n, err
+	return positions, n, err
 }
 
 // reclaim recreates the first position after the cluster was cleared. If two processes race, the one with the higher
 // rank wins, because the other is fenced off.
-func (im *Import) reclaim(ctx context.Context, rank uint64) (own []position, err error) {
+func (im *Import) reclaim(ctx context.Context, rank uint64) (positions []position, err error) {
 	for range claimTries {
 		old, err := im.readPosition(ctx, 0)
 		if err != nil {
 			return nil, err
 		}
-		if !old.copying() || old.Rank > rank {
+		if !old.isCopying() || old.Rank > rank {
 			break
 		}
-		if own, err = im.swap(ctx, []position{old}, []position{{Rank: rank}}); !errors.Is(err, errRival) {
-			return own, err
+		if positions, err = im.swap(ctx, []position{old}, []position{{Rank: rank}}); !errors.Is(err, errRival) {
+			return positions, err
 		}
 	}
 	return nil, errRival
@@ -177,8 +178,8 @@ func (im *Import) write(ctx context.Context, dumps []*dump) (n Counts, err error
 	for i := 0; i < len(dumps) && err == nil; i++ {
 		_, err = im.walk(ctx, dumps[i], func(k *rdb.Key, _ int64) error { return n.put(w, k, dumps[i].time) })
 	}
-	if failed := w.Close(); failed != nil {
-		return n, failed
+	if closeErr := w.Close(); closeErr != nil {
+		return n, closeErr
 	}
 	return n, err
 }

@@ -1,6 +1,17 @@
 // Package importer moves the data of a Redis or Valkey server into an empty cluster. It runs in the command's process,
 // not in the nodes.
 //
+// # Terms
+//
+//   - The source is the server or Redis Cluster whose data is imported. It has one or more masters.
+//   - A step is one command of a master's stream. The spool holds the part of the stream that is not applied yet.
+//   - A position is a key in the cluster that says how much of one master's data the cluster has.
+//   - To announce commands is to note in the position that more are waiting, before a commit that may take long.
+//   - To seal an import is to note in the first position that the cluster has all writes.
+//   - To fence is to make the cluster refuse the writes of earlier importers.
+//   - A held clock does not pass a limit that the importer sets, so that no key expires before its last renewal arrives.
+//   - The base of an AOF is its RDB part, and its logs are the commands after the base.
+//
 // # The copy
 //
 // A copy is an RDB file, either named by the operator or sent by a master as if to a replica. It is read twice. The

@@ -12,42 +12,42 @@ import (
 
 // CheckFiles runs the checks of [Import.Files] without changing anything. It continues after a problem, and returns all
 // problems in one error. Counts.Bytes is not set.
-func (im *Import) CheckFiles(ctx context.Context, from Files) (Counts, error) {
-	found := &findings{im: im, namesAll: true}
-	found.ok(im.findTarget(ctx))
-	v := found.inspectFiles(ctx, from)
+func (im *Import) CheckFiles(ctx context.Context, files Files) (Counts, error) {
+	problems := &findings{im: im, listsAll: true}
+	problems.ok(im.findTarget(ctx))
+	v := problems.inspectFiles(ctx, files)
 	defer v.close()
 	if im.target != nil {
-		if id, err := v.id(); found.ok(err) {
+		if id, err := v.id(); problems.ok(err) {
 			_, _, err = v.checkEarlierImport(ctx, id)
-			found.ok(err)
+			problems.ok(err)
 		}
 	}
-	found.ok(v.checkUnchanged())
-	return v.counts, found.err(ctx)
+	problems.ok(v.checkUnchanged())
+	return v.counts, problems.err(ctx)
 }
 
 // CheckLive is like CheckFiles for [Import.Live]. It has each master send a copy, unless that could harm the master.
 func (im *Import) CheckLive(ctx context.Context, source remote.Server) (n Counts, err error) {
-	found := &findings{im: im, namesAll: true}
-	found.ok(im.findTarget(ctx))
+	problems := &findings{im: im, listsAll: true}
+	problems.ok(im.findTarget(ctx))
 	l, err := layoutAt(ctx, source)
-	if !found.ok(err) {
-		return n, found.err(ctx)
+	if !problems.ok(err) {
+		return n, problems.err(ctx)
 	}
 	var masters []*master
 	// Check one master at a time, so that only one copy is on the disk.
 	for i, shard := range l.shards {
-		if m, err := dialMaster(ctx, source.At(shard.addr), shard.slots); found.ok(err) {
+		if m, err := dialMaster(ctx, source.At(shard.addr), shard.slots); problems.ok(err) {
 			m.index = i
 			masters = append(masters, m)
-			n.Keys += found.checkMaster(ctx, m)
+			n.Keys += problems.checkMaster(ctx, m)
 		}
 	}
 	if im.target != nil && len(masters) == len(l.shards) {
-		found.ok(im.checkContinues(ctx, masters))
+		problems.ok(im.checkContinues(ctx, masters))
 	}
-	return n, found.err(ctx)
+	return n, problems.err(ctx)
 }
 
 // findTarget fails if the cluster would refuse an import. It sets im.target if one is under way.
@@ -67,10 +67,10 @@ func (im *Import) findTarget(ctx context.Context) error {
 	return err
 }
 
-// checkContinues fails if the cluster has a whole copy that cannot be continued from these masters.
+// checkContinues fails if the cluster has a complete copy that cannot be continued from these masters.
 func (im *Import) checkContinues(ctx context.Context, masters []*master) error {
 	positions, err := im.readPositions(ctx)
-	if err != nil || positions[0].copying() {
+	if err != nil || positions[0].isCopying() {
 		return err
 	}
 	if err := checkMasters(masters, positions); err != nil {
@@ -92,7 +92,7 @@ func (f *findings) checkMaster(ctx context.Context, m *master) (keys int64) {
 		f.ok(fmt.Errorf("the keys of %s were not checked, because a copy would fill its backlog", m.server.Addr))
 		return 0
 	}
-	d := &dump{name: "the copy from " + m.server.Addr, time: m.at.source, slots: m.slots}
+	d := &dump{name: "the copy from " + m.server.Addr, time: m.sample.sourceTime, slots: m.slots}
 	defer d.close()
 	f.im.begin(Receiving, 0)
 	link, err := f.im.fetch(ctx, m, d)

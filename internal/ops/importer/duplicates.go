@@ -62,7 +62,7 @@ func (x *nameIndex) duplicates(ctx context.Context, visit func(name []byte, firs
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := guarded(func() error { return b.duplicates(visit) }); err != nil {
+		if err := catchFaults(func() error { return b.duplicates(visit) }); err != nil {
 			return fmt.Errorf("%w: %w", errTemp, err)
 		}
 	}

@@ -58,8 +58,8 @@ func (e evictions) check(m *master) error {
 		m.server.Addr, e.During, advice)}
 }
 
-// evictionTimeout limits how long the applier waits for the master's counter. Together with a transaction, that must
-// take less than quietTime.
+// evictionTimeout limits how long the applier waits for the master's counter. This wait and one transaction together
+// must take less than quietTime.
 const evictionTimeout = 3 * time.Second
 
 // evictionGuard keeps an applier from deleting keys that the master has evicted unexpectedly. In the stream an eviction
@@ -69,18 +69,18 @@ type evictionGuard struct {
 	count evictions
 	// master is nil while the guard has no connection.
 	master *master
-	// checked is the offset up to which the stream had arrived when the master was last asked.
-	checked int64
+	// checkedOffset is the offset up to which the stream had arrived when the master was last asked.
+	checkedOffset int64
 }
 
 // admit returns an evictedError if the steps may contain unexpected evictions. If the master does not answer, it admits
-// all that has arrived, because that may be the only copy of the last writes.
+// all commands that have arrived, because they may be the only copy of the last writes.
 func (g *evictionGuard) admit(ctx context.Context, steps []step) error {
-	if !slices.ContainsFunc(steps, func(s step) bool { return s.deletes && s.after.Offset > g.checked }) {
+	if !slices.ContainsFunc(steps, func(s step) bool { return s.deletes && s.after.Offset > g.checkedOffset }) {
 		return nil
 	}
 	_, start := g.link()
-	g.checked = start.Offset + g.spool.size()
+	g.checkedOffset = start.Offset + g.spool.size()
 	return g.check(ctx)
 }
 

@@ -31,16 +31,16 @@ var (
 
 // Files imports files, and opens the cluster. It leaves the cluster untouched if a file is damaged or incomplete, or
 // contains unsupported data.
-func (im *Import) Files(ctx context.Context, from Files) (n Counts, err error) {
+func (im *Import) Files(ctx context.Context, files Files) (n Counts, err error) {
 	// Reading the files may take long, so refuse the wrong cluster first. If some of its groups are closed,
 	// closeCluster has to open them again.
 	if heldUntil, err := backup.CheckImport(ctx, im.o.Nodes, Name); err != nil && heldUntil == 0 {
 		return n, err
 	}
-	found := &findings{im: im}
-	v := found.inspectFiles(ctx, from)
+	problems := &findings{im: im}
+	v := problems.inspectFiles(ctx, files)
 	defer v.close()
-	if err := found.err(ctx); err != nil {
+	if err := problems.err(ctx); err != nil {
 		return n, err
 	}
 	id, err := v.id()
@@ -50,17 +50,17 @@ func (im *Import) Files(ctx context.Context, from Files) (n Counts, err error) {
 	if err := im.closeCluster(ctx, time.UnixMilli(min(v.now.UnixMilli(), v.firstExpiry))); err != nil {
 		return n, err
 	}
-	own, stored, err := v.checkEarlierImport(ctx, id)
+	positions, isStored, err := v.checkEarlierImport(ctx, id)
 	switch {
 	case errors.Is(err, errOtherRun):
 		// The other run was complete, and any process that notices this must open the cluster.
 		return n, cmp.Or(im.open(ctx), fmt.Errorf("%w. It is open now, and these files were not imported", err))
 	case err != nil:
 		return n, err
-	case stored:
+	case isStored:
 		return Counts{Earlier: true}, im.open(ctx)
 	}
-	if n, err = im.loadFiles(ctx, v, own, id); err == nil {
+	if n, err = im.loadFiles(ctx, v, positions, id); err == nil {
 		return n, im.open(ctx)
 	}
 	if err = im.giveUp(ctx, err); errors.Is(err, errEnded) {
@@ -73,7 +73,7 @@ func (im *Import) Files(ctx context.Context, from Files) (n Counts, err error) {
 // replication ID.
 func (v *inventory) id() (string, error) {
 	size, sum := int64(0), uint32(0)
-	err := guarded(func() error {
+	err := catchFaults(func() error {
 		for _, in := range v.inputs {
 			for _, f := range in.files {
 				size += int64(len(f.data))
@@ -86,23 +86,24 @@ func (v *inventory) id() (string, error) {
 }
 
 // checkEarlierImport reads the positions of a closed cluster, and fails if the files must not replace its keys. If an
-// earlier run has written all keys of the files, stored is true.
-func (v *inventory) checkEarlierImport(ctx context.Context, id string) (own []position, stored bool, err error) {
-	own, err = v.im.readPositions(ctx)
+// earlier run has written all keys of the files, isStored is true.
+func (v *inventory) checkEarlierImport(ctx context.Context, id string) (positions []position, isStored bool, err error) {
+	positions, err = v.im.readPositions(ctx)
 	switch {
 	case err != nil:
 		return nil, false, err
-	case own[0].ID == id:
-		return own, true, nil
-	case own[0].sealed, v.im.target.Complete:
+	case positions[0].ID == id:
+		return positions, true, nil
+	case positions[0].sealed, v.im.target.Complete:
 		return nil, false, errOtherRun
-	case !own[0].copying():
+	case !positions[0].isCopying():
 		return nil, false, errOtherImport
 	}
-	return own, false, v.checkClock(ctx)
+	return positions, false, v.checkClock(ctx)
 }
 
-// checkClock fails if an earlier import has left the clock too late for the logs. A held clock cannot go back.
+// checkClock fails if an earlier import has left the clock so far ahead that keys would expire before the logs are
+// applied. A held clock cannot go back.
 func (v *inventory) checkClock(ctx context.Context) error {
 	heldUntil, err := backup.CheckImport(ctx, v.im.o.Nodes, Name)
 	if err == nil && heldUntil > max(1, v.firstExpiry-backup.ClockMargin.Milliseconds()) {
@@ -113,8 +114,8 @@ func (v *inventory) checkClock(ctx context.Context) error {
 }
 
 // loadFiles replaces the keys of the cluster with those of the files, and seals the position.
-func (im *Import) loadFiles(ctx context.Context, v *inventory, own []position, id string) (n Counts, err error) {
-	if own[0].version != 0 {
+func (im *Import) loadFiles(ctx context.Context, v *inventory, positions []position, id string) (n Counts, err error) {
+	if positions[0].version != 0 {
 		im.note("Starting over: these files replace all keys of an unfinished import")
 	}
 	var bases []*dump
@@ -124,15 +125,15 @@ func (im *Import) loadFiles(ctx context.Context, v *inventory, own []position, i
 			bases = append(bases, in.base)
 		}
 		for _, l := range in.logs {
-			logBytes += int64(len(l.data) - l.from)
+			logBytes += int64(len(l.data) - l.start)
 		}
 	}
-	if own, n, err = im.replace(ctx, own, bases); err != nil {
+	if positions, n, err = im.replace(ctx, positions, bases); err != nil {
 		return n, err
 	}
 	if logBytes > 0 {
 		im.begin(Replaying, logBytes)
-		own[0], err = im.replay(ctx, v.inputs, own[0])
+		positions[0], err = im.replay(ctx, v.inputs, positions[0])
 		if errors.As(err, new(stuckError)) || errors.As(err, new(copyAgainError)) {
 			err = fmt.Errorf("%w: %s", err, rdbAdvice)
 		}
@@ -142,7 +143,7 @@ func (im *Import) loadFiles(ctx context.Context, v *inventory, own []position, i
 		err = v.checkUnchanged()
 	}
 	if err == nil {
-		_, err = im.swap(ctx, own, []position{{ID: id, sealed: true}})
+		_, err = im.swap(ctx, positions, []position{{ID: id, sealed: true}})
 	}
 	return n, err
 }

@@ -38,7 +38,7 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 		return err
 	case im.target.Complete || positions[0].sealed:
 		err = im.finishAgain(ctx, source, positions, sourceStopped)
-	case positions[0].copying():
+	case positions[0].isCopying():
 		return errNoCopy
 	case sourceStopped:
 		err = im.finishStopped(ctx, source, positions)
@@ -54,7 +54,7 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 	return err
 }
 
-// noImport returns the error of a Finish that finds no import. It says whether programs may switch to the cluster.
+// noImport returns the error of a Finish that finds no import. It says whether applications may switch to the cluster.
 func (im *Import) noImport(ctx context.Context) error {
 	const text = "no import is under way in this cluster"
 	switch finished, err := backup.HasImported(ctx, im.o.Nodes, Name); {
@@ -67,8 +67,8 @@ func (im *Import) noImport(ctx context.Context) error {
 }
 
 // finishAgain completes a Finish that was interrupted after it had sealed the import.
-func (im *Import) finishAgain(ctx context.Context, source remote.Server, positions []position, stopped bool) error {
-	if err := im.open(ctx); err != nil || stopped {
+func (im *Import) finishAgain(ctx context.Context, source remote.Server, positions []position, sourceStopped bool) error {
+	if err := im.open(ctx); err != nil || sourceStopped {
 		return err
 	}
 	masters, err := dialMasters(ctx, source)
@@ -85,7 +85,7 @@ func (im *Import) finishAgain(ctx context.Context, source remote.Server, positio
 	}
 	for _, m := range masters {
 		if !positions[0].sealed && m.evicted() > 0 {
-			// The eviction counts were deleted with the positions, so use the master's own.
+			// The eviction counts were deleted with the positions, so use the master's own counter.
 			im.warnOfLoss(fmt.Errorf("%s has evicted %d of its keys", m.server.Addr, m.evicted()))
 		}
 	}
@@ -99,12 +99,12 @@ func (im *Import) finishRunning(ctx context.Context, source remote.Server, posit
 	if err == nil {
 		err = checkHistory(masters, positions)
 	}
-	switch lost := im.markLost(ctx, masters, positions); {
+	switch hasLostData := im.markLost(ctx, masters, positions); {
 	case err == nil:
 		err = im.checkLosses(ctx, masters, positions)
 	case errors.As(err, new(forkError)):
 		err = withForkAdvice(err, positions)
-	case lost:
+	case hasLostData:
 		err = fmt.Errorf("%w. %s", err, keepAdvice(positions, false))
 	}
 	if err == nil {
@@ -138,11 +138,11 @@ func checkHistory(masters []*master, positions []position) error {
 // checkLosses fails if the cluster would lack writes even with the whole streams of the masters.
 func (im *Import) checkLosses(ctx context.Context, masters []*master, positions []position) error {
 	im.warnOfEarlierFinish(ctx, masters)
-	evicted := im.checkEvictions(masters, positions)
-	if evicted != nil && positions[0].hasEnded() {
-		return fmt.Errorf("%w. %s", evicted, keepAdvice(positions, true))
+	evictionErr := im.checkEvictions(masters, positions)
+	if evictionErr != nil && positions[0].hasEnded() {
+		return fmt.Errorf("%w. %s", evictionErr, keepAdvice(positions, true))
 	}
-	if err := im.unlessAccepted(evicted); err != nil {
+	if err := im.unlessAccepted(evictionErr); err != nil {
 		return err
 	}
 	return im.unlessAccepted(checkNotReplaced(ctx, masters, positions))
@@ -150,10 +150,10 @@ func (im *Import) checkLosses(ctx context.Context, masters []*master, positions 
 
 // switchOver stops the writes at the source, and opens the cluster when it has them all.
 func (im *Import) switchOver(ctx context.Context, masters []*master, positions []position) error {
-	var undo []settings
+	var oldSettings []settings
 	var err error
 	for i := 0; i < len(masters) && err == nil; i++ {
-		err = masters[i].refuseWrites(ctx, &undo)
+		err = masters[i].refuseWrites(ctx, &oldSettings)
 	}
 	if err == nil {
 		err = im.await(ctx, masters, 0, pauseMax)
@@ -162,17 +162,17 @@ func (im *Import) switchOver(ctx context.Context, masters []*master, positions [
 		err = im.unlessAccepted(im.checkEvictions(masters, positions))
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {
-		err = undo[i].checkOwn(ctx, masters[i].conn)
+		err = oldSettings[i].checkOwn(ctx, masters[i].conn)
 	}
 	if err != nil {
-		return im.restoreSettings(ctx, undo, err)
+		return im.restoreSettings(ctx, oldSettings, err)
 	}
 	if err = im.seal(ctx); err == nil {
 		err = im.open(ctx)
 	}
 	switch {
 	case errors.Is(err, errNoCopy), errors.Is(err, backup.ErrAbandoned):
-		return im.restoreSettings(ctx, undo, err)
+		return im.restoreSettings(ctx, oldSettings, err)
 	case err != nil:
 		// The import may be sealed, so the source must not accept writes again.
 		return fmt.Errorf("the source refuses writes, and the cluster may not be open; run the command again: %w", err)
@@ -198,35 +198,36 @@ func (im *Import) retire(ctx context.Context, masters []*master) error {
 	return nil
 }
 
-func mayLackWrites(why error) error {
-	return fmt.Errorf("the cluster is open, but may lack the latest writes of the source: %w", why)
+func mayLackWrites(cause error) error {
+	return fmt.Errorf("the cluster is open, but may lack the latest writes of the source: %w", cause)
 }
 
 // restoreSettings restores the masters' settings after a failure or an interrupt, unless another Finish may have
-// switched over. The token at each master reveals that too, so this works even if the cluster does not respond.
-func (im *Import) restoreSettings(ctx context.Context, undo []settings, cause error) error {
+// switched over. Each Finish leaves a token in the masters' settings (see settings.go). That token also reveals another
+// Finish, so this works even if the cluster does not respond.
+func (im *Import) restoreSettings(ctx context.Context, oldSettings []settings, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
 	defer cancel()
-	asking, stop := context.WithTimeout(ctx, requestTimeout)
+	stateCtx, stop := context.WithTimeout(ctx, requestTimeout)
 	defer stop()
-	if state, _ := im.state(asking); state == backup.ImportComplete && len(undo) > 0 {
+	if state, _ := im.state(stateCtx); state == backup.ImportComplete && len(oldSettings) > 0 {
 		return errors.New("the import was finished by another command, and the source refuses writes")
 	}
-	left := ""
-	for _, s := range undo {
+	failures := ""
+	for _, s := range oldSettings {
 		if err := s.restore(ctx); err != nil {
-			left += ". " + err.Error()
+			failures += ". " + err.Error()
 		}
 	}
-	return fmt.Errorf("%w%s", cause, cmp.Or(left, ". The source has its earlier settings"))
+	return fmt.Errorf("%w%s", cause, cmp.Or(failures, ". The source has its earlier settings"))
 }
 
 // behindError means that await has run out of time.
 type behindError struct{ error }
 
-// await waits up to limit until the cluster has caught up with the masters' current offsets. If lag is positive, being
-// less than lag behind is enough.
-func (im *Import) await(ctx context.Context, masters []*master, lag, limit time.Duration) error {
+// await waits until the cluster has caught up with the masters' current offsets, or the timeout has passed. If
+// lagAllowed is positive, being less than that behind is enough.
+func (im *Import) await(ctx context.Context, masters []*master, lagAllowed, timeout time.Duration) error {
 	for _, m := range masters {
 		if err := m.refresh(ctx); err != nil {
 			return err
@@ -238,22 +239,22 @@ func (im *Import) await(ctx context.Context, masters []*master, lag, limit time.
 	began := time.Now()
 	for i := 0; i < len(masters); {
 		// Check the time before the read, which may be slow.
-		late := time.Since(began) > limit
+		isLate := time.Since(began) > timeout
 		p, err := im.readPosition(ctx, masters[i].index)
 		switch m := masters[i]; {
 		case err != nil:
 			return err
-		case p.ID == m.id() && p.Offset >= m.at.offset:
+		case p.ID == m.id() && p.Offset >= m.sample.offset:
 			i++
-		case p.ID == m.id() && lag > 0 && m.at.source-p.Time < lag.Milliseconds():
+		case p.ID == m.id() && lagAllowed > 0 && m.sample.sourceTime-p.Time < lagAllowed.Milliseconds():
 			i++
-		case p.hasEnded() && lag == 0:
+		case p.hasEnded() && lagAllowed == 0:
 			return behindError{fmt.Errorf("flotilla import has stopped, and the cluster lacks the later writes of %s", m.server.Addr)}
-		case p.hasEnded() && late:
+		case p.hasEnded() && isLate:
 			return behindError{fmt.Errorf("flotilla import has stopped: run it again to see why. %s", keepAdvice([]position{p}, true))}
-		case late:
+		case isLate:
 			return behindError{fmt.Errorf("the cluster is more than %v behind %s: see whether flotilla import runs, "+
-				"and try again when its lag is low", limit, m.server.Addr)}
+				"and try again when its lag is low", timeout, m.server.Addr)}
 		default:
 			if err := tick.Sleep(ctx, pollEvery); err != nil {
 				return err

@@ -14,8 +14,8 @@ import (
 // forkError means that a new master lacks writes that the cluster has.
 type forkError struct{ error }
 
-// lacks returns how many bytes of the stream lie between the server's fork and the last write of a position.
-func (m *master) lacks(p position) int64 {
+// missingBytes returns how many bytes of the stream lie between the server's fork and the last write of a position.
+func (m *master) missingBytes(p position) int64 {
 	if m.id() == p.ID || !m.knows(p.ID) {
 		return 0
 	}
@@ -24,12 +24,12 @@ func (m *master) lacks(p position) int64 {
 
 // checkFork returns a forkError if the server was promoted without all writes of a position.
 func (m *master) checkFork(p position) error {
-	if m.lacks(p) == 0 {
+	if m.missingBytes(p) == 0 {
 		return nil
 	}
 	return forkError{fmt.Errorf("the new master %s lacks writes that the cluster has (%d bytes of the old master's "+
 		"commands), and the cluster lacks what it has run since the failover (%d bytes)",
-		m.server.Addr, m.lacks(p), m.at.offset-m.forkOffset())}
+		m.server.Addr, m.missingBytes(p), m.sample.offset-m.forkOffset())}
 }
 
 // checkForks calls checkFork for masters that have passed checkLayout.
@@ -42,9 +42,9 @@ func checkForks(masters []*master, positions []position) error {
 }
 
 // findFork returns the forkError of the first promoted replica in a survey that lacks writes of a position.
-func findFork(found []surveyResult, p position) error {
-	for _, f := range found {
-		if f.err == nil && f.info["role"] == "master" && f.mayReplace(p) == nil && f.lacks(p) > 0 {
+func findFork(results []surveyResult, p position) error {
+	for _, f := range results {
+		if f.err == nil && f.info["role"] == "master" && f.mayReplace(p) == nil && f.missingBytes(p) > 0 {
 			return f.checkFork(p)
 		}
 	}
@@ -69,29 +69,31 @@ func withForkAdvice(fork error, positions []position) error {
 }
 
 // awaitOldImport fails if another import still applies the commands of a master that has been replaced. Its temporary
-// files may have the only copy of them, and claiming the positions would end it. The masters have passed checkResume.
+// files may have the only copy of those commands, and claiming the positions would end that import. The masters must
+// have passed checkResume.
 func (im *Import) awaitOldImport(ctx context.Context, masters []*master) error {
 	positions, err := im.readPositions(ctx)
-	if err != nil || im.o.AcceptLoss || positions[0].copying() || positions[0].sealed {
+	if err != nil || im.o.AcceptLoss || positions[0].isCopying() || positions[0].sealed {
 		return err
 	}
-	safe := make(map[int]string)
+	// safeMasters has the address of each master that was not replaced, or whose old import has ended.
+	safeMasters := make(map[int]string)
 	mayApply := false
 	for i, p := range positions {
 		if i < len(masters) && (masters[i].id() == p.ID || p.hasEnded()) {
-			safe[i] = masters[i].server.Addr
+			safeMasters[i] = masters[i].server.Addr
 		} else if p.More {
 			mayApply = true
 		}
 	}
-	if len(safe) == len(positions) {
+	if len(safeMasters) == len(positions) {
 		return nil
 	}
 	if !mayApply {
 		mayApply, err = im.stillReports(ctx)
 	}
 	if err == nil && mayApply {
-		err = im.awaitQuiet(ctx, safe)
+		err = im.awaitQuiet(ctx, safeMasters)
 	}
 	if errors.Is(err, errStillApplies) {
 		return im.unlessAccepted(errors.New("another flotilla import still applies commands that the new master may " +
@@ -106,13 +108,13 @@ func (im *Import) awaitOldImport(ctx context.Context, masters []*master) error {
 
 // stillReports reports whether another import shows within a few seconds that it is running.
 func (im *Import) stillReports(ctx context.Context) (bool, error) {
-	first, _, err := im.target.LastReport(ctx)
+	firstReport, _, err := im.target.LastReport(ctx)
 	if err == nil {
 		err = tick.Sleep(ctx, 3*holdEvery)
 	}
 	if err != nil {
 		return false, err
 	}
-	last, _, err := im.target.LastReport(ctx)
-	return last > first, err
+	lastReport, _, err := im.target.LastReport(ctx)
+	return lastReport > firstReport, err
 }

@@ -17,10 +17,10 @@ const (
 // sample relates a time to a replication offset: all writes up to that time precede the offset.
 type sample struct {
 	offset int64
-	// source is the time by the master's clock, in Unix milliseconds.
-	source int64
-	// local is the same time by this machine's clock.
-	local time.Time
+	// sourceTime is the time by the master's clock, in Unix milliseconds.
+	sourceTime int64
+	// localTime is the same time by this machine's clock.
+	localTime time.Time
 }
 
 // gauge measures the lag, by mapping the applied offset to the master's time. It never reads the clock itself.
@@ -31,47 +31,47 @@ type gauge struct {
 	applied int64
 	// reached is the latest sample whose offset has been applied.
 	reached sample
-	// guessed is true while reached is only the initial estimate.
-	guessed bool
-	// ahead holds the samples beyond the applied offset, in ascending order.
-	ahead []sample
-	// window is the sample at the start of the current rateWindow.
-	window  sample
-	backlog time.Duration
+	// isEstimate is true while reached is only the initial estimate.
+	isEstimate bool
+	// pending holds the samples beyond the applied offset, in ascending order.
+	pending []sample
+	// windowStart is the sample at the start of the current rateWindow.
+	windowStart sample
+	backlog     time.Duration
 }
 
 // reading is a snapshot of a gauge.
 type reading struct {
 	applied int64
-	// source is the master's time up to which all writes are applied, in Unix milliseconds.
-	source       int64
-	guessed      bool
+	// sourceTime is the master's time up to which all writes are applied, in Unix milliseconds.
+	sourceTime   int64
+	isEstimate   bool
 	lag, backlog time.Duration
 }
 
 func (g *gauge) read(now time.Time) reading {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return reading{g.applied, g.reached.source, g.guessed, max(0, now.Sub(g.reached.local)), g.backlog}
+	return reading{g.applied, g.reached.sourceTime, g.isEstimate, max(0, now.Sub(g.reached.localTime)), g.backlog}
 }
 
 // add records a sample, and updates the estimate of how long the master's backlog lasts.
 func (g *gauge) add(s sample, backlogBytes int64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(g.ahead) == samplesMax {
+	if len(g.pending) == samplesMax {
 		for i := range samplesMax / 2 {
-			g.ahead[i] = g.ahead[2*i]
+			g.pending[i] = g.pending[2*i]
 		}
-		g.ahead = g.ahead[:samplesMax/2]
+		g.pending = g.pending[:samplesMax/2]
 	}
-	g.ahead = append(g.ahead, s)
+	g.pending = append(g.pending, s)
 	g.catchUp()
-	if took := s.local.Sub(g.window.local); took >= rateWindow {
-		if !g.window.local.IsZero() {
-			g.backlog = backlogDuration(backlogBytes, float64(s.offset-g.window.offset)/took.Seconds())
+	if took := s.localTime.Sub(g.windowStart.localTime); took >= rateWindow {
+		if !g.windowStart.localTime.IsZero() {
+			g.backlog = backlogDuration(backlogBytes, float64(s.offset-g.windowStart.offset)/took.Seconds())
 		}
-		g.window = s
+		g.windowStart = s
 	}
 }
 
@@ -83,7 +83,7 @@ func backlogDuration(bytes int64, rate float64) time.Duration {
 	return 0
 }
 
-// apply notes that the cluster has the stream up to an offset.
+// apply records that the cluster has the stream up to an offset.
 func (g *gauge) apply(offset int64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -95,13 +95,13 @@ func (g *gauge) apply(offset int64) {
 func (g *gauge) forget() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.ahead = nil
+	g.pending = nil
 }
 
 func (g *gauge) catchUp() {
-	for len(g.ahead) > 0 && g.ahead[0].offset <= g.applied {
-		g.reached = g.ahead[0]
-		g.ahead = g.ahead[1:]
-		g.guessed = false
+	for len(g.pending) > 0 && g.pending[0].offset <= g.applied {
+		g.reached = g.pending[0]
+		g.pending = g.pending[1:]
+		g.isEstimate = false
 	}
 }

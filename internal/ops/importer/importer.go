@@ -51,8 +51,8 @@ type Options struct {
 // Import is one run of an import. Call one of Files, Live, Finish, CheckFiles and CheckLive, once.
 type Import struct {
 	o Options
-	// run identifies this process in positions.
-	run string
+	// runID identifies this process in positions.
+	runID string
 	// target is nil until the cluster is closed.
 	target *backup.Target
 	// source is the server that was given to Live.
@@ -73,7 +73,7 @@ type Import struct {
 }
 
 // New returns an import that has not begun.
-func New(o Options) *Import { return &Import{o: o, run: rand.Text()} }
+func New(o Options) *Import { return &Import{o: o, runID: rand.Text()} }
 
 // Stage is a phase of an import.
 type Stage int
@@ -129,8 +129,8 @@ func (im *Import) begin(stage Stage, total int64) {
 
 func (im *Import) note(format string, args ...any) { im.o.Note(fmt.Sprintf(format, args...)) }
 
-// unlessAccepted returns a refusal that says how to override it. With Options.AcceptLoss it only warns. It returns nil
-// if loss is nil.
+// unlessAccepted turns a possible loss of data into an error that says how to override the refusal. With
+// Options.AcceptLoss it only warns, and returns nil. It returns nil if loss is nil.
 func (im *Import) unlessAccepted(loss error) error {
 	switch {
 	case loss == nil:
@@ -152,8 +152,8 @@ func (im *Import) warnOfLoss(loss error) {
 // MayLackWrites reports whether Finish has warned that the cluster may lack something that was written to the source.
 func (im *Import) MayLackWrites() bool { return len(im.losses) > 0 }
 
-// closeCluster closes the cluster, unless it is already closed. now is the source's time. The clock of an already
-// closed cluster is not advanced, because its keys may be outdated and must not expire.
+// closeCluster closes the cluster, unless it is already closed. The argument now is the source's time. The clock of an
+// already closed cluster is not advanced, because its keys may be outdated and must not expire.
 func (im *Import) closeCluster(ctx context.Context, now time.Time) (err error) {
 	im.target, err = backup.FindImport(ctx, im.o.Nodes, Name)
 	if im.target == nil && err == nil && im.hasPosition(ctx) {
@@ -198,8 +198,8 @@ func (im *Import) open(ctx context.Context) error {
 	return nil
 }
 
-// receiptTime is the time to live of a file import's position key, in case the importer dies before deleting it.
-const receiptTime = time.Minute
+// filePositionTTL is the time to live of a file import's position key, in case the importer dies before deleting it.
+const filePositionTTL = time.Minute
 
 // openComplete opens the groups of a complete import, and deletes its positions.
 //
@@ -210,8 +210,8 @@ func (im *Import) openComplete(ctx context.Context) error {
 	switch {
 	case err != nil:
 	case p.isFromFiles():
-		at := time.Now().Add(receiptTime).UnixMilli()
-		err = im.runOnPosition(ctx, p, "PEXPIREAT", strconv.FormatInt(at, 10))
+		expiresAt := time.Now().Add(filePositionTTL).UnixMilli()
+		err = im.runOnPosition(ctx, p, "PEXPIREAT", strconv.FormatInt(expiresAt, 10))
 	default:
 		err = im.deletePositions(ctx)
 	}
@@ -219,8 +219,8 @@ func (im *Import) openComplete(ctx context.Context) error {
 		err = im.target.OpenImport(ctx)
 	}
 	if err == nil && p.isFromFiles() {
-		if now, _ := im.readPosition(ctx, 0); now.Run == p.Run {
-			_ = im.runOnPosition(ctx, now, "DEL") // If this fails, the key expires.
+		if current, _ := im.readPosition(ctx, 0); current.Run == p.Run {
+			_ = im.runOnPosition(ctx, current, "DEL") // If this fails, the key expires.
 		}
 	}
 	return err
@@ -248,30 +248,30 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 	defer cancel()
 	// Read the positions first, because they are deleted only after the groups are marked as complete.
 	positions, errRead := im.readPositions(ctx)
-	now, err := backup.FindImport(ctx, im.o.Nodes, Name)
+	target, err := backup.FindImport(ctx, im.o.Nodes, Name)
 	switch {
 	case err != nil || errRead != nil:
 		return fmt.Errorf("%w. %s", cause, retryAdvice)
-	case now == nil:
-		return im.ended(ctx, positions[0])
-	case now.Complete || positions[0].sealed:
+	case target == nil:
+		return im.howEnded(ctx, positions[0])
+	case target.Complete || positions[0].sealed:
 		if err := im.open(ctx); err != nil {
 			return err
 		}
 		return errEnded
-	case errors.Is(cause, errRival), positions[0].Run != im.run && positions[0].Run != "":
+	case errors.Is(cause, errRival), positions[0].Run != im.runID && positions[0].Run != "":
 		return errRival
 	}
-	if keep := im.adviseToKeep(ctx, cause, positions); keep != nil {
-		return keep
+	if keepErr := im.adviseToKeep(ctx, cause, positions); keepErr != nil {
+		return keepErr
 	}
 	switch {
-	case positions[0].Run == im.run && (positions[0].copying() || errors.Is(cause, errDamaged)):
+	case positions[0].Run == im.runID && (positions[0].isCopying() || errors.Is(cause, errDamaged)):
 		if backup.Abandon(ctx, Name, im.o.Nodes) == nil {
 			return fmt.Errorf("%w. The cluster is open, and has no keys", cause)
 		}
 	case errors.As(cause, new(stuckError)):
-		if positions[0].Run == im.run {
+		if positions[0].Run == im.runID {
 			im.markEnded(ctx, positions, false)
 		}
 		return fmt.Errorf("%w. %s", cause, startOverAdvice)
@@ -279,9 +279,9 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 	return fmt.Errorf("%w. %s", cause, retryAdvice)
 }
 
-// ended returns how another command has ended the import. It is called when groups turn out to be open.
-func (im *Import) ended(ctx context.Context, first position) error {
-	if first.Run == im.run && first.copying() {
+// howEnded returns how another command has ended the import. It is called when groups turn out to be open.
+func (im *Import) howEnded(ctx context.Context, first position) error {
+	if first.Run == im.runID && first.isCopying() {
 		// This process wrote the position after the import had ended.
 		if err := im.deletePositions(ctx); err != nil {
 			return err

@@ -21,7 +21,8 @@ type input struct {
 	// manifest is the path of the manifest that lists the files, if there is one.
 	manifest string
 
-	// split divides the files into base and logs. The base is nil if there are only commands.
+	// base is the RDB part of the input, or nil if there are only commands. logs has the commands. The method split
+	// sets both.
 	base    *dump
 	logs    []log
 	flushes flushes
@@ -29,11 +30,11 @@ type input struct {
 	hasPreamble bool
 }
 
-// log is a sequence of AOF commands, stored in data[from:].
+// log is a sequence of AOF commands, stored in data[start:].
 type log struct {
-	name string
-	data []byte
-	from int
+	name  string
+	data  []byte
+	start int
 }
 
 func (in *input) close() {
@@ -43,20 +44,20 @@ func (in *input) close() {
 }
 
 // openInputs returns the inputs that can be opened, and records the errors of the others. It reads all pipes at the
-// same time, because a server drops a redis-cli that has to wait.
-func (f *findings) openInputs(ctx context.Context, from Files) (inputs []*input) {
+// same time, because a redis-cli that writes into a full pipe has to wait, and its server then disconnects it.
+func (f *findings) openInputs(ctx context.Context, files Files) (inputs []*input) {
 	type result struct {
 		in  *input
 		err error
 	}
 	var results []chan result
-	for _, path := range f.distinct(from.Paths) {
+	for _, path := range f.distinct(files.Paths) {
 		done := make(chan result)
 		results = append(results, done)
 		// Opening or reading a pipe cannot be interrupted, so this goroutine may outlive the call.
 		go func() {
 			in := &input{name: path}
-			err := in.open(ctx, f.im, from)
+			err := in.open(ctx, f.im, files)
 			select {
 			case done <- result{in, err}:
 			case <-ctx.Done():
@@ -85,10 +86,10 @@ func (f *findings) distinct(paths []string) (distinct []string) {
 	for _, path := range paths {
 		// Any error is reported later, when the file is opened.
 		info, _ := os.Stat(path)
-		same := slices.IndexFunc(infos, func(other os.FileInfo) bool { return os.SameFile(info, other) })
-		same = max(same, slices.Index(distinct, path))
-		if same >= 0 {
-			f.ok(fmt.Errorf("%s and %s are the same file", distinct[same], path))
+		sameIndex := slices.IndexFunc(infos, func(other os.FileInfo) bool { return os.SameFile(info, other) })
+		sameIndex = max(sameIndex, slices.Index(distinct, path))
+		if sameIndex >= 0 {
+			f.ok(fmt.Errorf("%s and %s are the same file", distinct[sameIndex], path))
 			continue
 		}
 		distinct = append(distinct, path)
@@ -97,10 +98,10 @@ func (f *findings) distinct(paths []string) (distinct []string) {
 	return distinct
 }
 
-func (in *input) open(ctx context.Context, im *Import, from Files) (err error) {
+func (in *input) open(ctx context.Context, im *Import, files Files) (err error) {
 	if in.name == StdinPath {
 		in.name = "the standard input"
-		data, err := im.unpack(ctx, bufio.NewReader(from.Stdin))
+		data, err := im.unpack(ctx, bufio.NewReader(files.Stdin))
 		if err != nil {
 			return fmt.Errorf("%s: %w", in.name, err)
 		}
@@ -197,6 +198,6 @@ func (in *input) splitBase(ctx context.Context, f *file) (err error) {
 		return err
 	}
 	in.base.data = f.data[:size]
-	in.logs = append(in.logs, log{name: f.name, data: f.data, from: size})
+	in.logs = append(in.logs, log{name: f.name, data: f.data, start: size})
 	return nil
 }

@@ -23,8 +23,9 @@ import (
 )
 
 const (
-	// duplicatesNamed limits the duplicate keys reported for each pair of inputs. Often all their keys are duplicates.
-	duplicatesNamed = 10
+	// listedDuplicatesMax limits the duplicate keys reported for each pair of inputs. Often all their keys are
+	// duplicates.
+	listedDuplicatesMax = 10
 
 	rdbAdvice = "import an RDB file of the server instead"
 )
@@ -40,8 +41,8 @@ type inventory struct {
 	firstExpiry int64
 	// counts has the number of keys in the bases, and of commands in the logs.
 	counts Counts
-	// lacking lists the features that the logs use and Flotilla lacks, although their writes can be imported.
-	lacking []string
+	// missingFeatures lists the features that the logs use and Flotilla lacks, although their writes can be imported.
+	missingFeatures []string
 
 	slots coverage
 	// names is nil if there is only one input.
@@ -49,10 +50,10 @@ type inventory struct {
 }
 
 // inspectFiles opens and checks the inputs. The caller must close the result.
-func (f *findings) inspectFiles(ctx context.Context, from Files) *inventory {
+func (f *findings) inspectFiles(ctx context.Context, files Files) *inventory {
 	f.im.begin(Receiving, 0)
-	before := len(f.errs)
-	v := &inventory{findings: f, inputs: f.openInputs(ctx, from), now: time.Now(), firstExpiry: math.MaxInt64}
+	errorsBefore := len(f.errs)
+	v := &inventory{findings: f, inputs: f.openInputs(ctx, files), now: time.Now(), firstExpiry: math.MaxInt64}
 	size := int64(0)
 	for _, in := range v.inputs {
 		for _, file := range in.files {
@@ -68,13 +69,13 @@ func (f *findings) inspectFiles(ctx context.Context, from Files) *inventory {
 		}
 	}
 	for i, in := range v.inputs {
-		if f.ok(guarded(func() error { return v.prepare(ctx, in) })) {
+		if f.ok(catchFaults(func() error { return v.prepare(ctx, in) })) {
 			v.checkBase(ctx, i)
 			v.checkLogs(ctx, i)
 		}
 	}
 	// Skip this check if a file could not be read, because its missing keys would look like a gap.
-	if len(f.errs) == before {
+	if len(f.errs) == errorsBefore {
 		v.checkSlots()
 	}
 	if v.names != nil {
@@ -83,7 +84,7 @@ func (f *findings) inspectFiles(ctx context.Context, from Files) *inventory {
 	if v.counts == (Counts{}) && f.err(ctx) == nil {
 		f.im.note("WARNING: the files have no keys")
 	}
-	f.im.warnOfLacking(v.lacking)
+	f.im.warnOfMissingFeatures(v.missingFeatures)
 	return v
 }
 
@@ -93,34 +94,34 @@ func (v *inventory) close() {
 	}
 }
 
-// lacks records that the import would lack data, unless loss is nil or the operator accepts it.
-func (v *inventory) lacks(loss error) { v.ok(v.im.unlessAccepted(loss)) }
+// recordLoss records that the import would lack data, unless loss is nil or the operator accepts it.
+func (v *inventory) recordLoss(loss error) { v.ok(v.im.unlessAccepted(loss)) }
 
 // prepare finds out what an input consists of. It returns an error if the input cannot be read.
 func (v *inventory) prepare(ctx context.Context, in *input) error {
-	v.lacks(in.missingFiles())
+	v.recordLoss(in.missingFiles())
 	if err := in.split(ctx); err != nil {
 		return err
 	}
-	tail, err := in.scan(ctx)
-	if tail > 0 {
-		v.lacks(fmt.Errorf("%s ends with %d bytes of an unfinished command or transaction: unless its server has "+
-			"crashed, it was cut off and should be copied again", in.logs[len(in.logs)-1].name, tail))
+	tailBytes, err := in.scan(ctx)
+	if tailBytes > 0 {
+		v.recordLoss(fmt.Errorf("%s ends with %d bytes of an unfinished command or transaction: unless its server has "+
+			"crashed, it was cut off and should be copied again", in.logs[len(in.logs)-1].name, tailBytes))
 	}
 	return err
 }
 
-// seeKey notes that an input has a key with the given stored name.
-func (v *inventory) seeKey(input int, stored []byte) {
+// recordKey notes that an input has a key with the given stored name.
+func (v *inventory) recordKey(input int, storedName []byte) {
 	if v.names != nil {
-		v.names.add(input, stored)
+		v.names.add(input, storedName)
 	}
 }
 
-func (v *inventory) seeExpiries(times ...int64) {
-	for _, at := range times {
-		if at != 0 {
-			v.firstExpiry = min(v.firstExpiry, at)
+func (v *inventory) recordExpiries(times ...int64) {
+	for _, expiry := range times {
+		if expiry != 0 {
+			v.firstExpiry = min(v.firstExpiry, expiry)
 		}
 	}
 }
@@ -137,69 +138,69 @@ func (v *inventory) checkBase(ctx context.Context, input int) {
 	if !hasLogs {
 		d.time = v.now.UnixMilli()
 	}
-	x := v.checkDump(ctx, d, func(k *rdb.Key) {
+	extras := v.checkDump(ctx, d, func(k *rdb.Key) {
 		v.slots.used[hashslot.Of(k.Name)] = true
 		switch {
 		case hasLogs:
-			v.seeExpiries(k.Expires)
-			v.seeExpiries(k.Value.Expiries...)
+			v.recordExpiries(k.Expires)
+			v.recordExpiries(k.Value.Expiries...)
 		case k.Expires != 0 && k.Expires <= d.time:
 			v.counts.Expired++
 			return
 		}
 		v.counts.Keys++
-		v.seeKey(input, keyname.In(int(k.Database), k.Name))
+		v.recordKey(input, keyname.In(int(k.Database), k.Name))
 	})
-	v.slots.isCluster = v.slots.isCluster || x.HasSlots
+	v.slots.isCluster = v.slots.isCluster || extras.HasSlots
 }
 
 func (v *inventory) checkLogs(ctx context.Context, input int) {
 	in := v.inputs[input]
-	refused := 0
+	refusedCount := 0
 	v.ok(v.im.eachCommand(ctx, in, func(l *log, c *aof.Command) error {
 		run, err := v.checkCommand(c)
 		if err != nil {
-			refused++
-			v.name("the command at byte %d of %s: %v", c.End-len(c.Raw), l.name, err)
+			refusedCount++
+			v.list("the command at byte %d of %s: %v", c.End-len(c.Raw), l.name, err)
 		} else if run != nil {
 			v.counts.Commands++
-			for stored := range keyname.Of(run) {
-				_, name := keyname.Split(stored)
+			for storedName := range keyname.Of(run) {
+				_, name := keyname.Split(storedName)
 				v.slots.used[hashslot.Of(name)] = true
-				v.seeKey(input, stored)
+				v.recordKey(input, storedName)
 			}
 		}
 		return nil
 	}))
-	if refused > 0 {
-		v.ok(fmt.Errorf("%s has commands that Flotilla cannot apply (%d in all): %s", in.name, refused, rdbAdvice))
+	if refusedCount > 0 {
+		v.ok(fmt.Errorf("%s has commands that Flotilla cannot apply (%d in all): %s", in.name, refusedCount, rdbAdvice))
 	}
 }
 
 // checkCommand returns what the cluster will run for a command of a log. That is nil if the command changes no key.
 func (v *inventory) checkCommand(c *aof.Command) (*flotillav1.Run, error) {
-	expiry, relative := c.Expiry()
-	v.seeExpiries(expiry)
-	q := queue{end: cursor{Database: c.Database}, lacking: v.lacking}
+	expiry, isRelative := c.Expiry()
+	v.recordExpiries(expiry)
+	q := queue{end: cursor{Database: c.Database}, missingFeatures: v.missingFeatures}
 	err := q.add(c.Args, len(c.Raw))
-	v.lacking = q.lacking
+	v.missingFeatures = q.missingFeatures
 	if err != nil || q.steps[0].run == nil {
 		return nil, err
 	}
 	step := q.steps[0]
-	why := ""
+	reason := ""
 	switch {
 	case step.flushes && len(v.inputs) > 1:
 		return nil, errors.New("FLUSHDB would also delete the keys of the other files")
-	case relative:
-		why = "its expiry is relative, and the file does not say when it ran"
+	case isRelative:
+		reason = "its expiry is relative, and the file does not say when it ran"
 	case len(c.Raw) > limits.RequestBytesMax:
-		why = fmt.Sprintf("it has more than %d MiB", limits.RequestBytesMax>>20)
+		reason = fmt.Sprintf("it has more than %d MiB", limits.RequestBytesMax>>20)
 	default:
-		why = tryCommand(step.run)
+		reason = tryCommand(step.run)
 	}
-	if why != "" {
-		return nil, fmt.Errorf("cannot apply %v: %s", step, why)
+	if reason != "" {
+		return nil, fmt.Errorf("cannot apply %v: %s", step, reason)
 	}
 	return step.run, nil
 }
@@ -223,7 +224,7 @@ func tryCommand(run *flotillav1.Run) string {
 
 func (v *inventory) checkSlots() {
 	if isCertain, loss := v.slots.missingMasters(len(v.inputs)); isCertain {
-		v.lacks(loss)
+		v.recordLoss(loss)
 	} else if loss != nil {
 		v.im.note("WARNING: %v", loss)
 	}
@@ -233,15 +234,15 @@ func (v *inventory) checkDuplicates(ctx context.Context) {
 	byPair := make(map[[2]int]int)
 	total := 0
 	advice := "name one file for each master, saved while no slots move"
-	v.ok(v.names.duplicates(ctx, func(stored []byte, first, second int) {
+	v.ok(v.names.duplicates(ctx, func(storedName []byte, first, second int) {
 		a := v.inputs[first]
 		b := v.inputs[second]
 		pair := [2]int{first, second}
 		total++
 		byPair[pair]++
-		if byPair[pair] <= duplicatesNamed || v.namesAll {
-			db, name := keyname.Split(stored)
-			v.name("the key %.200q of database %d: it is in both %s and %s", name, db, a.name, b.name)
+		if byPair[pair] <= listedDuplicatesMax || v.listsAll {
+			db, name := keyname.Split(storedName)
+			v.list("the key %.200q of database %d: it is in both %s and %s", name, db, a.name, b.name)
 		}
 		if len(a.logs)+len(b.logs) > 0 {
 			advice = "name one AOF for each master. If slots have moved, import RDB files instead"

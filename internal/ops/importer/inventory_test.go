@@ -67,10 +67,10 @@ func (d directory) inspect(t *testing.T, paths string, acceptLoss bool) (output 
 			t.Fatal(err)
 		}
 	}
-	found := &findings{im: New(Options{AcceptLoss: acceptLoss, Note: func(text string) { output += text + "\n" }})}
-	v := found.inspectFiles(t.Context(), Files{Paths: strings.Fields(paths), Stdin: strings.NewReader(d[StdinPath])})
+	problems := &findings{im: New(Options{AcceptLoss: acceptLoss, Note: func(text string) { output += text + "\n" }})}
+	v := problems.inspectFiles(t.Context(), Files{Paths: strings.Fields(paths), Stdin: strings.NewReader(d[StdinPath])})
 	defer v.close()
-	err = found.err(t.Context())
+	err = problems.err(t.Context())
 	return fmt.Sprintf("%s%d keys, %d commands: %v", output, v.counts.Keys, v.counts.Commands, err), err
 }
 
@@ -90,20 +90,20 @@ func (d directory) with(name, content string) directory {
 }
 
 func TestWholeDataSetsAreAccepted(t *testing.T) {
-	base, write := rdbOf("aof-base=1", "a"), logOf("set b 1")
+	base, setB := rdbOf("aof-base=1", "a"), logOf("set b 1")
 	for i, c := range []fileCase{
 		{directory{"f": rdbOf()}, "f", "WARNING: the files have no keys"},
 		{directory{"f": rdbOf("a"), "g": gzipped(rdbOf("b")), "-": gzipped(rdbOf("c"))}, "f g -", "3 keys"},
 		{directory{"-": rdbOf("a") + strings.Repeat("0f", 20)}, "-", "1 keys"},
 		{directory{"f": rdbOf("df-ver=1", "aof-preamble=0", "a")}, "f", "1 keys"},
 		{directory{"f": rdbOf(keysIn(999, 0, 8191)...), "g": rdbOf(keysIn(999, 8192, 16383)...)}, "f g", "999 keys"},
-		{directory{"f": rdbOf("aof-preamble=1", "a") + write}, "f", "1 keys, 1 commands"},
-		{directory{"f": rdbOf("b"), "g": "#TS:1\r\n" + logOf("select 1") + write}, "f g", "1 keys, 1 commands"},
-		{aofOf(base, write), ".", "1 keys, 1 commands"},
-		{aofOf(write, write), "a.manifest", "0 keys, 2 commands"},
+		{directory{"f": rdbOf("aof-preamble=1", "a") + setB}, "f", "1 keys, 1 commands"},
+		{directory{"f": rdbOf("b"), "g": "#TS:1\r\n" + logOf("select 1") + setB}, "f g", "1 keys, 1 commands"},
+		{aofOf(base, setB), ".", "1 keys, 1 commands"},
+		{aofOf(setB, setB), "a.manifest", "0 keys, 2 commands"},
 		{aofOf(base, ""), "a.1.base.rdb", "1 keys"},
-		{aofOf(base, logOf("json.set j . 1", "flushall")+write), ".", "0 keys, 1 commands"},
-		{aofOf(base, logOf("select 1", "set c 1", "flushdb")+write), ".", "1 keys, 1 commands"},
+		{aofOf(base, logOf("json.set j . 1", "flushall")+setB), ".", "0 keys, 1 commands"},
+		{aofOf(base, logOf("select 1", "set c 1", "flushdb")+setB), ".", "1 keys, 1 commands"},
 	} {
 		if output, err := c.files.inspect(t, c.paths, false); err != nil || !strings.HasPrefix(output, c.want) {
 			t.Errorf("case %d: got %s, want %s", i, output, c.want)
@@ -112,18 +112,18 @@ func TestWholeDataSetsAreAccepted(t *testing.T) {
 }
 
 func TestPartsOfDataSetsNeedAcceptLoss(t *testing.T) {
-	base, write := rdbOf("aof-base=1", "a"), logOf("set b 1")
-	upgraded := directory{"a": write, "i": write, "a.manifest": "file a seq 1 type b\nfile i seq 1 type i\n"}
+	base, setB := rdbOf("aof-base=1", "a"), logOf("set b 1")
+	upgraded := directory{"a": setB, "i": setB, "a.manifest": "file a seq 1 type b\nfile i seq 1 type i\n"}
 	for i, c := range []fileCase{
-		{aofOf(base, write), "a.1.base.rdb", "import a.manifest instead"},
-		{aofOf(base, write), "a.1.incr.aof", "import a.manifest instead"},
+		{aofOf(base, setB), "a.1.base.rdb", "import a.manifest instead"},
+		{aofOf(base, setB), "a.1.incr.aof", "import a.manifest instead"},
 		{upgraded, "a", "import a.manifest instead"},
 		{directory{"dump.rdb": base}, "dump.rdb", "only a part of an AOF"},
 		{directory{"-": gzipped(base)}, "-", "only a part of an AOF"},
-		{directory{"a.3.base.aof": write}, "a.3.base.aof", "only a part of an AOF"},
-		{aofOf(base, write).with("a.2.incr.aof", write), ".", "does not list the newer file"},
-		{aofOf(base, write+write[:9]), ".", "ends with 9 bytes"},
-		{aofOf(base, write+logOf("multi", "flushall")), ".", "1 keys, 1 commands"},
+		{directory{"a.3.base.aof": setB}, "a.3.base.aof", "only a part of an AOF"},
+		{aofOf(base, setB).with("a.2.incr.aof", setB), ".", "does not list the newer file"},
+		{aofOf(base, setB+setB[:9]), ".", "ends with 9 bytes"},
+		{aofOf(base, setB+logOf("multi", "flushall")), ".", "1 keys, 1 commands"},
 		{directory{"f": rdbOf("df-ver=1", "shard-count=2")}, "f", "Dragonfly"},
 		{directory{"f": rdbOf("df-ver=1", "shard-id=0", "a")}, "f", "Dragonfly"},
 		{directory{"d-summary.dfs": rdbOf()}, "d-summary.dfs", "Dragonfly"},
@@ -140,26 +140,26 @@ func TestPartsOfDataSetsNeedAcceptLoss(t *testing.T) {
 }
 
 func TestBadFilesAreRefusedDespiteAcceptLoss(t *testing.T) {
-	one, write := rdbOf("a"), logOf("set a 1")
+	rdbWithA, setA := rdbOf("a"), logOf("set a 1")
 	for i, c := range []fileCase{
-		{directory{"f": one}, "f ./f", "are the same file"},
-		{directory{"-": one}, "- -", "are the same file"},
-		{directory{"f": one, "g": rdbOf("b", "a")}, "f g", `"a" of database 0: it is in both f and g`},
-		{directory{"f": one, "g": write}, "f g", "keys in common"},
-		{directory{"-": one + rdbOf("b")}, "-", "follow its end mark"},
+		{directory{"f": rdbWithA}, "f ./f", "are the same file"},
+		{directory{"-": rdbWithA}, "- -", "are the same file"},
+		{directory{"f": rdbWithA, "g": rdbOf("b", "a")}, "f g", `"a" of database 0: it is in both f and g`},
+		{directory{"f": rdbWithA, "g": setA}, "f g", "keys in common"},
+		{directory{"-": rdbWithA + rdbOf("b")}, "-", "follow its end mark"},
 		{directory{"-": ""}, "-", "is empty"},
 		{directory{"-": "SYNC failed"}, "-", "not an RDB file or an AOF"},
-		{directory{"f": strings.TrimRight(gzipped(write), "\x00")}, "f", "damaged or cut off"},
-		{directory{"f": one}, ".", "has 0 AOF manifests"},
+		{directory{"f": strings.TrimRight(gzipped(setA), "\x00")}, "f", "damaged or cut off"},
+		{directory{"f": rdbWithA}, ".", "has 0 AOF manifests"},
 		{directory{"a.manifest": "file gone seq 1 type i\n"}, ".", "open gone"},
-		{aofOf("", write), ".", "is empty"},
-		{aofOf(write[:9], write), ".", "not the last file"},
-		{aofOf(one, write+"x"+write), ".", "damaged at byte 27"},
-		{aofOf(one, logOf("swapdb 0 1", "flushdb")), ".", "SWAPDB"},
-		{aofOf(one, logOf("function load x", "flushall")), ".", "FUNCTION"},
-		{aofOf(one, logOf("set a 1 unheard")), ".", "syntax error"},
-		{aofOf(one, logOf("setex a 1 v")), ".", "relative"},
-		{directory{"f": one, "g": logOf("move b 1", "flushdb")}, "f g", "keys of the other files"},
+		{aofOf("", setA), ".", "is empty"},
+		{aofOf(setA[:9], setA), ".", "not the last file"},
+		{aofOf(rdbWithA, setA+"x"+setA), ".", "damaged at byte 27"},
+		{aofOf(rdbWithA, logOf("swapdb 0 1", "flushdb")), ".", "SWAPDB"},
+		{aofOf(rdbWithA, logOf("function load x", "flushall")), ".", "FUNCTION"},
+		{aofOf(rdbWithA, logOf("set a 1 unheard")), ".", "syntax error"},
+		{aofOf(rdbWithA, logOf("setex a 1 v")), ".", "relative"},
+		{directory{"f": rdbWithA, "g": logOf("move b 1", "flushdb")}, "f g", "keys of the other files"},
 	} {
 		if output, err := c.files.inspect(t, c.paths, true); err == nil || !strings.Contains(output, c.want) {
 			t.Errorf("case %d: got %s, want %s", i, output, c.want)
@@ -173,12 +173,12 @@ func TestNumberedKeysAreNoMissingMaster(t *testing.T) {
 	for _, format := range []string{"key:%d%s", "%08d%s", "%06x%s"} {
 		for suffix := range 32 {
 			var c coverage
-			for i, next := 1, 1; i < 3000; i++ {
+			for i, nextCheck := 1, 1; i < 3000; i++ {
 				c.used[hashslot.Of(fmt.Appendf(nil, format, i, strings.Repeat("s", suffix)))] = true
-				if i < next {
+				if i < nextCheck {
 					continue
 				}
-				next += 1 + i/2
+				nextCheck += 1 + i/2
 				if isCertain, loss := c.missingMasters(1); isCertain {
 					t.Errorf("%d keys like %s with a suffix of %d bytes: %v", i, format, suffix, loss)
 				}
@@ -208,9 +208,9 @@ func TestASilentPipeCanBeInterrupted(t *testing.T) {
 		io.WriteString(w, "R")
 		cancel()
 	}()
-	found := &findings{im: New(Options{})}
-	found.inspectFiles(ctx, Files{Paths: []string{StdinPath}, Stdin: r}).close()
-	if err := found.err(ctx); !errors.Is(err, context.Canceled) {
+	problems := &findings{im: New(Options{})}
+	problems.inspectFiles(ctx, Files{Paths: []string{StdinPath}, Stdin: r}).close()
+	if err := problems.err(ctx); !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
 }

@@ -42,10 +42,11 @@ func Abandon(ctx context.Context, nodes backup.Cluster) error {
 	return failure
 }
 
-// CheckAbandon fails if the cluster may have the only copy of keys that it has imported from a server. via has the
-// credentials for the servers that the import remembers. It needs no address, and its TLS settings apply only if the
-// import has used TLS. If a server demands credentials that via lacks, the result is that of warn.
-func (im *Import) CheckAbandon(ctx context.Context, via remote.Server, warn func(warning string) error) (err error) {
+// CheckAbandon fails if the cluster may have the only copy of keys that it has imported from a server. The argument
+// credentials has the login and TLS settings for the servers that the import remembers. It needs no address, and its
+// TLS settings apply only if the import has used TLS. If a server demands credentials that are missing, CheckAbandon
+// calls the function warn and returns its result.
+func (im *Import) CheckAbandon(ctx context.Context, credentials remote.Server, warn func(warning string) error) (err error) {
 	if im.target, err = backup.FindImport(ctx, im.o.Nodes, Name); err != nil || im.target == nil || im.target.Complete {
 		return err
 	}
@@ -58,22 +59,22 @@ func (im *Import) CheckAbandon(ctx context.Context, via remote.Server, warn func
 		return fmt.Errorf("cannot find out whether the source still has the keys (--accept-loss skips that): %w", err)
 	}
 	if !positions[0].TLS {
-		via.TLS = nil
+		credentials.TLS = nil
 	}
-	refusal, doubt := im.checkOtherCopy(ctx, via, positions)
-	if doubt == nil && refusal == "" {
+	refusal, lossErr := im.checkOtherCopy(ctx, credentials, positions)
+	if lossErr == nil && refusal == "" {
 		return nil
 	}
 	// A running import proves that the source exists. Its machine may be the only one that can reach the source.
-	if follows, err := im.stillFollows(ctx); err != nil || follows {
+	if isFollowing, err := im.stillFollows(ctx); err != nil || isFollowing {
 		return err
 	}
 	const unknown = "cannot find out whether the source still has the keys"
 	switch {
-	case doubt != nil:
+	case lossErr != nil:
 		return fmt.Errorf("nothing was deleted, because %w. %s. To delete the keys anyway, add --accept-loss to this command",
-			doubt, keepAdvice(positions, showsSourceAhead(doubt)))
-	case hasCredentials(via):
+			lossErr, keepAdvice(positions, showsSourceAhead(lossErr)))
+	case hasCredentials(credentials):
 		return fmt.Errorf("%s (--accept-loss skips that): %s", unknown, refusal)
 	}
 	return warn(fmt.Sprintf("%s without the --redis-* flags of the import: %s", unknown, refusal))
@@ -89,7 +90,7 @@ func (im *Import) stillFollows(ctx context.Context) (bool, error) {
 	if err := tick.Sleep(ctx, 2*holdEvery); err != nil {
 		return false, err
 	}
-	first, _, err := im.target.LastReport(ctx)
+	reportedAt, _, err := im.target.LastReport(ctx)
 	if err == nil {
 		err = tick.Sleep(ctx, 3*holdEvery)
 	}
@@ -97,36 +98,36 @@ func (im *Import) stillFollows(ctx context.Context) (bool, error) {
 		return false, err
 	}
 	_, reached, err := im.target.LastReport(ctx)
-	return reached > first, err
+	return reached > reportedAt, err
 }
 
 // checkOtherCopy returns an error unless the source still seems to have the data that the cluster has at these
 // positions. A server that refuses access is assumed to have its data, and its error text is returned in refusal.
 func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, positions []position) (refusal string, _ error) {
-	if positions[0].copying() || positions[0].Servers == "" {
+	if positions[0].isCopying() || positions[0].Servers == "" {
 		// There is nothing to check. Imports from files and imports by release 0.4.0 record no servers.
 		return "", nil
 	}
-	found := survey(ctx, source, positions)
+	results := survey(ctx, source, positions)
 	for _, p := range positions {
 		// Only masters count evictions, although their replicas delete the same keys.
-		evicts := func(f surveyResult) bool {
+		hasEvicted := func(f surveyResult) bool {
 			return f.err == nil && f.info["role"] == "master" && (f.knows(p.ID) || f.runID() == p.Evictions.Server) &&
 				im.countEvictions(p.Evictions, f.master).check(f.master) != nil
 		}
-		keeper := slices.IndexFunc(found, p.isKeptBy)
+		keeperIndex := slices.IndexFunc(results, p.isKeptBy)
 		const onlyCopy = "the cluster may have the only copy of some keys"
-		switch fork := findFork(found, p); {
-		case slices.ContainsFunc(found, evicts):
+		switch fork := findFork(results, p); {
+		case slices.ContainsFunc(results, hasEvicted):
 			return "", evictedError{errors.New(onlyCopy + ": the source has evicted them")}
-		case keeper < 0 && fork != nil:
+		case keeperIndex < 0 && fork != nil:
 			return "", fmt.Errorf("%s: %w", onlyCopy, fork)
-		case keeper < 0:
+		case keeperIndex < 0:
 			return "", fmt.Errorf("%s: the source (%s) does not answer, or may have lost them",
 				onlyCopy, strings.ReplaceAll(p.Servers, " ", ", "))
 		}
-		if !slices.ContainsFunc(found, func(f surveyResult) bool { return f.err == nil && p.isKeptBy(f) }) {
-			refusal = found[keeper].err.Error()
+		if !slices.ContainsFunc(results, func(f surveyResult) bool { return f.err == nil && p.isKeptBy(f) }) {
+			refusal = results[keeperIndex].err.Error()
 		}
 	}
 	return refusal, nil
@@ -134,20 +135,20 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 
 // isKeptBy reports whether a server seems to have the data of a position, or a later state of it.
 func (p *position) isKeptBy(f surveyResult) bool {
-	isOwn := p.remembers(f.addr)
+	isRemembered := p.remembers(f.addr)
 	if f.err != nil {
 		// Without credentials, we only know that the server runs, and what the import has recorded.
-		return isOwn && !p.OnlyCopy && f.refuses()
+		return isRemembered && !p.OnlyCopy && f.refuses()
 	}
 	switch {
 	case f.id() == p.ID:
-		return f.at.offset >= p.lastWrite()
+		return f.sample.offset >= p.lastWrite()
 	case f.knows(p.ID):
-		return f.lacks(*p) == 0
+		return f.missingBytes(*p) == 0
 	}
 	// A master also forgets its replication ID if it has no replicas for an hour. If it has restarted, its keys prove
 	// nothing, even with an AOF: programs may have written them since.
-	return isOwn && !p.OnlyCopy && f.hasKeys() && f.runID() == p.Evictions.Server
+	return isRemembered && !p.OnlyCopy && f.hasKeys() && f.runID() == p.Evictions.Server
 }
 
 // adviseToKeep returns the error with which an import ends if the cluster may have the only copy, and nil otherwise. It
@@ -159,13 +160,13 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 			cause, keepAdvice(positions, true))
 	} else if errors.As(cause, new(forkError)) {
 		cause = withForkAdvice(cause, positions)
-	} else if _, doubt := im.checkOtherCopy(ctx, im.source, positions); doubt != nil {
+	} else if _, lossErr := im.checkOtherCopy(ctx, im.source, positions); lossErr != nil {
 		cause = fmt.Errorf("%w. Note that %w. %s. To start over instead, see docs/migrate.md",
-			cause, doubt, keepAdvice(positions, showsSourceAhead(doubt)))
+			cause, lossErr, keepAdvice(positions, showsSourceAhead(lossErr)))
 	} else {
 		return nil
 	}
-	if positions[0].Run == im.run || !slices.ContainsFunc(positions, func(p position) bool { return p.More }) {
+	if positions[0].Run == im.runID || !slices.ContainsFunc(positions, func(p position) bool { return p.More }) {
 		im.markEnded(ctx, positions, true)
 	}
 	return cause
@@ -175,14 +176,14 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 func (im *Import) markEnded(ctx context.Context, positions []position, onlyCopy bool) {
 	marked := slices.Clone(positions)
 	for i := range marked {
-		marked[i].Ended = im.run
+		marked[i].Ended = im.runID
 		marked[i].OnlyCopy = marked[i].OnlyCopy || onlyCopy
 	}
 	_, _ = im.swap(ctx, positions, marked) // The advice holds even if this fails.
 }
 
-// markLost records which of the source's own masters have lost data, because CheckAbandon may lack the credentials to
-// see that. It does not end a running import. It reports whether there is such a master.
+// markLost records which of the masters that the positions remember have lost data, because CheckAbandon may lack the
+// credentials to see that. It does not end a running import. It reports whether there is such a master.
 func (im *Import) markLost(ctx context.Context, masters []*master, positions []position) (lost bool) {
 	for _, m := range masters[:min(len(masters), len(positions))] {
 		p := positions[m.index]

@@ -18,11 +18,11 @@ const slotsMustStay = "slots must not move during an import"
 // slots is the set of hash slots of a master in a Redis Cluster. nil means a standalone server, which has all keys.
 type slots struct {
 	// text lists the ranges, for example "0-5460 6000".
-	text string
-	has  [hashslot.Count]bool
+	text    string
+	members [hashslot.Count]bool
 }
 
-func (s *slots) contains(key []byte) bool { return s == nil || s.has[hashslot.Of(key)] }
+func (s *slots) contains(key []byte) bool { return s == nil || s.members[hashslot.Of(key)] }
 
 func (s *slots) ranges() string {
 	if s == nil {
@@ -52,7 +52,7 @@ func parseSlots(ranges []string) (*slots, error) {
 			return nil, fmt.Errorf("%w in CLUSTER NODES: %.40q", remote.ErrProtocol, r)
 		}
 		for slot := first; slot <= last; slot++ {
-			s.has[slot] = true
+			s.members[slot] = true
 		}
 	}
 	return s, nil
@@ -64,8 +64,8 @@ type layout struct {
 	shards []shard
 	// nodes has the addresses of all nodes.
 	nodes []string
-	// own has the slot ranges of the node that was asked.
-	own string
+	// ownSlots has the slot ranges of the node that was asked.
+	ownSlots string
 }
 
 type shard struct {
@@ -76,13 +76,13 @@ type shard struct {
 
 // parseLayout reads the reply to CLUSTER NODES of the node at an address. Each line has an ID, IP:PORT@BUS[,NAME],
 // flags, five further fields, and slots.
-func parseLayout(text, asked string) (l layout, err error) {
+func parseLayout(text, queriedAddr string) (l layout, err error) {
 	for line := range strings.Lines(text) {
 		fields := strings.Fields(line)
 		if len(fields) < 8 {
 			return l, fmt.Errorf("%w in CLUSTER NODES: %.80q", remote.ErrProtocol, line)
 		}
-		addr := nodeAddr(fields[1], asked)
+		addr := nodeAddr(fields[1], queriedAddr)
 		flags := strings.Split(fields[2], ",")
 		if !slices.Contains(flags, "noaddr") {
 			l.nodes = append(l.nodes, addr)
@@ -90,27 +90,27 @@ func parseLayout(text, asked string) (l layout, err error) {
 		if len(fields) == 8 || !slices.Contains(flags, "master") {
 			continue
 		}
-		owns, err := parseSlots(fields[8:])
+		nodeSlots, err := parseSlots(fields[8:])
 		if err != nil {
 			return l, err
 		}
-		l.shards = append(l.shards, shard{addr, owns})
+		l.shards = append(l.shards, shard{addr, nodeSlots})
 		if slices.Contains(flags, "myself") {
-			l.own = owns.text
+			l.ownSlots = nodeSlots.text
 		}
 	}
 	slices.SortFunc(l.shards, func(a, b shard) int {
-		return cmp.Compare(slices.Index(a.slots.has[:], true), slices.Index(b.slots.has[:], true))
+		return cmp.Compare(slices.Index(a.slots.members[:], true), slices.Index(b.slots.members[:], true))
 	})
 	return l, nil
 }
 
 // nodeAddr returns a node's address, preferring the host name that it announces. A node that has never met another does
 // not know its own IP address, so the host that was asked is the fallback.
-func nodeAddr(field, asked string) string {
+func nodeAddr(field, queriedAddr string) string {
 	parts := append(strings.Split(field, ","), "")
 	addr, _, _ := strings.Cut(parts[0], "@")
 	colon := strings.LastIndexByte(addr, ':')
-	askedHost, _, _ := net.SplitHostPort(asked)
-	return net.JoinHostPort(cmp.Or(parts[1], addr[:max(colon, 0)], askedHost), addr[colon+1:])
+	queriedHost, _, _ := net.SplitHostPort(queriedAddr)
+	return net.JoinHostPort(cmp.Or(parts[1], addr[:max(colon, 0)], queriedHost), addr[colon+1:])
 }

@@ -66,7 +66,7 @@ func (im *Import) Live(ctx context.Context, source remote.Server) error {
 // wrong address does not end a running import, which may still have writes to apply.
 func (im *Import) checkResume(ctx context.Context, masters []*master) error {
 	positions, err := im.readPositions(ctx)
-	if err != nil || positions[0].copying() {
+	if err != nil || positions[0].isCopying() {
 		return err
 	}
 	if err = checkMasters(masters, positions); err == nil && !positions[0].sealed {
@@ -79,16 +79,16 @@ func (im *Import) checkResume(ctx context.Context, masters []*master) error {
 		// The other run was complete, and any process that notices this must open the cluster.
 		return cmp.Or(im.open(ctx), fmt.Errorf("%w. It is open now, and this run has imported nothing", errOtherRun))
 	}
-	switch follows, failed := im.stillFollows(ctx); {
-	case failed != nil:
-		return failed
-	case follows:
+	switch isFollowing, checkErr := im.stillFollows(ctx); {
+	case checkErr != nil:
+		return checkErr
+	case isFollowing:
 		// This process may be unable to reach the real source, and must not conclude that it is lost.
 		return fmt.Errorf("%w. Another import is running: check the addresses of the source and of the cluster", err)
 	}
 	advice := startOverAdvice
-	known := remembered(positions)
-	if len(known) > 0 && !slices.ContainsFunc(masters, func(m *master) bool { return slices.Contains(known, m.server.Addr) }) {
+	knownAddrs := remembered(positions)
+	if len(knownAddrs) > 0 && !slices.ContainsFunc(masters, func(m *master) bool { return slices.Contains(knownAddrs, m.server.Addr) }) {
 		advice = "This cluster imports from " + positions[0].sourceURL() + ": check the addresses of the source and of the cluster"
 	}
 	return cmp.Or(im.adviseToKeep(ctx, err, positions), fmt.Errorf("%w. %s", err, advice))
@@ -96,39 +96,39 @@ func (im *Import) checkResume(ctx context.Context, masters []*master) error {
 
 // earliest returns the earliest of the masters' clock readings.
 func earliest(masters []*master) int64 {
-	at := int64(math.MaxInt64)
+	earliestTime := int64(math.MaxInt64)
 	for _, m := range masters {
-		at = min(at, m.at.source)
+		earliestTime = min(earliestTime, m.sample.sourceTime)
 	}
-	return at
+	return earliestTime
 }
 
 // follow keeps the cluster in step with the source until something fails. It copies again if that may help.
 func (im *Import) follow(ctx context.Context, source remote.Server, masters []*master) error {
-	own, err := im.claim(ctx)
+	positions, err := im.claim(ctx)
 	if err != nil {
 		return err
 	}
-	if own[0].copying() {
+	if positions[0].isCopying() {
 		err = im.attempt(ctx, masters, nil)
-	} else if err = checkLayout(masters, own); err == nil {
+	} else if err = checkLayout(masters, positions); err == nil {
 		im.note("Continuing an earlier import")
-		err = im.attempt(ctx, masters, own)
+		err = im.attempt(ctx, masters, positions)
 	}
 	for recurred := false; ; {
-		var again copyAgainError
-		if !errors.As(err, &again) || again.recurs && recurred {
+		var copyErr copyAgainError
+		if !errors.As(err, &copyErr) || copyErr.recurs && recurred {
 			return err
 		}
-		recurred = recurred || again.recurs
+		recurred = recurred || copyErr.recurs
 		if masters, err = im.redial(ctx, source); err != nil {
-			return fmt.Errorf("%v, and %w", again, err)
+			return fmt.Errorf("%v, and %w", copyErr, err)
 		}
 		if err = im.checkReplace(ctx, masters); err != nil {
 			closeMasters(masters)
 			return err
 		}
-		im.note("Copying again, because %v", again)
+		im.note("Copying again, because %v", copyErr)
 		err = im.attempt(ctx, masters, nil)
 	}
 }
@@ -136,15 +136,15 @@ func (im *Import) follow(ctx context.Context, source remote.Server, masters []*m
 // checkReplace returns an error if new copies from these masters must not replace the cluster's complete copy.
 func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
 	positions, err := im.readPositions(ctx)
-	if err != nil || positions[0].copying() {
+	if err != nil || positions[0].isCopying() {
 		return err
 	}
 	err = checkLayout(masters, positions)
 	for i := 0; i < len(masters) && err == nil; i++ {
 		if i < len(im.streams) {
 			// Prefer the gauge's time, because the position's time does not advance while the source is idle.
-			if seen := im.streams[i].gauge.read(time.Now()); !seen.guessed {
-				positions[i].Time = max(positions[i].Time, seen.source)
+			if reading := im.streams[i].gauge.read(time.Now()); !reading.isEstimate {
+				positions[i].Time = max(positions[i].Time, reading.sourceTime)
 			}
 		}
 		err = masters[i].mayReplace(positions[i])
@@ -167,21 +167,21 @@ func (im *Import) redial(ctx context.Context, source remote.Server) (masters []*
 	return masters, err
 }
 
-// attempt runs all streams until one fails. They resume at the positions in from, or start with a new copy if it is
-// nil.
-func (im *Import) attempt(ctx context.Context, masters []*master, from []position) error {
+// attempt runs all streams until one fails. They resume at the positions in resumeAt, or start with a new copy if that
+// is nil.
+func (im *Import) attempt(ctx context.Context, masters []*master, resumeAt []position) error {
 	streams := make([]*stream, len(masters))
 	for i, m := range masters {
 		s := im.newStream(i, m)
 		defer s.spool.close()
 		streams[i] = s
-		if from != nil {
-			age := time.Duration(m.at.source-from[i].Time) * time.Millisecond
-			s.start = from[i].point()
-			s.gauge.reached = sample{source: from[i].Time, local: m.at.local.Add(-age)}
-			s.servers = m.remember(from[i].Servers)
-			if from[i].Evictions.Server == "" || im.o.AcceptLoss {
-				from[i].Evictions = im.countEvictions(from[i].Evictions, m)
+		if resumeAt != nil {
+			age := time.Duration(m.sample.sourceTime-resumeAt[i].Time) * time.Millisecond
+			s.start = resumeAt[i].point()
+			s.gauge.reached = sample{sourceTime: resumeAt[i].Time, localTime: m.sample.localTime.Add(-age)}
+			s.servers = m.remember(resumeAt[i].Servers)
+			if resumeAt[i].Evictions.Server == "" || im.o.AcceptLoss {
+				resumeAt[i].Evictions = im.countEvictions(resumeAt[i].Evictions, m)
 			}
 		}
 	}
@@ -193,8 +193,8 @@ func (im *Import) attempt(ctx context.Context, masters []*master, from []positio
 	loops, ctx := errgroup.WithContext(ctx)
 	loops.Go(func() error { return im.hold(ctx, streams) })
 	loops.Go(func() (err error) {
-		if from == nil {
-			if from, err = im.copy(ctx, loops, masters, streams); err != nil {
+		if resumeAt == nil {
+			if resumeAt, err = im.copy(ctx, loops, masters, streams); err != nil {
 				return err
 			}
 		} else {
@@ -205,9 +205,9 @@ func (im *Import) attempt(ctx context.Context, masters []*master, from []positio
 		}
 		im.begin(Following, 0)
 		for i, s := range streams {
-			s.gauge.apply(from[i].Offset)
+			s.gauge.apply(resumeAt[i].Offset)
 			loops.Go(func() error { return drain(ctx, streams, s.measure(ctx)) })
-			loops.Go(func() error { return s.apply(ctx, from[i]) })
+			loops.Go(func() error { return s.apply(ctx, resumeAt[i]) })
 		}
 		return nil
 	})
@@ -216,24 +216,24 @@ func (im *Import) attempt(ctx context.Context, masters []*master, from []positio
 
 // hold periodically advances the held clock, and reports the lag to the cluster.
 func (im *Import) hold(ctx context.Context, streams []*stream) error {
-	for told := false; ; {
+	for hasAnnounced := false; ; {
 		status := im.Status()
-		until := int64(math.MaxInt64)
-		guessed := false
+		clockLimit := int64(math.MaxInt64)
+		isEstimate := false
 		for _, s := range streams {
 			r := s.gauge.read(time.Now())
-			until = min(until, r.source-backup.ClockMargin.Milliseconds())
-			guessed = guessed || r.guessed
+			clockLimit = min(clockLimit, r.sourceTime-backup.ClockMargin.Milliseconds())
+			isEstimate = isEstimate || r.isEstimate
 		}
 		if status.Stage != Following {
 			// Keep the clock still, because the cluster may have the keys of an earlier copy.
-			until = 0
+			clockLimit = 0
 		}
-		if err := im.target.Hold(ctx, until, status.Lag); err != nil {
+		if err := im.target.Hold(ctx, clockLimit, status.Lag); err != nil {
 			return err
 		}
-		if !told && !guessed && status.Lag < lagMax {
-			told = true
+		if !hasAnnounced && !isEstimate && status.Lag < lagMax {
+			hasAnnounced = true
 			im.note("In step with the source: flotilla import finish switches over")
 		}
 		if err := tick.Sleep(ctx, holdEvery); err != nil {
@@ -243,21 +243,21 @@ func (im *Import) hold(ctx context.Context, streams []*stream) error {
 }
 
 // copy fills the cluster with a copy from each master, and returns the resulting positions. It starts the receiving
-// goroutines in loops. The cluster's old keys are deleted only after all copies have been checked.
+// goroutines in the errgroup loops. The cluster's old keys are deleted only after all copies have been checked.
 func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*master,
 	streams []*stream) ([]position, error) {
 	began := time.Now()
-	own, err := im.readPositions(ctx)
+	positions, err := im.readPositions(ctx)
 	if err != nil {
 		return nil, err
 	}
-	isSecond := !own[0].copying()
-	if isSecond {
+	isSecondCopy := !positions[0].isCopying()
+	if isSecondCopy {
 		removeSpares(im.sparesOf(masters))
 	}
 	dumps := make([]*dump, len(masters))
 	for i, m := range masters {
-		dumps[i] = &dump{name: "the copy from " + m.server.Addr, time: m.at.source, slots: m.slots, isSpare: isSecond}
+		dumps[i] = &dump{name: "the copy from " + m.server.Addr, time: m.sample.sourceTime, slots: m.slots, isSpare: isSecondCopy}
 		defer dumps[i].close()
 	}
 	next, err := im.fetchAll(ctx, loops, masters, streams, dumps)
@@ -265,29 +265,29 @@ func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*ma
 		err = im.check(ctx, dumps)
 	}
 	if err == nil {
-		own, err = im.prepareReplace(ctx, masters, streams, next)
+		positions, err = im.prepareReplace(ctx, masters, streams, next)
 	}
 	switch {
 	case err != nil:
 		removeSpares(sparesIn(dumps))
 		return nil, err
-	case isSecond:
+	case isSecondCopy:
 		im.note("Replacing the cluster's keys. If this is interrupted and the source is lost, run flotilla import %s",
 			strings.Join(sparesIn(dumps), " "))
 	}
-	own, n, err := im.replace(ctx, own, dumps)
+	positions, n, err := im.replace(ctx, positions, dumps)
 	if err != nil {
 		return nil, err
 	}
 	for i := range next {
 		next[i].Database = dumps[i].database
 	}
-	if own, err = im.swap(ctx, own, next); err == nil {
+	if positions, err = im.swap(ctx, positions, next); err == nil {
 		im.note("Copied %v in %v", n, time.Since(began).Round(100*time.Millisecond))
 		removeSpares(im.sparesOf(masters))
 		im.warnOfSpares()
 	}
-	return own, err
+	return positions, err
 }
 
 // fetchAll receives the copies of all masters, and returns the positions at which their streams begin.
@@ -295,12 +295,12 @@ func (im *Import) fetchAll(ctx context.Context, loops *errgroup.Group, masters [
 	dumps []*dump) ([]position, error) {
 	im.begin(Receiving, 0)
 	next := make([]position, len(masters))
-	fetches, fetching := errgroup.WithContext(ctx)
+	fetches, fetchCtx := errgroup.WithContext(ctx)
 	for i, m := range masters {
 		fetches.Go(func() error {
-			link, err := im.fetch(fetching, m, dumps[i])
+			link, err := im.fetch(fetchCtx, m, dumps[i])
 			if err == nil {
-				next[i] = position{ID: link.ID, cursor: cursor{Offset: link.Offset}, Time: m.at.source,
+				next[i] = position{ID: link.ID, cursor: cursor{Offset: link.Offset}, Time: m.sample.sourceTime,
 					Slots: m.slots.ranges(), Servers: streams[i].knownServers(), TLS: m.server.TLS != nil}
 				streams[i].setStart(link.Point)
 				loops.Go(func() error { return drain(ctx, streams, streams[i].receive(ctx, link)) })
@@ -315,31 +315,31 @@ func (im *Import) fetchAll(ctx context.Context, loops *errgroup.Group, masters [
 // if a second copy may lack keys of the first, because a master has evicted them while it prepared the copy.
 func (im *Import) prepareReplace(ctx context.Context, masters []*master, streams []*stream,
 	next []position) ([]position, error) {
-	own, err := im.readPositions(ctx)
+	current, err := im.readPositions(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(own, func(p position) bool { return p.Run != im.run }) {
+	if slices.ContainsFunc(current, func(p position) bool { return p.Run != im.runID }) {
 		return nil, errRival
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {
-		if i < len(own) {
-			next[i].Evictions = own[i].Evictions
-			next[i].Discarded = own[i].Discarded || !own[i].copying() && masters[i].lacks(own[i]) > 0
+		if i < len(current) {
+			next[i].Evictions = current[i].Evictions
+			next[i].Discarded = current[i].Discarded || !current[i].isCopying() && masters[i].missingBytes(current[i]) > 0
 		}
 		next[i].Evictions = im.countEvictions(next[i].Evictions, masters[i])
-		if !own[0].copying() {
+		if !current[0].isCopying() {
 			guard := evictionGuard{stream: streams[i], count: next[i].Evictions}
 			err = guard.check(ctx)
 			guard.close()
 		}
 	}
-	return own, err
+	return current, err
 }
 
 // fetch starts replication on a master's connection, and receives its copy.
-func (im *Import) fetch(ctx context.Context, m *master, into *dump) (*remote.Link, error) {
-	f, err := im.createCopyFile(m, into)
+func (im *Import) fetch(ctx context.Context, m *master, d *dump) (*remote.Link, error) {
+	f, err := im.createCopyFile(m, d)
 	if err != nil {
 		return nil, err
 	}
@@ -351,14 +351,14 @@ func (im *Import) fetch(ctx context.Context, m *master, into *dump) (*remote.Lin
 	if err == nil {
 		err = link.ReadCopy(ctx, countedFile{f, im}, func(bytes int64) { im.total.Add(bytes) })
 	}
-	if err == nil && into.isSpare {
+	if err == nil && d.isSpare {
 		if err = f.Sync(); err != nil {
 			err = fmt.Errorf("%w: %w", errTemp, err)
 		}
 	}
 	switch {
 	case err == nil:
-		return link, into.mapFile(f)
+		return link, d.mapFile(f)
 	case errors.Is(err, errTemp) || ctx.Err() != nil:
 		return nil, err
 	}

@@ -7,6 +7,7 @@ import (
 	"os"
 )
 
+// mapFile reads the content of a file into the heap, because this system has no mmap.
 func mapFile(f *os.File, size int64) ([]byte, error) {
 	return io.ReadAll(io.NewSectionReader(f, 0, size))
 }

@@ -59,7 +59,7 @@ func (im *Import) openFile(ctx context.Context, path string) (_ *file, err error
 }
 
 func isGzip(in *bufio.Reader) bool {
-	// The next read returns the same error.
+	// An error can be ignored here, because the next read returns it again.
 	magic, _ := in.Peek(len(gzipMagic))
 	return bytes.HasPrefix(magic, []byte(gzipMagic))
 }
@@ -67,11 +67,11 @@ func isGzip(in *bufio.Reader) bool {
 // unpack copies data to a temporary file, decompressing it if necessary, and maps that file.
 func (im *Import) unpack(ctx context.Context, in *bufio.Reader) ([]byte, error) {
 	if isGzip(in) {
-		plain, err := gzip.NewReader(in)
+		decompressed, err := gzip.NewReader(in)
 		if err != nil {
 			return nil, fmt.Errorf("%w: %w", rdb.ErrDamaged, err)
 		}
-		in = bufio.NewReader(plain)
+		in = bufio.NewReader(decompressed)
 	}
 	if magic, err := in.Peek(magicBytes); err == nil && !rdb.IsFile(magic) && !aof.IsLog(magic) {
 		return nil, errFormat
@@ -107,6 +107,6 @@ func (f *file) hasChanged() bool {
 	if f.onDisk == nil {
 		return false
 	}
-	now, err := os.Stat(f.name)
-	return err != nil || now.Size() != f.onDisk.Size()
+	info, err := os.Stat(f.name)
+	return err != nil || info.Size() != f.onDisk.Size()
 }

@@ -60,13 +60,13 @@ func (in *input) unlistedFiles() error {
 		part, _ := aof.ParseName(e.Name())
 		isNewer := part.Incremental && (!last.Incremental || part.Seq > last.Seq)
 		if isNewer && part.Manifest == filepath.Base(in.manifest) && !isEmptyFile(filepath.Join(dir, e.Name())) {
-			return fmt.Errorf("%s does not list the newer file %s: %s", in.manifest, e.Name(), stopServer)
+			return fmt.Errorf("%s does not list the newer file %s: %s", in.manifest, e.Name(), stopServerAdvice)
 		}
 	}
 	return nil
 }
 
-const stopServer = "shut the server down and import its AOF again"
+const stopServerAdvice = "shut the server down and import its AOF again"
 
 // laterWrites returns nil unless the input is an AOF to which a server still appends.
 func (in *input) laterWrites() error {
@@ -78,7 +78,7 @@ func (in *input) laterWrites() error {
 		changed = changed || err != nil || len(listed) != len(in.files)
 	}
 	if changed {
-		return fmt.Errorf("%s has changed since the import began: %s", in.name, stopServer)
+		return fmt.Errorf("%s has changed since the import began: %s", in.name, stopServerAdvice)
 	}
 	return nil
 }
@@ -101,10 +101,10 @@ type coverage struct {
 
 // widestGap returns the longest range of unused slots, which may wrap around. It also estimates how many keys the
 // range would have if it was as full as the other slots.
-func (c *coverage) widestGap() (first, last int, expected float64) {
+func (c *coverage) widestGap() (first, last int, expectedKeys float64) {
 	start := slices.Index(c.used[:], true)
 	width := 0
-	used := 0
+	usedSlots := 0
 	previous := start
 	for slot := start + 1; start >= 0 && slot <= start+hashslot.Count; slot++ {
 		if !c.used[slot%hashslot.Count] {
@@ -114,31 +114,31 @@ func (c *coverage) widestGap() (first, last int, expected float64) {
 			first = previous + 1
 			width = gap
 		}
-		used++
+		usedSlots++
 		previous = slot
 	}
 	// A few keys in neighboring slots prove nothing, so assume that the occupied range has at least 256 slots.
-	share := float64(used) / float64(max(hashslot.Count-width, 256)+1)
-	expected = min(-math.Log1p(-share)*float64(width), float64(used*used)/4)
-	return first % hashslot.Count, (first + width - 1) % hashslot.Count, expected
+	share := float64(usedSlots) / float64(max(hashslot.Count-width, 256)+1)
+	expectedKeys = min(-math.Log1p(-share)*float64(width), float64(usedSlots*usedSlots)/4)
+	return first % hashslot.Count, (first + width - 1) % hashslot.Count, expectedKeys
 }
 
 // missingMasters returns an error if the inputs seem to lack a master of a Redis Cluster. Unless isCertain is true,
 // that is only a suspicion.
 func (c *coverage) missingMasters(inputs int) (isCertain bool, loss error) {
 	const advice = "name the files of all masters in one command"
-	first, last, expected := c.widestGap()
+	first, last, expectedKeys := c.widestGap()
 	ranges := fmt.Sprintf("%d-%d", first, last)
 	if last < first {
 		ranges = fmt.Sprintf("0-%d and %d-%d", last, first, hashslot.Count-1)
 	}
-	gap := fmt.Errorf("no key is in the slots %s, as if a master of a Redis Cluster was missing: %s", ranges, advice)
+	gapErr := fmt.Errorf("no key is in the slots %s, as if a master of a Redis Cluster was missing: %s", ranges, advice)
 	isOneMaster := c.isCluster && inputs == 1
 	switch {
-	case expected >= gapCertain, expected >= gapSuspicious && isOneMaster:
-		return true, gap
-	case expected >= gapSuspicious:
-		return false, gap
+	case expectedKeys >= gapCertain, expectedKeys >= gapSuspicious && isOneMaster:
+		return true, gapErr
+	case expectedKeys >= gapSuspicious:
+		return false, gapErr
 	case isOneMaster:
 		return false, fmt.Errorf("the file is from one node of a Redis Cluster: if that has other masters, %s", advice)
 	}

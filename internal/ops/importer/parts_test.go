@@ -17,14 +17,14 @@ import (
 )
 
 // queueOf returns a queue that is filled with the given comma-separated commands.
-func queueOf(commands string, owns *slots) *queue {
+func queueOf(commands string, masterSlots *slots) *queue {
 	var stream []byte
 	for command := range strings.SplitSeq(commands, ",") {
 		stream = remote.AppendCommand(stream, strings.Fields(command)...)
 	}
-	from := bytes.NewReader(stream)
-	q := &queue{slots: owns, take: func(p []byte) (int, error) {
-		n, _ := from.Read(p[:min(len(p), 7)])
+	reader := bytes.NewReader(stream)
+	q := &queue{slots: masterSlots, take: func(p []byte) (int, error) {
+		n, _ := reader.Read(p[:min(len(p), 7)])
 		return n, nil
 	}}
 	q.fill()
@@ -61,25 +61,25 @@ func TestWhereTheStreamIsCut(t *testing.T) {
 		{"select 16,flushdb,flushall", 9, "| | 0flushall | "},
 	} {
 		q := queueOf(c.commands, nil)
-		if got := transactions(q, c.limit); got != c.want || q.stop != nil {
-			t.Errorf("%s: %q, %v; want %q", c.commands, got, q.stop, c.want)
+		if got := transactions(q, c.limit); got != c.want || q.stopErr != nil {
+			t.Errorf("%s: %q, %v; want %q", c.commands, got, q.stopErr, c.want)
 		}
 	}
 	if steps := queueOf("multi,incr a,incr b,exec,incr c", nil).next(2, 9); len(steps) != 4 {
-		t.Errorf("if 2 steps are wanted, it takes %d of a transaction with 4", len(steps))
+		t.Errorf("with a soft limit of 2 steps, next returns %d steps of a MULTI block, want all 4", len(steps))
 	}
 	if q := queueOf("incr a,incr b,multi,incr c", nil); !q.hasMore(1) || q.hasMore(2) {
-		t.Error("only a whole transaction counts as more")
+		t.Error("hasMore must count a complete transaction, but not an unfinished MULTI block")
 	}
 	long := "multi," + strings.Repeat("incr a,", stepsMax) + "exec"
 	if got := strings.Count(transactions(queueOf(long, nil), stepsMax), "|"); got != 2 {
-		t.Errorf("a transaction that does not fit becomes %d", got)
+		t.Errorf("a MULTI block that does not fit is split into %d transactions, want 2", got)
 	}
 }
 
 func TestTheStreamStopsBeforeWhatCannotBeApplied(t *testing.T) {
 	// This is the slot of key "a".
-	owns, _ := parseSlots([]string{"15495"})
+	masterSlots, _ := parseSlots([]string{"15495"})
 	for commands, want := range map[string]string{
 		"json.set k . 1":             `"JSON.SET" on "k" in database 0: Flotilla does not have this command`,
 		"swapdb 0 1":                 "SWAPDB",
@@ -92,10 +92,10 @@ func TestTheStreamStopsBeforeWhatCannotBeApplied(t *testing.T) {
 		"restore-asking a 0 x":       "slots must not move",
 		"flushall":                   "the master of the slots 15495 was flushed",
 	} {
-		q := queueOf("incr a,"+commands+",incr a", owns)
+		q := queueOf("incr a,"+commands+",incr a", masterSlots)
 		got := strings.ReplaceAll(transactions(q, 9), "| ", "")
-		if got != "0a " || q.stop == nil || !strings.Contains(q.stop.Error(), want) {
-			t.Errorf("%s: %q, %v", commands, got, q.stop)
+		if got != "0a " || q.stopErr == nil || !strings.Contains(q.stopErr.Error(), want) {
+			t.Errorf("%s: %q, %v", commands, got, q.stopErr)
 		}
 	}
 }
@@ -104,7 +104,7 @@ func TestASpoolKeepsTheOrderAndFreesItsFiles(t *testing.T) {
 	dir := t.TempDir()
 	s := newSpool(dir)
 	defer s.close()
-	s.segment = 100
+	s.segmentBytes = 100
 	sent := make([]byte, 5000)
 	io.ReadFull(rand.NewChaCha8([32]byte{}), sent)
 	go func() {
@@ -135,12 +135,12 @@ func TestAGaugeShowsOnlyWhatIsApplied(t *testing.T) {
 	var g gauge
 	began := time.Unix(1000, 0)
 	for i := range int64(3 * samplesMax) {
-		g.add(sample{offset: 100 * i, source: i, local: began.Add(time.Duration(i) * time.Second)}, 1000)
+		g.add(sample{offset: 100 * i, sourceTime: i, localTime: began.Add(time.Duration(i) * time.Second)}, 1000)
 	}
 	g.apply(100*(3*samplesMax-2) + 99)
 	r := g.read(began.Add(3 * samplesMax * time.Second))
-	if r.source != 3*samplesMax-2 || r.lag != 2*time.Second || r.backlog != 10*time.Second ||
-		cap(g.ahead) > 2*samplesMax {
+	if r.sourceTime != 3*samplesMax-2 || r.lag != 2*time.Second || r.backlog != 10*time.Second ||
+		cap(g.pending) > 2*samplesMax {
 		t.Errorf("%+v", r)
 	}
 }
@@ -154,8 +154,8 @@ e :0@0 master,noaddr - 0 0 4 disconnected
 `, "asked:1")
 	if want := []string{"10.0.0.1:7000", "asked:7001", "[::1]:7002", "name:7003"}; err != nil ||
 		!slices.Equal(l.nodes, want) ||
-		len(l.shards) != 2 || l.shards[0].addr != "asked:7001" || l.own != "0-7998 7999" {
-		t.Errorf("%v, %q, %v", l.nodes, l.own, err)
+		len(l.shards) != 2 || l.shards[0].addr != "asked:7001" || l.ownSlots != "0-7998 7999" {
+		t.Errorf("%v, %q, %v", l.nodes, l.ownSlots, err)
 	}
 	for _, ranges := range []string{"0-100 [7->-a]", "0-16384", "x"} {
 		if _, err := parseLayout("b :1@2 myself,master - 0 0 2 connected "+ranges, "asked:1"); err == nil {
@@ -183,18 +183,19 @@ func TestAFileThatShrinksIsAnError(t *testing.T) {
 }
 
 // TestALargeCommandIsAnnounced checks that only large commands are announced, and only
-// once per attempt.
+// once per attempt. To announce a command is to note in the stored position that it is waiting, so that Finish does not
+// mistake a slow commit for the end of the stream.
 func TestALargeCommandIsAnnounced(t *testing.T) {
 	var a applier
-	small, large := []step{{bytes: stepBytesMax}}, []step{{bytes: 1}, {bytes: announcedBytes}}
+	small, large := []step{{bytes: stepBytesMax}}, []step{{bytes: 1}, {bytes: announceBytesMin}}
 	if a.mustAnnounce(small) || !a.mustAnnounce(large) {
 		t.Error("want only the large transaction announced")
 	}
-	a.announced = true
+	a.hasAnnounced = true
 	if a.mustAnnounce(large) {
-		t.Error("it is announced twice")
+		t.Error("the large transaction is announced twice")
 	}
-	if longest := requestTimeout + limits.ExtraTime(announcedBytes); longest >= quietTime {
+	if longest := requestTimeout + limits.ExtraTime(announceBytesMin); longest >= quietTime {
 		t.Errorf("a transaction that is not announced may take %v, and Finish waits for %v", longest, quietTime)
 	}
 }

@@ -32,8 +32,8 @@ func positionKey(master int) string {
 }
 
 func isPositionKey(name []byte) bool {
-	rest, is := bytes.CutPrefix(name, []byte(firstKey))
-	return is && (len(rest) == 0 || rest[0] == ':')
+	rest, hasPrefix := bytes.CutPrefix(name, []byte(firstKey))
+	return hasPrefix && (len(rest) == 0 || rest[0] == ':')
 }
 
 // cursor is a point between two commands of a stream.
@@ -41,7 +41,7 @@ type cursor struct {
 	Offset int64 `json:"offset"`
 	// Database is the currently selected database.
 	Database int `json:"database"`
-	// Torn is true between MULTI and EXEC.
+	// Torn is true between MULTI and EXEC, where only a part of a transaction has been applied.
 	Torn bool `json:"torn,omitempty"`
 }
 
@@ -58,7 +58,8 @@ type position struct {
 	Masters int `json:"masters"`
 	// Slots has the master's slot ranges in a Redis Cluster.
 	Slots string `json:"slots,omitempty"`
-	// Rank is the rank of the process that is writing a copy. See backup.Target.Outrank.
+	// Rank is the rank of the process that is writing a copy. A process with a higher rank makes the cluster refuse the
+	// writes of lower ranks. See backup.Target.Outrank.
 	Rank uint64 `json:"rank,omitempty"`
 	// More is true if the process had received transactions beyond this position.
 	More bool `json:"more,omitempty"`
@@ -79,14 +80,14 @@ type position struct {
 
 	// version is the version of the key, or 0 if it does not exist.
 	version uint64
-	// sealed is true after Import.seal.
+	// sealed is true once Import.seal has recorded that the cluster has all writes.
 	sealed bool
 }
 
 // sealMark follows the JSON of a sealed position.
 const sealMark = " sealed"
 
-func (p *position) copying() bool { return p.ID == "" }
+func (p *position) isCopying() bool { return p.ID == "" }
 
 // lastWrite returns the offset that a server must have reached to have all writes of the position.
 func (p *position) lastWrite() int64 { return p.Offset - p.Idle }
@@ -99,7 +100,8 @@ func (p *position) remembers(addr string) bool {
 	return slices.Contains(strings.Fields(p.Servers), addr)
 }
 
-// sourceURL returns the SOURCE for a command that a message suggests.
+// sourceURL returns the URL of the source, for the commands that messages suggest. If no address is known, it returns
+// the placeholder "SOURCE".
 func (p *position) sourceURL() string {
 	switch addr, _, _ := strings.Cut(p.Servers, " "); {
 	case addr == "":
@@ -145,8 +147,8 @@ func isFinal(err error) bool {
 // withRetries retries a request while the cluster is unavailable, for up to outageMax.
 func withRetries(ctx context.Context, try func(context.Context) error) error {
 	for tries, began := 0, time.Now(); ; tries++ {
-		attempt, cancel := context.WithTimeout(ctx, requestTimeout)
-		err := try(attempt)
+		attemptCtx, cancel := context.WithTimeout(ctx, requestTimeout)
+		err := try(attemptCtx)
 		cancel()
 		if err == nil || isFinal(err) || time.Since(began) > outageMax {
 			return err
@@ -177,24 +179,24 @@ func (im *Import) readPosition(ctx context.Context, master int) (p position, err
 		return position{}, stuck("the key %s was not written by flotilla import", positionKey(master))
 	}
 	p.version = item.Version
-	p.sealed = len(value) < len(item.Value) && !p.copying()
+	p.sealed = len(value) < len(item.Value) && !p.isCopying()
 	return p, nil
 }
 
 // readPositions returns at least one position.
-func (im *Import) readPositions(ctx context.Context) (all []position, err error) {
-	for i := 0; i == 0 || i < all[0].Masters; i++ {
+func (im *Import) readPositions(ctx context.Context) (positions []position, err error) {
+	for i := 0; i == 0 || i < positions[0].Masters; i++ {
 		p, err := im.readPosition(ctx, i)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, p)
+		positions = append(positions, p)
 	}
-	return all, nil
+	return positions, nil
 }
 
 // swap replaces the positions atomically, and returns the new ones with their versions. It returns errRival if an old
-// position has changed or is sealed. next must be at least as long as old.
+// position has changed or is sealed. The slice next must be at least as long as the slice old.
 func (im *Import) swap(ctx context.Context, old, next []position) (stored []position, err error) {
 	if old[0].sealed {
 		return nil, errRival
@@ -202,7 +204,7 @@ func (im *Import) swap(ctx context.Context, old, next []position) (stored []posi
 	err = withRetries(ctx, func(ctx context.Context) error {
 		txn := im.o.Client.Txn()
 		for i := range next {
-			next[i].Run = im.run
+			next[i].Run = im.runID
 			next[i].Masters = len(next)
 			if i < len(old) {
 				txn.If(client.VersionIs(positionKey(i), old[i].version))
@@ -216,8 +218,8 @@ func (im *Import) swap(ctx context.Context, old, next []position) (stored []posi
 		// Read the result back, because the compare also fails if an earlier attempt has succeeded.
 		stored, err = im.readPositions(ctx)
 	}
-	same := func(a, b position) bool { return bytes.Equal(a.encode(), b.encode()) }
-	if err == nil && !slices.EqualFunc(stored, next, same) {
+	isSame := func(a, b position) bool { return bytes.Equal(a.encode(), b.encode()) }
+	if err == nil && !slices.EqualFunc(stored, next, isSame) {
 		return nil, errRival
 	}
 	return stored, err
@@ -278,13 +280,13 @@ func (im *Import) state(ctx context.Context) (backup.ImportState, error) {
 }
 
 func (im *Import) deletePositions(ctx context.Context) error {
-	all, err := im.readPositions(ctx)
-	if err != nil || all[0].version == 0 {
+	positions, err := im.readPositions(ctx)
+	if err != nil || positions[0].version == 0 {
 		return err
 	}
 	return withRetries(ctx, func(ctx context.Context) error {
 		txn := im.o.Client.Txn()
-		for i := range all {
+		for i := range positions {
 			txn.Then(client.DeleteOp(positionKey(i)))
 		}
 		_, err := txn.Commit(ctx)
@@ -311,7 +313,7 @@ func (im *Import) commit(ctx context.Context, master int, version uint64, next p
 	return im.submit(ctx, q)
 }
 
-// runOnPosition runs a Redis command on the key of the first position, unless that has changed since p was read.
+// runOnPosition runs a Redis command on the key of the first position, unless the key has changed since p was read.
 func (im *Import) runOnPosition(ctx context.Context, p position, command string, args ...string) error {
 	key := []byte(firstKey)
 	run := &flotillav1.Run{Args: [][]byte{[]byte(command), key}, Keys: []uint32{1}}

@@ -66,31 +66,31 @@ type queue struct {
 	// end is the cursor after the last step.
 	end   cursor
 	steps []step
-	// bytes is the total size of steps.
+	// bytes is the total size of q.steps.
 	bytes int
-	// stop is the reason why nothing after steps can be applied, or nil.
-	stop error
+	// stopErr is the reason why nothing after q.steps can be applied, or nil.
+	stopErr error
 
-	// lacking lists the features that clients of the master have used, and that Flotilla lacks; see rewrite.
-	lacking []string
+	// missingFeatures lists the features that clients of the master have used, and that Flotilla lacks; see rewrite.
+	missingFeatures []string
 }
 
 func (q *queue) full() bool { return len(q.steps) >= stepsMax || q.bytes >= stepBytesMax }
 
 // fill parses what has arrived, until there is enough for a transaction.
 func (q *queue) fill() {
-	for !q.full() && q.stop == nil {
+	for !q.full() && q.stopErr == nil {
 		args, size, err := remote.ParseCommand(q.unparsed)
 		switch {
 		case err != nil:
-			q.stop = fmt.Errorf("%w at offset %d: %w", errDamaged, q.end.Offset, err)
+			q.stopErr = fmt.Errorf("%w at offset %d: %w", errDamaged, q.end.Offset, err)
 		case size > 0:
-			q.stop = q.add(args, size)
+			q.stopErr = q.add(args, size)
 			q.unparsed = q.unparsed[size:]
 		case len(q.unparsed) > limits.RequestBytesMax:
 			// The command's name is on the third line, after two lengths.
 			lines := append(bytes.Split(q.unparsed[:100], []byte("\r\n")), nil, nil)
-			q.stop = stuck("the source has run a command of more than %d MiB: %q in database %d",
+			q.stopErr = stuck("the source has run a command of more than %d MiB: %q in database %d",
 				limits.RequestBytesMax>>20, lines[2], q.end.Database)
 		case !q.read():
 			return
@@ -98,15 +98,15 @@ func (q *queue) fill() {
 	}
 }
 
-// read reports whether more bytes have arrived.
+// read appends the next bytes of the stream to q.unparsed, and reports whether there were any.
 func (q *queue) read() bool {
-	have := len(q.unparsed)
-	if have == cap(q.unparsed) {
-		q.unparsed = slices.Grow(q.unparsed, max(have, readBytes))
+	length := len(q.unparsed)
+	if length == cap(q.unparsed) {
+		q.unparsed = slices.Grow(q.unparsed, max(length, readBytes))
 	}
-	n, err := q.take(q.unparsed[have:cap(q.unparsed)])
-	q.unparsed = q.unparsed[:have+n]
-	q.stop = err
+	n, err := q.take(q.unparsed[length:cap(q.unparsed)])
+	q.unparsed = q.unparsed[:length+n]
+	q.stopErr = err
 	return n > 0
 }
 
@@ -136,9 +136,9 @@ func (q *queue) add(args [][]byte, size int) (err error) {
 			s.run = &flotillav1.Run{Args: args[:1], Database: uint32(s.after.Database % keyname.Databases)}
 		}
 	default:
-		args, lacking := rewrite(name, args)
-		if lacking != "" && !slices.Contains(q.lacking, lacking) {
-			q.lacking = append(q.lacking, lacking)
+		args, missingFeature := rewrite(name, args)
+		if missingFeature != "" && !slices.Contains(q.missingFeatures, missingFeature) {
+			q.missingFeatures = append(q.missingFeatures, missingFeature)
 		}
 		if args == nil {
 			break
@@ -157,8 +157,8 @@ func (q *queue) add(args [][]byte, size int) (err error) {
 // runOf validates a command, and converts it to a Run with its key positions.
 func (q *queue) runOf(args [][]byte) (*flotillav1.Run, error) {
 	database := q.end.Database
-	refuse := func(key []byte, why string) error {
-		return stuck("cannot apply %s: %s", describe(args[0], key, database), why)
+	refuse := func(key []byte, reason string) error {
+		return stuck("cannot apply %s: %s", describe(args[0], key, database), reason)
 	}
 	switch c := catalog.FindAtLeader(args); {
 	case c == nil || !c.Runs || !c.Takes(len(args)):
@@ -169,33 +169,33 @@ func (q *queue) runOf(args [][]byte) (*flotillav1.Run, error) {
 		run := &flotillav1.Run{Args: args, Database: uint32(database), Others: c.Others(args)}
 		// Invalid arguments are reported when the command runs.
 		keys, _ := c.KeysOf(args)
-		for _, at := range keys {
-			if why := refuseName(database, args[at], q.slots); why != "" {
-				return nil, refuse(args[at], why)
+		for _, keyIndex := range keys {
+			if reason := refuseName(database, args[keyIndex], q.slots); reason != "" {
+				return nil, refuse(args[keyIndex], reason)
 			}
-			run.Keys = append(run.Keys, uint32(at))
+			run.Keys = append(run.Keys, uint32(keyIndex))
 		}
 		return run, nil
 	}
 }
 
-// next returns the steps of the next transaction. wanted is a soft limit, and most is a hard one. The result is empty
-// if more data must arrive first.
+// next returns the steps of the next transaction. It may exceed softLimit to keep a MULTI block together, but never
+// hardLimit. The result is empty if more data must arrive first.
 //
 // A flush gets its own transaction, because it may be too large. A MULTI block is split only if it does not fit.
-func (q *queue) next(wanted, most int) []step {
-	n := min(most, len(q.steps))
+func (q *queue) next(softLimit, hardLimit int) []step {
+	n := min(hardLimit, len(q.steps))
 	if flush := slices.IndexFunc(q.steps[:n], func(s step) bool { return s.flushes }); flush >= 0 {
 		n = max(flush, 1)
 	}
-	whole := 0
-	for i := 0; i < n && whole < wanted; i++ {
+	completeSteps := 0
+	for i := 0; i < n && completeSteps < softLimit; i++ {
 		if !q.steps[i].after.Torn {
-			whole = i + 1
+			completeSteps = i + 1
 		}
 	}
-	if whole > 0 || n == len(q.steps) && !q.full() {
-		return q.steps[:whole]
+	if completeSteps > 0 || n == len(q.steps) && !q.full() {
+		return q.steps[:completeSteps]
 	}
 	return q.steps[:n]
 }

@@ -19,56 +19,56 @@ import (
 //
 // The commands of an AOF are numbered from 1, and its base has the number 0.
 type flushes struct {
-	all        int64
-	byDatabase map[int]int64
-	// crossed is true if a key has been moved or copied between databases since the last FLUSHALL. Such a key may
-	// outlive the database that it came from, so each later FLUSHDB has to run.
-	crossed bool
+	lastFlushAll int64
+	byDatabase   map[int]int64
+	// hasCrossedDatabases is true if a key has been moved or copied between databases since the last FLUSHALL. Such a
+	// key may outlive the database that it came from, so each later FLUSHDB has to run.
+	hasCrossedDatabases bool
 }
 
-// see takes note of the command with the given number.
-func (f *flushes) see(number int64, c *aof.Command) {
+// observe takes note of the command with the given number.
+func (f *flushes) observe(number int64, c *aof.Command) {
 	switch {
 	case c.Is("flushall"):
-		*f = flushes{all: number}
-	case c.Is("flushdb") && !f.crossed:
+		*f = flushes{lastFlushAll: number}
+	case c.Is("flushdb") && !f.hasCrossedDatabases:
 		if f.byDatabase == nil {
 			f.byDatabase = make(map[int]int64)
 		}
 		f.byDatabase[c.Database] = number
 	case c.Is("swapdb"), c.Is("move"), c.Is("copy") && catalog.FindAtLeader(c.Args).Others(c.Args) != nil:
-		f.crossed = true
+		f.hasCrossedDatabases = true
 	}
 }
 
 // erases reports whether a flush undoes what the command with the given number has written to a database.
 func (f *flushes) erases(number int64, database int) bool {
-	last := max(f.all, f.byDatabase[database])
+	last := max(f.lastFlushAll, f.byDatabase[database])
 	return last > 0 && number <= last
 }
 
 // scan finds the flushes of the logs. If the last log ends within a command or a transaction, scan drops that tail as
 // a server would, and returns its size.
-func (in *input) scan(ctx context.Context) (tail int, err error) {
+func (in *input) scan(ctx context.Context) (tailBytes int, err error) {
 	in.flushes = flushes{}
 	number := int64(0)
 	for i, l := range in.logs {
-		complete, err := aof.Walk(l.data, l.from, func(c *aof.Command) error {
+		completeBytes, err := aof.Walk(l.data, l.start, func(c *aof.Command) error {
 			number++
-			in.flushes.see(number, c)
+			in.flushes.observe(number, c)
 			return ctx.Err()
 		})
 		switch {
 		case err != nil:
 			return 0, fmt.Errorf("%s: %w", l.name, err)
-		case complete == len(l.data):
+		case completeBytes == len(l.data):
 		case i < len(in.logs)-1:
-			return 0, fmt.Errorf("%s is cut off after byte %d, and is not the last file of its AOF", l.name, complete)
+			return 0, fmt.Errorf("%s is cut off after byte %d, and is not the last file of its AOF", l.name, completeBytes)
 		default:
-			in.logs[i].data = l.data[:complete]
+			in.logs[i].data = l.data[:completeBytes]
 			// Scan again, because the dropped tail may have contained a flush.
 			_, err = in.scan(ctx)
-			return len(l.data) - complete, err
+			return len(l.data) - completeBytes, err
 		}
 	}
 	return 0, nil
@@ -78,19 +78,19 @@ func (in *input) scan(ctx context.Context) (tail int, err error) {
 func (im *Import) eachCommand(ctx context.Context, in *input, visit func(*log, *aof.Command) error) error {
 	number := int64(0)
 	for _, l := range in.logs {
-		counted := l.from
-		each := func(c *aof.Command) error {
+		countedBytes := l.start
+		onCommand := func(c *aof.Command) error {
 			number++
-			im.done.Add(int64(c.End - counted))
-			counted = c.End
+			im.done.Add(int64(c.End - countedBytes))
+			countedBytes = c.End
 			if err := ctx.Err(); err != nil || in.flushes.erases(number, c.Database) && !c.Is("function") {
 				return err
 			}
 			return visit(&l, c)
 		}
-		err := guarded(func() error {
-			complete, err := aof.Walk(l.data, l.from, each)
-			if err == nil && complete < len(l.data) {
+		err := catchFaults(func() error {
+			completeBytes, err := aof.Walk(l.data, l.start, onCommand)
+			if err == nil && completeBytes < len(l.data) {
 				return errFileChanged
 			}
 			return err
@@ -103,37 +103,37 @@ func (im *Import) eachCommand(ctx context.Context, in *input, visit func(*log, *
 }
 
 // replay applies the logs of the inputs as if a master had sent them. It returns the position after the last command,
-// which still says that the cluster has no whole copy.
-func (im *Import) replay(ctx context.Context, inputs []*input, at position) (position, error) {
+// which still says that the cluster has no complete copy.
+func (im *Import) replay(ctx context.Context, inputs []*input, start position) (position, error) {
 	r, w := io.Pipe()
 	var feeding sync.WaitGroup
 	defer feeding.Wait()
 	defer r.Close()
 	feeding.Go(func() { w.CloseWithError(im.feed(ctx, inputs, w)) })
-	a := applier{stream: &stream{im: im}, queue: queue{take: r.Read}, at: at, wanted: stepsMin, stepLimit: stepsMax}
+	a := applier{stream: &stream{im: im}, queue: queue{take: r.Read}, position: start, targetSteps: stepsMin, stepLimit: stepsMax}
 	for a.queue.fill(); len(a.queue.steps) > 0; a.queue.fill() {
-		if err := a.try(ctx, a.queue.next(a.wanted, a.stepLimit)); err != nil {
-			return a.at, err
+		if err := a.try(ctx, a.queue.next(a.targetSteps, a.stepLimit)); err != nil {
+			return a.position, err
 		}
 	}
-	if !errors.Is(a.queue.stop, io.EOF) {
-		return a.at, a.queue.stop
+	if !errors.Is(a.queue.stopErr, io.EOF) {
+		return a.position, a.queue.stopErr
 	}
-	return a.at, nil
+	return a.position, nil
 }
 
 // feed writes the commands of the inputs as one stream.
-func (im *Import) feed(ctx context.Context, inputs []*input, to io.Writer) error {
-	out := bufio.NewWriterSize(to, readBytes)
-	selected := 0
+func (im *Import) feed(ctx context.Context, inputs []*input, w io.Writer) error {
+	out := bufio.NewWriterSize(w, readBytes)
+	selectedDatabase := 0
 	for _, in := range inputs {
 		err := im.eachCommand(ctx, in, func(_ *log, c *aof.Command) error {
 			b := out.AvailableBuffer()
-			if c.Database != selected {
+			if c.Database != selectedDatabase {
 				b = remote.AppendCommand(b, "SELECT", strconv.Itoa(c.Database))
-				selected = c.Database
+				selectedDatabase = c.Database
 			}
-			// Copy the mapped bytes here, because only this goroutine recovers from memory faults. See guarded.
+			// Copy the mapped bytes here, because only this goroutine recovers from memory faults. See catchFaults.
 			_, err := out.Write(append(b, c.Raw...))
 			return err
 		})

@@ -8,8 +8,8 @@ import (
 
 // rewrite turns a command of a master's stream into one with the same effect that a client may send to Flotilla. name
 // is the command's name in lower case. The result is nil if the command changes nothing that Flotilla stores. If the
-// client of the master has used a feature that Flotilla lacks, lacking names it. rewrite may modify args.
-func rewrite(name string, args [][]byte) (_ [][]byte, lacking string) {
+// client of the master has used a feature that Flotilla lacks, missingFeature names it. rewrite may modify args.
+func rewrite(name string, args [][]byte) (_ [][]byte, missingFeature string) {
 	switch name {
 	case "xadd", "xtrim":
 		return rewriteStreamOptions(args)
@@ -33,7 +33,7 @@ const idempotentAdd = "XADD IDMP"
 
 // rewriteStreamOptions removes options of XADD and XTRIM that the master has already dealt with. A master replaces an
 // approximate threshold by the exact one that it has reached, but leaves LIMIT in place, which its replicas ignore.
-func rewriteStreamOptions(args [][]byte) (_ [][]byte, lacking string) {
+func rewriteStreamOptions(args [][]byte) (_ [][]byte, missingFeature string) {
 	for i := 2; i+1 < len(args); {
 		switch option := args[i]; {
 		case isOneOf(option, "nomkstream", "keepref", "delref", "acked"):
@@ -46,43 +46,43 @@ func rewriteStreamOptions(args [][]byte) (_ [][]byte, lacking string) {
 			args = slices.Delete(args, i, i+2)
 		case isOneOf(option, "idmpauto"):
 			args = slices.Delete(args, i, i+2)
-			lacking = idempotentAdd
+			missingFeature = idempotentAdd
 		case isOneOf(option, "idmp") && i+2 < len(args):
 			args = slices.Delete(args, i, i+3)
-			lacking = idempotentAdd
-		case lacking != "" && string(option) == "*":
+			missingFeature = idempotentAdd
+		case missingFeature != "" && string(option) == "*":
 			// The master has assigned no ID, so the entry was a duplicate.
-			return nil, lacking
+			return nil, missingFeature
 		default:
 			// This is the entry's ID, which ends the options.
-			return args, lacking
+			return args, missingFeature
 		}
 	}
-	return args, lacking
+	return args, missingFeature
 }
 
 // rewriteSet removes conditions on the digest of the old value. A master sends a SET only if its condition was met.
-func rewriteSet(args [][]byte) (_ [][]byte, lacking string) {
+func rewriteSet(args [][]byte) (_ [][]byte, missingFeature string) {
 	for i := 3; i+1 < len(args); {
 		switch {
 		case isOneOf(args[i], "ifdeq", "ifdne"):
 			args = slices.Delete(args, i, i+2)
-			lacking = "SET with IFDEQ or IFDNE"
+			missingFeature = "SET with IFDEQ or IFDNE"
 		case isOneOf(args[i], "ifeq", "ifne"):
 			i += 2
 		default:
 			i++
 		}
 	}
-	return args, lacking
+	return args, missingFeature
 }
 
 func isOneOf(arg []byte, words ...string) bool {
 	return slices.ContainsFunc(words, func(word string) bool { return syntax.IsWord(arg, word) })
 }
 
-// warnOfLacking tells the operator about features that rewrite has removed.
-func (im *Import) warnOfLacking(features []string) {
+// warnOfMissingFeatures tells the operator about features that rewrite has removed.
+func (im *Import) warnOfMissingFeatures(features []string) {
 	for _, feature := range features {
 		im.note("WARNING: a program uses %s, which Flotilla lacks. Its writes are imported, "+
 			"but it will get errors after the switch", feature)

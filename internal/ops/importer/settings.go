@@ -13,8 +13,8 @@ import (
 
 // Finish makes a master refuse all writes, even in scripts, by requiring more replicas than any master has.
 //
-// That works with any nonzero lagSetting, so each Finish stores a random token there. It relies on the refusal, or
-// reverts it, only while the master still has its token.
+// That works with any nonzero value of lagSetting, so each Finish stores a random token in that setting. A Finish
+// relies on the refusal, or reverts it, only while the master still has the token of that Finish.
 const (
 	replicasSetting = "min-replicas-to-write"
 	replicasNeeded  = "99"
@@ -42,8 +42,9 @@ func getSetting(ctx context.Context, conn *remote.Conn, name string) (string, er
 	return string(r.Elems[1].Data), nil
 }
 
-// refuseWrites makes a master refuse writes. Before it changes anything, it adds the settings to undo.
-func (m *master) refuseWrites(ctx context.Context, undo *[]settings) (err error) {
+// refuseWrites makes a master refuse writes. Before it changes anything, it appends the master's original settings to
+// oldSettings.
+func (m *master) refuseWrites(ctx context.Context, oldSettings *[]settings) (err error) {
 	const advice = "(or stop all programs that write, and use --source-stopped)"
 	old := settings{server: m.server, token: strconv.Itoa(tokenMin + rand.N(tokenMin))}
 	if old.lag, err = getSetting(ctx, m.conn, lagSetting); err == nil {
@@ -52,11 +53,11 @@ func (m *master) refuseWrites(ctx context.Context, undo *[]settings) (err error)
 	if err != nil {
 		return fmt.Errorf("%w %s", err, advice)
 	}
-	*undo = append(*undo, old)
+	*oldSettings = append(*oldSettings, old)
 	_, err = m.conn.Do(ctx, "CONFIG", "SET", replicasSetting, replicasNeeded, lagSetting, old.token)
 	if errors.As(err, new(*remote.Error)) {
 		// The server has refused, so there is nothing to undo.
-		*undo = (*undo)[:len(*undo)-1]
+		*oldSettings = (*oldSettings)[:len(*oldSettings)-1]
 		return fmt.Errorf("%w %s", err, advice)
 	}
 	return err
@@ -118,18 +119,18 @@ func (im *Import) extendRefusal(ctx context.Context, masters []*master) {
 // prints advice: other tools may own the configuration files, and a source that returns to service after a rehearsal
 // would refuse writes after its next restart.
 func (im *Import) saveRefusal(ctx context.Context, masters []*master) {
-	saved := 0
+	savedCount := 0
 	for _, m := range masters {
 		switch {
 		case im.o.RewriteConfig:
 			if im.rewriteConfig(ctx, m) {
-				saved++
+				savedCount++
 			}
 		case m.info["config_file"] != "":
 			im.note("To make %s refuse writes after a restart too, run CONFIG REWRITE there", m.server.Addr)
 		}
 	}
-	im.savedRefusal = saved == len(masters)
+	im.savedRefusal = savedCount == len(masters)
 }
 
 // HasSavedRefusal reports whether Finish has made all masters refuse writes after a restart too.

@@ -27,8 +27,8 @@ type master struct {
 	// index selects the master's position key. It is set only for masters in a list.
 	index int
 
-	info remote.Info
-	at   sample
+	info   remote.Info
+	sample sample
 }
 
 // dialServer connects to a server of any role, and asks for its state. The caller closes the connection.
@@ -46,12 +46,12 @@ func dialServer(ctx context.Context, server remote.Server) (*master, error) {
 }
 
 // dialMaster is like dialServer, but checks that the server is a master with these slots that can be imported.
-func dialMaster(ctx context.Context, server remote.Server, owns *slots) (*master, error) {
+func dialMaster(ctx context.Context, server remote.Server, masterSlots *slots) (*master, error) {
 	m, err := dialServer(ctx, server)
 	if err != nil {
 		return nil, err
 	}
-	m.slots = owns
+	m.slots = masterSlots
 	if err = m.checkVersion(); err == nil {
 		err = m.checkRole(ctx)
 	}
@@ -80,17 +80,17 @@ func (im *Import) checkSource(masters []*master) error {
 	return im.unlessAccepted(summarize(dangers))
 }
 
-// refresh updates m.info and m.at. It reads the time first, so that all writes up to that time precede the offset.
+// refresh updates m.info and m.sample. It reads the time first, so that all writes up to that time precede the offset.
 func (m *master) refresh(ctx context.Context) error {
-	local := time.Now()
-	source, err := m.conn.Time(ctx)
+	localTime := time.Now()
+	sourceTime, err := m.conn.Time(ctx)
 	if err != nil {
 		return err
 	}
 	if m.info, err = m.conn.Info(ctx); err != nil {
 		return err
 	}
-	m.at = sample{offset: m.info.Int("master_repl_offset"), source: source.UnixMilli(), local: local}
+	m.sample = sample{offset: m.info.Int("master_repl_offset"), sourceTime: sourceTime.UnixMilli(), localTime: localTime}
 	return nil
 }
 
@@ -102,7 +102,7 @@ func (m *master) runID() string { return m.info["run_id"] }
 // isMasterOf reports whether the server writes the stream with this replication ID.
 func (m *master) isMasterOf(id string) bool { return m.info["role"] == "master" && m.id() == id }
 
-// knows reports whether the master's stream has, or once had, a replication ID.
+// knows reports whether the master's stream has, or once had, the given replication ID.
 func (m *master) knows(id string) bool { return id == m.id() || id == m.info["master_replid2"] }
 
 func (m *master) isValkey() bool { return m.info["valkey_version"] != "" }
@@ -134,10 +134,10 @@ func (m *master) checkRole(ctx context.Context) error {
 	}
 	l, err := askLayout(ctx, m.conn, m.server.Addr)
 	// Having no slots at all is not a permanent error: the master is being replaced by its replica.
-	if err == nil && l.own != "" && l.own != m.slots.text {
-		return stuck("%s now has %.200s: %s", m.slots, l.own, slotsMustStay)
+	if err == nil && l.ownSlots != "" && l.ownSlots != m.slots.text {
+		return stuck("%s now has %.200s: %s", m.slots, l.ownSlots, slotsMustStay)
 	}
-	if err == nil && l.own == "" {
+	if err == nil && l.ownSlots == "" {
 		return fmt.Errorf("%s has no slots", m.server.Addr)
 	}
 	m.peers = l.nodes
@@ -153,15 +153,15 @@ func (m *master) String() string {
 	size := m.backlog()
 	text := fmt.Sprintf("%s at %s, with a backlog of %s", product, m.server.Addr, bytesize.Text(size))
 	// This overestimates the write rate, because it includes read commands.
-	input, _ := strconv.ParseFloat(m.info["instantaneous_input_kbps"], 64)
-	if d := backlogDuration(size, 1024*input); d > 0 {
+	inputKBps, _ := strconv.ParseFloat(m.info["instantaneous_input_kbps"], 64)
+	if d := backlogDuration(size, 1024*inputKBps); d > 0 {
 		text += fmt.Sprintf(", which lasts about %v at its present load", d.Round(100*time.Millisecond))
 	}
 	return text
 }
 
 // dialMasters connects to the masters of a source: the server itself, or all with slots if it is in a Redis Cluster.
-func dialMasters(ctx context.Context, source remote.Server) (all []*master, err error) {
+func dialMasters(ctx context.Context, source remote.Server) (masters []*master, err error) {
 	l, err := layoutAt(ctx, source)
 	if err != nil {
 		return nil, err
@@ -169,13 +169,13 @@ func dialMasters(ctx context.Context, source remote.Server) (all []*master, err 
 	for _, shard := range l.shards {
 		m, err := dialMaster(ctx, source.At(shard.addr), shard.slots)
 		if err != nil {
-			closeMasters(all)
+			closeMasters(masters)
 			return nil, err
 		}
-		m.index = len(all)
-		all = append(all, m)
+		m.index = len(masters)
+		masters = append(masters, m)
 	}
-	return all, nil
+	return masters, nil
 }
 
 func closeMasters(masters []*master) {

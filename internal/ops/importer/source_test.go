@@ -16,7 +16,7 @@ func serverWith(fields string) *master {
 		name, value, _ := strings.Cut(field, ":")
 		m.info[name] = value
 	}
-	m.at.offset = m.info.Int("master_repl_offset")
+	m.sample.offset = m.info.Int("master_repl_offset")
 	return m
 }
 
@@ -34,8 +34,8 @@ func TestCommandsOfAMasterAreRewritten(t *testing.T) {
 		"delex k":                                         "DEL k",
 	} {
 		q := queueOf(sent, nil)
-		if q.stop != nil {
-			t.Errorf("%s: %v", sent, q.stop)
+		if q.stopErr != nil {
+			t.Errorf("%s: %v", sent, q.stopErr)
 		} else if got := bytes.Join(q.steps[0].run.GetArgs(), []byte(" ")); string(got) != want {
 			t.Errorf("%s becomes %q, want %q", sent, got, want)
 		}
@@ -64,16 +64,16 @@ func TestTheSuggestedBacklogFits(t *testing.T) {
 
 func TestWhichServersMayHaveMoreWrites(t *testing.T) {
 	const (
-		same      = "db3:keys=1 master_replid:a "
-		forked    = "db0:keys=1 master_replid:b master_replid2:a "
-		unchanged = " rdb_changes_since_last_save:0 rdb_saves:0"
+		sameHistory = "db3:keys=1 master_replid:a "
+		forked      = "db0:keys=1 master_replid:b master_replid2:a "
+		unchanged   = " rdb_changes_since_last_save:0 rdb_saves:0"
 	)
-	for fields, more := range map[string]bool{
+	for fields, mayHaveMore := range map[string]bool{
 		"master_replid:z":                        false,
 		"master_replid:z loading:1":              true,
 		"master_replid:z db0:keys=1" + unchanged: true,
-		same + "master_repl_offset:100":          false,
-		same + "master_repl_offset:101":          true,
+		sameHistory + "master_repl_offset:100":   false,
+		sameHistory + "master_repl_offset:101":   true,
 
 		forked + "second_repl_offset:101 master_repl_offset:100":                            false,
 		forked + "second_repl_offset:102 master_repl_offset:101" + unchanged:                true,
@@ -82,7 +82,7 @@ func TestWhichServersMayHaveMoreWrites(t *testing.T) {
 		forked + "second_repl_offset:51 master_repl_offset:60" + unchanged + " rdb_saves:1": true,
 	} {
 		err := serverWith(fields).checkCovered([]position{{ID: "x"}, {ID: "a", cursor: cursor{Offset: 100}}})
-		if (err != nil) != more {
+		if (err != nil) != mayHaveMore {
 			t.Errorf("%s: %v", fields, err)
 		}
 	}

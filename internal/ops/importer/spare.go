@@ -11,7 +11,7 @@ import (
 
 // A second copy cannot be written before the first is deleted. If both the import and the source died in between, no
 // copy would be left. So the second copy is received into spares: RDB files in the temporary directory that outlive the
-// process, and that the operator can import. They are removed once the cluster has a whole copy of the same master.
+// process, and that the operator can import. They are removed once the cluster has a complete copy of the same master.
 
 const sparePrefix = "flotilla-import-copy-"
 

@@ -26,52 +26,52 @@ func tempFile(dir string) (*os.File, error) {
 
 // spool is a queue of bytes in temporary files, which only the disk limits. One goroutine writes, and one reads.
 type spool struct {
-	dir     string
-	segment int64
+	dir          string
+	segmentBytes int64
 	// grown is signaled after each write.
 	grown chan struct{}
 
 	// mu guards the fields below.
 	mu sync.Mutex
 	// files[0] contains the next byte to read.
-	files         []*os.File
-	written, read int64
+	files                   []*os.File
+	writtenBytes, readBytes int64
 }
 
 func newSpool(dir string) *spool {
-	return &spool{dir: dir, segment: segmentBytes, grown: make(chan struct{}, 1)}
+	return &spool{dir: dir, segmentBytes: segmentBytes, grown: make(chan struct{}, 1)}
 }
 
 func (s *spool) size() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.written
+	return s.writtenBytes
 }
 
 // Write implements io.Writer.
-func (s *spool) Write(p []byte) (done int, err error) {
-	for done < len(p) {
-		f, at, err := s.end()
+func (s *spool) Write(p []byte) (written int, err error) {
+	for written < len(p) {
+		f, offset, err := s.end()
 		if err != nil {
-			return done, err
+			return written, err
 		}
-		n, err := f.WriteAt(p[done:min(len(p), done+int(s.segment-at))], at)
+		n, err := f.WriteAt(p[written:min(len(p), written+int(s.segmentBytes-offset))], offset)
 		if err != nil {
-			return done, fmt.Errorf("%w: %w", errTemp, err)
+			return written, fmt.Errorf("%w: %w", errTemp, err)
 		}
-		done += n
+		written += n
 		s.mu.Lock()
-		s.written += int64(n)
+		s.writtenBytes += int64(n)
 		s.mu.Unlock()
 		signal(s.grown)
 	}
-	return done, nil
+	return written, nil
 }
 
 // end returns where the next byte is written.
-func (s *spool) end() (f *os.File, at int64, err error) {
-	at = s.size() % s.segment
-	if at == 0 {
+func (s *spool) end() (f *os.File, offset int64, err error) {
+	offset = s.size() % s.segmentBytes
+	if offset == 0 {
 		if f, err = tempFile(s.dir); err != nil {
 			return nil, 0, err
 		}
@@ -81,26 +81,26 @@ func (s *spool) end() (f *os.File, at int64, err error) {
 	if f != nil {
 		s.files = append(s.files, f)
 	}
-	return s.files[len(s.files)-1], at, nil
+	return s.files[len(s.files)-1], offset, nil
 }
 
 // take reads the available bytes. It returns 0 instead of blocking.
 func (s *spool) take(p []byte) (int, error) {
 	s.mu.Lock()
 	files := s.files
-	at := s.read % s.segment
-	left := s.written - s.read
+	offset := s.readBytes % s.segmentBytes
+	unreadBytes := s.writtenBytes - s.readBytes
 	s.mu.Unlock()
-	n := min(int64(len(p)), left, s.segment-at)
+	n := min(int64(len(p)), unreadBytes, s.segmentBytes-offset)
 	if n == 0 {
 		return 0, nil
 	}
-	if _, err := files[0].ReadAt(p[:n], at); err != nil {
+	if _, err := files[0].ReadAt(p[:n], offset); err != nil {
 		return 0, fmt.Errorf("%w: %w", errTemp, err)
 	}
 	s.mu.Lock()
-	s.read += n
-	if at+n == s.segment {
+	s.readBytes += n
+	if offset+n == s.segmentBytes {
 		s.files = s.files[1:]
 		defer files[0].Close()
 	}

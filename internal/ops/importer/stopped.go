@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// stillTime is how long a master must take no writes to count as stopped.
-const stillTime = time.Second
+// writeFreeTime is how long a master must take no writes to count as stopped.
+const writeFreeTime = time.Second
 
 // finishStopped opens the cluster without changing the source. The operator says that the source is lost, or that
 // nothing writes to it. finishStopped checks that with all servers that answer.
@@ -41,11 +41,11 @@ func (im *Import) finishStopped(ctx context.Context, source remote.Server, posit
 
 // awaitStopped waits until the cluster has all writes of masters that answer. It fails if they take further ones.
 func (im *Import) awaitStopped(ctx context.Context, masters []*master, positions []position) error {
-	before := make([]master, len(masters))
+	oldStates := make([]master, len(masters))
 	for i, m := range masters {
-		before[i] = *m
+		oldStates[i] = *m
 	}
-	if err := tick.Sleep(ctx, stillTime); err != nil {
+	if err := tick.Sleep(ctx, writeFreeTime); err != nil {
 		return err
 	}
 	err := im.await(ctx, masters, 0, pauseMax)
@@ -57,7 +57,7 @@ func (im *Import) awaitStopped(ctx context.Context, masters []*master, positions
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {
 		m := masters[i]
-		if err = m.refresh(ctx); err == nil && m.at.offset != before[i].at.offset && m.changes() != before[i].changes() {
+		if err = m.refresh(ctx); err == nil && m.sample.offset != oldStates[i].sample.offset && m.changes() != oldStates[i].changes() {
 			err = im.unlessAccepted(fmt.Errorf("%s still takes writes, and the cluster would lack the next ones: "+
 				"stop all programs that write to it", m.server.Addr))
 		}
@@ -80,13 +80,13 @@ func (im *Import) awaitLost(ctx context.Context, source remote.Server, positions
 			return err
 		}
 	}
-	survivors, err := im.checkRemains(ctx, source)
+	survivors, err := im.checkRemainingServers(ctx, source)
 	if err == nil {
 		err = im.awaitQuiet(ctx, survivors)
 	}
 	if err == nil {
 		// Check again, because a server may have come back or been promoted in the meantime.
-		survivors, err = im.checkRemains(ctx, source)
+		survivors, err = im.checkRemainingServers(ctx, source)
 	}
 	if err != nil || len(survivors) == 0 {
 		return err
@@ -106,48 +106,48 @@ func (im *Import) awaitLost(ctx context.Context, source remote.Server, positions
 	return im.awaitStopped(ctx, masters, positions)
 }
 
-// checkRemains surveys the source. It returns the addresses of the masters that the import can still follow, by the
-// index of their positions. It fails if any other server may have writes that the cluster lacks.
-func (im *Import) checkRemains(ctx context.Context, source remote.Server) (survivors map[int]string, err error) {
+// checkRemainingServers surveys the source. It returns the addresses of the masters that the import can still follow,
+// by the index of their positions. It fails if any other server may have writes that the cluster lacks.
+func (im *Import) checkRemainingServers(ctx context.Context, source remote.Server) (survivors map[int]string, err error) {
 	positions, err := im.readPositions(ctx)
 	if err != nil {
 		return nil, err
 	}
-	found := survey(ctx, source, positions)
+	results := survey(ctx, source, positions)
 	survivors = make(map[int]string)
 	for i, p := range positions {
-		if at := slices.IndexFunc(found, func(f surveyResult) bool { return f.err == nil && f.isMasterOf(p.ID) }); at >= 0 {
-			survivors[i] = found[at].addr
-			found = slices.DeleteFunc(found, func(f surveyResult) bool { return f.err == nil && f.id() == p.ID })
+		if index := slices.IndexFunc(results, func(f surveyResult) bool { return f.err == nil && f.isMasterOf(p.ID) }); index >= 0 {
+			survivors[i] = results[index].addr
+			results = slices.DeleteFunc(results, func(f surveyResult) bool { return f.err == nil && f.id() == p.ID })
 		}
 	}
-	var doubts []error
-	for _, f := range found {
+	var risks []error
+	for _, f := range results {
 		if f.err == nil {
-			doubts = append(doubts, f.checkCovered(positions))
+			risks = append(risks, f.checkCovered(positions))
 		} else if f.refuses() {
-			doubts = append(doubts, fmt.Errorf("%s answers, and may have writes that the cluster lacks: %w", f.addr, f.err))
+			risks = append(risks, fmt.Errorf("%s answers, and may have writes that the cluster lacks: %w", f.addr, f.err))
 		} else if f.hangs() {
-			doubts = append(doubts, fmt.Errorf("%s accepts connections but does not answer, so it may still run, "+
+			risks = append(risks, fmt.Errorf("%s accepts connections but does not answer, so it may still run, "+
 				"and have writes that the cluster lacks", f.addr))
 		}
 	}
-	doubt := summarize(doubts)
+	risk := summarize(risks)
 	switch {
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case len(survivors) == len(positions):
-		doubt = fmt.Errorf("this cluster imports from %s, which still answers: check the addresses of the source "+
+		risk = fmt.Errorf("this cluster imports from %s, which still answers: check the addresses of the source "+
 			"and of the cluster", survivors[0])
-	case doubt != nil && !im.o.AcceptLoss:
+	case risk != nil && !im.o.AcceptLoss:
 		for _, p := range positions {
-			if fork := findFork(found, p); fork != nil {
-				return nil, withForkAdvice(fmt.Errorf("%w. Note that %w", doubt, fork), positions)
+			if fork := findFork(results, p); fork != nil {
+				return nil, withForkAdvice(fmt.Errorf("%w. Note that %w", risk, fork), positions)
 			}
 		}
-		doubt = fmt.Errorf("%w. %s", doubt, importFromMaster)
+		risk = fmt.Errorf("%w. %s", risk, importFromMaster)
 	}
-	return survivors, im.unlessAccepted(doubt)
+	return survivors, im.unlessAccepted(risk)
 }
 
 var errStillApplies = errors.New("flotilla import still applies commands: stop the source, and try again later")
@@ -156,54 +156,54 @@ var errStillApplies = errors.New("flotilla import still applies commands: stop t
 // unapplied commands may hold their only copy, so it counts as dead only once its reports have stopped too. The
 // positions of surviving masters are ignored, because they advance with each ping.
 func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) error {
-	read := func() (lost []position, err error) {
-		all, err := im.readPositions(ctx)
-		for i, p := range all {
+	readLostPositions := func() (lost []position, err error) {
+		positions, err := im.readPositions(ctx)
+		for i, p := range positions {
 			if survivors[i] == "" {
 				lost = append(lost, p)
 			}
 		}
 		return lost, err
 	}
-	before, err := read()
-	if err != nil || len(before) == 0 {
+	initial, err := readLostPositions()
+	if err != nil || len(initial) == 0 {
 		return err
 	}
-	if !slices.ContainsFunc(before, func(p position) bool { return !p.hasEnded() }) {
-		im.reportReached(before)
+	if !slices.ContainsFunc(initial, func(p position) bool { return !p.hasEnded() }) {
+		im.reportReached(initial)
 		return nil
 	}
-	quiet := quietTime
-	if slices.ContainsFunc(before, func(p position) bool { return p.More }) {
-		quiet += outageMax
+	quietPeriod := quietTime
+	if slices.ContainsFunc(initial, func(p position) bool { return p.More }) {
+		quietPeriod += outageMax
 	}
-	im.note("Waiting %v to see whether flotilla import still applies commands", quiet)
-	first, _, err := im.target.LastReport(ctx)
+	im.note("Waiting %v to see whether flotilla import still applies commands", quietPeriod)
+	firstReport, _, err := im.target.LastReport(ctx)
 	if err != nil {
 		return err
 	}
-	for began, late := time.Now(), false; !late; {
+	for began, isLate := time.Now(), false; !isLate; {
 		if err := tick.Sleep(ctx, positionCheckEvery); err != nil {
 			return err
 		}
 		// Check the time before the read, which may be slow.
-		late = time.Since(began) >= quiet
-		now, err := read()
+		isLate = time.Since(began) >= quietPeriod
+		current, err := readLostPositions()
 		if err != nil {
 			return err
 		}
-		if !slices.EqualFunc(before, now, sameProgress) {
+		if !slices.EqualFunc(initial, current, sameProgress) {
 			return errStillApplies
 		}
 	}
-	last, _, err := im.target.LastReport(ctx)
+	lastReport, _, err := im.target.LastReport(ctx)
 	if err != nil {
 		return err
 	}
-	if quiet > quietTime && last-first > outageMax.Milliseconds() {
+	if quietPeriod > quietTime && lastReport-firstReport > outageMax.Milliseconds() {
 		return errStillApplies
 	}
-	im.reportReached(before)
+	im.reportReached(initial)
 	return nil
 }
 
@@ -221,7 +221,8 @@ func (im *Import) reportReached(positions []position) {
 	}
 }
 
-// sameProgress reports whether an importer has neither applied nor announced commands between two positions.
+// sameProgress reports whether an importer has neither applied commands nor announced any (by setting More) between two
+// readings of a position.
 func sameProgress(a, b position) bool {
 	if b.hasEnded() || b.OnlyCopy && !a.OnlyCopy {
 		// markEnded or markLost has changed the position, which is not progress.

@@ -32,8 +32,8 @@ type stream struct {
 	gauge gauge
 	// applied is signaled when the applied offset should be acknowledged to the master.
 	applied chan struct{}
-	// handled is the size that the spool had when the applier was last idle, or -1 if it has not been idle yet.
-	handled atomic.Int64
+	// handledBytes is the size that the spool had when the applier was last idle, or -1 if it has not been idle yet.
+	handledBytes atomic.Int64
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -52,9 +52,9 @@ func (im *Import) newStream(index int, m *master) *stream {
 		im: im, index: index, slots: m.slots, spool: newSpool(im.o.Temp), applied: make(chan struct{}, 1),
 		server: m.server, peers: m.peers, servers: m.remember(""),
 	}
-	s.handled.Store(-1)
-	s.gauge.reached = m.at
-	s.gauge.guessed = true
+	s.handledBytes.Store(-1)
+	s.gauge.reached = m.sample
+	s.gauge.isEstimate = true
 	return s
 }
 
@@ -83,16 +83,16 @@ func (s *stream) rememberServers(m *master) {
 	s.servers = m.remember(s.servers)
 }
 
-// drain waits until all received commands are applied, and then returns cause, the error that ended a link. If the
-// source has lost its data, the spools hold the only copy of those commands.
+// drain waits until all received commands are applied, and then returns its argument cause, which is the error that
+// ended a link. If the source has lost its data, the spools hold the only copy of those commands.
 func drain(ctx context.Context, streams []*stream, cause error) error {
-	var again copyAgainError
-	if errors.As(cause, &again) && again.recurs {
+	var copyErr copyAgainError
+	if errors.As(cause, &copyErr) && copyErr.recurs {
 		// There is no need to wait, because the master still has the data.
 		return cause
 	}
 	for _, s := range streams {
-		for arrived := s.spool.size(); !s.hasApplied(arrived); {
+		for arrivedBytes := s.spool.size(); !s.hasApplied(arrivedBytes); {
 			if tick.Sleep(ctx, sampleEvery) != nil {
 				return cause
 			}
@@ -104,7 +104,7 @@ func drain(ctx context.Context, streams []*stream, cause error) error {
 // hasApplied reports whether the cluster has the copy, and all complete transactions up to the given size of the spool.
 func (s *stream) hasApplied(bytes int64) bool {
 	_, start := s.link()
-	return s.handled.Load() >= bytes || s.gauge.read(time.Now()).applied > start.Offset+bytes
+	return s.handledBytes.Load() >= bytes || s.gauge.read(time.Now()).applied > start.Offset+bytes
 }
 
 // copyAgainError says why the stream cannot be continued, although a new copy may succeed.
@@ -116,14 +116,14 @@ type copyAgainError struct {
 
 // receive fills the spool, and connects again whenever the link fails. link may be nil at first.
 func (s *stream) receive(ctx context.Context, link *remote.Link) (err error) {
-	for tries, said := 0, ""; ; tries++ {
+	for tries, lastMessage := 0, ""; ; tries++ {
 		if link != nil {
-			if said != "" {
+			if lastMessage != "" {
 				s.im.note("Continuing with %v", s.slots)
 			}
 			began := time.Now()
 			err = s.pump(ctx, link)
-			said = ""
+			lastMessage = ""
 			if time.Since(began) > ackEvery {
 				tries = 0
 			}
@@ -131,9 +131,9 @@ func (s *stream) receive(ctx context.Context, link *remote.Link) (err error) {
 		if isPermanent(err) || ctx.Err() != nil {
 			return err
 		}
-		if err != nil && said != err.Error() {
-			said = err.Error()
-			s.im.note("Waiting for %v: %s", s.slots, said)
+		if err != nil && lastMessage != err.Error() {
+			lastMessage = err.Error()
+			s.im.note("Waiting for %v: %s", s.slots, lastMessage)
 		}
 		if err := tick.Sleep(ctx, retryPauses.Wait(tries)); err != nil {
 			return err
@@ -160,13 +160,13 @@ func (s *stream) pump(ctx context.Context, link *remote.Link) error {
 	defer link.Close()
 	defer stop()
 	acking.Go(func() {
-		every := time.NewTicker(ackEvery)
-		defer every.Stop()
+		ticker := time.NewTicker(ackEvery)
+		defer ticker.Stop()
 		// If Ack fails, ReadStream fails too and reports the error.
 		for link.Ack(s.gauge.read(time.Now()).applied) == nil {
 			select {
 			case <-s.applied:
-			case <-every.C:
+			case <-ticker.C:
 			case <-ctx.Done():
 				return
 			}
@@ -208,8 +208,8 @@ func (m *master) canContinue(p remote.Point) error {
 	case !m.knows(p.ID):
 		return m.lostHistory()
 	case p.ID != m.id() && p.Offset > m.forkOffset():
-		why := fmt.Errorf("the new master %s lacks the end of the old one's stream", m.server.Addr)
-		return copyAgainError{why, false}
+		cause := fmt.Errorf("the new master %s lacks the end of the old one's stream", m.server.Addr)
+		return copyAgainError{cause, false}
 	case p.Offset+1 < m.info.Int("repl_backlog_first_byte_offset"):
 		// Do not send PSYNC, which would make the master write a full copy for nothing.
 		return m.overrun()
@@ -229,7 +229,7 @@ func (m *master) overrun() error {
 // replica. The difference is that a replica has been running since before the position's time.
 func (m *master) mayReplace(p position) error {
 	// Uptime is in whole seconds, so use the latest possible start time.
-	started := m.at.source - 1000*(m.info.Int("uptime_in_seconds")-1)
+	started := m.sample.sourceTime - 1000*(m.info.Int("uptime_in_seconds")-1)
 	if p.ID == m.id() || m.knows(p.ID) && started < p.Time {
 		return nil
 	}
@@ -242,21 +242,21 @@ func (m *master) lostHistory() error {
 }
 
 // findMaster asks a node of a Redis Cluster which master has the stream's slots. Each attempt asks a different node.
-func (s *stream) findMaster(ctx context.Context, last remote.Server, tries int) remote.Server {
+func (s *stream) findMaster(ctx context.Context, lastMaster remote.Server, tries int) remote.Server {
 	s.mu.Lock()
 	peers := s.peers
 	s.mu.Unlock()
 	if len(peers) == 0 {
-		return last
+		return lastMaster
 	}
 	// On an error, fall back to the last master, whose own error may explain more.
-	l, _ := layoutAt(ctx, last.At(peers[tries%len(peers)]))
+	l, _ := layoutAt(ctx, lastMaster.At(peers[tries%len(peers)]))
 	for _, shard := range l.shards {
 		if shard.slots.ranges() == s.slots.ranges() {
-			return last.At(shard.addr)
+			return lastMaster.At(shard.addr)
 		}
 	}
-	return last
+	return lastMaster
 }
 
 // measure feeds the gauge. While the master is unreachable, the lag grows, and receive reports the reason.
@@ -268,7 +268,7 @@ func (s *stream) measure(ctx context.Context) error {
 			err = s.sampleFrom(ctx, m)
 			m.conn.Close()
 		}
-		// The link stays up during such a failover, so receive does not notice it.
+		// The link stays up during a failover to the importer, so stream.receive does not notice it.
 		blocked := errors.Is(err, errFailsOverToImport)
 		if blocked && !warned {
 			s.im.note("WARNING: %v", err)
@@ -290,7 +290,7 @@ func (s *stream) sampleFrom(ctx context.Context, m *master) (err error) {
 		if _, start := s.link(); !m.isMasterOf(start.ID) {
 			return nil
 		}
-		s.gauge.add(m.at, m.backlog())
+		s.gauge.add(m.sample, m.backlog())
 		s.rememberServers(m)
 		if danger := m.checkBacklog(); danger != nil && !warned && !s.im.o.AcceptLoss {
 			warned = true

@@ -97,26 +97,27 @@ func (f surveyResult) hangs() bool {
 }
 
 // summarize joins what is wrong with several servers in one line. It returns nil if all errors are nil.
-func summarize(errs []error) (all error) {
+func summarize(errs []error) (joined error) {
 	const shownMax = 3
 	errs = slices.DeleteFunc(errs, func(err error) bool { return err == nil })
 	for i, err := range errs {
 		switch i {
 		case 0:
-			all = err
+			joined = err
 		case shownMax:
-			return fmt.Errorf("%w; and %d more", all, len(errs)-i)
+			return fmt.Errorf("%w; and %d more", joined, len(errs)-i)
 		default:
-			all = fmt.Errorf("%w; %w", all, err)
+			joined = fmt.Errorf("%w; %w", joined, err)
 		}
 	}
-	return all
+	return joined
 }
 
-// visit connects to servers concurrently, with the credentials of source, and calls do for those that answer.
+// visit connects to servers concurrently, with the credentials of source, and calls the function do for those that
+// answer.
 func visit(ctx context.Context, source remote.Server, addrs []string, timeout time.Duration,
 	do func(context.Context, *master) error) []surveyResult {
-	found := make([]surveyResult, len(addrs))
+	results := make([]surveyResult, len(addrs))
 	var visits errgroup.Group
 	visits.SetLimit(askedAtOnce)
 	for i, addr := range addrs {
@@ -128,31 +129,31 @@ func visit(ctx context.Context, source remote.Server, addrs []string, timeout ti
 				defer m.conn.Close()
 				err = do(ctx, m)
 			}
-			found[i] = surveyResult{addr: addr, err: err}
+			results[i] = surveyResult{addr: addr, err: err}
 			if err == nil {
-				found[i].master = m
+				results[i].master = m
 			}
 			return nil
 		})
 	}
 	// The errors are in the results.
 	_ = visits.Wait()
-	return found
+	return results
 }
 
 // survey queries every server of the source that it can find. It starts with the one that the operator has named and
 // those in the positions, and continues with their masters, replicas and cluster peers.
-func survey(ctx context.Context, source remote.Server, positions []position) (found []surveyResult) {
+func survey(ctx context.Context, source remote.Server, positions []position) (results []surveyResult) {
 	addrs := appendNew(nil, append([]string{source.Addr}, remembered(positions)...), surveyedMax)
-	for len(found) < len(addrs) {
-		for _, f := range visit(ctx, source, addrs[len(found):], requestTimeout, findPeers) {
-			found = append(found, f)
+	for len(results) < len(addrs) {
+		for _, f := range visit(ctx, source, addrs[len(results):], requestTimeout, findPeers) {
+			results = append(results, f)
 			if f.err == nil {
 				addrs = appendNew(addrs, f.peers, surveyedMax)
 			}
 		}
 	}
-	return found
+	return results
 }
 
 // findPeers sets m.peers to the servers that m knows of.
@@ -181,37 +182,37 @@ func (m *master) hasKeys() bool {
 // forkOffset returns the offset at which the server has left the stream of its earlier replication ID.
 func (m *master) forkOffset() int64 { return m.info.Int("second_repl_offset") - 1 }
 
-// changes returns a counter that rises with each write of a client, and falls with each save. Unlike the offset, it
-// ignores pings, published messages and keys that expire.
+// changes returns a counter that rises with each write of a client, and falls with each save of an RDB file. Unlike the
+// offset, it ignores pings, published messages and keys that expire.
 func (m *master) changes() string { return m.info["rdb_changes_since_last_save"] }
 
 // wroteSinceFork reports whether the server may have taken writes under its present replication ID.
 func (m *master) wroteSinceFork() bool {
-	started := m.at.source/1000 - m.info.Int("uptime_in_seconds")
+	started := m.sample.sourceTime/1000 - m.info.Int("uptime_in_seconds")
 	neverSaved := m.info["rdb_saves"] == "0" && m.info.Int("rdb_last_save_time") <= started+1
-	return m.at.offset > m.forkOffset() && (m.changes() != "0" || !neverSaved)
+	return m.sample.offset > m.forkOffset() && (m.changes() != "0" || !neverSaved)
 }
 
 // checkCovered fails if the server may have writes that the cluster lacks at these positions.
 func (m *master) checkCovered(positions []position) error {
 	i := slices.IndexFunc(positions, func(p position) bool { return m.knows(p.ID) })
-	why := ""
+	reason := ""
 	switch {
 	case m.info.Int("loading") != 0:
-		why = "it is still loading its data"
+		reason = "it is still loading its data"
 	case !m.hasKeys():
 		return nil
 	case i < 0:
-		why = "it has keys, but not the history that was imported"
-	case m.id() == positions[i].ID && m.at.offset > positions[i].Offset,
+		reason = "it has keys, but not the history that was imported"
+	case m.id() == positions[i].ID && m.sample.offset > positions[i].Offset,
 		m.id() != positions[i].ID && m.forkOffset() > positions[i].Offset:
-		why = "it is ahead of the import"
+		reason = "it is ahead of the import"
 	case m.id() != positions[i].ID && m.wroteSinceFork():
-		why = "it has moved on since a failover or restart"
+		reason = "it has moved on since a failover or restart"
 	default:
 		return nil
 	}
-	return fmt.Errorf("%s answers, and may have writes that the cluster lacks: %s", m.server.Addr, why)
+	return fmt.Errorf("%s answers, and may have writes that the cluster lacks: %s", m.server.Addr, reason)
 }
 
 // checkNotReplaced fails if a former replica of the masters was promoted, and may have taken writes. A master does not
