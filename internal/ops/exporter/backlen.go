@@ -6,8 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
 )
 
-// probeBacklen finds out which form of listpacks the server reads, by looking at one that it has written. It overwrites
-// the given key, which the caller must send next.
+// probeBacklen finds out how the server encodes the back length of a listpack entry, which differs between servers. It
+// has the server write a listpack, and looks at the result. It overwrites the given key, which the caller must send
+// next.
 func (s *server) probeBacklen(ctx context.Context, db int, key []byte) (rdb.Backlen, error) {
 	if err := s.queue(ctx, db, []byte("UNLINK"), key); err != nil {
 		return 0, err
@@ -18,7 +19,7 @@ func (s *server) probeBacklen(ctx context.Context, db int, key []byte) (rdb.Back
 	if err := s.flush(ctx); err != nil {
 		return 0, err
 	}
-	replies, err := s.exchange(ctx, selects(db), [][]byte{[]byte("DUMP"), key})
+	replies, err := s.exchange(ctx, selectCommand(db), [][]byte{[]byte("DUMP"), key})
 	if err != nil {
 		return 0, err
 	}

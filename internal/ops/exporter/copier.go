@@ -28,7 +28,7 @@ const (
 // copier sends the keys of a mirror to a server.
 type copier struct {
 	mirror *backup.Mirror
-	to     *server
+	server *server
 	// now is the mirror's time. Keys that expire by then are skipped.
 	now      int64
 	leaveOut func(etcd []byte)
@@ -39,23 +39,24 @@ type copier struct {
 	// keys is the server's key count. It is set by finish.
 	keys int64
 
-	// backlen is the form that the server expects. It is a guess until probed is true.
-	backlen rdb.Backlen
-	probed  bool
+	// backlen is the encoding of lengths in listpacks that the server expects. It is a guess until isBacklenProbed is
+	// true.
+	backlen         rdb.Backlen
+	isBacklenProbed bool
 }
 
 // largeKey is a key that was large when it was sent last.
 type largeKey struct {
-	sent time.Time
+	sentAt time.Time
 	// changed is true if the key has changed since it was sent.
 	changed bool
 }
 
-func newCopier(m *backup.Mirror, to *server, now int64, leaveOut func([]byte)) *copier {
-	return &copier{mirror: m, to: to, now: now, leaveOut: leaveOut, large: make(map[string]*largeKey)}
+func newCopier(m *backup.Mirror, server *server, now int64, leaveOut func([]byte)) *copier {
+	return &copier{mirror: m, server: server, now: now, leaveOut: leaveOut, large: make(map[string]*largeKey)}
 }
 
-// inShard calls do with a view of a shard.
+// inShard calls the function do with a view of a shard.
 func (c *copier) inShard(shard shardmap.ShardID, do func(*rebuild.View) error) error {
 	view, err := c.mirror.View(shard)
 	if err != nil {
@@ -65,11 +66,11 @@ func (c *copier) inShard(shard shardmap.ShardID, do func(*rebuild.View) error) e
 	return do(view)
 }
 
-// eachKey visits all keys that have not expired by a time.
-func (c *copier) eachKey(ctx context.Context, time int64, visit func(*rebuild.View, rebuild.Record) error) error {
+// eachKey visits all keys that have not expired by expiryCutoff.
+func (c *copier) eachKey(ctx context.Context, expiryCutoff int64, visit func(*rebuild.View, rebuild.Record) error) error {
 	for shard := range c.mirror.Last.Shards {
 		err := c.inShard(shardmap.ShardID(shard), func(view *rebuild.View) error {
-			return view.Records(time, false, func(r rebuild.Record) error {
+			return view.Records(expiryCutoff, false, func(r rebuild.Record) error {
 				if err := ctx.Err(); err != nil {
 					return err
 				}
@@ -96,16 +97,16 @@ type encoded struct {
 	payload []byte
 	// fields has a hash's fields and values, alternating.
 	fields [][]byte
-	// expire has each field's expiry time, or 0 for none.
-	expire []int64
+	// fieldExpiries has each field's expiry time, or 0 for none.
+	fieldExpiries []int64
 
 	// needsBacklen is true if the payload is valid only for servers with one form of [rdb.Backlen].
 	needsBacklen bool
 }
 
-// Reading a key stops at readPerPayload times the server's payload limit, so that a huge key is reported before it
+// Reading a key stops at readLimitFactor times the server's payload limit, so that a huge key is reported before it
 // exhausts memory.
-const readPerPayload = 4
+const readLimitFactor = 4
 
 // encode reads a key. It returns a permanentError if the server cannot store it.
 func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encoded, err error) {
@@ -116,26 +117,26 @@ func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encoded, err er
 	case isEtcd(r):
 		c.leaveOut(key)
 		return e, nil
-	case db >= c.to.databases:
-		return e, permanent("the key %.200q is in database %d, which %s does not have", key, db, c.to.addr)
-	case hasTimedFields(r) && !c.to.timedFields:
+	case db >= c.server.databases:
+		return e, permanent("the key %.200q is in database %d, which %s does not have", key, db, c.server.addr)
+	case hasTimedFields(r) && !c.server.hasFieldExpiry:
 		return e, permanent("fields of the hash %.200q expire, which %s cannot do: want Redis 7.4 or Valkey 9",
-			key, c.to.addr)
+			key, c.server.addr)
 	}
-	from := &source{view: view, key: r, bytesLeft: readPerPayload * c.to.payloadBytesMax}
-	v, exists, err := commands.Value(from, r.Name, c.now)
+	keySource := &source{view: view, key: r, bytesLeft: readLimitFactor * c.server.payloadBytesMax}
+	v, exists, err := commands.Value(keySource, r.Name, c.now)
 	if err == nil && exists {
 		// Field expiries are sent separately, because Valkey refuses Redis's encoding of them.
 		e.fields = v.Items
-		e.expire = v.Expiries
+		e.fieldExpiries = v.Expiries
 		v.Expiries = nil
 		e.payload = rdb.EncodeWith(v, c.backlen)
 		e.needsBacklen = v.DependsOnBacklen()
 	}
-	if from.bytesLeft < 0 || int64(len(e.payload)) > c.to.payloadBytesMax {
+	if keySource.bytesLeft < 0 || int64(len(e.payload)) > c.server.payloadBytesMax {
 		return e, permanent("the key %.200q has more than the %s that %s takes: "+
 			"raise proto-max-bulk-len and client-query-buffer-limit there",
-			key, bytesize.Text(c.to.payloadBytesMax), c.to.addr)
+			key, bytesize.Text(c.server.payloadBytesMax), c.server.addr)
 	}
 	if err != nil {
 		return e, permanent("cannot read the key %.200q: %w", key, err)
@@ -143,27 +144,27 @@ func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encoded, err er
 	return e, nil
 }
 
-// namedMax limits the keys that survey lists in its error.
-const namedMax = 100
+// listedKeysMax limits the keys that survey lists in its error.
+const listedKeysMax = 100
 
 // survey checks all keys, and reports the virtual etcds that will be skipped. It returns an error that lists the keys
 // which the server cannot store.
 func (c *copier) survey(ctx context.Context) error {
 	var reasons []string
-	refused := 0
+	refusedCount := 0
 	err := c.eachKey(ctx, c.now, func(view *rebuild.View, r rebuild.Record) error {
 		if _, err := c.encode(view, r); err != nil {
-			refused++
-			if refused <= namedMax {
+			refusedCount++
+			if refusedCount <= listedKeysMax {
 				reasons = append(reasons, err.Error())
 			}
 		}
 		return nil
 	})
-	if refused > namedMax {
-		reasons = append(reasons, fmt.Sprintf("and %d more", refused-namedMax))
+	if refusedCount > listedKeysMax {
+		reasons = append(reasons, fmt.Sprintf("and %d more", refusedCount-listedKeysMax))
 	}
-	if err == nil && refused > 0 {
+	if err == nil && refusedCount > 0 {
 		return permanent("some keys cannot be exported:\n  %s", strings.Join(reasons, "\n  "))
 	}
 	return err
@@ -183,11 +184,12 @@ func (c *copier) sendAll(ctx context.Context, progress backup.Progress) error {
 	if err != nil {
 		return err
 	}
-	return c.to.flush(ctx)
+	return c.server.flush(ctx)
 }
 
-// sendChanges sends the changed keys. Unless all is true, it defers large keys that were sent within largeEvery.
-func (c *copier) sendChanges(ctx context.Context, changes rebuild.Changes, all bool) error {
+// sendChanges sends the changed keys. Unless includeDeferred is true, it defers large keys that were sent within
+// largeEvery.
+func (c *copier) sendChanges(ctx context.Context, changes rebuild.Changes, includeDeferred bool) error {
 	c.now = changes.Time
 	for shard, names := range changes.Names {
 		keys := make(map[string]bool, len(names))
@@ -210,13 +212,13 @@ func (c *copier) sendChanges(ctx context.Context, changes rebuild.Changes, all b
 		}
 	}
 	for key, large := range c.large {
-		if large.changed && (all || time.Since(large.sent) >= largeEvery) {
+		if large.changed && (includeDeferred || time.Since(large.sentAt) >= largeEvery) {
 			if err := c.sendOne(ctx, []byte(key)); err != nil {
 				return err
 			}
 		}
 	}
-	return c.to.flush(ctx)
+	return c.server.flush(ctx)
 }
 
 func (c *copier) sendOne(ctx context.Context, name []byte) error {
@@ -224,7 +226,7 @@ func (c *copier) sendOne(ctx context.Context, name []byte) error {
 	return c.inShard(shard, func(view *rebuild.View) error { return c.send(ctx, view, name) })
 }
 
-// send replaces or deletes a key at the server to match the view. It retains name.
+// send replaces or deletes a key at the server to match the view. It retains the slice name.
 func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) error {
 	db, key := keyname.Split(name)
 	r, exists, err := view.Get(name)
@@ -232,28 +234,28 @@ func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) erro
 	if exists {
 		e, err = c.encode(view, r)
 	}
-	if err == nil && e.needsBacklen && !c.probed {
-		if c.backlen, err = c.to.probeBacklen(ctx, db, key); err != nil {
+	if err == nil && e.needsBacklen && !c.isBacklenProbed {
+		if c.backlen, err = c.server.probeBacklen(ctx, db, key); err != nil {
 			return err
 		}
-		c.probed = true
+		c.isBacklenProbed = true
 		e, err = c.encode(view, r)
 	}
 	delete(c.large, string(name))
 	switch {
-	case err != nil, db >= c.to.databases:
+	case err != nil, db >= c.server.databases:
 		return err
 	case e.payload == nil:
-		return c.to.queue(ctx, db, []byte("UNLINK"), key)
+		return c.server.queue(ctx, db, []byte("UNLINK"), key)
 	}
 	c.bytes += int64(len(e.payload))
 	if len(e.payload) > largeBytes {
-		c.large[string(name)] = &largeKey{sent: time.Now()}
+		c.large[string(name)] = &largeKey{sentAt: time.Now()}
 	}
-	err = c.to.queue(ctx, db, []byte("RESTORE"), key, number(r.Expires), e.payload, []byte("REPLACE"), []byte("ABSTTL"))
-	for i := 0; i < len(e.expire) && err == nil; i++ {
-		if at := e.expire[i]; at != 0 {
-			err = c.to.queue(ctx, db, []byte("HPEXPIREAT"), key, number(at), []byte("FIELDS"), number(1), e.fields[2*i])
+	err = c.server.queue(ctx, db, []byte("RESTORE"), key, number(r.Expires), e.payload, []byte("REPLACE"), []byte("ABSTTL"))
+	for i := 0; i < len(e.fieldExpiries) && err == nil; i++ {
+		if expiry := e.fieldExpiries[i]; expiry != 0 {
+			err = c.server.queue(ctx, db, []byte("HPEXPIREAT"), key, number(expiry), []byte("FIELDS"), number(1), e.fields[2*i])
 		}
 	}
 	return err
@@ -261,7 +263,8 @@ func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) erro
 
 func number(n int64) []byte { return strconv.AppendInt(nil, n, 10) }
 
-// source serves one key, whose record has already been read, and that key's pages.
+// source serves one key, whose record has already been read, and that key's pages, which are the parts of a large
+// value.
 type source struct {
 	view *rebuild.View
 	key  rebuild.Record
@@ -288,35 +291,35 @@ func (s *source) Load(name []byte) (stored keyspace.Stored, known bool, err erro
 
 // compare checks the server's key count in each database against the mirror.
 func (c *copier) compare(ctx context.Context) error {
-	info, err := c.to.Info(ctx, "keyspace")
+	info, err := c.server.Info(ctx, "keyspace")
 	if err != nil {
 		return err
 	}
-	counted, err := c.to.Time(ctx)
+	countedAt, err := c.server.Time(ctx)
 	if err != nil {
 		return err
 	}
 	// Either side may or may not count expired keys, so the expected count is a range. Database 0 also holds the mark.
-	has := keysOf(info)
-	least := map[int]int64{0: 1}
-	most := map[int]int64{0: 1}
+	actual := keysOf(info)
+	expectedMin := map[int]int64{0: 1}
+	expectedMax := map[int]int64{0: 1}
 	err = c.eachKey(ctx, 0, func(_ *rebuild.View, r rebuild.Record) error {
 		if db, _ := keyname.Split(r.Name); !isEtcd(r) && string(r.Name) != markKey {
-			most[db]++
-			if !hasTimedFields(r) && (r.Expires == 0 || r.Expires > max(c.now, counted.UnixMilli()+1)) {
-				least[db]++
+			expectedMax[db]++
+			if !hasTimedFields(r) && (r.Expires == 0 || r.Expires > max(c.now, countedAt.UnixMilli()+1)) {
+				expectedMin[db]++
 			}
 		}
 		return nil
 	})
 	for db := range keyname.Databases {
-		if err == nil && (has[db] < least[db] || has[db] > most[db]) {
-			want := strconv.FormatInt(least[db], 10)
-			if most[db] > least[db] {
-				want += fmt.Sprint(" to ", most[db])
+		if err == nil && (actual[db] < expectedMin[db] || actual[db] > expectedMax[db]) {
+			want := strconv.FormatInt(expectedMin[db], 10)
+			if expectedMax[db] > expectedMin[db] {
+				want += fmt.Sprint(" to ", expectedMax[db])
 			}
 			return permanent("database %d of %s has %d keys, want %s: it may evict keys. Turn that off, and export again",
-				db, c.to.addr, has[db], want)
+				db, c.server.addr, actual[db], want)
 		}
 	}
 	return err
@@ -324,19 +327,19 @@ func (c *copier) compare(ctx context.Context) error {
 
 // finish removes the mark. If the cluster has a key with the same name, that key replaces it.
 func (c *copier) finish(ctx context.Context) error {
-	c.to.finishes = true
+	c.server.isFinishing = true
 	if err := c.sendOne(ctx, []byte(markKey)); err != nil {
 		return err
 	}
-	if err := c.to.flush(ctx); err != nil {
+	if err := c.server.flush(ctx); err != nil {
 		return err
 	}
-	info, err := c.to.Info(ctx, "keyspace", "stats")
+	info, err := c.server.Info(ctx, "keyspace", "stats")
 	if err != nil {
 		return err
 	}
 	for _, keys := range keysOf(info) {
 		c.keys += keys
 	}
-	return c.to.checkEvicted(info)
+	return c.server.checkEvicted(info)
 }

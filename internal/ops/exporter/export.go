@@ -16,8 +16,8 @@ import (
 // retryPause is the time until an export tries again after it has failed.
 const retryPause = time.Second
 
-// silentAfter is how long an export waits for its last record before it tells the user.
-const silentAfter = 10 * time.Second
+// waitNoticeAfter is how long an export waits for its last record before it tells the user.
+const waitNoticeAfter = 10 * time.Second
 
 // Export copies a cluster from its archive into a Redis server.
 type Export struct {
@@ -27,19 +27,20 @@ type Export struct {
 	Dir string
 	// Say tells the user what happens.
 	Say func(format string, args ...any)
-	// Stage is called when a long step begins: "read" or "written". end is called after it.
+	// Stage is called when a long step begins. Its argument is "read" for reading the archive, and "written" for
+	// writing to the server. The returned function end is called after the step.
 	Stage func(what string) (progress backup.Progress, end func())
 
 	cluster string
 	// mirror is nil if it must be rebuilt.
 	mirror *backup.Mirror
-	// first is the cut at which the first mirror started.
-	first int64
+	// firstCut is the cut at which the first mirror started.
+	firstCut int64
 	// server is nil while there is no connection.
 	server *server
-	// copy is nil if the server must be filled from scratch.
-	copy  *copier
-	named map[string]bool
+	// copier is nil if the server must be filled from scratch.
+	copier      *copier
+	warnedEtcds map[string]bool
 }
 
 // permanentError marks an error that retrying cannot fix.
@@ -62,34 +63,34 @@ func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 	if e.server, err = connect(ctx, e.To, e.cluster); err != nil {
 		return 0, err
 	}
-	e.named = make(map[string]bool)
+	e.warnedEtcds = make(map[string]bool)
 	e.Say("Users, scripts and the receipts of ONCE are left out")
 	if e.server.mayEvict {
 		e.Say("WARNING: %s evicts keys when it reaches its maxmemory. The export fails if that happens", e.To.Addr)
 	}
 	defer e.dropMirror()
 	defer e.disconnect()
-	for waits := false; ; {
+	for isWaiting := false; ; {
 		done, err := e.turn(ctx)
 		pause := backup.LookEvery
 		switch {
 		case done:
-			return e.copy.keys, nil
+			return e.copier.keys, nil
 		case ctx.Err() != nil:
 			return 0, ctx.Err()
 		case errors.As(err, new(permanentError)), backup.IsLasting(err):
 			return 0, err
 		case err != nil:
-			if !waits {
+			if !isWaiting {
 				e.Say("The export waits, and goes on as soon as it can: %v", err)
 			}
-			waits = true
+			isWaiting = true
 			pause = retryPause
 			if errors.Is(err, backup.ErrGap) {
 				e.dropMirror()
 			}
-		case waits:
-			waits = false
+		case isWaiting:
+			isWaiting = false
 			e.Say("The export goes on")
 		case e.mirror.IsBehind():
 			pause = 0
@@ -104,7 +105,7 @@ func (e *Export) dropMirror() {
 	if e.mirror != nil {
 		_ = e.mirror.Close()
 	}
-	e.mirror, e.copy = nil, nil
+	e.mirror, e.copier = nil, nil
 }
 
 func (e *Export) disconnect() {
@@ -116,35 +117,35 @@ func (e *Export) disconnect() {
 
 // turn brings the server up to date once.
 func (e *Export) turn(ctx context.Context) (done bool, err error) {
-	moved, err := e.catchUp(ctx)
-	if err != nil || !moved && e.copy != nil {
+	hasNewRecords, err := e.catchUp(ctx)
+	if err != nil || !hasNewRecords && e.copier != nil {
 		return false, err
 	}
 	// A frozen record from before the start proves nothing: the archive may have stopped before the freeze was undone.
-	var frozen *backup.FreezeWatch
-	if e.mirror.Last.Cut > e.first && !e.mirror.IsBehind() {
-		frozen, err = e.mirror.WatchFreeze(ctx)
+	var freezeWatch *backup.FreezeWatch
+	if e.mirror.Last.Cut > e.firstCut && !e.mirror.IsBehind() {
+		freezeWatch, err = e.mirror.WatchFreeze(ctx)
 	}
-	last := frozen != nil
-	if last {
+	isFinalPass := freezeWatch != nil
+	if isFinalPass {
 		err = e.mirror.Settle(e.mirror.Last.Shards)
 	}
 	if err == nil {
-		err = e.send(ctx, frozen)
+		err = e.send(ctx, freezeWatch)
 	}
 	if err != nil {
 		e.disconnect()
-		e.copy = nil
-		if last {
-			// A settled mirror accepts no more entries.
+		e.copier = nil
+		if isFinalPass {
+			// The mirror has resolved its unfinished transactions, and so accepts no more entries.
 			e.dropMirror()
 		}
 	}
-	return last && err == nil, err
+	return isFinalPass && err == nil, err
 }
 
 // catchUp applies new records to the mirror, and reports whether there were any.
-func (e *Export) catchUp(ctx context.Context) (moved bool, err error) {
+func (e *Export) catchUp(ctx context.Context) (hasNewRecords bool, err error) {
 	if e.mirror == nil {
 		progress, end := e.Stage("read")
 		e.mirror, err = backup.OpenMirror(ctx, e.From, e.cluster, e.Dir, progress)
@@ -152,8 +153,8 @@ func (e *Export) catchUp(ctx context.Context) (moved bool, err error) {
 		if err != nil {
 			return false, err
 		}
-		if e.first == 0 {
-			e.first = e.mirror.Last.Cut
+		if e.firstCut == 0 {
+			e.firstCut = e.mirror.Last.Cut
 		}
 	}
 	if err := e.checkOwner(ctx); err != nil {
@@ -171,21 +172,21 @@ func (e *Export) checkOwner(ctx context.Context) error {
 }
 
 // confirmFreeze waits for a new record of the archive. It fails unless the cluster has stayed frozen until then.
-func (e *Export) confirmFreeze(ctx context.Context, frozen *backup.FreezeWatch) error {
-	// known becomes the latest cut at the first poll.
-	known := int64(0)
-	said := false
+func (e *Export) confirmFreeze(ctx context.Context, freezeWatch *backup.FreezeWatch) error {
+	// firstCut is the latest cut that the first poll has found. It is 0 until then.
+	firstCut := int64(0)
+	hasWarned := false
 	for began := time.Now(); ; {
-		latest, err := frozen.Until(ctx)
+		latest, err := freezeWatch.Until(ctx)
 		if err != nil {
 			return fmt.Errorf("it has to start anew: %w", err)
 		}
-		known = cmp.Or(known, latest)
-		if latest > known {
+		firstCut = cmp.Or(firstCut, latest)
+		if latest > firstCut {
 			return nil
 		}
-		if !said && time.Since(began) > silentAfter {
-			said = true
+		if !hasWarned && time.Since(began) > waitNoticeAfter {
+			hasWarned = true
 			e.Say("The export waits until the archive shows that the cluster is still frozen")
 		}
 		if err := e.checkOwner(ctx); err != nil {
@@ -197,57 +198,57 @@ func (e *Export) confirmFreeze(ctx context.Context, frozen *backup.FreezeWatch) 
 	}
 }
 
-// send sends the mirror's changes, or all keys if necessary. If frozen is not nil, this is the final pass: send
+// send sends the mirror's changes, or all keys if necessary. If freezeWatch is not nil, this is the final pass: send
 // includes the deferred large keys, checks the result, and finishes the export.
-func (e *Export) send(ctx context.Context, frozen *backup.FreezeWatch) (err error) {
-	last := frozen != nil
+func (e *Export) send(ctx context.Context, freezeWatch *backup.FreezeWatch) (err error) {
+	isFinalPass := freezeWatch != nil
 	changes, err := e.mirror.Changes(e.mirror.Last.Shards)
 	if err != nil {
 		return fmt.Errorf("%w: %w", backup.ErrGap, err)
 	}
-	if e.copy == nil || len(changes.Whole) > 0 {
+	if e.copier == nil || len(changes.Whole) > 0 {
 		err = e.fill(ctx, changes.Time)
 	} else {
-		err = e.copy.sendChanges(ctx, changes, last)
+		err = e.copier.sendChanges(ctx, changes, isFinalPass)
 	}
-	if err != nil || !last {
+	if err != nil || !isFinalPass {
 		return err
 	}
-	if err := e.copy.compare(ctx); err != nil {
+	if err := e.copier.compare(ctx); err != nil {
 		return err
 	}
-	return e.finish(ctx, frozen)
+	return e.finish(ctx, freezeWatch)
 }
 
 // finish ends the export if the cluster is still frozen. It first notes that at the location, so that the freeze can no
 // longer be undone by mistake.
-func (e *Export) finish(ctx context.Context, frozen *backup.FreezeWatch) error {
+func (e *Export) finish(ctx context.Context, freezeWatch *backup.FreezeWatch) error {
 	// Read the ownership before verifying the freeze; see backup.Thaw.
-	before, err := e.From.Ownership(ctx)
+	oldOwnership, err := e.From.Ownership(ctx)
 	if err != nil {
 		return err
 	}
 	// Verify the freeze again, because the copy may have taken a long time.
-	if err := e.confirmFreeze(ctx, frozen); err != nil {
+	if err := e.confirmFreeze(ctx, freezeWatch); err != nil {
 		return err
 	}
-	if before.ID != e.cluster {
+	if oldOwnership.ID != e.cluster {
 		return cmp.Or(e.checkOwner(ctx), backup.ErrThawed)
 	}
-	noted := before
-	noted.ExportedTo = e.To.Addr
-	switch err := e.From.SwapOwnership(ctx, before, noted); {
+	newOwnership := oldOwnership
+	newOwnership.ExportedTo = e.To.Addr
+	switch err := e.From.SwapOwnership(ctx, oldOwnership, newOwnership); {
 	case errors.Is(err, repository.ErrInUse):
 		return fmt.Errorf("it has to start anew: %w", backup.ErrThawed)
 	case err != nil:
 		// Only warn, because an export does not require write access.
 		e.Say("WARNING: flotilla freeze --undo will not know that the export has finished: %v", err)
 	}
-	err = e.copy.finish(ctx)
+	err = e.copier.finish(ctx)
 	if err != nil {
-		if current, unread := e.From.Ownership(ctx); unread == nil && current.ExportedTo == e.To.Addr {
+		if current, readErr := e.From.Ownership(ctx); readErr == nil && current.ExportedTo == e.To.Addr {
 			// If this fails, undoing the freeze needs --accept-loss.
-			_ = e.From.SwapOwnership(ctx, current, before)
+			_ = e.From.SwapOwnership(ctx, current, oldOwnership)
 		}
 	}
 	return err
@@ -261,15 +262,15 @@ func (e *Export) fill(ctx context.Context, now int64) (err error) {
 	if e.server, err = connect(ctx, e.To, e.cluster); err != nil {
 		return err
 	}
-	e.copy = newCopier(e.mirror, e.server, now, e.leaveOut)
-	if err := e.copy.survey(ctx); err != nil {
+	e.copier = newCopier(e.mirror, e.server, now, e.leaveOut)
+	if err := e.copier.survey(ctx); err != nil {
 		return err
 	}
 	if err := e.server.reset(ctx); err != nil {
 		return err
 	}
 	progress, end := e.Stage("written")
-	err = e.copy.sendAll(ctx, progress)
+	err = e.copier.sendAll(ctx, progress)
 	end()
 	if err == nil {
 		e.Say("%s has cluster %s as of %s. The export goes on until flotilla freeze has run",
@@ -280,8 +281,8 @@ func (e *Export) fill(ctx context.Context, now int64) (err error) {
 
 // leaveOut warns that a virtual etcd is skipped, once for each etcd.
 func (e *Export) leaveOut(key []byte) {
-	if !e.named[string(key)] {
-		e.named[string(key)] = true
+	if !e.warnedEtcds[string(key)] {
+		e.warnedEtcds[string(key)] = true
 		e.Say("WARNING: the virtual etcd %.200q is left out: save it with etcdctl snapshot save", key)
 	}
 }

@@ -17,13 +17,13 @@ const markKey = "flotilla:export"
 // stores the expected count of writes in the mark. If the counts match, no other client has written.
 type mark struct {
 	cluster string
-	// run is the server's run_id. It is included because a restart resets the counts.
-	run    string
+	// runID is the server's run_id. It is included because a restart resets the counts.
+	runID  string
 	writes int64
 }
 
 // String returns the value of markKey.
-func (m mark) String() string { return fmt.Sprint(m.cluster, " ", m.run, " ", m.writes) }
+func (m mark) String() string { return fmt.Sprint(m.cluster, " ", m.runID, " ", m.writes) }
 
 // checkKeys fails unless the server is empty, or has only keys of an export of the cluster. Database 0 must be selected.
 func (s *server) checkKeys(ctx context.Context) (err error) {
@@ -32,12 +32,12 @@ func (s *server) checkKeys(ctx context.Context) (err error) {
 		return err
 	}
 	// Unlike GET, MGET does not fail on a key of another type.
-	found, err := s.Do(ctx, "MGET", markKey)
+	values, err := s.Do(ctx, "MGET", markKey)
 	if err != nil {
 		return err
 	}
-	if len(found.Elems) == 1 && strings.HasPrefix(string(found.Elems[0].Data), s.mark.cluster+" ") {
-		if string(found.Elems[0].Data) != s.mark.String() {
+	if len(values.Elems) == 1 && strings.HasPrefix(string(values.Elems[0].Data), s.mark.cluster+" ") {
+		if string(values.Elems[0].Data) != s.mark.String() {
 			return s.writtenByOthers()
 		}
 		return nil
@@ -50,8 +50,8 @@ func (s *server) checkKeys(ctx context.Context) (err error) {
 }
 
 // checkWrites runs the given commands, and then returns an error if another client has written to the server.
-func (s *server) checkWrites(ctx context.Context, first ...[][]byte) error {
-	writes, err := s.countWrites(ctx, first...)
+func (s *server) checkWrites(ctx context.Context, commands ...[][]byte) error {
+	writes, err := s.countWrites(ctx, commands...)
 	if err == nil && writes != s.mark.writes {
 		return s.writtenByOthers()
 	}
@@ -66,12 +66,12 @@ func (s *server) writtenByOthers() error {
 
 // countWrites runs the given commands, and returns the server's total count of write commands, including those in
 // scripts. It fails if the server has evicted keys.
-func (s *server) countWrites(ctx context.Context, first ...[][]byte) (writes int64, err error) {
-	replies, err := s.exchange(ctx, append(first, words("INFO", "commandstats", "stats"))...)
+func (s *server) countWrites(ctx context.Context, commands ...[][]byte) (writes int64, err error) {
+	replies, err := s.exchange(ctx, append(commands, words("INFO", "commandstats", "stats"))...)
 	if err != nil {
 		return 0, err
 	}
-	for line := range strings.Lines(string(replies[len(first)].Data)) {
+	for line := range strings.Lines(string(replies[len(commands)].Data)) {
 		name, counts, _ := strings.Cut(strings.TrimPrefix(line, "cmdstat_"), ":")
 		if name == "evicted_keys" {
 			if err := s.checkEvicted(remote.Info{name: strings.TrimSpace(counts)}); err != nil {
@@ -83,11 +83,11 @@ func (s *server) countWrites(ctx context.Context, first ...[][]byte) (writes int
 			continue
 		}
 		if _, known := s.isWrite[name]; !known {
-			described, err := s.exchange(ctx, words("COMMAND", "INFO", name))
+			commandInfo, err := s.exchange(ctx, words("COMMAND", "INFO", name))
 			if err != nil {
 				return 0, err
 			}
-			s.isWrite[name] = slices.ContainsFunc(described[0].Elems, hasWriteFlag)
+			s.isWrite[name] = slices.ContainsFunc(commandInfo[0].Elems, hasWriteFlag)
 		}
 		if s.isWrite[name] {
 			writes += calls
@@ -98,7 +98,7 @@ func (s *server) countWrites(ctx context.Context, first ...[][]byte) (writes int
 
 // hasWriteFlag reports whether an entry of COMMAND INFO has the "write" flag.
 func hasWriteFlag(command reply.Reply) bool {
-	const flags = 2
-	return len(command.Elems) > flags &&
-		slices.ContainsFunc(command.Elems[flags].Elems, func(flag reply.Reply) bool { return flag.Text == "write" })
+	const flagsIndex = 2
+	return len(command.Elems) > flagsIndex &&
+		slices.ContainsFunc(command.Elems[flagsIndex].Elems, func(flag reply.Reply) bool { return flag.Text == "write" })
 }

@@ -28,8 +28,8 @@ const payloadBytesDefault = 512 << 20
 type server struct {
 	*remote.Conn
 	addr string
-	// timedFields is true if the server supports HPEXPIREAT.
-	timedFields bool
+	// hasFieldExpiry is true if the server supports HPEXPIREAT.
+	hasFieldExpiry bool
 	// databases is the number of databases that both the server and Flotilla have.
 	databases int
 	// payloadBytesMax limits the payload of one key.
@@ -39,13 +39,13 @@ type server struct {
 	mark mark
 	// isWrite caches which commands are writes.
 	isWrite map[string]bool
-	// finishes is true once batches must no longer set the mark.
-	finishes bool
+	// isFinishing is true once batches must no longer set the mark.
+	isFinishing bool
 
 	// mayEvict is true if the server evicts keys when its memory is full.
 	mayEvict bool
-	// evicted is how many keys it had evicted when the export connected. All keys are sent after that.
-	evicted int64
+	// evictedAtStart is how many keys it had evicted when the export connected. All keys are sent after that.
+	evictedAtStart int64
 
 	batch []command
 	bytes int64
@@ -58,12 +58,12 @@ type command struct {
 }
 
 // connect connects to a server that is empty, or has an unfinished export of the cluster.
-func connect(ctx context.Context, to remote.Server, cluster string) (*server, error) {
-	conn, err := to.Dial(ctx)
+func connect(ctx context.Context, address remote.Server, cluster string) (*server, error) {
+	conn, err := address.Dial(ctx)
 	if err != nil {
 		return nil, err
 	}
-	s := &server{Conn: conn, addr: to.Addr, mark: mark{cluster: cluster}, isWrite: make(map[string]bool)}
+	s := &server{Conn: conn, addr: address.Addr, mark: mark{cluster: cluster}, isWrite: make(map[string]bool)}
 	if err := s.check(ctx); err != nil {
 		conn.Close()
 		return nil, err
@@ -83,9 +83,9 @@ func (s *server) check(ctx context.Context) error {
 	case info["role"] != "master" || info.Int("cluster_enabled") != 0:
 		return permanent("%s is a replica, a Sentinel or a node of a Redis Cluster: want a single master", s.addr)
 	}
-	s.mark.run = info["run_id"]
+	s.mark.runID = info["run_id"]
 	s.mayEvict = info.Int("maxmemory") > 0 && info["maxmemory_policy"] != "noeviction"
-	s.evicted = info.Int("evicted_keys")
+	s.evictedAtStart = info.Int("evicted_keys")
 	if err := s.checkKeys(ctx); err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func (s *server) check(ctx context.Context) error {
 			return err
 		}
 	}
-	s.timedFields = strings.Contains(replies[0].Text, "wrong number of arguments")
+	s.hasFieldExpiry = strings.Contains(replies[0].Text, "wrong number of arguments")
 	s.payloadBytesMax = payloadLimit(replies[1])
 	for _, r := range replies[2:] {
 		if !r.IsError() {
@@ -116,7 +116,7 @@ func (s *server) check(ctx context.Context) error {
 // checkEvicted fails if the server has evicted keys of the export. The number of keys need not show that, because keys
 // and fields that expire make it inexact.
 func (s *server) checkEvicted(stats remote.Info) error {
-	if n := stats.Int("evicted_keys") - s.evicted; n > 0 {
+	if n := stats.Int("evicted_keys") - s.evictedAtStart; n > 0 {
 		return permanent("%s has evicted %d of the exported keys: raise its maxmemory, set its maxmemory-policy to "+
 			"noeviction, and export again", s.addr, n)
 	}
@@ -132,7 +132,7 @@ func payloadLimit(settings reply.Reply) int64 {
 	// The buffer must also have room for the rest of a batch.
 	buffer := limits["client-query-buffer-limit"] / 2
 	bulk := limits["proto-max-bulk-len"]
-	return min(cmp.Or(bulk, payloadBytesDefault), cmp.Or(buffer, payloadBytesDefault), math.MaxInt64/readPerPayload)
+	return min(cmp.Or(bulk, payloadBytesDefault), cmp.Or(buffer, payloadBytesDefault), math.MaxInt64/readLimitFactor)
 }
 
 // keysOf returns the key count of each non-empty database.
@@ -160,7 +160,7 @@ func words(texts ...string) (args [][]byte) {
 func (s *server) reset(ctx context.Context) error {
 	for db := range s.databases {
 		for cursor := ""; cursor != "0"; {
-			replies, err := s.exchange(ctx, selects(db), words("SCAN", cmp.Or(cursor, "0"), "COUNT", "100"))
+			replies, err := s.exchange(ctx, selectCommand(db), words("SCAN", cmp.Or(cursor, "0"), "COUNT", "100"))
 			if err != nil {
 				return err
 			}
@@ -183,7 +183,7 @@ func (s *server) reset(ctx context.Context) error {
 	return s.flush(ctx)
 }
 
-func selects(db int) [][]byte { return words("SELECT", strconv.Itoa(db)) }
+func selectCommand(db int) [][]byte { return words("SELECT", strconv.Itoa(db)) }
 
 // queue adds a single-key write to the batch, and flushes the batch if it is full. It retains the arguments.
 func (s *server) queue(ctx context.Context, db int, args ...[]byte) error {
@@ -209,11 +209,11 @@ func (s *server) flush(ctx context.Context) error {
 	if len(batch) == 0 {
 		return s.checkWrites(ctx)
 	}
-	after := s.mark
-	after.writes += int64(len(batch))
-	if !s.finishes {
-		after.writes++
-		batch = append(batch, command{0, words("SET", markKey, after.String())})
+	nextMark := s.mark
+	nextMark.writes += int64(len(batch))
+	if !s.isFinishing {
+		nextMark.writes++
+		batch = append(batch, command{0, words("SET", markKey, nextMark.String())})
 	}
 	transaction := slices.Concat([][][]byte{words("MULTI")}, withSelects(batch), [][][]byte{words("EXEC")})
 	for try := 0; try <= watchedTries; try++ {
@@ -221,7 +221,7 @@ func (s *server) flush(ctx context.Context) error {
 		if try == watchedTries {
 			watched = batch[len(batch)-1:]
 		}
-		if err := s.checkWrites(ctx, withSelects(watches(watched))...); err != nil {
+		if err := s.checkWrites(ctx, withSelects(watchCommands(watched))...); err != nil {
 			return err
 		}
 		replies, err := s.exchange(ctx, transaction...)
@@ -229,34 +229,34 @@ func (s *server) flush(ctx context.Context) error {
 			return err
 		}
 		if results := replies[len(replies)-1].Elems; len(results) > 0 {
-			s.mark = after
+			s.mark = nextMark
 			return s.refusal(transaction[1:], results)
 		}
 	}
 	return s.writtenByOthers()
 }
 
-// watches returns the commands that watch the keys of a batch.
-func watches(batch []command) (all []command) {
+// watchCommands returns the commands that watch the keys of a batch.
+func watchCommands(batch []command) (commands []command) {
 	for i, c := range batch {
 		if i == 0 || c.db != batch[i-1].db {
-			all = append(all, command{c.db, words("WATCH")})
+			commands = append(commands, command{c.db, words("WATCH")})
 		}
-		last := &all[len(all)-1]
+		last := &commands[len(commands)-1]
 		last.args = append(last.args, c.args[1])
 	}
-	return all
+	return commands
 }
 
 // withSelects returns the commands with a SELECT before each change of database.
-func withSelects(commands []command) (all [][][]byte) {
+func withSelects(commands []command) (result [][][]byte) {
 	for i, c := range commands {
 		if i == 0 || c.db != commands[i-1].db {
-			all = append(all, selects(c.db))
+			result = append(result, selectCommand(c.db))
 		}
-		all = append(all, c.args)
+		result = append(result, c.args)
 	}
-	return all
+	return result
 }
 
 // exchange runs commands in a pipeline. It fails if any of them does.

@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-func connected(t *testing.T) (*redistest.Server, *server) {
+func startAndConnect(t *testing.T) (*redistest.Server, *server) {
 	redis := redistest.Start(t)
 	s, err := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
 	if err != nil {
@@ -39,22 +39,22 @@ func set(t *testing.T, s *server, db int, key string) error {
 // TestAnExportDeletesItsOwnKeys checks that a reset deletes the keys of an earlier export, even if other
 // clients have read them.
 func TestAnExportDeletesItsOwnKeys(t *testing.T) {
-	redis, s := connected(t)
+	redis, s := startAndConnect(t)
 	must(t, s.reset(t.Context()))
 	for i := range 2 * batchCommandsMax {
 		must(t, s.queue(t.Context(), i%3, words("SET", strconv.Itoa(i), "exported")...))
 	}
 	redis.Do(t, "GET", "0")
 	redis.Do(t, "EVAL", "return redis.call('GET', '0')", "0")
-	again, err := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
+	secondExport, err := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
 	must(t, err)
-	defer again.Close()
-	must(t, again.reset(t.Context()))
-	if has := redis.Do(t, "INFO", "keyspace"); strings.Count(has, "keys=") != 1 || !strings.Contains(has, "keys=1,") {
-		t.Errorf("want only the mark: %s", has)
+	defer secondExport.Close()
+	must(t, secondExport.reset(t.Context()))
+	if info := redis.Do(t, "INFO", "keyspace"); strings.Count(info, "keys=") != 1 || !strings.Contains(info, "keys=1,") {
+		t.Errorf("want only the mark: %s", info)
 	}
-	if set(t, s, 0, "late") == nil || set(t, again, 0, "later") != nil {
-		t.Error("want that only the later export goes on")
+	if set(t, s, 0, "late") == nil || set(t, secondExport, 0, "later") != nil {
+		t.Error("want the first export to fail, and the second to continue")
 	}
 }
 
@@ -66,17 +66,17 @@ func TestAnExportDeletesNoKeysOfOthers(t *testing.T) {
 		{"SET", "own", "theirs"},
 		{"EVAL", "return redis.call('SET', 'own', 'theirs')", "0"},
 	} {
-		redis, s := connected(t)
+		redis, s := startAndConnect(t)
 		must(t, set(t, s, 0, "own"))
 		redis.Do(t, write...)
-		_, later := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
-		for _, err := range []error{later, set(t, s, 0, "own"), s.reset(t.Context())} {
+		_, connectErr := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
+		for _, err := range []error{connectErr, set(t, s, 0, "own"), s.reset(t.Context())} {
 			if !errors.As(err, new(permanentError)) || !strings.Contains(err.Error(), "another client has written") {
 				t.Errorf("after %q: %v", write, err)
 			}
 		}
-		if has := redis.Do(t, "MGET", "own", "other"); !strings.Contains(has, "theirs") {
-			t.Errorf("after %q the server has %q", write, has)
+		if values := redis.Do(t, "MGET", "own", "other"); !strings.Contains(values, "theirs") {
+			t.Errorf("after %q the server has %q", write, values)
 		}
 	}
 }
@@ -84,11 +84,11 @@ func TestAnExportDeletesNoKeysOfOthers(t *testing.T) {
 // hookedConn calls a function before each write.
 type hookedConn struct {
 	net.Conn
-	before func([]byte)
+	beforeWrite func([]byte)
 }
 
 func (c hookedConn) Write(p []byte) (int, error) {
-	c.before(p)
+	c.beforeWrite(p)
 	return c.Conn.Write(p)
 }
 
@@ -115,7 +115,7 @@ func TestAKeyThatIsWrittenJustBeforeABatchStays(t *testing.T) {
 // TestAServerThatIsNotReadyIsWaitedFor checks that LOADING and BUSY are temporary errors, and that others are
 // permanent.
 func TestAServerThatIsNotReadyIsWaitedFor(t *testing.T) {
-	_, s := connected(t)
+	_, s := startAndConnect(t)
 	for code, permanent := range map[string]bool{"LOADING": false, "BUSY": false, "BUSYKEY": true} {
 		_, err := s.exchange(t.Context(), words("EVAL", "return {err='"+code+" text'}", "0"))
 		if err == nil || errors.As(err, new(permanentError)) != permanent {
@@ -127,7 +127,7 @@ func TestAServerThatIsNotReadyIsWaitedFor(t *testing.T) {
 // TestAnExportNoticesEviction evicts a key with a TTL. Comparing key counts could miss that, because the key
 // might just have expired.
 func TestAnExportNoticesEviction(t *testing.T) {
-	redis, s := connected(t)
+	redis, s := startAndConnect(t)
 	must(t, s.queue(t.Context(), 0, words("SET", "session", "v", "EX", "1000")...))
 	must(t, s.flush(t.Context()))
 	redis.Do(t, "CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", "1")
@@ -135,8 +135,8 @@ func TestAnExportNoticesEviction(t *testing.T) {
 	if err := s.flush(t.Context()); !errors.As(err, new(permanentError)) || !strings.Contains(err.Error(), "evicted 1 of") {
 		t.Errorf("after an eviction: %v", err)
 	}
-	again, err := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
+	secondExport, err := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
 	must(t, err)
-	defer again.Close()
-	must(t, again.reset(t.Context()))
+	defer secondExport.Close()
+	must(t, secondExport.reset(t.Context()))
 }
