@@ -11,7 +11,7 @@ import (
 
 // archive writes files to a gzipped tar. It is safe for concurrent use.
 type archive struct {
-	mu   sync.Mutex // guards what follows
+	mu   sync.Mutex // mu guards the fields below.
 	gzip *gzip.Writer
 	tar  *tar.Writer
 	// err is the first error. Nothing is written after it.
@@ -19,8 +19,8 @@ type archive struct {
 }
 
 func newArchive(w io.Writer) *archive {
-	packed := gzip.NewWriter(w)
-	return &archive{gzip: packed, tar: tar.NewWriter(packed)}
+	compressor := gzip.NewWriter(w)
+	return &archive{gzip: compressor, tar: tar.NewWriter(compressor)}
 }
 
 func (a *archive) add(name string, content []byte) {

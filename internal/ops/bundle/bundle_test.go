@@ -64,7 +64,7 @@ func TestTheLogKeepsProblemsAndNoData(t *testing.T) {
 		t.Errorf("the first line is %s", first)
 	}
 	if !strings.HasSuffix(text, "term=9999\n") || strings.Contains(text, "term=1\n") {
-		t.Error("the log does not have only the latest lines")
+		t.Error("want the log to have the latest Info line, and not the oldest")
 	}
 }
 
@@ -80,18 +80,17 @@ func TestACPUProfileEndsWithItsCall(t *testing.T) {
 	}
 }
 
-// faultyNode is a node of an earlier release if old is set. Otherwise it hangs
-// when asked for metrics.
+// faultyNode is a node of an earlier release if the field old is set. Otherwise it hangs when asked for metrics.
 type faultyNode struct {
 	grpc.ClientConnInterface
 	old bool
 }
 
 func (n faultyNode) Invoke(ctx context.Context, _ string, request, _ any, _ ...grpc.CallOption) error {
-	switch q, is := request.(*flotillav1.GetDiagnosticRequest); {
-	case is && n.old:
+	switch q, isDiagnostic := request.(*flotillav1.GetDiagnosticRequest); {
+	case isDiagnostic && n.old:
 		return status.Error(codes.Unimplemented, "unknown service")
-	case is && q.Name == fileMetrics:
+	case isDiagnostic && q.Name == fileMetrics:
 		<-ctx.Done()
 	}
 	return status.FromContextError(ctx.Err()).Err()

@@ -24,8 +24,8 @@ import (
 const (
 	// nodesAtOnce limits the nodes that are asked at the same time, and so the files in memory.
 	nodesAtOnce = 32
-	// answerTime is how long a node may take for a file. Then the bundle goes without it.
-	answerTime = 10 * time.Second
+	// responseTimeout is how long a node may take for a file. After that, the file is left out of the bundle.
+	responseTimeout = 10 * time.Second
 	// attemptsMax limits the nodes that are asked for a file that any of them could give.
 	attemptsMax = 3
 )
@@ -36,9 +36,9 @@ type Options struct {
 	Map *flotillav1.ShardMap
 	// Conn returns the connection to the node at an address.
 	Conn func(addr string) (grpc.ClientConnInterface, error)
-	// CPU is how long the CPU profiles sample. With zero there are none.
+	// CPU is how long the CPU profiles sample. If it is zero, the bundle has no CPU profiles.
 	CPU time.Duration
-	// Version is that of the program which makes the bundle.
+	// Version is the version of the program that makes the bundle.
 	Version string
 }
 
@@ -56,24 +56,24 @@ type collector struct {
 	archive  *archive
 	redactor redactor
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // mu guards the fields below.
 	missing []string
-	// answered has the nodes that have given a file, the quickest first.
-	answered []grpc.ClientConnInterface
-	// records has the most recent events and settings, by the name of their file.
-	records map[string]*flotillav1.Diagnostic
+	// respondingNodes has the nodes that have given a file, the quickest first.
+	respondingNodes []grpc.ClientConnInterface
+	// configFiles has the most recent events and settings, by the name of their file.
+	configFiles map[string]*flotillav1.Diagnostic
 }
 
 // Write writes the bundle of a cluster. It fails if no node gives a file, for example because the caller lacks rights.
 func Write(ctx context.Context, w io.Writer, o Options) (Result, error) {
-	c := &collector{Options: o, archive: newArchive(w), redactor: newRedactor(o.Map), records: make(map[string]*flotillav1.Diagnostic)}
+	c := &collector{Options: o, archive: newArchive(w), redactor: newRedactor(o.Map), configFiles: make(map[string]*flotillav1.Diagnostic)}
 	errs := make([]error, len(o.Map.GetNodes()))
 	var nodes errgroup.Group
 	nodes.SetLimit(nodesAtOnce)
 	for i, n := range o.Map.GetNodes() {
 		nodes.Go(func() error {
 			if errs[i] = c.addNode(ctx, n); errs[i] != nil {
-				c.miss("node "+n.Name, errs[i])
+				c.recordMissing("node "+n.Name, errs[i])
 			}
 			return ctx.Err()
 		})
@@ -81,7 +81,7 @@ func Write(ctx context.Context, w io.Writer, o Options) (Result, error) {
 	if err := nodes.Wait(); err != nil {
 		return Result{}, err
 	}
-	if len(c.answered) == 0 {
+	if len(c.respondingNodes) == 0 {
 		if i := slices.IndexFunc(errs, func(err error) bool { return !isSilence(err) }); i >= 0 {
 			return Result{}, errors.New(status.Convert(errs[i]).Message())
 		}
@@ -90,22 +90,22 @@ func Write(ctx context.Context, w io.Writer, o Options) (Result, error) {
 	c.addCluster(ctx)
 	slices.Sort(c.missing)
 	c.archive.add("summary.txt", fmt.Appendf(nil, "Made at %s by %s.\n%d of %d nodes have answered.\n\nMissing:\n%s\n",
-		time.Now().UTC().Format(time.RFC3339), o.Version, len(c.answered), len(errs), cmp.Or(strings.Join(c.missing, "\n"), "nothing")))
-	return Result{Nodes: len(c.answered), Missing: c.missing}, cmp.Or(ctx.Err(), c.archive.close())
+		time.Now().UTC().Format(time.RFC3339), o.Version, len(c.respondingNodes), len(errs), cmp.Or(strings.Join(c.missing, "\n"), "nothing")))
+	return Result{Nodes: len(c.respondingNodes), Missing: c.missing}, cmp.Or(ctx.Err(), c.archive.close())
 }
 
 func isSilence(err error) bool {
 	return status.Code(err) == codes.Unavailable || status.Code(err) == codes.DeadlineExceeded
 }
 
-func (c *collector) miss(what string, err error) {
-	why := c.redactor.text(status.Convert(err).Message())
+func (c *collector) recordMissing(subject string, err error) {
+	reason := c.redactor.text(status.Convert(err).Message())
 	if isSilence(err) {
-		why = "no answer"
+		reason = "no answer"
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.missing = append(c.missing, what+": "+why)
+	c.missing = append(c.missing, subject+": "+reason)
 }
 
 // addNode adds the files of a node. It returns an error if the node gives none.
@@ -124,28 +124,28 @@ func (c *collector) addNode(ctx context.Context, n *flotillav1.Node) error {
 	case codes.OK:
 		for _, name := range files[1:] {
 			if err := c.addFile(ctx, conn, dir, name); err != nil && status.Code(err) != codes.NotFound {
-				c.miss(dir+name, err)
+				c.recordMissing(dir+name, err)
 			}
 		}
 		if err := addReport(); err != nil {
-			c.miss(dir+"report.json", err)
+			c.recordMissing(dir+"report.json", err)
 		}
 	case codes.Unimplemented:
 		if err := addReport(); err != nil {
 			return err
 		}
-		c.miss("node "+n.Name, errors.New("its version gives no log, metrics or profiles"))
+		c.recordMissing("node "+n.Name, errors.New("its version gives no log, metrics or profiles"))
 	default:
 		return err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.answered = append(c.answered, conn)
+	c.respondingNodes = append(c.respondingNodes, conn)
 	return nil
 }
 
 func (c *collector) addFile(ctx context.Context, conn grpc.ClientConnInterface, dir, name string) error {
-	timeout := answerTime
+	timeout := responseTimeout
 	if name == fileCPU {
 		if c.CPU == 0 {
 			return nil
@@ -164,17 +164,17 @@ func (c *collector) addFile(ctx context.Context, conn grpc.ClientConnInterface, 
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if file.Applied > c.records[name].GetApplied() {
-		c.records[name] = file
+	if file.Applied > c.configFiles[name].GetApplied() {
+		c.configFiles[name] = file
 	}
 	return nil
 }
 
-// question is a call that nodes of earlier releases know too.
-type question func(context.Context, grpc.ClientConnInterface) (proto.Message, error)
+// query is a call that nodes of earlier releases know too.
+type query func(context.Context, grpc.ClientConnInterface) (proto.Message, error)
 
-func (c *collector) addAnswer(ctx context.Context, name string, conn grpc.ClientConnInterface, ask question) error {
-	ctx, cancel := context.WithTimeout(ctx, answerTime)
+func (c *collector) addAnswer(ctx context.Context, name string, conn grpc.ClientConnInterface, ask query) error {
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	answer, err := ask(ctx, conn)
 	if err != nil {
@@ -189,8 +189,8 @@ func (c *collector) addAnswer(ctx context.Context, name string, conn grpc.Client
 
 // addCluster adds the files that describe the whole cluster. All calls of addNode must have returned.
 func (c *collector) addCluster(ctx context.Context) {
-	var all sync.WaitGroup
-	for name, ask := range map[string]question{
+	var calls sync.WaitGroup
+	for name, ask := range map[string]query{
 		"map.json": func(context.Context, grpc.ClientConnInterface) (proto.Message, error) { return c.Map, nil },
 		"status.json": func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
 			return flotillav1.NewClusterClient(conn).GetStatus(ctx, &flotillav1.GetStatusRequest{Loads: true, Slow: true})
@@ -202,21 +202,21 @@ func (c *collector) addCluster(ctx context.Context) {
 			return flotillav1.NewSettingsClient(conn).GetSettings(ctx, new(flotillav1.GetSettingsRequest))
 		},
 	} {
-		if file := c.records[name]; file != nil {
+		if file := c.configFiles[name]; file != nil {
 			c.archive.add(name, file.Content)
 		} else {
-			all.Go(func() { c.addFromAny(ctx, name, ask) })
+			calls.Go(func() { c.addFromAny(ctx, name, ask) })
 		}
 	}
-	all.Wait()
+	calls.Wait()
 }
 
-func (c *collector) addFromAny(ctx context.Context, name string, ask question) {
+func (c *collector) addFromAny(ctx context.Context, name string, ask query) {
 	var err error
-	for _, conn := range c.answered[:min(len(c.answered), attemptsMax)] {
+	for _, conn := range c.respondingNodes[:min(len(c.respondingNodes), attemptsMax)] {
 		if err = c.addAnswer(ctx, name, conn, ask); err == nil {
 			return
 		}
 	}
-	c.miss(name, err)
+	c.recordMissing(name, err)
 }

@@ -16,7 +16,8 @@ import (
 )
 
 const (
-	// logBytes limits the memory for warnings and errors, and also that for other lines. Then the oldest are dropped.
+	// logBytes limits the memory of each of the two queues of a Log. At the limit, the queue's oldest lines are
+	// dropped.
 	logBytes = 512 << 10
 	// textBytesMax limits a message or the value of an attribute. The rest is cut off.
 	textBytesMax = 4 << 10
@@ -26,15 +27,16 @@ const (
 
 // Log keeps the latest log lines of a node from the level Info on. The zero value is ready to use.
 type Log struct {
-	mu   sync.Mutex // guards what follows
-	last uint64
-	// Problems have their own queue, so that a wave of elections does not push out its cause.
-	problems, others lines
+	mu         sync.Mutex // mu guards the fields below.
+	lastNumber uint64
+	// problems has the warnings and errors, and others has all other lines. Problems have their own queue, so that a
+	// wave of elections does not push out its cause.
+	problems, others lineQueue
 }
 
-// lines is a queue, the oldest first.
-type lines struct {
-	all   []line
+// lineQueue is a queue, the oldest first.
+type lineQueue struct {
+	lines []line
 	bytes int
 }
 
@@ -56,38 +58,38 @@ func (l *line) bytes() int {
 	return bytes
 }
 
-// Tee returns a logger that writes to both a logger and l.
+// Tee returns a logger that writes to both the given logger and l.
 func (l *Log) Tee(logger *slog.Logger) *slog.Logger {
 	return slog.New(slog.NewMultiHandler(logger.Handler(), handler{log: l}))
 }
 
-func (l *Log) add(next line) {
+func (l *Log) add(entry line) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.last++
-	next.number = l.last
+	l.lastNumber++
+	entry.number = l.lastNumber
 	q := &l.others
-	if next.level >= slog.LevelWarn {
+	if entry.level >= slog.LevelWarn {
 		q = &l.problems
 	}
-	q.all = append(q.all, next)
-	q.bytes += next.bytes()
+	q.lines = append(q.lines, entry)
+	q.bytes += entry.bytes()
 	for q.bytes > logBytes {
-		q.bytes -= q.all[0].bytes()
-		q.all[0] = line{}
-		q.all = q.all[1:]
+		q.bytes -= q.lines[0].bytes()
+		q.lines[0] = line{}
+		q.lines = q.lines[1:]
 	}
 }
 
 // text returns the redacted lines.
 func (l *Log) text(r redactor) (text []byte) {
 	l.mu.Lock()
-	all := slices.Concat(l.problems.all, l.others.all)
+	lines := slices.Concat(l.problems.lines, l.others.lines)
 	l.mu.Unlock()
-	slices.SortFunc(all, func(a, b line) int { return cmp.Compare(a.number, b.number) })
-	for _, one := range all {
-		text = fmt.Appendf(text, "%s %-5s %s", one.time.UTC().Format("2006-01-02T15:04:05.000Z"), one.level, r.text(one.message))
-		for _, f := range one.fields {
+	slices.SortFunc(lines, func(a, b line) int { return cmp.Compare(a.number, b.number) })
+	for _, entry := range lines {
+		text = fmt.Appendf(text, "%s %-5s %s", entry.time.UTC().Format("2006-01-02T15:04:05.000Z"), entry.level, r.text(entry.message))
+		for _, f := range entry.fields {
 			format := " %s=%s"
 			if strings.ContainsAny(f.text, " \n") {
 				format = " %s=%q"

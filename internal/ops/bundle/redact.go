@@ -15,15 +15,16 @@ import (
 const redacted = "[redacted]"
 
 var (
-	// suspect matches where data may begin in a text: at a quote, or at a word with escapes or other than printable ASCII,
-	// or at a dump of bytes. Pebble prints our keys without quotes, but they begin with a binary prefix.
+	// suspect matches where data may begin in a text: at a quote, at a word with escapes or with characters other than
+	// printable ASCII, or at a dump of bytes. Pebble prints our keys without quotes, but they begin with a binary
+	// prefix.
 	suspect = regexp.MustCompile(`"|\B'|[^\s"]*(\\|[^\s -~µ])|\b[[:xdigit:]]{20,}|\bkey ([[:xdigit:]]{2})+\b|\[\d+( \d+){9}`)
 	// urlUser and urlQuery match the parts of a URL that may have credentials.
 	urlUser  = regexp.MustCompile(`://\S*@`)
 	urlQuery = regexp.MustCompile(`(://[^\s?]*\?)[^\s"]*`)
 )
 
-// redactor removes what may be data or a secret. It is the set of names that may stay.
+// redactor removes what may be data or a secret. Its value is the set of names that may stay.
 type redactor map[string]bool
 
 // newRedactor returns a redactor that keeps the names of a cluster, its nodes and their zones. m may be nil.
@@ -40,25 +41,25 @@ func newRedactor(m *flotillav1.ShardMap) redactor {
 func (r redactor) text(s string) string {
 	var out strings.Builder
 	for !r[s] {
-		at := suspect.FindStringIndex(s)
-		if at == nil {
+		span := suspect.FindStringIndex(s)
+		if span == nil {
 			break
 		}
-		out.WriteString(withoutCredentials(s[:at[0]]))
-		found := s[at[0]:at[1]]
-		s = s[at[0]:]
-		name := found
-		if quoted, err := strconv.QuotedPrefix(s); found == `"` && err == nil {
-			found = quoted
+		out.WriteString(withoutCredentials(s[:span[0]]))
+		match := s[span[0]:span[1]]
+		s = s[span[0]:]
+		name := match
+		if quoted, err := strconv.QuotedPrefix(s); match == `"` && err == nil {
+			match = quoted
 			name, _ = strconv.Unquote(quoted) // QuotedPrefix has checked it.
 		} else if !r[name] {
 			return out.String() + redacted
 		}
-		s = s[len(found):]
+		s = s[len(match):]
 		if !r[name] {
-			found = redacted
+			match = redacted
 		}
-		out.WriteString(found)
+		out.WriteString(match)
 	}
 	return out.String() + withoutCredentials(s)
 }
@@ -82,7 +83,7 @@ func (r redactor) message(m protoreflect.Message) {
 	switch v := m.Interface().(type) {
 	case *flotillav1.Event:
 		if strings.HasPrefix(v.Subject, "user ") {
-			v.Reason = redacted // Rules have patterns of keys.
+			v.Reason = redacted // The reason has the user's access rules, which contain patterns of keys.
 		}
 	case *flotillav1.SlowRequest:
 		v.ClientName = "" // Job libraries put the names of queues there.

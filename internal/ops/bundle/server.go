@@ -42,7 +42,8 @@ type Sources struct {
 	Options map[string]any
 	// Map returns the shard map without waiting, or nil if there is none.
 	Map func() *flotillav1.ShardMap
-	// Records is shardctrler.Controller.LocalRecords.
+	// Records returns the events and settings in this node's replica of the config group, and the index that the
+	// replica has applied. The index is 0 if the node has no such replica.
 	Records func() (*flotillav1.ListEventsResponse, *flotillav1.ClusterSettings, uint64)
 }
 
@@ -50,28 +51,28 @@ type Sources struct {
 type Server struct {
 	flotillav1.UnimplementedDiagnosticsServer
 	sources Sources
-	// turns lets one call at a time make each file. Further calls wait.
-	turns map[string]chan struct{}
+	// semaphores lets one call at a time make each file. Further calls wait.
+	semaphores map[string]chan struct{}
 }
 
 // NewServer returns the service of a node.
 func NewServer(sources Sources) *Server {
-	s := &Server{sources: sources, turns: make(map[string]chan struct{})}
+	s := &Server{sources: sources, semaphores: make(map[string]chan struct{})}
 	for _, name := range files {
-		s.turns[name] = make(chan struct{}, 1)
+		s.semaphores[name] = make(chan struct{}, 1)
 	}
 	return s
 }
 
 // GetDiagnostic implements flotillav1.DiagnosticsServer.
 func (s *Server) GetDiagnostic(ctx context.Context, q *flotillav1.GetDiagnosticRequest) (*flotillav1.Diagnostic, error) {
-	turn, known := s.turns[q.GetName()]
-	if !known {
+	semaphore, ok := s.semaphores[q.GetName()]
+	if !ok {
 		return nil, status.Errorf(codes.NotFound, "there is no file %.40q", q.GetName())
 	}
 	select {
-	case turn <- struct{}{}:
-		defer func() { <-turn }()
+	case semaphore <- struct{}{}:
+		defer func() { <-semaphore }()
 	case <-ctx.Done():
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
@@ -79,7 +80,7 @@ func (s *Server) GetDiagnostic(ctx context.Context, q *flotillav1.GetDiagnosticR
 	var err error
 	switch r := newRedactor(s.sources.Map()); q.Name {
 	case fileEvents, fileSettings:
-		return s.record(r, q.Name)
+		return s.configFile(r, q.Name)
 	case fileLog:
 		content = s.sources.Log.text(r)
 	case fileOptions:
@@ -87,7 +88,7 @@ func (s *Server) GetDiagnostic(ctx context.Context, q *flotillav1.GetDiagnosticR
 	case fileMetrics:
 		content, err = s.metrics()
 	case fileGoroutines:
-		content, err = profile("goroutine", 1) // The format 2 would show the arguments of calls.
+		content, err = profile("goroutine", 1) // Format 2 would show the arguments of calls.
 	case fileHeap:
 		content, err = profile("heap", 0)
 	case fileCPU:
@@ -96,7 +97,7 @@ func (s *Server) GetDiagnostic(ctx context.Context, q *flotillav1.GetDiagnosticR
 	return &flotillav1.Diagnostic{Content: content}, err
 }
 
-func (s *Server) record(r redactor, name string) (*flotillav1.Diagnostic, error) {
+func (s *Server) configFile(r redactor, name string) (*flotillav1.Diagnostic, error) {
 	events, settings, applied := s.sources.Records()
 	if applied == 0 {
 		return nil, status.Error(codes.NotFound, "this node has no replica of the config group")
@@ -111,7 +112,7 @@ func (s *Server) record(r redactor, name string) (*flotillav1.Diagnostic, error)
 
 func (s *Server) metrics() ([]byte, error) {
 	families, err := s.sources.Metrics.Gather()
-	if len(families) == 0 { // Otherwise only some collectors have failed.
+	if len(families) == 0 { // If there are families, only some collectors have failed, and the error is ignored.
 		return nil, err
 	}
 	var text bytes.Buffer
