@@ -32,12 +32,12 @@ type Finding struct {
 // Check searches for an order of the operations on each key that explains all responses. The timeout applies to the
 // search for all keys together.
 func Check(h *History, timeout time.Duration) Finding {
-	end := time.Now().Add(timeout)
+	deadline := time.Now().Add(timeout)
 	finding := Finding{Verdict: Linearizable}
-	keys := byKey(h.Ops)
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		ops := keys[key]
-		switch check(ops, time.Until(end)) {
+	opsByKey := byKey(h.Ops)
+	for _, key := range slices.Sorted(maps.Keys(opsByKey)) {
+		ops := opsByKey[key]
+		switch check(ops, time.Until(deadline)) {
 		case porcupine.Illegal:
 			if finding.Verdict != NotLinearizable || len(ops) < len(finding.Ops) {
 				finding = Finding{Verdict: NotLinearizable, Key: key, Ops: ops}
@@ -63,47 +63,47 @@ func check(ops []Op, timeout time.Duration) porcupine.CheckResult {
 }
 
 func byKey(ops []Op) map[string][]Op {
-	keys := make(map[string][]Op)
+	opsByKey := make(map[string][]Op)
 	for _, op := range ops {
-		keys[op.Key] = append(keys[op.Key], op)
+		opsByKey[op.Key] = append(opsByKey[op.Key], op)
 	}
-	for _, ops := range keys {
+	for _, ops := range opsByKey {
 		slices.SortFunc(ops, func(a, b Op) int { return int(a.Begin - b.Begin) })
 	}
-	return keys
+	return opsByKey
 }
 
 // shorten truncates a history after the first response that cannot be explained. It uses binary search, because every
 // prefix of a linearizable history is linearizable.
 func shorten(ops []Op, timeout time.Duration) []Op {
-	var moments []time.Duration
+	var endTimes []time.Duration
 	for _, op := range ops {
 		if op.End != Open {
-			moments = append(moments, op.End)
+			endTimes = append(endTimes, op.End)
 		}
 	}
-	slices.Sort(moments)
-	at, _ := slices.BinarySearchFunc(moments, true, func(moment time.Duration, _ bool) int {
-		if check(cut(ops, moment), timeout) == porcupine.Illegal {
+	slices.Sort(endTimes)
+	index, _ := slices.BinarySearchFunc(endTimes, true, func(endTime time.Duration, _ bool) int {
+		if check(historyAsOf(ops, endTime), timeout) == porcupine.Illegal {
 			return 1
 		}
 		return -1
 	})
-	if at == len(moments) {
+	if index == len(endTimes) {
 		return ops
 	}
-	return cut(ops, moments[at])
+	return historyAsOf(ops, endTimes[index])
 }
 
-// cut returns the history as of a time. Operations that had not ended then are open. Open
+// historyAsOf returns the history as of a time. Operations that had not ended then are open. Open
 // reads are left out, because they say nothing.
-func cut(ops []Op, moment time.Duration) []Op {
+func historyAsOf(ops []Op, cutoff time.Duration) []Op {
 	var kept []Op
 	for _, op := range ops {
-		if op.Begin > moment {
+		if op.Begin > cutoff {
 			continue
 		}
-		if op.End > moment {
+		if op.End > cutoff {
 			if op.Kind == Get {
 				continue
 			}

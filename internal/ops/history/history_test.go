@@ -22,12 +22,12 @@ type fakeStore struct {
 	stop func()
 
 	// mu guards the fields below.
-	mu    sync.Mutex
-	count uint64
-	items map[string]client.Item
-	// old holds each key's item from before its last write.
-	old map[string]client.Item
-	n   map[Kind]int
+	mu      sync.Mutex
+	version uint64
+	items   map[string]client.Item
+	// previousItems holds each key's item from before its last write.
+	previousItems map[string]client.Item
+	opCounts      map[Kind]int
 }
 
 type fault int
@@ -62,14 +62,14 @@ func (c *fakeStore) enter(kind Kind) (faulty bool, leave func()) {
 	pause := func() { time.Sleep(time.Duration(rand.IntN(50)) * time.Microsecond) }
 	pause()
 	c.mu.Lock()
-	c.n[kind]++
+	c.opCounts[kind]++
 	// A concurrent operation can happen to explain one wrong response, so the
 	// history needs several. Deletes are rare, and only every tenth one is
 	// faulty.
-	if c.n[Get] >= 500 && (c.fault != faultDelete || c.n[Delete] >= 200) {
+	if c.opCounts[Get] >= 500 && (c.fault != faultDelete || c.opCounts[Delete] >= 200) {
 		c.stop()
 	}
-	return c.n[kind]%10 == 0, func() {
+	return c.opCounts[kind]%10 == 0, func() {
 		c.mu.Unlock()
 		pause()
 	}
@@ -80,7 +80,7 @@ func (c *fakeStore) Get(_ context.Context, key string, _ ...client.ReadOption) (
 	defer leave()
 	item, ok := c.items[key]
 	if faulty && c.fault == faultStaleRead {
-		item, ok = c.old[key]
+		item, ok = c.previousItems[key]
 	}
 	if !ok {
 		return client.Item{}, client.ErrNotFound
@@ -104,17 +104,17 @@ func (c *fakeStore) write(faulty bool, key string, value []byte) (client.PutResu
 		}
 	}
 	if !faulty || c.fault != faultVersion {
-		c.count++
+		c.version++
 	}
 	if apply {
-		if before, ok := c.items[key]; ok {
-			c.old[key] = before
+		if previous, ok := c.items[key]; ok {
+			c.previousItems[key] = previous
 		} else {
-			delete(c.old, key)
+			delete(c.previousItems, key)
 		}
-		c.items[key] = client.Item{Value: value, Version: c.count}
+		c.items[key] = client.Item{Value: value, Version: c.version}
 	}
-	return client.PutResult{Version: c.count}, err
+	return client.PutResult{Version: c.version}, err
 }
 
 func (c *fakeStore) Put(_ context.Context, key string, value []byte, _ ...client.PutOption) (client.PutResult, error) {
@@ -130,7 +130,7 @@ func (c *fakeStore) Delete(_ context.Context, key string, _ ...client.DeleteOpti
 	if faulty && c.fault == faultDelete {
 		existed = !existed
 	}
-	c.old[key] = c.items[key]
+	c.previousItems[key] = c.items[key]
 	delete(c.items, key)
 	return client.DeleteResult{Existed: existed}, nil
 }
@@ -157,7 +157,7 @@ func (c *fakeStore) CompareAndSwap(_ context.Context, key string, old, value []b
 	return c.write(faulty, key, value)
 }
 
-func recorded(t *testing.T, f fault) *History {
+func recordWithFault(t *testing.T, f fault) *History {
 	t.Helper()
 	p := Plan{Clients: 6, Keys: 3, Duration: time.Hour, OpTimeout: time.Hour, Prefix: "k", Reads: []client.ReadOption{client.Follower()}}
 	if err := p.Check(); err != nil {
@@ -165,13 +165,13 @@ func recorded(t *testing.T, f fault) *History {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	return Record(ctx, &fakeStore{fault: f, stop: stop, n: make(map[Kind]int), items: make(map[string]client.Item), old: make(map[string]client.Item)}, p)
+	return Record(ctx, &fakeStore{fault: f, stop: stop, opCounts: make(map[Kind]int), items: make(map[string]client.Item), previousItems: make(map[string]client.Item)}, p)
 }
 
 func TestWhatIsLinearizableIsFoundSo(t *testing.T) {
 	for name, f := range map[string]fault{"sound": faultNone, "unknown": faultUnknown, "refused": faultRefused} {
 		t.Run(name, func(t *testing.T) {
-			h := recorded(t, f)
+			h := recordWithFault(t, f)
 			if f == faultUnknown && (h.Unknown() == 0 || h.Error == nil) {
 				t.Fatal("no outcome is unknown")
 			}
@@ -191,7 +191,7 @@ func TestWhatIsNotIsFoundAndShown(t *testing.T) {
 		"ghost": faultGhost, "version": faultVersion, "delete": faultDelete,
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := recorded(t, f)
+			h := recordWithFault(t, f)
 			got := Check(h, time.Minute)
 			if got.Verdict != NotLinearizable {
 				t.Fatalf("%s after %d operations", got.Verdict, len(h.Ops))
@@ -199,20 +199,20 @@ func TestWhatIsNotIsFoundAndShown(t *testing.T) {
 			if check(got.Ops, time.Minute) == "Ok" {
 				t.Fatal("the reported operations are linearizable")
 			}
-			end := len(got.Ops) - 1
+			lastIndex := len(got.Ops) - 1
 			for i, op := range got.Ops {
-				if op.End != Open && (got.Ops[end].End == Open || op.End > got.Ops[end].End) {
-					end = i
+				if op.End != Open && (got.Ops[lastIndex].End == Open || op.End > got.Ops[lastIndex].End) {
+					lastIndex = i
 				}
 			}
-			without := append(append([]Op(nil), got.Ops[:end]...), got.Ops[end+1:]...)
-			if got.Ops[end].Kind != Get {
-				op := got.Ops[end]
+			withoutLastResponse := append(append([]Op(nil), got.Ops[:lastIndex]...), got.Ops[lastIndex+1:]...)
+			if got.Ops[lastIndex].Kind != Get {
+				op := got.Ops[lastIndex]
 				op.End = Open
-				without = append(without, op)
+				withoutLastResponse = append(withoutLastResponse, op)
 			}
-			if check(without, time.Minute) != "Ok" {
-				t.Fatalf("the history is already broken before its last operation: %v", got.Ops[end])
+			if check(withoutLastResponse, time.Minute) != "Ok" {
+				t.Fatalf("the history is already broken before its last operation: %v", got.Ops[lastIndex])
 			}
 			var page bytes.Buffer
 			if err := got.Draw(&page, time.Minute); err != nil || !strings.Contains(page.String(), "<html") {
@@ -223,7 +223,7 @@ func TestWhatIsNotIsFoundAndShown(t *testing.T) {
 }
 
 func TestNoTimeIsUndecided(t *testing.T) {
-	if got := Check(recorded(t, faultNone), time.Nanosecond); got.Verdict != Undecided {
+	if got := Check(recordWithFault(t, faultNone), time.Nanosecond); got.Verdict != Undecided {
 		t.Fatal(got.Verdict)
 	}
 }
@@ -241,11 +241,11 @@ func TestAKeyGivesWayBeforeItsHistoryIsTooLong(t *testing.T) {
 		t.Fatal("the key never changed")
 	}
 	second := r.key(1)
-	for range opensPerKeyMax {
+	for range unknownsPerKeyMax {
 		r.countUnknown(1)
 	}
 	if r.key(1) == second {
-		t.Fatalf("%d operations are open, and the key is still used", opensPerKeyMax)
+		t.Fatalf("%d operations are open, and the key is still used", unknownsPerKeyMax)
 	}
 }
 

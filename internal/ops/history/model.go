@@ -45,7 +45,7 @@ func (s keyState) hash() uint64 {
 
 // step applies an operation, and reports whether its response is possible.
 func step(s keyState, op Op) (bool, any) {
-	open := op.End == Open
+	isOpen := op.End == Open
 	switch op.Kind {
 	case Get:
 		if op.Present != s.present || s.present && op.Result != s.value {
@@ -56,34 +56,34 @@ func step(s keyState, op Op) (bool, any) {
 		}
 		return s.withVersion(op.Version)
 	case Put:
-		return s.write(op.Value, op.Version, open || op.Version == Untold)
+		return s.write(op.Value, op.Version, isOpen || op.Version == Untold)
 	case Delete:
-		ok := open || op.Present == s.present
+		ok := isOpen || op.Present == s.present
 		return ok, keyState{floor: s.floor}
 	case Incr:
 		next := op.Value
 		if s.present {
 			next += s.value
 		}
-		if !open && op.Result != next {
+		if !isOpen && op.Result != next {
 			return false, s
 		}
 		return s.write(next, 0, true)
 	}
-	holds := s.present == op.HasOld && (!s.present || s.value == op.Old)
+	conditionHolds := s.present == op.HasOld && (!s.present || s.value == op.Old)
 	switch {
-	case !open && op.Present != holds:
+	case !isOpen && op.Present != conditionHolds:
 		return false, s
-	case !holds:
+	case !conditionHolds:
 		return true, s
 	}
-	return s.write(op.Value, op.Version, open || op.Version == Untold)
+	return s.write(op.Value, op.Version, isOpen || op.Version == Untold)
 }
 
-// write sets the value. It also checks and sets the version, unless the response had none (untold).
-func (s keyState) write(value int64, version uint64, untold bool) (bool, any) {
+// write sets the value. It also checks and sets the version, unless the response had none.
+func (s keyState) write(value int64, version uint64, versionUnknown bool) (bool, any) {
 	next := keyState{present: true, value: value, floor: s.floor}
-	if untold {
+	if versionUnknown {
 		return true, next
 	}
 	if version <= s.floor {
@@ -147,9 +147,9 @@ func (op Op) Answer() string {
 		if !op.Present {
 			return "absent"
 		}
-		return fmt.Sprintf("%d%s", op.Result, op.at())
+		return fmt.Sprintf("%d%s", op.Result, op.versionSuffix())
 	case Put:
-		return "done" + op.at()
+		return "done" + op.versionSuffix()
 	case Delete:
 		if !op.Present {
 			return "was absent"
@@ -161,11 +161,11 @@ func (op Op) Answer() string {
 	if !op.Present {
 		return "refused"
 	}
-	return "done" + op.at()
+	return "done" + op.versionSuffix()
 }
 
-// at formats the version in the response, if there is one.
-func (op Op) at() string {
+// versionSuffix formats the version in the response, if there is one.
+func (op Op) versionSuffix() string {
 	if op.Version == Untold {
 		return ""
 	}
@@ -175,16 +175,16 @@ func (op Op) at() string {
 // operations converts ops for porcupine. An open operation ends after all others, so it may
 // take effect last, which is the same as never.
 func operations(ops []Op) []porcupine.Operation {
-	last := int64(0)
+	lastTime := int64(0)
 	for _, op := range ops {
-		last = max(last, int64(op.Begin))
+		lastTime = max(lastTime, int64(op.Begin))
 		if op.End != Open {
-			last = max(last, int64(op.End))
+			lastTime = max(lastTime, int64(op.End))
 		}
 	}
 	list := make([]porcupine.Operation, len(ops))
 	for i, op := range ops {
-		list[i] = porcupine.Operation{ClientId: op.Client, Input: op, Call: int64(op.Begin), Return: min(int64(op.End), last+1)}
+		list[i] = porcupine.Operation{ClientId: op.Client, Input: op, Call: int64(op.Begin), Return: min(int64(op.End), lastTime+1)}
 	}
 	return list
 }

@@ -43,11 +43,11 @@ const (
 	KeysMax    = 10_000
 	// OpsMax is the number of operations at which a recording ends.
 	OpsMax = 1_000_000
-	// A key is replaced by a new one after opsPerKeyMax operations, or after opensPerKeyMax
+	// A key is replaced by a new one after opsPerKeyMax operations, or after unknownsPerKeyMax
 	// operations with an unknown outcome. Each of the latter doubles the possible orders,
 	// because it may take effect at any later time.
-	opsPerKeyMax   = 4_000
-	opensPerKeyMax = 5
+	opsPerKeyMax      = 4_000
+	unknownsPerKeyMax = 5
 )
 
 // Check validates the plan. Its error names the corresponding flag of "flotilla check".
@@ -141,13 +141,13 @@ func (h *History) Unknown() int {
 // Record lets the clients of a plan work until the plan's duration is over or ctx ends.
 func Record(ctx context.Context, s Store, p Plan) *History {
 	r := newRecorder(s, p)
-	begin, cancel := context.WithTimeout(ctx, p.Duration)
+	runCtx, cancel := context.WithTimeout(ctx, p.Duration)
 	defer cancel()
-	var wait sync.WaitGroup
+	var clients sync.WaitGroup
 	for i := range p.Clients {
-		wait.Go(func() { r.work(begin, i) })
+		clients.Go(func() { r.work(runCtx, i) })
 	}
-	wait.Wait()
+	clients.Wait()
 	r.history.Took = time.Since(r.start)
 	return &r.history
 }
@@ -157,39 +157,39 @@ type recorder struct {
 	store Store
 	plan  Plan
 	start time.Time
-	// begun counts the operations in each of the plan's key slots. See key and countUnknown.
-	begun []atomic.Int64
+	// opCounts counts the operations in each of the plan's key slots. See key and countUnknown.
+	opCounts []atomic.Int64
 
 	// mu guards the fields below.
 	mu      sync.Mutex
 	history History
-	// clients is how many client numbers have been assigned.
-	clients int
+	// clientCount is how many client numbers have been assigned.
+	clientCount int
 }
 
 func newRecorder(s Store, p Plan) *recorder {
-	return &recorder{store: s, plan: p, start: time.Now(), clients: p.Clients, begun: make([]atomic.Int64, p.Keys)}
+	return &recorder{store: s, plan: p, start: time.Now(), clientCount: p.Clients, opCounts: make([]atomic.Int64, p.Keys)}
 }
 
 // work runs one client, with one operation at a time. After an unknown outcome it continues under a new client number,
 // because that operation may still be in flight.
-func (r *recorder) work(ctx context.Context, name int) {
-	random := rand.New(rand.NewPCG(r.plan.Seed, uint64(name)))
-	// seen has the last read of each key, which a CAS uses as its expected value.
-	seen := make(map[string]Op)
+func (r *recorder) work(ctx context.Context, clientID int) {
+	random := rand.New(rand.NewPCG(r.plan.Seed, uint64(clientID)))
+	// lastReads has the last read of each key, which a CAS uses as its expected value.
+	lastReads := make(map[string]Op)
 	for ctx.Err() == nil {
 		slot := random.IntN(r.plan.Keys)
-		op := r.choose(random, r.key(slot), seen)
-		op.Client = name
+		op := r.choose(random, r.key(slot), lastReads)
+		op.Client = clientID
 		op, err := r.do(op, random)
 		if op.Kind == Get && err == nil {
-			seen[op.Key] = op
+			lastReads[op.Key] = op
 		}
 		if errors.Is(err, client.ErrUnknownOutcome) {
 			r.countUnknown(slot)
 		}
 		var full bool
-		name, full = r.note(op, err, name)
+		clientID, full = r.addOp(op, err, clientID)
 		if full || isDenied(err) {
 			return
 		}
@@ -201,7 +201,7 @@ func (r *recorder) work(ctx context.Context, name int) {
 // against older clients that lack that variable.
 func isDenied(err error) bool { return err != nil && strings.Contains(err.Error(), "NOPERM ") }
 
-func (r *recorder) choose(random *rand.Rand, key string, seen map[string]Op) Op {
+func (r *recorder) choose(random *rand.Rand, key string, lastReads map[string]Op) Op {
 	op := Op{Key: key}
 	switch n := random.IntN(100); {
 	case n < 40:
@@ -213,7 +213,7 @@ func (r *recorder) choose(random *rand.Rand, key string, seen map[string]Op) Op 
 		op.Kind = Incr
 		op.Value = 1 + random.Int64N(9)
 	case n < 95:
-		last := seen[op.Key]
+		last := lastReads[op.Key]
 		op.Kind = CAS
 		op.Value = random.Int64N(1_000_000)
 		op.Old = last.Result
@@ -227,12 +227,12 @@ func (r *recorder) choose(random *rand.Rand, key string, seen map[string]Op) Op 
 // key counts an operation in a key slot, and returns the slot's current key. The key changes every opsPerKeyMax
 // operations.
 func (r *recorder) key(slot int) string {
-	generation := (r.begun[slot].Add(1) - 1) / opsPerKeyMax
+	generation := (r.opCounts[slot].Add(1) - 1) / opsPerKeyMax
 	return fmt.Sprintf("%s%d-%d", r.plan.Prefix, slot, generation)
 }
 
-// countUnknown counts an unknown outcome as many operations, so that the slot's key is replaced sooner.
-func (r *recorder) countUnknown(slot int) { r.begun[slot].Add(opsPerKeyMax / opensPerKeyMax) }
+// countUnknown counts an unknown outcome as if it were many operations, so that the slot's key is replaced sooner.
+func (r *recorder) countUnknown(slot int) { r.opCounts[slot].Add(opsPerKeyMax / unknownsPerKeyMax) }
 
 // do runs an operation and fills in the response.
 func (r *recorder) do(op Op, random *rand.Rand) (Op, error) {
@@ -292,9 +292,9 @@ func (op *Op) execute(ctx context.Context, s Store, reads []client.ReadOption) (
 
 func decimal(n int64) []byte { return strconv.AppendInt(nil, n, 10) }
 
-// note adds an operation to the history. It returns the client's next number, and whether the
+// addOp adds an operation to the history. It returns the client's next number, and whether the
 // history is full.
-func (r *recorder) note(op Op, err error, name int) (next int, full bool) {
+func (r *recorder) addOp(op Op, err error, clientID int) (nextClientID int, full bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if err != nil {
@@ -304,12 +304,12 @@ func (r *recorder) note(op Op, err error, name int) (next int, full bool) {
 	case errors.Is(err, client.ErrUnknownOutcome):
 		op.End = Open
 		r.history.Ops = append(r.history.Ops, op)
-		name = r.clients
-		r.clients++
+		clientID = r.clientCount
+		r.clientCount++
 	case err != nil:
 		r.history.Failed++
 	default:
 		r.history.Ops = append(r.history.Ops, op)
 	}
-	return name, len(r.history.Ops) >= OpsMax
+	return clientID, len(r.history.Ops) >= OpsMax
 }
