@@ -12,51 +12,51 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// target says what a check covers. If node is 0, the check compares the replicas of group. Otherwise it reads that
-// node's files for group, or all its files if group is 0.
+// target says what a check covers. If node is 0, the check compares the replicas of the group. Otherwise it reads that
+// node's files for the group, or all its files if group is 0.
 type target struct{ node, group uint64 }
 
 // check is one call, with the outcome of its latest attempt.
 type check struct {
 	target
-	// trusted is Options.Trust.
-	trusted uint64
+	// trustedNode is the node whose replica wins if no majority agrees, or 0. It comes from Options.Trust.
+	trustedNode uint64
 	// estimate is the expected number of bytes, used for progress until the node reports a total.
-	estimate int64
-	last     *flotillav1.CheckProgress
-	err      error
-	// due is true if the check has to run, or to run again.
-	due bool
-	// absent lists the nodes that the latest attempt could not check. It is nil if damage also requires a retry.
-	absent []uint64
+	estimate     int64
+	lastProgress *flotillav1.CheckProgress
+	err          error
+	// isDue is true if the check has to run, or to run again.
+	isDue bool
+	// missedNodes lists the nodes that the latest attempt could not check. It is nil if damage also requires a retry.
+	missedNodes []uint64
 	// took is the duration of the latest attempt.
 	took time.Duration
-	// misses and finds count the attempts that missed something, and those that found damage.
-	misses, finds int
+	// missCount counts the attempts that could not check something, and findCount counts those that found damage.
+	missCount, findCount int
 }
 
 func (c *check) run(ctx context.Context, v flotillav1.VerifierClient, progress func(*flotillav1.CheckProgress)) {
 	defer func(began time.Time) { c.took = time.Since(began) }(time.Now())
 	var stream grpc.ServerStreamingClient[flotillav1.CheckProgress]
 	if c.node == 0 {
-		stream, c.err = v.CompareGroup(ctx, &flotillav1.CompareGroupRequest{Group: c.group, TrustedNode: c.trusted})
+		stream, c.err = v.CompareGroup(ctx, &flotillav1.CompareGroupRequest{Group: c.group, TrustedNode: c.trustedNode})
 	} else {
 		stream, c.err = v.CheckFiles(ctx, &flotillav1.CheckFilesRequest{NodeId: c.node, Group: c.group})
 	}
-	for c.last = nil; c.err == nil; {
+	for c.lastProgress = nil; c.err == nil; {
 		var p *flotillav1.CheckProgress
 		if p, c.err = stream.Recv(); c.err == nil {
-			c.last = p
+			c.lastProgress = p
 			progress(p)
 		}
 	}
-	if errors.Is(c.err, io.EOF) && c.last != nil {
+	if errors.Is(c.err, io.EOF) && c.lastProgress != nil {
 		c.err = nil
 	}
 }
 
-// runAll runs checks, at most atOnce at a time. It only fails if it is cancelled or lacks the rights.
-func (r *run) runAll(ctx context.Context, phase Phase, checks []*check, atOnce int) error {
+// runAll runs checks, with the given parallelism. It only fails if it is cancelled or lacks the rights.
+func (r *run) runAll(ctx context.Context, phase Phase, checks []*check, parallelism int) error {
 	if len(checks) == 0 {
 		return nil
 	}
@@ -70,15 +70,15 @@ func (r *run) runAll(ctx context.Context, phase Phase, checks []*check, atOnce i
 	}
 	close(queue)
 	r.Progress(sum)
-	changes := make(chan Progress)
+	increments := make(chan Progress)
 	var workers sync.WaitGroup
-	for range min(atOnce, len(checks)) {
+	for range min(parallelism, len(checks)) {
 		workers.Go(func() {
 			for c := range queue {
 				if ctx.Err() != nil {
 					return
 				}
-				c.runCounted(ctx, r.servers.verifier(), changes)
+				c.runCounted(ctx, r.servers.verifier(), increments)
 				if isRefusal(c.err) {
 					cancel(c.err)
 				}
@@ -87,19 +87,19 @@ func (r *run) runAll(ctx context.Context, phase Phase, checks []*check, atOnce i
 	}
 	go func() {
 		workers.Wait()
-		close(changes)
+		close(increments)
 	}()
-	for change := range changes {
-		sum.Done += change.Done
-		sum.Bytes += change.Bytes
-		sum.BytesTotal += change.BytesTotal
+	for increment := range increments {
+		sum.Done += increment.Done
+		sum.Bytes += increment.Bytes
+		sum.BytesTotal += increment.BytesTotal
 		r.Progress(sum)
 	}
 	return context.Cause(ctx)
 }
 
-// runCounted runs a check, and sends its progress to changes as increments.
-func (c *check) runCounted(ctx context.Context, v flotillav1.VerifierClient, changes chan<- Progress) {
+// runCounted runs a check, and sends its progress to the channel as increments.
+func (c *check) runCounted(ctx context.Context, v flotillav1.VerifierClient, increments chan<- Progress) {
 	done := int64(0)
 	total := c.estimate
 	c.run(ctx, v, func(p *flotillav1.CheckProgress) {
@@ -107,9 +107,9 @@ func (c *check) runCounted(ctx context.Context, v flotillav1.VerifierClient, cha
 		if expected == 0 {
 			expected = max(total, p.BytesDone)
 		}
-		changes <- Progress{Bytes: p.BytesDone - done, BytesTotal: expected - total}
+		increments <- Progress{Bytes: p.BytesDone - done, BytesTotal: expected - total}
 		done = p.BytesDone
 		total = expected
 	})
-	changes <- Progress{Done: 1, BytesTotal: done - total}
+	increments <- Progress{Done: 1, BytesTotal: done - total}
 }

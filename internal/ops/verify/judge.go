@@ -22,31 +22,31 @@ type damageKey struct {
 
 // judge records what a check has found, and decides what has to run again.
 func (r *run) judge(c *check) {
-	c.due = false
-	c.absent = nil
+	c.isDue = false
+	c.missedNodes = nil
 	for _, u := range r.missed(c) {
-		c.absent = append(c.absent, u.Node)
+		c.missedNodes = append(c.missedNodes, u.Node)
 	}
-	if len(c.absent) > 0 {
-		c.misses += min(1+int(c.took/longAttempt), attemptsMax/2)
-		c.due = c.misses < attemptsMax
+	if len(c.missedNodes) > 0 {
+		c.missCount += min(1+int(c.took/longAttempt), attemptsMax/2)
+		c.isDue = c.missCount < attemptsMax
 	}
-	found := false
-	for _, v := range c.last.GetVerdicts() {
+	foundDamage := false
+	for _, v := range c.lastProgress.GetVerdicts() {
 		if v.Kind != flotillav1.ReplicaVerdict_EQUAL && v.Kind != flotillav1.ReplicaVerdict_NOT_CHECKED {
-			found = true
+			foundDamage = true
 			r.noteReplica(target{v.NodeId, v.Group}, strings.ToLower(v.Kind.String()))
 		}
 	}
-	for _, f := range c.last.GetFiles() {
-		found = true
-		files := target{node: c.node}
-		r.damage[damageKey{files, f.Path}] = &Damage{Subject: r.subject(files), Kind: File, Path: f.Path, Cause: f.Cause, Repaired: f.Repaired}
-		c.due = c.due || !f.Repaired && c.finds == 0
+	for _, f := range c.lastProgress.GetFiles() {
+		foundDamage = true
+		nodeFiles := target{node: c.node}
+		r.damage[damageKey{nodeFiles, f.Path}] = &Damage{Subject: r.subject(nodeFiles), Kind: File, Path: f.Path, Cause: f.Cause, Repaired: f.Repaired}
+		c.isDue = c.isDue || !f.Repaired && c.findCount == 0
 	}
-	if found {
-		c.finds++
-		c.due = c.due && c.finds < findsMax
+	if foundDamage {
+		c.findCount++
+		c.isDue = c.isDue && c.findCount < findsMax
 	}
 }
 
@@ -56,11 +56,11 @@ func (r *run) skipFutile(c *check) bool {
 	mayAnswer := func(id uint64) bool {
 		return r.node(id).GetReplicas() >= 0 || c.node == 0 && !r.hasReplica(id, c.group)
 	}
-	if len(c.absent) == 0 || slices.ContainsFunc(c.absent, mayAnswer) {
+	if len(c.missedNodes) == 0 || slices.ContainsFunc(c.missedNodes, mayAnswer) {
 		return false
 	}
-	c.misses++
-	c.due = c.misses < attemptsMax
+	c.missCount++
+	c.isDue = c.missCount < attemptsMax
 	return true
 }
 
@@ -73,17 +73,17 @@ func (r *run) noteReplica(replica target, kind string) {
 	}
 	for _, t := range []target{replica, {group: replica.group}} {
 		c := r.checkOf(t)
-		c.absent = nil
-		c.due = c.finds < findsMax && c.misses < attemptsMax
+		c.missedNodes = nil
+		c.isDue = c.findCount < findsMax && c.missCount < attemptsMax
 	}
 }
 
-// noteMarks records the damage that the cluster knows already, or has found by itself meanwhile.
-func (r *run) noteMarks() {
+// noteKnownDamage records the damage that the cluster knows already, or has found by itself meanwhile.
+func (r *run) noteKnownDamage() {
 	for _, d := range r.status.Verification.GetDamaged() {
 		replica := target{d.NodeId, d.Group}
 		switch {
-		case !r.concerns(d.NodeId, d.Group) || r.damage[damageKey{target: replica}] != nil:
+		case !r.coversReplica(d.NodeId, d.Group) || r.damage[damageKey{target: replica}] != nil:
 		case d.Different:
 			r.noteReplica(replica, Different)
 		default:
@@ -93,16 +93,16 @@ func (r *run) noteMarks() {
 }
 
 // missed returns what the latest attempt of a check could not check.
-func (r *run) missed(c *check) (all []Unchecked) {
+func (r *run) missed(c *check) (unchecked []Unchecked) {
 	if c.err != nil {
 		return []Unchecked{{r.subject(c.target), status.Convert(c.err).Message()}}
 	}
-	for _, v := range c.last.GetVerdicts() {
+	for _, v := range c.lastProgress.GetVerdicts() {
 		if v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && (r.Node == 0 || r.Node == v.NodeId) {
-			all = append(all, Unchecked{r.subject(target{v.NodeId, v.Group}), v.Reason})
+			unchecked = append(unchecked, Unchecked{r.subject(target{v.NodeId, v.Group}), v.Reason})
 		}
 	}
-	return all
+	return unchecked
 }
 
 // isRepaired reports whether the checks that followed a finding show that the damage is gone. A replica that has left
@@ -110,20 +110,20 @@ func (r *run) missed(c *check) (all []Unchecked) {
 func (r *run) isRepaired(key damageKey) bool {
 	if key.path != "" {
 		c := r.checks[target{key.node, r.Group}]
-		return c != nil && c.err == nil && !slices.ContainsFunc(c.last.Files, func(f *flotillav1.FileProblem) bool { return f.Path == key.path })
+		return c != nil && c.err == nil && !slices.ContainsFunc(c.lastProgress.Files, func(f *flotillav1.FileProblem) bool { return f.Path == key.path })
 	}
 	if !r.hasReplica(key.node, key.group) {
 		return true
 	}
-	files, comparison := r.checks[key.target], r.checks[target{group: key.group}]
-	if files == nil || files.due || files.err != nil || len(files.last.Verdicts) > 0 || comparison == nil || comparison.err != nil {
+	fileCheck, comparison := r.checks[key.target], r.checks[target{group: key.group}]
+	if fileCheck == nil || fileCheck.isDue || fileCheck.err != nil || len(fileCheck.lastProgress.Verdicts) > 0 || comparison == nil || comparison.err != nil {
 		return false
 	}
-	equal := func(v *flotillav1.ReplicaVerdict) bool {
+	isEqual := func(v *flotillav1.ReplicaVerdict) bool {
 		return v.NodeId == key.node && v.Kind == flotillav1.ReplicaVerdict_EQUAL
 	}
-	marked := func(d *flotillav1.DamagedReplica) bool { return key.target == target{d.NodeId, d.Group} }
-	return slices.ContainsFunc(comparison.last.Verdicts, equal) && !slices.ContainsFunc(r.status.Verification.GetDamaged(), marked)
+	isMarked := func(d *flotillav1.DamagedReplica) bool { return key.target == target{d.NodeId, d.Group} }
+	return slices.ContainsFunc(comparison.lastProgress.Verdicts, isEqual) && !slices.ContainsFunc(r.status.Verification.GetDamaged(), isMarked)
 }
 
 func (r *run) result() *Result {
@@ -135,10 +135,10 @@ func (r *run) result() *Result {
 		case c.err != nil:
 		case c.node == 0:
 			result.Groups++
-			result.ComparedBytes += c.last.BytesDone
+			result.ComparedBytes += c.lastProgress.BytesDone
 		case c.group == r.Group:
 			result.Nodes++
-			result.FileBytes += c.last.BytesDone
+			result.FileBytes += c.lastProgress.BytesDone
 		}
 	}
 	result.Whole = len(result.NotChecked) == 0 && len(result.Lost) == 0

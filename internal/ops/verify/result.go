@@ -13,10 +13,11 @@ type Result struct {
 	OK bool `json:"ok"`
 	// Whole is true if everything was checked, and all damage that was found is repaired.
 	Whole bool `json:"whole"`
-	// Nodes have read their files, and Groups have compared their replicas.
+	// Nodes counts the nodes that have read their files, and Groups counts the groups that have compared their
+	// replicas.
 	Nodes  int `json:"nodes"`
 	Groups int `json:"groups"`
-	// ComparedBytes counts the records of one replica of each group.
+	// ComparedBytes is the size of the compared records, in one replica of each group.
 	ComparedBytes int64 `json:"compared_bytes"`
 	FileBytes     int64 `json:"file_bytes"`
 	TookMs        int64 `json:"took_ms"`
@@ -67,19 +68,19 @@ type Damage struct {
 }
 
 func (d Damage) String() string {
-	what := "unreadable records"
+	description := "unreadable records"
 	switch d.Kind {
 	case Different:
-		what = "records that differ from those of the majority"
+		description = "records that differ from those of the majority"
 	case Disputed:
-		what = "records on which no majority agrees"
+		description = "records on which no majority agrees"
 	case File:
-		what = d.Path + ": " + d.Cause
+		description = d.Path + ": " + d.Cause
 	}
 	if d.Repaired {
-		return fmt.Sprintf("repaired: %v: %s", d.Subject, what)
+		return fmt.Sprintf("repaired: %v: %s", d.Subject, description)
 	}
-	return fmt.Sprintf("not repaired: %v: %s", d.Subject, what)
+	return fmt.Sprintf("not repaired: %v: %s", d.Subject, description)
 }
 
 // Unchecked is a replica, group or node that could not be checked.

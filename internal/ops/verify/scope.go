@@ -35,34 +35,36 @@ func (r *run) covers(group uint64) bool {
 	return r.group(group) != nil && (r.Group == 0 || r.Group == group) && (r.Node == 0 || r.hasReplica(r.Node, group))
 }
 
-// concerns reports whether a node has a replica of a group that is to be checked.
-func (r *run) concerns(node, group uint64) bool { return r.covers(group) && r.hasReplica(node, group) }
+// coversReplica reports whether a node has a replica of a group that is to be checked.
+func (r *run) coversReplica(node, group uint64) bool {
+	return r.covers(group) && r.hasReplica(node, group)
+}
 
 // plan adds checks for new nodes and groups, and drops the checks of removed ones. It skips a node that is down and has
 // no replicas, unless the caller has named it.
 func (r *run) plan() {
-	wanted := make(map[target]int64)
+	bytesByTarget := make(map[target]int64)
 	for _, n := range r.status.Nodes {
 		if r.Group == 0 && (r.Node == n.Node.GetId() || r.Node == 0 && report.Serves(n.Node)) {
-			wanted[target{node: n.Node.GetId()}] = 0
+			bytesByTarget[target{node: n.Node.GetId()}] = 0
 		}
 	}
 	for _, g := range r.status.Groups {
 		if !r.covers(g.Id) {
 			continue
 		}
-		wanted[target{group: g.Id}] = int64(g.Size.GetBytes())
+		bytesByTarget[target{group: g.Id}] = int64(g.Size.GetBytes())
 		for _, replica := range g.Replicas {
 			if r.Node == 0 || r.Node == replica.NodeId {
-				wanted[target{replica.NodeId, r.Group}] += int64(g.Size.GetBytes())
+				bytesByTarget[target{replica.NodeId, r.Group}] += int64(g.Size.GetBytes())
 			}
 		}
 	}
 	maps.DeleteFunc(r.checks, func(t target, _ *check) bool {
-		_, stays := wanted[t]
-		return !stays && !r.concerns(t.node, t.group)
+		_, isStillWanted := bytesByTarget[t]
+		return !isStillWanted && !r.coversReplica(t.node, t.group)
 	})
-	for t, bytes := range wanted {
+	for t, bytes := range bytesByTarget {
 		r.checkOf(t).estimate = bytes
 	}
 }
@@ -70,7 +72,7 @@ func (r *run) plan() {
 // checkOf returns the check of a target. A new one is due.
 func (r *run) checkOf(t target) *check {
 	if r.checks[t] == nil {
-		r.checks[t] = &check{target: t, trusted: r.Trust, due: true, err: errNotRun}
+		r.checks[t] = &check{target: t, trustedNode: r.Trust, isDue: true, err: errNotRun}
 	}
 	return r.checks[t]
 }

@@ -35,9 +35,9 @@ func (s *servers) verifier() flotillav1.VerifierClient {
 func (s *servers) status(ctx context.Context) (best *flotillav1.ClusterStatus, failure error) {
 	failure = errors.New("no node answers")
 	for i, first := 0, s.current; i < len(s.conns) && (best == nil || best.Verification.GetPartial()); i++ {
-		at := (first + i) % len(s.conns)
-		bounded, cancel := context.WithTimeout(ctx, statusTimeout)
-		answer, err := flotillav1.NewClusterClient(s.conns[at]).GetStatus(bounded, new(flotillav1.GetStatusRequest))
+		index := (first + i) % len(s.conns)
+		callCtx, cancel := context.WithTimeout(ctx, statusTimeout)
+		answer, err := flotillav1.NewClusterClient(s.conns[index]).GetStatus(callCtx, new(flotillav1.GetStatusRequest))
 		cancel()
 		switch {
 		case ctx.Err() != nil:
@@ -50,7 +50,7 @@ func (s *servers) status(ctx context.Context) (best *flotillav1.ClusterStatus, f
 		case best == nil || !answer.Verification.GetPartial():
 			best = answer
 			s.cluster = answer.ClusterId
-			s.current = at
+			s.current = index
 		}
 	}
 	if best == nil {

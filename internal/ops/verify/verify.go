@@ -75,7 +75,7 @@ type Progress struct {
 	Done, Total int
 	// BytesTotal is an estimate.
 	Bytes, BytesTotal int64
-	// Copies is set while repairs are awaited, if the cluster copies replicas.
+	// Copies is the progress of the replicas that the cluster is copying. It is set only in the phase Waiting.
 	Copies *report.Progress
 }
 
@@ -138,9 +138,9 @@ func (r *run) checkScope() error {
 // isHopeless reports whether a group's damage cannot be repaired. It ignores a dispute that Options.Trust has resolved,
 // which the status still shows.
 func (r *run) isHopeless(group uint64) bool {
-	decided := r.Trust != 0 && slices.ContainsFunc(slices.Collect(maps.Values(r.damage)), func(d *Damage) bool { return d.Kind == Different })
+	isResolved := r.Trust != 0 && slices.ContainsFunc(slices.Collect(maps.Values(r.damage)), func(d *Damage) bool { return d.Kind == Different })
 	return slices.ContainsFunc(r.status.Verification.GetLosses(), func(l *flotillav1.Loss) bool {
-		return l.Group == group && (!l.Disputed || !decided)
+		return l.Group == group && (!l.Disputed || !isResolved)
 	})
 }
 
@@ -181,7 +181,7 @@ func (r *run) sorted() []*check {
 // due returns the checks to run. A check that has found damage is postponed while its group still awaits a repair.
 func (r *run) due() []*check {
 	marked := r.markedGroups()
-	return slices.DeleteFunc(r.sorted(), func(c *check) bool { return !c.due || marked[c.group] && c.finds > 0 })
+	return slices.DeleteFunc(r.sorted(), func(c *check) bool { return !c.isDue || marked[c.group] && c.findCount > 0 })
 }
 
 // markedGroups returns the groups with a replica that waits for its repair.
@@ -195,30 +195,30 @@ func (r *run) markedGroups() map[uint64]bool {
 
 // awaitRepairs returns when no repair is left that can succeed, or the time for waiting is used up.
 func (r *run) awaitRepairs(ctx context.Context) error {
-	end := time.Now().Add(r.Wait)
-	defer func() { r.Wait = time.Until(end) }()
-	for most, hopeless := 0, 0; ; {
+	deadline := time.Now().Add(r.Wait)
+	defer func() { r.Wait = time.Until(deadline) }()
+	for damagedMax, hopelessPolls := 0, 0; ; {
 		if err := r.refresh(ctx); err != nil {
 			return err
 		}
-		left := 0
+		damagedCount := 0
 		v := r.status.Verification
-		hopeless++
+		hopelessPolls++
 		for _, d := range v.GetDamaged() {
-			if !r.concerns(d.NodeId, d.Group) {
+			if !r.coversReplica(d.NodeId, d.Group) {
 				continue
 			}
-			left++
+			damagedCount++
 			if !r.isHopeless(d.Group) {
-				hopeless = 0
+				hopelessPolls = 0
 			}
 		}
-		if left == 0 || hopeless >= lossPolls || !time.Now().Before(end) {
+		if damagedCount == 0 || hopelessPolls >= lossPolls || !time.Now().Before(deadline) {
 			return nil
 		}
-		most = max(most, left)
-		r.Progress(Progress{Phase: Waiting, Done: most - left, Total: most, Copies: report.ProgressOf(r.status)})
-		if err := tick.Sleep(ctx, min(pollEvery, time.Until(end))); err != nil {
+		damagedMax = max(damagedMax, damagedCount)
+		r.Progress(Progress{Phase: Waiting, Done: damagedMax - damagedCount, Total: damagedMax, Copies: report.ProgressOf(r.status)})
+		if err := tick.Sleep(ctx, min(pollEvery, time.Until(deadline))); err != nil {
 			return err
 		}
 	}
@@ -238,6 +238,6 @@ func (r *run) refresh(ctx context.Context) error {
 	}
 	r.status = s
 	r.plan()
-	r.noteMarks()
+	r.noteKnownDamage()
 	return nil
 }

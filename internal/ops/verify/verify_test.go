@@ -74,9 +74,9 @@ func (s *fakeStream) RecvMsg(m any) error {
 	if s.request == nil {
 		return io.EOF
 	}
-	r, compares := s.request.(*v1.CompareGroupRequest)
+	r, isComparison := s.request.(*v1.CompareGroupRequest)
 	s.request = nil
-	if !compares {
+	if !isComparison {
 		return nil
 	}
 	c := s.cluster
@@ -91,9 +91,9 @@ func (s *fakeStream) RecvMsg(m any) error {
 func TestOnlyALaterCheckProvesARepair(t *testing.T) {
 	const equal, missed, different = v1.ReplicaVerdict_EQUAL, v1.ReplicaVerdict_NOT_CHECKED, v1.ReplicaVerdict_DIFFERENT
 	for _, test := range []struct {
-		first, then v1.ReplicaVerdict_Kind
-		ok, whole   bool
-		summary     string
+		first, later v1.ReplicaVerdict_Kind
+		ok, whole    bool
+		summary      string
 	}{
 		{missed, equal, true, true, "no damage found"},
 		{missed, missed, false, false, "no damage found; not everything could be checked"},
@@ -107,11 +107,11 @@ func TestOnlyALaterCheckProvesARepair(t *testing.T) {
 				if attempt == 1 {
 					return test.first, nil
 				}
-				return test.then, nil
+				return test.later, nil
 			}
 			r, err := Run(t.Context(), Options{Wait: time.Hour}, c)
 			if err != nil || r.OK != test.ok || r.Whole != test.whole || r.Summary() != test.summary || r.TookMs > 30_000 {
-				t.Errorf("%v, then %v: %+v, %v", test.first, test.then, r, err)
+				t.Errorf("%v, then %v: %+v, %v", test.first, test.later, r, err)
 			}
 		})
 	}
@@ -144,11 +144,11 @@ func TestAComparisonIsNotRepeatedForADeadNode(t *testing.T) {
 
 func TestAServerThatIsCutOffIsAvoided(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		cut, foreign, good := newFakeCluster(1), newFakeCluster(1), newFakeCluster(1)
-		cut.status.Verification.Partial = true
+		partitioned, foreign, good := newFakeCluster(1), newFakeCluster(1), newFakeCluster(1)
+		partitioned.status.Verification.Partial = true
 		foreign.status.ClusterId = "another"
-		if _, err := Run(t.Context(), Options{}, cut, foreign, good); err != nil || cut.maxRunning+foreign.maxRunning > 0 || good.maxRunning == 0 {
-			t.Errorf("%v; the servers ran %d, %d and %d checks", err, cut.maxRunning, foreign.maxRunning, good.maxRunning)
+		if _, err := Run(t.Context(), Options{}, partitioned, foreign, good); err != nil || partitioned.maxRunning+foreign.maxRunning > 0 || good.maxRunning == 0 {
+			t.Errorf("%v; the servers ran %d, %d and %d checks", err, partitioned.maxRunning, foreign.maxRunning, good.maxRunning)
 		}
 	})
 }
