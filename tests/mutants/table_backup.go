@@ -66,7 +66,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "time-by-wrong-clocks",
 			breaks:  "a restore to a time uses the real time, even if the clocks were ahead then",
-			changes: in("internal/ops/backup/clocks.go", "if e.wasAhead(at) {", "if false {"),
+			changes: in("internal/ops/backup/clocks.go", "if e.wasAhead(wallTime) {", "if false {"),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
 		{
@@ -78,19 +78,19 @@ func backupMutants() []*mutant {
 		{
 			name:    "time-by-a-slow-computer",
 			breaks:  "a slow clock on the archive's host does not change which moment a time selects",
-			changes: in("internal/ops/backup/clocks.go", " && r.standsStill(before) {", " {"),
+			changes: in("internal/ops/backup/clocks.go", " && r.cutHasStalled(previous) {", " {"),
 			killers: by(backup, "TestASlowComputerChangesNoTimes"),
 		},
 		{
 			name:    "restarted-archive-ends",
 			breaks:  "a restarted archive waits for the cluster",
-			changes: in("internal/ops/backup/archive.go", "a.begun = a.begun || slices", "a.begun = a.begun && slices"),
+			changes: in("internal/ops/backup/archive.go", "a.hasSavedRecord = a.hasSavedRecord || slices", "a.hasSavedRecord = a.hasSavedRecord && slices"),
 			killers: by(backup, "TestARestartedArchiveWaitsForTheCluster"),
 		},
 		{
 			name:    "join-forgets-clocks",
 			breaks:  "joined records still show when the clocks were changed",
-			changes: in("internal/ops/backup/keep.go", "own.matters()", "false"),
+			changes: in("internal/ops/backup/keep.go", "step.matters()", "false"),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
 		{
@@ -108,7 +108,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "sweep-forgets-lists",
 			breaks:  "the pieces of long streams are not removed while a record needs them",
-			changes: in(files+"sweep.go", "referencedPieces(ctx, listed, r.loadPiece)", "referencedPieces(ctx, nil, r.loadPiece)"),
+			changes: in(files+"sweep.go", "referencedPieces(ctx, listPaths, r.loadPiece)", "referencedPieces(ctx, nil, r.loadPiece)"),
 			killers: by(repository, "TestPiecesAreNamedInListsIfTheyAreMany"),
 		},
 		{
@@ -132,25 +132,25 @@ func backupMutants() []*mutant {
 		{
 			name:    "stored-after-the-lock",
 			breaks:  "nothing is stored once another process may hold the lock",
-			changes: in(files+"lock.go", "r.files.put(locked, name", "r.files.put(ctx, name"),
+			changes: in(files+"lock.go", "r.files.put(lockCtx, name", "r.files.put(ctx, name"),
 			killers: by(repository, "TestNothingIsStoredWithoutTheLock"),
 		},
 		{
 			name:    "dead-process-by-its-id",
 			breaks:  "a dead process's lock ends at once, even if its PID was reused",
-			changes: in(files+"process_linux.go", `now != "" && now != start`, `now == "" && now != start`),
+			changes: in(files+"process_linux.go", `currentStart != "" && currentStart != start`, `currentStart == "" && currentStart != start`),
 			killers: by(repository, "TestTheLockOfADeadProcess"),
 		},
 		{
 			name:    "archive-gives-up",
 			breaks:  "an archive runs until it is stopped",
-			changes: in("internal/ops/backup/archive.go", "if !a.begun && ", "if "),
+			changes: in("internal/ops/backup/archive.go", "if !a.hasSavedRecord && ", "if "),
 			killers: by("./internal/ops/backup", "TestAnArchiveGoesOn"),
 		},
 		{
 			name:    "log-given-up-early",
 			breaks:  "a group is copied again only if no replica still has the log",
-			changes: in("internal/ops/backup/cluster.go", "gone == len(nodes) ||", "gone > 0 ||"),
+			changes: in("internal/ops/backup/cluster.go", "compactedCount == len(nodes) ||", "compactedCount > 0 ||"),
 			killers: by("./internal/ops/backup", "TestALogIsGoneOnlyIfNoReplicaHasIt"),
 		},
 		{

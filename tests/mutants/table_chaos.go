@@ -52,7 +52,7 @@ func chaosMutants() []*mutant {
 		{
 			name:    "archive-begins-anew",
 			breaks:  "a restarted archive continues where the previous one ended",
-			changes: in("internal/ops/backup/create.go", "continued(Of(m.ClusterID, records))", "continued(Of(m.ClusterID, records)[:0])"),
+			changes: in("internal/ops/backup/create.go", "resumeCandidates(Of(m.ClusterID, records))", "resumeCandidates(Of(m.ClusterID, records)[:0])"),
 			killers: chaos("TestArchive"),
 		},
 	}

@@ -36,7 +36,7 @@ func etcdCrowdMutants() []*mutant {
 		{
 			name:    "crowd-etcd-reply-free",
 			breaks:  "a large reply waits for memory",
-			changes: in("internal/etcd/door/reply.go", "if !m.promise.Grow((length - m.granted) * m.copies) {", "if false {"),
+			changes: in("internal/etcd/door/reply.go", "if !m.promise.Grow((length - m.grantedBytes) * m.copies) {", "if false {"),
 			killers: by("./internal/etcd/door", "TestALargeReplyWaitsForMemory"),
 		},
 		{

@@ -7,7 +7,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-old-read-follows-all-links",
 			breaks:  "a read of an old revision skips most later changes",
-			changes: in("internal/etcd/store/range.go", "e.earliestAfter(c.key, revision, c.at)", "c.at"),
+			changes: in("internal/etcd/store/range.go", "e.earliestAfter(c.key, revision, c.position)", "c.position"),
 			killers: by(store, "TestOldRevisionsSkipLaterChanges"),
 		},
 		{
@@ -31,13 +31,13 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-old-range-lacks-deleted-keys",
 			breaks:  "a range at an old revision has the keys that were deleted since",
-			changes: in("internal/etcd/store/range.go", "anyGone := e.count(s, deletedKeys) > 0", "anyGone := false"),
+			changes: in("internal/etcd/store/range.go", "hasDeleted := e.count(s, deletedKeys) > 0", "hasDeleted := false"),
 			killers: by(store, "TestAsInAModel"),
 		},
 		{
 			name:    "etcd-new-key-forgets-its-deletion",
 			breaks:  "a key that is created again still has its old revisions",
-			changes: in("internal/etcd/store/change.go", "\t\t\tc.before = positionOf(at)\n", "\t\t\t_ = at\n"),
+			changes: in("internal/etcd/store/change.go", "\t\t\tc.previous = positionOf(deletion)\n", "\t\t\t_ = deletion\n"),
 			killers: by(store, "TestAsInAModel"),
 		},
 		{
@@ -49,7 +49,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-sweep-keeps-deletions",
 			breaks:  "a compaction frees everything that no revision needs",
-			changes: in("internal/etcd/store/compact.go", "\t\t\te.forget(c.key, c.at)\n", ""),
+			changes: in("internal/etcd/store/compact.go", "\t\t\te.forget(c.key, c.position)\n", ""),
 			killers: by(store, "TestAsInAModel"),
 		},
 		{
@@ -73,7 +73,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-put-and-delete-in-one-revision",
 			breaks:  "no key changes twice in a revision",
-			changes: in("internal/etcd/store/txn.go", "before.conflictsWith(&w) || w.conflictsWith(&before)", "before.conflictsWith(&w)"),
+			changes: in("internal/etcd/store/txn.go", "earlierWrites.conflictsWith(&w) || w.conflictsWith(&earlierWrites)", "earlierWrites.conflictsWith(&w)"),
 			killers: by(store, "TestErrors"),
 		},
 		{
@@ -115,14 +115,14 @@ func etcdMutants() []*mutant {
 		{
 			name:   "etcd-progress-overtakes-events",
 			breaks: "a progress notification comes after all events up to its revision",
-			changes: in("internal/etcd/door/deliver.go", "allCurrent = allCurrent && x.next == now.revision+1",
+			changes: in("internal/etcd/door/deliver.go", "allCurrent = allCurrent && x.next == state.revision+1",
 				"allCurrent = allCurrent && x.next > 0"),
 			killers: by("./node", "TestEtcdWatches"),
 		},
 		{
 			name:    "etcd-watch-resumes-late",
 			breaks:  "a watcher that resumes gets the revision that it asks for",
-			changes: in("internal/etcd/door/watch.go", "next: q.StartRevision, createdAt", "next: q.StartRevision + min(q.StartRevision, 1), createdAt"),
+			changes: in("internal/etcd/door/watch.go", "next: q.StartRevision, creationRevision", "next: q.StartRevision + min(q.StartRevision, 1), creationRevision"),
 			killers: by("./tests/virtual", "TestEtcdWatchesAndLeases"),
 		},
 		{
@@ -153,7 +153,7 @@ func etcdMutants() []*mutant {
 			name:   "etcd-members-name-one-node",
 			breaks: "the list of members has the addresses of several nodes",
 			changes: in("internal/etcd/door/cluster.go",
-				"addrs = addressesFor(c.endpoints, m.Name, up, v.s.roster.former(up, v.s.options.Client.Map()))", "_ = up"),
+				"addrs = addressesFor(c.endpoints, m.Name, liveAddrs, v.s.roster.former(liveAddrs, v.s.options.Client.Map()))", "_ = liveAddrs"),
 			killers: append(by("./internal/etcd/door", "TestAClientThatNamesAFailedNodeIsToldTheOthers"),
 				by("./node", "TestEtcdClientsOfSeveralNodes")...),
 		},
@@ -178,13 +178,13 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-each-watcher-reads-the-history",
 			breaks:  "watchers that resume read the history together",
-			changes: in("internal/etcd/door/history.go", "if l.live == first.live && l.from >= first.from {", "if l == first {"),
+			changes: in("internal/etcd/door/history.go", "if l.live == startLookup.live && l.from >= startLookup.from {", "if l == startLookup {"),
 			killers: by("./internal/etcd/door", "TestWatchersResumeTogether"),
 		},
 		{
 			name:    "etcd-header-is-ahead-of-events",
 			breaks:  "a watcher that resumes from a header misses no event",
-			changes: in("internal/etcd/door/deliver.go", "return r.w.send(r.through, last)", "return r.w.send(r.w.feed.now().revision, last)"),
+			changes: in("internal/etcd/door/deliver.go", "return r.w.send(r.through, last)", "return r.w.send(r.w.feed.currentState().revision, last)"),
 			killers: by("./internal/etcd/door", "TestWatchersResumeTogether"),
 		},
 		{

@@ -58,7 +58,7 @@ func importMutants() []*mutant {
 		{
 			name:    "abandon-opens-early",
 			breaks:  "an import that is abandoned leaves no keys",
-			changes: in(end, "err = l.clearImport(ctx, m, closed, round); err == nil", "err == nil"),
+			changes: in(end, "err = l.clearImport(ctx, m, closedGroups, round); err == nil", "err == nil"),
 			killers: by(virtual, "TestAnAbandonedImportLeavesNoKeys"),
 		},
 		{
@@ -94,7 +94,7 @@ func importMutants() []*mutant {
 		{
 			name:    "finish-ignores-reports",
 			breaks:  "the cluster does not open while an importer still applies a large command",
-			changes: in(files+"stopped.go", "last-first > outageMax.Milliseconds()", "last < first"),
+			changes: in(files+"stopped.go", "lastReport-firstReport > outageMax.Milliseconds()", "lastReport < firstReport"),
 			killers: by(virtual, "TestFinishWaitsForAnImporterThatReports"),
 		},
 		{
@@ -130,19 +130,19 @@ func importMutants() []*mutant {
 		{
 			name:    "finish-trusts-stopped",
 			breaks:  "finish refuses if a stopped source still takes writes",
-			changes: in(files+"stopped.go", "m.changes() != before[i].changes()", "false"),
+			changes: in(files+"stopped.go", "m.changes() != oldStates[i].changes()", "false"),
 			killers: by(virtual, "TestFinishChecksThatTheSourceHasStopped"),
 		},
 		{
 			name:    "import-drops-what-arrived",
 			breaks:  "an import stores what it has received from a source that loses its data",
-			changes: in(files+"stream.go", "!s.hasApplied(arrived)", "arrived < 0"),
+			changes: in(files+"stream.go", "!s.hasApplied(arrivedBytes)", "arrivedBytes < 0"),
 			killers: by(virtual, "TestAnImportStoresAllThatItHasReceived"),
 		},
 		{
 			name:    "abandon-deletes-only-import",
 			breaks:  "an import is not abandoned if its source is lost",
-			changes: in(files+"lastcopy.go", "reached > first, err", "reached+first > 0, err"),
+			changes: in(files+"lastcopy.go", "reached > reportedAt, err", "reached+reportedAt > 0, err"),
 			killers: by(virtual, "TestAbandonKeepsTheOnlyCopyOfAnImport"),
 		},
 		{
@@ -154,7 +154,7 @@ func importMutants() []*mutant {
 		{
 			name:    "abandon-trusts-lagging-replica",
 			breaks:  "a new master that lacks writes does not count as a copy",
-			changes: in(files+"lastcopy.go", "f.lacks(*p) == 0", "true"),
+			changes: in(files+"lastcopy.go", "f.missingBytes(*p) == 0", "true"),
 			killers: by(virtual, "TestALaggingReplicaIsPromoted"),
 		},
 		{
@@ -190,7 +190,7 @@ func importMutants() []*mutant {
 		{
 			name:    "export-ignores-evictions",
 			breaks:  "an export fails if the server evicts its keys",
-			changes: in("internal/ops/exporter/server.go", "s.evicted; n > 0", "s.evicted; n < 0"),
+			changes: in("internal/ops/exporter/server.go", "s.evictedAtStart; n > 0", "s.evictedAtStart; n < 0"),
 			killers: by("./internal/ops/exporter", "TestAnExportNoticesEviction"),
 		},
 		{

@@ -11,7 +11,7 @@ func importFileMutants() []*mutant {
 		{
 			name:    "files-part-accepted",
 			breaks:  "the base of an AOF is not imported as if it were complete",
-			changes: in(files+"inventory.go", "v.lacks(in.missingFiles())", ""),
+			changes: in(files+"inventory.go", "v.recordLoss(in.missingFiles())", ""),
 			killers: by(importer, "TestPartsOfDataSetsNeedAcceptLoss"),
 		},
 		{
@@ -23,13 +23,13 @@ func importFileMutants() []*mutant {
 		{
 			name:    "files-expire-early",
 			breaks:  "a key does not expire before a later command of its AOF renews it",
-			changes: in(files+"inventory.go", "v.seeExpiries(expiry)", "_ = expiry"),
+			changes: in(files+"inventory.go", "v.recordExpiries(expiry)", "_ = expiry"),
 			killers: by(virtual, "TestAnAOFKeepsRenewedKeys"),
 		},
 		{
 			name:    "files-ignore-late-clock",
 			breaks:  "an AOF is not applied with the clock that another import has left",
-			changes: in(files+"files.go", "return own, false, v.checkClock(ctx)", "return own, false, nil"),
+			changes: in(files+"files.go", "return positions, false, v.checkClock(ctx)", "return positions, false, nil"),
 			killers: by(virtual, "TestAnInterruptedImportGetsOtherFiles"),
 		},
 		{

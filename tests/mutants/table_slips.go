@@ -7,7 +7,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-damaged-piece-reused",
 			breaks:  "a backup does not build on a damaged file",
-			changes: in("internal/ops/backup/repository/writer.go", "there && r.isReusable(ctx, path)", "there"),
+			changes: in("internal/ops/backup/repository/writer.go", "exists && r.isReusable(ctx, path)", "exists"),
 			killers: by("./internal/ops/backup/repository", "TestADamagedPieceIsNotReused"),
 		},
 		{

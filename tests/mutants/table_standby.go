@@ -81,7 +81,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "export-without-survey",
 			breaks:  "an export names what it cannot store before it writes",
-			changes: in(exporter+"copier.go", "if err == nil && refused > 0 {", "if err == nil && refused < 0 {"),
+			changes: in(exporter+"copier.go", "if err == nil && refusedCount > 0 {", "if err == nil && refusedCount < 0 {"),
 			killers: by(virtual, "TestAnExportNamesAllThatTheServerCannotStore"),
 		},
 		{
@@ -93,13 +93,13 @@ func standbyMutants() []*mutant {
 		{
 			name:    "delayed-freeze-counts",
 			breaks:  "a record that was already in flight does not prove a freeze",
-			changes: in(backup+"takeover.go", "if found > 1 &&", "if found > 0 &&"),
+			changes: in(backup+"takeover.go", "if newRecords > 1 &&", "if newRecords > 0 &&"),
 			killers: by(virtual, "TestADelayedRecordProvesNoFreeze"),
 		},
 		{
 			name:    "mirror-stops-at-a-gap",
 			breaks:  "a take-over notices a missing record",
-			changes: in(backup+"mirror.go", "At(own, latest.Cut)", "At(own, Spans(own)[0].To)"),
+			changes: in(backup+"mirror.go", "At(clusterRecords, latest.Cut)", "At(clusterRecords, Spans(clusterRecords)[0].To)"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
 		{
@@ -130,7 +130,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "take-over-loses-unasked",
 			breaks:  "a takeover goes back to before damaged files only if it is allowed to lose writes",
-			changes: in(backup+"follow.go", "if f.takeOver.AcceptLoss && f.intact == nil", "if f.intact == nil"),
+			changes: in(backup+"follow.go", "if f.takeOver.AcceptLoss && f.intactRecords == nil", "if f.intactRecords == nil"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
 		{
