@@ -32,7 +32,7 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 				c.socket.Close()
 			}
 		}()
-		allHave := func(want any) func() error {
+		allCache := func(want any) func() error {
 			return func() (err error) {
 				for _, c := range caches {
 					err = errors.Join(err, c.checkAll(want))
@@ -40,59 +40,59 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 				return err
 			}
 		}
-		wait.NoError(s.t, allHave(nil))
+		wait.NoError(s.t, allCache(nil))
 
 		s.scheduleFault(time.Second)
-		var writing sync.WaitGroup
-		written := make([]time.Time, keys)
+		var writers sync.WaitGroup
+		writtenAt := make([]time.Time, keys)
 		for k := range keys {
 			c := s.dial(s.survivors()[k%len(s.survivors())])
-			writing.Add(1)
+			writers.Add(1)
 			s.at(time.Duration(k-1)*step-3*time.Millisecond, func() {
-				defer writing.Done()
+				defer writers.Done()
 				_, err := c.do("SET", fmt.Sprint(s.key, k), "new")
 				s.served(c, err)
-				written[k] = time.Now()
+				writtenAt[k] = time.Now()
 			})
 		}
 		s.runFault()
-		writing.Wait()
-		wait.Promised(s.t, recoveryMax, allHave("new"))
+		writers.Wait()
+		wait.Promised(s.t, recoveryMax, allCache("new"))
 
-		var spared, victims maxDuration
+		var atSurvivors, atVictim maxDuration
 		for _, c := range caches {
-			outdated := &spared
+			outdated := &atSurvivors
 			if c.node == s.victim {
-				outdated = &victims
+				outdated = &atVictim
 			}
 			c.mu.Lock()
-			for _, old := range c.dropped {
-				if old.asked.After(written[old.key]) {
-					s.t.Errorf("%v gave the old value of key %d, %v after the write", c, old.key, old.asked.Sub(written[old.key]))
+			for _, entry := range c.dropped {
+				if entry.requestedAt.After(writtenAt[entry.key]) {
+					s.t.Errorf("%v gave the old value of key %d, %v after the write", c, entry.key, entry.requestedAt.Sub(writtenAt[entry.key]))
 				}
-				outdated.record(old.dropped.Sub(written[old.key]), "a cache at %v %s kept key %d, written %s", c, c.mode, old.key, s.when(written[old.key]))
+				outdated.record(entry.droppedAt.Sub(writtenAt[entry.key]), "a cache at %v %s kept key %d, written %s", c, c.mode, entry.key, s.when(writtenAt[entry.key]))
 			}
 			c.mu.Unlock()
 		}
-		spared.atMost(s.t, outdatedMax)
+		atSurvivors.atMost(s.t, outdatedMax)
 		// Clients of an unplugged machine receive nothing, so only their own timeout can help them.
 		if s.victim >= 0 && !s.silent {
-			victims.atMost(s.t, outdatedMax)
+			atVictim.atMost(s.t, outdatedMax)
 		}
 	}, isolatedFollower)
 }
 
-// cached is one value in a client's cache.
-type cached struct {
-	key            int
-	value          any
-	asked, dropped time.Time
+// cacheEntry is one value in a client's cache.
+type cacheEntry struct {
+	key                    int
+	value                  any
+	requestedAt, droppedAt time.Time
 }
 
 // cache is a client that caches all keys, and rereads a key as soon as it is invalidated.
 type cache struct {
 	*conn
-	// socket stays set after conn has closed it.
+	// socket is the network connection of conn. Unlike conn.nc, it stays set after it has been closed.
 	socket net.Conn
 	prefix string
 	mode   string
@@ -100,21 +100,22 @@ type cache struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	// entries holds the cached value of each key, or nil.
-	entries []*cached
+	entries []*cacheEntry
 	// pending holds the requests that have no reply yet.
-	pending []*cached
+	pending []*cacheEntry
 	// dropped holds the invalidated entries that had the value from before the write.
-	dropped []*cached
-	broken  bool
+	dropped []*cacheEntry
+	// broken is true once the connection has ended.
+	broken bool
 }
 
 func (s *scenario) startCache(node int, mode string, keys int) *cache {
-	c := &cache{conn: s.dial(node), prefix: s.key, mode: mode, entries: make([]*cached, keys)}
+	c := &cache{conn: s.dial(node), prefix: s.key, mode: mode, entries: make([]*cacheEntry, keys)}
 	c.socket = c.nc
 	s.must(c.conn, "HELLO 3")
 	s.must(c.conn, "CLIENT TRACKING ON", mode)
 	for k := range keys {
-		c.ask(k)
+		c.request(k)
 	}
 	s.clients.Go(func() {
 		for !c.broken {
@@ -128,17 +129,17 @@ func (s *scenario) startCache(node int, mode string, keys int) *cache {
 	return c
 }
 
-func (c *cache) ask(key int) {
-	c.pending = append(c.pending, &cached{key: key, asked: time.Now()})
+func (c *cache) request(key int) {
+	c.pending = append(c.pending, &cacheEntry{key: key, requestedAt: time.Now()})
 	fmt.Fprintf(c.socket, "GET %s%d\r\n", c.prefix, key) // receive reports any error
 }
 
 func (c *cache) handle(message any, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	invalidation, pushed := message.(push)
+	invalidation, isPush := message.(push)
 	c.broken = c.nc == nil
-	if pushed || c.broken {
+	if isPush || c.broken {
 		for k := range c.entries {
 			if c.broken || invalidation[1] == nil || slices.Contains(invalidation[1].([]any), any(fmt.Sprint(c.prefix, k))) {
 				c.drop(k)
@@ -146,27 +147,27 @@ func (c *cache) handle(message any, err error) {
 		}
 		return
 	}
-	v := c.pending[0]
+	entry := c.pending[0]
 	c.pending = c.pending[1:]
 	if err != nil {
-		c.ask(v.key)
+		c.request(entry.key)
 	} else {
-		v.value = message
-		c.entries[v.key] = v
+		entry.value = message
+		c.entries[entry.key] = entry
 	}
 }
 
 func (c *cache) drop(key int) {
-	v := c.entries[key]
-	if v == nil {
+	entry := c.entries[key]
+	if entry == nil {
 		return
 	}
-	v.dropped = time.Now()
+	entry.droppedAt = time.Now()
 	c.entries[key] = nil
-	if v.value == nil {
-		c.dropped = append(c.dropped, v)
+	if entry.value == nil {
+		c.dropped = append(c.dropped, entry)
 	}
-	c.ask(key)
+	c.request(key)
 }
 
 // checkAll returns an error unless every key is cached with the given value, or the connection has ended.

@@ -23,15 +23,15 @@ func TestANewCertificateIsTaken(t *testing.T) {
 		c.Adjust = func(_ int, o *node.Options) { o.TLS = tlsfiles.Paths(files) }
 		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
 
-		next := ca.Node(t, host)
-		files.Write(t, next, ca)
+		newCertificate := ca.Node(t, host)
+		files.Write(t, newCertificate, ca)
 		time.Sleep(10 * time.Second)
 		conn, err := c.DialTLS(t.Context(), c.RESP(0), c.TLS)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		if shown := conn.(*tls.Conn).ConnectionState().PeerCertificates[0]; shown.SerialNumber.Cmp(next.Serial(t)) != 0 {
+		if presented := conn.(*tls.Conn).ConnectionState().PeerCertificates[0]; presented.SerialNumber.Cmp(newCertificate.Serial(t)) != 0 {
 			t.Error("the node still shows its old certificate")
 		}
 	})

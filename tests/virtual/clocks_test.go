@@ -27,33 +27,33 @@ func TestKeysExpireOnTime(t *testing.T) {
 				}
 				c.Found(nodes, cluster.Shape{Shards: shards, Groups: 1})
 				conn := connTo(c, 0)
-				expires := func(ttl, late time.Duration, meanwhile func()) {
+				checkExpiry := func(ttl, lateMax time.Duration, meanwhile func()) {
 					t.Helper()
-					key, asked := fmt.Sprint("key", ttl), time.Now()
+					key, sentAt := fmt.Sprint("key", ttl), time.Now()
 					if _, err := conn.do("SET", key, 1, "PX", ttl.Milliseconds()); err != nil {
 						t.Fatal(err)
 					}
-					answered := time.Now()
+					answeredAt := time.Now()
 					meanwhile()
-					sleepUntil(asked.Add(ttl - 10*memnet.Latency))
+					sleepUntil(sentAt.Add(ttl - 10*memnet.Latency))
 					if n, err := conn.do("EXISTS", key); n != 1 {
-						t.Errorf("a key with a TTL of %v is gone after %v: %v", ttl, time.Since(asked), err)
+						t.Errorf("a key with a TTL of %v is gone after %v: %v", ttl, time.Since(sentAt), err)
 					}
-					sleepUntil(answered.Add(ttl + late))
+					sleepUntil(answeredAt.Add(ttl + lateMax))
 					if n, err := conn.do("EXISTS", key); n != 0 {
-						t.Errorf("a key with a TTL of %v is there after %v: %v", ttl, time.Since(asked), err)
+						t.Errorf("a key with a TTL of %v is there after %v: %v", ttl, time.Since(sentAt), err)
 					}
 				}
 				correctClocks := func() { ahead.Store(0) }
 				if offset < time.Minute {
-					expires(2*time.Second, offset, correctClocks)
+					checkExpiry(2*time.Second, offset, correctClocks)
 				} else {
-					expires(2*time.Second, 0, func() {})
+					checkExpiry(2*time.Second, 0, func() {})
 					correctClocks()
 					// The docs give no figure for this. Nodes learn each other's clocks from pings.
 					time.Sleep(time.Second)
 				}
-				expires(300*time.Millisecond, 0, func() {})
+				checkExpiry(300*time.Millisecond, 0, func() {})
 			})
 		})
 	}

@@ -46,6 +46,7 @@ func (n backupNodes) Conn(addr string) (grpc.ClientConnInterface, error) {
 	return nil, fmt.Errorf("no node has the address %s", addr)
 }
 
+// succeeds stops the test if err is not nil.
 func succeeds(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
@@ -63,8 +64,8 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 		ctx, began, redis := t.Context(), time.Now(), goredis.At(t, c.Cluster.Cluster, 0)
 		target, err := backup.CloseForImport(ctx, backupNodes{c}, "import", began.Add(-backup.ClockMargin).UnixMilli())
 		succeeds(t, err)
-		if closed, err := backup.Closed(ctx, backupNodes{c}); closed.GetReason() != flotillav1.Closure_IMPORT {
-			t.Errorf("the cluster is closed for %v: %v", closed, err)
+		if closure, err := backup.Closed(ctx, backupNodes{c}); closure.GetReason() != flotillav1.Closure_IMPORT {
+			t.Errorf("the cluster is closed for %v: %v", closure, err)
 		}
 		w := target.Writer(ctx)
 		succeeds(t, w.Put(rebuild.Record{Name: []byte("session"), Value: []byte("1"),

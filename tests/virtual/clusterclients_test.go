@@ -29,9 +29,9 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 	const tags = 30
 	runScenario(t, fault{}, "k", func(s *scenario) {
 		s.waitAdvertised()
-		var plain, finders, listeners []*conn
+		var redisPorts, finders, listeners []*conn
 		for i := range nodes {
-			plain = append(plain, s.dial(i))
+			redisPorts = append(redisPorts, s.dial(i))
 			finders = append(finders, s.sentinel(i))
 			listeners = append(listeners, s.sentinel(i))
 			s.must(listeners[i], "SUBSCRIBE __keyevent@0__:del")
@@ -45,54 +45,54 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 			}
 			return -1
 		}
-		owned := make([][]any, nodes)
+		keysByNode := make([][]any, nodes)
 		for tag := range tags {
 			key, pattern := fmt.Sprintf("{%d}:a", tag), fmt.Sprintf("{%d}:*", tag)
-			s.must(plain[0], "SET", key, 1)
-			at := owner(key)
-			owned[at] = append(owned[at], key)
-			got := fmt.Sprint(s.scanAll(pattern, finders[at]), s.must(finders[at], "KEYS", pattern))
+			s.must(redisPorts[0], "SET", key, 1)
+			node := owner(key)
+			keysByNode[node] = append(keysByNode[node], key)
+			got := fmt.Sprint(s.scanAll(pattern, finders[node]), s.must(finders[node], "KEYS", pattern))
 			if got != "["+key+"] ["+key+"]" {
 				s.t.Errorf("the node with the slot of %s finds %s", key, got)
 			}
 		}
-		if keys := s.scanAll("*", plain...); !sameElements(keys, slices.Concat(owned...)) {
+		if keys := s.scanAll("*", redisPorts...); !sameElements(keys, slices.Concat(keysByNode...)) {
 			s.t.Errorf("a scan that changes nodes finds %v", keys)
 		}
 
 		time.Sleep(11 * time.Second) // INFO keyspace may be up to ten seconds stale
-		size, counted, subscribers := 0, 0, 0
+		dbsizeSum, infoSum, subscribers := 0, 0, 0
 		for i, c := range finders {
 			for _, keys := range [][]any{s.scanAll("*", c), s.must(c, "KEYS *").([]any)} {
-				if !sameElements(keys, owned[i]) {
-					s.t.Errorf("%v lists %v, and has the slots of %v", c, keys, owned[i])
+				if !sameElements(keys, keysByNode[i]) {
+					s.t.Errorf("%v lists %v, and has the slots of %v", c, keys, keysByNode[i])
 				}
 			}
-			if key := s.must(c, "RANDOMKEY"); !slices.Contains(owned[i], key) {
+			if key := s.must(c, "RANDOMKEY"); !slices.Contains(keysByNode[i], key) {
 				s.t.Errorf("RANDOMKEY at %v is %v", c, key)
 			}
-			size += s.must(c, "DBSIZE").(int)
+			dbsizeSum += s.must(c, "DBSIZE").(int)
 			subscribers += s.must(c, "PUBSUB NUMSUB __keyevent@0__:del").([]any)[1].(int)
 			var n int
 			_, line, _ := strings.Cut(s.must(c, "INFO keyspace").(string), "db0:keys=")
 			fmt.Sscanf(line, "%d", &n)
-			counted += n
+			infoSum += n
 		}
-		if size != tags || counted != tags || subscribers != nodes {
-			s.t.Errorf("the sums are %d for DBSIZE, %d for INFO and %d for NUMSUB", size, counted, subscribers)
+		if dbsizeSum != tags || infoSum != tags || subscribers != nodes {
+			s.t.Errorf("the sums are %d for DBSIZE, %d for INFO and %d for NUMSUB", dbsizeSum, infoSum, subscribers)
 		}
-		if got := s.must(plain[0], "PUBSUB NUMSUB __keyevent@0__:del").([]any)[1]; got != nodes {
+		if got := s.must(redisPorts[0], "PUBSUB NUMSUB __keyevent@0__:del").([]any)[1]; got != nodes {
 			s.t.Errorf("NUMSUB at the Redis port is %v", got)
 		}
 
-		s.must(plain[0], append([]any{"DEL"}, slices.Concat(owned...)...)...)
+		s.must(redisPorts[0], append([]any{"DEL"}, slices.Concat(keysByNode...)...)...)
 		for i, c := range listeners {
-			var heard []any
+			var notifiedKeys []any
 			for message, err := c.receive(time.Second); err == nil; message, err = c.receive(time.Second) {
-				heard = append(heard, message.([]any)[2])
+				notifiedKeys = append(notifiedKeys, message.([]any)[2])
 			}
-			if !sameElements(heard, owned[i]) {
-				s.t.Errorf("%v notifies of %v, and has the slots of %v", c, heard, owned[i])
+			if !sameElements(notifiedKeys, keysByNode[i]) {
+				s.t.Errorf("%v notifies of %v, and has the slots of %v", c, notifiedKeys, keysByNode[i])
 			}
 		}
 	})

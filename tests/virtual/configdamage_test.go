@@ -31,6 +31,7 @@ func withUser(t *testing.T, nodes *nodetest.Cluster, n int) tampering {
 	return c
 }
 
+// redis sends a command to a node, and returns the reply and the error as text.
 func (c tampering) redis(node int, command string) string {
 	conn := connTo(c.Cluster, node)
 	defer conn.close()
@@ -86,20 +87,20 @@ func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
 		c := withUser(t, nodes, 4)
-		outside := slices.IndexFunc(c.Running(), func(i int) bool { return c.replicaOf(i, configGroupID).Replica == 0 })
-		wrong := (outside + 1) % 4
-		c.stopAndEdit(wrong, configGroupID, bitrot.Replacing("right", "wrong"))
-		c.startAsLeader(wrong, configGroupID)
+		nonMember := slices.IndexFunc(c.Running(), func(i int) bool { return c.replicaOf(i, configGroupID).Replica == 0 })
+		corruptedNode := (nonMember + 1) % 4
+		c.stopAndEdit(corruptedNode, configGroupID, bitrot.Replacing("right", "wrong"))
+		c.startAsLeader(corruptedNode, configGroupID)
 		c.Settle()
-		c.Stop(outside)
-		c.Start(outside)
+		c.Stop(nonMember)
+		c.Start(nonMember)
 		c.Settle()
-		c.redis(wrong, "ACL SETUSER other on")
-		c.waitConfig("wrong", wrong)
+		c.redis(corruptedNode, "ACL SETUSER other on")
+		c.waitConfig("wrong", corruptedNode)
 		c.Set("verify-every", "5s")
 		c.waitConfig("right", c.Running()...)
-		wait.For(t, "the repair", func() bool { return c.Metric(wrong, "flotilla_replicas_damaged") == 0 })
-		c.stopAndEdit(wrong, configGroupID, bitrot.Replacing("rightuser", "rightuser"))
+		wait.For(t, "the repair", func() bool { return c.Metric(corruptedNode, "flotilla_replicas_damaged") == 0 })
+		c.stopAndEdit(corruptedNode, configGroupID, bitrot.Replacing("rightuser", "rightuser"))
 	})
 }
 
@@ -140,13 +141,13 @@ func TestTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 				if _, err := node.RecoverConfig(c.Nodes[0].DataDir); err == nil || !strings.Contains(err.Error(), "--use-damaged") {
 					t.Fatalf("the recovery from a damaged replica has returned %v", err)
 				}
-				follow, err := node.RecoverDamagedConfig(c.Nodes[0].DataDir)
+				recovery, err := node.RecoverDamagedConfig(c.Nodes[0].DataDir)
 				if err != nil {
 					t.Fatal(err)
 				}
 				for i := 1; i < 3; i++ {
 					c.Kill(i)
-					if err := node.FollowConfig(c.Nodes[i].DataDir, follow); err != nil {
+					if err := node.FollowConfig(c.Nodes[i].DataDir, recovery); err != nil {
 						t.Fatal(err)
 					}
 				}

@@ -19,8 +19,8 @@ const readTimeout = 3 * time.Second
 // conn is a connection to a Redis port. It is not safe for concurrent use. Unlike a client library, it never retries,
 // can leave a reply unread, and returns invalidations as soon as they arrive.
 type conn struct {
-	c    *nodetest.Cluster
-	node int
+	cluster *nodetest.Cluster
+	node    int
 	// finder is true if the connection uses the finder port.
 	finder bool
 	// nc is nil while disconnected. The next command then dials.
@@ -36,9 +36,9 @@ func (r refusal) Error() string { return string(r) }
 // push is a message that is not a reply.
 type push []any
 
-func connTo(c *nodetest.Cluster, node int) *conn { return &conn{c: c, node: node} }
+func connTo(c *nodetest.Cluster, node int) *conn { return &conn{cluster: c, node: node} }
 
-func (c *conn) String() string { return c.c.Nodes[c.node].Name }
+func (c *conn) String() string { return c.cluster.Nodes[c.node].Name }
 
 func (c *conn) close() {
 	if c.nc != nil {
@@ -51,11 +51,11 @@ func (c *conn) send(args ...any) error {
 	if c.nc == nil {
 		ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
 		defer cancel()
-		addr := c.c.RESP(c.node)
+		addr := c.cluster.RESP(c.node)
 		if c.finder {
-			addr = c.c.Finder(c.node)
+			addr = c.cluster.Finder(c.node)
 		}
-		nc, err := c.c.Dial(ctx, "tcp", addr)
+		nc, err := c.cluster.Dial(ctx, "tcp", addr)
 		if err != nil {
 			return err
 		}

@@ -66,29 +66,29 @@ func TestASlowLinkCarriesEachValueOnce(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(1, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
 		kv := clientAt(t, c, ip, client.Options{})
-		carries := func(from, to string, call func(key string) error) {
+		checkTraffic := func(from, to string, call func(key string) error) {
 			t.Helper()
 			c.Net.Limit(from, to, 5*valueBytes)
-			var running sync.WaitGroup
+			var calls sync.WaitGroup
 			for i := range callers {
-				running.Go(func() {
+				calls.Go(func() {
 					if err := call(fmt.Sprint("key", i)); err != nil {
 						t.Error(err)
 					}
 				})
 			}
-			running.Wait()
+			calls.Wait()
 			if sent := c.Net.Sent(from, to); sent > callers*valueBytes*11/10 {
 				t.Errorf("%s has sent %d bytes for %d", from, sent, callers*valueBytes)
 			}
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		carries(ip, c.Nodes[0].Host, func(key string) error {
+		checkTraffic(ip, c.Nodes[0].Host, func(key string) error {
 			_, err := kv.Put(ctx, key, make([]byte, valueBytes))
 			return err
 		})
-		carries(c.Nodes[0].Host, ip, func(key string) error {
+		checkTraffic(c.Nodes[0].Host, ip, func(key string) error {
 			_, err := kv.Get(ctx, key)
 			return err
 		})

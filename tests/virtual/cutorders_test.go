@@ -17,8 +17,9 @@ import (
 // detourMax is the longest wait that docs/faults.md allows if one link is cut.
 const detourMax = 2 * time.Second
 
-// forEachCutAge runs a test several times, with different delays between cutting a link and sending an order. Each run
-// has a new cluster, so that the nodes still use the connections over which they joined.
+// forEachCutAge runs a test several times, with different delays between cutting a link and sending an order, which is
+// a request to the config group. The test gets that delay as age. Each run has a new cluster, so that the nodes still
+// use the connections over which they joined.
 func forEachCutAge(t *testing.T, test func(t *testing.T, c *nodetest.Cluster, age time.Duration)) {
 	t.Parallel()
 	for _, age := range []time.Duration{0, 3 * time.Second, 20 * time.Second} {
@@ -32,13 +33,13 @@ func TestRedisOrdersAvoidACutLink(t *testing.T) {
 	forEachCutAge(t, func(t *testing.T, c *nodetest.Cluster, age time.Duration) {
 		c.Found(3, cluster.Shape{Shards: 4, Groups: 1})
 		leader := c.Leader(uint64(raft.ConfigGroup))
-		from := (leader + 1) % len(c.Nodes)
-		c.Cut(from, leader)
+		entryNode := (leader + 1) % len(c.Nodes)
+		c.Cut(entryNode, leader)
 		time.Sleep(age)
 		var clients sync.WaitGroup
 		for _, command := range []string{"ACL SETUSER app on", "ACL SETUSER app off", "ACL DELUSER app"} {
 			clients.Go(func() {
-				admin, began := connTo(c, from), time.Now()
+				admin, began := connTo(c, entryNode), time.Now()
 				defer admin.close()
 				if _, err := admin.do(command); err != nil || time.Since(began) > detourMax {
 					t.Errorf("%s: %v after %v", command, err, time.Since(began))
@@ -52,17 +53,17 @@ func TestRedisOrdersAvoidACutLink(t *testing.T) {
 func TestAllOrdersAvoidACutLink(t *testing.T) {
 	forEachCutAge(t, func(t *testing.T, c *nodetest.Cluster, age time.Duration) {
 		kinds := setUpOrders(c)
-		leader, from := c.Leader(uint64(raft.ConfigGroup)), 0
-		for from == leader || from == c.Leader(2) || from == c.Leader(3) {
-			from++
+		leader, entryNode := c.Leader(uint64(raft.ConfigGroup)), 0
+		for entryNode == leader || entryNode == c.Leader(2) || entryNode == c.Leader(3) {
+			entryNode++
 		}
-		c.Cut(from, leader)
+		c.Cut(entryNode, leader)
 		time.Sleep(age)
 		for _, kind := range kinds {
-			for _, send := range []order{kind.first, kind.then} {
+			for _, send := range []order{kind.first, kind.followUp} {
 				// Before some orders, the leader waits two seconds for a node that has just become silent.
 				ctx, cancel := context.WithTimeout(t.Context(), detourMax+time.Second)
-				_, err := send(ctx, c.Conn(from))
+				_, err := send(ctx, c.Conn(entryNode))
 				cancel()
 				// A refusal counts as a response. The leader refuses some orders because it considers the node down.
 				if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {

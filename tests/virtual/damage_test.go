@@ -59,6 +59,7 @@ func (r *coldRows) flip(node int, key string) {
 	bitrot.Flip(r.t, r.Nodes[node].DataDir, coldValue(key))
 }
 
+// check reads a key, and fails the test unless it has its coldValue.
 func (r *coldRows) check(kv *client.Client, key string, options ...client.ReadOption) {
 	r.t.Helper()
 	if item, err := kv.Get(r.t.Context(), key, options...); !bytes.Equal(item.Value, coldValue(key)) {
@@ -118,8 +119,9 @@ func TestAFlippedBitFailsNoRequest(t *testing.T) {
 		}
 	}
 	for name, test := range map[string]struct {
-		afterLeader int
-		trigger     func(r *coldRows, key string)
+		// victimOffset is 0 to damage the leader's row, and 1 to damage a follower's.
+		victimOffset int
+		trigger      func(r *coldRows, key string)
 	}{
 		"leader-reads":     {0, redis("GET")},
 		"leader-runs":      {0, redis("EVAL", `"local v = redis.pcall('GET', KEYS[1]) redis.call('SET', KEYS[1], v) return v"`, 1)},
@@ -141,7 +143,7 @@ func TestAFlippedBitFailsNoRequest(t *testing.T) {
 				r := newColdRows(t, c)
 				c.Delay(5 * time.Millisecond)
 				key := r.keys[len(r.keys)/2]
-				victim := (c.LeaderOf(key) + test.afterLeader) % 3
+				victim := (c.LeaderOf(key) + test.victimOffset) % 3
 				r.flip(victim, key)
 				defer r.load()()
 				test.trigger(r, key)

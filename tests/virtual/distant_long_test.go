@@ -38,7 +38,7 @@ func TestLongDistantNodes(t *testing.T) {
 		if err := writers.Wait(); err != nil {
 			t.Fatal(err)
 		}
-		replication := time.Since(began)
+		replicationTime := time.Since(began)
 
 		c.Start(3)
 		c.WaitReady(3)
@@ -48,14 +48,14 @@ func TestLongDistantNodes(t *testing.T) {
 		if _, err := c.Operator(0).ChangeCluster(t.Context(), drain); err != nil {
 			t.Fatal(err)
 		}
-		whenSent := func(bytes int) time.Duration {
+		waitUntilSent := func(bytes int) time.Duration {
 			leader := c.Nodes[c.Leader(2)].Host
 			wait.For(t, "the snapshot is sent", func() bool { return c.Net.Sent(leader, c.Nodes[3].Host) > bytes })
 			return time.Since(began)
 		}
-		first, last := whenSent(10*valueBytes), whenSent(values*valueBytes)
-		t.Logf("replication took %v; the snapshot began after %v, and took %v", replication, first, last-first)
-		if replication > 60*roundTrip || last-first > 60*roundTrip {
+		snapshotBegan, snapshotEnded := waitUntilSent(10*valueBytes), waitUntilSent(values*valueBytes)
+		t.Logf("replication took %v; the snapshot began after %v, and took %v", replicationTime, snapshotBegan, snapshotEnded-snapshotBegan)
+		if replicationTime > 60*roundTrip || snapshotEnded-snapshotBegan > 60*roundTrip {
 			t.Error("100 MB took more than 60 round trips")
 		}
 	})

@@ -15,4 +15,30 @@
 // are wrong. Run a test with -v to see its measurements.
 //
 // A virtual second of an idle cluster costs about 20 ms of CPU, so clients pause between their calls.
+//
+// # Terms
+//
+//   - The victim is the node that cannot serve during a fault. The other nodes are the survivors.
+//   - The finder port is a node's second Redis port, at which Sentinel and cluster clients find the nodes.
+//   - An order is an operator's request to the config group, such as draining a node or changing a user.
+//   - A frame is one request in which a client sends the small commands of many callers to a group.
+//   - A page is a part of a large collection or string. It is stored like a separate key.
+//   - One group decides a transaction on several groups. The others are its participants.
+//   - A virtual etcd is one named set of keys, leases and revisions that the etcd port serves.
+//
+// The files import*.go test imports from Redis:
+//
+//   - A closed cluster refuses the writes of ordinary clients. An import closes the cluster, and opens it at the end.
+//   - The position is a key in which an import records how much of its source it has applied.
+//   - Finish and abandon are the commands that end an import. Finish makes the source refuse writes, seals the position
+//     so that no importer can advance it, and opens the cluster. Abandon deletes the imported keys.
+//
+// The tests that use regions (standby_test.go) have two clusters, a primary and a standby:
+//
+//   - The location is the directory that stores the primary's backups.
+//   - An archive is the process that keeps copying a cluster's logs to the location, and also the data that it has
+//     written. It adds a record every second, which describes one consistent state of the cluster.
+//   - The follow process (backup.Follower, not a Raft follower) applies those records to the standby.
+//   - A frozen cluster refuses reads and writes. A take-over turns the standby into the new primary. A planned
+//     take-over requires a frozen primary, and loses no writes.
 package virtual

@@ -26,21 +26,21 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 		for i := range nodes {
 			e.conns[i] = s.ConnAs(s.Etcd(i), nil)
 		}
-		e.home = e.conns[s.survivors()[0]]
+		e.survivorConn = e.conns[s.survivors()[0]]
 		if s.victim != s.follower {
-			e.home = e.conns[s.follower]
+			e.survivorConn = e.conns[s.follower]
 		}
-		first := e.put("first", 0)
+		firstRevision := e.put("first", 0)
 		var watchers [nodes]*watcher
 		for i := range watchers {
-			watchers[i] = e.watch(i, first)
+			watchers[i] = e.watch(i, firstRevision)
 		}
 
 		// The first lease expires before the fault, and the second just after it. The third is granted just before it.
 		s.scheduleFault(2500*time.Millisecond + 10*s.delay)
 		leases := make(chan lease, 3)
-		for l, before := range []time.Duration{2500*time.Millisecond + 10*s.delay, 1900 * time.Millisecond, pace + 10*s.delay} {
-			s.at(-before, func() { leases <- e.grant(fmt.Sprint("lease", l)) })
+		for n, leadTime := range []time.Duration{2500*time.Millisecond + 10*s.delay, 1900 * time.Millisecond, pace + 10*s.delay} {
+			s.at(-leadTime, func() { leases <- e.grant(fmt.Sprint("lease", n)) })
 		}
 		s.at(-time.Second, func() {
 			kept := e.grant("kept")
@@ -65,13 +65,13 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 			e.checkEnd(l, witness.deletion(l.key), resumed)
 		}
 		s.endFault()
-		last := e.put("last", 0)
+		lastRevision := e.put("last", 0)
 		for _, w := range watchers {
-			wait.Promised(s.t, failoverMax, func() error { return w.checkReached(last) })
+			wait.Promised(s.t, failoverMax, func() error { return w.checkReached(lastRevision) })
 		}
 		s.finish()
 		for _, w := range watchers {
-			e.checkEvents(w, first, last)
+			e.checkEvents(w, firstRevision, lastRevision)
 		}
 	})
 }
@@ -79,8 +79,8 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 // etcd is a client of the virtual etcd "default". Its calls go to a node that survives the fault, and must not fail.
 type etcd struct {
 	*scenario
-	conns [nodes]*grpc.ClientConn
-	home  *grpc.ClientConn
+	conns        [nodes]*grpc.ClientConn
+	survivorConn *grpc.ClientConn
 
 	// mu guards puts.
 	mu sync.Mutex
@@ -97,7 +97,7 @@ func (e *etcd) failed(call string, err error) bool {
 
 // put writes a key and returns the new revision.
 func (e *etcd) put(key string, lease int64) int64 {
-	r, err := pb.NewKVClient(e.home).Put(e.t.Context(), &pb.PutRequest{Key: []byte(key), Lease: lease})
+	r, err := pb.NewKVClient(e.survivorConn).Put(e.t.Context(), &pb.PutRequest{Key: []byte(key), Lease: lease})
 	if e.failed("Put", err) {
 		return 0
 	}
@@ -112,16 +112,16 @@ func (e *etcd) put(key string, lease int64) int64 {
 
 // lease is an etcd lease with one attached key.
 type lease struct {
-	id             int64
-	key            string
-	asked, granted time.Time
+	id                     int64
+	key                    string
+	requestedAt, grantedAt time.Time
 }
 
 func (e *etcd) grant(key string) lease {
-	l := lease{key: key, asked: time.Now()}
-	r, err := pb.NewLeaseClient(e.home).LeaseGrant(e.t.Context(), &pb.LeaseGrantRequest{TTL: leaseTTL})
+	l := lease{key: key, requestedAt: time.Now()}
+	r, err := pb.NewLeaseClient(e.survivorConn).LeaseGrant(e.t.Context(), &pb.LeaseGrantRequest{TTL: leaseTTL})
 	if !e.failed("LeaseGrant", err) {
-		l.id, l.granted = r.ID, time.Now()
+		l.id, l.grantedAt = r.ID, time.Now()
 		e.put(key, l.id)
 	}
 	return l
@@ -130,7 +130,7 @@ func (e *etcd) grant(key string) lease {
 func (e *etcd) keepAlive(l lease) {
 	ctx, cancel := context.WithCancel(e.t.Context())
 	defer cancel()
-	stream, err := pb.NewLeaseClient(e.home).LeaseKeepAlive(ctx)
+	stream, err := pb.NewLeaseClient(e.survivorConn).LeaseKeepAlive(ctx)
 	if e.failed("LeaseKeepAlive", err) {
 		return
 	}
@@ -140,10 +140,11 @@ func (e *etcd) keepAlive(l lease) {
 	}
 }
 
-// checkEnd checks the time at which a watcher saw a lease expire.
+// checkEnd checks the time at which a watcher saw a lease expire. resumed is when the cluster first served a command
+// after the fault began.
 func (e *etcd) checkEnd(l lease, ended, resumed time.Time) {
 	const ttl = leaseTTL * time.Second
-	earliest, latest := l.asked.Add(ttl), l.granted.Add(ttl)
+	earliest, latest := l.requestedAt.Add(ttl), l.grantedAt.Add(ttl)
 	if earliest.After(e.faultAt) {
 		if e.elects { // an election restarts the TTL of every lease
 			earliest = e.faultAt.Add(ttl)
@@ -152,8 +153,8 @@ func (e *etcd) checkEnd(l lease, ended, resumed time.Time) {
 			latest = resumed.Add(ttl)
 		}
 	}
-	// The docs give no figure for the last step. Leases are swept like hash fields, and then the watcher's node has to
-	// read the event.
+	// The docs give no figure for the time from the expiry to the event. Expired leases are removed in the same way as
+	// expired hash fields, and then the watcher's node has to read the event.
 	latest = latest.Add(sweepMax + 8*e.delay)
 	e.t.Logf("%s has ended %v after the earliest and %v before the latest time", l.key, ended.Sub(earliest), latest.Sub(ended))
 	if ended.Before(earliest) || ended.After(latest) {
@@ -167,17 +168,17 @@ type watcher struct {
 	node int
 
 	// mu guards the fields below.
-	mu      sync.Mutex
-	events  []*mvccpb.Event
-	deleted map[string]time.Time
+	mu        sync.Mutex
+	events    []*mvccpb.Event
+	deletedAt map[string]time.Time
 }
 
-func (e *etcd) watch(node int, from int64) *watcher {
-	w := &watcher{node: node, deleted: make(map[string]time.Time)}
+func (e *etcd) watch(node int, nextRevision int64) *watcher {
+	w := &watcher{node: node, deletedAt: make(map[string]time.Time)}
 	e.clients.Go(func() {
-		for at := node; ; at = (at + 1) % nodes {
-			err := w.follow(e.ctx, e.conns[at], &from)
-			if e.ctx.Err() != nil || at != e.victim && e.failed("Watch", err) {
+		for current := node; ; current = (current + 1) % nodes {
+			err := w.follow(e.ctx, e.conns[current], &nextRevision)
+			if e.ctx.Err() != nil || current != e.victim && e.failed("Watch", err) {
 				return
 			}
 		}
@@ -186,12 +187,12 @@ func (e *etcd) watch(node int, from int64) *watcher {
 }
 
 // follow reads one stream until it fails.
-func (w *watcher) follow(ctx context.Context, conn *grpc.ClientConn, next *int64) error {
+func (w *watcher) follow(ctx context.Context, conn *grpc.ClientConn, nextRevision *int64) error {
 	stream, err := pb.NewWatchClient(conn).Watch(ctx)
 	if err != nil {
 		return err
 	}
-	all := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: *next}
+	all := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: *nextRevision}
 	stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: all}}) // Recv reports any error
 	for {
 		r, err := stream.Recv()
@@ -201,9 +202,9 @@ func (w *watcher) follow(ctx context.Context, conn *grpc.ClientConn, next *int64
 		w.mu.Lock()
 		for _, event := range r.Events {
 			w.events = append(w.events, event)
-			*next = event.Kv.ModRevision + 1
+			*nextRevision = event.Kv.ModRevision + 1
 			if event.Type == mvccpb.Event_DELETE {
-				w.deleted[string(event.Kv.Key)] = time.Now()
+				w.deletedAt[string(event.Kv.Key)] = time.Now()
 			}
 		}
 		w.mu.Unlock()
@@ -214,7 +215,7 @@ func (w *watcher) follow(ctx context.Context, conn *grpc.ClientConn, next *int64
 func (w *watcher) deletion(key string) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.deleted[key]
+	return w.deletedAt[key]
 }
 
 func (w *watcher) checkReached(revision int64) error {
@@ -231,9 +232,9 @@ func (w *watcher) checkReached(revision int64) error {
 func (e *etcd) checkEvents(w *watcher, first, last int64) {
 	for i, event := range w.events {
 		revision, key := first+int64(i), string(event.Kv.Key)
-		put, isPut := e.puts[revision]
-		if event.Kv.ModRevision != revision || isPut != (event.Type == mvccpb.Event_PUT) || isPut && key != put || key == "kept" && !isPut {
-			e.t.Fatalf("the watcher of n%d got %v in place of revision %d of %d, which put %q", w.node+1, event, revision, last, put)
+		putKey, isPut := e.puts[revision]
+		if event.Kv.ModRevision != revision || isPut != (event.Type == mvccpb.Event_PUT) || isPut && key != putKey || key == "kept" && !isPut {
+			e.t.Fatalf("the watcher of n%d got %v in place of revision %d of %d, which put %q", w.node+1, event, revision, last, putKey)
 		}
 	}
 }

@@ -31,13 +31,13 @@ func (c countingConn) Write(p []byte) (int, error) {
 }
 
 // export starts an export, which calls onCount the first time that it compares key counts.
-func (r *regions) export(to *redistest.Server, onCount func()) *job {
+func (r *regions) export(target *redistest.Server, onCount func()) *job {
 	onCount = sync.OnceFunc(onCount)
 	connect := func(_ context.Context, network, addr string) (net.Conn, error) {
 		conn, err := net.Dial(network, addr)
 		return countingConn{conn, onCount}, err
 	}
-	e := &exporter.Export{From: r.repo(), To: remote.Server{Addr: to.Addr, Connect: connect}, Say: r.t.Logf,
+	e := &exporter.Export{From: r.repo(), To: remote.Server{Addr: target.Addr, Connect: connect}, Say: r.t.Logf,
 		Dir:   filepath.Join(r.t.TempDir(), "d"),
 		Stage: func(string) (backup.Progress, func()) { return nil, func() {} },
 	}
@@ -56,18 +56,18 @@ func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
 			inRegions(t, 1, func(r *regions) {
 				t, ctx, primary := r.t, r.t.Context(), backupNodes{r.primary}
 				r.archive(r.primary)
-				counts, thawed := make(chan struct{}), make(chan struct{})
-				export := r.export(server, func() { close(counts); <-thawed })
+				countingBegan, thawed := make(chan struct{}), make(chan struct{})
+				export := r.export(server, func() { close(countingBegan); <-thawed })
 				succeeds(t, backup.Freeze(ctx, primary))
-				<-counts
+				<-countingBegan
 				succeeds(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
 				command(t, r.primary.Client(), "SET", "later", "v")
 				close(thawed)
 				time.Sleep(servingTime)
 				succeeds(t, backup.Freeze(ctx, primary))
 				succeeds(t, export.wait())
-				if has := server.Do(t, "KEYS", "*"); has != "*1\r\n$5\r\nlater\r\n" {
-					t.Errorf("the server has %q", has)
+				if keys := server.Do(t, "KEYS", "*"); keys != "*1\r\n$5\r\nlater\r\n" {
+					t.Errorf("the server has %q", keys)
 				}
 			})
 		})

@@ -24,8 +24,8 @@ const (
 	recoveryMax = 30 * time.Second
 	// slowLink is a link delay up to which the promises in docs/faults.md, Networks, still hold.
 	slowLink = 50 * time.Millisecond
-	// faultLasts is longer than the 2.5 s for which a node retries a Redis command.
-	faultLasts = 3 * time.Second
+	// faultDuration is longer than the 2.5 s for which a node retries a Redis command.
+	faultDuration = 3 * time.Second
 	// pace is the time between two calls of a client.
 	pace = 100 * time.Millisecond
 )
@@ -69,9 +69,9 @@ var (
 
 // throughFaults runs a test once for each fault. Workloads have clients at all nodes, so some clients are always
 // connected to the victim.
-func throughFaults(t *testing.T, key string, test func(*scenario), more ...fault) {
+func throughFaults(t *testing.T, key string, test func(*scenario), extraFaults ...fault) {
 	t.Parallel()
-	for _, f := range append(more, killedLeader, killedFollower, isolatedLeader, unpluggedLeader, cutSlowLink, movedShard) {
+	for _, f := range append(extraFaults, killedLeader, killedFollower, isolatedLeader, unpluggedLeader, cutSlowLink, movedShard) {
 		t.Run(f.name, func(t *testing.T) { runScenario(t, f, key, test) })
 	}
 }
@@ -139,11 +139,11 @@ func (s *scenario) targetGroup(group uint64) {
 
 // scheduleFault sets the time of the fault, so that clients can time their calls around it. The time falls at a random
 // point between heartbeats, and never on a whole millisecond, when messages arrive.
-func (s *scenario) scheduleFault(after time.Duration) {
-	s.faultAt = time.Now().Add(after + rand.N(pace).Truncate(time.Millisecond) + time.Millisecond/2)
+func (s *scenario) scheduleFault(delay time.Duration) {
+	s.faultAt = time.Now().Add(delay + rand.N(pace).Truncate(time.Millisecond) + time.Millisecond/2)
 }
 
-// runFault injects the fault at its scheduled time, and undoes it after faultLasts.
+// runFault injects the fault at its scheduled time, and undoes it after faultDuration.
 func (s *scenario) runFault() {
 	s.beginFault()
 	s.endFault()
@@ -157,9 +157,9 @@ func (s *scenario) beginFault() {
 	s.inject(s)
 }
 
-// endFault undoes the fault once it has lasted for faultLasts, and waits until the cluster has settled.
+// endFault undoes the fault once it has lasted for faultDuration, and waits until the cluster has settled.
 func (s *scenario) endFault() {
-	sleepUntil(s.faultAt.Add(faultLasts))
+	sleepUntil(s.faultAt.Add(faultDuration))
 	s.undo(s)
 	wait.Promised(s.t, recoveryMax, s.Unsettled)
 }
@@ -230,16 +230,16 @@ func later(a, b time.Time) time.Time {
 // maxDuration tracks the longest of several durations. It is safe for concurrent use.
 type maxDuration struct {
 	// mu guards the fields below.
-	mu   sync.Mutex
-	time time.Duration
-	what string
+	mu          sync.Mutex
+	longest     time.Duration
+	description string
 }
 
 func (l *maxDuration) record(d time.Duration, format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if d > l.time || l.what == "" {
-		l.time, l.what = d, fmt.Sprintf(format, args...)
+	if d > l.longest || l.description == "" {
+		l.longest, l.description = d, fmt.Sprintf(format, args...)
 	}
 }
 
@@ -248,8 +248,8 @@ func (l *maxDuration) atMost(t *testing.T, limit time.Duration) time.Duration {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	took, what := l.time, l.what
-	l.time, l.what = 0, ""
+	took, what := l.longest, l.description
+	l.longest, l.description = 0, ""
 	switch {
 	case what == "":
 		t.Error("nothing was measured")

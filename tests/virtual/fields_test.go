@@ -10,27 +10,28 @@ import (
 )
 
 const (
-	// sweepMax is "removed up to 0.2 s later" in docs/redis.md, Differences. A group rounds an expiry time up to 100
-	// ms, and its leader checks for expired data every 100 ms. Two log writes follow.
+	// sweepMax is the time within which a sweep removes expired data: "removed up to 0.2 s later" in docs/redis.md,
+	// Differences. A group rounds an expiry time up to 100 ms, and its leader checks for expired data every 100 ms. Two
+	// log writes follow.
 	sweepMax = 200*time.Millisecond + 10*memnet.Latency
 	// sweepAgainMax is the time within which a group retries a sweep that was lost in a fault. The docs give no
-	// figure, so it is twice sweepAgain of shardkv/internal/machine.
+	// figure, so it is twice the constant sweepAgain in shardkv/internal/machine.
 	sweepAgainMax = 2 * time.Second
 )
 
 // sweptBy returns the time by which data with the given expiry must have been removed.
 func (s *scenario) sweptBy(expiry time.Time) time.Time {
-	by := expiry.Add(sweepMax + 4*s.delay)
+	deadline := expiry.Add(sweepMax + 4*s.delay)
 	switch {
-	case by.Before(s.faultAt):
-		return by
-	case s.name == movedShard.name || by.After(s.faultAt.Add(faultLasts)): // after a fault, leadership can move back at any time
-		by = by.Add(sweepAgainMax)
+	case deadline.Before(s.faultAt):
+		return deadline
+	case s.name == movedShard.name || deadline.After(s.faultAt.Add(faultDuration)): // after a fault, leadership can move back at any time
+		deadline = deadline.Add(sweepAgainMax)
 	}
 	if s.elects {
-		return later(by, s.faultAt.Add(failoverMax+sweepAgainMax))
+		return later(deadline, s.faultAt.Add(failoverMax+sweepAgainMax))
 	}
-	return by
+	return deadline
 }
 
 // TestFieldsExpireOnTime lets the fields of a hash expire one by one before, during and after a fault. Each node must
@@ -39,12 +40,12 @@ func TestFieldsExpireOnTime(t *testing.T) {
 	const fields, step = 18, 230 * time.Millisecond
 	throughFaults(t, "{hash}", func(s *scenario) {
 		s.scheduleFault(time.Second + 20*s.delay)
-		writer, expiries, exists := s.dial(s.leader), make([]time.Time, fields), []any{"EXISTS"}
+		writer, expiries, existsCommand := s.dial(s.leader), make([]time.Time, fields), []any{"EXISTS"}
 		s.must(writer, "HSET", s.key, "stays", 1)
 		for f := range expiries {
 			expiries[f] = s.faultAt.Add(time.Duration(f-2) * step).Truncate(time.Millisecond)
-			exists = append(exists, fmt.Sprint(s.key, f))
-			for _, hash := range []any{s.key, exists[1+f]} {
+			existsCommand = append(existsCommand, fmt.Sprint(s.key, f))
+			for _, hash := range []any{s.key, existsCommand[1+f]} {
 				writer.send("HSETEX", hash, "PXAT", expiries[f].UnixMilli(), "FIELDS", 1, f, 1) // receive reports any error
 			}
 		}
@@ -75,7 +76,7 @@ func TestFieldsExpireOnTime(t *testing.T) {
 		}
 		count := func(c *conn) {
 			began := time.Now()
-			reply, err := c.do(exists...)
+			reply, err := c.do(existsCommand...)
 			wantMin, wantMax := 0, 0
 			for _, expiry := range expiries {
 				if expiry.After(time.Now()) {
@@ -110,8 +111,8 @@ func TestFieldsExpireOnTime(t *testing.T) {
 		s.finish()
 		for i := range nodes {
 			c := s.dial(i)
-			if left, n := s.must(c, "HLEN", s.key), s.must(c, exists...); left != 1 || n != 0 {
-				s.t.Errorf("at the end %v has %v fields and %v hashes with one field, want 1 and 0", c, left, n)
+			if fieldCount, hashCount := s.must(c, "HLEN", s.key), s.must(c, existsCommand...); fieldCount != 1 || hashCount != 0 {
+				s.t.Errorf("at the end %v has %v fields and %v hashes with one field, want 1 and 0", c, fieldCount, hashCount)
 			}
 		}
 	})

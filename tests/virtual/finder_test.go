@@ -55,9 +55,9 @@ func TestASentinelClientGoesOn(t *testing.T) {
 				if err != nil {
 					s.t.Fatal(err)
 				}
-				var heard maxDuration
-				heard.record(time.Since(s.faultAt), "until +switch-master")
-				heard.atMost(s.t, switchMax)
+				var switchTime maxDuration
+				switchTime.record(time.Since(s.faultAt), "until +switch-master")
+				switchTime.atMost(s.t, switchMax)
 
 				text := message.([]any)[2].(string) // name, old host and port, new host and port
 				words := strings.Fields(text)
@@ -84,10 +84,13 @@ func (s *scenario) writeAll(set func(key string) error) *maxDuration {
 			s.t.Fatal(err)
 		}
 	}
-	return &maxDuration{time: time.Since(s.faultAt), what: "until all keys were written again"}
+	return &maxDuration{longest: time.Since(s.faultAt), description: "until all keys were written again"}
 }
 
-func (s *scenario) sentinel(node int) *conn { return &conn{c: s.Cluster, node: node, finder: true} }
+// sentinel returns a connection to a node's finder port, which serves Sentinel and cluster clients.
+func (s *scenario) sentinel(node int) *conn {
+	return &conn{cluster: s.Cluster, node: node, finder: true}
+}
 
 // waitAdvertised waits until every node advertises all nodes to clients.
 func (s *scenario) waitAdvertised() {

@@ -79,14 +79,14 @@ func TestOneForwardedPortIsEnough(t *testing.T) {
 		c.Found(3, threeGroups)
 		other := nodetest.Another(t)
 		other.Found(1, cluster.Shape{Shards: 4, Groups: 1})
-		for name, elsewhere := range map[string]nodetest.Dialer{
+		for name, dialAdvertised := range map[string]nodetest.Dialer{
 			"nothing":         nodetest.Refusing,
 			"silence":         nodetest.Silent,
 			"another cluster": func(ctx context.Context, _ string) (net.Conn, error) { return other.Direct(ctx, other.GRPC(0)) },
 			"the same node":   func(ctx context.Context, _ string) (net.Conn, error) { return c.Direct(ctx, c.GRPC(0)) },
 		} {
 			t.Log("the advertised addresses lead to", name)
-			kv := forwardedClient(t, c.Forward(0, elsewhere), client.Options{})
+			kv := forwardedClient(t, c.Forward(0, dialAdvertised), client.Options{})
 			useEveryFeature(t, kv)
 			kv.Close()
 		}
@@ -112,8 +112,8 @@ func TestEveryConnectionMayTakeLong(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(3, threeGroups)
-		for _, elsewhere := range []nodetest.Dialer{c.Direct, nodetest.Silent} {
-			dial := c.Forward(0, elsewhere)
+		for _, dialAdvertised := range []nodetest.Dialer{c.Direct, nodetest.Silent} {
+			dial := c.Forward(0, dialAdvertised)
 			useEveryFeature(t, forwardedClient(t, func(ctx context.Context, addr string) (net.Conn, error) {
 				if err := tick.Sleep(ctx, 1200*time.Millisecond); err != nil {
 					return nil, err

@@ -6,16 +6,16 @@ import (
 	"time"
 )
 
-// TestPipelinesKeepTheirOrder sends pipelines from several connections, which share frames. Meanwhile transactions
-// lock the keys, so that the groups refuse individual commands. Each command must take effect exactly once, and after
-// the commands before it.
+// TestPipelinesKeepTheirOrder sends pipelines from several connections, whose commands the node combines into shared
+// requests (frames). Meanwhile transactions lock the keys, so that the groups refuse individual commands. Each command
+// must take effect exactly once, and after the commands before it.
 func TestPipelinesKeepTheirOrder(t *testing.T) {
 	throughFaults(t, "pipelined", func(s *scenario) {
 		s.scheduleFault(time.Second)
 		for i := range 2 * nodes {
 			p := &pipeliner{scenario: s, conn: s.dial(i % nodes)}
 			p.keys = []string{fmt.Sprintf("{%s}%d", s.key, i), fmt.Sprint("a", i), fmt.Sprint("b", i)}
-			s.every(4*pace, p.count)
+			s.every(4*pace, p.sendPipeline)
 			locker := s.dial((i + 1) % nodes)
 			s.every(12*pace, func() { p.lock(locker) })
 		}
@@ -31,12 +31,12 @@ type pipeliner struct {
 	keys []string
 	// n is the value of every counter and the length of every list.
 	n int
-	// lost is true once a command has failed, which leaves n unknown.
-	lost bool
+	// failed is true once a command has failed, which leaves n unknown.
+	failed bool
 }
 
-func (p *pipeliner) count() {
-	if p.lost {
+func (p *pipeliner) sendPipeline() {
+	if p.failed {
 		return
 	}
 	var want []any
@@ -50,18 +50,18 @@ func (p *pipeliner) count() {
 		}
 	}
 	p.n += 2
-	for i, one := range want {
-		p.lost = p.conn.nc == nil
-		if p.lost {
+	for i, wantReply := range want {
+		p.failed = p.conn.nc == nil
+		if p.failed {
 			return
 		}
 		got, err := p.conn.receive(readTimeout)
-		p.lost = !p.served(p.conn, err)
-		if p.lost {
+		p.failed = !p.served(p.conn, err)
+		if p.failed {
 			return
 		}
-		if got != one {
-			p.t.Errorf("command %d of a pipeline at %v got %v, want %v, %s", i, p.conn, got, one, p.when(time.Now()))
+		if got != wantReply {
+			p.t.Errorf("command %d of a pipeline at %v got %v, want %v, %s", i, p.conn, got, wantReply, p.when(time.Now()))
 		}
 	}
 }

@@ -52,36 +52,36 @@ func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
 		c.Found(2, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		probes := func(serving int) {
+		checkProbes := func(wantServing int) {
 			t.Helper()
 			for i := range c.Nodes {
 				ready, _ := c.Get(i, "/readyz")
-				if got, why := c.Get(i, "/servingz"); got != serving || ready != http.StatusOK {
-					t.Errorf("node %d: /readyz answers %d, and /servingz %d: %s", i, ready, got, why)
+				if got, body := c.Get(i, "/servingz"); got != wantServing || ready != http.StatusOK {
+					t.Errorf("node %d: /readyz answers %d, and /servingz %d: %s", i, ready, got, body)
 				}
 			}
 		}
-		probes(http.StatusOK)
-		var waiting []*conn
-		var streams []func() error
+		checkProbes(http.StatusOK)
+		var waitingClients []*conn
+		var streamEnds []func() error
 		for i := range c.Nodes {
 			for _, args := range [][]any{{"SUBSCRIBE", "news"}, {"PSUBSCRIBE", "*"}, {"BLPOP", "jobs", 0}, {"XREAD", "BLOCK", 0, "STREAMS", "s", "$"}} {
 				client := connTo(c, i)
 				defer client.close()
 				succeeds(t, client.send(args...))
-				waiting = append(waiting, client)
+				waitingClients = append(waitingClients, client)
 			}
 			messages, err := flotillav1.NewChannelsClient(c.Conn(i)).Subscribe(ctx, &flotillav1.SubscribeRequest{Channels: [][]byte{[]byte("news")}})
 			succeeds(t, err)
 			events, err := pb.NewWatchClient(c.ConnAs(c.Etcd(i), nil)).Watch(ctx)
 			succeeds(t, err)
-			streams = append(streams, func() error { return endOf(messages.Recv) }, func() error { return endOf(events.Recv) })
+			streamEnds = append(streamEnds, func() error { return endOf(messages.Recv) }, func() error { return endOf(events.Recv) })
 		}
 		time.Sleep(time.Second)
 
 		succeeds(t, backup.Freeze(ctx, backupNodes{c}))
-		probes(http.StatusServiceUnavailable)
-		for n, client := range waiting {
+		checkProbes(http.StatusServiceUnavailable)
+		for n, client := range waitingClients {
 			var err error
 			for err == nil || errors.As(err, new(refusal)) {
 				_, err = client.receive(3 * time.Second)
@@ -98,12 +98,12 @@ func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
 		}
 		_, err := connTo(c, 0).do("BLPOP", "jobs", 0)
 		failsWith(t, err, "NOTAPPLIED the cluster is frozen")
-		for _, end := range streams {
+		for _, end := range streamEnds {
 			failsWith(t, end(), "frozen")
 		}
 
 		succeeds(t, backup.Thaw(ctx, backupNodes{c}, backup.ThawOptions{}))
-		probes(http.StatusOK)
+		checkProbes(http.StatusOK)
 		time.Sleep(3 * time.Second)
 		for i := range c.Nodes {
 			_, err := connTo(c, i).do("SUBSCRIBE", "news")

@@ -55,22 +55,22 @@ func (s *importFixture) writer() (*client.Client, error) {
 		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{s.c.DialOption()}}})
 }
 
-// command runs do with a new importer and its own client, as flotilla import would.
+// command calls the function do with a new importer and its own client, as flotilla import would.
 func (s *importFixture) command(do func(*importer.Import) error) error {
 	return s.commandThrough(backupNodes{s.c}, do)
 }
 
 func (s *importFixture) commandThrough(nodes backup.Cluster, do func(*importer.Import) error) error {
-	keys, err := s.writer()
+	writer, err := s.writer()
 	if err != nil {
 		return err
 	}
-	defer keys.Close()
+	defer writer.Close()
 	note := func(text string) { s.t.Log(text) }
 	if s.onNote != nil {
 		note = s.onNote
 	}
-	return do(importer.New(importer.Options{Nodes: nodes, Client: keys, Temp: s.temp, Note: note, AcceptLoss: s.acceptLoss}))
+	return do(importer.New(importer.Options{Nodes: nodes, Client: writer, Temp: s.temp, Note: note, AcceptLoss: s.acceptLoss}))
 }
 
 // liveImport is an import that runs in the background.
@@ -86,16 +86,16 @@ func (s *importFixture) start() *liveImport { return s.startThrough(backupNodes{
 
 func (s *importFixture) startThrough(nodes backup.Cluster) *liveImport {
 	ctx, cancel := context.WithCancel(s.t.Context())
-	l, made := &liveImport{t: s.t, ended: make(chan struct{})}, make(chan *importer.Import)
+	l, created := &liveImport{t: s.t, ended: make(chan struct{})}, make(chan *importer.Import)
 	l.kill = func() { cancel(); <-l.ended }
 	go func() {
 		defer close(l.ended)
 		l.err = s.commandThrough(nodes, func(im *importer.Import) error {
-			made <- im
+			created <- im
 			return im.Live(ctx, s.master.server())
 		})
 	}()
-	l.Import = <-made
+	l.Import = <-created
 	s.t.Cleanup(l.kill)
 	return l
 }
@@ -129,6 +129,7 @@ func (l *liveImport) wantEnd(texts ...string) {
 	}
 }
 
+// failsWith stops the test unless err contains all texts. Without texts, err must be nil.
 func failsWith(t *testing.T, err error, texts ...string) {
 	t.Helper()
 	if len(texts) == 0 {
@@ -141,8 +142,9 @@ func failsWith(t *testing.T, err error, texts ...string) {
 	}
 }
 
-func (s *importFixture) finish(stopped bool) error {
-	return s.command(func(im *importer.Import) error { return im.Finish(s.t.Context(), s.master.server(), stopped) })
+// finish runs flotilla import finish, with --source-stopped if sourceStopped is true.
+func (s *importFixture) finish(sourceStopped bool) error {
+	return s.command(func(im *importer.Import) error { return im.Finish(s.t.Context(), s.master.server(), sourceStopped) })
 }
 
 // load increments counters at the master until stop is called.
@@ -161,7 +163,7 @@ func (s *importFixture) load() (stop func()) {
 func (s *importFixture) wantKeys(counters map[string]int) {
 	s.t.Helper()
 	want, got := map[string]string{"open": "yes"}, make(map[string]string)
-	s.master.with(func() {
+	s.master.withLock(func() {
 		for key, n := range counters {
 			want[key] = fmt.Sprint(n)
 		}
@@ -223,13 +225,13 @@ func TestAnImportAppliesEachWriteOnce(t *testing.T) {
 // key's TTL. The key must not expire in the cluster.
 func TestAnImportKeepsRenewedKeys(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		soon := func() int64 { return time.Now().Add(10 * time.Second).UnixMilli() }
+		inTenSeconds := func() int64 { return time.Now().Add(10 * time.Second).UnixMilli() }
 		live := s.start().waitCaughtUp()
-		s.master.send(fmt.Sprint("SET session 1 PXAT ", soon()))
+		s.master.send(fmt.Sprint("SET session 1 PXAT ", inTenSeconds()))
 		live.waitCaughtUp().kill()
 		for range 16 {
 			time.Sleep(5 * time.Second)
-			s.master.send(fmt.Sprint("PEXPIREAT session ", soon()))
+			s.master.send(fmt.Sprint("PEXPIREAT session ", inTenSeconds()))
 		}
 		failsWith(s.t, s.finish(false), "more than 1s behind", "Nothing was changed")
 		s.start().waitCaughtUp()
@@ -256,8 +258,9 @@ func TestAnImportStopsBeforeACommandThatFails(t *testing.T) {
 	})
 }
 
-// TestAnImportSaysThatItHasMore checks that the stored position reports pending commands after a transaction has
-// failed, even though none were pending after the previous transaction.
+// TestAnImportSaysThatItHasMore checks the flag "more" in the import's stored position, which means that received
+// commands are not yet applied. A failed transaction must set it, even though the last successful transaction had left
+// it unset.
 func TestAnImportSaysThatItHasMore(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		live := s.start().waitCaughtUp()
@@ -271,11 +274,11 @@ func TestAnImportSaysThatItHasMore(t *testing.T) {
 }
 
 // TestAnImportFetchesNoPages checks that writes to large collections in other groups need only the round trips of a
-// transaction.
+// transaction, and none to fetch the parts (pages) in which the collections are stored.
 func TestAnImportFetchesNoPages(t *testing.T) {
 	testImport(t, 3, func(s *importFixture) {
 		const sets, members, delay = 8, 1000, 50 * time.Millisecond
-		live, long := s.start().waitCaughtUp(), strings.Repeat("m", 20)
+		live, longName := s.start().waitCaughtUp(), strings.Repeat("m", 20)
 		apply := func(command func(i int) string) time.Duration {
 			want := live.Status().Commands + sets
 			s.master.send("MULTI")
@@ -292,16 +295,16 @@ func TestAnImportFetchesNoPages(t *testing.T) {
 		apply(func(i int) string {
 			var add strings.Builder
 			for n := range members {
-				fmt.Fprint(&add, " ", n, " ", long, n)
+				fmt.Fprint(&add, " ", n, " ", longName, n)
 			}
 			return fmt.Sprint("ZADD z", i, add.String())
 		})
 		s.c.Delay(delay)
-		blind := apply(func(i int) string { return fmt.Sprint("SET {z", i, "} v") })
-		paged := apply(func(i int) string { return fmt.Sprint("ZINCRBY z", i, " 500 ", long, 7) })
-		s.t.Log(blind, paged)
-		if paged > 16*delay { // a transaction takes 12 delays, or 20 if it fetches pages
-			s.t.Errorf("ZINCRBY takes %v, and SET %v", paged, blind)
+		setTime := apply(func(i int) string { return fmt.Sprint("SET {z", i, "} v") })
+		zincrbyTime := apply(func(i int) string { return fmt.Sprint("ZINCRBY z", i, " 500 ", longName, 7) })
+		s.t.Log(setTime, zincrbyTime)
+		if zincrbyTime > 16*delay { // a transaction takes 12 delays, or 20 if it fetches pages
+			s.t.Errorf("ZINCRBY takes %v, and SET %v", zincrbyTime, setTime)
 		}
 		s.c.Delay(0)
 	})
@@ -310,19 +313,19 @@ func TestAnImportFetchesNoPages(t *testing.T) {
 func TestADamagedImportLeavesAnEmptyCluster(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		for want, corrupt := range map[string]func([]byte) []byte{
-			"the copy broke off":    func(b []byte) []byte { return append(b[:len(b)/2], hangUp...) },
+			"the copy broke off":    func(b []byte) []byte { return append(b[:len(b)/2], hangUpMarker...) },
 			"its checksum is wrong": func(b []byte) []byte { return append(b[:len(b)-1], 1) },
 			"Flotilla cannot store": func(b []byte) []byte {
 				return bytes.Replace(b, []byte("\x00\x08counter0"), []byte("\xfe\x10\x00\x06counte"), 1)
 			},
 		} {
-			s.master.with(func() { s.master.corrupt = corrupt })
+			s.master.withLock(func() { s.master.corrupt = corrupt })
 			s.start().wantEnd(want, "The cluster is open, and has no keys")
 			s.wantKeys(nil)
 		}
-		s.master.with(func() { s.master.corrupt = nil })
+		s.master.withLock(func() { s.master.corrupt = nil })
 		live := s.start().waitCaughtUp()
-		s.master.with(func() { s.master.stream = append(s.master.stream, "*1\r\n$1\r\nabcdef"...) })
+		s.master.withLock(func() { s.master.stream = append(s.master.stream, "*1\r\n$1\r\nabcdef"...) })
 		live.wantEnd("is damaged", "The cluster is open, and has no keys")
 		s.wantKeys(nil)
 	})
@@ -349,19 +352,19 @@ func TestAnImportCopiesAgain(t *testing.T) {
 		overrun := func() {
 			s.master.cut(true)
 			s.master.increment("total")
-			s.master.with(func() {
+			s.master.withLock(func() {
 				s.master.backlogStart = len(s.master.stream)
 				s.master.down = false
 			})
 		}
 		live := s.start().waitCaughtUp()
 		s.master.increment("total")
-		shared := len(s.master.stream)
+		sharedBytes := len(s.master.stream)
 		for _, command := range []string{"PING", "PUBLISH news hello", "REPLCONF GETACK *"} {
 			s.master.send(command)
 			live.waitCaughtUp()
 		}
-		s.master.failOver(len(s.master.stream) - shared) // The new master lacks no write.
+		s.master.failOver(len(s.master.stream) - sharedBytes) // The new master lacks no write.
 		live.waitCaughtUp()
 		overrun()
 		live.waitCaughtUp()
@@ -371,7 +374,7 @@ func TestAnImportCopiesAgain(t *testing.T) {
 		overrun()
 		live.wantEnd("repl-backlog-size 256mb", "run the command again")
 		live = s.start().waitCaughtUp()
-		s.master.with(func() {
+		s.master.withLock(func() {
 			s.master.id, s.master.oldID = strings.Repeat("z", 40), ""
 			s.master.hangUp()
 		})
@@ -418,7 +421,7 @@ func TestOneOfTwoImportersEnds(t *testing.T) {
 func TestAFailedFinishLetsTheSourceWrite(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		live := s.start().waitCaughtUp()
-		s.master.with(func() {
+		s.master.withLock(func() {
 			s.master.onSet = func() { s.master.stream = append(s.master.stream, "*1\r\n"...) } // an incomplete command stalls the stream
 		})
 		failsWith(s.t, s.finish(false), "more than 10s behind", "has its earlier settings")
@@ -439,7 +442,8 @@ func TestAFenceStopsAnOlderImporter(t *testing.T) {
 		older.Outrank(0)
 		succeeds(s.t, older.Clear(ctx))
 		s.start().waitCaughtUp()
-		// Each attempt has a higher round number.
+		// Try several times, because each attempt of the older importer carries a higher fencing token (its round) than
+		// the one before.
 		for range 4 {
 			failsWith(s.t, older.Clear(ctx), "another process has taken over")
 		}
@@ -448,8 +452,8 @@ func TestAFenceStopsAnOlderImporter(t *testing.T) {
 	})
 }
 
-// watchedNodes calls hooks for the requests that an abandon sends.
-type watchedNodes struct {
+// hookedNodes calls hooks for the requests that an abandon sends.
+type hookedNodes struct {
 	backupNodes
 	grpc.ClientConnInterface
 	// afterClear is called after a shard has been cleared.
@@ -458,12 +462,12 @@ type watchedNodes struct {
 	beforeOpen func()
 }
 
-func (n watchedNodes) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
+func (n hookedNodes) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
 	n.ClientConnInterface, err = n.backupNodes.Conn(addr)
 	return n, err
 }
 
-func (n watchedNodes) Invoke(ctx context.Context, method string, in, out any, options ...grpc.CallOption) error {
+func (n hookedNodes) Invoke(ctx context.Context, method string, in, out any, options ...grpc.CallOption) error {
 	if step, _ := in.(*flotillav1.CloseRequest); step.GetStep() == flotillav1.CloseRequest_OPEN_CLEARED {
 		n.beforeOpen()
 	}
@@ -483,10 +487,10 @@ func (s *importFixture) abandon() error {
 func TestAnImportAfterHalfAnAbandonHasAllKeys(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
-		deletes := func(q any) bool { return isClear(q) || isStep(flotillav1.CloseRequest_OPEN_CLEARED)(q) }
+		isClearOrOpen := func(q any) bool { return isClear(q) || isStep(flotillav1.CloseRequest_OPEN_CLEARED)(q) }
 		for _, n := range []int{2, 6, 10} { // there are 8 shards, and 2 groups
 			ctx, cancel := context.WithCancel(s.t.Context())
-			nodes, _ := s.pausedAt(n, deletes, func() { time.Sleep(time.Second); cancel() })
+			nodes, _ := s.pausedAt(n, isClearOrOpen, func() { time.Sleep(time.Second); cancel() })
 			failsWith(s.t, backup.Abandon(ctx, importer.Name, nodes), "cancel")
 			cancel()
 			s.start().waitCaughtUp().kill()
@@ -508,7 +512,7 @@ func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		defer s.load()()
 		live := s.start().waitCaughtUp()
-		slow := watchedNodes{backupNodes: backupNodes{s.c}, afterClear: func() { time.Sleep(200 * time.Millisecond) }}
+		slow := hookedNodes{backupNodes: backupNodes{s.c}, afterClear: func() { time.Sleep(200 * time.Millisecond) }}
 		slow.beforeOpen = func() {
 			for item, err := range s.kv.Scan(s.t.Context()) {
 				s.t.Errorf("a group opens, and the cluster has %q (%v)", item.Key, err)
@@ -526,14 +530,14 @@ func TestFinishWaitsForASlowImporter(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		s.master.cut(true)
-		keys, err := s.writer()
+		writer, err := s.writer()
 		succeeds(s.t, err)
-		defer keys.Close()
-		for _, commitTakes := range []time.Duration{11 * time.Second, 23 * time.Second} {
+		defer writer.Close()
+		for _, commitTime := range []time.Duration{11 * time.Second, 23 * time.Second} {
 			finished := make(chan error, 1)
 			go func() { finished <- s.finish(true) }()
-			time.Sleep(commitTakes)
-			_, err := keys.Put(s.t.Context(), backup.ImportKey, []byte(`{"id":"a","masters":1,"more":true}`))
+			time.Sleep(commitTime)
+			_, err := writer.Put(s.t.Context(), backup.ImportKey, []byte(`{"id":"a","masters":1,"more":true}`))
 			succeeds(s.t, err)
 			failsWith(s.t, <-finished, "still applies commands")
 		}
@@ -547,7 +551,7 @@ func TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile(t *testing.T) {
 		live := s.start().waitCaughtUp()
 		s.master.send("SET late 1")
 		live.waitCaughtUp()
-		s.master.with(func() { s.master.uptime = 0 })
+		s.master.withLock(func() { s.master.uptime = 0 })
 		s.master.failOver(len("*3\r\n$3\r\nSET\r\n$4\r\nlate\r\n$1\r\n1\r\n"))
 		live.wantEnd("it was restarted")
 		s.start().wantEnd("it was restarted")
@@ -568,10 +572,10 @@ func TestFinishNoticesAnAbandon(t *testing.T) {
 				finished <- s.abandon()
 			}
 		}
-		keys, err := s.writer()
+		writer, err := s.writer()
 		succeeds(s.t, err)
-		defer keys.Close()
-		im := importer.New(importer.Options{Nodes: backupNodes{s.c}, Client: keys, Note: note})
+		defer writer.Close()
+		im := importer.New(importer.Options{Nodes: backupNodes{s.c}, Client: writer, Note: note})
 		failsWith(s.t, im.Finish(s.t.Context(), s.master.server(), true), "the import was abandoned")
 		succeeds(s.t, <-finished)
 	})
@@ -582,20 +586,20 @@ func TestFinishNoticesAnAbandon(t *testing.T) {
 func TestAFailedFinishDoesNotUndoAnotherOne(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
-		s.master.with(func() { s.master.onSet = func() { s.master.propagate("PING") } })
+		s.master.withLock(func() { s.master.onSet = func() { s.master.propagate("PING") } })
 		finished := make(chan error, 1)
 		go func() { finished <- s.finish(false) }()
 		time.Sleep(2 * time.Second)
-		keys, err := s.writer()
+		writer, err := s.writer()
 		succeeds(s.t, err)
-		defer keys.Close()
-		_, err = keys.Txn().Then(client.AppendOp(backup.ImportKey, []byte(" sealed"))).Commit(s.t.Context())
+		defer writer.Close()
+		_, err = writer.Txn().Then(client.AppendOp(backup.ImportKey, []byte(" sealed"))).Commit(s.t.Context())
 		succeeds(s.t, err)
 		failsWith(s.t, <-finished, "by another command")
 		if s.master.minReplicas != "99" {
 			s.t.Error("the source takes writes")
 		}
-		s.master.with(func() { s.master.minReplicas = "0" })
+		s.master.withLock(func() { s.master.minReplicas = "0" })
 		failsWith(s.t, s.finish(false), "the cluster is open", "takes writes")
 		s.wantKeys(s.master.counters)
 	})

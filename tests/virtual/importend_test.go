@@ -17,12 +17,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/importer"
 )
 
-// pausedNodes calls before ahead of each request that closes, opens or loads a group. The request waits until before
-// returns.
+// pausedNodes calls beforeRequest ahead of each request that closes, opens or loads a group. The request waits until
+// that call returns.
 type pausedNodes struct {
 	backupNodes
 	grpc.ClientConnInterface
-	before func(request any)
+	beforeRequest func(request any)
 }
 
 func (n pausedNodes) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
@@ -31,20 +31,20 @@ func (n pausedNodes) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
 }
 
 func (n pausedNodes) Invoke(ctx context.Context, method string, in, out any, options ...grpc.CallOption) error {
-	n.before(in)
+	n.beforeRequest(in)
 	return n.ClientConnInterface.Invoke(ctx, method, in, out, options...)
 }
 
-// pausedAt returns nodes that call do just before the nth request for which matches is true. reached reports whether
-// that has happened.
-func (s *importFixture) pausedAt(n int, matches func(any) bool, do func()) (_ backup.Cluster, reached func() bool) {
+// pausedAt returns nodes that run action just before the nth request that the function matches accepts. The returned
+// function reports whether that request has been reached.
+func (s *importFixture) pausedAt(n int, matches func(any) bool, action func()) (_ backup.Cluster, reached func() bool) {
 	var seen atomic.Int64
 	before := func(request any) {
 		if matches(request) && seen.Add(1) == int64(n) {
-			do()
+			action()
 		}
 	}
-	return pausedNodes{backupNodes: backupNodes{s.c}, before: before}, func() bool { return seen.Load() >= int64(n) }
+	return pausedNodes{backupNodes: backupNodes{s.c}, beforeRequest: before}, func() bool { return seen.Load() >= int64(n) }
 }
 
 func anyRequest(any) bool { return true }
@@ -78,10 +78,10 @@ func (s *importFixture) finishThrough(ctx context.Context, nodes backup.Cluster)
 // another import.
 func (s *importFixture) checkOutcome(finishErr error) {
 	s.t.Helper()
-	setting := ""
-	s.master.with(func() { setting, s.master.minReplicas = s.master.minReplicas, "0" })
-	if (finishErr == nil) != (setting == "99") {
-		s.t.Fatalf("finish returns %v, and the source needs %s replicas", finishErr, setting)
+	minReplicas := ""
+	s.master.withLock(func() { minReplicas, s.master.minReplicas = s.master.minReplicas, "0" })
+	if (finishErr == nil) != (minReplicas == "99") {
+		s.t.Fatalf("finish returns %v, and the source needs %s replicas", finishErr, minReplicas)
 	}
 	if finishErr != nil {
 		succeeds(s.t, s.abandon())
@@ -100,22 +100,22 @@ func TestAnAbandonDuringFinish(t *testing.T) {
 		for _, abandon := range []func() error{s.abandon, s.abandonOneShard} {
 			for n, reached := 1, true; reached; n++ {
 				s.start().waitCaughtUp().kill()
-				abandoned := errors.New("it has not run")
-				nodes, hasReached := s.pausedAt(n, anyRequest, func() { abandoned = abandon() })
-				finished := s.finishThrough(s.t.Context(), nodes)
+				abandonErr := errors.New("it has not run")
+				nodes, hasReached := s.pausedAt(n, anyRequest, func() { abandonErr = abandon() })
+				finishErr := s.finishThrough(s.t.Context(), nodes)
 				reached = hasReached()
-				hit := abandoned == nil || strings.Contains(abandoned.Error(), "may have lost keys")
-				if hit == (finished == nil) {
-					s.t.Fatalf("before request %d: abandon returns %v, and finish %v", n, abandoned, finished)
+				abandonTookEffect := abandonErr == nil || strings.Contains(abandonErr.Error(), "may have lost keys")
+				if abandonTookEffect == (finishErr == nil) {
+					s.t.Fatalf("before request %d: abandon returns %v, and finish %v", n, abandonErr, finishErr)
 				}
-				s.checkOutcome(finished)
+				s.checkOutcome(finishErr)
 			}
 		}
 	})
 }
 
 // TestAFinishDuringAnAbandon runs a finish just before an abandon deletes its first keys. The finish marks the groups
-// and is then interrupted. The abandon must delete nothing.
+// as about to open, and is then interrupted. The abandon must delete nothing.
 func TestAFinishDuringAnAbandon(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
@@ -135,19 +135,19 @@ func TestAFinishDuringAnAbandon(t *testing.T) {
 func TestALateAbandonLeavesTheNextImportAlone(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
-		var late sync.Once
+		var once sync.Once
 		copied, isOpening := make(chan struct{}), isStep(flotillav1.CloseRequest_OPEN_CLEARED)
 		ctx, cancel := context.WithCancel(s.t.Context())
 		defer cancel()
 		opening, ended := make(chan struct{}), make(chan error)
 		go func() {
-			ended <- backup.Abandon(ctx, importer.Name, pausedNodes{backupNodes: backupNodes{s.c}, before: func(q any) {
+			ended <- backup.Abandon(ctx, importer.Name, pausedNodes{backupNodes: backupNodes{s.c}, beforeRequest: func(q any) {
 				select {
 				case <-copied:
 					cancel() // otherwise the abandon would start over
 				default:
 					if isOpening(q) {
-						late.Do(func() { close(opening) })
+						once.Do(func() { close(opening) })
 						<-copied
 					}
 				}
@@ -195,9 +195,9 @@ func TestAFileImportIsRunAgain(t *testing.T) {
 		} {
 			for n := 1; n <= 2; n++ {
 				interrupt(n, step)
-				n, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.files(s.master.file()))
-				if err != nil || !n.Earlier {
-					s.t.Fatalf("after %v: %+v, %v", step, n, err)
+				counts, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.files(s.master.file()))
+				if err != nil || !counts.Earlier {
+					s.t.Fatalf("after %v: %+v, %v", step, counts, err)
 				}
 				s.wantKeys(s.master.counters)
 			}
@@ -212,24 +212,24 @@ func TestAFileImportIsRunAgain(t *testing.T) {
 // again, unless another finish has changed the source's settings since.
 func TestAFailedFinishWithoutTheCluster(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		for _, c := range []struct{ lag, says, setting string }{
+		for _, c := range []struct{ maxLag, wantMessage, wantMinReplicas string }{
 			{"", "has its earlier settings", "0"},
 			{"1000000007", "left as it is", "99"},
 		} {
-			s.master.with(func() { s.master.onSet = func() { s.master.propagate("PING") } })
+			s.master.withLock(func() { s.master.onSet = func() { s.master.propagate("PING") } })
 			s.start().waitCaughtUp().kill()
 			ctx, cancel := context.WithCancel(s.t.Context())
 			finished := make(chan error)
 			go func() { finished <- s.finishThrough(ctx, backupNodes{s.c}) }()
 			time.Sleep(2 * time.Second)
 			s.c.Kill(0)
-			if c.lag != "" {
-				s.master.with(func() { s.master.maxLag = c.lag })
+			if c.maxLag != "" {
+				s.master.withLock(func() { s.master.maxLag = c.maxLag })
 			}
 			cancel()
-			failsWith(s.t, <-finished, c.says)
-			if s.master.minReplicas != c.setting {
-				s.t.Errorf("the source needs %s replicas, want %s", s.master.minReplicas, c.setting)
+			failsWith(s.t, <-finished, c.wantMessage)
+			if s.master.minReplicas != c.wantMinReplicas {
+				s.t.Errorf("the source needs %s replicas, want %s", s.master.minReplicas, c.wantMinReplicas)
 			}
 			s.c.Start(0)
 			s.c.WaitReady(0)
@@ -242,10 +242,10 @@ func TestAFailedFinishWithoutTheCluster(t *testing.T) {
 func TestFinishNoticesThatTheSourceTakesWrites(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
-		s.master.with(func() { s.master.onSet = func() { s.master.minReplicas, s.master.onSet = "0", nil } })
+		s.master.withLock(func() { s.master.onSet = func() { s.master.minReplicas, s.master.onSet = "0", nil } })
 		failsWith(s.t, s.finish(false), "another command has changed min-replicas-to-write")
 		nodes, _ := s.pausedAt(1, isStep(flotillav1.CloseRequest_OPEN_RESTORED), func() {
-			s.master.with(func() { s.master.minReplicas = "0" })
+			s.master.withLock(func() { s.master.minReplicas = "0" })
 		})
 		failsWith(s.t, s.finishThrough(s.t.Context(), nodes), "the cluster is open", "takes writes")
 	})
@@ -256,12 +256,12 @@ func TestFinishNoticesThatTheSourceTakesWrites(t *testing.T) {
 func TestFinishWaitsForAnImporterThatReports(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
-		keys, err := s.writer()
+		writer, err := s.writer()
 		succeeds(s.t, err)
-		defer keys.Close()
-		item, err := keys.Get(s.t.Context(), backup.ImportKey)
+		defer writer.Close()
+		item, err := writer.Get(s.t.Context(), backup.ImportKey)
 		succeeds(s.t, err)
-		_, err = keys.Put(s.t.Context(), backup.ImportKey, append([]byte(`{"more":true,`), item.Value[1:]...))
+		_, err = writer.Put(s.t.Context(), backup.ImportKey, append([]byte(`{"more":true,`), item.Value[1:]...))
 		succeeds(s.t, err)
 		target, err := backup.FindImport(s.t.Context(), backupNodes{s.c}, importer.Name)
 		succeeds(s.t, err)

@@ -18,22 +18,22 @@ import (
 )
 
 // files writes a file for each of the contents.
-func (s *importFixture) files(contents ...[]byte) (from importer.Files) {
+func (s *importFixture) files(contents ...[]byte) (files importer.Files) {
 	dir := s.t.TempDir()
 	for i, content := range contents {
-		from.Paths = append(from.Paths, filepath.Join(dir, fmt.Sprint("file", i)))
-		succeeds(s.t, os.WriteFile(from.Paths[i], content, 0o600))
+		files.Paths = append(files.Paths, filepath.Join(dir, fmt.Sprint("file", i)))
+		succeeds(s.t, os.WriteFile(files.Paths[i], content, 0o600))
 	}
-	return from
+	return files
 }
 
 func (s *importFixture) importThrough(ctx context.Context, nodes backup.Cluster,
-	from importer.Files) (n importer.Counts, err error) {
+	files importer.Files) (counts importer.Counts, err error) {
 	err = s.commandThrough(nodes, func(im *importer.Import) (err error) {
-		n, err = im.Files(ctx, from)
+		counts, err = im.Files(ctx, files)
 		return err
 	})
-	return n, err
+	return counts, err
 }
 
 func (s *importFixture) importFiles(contents ...[]byte) error {
@@ -48,7 +48,7 @@ func (s *importFixture) checkFiles(contents ...[]byte) error {
 	})
 }
 
-// interruptImport imports files, and is interrupted before the nth request for which matches is true.
+// interruptImport imports files, and is interrupted before the nth request that the function matches accepts.
 func (s *importFixture) interruptImport(n int, matches func(any) bool, contents ...[]byte) {
 	s.t.Helper()
 	ctx, cancel := context.WithCancel(s.t.Context())
@@ -69,6 +69,7 @@ func aofWith(expires time.Time, commands ...string) []byte {
 	return slices.Concat(file, []byte("\x00\x04base\x011\xff"), make([]byte, 8), commandLog(commands...))
 }
 
+// commandLog returns an AOF that has only commands, without an RDB preamble.
 func commandLog(commands ...string) (file []byte) {
 	for _, command := range commands {
 		file = remote.AppendCommand(file, strings.Fields(command)...)
@@ -78,11 +79,11 @@ func commandLog(commands ...string) (file []byte) {
 
 func TestAnAOFKeepsRenewedKeys(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		at := func(hours time.Duration) time.Time { return time.Now().Add(hours * time.Hour) }
-		for _, baseExpires := range []time.Time{at(-9), at(-1)} {
+		hoursFromNow := func(hours time.Duration) time.Time { return time.Now().Add(hours * time.Hour) }
+		for _, baseExpires := range []time.Time{hoursFromNow(-9), hoursFromNow(-1)} {
 			succeeds(s.t, s.importFiles(aofWith(baseExpires, "INCR base", "PERSIST base",
-				fmt.Sprint("SET renewed 7 PXAT ", at(-5).UnixMilli()), fmt.Sprint("EXPIREAT renewed ", at(1).Unix()),
-				fmt.Sprint("SET expired 1 PXAT ", at(-2).UnixMilli()), "INCR expired")))
+				fmt.Sprint("SET renewed 7 PXAT ", hoursFromNow(-5).UnixMilli()), fmt.Sprint("EXPIREAT renewed ", hoursFromNow(1).Unix()),
+				fmt.Sprint("SET expired 1 PXAT ", hoursFromNow(-2).UnixMilli()), "INCR expired")))
 			s.wantKeys(map[string]int{"base": 2, "renewed": 7})
 			_, err := s.kv.Clear(s.t.Context())
 			succeeds(s.t, err)
@@ -113,9 +114,9 @@ func TestAFailedAOFLeavesAnEmptyCluster(t *testing.T) {
 		s.wantKeys(nil)
 
 		for _, file := range [][]byte{commandLog("SET a 1"), aofWith(time.Now().Add(time.Hour))} {
-			from := s.files(file)
-			grows, _ := s.pausedAt(1, isClear, func() { os.WriteFile(from.Paths[0], append(file, commandLog("INCR a")...), 0) })
-			_, err := s.importThrough(s.t.Context(), grows, from)
+			files := s.files(file)
+			nodes, _ := s.pausedAt(1, isClear, func() { os.WriteFile(files.Paths[0], append(file, commandLog("INCR a")...), 0) })
+			_, err := s.importThrough(s.t.Context(), nodes, files)
 			failsWith(s.t, err, "has changed since the import began", "is open, and has no keys")
 			s.wantKeys(nil)
 		}
@@ -140,14 +141,14 @@ func TestAnInterruptedImportGetsOtherFiles(t *testing.T) {
 // TestOnlyTheSameFilesCompleteAnImport interrupts an import before its last group opens.
 func TestOnlyTheSameFilesCompleteAnImport(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		for _, again := range []func(){
+		for _, rerun := range []func(){
 			func() { succeeds(s.t, s.importFiles(commandLog("SET a 1"))) },
 			func() { failsWith(s.t, s.importFiles(commandLog("SET a 2")), "these files were not imported") },
 			func() { s.start().wantEnd("this run has imported nothing") },
 		} {
 			s.interruptImport(2, isStep(flotillav1.CloseRequest_OPEN_RESTORED), commandLog("SET a 1"))
-			time.Sleep(70 * time.Second) // In an open group, the position would expire.
-			again()
+			time.Sleep(70 * time.Second) // Long enough for the position key to expire, if its group were open.
+			rerun()
 			s.wantKeys(map[string]int{"a": 1})
 			_, err := s.kv.Clear(s.t.Context())
 			succeeds(s.t, err)
@@ -159,10 +160,10 @@ func TestOnlyTheSameFilesCompleteAnImport(t *testing.T) {
 // position. The position must expire by itself.
 func TestThePositionOfFilesExpires(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		keys, err := s.writer()
+		writer, err := s.writer()
 		succeeds(s.t, err)
-		nodes, _ := s.pausedAt(2, isStep(flotillav1.CloseRequest_OPEN_RESTORED), func() { keys.Close() })
-		_, err = importer.New(importer.Options{Nodes: nodes, Client: keys}).Files(s.t.Context(), s.files(s.master.file()))
+		nodes, _ := s.pausedAt(2, isStep(flotillav1.CloseRequest_OPEN_RESTORED), func() { writer.Close() })
+		_, err = importer.New(importer.Options{Nodes: nodes, Client: writer}).Files(s.t.Context(), s.files(s.master.file()))
 		succeeds(s.t, err)
 		time.Sleep(70 * time.Second)
 		s.wantKeys(s.master.counters)

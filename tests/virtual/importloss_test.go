@@ -30,17 +30,17 @@ func (s *importFixture) checkAbandon() error { return s.checkAbandonWith("") }
 // checkAbandonWith runs the check that precedes an abandon. It returns a warning as an error that begins with
 // "warning".
 func (s *importFixture) checkAbandonWith(password string) error {
-	via := s.master.server().At("")
-	via.Password = password
+	source := s.master.server().At("")
+	source.Password = password
 	warn := func(text string) error { return errors.New("warning: " + text) }
-	return s.command(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), via, warn) })
+	return s.command(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), source, warn) })
 }
 
 // finishWithLoss finishes the import, and checks that finish does not claim to have all writes.
-func (s *importFixture) finishWithLoss(stopped bool) {
+func (s *importFixture) finishWithLoss(sourceStopped bool) {
 	s.t.Helper()
 	succeeds(s.t, s.command(func(im *importer.Import) error {
-		err := im.Finish(s.t.Context(), s.master.server(), stopped)
+		err := im.Finish(s.t.Context(), s.master.server(), sourceStopped)
 		if err == nil && !im.MayLackWrites() {
 			s.t.Error("finish claims that the cluster has all writes")
 		}
@@ -72,9 +72,9 @@ func TestAnImportStopsBeforeAnEviction(t *testing.T) {
 		live.waitCaughtUp()
 		s.master.evict("counter0")
 		live.wantEnd("has evicted 1 of", "--accept-loss")
-		s.master.with(func() { s.master.evicted = 0 }) // CONFIG RESETSTAT
+		s.master.withLock(func() { s.master.evicted = 0 }) // CONFIG RESETSTAT
 		s.start().wantEnd("has evicted 1 of")
-		s.master.with(func() { s.master.backlogStart = len(s.master.stream) }) // Only a new copy can continue.
+		s.master.withLock(func() { s.master.backlogStart = len(s.master.stream) }) // The import now needs a new full copy to continue.
 		s.start().wantEnd("has evicted 1 of")
 		failsWith(s.t, s.finish(false), "has evicted 1 of", "Nothing was changed")
 		failsWith(s.t, s.finish(true), "has evicted 1 of", "Nothing was changed")
@@ -106,7 +106,7 @@ func TestACacheIsImported(t *testing.T) {
 // TestFinishAfterAFailover calls finish with the address of the old master, which the import still follows. The new
 // master has more keys, so finish must refuse.
 func TestFinishAfterAFailover(t *testing.T) {
-	for name, oldMaster := range map[string]func(*redisMaster){
+	for name, changeOldMaster := range map[string]func(*redisMaster){
 		"demoted": func(m *redisMaster) { m.report("role:slave") },
 		"dead":    func(m *redisMaster) { m.cut(true) },
 		"emptied": (*redisMaster).restartEmpty,
@@ -114,17 +114,17 @@ func TestFinishAfterAFailover(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testImport(t, 1, func(s *importFixture) {
-				live, copied := s.start().waitCaughtUp(), maps.Clone(s.master.counters)
+				live, wantCounters := s.start().waitCaughtUp(), maps.Clone(s.master.counters)
 				replica := s.master.addReplica()
 				time.Sleep(2 * time.Second)
 				s.master.promote()
 				live.waitCaughtUp()
 				replica.increment("new")
-				oldMaster(s.master)
+				changeOldMaster(s.master)
 				failsWith(s.t, s.finish(false), "Nothing was changed")
 				failsWith(s.t, s.finish(true), replicaAddr, "may have writes", "--accept-loss")
 				s.accepting().finishWithLoss(true)
-				s.wantKeys(copied)
+				s.wantKeys(wantCounters)
 			})
 		})
 	}
@@ -156,10 +156,10 @@ func TestFinishChecksThatTheSourceHasStopped(t *testing.T) {
 		failsWith(s.t, s.command(func(im *importer.Import) error {
 			return im.Finish(s.t.Context(), s.master.server().At("typo:6379"), true)
 		}), "imports from redis:6379")
-		secure := s.master.server()
-		secure.TLS = new(tls.Config)
+		tlsServer := s.master.server()
+		tlsServer.TLS = new(tls.Config)
 		failsWith(s.t, s.command(func(im *importer.Import) error {
-			return im.Finish(s.t.Context(), secure, true)
+			return im.Finish(s.t.Context(), tlsServer, true)
 		}), "same scheme")
 		time.AfterFunc(time.Second/2, func() { s.master.send("PING") })
 		succeeds(s.t, s.finish(true))
@@ -183,7 +183,7 @@ func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		live, stranger := s.start().waitCaughtUp(), s.master.addReplica()
 		stranger.report("role:master master_replid:other")
-		s.master.with(func() { s.master.down = true }) // Only the running import still reaches the source.
+		s.master.withLock(func() { s.master.down = true }) // Only the running import still reaches the source.
 		failsWith(s.t, s.command(func(im *importer.Import) error {
 			return im.Live(s.t.Context(), s.master.server().At(replicaAddr))
 		}), "has not got the history", "Another import is running")
@@ -229,15 +229,15 @@ func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
 		succeeds(s.t, s.checkAbandon())
 		live := s.start().waitCaughtUp()
 		succeeds(s.t, s.checkAbandon())
-		s.master.with(func() { s.master.down = true }) // Only the import still reaches the source.
+		s.master.withLock(func() { s.master.down = true }) // Only the import still reaches the source.
 		succeeds(s.t, s.checkAbandon())
 		s.master.cut(true)
 		failsWith(s.t, s.checkAbandon(), "only copy", "--accept-loss")
 		live.kill()
 		s.master.cut(false)
 		withPassword := func(password string) error {
-			s.master.with(func() { s.master.locked = true })
-			defer s.master.with(func() { s.master.locked = false })
+			s.master.withLock(func() { s.master.needsPassword = true })
+			defer s.master.withLock(func() { s.master.needsPassword = false })
 			return s.checkAbandonWith(password)
 		}
 		succeeds(s.t, withPassword(masterPassword))
@@ -272,7 +272,7 @@ func TestARestartedSourceIsNoCopy(t *testing.T) {
 func (s *importFixture) needSecondCopy() {
 	s.start().waitCaughtUp().kill()
 	s.master.increment("missed")
-	s.master.with(func() { s.master.backlogStart = len(s.master.stream) })
+	s.master.withLock(func() { s.master.backlogStart = len(s.master.stream) })
 }
 
 // leftFiles returns the files in the temporary directory, and checks their number.
@@ -309,7 +309,7 @@ func TestASecondCopyOutlivesTheImportAndTheSource(t *testing.T) {
 func TestASecondCopyDoesNotHideEvictions(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.needSecondCopy()
-		s.master.with(func() {
+		s.master.withLock(func() {
 			s.master.corrupt = func([]byte) []byte {
 				s.master.evicted = 21
 				return append([]byte("$18\r\n"), newRedisMaster().file()...)
@@ -325,7 +325,7 @@ func TestASecondCopyDoesNotHideEvictions(t *testing.T) {
 // TestALaggingReplicaIsPromoted lets the cluster and a new master diverge. Either side can be kept, but only with
 // --accept-loss.
 func TestALaggingReplicaIsPromoted(t *testing.T) {
-	const keep = "import finish redis://redis:6379 --source-stopped --accept-loss"
+	const keepAdvice = "import finish redis://redis:6379 --source-stopped --accept-loss"
 	t.Run("keep the cluster", func(t *testing.T) {
 		testImport(t, 1, func(s *importFixture) {
 			replica := s.master.addReplica()
@@ -336,13 +336,13 @@ func TestALaggingReplicaIsPromoted(t *testing.T) {
 			s.master.cut(true)
 			s.master.promote()
 			replica.increment("new")
-			failsWith(s.t, s.checkAbandon(), "only copy", keep)
-			failsWith(s.t, s.finish(true), "lacks writes that the cluster has", keep)
+			failsWith(s.t, s.checkAbandon(), "only copy", keepAdvice)
+			failsWith(s.t, s.finish(true), "lacks writes that the cluster has", keepAdvice)
 			failsWith(s.t, s.command(func(im *importer.Import) error {
 				ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 				defer cancel()
 				return im.Live(ctx, s.master.server().At(replicaAddr))
-			}), "(39 bytes", "(52 bytes", keep)
+			}), "(39 bytes", "(52 bytes", keepAdvice)
 			s.accepting().finishWithLoss(true)
 			s.wantKeys(s.master.counters)
 		})
@@ -350,12 +350,12 @@ func TestALaggingReplicaIsPromoted(t *testing.T) {
 	t.Run("keep the new master", func(t *testing.T) {
 		testImport(t, 1, func(s *importFixture) {
 			live := s.start().waitCaughtUp()
-			shared := len(s.master.stream)
+			sharedBytes := len(s.master.stream)
 			s.master.send("SET paid 1")
 			live.waitCaughtUp()
-			s.master.failOver(len(s.master.stream) - shared)
-			live.wantEnd("lacks writes that the cluster has", keep)
-			failsWith(s.t, s.finish(false), keep)
+			s.master.failOver(len(s.master.stream) - sharedBytes)
+			live.wantEnd("lacks writes that the cluster has", keepAdvice)
+			failsWith(s.t, s.finish(false), keepAdvice)
 			s.accepting().start().waitCaughtUp()
 			s.finishWithLoss(false)
 			s.wantKeys(s.master.counters)
@@ -368,7 +368,7 @@ func TestAbandonKnowsWhatFinishHasSeen(t *testing.T) {
 		s.start().waitCaughtUp().kill()
 		s.master.restartEmpty()
 		failsWith(s.t, s.finish(false), "finish redis://redis:6379 --source-stopped")
-		s.master.with(func() { s.master.locked = true })
+		s.master.withLock(func() { s.master.needsPassword = true })
 		failsWith(s.t, s.checkAbandon(), "nothing was deleted", "only copy")
 	})
 }
@@ -379,9 +379,9 @@ func TestFinishWarnsOfAnotherFinish(t *testing.T) {
 			_, err := s.kv.Clear(s.t.Context())
 			succeeds(s.t, err)
 			s.start().waitCaughtUp().kill()
-			watched, notes := *s, ""
-			watched.onNote = func(text string) { notes += text }
-			succeeds(s.t, watched.finish(false))
+			fixture, notes := *s, ""
+			fixture.onNote = func(text string) { notes += text }
+			succeeds(s.t, fixture.finish(false))
 			if strings.Contains(notes, "already refuses writes") != want {
 				s.t.Errorf("finish says %q; want a warning: %v", notes, want)
 			}
@@ -395,13 +395,13 @@ func TestFinishWarnsOfAnotherFinish(t *testing.T) {
 
 func TestTheAdviceAfterAnEvictionKeepsTheKeys(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		const keep = "import finish redis://redis:6379 --source-stopped --accept-loss"
+		const keepAdvice = "import finish redis://redis:6379 --source-stopped --accept-loss"
 		live, want := s.start().waitCaughtUp(), maps.Clone(s.master.counters)
 		s.master.evict("counter0")
-		live.wantEnd(keep)
-		failsWith(s.t, s.checkAbandon(), keep)
-		failsWith(s.t, s.finish(false), keep)
-		failsWith(s.t, s.accepting().finish(false), keep)
+		live.wantEnd(keepAdvice)
+		failsWith(s.t, s.checkAbandon(), keepAdvice)
+		failsWith(s.t, s.finish(false), keepAdvice)
+		failsWith(s.t, s.accepting().finish(false), keepAdvice)
 		began := time.Now()
 		s.accepting().finishWithLoss(true)
 		if took := time.Since(began); took > 5*time.Second {
@@ -430,8 +430,8 @@ func TestASourceThatHangsIsNotLost(t *testing.T) {
 func TestANewMasterWaitsForTheOldImport(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
-		var old sync.WaitGroup
-		defer old.Wait()
+		var oldImport sync.WaitGroup
+		defer oldImport.Wait()
 		defer cancel()
 		importFrom := func(source remote.Server) error {
 			return s.command(func(im *importer.Import) error { return im.Live(ctx, source) })
@@ -445,7 +445,7 @@ func TestANewMasterWaitsForTheOldImport(t *testing.T) {
 			return s.master.connect(ctx, network, addr)
 		}
 		s.master.addReplica()
-		old.Go(func() { _ = importFrom(slow) })
+		oldImport.Go(func() { _ = importFrom(slow) })
 		time.Sleep(5 * time.Second)
 		stalls.Store(true)
 		s.master.send("DEL missing") // Before it applies a deletion, the import connects to ask for evictions.
@@ -463,17 +463,17 @@ func TestANewMasterWaitsForTheOldImport(t *testing.T) {
 
 func TestANewMasterTakesOverFromAnIdleImport(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		next := *s
-		next.master = s.master.addReplica()
-		defer next.master.cut(true)
-		old := s.start().waitCaughtUp()
+		newFixture := *s
+		newFixture.master = s.master.addReplica()
+		defer newFixture.master.cut(true)
+		oldImport := s.start().waitCaughtUp()
 		s.master.cut(true)
 		s.master.promote()
-		next.master.increment("new")
-		live := next.start()
-		old.wantEnd("taken over")
+		newFixture.master.increment("new")
+		live := newFixture.start()
+		oldImport.wantEnd("taken over")
 		live.waitCaughtUp()
-		succeeds(s.t, next.finish(false))
-		next.wantKeys(next.master.counters)
+		succeeds(s.t, newFixture.finish(false))
+		newFixture.wantKeys(newFixture.master.counters)
 	})
 }

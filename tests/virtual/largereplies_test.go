@@ -15,7 +15,8 @@ import (
 )
 
 // TestWritesWithLargeRepliesTakeEffectOnce increments counters with writes that have large replies. The leader first
-// refuses them for lack of space, so the Redis port resends them under a new number. Meanwhile responses are lost.
+// refuses them for lack of space, so the Redis port resends them under a new sequence number of its session. Meanwhile
+// responses are lost.
 func TestWritesWithLargeRepliesTakeEffectOnce(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {

@@ -58,13 +58,13 @@ func (s *scenario) contend() (check func()) {
 					}
 				}
 				holders = append(holders, lock)
-				second := len(holders) == 2
+				isSecond := len(holders) == 2
 				mu.Unlock()
-				if second {
+				if isSecond {
 					for _, n := range s.Nodes {
 						s.Net.Cut(ip, n.Host)
 					}
-					time.Sleep(faultLasts)
+					time.Sleep(faultDuration)
 					for _, n := range s.Nodes {
 						s.Net.Heal(ip, n.Host)
 					}
@@ -95,25 +95,25 @@ func (s *scenario) contend() (check func()) {
 func (s *scenario) transfer() (check func()) {
 	keys, c := keyOfEachGroup(s.Cluster), s.lossyClient("10.2.1.1")
 	var moved atomic.Int64
-	move := func(by int) (to int, err error) {
+	move := func(amount int) (balance int, err error) {
 		err = c.Update(s.t.Context(), func(tx *client.Tx) error {
-			var n [2]int
-			for i := range n {
+			var balances [2]int
+			for i := range balances {
 				item, err := tx.Get(keys[i])
 				if err != nil && !errors.Is(err, client.ErrNotFound) {
 					return err
 				}
-				n[i], _ = strconv.Atoi(string(item.Value))
+				balances[i], _ = strconv.Atoi(string(item.Value))
 			}
-			to = n[1] + by
-			if n[0]+n[1] != 0 {
-				s.t.Errorf("a transaction has read %v", n)
+			balance = balances[1] + amount
+			if balances[0]+balances[1] != 0 {
+				s.t.Errorf("a transaction has read %v", balances)
 			}
-			tx.Put(keys[0], []byte(strconv.Itoa(n[0]-by)))
-			tx.Put(keys[1], []byte(strconv.Itoa(to)))
+			tx.Put(keys[0], []byte(strconv.Itoa(balances[0]-amount)))
+			tx.Put(keys[1], []byte(strconv.Itoa(balance)))
 			return nil
 		})
-		return to, err
+		return balance, err
 	}
 	for range 2 {
 		s.every(4*pace, func() {
@@ -141,7 +141,7 @@ func (s *scenario) mirror() (check func()) {
 		}
 		return m
 	}
-	first := load()
+	existing := load()
 	s.every(pace, func() {
 		key := fmt.Sprint("m/", rand.N(3), []string{s.key, "a", "b"}[rand.N(3)])
 		switch rand.N(10) { // errors do not matter
@@ -173,7 +173,7 @@ func (s *scenario) mirror() (check func()) {
 		if err := equals(load()); err != nil {
 			s.t.Error(err)
 		}
-		wait.Promised(s.t, recoveryMax, func() error { return equals(first) })
+		wait.Promised(s.t, recoveryMax, func() error { return equals(existing) })
 	}
 }
 
@@ -213,7 +213,7 @@ func TestAMirrorSurvivesAReset(t *testing.T) {
 		}
 		items := m.Items()
 		if _, kept := m.Get("{m}0"); kept || len(items) != keys {
-			t.Errorf("after its first change the mirror has %d keys, and the deleted one: %v", len(items), kept)
+			t.Errorf("after its first change the mirror has %d keys, and still has the deleted key: %v", len(items), kept)
 		}
 		for _, item := range items {
 			if len(item.Value) == 0 {

@@ -36,9 +36,9 @@ func TestEvenReadsAtOneNodeMoveNoShard(t *testing.T) {
 			pipeline = fmt.Appendf(pipeline, "GET %d\n", i)
 		}
 		before, want := status(), strings.Repeat("$-1\r\n", reads)
-		replies, due := make([]byte, len(want)), time.Tick(time.Second/perSecond)
+		replies, ticks := make([]byte, len(want)), time.Tick(time.Second/perSecond)
 		for range perSecond * seconds {
-			<-due
+			<-ticks
 			if _, err = conn.Write(pipeline); err == nil {
 				_, err = io.ReadFull(conn, replies)
 			}
@@ -46,14 +46,14 @@ func TestEvenReadsAtOneNodeMoveNoShard(t *testing.T) {
 				t.Fatalf("got %.40q: %v", replies, err)
 			}
 		}
-		after, shown := status(), uint64(0)
+		after, reportedReads := status(), uint64(0)
 		for _, g := range after.Loads {
 			for _, s := range g.Shards {
-				shown += s.ReadsPerS
+				reportedReads += s.ReadsPerS
 			}
 		}
-		if after.ConfigNum != before.ConfigNum || shown < reads*perSecond*9/10 || shown > reads*perSecond*11/10 {
-			t.Errorf("config %d has become %d, and the status shows %d reads a second", before.ConfigNum, after.ConfigNum, shown)
+		if after.ConfigNum != before.ConfigNum || reportedReads < reads*perSecond*9/10 || reportedReads > reads*perSecond*11/10 {
+			t.Errorf("config %d has become %d, and the status shows %d reads a second", before.ConfigNum, after.ConfigNum, reportedReads)
 		}
 	})
 }

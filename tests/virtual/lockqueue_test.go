@@ -32,9 +32,9 @@ func TestWaitersMoveFewBytes(t *testing.T) {
 	const waiters, bytesEach, ip = 200, 4 << 10, "10.2.0.1"
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
 		kv := clientAt(t, c, ip, client.Options{})
-		var all sync.WaitGroup
+		var callers sync.WaitGroup
 		for range waiters {
-			all.Go(func() {
+			callers.Go(func() {
 				lock, err := kv.Lock(t.Context(), "job", client.LockValue(make([]byte, 200)))
 				if err == nil {
 					err = lock.Unlock(t.Context())
@@ -44,10 +44,10 @@ func TestWaitersMoveFewBytes(t *testing.T) {
 				}
 			})
 		}
-		all.Wait()
-		moved := c.Net.Sent(ip, c.Nodes[0].Host) + c.Net.Sent(c.Nodes[0].Host, ip)
-		t.Logf("%d waiters have moved %d bytes", waiters, moved)
-		if moved > waiters*bytesEach {
+		callers.Wait()
+		movedBytes := c.Net.Sent(ip, c.Nodes[0].Host) + c.Net.Sent(c.Nodes[0].Host, ip)
+		t.Logf("%d waiters have moved %d bytes", waiters, movedBytes)
+		if movedBytes > waiters*bytesEach {
 			t.Errorf("the limit is %d bytes", waiters*bytesEach)
 		}
 	})
@@ -68,14 +68,14 @@ func TestOnlyHoldersAreNamed(t *testing.T) {
 		noError(t, err)
 		c.Net.Delay(c.Nodes[0].Host, "10.2.0.1", pace)
 		hold("a", pace)
-		watching, stop := context.WithCancel(ctx)
+		watchCtx, stop := context.WithCancel(ctx)
 		defer stop()
-		var named []string
+		var reportedHolders []string
 		var running sync.WaitGroup
 		running.Go(func() {
-			for h, err := range kv.WatchHolder(watching, "job") {
+			for h, err := range kv.WatchHolder(watchCtx, "job") {
 				if err == nil {
-					named = append(named, string(h.Value))
+					reportedHolders = append(reportedHolders, string(h.Value))
 				}
 			}
 		})
@@ -98,8 +98,8 @@ func TestOnlyHoldersAreNamed(t *testing.T) {
 		}
 		stop()
 		running.Wait()
-		if want := []string{"a", "b", "", "c", ""}; !slices.Equal(named, want) {
-			t.Errorf("WatchHolder has named %q, want %q", named, want)
+		if want := []string{"a", "b", "", "c", ""}; !slices.Equal(reportedHolders, want) {
+			t.Errorf("WatchHolder has named %q, want %q", reportedHolders, want)
 		}
 	})
 }
@@ -108,27 +108,27 @@ func TestOnlyHoldersAreNamed(t *testing.T) {
 // again.
 func TestAClearEndsALock(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
-		for pause, kv := range map[time.Duration]*client.Client{
+		for pollInterval, kv := range map[time.Duration]*client.Client{
 			0:               c.Client(),
 			time.Second / 2: clientAt(t, c, "10.2.0.1", client.Options{}, refuseWatches()),
 		} {
 			lock, err := kv.Lock(t.Context(), "config/db", client.LockTTL(time.Hour))
 			noError(t, err)
-			next := make(chan error, 1)
+			waiterErr := make(chan error, 1)
 			go func() {
 				lock, err := kv.Lock(t.Context(), "config/db")
 				if err == nil {
 					err = lock.Unlock(t.Context())
 				}
-				next <- err
+				waiterErr <- err
 			}()
 			time.Sleep(time.Second)
 			_, err = kv.Clear(t.Context(), client.Prefix("config/"))
 			noError(t, err)
-			if limit := pause + 20*time.Millisecond; !endsWithin(lock, limit) {
+			if limit := pollInterval + 20*time.Millisecond; !endsWithin(lock, limit) {
 				t.Errorf("the holder has not noticed the clear within %v", limit)
 			}
-			noError(t, <-next)
+			noError(t, <-waiterErr)
 		}
 	})
 }

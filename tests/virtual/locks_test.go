@@ -21,11 +21,11 @@ import (
 )
 
 // clientAt returns a client on its own host.
-func clientAt(t *testing.T, c *nodetest.Cluster, ip string, o client.Options, more ...grpc.DialOption) *client.Client {
+func clientAt(t *testing.T, c *nodetest.Cluster, ip string, o client.Options, dialOptions ...grpc.DialOption) *client.Client {
 	host := c.Net.Host(ip)
 	dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
 	o.Servers, o.Timeout = c.Servers(), recoveryMax
-	o.Dialer = &client.GRPCDialer{Options: append(more, grpc.WithContextDialer(dial))}
+	o.Dialer = &client.GRPCDialer{Options: append(dialOptions, grpc.WithContextDialer(dial))}
 	kv, err := client.New(o)
 	noError(t, err)
 	t.Cleanup(func() { kv.Close(); host.Kill() })
@@ -79,42 +79,42 @@ func TestWaitersTakeTurns(t *testing.T) {
 		c.Found(1, cluster.Shape{Shards: shards, Groups: 2})
 		const waiters, quitter = 6, 3
 		var scans [waiters]atomic.Int64
-		var got [waiters]atomic.Pointer[client.Lock]
+		var locks [waiters]atomic.Pointer[client.Lock]
 		held, err := c.Client().Lock(t.Context(), "job", client.LockTTL(time.Second))
 		noError(t, err)
-		quitting, quit := context.WithCancel(t.Context())
+		quitCtx, quit := context.WithCancel(t.Context())
 		for i := range waiters {
 			kv, ctx := clientAt(t, c, fmt.Sprint("10.2.0.", i+1), client.Options{}, countScans(&scans[i])), t.Context()
 			if i == quitter {
-				ctx = quitting
+				ctx = quitCtx
 			}
 			go func() {
 				lock, _ := kv.Lock(ctx, "job", client.LockTTL(time.Second))
-				got[i].Store(lock)
+				locks[i].Store(lock)
 			}()
 			time.Sleep(pace)
 		}
 		// woken returns the waiters that have scanned the queue since its last call.
-		woken := func() (all []int) {
+		woken := func() (indexes []int) {
 			time.Sleep(1500 * time.Millisecond) // longer than the TTL, so every waiter has to renew
 			for i := range scans {
 				if scans[i].Swap(0) > 0 {
-					all = append(all, i)
+					indexes = append(indexes, i)
 				}
 			}
-			return all
+			return indexes
 		}
 		woken()
 		quit()
-		if all := woken(); !slices.Equal(all, []int{quitter + 1}) || got[quitter+1].Load() != nil {
-			t.Errorf("waiter %d has left, and %v have woken. The next one has %v", quitter, all, got[quitter+1].Load())
+		if awake := woken(); !slices.Equal(awake, []int{quitter + 1}) || locks[quitter+1].Load() != nil {
+			t.Errorf("waiter %d has left, and %v have woken. The next waiter has the lock %v", quitter, awake, locks[quitter+1].Load())
 		}
 		for _, next := range []int{0, 1, 2, 4, 5} {
 			noError(t, held.Unlock(t.Context()))
-			if all := woken(); !slices.Equal(all, []int{next}) {
-				t.Errorf("%v have woken, want only %d", all, next)
+			if awake := woken(); !slices.Equal(awake, []int{next}) {
+				t.Errorf("%v have woken, want only %d", awake, next)
 			}
-			if held = got[next].Load(); held == nil {
+			if held = locks[next].Load(); held == nil {
 				t.Fatalf("waiter %d has not got the lock", next)
 			}
 		}
@@ -132,26 +132,26 @@ func TestAPausedHolder(t *testing.T) {
 		c.Adjust = func(_ int, o *node.Options) { o.Clock = clock }
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
 		holder := clientAt(t, c, "10.2.0.1", client.Options{Clock: clock})
-		old, err := holder.Lock(t.Context(), "job", client.LockTTL(ttl))
+		oldLock, err := holder.Lock(t.Context(), "job", client.LockTTL(ttl))
 		noError(t, err)
-		began, working := time.Now(), old.Context()
+		began, holderCtx := time.Now(), oldLock.Context()
 		paused.Store(int64(ttl + time.Second))
-		next, err := clientAt(t, c, "10.2.0.2", client.Options{Clock: clock}).Lock(t.Context(), "job")
+		newLock, err := clientAt(t, c, "10.2.0.2", client.Options{Clock: clock}).Lock(t.Context(), "job")
 		noError(t, err)
 		if took := time.Since(began); took >= ttl/4 {
 			t.Fatalf("the holder's timers have fired after %v, so the test does not simulate a pause", took)
 		}
-		if working.Err() == nil || next.Err() != nil || next.Token() <= old.Token() {
-			t.Errorf("token %d (%v) follows token %d (%v)", next.Token(), next.Err(), old.Token(), old.Err())
+		if holderCtx.Err() == nil || newLock.Err() != nil || newLock.Token() <= oldLock.Token() {
+			t.Errorf("token %d (%v) follows token %d (%v)", newLock.Token(), newLock.Err(), oldLock.Token(), oldLock.Err())
 		}
-		late, err := holder.Txn().If(old.Held()).Then(client.PutOp("report", nil)).Commit(t.Context())
-		if err != nil || late.Succeeded {
-			t.Errorf("a write of the former holder: %+v, %v", late, err)
+		lateWrite, err := holder.Txn().If(oldLock.Held()).Then(client.PutOp("report", nil)).Commit(t.Context())
+		if err != nil || lateWrite.Succeeded {
+			t.Errorf("a write of the former holder: %+v, %v", lateWrite, err)
 		}
-		if err := old.Unlock(t.Context()); !errors.Is(err, client.ErrNotHeld) {
+		if err := oldLock.Unlock(t.Context()); !errors.Is(err, client.ErrNotHeld) {
 			t.Errorf("Unlock of the former holder: %v", err)
 		}
-		noError(t, next.Unlock(t.Context()))
+		noError(t, newLock.Unlock(t.Context()))
 	})
 }
 
@@ -161,15 +161,15 @@ func TestUnlockTellsOfALoss(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
-		var lose atomic.Bool
-		kv := clientAt(t, c, "10.2.0.1", client.Options{}, lossy.DialOption(func() bool { return lose.Swap(false) }))
+		var losesResponse atomic.Bool
+		kv := clientAt(t, c, "10.2.0.1", client.Options{}, lossy.DialOption(func() bool { return losesResponse.Swap(false) }))
 		for _, step := range []struct {
 			name   string
 			before func()
 			want   error
 		}{
 			{"nothing", func() {}, nil},
-			{"a lost answer", func() { lose.Store(true) }, nil},
+			{"a lost answer", func() { losesResponse.Store(true) }, nil},
 			{"a clear", func() { kv.Clear(t.Context(), client.Prefix("job")) }, client.ErrNotHeld},
 		} {
 			lock, err := kv.Lock(t.Context(), "job")

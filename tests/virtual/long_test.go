@@ -23,27 +23,27 @@ func oneWay(sends bool) func(*scenario) {
 // TestLongWaits is TestWaits with further faults.
 func TestLongWaits(t *testing.T) {
 	t.Parallel()
-	waits(t, fault{name: "leader-cannot-send", inject: oneWay(true), undo: heal, victim: leader}, failoverMax, failoverMax)
-	waits(t, fault{name: "leader-cannot-receive", inject: oneWay(false), undo: heal, victim: leader}, failoverMax, failoverMax)
-	waits(t, cutFastLink, failoverMax, failoverMax)
+	checkWaits(t, fault{name: "leader-cannot-send", inject: oneWay(true), undo: heal, victim: leader}, failoverMax, failoverMax)
+	checkWaits(t, fault{name: "leader-cannot-receive", inject: oneWay(false), undo: heal, victim: leader}, failoverMax, failoverMax)
+	checkWaits(t, cutFastLink, failoverMax, failoverMax)
 }
 
 // TestLongWaitsDuringTransactions is TestWaitsDuringTransactions with a further fault.
 func TestLongWaitsDuringTransactions(t *testing.T) {
 	t.Parallel()
-	waitsOfTransactions(t, cutFastLink, failoverMax)
+	checkTransactionWaits(t, cutFastLink, failoverMax)
 }
 
 // TestLongWorkers is TestWorkersWaitLikeOthers with further faults.
-func TestLongWorkers(t *testing.T) { workers(t, unpluggedLeader, movedShard) }
+func TestLongWorkers(t *testing.T) { checkWorkers(t, unpluggedLeader, movedShard) }
 
 // TestLongZoneReadsThroughFaults is TestZoneReadsThroughFaults with further faults.
 func TestLongZoneReadsThroughFaults(t *testing.T) {
 	t.Parallel()
-	zoneReads(t, isolatedFollower, replicaSilentMax)
-	zoneReads(t, killedLeader, killMax)
-	zoneReads(t, isolatedLeader, silentMax)
-	zoneReads(t, movedShard, rollMax)
+	checkZoneReads(t, isolatedFollower, replicaSilentMax)
+	checkZoneReads(t, killedLeader, killMax)
+	checkZoneReads(t, isolatedLeader, silentMax)
+	checkZoneReads(t, movedShard, rollMax)
 }
 
 func TestLongAFlippedBitFailsNoRequest(t *testing.T) { TestAFlippedBitFailsNoRequest(t) }

@@ -18,13 +18,13 @@ import (
 
 // loseLocation empties the backup location, even for processes that have it open. No archive may be running.
 func (r *regions) loseLocation() {
-	r.lostTo = r.t.TempDir()
-	r.moveFiles(r.dir, r.lostTo)
+	r.hiddenDir = r.t.TempDir()
+	r.moveFiles(r.dir, r.hiddenDir)
 }
 
 func (r *regions) regainLocation() {
-	r.moveFiles(r.lostTo, r.dir)
-	r.lostTo = ""
+	r.moveFiles(r.hiddenDir, r.dir)
+	r.hiddenDir = ""
 }
 
 func (r *regions) moveFiles(from, to string) {
@@ -37,11 +37,11 @@ func (r *regions) moveFiles(from, to string) {
 }
 
 func (r *regions) abandon(archive backup.Location, acceptLoss bool) error {
-	closed, err := backup.Closed(r.t.Context(), backupNodes{r.standby})
-	if err != nil || closed == nil {
+	closure, err := backup.Closed(r.t.Context(), backupNodes{r.standby})
+	if err != nil || closure == nil {
 		return err
 	}
-	return backup.AbandonStandby(r.t.Context(), closed.GetName(), backupNodes{r.standby},
+	return backup.AbandonStandby(r.t.Context(), closure.GetName(), backupNodes{r.standby},
 		backup.AbandonOptions{Archive: archive, AcceptLoss: acceptLoss})
 }
 
@@ -136,16 +136,16 @@ func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 		t := r.t
 		archive, follower := r.startFollowing()
 		archive.stop()
-		early, err := backup.Records(t.Context(), r.repo())
+		earlyRecords, err := backup.Records(t.Context(), r.repo())
 		succeeds(t, err)
 		command(t, r.primary.Client(), "SET", "late", "v")
 		archive = r.archive(r.primary)
 		r.waitCaughtUp()
 		archive.stop()
 		follower.stop()
-		all, err := backup.Records(t.Context(), r.repo())
+		allRecords, err := backup.Records(t.Context(), r.repo())
 		succeeds(t, err)
-		for _, record := range all[len(early):] {
+		for _, record := range allRecords[len(earlyRecords):] {
 			succeeds(t, os.Remove(filepath.Join(r.dir, "records", record.Name)))
 		}
 

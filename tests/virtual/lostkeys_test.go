@@ -66,7 +66,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		nodes.Found(3, cluster.Shape{Shards: 1, Groups: 1})
 		c := tampering{nodes, t}
 		c.Set("verify-every", "off")
-		const rows, lost = 9, 5
+		const rows, lostRow = 9, 5
 		for name, p := range portsOf(nodes) {
 			for row := range rows {
 				if err := p.put(t.Context(), fmt.Sprintf("%s%02d", name, row)); err != nil {
@@ -77,7 +77,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		c.Settle()
 		for node := range 3 {
 			for name := range portsOf(nodes) {
-				for _, row := range []int{lost + []int{-1, 1, -2}[node], lost} {
+				for _, row := range []int{lostRow + []int{-1, 1, -2}[node], lostRow} {
 					c.stopAndFlip(node, string(coldValue(fmt.Sprintf("%s%02d", name, row))[1000:1016]))
 				}
 			}
@@ -90,13 +90,13 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		}
 		var readers sync.WaitGroup
 		for name, p := range portsOf(nodes) {
-			for row := lost - 2; row <= lost+1; row++ {
+			for row := lostRow - 2; row <= lostRow+1; row++ {
 				readers.Go(func() {
 					key := fmt.Sprintf("%s%02d", name, row)
 					ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 					defer cancel()
 					value, err := p.get(ctx, key)
-					if row == lost && !strings.Contains(fmt.Sprint(err), "data is damaged") || row != lost && !bytes.Equal(value, coldValue(key)) {
+					if row == lostRow && !strings.Contains(fmt.Sprint(err), "data is damaged") || row != lostRow && !bytes.Equal(value, coldValue(key)) {
 						t.Errorf("%s has %d bytes: %v", key, len(value), err)
 					}
 				})

@@ -50,27 +50,27 @@ func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		old, err := c.Operator(0).WatchMap(t.Context(), &flotillav1.WatchMapRequest{AfterRevision: m.Revision})
+		oldClientStream, err := c.Operator(0).WatchMap(t.Context(), &flotillav1.WatchMapRequest{AfterRevision: m.Revision})
 		if err != nil {
 			t.Fatal(err)
 		}
-		move := func(what string, shard uint64) {
-			to := 2 + 3 - m.Shards[shard].Group
-			c.MoveShard(shard, uint64(to))
-			wait.For(t, "the client knows of the move", func() bool { return idle.Map().Shards[shard].Group == to })
+		checkMove := func(step string, shard uint64) {
+			otherGroup := 2 + 3 - m.Shards[shard].Group
+			c.MoveShard(shard, uint64(otherGroup))
+			wait.For(t, "the client knows of the move", func() bool { return idle.Map().Shards[shard].Group == otherGroup })
 			time.Sleep(time.Second)
 			n := received.Swap(0)
-			t.Logf("%s: %d bytes", what, n)
+			t.Logf("%s: %d bytes", step, n)
 			if n > bytesMax {
-				t.Errorf("%s: the client has received %d bytes, want at most %d", what, n, bytesMax)
+				t.Errorf("%s: the client has received %d bytes, want at most %d", step, n, bytesMax)
 			}
 		}
 		received.Store(0)
-		move("a move", 7)
-		if whole, err := old.Recv(); err != nil || whole.Change != nil || len(whole.Shards) != shards {
-			t.Errorf("an old client gets %d shards: %v", len(whole.GetShards()), err)
+		checkMove("a move", 7)
+		if update, err := oldClientStream.Recv(); err != nil || update.Change != nil || len(update.Shards) != shards {
+			t.Errorf("an old client gets %d shards: %v", len(update.GetShards()), err)
 		}
 		c.Stop(2)
-		move("another node, and a move", 8)
+		checkMove("another node, and a move", 8)
 	})
 }

@@ -23,7 +23,7 @@ type redisMaster struct {
 	mu    sync.Mutex
 	id    string
 	oldID string
-	// oldEnd is the offset up to which oldID is valid.
+	// oldEnd is the offset up to which oldID, the replication ID from before the last failover, is valid.
 	oldEnd   int
 	counters map[string]int
 	stream   []byte
@@ -31,7 +31,8 @@ type redisMaster struct {
 	backlogStart int
 	// corrupt, if not nil, modifies each full copy before it is sent, including the length prefix.
 	corrupt func([]byte) []byte
-	copies  int
+	// copies counts the full copies that the master has sent.
+	copies int
 	// uptime is in seconds.
 	uptime int
 	down   bool
@@ -42,11 +43,12 @@ type redisMaster struct {
 	onSet func()
 	conns []net.Conn
 
+	// These are the numbers of restarts, changes to keys and evicted keys. INFO is derived from them.
 	restarts, changes, evicted int
-	// reported holds extra lines of INFO, which override the default ones.
-	reported string
-	// locked is true if the master requires masterPassword.
-	locked bool
+	// extraInfo holds extra lines of INFO, which override the default ones.
+	extraInfo string
+	// needsPassword is true if the master requires masterPassword.
+	needsPassword bool
 	// replica is the server at replicaAddr, or nil.
 	replica *redisMaster
 }
@@ -57,8 +59,8 @@ func newRedisMaster() *redisMaster {
 	}
 }
 
-// with calls do while holding the master's lock.
-func (m *redisMaster) with(do func()) {
+// withLock calls the function do while holding the master's lock.
+func (m *redisMaster) withLock(do func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	do()
@@ -66,7 +68,7 @@ func (m *redisMaster) with(do func()) {
 
 // send appends commands to the replication stream, without changing the counters.
 func (m *redisMaster) send(commands ...string) {
-	m.with(func() { m.propagate(commands...) })
+	m.withLock(func() { m.propagate(commands...) })
 }
 
 func (m *redisMaster) propagate(commands ...string) {
@@ -77,7 +79,7 @@ func (m *redisMaster) propagate(commands ...string) {
 
 // increment increments counters in one transaction, unless the master refuses writes.
 func (m *redisMaster) increment(keys ...string) {
-	m.with(func() {
+	m.withLock(func() {
 		if m.minReplicas != "0" {
 			return
 		}
@@ -93,7 +95,7 @@ func (m *redisMaster) increment(keys ...string) {
 
 // cut closes all connections. If down is true, the master also refuses new ones.
 func (m *redisMaster) cut(down bool) {
-	m.with(func() { m.hangUp(); m.down = down })
+	m.withLock(func() { m.hangUp(); m.down = down })
 }
 
 func (m *redisMaster) hangUp() {
@@ -105,10 +107,10 @@ func (m *redisMaster) hangUp() {
 
 // failOver simulates the promotion of a replica that lacks the given number of bytes at the end of the stream. Those
 // bytes must not have changed any counter.
-func (m *redisMaster) failOver(lacks int) {
-	m.with(func() {
+func (m *redisMaster) failOver(missingBytes int) {
+	m.withLock(func() {
 		m.hangUp()
-		m.stream = slices.Clone(m.stream[:len(m.stream)-lacks])
+		m.stream = slices.Clone(m.stream[:len(m.stream)-missingBytes])
 		m.oldID, m.oldEnd = m.id, len(m.stream)
 		m.id = strings.Repeat(string(m.id[0]+1), 40)
 	})
@@ -116,11 +118,11 @@ func (m *redisMaster) failOver(lacks int) {
 
 // report overrides fields of INFO. The fields are separated by spaces.
 func (m *redisMaster) report(fields string) {
-	m.with(func() { m.reported += strings.ReplaceAll(fields, " ", "\n") + "\n" })
+	m.withLock(func() { m.extraInfo += strings.ReplaceAll(fields, " ", "\n") + "\n" })
 }
 
 func (m *redisMaster) evict(key string) {
-	m.with(func() {
+	m.withLock(func() {
 		delete(m.counters, key)
 		m.evicted++
 		m.propagate("DEL " + key)
@@ -129,7 +131,7 @@ func (m *redisMaster) evict(key string) {
 
 // restartEmpty restarts the master without its data.
 func (m *redisMaster) restartEmpty() {
-	m.with(func() {
+	m.withLock(func() {
 		m.hangUp()
 		m.restarts++
 		m.id, m.oldID = strings.Repeat("z", 40), ""
@@ -146,7 +148,7 @@ const masterAddr, replicaAddr = "redis:6379", "replica:6379"
 func (m *redisMaster) addReplica() *redisMaster {
 	r := newRedisMaster()
 	r.report("role:slave")
-	m.with(func() {
+	m.withLock(func() {
 		r.id, r.stream, r.counters = m.id, slices.Clone(m.stream), maps.Clone(m.counters)
 		m.replica = r
 	})
@@ -174,10 +176,10 @@ func (m *redisMaster) connect(ctx context.Context, network, addr string) (net.Co
 	case addr != masterAddr || m.down:
 		return nil, errors.New("connection refused")
 	}
-	own, other := net.Pipe()
-	m.conns = append(m.conns, own)
-	go m.serve(own)
-	return other, nil
+	serverEnd, clientEnd := net.Pipe()
+	m.conns = append(m.conns, serverEnd)
+	go m.serve(serverEnd)
+	return clientEnd, nil
 }
 
 func (m *redisMaster) serve(c net.Conn) {
@@ -190,28 +192,28 @@ func (m *redisMaster) serve(c net.Conn) {
 			return
 		}
 		loggedIn = loggedIn || string(args[0]) == "AUTH" && string(args[1]) == masterPassword
-		reply, from := "-NOAUTH Authentication required.\r\n", -1
-		m.with(func() {
-			if loggedIn || !m.locked {
-				reply, from = m.reply(args)
+		reply, streamOffset := "-NOAUTH Authentication required.\r\n", -1
+		m.withLock(func() {
+			if loggedIn || !m.needsPassword {
+				reply, streamOffset = m.reply(args)
 			}
 		})
-		if _, err := io.WriteString(c, reply); err != nil || strings.HasSuffix(reply, hangUp) {
+		if _, err := io.WriteString(c, reply); err != nil || strings.HasSuffix(reply, hangUpMarker) {
 			return
 		}
-		if from >= 0 {
-			m.replicate(c, from)
+		if streamOffset >= 0 {
+			m.replicate(c, streamOffset)
 			return
 		}
 	}
 }
 
-// hangUp makes the master close the connection if a corrupted copy ends with it.
-const hangUp = "cut off"
+// hangUpMarker makes the master close the connection if a corrupted copy ends with it.
+const hangUpMarker = "cut off"
 
-// reply returns the reply to a command. from is the offset at which replication continues after the reply, or -1 if
-// the command does not start replication.
-func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
+// reply returns the reply to a command. streamOffset is the offset at which replication continues after the reply, or
+// -1 if the command does not start replication.
+func (m *redisMaster) reply(args [][]byte) (reply string, streamOffset int) {
 	switch now := time.Now(); string(args[0]) {
 	case "TIME":
 		return string(remote.AppendCommand(nil, fmt.Sprint(now.Unix()), fmt.Sprint(now.Nanosecond()/1000))), -1
@@ -224,7 +226,7 @@ func (m *redisMaster) reply(args [][]byte) (reply string, from int) {
 		if len(m.counters) > 0 {
 			info += fmt.Sprintf("db0:keys=%d\n", len(m.counters))
 		}
-		info += m.reported
+		info += m.extraInfo
 		return fmt.Sprintf("$%d\r\n%s\r\n", len(info), info), -1
 	case "CONFIG":
 		if string(args[1]) == "GET" {
@@ -262,7 +264,7 @@ func (m *redisMaster) file() []byte {
 }
 
 // replicate sends the stream in chunks that split commands.
-func (m *redisMaster) replicate(c net.Conn, from int) {
+func (m *redisMaster) replicate(c net.Conn, streamOffset int) {
 	closed := make(chan struct{})
 	go func() {
 		io.Copy(io.Discard, c)
@@ -270,10 +272,10 @@ func (m *redisMaster) replicate(c net.Conn, from int) {
 	}()
 	for {
 		var piece []byte
-		m.with(func() { piece = m.stream[min(from, len(m.stream)):min(from+1001, len(m.stream))] })
+		m.withLock(func() { piece = m.stream[min(streamOffset, len(m.stream)):min(streamOffset+1001, len(m.stream))] })
 		if len(piece) > 0 {
 			c.Write(piece)
-			from += len(piece)
+			streamOffset += len(piece)
 		}
 		select {
 		case <-closed:

@@ -26,8 +26,8 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 		var minority, others []int
 		configLeader, members := c.Leader(uint64(raft.ConfigGroup)), c.Map().Groups[1].Members
 		for i := range c.Nodes {
-			member := slices.ContainsFunc(members, func(m *v1.GroupMember) bool { return m.NodeId == c.ID(i) })
-			if member && i != configLeader && len(minority) < 2 {
+			isMember := slices.ContainsFunc(members, func(m *v1.GroupMember) bool { return m.NodeId == c.ID(i) })
+			if isMember && i != configLeader && len(minority) < 2 {
 				minority = append(minority, i)
 			} else {
 				others = append(others, i)
@@ -49,7 +49,7 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 			}
 			return slices.Sorted(slices.Values(response.UnconfirmedNodes))
 		}
-		admin, at := s.dial(minority[0]), minority[0]
+		admin, cutNode := s.dial(minority[0]), minority[0]
 		for _, name := range []string{"first", "second", "keeper"} {
 			s.addUser(admin, name)
 		}
@@ -66,20 +66,20 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 			t.Errorf("%v have not confirmed, want %v", got, want)
 		}
 		time.Sleep(3 * failoverMax)
-		s.expect(admin, "keeper", "without rights-timeout", s.logInAndRead(at, "keeper", s.key), "served")
+		s.expect(admin, "keeper", "without rights-timeout", s.logInAndRead(cutNode, "keeper", s.key), "served")
 		c.Heal()
 		wait.NoError(t, c.Unsettled)
 
 		const timeout = 5 * time.Second
 		c.Set("rights-timeout", timeout.String())
-		open := connTo(c, at)
-		s.must(open, "AUTH keeper secret")
+		openConn := connTo(c, cutNode)
+		s.must(openConn, "AUTH keeper secret")
 		for end := time.Now().Add(2 * timeout); time.Now().Before(end); time.Sleep(pace) {
-			s.expect(open, "keeper", "while the config group answers", s.read(open), "served")
+			s.expect(openConn, "keeper", "while the config group answers", s.read(openConn), "served")
 		}
 		cut()
 		time.Sleep(timeout)
-		if err := s.read(open); err == nil || !strings.Contains(err.Error(), "rights-timeout") {
+		if err := s.read(openConn); err == nil || !strings.Contains(err.Error(), "rights-timeout") {
 			t.Errorf("after rights-timeout a restricted user gets %v", err)
 		}
 		s.expect(admin, "default", "after rights-timeout", s.read(admin), "served")
@@ -88,7 +88,7 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 			t.Errorf("the rules are shown as %s", rules)
 		}
 		c.Heal()
-		wait.Promised(t, 3*failoverMax, func() error { return s.read(open) })
+		wait.Promised(t, 3*failoverMax, func() error { return s.read(openConn) })
 	})
 }
 
@@ -98,21 +98,21 @@ func TestLongLateMessagesBringNoUserBack(t *testing.T) {
 	const timeout = 5 * time.Second
 	runScenario(t, fault{}, "k", func(s *scenario) {
 		s.targetGroup(uint64(raft.ConfigGroup))
-		admin, at := s.dial(s.leader), (s.leader+1)%nodes
+		admin, cutNode := s.dial(s.leader), (s.leader+1)%nodes
 		s.Set("rights-timeout", timeout.String())
 		s.must(admin, "ACL SETUSER app off >secret +ping")
 		s.Delay(slowLink)
-		deliver := func(within time.Duration) {
+		deliver := func(period time.Duration) {
 			for _, n := range s.Nodes {
-				s.Net.Replay(n.Host, s.Nodes[at].Host)
-				s.Net.Replay(s.Nodes[at].Host, n.Host)
+				s.Net.Replay(n.Host, s.Nodes[cutNode].Host)
+				s.Net.Replay(s.Nodes[cutNode].Host, n.Host)
 			}
-			for end := time.Now().Add(within); time.Now().Before(end); time.Sleep(slowLink) {
-				c := connTo(s.Cluster, at)
+			for end := time.Now().Add(period); time.Now().Before(end); time.Sleep(slowLink) {
+				c := connTo(s.Cluster, cutNode)
 				if _, err := c.do("AUTH app secret"); err == nil {
 					_, err = c.do("PING")
 					if err == nil {
-						s.t.Fatalf("the revoked user is served %v after the link is back", within-time.Until(end))
+						s.t.Fatalf("the revoked user is served %v after the link is back", period-time.Until(end))
 					}
 				}
 				c.close()
@@ -120,7 +120,7 @@ func TestLongLateMessagesBringNoUserBack(t *testing.T) {
 			s.Heal()
 		}
 
-		s.Cut(at, s.leader)
+		s.Cut(cutNode, s.leader)
 		s.must(admin, "ACL SETUSER app on")
 		s.must(admin, "ACL SETUSER app off")
 		time.Sleep(failoverMax)
@@ -129,8 +129,8 @@ func TestLongLateMessagesBringNoUserBack(t *testing.T) {
 		s.must(admin, "ACL SETUSER app on")
 		// Cut only the links toward the node, so that its own requests still arrive.
 		for _, n := range s.Nodes {
-			if n != s.Nodes[at] {
-				s.Net.Cut(n.Host, s.Nodes[at].Host)
+			if n != s.Nodes[cutNode] {
+				s.Net.Cut(n.Host, s.Nodes[cutNode].Host)
 			}
 		}
 		time.Sleep(timeout / 2)

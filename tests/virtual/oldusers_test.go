@@ -16,26 +16,26 @@ const usersWaitMax = 2 * time.Second
 func TestANodeThatStartsAsksForTheUsers(t *testing.T) {
 	runScenario(t, fault{}, "k", func(s *scenario) {
 		s.targetGroup(uint64(raft.ConfigGroup))
-		admin, at := s.dial(s.leader), (s.leader+1)%nodes
+		admin, node := s.dial(s.leader), (s.leader+1)%nodes
 		logIn := func(name string) (c *conn, err error) {
-			c = connTo(s.Cluster, at)
+			c = connTo(s.Cluster, node)
 			_, err = c.do("AUTH", name, "secret")
 			return c, err
 		}
 		s.must(admin, "ACL SETUSER keeper on >secret +ping")
 		s.addUser(admin, "app")
-		s.Kill(at)
+		s.Kill(node)
 		s.must(admin, "ACL SETUSER app off")
 		s.Delay(slowLink)
-		s.Start(at)
+		s.Start(node)
 		c, err := logIn("app")
 		s.expect(c, "app", "at the start", err, "WRONGPASS")
 		s.Delay(0)
 
 		for _, want := range []string{"served", "NOPERM"} {
-			s.Kill(at)
-			s.Isolate(at)
-			s.Start(at)
+			s.Kill(node)
+			s.Isolate(node)
+			s.Start(node)
 			began := time.Now()
 			if c, err = logIn("keeper"); err == nil {
 				_, err = c.do("PING")

@@ -17,16 +17,16 @@ func TestOnceCountsOnce(t *testing.T) {
 		o := &increments{scenario: s, replies: make(map[string]int)}
 		s.scheduleFault(time.Second)
 		for i := range nodes {
-			steady, n := s.dial(i), 0
+			steadyConn, n := s.dial(i), 0
 			survives := s.victim >= 0 && i != s.victim
 			s.every(3*pace, func() {
-				if left := time.Until(s.faultAt); survives && left > 0 && left < pace {
+				if untilFault := time.Until(s.faultAt); survives && untilFault > 0 && untilFault < pace {
 					// Wait for the fault. Otherwise the log entry that is in flight then might contain no command from
 					// the victim.
-					time.Sleep(left)
+					time.Sleep(untilFault)
 				}
 				n++
-				o.increment(steady, fmt.Sprint("steady-", i, "-", n))
+				o.increment(steadyConn, fmt.Sprint("steady-", i, "-", n))
 			})
 
 			// Time these commands so that the fault catches one at each step of its path.
@@ -67,23 +67,23 @@ func (o *increments) command(id string) []any { return []any{"ONCE", id, 600, "I
 // increment sends a command until it gets a reply. It leaves c connected to the node that replied.
 func (o *increments) increment(c *conn, id string) {
 	reply, err := c.do(o.command(id)...)
-	unknown, before := false, 0
+	outcomeUnknown, counterBefore := false, 0
 	for !o.served(c, err) && !o.t.Failed() {
 		r, refused := errors.AsType[refusal](err)
-		unknown = !refused || strings.HasPrefix(string(r), "UNKNOWN")
+		outcomeUnknown = !refused || strings.HasPrefix(string(r), "UNKNOWN")
 		c.close()
 		c.node = (c.node + 1) % nodes
 		if reply, err = c.do("GET", o.key); err == nil {
-			before, _ = strconv.Atoi(fmt.Sprint(reply))
+			counterBefore, _ = strconv.Atoi(fmt.Sprint(reply))
 			reply, err = c.do(o.command(id)...)
 		}
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.replies[id], _ = reply.(int)
-	if unknown {
+	if outcomeUnknown {
 		o.unknown++
-		if o.replies[id] <= before {
+		if o.replies[id] <= counterBefore {
 			o.applied++
 		}
 	}
@@ -93,7 +93,7 @@ func (o *increments) check() {
 	t, owners := o.t, make(map[int]string)
 	for id, n := range o.replies {
 		if other, taken := owners[n]; taken || n < 1 || n > len(o.replies) {
-			t.Errorf("%s got the reply %d of %d. It was also that of %q", id, n, len(o.replies), other)
+			t.Errorf("%s got the reply %d of %d. The same reply went to %q", id, n, len(o.replies), other)
 		}
 		owners[n] = id
 	}
@@ -103,8 +103,8 @@ func (o *increments) check() {
 			c.send(o.command(owners[n])...) // receive reports any error
 		}
 		for n := 1; n <= len(owners); n++ {
-			if again, err := c.receive(readTimeout); again != n {
-				t.Fatalf("%s got %d, and now gets %v at %v: %v", owners[n], n, again, c, err)
+			if reply, err := c.receive(readTimeout); reply != n {
+				t.Fatalf("%s got %d, and now gets %v at %v: %v", owners[n], n, reply, c, err)
 			}
 		}
 		if sum := o.must(c, "GET", o.key); sum != strconv.Itoa(len(o.replies)) {

@@ -23,32 +23,32 @@ func TestLongOrdersOnABrokenLink(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		for _, kind := range setUpOrders(c) {
-			// An order first fetches a number, and is then sent with it. Cut the link during each of these two
-			// requests.
+			// The sender first fetches a number for the order, which lets the config group recognize duplicates. It
+			// then sends the order with that number. Cut the link during each of these two requests.
 			for attempt := range 2 {
 				leader := c.Leader(uint64(raft.ConfigGroup))
 				// Choose a node without data, because it may be marked down while the link is cut.
-				from := 0
-				for from == leader || from == c.Leader(2) || from == c.Leader(3) {
-					from++
+				entryNode := 0
+				for entryNode == leader || entryNode == c.Leader(2) || entryNode == c.Leader(3) {
+					entryNode++
 				}
-				c.Net.Delay(c.Nodes[from].Host, c.Nodes[leader].Host, slowLink)
-				if _, err := setUser("probe", "off")(t.Context(), c.Conn(from)); err != nil { // opens the connection
+				c.Net.Delay(c.Nodes[entryNode].Host, c.Nodes[leader].Host, slowLink)
+				if _, err := setUser("probe", "off")(t.Context(), c.Conn(entryNode)); err != nil { // opens the connection
 					t.Fatal(err)
 				}
-				time.AfterFunc(slowLink/2+time.Duration(attempt)*slowLink, func() { c.Cut(from, leader) })
+				time.AfterFunc(slowLink/2+time.Duration(attempt)*slowLink, func() { c.Cut(entryNode, leader) })
 				ctx, cancel := context.WithTimeout(t.Context(), recoveryMax)
-				_, err := kind.first(ctx, c.Conn(from))
+				_, err := kind.first(ctx, c.Conn(entryNode))
 				cancel()
 				if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
 					t.Fatalf("%s: %v", kind.name, err)
 				}
-				_, err = kind.then(t.Context(), c.Conn(leader))
+				_, err = kind.followUp(t.Context(), c.Conn(leader))
 				if err != nil && !strings.HasSuffix(err.Error(), "it is down") { // a node that is marked down cannot be drained
 					t.Fatalf("after %q: %v", kind.name, err)
 				}
 				before := orderEvents(t, c)
-				c.Net.Replay(c.Nodes[from].Host, c.Nodes[leader].Host)
+				c.Net.Replay(c.Nodes[entryNode].Host, c.Nodes[leader].Host)
 				c.Heal()
 				time.Sleep(2 * failoverMax)
 				if after := orderEvents(t, c); len(after) != len(before) {

@@ -24,6 +24,7 @@ import (
 // order is a call that changes the config group.
 type order func(context.Context, *grpc.ClientConn) (proto.Message, error)
 
+// orderOf returns the order that calls a method of a gRPC service with request.
 func orderOf[C any, Q, A proto.Message](service func(grpc.ClientConnInterface) C,
 	method func(C, context.Context, Q, ...grpc.CallOption) (A, error), request Q) order {
 	return func(ctx context.Context, conn *grpc.ClientConn) (proto.Message, error) {
@@ -64,10 +65,10 @@ func transferLeader(group, to uint64) order {
 	return orderOf(v1.NewClusterClient, v1.ClusterClient.Execute, &v1.ExecuteRequest{Group: group, Operation: transfer})
 }
 
-// orderKind is an order, together with a later order that a delayed copy of the first would undo.
+// orderKind is an order, together with a follow-up order whose effect a delayed copy of the first order would undo.
 type orderKind struct {
-	name        string
-	first, then order
+	name            string
+	first, followUp order
 	// refused is true if the cluster of setUpOrders refuses the first order.
 	refused bool
 }
@@ -77,35 +78,35 @@ func setUpOrders(c *nodetest.Cluster) []orderKind {
 	c.Found(4, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
 	c.Set("balancing", "off")
 	m := c.Map()
-	own, other, idle := m.Shards[0].Group, 5-m.Shards[0].Group, uint64(0)
+	shardGroup, otherGroup, idleNode := m.Shards[0].Group, 5-m.Shards[0].Group, uint64(0)
 	for _, n := range m.Nodes {
 		if !slices.ContainsFunc(m.Groups[0].Members, func(r *v1.GroupMember) bool { return r.NodeId == n.Id }) {
-			idle = n.Id
+			idleNode = n.Id
 		}
 	}
-	leader := c.ID(c.Leader(own))
+	leader := c.ID(c.Leader(shardGroup))
 	type change = v1.ChangeClusterRequest
-	drain := changeCluster(&change{Change: &v1.ChangeClusterRequest_DrainNode{DrainNode: idle}})
-	undrain := changeCluster(&change{Change: &v1.ChangeClusterRequest_UndrainNode{UndrainNode: idle}})
+	drain := changeCluster(&change{Change: &v1.ChangeClusterRequest_DrainNode{DrainNode: idleNode}})
+	undrain := changeCluster(&change{Change: &v1.ChangeClusterRequest_UndrainNode{UndrainNode: idleNode}})
 	addGroup := changeCluster(&change{Change: &v1.ChangeClusterRequest_AddGroups{AddGroups: 1}})
 	removeNode := changeCluster(&change{Change: &v1.ChangeClusterRequest_RemoveNode{RemoveNode: 99}})
 	remake := changeCluster(&change{Change: &v1.ChangeClusterRequest_RemakeShard{RemakeShard: 1}})
 	removeGroup := changeCluster(&change{Change: &v1.ChangeClusterRequest_RemoveGroup{RemoveGroup: 4}})
 	names := &v1.DeleteUsers{Names: [][]byte{[]byte("app")}}
 	deleteUser := changeAccess(&v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: names}})
-	relax := changeAccess(&v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Enforce{}})
-	recovery := &v1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &v1.RecoverGroup{Group: own}}
+	stopEnforcing := changeAccess(&v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Enforce{}})
+	recovery := &v1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &v1.RecoverGroup{Group: shardGroup}}
 	cancelMove := orderOf(v1.NewClusterClient, v1.ClusterClient.CancelMove, &v1.CancelMoveRequest{MoveId: 1 << 40})
 	unrelated := setSetting("replace-after", "1h")
 	return []orderKind{
 		{"set a user", setUser("app", "on"), setUser("app", "off"), false},
-		{"set a user as it is", setUser("app", "off"), setUser("app", "on"), false},
+		{"set a user without changing it", setUser("app", "off"), setUser("app", "on"), false},
 		{"delete a user", deleteUser, setUser("app", "on"), false},
-		{"stop enforcing", relax, setUser("other", "on"), false},
+		{"stop enforcing", stopEnforcing, setUser("other", "on"), false},
 		{"note a restore", noteRestore(false), noteRestore(true), false},
 		{"change a setting", setSetting("copy-rate", "1MiB"), setSetting("copy-rate", "2MiB"), false},
-		{"transfer a leader", transferLeader(own, leader), transferLeader(own, leader), false},
-		{"move a shard", moveShard(0, other), moveShard(0, 0), false},
+		{"transfer a leader", transferLeader(shardGroup, leader), transferLeader(shardGroup, leader), false},
+		{"move a shard", moveShard(0, otherGroup), moveShard(0, 0), false},
 		{"drain a node", drain, undrain, false},
 		{"drain it again", drain, unrelated, false},
 		{"end a drain", undrain, unrelated, false},
@@ -121,11 +122,11 @@ func setUpOrders(c *nodetest.Cluster) []orderKind {
 // orderEvents returns the events that orders have caused.
 func orderEvents(t *testing.T, c *nodetest.Cluster) (events []string) {
 	t.Helper()
-	all, err := c.Operator(c.Leader(uint64(raft.ConfigGroup))).ListEvents(t.Context(), new(v1.ListEventsRequest))
+	response, err := c.Operator(c.Leader(uint64(raft.ConfigGroup))).ListEvents(t.Context(), new(v1.ListEventsRequest))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, e := range all.Events {
+	for _, e := range response.Events {
 		if e.User != "" {
 			events = append(events, fmt.Sprintf("%s %s: %s", e.Kind, e.Subject, e.Reason))
 		}
@@ -147,16 +148,16 @@ func TestLateCopiesOfOrders(t *testing.T) {
 			if (err != nil) != kind.refused {
 				t.Fatalf("%s: %v", kind.name, err)
 			}
-			if _, err := kind.then(t.Context(), c.Conn(0)); err != nil {
+			if _, err := kind.followUp(t.Context(), c.Conn(0)); err != nil {
 				t.Fatalf("after %q: %v", kind.name, err)
 			}
 			before := orderEvents(t, c)
 			for n, ctx := range attempts {
 				for i := range c.Nodes {
-					again, err := kind.first(ctx, c.Conn(i))
-					if answered := n > 0 && !kind.refused; answered && (err != nil || !sameOutcome(response, again)) ||
+					copyResponse, err := kind.first(ctx, c.Conn(i))
+					if answered := n > 0 && !kind.refused; answered && (err != nil || !sameOutcome(response, copyResponse)) ||
 						!answered && status.Code(err) != codes.Aborted {
-						t.Errorf("%s: copy %d gets %v, %v; the order got %v", kind.name, n, again, err, response)
+						t.Errorf("%s: copy %d gets %v, %v; the order got %v", kind.name, n, copyResponse, err, response)
 					}
 				}
 			}
@@ -173,22 +174,22 @@ func TestALateRegistrationBringsNoOldAddressBack(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
-		register := func(addr string) (again func()) {
+		register := func(addr string) (replay func()) {
 			q := &v1.RegisterRequest{RandomId: strings.Repeat("0", 32), Name: "other", Addr: addr,
 				Protocol: protocol.Highest, OldestProtocol: protocol.Level1}
-			o, last := orderOf(v1.NewClusterClient, v1.ClusterClient.Register, q), t.Context()
+			o, lastCtx := orderOf(v1.NewClusterClient, v1.ClusterClient.Register, q), t.Context()
 			if _, err := orders.Send(t.Context(), orders.New(), func(ctx context.Context) (proto.Message, error) {
-				last = ctx
+				lastCtx = ctx
 				return o(ctx, c.Conn(0))
 			}); err != nil {
 				t.Fatal(err)
 			}
-			return func() { o(last, c.Conn(0)) }
+			return func() { o(lastCtx, c.Conn(0)) }
 		}
 		register("10.9.0.1:1")
-		late := register("10.9.0.2:1")
+		replaySecond := register("10.9.0.2:1")
 		register("10.9.0.3:1")
-		late()
+		replaySecond()
 		if c.Map().Nodes[1].Addr != "10.9.0.3:1" {
 			t.Errorf("the node is %v", c.Map().Nodes[1])
 		}
@@ -211,29 +212,29 @@ func sameOutcome(a, b proto.Message) bool {
 // must still succeed.
 func TestAnAbandonedOrderDoesNotUndoALaterOne(t *testing.T) {
 	runScenario(t, fault{}, "k", func(s *scenario) {
-		hold := func(o order) (deliver func() error) {
-			var held context.Context
+		holdBack := func(o order) (deliver func() error) {
+			var heldCtx context.Context
 			orders.Send(s.ctx, orders.New(), func(ctx context.Context) (proto.Message, error) {
 				if stamp, _ := orders.Of(ctx); stamp.Numbered {
-					held = ctx
+					heldCtx = ctx
 					return nil, context.DeadlineExceeded
 				}
 				return o(ctx, s.Conn(0))
 			})
-			if held == nil {
+			if heldCtx == nil {
 				s.t.Fatal("the order has taken effect without a number")
 			}
-			return func() error { _, err := o(held, s.Conn(1)); return err }
+			return func() error { _, err := o(heldCtx, s.Conn(1)); return err }
 		}
 		admin := s.dial(2)
 		s.must(admin, "ACL SETUSER app off")
-		app, other := hold(setUser("app", "on")), hold(setUser("apple", "on"))
-		setting := hold(setSetting("replace-after", "1h"))
+		deliverApp, deliverApple := holdBack(setUser("app", "on")), holdBack(setUser("apple", "on"))
+		deliverSetting := holdBack(setSetting("replace-after", "1h"))
 		s.must(admin, "ACL SETUSER app off") // a no-op, but it must still supersede the delayed order
-		if err := app(); status.Code(err) != codes.Aborted {
+		if err := deliverApp(); status.Code(err) != codes.Aborted {
 			s.t.Errorf("the late order gets %v", err)
 		}
-		if err := errors.Join(other(), setting()); err != nil {
+		if err := errors.Join(deliverApple(), deliverSetting()); err != nil {
 			s.t.Errorf("the orders on other subjects get %v", err)
 		}
 	})

@@ -28,15 +28,15 @@ func TestStarvedNodesKeepLeadersAndConnections(t *testing.T) {
 				<-pause
 			}
 		}
-		snapshot := func() (terms map[uint64]int64, dials int) {
+		snapshot := func() (terms map[uint64]int64, connections int) {
 			terms = make(map[uint64]int64)
 			for _, g := range c.Status().Groups {
 				terms[g.Id] = g.Term
 			}
 			for i := range c.Nodes {
-				dials += c.Net.Connections(c.GRPC(i))
+				connections += c.Net.Connections(c.GRPC(i))
 			}
-			return terms, dials
+			return terms, connections
 		}
 		starve(4)
 		c.Settle()
@@ -46,10 +46,10 @@ func TestStarvedNodesKeepLeadersAndConnections(t *testing.T) {
 			}
 		}
 		starve(2)
-		terms, dials := snapshot()
+		terms, connections := snapshot()
 		starve(12)
-		if nowTerms, nowDials := snapshot(); !maps.Equal(terms, nowTerms) || nowDials > dials {
-			t.Errorf("the terms went from %v to %v, and there were %d new connections", terms, nowTerms, nowDials-dials)
+		if nowTerms, nowConnections := snapshot(); !maps.Equal(terms, nowTerms) || nowConnections > connections {
+			t.Errorf("the terms went from %v to %v, and there were %d new connections", terms, nowTerms, nowConnections-connections)
 		}
 	})
 }

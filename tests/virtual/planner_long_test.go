@@ -41,14 +41,14 @@ func (e *elastic) awaitGroups(want int) (moves int, bytes int64) {
 		}
 		return e.Unsettled()
 	})
-	all, err := e.Operator(0).ListMoves(e.t.Context(), new(flotillav1.ListMovesRequest))
+	response, err := e.Operator(0).ListMoves(e.t.Context(), new(flotillav1.ListMovesRequest))
 	if err != nil {
 		e.t.Fatal(err)
 	}
-	for _, m := range all.Moves {
+	for _, m := range response.Moves {
 		bytes += m.BytesTotal
 	}
-	return len(all.Moves), bytes
+	return len(response.Moves), bytes
 }
 
 // TestLongShardsGetTheirOwnGroupsAndBack gives the nodes more cores and then fewer, while a client checks its writes.
@@ -61,12 +61,12 @@ func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
 		moves, bytes := e.awaitGroups(16)
 		t.Logf("to 16 groups: %d moves have copied %d of %d bytes", moves, bytes, keys*valueBytes)
 
-		e.roll(3000) // Three nodes of this size need more than four groups, but two would not.
+		e.roll(3000) // Three nodes of this size call for more than four groups. Two such nodes would not.
 		c.Kill(2)
 		time.Sleep(6 * time.Minute)
 		c.Start(2)
-		if later, _ := e.awaitGroups(16); later != moves {
-			t.Errorf("fewer cores and a lost zone have caused %d moves", later-moves)
+		if laterMoves, _ := e.awaitGroups(16); laterMoves != moves {
+			t.Errorf("fewer cores and a lost zone have caused %d moves", laterMoves-moves)
 		}
 
 		e.roll(2000)

@@ -23,8 +23,8 @@ type deletions struct {
 	watched map[string]int
 }
 
-// checkDeletedKeys starts to watch a prefix. run creates keys in both groups, and removes them in turn by delete,
-// clear and expiry.
+// checkDeletedKeys starts to watch a prefix. The returned function creates keys in both groups, and removes them in
+// turn by delete, clear and expiry.
 func (l *ledger) checkDeletedKeys() (run func()) {
 	d := &deletions{ledger: l, kv: l.clientAt("10.3.8.1"), watched: make(map[string]int)}
 	var err error
@@ -33,11 +33,11 @@ func (l *ledger) checkDeletedKeys() (run func()) {
 	d.watch, err = d.kv.WatchPrefix(l.t.Context(), deletedPrefix)
 	noError(l.t, err)
 	return func() {
-		ways := []client.EventKind{client.EventDelete, client.EventClear, client.EventExpired}
-		for i := 0; i < len(ways) || l.ctx.Err() == nil; i++ {
-			way := ways[i%len(ways)]
-			err := d.createAndRemove(fmt.Sprint(deletedPrefix, i, "/"), way)
-			if !l.ensure(err == nil, "mirrors and watches follow deletions", way, err) {
+		eventKinds := []client.EventKind{client.EventDelete, client.EventClear, client.EventExpired}
+		for i := 0; i < len(eventKinds) || l.ctx.Err() == nil; i++ {
+			removal := eventKinds[i%len(eventKinds)]
+			err := d.createAndRemove(fmt.Sprint(deletedPrefix, i, "/"), removal)
+			if !l.ensure(err == nil, "mirrors and watches follow deletions", removal, err) {
 				return
 			}
 			time.Sleep(3 * pace)
@@ -45,7 +45,7 @@ func (l *ledger) checkDeletedKeys() (run func()) {
 	}
 }
 
-func (d *deletions) createAndRemove(prefix string, way client.EventKind) error {
+func (d *deletions) createAndRemove(prefix string, removal client.EventKind) error {
 	ctx, cancel := context.WithTimeout(d.t.Context(), 2*recoveryMax)
 	defer cancel()
 	update := func(write func(tx *client.Tx, key string)) error {
@@ -57,26 +57,26 @@ func (d *deletions) createAndRemove(prefix string, way client.EventKind) error {
 		})
 	}
 	err := update(func(tx *client.Tx, key string) { tx.Put(key, nil) })
-	if err = errors.Join(err, d.awaitKeys(ctx, len(d.tags), way)); err != nil {
+	if err = errors.Join(err, d.awaitKeys(ctx, len(d.tags), removal)); err != nil {
 		return err
 	}
-	switch way {
+	switch removal {
 	case client.EventDelete:
 		err = update(func(tx *client.Tx, key string) { tx.Delete(key) })
 	case client.EventExpired:
 		err = update(func(tx *client.Tx, key string) { tx.Put(key, nil, client.TTL(pace)) })
 	default:
-		for again := true; again; again = err != nil && ctx.Err() == nil {
+		for retry := true; retry; retry = err != nil && ctx.Err() == nil {
 			time.Sleep(pace)
 			_, err = d.kv.Clear(ctx, client.Prefix(prefix))
 		}
 	}
-	return errors.Join(err, d.awaitKeys(ctx, 0, way))
+	return errors.Join(err, d.awaitKeys(ctx, 0, removal))
 }
 
-// awaitKeys waits until the watch and the mirror have n keys. way is the kind of event that is expected to remove
+// awaitKeys waits until the watch and the mirror have n keys. removal is the kind of event that is expected to remove
 // keys.
-func (d *deletions) awaitKeys(ctx context.Context, n int, way client.EventKind) error {
+func (d *deletions) awaitKeys(ctx context.Context, n int, removal client.EventKind) error {
 	for loading := make(map[int]bool); len(d.watched) != n || len(loading) > 0; {
 		e, err := d.watch.Next(ctx)
 		if err != nil {
@@ -95,7 +95,7 @@ func (d *deletions) awaitKeys(ctx context.Context, n int, way client.EventKind) 
 		default:
 			// After a reset, the snapshot omits expired keys, even if their expiry events arrive later.
 			_, existed := d.watched[e.Key]
-			d.ensure(existed && e.Kind == way || !existed && e.Kind == client.EventExpired, "a watch says how a key has gone", e, way)
+			d.ensure(existed && e.Kind == removal || !existed && e.Kind == client.EventExpired, "a watch says how a key has gone", e, removal)
 			delete(d.watched, e.Key)
 		}
 	}

@@ -25,7 +25,7 @@ type contest struct {
 }
 
 // contestTTL is more than twice as long as a fault, so a lock survives it.
-const contestTTL = 4 * faultLasts
+const contestTTL = 4 * faultDuration
 
 // checkLock lets three callers of Lock and two of TryLock compete, while an observer watches the holder.
 func (l *ledger) checkLock() (check func()) {
@@ -40,43 +40,43 @@ func (l *ledger) checkLock() (check func()) {
 	for range 2 {
 		l.every(3*pace, func() { k.takeTurn(lossy, false) })
 	}
-	var named []client.Holder
+	var reportedHolders []client.Holder
 	l.clients.Go(func() {
 		for h, err := range c.WatchHolder(l.ctx, k.name) {
 			l.ensure(err == nil || l.ctx.Err() != nil, "WatchHolder outlasts faults", err)
 			if h.Token != 0 {
-				named = append(named, h)
+				reportedHolders = append(reportedHolders, h)
 			}
 		}
 	})
 	return func() {
-		l.ensure(len(k.holders) >= 3 && len(named) > 0, "callers get the lock", len(k.holders), len(named))
-		for i, h := range named {
+		l.ensure(len(k.holders) >= 3 && len(reportedHolders) > 0, "callers get the lock", len(k.holders), len(reportedHolders))
+		for i, h := range reportedHolders {
 			held := slices.ContainsFunc(k.holders, func(lock *client.Lock) bool { return lock.Token() == h.Token })
 			l.ensure(held, "WatchHolder names only holders", h.Token, string(h.Value))
-			l.ensure(i == 0 || h.Token > named[i-1].Token, "WatchHolder names each holder once and in order", h.Token)
+			l.ensure(i == 0 || h.Token > reportedHolders[i-1].Token, "WatchHolder names each holder once and in order", h.Token)
 		}
 		h, err := c.Holder(l.t.Context(), k.name)
 		l.ensure(errors.Is(err, client.ErrNotFound), "a lock is free after Unlock", h, err)
 	}
 }
 
-func (k *contest) takeTurn(c *client.Client, waits bool) {
+func (k *contest) takeTurn(c *client.Client, blocks bool) {
 	acquire := c.TryLock
-	if waits {
+	if blocks {
 		acquire = c.Lock
 	}
 	ctx, calledAt := k.t.Context(), time.Now()
 	value := rand.Text()
-	waiting, cancel := context.WithTimeout(ctx, 2*recoveryMax)
-	lock, err := acquire(waiting, k.name, client.LockTTL(contestTTL), client.LockValue([]byte(value)))
+	waitCtx, cancel := context.WithTimeout(ctx, 2*recoveryMax)
+	lock, err := acquire(waitCtx, k.name, client.LockTTL(contestTTL), client.LockValue([]byte(value)))
 	cancel() // the lock must outlive this context
 	if err != nil {
-		k.ensure(errors.Is(err, client.ErrLocked) && !waits, "Lock waits through faults, and TryLock says ErrLocked", err)
+		k.ensure(errors.Is(err, client.ErrLocked) && !blocks, "Lock waits through faults, and TryLock says ErrLocked", err)
 		return
 	}
 	// The arrival time of a TryLock is unknown, because it arrives again after a lost response.
-	if !waits {
+	if !blocks {
 		calledAt = time.Time{}
 	}
 	former := k.addHolder(lock, calledAt)
@@ -112,7 +112,7 @@ func (k *contest) addHolder(lock *client.Lock, calledAt time.Time) (former *clie
 	return former
 }
 
-// writeIfHeld runs a fenced transaction over both groups.
+// writeIfHeld runs a transaction over both groups, which takes effect only if the lock is still held.
 func (l *ledger) writeIfHeld(c *client.Client, lock *client.Lock) error {
 	return c.Update(l.t.Context(), func(tx *client.Tx) error {
 		tx.Require(lock.Held())
@@ -144,39 +144,40 @@ func (l *ledger) checkDeletedLock() {
 	})
 }
 
-// checkLapse acquires a lock. run cuts the holder off until the lock expires, and has another caller acquire it.
+// checkLapse acquires a lock. The returned function cuts the holder off until the lock expires, and has another caller
+// acquire it.
 func (l *ledger) checkLapse(ip string, ttl time.Duration) (run func()) {
 	c, name := l.clientAt(ip+"0"), ip+l.key
-	old, err := l.clientAt(ip).Lock(l.t.Context(), name, client.LockTTL(ttl))
+	oldLock, err := l.clientAt(ip).Lock(l.t.Context(), name, client.LockTTL(ttl))
 	noError(l.t, err)
 	ended := make(chan time.Time, 1)
-	context.AfterFunc(old.Context(), func() { ended <- time.Now() })
+	context.AfterFunc(oldLock.Context(), func() { ended <- time.Now() })
 	return func() {
 		cutOff(l.Cluster, ip)
 		ctx, cancel := context.WithTimeout(l.t.Context(), 2*recoveryMax)
 		defer cancel()
-		next, err := c.Lock(ctx, name, client.LockTTL(time.Hour))
+		newLock, err := c.Lock(ctx, name, client.LockTTL(time.Hour))
 		if !l.ensure(err == nil, "a lock that is not renewed expires", err) ||
-			!l.ensure(len(ended) > 0, "a lock has one holder", old.Token(), next.Token()) {
+			!l.ensure(len(ended) > 0, "a lock has one holder", oldLock.Token(), newLock.Token()) {
 			return
 		}
 		margin := time.Since(<-ended)
 		l.ensure(margin >= ttl/5, "Context ends a fifth of the TTL before the lock expires", margin, ttl)
-		l.ensure(errors.Is(old.Err(), client.ErrNotHeld), "Err tells of a lapse", old.Err())
-		l.ensure(old.Token() < next.Token(), "tokens grow", old.Token(), next.Token())
-		err = l.writeIfHeld(c, old)
+		l.ensure(errors.Is(oldLock.Err(), client.ErrNotHeld), "Err tells of a lapse", oldLock.Err())
+		l.ensure(oldLock.Token() < newLock.Token(), "tokens grow", oldLock.Token(), newLock.Token())
+		err = l.writeIfHeld(c, oldLock)
 		l.ensure(errors.Is(err, client.ErrConditionFailed), "Held is false after a lapse", err)
-		err = errors.Join(l.writeIfHeld(c, next), next.Unlock(ctx))
+		err = errors.Join(l.writeIfHeld(c, newLock), newLock.Unlock(ctx))
 		l.ensure(err == nil, "Held is true for the holder", err)
 	}
 }
 
-// checkWakeUps queues several callers for a lock. run passes the lock on, before and during the first fault. The last
-// caller must not scan the queue until its turn.
+// checkWakeUps queues several callers for a lock. The returned function passes the lock on, before and during the first
+// fault. The last caller must not scan the queue until its turn.
 func (l *ledger) checkWakeUps() (run func()) {
 	var scans atomic.Int64
-	c, last := l.clientAt("10.3.7.1"), clientAt(l.t, l.Cluster, "10.3.7.2", client.Options{}, countScans(&scans))
-	callers := []*client.Client{c, c, c, last}
+	c, lastCaller := l.clientAt("10.3.7.1"), clientAt(l.t, l.Cluster, "10.3.7.2", client.Options{}, countScans(&scans))
+	callers := []*client.Client{c, c, c, lastCaller}
 	holders := make(chan *client.Lock, len(callers))
 	for _, c := range callers {
 		l.clients.Go(func() {
@@ -196,7 +197,7 @@ func (l *ledger) checkWakeUps() (run func()) {
 				return
 			}
 			time.Sleep(6*pace + 20*l.delay)
-			l.ensure((scans.Load() > 0) == (c == last), "a release wakes only the next waiter", scans.Load())
+			l.ensure((scans.Load() > 0) == (c == lastCaller), "a release wakes only the next waiter", scans.Load())
 			err := lock.Unlock(l.t.Context())
 			l.ensure(err == nil, "a lock outlasts an outage of half its TTL", err)
 		}

@@ -20,12 +20,12 @@ var promiseSeeds = flag.Uint64("promise-seeds", 24, "the number of series of fau
 // scheduling of goroutines.
 func TestLongPromises(t *testing.T) {
 	t.Parallel()
-	all := []fault{killedLeader, killedFollower, isolatedLeader, isolatedFollower, unpluggedLeader, cutSlowLink, movedShard}
+	choices := []fault{killedLeader, killedFollower, isolatedLeader, isolatedFollower, unpluggedLeader, cutSlowLink, movedShard}
 	for seed := range *promiseSeeds {
 		t.Run(fmt.Sprint("seed-", seed), func(t *testing.T) {
 			random, faults := rand.New(rand.NewPCG(seed, 0)), make([]fault, 4)
 			for i := range faults {
-				faults[i] = all[random.IntN(len(all))]
+				faults[i] = choices[random.IntN(len(choices))]
 				t.Log(faults[i].name)
 			}
 			checkPromises(t, faults...)

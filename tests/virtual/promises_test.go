@@ -97,13 +97,13 @@ func newLedger(s *scenario) *ledger {
 	return l
 }
 
-// ensure fails the test with the text of a promise and the evidence, unless kept is true. It returns kept.
-func (l *ledger) ensure(kept bool, promise string, evidence ...any) bool {
+// ensure fails the test with the text of a promise and the evidence, unless isKept is true. It returns isKept.
+func (l *ledger) ensure(isKept bool, promise string, evidence ...any) bool {
 	l.t.Helper()
-	if !kept {
+	if !isKept {
 		l.t.Errorf("broken %v after the first fault: %s: %v", time.Since(l.firstFaultAt), promise, evidence)
 	}
-	return kept
+	return isKept
 }
 
 func (l *ledger) beforeFault() bool { return time.Now().Before(l.firstFaultAt) }
@@ -132,8 +132,8 @@ func roundOf(value []byte) int {
 func (l *ledger) ackedAt(t time.Time) (last int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for round, at := range l.acks {
-		if !at.After(t) {
+	for round, ackTime := range l.acks {
+		if !ackTime.After(t) {
 			last = max(last, round)
 		}
 	}
@@ -162,11 +162,11 @@ func (l *ledger) read(tx *client.Tx) (round int, err error) {
 // acknowledgement, when the participant has not yet applied the round.
 func (l *ledger) checkUpdate() (check func()) {
 	reader := l.clientAt("10.3.0.9")
-	for i, begin := range []func(*client.Client){l.checkNewMirror, l.checkNewWatches} {
+	for i, checkNewReader := range []func(*client.Client){l.checkNewMirror, l.checkNewWatches} {
 		c := l.lossyClient(fmt.Sprint("10.3.0.", i+1))
 		l.every(4*pace+20*l.delay, func() {
 			l.addRound(c)
-			begin(reader)
+			checkNewReader(reader)
 		})
 	}
 	l.every(2*pace, func() { l.failUpdate(reader) })
@@ -188,8 +188,8 @@ func (l *ledger) addRound(c *client.Client) {
 		}
 		round = last + 1
 		l.write(tx, round)
-		own, err := tx.Get(l.keys[0])
-		l.ensure(roundOf(own.Value) == round, "an Update sees its own writes", err)
+		written, err := tx.Get(l.keys[0])
+		l.ensure(roundOf(written.Value) == round, "an Update sees its own writes", err)
 		return nil
 	})
 	if l.ensure(err == nil, "Update outlasts conflicts and lost answers", err) {
@@ -207,12 +207,12 @@ func (l *ledger) failUpdate(c *client.Client) {
 		r := recover()
 		l.ensure(r == nil || r == want, "only the function of an Update panics", r)
 	}()
-	how := rand.N(3)
+	failureKind := rand.N(3)
 	err := c.Update(l.t.Context(), func(tx *client.Tx) error {
 		for _, key := range l.keys {
 			tx.Put(key, []byte("failed"))
 		}
-		switch how {
+		switch failureKind {
 		case 0:
 			return want
 		case 1:
@@ -221,5 +221,5 @@ func (l *ledger) failUpdate(c *client.Client) {
 		tx.Require(client.Absent(l.keys[0]))
 		return nil
 	})
-	l.ensure(err == want || how == 2 && errors.Is(err, client.ErrConditionFailed), "Update says why it has failed", err)
+	l.ensure(err == want || failureKind == 2 && errors.Is(err, client.ErrConditionFailed), "Update says why it has failed", err)
 }

@@ -23,8 +23,9 @@ const (
 	ageMargin = time.Second + 2*pace
 )
 
-// roundsIn checks the keys of a mirror, and returns the round of each shard. No round may be below least.
-func (l *ledger) roundsIn(m *client.Mirror, least int, promise string) map[shardmap.ShardID]int {
+// roundsIn checks the keys of a mirror, and returns the round of each shard: the number of the last ledger transaction
+// that the shard shows. No round may be below roundMin.
+func (l *ledger) roundsIn(m *client.Mirror, roundMin int, promise string) map[shardmap.ShardID]int {
 	rounds := make(map[shardmap.ShardID]int)
 	var keys []string
 	for _, item := range m.Items() {
@@ -33,7 +34,7 @@ func (l *ledger) roundsIn(m *client.Mirror, least int, promise string) map[shard
 		if other, known := rounds[shard]; known {
 			l.ensure(round == other, "a mirror shows whole transactions within a shard", item.Key, round, other)
 		}
-		l.ensure(round >= least, promise, item.Key, round, least)
+		l.ensure(round >= roundMin, promise, item.Key, round, roundMin)
 		rounds[shard] = round
 	}
 	l.ensure(slices.Equal(keys, slices.Sorted(slices.Values(l.keys))), "a mirror has all keys in order, and no locks", keys)
@@ -56,25 +57,25 @@ func (l *ledger) checkMirror() (check func()) {
 	for _, n := range l.Nodes {
 		l.Net.Limit(n.Host, ip, 2<<20)
 	}
-	loading, cancel := context.WithCancel(l.t.Context())
-	m, err := l.clientAt(ip).Mirror(loading, ledgerPrefix)
+	loadCtx, cancel := context.WithCancel(l.t.Context())
+	m, err := l.clientAt(ip).Mirror(loadCtx, ledgerPrefix)
 	cancel() // the mirror must outlive this context
 	noError(l.t, err)
 	l.clients.Go(func() {
-		var before map[shardmap.ShardID]int
-		var announced <-chan struct{}
+		var previousRounds map[shardmap.ShardID]int
+		var previousChanged <-chan struct{}
 		for l.ctx.Err() == nil && l.ensure(m.Err() == nil, "a mirror outlasts faults", m.Err()) {
 			changed := m.Changed()
 			rounds := l.roundsByAge(m)
 			for shard, round := range rounds {
-				l.ensure(round >= before[shard], "a mirror never goes back", before, rounds)
+				l.ensure(round >= previousRounds[shard], "a mirror never goes back", previousRounds, rounds)
 			}
 			select {
-			case <-announced:
+			case <-previousChanged:
 			default:
-				l.ensure(before == nil || maps.Equal(before, rounds), "Changed tells of each change", before, rounds)
+				l.ensure(previousRounds == nil || maps.Equal(previousRounds, rounds), "Changed tells of each change", previousRounds, rounds)
 			}
-			before, announced = rounds, changed
+			previousRounds, previousChanged = rounds, changed
 			select {
 			case <-changed:
 			case <-time.After(pace):
@@ -102,6 +103,7 @@ func (l *ledger) checkCutMirror() {
 	l.every(pace, func() { l.roundsByAge(m) })
 }
 
+// roundsByAge is roundsIn, and requires every round that a mirror of the reported age must have.
 func (l *ledger) roundsByAge(m *client.Mirror) map[shardmap.ShardID]int {
 	return l.roundsIn(m, l.ackedAt(time.Now().Add(-m.Age()-ageMargin)), "a mirror is no older than its Age")
 }
@@ -109,16 +111,16 @@ func (l *ledger) roundsByAge(m *client.Mirror) map[shardmap.ShardID]int {
 // checkNewWatches checks the version at which a key's watch starts, both by default and with FromVersion.
 func (l *ledger) checkNewWatches(c *client.Client) {
 	key, acked := l.keys[1], l.acked()
-	expect := func(w *client.Watcher, least, most int, promise string) {
+	expect := func(w *client.Watcher, roundMin, roundMax int, promise string) {
 		l.clients.Go(func() {
 			defer w.Close()
 			if e, err := w.Next(l.ctx); err == nil && e.Kind != client.EventReset {
 				round := roundOf(e.Value)
-				l.ensure(e.Key == key && least <= round && round <= most, promise, e.Key, round, least, most)
+				l.ensure(e.Key == key && roundMin <= round && round <= roundMax, promise, e.Key, round, roundMin, roundMax)
 			}
 		})
 	}
-	now, err := c.Watch(l.t.Context(), key)
+	defaultWatch, err := c.Watch(l.t.Context(), key)
 	if !l.ensure(err == nil, "a watch begins", err) {
 		return
 	}
@@ -126,11 +128,11 @@ func (l *ledger) checkNewWatches(c *client.Client) {
 	if !l.ensure(err == nil, "a key can be read", err) {
 		return
 	}
-	next := roundOf(item.Value) + 1
-	expect(now, acked+1, next, "a watch begins with the first change after its call")
-	after, err := c.Watch(l.t.Context(), key, client.FromVersion(item.Version))
+	nextRound := roundOf(item.Value) + 1
+	expect(defaultWatch, acked+1, nextRound, "a watch begins with the first change after its call")
+	versionWatch, err := c.Watch(l.t.Context(), key, client.FromVersion(item.Version))
 	if l.ensure(err == nil, "a watch begins", err) {
-		expect(after, next, next, "a watch begins after FromVersion")
+		expect(versionWatch, nextRound, nextRound, "a watch begins after FromVersion")
 	}
 }
 
@@ -170,13 +172,13 @@ func (l *ledger) checkWatch() (check func()) {
 	c := l.clientAt("10.3.2.1")
 	w, err := c.WatchPrefix(l.t.Context(), ledgerPrefix, client.WithState())
 	noError(l.t, err)
-	var seen [shards]watchedShard
+	var watchedShards [shards]watchedShard
 	step := func(ctx context.Context) error {
 		e, err := w.Next(ctx)
 		if err != nil {
 			return err
 		}
-		l.checkEvent(&seen[e.Shard], e)
+		l.checkEvent(&watchedShards[e.Shard], e)
 		if rand.N(30) == 0 {
 			w.Close()
 			w, err = c.WatchPrefix(l.t.Context(), ledgerPrefix, client.FromToken(w.Token()))
@@ -194,7 +196,7 @@ func (l *ledger) checkWatch() (check func()) {
 		ctx, cancel := context.WithTimeout(l.t.Context(), recoveryMax)
 		defer cancel()
 		for _, key := range l.keys {
-			for seen[shardmap.Shard([]byte(key), shards)].rounds[key] < l.acked() {
+			for watchedShards[shardmap.Shard([]byte(key), shards)].rounds[key] < l.acked() {
 				if err := step(ctx); !l.ensure(err == nil, "a watch reports the last change", key, err) {
 					return
 				}
@@ -245,8 +247,8 @@ func (l *ledger) checkSubscribe() (check func()) {
 func (l *ledger) listen(
 	subscribe func(context.Context, ...string) (*client.Subscription, error), name, pattern string, sentBeforeFault *atomic.Int64,
 ) *atomic.Int64 {
-	beginning, cancel := context.WithCancel(l.t.Context())
-	s, err := subscribe(beginning, name)
+	subscribeCtx, cancel := context.WithCancel(l.t.Context())
+	s, err := subscribe(subscribeCtx, name)
 	cancel() // the subscription must outlive this context
 	noError(l.t, err)
 	latest := new(atomic.Int64)

@@ -13,11 +13,11 @@ import (
 )
 
 // TestEveryReaderSeesAnAcknowledgedTransaction starts every kind of read as soon as an Update has returned. The links
-// between nodes are slow, so the participant has not yet applied the transaction.
+// between nodes are slow, so the group that did not decide the transaction has not yet applied it.
 func TestEveryReaderSeesAnAcknowledgedTransaction(t *testing.T) {
 	runScenario(t, fault{delay: slowLink}, "", func(s *scenario) {
 		kv, ctx, tags := s.Client(), s.t.Context(), keyOfEachGroup(s.Cluster)
-		key, atHome := "r"+tags[0], "r"+tags[1]
+		key, keyInDecidingGroup := "r"+tags[0], "r"+tags[1]
 		var readers []func()
 		add := func(name, want string, read func() (any, error)) {
 			readers = append(readers, func() {
@@ -45,17 +45,17 @@ func TestEveryReaderSeesAnAcknowledgedTransaction(t *testing.T) {
 			args []any
 		}{
 			{"new", []any{"GET", key}},
-			{"[new new]", []any{"MGET", key, atHome}},
-			{"2", []any{"EXISTS", key, atHome}},
+			{"[new new]", []any{"MGET", key, keyInDecidingGroup}},
+			{"2", []any{"EXISTS", key, keyInDecidingGroup}},
 			{"string", []any{"TYPE", key}},
 			{"ew", []any{"GETRANGE", key, 1, 2}},
-			{"new", []any{"LCS", key, atHome}},
+			{"new", []any{"LCS", key, keyInDecidingGroup}},
 			{"2", []any{"DBSIZE"}},
 			{key, []any{"KEYS", "r*"}},
 			{key, []any{"SCAN", 0, "COUNT", 1000}},
 			{"new", []any{"EVAL", `"return redis.call('GET', KEYS[1])"`, 1, key}},
-			{"new", []any{"EVAL", `"return redis.call('GET', ARGV[1])"`, 1, atHome, key}},
-			{"new", []any{"EVAL_RO", `"return redis.call('GET', ARGV[1])"`, 1, atHome, key}},
+			{"new", []any{"EVAL", `"return redis.call('GET', ARGV[1])"`, 1, keyInDecidingGroup, key}},
+			{"new", []any{"EVAL_RO", `"return redis.call('GET', ARGV[1])"`, 1, keyInDecidingGroup, key}},
 			{key, []any{"EVAL", `"return redis.call('KEYS', 'r*')"`, 1, key}},
 			{"2", []any{"EVAL_RO", `"return redis.call('DBSIZE')"`, 0}},
 		} {
@@ -65,14 +65,14 @@ func TestEveryReaderSeesAnAcknowledgedTransaction(t *testing.T) {
 		}
 		noError(s.t, kv.Update(ctx, func(tx *client.Tx) error {
 			tx.Put(key, []byte("new"))
-			tx.Put(atHome, []byte("new"))
+			tx.Put(keyInDecidingGroup, []byte("new"))
 			return nil
 		}))
-		var all sync.WaitGroup
+		var reads sync.WaitGroup
 		for _, read := range readers {
-			all.Go(read)
+			reads.Go(read)
 		}
-		all.Wait()
+		reads.Wait()
 	})
 }
 

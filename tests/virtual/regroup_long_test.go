@@ -23,22 +23,22 @@ func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 			}
 			return bytes
 		}
-		// After a move, the source sends its copy a second time, which the target only compares.
-		compared := func() (bytes int) {
-			for _, at := range c.Map().Shards {
-				bytes += int(at.Generation) * keys * valueBytes / shards
+		// In each move, the source sends the shard a second time. The target only compares those bytes with its copy.
+		comparedBytes := func() (bytes int) {
+			for _, placement := range c.Map().Shards {
+				bytes += int(placement.Generation) * keys * valueBytes / shards
 			}
 			return bytes
 		}
-		sentBefore, comparedBefore := sentBetweenNodes(), compared()
+		sentBefore, comparedBefore := sentBetweenNodes(), comparedBytes()
 		e.growTo(12)
 		e.awaitEven(24, 3)
-		const least = 3 * keys * valueBytes * 9 / 12
+		const minimumBytes = 3 * keys * valueBytes * 9 / 12
 		sent := float64(sentBetweenNodes() - sentBefore)
-		copied := sent - float64(compared()-comparedBefore)
-		t.Logf("the nodes have sent %.2f times the least that has to be copied, and %.2f times without what is only compared",
-			sent/least, copied/least)
-		if copied > 1.3*least {
+		copied := sent - float64(comparedBytes()-comparedBefore)
+		t.Logf("the nodes have sent %.2f times the minimum, or %.2f times without the bytes that are only compared",
+			sent/minimumBytes, copied/minimumBytes)
+		if copied > 1.3*minimumBytes {
 			t.Error("the nodes copied more than 1.3 times the minimum")
 		}
 		c.Set("replicas", "5")

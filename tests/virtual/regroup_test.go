@@ -45,10 +45,10 @@ func foundElastic(t *testing.T, c *nodetest.Cluster, shards, keys, valueBytes in
 		}
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	var client sync.WaitGroup
-	e.stop = func() { cancel(); client.Wait() }
+	var writer sync.WaitGroup
+	e.stop = func() { cancel(); writer.Wait() }
 	t.Cleanup(e.stop)
-	client.Go(func() {
+	writer.Go(func() {
 		for i := 0; ctx.Err() == nil; i++ {
 			key, value := fmt.Sprint("counter", i%100), fmt.Sprint(i)
 			_, putErr := kv.Put(ctx, key, []byte(value))
@@ -108,9 +108,9 @@ func (e *elastic) awaitEven(groups, replicas int) {
 				stored[r.NodeId] += float64(g.Shards) / float64(replicas)
 			}
 		}
-		up := slices.DeleteFunc(s.Nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.State != "up" })
-		mean := float64(s.ShardsTotal) / float64(len(up))
-		for _, n := range up {
+		liveNodes := slices.DeleteFunc(s.Nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.State != "up" })
+		mean := float64(s.ShardsTotal) / float64(len(liveNodes))
+		for _, n := range liveNodes {
 			if id := n.Node.Id; math.Abs(stored[id]/mean-1) > 0.15 || math.Abs(led[id]/mean-1) > 0.15 {
 				return fmt.Errorf("node %d stores %.2f and leads %.2f of the mean", id, stored[id]/mean, led[id]/mean)
 			}
@@ -157,17 +157,17 @@ func TestSettingsAtAnyNode(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Nodes[c.Add()].Zone = "east"
 		c.Found(3, cluster.Shape{Groups: 2})
-		set := func(at int, name, value string) error {
-			_, err := flotillav1.NewSettingsClient(c.Conn(at)).SetSetting(t.Context(), &flotillav1.SetSettingRequest{Name: name, Value: value})
+		set := func(node int, name, value string) error {
+			_, err := flotillav1.NewSettingsClient(c.Conn(node)).SetSetting(t.Context(), &flotillav1.SetSettingRequest{Name: name, Value: value})
 			return err
 		}
-		for i, wrong := range [][3]string{
+		for i, invalid := range [][3]string{
 			{"shards", "16", "the settings are replicas, groups"}, {"replicas", "three", "want an odd number"}, {"replicas", "5", "add nodes first"},
 			{"groups", "8", "want auto or fixed"}, {"copy-rate", "0", "want a size"}, {"replace-after", "-1h", "want 1s to"},
 			{"balancing", "", "want on or off"}, {"leader-zone", "west", "no node is in zone"},
 		} {
-			if err := set(i%3, wrong[0], wrong[1]); err == nil || !strings.Contains(err.Error(), wrong[2]) {
-				t.Errorf("%s %q: %v", wrong[0], wrong[1], err)
+			if err := set(i%3, invalid[0], invalid[1]); err == nil || !strings.Contains(err.Error(), invalid[2]) {
+				t.Errorf("%s %q: %v", invalid[0], invalid[1], err)
 			}
 		}
 		wait.For(t, "the status advises more groups", func() bool {
@@ -194,9 +194,9 @@ func TestSettingsAtAnyNode(t *testing.T) {
 			c.Start(i)
 		}
 		c.Settle()
-		all, err := flotillav1.NewSettingsClient(c.Conn(1)).GetSettings(t.Context(), new(flotillav1.GetSettingsRequest))
+		response, err := flotillav1.NewSettingsClient(c.Conn(1)).GetSettings(t.Context(), new(flotillav1.GetSettingsRequest))
 		var values []string
-		for _, s := range all.GetSettings() {
+		for _, s := range response.GetSettings() {
 			values = append(values, s.Value)
 		}
 		if got, want := strings.Join(values, " "), "1 fixed 1536KiB 1h30m0s off east off mymaster 7d"; got != want || err != nil {

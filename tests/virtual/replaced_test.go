@@ -55,6 +55,7 @@ func (r *regions) waitPrimaryRetired() {
 	}
 }
 
+// undo undoes a freeze of the primary.
 func (r *regions) undo(o backup.ThawOptions) error {
 	return backup.Thaw(r.t.Context(), backupNodes{r.primary}, o)
 }
@@ -184,11 +185,11 @@ func TestAnUndoRevokesAClaimThatIsOnItsWay(t *testing.T) {
 				r.archive(r.primary)
 				r.freeze()
 				time.Sleep(2 * time.Second)
-				seen, err := r.repo().Ownership(r.t.Context())
+				ownership, err := r.repo().Ownership(r.t.Context())
 				succeeds(r.t, err)
 				succeeds(r.t, r.undo(backup.ThawOptions{}))
-				claim := repository.Ownership{ID: "standby", Replaces: seen.ID}
-				failsWith(r.t, r.repo().SwapOwnership(r.t.Context(), seen, claim), "in use")
+				claim := repository.Ownership{ID: "standby", Replaces: ownership.ID}
+				failsWith(r.t, r.repo().SwapOwnership(r.t.Context(), ownership, claim), "in use")
 			})
 		})
 	}
@@ -244,11 +245,11 @@ func TestANewLocationOfTheSameNameFreezesTheOldPrimary(t *testing.T) {
 				archive.stop()
 				r.loseLocation()
 				succeeds(r.t, r.takeOver(true).wait())
-				order := []*nodetest.Cluster{r.standby, r.primary}
+				clusters := []*nodetest.Cluster{r.standby, r.primary}
 				if oldIsFirst {
-					slices.Reverse(order)
+					slices.Reverse(clusters)
 				}
-				for _, c := range order {
+				for _, c := range clusters {
 					r.archive(c)
 				}
 				r.waitPrimaryRetired()

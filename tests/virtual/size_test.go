@@ -93,14 +93,14 @@ func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 		for c.LeaderOf(key) == c.Leader(1) {
 			key += "+"
 		}
-		far := c.LeaderOf(key)
-		near := nonPartnerOf(t, c, far)
-		redis, finder := connTo(c, near), &conn{c: c, node: near, finder: true}
-		set := func(when string, limit time.Duration) {
+		leaderNode := c.LeaderOf(key)
+		clientNode := nonPartnerOf(t, c, leaderNode)
+		redis, finder := connTo(c, clientNode), &conn{cluster: c, node: clientNode, finder: true}
+		set := func(situation string, limit time.Duration) {
 			t.Helper()
 			began := time.Now()
 			if _, err := redis.do("SET", key, 1); err != nil || time.Since(began) > limit {
-				t.Errorf("%s, a write takes %v: %v", when, time.Since(began), err)
+				t.Errorf("%s, a write takes %v: %v", situation, time.Since(began), err)
 			}
 		}
 		advertises := func(want int) func() error {
@@ -115,13 +115,13 @@ func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 		wait.NoError(t, advertises(nodes))
 		set("at first", 100*time.Millisecond)
 		time.Sleep(5 * time.Second)
-		c.Cut(near, far)
+		c.Cut(clientNode, leaderNode)
 		set("after the link has broken", time.Second)
 		c.Heal()
 		time.Sleep(45 * time.Second)
 		wait.NoError(t, advertises(nodes))
 
-		c.Unplug(far)
+		c.Unplug(leaderNode)
 		time.Sleep(1200 * time.Millisecond)
 		if err := advertises(nodes - 1)(); err != nil {
 			t.Error(err)
@@ -136,11 +136,11 @@ func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 		c.Settle()
 		wait.NoError(t, advertises(nodes))
 
-		if watcher := c.Leader(1); watcher != near {
+		if watcher := c.Leader(1); watcher != clientNode {
 			c.Unplug(watcher)
 			time.Sleep(2500 * time.Millisecond)
 			if err := advertises(nodes - 1)(); err != nil {
-				t.Errorf("without the node that watched: %v", err)
+				t.Errorf("without the config group's leader, which watches all nodes: %v", err)
 			}
 		}
 	})

@@ -20,9 +20,9 @@ func errorOnly[T any](_ T, err error) error { return err }
 func checkLargeWrites(t *testing.T, nodes, bytes int, timeout time.Duration) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(nodes, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
-		entry := (c.LeaderOf("key") + 1) % nodes
-		kv := forwardedClient(t, c.Forward(entry, nodetest.Refusing), client.Options{Timeout: timeout})
-		from, to := embedded.ClientHost, c.Nodes[entry].Host
+		entryNode := (c.LeaderOf("key") + 1) % nodes
+		kv := forwardedClient(t, c.Forward(entryNode, nodetest.Refusing), client.Options{Timeout: timeout})
+		from, to := embedded.ClientHost, c.Nodes[entryNode].Host
 		c.Net.Limit(from, to, 4<<20)
 		ctx, value := t.Context(), make([]byte, bytes)
 		ops := []client.Op{client.PutOp("key", value), client.IncrOp("a", 1), client.IncrOp("b", 1), client.IncrOp("c", 1)}
@@ -48,8 +48,8 @@ func checkLargeWrites(t *testing.T, nodes, bytes int, timeout time.Duration) {
 func checkLargeReads(t *testing.T, nodes, values, bytes int) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(nodes, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
-		entry := (c.LeaderOf("key0") + 1) % nodes
-		kv := forwardedClient(t, c.Forward(entry, nodetest.Refusing), client.Options{Timeout: 2 * time.Second})
+		entryNode := (c.LeaderOf("key0") + 1) % nodes
+		kv := forwardedClient(t, c.Forward(entryNode, nodetest.Refusing), client.Options{Timeout: 2 * time.Second})
 		ctx, txn := t.Context(), kv.Txn().Then(client.GetOp("a"), client.GetOp("b"), client.GetOp("c"))
 		var keys []string
 		for i := range values {
@@ -57,7 +57,7 @@ func checkLargeReads(t *testing.T, nodes, values, bytes int) {
 			txn.Then(client.GetOp(keys[i]))
 			noError(t, errorOnly(kv.Put(ctx, keys[i], make([]byte, bytes))))
 		}
-		c.Net.Limit(c.Nodes[entry].Host, embedded.ClientHost, values*bytes/6)
+		c.Net.Limit(c.Nodes[entryNode].Host, embedded.ClientHost, values*bytes/6)
 		for name, read := range map[string]func() error{
 			"Get":      func() error { return errorOnly(kv.Get(ctx, keys[0])) },
 			"Do":       func() error { return errorOnly(kv.Do(ctx, "GET", keys[0])) },
@@ -89,9 +89,9 @@ func checkLargeReads(t *testing.T, nodes, values, bytes int) {
 				t.Errorf("%s of %d values: %v", name, values, err)
 			}
 		}
-		brief, cancel := context.WithTimeout(ctx, time.Second)
+		shortCtx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		if _, err := kv.MultiGet(brief, keys); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := kv.MultiGet(shortCtx, keys); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("with a deadline, MultiGet returns %v", err)
 		}
 	})

@@ -69,7 +69,7 @@ func replaySpringSession(t *testing.T, listener, other *redis.Client) {
 
 	// A session consists of a hash and an empty shadow key. The session ends when the shadow key expires or is
 	// deleted. The hash lives five minutes longer.
-	runSession := func(id string, seconds int, end string) {
+	runSession := func(id string, seconds int, endChannel string) {
 		shadow := sessions + "expires:" + id
 		must(other.HMSet(ctx, sessions+id, "creationTime", 1, "maxInactiveInterval", seconds, "lastAccessedTime", 1).Err())
 		must(other.Publish(ctx, created+id, "attributes").Err())
@@ -77,12 +77,12 @@ func replaySpringSession(t *testing.T, listener, other *redis.Client) {
 		must(other.Append(ctx, shadow, "").Err())
 		must(other.Expire(ctx, shadow, time.Duration(seconds)*time.Second).Err())
 		must(other.Expire(ctx, sessions+id, time.Duration(seconds+300)*time.Second).Err())
-		if end == deleted {
+		if endChannel == deleted {
 			must(other.Del(ctx, shadow).Err())
 		}
-		wantMessage(end, shadow)
+		wantMessage(endChannel, shadow)
 		if fields, err := listener.HGetAll(ctx, sessions+id).Result(); len(fields) != 3 {
-			t.Errorf("after %s, the session is %v (%v)", end, fields, err)
+			t.Errorf("after %s, the session is %v (%v)", endChannel, fields, err)
 		}
 	}
 	runSession("session-1", 1800, deleted)

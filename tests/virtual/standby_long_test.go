@@ -17,9 +17,9 @@ import (
 // runs also lose the follow process or the location.
 func TestLongThePrimaryIsLostAtAnyTime(t *testing.T) {
 	for i := range 20 {
-		later := time.Duration(i) * 173 * time.Millisecond
-		t.Run(fmt.Sprint(later), func(t *testing.T) {
-			inRegions(t, 3, func(r *regions) { loseThePrimary(r, loss(i%3), later) })
+		extraWait := time.Duration(i) * 173 * time.Millisecond
+		t.Run(fmt.Sprint(extraWait), func(t *testing.T) {
+			inRegions(t, 3, func(r *regions) { loseThePrimary(r, loss(i%3), extraWait) })
 		})
 	}
 }
@@ -46,7 +46,7 @@ func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
 		transfers.stop()
 		r.switchOver()
 		if n := r.printed("follows it") + r.printed("WARNING"); n != 1 {
-			t.Errorf("the follower has begun or repaired %d times", n)
+			t.Errorf("the follower has started a copy or repaired the standby %d times, want once", n)
 		}
 	})
 }
@@ -63,13 +63,13 @@ func TestLongAFollowerBeginsAnewAfterAGap(t *testing.T) {
 		command(t, kv, "DEL", "deleted")
 		command(t, kv, "SET", "new", 3)
 		time.Sleep(20 * time.Second)
-		at := r.repo()
-		record, err := backup.Create(ctx, backupNodes{r.primary}, at, backup.Options{})
+		repo := r.repo()
+		record, err := backup.Create(ctx, backupNodes{r.primary}, repo, backup.Options{})
 		succeeds(t, err)
-		names, err := at.Names(ctx)
+		names, err := repo.Names(ctx)
 		succeeds(t, err)
-		succeeds(t, backup.Save(ctx, at, record))
-		succeeds(t, at.Delete(ctx, names...))
+		succeeds(t, backup.Save(ctx, repo, record))
+		succeeds(t, repo.Delete(ctx, names...))
 		r.archive(r.primary)
 		wait.For(t, "the follower has begun anew", func() bool { return r.printed("follows it") == 2 })
 		r.switchOver()
@@ -85,13 +85,13 @@ func TestLongAStandbyIsGivenUp(t *testing.T) {
 		r.archive(r.primary)
 		follower := r.follow()
 		r.waitCaughtUp()
-		closed, err := backup.Closed(ctx, backupNodes{r.standby})
-		if err != nil || closed.GetReason() != flotillav1.Closure_FOLLOW {
-			t.Fatal(closed, err)
+		closure, err := backup.Closed(ctx, backupNodes{r.standby})
+		if err != nil || closure.GetReason() != flotillav1.Closure_FOLLOW {
+			t.Fatal(closure, err)
 		}
 		succeeds(t, r.abandon(backup.Location{}, false))
-		if err, has := follower.wait(), dumpAll(t, r.standby); err == nil || len(has) > 0 {
-			t.Errorf("the follower has ended with %v, and the cluster has %v", err, has)
+		if err, contents := follower.wait(), dumpAll(t, r.standby); err == nil || len(contents) > 0 {
+			t.Errorf("the follower has ended with %v, and the cluster has %v", err, contents)
 		}
 		command(t, r.standby.Client(), "SET", "own", "v")
 		if err := r.follow().wait(); err == nil {
@@ -101,27 +101,28 @@ func TestLongAStandbyIsGivenUp(t *testing.T) {
 	})
 }
 
-// TestLongATakeOverGoesBackBehindTheHeldClock has a take-over roll back to a time before the standby's held clock.
-// Some keys from that time have already expired at the standby.
+// TestLongATakeOverGoesBackBehindTheHeldClock has a take-over roll back to a time before the standby's clock, which the
+// follow process holds back so that keys do not expire too early. Even so, some keys from that time have already
+// expired at the standby.
 func TestLongATakeOverGoesBackBehindTheHeldClock(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		t, ctx, at := r.t, r.t.Context(), r.repo()
+		t, ctx, repo := r.t, r.t.Context(), r.repo()
 		command(t, r.primary.Client(), "SET", "expires", "v", "EX", 10)
 		command(t, r.primary.Client(), "SET", "stays", "v")
 		archive, follower := r.archive(r.primary), r.follow()
 		time.Sleep(backup.ClockMargin + 20*time.Second)
 		follower.stop()
 		archive.stop()
-		records, err := backup.Records(ctx, at)
+		records, err := backup.Records(ctx, repo)
 		succeeds(t, err)
-		succeeds(t, at.Delete(ctx, records[2].Name))
+		succeeds(t, repo.Delete(ctx, records[2].Name))
 		failsWith(t, r.takeOver(true).wait(), "the only copy")
 		ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 		defer cancel()
 		_, err = r.follower().TakeOver(ctx, backup.TakeOverOptions{AcceptLoss: true, GoBack: true})
 		succeeds(t, err)
-		if has := dumpAll(t, r.standby); len(has) != 1 || has["stays"] == "" {
-			t.Errorf("the standby has %v", has)
+		if contents := dumpAll(t, r.standby); len(contents) != 1 || contents["stays"] == "" {
+			t.Errorf("the standby has %v", contents)
 		}
 	})
 }

@@ -32,8 +32,8 @@ type regions struct {
 	dir              string
 	// key encrypts the location. A command without it cannot read the location.
 	key []byte
-	// lostTo is the directory that holds the location's files while the location is lost.
-	lostTo string
+	// hiddenDir is the directory that holds the location's files while the location is lost.
+	hiddenDir string
 
 	// mu guards output.
 	mu sync.Mutex
@@ -53,10 +53,10 @@ func inRegions(t *testing.T, nodes int, test func(*regions)) {
 }
 
 func (r *regions) repo() *repository.Repository {
-	at, err := repository.Create(r.t.Context(), r.dir, repository.Options{Key: r.key})
+	repo, err := repository.Create(r.t.Context(), r.dir, repository.Options{Key: r.key})
 	succeeds(r.t, err)
-	r.t.Cleanup(func() { at.Close() })
-	return at
+	r.t.Cleanup(func() { repo.Close() })
+	return repo
 }
 
 // job is a function that runs in the background.
@@ -79,11 +79,12 @@ func (j *job) stop() {
 	_ = j.wait()
 }
 
+// archive starts to archive a cluster to the location.
 func (r *regions) archive(c *nodetest.Cluster) *job { return r.archiveWith(c, r.saver()) }
 
 func (r *regions) saver() func(context.Context, *backup.Record) error {
-	at := r.repo()
-	return func(ctx context.Context, record *backup.Record) error { return backup.Save(ctx, at, record) }
+	repo := r.repo()
+	return func(ctx context.Context, record *backup.Record) error { return backup.Save(ctx, repo, record) }
 }
 
 func (r *regions) archiveWith(c *nodetest.Cluster, save func(context.Context, *backup.Record) error) *job {
@@ -111,6 +112,7 @@ func (r *regions) follower() *backup.Follower {
 		Say: say}
 }
 
+// follow starts a follow process, which applies the archive to the standby.
 func (r *regions) follow() *job {
 	f := r.follower()
 	f.From = r.repo()
@@ -133,8 +135,8 @@ func (r *regions) printed(text string) int {
 }
 
 func (r *regions) lag() time.Duration {
-	closed, _ := report.ClosedOf(r.standby.Status(), time.Now())
-	return closed.Lag
+	closure, _ := report.ClosedOf(r.standby.Status(), time.Now())
+	return closure.Lag
 }
 
 // lagMax is the highest lag that the status of a healthy standby shows: the interval of one record, plus the age of
@@ -159,17 +161,17 @@ func (r *regions) switchOver() (pause time.Duration) {
 	first, err := r.follower().TakeOver(ctx, r.options(false))
 	succeeds(r.t, err)
 	pause = time.Since(began)
-	again, err := r.follower().TakeOver(ctx, r.options(false))
+	second, err := r.follower().TakeOver(ctx, r.options(false))
 	succeeds(r.t, err)
-	if !first.SawFreeze || again.SawFreeze {
-		r.t.Errorf("the freeze was seen at first: %v, and again: %v", first.SawFreeze, again.SawFreeze)
+	if !first.SawFreeze || second.SawFreeze {
+		r.t.Errorf("the first take-over saw the freeze: %v, and the second: %v; want only the first", first.SawFreeze, second.SawFreeze)
 	}
 	// Let the old archive exit, so that it does not freeze the primary again.
 	time.Sleep(5 * time.Second)
 	succeeds(r.t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{AcceptLoss: true}))
-	last := first.Last
-	if want, has := dumpAll(r.t, r.primary), dumpAll(r.t, r.standby); !last.Frozen || !maps.Equal(want, has) {
-		r.t.Errorf("frozen: %v. The standby has\n%.60v\nand the primary had\n%.60v", last.Frozen, has, want)
+	lastRecord := first.Last
+	if want, got := dumpAll(r.t, r.primary), dumpAll(r.t, r.standby); !lastRecord.Frozen || !maps.Equal(want, got) {
+		r.t.Errorf("frozen: %v. The standby has\n%.60v\nand the primary had\n%.60v", lastRecord.Frozen, got, want)
 	}
 	return pause
 }
@@ -194,7 +196,7 @@ func command(t *testing.T, kv *client.Client, name string, args ...any) {
 	succeeds(t, err)
 }
 
-// largeHash stores a hash that is large enough to need pages.
+// largeHash stores a hash that is large enough to be stored in several parts (pages).
 func largeHash(t *testing.T, kv *client.Client, key string) {
 	args := []any{key}
 	for i := range 300 {
@@ -279,8 +281,8 @@ func TestAPlannedSwitchLosesNothing(t *testing.T) {
 		if pause := r.switchOver(); pause > 3*time.Second {
 			t.Errorf("the switch took %v", pause)
 		}
-		if now, _ := r.standby.Client().Get(t.Context(), "transfers"); now.Version < old.Version+1<<30 {
-			t.Errorf("version %d may be confused with those of the primary, such as %d", now.Version, old.Version)
+		if item, _ := r.standby.Client().Get(t.Context(), "transfers"); item.Version < old.Version+1<<30 {
+			t.Errorf("version %d may be confused with those of the primary, such as %d", item.Version, old.Version)
 		}
 		succeeds(t, follower.wait())
 		if err := archive.wait(); !errors.Is(err, backup.ErrOtherCluster) {
@@ -307,14 +309,16 @@ const (
 	locationIsLost
 )
 
-func loseThePrimary(r *regions, what loss, later time.Duration) {
+// loseThePrimary stops the primary's archive under load, as if its region were lost, and checks the take-over that
+// follows. extraWait shifts the time of the loss.
+func loseThePrimary(r *regions, lostParts loss, extraWait time.Duration) {
 	t := r.t
 	r.primary.Delay(30 * time.Millisecond)
 	archive := r.archive(r.primary)
 	time.Sleep(2 * time.Second)
 	follower, transfers := r.follow(), startBank(t, r.primary)
 	r.waitCaughtUp()
-	if what == followerIsLost {
+	if lostParts == followerIsLost {
 		follower.stop()
 	}
 	// Each transaction increments a pair of keys. The pairs start at staggered times, so that some transaction is at
@@ -323,46 +327,46 @@ func loseThePrimary(r *regions, what loss, later time.Duration) {
 	kv := r.primary.Client()
 	for i := range pairs {
 		time.Sleep(37 * time.Millisecond)
-		both := []client.Op{client.IncrOp(fmt.Sprint("left", i), 1), client.IncrOp(fmt.Sprint("right", i), 1)}
+		ops := []client.Op{client.IncrOp(fmt.Sprint("left", i), 1), client.IncrOp(fmt.Sprint("right", i), 1)}
 		startJob(t, func(ctx context.Context) (err error) {
 			for err == nil {
-				_, err = kv.Txn().Then(both...).Commit(ctx)
+				_, err = kv.Txn().Then(ops...).Commit(ctx)
 			}
 			return err
 		})
 	}
-	time.Sleep(2*time.Second + later)
-	lost := time.Now()
+	time.Sleep(2*time.Second + extraWait)
+	lostAt := time.Now()
 	archive.stop()
 	transfers.stop()
-	if what == locationIsLost {
+	if lostParts == locationIsLost {
 		r.loseLocation()
 	}
 	result, err := r.follower().TakeOver(t.Context(), r.options(true))
 	succeeds(t, err)
-	last := result.Last
+	lastRecord := result.Last
 	limits := map[loss]time.Duration{followerSurvives: time.Second, locationIsLost: 5 * time.Second, followerIsLost: time.Minute}
-	if took := time.Since(lost); took > limits[what] {
+	if took := time.Since(lostAt); took > limits[lostParts] {
 		t.Errorf("the take-over took %v", took)
 	}
-	if last.Frozen || lost.Sub(last.Time()) > 2*time.Second {
-		t.Errorf("the last record is %v old; frozen: %v", lost.Sub(last.Time()), last.Frozen)
+	if lastRecord.Frozen || lostAt.Sub(lastRecord.Time()) > 2*time.Second {
+		t.Errorf("the last record is %v old; frozen: %v", lostAt.Sub(lastRecord.Time()), lastRecord.Frozen)
 	}
-	after := r.standby.Client()
+	standby := r.standby.Client()
 	for i := range pairs {
-		left, _ := after.Get(t.Context(), fmt.Sprint("left", i))
-		right, _ := after.Get(t.Context(), fmt.Sprint("right", i))
+		left, _ := standby.Get(t.Context(), fmt.Sprint("left", i))
+		right, _ := standby.Get(t.Context(), fmt.Sprint("right", i))
 		if string(left.Value) != string(right.Value) {
 			t.Errorf("pair %d has %q and %q", i, left.Value, right.Value)
 		}
 	}
-	if n := audit(t, r.standby); n < len(transfers.acknowledged) && transfers.acknowledged[n].Before(last.Time()) {
-		t.Errorf("transfer %d is lost, and was acknowledged before %v", n+1, last.Time())
+	if n := audit(t, r.standby); n < len(transfers.acknowledged) && transfers.acknowledged[n].Before(lastRecord.Time()) {
+		t.Errorf("transfer %d is lost, and was acknowledged before %v", n+1, lastRecord.Time())
 	}
 }
 
-// TestARenewedKeySurvivesAStoppedArchive renews a key's TTL while the archive is stopped. The key's pages do not
-// change, so they would be lost if it expired at the standby.
+// TestARenewedKeySurvivesAStoppedArchive renews a key's TTL while the archive is stopped. The renewal does not rewrite
+// the pages that hold the key's fields, so they would be lost if the key expired at the standby.
 func TestARenewedKeySurvivesAStoppedArchive(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, kv := r.t, r.primary.Client()
@@ -380,7 +384,7 @@ func TestARenewedKeySurvivesAStoppedArchive(t *testing.T) {
 		r.archive(r.primary)
 		r.switchOver()
 		if n := r.printed("follows it") + r.printed("WARNING"); n != 1 {
-			t.Errorf("the follower has begun or repaired %d times", n)
+			t.Errorf("the follower has started a copy or repaired the standby %d times, want once", n)
 		}
 	})
 }
@@ -401,15 +405,15 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 
 		m, shard := r.standby.Map(), shardmap.Shard([]byte("stray"), 8)
 		_, group := r.standby.Locate("stray")
-		closed, err := backup.Closed(ctx, backupNodes{r.standby})
+		closure, err := backup.Closed(ctx, backupNodes{r.standby})
 		succeeds(t, err)
 		q := &flotillav1.LoadRequest{ClusterId: m.GetClusterId(), Group: group, Shard: uint32(shard),
-			Backup:  closed.GetName(),
-			Changes: true, Round: closed.GetRound() + 2, Records: []*flotillav1.LoadRecord{{Name: []byte("stray")}}}
-		time.Sleep(3 * time.Second) // let the follow process get past that round
-		a, err := flotillav1.NewBackupClient(r.standby.Conn(0)).Load(ctx, q)
-		if err != nil || a.GetCode() != flotillav1.Code_OK {
-			t.Fatal(a, err)
+			Backup:  closure.GetName(),
+			Changes: true, Round: closure.GetRound() + 2, Records: []*flotillav1.LoadRecord{{Name: []byte("stray")}}}
+		time.Sleep(3 * time.Second) // let the follow process pass q.Round, so that this load does not fence it off
+		response, err := flotillav1.NewBackupClient(r.standby.Conn(0)).Load(ctx, q)
+		if err != nil || response.GetCode() != flotillav1.Code_OK {
+			t.Fatal(response, err)
 		}
 		wait.For(t, "the follower has found the key", func() bool { return r.printed("differs from the archive") == 1 })
 		r.switchOver()

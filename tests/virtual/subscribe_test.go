@@ -49,7 +49,7 @@ func TestGoAndRedisClientsShareChannels(t *testing.T) {
 			}
 		}
 		for i := range nodes {
-			publish(i, "0") // each node now has leases, and drops messages that have no subscriber
+			publish(i, "0") // each node has now learned that the others have no subscribers, and drops such messages
 		}
 		news, err := kv.Subscribe(ctx, "news", "sport", "news")
 		noError(t, err)
@@ -58,7 +58,7 @@ func TestGoAndRedisClientsShareChannels(t *testing.T) {
 			wantNext(t, news, fmt.Sprint("news ", i))
 		}
 
-		others, err := kv.SubscribePatterns(ctx, "*", "__keyevent@0__:*")
+		patterns, err := kv.SubscribePatterns(ctx, "*", "__keyevent@0__:*")
 		noError(t, err)
 		_, err = connTo(c, 0).do("SUBSCRIBE", "sport")
 		noError(t, err)
@@ -66,16 +66,16 @@ func TestGoAndRedisClientsShareChannels(t *testing.T) {
 			t.Errorf("Publish: %d, %v, want 3 receivers", n, err)
 		}
 		wantNext(t, news, "sport goal")
-		wantNext(t, others, "* sport goal")
+		wantNext(t, patterns, "* sport goal")
 		_, err = kv.Put(ctx, "session", nil, client.TTL(pace))
 		noError(t, err)
-		wantNext(t, others, "__keyevent@0__:* __keyevent@0__:expired session")
-		wantNext(t, others, "deadline exceeded") // an idle subscription must not report a gap
+		wantNext(t, patterns, "__keyevent@0__:* __keyevent@0__:expired session")
+		wantNext(t, patterns, "deadline exceeded") // an idle subscription must not report a gap
 
 		news.Close()
 		kv.Close()
 		wantNext(t, news, client.ErrClosed.Error())
-		wantNext(t, others, client.ErrClosed.Error())
+		wantNext(t, patterns, client.ErrClosed.Error())
 		time.Sleep(pace)
 		publish(1, "0")
 		for _, channels := range [][]string{nil, {strings.Repeat("x", 1<<20+1)}} {
@@ -131,7 +131,7 @@ func TestASlowSubscriberMissesMessages(t *testing.T) {
 		}
 		for got := 0; !errors.Is(err, client.ErrMissed); got++ {
 			if _, err = s.Next(t.Context()); got == published-1 {
-				t.Fatalf("all messages have waited: %v", err)
+				t.Fatalf("the node has buffered all messages: %v", err)
 			}
 		}
 		noError(t, publisher.Publish(t.Context(), "news", "again").Err())
@@ -161,22 +161,23 @@ func TestADenialCountsOnlyIfNoNodeAccepts(t *testing.T) {
 	})
 }
 
-// wantFailsOnlyIfAllRefuse checks that Subscribe fails with final only if all nodes respond with refusal.
-func wantFailsOnlyIfAllRefuse(t *testing.T, c *nodetest.Cluster, refusal, final error) {
-	var refusing atomic.Int64 // the number of further calls to refuse
+// wantFailsOnlyIfAllRefuse checks that Subscribe fails only if all nodes respond with the error refusal. Its own error
+// must then be want.
+func wantFailsOnlyIfAllRefuse(t *testing.T, c *nodetest.Cluster, refusal, want error) {
+	var refusalsLeft atomic.Int64 // the number of further calls to refuse
 	kv := clientAt(t, c, "10.2.0.1", client.Options{}, grpc.WithStreamInterceptor(func(ctx context.Context,
 		d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
 	) (grpc.ClientStream, error) {
-		if method == flotillav1.Channels_Subscribe_FullMethodName && refusing.Add(-1) >= 0 {
+		if method == flotillav1.Channels_Subscribe_FullMethodName && refusalsLeft.Add(-1) >= 0 {
 			return nil, refusal
 		}
 		return open(ctx, d, cc, method, options...)
 	}))
 	wait.For(t, "the client knows all nodes", func() bool { return kv.Map() != nil && len(kv.Map().Nodes) == nodes })
-	for n, want := range map[int64]error{nodes - 1: nil, nodes: final} {
-		refusing.Store(n)
-		if _, err := kv.Subscribe(t.Context(), "news"); !errors.Is(err, want) {
-			t.Errorf("with %d nodes that refuse: %v, want %v", n, err, want)
+	for n, wantErr := range map[int64]error{nodes - 1: nil, nodes: want} {
+		refusalsLeft.Store(n)
+		if _, err := kv.Subscribe(t.Context(), "news"); !errors.Is(err, wantErr) {
+			t.Errorf("with %d nodes that refuse: %v, want %v", n, err, wantErr)
 		}
 	}
 }

@@ -21,7 +21,7 @@ import (
 // operator also follows the advice that the commands print. After each step:
 //
 //   - a replaced primary is frozen in time, if its archive reaches the cluster and the location;
-//   - unless the operator has accepted a loss, only one cluster takes writes, and it has all of them.
+//   - unless the operator has accepted a loss, only one cluster takes writes, and it has all acknowledged writes.
 //
 // In the end, a standby that has the last copy must open with its keys.
 func TestRandomSwitches(t *testing.T) { randomSwitches(t, 0, 3) }
@@ -42,8 +42,9 @@ type switchRun struct {
 	*regions
 	random *rand.Rand
 
-	// Each job is nil unless it has been started. A started job may have exited by itself.
-	oldArchive, newArchive, following *job
+	// oldArchive archives the primary, and newArchive the standby. Each job is nil unless it has been started. A
+	// started job may have exited by itself.
+	oldArchive, newArchive, followProcess *job
 	// archiveCut is true while the primary's archive cannot reach the primary.
 	archiveCut atomic.Bool
 
@@ -61,7 +62,7 @@ func (d *switchRun) run() {
 	if d.random.IntN(2) == 0 {
 		d.key = locationKey
 	}
-	d.oldArchive, d.following = d.startFollowing()
+	d.oldArchive, d.followProcess = d.startFollowing()
 	d.toggleArchive()
 	d.toggleArchive() // restart the archive behind a link that can be cut
 	steps := []struct {
@@ -97,8 +98,8 @@ func (d *switchRun) run() {
 	}
 }
 
-func (d *switchRun) upTo(most time.Duration) time.Duration {
-	return time.Duration(d.random.Int64N(int64(most)))
+func (d *switchRun) upTo(limit time.Duration) time.Duration {
+	return time.Duration(d.random.Int64N(int64(limit)))
 }
 
 // command runs a command with a timeout, which is sometimes short enough to interrupt it. It returns the text of the
@@ -150,7 +151,7 @@ func (d *switchRun) tryAbandon(acceptLoss bool) {
 	err := d.abandon(backup.Location{}, acceptLoss)
 	d.t.Log(err)
 	switch {
-	case err == nil && d.lostTo != "":
+	case err == nil && d.hiddenDir != "":
 		d.t.Fatal("the last copy was deleted")
 	case err == nil:
 		d.abandoned = true
@@ -162,7 +163,7 @@ func (d *switchRun) tryAbandon(acceptLoss bool) {
 }
 
 func (d *switchRun) tryTakeBack() {
-	if d.lostTo == "" {
+	if d.hiddenDir == "" {
 		d.followAdvice(d.command(func(ctx context.Context) error {
 			_, err := backup.Create(ctx, backupNodes{d.primary}, d.repo(), backup.Options{TakeOver: true})
 			return err
@@ -233,25 +234,25 @@ func (n cuttableNodes) Conn(addr string) (grpc.ClientConnInterface, error) {
 }
 
 func (d *switchRun) toggleArchive() {
-	if !stopJob(&d.oldArchive) && d.lostTo == "" {
+	if !stopJob(&d.oldArchive) && d.hiddenDir == "" {
 		d.oldArchive = d.archiveOf(cuttableNodes{backupNodes{d.primary}, &d.archiveCut}, d.saver())
 	}
 }
 
 func (d *switchRun) archiveStandby() {
 	stopJob(&d.newArchive)
-	if d.lostTo == "" {
+	if d.hiddenDir == "" {
 		d.newArchive = d.archive(d.standby)
 	}
 }
 
 func (d *switchRun) toggleFollower() {
-	if stopJob(&d.following) || d.lostTo != "" {
+	if stopJob(&d.followProcess) || d.hiddenDir != "" {
 		return
 	}
 	f := d.follower()
 	f.From = d.repo()
-	d.following = startJob(d.t, func(ctx context.Context) error {
+	d.followProcess = startJob(d.t, func(ctx context.Context) error {
 		f.Say("The follower has ended: %v", f.Run(ctx))
 		return nil
 	})
@@ -260,7 +261,7 @@ func (d *switchRun) toggleFollower() {
 func (d *switchRun) togglePrimary() {
 	if d.primary.Runs(0) {
 		d.primary.Kill(0)
-	} else if d.lostTo == "" {
+	} else if d.hiddenDir == "" {
 		d.primary.Start(0)
 		d.primary.WaitReady(0)
 	}
@@ -274,7 +275,7 @@ func (d *switchRun) restartStandby() {
 
 // toggleRegion takes the primary, its archive and the location away, or brings them all back.
 func (d *switchRun) toggleRegion() {
-	if d.lostTo != "" {
+	if d.hiddenDir != "" {
 		d.regainLocation()
 		d.toggleArchive()
 	} else {
@@ -299,9 +300,9 @@ func (d *switchRun) write(key string) {
 }
 
 func (d *switchRun) standbyIsOpen() bool {
-	closed, err := backup.Closed(d.t.Context(), backupNodes{d.standby})
+	closure, err := backup.Closed(d.t.Context(), backupNodes{d.standby})
 	succeeds(d.t, err)
-	return closed == nil
+	return closure == nil
 }
 
 func (d *switchRun) check() {
@@ -329,7 +330,7 @@ func (d *switchRun) check() {
 }
 
 func (d *switchRun) loseAllButTheStandby() {
-	if d.lostTo == "" {
+	if d.hiddenDir == "" {
 		d.toggleRegion()
 	}
 	time.Sleep(2 * time.Second)

@@ -23,22 +23,22 @@ import (
 func damageAnyTable(t *testing.T, rng *rand.Rand, dataDir string) {
 	tables := bitrot.Tables(dataDir)
 	table := tables[rng.IntN(len(tables))]
-	text, _ := os.ReadFile(table)
+	content, _ := os.ReadFile(table)
 	f, err := os.OpenFile(table, os.O_WRONLY, 0)
 	if err != nil {
 		return // A compaction has just deleted it.
 	}
 	defer f.Close()
-	if len(text) == 0 {
+	if len(content) == 0 {
 		return
 	}
-	at := rng.IntN(len(text))
+	offset := rng.IntN(len(content))
 	if rng.IntN(8) == 0 {
-		t.Logf("truncating %s to %d of %d bytes", table, at, len(text))
-		err = f.Truncate(int64(at))
+		t.Logf("truncating %s to %d of %d bytes", table, offset, len(content))
+		err = f.Truncate(int64(offset))
 	} else {
-		t.Logf("flipping a bit in byte %d of %d of %s", at, len(text), table)
-		_, err = f.WriteAt([]byte{text[at] ^ 1<<rng.IntN(8)}, int64(at))
+		t.Logf("flipping a bit in byte %d of %d of %s", offset, len(content), table)
+		_, err = f.WriteAt([]byte{content[offset] ^ 1<<rng.IntN(8)}, int64(offset))
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -73,7 +73,7 @@ func TestAnyByteOfASmallTable(t *testing.T) {
 func damageSmallTables(t *testing.T, c *nodetest.Cluster, rng *rand.Rand, rounds int) {
 	c.Found(3, cluster.Shape{Shards: 4, Groups: 4})
 	kv, want := c.Client(), map[string]string{}
-	use := func() {
+	writeAndVerify := func() {
 		for range 10 {
 			key := fmt.Sprint("small", rng.IntN(40))
 			want[key] += "x"
@@ -88,7 +88,7 @@ func damageSmallTables(t *testing.T, c *nodetest.Cluster, rng *rand.Rand, rounds
 		}
 	}
 	for round := range rounds {
-		use()
+		writeAndVerify()
 		victim := rng.IntN(3)
 		c.Stop(victim)
 		if round%2 == 0 {
@@ -99,7 +99,7 @@ func damageSmallTables(t *testing.T, c *nodetest.Cluster, rng *rand.Rand, rounds
 		if round%2 == 1 {
 			damageAnyTable(t, rng, c.Nodes[victim].DataDir)
 		}
-		use()
+		writeAndVerify()
 		wait.For(t, "the repair", func() bool {
 			if !c.Runs(victim) {
 				t.Fatal("the node has stopped")
@@ -108,7 +108,7 @@ func damageSmallTables(t *testing.T, c *nodetest.Cluster, rng *rand.Rand, rounds
 		})
 		c.Settle()
 	}
-	use()
+	writeAndVerify()
 }
 
 // TestASingleNodeContinuesWhenItsDamageIsGone checks that a single node recovers from a transient fault, although it
@@ -135,8 +135,8 @@ func TestASingleNodeContinuesWhenItsDamageIsGone(t *testing.T) {
 		if _, err := kv.Append(ctx, "c", nil); err == nil {
 			t.Fatal("an append to the damaged key has succeeded")
 		}
-		for table, text := range intact {
-			if err := os.WriteFile(table, text, 0o600); err != nil {
+		for table, content := range intact {
+			if err := os.WriteFile(table, content, 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -27,7 +27,7 @@ func (r *regions) takeOver(acceptLoss bool) *job {
 // follow process skips backups, so the standby would lose the last writes.
 func TestAFrozenBackupIsNoFrozenArchive(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		t, ctx, at := r.t, r.t.Context(), r.repo()
+		t, ctx, repo := r.t, r.t.Context(), r.repo()
 		archive := r.archive(r.primary)
 		r.follow()
 		r.waitCaughtUp()
@@ -37,9 +37,9 @@ func TestAFrozenBackupIsNoFrozenArchive(t *testing.T) {
 		takeOver := r.takeOver(false)
 		for range 2 {
 			time.Sleep(time.Second)
-			record, err := backup.Create(ctx, backupNodes{r.primary}, at, backup.Options{})
+			record, err := backup.Create(ctx, backupNodes{r.primary}, repo, backup.Options{})
 			succeeds(t, err)
-			succeeds(t, backup.Save(ctx, at, record))
+			succeeds(t, backup.Save(ctx, repo, record))
 		}
 		if err := takeOver.wait(); !errors.Is(err, backup.ErrNotFrozen) {
 			t.Errorf("the take-over has ended with %v", err)
@@ -62,9 +62,9 @@ func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
 		if err := takeOver.wait(); !strings.Contains(fmt.Sprint(err), "is claimed for the standby") {
 			t.Errorf("an interrupted take-over has ended with %v", err)
 		}
-		closed, err := backup.Closed(ctx, backupNodes{r.standby})
+		closure, err := backup.Closed(ctx, backupNodes{r.standby})
 		succeeds(t, err)
-		succeeds(t, backup.Abandon(ctx, closed.GetName(), backupNodes{r.standby}))
+		succeeds(t, backup.Abandon(ctx, closure.GetName(), backupNodes{r.standby}))
 		if err := r.takeOver(true).wait(); !strings.Contains(fmt.Sprint(err), "was abandoned") {
 			t.Errorf("the next one has ended with %v", err)
 		}
@@ -96,14 +96,14 @@ func goBack(r *regions, damage func(dir string, r *backup.Record) error) {
 	time.Sleep(2 * time.Second)
 	records, err := backup.Records(ctx, r.repo())
 	succeeds(t, err)
-	intact := len(records) - 1
+	lastIntact := len(records) - 1
 	command(t, kv, "SET", "key", "late")
 	r.waitCaughtUp()
 	follower.stop()
 	archive.stop()
 	records, err = backup.Records(ctx, r.repo())
 	succeeds(t, err)
-	succeeds(t, damage(r.dir, records[intact+1]))
+	succeeds(t, damage(r.dir, records[lastIntact+1]))
 
 	interrupted := r.takeOver(true) // gets only as far as claiming the location
 	time.Sleep(time.Second)
@@ -115,7 +115,7 @@ func goBack(r *regions, damage func(dir string, r *backup.Record) error) {
 		result, err := r.follower().TakeOver(ctx, r.options(true))
 		succeeds(t, err)
 		last := result.Last
-		if want := records[intact].Time(); !last.Time().Equal(want) {
+		if want := records[lastIntact].Time(); !last.Time().Equal(want) {
 			t.Errorf("it reports that writes after %v are lost, want %v", last.Time(), want)
 		}
 	}
@@ -128,14 +128,14 @@ func goBack(r *regions, damage func(dir string, r *backup.Record) error) {
 // not count as proof of a freeze.
 func TestADelayedRecordProvesNoFreeze(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		t, ctx, at, primary := r.t, r.t.Context(), r.repo(), backupNodes{r.primary}
+		t, ctx, repo, primary := r.t, r.t.Context(), r.repo(), backupNodes{r.primary}
 		archive := r.archive(r.primary)
 		r.follow()
 		r.waitCaughtUp()
 		archive.stop()
 		succeeds(t, backup.Freeze(ctx, primary))
 		r.archiveWith(r.primary, func(ctx context.Context, record *backup.Record) error {
-			return errors.Join(tick.Sleep(ctx, 3*time.Second), backup.Save(ctx, at, record))
+			return errors.Join(tick.Sleep(ctx, 3*time.Second), backup.Save(ctx, repo, record))
 		})
 		succeeds(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
 		command(t, r.primary.Client(), "SET", "later", "v")

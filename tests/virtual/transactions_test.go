@@ -28,28 +28,29 @@ const (
 	releasedMax = time.Second
 	// retriesMax is "retries a command for up to 2.5 seconds" in docs/redis.md, plus one round trip to the node.
 	retriesMax = 2500*time.Millisecond + 2*memnet.Latency
-	// steps exceeds the number of milliseconds that a transaction on two groups takes.
+	// steps is the number of transactions that a test starts one millisecond apart. A transaction on two groups takes
+	// fewer milliseconds than that, so one is at each step of the protocol when the fault begins.
 	steps = 16
 )
 
-// TestWaitsDuringTransactions injects a fault while transactions on two groups are at each of their steps. Neither
-// they nor single writes of their keys may wait longer than in any failover.
+// TestWaitsDuringTransactions injects a fault while transactions on two groups are at each of their steps. Neither the
+// transactions nor single writes of their keys may wait longer than in any failover.
 //
 // For a kill, the docs promise only "a short wait". The test uses the limit for a client that dies, because a node
 // coordinates the transactions of its Redis clients.
 func TestWaitsDuringTransactions(t *testing.T) {
 	t.Parallel()
-	waitsOfTransactions(t, killedLeader, lockedMax)   // the leader of the deciding group
-	waitsOfTransactions(t, killedFollower, lockedMax) // the leader of the other group
-	waitsOfTransactions(t, cutSlowLink, failoverMax)
+	checkTransactionWaits(t, killedLeader, lockedMax)   // the leader of the deciding group
+	checkTransactionWaits(t, killedFollower, lockedMax) // the leader of the other group
+	checkTransactionWaits(t, cutSlowLink, failoverMax)
 }
 
-func waitsOfTransactions(t *testing.T, f fault, limit time.Duration) {
+func checkTransactionWaits(t *testing.T, f fault, limit time.Duration) {
 	t.Run(f.name, func(t *testing.T) {
 		runScenario(t, f, "", func(s *scenario) {
 			g := newGauges(s)
-			_, deciding := s.Locate(g.keys[1])
-			s.targetGroup(deciding)
+			_, decidingGroup := s.Locate(g.keys[1])
+			s.targetGroup(decidingGroup)
 			step := time.Millisecond + s.delay/2
 			s.scheduleFault(300*time.Millisecond + 30*s.delay + steps*step)
 			var pairs [][]string
@@ -66,11 +67,11 @@ func waitsOfTransactions(t *testing.T, f fault, limit time.Duration) {
 					}
 				})
 				for _, key := range keys {
-					single := connTo(s.Cluster, s.survivors()[n%2])
+					writer := connTo(s.Cluster, s.survivors()[n%2])
 					s.at(0, func() {
-						_, err := single.do("APPEND", key, "+")
-						s.served(single, err)
-						g.record(time.Since(s.faultAt), "a write at %v of a key of an MSET at %v", single, c)
+						_, err := writer.do("APPEND", key, "+")
+						s.served(writer, err)
+						g.record(time.Since(s.faultAt), "a write at %v of a key of an MSET at %v", writer, c)
 					})
 				}
 			}
@@ -82,11 +83,11 @@ func waitsOfTransactions(t *testing.T, f fault, limit time.Duration) {
 	})
 }
 
-func suffixed(keys []string, suffix any) (all []string) {
+func suffixed(keys []string, suffix any) (result []string) {
 	for _, key := range keys {
-		all = append(all, fmt.Sprint(key, "-", suffix))
+		result = append(result, fmt.Sprint(key, "-", suffix))
 	}
-	return all
+	return result
 }
 
 // allOrNothing checks that in each pair, either both values begin with 100 or neither does.
@@ -172,43 +173,43 @@ func TestAGroupWithoutAMajority(t *testing.T) {
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: nodes, Replicas: 1})
 		c.LeadersRest = false
 		keys, kv := keyOfEachGroup(c), c.Client()
-		config := c.Leader(uint64(raft.ConfigGroup))
-		lost := keys[slices.IndexFunc(keys, func(key string) bool { return c.LeaderOf(key) != config })]
-		victim := c.LeaderOf(lost)
-		others := slices.DeleteFunc(keys, func(key string) bool { return c.LeaderOf(key) == victim })
+		configLeader := c.Leader(uint64(raft.ConfigGroup))
+		lostKey := keys[slices.IndexFunc(keys, func(key string) bool { return c.LeaderOf(key) != configLeader })]
+		victim := c.LeaderOf(lostKey)
+		otherKeys := slices.DeleteFunc(keys, func(key string) bool { return c.LeaderOf(key) == victim })
 		c.Kill(victim)
 		time.Sleep(failoverMax)
 
 		const deadline = time.Second
-		conn := connTo(c, config)
-		var free maxDuration
-		for _, other := range others {
+		conn := connTo(c, configLeader)
+		var writeTime maxDuration
+		for _, otherKey := range otherKeys {
 			ctx, cancel := context.WithTimeout(t.Context(), deadline)
 			began := time.Now()
-			err := setBoth(ctx, kv, []string{lost, other})
+			err := setBoth(ctx, kv, []string{lostKey, otherKey})
 			cancel()
 			if took := time.Since(began); err == nil || errors.Is(err, client.ErrUnknownOutcome) || took > deadline {
 				t.Errorf("a transaction with a deadline of %v: %v after %v, want an error that says that nothing happened", deadline, err, took)
 			}
-			write := func(after string) {
+			write := func(cause string) {
 				began := time.Now()
-				if _, err := conn.do("INCR", other); err != nil {
-					t.Errorf("after %s: %v", after, err)
+				if _, err := conn.do("INCR", otherKey); err != nil {
+					t.Errorf("after %s: %v", cause, err)
 				}
-				free.record(time.Since(began), "a write after %s", after)
+				writeTime.record(time.Since(began), "a write after %s", cause)
 			}
 			write("a transaction of a Go client")
 			began = time.Now()
-			_, err = conn.do("MSET", lost, "x", other, "x")
+			_, err = conn.do("MSET", lostKey, "x", otherKey, "x")
 			if took := time.Since(began); !strings.HasPrefix(fmt.Sprint(err), "NOTAPPLIED") || took > retriesMax {
 				t.Errorf("MSET: %v after %v, want NOTAPPLIED within %v", err, took, retriesMax)
 			}
 			write("an MSET")
 		}
-		free.atMost(t, releasedMax)
+		writeTime.atMost(t, releasedMax)
 
 		c.Start(victim)
 		c.WaitReady(victim)
-		wait.Promised(t, releasedMax, func() error { return setBoth(t.Context(), kv, []string{lost, others[0]}) })
+		wait.Promised(t, releasedMax, func() error { return setBoth(t.Context(), kv, []string{lostKey, otherKeys[0]}) })
 	})
 }

@@ -20,10 +20,10 @@ const changeMax = time.Second
 type revocation struct {
 	// command is a format string, with %s for the user.
 	command string
-	// open is the expected outcome of a read on a connection that was already open.
-	open string
-	// fresh is the expected outcome when a new client logs in and reads.
-	fresh string
+	// wantOnOpenConn is the expected outcome of a read on a connection that was already open.
+	wantOnOpenConn string
+	// wantOnNewConn is the expected outcome when a new client logs in and reads.
+	wantOnNewConn string
 }
 
 var revocations = []revocation{
@@ -47,11 +47,11 @@ func TestRevokedUsersAreRefused(t *testing.T) {
 			s.addUser(admin, fmt.Sprint("user", u))
 		}
 		time.Sleep(changeMax)
-		open := make([][nodes]*conn, len(offsets))
+		openConns := make([][nodes]*conn, len(offsets))
 		for u := range offsets {
 			for i := range nodes {
-				open[u][i] = connTo(s.Cluster, i)
-				s.must(open[u][i], "AUTH", fmt.Sprint("user", u), "secret")
+				openConns[u][i] = connTo(s.Cluster, i)
+				s.must(openConns[u][i], "AUTH", fmt.Sprint("user", u), "secret")
 			}
 		}
 
@@ -64,10 +64,10 @@ func TestRevokedUsersAreRefused(t *testing.T) {
 					s.t.Errorf("%s: %v", r.command, err)
 				}
 				time.Sleep(changeMax)
-				for i, c := range open[u] {
+				for i, c := range openConns[u] {
 					if i != s.victim || time.Until(s.faultAt) > pace {
-						s.clients.Go(func() { s.expect(c, name, "on an open connection", s.read(c), r.open) })
-						s.clients.Go(func() { s.expect(c, name, "as a new client", s.logInAndRead(i, name, s.key), r.fresh) })
+						s.clients.Go(func() { s.expect(c, name, "on an open connection", s.read(c), r.wantOnOpenConn) })
+						s.clients.Go(func() { s.expect(c, name, "as a new client", s.logInAndRead(i, name, s.key), r.wantOnNewConn) })
 					}
 				}
 			})
@@ -84,7 +84,7 @@ func TestRevokedUsersAreRefused(t *testing.T) {
 			s.expectKeeper(i)
 			for u := range offsets {
 				name := fmt.Sprint("user", u)
-				s.expect(c, name, "at the end", s.logInAndRead(i, name, s.key), revocations[u%len(revocations)].fresh)
+				s.expect(c, name, "at the end", s.logInAndRead(i, name, s.key), revocations[u%len(revocations)].wantOnNewConn)
 			}
 		}
 	})
@@ -112,7 +112,7 @@ func TestRightsSurviveAKillOfAllNodes(t *testing.T) {
 			s.expectKeeper(i)
 			for u, r := range revocations {
 				name := fmt.Sprint("user", u)
-				s.expect(connTo(s.Cluster, i), name, "after the restart", s.logInAndRead(i, name, s.key), r.fresh)
+				s.expect(connTo(s.Cluster, i), name, "after the restart", s.logInAndRead(i, name, s.key), r.wantOnNewConn)
 			}
 		}
 	})
@@ -123,6 +123,7 @@ func (s *scenario) addUser(admin *conn, name string) {
 	s.must(admin, "ACL SETUSER", name, "on >secret +get", "~"+s.key)
 }
 
+// expectKeeper checks that the user "keeper", whose rights are never revoked, still has exactly its rights at node i.
 func (s *scenario) expectKeeper(i int) {
 	c := connTo(s.Cluster, i)
 	s.expect(c, "keeper", "for its key", s.logInAndRead(i, "keeper", s.key), "served")
@@ -145,7 +146,7 @@ func (s *scenario) logInAndRead(i int, user, key string) error {
 }
 
 // expect checks an outcome. want is "served", "closed" or the first word of an error reply.
-func (s *scenario) expect(c *conn, user, how string, err error, want string) {
+func (s *scenario) expect(c *conn, user, situation string, err error, want string) {
 	got := "served"
 	if r, refused := errors.AsType[refusal](err); refused {
 		got, _, _ = strings.Cut(string(r), " ")
@@ -155,6 +156,6 @@ func (s *scenario) expect(c *conn, user, how string, err error, want string) {
 		got = err.Error()
 	}
 	if got != want {
-		s.t.Errorf("%s at %v %s, %s: %s, want %s", user, c, how, s.when(time.Now()), got, want)
+		s.t.Errorf("%s at %v %s, %s: %s, want %s", user, c, situation, s.when(time.Now()), got, want)
 	}
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// TestCallsInFramesLeaveNothingToEachOther checks that calls in frames reuse memory without leaking options or results
-// to each other.
+// TestCallsInFramesLeaveNothingToEachOther checks that concurrent calls, which the client combines into one request (a
+// frame), reuse memory without leaking options or results to each other.
 func TestCallsInFramesLeaveNothingToEachOther(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
@@ -20,18 +20,18 @@ func TestCallsInFramesLeaveNothingToEachOther(t *testing.T) {
 		var callers sync.WaitGroup
 		for caller := range 32 {
 			callers.Go(func() {
-				var kept []client.Item
+				var items []client.Item
 				for i := range 10 {
 					key := fmt.Sprint(caller, "/", i)
-					_, first := kv.Put(t.Context(), key, nil, client.IfAbsent())
-					_, second := kv.Put(t.Context(), key, []byte(key))
+					_, firstErr := kv.Put(t.Context(), key, nil, client.IfAbsent())
+					_, secondErr := kv.Put(t.Context(), key, []byte(key))
 					item, err := kv.Get(t.Context(), key)
-					kept = append(kept, item)
-					if first != nil || second != nil || err != nil {
-						t.Errorf("key %s: %v, %v, %v", key, first, second, err)
+					items = append(items, item)
+					if firstErr != nil || secondErr != nil || err != nil {
+						t.Errorf("key %s: %v, %v, %v", key, firstErr, secondErr, err)
 					}
 				}
-				for _, item := range kept {
+				for _, item := range items {
 					if string(item.Value) != item.Key {
 						t.Errorf("key %s has %q", item.Key, item.Value)
 					}

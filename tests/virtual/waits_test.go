@@ -96,43 +96,44 @@ func (g *gauges) worker(from, to int) {
 func TestWaits(t *testing.T) {
 	t.Parallel()
 	stop := func(s *scenario) { s.Stop(s.victim) }
-	waits(t, killedLeader, killMax, killMax)
-	waits(t, fault{name: "stopped-leader", inject: stop, undo: restart, victim: leader}, stopMax, stopMax)
-	waits(t, unpluggedLeader, failoverMax, failoverMax)
-	waits(t, isolatedLeader, failoverMax, failoverMax)
-	waits(t, cutSlowLink, failoverMax, healedMax)
+	checkWaits(t, killedLeader, killMax, killMax)
+	checkWaits(t, fault{name: "stopped-leader", inject: stop, undo: restart, victim: leader}, stopMax, stopMax)
+	checkWaits(t, unpluggedLeader, failoverMax, failoverMax)
+	checkWaits(t, isolatedLeader, failoverMax, failoverMax)
+	checkWaits(t, cutSlowLink, failoverMax, healedMax)
 }
 
-func waits(t *testing.T, f fault, during, after time.Duration) {
+// checkWaits checks the longest wait of a call during a fault, and after the fault has been undone.
+func checkWaits(t *testing.T, f fault, limitDuring, limitAfter time.Duration) {
 	t.Run(f.name, func(t *testing.T) {
 		runScenario(t, f, "{key}", func(s *scenario) {
-			inRedis, inGo := newGauges(s), newGauges(s)
+			redisClients, goClients := newGauges(s), newGauges(s)
 			s.scheduleFault(3*pace + 10*s.delay)
-			inGo.goClient(s.Client())
+			goClients.goClient(s.Client())
 			for _, i := range s.survivors() {
-				inRedis.redis(i)
+				redisClients.redis(i)
 			}
 			s.beginFault()
-			sleepUntil(s.faultAt.Add(faultLasts))
-			inRedis.atMost(s.t, during)
+			sleepUntil(s.faultAt.Add(faultDuration))
+			redisClients.atMost(s.t, limitDuring)
 			if s.silent {
-				during = silentMax
+				limitDuring = silentMax
 			}
-			inGo.atMost(s.t, during)
+			goClients.atMost(s.t, limitDuring)
 			s.endFault()
 			time.Sleep(time.Second)
 			s.finish()
-			inRedis.atMost(s.t, after)
-			inGo.atMost(s.t, after)
+			redisClients.atMost(s.t, limitAfter)
+			goClients.atMost(s.t, limitAfter)
 		})
 	})
 }
 
 // TestWorkersWaitLikeOthers checks that a client that blocks in BLPOP gets each job during a fault. The docs give no
 // separate limit for it, so the general one applies.
-func TestWorkersWaitLikeOthers(t *testing.T) { workers(t, killedLeader) }
+func TestWorkersWaitLikeOthers(t *testing.T) { checkWorkers(t, killedLeader) }
 
-func workers(t *testing.T, faults ...fault) {
+func checkWorkers(t *testing.T, faults ...fault) {
 	t.Parallel()
 	for _, f := range faults {
 		t.Run(f.name, func(t *testing.T) {

@@ -33,8 +33,8 @@ const (
 	zoneReturnMax = 5*time.Second + pace
 )
 
-// large is a value that is much larger than anything else that the nodes send.
-var large = strings.Repeat("v", 32<<10)
+// largeValue is a value that is much larger than anything else that the nodes send.
+var largeValue = strings.Repeat("v", 32<<10)
 
 func addInZones(c *nodetest.Cluster, zones ...string) {
 	for _, zone := range zones {
@@ -42,9 +42,9 @@ func addInZones(c *nodetest.Cluster, zones ...string) {
 	}
 }
 
-// staysIn runs read for a client in zone. It returns an error if the read fails, or if a large value crosses zones
-// meanwhile.
-func staysIn(c *nodetest.Cluster, zone string, read func() error) error {
+// checkStaysInZone calls the function read for a client in zone. It returns an error if the read fails, or if a large
+// value crosses zones meanwhile.
+func checkStaysInZone(c *nodetest.Cluster, zone string, read func() error) error {
 	zones := map[string]string{embedded.ClientHost: zone}
 	for _, n := range c.Nodes {
 		zones[n.Host] = n.Zone
@@ -63,7 +63,7 @@ func staysIn(c *nodetest.Cluster, zone string, read func() error) error {
 	if err := read(); err != nil {
 		return err
 	}
-	if bytes := crossed() - before; bytes > len(large)/2 {
+	if bytes := crossed() - before; bytes > len(largeValue)/2 {
 		return fmt.Errorf("%d bytes have crossed zones", bytes)
 	}
 	return nil
@@ -75,7 +75,7 @@ func readLarge(c *conn, commands ...string) error {
 		return err
 	}
 	for _, command := range commands {
-		if reply, err := c.receive(readTimeout); err != nil || !strings.Contains(fmt.Sprint(reply), large) {
+		if reply, err := c.receive(readTimeout); err != nil || !strings.Contains(fmt.Sprint(reply), largeValue) {
 			return fmt.Errorf("%s got %.20v, %v", command, reply, err)
 		}
 	}
@@ -84,7 +84,7 @@ func readLarge(c *conn, commands ...string) error {
 
 func getLarge(t *testing.T, kv *client.Client, key string) error {
 	item, err := kv.Get(t.Context(), key)
-	if err == nil && string(item.Value) != large {
+	if err == nil && string(item.Value) != largeValue {
 		return fmt.Errorf("%s has %d bytes", key, len(item.Value))
 	}
 	return err
@@ -106,12 +106,12 @@ func TestReadsStayInTheirZone(t *testing.T) {
 		}
 		s := &scenario{Cluster: c, t: t}
 		keys := keyOfEachGroup(c)
-		key, far, near := keys[0], keys[1], neighbourOf(c, keys[0])
+		key, otherGroupKey, sameGroupKey := keys[0], keys[1], neighbourOf(c, keys[0])
 		writer := s.dial(0)
-		for _, key := range []string{key, far, near} {
-			s.must(writer, "SET", key, large)
+		for _, key := range []string{key, otherGroupKey, sameGroupKey} {
+			s.must(writer, "SET", key, largeValue)
 		}
-		s.must(writer, "HSET", key+"hash", "field", large)
+		s.must(writer, "HSET", key+"hash", "field", largeValue)
 		time.Sleep(pace) // until all replicas have the values
 
 		var took maxDuration
@@ -119,18 +119,18 @@ func TestReadsStayInTheirZone(t *testing.T) {
 			redis := s.dial(i)
 			// Warm up, so that the node finds the leaders and connects to them.
 			for range 2 {
-				s.must(redis, "MGET", key+"none", far+"none")
+				s.must(redis, "MGET", key+"none", otherGroupKey+"none")
 			}
 			for _, commands := range [][]string{
 				{"GET " + key},
-				{"GET " + key, "GET " + near, "GET " + far},
-				{"MGET " + key + " " + near},
-				{"MGET " + key + " " + far},
+				{"GET " + key, "GET " + sameGroupKey, "GET " + otherGroupKey},
+				{"MGET " + key + " " + sameGroupKey},
+				{"MGET " + key + " " + otherGroupKey},
 				{"HGET " + key + "hash field"},
 				{"HGETALL " + key + "hash"},
 				{`EVAL_RO "return redis.call('get',KEYS[1])" 1 ` + key},
 			} {
-				if err := staysIn(c, n.Zone, func() error { return readLarge(redis, commands...) }); err != nil {
+				if err := checkStaysInZone(c, n.Zone, func() error { return readLarge(redis, commands...) }); err != nil {
 					t.Errorf("%q at %v: %v", commands, redis, err)
 				}
 			}
@@ -152,7 +152,7 @@ func TestReadsStayInTheirZone(t *testing.T) {
 			var err error
 			// Only the last read counts. The earlier ones find the leader and connect to it.
 			for range 4 {
-				err = staysIn(c, zone, func() error { return getLarge(t, kv, key) })
+				err = checkStaysInZone(c, zone, func() error { return getLarge(t, kv, key) })
 			}
 			if stays != (err == nil) {
 				t.Errorf("a Go client whose reads stay in the zone (%t): %v", stays, err)
@@ -175,18 +175,18 @@ func neighbourOf(c *nodetest.Cluster, key string) string {
 // no longer than documented. After the fault, reads must stay in the zone again.
 func TestZoneReadsThroughFaults(t *testing.T) {
 	t.Parallel()
-	zoneReads(t, killedFollower, atOnce)
-	zoneReads(t, fault{name: "unplugged-follower", inject: unplug, undo: heal, victim: follower}, replicaSilentMax)
-	zoneReads(t, unpluggedLeader, silentMax)
+	checkZoneReads(t, killedFollower, atOnce)
+	checkZoneReads(t, fault{name: "unplugged-follower", inject: unplug, undo: heal, victim: follower}, replicaSilentMax)
+	checkZoneReads(t, unpluggedLeader, silentMax)
 }
 
-func zoneReads(t *testing.T, f fault, limit time.Duration) {
+func checkZoneReads(t *testing.T, f fault, limit time.Duration) {
 	f.zoned = true
 	t.Run(f.name, func(t *testing.T) {
 		runScenario(t, f, "{key}", func(s *scenario) {
 			zone, counter := s.Nodes[s.follower].Zone, s.key+"counter"
 			kv, writer, reads := s.ClientIn(zone), s.Client(), newGauges(s)
-			s.must(s.dial(s.leader), "MSET", s.key, large, counter, 0)
+			s.must(s.dial(s.leader), "MSET", s.key, largeValue, counter, 0)
 			s.scheduleFault(5 * pace)
 
 			var written atomic.Int64
@@ -196,10 +196,10 @@ func zoneReads(t *testing.T, f fault, limit time.Duration) {
 				}
 			})
 			reads.measure("Get of a Go client", func() error {
-				least := written.Load()
+				countMin := written.Load()
 				item, err := kv.Get(s.t.Context(), counter)
-				if n, _ := strconv.ParseInt(string(item.Value), 10, 64); err == nil && n < least {
-					return fmt.Errorf("read %d after %d was written", n, least)
+				if n, _ := strconv.ParseInt(string(item.Value), 10, 64); err == nil && n < countMin {
+					return fmt.Errorf("read %d after %d was written", n, countMin)
 				}
 				return err
 			})
@@ -209,12 +209,12 @@ func zoneReads(t *testing.T, f fault, limit time.Duration) {
 			s.beginFault()
 			sleepUntil(s.faultAt.Add(limit + 2*pace))
 			reads.atMost(s.t, limit)
-			sleepUntil(s.faultAt.Add(faultLasts))
+			sleepUntil(s.faultAt.Add(faultDuration))
 			reads.atMost(s.t, atOnce) // no further read waits for the victim
 			s.endFault()
 			s.finish()
 			wait.Promised(s.t, zoneReturnMax, func() error {
-				return staysIn(s.Cluster, zone, func() error { return getLarge(s.t, kv, s.key) })
+				return checkStaysInZone(s.Cluster, zone, func() error { return getLarge(s.t, kv, s.key) })
 			})
 		})
 	})
