@@ -20,19 +20,19 @@ import (
 )
 
 // TestArchive runs an archive process during random faults, and kills it repeatedly. The archive must have no gaps. A
-// restore to any moment must have all writes that were acknowledged before it, and none that were sent after it.
+// restore to any time must have all writes that were acknowledged before it, and none that were sent after it.
 func TestArchive(t *testing.T) {
-	s := chosenSeed()
-	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make chaos-archive DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, s, *networkKind))
+	seed := chosenSeed()
+	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make chaos-archive DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, seed, *networkKind))
 	r.waitRecovered(time.Now(), "nothing") // this also creates the probe keys
 	a := newArchive(r)
 	w := beginWrites(r)
-	defer w.end()
-	random, faults := rand.New(rand.NewPCG(s, 2)), newSchedule(s, *nodes)
+	defer w.stopAndWait()
+	random, faults := rand.New(rand.NewPCG(seed, 2)), newSchedule(seed, *nodes)
 	rounds, kills := 0, 0
 	for end := time.Now().Add(*duration); time.Now().Before(end) && !r.failed(); {
-		drawn := faults.next()
-		if slices.ContainsFunc(drawn.faults, func(f fault) bool { return f.class == clockFaults }) {
+		nextRound := faults.next()
+		if slices.ContainsFunc(nextRound.faults, func(f fault) bool { return f.class == clockFaults }) {
 			continue // wrong clocks make a time ambiguous; see TestGoingBackToTimesOfWrongClocks
 		}
 		if random.IntN(2) == 0 {
@@ -40,51 +40,51 @@ func TestArchive(t *testing.T) {
 			r.logEvent("archive killed", "", "")
 			kills++
 		}
-		if r.round(rounds+1, drawn) {
+		if r.round(rounds+1, nextRound) {
 			rounds++
 		}
 		a.start()
 	}
-	w.end()
+	w.stopAndWait()
 	if r.failed() {
 		return
 	}
-	a.complete(w.all[len(w.all)-1].ended)
+	a.complete(w.times[len(w.times)-1].ended)
 	for range 5 {
-		a.check(w, random.IntN(len(w.all)))
+		a.check(w, random.IntN(len(w.times)))
 	}
 	r.verify()
-	r.summary(t, fmt.Sprintf("an archive of %d nodes, seed %d: %d rounds, killed %d times, %d writes", *nodes, s, rounds, kills, len(w.all)))
+	r.summary(t, fmt.Sprintf("an archive of %d nodes, seed %d: %d rounds, killed %d times, %d writes", *nodes, seed, rounds, kills, len(w.times)))
 }
 
-// writes is a client that writes new keys one after another.
-type writes struct {
+// serialWriter is a client that writes new keys one after another.
+type serialWriter struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup
-	// all holds the times of each write. Read it only after end.
-	all []written
+	// times holds the times of each write. Read it only after stopAndWait.
+	times []writeTimes
 }
 
-type written struct{ began, ended time.Time }
+type writeTimes struct{ began, ended time.Time }
 
-func beginWrites(r *runner) *writes {
+func beginWrites(r *runner) *serialWriter {
 	ctx, stop := context.WithCancel(context.Background())
-	w := &writes{stop: stop}
+	w := &serialWriter{stop: stop}
 	w.running.Go(func() {
 		for ctx.Err() == nil {
-			one := written{began: time.Now()}
-			if probe(r.clients.store, fmt.Sprint("archived-", len(w.all))) != nil {
+			write := writeTimes{began: time.Now()}
+			if probe(r.clients.store, fmt.Sprint("archived-", len(w.times))) != nil {
 				return // waitRecovered reports the failure
 			}
-			one.ended = time.Now()
-			w.all = append(w.all, one)
+			write.ended = time.Now()
+			w.times = append(w.times, write)
 			sleep(ctx, 20*time.Millisecond)
 		}
 	})
 	return w
 }
 
-func (w *writes) end() {
+func (w *serialWriter) stopAndWait() {
 	w.stop()
 	w.running.Wait()
 }
@@ -145,27 +145,28 @@ func (c *faultyCluster) archived(location string) ([]span, error) {
 	return list.Archived, nil
 }
 
-// complete waits until the archive covers last, stops it, and checks that it has no gaps.
-func (a *archive) complete(last time.Time) {
+// complete waits until the archive covers the time lastWriteAt. It then stops the archive, and checks that it has no
+// gaps.
+func (a *archive) complete(lastWriteAt time.Time) {
 	a.r.must(wait.Poll(wait.Deadline, func() error {
-		all, err := a.r.cluster.archived(a.location)
-		if err == nil && all[len(all)-1].Until.Before(last) {
-			err = fmt.Errorf("the archive has nothing after %v", all[len(all)-1].Until)
+		spans, err := a.r.cluster.archived(a.location)
+		if err == nil && spans[len(spans)-1].Until.Before(lastWriteAt) {
+			err = fmt.Errorf("the archive has nothing after %v", spans[len(spans)-1].Until)
 		}
 		return err
 	}))
 	a.process.Terminate(wait.Deadline)
-	if all, err := a.r.cluster.archived(a.location); a.r.must(err) && len(all) > 1 {
-		a.r.problem("time is missing between %v", all)
+	if spans, err := a.r.cluster.archived(a.location); a.r.must(err) && len(spans) > 1 {
+		a.r.problem("the archive has gaps between the spans %v", spans)
 	}
 }
 
 // check checks the archive's keys at the moment when write i was acknowledged.
-func (a *archive) check(w *writes, i int) {
-	at := w.all[i].ended
+func (a *archive) check(w *serialWriter, i int) {
+	at := w.times[i].ended
 	keys := a.r.cluster.keysAt(a.location, at) - len(a.r.probes) - len(a.r.cluster.Nodes) // not counting the probe keys
 	wantMax := i + 1
-	for wantMax < len(w.all) && !w.all[wantMax].began.After(at) {
+	for wantMax < len(w.times) && !w.times[wantMax].began.After(at) {
 		wantMax++
 	}
 	if keys < i+1 || keys > wantMax {
@@ -177,9 +178,9 @@ func (a *archive) check(w *writes, i int) {
 // keysAt returns the number of keys that an archive holds for a given time.
 func (c *faultyCluster) keysAt(location string, at time.Time) int {
 	c.t.Helper()
-	var has struct{ Keys int }
-	if err := json.Unmarshal([]byte(c.Must("backup", "verify", location, "--at", at.UTC().Format(time.RFC3339Nano), "-o", "json")), &has); err != nil {
+	var result struct{ Keys int }
+	if err := json.Unmarshal([]byte(c.Must("backup", "verify", location, "--at", at.UTC().Format(time.RFC3339Nano), "-o", "json")), &result); err != nil {
 		c.t.Fatal(err)
 	}
-	return has.Keys
+	return result.Keys
 }

@@ -18,19 +18,19 @@ func TestGoingBackToTimesOfWrongClocks(t *testing.T) {
 	s := newClockTest(t, clusterOptions{ahead: 2 * time.Hour})
 	dir := filepath.Join(t.TempDir(), "backups")
 	archive := s.cluster.startArchive(dir)
-	var last time.Time
+	var archivedUntil time.Time
 	// waitRecord waits for the archive's next record.
 	waitRecord := func() {
 		t.Helper()
 		wait.NoError(t, func() error {
-			all, err := s.cluster.archived(dir)
+			spans, err := s.cluster.archived(dir)
 			if err != nil {
 				return err
 			}
-			if all[len(all)-1].Until.Equal(last) {
+			if spans[len(spans)-1].Until.Equal(archivedUntil) {
 				return errors.New("the archive has saved nothing new")
 			}
-			last = all[len(all)-1].Until
+			archivedUntil = spans[len(spans)-1].Until
 			return nil
 		})
 	}

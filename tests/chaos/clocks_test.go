@@ -32,10 +32,10 @@ func newClockTest(t *testing.T, o clusterOptions) *clockTest {
 	o.nodes, o.dir = 3, t.TempDir()
 	c := newCluster(t, o, func(err error) { t.Error(err) })
 	s := &clockTest{T: t, cluster: c, clients: make(map[string]*client.Client)}
-	for name, off := range map[string]time.Duration{
+	for name, offset := range map[string]time.Duration{
 		"right": 0, "90 s fast": 90 * time.Second, "2 h fast": 2 * time.Hour, "a year fast": 365 * 24 * time.Hour, "2 h slow": -2 * time.Hour, "a year slow": -365 * 24 * time.Hour,
 	} {
-		store, err := client.New(client.Options{Servers: c.Servers(), Timeout: wait.Deadline, ClusterClock: func(now time.Time) int64 { return now.Add(off).UnixMilli() }})
+		store, err := client.New(client.Options{Servers: c.Servers(), Timeout: wait.Deadline, ClusterClock: func(now time.Time) int64 { return now.Add(offset).UnixMilli() }})
 		s.must(err)
 		t.Cleanup(func() { store.Close() })
 		s.clients[name] = store
@@ -89,8 +89,8 @@ func (s *clockTest) writeAll(when string) {
 	s.Logf("%s: %d writes in %v, none failed", when, writes, time.Since(began).Round(time.Millisecond))
 }
 
-// expiring writes a key with a time to live to each shard, and returns the keys.
-func (s *clockTest) expiring(ttl time.Duration) (keys []string) {
+// writeExpiring writes a key with a time to live to each shard, and returns the keys.
+func (s *clockTest) writeExpiring(ttl time.Duration) (keys []string) {
 	s.Helper()
 	s.round++
 	for i, key := range s.keys {
@@ -100,38 +100,38 @@ func (s *clockTest) expiring(ttl time.Duration) (keys []string) {
 	return keys
 }
 
-// waitExpired waits until the keys have expired. They were written between from and to. They may expire up to late
-// after their TTL, which allows for the offset of the clocks.
-func (s *clockTest) waitExpired(keys []string, from, to time.Time, ttl, late time.Duration) {
+// waitExpired waits until the keys have expired. They were written between firstWriteAt and lastWriteAt. They may
+// expire up to lateMax after their TTL, which allows for the offset of the clocks.
+func (s *clockTest) waitExpired(keys []string, firstWriteAt, lastWriteAt time.Time, ttl, lateMax time.Duration) {
 	s.Helper()
 	for _, key := range keys {
 		wait.NoError(s, func() error {
-			asked := time.Now()
+			readAt := time.Now()
 			n, err := s.redis[0].Exists(s.Context(), key).Result()
-			early, over := time.Until(from.Add(ttl)), asked.Sub(to.Add(ttl+late))
+			timeLeft, overdue := time.Until(firstWriteAt.Add(ttl)), readAt.Sub(lastWriteAt.Add(ttl+lateMax))
 			switch {
 			case err != nil:
 				return err
-			case n == 0 && early > 0:
-				return wait.Final(fmt.Errorf("%s expired %v early", key, early))
+			case n == 0 && timeLeft > 0:
+				return wait.Final(fmt.Errorf("%s expired %v early", key, timeLeft))
 			case n == 0:
 				return nil
-			case over > time.Second: // a slow machine cannot cause this, because the read itself began that late
-				return wait.Final(fmt.Errorf("%s is still there %v after its time", key, over))
+			case overdue > time.Second: // a slow machine cannot cause this, because the read itself began that late
+				return wait.Final(fmt.Errorf("%s is still there %v after its time", key, overdue))
 			}
 			return fmt.Errorf("%s is still there", key)
 		})
 	}
 }
 
-// checkExpiry writes keys with a TTL of one second. They must expire neither early nor hours late, as they would by
-// the wrong clocks.
+// checkExpiry writes keys with a TTL of one second. They must expire neither early nor hours late, as they would if the
+// nodes still went by the wrong clocks.
 func (s *clockTest) checkExpiry(when string) {
 	s.Helper()
-	from := time.Now()
-	keys := s.expiring(time.Second)
-	s.waitExpired(keys, from, time.Now(), time.Second, wait.Deadline)
-	s.Logf("%s: keys of one second were gone after %v", when, time.Since(from).Round(time.Millisecond))
+	firstWriteAt := time.Now()
+	keys := s.writeExpiring(time.Second)
+	s.waitExpired(keys, firstWriteAt, time.Now(), time.Second, wait.Deadline)
+	s.Logf("%s: keys of one second were gone after %v", when, time.Since(firstWriteAt).Round(time.Millisecond))
 }
 
 // moveAll moves each shard to another group.
@@ -162,18 +162,18 @@ func TestClocksThatWereWrong(t *testing.T) {
 	const ahead = 2 * time.Hour
 	s := newClockTest(t, clusterOptions{ahead: ahead})
 	s.writeAll("while all clocks are 2 h ahead")
-	late := s.expiring(time.Second)
-	written := time.Now()
+	lateKeys := s.writeExpiring(time.Second)
+	writtenAt := time.Now()
 
 	s.setClocks(0)
 	s.writeAll("after the clocks were put right")
 	s.checkExpiry("after the clocks were put right")
-	for i, key := range late {
-		ttlMax := time.Until(written.Add(ahead + time.Second))
-		left, err := s.redis[i%len(s.redis)].PTTL(t.Context(), key).Result()
+	for i, key := range lateKeys {
+		ttlMax := time.Until(writtenAt.Add(ahead + time.Second))
+		ttl, err := s.redis[i%len(s.redis)].PTTL(t.Context(), key).Result()
 		s.must(err)
-		if left > ttlMax+time.Second {
-			t.Errorf("%s lives for another %v, want at most %v", key, left, ttlMax)
+		if ttl > ttlMax+time.Second {
+			t.Errorf("%s lives for another %v, want at most %v", key, ttl, ttlMax)
 		}
 	}
 	s.moveAll()
@@ -182,7 +182,7 @@ func TestClocksThatWereWrong(t *testing.T) {
 	s.writeAll("after all nodes were restarted")
 	s.checkExpiry("after all nodes were restarted")
 
-	long := s.expiring(ahead / 2)
+	longLivedKeys := s.writeExpiring(ahead / 2)
 	s.setClocks(ahead)
 	s.writeAll("while running clocks have jumped 2 h ahead")
 	s.checkExpiry("while running clocks have jumped 2 h ahead")
@@ -195,7 +195,7 @@ func TestClocksThatWereWrong(t *testing.T) {
 	}))
 	s.setClocks(0)
 	s.writeAll("after the jump")
-	for i, key := range long {
+	for i, key := range longLivedKeys {
 		n, err := s.redis[i%len(s.redis)].Exists(t.Context(), key).Result()
 		s.must(err)
 		if n != 1 {
@@ -208,12 +208,12 @@ func TestClocksThatWereWrong(t *testing.T) {
 // TestAReleasedClientAfterWrongClocks checks that the client of release 0.1.0 can still write after a clock
 // correction, although it does not read the cluster's time from a refusal.
 func TestAReleasedClientAfterWrongClocks(t *testing.T) {
-	old := releases.All[0].Binary(t)
+	oldBinary := releases.All[0].Binary(t)
 	s := newClockTest(t, clusterOptions{ahead: 2 * time.Hour})
 	for _, ahead := range []time.Duration{2 * time.Hour, 0} {
 		s.setClocks(ahead)
 		for _, key := range s.keys {
-			if err := run(old + " put " + key + " old --server " + s.cluster.GRPC(1)); err != nil {
+			if err := run(oldBinary + " put " + key + " old --server " + s.cluster.GRPC(1)); err != nil {
 				t.Errorf("with clocks %v ahead: %v", ahead, err)
 			}
 		}
@@ -248,10 +248,10 @@ func TestClocksThatWereWrongBeforeTheUpgradeIsFinished(t *testing.T) {
 func TestKeysExpireLateByNoMoreThanTheClocksWereOff(t *testing.T) {
 	const ahead = 15 * time.Second
 	s := newClockTest(t, clusterOptions{ahead: ahead})
-	from := time.Now()
-	keys := s.expiring(2 * time.Second)
-	to := time.Now()
+	firstWriteAt := time.Now()
+	keys := s.writeExpiring(2 * time.Second)
+	lastWriteAt := time.Now()
 	s.setClocks(0)
-	s.waitExpired(keys, from, to, 2*time.Second, ahead)
+	s.waitExpired(keys, firstWriteAt, lastWriteAt, 2*time.Second, ahead)
 	s.cluster.MustVerify()
 }

@@ -80,16 +80,16 @@ func newCluster(t testing.TB, o clusterOptions, problem func(error)) *faultyClus
 	c.binaries = slices.Repeat([]string{c.Binary}, o.nodes)
 	c.network = newNetwork(t, cmp.Or(o.network, *networkKind), c.Servers())
 	c.Adjust = func(i int, line []string) []string {
-		program := []string{"env", chaos.Environment + "=" + c.control(i), c.binaries[i]}
+		program := []string{"env", chaos.Environment + "=" + c.settingsPath(i), c.binaries[i]}
 		return slices.Concat(c.network.placement(i).wrapper, program, line[1:], []string{"--insecure"})
 	}
 	t.Cleanup(c.saveLogs)
 	for i, n := range c.Nodes {
-		location := c.network.placement(i)
-		n.Host = location.host
+		place := c.network.placement(i)
+		n.Host = place.host
 		n.DataDir = filepath.Join(cmp.Or(o.disks[i], o.dir), n.Name)
-		c.settings = append(c.settings, chaos.Settings{Number: 1, Dial: location.dials, LeaseReads: o.leases, ClockOffset: o.ahead})
-		if err := c.settings[i].Write(c.control(i)); err != nil {
+		c.settings = append(c.settings, chaos.Settings{Number: 1, Dial: place.dials, LeaseReads: o.leases, ClockOffset: o.ahead})
+		if err := c.settings[i].Write(c.settingsPath(i)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -100,8 +100,8 @@ func newCluster(t testing.TB, o clusterOptions, problem func(error)) *faultyClus
 	return c
 }
 
-// control returns the path of a node's settings file.
-func (c *faultyCluster) control(i int) string {
+// settingsPath returns the path of a node's settings file.
+func (c *faultyCluster) settingsPath(i int) string {
 	return filepath.Join(c.dir, c.Nodes[i].Name+".settings")
 }
 
@@ -112,17 +112,17 @@ func (c *faultyCluster) lastRun(i int) *nodeProcess { return c.runs[i][len(c.run
 func (c *faultyCluster) start(i int) {
 	c.t.Helper()
 	c.Start(i)
-	l := &nodeProcess{Process: c.Process(i)}
-	c.runs[i] = append(c.runs[i], l)
-	watched := make(chan struct{})
-	c.t.Cleanup(func() { <-watched })
+	process := &nodeProcess{Process: c.Process(i)}
+	c.runs[i] = append(c.runs[i], process)
+	watcherDone := make(chan struct{})
+	c.t.Cleanup(func() { <-watcherDone })
 	go func() {
-		defer close(watched)
+		defer close(watcherDone)
 		select {
 		case <-c.t.Context().Done():
-		case <-l.Exited:
-			if !l.mayExit.Load() {
-				c.problem(fmt.Errorf("%s ended by itself: %v; its last lines:\n%s", l.Name, l.Cmd.ProcessState, l.Tail(30)))
+		case <-process.Exited:
+			if !process.mayExit.Load() {
+				c.problem(fmt.Errorf("%s ended by itself: %v; its last lines:\n%s", process.Name, process.Cmd.ProcessState, process.Tail(30)))
 			}
 		}
 	}()
@@ -152,14 +152,14 @@ func (c *faultyCluster) signal(nodes []int, s syscall.Signal) error {
 
 // waitExit waits for a node to exit. It checks the exit code, and that the last lines of output contain text.
 func (c *faultyCluster) waitExit(i, code int, text string) error {
-	l := c.lastRun(i)
+	process := c.lastRun(i)
 	select {
-	case <-l.Exited:
+	case <-process.Exited:
 	case <-time.After(wait.Deadline):
-		return fmt.Errorf("%s still runs; its last lines:\n%s", l.Name, l.Tail(20))
+		return fmt.Errorf("%s still runs; its last lines:\n%s", process.Name, process.Tail(20))
 	}
-	if l.Cmd.ProcessState.ExitCode() != code || !strings.Contains(l.Tail(20), text) {
-		return fmt.Errorf("%s ended with %v, want exit status %d and the text %q; its last lines:\n%s", l.Name, l.Cmd.ProcessState, code, text, l.Tail(20))
+	if process.Cmd.ProcessState.ExitCode() != code || !strings.Contains(process.Tail(20), text) {
+		return fmt.Errorf("%s ended with %v, want exit status %d and the text %q; its last lines:\n%s", process.Name, process.Cmd.ProcessState, code, text, process.Tail(20))
 	}
 	return nil
 }
@@ -170,19 +170,19 @@ func (c *faultyCluster) set(i int, change func(*chaos.Settings)) error {
 	settings := &c.settings[i]
 	change(settings)
 	settings.Number++
-	if err := settings.Write(c.control(i)); err != nil {
+	if err := settings.Write(c.settingsPath(i)); err != nil {
 		return err
 	}
 	return wait.Poll(wait.Deadline, func() error {
-		if !c.Runs(i) || chaos.Taken(c.control(i)) == settings.Number {
+		if !c.Runs(i) || chaos.Taken(c.settingsPath(i)) == settings.Number {
 			return nil
 		}
-		return fmt.Errorf("%s has not taken settings %d", c.Nodes[i].Name, settings.Number)
+		return fmt.Errorf("%s has not applied version %d of its settings", c.Nodes[i].Name, settings.Number)
 	})
 }
 
-// resident returns a node's resident memory in bytes, or 0 if it is not running.
-func (c *faultyCluster) resident(i int) int64 {
+// residentBytes returns a node's resident memory in bytes, or 0 if it is not running.
+func (c *faultyCluster) residentBytes(i int) int64 {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.lastRun(i).Cmd.Process.Pid))
 	_, value, _ := strings.Cut(string(status), "VmRSS:")
 	var kib int64
@@ -190,8 +190,8 @@ func (c *faultyCluster) resident(i int) int64 {
 	return kib << 10
 }
 
-// busiest returns the node that leads the most groups. Unlike Busiest, it works without a quorum. It trusts the node
-// that knows the most leaders, because an isolated node knows none.
+// busiest returns the node that leads the most groups. Unlike Cluster.Busiest, it works without a quorum. It trusts the
+// node that knows the most leaders, because an isolated node knows none.
 func (c *faultyCluster) busiest() (node int, known bool) {
 	mostLeaders := 0
 	for _, i := range c.Running() {
@@ -199,17 +199,17 @@ func (c *faultyCluster) busiest() (node int, known bool) {
 		if err != nil {
 			continue
 		}
-		led, leaders := make([]int, len(c.Nodes)), 0
+		groupsLed, knownLeaders := make([]int, len(c.Nodes)), 0
 		for _, g := range s.Groups {
 			for _, n := range s.Nodes {
 				if n.Node.Id == g.LeaderNode {
-					led[slices.Index(c.Servers(), n.Node.Addr)]++
-					leaders++
+					groupsLed[slices.Index(c.Servers(), n.Node.Addr)]++
+					knownLeaders++
 				}
 			}
 		}
-		if leaders > mostLeaders {
-			node, mostLeaders = slices.Index(led, slices.Max(led)), leaders
+		if knownLeaders > mostLeaders {
+			node, mostLeaders = slices.Index(groupsLed, slices.Max(groupsLed)), knownLeaders
 		}
 		if mostLeaders == len(s.Groups) {
 			break
@@ -220,10 +220,10 @@ func (c *faultyCluster) busiest() (node int, known bool) {
 
 // saveLogs writes each node's output to a file next to its data.
 func (c *faultyCluster) saveLogs() {
-	for i, lives := range c.runs {
+	for i, processes := range c.runs {
 		var log bytes.Buffer
-		for _, l := range lives {
-			fmt.Fprintln(&log, l.Tail(math.MaxInt))
+		for _, process := range processes {
+			fmt.Fprintln(&log, process.Tail(math.MaxInt))
 		}
 		if err := os.WriteFile(filepath.Join(c.dir, c.Nodes[i].Name+".log"), log.Bytes(), 0o644); err != nil {
 			c.t.Error(err)

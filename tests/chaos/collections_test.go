@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// pusher returns a writer that appends tokens to Redis lists instead of strings. The lists soon grow large enough to
-// need pages.
+// pusher returns a writer that appends tokens to Redis lists instead of strings. The lists soon grow large enough to be
+// stored in several parts (pages).
 func pusher(w writer) writer {
 	switch w := w.(type) {
 	case redisWriter:

@@ -21,27 +21,27 @@ import (
 // TestDamage is like TestChaos, but flips bits on the disks before each round. A backup runs meanwhile, and a node is
 // killed as soon as it has noticed its damage. After each round, the cluster must repair all damage.
 func TestDamage(t *testing.T) {
-	s := chosenSeed()
-	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make chaos-damage DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, s, *networkKind))
-	d := &corruptor{runner: r, random: rand.New(rand.NewPCG(s, 3))}
+	seed := chosenSeed()
+	r := newRunner(t, clusterOptions{nodes: *nodes}, fmt.Sprintf("make chaos-damage DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, seed, *networkKind))
+	d := &corruptor{runner: r, random: rand.New(rand.NewPCG(seed, 3))}
 	d.writeCold()
-	d.flush(r.order(0))
-	o, faults, rounds := r.operate(s), newSchedule(s, *nodes), 0
+	d.flush(r.nodesStartingWith(0))
+	operator, schedule, rounds := r.startOperator(seed), newSchedule(seed, *nodes), 0
 	for end := time.Now().Add(*duration); (rounds < 3 || time.Now().Before(end)) && !r.failed(); {
 		rounds++
-		d.play(rounds, faults.next())
+		d.runRound(rounds, schedule.next())
 	}
-	o.end()
+	operator.end()
 	if !r.failed() {
 		d.checkCold()
 		r.finish()
 	}
-	repairs := d.logged("damaged replica has been repaired", r.order(0)...)
+	repairs := d.countLogged("damaged replica has been repaired", r.nodesStartingWith(0)...)
 	if repairs == 0 {
 		t.Error("no replica was repaired")
 	}
 	r.summary(t, fmt.Sprintf("damage on %d nodes, seed %d: %d rounds, %d repairs, %d snapshots",
-		*nodes, s, rounds, repairs, d.logged("snapshot installed", r.order(0)...)))
+		*nodes, seed, rounds, repairs, d.countLogged("snapshot installed", r.nodesStartingWith(0)...)))
 }
 
 // corruptor damages the disks of a cluster.
@@ -80,19 +80,19 @@ func (d *corruptor) checkCold() {
 // flush restarts nodes, which makes them write their recent changes to tables.
 func (d *corruptor) flush(nodes []int) {
 	for _, i := range nodes {
-		d.during(fault{kind: kindNamed("terminate"), order: d.order(i)}, func() {})
+		d.withFault(fault{kind: kindNamed("terminate"), order: d.nodesStartingWith(i)}, func() {})
 	}
 }
 
-// play runs one round. The cluster is free of damage before and after it.
-func (d *corruptor) play(number int, drawn round) {
+// runRound runs one round. The cluster is free of damage before and after it.
+func (d *corruptor) runRound(number int, plan round) {
 	d.startEpoch()
 	d.must(wait.Poll(wait.Deadline, d.epoch.checkProgress))
 	order := d.random.Perm(len(d.cluster.Nodes))
 	d.flush(order[:2])
-	const noticed = "replica is damaged"
+	const damageMessage = "replica is damaged"
 	victim := order[0]
-	before := d.logged(noticed, victim)
+	messagesBefore := d.countLogged(damageMessage, victim)
 	switch number % 4 {
 	case 2:
 		d.flipAndModify(victim)
@@ -102,9 +102,9 @@ func (d *corruptor) play(number int, drawn round) {
 		d.flipAnywhere(order)
 	}
 	backups := filepath.Join(d.t.TempDir(), "backups")
-	backup, search := d.cluster.Begin("backup", "create", backups), d.cluster.Begin("verify")
-	for end := time.Now().Add(wait.Deadline); search.Runs() && time.Now().Before(end); d.wait(5 * time.Millisecond) {
-		if d.logged(noticed, victim) > before {
+	backup, verification := d.cluster.Begin("backup", "create", backups), d.cluster.Begin("verify")
+	for end := time.Now().Add(wait.Deadline); verification.Runs() && time.Now().Before(end); d.wait(5 * time.Millisecond) {
+		if d.countLogged(damageMessage, victim) > messagesBefore {
 			d.wait(time.Duration(d.random.IntN(50)) * time.Millisecond)
 			d.must(d.cluster.kill([]int{victim}))
 			d.cluster.start(victim)
@@ -115,9 +115,9 @@ func (d *corruptor) play(number int, drawn round) {
 		}
 	}
 	if !d.failed() {
-		d.round(number, drawn)
+		d.round(number, plan)
 	}
-	search.Kill()
+	verification.Kill()
 	d.checkCold()
 	if !d.failed() {
 		d.verify()
@@ -184,7 +184,7 @@ func (d *corruptor) flipAnywhere(order []int) {
 }
 
 // mostDamaged returns the highest number of nodes on which any one group is damaged.
-func mostDamaged(byNode [][]bitrot.Groups) (most int) {
+func mostDamaged(byNode [][]bitrot.Groups) (nodesMax int) {
 	for _, candidate := range slices.Concat(byNode...) {
 		count := 0
 		for _, ranges := range byNode {
@@ -192,26 +192,26 @@ func mostDamaged(byNode [][]bitrot.Groups) (most int) {
 				count++
 			}
 		}
-		most = max(most, count)
+		nodesMax = max(nodesMax, count)
 	}
-	return most
+	return nodesMax
 }
 
 // bitFlip is the name of the fault.
 const bitFlip = "bit-flip"
 
-func (d *corruptor) flip(node int, b bitrot.Bit, what string) {
+func (d *corruptor) flip(node int, b bitrot.Bit, description string) {
 	if err := b.Flip(); !errors.Is(err, fs.ErrNotExist) && d.must(err) {
-		d.logEvent(bitFlip, d.names([]int{node}), fmt.Sprintf("%s at %d: %s", filepath.Base(b.Path), b.Offset, what))
+		d.logEvent(bitFlip, d.names([]int{node}), fmt.Sprintf("%s at %d: %s", filepath.Base(b.Path), b.Offset, description))
 		d.injected[bitFlip]++
 	}
 }
 
-// logged counts how often nodes have logged a text.
-func (d *corruptor) logged(text string, nodes ...int) (count int) {
+// countLogged counts how often nodes have logged a text.
+func (d *corruptor) countLogged(text string, nodes ...int) (count int) {
 	for _, i := range nodes {
-		for _, l := range d.cluster.runs[i] {
-			count += strings.Count(l.Tail(math.MaxInt), text)
+		for _, process := range d.cluster.runs[i] {
+			count += strings.Count(process.Tail(math.MaxInt), text)
 		}
 	}
 	return count

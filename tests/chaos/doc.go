@@ -32,6 +32,13 @@
 //
 // The tests log how long clients waited, and fail only at a generous deadline. The tests in virtual time assert the
 // time limits. tests/mutants plants bugs that these tests must find.
+// # Terms
+//
+//   - A round injects one to three faults together, holds them for a few seconds, and heals them.
+//   - An epoch is a period of client load with its own keys. The checks above run at its end.
+//   - A run of a node is one process, from its start to its exit.
+//   - An order is an operator's command, such as moving a shard. A fault's node order is something else: a random
+//     permutation of the nodes, of which the fault affects the first ones.
 //
 // # Reading a failure
 //

@@ -35,23 +35,24 @@ var errNoEffect = errors.New("without effect")
 // convertError converts the error of a Redis write to the error that the Go client would return. The outcome is
 // unknown unless the write certainly had no effect.
 func convertError(err error) error {
-	var reply redis.Error
-	var network *net.OpError
+	var redisErr redis.Error
+	var netErr *net.OpError
 	switch {
 	case err == nil, errors.Is(err, errNoEffect), errors.Is(err, client.ErrConditionFailed):
 		return err
-	case errors.As(err, &reply):
-		if strings.Contains(reply.Error(), "outcome unknown") {
+	case errors.As(err, &redisErr):
+		if strings.Contains(redisErr.Error(), "outcome unknown") {
 			return &client.UnknownOutcomeError{Cause: err}
 		}
 		return err
-	case errors.As(err, &network) && network.Op == "dial", errors.Is(err, redis.ErrPoolTimeout):
+	case errors.As(err, &netErr) && netErr.Op == "dial", errors.Is(err, redis.ErrPoolTimeout):
 		return err
 	}
 	return &client.UnknownOutcomeError{Cause: err}
 }
 
-// redisStore adapts a node's Redis port to history.Store.
+// redisStore adapts a node's Redis port to history.Store. Redis replies have no versions, so results have the version
+// history.Untold.
 type redisStore struct{ *redis.Client }
 
 // otherReads is the number of reads of other keys that precede every fourth read. A node reads from its own replica
@@ -83,8 +84,8 @@ func (s redisStore) Delete(ctx context.Context, key string, _ ...client.DeleteOp
 	return client.DeleteResult{Existed: n == 1}, convertError(err)
 }
 
-func (s redisStore) Incr(ctx context.Context, key string, by int64) (int64, error) {
-	n, err := s.IncrBy(ctx, key, by).Result()
+func (s redisStore) Incr(ctx context.Context, key string, delta int64) (int64, error) {
+	n, err := s.IncrBy(ctx, key, delta).Result()
 	return n, convertError(err)
 }
 
@@ -92,14 +93,14 @@ func (s redisStore) Incr(ctx context.Context, key string, by int64) (int64, erro
 // still have the same value. The operation then had no effect, and its result says nothing about the value.
 func (s redisStore) CompareAndSwap(ctx context.Context, key string, old, value []byte, _ ...client.PutOption) (client.PutResult, error) {
 	err := s.Watch(ctx, func(tx *redis.Tx) error {
-		found, err := tx.Get(ctx, key).Bytes()
+		current, err := tx.Get(ctx, key).Bytes()
 		switch {
 		case errors.Is(err, redis.Nil):
-			found = nil
+			current = nil
 		case err != nil:
 			return fmt.Errorf("%w: %w", errNoEffect, err)
 		}
-		if (found == nil) != (old == nil) || !bytes.Equal(found, old) {
+		if (current == nil) != (old == nil) || !bytes.Equal(current, old) {
 			return client.ErrConditionFailed
 		}
 		_, err = tx.TxPipelined(ctx, func(p redis.Pipeliner) error { return p.Set(ctx, key, value, 0).Err() })
@@ -125,8 +126,8 @@ func (a randomStore) Delete(ctx context.Context, key string, o ...client.DeleteO
 	return a.pick().Delete(ctx, key, o...)
 }
 
-func (a randomStore) Incr(ctx context.Context, key string, by int64) (int64, error) {
-	return a.pick().Incr(ctx, key, by)
+func (a randomStore) Incr(ctx context.Context, key string, delta int64) (int64, error) {
+	return a.pick().Incr(ctx, key, delta)
 }
 
 func (a randomStore) CompareAndSwap(ctx context.Context, key string, old, value []byte, o ...client.PutOption) (client.PutResult, error) {

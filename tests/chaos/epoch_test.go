@@ -55,21 +55,22 @@ type epoch struct {
 	follower *follower
 }
 
-// These constants size an epoch.
+// These constants size an epoch. A register is a key whose operations are checked for linearizability.
 const (
-	registers       = 6
+	registerKeys    = 6
 	registerClients = 6
 	// epochMax limits the load, which is normally stopped much earlier.
-	epochMax  = 10 * time.Minute
+	epochMax = 10 * time.Minute
+	// searchMax limits the search for a linearization.
 	searchMax = 2 * time.Minute
 )
 
 // beginEpoch starts a new load.
 func beginEpoch(cs *clients, name string, seed uint64) *epoch {
 	ctx, stop := context.WithCancel(context.Background())
-	watching, deafen := context.WithCancel(context.Background())
-	e := &epoch{name: name, clients: cs, stop: stop, stopWatch: deafen, bank: &bank{prefix: name + "-bank"}, ledger: newLedger(name), follower: newFollower(name + "-counter-")}
-	e.watcherDone.Go(func() { e.follower.work(watching, cs.store) })
+	watchCtx, stopWatch := context.WithCancel(context.Background())
+	e := &epoch{name: name, clients: cs, stop: stop, stopWatch: stopWatch, bank: &bank{prefix: name + "-bank"}, ledger: newLedger(name), follower: newFollower(name + "-counter-")}
+	e.watcherDone.Go(func() { e.follower.work(watchCtx, cs.store) })
 	stores := randomStore{cs.store}
 	writers := []writer{goWriter{cs.store}}
 	tellers := []teller{goTeller{cs.store}}
@@ -78,25 +79,25 @@ func beginEpoch(cs *clients, name string, seed uint64) *epoch {
 		writers = append(writers, redisWriter{r})
 		tellers = append(tellers, redisTeller{r})
 	}
-	for i, by := range tellers {
+	for i, teller := range tellers {
 		e.running.Go(func() {
 			e.ledger.open(ctx, cs.store)
-			e.ledger.work(ctx, by, i)
+			e.ledger.work(ctx, teller, i)
 		})
 	}
-	for _, by := range tellers[:2] {
+	for _, teller := range tellers[:2] {
 		e.running.Go(func() {
 			e.ledger.open(ctx, cs.store)
-			e.ledger.audit(ctx, by)
+			e.ledger.audit(ctx, teller)
 		})
 	}
 	plan := history.Plan{
-		Clients: registerClients, Keys: registers, Duration: epochMax, OpTimeout: opTimeout, Pause: thinkTime,
+		Clients: registerClients, Keys: registerKeys, Duration: epochMax, OpTimeout: opTimeout, Pause: thinkTime,
 		Prefix: name + "-register-", Reads: []client.ReadOption{client.Follower(), client.Lease()}, Seed: seed,
 	}
 	e.running.Go(func() { e.history = history.Record(ctx, stores, plan) })
 	for i := range 2 {
-		c := &counter{key: fmt.Sprintf("%s-counter-%d", name, i), seen: make(map[int64]bool)}
+		c := &counter{key: fmt.Sprintf("%s-counter-%d", name, i), seenResults: make(map[int64]bool)}
 		l := &list{prefix: fmt.Sprintf("%s-list-%d-", name, i), tokens: make(map[token]effect)}
 		e.counters = append(e.counters, c)
 		e.lists = append(e.lists, l)
@@ -118,13 +119,13 @@ func (e *epoch) checkProgress() error {
 	increments := int64(0)
 	for _, c := range e.counters {
 		c.mu.Lock()
-		increments += c.done.ok
+		increments += c.outcomes.ok
 		c.mu.Unlock()
 	}
 	e.ledger.mu.Lock()
 	defer e.ledger.mu.Unlock()
-	if len(e.ledger.problems) == 0 && (increments < 50 || e.ledger.done.ok == 0 || e.ledger.sums == 0) {
-		return fmt.Errorf("%s: only %d increments, %d transfers and %d sums of the accounts were answered", e.name, increments, e.ledger.done.ok, e.ledger.sums)
+	if len(e.ledger.problems) == 0 && (increments < 50 || e.ledger.outcomes.ok == 0 || e.ledger.audits == 0) {
+		return fmt.Errorf("%s: only %d increments, %d transfers and %d sums of the accounts were answered", e.name, increments, e.ledger.outcomes.ok, e.ledger.audits)
 	}
 	return nil
 }
@@ -154,11 +155,11 @@ func (e *epoch) tally() (sum tally) {
 	unknown := int64(e.history.Unknown())
 	sum = tally{ok: int64(len(e.history.Ops)) - unknown, failed: int64(e.history.Failed), unknown: unknown}
 	for i := range e.counters {
-		sum.plus(e.counters[i].done)
-		sum.plus(e.lists[i].done)
+		sum.addAll(e.counters[i].outcomes)
+		sum.addAll(e.lists[i].outcomes)
 	}
-	sum.plus(e.bank.done)
-	sum.plus(e.ledger.done)
+	sum.addAll(e.bank.outcomes)
+	sum.addAll(e.ledger.outcomes)
 	return sum
 }
 
@@ -184,29 +185,29 @@ func (e *epoch) sampleError() string {
 	return ", one of them: " + strings.SplitN(e.history.Error.Error(), "\n", 2)[0]
 }
 
-// linearizable checks the history. If the check fails, it saves the operations and a page that shows them.
-func (e *epoch) linearizable(dir string) error {
+// checkLinearizable checks the history. If the check fails, it saves the operations and an HTML page that shows them.
+func (e *epoch) checkLinearizable(dir string) error {
 	finding := history.Check(e.history, searchMax)
 	if finding.Verdict == history.Linearizable {
 		return nil
 	}
-	page, ops := filepath.Join(dir, e.name+".html"), filepath.Join(dir, e.name+".json")
+	pagePath, opsPath := filepath.Join(dir, e.name+".html"), filepath.Join(dir, e.name+".json")
 	err := fmt.Errorf("%s: the history of %d operations is %s", e.name, len(e.history.Ops), finding.Verdict)
-	kept := e.history.Ops
+	savedOps := e.history.Ops
 	if finding.Verdict == history.NotLinearizable {
-		kept = finding.Ops
-		err = fmt.Errorf("%w: no order of the operations of %s explains the last answer\n%s\nto see them on a time axis, open %s", err, finding.Key, lastOps(finding.Ops), page)
-		file, fileErr := os.Create(page)
+		savedOps = finding.Ops
+		err = fmt.Errorf("%w: no order of the operations of %s explains the last answer\n%s\nto see them on a time axis, open %s", err, finding.Key, lastOps(finding.Ops), pagePath)
+		file, fileErr := os.Create(pagePath)
 		if fileErr == nil {
 			fileErr = errors.Join(finding.Draw(file, searchMax), file.Close())
 		}
 		err = errors.Join(err, fileErr)
 	}
-	encoded, jsonErr := json.Marshal(kept)
+	encoded, jsonErr := json.Marshal(savedOps)
 	if jsonErr == nil {
-		jsonErr = os.WriteFile(ops, encoded, 0o644)
+		jsonErr = os.WriteFile(opsPath, encoded, 0o644)
 	}
-	return errors.Join(fmt.Errorf("%w\noperations: %s", err, ops), jsonErr)
+	return errors.Join(fmt.Errorf("%w\noperations: %s", err, opsPath), jsonErr)
 }
 
 // lastOps lists the latest operations of a history, sorted by start.

@@ -24,7 +24,7 @@ import (
 // scenarios lists the faults in docs/faults.md. Each runs under the full load, and has its own checks.
 var scenarios = []struct {
 	name string
-	play func(*runner)
+	run  func(*runner)
 }{
 	{"paused-leader", pausedLeader},
 	{"leased-leader", leasedLeader},
@@ -33,9 +33,9 @@ var scenarios = []struct {
 	{"isolated-follower", isolatedFollower},
 	{"one-way", oneWay},
 	{"chain", leaderAtTheEnd},
-	{"swizzle-clog", func(r *runner) { r.play("swizzle-clog", 0) }},
+	{"swizzle-clog", func(r *runner) { r.injectBriefly("swizzle-clog", 0) }},
 	{"transfer", transferToTheDead},
-	{"restart-all", func(r *runner) { r.play("restart-all", 0) }},
+	{"restart-all", func(r *runner) { r.injectBriefly("restart-all", 0) }},
 	{"stalled-peer", stalledPeer},
 	{"fsync-error", func(r *runner) { r.diskFails("input/output error", func(s *chaos.Settings) { s.SyncFails = true }) }},
 	{"disk-full", diskFull},
@@ -49,7 +49,7 @@ func TestFaults(t *testing.T) {
 	for _, s := range scenarios {
 		r.subtest(t, s.name, func() {
 			r.startEpoch()
-			s.play(r)
+			s.run(r)
 			r.checkEpoch()
 		})
 		if t.Failed() {
@@ -67,15 +67,15 @@ func TestFaults(t *testing.T) {
 func TestMajoritiesRing(t *testing.T) {
 	r := newRunner(t, clusterOptions{nodes: 5}, "go test -tags chaos ./tests/chaos -count=1 -v -run TestMajoritiesRing -chaos.network "+*networkKind)
 	r.startEpoch()
-	r.play("ring", 0)
+	r.injectBriefly("ring", 0)
 	r.checkEpoch()
 	if !t.Failed() {
 		r.finish()
 	}
 }
 
-// order returns all nodes, with first at the front.
-func (r *runner) order(first int) []int {
+// nodesStartingWith returns all nodes, with the node first at the front.
+func (r *runner) nodesStartingWith(first int) []int {
 	order := []int{first}
 	for i := range r.cluster.Nodes {
 		if i != first {
@@ -85,20 +85,20 @@ func (r *runner) order(first int) []int {
 	return order
 }
 
-// during injects a fault, calls do, heals the fault, and checks that everything serves again.
-func (r *runner) during(f fault, do func()) {
+// withFault injects a fault, calls action, heals the fault, and checks that everything serves again.
+func (r *runner) withFault(f fault, action func()) {
 	r.inject(f)
-	do()
+	action()
 	r.heal(f)
-	healed := time.Now()
+	healedAt := time.Now()
 	r.logEvent("healed", "", f.name)
-	r.waitRecovered(healed, f.name)
+	r.waitRecovered(healedAt, f.name)
 }
 
-// play injects a fault for two seconds.
-func (r *runner) play(name string, amount int) {
-	f := fault{kind: kindNamed(name), order: r.order(r.leader(0)), amount: amount}
-	r.during(f, func() { r.wait(2 * time.Second) })
+// injectBriefly injects a fault for two seconds.
+func (r *runner) injectBriefly(name string, amount int) {
+	f := fault{kind: kindNamed(name), order: r.nodesStartingWith(r.leader(0)), amount: amount}
+	r.withFault(f, func() { r.wait(2 * time.Second) })
 }
 
 // put writes a key through a node's Redis port, with retries.
@@ -115,14 +115,14 @@ func (r *runner) put(i int, key, value string) error {
 func pausedLeader(r *runner) {
 	key := r.probes[0]
 	leader := r.cluster.LeaderOf(key)
-	other := r.order(leader)[1]
+	other := r.nodesStartingWith(leader)[1]
 	conn, err := net.Dial("tcp", r.cluster.RESP(leader))
 	if !r.must(err) {
 		return
 	}
 	defer conn.Close()
 	replies := bufio.NewReader(conn)
-	ask := func() string {
+	readReply := func() string {
 		conn.SetDeadline(time.Now().Add(wait.Deadline))
 		head, err := replies.ReadString('\n')
 		if err != nil || !strings.HasPrefix(head, "$") {
@@ -134,7 +134,7 @@ func pausedLeader(r *runner) {
 	r.must(r.put(other, key, "old"))
 	if !r.must(wait.Poll(wait.Deadline, func() error {
 		fmt.Fprintf(conn, "GET %s\r\n", key)
-		got := ask()
+		got := readReply()
 		if got == "old" {
 			return nil
 		}
@@ -150,12 +150,12 @@ func pausedLeader(r *runner) {
 	err = r.put(other, key, "new")
 	fmt.Fprintf(conn, "GET %s\r\n", key) // the kernel buffers the request
 	r.must(errors.Join(err, r.cluster.signal([]int{leader}, syscall.SIGCONT)))
-	resumed := time.Now()
-	if got := ask(); got == "old" {
+	resumedAt := time.Now()
+	if got := readReply(); got == "old" {
 		r.problem("the paused leader returned a value that had been overwritten during the pause")
 	}
 	r.injected["pause-leader"]++
-	r.waitRecovered(resumed, "a pause of the leader")
+	r.waitRecovered(resumedAt, "a pause of the leader")
 }
 
 // leasedLeader disconnects a leader with a lease from its followers, but not from its clients. It must never return an
@@ -189,7 +189,7 @@ func leasedLeader(r *runner) {
 		return
 	}
 
-	others := r.order(leader)[1:]
+	others := r.nodesStartingWith(leader)[1:]
 	var acked atomic.Int64
 	acked.Store(1)
 	ctx, stop := context.WithCancel(context.Background())
@@ -205,22 +205,22 @@ func leasedLeader(r *runner) {
 		}
 	})
 	answered := 0
-	r.during(fault{kind: kindNamed("isolate"), order: r.order(leader)}, func() {
+	r.withFault(fault{kind: kindNamed("isolate"), order: r.nodesStartingWith(leader)}, func() {
 		// Keep the cut for longer than any lease, and until a write that began after the cut has been acknowledged.
-		for cut, before := time.Now(), acked.Load(); time.Since(cut) < 4*time.Second || acked.Load() < before+3; {
-			if time.Since(cut) > wait.Deadline {
+		for cutAt, ackedBefore := time.Now(), acked.Load(); time.Since(cutAt) < 4*time.Second || acked.Load() < ackedBefore+3; {
+			if time.Since(cutAt) > wait.Deadline {
 				r.problem("nothing was written while the leader was cut off")
 				break
 			}
-			least := acked.Load()
+			valueMin := acked.Load()
 			value, ok := read()
 			if !ok {
 				r.wait(time.Millisecond)
 				continue
 			}
 			answered++
-			if value < least {
-				r.problem("an isolated leader returned %d from its lease after %d had been acknowledged", value, least)
+			if value < valueMin {
+				r.problem("an isolated leader returned %d from its lease after %d had been acknowledged", value, valueMin)
 				break
 			}
 		}
@@ -233,43 +233,43 @@ func leasedLeader(r *runner) {
 // clockJump sets each node's clock an hour off in turn. No key may expire early, and every node must keep serving.
 func clockJump(r *runner) {
 	const key, ttl, slack = "expires-in-half-an-hour", 30 * time.Minute, time.Minute
-	ctx, written := context.Background(), time.Now()
+	ctx, writtenAt := context.Background(), time.Now()
 	r.must(wait.Poll(wait.Deadline, func() error { return r.clients.redis[0].Set(ctx, key, "v", ttl).Err() }))
 	for i := range r.cluster.Nodes {
 		for _, name := range []string{"clock-jump", "clock-strobe"} {
-			f := fault{kind: kindNamed(name), order: r.order(i), amount: 3600}
-			r.during(f, func() {
+			f := fault{kind: kindNamed(name), order: r.nodesStartingWith(i), amount: 3600}
+			r.withFault(f, func() {
 				r.checkServing()
 				r.must(r.probeRedisPorts())
 			})
 		}
-		var left time.Duration
+		var remaining time.Duration
 		err := wait.Poll(wait.Deadline, func() (err error) {
-			left, err = r.clients.redis[i].TTL(ctx, key).Result()
+			remaining, err = r.clients.redis[i].TTL(ctx, key).Result()
 			return err
 		})
-		if err != nil || left < ttl-time.Since(written)-slack || left > ttl {
-			r.problem("the clock of one of three nodes was an hour wrong, and a key that expires in %v has %v left (%v)", ttl, left, err)
+		if err != nil || remaining < ttl-time.Since(writtenAt)-slack || remaining > ttl {
+			r.problem("the clock of one of three nodes was an hour wrong, and a key that expires in %v has %v left (%v)", ttl, remaining, err)
 		}
 	}
 }
 
 // clockRate checks that leases, which the load's reads use, stay safe if clock rates differ by 14 %.
 func clockRate(r *runner) {
-	slow := fault{kind: kindNamed("clock-rate"), order: r.order(r.leader(0)), amount: 93}
+	slow := fault{kind: kindNamed("clock-rate"), order: r.nodesStartingWith(r.leader(0)), amount: 93}
 	fast := fault{kind: slow.kind, order: slow.order[1:], amount: 107}
 	r.inject(fast)
-	r.during(slow, func() {
+	r.withFault(slow, func() {
 		r.wait(time.Second)
-		r.play("isolate-leader", 0)
+		r.injectBriefly("isolate-leader", 0)
 	})
 }
 
 // isolatedFollower isolates a node for several election timeouts, and reconnects it. Only a test in virtual time
 // asserts that this deposes no leader, because on a busy machine the other nodes may lose contact too.
 func isolatedFollower(r *runner) {
-	victim := r.order(r.leader(0))[1]
-	r.during(fault{kind: kindNamed("isolate"), order: r.order(victim)}, func() {
+	victim := r.nodesStartingWith(r.leader(0))[1]
+	r.withFault(fault{kind: kindNamed("isolate"), order: r.nodesStartingWith(victim)}, func() {
 		r.checkServing()
 		r.wait(2500 * time.Millisecond)
 	})
@@ -278,15 +278,15 @@ func isolatedFollower(r *runner) {
 // oneWay stops the node that leads the most groups from sending, and then from receiving.
 func oneWay(r *runner) {
 	for _, name := range []string{"one-way-out", "one-way-in"} {
-		f := fault{kind: kindNamed(name), order: r.order(r.leader(0))}
-		r.during(f, r.checkServing)
+		f := fault{kind: kindNamed(name), order: r.nodesStartingWith(r.leader(0))}
+		r.withFault(f, r.checkServing)
 	}
 }
 
 // leaderAtTheEnd lets the node that leads the most groups reach only one of the other two.
 func leaderAtTheEnd(r *runner) {
-	f := fault{kind: kindNamed("chain"), order: r.order(r.leader(0))}
-	r.during(f, func() {
+	f := fault{kind: kindNamed("chain"), order: r.nodesStartingWith(r.leader(0))}
+	r.withFault(f, func() {
 		r.checkServing()
 		r.wait(time.Second)
 		r.checkServing()
@@ -295,7 +295,7 @@ func leaderAtTheEnd(r *runner) {
 
 // transferToTheDead gracefully stops the node that leads the most groups, while a node that could take over is paused.
 func transferToTheDead(r *runner) {
-	order := r.order(r.leader(0))
+	order := r.nodesStartingWith(r.leader(0))
 	r.must(r.cluster.signal(order[1:2], syscall.SIGSTOP))
 	r.logEvent("stopped", r.names(order[1:2]), "")
 	f := fault{kind: kindNamed("terminate"), order: order}
@@ -309,15 +309,15 @@ func transferToTheDead(r *runner) {
 // stalledPeer isolates a follower while the other nodes take writes at full speed. They must keep serving, with
 // bounded memory.
 func stalledPeer(r *runner) {
-	f := fault{kind: kindNamed("isolate"), order: r.order(r.order(r.leader(0))[2])}
-	r.during(f, func() {
+	f := fault{kind: kindNamed("isolate"), order: r.nodesStartingWith(r.nodesStartingWith(r.leader(0))[2])}
+	r.withFault(f, func() {
 		r.must(r.flood(512, 128<<10))
 		r.checkServing()
 		for _, i := range f.order[1:] {
-			held := r.cluster.resident(i)
-			r.logEvent("memory", r.cluster.Nodes[i].Name, fmt.Sprintf("%d MiB", held>>20))
-			if held > residentMax {
-				r.problem("%s uses %d MiB while a follower receives nothing", r.cluster.Nodes[i].Name, held>>20)
+			residentBytes := r.cluster.residentBytes(i)
+			r.logEvent("memory", r.cluster.Nodes[i].Name, fmt.Sprintf("%d MiB", residentBytes>>20))
+			if residentBytes > residentMax {
+				r.problem("%s uses %d MiB while a follower receives nothing", r.cluster.Nodes[i].Name, residentBytes>>20)
 			}
 		}
 	})
@@ -339,22 +339,22 @@ func (r *runner) flood(values, size int) error {
 	return errors.Join(errs...)
 }
 
-// diskFails makes a node's disk fail. The node must exit with a message that contains says, and the other nodes must
-// keep serving. The node returns when its disk works again.
-func (r *runner) diskFails(says string, fail func(*chaos.Settings)) {
+// diskFails makes a node's disk fail. The node must exit with a message that contains wantMessage, and the other nodes
+// must keep serving. The node returns when its disk works again.
+func (r *runner) diskFails(wantMessage string, breakDisk func(*chaos.Settings)) {
 	victim := r.leader(0)
 	r.cluster.lastRun(victim).mayExit.Store(true)
 	begin := time.Now()
-	r.must(r.cluster.set(victim, fail))
-	r.logEvent("disk fails", r.cluster.Nodes[victim].Name, says)
-	r.injected["disk fails: "+says]++
+	r.must(r.cluster.set(victim, breakDisk))
+	r.logEvent("disk fails", r.cluster.Nodes[victim].Name, wantMessage)
+	r.injected["disk fails: "+wantMessage]++
 	r.checkServing()
-	if !r.must(r.cluster.waitExit(victim, 1, says)) {
+	if !r.must(r.cluster.waitExit(victim, 1, wantMessage)) {
 		return
 	}
 	r.logEvent("ended", r.cluster.Nodes[victim].Name, "by itself, after "+time.Since(begin).Round(time.Millisecond).String())
 	r.checkServing()
-	r.must(r.healClass(processFaults, r.order(victim)))
+	r.must(r.healClass(processFaults, r.nodesStartingWith(victim)))
 	r.waitRecovered(time.Now(), "a disk that failed")
 }
 
@@ -363,12 +363,12 @@ func (r *runner) diskFails(says string, fail func(*chaos.Settings)) {
 // two impaired nodes.
 func diskFull(r *runner) {
 	victim := r.leader(0)
-	r.during(fault{kind: kindNamed("disk-full"), order: r.order(victim)}, func() { r.wait(2 * time.Second) })
+	r.withFault(fault{kind: kindNamed("disk-full"), order: r.nodesStartingWith(victim)}, func() { r.wait(2 * time.Second) })
 	n := r.cluster.Nodes[victim]
 	if r.must(wait.Poll(wait.Deadline, func() error {
 		out, err := r.cluster.Try(context.Background(), "status", "-o", "json", "--server", r.cluster.GRPC(victim))
 		if err == nil && strings.Contains(out, "the disk is full") {
-			return fmt.Errorf("%s still takes its disk for full", n.Name)
+			return fmt.Errorf("%s still considers its disk full", n.Name)
 		}
 		return err
 	})) {
@@ -378,8 +378,8 @@ func diskFull(r *runner) {
 
 // slowDisk makes syncs take half a second on the node that leads the most groups. All shards must serve.
 func slowDisk(r *runner) {
-	f := fault{kind: kindNamed("slow-disk-leader"), order: r.order(r.leader(0)), amount: 500}
-	r.during(f, func() {
+	f := fault{kind: kindNamed("slow-disk-leader"), order: r.nodesStartingWith(r.leader(0)), amount: 500}
+	r.withFault(f, func() {
 		r.checkServing()
 		r.wait(time.Second)
 		r.checkServing()
@@ -390,12 +390,12 @@ func slowDisk(r *runner) {
 // Without proxies, it kills the node while its network is cut.
 func halfOpen(r *runner) {
 	victim := r.leader(0)
-	if _, can := r.cluster.network.(forgetter); can {
-		r.during(fault{kind: kindNamed("half-open"), order: r.order(victim)}, r.checkServing)
+	if _, ok := r.cluster.network.(forgetter); ok {
+		r.withFault(fault{kind: kindNamed("half-open"), order: r.nodesStartingWith(victim)}, r.checkServing)
 		return
 	}
-	f := fault{kind: kindNamed("isolate"), order: r.order(victim)}
-	r.during(f, func() {
+	f := fault{kind: kindNamed("isolate"), order: r.nodesStartingWith(victim)}
+	r.withFault(f, func() {
 		r.must(r.cluster.kill([]int{victim}))
 		r.startAll([]int{victim})
 		r.checkServing()

@@ -13,8 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// follower is a client that watches counters. It must receive every value of every counter exactly once and in order,
-// unless the watch reports a reset. It repeatedly closes and resumes the watch, like a program that restarts.
+// follower is a client that watches counters, not a Raft follower. It must receive every value of every counter exactly
+// once and in order, unless the watch reports a reset. It repeatedly closes and resumes the watch, like an application
+// that restarts.
 type follower struct {
 	// prefix is the common prefix of the counters' keys.
 	prefix string
@@ -39,8 +40,8 @@ type counterState struct {
 type shardState struct {
 	// version is the latest version that the watch has reported.
 	version uint64
-	// reset is true while the watch resends the shard's keys.
-	reset bool
+	// resending is true while the watch resends the shard's keys.
+	resending bool
 }
 
 // eventsPerWatch is the number of events after which the watch is closed and resumed.
@@ -52,12 +53,12 @@ func newFollower(prefix string) *follower {
 
 // work watches until ctx ends.
 func (f *follower) work(ctx context.Context, c *client.Client) {
-	from := client.WithState()
+	startOption := client.WithState()
 	for ctx.Err() == nil {
-		w, err := c.WatchPrefix(ctx, f.prefix, from)
+		w, err := c.WatchPrefix(ctx, f.prefix, startOption)
 		if err == nil {
 			err = f.follow(ctx, w)
-			from = client.FromToken(w.Token())
+			startOption = client.FromToken(w.Token())
 			err = errors.Join(err, w.Close())
 		}
 		if err != nil && ctx.Err() == nil {
@@ -94,7 +95,7 @@ func (f *follower) handle(e *client.Event) (problem string) {
 			problem = fmt.Sprintf("it had already reported version %d", s.version)
 		}
 		f.resets++
-		f.shards[e.Shard] = shardState{version: e.Version, reset: true}
+		f.shards[e.Shard] = shardState{version: e.Version, resending: true}
 		for name, k := range f.keys {
 			if k.shard == e.Shard {
 				k.reported = false
@@ -115,19 +116,19 @@ func (f *follower) handle(e *client.Event) (problem string) {
 		return "no client deletes counters"
 	}
 	value, err := strconv.ParseInt(string(e.Value), 10, 64)
-	before := f.keys[e.Key]
+	previous := f.keys[e.Key]
 	f.keys[e.Key] = counterState{value, e.Shard, true}
 	switch {
 	case err != nil:
 		return err.Error()
-	case s.reset && (value < before.value || e.Version > s.version):
-		return fmt.Sprintf("its last value was %d, and the keys are those of version %d", before.value, s.version)
-	case s.reset:
+	case s.resending && (value < previous.value || e.Version > s.version):
+		return fmt.Sprintf("its last value was %d, and the keys are those of version %d", previous.value, s.version)
+	case s.resending:
 		return ""
 	case e.Version <= s.version:
 		problem = fmt.Sprintf("it had already reported version %d", s.version)
-	case value != before.value+1:
-		problem = fmt.Sprintf("its last value was %d", before.value)
+	case value != previous.value+1:
+		problem = fmt.Sprintf("its last value was %d", previous.value)
 	}
 	f.shards[e.Shard] = shardState{version: e.Version}
 	return problem
@@ -167,11 +168,11 @@ func TestFollowerNotices(t *testing.T) {
 	complete := func(version uint64) client.Event {
 		return client.Event{Kind: client.EventComplete, Shard: 3, Version: version}
 	}
-	begin := []client.Event{reset(4), put("a", 4, "7"), complete(4), put("a", 9, "8"), put("b", 10, "1")}
-	for _, x := range []struct {
-		name  string
-		then  []client.Event
-		valid bool
+	initialEvents := []client.Event{reset(4), put("a", 4, "7"), complete(4), put("a", 9, "8"), put("b", 10, "1")}
+	for _, test := range []struct {
+		name   string
+		events []client.Event
+		valid  bool
 	}{
 		{"goes on", []client.Event{put("b", 12, "2"), put("a", 13, "9")}, true},
 		{"is reset", []client.Event{reset(20), put("b", 11, "2"), put("a", 15, "11"), complete(20), put("a", 21, "12")}, true},
@@ -188,11 +189,11 @@ func TestFollowerNotices(t *testing.T) {
 	} {
 		f := newFollower("")
 		problems := ""
-		for _, e := range append(begin[:len(begin):len(begin)], x.then...) {
+		for _, e := range append(initialEvents[:len(initialEvents):len(initialEvents)], test.events...) {
 			problems += f.handle(&e)
 		}
-		if (problems == "") != x.valid {
-			t.Errorf("%s: %q", x.name, problems)
+		if (problems == "") != test.valid {
+			t.Errorf("%s: %q", test.name, problems)
 		}
 	}
 }

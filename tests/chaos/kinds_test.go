@@ -33,9 +33,9 @@ type kind struct {
 	weight int
 	// amounts lists the possible strengths of the fault. The unit depends on the kind.
 	amounts []int
-	// needs reports whether the network supports the fault; nil means that every
+	// supportedBy reports whether the network supports the fault; nil means that every
 	// network does.
-	needs func(network) bool
+	supportedBy func(network) bool
 	// inject causes the fault and describes the affected nodes. heal must be able to undo all of it.
 	inject func(*runner, fault) (where string, err error)
 	// heal ends the fault. If it is nil, healClass ends all faults of the class.
@@ -95,39 +95,39 @@ var kinds = []*kind{
 		return r.names(victim), r.split(victim, allExcept(f.order, victim[0]))
 	}},
 	{name: "partition", class: networkFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
-		few := f.minority()
-		many := f.order[len(few):]
-		return r.names(few) + "|" + r.names(many), r.split(few, many)
+		minority := f.minority()
+		majority := f.order[len(minority):]
+		return r.names(minority) + "|" + r.names(majority), r.split(minority, majority)
 	}},
 	{name: "bridge", class: networkFaults, inject: bridge},
 	{name: "ring", class: networkFaults, inject: ring},
 	{name: "chain", class: networkFaults, inject: chain},
 	{name: "one-way-out", class: networkFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
-		return r.names(f.order[:1]) + " ->x", r.each(f.order[:1], f.order[1:], r.cluster.network.cut)
+		return r.names(f.order[:1]) + " ->x", r.forEachPair(f.order[:1], f.order[1:], r.cluster.network.cut)
 	}},
 	{name: "one-way-in", class: networkFaults, weight: 2, inject: func(r *runner, f fault) (string, error) {
-		return "x-> " + r.names(f.order[:1]), r.each(f.order[1:], f.order[:1], r.cluster.network.cut)
+		return "x-> " + r.names(f.order[:1]), r.forEachPair(f.order[1:], f.order[:1], r.cluster.network.cut)
 	}},
 	{name: "swizzle-clog", class: networkFaults, weight: 2, inject: swizzle, heal: unswizzle},
-	{name: "half-open", class: networkFaults, needs: func(n network) bool { _, can := n.(forgetter); return can },
+	{name: "half-open", class: networkFaults, supportedBy: func(n network) bool { _, ok := n.(forgetter); return ok },
 		inject: func(r *runner, f fault) (string, error) {
-			return r.names(f.order[:1]), r.each(f.order[:1], f.order[1:], r.cluster.network.(forgetter).forget)
+			return r.names(f.order[:1]), r.forEachPair(f.order[:1], f.order[1:], r.cluster.network.(forgetter).forget)
 		}},
 	{name: "bandwidth", class: networkFaults, amounts: []int{16 << 10, 64 << 10, 256 << 10}, inject: func(r *runner, f fault) (string, error) {
 		return fmt.Sprintf("%s %d KiB/s", r.names(f.order[:1]), f.amount>>10), r.cluster.network.limit(f.order[0], f.amount)
 	}},
-	{name: "delay", class: networkFaults, amounts: []int{20, 100, 400}, needs: func(n network) bool { _, can := n.(delayer); return can },
+	{name: "delay", class: networkFaults, amounts: []int{20, 100, 400}, supportedBy: func(n network) bool { _, ok := n.(delayer); return ok },
 		inject: func(r *runner, f fault) (string, error) {
 			return fmt.Sprintf("%s %d ms", r.names(f.order[:1]), f.amount), r.delay(f.order[:1], f.order[1:], time.Duration(f.amount)*time.Millisecond)
 		}},
 
 	{name: "clock-jump", class: clockFaults, weight: 2, amounts: []int{3600, -3600, 5, -5}, inject: func(r *runner, f fault) (string, error) {
-		return fmt.Sprintf("%s %+d s", r.names(f.order[:1]), f.amount), r.jump(f.order[0], f.amount)
+		return fmt.Sprintf("%s %+d s", r.names(f.order[:1]), f.amount), r.jumpClock(f.order[0], f.amount)
 	}},
 	{name: "clock-strobe", class: clockFaults, amounts: []int{3600, 2}, inject: func(r *runner, f fault) (string, error) {
 		var errs []error
 		for i := range 10 {
-			errs = append(errs, r.jump(f.order[0], f.amount*(1-2*(i%2))))
+			errs = append(errs, r.jumpClock(f.order[0], f.amount*(1-2*(i%2))))
 			r.wait(50 * time.Millisecond)
 		}
 		return fmt.Sprintf("%s +-%d s", r.names(f.order[:1]), f.amount), errors.Join(errs...)
@@ -156,18 +156,18 @@ func kindNamed(name string) *kind {
 }
 
 // healClass ends all faults of a class.
-func (r *runner) healClass(c class, order []int) error {
+func (r *runner) healClass(c class, nodes []int) error {
 	switch c {
 	case processFaults:
-		err := r.setEach(order, func(s *chaos.Settings) { s.SyncFails, s.DiskFull = false, false })
-		r.startAll(order)
+		err := r.setEach(nodes, func(s *chaos.Settings) { s.SyncFails, s.DiskFull = false, false })
+		r.startAll(nodes)
 		return err
 	case networkFaults:
-		return r.joinAll(order)
+		return r.healNetwork(nodes)
 	case clockFaults:
-		return r.setEach(order, func(s *chaos.Settings) { s.ClockOffset, s.ClockRate = 0, 1 })
+		return r.setEach(nodes, func(s *chaos.Settings) { s.ClockOffset, s.ClockRate = 0, 1 })
 	}
-	return r.slowDisks(order, 0)
+	return r.slowDisks(nodes, 0)
 }
 
 func (r *runner) names(nodes []int) string {
@@ -191,9 +191,9 @@ func (r *runner) leader(fallback int) int {
 	return i
 }
 
-func allExcept(nodes []int, one int) (others []int) {
+func allExcept(nodes []int, excluded int) (others []int) {
 	for _, i := range nodes {
-		if i != one {
+		if i != excluded {
 			others = append(others, i)
 		}
 	}
@@ -230,57 +230,57 @@ func terminate(r *runner, f fault) (string, error) {
 	return r.names(f.order[:1]), errors.Join(r.cluster.signal(f.order[:1], syscall.SIGTERM), r.cluster.waitExit(f.order[0], 0, ""))
 }
 
-// breakDisk makes a node's disk fail. The node must exit with a message that contains says. If it writes nothing for a
-// few seconds, for example because it is isolated, it is killed instead.
-func (r *runner) breakDisk(i int, says string, fail func(*chaos.Settings)) error {
-	l := r.cluster.lastRun(i)
-	l.mayExit.Store(true)
-	if err := r.cluster.set(i, fail); err != nil {
+// breakDisk makes a node's disk fail. The node must exit with a message that contains wantMessage. If it writes nothing
+// for a few seconds, for example because it is isolated, it is killed instead.
+func (r *runner) breakDisk(i int, wantMessage string, change func(*chaos.Settings)) error {
+	process := r.cluster.lastRun(i)
+	process.mayExit.Store(true)
+	if err := r.cluster.set(i, change); err != nil {
 		return err
 	}
 	select {
-	case <-l.Exited:
+	case <-process.Exited:
 	case <-time.After(5 * time.Second):
-		if !l.Printed(says) {
-			r.logEvent("wrote nothing", l.Name, "and is killed")
+		if !process.Printed(wantMessage) {
+			r.logEvent("wrote nothing", process.Name, "and is killed")
 			return r.cluster.kill([]int{i})
 		}
 	}
-	return r.cluster.waitExit(i, 1, says)
+	return r.cluster.waitExit(i, 1, wantMessage)
 }
 
-// each calls do for each pair of nodes.
-func (r *runner) each(from, to []int, do func(from, to int) error) (err error) {
+// forEachPair calls action for each pair of two different nodes, the first in from and the second in to.
+func (r *runner) forEachPair(from, to []int, action func(from, to int) error) (err error) {
 	for _, a := range from {
 		for _, b := range to {
 			if a != b {
-				err = errors.Join(err, do(a, b))
+				err = errors.Join(err, action(a, b))
 			}
 		}
 	}
 	return err
 }
 
-// split disconnects some nodes from others, in both directions.
-func (r *runner) split(some, others []int) error {
-	return errors.Join(r.each(some, others, r.cluster.network.cut), r.each(others, some, r.cluster.network.cut))
+// split disconnects two sets of nodes from each other, in both directions.
+func (r *runner) split(side, otherSide []int) error {
+	return errors.Join(r.forEachPair(side, otherSide, r.cluster.network.cut), r.forEachPair(otherSide, side, r.cluster.network.cut))
 }
 
-// joinAll ends all network faults.
-func (r *runner) joinAll(nodes []int) (err error) {
+// healNetwork ends all network faults.
+func (r *runner) healNetwork(nodes []int) (err error) {
 	for _, i := range nodes {
 		err = errors.Join(err, r.cluster.network.limit(i, 0))
 	}
-	return errors.Join(err, r.delay(nodes, nodes, 0), r.each(nodes, nodes, r.cluster.network.join))
+	return errors.Join(err, r.delay(nodes, nodes, 0), r.forEachPair(nodes, nodes, r.cluster.network.join))
 }
 
-func (r *runner) delay(from, to []int, by time.Duration) error {
-	d, can := r.cluster.network.(delayer)
-	if !can {
-		return nil // kinds that need it are not injected
+func (r *runner) delay(from, to []int, delay time.Duration) error {
+	d, ok := r.cluster.network.(delayer)
+	if !ok {
+		return nil // this network cannot delay, so no delay has been injected
 	}
-	set := func(a, b int) error { return d.delay(a, b, by) }
-	return errors.Join(r.each(from, to, set), r.each(to, from, set))
+	set := func(a, b int) error { return d.delay(a, b, delay) }
+	return errors.Join(r.forEachPair(from, to, set), r.forEachPair(to, from, set))
 }
 
 // bridge partitions the nodes into two halves, with one node that can reach both.
@@ -338,10 +338,10 @@ func unswizzle(r *runner, f fault) error {
 	rand.New(rand.NewPCG(uint64(f.order[0]), uint64(len(victims)))).Shuffle(len(victims), func(i, j int) { victims[i], victims[j] = victims[j], victims[i] })
 	for _, i := range victims {
 		others := allExcept(f.order, i)
-		errs = append(errs, r.each([]int{i}, others, r.cluster.network.join), r.each(others, []int{i}, r.cluster.network.join))
+		errs = append(errs, r.forEachPair([]int{i}, others, r.cluster.network.join), r.forEachPair(others, []int{i}, r.cluster.network.join))
 		r.wait(300 * time.Millisecond)
 	}
-	return errors.Join(errors.Join(errs...), r.joinAll(f.order))
+	return errors.Join(errors.Join(errs...), r.healNetwork(f.order))
 }
 
 func (r *runner) setEach(nodes []int, change func(*chaos.Settings)) (err error) {
@@ -351,7 +351,7 @@ func (r *runner) setEach(nodes []int, change func(*chaos.Settings)) (err error) 
 	return err
 }
 
-func (r *runner) jump(i, seconds int) error {
+func (r *runner) jumpClock(i, seconds int) error {
 	return r.cluster.set(i, func(s *chaos.Settings) { s.ClockOffset = time.Duration(seconds) * time.Second })
 }
 

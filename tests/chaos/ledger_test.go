@@ -26,10 +26,10 @@ type ledger struct {
 	accounts []string
 
 	// mu guards the fields below.
-	mu   sync.Mutex
-	done tally
-	// sums counts the completed audits.
-	sums int
+	mu       sync.Mutex
+	outcomes tally
+	// audits counts the completed audits.
+	audits int
 	// transfers holds the outcome of every transfer that was attempted.
 	transfers map[transfer]effect
 	problems  []string
@@ -41,8 +41,8 @@ type transfer struct{ client, number, from, to, amount int }
 const (
 	ledgerAccounts = 100
 	ledgerBalance  = 1_000
-	// Half of all transfers come from the first ledgerBusy accounts.
-	ledgerBusy = 5
+	// Half of all transfers come from the first ledgerHotAccounts accounts.
+	ledgerHotAccounts = 5
 	// journalEntries is the number of entries per journal key.
 	journalEntries = 500
 	auditPause     = 100 * time.Millisecond
@@ -97,42 +97,42 @@ func (l *ledger) open(ctx context.Context, c *client.Client) {
 }
 
 // work transfers money as one client.
-func (l *ledger) work(ctx context.Context, by teller, name int) {
-	random := rand.New(rand.NewPCG(uint64(name), uint64(len(l.name))))
+func (l *ledger) work(ctx context.Context, teller teller, clientID int) {
+	random := rand.New(rand.NewPCG(uint64(clientID), uint64(len(l.name))))
 	for number := 0; ctx.Err() == nil; number++ {
-		from := random.IntN([...]int{ledgerAccounts, ledgerBusy}[random.IntN(2)])
-		t := transfer{client: name, number: number, from: from, to: (from + 1 + random.IntN(ledgerAccounts-1)) % ledgerAccounts, amount: 1 + random.IntN(9)}
-		move := by.add
+		from := random.IntN([...]int{ledgerAccounts, ledgerHotAccounts}[random.IntN(2)])
+		t := transfer{client: clientID, number: number, from: from, to: (from + 1 + random.IntN(ledgerAccounts-1)) % ledgerAccounts, amount: 1 + random.IntN(9)}
+		move := teller.add
 		if random.IntN(2) == 0 {
-			move = by.swap
+			move = teller.swap
 		}
 		opCtx, cancel := context.WithTimeout(context.Background(), opTimeout)
-		err := move(opCtx, l.accounts[t.from], l.accounts[t.to], t.amount, l.journal(name, number/journalEntries), t.String())
+		err := move(opCtx, l.accounts[t.from], l.accounts[t.to], t.amount, l.journal(clientID, number/journalEntries), t.String())
 		cancel()
-		e := by.effect(err)
+		e := teller.effect(err)
 		l.mu.Lock()
 		l.transfers[t] = e
-		l.done.add(e)
+		l.outcomes.add(e)
 		l.mu.Unlock()
 		sleep(ctx, thinkTime)
 	}
 }
 
 // audit repeatedly checks the total of all accounts.
-func (l *ledger) audit(ctx context.Context, by teller) {
+func (l *ledger) audit(ctx context.Context, teller teller) {
 	for ctx.Err() == nil {
 		// On a slow machine, reading all accounts can take longer than opTimeout.
 		opCtx, cancel := context.WithTimeout(ctx, wait.Deadline)
-		values, err := by.read(opCtx, l.accounts)
+		values, err := teller.read(opCtx, l.accounts)
 		cancel()
 		if err == nil {
-			l.count(values)
+			l.checkTotal(values)
 		}
 		sleep(ctx, auditPause)
 	}
 }
 
-func (l *ledger) count(values []string) {
+func (l *ledger) checkTotal(values []string) {
 	sum := 0
 	for i, value := range values {
 		n, err := strconv.Atoi(value)
@@ -147,7 +147,7 @@ func (l *ledger) count(values []string) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.sums++
+	l.audits++
 }
 
 func (l *ledger) problem(format string, args ...any) {
@@ -158,20 +158,20 @@ func (l *ledger) problem(format string, args ...any) {
 
 // check reads the accounts and journals atomically. It compares them with each other, and with the responses that the
 // clients got. Call it after the load has stopped.
-func (l *ledger) check(ctx context.Context, by teller) []string {
+func (l *ledger) check(ctx context.Context, teller teller) []string {
 	var journals []string
-	last := make(map[int]int)
+	lastNumber := make(map[int]int)
 	for t := range l.transfers {
-		last[t.client] = max(last[t.client], t.number)
+		lastNumber[t.client] = max(lastNumber[t.client], t.number)
 	}
-	for name, number := range last {
+	for clientID, number := range lastNumber {
 		for part := range number/journalEntries + 1 {
-			journals = append(journals, l.journal(name, part))
+			journals = append(journals, l.journal(clientID, part))
 		}
 	}
 	var values []string
 	err := withRetries(ctx, func() (err error) {
-		values, err = by.read(ctx, append(journals, l.accounts...))
+		values, err = teller.read(ctx, append(journals, l.accounts...))
 		return err
 	})
 	if err != nil {
@@ -179,18 +179,18 @@ func (l *ledger) check(ctx context.Context, by teller) []string {
 	}
 	problems := l.problems
 	balances := make([]int, ledgerAccounts)
-	found := make(map[transfer]int)
+	journaled := make(map[transfer]int)
 	for word := range strings.FieldsSeq(strings.Join(values[:len(journals)], "")) {
 		var t transfer
 		if _, err := fmt.Sscanf(word, "%d.%d:%d>%d=%d", &t.client, &t.number, &t.from, &t.to, &t.amount); err != nil {
 			problems = append(problems, fmt.Sprintf("a journal of %s contains %q, which nobody wrote", l.name, word))
 			continue
 		}
-		found[t]++
+		journaled[t]++
 		balances[t.from] -= t.amount
 		balances[t.to] += t.amount
 	}
-	for t, times := range found {
+	for t, times := range journaled {
 		switch e, attempted := l.transfers[t]; {
 		case !attempted:
 			problems = append(problems, fmt.Sprintf("the transfer %vof %s took effect, but nobody attempted it", t, l.name))
@@ -201,12 +201,12 @@ func (l *ledger) check(ctx context.Context, by teller) []string {
 		}
 	}
 	for t, e := range l.transfers {
-		if e == applied && found[t] == 0 {
+		if e == applied && journaled[t] == 0 {
 			problems = append(problems, fmt.Sprintf("the transfer %vof %s is lost, although it was acknowledged", t, l.name))
 		}
 	}
 	for i, value := range values[len(journals):] {
-		if want := strconv.Itoa(ledgerBalance + balances[i]); value != want && len(found) > 0 {
+		if want := strconv.Itoa(ledgerBalance + balances[i]); value != want && len(journaled) > 0 {
 			problems = append(problems, fmt.Sprintf("account %s has %q, but the journals say %s: transfers took effect in part", l.accounts[i], value, want))
 		}
 	}
@@ -226,14 +226,14 @@ func (g goTeller) swap(ctx context.Context, from, to string, amount int, journal
 	if err != nil {
 		return fmt.Errorf("%w: %w", errNoEffect, err)
 	}
-	left, leftErr := strconv.Atoi(balances[0])
-	right, rightErr := strconv.Atoi(balances[1])
-	if err := errors.Join(leftErr, rightErr); err != nil {
+	fromBalance, fromErr := strconv.Atoi(balances[0])
+	toBalance, toErr := strconv.Atoi(balances[1])
+	if err := errors.Join(fromErr, toErr); err != nil {
 		return fmt.Errorf("%w: %w", errNoEffect, err)
 	}
 	r, err := g.Txn().
 		If(client.ValueIs(from, []byte(balances[0])), client.ValueIs(to, []byte(balances[1]))).
-		Then(client.PutOp(from, decimal(int64(left-amount))), client.PutOp(to, decimal(int64(right+amount))), client.AppendOp(journal, []byte(entry))).
+		Then(client.PutOp(from, decimal(int64(fromBalance-amount))), client.PutOp(to, decimal(int64(toBalance+amount))), client.AppendOp(journal, []byte(entry))).
 		Commit(ctx)
 	if err == nil && !r.Succeeded {
 		return client.ErrConditionFailed
@@ -279,14 +279,14 @@ func (r redisTeller) add(ctx context.Context, from, to string, amount int, journ
 
 func (r redisTeller) swap(ctx context.Context, from, to string, amount int, journal, entry string) error {
 	return r.Watch(ctx, func(tx *redis.Tx) error {
-		left, leftErr := tx.Get(ctx, from).Int()
-		right, rightErr := tx.Get(ctx, to).Int()
-		if err := errors.Join(leftErr, rightErr); err != nil {
+		fromBalance, fromErr := tx.Get(ctx, from).Int()
+		toBalance, toErr := tx.Get(ctx, to).Int()
+		if err := errors.Join(fromErr, toErr); err != nil {
 			return fmt.Errorf("%w: %w", errNoEffect, err)
 		}
 		_, err := tx.TxPipelined(ctx, func(p redis.Pipeliner) error {
-			p.Set(ctx, from, left-amount, 0)
-			p.Set(ctx, to, right+amount, 0)
+			p.Set(ctx, from, fromBalance-amount, 0)
+			p.Set(ctx, to, toBalance+amount, 0)
 			p.Append(ctx, journal, entry)
 			return nil
 		})

@@ -29,20 +29,20 @@ const (
 // write a key in every shard, and also write pairs of keys with MSET. All commands must succeed during and after the
 // cut. The test logs how long they waited.
 func TestLinks(t *testing.T) {
-	s := chosenSeed()
-	replay := fmt.Sprintf("make chaos-links DURATION=%v NODES=%d DELAY=%v SEED=%d", *duration, *nodes, *linkDelay, s)
+	seed := chosenSeed()
+	replay := fmt.Sprintf("make chaos-links DURATION=%v NODES=%d DELAY=%v SEED=%d", *duration, *nodes, *linkDelay, seed)
 	r := newRunner(t, clusterOptions{nodes: *nodes, network: "proxies"}, replay)
-	all := r.order(0)
-	r.must(r.delay(all, all, *linkDelay))
+	allNodes := r.nodesStartingWith(0)
+	r.must(r.delay(allNodes, allNodes, *linkDelay))
 	v := newProbers(r)
 	defer v.close()
-	random := rand.New(rand.NewPCG(s, 0))
+	random := rand.New(rand.NewPCG(seed, 0))
 	cuts := 0
 	for end := time.Now().Add(*duration); time.Now().Before(end) && !r.failed(); {
 		if r.epoch == nil {
 			r.startEpoch()
 		}
-		order := random.Perm(len(all))
+		order := random.Perm(len(allNodes))
 		hold := holdMin + time.Duration(random.Int64N(int64(holdMax-holdMin)))
 		v.cutAndHeal(order[:1], order[1:2], hold)
 		cuts++
@@ -58,7 +58,7 @@ func TestLinks(t *testing.T) {
 		r.finish()
 	}
 	r.summary(t, fmt.Sprintf("%d nodes, links with a delay of %v, seed %d, %s: %d cuts\n  longest wait  %v after a cut, %v after healing, %v while no link was cut; %v for a command (%s)",
-		*nodes, *linkDelay, s, time.Since(r.began).Round(time.Second), cuts, v.afterCut, v.afterHeal, v.noCut, v.longest.Round(time.Millisecond), v.longestAt))
+		*nodes, *linkDelay, seed, time.Since(r.began).Round(time.Second), cuts, v.afterCut, v.afterHeal, v.noCut, v.longest.Round(time.Millisecond), v.longestName))
 }
 
 // probers is a set of Redis clients at all nodes that continuously use a key in every shard.
@@ -73,22 +73,22 @@ type probers struct {
 	noCut, afterCut, afterHeal time.Duration
 
 	// mu guards the fields below.
-	mu  sync.Mutex
-	all []*prober
-	// longest is the duration of the slowest command, including its retries. longestAt names its prober.
-	longest   time.Duration
-	longestAt string
+	mu      sync.Mutex
+	probers []*prober
+	// longest is the duration of the slowest command, including its retries. longestName names its prober.
+	longest     time.Duration
+	longestName string
 }
 
 // prober repeats one command.
 type prober struct {
 	name string
-	do   func(ctx context.Context, value string) error
-	// since is the start of the current measurement.
-	since time.Time
-	// waited is the longest time after since that a command has taken.
+	send func(ctx context.Context, value string) error
+	// measuredFrom is the start of the current measurement.
+	measuredFrom time.Time
+	// waited is the longest time that a command has taken, not counting any time before measuredFrom.
 	waited time.Duration
-	// served is true once a command that began after since has succeeded.
+	// served is true once a command that began after measuredFrom has succeeded.
 	served bool
 	// err is the result of the latest attempt.
 	err error
@@ -111,41 +111,41 @@ func newProbers(r *runner) *probers {
 			})
 		}
 		v.add("MSET at "+n.Name, func(ctx context.Context, value string) error {
-			some := rand.Perm(len(r.probes)) // mostly in different groups
-			return rdb.MSet(ctx, r.probes[some[0]], value, r.probes[some[1]], value).Err()
+			shardOrder := rand.Perm(len(r.probes)) // mostly in different groups
+			return rdb.MSet(ctx, r.probes[shardOrder[0]], value, r.probes[shardOrder[1]], value).Err()
 		})
 	}
 	return v
 }
 
-func (v *probers) add(name string, do func(context.Context, string) error) {
-	ctx, one := v.ctx, &prober{name: name, do: do}
-	v.all = append(v.all, one)
+func (v *probers) add(name string, send func(context.Context, string) error) {
+	ctx, p := v.ctx, &prober{name: name, send: send}
+	v.probers = append(v.probers, p)
 	v.running.Go(func() {
 		for ctx.Err() == nil {
-			v.retry(ctx, one)
+			v.retry(ctx, p)
 			sleep(ctx, probePause/2+rand.N(probePause))
 		}
 	})
 }
 
 // retry repeats a command until it succeeds.
-func (v *probers) retry(ctx context.Context, one *prober) {
-	wanted := time.Now()
+func (v *probers) retry(ctx context.Context, p *prober) {
+	firstAttemptAt := time.Now()
 	for ctx.Err() == nil {
 		began := time.Now()
 		opCtx, cancel := context.WithTimeout(ctx, opTimeout)
-		err := one.do(opCtx, began.Format(time.RFC3339Nano))
+		err := p.send(opCtx, began.Format(time.RFC3339Nano))
 		cancel()
 		now := time.Now()
 		v.mu.Lock()
-		one.err = err
-		if err == nil && !one.served {
-			one.waited = max(one.waited, now.Sub(later(wanted, one.since)))
-			one.served = began.After(one.since)
+		p.err = err
+		if err == nil && !p.served {
+			p.waited = max(p.waited, now.Sub(later(firstAttemptAt, p.measuredFrom)))
+			p.served = began.After(p.measuredFrom)
 		}
-		if took := now.Sub(wanted); took > v.longest && ctx.Err() == nil {
-			v.longest, v.longestAt = took, one.name
+		if took := now.Sub(firstAttemptAt); took > v.longest && ctx.Err() == nil {
+			v.longest, v.longestName = took, p.name
 		}
 		v.mu.Unlock()
 		if err == nil {
@@ -159,20 +159,20 @@ func (v *probers) retry(ctx context.Context, one *prober) {
 // that any command has taken since the call.
 func (v *probers) waitServed(when string) (longest time.Duration) {
 	v.mu.Lock()
-	for _, one := range v.all {
-		one.since = time.Now()
-		one.waited = 0
-		one.served = false
+	for _, p := range v.probers {
+		p.measuredFrom = time.Now()
+		p.waited = 0
+		p.served = false
 	}
 	v.mu.Unlock()
 	v.runner.must(wait.Poll(wait.Deadline, func() error {
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		for _, one := range v.all {
-			if !one.served {
-				return fmt.Errorf("%s, %s is not served: %v", when, one.name, one.err)
+		for _, p := range v.probers {
+			if !p.served {
+				return fmt.Errorf("%s, %s is not served: %v", when, p.name, p.err)
 			}
-			longest = max(longest, one.waited.Round(time.Millisecond))
+			longest = max(longest, p.waited.Round(time.Millisecond))
 		}
 		return nil
 	}))
@@ -186,8 +186,8 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// cutAndHeal cuts the link between two nodes for hold, or until all clients are served if that takes longer.
-func (v *probers) cutAndHeal(a, b []int, hold time.Duration) {
+// cutAndHeal cuts the link between two nodes for holdTime, or until all clients are served if that takes longer.
+func (v *probers) cutAndHeal(a, b []int, holdTime time.Duration) {
 	r := v.runner
 	link := r.names(a) + "|" + r.names(b)
 	v.noCut = max(v.noCut, v.waitServed("while no link is cut"))
@@ -198,15 +198,15 @@ func (v *probers) cutAndHeal(a, b []int, hold time.Duration) {
 	took := v.waitServed("after " + link + " was cut")
 	r.logEvent("cut", link, fmt.Sprint("clients waited for up to ", took))
 	v.afterCut = max(v.afterCut, took)
-	r.wait(time.Until(begin.Add(hold)))
+	r.wait(time.Until(begin.Add(holdTime)))
 	v.waitServed("while " + link + " stays cut")
 
-	r.must(errors.Join(r.each(a, b, r.cluster.network.join), r.each(b, a, r.cluster.network.join)))
+	r.must(errors.Join(r.forEachPair(a, b, r.cluster.network.join), r.forEachPair(b, a, r.cluster.network.join)))
 	took = v.waitServed("after " + link + " was healed")
 	r.logEvent("healed", link, fmt.Sprint("clients waited for up to ", took))
 	v.afterHeal = max(v.afterHeal, took)
-	if took > r.longest {
-		r.longest, r.slowest = took, "a cut of "+link
+	if took > r.longestRecovery {
+		r.longestRecovery, r.slowestFault = took, "a cut of "+link
 	}
 	r.checkMemory()
 }

@@ -61,8 +61,8 @@ func newNamespaces(t testing.TB, nodes int) (*namespaces, error) {
 
 // sweepNamespaces removes the networks of test processes that were killed.
 func sweepNamespaces() {
-	left, _ := filepath.Glob("/run/netns/" + namespacePrefix + "*")
-	for _, path := range left {
+	leftovers, _ := filepath.Glob("/run/netns/" + namespacePrefix + "*")
+	for _, path := range leftovers {
 		parts := strings.Split(filepath.Base(path), "-")
 		pid, err := strconv.Atoi(parts[1])
 		if err == nil && len(parts) == 4 && errors.Is(syscall.Kill(pid, 0), syscall.ESRCH) {
@@ -106,10 +106,10 @@ func (n *namespaces) join(from, to int) error {
 // limit limits a node's bandwidth. It shapes outgoing traffic at the node's end of the veth pair, and incoming traffic
 // at the other end.
 func (n *namespaces) limit(i, bytesPerSecond int) error {
-	for _, end := range []string{"tc -n " + n.namespace(i) + " qdisc %s dev eth0 root", "tc qdisc %s dev " + n.port(i) + " root"} {
-		line := fmt.Sprintf(end, "del")
+	for _, commandFormat := range []string{"tc -n " + n.namespace(i) + " qdisc %s dev eth0 root", "tc qdisc %s dev " + n.port(i) + " root"} {
+		line := fmt.Sprintf(commandFormat, "del")
 		if bytesPerSecond > 0 {
-			line = fmt.Sprintf(end, "replace") + fmt.Sprintf(" tbf rate %dbps burst 32kb latency 200ms", bytesPerSecond)
+			line = fmt.Sprintf(commandFormat, "replace") + fmt.Sprintf(" tbf rate %dbps burst 32kb latency 200ms", bytesPerSecond)
 		}
 		if err := run(line); err != nil && bytesPerSecond > 0 {
 			return err

@@ -38,7 +38,7 @@ type placement struct {
 type (
 	// delayer delays everything that one node sends to another.
 	delayer interface {
-		delay(from, to int, by time.Duration) error
+		delay(from, to int, delay time.Duration) error
 	}
 	// forgetter permanently drops the traffic of the current connections between two nodes, while new connections
 	// work. Both ends are left with a half-open socket.

@@ -20,24 +20,24 @@ func TestOneLinkIsCut(t *testing.T) {
 
 func oneLinkIsCut(t *testing.T, network string, delay time.Duration) {
 	r := newRunner(t, clusterOptions{nodes: 3, network: network}, "go test -tags chaos ./tests/chaos -count=1 -v -run TestOneLinkIsCut -chaos.network "+*networkKind)
-	all := r.order(0)
-	r.must(r.delay(all, all, delay))
-	var a, b, other int
+	allNodes := r.nodesStartingWith(0)
+	r.must(r.delay(allNodes, allNodes, delay))
+	var firstLeader, secondLeader, secondShard int
 	wait.For(t, "two nodes lead shards", func() bool {
-		a = r.cluster.LeaderOf(r.probes[0])
-		other = slices.IndexFunc(r.probes, func(key string) bool {
-			b = r.cluster.LeaderOf(key)
-			return b != a
+		firstLeader = r.cluster.LeaderOf(r.probes[0])
+		secondShard = slices.IndexFunc(r.probes, func(key string) bool {
+			secondLeader = r.cluster.LeaderOf(key)
+			return secondLeader != firstLeader
 		})
-		return other >= 0
+		return secondShard >= 0
 	})
 	v := newProbers(r)
 	defer v.close()
 	for i, rdb := range r.clients.redis {
 		v.add("MSET on both groups at "+r.cluster.Nodes[i].Name, func(ctx context.Context, value string) error {
-			return rdb.MSet(ctx, r.probes[0], value, r.probes[other], value).Err()
+			return rdb.MSet(ctx, r.probes[0], value, r.probes[secondShard], value).Err()
 		})
 	}
-	v.cutAndHeal([]int{a}, []int{b}, holdMax)
+	v.cutAndHeal([]int{firstLeader}, []int{secondLeader}, holdMax)
 	r.verify()
 }

@@ -22,36 +22,36 @@ const groupsMax = 6
 type operator struct {
 	r      *runner
 	random *rand.Rand
-	// ordered counts the accepted orders of each kind.
-	ordered map[string]int
-	// last is the ID of the last move.
-	last string
-	done chan struct{}
-	stop context.CancelFunc
+	// accepted counts the accepted orders of each kind.
+	accepted map[string]int
+	// lastMoveID is the ID of the last move.
+	lastMoveID string
+	done       chan struct{}
+	stop       context.CancelFunc
 }
 
-func (r *runner) operate(seed uint64) *operator {
+func (r *runner) startOperator(seed uint64) *operator {
 	ctx, stop := context.WithCancel(context.Background())
-	o := &operator{r: r, random: rand.New(rand.NewPCG(seed, 77)), ordered: make(map[string]int), done: make(chan struct{}), stop: stop}
+	o := &operator{r: r, random: rand.New(rand.NewPCG(seed, 77)), accepted: make(map[string]int), done: make(chan struct{}), stop: stop}
 	go func() {
 		defer close(o.done)
 		for sleep(ctx, time.Duration(100+o.random.IntN(900))*time.Millisecond) && !r.failed() {
-			o.order()
+			o.sendOrder()
 		}
 	}()
 	return o
 }
 
-// order sends a random order. It may be refused, or find no leader.
-func (o *operator) order() {
+// sendOrder sends a random order. It may be refused, or find no leader.
+func (o *operator) sendOrder() {
 	group := fmt.Sprint(2 + o.random.IntN(groupsMax+2))
 	switch draw := o.random.IntN(100); {
 	case draw < 70:
 		if out := o.command("move", "shard", "move", fmt.Sprint(o.random.IntN(shards)), group); strings.HasPrefix(out, "move ") {
-			o.last = strings.Fields(out)[1]
+			o.lastMoveID = strings.Fields(out)[1]
 		}
-	case draw < 80 && o.last != "":
-		o.command("cancel", "move", "cancel", o.last)
+	case draw < 80 && o.lastMoveID != "":
+		o.command("cancel", "move", "cancel", o.lastMoveID)
 	case draw < 86:
 		if s, err := o.r.cluster.StatusAt(o.random.IntN(len(o.r.cluster.Nodes))); err == nil && len(s.Groups)-1 < groupsMax {
 			o.command("group-add", "group", "add")
@@ -75,7 +75,7 @@ func (o *operator) command(kind string, args ...string) string {
 	defer cancel()
 	out, err := o.r.cluster.Try(ctx, args...)
 	if err == nil {
-		o.ordered[kind]++
+		o.accepted[kind]++
 		return out
 	}
 	var exit *exec.ExitError
@@ -109,5 +109,5 @@ func (o *operator) end() {
 			o.r.problem("move %d has failed", m.ID)
 		}
 	}
-	o.r.logEvent("operator", "", fmt.Sprintf("ordered %v; the last moves: %v", o.ordered, phases))
+	o.r.logEvent("operator", "", fmt.Sprintf("ordered %v; the last moves: %v", o.accepted, phases))
 }

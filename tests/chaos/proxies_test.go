@@ -54,28 +54,29 @@ func (p *proxies) placement(node int) placement {
 	return placement{host: "127.0.0.1", dials: dials}
 }
 
-// each applies change to all traffic from one node to another, whichever of the two dialled the connection.
-func (p *proxies) each(from, to int, change func(*linkFaults)) error {
+// changeFaults applies the function change to all traffic from one node to another, whichever of the two dialled the
+// connection.
+func (p *proxies) changeFaults(from, to int, change func(*linkFaults)) error {
 	p.links[pair{from, to}].change(forward, change)
 	p.links[pair{to, from}].change(backward, change)
 	return nil
 }
 
 func (p *proxies) cut(from, to int) error {
-	return p.each(from, to, func(w *linkFaults) { w.cut = true })
+	return p.changeFaults(from, to, func(w *linkFaults) { w.cut = true })
 }
 func (p *proxies) join(from, to int) error {
-	return p.each(from, to, func(w *linkFaults) { w.cut = false })
+	return p.changeFaults(from, to, func(w *linkFaults) { w.cut = false })
 }
 
-func (p *proxies) delay(from, to int, by time.Duration) error {
-	return p.each(from, to, func(w *linkFaults) { w.delay = by })
+func (p *proxies) delay(from, to int, delay time.Duration) error {
+	return p.changeFaults(from, to, func(w *linkFaults) { w.delay = delay })
 }
 
 func (p *proxies) limit(node, bytesPerSecond int) error {
 	for direction := range p.links {
 		if direction.from == node || direction.to == node {
-			p.each(direction.from, direction.to, func(w *linkFaults) { w.rate = bytesPerSecond })
+			p.changeFaults(direction.from, direction.to, func(w *linkFaults) { w.rate = bytesPerSecond })
 		}
 	}
 	return nil
@@ -121,10 +122,10 @@ type link struct {
 
 // tunnel is a connection through a link.
 type tunnel struct {
-	near, far net.Conn
+	clientConn, serverConn net.Conn
 	// ctx ends when the tunnel is closed or forgotten.
-	ctx context.Context
-	end context.CancelFunc
+	ctx    context.Context
+	cancel context.CancelFunc
 }
 
 func newLink(target string) (*link, error) {
@@ -138,26 +139,26 @@ func newLink(target string) (*link, error) {
 	return l, nil
 }
 
-func (l *link) change(i int, change func(*linkFaults)) {
+func (l *link) change(direction int, change func(*linkFaults)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	change(&l.faults[i])
+	change(&l.faults[direction])
 	close(l.changed)
 	l.changed = make(chan struct{})
 }
 
 // current returns the faults of a direction, and a channel that is closed when they change.
-func (l *link) current(i int) (linkFaults, <-chan struct{}) {
+func (l *link) current(direction int) (linkFaults, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.faults[i], l.changed
+	return l.faults[direction], l.changed
 }
 
 // waitOpen blocks while a direction is cut. It returns false if ctx ends.
-func (l *link) waitOpen(ctx context.Context, i int) bool {
+func (l *link) waitOpen(ctx context.Context, direction int) bool {
 	for {
-		w, changed := l.current(i)
-		if !w.cut || ctx.Err() != nil {
+		faults, changed := l.current(direction)
+		if !faults.cut || ctx.Err() != nil {
 			return ctx.Err() == nil
 		}
 		select {
@@ -169,48 +170,48 @@ func (l *link) waitOpen(ctx context.Context, i int) bool {
 
 func (l *link) accept() {
 	for {
-		near, err := l.listener.Accept()
+		clientConn, err := l.listener.Accept()
 		if err != nil {
 			return // closed
 		}
-		l.running.Go(func() { l.serve(near) })
+		l.running.Go(func() { l.serve(clientConn) })
 	}
 }
 
 // serve handles one connection. It waits until both directions are open, as a TCP handshake would.
-func (l *link) serve(near net.Conn) {
+func (l *link) serve(clientConn net.Conn) {
 	if !l.waitOpen(l.ctx, forward) || !l.waitOpen(l.ctx, backward) {
-		near.Close()
+		clientConn.Close()
 		return
 	}
-	far, err := net.DialTimeout("tcp", l.target, 2*time.Second)
+	serverConn, err := net.DialTimeout("tcp", l.target, 2*time.Second)
 	if err != nil {
-		near.(*net.TCPConn).SetLinger(0) // refuse it with a reset
-		near.Close()
+		clientConn.(*net.TCPConn).SetLinger(0) // refuse it with a reset
+		clientConn.Close()
 		return
 	}
-	t := &tunnel{near: near, far: far}
-	t.ctx, t.end = context.WithCancel(l.ctx)
+	t := &tunnel{clientConn: clientConn, serverConn: serverConn}
+	t.ctx, t.cancel = context.WithCancel(l.ctx)
 	l.mu.Lock()
 	l.tunnels = append(l.tunnels, t)
 	l.mu.Unlock()
-	l.running.Go(func() { l.carry(t, forward, near, far) })
-	l.running.Go(func() { l.carry(t, backward, far, near) })
+	l.running.Go(func() { l.carry(t, forward, clientConn, serverConn) })
+	l.running.Go(func() { l.carry(t, backward, serverConn, clientConn) })
 }
 
 // chunk is the result of one read, with its time.
 type chunk struct {
-	bytes []byte
-	at    time.Time
+	bytes  []byte
+	readAt time.Time
 }
 
 // carry copies bytes in one direction. While that direction is cut, it does not read. The data then fills the sender's
 // buffers, as if the network dropped every packet.
-func (l *link) carry(t *tunnel, i int, from, to net.Conn) {
+func (l *link) carry(t *tunnel, direction int, from, to net.Conn) {
 	chunks := make(chan chunk, 64)
 	l.running.Go(func() {
 		defer close(chunks)
-		for l.waitOpen(t.ctx, i) {
+		for l.waitOpen(t.ctx, direction) {
 			buffer := make([]byte, 16<<10)
 			n, err := from.Read(buffer)
 			if err != nil {
@@ -224,12 +225,12 @@ func (l *link) carry(t *tunnel, i int, from, to net.Conn) {
 		}
 	})
 	for c := range chunks {
-		w, _ := l.current(i)
-		pause := time.Until(c.at.Add(w.delay))
-		if w.rate > 0 {
-			pause += time.Duration(len(c.bytes)) * time.Second / time.Duration(w.rate)
+		faults, _ := l.current(direction)
+		pause := time.Until(c.readAt.Add(faults.delay))
+		if faults.rate > 0 {
+			pause += time.Duration(len(c.bytes)) * time.Second / time.Duration(faults.rate)
 		}
-		if !sleep(t.ctx, pause) || !l.waitOpen(t.ctx, i) {
+		if !sleep(t.ctx, pause) || !l.waitOpen(t.ctx, direction) {
 			return
 		}
 		if _, err := to.Write(c.bytes); err != nil {
@@ -237,7 +238,7 @@ func (l *link) carry(t *tunnel, i int, from, to net.Conn) {
 		}
 	}
 	// Do not pass on the close while the direction is cut.
-	if l.waitOpen(t.ctx, i) {
+	if l.waitOpen(t.ctx, direction) {
 		l.drop(t)
 	}
 }
@@ -261,9 +262,9 @@ func (l *link) drop(t *tunnel) {
 	l.mu.Lock()
 	l.tunnels = slices.DeleteFunc(l.tunnels, func(other *tunnel) bool { return other == t })
 	l.mu.Unlock()
-	t.end()
-	t.near.Close()
-	t.far.Close()
+	t.cancel()
+	t.clientConn.Close()
+	t.serverConn.Close()
 }
 
 // forget stops copying on all current connections, but leaves them open.
@@ -271,7 +272,7 @@ func (l *link) forget() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, t := range l.tunnels {
-		t.end()
+		t.cancel()
 	}
 }
 
@@ -310,36 +311,36 @@ func TestProxies(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.close()
-	dial := func() (near, far net.Conn) {
-		near, err := net.Dial("tcp", l.listener.Addr().String())
+	dial := func() (clientConn, serverConn net.Conn) {
+		clientConn, err := net.Dial("tcp", l.listener.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { near.Close() })
-		fmt.Fprint(near, "?")
-		far = <-accepted
-		t.Cleanup(func() { far.Close() })
-		wantRead(t, far, "?")
-		return near, far
+		t.Cleanup(func() { clientConn.Close() })
+		fmt.Fprint(clientConn, "?")
+		serverConn = <-accepted
+		t.Cleanup(func() { serverConn.Close() })
+		wantRead(t, serverConn, "?")
+		return clientConn, serverConn
 	}
 
-	near, far := dial()
+	clientConn, serverConn := dial()
 	l.change(forward, func(w *linkFaults) { w.cut = true })
-	fmt.Fprint(near, "a")
-	fmt.Fprint(far, "b")
-	wantRead(t, near, "b")
-	wantSilence(t, far)
+	fmt.Fprint(clientConn, "a")
+	fmt.Fprint(serverConn, "b")
+	wantRead(t, clientConn, "b")
+	wantSilence(t, serverConn)
 	l.change(forward, func(w *linkFaults) { w.cut = false })
-	wantRead(t, far, "a")
+	wantRead(t, serverConn, "a")
 
 	l.forget()
-	fmt.Fprint(near, "c")
-	wantSilence(t, far)
-	near, far = dial()
+	fmt.Fprint(clientConn, "c")
+	wantSilence(t, serverConn)
+	clientConn, serverConn = dial()
 	begin := time.Now()
 	l.change(backward, func(w *linkFaults) { w.delay = 50 * time.Millisecond })
-	fmt.Fprint(far, "d")
-	wantRead(t, near, "d")
+	fmt.Fprint(serverConn, "d")
+	wantRead(t, clientConn, "d")
 	if took := time.Since(begin); took < 50*time.Millisecond {
 		t.Errorf("a delay of 50 ms took %v", took)
 	}

@@ -42,12 +42,13 @@ type runner struct {
 	ops   tally
 	// injected counts the faults of each kind.
 	injected map[string]int
-	skipped  map[string]string
-	// longest is the longest recovery time, and slowest describes the fault that caused it.
-	longest time.Duration
-	slowest string
-	// memory is the peak memory usage of any node.
-	memory int64
+	// skipped maps each kind of fault that was not injected to the reason.
+	skipped map[string]string
+	// longestRecovery is the longest recovery time, and slowestFault describes the fault that caused it.
+	longestRecovery time.Duration
+	slowestFault    string
+	// peakBytes is the peak memory usage of any node.
+	peakBytes int64
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -106,8 +107,8 @@ func runDir(t *testing.T) string {
 }
 
 // logEvent adds a line to the timeline.
-func (r *runner) logEvent(what, where, how string) {
-	line := strings.TrimRight(fmt.Sprintf("%8.2f s  %-18s %-12s %s", time.Since(r.began).Seconds(), what, where, how), " ")
+func (r *runner) logEvent(event, nodes, detail string) {
+	line := strings.TrimRight(fmt.Sprintf("%8.2f s  %-18s %-12s %s", time.Since(r.began).Seconds(), event, nodes, detail), " ")
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.timeline = append(r.timeline, line)
@@ -151,10 +152,10 @@ func (r *runner) explain(t *testing.T) {
 }
 
 // subtest runs a part of the run as a subtest.
-func (r *runner) subtest(t *testing.T, name string, play func()) {
+func (r *runner) subtest(t *testing.T, name string, body func()) {
 	t.Run(name, func(t *testing.T) {
 		r.setTest(t)
-		play()
+		body()
 	})
 	r.setTest(t)
 }
@@ -179,30 +180,30 @@ func (r *runner) checkEpoch() {
 	e.halt()
 	r.epoch = nil
 	t := e.tally()
-	r.ops.plus(t)
+	r.ops.addAll(t)
 	begin := time.Now()
 	for i, problem := range append(e.readBack(), e.checkWatch()...) {
 		if i < 10 {
 			r.problem("%s: %s", e.name, problem)
 		}
 	}
-	r.must(e.linearizable(r.dir))
+	r.must(e.checkLinearizable(r.dir))
 	e.history.Ops = nil // frees memory; it is not needed any more
 	r.logEvent("check", e.name, fmt.Sprintf("took %s; %d ok, %d failed, %d unknown%s; %d transfers, %d sums; %d events, %d resets", time.Since(begin).Round(10*time.Millisecond), t.ok, t.failed, t.unknown, e.sampleError(),
-		e.ledger.done.ok, e.ledger.sums, e.follower.events, e.follower.resets))
+		e.ledger.outcomes.ok, e.ledger.audits, e.follower.events, e.follower.resets))
 }
 
-// waitRecovered waits until every shard and every node serves again. since is when the faults were healed, and from
-// describes them.
-func (r *runner) waitRecovered(since time.Time, from string) {
+// waitRecovered waits until every shard and every node serves again. healedAt is when the faults were healed, and
+// faultName describes them.
+func (r *runner) waitRecovered(healedAt time.Time, faultName string) {
 	err := errors.Join(r.probeShards(), r.probeRedisPorts())
-	took := time.Since(since)
+	took := time.Since(healedAt)
 	if err != nil {
 		s, statusErr := r.cluster.StatusAt(0)
-		r.problem("not everything serves %v after %s was healed: %v\nstatus: %+v %v", took.Round(time.Millisecond), from, err, s, statusErr)
+		r.problem("not everything serves %v after %s was healed: %v\nstatus: %+v %v", took.Round(time.Millisecond), faultName, err, s, statusErr)
 	}
-	if took > r.longest {
-		r.longest, r.slowest = took, from
+	if took > r.longestRecovery {
+		r.longestRecovery, r.slowestFault = took, faultName
 	}
 	r.logEvent("recovered", "", "in "+took.Round(time.Millisecond).String())
 	r.checkMemory()
@@ -211,10 +212,10 @@ func (r *runner) waitRecovered(since time.Time, from string) {
 // checkMemory checks how much memory each node uses.
 func (r *runner) checkMemory() {
 	for i, n := range r.cluster.Nodes {
-		if held := r.cluster.resident(i); held > residentMax {
-			r.problem("%s uses %d MiB of memory; the limit is %d", n.Name, held>>20, residentMax>>20)
+		if residentBytes := r.cluster.residentBytes(i); residentBytes > residentMax {
+			r.problem("%s uses %d MiB of memory; the limit is %d", n.Name, residentBytes>>20, residentMax>>20)
 		} else {
-			r.memory = max(r.memory, held)
+			r.peakBytes = max(r.peakBytes, residentBytes)
 		}
 	}
 }
@@ -230,11 +231,11 @@ func (r *runner) checkServing() {
 // probeShards waits until each shard has served a write and a read.
 func (r *runner) probeShards() error {
 	errs := make([]error, len(r.probes))
-	var asking sync.WaitGroup
+	var probes sync.WaitGroup
 	for i, key := range r.probes {
-		asking.Go(func() { errs[i] = probe(r.clients.store, key) })
+		probes.Go(func() { errs[i] = probe(r.clients.store, key) })
 	}
-	asking.Wait()
+	probes.Wait()
 	return errors.Join(errs...)
 }
 
@@ -323,8 +324,8 @@ func (r *runner) summary(t *testing.T, title string) {
 		title,
 		fmt.Sprintf("  operations  %d ok, %d failed, %d unknown", r.ops.ok, r.ops.failed, r.ops.unknown),
 		fmt.Sprintf("  faults      %d: %s", total, strings.Join(kinds, ", ")),
-		fmt.Sprintf("  recovery    %s at most, after %s", r.longest.Round(time.Millisecond), r.slowest),
-		fmt.Sprintf("  memory      %d MiB at most in one node", r.memory>>20),
+		fmt.Sprintf("  recovery    %s at most, after %s", r.longestRecovery.Round(time.Millisecond), r.slowestFault),
+		fmt.Sprintf("  memory      %d MiB at most in one node", r.peakBytes>>20),
 		fmt.Sprintf("  verdict     %s", verdict),
 	}
 	for _, kind := range slices.Sorted(maps.Keys(r.skipped)) {

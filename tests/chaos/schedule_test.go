@@ -13,9 +13,9 @@ import (
 type round struct {
 	// faults lists the faults in the order of injection.
 	faults []fault
-	// heal lists the indexes of the faults in the order of healing.
-	heal []int
-	hold time.Duration
+	// healOrder lists the indexes of the faults in the order of healing.
+	healOrder []int
+	holdTime  time.Duration
 }
 
 // schedule generates rounds from a seed. The same seed gives the same schedule on every machine. Which node is "the
@@ -41,46 +41,46 @@ func (s *schedule) next() round {
 		count++
 	}
 	var r round
-	taken := make(map[class]bool)
+	usedClasses := make(map[class]bool)
 	for range count {
-		k := s.draw(taken)
-		taken[k.class] = true
+		k := s.draw(usedClasses)
+		usedClasses[k.class] = true
 		f := fault{kind: k, order: s.random.Perm(s.nodes)}
 		if len(k.amounts) > 0 {
 			f.amount = k.amounts[s.random.IntN(len(k.amounts))]
 		}
 		r.faults = append(r.faults, f)
 	}
-	r.heal = s.random.Perm(count)
-	r.hold = time.Duration(500+s.random.IntN(4_000)) * time.Millisecond
+	r.healOrder = s.random.Perm(count)
+	r.holdTime = time.Duration(500+s.random.IntN(4_000)) * time.Millisecond
 	return r
 }
 
-// draw returns a kind whose class is not taken. It prefers a kind that has not been drawn yet, and otherwise picks one
-// by weight. Process and network faults are twice as likely as clock and disk faults.
-func (s *schedule) draw(taken map[class]bool) *kind {
+// draw returns a kind whose class is not in usedClasses. It prefers a kind that has not been drawn yet, and otherwise
+// picks one by weight. Process and network faults are twice as likely as clock and disk faults.
+func (s *schedule) draw(usedClasses map[class]bool) *kind {
 	for i, k := range s.unseen {
-		if !taken[k.class] {
+		if !usedClasses[k.class] {
 			s.unseen = slices.Delete(s.unseen, i, i+1)
 			return k
 		}
 	}
-	var free []class
+	var freeClasses []class
 	for _, c := range []class{processFaults, processFaults, networkFaults, networkFaults, clockFaults, diskFaults} {
-		if !taken[c] {
-			free = append(free, c)
+		if !usedClasses[c] {
+			freeClasses = append(freeClasses, c)
 		}
 	}
-	from := free[s.random.IntN(len(free))]
-	var all []*kind
+	chosenClass := freeClasses[s.random.IntN(len(freeClasses))]
+	var candidates []*kind
 	for _, k := range kinds {
 		for range max(1, k.weight) {
-			if k.class == from {
-				all = append(all, k)
+			if k.class == chosenClass {
+				candidates = append(candidates, k)
 			}
 		}
 	}
-	return all[s.random.IntN(len(all))]
+	return candidates[s.random.IntN(len(candidates))]
 }
 
 // TestSchedule checks that a seed always gives the same rounds, that different seeds give different rounds, and that
@@ -91,12 +91,12 @@ func TestSchedule(t *testing.T) {
 		s := newSchedule(seed, 5)
 		for range rounds {
 			r := s.next()
-			taken := make(map[class]bool)
+			usedClasses := make(map[class]bool)
 			for _, f := range r.faults {
-				if taken[f.class] {
+				if usedClasses[f.class] {
 					t.Fatalf("seed %d: two faults of one class in %v", seed, r)
 				}
-				taken[f.class] = true
+				usedClasses[f.class] = true
 				names = append(names, f.name)
 			}
 		}

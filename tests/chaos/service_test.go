@@ -24,26 +24,26 @@ func TestServiceRestarts(t *testing.T) {
 	unit := readUnit(t)
 	port := porttest.Block(t)
 	validArgs := []string{"--name", "n1", "--listen", fmt.Sprintf("127.0.0.1:%d", port), "--data-dir"}
-	const started = "flotilla: waiting for init"
+	const startMessage = "flotilla: waiting for init"
 	for _, test := range []struct {
-		what     string
+		name     string
 		settings chaos.Settings
 		// args, if set, replaces validArgs.
-		args     []string
-		signal   syscall.Signal
-		says     string
-		restarts bool
+		args        []string
+		signal      syscall.Signal
+		wantOutput  string
+		wantRestart bool
 	}{
-		{what: "a panic", settings: chaos.Settings{Panics: true}, says: "panic: planted by a test", restarts: true},
-		{what: "a fatal error of Go's runtime", signal: syscall.SIGABRT, says: "SIGABRT: abort", restarts: true},
-		{what: "kill -9, as by the kernel when memory runs out", signal: syscall.SIGKILL, restarts: true},
-		{what: "a disk error", settings: chaos.Settings{SyncFails: true}, says: "input/output error", restarts: true},
-		{what: "a stop", signal: syscall.SIGTERM},
-		{what: "a missing setting", args: []string{"--name", "n1"}, says: "missing --data-dir"},
-		{what: "an unknown setting", args: []string{"--nam", "n1"}, says: "unknown flag"},
-		{what: "a malformed setting", args: []string{"--name", "n1", "--data-dir", t.TempDir(), "--listen", "here"}, says: "want HOST:PORT"},
+		{name: "a panic", settings: chaos.Settings{Panics: true}, wantOutput: "panic: planted by a test", wantRestart: true},
+		{name: "a fatal error of Go's runtime", signal: syscall.SIGABRT, wantOutput: "SIGABRT: abort", wantRestart: true},
+		{name: "kill -9, as by the kernel when memory runs out", signal: syscall.SIGKILL, wantRestart: true},
+		{name: "a disk error", settings: chaos.Settings{SyncFails: true}, wantOutput: "input/output error", wantRestart: true},
+		{name: "a stop", signal: syscall.SIGTERM},
+		{name: "a missing setting", args: []string{"--name", "n1"}, wantOutput: "missing --data-dir"},
+		{name: "an unknown setting", args: []string{"--nam", "n1"}, wantOutput: "unknown flag"},
+		{name: "a malformed setting", args: []string{"--name", "n1", "--data-dir", t.TempDir(), "--listen", "here"}, wantOutput: "want HOST:PORT"},
 	} {
-		t.Run(test.what, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			dir := t.TempDir()
 			control := filepath.Join(dir, "settings")
 			test.settings.Number = 1
@@ -57,15 +57,15 @@ func TestServiceRestarts(t *testing.T) {
 			line := slices.Concat(unit["Environment"], []string{chaos.Environment + "=" + control, binary, "start"}, args)
 			p := processes.Launch(t, "env", "n1", line...)
 			if test.signal != 0 {
-				p.WaitLine(started, wait.Deadline)
+				p.WaitLine(startMessage, wait.Deadline)
 				p.Signal(test.signal)
 			}
 			p.WaitExit(wait.Deadline)
-			if !p.Printed(test.says) {
-				t.Errorf("it did not print %q", test.says)
+			if !p.Printed(test.wantOutput) {
+				t.Errorf("it did not print %q", test.wantOutput)
 			}
-			if got := restarts(t, unit, p.Cmd.ProcessState); got != test.restarts {
-				t.Errorf("%v: systemd starts it again: %v, want %v", p.Cmd.ProcessState, got, test.restarts)
+			if got := restarts(t, unit, p.Cmd.ProcessState); got != test.wantRestart {
+				t.Errorf("%v: systemd starts it again: %v, want %v", p.Cmd.ProcessState, got, test.wantRestart)
 			}
 		})
 	}
@@ -90,8 +90,8 @@ func readUnit(t *testing.T) map[string][]string {
 }
 
 // restarts reports whether systemd would restart the process under Restart=on-failure; see systemd.service(5).
-func restarts(t *testing.T, unit map[string][]string, ended *os.ProcessState) bool {
-	status := ended.Sys().(syscall.WaitStatus)
+func restarts(t *testing.T, unit map[string][]string, state *os.ProcessState) bool {
+	status := state.Sys().(syscall.WaitStatus)
 	if status.Signaled() {
 		return !slices.Contains([]syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM, syscall.SIGPIPE}, status.Signal())
 	}

@@ -15,12 +15,12 @@ import (
 // equal share of the time, and so does the new feature level. The load continues while nodes are replaced and the
 // level rises.
 func TestUpgrade(t *testing.T) {
-	s, from := chosenSeed(), releases.All[len(releases.All)-1]
-	replay := fmt.Sprintf("make chaos-upgrade DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, s,
+	seed, release := chosenSeed(), releases.All[len(releases.All)-1]
+	replay := fmt.Sprintf("make chaos-upgrade DURATION=%v NODES=%d SEED=%d NETWORK=%s", *duration, *nodes, seed,
 		*networkKind)
-	r := newRunner(t, clusterOptions{nodes: *nodes, binary: from.Binary(t, "chaos")}, replay)
+	r := newRunner(t, clusterOptions{nodes: *nodes, binary: release.Binary(t, "chaos")}, replay)
 	r.cluster.Binary = binary // commands use the current build
-	o, faults, rounds := r.operate(s), newSchedule(s, *nodes), 0
+	operator, faults, rounds := r.startOperator(seed), newSchedule(seed, *nodes), 0
 	for step := 0; step <= *nodes && !r.failed(); step++ {
 		r.startEpoch()
 		r.must(wait.Poll(wait.Deadline, r.epoch.checkProgress))
@@ -31,12 +31,12 @@ func TestUpgrade(t *testing.T) {
 		}
 		rounds += r.chaos(faults, *duration/time.Duration(*nodes+1))
 	}
-	o.end()
+	operator.end()
 	if !r.failed() {
 		r.finish()
 	}
 	r.summary(t, fmt.Sprintf("from %s, %d nodes on %s, seed %d, %s: %d rounds in %d epochs",
-		from.Version, *nodes, r.cluster.network, s, time.Since(r.began).Round(time.Second), rounds, len(r.epochs)))
+		release.Version, *nodes, r.cluster.network, seed, time.Since(r.began).Round(time.Second), rounds, len(r.epochs)))
 }
 
 // replace kills a node, and restarts it with the current build.

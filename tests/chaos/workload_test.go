@@ -28,7 +28,7 @@ func (t *tally) add(e effect) {
 	}
 }
 
-func (t *tally) plus(o tally) {
+func (t *tally) addAll(o tally) {
 	t.ok += o.ok
 	t.failed += o.failed
 	t.unknown += o.unknown
@@ -39,11 +39,11 @@ type counter struct {
 	key string
 
 	// mu guards the fields below.
-	mu   sync.Mutex
-	done tally
-	// seen holds the results that increments have returned.
-	seen     map[int64]bool
-	problems []string
+	mu       sync.Mutex
+	outcomes tally
+	// seenResults holds the results that increments have returned.
+	seenResults map[int64]bool
+	problems    []string
 }
 
 // work increments the counter as one client.
@@ -54,15 +54,15 @@ func (c *counter) work(ctx context.Context, w writer) {
 		response, known, e := w.incr(opCtx, c.key)
 		cancel()
 		c.mu.Lock()
-		c.done.add(e)
+		c.outcomes.add(e)
 		if known {
-			if c.seen[response] {
+			if c.seenResults[response] {
 				c.problems = append(c.problems, fmt.Sprintf("two increments of %s returned %d", c.key, response))
 			}
 			if response <= last {
 				c.problems = append(c.problems, fmt.Sprintf("an increment of %s returned %d after an earlier one of the same client had returned %d", c.key, response, last))
 			}
-			c.seen[response] = true
+			c.seenResults[response] = true
 			last = response
 		}
 		c.mu.Unlock()
@@ -80,11 +80,11 @@ func (c *counter) check(ctx context.Context, get getter) []string {
 	switch {
 	case err != nil || parseErr != nil:
 		return append(problems, fmt.Sprintf("counter %s cannot be read: %q, %v, %v", c.key, text, err, parseErr))
-	case value < c.done.ok:
-		problems = append(problems, fmt.Sprintf("counter %s is %d after %d acknowledged increments: %d are lost", c.key, value, c.done.ok, c.done.ok-value))
-	case value > c.done.ok+c.done.unknown:
-		problems = append(problems, fmt.Sprintf("counter %s is %d after %d acknowledged and %d unknown increments: %d took effect twice, or although the response said that they had not",
-			c.key, value, c.done.ok, c.done.unknown, value-c.done.ok-c.done.unknown))
+	case value < c.outcomes.ok:
+		problems = append(problems, fmt.Sprintf("counter %s is %d after %d acknowledged increments: %d are lost", c.key, value, c.outcomes.ok, c.outcomes.ok-value))
+	case value > c.outcomes.ok+c.outcomes.unknown:
+		problems = append(problems, fmt.Sprintf("counter %s is %d after %d acknowledged and %d unknown increments: %d took effect twice, or took effect although their response said that they had not",
+			c.key, value, c.outcomes.ok, c.outcomes.unknown, value-c.outcomes.ok-c.outcomes.unknown))
 	}
 	return problems
 }
@@ -98,9 +98,9 @@ type list struct {
 	prefix string
 
 	// mu guards the fields below.
-	mu     sync.Mutex
-	done   tally
-	tokens map[token]effect
+	mu       sync.Mutex
+	outcomes tally
+	tokens   map[token]effect
 	// part is the number of the current key.
 	part int
 	// length counts the tokens in the current key.
@@ -137,7 +137,7 @@ func (l *list) work(ctx context.Context, w writer, client int) {
 		cancel()
 		l.mu.Lock()
 		l.tokens[t] = e
-		l.done.add(e)
+		l.outcomes.add(e)
 		l.mu.Unlock()
 		sleep(ctx, thinkTime)
 	}
@@ -194,7 +194,7 @@ type bank struct {
 
 	// mu guards the fields below.
 	mu       sync.Mutex
-	done     tally
+	outcomes tally
 	problems []string
 }
 
@@ -206,13 +206,13 @@ const (
 func (b *bank) account(i int) string { return fmt.Sprintf("{%s}%d", b.prefix, i) }
 
 // work transfers money as one client.
-func (b *bank) work(ctx context.Context, c *client.Client, name int) {
-	for n := name; ctx.Err() == nil; n++ {
+func (b *bank) work(ctx context.Context, c *client.Client, clientID int) {
+	for n := clientID; ctx.Err() == nil; n++ {
 		opCtx, cancel := context.WithTimeout(context.Background(), opTimeout)
 		err := b.transfer(opCtx, c, n%accounts, (n+1+n/7%(accounts-1))%accounts, int64(1+n%9))
 		cancel()
 		b.mu.Lock()
-		b.done.add(effectOf(err))
+		b.outcomes.add(effectOf(err))
 		b.mu.Unlock()
 		sleep(ctx, thinkTime)
 	}
@@ -281,7 +281,7 @@ func (b *bank) check(ctx context.Context, c *client.Client) []string {
 	_, err := b.read(ctx, c)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err != nil && !(errors.Is(err, client.ErrNotFound) && b.done.ok == 0) {
+	if err != nil && !(errors.Is(err, client.ErrNotFound) && b.outcomes.ok == 0) {
 		return append(b.problems, fmt.Sprintf("the accounts %s cannot be read: %v", b.prefix, err))
 	}
 	return b.problems
@@ -302,7 +302,7 @@ func readWithRetries(c *client.Client) getter {
 	}
 }
 
-// withRetries calls try until it succeeds or ctx ends.
+// withRetries calls the function try until it succeeds or ctx ends.
 func withRetries(ctx context.Context, try func() error) error {
 	return wait.Poll(wait.Deadline, func() error {
 		err := try()
