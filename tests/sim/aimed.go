@@ -8,7 +8,7 @@ import (
 )
 
 // Random faults rarely fall between two steps of a transaction, because a transaction takes only
-// milliseconds. This file aims faults at those moments: a leader fails right after it has applied
+// milliseconds. This file aims faults at exactly those points: a leader fails right after it has applied
 // a step, or a client dies or pauses.
 
 // txnStep is the command kind of one step of a transaction.
@@ -55,11 +55,11 @@ func (w *world) onEntryApplied(n *node, key raft.ReplicaKey, e multiraft.Applied
 func (w *world) injectAfterStep(n *node, step txnStep) {
 	w.counts.Aimed++
 	proc := n.process
-	schedule := func(d time.Duration, do func()) {
+	schedule := func(d time.Duration, inject func()) {
 		w.after(d, func() {
 			if n.process == proc {
 				w.note("aimed", n.num, uint64(step), 0, step.String)
-				do()
+				inject()
 			}
 		})
 	}

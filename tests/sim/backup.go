@@ -21,7 +21,8 @@ import (
 )
 
 // Many runs take backups in the same way as package internal/ops/backup. The contents of a backup are recorded as a
-// transaction that read all keys at the time of the cut, so all transaction checks apply to backups too.
+// transaction that read all keys at the backup's cut, the one point in time as of which it copies all groups. So all
+// transaction checks apply to backups too.
 
 const (
 	// backupEvery is the interval between two steps of a backup.
@@ -38,26 +39,26 @@ type backup struct {
 	// rng is separate from the world's, so that backups do not change other random choices.
 	rng    *rand.Rand
 	copies map[raft.GroupID]*groupCopy
-	// began is the time at which the backup started to choose its cut, or 0 before that.
-	began time.Duration
-	cut   int64
-	// passed is the time at which the clocks of all groups will have passed the cut.
-	passed time.Duration
-	// asking is true while the backup waits for the config group's list of groups.
-	asking bool
+	// beganAt is the time at which the backup started to choose its cut, or 0 before that.
+	beganAt time.Duration
+	cut     int64
+	// cutPassedAt is the time at which the clocks of all groups will have passed the cut.
+	cutPassedAt time.Duration
+	// awaitsGroups is true while the backup waits for the config group's list of groups.
+	awaitsGroups bool
 }
 
 // groupCopy holds a snapshot of a group and the log entries that follow it.
 type groupCopy struct {
-	state   [][]byte
-	at      raft.SnapshotMark
-	entries []raft.Entry
-	last    raft.Index
-	// moment is the earliest cut that the group accepts, or 0 if it is not known yet.
+	state        [][]byte
+	snapshotMark raft.SnapshotMark
+	entries      []raft.Entry
+	last         raft.Index
+	// moment is the earliest cut that the group accepts, on its hybrid logical clock. It is 0 if it is not known yet.
 	moment int64
-	// mark is the log index that marks the cut, or 0 if the cut is not marked yet.
-	mark  raft.Index
-	asked time.Duration
+	// cutIndex is the log index that marks the cut, or 0 if the cut is not marked yet.
+	cutIndex raft.Index
+	askedAt  time.Duration
 }
 
 // beginBackups takes backups until the run ends. It does so for one seed in three, and only from feature level 2 on.
@@ -73,53 +74,53 @@ func (w *world) beginBackups() {
 
 func (b *backup) reset() {
 	b.copies = make(map[raft.GroupID]*groupCopy)
-	b.began = 0
+	b.beganAt = 0
 	b.cut = 0
 }
 
 // newCut discards the current cut, so that the following turns choose a new one.
 func (b *backup) newCut() {
-	b.began = 0
+	b.beganAt = 0
 	b.cut = 0
 	for _, c := range b.copies {
 		if c != nil {
 			c.moment = 0
-			c.mark = 0
+			c.cutIndex = 0
 		}
 	}
 }
 
 // turn advances the backup as far as it can without waiting.
 func (b *backup) turn() {
-	if b.w.done || b.asking || !b.copyAll() {
+	if b.w.done || b.awaitsGroups || !b.copyAll() {
 		return
 	}
-	b.began = cmp.Or(b.began, b.w.now)
+	b.beganAt = cmp.Or(b.beganAt, b.w.now)
 	if b.cut == 0 {
-		if !b.each(func(id raft.GroupID, c *groupCopy) bool { return c.moment != 0 || b.mark(id, c) }) {
+		if !b.allGroups(func(id raft.GroupID, c *groupCopy) bool { return c.moment != 0 || b.requestMark(id, c) }) {
 			return
 		}
 		for _, c := range b.copies {
 			b.cut = max(b.cut, c.moment)
 		}
-		b.passed = b.w.now + cutAhead
+		b.cutPassedAt = b.w.now + cutAhead
 	}
-	if b.w.now < b.passed {
+	if b.w.now < b.cutPassedAt {
 		return
 	}
-	marked := b.each(func(id raft.GroupID, c *groupCopy) bool { return c.mark != 0 || b.mark(id, c) })
-	if marked && b.each(func(_ raft.GroupID, c *groupCopy) bool { return c.last >= c.mark }) {
+	marked := b.allGroups(func(id raft.GroupID, c *groupCopy) bool { return c.cutIndex != 0 || b.requestMark(id, c) })
+	if marked && b.allGroups(func(_ raft.GroupID, c *groupCopy) bool { return c.last >= c.cutIndex }) {
 		b.askGroups()
 	}
 }
 
-// each calls do for every group, and reports whether all calls returned true.
-func (b *backup) each(do func(raft.GroupID, *groupCopy) bool) bool {
-	all := true
+// allGroups calls the function check for every group, and reports whether all calls returned true.
+func (b *backup) allGroups(check func(raft.GroupID, *groupCopy) bool) bool {
+	ok := true
 	for _, id := range slices.Sorted(maps.Keys(b.copies)) {
-		all = do(id, b.copies[id]) && all
+		ok = check(id, b.copies[id]) && ok
 	}
-	return all
+	return ok
 }
 
 // copyAll brings the copy of each group up to date, and reports whether every group has a copy.
@@ -141,8 +142,8 @@ func (b *backup) copyAll() bool {
 			b.newCut()
 		}
 	}
-	return b.each(func(id raft.GroupID, c *groupCopy) bool {
-		n := b.replica(id)
+	return b.allGroups(func(id raft.GroupID, c *groupCopy) bool {
+		n := b.randomNodeWith(id)
 		switch {
 		case n == nil:
 			return c != nil
@@ -164,8 +165,8 @@ func (b *backup) copyAll() bool {
 	})
 }
 
-// replica picks a random node. It returns nil unless that node has a replica of the group that a backup can read.
-func (b *backup) replica(id raft.GroupID) *node {
+// randomNodeWith picks a random node. It returns nil unless that node has a replica of the group that a backup can read.
+func (b *backup) randomNodeWith(id raft.GroupID) *node {
 	n := b.w.nodes[b.rng.IntN(len(b.w.nodes))]
 	if !n.up() || n.pausedUntil > b.w.now || n.host == nil || !n.kv.Born(id) || n.kv.GroupLevel(id) < 2 {
 		return nil
@@ -180,7 +181,7 @@ func (n *node) copyGroup(id raft.GroupID) *groupCopy {
 		return nil
 	}
 	defer snapshot.Close()
-	c := &groupCopy{at: snapshot.Mark, last: snapshot.Mark.Index}
+	c := &groupCopy{snapshotMark: snapshot.Mark, last: snapshot.Mark.Index}
 	for {
 		piece, err := snapshot.Next()
 		if errors.Is(err, io.EOF) {
@@ -197,22 +198,22 @@ func (n *node) copyGroup(id raft.GroupID) *groupCopy {
 	}
 }
 
-// mark asks a random node to mark the cut, or for the group's moment if no cut is chosen yet. It always returns false,
+// requestMark asks a random node to mark the cut, or for the group's moment if no cut is chosen yet. It always returns false,
 // because the response arrives later, if at all.
-func (b *backup) mark(id raft.GroupID, c *groupCopy) bool {
-	n, cut := b.replica(id), b.cut
-	if n == nil || b.w.now < c.asked+markTimeout {
+func (b *backup) requestMark(id raft.GroupID, c *groupCopy) bool {
+	n, cut := b.randomNodeWith(id), b.cut
+	if n == nil || b.w.now < c.askedAt+markTimeout {
 		return false
 	}
-	c.asked = b.w.now
+	c.askedAt = b.w.now
 	n.kv.MarkCut(id, cut, func(r *flotillav1.MarkResponse) {
 		switch {
 		case r.GetCode() != flotillav1.Code_OK || b.cut != cut || b.copies[id] != c:
-		case cut == 0 && b.began != 0:
+		case cut == 0 && b.beganAt != 0:
 			c.moment = max(r.GetMoment(), r.GetClock()+cutAhead.Milliseconds())
-			c.asked = 0
+			c.askedAt = 0
 		case cut != 0:
-			c.mark = raft.Index(r.GetIndex())
+			c.cutIndex = raft.Index(r.GetIndex())
 		}
 	})
 	n.settle()
@@ -227,9 +228,9 @@ func (b *backup) askGroups() {
 		return
 	}
 	machine := n.control.machine
-	b.asking = true
+	b.awaitsGroups = true
 	n.host.ReadIndex(raft.ConfigGroup, multiraft.ReadOptions{Follower: true}, func(_ raft.Index, err error) {
-		b.asking = false
+		b.awaitsGroups = false
 		if err != nil {
 			return
 		}
@@ -253,21 +254,21 @@ func (b *backup) finish(shards int) {
 		return
 	}
 	o := w.readAll()
-	o.compared = true
+	o.conditionsHeld = true
 	o.backup = true
-	o.then = slices.DeleteFunc(o.then, func(one *op) bool {
-		record, found := keys[one.key]
+	o.then = slices.DeleteFunc(o.then, func(read *op) bool {
+		record, found := keys[read.key]
 		// The checks need the key's version, so leave out keys without one.
-		return found && record.Version == 0 && usedAlone(one.key)
+		return found && record.Version == 0 && usedOutsideTxns(read.key)
 	})
-	w.history.began(0, b.began, o)
+	w.history.began(0, b.beganAt, o)
 	o.close(w.now, outcomeOK)
-	for _, one := range o.then {
+	for _, read := range o.then {
 		r := &flotillav1.Result{Status: flotillav1.Result_ABSENT}
-		if record, found := keys[one.key]; found {
+		if record, found := keys[read.key]; found {
 			r = &flotillav1.Result{Value: record.Value, Version: record.Version}
 		}
-		one.record(r)
+		read.record(r)
 	}
 	w.counts.Backups++
 	w.note("backup", 0, uint64(o.id), uint64(b.cut), o.String)
@@ -277,7 +278,7 @@ func (b *backup) finish(shards int) {
 // install loads the snapshot into a group of the rebuilt cluster.
 func (g *groupCopy) install(c *rebuild.Cluster, id raft.GroupID) error {
 	pieces := g.state
-	return c.Install(id, g.at, func() ([]byte, error) {
+	return c.Install(id, g.snapshotMark, func() ([]byte, error) {
 		if len(pieces) == 0 {
 			return nil, io.EOF
 		}
@@ -295,7 +296,7 @@ func (b *backup) rebuild(shards int) (map[string]rebuild.Record, error) {
 		if err := g.install(c, id); err != nil {
 			return nil, err
 		}
-		if passed, err := c.Apply(id, g.entries); err != nil || !passed {
+		if reachedCut, err := c.Apply(id, g.entries); err != nil || !reachedCut {
 			return nil, errors.Join(err, errors.New("the log ends before the cut"))
 		}
 	}

@@ -36,23 +36,23 @@ type peerCheckpoints struct {
 	to raft.NodeID
 }
 
-// call runs do at the peer. The request or the response may be lost.
-func (p peerCheckpoints) call(ctx context.Context, do func(transport.Checkpoints) error) error {
+// call runs the function rpc at the peer. The request or the response may be lost.
+func (p peerCheckpoints) call(ctx context.Context, rpc func(transport.Checkpoints) error) error {
 	w, n := p.n.w, p.n
 	if err := p.sleep(ctx, w.upTo(w.profile.delay)); err != nil {
 		return err
 	}
 	blocked := func(from, to *node) bool { return w.network.blocked[direction{endpoint(from.num), endpoint(to.num)}] }
-	o := w.find(p.to)
-	if o == nil || !o.up() || o.host == nil || o.pausedUntil > w.now || blocked(n, o) || !o.admits(n.greeting()) {
+	peer := w.find(p.to)
+	if peer == nil || !peer.up() || peer.host == nil || peer.pausedUntil > w.now || blocked(n, peer) || !peer.admits(n.greeting()) {
 		return errCutOff
 	}
-	result := do(o.host)
-	o.schedule(0, o.settle)
+	result := rpc(peer.host)
+	peer.schedule(0, peer.settle)
 	if err := p.sleep(ctx, w.upTo(w.profile.delay)); err != nil {
 		return err
 	}
-	if blocked(o, n) {
+	if blocked(peer, n) {
 		return errCutOff
 	}
 	return result
@@ -73,7 +73,7 @@ func (p peerCheckpoints) ReadCheckpoint(
 ) (piece transport.Piece, err error) {
 	err = p.call(ctx, func(host transport.Checkpoints) (err error) {
 		piece, err = host.ReadCheckpoint(ctx, c, req)
-		if w := p.n.w; slices.ContainsFunc(piece.Records, func(r transport.Record) bool { return w.wrong.is(c.Replica.Group, r.Key) }) {
+		if w := p.n.w; slices.ContainsFunc(piece.Records, func(r transport.Record) bool { return w.wrong.isKey(c.Replica.Group, r.Key) }) {
 			w.wrong.offered(w.find(p.to), c.Replica, p.n, true)
 		}
 		return err

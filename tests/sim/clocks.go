@@ -17,25 +17,25 @@ type clockProfile struct {
 	clients []time.Duration
 }
 
-func drawClocks(seed uint64, r rollout, sessions int) (p clockProfile) {
+func drawClocks(seed uint64, releases rollout, sessionsMax int) (p clockProfile) {
 	rng := rand.New(rand.NewPCG(seed, 0x636c6f636b))
 	pick := func(list ...time.Duration) time.Duration { return list[rng.IntN(len(list))] }
 	const day = 24 * time.Hour
 	for range maxClients {
 		// The old release does not tell clients its time, so it only accepts sessions from nearly
 		// correct clocks.
-		if r.release == oldRelease {
+		if releases.release == oldRelease {
 			p.clients = append(p.clients, pick(0, 0, 30*time.Second, -30*time.Minute))
 		} else {
 			p.clients = append(p.clients, pick(0, 0, 0, 30*time.Second, -30*time.Minute, 3*time.Hour, -3*time.Hour, 40*day, -40*day))
 		}
 	}
-	if r.release == newRelease || r.installEvery > 0 {
+	if releases.release == newRelease || releases.installEvery > 0 {
 		p.ahead = pick(0, 0, 30*time.Minute, 5*time.Hour, 30*day)
 	}
-	// A session that starts in the future counts as young for too long, so a full group could
-	// not evict it.
-	if sessions > 0 {
+	// A group at its session limit evicts only sessions above a minimum age. A session that starts in the future would
+	// take too long to reach that age.
+	if sessionsMax > 0 {
 		p.ahead = 0
 		for i := range p.clients {
 			p.clients[i] = min(p.clients[i], 0)
@@ -46,22 +46,22 @@ func drawClocks(seed uint64, r rollout, sessions int) (p clockProfile) {
 
 // jumpClocksAhead moves the clocks of all nodes ahead, and moves them back after a while.
 func (w *world) jumpClocksAhead() {
-	if w.phase != phaseFaulty || w.ahead != 0 || w.profile.quiet && w.counts.Jumps > 0 {
+	if w.phase != phaseFaulty || w.clocksAhead != 0 || w.profile.quiet && w.counts.Jumps > 0 {
 		// A quiet run has only one jump, which leaves time to observe the recovery.
 		return
 	}
-	w.ahead = w.clocks.ahead
+	w.clocksAhead = w.clocks.ahead
 	w.counts.Jumps++
-	w.note("ahead", 0, uint64(w.ahead), 0, w.ahead.String)
+	w.note("ahead", 0, uint64(w.clocksAhead), 0, w.clocksAhead.String)
 	w.clockFaults = append(w.clockFaults, clockFault{w.now, never})
 	w.after(w.between(100*time.Millisecond, 3*time.Second), w.resetClocks)
 }
 
 // resetClocks undoes jumpClocksAhead.
 func (w *world) resetClocks() {
-	if w.ahead != 0 {
+	if w.clocksAhead != 0 {
 		w.note("not ahead", 0, 0, 0, nil)
-		w.ahead = 0
+		w.clocksAhead = 0
 		w.endClockFaults()
 	}
 }
@@ -85,7 +85,8 @@ func (w *world) clocksCorrect(from, to time.Duration) bool {
 	return !slices.ContainsFunc(w.clockFaults, func(f clockFault) bool { return f.from < to && from < f.to })
 }
 
-// leapBy exceeds the age at which sessions expire.
+// leapBy is the size of a leap, a jump of the true time that all clocks follow. It exceeds the age at which sessions
+// expire.
 const leapBy = 61 * time.Minute
 
 // leapForward advances the true time by leapBy.

@@ -17,19 +17,20 @@ type comparisons map[raft.GroupID]*comparison
 
 // comparison is a pass over the keys of a group.
 type comparison struct {
-	next    []byte
+	nextKey []byte
 	running bool
-	// last is true for the final pass of the run, which repeats each step until all replicas are equal.
-	last, done bool
+	// isFinal is true for the final pass of the run, which repeats each step until all replicas are equal. done is true
+	// once that pass is complete.
+	isFinal, done bool
 	// trusted is the node that the operator has chosen to win a dispute, or 0.
 	trusted raft.NodeID
 }
 
-func (all comparisons) of(g raft.GroupID) *comparison {
-	if all[g] == nil {
-		all[g] = new(comparison)
+func (cs comparisons) forGroup(g raft.GroupID) *comparison {
+	if cs[g] == nil {
+		cs[g] = new(comparison)
 	}
-	return all[g]
+	return cs[g]
 }
 
 // beginComparisons compares replicas at random times, as soon as the cluster has the feature level for that.
@@ -50,28 +51,28 @@ func (w *world) beginComparisons() {
 
 // compare continues the pass over a group until it ends or fails.
 func (n *node) compare(g raft.GroupID) {
-	w, proc, pass := n.w, n.process, n.w.comparisons.of(g)
+	w, proc, pass := n.w, n.process, n.w.comparisons.forGroup(g)
 	if pass.running {
 		return
 	}
 	pass.running = true
 	// Ignore wiped nodes, which may still be members.
-	unequal := func(v multiraft.Verdict) bool { return v.Finding != multiraft.Equal && w.find(v.Member.Node) != nil }
+	isUnequal := func(v multiraft.Verdict) bool { return v.Finding != multiraft.Equal && w.find(v.Member.Node) != nil }
 	w.startTask(func() {
 		defer func() { pass.running = false }()
 		for (caller{n, proc}).sleep(context.Background(), 0) == nil {
-			c, err := proc.host.CompareTrusting(context.Background(), g, statestore.KeyRange{Lo: pass.next}, pass.trusted)
+			c, err := proc.host.CompareTrusting(context.Background(), g, statestore.KeyRange{Lo: pass.nextKey}, pass.trusted)
 			w.note("compare", n.num, uint64(g), uint64(c.Index), func() string { return fmt.Sprint(c.Replicas, err) })
-			equal := err == nil && !slices.ContainsFunc(c.Replicas, unequal)
-			if err != nil || pass.last && !equal {
+			equal := err == nil && !slices.ContainsFunc(c.Replicas, isUnequal)
+			if err != nil || pass.isFinal && !equal {
 				return
 			}
 			if equal {
 				w.counts.Compared++
 			}
-			pass.next = c.Next
+			pass.nextKey = c.Next
 			if c.Next == nil {
-				pass.done = pass.last
+				pass.done = pass.isFinal
 				return
 			}
 		}
@@ -84,8 +85,8 @@ func (w *world) comparedAll() bool {
 	complete := true
 	for _, r := range w.replicas() {
 		g := r.Key.Group
-		if !w.comparisons.of(g).last {
-			w.comparisons[g] = &comparison{last: true}
+		if !w.comparisons.forGroup(g).isFinal {
+			w.comparisons[g] = &comparison{isFinal: true}
 		}
 		if w.comparisons[g].done {
 			continue
@@ -111,9 +112,9 @@ func (w *world) foundDifference(g raft.GroupID, c multiraft.Comparison) {
 }
 
 func differencesOf(c multiraft.Comparison) string {
-	var all []multiraft.Difference
+	var differences []multiraft.Difference
 	for _, v := range c.Replicas {
-		all = append(all, v.Differences...)
+		differences = append(differences, v.Differences...)
 	}
-	return fmt.Sprintf("%.100q", all)
+	return fmt.Sprintf("%.100q", differences)
 }

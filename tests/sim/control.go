@@ -32,9 +32,10 @@ type control struct {
 	shardMap *shardmap.Map
 	// nextRegister is the earliest time of the next attempt to register.
 	nextRegister time.Duration
-	// leading is set while this node leads the config group.
-	leading *leaderTerm
-	hints   map[raft.GroupID]raft.NodeID
+	// leaderTerm is set while this node leads the config group.
+	leaderTerm *leaderTerm
+	// leaderHints holds the leader changes that the node has seen and not yet passed to the reconciler.
+	leaderHints map[raft.GroupID]raft.NodeID
 }
 
 // leaderTerm is the state of the config group's leader for one term.
@@ -97,7 +98,7 @@ func (n *node) initCluster() {
 func (n *node) initialise() {
 	p := &n.w.profile
 	command := shardctrler.Init{ClusterID: clusterID, Shards: uint64(p.shards), Replicas: uint64(p.replicas), Groups: uint64(p.groups),
-		ReplaceAfter: uint64(p.replace.Milliseconds()), First: n.registration(), Level: n.levels.Prepared()}
+		ReplaceAfter: uint64(p.replaceAfter.Milliseconds()), First: n.registration(), Level: n.levels.Prepared()}
 	n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(command), func(multiraft.Result) {})
 	n.schedule(100*time.Millisecond, func() {
 		if n.control.machine == nil || !n.control.machine.State().Initialised() {
@@ -124,16 +125,17 @@ func (n *node) zone() string {
 	return string(rune('a' + n.num%zones))
 }
 
-// send runs do at node o, if the message arrives while o is up. do must not modify shared data.
-func (n *node) send(o *node, do func()) {
-	if n == o {
-		n.schedule(0, func() { do(); n.settle() })
+// send simulates a message to peer. It runs the function handle there, if the message arrives while peer is up. That
+// function must not modify shared data.
+func (n *node) send(peer *node, handle func()) {
+	if n == peer {
+		n.schedule(0, func() { handle(); n.settle() })
 		return
 	}
-	for _, d := range n.w.network.datagramDelays(endpoint(n.num), endpoint(o.num)) {
+	for _, d := range n.w.network.datagramDelays(endpoint(n.num), endpoint(peer.num)) {
 		n.w.after(d, func() {
-			if o.up() {
-				o.schedule(0, func() { do(); o.settle() })
+			if peer.up() {
+				peer.schedule(0, func() { handle(); peer.settle() })
 			}
 		})
 	}
@@ -157,21 +159,21 @@ func (n *node) register() {
 	if w.now < n.control.nextRegister {
 		return
 	}
-	o := w.anyUp()
+	peer := w.anyUp()
 	// In a large cluster a random choice would rarely find the leader.
 	if w.hardware != nil {
 		if i := slices.IndexFunc(w.nodes, func(o *node) bool { return o.up() && o.leadsConfigGroup() }); i >= 0 {
-			o = w.nodes[i]
+			peer = w.nodes[i]
 		}
 	}
-	if o == n || o.id == 0 {
+	if peer == n || peer.id == 0 {
 		return
 	}
 	n.control.nextRegister = w.now + askTimeout/3
 	proc, greeting := n.process, n.greeting()
-	n.send(o, func() {
-		o.registerHere(n.registration(), greeting.Node, func(id raft.NodeID, level uint32) {
-			o.send(n, func() {
+	n.send(peer, func() {
+		peer.registerHere(n.registration(), greeting.Node, func(id raft.NodeID, level uint32) {
+			peer.send(n, func() {
 				if n.process == proc && n.host == nil && n.levels.Prepare(level) == nil {
 					n.saveIdentity(id)
 				}
@@ -181,17 +183,17 @@ func (n *node) register() {
 }
 
 // registerHere proposes a registration, if this node leads the config group.
-func (n *node) registerHere(r shardctrler.Registration, from protocol.Node, answer func(id raft.NodeID, level uint32)) {
-	if n.host == nil || !n.leadsConfigGroup() || protocol.Check(n.greeting().Node, from) != nil {
+func (n *node) registerHere(r shardctrler.Registration, sender protocol.Node, respond func(id raft.NodeID, level uint32)) {
+	if n.host == nil || !n.leadsConfigGroup() || protocol.Check(n.greeting().Node, sender) != nil {
 		return
 	}
 	command := shardctrler.Register{Registration: r}
 	if n.control.machine.State().Has(2) {
-		command.Highest = from.Current
+		command.Highest = sender.Current
 	}
 	n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(command), func(res multiraft.Result) {
 		if registered, ok := res.Value.(shardctrler.Registered); ok && res.Err == nil {
-			answer(registered.Node, n.control.machine.State().Level)
+			respond(registered.Node, n.control.machine.State().Level)
 		}
 	})
 }
@@ -218,14 +220,14 @@ func (n *node) learnMap() {
 			return
 		}
 	}
-	o := n.w.anyUp()
-	if o == n {
+	peer := n.w.anyUp()
+	if peer == n {
 		return
 	}
 	proc := n.process
-	n.send(o, func() {
-		m := o.control.shardMap
-		o.send(n, func() {
+	n.send(peer, func() {
+		m := peer.control.shardMap
+		peer.send(n, func() {
 			if n.process == proc {
 				n.mergeMap(m)
 			}
@@ -243,8 +245,8 @@ func (n *node) mergeMap(m *shardmap.Map) {
 // removed.
 func (n *node) syncReplicas() {
 	m := n.control.shardMap
-	removed := n.removed
-	n.removed = nil
+	removed := n.removedReplicas
+	n.removedReplicas = nil
 	for _, key := range removed {
 		n.remove(key)
 	}
@@ -271,16 +273,16 @@ func (n *node) syncReplicas() {
 // askRemoved asks the config group, with a linearizable read, whether a replica
 // that is not in the map was removed.
 func (n *node) askRemoved(key raft.ReplicaKey) {
-	o := n.w.anyUp()
+	peer := n.w.anyUp()
 	proc := n.process
-	n.send(o, func() {
-		if o.host == nil || o.control.machine == nil {
+	n.send(peer, func() {
+		if peer.host == nil || peer.control.machine == nil {
 			return
 		}
-		machine := o.control.machine
-		o.host.ReadIndex(raft.ConfigGroup, multiraft.ReadOptions{Follower: true}, func(_ raft.Index, err error) {
+		machine := peer.control.machine
+		peer.host.ReadIndex(raft.ConfigGroup, multiraft.ReadOptions{Follower: true}, func(_ raft.Index, err error) {
 			if removed, _ := machine.State().Removed(key); err == nil && removed {
-				o.send(n, func() {
+				peer.send(n, func() {
 					if n.process == proc {
 						n.remove(key)
 					}
@@ -313,10 +315,10 @@ func (n *node) leaderChanged(c multiraft.LeaderChange) {
 			}
 		})
 	}
-	if n.control.hints == nil {
-		n.control.hints = make(map[raft.GroupID]raft.NodeID)
+	if n.control.leaderHints == nil {
+		n.control.leaderHints = make(map[raft.GroupID]raft.NodeID)
 	}
-	n.control.hints[c.Group] = c.Leader.Node
+	n.control.leaderHints[c.Group] = c.Leader.Node
 	w.note("leader", n.num, uint64(c.Group), uint64(c.Term), func() string { return "node " + endpointName(int(c.Leader.Node)) + " " + c.Role.String() })
 }
 
@@ -336,125 +338,125 @@ func (n *node) leadsConfigGroup() bool {
 // reconcile runs a turn of the reconciler, as the Controller's loop does.
 func (n *node) reconcile() {
 	if !n.leadsConfigGroup() {
-		n.control.leading = nil
+		n.control.leaderTerm = nil
 		return
 	}
 	_, term, _ := n.host.Leader(raft.ConfigGroup)
-	r := n.control.leading
-	if r == nil || r.term != term || r.machine != n.control.machine {
-		r = &leaderTerm{term: term, machine: n.control.machine, reconciler: shardctrler.NewReconciler(), barrierPending: true}
-		n.control.leading = r
+	leadership := n.control.leaderTerm
+	if leadership == nil || leadership.term != term || leadership.machine != n.control.machine {
+		leadership = &leaderTerm{term: term, machine: n.control.machine, reconciler: shardctrler.NewReconciler(), barrierPending: true}
+		n.control.leaderTerm = leadership
 		n.host.ReadIndex(raft.ConfigGroup, multiraft.ReadOptions{Follower: true}, func(_ raft.Index, err error) {
-			r.barrierPending = false
+			leadership.barrierPending = false
 			if err != nil && n.up() {
-				n.control.leading = nil
+				n.control.leaderTerm = nil
 			}
 		})
 		return
 	}
-	state := r.machine.State()
+	state := leadership.machine.State()
 	status, ok := shardctrler.OverMultiraft(n.host).Status(raft.ConfigGroup)
-	if r.barrierPending || r.pending > 0 || !ok || !state.Initialised() {
+	if leadership.barrierPending || leadership.pending > 0 || !ok || !state.Initialised() {
 		return
 	}
-	n.askReports(r)
-	n.completeUpgrade(r, state)
-	out := r.reconciler.Turn(shardctrler.TurnInput{
+	n.askReports(leadership)
+	n.completeUpgrade(leadership, state)
+	out := leadership.reconciler.Turn(shardctrler.TurnInput{
 		Now: n.clock(), State: state, Self: n.id, Config: status, Alive: n.Alive,
-		Reports: r.reports, Results: r.results, Hints: n.takeHints(state),
+		Reports: leadership.reports, Results: leadership.results, Hints: n.takeHints(state),
 	})
-	r.results = nil
+	leadership.results = nil
 	for _, s := range out.Sends {
-		n.execute(r, s)
+		n.execute(leadership, s)
 	}
 	for _, c := range out.Commands {
-		r.pending++
-		n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) { r.pending-- })
+		leadership.pending++
+		n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) { leadership.pending-- })
 	}
 }
 
 func (n *node) takeHints(s *shardctrler.State) (hints []shardctrler.LeaderHint) {
-	groups := make([]raft.GroupID, 0, len(n.control.hints))
-	for g := range n.control.hints {
+	groups := make([]raft.GroupID, 0, len(n.control.leaderHints))
+	for g := range n.control.leaderHints {
 		groups = append(groups, g)
 	}
 	slices.Sort(groups)
 	for _, g := range groups {
-		if node := n.control.hints[g]; node != 0 {
+		if node := n.control.leaderHints[g]; node != 0 {
 			hints = append(hints, shardctrler.LeaderHint{Group: g, Node: node})
 		}
 	}
-	clear(n.control.hints)
+	clear(n.control.leaderHints)
 	return hints
 }
 
 // execute makes one attempt to execute an operation at the node that is responsible for it.
-func (n *node) execute(r *leaderTerm, s shardctrler.Send) {
+func (n *node) execute(leadership *leaderTerm, s shardctrler.Send) {
 	w := n.w
 	answered := false
-	end := func(answer *flotillav1.ExecuteResponse, err error) {
+	finish := func(answer *flotillav1.ExecuteResponse, err error) {
 		if !answered {
 			answered = true
-			r.results = append(r.results, s.Result(answer, err))
+			leadership.results = append(leadership.results, s.Result(answer, err))
 		}
 	}
 	w.note("carry", n.num, s.Request.OperationId, uint64(s.To), nil)
-	w.after(2*askTimeout, func() { end(nil, errCutOff) })
-	o := w.find(s.To)
-	if o == nil {
+	w.after(2*askTimeout, func() { finish(nil, errCutOff) })
+	peer := w.find(s.To)
+	if peer == nil {
 		return
 	}
-	n.send(o, func() {
-		if o.host == nil {
+	n.send(peer, func() {
+		if peer.host == nil {
 			return
 		}
-		shardctrler.CarryOut(shardctrler.OverMultiraft(o.host), o.kv, s.Request, func(answer *flotillav1.ExecuteResponse, err error) {
-			if o.up() {
-				o.send(n, func() { end(answer, err) })
+		shardctrler.CarryOut(shardctrler.OverMultiraft(peer.host), peer.kv, s.Request, func(answer *flotillav1.ExecuteResponse, err error) {
+			if peer.up() {
+				peer.send(n, func() { finish(answer, err) })
 			}
 		})
 	})
 }
 
 // askReports regularly asks every node for its report.
-func (n *node) askReports(r *leaderTerm) {
+func (n *node) askReports(leadership *leaderTerm) {
 	w := n.w
-	if w.now-r.lastReportRequest < reportEvery && r.lastReportRequest != 0 {
+	if w.now-leadership.lastReportRequest < reportEvery && leadership.lastReportRequest != 0 {
 		return
 	}
-	r.lastReportRequest = w.now
-	for _, o := range w.nodes {
-		if o.id == 0 || o.wiped {
+	leadership.lastReportRequest = w.now
+	for _, peer := range w.nodes {
+		if peer.id == 0 || peer.wiped {
 			continue
 		}
-		n.send(o, func() {
-			if o.host == nil {
+		n.send(peer, func() {
+			if peer.host == nil {
 				return
 			}
-			report := shardctrler.Report(o.id, shardctrler.OverMultiraft(o.host), o.kv, new(flotillav1.GetNodeReportRequest))
+			report := shardctrler.Report(peer.id, shardctrler.OverMultiraft(peer.host), peer.kv, new(flotillav1.GetNodeReportRequest))
 			report.Ready = true
-			report.Failures = o.failures()
-			if w.hardware != nil && o.control.shardMap != nil {
-				w.hardware.fillReport(o, report)
+			report.Failures = peer.failures()
+			if w.hardware != nil && peer.control.shardMap != nil {
+				w.hardware.fillReport(peer, report)
 			}
-			if o.levels.Highest() > oldRelease {
-				report.Protocol = o.levels.Highest()
-				report.Level = o.levels.Prepared()
+			if peer.levels.Highest() > oldRelease {
+				report.Protocol = peer.levels.Highest()
+				report.Level = peer.levels.Prepared()
 			}
-			o.send(n, func() { r.reports = newestReports(r.reports, report) })
+			peer.send(n, func() { leadership.reports = newestReports(leadership.reports, report) })
 		})
 	}
 }
 
 // failures returns the node's crashes for its report.
-func (n *node) failures() (all []*flotillav1.NodeFailure) {
-	for i, at := range n.crashes {
-		all = append(all, &flotillav1.NodeFailure{Number: uint64(i + 1), AgeMs: (n.w.now - at).Milliseconds(), Cause: "a crash"})
+func (n *node) failures() (failures []*flotillav1.NodeFailure) {
+	for i, crashedAt := range n.crashes {
+		failures = append(failures, &flotillav1.NodeFailure{Number: uint64(i + 1), AgeMs: (n.w.now - crashedAt).Milliseconds(), Cause: "a crash"})
 	}
-	return all
+	return failures
 }
 
-func newestReports(all []*flotillav1.NodeReport, latest *flotillav1.NodeReport) []*flotillav1.NodeReport {
-	all = slices.DeleteFunc(slices.Clone(all), func(r *flotillav1.NodeReport) bool { return r.NodeId == latest.NodeId })
-	return append(all, latest)
+func newestReports(reports []*flotillav1.NodeReport, latest *flotillav1.NodeReport) []*flotillav1.NodeReport {
+	reports = slices.DeleteFunc(slices.Clone(reports), func(r *flotillav1.NodeReport) bool { return r.NodeId == latest.NodeId })
+	return append(reports, latest)
 }

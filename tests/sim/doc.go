@@ -44,6 +44,38 @@
 // The simulation replaces time, the network, the disks and the loops that call
 // the real code. The disks are models of both stores, in which the simulation
 // decides what is durable.
+// # Terms
+//
+// Requests:
+//
+//   - A program is a sequence of Redis commands that run together, such as a script.
+//   - A lane is a sequence of a client's requests that must take effect in order, within each shard.
+//   - A frame is one request that carries the small commands of several calls for one group.
+//   - A spread request carries operations on several shards of one group.
+//   - The home of a transaction on several groups is the group that decides it. The others are its participants. A
+//     participant stores its writes as an intent until it learns the decision.
+//   - A page is a part of a large value, stored like a separate key, or a part of a shard's copy in a move.
+//
+// Time and backups:
+//
+//   - A group's moment is its hybrid logical clock.
+//   - The cut of a backup is the one moment as of which it copies all groups. The fault "cut" is unrelated: it
+//     truncates a log.
+//   - A closed group refuses clients, for example because it is frozen or belongs to a standby. Its closure record says
+//     why. A standby's group has a held clock, which only advances when the standby's writer says so.
+//
+// Damage:
+//
+//   - A suspect replica may have lost log entries that it had acknowledged. It does not count towards a quorum until it
+//     has caught up.
+//   - A halted replica has stopped applying its log, because its state is unreadable or differs from that of the
+//     others.
+//   - The applied record is the part of a replica's state that holds its applied index.
+//   - A patch repairs unreadable keys with records from other replicas' checkpoints, which are views of their states at
+//     one log index.
+//   - A witness is another voter that confirms the data of a snapshot or patch before it is used.
+//
+// Code that drives a node calls node.settle afterwards, which runs the node until it has no work left.
 //
 // # A run
 //
@@ -123,6 +155,8 @@
 //	One Moment             all reads of a transaction see the same point in time: money that moves between
 //	                       accounts is never lost or doubled (txn_check.go)
 //	Acknowledged Writes    are still there at the end (history.go)
+//	Backup                 a backup can be restored, and holds a consistent state of all keys (backup.go)
+//	Held Clock             a standby keeps each key that expires after its held clock (standby.go)
 //	Lost Updates           a program overwrites no write that came after its read (races.go)
 //	Expiry                 a key exists as long as it should, and never comes back (expiry.go)
 //	Feature Levels         never decrease, and no data of a level reaches a node whose files are not prepared

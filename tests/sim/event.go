@@ -10,9 +10,9 @@ import (
 // event is a scheduled action. Events with the same time run in the order in
 // which they were scheduled.
 type event struct {
-	at  time.Duration
-	seq uint64
-	do  func()
+	at     time.Duration
+	seq    uint64
+	action func()
 }
 
 type eventQueue struct {
@@ -20,9 +20,9 @@ type eventQueue struct {
 	seq  uint64
 }
 
-func (q *eventQueue) push(at time.Duration, do func()) {
+func (q *eventQueue) push(at time.Duration, action func()) {
 	q.seq++
-	heap.Push(&q.heap, event{at: at, seq: q.seq, do: do})
+	heap.Push(&q.heap, event{at: at, seq: q.seq, action: action})
 }
 
 func (q *eventQueue) pop() (event, bool) {
@@ -66,11 +66,11 @@ func (w *world) startTask(f func(), settle func()) {
 	w.tasks = append(w.tasks, t)
 	var step func()
 	step = func() {
-		before := w.running
+		outerTask := w.running
 		w.running = t
-		wait, more := t.next()
-		w.running = before
-		if more {
+		wait, unfinished := t.next()
+		w.running = outerTask
+		if unfinished {
 			w.after(wait, step)
 		} else {
 			w.tasks = slices.DeleteFunc(w.tasks, func(other *task) bool { return other == t })

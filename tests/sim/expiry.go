@@ -15,22 +15,22 @@ func (o *op) ttl() time.Duration {
 }
 
 // probe reads an expiring key after it was written, around the time of its expiry.
-func (c *client) probe(written *op) {
+func (c *client) probe(put *op) {
 	w := c.w
-	late := written.ttl() + w.expirySlack(w.now) + w.upTo(time.Second)
-	for _, at := range []time.Duration{w.upTo(2 * written.ttl()), late} {
-		w.after(at, func() {
-			if w.history.finals == 0 && c.calls < maxCalls/2 {
-				w.history.last++
-				c.begin(&op{id: w.history.last, kind: opGet, key: written.key})
+	afterExpiry := put.ttl() + w.expirySlack(w.now) + w.upTo(time.Second)
+	for _, delay := range []time.Duration{w.upTo(2 * put.ttl()), afterExpiry} {
+		w.after(delay, func() {
+			if w.history.finalReads == 0 && c.calls < maxCalls/2 {
+				w.history.lastID++
+				c.begin(&op{id: w.history.lastID, kind: opGet, key: put.key})
 			}
 		})
 	}
 }
 
 // expirySlack returns how far a group's time may be from the true time when no clock has jumped.
-// Clocks may still run at different rates. Also, right after an outage a leader knows too few
-// clocks, and expires nothing.
+// Clocks may still run at different rates. Also, right after an outage a leader has heard the clocks of too few nodes
+// to trust its own, and expires nothing.
 func (w *world) expirySlack(now time.Duration) time.Duration {
 	slack := 5 * time.Second
 	if w.profile.quiet {
@@ -39,12 +39,12 @@ func (w *world) expirySlack(now time.Duration) time.Duration {
 	return slack + 2*now*time.Duration(w.profile.drift)/1000
 }
 
-// lateBy returns how long the value of put was overdue when read began, after subtracting the
+// overdueBy returns how long the value that put wrote was overdue when the operation read began, after subtracting the
 // slack. A leap of all clocks just before the read does not count, because the leader may not
 // have learned of it yet.
-func (w *world) lateBy(put, read *op) time.Duration {
-	known := max(put.end, read.begin-w.expirySlack(read.end))
-	return w.elapsed(put.end, known) - put.ttl()
+func (w *world) overdueBy(put, read *op) time.Duration {
+	observedUntil := max(put.end, read.begin-w.expirySlack(read.end))
+	return w.elapsed(put.end, observedUntil) - put.ttl()
 }
 
 // maxLateness returns how late a key may expire if it existed during the given interval. A wrong
@@ -73,10 +73,10 @@ func (w *world) checkExpiry(key string, ops []*op) {
 				writtenBy = min(writtenBy, read.end)
 			}
 		}
-		gone := never
+		goneAt := never
 		for _, read := range ops {
 			if read.kind == opGet && read.outcome == outcomeOK && !read.present && read.begin > writtenBy {
-				gone = min(gone, read.end)
+				goneAt = min(goneAt, read.end)
 				w.checkEarly(put, read, ops)
 			}
 		}
@@ -84,12 +84,12 @@ func (w *world) checkExpiry(key string, ops []*op) {
 			if !read.sees(put) {
 				continue
 			}
-			if read.begin > gone {
-				w.fail("Expiry", "operation %d reads %q of %s again, which had expired at %d ms", read.id, put.value, key, gone.Milliseconds())
+			if read.begin > goneAt {
+				w.fail("Expiry", "operation %d reads %q of %s again, which had expired at %d ms", read.id, put.value, key, goneAt.Milliseconds())
 			}
-			late := w.lateBy(put, read)
-			if put.outcome == outcomeOK && late > w.maxLateness(put.begin, read.end) {
-				w.fail("Expiry", "operation %d reads %q of %s %v after it should have expired", read.id, put.value, key, late)
+			overdue := w.overdueBy(put, read)
+			if put.outcome == outcomeOK && overdue > w.maxLateness(put.begin, read.end) {
+				w.fail("Expiry", "operation %d reads %q of %s %v after it should have expired", read.id, put.value, key, overdue)
 			}
 		}
 	}
@@ -98,8 +98,8 @@ func (w *world) checkExpiry(key string, ops []*op) {
 // checkEarly checks that a read did not miss the key before its TTL ran out. It skips the check
 // if another write may have replaced the value.
 func (w *world) checkEarly(put, read *op, ops []*op) {
-	early := put.ttl() - (read.end - put.begin)
-	if put.outcome != outcomeOK || early <= w.expirySlack(read.end) || !w.clocksCorrect(put.begin, read.end) {
+	timeLeft := put.ttl() - (read.end - put.begin)
+	if put.outcome != outcomeOK || timeLeft <= w.expirySlack(read.end) || !w.clocksCorrect(put.begin, read.end) {
 		return
 	}
 	for _, other := range ops {
@@ -108,7 +108,7 @@ func (w *world) checkEarly(put, read *op, ops []*op) {
 			return
 		}
 	}
-	w.fail("Expiry", "operation %d does not find %q of %s, which should exist for another %v", read.id, put.value, put.key, early)
+	w.fail("Expiry", "operation %d does not find %q of %s, which should exist for another %v", read.id, put.value, put.key, timeLeft)
 }
 
 // sees reports whether the operation has read the value of a write.

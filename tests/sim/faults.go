@@ -120,33 +120,33 @@ func (n *node) pause(d time.Duration) {
 
 // partition cuts the network in one of several ways.
 func (w *world) partition(k faultKind, n *node) {
-	all := w.shuffledNodes()
+	nodes := w.shuffledNodes()
 	self := endpoint(n.num)
 	switch k {
 	case faultIsolate:
-		w.network.split([]endpoint{self}, all, true)
+		w.network.split([]endpoint{self}, nodes, true)
 	case faultSplit:
-		at := 1 + w.rng.IntN(len(all)-1)
-		w.network.split(all[:at], all[at:], true)
+		splitIndex := 1 + w.rng.IntN(len(nodes)-1)
+		w.network.split(nodes[:splitIndex], nodes[splitIndex:], true)
 		// Put each client on one side of the partition.
 		for _, c := range w.clients {
-			side := all[:at]
+			side := nodes[:splitIndex]
 			if w.chance(50) {
-				side = all[at:]
+				side = nodes[splitIndex:]
 			}
 			w.network.split([]endpoint{endpoint(c.num)}, side, true)
 		}
 	case faultOneWay:
-		some := all[:1+w.rng.IntN(len(all)-1)]
+		others := nodes[:1+w.rng.IntN(len(nodes)-1)]
 		if w.chance(50) {
-			w.network.split([]endpoint{self}, some, false)
+			w.network.split([]endpoint{self}, others, false)
 		} else {
-			w.network.split(some, []endpoint{self}, false)
+			w.network.split(others, []endpoint{self}, false)
 		}
 	case faultRing:
-		w.network.ring(all, max(1, len(all)/4))
+		w.network.ring(nodes, max(1, len(nodes)/4))
 	case faultChain:
-		w.network.chain(all)
+		w.network.chain(nodes)
 	case faultSwizzle:
 		w.swizzle()
 	case faultClientCut:
@@ -234,10 +234,10 @@ const maxSkew = time.Hour
 // corrected clock still counts as wrong, since other nodes may not have learned of
 // the correction yet.
 func (w *world) jump(n *node) {
-	wrong := 0
+	wrongClocks := 0
 	for _, o := range w.nodes {
 		if o != n && (o.skew != 0 || o.correctedAt != 0 && w.now-o.correctedAt < clockNewsDelay) {
-			wrong++
+			wrongClocks++
 		}
 	}
 	if n.skew != 0 {
@@ -245,7 +245,7 @@ func (w *world) jump(n *node) {
 		w.endClockFaults()
 	}
 	n.skew = 0
-	if wrong == 0 && w.chance(70) {
+	if wrongClocks == 0 && w.chance(70) {
 		n.skew = time.Duration(w.rng.Int64N(2*int64(maxSkew)) - int64(maxSkew))
 		w.clockFaults = append(w.clockFaults, clockFault{w.now, never})
 	}
@@ -262,11 +262,11 @@ func (w *world) transfer(n *node) {
 		if s.Role != raft.Leader || len(s.Membership.Voters) < 2 {
 			continue
 		}
-		to := s.Membership.Voters[w.rng.IntN(len(s.Membership.Voters))]
+		target := s.Membership.Voters[w.rng.IntN(len(s.Membership.Voters))]
 		w.counts.Transfers++
-		w.note("transfer", n.num, uint64(s.Key.Group), uint64(to.Replica), nil)
+		w.note("transfer", n.num, uint64(s.Key.Group), uint64(target.Replica), nil)
 		// A refusal is fine.
-		_ = n.host.Transfer(s.Key.Group, to.Replica)
+		_ = n.host.Transfer(s.Key.Group, target.Replica)
 		break
 	}
 	n.settle()

@@ -30,8 +30,8 @@ const (
 type freezer struct {
 	w *world
 	// rng is separate from the world's, so that freezes do not change other random choices.
-	rng   *rand.Rand
-	until map[raft.GroupID]time.Duration
+	rng    *rand.Rand
+	thawAt map[raft.GroupID]time.Duration
 }
 
 // beginFreezes freezes groups at random until the faults end. It does nothing for most seeds.
@@ -40,7 +40,7 @@ func (w *world) beginFreezes() {
 		return
 	}
 	f := &freezer{w: w, rng: rand.New(rand.NewPCG(w.options.Seed, 0x66726565)),
-		until: make(map[raft.GroupID]time.Duration)}
+		thawAt: make(map[raft.GroupID]time.Duration)}
 	w.every(func() time.Duration { return freezeEvery }, f.turn)
 }
 
@@ -58,16 +58,16 @@ func (f *freezer) turn() {
 		switch frozen := closure != nil; {
 		case g.ID == raft.ConfigGroup || n.kv.GroupLevel(g.ID) < protocol.Level4:
 			continue
-		case frozen && w.now >= f.until[g.ID] && n.kv.GroupLevel(g.ID) >= protocol.Level5 && closure.GetName() == protocol.Frozen:
+		case frozen && w.now >= f.thawAt[g.ID] && n.kv.GroupLevel(g.ID) >= protocol.Level5 && closure.GetName() == protocol.Frozen:
 			q.Reason = flotillav1.Closure_FREEZE
 			q.Backup = protocol.Thawing
-		case frozen && w.now >= f.until[g.ID]:
+		case frozen && w.now >= f.thawAt[g.ID]:
 			q.Backup = closure.GetName()
 			q.Step = flotillav1.CloseRequest_THAW
 			w.counts.Thaws++
 		case !frozen && w.phase == phaseFaulty && f.rng.IntN(freezeOdds) == 0:
 			q.Reason = flotillav1.Closure_FREEZE
-			f.until[g.ID] = w.now + time.Duration(f.rng.Int64N(int64(frozenMax)))
+			f.thawAt[g.ID] = w.now + time.Duration(f.rng.Int64N(int64(frozenMax)))
 		default:
 			continue
 		}
@@ -79,17 +79,17 @@ func (f *freezer) turn() {
 
 // closeGroup proposes a CloseRequest without waiting for the response.
 func (n *node) closeGroup(q *flotillav1.CloseRequest) {
-	n.callBackup(func(canceled context.Context, service flotillav1.BackupServer) { _, _ = service.Close(canceled, q) })
+	n.callBackup(func(ctx context.Context, service flotillav1.BackupServer) { _, _ = service.Close(ctx, q) })
 }
 
-// callBackup passes the node's Backup service to call. The context is already canceled, so the RPC does not wait for
-// a response.
+// callBackup passes the node's Backup service to the function call. The context is already canceled, so the RPC does
+// not wait for a response.
 func (n *node) callBackup(call func(context.Context, flotillav1.BackupServer)) {
 	var service backupService
 	n.kv.RegisterBackup(&service, func() shardkv.Copies { return n.host })
-	canceled, cancel := context.WithCancel(context.Background())
+	canceledCtx, cancel := context.WithCancel(context.Background())
 	cancel()
-	call(canceled, service.BackupServer)
+	call(canceledCtx, service.BackupServer)
 }
 
 // backupService captures the service that a server registers.

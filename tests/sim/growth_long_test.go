@@ -27,16 +27,16 @@ func TestLongALargeCluster(t *testing.T) {
 		shards *= 2
 	}
 	g := newGrowth(t, *firstFlag, shards)
-	g.disk = func() uint64 { return 16 * gib << g.rng.IntN(3) }
+	g.nextDiskBytes = func() uint64 { return 16 * gib << g.rng.IntN(3) }
 	for _, n := range g.nodes {
 		g.hardware.disks[n] = 64 * gib
 	}
 	fill := func(percent uint64) {
-		all := uint64(0)
+		totalBytes := uint64(0)
 		for _, n := range g.upNodes() {
-			all += g.hardware.disks[n]
+			totalBytes += g.hardware.disks[n]
 		}
-		g.hardware.shardBytes = all * percent / 100 / 3 / uint64(shards)
+		g.hardware.shardBytes = totalBytes * percent / 100 / 3 / uint64(shards)
 	}
 	g.hardware.baseLoad = 100
 	g.join(*nodesFlag/4 + g.rng.IntN(*nodesFlag/4))
@@ -51,16 +51,16 @@ func TestLongALargeCluster(t *testing.T) {
 	g.join(2)
 	g.waitStable("the data has grown and two nodes were replaced")
 
-	g.withoutZone("b", 2*g.profile.replace)
+	g.withoutZone("b", 2*g.profile.replaceAfter)
 	g.waitStable("a zone was away")
 
-	hot, before := shardmap.ShardID(g.rng.IntN(shards)), g.state().Config().Num
-	g.hardware.loads = map[shardmap.ShardID]uint64{hot: 1_200}
-	g.waitUntil("the hot shard is relieved", func() bool { return g.state().Config().Num > before })
+	hotShard, configBefore := shardmap.ShardID(g.rng.IntN(shards)), g.state().Config().Num
+	g.hardware.loads = map[shardmap.ShardID]uint64{hotShard: 1_200}
+	g.waitUntil("the hot shard is relieved", func() bool { return g.state().Config().Num > configBefore })
 	g.hardware.loads = nil
 	g.waitUntil("its group is filled again", func() bool {
 		s := g.state()
-		return g.pendingMove() == "" && 2*len(s.ShardsOf(s.Shards[hot].Group)) > shards/len(s.Groups)
+		return g.pendingMove() == "" && 2*len(s.ShardsOf(s.Shards[hotShard].Group)) > shards/len(s.Groups)
 	})
 	g.waitStable("a shard was hot")
 	g.finish()

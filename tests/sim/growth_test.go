@@ -25,8 +25,8 @@ const (
 type growth struct {
 	*world
 	t *testing.T
-	// disk returns the disk size for a new node.
-	disk func() uint64
+	// nextDiskBytes returns the disk size for a new node.
+	nextDiskBytes func() uint64
 }
 
 func newGrowth(t *testing.T, seed uint64, shards int) *growth {
@@ -44,19 +44,19 @@ func newGrowth(t *testing.T, seed uint64, shards int) *growth {
 	p.window = 1
 	p.keys = 3
 	p.smallPages = false
-	p.concurrent = 0
-	p.replace = 20 * time.Second
+	p.concurrencyMax = 0
+	p.replaceAfter = 20 * time.Second
 	p.opEvery = time.Second
 	p.duration = 1000 * time.Hour
 	w.hardware = &fakeHardware{disks: make(map[*node]uint64), partners: make(map[*node]partnerCache), shardBytes: 1 << 20}
-	g := &growth{world: w, t: t, disk: func() uint64 { return 1000 * gib }}
+	g := &growth{world: w, t: t, nextDiskBytes: func() uint64 { return 1000 * gib }}
 	w.bootstrap()
 	for _, n := range w.nodes {
-		w.hardware.disks[n] = g.disk()
+		w.hardware.disks[n] = g.nextDiskBytes()
 	}
 	g.waitUntil("the cluster serves", func() bool { return w.phase == phaseFaulty })
 	g.waitUntil("the planner owns the groups", func() bool {
-		g.order(shardctrler.Set{Name: "groups", Number: 1})
+		g.propose(shardctrler.Set{Name: "groups", Number: 1})
 		return g.state().Policy.AutoGroups
 	})
 	t.Cleanup(w.end)
@@ -77,18 +77,18 @@ func (g *growth) advance(d time.Duration) {
 	}
 	g.done = !paused
 	for _, n := range g.upNodes() {
-		if n.host != nil && g.hardware.stored(n) > g.hardware.disks[n] {
+		if n.host != nil && g.hardware.storedBytes(n) > g.hardware.disks[n] {
 			g.t.Fatalf("seed %d: after %v the disk of node %d is full", g.options.Seed, g.now, n.id)
 		}
 	}
 }
 
-func (g *growth) waitUntil(what string, holds func() bool) {
+func (g *growth) waitUntil(description string, condition func() bool) {
 	g.t.Helper()
-	for began := g.now; !holds(); g.advance(time.Second) {
+	for began := g.now; !condition(); g.advance(time.Second) {
 		if g.now-began > stableWithin {
 			s := g.state()
-			g.t.Fatalf("seed %d: timed out after %v waiting until %s; %s; last events: %+v", g.options.Seed, stableWithin, what, g.pendingMove(), s.Events[max(0, len(s.Events)-10):])
+			g.t.Fatalf("seed %d: timed out after %v waiting until %s; %s; last events: %+v", g.options.Seed, stableWithin, description, g.pendingMove(), s.Events[max(0, len(s.Events)-10):])
 		}
 	}
 }
@@ -104,7 +104,7 @@ func (g *growth) state() *shardctrler.State {
 	return latest
 }
 
-func (g *growth) order(c shardctrler.Command) {
+func (g *growth) propose(c shardctrler.Command) {
 	for _, n := range g.upNodes() {
 		if n.leadsConfigGroup() {
 			n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) {})
@@ -117,7 +117,7 @@ func (g *growth) order(c shardctrler.Command) {
 func (g *growth) join(nodes int) {
 	for range nodes {
 		n := g.newNode()
-		g.hardware.disks[n] = g.disk()
+		g.hardware.disks[n] = g.nextDiskBytes()
 		g.after(g.upTo(8*time.Second), n.start)
 	}
 	g.advance(8 * time.Second)
@@ -131,30 +131,30 @@ func (g *growth) lose(n *node) {
 	n.crash()
 	n.wiped = true
 	g.waitUntil("the node is removed", func() bool {
-		g.order(shardctrler.RemoveNode{Node: n.id})
+		g.propose(shardctrler.RemoveNode{Node: n.id})
 		return slices.ContainsFunc(g.state().Nodes, func(o shardctrler.Node) bool { return o.ID == n.id && o.State == shardmap.NodeRemoved })
 	})
 }
 
 // waitStable waits until the planner has made no decision for stableFor, and then checks the cluster.
-func (g *growth) waitStable(after string) {
+func (g *growth) waitStable(change string) {
 	g.t.Helper()
-	began, last, since := g.now, shardctrler.DecisionID(0), g.now
-	g.waitUntil("the cluster rests after "+after, func() bool {
-		if s := g.state(); s.LastDecision != last || g.pendingMove() != "" {
-			last = s.LastDecision
-			since = g.now
+	began, lastDecision, stableSince := g.now, shardctrler.DecisionID(0), g.now
+	g.waitUntil("the cluster rests after "+change, func() bool {
+		if s := g.state(); s.LastDecision != lastDecision || g.pendingMove() != "" {
+			lastDecision = s.LastDecision
+			stableSince = g.now
 		}
-		return g.now-since >= stableFor
+		return g.now-stableSince >= stableFor
 	})
 	s, fullest, emptiest := g.state(), 0.0, 1.0
 	for _, n := range g.upNodes() {
-		fill := float64(g.hardware.stored(n)) / float64(g.hardware.disks[n])
+		fill := float64(g.hardware.storedBytes(n)) / float64(g.hardware.disks[n])
 		fullest = max(fullest, fill)
 		emptiest = min(emptiest, fill)
 	}
 	g.t.Logf("%s: at rest after %v with %d nodes, %d groups, and disks that are %.0f to %.0f %% full",
-		after, since-began, len(g.upNodes()), len(s.Groups)-1, 100*emptiest, 100*fullest)
+		change, stableSince-began, len(g.upNodes()), len(s.Groups)-1, 100*emptiest, 100*fullest)
 	if fullest > 0.85 || len(s.Groups)-1 < len(g.upNodes()) {
 		g.t.Error("a disk is too full, or there are too few groups")
 	}
@@ -173,8 +173,8 @@ func (g *growth) waitStable(after string) {
 // withoutZone takes a zone down for d. All groups must have a leader in the meantime.
 func (g *growth) withoutZone(zone string, d time.Duration) {
 	g.t.Helper()
-	away := slices.DeleteFunc(g.upNodes(), func(n *node) bool { return n.zone() != zone })
-	for _, n := range away {
+	zoneNodes := slices.DeleteFunc(g.upNodes(), func(n *node) bool { return n.zone() != zone })
+	for _, n := range zoneNodes {
 		n.crash()
 	}
 	g.advance(5 * time.Second)
@@ -184,14 +184,14 @@ func (g *growth) withoutZone(zone string, d time.Duration) {
 			if !n.up() {
 				return false
 			}
-			s, runs := n.host.Status(group.ID)
-			return runs && s.Role == raft.Leader
+			s, ok := n.host.Status(group.ID)
+			return ok && s.Role == raft.Leader
 		}) {
 			g.t.Errorf("without zone %s, group %d has no leader", zone, group.ID)
 		}
 	}
 	g.advance(d - 5*time.Second)
-	for _, n := range away {
+	for _, n := range zoneNodes {
 		n.restartIfDown()
 	}
 }
@@ -213,7 +213,7 @@ func TestGroupsComeAndGoWhileNodesCrash(t *testing.T) { growAndShrink(t, *firstF
 
 func growAndShrink(t *testing.T, seed uint64) {
 	g := newGrowth(t, seed, 64)
-	reach := func(groups int) {
+	crashUntilGroups := func(groups int) {
 		g.waitUntil(fmt.Sprint("there are ", groups, " groups"), func() bool { return len(g.state().Config().Groups) >= groups || g.state().MovesToPlan() > 0 })
 		for range 5 {
 			g.advance(g.upTo(time.Second))
@@ -225,16 +225,16 @@ func growAndShrink(t *testing.T, seed uint64) {
 		g.waitUntil("the moves have ended", func() bool { return len(g.state().Groups) == groups+1 && g.pendingMove() == "" })
 	}
 	g.join(3)
-	reach(12)
+	crashUntilGroups(12)
 	for _, n := range g.nodes[3:] {
 		g.waitUntil("the node is being drained", func() bool {
-			g.order(shardctrler.DrainNode{Node: n.id})
+			g.propose(shardctrler.DrainNode{Node: n.id})
 			return g.state().Nodes[n.id-1].Drain
 		})
 	}
 	g.waitUntil("groups leave", func() bool {
 		return slices.ContainsFunc(g.state().Groups, func(g shardctrler.Group) bool { return g.Leaving })
 	})
-	reach(6)
+	crashUntilGroups(6)
 	g.finish()
 }

@@ -64,12 +64,13 @@ type op struct {
 	// old is the value that a CAS expects, if hasOld is true.
 	old    string
 	hasOld bool
-	// by is the amount of an increment. In an append that logs a transfer, it is
+	// delta is the amount of an increment. In an append that logs a transfer, it is
 	// the change to the account.
-	by            int64
-	read          flotillav1.Consistency
+	delta         int64
+	consistency   flotillav1.Consistency
 	allowFollower bool
-	lane          bool
+	// inLane is true if the operation must take effect after the client's earlier operations that have this flag.
+	inLane bool
 	// inTxn is true if the operation is part of a transaction.
 	inTxn bool
 	// backup is true if the operation represents the contents of a backup.
@@ -98,8 +99,8 @@ type op struct {
 // ID of that operation.
 type outcomeQuery = op
 
-func newOutcomeQuery(about *op) *outcomeQuery {
-	return &op{id: -about.id, key: about.key, client: about.client}
+func newOutcomeQuery(original *op) *outcomeQuery {
+	return &op{id: -original.id, key: original.key, client: original.client}
 }
 
 // String describes the operation and its outcome.
@@ -107,8 +108,8 @@ func (o *op) String() string {
 	if o.kind == opTxn {
 		return o.describe()
 	}
-	what := [...]string{"get", "put " + o.value, "delete", "cas " + o.old + " " + o.value, fmt.Sprint("incr ", o.by), "append " + o.value, "stale get", "put ttl"}[o.kind]
-	s := fmt.Sprintf("%s %s", o.key, what)
+	description := [...]string{"get", "put " + o.value, "delete", "cas " + o.old + " " + o.value, fmt.Sprint("incr ", o.delta), "append " + o.value, "stale get", "put ttl"}[o.kind]
+	s := fmt.Sprintf("%s %s", o.key, description)
 	switch o.outcome {
 	case outcomeOK:
 		s += fmt.Sprintf(" -> %q version %d present %t", o.result, o.version, o.present)
@@ -130,12 +131,13 @@ func (c *client) choose() *op {
 	return c.chooseOne()
 }
 
-// chooseOne draws an operation on one key.
+// chooseOne draws an operation on one key. The first letter of a key gives its use: "r" is a register, "c" a counter,
+// "l" a list of tokens, and "t" a key with a TTL.
 func (c *client) chooseOne() *op {
 	w := c.w
 	h := &w.history
 	o := h.new()
-	o.lane = w.chance(w.profile.lanes)
+	o.inLane = w.chance(w.profile.lanePercent)
 	keyIndex := w.rng.IntN(w.profile.keys)
 	switch n := w.rng.IntN(100); {
 	case n < 25:
@@ -145,7 +147,7 @@ func (c *client) chooseOne() *op {
 	case n < 40:
 		o.kind = opIncr
 		o.key = fmt.Sprint("c", keyIndex)
-		o.by = 1
+		o.delta = 1
 	case n < 65:
 		o.kind = opGet
 		o.key = fmt.Sprint(string("rcl"[w.rng.IntN(3)]), keyIndex)
@@ -153,7 +155,7 @@ func (c *client) chooseOne() *op {
 		case 0:
 			o.allowFollower = true
 		case 1:
-			o.read = flotillav1.Consistency_LEASE
+			o.consistency = flotillav1.Consistency_LEASE
 		}
 	case n < 75:
 		o.kind = opPut
@@ -163,7 +165,7 @@ func (c *client) chooseOne() *op {
 		o.kind = opCAS
 		o.key = fmt.Sprint("r", keyIndex)
 		o.value = fmt.Sprint(o.id)
-		if last := h.seen[o.key]; last != nil {
+		if last := h.lastReads[o.key]; last != nil {
 			o.old = last.result
 			o.hasOld = last.present
 		}
@@ -183,7 +185,7 @@ func (c *client) chooseOne() *op {
 
 // request builds the request for the operation.
 func (o *op) request() *flotillav1.Request {
-	q := &flotillav1.Request{Consistency: o.read, Follower: o.allowFollower}
+	q := &flotillav1.Request{Consistency: o.consistency, Follower: o.allowFollower}
 	switch o.kind {
 	case opTxn:
 		o.fill(q)
@@ -213,7 +215,7 @@ func (o *op) wire() *flotillav1.Op {
 	case opDelete:
 		return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key}}}
 	case opIncr:
-		return &flotillav1.Op{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: key, By: o.by}}}
+		return &flotillav1.Op{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: key, By: o.delta}}}
 	case opAppend:
 		return &flotillav1.Op{Op: &flotillav1.Op_Append{Append: &flotillav1.Append{Key: key, Value: value}}}
 	case opGet, opStale:
@@ -250,7 +252,7 @@ func (o *op) writes() bool {
 	return o.kind != opGet && o.kind != opStale
 }
 
-// isList reports whether a key holds tokens.
+// isList reports whether a key holds a string to which clients append tokens.
 func isList(key string) bool { return key[0] == 'l' || key[0] == 'j' }
 
 // isCollection reports whether a key holds tokens in a Redis list.
@@ -269,57 +271,57 @@ func (o *op) wrote() bool {
 
 // history records all operations of the clients and their responses.
 type history struct {
-	last int
-	ops  []*op
-	// seen holds the last read of each key.
-	seen map[string]*op
-	// healed counts the operations that started after the faults ended.
-	healed int
-	// finals counts the final reads, which are the last elements of ops.
-	finals int
-	// all is the transaction that reads all keys after the faults have ended.
-	all *op
+	lastID int
+	ops    []*op
+	// lastReads holds the last read of each key.
+	lastReads map[string]*op
+	// opsSinceHeal counts the operations that started after the faults ended.
+	opsSinceHeal int
+	// finalReads counts the final reads, which are the last elements of ops.
+	finalReads int
+	// finalReadAll is the transaction that reads all keys after the faults have ended.
+	finalReadAll *op
 }
 
 // opsAfterHeal is how many operations must succeed after the faults.
 const opsAfterHeal = 30
 
-func (h *history) full() bool { return h.healed >= opsAfterHeal }
+func (h *history) hasEnoughAfterHeal() bool { return h.opsSinceHeal >= opsAfterHeal }
 
 // new returns an operation with a new ID.
 func (h *history) new() *op {
-	h.last++
-	return &op{id: h.last}
+	h.lastID++
+	return &op{id: h.lastID}
 }
 
 // began records the start of an operation. For a transaction, it also records the
 // operations inside.
 func (h *history) began(client int, now time.Duration, o *op) {
-	for _, one := range o.all() {
-		one.client = client
-		one.begin = now
-		one.inTxn = one != o
-		h.ops = append(h.ops, one)
+	for _, part := range o.withParts() {
+		part.client = client
+		part.begin = now
+		part.inTxn = part != o
+		h.ops = append(h.ops, part)
 	}
 }
 
-// all returns the operation itself and, for a transaction, the operations inside.
-func (o *op) all() []*op {
-	all := []*op{o}
+// withParts returns the operation itself and, for a transaction, the operations inside.
+func (o *op) withParts() []*op {
+	ops := []*op{o}
 	if o.kind == opTxn {
-		all = append(append(all, o.then...), o.otherwise...)
+		ops = append(append(ops, o.then...), o.otherwise...)
 	}
-	return all
+	return ops
 }
 
 // close records how an operation has ended.
 func (o *op) close(now time.Duration, result outcome) {
-	for _, one := range o.all() {
-		one.end = now
-		one.outcome = result
-		if result != outcomeOK && !one.writes() {
+	for _, part := range o.withParts() {
+		part.end = now
+		part.outcome = result
+		if result != outcomeOK && !part.writes() {
 			// A read without a result says nothing, so it counts as failed.
-			one.outcome = outcomeFailed
+			part.outcome = outcomeFailed
 		}
 	}
 }
@@ -343,12 +345,12 @@ func (h *history) ended(now time.Duration, o *op, d routing.Delivery) {
 	default:
 		o.close(now, outcomeFailed)
 	}
-	for _, one := range o.all() {
-		if one.kind == opGet && one.outcome == outcomeOK {
-			if h.seen == nil {
-				h.seen = make(map[string]*op)
+	for _, part := range o.withParts() {
+		if part.kind == opGet && part.outcome == outcomeOK {
+			if h.lastReads == nil {
+				h.lastReads = make(map[string]*op)
 			}
-			h.seen[one.key] = one
+			h.lastReads[part.key] = part
 		}
 	}
 }
@@ -409,45 +411,47 @@ type keyState struct {
 	value string
 	// version is the version of the last write, or 0 if it is unknown.
 	version uint64
-	// floor is the highest version seen so far. Later writes must exceed it.
-	floor uint64
+	// versionFloor is the highest version seen so far. Later writes must exceed it.
+	versionFloor uint64
 }
 
 // hash lets the search recognize states that it has already visited.
 func (s keyState) hash() uint64 {
-	h := sum([]byte(s.value)) ^ s.version<<1 ^ s.floor<<32
+	h := sum([]byte(s.value)) ^ s.version<<1 ^ s.versionFloor<<32
 	if s.present {
 		h = ^h
 	}
 	return h
 }
 
+// step applies an operation to the model of a key. It returns false if the operation's response is impossible in state
+// s.
 func step(s keyState, o *op) (bool, keyState) {
 	answered := o.outcome == outcomeOK
 	switch o.kind {
 	case opGet:
-		if o.present != s.present || s.present && (o.modelValue != s.value || s.version != 0 && o.version != s.version || o.version < s.floor) {
+		if o.present != s.present || s.present && (o.modelValue != s.value || s.version != 0 && o.version != s.version || o.version < s.versionFloor) {
 			return false, s
 		}
 		if s.present {
 			s.version = o.version
-			s.floor = o.version
+			s.versionFloor = o.version
 		}
 		return true, s
 	case opDelete:
-		return !answered || o.present == s.present, keyState{floor: s.floor}
+		return !answered || o.present == s.present, keyState{versionFloor: s.versionFloor}
 	case opCAS:
-		holds := s.present == o.hasOld && (!s.present || s.value == o.old)
-		if answered && o.present != holds {
+		conditionHolds := s.present == o.hasOld && (!s.present || s.value == o.old)
+		if answered && o.present != conditionHolds {
 			return false, s
 		}
-		if !holds {
+		if !conditionHolds {
 			return true, s
 		}
 		return s.write(o.value, o.version)
 	case opIncr:
 		n, _ := strconv.ParseInt(s.value, 10, 64)
-		next := strconv.FormatInt(n+o.by, 10)
+		next := strconv.FormatInt(n+o.delta, 10)
 		if answered && o.result != next {
 			return false, s
 		}
@@ -460,20 +464,20 @@ func step(s keyState, o *op) (bool, keyState) {
 
 // write gives the key a new value. version is 0 if the client never learned it.
 func (s keyState) write(value string, version uint64) (bool, keyState) {
-	if version != 0 && version <= s.floor {
+	if version != 0 && version <= s.versionFloor {
 		return false, s
 	}
-	return true, keyState{present: true, value: value, version: version, floor: max(s.floor, version)}
+	return true, keyState{present: true, value: value, version: version, versionFloor: max(s.versionFloor, version)}
 }
 
-// model returns the Porcupine model of one key. Each step decrements *left, and
+// model returns the Porcupine model of one key. Each step decrements *stepsLeft, and
 // all steps fail once that budget is used up.
-func model(left *int) porcupine.Model {
+func model(stepsLeft *int) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return keyState{} },
 		Step: func(state, input, _ any) (bool, any) {
-			*left--
-			if *left < 0 {
+			*stepsLeft--
+			if *stepsLeft < 0 {
 				return false, state
 			}
 			ok, next := step(state.(keyState), input.(*op))
@@ -510,7 +514,7 @@ func (w *world) checkHistory() {
 	w.checkMoments()
 	w.checkCycles()
 	for _, key := range keys {
-		if !usedAlone(key) {
+		if !usedOutsideTxns(key) {
 			continue
 		}
 		switch key[0] {
@@ -545,7 +549,7 @@ func (w *world) count(o *op) {
 
 // checkLinearizable checks that the operations on a key are linearizable.
 func (w *world) checkLinearizable(key string, ops []*op) {
-	var all []porcupine.Operation
+	var operations []porcupine.Operation
 	for _, o := range ops {
 		if o.kind == opStale || o.outcome == outcomeFailed || o.outcome == outcomeOpen && !o.writes() {
 			continue
@@ -554,13 +558,13 @@ func (w *world) checkLinearizable(key string, ops []*op) {
 		if o.outcome == outcomeUnknown || o.outcome == outcomeOpen {
 			end = math.MaxInt64
 		}
-		all = append(all, porcupine.Operation{ClientId: len(all), Input: o, Call: int64(o.begin), Output: nil, Return: end})
+		operations = append(operations, porcupine.Operation{ClientId: len(operations), Input: o, Call: int64(o.begin), Output: nil, Return: end})
 	}
-	left := searchSteps
+	stepsLeft := searchSteps
 	switch {
-	case porcupine.CheckOperations(model(&left), all):
+	case porcupine.CheckOperations(model(&stepsLeft), operations):
 		return
-	case left < 0:
+	case stepsLeft < 0:
 		w.counts.Unchecked++
 		return
 	}
@@ -584,27 +588,27 @@ func lastRead(ops []*op) (last *op) {
 // checkList checks that an acknowledged token appears exactly once, a failed one
 // never, and any other at most once.
 func (w *world) checkList(key string, ops []*op) {
-	last := lastRead(ops)
-	if last == nil {
+	finalRead := lastRead(ops)
+	if finalRead == nil {
 		return
 	}
-	times := make(map[string]int)
-	for _, token := range strings.SplitAfter(last.result, ",") {
-		times[token]++
+	occurrences := make(map[string]int)
+	for _, token := range strings.SplitAfter(finalRead.result, ",") {
+		occurrences[token]++
 	}
 	for _, o := range ops {
-		if o.kind != opAppend || o.begin > last.begin {
+		if o.kind != opAppend || o.begin > finalRead.begin {
 			continue
 		}
-		n := times[o.value]
+		n := occurrences[o.value]
 		acked := o.outcome == outcomeOK || o.outcome == outcomeApplied
 		switch {
 		case n > 1:
-			w.fail("Exactly Once", "token %s is %[3]d times in %[2]s: %[4]s", o.value, key, n, last.result)
-		case acked && n == 0 && o.end < last.begin:
-			w.fail("Acknowledged Writes", "token %s was acknowledged, but is not in %s: %s", o.value, key, last.result)
+			w.fail("Exactly Once", "token %s is %[3]d times in %[2]s: %[4]s", o.value, key, n, finalRead.result)
+		case acked && n == 0 && o.end < finalRead.begin:
+			w.fail("Acknowledged Writes", "token %s was acknowledged, but is not in %s: %s", o.value, key, finalRead.result)
 		case o.outcome == outcomeFailed && n != 0:
-			w.fail("Exactly Once", "the write of token %s certainly failed, but it is in %s: %s", o.value, key, last.result)
+			w.fail("Exactly Once", "the write of token %s certainly failed, but it is in %s: %s", o.value, key, finalRead.result)
 		}
 	}
 }
@@ -612,23 +616,23 @@ func (w *world) checkList(key string, ops []*op) {
 // checkCounter checks that the counter lies between the number of acknowledged
 // increments and the number of increments that may have taken effect.
 func (w *world) checkCounter(key string, ops []*op) {
-	last := lastRead(ops)
-	if last == nil {
+	finalRead := lastRead(ops)
+	if finalRead == nil {
 		return
 	}
-	n, _ := strconv.Atoi(last.result)
-	least, most := 0, 0
+	n, _ := strconv.Atoi(finalRead.result)
+	countMin, countMax := 0, 0
 	for _, o := range ops {
 		if o.kind != opIncr || o.outcome == outcomeFailed {
 			continue
 		}
-		most++
-		if (o.outcome == outcomeOK || o.outcome == outcomeApplied) && o.end < last.begin {
-			least++
+		countMax++
+		if (o.outcome == outcomeOK || o.outcome == outcomeApplied) && o.end < finalRead.begin {
+			countMin++
 		}
 	}
-	if n < least || n > most {
-		w.fail("Exactly Once", "counter %s is %d, but %d increments were acknowledged and at most %d can have happened", key, n, least, most)
+	if n < countMin || n > countMax {
+		w.fail("Exactly Once", "counter %s is %d, but %d increments were acknowledged and at most %d can have happened", key, n, countMin, countMax)
 	}
 }
 
@@ -650,7 +654,7 @@ func (w *world) checkStale(key string, ops []*op) {
 			writes[o.value] = o
 		}
 	}
-	last := lastRead(ops)
+	finalRead := lastRead(ops)
 	for _, o := range ops {
 		if o.kind != opStale || o.outcome != outcomeOK {
 			continue
@@ -658,21 +662,21 @@ func (w *world) checkStale(key string, ops []*op) {
 		values := []string{o.result}
 		if key[0] == 'l' {
 			values = strings.SplitAfter(o.result, ",")
-			w.checkStaleList(o, last, ops)
+			w.checkStaleList(o, finalRead, ops)
 		}
 		for _, value := range values {
 			if value == "" {
 				continue
 			}
-			switch by := writes[value]; {
-			case by == nil:
+			switch write := writes[value]; {
+			case write == nil:
 				w.fail("Stale Reads", "operation %d reads %q of %s, which nobody wrote", o.id, value, key)
-			case by.begin > o.end:
+			case write.begin > o.end:
 				w.fail("Stale Reads", "operation %d reads %q of %s before it was written", o.id, value, key)
-			case by.outcome == outcomeFailed:
+			case write.outcome == outcomeFailed:
 				w.fail("Stale Reads", "operation %d reads %q of %s, although its write certainly failed", o.id, value, key)
-			case key[0] == 'r' && by.outcome == outcomeOK && by.version != 0 && by.version != o.version:
-				w.fail("Stale Reads", "operation %d reads %q of %s with version %d, but it was written with version %d", o.id, value, key, o.version, by.version)
+			case key[0] == 'r' && write.outcome == outcomeOK && write.version != 0 && write.version != o.version:
+				w.fail("Stale Reads", "operation %d reads %q of %s with version %d, but it was written with version %d", o.id, value, key, o.version, write.version)
 			}
 		}
 	}
@@ -680,19 +684,19 @@ func (w *world) checkStale(key string, ops []*op) {
 
 // checkStaleList checks a stale read of a list. Lists only grow, so the result
 // must be a prefix of the final value, and may lack only recent tokens.
-func (w *world) checkStaleList(o, last *op, ops []*op) {
-	if last != nil && last.begin > o.end && !strings.HasPrefix(last.result, o.result) {
-		w.fail("Stale Reads", "operation %d reads %s as %q, which is not a prefix of the final value %q", o.id, o.key, o.result, last.result)
+func (w *world) checkStaleList(o, finalRead *op, ops []*op) {
+	if finalRead != nil && finalRead.begin > o.end && !strings.HasPrefix(finalRead.result, o.result) {
+		w.fail("Stale Reads", "operation %d reads %s as %q, which is not a prefix of the final value %q", o.id, o.key, o.result, finalRead.result)
 	}
-	for _, by := range ops {
-		old := by.kind == opAppend && by.outcome == outcomeOK && by.end+maxStaleness < o.begin
-		if old && !strings.Contains(","+o.result, ","+by.value) {
-			w.fail("Stale Reads", "operation %d reads %s as %q without %q, which was acknowledged %v earlier", o.id, o.key, o.result, by.value, o.begin-by.end)
+	for _, write := range ops {
+		isOldEnough := write.kind == opAppend && write.outcome == outcomeOK && write.end+maxStaleness < o.begin
+		if isOldEnough && !strings.Contains(","+o.result, ","+write.value) {
+			w.fail("Stale Reads", "operation %d reads %s as %q without %q, which was acknowledged %v earlier", o.id, o.key, o.result, write.value, o.begin-write.end)
 		}
 	}
 }
 
-// checkLanes checks that the writes of a lane take effect in the order in which
+// checkLanes checks that the writes of a lane (see op.inLane) take effect in the order in which
 // they were sent, within each shard. Later reads in the lane must see them.
 func (w *world) checkLanes() {
 	type lane struct {
@@ -703,24 +707,24 @@ func (w *world) checkLanes() {
 		lane
 		key string
 	}
-	written := make(map[lane]*op)
-	latest := make(map[laneKey]*op)
+	lastInLane := make(map[lane]*op)
+	lastOfKey := make(map[laneKey]*op)
 	// The history is sorted by start time.
 	for _, o := range w.history.ops {
-		if !o.lane || o.outcome != outcomeOK {
+		if !o.inLane || o.outcome != outcomeOK {
 			continue
 		}
 		l := lane{o.client, shardmap.Shard([]byte(o.key), w.profile.shards)}
 		k := laneKey{l, o.key}
 		switch {
 		case o.wrote() && o.version != 0:
-			if before := written[l]; before != nil && before.version >= o.version {
-				w.fail("Lanes", "operation %d of client %d in shard %d has version %d, but operation %d before it in the lane has version %d", o.id, -o.client, l.shard, o.version, before.id, before.version)
+			if previous := lastInLane[l]; previous != nil && previous.version >= o.version {
+				w.fail("Lanes", "operation %d of client %d in shard %d has version %d, but operation %d before it in the lane has version %d", o.id, -o.client, l.shard, o.version, previous.id, previous.version)
 			}
-			written[l], latest[k] = o, o
+			lastInLane[l], lastOfKey[k] = o, o
 		case o.kind == opGet && o.present:
-			if before := latest[k]; before != nil && before.version > o.version {
-				w.fail("Lanes", "operation %d of client %d reads version %d of %s, but operation %d before it in the lane has written version %d", o.id, -o.client, o.version, o.key, before.id, before.version)
+			if previous := lastOfKey[k]; previous != nil && previous.version > o.version {
+				w.fail("Lanes", "operation %d of client %d reads version %d of %s, but operation %d before it in the lane has written version %d", o.id, -o.client, o.version, o.key, previous.id, previous.version)
 			}
 		}
 	}

@@ -30,8 +30,8 @@ func TestAnOperatorsHour(t *testing.T) {
 	p.smallSend = false
 	p.leaderCrashes = 0
 	p.leases = false
-	p.replace = 4 * time.Second
-	p.drop = 10
+	p.replaceAfter = 4 * time.Second
+	p.dropRate = 10
 	p.delay = 3 * time.Millisecond
 	p.sync = 3 * time.Millisecond
 	p.drift = 10

@@ -36,7 +36,7 @@ type rollout struct {
 
 	// mustFinish is true if the upgrade has to be finished after the faults end.
 	mustFinish bool
-	// selfCompletes is true if an interrupted finish has to complete without an operator.
+	// selfCompletes is true if an interrupted "upgrade finish" has to complete without an operator.
 	selfCompletes bool
 }
 
@@ -69,7 +69,7 @@ func (n *node) openLevels(proc *process) error {
 			return errStopped
 		}
 		if n.diskErr != nil {
-			n.failed = n.diskErr
+			n.fatalErr = n.diskErr
 			if n.w.chance(50) {
 				// In half of the cases the write is lost. In the others it reaches the disk despite
 				// the error.
@@ -96,7 +96,7 @@ func (n *node) groupsLevel() uint32 {
 func (n *node) followLevel(m *shardmap.Map) {
 	if n.levels.Highest() > oldRelease {
 		if err := n.levels.Prepare(m.Level); err != nil {
-			n.failed = err
+			n.fatalErr = err
 		}
 	}
 }
@@ -130,8 +130,8 @@ func (n *node) admits(g greeting) bool {
 // levelChecker checks the property Feature Levels.
 type levelChecker struct {
 	w *world
-	// rises holds the lowest log index at which each group is known to have reached each level.
-	rises map[groupLevel]raft.Index
+	// firstIndexOfLevel holds the lowest log index at which each group is known to have reached each level.
+	firstIndexOfLevel map[groupLevel]raft.Index
 }
 
 // groupLevel is a group together with a feature level.
@@ -151,15 +151,15 @@ const (
 
 // checkEntry checks that a node's release knows the commands of an entry that it applies.
 func (c *levelChecker) checkEntry(n *node, group raft.GroupID, e multiraft.Applied) {
-	last := byte(lastGroupCommand)
+	kindMax := byte(lastGroupCommand)
 	if group == raft.ConfigGroup {
-		last = lastConfigCommand
+		kindMax = lastConfigCommand
 	}
 	for _, command := range e.Commands {
 		if group == raft.ConfigGroup {
 			c.checkRaise(command)
 		}
-		if command[1] > last && n.filesLevel == oldRelease {
+		if command[1] > kindMax && n.filesLevel == oldRelease {
 			c.w.fail("Feature Levels", "node %d applies entry %d of group %d with a command %d, but its files are not prepared for that", n.num, e.Index, group, command[1])
 		}
 	}
@@ -180,8 +180,8 @@ func (c *levelChecker) checkRaise(command []byte) {
 	}
 }
 
-// checkLevel checks the feature level of a replica after it has applied an entry, was started, or has
-// received a snapshot.
+// checkLevel checks the feature level of a replica after it has applied an entry, was started, or has received a
+// snapshot.
 func (c *levelChecker) checkLevel(n *node, group raft.GroupID, index raft.Index) {
 	level := n.kv.GroupLevel(group)
 	if group == raft.ConfigGroup {
@@ -194,17 +194,17 @@ func (c *levelChecker) checkLevel(n *node, group raft.GroupID, index raft.Index)
 	if level > n.filesLevel {
 		c.w.fail("Feature Levels", "node %d has group %d with level %d, but its files are prepared for level %d", n.num, group, level, n.filesLevel)
 	}
-	if at, known := c.rises[groupLevel{group, newRelease}]; known && index >= at && level < newRelease {
-		c.w.fail("Feature Levels", "node %d has group %d with level %d at index %d, but it had a higher one at index %d", n.num, group, level, index, at)
+	if firstIndex, known := c.firstIndexOfLevel[groupLevel{group, newRelease}]; known && index >= firstIndex && level < newRelease {
+		c.w.fail("Feature Levels", "node %d has group %d with level %d at index %d, but it had a higher one at index %d", n.num, group, level, index, firstIndex)
 	}
 	if level < newRelease {
 		return
 	}
-	at := groupLevel{group, level}
-	if first, known := c.rises[at]; !known || index < first {
-		c.rises[at] = index
+	key := groupLevel{group, level}
+	if first, known := c.firstIndexOfLevel[key]; !known || index < first {
+		c.firstIndexOfLevel[key] = index
 	}
-	if _, risen := c.rises[groupLevel{raft.ConfigGroup, level}]; !risen && group != raft.ConfigGroup {
+	if _, clusterHasLevel := c.firstIndexOfLevel[groupLevel{raft.ConfigGroup, level}]; !clusterHasLevel && group != raft.ConfigGroup {
 		c.w.fail("Feature Levels", "group %d has level %d, and the cluster does not", group, level)
 	}
 }

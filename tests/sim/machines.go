@@ -20,14 +20,14 @@ type fakeHardware struct {
 	partners map[*node]partnerCache
 }
 
-// partnerCache lists the nodes that share a group with some node, according to the map m.
+// partnerCache lists the nodes that share a group with some node, according to shardMap.
 type partnerCache struct {
-	m     *shardmap.Map
-	nodes map[raft.NodeID]bool
+	shardMap *shardmap.Map
+	nodes    map[raft.NodeID]bool
 }
 
-// stored returns the size of the replicas that run on a node.
-func (m *fakeHardware) stored(n *node) (bytes uint64) {
+// storedBytes returns the size of the replicas that run on a node.
+func (m *fakeHardware) storedBytes(n *node) (bytes uint64) {
 	for _, s := range n.host.Statuses() {
 		if s.Key.Group != raft.ConfigGroup {
 			bytes += n.kv.Size(s.Key.Group).GetShards() * m.shardBytes
@@ -40,7 +40,7 @@ func (m *fakeHardware) stored(n *node) (bytes uint64) {
 func (m *fakeHardware) fillReport(n *node, r *flotillav1.NodeReport) {
 	r.Cores = 2
 	r.DiskTotal = m.disks[n]
-	r.DiskFree = r.DiskTotal - min(r.DiskTotal, m.stored(n))
+	r.DiskFree = r.DiskTotal - min(r.DiskTotal, m.storedBytes(n))
 	for _, g := range r.Groups {
 		if g.Size != nil {
 			g.Size = &flotillav1.GroupSize{Shards: g.Size.Shards, Bytes: g.Size.Shards * m.shardBytes}
@@ -48,8 +48,8 @@ func (m *fakeHardware) fillReport(n *node, r *flotillav1.NodeReport) {
 	}
 	for _, l := range r.Loads {
 		l.Shards = nil
-		for shard, at := range n.control.shardMap.Shards {
-			if uint64(at.Group) == l.Group {
+		for shard, placement := range n.control.shardMap.Shards {
+			if uint64(placement.Group) == l.Group {
 				l.Shards = append(l.Shards, &flotillav1.ShardLoad{Shard: uint64(shard), ReadsPerS: m.baseLoad + m.loads[shardmap.ShardID(shard)]})
 			}
 		}
@@ -62,17 +62,17 @@ func (m *fakeHardware) pings(n, o *node) bool {
 	if n.control.shardMap == nil {
 		return false
 	}
-	known := m.partners[n]
-	if known.m != n.control.shardMap {
-		known = partnerCache{n.control.shardMap, make(map[raft.NodeID]bool)}
-		for _, g := range known.m.Groups {
+	cache := m.partners[n]
+	if cache.shardMap != n.control.shardMap {
+		cache = partnerCache{n.control.shardMap, make(map[raft.NodeID]bool)}
+		for _, g := range cache.shardMap.Groups {
 			if slices.ContainsFunc(g.Members, func(member shardmap.Member) bool { return member.Node == n.id }) {
 				for _, member := range g.Members {
-					known.nodes[member.Node] = true
+					cache.nodes[member.Node] = true
 				}
 			}
 		}
-		m.partners[n] = known
+		m.partners[n] = cache
 	}
-	return known.nodes[o.id] || n.control.leading != nil || o.up() && o.control.leading != nil
+	return cache.nodes[o.id] || n.control.leaderTerm != nil || o.up() && o.control.leaderTerm != nil
 }

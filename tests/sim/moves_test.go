@@ -58,11 +58,11 @@ type moveScenario struct {
 	twice bool
 
 	from, to raft.GroupID
-	// ordered is the time at which the move was requested, or 0 before that.
-	ordered  time.Duration
-	lastPoll time.Duration
-	injected int
-	reached  moveStep
+	// orderedAt is the time at which the move was requested, or 0 before that.
+	orderedAt      time.Duration
+	lastPoll       time.Duration
+	faultsInjected int
+	reached        moveStep
 }
 
 // TestEachStepOfAMove kills, pauses or disconnects a leader right after each step
@@ -120,7 +120,7 @@ func (s *moveScenario) run(seed uint64) {
 	switch {
 	case r.Violation != nil:
 		s.Fatalf("seed %d: %v", seed, r.Violation)
-	case s.injected == 0:
+	case s.faultsInjected == 0:
 		s.Fatalf("the move reached step %v, want %v", s.reached, s.step)
 	case s.reached != stepDone:
 		s.Fatalf("the move got stuck at step %v", s.reached)
@@ -130,22 +130,22 @@ func (s *moveScenario) run(seed uint64) {
 // poll is called after each event.
 func (s *moveScenario) poll() {
 	w := s.w
-	if w.phase == phaseFaulty && s.ordered == 0 {
-		s.order()
+	if w.phase == phaseFaulty && s.orderedAt == 0 {
+		s.requestMove()
 	}
-	if s.ordered == 0 || s.reached == stepDone || w.now-s.lastPoll < pollEvery {
+	if s.orderedAt == 0 || s.reached == stepDone || w.now-s.lastPoll < pollEvery {
 		return
 	}
 	s.lastPoll = w.now
 	s.reached = max(s.reached, s.currentStep())
-	if s.injected == 0 && s.reached >= s.step {
+	if s.faultsInjected == 0 && s.reached >= s.step {
 		s.inject()
 	}
 }
 
-// order requests that the shard of key c0, which clients write to, move to the
+// requestMove requests that the shard of key c0, which clients write to, move to the
 // other group.
-func (s *moveScenario) order() {
+func (s *moveScenario) requestMove() {
 	n := s.w.leader(raft.ConfigGroup)
 	if n == nil {
 		return
@@ -154,7 +154,7 @@ func (s *moveScenario) order() {
 	shard := shardmap.Shard([]byte("c0"), s.w.profile.shards)
 	s.from = state.Shards[shard].Group
 	s.to = 2 + (s.from-2+1)%2
-	s.ordered = s.w.now
+	s.orderedAt = s.w.now
 	var propose func()
 	propose = func() {
 		if n := s.w.leader(raft.ConfigGroup); n != nil {
@@ -218,23 +218,23 @@ func (s *moveScenario) inject() {
 		// poll will try again after the next event.
 		return
 	}
-	s.injected++
+	s.faultsInjected++
 	w := s.w
-	over := 600 * time.Millisecond
+	faultTime := 600 * time.Millisecond
 	w.note("script", n.num, uint64(s.reached), 0, func() string { return s.fault })
 	w.after(0, func() {
 		switch s.fault {
 		case "kill":
 			n.crash()
-			w.after(over, n.restartIfDown)
+			w.after(faultTime, n.restartIfDown)
 		case "pause":
-			n.pause(over)
+			n.pause(faultTime)
 		default:
 			w.network.split([]endpoint{endpoint(n.num)}, w.shuffledNodes(), true)
-			w.after(over, w.network.heal)
+			w.after(faultTime, w.network.heal)
 		}
 	})
-	if s.twice && s.injected == 1 {
-		w.after(over+50*time.Millisecond, s.inject)
+	if s.twice && s.faultsInjected == 1 {
+		w.after(faultTime+50*time.Millisecond, s.inject)
 	}
 }

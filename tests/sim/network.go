@@ -15,7 +15,8 @@ type direction struct{ from, to endpoint }
 type network struct {
 	w       *world
 	blocked map[direction]bool
-	calm    bool
+	// calm is true after the faults have ended. Messages are then fast, and none is lost or repeated.
+	calm bool
 	// lastArrival holds the arrival time of the last message in each direction, to
 	// keep streams in order.
 	lastArrival map[direction]time.Duration
@@ -35,16 +36,16 @@ func (n *network) datagramDelays(from, to endpoint) (delays []time.Duration) {
 	if n.calm {
 		return []time.Duration{w.upTo(2 * time.Millisecond)}
 	}
-	if w.rng.IntN(1000) < p.drop {
+	if w.rng.IntN(1000) < p.dropRate {
 		return nil
 	}
 	copies := 1
-	if w.rng.IntN(1000) < p.repeat {
+	if w.rng.IntN(1000) < p.repeatRate {
 		copies = 2
 	}
 	for range copies {
 		d := w.upTo(p.delay)
-		if w.rng.IntN(1000) < p.late {
+		if w.rng.IntN(1000) < p.lateRate {
 			d += w.upTo(p.maxExtraDelay)
 		}
 		delays = append(delays, d)
@@ -64,18 +65,18 @@ func (n *network) streamDelay(from, to endpoint) (time.Duration, bool) {
 	if !n.calm {
 		d = w.upTo(w.profile.delay)
 	}
-	at := max(w.now+d, n.lastArrival[key])
-	n.lastArrival[key] = at
-	return at - w.now, true
+	arrival := max(w.now+d, n.lastArrival[key])
+	n.lastArrival[key] = arrival
+	return arrival - w.now, true
 }
 
 // cut blocks one direction, or both.
-func (n *network) cut(from, to endpoint, both bool) {
+func (n *network) cut(from, to endpoint, bothWays bool) {
 	if from == to {
 		return
 	}
 	n.blocked[direction{from, to}] = true
-	if both {
+	if bothWays {
 		n.blocked[direction{to, from}] = true
 	}
 }
@@ -83,10 +84,10 @@ func (n *network) cut(from, to endpoint, both bool) {
 func (n *network) heal() { clear(n.blocked) }
 
 // split cuts the connections between the two sides.
-func (n *network) split(a, b []endpoint, both bool) {
+func (n *network) split(a, b []endpoint, bothWays bool) {
 	for _, x := range a {
 		for _, y := range b {
-			n.cut(x, y, both)
+			n.cut(x, y, bothWays)
 		}
 	}
 }
@@ -101,15 +102,15 @@ func (n *network) rejoin(x endpoint, others []endpoint) {
 
 // ring connects each node only to its neighbours, so that each sees a different
 // majority. With three nodes, all are neighbours, so one pair is disconnected.
-func (n *network) ring(all []endpoint, reach int) {
-	if len(all) == 3 {
-		n.chain(all)
+func (n *network) ring(nodes []endpoint, neighbourDistance int) {
+	if len(nodes) == 3 {
+		n.chain(nodes)
 		return
 	}
-	for i, x := range all {
-		for j, y := range all {
-			apart := min((i-j+len(all))%len(all), (j-i+len(all))%len(all))
-			if apart > reach {
+	for i, x := range nodes {
+		for j, y := range nodes {
+			distance := min((i-j+len(nodes))%len(nodes), (j-i+len(nodes))%len(nodes))
+			if distance > neighbourDistance {
 				n.cut(x, y, true)
 			}
 		}
@@ -117,9 +118,9 @@ func (n *network) ring(all []endpoint, reach int) {
 }
 
 // chain connects each node only to the one before and after it.
-func (n *network) chain(all []endpoint) {
-	for i, x := range all {
-		for j, y := range all {
+func (n *network) chain(nodes []endpoint) {
+	for i, x := range nodes {
+		for j, y := range nodes {
 			if i-j > 1 || j-i > 1 {
 				n.cut(x, y, true)
 			}
@@ -129,38 +130,38 @@ func (n *network) chain(all []endpoint) {
 
 // shuffledNodes returns the nodes in random order.
 func (w *world) shuffledNodes() []endpoint {
-	var all []endpoint
+	var nodes []endpoint
 	for _, n := range w.nodes {
 		if !n.wiped {
-			all = append(all, endpoint(n.num))
+			nodes = append(nodes, endpoint(n.num))
 		}
 	}
-	w.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
-	return all
+	w.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+	return nodes
 }
 
 // swizzle disconnects some nodes one after the other, and reconnects them in
 // another order.
 func (w *world) swizzle() {
-	all := w.shuffledNodes()
-	some := all[:1+w.rng.IntN(len(all))]
-	at := time.Duration(0)
-	for _, x := range some {
-		w.after(at, func() {
+	nodes := w.shuffledNodes()
+	victims := nodes[:1+w.rng.IntN(len(nodes))]
+	delay := time.Duration(0)
+	for _, x := range victims {
+		w.after(delay, func() {
 			if w.phase == phaseFaulty {
 				w.note("clog", int(x), 0, 0, nil)
-				w.network.split([]endpoint{x}, all, true)
+				w.network.split([]endpoint{x}, nodes, true)
 			}
 		})
-		at += w.upTo(300 * time.Millisecond)
+		delay += w.upTo(300 * time.Millisecond)
 	}
-	back := slices.Clone(some)
-	w.rng.Shuffle(len(back), func(i, j int) { back[i], back[j] = back[j], back[i] })
-	for _, x := range back {
-		at += w.upTo(300 * time.Millisecond)
-		w.after(at, func() {
+	rejoinOrder := slices.Clone(victims)
+	w.rng.Shuffle(len(rejoinOrder), func(i, j int) { rejoinOrder[i], rejoinOrder[j] = rejoinOrder[j], rejoinOrder[i] })
+	for _, x := range rejoinOrder {
+		delay += w.upTo(300 * time.Millisecond)
+		w.after(delay, func() {
 			w.note("unclog", int(x), 0, 0, nil)
-			w.network.rejoin(x, all)
+			w.network.rejoin(x, nodes)
 		})
 	}
 }

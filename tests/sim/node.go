@@ -38,6 +38,7 @@ type node struct {
 	randomID string
 	addr     string
 
+	// maxCommandBytes is the size of the largest command that the node has proposed.
 	maxCommandBytes int64
 
 	log    *logstore.Model
@@ -77,11 +78,12 @@ type node struct {
 
 // process is a running process of a node.
 type process struct {
+	// boot numbers the processes of a node, starting at 1.
 	boot        uint64
 	startedAt   time.Duration
 	pausedUntil time.Duration
 	store       *logstore.ModelStore
-	data        *statestore.Store
+	stateStore  *statestore.Store
 	// host is nil until the node has an ID.
 	host   *multiraft.Host
 	kv     *shardkv.Server
@@ -91,16 +93,16 @@ type process struct {
 	liveness map[raft.NodeID]*transport.Liveness
 	syncing  bool
 	flushing bool
-	// failed is the fatal error that makes the process stop.
-	failed error
+	// fatalErr is the fatal error that makes the process stop.
+	fatalErr error
 	// silent is true if the process sends no more responses, because it is about to
 	// crash.
-	silent    bool
-	removed   []raft.ReplicaKey
-	control   control
-	own       *client
-	suppliers map[raft.GroupID]suppliers
-	watches   []*shardkv.DirectWatch
+	silent          bool
+	removedReplicas []raft.ReplicaKey
+	control         control
+	internalClient  *client
+	suppliers       map[raft.GroupID]suppliers
+	watches         []*shardkv.DirectWatch
 	// sources caches the leaders of the groups from which the node pulls shards.
 	sources map[raft.GroupID]raft.NodeID
 }
@@ -115,7 +117,7 @@ func (n *node) clock() time.Time {
 
 // wall returns the node's wall clock in Unix milliseconds.
 func (n *node) wall() int64 {
-	return n.clock().Add(n.w.leap + n.w.ahead + n.skew + n.wobble).UnixMilli()
+	return n.clock().Add(n.w.leap + n.w.clocksAhead + n.skew + n.wobble).UnixMilli()
 }
 
 // newNode creates a machine with empty disks.
@@ -150,7 +152,7 @@ func (n *node) start() {
 	proc.suppliers = make(map[raft.GroupID]suppliers)
 	proc.store = store
 	n.process = proc
-	n.own = n.newOwnClient()
+	n.internalClient = n.newInternalClient()
 	n.kv = shardkv.NewServer(shardkv.Options{
 		ClusterID: func() string { return clusterID },
 		Self:      func() raft.NodeID { return n.id },
@@ -190,22 +192,22 @@ func (n *node) toSimTime(d time.Duration) time.Duration {
 // openHost starts the replicas in the log store.
 func (n *node) openHost() {
 	w, proc := n.w, n.process
-	proc.data = statestore.OpenModel(n.states, func() {
+	proc.stateStore = statestore.OpenModel(n.states, func() {
 		if n.process == proc && proc.host != nil {
 			proc.host.Flushed()
 		}
 	})
 	host, err := multiraft.Open(multiraft.Options{
-		Self: n.id, Log: watchedLog{n.store, n}, States: proc.data, Transport: n, Manual: true, Workers: 2,
+		Self: n.id, Log: watchedLog{n.store, n}, States: proc.stateStore, Transport: n, Manual: true, Workers: 2,
 		Clock: n.clock, Wall: n.wall, Sleep: caller{n, proc}.sleep, Peers: caller{n, proc}.peer,
 		Go:           func(f func()) { w.startTask(f, n.settleFunc(proc)) },
 		Rand:         rand.New(rand.NewPCG(uint64(n.num), n.boot)),
 		Logger:       n.logger(),
 		OnLeader:     n.leaderChanged,
-		OnRemoved:    func(key raft.ReplicaKey) { proc.removed = append(proc.removed, key) },
+		OnRemoved:    func(key raft.ReplicaKey) { proc.removedReplicas = append(proc.removedReplicas, key) },
 		OnDifference: w.foundDifference,
 		OnRepair:     n.repaired,
-		OnFatal:      func(err error) { proc.failed = err },
+		OnFatal:      func(err error) { proc.fatalErr = err },
 		Lateness:     n.lateness,
 		Limits:       w.profile.limits(),
 		Timing:       w.profile.timing(),
@@ -290,9 +292,9 @@ func (n *node) hasQuorum(id raft.GroupID) bool {
 	return alive > voters/2
 }
 
-// schedule runs do after d, unless this process has ended by then. If the process
-// is paused, do runs when it resumes.
-func (n *node) schedule(d time.Duration, do func()) {
+// schedule runs action after d, unless this process has ended by then. If the process is paused, action runs when it
+// resumes.
+func (n *node) schedule(d time.Duration, action func()) {
 	proc := n.process
 	var run func()
 	run = func() {
@@ -301,28 +303,28 @@ func (n *node) schedule(d time.Duration, do func()) {
 		case proc.pausedUntil > n.w.now:
 			n.w.after(proc.pausedUntil-n.w.now, run)
 		default:
-			do()
+			action()
 		}
 	}
 	n.w.after(d, run)
 }
 
-// loop runs do repeatedly while the process lives.
-func (n *node) loop(interval func() time.Duration, do func()) {
+// loop runs action repeatedly while the process lives.
+func (n *node) loop(interval func() time.Duration, action func()) {
 	n.schedule(n.w.upTo(interval()), func() {
-		do()
+		action()
 		if n.up() {
-			n.repeat(interval, do)
+			n.repeat(interval, action)
 		}
 	})
 }
 
-func (n *node) repeat(interval func() time.Duration, do func()) {
+func (n *node) repeat(interval func() time.Duration, action func()) {
 	n.schedule(interval(), func() {
 		proc := n.process
-		do()
+		action()
 		if n.process == proc {
-			n.repeat(interval, do)
+			n.repeat(interval, action)
 		}
 	})
 }
@@ -349,20 +351,20 @@ func (n *node) settle() {
 			break
 		}
 	}
-	// The first call responds to the lookups of the last turn, and the second to
-	// those that the first has started.
+	// Run the server twice more. The first call responds to the lookups of the last turn. It can start further lookups,
+	// to which the second call responds.
 	n.kv.RunOnce(n.clock())
 	n.kv.RunOnce(n.clock())
 	n.turnWatches()
 	n.w.raft.checkCommits()
 	// The log store detects every simulated cut, so Raft must never be the one to
 	// find it.
-	if errors.Is(n.failed, raft.ErrLogCut) {
-		n.w.fail("LogCut", "node %d: %v", n.num, n.failed)
+	if errors.Is(n.fatalErr, raft.ErrLogCut) {
+		n.w.fail("LogCut", "node %d: %v", n.num, n.fatalErr)
 		return
 	}
-	if n.failed != nil {
-		n.w.note("fatal", n.num, 0, 0, n.failed.Error)
+	if n.fatalErr != nil {
+		n.w.note("fatal", n.num, 0, 0, n.fatalErr.Error)
 		n.crash()
 		n.scheduleRestart()
 		return
@@ -401,7 +403,7 @@ func (n *node) useDisk() {
 			n.flushing = false
 			if n.diskErr != nil {
 				// The real state store reports this error to its owner.
-				n.failed = n.diskErr
+				n.fatalErr = n.diskErr
 				n.settle()
 				return
 			}
@@ -422,8 +424,8 @@ func (n *node) useDisk() {
 // the disk.
 func (n *node) crash() {
 	w := n.w
-	keep := w.rng.IntN(n.log.Queued() + 1)
-	w.note("crash", n.num, uint64(keep), uint64(n.log.Queued()), nil)
+	keptWrites := w.rng.IntN(n.log.Queued() + 1)
+	w.note("crash", n.num, uint64(keptWrites), uint64(n.log.Queued()), nil)
 	w.counts.Crashes++
 	n.crashes = append(n.crashes, w.now)
 	proc := n.process
@@ -432,10 +434,10 @@ func (n *node) crash() {
 		// Simulate a partly completed flush.
 		n.states.FlushSome(w.rng.IntN(unflushed + 1))
 	}
-	if proc.failed != nil {
+	if proc.fatalErr != nil {
 		n.log.Restart()
 	} else {
-		n.log.CrashKeep(keep)
+		n.log.CrashKeep(keptWrites)
 	}
 	n.states.Crash()
 	n.end(proc)
@@ -448,9 +450,9 @@ const (
 )
 
 // handOver transfers the node's leaderships and then closes it, as SIGTERM does.
-func (n *node) handOver(until time.Duration) {
+func (n *node) handOver(deadline time.Duration) {
 	if n.host != nil {
-		left, err := n.host.DrainOnce()
+		stillLed, err := n.host.DrainOnce()
 		if err != nil {
 			n.w.fail("Assertion", "node %d cannot hand over: %v", n.num, err)
 			return
@@ -460,8 +462,8 @@ func (n *node) handOver(until time.Duration) {
 		switch {
 		case n.process != proc:
 			return
-		case left > 0 && n.w.now < until:
-			n.schedule(handOverEvery, func() { n.handOver(until) })
+		case stillLed > 0 && n.w.now < deadline:
+			n.schedule(handOverEvery, func() { n.handOver(deadline) })
 			return
 		}
 	}

@@ -62,11 +62,11 @@ func (w *world) drawCommand(leader *node) shardctrler.Command {
 			return shardctrler.CancelMove{Move: state.Moves[n-1-w.rng.IntN(min(n, 3))].ID}
 		}
 	case draw < 82:
-		var seen shardctrler.Observed
+		var observed shardctrler.Observed
 		for _, n := range state.Nodes {
-			seen.Nodes = append(seen.Nodes, shardctrler.ObservedNode{ID: n.ID, Alive: leader.Alive(n.ID)})
+			observed.Nodes = append(observed.Nodes, shardctrler.ObservedNode{ID: n.ID, Alive: leader.Alive(n.ID)})
 		}
-		if command, err := shardctrler.Join(state, seen, 1, 0); err == nil && len(state.Groups) < maxGroups {
+		if command, err := shardctrler.Join(state, observed, 1, 0); err == nil && len(state.Groups) < maxGroups {
 			return command
 		}
 	case draw < 88:

@@ -22,20 +22,21 @@ type profile struct {
 	window int
 	// keys is the number of keys of each kind.
 	keys int
-	// lanes is the percentage of operations that use their client's lane.
-	lanes int
+	// lanePercent is the percentage of operations that use their client's lane, which keeps them in order.
+	lanePercent int
 
-	// drop, repeat and late say how many messages in a thousand are lost,
+	// dropRate, repeatRate and lateRate say how many messages in a thousand are lost,
 	// duplicated and delayed.
-	drop, repeat, late   int
-	delay, maxExtraDelay time.Duration
+	dropRate, repeatRate, lateRate int
+	delay, maxExtraDelay           time.Duration
 	// damagedChunks says how many snapshot chunks in a thousand are corrupted.
 	damagedChunks int
 
 	// sync is the longest duration of a log sync.
 	sync time.Duration
 	// flush is the longest duration of a flush of the state store.
-	flush    time.Duration
+	flush time.Duration
+	// flushAll makes a flush write all pending changes, instead of a random number of them.
 	flushAll bool
 	// smallLogs compacts logs early, so that followers need snapshots.
 	smallLogs bool
@@ -43,9 +44,9 @@ type profile struct {
 	eagerTrims bool
 	// smallQueues makes each group accept little more than one command at a time.
 	smallQueues bool
-	// concurrent limits the campaigns per worker and the snapshots per node. 0
+	// concurrencyMax limits the campaigns per worker and the snapshots per node. 0
 	// selects the default.
-	concurrent int
+	concurrencyMax int
 	// smallSend limits messages to appendBytes, which is little more than one
 	// entry.
 	smallSend   bool
@@ -63,14 +64,14 @@ type profile struct {
 	// smallPages makes shards move item by item, and splits most commands into
 	// several log entries.
 	smallPages bool
-	// sessions is the number of sessions that a group remembers. 0 selects the
+	// sessionsMax is the number of sessions that a group remembers. 0 selects the
 	// default. A Redis command on several groups needs two sessions at once.
-	sessions int
+	sessionsMax int
 	// moveEvery is the mean interval between operator commands, or 0 for none.
 	moveEvery time.Duration
-	// replace is how long a node may be silent before it is replaced, or 0 for no
+	// replaceAfter is how long a node may be silent before it is replaced, or 0 for no
 	// limit.
-	replace time.Duration
+	replaceAfter time.Duration
 	// leaderCrashes is the percentage of new leaders that crash soon after their
 	// election.
 	leaderCrashes int
@@ -109,10 +110,10 @@ func drawProfile(rng *rand.Rand) profile {
 		clients:       pick(2, 3, maxClients),
 		window:        pick(1, 2, 4),
 		keys:          pick(1, 2, 3),
-		lanes:         pick(20, 20, 90),
-		drop:          pick(0, 0, 10, 100, 250),
-		repeat:        pick(0, 20, 200),
-		late:          pick(0, 20, 200),
+		lanePercent:   pick(20, 20, 90),
+		dropRate:      pick(0, 0, 10, 100, 250),
+		repeatRate:    pick(0, 20, 200),
+		lateRate:      pick(0, 20, 200),
 		delay:         ms(1, 3, 8, 30),
 		maxExtraDelay: ms(20, 100, 1000),
 		damagedChunks: pick(0, 0, 50, 300),
@@ -121,18 +122,18 @@ func drawProfile(rng *rand.Rand) profile {
 		flushAll:      rng.IntN(2) == 0,
 		smallLogs:     rng.IntN(3) > 0,
 		smallSend:     rng.IntN(2) == 0, appendBytes: 100,
-		drift:         pick(0, 0, 10, 50),
-		leases:        rng.IntN(4) == 0,
-		leaderCrashes: pick(0, 0, 0, 20, 60),
-		concurrent:    pick(0, 1),
-		smallPages:    rng.IntN(2) == 0,
-		sessions:      pick(0, 0, 4, 8),
-		moveEvery:     ms(0, 100, 400, 1500),
-		replace:       ms(0, 0, 1500, 4000),
-		faultEvery:    ms(60, 200, 600, 1500),
-		damage:        damage(pick(0, 0, 1, 1, 2)),
-		opEvery:       ms(2, 8, 25, 80),
-		duration:      ms(3000, 5000, 8000),
+		drift:          pick(0, 0, 10, 50),
+		leases:         rng.IntN(4) == 0,
+		leaderCrashes:  pick(0, 0, 0, 20, 60),
+		concurrencyMax: pick(0, 1),
+		smallPages:     rng.IntN(2) == 0,
+		sessionsMax:    pick(0, 0, 4, 8),
+		moveEvery:      ms(0, 100, 400, 1500),
+		replaceAfter:   ms(0, 0, 1500, 4000),
+		faultEvery:     ms(60, 200, 600, 1500),
+		damage:         damage(pick(0, 0, 1, 1, 2)),
+		opEvery:        ms(2, 8, 25, 80),
+		duration:       ms(3000, 5000, 8000),
 
 		smallQueues: rng.IntN(4) == 0,
 	}
@@ -164,9 +165,9 @@ func (p *profile) shortLeaderships() {
 	p.leaderCrashes = 70
 	p.smallSend = true
 	p.appendBytes = 1
-	p.drop = 0
-	p.repeat = 0
-	p.late = 0
+	p.dropRate = 0
+	p.repeatRate = 0
+	p.lateRate = 0
 	p.damage = damageNone
 	p.opEvery = 15 * time.Millisecond
 	p.window = 2
@@ -180,9 +181,9 @@ func (p *profile) shortLeaderships() {
 // beQuiet disables all faults except clock faults.
 func (p *profile) beQuiet() {
 	p.quiet = true
-	p.drop = 0
-	p.repeat = 0
-	p.late = 0
+	p.dropRate = 0
+	p.repeatRate = 0
+	p.lateRate = 0
 	p.damagedChunks = 0
 	p.drift = 0
 	p.leaderCrashes = 0
@@ -193,8 +194,8 @@ func (p *profile) beQuiet() {
 	p.smallSend = false
 	p.smallQueues = false
 	p.damage = damageNone
-	p.replace = 0
-	p.sessions = 0
+	p.replaceAfter = 0
+	p.sessionsMax = 0
 	p.moveEvery = 0
 	p.faultEvery = 1000 * time.Hour
 	p.opEvery = 8 * time.Millisecond
@@ -209,7 +210,7 @@ func (p profile) String() string {
 }
 
 func (p profile) limits() multiraft.Limits {
-	l := multiraft.Limits{CampaignsMax: p.concurrent, SnapshotSendsMax: p.concurrent, CompareBytes: p.compareBytes}
+	l := multiraft.Limits{CampaignsMax: p.concurrencyMax, SnapshotSendsMax: p.concurrencyMax, CompareBytes: p.compareBytes}
 	if p.smallLogs {
 		l.LogKeepBytes = 2 << 10
 		l.FollowerKeepBytes = 1 << 10
@@ -231,7 +232,7 @@ func (p profile) limits() multiraft.Limits {
 // small shard needs as many pages as a large one normally does. With a low
 // session limit, a few clients are enough to reach it.
 func (p profile) shardLimits() shardkv.Limits {
-	l := shardkv.Limits{Sessions: p.sessions, SessionYoung: 200 * time.Millisecond, SessionsOver: 300 * time.Millisecond}
+	l := shardkv.Limits{Sessions: p.sessionsMax, SessionYoung: 200 * time.Millisecond, SessionsOver: 300 * time.Millisecond}
 	if p.smallPages {
 		l.PageBytes = 1
 		l.ComparedPages = 2
@@ -257,10 +258,10 @@ func draw(rng *rand.Rand, weights []int) int {
 	if total == 0 {
 		return rng.IntN(len(weights))
 	}
-	at := rng.IntN(total)
+	remaining := rng.IntN(total)
 	for i, w := range weights {
-		at -= w
-		if at < 0 {
+		remaining -= w
+		if remaining < 0 {
 			return i
 		}
 	}

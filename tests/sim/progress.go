@@ -69,14 +69,14 @@ func (w *world) serves() bool {
 		return false
 	}
 	for _, g := range n.control.shardMap.Groups {
-		led := false
+		hasLeader := false
 		for _, member := range g.Members {
 			if o := w.find(member.Node); o != nil && o.up() && o.host != nil {
 				s, ok := o.host.Status(g.ID)
-				led = led || ok && s.Role == raft.Leader && (g.ID == raft.ConfigGroup || o.kv.Born(g.ID))
+				hasLeader = hasLeader || ok && s.Role == raft.Leader && (g.ID == raft.ConfigGroup || o.kv.Born(g.ID))
 			}
 		}
-		if !led {
+		if !hasLeader {
 			return false
 		}
 	}
@@ -153,10 +153,10 @@ func (w *world) heal() {
 // pendingWork describes something that has not finished or recovered yet. It returns ""
 // if there is nothing.
 func (w *world) pendingWork() string {
-	if why := w.driveUpgrade(); why != "" {
-		// This check comes first. Prepared nodes refuse old releases, so groups may be
-		// waiting for the upgrade.
-		return why
+	if reason := w.driveUpgrade(); reason != "" {
+		// This check comes first. Nodes whose files are prepared for the new feature level refuse old releases, so
+		// groups may be waiting for the upgrade.
+		return reason
 	}
 	for _, n := range w.nodes {
 		if n.wiped {
@@ -169,8 +169,8 @@ func (w *world) pendingWork() string {
 			return fmt.Sprintf("node %d has no map", n.num)
 		}
 		for _, s := range n.host.Statuses() {
-			if why := w.pendingReplica(n, s.Key.Group); why != "" {
-				return why
+			if reason := w.pendingReplica(n, s.Key.Group); reason != "" {
+				return reason
 			}
 		}
 		for key := range n.control.shardMap.Replicas(n.id) {
@@ -179,11 +179,11 @@ func (w *world) pendingWork() string {
 			}
 		}
 	}
-	if why := w.pendingMove(); why != "" {
-		return why
+	if reason := w.pendingMove(); reason != "" {
+		return reason
 	}
-	if !w.history.full() {
-		return fmt.Sprintf("clients have finished %d of %d operations", w.history.healed, opsAfterHeal)
+	if !w.history.hasEnoughAfterHeal() {
+		return fmt.Sprintf("clients have finished %d of %d operations", w.history.opsSinceHeal, opsAfterHeal)
 	}
 	level := uint32(0)
 	for _, n := range w.upNodes() {
@@ -210,8 +210,8 @@ func (w *world) pendingTxn() string {
 			if s.Key.Group == raft.ConfigGroup {
 				continue
 			}
-			if why := cmp.Or(n.pendingTxn(s.Key), n.pendingCleanup(s.Key)); why != "" {
-				return why
+			if reason := cmp.Or(n.pendingTxn(s.Key), n.pendingCleanup(s.Key)); reason != "" {
+				return reason
 			}
 		}
 	}
@@ -244,9 +244,9 @@ func (w *world) pendingMove() string {
 				return fmt.Sprintf("move %d of shard %d from group %d to group %d is %v", m.ID, m.Shard, m.From, m.To, m.State)
 			}
 		}
-		for i, at := range state.Shards {
-			if len(state.Configs) > 0 && state.Configs[len(state.Configs)-1].Owners[i] != at.Group {
-				return fmt.Sprintf("shard %d is at group %d, but the config assigns it to another", i, at.Group)
+		for i, placement := range state.Shards {
+			if len(state.Configs) > 0 && state.Configs[len(state.Configs)-1].Owners[i] != placement.Group {
+				return fmt.Sprintf("shard %d is at group %d, but the config assigns it to another", i, placement.Group)
 			}
 		}
 	}
@@ -260,16 +260,16 @@ func (w *world) pendingReplica(n *node, g raft.GroupID) string {
 	if leader == nil || !leader.up() || leader.host == nil {
 		return fmt.Sprintf("node %d does not know a leader of group %d", n.num, g)
 	}
-	l, ok := leader.host.Status(g)
+	leaderStatus, ok := leader.host.Status(g)
 	switch {
-	case !ok || l.Role != raft.Leader:
+	case !ok || leaderStatus.Role != raft.Leader:
 		return fmt.Sprintf("node %d believes that node %d leads group %d", n.num, leader.num, g)
 	case s.Suspect:
 		return fmt.Sprintf("the replica of node %d in group %d is still suspect", n.num, g)
 	case s.Damage != raft.Whole || n.states.HasDamage(s.Key):
 		return fmt.Sprintf("the replica of node %d in group %d is still damaged", n.num, g)
-	case s.Applied < l.Commit:
-		return fmt.Sprintf("node %d has applied %d of %d entries of group %d", n.num, s.Applied, l.Commit, g)
+	case s.Applied < leaderStatus.Commit:
+		return fmt.Sprintf("node %d has applied %d of %d entries of group %d", n.num, s.Applied, leaderStatus.Commit, g)
 	case s.Membership.Joint():
 		return fmt.Sprintf("group %d is still in joint consensus", g)
 	case n.kv.Moving(g) > 0:
@@ -282,27 +282,27 @@ func (w *world) pendingReplica(n *node, g raft.GroupID) string {
 // completed.
 func (w *world) finish() {
 	h := &w.history
-	if h.finals == 0 {
-		h.all = w.readAll()
-		w.clients[0].begin(h.all)
+	if h.finalReads == 0 {
+		h.finalReadAll = w.readAll()
+		w.clients[0].begin(h.finalReadAll)
 		for _, letter := range "rclajn" {
 			for keyIndex := range w.keyCount(letter) {
 				read := h.new()
 				read.kind = opGet
 				read.key = fmt.Sprint(string(letter), keyIndex)
-				h.finals++
+				h.finalReads++
 				w.clients[0].begin(read)
 			}
 		}
 		return
 	}
-	if h.all.outcome != outcomeOK && w.clients[0].router.Map().Level >= newRelease {
+	if h.finalReadAll.outcome != outcomeOK && w.clients[0].router.Map().Level >= newRelease {
 		w.fail("Progress", "nobody can read all keys together, although the cluster has the feature level for that")
 	}
-	for _, o := range h.ops[len(h.ops)-h.finals:] {
-		if why := w.watcher.pending(o); why != "" {
+	for _, o := range h.ops[len(h.ops)-h.finalReads:] {
+		if reason := w.watcher.pending(o); reason != "" {
 			if w.now-w.healedAt > healedWithin {
-				w.fail("Watches", "%v after the end of the faults %s", healedWithin, why)
+				w.fail("Watches", "%v after the end of the faults %s", healedWithin, reason)
 			}
 			return
 		}
@@ -356,10 +356,10 @@ func (w *world) checkBounds() {
 		}
 		limits, s := w.profile.limits(), n.host.Stats()
 		// A single proposal is accepted regardless of its size.
-		most := max(limits.NodeBytes, n.maxCommandBytes+proposalOverhead)
-		if s.InFlightBytes > most || s.ReadsWaiting > limits.ReadsMax {
+		bytesMax := max(limits.NodeBytes, n.maxCommandBytes+proposalOverhead)
+		if s.InFlightBytes > bytesMax || s.ReadsWaiting > limits.ReadsMax {
 			w.fail("Bounded", "node %d has %d bytes of proposals and %d reads in progress; the limits are %d and %d",
-				n.num, s.InFlightBytes, s.ReadsWaiting, most, limits.ReadsMax)
+				n.num, s.InFlightBytes, s.ReadsWaiting, bytesMax, limits.ReadsMax)
 		}
 	}
 	for _, c := range w.clients {

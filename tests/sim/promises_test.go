@@ -25,14 +25,14 @@ func (g *growth) status() *flotillav1.ClusterStatus {
 
 // drawPromise picks nodes that "status" or "can-stop" says may be stopped, and names the source of that promise. The
 // name is empty if neither makes a promise.
-func (g *growth) drawPromise(s *flotillav1.ClusterStatus) (promise string, away []*node) {
-	up := slices.DeleteFunc(g.upNodes(), func(n *node) bool { return n.host == nil })
-	g.rng.Shuffle(len(up), func(i, j int) { up[i], up[j] = up[j], up[i] })
-	zone, survival := up[0].zone(), report.SurvivalOf(s)
-	inZone := slices.DeleteFunc(slices.Clone(up), func(n *node) bool { return n.zone() != zone })
+func (g *growth) drawPromise(s *flotillav1.ClusterStatus) (promise string, victims []*node) {
+	candidates := slices.DeleteFunc(g.upNodes(), func(n *node) bool { return n.host == nil })
+	g.rng.Shuffle(len(candidates), func(i, j int) { candidates[i], candidates[j] = candidates[j], candidates[i] })
+	zone, survival := candidates[0].zone(), report.SurvivalOf(s)
+	inZone := slices.DeleteFunc(slices.Clone(candidates), func(n *node) bool { return n.zone() != zone })
 	switch choice := g.rng.IntN(4); {
 	case choice == 0 && survival.Failures > 0:
-		return "status, for nodes", up[:survival.Failures]
+		return "status, for nodes", candidates[:survival.Failures]
 	case choice == 1 && survival.SurvivesZone():
 		return "status, for a zone", inZone
 	case choice == 2 && report.CanStop(s, slices.Concat(report.NodesIn(s, zone), report.NodesIn(s, "")), g.clock()).OK:
@@ -40,14 +40,14 @@ func (g *growth) drawPromise(s *flotillav1.ClusterStatus) (promise string, away 
 	}
 	var ids []uint64
 	// Pick as many nodes as can-stop allows.
-	for _, n := range up {
+	for _, n := range candidates {
 		if report.CanStop(s, append(ids, uint64(n.id)), g.clock()).OK {
 			promise = "can-stop, for nodes"
 			ids = append(ids, uint64(n.id))
-			away = append(away, n)
+			victims = append(victims, n)
 		}
 	}
-	return promise, away
+	return promise, victims
 }
 
 // unserved returns the groups that cannot complete a read index within a few seconds.
@@ -82,27 +82,27 @@ func TestPromisesAreTried(t *testing.T) { tryPromises(t, *firstFlag) }
 
 func tryPromises(t *testing.T, seed uint64) {
 	g := newGrowth(t, seed, 8)
-	tried := make(map[string]int)
+	promiseCounts := make(map[string]int)
 	for round := range 24 {
 		switch {
 		case round%3 == 2 && len(g.nodes) < 7:
 			n := g.newNode()
 			n.zoneForgotten = len(g.nodes) == 7
-			g.hardware.disks[n] = g.disk()
+			g.hardware.disks[n] = g.nextDiskBytes()
 			n.start()
 		case round == 15 && g.chance(50):
-			g.order(shardctrler.Set{Name: "replicas", Number: 5})
+			g.propose(shardctrler.Set{Name: "replicas", Number: 5})
 		case round%6 == 0:
-			g.order(shardctrler.DrainNode{Node: g.anyUp().id})
+			g.propose(shardctrler.DrainNode{Node: g.anyUp().id})
 		case g.chance(25):
 			g.anyUp().crash()
 		}
 		g.advance(g.upTo(3 * time.Second))
 		s := g.status()
-		promise, away := g.drawPromise(s)
-		tried[promise]++
+		promise, victims := g.drawPromise(s)
+		promiseCounts[promise]++
 		var ids []raft.NodeID
-		for _, n := range away {
+		for _, n := range victims {
 			ids = append(ids, n.id)
 			n.crash()
 		}
@@ -117,8 +117,8 @@ func tryPromises(t *testing.T, seed uint64) {
 			n.restartIfDown()
 		}
 	}
-	t.Logf("seed %d: %v", seed, tried)
-	if tried[""] > 20 {
+	t.Logf("seed %d: %v", seed, promiseCounts)
+	if promiseCounts[""] > 20 {
 		t.Errorf("seed %d: hardly anything was promised", seed)
 	}
 }

@@ -13,9 +13,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A leader runs a program on the current values of its keys, and proposes the effects. Before that entry is applied,
-// the keys can be written, deleted, cleared, expired or moved, and a replica can be restored. Options.Races makes all
-// of this happen often, on the keys x0, x1 and so on. Each key holds a list of tokens, or a string with one token.
+// A leader runs a program (Redis commands that run together, here a script) on the current values of its keys, and
+// proposes the effects. Before that entry is applied, the keys can be written, deleted, cleared, expired or moved, and
+// a replica can be restored. Options.Races makes all of this happen often, on the keys x0, x1 and so on. Each key holds
+// a list of tokens, or a string with one token.
 
 // raceKind is what a racer does to its key.
 type raceKind uint8
@@ -55,8 +56,8 @@ const (
 type raceProfile struct {
 	keys    int
 	weights [raceKinds]int
-	// stalls is the percentage of proposals after which a node stalls.
-	stalls int
+	// stallPercent is the percentage of proposals after which a node stalls.
+	stallPercent int
 }
 
 // racer is an operation on a key that other clients use concurrently.
@@ -101,7 +102,7 @@ func (w *world) onlyRaces() {
 	p.duration = 1500 * time.Millisecond
 	w.rollout = rollout{release: newRelease, level: newRelease}
 	w.txns = txnProfile{accounts: 2}
-	w.races = raceProfile{keys: pick(1, 1, 2), stalls: pick(0, 10, 30)}
+	w.races = raceProfile{keys: pick(1, 1, 2), stallPercent: pick(0, 10, 30)}
 	w.races.weights = [raceKinds]int{6, pick(0, 2), pick(0, 2), pick(0, 2), pick(0, 2), pick(0, 1)}
 }
 
@@ -176,7 +177,7 @@ func (c *client) onRaceDelivery(r *racer, d routing.Delivery) {
 // maybeStall is called after a node has proposed a command. It may stall the node before the entry gets its time stamp,
 // and change the node's clock. The entry's time can then be later or earlier than the time at which the program ran.
 func (n *node) maybeStall() {
-	if w := n.w; n.up() && w.phase == phaseFaulty && w.races.stalls > 0 && w.chance(w.races.stalls) {
+	if w := n.w; n.up() && w.phase == phaseFaulty && w.races.stallPercent > 0 && w.chance(w.races.stallPercent) {
 		w.note("stall", n.num, 0, 0, nil)
 		n.pause(w.between(time.Millisecond, maxStall))
 		n.wobble = w.upTo(maxWobble)
@@ -204,8 +205,8 @@ func (w *world) checkRaces() {
 	for _, r := range w.racers {
 		writers[r.token] = r
 	}
-	// next maps each token to its successor in the list.
-	next := make(map[string]string)
+	// successors maps each token to its successor in the list.
+	successors := make(map[string]string)
 	for _, push := range w.racers {
 		for i, token := range push.list {
 			if writers[token].failed || slices.Contains(push.list[:i], token) {
@@ -215,21 +216,22 @@ func (w *world) checkRaces() {
 				w.checkReplaced(push, writers[token])
 				continue
 			}
-			before := push.list[i-1]
-			if other, known := next[before]; known && other != token {
-				w.fail("Lost Updates", "%s: both %s and %s were appended to %s", push, token, other, before)
+			predecessor := push.list[i-1]
+			if other, known := successors[predecessor]; known && other != token {
+				w.fail("Lost Updates", "%s: both %s and %s were appended to %s", push, token, other, predecessor)
 			}
-			next[before] = token
+			successors[predecessor] = token
 		}
 	}
 }
 
-// checkReplaced checks that no write replaced the key between first, which created the list, and push, which found it.
-func (w *world) checkReplaced(push, first *racer) {
+// checkReplaced checks that no write replaced the key between two racers: creator, which created the list, and push,
+// which found it.
+func (w *world) checkReplaced(push, creator *racer) {
 	for _, r := range w.racers {
 		replaces := r.key == push.key && r.kind != racePush && r.kind != raceExpire
-		if replaces && first.end < r.begin && r.end < push.begin {
-			w.fail("Lost Updates", "%s finds the token %s, although %s came between them", push, first.token, r)
+		if replaces && creator.end < r.begin && r.end < push.begin {
+			w.fail("Lost Updates", "%s finds the token %s, although %s came between them", push, creator.token, r)
 		}
 	}
 }

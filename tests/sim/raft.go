@@ -22,10 +22,10 @@ type raftChecker struct {
 
 // commit records that a leader has raised its commit index beyond the highest one known so far.
 type commit struct {
-	n       *node
-	group   raft.GroupID
-	term    raft.Term
-	through raft.Index
+	n     *node
+	group raft.GroupID
+	term  raft.Term
+	index raft.Index
 }
 
 // groupHistory holds everything that the checker knows about a group. A chain is the hash of all log entries up to
@@ -56,7 +56,8 @@ type replicaTerm struct {
 type acks struct {
 	// counted is the highest acknowledged index that counts towards a quorum.
 	counted raft.Index
-	// suspect is the highest index that the replica acknowledged while it was suspect. It does not count.
+	// suspect is the highest index that the replica acknowledged while it was suspect, that is, while it might have
+	// lost entries. It does not count.
 	suspect raft.Index
 }
 
@@ -144,9 +145,9 @@ func (g *groupHistory) chainOf(i raft.Index) (uint64, bool) {
 	return g.committed[i-1].chain, true
 }
 
-func chain(before uint64, e *raft.Entry) uint64 {
+func chain(previousChain uint64, e *raft.Entry) uint64 {
 	h := fnv.New64a()
-	fmt.Fprintf(h, "%d %d %d %d ", before, e.Index, e.Term, e.Kind)
+	fmt.Fprintf(h, "%d %d %d %d ", previousChain, e.Index, e.Term, e.Kind)
 	h.Write(e.Data)
 	return h.Sum64()
 }
@@ -171,8 +172,8 @@ func (c *raftChecker) onWrite(n *node, w logstore.Write) {
 	g := c.group(w.ID.Group)
 	v := g.log(w.ID.Replica)
 	if mark := w.Write.Reset; mark != nil {
-		at, known := g.chainOf(mark.Index)
-		*v = logView{base: mark.Index, baseChain: at, baseKnown: known, applied: max(v.applied, mark.Index)}
+		chainHash, known := g.chainOf(mark.Index)
+		*v = logView{base: mark.Index, baseChain: chainHash, baseKnown: known, applied: max(v.applied, mark.Index)}
 		g.maxCommit = max(g.maxCommit, mark.Index)
 	}
 	if len(w.Write.Entries) == 0 {
@@ -186,23 +187,23 @@ func (c *raftChecker) onWrite(n *node, w logstore.Write) {
 	if v.leaderTerm != 0 && first <= v.last() {
 		c.w.fail("Leader Append-Only", "node %d leads group %d in term %d and overwrites its log from entry %d on; the log ended at %d", n.num, w.ID.Group, v.leaderTerm, first, v.last())
 	}
-	keep := first - v.base - 1
-	at, known := v.chainAt(first - 1)
-	v.terms = v.terms[:keep]
-	v.chains = v.chains[:keep]
+	keptEntries := first - v.base - 1
+	chainHash, known := v.chainAt(first - 1)
+	v.terms = v.terms[:keptEntries]
+	v.chains = v.chains[:keptEntries]
 	for i := range w.Write.Entries {
 		e := &w.Write.Entries[i]
-		at = chain(at, e)
+		chainHash = chain(chainHash, e)
 		v.terms = append(v.terms, e.Term)
-		v.chains = append(v.chains, at)
+		v.chains = append(v.chains, chainHash)
 		p := position{e.Index, e.Term}
 		if !known {
 			continue
 		}
-		if other, seen := g.chains[p]; seen && other != at {
-			c.w.fail("Log Matching", "node %d group %d: entry %d of term %d has other content, or follows another log, than elsewhere", n.num, w.ID.Group, e.Index, e.Term)
+		if other, seen := g.chains[p]; seen && other != chainHash {
+			c.w.fail("Log Matching", "node %d group %d: entry %d of term %d differs from that entry at another replica, or the entries before it do", n.num, w.ID.Group, e.Index, e.Term)
 		}
-		g.chains[p] = at
+		g.chains[p] = chainHash
 	}
 }
 
@@ -232,8 +233,8 @@ func (c *raftChecker) leaderChanged(n *node, change multiraft.LeaderChange) {
 	l.log.chains = append([]uint64(nil), v.chains...)
 	g.leaders[change.Term] = l
 	g.terms = append(g.terms, change.Term)
-	for i, d := range g.committed {
-		if d.known && d.commitTerm < change.Term {
+	for i, entry := range g.committed {
+		if entry.known && entry.commitTerm < change.Term {
 			c.checkCompleteness(change.Group, g, change.Term, raft.Index(i+1))
 		}
 	}
@@ -245,7 +246,7 @@ func (c *raftChecker) checkCompleteness(id raft.GroupID, g *groupHistory, term r
 	if i < l.log.base || !l.log.baseKnown {
 		return
 	}
-	if have, ok := l.log.chainAt(i); !ok || have != g.committed[i-1].chain {
+	if chainHash, ok := l.log.chainAt(i); !ok || chainHash != g.committed[i-1].chain {
 		c.w.fail("Leader Completeness", "replica %d of group %d was elected in term %d without committed entry %d of term %d", l.replica, id, term, i, g.committed[i-1].term)
 	}
 }
@@ -256,18 +257,18 @@ func (c *raftChecker) onSend(n *node, m *raft.Message) {
 	id := raft.ReplicaKey{Group: m.Group, Replica: m.From}
 	switch b := m.Body.(type) {
 	case *raft.AppendEntries:
-		c.committed(n, m, b.LeaderCommit)
+		c.onCommitIndex(n, m, b.LeaderCommit)
 	case *raft.RequestVote:
-		if hard, _ := n.log.Durable(id); !b.PreVote && (hard.Term != m.Term || hard.Vote != m.From) {
-			c.w.fail("Durable Promise", "node %d asks for votes of group %d in term %d, but its disk has term %d and a vote for %d", n.num, m.Group, m.Term, hard.Term, hard.Vote)
+		if hardState, _ := n.log.Durable(id); !b.PreVote && (hardState.Term != m.Term || hardState.Vote != m.From) {
+			c.w.fail("Durable Promise", "node %d asks for votes of group %d in term %d, but its disk has term %d and a vote for %d", n.num, m.Group, m.Term, hardState.Term, hardState.Vote)
 		}
 	case *raft.RequestVoteReply:
-		if hard, _ := n.log.Durable(id); !b.PreVote && b.Granted && (hard.Term != m.Term || hard.Vote != m.To) {
-			c.w.fail("Durable Promise", "node %d votes for replica %d of group %d in term %d, but its disk has term %d and a vote for %d", n.num, m.To, m.Group, m.Term, hard.Term, hard.Vote)
+		if hardState, _ := n.log.Durable(id); !b.PreVote && b.Granted && (hardState.Term != m.Term || hardState.Vote != m.To) {
+			c.w.fail("Durable Promise", "node %d votes for replica %d of group %d in term %d, but its disk has term %d and a vote for %d", n.num, m.To, m.Group, m.Term, hardState.Term, hardState.Vote)
 		}
 	case *raft.AppendEntriesReply:
-		if hard, last := n.log.Durable(id); b.Success && (b.MatchIndex > last || hard.Term < m.Term) {
-			c.w.fail("Durable Promise", "node %d acknowledges entry %d of group %d in term %d, but its disk ends at entry %d and has term %d", n.num, b.MatchIndex, m.Group, m.Term, last, hard.Term)
+		if hardState, last := n.log.Durable(id); b.Success && (b.MatchIndex > last || hardState.Term < m.Term) {
+			c.w.fail("Durable Promise", "node %d acknowledges entry %d of group %d in term %d, but its disk ends at entry %d and has term %d", n.num, b.MatchIndex, m.Group, m.Term, last, hardState.Term)
 		}
 		c.group(m.Group).acknowledged(m.From, m.Term, b)
 	}
@@ -307,13 +308,13 @@ func (c *raftChecker) checkCommits() {
 	for _, commit := range commits {
 		g := c.group(commit.group)
 		if !commit.n.up() || commit.n.host == nil {
-			g.maxCommit = max(g.maxCommit, commit.through)
+			g.maxCommit = max(g.maxCommit, commit.index)
 			continue
 		}
 		s, ok := commit.n.host.Status(commit.group)
 		if !ok || s.Role != raft.Leader || s.Term != commit.term || s.Commit <= g.maxCommit {
 			// The commit cannot be checked if the node no longer leads.
-			g.maxCommit = max(g.maxCommit, commit.through)
+			g.maxCommit = max(g.maxCommit, commit.index)
 			continue
 		}
 		g.maxCommit = s.Commit
@@ -334,44 +335,44 @@ func (c *raftChecker) checkCommits() {
 
 // quorum reports whether a majority of voters has acknowledged the leader's commit index.
 func (g *groupHistory) quorum(leader *node, s multiraft.GroupStatus, voters []raft.Member) bool {
-	have := 0
+	ackCount := 0
 	for _, m := range voters {
-		through := g.acks[replicaTerm{m.Replica, s.Term}].counted
+		ackedIndex := g.acks[replicaTerm{m.Replica, s.Term}].counted
 		if m.Replica == s.Key.Replica {
-			_, through = leader.log.Durable(s.Key)
+			_, ackedIndex = leader.log.Durable(s.Key)
 		}
-		if through >= s.Commit {
-			have++
+		if ackedIndex >= s.Commit {
+			ackCount++
 		}
 	}
-	return have > len(voters)/2
+	return ackCount > len(voters)/2
 }
 
-// committed records the commitIndex that a leader announces.
-func (c *raftChecker) committed(n *node, m *raft.Message, through raft.Index) {
+// onCommitIndex records the commitIndex that a leader announces.
+func (c *raftChecker) onCommitIndex(n *node, m *raft.Message, commitIndex raft.Index) {
 	g := c.group(m.Group)
 	v := g.log(m.From)
-	if through > v.last() {
-		c.w.fail("State Machine Safety", "node %d leads group %d and commits entry %d, but its log ends at %d", n.num, m.Group, through, v.last())
+	if commitIndex > v.last() {
+		c.w.fail("State Machine Safety", "node %d leads group %d and commits entry %d, but its log ends at %d", n.num, m.Group, commitIndex, v.last())
 		return
 	}
-	if through > g.maxCommit {
-		c.commits = append(c.commits, commit{n, m.Group, m.Term, through})
+	if commitIndex > g.maxCommit {
+		c.commits = append(c.commits, commit{n, m.Group, m.Term, commitIndex})
 	}
-	for i := raft.Index(len(g.committed)) + 1; i <= through; i++ {
+	for i := raft.Index(len(g.committed)) + 1; i <= commitIndex; i++ {
 		g.committed = append(g.committed, committedEntry{})
 	}
-	for i := through; i > v.base && v.baseKnown; i-- {
-		at, _ := v.chainAt(i)
-		d := &g.committed[i-1]
-		if d.known {
-			if d.chain != at {
-				c.w.fail("State Machine Safety", "node %d commits entry %d of group %d with term %d, but the committed one has term %d", n.num, i, m.Group, v.terms[i-v.base-1], d.term)
+	for i := commitIndex; i > v.base && v.baseKnown; i-- {
+		chainHash, _ := v.chainAt(i)
+		entry := &g.committed[i-1]
+		if entry.known {
+			if entry.chain != chainHash {
+				c.w.fail("State Machine Safety", "node %d commits entry %d of group %d with term %d, but the committed one has term %d", n.num, i, m.Group, v.terms[i-v.base-1], entry.term)
 			}
 			// Equal chains imply that all earlier entries are equal too.
 			break
 		}
-		*d = committedEntry{known: true, term: v.terms[i-v.base-1], chain: at, commitTerm: m.Term}
+		*entry = committedEntry{known: true, term: v.terms[i-v.base-1], chain: chainHash, commitTerm: m.Term}
 		for _, t := range g.terms {
 			if t > m.Term {
 				c.checkCompleteness(m.Group, g, t, i)
@@ -387,9 +388,9 @@ type watchedMachine struct {
 	state *statestore.Replica
 }
 
-// Apply implements multiraft.StateMachine and checks Clean Apply. In production, a machine skips the compares that
-// its array of last writes proves to hold. With shardkv.Options.Manual it evaluates them anyway, and returns an
-// error if one fails.
+// Apply implements multiraft.StateMachine and checks Clean Apply. In production, a state machine skips a condition of a
+// command if its record of recent writes proves that the condition holds. With shardkv.Options.Manual it evaluates such
+// conditions anyway, and returns an error if one fails.
 func (m watchedMachine) Apply(b *statestore.Batch, e multiraft.Applied, results []any) error {
 	m.n.checkHalted(m.state)
 	m.n.w.raft.apply(m.n, m.state.ID(), e)
@@ -446,16 +447,16 @@ const stampAhead = time.Minute
 // checkStamp checks Group Time: a single wrong clock does not determine the time of
 // a group, unless the group has one voter, or had one when the entry was stamped.
 func (c *raftChecker) checkStamp(n *node, state *statestore.Replica, e multiraft.Applied) {
-	ahead := e.Stamp - c.w.clock().Add(c.w.clocks.ahead).UnixMilli()
+	aheadMS := e.Stamp - c.w.clock().Add(c.w.clocks.ahead).UnixMilli()
 	g := c.group(state.ID().Group)
-	if ahead <= stampAhead.Milliseconds() || e.Stamp <= g.soleVoterStamp {
+	if aheadMS <= stampAhead.Milliseconds() || e.Stamp <= g.soleVoterStamp {
 		return
 	}
 	if _, _, m, err := state.Applied(); err == nil && len(m.Voters) <= 1 {
 		g.soleVoterStamp = e.Stamp
 		return
 	}
-	c.w.fail("Group Time", "node %d group %d: entry %d has a time stamp that is %d s ahead", n.num, state.ID().Group, e.Index, ahead/1000)
+	c.w.fail("Group Time", "node %d group %d: entry %d has a time stamp that is %d s ahead", n.num, state.ID().Group, e.Index, aheadMS/1000)
 }
 
 // apply checks that all replicas apply the same entry at an index, and that each applies entries in ascending
@@ -488,16 +489,16 @@ func (c *raftChecker) apply(n *node, key raft.ReplicaKey, e multiraft.Applied) {
 
 // crashed records that the node is no longer leader of any group.
 func (c *raftChecker) crashed(n *node) {
-	c.eachOn(n, func(_ *groupHistory, _ raft.ReplicaKey, v *logView) { v.leaderTerm = 0 })
+	c.forEachReplica(n, func(_ *groupHistory, _ raft.ReplicaKey, v *logView) { v.leaderTerm = 0 })
 }
 
 // restarted rebuilds the views of a node's logs from its disk.
 func (c *raftChecker) restarted(n *node) {
-	c.eachOn(n, func(g *groupHistory, key raft.ReplicaKey, v *logView) {
+	c.forEachReplica(n, func(g *groupHistory, key raft.ReplicaKey, v *logView) {
 		r := n.store.Reader(key)
 		base := r.FirstIndex() - 1
-		at, known := g.chainOf(base)
-		*v = logView{base: base, baseChain: at, baseKnown: known}
+		chainHash, known := g.chainOf(base)
+		*v = logView{base: base, baseChain: chainHash, baseKnown: known}
 		if last := r.LastIndex(); last > base {
 			entries, err := r.Entries(base+1, last+1, 1<<30)
 			if err != nil {
@@ -505,9 +506,9 @@ func (c *raftChecker) restarted(n *node) {
 				return
 			}
 			for i := range entries {
-				at = chain(at, &entries[i])
+				chainHash = chain(chainHash, &entries[i])
 				v.terms = append(v.terms, entries[i].Term)
-				v.chains = append(v.chains, at)
+				v.chains = append(v.chains, chainHash)
 			}
 		}
 	})
@@ -522,8 +523,8 @@ func (c *raftChecker) reopened(n *node) {
 	}
 }
 
-// eachOn calls visit for the replicas in the node's log store.
-func (c *raftChecker) eachOn(n *node, visit func(*groupHistory, raft.ReplicaKey, *logView)) {
+// forEachReplica calls the function visit for the replicas in the node's log store.
+func (c *raftChecker) forEachReplica(n *node, visit func(*groupHistory, raft.ReplicaKey, *logView)) {
 	for _, key := range n.log.Known() {
 		g := c.group(key.Group)
 		visit(g, key, g.log(key.Replica))

@@ -74,14 +74,14 @@ func (n *node) repaired(r multiraft.Repair) {
 // endIfStuck ends the run if a group is in a state that the design cannot repair. Its replicas must still have their
 // data, and all responses so far must have been correct.
 func (w *world) endIfStuck() {
-	count := w.stuckCounter()
-	if count == nil {
+	counter := w.stuckCounter()
+	if counter == nil {
 		w.repairableAt = w.now
 	}
 	if w.now-max(w.repairableAt, w.healedAt) < stuckAfter {
 		return
 	}
-	*count++
+	*counter++
 	for _, n := range w.nodes {
 		w.states.compare(n)
 	}
@@ -94,13 +94,13 @@ func (w *world) endIfStuck() {
 // stuckCounter returns the counter for the reason why a group is unrepairable, or nil if all groups are repairable. It
 // also resolves the disputes that an operator could resolve.
 func (w *world) stuckCounter() *int {
-	all := w.replicas()
-	for _, leader := range all {
+	replicas := w.replicas()
+	for _, leader := range replicas {
 		if leader.Role != raft.Leader {
 			continue
 		}
 		g := stuckGroup{leader: leader}
-		for _, r := range all {
+		for _, r := range replicas {
 			if r.Key.Group == leader.Key.Group && leader.Membership.IsVoter(r.Key.Replica) {
 				g.voters = append(g.voters, r)
 			}
@@ -144,7 +144,7 @@ func (g stuckGroup) decide() bool {
 		if g.blockedAt(r) != 0 || r.n.states.HasDamage(r.Key) || w.wrong.isAt(r.n, r.Key) {
 			continue
 		}
-		if pass := w.comparisons.of(r.Key.Group); pass.trusted == 0 {
+		if pass := w.comparisons.forGroup(r.Key.Group); pass.trusted == 0 {
 			pass.trusted = r.n.id
 			w.counts.Decided++
 		}
@@ -160,37 +160,37 @@ func (g stuckGroup) isApart() bool {
 	for _, r := range g.voters {
 		hasSource := func(o replica) bool { return g.blockedAt(o) == g.blockedAt(r) && !o.state().Different() }
 		canPatch := func(keys statestore.KeyRange) bool { return g.canRead(keys, hasSource) }
-		follows := g.blockedAt(r) == 0
-		patches := follows || r.Damage == raft.Halted && !r.state().Different() && !r.isRecordless()
-		if follows && r.Damage == raft.Whole || patches && slices.ContainsFunc(r.state().Unreadable(), canPatch) {
+		appliesLog := g.blockedAt(r) == 0
+		acceptsPatch := appliesLog || r.Damage == raft.Halted && !r.state().Different() && !r.isRecordless()
+		if appliesLog && r.Damage == raft.Whole || acceptsPatch && slices.ContainsFunc(r.state().Unreadable(), canPatch) {
 			return false
 		}
 	}
 	return g.canRead(statestore.KeyRange{}, func(replica) bool { return true })
 }
 
-// canRead reports whether each key of a range is readable at one of the chosen voters.
-func (g stuckGroup) canRead(keys statestore.KeyRange, chosen func(replica) bool) bool {
+// canRead reports whether each key of a range is readable at a voter for which isChosen returns true.
+func (g stuckGroup) canRead(keys statestore.KeyRange, isChosen func(replica) bool) bool {
 	return !slices.ContainsFunc(g.leader.n.w.damageBounds, func(key string) bool {
-		within := key >= string(keys.Lo) && (keys.Hi == nil || key < string(keys.Hi))
-		return within && !slices.ContainsFunc(g.voters, func(r replica) bool { return chosen(r) && r.Applied > 0 && r.canRead(key) })
+		inRange := key >= string(keys.Lo) && (keys.Hi == nil || key < string(keys.Hi))
+		return inRange && !slices.ContainsFunc(g.voters, func(r replica) bool { return isChosen(r) && r.Applied > 0 && r.canRead(key) })
 	})
 }
 
 // isDisputed reports whether the unblocked voters disagree about the wrong record, and neither side has a majority.
 func (g stuckGroup) isDisputed() bool {
-	x := g.leader.n.w.wrong
-	if x == nil {
+	record := g.leader.n.w.wrong
+	if record == nil {
 		return false
 	}
 	votes, unconfirmed := make(map[bool]int), make(map[bool]bool)
 	for _, r := range g.voters {
 		// The model can tell that a key does not exist, even in a damaged range.
-		if has := x.isAt(r.n, r.Key); g.blockedAt(r) == 0 && (!has || r.canRead(string(x.key))) {
-			votes[has]++
-			unconfirmed[has] = unconfirmed[has] || r.state().Unconfirmed()
+		if hasRecord := record.isAt(r.n, r.Key); g.blockedAt(r) == 0 && (!hasRecord || r.canRead(string(record.key))) {
+			votes[hasRecord]++
+			unconfirmed[hasRecord] = unconfirmed[hasRecord] || r.state().Unconfirmed()
 		}
 	}
-	wins := func(has bool) bool { return votes[has] > len(g.voters)/2 && !unconfirmed[has] }
+	wins := func(hasRecord bool) bool { return votes[hasRecord] > len(g.voters)/2 && !unconfirmed[hasRecord] }
 	return len(votes) == 2 && !wins(true) && !wins(false)
 }

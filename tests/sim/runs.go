@@ -10,22 +10,23 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// Some transactions are sent as Redis commands, which the leader of the home group runs in memory. Their replies are
-// converted to ordinary results, so that all checks apply to them.
+// Some transactions are sent as Redis commands, which the leader of the deciding group runs in memory. Their replies
+// are converted to ordinary results, so that all checks apply to them.
 
 // fitsRedis reports whether a transaction can be sent as Redis commands. Redis replies carry no versions, so the
 // transaction must avoid the keys that are checked individually.
 func (o *op) fitsRedis() bool {
-	return len(o.compares) == 0 && !slices.ContainsFunc(o.then, func(one *op) bool {
-		return usedAlone(one.key) || one.kind == opCAS || one.kind == opTTL || one.kind == opStale
+	return len(o.compares) == 0 && !slices.ContainsFunc(o.then, func(part *op) bool {
+		return usedOutsideTxns(part.key) || part.kind == opCAS || part.kind == opTTL || part.kind == opStale
 	})
 }
 
-// useCollections mirrors each append and get on a j list to the matching Redis list.
+// useCollections mirrors each append and get on an account's list (key j0, j1, ...) to the matching Redis list (key p0,
+// p1, ...).
 func (w *world) useCollections(o *op) {
-	for _, one := range o.then {
-		if one.key[0] == 'j' && (one.kind == opAppend || one.kind == opGet) {
-			w.addOp(o, one.kind, "p"+one.key[1:]).by = one.by
+	for _, part := range o.then {
+		if part.key[0] == 'j' && (part.kind == opAppend || part.kind == opGet) {
+			w.addOp(o, part.kind, "p"+part.key[1:]).delta = part.delta
 		}
 	}
 }
@@ -46,9 +47,9 @@ func (o *op) redisListOp() *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}
 }
 
-// redisOp converts a single-key operation to a Redis command. If named is false, the request does not declare the
+// redisOp converts a single-key operation to a Redis command. If declaresKey is false, the request does not declare the
 // key, and the group has to discover it as it does for scripts.
-func (o *op) redisOp(named bool) *flotillav1.Op {
+func (o *op) redisOp(declaresKey bool) *flotillav1.Op {
 	if isCollection(o.key) {
 		return o.redisListOp()
 	}
@@ -56,11 +57,11 @@ func (o *op) redisOp(named bool) *flotillav1.Op {
 		opGet:    {"get", o.key},
 		opPut:    {"set", o.key, o.value},
 		opDelete: {"del", o.key},
-		opIncr:   {"incrby", o.key, strconv.FormatInt(o.by, 10)},
+		opIncr:   {"incrby", o.key, strconv.FormatInt(o.delta, 10)},
 		opAppend: {"append", o.key, o.value},
 	}[o.kind]
 	run := &flotillav1.Run{Reads: o.kind == opGet, Quick: true}
-	if named {
+	if declaresKey {
 		run.Keys = []uint32{1}
 	}
 	for _, a := range args {
@@ -73,12 +74,12 @@ func (o *op) redisOp(named bool) *flotillav1.Op {
 func (o *op) fromRedis(r *flotillav1.Result) *flotillav1.Result {
 	got, err := reply.Decode(r.GetValue())
 	assert.That(err == nil && !got.IsError(), "the reply to %s is %q: %v", o, got.Text, err)
-	plain := &flotillav1.Result{Value: got.Data, Number: got.N, Existed: got.N > 0}
+	result := &flotillav1.Result{Value: got.Data, Number: got.N, Existed: got.N > 0}
 	for _, token := range got.List {
-		plain.Value = append(plain.Value, token...)
+		result.Value = append(result.Value, token...)
 	}
 	if got.Kind == reply.KindNull || got.Kind == reply.KindBulks && len(got.List) == 0 {
-		plain.Status = flotillav1.Result_ABSENT
+		result.Status = flotillav1.Result_ABSENT
 	}
-	return plain
+	return result
 }

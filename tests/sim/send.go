@@ -15,8 +15,8 @@ import (
 // sendTimeout is the default timeout of a node's own requests.
 const sendTimeout = 2 * time.Second
 
-// newOwnClient returns the node's internal client, which lives as long as the node's process.
-func (n *node) newOwnClient() *client {
+// newInternalClient returns the node's internal client, which lives as long as the node's process.
+func (n *node) newInternalClient() *client {
 	c := &client{w: n.w, num: n.num, node: n, process: n.process}
 	c.options = routing.Options{Rand: rand.New(rand.NewPCG(uint64(n.num)<<32|n.boot, 0x6f776e)).Uint64}
 	c.options.PreferZone = n.zone()
@@ -42,7 +42,7 @@ func (n *node) request(q *flotillav1.Request, done func(*flotillav1.Response, er
 	}
 	// Use a new event, because done must not be called before request returns.
 	n.schedule(0, func() {
-		c := n.own
+		c := n.internalClient
 		c.router.MapChanged(c.now(), n.control.shardMap)
 		c.calls++
 		c.router.Submit(c.now(), &routing.Call{Request: q, Deadline: c.now().Add(timeout), Owner: done})
@@ -54,16 +54,16 @@ func (n *node) request(q *flotillav1.Request, done func(*flotillav1.Response, er
 // waitForMap passes the node's shard map to its internal client as soon as the node has a newer
 // one.
 func (c *client) waitForMap() {
-	if c.asking {
+	if c.awaitsMap {
 		return
 	}
-	c.asking = true
-	c.later(controlEvery/2, func() {
-		c.asking = false
-		has, m := c.router.Map(), c.node.control.shardMap
+	c.awaitsMap = true
+	c.schedule(controlEvery/2, func() {
+		c.awaitsMap = false
+		clientMap, nodeMap := c.router.Map(), c.node.control.shardMap
 		switch {
-		case m != nil && (has == nil || m.Revision > has.Revision):
-			c.router.MapChanged(c.now(), m)
+		case nodeMap != nil && (clientMap == nil || nodeMap.Revision > clientMap.Revision):
+			c.router.MapChanged(c.now(), nodeMap)
 			c.pump()
 		case c.calls > 0:
 			c.waitForMap()
@@ -73,9 +73,9 @@ func (c *client) waitForMap() {
 
 // allClients returns the external clients and the internal clients of all running nodes.
 func (w *world) allClients() []*client {
-	all := slices.Clone(w.clients)
+	clients := slices.Clone(w.clients)
 	for _, n := range w.upNodes() {
-		all = append(all, n.own)
+		clients = append(clients, n.internalClient)
 	}
-	return all
+	return clients
 }

@@ -96,11 +96,11 @@ func TestSameSeedSameTrace(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	kept, err := os.ReadFile(hashesFile)
+	stored, err := os.ReadFile(hashesFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := lines.String(); got != string(kept) {
-		t.Errorf("%s has\n%sbut the seeds gave\n%sIf this change of behaviour is intended, store the new hashes: go test ./tests/sim -run SameSeed -rewrite", hashesFile, kept, got)
+	if got := lines.String(); got != string(stored) {
+		t.Errorf("%s has\n%sbut the seeds gave\n%sIf this change of behaviour is intended, store the new hashes: go test ./tests/sim -run SameSeed -rewrite", hashesFile, stored, got)
 	}
 }

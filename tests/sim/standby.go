@@ -16,9 +16,9 @@ import (
 // With Options.Standby the cluster has one group and no clients. A standbyWriter closes the group and loads keys into
 // it. The keys expire soon by the clock of the source cluster, which is a minute behind the nodes' clocks. Meanwhile
 // all the usual faults happen.
-//
-// The property Held Clock says that each replica keeps every key that expires after the time at which its clock is
-// held. After the faults the writer opens the group, and then all keys must expire.
+// A standby holds its groups' clocks back, so that keys do not expire before they do at the source. The property Held
+// Clock says that each replica keeps every key that expires after the time at which its clock is held. After the faults
+// the writer opens the group, and then all keys must expire.
 
 const (
 	// followEvery is the interval between two turns of the standbyWriter.
@@ -35,9 +35,9 @@ const (
 type standbyWriter struct {
 	w     *world
 	group raft.GroupID
-	// source is the time of the source cluster in Unix milliseconds.
-	source int64
-	// loads is sorted by round. Only the last load may still be in flight.
+	// sourceTimeMS is the time of the source cluster in Unix milliseconds.
+	sourceTimeMS int64
+	// loads is sorted by round, a fencing token that rises with each load. Only the last load may still be in flight.
 	loads []*flotillav1.LoadRequest
 	// opening is true once the writer has begun to open the group.
 	opening bool
@@ -49,14 +49,14 @@ func (w *world) onlyStandby() {
 	p.groups = 1
 	p.clients = 0
 	p.moveEvery = 0
-	p.replace = 0
+	p.replaceAfter = 0
 	p.faults[faultClientCut] = 0
 	w.rollout = rollout{release: newRelease, level: newRelease}
 	w.txns = txnProfile{}
 }
 
 func (w *world) beginStandby() {
-	f := &standbyWriter{w: w, source: w.clock().Add(-sourceLag).UnixMilli()}
+	f := &standbyWriter{w: w, sourceTimeMS: w.clock().Add(-sourceLag).UnixMilli()}
 	for _, g := range w.nodes[0].control.shardMap.Groups {
 		f.group = max(f.group, g.ID)
 	}
@@ -71,21 +71,21 @@ func (f *standbyWriter) turn() {
 	if w.done || !n.up() || n.pausedUntil > w.now || n.host == nil || !n.kv.Born(f.group) {
 		return
 	}
-	closed := n.kv.Closure(f.group)
-	if closed != nil {
-		f.check(n, closed)
+	closure := n.kv.Closure(f.group)
+	if closure != nil {
+		f.check(n, closure)
 	}
 	q := &flotillav1.CloseRequest{ClusterId: clusterID, Group: uint64(f.group), Backup: followName}
 	switch last := len(f.loads) - 1; {
 	case f.opening:
 		q.Step = flotillav1.CloseRequest_OPEN_RESTORED
-	case closed == nil && last >= 0:
+	case closure == nil && last >= 0:
 		// This replica lags behind.
 		return
-	case closed == nil:
+	case closure == nil:
 		q.Reason = flotillav1.Closure_FOLLOW
 		q.Until = 1
-	case last >= 0 && closed.GetRound() < f.loads[last].GetRound():
+	case last >= 0 && closure.GetRound() < f.loads[last].GetRound():
 		f.load(n, f.loads[last])
 		return
 	case last >= 0 && w.phase == phaseHealed:
@@ -95,10 +95,10 @@ func (f *standbyWriter) turn() {
 		f.loads = append(f.loads, f.renewal())
 		return
 	default:
-		f.source += w.rng.Int64N(2 * followEvery.Milliseconds())
+		f.sourceTimeMS += w.rng.Int64N(2 * followEvery.Milliseconds())
 		q.Step = flotillav1.CloseRequest_HOLD
-		q.Until = f.source
-		q.Standby = &flotillav1.StandbyReport{Source: followName, Cut: f.source}
+		q.Until = f.sourceTimeMS
+		q.Standby = &flotillav1.StandbyReport{Source: followName, Cut: f.sourceTimeMS}
 	}
 	w.note("close", n.num, uint64(f.group), uint64(q.GetStep()), q.String)
 	n.closeGroup(q)
@@ -114,7 +114,7 @@ func (f *standbyWriter) renewal() *flotillav1.LoadRequest {
 	return &flotillav1.LoadRequest{
 		ClusterId: clusterID, Group: uint64(f.group), Shard: uint32(shardmap.Shard(name, f.w.profile.shards)),
 		Backup: followName, Changes: true, Round: firstRound + uint64(len(f.loads))*roundsApart,
-		Records: []*flotillav1.LoadRecord{{Name: name, ExpireAt: f.source + 1 + f.w.rng.Int64N(500)}},
+		Records: []*flotillav1.LoadRecord{{Name: name, ExpireAt: f.sourceTimeMS + 1 + f.w.rng.Int64N(500)}},
 	}
 }
 
@@ -125,36 +125,36 @@ const roundsApart = 1 << 46
 // load proposes a load without waiting for the response.
 func (f *standbyWriter) load(n *node, q *flotillav1.LoadRequest) {
 	f.w.note("load", n.num, uint64(f.group), q.GetRound(), q.String)
-	n.callBackup(func(canceled context.Context, service flotillav1.BackupServer) { _, _ = service.Load(canceled, q) })
+	n.callBackup(func(ctx context.Context, service flotillav1.BackupServer) { _, _ = service.Load(ctx, q) })
 	n.settle()
 }
 
 // check checks the property Held Clock at the replica on n.
-func (f *standbyWriter) check(n *node, closed *flotillav1.Closure) {
-	has, ok := f.stored(n)
+func (f *standbyWriter) check(n *node, closure *flotillav1.Closure) {
+	stored, ok := f.storedKeys(n)
 	if !ok {
 		return
 	}
 	want := make(map[string]int64)
 	for _, q := range f.loads {
-		if r := q.GetRecords()[0]; q.GetRound() <= closed.GetRound() {
+		if r := q.GetRecords()[0]; q.GetRound() <= closure.GetRound() {
 			want[string(r.GetName())] = r.GetExpireAt()
 		}
 	}
 	for i := range followKeys {
 		name := fmt.Sprint("renewed", i)
-		if at := want[name]; at > closed.GetUntil()+heldSlack.Milliseconds() {
+		if expiry := want[name]; expiry > closure.GetUntil()+heldSlack.Milliseconds() {
 			f.w.counts.Held++
-			if has[name] != at {
+			if stored[name] != expiry {
 				f.w.fail("Held Clock", "node %d lacks %s, which expires %d ms after its held clock",
-					n.num, name, at-closed.GetUntil())
+					n.num, name, expiry-closure.GetUntil())
 			}
 		}
 	}
 }
 
-// stored returns the keys that the replica of a node stores, with their expiries.
-func (f *standbyWriter) stored(n *node) (keys map[string]int64, ok bool) {
+// storedKeys returns the keys that the replica of a node stores, with their expiries.
+func (f *standbyWriter) storedKeys(n *node) (keys map[string]int64, ok bool) {
 	g, shards := n.copyGroup(f.group), f.w.profile.shards
 	if g == nil {
 		return nil, false
@@ -189,7 +189,7 @@ func (f *standbyWriter) healedTurn() {
 		if n.host == nil || !n.kv.Born(f.group) {
 			continue
 		}
-		if keys, _ := f.stored(n); len(keys) > 0 || n.kv.Closure(f.group) != nil {
+		if keys, _ := f.storedKeys(n); len(keys) > 0 || n.kv.Closure(f.group) != nil {
 			pending = fmt.Sprintf("node %d has %d keys, and closure %v", n.num, len(keys), n.kv.Closure(f.group))
 		}
 	}

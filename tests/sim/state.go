@@ -23,8 +23,9 @@ type stateChecker struct {
 	// explained is the ID of the last decision that was explained.
 	explained shardctrler.DecisionID
 	changes   map[changeID]changeHashes
-	// seen is kept per server, because a server's change history ends with its process.
-	seen map[*shardkv.Server]seenChanges
+	// comparedChanges says how far each replica's changes have been compared. It is kept per server, because a server's
+	// change history ends with its process.
+	comparedChanges map[*shardkv.Server]seenChanges
 }
 
 // changeID identifies a write of a shard by its version.
@@ -48,7 +49,7 @@ type shardGeneration struct{ shard, generation uint64 }
 
 func newStateChecker(w *world) stateChecker {
 	return stateChecker{w: w, digests: make(map[raft.GroupID]map[raft.Index]digest), owners: make(map[shardGeneration]raft.GroupID),
-		changes: make(map[changeID]changeHashes), seen: make(map[*shardkv.Server]seenChanges)}
+		changes: make(map[changeID]changeHashes), comparedChanges: make(map[*shardkv.Server]seenChanges)}
 }
 
 // compare checks each replica on a node against the state that other replicas had at the same applied index.
@@ -93,29 +94,29 @@ func (c *stateChecker) compareState(n *node, key raft.ReplicaKey) {
 // compareChanges compares the changes that a replica reports to watches with
 // those of other replicas, in any group.
 func (c *stateChecker) compareChanges(n *node, key raft.ReplicaKey) {
-	if c.seen[n.kv] == nil {
-		c.seen[n.kv] = make(seenChanges)
+	if c.comparedChanges[n.kv] == nil {
+		c.comparedChanges[n.kv] = make(seenChanges)
 	}
-	c.seen[n.kv][key] = n.kv.Changes(key, c.seen[n.kv][key], func(shard shardmap.ShardID, version uint64, head, value []byte) {
-		at := changeID{shard, version}
-		now, first := changeHashes{head: sum(head)}, c.changes[at]
+	c.comparedChanges[n.kv][key] = n.kv.Changes(key, c.comparedChanges[n.kv][key], func(shard shardmap.ShardID, version uint64, head, value []byte) {
+		id := changeID{shard, version}
+		current, known := changeHashes{head: sum(head)}, c.changes[id]
 		if value != nil {
-			now.value = sum(value)
+			current.value = sum(value)
 		}
-		if !first.agrees(now) {
+		if !known.agrees(current) {
 			c.w.fail("Equal Histories", "shard %d version %d: node %d, group %d: the change differs from the one at other replicas", shard, version, n.num, key.Group)
 		}
-		c.changes[at] = changeHashes{now.head, cmp.Or(first.value, now.value)}
+		c.changes[id] = changeHashes{current.head, cmp.Or(known.value, current.value)}
 	})
 }
 
 // changeHashes holds the hashes of a change. A hash of 0 means that the part is unknown.
 type changeHashes struct{ head, value uint64 }
 
-// agrees reports whether t and now can describe the same change. A value may be unknown, because a replica drops
+// agrees reports whether t and other can describe the same change. A value may be unknown, because a replica drops
 // some values when it applies a large batch.
-func (t changeHashes) agrees(now changeHashes) bool {
-	return (t.head == 0 || t.head == now.head) && (t.value == 0 || now.value == 0 || t.value == now.value)
+func (t changeHashes) agrees(other changeHashes) bool {
+	return (t.head == 0 || t.head == other.head) && (t.value == 0 || other.value == 0 || t.value == other.value)
 }
 
 func sum(b []byte) uint64 {
@@ -139,7 +140,7 @@ func (c *stateChecker) digestOf(r *statestore.Replica) (raft.Index, uint64, erro
 	h := fnv.New64a()
 	it := view.NewIter(nil, nil)
 	for ok := it.First(); ok; ok = it.Next() {
-		if c.w.wrong.is(r.ID().Group, it.Key()) {
+		if c.w.wrong.isKey(r.ID().Group, it.Key()) {
 			continue
 		}
 		h.Write([]byte{byte(len(it.Key()))})
@@ -157,7 +158,7 @@ func (c *stateChecker) checkOwners(n *node) {
 			continue
 		}
 		for _, sh := range n.kv.ShardStatuses(s.Key.Group) {
-			c.owns(s.Key.Group, sh)
+			c.recordOwner(s.Key.Group, sh)
 		}
 	}
 }
@@ -168,10 +169,10 @@ func (c *stateChecker) checkTable() {
 		if n.wiped || !n.leadsConfigGroup() {
 			continue
 		}
-		for i, at := range n.control.machine.State().Shards {
-			owner, known := c.owners[shardGeneration{uint64(i), uint64(at.Generation)}]
-			if at.Group != 0 && (!known || owner != at.Group) {
-				c.w.fail("One Owner", "shard %d of generation %d is owned by group %d, but the config group says group %d", i, at.Generation, owner, at.Group)
+		for i, placement := range n.control.machine.State().Shards {
+			owner, known := c.owners[shardGeneration{uint64(i), uint64(placement.Generation)}]
+			if placement.Group != 0 && (!known || owner != placement.Group) {
+				c.w.fail("One Owner", "shard %d of generation %d is owned by group %d, but the config group says group %d", i, placement.Generation, owner, placement.Group)
 			}
 		}
 	}
@@ -188,8 +189,8 @@ func (c *stateChecker) checkDecisions() {
 				continue
 			}
 			c.replayed = d.ID
-			if differs, err := d.Replay(); err != nil || differs != "" {
-				c.w.fail("Replay", "decision %d: %s, %v", d.ID, differs, err)
+			if difference, err := d.Replay(); err != nil || difference != "" {
+				c.w.fail("Replay", "decision %d: %s, %v", d.ID, difference, err)
 			}
 		}
 	}
@@ -214,7 +215,7 @@ func (c *stateChecker) checkExplained() {
 	}
 }
 
-func (c *stateChecker) owns(g raft.GroupID, s *flotillav1.ShardStatus) {
+func (c *stateChecker) recordOwner(g raft.GroupID, s *flotillav1.ShardStatus) {
 	if s.GetState() != "owned" {
 		return
 	}

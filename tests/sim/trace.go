@@ -11,8 +11,8 @@ import (
 
 // trace hashes all events, and optionally prints them.
 type trace struct {
-	hash uint64
-	line func(string)
+	hash      uint64
+	printLine func(string)
 }
 
 func (t *trace) mix(v uint64) {
@@ -23,28 +23,28 @@ func (t *trace) mix(v uint64) {
 // note adds an event with two numbers to the trace. num identifies the node or client
 // where it happened. detail is only called if the trace is printed. The event's name is
 // part of the hash, so renaming an event changes all hashes.
-func (w *world) note(what string, num int, a, b uint64, detail func() string) {
+func (w *world) note(event string, num int, a, b uint64, detail func() string) {
 	t := &w.trace
 	t.mix(uint64(w.now))
-	for i := range len(what) {
-		t.mix(uint64(what[i]))
+	for i := range len(event) {
+		t.mix(uint64(event[i]))
 	}
 	t.mix(uint64(num))
 	t.mix(a)
 	t.mix(b)
-	if t.line == nil {
+	if t.printLine == nil {
 		return
 	}
 	text := ""
 	if detail != nil {
 		text = detail()
 	}
-	w.print(num, what, column(a), column(b), text)
+	w.print(num, event, column(a), column(b), text)
 }
 
 // print writes a line of the timeline.
-func (w *world) print(num int, what, a, b, text string) {
-	w.trace.line(fmt.Sprintf("%10.3f  %-5s  %-12s %9s %9s  %s", float64(w.now)/float64(time.Millisecond), endpointName(num), what, a, b, text))
+func (w *world) print(num int, event, a, b, text string) {
+	w.trace.printLine(fmt.Sprintf("%10.3f  %-5s  %-12s %9s %9s  %s", float64(w.now)/float64(time.Millisecond), endpointName(num), event, a, b, text))
 }
 
 // column formats a number to fit its column. Large numbers are hashes or sums.

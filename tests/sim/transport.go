@@ -17,11 +17,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-func (n *node) livenessOf(of raft.NodeID) *transport.Liveness {
-	l := n.liveness[of]
+func (n *node) livenessOf(peerID raft.NodeID) *transport.Liveness {
+	l := n.liveness[peerID]
 	if l == nil {
 		l = transport.NewLiveness(n.boot)
-		n.liveness[of] = l
+		n.liveness[peerID] = l
 	}
 	return l
 }
@@ -36,14 +36,14 @@ func (n *node) ping() {
 		if o == n || o.id == 0 || o.wiped && n.liveness[o.id] == nil {
 			continue
 		}
-		pings := n.w.hardware == nil || n.w.hardware.pings(n, o)
-		if !pings && !n.Alive(o.id) {
+		shouldPing := n.w.hardware == nil || n.w.hardware.pings(n, o)
+		if !shouldPing && !n.Alive(o.id) {
 			continue
 		}
 		l := n.livenessOf(o.id)
 		l.Expire(n.clock(), suspectAfter)
 		n.reportLiveness(o.id, l)
-		if stuck || !pings {
+		if stuck || !shouldPing {
 			continue
 		}
 		p, greeting := l.Next(n.clock(), n.wall()), n.greeting()
@@ -54,13 +54,13 @@ func (n *node) ping() {
 	n.settle()
 }
 
-func (n *node) onPing(from greeting, p transport.Ping) {
-	if !n.up() || n.host == nil || n.pausedUntil > n.w.now || !n.admits(from) {
+func (n *node) onPing(sender greeting, p transport.Ping) {
+	if !n.up() || n.host == nil || n.pausedUntil > n.w.now || !n.admits(sender) {
 		return
 	}
-	l := n.livenessOf(from.from)
+	l := n.livenessOf(sender.from)
 	l.Heard(n.clock(), p, suspectAfter)
-	n.reportLiveness(from.from, l)
+	n.reportLiveness(sender.from, l)
 	n.settle()
 }
 
@@ -120,7 +120,7 @@ func (n *node) Send(to raft.NodeID, ms []raft.Message) {
 	}
 }
 
-func (n *node) deliver(from greeting, ms []raft.Message) {
+func (n *node) deliver(sender greeting, ms []raft.Message) {
 	switch {
 	case !n.up() || n.host == nil:
 		return
@@ -128,25 +128,25 @@ func (n *node) deliver(from greeting, ms []raft.Message) {
 		proc := n.process
 		n.w.after(n.pausedUntil-n.w.now, func() {
 			if n.process == proc {
-				n.deliver(from, ms)
+				n.deliver(sender, ms)
 			}
 		})
 		return
-	case !n.admits(from):
+	case !n.admits(sender):
 		return
 	}
 	for i := range ms {
 		m := &ms[i]
 		n.w.raft.onReceive(m)
-		n.w.note("deliver", n.num, uint64(from.from), hashOf(m), func() string { return describe(m) })
+		n.w.note("deliver", n.num, uint64(sender.from), hashOf(m), func() string { return describe(m) })
 	}
-	n.host.HandleMessages(from.from, ms)
+	n.host.HandleMessages(sender.from, ms)
 	n.settle()
 }
 
 // SendSnapshot implements multiraft.Transport. It runs as a task, and each chunk
 // takes some time.
-func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.SnapshotHeader, next func() ([]byte, error)) error {
+func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
 	w := n.w
 	o := w.find(to)
 	proc := n.process
@@ -175,7 +175,7 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 			return nil, io.ErrUnexpectedEOF
 		}
 		o.aimAtRepair(h.Group, n)
-		chunk, err := next()
+		chunk, err := nextChunk()
 		if err == nil && len(chunk) > 0 && !w.network.calm && w.rng.IntN(1000) < w.profile.damagedChunks {
 			damaged = true
 			chunk = flipped(w.rng, chunk)
@@ -246,7 +246,7 @@ func (n *node) Clocks() []int64 {
 func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
 	w, proc, answered := n.w, n.process, false
 	group := raft.GroupID(q.GetGroup())
-	end := func(r *flotillav1.PullResponse) {
+	finish := func(r *flotillav1.PullResponse) {
 		if answered || n.process != proc {
 			return
 		}
@@ -260,7 +260,7 @@ func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRespons
 		done(r)
 		n.settle()
 	}
-	w.after(askTimeout, func() { end(nil) })
+	w.after(askTimeout, func() { finish(nil) })
 	o := w.find(n.sources[group])
 	if o == nil {
 		o = n.anyMember(group)
@@ -276,7 +276,7 @@ func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRespons
 		}
 		o.kv.PullDirectly(q, func(r *flotillav1.PullResponse) {
 			if o.up() {
-				o.send(n, func() { end(w.maybeCorrupt(r)) })
+				o.send(n, func() { finish(w.maybeCorrupt(r)) })
 			}
 		})
 	})
@@ -319,7 +319,7 @@ func (n *node) serve(q *flotillav1.Request, respond func(*flotillav1.Response)) 
 		respond(r)
 	})
 	if len(q.GetFrame()) > 0 && q.GetId()%2 == 0 {
-		// Delay the frame, so that other requests arrive before its programs run.
+		// Delay the frame, so that other requests arrive before its commands run.
 		n.w.after(2*time.Millisecond, n.settleFunc(proc))
 		return
 	}

@@ -11,13 +11,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/assert"
 )
 
-// Transactions work on the keys of other operations, and on keys of their own, which are in all
-// shards:
+// Transactions use the keys of single-key operations, and also keys of their own. Those are spread over all shards:
 //
 //	a0, a1, ...  accounts. Transfers change two of them, so that their sum is always 0
 //	j0, j1, ...  lists with a token for each transfer from or to the account
 //	n0, n1, ...  written together, if none of them exists, and deleted together
-//	p0, p1, ...  lists of Redis, with a token for each transfer that was sent as Redis commands
+//	p0, p1, ...  Redis lists, with a token for each transfer that was sent as Redis commands
 
 // txn is the part of an op that only transactions have.
 type txn struct {
@@ -30,8 +29,8 @@ type txn struct {
 	blind bool
 	// asRedis is true if the transaction is sent as Redis commands. See runs.go.
 	asRedis bool
-	// compared is true if the response says that all compares held.
-	compared bool
+	// conditionsHeld is true if the response says that all compares held.
+	conditionsHeld bool
 }
 
 // compare requires that a key has a given value, or that it does not exist.
@@ -51,9 +50,9 @@ type txnProfile struct {
 	// share is the percentage of operations that are transactions.
 	share    int
 	accounts int
-	// aimed says after how many steps in a thousand the leader suffers a fault.
+	// aimed is the probability, in thousandths, that the leader suffers a fault after a step.
 	aimed int
-	// vanish says after how many steps in a thousand a client dies or pauses.
+	// vanish is the probability, in thousandths, that a client dies or pauses after a step.
 	vanish int
 }
 
@@ -79,7 +78,7 @@ func (w *world) onlyTransactions() {
 	p.smallSend = false
 	p.smallQueues = false
 	p.leases = false
-	p.replace = 0
+	p.replaceAfter = 0
 	p.drift = min(p.drift, 10)
 	p.delay = ms(1, 3, 8)
 	p.sync = ms(1, 3, 15)
@@ -99,7 +98,7 @@ func (c *client) chooseTxn() *op {
 	w := c.w
 	o := w.history.new()
 	o.kind = opTxn
-	o.lane = w.chance(w.profile.lanes)
+	o.inLane = w.chance(w.profile.lanePercent)
 	o.txn = new(txn)
 	switch n := w.rng.IntN(100); {
 	case n < 30:
@@ -124,14 +123,14 @@ func (w *world) between64(lo, hi int64) int64 { return lo + w.rng.Int64N(hi-lo+1
 
 // addOp adds an operation to a transaction.
 func (w *world) addOp(o *op, k kind, key string) *op {
-	one := w.history.new()
-	one.kind = k
-	one.key = key
+	part := w.history.new()
+	part.kind = k
+	part.key = key
 	if k == opAppend {
-		one.value = fmt.Sprintf("%d,", one.id)
+		part.value = fmt.Sprintf("%d,", part.id)
 	}
-	o.then = append(o.then, one)
-	return one
+	o.then = append(o.then, part)
+	return part
 }
 
 // transferMoney moves an amount from one account to another. Both lists get a token.
@@ -140,10 +139,10 @@ func (w *world) transferMoney(o *op, amount int64) (from, to int) {
 	to = (from + 1 + w.rng.IntN(w.txns.accounts-1)) % w.txns.accounts
 	for _, side := range []struct {
 		account int
-		by      int64
+		delta   int64
 	}{{from, -amount}, {to, amount}} {
-		w.addOp(o, opIncr, fmt.Sprint("a", side.account)).by = side.by
-		w.addOp(o, opAppend, fmt.Sprint("j", side.account)).by = side.by
+		w.addOp(o, opIncr, fmt.Sprint("a", side.account)).delta = side.delta
+		w.addOp(o, opAppend, fmt.Sprint("j", side.account)).delta = side.delta
 	}
 	return from, to
 }
@@ -153,9 +152,9 @@ func (w *world) transferIf(o *op) {
 	from, to := w.transferMoney(o, w.between64(1, 9))
 	for _, account := range []int{from, to} {
 		expected := compare{key: fmt.Sprint("a", account)}
-		if seen := w.history.seen[expected.key]; seen != nil {
-			expected.exists = seen.present
-			expected.value = seen.result
+		if lastRead := w.history.lastReads[expected.key]; lastRead != nil {
+			expected.exists = lastRead.present
+			expected.value = lastRead.result
 		}
 		o.compares = append(o.compares, expected)
 	}
@@ -184,13 +183,13 @@ func (w *world) readTogether(o *op) {
 	case 0:
 		o.allowFollower = true
 	case 1:
-		o.read = flotillav1.Consistency_LEASE
+		o.consistency = flotillav1.Consistency_LEASE
 	}
 }
 
-// usedAlone reports whether clients also use a key outside transactions. The history of such a key
+// usedOutsideTxns reports whether clients also use a key outside transactions. The history of such a key
 // is checked individually.
-func usedAlone(key string) bool { return key != "" && strings.ContainsRune("rclt", rune(key[0])) }
+func usedOutsideTxns(key string) bool { return key != "" && strings.ContainsRune("rclt", rune(key[0])) }
 
 // readAll returns a transaction that reads all keys.
 func (w *world) readAll() *op {
@@ -213,13 +212,13 @@ func (w *world) keyCount(letter rune) int {
 	return w.profile.keys
 }
 
-// createTogether makes the transaction either delete all n keys, or create them all if none
+// createTogether makes the transaction either delete all of the keys n0, n1 and so on, or create them all if none
 // exists. If one exists, it reads them instead.
 func (w *world) createTogether(o *op) {
-	removes := w.chance(40)
+	deletes := w.chance(40)
 	for keyIndex := range w.txns.accounts {
 		key := fmt.Sprint("n", keyIndex)
-		if removes {
+		if deletes {
 			w.addOp(o, opDelete, key)
 			continue
 		}
@@ -233,23 +232,23 @@ func (w *world) createTogether(o *op) {
 func (c *client) mix(o *op) {
 	w := c.w
 	used := make(map[string]bool)
-	puts := w.chance(30)
+	putsOnly := w.chance(30)
 	for range 2 + w.rng.IntN(4) {
-		one := c.chooseOne()
-		if used[one.key] || one.kind == opStale || puts && one.kind != opPut && one.kind != opTTL {
+		part := c.chooseOne()
+		if used[part.key] || part.kind == opStale || putsOnly && part.kind != opPut && part.kind != opTTL {
 			// Use each key once, because the checks ignore the order within a transaction.
 			continue
 		}
-		used[one.key] = true
-		one.lane = false
-		one.allowFollower = false
-		one.read = flotillav1.Consistency_LINEARIZABLE
-		o.then = append(o.then, one)
+		used[part.key] = true
+		part.inLane = false
+		part.allowFollower = false
+		part.consistency = flotillav1.Consistency_LINEARIZABLE
+		o.then = append(o.then, part)
 	}
 	if len(o.then) == 0 {
 		w.addOp(o, opPut, "r0").value = fmt.Sprint(o.id)
 	}
-	o.blind = puts && w.chance(70)
+	o.blind = putsOnly && w.chance(70)
 }
 
 // fill writes the transaction into a request.
@@ -276,7 +275,7 @@ func (t *txn) fill(q *flotillav1.Request) {
 
 // ran returns the branch that a completed transaction ran, and the branch that it skipped.
 func (t *txn) ran() (ran, skipped []*op) {
-	if t.compared {
+	if t.conditionsHeld {
 		return t.then, t.otherwise
 	}
 	return t.otherwise, t.then
@@ -284,7 +283,7 @@ func (t *txn) ran() (ran, skipped []*op) {
 
 // recordAll records the response to a transaction.
 func (t *txn) recordAll(p *flotillav1.Response) {
-	t.compared = p.GetCompared()
+	t.conditionsHeld = p.GetCompared()
 	ran, skipped := t.ran()
 	for _, o := range skipped {
 		o.outcome = outcomeFailed

@@ -16,7 +16,7 @@ func (w *world) checkMoments() {
 	amounts := make(map[string]int64)
 	for _, o := range w.history.ops {
 		if o.kind == opAppend {
-			amounts[o.value] = o.by
+			amounts[o.value] = o.delta
 		}
 	}
 	for _, o := range w.history.ops {
@@ -24,32 +24,32 @@ func (w *world) checkMoments() {
 			continue
 		}
 		ran, _ := o.ran()
-		read := make(map[string]*op)
-		for _, one := range ran {
-			if one.kind == opGet {
-				read[one.key] = one
+		reads := make(map[string]*op)
+		for _, part := range ran {
+			if part.kind == opGet {
+				reads[part.key] = part
 			}
 		}
-		w.checkCompares(o, read)
-		if len(read) == len(ran) {
-			w.checkSum(o, read)
-			w.checkBalances(o, read, amounts)
-			w.checkCreated(o, read)
+		w.checkCompares(o, reads)
+		if len(reads) == len(ran) {
+			w.checkSum(o, reads)
+			w.checkBalances(o, reads, amounts)
+			w.checkCreated(o, reads)
 		}
 	}
 }
 
 // checkCompares checks that the transaction took the right branch.
-func (w *world) checkCompares(o *op, read map[string]*op) {
+func (w *world) checkCompares(o *op, reads map[string]*op) {
 	if len(o.compares) == 0 {
-		if !o.compared {
+		if !o.conditionsHeld {
 			w.fail("One Moment", "operation %d has no conditions, but they did not hold", o.id)
 		}
 		return
 	}
-	if !o.compared {
+	if !o.conditionsHeld {
 		for _, c := range o.compares {
-			if !c.holds(read[c.key]) {
+			if !c.holds(reads[c.key]) {
 				return
 			}
 		}
@@ -57,20 +57,20 @@ func (w *world) checkCompares(o *op, read map[string]*op) {
 		return
 	}
 	for _, c := range o.compares {
-		for _, one := range o.then {
+		for _, part := range o.then {
 			before, _ := strconv.ParseInt(c.value, 10, 64)
-			if one.kind == opIncr && one.key == c.key && one.result != strconv.FormatInt(before+one.by, 10) {
-				w.fail("One Moment", "operation %d changed %s to %s, but it was to run only if the value before was %q", o.id, c.key, one.result, c.value)
+			if part.kind == opIncr && part.key == c.key && part.result != strconv.FormatInt(before+part.delta, 10) {
+				w.fail("One Moment", "operation %d changed %s to %s, but it was to run only if the value before was %q", o.id, c.key, part.result, c.value)
 			}
 		}
 	}
 }
 
 // checkSum checks that the balances of all accounts add up to 0.
-func (w *world) checkSum(o *op, read map[string]*op) {
+func (w *world) checkSum(o *op, reads map[string]*op) {
 	sum := int64(0)
 	for account := range w.txns.accounts {
-		balance := read[fmt.Sprint("a", account)]
+		balance := reads[fmt.Sprint("a", account)]
 		if balance == nil {
 			return
 		}
@@ -82,9 +82,9 @@ func (w *world) checkSum(o *op, read map[string]*op) {
 }
 
 // checkBalances checks that each balance equals the sum of the transfers in the account's list.
-func (w *world) checkBalances(o *op, read map[string]*op, amounts map[string]int64) {
+func (w *world) checkBalances(o *op, reads map[string]*op, amounts map[string]int64) {
 	for account := range w.txns.accounts {
-		balance, list := read[fmt.Sprint("a", account)], read[fmt.Sprint("j", account)]
+		balance, list := reads[fmt.Sprint("a", account)], reads[fmt.Sprint("j", account)]
 		if balance == nil || list == nil {
 			continue
 		}
@@ -98,46 +98,48 @@ func (w *world) checkBalances(o *op, read map[string]*op, amounts map[string]int
 	}
 }
 
-// checkCreated checks that the n keys appear and disappear together.
-func (w *world) checkCreated(o *op, read map[string]*op) {
+// checkCreated checks that the keys n0, n1 and so on appear and disappear together.
+func (w *world) checkCreated(o *op, reads map[string]*op) {
 	var first *op
 	for keyIndex := range w.txns.accounts {
-		one := read[fmt.Sprint("n", keyIndex)]
-		if one == nil {
+		read := reads[fmt.Sprint("n", keyIndex)]
+		if read == nil {
 			return
 		}
 		if first == nil {
-			first = one
+			first = read
 		}
-		if one.present != first.present || one.result != first.result {
-			w.fail("One Moment", "operation %d reads %s as %q and %s as %q, which are written and deleted together", o.id, first.key, first.result, one.key, one.result)
+		if read.present != first.present || read.result != first.result {
+			w.fail("One Moment", "operation %d reads %s as %q and %s as %q, which are written and deleted together", o.id, first.key, first.result, read.key, read.result)
 		}
 	}
 }
 
-// checkCycles checks Strict Serializability of all transactions and single-key operations. Groups pass a backup's cut
-// by their own clocks, so backups need only fit into an order that respects each client's own order.
+// checkCycles checks Strict Serializability of all transactions and single-key operations. Each group reaches a
+// backup's cut by its own clock. So a backup need not respect real time: it need only fit into an order that respects
+// each client's own order.
 func (w *world) checkCycles() {
-	if a := cycles.Check(w.cycleTxns(false)); a != nil {
-		w.fail("Strict Serializability", "%v", a)
+	if anomaly := cycles.Check(w.cycleTxns(false)); anomaly != nil {
+		w.fail("Strict Serializability", "%v", anomaly)
 	}
 	if w.counts.Backups == 0 {
 		return
 	}
-	if a := cycles.Check(w.cycleTxns(true)); a != nil {
-		w.fail("Backup", "%v", a)
+	if anomaly := cycles.Check(w.cycleTxns(true)); anomaly != nil {
+		w.fail("Backup", "%v", anomaly)
 	}
 }
 
 // cycleTxns converts the history for the cycle checker, with or without backups.
-func (w *world) cycleTxns(backups bool) (txns []cycles.Txn) {
+func (w *world) cycleTxns(withBackups bool) (txns []cycles.Txn) {
 	for _, o := range w.history.ops {
-		if o.inTxn || o.backup && !backups || o.kind == opStale || !o.writes() && o.outcome != outcomeOK {
+		if o.inTxn || o.backup && !withBackups || o.kind == opStale || !o.writes() && o.outcome != outcomeOK {
 			continue
 		}
 		t := cycles.Txn{Name: fmt.Sprint("operation ", o.id), Begin: o.begin, End: o.end}
-		if backups {
-			// A read does not advance a group's moment to that of the client.
+		if withBackups {
+			// A read does not advance a group's hybrid logical clock to that of the client, so the read may be ordered
+			// early.
 			t.Client = o.process
 			t.Early = !o.backup && !o.writes()
 		}
@@ -154,8 +156,8 @@ func (w *world) cycleTxns(backups bool) (txns []cycles.Txn) {
 				ran, _ = o.ran()
 			}
 		}
-		for _, one := range ran {
-			if op, ok := one.cycleOp(); ok {
+		for _, part := range ran {
+			if op, ok := part.cycleOp(); ok {
 				t.Ops = append(t.Ops, op)
 			}
 		}
@@ -204,10 +206,10 @@ const (
 	kindDecision = 'q'
 )
 
-// pendingTxn describes transaction state that a replica still stores, or returns "". Keys stay locked while intents
-// exist.
+// pendingTxn describes transaction state that a replica still stores, or returns "". Keys stay locked while a
+// participant stores their pending writes (intents).
 func (n *node) pendingTxn(key raft.ReplicaKey) string {
-	view, err := n.data.Replica(key).View()
+	view, err := n.stateStore.Replica(key).View()
 	if err != nil {
 		return err.Error()
 	}
@@ -227,21 +229,21 @@ func (n *node) pendingTxn(key raft.ReplicaKey) string {
 
 // pendingCleanup describes a deleted collection whose pages a replica has not removed yet, or returns "".
 func (n *node) pendingCleanup(key raft.ReplicaKey) string {
-	view, err := n.data.Replica(key).View()
+	view, err := n.stateStore.Replica(key).View()
 	if err != nil {
 		return err.Error()
 	}
 	defer view.Close()
-	const kindValue, beforeName = 'k', 1 + 4 + 8
+	const kindValue, nameOffset = 'k', 1 + 4 + 8
 	it := view.NewIter([]byte{kindValue}, []byte{kindValue + 1})
-	why := ""
-	for ok := it.First(); ok && why == ""; ok = it.Next() {
-		if owner, _, rest := keyname.SplitRest(it.Key()[beforeName:]); rest {
-			why = fmt.Sprintf("group %d has not removed the pages that %s has left", key.Group, owner)
+	reason := ""
+	for ok := it.First(); ok && reason == ""; ok = it.Next() {
+		if owner, _, isLeftover := keyname.SplitRest(it.Key()[nameOffset:]); isLeftover {
+			reason = fmt.Sprintf("group %d has not removed the pages that %s has left", key.Group, owner)
 		}
 	}
 	if err := it.Close(); err != nil {
 		return err.Error()
 	}
-	return why
+	return reason
 }

@@ -25,33 +25,33 @@ type txnScenario struct {
 	// the step.
 	fault string
 
-	// at is the time of the fault, or 0 before it.
-	at time.Duration
+	// faultAt is the time of the fault, or 0 before it.
+	faultAt time.Duration
 	// probe is a read of all keys that starts together with the fault.
 	probe *op
 }
 
 // TestEachStepOfATransaction injects a fault right after each step of a transaction, with and without
-// concurrent shard moves. It kills, pauses or disconnects the home's leader, a participant's leader or
-// the clients. No transaction may be partly applied, lost or applied twice, and all keys must be
-// unlocked soon.
+// concurrent shard moves. It kills, pauses or disconnects the leader of the deciding group (the home), the leader of
+// the other group (a participant), or the clients. No transaction may be partly applied, lost or applied twice, and all
+// keys must be unlocked soon.
 func TestEachStepOfATransaction(t *testing.T) {
 	seed := uint64(0)
 	for step := txnPrepare; step <= txnForget; step++ {
 		for _, victim := range []string{"home", "participant", "client"} {
 			for _, fault := range []string{"kill", "silent", "pause", "cut"} {
-				for _, moves := range []bool{false, true} {
+				for _, withMoves := range []bool{false, true} {
 					seed++
 					if victim == "client" && fault == "silent" || !*allSteps && ((seed/2+uint64(step))%2 == 0 || seed%size.Of[uint64](t, 10, 1) != 0) {
 						continue
 					}
 					name := fmt.Sprintf("%v/%s/%s", step, victim, fault)
-					if moves {
+					if withMoves {
 						name += "/moves"
 					}
 					t.Run(name, func(t *testing.T) {
 						s := &txnScenario{T: t, step: step, victim: victim, fault: fault}
-						s.run(seed, moves)
+						s.run(seed, withMoves)
 					})
 				}
 			}
@@ -59,7 +59,7 @@ func TestEachStepOfATransaction(t *testing.T) {
 	}
 }
 
-func (s *txnScenario) run(seed uint64, moves bool) {
+func (s *txnScenario) run(seed uint64, withMoves bool) {
 	w := newWorld(Options{Seed: seed, Transactions: true})
 	s.w = w
 	p := &w.profile
@@ -70,7 +70,7 @@ func (s *txnScenario) run(seed uint64, moves bool) {
 	p.quiet = false
 	p.opEvery = 8 * time.Millisecond
 	p.duration = 3 * time.Second
-	if moves {
+	if withMoves {
 		p.moveEvery = 150 * time.Millisecond
 	}
 	w.rollout = rollout{release: newRelease, level: 2}
@@ -81,12 +81,12 @@ func (s *txnScenario) run(seed uint64, moves bool) {
 	switch {
 	case r.Violation != nil:
 		s.Fatalf("seed %d: %v", seed, r.Violation)
-	case s.at == 0:
+	case s.faultAt == 0:
 		s.Fatal("no leader applied this step")
-	case !moves && s.probe.outcome != outcomeOK:
+	case !withMoves && s.probe.outcome != outcomeOK:
 		s.Fatalf("the keys could not be read: %v", s.probe)
-	case !moves && s.probe.end-s.at > usableWithin:
-		s.Errorf("all keys could be read again after %v, want at most %v", s.probe.end-s.at, usableWithin)
+	case !withMoves && s.probe.end-s.faultAt > usableWithin:
+		s.Errorf("all keys could be read again after %v, want at most %v", s.probe.end-s.faultAt, usableWithin)
 	}
 }
 
@@ -94,7 +94,7 @@ func (s *txnScenario) run(seed uint64, moves bool) {
 func (s *txnScenario) onStep(n *node, group raft.GroupID, step txnStep) {
 	w := s.w
 	switch {
-	case s.at != 0 || w.counts.Steps < 30:
+	case s.faultAt != 0 || w.counts.Steps < 30:
 		return
 	case step == txnPrepare && s.step == txnAsk:
 		// A participant only asks for the decision if its client is gone.
@@ -105,7 +105,7 @@ func (s *txnScenario) onStep(n *node, group raft.GroupID, step txnStep) {
 	case step != s.step:
 		return
 	}
-	s.at = w.now
+	s.faultAt = w.now
 	victim := n
 	// If the victim leads the other group, leave it to inject to find that leader.
 	if (s.victim == "home") != (group == homeGroup) {

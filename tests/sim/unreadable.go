@@ -44,16 +44,16 @@ type replica struct {
 	multiraft.GroupStatus
 }
 
-func (w *world) replicas() (all []replica) {
+func (w *world) replicas() (replicas []replica) {
 	for _, n := range w.upNodes() {
 		if n.host == nil {
 			continue
 		}
 		for _, s := range n.host.Statuses() {
-			all = append(all, replica{n, s})
+			replicas = append(replicas, replica{n, s})
 		}
 	}
-	return all
+	return replicas
 }
 
 // state returns a view of the replica that ignores damage, so that the checks can read every key.
@@ -68,7 +68,8 @@ func (r replica) keys() (keys []string) {
 	return keys
 }
 
-// canRead reports whether a key is readable. No key is readable if the replica has lost its applied record.
+// canRead reports whether a key is readable. No key is readable if the replica has lost its applied record, which holds
+// its applied index.
 func (r replica) canRead(key string) bool {
 	return !r.n.states.HasDamageAt(r.Key, []byte(key)) && !r.isRecordless()
 }
@@ -82,8 +83,8 @@ func (w *world) runningVoters(g raft.GroupID) []replica {
 	if leader == nil {
 		return nil
 	}
-	led, _ := leader.host.Status(g)
-	m := led.Membership
+	leaderStatus, _ := leader.host.Status(g)
+	m := leaderStatus.Membership
 	if m.Joint() || len(m.Voters) < 3 {
 		return nil
 	}
@@ -96,26 +97,26 @@ func (w *world) runningVoters(g raft.GroupID) []replica {
 
 // unreadableTurn damages one replica of a group, or all of them.
 func (w *world) unreadableTurn() {
-	all := w.replicas()
-	if w.phase != phaseFaulty || len(all) == 0 {
+	replicas := w.replicas()
+	if w.phase != phaseFaulty || len(replicas) == 0 {
 		return
 	}
-	g := all[w.rng.IntN(len(all))].Key.Group
+	g := replicas[w.rng.IntN(len(replicas))].Key.Group
 	voters := w.runningVoters(g)
 	if len(voters) == 0 {
 		return
 	}
-	if good := voters[0]; !good.n.states.HasDamage(good.Key) && !w.wrong.isAt(good.n, good.Key) && w.chance(5) {
+	if survivor := voters[0]; !survivor.n.states.HasDamage(survivor.Key) && !w.wrong.isAt(survivor.n, survivor.Key) && w.chance(5) {
 		for _, r := range voters[1:] {
 			r.crashWithoutRecord()
 		}
 		return
 	}
-	first := voters[0].drawKeys()
+	firstRange := voters[0].drawKeys()
 	if x := w.wrong; x != nil && x.replica.Group == g && w.chance(30) {
-		first = []string{string(x.key)}
+		firstRange = []string{string(x.key)}
 	}
-	voters[0].damage(first, voters)
+	voters[0].damage(firstRange, voters)
 	pattern := w.rng.IntN(3)
 	for _, r := range voters[1:] {
 		switch pattern {
@@ -123,7 +124,7 @@ func (w *world) unreadableTurn() {
 			r.damage(r.drawKeys(), voters)
 		case 2:
 			// Damage a part of the first range, so that no single replica can supply all of it.
-			r.damage([]string{first[w.rng.IntN(len(first))]}, voters)
+			r.damage([]string{firstRange[w.rng.IntN(len(firstRange))]}, voters)
 		}
 	}
 	if len(voters) >= 3 && !slices.ContainsFunc(voters, func(r replica) bool { return !r.n.states.HasDamage(r.Key) }) {
@@ -153,8 +154,8 @@ func (r replica) damage(keys []string, voters []replica) {
 	// It is enough to check the bounds of all damaged ranges, because an unreadable range must begin at one of them.
 	bounds := append(slices.Clone(w.damageBounds), lo, hi)
 	for _, key := range bounds {
-		good := func(o replica) bool { return o.n != r.n && o.canRead(key) && !w.wrong.isAt(o.n, o.Key) }
-		if lo <= key && key < hi && !slices.ContainsFunc(voters, good) {
+		hasGoodCopy := func(o replica) bool { return o.n != r.n && o.canRead(key) && !w.wrong.isAt(o.n, o.Key) }
+		if lo <= key && key < hi && !slices.ContainsFunc(voters, hasGoodCopy) {
 			return
 		}
 	}
@@ -171,8 +172,8 @@ func (r replica) damage(keys []string, voters []replica) {
 func (r replica) drawKeys() []string {
 	const kindValue = "k"
 	w, keys := r.n.w, r.keys()
-	if cold, _ := slices.BinarySearch(keys, kindValue); cold > 0 && !w.chance(w.hotDamage) {
-		keys = keys[:cold]
+	if coldKeyCount, _ := slices.BinarySearch(keys, kindValue); coldKeyCount > 0 && !w.chance(w.hotDamage) {
+		keys = keys[:coldKeyCount]
 	}
 	if w.chance(25) {
 		return keys
@@ -194,7 +195,7 @@ func (n *node) scrub() {
 	for _, s := range n.host.Statuses() {
 		for _, key := range w.damageBounds {
 			if n.states.HasDamageAt(s.Key, []byte(key)) {
-				_, _, _ = n.data.Replica(s.Key).Get([]byte(key))
+				_, _, _ = n.stateStore.Replica(s.Key).Get([]byte(key))
 			}
 		}
 	}

@@ -31,7 +31,7 @@ func (w *world) installTurn() {
 	}
 }
 
-// install replaces the node's program and restarts it.
+// install replaces the node's binary and restarts it.
 func (n *node) install(release uint32) {
 	n.w.note("install", n.num, uint64(release), 0, nil)
 	n.w.counts.Installed++
@@ -61,12 +61,12 @@ func (w *world) finishTurn() {
 }
 
 // raiseLevel runs the steps that raise the cluster's feature level at the leader.
-func (n *node) raiseLevel(to uint32, by string) {
+func (n *node) raiseLevel(level uint32, requester string) {
 	w, proc := n.w, n.process
 	w.counts.Finishes++
-	w.note("finish", n.num, uint64(to), 0, nil)
+	w.note("finish", n.num, uint64(level), 0, nil)
 	w.startTask(func() {
-		answer, raised, err := shardctrler.RaiseClusterLevel(context.Background(), upgradeSteps{n, proc}, to, by)
+		answer, raised, err := shardctrler.RaiseClusterLevel(context.Background(), upgradeSteps{n, proc}, level, requester)
 		w.note("finished", n.num, uint64(answer.GetLevel()), uint64(len(answer.GetWaitingFor())), func() string { return fmt.Sprint(err, answer.GetWaitingFor()) })
 		if raised != nil {
 			w.counts.Finished++
@@ -103,9 +103,9 @@ func (u upgradeSteps) LatestState(context.Context) (*shardctrler.State, error) {
 	if u.n.process != u.proc || !u.n.leadsConfigGroup() {
 		return nil, errStopped
 	}
-	done, failed := false, error(nil)
-	u.n.host.ReadIndex(raft.ConfigGroup, multiraft.ReadOptions{}, func(_ raft.Index, err error) { done, failed = true, err })
-	if err := u.waitFor(&done); err != nil || failed != nil {
+	done, readErr := false, error(nil)
+	u.n.host.ReadIndex(raft.ConfigGroup, multiraft.ReadOptions{}, func(_ raft.Index, err error) { done, readErr = true, err })
+	if err := u.waitFor(&done); err != nil || readErr != nil {
 		return nil, errCutOff
 	}
 	return u.n.control.machine.State(), nil
@@ -113,7 +113,7 @@ func (u upgradeSteps) LatestState(context.Context) (*shardctrler.State, error) {
 
 // AskLevels implements shardctrler.UpgradeSteps.
 func (u upgradeSteps) AskLevels(_ context.Context, nodes []raft.NodeID, level uint32) []shardctrler.LevelAnswer {
-	answers, left, done := make([]shardctrler.LevelAnswer, len(nodes)), len(nodes), false
+	answers, pending, done := make([]shardctrler.LevelAnswer, len(nodes)), len(nodes), false
 	for i, id := range nodes {
 		answers[i].Err = errCutOff
 		o := u.n.w.find(id)
@@ -128,8 +128,8 @@ func (u upgradeSteps) AskLevels(_ context.Context, nodes []raft.NodeID, level ui
 			o.send(u.n, func() {
 				if answers[i].Err == errCutOff && !done {
 					answers[i] = answer
-					left--
-					done = left == 0
+					pending--
+					done = pending == 0
 				}
 			})
 		})
@@ -173,35 +173,35 @@ func (u upgradeSteps) RaiseLevel(_ context.Context, c shardctrler.RaiseLevel) er
 	if u.n.process != u.proc {
 		return errStopped
 	}
-	done, failed := false, error(nil)
+	done, proposeErr := false, error(nil)
 	u.n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(r multiraft.Result) {
 		done = true
-		failed = r.Err
-		if refused, ok := r.Value.(error); ok && failed == nil {
-			failed = refused
+		proposeErr = r.Err
+		if refusal, ok := r.Value.(error); ok && proposeErr == nil {
+			proposeErr = refusal
 		}
 	})
 	if err := u.waitFor(&done); err != nil {
 		return err
 	}
-	return failed
+	return proposeErr
 }
 
 // completeUpgrade resumes an interrupted upgrade if a node is prepared for a higher level than
 // the cluster has, as the real leader of the config group does.
-func (n *node) completeUpgrade(r *leaderTerm, s *shardctrler.State) {
+func (n *node) completeUpgrade(leadership *leaderTerm, s *shardctrler.State) {
 	prepared := n.levels.Prepared()
-	for _, report := range r.reports {
+	for _, report := range leadership.reports {
 		prepared = max(prepared, report.GetLevel())
 	}
-	if n.levels.Highest() == newRelease && !s.Has(prepared) && n.w.now-r.lastUpgradeAttempt >= completeEvery {
-		r.lastUpgradeAttempt = n.w.now
+	if n.levels.Highest() == newRelease && !s.Has(prepared) && n.w.now-leadership.lastUpgradeAttempt >= completeEvery {
+		leadership.lastUpgradeAttempt = n.w.now
 		n.raiseLevel(prepared, "a node")
 	}
 }
 
-// endRollout decides how the upgrade ends after the faults. It must be finished if a node is
-// already prepared for the new level. Otherwise the nodes sometimes keep their current releases.
+// endRollout decides how the upgrade ends after the faults. It must be finished if a node's files are already prepared
+// for the new level. Otherwise the nodes sometimes keep their current releases.
 func (w *world) endRollout() {
 	r := &w.rollout
 	if r.installEvery == 0 {

@@ -36,8 +36,8 @@ type watchedShard struct {
 	// begun is true once the stream has sent BEGIN for the shard.
 	begun  bool
 	stream *watchStream
-	// retry is the earliest time of the next attempt to watch the shard.
-	retry time.Duration
+	// retryAt is the earliest time of the next attempt to watch the shard.
+	retryAt time.Duration
 }
 
 // watchedKey is the last reported state of a key.
@@ -54,7 +54,7 @@ type watchedKey struct {
 // watchStream is a stream from a node. It lives as long as both ends do.
 type watchStream struct {
 	group         raft.GroupID
-	to            routing.Target
+	target        routing.Target
 	node          *node
 	lastMessageAt time.Duration
 	closed        bool
@@ -83,14 +83,14 @@ func (w *world) newWatcher() {
 // exists, it ends that stream, and the next call opens one for all of the group's shards.
 func (v *watcher) openStreams() {
 	w := v.w
-	for _, s := range v.sorted() {
+	for _, s := range v.sortedStreams() {
 		if w.now-s.lastMessageAt > watchSilence {
 			v.end(s, maxWatchBackoff)
 		}
 	}
 	byGroup := make(map[raft.GroupID][]*watchedShard)
 	for _, sh := range v.shards {
-		if sh.stream != nil || sh.retry > w.now {
+		if sh.stream != nil || sh.retryAt > w.now {
 			continue
 		}
 		if group := v.c.router.Owner(sh.id); group != 0 {
@@ -107,26 +107,26 @@ func (v *watcher) openStreams() {
 	v.c.pump()
 }
 
-func (v *watcher) sorted() (all []*watchStream) {
+func (v *watcher) sortedStreams() (streams []*watchStream) {
 	for _, group := range slices.Sorted(maps.Keys(v.streams)) {
-		all = append(all, v.streams[group])
+		streams = append(streams, v.streams[group])
 	}
-	return all
+	return streams
 }
 
-// end ends a stream. Its shards are retried after a random delay below wait.
-func (v *watcher) end(s *watchStream, wait time.Duration) {
+// end ends a stream. Its shards are retried after a random delay below delayMax.
+func (v *watcher) end(s *watchStream, delayMax time.Duration) {
 	if s.closed {
 		return
 	}
 	s.closed = true
 	delete(v.streams, s.group)
-	retry := v.w.now + v.w.upTo(wait)
+	retryAt := v.w.now + v.w.upTo(delayMax)
 	for _, sh := range v.shards {
 		if sh.stream == s {
 			sh.stream = nil
 			sh.begun = false
-			sh.retry = retry
+			sh.retryAt = retryAt
 		}
 	}
 }
@@ -134,12 +134,12 @@ func (v *watcher) end(s *watchStream, wait time.Duration) {
 // open opens a stream to a group's leader.
 func (v *watcher) open(group raft.GroupID, shards []*watchedShard) {
 	w := v.w
-	to := v.c.router.Leader(v.c.now(), group)
-	at := slices.IndexFunc(w.nodes, func(n *node) bool { return n.addr == to.Addr })
-	if at < 0 {
+	target := v.c.router.Leader(v.c.now(), group)
+	nodeIndex := slices.IndexFunc(w.nodes, func(n *node) bool { return n.addr == target.Addr })
+	if nodeIndex < 0 {
 		return
 	}
-	s := &watchStream{group: group, to: to, node: w.nodes[at], lastMessageAt: w.now}
+	s := &watchStream{group: group, target: target, node: w.nodes[nodeIndex], lastMessageAt: w.now}
 	v.streams[group] = s
 	q := &flotillav1.WatchRequest{ClusterId: clusterID, Group: uint64(group)}
 	for _, sh := range shards {
@@ -213,14 +213,14 @@ func (v *watcher) receive(s *watchStream, r *flotillav1.WatchResponse) {
 
 // reportEnd tells the router how a stream ended. r is nil if the node does not respond.
 func (v *watcher) reportEnd(s *watchStream, r *flotillav1.WatchResponse) {
-	v.c.router.WatchEnded(s.group, s.to, r.GetCode(), raft.NodeID(r.GetLeaderNode()), r.GetLeaderAddr())
+	v.c.router.WatchEnded(s.group, s.target, r.GetCode(), raft.NodeID(r.GetLeaderNode()), r.GetLeaderAddr())
 	v.end(s, maxWatchBackoff)
 	v.c.pump()
 }
 
 // handlePart handles a message about a shard.
 func (v *watcher) handlePart(s *watchStream, sh *watchedShard, p *flotillav1.WatchPart) {
-	detach := func(wait time.Duration) { sh.stream, sh.begun, sh.retry = nil, false, v.w.now+v.w.upTo(wait) }
+	detach := func(wait time.Duration) { sh.stream, sh.begun, sh.retryAt = nil, false, v.w.now+v.w.upTo(wait) }
 	switch p.GetKind() {
 	case flotillav1.WatchPart_BEGIN:
 		v.handleBegin(s, sh, p.GetVersion())
@@ -248,7 +248,7 @@ func (v *watcher) fail(sh *watchedShard, format string, args ...any) {
 }
 
 func (v *watcher) handleBegin(s *watchStream, sh *watchedShard, version uint64) {
-	v.c.router.Watching(s.group, s.to)
+	v.c.router.Watching(s.group, s.target)
 	sh.begun = true
 	if sh.start != flotillav1.WatchFrom_STATE {
 		if version != sh.version {
@@ -306,17 +306,17 @@ func (k *watchedKey) update(present bool, value string, version uint64) {
 	}
 }
 
-// follows reports whether value can directly follow before. Counters grow by one. Lists grow
+// follows reports whether value can directly follow the value previous. Counters grow by one. Lists grow
 // by one token, or by several if transactions ran as one batch.
-func follows(key, before, value string) bool {
+func follows(key, previous, value string) bool {
 	switch {
 	case key[0] == 'c':
-		a, _ := strconv.Atoi(before)
+		a, _ := strconv.Atoi(previous)
 		b, err := strconv.Atoi(value)
 		return err == nil && b == a+1
 	case isList(key):
-		token, longer := strings.CutPrefix(value, before)
-		return longer && token != ""
+		token, hasPrefix := strings.CutPrefix(value, previous)
+		return hasPrefix && token != ""
 	}
 	return true
 }
@@ -351,15 +351,15 @@ func (v *watcher) handleState(sh *watchedShard, p *flotillav1.WatchPart) {
 	}
 }
 
-// grows reports whether value can follow before after any number of writes.
-func grows(key, before, value string) bool {
+// grows reports whether value can follow the value previous after any number of writes.
+func grows(key, previous, value string) bool {
 	switch {
 	case key[0] == 'c':
-		a, _ := strconv.Atoi(before)
+		a, _ := strconv.Atoi(previous)
 		b, err := strconv.Atoi(value)
 		return err == nil && b >= a
 	case isList(key):
-		return strings.HasPrefix(value, before)
+		return strings.HasPrefix(value, previous)
 	}
 	return true
 }
@@ -367,15 +367,15 @@ func grows(key, before, value string) bool {
 // pending describes a final read whose value the watcher has not seen yet, or returns "".
 // The watcher may also see a newer value, because a write with an unknown outcome can take
 // effect after the final read.
-func (v *watcher) pending(final *op) string {
-	k := v.keys[final.key]
+func (v *watcher) pending(finalRead *op) string {
+	k := v.keys[finalRead.key]
 	switch {
-	case k == nil && !final.present, k != nil && final.present && k.version > final.version:
+	case k == nil && !finalRead.present, k != nil && finalRead.present && k.version > finalRead.version:
 		return ""
-	case k != nil && !final.present && k.present && v.w.history.hasUnknownWrite(final.key, k.value):
+	case k != nil && !finalRead.present && k.present && v.w.history.hasUnknownWrite(finalRead.key, k.value):
 		return ""
-	case k == nil || k.present != final.present || final.present && (k.value != final.result || k.version != final.version):
-		return "the watch has not reported " + final.String()
+	case k == nil || k.present != finalRead.present || finalRead.present && (k.value != finalRead.result || k.version != finalRead.version):
+		return "the watch has not reported " + finalRead.String()
 	}
 	return ""
 }

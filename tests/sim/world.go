@@ -72,14 +72,14 @@ type Counts struct {
 	// Finishes counts the attempts to raise the feature level, and Finished
 	// counts the successful ones.
 	Finishes, Finished int
-	// Spread counts the transactions that were sent as spread requests.
+	// Spread counts the transactions that were sent as one request to one group (a spread request).
 	Spread int
 	// Nearby counts the local reads that a replica served.
 	Nearby int
 	// Framed counts the commands in frames, and RefusedInFrames counts the
 	// refused ones among them.
 	Framed, RefusedInFrames int
-	// Raced counts the racers that got a response.
+	// Raced counts the operations of races.go that got a response.
 	Raced int
 	// Backups counts completed backups.
 	Backups int
@@ -99,11 +99,13 @@ type Counts struct {
 	Compared int
 	// AllDamaged counts how often all running voters of a group, and at least three, were damaged.
 	AllDamaged int
-	// These count the repairs with records of one other replica, with those of several, and with a snapshot.
+	// Patched counts the repairs with records of one other replica, and PatchedBySeveral those with records of several.
+	// Replaced counts the repairs with a snapshot.
 	Patched, PatchedBySeveral, Replaced int
 	// RepairCrashes counts the crashes that interrupted a repair.
 	RepairCrashes int
-	// These count the planted wrong records, the verdicts against them, and those that were copied without a witness.
+	// Wrong counts the planted wrong records, and Outvoted the verdicts against them. WrongCopied counts the wrong
+	// records that were copied without a witness.
 	Wrong, Outvoted, WrongCopied int
 	// Decided counts the disputes that the operator has decided.
 	Decided int
@@ -228,9 +230,9 @@ type world struct {
 	leap time.Duration
 	// leaps lists the times of these jumps.
 	leaps []time.Duration
-	// ahead is how far the clocks of all nodes are currently ahead of the true
+	// clocksAhead is how far the clocks of all nodes are currently ahead of the true
 	// time.
-	ahead       time.Duration
+	clocksAhead time.Duration
 	clockFaults []clockFault
 
 	raft    raftChecker
@@ -274,9 +276,9 @@ func newWorld(o Options) *world {
 	if o.Unreadable {
 		w.addUnreadable()
 	}
-	w.clocks = drawClocks(o.Seed, w.rollout, w.profile.sessions)
+	w.clocks = drawClocks(o.Seed, w.rollout, w.profile.sessionsMax)
 	w.comparisons = make(comparisons)
-	w.trace = trace{line: o.Timeline}
+	w.trace = trace{printLine: o.Timeline}
 	w.network = newNetwork(w)
 	w.raft = newRaftChecker(w)
 	w.states = newStateChecker(w)
@@ -304,7 +306,7 @@ func (w *world) runEvents() {
 		assert.That(ok, "the world has nothing left to do")
 		w.now = e.at
 		w.counts.Events++
-		e.do()
+		e.action()
 		if w.afterEvent != nil {
 			w.afterEvent()
 		}
@@ -324,14 +326,14 @@ func (w *world) fail(property, format string, args ...any) {
 	}
 }
 
-// after schedules do to run after d.
-func (w *world) after(d time.Duration, do func()) { w.events.push(w.now+max(d, 0), do) }
+// after schedules action to run after d.
+func (w *world) after(d time.Duration, action func()) { w.events.push(w.now+max(d, 0), action) }
 
-// every runs do repeatedly.
-func (w *world) every(interval func() time.Duration, do func()) {
+// every runs action repeatedly.
+func (w *world) every(interval func() time.Duration, action func()) {
 	w.after(interval(), func() {
-		do()
-		w.every(interval, do)
+		action()
+		w.every(interval, action)
 	})
 }
 

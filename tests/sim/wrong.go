@@ -16,15 +16,16 @@ type wrongRecord struct {
 	w       *world
 	replica raft.ReplicaKey
 	key     []byte
-	// unconfirmed is the number of unconfirmed copies that the hosts had made when the record was planted.
-	unconfirmed uint64
-	// excused is true if the record was offered to a replica that was allowed to copy it without a witness.
-	excused bool
-	// planted is the time at which the record appeared.
-	planted time.Duration
-	// spread is true if the record was copied while no witness was readable. Even then it must not outvote a correct
+	// unconfirmedBefore is the number of snapshots and patches without a witness (another voter that confirms the data)
+	// that the hosts had made when the record was planted.
+	unconfirmedBefore uint64
+	// mayBeCopied is true if the record was offered to a replica that was allowed to copy it without a witness.
+	mayBeCopied bool
+	// plantedAt is the time at which the record appeared.
+	plantedAt time.Duration
+	// wasCopied is true if the record was copied while no witness was readable. Even then it must not outvote a correct
 	// replica.
-	spread bool
+	wasCopied bool
 }
 
 // plantWrongRecord gives a wrong record to a replica of a data group, often to its leader.
@@ -49,7 +50,7 @@ func (w *world) plantWrongRecord() {
 	}
 	r.n.states.Flush()
 	w.note("wrong", r.n.num, uint64(r.Key.Group), uint64(key[0]), nil)
-	w.wrong = &wrongRecord{w: w, replica: r.Key, key: key, planted: w.now, unconfirmed: w.unconfirmedCopies()}
+	w.wrong = &wrongRecord{w: w, replica: r.Key, key: key, plantedAt: w.now, unconfirmedBefore: w.unconfirmedCopies()}
 	w.counts.Wrong++
 	if w.chance(50) {
 		// Delay comparisons, so that snapshots and patches have time to encounter the record.
@@ -67,8 +68,8 @@ func (w *world) unconfirmedCopies() uint64 {
 	return total
 }
 
-// is reports whether a key is that of the wrong record.
-func (x *wrongRecord) is(g raft.GroupID, key []byte) bool {
+// isKey reports whether a key is that of the wrong record.
+func (x *wrongRecord) isKey(g raft.GroupID, key []byte) bool {
 	return x != nil && g == x.replica.Group && slices.Equal(key, x.key)
 }
 
@@ -77,8 +78,8 @@ func (x *wrongRecord) isAt(n *node, key raft.ReplicaKey) bool {
 	if x == nil || key.Group != x.replica.Group {
 		return false
 	}
-	_, has, _ := n.states.Inspect().Replica(key).Get(x.key)
-	return has
+	_, found, _ := n.states.Inspect().Replica(key).Get(x.key)
+	return found
 }
 
 // witnessPatience is how long package multiraft lets a copy wait for an absent witness.
@@ -86,26 +87,26 @@ const witnessPatience = 30 * time.Second
 
 // offered is called when a replica offers a snapshot or a piece of a patch to a node. It notes whether the copy may be
 // made without a witness.
-func (x *wrongRecord) offered(from *node, key raft.ReplicaKey, to *node, isPatch bool) {
-	if !x.isAt(from, key) || !from.up() || from.host == nil {
+func (x *wrongRecord) offered(sender *node, key raft.ReplicaKey, receiver *node, isPatch bool) {
+	if !x.isAt(sender, key) || !sender.up() || sender.host == nil {
 		return
 	}
-	status, _ := from.host.Status(key.Group)
-	g := stuckGroup{leader: replica{from, status}}
+	status, _ := sender.host.Status(key.Group)
+	g := stuckGroup{leader: replica{sender, status}}
 	witnesses := len(status.Membership.Voters)
-	needed := false
+	receiverNeeded := false
 	for _, r := range x.w.replicas() {
 		if r.Key.Group != key.Group || !status.Membership.IsVoter(r.Key.Replica) {
 			continue
 		}
-		if r.n == from || r.n == to || g.blockedAt(r) != 0 || !r.canRead(string(x.key)) {
+		if r.n == sender || r.n == receiver || g.blockedAt(r) != 0 || !r.canRead(string(x.key)) {
 			witnesses--
 		}
 		// The witnesses may be down, so the group may need the receiver for a quorum.
-		needed = needed || r.n == to && !isPatch && g.isBehind(r)
+		receiverNeeded = receiverNeeded || r.n == receiver && !isPatch && g.isBehind(r)
 	}
-	urgent := needed || isPatch && from.isMarkedDamaged(key.Group)
-	x.excused = x.excused || witnesses == 0 || urgent || x.w.now-x.planted >= witnessPatience
+	urgent := receiverNeeded || isPatch && sender.isMarkedDamaged(key.Group)
+	x.mayBeCopied = x.mayBeCopied || witnesses == 0 || urgent || x.w.now-x.plantedAt >= witnessPatience
 }
 
 // check checks the property Good Copies.
@@ -117,11 +118,11 @@ func (x *wrongRecord) check() {
 	for _, n := range w.nodes {
 		for _, key := range n.log.Known() {
 			switch {
-			case x.spread || key == x.replica || !x.isAt(n, key):
-			case !x.excused || w.unconfirmedCopies() == x.unconfirmed:
+			case x.wasCopied || key == x.replica || !x.isAt(n, key):
+			case !x.mayBeCopied || w.unconfirmedCopies() == x.unconfirmedBefore:
 				w.fail("Good Copies", "node %d has got the wrong record of group %d", n.num, key.Group)
 			default:
-				x.spread = true
+				x.wasCopied = true
 				w.counts.WrongCopied++
 			}
 		}
@@ -130,8 +131,8 @@ func (x *wrongRecord) check() {
 
 // explains reports whether the record is the reason why a replica is different or disputed.
 func (x *wrongRecord) explains(g raft.GroupID, v multiraft.Verdict) bool {
-	other := func(d multiraft.Difference) bool { return !x.is(g, d.Key) }
-	if x == nil || g != x.replica.Group || slices.ContainsFunc(v.Differences, other) {
+	isOtherKey := func(d multiraft.Difference) bool { return !x.isKey(g, d.Key) }
+	if x == nil || g != x.replica.Group || slices.ContainsFunc(v.Differences, isOtherKey) {
 		return false
 	}
 	x.check()
@@ -142,7 +143,7 @@ func (x *wrongRecord) explains(g raft.GroupID, v multiraft.Verdict) bool {
 	// A snapshot may have removed the record since the checkpoint, so look at the verdict instead of the replica's
 	// state.
 	hasRecord := func(d multiraft.Difference) bool { return d.Got != nil }
-	return v.Member.Replica == x.replica.Replica || x.spread && (len(v.Differences) == 0 || slices.ContainsFunc(v.Differences, hasRecord))
+	return v.Member.Replica == x.replica.Replica || x.wasCopied && (len(v.Differences) == 0 || slices.ContainsFunc(v.Differences, hasRecord))
 }
 
 // checkHalted fails if a replica that is marked as different applies an entry.
@@ -155,7 +156,7 @@ func (n *node) checkHalted(state *statestore.Replica) {
 // checkGone fails if the record has survived the final comparison.
 func (x *wrongRecord) checkGone() {
 	x.check()
-	if x != nil && !x.spread && slices.ContainsFunc(x.w.replicas(), func(r replica) bool { return x.isAt(r.n, r.Key) }) {
+	if x != nil && !x.wasCopied && slices.ContainsFunc(x.w.replicas(), func(r replica) bool { return x.isAt(r.n, r.Key) }) {
 		x.w.fail("Equal Replicas", "no comparison has found the wrong record of group %d", x.replica.Group)
 	}
 }

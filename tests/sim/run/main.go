@@ -3,8 +3,8 @@
 //	run -seed 7               replay seed 7 and print its timeline; the last line is the trace hash
 //	run -first 1 -seeds 1000  run seeds 1 to 1000
 //	run -for 2h               run seeds until the time is over or it is interrupted
-//	run -transactions ...     small clusters that carry out little else than transactions
-//	run -races ...            small clusters in which programs and plain writes use the same keys
+//	run -transactions ...     small clusters that run mostly transactions
+//	run -races ...            small clusters in which Redis scripts and plain writes use the same keys
 //	run -unreadable ...       parts of the states become unreadable
 //
 // Each violation is printed as "seed <n>: violation: <name>: <detail>", with the
@@ -40,25 +40,25 @@ const gcPercent = 800
 func main() {
 	var o options
 	flag.Uint64Var(&o.seed, "seed", 0, "replay this `seed` and print its timeline")
-	flag.BoolVar(&o.transactions, "transactions", false, "run small clusters that carry out little else than transactions")
-	flag.BoolVar(&o.races, "races", false, "run small clusters in which programs and plain writes use the same keys")
+	flag.BoolVar(&o.transactions, "transactions", false, "run small clusters that run mostly transactions")
+	flag.BoolVar(&o.races, "races", false, "run small clusters in which Redis scripts and plain writes use the same keys")
 	flag.BoolVar(&o.unreadable, "unreadable", false, "let parts of the states become unreadable")
 	flag.BoolVar(&o.logs, "logs", false, "with -seed: include the nodes' log lines in the timeline")
 	flag.Uint64Var(&o.first, "first", 1, "the first `seed`")
 	flag.Uint64Var(&o.seeds, "seeds", 0, "the `number` of seeds; 0 means until the time is over")
 	flag.DurationVar(&o.duration, "for", 0, "stop after this `duration`; 0 means when all seeds are done, or at an interrupt")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "the `number` of seeds that run in parallel")
-	flag.StringVar(&o.keep, "keep", "sim-failures", "`directory` for the timelines of failed seeds")
+	flag.StringVar(&o.timelineDir, "keep", "sim-failures", "`directory` for the timelines of failed seeds")
 	flag.StringVar(&o.replayCommand, "called", "make sim", "the `command` to print for replaying a seed")
 	flag.Parse()
 	debug.SetGCPercent(gcPercent)
-	replays := false
-	flag.Visit(func(f *flag.Flag) { replays = replays || f.Name == "seed" })
+	hasSeed := false
+	flag.Visit(func(f *flag.Flag) { hasSeed = hasSeed || f.Name == "seed" })
 	if flag.NArg() > 0 || o.workers < 1 {
 		flag.Usage()
 		os.Exit(2)
 	}
-	if replays {
+	if hasSeed {
 		os.Exit(o.replay())
 	}
 	os.Exit(o.run())
@@ -74,7 +74,7 @@ type options struct {
 	seeds         uint64
 	duration      time.Duration
 	workers       int
-	keep          string
+	timelineDir   string
 	replayCommand string
 }
 
@@ -87,10 +87,10 @@ func (o *options) simOptions(seed uint64) sim.Options {
 func (o *options) replay() (status int) {
 	out := bufio.NewWriter(os.Stdout)
 	defer out.Flush()
-	run := o.simOptions(o.seed)
-	run.Logs = o.logs
-	run.Timeline = func(line string) { fmt.Fprintln(out, line) }
-	r := sim.Run(run)
+	simOptions := o.simOptions(o.seed)
+	simOptions.Logs = o.logs
+	simOptions.Timeline = func(line string) { fmt.Fprintln(out, line) }
+	r := sim.Run(simOptions)
 	fmt.Fprintf(out, "profile: %s\n", r.Profile)
 	fmt.Fprintf(out, "counts: %+v\n", r.Counts)
 	if r.Violation != nil {
@@ -105,16 +105,16 @@ func (o *options) replay() (status int) {
 func (o *options) run() (status int) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	began, cpu, total := time.Now(), cpuTime(), tally{options: o}
+	began, cpuBefore, total := time.Now(), cpuTime(), tally{options: o}
 	abandoned := o.eachSeed(ctx, func(seed uint64) { total.add(sim.Run(o.simOptions(seed)), seed) })
 	if len(abandoned) > 0 {
 		fmt.Printf("seeds %v have not ended %v after the interrupt; to see where one hangs, replay it and send SIGQUIT\n",
 			abandoned, stopGrace)
 		return 1
 	}
-	spent := cpuTime() - cpu
+	cpuSpent := cpuTime() - cpuBefore
 	fmt.Printf("%d seeds from %d in %v: %d violations\n", total.seeds, o.first, time.Since(began).Round(time.Second), total.violations)
-	fmt.Printf("simulated %.1f h in %.2f CPU hours: %.0f h per CPU hour\n", total.simulated.Hours(), spent.Hours(), total.simulated.Hours()/spent.Hours())
+	fmt.Printf("simulated %.1f h in %.2f CPU hours: %.0f h per CPU hour\n", total.simulated.Hours(), cpuSpent.Hours(), total.simulated.Hours()/cpuSpent.Hours())
 	fmt.Printf("counts: %+v\n", total.counts)
 	if total.violations > 0 {
 		return 1
@@ -125,9 +125,9 @@ func (o *options) run() (status int) {
 // stopGrace is how long the seeds that are running may take after an interrupt.
 const stopGrace = 5 * time.Second
 
-// eachSeed calls do for each seed until all are done, the time is up, or interrupt is canceled. A bug can make a seed
+// eachSeed calls runSeed for each seed until all are done, the time is up, or ctx is canceled. A bug can make a seed
 // run forever, so eachSeed then waits only for stopGrace, and returns the seeds that are still running.
-func (o *options) eachSeed(interrupt context.Context, do func(seed uint64)) (abandoned []uint64) {
+func (o *options) eachSeed(ctx context.Context, runSeed func(seed uint64)) (abandoned []uint64) {
 	var (
 		next atomic.Uint64
 		// running is the set of seeds in progress.
@@ -137,13 +137,13 @@ func (o *options) eachSeed(interrupt context.Context, do func(seed uint64)) (aba
 	began := time.Now()
 	for range o.workers {
 		workers.Go(func() {
-			for interrupt.Err() == nil && (o.duration <= 0 || time.Since(began) < o.duration) {
+			for ctx.Err() == nil && (o.duration <= 0 || time.Since(began) < o.duration) {
 				n := next.Add(1) - 1
 				if o.seeds != 0 && n >= o.seeds {
 					return
 				}
 				running.Store(o.first+n, nil)
-				do(o.first + n)
+				runSeed(o.first + n)
 				running.Delete(o.first + n)
 			}
 		})
@@ -152,7 +152,7 @@ func (o *options) eachSeed(interrupt context.Context, do func(seed uint64)) (aba
 	go func() { workers.Wait(); close(done) }()
 	select {
 	case <-done:
-	case <-interrupt.Done():
+	case <-ctx.Done():
 	}
 	select {
 	case <-done:
@@ -218,19 +218,19 @@ func (t *tally) add(r sim.Result, seed uint64) {
 
 // keepTimeline runs the seed again and stores its timeline.
 func (o *options) keepTimeline(seed uint64) error {
-	if err := os.MkdirAll(o.keep, 0o755); err != nil {
+	if err := os.MkdirAll(o.timelineDir, 0o755); err != nil {
 		return err
 	}
-	path := filepath.Join(o.keep, fmt.Sprintf("seed-%d.txt", seed))
+	path := filepath.Join(o.timelineDir, fmt.Sprintf("seed-%d.txt", seed))
 	file, err := os.Create(path)
 	if err != nil {
 		return err
 	}
 	out := bufio.NewWriter(file)
-	run := o.simOptions(seed)
-	run.Logs = true
-	run.Timeline = func(line string) { fmt.Fprintln(out, line) }
-	r := sim.Run(run)
+	simOptions := o.simOptions(seed)
+	simOptions.Logs = true
+	simOptions.Timeline = func(line string) { fmt.Fprintln(out, line) }
+	r := sim.Run(simOptions)
 	fmt.Fprintf(out, "profile: %s\nviolation: %v\ntrace hash: %016x\n", r.Profile, r.Violation, r.Hash)
 	if err := out.Flush(); err != nil {
 		return err

@@ -99,13 +99,13 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	over, err := overlay.Write(dir, texts)
+	overlayPath, err := overlay.Write(dir, texts)
 	if err != nil {
 		return err
 	}
 	binary := filepath.Join(dir, "sim")
 	for _, command := range [][]string{
-		{"go", "build", "-overlay", over, "-o", binary, "github.com/flotilla-kv/flotilla/tests/sim/run"},
+		{"go", "build", "-overlay", overlayPath, "-o", binary, "github.com/flotilla-kv/flotilla/tests/sim/run"},
 		append([]string{binary, "-called", "make sim LIMITS=tight"}, args...),
 	} {
 		cmd := exec.CommandContext(ctx, command[0], command[1:]...)
@@ -122,12 +122,12 @@ func run(ctx context.Context, args []string) error {
 // tightened returns the files below root that declare the limits, with the low
 // values.
 func tightened(root string) (map[string]string, error) {
-	left := make(map[limit]bool)
+	remaining := make(map[limit]bool)
 	for _, l := range limits {
-		left[l] = true
+		remaining[l] = true
 	}
 	texts := make(map[string]string)
-	for l := range left {
+	for l := range remaining {
 		files, err := filepath.Glob(filepath.Join(root, l.dir, "*.go"))
 		if err != nil {
 			return nil, err
@@ -136,7 +136,7 @@ func tightened(root string) (map[string]string, error) {
 			if strings.HasSuffix(path, "_test.go") || texts[path] != "" {
 				continue
 			}
-			text, err := tighten(path, l.dir, left)
+			text, err := tighten(path, l.dir, remaining)
 			if err != nil {
 				return nil, err
 			}
@@ -144,14 +144,14 @@ func tightened(root string) (map[string]string, error) {
 		}
 	}
 	var errs []error
-	for l := range left {
+	for l := range remaining {
 		errs = append(errs, fmt.Errorf("there is no constant %s in %s", l.name, l.dir))
 	}
 	return texts, errors.Join(errs...)
 }
 
-// tighten replaces the limits in one file and removes them from left.
-func tighten(path, dir string, left map[limit]bool) (string, error) {
+// tighten replaces the limits in one file and removes them from remaining.
+func tighten(path, dir string, remaining map[limit]bool) (string, error) {
 	source, err := os.ReadFile(path)
 	if err != nil {
 		return "", err
@@ -161,10 +161,10 @@ func tighten(path, dir string, left map[limit]bool) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	low := make(map[string]limit)
-	for l := range left {
+	limitsByName := make(map[string]limit)
+	for l := range remaining {
 		if l.dir == dir {
-			low[l.name] = l
+			limitsByName[l.name] = l
 		}
 	}
 	// Go backwards, so that an edit does not shift the positions that are still
@@ -176,13 +176,13 @@ func tighten(path, dir string, left map[limit]bool) (string, error) {
 		}
 		for j := len(d.Specs) - 1; j >= 0; j-- {
 			spec := d.Specs[j].(*ast.ValueSpec)
-			l, is := low[spec.Names[0].Name]
-			if !is || len(spec.Values) != 1 {
+			l, ok := limitsByName[spec.Names[0].Name]
+			if !ok || len(spec.Values) != 1 {
 				continue
 			}
 			from, to := files.Position(spec.Values[0].Pos()).Offset, files.Position(spec.Values[0].End()).Offset
 			text = text[:from] + l.value + text[to:]
-			delete(left, l)
+			delete(remaining, l)
 		}
 	}
 	return text, nil
