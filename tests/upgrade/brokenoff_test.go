@@ -33,9 +33,9 @@ func (c *mixedCluster) upgradeStatus() (s upgradeStatus) {
 	return s
 }
 
-// refusesToFinish checks that upgrade finish fails with a message that contains blocker, and changes nothing. If level
+// checkFinishRefused checks that upgrade finish fails with a message that contains blocker, and changes nothing. If level
 // is already the highest, there is nothing to finish, and the command must succeed.
-func (c *mixedCluster) refusesToFinish(level uint32, blocker string) {
+func (c *mixedCluster) checkFinishRefused(level uint32, blocker string) {
 	c.t.Helper()
 	if level == protocol.Highest {
 		c.Must("upgrade", "finish")
@@ -53,67 +53,68 @@ func (c *mixedCluster) refusesToFinish(level uint32, blocker string) {
 }
 
 // TestBrokenOff interrupts an upgrade in several ways. One node still runs the old release, one is down for the whole
-// upgrade, and one is lost for good. Later, upgrade finish and the first node that obeys it are killed. In each case
-// the cluster must serve and say what it is waiting for, and the upgrade must be able to complete.
+// upgrade, and one is lost for good. Later, upgrade finish and the first node that has prepared its files for it are
+// killed. In each case the cluster must serve and say what it is waiting for, and the upgrade must be able to complete.
 //
 // If a node is then started with the old release, it must say that it needs a newer one. The exception is a release
 // with the current feature level, which must run.
 func TestBrokenOff(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, r releases.Release) { brokenOff(t, released(t, r), present(t)) })
+	forEachRelease(t, func(t *testing.T, r releases.Release) { brokenOff(t, releasedBuild(t, r), currentBuild(t)) })
 }
 
-func brokenOff(t *testing.T, old, now build) {
+func brokenOff(t *testing.T, old, current build) {
 	c := newCluster(t, []build{old, old, old, old, old}, cluster.Shape{Shards: 16, Groups: 3})
-	d := newContent(c, 16)
-	d.write()
-	c.restart(0, now)
+	data := newContent(c, 16)
+	data.write()
+	c.restart(0, current)
 	c.waitHealthy()
 
 	t.Log("a node is dead for good")
 	c.Kill(4)
-	c.refusesToFinish(old.level, "n5")
+	c.checkFinishRefused(old.level, "n5")
 	c.waitSuccess("node", "remove", "n5", "--server", c.GRPC(0)) // succeeds once the node is marked down
 	c.Nodes = c.Nodes[:4]
 	c.waitHealthy()
 
 	t.Log("a node is away while the others are upgraded")
 	c.Stop(3)
-	c.restart(1, now)
-	c.refusesToFinish(old.level, "n3")
-	c.restart(2, now)
-	c.refusesToFinish(old.level, "n4")
-	d.check()
-	c.start(3, now)
+	c.restart(1, current)
+	c.checkFinishRefused(old.level, "n3")
+	c.restart(2, current)
+	c.checkFinishRefused(old.level, "n4")
+	data.check()
+	c.start(3, current)
 	c.WaitReady(3)
 	c.waitHealthy()
 
-	if old.level < now.level {
-		c.finishWithKills(old, d)
+	if old.level < current.level {
+		c.finishWithKills(old, data)
 		c.wantStartRefused(old, 0)
-		c.refusesNewNode(old)
+		c.checkNewNodeRefused(old)
 	} else {
 		c.Must("upgrade", "finish")
 		c.restart(0, old)
 		c.waitHealthy()
 	}
-	c.restart(0, now)
+	c.restart(0, current)
 	c.waitHealthy()
-	d.check()
-	c.sameReplicas()
+	data.check()
+	c.checkReplicasEqual()
 	c.verify()
 }
 
-// finishWithKills kills the command that finishes the upgrade, and the first node that obeys it.
-func (c *mixedCluster) finishWithKills(old build, d *content) {
-	t, now := c.t, present(c.t)
-	finish := processes.Begin(t, now.path, "upgrade", "finish", "--server", strings.Join(c.Servers(), ","))
-	first := c.firstPrepared(old.level)
-	c.Kill(first)
+// finishWithKills kills the command that finishes the upgrade, and the first node that prepares its files for the new
+// feature level.
+func (c *mixedCluster) finishWithKills(old build, data *content) {
+	t, current := c.t, currentBuild(c.t)
+	finish := processes.Begin(t, current.path, "upgrade", "finish", "--server", strings.Join(c.Servers(), ","))
+	preparedNode := c.firstPrepared(old.level)
+	c.Kill(preparedNode)
 	finish.Kill()
-	t.Logf("%s was killed when its files were prepared; now %+v", c.Nodes[first].Name, c.upgradeStatus())
-	c.start(first, now)
-	c.WaitReady(first)
+	t.Logf("%s was killed when its files were prepared; now %+v", c.Nodes[preparedNode].Name, c.upgradeStatus())
+	c.start(preparedNode, current)
+	c.WaitReady(preparedNode)
 	// The upgrade must complete without another command.
 	wait.NoError(t, func() error {
 		if s := c.upgradeStatus(); s.Level <= old.level || len(s.WaitingFor) > 0 {
@@ -121,7 +122,7 @@ func (c *mixedCluster) finishWithKills(old build, d *content) {
 		}
 		return nil
 	})
-	d.check()
+	data.check()
 	t.Logf("%s", strings.TrimSpace(c.Must("upgrade", "finish")))
 	if s := c.upgradeStatus(); s.Level <= old.level || s.Level != s.Next || len(s.WaitingFor) > 0 {
 		t.Errorf("after upgrade finish: %+v", s)
@@ -153,15 +154,15 @@ func (c *mixedCluster) wantStartRefused(b build, i int) {
 	code := c.Process(i).WaitExit(wait.Deadline)
 	output := c.Process(i).Tail(20)
 	if code == 0 || !strings.Contains(output, "newer") || wrongWords.MatchString(output) {
-		c.t.Errorf("%s after the upgrade is finished: exit %d; want that its data needs a newer version:\n%s", b.name, code, output)
+		c.t.Errorf("%s after the upgrade is finished: exit %d; want a message that its data needs a newer version:\n%s", b.name, code, output)
 	}
 	c.t.Logf("%s", output)
-	c.start(i, present(c.t))
+	c.start(i, currentBuild(c.t))
 	c.WaitReady(i)
 }
 
-// refusesNewNode checks that the cluster refuses a new node that runs an outdated release.
-func (c *mixedCluster) refusesNewNode(b build) {
+// checkNewNodeRefused checks that the cluster refuses a new node that runs an outdated release.
+func (c *mixedCluster) checkNewNodeRefused(b build) {
 	c.t.Helper()
 	i := c.Add()
 	c.Nodes[i].Name, c.Nodes[i].DataDir = "late", filepath.Join(c.t.TempDir(), "late")

@@ -21,13 +21,14 @@ type build struct {
 	level uint32
 }
 
-// present returns the build under test.
-func present(t testing.TB) build {
+// currentBuild returns the build under test.
+func currentBuild(t testing.TB) build {
 	t.Helper()
 	return build{name: "present", path: processes.Product(t), level: protocol.Highest}
 }
 
-func released(t testing.TB, r releases.Release) build {
+// releasedBuild returns the build of an earlier release.
+func releasedBuild(t testing.TB, r releases.Release) build {
 	t.Helper()
 	return build{name: r.Version, path: r.Binary(t), level: r.Level}
 }
@@ -49,15 +50,15 @@ func newCluster(t testing.TB, builds []build, shape cluster.Shape) *mixedCluster
 		c.Nodes[i].Zone = string(rune('a' + i%3)) // with zones, reads go to followers of either build
 		c.start(i, b)
 	}
-	c.as(builds[0], func() { c.Found(len(builds), shape) })
+	c.withCommandsOf(builds[0], func() { c.Found(len(builds), shape) })
 	return c
 }
 
-// as calls do with build b as the binary for commands.
-func (c *mixedCluster) as(b build, do func()) {
+// withCommandsOf calls action with build b as the binary for commands.
+func (c *mixedCluster) withCommandsOf(b build, action func()) {
 	c.t.Helper()
 	c.Binary = b.path
-	do()
+	action()
 	c.Binary = ""
 }
 
@@ -97,16 +98,16 @@ func (c *mixedCluster) waitSuccess(args ...string) {
 func (c *mixedCluster) verify() {
 	c.t.Helper()
 	for i := range c.Nodes {
-		if now := present(c.t); c.builds[i] != now {
-			c.restart(i, now)
+		if current := currentBuild(c.t); c.builds[i] != current {
+			c.restart(i, current)
 		}
 	}
 	c.waitSuccess("upgrade", "finish")
 	c.MustVerify()
 }
 
-// sameReplicas checks that the replicas of each group hold the same keys, values and versions.
-func (c *mixedCluster) sameReplicas() {
+// checkReplicasEqual checks that the replicas of each group hold the same keys, values and versions.
+func (c *mixedCluster) checkReplicasEqual() {
 	c.t.Helper()
 	keys, err := replicas.Compare(c.Cluster.Cluster)
 	if err != nil || keys == 0 {

@@ -31,28 +31,28 @@ func TestDirectories(t *testing.T) {
 	t.Parallel()
 	forEachRelease(t, func(t *testing.T, r releases.Release) {
 		const shards = 16
-		old, now := released(t, r), present(t)
+		old, current := releasedBuild(t, r), currentBuild(t)
 		c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: shards, Groups: 3})
-		d := newContent(c, shards)
-		d.write()
+		data := newContent(c, shards)
+		data.write()
 		c.join(old)
 		for _, step := range []struct {
 			signal syscall.Signal
 			next   build
-		}{{syscall.SIGKILL, now}, {syscall.SIGKILL, old}, {syscall.SIGTERM, now}, {syscall.SIGTERM, old}, {syscall.SIGKILL, now}} {
-			moving := d.startMoves()
-			from := c.builds[0].name
+		}{{syscall.SIGKILL, current}, {syscall.SIGKILL, old}, {syscall.SIGTERM, current}, {syscall.SIGTERM, old}, {syscall.SIGKILL, current}} {
+			moveIDs := data.startMoves()
+			previousName := c.builds[0].name
 			c.restartAll(step.signal, step.next)
-			t.Logf("from %s to %s after %v: %s", from, step.next.name, step.signal, c.movesNow())
-			d.check()
-			for _, id := range moving {
+			t.Logf("from %s to %s after %v: %s", previousName, step.next.name, step.signal, c.describeMoves())
+			data.check()
+			for _, id := range moveIDs {
 				if move := c.WaitMove(id); !move.Verified {
 					t.Errorf("move %d has ended as %s", id, move.Phase)
 				}
 			}
 		}
 		c.waitHealthy()
-		c.sameReplicas()
+		c.checkReplicasEqual()
 		c.verify()
 	})
 }
@@ -84,8 +84,8 @@ func (c *mixedCluster) restartAll(signal syscall.Signal, b build) {
 	}
 }
 
-// movesNow counts the moves in each phase, for the log.
-func (c *mixedCluster) movesNow() string {
+// describeMoves counts the moves in each phase, for the log.
+func (c *mixedCluster) describeMoves() string {
 	phases := make(map[string]int)
 	for _, m := range c.moves() {
 		phases[m.Phase]++
@@ -101,10 +101,10 @@ type content struct {
 
 	// items holds the keys that must exist.
 	items map[string]client.Item
-	// gone lists the keys that were deleted or have expired.
-	gone    []string
-	writes  []numberedWrite
-	replies []expectedReply
+	// absentKeys lists the keys that were deleted or have expired.
+	absentKeys []string
+	writes     []numberedWrite
+	replies    []expectedReply
 }
 
 // expectedReply is a Redis read command and the reply that it must get.
@@ -113,7 +113,8 @@ type expectedReply struct {
 	reply   string
 }
 
-// numberedWrite is a write with a session number, and its result. A retry must get the same result.
+// numberedWrite is a write with a sequence number of a client session, and its result. A retry must get the same
+// result.
 type numberedWrite struct {
 	request *flotillav1.Request
 	result  *flotillav1.Result
@@ -124,7 +125,7 @@ func newContent(c *mixedCluster, shards int) *content {
 	return &content{c: c, shards: shards, client: c.Client(), items: make(map[string]client.Item)}
 }
 
-// write creates keys of all kinds, and sends numbered writes.
+// write creates keys of all kinds, and sends writes that can be retried (numberedWrite).
 func (d *content) write() {
 	t, ctx := d.c.t, context.Background()
 	t.Helper()
@@ -150,9 +151,9 @@ func (d *content) write() {
 			if _, err := d.client.Delete(ctx, key); err != nil {
 				t.Fatal(err)
 			}
-			d.gone = append(d.gone, key)
+			d.absentKeys = append(d.absentKeys, key)
 		case 2:
-			d.gone = append(d.gone, key)
+			d.absentKeys = append(d.absentKeys, key)
 		default:
 			item, err := d.client.Get(ctx, key)
 			if err != nil {
@@ -161,25 +162,25 @@ func (d *content) write() {
 			d.items[key] = item
 		}
 	}
-	birth := time.Now().UnixMilli()
+	sessionStartMS := time.Now().UnixMilli()
 	for i := range 100 {
 		key := []byte(fmt.Sprint("counter-", i))
 		q := &flotillav1.Request{
 			Id: uint64(i + 1), Shard: uint64(shardmap.Shard(key, d.shards)),
 			// Each write has its own session, so that none has to wait for another.
-			Session: &flotillav1.Session{ClientId: random.Uint64(), BirthMs: birth, Seq: 1, Lowest: 1},
+			Session: &flotillav1.Session{ClientId: random.Uint64(), BirthMs: sessionStartMS, Seq: 1, Lowest: 1},
 			Ops:     []*flotillav1.Op{{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: key, By: int64(i + 1)}}}},
 		}
-		p, err := d.do(q)
+		response, err := d.send(q)
 		if err != nil {
 			t.Fatal(err)
 		}
-		d.writes = append(d.writes, numberedWrite{q, p.Results[0]})
+		d.writes = append(d.writes, numberedWrite{q, response.Results[0]})
 	}
 	if d.c.builds[0].level >= protocol.Level2 {
 		d.writeCollections()
 	}
-	for _, key := range d.gone {
+	for _, key := range d.absentKeys {
 		wait.For(t, "the expiry of "+key, func() bool {
 			_, err := d.client.Get(ctx, key)
 			return errors.Is(err, client.ErrNotFound)
@@ -187,7 +188,8 @@ func (d *content) write() {
 	}
 }
 
-// writeCollections creates collections of one page and of many pages. Collections need feature level 2.
+// writeCollections creates small collections, and large ones that are stored in many parts (pages). Collections need
+// feature level 2.
 func (d *content) writeCollections() {
 	d.c.t.Helper()
 	for _, size := range []int{3, 5000} {
@@ -240,23 +242,23 @@ func textOf(r client.Reply) string {
 	return text
 }
 
-// do tries a request at each node and group until the shard's leader has executed it.
-func (d *content) do(q *flotillav1.Request) (p *flotillav1.Response, err error) {
+// send tries a request at each node and group until the shard's leader has executed it.
+func (d *content) send(q *flotillav1.Request) (response *flotillav1.Response, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	err = wait.Poll(wait.Deadline, func() (err error) {
 		for _, i := range d.c.Running() {
 			for group := range uint64(3) {
 				q.Group = 2 + group
-				p, err = flotillav1.NewKVClient(d.c.Conn(i)).Do(ctx, q)
-				if err == nil && p.Code == flotillav1.Code_OK {
+				response, err = flotillav1.NewKVClient(d.c.Conn(i)).Do(ctx, q)
+				if err == nil && response.Code == flotillav1.Code_OK {
 					return nil
 				}
 			}
 		}
-		return fmt.Errorf("%v, %w", p, err)
+		return fmt.Errorf("%v, %w", response, err)
 	})
-	return p, err
+	return response, err
 }
 
 // check verifies that the cluster still has everything that was written.
@@ -270,7 +272,7 @@ func (d *content) check() {
 				key, len(got.Value), got.Version, got.Expires, err, len(want.Value), want.Version, want.Expires)
 		}
 	}
-	for _, key := range d.gone {
+	for _, key := range d.absentKeys {
 		if got, err := d.client.Get(ctx, key); !errors.Is(err, client.ErrNotFound) {
 			t.Errorf("%s was deleted or has expired, and is there: version %d, %v", key, got.Version, err)
 		}
@@ -280,10 +282,10 @@ func (d *content) check() {
 			t.Errorf("%v replies %.200s, want %.200s", r.command, got, r.reply)
 		}
 	}
-	for _, n := range d.writes {
-		p, err := d.do(n.request)
-		if err != nil || !p.Replayed || !proto.Equal(p.Results[0], n.result) {
-			t.Errorf("%v, sent again, gets %v, %v; want %v again", n.request, p, err, n.result)
+	for _, write := range d.writes {
+		response, err := d.send(write.request)
+		if err != nil || !response.Replayed || !proto.Equal(response.Results[0], write.result) {
+			t.Errorf("%v, sent again, gets %v, %v; want %v again", write.request, response, err, write.result)
 		}
 	}
 }

@@ -18,31 +18,31 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// laneKeepsOrder sends many calls for one key through a lane of the current client. They must be merged into few
-// requests, take effect in order, and each get their own results.
-func (c *mixedCluster) laneKeepsOrder() {
+// checkLaneOrder sends many calls for one key through a lane of the current client, which is an ordered queue of
+// asynchronous calls. The calls must be merged into few requests, take effect in order, and each get their own results.
+func (c *mixedCluster) checkLaneOrder() {
 	c.t.Helper()
-	sent := &tap{open: make(chan struct{})}
+	requestTap := &tap{released: make(chan struct{})}
 	kv, err := client.New(client.Options{Servers: c.Servers(), Timeout: wait.Deadline, Dialer: &client.GRPCDialer{
 		Credentials: insecure.NewCredentials(),
-		Options:     []grpc.DialOption{c.DialOption(), grpc.WithChainStreamInterceptor(sent.intercept)},
+		Options:     []grpc.DialOption{c.DialOption(), grpc.WithChainStreamInterceptor(requestTap.intercept)},
 	}})
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	defer kv.Close()
-	var answered sync.WaitGroup
+	var pending sync.WaitGroup
 	lane, calls := kv.NewLane(), laneCalls()
 	responses, errs := make([]*flotillav1.Response, len(calls)), make([]error, len(calls))
 	for i, call := range calls {
-		answered.Add(1)
+		pending.Add(1)
 		lane.Submit(&flotillav1.Request{Ops: call.ops}, func(r *flotillav1.Response, err error) {
 			responses[i], errs[i] = r, err
-			answered.Done()
+			pending.Done()
 		})
 	}
-	close(sent.open)
-	answered.Wait()
+	close(requestTap.released)
+	pending.Wait()
 	for i, call := range calls {
 		var got []laneResult
 		for _, r := range responses[i].GetResults() {
@@ -52,7 +52,7 @@ func (c *mixedCluster) laneKeepsOrder() {
 			c.t.Fatalf("call %d of the lane, %v: got %+v (%v), want %+v", i, call.ops, got, errs[i], call.want)
 		}
 	}
-	if reads, writes := sent.mergedReads.Load(), sent.mergedWrites.Load(); reads == 0 || writes == 0 {
+	if reads, writes := requestTap.mergedReads.Load(), requestTap.mergedWrites.Load(); reads == 0 || writes == 0 {
 		c.t.Errorf("%d requests have merged reads, and %d merged writes, want some of each", reads, writes)
 	}
 }
@@ -99,10 +99,10 @@ func laneCalls() (calls []laneCall) {
 	return calls
 }
 
-// tap holds back a client's requests until open is closed, so that its calls queue up. It counts the requests that
-// merge several calls.
+// tap holds back a client's requests until the channel released is closed, so that its calls queue up. It counts the
+// requests that merge several calls.
 type tap struct {
-	open                      chan struct{}
+	released                  chan struct{}
 	mergedReads, mergedWrites atomic.Int64
 }
 
@@ -120,13 +120,13 @@ type tappedStream struct {
 func (s tappedStream) SendMsg(message any) error {
 	batch, _ := message.(*flotillav1.BatchRequest)
 	for _, q := range batch.GetRequests() {
-		<-s.open
-		framed := 0 // From level 4 on, calls share a frame.
+		<-s.released
+		framedCalls := 0 // From feature level 4 on, merged calls are in the request's Frame instead of its Ops.
 		for range frame.All(q.Frame) {
-			framed++
+			framedCalls++
 		}
 		switch {
-		case len(q.Ops) <= laneOpsMax && framed <= 1:
+		case len(q.Ops) <= laneOpsMax && framedCalls <= 1:
 		case q.Session == nil:
 			s.mergedReads.Add(1)
 		default:

@@ -82,11 +82,11 @@ func (c *mixedCluster) startRedisLoad() *redisLoad {
 	ctx, stop := context.WithCancel(c.t.Context())
 	l := &redisLoad{stop: stop}
 	for i, n := range c.Nodes {
-		d := &redisCounter{client: c.Redis(i)}
-		l.counters = append(l.counters, d)
+		counter := &redisCounter{client: c.Redis(i)}
+		l.counters = append(l.counters, counter)
 		l.running.Go(func() {
 			for tick := time.NewTicker(10 * time.Millisecond); ctx.Err() == nil; <-tick.C {
-				d.incr("redis-" + n.Name)
+				counter.incr("redis-" + n.Name)
 			}
 		})
 	}
@@ -113,37 +113,37 @@ func (d *redisCounter) incr(key string) {
 func (l *redisLoad) check(t testing.TB) {
 	t.Helper()
 	wait.For(t, "100 increments of each Redis client", func() bool {
-		return !slices.ContainsFunc(l.counters, func(d *redisCounter) bool { return d.sent.Load() < 100 })
+		return !slices.ContainsFunc(l.counters, func(counter *redisCounter) bool { return counter.sent.Load() < 100 })
 	})
 	l.stop()
 	l.running.Wait()
-	for i, d := range l.counters {
-		if len(d.errs) > 0 {
-			t.Errorf("Redis client of n%d: %d commands failed, the first: %v", i+1, len(d.errs), d.errs[0])
+	for i, counter := range l.counters {
+		if len(counter.errs) > 0 {
+			t.Errorf("Redis client of n%d: %d commands failed, the first: %v", i+1, len(counter.errs), counter.errs[0])
 		}
-		t.Logf("Redis client of n%d: %d increments; longest wait %v", i+1, d.acked, d.longest.Round(time.Millisecond))
+		t.Logf("Redis client of n%d: %d increments; longest wait %v", i+1, counter.acked, counter.longest.Round(time.Millisecond))
 	}
 }
 
-// moves continuously moves shards between groups.
-type moves struct {
+// shardMover continuously moves shards between groups.
+type shardMover struct {
 	running sync.WaitGroup
 	stop    context.CancelFunc
 }
 
-func (c *mixedCluster) startMoves(shards int, groups []uint64) *moves {
+func (c *mixedCluster) startMoves(shards int, groups []uint64) *shardMover {
 	ctx, stop := context.WithCancel(c.t.Context())
-	m := &moves{stop: stop}
+	m := &shardMover{stop: stop}
 	var servers []flotillav1.ClusterClient
 	for _, addr := range c.Servers() {
 		servers = append(servers, flotillav1.NewClusterClient(c.ConnAs(addr, nil)))
 	}
 	m.running.Go(func() {
 		for tick := time.NewTicker(200 * time.Millisecond); ctx.Err() == nil; <-tick.C {
-			order := &flotillav1.MoveShardRequest{Shard: uint64(rand.IntN(shards)), ToGroup: groups[rand.IntN(len(groups))]}
-			call, cancel := context.WithTimeout(ctx, 2*time.Second)
+			request := &flotillav1.MoveShardRequest{Shard: uint64(rand.IntN(shards)), ToGroup: groups[rand.IntN(len(groups))]}
+			callCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
 			// Ignore refusals, which occur if the shard is already moving or a node is down.
-			_, _ = servers[rand.IntN(len(servers))].MoveShard(call, order)
+			_, _ = servers[rand.IntN(len(servers))].MoveShard(callCtx, request)
 			cancel()
 		}
 	})
@@ -151,14 +151,14 @@ func (c *mixedCluster) startMoves(shards int, groups []uint64) *moves {
 }
 
 // end stops starting moves, and checks that all moves have succeeded.
-func (m *moves) end(c *mixedCluster) {
+func (m *shardMover) end(c *mixedCluster) {
 	c.t.Helper()
 	wait.For(c.t, "five moves", func() bool { return len(c.moves()) >= 5 })
 	m.stop()
 	m.running.Wait()
 	c.Settle()
-	all := c.moves()
-	for _, move := range all {
+	allMoves := c.moves()
+	for _, move := range allMoves {
 		if move.Ended == "" { // this move was started just before the stop
 			move = c.WaitMove(move.Id)
 		}
@@ -166,16 +166,16 @@ func (m *moves) end(c *mixedCluster) {
 			c.t.Errorf("move %d has ended as %s", move.Id, move.Phase)
 		}
 	}
-	c.t.Logf("%d moves", len(all))
+	c.t.Logf("%d moves", len(allMoves))
 }
 
 // moves returns the moves that the first node lists.
-func (c *mixedCluster) moves() (all []*flotillav1.Move) {
+func (c *mixedCluster) moves() (listed []*flotillav1.Move) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
 		list, err := c.Operator(0).ListMoves(c.t.Context(), new(flotillav1.ListMovesRequest))
-		all = list.GetMoves()
+		listed = list.GetMoves()
 		return err
 	})
-	return all
+	return listed
 }

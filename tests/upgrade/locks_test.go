@@ -21,12 +21,12 @@ func TestReleasesShareALock(t *testing.T) {
 		if r.Level < 4 {
 			t.Skip("the release has no locks")
 		}
-		dir, now := filepath.Join(releases.Root(t), "tests/upgrade/testdata/locks"), filepath.Join(t.TempDir(), "locks")
-		if out, err := exec.Command("go", "build", "-o", now, dir).CombinedOutput(); err != nil {
+		dir, currentProgram := filepath.Join(releases.Root(t), "tests/upgrade/testdata/locks"), filepath.Join(t.TempDir(), "locks")
+		if out, err := exec.Command("go", "build", "-o", currentProgram, dir).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		programs := []string{r.Program(t, dir), now}
-		for _, b := range []build{released(t, r), present(t)} {
+		programs := []string{r.Program(t, dir), currentProgram}
+		for _, b := range []build{releasedBuild(t, r), currentBuild(t)} {
 			t.Run(b.name, func(t *testing.T) { shareALock(t, b, programs) })
 		}
 	})
@@ -41,16 +41,16 @@ func shareALock(t *testing.T, b build, programs []string) {
 		t.Fatal(err)
 	}
 	defer m.Close()
-	var running []*processes.Process
+	var clients []*processes.Process
 	for _, program := range programs {
 		p := processes.Launch(t, program, filepath.Base(program), c.GRPC(0))
 		p.WaitLine("ready", wait.Deadline)
-		running = append(running, p)
+		clients = append(clients, p)
 	}
 	if _, err := kv.Put(t.Context(), "count", []byte("0")); err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range running {
+	for _, p := range clients {
 		p.WaitLine("done", wait.Deadline)
 	}
 	wait.NoError(t, func() error {

@@ -15,10 +15,10 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-var allOrders = flag.Bool("orders", false, "TestMixed tries every mixture of three nodes, not only one")
+var allMixtures = flag.Bool("orders", false, "TestMixed tries every mixture of three nodes, not only one")
 
-// reads lists the read-only commands. The commands of each build must work with the nodes of the other.
-var reads = [][]string{
+// readCommands lists the read-only commands. The commands of each build must work with the nodes of the other.
+var readCommands = [][]string{
 	{"status"}, {"status", "-o", "json"}, {"node", "list"}, {"group", "list"}, {"shard", "list"}, {"shard", "locate", "greeting"},
 	{"move", "list"}, {"events"}, {"config", "show"}, {"plan", "--what-if", "--add-groups", "1"}, {"explain", "shard", "1"}, {"get", "greeting"}, {"get", "greeting", "--follower"},
 	{"scan", "--prefix", "greet"},
@@ -29,51 +29,51 @@ var reads = [][]string{
 // node joins and leaves. The commands of both builds must work at each node.
 func TestMixed(t *testing.T) {
 	forEachRelease(t, func(t *testing.T, r releases.Release) {
-		old, now := released(t, r), present(t)
-		programs := []string{loadProgram(t, r), presentLoadProgram(t)}
-		orders := [][]build{{now, old, old}, {old, now, now}, {old, now, old}, {now, old, now}}
-		if !*allOrders {
-			orders = orders[:1]
+		old, current := releasedBuild(t, r), currentBuild(t)
+		programs := []string{loadProgram(t, r), currentLoadProgram(t)}
+		mixtures := [][]build{{current, old, old}, {old, current, current}, {old, current, old}, {current, old, current}}
+		if !*allMixtures {
+			mixtures = mixtures[:1]
 		}
-		for _, order := range orders {
-			t.Run(order[0].name+","+order[1].name+","+order[2].name, func(t *testing.T) { mixed(t, programs, order, old, now) })
+		for _, builds := range mixtures {
+			t.Run(builds[0].name+","+builds[1].name+","+builds[2].name, func(t *testing.T) { mixed(t, programs, builds, old, current) })
 		}
 	})
 }
 
-func mixed(t *testing.T, programs []string, order []build, old, now build) {
+func mixed(t *testing.T, programs []string, builds []build, old, current build) {
 	const shards = 16
-	c := newCluster(t, order, cluster.Shape{Shards: shards, Groups: 3})
+	c := newCluster(t, builds, cluster.Shape{Shards: shards, Groups: 3})
 	var loads []*processes.Process
 	for _, program := range programs {
 		loads = append(loads, c.startLoad(program))
 	}
-	moving := c.startMoves(shards, []uint64{2, 3, 4})
-	for _, b := range []build{old, now} {
+	mover := c.startMoves(shards, []uint64{2, 3, 4})
+	for _, b := range []build{old, current} {
 		for i := range c.Nodes {
-			c.as(b, func() { c.tryCommands(i, "hello from "+b.name) })
+			c.withCommandsOf(b, func() { c.tryCommands(i, "hello from "+b.name) })
 		}
 	}
 	// The first two nodes run different builds.
 	for i := range 2 {
 		c.Kill(i)
-		c.start(i, order[i])
+		c.start(i, builds[i])
 		c.WaitReady(i)
 		c.waitHealthy()
 	}
-	c.comeAndGo(old, now)
-	c.comeAndGo(now, old)
+	c.addAndRemoveNode(old, current)
+	c.addAndRemoveNode(current, old)
 
-	moving.end(c)
+	mover.end(c)
 	for _, load := range loads {
 		c.checkLoad(load)
 	}
-	c.sameReplicas()
+	c.checkReplicasEqual()
 	c.verify()
 }
 
-// presentLoadProgram builds testdata/load with the current client.
-func presentLoadProgram(t testing.TB) string {
+// currentLoadProgram builds testdata/load with the current client.
+func currentLoadProgram(t testing.TB) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "load-present")
 	if out, err := exec.Command("go", "build", "-o", path, "./testdata/load").CombinedOutput(); err != nil {
@@ -88,7 +88,7 @@ func (c *mixedCluster) tryCommands(i int, greeting string) {
 	if out := c.Must("put", "greeting", greeting, "--server", c.GRPC(i)); out != "" {
 		c.t.Errorf("put of %q at %s prints %q", greeting, c.Nodes[i].Name, out)
 	}
-	for _, args := range reads {
+	for _, args := range readCommands {
 		out := c.Must(append(args, "--server", c.GRPC(i))...)
 		if out == "" || args[0] == "get" && strings.TrimSpace(out) != greeting {
 			c.t.Errorf("after the put of %q, flotilla %s at %s prints %q", greeting, strings.Join(args, " "), c.Nodes[i].Name, out)
@@ -104,14 +104,14 @@ func (c *mixedCluster) tryCommands(i int, greeting string) {
 	}
 }
 
-// comeAndGo adds a node of one build, and drains and removes it with the commands of another.
-func (c *mixedCluster) comeAndGo(joins, commands build) {
+// addAndRemoveNode adds a node of one build, and drains and removes it with the commands of another.
+func (c *mixedCluster) addAndRemoveNode(nodeBuild, commandBuild build) {
 	c.t.Helper()
-	i, name := c.Add(), "extra-of-"+joins.name
+	i, name := c.Add(), "extra-of-"+nodeBuild.name
 	c.Nodes[i].Name, c.Nodes[i].DataDir = name, filepath.Join(c.t.TempDir(), name)
-	c.start(i, joins)
+	c.start(i, nodeBuild)
 	c.WaitReady(i)
-	c.as(commands, func() {
+	c.withCommandsOf(commandBuild, func() {
 		c.Must("node", "drain", name, "--server", c.GRPC(0))
 		c.waitSuccess("node", "remove", name, "--server", c.GRPC(0)) // succeeds once the node is empty
 	})

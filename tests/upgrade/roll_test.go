@@ -19,9 +19,9 @@ import (
 // end up equal. Before the upgrade, the current client runs against the old nodes.
 func TestRoll(t *testing.T) {
 	newest := releases.All[len(releases.All)-1]
-	r := beginRoll(t, released(t, newest), loadProgram(t, newest))
-	r.laneKeepsOrder()
-	r.rollTo(present(t))
+	r := beginRoll(t, releasedBuild(t, newest), loadProgram(t, newest))
+	r.checkLaneOrder()
+	r.rollTo(currentBuild(t))
 	r.finish()
 	r.check()
 }
@@ -31,7 +31,7 @@ type roll struct {
 	*mixedCluster
 	clients   *processes.Process
 	redisLoad *redisLoad
-	moving    *moves
+	mover     *shardMover
 	hasUser   bool
 }
 
@@ -41,7 +41,7 @@ const usersLevel = protocol.Level3
 func beginRoll(t *testing.T, old build, program string) *roll {
 	const shards = 32
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: shards, Groups: 4})
-	r := &roll{mixedCluster: c, clients: c.startLoad(program), redisLoad: c.startRedisLoad(), moving: c.startMoves(shards, []uint64{2, 3, 4, 5})}
+	r := &roll{mixedCluster: c, clients: c.startLoad(program), redisLoad: c.startRedisLoad(), mover: c.startMoves(shards, []uint64{2, 3, 4, 5})}
 	if old.level >= usersLevel {
 		r.createUser()
 	}
@@ -56,9 +56,9 @@ func (r *roll) rollTo(b build) {
 		r.waitHealthy()
 		switch {
 		case r.hasUser:
-			r.userWorks(i)
+			r.checkUser(i)
 		case b.level >= usersLevel:
-			r.noUsersYet(i)
+			r.checkUsersRefused(i)
 		}
 	}
 }
@@ -82,10 +82,10 @@ func (r *roll) finish() {
 
 func (r *roll) check() {
 	r.t.Helper()
-	r.moving.end(r.mixedCluster)
+	r.mover.end(r.mixedCluster)
 	r.redisLoad.check(r.t)
 	r.checkLoad(r.clients)
-	r.sameReplicas()
+	r.checkReplicasEqual()
 	r.MustVerify()
 }
 
@@ -97,18 +97,18 @@ func (r *roll) createUser() {
 	r.hasUser = true
 }
 
-// userWorks checks that a node knows the user and enforces its rights.
-func (r *roll) userWorks(i int) {
+// checkUser checks that a node knows the user and enforces its rights.
+func (r *roll) checkUser(i int) {
 	r.t.Helper()
 	app := r.RedisWith(redis.Options{Addr: r.RESP(i), Username: "app", Password: "secret"})
-	if own, other := app.Set(r.t.Context(), "app:1", i, 0).Err(), app.Get(r.t.Context(), "other").Err(); own != nil || !redis.HasErrorPrefix(other, "NOPERM") {
-		r.t.Errorf("the user at %s: %v for its own key, %v for another", r.Nodes[i].Name, own, other)
+	if ownKeyErr, otherKeyErr := app.Set(r.t.Context(), "app:1", i, 0).Err(), app.Get(r.t.Context(), "other").Err(); ownKeyErr != nil || !redis.HasErrorPrefix(otherKeyErr, "NOPERM") {
+		r.t.Errorf("the user at %s: %v for its own key, %v for another", r.Nodes[i].Name, ownKeyErr, otherKeyErr)
 	}
 }
 
-// noUsersYet checks that an upgraded node refuses to create a user and names the command to run first, whichever build
+// checkUsersRefused checks that an upgraded node refuses to create a user and names the command to run first, whichever build
 // leads the config group.
-func (r *roll) noUsersYet(i int) {
+func (r *roll) checkUsersRefused(i int) {
 	r.t.Helper()
 	err := r.Redis(i).ACLSetUser(r.t.Context(), "app", "on").Err()
 	if err == nil || !strings.Contains(err.Error(), "run flotilla upgrade finish") {

@@ -23,15 +23,15 @@ func forEachRelease(t *testing.T, test func(t *testing.T, r releases.Release)) {
 // again before it finishes the upgrade, and then restarts each node once more.
 func TestRollThereAndBack(t *testing.T) {
 	forEachRelease(t, func(t *testing.T, release releases.Release) {
-		old, now, program := released(t, release), present(t), loadProgram(t, release)
+		old, current, program := releasedBuild(t, release), currentBuild(t), loadProgram(t, release)
 		for i := range *rolls {
 			t.Run(fmt.Sprint(i+1), func(t *testing.T) {
 				r := beginRoll(t, old, program)
-				r.rollTo(now)
+				r.rollTo(current)
 				r.rollTo(old)
-				r.rollTo(now)
+				r.rollTo(current)
 				r.finish()
-				r.rollTo(now)
+				r.rollTo(current)
 				r.check()
 			})
 		}

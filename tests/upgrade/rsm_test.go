@@ -22,10 +22,10 @@ import (
 // package rsm to the current build, back, and forward again. While one process is down, the other two must work
 // together.
 func TestTheBankIsUpgradedAndGoesBack(t *testing.T) {
-	first := releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.4.0" })]
-	old := first.Program(t, filepath.Join(first.Source(t), "examples/bank"))
-	now := filepath.Join(t.TempDir(), "bank")
-	if out, err := exec.Command("go", "build", "-o", now, "../../examples/bank").CombinedOutput(); err != nil {
+	firstRelease := releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.4.0" })]
+	old := firstRelease.Program(t, filepath.Join(firstRelease.Source(t), "examples/bank"))
+	current := filepath.Join(t.TempDir(), "bank")
+	if out, err := exec.Command("go", "build", "-o", current, "../../examples/bank").CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
 	dir, port := t.TempDir(), porttest.Block(t)
@@ -48,7 +48,7 @@ func TestTheBankIsUpgradedAndGoesBack(t *testing.T) {
 	}
 	banks := []*bank{start(old, 0), start(old, 1), start(old, 2)}
 	pay(banks[0])
-	for _, program := range []string{now, old, now} {
+	for _, program := range []string{current, old, current} {
 		for i := range banks {
 			banks[i].kill()
 			pay(banks[(i+1)%3])
