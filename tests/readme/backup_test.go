@@ -21,15 +21,15 @@ func TestBackupDrill(t *testing.T) {
 	if err := os.Symlink(processes.Product(t), filepath.Join(dir, "flotilla")); err != nil {
 		t.Fatal(err)
 	}
-	at := ports.terminal(dir)
-	at.env = append(at.env, "PATH="+dir+":"+os.Getenv("PATH"))
+	term := ports.terminal(dir)
+	term.env = append(term.env, "PATH="+dir+":"+os.Getenv("PATH"))
 	paths := strings.NewReplacer("/tmp/flotilla-drill", filepath.Join(dir, "drill"))
 	for _, c := range commands {
 		c = ports.translate(c).edited(paths.Replace)
 		if strings.HasPrefix(c.text, "flotilla dev") {
-			defer startServer(t, at, c)()
+			defer startServer(t, term, c)()
 			continue
 		}
-		runCommand(t, at, c)
+		runCommand(t, term, c)
 	}
 }

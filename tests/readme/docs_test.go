@@ -24,30 +24,30 @@ var (
 // TestLinks checks that every link between files of the repository leads to an existing file and heading. It also
 // checks the file names that appear in `code` spans. It ignores links to other sites.
 func TestLinks(t *testing.T) {
-	pages := files(t, ".md")
+	pages := readFiles(t, ".md")
 	anchors := make(map[string]map[string]bool)
 	for path, text := range pages {
 		anchors[path] = anchorsOf(text)
 	}
 	for path, text := range pages {
-		for _, found := range link.FindAllStringSubmatch(withoutCode(text), -1) {
-			if strings.Contains(found[1], "://") {
+		for _, match := range link.FindAllStringSubmatch(withoutCode(text), -1) {
+			if strings.Contains(match[1], "://") {
 				continue
 			}
-			file, anchor, _ := strings.Cut(found[1], "#")
+			file, anchor, _ := strings.Cut(match[1], "#")
 			target := path
 			if file != "" {
 				target = filepath.Join(filepath.Dir(path), file)
 			}
 			if _, err := os.Stat(filepath.Join(root, target)); err != nil {
-				t.Errorf("%s links to %s, which does not exist", path, found[1])
+				t.Errorf("%s links to %s, which does not exist", path, match[1])
 			} else if anchor != "" && !anchors[target][anchor] {
-				t.Errorf("%s links to %s, but %s has no such heading", path, found[1], target)
+				t.Errorf("%s links to %s, but %s has no such heading", path, match[1], target)
 			}
 		}
-		for _, found := range codeFile.FindAllStringSubmatch(text, -1) {
-			if _, err := os.Stat(filepath.Join(root, found[1])); err != nil {
-				t.Errorf("%s names %s, which does not exist", path, found[1])
+		for _, match := range codeFile.FindAllStringSubmatch(text, -1) {
+			if _, err := os.Stat(filepath.Join(root, match[1])); err != nil {
+				t.Errorf("%s names %s, which does not exist", path, match[1])
 			}
 		}
 	}
@@ -57,9 +57,9 @@ func TestLinks(t *testing.T) {
 // alone.
 func TestPagesInComments(t *testing.T) {
 	page := regexp.MustCompile(`\bdocs/[\w/-]+(?:\.md)?`)
-	for path, text := range files(t, ".go") {
+	for path, text := range readFiles(t, ".go") {
 		for _, name := range page.FindAllString(text, -1) {
-			if found, err := filepath.Glob(filepath.Join(root, name+"*")); err != nil || len(found) == 0 {
+			if paths, err := filepath.Glob(filepath.Join(root, name+"*")); err != nil || len(paths) == 0 {
 				t.Errorf("%s names %s, which does not exist", path, name)
 			}
 		}
@@ -69,7 +69,7 @@ func TestPagesInComments(t *testing.T) {
 // TestNamedTestsExist checks that the tests that the pages mention exist.
 func TestNamedTestsExist(t *testing.T) {
 	tests := testsByName(t)
-	for path, text := range files(t, ".md") {
+	for path, text := range readFiles(t, ".md") {
 		for _, name := range testName.FindAllString(text, -1) {
 			if tests[name] == nil && !strings.HasSuffix(name, "NAME") {
 				t.Errorf("%s names %s, which does not exist", path, name)
@@ -107,18 +107,18 @@ func read(t *testing.T, path string) string {
 func testsByName(t *testing.T) map[string][]string {
 	t.Helper()
 	tests := make(map[string][]string)
-	for path, text := range files(t, "_test.go") {
-		for _, found := range testFunc.FindAllStringSubmatch(text, -1) {
-			tests[found[1]] = append(tests[found[1]], filepath.ToSlash(filepath.Dir(path)))
+	for path, text := range readFiles(t, "_test.go") {
+		for _, match := range testFunc.FindAllStringSubmatch(text, -1) {
+			tests[match[1]] = append(tests[match[1]], filepath.ToSlash(filepath.Dir(path)))
 		}
 	}
 	return tests
 }
 
-// files reads all files of the repository whose names end in suffix.
-func files(t *testing.T, suffix string) map[string]string {
+// readFiles reads all files of the repository whose names end in suffix.
+func readFiles(t *testing.T, suffix string) map[string]string {
 	t.Helper()
-	found := make(map[string]string)
+	contents := make(map[string]string)
 	err := filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
@@ -135,16 +135,16 @@ func files(t *testing.T, suffix string) map[string]string {
 			return err
 		}
 		name, err := filepath.Rel(root, path)
-		found[name] = string(text)
+		contents[name] = string(text)
 		return err
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(found) < 10 {
-		t.Fatalf("found only %d files *%s", len(found), suffix)
+	if len(contents) < 10 {
+		t.Fatalf("found only %d files *%s", len(contents), suffix)
 	}
-	return found
+	return contents
 }
 
 // anchorsOf derives a page's anchors from its headings as GitHub does: in lower case, without punctuation, and with
@@ -152,8 +152,8 @@ func files(t *testing.T, suffix string) map[string]string {
 func anchorsOf(text string) map[string]bool {
 	anchors := make(map[string]bool)
 	for line := range strings.Lines(withoutCode(text)) {
-		found := heading.FindStringSubmatch(strings.TrimSpace(line))
-		if found == nil {
+		match := heading.FindStringSubmatch(strings.TrimSpace(line))
+		if match == nil {
 			continue
 		}
 		anchors[strings.Map(func(r rune) rune {
@@ -164,21 +164,21 @@ func anchorsOf(text string) map[string]bool {
 				return unicode.ToLower(r)
 			}
 			return -1
-		}, found[1])] = true
+		}, match[1])] = true
 	}
 	return anchors
 }
 
 // withoutCode removes fenced code blocks, in which "#" begins a comment rather than a heading.
 func withoutCode(text string) string {
-	var kept strings.Builder
-	inside := false
+	var prose strings.Builder
+	inCodeBlock := false
 	for line := range strings.Lines(text) {
 		if strings.HasPrefix(strings.TrimSpace(line), "```") {
-			inside = !inside
-		} else if !inside {
-			kept.WriteString(line)
+			inCodeBlock = !inCodeBlock
+		} else if !inCodeBlock {
+			prose.WriteString(line)
 		}
 	}
-	return kept.String()
+	return prose.String()
 }

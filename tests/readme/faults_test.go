@@ -24,8 +24,8 @@ func TestEachFaultHasTests(t *testing.T) {
 			t.Errorf("docs/faults.md has no row for %q", fault)
 		}
 		for _, test := range tests {
-			if found := packagesOf[test.name]; !slices.Contains(found, test.dir) {
-				t.Errorf("tests/faults.txt names %s in %s, but the packages with it are %v", test.name, test.dir, found)
+			if packages := packagesOf[test.name]; !slices.Contains(packages, test.dir) {
+				t.Errorf("tests/faults.txt names %s in %s, but the packages with it are %v", test.name, test.dir, packages)
 			}
 		}
 	}
@@ -57,7 +57,7 @@ func coveredFaults(t *testing.T) map[string][]namedTest {
 		case len(words) == 0 || line[0] == '#':
 		case line[0] != '\t':
 			fault = strings.TrimSpace(line)
-			if _, twice := covered[fault]; twice {
+			if _, isDuplicate := covered[fault]; isDuplicate {
 				t.Errorf("tests/faults.txt has %q twice", fault)
 			}
 			covered[fault] = nil

@@ -90,10 +90,10 @@ func unpack(t *testing.T, archive string) *container {
 		Layers []string
 	}
 	c := &container{t: t, root: filepath.Join(folder, "root")}
-	read := func(name string, to any) {
+	read := func(name string, target any) {
 		text, err := os.ReadFile(filepath.Join(folder, name))
 		if err == nil {
-			err = json.Unmarshal(text, to)
+			err = json.Unmarshal(text, target)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -155,8 +155,8 @@ func (c *container) waitLine(want string) {
 	deadline := time.After(wait.Deadline)
 	for {
 		select {
-		case line, open := <-c.lines:
-			if !open {
+		case line, ok := <-c.lines:
+			if !ok {
 				c.t.Fatalf("the server at %s ended before it printed %q", c.addr, want)
 			}
 			if line == want {
@@ -184,8 +184,8 @@ func (c *container) stop() {
 	if err := c.server.Process.Signal(syscall.SIGTERM); err != nil {
 		c.t.Fatal(err)
 	}
-	late := time.AfterFunc(wait.Deadline, func() { c.server.Process.Kill() })
-	defer late.Stop()
+	killTimer := time.AfterFunc(wait.Deadline, func() { c.server.Process.Kill() })
+	defer killTimer.Stop()
 	if err := c.server.Wait(); err != nil {
 		c.t.Errorf("after SIGTERM the server at %s ended with %v", c.addr, err)
 	}

@@ -44,7 +44,7 @@ func TestInstall(t *testing.T) {
 			exports += c.text + "; "
 		default:
 			c.text = exports + c.text
-			runCommand(t, terminal{dir: packages, wrapper: machines[0].inside()}, c)
+			runCommand(t, terminal{dir: packages, wrapper: machines[0].commandPrefix()}, c)
 		}
 		if t.Failed() {
 			t.FailNow()
@@ -116,34 +116,34 @@ func configure(t *testing.T, page string, machines []*machine) {
 		t.Fatal(err)
 	}
 	_, rest, _ := strings.Cut(string(text), "```ini\n")
-	first, _, found := strings.Cut(rest, "```")
+	firstConfig, _, found := strings.Cut(rest, "```")
 	if !found {
 		t.Fatal("the page shows no configuration")
 	}
 	for i, m := range machines {
 		m.copyInstallation()
-		other := first
+		config := firstConfig
 		if i > 0 { // swap this machine's address with the first one's
 			name, host := m.name, m.host()
-			other = strings.NewReplacer("n1", name, "10.0.0.1:", host+":", host+":", "10.0.0.1:").Replace(first)
+			config = strings.NewReplacer("n1", name, "10.0.0.1:", host+":", host+":", "10.0.0.1:").Replace(firstConfig)
 		}
-		m.write("flotilla.conf", other)
+		m.write("flotilla.conf", config)
 	}
 }
 
 // upgrade installs a newer package while the nodes run, and restarts them one by one.
 func upgrade(t *testing.T, packages string, machines []*machine) {
-	newer := filepath.Join(t.TempDir(), "newer")
-	shell(t, "dpkg-deb -R "+packages+"/flotilla_*_$(dpkg --print-architecture).deb "+newer+
-		" && sed -i 's/^Version: .*/&+next/' "+newer+"/DEBIAN/control && echo '# newer' >> "+newer+"/etc/flotilla/flotilla.conf"+
-		" && dpkg-deb -Znone -b "+newer+" >/dev/null")
-	const ours = "# edited by the operator\n"
-	if err := os.WriteFile("/etc/flotilla/flotilla.conf", []byte(ours), 0o644); err != nil {
+	newerPackage := filepath.Join(t.TempDir(), "newer")
+	shell(t, "dpkg-deb -R "+packages+"/flotilla_*_$(dpkg --print-architecture).deb "+newerPackage+
+		" && sed -i 's/^Version: .*/&+next/' "+newerPackage+"/DEBIAN/control && echo '# newer' >> "+newerPackage+"/etc/flotilla/flotilla.conf"+
+		" && dpkg-deb -Znone -b "+newerPackage+" >/dev/null")
+	const editedConfig = "# edited by the operator\n"
+	if err := os.WriteFile("/etc/flotilla/flotilla.conf", []byte(editedConfig), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	shell(t, "dpkg --force-confold -i "+newer+".deb")
-	if kept, err := os.ReadFile("/etc/flotilla/flotilla.conf"); err != nil || string(kept) != ours {
-		t.Errorf("after the upgrade the configuration is %q, %v", kept, err)
+	shell(t, "dpkg --force-confold -i "+newerPackage+".deb")
+	if config, err := os.ReadFile("/etc/flotilla/flotilla.conf"); err != nil || string(config) != editedConfig {
+		t.Errorf("after the upgrade the configuration is %q, %v", config, err)
 	}
 	for _, m := range machines {
 		if !m.runs() {
@@ -154,7 +154,7 @@ func upgrade(t *testing.T, packages string, machines []*machine) {
 		m.stop()
 		m.start()
 		m.waitStatus("STATUS=ready")
-		shell(t, `test "$(flotilla get greeting --server `+m.host()+`:7000)" = "hello, fleet"`, m.inside()...)
+		shell(t, `test "$(flotilla get greeting --server `+m.host()+`:7000)" = "hello, fleet"`, m.commandPrefix()...)
 	}
 }
 

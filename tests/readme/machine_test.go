@@ -66,8 +66,8 @@ func (m *machine) write(name, text string) {
 	}
 }
 
-// inside returns a command prefix that runs a program on the machine.
-func (m *machine) inside() []string {
+// commandPrefix returns a command prefix that runs a program on the machine.
+func (m *machine) commandPrefix() []string {
 	return []string{"ip", "netns", "exec", m.network, "sh", "-ec",
 		"mount --bind " + m.folder + "/etc /etc/flotilla; mount --bind " + m.folder + `/var /var/lib/flotilla; exec "$@"`, "sh"}
 }
@@ -76,15 +76,15 @@ func (m *machine) inside() []string {
 func (m *machine) start() {
 	m.t.Helper()
 	unit := readUnit(m.t)
-	public, err := os.MkdirTemp("/run", "flotilla-test-") // a directory that the service's user can access
+	publicDir, err := os.MkdirTemp("/run", "flotilla-test-") // a directory that the service's user can access
 	if err == nil {
-		err = os.Chmod(public, 0o755)
+		err = os.Chmod(publicDir, 0o755)
 	}
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	m.t.Cleanup(func() { os.RemoveAll(public) })
-	socket := filepath.Join(public, "notify")
+	m.t.Cleanup(func() { os.RemoveAll(publicDir) })
+	socket := filepath.Join(publicDir, "notify")
 	listener, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err == nil {
 		err = os.Chmod(socket, 0o777)
@@ -95,7 +95,7 @@ func (m *machine) start() {
 	m.status = make(chan string, 100)
 	go readStatus(listener, m.status)
 
-	args := append(m.inside(), "bash", "-ec", `ulimit -n "$1" || true; cd "$2"; shift 2; exec "$@"`, "bash", unit["LimitNOFILE"], unit["WorkingDirectory"],
+	args := append(m.commandPrefix(), "bash", "-ec", `ulimit -n "$1" || true; cd "$2"; shift 2; exec "$@"`, "bash", unit["LimitNOFILE"], unit["WorkingDirectory"],
 		"setpriv", "--reuid", unit["User"], "--regid", unit["Group"], "--init-groups", "--no-new-privs", "--bounding-set=-all")
 	args = append(args, strings.Fields(unit["ExecStart"])...)
 	m.cmd = exec.Command(args[0], args[1:]...)
@@ -138,20 +138,20 @@ func readUnit(t *testing.T) map[string]string {
 		}
 	}
 	if unit["Type"] != "notify" {
-		t.Fatalf("the unit has Type=%s, and the test waits for notify", unit["Type"])
+		t.Fatalf("the unit has Type=%s, and the test supports only notify", unit["Type"])
 	}
 	return unit
 }
 
 // readStatus forwards a node's notifications until the socket is closed.
-func readStatus(from *net.UnixConn, to chan<- string) {
+func readStatus(socket *net.UnixConn, statuses chan<- string) {
 	text := make([]byte, 4096)
 	for {
-		n, err := from.Read(text)
+		n, err := socket.Read(text)
 		if err != nil {
 			return
 		}
-		to <- string(text[:n])
+		statuses <- string(text[:n])
 	}
 }
 

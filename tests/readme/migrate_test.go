@@ -41,9 +41,9 @@ func migrationSteps(t *testing.T, heading string, server *redistest.Server) []co
 	}
 	before, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
-	from := strings.Count(before, "\n")
+	sectionLine := strings.Count(before, "\n")
 	commands := slices.DeleteFunc(consoleCommands(t, path), func(c command) bool {
-		return c.line < from || c.line > from+2+strings.Count(section, "\n")
+		return c.line < sectionLine || c.line > sectionLine+2+strings.Count(section, "\n")
 	})
 	for i, c := range commands {
 		commands[i] = c.edited(strings.NewReplacer("6390", port).Replace)

@@ -41,25 +41,25 @@ func (p ports) translate(c command) command {
 	if strings.Contains(c.text, "flotilla dev") && !strings.Contains(c.text, "--base-port") {
 		c.text += fmt.Sprint(" --base-port ", devPort)
 	}
-	return c.edited(func(text string) string { return fourDigits.ReplaceAllStringFunc(text, p.move) })
+	return c.edited(func(text string) string { return fourDigits.ReplaceAllStringFunc(text, p.translatePort) })
 }
 
-func (p ports) move(number string) string {
+func (p ports) translatePort(number string) string {
 	n, _ := strconv.Atoi(number) // cannot fail, because number has only digits
-	for from, to := range p {
-		if n >= from && n < from+porttest.DevPorts {
-			return strconv.Itoa(n - from + to)
+	for pageBase, freeBase := range p {
+		if n >= pageBase && n < pageBase+porttest.DevPorts {
+			return strconv.Itoa(n - pageBase + freeBase)
 		}
 	}
 	return number
 }
 
-// edited returns a copy of the command with edit applied to its text and to each line of its output.
+// edited returns a copy of the command with the function edit applied to its text and to each line of its output.
 func (c command) edited(edit func(string) string) command {
 	c.text = edit(c.text)
-	c.shown = slices.Clone(c.shown)
-	for i, line := range c.shown {
-		c.shown[i] = edit(line)
+	c.shownOutput = slices.Clone(c.shownOutput)
+	for i, line := range c.shownOutput {
+		c.shownOutput[i] = edit(line)
 	}
 	return c
 }

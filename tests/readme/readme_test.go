@@ -23,14 +23,14 @@ import (
 // command is a command that a page shows after "$ " in a console block, together with the output below it. An ellipsis
 // in that output matches anything.
 type command struct {
-	page  string
-	line  int
-	text  string
-	shown []string
+	page        string
+	line        int
+	text        string
+	shownOutput []string
 }
 
 // servers lists the README's commands that keep running. Both start the same cluster, so the test stops one before it
-// starts the next. The other commands run against the latest.
+// starts the next. The other commands run against the server that was started last.
 var servers = []string{"bin/flotilla dev", "CGO_ENABLED=0 go run ./cmd/flotilla dev"}
 
 func TestCommandsOfTheReadme(t *testing.T) {
@@ -39,7 +39,7 @@ func TestCommandsOfTheReadme(t *testing.T) {
 		t.Fatalf("found only %d commands in the README", len(commands))
 	}
 	ports := newPorts(t, devPort)
-	at := ports.terminal(root)
+	term := ports.terminal(root)
 	started := 0
 	stop := func() {}
 	defer func() { stop() }()
@@ -47,11 +47,11 @@ func TestCommandsOfTheReadme(t *testing.T) {
 		switch {
 		case slices.Contains(servers, c.text):
 			stop()
-			stop = startServer(t, at, ports.translate(c))
+			stop = startServer(t, term, ports.translate(c))
 			started++
 		case strings.HasPrefix(c.text, "make "), strings.HasPrefix(c.text, "git "): // make test is what runs this test
 		default:
-			runCommand(t, at, ports.translate(c))
+			runCommand(t, term, ports.translate(c))
 		}
 	}
 	if started != len(servers) {
@@ -68,16 +68,16 @@ type terminal struct {
 	wrapper []string
 }
 
-func (at terminal) shell(ctx context.Context, line string) *exec.Cmd {
-	args := append(slices.Clone(at.wrapper), "bash", "-c", line)
+func (term terminal) shell(ctx context.Context, line string) *exec.Cmd {
+	args := append(slices.Clone(term.wrapper), "bash", "-c", line)
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	cmd.Dir = at.dir
-	cmd.Env = append(slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "FLOTILLA_") }), at.env...)
+	cmd.Dir = term.dir
+	cmd.Env = append(slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "FLOTILLA_") }), term.env...)
 	return cmd
 }
 
-// timeout returns how long a command may take. A command that compiles is in effect limited only by the timeout of go
-// test.
+// timeout returns how long a command may take. A command that compiles Go code is in effect limited only by the timeout
+// of go test.
 func (c command) timeout() time.Duration {
 	if strings.Contains(c.text, " go ") {
 		return time.Hour
@@ -93,26 +93,26 @@ func consoleCommands(t *testing.T, path string) []command {
 		t.Fatal(err)
 	}
 	var commands []command
-	inside := false
+	inConsoleBlock := false
 	for i, line := range strings.Split(string(content), "\n") {
 		switch {
 		case strings.HasPrefix(line, "```"):
-			inside = line == "```console"
-		case inside && strings.HasPrefix(line, "$ "):
+			inConsoleBlock = line == "```console"
+		case inConsoleBlock && strings.HasPrefix(line, "$ "):
 			commands = append(commands, command{page: filepath.Base(path), line: i + 1, text: line[2:]})
-		case inside && len(commands) > 0:
+		case inConsoleBlock && len(commands) > 0:
 			last := &commands[len(commands)-1]
-			last.shown = append(last.shown, line)
+			last.shownOutput = append(last.shownOutput, line)
 		}
 	}
 	return commands
 }
 
 // startServer starts a command in the background, and waits until it is ready and has printed everything that the page
-// shows. stop interrupts it, as Ctrl-C would.
-func startServer(t *testing.T, at terminal, c command) (stop func()) {
+// shows. The returned function interrupts it, as Ctrl-C would.
+func startServer(t *testing.T, term terminal, c command) (stop func()) {
 	t.Helper()
-	cmd := at.shell(context.Background(), c.text)         // stop ends it
+	cmd := term.shell(context.Background(), c.text)       // stop ends it
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // so that stop also reaches the child of go run
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
@@ -134,14 +134,14 @@ func startServer(t *testing.T, at terminal, c command) (stop func()) {
 	stop = func() { endGroup(t, cmd) }
 	deadline := time.After(c.timeout())
 	ready := c.isJob()
-	for i := 0; i < len(c.shown) || !ready; i++ {
+	for i := 0; i < len(c.shownOutput) || !ready; i++ {
 		want := "…"
-		if i < len(c.shown) {
-			want = c.shown[i]
+		if i < len(c.shownOutput) {
+			want = c.shownOutput[i]
 		}
 		select {
-		case got, open := <-printed:
-			if !open || !matches(want, got) {
+		case got, ok := <-printed:
+			if !ok || !matches(want, got) {
 				stop()
 				t.Fatalf("%s:%d: %s printed %q, the page shows %q", c.page, c.line, c.text, got, want)
 			}
@@ -170,7 +170,7 @@ func endGroup(t *testing.T, cmd *exec.Cmd) {
 }
 
 // runCommand runs a command, and compares what it prints with what the page shows.
-func runCommand(t *testing.T, at terminal, c command) {
+func runCommand(t *testing.T, term terminal, c command) {
 	t.Helper()
 	switch {
 	case strings.Contains(c.text, "redis-cli "):
@@ -179,28 +179,28 @@ func runCommand(t *testing.T, at terminal, c command) {
 				t.Skip("SKIPPED: redis-cli is not installed")
 			}
 			c.text = strings.ReplaceAll(c.text, "redis-cli ", "redis-cli --no-raw ") // as on a terminal
-			if err := c.try(t.Context(), at); err != nil {
+			if err := c.try(t.Context(), term); err != nil {
 				t.Error(err)
 			}
 		})
 	case strings.HasSuffix(c.text, "flotilla status"), // the page shows a cluster that has settled
 		strings.HasPrefix(c.text, "flotilla import finish "): // this command is refused while the lag is high
-		wait.NoError(t, func() error { return c.try(t.Context(), at) })
+		wait.NoError(t, func() error { return c.try(t.Context(), term) })
 	default:
-		if err := c.try(t.Context(), at); err != nil {
+		if err := c.try(t.Context(), term); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
-func (c command) try(ctx context.Context, at terminal) error {
+func (c command) try(ctx context.Context, term terminal) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout())
 	defer cancel()
-	out, err := at.shell(ctx, c.text).CombinedOutput()
+	out, err := term.shell(ctx, c.text).CombinedOutput()
 	if err != nil && (ctx.Err() != nil || !errors.As(err, new(*exec.ExitError))) {
 		return fmt.Errorf("%s:%d: %s: %w\n%s", c.page, c.line, c.text, errors.Join(err, ctx.Err()), out)
 	}
-	got, want := strings.TrimRight(string(out), "\n"), strings.TrimRight(strings.Join(c.shown, "\n"), "\n")
+	got, want := strings.TrimRight(string(out), "\n"), strings.TrimRight(strings.Join(c.shownOutput, "\n"), "\n")
 	if !matchesAll(strings.Split(want, "\n"), strings.Split(got, "\n")) {
 		return fmt.Errorf("%s:%d: %s printed\n%s\nthe page shows\n%s", c.page, c.line, c.text, got, want)
 	}
@@ -233,11 +233,11 @@ func matches(shown, printed string) bool {
 		return false
 	}
 	for _, part := range parts {
-		at := strings.Index(printed, part)
-		if at < 0 {
+		index := strings.Index(printed, part)
+		if index < 0 {
 			return false
 		}
-		printed = printed[at+len(part):]
+		printed = printed[index+len(part):]
 	}
 	return true
 }

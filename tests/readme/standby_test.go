@@ -17,8 +17,9 @@ func TestASecondRegion(t *testing.T) {
 	followSteps(t, consoleCommands(t, filepath.Join(root, "docs/standby.md")), nil)
 }
 
-// followSteps runs commands with its own ports and backup location. after, if not nil, is called after each command.
-func followSteps(t *testing.T, commands []command, after func(command)) {
+// followSteps runs commands with its own ports and backup location. afterCommand, if not nil, is called after each
+// command.
+func followSteps(t *testing.T, commands []command, afterCommand func(command)) {
 	if len(commands) < 7 {
 		t.Fatalf("found only %d commands", len(commands))
 	}
@@ -26,17 +27,17 @@ func followSteps(t *testing.T, commands []command, after func(command)) {
 	if err := os.Symlink(processes.Product(t), filepath.Join(dir, "flotilla")); err != nil {
 		t.Fatal(err)
 	}
-	at := ports.terminal(dir)
-	at.env = append(at.env, "PATH="+dir+":"+os.Getenv("PATH"), "TMPDIR="+dir)
+	term := ports.terminal(dir)
+	term.env = append(term.env, "PATH="+dir+":"+os.Getenv("PATH"), "TMPDIR="+dir)
 	for _, c := range commands {
 		c = ports.translate(c).edited(strings.NewReplacer("/tmp/flotilla-place", filepath.Join(dir, "place")).Replace)
 		if strings.HasPrefix(c.text, "flotilla dev") || c.isJob() {
-			defer startServer(t, at, c)()
+			defer startServer(t, term, c)()
 			continue
 		}
-		runCommand(t, at, c)
-		if after != nil {
-			after(c)
+		runCommand(t, term, c)
+		if afterCommand != nil {
+			afterCommand(c)
 		}
 	}
 }
