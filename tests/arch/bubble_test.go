@@ -11,10 +11,10 @@ import (
 // TestBubblesSurviveTheRaceDetector checks that tests use bubble.Test instead of synctest.Test, which can crash under
 // the race detector. See package internal/testkit/bubble.
 func TestBubblesSurviveTheRaceDetector(t *testing.T) {
-	users := 0
+	importers := 0
 	eachFile(t, func(pkg, file string, imports []string) {
 		if slices.Contains(imports, module+"internal/testkit/bubble") {
-			users++
+			importers++
 		}
 		if pkg == "internal/testkit/bubble" || pkg == "tests/arch" || !slices.Contains(imports, "testing/synctest") {
 			return
@@ -27,7 +27,7 @@ func TestBubblesSurviveTheRaceDetector(t *testing.T) {
 			t.Errorf("%s calls synctest.Test, which can crash under the race detector: use bubble.Test of internal/testkit/bubble", file)
 		}
 	})
-	if users == 0 {
+	if importers == 0 {
 		t.Error("no test uses internal/testkit/bubble: the check is probably broken")
 	}
 }

@@ -128,28 +128,28 @@ func TestArrowsPointAtTheCore(t *testing.T) {
 			return
 		}
 		for _, path := range imports {
-			own, isOwn := strings.CutPrefix(path, module)
-			if !isOwn || own == pkg || slices.Contains(allowed, own) {
+			ownPkg, isOwn := strings.CutPrefix(path, module)
+			if !isOwn || ownPkg == pkg || slices.Contains(allowed, ownPkg) {
 				continue
 			}
-			t.Errorf("%s imports %s: %s may import only %v of our packages", file, own, pkg, allowed)
+			t.Errorf("%s imports %s: %s may import only %v of our packages", file, ownPkg, pkg, allowed)
 		}
 	})
 }
 
 // TestOneFileKnowsTheLanguages checks that only one file of shardkv imports the Redis and etcd implementations. To the
-// rest of shardkv, a program is just a function on keys.
+// rest of shardkv, a program (the Redis or etcd commands that run together) is just a function on keys.
 func TestOneFileKnowsTheLanguages(t *testing.T) {
-	known := []string{"shardkv/internal/batches/languages.go", "shardkv/options.go"} // options.go has the released field Options.Scripts
+	allowedFiles := []string{"shardkv/internal/batches/languages.go", "shardkv/options.go"} // options.go has the released field Options.Scripts
 	eachFile(t, func(pkg, file string, imports []string) {
-		isKnown := slices.ContainsFunc(known, func(name string) bool { return strings.HasSuffix(file, name) })
-		serves := pkg == "shardkv" || strings.HasPrefix(pkg, "shardkv/internal/")
-		if !serves || strings.HasSuffix(file, "_test.go") || isKnown {
+		isAllowed := slices.ContainsFunc(allowedFiles, func(name string) bool { return strings.HasSuffix(file, name) })
+		inShardkv := pkg == "shardkv" || strings.HasPrefix(pkg, "shardkv/internal/")
+		if !inShardkv || strings.HasSuffix(file, "_test.go") || isAllowed {
 			return
 		}
 		for _, path := range imports {
 			if strings.HasPrefix(path, module+"internal/redis/") || strings.HasPrefix(path, module+"internal/etcd/") {
-				t.Errorf("%s imports %s: put what it needs into %s", file, path, known[0])
+				t.Errorf("%s imports %s: put what it needs into %s", file, path, allowedFiles[0])
 			}
 		}
 	})
@@ -174,19 +174,19 @@ func TestTheCoreIsPure(t *testing.T) {
 
 // TestThePeerStandsAlone checks that raft/peer imports only raft and the standard library.
 func TestThePeerStandsAlone(t *testing.T) {
-	seen := 0
+	fileCount := 0
 	eachFile(t, func(pkg, file string, imports []string) {
 		if pkg != "raft/peer" || strings.HasSuffix(file, "_test.go") {
 			return
 		}
-		seen++
+		fileCount++
 		for _, path := range imports {
 			if strings.Contains(path, ".") && path != module+"raft" {
 				t.Errorf("%s imports %s: raft/peer imports raft and the standard library only", file, path)
 			}
 		}
 	})
-	if seen == 0 {
+	if fileCount == 0 {
 		t.Fatal("raft/peer has no files: nothing was checked")
 	}
 }
@@ -201,13 +201,13 @@ func TestTheClientPullsInNoServer(t *testing.T) {
 	}
 	graph := importGraph(t)
 	for pkg, forbidden := range map[string][]string{"client": slices.Concat(redis, server), "shardctrler": redis} {
-		pulled := pulledIn(graph, pkg)
-		if pulled[module+"internal/keys/catalog"] == "" {
+		chains := transitiveImports(graph, pkg)
+		if chains[module+"internal/keys/catalog"] == "" {
 			t.Errorf("%s does not reach the catalog: the test does not see the imports", pkg)
 		}
-		for path, through := range pulled {
+		for path, chain := range chains {
 			if slices.ContainsFunc(forbidden, func(prefix string) bool { return strings.HasPrefix(path, prefix) }) {
-				t.Errorf("%s pulls in %s through %s", pkg, path, through)
+				t.Errorf("%s pulls in %s through %s", pkg, path, chain)
 			}
 		}
 	}
@@ -219,24 +219,24 @@ var folders = []string{"base", "keys", "redis", "etcd", "ops", "testkit"}
 // TestFoldersImportOnlyThoseBelow checks that each layer of internal/ imports only lower layers, even through packages
 // outside internal/.
 func TestFoldersImportOnlyThoseBelow(t *testing.T) {
-	height := func(path string) (int, bool) {
-		rest, internal := strings.CutPrefix(path, module+"internal/")
+	layerOf := func(path string) (int, bool) {
+		rest, isInternal := strings.CutPrefix(path, module+"internal/")
 		folder, _, _ := strings.Cut(rest, "/")
-		return slices.Index(folders, folder), internal
+		return slices.Index(folders, folder), isInternal
 	}
 	graph := importGraph(t)
 	for pkg := range graph {
-		own, internal := height(module + pkg)
-		if !internal {
+		layer, isInternal := layerOf(module + pkg)
+		if !isInternal {
 			continue
 		}
-		if own < 0 {
+		if layer < 0 {
 			t.Errorf("%s is in none of the folders %v", pkg, folders)
 			continue
 		}
-		for path, through := range pulledIn(graph, pkg) {
-			if other, internal := height(path); internal && other > own {
-				t.Errorf("%s pulls in %s through %s: internal/%s may import only the folders %v", pkg, path, through, folders[own], folders[:own+1])
+		for path, chain := range transitiveImports(graph, pkg) {
+			if importedLayer, isInternal := layerOf(path); isInternal && importedLayer > layer {
+				t.Errorf("%s pulls in %s through %s: internal/%s may import only the folders %v", pkg, path, chain, folders[layer], folders[:layer+1])
 			}
 		}
 	}
@@ -254,32 +254,32 @@ func importGraph(t *testing.T) map[string][]string {
 	return graph
 }
 
-// pulledIn returns the transitive imports of a package, following only this module's packages. It maps each import
+// transitiveImports returns the transitive imports of a package, following only this module's packages. It maps each import
 // path to a chain of packages that leads to it.
-func pulledIn(graph map[string][]string, pkg string) map[string]string {
-	pulled := make(map[string]string)
+func transitiveImports(graph map[string][]string, pkg string) map[string]string {
+	chains := make(map[string]string)
 	var visit func(pkg, chain string)
 	visit = func(pkg, chain string) {
 		for _, path := range graph[pkg] {
-			if pulled[path] != "" {
+			if chains[path] != "" {
 				continue
 			}
-			pulled[path] = chain
-			if own, isOwn := strings.CutPrefix(path, module); isOwn {
-				visit(own, chain+" -> "+own)
+			chains[path] = chain
+			if ownPkg, isOwn := strings.CutPrefix(path, module); isOwn {
+				visit(ownPkg, chain+" -> "+ownPkg)
 			}
 		}
 	}
 	visit(pkg, pkg)
-	return pulled
+	return chains
 }
 
 func isWiring(pkg string) bool {
 	return slices.ContainsFunc(wiringPackages, func(w string) bool { return strings.HasPrefix(pkg+"/", strings.TrimSuffix(w, "/")+"/") })
 }
 
-// eachFile calls visit for every Go file of the module with its package's
-// folder and its imports.
+// eachFile calls the function visit for every Go file of the module. It passes the folder of the file's package, the
+// file's path and its imports.
 func eachFile(t *testing.T, visit func(pkg, file string, imports []string)) {
 	t.Helper()
 	root, err := filepath.Abs("../..")

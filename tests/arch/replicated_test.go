@@ -26,7 +26,7 @@ var replicated = []string{
 // trusted lists impure packages of this module that replicated code may still import, each with the reason. Their
 // imports are not followed.
 var trusted = map[string]string{
-	"raft/statestore": "a state machine reads and writes its records there, and reads only what the log made it write",
+	"raft/statestore": "a state machine reads and writes its records there, and reads only what it has written while applying the log",
 }
 
 // notPure lists the packages that replicated code must not import, including their subpackages. Each maps to advice on
@@ -48,20 +48,20 @@ var notPure = map[string]string{
 // notReproducible lists the functions whose results differ between replicas. Each maps to advice on what to do
 // instead. For math/rand, see globalRandom.
 var notReproducible = map[string]string{
-	"time.Now":       readsClock,
-	"time.Since":     readsClock,
-	"time.Until":     readsClock,
-	"time.After":     waits,
-	"time.AfterFunc": waits,
-	"time.NewTimer":  waits,
-	"time.NewTicker": waits,
-	"time.Tick":      waits,
-	"time.Sleep":     waits,
+	"time.Now":       clockAdvice,
+	"time.Since":     clockAdvice,
+	"time.Until":     clockAdvice,
+	"time.After":     timerAdvice,
+	"time.AfterFunc": timerAdvice,
+	"time.NewTimer":  timerAdvice,
+	"time.NewTicker": timerAdvice,
+	"time.Tick":      timerAdvice,
+	"time.Sleep":     timerAdvice,
 }
 
 const (
-	readsClock = "take the time from the log entry, which the leader has stamped"
-	waits      = "let the package that runs the state machine wait, and apply a command when the time has come"
+	clockAdvice = "take the time from the log entry, which the leader has stamped"
+	timerAdvice = "let the package that runs the state machine wait, and apply a command when the time has come"
 )
 
 // TestReplicatedCodeIsPure checks that the code that every replica runs depends on nothing but the log.
@@ -121,15 +121,15 @@ func TestImpuritiesAreFound(t *testing.T) {
 // impurities returns the reasons why a package's results may differ between replicas. It follows the imports of this
 // module's packages.
 func impurities(root, pkg string) (found []string, err error) {
-	seen := []string{pkg}
-	for i := 0; i < len(seen); i++ {
-		files, err := filepath.Glob(filepath.Join(root, filepath.FromSlash(seen[i]), "*.go"))
+	packages := []string{pkg}
+	for i := 0; i < len(packages); i++ {
+		files, err := filepath.Glob(filepath.Join(root, filepath.FromSlash(packages[i]), "*.go"))
 		if err != nil {
 			return nil, err
 		}
 		files = slices.DeleteFunc(files, func(file string) bool { return strings.HasSuffix(file, "_test.go") })
 		if len(files) == 0 {
-			return nil, fmt.Errorf("%s has no files: name the package where the replicated code is now", seen[i])
+			return nil, fmt.Errorf("%s has no files: name the package where the replicated code is now", packages[i])
 		}
 		for _, file := range files {
 			positions := token.NewFileSet()
@@ -137,16 +137,16 @@ func impurities(root, pkg string) (found []string, err error) {
 			if err != nil {
 				return nil, err
 			}
-			report := func(at token.Pos, what, instead string) {
-				text := fmt.Sprintf("%s/%s:%d: %s", seen[i], filepath.Base(file), positions.Position(at).Line, what)
-				if seen[i] != pkg {
-					text += fmt.Sprintf(" (%s is part of %s, which imports it)", seen[i], pkg)
+			report := func(pos token.Pos, violation, advice string) {
+				text := fmt.Sprintf("%s/%s:%d: %s", packages[i], filepath.Base(file), positions.Position(pos).Line, violation)
+				if packages[i] != pkg {
+					text += fmt.Sprintf(" (%s is part of %s, which imports it)", packages[i], pkg)
 				}
-				found = append(found, fmt.Sprintf("%s. Replicas must not differ: %s", text, instead))
+				found = append(found, fmt.Sprintf("%s. Replicas must not differ: %s", text, advice))
 			}
-			for _, own := range checkFile(syntax, report) {
-				if _, ok := trusted[own]; !ok && !slices.Contains(seen, own) {
-					seen = append(seen, own)
+			for _, ownPkg := range checkFile(syntax, report) {
+				if _, ok := trusted[ownPkg]; !ok && !slices.Contains(packages, ownPkg) {
+					packages = append(packages, ownPkg)
 				}
 			}
 		}
@@ -155,7 +155,7 @@ func impurities(root, pkg string) (found []string, err error) {
 }
 
 // checkFile reports each impurity in a file, and returns the packages of this module that the file imports.
-func checkFile(file *ast.File, report func(at token.Pos, what, instead string)) (own []string) {
+func checkFile(file *ast.File, report func(pos token.Pos, violation, advice string)) (ownPackages []string) {
 	names := make(map[string]string) // maps local names to import paths
 	for _, spec := range file.Imports {
 		imported, err := strconv.Unquote(spec.Path.Value)
@@ -170,10 +170,10 @@ func checkFile(file *ast.File, report func(at token.Pos, what, instead string)) 
 		if name == "." {
 			report(spec.Pos(), "imports "+imported+" without a name", "name the package, so that this test sees what is called")
 		}
-		if instead := forbiddenImport(imported); instead != "" {
-			report(spec.Pos(), "imports "+imported, instead)
+		if advice := forbiddenImport(imported); advice != "" {
+			report(spec.Pos(), "imports "+imported, advice)
 		} else if pkg, ok := strings.CutPrefix(imported, module); ok {
-			own = append(own, pkg)
+			ownPackages = append(ownPackages, pkg)
 		}
 	}
 	ast.Inspect(file, func(n ast.Node) bool {
@@ -185,24 +185,24 @@ func checkFile(file *ast.File, report func(at token.Pos, what, instead string)) 
 			if !ok {
 				break
 			}
-			called := path.Base(strings.TrimSuffix(names[qualifier.Name], "/v2")) + "." + n.Sel.Name
-			if instead := notReproducible[called]; instead != "" {
-				report(n.Pos(), "calls "+called, instead)
+			function := path.Base(strings.TrimSuffix(names[qualifier.Name], "/v2")) + "." + n.Sel.Name
+			if advice := notReproducible[function]; advice != "" {
+				report(n.Pos(), "calls "+function, advice)
 			}
 			if strings.HasPrefix(names[qualifier.Name], "math/rand") && globalRandom(n.Sel.Name) {
-				report(n.Pos(), "calls "+called, "use a source with a seed that all replicas know")
+				report(n.Pos(), "calls "+function, "use a source with a seed that all replicas know")
 			}
 		}
 		return true
 	})
-	return own
+	return ownPackages
 }
 
 // forbiddenImport returns the advice for a forbidden import, or "" if the import is allowed.
 func forbiddenImport(imported string) string {
-	for forbidden, instead := range notPure {
+	for forbidden, advice := range notPure {
 		if imported == forbidden || strings.HasPrefix(imported, forbidden+"/") {
-			return instead
+			return advice
 		}
 	}
 	return ""

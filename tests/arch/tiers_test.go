@@ -26,8 +26,8 @@ func TestTheTagLongGoesWithTheName(t *testing.T) {
 			t.Fatal(err)
 		}
 		tags := ""
-		if found := constraint.FindSubmatch(text); found != nil {
-			tags = string(found[1])
+		if match := constraint.FindSubmatch(text); match != nil {
+			tags = string(match[1])
 		}
 		if processTags.MatchString(tags) {
 			return // the make targets for these tags do not select by name
