@@ -45,9 +45,9 @@ func TestGoTest(t *testing.T) {
 		}
 	}
 	for _, c := range []struct {
-		args       string
-		status     int
-		has, lacks []string
+		args                     string
+		status                   int
+		wantTexts, unwantedTexts []string
 	}{
 		{"-run Passes|Skips|Partly .", 0, []string{"ok  \ttoy", "== skipped tests: 2\ntoy: no tool\n    TestSkips/part\ntoy: one half\n    TestPartly\n"}, []string{"chatter", "direct", "=== RUN"}},
 		{"-v -run Passes .", 0, []string{"=== RUN", "chatter", "== skipped tests: 0\n"}, nil},
@@ -69,12 +69,12 @@ func TestGoTest(t *testing.T) {
 		if status != c.status {
 			t.Errorf("%s: exit status %d, want %d:\n%s", c.args, status, c.status, out)
 		}
-		for _, want := range c.has {
+		for _, want := range c.wantTexts {
 			if !strings.Contains(out, want) {
 				t.Errorf("%s: the output lacks %.100q:\n%s", c.args, want, out)
 			}
 		}
-		for _, unwanted := range c.lacks {
+		for _, unwanted := range c.unwantedTexts {
 			if strings.Contains(out, unwanted) {
 				t.Errorf("%s: the output has %q:\n%s", c.args, unwanted, out)
 			}
@@ -125,14 +125,14 @@ func TestRun(t *testing.T) {
 }
 
 func TestOnlyTheOutermostGateLists(t *testing.T) {
-	record := filepath.Join(t.TempDir(), "skips")
-	if err := os.WriteFile(record, []byte(`{"Package":"p","Test":"TestA","Why":"no disk"}`+"\n"), 0o644); err != nil {
+	skipFile := filepath.Join(t.TempDir(), "skips")
+	if err := os.WriteFile(skipFile, []byte(`{"Package":"p","Test":"TestA","Why":"no disk"}`+"\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
-	g := gate{record: record, stdout: &out, stderr: io.Discard}
+	g := gate{skipFile: skipFile, stdout: &out, stderr: io.Discard}
 	lenient, strict := g.command(t.Context(), []string{"run", "true"}), g.command(t.Context(), []string{"run", "-strict", "true"})
-	if skips, err := readSkips(record); lenient != 0 || strict != 1 || out.Len() > 0 || len(skips) != 1 {
+	if skips, err := readSkips(skipFile); lenient != 0 || strict != 1 || out.Len() > 0 || len(skips) != 1 {
 		t.Errorf("exit statuses %d and %d, skips %v, %v, output:\n%s", lenient, strict, skips, err, &out)
 	}
 }
@@ -147,8 +147,8 @@ func TestUsage(t *testing.T) {
 
 // TestExpectedSkipsExist keeps expected.txt free of tests that were renamed or deleted.
 func TestExpectedSkipsExist(t *testing.T) {
-	for _, root := range []bool{false, true} {
-		expected, err := parseExpected(expectedFile, root)
+	for _, isRoot := range []bool{false, true} {
+		expected, err := parseExpected(expectedFile, isRoot)
 		if err != nil {
 			t.Fatal(err)
 		}

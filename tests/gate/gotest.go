@@ -16,11 +16,11 @@ import (
 
 // test runs go test, prints its output and records its skips.
 func (g gate) test(ctx context.Context, args []string) error {
-	first := 0 // -C must be the first flag
+	jsonIndex := 0 // -C must be the first flag
 	if len(args) > 1 && args[0] == "-C" {
-		first = 2
+		jsonIndex = 2
 	}
-	cmd := g.child(ctx, slices.Concat([]string{"go", "test"}, args[:first], []string{"-json"}, args[first:]))
+	cmd := g.child(ctx, slices.Concat([]string{"go", "test"}, args[:jsonIndex], []string{"-json"}, args[jsonIndex:]))
 	cmd.Stdout = nil
 	events, err := cmd.StdoutPipe()
 	if err != nil {
@@ -31,7 +31,7 @@ func (g gate) test(ctx context.Context, args []string) error {
 	}
 	r := report{out: g.stdout, verbose: slices.Contains(args, "-v"), running: make(map[string]*pkg)}
 	readErr := r.read(events)
-	if err := errors.Join(cmd.Wait(), readErr, appendSkips(g.record, r.skips)); err != nil {
+	if err := errors.Join(cmd.Wait(), readErr, appendSkips(g.skipFile, r.skips)); err != nil {
 		return fmt.Errorf("go test: %w", err)
 	}
 	return r.verdict(runPattern(args))
@@ -62,15 +62,15 @@ type report struct {
 	failed bool
 	// tests lists all tests that were started.
 	tests []string
-	// empty lists the packages that have tests, none of which was selected.
-	empty []string
-	skips []skip
+	// unmatchedPackages lists the packages that have tests, none of which was selected.
+	unmatchedPackages []string
+	skips             []skip
 }
 
 // pkg buffers the output of a package until it is clear whether to print it.
 type pkg struct {
-	// own holds the output from outside any test, and what passing tests wrote directly to stdout or stderr.
-	own []string
+	// packageOutput holds the output from outside any test, and what passing tests wrote directly to stdout or stderr.
+	packageOutput []string
 	// tests holds the output of each running test.
 	tests map[string][]string
 }
@@ -81,7 +81,7 @@ func (r *report) read(events io.Reader) error {
 		line, err := lines.ReadBytes('\n')
 		var e event
 		if json.Unmarshal(line, &e) == nil && e.Action != "" {
-			r.take(e)
+			r.handle(e)
 		} else {
 			fmt.Fprintf(r.out, "%s", line)
 		}
@@ -99,7 +99,7 @@ func (r *report) read(events io.Reader) error {
 	}
 }
 
-func (r *report) take(e event) {
+func (r *report) handle(e event) {
 	if e.Package == "" { // compiler output
 		fmt.Fprint(r.out, e.Output)
 		r.failed = r.failed || e.Action == "build-fail"
@@ -118,7 +118,7 @@ func (r *report) take(e event) {
 			fmt.Fprint(r.out, e.Output)
 		}
 		if e.Test == "" {
-			p.own = append(p.own, e.Output)
+			p.packageOutput = append(p.packageOutput, e.Output)
 		} else {
 			p.tests[e.Test] = append(p.tests[e.Test], e.Output)
 		}
@@ -131,15 +131,15 @@ func (r *report) take(e event) {
 	}
 }
 
-// frame matches the lines by which go test -v says which test is running.
-var frame = regexp.MustCompile(`^=== (RUN|PAUSE|CONT|NAME) `)
+// progressLine matches the lines by which go test -v says which test is running.
+var progressLine = regexp.MustCompile(`^=== (RUN|PAUSE|CONT|NAME) `)
 
-// take removes a test's output, and returns its result line, such as "--- FAIL: TestA (0.01s)", and
+// takeOutput removes a test's output, and returns its result line, such as "--- FAIL: TestA (0.01s)", and
 // its other lines.
-func (p *pkg) take(test string) (result string, lines []string) {
+func (p *pkg) takeOutput(test string) (result string, lines []string) {
 	for line := range strings.Lines(strings.Join(p.tests[test], "")) { // a long line spans several events
 		switch {
-		case frame.MatchString(line):
+		case progressLine.MatchString(line):
 		case result == "" && strings.HasPrefix(strings.TrimSpace(line), "--- ") && strings.Contains(line, ": "+test+" ("):
 			result = line
 		default:
@@ -151,23 +151,23 @@ func (p *pkg) take(test string) (result string, lines []string) {
 }
 
 func (r *report) endTest(p *pkg, e event) {
-	result, lines := p.take(e.Test)
+	result, lines := p.takeOutput(e.Test)
 	if e.Action == "fail" {
 		r.failed = true
 		r.print(result)
 		r.print(lines...)
 		return
 	}
-	messages, direct := split(lines)
-	p.own = append(p.own, direct...) // this may concern another test, as a data race report can
+	messages, directOutput := split(lines)
+	p.packageOutput = append(p.packageOutput, directOutput...) // this may concern another test, as a data race report can
 	if e.Action == "skip" && len(messages) == 0 {
 		messages = []string{""}
 	}
 	for i, message := range messages {
-		why, partly := strings.CutPrefix(message, "SKIPPED")
-		if partly || e.Action == "skip" && i == len(messages)-1 {
-			why = cmp.Or(strings.TrimLeft(why, ": "), "the test gives no reason")
-			r.skips = append(r.skips, skip{Package: shortName(e.Package), Test: e.Test, Why: why})
+		reason, isPartialSkip := strings.CutPrefix(message, "SKIPPED")
+		if isPartialSkip || e.Action == "skip" && i == len(messages)-1 {
+			reason = cmp.Or(strings.TrimLeft(reason, ": "), "the test gives no reason")
+			r.skips = append(r.skips, skip{Package: shortName(e.Package), Test: e.Test, Why: reason})
 		}
 	}
 }
@@ -176,10 +176,10 @@ func (r *report) endPackage(e event) {
 	p := r.running[e.Package]
 	delete(r.running, e.Package)
 	if e.Action != "fail" {
-		if n := len(p.own); n > 0 {
-			r.print(p.own[n-1]) // "ok", or "?" if it has no tests
-			if strings.Contains(p.own[n-1], "[no tests to run]") {
-				r.empty = append(r.empty, shortName(e.Package))
+		if n := len(p.packageOutput); n > 0 {
+			r.print(p.packageOutput[n-1]) // "ok", or "?" if it has no tests
+			if strings.Contains(p.packageOutput[n-1], "[no tests to run]") {
+				r.unmatchedPackages = append(r.unmatchedPackages, shortName(e.Package))
 			}
 		}
 		return
@@ -187,12 +187,12 @@ func (r *report) endPackage(e event) {
 	r.failed = true
 	// These tests were cut off by a crash or a timeout.
 	for _, test := range slices.Sorted(maps.Keys(p.tests)) {
-		if result, lines := p.take(test); result != "" || len(lines) > 0 {
+		if result, lines := p.takeOutput(test); result != "" || len(lines) > 0 {
 			r.print("=== NAME  "+test+"\n", result)
 			r.print(lines...)
 		}
 	}
-	r.print(p.own...)
+	r.print(p.packageOutput...)
 }
 
 // print prints output that was held back.
@@ -210,8 +210,8 @@ func (r *report) verdict(pattern string) error {
 	switch {
 	case r.failed:
 		return errors.New("go test has reported a failure")
-	case pattern != "" && len(r.empty) > 0:
-		return fmt.Errorf("-run %s matches no test of %s", pattern, strings.Join(r.empty, ", "))
+	case pattern != "" && len(r.unmatchedPackages) > 0:
+		return fmt.Errorf("-run %s matches no test of %s", pattern, strings.Join(r.unmatchedPackages, ", "))
 	case len(r.tests) == 0:
 		return errors.New("no test has run")
 	}
@@ -232,7 +232,7 @@ const moreIndent = "        "
 
 // split separates the messages of t.Log and t.Skip, each joined into one line, from the lines that
 // were written directly to the standard streams.
-func split(lines []string) (messages, direct []string) {
+func split(lines []string) (messages, directOutput []string) {
 	for _, line := range lines {
 		switch start := messageStart.FindString(line); {
 		case start != "":
@@ -240,10 +240,10 @@ func split(lines []string) (messages, direct []string) {
 		case len(messages) > 0 && strings.HasPrefix(line, moreIndent):
 			messages[len(messages)-1] += " " + strings.TrimSpace(line)
 		default:
-			direct = append(direct, line)
+			directOutput = append(directOutput, line)
 		}
 	}
-	return messages, direct
+	return messages, directOutput
 }
 
 func shortName(importPath string) string {

@@ -14,15 +14,15 @@ import (
 
 const usage = "usage: gate test [-C DIR] ARGUMENTS, or gate run [-strict] COMMAND"
 
-// recordVariable names the file in which a run collects its skips.
-const recordVariable = "GATE_SKIPS"
+// skipFileVariable names the file in which a run collects its skips.
+const skipFileVariable = "GATE_SKIPS"
 
 // stopTimeout is how long an interrupted command has to exit before it is killed.
 const stopTimeout = 30 * time.Second
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	g := gate{record: os.Getenv(recordVariable), expected: expectedFile, root: os.Geteuid() == 0, stdout: os.Stdout, stderr: os.Stderr}
+	g := gate{skipFile: os.Getenv(skipFileVariable), expected: expectedFile, isRoot: os.Geteuid() == 0, stdout: os.Stdout, stderr: os.Stderr}
 	status := g.command(ctx, os.Args[1:])
 	stop()
 	os.Exit(status)
@@ -30,11 +30,11 @@ func main() {
 
 // gate is one invocation of the program.
 type gate struct {
-	// record is the file that collects skips. It is "" until the outermost gate creates it.
-	record string
+	// skipFile is the file that collects skips. It is "" until the outermost gate creates it.
+	skipFile string
 	// expected is the text of expected.txt.
 	expected       string
-	root           bool
+	isRoot         bool
 	stdout, stderr io.Writer
 }
 
@@ -59,32 +59,32 @@ func (g gate) command(ctx context.Context, args []string) int {
 	return 0
 }
 
-// withSkipList runs work. The outermost gate then lists the skips, even after a failure. A strict gate fails on
-// unexpected skips even if it runs inside another gate.
+// withSkipList calls the function work. The outermost gate then lists the skips, even after a failure. A strict gate
+// fails on unexpected skips even if it runs inside another gate.
 func (g gate) withSkipList(strict bool, work func(gate) error) error {
-	expected, err := parseExpected(g.expected, g.root)
+	expected, err := parseExpected(g.expected, g.isRoot)
 	if err != nil {
 		return err
 	}
-	outermost := g.record == ""
-	if outermost {
+	isOutermost := g.skipFile == ""
+	if isOutermost {
 		file, err := os.CreateTemp("", "gate-skips-")
 		if err != nil {
 			return err
 		}
-		g.record = file.Name()
-		defer os.Remove(g.record)
+		g.skipFile = file.Name()
+		defer os.Remove(g.skipFile)
 		if err := file.Close(); err != nil {
 			return err
 		}
 	}
 	failure := work(g)
-	skips, err := readSkips(g.record)
+	skips, err := readSkips(g.skipFile)
 	if err != nil {
 		return errors.Join(failure, err)
 	}
-	text, unexpected := list(skips, expected, strict)
-	if outermost {
+	text, unexpected := summarize(skips, expected, strict)
+	if isOutermost {
 		fmt.Fprint(g.stdout, text)
 	}
 	if strict && unexpected > 0 {
@@ -93,10 +93,10 @@ func (g gate) withSkipList(strict bool, work func(gate) error) error {
 	return failure
 }
 
-// child returns a command whose nested gates add their skips to this gate's record.
+// child returns a command whose nested gates add their skips to this gate's skipFile.
 func (g gate) child(ctx context.Context, args []string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	cmd.Env = append(os.Environ(), recordVariable+"="+g.record)
+	cmd.Env = append(os.Environ(), skipFileVariable+"="+g.skipFile)
 	cmd.Stdout, cmd.Stderr = g.stdout, g.stderr
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.WaitDelay = stopTimeout

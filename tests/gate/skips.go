@@ -16,17 +16,17 @@ import (
 //go:embed expected.txt
 var expectedFile string
 
-// skip is a test that was skipped. The record of a run has one skip per line, as JSON.
+// skip is a test that was skipped. The skip file of a run has one skip per line, as JSON.
 type skip struct{ Package, Test, Why string }
 
-func appendSkips(record string, skips []skip) error {
+func appendSkips(skipFile string, skips []skip) error {
 	var lines bytes.Buffer
 	for _, s := range skips {
 		if err := json.NewEncoder(&lines).Encode(s); err != nil {
 			return err
 		}
 	}
-	file, err := os.OpenFile(record, os.O_WRONLY|os.O_APPEND, 0)
+	file, err := os.OpenFile(skipFile, os.O_WRONLY|os.O_APPEND, 0)
 	if err != nil {
 		return err
 	}
@@ -34,16 +34,16 @@ func appendSkips(record string, skips []skip) error {
 	return errors.Join(err, file.Close())
 }
 
-// readSkips returns the skips in a record, sorted and without duplicates.
-func readSkips(record string) (skips []skip, err error) {
-	lines, err := os.ReadFile(record)
+// readSkips returns the skips in a skip file, sorted and without duplicates.
+func readSkips(skipFile string) (skips []skip, err error) {
+	lines, err := os.ReadFile(skipFile)
 	if err != nil {
 		return nil, err
 	}
 	for line := range bytes.Lines(lines) {
 		var s skip
 		if err := json.Unmarshal(line, &s); err != nil {
-			return nil, fmt.Errorf("%s: %w", record, err)
+			return nil, fmt.Errorf("%s: %w", skipFile, err)
 		}
 		skips = append(skips, s)
 	}
@@ -53,13 +53,13 @@ func readSkips(record string) (skips []skip, err error) {
 	return slices.Compact(skips), nil
 }
 
-// expectation is a line of expected.txt, which describes the format.
+// expectation is a line of expected.txt: a skip that is allowed. That file describes its own format.
 type expectation struct{ pkg, test, message string }
 
 var expectationLine = regexp.MustCompile(`^(\S+) +(\S+) +(anybody|root|non-root) +(\S.*)$`)
 
 // parseExpected returns the expectations that apply to this user.
-func parseExpected(text string, root bool) (expected []expectation, err error) {
+func parseExpected(text string, isRoot bool) (expected []expectation, err error) {
 	for i, line := range strings.Split(text, "\n") {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
@@ -68,7 +68,7 @@ func parseExpected(text string, root bool) (expected []expectation, err error) {
 		if fields == nil {
 			return nil, fmt.Errorf("expected.txt:%d: want a package, a test, one of anybody, root and non-root, and a message", i+1)
 		}
-		if user := fields[3]; user == "anybody" || (user == "root") == root {
+		if user := fields[3]; user == "anybody" || (user == "root") == isRoot {
 			expected = append(expected, expectation{pkg: fields[1], test: fields[2], message: fields[4]})
 		}
 	}
@@ -80,9 +80,9 @@ func (e expectation) covers(s skip) bool {
 		(e.test == "*" || e.test == s.Test || strings.HasPrefix(s.Test, e.test+"/"))
 }
 
-// list returns the summary that ends a run, and the number of unexpected skips. It groups the tests of a package by
+// summarize returns the summary that ends a run, and the number of unexpected skips. It groups the tests of a package by
 // reason. If strict is true, it marks the unexpected ones.
-func list(skips []skip, expected []expectation, strict bool) (_ string, unexpected int) {
+func summarize(skips []skip, expected []expectation, strict bool) (_ string, unexpected int) {
 	var text strings.Builder
 	fmt.Fprintf(&text, "== skipped tests: %d\n", len(skips))
 	for i, s := range skips {
