@@ -16,16 +16,16 @@ const Environment = "FLOTILLA_OVERLAY"
 func Write(dir string, texts map[string]string) (string, error) {
 	replace := make(map[string]string)
 	for path, text := range texts {
-		at := filepath.Join(dir, fmt.Sprintf("%d.go", len(replace)))
-		if err := os.WriteFile(at, []byte(text), 0o644); err != nil {
+		replacementPath := filepath.Join(dir, fmt.Sprintf("%d.go", len(replace)))
+		if err := os.WriteFile(replacementPath, []byte(text), 0o644); err != nil {
 			return "", err
 		}
-		replace[path] = at
+		replace[path] = replacementPath
 	}
 	content, err := json.Marshal(map[string]any{"Replace": replace})
 	if err != nil {
 		return "", err
 	}
-	name := filepath.Join(dir, "overlay.json")
-	return name, os.WriteFile(name, content, 0o644)
+	overlayPath := filepath.Join(dir, "overlay.json")
+	return overlayPath, os.WriteFile(overlayPath, content, 0o644)
 }

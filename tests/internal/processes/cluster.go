@@ -49,14 +49,14 @@ type Cluster struct {
 	// Output redirects the output of some nodes to files. The harness cannot tell when those nodes are ready.
 	Output map[int]*os.File
 
-	t    testing.TB
-	last map[int]*Process
+	t           testing.TB
+	lastProcess map[int]*Process
 }
 
 // New returns a cluster whose nodes have not been started yet.
 func New(t testing.TB, nodes int) *Cluster {
 	t.Helper()
-	c := &Cluster{t: t, last: make(map[int]*Process)}
+	c := &Cluster{t: t, lastProcess: make(map[int]*Process)}
 	c.Cluster = cluster.New(t, backend{c})
 	for range nodes {
 		c.Add()
@@ -73,7 +73,7 @@ func Found(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 }
 
 // Process returns the most recent process of a node.
-func (c *Cluster) Process(i int) *Process { return c.last[i] }
+func (c *Cluster) Process(i int) *Process { return c.lastProcess[i] }
 
 func (c *Cluster) binary() string {
 	c.t.Helper()
@@ -155,7 +155,7 @@ func (b backend) Launch(i int) cluster.Life {
 		line = append(line, "--join", addr)
 	}
 	b.launch(i, n.Name, line)
-	return life{b.last[i]}
+	return nodeProcess{b.lastProcess[i]}
 }
 
 func (b backend) launch(i int, name string, line []string) {
@@ -164,16 +164,16 @@ func (b backend) launch(i int, name string, line []string) {
 		line = b.Adjust(i, line)
 	}
 	if out := b.Output[i]; out != nil {
-		b.last[i] = LaunchTo(b.t, out, line[0], name, line[1:]...)
+		b.lastProcess[i] = LaunchTo(b.t, out, line[0], name, line[1:]...)
 		return
 	}
-	b.last[i] = Launch(b.t, line[0], name, line[1:]...)
+	b.lastProcess[i] = Launch(b.t, line[0], name, line[1:]...)
 }
 
 func (b backend) Init(shape cluster.Shape) {
 	b.t.Helper()
 	for i := range b.Nodes {
-		b.last[i].WaitLine("flotilla: waiting for init", wait.Deadline)
+		b.lastProcess[i].WaitLine("flotilla: waiting for init", wait.Deadline)
 	}
 	shape.Groups = cmp.Or(shape.Groups, 4) // without --groups, the planner could change the number
 	b.Must(append([]string{"init", "--server", b.GRPC(0)}, shapeFlags(shape)...)...)
@@ -192,10 +192,10 @@ func (backend) Dial(ctx context.Context, network, addr string) (net.Conn, error)
 	return new(net.Dialer).DialContext(ctx, network, addr)
 }
 
-// life implements cluster.Life.
-type life struct{ *Process }
+// nodeProcess is one run of a node, from its start to its exit. It implements cluster.Life.
+type nodeProcess struct{ *Process }
 
-func (l life) Runs() bool {
+func (l nodeProcess) Runs() bool {
 	select {
 	case <-l.Exited:
 		return false
@@ -204,7 +204,7 @@ func (l life) Runs() bool {
 	}
 }
 
-func (l life) Ready() error {
+func (l nodeProcess) Ready() error {
 	if !l.Runs() {
 		return wait.Final(fmt.Errorf("%s has ended:\n%s", l.Name, l.Tail(20)))
 	}
@@ -214,4 +214,4 @@ func (l life) Ready() error {
 	return nil
 }
 
-func (l life) Stop() { l.Terminate(wait.Deadline) }
+func (l nodeProcess) Stop() { l.Terminate(wait.Deadline) }

@@ -20,7 +20,7 @@ func NewDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	if nodes*devPortsOfNode > porttest.DevPorts+1 {
 		t.Fatalf("%d nodes do not fit into a block of ports", nodes)
 	}
-	c := &Cluster{t: t, last: make(map[int]*Process)}
+	c := &Cluster{t: t, lastProcess: make(map[int]*Process)}
 	b := &devBackend{backend: backend{c}, shape: shape, dir: t.TempDir(), port: porttest.DevBlock(t)}
 	c.Cluster = cluster.New(t, b)
 	for range nodes {
@@ -39,7 +39,8 @@ func FoundDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	return c
 }
 
-// devBackend implements cluster.Backend. It is also the cluster.Life of all nodes.
+// devBackend implements cluster.Backend. It also implements cluster.Life, the handle of a running node, for all nodes
+// at once.
 type devBackend struct {
 	backend
 	shape cluster.Shape
@@ -53,11 +54,11 @@ func (b *devBackend) Place(i int) (host string, port int) {
 
 func (b *devBackend) Launch(int) cluster.Life {
 	b.t.Helper()
-	if b.last[0] == nil || !b.Runs() {
+	if b.lastProcess[0] == nil || !b.Runs() {
 		line := []string{b.binary(), "dev", "--data-dir", b.dir, "--base-port", strconv.Itoa(b.port), "--nodes", strconv.Itoa(len(b.Nodes))}
 		b.launch(0, "dev", append(line, shapeFlags(b.shape)...))
 		for i := range b.Nodes {
-			b.last[i] = b.last[0]
+			b.lastProcess[i] = b.lastProcess[0]
 		}
 	}
 	return b
@@ -66,7 +67,7 @@ func (b *devBackend) Launch(int) cluster.Life {
 // Init does nothing, because flotilla dev initializes its cluster itself.
 func (*devBackend) Init(cluster.Shape) {}
 
-func (b *devBackend) Runs() bool   { return life{b.last[0]}.Runs() }
-func (b *devBackend) Ready() error { return life{b.last[0]}.Ready() }
-func (b *devBackend) Kill()        { life{b.last[0]}.Kill() }
-func (b *devBackend) Stop()        { life{b.last[0]}.Stop() }
+func (b *devBackend) Runs() bool   { return nodeProcess{b.lastProcess[0]}.Runs() }
+func (b *devBackend) Ready() error { return nodeProcess{b.lastProcess[0]}.Ready() }
+func (b *devBackend) Kill()        { nodeProcess{b.lastProcess[0]}.Kill() }
+func (b *devBackend) Stop()        { nodeProcess{b.lastProcess[0]}.Stop() }

@@ -29,14 +29,14 @@ type Process struct {
 	// mu guards the fields below.
 	mu    sync.Mutex
 	lines []string
-	// grown is closed and replaced whenever a line is added.
-	grown chan struct{}
+	// lineAdded is closed and replaced whenever a line is added.
+	lineAdded chan struct{}
 }
 
 // Launch starts the binary at path with args. It is killed when the test ends.
 func Launch(t testing.TB, path, name string, args ...string) *Process {
 	t.Helper()
-	p := &Process{t: t, Name: name, Exited: make(chan struct{}), grown: make(chan struct{})}
+	p := &Process{t: t, Name: name, Exited: make(chan struct{}), lineAdded: make(chan struct{})}
 	p.Cmd = exec.Command(path, args...)
 	p.Cmd.SysProcAttr = endsWithTest()
 	stdout, err := p.Cmd.StdoutPipe()
@@ -70,7 +70,7 @@ func Launch(t testing.TB, path, name string, args ...string) *Process {
 // LaunchTo is like Launch, but sends the output to a file, such as a pipe that the test reads.
 func LaunchTo(t testing.TB, out *os.File, path, name string, args ...string) *Process {
 	t.Helper()
-	p := &Process{t: t, Name: name, Cmd: exec.Command(path, args...), Exited: make(chan struct{}), grown: make(chan struct{})}
+	p := &Process{t: t, Name: name, Cmd: exec.Command(path, args...), Exited: make(chan struct{}), lineAdded: make(chan struct{})}
 	p.Cmd.Stdout, p.Cmd.Stderr = out, out
 	if err := p.Cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -83,8 +83,8 @@ func LaunchTo(t testing.TB, out *os.File, path, name string, args ...string) *Pr
 	return p
 }
 
-func (p *Process) read(from io.Reader) {
-	scanner := bufio.NewScanner(from)
+func (p *Process) read(output io.Reader) {
+	scanner := bufio.NewScanner(output)
 	scanner.Buffer(nil, 1<<20)
 	logFile := p.openLog()
 	defer logFile.Close()
@@ -94,8 +94,8 @@ func (p *Process) read(from io.Reader) {
 		}
 		p.mu.Lock()
 		p.lines = append(p.lines, scanner.Text())
-		close(p.grown)
-		p.grown = make(chan struct{})
+		close(p.lineAdded)
+		p.lineAdded = make(chan struct{})
 		p.mu.Unlock()
 	}
 }
@@ -129,12 +129,12 @@ func (p *Process) Printed(text string) bool {
 }
 
 // WaitLine waits until the process has printed a line that contains text.
-func (p *Process) WaitLine(text string, within time.Duration) {
+func (p *Process) WaitLine(text string, timeout time.Duration) {
 	p.t.Helper()
-	deadline := time.After(within)
+	deadline := time.After(timeout)
 	for seen := 0; ; {
 		p.mu.Lock()
-		lines, grown := p.lines, p.grown
+		lines, lineAdded := p.lines, p.lineAdded
 		p.mu.Unlock()
 		for ; seen < len(lines); seen++ {
 			if strings.Contains(lines[seen], text) {
@@ -142,11 +142,11 @@ func (p *Process) WaitLine(text string, within time.Duration) {
 			}
 		}
 		select {
-		case <-grown:
+		case <-lineAdded:
 		case <-p.Exited:
 			p.t.Fatalf("%s exited before it printed %q:\n%s", p.Name, text, p.Tail(20))
 		case <-deadline:
-			p.t.Fatalf("%s did not print %q within %s:\n%s", p.Name, text, within, p.Tail(20))
+			p.t.Fatalf("%s did not print %q within %s:\n%s", p.Name, text, timeout, p.Tail(20))
 		}
 	}
 }
@@ -173,21 +173,21 @@ func (p *Process) Signal(s syscall.Signal) {
 }
 
 // Terminate asks the process to stop and checks that it exits with 0.
-func (p *Process) Terminate(within time.Duration) {
+func (p *Process) Terminate(timeout time.Duration) {
 	p.t.Helper()
 	p.Signal(syscall.SIGTERM)
-	if code := p.WaitExit(within); code != 0 {
+	if code := p.WaitExit(timeout); code != 0 {
 		p.t.Fatalf("%s exited with %d after SIGTERM:\n%s", p.Name, code, p.Tail(20))
 	}
 }
 
 // WaitExit waits until the process has ended and returns its exit code.
-func (p *Process) WaitExit(within time.Duration) (code int) {
+func (p *Process) WaitExit(timeout time.Duration) (code int) {
 	p.t.Helper()
 	select {
 	case <-p.Exited:
-	case <-time.After(within):
-		p.t.Fatalf("%s still runs after %s:\n%s", p.Name, within, p.Tail(20))
+	case <-time.After(timeout):
+		p.t.Fatalf("%s still runs after %s:\n%s", p.Name, timeout, p.Tail(20))
 	}
 	return p.Cmd.ProcessState.ExitCode()
 }
@@ -196,8 +196,8 @@ func (p *Process) WaitExit(within time.Duration) (code int) {
 type Command struct {
 	t      testing.TB
 	cmd    *exec.Cmd
-	out    strings.Builder
-	errs   strings.Builder
+	stdout strings.Builder
+	stderr strings.Builder
 	exited chan struct{}
 }
 
@@ -205,7 +205,7 @@ type Command struct {
 func Begin(t testing.TB, path string, args ...string) *Command {
 	t.Helper()
 	c := &Command{t: t, cmd: exec.Command(path, args...), exited: make(chan struct{})}
-	c.cmd.Stdout, c.cmd.Stderr = &c.out, &c.errs
+	c.cmd.Stdout, c.cmd.Stderr = &c.stdout, &c.stderr
 	if err := c.cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -234,14 +234,14 @@ func (c *Command) Runs() bool {
 }
 
 // Wait waits for the command to exit, and returns its output and exit code.
-func (c *Command) Wait(within time.Duration) (stdout, stderr string, code int) {
+func (c *Command) Wait(timeout time.Duration) (stdout, stderr string, code int) {
 	c.t.Helper()
 	select {
 	case <-c.exited:
-	case <-time.After(within):
-		c.t.Fatalf("%s still runs after %s", c.cmd, within)
+	case <-time.After(timeout):
+		c.t.Fatalf("%s still runs after %s", c.cmd, timeout)
 	}
-	return c.out.String(), c.errs.String(), c.cmd.ProcessState.ExitCode()
+	return c.stdout.String(), c.stderr.String(), c.cmd.ProcessState.ExitCode()
 }
 
 // Interrupt sends SIGINT, as Ctrl-C does.

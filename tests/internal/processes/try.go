@@ -19,11 +19,11 @@ func (c *Cluster) Try(ctx context.Context, args ...string) (stdout string, err e
 	if !slices.Contains(args, "--server") {
 		line = append([]string{"--server", strings.Join(c.Servers(), ",")}, line...)
 	}
-	var out, errs strings.Builder
+	var out, stderr strings.Builder
 	cmd := exec.CommandContext(ctx, c.binary(), line...)
-	cmd.Stdout, cmd.Stderr = &out, &errs
+	cmd.Stdout, cmd.Stderr = &out, &stderr
 	if err := cmd.Run(); err != nil {
-		return out.String(), fmt.Errorf("flotilla %s: %w: %s%s", strings.Join(args, " "), err, &out, &errs)
+		return out.String(), fmt.Errorf("flotilla %s: %w: %s%s", strings.Join(args, " "), err, &out, &stderr)
 	}
 	return out.String(), nil
 }

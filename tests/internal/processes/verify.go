@@ -34,18 +34,18 @@ func (c *Cluster) MustVerify() {
 // VerifyRepaired repeats flotilla verify until it finds no damage. Use it after a test has damaged the cluster.
 func (c *Cluster) VerifyRepaired() error { return c.verify(true) }
 
-func (c *Cluster) verify(damaged bool) error {
+func (c *Cluster) verify(expectsDamage bool) error {
 	return wait.Poll(wait.Deadline, func() error {
 		out, err := c.Try(context.Background(), "verify", "--wait", "30s", "-o", "json")
 		if err == nil {
 			return nil
 		}
 		var r verify.Result
-		if bad := json.Unmarshal([]byte(out), &r); bad != nil {
-			return errors.Join(err, bad)
+		if jsonErr := json.Unmarshal([]byte(out), &r); jsonErr != nil {
+			return errors.Join(err, jsonErr)
 		}
 		c.t.Logf("flotilla verify: %s: %v %v", r.Summary(), r.Damage, r.NotChecked)
-		if !damaged && len(r.Damage)+len(r.Lost) > 0 {
+		if !expectsDamage && len(r.Damage)+len(r.Lost) > 0 {
 			return wait.Final(err)
 		}
 		return err

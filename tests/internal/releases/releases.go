@@ -38,50 +38,51 @@ var All = []Release{
 	{Version: "0.4.0", Commit: "fb908509724f78c2769f2b707d6975a5e99251ce", Level: 4},
 }
 
-// building prevents concurrent tests from building the same release twice.
-var building sync.Mutex
+// buildMu prevents concurrent tests from building the same release twice.
+var buildMu sync.Mutex
 
 // Binary returns the path of the release's flotilla binary, built with the given tags. It skips the test if the
 // release's source is not available.
 func (r Release) Binary(t testing.TB, tags ...string) string {
 	t.Helper()
-	building.Lock()
-	defer building.Unlock()
+	buildMu.Lock()
+	defer buildMu.Unlock()
 	path := filepath.Join(r.Source(t), "bin", strings.Join(append([]string{"flotilla"}, tags...), "-"))
 	if _, err := os.Stat(path); err == nil {
 		return path
 	}
 	// Another process may be building the same binary, so build to a temporary name and rename.
-	fresh := fmt.Sprintf("%s.%d", path, os.Getpid())
-	compile(t, r.Source(t), "-tags="+strings.Join(tags, ","), "-o", fresh, "./cmd/flotilla")
-	if err := os.Rename(fresh, path); err != nil {
+	tempPath := fmt.Sprintf("%s.%d", path, os.Getpid())
+	compile(t, r.Source(t), "-tags="+strings.Join(tags, ","), "-o", tempPath, "./cmd/flotilla")
+	if err := os.Rename(tempPath, path); err != nil {
 		t.Fatal(err)
 	}
 	return path
 }
 
-// Program builds the main package in dir as if it were part of the release, so that it uses the release's client. with
-// lists packages to take from the current tree instead, as directories relative to the repository's root.
-func (r Release) Program(t testing.TB, dir string, with ...string) string {
+// Program builds the main package in dir as if it were part of the release, so that it uses the release's client.
+// currentPackages lists packages to take from the current tree instead, as directories relative to the repository's
+// root.
+func (r Release) Program(t testing.TB, dir string, currentPackages ...string) string {
 	t.Helper()
 	source, root := r.Source(t), Root(t)
 	const programDir = "tests/program"
 	texts := make(map[string]string)
-	read(t, dir, filepath.Join(source, programDir), texts)
-	for _, name := range with {
+	addSources(t, dir, filepath.Join(source, programDir), texts)
+	for _, name := range currentPackages {
 		// Blank out the release's files, because the current tree may no longer have some of them.
 		for _, old := range goFiles(t, filepath.Join(source, name)) {
 			texts[old] = "package " + filepath.Base(name) + "\n"
 		}
-		read(t, filepath.Join(root, name), filepath.Join(source, name), texts)
+		addSources(t, filepath.Join(root, name), filepath.Join(source, name), texts)
 	}
-	temporary := t.TempDir()
-	replaced, err := overlay.Write(temporary, texts)
+	tempDir := t.TempDir()
+	overlayPath, err := overlay.Write(tempDir, texts)
 	if err != nil {
 		t.Fatal(err)
 	}
-	path := filepath.Join(temporary, filepath.Base(dir)+"-"+r.Version)
-	compile(t, source, "-overlay", replaced, "-o", path, "./"+programDir)
+	path := filepath.Join(tempDir, filepath.Base(dir)+"-"+r.Version)
+	compile(t, source, "-overlay", overlayPath, "-o", path, "./"+programDir)
 	return path
 }
 
@@ -90,7 +91,7 @@ func Root(t testing.TB) string {
 	t.Helper()
 	dir, err := os.Getwd()
 	for err == nil {
-		if _, missing := os.Stat(filepath.Join(dir, "cmd", "flotilla")); missing == nil {
+		if _, statErr := os.Stat(filepath.Join(dir, "cmd", "flotilla")); statErr == nil {
 			return dir
 		}
 		if dir == filepath.Dir(dir) {
@@ -120,25 +121,25 @@ func compile(t testing.TB, dir string, args ...string) {
 	}
 }
 
-// read adds the non-test Go files in the directory from to texts, under paths in the directory to.
-func read(t testing.TB, from, to string, texts map[string]string) {
+// addSources adds the non-test Go files in sourceDir to texts, with paths as if they were in targetDir.
+func addSources(t testing.TB, sourceDir, targetDir string, texts map[string]string) {
 	t.Helper()
-	for _, name := range goFiles(t, from) {
+	for _, name := range goFiles(t, sourceDir) {
 		text, err := os.ReadFile(name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		texts[filepath.Join(to, filepath.Base(name))] = string(text)
+		texts[filepath.Join(targetDir, filepath.Base(name))] = string(text)
 	}
 }
 
 func goFiles(t testing.TB, dir string) (names []string) {
 	t.Helper()
-	all, err := filepath.Glob(filepath.Join(dir, "*.go"))
+	paths, err := filepath.Glob(filepath.Join(dir, "*.go"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range all {
+	for _, name := range paths {
 		if !strings.HasSuffix(name, "_test.go") {
 			names = append(names, name)
 		}
@@ -162,16 +163,16 @@ func (r Release) Source(t testing.TB) string {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	fresh, err := os.MkdirTemp(filepath.Dir(dir), r.Commit+".")
+	tempDir, err := os.MkdirTemp(filepath.Dir(dir), r.Commit+".")
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer os.RemoveAll(fresh)
-	if err := errors.Join(extract(archive, fresh), os.Mkdir(filepath.Join(fresh, "bin"), 0o755)); err != nil {
+	defer os.RemoveAll(tempDir)
+	if err := errors.Join(extract(archive, tempDir), os.Mkdir(filepath.Join(tempDir, "bin"), 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	// If another test has created the directory first, keep that one.
-	if err := os.Rename(fresh, dir); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := os.Rename(tempDir, dir); err != nil && !errors.Is(err, fs.ErrExist) {
 		t.Fatal(err)
 	}
 	return dir
@@ -185,12 +186,12 @@ func (r Release) archive(t testing.TB) []byte {
 	}
 	command := exec.Command("git", "archive", "--format=tar", r.Commit)
 	command.Dir = Root(t)
-	var errs bytes.Buffer
-	command.Stderr = &errs
+	var stderr bytes.Buffer
+	command.Stderr = &stderr
 	archive, err := command.Output()
 	if err != nil {
 		t.Skipf("SKIPPED: release %s is built from git history, and commit %s is not in it (a shallow clone, or a tree without git): %s",
-			r.Version, r.Commit, strings.TrimSpace(errs.String()))
+			r.Version, r.Commit, strings.TrimSpace(stderr.String()))
 	}
 	return archive
 }

@@ -40,7 +40,7 @@ func compareGroup(c *cluster.Cluster, m *flotillav1.ShardMap, group *flotillav1.
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
-	nodes := make(map[string][]string) // by digest
+	nodesByDigest := make(map[string][]string)
 	for _, n := range m.Nodes {
 		if !slices.ContainsFunc(group.Members, func(member *flotillav1.GroupMember) bool { return member.NodeId == n.Id }) {
 			continue
@@ -53,10 +53,10 @@ func compareGroup(c *cluster.Cluster, m *flotillav1.ShardMap, group *flotillav1.
 		if digest, keys, err = Digest(ctx, flotillav1.NewKVClient(c.Conn(i)), shards); err != nil {
 			return 0, fmt.Errorf("%s: %w", n.Name, err)
 		}
-		nodes[digest] = append(nodes[digest], fmt.Sprintf("%s with %d keys", n.Name, keys))
+		nodesByDigest[digest] = append(nodesByDigest[digest], fmt.Sprintf("%s with %d keys", n.Name, keys))
 	}
-	if len(nodes) != 1 {
-		return 0, fmt.Errorf("the replicas differ; nodes by digest: %v", nodes)
+	if len(nodesByDigest) != 1 {
+		return 0, fmt.Errorf("the replicas differ; nodes by digest: %v", nodesByDigest)
 	}
 	return keys, nil
 }

@@ -23,7 +23,7 @@ func Digest(ctx context.Context, kv flotillav1.KVClient, shards []Shard) (digest
 	for _, s := range shards {
 		var start []byte
 		for more := true; more; {
-			page, err := page(ctx, kv, s, start)
+			page, err := scanPage(ctx, kv, s, start)
 			if err != nil {
 				return "", 0, err
 			}
@@ -37,12 +37,12 @@ func Digest(ctx context.Context, kv flotillav1.KVClient, shards []Shard) (digest
 	return fmt.Sprintf("%x", hash.Sum(nil)), keys, nil
 }
 
-// leaderWithin is how long a replica may be without a leader. If it fails to serve for longer, it is assumed not to
+// leaderlessMax is how long a replica may be without a leader. If it fails to serve for longer, it is assumed not to
 // exist on that node.
-const leaderWithin = 10 * time.Second
+const leaderlessMax = 10 * time.Second
 
-// page reads one page of a shard. It retries only while the replica is briefly without a leader.
-func page(ctx context.Context, kv flotillav1.KVClient, s Shard, start []byte) (*flotillav1.Result, error) {
+// scanPage reads one page of a shard's keys. It retries only while the replica is briefly without a leader.
+func scanPage(ctx context.Context, kv flotillav1.KVClient, s Shard, start []byte) (*flotillav1.Result, error) {
 	began := time.Now()
 	for {
 		response, err := kv.Do(ctx, FollowerScan(s, start))
@@ -51,7 +51,7 @@ func page(ctx context.Context, kv flotillav1.KVClient, s Shard, start []byte) (*
 			return nil, fmt.Errorf("read shard %d of group %d: %w", s.Shard, s.Group, err)
 		case response.Code == flotillav1.Code_OK:
 			return response.Results[0], nil
-		case response.Code != flotillav1.Code_NOT_LEADER && response.Code != flotillav1.Code_UNAVAILABLE || time.Since(began) > leaderWithin:
+		case response.Code != flotillav1.Code_NOT_LEADER && response.Code != flotillav1.Code_UNAVAILABLE || time.Since(began) > leaderlessMax:
 			return nil, fmt.Errorf("read shard %d of group %d: %v %s", s.Shard, s.Group, response.Code, response.Message)
 		}
 	}
