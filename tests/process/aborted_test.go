@@ -66,18 +66,18 @@ func requireEqualNumbers(t testing.TB, c *redis.Client, keys []string) int {
 
 // requireUnlocked writes all keys concurrently, and fails the test if a lock that was left behind prevents that. It
 // returns how long the writes took.
-func requireUnlocked(t testing.TB, c *redis.Client, keys []string, after string) time.Duration {
+func requireUnlocked(t testing.TB, c *redis.Client, keys []string, cause string) time.Duration {
 	t.Helper()
 	began := time.Now()
-	var writing sync.WaitGroup
+	var writers sync.WaitGroup
 	for _, key := range keys {
-		writing.Go(func() {
+		writers.Go(func() {
 			if err := c.IncrBy(t.Context(), key, 0).Err(); err != nil {
-				t.Errorf("after %s a write of %s failed: %v", after, key, err)
+				t.Errorf("after %s a write of %s failed: %v", cause, key, err)
 			}
 		})
 	}
-	writing.Wait()
+	writers.Wait()
 	return time.Since(began)
 }
 
@@ -86,9 +86,9 @@ func requireUnlocked(t testing.TB, c *redis.Client, keys []string, after string)
 func TestDeadlinesOfTransactions(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	keys, store, rdb := keyPerGroup(c), c.Client(), c.Redis(0)
-	past, cancel := context.WithDeadline(t.Context(), time.Now().Add(-time.Second))
+	expiredCtx, cancel := context.WithDeadline(t.Context(), time.Now().Add(-time.Second))
 	defer cancel()
-	if err := addToAll(past, store, keys); err == nil || errors.Is(err, client.ErrUnknownOutcome) {
+	if err := addToAll(expiredCtx, store, keys); err == nil || errors.Is(err, client.ErrUnknownOutcome) {
 		t.Errorf("with a deadline in the past: %v, want an error that says that nothing happened", err)
 	}
 	if n := requireEqualNumbers(t, rdb, keys); n != 0 {
@@ -111,11 +111,11 @@ func TestDeadlinesOfTransactions(t *testing.T) {
 				err := addToAll(ctx, store, keys)
 				cancel()
 				var unknownErr *client.UnknownOutcomeError
-				asked := errors.As(err, &unknownErr)
-				if asked {
-					outcome, askErr := store.Outcome(t.Context(), unknownErr.Write)
-					if askErr != nil || outcome == client.Expired {
-						t.Errorf("the outcome of a transaction: %v, %v", outcome, askErr)
+				wasUnknown := errors.As(err, &unknownErr)
+				if wasUnknown {
+					outcome, outcomeErr := store.Outcome(t.Context(), unknownErr.Write)
+					if outcomeErr != nil || outcome == client.Expired {
+						t.Errorf("the outcome of a transaction: %v, %v", outcome, outcomeErr)
 					} else if outcome == client.NotApplied {
 						err = context.DeadlineExceeded
 					} else {
@@ -123,7 +123,7 @@ func TestDeadlinesOfTransactions(t *testing.T) {
 					}
 				}
 				mu.Lock()
-				if asked {
+				if wasUnknown {
 					unknown++
 				}
 				if err == nil {
@@ -140,7 +140,7 @@ func TestDeadlinesOfTransactions(t *testing.T) {
 	if n := requireEqualNumbers(t, rdb, keys); n != applied {
 		t.Errorf("%d transactions took effect, want the %d that were reported as applied", n, applied)
 	}
-	t.Logf("%d transactions took effect, %d did not; %d callers had to ask", applied, failed, unknown)
+	t.Logf("%d transactions took effect, %d did not; %d callers had to ask for the outcome", applied, failed, unknown)
 	if !bothSeen() {
 		t.Error("want both applied and failed transactions, got only one kind")
 	}
@@ -175,16 +175,16 @@ func TestKilledClients(t *testing.T) {
 	keys, rdb := keyPerGroup(c), c.Redis(0)
 	args := append([]string{transactingClient, strings.Join(c.Servers(), ",")}, keys...)
 	for kill := range sized(100, 5) {
-		var programs []*processes.Process
+		var clients []*processes.Process
 		for range 3 {
-			programs = append(programs, processes.Launch(t, os.Args[0], "client", args...))
+			clients = append(clients, processes.Launch(t, os.Args[0], "client", args...))
 		}
-		for _, program := range programs {
-			program.WaitLine("transacting", wait.Deadline)
+		for _, process := range clients {
+			process.WaitLine("transacting", wait.Deadline)
 		}
 		pause(t.Context(), time.Duration(rand.IntN(20_000))*time.Microsecond)
-		for _, program := range programs {
-			program.Kill()
+		for _, process := range clients {
+			process.Kill()
 		}
 		t.Logf("the keys were written %v after the kill", requireUnlocked(t, rdb, keys, fmt.Sprintf("kill %d of the clients", kill)))
 		requireEqualNumbers(t, rdb, keys)
@@ -198,44 +198,44 @@ func TestTooLargeTransactions(t *testing.T) {
 	rdb := c.Redis(0)
 	const opsMax, opsAllowed = limits.RequestOpsMax, 20_000
 	keys := numbered("many", opsMax+1)
-	refused := func(what string, err error) {
+	checkRefused := func(description string, err error) {
 		t.Helper()
 		if err == nil || !strings.Contains(err.Error(), fmt.Sprint(opsMax)) && !strings.Contains(err.Error(), "80 MiB") {
-			t.Errorf("%s: %v, want an error that names the limit", what, err)
+			t.Errorf("%s: %v, want an error that names the limit", description, err)
 		}
 		if n, err := rdb.Exists(t.Context(), keys[:100]...).Result(); err != nil || n != 0 {
-			t.Errorf("%s was refused, and left %d of 100 keys, %v", what, n, err)
+			t.Errorf("%s was refused, and left %d of 100 keys, %v", description, n, err)
 		}
 	}
 	// multi sets the keys in one MULTI and returns the first error. It uses a raw connection, because clients such as
 	// go-redis report only the error of EXEC.
-	multi := func(keys []string, value string) (first error) {
+	multi := func(keys []string, value string) (firstErr error) {
 		conn := dialRaw(t, c.RESP(0))
 		conn.send("MULTI")
 		conn.reply()
 		err := conn.pipelined(len(keys), func(i int) []string { return []string{"SET", keys[i], value} }, func(i int, reply string) error {
-			if first == nil && reply != "+QUEUED" {
-				first = errors.New(reply)
+			if firstErr == nil && reply != "+QUEUED" {
+				firstErr = errors.New(reply)
 			}
 			return nil
 		})
 		conn.send("EXEC")
-		if reply := conn.reply(); err != nil || (first == nil) != strings.HasPrefix(reply, "*") {
-			t.Errorf("EXEC: %s, %v after %v", reply, err, first)
+		if reply := conn.reply(); err != nil || (firstErr == nil) != strings.HasPrefix(reply, "*") {
+			t.Errorf("EXEC: %s, %v after %v", reply, err, firstErr)
 		}
-		return first
+		return firstErr
 	}
 	large := strings.Repeat("v", 1<<20)
-	refused("MSET with too many keys", rdb.MSet(t.Context(), pairs(keys, "v")...).Err())
-	refused("MULTI with too many commands", multi(keys, "v"))
-	refused("MSET with too many bytes", rdb.MSet(t.Context(), pairs(keys[:84], large[:1_000_000])...).Err())
-	refused("MULTI with too many bytes", multi(keys[:84], large[:1_000_000]))
+	checkRefused("MSET with too many keys", rdb.MSet(t.Context(), pairs(keys, "v")...).Err())
+	checkRefused("MULTI with too many commands", multi(keys, "v"))
+	checkRefused("MSET with too many bytes", rdb.MSet(t.Context(), pairs(keys[:84], large[:1_000_000])...).Err())
+	checkRefused("MULTI with too many bytes", multi(keys[:84], large[:1_000_000]))
 	txn := c.Client().Txn()
 	for _, key := range keys {
 		txn.Then(client.PutOp(key, []byte("v")))
 	}
 	_, err := txn.Commit(t.Context())
-	refused("a transaction of the Go client with too many operations", err)
+	checkRefused("a transaction of the Go client with too many operations", err)
 
 	// TestLargeTransactions covers larger transactions that succeed.
 	if err := rdb.MSet(t.Context(), pairs(keys[:opsAllowed], 1)...).Err(); err != nil {
@@ -258,10 +258,10 @@ func TestTransactionsOnLostShards(t *testing.T) {
 	c := processes.Found(t, 5, cluster.Shape{Shards: 64, Groups: 8})
 	s := balancedCluster(t, c)
 	keys, store, rdb := keyPerGroup(c), c.Client(), c.Redis(0)
-	// The busy keys are in the same shards as keys, and transactions write them continuously.
-	busy := make([]string, len(keys))
+	// busyKeys are in the same shards as keys, and transactions write them continuously.
+	busyKeys := make([]string, len(keys))
 	for i, key := range keys {
-		busy[i] = "{" + key + "}busy"
+		busyKeys[i] = "{" + key + "}busy"
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
@@ -269,24 +269,24 @@ func TestTransactionsOnLostShards(t *testing.T) {
 	for range 4 {
 		running.Go(func() {
 			for ctx.Err() == nil {
-				_ = addToAll(ctx, store, busy) // fails while groups are lost
+				_ = addToAll(ctx, store, busyKeys) // fails while groups are lost
 			}
 		})
 	}
-	waitCounter(t, rdb, busy[0], 50)
-	_, lost := loseAMajority(t, c, s)
+	waitCounter(t, rdb, busyKeys[0], 50)
+	_, lostGroups := loseAMajority(t, c, s)
 
-	var alive, dead []string
+	var liveKeys, lostKeys []string
 	for i, key := range keys {
-		if slices.Contains(lost, s.Groups[i+1].Id) { // Groups[0] is the config group
-			dead = append(dead, key)
+		if slices.Contains(lostGroups, s.Groups[i+1].Id) { // Groups[0] is the config group
+			lostKeys = append(lostKeys, key)
 			continue
 		}
-		alive = append(alive, key)
+		liveKeys = append(liveKeys, key)
 		wait.NoError(t, func() error { return rdb.Incr(t.Context(), key).Err() })
 	}
 	// Wait until the nodes know that the group is lost. Before that, the outcome of a write can be unknown.
-	for _, key := range dead {
+	for _, key := range lostKeys {
 		wait.NoError(t, func() error {
 			if err := rdb.Incr(t.Context(), key).Err(); err == nil || !strings.Contains(err.Error(), "quorum") {
 				return fmt.Errorf("a write of a lost group: %w", err)
@@ -294,9 +294,9 @@ func TestTransactionsOnLostShards(t *testing.T) {
 			return nil
 		})
 	}
-	for _, key := range dead {
+	for _, key := range lostKeys {
 		// The group with the highest ID decides a transaction. In some of these cases, that is the lost group.
-		for _, others := range [][]string{alive[:1], alive[len(alive)-1:], alive} {
+		for _, others := range [][]string{liveKeys[:1], liveKeys[len(liveKeys)-1:], liveKeys} {
 			_, err := rdb.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
 				for _, other := range append([]string{key}, others...) {
 					p.Incr(t.Context(), other)
@@ -306,17 +306,17 @@ func TestTransactionsOnLostShards(t *testing.T) {
 			if err == nil || !strings.HasPrefix(err.Error(), "NOTAPPLIED") {
 				t.Errorf("EXEC with a key of a group without quorum: %v, want NOTAPPLIED", err)
 			}
-			requireUnlocked(t, rdb, alive, "EXEC was refused")
-			short, cancel := context.WithTimeout(t.Context(), time.Second)
-			err = addToAll(short, store, append([]string{key}, others...))
+			requireUnlocked(t, rdb, liveKeys, "EXEC was refused")
+			shortCtx, cancel := context.WithTimeout(t.Context(), time.Second)
+			err = addToAll(shortCtx, store, append([]string{key}, others...))
 			cancel()
 			if err == nil || errors.Is(err, client.ErrUnknownOutcome) {
 				t.Errorf("a transaction with a key of a group without quorum: %v, want an error that says that nothing happened", err)
 			}
-			requireUnlocked(t, rdb, alive, "a deadline has passed")
+			requireUnlocked(t, rdb, liveKeys, "a deadline has passed")
 		}
 	}
-	if n := requireEqualNumbers(t, rdb, alive); n != 1 {
+	if n := requireEqualNumbers(t, rdb, liveKeys); n != 1 {
 		t.Errorf("the keys of the other groups are %d after one increment: a transaction that was refused took effect", n)
 	}
 
@@ -324,7 +324,7 @@ func TestTransactionsOnLostShards(t *testing.T) {
 	c.Settle()
 	stop()
 	running.Wait()
-	wait.NoError(t, func() error { return addToAll(t.Context(), store, busy) })
-	requireUnlocked(t, rdb, busy, "the quorum was back")
-	requireEqualNumbers(t, rdb, busy)
+	wait.NoError(t, func() error { return addToAll(t.Context(), store, busyKeys) })
+	requireUnlocked(t, rdb, busyKeys, "the quorum was back")
+	requireEqualNumbers(t, rdb, busyKeys)
 }

@@ -17,22 +17,22 @@ import (
 // TestAwayUnderLoad kills a node with -9 and restarts it after a period of full load (60 s with -soak). The node must
 // catch up from the log while the load continues. In the end, all replicas must be equal.
 func TestAwayUnderLoad(t *testing.T) {
-	absence, after := sized(60*time.Second, 8*time.Second), sized(20*time.Second, 5*time.Second)
+	absence, loadAfterReturn := sized(60*time.Second, 8*time.Second), sized(20*time.Second, 5*time.Second)
 	c := processes.Found(t, 3, cluster.Shape{})
 	victim := c.Busiest()
 	other := (victim + 1) % 3
 	id := c.ID(victim)
-	bench := c.Begin("bench", "--duration", (absence + after).String(), "-o", "json",
+	bench := c.Begin("bench", "--duration", (absence + loadAfterReturn).String(), "-o", "json",
 		"--clients", "64", "--reads", "0", "--keys", "50000", "--value-size", "256", "--keep")
 	waitApplied(t, c, 500)
 	c.Kill(victim)
 	<-time.After(absence)
-	missed := c.Metric(other, "flotilla_entries_applied_total")
+	appliedElsewhere := c.Metric(other, "flotilla_entries_applied_total")
 
-	back := time.Now()
+	restartedAt := time.Now()
 	c.Start(victim)
 	c.WaitReady(victim)
-	ready := time.Since(back)
+	readyTime := time.Since(restartedAt)
 	// Under load, some entries are always in flight, so the status rarely shows a lag of zero. Accept a small lag.
 	wait.NoError(t, func() error {
 		if lag := lagOf(statusAt(t, c, other), id); lag < 0 || lag > 64 {
@@ -40,18 +40,18 @@ func TestAwayUnderLoad(t *testing.T) {
 		}
 		return nil
 	})
-	catchUpTime := time.Since(back)
-	result := waitBench(t, bench, absence+after+wait.Deadline)
+	catchUpTime := time.Since(restartedAt)
+	result := waitBench(t, bench, absence+loadAfterReturn+wait.Deadline)
 	if result.Failed > 0 {
 		t.Errorf("%d of %d requests failed", result.Failed, result.Ops)
 	}
-	caughtUp(t, c, victim)
-	keys := sameReplicas(t, c)
+	waitCaughtUp(t, c, victim)
+	keys := checkReplicasEqual(t, c)
 	if snapshots := c.Metric(victim, "flotilla_snapshots_installed_total"); snapshots != 0 {
 		t.Errorf("the node installed %.0f snapshots, want it to catch up from the log", snapshots)
 	}
 	t.Logf("away for %s of load (%.0f entries applied elsewhere, %.0f writes/s): ready %s and caught up %s after its start; %d keys, equal on all nodes",
-		absence, missed, result.OpsPerS, ready.Round(time.Millisecond), catchUpTime.Round(time.Millisecond), keys)
+		absence, appliedElsewhere, result.OpsPerS, readyTime.Round(time.Millisecond), catchUpTime.Round(time.Millisecond), keys)
 }
 
 // TestAStoppedNodeCostsNoMemory suspends a node with its connections open, and writes a lot of data (1 GB with -soak).
@@ -62,14 +62,14 @@ func TestAStoppedNodeCostsNoMemory(t *testing.T) {
 		// Memtables, caches and uncollected garbage take about 430 MiB of memoryMax.
 		memoryMax = 650 << 20
 	)
-	written := sized(float64(1<<30), float64(400<<20))
+	totalBytes := sized(float64(1<<30), float64(400<<20))
 	c := processes.Found(t, 3, cluster.Shape{})
 	other := c.Busiest()
 	// Suspend a node that leads fewer groups, because the test is about the memory of leaders.
 	victim := (other + 1) % 3
 	c.Process(victim).Signal(syscall.SIGSTOP)
 	var ops int64
-	for float64(ops*valueBytes) < written {
+	for float64(ops*valueBytes) < totalBytes {
 		bench := c.Begin("bench", "--server", c.GRPC(other), "--duration", "4s", "-o", "json",
 			"--clients", "32", "--reads", "0", "--keys", "2000", "--value-size", strconv.Itoa(valueBytes))
 		r := waitBench(t, bench, wait.Deadline)
@@ -87,6 +87,6 @@ func TestAStoppedNodeCostsNoMemory(t *testing.T) {
 		}
 	}
 	c.Process(victim).Signal(syscall.SIGCONT)
-	caughtUp(t, c, victim)
+	waitCaughtUp(t, c, victim)
 	t.Logf("%d MB were written; the others take %.0f MB", ops*valueBytes>>20, c.Metric(other, "process_resident_memory_bytes")/(1<<20))
 }

@@ -30,7 +30,8 @@ type accessCluster struct {
 	ca *tlstest.CA
 	// certificates maps a common name to its files.
 	certificates map[string]tlstest.Files
-	manual       string
+	// securityManual is the text of docs/security.md.
+	securityManual string
 	// passwords maps a user to its password.
 	passwords map[string]string
 }
@@ -41,18 +42,18 @@ func startAccessCluster(t *testing.T) *accessCluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &accessCluster{tlsCluster: newTLSCluster(t, ca), ca: ca, manual: string(manual), passwords: map[string]string{"default": "shared"}}
+	c := &accessCluster{tlsCluster: newTLSCluster(t, ca), ca: ca, securityManual: string(manual), passwords: map[string]string{"default": "shared"}}
 	c.certificates = map[string]tlstest.Files{"node": c.files[0]}
 	password := c.write("redis.password", c.passwords["default"]+"\n")
-	secure := c.Adjust
+	addTLSFlags := c.Adjust
 	c.Adjust = func(i int, line []string) []string {
 		if i < 2 {
 			line = append(line, "--resp-password-file", password)
 		}
-		return secure(i, line)
+		return addTLSFlags(i, line)
 	}
 	// Access rules do not apply to a node's certificate.
-	c.TLS = &tls.Config{RootCAs: c.callers, Certificates: []tls.Certificate{ca.Node(t, "127.0.0.1").TLS(t)}}
+	c.TLS = &tls.Config{RootCAs: c.trustedCAs, Certificates: []tls.Certificate{ca.Node(t, "127.0.0.1").TLS(t)}}
 	c.StartAll()
 	c.must("ops", "init", "--wait", "--shards", "16", "--server", strings.Join(c.Servers(), ","))
 	c.Settle()
@@ -65,22 +66,22 @@ func (c *accessCluster) write(name, content string) (path string) {
 	return path
 }
 
-func (c *accessCluster) pair(name string) tlstest.Pair {
+func (c *accessCluster) issueCertificate(name string) tlstest.Pair {
 	return c.ca.Issue(c.t, func(x *x509.Certificate) { x.Subject.CommonName = name })
 }
 
-// as returns a command line with the certificate of a user.
-func (c *accessCluster) as(user string, args ...string) []string {
-	if _, made := c.certificates[user]; !made {
+// argsAs returns a command line with the certificate of a user.
+func (c *accessCluster) argsAs(user string, args ...string) []string {
+	if _, ok := c.certificates[user]; !ok {
 		c.certificates[user] = tlstest.FilesIn(c.t.TempDir())
-		c.certificates[user].Write(c.t, c.pair(user), c.ca)
+		c.certificates[user].Write(c.t, c.issueCertificate(user), c.ca)
 	}
 	return slices.Concat([]string{"--server", c.GRPC(0)}, tlsFlags(c.certificates[user]), args)
 }
 
 func (c *accessCluster) must(user string, args ...string) string {
 	c.t.Helper()
-	stdout, stderr, code := flotilla(c.t, c.as(user, args...)...)
+	stdout, stderr, code := flotilla(c.t, c.argsAs(user, args...)...)
 	if code != 0 {
 		c.t.Fatalf("%s: %q: exit %d: %s%s", user, args, code, stdout, stderr)
 	}
@@ -90,9 +91,9 @@ func (c *accessCluster) must(user string, args ...string) string {
 // want runs a command as user. It checks the exit code, and that the output contains all texts.
 func (c *accessCluster) want(user, line string, code int, texts ...string) {
 	c.t.Helper()
-	stdout, stderr, got := flotilla(c.t, c.as(user, strings.Fields(line)...)...)
-	all := strings.Join(strings.Fields(stdout+stderr), " ")
-	if got != code || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(all, text) }) {
+	stdout, stderr, got := flotilla(c.t, c.argsAs(user, strings.Fields(line)...)...)
+	output := strings.Join(strings.Fields(stdout+stderr), " ")
+	if got != code || slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(output, text) }) {
 		c.t.Errorf("%s: %s: exit %d, want %d and %q:\n%s%s", user, line, got, code, texts, stdout, stderr)
 	}
 }
@@ -101,11 +102,11 @@ func (c *accessCluster) want(user, line string, code int, texts ...string) {
 // the user.
 func (c *accessCluster) createFromManual(user string) {
 	c.t.Helper()
-	found := regexp.MustCompile(`(?m)^flotilla user set ` + user + ` '([^']*)'( --generate-password)?`).FindStringSubmatch(c.manual)
-	if found == nil {
+	match := regexp.MustCompile(`(?m)^flotilla user set ` + user + ` '([^']*)'( --generate-password)?`).FindStringSubmatch(c.securityManual)
+	if match == nil {
 		c.t.Fatalf("the manual does not create the user %s", user)
 	}
-	out := c.must("ops", append([]string{"user", "set", user, found[1]}, strings.Fields(found[2])...)...)
+	out := c.must("ops", append([]string{"user", "set", user, match[1]}, strings.Fields(match[2])...)...)
 	c.passwords[user] = strings.TrimSpace(out)
 	c.waitUsers()
 }
@@ -126,12 +127,12 @@ func (c *accessCluster) waitUsers() {
 
 // login returns a Redis client for n2 that authenticates with only a password.
 func (c *accessCluster) login(user string, db int) *redis.Client {
-	return c.RedisWith(redis.Options{Addr: c.RESP(1), Username: user, Password: c.passwords[user], DB: db, TLSConfig: &tls.Config{RootCAs: c.callers}})
+	return c.RedisWith(redis.Options{Addr: c.RESP(1), Username: user, Password: c.passwords[user], DB: db, TLSConfig: &tls.Config{RootCAs: c.trustedCAs}})
 }
 
-// certified returns a Redis client for n3 that authenticates with only the current client certificate.
-func (c *accessCluster) certified() *redis.Client {
-	return c.RedisWith(redis.Options{Addr: c.RESP(2), TLSConfig: c.callerConfig()})
+// loginWithCertificate returns a Redis client for n3 that authenticates with only the current client certificate.
+func (c *accessCluster) loginWithCertificate() *redis.Client {
+	return c.RedisWith(redis.Options{Addr: c.RESP(2), TLSConfig: c.clientTLSConfig()})
 }
 
 // wantReply checks that the reply or error of a Redis command contains want.
@@ -153,7 +154,7 @@ func (c *accessCluster) pageStatus(user string) int {
 	if user != "" {
 		login = user + ":" + c.passwords[user] + "@"
 	}
-	response, err := c.Browser(&tls.Config{RootCAs: c.callers}).Get("https://" + login + c.HTTP(0) + "/")
+	response, err := c.Browser(&tls.Config{RootCAs: c.trustedCAs}).Get("https://" + login + c.HTTP(0) + "/")
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -198,9 +199,9 @@ func (c *accessCluster) enforce() {
 		c.t.Errorf("the page without a password: %d", got)
 	}
 	c.wantReply(c.login("default", 0), "GET other", "1<nil>")
-	c.useClientCert(c.pair("stranger"))
+	c.useClientCert(c.issueCertificate("stranger"))
 	wait.NoError(c.t, func() error {
-		if err := c.certified().Get(c.t.Context(), "other").Err(); err == nil || !strings.HasPrefix(err.Error(), "NOAUTH") {
+		if err := c.loginWithCertificate().Get(c.t.Context(), "other").Err(); err == nil || !strings.HasPrefix(err.Error(), "NOAUTH") {
 			return fmt.Errorf("default without a password: %v", err)
 		}
 		return nil
@@ -216,8 +217,8 @@ func (c *accessCluster) tryApplication() {
 	c.wantReply(app, "SET app:1 x", "OK")
 	c.wantReply(app, "GET other", "NOPERM")
 	c.wantReply(app, "FLUSHALL", "NOPERM")
-	c.useClientCert(c.pair("app"))
-	c.wantReply(c.certified(), "ACL WHOAMI", "app")
+	c.useClientCert(c.issueCertificate("app"))
+	c.wantReply(c.loginWithCertificate(), "ACL WHOAMI", "app")
 	c.want("ops", "explain access app LRANGE app:1 0 -1", 0, "allowed")
 	c.want("ops", "explain access app GET other", 1, `it needs the rule "%R~other"`)
 	c.want("ops", "explain access nobody PING", 1, `there is no user "nobody"`)
@@ -225,7 +226,7 @@ func (c *accessCluster) tryApplication() {
 	// The data commands need only rights for data.
 	c.must("ops", "user", "set", "data", "on ~app:* +get +set +del +incrby +scan")
 	c.waitUsers()
-	watch := launch(c.t, "watch", c.as("data", "watch", "--prefix", "app:w")...)
+	watch := launch(c.t, "watch", c.argsAs("data", "watch", "--prefix", "app:w")...)
 	for _, line := range []string{"put app:2 y", "get app:2", "incr app:n", "del app:2"} {
 		c.want("data", line, 0)
 	}
@@ -250,10 +251,10 @@ func (c *accessCluster) tryApplication() {
 		c.want("data", line, 1, `NOPERM user "data"`, "it needs the rule")
 	}
 
-	sentinel := regexp.MustCompile("Sentinel clients also need `([^`]*)`").FindStringSubmatch(c.manual)
+	sentinel := regexp.MustCompile("Sentinel clients also need `([^`]*)`").FindStringSubmatch(c.securityManual)
 	c.must("ops", "user", "set", "app", sentinel[1])
 	c.waitUsers()
-	finders, config := []string{c.Finder(0), c.Finder(1)}, c.callerConfig()
+	finders, config := []string{c.Finder(0), c.Finder(1)}, c.clientTLSConfig()
 	for _, r := range []redis.UniversalClient{
 		redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: finders, TLSConfig: config,
 			Username: "app", Password: c.passwords["app"], SentinelUsername: "app", SentinelPassword: c.passwords["app"]}),
@@ -294,7 +295,7 @@ func (c *accessCluster) tryBackups() {
 	location := filepath.Join(c.dir, "backups")
 	c.want("ops", "explain access backup flotilla backup", 0)
 	c.want("backup", "backup create "+location, 0)
-	archive := launch(c.t, "archive", c.as("backup", "backup", "archive", location, "--every", "1s")...)
+	archive := launch(c.t, "archive", c.argsAs("backup", "backup", "archive", location, "--every", "1s")...)
 	archive.WaitLine("The archive begins", wait.Deadline)
 	archive.Terminate(wait.Deadline)
 	for _, line := range []string{"create " + location, "archive " + location, "archive --end " + location} {
@@ -307,8 +308,8 @@ func (c *accessCluster) tryBackups() {
 	c.want("backup", "backup restore --prefix app:1 "+location, 1, `it needs the rule "+flotilla|restore"`)
 	c.want("restore", "backup restore --prefix app:1 "+location, 0)
 	c.want("ops", "get app:1", 0, "x")
-	c.useClientCert(c.pair("ops"))
-	c.wantReply(c.certified(), "FLUSHALL", "OK")
+	c.useClientCert(c.issueCertificate("ops"))
+	c.wantReply(c.loginWithCertificate(), "FLUSHALL", "OK")
 	c.want("restore", "backup restore "+location, 0)
 	c.want("ops", "get other", 0, "1")
 }
@@ -337,16 +338,16 @@ func (c *accessCluster) saveAndLoadUsers() {
 // lockout.
 func TestAccessRescue(t *testing.T) {
 	c := processes.Found(t, 1, cluster.Shape{Shards: 4, Replicas: 1})
-	at := func(line string) []string { return c.Args(strings.Fields(line)...) }
+	argsOf := func(line string) []string { return c.Args(strings.Fields(line)...) }
 	must := func(line string) {
 		t.Helper()
 		c.Must(strings.Fields(line)...)
 	}
-	wantFailure(t, at("access enforce"), "without TLS")
-	wantFailure(t, at("user delete default"), "cannot be removed")
+	wantFailure(t, argsOf("access enforce"), "without TLS")
+	wantFailure(t, argsOf("user delete default"), "cannot be removed")
 	must("user set default off")
 	for _, line := range []string{"status", "get k", "user set default on"} {
-		wantFailure(t, at(line), "NOPERM", "--rescue")
+		wantFailure(t, argsOf(line), "NOPERM", "--rescue")
 	}
 	must("user set default on --rescue")
 	must("put k v")

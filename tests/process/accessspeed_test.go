@@ -47,7 +47,7 @@ func TestRightsSpeed(t *testing.T) {
 	}
 	c.Must("user", "set", "--file", file)
 	for i := range c.Nodes {
-		wait.NoError(t, succeeds(c, "user", "get", "free", "--server", c.GRPC(i)))
+		wait.NoError(t, commandCheck(c, "user", "get", "free", "--server", c.GRPC(i)))
 	}
 	host, port, _ := net.SplitHostPort(c.RESP(0))
 	const key = "app500:kind9:__rand_int__"
@@ -68,13 +68,13 @@ func TestRightsSpeed(t *testing.T) {
 		}
 		var ratios []float64
 		for round := range *rightsRounds {
-			var unchecked, checked float64
+			var uncheckedSeconds, checkedSeconds float64
 			if round%2 == 0 {
-				unchecked, checked = secondsPerOp("free"), secondsPerOp("u500")
+				uncheckedSeconds, checkedSeconds = secondsPerOp("free"), secondsPerOp("u500")
 			} else {
-				checked, unchecked = secondsPerOp("u500"), secondsPerOp("free")
+				checkedSeconds, uncheckedSeconds = secondsPerOp("u500"), secondsPerOp("free")
 			}
-			ratios = append(ratios, unchecked/checked)
+			ratios = append(ratios, uncheckedSeconds/checkedSeconds)
 		}
 		slices.Sort(ratios)
 		n := len(ratios)

@@ -47,16 +47,16 @@ func dialACL(t *testing.T, address string) aclClient {
 func (c aclClient) send(calls [][]string, prefix ...string) (replies []any) {
 	c.t.Helper()
 	pipe := c.conn.Pipeline()
-	var sent []*redis.Cmd
+	var commands []*redis.Cmd
 	for _, call := range calls {
 		var args []any
 		for _, arg := range slices.Concat(prefix, call) {
 			args = append(args, arg)
 		}
-		sent = append(sent, pipe.Do(c.t.Context(), args...))
+		commands = append(commands, pipe.Do(c.t.Context(), args...))
 	}
 	pipe.Exec(c.t.Context()) // errors are checked for each command below
-	for _, cmd := range sent {
+	for _, cmd := range commands {
 		value, err := cmd.Result()
 		switch {
 		case errors.As(err, new(redis.Error)):
@@ -74,6 +74,7 @@ func (c aclClient) ask(args ...string) string {
 	return fmt.Sprint(c.send([][]string{args})[0])
 }
 
+// sorted sends a command whose reply is a list of strings, and returns them in sorted order.
 func (c aclClient) sorted(args ...string) (words []string) {
 	c.t.Helper()
 	for _, word := range c.send([][]string{args})[0].([]any) {
@@ -85,17 +86,17 @@ func (c aclClient) sorted(args ...string) (words []string) {
 
 // arities returns the arity of every command and subcommand that COMMAND lists.
 func (c aclClient) arities() map[string]int {
-	all := make(map[string]int)
+	arities := make(map[string]int)
 	for rows := c.send([][]string{{"COMMAND"}})[0].([]any); len(rows) > 0; rows = rows[1:] {
 		row := rows[0].([]any)
-		all[row[0].(string)] = int(row[1].(int64))
+		arities[row[0].(string)] = int(row[1].(int64))
 		rows = append(rows, row[9].([]any)...)
 	}
-	return all
+	return arities
 }
 
-// listed returns the rules of a user in ACL LIST.
-func (c aclClient) listed(user string) []string {
+// listedRules returns the rules of a user in ACL LIST.
+func (c aclClient) listedRules(user string) []string {
 	c.t.Helper()
 	for _, line := range c.sorted("ACL", "LIST") {
 		if words := strings.Split(line, " "); words[1] == user {
@@ -212,30 +213,30 @@ func (d aclGenerator) call(command string) []string {
 // TestACLAsRedis gives the same random rules to redis-server and to a cluster, and compares which Redis commands they
 // allow.
 func TestACLAsRedis(t *testing.T) {
-	theirs, d := dialACL(t, redistest.Start(t).Addr), processes.FoundDev(t, 3, cluster.Shape{})
-	ours := dialACL(t, d.RESP(1))
-	gen := aclGenerator{arities: theirs.arities(), categories: theirs.sorted("ACL", "CAT")}
+	redisServer, d := dialACL(t, redistest.Start(t).Addr), processes.FoundDev(t, 3, cluster.Shape{})
+	flotillaNode := dialACL(t, d.RESP(1))
+	gen := aclGenerator{arities: redisServer.arities(), categories: redisServer.sorted("ACL", "CAT")}
 	gen.commands = slices.Sorted(maps.Keys(gen.arities))
 
 	t.Run("categories", func(t *testing.T) {
-		want := slices.Sorted(slices.Values(append(theirs.sorted("ACL", "CAT"), "operate")))
-		if got := ours.sorted("ACL", "CAT"); !slices.Equal(got, want) {
+		want := slices.Sorted(slices.Values(append(redisServer.sorted("ACL", "CAT"), "operate")))
+		if got := flotillaNode.sorted("ACL", "CAT"); !slices.Equal(got, want) {
 			t.Errorf("the categories are %q, want %q", got, want)
 		}
 		for _, category := range gen.categories {
-			got := slices.DeleteFunc(ours.sorted("ACL", "CAT", category), func(name string) bool { return gen.arities[name] == 0 })
-			if want := theirs.sorted("ACL", "CAT", category); !slices.Equal(got, want) {
+			got := slices.DeleteFunc(flotillaNode.sorted("ACL", "CAT", category), func(name string) bool { return gen.arities[name] == 0 })
+			if want := redisServer.sorted("ACL", "CAT", category); !slices.Equal(got, want) {
 				t.Errorf("@%s also has %q, and lacks %q", category, namesNotIn(got, want), namesNotIn(want, got))
 			}
 		}
 	})
 
 	t.Run("limits", func(t *testing.T) {
-		long := func(letter string) string { return "~" + strings.Repeat(letter, 40<<10) }
-		ours.ask("ACL", "SETUSER", "large", long("a"))
-		defer ours.ask("ACL", "DELUSER", "large")
-		for _, args := range [][]string{{""}, {strings.Repeat("n", 257)}, {"\xff"}, {"n", long("a"), long("b")}, {"large", long("b")}, {"n", "+get|a b"}, {"n", `(~"a")`}} {
-			if got := ours.ask(append([]string{"ACL", "SETUSER"}, args...)...); !strings.HasPrefix(got, "-UNSUPPORTED ") {
+		longPattern := func(letter string) string { return "~" + strings.Repeat(letter, 40<<10) }
+		flotillaNode.ask("ACL", "SETUSER", "large", longPattern("a"))
+		defer flotillaNode.ask("ACL", "DELUSER", "large")
+		for _, args := range [][]string{{""}, {strings.Repeat("n", 257)}, {"\xff"}, {"n", longPattern("a"), longPattern("b")}, {"large", longPattern("b")}, {"n", "+get|a b"}, {"n", `(~"a")`}} {
+			if got := flotillaNode.ask(append([]string{"ACL", "SETUSER"}, args...)...); !strings.HasPrefix(got, "-UNSUPPORTED ") {
 				t.Errorf("ACL SETUSER %.20q: %.200s; want UNSUPPORTED, because Redis has no such error", args, got)
 			}
 		}
@@ -244,7 +245,7 @@ func TestACLAsRedis(t *testing.T) {
 	counts, seed := make(map[string]int), *aclSeed
 	for end := time.Now().Add(*aclFor); seed < *aclSeed+40 || time.Now().Before(end); seed++ {
 		gen.Rand = rand.New(rand.NewPCG(seed, 0))
-		compareUser(t, gen, ours, theirs, counts)
+		compareUser(t, gen, flotillaNode, redisServer, counts)
 		if t.Failed() {
 			t.Fatalf("repeat with -acl-seed %d", seed)
 		}
@@ -262,12 +263,12 @@ var starPattern = regexp.MustCompile(`%[RW]+~\*( |$)`)
 
 // compareUser creates the same random user on both servers and compares their replies. It also checks a copy of the
 // user that is made from the output of ACL LIST. It tallies the kinds of replies in counts.
-func compareUser(t *testing.T, gen aclGenerator, ours, theirs aclClient, counts map[string]int) {
+func compareUser(t *testing.T, gen aclGenerator, flotillaNode, redisServer aclClient, counts map[string]int) {
 	changes := [][]string{{"DELUSER", "u", "copy"}, {"SETUSER", "u", gen.pick("+@all", "-@all")}}
 	for range 1 + gen.IntN(6) {
 		changes = append(changes, append([]string{"SETUSER", "u"}, gen.rules()...))
 	}
-	got, want := ours.send(changes, "ACL"), theirs.send(changes, "ACL")
+	got, want := flotillaNode.send(changes, "ACL"), redisServer.send(changes, "ACL")
 	for i := 1; i < len(changes); i++ {
 		// An error that comes from another node has U+FFFD in place of bytes that are not UTF-8.
 		if !slices.Equal([]rune(got[i].(string)), []rune(want[i].(string))) {
@@ -276,13 +277,13 @@ func compareUser(t *testing.T, gen aclGenerator, ours, theirs aclClient, counts 
 		}
 		counts[map[bool]string{true: "rules accepted", false: "rules refused"}[want[i] == "OK"]]++
 	}
-	rules := ours.listed("u")
-	if response := ours.ask(append([]string{"ACL", "SETUSER", "copy"}, rules...)...); response != "OK" {
+	rules := flotillaNode.listedRules("u")
+	if response := flotillaNode.ask(append([]string{"ACL", "SETUSER", "copy"}, rules...)...); response != "OK" {
 		t.Errorf("ACL LIST has %q, which is refused: %s", rules, response)
 		return
 	}
-	if again := ours.listed("copy"); !slices.Equal(again, rules) {
-		t.Errorf("ACL LIST has %q, which makes a user with %q", rules, again)
+	if copyRules := flotillaNode.listedRules("copy"); !slices.Equal(copyRules, rules) {
+		t.Errorf("ACL LIST has %q, which makes a user with %q", rules, copyRules)
 	}
 
 	calls, hasStar := [][]string{{"none"}, {"client", "none"}, {"client|list"}}, starPattern.MatchString(strings.Join(rules, " "))
@@ -293,13 +294,13 @@ func compareUser(t *testing.T, gen aclGenerator, ours, theirs aclClient, counts 
 			}
 		}
 	}
-	got, want = ours.send(calls, "ACL", "DRYRUN", "u"), theirs.send(calls, "ACL", "DRYRUN", "u")
-	copied, differences := ours.send(calls, "ACL", "DRYRUN", "copy"), 0
+	got, want = flotillaNode.send(calls, "ACL", "DRYRUN", "u"), redisServer.send(calls, "ACL", "DRYRUN", "u")
+	copyReplies, differences := flotillaNode.send(calls, "ACL", "DRYRUN", "copy"), 0
 	for i, call := range calls {
-		if got[i] != want[i] || copied[i] != want[i] {
+		if got[i] != want[i] || copyReplies[i] != want[i] {
 			differences++
 			if differences <= 10 {
-				t.Errorf("%q\n got %q\ncopy %q\nwant %q", call, got[i], copied[i], want[i])
+				t.Errorf("%q\n got %q\ncopy %q\nwant %q", call, got[i], copyReplies[i], want[i])
 			}
 		}
 		kind := want[i].(string)
@@ -324,12 +325,12 @@ func TestDatabaseRulesAsValkey(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+string(filepath.ListSeparator)+os.Getenv("PATH"))
-	theirs, ours := dialACL(t, redistest.Start(t).Addr), dialACL(t, processes.FoundDev(t, 3, cluster.Shape{}).RESP(0))
-	calls, known := [][]string{{"flushall"}, {"flushdb"}}, ours.arities()
+	valkey, flotillaNode := dialACL(t, redistest.Start(t).Addr), dialACL(t, processes.FoundDev(t, 3, cluster.Shape{}).RESP(0))
+	calls, flotillaArities := [][]string{{"flushall"}, {"flushdb"}}, flotillaNode.arities()
 	// FUNCTION FLUSH is skipped because Valkey requires access to all databases for it. In Flotilla it has nothing to
 	// delete.
-	for command, n := range theirs.arities() {
-		if known[command] == n && !slices.Contains([]string{"select", "move", "swapdb", "function|flush"}, command) {
+	for command, n := range valkey.arities() {
+		if flotillaArities[command] == n && !slices.Contains([]string{"select", "move", "swapdb", "function|flush"}, command) {
 			call := strings.Split(command, "|")
 			calls = append(calls, append(call, slices.Repeat([]string{"1"}, max(0, max(n, -n)-len(call)))...))
 		}
@@ -340,7 +341,7 @@ func TestDatabaseRulesAsValkey(t *testing.T) {
 	compared := 0
 	for _, rules := range []string{"db=0", "db=1", "db=0,1", "db=1 db=2", "resetdbs", "db=1 alldbs", "DB=1,1", "db=0 (db=1 ~* +@all)", "db=", "db=x", "db=-1", "db=1,"} {
 		change := append([]string{"ACL", "SETUSER", "u", "reset", "+@all", "~*", "&*"}, strings.Fields(rules)...)
-		got, want := ours.ask(change...), theirs.ask(change...)
+		got, want := flotillaNode.ask(change...), valkey.ask(change...)
 		if (got == "OK") != (want == "OK") {
 			t.Errorf("%s: %s, want %s", rules, got, want)
 		}
@@ -348,15 +349,16 @@ func TestDatabaseRulesAsValkey(t *testing.T) {
 			continue
 		}
 		for db := range 3 {
-			ours.ask("SELECT", strconv.Itoa(db))
-			theirs.ask("SELECT", strconv.Itoa(db))
-			got, want := ours.send(calls, "ACL", "DRYRUN", "u"), theirs.send(calls, "ACL", "DRYRUN", "u")
+			flotillaNode.ask("SELECT", strconv.Itoa(db))
+			valkey.ask("SELECT", strconv.Itoa(db))
+			got, want := flotillaNode.send(calls, "ACL", "DRYRUN", "u"), valkey.send(calls, "ACL", "DRYRUN", "u")
 			for i, call := range calls {
-				// For COPY and MOVE, Valkey does not check the database that is selected.
-				readsForbidden := (call[0] == "copy" || call[0] == "move") && want[i] == "OK" &&
-					(strings.Contains(rules, "(") || ours.ask("ACL", "DRYRUN", "u", "GET", "a") != "OK")
+				// For COPY and MOVE, Valkey does not check the user's access to the selected database, which these
+				// commands read.
+				valkeyMissesCheck := (call[0] == "copy" || call[0] == "move") && want[i] == "OK" &&
+					(strings.Contains(rules, "(") || flotillaNode.ask("ACL", "DRYRUN", "u", "GET", "a") != "OK")
 				compared++
-				if (got[i] == "OK") != (want[i] == "OK") && !readsForbidden {
+				if (got[i] == "OK") != (want[i] == "OK") && !valkeyMissesCheck {
 					t.Errorf("%s, in database %d: %q: %s, want %s", rules, db, call, got[i], want[i])
 				}
 			}

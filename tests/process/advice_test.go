@@ -27,13 +27,13 @@ func TestCommandsSayWhatIsWrong(t *testing.T) {
 	c.Process(1).Signal(syscall.SIGSTOP)
 	defer c.Process(1).Signal(syscall.SIGCONT)
 	wantFailure(t, []string{"status", "--server", c.GRPC(1)}, "does not answer")
-	if err := succeeds(c, "put", "k", "v", "--server", c.GRPC(1)+","+c.GRPC(0))(); err != nil {
+	if err := commandCheck(c, "put", "k", "v", "--server", c.GRPC(1)+","+c.GRPC(0))(); err != nil {
 		t.Errorf("with another server to ask: %v", err)
 	}
 
 	c.Kill(2)
-	for _, order := range [][]string{{"group", "add"}, {"shard", "move", "1", "2"}, {"node", "drain", "1"}} {
-		wantFailure(t, c.Args(order...), "config group has no quorum", c.GRPC(1), c.GRPC(2))
+	for _, args := range [][]string{{"group", "add"}, {"shard", "move", "1", "2"}, {"node", "drain", "1"}} {
+		wantFailure(t, c.Args(args...), "config group has no quorum", c.GRPC(1), c.GRPC(2))
 	}
 	stdout, _, code := c.Run("status", "--check", "--server", c.GRPC(0))
 	if code != 1 || len(lines(stdout)) < 3 {

@@ -24,14 +24,14 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
-	all := backupSeries(t, c)
+	writers := backupSeries(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
 	archive := startArchive(t, c, dir, "1s")
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer stop()
-	runAll(ctx, &running, all)
+	runAll(ctx, &running, writers)
 	pause(ctx, 2*time.Second)
 	archive.Kill()
 	for round := range 3 {
@@ -41,17 +41,17 @@ func TestAnArchiveIsKilled(t *testing.T) {
 		pause(ctx, 6*time.Second) // let the nodes flush and truncate their logs
 	}
 	restartAll(t, c, 0)
-	overdue := fmt.Sprintf("flotilla_archive_overdue_seconds{archive=%q}", dir)
-	if late := c.Metric(0, overdue); late < 10 {
-		t.Errorf("a restarted node reports the archive as %v s overdue, want at least 10", late)
+	overdueMetric := fmt.Sprintf("flotilla_archive_overdue_seconds{archive=%q}", dir)
+	if overdueSeconds := c.Metric(0, overdueMetric); overdueSeconds < 10 {
+		t.Errorf("a restarted node reports the archive as %v s overdue, want at least 10", overdueSeconds)
 	}
 
 	archive = launch(t, "archive", c.Args("backup", "archive", dir, "--every", "1s")...)
 	// The archive first copies its backlog while the load continues, which takes a while.
 	archive.WaitLine("The archive continues", 3*time.Minute)
 	wait.NoError(t, func() error {
-		if late := c.Metric(0, overdue); late > 5 {
-			return fmt.Errorf("the archive is still late by %v s", late)
+		if overdueSeconds := c.Metric(0, overdueMetric); overdueSeconds > 5 {
+			return fmt.Errorf("the archive is still late by %v s", overdueSeconds)
 		}
 		return nil
 	})
@@ -70,17 +70,17 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	c.KillAll()
 	for i := range 2 {
 		cut := spans[0].From + rand.Int64N(spans[0].To-spans[0].From)
-		at := backup.TimeText(cut)
-		t.Run("at "+at, func(t *testing.T) { checkRestored(t, restore(t, dir, i+1, "--at", at), all, cut) })
+		cutText := backup.TimeText(cut)
+		t.Run("at "+cutText, func(t *testing.T) { checkRestored(t, restore(t, dir, i+1, "--at", cutText), writers, cut) })
 	}
 }
 
 // overwriteKeys writes 10 MB, always to the same keys.
 func overwriteKeys(t *testing.T, c *processes.Cluster, seed int) {
 	t.Helper()
-	to := c.Redis(0)
+	rdb := c.Redis(0)
 	for i := range 100 {
-		wait.NoError(t, func() error { return to.Set(t.Context(), fmt.Sprint("other:", i), bulk(seed+i), 0).Err() })
+		wait.NoError(t, func() error { return rdb.Set(t.Context(), fmt.Sprint("other:", i), bulk(seed+i), 0).Err() })
 	}
 }
 

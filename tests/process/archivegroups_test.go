@@ -19,28 +19,28 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestArchiveWhileGroupsChange adds one group and removes another under load. The archive must be able to restore any
-// moment of that period.
+// TestArchiveWhileGroupsChange adds one group and removes another under load. The archive must be able to restore to
+// any time in that period.
 func TestArchiveWhileGroupsChange(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
-	all := backupSeries(t, c)
+	writers := backupSeries(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
 	archive := startArchive(t, c, dir, "5s")
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer stop()
-	runAll(ctx, &running, all)
+	runAll(ctx, &running, writers)
 	began := time.Now()
 	pause(ctx, 2*time.Second)
 	var changes [][2]time.Time
-	for _, order := range [][]string{{"add"}, {"remove", "2"}} {
-		from := time.Now()
-		c.Must(append([]string{"group"}, order...)...)
-		wait.NoError(t, func() error { return checkGroupExists(c, 2, order[0] == "add") })
-		changes = append(changes, [2]time.Time{from, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
+	for _, args := range [][]string{{"add"}, {"remove", "2"}} {
+		changeBegan := time.Now()
+		c.Must(append([]string{"group"}, args...)...)
+		wait.NoError(t, func() error { return checkGroupExists(c, 2, args[0] == "add") })
+		changes = append(changes, [2]time.Time{changeBegan, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
 		pause(ctx, 2*time.Second)
 	}
 	waitArchived(t, dir, changes[1][1])
@@ -52,22 +52,22 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	if len(spans) != 1 || spans[0].From > began.UnixMilli() || spans[0].To < changes[1][1].UnixMilli() {
 		t.Fatalf("the archive has the spans %v, want one from %d to %d", spans, began.UnixMilli(), changes[1][1].UnixMilli())
 	}
-	for _, during := range changes {
+	for _, period := range changes {
 		for range 2 {
-			at := during[0].Add(rand.N(during[1].Sub(during[0])))
-			t.Run(fmt.Sprint("at ", at.Sub(began).Round(time.Millisecond)), func(t *testing.T) {
-				text := at.UTC().Format("2006-01-02T15:04:05.000Z")
-				checkRestored(t, restore(t, dir, 1, "--at", text), all, at.UnixMilli())
+			restoreTime := period[0].Add(rand.N(period[1].Sub(period[0])))
+			t.Run(fmt.Sprint("at ", restoreTime.Sub(began).Round(time.Millisecond)), func(t *testing.T) {
+				text := restoreTime.UTC().Format("2006-01-02T15:04:05.000Z")
+				checkRestored(t, restore(t, dir, 1, "--at", text), writers, restoreTime.UnixMilli())
 			})
 		}
 	}
 }
 
-// checkGroupExists returns an error unless the existence of group id matches exists. It then waits for all shard moves
-// to finish.
-func checkGroupExists(c *processes.Cluster, id uint64, exists bool) error {
-	if has := slices.ContainsFunc(c.Map().Groups, func(g *flotillav1.Group) bool { return g.Id == id }); has != exists {
-		return fmt.Errorf("group %d exists: %t", id, has)
+// checkGroupExists returns an error unless group id exists or not, as wantExists says. On success, it also waits for
+// all shard moves to finish.
+func checkGroupExists(c *processes.Cluster, id uint64, wantExists bool) error {
+	if exists := slices.ContainsFunc(c.Map().Groups, func(g *flotillav1.Group) bool { return g.Id == id }); exists != wantExists {
+		return fmt.Errorf("group %d exists: %t", id, exists)
 	}
 	c.Must("move", "wait")
 	return nil

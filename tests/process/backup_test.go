@@ -55,40 +55,40 @@ var restoredShapes = []struct {
 }
 
 // TestBackup (make backups N=20) backs up three nodes under load while an archive runs. Meanwhile shards move, and the
-// busiest node is repeatedly killed with -9. The test then restores each backup, and as many random moments, into
-// clusters of other shapes. A restored cluster must have every write that was acknowledged before its moment, no write
-// that began after it, and no partial transaction.
+// busiest node is repeatedly killed with -9. The test then restores each backup, and as many random points in time,
+// into clusters of other shapes. A restored cluster must have every write that was acknowledged before the time that it
+// was restored to (the cut), no write that began after that time, and no partial transaction.
 func TestBackup(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
-	all := backupSeries(t, c)
+	writers := backupSeries(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
-	names := backUpUnderLoad(t, c, dir, all)
+	names := backUpUnderLoad(t, c, dir, writers)
 	c.MustVerify()
 	c.KillAll()
-	first, last := int64(math.MaxInt64), int64(0)
+	firstCut, lastCut := int64(math.MaxInt64), int64(0)
 	for _, r := range backupRecords(t, dir) {
 		if i := slices.Index(names, r.Name); i >= 0 {
-			t.Run(r.Name, func(t *testing.T) { checkRestored(t, restore(t, dir, i, "--backup", r.Name), all, r.Cut) })
+			t.Run(r.Name, func(t *testing.T) { checkRestored(t, restore(t, dir, i, "--backup", r.Name), writers, r.Cut) })
 		}
-		first, last = min(first, r.Cut), max(last, r.Cut)
+		firstCut, lastCut = min(firstCut, r.Cut), max(lastCut, r.Cut)
 	}
 	for i := range names {
-		cut := first + rand.Int64N(last-first)
-		at := time.UnixMilli(cut).UTC().Format("2006-01-02T15:04:05.000Z")
-		t.Run("at "+at, func(t *testing.T) { checkRestored(t, restore(t, dir, i+1, "--at", at), all, cut) })
+		cut := firstCut + rand.Int64N(lastCut-firstCut)
+		cutText := time.UnixMilli(cut).UTC().Format("2006-01-02T15:04:05.000Z")
+		t.Run("at "+cutText, func(t *testing.T) { checkRestored(t, restore(t, dir, i+1, "--at", cutText), writers, cut) })
 	}
 }
 
 // backUpUnderLoad takes backups under load, shard moves and kills, and returns their names.
-func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, all []*series) (names []string) {
+func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, writers []*series) (names []string) {
 	t.Helper()
 	archive := startArchive(t, c, dir, "1s")
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer stop()
-	runAll(ctx, &running, all)
+	runAll(ctx, &running, writers)
 	running.Go(func() { moveRandomly(ctx, c, 300*time.Millisecond, 16, strconv.Itoa) })
 	kills := 0
 	running.Go(func() {
@@ -110,7 +110,7 @@ func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, all []*seri
 	archive.Terminate(wait.Deadline)
 	stop()
 	running.Wait()
-	t.Logf("%d kills, %d moves; written: %v", kills, finishMoves(c), all)
+	t.Logf("%d kills, %d moves; written: %v", kills, finishMoves(c), writers)
 	return names
 }
 
@@ -122,20 +122,20 @@ func startArchive(t *testing.T, c *processes.Cluster, dir, every string) *proces
 	return archive
 }
 
-// waitArchived waits until the archive in dir covers the given moment.
-func waitArchived(t *testing.T, dir string, moment time.Time) {
+// waitArchived waits until the archive in dir covers the time target.
+func waitArchived(t *testing.T, dir string, target time.Time) {
 	t.Helper()
 	wait.NoError(t, func() error {
-		if !slices.ContainsFunc(backupRecords(t, dir), func(r *backup.Record) bool { return r.Archived && r.Cut >= moment.UnixMilli() }) {
-			return fmt.Errorf("the archive does not have %s", backup.TimeText(moment.UnixMilli()))
+		if !slices.ContainsFunc(backupRecords(t, dir), func(r *backup.Record) bool { return r.Archived && r.Cut >= target.UnixMilli() }) {
+			return fmt.Errorf("the archive does not have %s", backup.TimeText(target.UnixMilli()))
 		}
 		return nil
 	})
 }
 
 // runAll starts all series, which write until ctx ends.
-func runAll(ctx context.Context, running *sync.WaitGroup, all []*series) {
-	for _, s := range all {
+func runAll(ctx context.Context, running *sync.WaitGroup, writers []*series) {
+	for _, s := range writers {
 		running.Go(func() { s.run(ctx) })
 	}
 }
@@ -152,43 +152,44 @@ func runBackup(t *testing.T, c *processes.Cluster, args ...string) string {
 
 func backupRecords(t *testing.T, dir string) []*backup.Record {
 	t.Helper()
-	from, err := repository.Open(t.Context(), dir, repository.Options{})
+	repo, err := repository.Open(t.Context(), dir, repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer from.Close()
-	records, err := backup.Records(t.Context(), from)
+	defer repo.Close()
+	records, err := backup.Records(t.Context(), repo)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return records
 }
 
-// restore restores the backup that flags select into a new cluster, and returns that cluster's Redis address.
-func restore(t *testing.T, dir string, shape int, flags ...string) (addr string) {
+// restore restores the backup that flags select into a new cluster with one of restoredShapes, and returns that
+// cluster's Redis address.
+func restore(t *testing.T, dir string, shapeIndex int, flags ...string) (addr string) {
 	t.Helper()
 	flags = append([]string{"backup", "restore", dir, "--temp", t.TempDir()}, flags...)
-	target := restoredShapes[shape%len(restoredShapes)]
+	target := restoredShapes[shapeIndex%len(restoredShapes)]
 	if target.devNodes > 0 {
-		to := processes.FoundDev(t, target.devNodes, target.Shape)
-		restoreWithKills(t, to.Args(flags...))
-		to.MustVerify()
-		return to.RESP(0)
+		restored := processes.FoundDev(t, target.devNodes, target.Shape)
+		restoreWithKills(t, restored.Args(flags...))
+		restored.MustVerify()
+		return restored.RESP(0)
 	}
-	to := processes.Found(t, 3, target.Shape)
+	restored := processes.Found(t, 3, target.Shape)
 	var killing sync.WaitGroup
 	killing.Go(func() {
 		pause(t.Context(), rand.N(time.Second))
-		killAndRestart(t.Context(), to)
+		killAndRestart(t.Context(), restored)
 	})
 	defer killing.Wait()
-	restoreWithKills(t, to.Args(flags...))
+	restoreWithKills(t, restored.Args(flags...))
 	killing.Wait()
-	to.MustVerify()
-	return to.RESP(0)
+	restored.MustVerify()
+	return restored.RESP(0)
 }
 
-// restoreWithKills kills the command at random moments and reruns it, until one run completes.
+// restoreWithKills kills the command at random times and reruns it, until one run completes.
 func restoreWithKills(t *testing.T, command []string) {
 	t.Helper()
 	for delayMax := time.Second; ; delayMax *= 2 {
@@ -211,11 +212,11 @@ func restoreWithKills(t *testing.T, command []string) {
 }
 
 // checkRestored checks that a restored cluster holds the data as of cut.
-func checkRestored(t *testing.T, addr string, all []*series, cut int64) {
+func checkRestored(t *testing.T, addr string, writers []*series, cut int64) {
 	t.Helper()
-	for _, s := range all {
-		has, err := s.read(t.Context(), addr)
-		if err = errors.Join(err, s.check(has, cut)); err != nil {
+	for _, s := range writers {
+		numbers, err := s.read(t.Context(), addr)
+		if err = errors.Join(err, s.check(numbers, cut)); err != nil {
 			t.Errorf("%s: %v", s.name, err)
 		}
 	}
@@ -235,17 +236,17 @@ func bulkKeys() []string {
 
 func bulk(i int) string { return strings.Repeat(rows{seed: 1}.value(i), 400) } // 100 KiB
 
-func storeBulk(t *testing.T, to *redis.Client) {
+func storeBulk(t *testing.T, rdb *redis.Client) {
 	t.Helper()
 	for i, key := range bulkKeys() {
-		wait.NoError(t, func() error { return to.Set(t.Context(), key, bulk(i), 0).Err() })
+		wait.NoError(t, func() error { return rdb.Set(t.Context(), key, bulk(i), 0).Err() })
 	}
 }
 
-func checkBulk(t *testing.T, from *redis.Client) {
+func checkBulk(t *testing.T, rdb *redis.Client) {
 	t.Helper()
 	for i, key := range bulkKeys() {
-		if value, err := from.Get(t.Context(), key).Result(); err != nil || value != bulk(i) {
+		if value, err := rdb.Get(t.Context(), key).Result(); err != nil || value != bulk(i) {
 			t.Fatalf("%s differs from what was written: got %d bytes, %v", key, len(value), err)
 		}
 	}
@@ -258,28 +259,28 @@ type series struct {
 	// read returns the numbers that the restored cluster at addr holds.
 	read func(ctx context.Context, addr string) ([]int, error)
 
-	// begun and done hold the start and end time of each write, in Unix milliseconds.
-	begun, done []int64
+	// startTimes and endTimes hold the start and end time of each write, in Unix milliseconds.
+	startTimes, endTimes []int64
 }
 
 // neverDone is the end time of a write that was not acknowledged.
 const neverDone = math.MaxInt64
 
-func (s *series) String() string { return fmt.Sprint(s.name, " ", len(s.done)) }
+func (s *series) String() string { return fmt.Sprint(s.name, " ", len(s.endTimes)) }
 
 func (s *series) run(ctx context.Context) {
 	for ctx.Err() == nil {
-		s.begun = append(s.begun, time.Now().UnixMilli())
-		err := s.write(context.Background(), len(s.begun)) // the client's own timeout bounds the write
-		done := time.Now().UnixMilli()
+		s.startTimes = append(s.startTimes, time.Now().UnixMilli())
+		err := s.write(context.Background(), len(s.startTimes)) // the client's own timeout bounds the write
+		endTime := time.Now().UnixMilli()
 		if err != nil {
-			done = neverDone
+			endTime = neverDone
 			pause(ctx, 10*time.Millisecond) // the node may be down
 		}
-		if rest := *backupLoad / writesMax; rest > 0 {
-			pause(ctx, rest)
+		if interval := *backupLoad / writesMax; interval > 0 {
+			pause(ctx, interval)
 		}
-		s.done = append(s.done, done)
+		s.endTimes = append(s.endTimes, endTime)
 	}
 }
 
@@ -293,43 +294,43 @@ func lagMax() time.Duration {
 	return 3 * time.Second
 }
 
-// check verifies that has includes every number acknowledged before cut, and none whose write began after cut. A
-// group's time derives from its nodes' estimates of each other's clocks, so in this test it is never ahead of real
-// time.
-func (s *series) check(has []int, cut int64) error {
-	slices.Sort(has)
-	for i, n := range has {
+// check verifies that numbers includes every number acknowledged before cut, and none whose write began more than
+// lagMax after cut. A group's time derives from its nodes' estimates of each other's clocks, so in this test it is
+// never ahead of real time.
+func (s *series) check(numbers []int, cut int64) error {
+	slices.Sort(numbers)
+	for i, n := range numbers {
 		switch {
-		case i > 0 && has[i-1] == n:
+		case i > 0 && numbers[i-1] == n:
 			return fmt.Errorf("%d is there twice", n)
-		case n < 1 || n > len(s.begun):
+		case n < 1 || n > len(s.startTimes):
 			return fmt.Errorf("%d is there, and was never written", n)
-		case s.begun[n-1] > cut+lagMax().Milliseconds():
-			return fmt.Errorf("%d is there, and was begun %d ms too late", n, s.begun[n-1]-cut)
+		case s.startTimes[n-1] > cut+lagMax().Milliseconds():
+			return fmt.Errorf("%d is there, and its write began %d ms after the cut", n, s.startTimes[n-1]-cut)
 		}
 	}
-	for i, done := range s.done {
-		if _, there := slices.BinarySearch(has, i+1); done < cut && !there {
-			return fmt.Errorf("%d is missing, and was acknowledged %d ms before", i+1, cut-done)
+	for i, endTime := range s.endTimes {
+		if _, found := slices.BinarySearch(numbers, i+1); endTime < cut && !found {
+			return fmt.Errorf("%d is missing, and was acknowledged %d ms before the cut", i+1, cut-endTime)
 		}
 	}
 	return nil
 }
 
-func backupSeries(t *testing.T, c *processes.Cluster) (all []*series) {
+func backupSeries(t *testing.T, c *processes.Cluster) (writers []*series) {
 	t.Helper()
 	store := c.Client()
 	b := startBalancer(t, c)
 	for _, database := range []int{0, 3} {
-		all = append(all, counter(t, store, database))
+		writers = append(writers, counter(t, store, database))
 	}
 	for _, kind := range collectionKinds {
-		all = append(all, collection(t, b.addr, kind))
+		writers = append(writers, collection(t, b.addr, kind))
 	}
 	if err := c.Redis(0).MSet(t.Context(), pairs(numbered("account", accountCount), accountMoney)...).Err(); err != nil {
 		t.Fatal(err)
 	}
-	return all
+	return writers
 }
 
 // counter returns a series that writes its numbers round-robin to a few keys. Each number has a different expiry time.
@@ -345,58 +346,60 @@ func counter(t *testing.T, store *client.Client, database int) *series {
 		return err
 	}
 	read := func(ctx context.Context, addr string) ([]int, error) {
-		from := databaseAt(t, addr, database)
+		rdb := databaseAt(t, addr, database)
 		var numbers []int
-		var wrong []error
+		var errs []error
 		for _, key := range keys {
-			last, _ := from.Get(ctx, key).Int() // 0 if it is missing
+			last, _ := rdb.Get(ctx, key).Int() // 0 if it is missing
 			for n := last; n > 0; n -= counterKeys {
 				numbers = append(numbers, n)
 			}
-			at, err := from.PExpireTime(ctx, key).Result()
-			if last > 0 && (err != nil || at.Milliseconds() != expires(last).UnixMilli()) {
-				wrong = append(wrong, fmt.Errorf("%s expires at %v (%v), want %v", key, at.Milliseconds(), err, expires(last).UnixMilli()))
+			expiry, err := rdb.PExpireTime(ctx, key).Result()
+			if last > 0 && (err != nil || expiry.Milliseconds() != expires(last).UnixMilli()) {
+				errs = append(errs, fmt.Errorf("%s expires at %v (%v), want %v", key, expiry.Milliseconds(), err, expires(last).UnixMilli()))
 			}
 		}
-		return numbers, errors.Join(wrong...)
+		return numbers, errors.Join(errs...)
 	}
 	return &series{name: fmt.Sprintf("counter in database %d", database), write: write, read: read}
 }
 
 type collectionKind struct {
-	name string
-	add  func(to redis.Pipeliner, key, element string) error
-	all  func(from *redis.Client, key string) *redis.StringSliceCmd
+	name     string
+	add      func(pipe redis.Pipeliner, key, element string) error
+	elements func(rdb *redis.Client, key string) *redis.StringSliceCmd
 }
 
 var collectionKinds = []collectionKind{
-	{"list", func(to redis.Pipeliner, key, e string) error { return to.RPush(context.Background(), key, e).Err() },
-		func(from *redis.Client, key string) *redis.StringSliceCmd {
-			return from.LRange(context.Background(), key, 0, -1)
+	{"list", func(pipe redis.Pipeliner, key, e string) error { return pipe.RPush(context.Background(), key, e).Err() },
+		func(rdb *redis.Client, key string) *redis.StringSliceCmd {
+			return rdb.LRange(context.Background(), key, 0, -1)
 		}},
-	{"hash", func(to redis.Pipeliner, key, e string) error { return to.HSet(context.Background(), key, e, e).Err() },
-		func(from *redis.Client, key string) *redis.StringSliceCmd {
-			return from.HKeys(context.Background(), key)
-		}},
-	{"set", func(to redis.Pipeliner, key, e string) error { return to.SAdd(context.Background(), key, e).Err() },
-		func(from *redis.Client, key string) *redis.StringSliceCmd {
-			return from.SMembers(context.Background(), key)
-		}},
-	{"zset", func(to redis.Pipeliner, key, e string) error {
-		return to.ZAdd(context.Background(), key, redis.Z{Member: e}).Err()
+	{"hash", func(pipe redis.Pipeliner, key, e string) error {
+		return pipe.HSet(context.Background(), key, e, e).Err()
 	},
-		func(from *redis.Client, key string) *redis.StringSliceCmd {
-			return from.ZRange(context.Background(), key, 0, -1)
+		func(rdb *redis.Client, key string) *redis.StringSliceCmd {
+			return rdb.HKeys(context.Background(), key)
+		}},
+	{"set", func(pipe redis.Pipeliner, key, e string) error { return pipe.SAdd(context.Background(), key, e).Err() },
+		func(rdb *redis.Client, key string) *redis.StringSliceCmd {
+			return rdb.SMembers(context.Background(), key)
+		}},
+	{"zset", func(pipe redis.Pipeliner, key, e string) error {
+		return pipe.ZAdd(context.Background(), key, redis.Z{Member: e}).Err()
+	},
+		func(rdb *redis.Client, key string) *redis.StringSliceCmd {
+			return rdb.ZRange(context.Background(), key, 0, -1)
 		}},
 }
 
 // collection returns a series that adds each number to a collection. The same transaction increments a count, and
 // transfers money between two accounts.
 func collection(t *testing.T, addr string, kind collectionKind) *series {
-	to, count := databaseAt(t, addr, 0), kind.name+":count"
+	rdb, countKey := databaseAt(t, addr, 0), kind.name+":count"
 	write := func(ctx context.Context, n int) error {
-		_, err := to.TxPipelined(ctx, func(p redis.Pipeliner) error {
-			p.Incr(ctx, count)
+		_, err := rdb.TxPipelined(ctx, func(p redis.Pipeliner) error {
+			p.Incr(ctx, countKey)
 			amount := rand.Int64N(accountMoney)
 			p.DecrBy(ctx, fmt.Sprint("account:", rand.IntN(accountCount)), amount)
 			p.IncrBy(ctx, fmt.Sprint("account:", rand.IntN(accountCount)), amount)
@@ -405,11 +408,11 @@ func collection(t *testing.T, addr string, kind collectionKind) *series {
 		return err
 	}
 	read := func(ctx context.Context, addr string) (numbers []int, err error) {
-		from := databaseAt(t, addr, 0)
-		counted, _ := from.Get(ctx, count).Int() // 0 if it is missing
-		elements, err := kind.all(from, kind.name).Result()
-		if err == nil && counted != len(elements) {
-			err = fmt.Errorf("it has %d elements, %d were counted", len(elements), counted)
+		rdb := databaseAt(t, addr, 0)
+		count, _ := rdb.Get(ctx, countKey).Int() // 0 if it is missing
+		elements, err := kind.elements(rdb, kind.name).Result()
+		if err == nil && count != len(elements) {
+			err = fmt.Errorf("it has %d elements, %d were counted", len(elements), count)
 		}
 		for _, e := range elements {
 			n, _ := strconv.Atoi(e[:8])
@@ -421,8 +424,8 @@ func collection(t *testing.T, addr string, kind collectionKind) *series {
 }
 
 // totalBalance returns the sum of all accounts.
-func totalBalance(ctx context.Context, from *redis.Client) (sum int, err error) {
-	values, err := from.MGet(ctx, numbered("account", accountCount)...).Result()
+func totalBalance(ctx context.Context, rdb *redis.Client) (sum int, err error) {
+	values, err := rdb.MGet(ctx, numbered("account", accountCount)...).Result()
 	for _, v := range values {
 		n, _ := strconv.Atoi(fmt.Sprint(v))
 		sum += n

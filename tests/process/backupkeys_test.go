@@ -17,8 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// selection is a set of keys that flags select for flotilla backup restore. It has strings, and a hash with many
-// pages.
+// selection is a set of keys that flags select for flotilla backup restore. It has strings, and a hash that is large
+// enough to be stored in many parts (pages).
 type selection struct {
 	flags  []string
 	rdb    *redis.Client
@@ -79,86 +79,86 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 	t.Parallel()
 	// With only two shards, a restore takes many steps.
 	c := processes.FoundDev(t, 1, cluster.Shape{Shards: 2, Groups: 2})
-	all := []*selection{
+	selections := []*selection{
 		{[]string{"--prefix", "user:"}, databaseAt(t, c.RESP(0), 0), "user:"},
 		{[]string{"--database", "3"}, databaseAt(t, c.RESP(0), 3), ""},
 	}
-	for _, s := range all {
+	for _, s := range selections {
 		s.store(t)
 	}
 	dir := filepath.Join(t.TempDir(), "backups")
 	runBackup(t, c, "create", dir)
 	record := backupRecords(t, dir)[0]
-	all[0].rdb.Set(t.Context(), "later", "kept", 0)
-	for _, s := range all {
+	selections[0].rdb.Set(t.Context(), "later", "kept", 0)
+	for _, s := range selections {
 		t.Run(strings.Join(s.flags, " "), func(t *testing.T) {
 			restoreSelection(t, c, s, append([]string{"restore", dir}, s.flags...))
 		})
 	}
-	if later, err := all[0].rdb.Get(t.Context(), "later").Result(); later != "kept" {
+	if later, err := selections[0].rdb.Get(t.Context(), "later").Result(); later != "kept" {
 		t.Errorf("a key that was not to be restored is %q, %v", later, err)
 	}
 
 	flush := func() {
-		if err := all[0].rdb.FlushAll(t.Context()).Err(); err != nil {
+		if err := selections[0].rdb.FlushAll(t.Context()).Err(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	node := flotillav1.NewBackupClient(c.Conn(0))
-	whole, writing := []string{"restore", dir}, func() bool { return storedRecords(t, node, record) > 0 }
+	restoreAll, hasWritten := []string{"restore", dir}, func() bool { return storedRecords(t, node, record) > 0 }
 	for abandoned := false; !abandoned; {
-		killWhileWriting(t, c, flush, writing, whole)
+		killWhileWriting(t, c, flush, hasWritten, restoreAll)
 		_, stderr, code := c.Run("backup", "abandon", record.Name, "--server", c.GRPC(0))
 		abandoned = code == 0
 		if !abandoned && !strings.Contains(stderr, "nothing was deleted") && !strings.Contains(stderr, "still has keys") { // the restore was killed too late
 			t.Fatalf("backup abandon: exit %d: %s", code, stderr)
 		}
 	}
-	for _, s := range all {
+	for _, s := range selections {
 		if n, err := s.rdb.DBSize(t.Context()).Result(); n != 0 || err != nil {
 			t.Errorf("after backup abandon there are %d keys, %v", n, err)
 		}
 	}
-	killWhileWriting(t, c, flush, writing, whole)
-	stdout, stderr, code := c.Run(append([]string{"backup"}, whole...)...)
+	killWhileWriting(t, c, flush, hasWritten, restoreAll)
+	stdout, stderr, code := c.Run(append([]string{"backup"}, restoreAll...)...)
 	t.Log(stdout, stderr)
 	if code != 0 && !strings.Contains(stderr, "is already restored") {
 		t.Fatalf("the restore was not continued: exit %d", code)
 	}
-	for _, s := range all {
+	for _, s := range selections {
 		s.check(t)
 	}
 }
 
-func restoreSelection(t *testing.T, c *processes.Cluster, s *selection, restore []string) {
-	changed := strings.Repeat("x", len(selectedField(7)))
-	s.rdb.HSet(t.Context(), s.hash(), "7", changed)
+func restoreSelection(t *testing.T, c *processes.Cluster, s *selection, restoreArgs []string) {
+	changedValue := strings.Repeat("x", len(selectedField(7)))
+	s.rdb.HSet(t.Context(), s.hash(), "7", changedValue)
 	s.rdb.Del(t.Context(), s.keys()[0])
-	if _, stderr, code := c.Run(append([]string{"backup"}, restore...)...); code == 0 || !strings.Contains(stderr, "is not from this backup") {
+	if _, stderr, code := c.Run(append([]string{"backup"}, restoreArgs...)...); code == 0 || !strings.Contains(stderr, "is not from this backup") {
 		t.Errorf("a key has changed: exit %d: %s", code, stderr)
 	}
-	if field, err := s.rdb.HGet(t.Context(), s.hash(), "7").Result(); field != changed {
+	if field, err := s.rdb.HGet(t.Context(), s.hash(), "7").Result(); field != changedValue {
 		t.Errorf("a restore that was refused has written %q, %v", field, err)
 	}
-	writing := func() bool {
+	hasWritten := func() bool {
 		n, err := s.rdb.Exists(t.Context(), s.keys()[:2]...).Result() // these keys are restored first
 		return err == nil && n > 0
 	}
-	killWhileWriting(t, c, func() { s.delete(t) }, writing, restore)
+	killWhileWriting(t, c, func() { s.delete(t) }, hasWritten, restoreArgs)
 	for range 2 {
-		t.Log(runBackup(t, c, restore...))
+		t.Log(runBackup(t, c, restoreArgs...))
 		s.check(t)
 	}
 }
 
-// killWhileWriting kills flotilla backup with -9 once it has written something. It starts over if the command finishes
-// first.
-func killWhileWriting(t *testing.T, c *processes.Cluster, clear func(), writing func() bool, args []string) {
+// killWhileWriting kills flotilla backup with -9 once it has written something. If the command finishes first, it calls
+// reset and starts over.
+func killWhileWriting(t *testing.T, c *processes.Cluster, reset func(), hasWritten func() bool, args []string) {
 	t.Helper()
 	wait.For(t, "a restore is killed before its end", func() bool {
-		clear()
+		reset()
 		command := c.Begin(append([]string{"backup"}, args...)...)
-		wait.For(t, "the restore writes", writing)
+		wait.For(t, "the restore writes", hasWritten)
 		command.Kill()
 		_, _, code := command.Wait(wait.Deadline)
 		return code < 0
@@ -170,11 +170,11 @@ func storedRecords(t *testing.T, node flotillav1.BackupClient, record *backup.Re
 	t.Helper()
 	for _, g := range record.Groups {
 		for shard := range record.Shards {
-			a, err := node.Sum(t.Context(), &flotillav1.SumRequest{ClusterId: record.ClusterID, Group: g.ID, Shard: uint32(shard)})
+			response, err := node.Sum(t.Context(), &flotillav1.SumRequest{ClusterId: record.ClusterID, Group: g.ID, Shard: uint32(shard)})
 			if err != nil {
 				t.Fatal(err)
 			}
-			n += a.GetSum().GetCount() // 0 if another group has the shard
+			n += response.GetSum().GetCount() // 0 if another group has the shard
 		}
 	}
 	return n

@@ -57,16 +57,16 @@ func TestBackupSpeed(t *testing.T) {
 	t.Logf("%d documents of %d bytes were written in %v", count, documentBytes, time.Since(began).Round(time.Second))
 
 	dir := filepath.Join(t.TempDir(), "backup")
-	rest := func() { pause(t.Context(), *backupRest) }
+	waitRest := func() { pause(t.Context(), *backupRest) }
 	load := startLoad(t, c)
-	before := load.during(t, rest)
+	rateBefore := load.rateDuring(t, waitRest)
 	began = time.Now()
-	meanwhile := load.during(t, func() { t.Log(runBackup(t, c, "create", dir)) })
+	rateDuring := load.rateDuring(t, func() { t.Log(runBackup(t, c, "create", dir)) })
 	took := time.Since(began)
-	after := load.during(t, rest)
+	rateAfter := load.rateDuring(t, waitRest)
 	load.stop()
-	kept := meanwhile / ((before + after) / 2)
-	t.Logf("the backup took %v. Requests a second: %.0f before, %.0f meanwhile, %.0f after: %.1f %%", took.Round(time.Second), before, meanwhile, after, 100*kept)
+	keptShare := rateDuring / ((rateBefore + rateAfter) / 2)
+	t.Logf("the backup took %v. Requests a second: %.0f before, %.0f meanwhile, %.0f after: %.1f %%", took.Round(time.Second), rateBefore, rateDuring, rateAfter, 100*keptShare)
 	for i := range c.Nodes {
 		c.Kill(i)
 		if err := os.RemoveAll(c.Nodes[i].DataDir); err != nil { // the disk may be too small for both clusters
@@ -76,32 +76,32 @@ func TestBackupSpeed(t *testing.T) {
 	t.Run("restore", func(t *testing.T) { measureRestore(t, dir, count) })
 }
 
-// TestArchiveSpeed measures what an archive costs clients at full load, after it has copied the states.
+// TestArchiveSpeed measures what an archive costs clients at full load, after it has made its initial copy of the data.
 func TestArchiveSpeed(t *testing.T) {
 	if *archiveLoad == 0 {
 		t.Skip("SKIPPED: -archive-load 1m runs it")
 	}
 	c := processes.Found(t, 3, cluster.Shape{})
 	load := startLoad(t, c)
-	rest := func() { pause(t.Context(), *archiveLoad) }
-	before := load.during(t, rest)
+	waitRest := func() { pause(t.Context(), *archiveLoad) }
+	rateBefore := load.rateDuring(t, waitRest)
 	archive := startArchive(t, c, filepath.Join(t.TempDir(), "place"), "1s")
-	meanwhile := load.during(t, rest)
+	rateDuring := load.rateDuring(t, waitRest)
 	archive.Kill()
-	after := load.during(t, rest)
-	kept := meanwhile / ((before + after) / 2)
-	t.Logf("requests a second: %.0f before, %.0f meanwhile, %.0f after: %.1f %%", before, meanwhile, after, 100*kept)
+	rateAfter := load.rateDuring(t, waitRest)
+	keptShare := rateDuring / ((rateBefore + rateAfter) / 2)
+	t.Logf("requests a second: %.0f before, %.0f meanwhile, %.0f after: %.1f %%", rateBefore, rateDuring, rateAfter, 100*keptShare)
 }
 
 func measureRestore(t *testing.T, dir string, count int) {
-	to := processes.Found(t, 3, cluster.Shape{})
-	bare := diskSpeed(t)
+	target := processes.Found(t, 3, cluster.Shape{})
+	rawDiskSpeed := diskSpeed(t)
 	began := time.Now()
-	t.Log(runBackup(t, to, "restore", dir))
+	t.Log(runBackup(t, target, "restore", dir))
 	took := time.Since(began)
 	speed := 3 * float64(count) * documentBytes / took.Seconds()
-	t.Logf("the restore took %v: %.0f MB/s to all replicas; the disk writes %.0f MB/s bare: %.0f %%", took.Round(time.Second), speed/1e6, bare/1e6, 100*speed/bare)
-	client := to.Redis(0)
+	t.Logf("the restore took %v: %.0f MB/s to all replicas; the disk writes %.0f MB/s bare: %.0f %%", took.Round(time.Second), speed/1e6, rawDiskSpeed/1e6, 100*speed/rawDiskSpeed)
+	client := target.Redis(0)
 	for range 1000 {
 		i := mathrand.IntN(count)
 		if value, err := client.Get(t.Context(), documentKey(i)).Result(); err != nil || value != document(i) {
@@ -155,48 +155,48 @@ func startLoad(t *testing.T, c *processes.Cluster, flags ...string) *fullLoad {
 		t.Fatal(err)
 	}
 	t.Cleanup(l.stop)
-	first := make(chan struct{})
+	firstRate := make(chan struct{})
 	go func() {
 		defer close(l.done)
 		for lines := bufio.NewScanner(progress); lines.Scan(); {
-			var at string
+			var timestamp string
 			var rate float64
-			if n, _ := fmt.Sscanf(lines.Text(), "%s %f ops/s", &at, &rate); n == 2 {
+			if n, _ := fmt.Sscanf(lines.Text(), "%s %f ops/s", &timestamp, &rate); n == 2 {
 				l.mu.Lock()
 				l.rates = append(l.rates, rate)
 				if len(l.rates) == 1 {
-					close(first)
+					close(firstRate)
 				}
 				l.mu.Unlock()
 			}
 		}
 	}()
 	select {
-	case <-first:
+	case <-firstRate:
 	case <-time.After(5 * time.Minute):
 		t.Fatal("flotilla bench does not begin")
 	}
 	return l
 }
 
-// during runs do and returns the average throughput in that time. It fails the test if the load ends first.
-func (l *fullLoad) during(t *testing.T, do func()) float64 {
+// rateDuring runs action and returns the average throughput in that time. It fails the test if the load ends first.
+func (l *fullLoad) rateDuring(t *testing.T, action func()) float64 {
 	t.Helper()
-	from := len(l.seconds())
-	do()
+	firstSecond := len(l.ratesSoFar())
+	action()
 	select {
 	case <-l.done:
 		t.Fatal("flotilla bench has ended")
 	default:
 	}
-	sum, during := 0.0, l.seconds()[from:]
-	for _, rate := range during {
+	sum, rates := 0.0, l.ratesSoFar()[firstSecond:]
+	for _, rate := range rates {
 		sum += rate
 	}
-	return sum / float64(max(1, len(during)))
+	return sum / float64(max(1, len(rates)))
 }
 
-func (l *fullLoad) seconds() []float64 {
+func (l *fullLoad) ratesSoFar() []float64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.rates

@@ -33,11 +33,11 @@ type balancer struct {
 	up []bool
 	// clients counts the connections to each node.
 	clients []int
-	// sent counts how often clients have sent each job.
-	sent    map[string]int
-	longest time.Duration
-	// slow describes the commands that took longer than jobWaitMax.
-	slow []string
+	// sendsByJob counts how often clients have sent each job.
+	sendsByJob  map[string]int
+	longestWait time.Duration
+	// slowCommands describes the commands that took longer than jobWaitMax.
+	slowCommands []string
 }
 
 func startBalancer(t *testing.T, c *processes.Cluster) *balancer {
@@ -47,7 +47,7 @@ func startBalancer(t *testing.T, c *processes.Cluster) *balancer {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { listener.Close() })
-	b := &balancer{addr: listener.Addr().String(), up: make([]bool, len(c.Nodes)), clients: make([]int, len(c.Nodes)), sent: make(map[string]int)}
+	b := &balancer{addr: listener.Addr().String(), up: make([]bool, len(c.Nodes)), clients: make([]int, len(c.Nodes)), sendsByJob: make(map[string]int)}
 	for i := range c.Nodes {
 		b.nodes = append(b.nodes, c.RESP(i))
 		go b.check(t.Context(), i, c.HTTP(i))
@@ -73,12 +73,12 @@ func (b *balancer) check(ctx context.Context, node int, httpAddr string) {
 			response.Body.Close()
 		}
 		if err != nil || response.StatusCode == http.StatusOK {
-			b.set(node, err == nil)
+			b.setUp(node, err == nil)
 		}
 	}
 }
 
-func (b *balancer) set(node int, up bool) {
+func (b *balancer) setUp(node int, up bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.up[node] = up
@@ -121,7 +121,7 @@ func (b *balancer) connect() (node int, server net.Conn) {
 			return node, server
 		}
 		b.leave(node)
-		b.set(node, false)
+		b.setUp(node, false)
 	}
 	return node, nil
 }
@@ -152,25 +152,25 @@ func (b *balancer) leave(node int) {
 // replyTimer measures how long one client waits for its replies.
 type replyTimer struct {
 	b *balancer
-	// waiting is the name of the first command since the last reply.
-	waiting string
-	since   time.Time
+	// pendingCommand is the name of the first command since the last reply.
+	pendingCommand string
+	sentAt         time.Time
 }
 
 var jobName = regexp.MustCompile(`job-\d+\.`)
 
-// pushes lists the commands that enqueue jobs. A client may resend one if it gets no reply.
-var pushes = []string{"lpush", "rpush", "evalsha", "eval"}
+// pushCommands lists the commands that enqueue jobs. A client may resend one if it gets no reply.
+var pushCommands = []string{"lpush", "rpush", "evalsha", "eval"}
 
 func (t *replyTimer) recordCommand(name string, command []byte) {
 	t.b.mu.Lock()
 	defer t.b.mu.Unlock()
-	if blocking := name[0] == 'b' || strings.HasPrefix(name, "xread"); t.waiting == "" && !blocking {
-		t.waiting, t.since = name, time.Now()
+	if blocking := name[0] == 'b' || strings.HasPrefix(name, "xread"); t.pendingCommand == "" && !blocking {
+		t.pendingCommand, t.sentAt = name, time.Now()
 	}
-	if slices.Contains(pushes, name) {
+	if slices.Contains(pushCommands, name) {
 		for _, job := range slices.Compact(jobName.FindAllString(string(command), -1)) {
-			t.b.sent[job]++
+			t.b.sendsByJob[job]++
 		}
 	}
 }
@@ -179,14 +179,14 @@ func (t *replyTimer) recordCommand(name string, command []byte) {
 func (t *replyTimer) Write(reply []byte) (int, error) {
 	t.b.mu.Lock()
 	defer t.b.mu.Unlock()
-	if t.waiting != "" {
-		took := time.Since(t.since)
-		t.b.longest = max(t.b.longest, took)
-		if took > jobWaitMax && len(t.b.slow) < 20 {
-			t.b.slow = append(t.b.slow, fmt.Sprintf("%s took %v until %s", t.waiting, took, time.Now().UTC().Format(time.TimeOnly)))
+	if t.pendingCommand != "" {
+		took := time.Since(t.sentAt)
+		t.b.longestWait = max(t.b.longestWait, took)
+		if took > jobWaitMax && len(t.b.slowCommands) < 20 {
+			t.b.slowCommands = append(t.b.slowCommands, fmt.Sprintf("%s took %v until %s", t.pendingCommand, took, time.Now().UTC().Format(time.TimeOnly)))
 		}
 	}
-	t.waiting = ""
+	t.pendingCommand = ""
 	return len(reply), nil
 }
 
@@ -194,7 +194,7 @@ func (t *replyTimer) Write(reply []byte) (int, error) {
 func (b *balancer) sentAgain(job string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.sent[job] > 1
+	return b.sendsByJob[job] > 1
 }
 
 // readCommand reads one command in the form that clients send: a RESP array of strings.

@@ -29,8 +29,9 @@ type cachedValue struct {
 	key, value int
 	// invalidations counts the invalidations of the key that the client had received when it requested the value.
 	invalidations int
-	// asked is when the client requested the value. ended is when it dropped the value, or zero while it is cached.
-	asked, ended time.Time
+	// requestedAt is when the client requested the value. droppedAt is when it dropped the value, or zero while it is
+	// cached.
+	requestedAt, droppedAt time.Time
 }
 
 // cachingClient caches all counters, and rereads a counter as soon as it is invalidated.
@@ -60,12 +61,12 @@ func startCaching(t *testing.T, addr, mode string) *cachingClient {
 	c := &cachingClient{conn: conn, in: bufio.NewReader(conn), bcast: mode == "BCAST"}
 	fmt.Fprintf(conn, "HELLO 3\r\nCLIENT TRACKING ON %s\r\n", mode)
 	for line := ""; line != "+OK"; {
-		if line = c.line(); line == "" || line[0] == '-' {
+		if line = c.readLine(); line == "" || line[0] == '-' {
 			t.Fatalf("tracking: %q", line)
 		}
 	}
 	for key := range cachedKeys {
-		c.ask(key)
+		c.request(key)
 	}
 	var reading sync.WaitGroup
 	t.Cleanup(func() { conn.Close(); reading.Wait() })
@@ -76,35 +77,35 @@ func startCaching(t *testing.T, addr, mode string) *cachingClient {
 	return c
 }
 
-// line reads one line. It returns "" if the connection has ended.
-func (c *cachingClient) line() string {
+// readLine reads one line. It returns "" if the connection has ended.
+func (c *cachingClient) readLine() string {
 	line, _ := c.in.ReadString('\n')
 	return strings.TrimSpace(line)
 }
 
-func (c *cachingClient) ask(key int) {
-	c.pending = append(c.pending, &cachedValue{key: key, invalidations: c.invalidations[key], asked: time.Now()})
+func (c *cachingClient) request(key int) {
+	c.pending = append(c.pending, &cachedValue{key: key, invalidations: c.invalidations[key], requestedAt: time.Now()})
 	fmt.Fprintf(c.conn, "GET %s\r\n", cachedKey(key))
 }
 
 func (c *cachingClient) drop(key int) {
 	if v := c.cached[key]; v != nil {
-		v.ended = time.Now()
+		v.droppedAt = time.Now()
 		c.cached[key] = nil
-		c.ask(key)
+		c.request(key)
 	}
 }
 
 // receive handles one reply or message.
 func (c *cachingClient) receive() (more bool) {
-	first := c.line()
+	firstLine := c.readLine()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case first == ">2":
-		c.line()
-		c.line()
-		names := c.line()
+	case firstLine == ">2":
+		c.readLine()
+		c.readLine()
+		names := c.readLine()
 		if names == "_" {
 			c.resets++
 			for key := range cachedKeys {
@@ -114,20 +115,20 @@ func (c *cachingClient) receive() (more bool) {
 		}
 		count, _ := strconv.Atoi(strings.TrimPrefix(names, "*"))
 		for range count {
-			c.line()
-			key, _ := strconv.Atoi(strings.TrimPrefix(c.line(), "cached-"))
+			c.readLine()
+			key, _ := strconv.Atoi(strings.TrimPrefix(c.readLine(), "cached-"))
 			c.invalidations[key]++
 			c.drop(key)
 		}
-	case first == "" || len(c.pending) == 0:
-		c.err = fmt.Errorf("the client got %q", first)
-	case first[0] == '-':
-		c.ask(c.pending[0].key)
+	case firstLine == "" || len(c.pending) == 0:
+		c.err = fmt.Errorf("the client got %q", firstLine)
+	case firstLine[0] == '-':
+		c.request(c.pending[0].key)
 		c.pending = c.pending[1:]
 	default:
 		v := c.pending[0]
-		if first != "_" {
-			v.value, _ = strconv.Atoi(c.line())
+		if firstLine != "_" {
+			v.value, _ = strconv.Atoi(c.readLine())
 		}
 		c.pending = c.pending[1:]
 		c.cached[v.key] = v
@@ -154,7 +155,7 @@ func (c *cachingClient) checkCurrent(acked *[cachedKeys][]time.Time) error {
 func (c *cachingClient) checkHistory(t *testing.T, acked *[cachedKeys][]time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	var stale time.Duration
+	var staleMax time.Duration
 	for _, v := range c.history {
 		if c.bcast && v.value < v.invalidations {
 			t.Errorf("counter %d was %d after %d invalidations", v.key, v.value, v.invalidations)
@@ -162,13 +163,13 @@ func (c *cachingClient) checkHistory(t *testing.T, acked *[cachedKeys][]time.Tim
 		if v.value >= len(acked[v.key]) {
 			continue
 		}
-		next := acked[v.key][v.value]
-		if next.Before(v.asked) {
-			t.Errorf("counter %d was %d, although it had been incremented %v before", v.key, v.value, v.asked.Sub(next))
+		nextAckedAt := acked[v.key][v.value]
+		if nextAckedAt.Before(v.requestedAt) {
+			t.Errorf("counter %d was %d, although it had been incremented %v before", v.key, v.value, v.requestedAt.Sub(nextAckedAt))
 		}
-		stale = max(stale, v.ended.Sub(next))
+		staleMax = max(staleMax, v.droppedAt.Sub(nextAckedAt))
 	}
-	t.Logf("%d values were cached, %d times all were invalidated, the oldest was outdated for %v", len(c.history), c.resets, stale.Round(time.Millisecond))
+	t.Logf("%d values were cached, %d times all were invalidated, the oldest was outdated for %v", len(c.history), c.resets, staleMax.Round(time.Millisecond))
 }
 
 // TestCachesFollowTheCluster has clients cache counters while another client increments them, shards move, and other
@@ -203,7 +204,7 @@ func TestCachesFollowTheCluster(t *testing.T) {
 		}
 	})
 	var acked [cachedKeys][]time.Time
-	for over := false; !over && !t.Failed(); {
+	for finished := false; !finished && !t.Failed(); {
 		var writing sync.WaitGroup
 		for key := range cachedKeys {
 			writing.Go(func() {
@@ -221,7 +222,7 @@ func TestCachesFollowTheCluster(t *testing.T) {
 		}
 		select {
 		case <-done:
-			over = true
+			finished = true
 		default:
 		}
 	}

@@ -74,22 +74,22 @@ func readAtPausedLeader(t *testing.T, c *processes.Cluster, key string) string {
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	leader := c.LeaderOf(key)
-	other := c.Redis((leader + 1) % len(c.Nodes))
-	if err := other.Set(ctx, key, "old", 0).Err(); err != nil {
+	otherNode := c.Redis((leader + 1) % len(c.Nodes))
+	if err := otherNode.Set(ctx, key, "old", 0).Err(); err != nil {
 		t.Fatal(err)
 	}
-	paused := dialRaw(t, c.RESP(leader))
-	paused.send("GET", key)
+	leaderConn := dialRaw(t, c.RESP(leader))
+	leaderConn.send("GET", key)
 	// This round trip also ensures that the node has accepted the connection.
-	if got := paused.reply(); got != "old" {
+	if got := leaderConn.reply(); got != "old" {
 		t.Fatalf("GET %s at its leader: %q", key, got)
 	}
 	c.Process(leader).Signal(syscall.SIGSTOP)
-	err := other.Set(ctx, key, "new", 0).Err()
-	paused.send("GET", key) // the kernel buffers the request
+	err := otherNode.Set(ctx, key, "new", 0).Err()
+	leaderConn.send("GET", key) // the kernel buffers the request
 	c.Process(leader).Signal(syscall.SIGCONT)
 	if err != nil {
 		t.Fatalf("SET %s while its leader is suspended: %v", key, err)
 	}
-	return paused.reply()
+	return leaderConn.reply()
 }

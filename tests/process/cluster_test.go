@@ -53,19 +53,19 @@ func statusAt(t testing.TB, c *processes.Cluster, i int) (s *flotillav1.ClusterS
 }
 
 // processesOf returns the most recent process of each node.
-func processesOf(c *processes.Cluster) (all []*processes.Process) {
+func processesOf(c *processes.Cluster) (result []*processes.Process) {
 	for i := range c.Nodes {
-		all = append(all, c.Process(i))
+		result = append(result, c.Process(i))
 	}
-	return all
+	return result
 }
 
 // lines splits text into lines.
 func lines(text string) []string {
-	var all []string
+	var result []string
 	scanner := bufio.NewScanner(strings.NewReader(text))
 	for scanner.Scan() {
-		all = append(all, scanner.Text())
+		result = append(result, scanner.Text())
 	}
-	return all
+	return result
 }

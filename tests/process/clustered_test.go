@@ -56,18 +56,18 @@ func startFinders(t *testing.T) []string {
 // startRedisCluster starts a Redis Cluster and returns the addresses of its three masters.
 func startRedisCluster(t *testing.T) (addrs []string) {
 	const masters, slots = 3, 16384
-	var all []*redistest.Server
-	bus := porttest.Block(t)
+	var servers []*redistest.Server
+	busPort := porttest.Block(t)
 	for i := range masters {
-		s := redistest.Start(t, "--cluster-enabled", "yes", "--cluster-port", strconv.Itoa(bus+i),
+		s := redistest.Start(t, "--cluster-enabled", "yes", "--cluster-port", strconv.Itoa(busPort+i),
 			"--cluster-config-file", filepath.Join(t.TempDir(), "nodes.conf"))
-		all = append(all, s)
+		servers = append(servers, s)
 		addrs = append(addrs, s.Addr)
 		s.Do(t, "cluster", "addslotsrange", strconv.Itoa(i*slots/masters), strconv.Itoa((i+1)*slots/masters-1))
 		host, port, _ := net.SplitHostPort(addrs[0])
-		s.Do(t, "cluster", "meet", host, port, strconv.Itoa(bus))
+		s.Do(t, "cluster", "meet", host, port, strconv.Itoa(busPort))
 	}
-	for _, s := range all {
+	for _, s := range servers {
 		wait.For(t, fmt.Sprint(s.Addr, " knows all slots"), func() bool {
 			return strings.Contains(s.Do(t, "cluster", "info"), "cluster_state:ok")
 		})

@@ -33,7 +33,7 @@ const (
 	// listRate is the number of elements per second that listClients clients push in total.
 	listRate    = 1000
 	listClients = 50
-	moveRest    = 10 * time.Second
+	movePause   = 10 * time.Second
 	// moveWaitMax is long because other shards may also move when the load changes.
 	moveWaitMax = 15 * time.Minute
 
@@ -62,22 +62,22 @@ func TestCollections(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	ctx, stop := context.WithTimeout(t.Context(), *growFor)
 	defer stop()
-	watch, list := newUsageMonitor(t, c), &growingList{t: t, samples: make(map[int64]string)}
+	monitor, list := newUsageMonitor(t, c), &growingList{t: t, samples: make(map[int64]string)}
 	var running sync.WaitGroup
-	running.Go(func() { watch.run(ctx, 5*time.Second, time.Minute) })
+	running.Go(func() { monitor.run(ctx, 5*time.Second, time.Minute) })
 	running.Go(func() { list.grow(ctx, c) })
 
-	list.during("SADD of all members", func() {
+	list.measureWaits("SADD of all members", func() {
 		fillCollections(t, c, *setMembers/setBatch, addMembers)
 	})
-	list.during("HSET of all hashes", func() {
+	list.measureWaits("HSET of all hashes", func() {
 		fillCollections(t, c, *hashCount, addHash)
 	})
 	moveCollections(ctx, c, list)
 	running.Wait()
 
 	checkCollections(t, c.Redis(0), list)
-	checkSizes(watch, list)
+	checkSizes(monitor, list)
 	for i := range c.Nodes {
 		c.Kill(i)
 		began := time.Now()
@@ -89,7 +89,7 @@ func TestCollections(t *testing.T) {
 			t.Errorf("node %d needed %v to start, want at most %v", i+1, took, nodeRestartMax)
 		}
 		checkCollections(t, c.Redis(i), list)
-		caughtUp(t, c, i)
+		waitCaughtUp(t, c, i)
 	}
 }
 
@@ -116,33 +116,33 @@ func fillCollections(t *testing.T, c *processes.Cluster, n int, command func(i i
 	for i := range rowConns {
 		conn := dialRaw(t, c.RESP(i%len(c.Nodes)))
 		filling.Go(func() {
-			var left []int // commands that have not succeeded yet
+			var pending []int // commands that have not succeeded yet
 			for {
-				for len(left) < pipelineDepth {
+				for len(pending) < pipelineDepth {
 					i := int(next.Add(1)) - 1
 					if i >= n {
 						break
 					}
-					left = append(left, i)
+					pending = append(pending, i)
 				}
-				if len(left) == 0 {
+				if len(pending) == 0 {
 					return
 				}
 				var failed []int
-				if err := conn.pipelined(len(left), func(i int) []string { return command(left[i]) }, func(i int, reply string) error {
+				if err := conn.pipelined(len(pending), func(i int) []string { return command(pending[i]) }, func(i int, reply string) error {
 					if reply[0] != '-' {
 						return nil
 					}
-					failed = append(failed, left[i])
+					failed = append(failed, pending[i])
 					if failures.Add(1) <= 10 {
-						t.Logf("%s: %s", command(left[i])[0], reply)
+						t.Logf("%s: %s", command(pending[i])[0], reply)
 					}
 					return nil
 				}); err != nil {
 					t.Errorf("a connection ended: %v", err)
 					return
 				}
-				left = failed
+				pending = failed
 			}
 		})
 	}
@@ -161,8 +161,8 @@ type growingList struct {
 	failed int64
 	// samples maps some list indexes to their elements.
 	samples map[int64]string
-	// waited is the longest wait of any client since the last call of during.
-	waited time.Duration
+	// longestWait is the longest wait of any client since the last call of measureWaits.
+	longestWait time.Duration
 }
 
 func (l *growingList) grow(ctx context.Context, c *processes.Cluster) {
@@ -186,7 +186,7 @@ func (l *growingList) push(client *redis.Client, element string) {
 	took := time.Since(began)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.waited = max(l.waited, took)
+	l.longestWait = max(l.longestWait, took)
 	switch {
 	case err != nil:
 		l.failed++
@@ -200,31 +200,31 @@ func (l *growingList) push(client *redis.Client, element string) {
 	l.pushed++
 }
 
-// during runs do, and checks how long the list's clients had to wait in that time.
-func (l *growingList) during(what string, do func()) {
+// measureWaits runs action, and checks how long the list's clients had to wait in that time.
+func (l *growingList) measureWaits(description string, action func()) {
 	l.mu.Lock()
-	l.waited = 0
+	l.longestWait = 0
 	l.mu.Unlock()
 	began := time.Now()
-	do()
+	action()
 	took := time.Since(began)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.t.Logf("%s took %v. Meanwhile clients of the list, which has %d elements, waited at most %v",
-		what, took.Round(100*time.Millisecond), l.pushed, l.waited.Round(time.Millisecond))
-	if l.waited > listWaitMax {
-		l.t.Errorf("a client of the list waited %v, want at most %v", l.waited, listWaitMax)
+		description, took.Round(100*time.Millisecond), l.pushed, l.longestWait.Round(time.Millisecond))
+	if l.longestWait > listWaitMax {
+		l.t.Errorf("a client of the list waited %v, want at most %v", l.longestWait, listWaitMax)
 	}
 }
 
 // moveCollections moves the shards of the set, the list and some hashes in turn, until ctx ends.
 func moveCollections(ctx context.Context, c *processes.Cluster, list *growingList) {
 	moves := 0
-	for ; pause(ctx, moveRest); moves++ {
+	for ; pause(ctx, movePause); moves++ {
 		key := []string{"set", "list", hashKey(moves)}[moves%3]
 		shard := shardmap.Shard([]byte(key), shardmap.ShardsDefault)
 		group := 2 + (shardsOf(c)[shard].Group-1)%4 // the next of the four data groups
-		list.during(fmt.Sprintf("moving the shard of %s to group %d", key, group), func() {
+		list.measureWaits(fmt.Sprintf("moving the shard of %s to group %d", key, group), func() {
 			for _, args := range [][]string{{"shard", "move", fmt.Sprint(shard), fmt.Sprint(group)}, {"move", "wait"}} {
 				command := c.Begin(args...)
 				if _, stderr, code := command.Wait(moveWaitMax); code != 0 {
@@ -253,7 +253,7 @@ func checkCollections(t *testing.T, client *redis.Client, list *growingList) {
 	for range checkSamples {
 		i := rand.IntN(*setMembers)
 		if found, err := client.SMIsMember(ctx, "set", member(i), member(i+*setMembers)).Result(); err != nil || !found[0] || found[1] {
-			t.Errorf("the set has %s and another one that was not added: %v, %v", member(i), found, err)
+			t.Errorf("SMISMEMBER of %s and of a member that was never added: %v, %v; want true and false", member(i), found, err)
 		}
 		i = rand.IntN(*hashCount)
 		fields, err := client.HGetAll(ctx, hashKey(i)).Result()
@@ -271,20 +271,20 @@ func checkCollections(t *testing.T, client *redis.Client, list *growingList) {
 
 // checkSizes checks the nodes' memory and disk usage against the size of the data.
 func checkSizes(w *usageMonitor, list *growingList) {
-	data := int64(*setMembers*len(member(*setMembers)) + *hashCount*(len(hashKey(*hashCount))+40))
-	data += list.pushed * int64(len("element 10000 of client 10"))
+	dataBytes := int64(*setMembers*len(member(*setMembers)) + *hashCount*(len(hashKey(*hashCount))+40))
+	dataBytes += list.pushed * int64(len("element 10000 of client 10"))
 	for node := range w.c.Nodes {
 		memory := int64(0)
 		for _, s := range w.samples {
 			memory = max(memory, s.rss[node])
 		}
-		end := w.takeSample()
+		finalSample := w.takeSample()
 		w.t.Logf("node %d: %d MB of data, at most %d MB of memory; on disk %d MB of data and %d MB of log",
-			node+1, data>>20, memory>>20, end.state[node]>>20, end.log[node]>>20)
+			node+1, dataBytes>>20, memory>>20, finalSample.state[node]>>20, finalSample.log[node]>>20)
 		if memory > nodeMemoryMax {
 			w.t.Errorf("node %d had %d MB of memory, want at most %d", node+1, memory>>20, nodeMemoryMax>>20)
 		}
-		if end.state[node] > diskToDataMax*data || end.log[node] > soakLogBytesMax {
+		if finalSample.state[node] > diskToDataMax*dataBytes || finalSample.log[node] > soakLogBytesMax {
 			w.t.Errorf("node %d has too much on disk", node+1)
 		}
 	}

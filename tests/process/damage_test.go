@@ -18,8 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// newest returns the last file in a data dir that matches pattern. Pebble numbers its files in ascending order.
-func newest(t *testing.T, dataDir string, pattern ...string) string {
+// newestFile returns the last file in a data dir that matches pattern. Pebble numbers its files in ascending order.
+func newestFile(t *testing.T, dataDir string, pattern ...string) string {
 	t.Helper()
 	names, err := filepath.Glob(filepath.Join(append([]string{dataDir}, pattern...)...))
 	if err != nil || len(names) == 0 {
@@ -41,15 +41,15 @@ func rewriteFile(t *testing.T, path string, damage func(text []byte) []byte) (be
 	return before
 }
 
-// logEnd returns the last segment of a node's log and the offsets of its frames. The final offset is the end of the
-// last frame. See raft/logstore/doc.go for the format.
+// logEnd returns the last segment of a node's log and the offsets of its frames, the checksummed units in which the log
+// is written. The final offset is the end of the last frame. See raft/logstore/doc.go for the format.
 func logEnd(t *testing.T, dataDir string) (path string, frames []int64) {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dataDir, "log", "segments", "*.log"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	newest, text := uint64(0), []byte(nil)
+	newestNumber, text := uint64(0), []byte(nil)
 	for _, p := range paths {
 		file, err := os.ReadFile(p)
 		if err != nil {
@@ -58,23 +58,23 @@ func logEnd(t *testing.T, dataDir string) (path string, frames []int64) {
 		if len(file) < 64 || string(file[:4]) != "FLSG" {
 			continue
 		}
-		if number := binary.BigEndian.Uint64(file[4:]); number > newest {
-			path, newest, text = p, number, file
+		if number := binary.BigEndian.Uint64(file[4:]); number > newestNumber {
+			path, newestNumber, text = p, number, file
 		}
 	}
 	if path == "" {
 		t.Fatalf("no log in %s", dataDir)
 	}
-	at := int64(64)
-	for number := binary.BigEndian.Uint64(text[28:]); at+16 <= int64(len(text)); number++ {
-		length := int64(binary.BigEndian.Uint32(text[at:]))
-		if length == 0 || at+16+length > int64(len(text)) || binary.BigEndian.Uint64(text[at+8:]) != number {
+	offset := int64(64)
+	for number := binary.BigEndian.Uint64(text[28:]); offset+16 <= int64(len(text)); number++ {
+		length := int64(binary.BigEndian.Uint32(text[offset:]))
+		if length == 0 || offset+16+length > int64(len(text)) || binary.BigEndian.Uint64(text[offset+8:]) != number {
 			break
 		}
-		frames = append(frames, at)
-		at += 16 + length
+		frames = append(frames, offset)
+		offset += 16 + length
 	}
-	return path, append(frames, at)
+	return path, append(frames, offset)
 }
 
 // endsWithinAFile reports whether the last segment of a node's log has several frames, and room for more.
@@ -88,8 +88,9 @@ func endsWithinAFile(t *testing.T, dataDir string) bool {
 	return len(frames) > 16 && info.Size()-frames[len(frames)-1] > 64<<10
 }
 
-// waitEvidence waits until a node's evidence file covers most of the last log segment, so that the node can detect the
-// loss of half of that segment. See raft/logstore/doc.go for the two slots of the evidence file.
+// waitEvidence waits until a node's evidence file, which records how far the log has been synced, covers most of the
+// last log segment. The node can then detect the loss of half of that segment. See raft/logstore/doc.go for the two
+// slots of the evidence file.
 func waitEvidence(t *testing.T, dataDir string) {
 	t.Helper()
 	wait.NoError(t, func() error {
@@ -116,7 +117,7 @@ func waitEvidence(t *testing.T, dataDir string) {
 func TestCutLog(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
-	const keeper, behind, cut = 0, 1, 2
+	const intactNode, laggingNode, cutNode = 0, 1, 2
 	r := rows{count: 2_000}
 	for _, d := range []struct {
 		name   string
@@ -132,42 +133,42 @@ func TestCutLog(t *testing.T) {
 		}},
 	} {
 		t.Log(d.name)
-		c.Kill(behind)
+		c.Kill(laggingNode)
 		r.seed++
-		r.load(t, c.RESP(keeper)) // only keeper and cut store these rows
-		for !endsWithinAFile(t, c.Nodes[cut].DataDir) {
-			r.load(t, c.RESP(keeper))
+		r.load(t, c.RESP(intactNode)) // only intactNode and cutNode store these rows
+		for !endsWithinAFile(t, c.Nodes[cutNode].DataDir) {
+			r.load(t, c.RESP(intactNode))
 		}
-		waitEvidence(t, c.Nodes[cut].DataDir)
-		d.stop(cut)
-		c.Kill(keeper)
-		path, frames := logEnd(t, c.Nodes[cut].DataDir)
+		waitEvidence(t, c.Nodes[cutNode].DataDir)
+		d.stop(cutNode)
+		c.Kill(intactNode)
+		path, frames := logEnd(t, c.Nodes[cutNode].DataDir)
 		rewriteFile(t, path, func(text []byte) []byte { return d.damage(text, frames) })
 
-		c.Start(behind)
-		c.Start(cut)
-		c.Process(cut).WaitLine("the log was cut: all replicas are suspect", wait.Deadline)
-		c.Process(behind).WaitLine("flotilla: waiting for a leader of group", wait.Deadline)
-		for _, args := range [][]string{{"put", "k", "v", "--server", c.GRPC(behind)}, {"get", rowKey(0), "--server", c.GRPC(cut)}} {
+		c.Start(laggingNode)
+		c.Start(cutNode)
+		c.Process(cutNode).WaitLine("the log was cut: all replicas are suspect", wait.Deadline)
+		c.Process(laggingNode).WaitLine("flotilla: waiting for a leader of group", wait.Deadline)
+		for _, args := range [][]string{{"put", "k", "v", "--server", c.GRPC(laggingNode)}, {"get", rowKey(0), "--server", c.GRPC(cutNode)}} {
 			if stdout, stderr, code := c.Run(append(args, "--timeout", "2s")...); code != 1 {
 				t.Errorf("%v: exit %d: %.100q %s; a node with a cut log was counted", args, code, stdout, stderr)
 			}
 		}
 
-		c.Start(keeper)
+		c.Start(intactNode)
 		c.Settle()
 		for i := range c.Nodes {
 			r.check(t, c.RESP(i))
 		}
-		caughtUp(t, c, cut)
-		if keys := sameReplicas(t, c); keys < r.count {
+		waitCaughtUp(t, c, cutNode)
+		if keys := checkReplicasEqual(t, c); keys < r.count {
 			t.Errorf("the replicas have %d keys, want %d", keys, r.count)
 		}
 		// The repaired node counts toward a quorum again.
-		c.Kill(behind)
+		c.Kill(laggingNode)
 		r.seed++
-		r.load(t, c.RESP(keeper))
-		c.Start(behind)
+		r.load(t, c.RESP(intactNode))
+		c.Start(laggingNode)
 		c.Settle()
 	}
 }
@@ -182,17 +183,17 @@ func TestAnOlderCopy(t *testing.T) {
 	r := rows{count: 1_000}
 	r.load(t, c.RESP(0))
 	c.Stop(restored)
-	older := t.TempDir()
-	if err := os.CopyFS(older, os.DirFS(c.Nodes[restored].DataDir)); err != nil {
+	olderCopy := t.TempDir()
+	if err := os.CopyFS(olderCopy, os.DirFS(c.Nodes[restored].DataDir)); err != nil {
 		t.Fatal(err)
 	}
 	c.Start(restored)
 	c.Settle()
 	r.seed++
 	r.load(t, c.RESP(0))
-	caughtUp(t, c, restored)
+	waitCaughtUp(t, c, restored)
 	c.Stop(restored)
-	if err := errors.Join(os.RemoveAll(c.Nodes[restored].DataDir), os.CopyFS(c.Nodes[restored].DataDir, os.DirFS(older))); err != nil {
+	if err := errors.Join(os.RemoveAll(c.Nodes[restored].DataDir), os.CopyFS(c.Nodes[restored].DataDir, os.DirFS(olderCopy))); err != nil {
 		t.Fatal(err)
 	}
 
@@ -200,9 +201,9 @@ func TestAnOlderCopy(t *testing.T) {
 	stopsWith(t, c.Process(restored), "older copy", "tart the node again")
 	c.Start(restored)
 	c.Settle()
-	caughtUp(t, c, restored)
+	waitCaughtUp(t, c, restored)
 	r.check(t, c.RESP(restored))
-	if keys := sameReplicas(t, c); keys < r.count {
+	if keys := checkReplicasEqual(t, c); keys < r.count {
 		t.Errorf("the replicas have %d keys, want %d", keys, r.count)
 	}
 	c.Kill(1) // the quorum now depends on the restored node
@@ -218,21 +219,21 @@ func TestTwoCopiesRun(t *testing.T) {
 	const copied = 1
 	r := rows{count: 200}
 	r.load(t, c.RESP(0))
-	caughtUp(t, c, copied)
-	for _, behind := range []bool{false, true} {
+	waitCaughtUp(t, c, copied)
+	for _, copyIsBehind := range []bool{false, true} {
 		second := c.Add()
 		c.Nodes[second].Name = c.Nodes[copied].Name
 		if err := os.CopyFS(c.Nodes[second].DataDir, os.DirFS(c.Nodes[copied].DataDir)); err != nil {
 			t.Fatal(err)
 		}
-		if behind {
+		if copyIsBehind {
 			r.seed++
 			r.load(t, c.RESP(0))
 		}
 		c.Start(second)
 		stopsWith(t, c.Process(second), "is already running")
 		waitKnownUp(t, c, copied)
-		caughtUp(t, c, copied)
+		waitCaughtUp(t, c, copied)
 		r.check(t, c.RESP(copied))
 	}
 }
@@ -271,8 +272,8 @@ func TestDamagedFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Log("data that Pebble refuses")
-	manifest := newest(t, c.Nodes[victim].DataDir, "state", "pebble", "MANIFEST-*")
-	intact := rewriteFile(t, manifest, func(text []byte) []byte {
+	manifest := newestFile(t, c.Nodes[victim].DataDir, "state", "pebble", "MANIFEST-*")
+	intactManifest := rewriteFile(t, manifest, func(text []byte) []byte {
 		text[10] ^= 1
 		return text
 	})
@@ -280,11 +281,11 @@ func TestDamagedFiles(t *testing.T) {
 	stopsWith(t, c.Process(victim), "cannot be opened", "flotilla node remove", filepath.Join(c.Nodes[victim].DataDir, "state"))
 	r.seed++
 	r.load(t, c.RESP(0)) // the other nodes keep serving
-	rewriteFile(t, manifest, func([]byte) []byte { return intact })
+	rewriteFile(t, manifest, func([]byte) []byte { return intactManifest })
 	c.Start(victim)
 	c.WaitReady(victim)
-	caughtUp(t, c, victim)
-	sameReplicas(t, c)
+	waitCaughtUp(t, c, victim)
+	checkReplicasEqual(t, c)
 
 	t.Log("damaged data")
 	c.Stop(victim)
@@ -295,8 +296,8 @@ func TestDamagedFiles(t *testing.T) {
 	for _, table := range tables {
 		rewriteFile(t, table, func(text []byte) []byte {
 			// Damage the data blocks, but not the index that follows them.
-			for at := 1000; at < len(text)*9/10; at += 1000 {
-				text[at] ^= 1
+			for offset := 1000; offset < len(text)*9/10; offset += 1000 {
+				text[offset] ^= 1
 			}
 			return text
 		})
@@ -309,7 +310,7 @@ func TestDamagedFiles(t *testing.T) {
 	r.check(t, c.RESP(victim))
 
 	t.Log("the node is taken out, its data dir emptied, and it joins again")
-	before := c.ID(victim)
+	oldID := c.ID(victim)
 	c.Stop(victim)
 	c.Settle() // wait until the node is marked down
 	c.Must("node", "remove", c.Nodes[victim].Name)
@@ -319,11 +320,11 @@ func TestDamagedFiles(t *testing.T) {
 	c.Start(victim)
 	c.WaitReady(victim)
 	waitFullyReplicated(t, c, 0, 3)
-	if id := c.ID(victim); id == before {
+	if id := c.ID(victim); id == oldID {
 		t.Errorf("the emptied node rejoined with its old ID %d, want a new one", id)
 	}
 	r.check(t, c.RESP(victim))
-	if keys := sameReplicas(t, c); keys != r.count {
+	if keys := checkReplicasEqual(t, c); keys != r.count {
 		t.Errorf("the replicas have %d keys, want %d", keys, r.count)
 	}
 }
@@ -334,16 +335,16 @@ func stopsWith(t *testing.T, p *processes.Process, words ...string) {
 	if code := p.WaitExit(wait.Deadline); code != 1 {
 		t.Errorf("%s exits with %d, want 1", p.Name, code)
 	}
-	last := ""
+	lastMessage := ""
 	for _, line := range lines(p.Tail(100)) {
 		if strings.HasPrefix(line, "flotilla: ") {
-			last = line
+			lastMessage = line
 		}
 	}
 	for _, word := range words {
-		if !strings.Contains(last, word) {
-			t.Errorf("the last message of %s is %q, want it to contain %q", p.Name, last, word)
+		if !strings.Contains(lastMessage, word) {
+			t.Errorf("the last message of %s is %q, want it to contain %q", p.Name, lastMessage, word)
 		}
 	}
-	t.Log(last)
+	t.Log(lastMessage)
 }

@@ -58,45 +58,45 @@ func TestDatabases(t *testing.T) {
 		}
 	}
 
-	one, fifteen := open(0, 1), open(1, 15)
-	waits := make(chan string)
-	go func() { waits <- fmt.Sprint(one.BLPop(ctx, time.Minute, "jobs").Result()) }()
-	for _, r := range []*redis.Client{fifteen, open(2, 0), open(2, 1)} {
+	db1, db15 := open(0, 1), open(1, 15)
+	popResult := make(chan string)
+	go func() { popResult <- fmt.Sprint(db1.BLPop(ctx, time.Minute, "jobs").Result()) }()
+	for _, r := range []*redis.Client{db15, open(2, 0), open(2, 1)} {
 		if err := r.RPush(ctx, "jobs", r.Options().DB).Err(); err != nil {
 			t.Error(err)
 		}
 	}
-	if got := <-waits; got != "[jobs 1] <nil>" {
+	if got := <-popResult; got != "[jobs 1] <nil>" {
 		t.Errorf("a client that waits in database 1 got %s", got)
 	}
-	if moved, err := fifteen.Move(ctx, "jobs", 1).Result(); err != nil || !moved {
+	if moved, err := db15.Move(ctx, "jobs", 1).Result(); err != nil || !moved {
 		t.Errorf("MOVE: %v, %v", moved, err)
 	}
-	if job, err := one.LPop(ctx, "jobs").Result(); err != nil || job != "15" {
+	if job, err := db1.LPop(ctx, "jobs").Result(); err != nil || job != "15" {
 		t.Errorf("moved %q, %v", job, err)
 	}
 
 	if err := open(0, 0).FlushDB(ctx).Err(); err != nil {
 		t.Fatal(err)
 	}
-	flotilla := c.Client(0)
+	kv := c.Client(0)
 	for db, want := range map[int]uint64{0: 0, 1: 51, 9: 1, 15: 51} {
-		if n, err := flotilla.Database(db).Count(ctx); err != nil || n != want {
+		if n, err := kv.Database(db).Count(ctx); err != nil || n != want {
 			t.Errorf("after FLUSHDB in database 0, database %d has %d keys, %v; want %d", db, n, err, want)
 		}
 	}
 	// Key counts are refreshed only periodically.
 	wait.NoError(t, func() error {
-		info, err := one.Info(ctx, "keyspace").Result()
+		info, err := db1.Info(ctx, "keyspace").Result()
 		if err == nil && !(strings.Contains(info, "\r\ndb1:keys=51,") && strings.Contains(info, "\r\ndb9:keys=1,") && !strings.Contains(info, "db0")) {
 			err = fmt.Errorf("INFO says %q", info)
 		}
 		return err
 	})
-	if err := one.FlushAll(ctx).Err(); err != nil {
+	if err := db1.FlushAll(ctx).Err(); err != nil {
 		t.Fatal(err)
 	}
-	if n, err := fifteen.DBSize(ctx).Result(); err != nil || n != 0 {
+	if n, err := db15.DBSize(ctx).Result(); err != nil || n != 0 {
 		t.Errorf("after FLUSHALL, database 15 has %d keys, %v", n, err)
 	}
 }

@@ -19,8 +19,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// fill grows a ballast file in dir until at most leave bytes are free on the disk, and returns the file's path.
-func fill(t *testing.T, dir string, leave int64) (ballast string) {
+// fill grows a ballast file in dir until at most freeBytesMax bytes are free on the disk, and returns the file's path.
+func fill(t *testing.T, dir string, freeBytesMax int64) (ballast string) {
 	t.Helper()
 	ballast = filepath.Join(dir, "ballast")
 	file, err := os.OpenFile(ballast, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
@@ -36,19 +36,19 @@ func fill(t *testing.T, dir string, leave int64) (ballast string) {
 			t.Fatal(err)
 		}
 		free := int64(disk.Bavail) * disk.Bsize
-		if free <= leave {
+		if free <= freeBytesMax {
 			break
 		}
-		if most := free - leave - 32<<20; most > 0 && !reserved {
+		if bulkBytes := free - freeBytesMax - 32<<20; bulkBytes > 0 && !reserved {
 			// Allocate most of the space at once, and leave room for the file system's own metadata.
 			reserved = true
-			syscall.Fallocate(int(file.Fd()), 0, 0, most)
+			syscall.Fallocate(int(file.Fd()), 0, 0, bulkBytes)
 			if _, err := file.Seek(0, io.SeekEnd); err != nil {
 				t.Fatal(err)
 			}
 			continue
 		}
-		_, err := file.Write(chunk[:min(int64(len(chunk)), free-leave)])
+		_, err := file.Write(chunk[:min(int64(len(chunk)), free-freeBytesMax)])
 		switch {
 		case errors.Is(err, syscall.ENOSPC):
 			chunk = chunk[:len(chunk)/2] // down to the last byte
@@ -86,7 +86,7 @@ func fillOneDisk(t *testing.T, disk string) {
 	client := c.Redis(0)
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	finish := load(ctx, client, counters(8))
+	finish := startCounterLoad(ctx, client, counters(8))
 	bench := c.Begin("bench", "--server", c.GRPC(0), "--duration", "1h", "-o", "json",
 		"--clients", "16", "--reads", "0", "--keys", "20000", "--value-size", "4096", "--keep")
 	waitApplied(t, c, 500)
@@ -110,8 +110,8 @@ func fillOneDisk(t *testing.T, disk string) {
 	if result := waitBench(t, bench, wait.Deadline); result.Failed > 0 {
 		t.Errorf("%d of %d requests of the others failed", result.Failed, result.Ops)
 	}
-	caughtUp(t, c, 2)
-	keys := sameReplicas(t, c)
+	waitCaughtUp(t, c, 2)
+	keys := checkReplicasEqual(t, c)
 	t.Logf("%d increments, longest gap %s; %d keys, equal on all nodes", total, longest, keys)
 }
 

@@ -62,25 +62,25 @@ func (e etcdctl) grant(t *testing.T, ttl string) (id string) {
 // content describes an etcd's revision, its keys with their metadata, and its leases.
 func (e etcdctl) content(t *testing.T) string {
 	t.Helper()
-	var all struct {
+	var response struct {
 		Header struct{ Revision int64 }
 		Kvs    json.RawMessage
 	}
-	if err := json.Unmarshal([]byte(e.run(t, "get", "", "--prefix", "-w", "json")), &all); err != nil {
+	if err := json.Unmarshal([]byte(e.run(t, "get", "", "--prefix", "-w", "json")), &response); err != nil {
 		t.Fatal(err)
 	}
-	text := fmt.Sprintf("revision %d", all.Header.Revision)
+	text := fmt.Sprintf("revision %d", response.Header.Revision)
 	for _, id := range slices.Sorted(slices.Values(strings.Fields(e.run(t, "lease", "list"))[3:])) { // after "found N leases"
 		granted, _, _ := strings.Cut(e.run(t, "lease", "timetolive", id), ", remaining")
 		text += ", " + granted
 	}
-	return text + ", " + string(all.Kvs)
+	return text + ", " + string(response.Kvs)
 }
 
-func (e etcdctl) expect(t *testing.T, what, want string) {
+func (e etcdctl) expect(t *testing.T, description, want string) {
 	t.Helper()
 	if got := e.content(t); got != want {
-		t.Fatalf("%s has\n%.1000s\nwant\n%.1000s", what, got, want)
+		t.Fatalf("%s has\n%.1000s\nwant\n%.1000s", description, got, want)
 	}
 }
 
@@ -143,27 +143,27 @@ func TestEtcdComesAndLeaves(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
-			in := func(name string) string { return filepath.Join(dir, name) }
-			process, first := startRealEtcd(t, in("first"))
-			prepare(t, first)
-			want := first.content(t)
-			first.run(t, "snapshot", "save", in("coming.db"))
-			if _, stderr, _ := d.Run("etcd", "import", "default", in("first/member/snap/db")); !strings.Contains(stderr, "running etcd") {
+			pathOf := func(name string) string { return filepath.Join(dir, name) }
+			process, original := startRealEtcd(t, pathOf("first"))
+			prepare(t, original)
+			want := original.content(t)
+			original.run(t, "snapshot", "save", pathOf("coming.db"))
+			if _, stderr, _ := d.Run("etcd", "import", "default", pathOf("first/member/snap/db")); !strings.Contains(stderr, "running etcd") {
 				t.Fatalf("the file of a running etcd: %s", stderr)
 			}
 			stopRealEtcd(process)
 			for _, file := range []string{"first/member/snap/db", "coming.db"} {
-				d.Must("etcd", "import", "default", in(file))
+				d.Must("etcd", "import", "default", pathOf(file))
 				virtual.expect(t, "the import of "+file, want)
-				virtual.run(t, "snapshot", "save", in("leaving.db"))
+				virtual.run(t, "snapshot", "save", pathOf("leaving.db"))
 				d.Must("etcd", "delete", "default", "--accept-loss")
 			}
-			if _, stderr, code := processes.Begin(t, restorer, "snapshot", "restore", in("leaving.db"), "--data-dir", in("last")).Wait(wait.Deadline); code != 0 {
+			if _, stderr, code := processes.Begin(t, restorer, "snapshot", "restore", pathOf("leaving.db"), "--data-dir", pathOf("last")).Wait(wait.Deadline); code != 0 {
 				t.Fatalf("%s snapshot restore: exit %d: %s", restorer, code, stderr)
 			}
-			_, last := startRealEtcd(t, in("last"))
-			last.expect(t, "the restored etcd", want)
-			last.run(t, "put", "key0", "again")
+			_, restored := startRealEtcd(t, pathOf("last"))
+			restored.expect(t, "the restored etcd", want)
+			restored.run(t, "put", "key0", "again")
 		})
 	}
 }
@@ -172,43 +172,43 @@ func TestEtcdComesAndLeaves(t *testing.T) {
 // check. The revision must increase, resuming watchers must get a compaction error, and leases must still expire.
 func TestEtcdSurvivesBackup(t *testing.T) {
 	needsEtcd(t)
-	from, before := startEtcdDev(t, cluster.Shape{Shards: 4, Groups: 2})
-	before.fill(t)
-	_, want, _ := strings.Cut(before.content(t), ",")
-	expectRestored := func(e etcdctl, above int64) (revision int64) {
+	sourceCluster, sourceEtcd := startEtcdDev(t, cluster.Shape{Shards: 4, Groups: 2})
+	sourceEtcd.fill(t)
+	_, want, _ := strings.Cut(sourceEtcd.content(t), ",")
+	expectRestored := func(e etcdctl, oldRevision int64) (revision int64) {
 		t.Helper()
 		head, got, _ := strings.Cut(e.content(t), ",")
-		if _, err := fmt.Sscanf(head, "revision %d", &revision); err != nil || revision <= above || got != want {
-			t.Fatalf("the restored etcd has %s,%.1000s\nwant a revision above %d,%.1000s", head, got, above, want)
+		if _, err := fmt.Sscanf(head, "revision %d", &revision); err != nil || revision <= oldRevision || got != want {
+			t.Fatalf("the restored etcd has %s,%.1000s\nwant a revision above %d,%.1000s", head, got, oldRevision, want)
 		}
 		return revision
 	}
 	dir := filepath.Join(t.TempDir(), "backups")
-	restored := func() etcdctl {
-		runBackup(t, from, "create", dir)
-		to, after := startEtcdDev(t, cluster.Shape{Shards: 64, Groups: 3})
-		after.run(t, "endpoint", "health")
-		runBackup(t, to, "restore", dir, "--temp", t.TempDir())
-		return after
+	backUpAndRestore := func() etcdctl {
+		runBackup(t, sourceCluster, "create", dir)
+		targetCluster, restoredEtcd := startEtcdDev(t, cluster.Shape{Shards: 64, Groups: 3})
+		restoredEtcd.run(t, "endpoint", "health")
+		runBackup(t, targetCluster, "restore", dir, "--temp", t.TempDir())
+		return restoredEtcd
 	}
-	after := restored()
-	revision := expectRestored(after, 10+store.RestoreRaises)
-	if stdout, stderr, _ := after.try(t, "watch", "key0", "--rev=12"); !strings.Contains(stdout+stderr, "compacted") {
+	restoredEtcd := backUpAndRestore()
+	revision := expectRestored(restoredEtcd, 10+store.RestoreRaises)
+	if stdout, stderr, _ := restoredEtcd.try(t, "watch", "key0", "--rev=12"); !strings.Contains(stdout+stderr, "compacted") {
 		t.Errorf("a watcher that resumes after the backup gets %s%s", stdout, stderr)
 	}
-	from.Must("etcd", "delete", "default", "--accept-loss")
-	runBackup(t, from, "restore", dir, "--prefix", store.Key("default"), "--temp", t.TempDir())
-	expectRestored(before, revision)
+	sourceCluster.Must("etcd", "delete", "default", "--accept-loss")
+	runBackup(t, sourceCluster, "restore", dir, "--prefix", store.Key("default"), "--temp", t.TempDir())
+	expectRestored(sourceEtcd, revision)
 
-	lease := before.grant(t, "6")
-	processes.Launch(t, "etcdctl", "keep-alive", append(before, "lease", "keep-alive", lease)...)
-	before.run(t, "put", "short", "x", "--lease", lease)
-	after = restored()
-	if got := after.run(t, "get", "short", "--print-value-only"); got != "x\n" {
+	lease := sourceEtcd.grant(t, "6")
+	processes.Launch(t, "etcdctl", "keep-alive", append(sourceEtcd, "lease", "keep-alive", lease)...)
+	sourceEtcd.run(t, "put", "short", "x", "--lease", lease)
+	restoredEtcd = backUpAndRestore()
+	if got := restoredEtcd.run(t, "get", "short", "--print-value-only"); got != "x\n" {
 		t.Fatalf("the key with a short lease is %q after the restore", got)
 	}
 	wait.NoError(t, func() error {
-		if got := after.run(t, "get", "short"); got != "" {
+		if got := restoredEtcd.run(t, "get", "short"); got != "" {
 			return fmt.Errorf("the lease of %q does not end", got)
 		}
 		return nil
@@ -264,8 +264,8 @@ func TestEtcdManual(t *testing.T) {
 		files.Write(t, pair, ca)
 		return files
 	}
-	addr, own := c.Etcd(0), tlsFlags(filesOf(ca.Node(t, "127.0.0.1", "*.etcd.example")))
-	c.Adjust = func(i int, line []string) []string { return withEtcdPort(c)(i, append(line, own...)) }
+	addr, nodeFlags := c.Etcd(0), tlsFlags(filesOf(ca.Node(t, "127.0.0.1", "*.etcd.example")))
+	c.Adjust = func(i int, line []string) []string { return withEtcdPort(c)(i, append(line, nodeFlags...)) }
 	c.Flags = tlsFlags(filesOf(ca.User(t, "ops")))
 	c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.User(t, "ops").TLS(t)}}
 	c.Found(1, cluster.Shape{Shards: 4, Replicas: 1, Groups: 2})

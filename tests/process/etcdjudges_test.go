@@ -49,9 +49,9 @@ func endpoints(c *processes.Cluster) (addrs []string) {
 	return addrs
 }
 
-// judgesGo runs the go command in the module tests/etcd, and returns its output. It disables optimisation, because
+// runGoInEtcdModule runs the go command in the module tests/etcd, and returns its output. It disables optimisation, because
 // these test suites have 750 packages to compile and run for only a minute.
-func judgesGo(t *testing.T, args ...string) []byte {
+func runGoInEtcdModule(t *testing.T, args ...string) []byte {
 	t.Helper()
 	cmd := exec.Command("go", args...)
 	cmd.Dir = "../etcd"
@@ -105,23 +105,23 @@ func buildStorageTests(t *testing.T) (binary string) {
 		must(os.WriteFile(to, append(text, suffix...), 0o644))
 	}
 	var module struct{ Dir string }
-	must(json.Unmarshal(judgesGo(t, "mod", "download", "-json", "k8s.io/apiserver"), &module))
+	must(json.Unmarshal(runGoInEtcdModule(t, "mod", "download", "-json", "k8s.io/apiserver"), &module))
 	dir := t.TempDir()
-	copied := filepath.Join(dir, "apiserver")
-	must(os.CopyFS(copied, os.DirFS(module.Dir)))
-	copyFile("../etcd/testserver/testserver.go", filepath.Join(copied, "pkg/storage/etcd3/testserver/test_server.go"), "")
+	moduleCopy := filepath.Join(dir, "apiserver")
+	must(os.CopyFS(moduleCopy, os.DirFS(module.Dir)))
+	copyFile("../etcd/testserver/testserver.go", filepath.Join(moduleCopy, "pkg/storage/etcd3/testserver/test_server.go"), "")
 
 	// The storage code needs only one file of this package. The other files import client-go, which adds 300 packages
 	// to compile.
 	const flowcontrol = "pkg/util/flowcontrol"
-	must(os.RemoveAll(filepath.Join(copied, flowcontrol)))
-	must(os.Mkdir(filepath.Join(copied, flowcontrol), 0o755))
-	copyFile(filepath.Join(module.Dir, flowcontrol, "apf_context.go"), filepath.Join(copied, flowcontrol, "apf_context.go"), "")
+	must(os.RemoveAll(filepath.Join(moduleCopy, flowcontrol)))
+	must(os.Mkdir(filepath.Join(moduleCopy, flowcontrol), 0o755))
+	copyFile(filepath.Join(module.Dir, flowcontrol, "apf_context.go"), filepath.Join(moduleCopy, flowcontrol, "apf_context.go"), "")
 
-	copyFile("../etcd/go.mod", filepath.Join(dir, "go.mod"), fmt.Sprintf("\nreplace k8s.io/apiserver => %q\n", copied))
+	copyFile("../etcd/go.mod", filepath.Join(dir, "go.mod"), fmt.Sprintf("\nreplace k8s.io/apiserver => %q\n", moduleCopy))
 	copyFile("../etcd/go.sum", filepath.Join(dir, "go.sum"), "")
 	binary = filepath.Join(dir, "storage.test")
-	judgesGo(t, "test", "-c", "-modfile", filepath.Join(dir, "go.mod"), "-o", binary, "k8s.io/apiserver/pkg/storage/etcd3")
+	runGoInEtcdModule(t, "test", "-c", "-modfile", filepath.Join(dir, "go.mod"), "-o", binary, "k8s.io/apiserver/pkg/storage/etcd3")
 	return binary
 }
 
@@ -133,7 +133,7 @@ const defaultEtcdKey = "etcd:{default}"
 func TestEtcdJudgeRobustness(t *testing.T) {
 	needsEtcdJudges(t)
 	binary := filepath.Join(t.TempDir(), "robustness")
-	judgesGo(t, "build", "-o", binary, "./robustness")
+	runGoInEtcdModule(t, "build", "-o", binary, "./robustness")
 	for _, traffic := range []string{"etcd", "kubernetes"} {
 		t.Run(traffic, func(t *testing.T) {
 			c := foundWithEtcd(t, cluster.Shape{})
@@ -143,7 +143,8 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 				c.MoveShardOf(defaultEtcdKey)
 				awaitWrites(t, c, judge, 0)
 
-				// Two of every three rounds kill the leader. The second of them does so just as a move begins.
+				// Two of every three rounds kill the leader. The second of those two rounds does so just as a move
+				// begins.
 				victim := c.LeaderOf(defaultEtcdKey)
 				switch round % 3 {
 				case 1:
@@ -179,7 +180,7 @@ func beginMoveOf(c *processes.Cluster, key string) {
 // two faults, however slow the machine is.
 func awaitWrites(t *testing.T, c *processes.Cluster, judge *processes.Command, node int) {
 	t.Helper()
-	var first int64
+	var firstRevision int64
 	wait.NoError(t, func() error {
 		if !judge.Runs() {
 			stdout, stderr, code := judge.Wait(wait.Deadline)
@@ -189,11 +190,11 @@ func awaitWrites(t *testing.T, c *processes.Cluster, judge *processes.Command, n
 		if err != nil {
 			return err
 		}
-		if first == 0 {
-			first = revision
+		if firstRevision == 0 {
+			firstRevision = revision
 		}
-		if revision < first+100 {
-			return fmt.Errorf("n%d saw the revision advance only from %d to %d", node+1, first, revision)
+		if revision < firstRevision+100 {
+			return fmt.Errorf("n%d saw the revision advance only from %d to %d", node+1, firstRevision, revision)
 		}
 		return nil
 	})

@@ -40,31 +40,31 @@ func TestEtcdJudgeAPIServer(t *testing.T) {
 	c := foundWithEtcd(t, cluster.Shape{})
 	k := newAPIServer(t, endpoints(c))
 	k.start()
-	_, begun := k.list()
+	_, startVersion := k.list()
 
 	var created, watched, failed atomic.Int64
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	running.Go(func() { k.watch(ctx, begun, &watched) })
-	creating, stopCreating := context.WithCancel(ctx)
+	running.Go(func() { k.watch(ctx, startVersion, &watched) })
+	createCtx, stopCreating := context.WithCancel(ctx)
 	defer stopCreating()
 	var creator sync.WaitGroup
 	creator.Go(func() {
-		for creating.Err() == nil {
+		for createCtx.Err() == nil {
 			failed.Add(k.create(ctx, configMapName(created.Load())))
 			created.Add(1)
 		}
 	})
 	running.Go(creator.Wait)
-	progress := func() { k.awaitCount(&watched, created.Load()+30) }
+	awaitProgress := func() { k.awaitCount(&watched, created.Load()+30) }
 	for victim := range c.Nodes {
-		progress()
+		awaitProgress()
 		c.MoveShardOf(defaultEtcdKey)
-		progress()
+		awaitProgress()
 		c.Kill(victim)
-		progress()
+		awaitProgress()
 		c.Start(victim)
 		c.WaitReady(victim)
 	}
@@ -109,14 +109,14 @@ type kubeObject struct {
 func newAPIServer(t *testing.T, endpoints []string) *apiServer {
 	ca, files, port := tlstest.NewCA(t, "kubernetes"), tlstest.FilesIn(t.TempDir()), porttest.Block(t)
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
-	signer := writeSigningKey(t)
+	signingKeyPath := writeSigningKey(t)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.User(t, "test").TLS(t)}}}
 	t.Cleanup(transport.CloseIdleConnections)
 	return &apiServer{t: t, url: fmt.Sprint("https://127.0.0.1:", port), client: http.Client{Transport: transport}, args: []string{
 		"--etcd-servers=http://" + strings.Join(endpoints, ",http://"), "--etcd-compaction-interval=10s",
 		"--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", fmt.Sprint("--secure-port=", port), "--endpoint-reconciler-type=none",
 		"--tls-cert-file=" + files.Cert, "--tls-private-key-file=" + files.Key, "--client-ca-file=" + files.CA, "--authorization-mode=AlwaysAllow",
-		"--service-account-key-file=" + signer, "--service-account-signing-key-file=" + signer, "--service-account-issuer=test",
+		"--service-account-key-file=" + signingKeyPath, "--service-account-signing-key-file=" + signingKeyPath, "--service-account-issuer=test",
 		"--service-cluster-ip-range=10.0.0.0/24",
 	}}
 }
@@ -143,7 +143,7 @@ func (k *apiServer) start() {
 
 var errKubeExists = errors.New("the object exists")
 
-// call sends a request. If read is not nil, it receives the body of a successful response.
+// call sends a request. If the function read is not nil, it receives the body of a successful response.
 func (k *apiServer) call(ctx context.Context, method, path, body string, read func(*json.Decoder) error) error {
 	request, err := http.NewRequestWithContext(ctx, method, k.url+path, strings.NewReader(body))
 	if err != nil {
@@ -182,15 +182,15 @@ func (k *apiServer) create(ctx context.Context, name string) (failed int64) {
 // list pages through all objects, and returns their names and the resource version.
 func (k *apiServer) list() (names []string, version string) {
 	k.t.Helper()
-	for next := ""; ; {
+	for continueToken := ""; ; {
 		var page kubeObject
-		if err := k.call(k.t.Context(), "GET", configMaps+"?limit=100&continue="+url.QueryEscape(next), "", func(d *json.Decoder) error { return d.Decode(&page) }); err != nil {
+		if err := k.call(k.t.Context(), "GET", configMaps+"?limit=100&continue="+url.QueryEscape(continueToken), "", func(d *json.Decoder) error { return d.Decode(&page) }); err != nil {
 			k.t.Fatal(err)
 		}
 		for _, item := range page.Items {
 			names = append(names, item.Metadata.Name)
 		}
-		if next = page.Metadata.Continue; next == "" {
+		if continueToken = page.Metadata.Continue; continueToken == "" {
 			return names, page.Metadata.ResourceVersion
 		}
 	}

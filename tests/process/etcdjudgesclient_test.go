@@ -15,7 +15,7 @@ import (
 func TestEtcdJudgeGoClient(t *testing.T) {
 	needsEtcdJudges(t)
 	binary := filepath.Join(t.TempDir(), "goclient")
-	judgesGo(t, "build", "-o", binary, "./goclient")
+	runGoInEtcdModule(t, "build", "-o", binary, "./goclient")
 	finish := func(t *testing.T, task *processes.Command) {
 		t.Helper()
 		stdout, stderr, code := task.Wait(5 * time.Minute)

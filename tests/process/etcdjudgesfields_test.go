@@ -35,19 +35,19 @@ func TestEtcdJudgeFields(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir := t.TempDir()
-	judgesGo(t, "build", "-o", filepath.Join(dir, "etcd"), "go.etcd.io/etcd/server/v3")
+	runGoInEtcdModule(t, "build", "-o", filepath.Join(dir, "etcd"), "go.etcd.io/etcd/server/v3")
 	t.Setenv("PATH", dir+string(filepath.ListSeparator)+os.Getenv("PATH"))
-	_, flags := startRealEtcd(t, t.TempDir())
+	_, realEtcd := startRealEtcd(t, t.TempDir())
 	d, _ := startEtcdDev(t, cluster.Shape{})
 	d.Must("etcd", "create", "default")
-	theirs, ours := d.ConnAs(strings.TrimPrefix(flags[1], "http://"), nil), d.ConnAs(d.Etcd(0), nil)
+	etcdConn, virtualConn := d.ConnAs(strings.TrimPrefix(realEtcd[1], "http://"), nil), d.ConnAs(d.Etcd(0), nil)
 	for line := range strings.Lines(string(calls)) {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
 		}
 		call := parseEtcdCall(t, line)
-		want, got := call.responseFrom(t, theirs), call.responseFrom(t, ours)
-		if differs := slices.Contains(call.ignored, "*"); differs != (got != want) {
+		want, got := call.responseFrom(t, etcdConn), call.responseFrom(t, virtualConn)
+		if mustDiffer := slices.Contains(call.ignored, "*"); mustDiffer != (got != want) {
 			t.Errorf("%s\netcd:    %s\nvirtual: %s", line, want, got)
 		}
 	}
@@ -59,7 +59,7 @@ type etcdCall struct {
 	method    protoreflect.MethodDescriptor
 	request   *dynamicpb.Message
 	responses int
-	// ignored names the fields that are not compared.
+	// ignored names the fields that are not compared. "*" means that the responses are known to differ.
 	ignored []string
 }
 
@@ -68,15 +68,15 @@ func parseEtcdCall(t *testing.T, line string) etcdCall {
 	columns := strings.Split(line+"||", "|")
 	name, count, _ := strings.Cut(strings.TrimSpace(columns[0]), " ")
 	service, _, _ := strings.Cut(name, ".")
-	served, described := "etcdserverpb.", "etcdserverpb."
+	wirePackage, descriptorPackage := "etcdserverpb.", "etcdserverpb."
 	if service == "Lock" || service == "Election" {
-		served, described = "v3"+strings.ToLower(service)+"pb.", "flotilla.etcdlock."
+		wirePackage, descriptorPackage = "v3"+strings.ToLower(service)+"pb.", "flotilla.etcdlock."
 	}
-	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(described + name))
+	d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(descriptorPackage + name))
 	if err != nil {
 		t.Fatalf("%s: %v", line, err)
 	}
-	c := etcdCall{path: "/" + served + strings.Replace(name, ".", "/", 1), method: d.(protoreflect.MethodDescriptor)}
+	c := etcdCall{path: "/" + wirePackage + strings.Replace(name, ".", "/", 1), method: d.(protoreflect.MethodDescriptor)}
 	c.ignored = append(strings.Fields(columns[2]), "cluster_id", "member_id", "raft_term")
 	c.responses, _ = strconv.Atoi(count) // 0 if the line has no count
 	c.request = dynamicpb.NewMessage(c.method.Input())
@@ -90,8 +90,8 @@ func parseEtcdCall(t *testing.T, line string) etcdCall {
 func (c etcdCall) responseFrom(t *testing.T, server *grpc.ClientConn) (text string) {
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
-	kind := &grpc.StreamDesc{ClientStreams: c.method.IsStreamingClient(), ServerStreams: c.method.IsStreamingServer()}
-	stream, err := server.NewStream(ctx, kind, c.path)
+	streamDesc := &grpc.StreamDesc{ClientStreams: c.method.IsStreamingClient(), ServerStreams: c.method.IsStreamingServer()}
+	stream, err := server.NewStream(ctx, streamDesc, c.path)
 	if err != nil {
 		t.Fatal(err)
 	}

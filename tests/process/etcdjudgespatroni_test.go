@@ -29,25 +29,25 @@ const patroniTTL = 12 * time.Second
 func TestEtcdJudgePatroni(t *testing.T) {
 	needsEtcdJudges(t)
 	needs(t, "patroni")
-	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb") // the pattern is valid
-	if len(found) == 0 {
+	initdbPaths, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb") // the pattern is valid
+	if len(initdbPaths) == 0 {
 		t.Skip("SKIPPED: postgresql is not installed")
 	}
 	c := foundWithEtcd(t, cluster.Shape{})
 	c.Must("etcd", "create", "ours", "theirs")
 	password := strings.TrimSpace(c.Must("user", "set", "patroni", "on ~etcd:{ours} +flotilla|etcd",
 		"--generate-password"))
-	leader := base64.StdEncoding.EncodeToString([]byte("/service/judge/leader"))
+	leaderKey := base64.StdEncoding.EncodeToString([]byte("/service/judge/leader"))
 	postToEtcd(t, c.Etcd(0), nil, "http://theirs.etcd.example/v3/kv/put", "",
-		fmt.Sprintf(`{"key":%q,"value":"eA=="}`, leader))
-	etcd := fmt.Sprintf("{hosts: %q, username: patroni, password: %q}", strings.Join(endpoints(c), ","), password)
-	first, second := newPatroni(t, "first", filepath.Dir(found[0]), etcd),
-		newPatroni(t, "second", filepath.Dir(found[0]), etcd)
+		fmt.Sprintf(`{"key":%q,"value":"eA=="}`, leaderKey))
+	etcdConfig := fmt.Sprintf("{hosts: %q, username: patroni, password: %q}", strings.Join(endpoints(c), ","), password)
+	first, second := newPatroni(t, "first", filepath.Dir(initdbPaths[0]), etcdConfig),
+		newPatroni(t, "second", filepath.Dir(initdbPaths[0]), etcdConfig)
 	const inRecovery, rows = "SELECT pg_is_in_recovery()", "SELECT string_agg(word, ' ' ORDER BY id) FROM words"
 
 	first.start()
 	first.await(inRecovery, "f")
-	elected := time.Now()
+	electedAt := time.Now()
 	first.exec("CREATE TABLE words (id int, word text); INSERT INTO words VALUES (1, 'before')")
 	second.start()
 	second.await(rows, "before")
@@ -57,7 +57,7 @@ func TestEtcdJudgePatroni(t *testing.T) {
 		if got, err := second.query(inRecovery); got == "f" {
 			t.Fatalf("the second took over while the first was healthy (%v)", err)
 		}
-		if time.Since(elected) < patroniTTL*3/2 {
+		if time.Since(electedAt) < patroniTTL*3/2 {
 			return fmt.Errorf("the first lease could still be valid")
 		}
 		return nil
@@ -65,9 +65,9 @@ func TestEtcdJudgePatroni(t *testing.T) {
 	first.await(inRecovery, "f")
 
 	first.kill()
-	killed := time.Now()
+	killedAt := time.Now()
 	second.await(inRecovery, "f")
-	took := time.Since(killed)
+	took := time.Since(killedAt)
 	t.Logf("the second took over %s after the kill; the time to live is %s", took.Round(100*time.Millisecond), patroniTTL)
 	if took < patroniTTL/3 {
 		t.Errorf("the lease of the first expired too early")

@@ -39,7 +39,7 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// peak returns the node's peak memory usage during call.
+	// peak returns the node's peak memory usage while the function call runs.
 	peak := func(call func()) (rssMax int64) {
 		done := make(chan struct{})
 		go func() { defer close(done); call() }()
@@ -72,13 +72,13 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		}
 	}
 	const backwards = pb.RangeRequest_DESCEND
-	all := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: virtual.All(0)}}
-	everything := &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true}
+	readAll := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: virtual.All(0)}}
+	deleteAll := &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true}
 	for _, c := range []struct {
 		name string
 		call func() error
-		// answered is true if at least one client must succeed.
-		answered bool
+		// mustSucceed is true if at least one client must succeed.
+		mustSucceed bool
 	}{
 		{"all keys", list(func(*pb.RangeRequest) {}), false},
 		{"200 MB of them", list(func(q *pb.RangeRequest) { q.Limit = 2000 }), true},
@@ -87,10 +87,10 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		{"45 MB backwards", list(func(q *pb.RangeRequest) { q.Limit, q.SortOrder = 450, backwards }), true},
 		{"by value", list(func(q *pb.RangeRequest) { q.SortTarget = pb.RangeRequest_VALUE }), false},
 		{"in a transaction", func() error {
-			_, err := kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{all, all}})
+			_, err := kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{readAll, readAll}})
 			return err
 		}, false},
-		{"a deletion with values", func() error { _, err := kv.DeleteRange(ctx, everything); return err }, false},
+		{"a deletion with values", func() error { _, err := kv.DeleteRange(ctx, deleteAll); return err }, false},
 	} {
 		var errs [clients]error
 		rssMax := peak(func() {
@@ -105,7 +105,7 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 			outcomes[status.Code(err)]++
 		}
 		t.Logf("%s: %d MiB, %v", c.name, rssMax>>20, outcomes)
-		if rssMax > 2<<30 || c.answered && outcomes[codes.OK] == 0 {
+		if rssMax > 2<<30 || c.mustSucceed && outcomes[codes.OK] == 0 {
 			t.Errorf("%s: the node had %d MiB: %v", c.name, rssMax>>20, errs)
 		}
 	}
@@ -126,17 +126,17 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		_, err := kv.Put(ctx, &pb.PutRequest{Key: []byte("other")})
 		return err
 	})
-	const allocated = "go_memstats_alloc_bytes_total"
-	other, before := watch(&pb.WatchCreateRequest{Key: []byte("other"), PrevKv: true}), d.Metric(0, allocated)
-	everything.PrevKv = false
-	deleted, err := kv.DeleteRange(ctx, everything)
+	const allocatedMetric = "go_memstats_alloc_bytes_total"
+	otherWatch, allocatedBefore := watch(&pb.WatchCreateRequest{Key: []byte("other"), PrevKv: true}), d.Metric(0, allocatedMetric)
+	deleteAll.PrevKv = false
+	deleted, err := kv.DeleteRange(ctx, deleteAll)
 	if err == nil {
 		_, err = kv.Put(ctx, &pb.PutRequest{Key: []byte("other")})
 	}
 	if err == nil {
-		_, err = other.Recv()
+		_, err = otherWatch.Recv()
 	}
-	allocatedMiB := int(d.Metric(0, allocated)-before) >> 20
+	allocatedMiB := int(d.Metric(0, allocatedMetric)-allocatedBefore) >> 20
 	t.Logf("the deletion with a watcher on another key has allocated %d MiB", allocatedMiB)
 	if err != nil || allocatedMiB > 100 {
 		t.Fatalf("%d MiB, %v", allocatedMiB, err)
@@ -147,10 +147,10 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 			StartRevision: deleted.Header.Revision, PrevKv: true, Fragment: true})
 		watchers.Go(func() {
 			for received := 0; received < keys; {
-				a, err := w.Recv()
-				received += len(a.GetEvents())
-				if err != nil || a.Canceled || a.Fragment != (received < keys) {
-					t.Errorf("after %d events: %v, canceled %v", received, err, a.GetCanceled())
+				response, err := w.Recv()
+				received += len(response.GetEvents())
+				if err != nil || response.Canceled || response.Fragment != (received < keys) {
+					t.Errorf("after %d events: %v, canceled %v", received, err, response.GetCanceled())
 					return
 				}
 			}

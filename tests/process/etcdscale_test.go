@@ -62,7 +62,7 @@ func TestManyEtcds(t *testing.T) {
 	}
 	allReceived := func() error {
 		for _, x := range tenants {
-			if received, want := x.received.Load(), x.revision.Load()-x.loaded; received < want || x.watches.Load() < objectKinds {
+			if received, want := x.received.Load(), x.revision.Load()-x.loadedRevision; received < want || x.watches.Load() < objectKinds {
 				return fmt.Errorf("%s has %d watches, and has received %d of %d revisions", x.name, x.watches.Load(), received, want)
 			}
 		}
@@ -110,8 +110,8 @@ func shardsFor(etcds int) (shards int) {
 type tenant struct {
 	name string
 	conn *grpc.ClientConn
-	// loaded is the revision before the measured writes begin.
-	loaded int64
+	// loadedRevision is the revision before the measured writes begin.
+	loadedRevision int64
 
 	// revision is the revision of the last write.
 	revision          atomic.Int64
@@ -121,7 +121,7 @@ type tenant struct {
 
 type timedWrite struct {
 	due time.Time
-	// took is the time from due until the write ended, including retries.
+	// took is the time from the due time until the write ended, including retries.
 	took time.Duration
 }
 
@@ -178,18 +178,18 @@ func (x *tenant) load(ctx context.Context) error {
 		for i := range 5 * objectsOfKind {
 			q.Success = append(q.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: object(first+i/objectsOfKind, i%objectsOfKind)}})
 		}
-		var a *pb.TxnResponse
+		var response *pb.TxnResponse
 		// Retry, because the disk may stall for seconds.
 		err := wait.Poll(wait.Deadline, func() (err error) {
-			a, err = pb.NewKVClient(x.conn).Txn(ctx, q)
+			response, err = pb.NewKVClient(x.conn).Txn(ctx, q)
 			return err
 		})
 		if err != nil {
 			return fmt.Errorf("%s: %w", x.name, err)
 		}
-		x.loaded = a.Header.Revision
+		x.loadedRevision = response.Header.Revision
 	}
-	x.revision.Store(x.loaded)
+	x.revision.Store(x.loadedRevision)
 	return nil
 }
 
@@ -202,12 +202,12 @@ func (x *tenant) write(ctx context.Context, due time.Time, period time.Duration)
 			return
 		}
 		q := object(rand.IntN(objectKinds), rand.IntN(objectsOfKind))
-		a, err := pb.NewKVClient(x.conn).Put(ctx, q)
+		response, err := pb.NewKVClient(x.conn).Put(ctx, q)
 		for err != nil && tick.Sleep(ctx, 25*time.Millisecond) == nil {
-			a, err = pb.NewKVClient(x.conn).Put(ctx, q)
+			response, err = pb.NewKVClient(x.conn).Put(ctx, q)
 		}
 		if err == nil {
-			x.revision.Store(a.Header.Revision)
+			x.revision.Store(response.Header.Revision)
 		}
 		x.writes = append(x.writes, timedWrite{due, time.Since(due)})
 	}
@@ -215,14 +215,14 @@ func (x *tenant) write(ctx context.Context, due time.Time, period time.Duration)
 
 // watch runs one watcher for each kind of object until ctx ends. The watchers resume if their stream breaks.
 func (x *tenant) watch(ctx context.Context, t *testing.T) {
-	seen := slices.Repeat([]int64{x.loaded}, objectKinds)
+	lastRevisions := slices.Repeat([]int64{x.loadedRevision}, objectKinds)
 	for ; ctx.Err() == nil; _ = tick.Sleep(ctx, 25*time.Millisecond) { // the loop condition checks ctx
 		x.watches.Store(0)
 		stream, err := pb.NewWatchClient(x.conn).Watch(ctx)
 		for kind := 0; kind < objectKinds && err == nil; kind++ {
 			err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{
 				WatchId: int64(kind + 1), Key: fmt.Appendf(nil, "/registry/%02d/", kind), RangeEnd: fmt.Appendf(nil, "/registry/%02d0", kind),
-				StartRevision: seen[kind] + 1, PrevKv: true,
+				StartRevision: lastRevisions[kind] + 1, PrevKv: true,
 			}}})
 		}
 		for err == nil {
@@ -231,10 +231,10 @@ func (x *tenant) watch(ctx context.Context, t *testing.T) {
 				x.watches.Add(1)
 			}
 			for _, e := range r.GetEvents() {
-				if e.Kv.ModRevision <= seen[r.WatchId-1] || len(e.PrevKv.GetValue()) != objectBytes {
-					t.Errorf("%s: revision %d came after %d, with %d bytes before", x.name, e.Kv.ModRevision, seen[r.WatchId-1], len(e.PrevKv.GetValue()))
+				if e.Kv.ModRevision <= lastRevisions[r.WatchId-1] || len(e.PrevKv.GetValue()) != objectBytes {
+					t.Errorf("%s: revision %d came after %d, and its previous value has %d bytes", x.name, e.Kv.ModRevision, lastRevisions[r.WatchId-1], len(e.PrevKv.GetValue()))
 				}
-				seen[r.WatchId-1] = e.Kv.ModRevision
+				lastRevisions[r.WatchId-1] = e.Kv.ModRevision
 				x.received.Add(1)
 			}
 		}
@@ -243,10 +243,10 @@ func (x *tenant) watch(ctx context.Context, t *testing.T) {
 
 // disturbEtcds moves etcds, and kills and restarts nodes, at even intervals. It returns the peak of the nodes' total
 // memory.
-func disturbEtcds(t *testing.T, c *processes.Cluster, moved []*tenant, began time.Time) (memory int64) {
+func disturbEtcds(t *testing.T, c *processes.Cluster, movedTenants []*tenant, began time.Time) (memory int64) {
 	t.Helper()
 	kills := 0
-	for moves := 0; moves < len(moved) || kills < *etcdKills || time.Since(began) < *etcdsFor; time.Sleep(200 * time.Millisecond) {
+	for moves := 0; moves < len(movedTenants) || kills < *etcdKills || time.Since(began) < *etcdsFor; time.Sleep(200 * time.Millisecond) {
 		memory = max(memory, residentBytes(t, processesOf(c)))
 		switch progress := float64(time.Since(began)) / float64(*etcdsFor); {
 		case kills < *etcdKills && progress > (float64(kills)+0.5)/float64(*etcdKills):
@@ -257,11 +257,11 @@ func disturbEtcds(t *testing.T, c *processes.Cluster, moved []*tenant, began tim
 			c.Start(victim)
 			c.WaitReady(victim)
 			kills++
-		case moves < len(moved) && progress > 0.9*float64(moves)/float64(len(moved)):
+		case moves < len(movedTenants) && progress > 0.9*float64(moves)/float64(len(movedTenants)):
 			m := c.Map()
-			shard := shardmap.Shard([]byte("etcd:{"+moved[moves].name+"}"), len(m.Shards))
-			to := 2 + (int(m.Shards[shard].Group)-1)%(len(m.Groups)-1) // group 1 is the config group and has no shards
-			if _, stderr, code := c.Run("shard", "move", fmt.Sprint(shard), fmt.Sprint(to)); code != 0 {
+			shard := shardmap.Shard([]byte("etcd:{"+movedTenants[moves].name+"}"), len(m.Shards))
+			targetGroup := 2 + (int(m.Shards[shard].Group)-1)%(len(m.Groups)-1) // group 1 is the config group and has no shards
+			if _, stderr, code := c.Run("shard", "move", fmt.Sprint(shard), fmt.Sprint(targetGroup)); code != 0 {
 				if time.Since(began) > *etcdsFor+wait.Deadline {
 					t.Fatalf("move %d: %s", moves, stderr)
 				}
@@ -292,26 +292,26 @@ func residentBytes(t *testing.T, nodes []*processes.Process) (sum int64) {
 func reportWrites(t *testing.T, tenants []*tenant, began time.Time, memory int64) {
 	t.Helper()
 	const span = 10 * time.Second
-	var all []time.Duration
+	var latencies []time.Duration
 	spans := make([][]time.Duration, time.Since(began)/span+1)
 	for _, x := range tenants {
 		for _, w := range x.writes {
 			i := w.due.Sub(began) / span
-			all = append(all, w.took)
+			latencies = append(latencies, w.took)
 			spans[i] = append(spans[i], w.took)
 		}
 	}
-	at := func(times []time.Duration, percent int) time.Duration {
+	percentile := func(times []time.Duration, percent int) time.Duration {
 		slices.Sort(times)
 		return times[(len(times)-1)*percent/100].Round(100 * time.Microsecond)
 	}
-	var each []string
+	var p99s []string
 	for _, times := range spans {
 		if len(times) > 0 {
-			each = append(each, at(times, 99).String())
+			p99s = append(p99s, percentile(times, 99).String())
 		}
 	}
 	t.Logf("%.0f writes a second: median %v, p90 %v, p99 %v, longest %v; all nodes had at most %d MB",
-		float64(len(all))/time.Since(began).Seconds(), at(all, 50), at(all, 90), at(all, 99), at(all, 100), memory/1e6)
-	t.Logf("p99 of each %v: %s", span, strings.Join(each, " "))
+		float64(len(latencies))/time.Since(began).Seconds(), percentile(latencies, 50), percentile(latencies, 90), percentile(latencies, 99), percentile(latencies, 100), memory/1e6)
+	t.Logf("p99 of each %v: %s", span, strings.Join(p99s, " "))
 }

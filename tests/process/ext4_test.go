@@ -45,7 +45,7 @@ func TestFullDiskOfExt4(t *testing.T) { fillOneDisk(t, smallDisk(t, 1<<30)) }
 // error, while reads and deletes keep working, even after all nodes restart on full disks. Writes resume once deletes
 // or the operator have freed space.
 func TestFullDisks(t *testing.T) {
-	const keys, value = 6000, 16 << 10
+	const keys, valueBytes = 6000, 16 << 10
 	c := processes.New(t, 3)
 	var disks []string
 	for i := range c.Nodes {
@@ -55,7 +55,7 @@ func TestFullDisks(t *testing.T) {
 	c.Found(len(c.Nodes), cluster.Shape{})
 	client, ctx := c.Redis(0), context.Background()
 	key := func(i int) string { return fmt.Sprintf("key-%d", i) }
-	wrote := strings.Repeat("v", value)
+	value := strings.Repeat("v", valueBytes)
 	pipeline := func(from, to int, command func(redis.Pipeliner, string)) {
 		t.Helper()
 		for ; from < to; from += 100 {
@@ -70,14 +70,14 @@ func TestFullDisks(t *testing.T) {
 			}
 		}
 	}
-	pipeline(0, keys, func(p redis.Pipeliner, k string) { p.Set(ctx, k, wrote, 0) })
+	pipeline(0, keys, func(p redis.Pipeliner, k string) { p.Set(ctx, k, value, 0) })
 
 	wantRead := func(when string) {
 		t.Helper()
 		wait.NoError(t, func() error {
 			got, err := client.Get(ctx, key(keys-1)).Result()
-			if err == nil && got != wrote {
-				t.Fatalf("%s: %d bytes were read, %d written", when, len(got), len(wrote))
+			if err == nil && got != value {
+				t.Fatalf("%s: %d bytes were read, %d written", when, len(got), len(value))
 			}
 			return err
 		})
@@ -109,7 +109,7 @@ func TestFullDisks(t *testing.T) {
 		pipeline(from, to, func(p redis.Pipeliner, k string) { p.Del(ctx, k) })
 	}
 
-	// Only the reserve is free, and deletes alone must free enough space.
+	// Only the space that a node keeps in reserve is free, and deletes alone must free enough space.
 	for _, disk := range disks {
 		fill(t, disk, 110<<20)
 	}
@@ -145,7 +145,7 @@ func TestFullDisks(t *testing.T) {
 	}
 	deleteKeys(keys-800, keys-100)
 	wait.NoError(t, func() error {
-		if size := tableBytes(t, c.Nodes[0].DataDir); size > 200*value {
+		if size := tableBytes(t, c.Nodes[0].DataDir); size > 200*valueBytes {
 			return fmt.Errorf("100 keys are left, and the state takes %d bytes", size)
 		}
 		return nil
@@ -163,7 +163,7 @@ func TestFullDisks(t *testing.T) {
 		c.Start(i)
 		c.WaitReady(i)
 	}
-	sameReplicas(t, c)
+	checkReplicasEqual(t, c)
 }
 
 // tableBytes returns the total size of the tables and blob files in a data dir.

@@ -20,16 +20,16 @@ import (
 // writer is a client that increments its own counter through one node, one operation at a time. It records the last
 // acknowledged value and the longest gap between acknowledgements.
 type writer struct {
-	key     string
-	acked   int64
-	failed  int
-	lastErr error
-	gap     time.Duration
+	key        string
+	acked      int64
+	failed     int
+	lastErr    error
+	longestGap time.Duration
 }
 
-// load runs one writer per key through client until ctx ends. The returned function waits for the writers and returns
+// startCounterLoad runs one writer per key through client until ctx ends. The returned function waits for the writers and returns
 // them.
-func load(ctx context.Context, client *redis.Client, keys []string) func() []*writer {
+func startCounterLoad(ctx context.Context, client *redis.Client, keys []string) func() []*writer {
 	var running sync.WaitGroup
 	writers := make([]*writer, len(keys))
 	for i, key := range keys {
@@ -44,7 +44,7 @@ func load(ctx context.Context, client *redis.Client, keys []string) func() []*wr
 }
 
 func (w *writer) run(ctx context.Context, client *redis.Client) {
-	last := time.Now()
+	lastAckAt := time.Now()
 	for ctx.Err() == nil {
 		// The operation does not use ctx, so that the last one is still acknowledged when the load ends.
 		opCtx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
@@ -61,8 +61,8 @@ func (w *writer) run(ctx context.Context, client *redis.Client) {
 		}
 		w.acked = value
 		now := time.Now()
-		w.gap = max(w.gap, now.Sub(last))
-		last = now
+		w.longestGap = max(w.longestGap, now.Sub(lastAckAt))
+		lastAckAt = now
 	}
 }
 
@@ -80,7 +80,7 @@ func checkWriters(t *testing.T, client *redis.Client, writers []*writer) (longes
 		if err != nil || value != strconv.FormatInt(w.acked, 10) {
 			t.Errorf("%s is %q (%v), %d was acknowledged last", w.key, value, err, w.acked)
 		}
-		longest = max(longest, w.gap)
+		longest = max(longest, w.longestGap)
 		total += w.acked
 	}
 	return longest, total
@@ -102,16 +102,16 @@ func TestKillLeaderUnderLoad(t *testing.T) { endLeaderUnderLoad(t, (*processes.C
 // leaderships and exit with 0.
 func TestTerminateLeaderUnderLoad(t *testing.T) { endLeaderUnderLoad(t, (*processes.Cluster).Stop) }
 
-func endLeaderUnderLoad(t *testing.T, end func(c *processes.Cluster, node int)) {
+func endLeaderUnderLoad(t *testing.T, stopNode func(c *processes.Cluster, node int)) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	victim := c.Busiest()
 	client := c.Redis((victim + 1) % 3)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	finish := load(ctx, client, counters(16))
+	finish := startCounterLoad(ctx, client, counters(16))
 	waitCounter(t, client, "counter-0", 200)
 
-	end(c, victim)
+	stopNode(c, victim)
 	reached, err := client.Get(t.Context(), "counter-0").Int()
 	if err != nil {
 		t.Fatal(err)

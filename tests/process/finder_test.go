@@ -50,11 +50,11 @@ func finderClients(t *testing.T) (clients []finderClient, control finderClient) 
 	mode := func(name, argument string, listens bool) finderClient {
 		return finderClient{library{name: name, program: []string{argument}}, listens}
 	}
-	inGo := filepath.Join(t.TempDir(), "finder")
-	if out, err := exec.Command("go", "-C", "libraries/golang", "build", "-o", inGo, "./finder").CombinedOutput(); err != nil {
+	goProgram := filepath.Join(t.TempDir(), "finder")
+	if out, err := exec.Command("go", "-C", "libraries/golang", "build", "-o", goProgram, "./finder").CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
-	add(library{program: []string{inGo}, installed: []string{"true"}},
+	add(library{program: []string{goProgram}, installed: []string{"true"}},
 		mode("go-redis cluster", "go-redis-cluster", false), mode("go-redis Sentinel", "go-redis-sentinel", true),
 		mode("rueidis cluster", "rueidis-cluster", false), mode("rueidis Sentinel", "rueidis-sentinel", true))
 	add(javaScript("ioredis", "finder.js", "ioredis"),
@@ -65,7 +65,7 @@ func finderClients(t *testing.T) (clients []finderClient, control finderClient) 
 	add(python("redis-py", "finder.py", "python3-redis", "redis"), mode("redis-py Sentinel", "sentinel", false))
 	add(withPHPRedis("finder.php"), mode("phpredis cluster", "cluster", false), mode("phpredis Sentinel", "sentinel", false))
 	add(withRedisRB("finder.rb"), mode("redis-rb cluster", "cluster", false), mode("redis-rb Sentinel", "sentinel", false))
-	return clients, finderClient{library: library{name: "control", program: []string{inGo, "go-redis-plain"}}}
+	return clients, finderClient{library: library{name: "control", program: []string{goProgram, "go-redis-plain"}}}
 }
 
 func withPHPRedis(program string) library {
@@ -82,8 +82,8 @@ type steadyWriter struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// written holds the time at which each key was first written.
-	written map[string]time.Time
+	// firstWrittenAt holds the time at which each key was first written.
+	firstWrittenAt map[string]time.Time
 	// streak counts the writes since the last failure.
 	streak   int
 	failures int
@@ -102,7 +102,7 @@ func (f finderClient) start(t *testing.T, servers []string) *steadyWriter {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	w := &steadyWriter{name: f.name, written: make(map[string]time.Time)}
+	w := &steadyWriter{name: f.name, firstWrittenAt: make(map[string]time.Time)}
 	var reading sync.WaitGroup
 	reading.Go(func() {
 		for lines := bufio.NewScanner(out); lines.Scan(); {
@@ -128,8 +128,8 @@ func (w *steadyWriter) record(line string) {
 	switch {
 	case ok:
 		w.streak++
-		if w.written[key].IsZero() {
-			w.written[key] = time.Now()
+		if w.firstWrittenAt[key].IsZero() {
+			w.firstWrittenAt[key] = time.Now()
 		}
 	case strings.HasPrefix(line, "failed"):
 		w.streak = 0
@@ -143,62 +143,62 @@ func (w *steadyWriter) record(line string) {
 func (w *steadyWriter) reset() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	clear(w.written)
+	clear(w.firstWrittenAt)
 	w.streak, w.failures = 0, 0
 }
 
 // served returns the time by which the client had written every key once. It returns an error until the client has
 // written all keys without a failure in between.
-func (w *steadyWriter) served() (at time.Time, failures int, err error) {
+func (w *steadyWriter) served() (servedAt time.Time, failures int, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, first := range w.written {
-		if first.After(at) {
-			at = first
+	for _, writtenAt := range w.firstWrittenAt {
+		if writtenAt.After(servedAt) {
+			servedAt = writtenAt
 		}
 	}
 	if w.streak < finderKeys {
-		err = fmt.Errorf("%s has written %d of %d keys, with %d failures; it last said %q", w.name, len(w.written), finderKeys, w.failures, w.lastOutput)
+		err = fmt.Errorf("%s has written %d of %d keys, with %d failures; it last said %q", w.name, len(w.firstWrittenAt), finderKeys, w.failures, w.lastOutput)
 	}
-	return at, w.failures, err
+	return servedAt, w.failures, err
 }
 
 // steadyWriters holds all clients of a scenario.
 type steadyWriters []*steadyWriter
 
-func startWriters(t *testing.T, clients []finderClient, servers []string) (all steadyWriters) {
+func startWriters(t *testing.T, clients []finderClient, servers []string) (writers steadyWriters) {
 	for _, client := range clients {
-		all = append(all, client.start(t, servers))
+		writers = append(writers, client.start(t, servers))
 	}
-	return all
+	return writers
 }
 
-func (all steadyWriters) reset() {
-	for _, w := range all {
+func (writers steadyWriters) reset() {
+	for _, w := range writers {
 		w.reset()
 	}
 }
 
-func (all steadyWriters) served() (err error) {
-	for _, w := range all {
-		_, _, why := w.served()
-		err = errors.Join(err, why)
+func (writers steadyWriters) served() (err error) {
+	for _, w := range writers {
+		_, _, writerErr := w.served()
+		err = errors.Join(err, writerErr)
 	}
 	return err
 }
 
 // waitAllKeys waits until each client has written all keys again. It returns the number of failures that each client
 // had seen since the previous reset.
-func (all steadyWriters) waitAllKeys(t *testing.T) (failures map[string]int) {
+func (writers steadyWriters) waitAllKeys(t *testing.T) (failures map[string]int) {
 	t.Helper()
 	failures = make(map[string]int)
-	for _, w := range all {
+	for _, w := range writers {
 		if _, n, _ := w.served(); n > 0 {
 			failures[w.name] = n
 		}
 	}
-	all.reset()
-	wait.NoError(t, all.served)
+	writers.reset()
+	wait.NoError(t, writers.served)
 	return failures
 }
 
@@ -213,9 +213,9 @@ func waitAdvertised(t *testing.T, c *processes.Cluster, nodes ...int) (master in
 	slices.Sort(want)
 	wait.NoError(t, func() error {
 		for _, i := range nodes {
-			named, masterAddr, err := advertisedBy(t.Context(), &redis.Options{Addr: c.Finder(i)})
-			if err != nil || !slices.Equal(named, want) {
-				return fmt.Errorf("n%d names %v (%v), want %v", i+1, named, err, want)
+			advertised, masterAddr, err := advertisedBy(t.Context(), &redis.Options{Addr: c.Finder(i)})
+			if err != nil || !slices.Equal(advertised, want) {
+				return fmt.Errorf("n%d names %v (%v), want %v", i+1, advertised, err, want)
 			}
 			master = slices.Index([]string{c.RESP(0), c.RESP(1), c.RESP(2)}, masterAddr)
 		}
@@ -288,17 +288,17 @@ func (o outage) measure(t *testing.T, clients []finderClient) {
 	if o.signal == syscall.SIGSTOP {
 		servers = servers[1:] // a client that subscribes at the suspended node would get no messages
 	}
-	all := append(startWriters(t, clients, servers), o.control.start(t, []string{c.RESP((victim + 1) % 3)}))
-	all.waitAllKeys(t)
+	writers := append(startWriters(t, clients, servers), o.control.start(t, []string{c.RESP((victim + 1) % 3)}))
+	writers.waitAllKeys(t)
 	waitAdvertised(t, c, 0, 1, 2) // starting all programs may have starved a node
-	all.waitAllKeys(t)
+	writers.waitAllKeys(t)
 
 	began := o.inject(t, c.Process(victim))
-	all.reset()
-	wait.NoError(t, all.served)
-	for _, w := range all {
-		at, failures, _ := w.served()
-		t.Logf("%-20s %5.2f s, %d errors", w.name, at.Sub(began).Seconds(), failures)
+	writers.reset()
+	wait.NoError(t, writers.served)
+	for _, w := range writers {
+		servedAt, failures, _ := w.served()
+		t.Logf("%-20s %5.2f s, %d errors", w.name, servedAt.Sub(began).Seconds(), failures)
 	}
 }
 
@@ -307,27 +307,27 @@ func restartUnderClients(t *testing.T, clients []finderClient) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	node := waitAdvertised(t, c, 0, 1, 2)
 	servers := []string{c.Finder(node), c.Finder((node + 1) % 3), c.Finder((node + 2) % 3)}
-	all := startWriters(t, clients, servers)
+	writers := startWriters(t, clients, servers)
 	scanner := redis.NewClusterClient(&redis.ClusterOptions{Addrs: servers})
 	defer scanner.Close()
 	scan := func(masters int) {
 		t.Helper()
 		wait.NoError(t, func() error { return writeAndScan(t.Context(), scanner, masters) })
 	}
-	all.waitAllKeys(t)
+	writers.waitAllKeys(t)
 	scan(3)
 
 	c.Stop(node)
 	waitAdvertised(t, c, (node+1)%3, (node+2)%3)
-	t.Logf("errors during the stop: %v", all.waitAllKeys(t))
+	t.Logf("errors during the stop: %v", writers.waitAllKeys(t))
 	scan(2)
 
 	c.Start(node)
 	c.WaitReady(node)
 	waitAdvertised(t, c, 0, 1, 2)
-	all.waitAllKeys(t)
+	writers.waitAllKeys(t)
 	scan(3)
-	t.Logf("errors after the return: %v", all.waitAllKeys(t))
+	t.Logf("errors after the return: %v", writers.waitAllKeys(t))
 }
 
 // writeAndScan writes keys, which makes the client notice changes of the slot map. It then checks that SCAN across all

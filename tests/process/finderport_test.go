@@ -55,21 +55,21 @@ func useSecuredFinder(t *testing.T, host string) {
 	}
 	c.Found(3, cluster.Shape{})
 
-	trust := &tls.Config{RootCAs: ca.Pool()}
-	clustered := redis.NewClusterClient(&redis.ClusterOptions{Addrs: finders[:1], Password: password, TLSConfig: trust, DialerRetries: 1})
-	defer clustered.Close()
-	failover := redis.NewFailoverClient(&redis.FailoverOptions{SentinelAddrs: finders, MasterName: "mymaster", SentinelPassword: password, Password: password, TLSConfig: trust})
-	defer failover.Close()
-	use := func(masters int) (master string) {
+	tlsConfig := &tls.Config{RootCAs: ca.Pool()}
+	clusterClient := redis.NewClusterClient(&redis.ClusterOptions{Addrs: finders[:1], Password: password, TLSConfig: tlsConfig, DialerRetries: 1})
+	defer clusterClient.Close()
+	sentinelClient := redis.NewFailoverClient(&redis.FailoverOptions{SentinelAddrs: finders, MasterName: "mymaster", SentinelPassword: password, Password: password, TLSConfig: tlsConfig})
+	defer sentinelClient.Close()
+	useClients := func(masters int) (master string) {
 		t.Helper()
 		wait.NoError(t, func() error {
-			clustered.ReloadState(t.Context()) // the first slot map may predate the nodes' discovery of each other
-			return writeAndScan(t.Context(), clustered, masters)
+			clusterClient.ReloadState(t.Context()) // the first slot map may predate the nodes' discovery of each other
+			return writeAndScan(t.Context(), clusterClient, masters)
 		})
-		wait.NoError(t, func() error { return failover.MSet(t.Context(), "key:0", "a", "key:1", "b").Err() })
+		wait.NoError(t, func() error { return sentinelClient.MSet(t.Context(), "key:0", "a", "key:1", "b").Err() })
 		wait.NoError(t, func() (err error) {
 			for _, addr := range finders {
-				if _, master, err = advertisedBy(t.Context(), &redis.Options{Addr: addr, Password: password, TLSConfig: trust, MaxRetries: -1}); err == nil {
+				if _, master, err = advertisedBy(t.Context(), &redis.Options{Addr: addr, Password: password, TLSConfig: tlsConfig, MaxRetries: -1}); err == nil {
 					break
 				}
 			}
@@ -77,11 +77,11 @@ func useSecuredFinder(t *testing.T, host string) {
 		})
 		return master
 	}
-	master := use(3)
+	master := useClients(3)
 
 	for want, options := range map[string]*redis.Options{
-		"NOAUTH":    {TLSConfig: trust},
-		"WRONGPASS": {TLSConfig: trust, Password: "guess"},
+		"NOAUTH":    {TLSConfig: tlsConfig},
+		"WRONGPASS": {TLSConfig: tlsConfig, Password: "guess"},
 	} {
 		options.Addr = finders[0]
 		// Retry until the error is a refusal, because a timeout proves nothing.
@@ -104,18 +104,18 @@ func useSecuredFinder(t *testing.T, host string) {
 		t.Fatalf("the master %s is not the Redis port of a node", master)
 	}
 	c.Kill(victim)
-	use(2)
+	useClients(2)
 }
 
 // TestFinderPortTaken checks that a node warns and still serves if another program has its finder port. No client may
 // be directed to that program.
 func TestFinderPortTaken(t *testing.T) {
 	c := processes.New(t, 3)
-	other, err := net.Listen("tcp", c.Finder(1))
+	listener, err := net.Listen("tcp", c.Finder(1))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer other.Close()
+	defer listener.Close()
 	c.Found(len(c.Nodes), cluster.Shape{})
 	c.Process(1).WaitLine("the finder port is closed", wait.Deadline)
 	wait.NoError(t, func() error { return c.Redis(1).Set(t.Context(), "key:0", "v", 0).Err() })
@@ -125,14 +125,14 @@ func TestFinderPortTaken(t *testing.T) {
 	}
 	sentinel := redis.NewSentinelClient(&redis.Options{Addr: c.Finder(0)})
 	defer sentinel.Close()
-	clustered := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{c.Finder(0)}})
-	defer clustered.Close()
+	clusterClient := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{c.Finder(0)}})
+	defer clusterClient.Close()
 	wait.NoError(t, func() error {
 		others, err := sentinel.Sentinels(t.Context(), "mymaster").Result()
 		if err != nil || len(others) != 1 || net.JoinHostPort(others[0]["ip"], others[0]["port"]) != c.Finder(2) {
 			return fmt.Errorf("the other Sentinels are %v (%v), want only n3", others, err)
 		}
-		clustered.ReloadState(t.Context())
-		return writeAndScan(t.Context(), clustered, 2)
+		clusterClient.ReloadState(t.Context())
+		return writeAndScan(t.Context(), clusterClient, 2)
 	})
 }

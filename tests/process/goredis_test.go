@@ -20,28 +20,28 @@ import (
 
 // goRedisAnywhere uses go-redis with keys that have no common {tag}.
 func goRedisAnywhere(t *testing.T, addrs []string) {
-	at := func(i int) *redis.Client {
+	clientOf := func(i int) *redis.Client {
 		c := redis.NewClient(&redis.Options{Addr: addrs[i%len(addrs)]}) // default options
 		t.Cleanup(func() { c.Close() })
 		return c
 	}
-	all := []*redis.Client{at(0), at(1), at(2)}
+	clients := []*redis.Client{clientOf(0), clientOf(1), clientOf(2)}
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	for _, part := range []struct {
 		name string
-		play func(ctx context.Context, t *testing.T, a, b *redis.Client)
+		run  func(ctx context.Context, t *testing.T, a, b *redis.Client)
 	}{
 		{"TxPipelined", txPipelined}, {"MSET and MSETNX", msetAnywhere}, {"RENAME and COPY", renameAndCopy}, {"WATCH", watchAnywhere},
 	} {
 		t.Run(part.name, func(t *testing.T) {
-			if err := all[0].FlushDB(ctx).Err(); err != nil {
+			if err := clients[0].FlushDB(ctx).Err(); err != nil {
 				t.Fatal(err)
 			}
-			part.play(ctx, t, all[0], all[1])
+			part.run(ctx, t, clients[0], clients[1])
 		})
 	}
-	t.Run("transfers", func(t *testing.T) { transfersAnywhere(ctx, t, all) })
+	t.Run("transfers", func(t *testing.T) { transfersAnywhere(ctx, t, clients) })
 }
 
 // wantValues checks the values of keys. A missing key has the value nil.
@@ -80,12 +80,12 @@ func msetAnywhere(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	if err := a.MSet(ctx, pairs(seats[:20], "Ada")...).Err(); err != nil {
 		t.Fatal(err)
 	}
-	if set, err := b.MSetNX(ctx, pairs(seats[19:], "Bob")...).Result(); err != nil || set {
-		t.Errorf("MSETNX with one key that exists: %v, %v", set, err)
+	if ok, err := b.MSetNX(ctx, pairs(seats[19:], "Bob")...).Result(); err != nil || ok {
+		t.Errorf("MSETNX with one key that exists: %v, %v", ok, err)
 	}
 	wantValues(ctx, t, a, seats[19:21], "Ada", nil)
-	if set, err := b.MSetNX(ctx, pairs(seats[20:], "Bob")...).Result(); err != nil || !set {
-		t.Errorf("MSETNX with new keys: %v, %v", set, err)
+	if ok, err := b.MSetNX(ctx, pairs(seats[20:], "Bob")...).Result(); err != nil || !ok {
+		t.Errorf("MSETNX with new keys: %v, %v", ok, err)
 	}
 	wantValues(ctx, t, a, []string{seats[19], seats[20], seats[39]}, "Ada", "Bob", "Bob")
 }
@@ -143,27 +143,27 @@ func watchAnywhere(ctx context.Context, t *testing.T, a, b *redis.Client) {
 }
 
 // transfersAnywhere moves money between accounts while an auditor checks their total.
-func transfersAnywhere(ctx context.Context, t *testing.T, all []*redis.Client) {
+func transfersAnywhere(ctx context.Context, t *testing.T, clients []*redis.Client) {
 	const workers, transfers, balance = 6, 20, 100
 	accounts := numbered("account", 12)
-	if err := all[0].MSet(ctx, pairs(accounts, balance)...).Err(); err != nil {
+	if err := clients[0].MSet(ctx, pairs(accounts, balance)...).Err(); err != nil {
 		t.Fatal(err)
 	}
 	transfer := func(c *redis.Client, worker int) error {
 		from := rand.IntN(len(accounts))
 		source, target := accounts[from], accounts[(from+1+rand.IntN(len(accounts)-1))%len(accounts)]
 		return c.Watch(ctx, func(tx *redis.Tx) error {
-			left, err := tx.Get(ctx, source).Int()
+			sourceBalance, err := tx.Get(ctx, source).Int()
 			if err != nil {
 				return err
 			}
-			right, err := tx.Get(ctx, target).Int()
+			targetBalance, err := tx.Get(ctx, target).Int()
 			if err != nil {
 				return err
 			}
 			_, err = tx.TxPipelined(ctx, func(p redis.Pipeliner) error {
-				p.Set(ctx, source, left-1, 0)
-				p.Set(ctx, target, right+1, 0)
+				p.Set(ctx, source, sourceBalance-1, 0)
+				p.Set(ctx, target, targetBalance+1, 0)
 				p.Incr(ctx, fmt.Sprint("transfers:", worker))
 				return nil
 			})
@@ -174,7 +174,7 @@ func transfersAnywhere(ctx context.Context, t *testing.T, all []*redis.Client) {
 	for worker := range workers {
 		working.Go(func() {
 			for done := 0; done < transfers; {
-				switch err := transfer(all[worker%len(all)], worker); {
+				switch err := transfer(clients[worker%len(clients)], worker); {
 				case err == nil:
 					done++
 				case !errors.Is(err, redis.TxFailedErr):
@@ -184,10 +184,10 @@ func transfersAnywhere(ctx context.Context, t *testing.T, all []*redis.Client) {
 			}
 		})
 	}
-	moving, stop := context.WithCancel(ctx)
+	auditCtx, stop := context.WithCancel(ctx)
 	auditing.Go(func() {
-		for moving.Err() == nil {
-			if sum, err := sumOf(ctx, all[2], accounts); err != nil || sum != balance*len(accounts) {
+		for auditCtx.Err() == nil {
+			if sum, err := sumOf(ctx, clients[2], accounts); err != nil || sum != balance*len(accounts) {
 				t.Errorf("the accounts have %d, %v; want %d", sum, err, balance*len(accounts))
 				return
 			}
@@ -196,11 +196,11 @@ func transfersAnywhere(ctx context.Context, t *testing.T, all []*redis.Client) {
 	working.Wait()
 	stop()
 	auditing.Wait()
-	done := make([]any, workers)
-	for i := range done {
-		done[i] = strconv.Itoa(transfers)
+	wantCounts := make([]any, workers)
+	for i := range wantCounts {
+		wantCounts[i] = strconv.Itoa(transfers)
 	}
-	wantValues(ctx, t, all[1], numbered("transfers", workers), done...)
+	wantValues(ctx, t, clients[1], numbered("transfers", workers), wantCounts...)
 }
 
 // sumOf adds up accounts with MGET.

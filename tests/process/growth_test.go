@@ -49,22 +49,22 @@ func addInZones(c *processes.Cluster, nodes int) {
 // imbalance returns the largest relative deviation of any live node from the mean, for the bytes that it stores and
 // for the bytes that it leads. It counts the bytes of the keys, not the stores' estimates.
 func imbalance(s *flotillav1.ClusterStatus) (stored, led float64) {
-	groups, all := make(map[uint64]float64), 0.0
+	groupBytes, totalBytes := make(map[uint64]float64), 0.0
 	for _, shard := range s.Shards {
-		groups[shard.Group] += float64(shard.Bytes)
-		all += float64(shard.Bytes)
+		groupBytes[shard.Group] += float64(shard.Bytes)
+		totalBytes += float64(shard.Bytes)
 	}
-	stores, leads := make(map[uint64]float64), make(map[uint64]float64)
+	storedBytes, ledBytes := make(map[uint64]float64), make(map[uint64]float64)
 	for _, g := range s.Groups {
-		leads[g.LeaderNode] += groups[g.Id]
+		ledBytes[g.LeaderNode] += groupBytes[g.Id]
 		for _, r := range g.Replicas {
-			stores[r.NodeId] += groups[g.Id] / float64(s.Replicas)
+			storedBytes[r.NodeId] += groupBytes[g.Id] / float64(s.Replicas)
 		}
 	}
-	up := slices.DeleteFunc(slices.Clone(s.Nodes), func(n *flotillav1.NodeStatus) bool { return n.Node.State != "up" })
-	for _, n := range up {
-		mean := all / float64(len(up))
-		stored, led = max(stored, math.Abs(stores[n.Node.Id]/mean-1)), max(led, math.Abs(leads[n.Node.Id]/mean-1))
+	liveNodes := slices.DeleteFunc(slices.Clone(s.Nodes), func(n *flotillav1.NodeStatus) bool { return n.Node.State != "up" })
+	for _, n := range liveNodes {
+		mean := totalBytes / float64(len(liveNodes))
+		stored, led = max(stored, math.Abs(storedBytes[n.Node.Id]/mean-1)), max(led, math.Abs(ledBytes[n.Node.Id]/mean-1))
 	}
 	return stored, led
 }
@@ -89,7 +89,7 @@ func (s *quiescence) check(t *testing.T, c *processes.Cluster) error {
 }
 
 // waitBalanced waits until the planner has finished, and every node stores and leads within 15 % of the mean.
-func waitBalanced(t *testing.T, c *processes.Cluster, after string) {
+func waitBalanced(t *testing.T, c *processes.Cluster, change string) {
 	t.Helper()
 	began := time.Now()
 	var quiet quiescence
@@ -106,7 +106,7 @@ func waitBalanced(t *testing.T, c *processes.Cluster, after string) {
 		if !(stored <= 0.15 && led <= 0.15) {
 			return errors.New(text)
 		}
-		t.Logf("%s: at rest after %v with %s", after, quiet.since.Sub(began).Round(time.Second), text)
+		t.Logf("%s: at rest after %v with %s", change, quiet.since.Sub(began).Round(time.Second), text)
 		return nil
 	})
 }
@@ -153,12 +153,12 @@ func (l *checkedLoad) count(ctx context.Context, err error) bool {
 }
 
 // check logs the requests since its last call. Unless mayFail is set, it fails the test if any of them failed.
-func (l *checkedLoad) check(t *testing.T, during string, mayFail bool) {
+func (l *checkedLoad) check(t *testing.T, phase string, mayFail bool) {
 	t.Helper()
-	requests, failures, first := l.requests.Swap(0), l.failures.Swap(0), l.firstFailure.Swap(nil)
-	t.Logf("%s: %d of %d requests failed", during, failures, requests)
-	if first != nil && !mayFail {
-		t.Errorf("first failed request: %v", *first)
+	requests, failures, firstErr := l.requests.Swap(0), l.failures.Swap(0), l.firstFailure.Swap(nil)
+	t.Logf("%s: %d of %d requests failed", phase, failures, requests)
+	if firstErr != nil && !mayFail {
+		t.Errorf("first failed request: %v", *firstErr)
 	}
 }
 
@@ -168,9 +168,9 @@ func TestFromThreeToManyNodes(t *testing.T) {
 	c := foundInZones(t, nil)
 	data.load(t, c.RESP(0))
 	load := startCheckedLoad(t, c)
-	step := func(name string, mayFail bool, do func()) {
+	step := func(name string, mayFail bool, action func()) {
 		t.Helper()
-		do()
+		action()
 		waitBalanced(t, c, name)
 		load.check(t, name, mayFail)
 	}
@@ -210,8 +210,8 @@ func TestFromThreeToManyNodes(t *testing.T) {
 // TestSmallAndLargeDisks checks that three disks of 400 MB and three of 4 GB can hold 900 MB of data. It also checks
 // that a drain is refused if the data would not fit on the small disks.
 func TestSmallAndLargeDisks(t *testing.T) {
-	mountDisks := func(c *processes.Cluster, from int, bytes int64) {
-		for _, n := range c.Nodes[from:] {
+	mountDisks := func(c *processes.Cluster, firstNode int, bytes int64) {
+		for _, n := range c.Nodes[firstNode:] {
 			n.DataDir = filepath.Join(memoryDisk(t, bytes), "data")
 		}
 	}

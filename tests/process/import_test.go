@@ -123,11 +123,11 @@ func finishImport(t *testing.T, c *processes.Cluster, importer *processes.Proces
 	}
 }
 
-// contents describes all keys of a server, indexed by database and name. If fields is true, it includes the expiry
-// times of hash fields.
-func contents(t *testing.T, addr string, databases int, fields bool) map[string]string {
+// describeContents describes all keys of a server, indexed by database and name. If withFieldExpiry is true, it
+// includes the expiry times of hash fields.
+func describeContents(t *testing.T, addr string, databases int, withFieldExpiry bool) map[string]string {
 	t.Helper()
-	all := make(map[string]string)
+	descriptions := make(map[string]string)
 	for db := range databases {
 		r := plainRedis(t, addr, db)
 		do := func(args ...any) any {
@@ -138,14 +138,14 @@ func contents(t *testing.T, addr string, databases int, fields bool) map[string]
 			return result
 		}
 		for _, key := range do("KEYS", "*").([]any) {
-			all[fmt.Sprint(db, " ", key)] = fmt.Sprint(do("PEXPIRETIME", key), " ",
-				describeKey(do, key.(string), fields))
+			descriptions[fmt.Sprint(db, " ", key)] = fmt.Sprint(do("PEXPIRETIME", key), " ",
+				describeKey(do, key.(string), withFieldExpiry))
 		}
 	}
-	return all
+	return descriptions
 }
 
-func describeKey(do func(...any) any, key string, fields bool) string {
+func describeKey(do func(...any) any, key string, withFieldExpiry bool) string {
 	var parts []string
 	switch kind := do("TYPE", key); kind {
 	case "string":
@@ -162,7 +162,7 @@ func describeKey(do func(...any) any, key string, fields bool) string {
 		}
 	case "hash":
 		for pair := range slices.Chunk(do("HGETALL", key).([]any), 2) {
-			if fields {
+			if withFieldExpiry {
 				pair = append(pair, do("HPEXPIRETIME", key, "FIELDS", 1, pair[0]))
 			}
 			parts = append(parts, fmt.Sprint("field ", pair))
@@ -194,24 +194,24 @@ func describeStream(do func(...any) any, key string) []string {
 	parts := []string{fmt.Sprint(do("XRANGE", key, "-", "+"),
 		pick(do("XINFO", "STREAM", key), "last-generated-id", "max-deleted-entry-id", "entries-added"))}
 	for _, group := range do("XINFO", "GROUPS", key).([]any) {
-		about := pick(group, "name", "consumers", "last-delivered-id")
-		parts = append(parts, fmt.Sprint("group ", about))
-		for _, p := range do("XPENDING", key, about[0], "-", "+", 100).([]any) {
+		groupInfo := pick(group, "name", "consumers", "last-delivered-id")
+		parts = append(parts, fmt.Sprint("group ", groupInfo))
+		for _, p := range do("XPENDING", key, groupInfo[0], "-", "+", 100).([]any) {
 			p := p.([]any) // ID, consumer, idle time, deliveries
-			parts = append(parts, fmt.Sprint("pending ", about[0], p[:2], p[3], p[2].(int64) < 55_000))
+			parts = append(parts, fmt.Sprint("pending ", groupInfo[0], p[:2], p[3], p[2].(int64) < 55_000))
 		}
 	}
 	return parts
 }
 
-func sameContents(t *testing.T, got, want map[string]string) {
+func checkSameContents(t *testing.T, got, want map[string]string) {
 	t.Helper()
-	both := maps.Clone(want)
-	maps.Copy(both, got)
-	differ := 0
-	for _, key := range slices.Sorted(maps.Keys(both)) {
-		if got[key] != want[key] && differ < 20 {
-			differ++
+	allKeys := maps.Clone(want)
+	maps.Copy(allKeys, got)
+	differences := 0
+	for _, key := range slices.Sorted(maps.Keys(allKeys)) {
+		if got[key] != want[key] && differences < 20 {
+			differences++
 			t.Errorf("%s is %.400s\nwant %.400s", key, got[key], want[key])
 		}
 	}
@@ -227,9 +227,9 @@ func (s *source) runWriteCommands(prefix string) (names []string) {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	far := time.Now().Add(time.Hour)
-	fill := strings.NewReplacer("{k}", prefix, "{t}", fmt.Sprint(far.UnixMilli()), "{s}", fmt.Sprint(far.Unix()))
-	for _, line := range lines(fill.Replace(string(text))) {
+	expiry := time.Now().Add(time.Hour)
+	placeholders := strings.NewReplacer("{k}", prefix, "{t}", fmt.Sprint(expiry.UnixMilli()), "{s}", fmt.Sprint(expiry.Unix()))
+	for _, line := range lines(placeholders.Replace(string(text))) {
 		if line == "" || line[0] == '#' {
 			continue
 		}
@@ -249,8 +249,8 @@ func (s *source) runWriteCommands(prefix string) (names []string) {
 	return names
 }
 
-// writeLargeValues writes one value of each type. Each is large enough to need pages in Flotilla, and too large for a
-// packed encoding in Redis.
+// writeLargeValues writes one value of each type. Each is large enough to be stored in several parts (pages) in
+// Flotilla, and too large for a packed encoding in Redis.
 func (s *source) writeLargeValues(prefix string) {
 	s.must("EVAL", `for i = 1, 3000 do
 		local k, v = ARGV[1], 'element ' .. i
@@ -270,7 +270,7 @@ func TestImportEqualsAReplica(t *testing.T) { importEqualsAReplica(t, "redis-ser
 func importEqualsAReplica(t *testing.T, program string, options ...string) {
 	s := startSource(t, program, options...)
 	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.replica(program)
-	fields := s.Do(t.Context(), "HTTL", "k", "FIELDS", 1, "a").Err() == nil
+	hasFieldExpiry := s.Do(t.Context(), "HTTL", "k", "FIELDS", 1, "a").Err() == nil
 	s.runWriteCommands("copied:")
 	s.writeLargeValues("copied:")
 	importer := startImport(t, c, s.url())
@@ -280,9 +280,9 @@ func importEqualsAReplica(t *testing.T, program string, options ...string) {
 	s.runWriteCommands("copied:again:")
 	s.writeLargeValues("copied:") // modifies values that came with the initial copy
 	s.must("WAIT", 2, 0)
-	during := contents(t, c.RESP(0), client.Databases, fields)
-	delete(during, "0 flotilla:import")
-	sameContents(t, during, contents(t, replica.addr, client.Databases, fields))
+	importedSoFar := describeContents(t, c.RESP(0), client.Databases, hasFieldExpiry)
+	delete(importedSoFar, "0 flotilla:import")
+	checkSameContents(t, importedSoFar, describeContents(t, replica.addr, client.Databases, hasFieldExpiry))
 	s.must("FLUSHALL")
 	names := append(s.runWriteCommands("streamed:"), "flushall")
 	s.writeLargeValues("streamed:")
@@ -293,15 +293,15 @@ func importEqualsAReplica(t *testing.T, program string, options ...string) {
 	}
 	s.must("WAIT", 2, 0)
 	finishImport(t, c, importer, s.url())
-	want := contents(t, replica.addr, client.Databases, fields)
-	sameContents(t, contents(t, c.RESP(1), client.Databases, fields), want)
+	want := describeContents(t, replica.addr, client.Databases, hasFieldExpiry)
+	checkSameContents(t, describeContents(t, c.RESP(1), client.Databases, hasFieldExpiry), want)
 
-	late := plainRedis(t, s.addr, 0)
-	err := late.Eval(t.Context(), "return redis.call('incr', 'late')", nil).Err()
+	sourceClient := plainRedis(t, s.addr, 0)
+	err := sourceClient.Eval(t.Context(), "return redis.call('incr', 'late')", nil).Err()
 	if !redis.HasErrorPrefix(err, "NOREPLICAS") {
 		t.Errorf("a write at the source after the import: %v", err)
 	}
-	if err := late.Save(t.Context()).Err(); err != nil {
+	if err := sourceClient.Save(t.Context()).Err(); err != nil {
 		t.Fatal(err)
 	}
 	c.Redis(0).FlushAll(t.Context())
@@ -310,5 +310,5 @@ func importEqualsAReplica(t *testing.T, program string, options ...string) {
 		_, err := c.Try(t.Context(), "import", filepath.Join(s.dir, "dump.rdb"))
 		return err
 	})
-	sameContents(t, contents(t, c.RESP(2), client.Databases, fields), want)
+	checkSameContents(t, describeContents(t, c.RESP(2), client.Databases, hasFieldExpiry), want)
 }

@@ -37,7 +37,7 @@ func importAOF(t *testing.T, program, preamble string) {
 	s := startSource(t, program, "--appendonly", "yes", "--aof-use-rdb-preamble", preamble,
 		"--aof-timestamp-enabled", "yes", "--appendfsync", "no")
 	c, dir := processes.Found(t, 3, cluster.Shape{Shards: 16}), filepath.Join(s.dir, "appendonlydir")
-	fields := s.Do(t.Context(), "HTTL", "k", "FIELDS", 1, "a").Err() == nil
+	hasFieldExpiry := s.Do(t.Context(), "HTTL", "k", "FIELDS", 1, "a").Err() == nil
 	s.runWriteCommands("base:")
 	s.writeLargeValues("base:")
 	s.must("BGREWRITEAOF")
@@ -54,7 +54,7 @@ func importAOF(t *testing.T, program, preamble string) {
 	c.Must("import", "--dry-run", dir)
 	c.Must("import", dir)
 	s.start()
-	sameContents(t, contents(t, c.RESP(0), client.Databases, fields), contents(t, s.addr, client.Databases, fields))
+	checkSameContents(t, describeContents(t, c.RESP(0), client.Databases, hasFieldExpiry), describeContents(t, s.addr, client.Databases, hasFieldExpiry))
 }
 
 func TestImportOfAPipeForEachMaster(t *testing.T) {
@@ -64,7 +64,7 @@ func TestImportOfAPipeForEachMaster(t *testing.T) {
 		for key := range 2000 {
 			s.Do(t.Context(), "SET", key, "v") // A master refuses the keys of the others.
 		}
-		maps.Copy(want, contents(t, s.addr, 1, false))
+		maps.Copy(want, describeContents(t, s.addr, 1, false))
 	}
 	pipe := func(node int, filter string) string {
 		path := filepath.Join(t.TempDir(), "pipe")
@@ -84,7 +84,7 @@ func TestImportOfAPipeForEachMaster(t *testing.T) {
 		t.Fatalf("an import without the second master says: %s", stderr)
 	}
 	c.Must("import", pipe(0, "cat"), pipe(1, "gzip"), pipe(2, "cat"))
-	sameContents(t, contents(t, c.RESP(0), 1, false), want)
+	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), want)
 }
 
 // TestImportAndExportAtListpackBoundaries imports and exports values of the sizes at which servers differ in how they
@@ -99,14 +99,14 @@ func TestImportAndExportAtListpackBoundaries(t *testing.T) {
 		s.must("SAVE")
 		c.Must("import", filepath.Join(s.dir, "dump.rdb"))
 
-		to, dir := startSource(t, program), filepath.Join(t.TempDir(), "archive")
+		target, dir := startSource(t, program), filepath.Join(t.TempDir(), "archive")
 		startArchive(t, c, dir, "1s")
-		export := launch(t, "export", "export", dir, to.url())
+		export := launch(t, "export", "export", dir, target.url())
 		export.WaitLine("The export goes on until", wait.Deadline)
 		c.Must("freeze")
 		if export.WaitExit(wait.Deadline) != 0 {
 			t.Fatal(export.Tail(10))
 		}
-		sameContents(t, contents(t, to.addr, 1, false), contents(t, s.addr, 1, false))
+		checkSameContents(t, describeContents(t, target.addr, 1, false), describeContents(t, s.addr, 1, false))
 	})
 }

@@ -92,7 +92,7 @@ func TestImportThroughKills(t *testing.T) {
 	if importer.Printed("Copied") {
 		t.Error("the import has copied again")
 	}
-	sameContents(t, contents(t, c.RESP(0), 1, false), contents(t, replica.addr, 1, false))
+	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), describeContents(t, replica.addr, 1, false))
 }
 
 // TestImportAfterAStop keeps renewing the TTLs of keys at the source while the importer is down for 30 s. It then
@@ -113,9 +113,9 @@ func TestImportAfterAStop(t *testing.T) {
 	renew(3_600_000)
 	importer = startImport(t, c, s.url())
 	s.must("WAIT", 1, 0)
-	got := contents(t, c.RESP(0), 1, false)
+	got := describeContents(t, c.RESP(0), 1, false)
 	delete(got, "0 flotilla:import")
-	sameContents(t, got, contents(t, s.addr, 1, false))
+	checkSameContents(t, got, describeContents(t, s.addr, 1, false))
 
 	importer.Kill()
 	s.must("CONFIG", "SET", "repl-backlog-size", "16kb")
@@ -128,7 +128,7 @@ func TestImportAfterAStop(t *testing.T) {
 		t.Error("the importer does not name the setting")
 	}
 	finishImport(t, c, importer, s.url())
-	sameContents(t, contents(t, c.RESP(0), 1, false), contents(t, s.addr, 1, false))
+	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), describeContents(t, s.addr, 1, false))
 }
 
 // TestImportAfterALargeFlush flushes more keys at the source than one transaction can delete, so the importer must
@@ -143,7 +143,7 @@ func TestImportAfterALargeFlush(t *testing.T) {
 	s.must("INCR", "after")
 	importer.WaitLine("Copying again, because the source was flushed", wait.Deadline)
 	finishImport(t, c, importer, s.url())
-	sameContents(t, contents(t, c.RESP(0), 2, false), contents(t, s.addr, 2, false))
+	checkSameContents(t, describeContents(t, c.RESP(0), 2, false), describeContents(t, s.addr, 2, false))
 }
 
 // TestImportFromARestartedSource checks that an import continues if the source saved all writes before its restart. If
@@ -164,7 +164,7 @@ func TestImportFromARestartedSource(t *testing.T) {
 	increment()
 	s.process.Kill()
 	s.start()
-	refuses := func(importer *processes.Process) {
+	checkRefuses := func(importer *processes.Process) {
 		t.Helper()
 		if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.Printed("it was restarted") {
 			t.Fatalf("the importer has ended with %d, and should say that the source was restarted", code)
@@ -173,14 +173,14 @@ func TestImportFromARestartedSource(t *testing.T) {
 			t.Fatalf("finish has ended with %d: %s", code, stderr)
 		}
 	}
-	refuses(importer)
-	refuses(launch(t, "import", c.Args("import", s.url())...))
+	checkRefuses(importer)
+	checkRefuses(launch(t, "import", c.Args("import", s.url())...))
 	s.process.Kill()
 	if err := os.Remove(filepath.Join(s.dir, "dump.rdb")); err != nil {
 		t.Fatal(err)
 	}
 	s.start()
-	refuses(launch(t, "import", c.Args("import", s.url())...))
+	checkRefuses(launch(t, "import", c.Args("import", s.url())...))
 	c.Must("import", "finish", "--source-stopped", s.url())
 	if n, err := c.Redis(0).Incr(t.Context(), "n").Result(); n != 4 {
 		t.Errorf("the counter is %d after 4 increments: %v", n, err)
@@ -215,24 +215,24 @@ func startShardedSource(t *testing.T) (nodes []*source) {
 // the loss of a master.
 func TestImportFromARedisCluster(t *testing.T) {
 	nodes, c := startShardedSource(t), processes.Found(t, 3, cluster.Shape{Shards: 16})
-	stops := func(why string, disturb func()) {
+	checkStops := func(wantMessage string, disturb func()) {
 		importer := startImport(t, c, nodes[4].url())
 		disturb()
-		if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.Printed(why) {
-			t.Fatalf("the importer has ended with %d, and should say %q", code, why)
+		if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.Printed(wantMessage) {
+			t.Fatalf("the importer has ended with %d, and should say %q", code, wantMessage)
 		}
 		c.Must("backup", "abandon", "import")
 	}
-	stops("slots must not move", func() {
+	checkStops("slots must not move", func() {
 		nodes[0].must("CLUSTER", "SETSLOT", 0, "MIGRATING",
 			nodes[1].must("CLUSTER", "MYID"))
 	})
 	nodes[0].must("CLUSTER", "SETSLOT", 0, "STABLE")
-	stops("was flushed", func() { nodes[1].must("FLUSHALL") })
+	checkStops("was flushed", func() { nodes[1].must("FLUSHALL") })
 
-	all := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[1].addr}})
-	defer all.Close()
-	keepWriting(t, all)
+	clusterClient := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[1].addr}})
+	defer clusterClient.Close()
+	keepWriting(t, clusterClient)
 	wait.For(t, "there are keys", func() bool { return nodes[0].DBSize(t.Context()).Val() > 10 })
 	importer := startImport(t, c, nodes[0].url(), "--accept-loss") // The replica may miss the last writes.
 	nodes[0].process.Kill()
@@ -251,9 +251,9 @@ func TestImportFromARedisCluster(t *testing.T) {
 	finishImport(t, c, importer, nodes[1].url())
 	want := make(map[string]string)
 	for _, s := range masters {
-		maps.Copy(want, contents(t, s.addr, 1, false))
+		maps.Copy(want, describeContents(t, s.addr, 1, false))
 	}
-	sameContents(t, contents(t, c.RESP(0), 1, false), want)
+	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), want)
 }
 
 // TestImportWithRightsAndTLS imports over TLS, with users at the source and in the cluster that have the rules from
@@ -272,9 +272,9 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 	c.waitUsers()
 	login := "rediss://127.0.0.1:" + port + " --redis-user flotilla --redis-password-file " + c.write("secret",
 		"secret\n")
-	own := tlstest.FilesIn(t.TempDir())
-	own.Write(t, ca.Client(t), ca)
-	source := login + " --redis-ca " + files.CA + " --redis-cert " + own.Cert + " --redis-key " + own.Key
+	clientFiles := tlstest.FilesIn(t.TempDir())
+	clientFiles.Write(t, ca.Client(t), ca)
+	source := login + " --redis-ca " + files.CA + " --redis-cert " + clientFiles.Cert + " --redis-key " + clientFiles.Key
 	c.want("restore", "import "+login+" --redis-ca "+files.CA, 1, "--redis-cert")
 	c.want("restore", "import "+login, 1, "certificate")
 	c.want("restore", "import "+s.url()+" --redis-user flotilla", 1, "WRONGPASS")
@@ -282,7 +282,7 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 	s.must("ACL", "SETUSER", "flotilla", "+psync")
 	c.want("restore", "import "+source, 1, `Cannot import the functions "#!lua name=shop"`, "has no keys")
 	s.must("FUNCTION", "FLUSH")
-	importer := launch(t, "import", c.as("restore", strings.Fields("import "+source)...)...)
+	importer := launch(t, "import", c.argsAs("restore", strings.Fields("import "+source)...)...)
 	importer.WaitLine("In step", wait.Deadline)
 	s.must("FLUSHDB")
 	s.runWriteCommands("")
@@ -290,7 +290,7 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 	finish := func(want string) {
 		// Retry, because import finish refuses while the lag is high.
 		wait.NoError(t, func() error {
-			stdout, stderr, _ := flotilla(t, c.as("restore", strings.Fields("import finish "+source)...)...)
+			stdout, stderr, _ := flotilla(t, c.argsAs("restore", strings.Fields("import finish "+source)...)...)
 			if !strings.Contains(stdout+stderr, want) {
 				return errors.New(stdout + stderr)
 			}
@@ -317,10 +317,10 @@ func TestImportOfManyKeys(t *testing.T) {
 	finishUnderLoad(t, c, s, importer, 20_000, func(p redis.Pipeliner) {
 		p.Set(ctx, fmt.Sprint("key:", rand.N(*importKeys)), value, 0)
 	})
-	sameSize(t, c, s)
+	checkSameSize(t, c, s)
 }
 
-func sameSize(t *testing.T, c *processes.Cluster, s *source) {
+func checkSameSize(t *testing.T, c *processes.Cluster, s *source) {
 	t.Helper()
 	// Retry, because DBSIZE may time out on a busy cluster.
 	wait.NoError(t, func() error {
@@ -353,7 +353,7 @@ func TestImportOfLargeCollections(t *testing.T) {
 			p.Incr(ctx, fmt.Sprint("counter:", n))
 		}
 	})
-	sameSize(t, c, s)
+	checkSameSize(t, c, s)
 	source := plainRedis(t, s.addr, 0) // import finish has closed the earlier connections
 	for i := range 4 {
 		for _, read := range [][]any{
@@ -375,19 +375,19 @@ func TestImportOfLargeCollections(t *testing.T) {
 	if len(want) != *importKeys/10 || !maps.Equal(fields, want) {
 		t.Errorf("the hash differs: it has %d fields, want %d", len(fields), len(want))
 	}
-	back := startSource(t, "redis-server")
-	exportTo(t, c, back, func() {})
-	if got := back.HGetAll(ctx, "hash").Val(); !maps.Equal(got, want) {
+	exportTarget := startSource(t, "redis-server")
+	exportTo(t, c, exportTarget, func() {})
+	if got := exportTarget.HGetAll(ctx, "hash").Val(); !maps.Equal(got, want) {
 		t.Errorf("the exported hash differs: it has %d fields, want %d", len(got), len(want))
 	}
 }
 
 // exportTo exports a cluster to a Redis server. It calls beforeFreeze while the export is running.
-func exportTo(t *testing.T, c *processes.Cluster, to *source, beforeFreeze func()) {
+func exportTo(t *testing.T, c *processes.Cluster, target *source, beforeFreeze func()) {
 	t.Helper()
 	location := t.TempDir()
 	startArchive(t, c, location, "1s")
-	export := launch(t, "export", "export", location, to.url())
+	export := launch(t, "export", "export", location, target.url())
 	export.WaitLine("until flotilla freeze", wait.Deadline)
 	beforeFreeze()
 	c.Must("freeze")
@@ -404,7 +404,7 @@ func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *pr
 	var writing sync.WaitGroup
 	defer writing.Wait()
 	defer stop()
-	const period, length = 10 * time.Millisecond, 10 * time.Second
+	const period, loadTime = 10 * time.Millisecond, 10 * time.Second
 	began, load := time.Now(), plainRedis(t, s.addr, 0)
 	var written atomic.Int64
 	writing.Go(func() {
@@ -413,24 +413,24 @@ func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *pr
 			for range rate / int(time.Second/period) {
 				write(p)
 			}
-			if done, err := p.Exec(ctx); err == nil { // the source refuses writes once the import has finished
-				written.Add(int64(len(done)))
+			if commands, err := p.Exec(ctx); err == nil { // the source refuses writes once the import has finished
+				written.Add(int64(len(commands)))
 			}
 		}
 	})
 	var lags []time.Duration
-	for time.Since(began) < length && pause(ctx, 100*time.Millisecond) {
-		sent := time.Now()
+	for time.Since(began) < loadTime && pause(ctx, 100*time.Millisecond) {
+		sentAt := time.Now()
 		s.must("INCR", "probe")
-		for s.must("WAIT", 1, 1000) == int64(0) && time.Since(began) < 2*length {
+		for s.must("WAIT", 1, 1000) == int64(0) && time.Since(began) < 2*loadTime {
 		}
-		lags = append(lags, time.Since(sent).Round(time.Millisecond))
+		lags = append(lags, time.Since(sentAt).Round(time.Millisecond))
 	}
 	slices.Sort(lags)
 	t.Logf("%.0f writes a second: the median lag is %v",
 		float64(written.Load())/time.Since(began).Seconds(), lags[len(lags)/2])
 	checkDuration(t, "longest lag", lags[len(lags)-1], time.Second)
-	asked := time.Now()
+	finishBegan := time.Now()
 	if _, stderr, code := c.Run("import", "finish", s.url()); code != 0 {
 		t.Log("under load: ", stderr)
 		if *switchTimes {
@@ -440,7 +440,7 @@ func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *pr
 		finishImport(t, c, importer, s.url())
 		return
 	}
-	checkDuration(t, "finish under load", time.Since(asked), time.Second)
+	checkDuration(t, "finish under load", time.Since(finishBegan), time.Second)
 	if code := importer.WaitExit(wait.Deadline); code != 0 {
 		t.Fatalf("the importer has ended with %d", code)
 	}
@@ -452,7 +452,7 @@ func TestAShopComesAndLeaves(t *testing.T) {
 	sidekiq := jobQueues[1]
 	sidekiq.skipIfMissing(t)
 	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
-	shop := &shop{t: t, program: sidekiq.program, done: make(map[string]int)}
+	shop := &shop{t: t, program: sidekiq.program, runsByJob: make(map[string]int)}
 	stop := shop.open(s.addr)
 	importer := startImport(t, c, s.url())
 	shop.waitProgress()
@@ -460,27 +460,27 @@ func TestAShopComesAndLeaves(t *testing.T) {
 	stop()
 
 	stop = shop.open(c.RESP(0))
-	back := startSource(t, "redis-server")
-	exportTo(t, c, back, shop.waitProgress)
+	exportTarget := startSource(t, "redis-server")
+	exportTo(t, c, exportTarget, shop.waitProgress)
 	stop()
 
 	shop.mu.Lock()
 	pushed := shop.pushed
 	shop.mu.Unlock()
-	stop = shop.open(back.addr)
+	stop = shop.open(exportTarget.addr)
 	wait.NoError(t, func() error {
 		shop.mu.Lock()
 		defer shop.mu.Unlock()
 		for _, name := range pushed {
-			if shop.done[name] != 1 {
-				return fmt.Errorf("%s was done %d times", name, shop.done[name])
+			if shop.runsByJob[name] != 1 {
+				return fmt.Errorf("%s was done %d times", name, shop.runsByJob[name])
 			}
 		}
 		return nil
 	})
 	stop()
 	for _, order := range shop.orders {
-		if n, err := back.Get(t.Context(), order).Int(); n != 1 {
+		if n, err := exportTarget.Get(t.Context(), order).Int(); n != 1 {
 			t.Fatalf("%s was acknowledged, and is %d: %v", order, n, err)
 		}
 	}
@@ -498,8 +498,8 @@ type shop struct {
 	// mu guards the fields below.
 	mu sync.Mutex
 	// pushed lists the jobs whose push was acknowledged.
-	pushed []string
-	done   map[string]int
+	pushed    []string
+	runsByJob map[string]int
 }
 
 // waitProgress waits until more than 50 further jobs are done.
@@ -507,7 +507,7 @@ func (s *shop) waitProgress() {
 	count := func() int {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return len(s.done)
+		return len(s.runsByJob)
 	}
 	before := count()
 	wait.For(s.t, "jobs are done", func() bool { return count() > before+50 })
@@ -534,14 +534,14 @@ func (s *shop) open(addr string) (stop func()) {
 	})
 	running.Go(func() {
 		for lines := bufio.NewScanner(out); lines.Scan(); {
-			var what, name string
-			fmt.Sscan(lines.Text(), &what, &name)
+			var event, name string
+			fmt.Sscan(lines.Text(), &event, &name)
 			s.mu.Lock()
-			switch what {
+			switch event {
 			case "pushed":
 				s.pushed = append(s.pushed, name)
 			case "done":
-				s.done[name]++
+				s.runsByJob[name]++
 			}
 			s.mu.Unlock()
 		}

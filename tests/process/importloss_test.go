@@ -17,8 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// refusesLoss runs a command and checks that it fails with an error that contains text and mentions --accept-loss.
-func refusesLoss(t *testing.T, c *processes.Cluster, text string, args ...string) {
+// checkRefusesLoss runs a command and checks that it fails with an error that contains text and mentions --accept-loss.
+func checkRefusesLoss(t *testing.T, c *processes.Cluster, text string, args ...string) {
 	t.Helper()
 	stdout, stderr, code := c.Run(args...)
 	if code != 1 || !strings.Contains(stderr, text) || !strings.Contains(stderr, "--accept-loss") {
@@ -34,7 +34,7 @@ func TestImportFromASourceThatEvicts(t *testing.T) {
 		"--repl-backlog-size", "16mb")
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	s.must("EVAL", "for i = 1, 2000 do redis.call('set', i, i, 'ex', 3600) end return 1", 0)
-	refusesLoss(t, c, "will evict keys", "import", s.url())
+	checkRefusesLoss(t, c, "will evict keys", "import", s.url())
 	s.waitInfo("repl_backlog_active:0")
 
 	s.must("CONFIG", "SET", "repl-backlog-size", "1mb")
@@ -47,10 +47,10 @@ func TestImportFromASourceThatEvicts(t *testing.T) {
 	if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.Printed("has evicted") {
 		t.Fatalf("the importer has ended with %d, and should name the eviction", code)
 	}
-	refusesLoss(t, c, "has evicted 2000", "import", "finish", s.url())
-	refusesLoss(t, c, "only copy", "backup", "abandon", "import")
+	checkRefusesLoss(t, c, "has evicted 2000", "import", "finish", s.url())
+	checkRefusesLoss(t, c, "only copy", "backup", "abandon", "import")
 	if n, err := c.Redis(0).DBSize(t.Context()).Result(); n != 2001 {
-		t.Errorf("the cluster has %d keys, want all 2000 and the position: %v", n, err)
+		t.Errorf("the cluster has %d keys, want all 2000 and the key with the import's position: %v", n, err)
 	}
 	c.Must("backup", "abandon", "import", "--accept-loss")
 }
@@ -73,10 +73,10 @@ func TestImportFinishAfterAFailover(t *testing.T) {
 	for i := range 100 {
 		replica.must("SET", i, i)
 	}
-	refusesLoss(t, c, replica.addr+" answers", "import", "finish", "--source-stopped", s.url())
+	checkRefusesLoss(t, c, replica.addr+" answers", "import", "finish", "--source-stopped", s.url())
 	importer.Kill()
 	finishImport(t, c, startImport(t, c, replica.url()), replica.url())
-	sameSize(t, c, replica)
+	checkSameSize(t, c, replica)
 	s.must("REPLICAOF", "NO", "ONE")
 	if err := s.Set(t.Context(), "late", 1, 0).Err(); !strings.Contains(fmt.Sprint(err), "NOREPLICAS") {
 		t.Errorf("a write after the next failover: %v", err)
@@ -95,7 +95,7 @@ func TestImportFromARedisClusterThatLosesAShard(t *testing.T) {
 	nodes[0].must("WAIT", 1, 0)
 	nodes[2].must("SET", "a", 1)
 	nodes[0].process.Kill()
-	refusesLoss(t, c, "ahead of the import", "import", "finish", "--source-stopped", nodes[0].url())
+	checkRefusesLoss(t, c, "ahead of the import", "import", "finish", "--source-stopped", nodes[0].url())
 
 	var promoted *source
 	wait.For(t, "a replica has taken over", func() bool {
@@ -108,7 +108,7 @@ func TestImportFromARedisClusterThatLosesAShard(t *testing.T) {
 	})
 	startImport(t, c, promoted.url())
 	promoted.process.Kill()
-	refusesLoss(t, c, "only copy", "backup", "abandon", "import")
+	checkRefusesLoss(t, c, "only copy", "backup", "abandon", "import")
 	c.Must("import", "finish", "--source-stopped", nodes[1].url())
 	if n, err := c.Redis(0).Exists(t.Context(), "a", "b", "{b}lost").Result(); n != 3 {
 		t.Errorf("the cluster has %d of 3 keys: %v", n, err)
@@ -133,25 +133,25 @@ func TestASourceRefusesWritesAfterARestart(t *testing.T) {
 // delete the only copy.
 func TestAbandonChecksASourceWithTLS(t *testing.T) {
 	ca, port := tlstest.NewCA(t, "source"), fmt.Sprint(porttest.Block(t))
-	server, own := tlstest.FilesIn(t.TempDir()), tlstest.FilesIn(t.TempDir())
-	server.Write(t, ca.Node(t, "127.0.0.1"), ca)
-	own.Write(t, ca.Client(t), ca)
-	s := startSource(t, "redis-server", "--tls-port", port, "--tls-cert-file", server.Cert, "--tls-key-file", server.Key,
-		"--tls-ca-cert-file", server.CA)
+	serverFiles, clientFiles := tlstest.FilesIn(t.TempDir()), tlstest.FilesIn(t.TempDir())
+	serverFiles.Write(t, ca.Node(t, "127.0.0.1"), ca)
+	clientFiles.Write(t, ca.Client(t), ca)
+	s := startSource(t, "redis-server", "--tls-port", port, "--tls-cert-file", serverFiles.Cert, "--tls-key-file", serverFiles.Key,
+		"--tls-ca-cert-file", serverFiles.CA)
 	s.must("SET", "k", "v")
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	url, abandon := []string{"rediss://127.0.0.1:" + port}, []string{"backup", "abandon", "import"}
-	trust := []string{"--redis-ca", own.CA}
-	login := slices.Concat(trust, []string{"--redis-cert", own.Cert, "--redis-key", own.Key})
+	caFlags := []string{"--redis-ca", clientFiles.CA}
+	loginFlags := slices.Concat(caFlags, []string{"--redis-cert", clientFiles.Cert, "--redis-key", clientFiles.Key})
 
-	startImport(t, c, slices.Concat(url, login)...).Kill()
-	refusesLoss(t, c, "client certificate", slices.Concat([]string{"import", "finish", "--source-stopped"}, url, trust)...)
-	c.Must(slices.Concat(abandon, login)...)
+	startImport(t, c, slices.Concat(url, loginFlags)...).Kill()
+	checkRefusesLoss(t, c, "client certificate", slices.Concat([]string{"import", "finish", "--source-stopped"}, url, caFlags)...)
+	c.Must(slices.Concat(abandon, loginFlags)...)
 
-	startImport(t, c, slices.Concat(url, login)...).Kill()
+	startImport(t, c, slices.Concat(url, loginFlags)...).Kill()
 	s.process.Kill()
 	s.start()
-	refusesLoss(t, c, "only copy", slices.Concat(abandon, login)...)
+	checkRefusesLoss(t, c, "only copy", slices.Concat(abandon, loginFlags)...)
 	if _, stderr, code := c.Run(abandon...); code != 0 || !strings.Contains(stderr, "WARNING") {
 		t.Errorf("without credentials, abandon has ended with %d, and should only warn: %s", code, stderr)
 	}

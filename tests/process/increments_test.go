@@ -47,15 +47,15 @@ func TestIncrementsThroughEverything(t *testing.T) {
 	const cutsMin, movesMin = 10, 3
 	total := sized[int64](1_000_000, 40_000)
 	c := processes.Found(t, 3, cluster.Shape{Shards: shards})
-	var cut cutter
-	var all []*client.Client
+	var connCutter cutter
+	var stores []*client.Client
 	for i := range clients {
-		one, err := client.New(client.Options{Servers: []string{c.GRPC(i % 3), c.GRPC((i + 1) % 3)}, Dialer: cut.dialer()})
+		store, err := client.New(client.Options{Servers: []string{c.GRPC(i % 3), c.GRPC((i + 1) % 3)}, Dialer: connCutter.dialer()})
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer one.Close()
-		all = append(all, one)
+		defer store.Close()
+		stores = append(stores, store)
 	}
 	name := func(i int) string { return fmt.Sprint("counter-", i%counters) }
 	ctx, stop := context.WithCancel(t.Context())
@@ -70,7 +70,7 @@ func TestIncrementsThroughEverything(t *testing.T) {
 		for began := time.Now(); pause(ctx, 3*time.Second); {
 			killAndRestart(ctx, c)
 			kills++
-			if cut.cuts.Load() >= cutsMin && verifiedMoves(c) >= movesMin || time.Since(began) > wait.Deadline {
+			if connCutter.cuts.Load() >= cutsMin && verifiedMoves(c) >= movesMin || time.Since(began) > wait.Deadline {
 				disturbed.Store(true)
 			}
 		}
@@ -82,8 +82,8 @@ func TestIncrementsThroughEverything(t *testing.T) {
 	for i := range callers {
 		counting.Go(func() {
 			for begun.Add(1) <= total || !disturbed.Load() {
-				call, cancel := context.WithTimeout(t.Context(), wait.Deadline)
-				_, err := all[i%clients].Incr(call, name(rand.IntN(counters)), 1)
+				callCtx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
+				_, err := stores[i%clients].Incr(callCtx, name(rand.IntN(counters)), 1)
 				cancel()
 				if err == nil {
 					acked.Add(1)
@@ -100,7 +100,7 @@ func TestIncrementsThroughEverything(t *testing.T) {
 
 	sum := int64(0)
 	for i := range counters {
-		item, err := all[0].Get(t.Context(), name(i))
+		item, err := stores[0].Get(t.Context(), name(i))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -114,8 +114,8 @@ func TestIncrementsThroughEverything(t *testing.T) {
 		t.Errorf("%d increments were made, the counters hold %d", acked.Load(), sum)
 	}
 	moves := finishMoves(c)
-	t.Logf("%d increments in %v: %d connections cut, %d kills, %d moves", sum, took.Round(time.Second), cut.cuts.Load(), kills, moves)
-	if moves < movesMin || kills == 0 || cut.cuts.Load() < cutsMin {
+	t.Logf("%d increments in %v: %d connections cut, %d kills, %d moves", sum, took.Round(time.Second), connCutter.cuts.Load(), kills, moves)
+	if moves < movesMin || kills == 0 || connCutter.cuts.Load() < cutsMin {
 		t.Error("too few moves, kills or cut connections for a meaningful test")
 	}
 }

@@ -27,7 +27,8 @@ var (
 )
 
 const (
-	// jobBacklog is how many jobs are kept waiting in the queue, unless two batches are more.
+	// jobBacklog is how many jobs are kept waiting in the queue. If two batches have more jobs than that, two batches
+	// are kept.
 	jobBacklog = 200
 	// batchWaitMax limits the duration of a command that pushes a batch. Celery sends one command per job.
 	batchWaitMax = 10 * time.Second
@@ -40,11 +41,11 @@ type jobQueue struct {
 	library
 	// keys lists the keys that all jobs use. The test moves their shards.
 	keys []string
-	// pops is the number of clients that take jobs without acknowledging them. If such a client loses a reply, the job
+	// unackedConsumers is the number of clients that take jobs without acknowledging them. If such a client loses a reply, the job
 	// is lost.
-	pops int
-	// settle is how long the test waits for another job to finish before it gives up.
-	settle time.Duration
+	unackedConsumers int
+	// idleTimeout is how long the test waits for another job to finish before it gives up.
+	idleTimeout time.Duration
 }
 
 var jobQueues = []jobQueue{
@@ -107,10 +108,10 @@ type jobRun struct {
 }
 
 type job struct {
-	// pushed is the time from the start of the run to the acknowledgement of the push, or 0 if there was none.
-	pushed time.Duration
-	// done counts how often the job has run.
-	done int
+	// pushedAfter is the time from the start of the run to the acknowledgement of the push, or 0 if there was none.
+	pushedAfter time.Duration
+	// runs counts how often the job has run.
+	runs int
 }
 
 func (r *jobRun) kill(ctx context.Context, c *processes.Cluster) {
@@ -121,9 +122,9 @@ func (r *jobRun) kill(ctx context.Context, c *processes.Cluster) {
 	}
 }
 
-// run runs the library's program until all jobs are done. It calls pushed once all jobs have been pushed.
-func (r *jobRun) run(q jobQueue, pushed func()) {
-	defer pushed()
+// run runs the library's program until all jobs are done. It calls onAllPushed once all jobs have been pushed.
+func (r *jobRun) run(q jobQueue, onAllPushed func()) {
+	defer onAllPushed()
 	program := command(r.t.Context(), q.program, []string{r.balancer.addr})
 	program.Stderr = r.t.Output()
 	in, inErr := program.StdinPipe()
@@ -139,21 +140,21 @@ func (r *jobRun) run(q jobQueue, pushed func()) {
 		}
 	}()
 	r.began = time.Now()
-	progress, settled := time.Tick(10*time.Second), time.NewTimer(q.settle)
+	progress, idleTimer := time.Tick(10*time.Second), time.NewTimer(q.idleTimeout)
 	for open := true; open; {
-		r.feed(in, q.pops)
-		if r.enough() {
-			pushed()
+		r.feed(in, q.unackedConsumers)
+		if r.hasPushedEnough() {
+			onAllPushed()
 		}
 		select {
-		case line, more := <-lines:
-			open = more
+		case line, ok := <-lines:
+			open = ok
 			if r.record(line) {
-				settled.Reset(q.settle)
+				idleTimer.Reset(q.idleTimeout)
 			}
 		case <-progress:
 			r.t.Logf("%3.0f s: %d jobs pushed, %d done", time.Since(r.began).Seconds(), r.pushed, r.done)
-		case <-settled.C:
+		case <-idleTimer.C:
 			in.Close() // ends the program
 		}
 	}
@@ -162,14 +163,14 @@ func (r *jobRun) run(q jobQueue, pushed func()) {
 	}
 }
 
-func (r *jobRun) enough() bool {
+func (r *jobRun) hasPushedEnough() bool {
 	return r.pushed >= *jobCount && (*killEvery == 0 || r.kills.Load() >= jobKills)
 }
 
 // feed tells the program to push more jobs if the queue is running low.
-func (r *jobRun) feed(program io.Writer, pops int) {
-	lost := pops * int(r.kills.Load()) // an upper bound
-	for !r.enough() && len(r.jobs)-r.done-r.failed < max(jobBacklog, 2**jobBatch)+lost {
+func (r *jobRun) feed(program io.Writer, unackedConsumers int) {
+	lostMax := unackedConsumers * int(r.kills.Load()) // an upper bound
+	for !r.hasPushedEnough() && len(r.jobs)-r.done-r.failed < max(jobBacklog, 2**jobBatch)+lostMax {
 		var batch []string
 		for range *jobBatch {
 			name := fmt.Sprintf("job-%d.", len(r.jobs)+1)
@@ -183,24 +184,24 @@ func (r *jobRun) feed(program io.Writer, pops int) {
 // record handles a line of the program's output, such as "pushed job-7. 12", in which the number is a duration in
 // milliseconds. It returns false if the line is not about a job.
 func (r *jobRun) record(line string) bool {
-	var what, name string
+	var event, name string
 	var milliseconds int
-	fmt.Sscan(line, &what, &name, &milliseconds)
+	fmt.Sscan(line, &event, &name, &milliseconds)
 	j := r.jobs[name]
 	if j == nil {
 		r.t.Log(line)
 		return false
 	}
-	switch what {
+	switch event {
 	case "pushed":
 		r.pushed++
-		j.pushed = time.Since(r.began)
+		j.pushedAfter = time.Since(r.began)
 	case "failed":
 		r.failed++
 		r.t.Log(line)
 	case "done":
-		j.done++
-		if j.done == 1 {
+		j.runs++
+		if j.runs == 1 {
 			r.done++
 		}
 	}
@@ -209,40 +210,40 @@ func (r *jobRun) record(line string) bool {
 }
 
 func (r *jobRun) check(q jobQueue) {
-	lost, twice, again := 0, 0, 0
+	lost, twice, resent := 0, 0, 0
 	for name, j := range r.jobs {
 		switch {
-		case j.pushed > 0 && j.done == 0:
+		case j.pushedAfter > 0 && j.runs == 0:
 			lost++
-			r.t.Logf("%s was pushed after %v, and is lost", name, j.pushed)
-		case j.done > 1 && r.balancer.sentAgain(name):
-			again++
-		case j.done > 1:
+			r.t.Logf("%s was pushed after %v, and is lost", name, j.pushedAfter)
+		case j.runs > 1 && r.balancer.sentAgain(name):
+			resent++
+		case j.runs > 1:
 			twice++
-			r.t.Logf("%s was pushed after %v, and done %d times", name, j.pushed, j.done)
+			r.t.Logf("%s was pushed after %v, and done %d times", name, j.pushedAfter, j.runs)
 		}
 	}
 	kills := int(r.kills.Load())
 	r.t.Logf("%d jobs pushed in %v, %d pushes failed; %d jobs lost, %d done twice, %d more because the client sent them again",
-		r.pushed, time.Since(r.began).Round(time.Second), r.failed, lost, twice, again)
-	r.t.Logf("%d kills; the longest push took %v, the longest command %v", kills, r.longestPush, r.balancer.longest)
-	for _, slow := range r.balancer.slow {
+		r.pushed, time.Since(r.began).Round(time.Second), r.failed, lost, twice, resent)
+	r.t.Logf("%d kills; the longest push took %v, the longest command %v", kills, r.longestPush, r.balancer.longestWait)
+	for _, slow := range r.balancer.slowCommands {
 		r.t.Log(slow)
 	}
-	if !r.enough() {
+	if !r.hasPushedEnough() {
 		r.t.Errorf("only %d of %d jobs were pushed, with %d kills", r.pushed, *jobCount, kills)
 	}
-	if lost > q.pops*kills {
-		r.t.Errorf("%d acknowledged jobs are lost, want at most %d for each kill", lost, q.pops)
+	if lost > q.unackedConsumers*kills {
+		r.t.Errorf("%d acknowledged jobs are lost, want at most %d for each kill", lost, q.unackedConsumers)
 	}
 	if twice > 0 {
 		r.t.Errorf("%d jobs were done twice, although the client pushed them once", twice)
 	}
-	longest, most := max(r.longestPush, r.balancer.longest), jobWaitMax
+	longest, waitMax := max(r.longestPush, r.balancer.longestWait), jobWaitMax
 	if *jobBatch > 1 {
-		longest, most = r.balancer.longest, batchWaitMax
+		longest, waitMax = r.balancer.longestWait, batchWaitMax
 	}
-	if longest > most {
-		r.t.Errorf("a client waited %v, want at most %v", longest, most)
+	if longest > waitMax {
+		r.t.Errorf("a client waited %v, want at most %v", longest, waitMax)
 	}
 }

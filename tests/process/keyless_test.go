@@ -47,34 +47,34 @@ var keylessNotInRedis = strings.Fields("sentinel flotilla once client|setinfo cl
 // TestKeylessCommandsAsInRedisCluster sends every keyless command to all masters of a Redis Cluster and to all finder
 // ports. Counts must have the same sum, lists the same union, and other replies the same type.
 func TestKeylessCommandsAsInRedisCluster(t *testing.T) {
-	theirs, ours := startRedisCluster(t), startFinders(t)
-	fillCluster(t, theirs)
-	fillCluster(t, ours)
-	var entries, last []*catalog.Entry
+	redisAddrs, finderAddrs := startRedisCluster(t), startFinders(t)
+	fillCluster(t, redisAddrs)
+	fillCluster(t, finderAddrs)
+	var entries, runLast []*catalog.Entry
 	for _, e := range catalog.All() {
 		family, _, _ := strings.Cut(e.Name, "|")
 		switch {
 		case len(e.Specs) > 0 || len(e.Subs) > 0:
 		case slices.Contains(keylessNotInRedis, family) || slices.Contains(keylessNotInRedis, e.Name):
 		case strings.HasPrefix(e.Name, "flush") || e.Name == "bgsave": // these would affect other commands, so they run last
-			last = append(last, e)
+			runLast = append(runLast, e)
 		default:
 			entries = append(entries, e)
 		}
 	}
-	for _, e := range append(entries, last...) {
+	for _, e := range append(entries, runLast...) {
 		words := append(strings.Split(e.Name, "|"), strings.Fields(keylessArguments[e.Name])...)
 		for len(words) < max(e.Arity, -e.Arity) {
 			words = append(words, "1")
 		}
-		got := askMasters(t, ours, words)
+		got := askMasters(t, finderAddrs, words)
 		if slices.Contains(keylessRefused, e.Name) { // not sent to Redis, because some would break its cluster
-			if !strings.HasPrefix(combined("", got), "error") {
+			if !strings.HasPrefix(combineReplies("", got), "error") {
 				t.Errorf("%s is not refused: %.200s", e.Name, fmt.Sprint(got))
 			}
 			continue
 		}
-		if want := askMasters(t, theirs, words); combined(e.Name, got) != combined(e.Name, want) {
+		if want := askMasters(t, redisAddrs, words); combineReplies(e.Name, got) != combineReplies(e.Name, want) {
 			t.Errorf("%s: the nodes say %.300s, those of Redis %.300s", words, fmt.Sprint(got), fmt.Sprint(want))
 		}
 	}
@@ -117,7 +117,7 @@ func askMasters(t *testing.T, addrs, words []string) (replies []any) {
 		}
 		r, err := node.Do(t.Context(), args...).Result()
 		node.Close()
-		if _, replied := errors.AsType[redis.Error](err); err != nil && !replied {
+		if _, isErrorReply := errors.AsType[redis.Error](err); err != nil && !isErrorReply {
 			t.Fatalf("%s at %s: %v", words, addr, err)
 		} else if err != nil && !errors.Is(err, redis.Nil) {
 			r = err
@@ -127,8 +127,8 @@ func askMasters(t *testing.T, addrs, words []string) (replies []any) {
 	return replies
 }
 
-// combined merges the replies of all nodes as a cluster client would.
-func combined(command string, replies []any) string {
+// combineReplies merges the replies of all nodes as a cluster client would.
+func combineReplies(command string, replies []any) string {
 	var sum int64
 	var parts []string
 	for _, r := range replies {

@@ -33,21 +33,21 @@ func TestKilledAtAnyMoment(t *testing.T) {
 	r.load(t, c.RESP(1))
 	const victim = 2
 	c.Kill(victim)
-	for moment := time.Millisecond; moment < time.Second; moment *= 2 {
+	for delay := time.Millisecond; delay < time.Second; delay *= 2 {
 		c.Start(victim)
 		// Each round kills the node at a later point of its startup.
 		select {
 		case <-c.Process(victim).Exited:
 			t.Fatalf("it exited by itself:\n%s", c.Process(victim).Tail(20))
-		case <-time.After(moment):
+		case <-time.After(delay):
 		}
 		c.Kill(victim)
 	}
 	c.Start(victim)
 	c.Settle()
 	r.check(t, c.RESP(victim))
-	caughtUp(t, c, victim)
-	sameReplicas(t, c)
+	waitCaughtUp(t, c, victim)
+	checkReplicasEqual(t, c)
 
 	c.Process(victim).Signal(syscall.SIGTERM)
 	c.Process(victim).Cmd.Process.Signal(syscall.SIGTERM) // fails only if it has already ended

@@ -32,21 +32,21 @@ func TestLargeTransactions(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	others := c.Redis(0)
-	waits := make(chan time.Duration, 1)
+	otherClient := c.Redis(0)
+	longestWait := make(chan time.Duration, 1)
 	// Measure the longest command of another client.
 	go func() {
 		longest := time.Duration(0)
 		for ctx.Err() == nil {
-			from := time.Now()
-			others.Incr(context.Background(), "small")
-			longest = max(longest, time.Since(from))
+			began := time.Now()
+			otherClient.Incr(context.Background(), "small")
+			longest = max(longest, time.Since(began))
 			time.Sleep(2 * time.Millisecond)
 		}
-		waits <- longest
+		longestWait <- longest
 	}()
 	padding := strings.Repeat("x", *largeBytes / *largeCommands)
-	last := map[string]string{} // the last committed value, by key prefix
+	lastValues := map[string]string{} // the last committed value, by key prefix
 	for round := range *largeRounds {
 		prefix := []string{"key:", "{one}key:"}[round%2]
 		keys := make([]string, *largeCommands)
@@ -54,7 +54,7 @@ func TestLargeTransactions(t *testing.T) {
 			keys[i] = fmt.Sprint(prefix, i)
 		}
 		value := fmt.Sprintf("%d %s", round, padding)
-		at := 1 + round%2 // a node that survives this round
+		survivor := 1 + round%2 // a node that survives this round
 		if round >= 2 {
 			victim := c.Process(2 - round%2)
 			go func() {
@@ -62,15 +62,15 @@ func TestLargeTransactions(t *testing.T) {
 				victim.Kill()
 			}()
 		}
-		client := c.Redis(at)
-		from := time.Now()
+		client := c.Redis(survivor)
+		began := time.Now()
 		replies, err := client.TxPipelined(ctx, func(p redis.Pipeliner) error {
 			for _, key := range keys {
 				p.Set(ctx, key, value, 0)
 			}
 			return nil
 		})
-		t.Logf("round %d: %d replies in %v, %v", round, len(replies), time.Since(from).Round(time.Millisecond), err)
+		t.Logf("round %d: %d replies in %v, %v", round, len(replies), time.Since(began).Round(time.Millisecond), err)
 		if round >= 2 {
 			victim := 2 - round%2
 			c.Process(victim).WaitExit(wait.Deadline)
@@ -79,24 +79,24 @@ func TestLargeTransactions(t *testing.T) {
 		} else if err != nil {
 			t.Fatal(err)
 		}
-		found, readErr := client.MGet(ctx, keys...).Result()
+		values, readErr := client.MGet(ctx, keys...).Result()
 		if readErr != nil {
 			t.Fatal(readErr)
 		}
-		for i, v := range found {
-			if v != found[0] {
-				t.Fatalf("round %d: key %d has %.10q, key 0 has %.10q", round, i, v, found[0])
+		for i, v := range values {
+			if v != values[0] {
+				t.Fatalf("round %d: key %d has %.10q, key 0 has %.10q", round, i, v, values[0])
 			}
 		}
-		if got, _ := found[0].(string); got != value && (err == nil || got != last[prefix]) {
+		if got, _ := values[0].(string); got != value && (err == nil || got != lastValues[prefix]) {
 			t.Fatalf("round %d: the keys have %.10q, the transaction ended with %v", round, got, err)
 		} else {
-			last[prefix] = got
+			lastValues[prefix] = got
 		}
 		client.Close()
 	}
 	stop()
-	t.Logf("another client waited for up to %v", <-waits)
+	t.Logf("another client waited for up to %v", <-longestWait)
 }
 
 // TestALargeReplyIsKept pops a job that is much larger than a log entry, and moves the shard before the client has
@@ -124,8 +124,8 @@ func TestALargeReplyIsKept(t *testing.T) {
 		}
 		c.MoveShardOf("jobs")
 	}
-	if left, err := producer.LRange(t.Context(), "jobs", 0, -1).Result(); err != nil || len(left) != 1 || left[0] != "next" {
-		t.Errorf("the list has %.20q, %v", left, err)
+	if remaining, err := producer.LRange(t.Context(), "jobs", 0, -1).Result(); err != nil || len(remaining) != 1 || remaining[0] != "next" {
+		t.Errorf("the list has %.20q, %v", remaining, err)
 	}
 }
 

@@ -29,7 +29,7 @@ const (
 	movedValueBytes = 4 << 10
 	moveMemoryMiB   = 512
 	movePauseMax    = 50 * time.Millisecond
-	// Each mover reads and overwrites one key per moverEvery.
+	// Each of the movers, the clients that run during the move, reads and overwrites one key per moverEvery.
 	movers     = 8
 	moverEvery = 32 * time.Millisecond
 )
@@ -55,10 +55,10 @@ func (s largeShard) check(ctx context.Context, kv *client.Client, i int) error {
 
 // load reads and overwrites random keys until stop is called. stop returns the sorted latencies.
 func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Duration) {
-	running, cancel := context.WithCancel(t.Context())
-	ctx := context.WithoutCancel(running)
-	var all sync.WaitGroup
-	took := make([][]time.Duration, movers)
+	loadCtx, cancel := context.WithCancel(t.Context())
+	ctx := context.WithoutCancel(loadCtx)
+	var workers sync.WaitGroup
+	latencies := make([][]time.Duration, movers)
 	for m := range movers {
 		timed := func(request func() error) {
 			began := time.Now()
@@ -66,10 +66,10 @@ func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Du
 				t.Errorf("a request has failed: %v", err)
 				cancel()
 			}
-			took[m] = append(took[m], time.Since(began))
+			latencies[m] = append(latencies[m], time.Since(began))
 		}
-		all.Go(func() {
-			for due := time.Tick(moverEvery); running.Err() == nil; <-due {
+		workers.Go(func() {
+			for due := time.Tick(moverEvery); loadCtx.Err() == nil; <-due {
 				i := rand.IntN(len(s)/movers)*movers + m
 				timed(func() error { return s.check(ctx, kv, i) })
 				s[i]++
@@ -80,11 +80,11 @@ func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Du
 			}
 		})
 	}
-	t.Cleanup(all.Wait)
+	t.Cleanup(workers.Wait)
 	return func() []time.Duration {
 		cancel()
-		all.Wait()
-		return slices.Sorted(slices.Values(slices.Concat(took...)))
+		workers.Wait()
+		return slices.Sorted(slices.Values(slices.Concat(latencies...)))
 	}
 }
 
@@ -114,11 +114,11 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 	stop := s.load(t, kv)
 	began = time.Now()
 	move, memory := followLargeMove(t, c)
-	lasted, took := time.Since(began), stop()
-	paused := time.Duration(move.PauseUs) * time.Microsecond
+	moveTime, latencies := time.Since(began), stop()
+	pauseTime := time.Duration(move.PauseUs) * time.Microsecond
 	t.Logf("%d MiB moved in %v, with a pause of %v; %d requests: p50 %v, p99 %v, longest %v", move.BytesTotal>>20,
-		lasted.Round(time.Second), paused, len(took), took[len(took)/2], took[len(took)*99/100], took[len(took)-1])
-	if !move.Verified || move.BytesTotal < int64(*moveMiB)<<20 || paused == 0 || paused >= movePauseMax {
+		moveTime.Round(time.Second), pauseTime, len(latencies), latencies[len(latencies)/2], latencies[len(latencies)*99/100], latencies[len(latencies)-1])
+	if !move.Verified || move.BytesTotal < int64(*moveMiB)<<20 || pauseTime == 0 || pauseTime >= movePauseMax {
 		t.Errorf("want a verified move with a pause below %v: %v", movePauseMax, move)
 	}
 	var peaks []int64
@@ -126,8 +126,8 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 		peaks = append(peaks, slices.Max(part)>>20)
 	}
 	t.Logf("MiB of the largest node in each tenth of the move: %v", peaks)
-	cachesFill := *moveMiB < 4*moveMemoryMiB // A smaller move ends before the memory has levelled off.
-	if peak := slices.Max(peaks); peak > moveMemoryMiB || !cachesFill && peak > slices.Max(peaks[:2])*3/2 {
+	cachesStillFilling := *moveMiB < 4*moveMemoryMiB // A smaller move ends before the memory has levelled off.
+	if peak := slices.Max(peaks); peak > moveMemoryMiB || !cachesStillFilling && peak > slices.Max(peaks[:2])*3/2 {
 		t.Error("the memory grows during the move")
 	}
 	for i, writes := range s {
@@ -146,14 +146,14 @@ func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move,
 	shard, from := c.Locate(movedKey(0))
 	c.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+3-from))
 	for began := time.Now(); move.GetEnded() == ""; pause(t.Context(), 250*time.Millisecond) {
-		all, err := c.Operator(0).ListMoves(t.Context(), new(flotillav1.ListMovesRequest))
-		if err != nil || len(all.Moves) != 1 {
-			t.Fatalf("the moves are %v: %v", all, err)
+		response, err := c.Operator(0).ListMoves(t.Context(), new(flotillav1.ListMovesRequest))
+		if err != nil || len(response.Moves) != 1 {
+			t.Fatalf("the moves are %v: %v", response, err)
 		}
-		if phase := all.Moves[0].Phase; phase != move.GetPhase() {
+		if phase := response.Moves[0].Phase; phase != move.GetPhase() {
 			t.Logf("after %v: %s", time.Since(began).Round(time.Second), phase)
 		}
-		move = all.Moves[0]
+		move = response.Moves[0]
 		largest := int64(0)
 		for _, p := range processesOf(c) {
 			largest = max(largest, rssOf(t, p))

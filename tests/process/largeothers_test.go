@@ -33,11 +33,11 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 		// Each ZADD rewrites the pages that it touches, so smaller batches would take minutes.
 		const batchSize = 100_000
 		for first := 0; first < million; first += batchSize {
-			all := []any{command, key}
+			request := []any{command, key}
 			for i := first; i < first+batchSize; i++ {
-				all = append(all, args(i)...)
+				request = append(request, args(i)...)
 			}
-			if err := client.Do(t.Context(), all...).Err(); err != nil {
+			if err := client.Do(t.Context(), request...).Err(); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -58,17 +58,17 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 			}
 		}
 	})
-	load := func(rate float64, during time.Duration) *processes.Command {
-		return c.Begin("bench", "--duration", during.String(), "-o", "json", "--clients", "64", "--rate", fmt.Sprint(int(rate)))
+	load := func(rate float64, duration time.Duration) *processes.Command {
+		return c.Begin("bench", "--duration", duration.String(), "-o", "json", "--clients", "64", "--rate", fmt.Sprint(int(rate)))
 	}
-	full := waitBench(t, load(0, 10*time.Second), wait.Deadline)
-	alone := waitBench(t, load(full.OpsPerS/2, 20*time.Second), wait.Deadline)
-	t.Logf("full load %.0f/s; at half of it, p99 %d us, longest %d us", full.OpsPerS, alone.P99us, alone.MaxUs)
+	fullLoad := waitBench(t, load(0, 10*time.Second), wait.Deadline)
+	halfLoad := waitBench(t, load(fullLoad.OpsPerS/2, 20*time.Second), wait.Deadline)
+	t.Logf("full load %.0f/s; at half of it, p99 %d us, longest %d us", fullLoad.OpsPerS, halfLoad.P99us, halfLoad.MaxUs)
 
 	do := func(args ...any) func() error { return func() error { return client.Do(ctx, args...).Err() } }
 	padding := strings.Repeat("x", 640)
 	for _, large := range []struct {
-		what string
+		name string
 		run  func() error
 	}{
 		{"MULTI with 100,000 SET and 64 MB", func() error {
@@ -88,26 +88,26 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 		for i := range peakRSS {
 			peakRSS[i].Store(0)
 		}
-		bench := load(full.OpsPerS/2, 20*time.Second)
+		bench := load(fullLoad.OpsPerS/2, 20*time.Second)
 		pause(ctx, 5*time.Second) // let the benchmark write its keys first
-		from := time.Now()
+		began := time.Now()
 		err := large.run()
-		took := time.Since(from)
+		took := time.Since(began)
 		r := waitBench(t, bench, wait.Deadline)
-		t.Logf("%-34s %6.2f s, %v; others: p99 %d us, longest %d us, %d failed; memory %d, %d, %d MB", large.what, took.Seconds(), err,
+		t.Logf("%-34s %6.2f s, %v; others: p99 %d us, longest %d us, %d failed; memory %d, %d, %d MB", large.name, took.Seconds(), err,
 			r.P99us, r.MaxUs, r.Failed, peakRSS[0].Load()/1e6, peakRSS[1].Load()/1e6, peakRSS[2].Load()/1e6)
 		if err != nil || r.Failed > 0 {
-			t.Errorf("%s: %v, %d other requests failed", large.what, err, r.Failed)
+			t.Errorf("%s: %v, %d other requests failed", large.name, err, r.Failed)
 		}
 	}
 	shard := fmt.Sprint(shardmap.Shard([]byte("{k}"), len(c.Map().Shards)))
 	done := make(chan error, 1)
 	go func() { done <- do("zunionstore", "{k}union", 2, "{k}one", "{k}two")() }()
 	for _, group := range []string{"2", "3"} {
-		from := time.Now()
+		began := time.Now()
 		_, stderr, code := c.Run("shard", "move", shard, group)
 		c.Must("move", "wait")
-		t.Logf("moving the shard to group %s: exit %d after %v %s", group, code, time.Since(from).Round(time.Millisecond), stderr)
+		t.Logf("moving the shard to group %s: exit %d after %v %s", group, code, time.Since(began).Round(time.Millisecond), stderr)
 	}
 	if err := <-done; err != nil {
 		t.Errorf("ZUNIONSTORE during moves: %v", err)

@@ -48,7 +48,8 @@ const (
 //
 //	{t}NAME  is a key that fillLargest has created, and {t}own# is a key that only this client uses
 //	MAX      is the largest number
-//	WORD*N   is N arguments, which a trailing # numbers; WORD^N is one argument that repeats WORD N times
+//	WORD*N   is N arguments; a # at the end of WORD is replaced by 0, 1, 2 and so on
+//	WORD^N   is one argument that repeats WORD N times
 //	undo     runs the command in a transaction that is then refused, so that the value stays intact for other clients
 //	~        is a space
 //	;        separates the commands of a pipeline
@@ -151,17 +152,17 @@ rpush {t}list# x*1000000`, "MAX", strconv.Itoa(math.MaxInt64)), "\n")
 func TestLargestNumbers(t *testing.T) {
 	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryCap/4*3)) // the limit that a node would choose in a container with this cap
 	c := processes.Found(t, *largestNodes, cluster.Shape{Replicas: min(3, *largestNodes|1)})
-	watch := capMemory(t, c)
-	try := func(name string, do func(t *testing.T, client int) string) {
+	monitor := capMemory(t, c)
+	try := func(name string, call func(t *testing.T, client int) string) {
 		t.Run(name[:min(len(name), 60)], func(t *testing.T) {
 			began, outcomes := time.Now(), make([]string, largestClients)
 			var clients sync.WaitGroup
 			for i := range outcomes {
-				clients.Go(func() { outcomes[i] = do(t, i) })
+				clients.Go(func() { outcomes[i] = call(t, i) })
 			}
 			clients.Wait()
 			slices.Sort(outcomes)
-			peak := watch.peak()
+			peak := monitor.peak()
 			t.Logf("%d MiB, %v: %.70q", peak>>20, time.Since(began).Round(time.Second), slices.Compact(outcomes))
 			if peak > memoryCap {
 				t.Error("a node was above the cap")
@@ -196,8 +197,8 @@ func TestLargestNumbers(t *testing.T) {
 	wait.NoError(t, func() error { return c.Redis(0).Set(t.Context(), "{t}after", "all", 0).Err() })
 	try("all calls", func(t *testing.T, _ int) string { return callAllMethods(t, c) })
 	for i := range c.Nodes {
-		if most := statusBytes(c.Process(i), "VmHWM"); most > memoryCap {
-			t.Errorf("node %d has had %d MiB", i, most>>20)
+		if peakBytes := statusBytes(c.Process(i), "VmHWM"); peakBytes > memoryCap {
+			t.Errorf("node %d has had %d MiB", i, peakBytes>>20)
 		}
 	}
 }
@@ -220,8 +221,8 @@ func callAllCommands(t *testing.T, addr string) {
 		}
 		name := strings.Split(e.Name, "|")
 		for _, number := range largest {
-			least, most := max(e.Arity, -e.Arity)-len(name), max(e.Arity, 2-e.Arity)
-			for n := least; n >= 1 && e.Takes(len(name)+n) && n <= most; n++ {
+			argsMin, argsMax := max(e.Arity, -e.Arity)-len(name), max(e.Arity, 2-e.Arity)
+			for n := argsMin; n >= 1 && e.Takes(len(name)+n) && n <= argsMax; n++ {
 				numbers := strings.Repeat(fmt.Sprint(" ", number), n-1)
 				calls = append(calls, fmt.Sprint(strings.Join(name, " "), " ", e.Name, numbers))
 				calls = append(calls, fmt.Sprint(strings.Join(name, " "), " ", number, numbers))
@@ -261,8 +262,8 @@ func callAllMethods(t *testing.T, c *processes.Cluster) string {
 	return fmt.Sprint(calls, " calls")
 }
 
-// setLargest sets a field to its largest value. If the field is a message, it does so recursively, at most levels
-// deep.
+// setLargest sets a field to its largest value. If the field is a message, it does so recursively, down to the depth
+// that levels gives.
 func setLargest(m protoreflect.Message, f protoreflect.FieldDescriptor, levels int) {
 	largest := map[protoreflect.Kind]any{
 		protoreflect.Uint32Kind: uint32(math.MaxUint32), protoreflect.Uint64Kind: uint64(math.MaxUint64),
@@ -334,7 +335,7 @@ func expandCall(line string, client int) (commands [][]byte) {
 	if rest, undo := strings.CutPrefix(line, "undo "); undo {
 		line = "multi;" + rest + ";hrandfield {t}small -100000000;exec"
 	}
-	own := strings.NewReplacer("#", strconv.Itoa(client), "~", " ")
+	placeholders := strings.NewReplacer("#", strconv.Itoa(client), "~", " ")
 	for call := range strings.SplitSeq(line, ";") {
 		var args []byte
 		count := 0
@@ -351,15 +352,15 @@ func expandCall(line string, client int) (commands [][]byte) {
 			case word == "#":
 				add(word)
 			case m == nil:
-				add(own.Replace(word))
+				add(placeholders.Replace(word))
 			case m[2] == "^":
 				n, _ = strconv.Atoi(m[3])
-				add(strings.Repeat(own.Replace(m[1]), n))
+				add(strings.Repeat(placeholders.Replace(m[1]), n))
 			default:
 				n, _ = strconv.Atoi(m[3])
-				name, counts := strings.CutSuffix(m[1], "#")
+				name, isNumbered := strings.CutSuffix(m[1], "#")
 				for i := range n {
-					if counts {
+					if isNumbered {
 						add(name + strconv.Itoa(i))
 					} else {
 						add(name)
@@ -421,11 +422,11 @@ func capMemory(t *testing.T, c *processes.Cluster) *memoryWatch {
 		p := c.Process(i)
 		watching.Go(func() {
 			for ; t.Context().Err() == nil; time.Sleep(20 * time.Millisecond) {
-				now := statusBytes(p, "VmRSS")
+				rssBytes := statusBytes(p, "VmRSS")
 				w.mu.Lock()
-				w.peakBytes = max(w.peakBytes, now)
+				w.peakBytes = max(w.peakBytes, rssBytes)
 				w.mu.Unlock()
-				if now > 3*memoryCap {
+				if rssBytes > 3*memoryCap {
 					p.Kill()
 				}
 			}

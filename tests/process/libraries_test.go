@@ -17,17 +17,19 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
+// library is a test program that uses a Redis client library.
 type library struct {
 	name    string
 	program []string
 	// installed is a command that succeeds if the library is installed.
 	installed []string
-	install   string
+	// installHint is the command that installs the library, for the message of a skipped test.
+	installHint string
 }
 
 // javaScript describes a Node.js program that needs an npm package.
-func javaScript(name, program, needs string) library {
-	return library{name, []string{"node", program}, []string{"node", "--input-type=module", "-e", "import '" + needs + "'; process.exit()"}, "npm ci --ignore-scripts --prefix tests/process/libraries"}
+func javaScript(name, program, npmPackage string) library {
+	return library{name, []string{"node", program}, []string{"node", "--input-type=module", "-e", "import '" + npmPackage + "'; process.exit()"}, "npm ci --ignore-scripts --prefix tests/process/libraries"}
 }
 
 // libraries lists programs that use a Redis client library as its users would. None of them gives its keys a common
@@ -69,7 +71,7 @@ func TestLibraries(t *testing.T) {
 func (l *library) skipIfMissing(t *testing.T) {
 	t.Helper()
 	if _, err := run(t, l.installed, nil); err != nil {
-		t.Skipf("SKIPPED: %s is not installed (%s)", l.name, l.install)
+		t.Skipf("SKIPPED: %s is not installed (%s)", l.name, l.installHint)
 	}
 }
 

@@ -45,7 +45,7 @@ func TestForeignProtocols(t *testing.T) {
 	t.Parallel()
 	d := processes.FoundDev(t, 3, cluster.Shape{})
 	noise := bytes.Repeat([]byte{0xff, 0x00, 0x0d, 0x0a}, 4096)
-	for _, c := range []struct{ addr, say string }{
+	for _, c := range []struct{ addr, payload string }{
 		{d.RESP(0), "POST / HTTP/1.1\r\nHost: x\r\n\r\n"},
 		{d.RESP(0), "*99999999\r\n"},
 		{d.RESP(0), "*1\r\n$4294967295\r\n"},
@@ -60,7 +60,7 @@ func TestForeignProtocols(t *testing.T) {
 			t.Fatal(err)
 		}
 		conn.SetDeadline(time.Now().Add(2 * time.Second))
-		io.WriteString(conn, c.say)
+		io.WriteString(conn, c.payload)
 		io.Copy(io.Discard, io.LimitReader(conn, 1<<16))
 		conn.Close()
 	}

@@ -27,8 +27,8 @@ func killAndRestart(ctx context.Context, c *processes.Cluster) {
 
 // moveRandomly moves the shards of random keys to random groups until ctx ends. It ignores refusals, which occur if a
 // move is in progress or a group has no leader.
-func moveRandomly(ctx context.Context, c *processes.Cluster, every time.Duration, shards int, key func(int) string) {
-	for pause(ctx, every) {
+func moveRandomly(ctx context.Context, c *processes.Cluster, interval time.Duration, shards int, key func(int) string) {
+	for pause(ctx, interval) {
 		shard := shardmap.Shard([]byte(key(rand.IntN(shards))), shards)
 		c.Run("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+rand.IntN(4)))
 	}
@@ -79,9 +79,9 @@ type benchResult struct {
 }
 
 // waitBench waits for flotilla bench -o json to exit, and returns its result.
-func waitBench(t testing.TB, bench *processes.Command, within time.Duration) (r benchResult) {
+func waitBench(t testing.TB, bench *processes.Command, timeout time.Duration) (r benchResult) {
 	t.Helper()
-	stdout, stderr, code := bench.Wait(within)
+	stdout, stderr, code := bench.Wait(timeout)
 	if err := json.Unmarshal([]byte(stdout), &r); err != nil || code != 0 {
 		t.Fatalf("flotilla bench: exit %d, %v\n%s%s", code, err, stdout, stderr)
 	}
@@ -94,8 +94,8 @@ func waitApplied(t *testing.T, c *processes.Cluster, n float64) {
 	i := c.Running()[0]
 	begin := c.Metric(i, "flotilla_entries_applied_total")
 	wait.NoError(t, func() error {
-		if now := c.Metric(i, "flotilla_entries_applied_total"); now < begin+n {
-			return fmt.Errorf("node %d has applied %.0f entries of %.0f", i+1, now-begin, n)
+		if applied := c.Metric(i, "flotilla_entries_applied_total"); applied < begin+n {
+			return fmt.Errorf("node %d has applied %.0f entries of %.0f", i+1, applied-begin, n)
 		}
 		return nil
 	})
@@ -110,9 +110,9 @@ func numbered(prefix string, n int) (keys []string) {
 }
 
 // pairs returns arguments for MSET that set each key to value.
-func pairs(keys []string, value any) (all []any) {
+func pairs(keys []string, value any) (args []any) {
 	for _, key := range keys {
-		all = append(all, key, value)
+		args = append(args, key, value)
 	}
-	return all
+	return args
 }

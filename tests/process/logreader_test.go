@@ -68,12 +68,12 @@ func TestLogReadersThatHangOrGoAway(t *testing.T) {
 	c := processes.New(t, 3)
 	const hung, orphan = 0, 1
 	_, writer := startOnPipe(t, c, hung)
-	reader, other := startOnPipe(t, c, orphan)
+	reader, orphanWriter := startOnPipe(t, c, orphan)
 	c.Start(2)
 	c.Process(2).WaitLine("flotilla: waiting for init", wait.Deadline)
 	fillPipe(t, writer)
 	reader.Close()
-	other.Close()
+	orphanWriter.Close()
 	c.Must("init", "--server", c.GRPC(0))
 	c.WaitReady(2)
 
@@ -101,12 +101,12 @@ func TestACommandEndsWithItsReader(t *testing.T) {
 	}
 	reader.Close()
 	defer writer.Close()
-	var errs strings.Builder
+	var stderr strings.Builder
 	events := exec.Command(processes.Product(t), "events", "--server", c.GRPC(0))
-	events.Stdout, events.Stderr = writer, &errs
+	events.Stdout, events.Stderr = writer, &stderr
 	events.Run() // ProcessState is checked below
 	status := events.ProcessState.Sys().(syscall.WaitStatus)
-	if !status.Signaled() || status.Signal() != syscall.SIGPIPE || errs.Len() > 0 {
-		t.Errorf("%v, and it said %q", events.ProcessState, errs.String())
+	if !status.Signaled() || status.Signal() != syscall.SIGPIPE || stderr.Len() > 0 {
+		t.Errorf("%v, and it said %q", events.ProcessState, stderr.String())
 	}
 }

@@ -74,8 +74,8 @@ func (l *netns) renumber(subnet string, names ...string) {
 	l.write("hosts", text)
 }
 
-// inside wraps a command line so that it runs in the namespace.
-func (l *netns) inside(line []string) []string {
+// wrap wraps a command line so that it runs in the namespace.
+func (l *netns) wrap(line []string) []string {
 	return append([]string{"ip", "netns", "exec", l.ns}, line...)
 }
 
@@ -84,14 +84,14 @@ func (l *netns) inside(line []string) []string {
 func (l *netns) cluster(nodes int, flags func(i int) []string) *processes.Cluster {
 	c := processes.New(l.t, nodes)
 	c.Adjust = func(i int, line []string) []string {
-		return l.inside(append([]string{line[0], "start", "--name", c.Nodes[i].Name, "--data-dir", c.Nodes[i].DataDir, "--insecure"}, flags(i)...))
+		return l.wrap(append([]string{line[0], "start", "--name", c.Nodes[i].Name, "--data-dir", c.Nodes[i].DataDir, "--insecure"}, flags(i)...))
 	}
 	return c
 }
 
 func (l *netns) begin(args ...string) *processes.Command {
 	l.t.Helper()
-	line := l.inside(append([]string{processes.Product(l.t)}, args...))
+	line := l.wrap(append([]string{processes.Product(l.t)}, args...))
 	return processes.Begin(l.t, line[0], line[1:]...)
 }
 
@@ -122,21 +122,21 @@ func TestNamesOutliveAddresses(t *testing.T) {
 	for i, name := range names {
 		inits = append(inits, l.begin("init", "--server", fmt.Sprintf("%s:7%d00", name, i), "--shards", "16", "--groups", "2"))
 	}
-	made, refusals := "", []string(nil)
+	clusterID, refusals := "", []string(nil)
 	for _, command := range inits {
 		if out, stderr, code := command.Wait(wait.Deadline); code == 0 {
-			made += strings.TrimSpace(strings.TrimPrefix(out, "cluster "))
+			clusterID += strings.TrimSpace(strings.TrimPrefix(out, "cluster "))
 		} else {
 			refusals = append(refusals, stderr)
 		}
 	}
 	for _, refusal := range refusals {
-		if !strings.Contains(refusal, made) {
-			t.Errorf("a refusal that does not name cluster %s: %s", made, refusal)
+		if !strings.Contains(refusal, clusterID) {
+			t.Errorf("a refusal that does not name cluster %s: %s", clusterID, refusal)
 		}
 	}
 	if len(refusals) != 2 {
-		t.Fatalf("clusters made: %s", made)
+		t.Fatalf("clusters made: %s", clusterID)
 	}
 	for i := range c.Nodes {
 		c.WaitReady(i)
@@ -163,9 +163,9 @@ func TestAllAddresses(t *testing.T) {
 	l := newNetns(t)
 	l.renumber("10.77.1", "a", "b")
 	listen := []string{"0.0.0.0:7000", ":7010", "[::]:7020", "a:7030", "debian:7100"}
-	const own = 4
+	const loopbackNode = 4
 	c := l.cluster(len(listen), func(i int) []string { return []string{"--listen", listen[i], "--join", "10.77.1.1:7001"} })
-	for i := range own {
+	for i := range loopbackNode {
 		port, want := 7000+10*i, "10.77.1.1"
 		c.Start(i)
 		c.Process(i).WaitLine(fmt.Sprintf("grpc %s:%d  gossip %s:%d  resp %s:%d  http %s:%d", want, port, want, port+1, want, port+2, want, port+3), wait.Deadline)
@@ -179,8 +179,8 @@ func TestAllAddresses(t *testing.T) {
 	if _, stderr, code := l.flotilla("start", "--name", "open", "--data-dir", t.TempDir(), "--listen", "a:7100"); code != 1 || !strings.Contains(stderr, "a:7100 (10.77.1.1:7100) is beyond loopback") {
 		t.Errorf("a name that is beyond loopback: %d %s", code, stderr)
 	}
-	c.Start(own)
-	refused := c.Process(own)
+	c.Start(loopbackNode)
+	refused := c.Process(loopbackNode)
 	if code := refused.WaitExit(wait.Deadline); code != 1 || !strings.Contains(refused.Tail(5), "--advertise debian") {
 		t.Errorf("exit code %d:\n%s", code, refused.Tail(5))
 	}
@@ -190,9 +190,9 @@ func TestAllAddresses(t *testing.T) {
 // and does not warn.
 func TestAllAddressesWithTLS(t *testing.T) {
 	l, c := newNetns(t), newTLSCluster(t, tlstest.NewCA(t, "ca"))
-	secure := c.Adjust
+	addTLSFlags := c.Adjust
 	c.Adjust = func(i int, line []string) []string {
-		return l.inside(append(secure(i, line), "--listen", fmt.Sprint("0.0.0.0:", c.Nodes[i].Port), "--advertise", "127.0.0.1"))
+		return l.wrap(append(addTLSFlags(i, line), "--listen", fmt.Sprint("0.0.0.0:", c.Nodes[i].Port), "--advertise", "127.0.0.1"))
 	}
 	c.Start(0)
 	c.Process(0).WaitLine("flotilla: waiting for init", wait.Deadline)

@@ -34,9 +34,9 @@ func TestNewReplicaSpeed(t *testing.T) {
 		t.Run(data.name, func(t *testing.T) {
 			c := processes.Found(t, 3, cluster.Shape{Groups: 1})
 			data.load(t, c)
-			bare := bareStream(t, data)
+			bareTime := bareStream(t, data)
 			took := moveReplica(t, c)
-			t.Logf("%d MiB: the new replica took %.2f s, a bare stream %.2f s: %.2fx", *replicaMiB, took.Seconds(), bare.Seconds(), bare.Seconds()/took.Seconds())
+			t.Logf("%d MiB: the new replica took %.2f s, a bare stream %.2f s: %.2fx", *replicaMiB, took.Seconds(), bareTime.Seconds(), bareTime.Seconds()/took.Seconds())
 			// The replica must have received a snapshot, and not only log entries.
 			c.Process(3).WaitLine(`msg="snapshot installed" node=n4 group=2`, wait.Deadline)
 			shards := shardsOf(c)
@@ -89,25 +89,25 @@ func cpuOfNodes(t *testing.T, nodes []*processes.Process) (sum time.Duration) {
 
 // moveReplica starts a fourth node and returns how long it takes to drain node 2.
 func moveReplica(t *testing.T, c *processes.Cluster) time.Duration {
-	quiet := p99During(t, c.RESP(0), func() { pause(t.Context(), 2*time.Second) })
+	p99Before := p99During(t, c.RESP(0), func() { pause(t.Context(), 2*time.Second) })
 	c.Start(c.Add())
 	c.WaitReady(3)
-	old, fresh := processesOf(c)[:3], processesOf(c)[3:]
-	oldCPU, freshCPU := cpuOfNodes(t, old), cpuOfNodes(t, fresh)
+	oldNodes, newNodes := processesOf(c)[:3], processesOf(c)[3:]
+	oldCPU, newCPU := cpuOfNodes(t, oldNodes), cpuOfNodes(t, newNodes)
 	var took time.Duration
-	meanwhile := p99During(t, c.RESP(0), func() {
+	p99Meanwhile := p99During(t, c.RESP(0), func() {
 		began := time.Now()
 		c.Must("node", "drain", "n2", "--wait", "--server", c.GRPC(0))
 		took = time.Since(began)
 	})
 	t.Logf("CPU: %v on the old nodes, %v on the new one, which takes %d MiB. p99: %v before, %v meanwhile",
-		cpuOfNodes(t, old)-oldCPU, cpuOfNodes(t, fresh)-freshCPU, rssOf(t, fresh[0])>>20, quiet, meanwhile)
+		cpuOfNodes(t, oldNodes)-oldCPU, cpuOfNodes(t, newNodes)-newCPU, rssOf(t, newNodes[0])>>20, p99Before, p99Meanwhile)
 	return took
 }
 
-// p99During sends 500 requests a second while do runs, half of them writes, and returns their p99. Latency is measured
-// from the time when a request is due.
-func p99During(t *testing.T, addr string, do func()) time.Duration {
+// p99During sends 500 requests a second while action runs, half of them writes, and returns their p99. Latency is
+// measured from the time when a request is due.
+func p99During(t *testing.T, addr string, action func()) time.Duration {
 	client := redisAt(t, addr)
 	var mu sync.Mutex // guards latencies
 	var latencies []time.Duration
@@ -125,7 +125,7 @@ func p99During(t *testing.T, addr string, do func()) time.Duration {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
-	defer running.Wait() // do may call t.Fatal
+	defer running.Wait() // action may call t.Fatal
 	defer stop()
 	running.Go(func() {
 		for i, began := 0, time.Now(); i == 0 || ctx.Err() == nil; i++ {
@@ -134,7 +134,7 @@ func p99During(t *testing.T, addr string, do func()) time.Duration {
 			running.Go(func() { request(i, due) })
 		}
 	})
-	do()
+	action()
 	stop()
 	running.Wait()
 	slices.Sort(latencies)
@@ -150,19 +150,19 @@ func bareStream(t *testing.T, data replicaContent) time.Duration {
 		}
 	}
 	dir := t.TempDir()
-	from, err := os.Create(filepath.Join(dir, "from"))
+	sourceFile, err := os.Create(filepath.Join(dir, "from"))
 	must(err)
-	defer from.Close()
-	buffered := bufio.NewWriterSize(from, 1<<20)
+	defer sourceFile.Close()
+	buffered := bufio.NewWriterSize(sourceFile, 1<<20)
 	for i := range data.count {
 		buffered.WriteString(data.key(i) + data.value(i)) // Flush reports errors
 	}
-	must(errors.Join(buffered.Flush(), from.Sync()))
-	_, err = from.Seek(0, io.SeekStart)
+	must(errors.Join(buffered.Flush(), sourceFile.Sync()))
+	_, err = sourceFile.Seek(0, io.SeekStart)
 	must(err)
-	to, err := os.Create(filepath.Join(dir, "to"))
+	targetFile, err := os.Create(filepath.Join(dir, "to"))
 	must(err)
-	defer to.Close()
+	defer targetFile.Close()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(err)
 	defer listener.Close()
@@ -174,9 +174,9 @@ func bareStream(t *testing.T, data replicaContent) time.Duration {
 
 	began, cpu := time.Now(), ownCPU(t)
 	sent := make(chan error, 1)
-	go func() { sent <- errors.Join(copyThroughMemory(out, from), out.Close()) }()
-	must(copyThroughMemory(to, in))
-	must(errors.Join(to.Sync(), <-sent))
+	go func() { sent <- errors.Join(copyThroughMemory(out, sourceFile), out.Close()) }()
+	must(copyThroughMemory(targetFile, in))
+	must(errors.Join(targetFile.Sync(), <-sent))
 	t.Logf("CPU: %v for both ends of the bare stream", (ownCPU(t) - cpu).Round(10*time.Millisecond))
 	return time.Since(began)
 }
@@ -191,7 +191,7 @@ func ownCPU(t *testing.T) time.Duration {
 }
 
 // copyThroughMemory is like io.Copy, but avoids sendfile and splice. A stream with checksums or TLS cannot use them.
-func copyThroughMemory(to io.Writer, from io.Reader) error {
-	_, err := io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, 512<<10))
+func copyThroughMemory(dst io.Writer, src io.Reader) error {
+	_, err := io.CopyBuffer(struct{ io.Writer }{dst}, struct{ io.Reader }{src}, make([]byte, 512<<10))
 	return err
 }

@@ -32,13 +32,13 @@ func TestOnceThroughEverything(t *testing.T) {
 	var disturbing, counting sync.WaitGroup
 	defer disturbing.Wait()
 	defer stop()
-	var kills, last, repeated atomic.Int64
+	var kills, lastID, resent atomic.Int64
 	disturbing.Go(func() { moveRandomly(ctx, c, 200*time.Millisecond, shards, name) })
 	disturbing.Go(func() {
 		defer kills.Add(1) // lets the callers stop if the test fails in this goroutine
 		for pause(ctx, 2*time.Second) {
 			killAndRestart(ctx, c)
-			t.Logf("kill %d, after %d increments", kills.Add(1), last.Load())
+			t.Logf("kill %d, after %d increments", kills.Add(1), lastID.Load())
 		}
 	})
 	var replies sync.Map // maps a counter and its value to the ID of the increment
@@ -48,8 +48,8 @@ func TestOnceThroughEverything(t *testing.T) {
 			// pending maps the ID of each unfinished increment to the reply that was dropped, or to 0.
 			pending, lastReply := make(map[int64]int64), time.Now()
 			for {
-				for len(pending) < pipelined && (last.Load() < total || kills.Load() == 0) {
-					pending[last.Add(1)] = 0
+				for len(pending) < pipelined && (lastID.Load() < total || kills.Load() == 0) {
+					pending[lastID.Add(1)] = 0
 				}
 				if len(pending) == 0 || t.Failed() {
 					return
@@ -58,7 +58,7 @@ func TestOnceThroughEverything(t *testing.T) {
 				for id := range pending {
 					sent[id] = pipe.Do(t.Context(), "ONCE", id, 3600, "INCR", name(int(id)))
 				}
-				_, failure := pipe.Exec(t.Context())
+				_, execErr := pipe.Exec(t.Context())
 				for id, cmd := range sent {
 					n, err := cmd.Int64()
 					if err == nil && pending[id] != 0 && pending[id] != n {
@@ -66,17 +66,17 @@ func TestOnceThroughEverything(t *testing.T) {
 					}
 					if err != nil || rand.IntN(10) == 0 {
 						pending[id] = max(pending[id], n)
-						repeated.Add(1)
+						resent.Add(1)
 						continue
 					}
-					if other, twice := replies.LoadOrStore([2]int64{id % counters, n}, id); twice {
-						t.Errorf("increments %d and %d both got %d", id, other, n)
+					if otherID, isDuplicate := replies.LoadOrStore([2]int64{id % counters, n}, id); isDuplicate {
+						t.Errorf("increments %d and %d both got %d", id, otherID, n)
 					}
 					delete(pending, id)
 					lastReply = time.Now()
 				}
 				if time.Since(lastReply) > wait.Deadline {
-					t.Errorf("no reply for %v: %v", wait.Deadline, failure)
+					t.Errorf("no reply for %v: %v", wait.Deadline, execErr)
 				}
 			}
 		})
@@ -86,45 +86,45 @@ func TestOnceThroughEverything(t *testing.T) {
 	stop()
 	disturbing.Wait()
 	moves := finishMoves(c)
-	sum, from := int64(0), c.Redis(0)
+	sum, rdb := int64(0), c.Redis(0)
 	for i := range counters {
-		n, err := from.Get(t.Context(), name(i)).Int64()
+		n, err := rdb.Get(t.Context(), name(i)).Int64()
 		if err != nil {
 			t.Fatal(err)
 		}
 		sum += n
 	}
-	if sum != last.Load() {
-		t.Errorf("%d increments were made, the counters hold %d", last.Load(), sum)
+	if sum != lastID.Load() {
+		t.Errorf("%d increments were made, the counters hold %d", lastID.Load(), sum)
 	}
-	t.Logf("%d increments in %v, %d sent again: %d kills, %d moves", sum, took.Round(time.Second), repeated.Load(), kills.Load()-1, moves)
+	t.Logf("%d increments in %v, %d sent again: %d kills, %d moves", sum, took.Round(time.Second), resent.Load(), kills.Load()-1, moves)
 }
 
-// TestReceiptsAreInBackups checks that the receipts of ONCE survive a restore into a cluster with a different number
-// of shards.
+// TestReceiptsAreInBackups checks that the receipts of ONCE, which store each command's reply, survive a restore into a
+// cluster with a different number of shards.
 func TestReceiptsAreInBackups(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 1, cluster.Shape{Shards: 4, Replicas: 1})
 	dir := filepath.Join(t.TempDir(), "backups")
-	send := func(to *redis.Client) {
+	send := func(rdb *redis.Client) {
 		t.Helper()
 		for i := range 50 {
 			key := fmt.Sprint("queue", i)
-			pushed, popped := to.Do(t.Context(), "ONCE", "push", 3600, "RPUSH", key, i), to.Do(t.Context(), "ONCE", "pop", 3600, "LPOP", key)
+			pushed, popped := rdb.Do(t.Context(), "ONCE", "push", 3600, "RPUSH", key, i), rdb.Do(t.Context(), "ONCE", "pop", 3600, "LPOP", key)
 			if pushed.Val() != int64(1) || popped.Val() != fmt.Sprint(i) {
 				t.Fatalf("%v, %v", pushed, popped)
 			}
-			if got := to.Do(t.Context(), "ONCE", "count", 3600, "INCR", fmt.Sprint("n", i)); got.Val() != int64(1) {
+			if got := rdb.Do(t.Context(), "ONCE", "count", 3600, "INCR", fmt.Sprint("n", i)); got.Val() != int64(1) {
 				t.Fatal(got)
 			}
 		}
-		if n := to.DBSize(t.Context()); n.Val() != 50 {
+		if n := rdb.DBSize(t.Context()); n.Val() != 50 {
 			t.Error(n)
 		}
 	}
 	send(c.Redis(0))
 	runBackup(t, c, "create", dir)
-	to := processes.FoundDev(t, 1, cluster.Shape{Shards: 16})
-	runBackup(t, to, "restore", dir, "--temp", t.TempDir())
-	send(to.Redis(0))
+	restored := processes.FoundDev(t, 1, cluster.Shape{Shards: 16})
+	runBackup(t, restored, "restore", dir, "--temp", t.TempDir())
+	send(restored.Redis(0))
 }

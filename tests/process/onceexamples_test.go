@@ -41,7 +41,7 @@ func TestOnceExamples(t *testing.T) {
 			if got, err := c.Redis(0).Get(t.Context(), l.name).Int(); got != increments {
 				t.Errorf("the counter is %d (%v), want %d", got, err, increments)
 			}
-			if lost := proxy.numbers.Load() / dropEvery; lost < increments/dropEvery {
+			if lost := proxy.integerReplies.Load() / dropEvery; lost < increments/dropEvery {
 				t.Errorf("only %d replies were lost", lost)
 			}
 		})
@@ -54,8 +54,8 @@ const dropEvery = 10
 // connections to nodes round-robin. Clients must not pipeline, so that each read returns one reply.
 type replyDropper struct {
 	addr string
-	// numbers counts the integer replies, including the dropped ones.
-	numbers atomic.Int64
+	// integerReplies counts the integer replies, including the dropped ones.
+	integerReplies atomic.Int64
 }
 
 func startReplyDropper(t *testing.T, nodes ...string) *replyDropper {
@@ -77,17 +77,17 @@ func startReplyDropper(t *testing.T, nodes ...string) *replyDropper {
 				continue
 			}
 			running.Go(func() { io.Copy(node, client); node.Close() })
-			running.Go(func() { d.reply(client, node); client.Close() })
+			running.Go(func() { d.relayReplies(client, node); client.Close() })
 		}
 	})
 	t.Cleanup(func() { listener.Close(); running.Wait() })
 	return d
 }
 
-func (d *replyDropper) reply(client, node net.Conn) {
+func (d *replyDropper) relayReplies(client, node net.Conn) {
 	for buffer := make([]byte, 64<<10); ; {
 		n, err := node.Read(buffer)
-		if err != nil || buffer[0] == ':' && d.numbers.Add(1)%dropEvery == 0 {
+		if err != nil || buffer[0] == ':' && d.integerReplies.Add(1)%dropEvery == 0 {
 			return
 		}
 		if _, err := client.Write(buffer[:n]); err != nil {

@@ -24,9 +24,9 @@ func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
 	for _, args := range [][]string{{"put", "key", "value"}, {"node", "drain", "node1"}, {"node", "drain", "node1"}} {
 		d.Must(append([]string{"--server", server}, args...)...)
 	}
-	wait.NoError(t, succeeds(d, "--server", server, "node", "remove", "node1"))
-	const left = "node1 was removed from the cluster and stops; the other nodes keep running"
-	serves := func() {
+	wait.NoError(t, commandCheck(d, "--server", server, "node", "remove", "node1"))
+	const removedMessage = "node1 was removed from the cluster and stops; the other nodes keep running"
+	checkServes := func() {
 		t.Helper()
 		if value, stderr, code := d.Run("--server", server, "get", "key"); code != 0 || value != "value" {
 			t.Errorf("get: %q, exit %d, %s", value, code, stderr)
@@ -35,13 +35,13 @@ func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
 			t.Errorf("%d nodes", len(s.Nodes))
 		}
 	}
-	d.Process(0).WaitLine(left, wait.Deadline)
-	serves()
+	d.Process(0).WaitLine(removedMessage, wait.Deadline)
+	checkServes()
 	d.Stop(0)
 	d.Start(0)
 	d.WaitReady(0)
-	d.Process(0).WaitLine(left, wait.Deadline)
-	serves()
+	d.Process(0).WaitLine(removedMessage, wait.Deadline)
+	checkServes()
 }
 
 // TestGroupRecover kills two of five nodes, so that some groups lose their majority. Each such group must recover from
@@ -57,14 +57,14 @@ func TestGroupRecover(t *testing.T) {
 		}
 	}
 	s := balancedCluster(t, c)
-	dead, lost := loseAMajority(t, c, s)
+	deadNodes, lostGroups := loseAMajority(t, c, s)
 	recoverGroup := func(id uint64, args ...string) (stdout, stderr string, code int) {
 		return c.Run(append([]string{"--server", c.GRPC(0), "group", "recover", fmt.Sprint(id)}, args...)...)
 	}
 	if _, stderr, code := recoverGroup(1, "--accept-loss"); code != 1 || !strings.Contains(stderr, "config group") {
 		t.Errorf("the config group: exit %d, %s", code, stderr)
 	}
-	for _, id := range lost {
+	for _, id := range lostGroups {
 		// Retry until the killed nodes are marked down.
 		wait.NoError(t, func() error {
 			stdout, stderr, code := recoverGroup(id)
@@ -85,7 +85,7 @@ func TestGroupRecover(t *testing.T) {
 				return fmt.Errorf("group %d has %+v", g.Id, g.Replicas)
 			}
 			for _, r := range g.Replicas {
-				if dead[r.NodeId] && slices.Contains(lost, g.Id) || r.Role == "learner" {
+				if deadNodes[r.NodeId] && slices.Contains(lostGroups, g.Id) || r.Role == "learner" {
 					return fmt.Errorf("group %d has %+v", g.Id, g.Replicas)
 				}
 			}
@@ -100,7 +100,7 @@ func TestGroupRecover(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if stdout, stderr, code := recoverGroup(lost[0], "--accept-loss"); code != 1 || !strings.Contains(stderr, "needs no recovery") {
+	if stdout, stderr, code := recoverGroup(lostGroups[0], "--accept-loss"); code != 1 || !strings.Contains(stderr, "needs no recovery") {
 		t.Errorf("once more: exit %d, %s%s", code, stdout, stderr)
 	}
 	// The lost nodes return after all, and can take new replicas.
@@ -147,29 +147,29 @@ func balancedCluster(t *testing.T, c *processes.Cluster) (s *flotillav1.ClusterS
 
 // loseAMajority kills two nodes that hold two of some group's three replicas. It never kills the first node. It
 // returns the IDs of the killed nodes, and the groups that lost their majority.
-func loseAMajority(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStatus) (dead map[uint64]bool, lost []uint64) {
+func loseAMajority(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStatus) (deadNodes map[uint64]bool, lostGroups []uint64) {
 	t.Helper()
 	for i := range c.Nodes {
 		for j := range i {
 			if j == 0 {
 				continue // the tests send their requests to node 0
 			}
-			dead, lost = map[uint64]bool{c.ID(i): true, c.ID(j): true}, nil
+			deadNodes, lostGroups = map[uint64]bool{c.ID(i): true, c.ID(j): true}, nil
 			for _, g := range s.Groups {
-				left := 0
+				survivors := 0
 				for _, r := range g.Replicas {
-					if !dead[r.NodeId] {
-						left++
+					if !deadNodes[r.NodeId] {
+						survivors++
 					}
 				}
-				if left == 1 {
-					lost = append(lost, g.Id)
+				if survivors == 1 {
+					lostGroups = append(lostGroups, g.Id)
 				}
 			}
-			if len(lost) > 0 {
+			if len(lostGroups) > 0 {
 				c.Kill(i)
 				c.Kill(j)
-				return dead, lost
+				return deadNodes, lostGroups
 			}
 		}
 	}
@@ -184,8 +184,8 @@ func TestWithoutTheController(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 5, cluster.Shape{Shards: 64, Groups: 8})
 	s := balancedCluster(t, c)
-	at, also, group := findMajorityPair(t, c, s)
-	server, key := c.GRPC(at), ""
+	firstNode, secondNode, group := findMajorityPair(t, c, s)
+	server, key := c.GRPC(firstNode), ""
 	// Adding a group starts shard moves.
 	if _, stderr, code := c.Run("--server", server, "group", "add"); code != 0 {
 		t.Fatalf("exit %d, %s", code, stderr)
@@ -193,18 +193,18 @@ func TestWithoutTheController(t *testing.T) {
 	var config struct{ Shards []uint64 }
 	readJSON(t, c, &config, "--server", server, "config", "show", "-o", "json")
 	for i := 0; key == ""; i++ {
-		var found struct{ Shard, Group uint64 }
-		readJSON(t, c, &found, "--server", server, "shard", "locate", fmt.Sprint("key", i), "-o", "json")
-		if found.Group == group && config.Shards[found.Shard] == group { // this shard does not move
+		var location struct{ Shard, Group uint64 }
+		readJSON(t, c, &location, "--server", server, "shard", "locate", fmt.Sprint("key", i), "-o", "json")
+		if location.Group == group && config.Shards[location.Shard] == group { // this shard does not move
 			key = fmt.Sprint("key", i)
 		}
 	}
 	for i := range c.Nodes {
-		if i != at && i != also {
+		if i != firstNode && i != secondNode {
 			c.Kill(i)
 		}
 	}
-	rdb, sum := c.Redis(at), int64(0)
+	rdb, sum := c.Redis(firstNode), int64(0)
 	// Retry until the groups that lost their leader have elected a new one.
 	wait.NoError(t, func() error {
 		n, err := rdb.Incr(t.Context(), key).Result()
@@ -229,19 +229,19 @@ func TestWithoutTheController(t *testing.T) {
 }
 
 // findMajorityPair returns two nodes that form a majority of some group, and that group.
-func findMajorityPair(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStatus) (one, other int, group uint64) {
+func findMajorityPair(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStatus) (firstNode, secondNode int, group uint64) {
 	t.Helper()
 	for _, g := range s.Groups[1:] {
-		var on []int
+		var nodes []int
 		for i := range c.Nodes {
 			for _, r := range g.Replicas {
 				if r.NodeId == c.ID(i) {
-					on = append(on, i)
+					nodes = append(nodes, i)
 				}
 			}
 		}
-		if len(on) >= 2 {
-			return on[0], on[1], g.Id
+		if len(nodes) >= 2 {
+			return nodes[0], nodes[1], g.Id
 		}
 	}
 	t.Fatalf("no group has two replicas: %+v", s.Groups)
@@ -270,9 +270,9 @@ func TestNoQuorum(t *testing.T) {
 	}
 }
 
-// succeeds returns a function that runs a command and returns its failure. It is for polling a command that is refused
+// commandCheck returns a function that runs a command and returns its failure. It is for polling a command that is refused
 // until the cluster has noticed a change.
-func succeeds(c *processes.Cluster, args ...string) func() error {
+func commandCheck(c *processes.Cluster, args ...string) func() error {
 	return func() error {
 		if stdout, stderr, code := c.Run(args...); code != 0 {
 			return fmt.Errorf("flotilla %v: exit %d: %s%s", args, code, stdout, stderr)
@@ -282,10 +282,10 @@ func succeeds(c *processes.Cluster, args ...string) func() error {
 }
 
 // readJSON runs a command and decodes its output.
-func readJSON(t *testing.T, c *processes.Cluster, into any, args ...string) {
+func readJSON(t *testing.T, c *processes.Cluster, target any, args ...string) {
 	t.Helper()
 	stdout := c.Must(args...)
-	if err := json.Unmarshal([]byte(stdout), into); err != nil {
+	if err := json.Unmarshal([]byte(stdout), target); err != nil {
 		t.Fatalf("%v: %v: %s", args, err, stdout)
 	}
 }

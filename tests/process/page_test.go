@@ -21,6 +21,7 @@ import (
 )
 
 const (
+	// openPages is the number of web pages that are open at once.
 	openPages = 50
 	// pagesCostMax limits the CPU time per second, summed over all nodes.
 	pagesCostMax = 20 * time.Millisecond
@@ -55,7 +56,7 @@ func pagesCost(t *testing.T, client *redis.Client, addrs []string, nodes ...*pro
 		}
 	})
 	pause(ctx, 10*time.Second)
-	before := cpuDuring(t, nodes)
+	cpuBefore := cpuDuring(t, nodes)
 	var events atomic.Int64
 	for i := range openPages {
 		running.Go(func() { readPage(ctx, t, addrs[i%len(addrs)], &events) })
@@ -66,11 +67,11 @@ func pagesCost(t *testing.T, client *redis.Client, addrs []string, nodes ...*pro
 		}
 		return nil
 	})
-	with := cpuDuring(t, nodes)
+	cpuWithPages := cpuDuring(t, nodes)
 	stop()
 	running.Wait()
-	t.Logf("%d pages cost %v of CPU a second, beside %v; they got %d events", openPages, with-before, before, events.Load())
-	if with-before > pagesCostMax {
+	t.Logf("%d pages cost %v of CPU a second, on top of %v; they got %d events", openPages, cpuWithPages-cpuBefore, cpuBefore, events.Load())
+	if cpuWithPages-cpuBefore > pagesCostMax {
 		t.Errorf("want at most %v", pagesCostMax)
 	}
 }

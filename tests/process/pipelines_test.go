@@ -23,7 +23,7 @@ func TestPipelinesThroughRestarts(t *testing.T) {
 	t.Cleanup(func() { client.Close() })
 	ctx, stop := context.WithCancel(context.Background())
 	type counts struct{ pipelines, done, unknown int }
-	counted := make(chan counts)
+	result := make(chan counts)
 	go func() {
 		var n counts
 		for ctx.Err() == nil {
@@ -43,19 +43,19 @@ func TestPipelinesThroughRestarts(t *testing.T) {
 				}
 			}
 		}
-		counted <- n
+		result <- n
 	}()
-	other := c.Redis(1)
+	otherNode := c.Redis(1)
 	for range restarts {
-		at, _ := other.Get(t.Context(), "counter").Int() // 0 if the counter does not exist yet
-		waitCounter(t, other, "counter", at+5*length)
+		count, _ := otherNode.Get(t.Context(), "counter").Int() // 0 if the counter does not exist yet
+		waitCounter(t, otherNode, "counter", count+5*length)
 		c.Stop(0)
 		c.Start(0)
 		c.WaitReady(0)
 	}
 	stop()
-	n := <-counted
-	total, err := other.Get(t.Context(), "counter").Int()
+	n := <-result
+	total, err := otherNode.Get(t.Context(), "counter").Int()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,7 +18,7 @@ import (
 // keep serving, and the member catches up once it runs the right build again.
 func TestTwoBuilds(t *testing.T) {
 	t.Parallel()
-	next := buildTagged(t, "protocolnext")
+	nextLevelBinary := buildTagged(t, "protocolnext")
 	c := processes.Found(t, 3, cluster.Shape{})
 	r := rows{count: 1_000, seed: 1}
 	mismatch := func(older, newer string) string {
@@ -27,15 +27,15 @@ func TestTwoBuilds(t *testing.T) {
 	}
 
 	t.Log("a new node")
-	refused := mismatch("the cluster", "node n4")
-	c.Binary = next
+	refusal := mismatch("the cluster", "node n4")
+	c.Binary = nextLevelBinary
 	c.Start(c.Add())
 	c.Binary = ""
 	joiner := c.Process(3)
-	joiner.WaitLine("flotilla: waiting for registration, which is refused: "+refused, wait.Deadline)
+	joiner.WaitLine("flotilla: waiting for registration, which is refused: "+refusal, wait.Deadline)
 	// The joining node tries each member in turn.
 	for _, n := range processesOf(c)[:3] {
-		n.WaitLine(refused, wait.Deadline)
+		n.WaitLine(refusal, wait.Deadline)
 	}
 	r.load(t, c.RESP(0))
 	if s := c.Status(); len(s.Nodes) != 3 {
@@ -49,7 +49,7 @@ func TestTwoBuilds(t *testing.T) {
 	ids := []uint64{c.ID(0), c.ID(1), c.ID(2)}
 	name := func(i int) string { return fmt.Sprintf("node %d", ids[i]) }
 	c.Stop(member)
-	c.Binary = next
+	c.Binary = nextLevelBinary
 	c.Start(member)
 	upgraded := c.Process(member)
 	upgraded.WaitLine("flotilla: waiting for registration, which is refused: "+mismatch("the cluster", "node n3"), wait.Deadline)
@@ -75,7 +75,7 @@ func TestTwoBuilds(t *testing.T) {
 	c.Binary = ""
 	c.Start(member)
 	c.WaitReady(member)
-	caughtUp(t, c, member)
+	waitCaughtUp(t, c, member)
 	r.check(t, c.RESP(member))
-	sameReplicas(t, c)
+	checkReplicasEqual(t, c)
 }

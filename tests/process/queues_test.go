@@ -32,12 +32,12 @@ func TestWorkersThroughFailures(t *testing.T) {
 		t.Fatal(err)
 	}
 	var mu sync.Mutex
-	got, pushed, longest := make(map[string]int), make(map[string]time.Time), time.Duration(0)
-	done := func(job string) {
+	deliveries, pushedAt, longest := make(map[string]int), make(map[string]time.Time), time.Duration(0)
+	recordJob := func(job string) {
 		mu.Lock()
 		defer mu.Unlock()
-		got[job]++
-		longest = max(longest, time.Since(pushed[job]))
+		deliveries[job]++
+		longest = max(longest, time.Since(pushedAt[job]))
 	}
 	var working sync.WaitGroup
 	for i := range workers {
@@ -52,15 +52,15 @@ func TestWorkersThroughFailures(t *testing.T) {
 					popped, err = client.BLPop(ctx, 0, "list").Result()
 					job = fmt.Sprint(popped)
 				} else {
-					var read []redis.XStream
-					read, err = client.XReadGroup(ctx, &redis.XReadGroupArgs{Group: "g", Consumer: fmt.Sprint(i), Streams: []string{"stream", ">"}, Count: 1}).Result()
+					var streams []redis.XStream
+					streams, err = client.XReadGroup(ctx, &redis.XReadGroupArgs{Group: "g", Consumer: fmt.Sprint(i), Streams: []string{"stream", ">"}, Count: 1}).Result()
 					if err == nil {
-						job = fmt.Sprint(read[0].Messages[0].Values["job"])
+						job = fmt.Sprint(streams[0].Messages[0].Values["job"])
 					}
 				}
 				switch {
 				case err == nil:
-					done(job)
+					recordJob(job)
 				case ctx.Err() == nil:
 					t.Errorf("worker %d: %v", i, err)
 				}
@@ -81,14 +81,14 @@ func TestWorkersThroughFailures(t *testing.T) {
 				c.Start(victim)
 			})
 		}
-		inList, inStream := fmt.Sprint([]string{"list", fmt.Sprint(n)}), fmt.Sprint("entry ", n)
+		listJob, streamJob := fmt.Sprint([]string{"list", fmt.Sprint(n)}), fmt.Sprint("entry ", n)
 		mu.Lock()
-		pushed[inList], pushed[inStream] = time.Now(), time.Now()
+		pushedAt[listJob], pushedAt[streamJob] = time.Now(), time.Now()
 		mu.Unlock()
 		if err := pusher.RPush(ctx, "list", n).Err(); err != nil {
 			t.Fatal(err)
 		}
-		if err := pusher.XAdd(ctx, &redis.XAddArgs{Stream: "stream", Values: []string{"job", inStream}}).Err(); err != nil {
+		if err := pusher.XAdd(ctx, &redis.XAddArgs{Stream: "stream", Values: []string{"job", streamJob}}).Err(); err != nil {
 			t.Fatal(err)
 		}
 		pause(ctx, time.Duration(rand.IntN(40))*time.Millisecond)
@@ -96,8 +96,8 @@ func TestWorkersThroughFailures(t *testing.T) {
 	wait.NoError(t, func() error {
 		mu.Lock()
 		defer mu.Unlock()
-		if len(got) < 2*jobs {
-			return fmt.Errorf("%d of %d jobs have reached a worker", len(got), 2*jobs)
+		if len(deliveries) < 2*jobs {
+			return fmt.Errorf("%d of %d jobs have reached a worker", len(deliveries), 2*jobs)
 		}
 		return nil
 	})
@@ -105,11 +105,11 @@ func TestWorkersThroughFailures(t *testing.T) {
 	disturbing.Wait()
 	mu.Lock()
 	defer mu.Unlock()
-	for job, times := range got {
+	for job, times := range deliveries {
 		if times != 1 {
 			t.Errorf("%s reached %d workers", job, times)
 		}
 	}
-	t.Logf("%d jobs, the longest wait was %s", len(got), longest)
+	t.Logf("%d jobs, the longest wait was %s", len(deliveries), longest)
 
 }

@@ -52,23 +52,23 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 	}
 	shardOf := func(i int) shardmap.ShardID { return shardmap.Shard(fmt.Append(nil, "large:", i), shards) }
 	slices.SortFunc(order, func(a, b int) int { return cmp.Compare(shardOf(a), shardOf(b)) })
-	each := func(step int, do func(i int, value []byte) error) {
-		var all sync.WaitGroup
+	forEachValue := func(step int, action func(i int, value []byte) error) {
+		var workers sync.WaitGroup
 		for w := range writers {
-			all.Go(func() {
+			workers.Go(func() {
 				value := make([]byte, valueBytes)
-				for at := w * step; at < values && !t.Failed(); at += writers * step {
-					i := order[at]
+				for position := w * step; position < values && !t.Failed(); position += writers * step {
+					i := order[position]
 					fillRandom(value, i)
-					if err := do(i, value); err != nil {
+					if err := action(i, value); err != nil {
 						t.Errorf("value %d: %v", i, err)
 					}
 				}
 			})
 		}
-		all.Wait()
+		workers.Wait()
 	}
-	each(1, func(i int, value []byte) error {
+	forEachValue(1, func(i int, value []byte) error {
 		ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 		defer cancel()
 		_, err := kv.Put(ctx, fmt.Sprint("large:", i), value)
@@ -90,7 +90,7 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 		t.Errorf("the copy needed more than one attempt: %v", replicas)
 	}
 	c.Kill(0) // a graceful stop would wait for the replica's files to be deleted
-	each(16, func(i int, value []byte) error {
+	forEachValue(16, func(i int, value []byte) error {
 		item, err := kv.Get(t.Context(), fmt.Sprint("large:", i))
 		if err == nil && string(item.Value) != string(value) {
 			return fmt.Errorf("it differs")
@@ -159,9 +159,9 @@ func TestRealSizeCosts(t *testing.T) {
 	const ratePerNode, duration = 30, 30 * time.Second
 	// Use few shards. The time to grow depends on the moves, which all share one disk here.
 	c := foundInZones(t, nil, "--shards", "256")
-	cpu := func(during func()) time.Duration {
+	cpuTimeOf := func(action func()) time.Duration {
 		before := cpuOfNodes(t, processesOf(c))
-		during()
+		action()
 		return cpuOfNodes(t, processesOf(c)) - before
 	}
 	for _, nodes := range []int{3, 12, 24, 40} {
@@ -169,13 +169,13 @@ func TestRealSizeCosts(t *testing.T) {
 		c.StartAll()
 		var quiet quiescence
 		wait.Within(t, rebalanceDeadline, func() error { return quiet.check(t, c) })
-		idle := cpu(func() { pause(t.Context(), duration) })
+		idle := cpuTimeOf(func() { pause(t.Context(), duration) })
 		t.Logf("%d nodes: %.2f cores while idle", nodes, float64(idle)/float64(duration))
 		if nodes > 24 {
 			break
 		}
 		for _, command := range [][]any{{"SET", "key", rows{}.value(0)}, {"GET", "key"}} {
-			used := cpu(func() { paceAtEachNode(t, c, command, ratePerNode, duration) })
+			used := cpuTimeOf(func() { paceAtEachNode(t, c, command, ratePerNode, duration) })
 			requests := time.Duration(nodes * ratePerNode * int(duration.Seconds()))
 			t.Logf("%d nodes: %v for a %s, %v without what idle nodes use", nodes, used/requests, command[0], (used-idle)/requests)
 		}
@@ -184,13 +184,13 @@ func TestRealSizeCosts(t *testing.T) {
 
 // paceAtEachNode sends a command with random keys to each node at a fixed rate.
 func paceAtEachNode(t *testing.T, c *processes.Cluster, command []any, perSecond int, duration time.Duration) {
-	var all sync.WaitGroup
+	var senders sync.WaitGroup
 	for i := range c.Nodes {
 		redis, began := c.Redis(i), time.Now().Add(rand.N(time.Second/time.Duration(perSecond)))
-		all.Go(func() {
+		senders.Go(func() {
 			for n := range perSecond * int(duration.Seconds()) {
 				pause(t.Context(), time.Until(began.Add(time.Duration(n)*time.Second/time.Duration(perSecond))))
-				all.Go(func() {
+				senders.Go(func() {
 					args := append([]any{command[0], rowKey(rand.IntN(1000))}, command[2:]...)
 					if err := redis.Do(t.Context(), args...).Err(); err != nil && err.Error() != "redis: nil" {
 						t.Errorf("%s: %v", command[0], err)
@@ -199,5 +199,5 @@ func paceAtEachNode(t *testing.T, c *processes.Cluster, command []any, perSecond
 			}
 		})
 	}
-	all.Wait()
+	senders.Wait()
 }

@@ -71,8 +71,8 @@ func checkLastCopyWarnings(t *testing.T, c *processes.Cluster) {
 		if code != 1 || !strings.Contains(stdout, "groups 1-5 have 1 of 3 copies, and another node failure may lose data: start 2 new nodes\n") {
 			return fmt.Errorf("the check exits with %d and says\n%s", code, stdout)
 		}
-		if survived, last := c.Metric(0, "flotilla_node_failures_survived"), c.Metric(0, "flotilla_groups_with_last_copy"); survived != 0 || last != 5 {
-			return fmt.Errorf("the metrics say that %v failures are survived, and that %v groups have one copy", survived, last)
+		if survived, lastCopyGroups := c.Metric(0, "flotilla_node_failures_survived"), c.Metric(0, "flotilla_groups_with_last_copy"); survived != 0 || lastCopyGroups != 5 {
+			return fmt.Errorf("the metrics say that %v failures are survived, and that %v groups have one copy", survived, lastCopyGroups)
 		}
 		return nil
 	})
@@ -86,18 +86,18 @@ func TestRecoveredOnTwoSides(t *testing.T) {
 	const keys = 50
 	fillAndCatchUp(t, c, keys)
 	c.KillAll()
-	one, other := recoverConfig(t, c, 0), recoverConfig(t, c, 1)
-	follow := func(i int, what string) (string, int) {
-		_, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[i].DataDir, "--follow", what)
+	firstRecovery, secondRecovery := recoverConfig(t, c, 0), recoverConfig(t, c, 1)
+	follow := func(i int, recovery string) (string, int) {
+		_, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[i].DataDir, "--follow", recovery)
 		return stderr, code
 	}
-	if stderr, code := follow(2, one); code != 0 {
+	if stderr, code := follow(2, firstRecovery); code != 0 {
 		t.Fatalf("exit %d, %s", code, stderr)
 	}
-	if stderr, code := follow(2, one); code != 0 {
+	if stderr, code := follow(2, firstRecovery); code != 0 {
 		t.Errorf("again: exit %d, %s", code, stderr)
 	}
-	if stderr, code := follow(2, other); code != 1 || !strings.Contains(stderr, "another recovery") {
+	if stderr, code := follow(2, secondRecovery); code != 1 || !strings.Contains(stderr, "another recovery") {
 		t.Errorf("to the other side: exit %d, %s", code, stderr)
 	}
 	for i := range 3 {
@@ -118,8 +118,8 @@ func TestRecoveredOnTwoSides(t *testing.T) {
 			t.Errorf("side %d reads %d, %v", i, got, err)
 		}
 	}
-	if a, b := statusAt(t, c, 0), statusAt(t, c, 1); a.ClusterId == b.ClusterId || !strings.HasSuffix(one, a.ClusterId) || !strings.HasSuffix(other, b.ClusterId) {
-		t.Errorf("the clusters are %s and %s; recovered were %s and %s", a.ClusterId, b.ClusterId, one, other)
+	if a, b := statusAt(t, c, 0), statusAt(t, c, 1); a.ClusterId == b.ClusterId || !strings.HasSuffix(firstRecovery, a.ClusterId) || !strings.HasSuffix(secondRecovery, b.ClusterId) {
+		t.Errorf("the clusters are %s and %s; recovered were %s and %s", a.ClusterId, b.ClusterId, firstRecovery, secondRecovery)
 	}
 }
 
@@ -134,9 +134,9 @@ func fillAndCatchUp(t *testing.T, c *processes.Cluster, keys int) {
 	waitFullyReplicated(t, c, 0, len(c.Nodes))
 }
 
-func checkKeys(t *testing.T, c *processes.Cluster, at, keys int) {
+func checkKeys(t *testing.T, c *processes.Cluster, node, keys int) {
 	t.Helper()
-	client := c.Redis(at)
+	client := c.Redis(node)
 	for i := range keys {
 		wait.NoError(t, func() error {
 			got, err := client.Get(t.Context(), fmt.Sprint("key", i)).Int()
@@ -152,25 +152,25 @@ var followFlag = regexp.MustCompile(`--follow (\S+)`)
 
 // recoverConfig recovers the config group from a node's data dir. It returns the argument that other nodes pass to
 // --follow.
-func recoverConfig(t *testing.T, c *processes.Cluster, at int) string {
+func recoverConfig(t *testing.T, c *processes.Cluster, node int) string {
 	t.Helper()
-	stdout, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[at].DataDir, "--accept-loss")
-	found := followFlag.FindStringSubmatch(stdout)
-	if code != 0 || found == nil || !strings.Contains(stdout, "flotilla backup create DEST --take-over") {
+	stdout, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[node].DataDir, "--accept-loss")
+	match := followFlag.FindStringSubmatch(stdout)
+	if code != 0 || match == nil || !strings.Contains(stdout, "flotilla backup create DEST --take-over") {
 		t.Fatalf("exit %d, %s%s", code, stdout, stderr)
 	}
-	return found[1]
+	return match[1]
 }
 
 // recoverGroups recovers all groups that have no leader. It retries until their lost nodes are marked down.
-func recoverGroups(t *testing.T, c *processes.Cluster, at int) {
+func recoverGroups(t *testing.T, c *processes.Cluster, node int) {
 	t.Helper()
 	wait.NoError(t, func() error {
-		for _, g := range statusAt(t, c, at).Groups {
+		for _, g := range statusAt(t, c, node).Groups {
 			if g.LeaderNode != 0 {
 				continue
 			}
-			_, stderr, _ := c.Run("--server", c.GRPC(at), "group", "recover", fmt.Sprint(g.Id), "--accept-loss")
+			_, stderr, _ := c.Run("--server", c.GRPC(node), "group", "recover", fmt.Sprint(g.Id), "--accept-loss")
 			return fmt.Errorf("group %d has no leader: %s", g.Id, stderr)
 		}
 		return nil

@@ -27,10 +27,10 @@ func TestGoRedisOnACluster(t *testing.T) {
 	d := processes.FoundDev(t, 3, cluster.Shape{})
 	for _, protocol := range []int{2, 3} {
 		t.Run(fmt.Sprint("RESP", protocol), func(t *testing.T) {
-			at := func(i int) *redis.Client {
+			clientOf := func(i int) *redis.Client {
 				return d.RedisWith(redis.Options{Addr: d.RESP(i), Protocol: protocol})
 			}
-			a, b, c := at(0), at(1), at(2)
+			a, b, c := clientOf(0), clientOf(1), clientOf(2)
 			ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 			defer cancel()
 			if err := a.FlushAll(ctx).Err(); err != nil {
@@ -51,25 +51,25 @@ func hello(ctx context.Context, t *testing.T, c *redis.Client, protocol int) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	found := ""
+	gotProtocol := ""
 	switch fields := reply.(type) {
 	case map[any]any: // RESP3 has maps
-		found = fmt.Sprint(fields["proto"])
+		gotProtocol = fmt.Sprint(fields["proto"])
 		if protocol != 3 {
 			t.Errorf("HELLO %d answers with a map", protocol)
 		}
 	case []any:
 		for i := 0; i+1 < len(fields); i += 2 {
 			if fields[i] == "proto" {
-				found = fmt.Sprint(fields[i+1])
+				gotProtocol = fmt.Sprint(fields[i+1])
 			}
 		}
 		if protocol != 2 {
 			t.Errorf("HELLO %d answers with a list", protocol)
 		}
 	}
-	if found != strconv.Itoa(protocol) {
-		t.Errorf("HELLO %d says proto %q: %v", protocol, found, reply)
+	if gotProtocol != strconv.Itoa(protocol) {
+		t.Errorf("HELLO %d says proto %q: %v", protocol, gotProtocol, reply)
 	}
 }
 
@@ -169,7 +169,7 @@ func watchAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
 
 // pipelineAndScan sends 10,000 pairs of SET and GET in one pipeline. SCAN at each node must then find each key exactly
 // once.
-func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, all []*redis.Client) {
+func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, clients []*redis.Client) {
 	const n = 10_000
 	pipeline := a.Pipeline()
 	gets := make([]*redis.StringCmd, n)
@@ -185,7 +185,7 @@ func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, all []*
 			t.Fatalf("GET %d after its SET: %q", i, got)
 		}
 	}
-	for i, client := range all {
+	for i, client := range clients {
 		found := make(map[string]int)
 		iterator := client.Scan(ctx, 0, "scan:*", 500).Iterator()
 		for iterator.Next(ctx) {
@@ -228,10 +228,10 @@ func TestRedisBenchmarkOnACluster(t *testing.T) {
 // TestRedisCLIWithTLS connects redis-cli to the Redis port with TLS, as the manual describes.
 func TestRedisCLIWithTLS(t *testing.T) {
 	needs(t, "redis-cli")
-	ca, caller := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
-	caller.Write(t, ca.Client(t), ca)
+	ca, clientFiles := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
+	clientFiles.Write(t, ca.Client(t), ca)
 	c := newTLSCluster(t, ca)
-	c.Flags = tlsFlags(caller)
+	c.Flags = tlsFlags(clientFiles)
 	c.Found(3, cluster.Shape{Shards: 16})
 	c.Must("put", "k", "v")
 
@@ -240,14 +240,14 @@ func TestRedisCLIWithTLS(t *testing.T) {
 		stdout, stderr, _ := processes.Begin(t, "redis-cli", append([]string{"-h", host, "-p", port}, args...)...).Wait(wait.Deadline)
 		return strings.TrimSpace(stdout + stderr)
 	}
-	withCert := []string{"--tls", "--cacert", caller.CA, "--cert", caller.Cert, "--key", caller.Key}
+	withCert := []string{"--tls", "--cacert", clientFiles.CA, "--cert", clientFiles.Cert, "--key", clientFiles.Key}
 	if got := run(append(withCert, "SET", "from-redis-cli", "1")...); got != "OK" {
 		t.Errorf("redis-cli --tls: %q", got)
 	}
 	if got := run(append(withCert, "GET", "k")...); got != "v" {
 		t.Errorf("redis-cli --tls: %q", got)
 	}
-	if got := run("--tls", "--cacert", caller.CA, "GET", "k"); got == "v" {
+	if got := run("--tls", "--cacert", clientFiles.CA, "GET", "k"); got == "v" {
 		t.Error("redis-cli is let in without a certificate, and there is no password")
 	}
 	if got := run("GET", "k"); !strings.Contains(got, "this port speaks TLS") {

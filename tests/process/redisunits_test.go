@@ -50,7 +50,7 @@ func TestRedisUnits(t *testing.T) {
 	}
 	needs(t, "tclsh")
 	halveScripting(t, *redisSource)
-	skipped := filepath.Join(t.TempDir(), "skipped")
+	skipFile := filepath.Join(t.TempDir(), "skipped")
 	var names []string
 	for line := range strings.Lines(redisDiffers) {
 		name, reason, ok := strings.Cut(strings.TrimSpace(line), "\t")
@@ -59,19 +59,19 @@ func TestRedisUnits(t *testing.T) {
 		}
 		names = append(names, name)
 	}
-	if err := os.WriteFile(skipped, []byte(strings.Join(names, "\n")), 0o600); err != nil {
+	if err := os.WriteFile(skipFile, []byte(strings.Join(names, "\n")), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	d := processes.FoundDev(t, 3, cluster.Shape{})
 	for _, unit := range redisUnits {
 		t.Run(unit, func(t *testing.T) {
-			if runRedisUnit(t, d.RESP(0), unit, skipped) == 0 {
+			if runRedisUnit(t, d.RESP(0), unit, skipFile) == 0 {
 				t.Error("no test has run")
 			}
 		})
 	}
 	for _, unit := range []string{"unit/acl", "unit/acl-v2"} {
-		t.Run(unit, func(t *testing.T) { runUnitWithUsers(t, unit, skipped) })
+		t.Run(unit, func(t *testing.T) { runUnitWithUsers(t, unit, skipFile) })
 	}
 }
 
@@ -83,7 +83,7 @@ var (
 
 // runUnitWithUsers runs a test file whose blocks each need a fresh server, because users persist. Each start_server
 // block gets a new cluster, with the users that Redis would read from its configuration.
-func runUnitWithUsers(t *testing.T, unit, skipped string) {
+func runUnitWithUsers(t *testing.T, unit, skipFile string) {
 	text, err := os.ReadFile(filepath.Join(*redisSource, "tests", unit+".tcl"))
 	if err != nil {
 		t.Fatal(err)
@@ -105,7 +105,7 @@ func runUnitWithUsers(t *testing.T, unit, skipped string) {
 					t.Fatalf("user %q: %s", user, reply)
 				}
 			}
-			if runRedisUnit(t, d.RESP(0), part, skipped) == 0 && i == 0 {
+			if runRedisUnit(t, d.RESP(0), part, skipFile) == 0 && i == 0 {
 				t.Error("no test has run")
 			}
 		})
@@ -115,11 +115,11 @@ func runUnitWithUsers(t *testing.T, unit, skipped string) {
 // configuredUsers returns the users that the options of start_server define. Each is a name followed by rules.
 func configuredUsers(t *testing.T, options string) (users [][]string) {
 	t.Helper()
-	if found := userInConfig.FindStringSubmatch(options); found != nil {
-		users = append(users, strings.Fields(found[1]))
+	if match := userInConfig.FindStringSubmatch(options); match != nil {
+		users = append(users, strings.Fields(match[1]))
 	}
-	if found := usersInFile.FindStringSubmatch(options); found != nil {
-		text, err := os.ReadFile(filepath.Join(*redisSource, "tests/assets", found[1]))
+	if match := usersInFile.FindStringSubmatch(options); match != nil {
+		text, err := os.ReadFile(filepath.Join(*redisSource, "tests/assets", match[1]))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -130,6 +130,7 @@ func configuredUsers(t *testing.T, options string) (users [][]string) {
 	return users
 }
 
+// halveScripting writes the file of evalUnit.
 func halveScripting(t *testing.T, source string) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(source, "tests/unit/scripting.tcl"))
@@ -152,11 +153,11 @@ var (
 
 // runRedisUnit runs the tests in one file, and reports each failure with its reason. It returns the number of tests
 // that passed.
-func runRedisUnit(t *testing.T, address, unit, skipped string) int {
+func runRedisUnit(t *testing.T, address, unit, skipFile string) int {
 	host, port, _ := net.SplitHostPort(address)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "./runtest", "--host", host, "--port", port, "--single", unit, "--skipfile", skipped, "--clients", "1",
+	cmd := exec.CommandContext(ctx, "./runtest", "--host", host, "--port", port, "--single", unit, "--skipfile", skipFile, "--clients", "1",
 		"--durable", "--singledb", "--ignore-encoding", "--ignore-digest", "--no-latency", "--dont-clean", "--tags", "-needs:debug -needs:repl")
 	cmd.Dir = *redisSource
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // so that Cancel also kills the child process
@@ -166,18 +167,18 @@ func runRedisUnit(t *testing.T, address, unit, skipped string) int {
 	lines := bufio.NewScanner(bytes.NewReader(colours.ReplaceAll(out, nil)))
 	lines.Buffer(nil, 16<<20)
 	for lines.Scan() {
-		if summary := strings.Contains(lines.Text(), "The End"); summary {
+		if isSummary := strings.Contains(lines.Text(), "The End"); isSummary {
 			t.Logf("%d tests passed, %d are skipped by name and %d by their tags", counts["ok"], counts["skip"], counts["ignore"])
 			return counts["ok"]
 		}
-		found := redisResult.FindStringSubmatch(lines.Text())
-		if found == nil {
+		match := redisResult.FindStringSubmatch(lines.Text())
+		if match == nil {
 			continue
 		}
-		counts[found[1]]++
-		if found[1] == "err" || found[1] == "exception" {
+		counts[match[1]]++
+		if match[1] == "err" || match[1] == "exception" {
 			lines.Scan()
-			t.Errorf("%s\n%.500s", found[2], lines.Text())
+			t.Errorf("%s\n%.500s", match[2], lines.Text())
 		}
 	}
 	t.Fatalf("not finished: %.5000s", out[max(0, len(out)-5000):])

@@ -69,14 +69,14 @@ func wantFailure(t *testing.T, args []string, words ...string) {
 	if code != 1 {
 		t.Errorf("flotilla %s: exit %d (%s), want 1", strings.Join(args, " "), code, stderr)
 	}
-	last := ""
+	lastMessage := ""
 	for _, line := range lines(stderr) {
 		if strings.HasPrefix(line, "flotilla: ") {
-			last = line
+			lastMessage = line
 		}
 	}
 	for _, word := range words {
-		if !strings.Contains(last, word) {
+		if !strings.Contains(lastMessage, word) {
 			t.Errorf("flotilla %s: %q, want a message that contains %q", strings.Join(args, " "), stderr, word)
 		}
 	}
@@ -86,33 +86,33 @@ func wantFailure(t *testing.T, args []string, words ...string) {
 func TestStartRefusals(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
-	start := func(name, dir string, port int, more ...string) []string {
-		return append([]string{"start", "--name", name, "--data-dir", dir, "--listen", fmt.Sprintf("127.0.0.1:%d", port)}, more...)
+	start := func(name, dir string, port int, extraFlags ...string) []string {
+		return append([]string{"start", "--name", name, "--data-dir", dir, "--listen", fmt.Sprintf("127.0.0.1:%d", port)}, extraFlags...)
 	}
-	free := porttest.Block(t)
+	freePort := porttest.Block(t)
 
 	t.Run("port in use", func(t *testing.T) {
 		wantFailure(t, start("x", filepath.Join(t.TempDir(), "x"), c.Nodes[0].Port), "in use")
 	})
 	t.Run("data dir of a running node", func(t *testing.T) {
-		wantFailure(t, start("n1", c.Nodes[0].DataDir, free), "in use")
+		wantFailure(t, start("n1", c.Nodes[0].DataDir, freePort), "in use")
 	})
 	t.Run("data dir is a file", func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "file")
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		wantFailure(t, start("x", file, free), file)
+		wantFailure(t, start("x", file, freePort), file)
 	})
 	t.Run("data dir that cannot be made", func(t *testing.T) {
-		wantFailure(t, start("x", "/proc/flotilla", free), "/proc/flotilla")
+		wantFailure(t, start("x", "/proc/flotilla", freePort), "/proc/flotilla")
 	})
 	t.Run("data dir of a running node, renamed", func(t *testing.T) {
 		moved := c.Nodes[1].DataDir + ".moved"
 		if err := os.Rename(c.Nodes[1].DataDir, moved); err != nil {
 			t.Fatal(err)
 		}
-		wantFailure(t, start("n2", moved, free), "in use")
+		wantFailure(t, start("n2", moved, freePort), "in use")
 		if err := os.Rename(moved, c.Nodes[1].DataDir); err != nil {
 			t.Fatal(err)
 		}
@@ -121,14 +121,14 @@ func TestStartRefusals(t *testing.T) {
 		}
 	})
 	t.Run("newer format", func(t *testing.T) {
-		wantFailure(t, start("n1", newerDataDir(t), free), "format")
+		wantFailure(t, start("n1", newerDataDir(t), freePort), "format")
 	})
 	t.Run("beyond loopback without --insecure", func(t *testing.T) {
-		wantFailure(t, []string{"start", "--name", "x", "--data-dir", t.TempDir(), "--listen", fmt.Sprintf("0.0.0.0:%d", free)}, "--insecure")
+		wantFailure(t, []string{"start", "--name", "x", "--data-dir", t.TempDir(), "--listen", fmt.Sprintf("0.0.0.0:%d", freePort)}, "--insecure")
 	})
 	t.Run("data dir of another node", func(t *testing.T) {
 		c.Stop(2)
-		wantFailure(t, start("other", c.Nodes[2].DataDir, free), "n3")
+		wantFailure(t, start("other", c.Nodes[2].DataDir, freePort), "n3")
 		c.Start(2)
 		c.WaitReady(2)
 	})

@@ -49,7 +49,7 @@ func newColdCluster(t *testing.T) *coldCluster {
 		c.targets = append(c.targets, row)
 	}
 	_, c.group = c.Locate(rowKey(c.targets[0]))
-	sameReplicas(t, c.Cluster) // waits until all nodes have applied the rows
+	checkReplicasEqual(t, c.Cluster) // waits until all nodes have applied the rows
 	for i := range c.Nodes {
 		c.Stop(i)
 		c.Start(i)
@@ -71,9 +71,9 @@ func (c *coldCluster) read() {
 	kv := c.Client(c.Running()...)
 	defer kv.Close()
 	for _, i := range c.Running() {
-		port := c.Redis(i)
+		rdb := c.Redis(i)
 		for _, row := range c.targets {
-			if value, err := port.Get(c.t.Context(), rowKey(row)).Result(); value != c.rows.value(row) {
+			if value, err := rdb.Get(c.t.Context(), rowKey(row)).Result(); value != c.rows.value(row) {
 				c.t.Fatalf("GET %s at %s: %.20q, %v", rowKey(row), c.Nodes[i].Name, value, err)
 			}
 			if item, err := kv.Get(c.t.Context(), rowKey(row), client.Follower()); string(item.Value) != c.rows.value(row) {
@@ -94,7 +94,7 @@ func (c *coldCluster) modify(kv *client.Client, row int) {
 	}
 }
 
-// waitRepaired calls trigger repeatedly until each of the nodes has found and repaired its damage.
+// waitRepaired calls the function trigger repeatedly until each of the nodes has found and repaired its damage.
 func (c *coldCluster) waitRepaired(trigger func(), nodes ...int) {
 	c.t.Helper()
 	began := time.Now()
@@ -115,23 +115,23 @@ func (c *coldCluster) checkIntact() {
 	c.rows.check(c.t, c.RESP(c.Running()[0]))
 }
 
-// whileCounting runs do while the given nodes increment a counter in every group. Each increment must succeed and take
-// effect exactly once.
-func whileCounting(t *testing.T, c *processes.Cluster, nodes []int, do func()) {
+// whileCounting runs action while the given nodes increment a counter in every group. Each increment must succeed and
+// take effect exactly once.
+func whileCounting(t *testing.T, c *processes.Cluster, nodes []int, action func()) {
 	t.Helper()
 	ctx, stop := context.WithCancel(t.Context())
 	for _, i := range nodes {
-		port, keys := c.Redis(i), keyInEachGroup(c, fmt.Sprint("counter-", i))
-		finish := load(ctx, port, keys)
+		rdb, keys := c.Redis(i), keyInEachGroup(c, fmt.Sprint("counter-", i))
+		finish := startCounterLoad(ctx, rdb, keys)
 		defer func() {
 			stop()
-			longest, total := checkWriters(t, port, finish())
+			longest, total := checkWriters(t, rdb, finish())
 			t.Logf("%s: %d increments, longest gap %v", c.Nodes[i].Name, total, longest.Round(time.Millisecond))
 		}()
-		waitCounter(t, port, keys[0], 10)
+		waitCounter(t, rdb, keys[0], 10)
 	}
 	defer stop()
-	do()
+	action()
 }
 
 func keyInEachGroup(c *processes.Cluster, prefix string) (keys []string) {
@@ -175,23 +175,23 @@ func (c *coldCluster) verifyFindsDamage() {
 // fail.
 func TestRepairOfDataThatClientsUse(t *testing.T) {
 	for _, damaged := range []struct {
-		name        string
-		afterLeader []int
+		name              string
+		offsetsFromLeader []int
 	}{{"follower", []int{1}}, {"leader", []int{0}}, {"two", []int{0, 1}}, {"all", []int{0, 1, 2}}} {
-		for _, use := range []string{"read", "modify"} {
-			if damaged.name == "all" && use == "modify" {
+		for _, access := range []string{"read", "modify"} {
+			if damaged.name == "all" && access == "modify" {
 				continue // See TestRepairWhenWritesMeetDamageEverywhere.
 			}
-			t.Run(damaged.name+"-"+use, func(t *testing.T) {
+			t.Run(damaged.name+"-"+access, func(t *testing.T) {
 				c := newColdCluster(t)
 				leader := c.Leader(c.group)
 				var victims []int
-				for _, after := range damaged.afterLeader {
-					victims = append(victims, (leader+after)%3)
+				for _, offset := range damaged.offsetsFromLeader {
+					victims = append(victims, (leader+offset)%3)
 				}
 				whileCounting(t, c.Cluster, c.Running(), func() {
 					c.flip(victims...)
-					if use == "modify" {
+					if access == "modify" {
 						kv := c.Client()
 						for _, row := range c.targets {
 							c.modify(kv, row)
@@ -214,12 +214,12 @@ func TestRepairWhenWritesMeetDamageEverywhere(t *testing.T) {
 			c := newColdCluster(t)
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
-			port, keys := c.Redis(0), keyInEachGroup(c.Cluster, "counter")
-			finish := load(ctx, port, keys)
-			waitCounter(t, port, keys[0], 10)
+			rdb, keys := c.Redis(0), keyInEachGroup(c.Cluster, "counter")
+			finish := startCounterLoad(ctx, rdb, keys)
+			waitCounter(t, rdb, keys[0], 10)
 			c.flip(0, 1, 2)
 			for _, row := range c.targets[:writes] {
-				t.Log(port.Append(t.Context(), rowKey(row), ""))
+				t.Log(rdb.Append(t.Context(), rowKey(row), ""))
 			}
 			stop()
 			for _, w := range finish() {
@@ -312,7 +312,7 @@ func TestRepairAfterASecondDeath(t *testing.T) {
 // TestRepairLeavesNodesReady stops or drains one of four nodes, and throttles the copies. The other nodes must report
 // that they are ready throughout.
 func TestRepairLeavesNodesReady(t *testing.T) {
-	for name, leave := range map[string]func(*processes.Cluster){
+	for name, takeNodeOut := range map[string]func(*processes.Cluster){
 		"lost":    func(c *processes.Cluster) { c.Stop(3) },
 		"drained": func(c *processes.Cluster) { c.Must("node", "drain", "n4") },
 	} {
@@ -325,15 +325,15 @@ func TestRepairLeavesNodesReady(t *testing.T) {
 			pause(t.Context(), logsCutAfter)
 			c.Settle()
 			const probes = 50
-			copying := 0
+			probesDuringCopy := 0
 			whileCounting(t, c, []int{0}, func() {
-				leave(c)
+				takeNodeOut(c)
 				waitReplaced(t, c, 3, func() {
 					if !slices.ContainsFunc(dataMembers(c.Map()), (*flotillav1.GroupMember).GetLearner) {
 						return
 					}
-					copying++
-					if copying == probes {
+					probesDuringCopy++
+					if probesDuringCopy == probes {
 						c.Set("copy-rate", "default")
 					}
 					for i := range 3 {
@@ -343,15 +343,16 @@ func TestRepairLeavesNodesReady(t *testing.T) {
 					}
 				})
 			})
-			if copying < probes {
-				t.Errorf("the copies finished after %d probes of /readyz, want %d", copying, probes)
+			if probesDuringCopy < probes {
+				t.Errorf("the copies finished after %d probes of /readyz, want %d", probesDuringCopy, probes)
 			}
 			r.check(t, c.RESP(1))
 		})
 	}
 }
 
-// waitReplaced calls poll repeatedly until each data group has three voters, none of them on the given node.
+// waitReplaced calls the function poll repeatedly until each data group has three voters, none of them on the given
+// node.
 func waitReplaced(t *testing.T, c *processes.Cluster, node int, poll func()) {
 	t.Helper()
 	wait.For(t, "the replacement of "+c.Nodes[node].Name, func() bool {

@@ -37,9 +37,9 @@ func TestVerifySpeed(t *testing.T) {
 	value := func(row int) []byte { return bitrot.Value(rowKey(row), *verifyValueBytes) }
 	replicaContent{count: count, key: rowKey, value: func(row int) string { return string(value(row)) }}.load(t, c)
 	// A restart empties the caches. It also frees leftover memory, which could hide later growth.
-	restart := func(i int, meanwhile func()) {
+	restart := func(i int, whileStopped func()) {
 		c.Stop(i)
-		meanwhile()
+		whileStopped()
 		c.Start(i)
 		c.Settle()
 		waitIdle(t, c)
@@ -60,7 +60,7 @@ func TestVerifySpeed(t *testing.T) {
 		t.Errorf("want at most %v %%", 100*coreShareMax)
 	}
 
-	const found, repaired, installed = "replica is damaged", "damaged replica has been repaired", "snapshot installed"
+	const foundMessage, repairedMessage, snapshotMessage = "replica is damaged", "damaged replica has been repaired", "snapshot installed"
 	victim := (c.Leader(group) + 1) % 3
 	restart(victim, func() { bitrot.Flip(t, c.Nodes[victim].DataDir, value(count/2)) })
 	kv := c.Client()
@@ -69,29 +69,29 @@ func TestVerifySpeed(t *testing.T) {
 			if item, err := kv.Get(t.Context(), rowKey(count/2), client.Follower()); string(item.Value) != string(value(count/2)) {
 				t.Fatalf("the damaged row is %.20q, %v", item.Value, err)
 			}
-			return c.Process(victim).Printed(found)
+			return c.Process(victim).Printed(foundMessage)
 		})
-		c.Process(victim).WaitLine(repaired, time.Hour)
+		c.Process(victim).WaitLine(repairedMessage, time.Hour)
 	})
-	if c.Process(victim).Printed(installed) {
+	if c.Process(victim).Printed(snapshotMessage) {
 		t.Error("the repair of one flipped bit needed a snapshot")
 	}
 
 	restart(victim, func() {
 		bitrot.Edit(t, c.Nodes[victim].DataDir, group, bitrot.Replacing(string(value(count/3)), "wrong"))
 	})
-	search := c.Begin("verify")
-	c.Process(victim).WaitLine(found, time.Hour)
-	search.Kill()
-	measureNodes(t, c, "the snapshot for "+c.Nodes[victim].Name, func() { c.Process(victim).WaitLine(repaired, time.Hour) })
-	c.Process(victim).WaitLine(installed, wait.Deadline)
+	verification := c.Begin("verify")
+	c.Process(victim).WaitLine(foundMessage, time.Hour)
+	verification.Kill()
+	measureNodes(t, c, "the snapshot for "+c.Nodes[victim].Name, func() { c.Process(victim).WaitLine(repairedMessage, time.Hour) })
+	c.Process(victim).WaitLine(snapshotMessage, wait.Deadline)
 	c.Settle()
 	verify(0)
 }
 
-// measureNodes logs how long do takes, and the CPU and memory that each node uses meanwhile. It returns the CPU time
-// of the busiest node.
-func measureNodes(t *testing.T, c *processes.Cluster, what string, do func()) (cpuMax time.Duration) {
+// measureNodes logs how long action takes, and the CPU and memory that each node uses meanwhile. It returns the CPU
+// time of the busiest node.
+func measureNodes(t *testing.T, c *processes.Cluster, description string, action func()) (cpuMax time.Duration) {
 	t.Helper()
 	var cpu []time.Duration
 	var resident []int64
@@ -104,8 +104,8 @@ func measureNodes(t *testing.T, c *processes.Cluster, what string, do func()) (c
 		resident = append(resident, rssOf(t, p))
 	}
 	began := time.Now()
-	do()
-	t.Logf("%s: %.2f s with %d MiB", what, time.Since(began).Seconds(), *verifyMiB)
+	action()
+	t.Logf("%s: %.2f s with %d MiB", description, time.Since(began).Seconds(), *verifyMiB)
 	for i, p := range processesOf(c) {
 		used := cpuOf(t, p) - cpu[i]
 		cpuMax = max(cpuMax, used)

@@ -33,15 +33,15 @@ func replicaDigest(t testing.TB, c *processes.Cluster, node int, shards []replic
 	return digest, keys
 }
 
-// sameReplicas checks that the local replicas of all nodes hold the same keys, values and versions. It returns the
+// checkReplicasEqual checks that the local replicas of all nodes hold the same keys, values and versions. It returns the
 // number of keys.
-func sameReplicas(t testing.TB, c *processes.Cluster) (keys int) {
+func checkReplicasEqual(t testing.TB, c *processes.Cluster) (keys int) {
 	t.Helper()
 	shards := shardsOf(c)
-	first, keys := replicaDigest(t, c, 0, shards)
+	firstDigest, keys := replicaDigest(t, c, 0, shards)
 	for i := 1; i < len(c.Nodes); i++ {
-		if got, n := replicaDigest(t, c, i, shards); got != first {
-			t.Errorf("node %d holds %d keys with digest %s, node 1 %d with %s", i+1, n, got, keys, first)
+		if got, n := replicaDigest(t, c, i, shards); got != firstDigest {
+			t.Errorf("node %d holds %d keys with digest %s, node 1 %d with %s", i+1, n, got, keys, firstDigest)
 		}
 	}
 	return keys
@@ -64,8 +64,8 @@ func lagOf(s *flotillav1.ClusterStatus, node uint64) int64 {
 	return lag
 }
 
-// caughtUp waits until no replica of node i lags.
-func caughtUp(t *testing.T, c *processes.Cluster, i int) {
+// waitCaughtUp waits until no replica of node i lags.
+func waitCaughtUp(t *testing.T, c *processes.Cluster, i int) {
 	t.Helper()
 	id := c.ID(i)
 	wait.NoError(t, func() error {
@@ -76,12 +76,12 @@ func caughtUp(t *testing.T, c *processes.Cluster, i int) {
 	})
 }
 
-// waitFullyReplicated waits until node at reports that every group has the given number of caught-up voters. It
+// waitFullyReplicated waits until the given node reports that every group has the given number of caught-up voters. It
 // ignores the config group if that number is below three.
-func waitFullyReplicated(t *testing.T, c *processes.Cluster, at int, replicas int) {
+func waitFullyReplicated(t *testing.T, c *processes.Cluster, node int, replicas int) {
 	t.Helper()
 	wait.NoError(t, func() error {
-		for _, g := range statusAt(t, c, at).Groups {
+		for _, g := range statusAt(t, c, node).Groups {
 			caughtUp := 0
 			for _, r := range g.Replicas {
 				if r.MatchLag == 0 && r.Role != "learner" {

@@ -19,34 +19,34 @@ import (
 func TestNodesAreKilledDuringARestore(t *testing.T) {
 	// The documents are several times as large as the group's write buffer.
 	const count = 30_000
-	from := processes.Found(t, 1, cluster.Shape{Replicas: 1})
-	fillCollections(t, from, count, func(i int) []string { return []string{"SET", documentKey(i), document(i)} })
+	source := processes.Found(t, 1, cluster.Shape{Replicas: 1})
+	fillCollections(t, source, count, func(i int) []string { return []string{"SET", documentKey(i), document(i)} })
 	dir := filepath.Join(t.TempDir(), "backup")
-	runBackup(t, from, "create", dir, "--rate", "0")
-	from.Kill(0)
+	runBackup(t, source, "create", dir, "--rate", "0")
+	source.Kill(0)
 
-	to := processes.Found(t, 3, cluster.Shape{Groups: 1})
-	restoring := to.Begin("backup", "restore", dir, "--temp", t.TempDir())
+	target := processes.Found(t, 3, cluster.Shape{Groups: 1})
+	restoreCommand := target.Begin("backup", "restore", dir, "--temp", t.TempDir())
 	wait.NoError(t, func() error {
-		if files, err := filepath.Glob(filepath.Join(to.Nodes[0].DataDir, "state/pebble/*.sst")); len(files) < 3 && restoring.Runs() {
+		if files, err := filepath.Glob(filepath.Join(target.Nodes[0].DataDir, "state/pebble/*.sst")); len(files) < 3 && restoreCommand.Runs() {
 			return errors.Join(errors.New("node 1 has not stored any files"), err)
 		}
 		return nil
 	})
-	if !restoring.Runs() {
-		_, stderr, code := restoring.Wait(wait.Deadline)
+	if !restoreCommand.Runs() {
+		_, stderr, code := restoreCommand.Wait(wait.Deadline)
 		t.Fatalf("the restore ended before a node was killed: exit %d: %s", code, stderr)
 	}
 	for i := range 2 {
-		to.Kill(i)
+		target.Kill(i)
 	}
-	to.StartAll()
-	if _, stderr, code := restoring.Wait(5 * time.Minute); code != 0 {
+	target.StartAll()
+	if _, stderr, code := restoreCommand.Wait(5 * time.Minute); code != 0 {
 		t.Fatalf("flotilla backup restore: exit %d: %s", code, stderr)
 	}
-	to.Settle()
-	if keys := sameReplicas(t, to); keys != count {
+	target.Settle()
+	if keys := checkReplicasEqual(t, target); keys != count {
 		t.Errorf("%d keys were restored, want %d", keys, count)
 	}
-	to.MustVerify()
+	target.MustVerify()
 }

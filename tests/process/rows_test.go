@@ -41,15 +41,15 @@ func dialRaw(t testing.TB, addr string) *rawConn {
 // send sends one command immediately.
 func (d *rawConn) send(args ...string) {
 	d.t.Helper()
-	d.put(args...)
+	d.buffer(args...)
 	d.conn.SetWriteDeadline(time.Now().Add(wait.Deadline))
 	if err := d.out.Flush(); err != nil {
 		d.t.Fatal(err)
 	}
 }
 
-// put buffers one command.
-func (d *rawConn) put(args ...string) {
+// buffer buffers one command.
+func (d *rawConn) buffer(args ...string) {
 	fmt.Fprintf(d.out, "*%d\r\n", len(args))
 	for _, arg := range args {
 		fmt.Fprintf(d.out, "$%d\r\n%s\r\n", len(arg), arg)
@@ -88,14 +88,14 @@ func (d *rawConn) next() (string, error) {
 	return string(text[:n]), err
 }
 
-// pipelined sends n commands without waiting for replies, and passes each reply to take, in order. It stops at the
+// pipelined sends n commands without waiting for replies, and passes each reply to onReply, in order. It stops at the
 // first error.
-func (d *rawConn) pipelined(n int, command func(i int) []string, take func(i int, reply string) error) error {
+func (d *rawConn) pipelined(n int, command func(i int) []string, onReply func(i int, reply string) error) error {
 	var sending sync.WaitGroup
 	var sendErr error
 	sending.Go(func() {
 		for i := range n {
-			d.put(command(i)...)
+			d.buffer(command(i)...)
 			if d.out.Buffered() > 1<<15 || i == n-1 {
 				d.conn.SetWriteDeadline(time.Now().Add(wait.Deadline))
 				if sendErr = d.out.Flush(); sendErr != nil {
@@ -108,7 +108,7 @@ func (d *rawConn) pipelined(n int, command func(i int) []string, take func(i int
 	for i := range n {
 		reply, err := d.next()
 		if err == nil {
-			err = take(i, reply)
+			err = onReply(i, reply)
 		}
 		if err != nil {
 			d.conn.Close() // unblocks the sender
@@ -146,23 +146,23 @@ func (r rows) value(i int) string {
 // rowConns is the number of connections that load or read rows.
 const rowConns = 4
 
-// each sends a command for every row, in one pipeline per connection. It retries a command that is refused or has an
+// sendForEachRow sends a command for every row, in one pipeline per connection. It retries a command that is refused or has an
 // unknown outcome, as any client would. That happens if other work on the machine starves the nodes. With -soak, the
 // test has the machine to itself, so such an error is a failure unless r.starved is set.
-func (r rows) each(t testing.TB, addr string, command func(i int) []string, good func(i int, reply string) bool) {
+func (r rows) sendForEachRow(t testing.TB, addr string, command func(i int) []string, isGood func(i int, reply string) bool) {
 	t.Helper()
 	errs := make([]error, rowConns)
 	var running sync.WaitGroup
 	var mu sync.Mutex // guards retries
 	var retries []int
-	for d := range rowConns {
-		first, end := r.count*d/rowConns, r.count*(d+1)/rowConns
+	for part := range rowConns {
+		first, end := r.count*part/rowConns, r.count*(part+1)/rowConns
 		conn := dialRaw(t, addr)
 		running.Go(func() {
 			defer conn.conn.Close()
-			errs[d] = conn.pipelined(end-first, func(i int) []string { return command(first + i) }, func(i int, reply string) error {
+			errs[part] = conn.pipelined(end-first, func(i int) []string { return command(first + i) }, func(i int, reply string) error {
 				switch {
-				case good(first+i, reply):
+				case isGood(first+i, reply):
 					return nil
 				case !strings.HasPrefix(reply, "-") || *soak > 0 && !r.starved:
 					return fmt.Errorf("%s %s: %.200q", command(first + i)[0], rowKey(first+i), reply)
@@ -189,15 +189,15 @@ func (r rows) each(t testing.TB, addr string, command func(i int) []string, good
 	t.Logf("%d of %d rows are sent again", len(retries), r.count)
 	conn := dialRaw(t, addr)
 	// Keep the pipelines short, so that a busy machine can finish them in time.
-	for left := range slices.Chunk(retries, 200) {
+	for pending := range slices.Chunk(retries, 200) {
 		wait.NoError(t, func() (refusal error) {
-			sent := left
-			left = nil
+			sent := pending
+			pending = nil
 			if err := conn.pipelined(len(sent), func(i int) []string { return command(sent[i]) }, func(i int, reply string) error {
-				if good(sent[i], reply) {
+				if isGood(sent[i], reply) {
 					return nil
 				}
-				left = append(left, sent[i])
+				pending = append(pending, sent[i])
 				refusal = fmt.Errorf("%s %s: %.200q", command(sent[i])[0], rowKey(sent[i]), reply)
 				if !strings.HasPrefix(reply, "-") {
 					return refusal
@@ -214,14 +214,14 @@ func (r rows) each(t testing.TB, addr string, command func(i int) []string, good
 // load writes the rows through a node.
 func (r rows) load(t testing.TB, addr string) {
 	t.Helper()
-	r.each(t, addr, func(i int) []string { return []string{"SET", rowKey(i), r.value(i)} },
+	r.sendForEachRow(t, addr, func(i int) []string { return []string{"SET", rowKey(i), r.value(i)} },
 		func(_ int, reply string) bool { return reply == "+OK" })
 }
 
 // check reads the rows through a node and compares their values.
 func (r rows) check(t testing.TB, addr string) {
 	t.Helper()
-	r.each(t, addr, func(i int) []string { return []string{"GET", rowKey(i)} },
+	r.sendForEachRow(t, addr, func(i int) []string { return []string{"GET", rowKey(i)} },
 		func(i int, reply string) bool { return reply == r.value(i) })
 }
 

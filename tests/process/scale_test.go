@@ -20,23 +20,23 @@ func TestScale(t *testing.T) {
 		n.Name = fmt.Sprint("f-", i)
 	}
 	c.Adjust = func(_ int, line []string) []string { return append(line, "--rejoin", "--stop-delay", "100ms") }
-	three := strings.Join([]string{c.GRPC(0), c.GRPC(1), c.GRPC(2)}, ",")
+	firstThree := strings.Join([]string{c.GRPC(0), c.GRPC(1), c.GRPC(2)}, ",")
 	command := func(want string, args ...string) {
 		t.Helper()
-		stdout, stderr, code := c.Run(append(args, "--server", three)...)
+		stdout, stderr, code := c.Run(append(args, "--server", firstThree)...)
 		if refused := strings.HasPrefix(want, "flotilla: "); !strings.Contains(stdout+stderr, want) || refused != (code == 1) {
 			t.Fatalf("%v: exit %d: %s%s, want %q", args, code, stdout, stderr, want)
 		}
 	}
 	c.Start(0)
 	c.Start(1)
-	creating := c.Begin("init", "--wait", "--shards", "16", "--server", three)
+	initCommand := c.Begin("init", "--wait", "--shards", "16", "--server", firstThree)
 	c.Process(1).WaitLine("flotilla: waiting for", wait.Deadline)
 	if _, stderr, _ := c.Run("status", "--check", "--wait", "1m", "--server", c.GRPC(0)); !strings.Contains(stderr, "no cluster yet") {
 		t.Errorf("init --wait has not waited for the third node: %s", stderr)
 	}
 	c.Start(2)
-	stdout, stderr, code := creating.Wait(wait.Deadline)
+	stdout, stderr, code := initCommand.Wait(wait.Deadline)
 	if code != 0 {
 		t.Fatal(stderr)
 	}

@@ -17,10 +17,10 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// goal logs a duration. It checks the limit only with -soak, because other runs share their machine.
-func goal(t *testing.T, what string, took, limit time.Duration) {
+// checkGoal logs a duration. It checks the limit only with -soak, because other runs share their machine.
+func checkGoal(t *testing.T, description string, took, limit time.Duration) {
 	t.Helper()
-	t.Logf("%s: %s", what, took.Round(time.Millisecond))
+	t.Logf("%s: %s", description, took.Round(time.Millisecond))
 	if *soak > 0 && took > limit {
 		t.Errorf("want at most %s", limit)
 	}
@@ -34,26 +34,26 @@ func TestManyKeys(t *testing.T) {
 	begin := time.Now()
 	r.load(t, d.RESP(0))
 	t.Logf("%d keys of %d bytes loaded at %.0f a second", r.count, rowBytes, float64(r.count)/time.Since(begin).Seconds())
-	for _, end := range []struct {
+	for _, shutdown := range []struct {
 		name string
 		stop func()
 	}{
-		{"kill -9 right behind the load", func() { d.Kill(0) }},
+		{"kill -9 right after the load", func() { d.Kill(0) }},
 		{"SIGTERM", func() { d.Stop(0) }},
 	} {
-		end.stop()
+		shutdown.stop()
 		begin := time.Now()
 		d.Start(0)
 		d.WaitReady(0)
-		goal(t, "ready again after "+end.name, time.Since(begin), 5*time.Second)
+		checkGoal(t, "ready again after "+shutdown.name, time.Since(begin), 5*time.Second)
 		// A node that is ready must have replayed its log.
 		for i := range 3 {
 			if lag := d.Metric(i, "flotilla_apply_lag_entries"); lag > 10 {
-				t.Errorf("after %s node %d is ready with %.0f entries still to apply", end.name, i+1, lag)
+				t.Errorf("after %s node %d is ready with %.0f entries still to apply", shutdown.name, i+1, lag)
 			}
 		}
 		if n, err := d.Redis(1).DBSize(t.Context()).Result(); err != nil || n != int64(r.count) {
-			t.Errorf("after %s DBSIZE is %d, %v; want %d", end.name, n, err, r.count)
+			t.Errorf("after %s DBSIZE is %d, %v; want %d", shutdown.name, n, err, r.count)
 		}
 		r.check(t, d.RESP(2))
 	}
@@ -69,16 +69,16 @@ func TestManyGroups(t *testing.T) {
 	begin := time.Now()
 	d.StartAll()
 	d.WaitReady(0)
-	goal(t, "ready", time.Since(begin), 30*time.Second)
+	checkGoal(t, "ready", time.Since(begin), 30*time.Second)
 	wait.NoError(t, func() error {
-		led := 0
+		withLeader := 0
 		for _, g := range d.Status().Groups {
 			if g.Id != 1 && g.LeaderNode != 0 && len(g.Replicas) == 3 {
-				led++
+				withLeader++
 			}
 		}
-		if led != groups {
-			return fmt.Errorf("%d of %d groups have a leader", led, groups)
+		if withLeader != groups {
+			return fmt.Errorf("%d of %d groups have a leader", withLeader, groups)
 		}
 		return nil
 	})

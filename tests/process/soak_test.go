@@ -36,15 +36,15 @@ func TestSoak(t *testing.T) {
 		t.Skip("SKIPPED: make load runs it")
 	}
 	c := processes.Found(t, 3, cluster.Shape{})
-	duration, warm := *soak, *soak/5 // the first fifth is the warm-up
+	duration, warmUp := *soak, *soak/5 // the first fifth is the warm-up
 	bench := c.Begin("bench", "--duration", duration.String(), "-o", "json",
 		"--clients", "64", "--reads", "50", "--keys", "100000", "--value-size", "256", "--keep")
 	ctx, stop := context.WithTimeout(t.Context(), duration)
 	defer stop()
 	finish := redisLoad(ctx, t, c)
 
-	watch := newUsageMonitor(t, c)
-	watch.run(ctx, max(duration/60, time.Second), duration/10)
+	monitor := newUsageMonitor(t, c)
+	monitor.run(ctx, max(duration/60, time.Second), duration/10)
 
 	ops := finish()
 	result := waitBench(t, bench, wait.Deadline)
@@ -54,14 +54,14 @@ func TestSoak(t *testing.T) {
 		t.Errorf("%d requests of the Go client failed", result.Failed)
 	}
 	for i := range c.Nodes {
-		watch.check(i, warm, duration/10)
+		monitor.check(i, warmUp, duration/10)
 	}
 	for i := range c.Nodes {
-		caughtUp(t, c, i)
+		waitCaughtUp(t, c, i)
 	}
 	// Wait until all TTLs have passed. The nodes are read one after another, so no key may expire in between.
 	time.Sleep(soakExpiryMax + time.Second)
-	sameReplicas(t, c)
+	checkReplicasEqual(t, c)
 }
 
 // redisLoad runs Redis clients that write, read, increment, expire and delete keys at every node until ctx ends. The
@@ -135,11 +135,11 @@ func newUsageMonitor(t *testing.T, c *processes.Cluster) *usageMonitor {
 }
 
 // run takes a sample at each interval until ctx ends. It logs one row per printEvery.
-func (w *usageMonitor) run(ctx context.Context, every, printEvery time.Duration) {
-	tick := time.NewTicker(every)
+func (w *usageMonitor) run(ctx context.Context, interval, printEvery time.Duration) {
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	w.t.Log("          MB resident: nodes 1 to 3    MB of log on disk      MB of data on disk")
-	printed := time.Duration(0)
+	printedAt := time.Duration(0)
 	for {
 		select {
 		case <-ctx.Done():
@@ -148,8 +148,8 @@ func (w *usageMonitor) run(ctx context.Context, every, printEvery time.Duration)
 		}
 		s := w.takeSample()
 		w.samples = append(w.samples, s)
-		if s.at-printed >= printEvery-every/2 {
-			printed = s.at
+		if s.at-printedAt >= printEvery-interval/2 {
+			printedAt = s.at
 			w.t.Logf("%8s  %s  %s  %s", s.at.Round(time.Second), megabytes(s.rss), megabytes(s.log), megabytes(s.state))
 		}
 	}
@@ -175,10 +175,10 @@ func (w *usageMonitor) takeSample() sample {
 
 // check compares a node's memory usage just after the warm-up with its usage at the end. It also checks the peak size
 // of the log.
-func (w *usageMonitor) check(node int, warm, interval time.Duration) {
+func (w *usageMonitor) check(node int, warmUp, interval time.Duration) {
 	w.t.Helper()
 	end := w.samples[len(w.samples)-1].at
-	before := w.mean(node, warm, warm+interval)
+	before := w.mean(node, warmUp, warmUp+interval)
 	after := w.mean(node, end-interval, end)
 	growth := float64(after)/float64(before) - 1
 	logMax := int64(0)

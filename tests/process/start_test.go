@@ -54,11 +54,11 @@ func TestOneNodeForMachines(t *testing.T) {
 
 	c.Nodes[0].Name = "n2"
 	c.Start(0)
-	other := c.Process(0)
-	if code := other.WaitExit(wait.Deadline); code != 1 {
+	renamedNode := c.Process(0)
+	if code := renamedNode.WaitExit(wait.Deadline); code != 1 {
 		t.Errorf("exit code %d of a node under another name", code)
 	}
-	checkJSONLog(t, other, "belongs to node n1")
+	checkJSONLog(t, renamedNode, "belongs to node n1")
 }
 
 // checkJSONLog checks that every log line is a JSON object without duplicate keys, and that the log contains all

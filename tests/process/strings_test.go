@@ -31,23 +31,23 @@ type largeText struct {
 }
 
 // overwrite overwrites a part of the string. SETRANGE is idempotent, so it retries until it succeeds.
-func (s *largeText) overwrite(ctx context.Context, at int, part string) {
-	for s.client.SetRange(ctx, s.key, int64(at), part).Err() != nil {
+func (s *largeText) overwrite(ctx context.Context, offset int, part string) {
+	for s.client.SetRange(ctx, s.key, int64(offset), part).Err() != nil {
 		s.retries++
 	}
-	copy(s.want[at:], part)
+	copy(s.want[offset:], part)
 }
 
 // setBit is like overwrite, for a single bit.
-func (s *largeText) setBit(ctx context.Context, at, bit int) {
-	for s.client.SetBit(ctx, s.key, int64(at), bit).Err() != nil {
+func (s *largeText) setBit(ctx context.Context, bitOffset, bit int) {
+	for s.client.SetBit(ctx, s.key, int64(bitOffset), bit).Err() != nil {
 		s.retries++
 	}
-	s.want[at/8] = s.want[at/8]&^(128>>(at%8)) | byte(bit<<7>>(at%8))
+	s.want[bitOffset/8] = s.want[bitOffset/8]&^(128>>(bitOffset%8)) | byte(bit<<7>>(bitOffset%8))
 }
 
-// add appends to the string. After an error, it checks the length to find out whether the append took effect.
-func (s *largeText) add(ctx context.Context, part string) {
+// appendPart appends to the string. After an error, it checks the length to find out whether the append took effect.
+func (s *largeText) appendPart(ctx context.Context, part string) {
 	for s.client.Append(ctx, s.key, part).Err() != nil {
 		s.retries++
 		length, err := s.client.StrLen(ctx, s.key).Result()
@@ -78,7 +78,7 @@ func TestLargeStrings(t *testing.T) {
 			for ctx.Err() == nil {
 				switch rng.IntN(4) {
 				case 0:
-					s.add(t.Context(), strings.Repeat(fmt.Sprint(rng.IntN(10)), rng.IntN(20_000)))
+					s.appendPart(t.Context(), strings.Repeat(fmt.Sprint(rng.IntN(10)), rng.IntN(20_000)))
 				case 1:
 					s.overwrite(t.Context(), rng.IntN(4_900_000), strings.Repeat("x", 1+rng.IntN(50_000)))
 				default:

@@ -34,23 +34,23 @@ type tlsCluster struct {
 	*processes.Cluster
 	t   *testing.T
 	dir string
-	// key is the path of the gossip key file.
-	key string
+	// gossipKeyPath is the path of the gossip key file.
+	gossipKeyPath string
 	// files holds the TLS files of each node.
 	files []tlstest.Files
 
-	// callers holds the CAs that clients trust.
-	callers *x509.CertPool
-	caller  atomic.Pointer[tls.Certificate]
+	// trustedCAs holds the CAs that clients trust.
+	trustedCAs *x509.CertPool
+	clientCert atomic.Pointer[tls.Certificate]
 }
 
 func newTLSCluster(t *testing.T, ca *tlstest.CA) *tlsCluster {
 	t.Helper()
-	c := &tlsCluster{Cluster: processes.New(t, 3), t: t, dir: t.TempDir(), callers: ca.Pool()}
+	c := &tlsCluster{Cluster: processes.New(t, 3), t: t, dir: t.TempDir(), trustedCAs: ca.Pool()}
 	var secret [16]byte
 	rand.Read(secret[:])
-	c.key = filepath.Join(c.dir, "gossip.key")
-	if err := os.WriteFile(c.key, []byte(hex.EncodeToString(secret[:])), 0o600); err != nil {
+	c.gossipKeyPath = filepath.Join(c.dir, "gossip.key")
+	if err := os.WriteFile(c.gossipKeyPath, []byte(hex.EncodeToString(secret[:])), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c.useClientCert(ca.Client(t))
@@ -58,9 +58,9 @@ func newTLSCluster(t *testing.T, ca *tlstest.CA) *tlsCluster {
 		c.files = append(c.files, tlstest.FilesIn(t.TempDir()))
 		c.files[i].Write(t, ca.Node(t, "127.0.0.1"), ca)
 	}
-	c.TLS = c.callerConfig()
+	c.TLS = c.clientTLSConfig()
 	c.Adjust = func(i int, line []string) []string {
-		return slices.Concat(line, []string{"--gossip-key-file", c.key}, tlsFlags(c.files[i]))
+		return slices.Concat(line, []string{"--gossip-key-file", c.gossipKeyPath}, tlsFlags(c.files[i]))
 	}
 	return c
 }
@@ -73,15 +73,15 @@ func tlsFlags(f tlstest.Files) []string {
 // useClientCert makes clients present pair from now on.
 func (c *tlsCluster) useClientCert(pair tlstest.Pair) {
 	certificate := pair.TLS(c.t)
-	c.caller.Store(&certificate)
+	c.clientCert.Store(&certificate)
 }
 
-func (c *tlsCluster) callerConfig() *tls.Config {
+func (c *tlsCluster) clientTLSConfig() *tls.Config {
 	return &tls.Config{
-		RootCAs:    c.callers,
+		RootCAs:    c.trustedCAs,
 		ServerName: "127.0.0.1",
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-			return c.caller.Load(), nil
+			return c.clientCert.Load(), nil
 		},
 	}
 }
@@ -101,13 +101,13 @@ func (c *tlsCluster) rotate(signer *tlstest.CA, trusted ...*tlstest.CA) {
 
 // checkServerCert returns an error unless the server at addr presents a certificate with the given serial number.
 func (c *tlsCluster) checkServerCert(addr string, serial *big.Int) error {
-	conn, err := tls.Dial("tcp", addr, c.callerConfig())
+	conn, err := tls.Dial("tcp", addr, c.clientTLSConfig())
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	if shown := conn.ConnectionState().PeerCertificates[0].SerialNumber; shown.Cmp(serial) != 0 {
-		return fmt.Errorf("%s shows certificate %x, not %x yet", addr, shown, serial)
+	if presented := conn.ConnectionState().PeerCertificates[0].SerialNumber; presented.Cmp(serial) != 0 {
+		return fmt.Errorf("%s shows certificate %x, not %x yet", addr, presented, serial)
 	}
 	return nil
 }
@@ -116,11 +116,11 @@ func (c *tlsCluster) checkServerCert(addr string, serial *big.Int) error {
 // load, without a restart. A node that restarts afterwards must be accepted by the others. No request may fail.
 func TestTLS(t *testing.T) {
 	t.Parallel()
-	old, next := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
-	c := newTLSCluster(t, old)
-	c.callers.AppendCertsFromPEM(next.PEM)
+	oldCA, newCA := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
+	c := newTLSCluster(t, oldCA)
+	c.trustedCAs.AppendCertsFromPEM(newCA.PEM)
 	operator := tlstest.FilesIn(t.TempDir())
-	operator.Write(t, old.Client(t), old)
+	operator.Write(t, oldCA.Client(t), oldCA)
 	c.Flags = tlsFlags(operator)
 	c.Found(3, cluster.Shape{Shards: 64})
 
@@ -138,12 +138,12 @@ func TestTLS(t *testing.T) {
 	client := c.Redis(0)
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	finish := load(ctx, client, counters(8))
+	finish := startCounterLoad(ctx, client, counters(8))
 	waitCounter(t, client, "counter-0", 50)
-	c.rotate(old, old, next)
-	c.useClientCert(next.Client(t))
-	c.rotate(next, old, next)
-	c.rotate(next, next)
+	c.rotate(oldCA, oldCA, newCA)
+	c.useClientCert(newCA.Client(t))
+	c.rotate(newCA, oldCA, newCA)
+	c.rotate(newCA, newCA)
 	c.Stop(2)
 	c.Start(2)
 	c.WaitReady(2)
@@ -157,9 +157,9 @@ func TestTLS(t *testing.T) {
 	t.Logf("%d increments while all certificates were replaced and a node restarted, longest gap %s", total, gap)
 
 	wantFailure(t, c.Args("get", "k", "--timeout", "3s"), "no CA in --tls-ca signed the node's certificate")
-	operator.Write(t, old.Client(t), old, next)
+	operator.Write(t, oldCA.Client(t), oldCA, newCA)
 	wantFailure(t, c.Args("status"), "does not trust the CA that signed the certificate in --tls-cert")
-	operator.Write(t, next.Client(t), next)
+	operator.Write(t, newCA.Client(t), newCA)
 	if got := c.Must("get", "k"); got != "v" {
 		t.Errorf("get with the new CA: %q", got)
 	}
@@ -190,7 +190,7 @@ func (c *tlsCluster) tryWithoutTLS() {
 	if response.StatusCode != http.StatusBadRequest {
 		c.t.Errorf("/metrics without TLS: %s", response.Status)
 	}
-	response, err = c.Browser(&tls.Config{RootCAs: c.callers}).Get("https://" + c.HTTP(0) + "/readyz")
+	response, err = c.Browser(&tls.Config{RootCAs: c.trustedCAs}).Get("https://" + c.HTTP(0) + "/readyz")
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -204,25 +204,25 @@ func (c *tlsCluster) tryWithoutTLS() {
 func TestTLSRefusals(t *testing.T) {
 	t.Parallel()
 	ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
-	free := porttest.Block(t)
+	freePort := porttest.Block(t)
 	for name, test := range map[string]struct {
-		pair   tlstest.Pair
-		listen string
-		more   []string
-		want   []string
+		pair       tlstest.Pair
+		listen     string
+		extraFlags []string
+		want       []string
 	}{
-		"of another CA":   {other.Node(t, "127.0.0.1"), "127.0.0.1", nil, []string{"is not signed by a CA of --tls-ca"}},
-		"for no server":   {ca.Client(t), "127.0.0.1", nil, []string{"serverAuth, clientAuth"}},
-		"for another":     {ca.Node(t, "n9.example"), "127.0.0.1", nil, []string{"is valid for n9.example, but others reach this node at 127.0.0.1", "--advertise"}},
-		"every address":   {ca.Node(t, "127.0.0.1"), "0.0.0.0", []string{"--insecure"}, []string{"set --advertise"}},
-		"no gossip key":   {ca.Node(t, "127.0.0.1"), "0.0.0.0", []string{"--advertise", "127.0.0.1"}, []string{"--gossip-key-file", "--insecure"}},
-		"advertised name": {ca.Node(t, "127.0.0.1"), "127.0.0.1", []string{"--advertise", "n1.example"}, []string{"is valid for 127.0.0.1, but others reach this node at n1.example"}},
+		"signed by another CA": {other.Node(t, "127.0.0.1"), "127.0.0.1", nil, []string{"is not signed by a CA of --tls-ca"}},
+		"a client certificate": {ca.Client(t), "127.0.0.1", nil, []string{"serverAuth, clientAuth"}},
+		"for another host":     {ca.Node(t, "n9.example"), "127.0.0.1", nil, []string{"is valid for n9.example, but others reach this node at 127.0.0.1", "--advertise"}},
+		"every address":        {ca.Node(t, "127.0.0.1"), "0.0.0.0", []string{"--insecure"}, []string{"set --advertise"}},
+		"no gossip key":        {ca.Node(t, "127.0.0.1"), "0.0.0.0", []string{"--advertise", "127.0.0.1"}, []string{"--gossip-key-file", "--insecure"}},
+		"advertised name":      {ca.Node(t, "127.0.0.1"), "127.0.0.1", []string{"--advertise", "n1.example"}, []string{"is valid for 127.0.0.1, but others reach this node at n1.example"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			files := tlstest.FilesIn(t.TempDir())
 			files.Write(t, test.pair, ca)
-			args := []string{"start", "--name", "x", "--data-dir", filepath.Join(t.TempDir(), "x"), "--listen", net.JoinHostPort(test.listen, strconv.Itoa(free))}
-			wantFailure(t, slices.Concat(args, tlsFlags(files), test.more), test.want...)
+			args := []string{"start", "--name", "x", "--data-dir", filepath.Join(t.TempDir(), "x"), "--listen", net.JoinHostPort(test.listen, strconv.Itoa(freePort))}
+			wantFailure(t, slices.Concat(args, tlsFlags(files), test.extraFlags), test.want...)
 		})
 	}
 }

@@ -32,10 +32,10 @@ func TestTransactionsAfterGroupRecover(t *testing.T) {
 		})
 	}
 	waitCounter(t, rdb, keys[0], 50)
-	_, lost := loseAMajority(t, c, s)
-	for _, id := range lost {
+	_, lostGroups := loseAMajority(t, c, s)
+	for _, id := range lostGroups {
 		// Retry until the killed nodes are marked down.
-		wait.NoError(t, succeeds(c, "--server", c.GRPC(0), "group", "recover", fmt.Sprint(id), "--accept-loss"))
+		wait.NoError(t, commandCheck(c, "--server", c.GRPC(0), "group", "recover", fmt.Sprint(id), "--accept-loss"))
 	}
 	wait.NoError(t, func() error { return addToAll(t.Context(), store, keys) })
 	stop()

@@ -76,8 +76,8 @@ func (g *gauge) count() int64 {
 	return g.writes
 }
 
-// take returns the longest write since the last call, including a write that is still in progress.
-func (g *gauge) take() time.Duration {
+// takeLongest returns the longest write since the last call, including a write that is still in progress.
+func (g *gauge) takeLongest() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	longest := max(g.longest, time.Since(g.began))
@@ -114,8 +114,8 @@ func transact(ctx context.Context, c *redis.Client, keys []string) (acked, uncer
 // clients. Both keys must become writable again, and each transaction must apply to both keys or to neither.
 func TestKillsDuringTransactions(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
-	all := keyPerGroup(c)
-	keys := []string{all[0], all[len(all)-1]}
+	groupKeys := keyPerGroup(c)
+	keys := []string{groupKeys[0], groupKeys[len(groupKeys)-1]}
 	store := c.Client()
 
 	ctx, stop := context.WithCancel(context.Background())
@@ -132,21 +132,21 @@ func TestKillsDuringTransactions(t *testing.T) {
 
 	longest := make(map[string]time.Duration)
 	for kill := range sized(60, 6) {
-		leads := [...]int{c.LeaderOf(keys[0]), c.LeaderOf(keys[1])}
+		leaders := [...]int{c.LeaderOf(keys[0]), c.LeaderOf(keys[1])}
 		role := [...]string{"the deciding leader", "the other leader", "a node with clients"}[kill%3]
-		victim := map[int]int{0: leads[1], 1: leads[0]}[kill%3]
+		victim := map[int]int{0: leaders[1], 1: leaders[0]}[kill%3]
 		if kill%3 == 2 {
-			victim = slices.IndexFunc([]int{0, 1, 2}, func(i int) bool { return !slices.Contains(leads[:], i) })
+			victim = slices.IndexFunc([]int{0, 1, 2}, func(i int) bool { return !slices.Contains(leaders[:], i) })
 		}
 		pause(ctx, time.Duration(rand.IntN(100))*time.Millisecond) // so that the kill can hit any step of a transaction
 		for _, g := range gauges {
-			g.take()
+			g.takeLongest()
 		}
 		c.Kill(victim)
 		for _, g := range gauges {
-			enough := g.count() + 10 // the first of these may have ended before the kill
-			wait.For(t, "writes of "+g.key, func() bool { return g.count() >= enough })
-			longest[role] = max(longest[role], g.take())
+			wantWrites := g.count() + 10 // the first of these may have ended before the kill
+			wait.For(t, "writes of "+g.key, func() bool { return g.count() >= wantWrites })
+			longest[role] = max(longest[role], g.takeLongest())
 		}
 		c.Start(victim)
 		c.Settle()
@@ -166,18 +166,19 @@ func TestKillsDuringTransactions(t *testing.T) {
 	for i, g := range gauges {
 		fmt.Sscan(fmt.Sprint(values[i]), &total[i])
 		transacted[i] = total[i] / perTransaction
-		if single := total[i] % perTransaction; g.err != nil || single != g.writes {
-			t.Errorf("%s: %d single writes took effect, %d were made; last error: %v", g.key, single, g.writes, g.err)
+		if singleWrites := total[i] % perTransaction; g.err != nil || singleWrites != g.writes {
+			t.Errorf("%s: %d single writes took effect, %d were made; last error: %v", g.key, singleWrites, g.writes, g.err)
 		}
 	}
 	if n := transacted[0]; n != transacted[1] || n < ackedTotal || n > ackedTotal+uncertainTotal {
 		t.Errorf("%v transactions took effect on the two keys; %d were acknowledged, and the outcome of %d is unknown", transacted, ackedTotal, uncertainTotal)
 	}
-	t.Logf("%d transactions, %d with an unknown outcome, %d and %d single writes; the longest after a kill of: %v", ackedTotal, uncertainTotal, gauges[0].writes, gauges[1].writes, longest)
+	t.Logf("%d transactions, %d with an unknown outcome, %d and %d single writes; the longest write after a kill, by the victim's role: %v", ackedTotal, uncertainTotal, gauges[0].writes, gauges[1].writes, longest)
 }
 
 // TestCommandsOfATransaction checks that a transaction's number of log commands depends on its groups, not on its
-// shards. Each participant needs Prepare and Resolve, and the home group needs Decide.
+// shards. The group that decides the transaction needs one command, Decide. Each other group needs two, Prepare and
+// Resolve.
 func TestCommandsOfATransaction(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	groups := len(keyPerGroup(c))
@@ -195,9 +196,9 @@ func TestCommandsOfATransaction(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	each := (proposed() - before) / transactions
-	t.Logf("%.1f commands for a transaction over %d groups", each, groups)
-	if limit := float64(2 * groups); each > limit+1 { // allow for occasional other commands, such as Forget
-		t.Errorf("a transaction on %d shards in %d groups took %.1f commands, want %.0f", len(keys), groups, each, limit-1)
+	commandsPerTxn := (proposed() - before) / transactions
+	t.Logf("%.1f commands for a transaction over %d groups", commandsPerTxn, groups)
+	if limit := float64(2 * groups); commandsPerTxn > limit+1 { // allow for occasional other commands, such as Forget
+		t.Errorf("a transaction on %d shards in %d groups took %.1f commands, want %.0f", len(keys), groups, commandsPerTxn, limit-1)
 	}
 }

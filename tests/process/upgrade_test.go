@@ -23,27 +23,27 @@ type upgradeStatus struct {
 	WaitingFor []string `json:"waiting_for"`
 }
 
-// upgrading is a cluster in the middle of an upgrade.
-type upgrading struct {
+// upgradingCluster is a cluster in the middle of an upgrade.
+type upgradingCluster struct {
 	*processes.Cluster
 	t *testing.T
 }
 
 // levels returns the feature levels as node i reports them.
-func (c upgrading) levels(i int) (s upgradeStatus) {
+func (c upgradingCluster) levels(i int) (s upgradeStatus) {
 	c.t.Helper()
 	readJSON(c.t, c.Cluster, &s, "upgrade", "status", "-o", "json", "--server", c.GRPC(i))
 	return s
 }
 
 // finish runs flotilla upgrade finish at node i.
-func (c upgrading) finish(i int) (text string, code int) {
+func (c upgradingCluster) finish(i int) (text string, code int) {
 	stdout, stderr, code := c.Run("upgrade", "finish", "--server", c.GRPC(i))
 	return stdout + stderr, code
 }
 
 // replace restarts node i with another build.
-func (c upgrading) replace(i int, bin string) {
+func (c upgradingCluster) replace(i int, bin string) {
 	c.Stop(i)
 	c.Binary = bin
 	c.Start(i)
@@ -54,10 +54,10 @@ func (c upgrading) replace(i int, bin string) {
 // dies while an operator finishes the upgrade.
 func TestFinishUpgrade(t *testing.T) {
 	t.Parallel()
-	const away, lost = 2, 3
-	first, present := buildTagged(t, "protocolfirst"), processes.Product(t)
-	c := upgrading{processes.New(t, 4), t}
-	c.Binary = first
+	const awayNode, lostNode = 2, 3
+	oldBinary, currentBinary := buildTagged(t, "protocolfirst"), processes.Product(t)
+	c := upgradingCluster{processes.New(t, 4), t}
+	c.Binary = oldBinary
 	c.Found(len(c.Nodes), cluster.Shape{Groups: 3})
 	r := rows{count: 500, seed: 1}
 	r.load(t, c.RESP(0))
@@ -65,19 +65,19 @@ func TestFinishUpgrade(t *testing.T) {
 		t.Errorf("finish before the upgrade: exit %d: %s", code, text)
 	}
 
-	c.replace(0, present)
-	c.replace(1, present)
+	c.replace(0, currentBinary)
+	c.replace(1, currentBinary)
 	if text, code := c.finish(0); code != 1 || !strings.Contains(text, "(n3): it runs version") || !strings.Contains(text, "nothing has changed") {
 		t.Errorf("finish with old nodes: exit %d: %s", code, text)
 	}
-	c.Kill(lost)
-	c.waitDown(lost)
+	c.Kill(lostNode)
+	c.waitDown(lostNode)
 	if text, code := c.finish(1); code != 1 || !strings.Contains(text, "flotilla node remove n4") {
 		t.Errorf("finish with a lost node: exit %d: %s", code, text)
 	}
 	c.Must("node", "remove", "n4", "--wait", "--server", c.GRPC(0))
-	c.Stop(away)
-	c.waitDown(away)
+	c.Stop(awayNode)
+	c.waitDown(awayNode)
 	if text, code := c.finish(1); code != 1 || strings.Contains(text, "n4") || !strings.Contains(text, "(n3): it has been down for") {
 		t.Errorf("finish with a node that is away: exit %d: %s", code, text)
 	}
@@ -87,25 +87,25 @@ func TestFinishUpgrade(t *testing.T) {
 		}
 	}
 
-	c.Binary = present
-	c.Start(away)
-	c.WaitReady(away)
+	c.Binary = currentBinary
+	c.Start(awayNode)
+	c.WaitReady(awayNode)
 	wait.NoError(t, func() error {
-		if s := c.levels(away); s.Level != 1 || s.Next != protocol.Highest || len(s.WaitingFor) != 0 {
+		if s := c.levels(awayNode); s.Level != 1 || s.Next != protocol.Highest || len(s.WaitingFor) != 0 {
 			return fmt.Errorf("before finish: %+v", s)
 		}
 		return nil
 	})
-	finishing := c.Begin("upgrade", "finish")
+	finishCommand := c.Begin("upgrade", "finish")
 	leader := c.Leader(uint64(raft.ConfigGroup))
 	c.Kill(leader)
 	c.Start(leader)
-	finishing.Wait(wait.Deadline) // may fail, because its server was killed
+	finishCommand.Wait(wait.Deadline) // may fail, because its server was killed
 	c.WaitReady(leader)
 	if text, code := c.finish(1); code != 0 || !strings.Contains(text, fmt.Sprint("feature level ", protocol.Highest)) {
 		t.Fatalf("finish after the leader has died: exit %d: %s", code, text)
 	}
-	for i := range lost {
+	for i := range lostNode {
 		if s := c.levels(i); s.Level != protocol.Highest || len(s.WaitingFor) != 0 {
 			t.Errorf("afterwards node %d says %+v", i+1, s)
 		}
@@ -115,27 +115,27 @@ func TestFinishUpgrade(t *testing.T) {
 		r.check(t, c.RESP(i))
 	}
 
-	c.Stop(away)
-	c.Binary = first
-	c.Start(away)
-	if code := c.Process(away).WaitExit(wait.Deadline); code != 1 || !strings.Contains(c.Process(away).Tail(1<<10), protocol.Release(protocol.Highest)) {
-		t.Errorf("an old build opens the files: exit %d: %s", code, c.Process(away).Tail(1<<10))
+	c.Stop(awayNode)
+	c.Binary = oldBinary
+	c.Start(awayNode)
+	if code := c.Process(awayNode).WaitExit(wait.Deadline); code != 1 || !strings.Contains(c.Process(awayNode).Tail(1<<10), protocol.Release(protocol.Highest)) {
+		t.Errorf("an old build opens the files: exit %d: %s", code, c.Process(awayNode).Tail(1<<10))
 	}
-	c.Binary = present
-	c.Start(away)
-	c.WaitReady(away)
-	r.check(t, c.RESP(away))
+	c.Binary = currentBinary
+	c.Start(awayNode)
+	c.WaitReady(awayNode)
+	r.check(t, c.RESP(awayNode))
 	c.MustVerify()
 }
 
 // waitDown waits until the cluster has marked the nodes as down.
-func (c upgrading) waitDown(nodes ...int) {
+func (c upgradingCluster) waitDown(nodes ...int) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
-		m := strings.Join(c.levels(0).WaitingFor, "\n")
+		waitingFor := strings.Join(c.levels(0).WaitingFor, "\n")
 		for _, i := range nodes {
-			if want := fmt.Sprintf("(n%d): it has been down for", i+1); !strings.Contains(m, want) {
-				return fmt.Errorf("node %d does not count as down: %s", i+1, m)
+			if want := fmt.Sprintf("(n%d): it has been down for", i+1); !strings.Contains(waitingFor, want) {
+				return fmt.Errorf("node %d does not count as down: %s", i+1, waitingFor)
 			}
 		}
 		return nil
@@ -143,7 +143,7 @@ func (c upgrading) waitDown(nodes ...int) {
 }
 
 // format returns the contents of the FORMAT file of node i's log.
-func (c upgrading) format(i int) string {
+func (c upgradingCluster) format(i int) string {
 	c.t.Helper()
 	text, err := os.ReadFile(filepath.Join(c.Nodes[i].DataDir, "log", "FORMAT"))
 	if err != nil {

@@ -28,16 +28,16 @@ func address(i int) string {
 }
 
 // connect empties the database, and returns two clients that connect to different servers if there are several.
-func connect(t *testing.T) (ctx context.Context, here, there *redis.Client) {
+func connect(t *testing.T) (ctx context.Context, first, second *redis.Client) {
 	if os.Getenv("REDIS") == "" {
 		t.Skip("REDIS is not set")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
-	here, there = redis.NewClient(&redis.Options{Addr: address(0)}), redis.NewClient(&redis.Options{Addr: address(1)})
-	t.Cleanup(func() { here.Close(); there.Close() })
-	must(t, here.FlushDB(ctx).Err())
-	return ctx, here, there
+	first, second = redis.NewClient(&redis.Options{Addr: address(0)}), redis.NewClient(&redis.Options{Addr: address(1)})
+	t.Cleanup(func() { first.Close(); second.Close() })
+	must(t, first.FlushDB(ctx).Err())
+	return ctx, first, second
 }
 
 func must(t *testing.T, err error) {
@@ -48,15 +48,15 @@ func must(t *testing.T, err error) {
 }
 
 func TestAsynq(t *testing.T) {
-	ctx, _, there := connect(t)
+	ctx, _, second := connect(t)
 	client := asynq.NewClient(asynq.RedisClientOpt{Addr: address(0)})
 	defer client.Close()
 	mux := asynq.NewServeMux()
 	mux.HandleFunc("letter", func(ctx context.Context, task *asynq.Task) error {
-		return there.SAdd(ctx, "letters", task.Payload()).Err()
+		return second.SAdd(ctx, "letters", task.Payload()).Err()
 	})
 	mux.HandleFunc("unlucky", func(ctx context.Context, task *asynq.Task) error {
-		if n, err := there.Incr(ctx, "attempts").Result(); n < 2 || err != nil {
+		if n, err := second.Incr(ctx, "attempts").Result(); n < 2 || err != nil {
 			return errors.New("not at the first attempt")
 		}
 		return nil
@@ -96,15 +96,15 @@ func TestAsynq(t *testing.T) {
 			t.Fatalf("the queue is %+v", info)
 		}
 	}
-	if n := there.SCard(ctx, "letters").Val(); n != 51 {
+	if n := second.SCard(ctx, "letters").Val(); n != 51 {
 		t.Errorf("%d letters were sent, want 51", n)
 	}
 }
 
 func TestRedsync(t *testing.T) {
-	ctx, here, there := connect(t)
-	mutex := redsync.New(goredis.NewPool(here)).NewMutex("report")
-	other := redsync.New(goredis.NewPool(there)).NewMutex("report", redsync.WithTries(2))
+	ctx, first, second := connect(t)
+	mutex := redsync.New(goredis.NewPool(first)).NewMutex("report")
+	other := redsync.New(goredis.NewPool(second)).NewMutex("report", redsync.WithTries(2))
 	must(t, mutex.LockContext(ctx))
 	if err := other.LockContext(ctx); err == nil {
 		t.Error("a second client acquired the mutex while it was held")
@@ -119,10 +119,10 @@ func TestRedsync(t *testing.T) {
 }
 
 func TestRedislock(t *testing.T) {
-	ctx, here, there := connect(t)
-	lock, err := redislock.Obtain(ctx, here, "report", 10*time.Second, nil)
+	ctx, first, second := connect(t)
+	lock, err := redislock.Obtain(ctx, first, "report", 10*time.Second, nil)
 	must(t, err)
-	if _, err := redislock.Obtain(ctx, there, "report", time.Second, nil); !errors.Is(err, redislock.ErrNotObtained) {
+	if _, err := redislock.Obtain(ctx, second, "report", time.Second, nil); !errors.Is(err, redislock.ErrNotObtained) {
 		t.Errorf("a second lock: %v", err)
 	}
 	must(t, lock.Refresh(ctx, time.Minute, nil))
@@ -136,8 +136,8 @@ func TestRedislock(t *testing.T) {
 }
 
 func TestRate(t *testing.T) {
-	ctx, here, there := connect(t)
-	limiters := []*redis_rate.Limiter{redis_rate.NewLimiter(here), redis_rate.NewLimiter(there)}
+	ctx, first, second := connect(t)
+	limiters := []*redis_rate.Limiter{redis_rate.NewLimiter(first), redis_rate.NewLimiter(second)}
 	for i := range 12 {
 		got, err := limiters[i%2].Allow(ctx, "ada", redis_rate.PerHour(10))
 		must(t, err)
@@ -156,12 +156,12 @@ func TestRate(t *testing.T) {
 // TestStreams has two consumers share the messages of a stream. One message is never acknowledged, and is claimed
 // later.
 func TestStreams(t *testing.T) {
-	ctx, here, there := connect(t)
-	must(t, here.XGroupCreateMkStream(ctx, "orders", "shop", "0").Err())
+	ctx, first, second := connect(t)
+	must(t, first.XGroupCreateMkStream(ctx, "orders", "shop", "0").Err())
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	seen := make(map[string]int)
-	for name, c := range map[string]*redis.Client{"ada": here, "bob": there} {
+	for name, c := range map[string]*redis.Client{"ada": first, "bob": second} {
 		wg.Go(func() {
 			for {
 				got, err := c.XReadGroup(ctx, &redis.XReadGroupArgs{Group: "shop", Consumer: name, Streams: []string{"orders", ">"}, Count: 5, Block: 2 * time.Second}).Result()
@@ -187,17 +187,17 @@ func TestStreams(t *testing.T) {
 		})
 	}
 	for i := range 100 {
-		must(t, there.XAdd(ctx, &redis.XAddArgs{Stream: "orders", Values: map[string]any{"item": i}}).Err())
+		must(t, second.XAdd(ctx, &redis.XAddArgs{Stream: "orders", Values: map[string]any{"item": i}}).Err())
 	}
 	wg.Wait()
 	if len(seen) != 100 {
 		t.Errorf("%d messages were read, want 100: %v", len(seen), seen)
 	}
-	claimed, _, err := here.XAutoClaim(ctx, &redis.XAutoClaimArgs{Stream: "orders", Group: "shop", Consumer: "ada", Start: "0"}).Result()
+	claimed, _, err := first.XAutoClaim(ctx, &redis.XAutoClaimArgs{Stream: "orders", Group: "shop", Consumer: "ada", Start: "0"}).Result()
 	if err != nil || len(claimed) != 1 || claimed[0].Values["item"] != "7" {
 		t.Errorf("claimed %v, %v", claimed, err)
 	}
-	if pending := here.XPending(ctx, "orders", "shop").Val(); pending.Count != 1 || pending.Consumers["ada"] != 1 {
+	if pending := first.XPending(ctx, "orders", "shop").Val(); pending.Count != 1 || pending.Consumers["ada"] != 1 {
 		t.Errorf("pending: %+v", pending)
 	}
 }

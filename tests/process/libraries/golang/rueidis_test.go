@@ -24,10 +24,10 @@ func withDefaults(t *testing.T) rueidis.Client {
 
 // TestRueidisCache checks that a value is served from the client's cache until it is changed through another node.
 func TestRueidisCache(t *testing.T) {
-	ctx, _, there := connect(t)
+	ctx, _, otherNode := connect(t)
 	c := withDefaults(t)
 	for _, price := range []string{"10", "11", "12"} {
-		must(t, there.Set(ctx, "price", price, 0).Err())
+		must(t, otherNode.Set(ctx, "price", price, 0).Err())
 		// The cache's TTL is longer than ctx, so only an invalidation can end this loop.
 		for {
 			r := c.DoCache(ctx, c.B().Get().Key("price").Cache(), time.Hour)
@@ -45,21 +45,21 @@ func TestRueidisCache(t *testing.T) {
 }
 
 func TestRueidis(t *testing.T) {
-	ctx, _, there := connect(t)
+	ctx, _, otherNode := connect(t)
 	c := withDefaults(t)
 	must(t, c.Do(ctx, c.B().Set().Key("name").Value("Ada").ExSeconds(300).Build()).Error())
-	if got := there.Get(ctx, "name").Val(); got != "Ada" {
+	if got := otherNode.Get(ctx, "name").Val(); got != "Ada" {
 		t.Errorf("the name is %q", got)
 	}
 	must(t, c.Do(ctx, c.B().Hset().Key("user").FieldValue().FieldValue("city", "London").FieldValue("visits", "3").Build()).Error())
 	if got, err := c.Do(ctx, c.B().Hgetall().Key("user").Build()).AsStrMap(); err != nil || got["city"] != "London" || got["visits"] != "3" {
 		t.Errorf("the user is %v, %v", got, err)
 	}
-	var many rueidis.Commands
+	var commands rueidis.Commands
 	for i := range 100 {
-		many = append(many, c.B().Set().Key(fmt.Sprint("n:", i)).Value(fmt.Sprint(i)).Build(), c.B().Get().Key(fmt.Sprint("n:", i)).Build())
+		commands = append(commands, c.B().Set().Key(fmt.Sprint("n:", i)).Value(fmt.Sprint(i)).Build(), c.B().Get().Key(fmt.Sprint("n:", i)).Build())
 	}
-	for i, r := range c.DoMulti(ctx, many...) {
+	for i, r := range c.DoMulti(ctx, commands...) {
 		if got, err := r.ToString(); err != nil || i%2 == 1 && got != fmt.Sprint(i/2) {
 			t.Errorf("reply %d is %q, %v", i, got, err)
 		}
@@ -68,16 +68,16 @@ func TestRueidis(t *testing.T) {
 	if n, err := script.Exec(ctx, c, []string{"visits"}, []string{"5"}).AsInt64(); n != 5 || err != nil {
 		t.Errorf("the script returned %d, %v", n, err)
 	}
-	heard := make(chan string, 1)
-	listening, stop := context.WithCancel(ctx)
+	messages := make(chan string, 1)
+	listenCtx, stop := context.WithCancel(ctx)
 	done := make(chan error, 1)
 	go func() {
-		done <- c.Receive(listening, c.B().Subscribe().Channel("news").Build(), func(m rueidis.PubSubMessage) { heard <- m.Message })
+		done <- c.Receive(listenCtx, c.B().Subscribe().Channel("news").Build(), func(m rueidis.PubSubMessage) { messages <- m.Message })
 	}()
-	for there.Publish(ctx, "news", "hello").Val() == 0 && ctx.Err() == nil {
+	for otherNode.Publish(ctx, "news", "hello").Val() == 0 && ctx.Err() == nil {
 		time.Sleep(10 * time.Millisecond)
 	}
-	if got := <-heard; got != "hello" {
+	if got := <-messages; got != "hello" {
 		t.Errorf("heard %q", got)
 	}
 	stop()

@@ -26,10 +26,10 @@ func main() {
 		Sentinel: rueidis.SentinelOption{MasterSet: "mymaster", Username: "listener", Password: "secret"},
 	})
 	must(err)
-	for listens := regexp.MustCompile(` sub=[1-9].* user=listener `); ; time.Sleep(10 * time.Millisecond) {
+	for subscribed := regexp.MustCompile(` sub=[1-9].* user=listener `); ; time.Sleep(10 * time.Millisecond) {
 		clients, err := admin.ClientList(ctx).Result()
 		must(err)
-		if listens.MatchString(clients) {
+		if subscribed.MatchString(clients) {
 			return
 		}
 	}
