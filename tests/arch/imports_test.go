@@ -254,8 +254,8 @@ func importGraph(t *testing.T) map[string][]string {
 	return graph
 }
 
-// transitiveImports returns the transitive imports of a package, following only this module's packages. It maps each import
-// path to a chain of packages that leads to it.
+// transitiveImports returns the transitive imports of a package, following only this module's packages. It maps each
+// import path to a chain of packages that leads to it.
 func transitiveImports(graph map[string][]string, pkg string) map[string]string {
 	chains := make(map[string]string)
 	var visit func(pkg, chain string)

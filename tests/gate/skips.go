@@ -80,8 +80,8 @@ func (e expectation) covers(s skip) bool {
 		(e.test == "*" || e.test == s.Test || strings.HasPrefix(s.Test, e.test+"/"))
 }
 
-// summarize returns the summary that ends a run, and the number of unexpected skips. It groups the tests of a package by
-// reason. If strict is true, it marks the unexpected ones.
+// summarize returns the summary that ends a run, and the number of unexpected skips. It groups the tests of a package
+// by reason. If strict is true, it marks the unexpected ones.
 func summarize(skips []skip, expected []expectation, strict bool) (_ string, unexpected int) {
 	var text strings.Builder
 	fmt.Fprintf(&text, "== skipped tests: %d\n", len(skips))

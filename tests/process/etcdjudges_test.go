@@ -49,8 +49,8 @@ func endpoints(c *processes.Cluster) (addrs []string) {
 	return addrs
 }
 
-// runGoInEtcdModule runs the go command in the module tests/etcd, and returns its output. It disables optimisation, because
-// these test suites have 750 packages to compile and run for only a minute.
+// runGoInEtcdModule runs the go command in the module tests/etcd, and returns its output. It disables optimisation,
+// because these test suites have 750 packages to compile and run for only a minute.
 func runGoInEtcdModule(t *testing.T, args ...string) []byte {
 	t.Helper()
 	cmd := exec.Command("go", args...)

@@ -27,8 +27,8 @@ type writer struct {
 	longestGap time.Duration
 }
 
-// startCounterLoad runs one writer per key through client until ctx ends. The returned function waits for the writers and returns
-// them.
+// startCounterLoad runs one writer per key through client until ctx ends. The returned function waits for the writers
+// and returns them.
 func startCounterLoad(ctx context.Context, client *redis.Client, keys []string) func() []*writer {
 	var running sync.WaitGroup
 	writers := make([]*writer, len(keys))

@@ -41,8 +41,8 @@ type jobQueue struct {
 	library
 	// keys lists the keys that all jobs use. The test moves their shards.
 	keys []string
-	// unackedConsumers is the number of clients that take jobs without acknowledging them. If such a client loses a reply, the job
-	// is lost.
+	// unackedConsumers is the number of clients that take jobs without acknowledging them. If such a client loses a
+	// reply, the job is lost.
 	unackedConsumers int
 	// idleTimeout is how long the test waits for another job to finish before it gives up.
 	idleTimeout time.Duration

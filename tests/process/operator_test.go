@@ -270,8 +270,8 @@ func TestNoQuorum(t *testing.T) {
 	}
 }
 
-// commandCheck returns a function that runs a command and returns its failure. It is for polling a command that is refused
-// until the cluster has noticed a change.
+// commandCheck returns a function that runs a command and returns its failure. It is for polling a command that is
+// refused until the cluster has noticed a change.
 func commandCheck(c *processes.Cluster, args ...string) func() error {
 	return func() error {
 		if stdout, stderr, code := c.Run(args...); code != 0 {

@@ -33,8 +33,8 @@ func replicaDigest(t testing.TB, c *processes.Cluster, node int, shards []replic
 	return digest, keys
 }
 
-// checkReplicasEqual checks that the local replicas of all nodes hold the same keys, values and versions. It returns the
-// number of keys.
+// checkReplicasEqual checks that the local replicas of all nodes hold the same keys, values and versions. It returns
+// the number of keys.
 func checkReplicasEqual(t testing.TB, c *processes.Cluster) (keys int) {
 	t.Helper()
 	shards := shardsOf(c)

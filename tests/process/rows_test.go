@@ -146,9 +146,9 @@ func (r rows) value(i int) string {
 // rowConns is the number of connections that load or read rows.
 const rowConns = 4
 
-// sendForEachRow sends a command for every row, in one pipeline per connection. It retries a command that is refused or has an
-// unknown outcome, as any client would. That happens if other work on the machine starves the nodes. With -soak, the
-// test has the machine to itself, so such an error is a failure unless r.starved is set.
+// sendForEachRow sends a command for every row, in one pipeline per connection. It retries a command that is refused or
+// has an unknown outcome, as any client would. That happens if other work on the machine starves the nodes. With -soak,
+// the test has the machine to itself, so such an error is a failure unless r.starved is set.
 func (r rows) sendForEachRow(t testing.TB, addr string, command func(i int) []string, isGood func(i int, reply string) bool) {
 	t.Helper()
 	errs := make([]error, rowConns)

@@ -165,7 +165,8 @@ func (b *backup) copyAll() bool {
 	})
 }
 
-// randomNodeWith picks a random node. It returns nil unless that node has a replica of the group that a backup can read.
+// randomNodeWith picks a random node. It returns nil unless that node has a replica of the group that a backup can
+// read.
 func (b *backup) randomNodeWith(id raft.GroupID) *node {
 	n := b.w.nodes[b.rng.IntN(len(b.w.nodes))]
 	if !n.up() || n.pausedUntil > b.w.now || n.host == nil || !n.kv.Born(id) || n.kv.GroupLevel(id) < 2 {
@@ -198,8 +199,8 @@ func (n *node) copyGroup(id raft.GroupID) *groupCopy {
 	}
 }
 
-// requestMark asks a random node to mark the cut, or for the group's moment if no cut is chosen yet. It always returns false,
-// because the response arrives later, if at all.
+// requestMark asks a random node to mark the cut, or for the group's moment if no cut is chosen yet. It always returns
+// false, because the response arrives later, if at all.
 func (b *backup) requestMark(id raft.GroupID, c *groupCopy) bool {
 	n, cut := b.randomNodeWith(id), b.cut
 	if n == nil || b.w.now < c.askedAt+markTimeout {

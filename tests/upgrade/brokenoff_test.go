@@ -33,8 +33,8 @@ func (c *mixedCluster) upgradeStatus() (s upgradeStatus) {
 	return s
 }
 
-// checkFinishRefused checks that upgrade finish fails with a message that contains blocker, and changes nothing. If level
-// is already the highest, there is nothing to finish, and the command must succeed.
+// checkFinishRefused checks that upgrade finish fails with a message that contains blocker, and changes nothing. If
+// level is already the highest, there is nothing to finish, and the command must succeed.
 func (c *mixedCluster) checkFinishRefused(level uint32, blocker string) {
 	c.t.Helper()
 	if level == protocol.Highest {

@@ -106,8 +106,8 @@ func (r *roll) checkUser(i int) {
 	}
 }
 
-// checkUsersRefused checks that an upgraded node refuses to create a user and names the command to run first, whichever build
-// leads the config group.
+// checkUsersRefused checks that an upgraded node refuses to create a user and names the command to run first, whichever
+// build leads the config group.
 func (r *roll) checkUsersRefused(i int) {
 	r.t.Helper()
 	err := r.Redis(i).ACLSetUser(r.t.Context(), "app", "on").Err()
