@@ -30,7 +30,7 @@ import (
 type limit struct{ dir, name, value string }
 
 var limits = []limit{
-	{"raft/multiraft", "maxHeard", "1"},
+	{"raft/multiraft", "nonMembersMax", "1"},
 
 	{"shardctrler/internal/topology", "birthsMax", "1"},
 	{"shardctrler/internal/topology", "changesMax", "1"},
