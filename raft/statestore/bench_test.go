@@ -15,9 +15,9 @@ import (
 // BenchmarkApply applies batches of commands with two writes each; some also read
 // first. One operation is one command.
 func BenchmarkApply(b *testing.B) {
-	for _, reads := range []int{0, 10, 100} {
-		for _, batch := range []int{10, 1000} {
-			b.Run(fmt.Sprintf("reads=%d%%/batch=%d", reads, batch), func(b *testing.B) {
+	for _, readPercent := range []int{0, 10, 100} {
+		for _, batchSize := range []int{10, 1000} {
+			b.Run(fmt.Sprintf("reads=%d%%/batch=%d", readPercent, batchSize), func(b *testing.B) {
 				o := testOptions(b, vfs.NewMem())
 				o.MemTableBytes = 64 << 20
 				s := openTest(b, o)
@@ -28,21 +28,21 @@ func BenchmarkApply(b *testing.B) {
 				session[0] = 1
 				b.ReportAllocs()
 				for n := 0; n < b.N; {
-					batchOf := r.NewBatch()
-					for i := 0; i < batch && n < b.N; i++ {
+					writeBatch := r.NewBatch()
+					for i := 0; i < batchSize && n < b.N; i++ {
 						binary.BigEndian.PutUint64(k[8:], uint64(n*7919%100_000))
 						binary.BigEndian.PutUint64(session[8:], uint64(n%100))
-						if n%100 < reads {
-							if _, _, err := batchOf.Get(k); err != nil {
+						if n%100 < readPercent {
+							if _, _, err := writeBatch.Get(k); err != nil {
 								b.Fatal(err)
 							}
 						}
-						batchOf.Set(k, value)
-						batchOf.Set(session, value[:16])
+						writeBatch.Set(k, value)
+						writeBatch.Set(session, value[:16])
 						n++
 					}
-					batchOf.SetApplied(raft.Index(n), 1, membership())
-					if err := batchOf.Commit(); err != nil {
+					writeBatch.SetApplied(raft.Index(n), 1, membership())
+					if err := writeBatch.Commit(); err != nil {
 						b.Fatal(err)
 					}
 				}
@@ -94,7 +94,7 @@ func BenchmarkViewGet(b *testing.B) {
 
 // BenchmarkGetFromFiles reads random keys that are in the page cache, but mostly in neither cache of the store.
 func BenchmarkGetFromFiles(b *testing.B) {
-	const keys, keysOfView = 100_000, 4
+	const keys, keysPerView = 100_000, 4
 	o := testOptions(b, vfs.Default)
 	o.Dir = b.TempDir()
 	o.MemTableBytes = 16 << 20
@@ -114,7 +114,7 @@ func BenchmarkGetFromFiles(b *testing.B) {
 	var value []byte
 	for b.Loop() {
 		v, err := r.View()
-		for i := 0; i < keysOfView && err == nil; i++ {
+		for i := 0; i < keysPerView && err == nil; i++ {
 			value, _, err = v.GetInto(numbered(rand.N(keys)), value)
 		}
 		if err != nil {

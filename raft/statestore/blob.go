@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// separatedBytesMin is the size from which a value goes to a blob file. Scans of smaller ones would be three times
-	// slower there.
+	// separatedBytesMin is the size from which a value goes to a blob file. Scans of smaller values would be
+	// three times slower if they were in blob files.
 	separatedBytesMin = 4 << 10
 	// referenceDepthMax limits the number of blob files that one table refers to. Above the
 	// limit, a compaction copies the values. Each reference takes about 60 bytes of memory.
@@ -24,19 +24,19 @@ const (
 	garbageMaxReclaiming = 0.02
 )
 
-// separation is the state behind the value separation policy. Pebble reads the policy under
-// its lock, so nothing here may block.
+// separation is the state behind the policy that decides which values Pebble separates into blob files.
+// Pebble reads the policy under its lock, so nothing here may block.
 type separation struct {
 	// bytesMin is separatedBytesMin, except in tests.
 	bytesMin int
 	// enabled is true from feature level 5 on. Older releases would panic at a damaged blob file or a full disk.
 	enabled atomic.Bool
-	// rewrites is true while Pebble may rewrite blob files. A failure clears it, because Pebble would retry at once.
-	rewrites atomic.Bool
+	// mayRewrite is true while Pebble may rewrite blob files. A failure clears it, because Pebble would retry at once.
+	mayRewrite atomic.Bool
 	// reclaiming is true while Reclaim waits for rewrites.
 	reclaiming atomic.Bool
-	// rewriting is the number of the file that is being rewritten, or 0. Pebble rewrites one at a time.
-	rewriting atomic.Uint64
+	// rewritingFile is the number of the file that is being rewritten, or 0. Pebble rewrites one at a time.
+	rewritingFile atomic.Uint64
 	// due wakes garbageLoop.
 	due chan struct{}
 	// deleted holds the deleted ranges that garbageLoop has not examined yet.
@@ -48,11 +48,11 @@ func (e *pebbleEngine) separationPolicy() pebble.ValueSeparationPolicy {
 	policy := pebble.ValueSeparationPolicy{
 		Enabled: s.enabled.Load(), MinimumSize: s.bytesMin, MaxBlobReferenceDepth: referenceDepthMax, TargetGarbageRatio: garbageMax,
 	}
-	if len(e.damage.known.Load().files) > 0 {
+	if len(e.damage.damageMap.Load().files) > 0 {
 		policy.MaxBlobReferenceDepth = math.MaxInt // A compaction that copies no value cannot fail at a damaged one.
 	}
 	switch {
-	case !s.rewrites.Load():
+	case !s.mayRewrite.Load():
 		policy.TargetGarbageRatio = 1
 	case s.reclaiming.Load():
 		policy.TargetGarbageRatio = garbageMaxReclaiming
@@ -89,14 +89,14 @@ func blobNumberIn(fs vfs.FS, path string) (file uint64, ok bool) {
 }
 
 // pinVersion returns Pebble's list of files, which stays valid until release is called.
-// That list is the only record of the live blob files. current must be
+// That list is the only record of the live blob files. currentVersion must be
 // db.DebugCurrentVersion. It is a parameter because its result type is internal to Pebble.
-func pinVersion[V comparable](db *pebble.DB, current func() V) (version V, release func()) {
+func pinVersion[V comparable](db *pebble.DB, currentVersion func() V) (version V, release func()) {
 	for {
-		version = current()
+		version = currentVersion()
 		pin, _ := db.NewIter(nil) // It cannot fail without options.
 		release = func() { _ = pin.Close() }
-		if version == current() {
+		if version == currentVersion() {
 			return version, release
 		}
 		release()

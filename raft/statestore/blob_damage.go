@@ -17,63 +17,63 @@ import (
 // contains no keys, so it reads the tables that refer to the file. It ignores damage that
 // no table refers to.
 func (e *pebbleEngine) locateInBlob(f blobFile) (fileDamage, error) {
-	l := &locator{lastRead: -1}
+	finder := &locator{lastReadOffset: -1}
 	err := e.withTables(allKeys(), func(tables []pebble.SSTableInfo) error {
 		reader, err := e.openBlob(f.number, func(file vfs.File) vfs.File {
-			l.File = filecheck.Uncached(file, func(int) error { return e.closedErr() })
-			return l
+			finder.File = filecheck.Uncached(file, func(int) error { return e.closedErr() })
+			return finder
 		})
 		if err == nil {
 			defer reader.close()
 			_, err = reader.blocks()
 		}
-		unusable := l.failed(err)
-		lost := make(map[blob.BlockID]bool)
+		unusable := finder.noteError(err)
+		lostByBlock := make(map[blob.BlockID]bool)
 		isLost := func(id blob.BlockID) bool {
-			if _, known := lost[id]; !known {
-				lost[id] = unusable || l.failed(reader.checkBlock(id))
+			if _, known := lostByBlock[id]; !known {
+				lostByBlock[id] = unusable || finder.noteError(reader.checkBlock(id))
 			}
-			return lost[id]
+			return lostByBlock[id]
 		}
 		for _, t := range f.usersAmong(tables) {
 			keys, err := e.lostKeys(t, f, isLost)
 			if err != nil {
 				return err
 			}
-			l.found.spans = l.found.spans.with(keys...)
+			finder.found.spans = finder.found.spans.with(keys...)
 		}
 		return nil
 	})
-	l.found.inBlob = true
-	return l.found, cmp.Or(e.closedErr(), err, l.err)
+	finder.found.inBlob = true
+	return finder.found, cmp.Or(e.closedErr(), err, finder.err)
 }
 
 // lostKeys returns the keys of a table whose values are in lost blocks of a blob file.
 // Adjacent keys of one replica share a span.
 func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(blob.BlockID) bool) (keys []span, err error) {
-	reference, lastLost := f.referenceIn(t), false
-	visit := func(key []byte, value blob.Handle, follows bool) {
-		lost := int(value.BlobFileID) == reference && isLost(value.BlockID)
+	reference, wasPreviousLost := f.referenceIn(t), false
+	visit := func(key []byte, value blob.Handle, followsVisited bool) {
+		valueLost := int(value.BlobFileID) == reference && isLost(value.BlockID)
 		switch last := len(keys) - 1; {
-		case !lost:
-		case follows && lastLost && splitPrefix(key) == splitPrefix(keys[last].lo):
+		case !valueLost:
+		case followsVisited && wasPreviousLost && splitPrefix(key) == splitPrefix(keys[last].lo):
 			keys[last].hi = keyAfter(key)
 		default:
 			keys = append(keys, span{bytes.Clone(key), keyAfter(key)})
 		}
-		lastLost = lost
+		wasPreviousLost = valueLost
 	}
 	if err := e.eachSeparated(t, boundsOf(t), visit); !IsDamage(err) {
 		return keys, err
 	}
 	// The table is damaged too, and gets its own spans.
-	own, err := e.locate(fileNumber(t))
+	tableDamage, err := e.locate(fileNumber(t))
 	if err != nil {
 		return nil, err
 	}
-	e.damage.reports.add(fileNumber(t), own.cause, false)
+	e.damage.reports.add(fileNumber(t), tableDamage.cause, false)
 	readable := spans{boundsOf(t)}
-	for _, s := range own.spans {
+	for _, s := range tableDamage.spans {
 		readable = readable.without(s)
 	}
 	for _, s := range readable {
@@ -84,24 +84,25 @@ func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(bl
 	return keys, nil
 }
 
-// scrubBlob reads a blob file from the disk.
-func (e *pebbleEngine) scrubBlob(number uint64, meter filecheck.Meter) (found filecheck.Finding, ended error) {
+// scrubBlob checks a blob file for damage, by reading it from the disk. It returns an error only if the
+// store or the meter has aborted the check.
+func (e *pebbleEngine) scrubBlob(number uint64, meter filecheck.Meter) (found filecheck.Finding, abortErr error) {
 	if err := e.beginScrub(); err != nil {
 		return found, err
 	}
 	defer e.scrubs.running.Done()
 	reader, cause := e.openBlob(number, func(f vfs.File) vfs.File {
 		return filecheck.Uncached(f, func(bytes int) error {
-			ended = cmp.Or(e.closedErr(), meter(bytes))
-			return ended
+			abortErr = cmp.Or(e.closedErr(), meter(bytes))
+			return abortErr
 		})
 	})
 	if cause == nil {
 		cause = reader.checkAll()
 		reader.close()
 	}
-	if cause == nil || ended != nil {
-		return found, ended
+	if cause == nil || abortErr != nil {
+		return found, abortErr
 	}
 	return e.handleUnreadable(number, cause, found), nil
 }
@@ -117,7 +118,7 @@ func (e *pebbleEngine) rewriteValues(file uint64, damaged spans) error {
 		})
 		for _, key := range slices.CompactFunc(keys, bytes.Equal) {
 			err := e.damage.withRepairLock(func() error {
-				if !e.damage.known.Load().files[file].spans.contains(key) {
+				if !e.damage.damageMap.Load().files[file].spans.contains(key) {
 					return nil // The key's replica may have been destroyed.
 				}
 				return e.rewriteKey(key)

@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// freshBlob writes all rows again, and returns the second block of the only blob file. It has rows of group 3.
+// freshBlob writes all rows again, and returns the second block of the only blob file. That block has rows
+// of group 3.
 func (w *sweepRig) freshBlob() tableBlock {
 	w.writeRows(1)
 	w.compact()
@@ -50,12 +51,12 @@ func TestARewriteWaitsForTheRepair(t *testing.T) {
 		time.Sleep(3 * garbagePause)
 		r := w.store.Replica(key(3, 1))
 		w.expect(r.Damaged(), "the rewrite has not found the damage")
-		w.must(patchFrom(w.truth.Replica(r.id), r, r.Unreadable()[0]))
+		w.must(patchFrom(w.model.Replica(r.id), r, r.Unreadable()[0]))
 		time.Sleep(3 * garbagePause)
 		_, err := w.fs.Stat(b.path)
 		w.expect(isNotExist(err) && !r.Damaged(), "the damaged file is still there")
 
-		// The rewritten file has a new number, while the tables still use the old one.
+		// The rewritten file has a new number, while the tables still refer to it by its old number.
 		w.flipCold(w.nth("values", 2))
 		w.scrub()
 		w.expect(len(w.store.Damaged()) == 1, "%v are marked", w.store.Damaged())
@@ -87,10 +88,10 @@ func TestDamagedValuesThatAreCachedOrOverwrittenNeedNoRepair(t *testing.T) {
 
 func TestABlobFileWithTheContentOfAnother(t *testing.T) {
 	blobSweepTest(t, 0, func(w *sweepRig) {
-		older := fileText(w.t, w.fs, w.freshBlob().path)
+		olderContent := fileText(w.t, w.fs, w.freshBlob().path)
 		path := w.freshBlob().path
 		w.close()
-		w.must(disk.WriteFile(w.fs, path, older))
+		w.must(disk.WriteFile(w.fs, path, olderContent))
 		w.open()
 		w.check(false)
 		w.heal()

@@ -63,15 +63,17 @@ func (e *pebbleEngine) compactDeleted() error {
 	return nil
 }
 
+// isWorthCompacting reports whether a deleted span is large, and whether the separated values of the tables
+// that overlap it amount to at least half of its size.
 func (e *pebbleEngine) isWorthCompacting(s span) bool {
 	sizes, _ := e.separatedSizes(s)
-	var nearby float64
+	var separatedBytes float64
 	for _, size := range sizes {
-		nearby += size.stored
+		separatedBytes += size.storedBytes
 	}
-	if nearby < deletedBytesMin {
+	if separatedBytes < deletedBytesMin {
 		return false
 	}
-	bytes, _ := e.estimateWithBlobs(s)
-	return bytes >= deletedBytesMin && nearby >= float64(bytes)/2
+	totalBytes, _ := e.estimateWithBlobs(s)
+	return totalBytes >= deletedBytesMin && separatedBytes >= float64(totalBytes)/2
 }

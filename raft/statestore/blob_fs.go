@@ -61,11 +61,11 @@ type reportingBlob struct {
 	engine *pebbleEngine
 }
 
-func (f reportingBlob) ReadAt(p []byte, at int64) (int, error) {
-	if slices.Contains(f.engine.damage.known.Load().files[f.number].offsets, at) {
+func (f reportingBlob) ReadAt(p []byte, offset int64) (int, error) {
+	if slices.Contains(f.engine.damage.damageMap.Load().files[f.number].offsets, offset) {
 		return 0, f.engine.blobReadFailed(f.number, damageError{errKnownDamage})
 	}
-	n, err := f.checkedBlob.ReadAt(p, at)
+	n, err := f.checkedBlob.ReadAt(p, offset)
 	if err != nil {
 		return n, f.engine.blobReadFailed(f.number, err)
 	}
@@ -74,7 +74,7 @@ func (f reportingBlob) ReadAt(p []byte, at int64) (int, error) {
 
 // blobReadFailed reports a failed read, and returns the error for Pebble.
 func (e *pebbleEngine) blobReadFailed(file uint64, err error) error {
-	if calledBy("(*FileRewriter).CopyBlock") { // The block was readable a moment ago; see checkRewrite.
+	if calledBy("(*FileRewriter).CopyBlock") { // A rewrite cannot be aborted. checkRewrite could still read this block.
 		e.halt(fmt.Errorf("rewrite %s: %w", e.blobPath(file), err))
 	}
 	if !IsDamage(err) {
@@ -130,7 +130,7 @@ func (f *createdBlob) Write(p []byte) (written int, err error) {
 	for {
 		n, err := f.File.Write(p[written:])
 		written += n
-		if _, full := errors.AsType[*disk.FullError](err); !full {
+		if _, isFull := errors.AsType[*disk.FullError](err); !isFull {
 			return written, f.haltOn(err)
 		}
 		if !calledBy("(*fileBufferedWritable).Finish") {

@@ -37,13 +37,13 @@ var (
 // listenForRewrites adds the events of rewrites to a listener. Pebble does not pass their errors to BackgroundError.
 func (e *pebbleEngine) listenForRewrites(l *pebble.EventListener) {
 	s := &e.separation
-	l.BlobFileRewriteBegin = func(info pebble.BlobFileRewriteInfo) { s.rewriting.Store(uint64(info.Input.DiskFileNum)) }
+	l.BlobFileRewriteBegin = func(info pebble.BlobFileRewriteInfo) { s.rewritingFile.Store(uint64(info.Input.DiskFileNum)) }
 	l.BlobFileRewriteEnd = func(info pebble.BlobFileRewriteInfo) {
-		s.rewriting.Store(0)
+		s.rewritingFile.Store(0)
 		if info.Err == nil || errors.Is(info.Err, pebble.ErrCancelledCompaction) {
 			return
 		}
-		s.rewrites.Store(false)
+		s.mayRewrite.Store(false)
 		signal(s.due)
 		if !errors.Is(info.Err, errRewriteRefused) {
 			l.BackgroundError(info.Err)
@@ -59,15 +59,15 @@ func (e *pebbleEngine) checkRewrite() error {
 	}
 	defer e.scrubs.running.Done()
 	return e.withTables(allKeys(), func(tables []pebble.SSTableInfo) error {
-		f, live := e.liveBlob(e.separation.rewriting.Load())
-		if !live {
+		f, isLive := e.liveBlob(e.separation.rewritingFile.Load())
+		if !isLive {
 			return pebble.ErrCancelledCompaction
 		}
 		needed, err := e.neededBlocks(f, f.usersAmong(tables))
 		if err != nil {
 			return err
 		}
-		if e.damage.known.Load().files[f.number].exists() {
+		if e.damage.damageMap.Load().files[f.number].exists() {
 			return errKnownDamage
 		}
 		err = e.checkBlocks(f, needed)
@@ -101,8 +101,8 @@ func (e *pebbleEngine) neededBlocks(f blobFile, tables []pebble.SSTableInfo) (ne
 	return needed, nil
 }
 
-// readValueList calls use with a table file's list of separated values, if it has one.
-func readValueList(reader *sstable.Reader, use func(*colblk.ReferenceLivenessBlockDecoder)) error {
+// readValueList calls visit with a table file's list of separated values, if it has one.
+func readValueList(reader *sstable.Reader, visit func(*colblk.ReferenceLivenessBlockDecoder)) error {
 	if !reader.Attributes.Has(sstable.AttributeBlobValues) {
 		return nil
 	}
@@ -113,7 +113,7 @@ func readValueList(reader *sstable.Reader, use func(*colblk.ReferenceLivenessBlo
 	defer content.Release()
 	var list colblk.ReferenceLivenessBlockDecoder
 	list.Init(content.BlockData())
-	use(&list)
+	visit(&list)
 	return nil
 }
 
@@ -144,13 +144,13 @@ func (e *pebbleEngine) garbageLoop() {
 	})
 }
 
-// resumeRewrites compacts the cut tables that have separated values, and lets Pebble rewrite blob files again. It
-// gives up if done returns true.
-func (e *pebbleEngine) resumeRewrites(done func() bool) (err error) {
+// resumeRewrites compacts the tables that have separated values and from which a range was cut out. It then
+// lets Pebble rewrite blob files again. It gives up if shouldStop returns true.
+func (e *pebbleEngine) resumeRewrites(shouldStop func() bool) (err error) {
 	for _, t := range tablesOf(e.db) {
 		switch {
 		case !t.Virtual || len(t.GetBlobReferenceFiles()) == 0:
-		case done():
+		case shouldStop():
 			return context.Canceled
 		case e.unreadable().overlaps(boundsOf(t)):
 			err = errKnownDamage
@@ -158,7 +158,7 @@ func (e *pebbleEngine) resumeRewrites(done func() bool) (err error) {
 			err = cmp.Or(e.rewriteTable(t), err)
 		}
 	}
-	e.separation.rewrites.Store(true)
+	e.separation.mayRewrite.Store(true)
 	if e.hasGarbage() {
 		return cmp.Or(e.flushMemTables(), err) // Pebble looks for work after each flush.
 	}
@@ -170,23 +170,23 @@ func (e *pebbleEngine) hasGarbage() bool { return garbageShare(e.db.Metrics()) >
 
 // garbageShare returns the share of dead values in all blob files.
 func garbageShare(m *pebble.Metrics) float64 {
-	all, live := float64(m.BlobFiles.ValueSize), float64(m.BlobFiles.ReferencedValueSize)
-	return max(all-live, 0) / max(all, 1)
+	allBytes, liveBytes := float64(m.BlobFiles.ValueSize), float64(m.BlobFiles.ReferencedValueSize)
+	return max(allBytes-liveBytes, 0) / max(allBytes, 1)
 }
 
 // reclaimBlobs makes Pebble rewrite blob files until few dead values are left, a rewrite
-// fails, or done returns true.
-func (e *pebbleEngine) reclaimBlobs(done func() bool) {
-	if done() {
+// fails, or shouldStop returns true.
+func (e *pebbleEngine) reclaimBlobs(shouldStop func() bool) {
+	if shouldStop() {
 		return
 	}
 	s := &e.separation
 	s.reclaiming.Store(true)
 	defer s.reclaiming.Store(false)
 	_ = e.stop.Try(func() error {
-		_ = e.resumeRewrites(done) // garbageLoop repeats what has failed.
+		_ = e.resumeRewrites(shouldStop) // garbageLoop repeats what has failed.
 		for range int(reclaimWaitMax / reclaimPoll) {
-			if !s.rewrites.Load() || done() || !e.hasGarbage() || !e.sleep(reclaimPoll) {
+			if !s.mayRewrite.Load() || shouldStop() || !e.hasGarbage() || !e.sleep(reclaimPoll) {
 				break
 			}
 		}

@@ -10,26 +10,27 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// The store has the write buffers of a node with 512 MiB. The Raft log would write each byte once more.
+// The write buffers are as large as on a node with 512 MiB of memory. The limits below cover only this
+// store. On a node, the Raft log writes each byte once more.
 func TestLongBytesOfLargeValues(t *testing.T) {
 	const keys, valueBytes, shards = 4096, 100_000, 256
-	const data = keys * valueBytes
+	const dataBytes = keys * valueBytes
 	bubble.Test(t, func(t *testing.T) {
 		l := newLoadRig(t, vfs.NewMem(), func(o *Options) { o.MemTableBytes = 16 << 20 })
 		defer closeTest(t, l)
 		expect := func(phase string, writtenPercent, storedPercent int) {
 			l.must(l.Flush())
-			stored := l.stored()
-			written := int(l.disk.Written.Swap(0))
-			t.Logf("%s: wrote %.2f and stores %.2f times the data", phase, float64(written)/data, float64(stored)/data)
-			l.atMost("bytes written", written, data/100*writtenPercent)
-			l.atMost("bytes stored", stored, data/100*storedPercent)
+			storedBytes := l.storedBytes()
+			writtenBytes := int(l.disk.Written.Swap(0))
+			t.Logf("%s: wrote %.2f and stores %.2f times the data", phase, float64(writtenBytes)/dataBytes, float64(storedBytes)/dataBytes)
+			l.atMost("bytes written", writtenBytes, dataBytes/100*writtenPercent)
+			l.atMost("bytes stored", storedBytes, dataBytes/100*storedPercent)
 		}
 		value := noise(valueBytes)(0)
-		same := func(int) []byte { return value }
-		l.load(2, keys, same)
+		sameValue := func(int) []byte { return value }
+		l.load(2, keys, sameValue)
 		expect("load", 110, 105)
-		l.load(2, keys, same)
+		l.load(2, keys, sameValue)
 		expect("overwrite", 200, 175)
 		for n := 0; n < keys; n += keys / shards {
 			l.commit(2, func(b *Batch) { b.DeleteRange(numbered(n), numbered(n+keys/shards)) })

@@ -18,7 +18,7 @@ import (
 // A blob file has blocks of values, an index block and a footer. The footer begins with the checksum of its other bytes.
 const (
 	blobFooterBytes        = 38
-	blobFooterNumberAt     = 22
+	blobFooterNumberOffset = 22
 	blobIndexHeaderBytes   = 4
 	blobIndexOffsetsColumn = 1
 )
@@ -27,8 +27,8 @@ const (
 // be the footer, or one block with its trailer.
 type checkedBlob struct {
 	vfs.File
-	number   uint64
-	footerAt int64
+	number       uint64
+	footerOffset int64
 }
 
 func openCheckedBlob(fs vfs.FS, path string, options ...vfs.OpenOption) (*checkedBlob, error) {
@@ -48,20 +48,20 @@ func openCheckedBlob(fs vfs.FS, path string, options ...vfs.OpenOption) (*checke
 		return nil, err
 	}
 	number, _ := blobNumberIn(fs, path)
-	return &checkedBlob{File: f, number: number, footerAt: info.Size() - blobFooterBytes}, nil
+	return &checkedBlob{File: f, number: number, footerOffset: info.Size() - blobFooterBytes}, nil
 }
 
-func (f *checkedBlob) ReadAt(p []byte, at int64) (int, error) {
-	n, err := f.File.ReadAt(p, at)
+func (f *checkedBlob) ReadAt(p []byte, offset int64) (int, error) {
+	n, err := f.File.ReadAt(p, offset)
 	switch {
 	case err != nil:
-	case at == f.footerAt && len(p) == blobFooterBytes:
+	case offset == f.footerOffset && len(p) == blobFooterBytes:
 		err = f.checkFooter(p)
 	case !hasRightCRC(p):
 		err = errors.New("checksum mismatch")
 	}
 	if err != nil {
-		return n, damageError{fmt.Errorf("block at offset %d: %w", at, err)}
+		return n, damageError{fmt.Errorf("block at offset %d: %w", offset, err)}
 	}
 	return n, nil
 }
@@ -71,7 +71,7 @@ func (f *checkedBlob) checkFooter(footer []byte) error {
 	if sum.Checksum(footer[4:last], footer[last]) != binary.LittleEndian.Uint32(footer) {
 		return errors.New("checksum mismatch in the footer")
 	}
-	if number := binary.LittleEndian.Uint64(footer[blobFooterNumberAt:]); number != f.number {
+	if number := binary.LittleEndian.Uint64(footer[blobFooterNumberOffset:]); number != f.number {
 		return fmt.Errorf("the file has the content of number %d", number)
 	}
 	return nil
@@ -98,8 +98,8 @@ func (e *pebbleEngine) openBlob(number uint64, wrap func(vfs.File) vfs.File) (*b
 		_ = f.Close()
 		return nil, err
 	}
-	only := newSoleBlob(r.file, pebble.BlobFileInfo{}.BlobFileID, pebble.BlobFileInfo{}.DiskFileNum)
-	r.fetcher.Init(only, only, block.NoReadEnv)
+	provider := newSoleBlob(r.file, pebble.BlobFileInfo{}.BlobFileID, pebble.BlobFileInfo{}.DiskFileNum)
+	r.fetcher.Init(provider, provider, block.NoReadEnv)
 	return r, nil
 }
 
@@ -146,22 +146,22 @@ func (r *blobReader) checkAll() error {
 
 // eachSeparated calls visit for each record in a span of a table whose value is in a blob
 // file. In the handle, BlobFileID is the position of that file among the table's
-// references. follows is true if the preceding record was visited too.
-func (e *pebbleEngine) eachSeparated(t pebble.SSTableInfo, s span, visit func(key []byte, value blob.Handle, follows bool)) error {
+// references. followsVisited is true if the preceding record was visited too.
+func (e *pebbleEngine) eachSeparated(t pebble.SSTableInfo, s span, visit func(key []byte, value blob.Handle, followsVisited bool)) error {
 	s = s.within(boundsOf(t))
 	if s.isEmpty() {
 		return nil
 	}
 	return e.readTable(t, func(reader *sstable.Reader) error {
 		return iterate(reader, s.lo, s.hi, func(it sstable.Iterator) {
-			follows := false
+			followsVisited := false
 			for kv := it.SeekGE(s.lo, 0); kv != nil; kv = it.Next() {
 				if kv.V.IsBlobValueHandle() {
 					v := kv.V.LazyValue()
-					at := blob.DecodeHandleSuffix(v.ValueOrHandle)
-					visit(kv.K.UserKey, blob.Handle{BlobFileID: v.Fetcher.BlobFileID - 1, ValueLen: uint32(v.Len()), BlockID: at.BlockID}, follows)
+					suffix := blob.DecodeHandleSuffix(v.ValueOrHandle)
+					visit(kv.K.UserKey, blob.Handle{BlobFileID: v.Fetcher.BlobFileID - 1, ValueLen: uint32(v.Len()), BlockID: suffix.BlockID}, followsVisited)
 				}
-				follows = kv.V.IsBlobValueHandle()
+				followsVisited = kv.V.IsBlobValueHandle()
 			}
 		})
 	})
@@ -185,7 +185,7 @@ func (s soleBlob[ID, Number]) GetValueReader(context.Context, Number) (blob.Valu
 	return s.file, func() {}, nil
 }
 
-// byPosition names blob files by their position among the references of a table, plus one. Zero means no file.
+// byPosition gives each blob file an ID: its position among the references of a table, plus one. Zero means no file.
 type byPosition[ID ~uint64] struct{}
 
 func newByPosition[ID ~uint64](ID) byPosition[ID] { return byPosition[ID]{} }

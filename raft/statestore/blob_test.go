@@ -63,7 +63,7 @@ func (l *loadRig) must(err error) {
 
 func (l *loadRig) pebble() *pebbleEngine { return l.engine.(*pebbleEngine) }
 
-// reopen empties the caches.
+// reopen closes and opens the store, which empties the caches.
 func (l *loadRig) reopen() {
 	closeTest(l, l)
 	l.Store = openTest(l, l.options)
@@ -123,8 +123,8 @@ func (l *loadRig) verify(group uint64, value func(int) []byte) (keys int) {
 	return keys
 }
 
-// stored returns the size of the files with data, once the background work has ended.
-func (l *loadRig) stored() (size int) {
+// storedBytes returns the size of the files with data, once the background work has ended.
+func (l *loadRig) storedBytes() (size int) {
 	time.Sleep(6 * garbagePause)
 	names, err := l.disk.List("state/pebble")
 	l.must(err)
@@ -145,6 +145,7 @@ func (l *loadRig) atMost(what string, got, limit int) {
 	}
 }
 
+// never is the callback for a Reclaim that must not end early.
 func never() bool { return false }
 
 func TestLargeValuesAreWrittenOnce(t *testing.T) {
@@ -178,14 +179,14 @@ func TestSeparatedDocumentsAreCompressed(t *testing.T) {
 			}
 			return text
 		}
-		storedBy := func(l *loadRig) int {
+		loadAndMeasure := func(l *loadRig) int {
 			l.load(2, 2_000_000/size, document)
 			l.compact()
-			return l.stored()
+			return l.storedBytes()
 		}
-		var inTables int
-		loadTest(t, func(l *loadRig) { inTables = storedBy(l) }, withoutBlobs)
-		loadTest(t, func(l *loadRig) { l.atMost("bytes stored", storedBy(l), min(inTables*21/20, 1_000_000)) })
+		var bytesWithoutBlobs int
+		loadTest(t, func(l *loadRig) { bytesWithoutBlobs = loadAndMeasure(l) }, withoutBlobs)
+		loadTest(t, func(l *loadRig) { l.atMost("bytes stored", loadAndMeasure(l), min(bytesWithoutBlobs*21/20, 1_000_000)) })
 	}
 }
 
@@ -195,10 +196,10 @@ func TestDeadValuesAreFreed(t *testing.T) {
 		l.compact()
 		l.deleteEach(10, 300)
 		l.must(l.Reclaim(false, never))
-		l.atMost("bytes after Reclaim", l.stored(), 2_800_000)
+		l.atMost("bytes after Reclaim", l.storedBytes(), 2_800_000)
 		l.deleteEach(2, 300)
 		l.compact()
-		l.atMost("bytes without Reclaim", l.stored(), 1_900_000)
+		l.atMost("bytes without Reclaim", l.storedBytes(), 1_900_000)
 		l.reopen()
 		l.atMost("lost keys", 150-l.verify(2, noise(10_000)), 0)
 	})
@@ -216,7 +217,7 @@ func TestTheValuesOfADestroyedReplicaAreFreed(t *testing.T) {
 		estimate, err := l.Replica(key(2, 1)).EstimateBytes(nil, nil)
 		l.must(err)
 		l.atMost("the estimate of a neighbor", int(estimate), 60_000)
-		l.atMost("bytes stored", l.stored(), 120_000)
+		l.atMost("bytes stored", l.storedBytes(), 120_000)
 		l.atMost("lost keys", 20-l.verify(2, noise(separatedBytesMin))-l.verify(4, noise(separatedBytesMin)), 0)
 	}, func(o *Options) { o.MemTableBytes = 64 << 20 })
 }
@@ -227,7 +228,7 @@ func TestTheValuesOfADeletedRangeAreFreed(t *testing.T) {
 		l.load(2, 30, noise(100_000))
 		l.compact()
 		l.commit(2, func(b *Batch) { b.DeleteRange(numbered(5), nil) })
-		l.atMost("bytes stored", l.stored(), 700_000)
+		l.atMost("bytes stored", l.storedBytes(), 700_000)
 		l.atMost("lost keys", 5-l.verify(2, noise(100_000)), 0)
 	})
 }
@@ -263,48 +264,49 @@ func TestPowerCutsWithBlobFiles(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		mem := vfs.NewCrashableMem()
 		var mu sync.Mutex
-		var cuts []*vfs.MemFS
+		var crashedDisks []*vfs.MemFS
 		var armed atomic.Bool
 		l := newLoadRig(t, errorfs.Wrap(mem, observer(func(op errorfs.Op) error {
 			mu.Lock()
 			defer mu.Unlock()
 			if armed.Load() && op.Kind != errorfs.OpFileWrite {
-				cuts = append(cuts, afterPowerCut(mem))
+				crashedDisks = append(crashedDisks, afterPowerCut(mem))
 			}
 			return nil
 		})))
 		armed.Store(true)
 		l.must(l.churn())
-		l.atMost("bytes stored", l.stored(), 70_000)
+		l.atMost("bytes stored", l.storedBytes(), 70_000)
 		closeTest(t, l)
-		var last raft.Index
-		for i, cut := range cuts {
-			l := newLoadRig(t, cut)
+		var lastIndex raft.Index
+		for i, crashedDisk := range crashedDisks {
+			l := newLoadRig(t, crashedDisk)
 			index, err := l.Replica(key(2, 1)).Index()
-			if keys := l.verify(2, noise(10_000)); err != nil || index < last || keys != map[raft.Index]int{12: 12, 13: 6}[index] {
+			// The durable states are those of churn's flushes: 12 keys at index 12, and 6 keys at index 13.
+			if keys := l.verify(2, noise(10_000)); err != nil || index < lastIndex || keys != map[raft.Index]int{12: 12, 13: 6}[index] {
 				t.Errorf("cut %d has left %d keys at index %d: %v", i, keys, index, err)
 			}
-			last = index
+			lastIndex = index
 			closeTest(t, l)
 		}
-		l.atMost("commits that the last cut has lost", int(l.index-last), 0)
+		l.atMost("commits that the last cut has lost", int(l.index-lastIndex), 0)
 	})
 }
 
 // The disk is full for some seconds, starting at the nth operation.
 func TestAFullDiskWithBlobFiles(t *testing.T) {
-	for n, full := int64(1), true; full && !t.Failed(); n++ {
+	for n, wasFull := int64(1), true; wasFull && !t.Failed(); n++ {
 		bubble.Test(t, func(t *testing.T) {
-			var left atomic.Int64
-			var since atomic.Pointer[time.Time]
+			var opsUntilFull atomic.Int64
+			var fullSince atomic.Pointer[time.Time]
 			fs := errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {
 				if !needsSpace(op) || path.Ext(op.Path) != ".blob" {
 					return nil
 				}
-				if left.Add(-1) == 0 {
-					since.Store(new(time.Now()))
+				if opsUntilFull.Add(-1) == 0 {
+					fullSince.Store(new(time.Now()))
 				}
-				if began := since.Load(); began != nil && time.Since(*began) < 3*time.Second {
+				if began := fullSince.Load(); began != nil && time.Since(*began) < 3*time.Second {
 					return syscall.ENOSPC
 				}
 				return nil
@@ -313,25 +315,25 @@ func TestAFullDiskWithBlobFiles(t *testing.T) {
 			l := newLoadRig(t, space.FS(fs))
 			defer closeTest(t, l)
 			space.Opened()
-			left.Store(n)
+			opsUntilFull.Store(n)
 			l.must(l.churn())
-			l.atMost(fmt.Sprintf("bytes stored after operation %d has failed", n), l.stored(), 70_000)
+			l.atMost(fmt.Sprintf("bytes stored after operation %d has failed", n), l.storedBytes(), 70_000)
 			l.atMost("lost keys", 6-l.verify(2, noise(10_000)), 0)
-			full = since.Load() != nil
+			wasFull = fullSince.Load() != nil
 		})
 	}
 }
 
 func TestAFailedSyncOfABlobFileStopsTheStore(t *testing.T) {
 	for _, inRewrite := range []bool{false, true} {
-		var files atomic.Int64
+		var blobFilesCreated atomic.Int64
 		fatal := make(chan error, 1)
 		l := newLoadRig(t, errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {
 			switch {
 			case path.Ext(op.Path) != ".blob":
 			case op.Kind == errorfs.OpCreate:
-				files.Add(1)
-			case (op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData) && files.Load() > 1 == inRewrite:
+				blobFilesCreated.Add(1)
+			case (op.Kind == errorfs.OpFileSync || op.Kind == errorfs.OpFileSyncData) && blobFilesCreated.Load() > 1 == inRewrite:
 				return syscall.EIO
 			}
 			return nil

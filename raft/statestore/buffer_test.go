@@ -58,7 +58,7 @@ func TestValuesThatGrowTakeWhatTheyNeed(t *testing.T) {
 	if got, _, _ := table.get(hashKey(key), key, nil, batchCommit); !bytes.Equal(got, value) {
 		t.Fatal("the value differs from what was written")
 	}
-	if most := 8 * len(value); table.arena.capacity() > most {
+	if limit := 8 * len(value); table.arena.capacity() > limit {
 		t.Fatalf("a value of %d bytes takes %d", len(value), table.arena.capacity())
 	}
 }
@@ -83,20 +83,20 @@ func TestViewsUnderCommitsAndDrains(t *testing.T) {
 	}
 	write(0)
 	stop := make(chan struct{})
-	var wait sync.WaitGroup
+	var workers sync.WaitGroup
 	for range 2 {
-		wait.Go(func() {
+		workers.Go(func() {
 			for {
 				select {
 				case <-stop:
 					return
 				default:
 				}
-				lookForOneNumber(t, r, keys)
+				checkViewHasOneNumber(t, r, keys)
 			}
 		})
 	}
-	wait.Go(func() {
+	workers.Go(func() {
 		for {
 			select {
 			case <-stop:
@@ -112,10 +112,10 @@ func TestViewsUnderCommitsAndDrains(t *testing.T) {
 		write(n)
 	}
 	close(stop)
-	wait.Wait()
+	workers.Wait()
 }
 
-func lookForOneNumber(t *testing.T, r *Replica, keys []string) {
+func checkViewHasOneNumber(t *testing.T, r *Replica, keys []string) {
 	v, err := r.View()
 	if err != nil {
 		t.Error(err)
@@ -188,20 +188,20 @@ func TestBuffersStayWithinTheirBudget(t *testing.T) {
 		if n%1000 != 0 {
 			continue
 		}
-		held := 0
+		bufferedBytes := 0
 		for _, b := range buffers.all {
 			b.mu.RLock()
 			for _, t := range []*table{b.table, b.older} {
 				if t != nil {
-					held += t.bytes()
+					bufferedBytes += t.bytes()
 				}
 			}
 			b.mu.RUnlock()
 		}
-		// A later replica reduces the share of the others, but does not empty
-		// their buffers.
-		if most := 2*buffers.budget*13/10 + 20*bufferBytesMin; held > most {
-			t.Fatalf("%d bytes are buffered, want at most %d", held, most)
+		// Each replica that begins to write reduces the others' share of the budget, but their buffers keep what
+		// they already hold. So the limit has some slack.
+		if limit := 2*buffers.budgetBytes*13/10 + 20*bufferBytesMin; bufferedBytes > limit {
+			t.Fatalf("%d bytes are buffered, want at most %d", bufferedBytes, limit)
 		}
 	}
 }
@@ -210,9 +210,9 @@ func TestBuffersStayWithinTheirBudget(t *testing.T) {
 // more than Pebble's memtables can take.
 func TestCloseReturnsWhenTheDiskFailsUnderADrain(t *testing.T) {
 	for range 5 {
-		var fails atomic.Bool
+		var isFailing atomic.Bool
 		o := testOptions(t, errorfs.Wrap(vfs.NewCrashableMem(), observer(func(errorfs.Op) error {
-			if fails.Load() {
+			if isFailing.Load() {
 				return syscall.EIO
 			}
 			return nil
@@ -223,7 +223,7 @@ func TestCloseReturnsWhenTheDiskFailsUnderADrain(t *testing.T) {
 		for g := range uint64(64) {
 			put(t, s.Replica(key(10+g, 1)), 1, "k="+strings.Repeat("v", 40_000))
 		}
-		fails.Store(true)
+		isFailing.Store(true)
 		closed := make(chan error, 1)
 		go func() { closed <- s.Close() }()
 		select {
@@ -240,7 +240,7 @@ func TestCloseReturnsWhenTheDiskFailsUnderADrain(t *testing.T) {
 // TestABatchWithARangeLandsOnTop checks that a batch that deletes a range also affects what
 // was committed while it was open.
 func TestABatchWithARangeLandsOnTop(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		r := s.Replica(key(2, 1))
 		put(t, r, 1, "a=1", "b=1")
 		b := r.NewBatch()
@@ -251,7 +251,7 @@ func TestABatchWithARangeLandsOnTop(t *testing.T) {
 		if err := b.Commit(); err != nil {
 			t.Fatal(err)
 		}
-		want(t, r, "b=2")
+		wantContent(t, r, "b=2")
 		if index, _, _, err := r.Applied(); err != nil || index != 3 {
 			t.Fatalf("applied is %d, %v", index, err)
 		}
@@ -259,7 +259,7 @@ func TestABatchWithARangeLandsOnTop(t *testing.T) {
 }
 
 func TestAnEmptyUpperBoundIsABound(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		r := s.Replica(key(2, 1))
 		put(t, r, 1, "a=1")
 		if got := content(t, r.NewIter(nil, []byte{})); got != "" {
@@ -290,7 +290,7 @@ func TestOnlyAFlushResetsTheCount(t *testing.T) {
 	if err := s.EachApplied(func(raft.ReplicaKey, raft.Index) {}); err != nil {
 		t.Fatal(err)
 	}
-	unflushed := &s.engine.(*pebbleEngine).buffers.unflushed
+	unflushed := &s.engine.(*pebbleEngine).buffers.unflushedBytes
 	if unflushed.Load() == 0 {
 		t.Fatal("a drain has reset the count")
 	}
@@ -337,7 +337,7 @@ func TestCommitsGoOnDuringAFlush(t *testing.T) {
 		t.Fatalf("flushed without a drain that takes a slot: %v", err)
 	}
 	put(t, r, 2, "a=2")
-	want(t, r, "a=2")
+	wantContent(t, r, "a=2")
 	select {
 	case err := <-flushed:
 		// Release the drain, so that Close does not wait for it.
@@ -352,7 +352,7 @@ func TestCommitsGoOnDuringAFlush(t *testing.T) {
 	if index, err := r.DurableApplied(); err != nil || index != 1 {
 		t.Fatalf("the durable index is %d (%v), want 1: the flush must exclude later commits", index, err)
 	}
-	want(t, r, "a=2")
+	wantContent(t, r, "a=2")
 }
 
 // TestCommitsGoOnWhileAFlushWaits checks that commits continue while a flush waits for the
@@ -392,5 +392,5 @@ func TestCommitsGoOnWhileAFlushWaits(t *testing.T) {
 	}
 	s.engine.(*pebbleEngine).buffers.slots = make(chan struct{}, 1)
 	<-committed
-	want(t, r, "a=2")
+	wantContent(t, r, "a=2")
 }

@@ -18,9 +18,9 @@ import (
 const runBytesMin = 256 << 10
 
 // ingest writes the sorted content of a table as finished files, and adds them to Pebble
-// atomically and durably. It returns false and changes nothing if the table has no long run
-// or the disk has no space for the files. It also returns false near damage, because an
-// ingest has to read existing tables, whereas a write to the memtable does not.
+// atomically and durably. It returns false and changes nothing if the table has no long run (see below) or
+// the disk has no space for the files. It also returns false near damage, because an ingest has to read
+// existing tables, whereas a write to the memtable does not.
 //
 // A run is a series of keys with no stored key among them. Pebble puts a file with
 // just one run into its last level, where nothing has to be merged with it. A
@@ -42,7 +42,7 @@ func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool,
 	}
 	var files []string
 	for _, part := range parts {
-		name := e.fs.PathJoin(e.installs, fmt.Sprintf("bulk-%d.sst", e.installed.Add(1)))
+		name := e.fs.PathJoin(e.installDir, fmt.Sprintf("bulk-%d.sst", e.lastInstallNumber.Add(1)))
 		files = append(files, name)
 		if err := e.writeFile(name, prefix, t, part); err != nil {
 			return false, e.abortIngest(files, err)
@@ -56,7 +56,7 @@ func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool,
 		return false, nil
 	}
 	if err != nil {
-		return false, e.failed(fmt.Errorf("ingest: %w", err))
+		return false, e.fail(fmt.Errorf("ingest: %w", err))
 	}
 	e.signalFlushed()
 	return true, nil
@@ -65,44 +65,45 @@ func (e *pebbleEngine) ingest(prefix []byte, t *table, sorted []ref) (done bool,
 // splitAtRuns divides sorted keys into long runs and the parts between them. It
 // returns nil if there is no long run.
 func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts [][]ref, err error) {
-	stored, err := e.db.NewIter(nil)
+	storedKeys, err := e.db.NewIter(nil)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, stored.Close()) }()
+	defer func() { err = errors.Join(err, storedKeys.Close()) }()
 	fullKey := bytes.Clone(prefix)
-	rest := 0 // rest is the position of the first key that is not in a part yet.
-	for from, to := 0, 0; from < len(sorted); from = max(to, from+1) {
-		fullKey = append(fullKey[:prefixBytes], t.refKey(sorted[from])...)
-		bounded := stored.SeekGE(fullKey) && bytes.HasPrefix(stored.Key(), prefix)
-		if err := stored.Error(); err != nil {
+	unassigned := 0 // This is the position of the first key that is not in a part yet.
+	for start, end := 0, 0; start < len(sorted); start = max(end, start+1) {
+		fullKey = append(fullKey[:prefixBytes], t.refKey(sorted[start])...)
+		hasNextStored := storedKeys.SeekGE(fullKey) && bytes.HasPrefix(storedKeys.Key(), prefix)
+		if err := storedKeys.Error(); err != nil {
 			return nil, err
 		}
-		size := 0
-		for to = from; to < len(sorted); to++ {
-			entry := t.entry(sorted[to].entry)
-			if bounded && bytes.Compare(t.keyOf(entry), stored.Key()[prefixBytes:]) >= 0 {
+		runBytes := 0
+		for end = start; end < len(sorted); end++ {
+			entry := t.entry(sorted[end].entry)
+			if hasNextStored && bytes.Compare(t.keyOf(entry), storedKeys.Key()[prefixBytes:]) >= 0 {
 				break
 			}
-			size += int(entry.keyLen + entry.valueLen)
+			runBytes += int(entry.keyLen + entry.valueLen)
 		}
-		if size < e.runBytes {
+		if runBytes < e.runBytes {
 			continue
 		}
-		if rest < from {
-			parts = append(parts, sorted[rest:from])
+		if unassigned < start {
+			parts = append(parts, sorted[unassigned:start])
 		}
-		parts = append(parts, sorted[from:to])
-		rest = to
+		parts = append(parts, sorted[start:end])
+		unassigned = end
 	}
-	if parts != nil && rest < len(sorted) {
-		parts = append(parts, sorted[rest:])
+	if parts != nil && unassigned < len(sorted) {
+		parts = append(parts, sorted[unassigned:])
 	}
 	for _, part := range parts {
-		// To fill a gap, Pebble splits a table, and needs the block before the gap; see widen.
+		// To ingest a file between two keys of an existing table, Pebble splits that table. It then needs the
+		// block before the file's first key, so check that this block is readable; see widen.
 		fullKey = append(fullKey[:prefixBytes], t.refKey(part[0])...)
-		stored.SeekLTWithLimit(fullKey, fullKey)
-		if err := stored.Error(); err != nil {
+		storedKeys.SeekLTWithLimit(fullKey, fullKey)
+		if err := storedKeys.Error(); err != nil {
 			return nil, err
 		}
 	}
@@ -140,7 +141,7 @@ func (e *pebbleEngine) writeFile(name string, prefix []byte, t *table, sorted []
 func (e *pebbleEngine) abortIngest(files []string, err error) error {
 	var full *disk.FullError
 	if !errors.As(err, &full) {
-		return e.failed(fmt.Errorf("write bulk data: %w", err))
+		return e.fail(fmt.Errorf("write bulk data: %w", err))
 	}
 	e.removeAll(files)
 	return nil

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// bulkKeys is the number of keys in a part. It is enough to form a long run.
+	// bulkKeys is the number of keys in a part, which is what one commit loads. They form a run of new keys
+	// that is long enough to get a file of its own.
 	bulkKeys       = 80
 	bulkValueBytes = 4 << 10
 )
@@ -34,7 +35,7 @@ func bulkValue(part, i int) []byte {
 	return value
 }
 
-// load commits one part of the keys as entry index. Like a state machine, it also changes
+// load commits one part of the keys as the entry with the given index. Like a state machine, it also changes
 // one key that sorts before them and one that sorts after them.
 func load(r *Replica, index raft.Index, part int) error {
 	b := r.NewBatch()
@@ -55,8 +56,8 @@ func mustLoad(t *testing.T, r *Replica, index raft.Index, part int) {
 	}
 }
 
-// wantLoaded checks that a replica has the first parts and no others, and that
-// entry index has written the last one.
+// wantLoaded checks that a replica has the given number of parts, starting with part 0, and no others. The
+// entry with the given index must have written the last of them.
 func wantLoaded(t *testing.T, r *Replica, index raft.Index, parts int) {
 	t.Helper()
 	it, n := r.NewIter([]byte("k"), []byte("l")), 0
@@ -101,8 +102,8 @@ func TestBulkDataIsWrittenOnce(t *testing.T) {
 	}
 	wantLoaded(t, r, raft.Index(len(order)), len(order))
 	levels := s.engine.(*pebbleEngine).db.Metrics().Levels
-	if got, all := levels[len(levels)-1].TableBytesIngested, uint64(len(order)*bulkKeys*bulkValueBytes); got < all {
-		t.Errorf("%d of %d bytes went straight to the last level", got, all)
+	if got, wantBytes := levels[len(levels)-1].TableBytesIngested, uint64(len(order)*bulkKeys*bulkValueBytes); got < wantBytes {
+		t.Errorf("%d of %d bytes went straight to the last level", got, wantBytes)
 	}
 }
 
@@ -114,11 +115,11 @@ func TestOnlyLongRunsOfBulkDataGetFiles(t *testing.T) {
 	s := openTest(t, o)
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
-	wantOneIngest := func(after string) {
+	wantOneIngest := func(step string) {
 		t.Helper()
 		mustDrain(t, s)
 		if n := s.engine.(*pebbleEngine).db.Metrics().Ingest.Count; n != 1 {
-			t.Fatalf("%d ingests after %s, want 1", n, after)
+			t.Fatalf("%d ingests after %s, want 1", n, step)
 		}
 	}
 	mustLoad(t, r, 1, 0)
@@ -192,25 +193,25 @@ func TestPowerCutDuringBulkData(t *testing.T) {
 		mustDrain(t, s)
 	}
 	recording.Store(false)
-	last := afterPowerCut(mem)
+	finalDisk := afterPowerCut(mem)
 	closeTest(t, s)
-	found := make(map[raft.Index]bool)
-	for _, clone := range append(clones, last) {
+	seenIndexes := make(map[raft.Index]bool)
+	for _, clone := range append(clones, finalDisk) {
 		s := openTest(t, testOptions(t, clone))
 		r := s.Replica(key(2, 1))
 		index, err := r.Index()
-		if err != nil || clone == last && index != 1+parts {
+		if err != nil || clone == finalDisk && index != 1+parts {
 			t.Fatalf("index %d (%v), want %d after the last drain", index, err, 1+parts)
 		}
 		if _, exists, err := r.Get([]byte("a")); exists != (index > 0) || err != nil {
 			t.Fatalf("at index %d the key of entry 1 exists: %v (%v)", index, exists, err)
 		}
 		wantLoaded(t, r, index, max(0, int(index)-1))
-		found[index] = true
+		seenIndexes[index] = true
 		closeTest(t, s)
 	}
-	if len(found) != 2+parts {
-		t.Errorf("the power failed at the indexes %v, want all from 0 to %d", found, 1+parts)
+	if len(seenIndexes) != 2+parts {
+		t.Errorf("the power failed at the indexes %v, want all from 0 to %d", seenIndexes, 1+parts)
 	}
 }
 
@@ -219,7 +220,7 @@ func TestPowerCutDuringBulkData(t *testing.T) {
 func TestBulkDataOnAFullDisk(t *testing.T) {
 	const parts = 2
 	n := int64(1)
-	for full := true; full && !t.Failed(); n += 1 + n/16 {
+	for hitFullDisk := true; hitFullDisk && !t.Failed(); n += 1 + n/16 {
 		bubble.Test(t, func(t *testing.T) {
 			fs, armed, wasFull := fillingDisk(n)
 			space := disk.NewSpace(fs, "state", quiet())
@@ -238,7 +239,7 @@ func TestBulkDataOnAFullDisk(t *testing.T) {
 				t.Fatalf("full at operation %d: %v", n, err)
 			}
 			armed.Store(false)
-			full = wasFull.Load()
+			hitFullDisk = wasFull.Load()
 			if files, err := fs.List("state/install"); len(files) > 0 || err != nil {
 				t.Errorf("full at operation %d: %v are left (%v)", n, files, err)
 			}

@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// flipCold damages blocks and empties the caches. Block 0 is in the last level, and holds
-// all of group 2 and the beginning of group 3.
+// flipCold flips a bit in each block while the store is closed, so that no cache has the intact block
+// afterwards. Block 0 is in the last level, and holds all of group 2 and the beginning of group 3.
 func (w *sweepRig) flipCold(blocks ...tableBlock) {
 	w.close()
 	for _, b := range blocks {
@@ -43,26 +43,26 @@ func TestUnreadableRangesAreNarrow(t *testing.T) {
 		w.restartOn(afterPowerCut(w.fs))
 		ranges := w.store.Replica(key(3, 1)).Unreadable()
 		w.expect(len(ranges) == 2 && len(w.store.Damaged()) == 1, "%q are unreadable, and %v are marked", ranges, w.store.Damaged())
-		for _, x := range ranges {
-			rows := strings.Count(content(w.t, w.truth.Replica(key(3, 1)).NewIter(x.Lo, x.Hi)), "row")
-			w.expect(rows <= blockBytes/1500+2, "%q has %d rows", x, rows)
+		for _, keyRange := range ranges {
+			rows := strings.Count(content(w.t, w.model.Replica(key(3, 1)).NewIter(keyRange.Lo, keyRange.Hi)), "row")
+			w.expect(rows <= blockBytes/1500+2, "%q has %d rows", keyRange, rows)
 		}
 	})
 }
 
 func TestANeighbourKeepsWhatIsReadable(t *testing.T) {
-	for _, newest := range []bool{false, true} {
+	for _, inNewestFile := range []bool{false, true} {
 		sweepTest(t, 0, func(w *sweepRig) {
 			blocks := w.blocks()
 			b := blocks[0]
-			if newest {
+			if inNewestFile {
 				b = tableBlock{path: blocks[len(blocks)-1].path, Handle: block.Handle{Length: 1}}
 			}
 			w.flipCold(b)
-			before := w.readable(key(3, 1))
+			readableBefore := w.readable(key(3, 1))
 			w.destroy(key(2, 1))
 			w.restartOn(afterPowerCut(w.fs))
-			w.expect(slices.Equal(before, w.readable(key(3, 1))), "of the rows %v, only %v are left", before, w.readable(key(3, 1)))
+			w.expect(slices.Equal(readableBefore, w.readable(key(3, 1))), "of the rows %v, only %v are left", readableBefore, w.readable(key(3, 1)))
 			w.compact()
 			w.expect(fileText(w.t, w.fs, "state/kept/"+w.fs.PathBase(b.path)) != nil, "the damaged file is gone")
 			w.heal()
@@ -92,7 +92,8 @@ func TestASalvageLosesNoConcurrentCommit(t *testing.T) {
 			if _, err := w.fs.Stat("state/" + keptDir); err != nil {
 				return
 			}
-			// The records have been copied, and the excise comes next.
+			// keptDir exists, so the salvage has copied the readable records and will now excise their range. Commit
+			// and drain at exactly this point.
 			once.Do(func() {
 				w.commit(key(3, 1), func(b *Batch) { b.Set(rowKey(1), []byte("late")) })
 				drained.Go(func() { _ = e.drain() })
@@ -161,7 +162,7 @@ func TestADamagedFilterIsRewritten(t *testing.T) {
 				w.checkReplica(w.store.Replica(id), nil)
 			}
 			time.Sleep(10 * time.Second)
-			file, _ := numberIn(w.fs, b.path)
+			file, _ := tableNumberIn(w.fs, b.path)
 			w.expect(len(w.engine().tablesIn(file))+len(w.store.Damaged()) == 0, "%v remains, or %v are marked", b, w.store.Damaged())
 			w.check(true)
 		})
@@ -205,9 +206,9 @@ func TestAppliedRecordsAreRescuedFromMemory(t *testing.T) {
 		w.scrub()
 		synctest.Wait()
 		w.restartOn(afterPowerCut(w.fs))
-		listed := 0
-		w.must(w.store.EachDurable(func(raft.ReplicaKey, raft.Index) { listed++ }))
-		w.expect(listed == len(w.ids.list()), "only %d records are readable", listed)
+		recordCount := 0
+		w.must(w.store.EachDurable(func(raft.ReplicaKey, raft.Index) { recordCount++ }))
+		w.expect(recordCount == len(w.ids.list()), "only %d records are readable", recordCount)
 		view, err := w.store.Replica(key(3, 1)).View()
 		w.must(err)
 		_, err = view.Index()
@@ -248,7 +249,8 @@ func TestAnExciseBesideDamageLosesNothing(t *testing.T) {
 	}
 }
 
-// Bulk data that fills a gap splits a table, which needs the blocks on both sides of the gap.
+// If bulk data falls between two keys of a table, Pebble splits the table. For that it reads the blocks on
+// both sides of the new data.
 func TestBulkDataBesideDamage(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
 		id := key(2, 1)
@@ -276,7 +278,7 @@ func TestEachBitOfAFooter(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
 		synctest.Wait()
 		b := w.nth("footer", 1)
-		file, _ := numberIn(w.fs, b.path)
+		file, _ := tableNumberIn(w.fs, b.path)
 		for bit := range 8 * b.Length {
 			w.flip(b, bit)
 			d, err := w.engine().locate(file)

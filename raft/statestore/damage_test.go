@@ -93,9 +93,9 @@ func (d *damageRig) waitMarked(s *Store, want ...raft.ReplicaKey) {
 
 // receive returns an install that has received a complete copy of a replica.
 func (d *damageRig) receive(r *Replica) *Install {
-	whole := OpenModel(NewModel(), nil).Replica(r.id)
-	putRows(d.t, whole)
-	snapshot, err := whole.Snapshot()
+	intact := OpenModel(NewModel(), nil).Replica(r.id)
+	putRows(d.t, intact)
+	snapshot, err := intact.Snapshot()
 	d.must(err)
 	defer snapshot.Close()
 	in := r.NewInstall(snapshot.Mark)
@@ -131,15 +131,15 @@ func TestDamageMarksItsReplicaUntilItIsReplaced(t *testing.T) {
 	if len(s.Damaged()) != 2 {
 		t.Fatalf("after a restart, the marked replicas are %v", s.Damaged())
 	}
-	old, err := s.Replica(key(2, 1)).View()
+	oldView, err := s.Replica(key(2, 1)).View()
 	d.must(err)
 	d.must(d.receive(s.Replica(key(2, 1))).Finish())
-	_, _, err = old.Get(rowKey(50))
+	_, _, err = oldView.Get(rowKey(50))
 	if !IsDamage(err) {
 		t.Errorf("a view from before the repair: %v", err)
 	}
 	d.expectScrub(s, 1, 0)
-	_ = old.Close()
+	_ = oldView.Close()
 	d.must(s.Replica(key(4, 1)).Destroy())
 	d.must(d.compact(s))
 	closeTest(t, s)
@@ -172,22 +172,22 @@ func TestDamageThatACompactionFinds(t *testing.T) {
 
 func TestDamageThatStopsTheStore(t *testing.T) {
 	for name, c := range map[string]struct {
-		level  uint32
-		row    int
-		optOut bool
+		level           uint32
+		row             int
+		withoutOnDamage bool
 	}{
 		"beside an older release": {level: protocol.Level4, row: 50},
-		"without OnDamage":        {level: protocol.Level5, row: 50, optOut: true},
+		"without OnDamage":        {level: protocol.Level5, row: 50, withoutOnDamage: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := newDamageRig(t, c.level)
-			if c.optOut {
+			if c.withoutOnDamage {
 				d.options.OnDamage = nil
 			}
 			d.flip(3, c.row)
 			s := openTest(t, d.options)
 			d.readDamagedRow(s, 3, c.row)
-			wait.For(t, "a verdict", func() bool { return len(d.fatal)+len(s.Damaged()) > 0 })
+			wait.For(t, "the store to stop or to mark a replica", func() bool { return len(d.fatal)+len(s.Damaged()) > 0 })
 			if len(d.fatal) == 0 || !IsDamage(<-d.fatal) {
 				t.Error("the store does not stop because of damage")
 			}

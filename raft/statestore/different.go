@@ -24,7 +24,8 @@ func (r *Replica) MarkDifferent() error { return r.engine.markDifferent(r.id) }
 // CanBeMarked reports whether the store marks damaged and different replicas; see Options.OnDamage.
 func (r *Replica) CanBeMarked() bool { return r.engine.survivesDamage() }
 
-// AcceptDifference removes the mark of MarkDifferent, and keeps the data. It is for the last replica of a group.
+// AcceptDifference removes the mark of MarkDifferent, and keeps the data. It is for the last remaining
+// replica of a group, which no other replica can repair.
 func (r *Replica) AcceptDifference() error {
 	if !r.Different() {
 		return nil
@@ -45,12 +46,13 @@ func (e *pebbleEngine) markDifferent(id raft.ReplicaKey) error {
 	if !e.survivesDamage() {
 		return errNoMarks
 	}
+	// A different replica also counts as damaged, so that the owner repairs it.
 	return e.damage.withRepairLock(func() error {
 		if e.different().has(id) {
 			return nil
 		}
 		if err := e.writeMark(e.differentPath(id)); err != nil {
-			return e.failed(fmt.Errorf("mark a replica as different: %w", err))
+			return e.fail(fmt.Errorf("mark a replica as different: %w", err))
 		}
 		e.different().add(id)
 		e.damaged().add(id)
@@ -74,7 +76,7 @@ func (e *pebbleEngine) unmarkDifferent(id raft.ReplicaKey) error {
 		return nil
 	}
 	if err := e.fs.Remove(e.differentPath(id)); err != nil && !isNotExist(err) {
-		return e.failed(fmt.Errorf("remove the mark of a different replica: %w", err))
+		return e.fail(fmt.Errorf("remove the mark of a different replica: %w", err))
 	}
 	e.different().remove(id)
 	return nil
@@ -86,7 +88,7 @@ func (e modelEngine) markDifferent(id raft.ReplicaKey) error {
 	e.model.mu.Lock()
 	onDamage := e.model.damage.onDamage
 	e.model.mu.Unlock()
-	if onDamage == nil || !e.current() {
+	if onDamage == nil || !e.isCurrent() {
 		return errNoMarks
 	}
 	e.different().add(id)

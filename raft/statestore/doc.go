@@ -8,6 +8,23 @@
 // reports when that may have changed. The Raft log may be compacted through that
 // index, and not beyond.
 //
+// # Terms
+//
+//   - A table is either a hash table of writes in memory (the type table), or one of Pebble's sorted tables
+//     on disk (an sstable). The code for files, compactions and damage means the latter.
+//   - To drain a write buffer is to write its content to Pebble. A flush then makes it durable.
+//   - A separated value is stored in a blob file. The sstable with its key only refers to it.
+//   - A span is a range of keys that include the prefix of their replica.
+//   - To excise a span, or cut it out, is Pebble's way to remove it from the sstables without rewriting
+//     them. The rest of such an sstable is a cut table (a virtual one, in Pebble's words).
+//   - A mark is a durable flag on a replica: damaged, different or unconfirmed. (A raft.SnapshotMark is
+//     unrelated. It has the index, term and membership of a snapshot.)
+//   - To contain damage is to mark the affected replicas and keep running.
+//   - A scrub reads files only to check them for damage.
+//   - A patch replaces one range of a replica with records from another replica.
+//   - A salvage copies the readable records out of a span before it is excised.
+//   - A hole is a span from which damage was excised, so that keys may be missing in it.
+//
 // # Contract
 //
 //   - A batch becomes visible as a whole when Commit returns, and durable as a
@@ -86,8 +103,9 @@
 //	anything else in a blob file          the keys with a value in that file
 //
 // Replica.Unreadable returns these ranges. Iterators fail in them, but a lookup succeeds if it does not need the damaged
-// block. An Install or patches remove the damage, and then the mark. They give up with ErrNoRoom before they fill the
-// disk. The store reads damaged files again from time to time, and removes a mark whose damage has gone away.
+// block. An Install or patches remove the damage, and then the mark. Both give up with ErrNoRoom before
+// they fill the disk. The store reads damaged files again from time to time, and removes a mark whose
+// damage has gone away.
 //
 // Pebble can cut a range out of a table only between readable blocks, and it cuts the range
 // out of all levels. So if a replica is replaced or destroyed, a damaged block that it
@@ -112,8 +130,9 @@
 //
 //   - The names of functions on the stack (calledBy), and the texts of two errors (failedFile, inconsistentFile).
 //   - An excise reads the blocks at both ends of its range, and silently drops the rest of a table if that fails (widen).
-//   - A failed compaction is reported under Pebble's lock. One of level 0 is repeated at once. The range of any other
-//     is avoided for five minutes, even after the repair (listenForDamage).
+//   - A failed compaction is reported under Pebble's lock. A compaction of level 0 is repeated at once. At
+//     any other level, Pebble avoids the failed range for five minutes, even after the repair
+//     (listenForDamage).
 //   - The format of the manifest (checkManifest), and of blob files (checkedBlob, blobReader).
 //   - The failures of blob files that Pebble mishandles (blobFS), and its list of live files (pinVersion).
 //
@@ -140,8 +159,8 @@
 //
 // Numbers are big-endian. "installed" means that the state comes from a snapshot
 // and nothing has been applied since. Then the applied index may be after the end
-// of the Raft log, if the node crashed before the log was reset. Without this
-// flag it proves that the log was cut.
+// of the Raft log, if the node crashed before the log was reset. Without this flag, such an index proves
+// that the log has lost its end.
 //
 // # Snapshot stream
 //

@@ -6,8 +6,8 @@ import "github.com/flotilla-kv/flotilla/raft"
 // durable later. Keys include the replica's prefix. Ranges do not include their
 // upper bound, and a nil bound means no bound.
 type engine interface {
-	// get returns a copy of a value. Here and elsewhere, the copy may use the memory of into.
-	get(key, into []byte) (value []byte, ok bool, err error)
+	// get returns a copy of a value. Here and elsewhere, the copy may use the memory of buf.
+	get(key, buf []byte) (value []byte, ok bool, err error)
 	// prefetch implements the hint of a Prefetcher. It receives the hashes of keys without
 	// the prefix, and may modify the slice.
 	prefetch(prefix []byte, hashes []uint32)
@@ -31,7 +31,7 @@ type engine interface {
 	// newSnapshot is like newView, but may be kept for long.
 	newSnapshot(lo, hi []byte) (rawView, error)
 	newInstall(lo, hi []byte) rawInstall
-	// newPatch is like newInstall for a part of a replica. It keeps the applied record.
+	// newPatch is like newInstall for one range of a replica's keys. It keeps the applied record.
 	newPatch(target span) rawInstall
 	// estimateBytes estimates the disk space that [lo, hi) takes.
 	estimateBytes(lo, hi []byte) (int64, error)
@@ -44,18 +44,18 @@ type engine interface {
 	// damaged returns the replicas that are marked as damaged. An install or an excise
 	// removes a mark.
 	damaged() *marks
-	// unreadable returns the damage that has been located.
+	// unreadable returns the spans in which damage has been located.
 	unreadable() spans
 	// owners lists the replicas that may have data, without reading any.
 	owners() []raft.ReplicaKey
 	// survivesDamage reports whether the store continues after damage.
 	survivesDamage() bool
-	// contain durably marks a replica. It returns false if damage stops the store.
+	// contain durably marks a replica as damaged. It returns false if this store cannot continue after damage.
 	contain(id raft.ReplicaKey, cause error) bool
-	// different returns the replicas that markDifferent has marked.
+	// different returns the replicas that are marked as differing from their groups.
 	different() *marks
 	markDifferent(id raft.ReplicaKey) error
-	// unconfirmed returns the replicas that setUnconfirmed has marked.
+	// unconfirmed returns the replicas that have the mark of Replica.SetUnconfirmed.
 	unconfirmed() *marks
 	setUnconfirmed(id raft.ReplicaKey, marked bool) error
 	acceptDifference(id raft.ReplicaKey) error
@@ -99,7 +99,7 @@ type rawBatch interface {
 	// once.
 	changes() int
 	bytes() int
-	get(key, into []byte) (value []byte, ok bool, err error)
+	get(key, buf []byte) (value []byte, ok bool, err error)
 	newIter(lo, hi []byte) (rawIter, error)
 	commit() error
 	close()
@@ -107,7 +107,7 @@ type rawBatch interface {
 
 // rawView is the state of a range at one moment.
 type rawView interface {
-	get(key, into []byte) (value []byte, ok bool, err error)
+	get(key, buf []byte) (value []byte, ok bool, err error)
 	newIter(lo, hi []byte) (rawIter, error)
 	close() error
 }

@@ -17,7 +17,7 @@ import (
 const countRatioMin = 4
 
 // separatedSize is the size of a table's separated values.
-type separatedSize struct{ stored, uncompressed float64 }
+type separatedSize struct{ storedBytes, uncompressedBytes float64 }
 
 func (e *pebbleEngine) estimateBytes(lo, hi []byte) (int64, error) {
 	s := span{lo, hi}
@@ -50,8 +50,8 @@ const estimateTriesMax = 3
 
 func (e *pebbleEngine) estimateWithBlobs(s span) (int64, error) {
 	for range estimateTriesMax {
-		sizes, byBlocks := e.separatedSizes(s)
-		if byBlocks {
+		sizes, blocksSuffice := e.separatedSizes(s)
+		if blocksSuffice {
 			break
 		}
 		if bytes, ok := e.estimateByRecords(s, sizes); ok {
@@ -61,44 +61,45 @@ func (e *pebbleEngine) estimateWithBlobs(s span) (int64, error) {
 	return e.estimateByBlocks(s)
 }
 
-// separatedSizes returns an entry for each table that overlaps a span. byBlocks is true if
-// Pebble's estimate is good enough.
-func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separatedSize, byBlocks bool) {
+// separatedSizes returns an entry for each table that overlaps a span. blocksSuffice is true if Pebble's
+// estimate by blocks is good enough.
+func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separatedSize, blocksSuffice bool) {
 	version, release := pinVersion(e.db, e.db.DebugCurrentVersion)
 	defer release()
 	if version.BlobFiles.Count() == 0 {
 		return nil, true
 	}
 	sizes = make(map[pebble.TableNum]separatedSize)
-	byBlocks = true
+	blocksSuffice = true
 	keys := pebble.KeyRange{Start: s.lo, End: s.hi}
 	for level := range version.Levels {
 		for t := range version.Overlaps(level, keys.UserKeyBounds()).All() {
-			size := separatedSize{stored: float64(t.EstimatedReferenceSize())}
+			size := separatedSize{storedBytes: float64(t.EstimatedReferenceSize())}
 			for _, reference := range t.BlobReferences {
-				size.uncompressed += float64(reference.ValueSize)
+				size.uncompressedBytes += float64(reference.ValueSize)
 			}
 			if t.Virtual { // Pebble has scaled only one of the two sizes.
-				size.stored = 0
+				size.storedBytes = 0
 				for _, reference := range t.BlobReferences {
 					file, _ := version.BlobFiles.LookupPhysical(reference.FileID)
-					size.stored += float64(reference.ValueSize) * float64(file.Size) / float64(file.ValueSize)
+					size.storedBytes += float64(reference.ValueSize) * float64(file.Size) / float64(file.ValueSize)
 				}
 			}
 			sizes[t.TableNum] = size
-			byBlocks = byBlocks && !size.mustCount(pebble.SSTableInfo{TableInfo: t.TableInfo(), Virtual: t.Virtual}, s)
+			blocksSuffice = blocksSuffice && !size.needsRecordScan(pebble.SSTableInfo{TableInfo: t.TableInfo(), Virtual: t.Virtual}, s)
 		}
 	}
-	return sizes, byBlocks
+	return sizes, blocksSuffice
 }
 
-// mustCount reports whether the records of a table have to be read to estimate a span.
-func (size separatedSize) mustCount(t pebble.SSTableInfo, s span) bool {
+// needsRecordScan reports whether the records of a table have to be read to estimate a span.
+func (size separatedSize) needsRecordScan(t pebble.SSTableInfo, s span) bool {
 	bounds := boundsOf(t)
-	return size.stored > countRatioMin*float64(t.Size) && (t.Virtual || !bounds.within(s).equal(bounds))
+	return size.storedBytes > countRatioMin*float64(t.Size) && (t.Virtual || !bounds.within(s).equal(bounds))
 }
 
-// estimateByRecords returns false if a table is newer than sizes, or cannot be read.
+// estimateByRecords estimates a span by the value lengths in its records. It returns false if a table
+// cannot be read, or was created after the map of sizes was made.
 func (e *pebbleEngine) estimateByRecords(s span, sizes map[pebble.TableNum]separatedSize) (_ int64, ok bool) {
 	levels, err := e.db.SSTables(pebble.WithKeyRangeFilter(s.lo, s.hi), pebble.WithApproximateSpanBytes())
 	var bytes float64
@@ -107,16 +108,16 @@ func (e *pebbleEngine) estimateByRecords(s span, sizes map[pebble.TableNum]separ
 		if !known {
 			return 0, false
 		}
-		if !size.mustCount(t, s) {
-			bytes += float64(t.ApproximateSpanBytes) * (1 + size.stored/float64(t.Size))
+		if !size.needsRecordScan(t, s) {
+			bytes += float64(t.ApproximateSpanBytes) * (1 + size.storedBytes/float64(t.Size))
 			continue
 		}
-		perByte := (size.stored + float64(t.Size)) / size.uncompressed
-		var counted float64
-		if e.eachSeparated(t, s, func(_ []byte, value blob.Handle, _ bool) { counted += perByte * float64(value.ValueLen) }) != nil {
+		storedPerValueByte := (size.storedBytes + float64(t.Size)) / size.uncompressedBytes
+		var valueBytes float64
+		if e.eachSeparated(t, s, func(_ []byte, value blob.Handle, _ bool) { valueBytes += storedPerValueByte * float64(value.ValueLen) }) != nil {
 			return 0, false
 		}
-		bytes += max(counted, float64(t.ApproximateSpanBytes))
+		bytes += max(valueBytes, float64(t.ApproximateSpanBytes))
 	}
 	return int64(bytes), err == nil
 }

@@ -36,8 +36,8 @@ func (o observer) MaybeError(op errorfs.Op) error {
 	return o(op)
 }
 
-// source returns the snapshot stream of a replica with some keys.
-func source(t *testing.T) (mark raft.SnapshotMark, chunks [][]byte, content string) {
+// sourceSnapshot returns the snapshot stream of a replica with some keys.
+func sourceSnapshot(t *testing.T) (mark raft.SnapshotMark, chunks [][]byte, content string) {
 	t.Helper()
 	s := OpenModel(NewModel(), nil)
 	r := s.Replica(key(2, 1))
@@ -76,7 +76,7 @@ func install(r *Replica, mark raft.SnapshotMark, chunks [][]byte) error {
 // install. Afterwards the store must have either the old state as of its last flush or the
 // complete new state. If Finish has returned, it must have the new state.
 func TestPowerCutDuringInstall(t *testing.T) {
-	mark, chunks, content := source(t)
+	mark, chunks, content := sourceSnapshot(t)
 	mem := vfs.NewCrashableMem()
 	var recording atomic.Bool
 	var clones []*vfs.MemFS
@@ -111,10 +111,10 @@ func TestPowerCutDuringInstall(t *testing.T) {
 		t.Fatal(err)
 	}
 	recording.Store(false)
-	after := afterPowerCut(mem)
+	finalDisk := afterPowerCut(mem)
 	close(finished)
 	closeTest(t, s)
-	old, installed := 0, 0
+	oldStates, newStates := 0, 0
 	check := func(n int, clone *vfs.MemFS, finished bool) {
 		s := openTest(t, testOptions(t, clone))
 		defer closeTest(t, s)
@@ -126,26 +126,26 @@ func TestPowerCutDuringInstall(t *testing.T) {
 		got := fmtContent(t, r)
 		switch {
 		case index == 9 && got == "old=flushed" && !finished, index == 10 && got == "old=unflushed" && !finished:
-			old++
+			oldStates++
 		case index == 500 && got == content:
-			installed++
+			newStates++
 			if _, ok, err := r.SnapshotMark(); err != nil || !ok {
 				t.Errorf("cut %d: no mark: %v", n, err)
 			}
 		default:
 			t.Errorf("cut %d: index %d with %.60q", n, index, got)
 		}
-		want(t, s.Replica(key(3, 1)), "other=1")
-		if left, err := clone.List("state/install"); err != nil || len(left) != 0 {
-			t.Errorf("cut %d: left behind: %v, %v", n, left, err)
+		wantContent(t, s.Replica(key(3, 1)), "other=1")
+		if leftovers, err := clone.List("state/install"); err != nil || len(leftovers) != 0 {
+			t.Errorf("cut %d: left behind: %v, %v", n, leftovers, err)
 		}
 	}
 	for n, clone := range clones {
 		check(n, clone, false)
 	}
-	check(len(clones), after, true)
-	if old == 0 || installed == 0 {
-		t.Errorf("%d cuts left the old state and %d the new one, want some of each", old, installed)
+	check(len(clones), finalDisk, true)
+	if oldStates == 0 || newStates == 0 {
+		t.Errorf("%d cuts left the old state and %d the new one, want some of each", oldStates, newStates)
 	}
 }
 
@@ -174,7 +174,7 @@ func TestDestroyIsDurable(t *testing.T) {
 		after := afterPowerCut(mem)
 		closeTest(t, s)
 		s = openTest(t, testOptions(t, after))
-		want(t, s.Replica(key(2, 1)), "")
+		wantContent(t, s.Replica(key(2, 1)), "")
 		if index, _, _, err := s.Replica(key(2, 1)).Applied(); err != nil || index != 0 {
 			t.Errorf("flushed %v: applied %d, %v", flushed, index, err)
 		}
@@ -187,8 +187,8 @@ func TestDestroyIsDurable(t *testing.T) {
 // After a power failure, a consistent earlier state must be left, with everything
 // that was reported as durable.
 func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
-	mark, chunks, content := source(t)
-	for _, broken := range []struct {
+	mark, chunks, content := sourceSnapshot(t)
+	for _, failure := range []struct {
 		name  string
 		err   error
 		match func(errorfs.Op) bool
@@ -199,14 +199,14 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 		}},
 	} {
 		for _, n := range []int64{1, 2, 3, 5, 8, 12, 20, 30} {
-			var left atomic.Int64
-			left.Store(1 << 40)
+			var opsUntilFailure atomic.Int64
+			opsUntilFailure.Store(1 << 40)
 			mem := vfs.NewCrashableMem()
 			var calls atomic.Int64
 			fatal := make(chan struct{})
 			o := testOptions(t, errorfs.Wrap(mem, observer(func(op errorfs.Op) error {
-				if broken.match(op) && left.Add(-1) <= 0 {
-					return broken.err
+				if failure.match(op) && opsUntilFailure.Add(-1) <= 0 {
+					return failure.err
 				}
 				return nil
 			})))
@@ -216,31 +216,31 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 				}
 			}
 			s := openTest(t, o)
-			left.Store(n)
+			opsUntilFailure.Store(n)
 			var durable atomic.Int64
 			go churn(s, mark, chunks, &durable, fatal)
 			select {
 			case <-fatal:
 			case <-time.After(testDeadline):
-				t.Fatalf("%s at %d: OnFatal was not called", broken.name, n)
+				t.Fatalf("%s at %d: OnFatal was not called", failure.name, n)
 			}
-			promised := durable.Load()
+			reportedDurable := durable.Load()
 			clone := afterPowerCut(mem)
 			if err := s.Close(); err == nil {
-				t.Errorf("%s at %d: closes without an error", broken.name, n)
+				t.Errorf("%s at %d: closes without an error", failure.name, n)
 			}
 			s = openTest(t, testOptions(t, clone))
 			r := s.Replica(key(2, 7))
 			index, _, _, err := r.Applied()
-			if err != nil || int64(index) < promised {
-				t.Errorf("%s at %d: applied %d (%v), %d was durable", broken.name, n, index, err, promised)
+			if err != nil || int64(index) < reportedDurable {
+				t.Errorf("%s at %d: applied %d (%v), %d was durable", failure.name, n, index, err, reportedDurable)
 			}
 			if _, installed, _ := r.SnapshotMark(); installed {
-				want(t, r, content)
+				wantContent(t, r, content)
 			}
 			closeTest(t, s)
 			if calls.Load() != 1 {
-				t.Errorf("%s at %d: OnFatal was called %d times", broken.name, n, calls.Load())
+				t.Errorf("%s at %d: OnFatal was called %d times", failure.name, n, calls.Load())
 			}
 		}
 	}
@@ -274,27 +274,27 @@ func TestInstallTablesAreRemovedByAbort(t *testing.T) {
 	fs := vfs.NewMem()
 	s := openTest(t, testOptions(t, fs))
 	defer closeTest(t, s)
-	mark, chunks, _ := source(t)
+	mark, chunks, _ := sourceSnapshot(t)
 	in := s.Replica(key(2, 1)).NewInstall(mark)
 	if err := in.Add(chunks[0]); err != nil {
 		t.Fatal(err)
 	}
-	if left, _ := fs.List("state/install"); len(left) == 0 {
+	if files, _ := fs.List("state/install"); len(files) == 0 {
 		t.Fatal("the install has not written a file yet")
 	}
 	if err := in.Abort(); err != nil {
 		t.Fatal(err)
 	}
-	if left, _ := fs.List("state/install"); len(left) != 0 {
-		t.Errorf("left behind: %v", left)
+	if files, _ := fs.List("state/install"); len(files) != 0 {
+		t.Errorf("left behind: %v", files)
 	}
-	want(t, s.Replica(key(2, 1)), "")
+	wantContent(t, s.Replica(key(2, 1)), "")
 }
 
 // The end of an incoming table is written and synced only when the table is closed. If that fails,
 // the install must report this failure, and must not give the table to Pebble.
 func TestInstallFailsWithItsTable(t *testing.T) {
-	mark, chunks, _ := source(t)
+	mark, chunks, _ := sourceSnapshot(t)
 	for _, kind := range []errorfs.OpKind{errorfs.OpFileWrite, errorfs.OpFileSyncData} {
 		o := testOptions(t, errorfs.Wrap(vfs.NewMem(), observer(func(op errorfs.Op) error {
 			if op.Kind == kind && strings.Contains(op.Path, "install") {

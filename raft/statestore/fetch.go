@@ -21,9 +21,9 @@ const (
 	fetchValues fetchDepth = 512 // The CPU prefetches further bytes by itself.
 )
 
-// Prefetcher announces keys that will be read soon. That makes many reads of keys that are
-// in memory cheaper. While Replica.WaitsForDisk is true, it reads the other keys from the
-// disk concurrently. It is not safe for concurrent use.
+// Prefetcher takes keys that will be read soon. If they are in memory, it loads them into the CPU's caches
+// together, which makes the reads cheaper. While Replica.WaitsForDisk is true, it also reads the keys that
+// are not in memory from the disk, concurrently. It is not safe for concurrent use.
 type Prefetcher struct {
 	replica *Replica
 	// hashes holds the hashes of the keys added since the last Flush.
@@ -42,7 +42,7 @@ func (r *Replica) NewPrefetcher() Prefetcher {
 	return Prefetcher{replica: r}
 }
 
-// Add announces a key. The key is loaded no later than the next Flush. Add does not retain
+// Add names a key that will be read soon. The key is loaded no later than the next Flush. Add does not retain
 // the slice.
 func (p *Prefetcher) Add(key []byte) {
 	if p.diskBytes > 0 {
@@ -69,29 +69,32 @@ func (p *Prefetcher) Flush() {
 	}
 }
 
-func (e *pebbleEngine) prefetch(prefix []byte, hashes []uint32) { e.buffers.of(prefix).fetch(hashes) }
+func (e *pebbleEngine) prefetch(prefix []byte, hashes []uint32) {
+	e.buffers.forKey(prefix).fetch(hashes)
+}
 
-// fetch looks for keys in the same order as a read. It modifies the slice.
+// fetch loads the keys with the given hashes. Like a read, it tries the current table, then the older one,
+// then the hot table. It modifies the slice.
 func (b *buffer) fetch(hashes []uint32) {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	b.set.hot.fetch(b.stored.dataVersion, b.older.fetch(b.table.fetch(hashes)))
+	b.owner.hot.fetch(b.stored.dataVersion, b.older.fetch(b.table.fetch(hashes)))
 }
 
 // fetch loads the entries of a replica's keys, given by their hashes.
-func (h *hotTable) fetch(e dataVersion, hashes []uint32) {
+func (h *hotTable) fetch(version dataVersion, hashes []uint32) {
 	var buf [fetchedAtOnce]uint32
 	for i := range h.parts {
-		p, own := &h.parts[i], buf[:0]
+		p, partHashes := &h.parts[i], buf[:0]
 		for _, hash := range hashes {
-			hash = e.hash(hash)
+			hash = version.hash(hash)
 			if h.partOf(hash) == p {
-				own = append(own, hash)
+				partHashes = append(partHashes, hash)
 			}
 		}
-		if len(own) > 1 {
+		if len(partHashes) > 1 {
 			p.mu.Lock()
-			p.old.fetch(p.young.fetch(own))
+			p.old.fetch(p.young.fetch(partHashes))
 			p.mu.Unlock()
 		}
 	}
@@ -106,10 +109,10 @@ func (t *table) fetch(hashes []uint32) (missing []uint32) {
 	missing = hashes[:0]
 	var buf [fetchedAtOnce]ref
 	for i := 0; i < len(hashes); i += fetchedAtOnce { // slices.Chunk would make the caller's hashes escape to the heap.
-		some := hashes[i:min(len(hashes), i+fetchedAtOnce)]
-		t.index.load(some)
+		chunk := hashes[i:min(len(hashes), i+fetchedAtOnce)]
+		t.index.load(chunk)
 		found := buf[:0]
-		for _, hash := range some {
+		for _, hash := range chunk {
 			if n, _ := t.index.next(hash, hash); n != 0 {
 				found = append(found, ref{entry: n})
 			} else {
@@ -160,7 +163,7 @@ func appendHashes(hashes []uint32, entries []tableEntry) []uint32 {
 func (x *index) load(hashes []uint32) (sum uint32) {
 	for _, hash := range hashes {
 		if p := x.partOf(hash); p.keys > 0 {
-			sum += p.at(hash).hash
+			sum += p.slotAt(hash).hash
 		}
 	}
 	return sum
@@ -181,8 +184,8 @@ func (t *table) load(refs []ref, depth fetchDepth) (sum uint32) {
 	}
 	for i := 0; i < len(refs) && depth > 0; i++ {
 		value := t.valueOf(t.entry(refs[i].entry))
-		for at := min(len(value), int(depth)) - 1; at >= 0; at -= cacheLineBytes {
-			sum += uint32(value[at])
+		for offset := min(len(value), int(depth)) - 1; offset >= 0; offset -= cacheLineBytes {
+			sum += uint32(value[offset])
 		}
 	}
 	return sum

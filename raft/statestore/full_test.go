@@ -26,14 +26,15 @@ func needsSpace(op errorfs.Op) bool {
 	return false
 }
 
-// fillingDisk returns a disk that, while armed, is full from the n-th operation that needs
-// space. wasFull reports whether an operation has failed because of that.
+// fillingDisk returns a disk that counts the operations that need space while the flag armed is set. From
+// the n-th one on, they fail as on a full disk. wasFull reports whether an operation has failed because of
+// that.
 func fillingDisk(n int64) (fs vfs.FS, armed, wasFull *atomic.Bool) {
 	armed = new(atomic.Bool)
 	wasFull = new(atomic.Bool)
-	var needed atomic.Int64
+	var opsNeedingSpace atomic.Int64
 	return errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if armed.Load() && needsSpace(op) && needed.Add(1) >= n {
+		if armed.Load() && needsSpace(op) && opsNeedingSpace.Add(1) >= n {
 			wasFull.Store(true)
 			return syscall.ENOSPC
 		}
@@ -45,12 +46,12 @@ func fillingDisk(n int64) (fs vfs.FS, armed, wasFull *atomic.Bool) {
 // during flushes and an incoming snapshot, and frees space later. The store then
 // continues, and all commits are there.
 func TestAFullDiskIsWaitedFor(t *testing.T) {
-	mark, chunks, content := source(t)
-	full := true
+	mark, chunks, content := sourceSnapshot(t)
+	hitFullDisk := true
 	n := int64(1)
 	// Continue until the store needs fewer than n operations. Their number depends on
 	// compactions.
-	for ; full; n += 3 {
+	for ; hitFullDisk; n += 3 {
 		t.Run(fmt.Sprint(n), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				fs, armed, wasFull := fillingDisk(n)
@@ -75,13 +76,13 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 						t.Fatal(err)
 					}
 				}
-				full = wasFull.Load()
-				want(t, other, "k0=v k1=v k2=v k3=v k4=v")
-				want(t, r, content)
+				hitFullDisk = wasFull.Load()
+				wantContent(t, other, "k0=v k1=v k2=v k3=v k4=v")
+				wantContent(t, r, content)
 				closeTest(t, s)
 				armed.Store(false)
 				s = openTest(t, testOptions(t, fs))
-				want(t, s.Replica(key(3, 1)), "k0=v k1=v k2=v k3=v k4=v")
+				wantContent(t, s.Replica(key(3, 1)), "k0=v k1=v k2=v k3=v k4=v")
 				closeTest(t, s)
 			})
 		})
@@ -121,7 +122,7 @@ func TestCloseOnAFullDisk(t *testing.T) {
 		closeTest(t, s)
 		full.Store(false)
 		s = openTest(t, testOptions(t, fs))
-		want(t, s.Replica(key(2, 1)), "a=1")
+		wantContent(t, s.Replica(key(2, 1)), "a=1")
 		closeTest(t, s)
 	})
 }

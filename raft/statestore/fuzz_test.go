@@ -22,41 +22,41 @@ func streamSeed() []byte {
 // be refused and change nothing, or be installed completely. An installed state
 // must give the same stream again.
 func FuzzInstall(f *testing.F) {
-	whole := streamSeed()
-	f.Add(whole, uint16(7))
-	f.Add(whole, uint16(1000))
-	f.Add(whole[:len(whole)-1], uint16(3))
-	f.Add(append(whole[:len(whole):len(whole)], 1), uint16(50))
+	valid := streamSeed()
+	f.Add(valid, uint16(7))
+	f.Add(valid, uint16(1000))
+	f.Add(valid[:len(valid)-1], uint16(3))
+	f.Add(append(valid[:len(valid):len(valid)], 1), uint16(50))
 	f.Add([]byte{streamVersion, 0xff, 0xff, 0xff, 0xff, 0x0f}, uint16(2))
 	f.Add([]byte{streamVersion, 0xff, 0xff, 0xff, 0x1f, 'k'}, uint16(100))
-	f.Fuzz(func(t *testing.T, stream []byte, size uint16) {
-		at := OpenModel(NewModel(), nil).Replica(raft.ReplicaKey{Group: 2, Replica: 3})
-		b := at.NewBatch()
+	f.Fuzz(func(t *testing.T, stream []byte, chunkBytes uint16) {
+		replica := OpenModel(NewModel(), nil).Replica(raft.ReplicaKey{Group: 2, Replica: 3})
+		b := replica.NewBatch()
 		b.Set([]byte("old"), []byte("state"))
 		b.SetApplied(4, 1, fuzzMembership())
 		if err := b.Commit(); err != nil {
 			t.Fatal(err)
 		}
 		mark := raft.SnapshotMark{Index: 9, Term: 2, Membership: fuzzMembership()}
-		if err := installAll(at, mark, stream, int(size)+1); err != nil {
+		if err := installAll(replica, mark, stream, int(chunkBytes)+1); err != nil {
 			if !errors.Is(err, ErrBadStream) {
 				t.Fatalf("refused by %v", err)
 			}
-			if _, ok, err := at.Get([]byte("old")); !ok || err != nil {
+			if _, ok, err := replica.Get([]byte("old")); !ok || err != nil {
 				t.Fatalf("a refused stream changed the state: %v", err)
 			}
 			return
 		}
-		if index, _, _, err := at.Applied(); index != 9 || err != nil {
+		if index, _, _, err := replica.Applied(); index != 9 || err != nil {
 			t.Fatalf("applied is %d, %v", index, err)
 		}
-		to := OpenModel(NewModel(), nil).Replica(raft.ReplicaKey{Group: 2, Replica: 4})
-		again := drainSnapshot(t, at)
-		if err := installAll(to, mark, again, len(again)); err != nil {
+		target := OpenModel(NewModel(), nil).Replica(raft.ReplicaKey{Group: 2, Replica: 4})
+		resent := drainSnapshot(t, replica)
+		if err := installAll(target, mark, resent, len(resent)); err != nil {
 			t.Fatalf("what was installed cannot be sent on: %v", err)
 		}
-		if twice := drainSnapshot(t, to); string(twice) != string(again) {
-			t.Fatalf("%d bytes became %d", len(again), len(twice))
+		if resentAgain := drainSnapshot(t, target); string(resentAgain) != string(resent) {
+			t.Fatalf("%d bytes became %d", len(resent), len(resentAgain))
 		}
 	})
 }
@@ -65,11 +65,11 @@ func fuzzMembership() raft.Membership {
 	return raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 3, Node: 1}}}
 }
 
-func installAll(to *Replica, mark raft.SnapshotMark, stream []byte, size int) error {
-	install := to.NewInstall(mark)
+func installAll(target *Replica, mark raft.SnapshotMark, stream []byte, chunkBytes int) error {
+	install := target.NewInstall(mark)
 	defer install.Abort()
 	for len(stream) > 0 {
-		n := min(size, len(stream))
+		n := min(chunkBytes, len(stream))
 		if err := install.Add(stream[:n]); err != nil {
 			return err
 		}
@@ -104,8 +104,8 @@ func FuzzApplied(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again, err := decodeApplied(encodeApplied(a)); err != nil || again.Index != a.Index || again.Term != a.Term || again.installed != a.installed {
-			t.Fatalf("%+v became %+v, %v", a, again, err)
+		if decoded, err := decodeApplied(encodeApplied(a)); err != nil || decoded.Index != a.Index || decoded.Term != a.Term || decoded.installed != a.installed {
+			t.Fatalf("%+v became %+v, %v", a, decoded, err)
 		}
 	})
 }

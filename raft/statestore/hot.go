@@ -47,39 +47,39 @@ type dataVersion struct {
 	// bypasses the hot table, and is 0 during that write. Entries of former namespaces are
 	// evicted like any unused entry.
 	namespace uint64
-	// drains counts the replica's drains, starting at 1. Each entry records the count since
-	// which its value is known to be valid.
+	// drains counts the replica's drains, starting at 1. Each entry records, in its field commit, the value
+	// that this counter had when the entry was added. The entry is valid in that version and in later ones.
 	drains uint64
 }
 
 func newHotTable(bytes int) *hotTable { return &hotTable{partBytes: bytes / hotParts} }
 
-// find returns the name of a key's entry, its hash, and its part. The name is appended to
-// the first argument.
-func (h *hotTable) find(to []byte, e dataVersion, key []byte) ([]byte, uint32, *hotPart) {
-	name := append(binary.BigEndian.AppendUint64(to, e.namespace), key...)
-	hash := e.hash(hashKey(key))
+// locate returns the name of a key's entry, its hash, and its part. The name is the namespace followed by
+// the key. It is appended to buf.
+func (h *hotTable) locate(buf []byte, version dataVersion, key []byte) ([]byte, uint32, *hotPart) {
+	name := append(binary.BigEndian.AppendUint64(buf, version.namespace), key...)
+	hash := version.hash(hashKey(key))
 	return name, hash, h.partOf(hash)
 }
 
 // hash turns the hash of a key into that of its entry. The factor is 2^32 divided by the golden ratio.
-func (e dataVersion) hash(ofKey uint32) uint32 { return ofKey + uint32(e.namespace)*0x9e3779b9 }
+func (v dataVersion) hash(keyHash uint32) uint32 { return keyHash + uint32(v.namespace)*0x9e3779b9 }
 
 // partOf selects a part by the high bits of an entry's hash, because a table uses the low
 // bits.
 func (h *hotTable) partOf(hash uint32) *hotPart { return &h.parts[uint64(hash)*hotParts>>32] }
 
 // get returns a copy of a key's value in a version. found is false on a cache miss.
-func (h *hotTable) get(e dataVersion, key, into []byte) (value []byte, exists, found bool) {
-	if e.namespace == 0 {
+func (h *hotTable) get(version dataVersion, key, into []byte) (value []byte, exists, found bool) {
+	if version.namespace == 0 {
 		return nil, false, false
 	}
 	var buf [hotKeyBytes]byte
-	name, hash, p := h.find(buf[:0], e, key)
+	name, hash, p := h.locate(buf[:0], version, key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t, entry := p.newest(hash, name)
-	if entry == nil || entry.commit > e.drains {
+	if entry == nil || entry.commit > version.drains {
 		p.misses++
 		return nil, false, false
 	}
@@ -95,13 +95,13 @@ func (h *hotTable) get(e dataVersion, key, into []byte) (value []byte, exists, f
 }
 
 // has reports whether get would find a key.
-func (h *hotTable) has(e dataVersion, key []byte) bool {
+func (h *hotTable) has(version dataVersion, key []byte) bool {
 	var buf [hotKeyBytes]byte
-	name, hash, p := h.find(buf[:0], e, key)
+	name, hash, p := h.locate(buf[:0], version, key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	_, entry := p.newest(hash, name)
-	return entry != nil && entry.commit <= e.drains
+	return entry != nil && entry.commit <= version.drains
 }
 
 // lookups returns the numbers of hits and misses.
@@ -117,18 +117,18 @@ func (h *hotTable) lookups() (hits, misses uint64) {
 }
 
 // add caches a key's value in a version, which must be the latest version.
-func (h *hotTable) add(e dataVersion, key, value []byte, exists bool) {
+func (h *hotTable) add(version dataVersion, key, value []byte, exists bool) {
 	var buf [hotKeyBytes]byte
-	name, hash, p := h.find(buf[:0], e, key)
+	name, hash, p := h.locate(buf[:0], version, key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.put(hash, name, value, exists, e.drains, h.partBytes)
+	p.put(hash, name, value, exists, version.drains, h.partBytes)
 }
 
 // forget invalidates the entry of a key, if it has one.
-func (h *hotTable) forget(e dataVersion, key []byte) {
+func (h *hotTable) forget(version dataVersion, key []byte) {
 	var buf [hotKeyBytes]byte
-	name, hash, p := h.find(buf[:0], e, key)
+	name, hash, p := h.locate(buf[:0], version, key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, entry := p.newest(hash, name); entry != nil {
@@ -152,21 +152,21 @@ func (p *hotPart) newest(hash uint32, name []byte) (*table, *tableEntry) {
 	return nil, nil
 }
 
-// put sets an entry in the young generation. Both generations together have up to limit bytes.
-func (p *hotPart) put(hash uint32, name, value []byte, exists bool, since uint64, limit int) {
+// put sets an entry in the young generation. Both generations together have up to limitBytes.
+func (p *hotPart) put(hash uint32, name, value []byte, exists bool, validSince uint64, limitBytes int) {
 	if p.young == nil {
 		p.young = new(table)
 		p.old = new(table)
 	}
-	if p.young.bytes()+len(name)+len(value) > limit/2 {
+	if p.young.bytes()+len(name)+len(value) > limitBytes/2 {
 		p.young, p.old = p.old, p.young
 		p.young.reset()
 	}
 	const noViews = 0
 	if exists {
-		p.young.set(hash, name, value, nil, since, noViews)
+		p.young.set(hash, name, value, nil, validSince, noViews)
 	} else {
-		p.young.remove(hash, name, since, noViews)
+		p.young.remove(hash, name, validSince, noViews)
 	}
 }
 
@@ -184,27 +184,27 @@ func (s *storedState) isChanging(key []byte) bool {
 	return s.draining != nil && s.draining.find(hashKey(key), key) != 0
 }
 
-// read returns the value that Pebble has for a key in a version. It calls find on a miss in
+// read returns the value that Pebble has for a key in a version. It calls readPebble on a miss in
 // the hot table.
-func (b *buffer) read(e dataVersion, key, into []byte, find func() ([]byte, bool, error)) ([]byte, bool, error) {
-	if value, exists, found := b.set.hot.get(e, key, into); found {
+func (b *buffer) read(version dataVersion, key, into []byte, readPebble func() ([]byte, bool, error)) ([]byte, bool, error) {
+	if value, exists, found := b.owner.hot.get(version, key, into); found {
 		return value, exists, nil
 	}
-	value, exists, err := find()
-	if err != nil || e.namespace == 0 || len(key)+len(value) > hotEntryBytesMax {
+	value, exists, err := readPebble()
+	if err != nil || version.namespace == 0 || len(key)+len(value) > hotEntryBytesMax {
 		return value, exists, err
 	}
 	b.mu.RLock()
 	defer b.mu.RUnlock()
-	if e == b.stored.dataVersion && !b.stored.isChanging(key) {
-		b.set.hot.add(e, key, value, exists)
+	if version == b.stored.dataVersion && !b.stored.isChanging(key) {
+		b.owner.hot.add(version, key, value, exists)
 	}
 	return value, exists, nil
 }
 
 // write writes a table of the buffer to Pebble and to the hot table. Bulk data is not
 // cached, because it would evict everything else. Readers keep finding the keys in t until
-// the caller removes t and calls written, both under the same lock.
+// the caller removes t and calls finishWrite, both under the same lock.
 func (b *buffer) write(t *table, pause func()) error {
 	b.mu.Lock()
 	b.stored.draining = t
@@ -216,22 +216,22 @@ func (b *buffer) write(t *table, pause func()) error {
 	var hashes [fetchedAtOnce]uint32
 	for entries := range t.chunks() {
 		pause()
-		b.set.hot.fetch(next, appendHashes(hashes[:0], entries))
+		b.owner.hot.fetch(next, appendHashes(hashes[:0], entries))
 		for i := range entries {
 			switch e := &entries[i]; {
-			case e.old:
+			case e.isSuperseded:
 			case t.bulk || e.keyLen+e.valueLen > hotEntryBytesMax:
-				b.set.hot.forget(next, t.keyOf(e))
+				b.owner.hot.forget(next, t.keyOf(e))
 			default:
-				b.set.hot.add(next, t.keyOf(e), t.valueOf(e), !e.deleted)
+				b.owner.hot.add(next, t.keyOf(e), t.valueOf(e), !e.deleted)
 			}
 		}
 	}
 	return nil
 }
 
-// written switches to the version that write has prepared. The caller holds mu.
-func (b *buffer) written() {
+// finishWrite switches to the version that buffer.write has prepared. The caller holds mu.
+func (b *buffer) finishWrite() {
 	b.stored.drains++
 	b.stored.draining = nil
 }
@@ -240,12 +240,12 @@ func (b *buffer) written() {
 // entries in the hot table. The buffer must be drained, and nothing may be committed
 // meanwhile.
 func (b *buffer) bypass(change func() error) error {
-	enter := func(namespace uint64) {
+	setNamespace := func(namespace uint64) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		b.stored.namespace = namespace
 	}
-	enter(0)
-	defer enter(b.set.hot.namespaces.Add(1))
+	setNamespace(0)
+	defer setNamespace(b.owner.hot.namespaces.Add(1))
 	return change()
 }

@@ -22,7 +22,7 @@ func flush(t testing.TB, s *Store) {
 
 // isHot reports whether the hot table has a key, so that a read would not reach Pebble.
 func isHot(r *Replica, key string) bool {
-	b := r.engine.(*pebbleEngine).buffers.of(r.prefix)
+	b := r.engine.(*pebbleEngine).buffers.forKey(r.prefix)
 	_, _, err := b.read(b.stored.dataVersion, []byte(key), nil, func() ([]byte, bool, error) { return nil, false, ErrClosed })
 	return err == nil
 }
@@ -34,17 +34,17 @@ func TestAKeyStaysHotThroughFlushes(t *testing.T) {
 	put(t, r, 1, "read=1", "written=1")
 	flush(t, s)
 	wantGet(t, r.Get, "read", "1")
-	before, err := r.View()
+	oldView, err := r.View()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer before.Close()
+	defer oldView.Close()
 	for i, value := range []string{"2", "a longer value", "3"} {
 		put(t, r, raft.Index(2+i), "read="+value, "written="+value)
 		if flush(t, s); !isHot(r, "read") || !isHot(r, "written") {
-			t.Errorf("hot: the key that was read %t, the other one %t", isHot(r, "read"), isHot(r, "written"))
+			t.Errorf("want both keys in the hot table; the key that was read: %t, the key that was only written: %t", isHot(r, "read"), isHot(r, "written"))
 		}
-		wantGet(t, before.Get, "read", "1")
+		wantGet(t, oldView.Get, "read", "1")
 		wantGet(t, r.Get, "read", value)
 	}
 	large := strings.Repeat("v", hotEntryBytesMax)
@@ -76,11 +76,11 @@ func TestBulkDataIsHotOnlyAfterARead(t *testing.T) {
 
 func TestTheHotTableKeepsItsLimitAndWhatIsRead(t *testing.T) {
 	const limit = 1 << 20
-	h, e := newHotTable(limit), dataVersion{namespace: 1, drains: 1}
-	h.add(e, []byte("often"), []byte("value"), true)
+	h, version := newHotTable(limit), dataVersion{namespace: 1, drains: 1}
+	h.add(version, []byte("often"), []byte("value"), true)
 	for i := range 50_000 {
-		h.add(e, fmt.Append(nil, i), make([]byte, 100), true)
-		if _, _, found := h.get(e, []byte("often"), nil); !found {
+		h.add(version, fmt.Append(nil, i), make([]byte, 100), true)
+		if _, _, found := h.get(version, []byte("often"), nil); !found {
 			t.Fatalf("a key that is read all the time is gone after %d others", i)
 		}
 	}
@@ -89,7 +89,7 @@ func TestTheHotTableKeepsItsLimitAndWhatIsRead(t *testing.T) {
 		bytes += h.parts[i].young.bytes() + h.parts[i].old.bytes()
 	}
 	if bytes > limit*21/20 || bytes < limit/2 {
-		t.Errorf("it has %d bytes, with a limit of %d", bytes, limit)
+		t.Errorf("the hot table has %d bytes, with a limit of %d", bytes, limit)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestReadersSeeNoOutdatedValue(t *testing.T) {
 	defer committed.Store(commits)
 	for range 2 {
 		readers.Go(func() {
-			for least := committed.Load(); least < commits && !t.Failed(); least = committed.Load() {
+			for minCommit := committed.Load(); minCommit < commits && !t.Failed(); minCommit = committed.Load() {
 				view, err := r.View()
 				if err != nil {
 					t.Error(err)
@@ -127,10 +127,10 @@ func TestReadersSeeNoOutdatedValue(t *testing.T) {
 				}
 				applied, _, _, _ := view.Applied()
 				for k := range keys {
-					seen, _, _ := view.Get(fmt.Append(nil, k))
-					latest, _, _ := r.Get(fmt.Append(nil, k))
-					if n, _ := strconv.ParseInt(string(latest), 10, 64); string(seen) != fmt.Sprint(applied) || n < least {
-						t.Errorf("after commit %d, key %d has %s, and %s in a view of commit %d", least, k, latest, seen, applied)
+					viewValue, _, _ := view.Get(fmt.Append(nil, k))
+					latestValue, _, _ := r.Get(fmt.Append(nil, k))
+					if n, _ := strconv.ParseInt(string(latestValue), 10, 64); string(viewValue) != fmt.Sprint(applied) || n < minCommit {
+						t.Errorf("after commit %d, key %d has %s, and %s in a view of commit %d", minCommit, k, latestValue, viewValue, applied)
 						break
 					}
 				}
@@ -151,14 +151,14 @@ func TestALateReaderAddsNothing(t *testing.T) {
 	r := s.Replica(key(2, 1))
 	put(t, r, 1, "a=1")
 	flush(t, s)
-	late, err := r.View()
+	oldView, err := r.View()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer late.Close()
+	defer oldView.Close()
 	put(t, r, 2, "a=2")
 	flush(t, s)
-	wantGet(t, late.Get, "a", "1")
+	wantGet(t, oldView.Get, "a", "1")
 	wantGet(t, r.Get, "a", "2")
 }
 
@@ -170,19 +170,19 @@ func TestAReaderDuringADrainAddsNothing(t *testing.T) {
 	r := s.Replica(key(2, 1))
 	put(t, r, 1, "a=1")
 	flush(t, s)
-	late, err := r.View()
+	oldView, err := r.View()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer late.Close()
-	b, drained := r.engine.(*pebbleEngine).buffers.of(r.prefix), new(table)
+	defer oldView.Close()
+	b, drained := r.engine.(*pebbleEngine).buffers.forKey(r.prefix), new(table)
 	drained.set(hashKey([]byte("a")), []byte("a"), []byte("2"), nil, 2, 0)
 	if err := b.write(drained, noPause); err != nil {
 		t.Fatal(err)
 	}
-	wantGet(t, late.Get, "a", "1")
+	wantGet(t, oldView.Get, "a", "1")
 	b.mu.Lock()
-	b.written()
+	b.finishWrite()
 	b.mu.Unlock()
 	wantGet(t, r.Get, "a", "2")
 }
@@ -192,20 +192,20 @@ func TestALargeBatchEndsWhatIsHot(t *testing.T) {
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
 	put(t, r, 1, "a=old")
-	put(t, r, 2, "a=new", "large="+strings.Repeat("v", r.engine.(*pebbleEngine).buffers.of(r.prefix).sizeLimit()))
+	put(t, r, 2, "a=new", "large="+strings.Repeat("v", r.engine.(*pebbleEngine).buffers.forKey(r.prefix).sizeLimit()))
 	wantGet(t, r.Get, "a", "new")
 }
 
 func TestAnInstallEndsWhatIsHot(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
-	to, from := s.Replica(key(2, 1)), s.Replica(key(2, 2))
-	put(t, to, 1, "a=old")
-	put(t, from, 2, "a=new")
+	target, source := s.Replica(key(2, 1)), s.Replica(key(2, 2))
+	put(t, target, 1, "a=old")
+	put(t, source, 2, "a=new")
 	flush(t, s)
-	wantGet(t, to.Get, "a", "old")
-	copyTo(t, from, to)
-	wantGet(t, to.Get, "a", "new")
+	wantGet(t, target.Get, "a", "old")
+	copyTo(t, source, target)
+	wantGet(t, target.Get, "a", "new")
 }
 
 // TestDeletingSmallRangesKeepsWhatIsHot deletes many small ranges, as a group does after

@@ -26,7 +26,7 @@ const (
 	indexParts     = 16
 	indexSlotBytes = 8
 	indexSlotsMin  = 4
-	// reset frees a part that has more than indexSparseMax times the slots that it needed.
+	// If a part has more than indexSparseMax times the slots that its keys need, index.reset frees them.
 	indexSparseMax = 64
 )
 
@@ -34,15 +34,18 @@ const (
 // table.
 func (x *index) partOf(hash uint32) *indexPart { return &x[hash>>24%indexParts] }
 
-// at returns the slot at a position. A search begins at the hash, and counts up.
-func (p *indexPart) at(position uint32) *indexSlot { return &p.slots[position&uint32(len(p.slots)-1)] }
+// slotAt returns the slot at a position. A search begins at the position that equals the hash, and tries
+// the following positions in turn.
+func (p *indexPart) slotAt(position uint32) *indexSlot {
+	return &p.slots[position&uint32(len(p.slots)-1)]
+}
 
 func (p *indexPart) slotsNeeded() int { return max(1<<bits.Len(uint(p.keys+p.keys/3)), indexSlotsMin) }
 
 // next returns the next entry with a hash, or 0, and the position at which the search continues.
-func (x *index) next(hash, position uint32) (entry int32, after uint32) {
+func (x *index) next(hash, position uint32) (entry int32, nextPosition uint32) {
 	for p := x.partOf(hash); p.keys > 0; position++ {
-		if s := p.at(position); s.entry == 0 || s.hash == hash {
+		if s := p.slotAt(position); s.entry == 0 || s.hash == hash {
 			return s.entry, position + 1
 		}
 	}
@@ -66,10 +69,10 @@ func (x *index) add(s indexSlot) {
 
 func (p *indexPart) place(s indexSlot) {
 	position := s.hash
-	for p.at(position).entry != 0 {
+	for p.slotAt(position).entry != 0 {
 		position++
 	}
-	*p.at(position) = s
+	*p.slotAt(position) = s
 }
 
 // reset empties the index.

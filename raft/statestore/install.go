@@ -21,7 +21,7 @@ type Install struct {
 	ended bool
 }
 
-// NewInstall starts to receive the snapshot described by mark.
+// NewInstall starts to receive a snapshot. mark has its index, term and membership.
 func (r *Replica) NewInstall(mark raft.SnapshotMark) *Install {
 	in := &Install{replica: r, mark: mark, raw: r.engine.newInstall(r.prefix, r.end), stream: newStreamReader()}
 	in.err = in.raw.add(r.prefix, encodeApplied(appliedRecord{SnapshotMark: mark, installed: true}))
@@ -32,21 +32,20 @@ func (r *Replica) NewInstall(mark raft.SnapshotMark) *Install {
 // stream is damaged and the install can only be aborted.
 func (in *Install) Add(chunk []byte) error {
 	if in.err == nil {
-		in.err = in.stream.add(chunk, in.record)
+		in.err = in.stream.add(chunk, in.addRecord)
 	}
 	return in.failure()
 }
 
-func (in *Install) record(key, value []byte) error {
+func (in *Install) addRecord(key, value []byte) error {
 	in.fullKey = append(append(in.fullKey[:0], in.replica.prefix...), key...)
 	return in.raw.add(in.fullKey, value)
 }
 
 // Finish replaces the replica's state, atomically and durably. It verifies this
-// by reading the applied record back. After ErrBadStream (the stream is
-// incomplete), ErrNoRoom and an error for which IsDamage is true, nothing has
-// changed, unless the store has stopped. Nothing may be committed to the replica
-// during the call.
+// by reading the applied record back. If it returns ErrBadStream (the stream is incomplete), ErrNoRoom, or
+// an error for which IsDamage is true, the old state is unchanged, unless the store has stopped. Nothing
+// may be committed to the replica during the call.
 func (in *Install) Finish() error {
 	if in.err == nil {
 		in.err = in.stream.checkEnded()
@@ -66,12 +65,12 @@ func (in *Install) Finish() error {
 
 // verify checks that the durable applied record is that of the snapshot.
 func (in *Install) verify() error {
-	a, ok, err := readApplied(in.replica.prefix, in.replica.engine.newDurableIter)
+	record, ok, err := readApplied(in.replica.prefix, in.replica.engine.newDurableIter)
 	if err != nil {
 		return fmt.Errorf("read the installed state: %v", err) // Do not wrap: IsDamage would imply that nothing has changed.
 	}
-	if !ok || a.Index != in.mark.Index || a.Term != in.mark.Term {
-		return fmt.Errorf("installed the state at index %d, but the disk has that at index %d", in.mark.Index, a.Index)
+	if !ok || record.Index != in.mark.Index || record.Term != in.mark.Term {
+		return fmt.Errorf("installed the state at index %d, but the disk has that at index %d", in.mark.Index, record.Index)
 	}
 	return nil
 }

@@ -11,8 +11,8 @@ import "cmp"
 type Iter struct {
 	replica *Replica
 	raw     rawIter
-	// seek is scratch memory for a key with its prefix.
-	seek []byte
+	// seekKey is scratch memory for a key with its prefix.
+	seekKey []byte
 	// value is the value of the current key.
 	value []byte
 	// err is the first failure. Pebble forgets it with the next seek.
@@ -30,25 +30,29 @@ func newIter(r *Replica, lo, hi []byte, open func(lo, hi []byte) (rawIter, error
 }
 
 // First moves to the first key. Like all moves it returns false if there is none.
-func (i *Iter) First() bool { return i.err == nil && i.moved(i.raw.First()) }
+func (i *Iter) First() bool { return i.err == nil && i.finishMove(i.raw.First()) }
 
 // Last moves to the last key.
-func (i *Iter) Last() bool { return i.err == nil && i.moved(i.raw.Last()) }
+func (i *Iter) Last() bool { return i.err == nil && i.finishMove(i.raw.Last()) }
 
 // Next moves to the next key.
-func (i *Iter) Next() bool { return i.err == nil && i.moved(i.raw.Next()) }
+func (i *Iter) Next() bool { return i.err == nil && i.finishMove(i.raw.Next()) }
 
 // Prev moves to the previous key.
-func (i *Iter) Prev() bool { return i.err == nil && i.moved(i.raw.Prev()) }
+func (i *Iter) Prev() bool { return i.err == nil && i.finishMove(i.raw.Prev()) }
 
 // SeekGE moves to the first key greater than or equal to key.
-func (i *Iter) SeekGE(key []byte) bool { return i.err == nil && i.moved(i.raw.SeekGE(i.fullKey(key))) }
+func (i *Iter) SeekGE(key []byte) bool {
+	return i.err == nil && i.finishMove(i.raw.SeekGE(i.fullKey(key)))
+}
 
 // SeekLT moves to the last key less than key.
-func (i *Iter) SeekLT(key []byte) bool { return i.err == nil && i.moved(i.raw.SeekLT(i.fullKey(key))) }
+func (i *Iter) SeekLT(key []byte) bool {
+	return i.err == nil && i.finishMove(i.raw.SeekLT(i.fullKey(key)))
+}
 
-// moved reads the value after a move, and records a failure. It reports whether there is a current key.
-func (i *Iter) moved(found bool) bool {
+// finishMove reads the value after a move, and records a failure. It reports whether there is a current key.
+func (i *Iter) finishMove(found bool) bool {
 	i.value = nil
 	if found {
 		i.value = i.raw.Value()
@@ -64,8 +68,8 @@ func (i *Iter) moved(found bool) bool {
 }
 
 func (i *Iter) fullKey(key []byte) []byte {
-	i.seek = append(append(i.seek[:0], i.replica.prefix...), key...)
-	return i.seek
+	i.seekKey = append(append(i.seekKey[:0], i.replica.prefix...), key...)
+	return i.seekKey
 }
 
 // Valid reports whether the iterator is at a key.

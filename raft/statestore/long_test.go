@@ -11,7 +11,7 @@ import (
 
 // A transaction that has locked its keys keeps all of its values in one record.
 func TestLongSnapshotOfAVeryLargeRecord(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		a, b := s.Replica(key(2, 1)), s.Replica(key(2, 2))
 		put(t, a, 40, "intent="+strings.Repeat("v", limits.RequestBytesMax))
 		copyTo(t, a, b)
@@ -21,8 +21,8 @@ func TestLongSnapshotOfAVeryLargeRecord(t *testing.T) {
 	})
 }
 
-// These tests draw more cases than their short forms, which the quick targets of the
-// Makefile limit.
+// These tests repeat short tests under a long name, so that they try more cases. The quick targets of the
+// Makefile limit the number of cases.
 
 func TestLongModelAgreesWithPebble(t *testing.T) { TestModelAgreesWithPebble(t) }
 

@@ -25,14 +25,14 @@ const (
 // read concurrently, and to give all keys to a Prefetcher.
 func (r *Replica) WaitsForDisk() bool { return r.engine.waitsForDisk() }
 
-func (e *pebbleEngine) waitsForDisk() bool { return e.reads.Slow() }
+func (e *pebbleEngine) waitsForDisk() bool { return e.readFS.Slow() }
 
 func (e *pebbleEngine) lookAhead(r *Replica, keys [][]byte, bytesMax int) (bytes int) {
-	keys = slices.DeleteFunc(keys, e.buffers.of(r.prefix).isCached)
+	keys = slices.DeleteFunc(keys, e.buffers.forKey(r.prefix).isCached)
 	if len(keys) < 2 {
 		return 0
 	}
-	var taken, read atomic.Int64
+	var keysTaken, bytesRead atomic.Int64
 	lookUp := func() {
 		reader, err := e.newReader(r.prefix, r.end)
 		if err != nil {
@@ -40,16 +40,16 @@ func (e *pebbleEngine) lookAhead(r *Replica, keys [][]byte, bytesMax int) (bytes
 		}
 		defer reader.close() // The real reads will meet the same errors.
 		var value []byte
-		for n := taken.Add(1); n <= int64(len(keys)) && read.Load() < int64(bytesMax); n = taken.Add(1) {
+		for n := keysTaken.Add(1); n <= int64(len(keys)) && bytesRead.Load() < int64(bytesMax); n = keysTaken.Add(1) {
 			value, _, _ = reader.get(keys[n-1], value[:0])
-			read.Add(int64(len(value)))
+			bytesRead.Add(int64(len(value)))
 		}
 	}
-	var others sync.WaitGroup
+	var workers sync.WaitGroup
 	for range min(len(keys), lookAheadWidth) - 1 {
 		select {
 		case e.lookingAhead <- struct{}{}:
-			others.Go(func() {
+			workers.Go(func() {
 				lookUp()
 				<-e.lookingAhead
 			})
@@ -57,8 +57,8 @@ func (e *pebbleEngine) lookAhead(r *Replica, keys [][]byte, bytesMax int) (bytes
 		}
 	}
 	lookUp()
-	others.Wait()
-	return int(read.Load())
+	workers.Wait()
+	return int(bytesRead.Load())
 }
 
 // isCached reports whether a key, which has the replica's prefix, can be read without
@@ -72,5 +72,5 @@ func (b *buffer) isCached(key []byte) bool {
 			return true
 		}
 	}
-	return b.set.hot.has(b.stored.dataVersion, key)
+	return b.owner.hot.has(b.stored.dataVersion, key)
 }

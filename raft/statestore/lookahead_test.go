@@ -25,28 +25,28 @@ func (l *loadRig) slowDown() {
 
 // prefetch prefetches the keys 0 to keys-1, and returns the number of bytes read.
 func (l *loadRig) prefetch(keys int) int {
-	before, p := l.disk.Read.Load(), l.Replica(key(2, 1)).NewPrefetcher()
+	bytesBefore, p := l.disk.Read.Load(), l.Replica(key(2, 1)).NewPrefetcher()
 	for n := range keys {
 		p.Add(numbered(n))
 	}
 	p.Flush()
-	return int(l.disk.Read.Load() - before)
+	return int(l.disk.Read.Load() - bytesBefore)
 }
 
 func TestKeysWaitForASlowDiskTogether(t *testing.T) {
-	for cacheBytes, want := range map[int64]int{256 << 20: lookAheadWidth, 32 << 20: 9} {
+	for cacheBytes, wantInFlight := range map[int64]int{256 << 20: lookAheadWidth, 32 << 20: 9} {
 		cache := pebble.NewCache(cacheBytes)
 		defer cache.Unref()
 		loadTest(t, func(l *loadRig) {
-			// Early look-ups wait for each other to load indexes, so the peak needs several
-			// rounds.
+			// The first lookups wait for each other while they load index blocks. So it takes several rounds of
+			// lookups to reach the peak of concurrent reads.
 			const keys = 200
 			l.load(2, keys+20, noise(blockBytes))
 			l.slowDown()
-			announced := l.disk.Announced.Load()
+			hintsBefore := l.disk.Announced.Load()
 			l.prefetch(keys)
-			if got := l.disk.TakePeak(); got != want || l.disk.Announced.Load() < announced+40 {
-				l.Errorf("%d reads were in flight, want %d; %d were announced", got, want, l.disk.Announced.Load()-announced)
+			if got := l.disk.TakePeak(); got != wantInFlight || l.disk.Announced.Load() < hintsBefore+40 {
+				l.Errorf("%d reads were in flight, want %d; %d read-ahead hints were given", got, wantInFlight, l.disk.Announced.Load()-hintsBefore)
 			}
 			for n := range keys {
 				wantGet(l.T, l.Replica(key(2, 1)).Get, string(numbered(n)), string(noise(blockBytes)(n)))

@@ -16,12 +16,12 @@ type mergedIter struct {
 	// release releases the table. It is nil if the iterator does not own the table.
 	release func()
 
-	// at is the position in items. It is at or after the current key when moving forward,
+	// position is an index into items. It is at or after the current key when moving forward,
 	// and at or before it when moving backward.
-	at int
-	// back is true if the last move was backward.
-	back bool
-	// onItem is true if the current key is items[at].
+	position int
+	// isBackward is true if the last move was backward.
+	isBackward bool
+	// onItem is true if the current key is items[position].
 	onItem bool
 	// valid is true if there is a current key.
 	valid bool
@@ -31,7 +31,8 @@ type mergedIter struct {
 	seekKey []byte
 }
 
-// merged returns an iterator over base with items on top. Close calls release.
+// merged returns an iterator over the keys of the iterator base, in which the given items take precedence.
+// Closing it calls the function release.
 func merged(base rawIter, prefix []byte, items []tableItem, release func()) rawIter {
 	if len(items) == 0 {
 		if release != nil {
@@ -47,16 +48,16 @@ func (m *mergedIter) First() bool {
 	if m.scan != nil {
 		m.items = m.scan.begin(m.scan.lo)
 	}
-	m.at = 0
-	m.back = false
+	m.position = 0
+	m.isBackward = false
 	return m.choose()
 }
 
 func (m *mergedIter) Last() bool {
 	m.base.Last()
-	m.takeAll()
-	m.at = len(m.items) - 1
-	m.back = true
+	m.loadAll()
+	m.position = len(m.items) - 1
+	m.isBackward = true
 	return m.choose()
 }
 
@@ -65,26 +66,26 @@ func (m *mergedIter) SeekGE(key []byte) bool {
 	if m.scan != nil && len(key) >= prefixBytes && string(key[:prefixBytes]) == string(m.prefix) {
 		m.items = m.scan.begin(key[prefixBytes:])
 	} else {
-		m.takeAll() // The key is outside the replica's range, so all items are on one side of it.
+		m.loadAll() // The key is outside the replica's range, so all items are on one side of it.
 	}
-	m.at = m.lowerBound(key)
-	m.back = false
+	m.position = m.lowerBound(key)
+	m.isBackward = false
 	return m.choose()
 }
 
-// takeAll loads all items. Moving back needs those before the current one.
-func (m *mergedIter) takeAll() {
+// loadAll loads all items. Moving backward needs the items before the current one, which the scan does not keep.
+func (m *mergedIter) loadAll() {
 	if m.scan != nil {
-		m.items = m.scan.rest()
+		m.items = m.scan.all()
 		m.scan = nil
 	}
 }
 
 func (m *mergedIter) SeekLT(key []byte) bool {
 	m.base.SeekLT(key)
-	m.takeAll()
-	m.at = m.lowerBound(key) - 1
-	m.back = true
+	m.loadAll()
+	m.position = m.lowerBound(key) - 1
+	m.isBackward = true
 	return m.choose()
 }
 
@@ -102,7 +103,7 @@ func (m *mergedIter) lowerBound(key []byte) int {
 }
 
 func (m *mergedIter) Next() bool {
-	if m.back {
+	if m.isBackward {
 		if !m.valid {
 			return m.First() // The iterator was before the first key.
 		}
@@ -117,7 +118,7 @@ func (m *mergedIter) Next() bool {
 }
 
 func (m *mergedIter) Prev() bool {
-	if !m.back {
+	if !m.isBackward {
 		if !m.valid {
 			return m.Last() // The iterator was after the last key.
 		}
@@ -132,19 +133,19 @@ func (m *mergedIter) Prev() bool {
 }
 
 // step moves past the current key in the current direction.
-func (m *mergedIter) step(by int) {
+func (m *mergedIter) step(direction int) {
 	if !m.onItem {
 		m.stepBase()
 		return
 	}
-	if m.base.Valid() && string(m.base.Key()[prefixBytes:]) == string(m.items[m.at].key) {
+	if m.base.Valid() && string(m.base.Key()[prefixBytes:]) == string(m.items[m.position].key) {
 		m.stepBase()
 	}
-	m.at += by
+	m.position += direction
 }
 
 func (m *mergedIter) stepBase() {
-	if m.back {
+	if m.isBackward {
 		m.base.Prev()
 	} else {
 		m.base.Next()
@@ -154,31 +155,31 @@ func (m *mergedIter) stepBase() {
 // choose selects the next current key from items and base. An item hides the same
 // key in base. If the item is a deletion, both are skipped.
 func (m *mergedIter) choose() bool {
-	by := 1
-	if m.back {
-		by = -1
+	direction := 1
+	if m.isBackward {
+		direction = -1
 	}
 	for {
-		if !m.back && m.at == len(m.items) && m.scan != nil && m.scan.next != nil {
+		if !m.isBackward && m.position == len(m.items) && m.scan != nil && m.scan.next != nil {
 			m.items = m.scan.take()
-			m.at = 0
+			m.position = 0
 			continue
 		}
-		inItems := m.at >= 0 && m.at < len(m.items)
-		inBase := m.base.Valid()
-		if !inBase && m.base.Error() != nil {
+		hasItem := m.position >= 0 && m.position < len(m.items)
+		hasBaseKey := m.base.Valid()
+		if !hasBaseKey && m.base.Error() != nil {
 			m.valid = false
 			return false
 		}
-		m.valid = inItems || inBase
-		if !inItems {
+		m.valid = hasItem || hasBaseKey
+		if !hasItem {
 			m.onItem = false
 			return m.valid
 		}
-		item := &m.items[m.at]
-		if inBase {
+		item := &m.items[m.position]
+		if hasBaseKey {
 			key := m.base.Key()[prefixBytes:]
-			if c := bytes.Compare(item.key, key) * by; c > 0 {
+			if c := bytes.Compare(item.key, key) * direction; c > 0 {
 				m.onItem = false
 				return true
 			}
@@ -188,7 +189,7 @@ func (m *mergedIter) choose() bool {
 			m.fullKey = append(append(m.fullKey[:0], m.prefix...), item.key...)
 			return true
 		}
-		m.step(by)
+		m.step(direction)
 	}
 }
 
@@ -203,7 +204,7 @@ func (m *mergedIter) Key() []byte {
 
 func (m *mergedIter) Value() []byte {
 	if m.onItem {
-		return m.items[m.at].value
+		return m.items[m.position].value
 	}
 	return m.base.Value()
 }

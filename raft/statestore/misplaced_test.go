@@ -33,10 +33,10 @@ func fileText(t *testing.T, fs vfs.FS, name string) []byte {
 }
 
 // overwriteBlock replaces one block of a file.
-func overwriteBlock(t *testing.T, fs vfs.FS, name string, at int, block []byte) {
+func overwriteBlock(t *testing.T, fs vfs.FS, name string, blockNumber int, block []byte) {
 	t.Helper()
 	text := fileText(t, fs, name)
-	copy(text[at*diskBlock:], block)
+	copy(text[blockNumber*diskBlock:], block)
 	file, err := fs.Create(name, vfs.WriteCategoryUnspecified)
 	if err == nil {
 		_, err = file.Write(text)
@@ -90,17 +90,17 @@ func TestMisplacedAndLostBlocks(t *testing.T) {
 	}
 	outcomes := map[string]int{}
 	for range 600 {
-		name, other := files[rng.IntN(len(files))], files[rng.IntN(len(files))]
-		before, text := fileText(t, fs, name), fileText(t, fs, other)
-		at, from := rng.IntN((len(before)+diskBlock-1)/diskBlock), rng.IntN((len(text)+diskBlock-1)/diskBlock)
-		what, block := "misplaced", text[from*diskBlock:min((from+1)*diskBlock, len(text))]
+		targetFile, sourceFile := files[rng.IntN(len(files))], files[rng.IntN(len(files))]
+		targetContent, sourceContent := fileText(t, fs, targetFile), fileText(t, fs, sourceFile)
+		targetBlock, sourceBlock := rng.IntN((len(targetContent)+diskBlock-1)/diskBlock), rng.IntN((len(sourceContent)+diskBlock-1)/diskBlock)
+		fault, block := "misplaced", sourceContent[sourceBlock*diskBlock:min((sourceBlock+1)*diskBlock, len(sourceContent))]
 		if rng.IntN(3) == 0 {
-			what = "lost"
+			fault = "lost"
 			block = make([]byte, diskBlock)
 		}
 		clone := afterPowerCut(fs)
-		overwriteBlock(t, clone, name, at, block)
-		outcomes[what+" "+readDamaged(t, clone, fmt.Sprintf("%s block %d of %s", what, at, name), states)]++
+		overwriteBlock(t, clone, targetFile, targetBlock, block)
+		outcomes[fault+" "+readDamaged(t, clone, fmt.Sprintf("%s block %d of %s", fault, targetBlock, targetFile), states)]++
 	}
 	t.Logf("outcomes: %v", outcomes)
 	if outcomes["misplaced noticed"] < 100 || outcomes["lost noticed"] < 50 {
@@ -108,10 +108,10 @@ func TestMisplacedAndLostBlocks(t *testing.T) {
 	}
 }
 
-// readDamaged reads everything on a disk that may be damaged, and returns whether
-// the damage was noticed. The test fails if it reads a state that was never
-// written.
-func readDamaged(t *testing.T, fs vfs.FS, what string, states []string) string {
+// readDamaged reads everything on a disk that may be damaged, and returns the outcome: "noticed" if the
+// store reports an error, "earlier" if it has the state of an earlier flush, or "harmless". The test fails
+// if it reads a state that was never written.
+func readDamaged(t *testing.T, fs vfs.FS, description string, states []string) string {
 	t.Helper()
 	o := testOptions(t, fs)
 	o.OnFatal = func(error) {}
@@ -126,15 +126,15 @@ func readDamaged(t *testing.T, fs vfs.FS, what string, states []string) string {
 		return "noticed"
 	}
 	iter := r.NewIter(nil, nil)
-	var text []string
+	var pairs []string
 	for ok := iter.First(); ok; ok = iter.Next() {
-		text = append(text, fmt.Sprintf("%s=%s", iter.Key(), iter.Value()))
+		pairs = append(pairs, fmt.Sprintf("%s=%s", iter.Key(), iter.Value()))
 	}
 	if iter.Close() != nil {
 		return "noticed"
 	}
-	if strings.Join(text, " ") != states[index] {
-		t.Errorf("%s: the content differs from the state at index %d", what, index)
+	if strings.Join(pairs, " ") != states[index] {
+		t.Errorf("%s: the content differs from the state at index %d", description, index)
 	}
 	if int(index) < len(states)-1 {
 		return "earlier"

@@ -103,15 +103,15 @@ func (m *Model) newest() *modelTree {
 	return m.durable
 }
 
-// read returns a private copy of what reads see.
-func (m *Model) read() *modelTree {
+// cloneNewest returns a private copy of what reads see.
+func (m *Model) cloneNewest() *modelTree {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.newest().Clone()
 }
 
-// readDurable returns a private copy of the data that would survive a crash.
-func (m *Model) readDurable() *modelTree {
+// cloneDurable returns a private copy of the data that would survive a crash.
+func (m *Model) cloneDurable() *modelTree {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.durable.Clone()
@@ -132,15 +132,15 @@ func (m *Model) change(generation uint64, ops []modelOp) error {
 	return nil
 }
 
-// replace durably replaces lo..hi by pairs. Other data stays as durable as it
-// was.
-func (m *Model) replace(generation uint64, lo, hi []byte, pairs []modelPair, repaired func(span)) error {
+// replace durably replaces the keys in [lo, hi) by the given pairs, and calls clearDamage with that span.
+// Unflushed commits to other keys stay unflushed.
+func (m *Model) replace(generation uint64, lo, hi []byte, pairs []modelPair, clearDamage func(span)) error {
 	m.mu.Lock()
 	if generation != m.generation {
 		m.mu.Unlock()
 		return ErrClosed
 	}
-	repaired(span{lo, hi})
+	clearDamage(span{lo, hi})
 	for _, tree := range append(m.versions, m.durable) {
 		deleteSpan(tree, lo, hi)
 		for _, p := range pairs {
@@ -156,12 +156,12 @@ func (m *Model) replace(generation uint64, lo, hi []byte, pairs []modelPair, rep
 }
 
 func deleteSpan(tree *modelTree, lo, hi []byte) {
-	var gone []modelPair
+	var doomed []modelPair
 	ascend(tree, lo, hi, func(p modelPair) bool {
-		gone = append(gone, p)
+		doomed = append(doomed, p)
 		return true
 	})
-	for _, p := range gone {
+	for _, p := range doomed {
 		tree.Delete(p)
 	}
 }
@@ -184,8 +184,8 @@ func treeGet(tree *modelTree, key []byte) ([]byte, bool) {
 type modelEngine struct {
 	model      *Model
 	generation uint64
-	// inspects is true if the engine ignores damage; see Model.Inspect.
-	inspects bool
+	// ignoresDamage is true if the engine ignores damage; see Model.Inspect.
+	ignoresDamage bool
 }
 
 func (e modelEngine) get(key, _ []byte) ([]byte, bool, error) {
@@ -199,12 +199,12 @@ func (e modelEngine) get(key, _ []byte) ([]byte, bool, error) {
 }
 
 func (e modelEngine) newIter(lo, hi []byte) (rawIter, error) {
-	return &modelIter{engine: e, tree: e.model.read(), lo: lo, hi: hi}, nil
+	return &modelIter{engine: e, tree: e.model.cloneNewest(), lo: lo, hi: hi}, nil
 }
 
 func (e modelEngine) estimateBytes(lo, hi []byte) (n int64, err error) {
-	e.inspects = true // An estimate reads no blocks of keys.
-	it := &modelIter{engine: e, tree: e.model.read(), lo: lo, hi: hi}
+	e.ignoresDamage = true // An estimate reads no blocks of keys.
+	it := &modelIter{engine: e, tree: e.model.cloneNewest(), lo: lo, hi: hi}
 	for ok := it.First(); ok; ok = it.Next() {
 		n += int64(len(it.Key()) + len(it.Value()))
 	}
@@ -212,11 +212,11 @@ func (e modelEngine) estimateBytes(lo, hi []byte) (n int64, err error) {
 }
 
 func (e modelEngine) newDurableIter(lo, hi []byte) (rawIter, error) {
-	return &modelIter{engine: e, tree: e.model.readDurable(), lo: lo, hi: hi}, nil
+	return &modelIter{engine: e, tree: e.model.cloneDurable(), lo: lo, hi: hi}, nil
 }
 
 func (e modelEngine) durableApplied(prefix []byte) ([]byte, bool, error) {
-	return modelView{e, e.model.readDurable()}.get(prefix, nil)
+	return modelView{e, e.model.cloneDurable()}.get(prefix, nil)
 }
 
 func (e modelEngine) prefetch([]byte, []uint32)             {}
@@ -228,13 +228,13 @@ func (e modelEngine) bufferedBytes([]byte) int { return 0 }
 func (e modelEngine) newBatch(r *Replica) rawBatch { return &modelBatch{engine: e, prefix: r.prefix} }
 
 func (e modelEngine) newView([]byte, []byte) (rawView, error) {
-	return modelView{e, e.model.read()}, nil
+	return modelView{e, e.model.cloneNewest()}, nil
 }
 
 func (e modelEngine) newReader(lo, hi []byte) (rawView, error) { return e.newView(lo, hi) }
 
 func (e modelEngine) newSnapshot([]byte, []byte) (rawView, error) {
-	return modelView{e, e.model.read()}, nil
+	return modelView{e, e.model.cloneNewest()}, nil
 }
 
 func (e modelEngine) newInstall(lo, hi []byte) rawInstall {
@@ -242,19 +242,19 @@ func (e modelEngine) newInstall(lo, hi []byte) rawInstall {
 }
 
 func (e modelEngine) excise(lo, hi []byte) error {
-	return e.model.replace(e.generation, lo, hi, nil, e.model.damage.replaced)
+	return e.model.replace(e.generation, lo, hi, nil, e.model.damage.clearReplica)
 }
 
 func (e modelEngine) flush() error {
-	if !e.current() {
+	if !e.isCurrent() {
 		return ErrClosed
 	}
 	e.model.Flush()
 	return nil
 }
 
-// current reports whether there was no crash since the store was opened.
-func (e modelEngine) current() bool {
+// isCurrent reports whether there was no crash since the store was opened.
+func (e modelEngine) isCurrent() bool {
 	e.model.mu.Lock()
 	defer e.model.mu.Unlock()
 	return e.generation == e.model.generation
@@ -297,7 +297,7 @@ type modelBatch struct {
 	scratch *modelTree
 }
 
-func (b *modelBatch) do(op modelOp) {
+func (b *modelBatch) addOp(op modelOp) {
 	b.ops = append(b.ops, op)
 	if b.scratch != nil {
 		op(b.scratch)
@@ -307,17 +307,17 @@ func (b *modelBatch) do(op modelOp) {
 func (b *modelBatch) set(key, head, tail []byte) {
 	p := modelPair{key: slices.Concat(b.prefix, key), value: slices.Concat(head, tail)}
 	b.size += len(p.key) + len(p.value)
-	b.do(func(t *modelTree) { t.ReplaceOrInsert(p) })
+	b.addOp(func(t *modelTree) { t.ReplaceOrInsert(p) })
 }
 
 func (b *modelBatch) delete(key []byte) {
 	p := modelPair{key: slices.Concat(b.prefix, key)}
-	b.do(func(t *modelTree) { t.Delete(p) })
+	b.addOp(func(t *modelTree) { t.Delete(p) })
 }
 
 func (b *modelBatch) deleteRange(lo, hi []byte) {
 	lo, hi = append([]byte{}, lo...), append([]byte{}, hi...)
-	b.do(func(t *modelTree) { deleteSpan(t, lo, hi) })
+	b.addOp(func(t *modelTree) { deleteSpan(t, lo, hi) })
 }
 
 func (b *modelBatch) bulk()        {}
@@ -326,7 +326,7 @@ func (b *modelBatch) bytes() int   { return b.size }
 
 func (b *modelBatch) read() *modelTree {
 	if b.scratch == nil {
-		b.scratch = b.engine.model.read()
+		b.scratch = b.engine.model.cloneNewest()
 		for _, op := range b.ops {
 			op(b.scratch)
 		}
@@ -383,7 +383,7 @@ func (in *modelInstall) add(key, value []byte) error {
 }
 
 func (in *modelInstall) finish() error {
-	return in.engine.model.replace(in.engine.generation, in.lo, in.hi, in.pairs, in.engine.model.damage.replaced)
+	return in.engine.model.replace(in.engine.generation, in.lo, in.hi, in.pairs, in.engine.model.damage.clearReplica)
 }
 
 func (in *modelInstall) abort() error { return nil }
@@ -404,5 +404,5 @@ func (p *modelPatch) finish() error {
 		return err
 	}
 	pairs := append(p.pairs, modelPair{p.lo[:prefixBytes], applied})
-	return e.model.replace(e.generation, p.lo, p.hi, pairs, e.model.damage.patched)
+	return e.model.replace(e.generation, p.lo, p.hi, pairs, e.model.damage.clearSpan)
 }

@@ -13,7 +13,8 @@ import (
 type modelDamage struct {
 	// spans is all damage, and located is the part that reads have found.
 	spans, located spans
-	// records has the unreadable version of a replica's applied record. Newer ones are readable.
+	// records holds, for each replica, the content of the applied record that is unreadable. A record with
+	// other content was written later, and is readable.
 	records  map[raft.ReplicaKey]string
 	onDamage func(raft.ReplicaKey)
 	marks    marks
@@ -21,9 +22,9 @@ type modelDamage struct {
 	different, unconfirmed marks
 }
 
-// patched removes the damage from a span. It also removes the replica's mark if no other
+// clearSpan removes the damage from a span. It also removes the replica's mark if no other
 // damage is known.
-func (d *modelDamage) patched(s span) {
+func (d *modelDamage) clearSpan(s span) {
 	id := splitPrefix(s.lo)
 	d.spans = d.spans.without(s)
 	d.located = d.located.without(s)
@@ -32,11 +33,11 @@ func (d *modelDamage) patched(s span) {
 	}
 }
 
-// replaced removes all damage of a replica.
-func (d *modelDamage) replaced(s span) {
+// clearReplica removes all damage of a replica.
+func (d *modelDamage) clearReplica(s span) {
 	d.different.remove(splitPrefix(s.lo))
 	delete(d.records, splitPrefix(s.lo))
-	d.patched(s)
+	d.clearSpan(s)
 }
 
 // Damage makes the keys in [lo, hi) of a replica unreadable, until an Install or a Patch replaces them. A nil bound means
@@ -79,23 +80,24 @@ func (m *Model) HasDamageAt(id raft.ReplicaKey, key []byte) bool {
 	return m.damage.spans.contains(key)
 }
 
-// OnDamage is Options.OnDamage for all stores on the model, at any feature level.
-func (m *Model) OnDamage(marked func(raft.ReplicaKey)) {
+// OnDamage sets the function that is called when a replica is marked as damaged, like Options.OnDamage. It
+// applies to all stores on the model, at any feature level.
+func (m *Model) OnDamage(onDamage func(raft.ReplicaKey)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.damage.onDamage = marked
+	m.damage.onDamage = onDamage
 }
 
 // Inspect returns a store that can also read damaged keys. It is for the checks of a test.
 func (m *Model) Inspect() *Store {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return &Store{engine: modelEngine{model: m, generation: m.generation, inspects: true}}
+	return &Store{engine: modelEngine{model: m, generation: m.generation, ignoresDamage: true}}
 }
 
 // check returns an error if a key is unreadable, and marks its replica.
 func (e modelEngine) check(key []byte) error {
-	if e.inspects || !e.model.locate(key) {
+	if e.ignoresDamage || !e.model.locate(key) {
 		return nil
 	}
 	err := fmt.Errorf("key %x: %w", key, pebble.ErrCorruption)
@@ -145,7 +147,7 @@ func (e modelEngine) contain(id raft.ReplicaKey, _ error) bool {
 	e.model.mu.Lock()
 	onDamage := e.model.damage.onDamage
 	e.model.mu.Unlock()
-	if onDamage == nil || !e.current() {
+	if onDamage == nil || !e.isCurrent() {
 		return false
 	}
 	if !e.damaged().has(id) {

@@ -3,20 +3,22 @@ package statestore
 import "bytes"
 
 // modelIter iterates over its own tree. Like Pebble's iterator, it is not valid
-// before the first and after the last key, and one step leads back from there.
+// before the first and after the last key, but one step in the opposite direction returns to that key.
 type modelIter struct {
-	engine modelEngine
-	tree   *modelTree
-	lo, hi []byte
-	at     *modelPair
-	// before is true if an invalid iterator is before the first key, and false if it is
+	engine  modelEngine
+	tree    *modelTree
+	lo, hi  []byte
+	current *modelPair
+	// isBeforeFirst is true if an invalid iterator is before the first key, and false if it is
 	// after the last.
-	before bool
+	isBeforeFirst bool
 	// err is the failure of the last move. As in Pebble, the next seek forgets it.
 	err error
 }
 
-func (i *modelIter) take(p *modelPair, before bool) bool {
+// moveTo makes p the current pair, unless it is unreadable. If p is nil, isBeforeFirst says at which end
+// the iterator is.
+func (i *modelIter) moveTo(p *modelPair, isBeforeFirst bool) bool {
 	i.err = nil
 	if p != nil {
 		i.err = i.engine.check(p.key)
@@ -24,13 +26,13 @@ func (i *modelIter) take(p *modelPair, before bool) bool {
 	if i.err != nil {
 		p = nil
 	}
-	i.at = p
-	i.before = before
+	i.current = p
+	i.isBeforeFirst = isBeforeFirst
 	return p != nil
 }
 
-// forward returns the first key from lo on.
-func (i *modelIter) forward(lo []byte) (found *modelPair) {
+// firstFrom returns the first key from lo on.
+func (i *modelIter) firstFrom(lo []byte) (found *modelPair) {
 	if bytes.Compare(lo, i.lo) < 0 {
 		lo = i.lo
 	}
@@ -41,8 +43,8 @@ func (i *modelIter) forward(lo []byte) (found *modelPair) {
 	return found
 }
 
-// backward returns the last key less than hi. If hi is nil there is no bound.
-func (i *modelIter) backward(hi []byte) (found *modelPair) {
+// lastBefore returns the last key less than hi. If hi is nil there is no bound.
+func (i *modelIter) lastBefore(hi []byte) (found *modelPair) {
 	if hi == nil || i.hi != nil && bytes.Compare(hi, i.hi) > 0 {
 		hi = i.hi
 	}
@@ -63,16 +65,16 @@ func (i *modelIter) backward(hi []byte) (found *modelPair) {
 	return found
 }
 
-func (i *modelIter) First() bool            { return i.take(i.forward(i.lo), false) }
-func (i *modelIter) Last() bool             { return i.take(i.backward(nil), true) }
-func (i *modelIter) SeekGE(key []byte) bool { return i.take(i.forward(key), false) }
-func (i *modelIter) SeekLT(key []byte) bool { return i.take(i.backward(key), true) }
+func (i *modelIter) First() bool            { return i.moveTo(i.firstFrom(i.lo), false) }
+func (i *modelIter) Last() bool             { return i.moveTo(i.lastBefore(nil), true) }
+func (i *modelIter) SeekGE(key []byte) bool { return i.moveTo(i.firstFrom(key), false) }
+func (i *modelIter) SeekLT(key []byte) bool { return i.moveTo(i.lastBefore(key), true) }
 
 func (i *modelIter) Next() bool {
 	switch {
-	case i.at != nil:
-		return i.take(i.forward(append(append([]byte{}, i.at.key...), 0)), false)
-	case i.before:
+	case i.current != nil:
+		return i.moveTo(i.firstFrom(append(append([]byte{}, i.current.key...), 0)), false)
+	case i.isBeforeFirst:
 		return i.First()
 	}
 	return false
@@ -80,16 +82,16 @@ func (i *modelIter) Next() bool {
 
 func (i *modelIter) Prev() bool {
 	switch {
-	case i.at != nil:
-		return i.take(i.backward(i.at.key), true)
-	case !i.before:
+	case i.current != nil:
+		return i.moveTo(i.lastBefore(i.current.key), true)
+	case !i.isBeforeFirst:
 		return i.Last()
 	}
 	return false
 }
 
-func (i *modelIter) Valid() bool   { return i.at != nil }
-func (i *modelIter) Key() []byte   { return i.at.key }
-func (i *modelIter) Value() []byte { return i.at.value }
+func (i *modelIter) Valid() bool   { return i.current != nil }
+func (i *modelIter) Key() []byte   { return i.current.key }
+func (i *modelIter) Value() []byte { return i.current.value }
 func (i *modelIter) Error() error  { return i.err }
 func (i *modelIter) Close() error  { return i.err }

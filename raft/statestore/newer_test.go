@@ -33,7 +33,7 @@ func TestNewerVersionsAreNoDamage(t *testing.T) {
 // levels 1 and 2. A later version of Pebble must not change it.
 func TestTableFormat(t *testing.T) {
 	// A table of release 0.1.0 ends with this version and magic number.
-	const released = "\x07\x00\x00\x00\xf0\x9f\xaa\xb3\xf0\x9f\xaa\xb3"
+	const releasedFooter = "\x07\x00\x00\x00\xf0\x9f\xaa\xb3\xf0\x9f\xaa\xb3"
 	fs := vfs.NewMem()
 	s := openTest(t, testOptions(t, fs))
 	for level := uint32(1); level <= 2; level++ {
@@ -65,12 +65,12 @@ func TestTableFormat(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if end := string(text[max(0, len(text)-len(released)):]); end != released {
-			t.Errorf("table %s ends with %q, want %q", name, end, released)
+		if end := string(text[max(0, len(text)-len(releasedFooter)):]); end != releasedFooter {
+			t.Errorf("table %s ends with %q, want %q", name, end, releasedFooter)
 		}
 	}
 	if tables < 2 {
-		t.Errorf("the store has %d tables, want one of each level", tables)
+		t.Errorf("the store has %d tables, want one for each feature level", tables)
 	}
 }
 
@@ -78,8 +78,8 @@ func TestTableFormat(t *testing.T) {
 // read, even if the library has newer ones. A store with a newer format is refused as
 // newer, not as damaged, and is not changed.
 func TestPebbleFormat(t *testing.T) {
-	// Commit 334dac6 wrote this format.
-	const released = 24
+	// Released versions write this format, as commit 334dac6 did.
+	const releasedFormat = 24
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
 	closeTest(t, openTest(t, o))
@@ -87,24 +87,24 @@ func TestPebbleFormat(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if found, err := strconv.Atoi(text); err != nil || found != released {
-		t.Errorf("the store has format %q, want %d", text, released)
+	if found, err := strconv.Atoi(text); err != nil || found != releasedFormat {
+		t.Errorf("the store has format %q, want %d", text, releasedFormat)
 	}
-	for _, newer := range []int{released + 1, int(pebble.FormatNewest) + 100} {
+	for _, newer := range []int{releasedFormat + 1, int(pebble.FormatNewest) + 100} {
 		if err := marker.Move(strconv.Itoa(newer)); err != nil {
 			t.Fatal(err)
 		}
 		_, err = Open(o)
-		var refused *disk.FormatError
-		var damaged *DamagedError
-		if !errors.As(err, &refused) || refused.Found != newer || errors.As(err, &damaged) {
+		var formatErr *disk.FormatError
+		var damagedErr *DamagedError
+		if !errors.As(err, &formatErr) || formatErr.Found != newer || errors.As(err, &damagedErr) {
 			t.Errorf("format %d: %v", newer, err)
 		}
 		if text, err := atomicfs.ReadMarker(fs, "state/pebble", pebbleFormatMarker); err != nil || text != strconv.Itoa(newer) {
 			t.Errorf("format %d: afterwards the store says %q: %v", newer, text, err)
 		}
 	}
-	if err := errors.Join(marker.Move(strconv.Itoa(released)), marker.Close()); err != nil {
+	if err := errors.Join(marker.Move(strconv.Itoa(releasedFormat)), marker.Close()); err != nil {
 		t.Fatal(err)
 	}
 	closeTest(t, openTest(t, o))

@@ -12,19 +12,19 @@ import (
 type order struct {
 	// mu guards the fields below, because concurrent readers update the order.
 	mu sync.Mutex
-	// most holds the bulk of the entries. It is replaced, never modified.
-	most []int32
+	// settled holds the bulk of the entries. It is replaced, never modified.
+	settled []int32
 	// recent holds the few remaining entries. It is replaced, never modified.
 	recent []int32
-	// seen is the number of the table's entries that are in either list.
-	seen int
+	// sortedCount is the number of the table's entries that are in either list.
+	sortedCount int
 	// filterCost is the work that scans have spent on filtering since the last sort; see
 	// prefersFiltering.
 	filterCost int
 }
 
 // The recent list is copied whenever keys are added, so it is limited to
-// recentMin+len(most)/recentPart keys.
+// recentMin+len(settled)/recentPart keys.
 const (
 	recentMin  = 256
 	recentPart = 16
@@ -46,36 +46,36 @@ func (t *table) prefersFiltering(lo, hi []byte) bool {
 	o := &t.order
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	unsorted, pass := t.entries.len-o.seen, t.entries.len/filteredPerSorted
-	if o.filterCost+pass >= unsorted/2 {
+	unsorted, passCost := t.entries.len-o.sortedCount, t.entries.len/filteredPerSorted
+	if o.filterCost+passCost >= unsorted/2 {
 		return false
 	}
-	found := 0
+	matches := 0
 	for range t.candidates(lo, hi) {
-		found++
-		if found > unsorted/filteredPart {
+		matches++
+		if matches > unsorted/filteredPart {
 			return false
 		}
 	}
-	o.filterCost += pass + found
+	o.filterCost += passCost + matches
 	return true
 }
 
-// sorted returns the numbers of all keys, in two sorted lists.
-func (t *table) sorted() (most, recent []int32) {
+// sorted returns the entry numbers of all keys, in two sorted lists.
+func (t *table) sorted() (settled, recent []int32) {
 	o := &t.order
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.seen == t.entries.len {
-		return o.most, o.recent
+	if o.sortedCount == t.entries.len {
+		return o.settled, o.recent
 	}
 	var added []ref
-	for n := int32(o.seen) + 1; int(n) <= t.entries.len; n++ {
-		if !t.entry(n).old {
+	for n := int32(o.sortedCount) + 1; int(n) <= t.entries.len; n++ {
+		if !t.entry(n).isSuperseded {
 			added = append(added, ref{entry: n})
 		}
 	}
-	o.seen = t.entries.len
+	o.sortedCount = t.entries.len
 	o.filterCost = 0
 	t.sort(added, 0)
 	numbers := make([]int32, len(added))
@@ -83,11 +83,11 @@ func (t *table) sorted() (most, recent []int32) {
 		numbers[i] = r.entry
 	}
 	o.recent = t.mergeOrders(o.recent, numbers)
-	if len(o.recent) > recentMin+len(o.most)/recentPart {
-		o.most = t.mergeOrders(o.most, o.recent)
+	if len(o.recent) > recentMin+len(o.settled)/recentPart {
+		o.settled = t.mergeOrders(o.settled, o.recent)
 		o.recent = nil
 	}
-	return o.most, o.recent
+	return o.settled, o.recent
 }
 
 func (t *table) numberedKey(n int32) []byte { return t.keyOf(t.entry(n)) }
@@ -113,18 +113,18 @@ func (t *table) search(numbers []int32, key []byte) int {
 }
 
 // window returns the first items in [from, hi) as of a commit, and looks at no
-// more than n keys. If there may be more, end is the key to continue from;
+// more than keysMax keys. If there may be more, end is the key to continue from;
 // otherwise it is nil.
-func (t *table) window(from, hi []byte, commit uint64, n int) (items []tableItem, end []byte) {
+func (t *table) window(from, hi []byte, commit uint64, keysMax int) (items []tableItem, end []byte) {
 	if t == nil || t.keys == 0 {
 		return nil, nil
 	}
-	most, recent := t.sorted()
-	most = most[t.search(most, from):]
+	settled, recent := t.sorted()
+	settled = settled[t.search(settled, from):]
 	recent = recent[t.search(recent, from):]
-	for len(most)+len(recent) > 0 {
-		next := &most
-		if len(most) == 0 || len(recent) > 0 && string(t.numberedKey(recent[0])) < string(t.numberedKey(most[0])) {
+	for len(settled)+len(recent) > 0 {
+		next := &settled
+		if len(settled) == 0 || len(recent) > 0 && string(t.numberedKey(recent[0])) < string(t.numberedKey(settled[0])) {
 			next = &recent
 		}
 		number := (*next)[0]
@@ -133,11 +133,11 @@ func (t *table) window(from, hi []byte, commit uint64, n int) (items []tableItem
 		if hi != nil && string(key) >= string(hi) {
 			break
 		}
-		n--
-		if n < 0 {
+		keysMax--
+		if keysMax < 0 {
 			return items, key
 		}
-		if e := t.at(number, commit); e != nil {
+		if e := t.versionAt(number, commit); e != nil {
 			items = append(items, tableItem{key: key, value: t.valueOf(e), deleted: e.deleted})
 		}
 	}
@@ -163,47 +163,47 @@ type bufferScan struct {
 }
 
 // begin returns the first window, starting at a key.
-func (a *bufferScan) begin(from []byte) []tableItem {
-	a.next = from
-	a.size = windowFirst
-	if string(from) < string(a.lo) {
-		a.next = a.lo
+func (s *bufferScan) begin(from []byte) []tableItem {
+	s.next = from
+	s.size = windowFirst
+	if string(from) < string(s.lo) {
+		s.next = s.lo
 	}
-	return a.take()
+	return s.take()
 }
 
 // take returns the next window.
-func (a *bufferScan) take() []tableItem {
-	v := a.view
+func (s *bufferScan) take() []tableItem {
+	v := s.view
 	v.buffer.mu.RLock()
 	defer v.buffer.mu.RUnlock()
-	below, endBelow := a.windowOf(v.older)
-	above, endAbove := a.windowOf(v.table)
-	a.size = min(4*a.size, windowMax)
-	a.next = endBelow
-	if endBelow == nil || endAbove != nil && string(endAbove) < string(endBelow) {
-		a.next = endAbove
+	olderItems, olderEnd := s.windowOf(v.older)
+	newerItems, newerEnd := s.windowOf(v.table)
+	s.size = min(4*s.size, windowMax)
+	s.next = olderEnd
+	if olderEnd == nil || newerEnd != nil && string(newerEnd) < string(olderEnd) {
+		s.next = newerEnd
 	}
-	if a.next != nil {
-		below = upTo(below, a.next)
-		above = upTo(above, a.next)
+	if s.next != nil {
+		olderItems = upTo(olderItems, s.next)
+		newerItems = upTo(newerItems, s.next)
 	}
-	return mergeItems(below, above)
+	return mergeItems(olderItems, newerItems)
 }
 
 // windowOf returns a table's part of the next window. If filtering is cheaper, it returns
 // all remaining items of the table.
-func (a *bufferScan) windowOf(t *table) (items []tableItem, end []byte) {
-	if t != nil && t.prefersFiltering(a.next, a.hi) {
-		return t.collect(a.next, a.hi, a.view.commit), nil
+func (s *bufferScan) windowOf(t *table) (items []tableItem, end []byte) {
+	if t != nil && t.prefersFiltering(s.next, s.hi) {
+		return t.collect(s.next, s.hi, s.view.commit), nil
 	}
-	return t.window(a.next, a.hi, a.view.commit, a.size)
+	return t.window(s.next, s.hi, s.view.commit, s.size)
 }
 
-// rest returns all items, from the first.
-func (a *bufferScan) rest() []tableItem {
-	a.next = nil
-	return a.view.collect(a.lo, a.hi)
+// all returns all items of the range, including those of earlier windows, and ends the scan.
+func (s *bufferScan) all() []tableItem {
+	s.next = nil
+	return s.view.collect(s.lo, s.hi)
 }
 
 // upTo returns the items before a key.

@@ -26,20 +26,20 @@ func TestWindowsAreAll(t *testing.T) {
 	for range 50 {
 		write(1 + rng.IntN(400))
 		lo, hi := fmt.Append(nil, "key", rng.IntN(3000)), fmt.Append(nil, "key", 3000+rng.IntN(3000))
-		at, size := commit, 1+rng.IntN(100)
-		want := fmt.Sprint(table.collect(lo, hi, at))
+		scanCommit, windowSize := commit, 1+rng.IntN(100)
+		want := fmt.Sprint(table.collect(lo, hi, scanCommit))
 		var got []tableItem
 		for next := lo; next != nil; {
 			var items []tableItem
-			items, next = table.window(next, hi, at, size)
-			if len(items) > size {
-				t.Fatalf("a window of %d has %d", size, len(items))
+			items, next = table.window(next, hi, scanCommit, windowSize)
+			if len(items) > windowSize {
+				t.Fatalf("a window of at most %d keys has %d", windowSize, len(items))
 			}
 			got = append(got, items...)
 			write(rng.IntN(20))
 		}
 		if fmt.Sprint(got) != want {
-			t.Fatalf("at %d from %s to %s:\n got %v\nwant %v", at, lo, hi, got, want)
+			t.Fatalf("at %d from %s to %s:\n got %v\nwant %v", scanCommit, lo, hi, got, want)
 		}
 	}
 }
@@ -48,7 +48,7 @@ func TestOnlyLargeOrFrequentScansSortATable(t *testing.T) {
 	for _, c := range []struct {
 		lo, hi      string
 		scans, keys int
-		sorts       bool
+		wantSorted  bool
 	}{
 		{"few", "fex", 10, 100, false},
 		{"few", "fex", 100, 100, true},
@@ -61,8 +61,8 @@ func TestOnlyLargeOrFrequentScansSortATable(t *testing.T) {
 				table.set(hashKey(key), key, nil, nil, 1, 0)
 			}
 		}
-		later := []byte(c.lo + " after the view")
-		table.set(hashKey(later), later, nil, nil, 2, 1)
+		laterKey := []byte(c.lo + " after the view")
+		table.set(hashKey(laterKey), laterKey, nil, nil, 2, 1)
 		scan := bufferScan{view: bufferView{buffer: new(buffer), table: table, commit: 1}, lo: []byte(c.lo), hi: []byte(c.hi)}
 		for range c.scans {
 			items := scan.begin(nil)
@@ -73,7 +73,7 @@ func TestOnlyLargeOrFrequentScansSortATable(t *testing.T) {
 				t.Fatalf("%+v: a scan has %d keys", c, len(items))
 			}
 		}
-		if sorted := table.order.seen > 0; sorted != c.sorts {
+		if sorted := table.order.sortedCount > 0; sorted != c.wantSorted {
 			t.Errorf("%+v: sorted is %v", c, sorted)
 		}
 	}

@@ -16,10 +16,10 @@ import (
 
 func TestCompactionsRestOnlyAfterTheyWereIdle(t *testing.T) {
 	p, now := new(compactionPace), time.Unix(1000, 0)
-	for _, step := range []struct{ idle, work, pauses time.Duration }{
+	for _, step := range []struct{ idle, work, wantPause time.Duration }{
 		{time.Hour, 100 * time.Millisecond, 300 * time.Millisecond},
 		{time.Hour, time.Minute, pausesMax},
-		{idleFrom / 2, time.Minute, 0},
+		{idleTimeMin / 2, time.Minute, 0},
 		{time.Second, time.Minute, time.Second / 2},
 	} {
 		now = now.Add(step.idle)
@@ -30,8 +30,8 @@ func TestCompactionsRestOnlyAfterTheyWereIdle(t *testing.T) {
 			now = now.Add(pause)
 			pauses += pause
 		}
-		if pauses != step.pauses {
-			t.Errorf("idle for %v, then %v of work: it pauses for %v, want %v", step.idle, step.work, pauses, step.pauses)
+		if pauses != step.wantPause {
+			t.Errorf("idle for %v, then %v of work: the compaction pauses for %v, want %v", step.idle, step.work, pauses, step.wantPause)
 		}
 	}
 }
@@ -45,7 +45,7 @@ func TestCompactionsArePaced(t *testing.T) {
 		flush(t, s)
 	}
 	err := e.db.Compact(t.Context(), []byte{0}, []byte{0xff}, false)
-	if closeTest(t, s); err != nil || e.options.FS.(*pacedFS).pace.last.IsZero() {
+	if closeTest(t, s); err != nil || e.options.FS.(*pacedFS).pace.lastWrite.IsZero() {
 		t.Fatalf("no write of a compaction was seen: %v", err)
 	}
 }
@@ -63,7 +63,7 @@ func TestOpeningWaitsForNoRest(t *testing.T) {
 	if compactions == 0 {
 		t.Fatal("Pebble has not compacted while it opened")
 	}
-	if !e.options.FS.(*pacedFS).pace.last.IsZero() {
+	if !e.options.FS.(*pacedFS).pace.lastWrite.IsZero() {
 		t.Error("the compaction was paced")
 	}
 }
@@ -87,40 +87,40 @@ func leaveACompactionDue(t *testing.T, o Options) {
 
 func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 	for i, c := range []struct {
-		// drain is how long the drain of the first buffer takes.
-		drain  time.Duration
-		pileUp func(*buffers)
-		pauses time.Duration
+		// drainTime is how long the drain of the first buffer takes.
+		drainTime time.Duration
+		pileUp    func(*buffers)
+		wantPause time.Duration
 	}{
 		{20 * time.Millisecond, func(*buffers) {}, drainPauseFactor * 20 * time.Millisecond},
 		{time.Second, func(*buffers) {}, flushPausesMax - time.Second},
-		{time.Second, func(s *buffers) { s.addUnflushed(s.budget / hurryPart) }, 0},
+		{time.Second, func(s *buffers) { s.addUnflushed(s.budgetBytes / hurryPart) }, 0},
 		{time.Second, (*buffers).askForFlush, 0},
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			s := newBuffers(nil, memTableBytesMin, 1, newHotTable(0), nil, nil)
 			var prefix [prefixBytes]byte
-			first := s.of(prefix[:])
+			first := s.forKey(prefix[:])
 			prefix[0]++
-			s.of(prefix[:])
+			s.forKey(prefix[:])
 			first.drained = make(chan struct{})
-			time.AfterFunc(c.drain, func() { close(first.drained) })
+			time.AfterFunc(c.drainTime, func() { close(first.drained) })
 			c.pileUp(s)
 			began := time.Now()
-			if err := s.drainSlowly(); err != nil || time.Since(began) != c.drain+c.pauses {
+			if err := s.drainSlowly(); err != nil || time.Since(began) != c.drainTime+c.wantPause {
 				t.Errorf("case %d takes %v: %v", i, time.Since(began), err)
 			}
 		})
 	}
 }
 
-// TestNobodyWaitsForARestingDrain checks that a drain stops pausing when a caller needs it.
+// TestNobodyWaitsForARestingDrain checks that a drain stops pausing when a caller waits for it, or for its slot.
 // The first drain of the flush is delayed by a second, so a long pause is due.
 func TestNobodyWaitsForARestingDrain(t *testing.T) {
-	for name, needsIt := range map[string]func(pausing, other *buffer) error{
+	for name, waitForDrain := range map[string]func(pausing, other *buffer) error{
 		"its replica":   func(pausing, _ *buffer) error { return pausing.drain() },
-		"the store":     func(pausing, other *buffer) error { return errors.Join(other.drain(), pausing.set.drain()) },
-		"another drain": func(_, other *buffer) error { return other.set.drainAll(noPause, other) },
+		"the store":     func(pausing, other *buffer) error { return errors.Join(other.drain(), pausing.owner.drain()) },
+		"another drain": func(_, other *buffer) error { return other.owner.drainAll(noPause, other) },
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			s := openTest(t, testOptions(t, vfs.NewMem()))
@@ -138,7 +138,7 @@ func TestNobodyWaitsForARestingDrain(t *testing.T) {
 				t.Error("the drain does not pause")
 			}
 			began := time.Now()
-			if err := needsIt(set.of(a.prefix), set.of(b.prefix)); err != nil || time.Since(began) > 0 {
+			if err := waitForDrain(set.forKey(a.prefix), set.forKey(b.prefix)); err != nil || time.Since(began) > 0 {
 				t.Errorf("%s waits for %v: %v", name, time.Since(began), err)
 			}
 			if err := <-flushed; err != nil {

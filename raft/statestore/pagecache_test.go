@@ -22,8 +22,8 @@ func TestAFailedSyncAndARestart(t *testing.T) {
 			if err := s.Flush(); err != nil {
 				t.Fatal(err)
 			}
-			left := n
-			fs.FailSync(func(string) bool { left--; return left < 0 })
+			syncsUntilFailure := n
+			fs.FailSync(func(string) bool { syncsUntilFailure--; return syncsUntilFailure < 0 })
 			durable := raft.Index(1)
 			for index := durable + 1; index < 5 && !fs.Failed(); index++ {
 				put(t, r, index, fmt.Sprint("key=", index))
@@ -54,16 +54,16 @@ func openFailing(t *testing.T, fs *disktest.FS) *Store {
 	return openTest(t, o)
 }
 
-func checkDurable(t *testing.T, s *Store, seed uint64, n int, before raft.Index) raft.Index {
+func checkDurable(t *testing.T, s *Store, seed uint64, failingSync int, wasDurable raft.Index) raft.Index {
 	t.Helper()
 	r := s.Replica(key(2, 1))
 	index, err := r.DurableApplied()
 	if err != nil {
 		t.Fatal(err)
 	}
-	if index < before {
-		t.Errorf("seed %d, sync %d fails: the state at %d was durable, now that at %d is", seed, n, before, index)
+	if index < wasDurable {
+		t.Errorf("seed %d, sync %d fails: index %d was reported as durable, but now the durable index is only %d", seed, failingSync, wasDurable, index)
 	}
-	want(t, r, fmt.Sprint("key=", index))
+	wantContent(t, r, fmt.Sprint("key=", index))
 	return index
 }

@@ -10,21 +10,21 @@ import (
 type KeyRange struct{ Lo, Hi []byte }
 
 // Unreadable returns the sorted, disjoint ranges in which reads may fail. A Patch of each
-// of them repairs the replica. The result may be empty for a damaged replica, if the damage
-// has not been located or only a snapshot helps. The call does not read the disk.
+// of them repairs the replica. The result may be empty for a damaged replica, if the damage has not been
+// located or if only a whole snapshot can repair it. The call does not read the disk.
 func (r *Replica) Unreadable() (ranges []KeyRange) {
 	if !r.Damaged() {
 		return nil
 	}
 	for _, s := range r.engine.unreadable().within(span{r.prefix, r.end}) {
-		var own KeyRange
+		var keyRange KeyRange
 		if len(s.lo) > prefixBytes {
-			own.Lo = bytes.Clone(s.lo[prefixBytes:])
+			keyRange.Lo = bytes.Clone(s.lo[prefixBytes:])
 		}
 		if less(s.hi, r.end) {
-			own.Hi = bytes.Clone(s.hi[prefixBytes:])
+			keyRange.Hi = bytes.Clone(s.hi[prefixBytes:])
 		}
-		ranges = append(ranges, own)
+		ranges = append(ranges, keyRange)
 	}
 	return ranges
 }
@@ -34,8 +34,8 @@ func (r *Replica) Unreadable() (ranges []KeyRange) {
 type Patch struct {
 	replica *Replica
 	raw     rawInstall
-	// rest is the part of the range after the last key that was added.
-	rest span
+	// remaining is the part of the range after the last key that was added.
+	remaining span
 	// fullKey is scratch memory for a key with its prefix.
 	fullKey []byte
 	// err is the first failure. All later calls return it.
@@ -49,7 +49,7 @@ var errPatchEnded = errors.New("the patch has ended")
 func (r *Replica) NewPatch(keys KeyRange) *Patch {
 	lo, hi := r.bounds(keys.Lo, keys.Hi)
 	target := span{r.key(keys.Lo), hi}
-	p := &Patch{replica: r, raw: r.engine.newPatch(target), rest: span{lo, hi}}
+	p := &Patch{replica: r, raw: r.engine.newPatch(target), remaining: span{lo, hi}}
 	if target.isEmpty() {
 		p.err = fmt.Errorf("%w: the range from %q to %q is empty", ErrBadStream, keys.Lo, keys.Hi)
 	}
@@ -60,11 +60,11 @@ func (r *Replica) NewPatch(keys KeyRange) *Patch {
 // the range.
 func (p *Patch) Add(key, value []byte) error {
 	p.fullKey = append(append(p.fullKey[:0], p.replica.prefix...), key...)
-	if p.err == nil && !p.rest.contains(p.fullKey) {
+	if p.err == nil && !p.remaining.contains(p.fullKey) {
 		p.err = fmt.Errorf("%w: key %.100q is out of order or outside the range", ErrBadStream, key)
 	}
 	if p.err == nil {
-		p.rest.lo = append(append(p.rest.lo[:0], p.fullKey...), 0)
+		p.remaining.lo = append(append(p.remaining.lo[:0], p.fullKey...), 0)
 		p.err = p.raw.add(p.fullKey, value)
 	}
 	return p.failure()
@@ -75,8 +75,8 @@ func (p *Patch) Add(key, value []byte) error {
 // affected. Patching the last unreadable range removes the replica's mark, unless it is
 // marked as different.
 //
-// Nothing has changed after ErrBadStream, ErrNoRoom, ErrNoState, or an error for which IsDamage is true. The latter is
-// the result if the applied record cannot be read.
+// Nothing has changed after ErrBadStream, ErrNoRoom, ErrNoState, or an error for which IsDamage is true.
+// Such a damage error means that the applied record cannot be read.
 func (p *Patch) Finish() error {
 	if p.err == nil {
 		p.err = p.raw.finish()
@@ -106,7 +106,8 @@ func (p *Patch) failure() error {
 	return fmt.Errorf("patch group %d: %w", p.replica.id.Group, p.err)
 }
 
-// appliedToKeep returns the applied record of the replica to which a patch belongs.
+// appliedToKeep returns the applied record of the replica that contains the span target. A patch must not
+// change that record.
 func appliedToKeep(e engine, target span) ([]byte, error) {
 	value, ok, err := e.get(target.lo[:prefixBytes], nil)
 	if err == nil && !ok {

@@ -11,39 +11,40 @@ import (
 )
 
 func TestPatchReplacesARange(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
-		r, from := s.Replica(key(2, 1)), OpenModel(NewModel(), nil).Replica(key(2, 2))
-		put(t, from, 2, "a=new", "b=new", "d=new")
-		if err := patchFrom(from, r, KeyRange{}); !errors.Is(err, ErrNoState) {
-			t.Errorf("a patch of nothing: %v", err)
+	onBothEngines(t, func(t *testing.T, s *Store) {
+		r, source := s.Replica(key(2, 1)), OpenModel(NewModel(), nil).Replica(key(2, 2))
+		put(t, source, 2, "a=new", "b=new", "d=new")
+		if err := patchFrom(source, r, KeyRange{}); !errors.Is(err, ErrNoState) {
+			t.Errorf("a patch of a replica without state: %v", err)
 		}
 		put(t, r, 1, "a=hot", "b=hot")
 		flush(t, s)
 		put(t, r, 2, "c=buffered", "d=buffered")
-		before, err := r.View()
-		if err := errors.Join(err, patchFrom(from, r, KeyRange{[]byte("b"), []byte("d")})); err != nil {
+		oldView, err := r.View()
+		if err := errors.Join(err, patchFrom(source, r, KeyRange{[]byte("b"), []byte("d")})); err != nil {
 			t.Fatal(err)
 		}
-		defer closeTest(t, before)
-		want(t, r, "a=hot b=new d=buffered")
+		defer closeTest(t, oldView)
+		wantContent(t, r, "a=hot b=new d=buffered")
 		wantGet(t, r.Get, "b", "new")
-		wantGet(t, before.Get, "b", "hot")
-		wantGet(t, before.Get, "c", "buffered")
+		wantGet(t, oldView.Get, "b", "hot")
+		wantGet(t, oldView.Get, "c", "buffered")
 		put(t, r, 3, "z=1")
-		for _, x := range []KeyRange{{[]byte("b"), []byte("d")}, {}} {
-			err := patchFrom(from, r, x)
+		for _, keyRange := range []KeyRange{{[]byte("b"), []byte("d")}, {}} {
+			err := patchFrom(source, r, keyRange)
 			if index, _ := r.DurableApplied(); index != 3 || err != nil {
-				t.Errorf("after a patch of %q, index %d is durable: %v", x, index, err)
+				t.Errorf("after a patch of %q, index %d is durable: %v", keyRange, index, err)
 			}
 		}
-		want(t, r, "a=new b=new d=new")
+		wantContent(t, r, "a=new b=new d=new")
 	})
 }
 
 func TestPatchRefusesWrongKeys(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		r := s.Replica(key(2, 1))
 		put(t, r, 1, "b=old")
+		// Each case has the bounds of the range, followed by the keys to add.
 		for _, c := range [][]string{{"b", "d", "a"}, {"b", "d", "d"}, {"b", "d", "c", "b"}, {"b", "d", "c", "c"}, {"", "d", ""}, {"d", "b"}} {
 			p := r.NewPatch(KeyRange{[]byte(c[0]), []byte(c[1])})
 			for _, k := range c[2:] {
@@ -53,7 +54,7 @@ func TestPatchRefusesWrongKeys(t *testing.T) {
 				t.Errorf("%q in the range %q: %v", c[2:], c[:2], err)
 			}
 		}
-		want(t, r, "b=old")
+		wantContent(t, r, "b=old")
 	})
 }
 
@@ -67,11 +68,11 @@ func TestPatchesRepairTheModel(t *testing.T) {
 	m.Damage(id, []byte("a"), []byte("b"))
 	_, _, _ = r.Get([]byte("a"))
 	_, _, _ = r.Get([]byte("c"))
-	for _, ranges := range []string{"[{a b} {c }]", "[{c }]"} {
+	for _, wantRanges := range []string{"[{a b} {c }]", "[{c }]"} {
 		m.Crash()
 		r = OpenModel(m, nil).Replica(id)
-		if got := fmt.Sprintf("%s", r.Unreadable()); got != ranges {
-			t.Fatalf("the unreadable ranges are %s, want %s", got, ranges)
+		if got := fmt.Sprintf("%s", r.Unreadable()); got != wantRanges {
+			t.Fatalf("the unreadable ranges are %s, want %s", got, wantRanges)
 		}
 		if err := patchFrom(m.Inspect().Replica(id), r, r.Unreadable()[0]); err != nil {
 			t.Fatal(err)
@@ -93,16 +94,16 @@ func TestPatchKeepsTheMarkOfADifferentReplica(t *testing.T) {
 	})
 }
 
-// smallDisk has spare bytes of free space for incoming files, beyond its reserve of 4 MiB.
+// smallDisk reports its reserve of 4 MiB plus spareBytes as free, minus the size of the incoming files.
 type smallDisk struct {
 	vfs.FS
-	spare uint64
+	spareBytes uint64
 }
 
 const smallReserve = 4 << 20
 
 func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
-	usage := vfs.DiskUsage{TotalBytes: 4 * smallReserve, AvailBytes: smallReserve + d.spare}
+	usage := vfs.DiskUsage{TotalBytes: 4 * smallReserve, AvailBytes: smallReserve + d.spareBytes}
 	names, err := d.List("state/install")
 	for _, name := range names {
 		if info, err := d.Stat("state/install/" + name); err == nil {
@@ -115,10 +116,10 @@ func (d *smallDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 func TestARepairLeavesTheReserveOfTheDisk(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
 		w.close()
-		o, small := w.options(), &smallDisk{FS: w.fs, spare: 2 << 20}
-		o.FS = small
+		o, limitedDisk := w.options(), &smallDisk{FS: w.fs, spareBytes: 2 << 20}
+		o.FS = limitedDisk
 		w.store = openTest(w.t, o)
-		r, truth := w.store.Replica(key(2, 1)), w.truth.Replica(key(2, 1))
+		r, truth := w.store.Replica(key(2, 1)), w.model.Replica(key(2, 1))
 		noise := make([]byte, 60_000)
 		for i := range noise {
 			noise[i] = byte(w.rng.Int())
@@ -132,13 +133,13 @@ func TestARepairLeavesTheReserveOfTheDisk(t *testing.T) {
 			in := r.NewInstall(raft.SnapshotMark{Index: 9, Term: 1, Membership: membership()})
 			defer in.Abort()
 			w.expect(errors.Is(in.Add([]byte(stream)), ErrNoRoom), "the snapshot is accepted")
-			usage, _ := small.GetDiskUsage("")
+			usage, _ := limitedDisk.GetDiskUsage("")
 			return usage.AvailBytes
 		}
 		w.expect(freeAfterRefusal() >= smallReserve, "the repair has used the reserve")
-		small.spare = 7 << 20
+		limitedDisk.spareBytes = 7 << 20
 		copyTo(w.t, truth, r)
-		small.spare = 2 << 20
-		w.expect(freeAfterRefusal() == smallReserve+small.spare, "the size of the old copy was ignored")
+		limitedDisk.spareBytes = 2 << 20
+		w.expect(freeAfterRefusal() == smallReserve+limitedDisk.spareBytes, "the repair has begun to write, although the size of the old copy shows that it cannot fit")
 	})
 }

@@ -25,13 +25,13 @@ type containment struct {
 	onDamage func(raft.ReplicaKey)
 	onMended func(raft.ReplicaKey)
 	replicas func() []raft.ReplicaKey
-	// prepares is Options.PrepareOnDamage.
-	prepares bool
-	marks    marks
-	known    atomic.Pointer[damageMap]
-	reports  reports
-	// found wakes mendLoop after new damage was found.
-	found chan struct{}
+	// prepareOnDamage is true if the store raises its own feature level before it writes its first mark.
+	prepareOnDamage bool
+	marks           marks
+	damageMap       atomic.Pointer[damageMap]
+	reports         reports
+	// damageFound wakes mendLoop after new damage was found.
+	damageFound chan struct{}
 	// repairLock is a semaphore that is held while a replica is being marked or replaced. It
 	// ensures that damage in an old state never marks the new state.
 	repairLock chan struct{}
@@ -43,15 +43,16 @@ type containment struct {
 	// them. They run without knowing their state, so they stay marked until an Install or
 	// the next Open, even if the damage goes away.
 	recordless marks
-	// unlocated has the marked replicas whose damage has not been located, until recheck has read their files.
+	// unlocated has the marked replicas whose damage has not been located. They stay in it until the method
+	// recheck has read their files.
 	unlocated marks
 }
 
 // openContainment reads the marks and the damage map of a store.
 func openContainment(o Options) (*containment, error) {
 	c := &containment{
-		dir: o.Dir, log: o.Logger, onDamage: o.OnDamage, onMended: o.OnMended, replicas: o.Replicas, prepares: o.PrepareOnDamage,
-		reports: reports{added: make(chan struct{}, 1)}, found: make(chan struct{}, 1), repairLock: make(chan struct{}, 1),
+		dir: o.Dir, log: o.Logger, onDamage: o.OnDamage, onMended: o.OnMended, replicas: o.Replicas, prepareOnDamage: o.PrepareOnDamage,
+		reports: reports{added: make(chan struct{}, 1)}, damageFound: make(chan struct{}, 1), repairLock: make(chan struct{}, 1),
 	}
 	names, err := o.FS.List(o.Dir)
 	if err != nil {
@@ -76,24 +77,24 @@ func (m *marks) load(names []string, format string) {
 	}
 }
 
-// withRepairLock runs do while no other replica is being marked or replaced.
-func (c *containment) withRepairLock(do func() error) error {
+// withRepairLock calls the function work while no other replica is being marked or replaced.
+func (c *containment) withRepairLock(work func() error) error {
 	c.repairLock <- struct{}{}
 	defer func() { <-c.repairLock }()
-	return do()
+	return work()
 }
 
 // survivesDamage reports whether the store tries to continue after damage. Below level 5 it
-// does not, because an older release would ignore the marks, and its leaders would repair
-// nothing.
+// does not, because an older release would ignore the marks, and a Raft leader of that release would not
+// repair a marked replica.
 func (e *pebbleEngine) survivesDamage() bool {
-	return e.damage.onDamage != nil && (e.damage.prepares || e.level() >= protocol.Level5)
+	return e.damage.onDamage != nil && (e.damage.prepareOnDamage || e.level() >= protocol.Level5)
 }
 
 // writeMark durably creates a mark file. With PrepareOnDamage it first raises the store's
 // level, so that releases that would ignore the mark cannot open the store.
 func (e *pebbleEngine) writeMark(path string) error {
-	if e.damage.prepares {
+	if e.damage.prepareOnDamage {
 		if err := e.prepare(protocol.Level5); err != nil {
 			return err
 		}
@@ -133,14 +134,14 @@ func (e *pebbleEngine) resumeContainment(files []uint64) error {
 	if !e.survivesDamage() {
 		return nil
 	}
-	defer signal(e.damage.found)
+	defer signal(e.damage.damageFound)
 	e.dropKeptFiles()
 	for _, id := range e.damage.marks.list() {
 		if !e.different().has(id) {
 			e.damage.unlocated.add(id)
 		}
 	}
-	return e.examine(slices.AppendSeq(files, maps.Keys(e.damage.known.Load().files))...)
+	return e.examine(slices.AppendSeq(files, maps.Keys(e.damage.damageMap.Load().files))...)
 }
 
 // examine reads files, and brings the map and the marks up to date. The caller holds repairLock.
@@ -153,27 +154,27 @@ func (e *pebbleEngine) examine(files ...uint64) error {
 		}
 		located[file] = d
 	}
-	before := e.damage.known.Load().files
+	oldFiles := e.damage.damageMap.Load().files
 	if err := e.changeMap(func(m *damageMap) { maps.Copy(m.files, located) }); err != nil {
 		return err
 	}
-	// Rescue only the spans that have changed. A failed rescue is reported as damage, and
-	// must not trigger another rescue.
+	// rescueApplied rewrites the applied records in damaged spans. Give it only the spans that have changed. A
+	// failed rescue is reported as damage, and must not trigger another rescue.
 	var changed spans
-	for file, d := range e.damage.known.Load().files {
-		if !slices.EqualFunc(d.spans, before[file].spans, span.equal) {
+	for file, d := range e.damage.damageMap.Load().files {
+		if !slices.EqualFunc(d.spans, oldFiles[file].spans, span.equal) {
 			changed = changed.with(d.spans...)
 		}
-		if !before[file].exists() {
+		if !oldFiles[file].exists() {
 			e.damage.log.Error("a file is damaged", "file", e.damagedPath(file, d), "unreadable_ranges", len(d.spans), "err", d.cause.Error())
-			signal(e.damage.found)
+			signal(e.damage.damageFound)
 		}
 	}
 	return errors.Join(e.rescueApplied(changed, e.owners()), e.updateMarks())
 }
 
 // owners returns the sorted replicas that may have data in the store. It includes those of
-// Options.Replicas, and removed replicas that are marked or border on damage.
+// Options.Replicas, and also removed replicas that are still marked or in whose keys a damaged span begins or ends.
 func (e *pebbleEngine) owners() []raft.ReplicaKey {
 	if !e.survivesDamage() {
 		return nil
@@ -182,7 +183,7 @@ func (e *pebbleEngine) owners() []raft.ReplicaKey {
 	for _, id := range slices.Concat(e.damage.replicas(), e.damage.marks.list()) {
 		all.add(id)
 	}
-	for _, s := range e.damage.known.Load().inFiles() {
+	for _, s := range e.damage.damageMap.Load().inFiles() {
 		all.add(splitPrefix(s.lo))
 		if len(s.hi) > prefixBytes {
 			all.add(splitPrefix(s.hi))
@@ -218,7 +219,7 @@ func (e *pebbleEngine) updateMarks() error {
 
 // causeOf says why a replica has unreadable spans.
 func (e *pebbleEngine) causeOf(id raft.ReplicaKey) error {
-	for file, d := range e.damage.known.Load().files {
+	for file, d := range e.damage.damageMap.Load().files {
 		if d.spans.overlaps(spanOf(id)) {
 			return fmt.Errorf("%s: %w", e.damagedPath(file, d), d.cause)
 		}
@@ -235,7 +236,7 @@ func (e *pebbleEngine) contain(id raft.ReplicaKey, cause error) bool {
 		}
 		if !e.damage.marks.has(id) {
 			e.damage.unlocated.add(id)
-			signal(e.damage.found)
+			signal(e.damage.damageFound)
 		}
 		return e.mark(id, cause)
 	}) == nil
@@ -252,7 +253,7 @@ func (e *pebbleEngine) mark(id raft.ReplicaKey, cause error) error {
 	}
 	e.damage.log.Error("the data of a replica is damaged", "group", id.Group, "replica", id.Replica, "err", cause.Error())
 	if err := e.writeMark(e.markPath(id)); err != nil {
-		return e.failed(fmt.Errorf("mark a damaged replica: %w", err))
+		return e.fail(fmt.Errorf("mark a damaged replica: %w", err))
 	}
 	e.damage.marks.add(id)
 	e.damage.onDamage(id)
@@ -268,7 +269,7 @@ func (e *pebbleEngine) unmark(id raft.ReplicaKey) error {
 		return err
 	}
 	if err := e.removeDurably(e.markPath(id)); err != nil {
-		return e.failed(fmt.Errorf("remove the mark of a damaged replica: %w", err))
+		return e.fail(fmt.Errorf("remove the mark of a damaged replica: %w", err))
 	}
 	e.damage.recordless.remove(id)
 	e.damage.unlocated.remove(id)

@@ -17,10 +17,11 @@ import (
 // damageMapName is the file with the durable part of the damageMap. It exists only while there is damage.
 const damageMapName = "UNREADABLE"
 
-// damageMap describes the data that a store cannot read. It is immutable. The holder of
+// damageMap describes the data that a store cannot read. It is immutable. Only a goroutine that holds
 // repairLock may replace it.
 type damageMap struct {
-	// files has the damage that is still in live tables, by file number. Pebble fails the reads that need it.
+	// files has the damage that is still in live tables, by file number. Pebble itself fails the reads that
+	// need these damaged blocks.
 	files map[uint64]fileDamage
 	// holes are spans from which damage was cut out. The keys that Pebble has in them are
 	// correct, but others may be missing. Pebble does not know that, so the store itself
@@ -28,7 +29,7 @@ type damageMap struct {
 	holes spans
 }
 
-// inFiles returns the spans of all files.
+// inFiles returns the damaged spans of all files.
 func (m *damageMap) inFiles() spans {
 	var all []span
 	for _, d := range m.files {
@@ -37,7 +38,7 @@ func (m *damageMap) inFiles() spans {
 	return spans{}.with(all...)
 }
 
-// inTables returns the spans of all table files.
+// inTables returns the damaged spans of all table files, but not those of blob files.
 func (m *damageMap) inTables() (all spans) {
 	for _, d := range m.files {
 		if !d.inBlob {
@@ -48,7 +49,7 @@ func (m *damageMap) inTables() (all spans) {
 }
 
 func (e *pebbleEngine) unreadable() spans {
-	m := e.damage.known.Load()
+	m := e.damage.damageMap.Load()
 	return m.inFiles().with(m.holes...)
 }
 
@@ -68,7 +69,7 @@ func (m *damageMap) encode() []byte {
 	for _, s := range m.holes {
 		stored.Holes = append(stored.Holes, [2][]byte{s.lo, s.hi})
 	}
-	text, _ := json.Marshal(stored) // These types cannot fail.
+	text, _ := json.Marshal(stored) // Encoding these types cannot fail.
 	return withChecksum(text)
 }
 
@@ -80,7 +81,7 @@ func withChecksum(line []byte) []byte {
 // any key of a marked replica may be missing.
 func (c *containment) loadMap(fs vfs.FS) error {
 	m := &damageMap{files: make(map[uint64]fileDamage)}
-	defer c.known.Store(m)
+	defer c.damageMap.Store(m)
 	f, err := fs.Open(fs.PathJoin(c.dir, damageMapName))
 	if isNotExist(err) {
 		return nil
@@ -111,7 +112,7 @@ func (c *containment) loadMap(fs vfs.FS) error {
 // changeMap durably replaces the map by a changed copy. It drops the damage that is no longer in a live table. The
 // caller holds repairLock.
 func (e *pebbleEngine) changeMap(change func(*damageMap)) error {
-	old := e.damage.known.Load()
+	old := e.damage.damageMap.Load()
 	m := &damageMap{files: maps.Clone(old.files), holes: old.holes}
 	change(m)
 	for file, d := range m.files {
@@ -128,10 +129,10 @@ func (e *pebbleEngine) changeMap(change func(*damageMap)) error {
 	}
 	if text := m.encode(); !bytes.Equal(text, old.encode()) {
 		if err := e.storeMap(text); err != nil {
-			return e.failed(fmt.Errorf("store the unreadable ranges: %w", err))
+			return e.fail(fmt.Errorf("store the unreadable ranges: %w", err))
 		}
 	}
-	e.damage.known.Store(m)
+	e.damage.damageMap.Store(m)
 	if len(old.holes) > 0 {
 		e.dropKeptFiles()
 	}

@@ -18,16 +18,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 )
 
-// badBlocksMax is how many damaged blocks of a file are located one by one. Further ones share a span.
+// badBlocksMax is how many damaged blocks of a file are located one by one. All further damaged blocks are
+// covered by a single span.
 const badBlocksMax = 256
 
 // fileDamage describes the unreadable parts of a file.
 type fileDamage struct {
 	// spans include the readable key on each side of a damaged block. An iterator reads one key beyond its bounds,
-	// and so does an excise.
+	// and an excise does too.
 	spans spans
-	// filter is true if the Bloom filter or the list of separated values is damaged, which loses no record.
-	filter bool
+	// inFilter is true if the Bloom filter or the list of separated values is damaged, which loses no record.
+	inFilter bool
 	// inBlob is true for a blob file. Its spans do not include the keys on each side.
 	inBlob bool
 	// offsets are the positions of damaged blocks.
@@ -36,16 +37,16 @@ type fileDamage struct {
 	cause error
 }
 
-func (d fileDamage) exists() bool { return len(d.spans) > 0 || d.filter }
+func (d fileDamage) exists() bool { return len(d.spans) > 0 || d.inFilter }
 
-// locator reads a file to find out which keys are unreadable. Pebble only reports the bounds of the table, which may
-// span all replicas of the node.
+// locator reads a file to find out which keys are unreadable. Pebble only reports the bounds of the table,
+// which may cover all replicas of the node.
 type locator struct {
 	vfs.File
 	reader *sstable.Reader
 	found  fileDamage
-	// lastRead is the position of the block that was read last, or -1.
-	lastRead int64
+	// lastReadOffset is the position of the block that was read last, or -1.
+	lastReadOffset int64
 	// err is the first failure that does not prove damage.
 	err error
 }
@@ -53,11 +54,11 @@ type locator struct {
 // ReadAt verifies each block's checksum before Pebble does, because Pebble would spend a
 // tenth of a second searching a bad block for a flipped bit. Once the reader is open, each
 // read is one block with its trailer.
-func (l *locator) ReadAt(p []byte, at int64) (int, error) {
-	l.lastRead = at
-	n, err := l.File.ReadAt(p, at)
+func (l *locator) ReadAt(p []byte, offset int64) (int, error) {
+	l.lastReadOffset = offset
+	n, err := l.File.ReadAt(p, offset)
 	if err == nil && l.reader != nil && l.reader.BlockReader().ChecksumType() == block.ChecksumTypeCRC32c && !hasRightCRC(p) {
-		err = damageError{fmt.Errorf("block at offset %d: checksum mismatch", at)}
+		err = damageError{fmt.Errorf("block at offset %d: checksum mismatch", offset)}
 	}
 	return n, err
 }
@@ -68,7 +69,7 @@ func hasRightCRC(withTrailer []byte) bool {
 	return end >= 0 && sum.Checksum(withTrailer[:end], withTrailer[end]) == binary.LittleEndian.Uint32(withTrailer[end+1:])
 }
 
-// locate reads the live tables of a file from the disk.
+// locate finds the unreadable parts of a file. It reads the file's live tables from the disk.
 func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
 	if f, isBlob := e.liveBlob(file); isBlob {
 		return e.locateInBlob(f)
@@ -77,7 +78,7 @@ func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
 	if len(tables) == 0 {
 		return fileDamage{}, nil // An old view has read a file that was replaced since.
 	}
-	l := &locator{lastRead: -1}
+	l := &locator{lastReadOffset: -1}
 	reader, err := e.openTable(e.tablePath(file), func(f vfs.File) vfs.File {
 		l.File = filecheck.Uncached(f, func(int) error { return e.closedErr() })
 		return l
@@ -87,9 +88,9 @@ func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
 		l.reader = reader
 		err = readRangeDeletions(reader)
 	}
-	unusable := l.failed(err)
+	unusable := l.noteError(err)
 	for _, t := range tables {
-		if unusable || l.failed(readIndexEnds(reader, t)) {
+		if unusable || l.noteError(readIndexEnds(reader, t)) {
 			l.found.spans = l.found.spans.with(boundsOf(t))
 		} else {
 			l.scan(boundsOf(t))
@@ -97,16 +98,16 @@ func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
 	}
 	if !unusable {
 		l.checkFilter()
-		if l.failed(readValueList(reader, func(*colblk.ReferenceLivenessBlockDecoder) {})) {
-			l.found.filter = true
+		if l.noteError(readValueList(reader, func(*colblk.ReferenceLivenessBlockDecoder) {})) {
+			l.found.inFilter = true
 		}
 		l.found.spans = e.withDeletions(l.found.spans)
 	}
 	return l.found, cmp.Or(e.closedErr(), l.err)
 }
 
-// withDeletions adds the range deletions that begin or end in damaged spans. An iterator that meets one jumps to its
-// other end, even if that is out of bounds.
+// withDeletions adds the range deletions that begin or end in damaged spans. An iterator that meets one
+// jumps to the other end of the deletion, even if that is outside the iterator's bounds.
 func (e *pebbleEngine) withDeletions(damaged spans) spans {
 	for {
 		wider := damaged
@@ -129,11 +130,11 @@ func (e *pebbleEngine) withDeletions(damaged spans) spans {
 	}
 }
 
-// failed records the result of a read, and reports whether it is an error.
-func (l *locator) failed(err error) bool {
+// noteError records the result of a read, and reports whether it is an error.
+func (l *locator) noteError(err error) bool {
 	if IsDamage(err) {
 		l.found.cause = cmp.Or(l.found.cause, err)
-		l.found.offsets = append(l.found.offsets, l.lastRead)
+		l.found.offsets = append(l.found.offsets, l.lastReadOffset)
 	} else {
 		l.err = cmp.Or(l.err, err)
 	}
@@ -143,26 +144,27 @@ func (l *locator) failed(err error) bool {
 // scan finds the unreadable spans of one table. Like Pebble's iterators, it looks one key beyond both ends.
 func (l *locator) scan(table span) {
 	add := func(lo, hi []byte) { l.found.spans = l.found.spans.with(span{lo, hi}.within(table)) }
-	if l.failed(iterate(l.reader, nil, nil, func(it sstable.Iterator) { it.SeekLT(table.lo, 0) })) {
+	if l.noteError(iterate(l.reader, nil, nil, func(it sstable.Iterator) { it.SeekLT(table.lo, 0) })) {
 		add(table.lo, keyAfter(table.lo))
 	}
 	for from := table.lo; less(from, table.hi) && l.err == nil; {
-		last, err := readKeys(l.reader, from, table.hi)
-		if !l.failed(err) {
+		lastReadable, err := readKeys(l.reader, from, table.hi)
+		if !l.noteError(err) {
 			return
 		}
-		lo := higher(last, from)
-		next := l.keyAfterDamage(lo, table.hi)
-		add(lo, keyAfter(next))
-		from = higher(next, keyAfter(lo))
+		lo := higher(lastReadable, from)
+		nextReadable := l.keyAfterDamage(lo, table.hi)
+		add(lo, keyAfter(nextReadable))
+		from = higher(nextReadable, keyAfter(lo))
 	}
 }
 
-// keyAfterDamage returns a readable key after the block that has just failed, or end if there is none.
+// keyAfterDamage returns a readable key after the block that has just failed. If there is none, it returns
+// the upper bound, end.
 func (l *locator) keyAfterDamage(from, end []byte) []byte {
 	next := end
 	for len(l.found.offsets) <= badBlocksMax {
-		separator := l.separatorOf(l.lastRead)
+		separator := l.separatorOf(l.lastReadOffset)
 		if separator == nil {
 			break
 		}
@@ -171,12 +173,12 @@ func (l *locator) keyAfterDamage(from, end []byte) []byte {
 				next = bytes.Clone(kv.K.UserKey)
 			}
 		})
-		if !l.failed(err) {
+		if !l.noteError(err) {
 			return next
 		}
 	}
 	// The index cannot tell where the damage ends, so scan backward until a read fails.
-	l.failed(iterate(l.reader, from, nil, func(it sstable.Iterator) {
+	l.noteError(iterate(l.reader, from, nil, func(it sstable.Iterator) {
 		for kv := it.SeekLT(end, 0); kv != nil; kv = it.Prev() {
 			next = bytes.Clone(kv.K.UserKey)
 		}
@@ -207,11 +209,12 @@ func (l *locator) separatorOf(offset int64) (separator []byte) {
 	return separator
 }
 
-// checkFilter looks up a key, which reads the filter first.
+// checkFilter records whether the Bloom filter is damaged. It looks up a key, because a lookup reads the
+// filter first.
 func (l *locator) checkFilter() {
 	absent := []byte{0xff}
 	err := iterate(l.reader, nil, nil, func(it sstable.Iterator) { it.SeekPrefixGE(absent, absent, 0) })
-	l.found.filter = !slices.Contains(l.found.offsets, l.lastRead) && l.failed(err)
+	l.found.inFilter = !slices.Contains(l.found.offsets, l.lastReadOffset) && l.noteError(err)
 }
 
 // readBlock reads and checks one block. The result must be released.

@@ -29,7 +29,7 @@ func (e *pebbleEngine) mendLoop() {
 	pause := recheckFirst
 	for e.stop.Err() == nil {
 		select {
-		case <-e.damage.found:
+		case <-e.damage.damageFound:
 			pause = recheckFirst
 			e.tryOrWarn(e.mendFilters)
 		case <-due:
@@ -39,7 +39,7 @@ func (e *pebbleEngine) mendLoop() {
 			return
 		}
 		due = nil
-		if len(e.damage.known.Load().files)+len(e.damage.unlocated.list()) > 0 {
+		if len(e.damage.damageMap.Load().files)+len(e.damage.unlocated.list()) > 0 {
 			due = time.After(pause)
 		}
 	}
@@ -52,19 +52,21 @@ func (e *pebbleEngine) tryOrWarn(work func() error) {
 	}
 }
 
+// mendFilters rewrites the damaged files that have lost no record, such as those with a damaged Bloom filter.
 func (e *pebbleEngine) mendFilters() (err error) {
-	for file, d := range e.damage.known.Load().files {
-		if d.filter && len(d.spans) == 0 {
+	for file, d := range e.damage.damageMap.Load().files {
+		if d.inFilter && len(d.spans) == 0 {
 			err = errors.Join(err, e.rewriteFile(file))
 		}
 	}
 	return err
 }
 
-// recheck reads the damaged files again, because the fault may have been in memory or in a cable. If Pebble still has the
-// damaged blocks in its cache, it rewrites their file. Marks whose damage has gone are removed.
+// recheck reads the damaged files again, because the fault may have been in memory or in a cable. If Pebble
+// still has intact copies of the damaged blocks in its cache, recheck rewrites their file. Marks whose
+// damage has gone are removed.
 func (e *pebbleEngine) recheck() (err error) {
-	files := slices.Collect(maps.Keys(e.damage.known.Load().files))
+	files := slices.Collect(maps.Keys(e.damage.damageMap.Load().files))
 	unlocated := e.damage.unlocated.list()
 	for _, id := range unlocated {
 		tables := e.tablesOver(spanOf(id))
@@ -86,10 +88,10 @@ func (e *pebbleEngine) recheck() (err error) {
 	for _, id := range unlocated {
 		e.damage.unlocated.remove(id)
 	}
-	fails := func(s span) bool { return !e.scanLive(s, func(_, _ []byte) bool { return !e.isClosing() }) }
-	for file, d := range e.damage.known.Load().files {
+	isUnreadable := func(s span) bool { return !e.scanLive(s, func(_, _ []byte) bool { return !e.isClosing() }) }
+	for file, d := range e.damage.damageMap.Load().files {
 		switch {
-		case slices.ContainsFunc(d.spans, fails):
+		case slices.ContainsFunc(d.spans, isUnreadable):
 		case d.inBlob:
 			err = errors.Join(err, e.rewriteValues(file, d.spans))
 		default:
@@ -109,18 +111,18 @@ func (e *pebbleEngine) rewriteFile(file uint64) error {
 	return e.damage.withRepairLock(func() error { return e.examine(file) })
 }
 
-// rewriteTable compacts a table, if it is still live. A compaction only moves a table that overlaps no other, so one of its
-// keys is written again first.
+// rewriteTable compacts a table, if it is still live. If a table overlaps no other, a compaction would move
+// it to the next level without rewriting it. To create an overlap, one of its keys is written again first.
 func (e *pebbleEngine) rewriteTable(t pebble.SSTableInfo) error {
-	key, live := t.Smallest.UserKey, false
+	key, isLive := t.Smallest.UserKey, false
 	err := e.damage.withRepairLock(func() error {
-		live = slices.ContainsFunc(tablesOf(e.db), func(now pebble.SSTableInfo) bool { return now.FileNum == t.FileNum })
-		if !live {
+		isLive = slices.ContainsFunc(tablesOf(e.db), func(current pebble.SSTableInfo) bool { return current.FileNum == t.FileNum })
+		if !isLive {
 			return nil // The key's replica may have been destroyed.
 		}
 		return e.rewriteKey(key)
 	})
-	if err != nil || !live {
+	if err != nil || !isLive {
 		return err
 	}
 	return e.compactSoon(span{key, keyAfter(key)})
@@ -134,7 +136,7 @@ func (e *pebbleEngine) compactSoon(s span) error {
 	go func() {
 		defer cancel()
 		for e.sleep(time.Second) {
-			if ctx.Err() != nil || e.damage.reports.blocked.Load() {
+			if ctx.Err() != nil || e.damage.reports.compactionsBlocked.Load() {
 				return
 			}
 		}
@@ -144,7 +146,7 @@ func (e *pebbleEngine) compactSoon(s span) error {
 
 // rewriteKey writes the current value or the absence of a key to Pebble again. The caller holds repairLock.
 func (e *pebbleEngine) rewriteKey(key []byte) error {
-	b := e.buffers.of(key)
+	b := e.buffers.forKey(key)
 	b.commitMu.Lock()
 	defer b.commitMu.Unlock()
 	if err := b.drainLocked(); err != nil {

@@ -15,39 +15,40 @@ var errHole error = damageError{errors.New("this range was damaged, and has not 
 
 // openWithHoles returns a view of Pebble, and the holes in it. A hole is recorded before it
 // is cut, and forgotten after it is filled. So the damage map matches the view if the map
-// did not change during the call of open.
+// did not change while the view was being opened.
 func openWithHoles[V io.Closer](c *containment, open func() (V, error)) (V, spans, error) {
 	for {
-		m := c.known.Load()
+		m := c.damageMap.Load()
 		view, err := open()
-		if err != nil || m == c.known.Load() {
+		if err != nil || m == c.damageMap.Load() {
 			return view, m.holes, err
 		}
 		_ = view.Close() // It has read nothing.
 	}
 }
 
-// getLatest is getCopy for a reader that shows the latest state. See openWithHoles.
-func (c *containment) getLatest(from pebble.Reader, key []byte) ([]byte, bool, error) {
+// getLatest returns a copy of a value from a reader that shows the latest state. If it finds none and the
+// damage map has changed meanwhile, it tries again, for the reason given at openWithHoles.
+func (c *containment) getLatest(reader pebble.Reader, key []byte) ([]byte, bool, error) {
 	for {
-		m := c.known.Load()
-		value, ok, err := getCopy(from, m.holes, key)
-		if ok || m == c.known.Load() {
+		m := c.damageMap.Load()
+		value, ok, err := getCopy(reader, m.holes, key)
+		if ok || m == c.damageMap.Load() {
 			return value, ok, err
 		}
 	}
 }
 
 // getCopy returns a copy of a value in Pebble.
-func getCopy(from pebble.Reader, holes spans, key []byte) ([]byte, bool, error) {
-	value, closer, err := from.Get(key)
+func getCopy(reader pebble.Reader, holes spans, key []byte) ([]byte, bool, error) {
+	value, closer, err := reader.Get(key)
 	switch {
 	case err == nil:
 		return copyAndClose(value, closer)
 	case errors.Is(err, pebble.ErrNotFound):
 		return nil, false, holes.checkAbsent(key)
 	case IsDamage(err):
-		return getUnfiltered(from.NewIter, holes, key)
+		return getUnfiltered(reader.NewIter, holes, key)
 	}
 	return nil, false, err
 }
@@ -86,7 +87,7 @@ func (e *pebbleEngine) durableApplied(prefix []byte) ([]byte, bool, error) {
 	value, ok, err := getUnfiltered(func(o *pebble.IterOptions) (*pebble.Iterator, error) {
 		o.OnlyReadGuaranteedDurable = true
 		return e.db.NewIter(o)
-	}, e.damage.known.Load().holes, prefix)
+	}, e.damage.damageMap.Load().holes, prefix)
 	if IsDamage(err) && e.survivesDamage() {
 		if newest := e.appliedInTables(prefix); len(newest) > 0 {
 			return newest, true, nil
@@ -95,8 +96,9 @@ func (e *pebbleEngine) durableApplied(prefix []byte) ([]byte, bool, error) {
 	return value, ok, err
 }
 
-// appliedInTables returns the newest applied record on the disk, or nil if it cannot be read. Unlike an iterator, it
-// does not need the older ones. No range deletion covers such a record.
+// appliedInTables returns the newest applied record on the disk, or nil if it cannot be read. Unlike an
+// iterator, it does not need to read the older versions of the record. It can ignore range deletions,
+// because none covers an applied record.
 func (e *pebbleEngine) appliedInTables(prefix []byte) (record []byte) {
 	_ = e.withTables(span{prefix, keyAfter(prefix)}, func(tables []pebble.SSTableInfo) (err error) {
 		for i := 0; i < len(tables) && record == nil && err == nil; i++ {
@@ -127,35 +129,35 @@ type guardedIter struct {
 	rawIter
 	bounds span
 	holes  spans
-	// at is the current key, or the bound at which the iterator has ended.
-	at  []byte
-	err error
+	// position is the current key, or the bound at which the iterator has ended.
+	position []byte
+	err      error
 }
 
-func (g *guardedIter) First() bool { return g.moved(g.bounds.lo, g.bounds.hi, g.rawIter.First()) }
-func (g *guardedIter) Last() bool  { return g.moved(g.bounds.hi, g.bounds.lo, g.rawIter.Last()) }
-func (g *guardedIter) Next() bool  { return g.moved(g.at, g.bounds.hi, g.rawIter.Next()) }
-func (g *guardedIter) Prev() bool  { return g.moved(g.at, g.bounds.lo, g.rawIter.Prev()) }
+func (g *guardedIter) First() bool { return g.checkMove(g.bounds.lo, g.bounds.hi, g.rawIter.First()) }
+func (g *guardedIter) Last() bool  { return g.checkMove(g.bounds.hi, g.bounds.lo, g.rawIter.Last()) }
+func (g *guardedIter) Next() bool  { return g.checkMove(g.position, g.bounds.hi, g.rawIter.Next()) }
+func (g *guardedIter) Prev() bool  { return g.checkMove(g.position, g.bounds.lo, g.rawIter.Prev()) }
 
 func (g *guardedIter) SeekGE(key []byte) bool {
-	return g.moved(key, g.bounds.hi, g.rawIter.SeekGE(key))
+	return g.checkMove(key, g.bounds.hi, g.rawIter.SeekGE(key))
 }
 
 func (g *guardedIter) SeekLT(key []byte) bool {
-	return g.moved(key, g.bounds.lo, g.rawIter.SeekLT(key))
+	return g.checkMove(key, g.bounds.lo, g.rawIter.SeekLT(key))
 }
 
-// moved fails the iterator if a move has crossed a hole. A move that found no key has
-// reached bound.
-func (g *guardedIter) moved(from, bound []byte, found bool) bool {
-	to := bound
+// checkMove fails the iterator if a move has crossed a hole. A move that found no key counts as having gone
+// all the way to the given bound.
+func (g *guardedIter) checkMove(start, bound []byte, found bool) bool {
+	end := bound
 	if found {
-		to = g.Key()
+		end = g.Key()
 	}
-	if g.holes.overlaps(span{lower(from, to), higher(from, to)}) {
+	if g.holes.overlaps(span{lower(start, end), higher(start, end)}) {
 		g.err = errHole
 	}
-	g.at = append(g.at[:0], to...)
+	g.position = append(g.position[:0], end...)
 	return found && g.err == nil
 }
 

@@ -17,10 +17,10 @@ import (
 const widenTriesMax = 32
 
 // replace atomically replaces a span of one replica by the content of files. The caller
-// holds repairLock, has drained the replica's buffer, and must call replaced afterwards.
+// holds repairLock, has drained the replica's buffer, and must call finishReplace afterwards.
 func (e *pebbleEngine) replace(target span, files []string) error {
-	return e.cutOut(target, target, func(all span, salvaged []string) error {
-		return e.buffers.of(target.lo).bypass(func() error { return e.ingestOver(all, slices.Concat(files, salvaged)) })
+	return e.cutOut(target, target, func(widened span, salvaged []string) error {
+		return e.buffers.forKey(target.lo).bypass(func() error { return e.ingestOver(widened, slices.Concat(files, salvaged)) })
 	})
 }
 
@@ -30,51 +30,51 @@ func (e *pebbleEngine) ingestOver(s span, files []string) error {
 	return err
 }
 
-// cutOut widens atLeast until both ends lie in readable blocks, and calls excise with the
-// result. The widened span may extend beyond replaced. cutOut copies the readable records
-// of that extra part into files, which it passes to excise, and records the remainder as
-// holes. The caller holds repairLock.
+// cutOut widens the required span until both ends lie in readable blocks, and calls the function excise
+// with the result. The caller supplies new content only for the replaced span, which may be empty. For the
+// rest of the widened span, cutOut copies the readable records into files, which it also passes to excise.
+// It records the parts that it could not copy as holes. The caller holds repairLock.
 //
-// After ErrNoRoom or damage nothing has changed. Any other failure stops the store.
-func (e *pebbleEngine) cutOut(atLeast, replaced span, excise func(all span, salvaged []string) error) error {
+// If it fails with ErrNoRoom or because of damage, nothing has changed. Any other failure stops the store.
+func (e *pebbleEngine) cutOut(required, replaced span, excise func(widened span, salvaged []string) error) error {
 	err := e.stop.Try(func() error {
-		all, err := e.widen(atLeast)
+		widened, err := e.widen(required)
 		if err != nil {
 			return err
 		}
-		if all.equal(replaced) {
-			return excise(all, nil)
+		if widened.equal(replaced) {
+			return excise(widened, nil)
 		}
-		return e.salvageAndExcise(all, replaced, excise)
+		return e.salvageAndExcise(widened, replaced, excise)
 	})
 	if err == nil || errors.Is(err, ErrNoRoom) || errors.Is(err, ErrClosed) || IsDamage(err) && e.survivesDamage() {
 		return err
 	}
-	return e.failed(fmt.Errorf("replace a range: %w", err))
+	return e.fail(fmt.Errorf("replace a range: %w", err))
 }
 
-func (e *pebbleEngine) salvageAndExcise(all, replaced span, excise func(span, []string) error) error {
+func (e *pebbleEngine) salvageAndExcise(widened, replaced span, excise func(span, []string) error) error {
 	e.buffers.writes.Lock()
 	defer e.buffers.writes.Unlock()
 	// The copies will be durable, so the commits that they come from must be durable too.
 	if err := e.flushMemTables(); err != nil {
 		return err
 	}
-	s := &salvage{engine: e, out: e.newFiles(), left: e.salvageBytes}
+	s := &salvage{engine: e, out: e.newFiles(), bytesLeft: e.salvageBytes}
 	defer s.out.abort()
-	if err := s.copyAll(spans{all}.without(replaced)); err != nil {
+	if err := s.copyAll(spans{widened}.without(replaced)); err != nil {
 		return err
 	}
-	before := e.damage.known.Load().holes
-	if err := e.changeMap(func(m *damageMap) { m.holes = before.with(s.holes...) }); err != nil {
+	oldHoles := e.damage.damageMap.Load().holes
+	if err := e.changeMap(func(m *damageMap) { m.holes = oldHoles.with(s.holes...) }); err != nil {
 		return err
 	}
 	if err := e.updateMarks(); err != nil {
 		return err
 	}
-	err := excise(all, s.out.files)
+	err := excise(widened, s.out.files)
 	if IsDamage(err) {
-		return errors.Join(err, e.changeMap(func(m *damageMap) { m.holes = before }))
+		return errors.Join(err, e.changeMap(func(m *damageMap) { m.holes = oldHoles }))
 	}
 	return err
 }
@@ -100,9 +100,9 @@ func (e *pebbleEngine) widen(s span) (_ span, err error) {
 		return s, nil
 	}
 	for range widenTriesMax {
-		for _, bad := range e.damage.known.Load().inTables() {
-			if bad.overlaps(s) {
-				s = span{lower(s.lo, bad.lo), higher(s.hi, bad.hi)}
+		for _, damaged := range e.damage.damageMap.Load().inTables() {
+			if damaged.overlaps(s) {
+				s = span{lower(s.lo, damaged.lo), higher(s.hi, damaged.hi)}
 			}
 		}
 		var file uint64
@@ -121,16 +121,16 @@ func (e *pebbleEngine) widen(s span) (_ span, err error) {
 // in which a read finds damage.
 func (e *pebbleEngine) damageAtEnds(s span) (file uint64, err error) {
 	for _, t := range e.tablesOver(s) {
-		left, right := less(t.Smallest.UserKey, s.lo), less(s.hi, endOf(t))
-		if !left && !right {
+		keepsLeft, keepsRight := less(t.Smallest.UserKey, s.lo), less(s.hi, endOf(t))
+		if !keepsLeft && !keepsRight {
 			continue
 		}
 		err := e.readTable(t, func(reader *sstable.Reader) error {
 			return errors.Join(readRangeDeletions(reader), readIndexEnds(reader, t), iterate(reader, nil, nil, func(it sstable.Iterator) {
-				if left {
+				if keepsLeft {
 					it.SeekLT(s.lo, 0)
 				}
-				if right && it.Error() == nil {
+				if keepsRight && it.Error() == nil {
 					it.SeekGE(s.hi, 0)
 				}
 			}))
@@ -142,8 +142,8 @@ func (e *pebbleEngine) damageAtEnds(s span) (file uint64, err error) {
 	return 0, nil
 }
 
-// replaced updates the map and the marks after a span of a replica has been replaced durably. The caller holds repairLock.
-func (e *pebbleEngine) replaced(target span, unmark func(raft.ReplicaKey) error) error {
+// finishReplace updates the map and the marks after a span of a replica has been replaced durably. The caller holds repairLock.
+func (e *pebbleEngine) finishReplace(target span, unmark func(raft.ReplicaKey) error) error {
 	if err := e.changeMap(func(m *damageMap) { m.holes = m.holes.without(target) }); err != nil {
 		return err
 	}
@@ -188,6 +188,6 @@ func (p pebblePatch) finish() error {
 		if err := e.replace(p.target, p.files); err != nil {
 			return err
 		}
-		return e.replaced(p.target, e.unmarkIfRepaired)
+		return e.finishReplace(p.target, e.unmarkIfRepaired)
 	})
 }

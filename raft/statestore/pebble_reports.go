@@ -24,8 +24,8 @@ const (
 	// took, up to locatePauseMax.
 	locatePauseFactor = 10
 	locatePauseMax    = time.Second
-	// cutDepth is the depth of level 0 at which damage that fails compactions is cut out. Pebble stops all writes
-	// at 200, and reads become slow long before.
+	// cutDepth is the depth of level 0 at which the store cuts out damage that makes compactions fail. Pebble
+	// stops all writes at a depth of 200, and reads become slow long before.
 	cutDepth = 32
 )
 
@@ -42,9 +42,9 @@ type report struct {
 // reports holds the reports that wait for locateLoop, at most one for each file.
 type reports struct {
 	added chan struct{}
-	// blocked is true while there is damage on which a compaction has failed.
-	blocked atomic.Bool
-	// failures counts the compactions that have failed since blocked was last false.
+	// compactionsBlocked is true while there is damage on which a compaction has failed.
+	compactionsBlocked atomic.Bool
+	// failures counts the compactions that have failed since compactionsBlocked was last false.
 	failures atomic.Int64
 
 	// mu guards byFile.
@@ -71,7 +71,7 @@ func (r *reports) take() map[uint64]report {
 	return all
 }
 
-// signal fills a channel of capacity 1, and does not block.
+// signal sends on a channel of capacity 1, unless a signal is already pending. It never blocks.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -82,12 +82,12 @@ func signal(c chan<- struct{}) {
 // calledBy reports whether a function of Pebble is on the stack. Pebble's events do not say
 // which operation found the damage, but that decides which locks are held and what happens
 // next.
-func calledBy(function string) bool {
+func calledBy(name string) bool {
 	var stack [128]uintptr
 	frames := runtime.CallersFrames(stack[:runtime.Callers(2, stack[:])])
 	for {
 		frame, more := frames.Next()
-		found := strings.HasSuffix(frame.Function, "."+function) && strings.Contains(frame.Function, "/pebble/v2")
+		found := strings.HasSuffix(frame.Function, "."+name) && strings.Contains(frame.Function, "/pebble/v2")
 		if found || !more {
 			return found
 		}
@@ -112,35 +112,35 @@ func (e *pebbleEngine) reportError(err error) {
 // listenForDamage wraps a listener that stops the store, so that it reports damaged tables
 // to locateLoop instead.
 func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
-	stopping := *l
+	original := *l
 	l.DataCorruption = func(info pebble.DataCorruptionInfo) {
 		if calledBy("determineLeftTableBounds") || calledBy("determineRightTableBounds") {
 			// The excise must not continue; see widen. If the store survives damage, this
 			// block was readable a moment ago.
 			e.halt(fmt.Errorf("stored data is damaged: %s: %w: %w", info.Path, errExciseUnreadable, info.Details))
 		}
-		file, isTable := numberIn(e.fs, info.Path)
+		file, isTable := tableNumberIn(e.fs, info.Path)
 		if !isTable || !e.survivesDamage() {
-			stopping.DataCorruption(info)
+			original.DataCorruption(info)
 			return
 		}
 		inCompaction := calledBy("(*DB).compactAndWrite")
 		e.damage.reports.add(file, info.Details, inCompaction)
 		if inCompaction {
-			// BackgroundError cannot wait, because a compaction calls it under Pebble's lock.
+			// Delay Pebble's retry here. BackgroundError must not sleep, because a compaction calls it under Pebble's lock.
 			e.sleep(min(retryPause*time.Duration(e.damage.reports.failures.Add(1)), retryPauseMax))
 		}
 	}
 	l.BackgroundError = func(err error) {
 		if !IsDamage(err) || !e.survivesDamage() || e.stop.Err() != nil {
-			stopping.BackgroundError(err)
+			original.BackgroundError(err)
 		} else if calledBy("(*DB).collectTableStats") {
 			e.reportError(err)
 			e.sleep(retryPause)
 		}
 	}
 	l.WriteStallBegin = func(info pebble.WriteStallBeginInfo) {
-		if strings.Contains(info.Reason, "L0") && e.damage.reports.blocked.Load() {
+		if strings.Contains(info.Reason, "L0") && e.damage.reports.compactionsBlocked.Load() {
 			e.stop.Fail(errors.New("stored data is damaged, could not be cut out, and has blocked compactions for so long that no replica can write"))
 		}
 	}
@@ -148,28 +148,28 @@ func (e *pebbleEngine) listenForDamage(l *pebble.EventListener) {
 
 // locateLoop handles the reports until the store closes.
 func (e *pebbleEngine) locateLoop() {
-	blocking := make(map[uint64]bool) // These files have failed a compaction.
-	locked := func(work func() error) { e.tryOrWarn(func() error { return e.damage.withRepairLock(work) }) }
+	blockingFiles := make(map[uint64]bool) // These files have failed a compaction.
+	runLocked := func(work func() error) { e.tryOrWarn(func() error { return e.damage.withRepairLock(work) }) }
 	e.onEach(e.damage.reports.added, func() {
 		began := time.Now()
 		for file, r := range e.damage.reports.take() {
 			if r.inCompaction {
-				blocking[file] = true
+				blockingFiles[file] = true
 			}
 			if r.isNew {
-				locked(func() error { return e.examine(file) })
+				runLocked(func() error { return e.examine(file) })
 			} else {
-				locked(e.updateMarks) // A new replica may lie within a damaged block.
+				runLocked(e.updateMarks) // A new replica may lie within a damaged block.
 			}
 		}
-		for file := range blocking {
-			locked(func() error { return e.cutIfUrgent(file) })
-			if len(e.damage.known.Load().files[file].spans) == 0 {
-				delete(blocking, file)
+		for file := range blockingFiles {
+			runLocked(func() error { return e.cutIfUrgent(file) })
+			if len(e.damage.damageMap.Load().files[file].spans) == 0 {
+				delete(blockingFiles, file)
 			}
 		}
-		e.damage.reports.blocked.Store(len(blocking) > 0)
-		if len(blocking) == 0 {
+		e.damage.reports.compactionsBlocked.Store(len(blockingFiles) > 0)
+		if len(blockingFiles) == 0 {
 			e.damage.reports.failures.Store(0)
 		}
 		e.sleep(min(locatePauseFactor*time.Since(began), locatePauseMax))
@@ -177,9 +177,9 @@ func (e *pebbleEngine) locateLoop() {
 }
 
 // flushEnded makes locateLoop check the depth of level 0. Reports alone are not enough:
-// Pebble avoids a failed range for minutes, and sends none meanwhile.
+// Pebble avoids a failed range for minutes, and reports no damage meanwhile.
 func (r *reports) flushEnded() {
-	if r.blocked.Load() {
+	if r.compactionsBlocked.Load() {
 		signal(r.added)
 	}
 }
@@ -194,7 +194,7 @@ func (e *pebbleEngine) cutIfUrgent(file uint64) error {
 // cutFile turns the damage of a file into holes, so that compactions work again. The caller holds repairLock.
 func (e *pebbleEngine) cutFile(file uint64) error {
 	for {
-		damaged := e.damage.known.Load().files[file].spans
+		damaged := e.damage.damageMap.Load().files[file].spans
 		if len(damaged) == 0 {
 			return e.updateMarks()
 		}

@@ -13,8 +13,8 @@ import (
 
 const (
 	// salvageBytesMax limits a salvage to a few seconds, because no buffer can be drained
-	// meanwhile. A salvage copies the newest records first. The others remain only in
-	// keptDir.
+	// meanwhile. A salvage copies the newest records first. Records beyond the limit remain only in the files
+	// in keptDir.
 	salvageBytesMax = 128 << 20
 	// salvageKeyCost is what each lookup counts towards that limit.
 	salvageKeyCost = 256
@@ -22,21 +22,22 @@ const (
 	keptDir = "kept"
 )
 
-// salvage copies the readable records out of spans that are about to be excised. These are newer versions in other
-// tables, and older ones if the damaged table's filter proves that it does not have the key. All data must be in tables,
-// and nothing may write to Pebble.
+// salvage copies the readable records out of spans that are about to be excised. A key is readable if an
+// intact table has a newer version of it than the damaged table could have. An older version is readable
+// too, if the damaged table's Bloom filter proves that this table does not have the key. All data must be
+// in tables, and nothing may write to Pebble.
 type salvage struct {
 	engine *pebbleEngine
 	out    *pebbleFiles
-	// left is what remains of salvageBytesMax.
-	left int
+	// bytesLeft is what remains of salvageBytesMax.
+	bytesLeft int
 	// holes are the parts whose copies may be incomplete.
 	holes spans
 }
 
-func (s *salvage) copyAll(all spans) error {
+func (s *salvage) copyAll(sides spans) error {
 	owners := s.engine.owners()
-	for _, side := range all {
+	for _, side := range sides {
 		for _, id := range owners {
 			part := side.within(spanOf(id))
 			if part.isEmpty() {
@@ -46,7 +47,7 @@ func (s *salvage) copyAll(all spans) error {
 				return err
 			}
 		}
-		if err := s.out.closeFile(); err != nil { // Other files belong between the two sides.
+		if err := s.out.closeFile(); err != nil { // One file must not cover both sides of the replaced span.
 			return err
 		}
 	}
@@ -81,14 +82,14 @@ func (s *salvage) copyPart(part span, tables []pebble.SSTableInfo) error {
 
 // liveKeys lists the keys of a span if Pebble can read all of them, for example from its cache.
 func (s *salvage) liveKeys(part span) (keys [][]byte, complete bool) {
-	left := s.left
+	bytesLeft := s.bytesLeft
 	complete = s.engine.scanLive(part, func(key, value []byte) bool {
 		keys = append(keys, bytes.Clone(key))
-		left -= salvageKeyCost + len(key) + len(value)
-		return left > 0
+		bytesLeft -= salvageKeyCost + len(key) + len(value)
+		return bytesLeft > 0
 	})
 	if complete {
-		s.left = left
+		s.bytesLeft = bytesLeft
 	}
 	return keys, complete
 }
@@ -99,29 +100,29 @@ func (e *pebbleEngine) scanLive(s span, visit func(key, value []byte) bool) bool
 	if err != nil {
 		return false
 	}
-	more := iter.First()
-	for more && visit(iter.Key(), iter.Value()) {
-		more = iter.Next()
+	hasMore := iter.First()
+	for hasMore && visit(iter.Key(), iter.Value()) {
+		hasMore = iter.Next()
 	}
-	return iter.Close() == nil && !more
+	return iter.Close() == nil && !hasMore
 }
 
 // storedKeys lists the keys of a span that occur in readable blocks, in order.
 func (s *salvage) storedKeys(part span, tables []pebble.SSTableInfo) [][]byte {
 	keys := [][]byte{part.lo} // This may be the applied record, which is copied regardless of the limit.
-	files := s.engine.damage.known.Load().files
+	files := s.engine.damage.damageMap.Load().files
 	for _, t := range tables {
 		bounds := part.within(boundsOf(t))
 		starts := [][]byte{bounds.lo}
-		for _, bad := range files[fileNumber(t)].spans.within(bounds) {
-			starts = append(starts, higher(bounds.lo, bytes.TrimSuffix(bad.hi, []byte{0})))
+		for _, damaged := range files[fileNumber(t)].spans.within(bounds) {
+			starts = append(starts, higher(bounds.lo, bytes.TrimSuffix(damaged.hi, []byte{0})))
 		}
 		for _, start := range starts { // Each scan ends at the next damaged block.
 			_ = s.engine.readTable(t, func(reader *sstable.Reader) error {
 				return iterate(reader, nil, bounds.hi, func(it sstable.Iterator) {
-					for kv := it.SeekGE(start, 0); kv != nil && s.left > 0; kv = it.Next() {
+					for kv := it.SeekGE(start, 0); kv != nil && s.bytesLeft > 0; kv = it.Next() {
 						keys = append(keys, bytes.Clone(kv.K.UserKey))
-						s.left -= salvageKeyCost + len(kv.K.UserKey) + kv.V.Len()
+						s.bytesLeft -= salvageKeyCost + len(kv.K.UserKey) + kv.V.Len()
 					}
 				})
 			})
@@ -135,12 +136,12 @@ func (s *salvage) storedKeys(part span, tables []pebble.SSTableInfo) [][]byte {
 // missing or unreadable.
 func (e *pebbleEngine) keepFiles(tables []pebble.SSTableInfo) {
 	dir := e.fs.PathJoin(e.damage.dir, keptDir)
-	check := func(err error) {
+	warnOnError := func(err error) {
 		if err != nil {
 			e.damage.log.Warn("could not keep a file from which damage is cut out", "err", err)
 		}
 	}
-	check(disk.MakeDir(e.fs, dir))
+	warnOnError(disk.MakeDir(e.fs, dir))
 	var paths []string
 	for _, t := range tables {
 		paths = append(paths, e.tablePath(fileNumber(t)))
@@ -151,15 +152,15 @@ func (e *pebbleEngine) keepFiles(tables []pebble.SSTableInfo) {
 	for _, path := range paths {
 		link := e.fs.PathJoin(dir, e.fs.PathBase(path))
 		if _, err := e.fs.Stat(link); err != nil {
-			check(vfs.LinkOrCopy(e.fs, path, link))
+			warnOnError(vfs.LinkOrCopy(e.fs, path, link))
 		}
 	}
-	check(disk.SyncDir(e.fs, dir))
+	warnOnError(disk.SyncDir(e.fs, dir))
 }
 
 // dropKeptFiles removes keptDir if there are no holes.
 func (e *pebbleEngine) dropKeptFiles() {
-	if len(e.damage.known.Load().holes) == 0 {
+	if len(e.damage.damageMap.Load().holes) == 0 {
 		_ = e.fs.RemoveAll(e.fs.PathJoin(e.damage.dir, keptDir)) // The next Open tries again.
 	}
 }

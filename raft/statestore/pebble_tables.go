@@ -43,8 +43,10 @@ func (e *pebbleEngine) damagedPath(file uint64, d fileDamage) string {
 	return e.tablePath(file)
 }
 
-// numberIn returns the number in the path of one of Pebble's table files.
-func numberIn(fs vfs.FS, path string) (file uint64, ok bool) { return numberBefore(".sst", fs, path) }
+// tableNumberIn returns the number in the path of one of Pebble's table files.
+func tableNumberIn(fs vfs.FS, path string) (file uint64, ok bool) {
+	return numberBefore(".sst", fs, path)
+}
 
 func numberBefore(extension string, fs vfs.FS, path string) (file uint64, ok bool) {
 	digits, ok := strings.CutSuffix(fs.PathBase(path), extension)
@@ -74,8 +76,9 @@ func (e *pebbleEngine) tablesOver(s span) []pebble.SSTableInfo {
 	return slices.DeleteFunc(tablesOf(e.db), func(t pebble.SSTableInfo) bool { return !boundsOf(t).overlaps(s) })
 }
 
-// withTables calls use with the result of tablesOver. Pebble does not delete their files until use has returned.
-func (e *pebbleEngine) withTables(s span, use func([]pebble.SSTableInfo) error) error {
+// withTables calls visit with the live tables that overlap a span. Pebble does not delete their files until
+// visit has returned.
+func (e *pebbleEngine) withTables(s span, visit func([]pebble.SSTableInfo) error) error {
 	for {
 		tables := e.tablesOver(s)
 		pin, err := e.db.NewIter(nil)
@@ -83,7 +86,7 @@ func (e *pebbleEngine) withTables(s span, use func([]pebble.SSTableInfo) error) 
 			return err
 		}
 		if slices.EqualFunc(tables, e.tablesOver(s), func(a, b pebble.SSTableInfo) bool { return a.FileNum == b.FileNum }) {
-			return errors.Join(use(tables), pin.Close())
+			return errors.Join(visit(tables), pin.Close())
 		}
 		if err := pin.Close(); err != nil {
 			return err
@@ -92,13 +95,13 @@ func (e *pebbleEngine) withTables(s span, use func([]pebble.SSTableInfo) error) 
 }
 
 // openTable opens a file for reads that bypass the block cache. Its reads go through the
-// result of wrap.
-func (e *pebbleEngine) openTable(path string, wrap func(vfs.File) vfs.File) (*sstable.Reader, error) {
-	file, err := tableFS{FS: e.fs, engine: e, retries: true}.Open(path)
+// file that wrapFile returns.
+func (e *pebbleEngine) openTable(path string, wrapFile func(vfs.File) vfs.File) (*sstable.Reader, error) {
+	file, err := tableFS{FS: e.fs, engine: e, readsKnownDamage: true}.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	return e.newTableReader(wrap(file))
+	return e.newTableReader(wrapFile(file))
 }
 
 // newTableReader opens a reader on file. On failure it closes the file.
@@ -114,8 +117,9 @@ func (e *pebbleEngine) newTableReader(file vfs.File) (*sstable.Reader, error) {
 	return reader, nil
 }
 
-// readTable calls read with the file of a table. It bypasses the block cache, and known damage fails at once.
-func (e *pebbleEngine) readTable(t pebble.SSTableInfo, read func(*sstable.Reader) error) error {
+// readTable calls visit with a reader for the file of a table. It bypasses the block cache, and known
+// damage fails at once.
+func (e *pebbleEngine) readTable(t pebble.SSTableInfo, visit func(*sstable.Reader) error) error {
 	file, err := e.options.FS.Open(e.tablePath(fileNumber(t)))
 	if err != nil {
 		return err
@@ -124,16 +128,16 @@ func (e *pebbleEngine) readTable(t pebble.SSTableInfo, read func(*sstable.Reader
 	if err != nil {
 		return err
 	}
-	return errors.Join(read(reader), reader.Close())
+	return errors.Join(visit(reader), reader.Close())
 }
 
-// iterate calls move with an iterator over [lo, hi) of a file, and returns the error of its last move.
-func iterate(reader *sstable.Reader, lo, hi []byte, move func(sstable.Iterator)) error {
+// iterate calls visit with an iterator over [lo, hi) of a file, and returns the error of its last move.
+func iterate(reader *sstable.Reader, lo, hi []byte, visit func(sstable.Iterator)) error {
 	iter, err := reader.NewIter(sstable.NoTransforms, lo, hi, handlesOnly())
 	if err != nil {
 		return err
 	}
-	move(iter)
+	visit(iter)
 	err = iter.Error()
 	_ = iter.Close() // It would repeat the error.
 	return err
@@ -144,12 +148,12 @@ func iterate(reader *sstable.Reader, lo, hi []byte, move func(sstable.Iterator))
 type tableFS struct {
 	vfs.FS
 	engine *pebbleEngine
-	// retries is true if blocks are read although they are known to be damaged. That is slow, because Pebble searches
+	// readsKnownDamage is true if blocks are read although they are known to be damaged. That is slow, because Pebble searches
 	// them for a flipped bit, and a disk tries a bad sector for seconds.
-	retries bool
+	readsKnownDamage bool
 }
 
-// errKnownDamage is the cause of a read that was not tried.
+// errKnownDamage is the error of a read that was not even tried, because its block has failed before.
 var errKnownDamage = errors.New("the block is known to be damaged")
 
 // Unwrap implements vfs.FS.
@@ -158,7 +162,7 @@ func (fs tableFS) Unwrap() vfs.FS { return fs.FS }
 // Open implements vfs.FS.
 func (fs tableFS) Open(name string, options ...vfs.OpenOption) (vfs.File, error) {
 	f, err := fs.FS.Open(name, options...)
-	number, isTable := numberIn(fs, name)
+	number, isTable := tableNumberIn(fs, name)
 	switch {
 	case !isTable:
 		return f, err
@@ -184,7 +188,7 @@ type openedTable struct {
 }
 
 func (f *openedTable) ReadAt(p []byte, at int64) (int, error) {
-	if !f.fs.retries && slices.Contains(f.fs.engine.damage.known.Load().files[f.number].offsets, at) {
+	if !f.fs.readsKnownDamage && slices.Contains(f.fs.engine.damage.damageMap.Load().files[f.number].offsets, at) {
 		return 0, f.fs.asDamage(f.number, errKnownDamage)
 	}
 	n, err := f.File.ReadAt(p, at)
@@ -197,23 +201,23 @@ var inconsistentFile = regexp.MustCompile(`(?m)^L\d: (\d+): `)
 // openDB opens Pebble. If the store survives damage, it accepts files that are truncated or
 // missing, and returns them.
 func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err error) {
-	blobs, err := e.replaceMissingBlobs(dir)
+	missingBlobs, err := e.replaceMissingBlobs(dir)
 	if err != nil {
 		return nil, nil, err
 	}
-	db, refusal := e.stop.Open(dir, e.options)
-	if refusal == nil || !e.survivesDamage() {
-		return db, blobs, refusal
+	db, openErr := e.stop.Open(dir, e.options)
+	if openErr == nil || !e.survivesDamage() {
+		return db, missingBlobs, openErr
 	}
 	var missing []uint64
-	for _, match := range inconsistentFile.FindAllStringSubmatch(refusal.Error(), -1) {
+	for _, match := range inconsistentFile.FindAllStringSubmatch(openErr.Error(), -1) {
 		file, _ := strconv.ParseUint(match[1], 10, 64)
 		reader, err := e.openTable(e.tablePath(file), func(f vfs.File) vfs.File { return f })
 		if err == nil { // The file holds a different, intact table. No checksum would reveal that.
 			err = reader.Close()
 		}
 		if !IsDamage(err) {
-			return nil, nil, refusal
+			return nil, nil, openErr
 		}
 		if isNotExist(err) {
 			missing = append(missing, file)
@@ -221,7 +225,7 @@ func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err 
 		damaged = append(damaged, file)
 	}
 	if len(damaged) == 0 || len(missing) > 0 && !e.manifestIsCurrent(dir, missing) {
-		return nil, nil, refusal
+		return nil, nil, openErr
 	}
 	// Create the missing files, because Pebble treats an empty file as damaged, but cannot
 	// handle a missing one.
@@ -232,7 +236,7 @@ func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err 
 	}
 	e.options.DisableConsistencyCheck = true
 	db, err = e.stop.Open(dir, e.options)
-	return db, append(damaged, blobs...), err
+	return db, append(damaged, missingBlobs...), err
 }
 
 // manifestIsCurrent reports whether the manifest names all files that are newer than a
@@ -242,7 +246,7 @@ func (e *pebbleEngine) manifestIsCurrent(dir string, missing []uint64) bool {
 	tables, blobs, readErr := e.namedFiles(dir)
 	names, err := e.fs.List(dir)
 	return readErr == nil && err == nil && !slices.ContainsFunc(names, func(name string) bool {
-		file, hasData := numberIn(e.fs, name)
+		file, hasData := tableNumberIn(e.fs, name)
 		if !hasData {
 			file, hasData = blobNumberIn(e.fs, name)
 		}

@@ -8,9 +8,10 @@ import "slices"
 const (
 	// pieceLen is the number of elements in a piece of a list.
 	pieceLen = 1 << 10
-	// arenaPiece is the number of bytes in a piece of an arena.
-	arenaPiece = 64 << 10
-	arenaLarge = arenaPiece / 4
+	// arenaPieceBytes is the number of bytes in a piece of an arena.
+	arenaPieceBytes = 64 << 10
+	// A value of more than arenaLargeBytes gets a piece of its own.
+	arenaLargeBytes = arenaPieceBytes / 4
 )
 
 // list is a list whose elements do not move, except those of the first piece
@@ -56,49 +57,49 @@ func (l *list[T]) capacity() (elements int) {
 
 // arena holds the bytes of keys and values.
 type arena struct {
-	// The first piece grows up to arenaPiece. Each other piece has that size or holds one
+	// The first piece grows up to arenaPieceBytes. Each other piece has that size or holds one
 	// large value.
 	pieces [][]byte
 	// current is the piece from which small values are allocated.
 	current int
-	// spares holds free pieces of size arenaPiece from before the last reset.
+	// spares holds free pieces of size arenaPieceBytes from before the last reset.
 	spares [][]byte
 	// used is the number of bytes in use.
 	used int
 }
 
-// take allocates n bytes with arbitrary content and returns their address.
-func (a *arena) take(n int) (at uint32) {
+// allocate allocates n bytes with arbitrary content and returns their address.
+func (a *arena) allocate(n int) (address uint32) {
 	a.used += n
 	if len(a.pieces) == 0 {
 		a.pieces = append(a.pieces, nil)
 	}
-	if n > arenaLarge {
-		return a.begin(make([]byte, n))
+	if n > arenaLargeBytes {
+		return a.addPiece(make([]byte, n))
 	}
-	if piece := a.pieces[a.current]; len(piece)+n < arenaPiece { // The comparison is strict, because an address must lie within its piece.
+	if piece := a.pieces[a.current]; len(piece)+n < arenaPieceBytes { // The comparison is strict, because an address must lie within its piece.
 		a.pieces[a.current] = slices.Grow(piece, n)[:len(piece)+n]
-		return uint32(a.current*arenaPiece + len(piece))
+		return uint32(a.current*arenaPieceBytes + len(piece))
 	}
 	a.current = len(a.pieces)
 	if last := len(a.spares) - 1; last >= 0 {
 		piece := a.spares[last]
 		a.spares[last] = nil
 		a.spares = a.spares[:last]
-		return a.begin(piece[:n])
+		return a.addPiece(piece[:n])
 	}
-	return a.begin(make([]byte, n, arenaPiece))
+	return a.addPiece(make([]byte, n, arenaPieceBytes))
 }
 
-// begin adds a piece and returns its address.
-func (a *arena) begin(piece []byte) (at uint32) {
+// addPiece adds a piece and returns its address.
+func (a *arena) addPiece(piece []byte) (address uint32) {
 	a.pieces = append(a.pieces, piece)
-	return uint32((len(a.pieces) - 1) * arenaPiece)
+	return uint32((len(a.pieces) - 1) * arenaPieceBytes)
 }
 
 // bytes returns the n bytes at an address.
-func (a *arena) bytes(at, n uint32) []byte {
-	return a.pieces[at/arenaPiece][at%arenaPiece:][:n:n]
+func (a *arena) bytes(address, n uint32) []byte {
+	return a.pieces[address/arenaPieceBytes][address%arenaPieceBytes:][:n:n]
 }
 
 // reset empties the arena. It keeps the memory that was in use, except that of
@@ -111,7 +112,7 @@ func (a *arena) reset() {
 		case i == 0:
 			a.pieces[0] = piece[:0]
 			continue
-		case cap(piece) == arenaPiece:
+		case cap(piece) == arenaPieceBytes:
 			a.spares = append(a.spares, piece)
 		}
 		a.pieces[i] = nil
@@ -125,5 +126,5 @@ func (a *arena) capacity() (bytes int) {
 	for _, piece := range a.pieces {
 		bytes += cap(piece)
 	}
-	return bytes + len(a.spares)*arenaPiece
+	return bytes + len(a.spares)*arenaPieceBytes
 }

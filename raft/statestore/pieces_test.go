@@ -10,47 +10,47 @@ import (
 // TestATableGrowsByLittle checks that a table grows by one piece at a time, so that no
 // write waits for a copy of the whole table.
 func TestATableGrowsByLittle(t *testing.T) {
-	const most = 2 * (arenaPiece + pieceLen*(tableEntryBytes+4))
+	const growthMax = 2 * (arenaPieceBytes + pieceLen*(tableEntryBytes+4))
 	var table table
 	value := make([]byte, 100)
 	for i := range 100_000 {
 		before := table.capacity()
 		key := fmt.Append(nil, i)
 		table.set(hashKey(key), key, nil, value, batchCommit, batchSeen)
-		if grown := table.capacity() - before; grown > most {
-			t.Fatalf("key %d makes a table of %d bytes grow by %d", i, before, grown)
+		if growth := table.capacity() - before; growth > growthMax {
+			t.Fatalf("key %d makes a table of %d bytes grow by %d", i, before, growth)
 		}
 	}
 }
 
-// TestArenaKeepsApart allocates pieces of all sizes, repeatedly from the same
-// memory, and checks that they do not overlap.
+// TestArenaKeepsApart makes allocations of all sizes, and checks that they do not overlap. It resets the
+// arena between rounds, so that memory is reused.
 func TestArenaKeepsApart(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
-	sizes := []int{0, 1, 100, arenaLarge - 1, arenaLarge, arenaLarge + 1, arenaPiece - 1, arenaPiece, arenaPiece + 1, 3 * arenaPiece}
-	type taken struct {
-		at      uint32
+	sizes := []int{0, 1, 100, arenaLargeBytes - 1, arenaLargeBytes, arenaLargeBytes + 1, arenaPieceBytes - 1, arenaPieceBytes, arenaPieceBytes + 1, 3 * arenaPieceBytes}
+	type allocation struct {
+		address uint32
 		content []byte
 	}
 	var arena arena
 	for range 20 {
-		var all []taken
+		var all []allocation
 		for i := range random.IntN(500) {
 			n := random.IntN(300)
 			if random.IntN(4) == 0 {
 				n = sizes[random.IntN(len(sizes))]
 			}
-			one := taken{at: arena.take(n), content: bytes.Repeat([]byte{byte(i)}, n)}
-			copy(arena.bytes(one.at, uint32(n)), one.content)
-			all = append(all, one)
+			a := allocation{address: arena.allocate(n), content: bytes.Repeat([]byte{byte(i)}, n)}
+			copy(arena.bytes(a.address, uint32(n)), a.content)
+			all = append(all, a)
 		}
-		for i, one := range all {
-			if !bytes.Equal(arena.bytes(one.at, uint32(len(one.content))), one.content) {
-				t.Fatalf("the %d bytes of allocation %d were overwritten", len(one.content), i)
+		for i, a := range all {
+			if !bytes.Equal(arena.bytes(a.address, uint32(len(a.content))), a.content) {
+				t.Fatalf("the %d bytes of allocation %d were overwritten", len(a.content), i)
 			}
 		}
 		if arena.capacity() < arena.used {
-			t.Fatalf("%d bytes hold %d", arena.capacity(), arena.used)
+			t.Fatalf("the arena has a capacity of %d bytes, but %d are in use", arena.capacity(), arena.used)
 		}
 		arena.reset()
 	}

@@ -20,17 +20,17 @@ import (
 // with one exception: an install or destroy may also flush the data of other
 // replicas.
 type pair struct {
-	t          *rapid.T
-	fs         *vfs.MemFS
-	model      *Model
-	real       *Store
-	modelStore *Store
-	index      raft.Index
-	held       []heldViews
+	t           *rapid.T
+	fs          *vfs.MemFS
+	model       *Model
+	pebbleStore *Store
+	modelStore  *Store
+	index       raft.Index
+	openViews   []heldViews
 }
 
 // heldViews are views of both stores from the same moment.
-type heldViews struct{ real, model *View }
+type heldViews struct{ pebble, model *View }
 
 func newPair(t *rapid.T) *pair {
 	p := &pair{t: t, fs: vfs.NewCrashableMem(), model: NewModel()}
@@ -39,22 +39,22 @@ func newPair(t *rapid.T) *pair {
 }
 
 func (p *pair) open() {
-	real, err := Open(Options{Dir: "state", FS: p.fs, Logger: quiet(), MemTableBytes: 4 << 20, OnFatal: func(err error) { panic(err) }})
+	store, err := Open(Options{Dir: "state", FS: p.fs, Logger: quiet(), MemTableBytes: 4 << 20, OnFatal: func(err error) { panic(err) }})
 	if err != nil {
 		p.t.Fatalf("open: %v", err)
 	}
-	real.engine.(*pebbleEngine).pointDeletesMax = rapid.SampledFrom([]int{0, 1, 3, pointDeletesMax}).Draw(p.t, "range is few")
-	real.engine.(*pebbleEngine).runBytes = rapid.SampledFrom([]int{1, 6, 12}).Draw(p.t, "run is long")
-	real.engine.(*pebbleEngine).buffers.hot.partBytes = rapid.SampledFrom([]int{1, 300, 1 << 20}).Draw(p.t, "hot bytes")
-	p.real = real
+	store.engine.(*pebbleEngine).pointDeletesMax = rapid.SampledFrom([]int{0, 1, 3, pointDeletesMax}).Draw(p.t, "pointDeletesMax")
+	store.engine.(*pebbleEngine).runBytes = rapid.SampledFrom([]int{1, 6, 12}).Draw(p.t, "runBytes")
+	store.engine.(*pebbleEngine).buffers.hot.partBytes = rapid.SampledFrom([]int{1, 300, 1 << 20}).Draw(p.t, "hot bytes")
+	p.pebbleStore = store
 	p.modelStore = OpenModel(p.model, nil)
 }
 
-// both applies an operation to both stores and compares the results.
-func both(p *pair, do func(*Store) string) {
+// compareStores applies an operation to both stores and compares the results.
+func compareStores(p *pair, operation func(*Store) string) {
 	p.t.Helper()
-	if real, model := do(p.real), do(p.modelStore); real != model {
-		p.t.Fatalf("the store has\n%s\nand the model\n%s", real, model)
+	if got, want := operation(p.pebbleStore), operation(p.modelStore); got != want {
+		p.t.Fatalf("the store has\n%s\nand the model\n%s", got, want)
 	}
 }
 
@@ -93,7 +93,7 @@ func (p *pair) bulk(t *rapid.T) {
 }
 
 // batch applies a batch of several operations, with reads in between.
-func (p *pair) batch(begin func(*Batch)) {
+func (p *pair) batch(prepare func(*Batch)) {
 	id := p.id()
 	p.index++
 	var ops []func(*Batch) string
@@ -119,18 +119,18 @@ func (p *pair) batch(begin func(*Batch)) {
 			ops = append(ops, func(b *Batch) string { return getText(b.Get(k)) })
 		case 6:
 			moves := p.moves()
-			ops = append(ops, func(b *Batch) string { return walk(b.Iter(lo, hi)) + applyMoves(b.Iter(lo, hi), moves) })
+			ops = append(ops, func(b *Batch) string { return scanText(b.Iter(lo, hi)) + applyMoves(b.Iter(lo, hi), moves) })
 		}
 	}
-	fails := rapid.IntRange(0, 9).Draw(p.t, "dropped") == 0
-	both(p, func(s *Store) string {
+	isDropped := rapid.IntRange(0, 9).Draw(p.t, "dropped") == 0
+	compareStores(p, func(s *Store) string {
 		b := s.Replica(id).NewBatch()
-		begin(b)
+		prepare(b)
 		var text []string
 		for _, op := range ops {
 			text = append(text, op(b))
 		}
-		if fails {
+		if isDropped {
 			b.Close()
 		} else {
 			b.SetApplied(p.index, 1, membership())
@@ -142,10 +142,10 @@ func (p *pair) batch(begin func(*Batch)) {
 
 // drain drains the buffer of one replica or of all.
 func (p *pair) drain(*rapid.T) {
-	e := p.real.engine.(*pebbleEngine)
+	e := p.pebbleStore.engine.(*pebbleEngine)
 	drain := e.buffers.drain
 	if rapid.Bool().Draw(p.t, "one") {
-		b := e.buffers.of(appendPrefix(nil, p.id()))
+		b := e.buffers.forKey(appendPrefix(nil, p.id()))
 		drain = b.drain
 		if rapid.Bool().Draw(p.t, "in the background") {
 			drain = func() error {
@@ -163,56 +163,56 @@ func (p *pair) drain(*rapid.T) {
 	}
 }
 
-// hold creates a view that stays open during later operations.
-func (p *pair) hold(*rapid.T) {
+// openView creates a view that stays open during later operations.
+func (p *pair) openView(*rapid.T) {
 	id := p.id()
 	var h heldViews
 	for _, v := range []struct {
 		view  **View
 		store *Store
-	}{{&h.real, p.real}, {&h.model, p.modelStore}} {
+	}{{&h.pebble, p.pebbleStore}, {&h.model, p.modelStore}} {
 		var err error
 		*v.view, err = v.store.Replica(id).View()
 		if err != nil {
 			p.t.Fatalf("view: %v", err)
 		}
 	}
-	p.held = append(p.held, h)
+	p.openViews = append(p.openViews, h)
 }
 
 // compareView compares a pair of open views, and may close it.
 func (p *pair) compareView(*rapid.T) {
-	if len(p.held) == 0 {
+	if len(p.openViews) == 0 {
 		return
 	}
-	i := rapid.IntRange(0, len(p.held)-1).Draw(p.t, "view")
-	h, k := p.held[i], p.key("get")
+	i := rapid.IntRange(0, len(p.openViews)-1).Draw(p.t, "view")
+	h, k := p.openViews[i], p.key("get")
 	lo, hi := p.span()
 	moves := p.moves()
 	text := func(v *View) string {
-		return getText(v.Get(k)) + walk(v.NewIter(nil, nil)) + applyMoves(v.NewIter(lo, hi), moves)
+		return getText(v.Get(k)) + scanText(v.NewIter(nil, nil)) + applyMoves(v.NewIter(lo, hi), moves)
 	}
-	if real, model := text(h.real), text(h.model); real != model {
-		p.t.Fatalf("the store's view has\n%s\nand the model's\n%s", real, model)
+	if got, want := text(h.pebble), text(h.model); got != want {
+		p.t.Fatalf("the store's view has\n%s\nand the model's\n%s", got, want)
 	}
-	if rapid.Bool().Draw(p.t, "let go") {
-		p.held[i] = p.held[len(p.held)-1]
-		p.held = p.held[:len(p.held)-1]
+	if rapid.Bool().Draw(p.t, "close the view") {
+		p.openViews[i] = p.openViews[len(p.openViews)-1]
+		p.openViews = p.openViews[:len(p.openViews)-1]
 		h.close(p)
 	}
 }
 
 func (h heldViews) close(p *pair) {
-	if err := errors.Join(h.real.Close(), h.model.Close()); err != nil {
+	if err := errors.Join(h.pebble.Close(), h.model.Close()); err != nil {
 		p.t.Fatalf("close view: %v", err)
 	}
 }
 
 func (p *pair) closeViews() {
-	for _, h := range p.held {
+	for _, h := range p.openViews {
 		h.close(p)
 	}
-	p.held = nil
+	p.openViews = nil
 }
 
 // moves draws a list of iterator moves.
@@ -243,7 +243,7 @@ func applyMoves(iter *Iter, moves []func(*Iter) bool) string {
 
 func getText(value []byte, ok bool, err error) string { return fmt.Sprintf("%q %v %v", value, ok, err) }
 
-func walk(iter *Iter) string {
+func scanText(iter *Iter) string {
 	var text []string
 	for ok := iter.First(); ok; ok = iter.Next() {
 		text = append(text, fmt.Sprintf("%q=%q", iter.Key(), iter.Value()))
@@ -252,10 +252,10 @@ func walk(iter *Iter) string {
 	return strings.Join(text, " ")
 }
 
-// move replaces one replica's state by another's, as a snapshot does.
-func (p *pair) move(*rapid.T) {
+// transfer replaces one replica's state by another's, as a snapshot does.
+func (p *pair) transfer(*rapid.T) {
 	from, to := p.id(), p.id()
-	both(p, func(s *Store) string {
+	compareStores(p, func(s *Store) string {
 		snapshot, err := s.Replica(from).Snapshot()
 		if errors.Is(err, ErrNoState) {
 			return "no state"
@@ -283,31 +283,31 @@ func (p *pair) move(*rapid.T) {
 
 func (p *pair) destroy(*rapid.T) {
 	id := p.id()
-	both(p, func(s *Store) string { return fmt.Sprint(s.Replica(id).Destroy()) })
+	compareStores(p, func(s *Store) string { return fmt.Sprint(s.Replica(id).Destroy()) })
 	p.syncModel()
 }
 
 // syncModel flushes the model if Pebble has flushed everything on its own.
 func (p *pair) syncModel() {
-	if durableText(p, p.real) == appliedText(p, p.real) {
+	if durableText(p, p.pebbleStore) == appliedText(p, p.pebbleStore) {
 		p.model.Flush()
 	}
 }
 
 func (p *pair) flush(*rapid.T) {
-	both(p, func(s *Store) string { return fmt.Sprint(s.Flush()) })
+	compareStores(p, func(s *Store) string { return fmt.Sprint(s.Flush()) })
 }
 
 func (p *pair) reopen(*rapid.T) {
 	p.closeViews()
-	both(p, func(s *Store) string { return fmt.Sprint(s.Close()) })
+	compareStores(p, func(s *Store) string { return fmt.Sprint(s.Close()) })
 	p.open()
 }
 
 func (p *pair) crash(*rapid.T) {
 	p.closeViews()
 	clone := p.fs.CrashClone(vfs.CrashCloneCfg{RNG: rand.New(rand.NewPCG(1, 1))})
-	if err := p.real.Close(); err != nil {
+	if err := p.pebbleStore.Close(); err != nil {
 		p.t.Fatalf("close: %v", err)
 	}
 	p.fs = clone
@@ -329,13 +329,13 @@ func eachText(p *pair, each func(func(raft.ReplicaKey, raft.Index)) error) strin
 func (p *pair) compare(*rapid.T) {
 	// Listing is rare, because it drains the buffers.
 	if rapid.IntRange(0, 3).Draw(p.t, "list") == 0 {
-		both(p, func(s *Store) string { return appliedText(p, s) })
+		compareStores(p, func(s *Store) string { return appliedText(p, s) })
 	}
-	both(p, func(s *Store) string { return durableText(p, s) })
+	compareStores(p, func(s *Store) string { return durableText(p, s) })
 	id, k := p.id(), p.key("get")
 	lo, hi := p.span()
 	moves := p.moves()
-	both(p, func(s *Store) string {
+	compareStores(p, func(s *Store) string {
 		return p.replicaText(s.Replica(id), k, lo, hi) + applyMoves(s.Replica(id).NewIter(lo, hi), moves)
 	})
 }
@@ -354,7 +354,7 @@ func (p *pair) replicaText(r *Replica, k, lo, hi []byte) string {
 	mark, installed, merr := r.SnapshotMark()
 	durable, derr := r.DurableApplied()
 	text := []string{
-		walk(r.NewIter(nil, nil)), walk(r.NewIter(lo, hi)), walk(view.NewIter(lo, hi)),
+		scanText(r.NewIter(nil, nil)), scanText(r.NewIter(lo, hi)), scanText(view.NewIter(lo, hi)),
 		getText(r.Get(k)), getText(view.Get(k)),
 		fmt.Sprint(index, term, m, err, mark, installed, merr, durable, derr),
 	}
@@ -369,15 +369,15 @@ func TestModelAgreesWithPebble(t *testing.T) {
 		p := newPair(t)
 		defer func() {
 			p.closeViews()
-			if err := p.real.Close(); err != nil {
+			if err := p.pebbleStore.Close(); err != nil {
 				t.Fatalf("close: %v", err)
 			}
 		}()
 		t.Repeat(map[string]func(*rapid.T){
 			"commit": p.commit, "commit2": p.commit, "commit3": p.commit, "bulk": p.bulk,
-			"move": p.move, "destroy": p.destroy, "flush": p.flush,
+			"move": p.transfer, "destroy": p.destroy, "flush": p.flush,
 			"reopen": p.reopen, "crash": p.crash,
-			"drain": p.drain, "hold": p.hold, "look": p.compareView, "look2": p.compareView,
+			"drain": p.drain, "hold": p.openView, "look": p.compareView, "look2": p.compareView,
 			"": p.compare,
 		})
 	})

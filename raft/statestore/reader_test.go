@@ -26,12 +26,12 @@ func TestReadsFlattenTheFirstLevel(t *testing.T) {
 	if n := db.Metrics().Levels[0].TablesCount; n != 2 {
 		t.Fatalf("the first level has %d files, want 2", n)
 	}
-	b := s.engine.(*pebbleEngine).buffers.of(r.prefix)
+	b := s.engine.(*pebbleEngine).buffers.forKey(r.prefix)
 	// Bypass the hot table, as if each read had a different key.
 	b.stored.namespace = 0
 	reader := r.NewReader()
-	// This is three times as many reads as are needed, and a fifth of what Pebble needs by
-	// default.
+	// This is three times as many reads as it takes to trigger the compaction with the store's options. With
+	// its default options, Pebble would need five times as many.
 	for range 5000 {
 		if _, exists, err := reader.Get([]byte("key")); !exists {
 			t.Fatalf("the key is missing: %v", err)

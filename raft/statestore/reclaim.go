@@ -13,29 +13,29 @@ import (
 )
 
 // Reclaim frees the disk space of deleted and replaced values. Pebble does so
-// eventually, but only after more writes than a full disk has space for.
+// eventually, but only after many further writes, for which a full disk has no space.
 //
 // Reclaim compacts one replica after the other, some files at a time, and then rewrites blob files. It ends
-// when enough returns true, when the disk has no space for the compaction itself,
-// or when the store closes. If one is running already, a second call returns at
+// when hasEnoughSpace returns true, when the disk has no space for the compaction itself,
+// or when the store closes. If a Reclaim is running already, a second call returns at
 // once. With onlyDeleted it compacts nothing unless Pebble holds deletions that have
 // not been compacted yet.
-func (s *Store) Reclaim(onlyDeleted bool, enough func() bool) error {
+func (s *Store) Reclaim(onlyDeleted bool, hasEnoughSpace func() bool) error {
 	e, ok := s.engine.(*pebbleEngine)
 	if !ok {
 		return nil // The model has nothing to reclaim.
 	}
-	ctx, end := e.reclaims.begin()
+	ctx, finish := e.reclaims.begin()
 	if ctx == nil {
 		return nil
 	}
-	defer end()
+	defer finish()
 	// Flush first, because deletions in memory do not free any space.
 	if err := e.flushUntil(ctx.Done()); err != nil || ctx.Err() != nil {
 		return err
 	}
 	if e.separation.enabled.Load() {
-		defer e.reclaimBlobs(func() bool { return enough() || ctx.Err() != nil })
+		defer e.reclaimBlobs(func() bool { return hasEnoughSpace() || ctx.Err() != nil })
 	}
 	if onlyDeleted && e.db.Metrics().Keys.TombstoneCount == 0 {
 		return nil
@@ -45,7 +45,7 @@ func (s *Store) Reclaim(onlyDeleted bool, enough func() bool) error {
 		return err
 	}
 	for _, id := range replicas {
-		if enough() || ctx.Err() != nil {
+		if hasEnoughSpace() || ctx.Err() != nil {
 			return nil
 		}
 		if e.damage.marks.has(id) {

@@ -30,7 +30,7 @@ func (r *Replica) key(key []byte) []byte {
 
 // bounds adds the replica's prefix to the bounds of a range. A nil bound means
 // the first or last key. The range never includes the applied record.
-func (r *Replica) bounds(lo, hi []byte) (wholeLo, wholeHi []byte) {
+func (r *Replica) bounds(lo, hi []byte) (fullLo, fullHi []byte) {
 	if len(lo) == 0 {
 		lo = []byte{0}
 	}
@@ -96,7 +96,7 @@ func (r *Replica) Index() (raft.Index, error) {
 	return appliedIndex(value)
 }
 
-// SnapshotMark returns the mark of the installed snapshot, if nothing has been
+// SnapshotMark returns the index, term and membership of the installed snapshot, if nothing has been
 // applied since.
 func (r *Replica) SnapshotMark() (raft.SnapshotMark, bool, error) {
 	a, ok, err := r.applied()
@@ -106,13 +106,13 @@ func (r *Replica) SnapshotMark() (raft.SnapshotMark, bool, error) {
 	return a.SnapshotMark, true, nil
 }
 
-func (r *Replica) applied() (a appliedRecord, ok bool, err error) {
+func (r *Replica) applied() (record appliedRecord, ok bool, err error) {
 	value, ok, err := r.engine.get(r.prefix, nil)
 	if err != nil || !ok {
 		return appliedRecord{}, false, err
 	}
-	a, err = decodeApplied(value)
-	return a, err == nil, err
+	record, err = decodeApplied(value)
+	return record, err == nil, err
 }
 
 // DurableApplied returns the applied index that would be left after a crash now,
@@ -127,17 +127,17 @@ func (r *Replica) DurableApplied() (raft.Index, error) {
 }
 
 // readApplied reads an applied record through an iterator.
-func readApplied(prefix []byte, open func(lo, hi []byte) (rawIter, error)) (a appliedRecord, ok bool, err error) {
+func readApplied(prefix []byte, open func(lo, hi []byte) (rawIter, error)) (record appliedRecord, ok bool, err error) {
 	iter, err := open(prefix, append(append([]byte(nil), prefix...), 0))
 	if err != nil {
-		return a, false, err
+		return record, false, err
 	}
 	defer func() { err = errors.Join(err, iter.Close()) }()
 	if !iter.First() {
-		return a, false, iter.Error()
+		return record, false, iter.Error()
 	}
-	a, err = decodeApplied(iter.Value())
-	return a, err == nil, err
+	record, err = decodeApplied(iter.Value())
+	return record, err == nil, err
 }
 
 // Destroy durably removes the replica's whole state.
@@ -160,13 +160,13 @@ type View struct {
 // Get returns a copy of the value. ok is false if the key does not exist.
 func (v *View) Get(key []byte) (value []byte, ok bool, err error) { return v.GetInto(key, nil) }
 
-// GetInto is Get, but the value may use the memory of into.
-func (v *View) GetInto(key, into []byte) (value []byte, ok bool, err error) {
+// GetInto is like Get, but may reuse the memory of buf for the value.
+func (v *View) GetInto(key, buf []byte) (value []byte, ok bool, err error) {
 	if len(key) == 0 {
 		return nil, false, ErrEmptyKey
 	}
 	v.key = append(append(v.key[:0], v.replica.prefix...), key...)
-	return v.raw.get(v.key, into)
+	return v.raw.get(v.key, buf)
 }
 
 // NewIter iterates over the keys in [lo, hi). A nil bound means no bound. The

@@ -51,7 +51,7 @@ func (s *Store) Files(group raft.GroupID) (files []filecheck.File, err error) {
 	}
 	slices.SortFunc(files, func(a, b filecheck.File) int { return cmp.Compare(a.Number, b.Number) })
 	if group == 0 {
-		files = append(files, e.startFiles()...)
+		files = append(files, e.filesForOpen()...)
 	}
 	return files, err
 }
@@ -64,7 +64,8 @@ type scrubs struct {
 	running sync.WaitGroup
 }
 
-// beginScrub adds one to scrubs.running, unless the store has ended.
+// beginScrub adds one to scrubs.running, which keeps Pebble open until the caller calls Done. It fails if
+// the store has stopped or is closed.
 func (e *pebbleEngine) beginScrub() error {
 	if err := e.stop.Err(); err != nil {
 		return err
@@ -98,38 +99,39 @@ func spansPrefix(t pebble.SSTableInfo, prefix []byte) bool {
 	return bytes.Compare(first[:min(len(first), len(prefix))], prefix) <= 0 && bytes.Compare(prefix, endOf(t)) < 0
 }
 
-// scrubFile checks the live tables in a file. A file has several tables after a range was
-// cut out of it, which may also happen during the check.
-func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string, meter filecheck.Meter) (found filecheck.Finding, ended error) {
+// scrubFile checks the live tables in a file for damage. It returns an error only if the check could not be
+// completed. A file has several tables after a range was cut out of it, which may also happen during the
+// check.
+func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string, meter filecheck.Meter) (found filecheck.Finding, abortErr error) {
 	if err := e.beginScrub(); err != nil {
 		return found, err
 	}
 	defer e.scrubs.running.Done()
-	watch := func(bytes int) error {
+	meterOrAbort := func(bytes int) error {
 		if e.isClosing() {
-			ended = ErrClosed
+			abortErr = ErrClosed
 		}
-		ended = cmp.Or(ended, meter(bytes))
-		return ended
+		abortErr = cmp.Or(abortErr, meter(bytes))
+		return abortErr
 	}
-	read := map[pebble.TableNum]bool{}
-	for again := true; again; {
-		again = false
+	checkedTables := map[pebble.TableNum]bool{}
+	for mustRescan := true; mustRescan; {
+		mustRescan = false
 		levels, err := e.db.SSTables()
 		if err != nil {
 			return found, err
 		}
 		for _, t := range slices.Concat(levels...) {
-			if fileNumber(t) != number || read[t.FileNum] || !mayHold(t, group) {
+			if fileNumber(t) != number || checkedTables[t.FileNum] || !mayHold(t, group) {
 				continue
 			}
-			read[t.FileNum] = true
-			cause := e.scrubTable(t, path, watch)
-			if ended != nil {
-				return found, ended
+			checkedTables[t.FileNum] = true
+			cause := e.scrubTable(t, path, meterOrAbort)
+			if abortErr != nil {
+				return found, abortErr
 			}
 			if cause != nil {
-				again = true
+				mustRescan = true
 				found = e.handleUnreadable(number, cause, found)
 			}
 		}
@@ -138,27 +140,27 @@ func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string,
 }
 
 // handleUnreadable marks the replicas whose repair will remove the damage from a file, or rewrites a file that has lost no
-// record. It adds the result to found.
+// record. It returns the given finding, with the result added.
 func (e *pebbleEngine) handleUnreadable(file uint64, cause error, found filecheck.Finding) filecheck.Finding {
 	var damage fileDamage
 	var marked []raft.ReplicaKey
 	if IsDamage(cause) && e.survivesDamage() {
 		err := e.damage.withRepairLock(func() error {
 			err := e.stop.Try(func() error { return e.examine(file) })
-			damage = e.damage.known.Load().files[file]
+			damage = e.damage.damageMap.Load().files[file]
 			marked = slices.DeleteFunc(e.damaged().list(), func(id raft.ReplicaKey) bool { return !damage.spans.overlaps(spanOf(id)) })
 			return err
 		})
 		if err != nil {
 			cause = fmt.Errorf("%w: %w", err, cause)
 		} else if !damage.exists() {
-			return found // A repair has just removed the damage, or the second read has succeeded.
+			return found // A repair has just removed the damage, or the file was readable when examine read it again.
 		}
 	}
 	switch {
 	case len(marked) > 0:
 		found.Replicas = marked
-	case damage.filter:
+	case damage.inFilter:
 		e.tryOrWarn(func() error { return e.rewriteFile(file) })
 		found.Cause = cause
 		found.Repaired = len(e.tablesIn(file)) == 0

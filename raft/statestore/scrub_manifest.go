@@ -23,7 +23,8 @@ import (
 // Pebble reads its manifest and its options only when it opens, and cannot be told to write them again. So the store
 // keeps both in memory, and replaces a damaged file itself.
 
-// manifestBytes is the size from which Pebble begins a new manifest, once the changes outweigh the list of tables.
+// manifestBytes is the size from which Pebble may begin a new manifest. It does so once the logged changes
+// also outnumber the live tables.
 const manifestBytes = 1 << 20
 
 // mirrorFS keeps a copy of Pebble's current manifest and options.
@@ -72,9 +73,9 @@ type manifestFile struct {
 	mu sync.Mutex // mu guards the fields below.
 	vfs.File
 	closed bool
-	// failed is set if a repair has failed midway, so that it is unknown which file would
+	// repairErr is set if a repair has failed midway, so that it is unknown which file would
 	// survive a crash. Every later Sync then fails.
-	failed error
+	repairErr error
 }
 
 func (m *manifestFile) Write(p []byte) (int, error) {
@@ -91,8 +92,8 @@ func (m *manifestFile) Write(p []byte) (int, error) {
 func (m *manifestFile) Sync() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.failed != nil {
-		return m.failed
+	if m.repairErr != nil {
+		return m.repairErr
 	}
 	return m.File.Sync()
 }
@@ -104,8 +105,8 @@ func (m *manifestFile) Close() error {
 	return m.File.Close()
 }
 
-// startFiles lists the files other than tables that the next Open needs.
-func (e *pebbleEngine) startFiles() []filecheck.File {
+// filesForOpen lists the files other than tables that the next Open needs.
+func (e *pebbleEngine) filesForOpen() []filecheck.File {
 	m := e.mirror.manifest.Load()
 	files := []filecheck.File{
 		filecheck.Format(e.claim, e.fs, e.damage.dir),
@@ -118,9 +119,9 @@ func (e *pebbleEngine) startFiles() []filecheck.File {
 	return files
 }
 
-// mirroredFile returns a file whose check verifies that it begins with content. The check
-// ignores a mismatch once needed returns false.
-func (e *pebbleEngine) mirroredFile(path string, content []byte, needed func() bool, rewrite func() error) filecheck.File {
+// mirroredFile returns a file whose check verifies that it begins with the given content. The check
+// ignores a mismatch once isNeeded returns false.
+func (e *pebbleEngine) mirroredFile(path string, content []byte, isNeeded func() bool, rewrite func() error) filecheck.File {
 	check := func(context.Context, filecheck.Meter) (filecheck.Finding, error) {
 		if err := e.beginScrub(); err != nil {
 			return filecheck.Finding{}, err
@@ -130,7 +131,7 @@ func (e *pebbleEngine) mirroredFile(path string, content []byte, needed func() b
 		if cause == nil && !bytes.Equal(stored, content) {
 			cause = errors.New("its content differs from what was written")
 		}
-		if cause == nil || !needed() {
+		if cause == nil || !isNeeded() {
 			return filecheck.Finding{}, nil
 		}
 		e.mirror.repairing.Lock()
@@ -169,10 +170,10 @@ func (e *pebbleEngine) rewriteManifest(m *manifestFile) error {
 	_ = m.File.Close() // Its content no longer matters.
 	m.File = f
 	if err := errors.Join(e.fs.Rename(temp, m.path), disk.SyncDir(e.fs, dir)); err != nil {
-		m.failed = fmt.Errorf("replace the manifest: %w", err)
-		e.stop.Fail(m.failed)
+		m.repairErr = fmt.Errorf("replace the manifest: %w", err)
+		e.stop.Fail(m.repairErr)
 	}
-	return m.failed
+	return m.repairErr
 }
 
 // A manifest consists of blocks, which are filled with chunks. A chunk has a checksum (4 bytes), a length (2), a
@@ -200,14 +201,14 @@ func checkManifest(o Options, dir string) error {
 	if err != nil {
 		return nil
 	}
-	damage := endOfChunks(content, 0)
-	for at := damage + 1; at+chunkHeaderBytes < len(content); at++ {
-		if kind := content[at+chunkHeaderBytes-1]; kind != chunkWhole && kind != chunkFirst || inTrailer(at) {
+	damageOffset := endOfChunks(content, 0)
+	for offset := damageOffset + 1; offset+chunkHeaderBytes < len(content); offset++ {
+		if kind := content[offset+chunkHeaderBytes-1]; kind != chunkWhole && kind != chunkFirst || inTrailer(offset) {
 			continue
 		}
-		at = endOfChunks(content, at)
-		if at == len(content) {
-			return &DamagedError{Dir: o.Dir, Err: fmt.Errorf("%s has a damaged record at offset %d", name, damage)}
+		offset = endOfChunks(content, offset)
+		if offset == len(content) {
+			return &DamagedError{Dir: o.Dir, Err: fmt.Errorf("%s has a damaged record at offset %d", name, damageOffset)}
 		}
 	}
 	return nil
@@ -226,16 +227,18 @@ func checkNoTables(o Options, dir string) error {
 }
 
 // inTrailer reports whether the rest of a block is too short for a chunk.
-func inTrailer(at int) bool { return manifestBlockBytes-at%manifestBlockBytes < chunkHeaderBytes }
+func inTrailer(offset int) bool {
+	return manifestBlockBytes-offset%manifestBlockBytes < chunkHeaderBytes
+}
 
 // endOfChunks returns the end of the intact chunks that begin at an offset of a manifest.
-func endOfChunks(content []byte, at int) int {
-	for at < len(content) {
-		if inTrailer(at) {
-			at++
+func endOfChunks(content []byte, offset int) int {
+	for offset < len(content) {
+		if inTrailer(offset) {
+			offset++
 			continue
 		}
-		chunk := content[at:]
+		chunk := content[offset:]
 		if len(chunk) < chunkHeaderBytes {
 			break
 		}
@@ -247,7 +250,7 @@ func endOfChunks(content []byte, at int) int {
 		if bits.RotateLeft32(sum, -15)+chunkChecksumMask != binary.LittleEndian.Uint32(chunk) {
 			break
 		}
-		at += end
+		offset += end
 	}
-	return at
+	return offset
 }

@@ -19,7 +19,7 @@ func TestScrubRepairsTheFilesThatOpenNeeds(t *testing.T) {
 		func(path string) { d.must(os.Remove(path)) },
 	} {
 		s := openTest(t, d.options)
-		files := s.engine.(*pebbleEngine).startFiles()
+		files := s.engine.(*pebbleEngine).filesForOpen()
 		for _, f := range files {
 			spoil(f.Path)
 		}
@@ -27,14 +27,14 @@ func TestScrubRepairsTheFilesThatOpenNeeds(t *testing.T) {
 		if len(problems) != 3 || !problems[0].Repaired || !problems[1].Repaired || !problems[2].Repaired {
 			t.Fatalf("found %v", problems)
 		}
-		later := key(uint64(5+i), 1)
-		put(t, s.Replica(later), 1, "k=v")
+		newReplica := key(uint64(5+i), 1)
+		put(t, s.Replica(newReplica), 1, "k=v")
 		d.must(s.Flush())
 		d.expectScrub(s, 0, 0)
 		closeTest(t, s)
 
 		s = openTest(t, d.options)
-		if _, found, err := s.Replica(later).Get([]byte("k")); !found || s.Level() != protocol.Level5 {
+		if _, found, err := s.Replica(newReplica).Get([]byte("k")); !found || s.Level() != protocol.Level5 {
 			t.Errorf("a write after the repair: found %v, %v, at level %d", found, err, s.Level())
 		}
 		closeTest(t, s)
@@ -48,8 +48,8 @@ func TestOpenKeepsTheTablesIfTheMarkerIsMissing(t *testing.T) {
 	markers, _ := filepath.Glob(filepath.Join(dir, "marker.manifest.*"))
 	d.must(os.Remove(markers[0]))
 	_, err := Open(d.options)
-	if left, _ := filepath.Glob(filepath.Join(dir, "*.sst")); !errors.As(err, new(*DamagedError)) || !slices.Equal(left, tables) {
-		t.Fatalf("%v; %d of %d tables are left", err, len(left), len(tables))
+	if remaining, _ := filepath.Glob(filepath.Join(dir, "*.sst")); !errors.As(err, new(*DamagedError)) || !slices.Equal(remaining, tables) {
+		t.Fatalf("%v; %d of %d tables are left", err, len(remaining), len(tables))
 	}
 }
 
@@ -57,33 +57,34 @@ func TestOpenRefusesDamageWithinTheManifest(t *testing.T) {
 	d := newDamageRig(t, protocol.Level5)
 	s := openTest(t, d.options)
 	m := s.engine.(*pebbleEngine).mirror.manifest.Load()
-	var starts []int
+	var recordOffsets []int
 	for g := uint64(5); g < 8; g++ {
-		starts = append(starts, len(*m.content.Load()))
+		recordOffsets = append(recordOffsets, len(*m.content.Load()))
 		// Such a long key makes the manifest record span blocks.
 		put(t, s.Replica(key(g, 1)), 1, strings.Repeat("k", 25_000)+"=v")
 		d.must(s.Flush())
 	}
-	whole, dir := *m.content.Load(), filepath.Dir(m.path)
+	intact, dir := *m.content.Load(), filepath.Dir(m.path)
 	closeTest(t, s)
-	if end := endOfChunks(whole, 0); end != len(whole) || end < 2*manifestBlockBytes {
-		t.Fatalf("%d of %d bytes are intact", end, len(whole))
+	if end := endOfChunks(intact, 0); end != len(intact) || end < 2*manifestBlockBytes {
+		t.Fatalf("%d of %d bytes are intact", end, len(intact))
 	}
 	tables, _ := filepath.Glob(filepath.Join(dir, "*.sst"))
-	for _, at := range []int{starts[0], starts[0] + 5, starts[1] + 100, starts[2] - 1} {
-		d.flipByteOf(m.path, int64(at))
+	for _, offset := range []int{recordOffsets[0], recordOffsets[0] + 5, recordOffsets[1] + 100, recordOffsets[2] - 1} {
+		d.flipByteOf(m.path, int64(offset))
 		_, err := Open(d.options)
-		if left, _ := filepath.Glob(filepath.Join(dir, "*.sst")); !errors.As(err, new(*DamagedError)) || !slices.Equal(left, tables) {
-			t.Fatalf("byte %d: %v; %d of %d tables are left", at, err, len(left), len(tables))
+		if remaining, _ := filepath.Glob(filepath.Join(dir, "*.sst")); !errors.As(err, new(*DamagedError)) || !slices.Equal(remaining, tables) {
+			t.Fatalf("byte %d: %v; %d of %d tables are left", offset, err, len(remaining), len(tables))
 		}
-		d.flipByteOf(m.path, int64(at))
+		d.flipByteOf(m.path, int64(offset))
 	}
 
+	// A crash can tear the last record, so the check must accept that.
 	options, err := d.options.withDefaults()
 	d.must(err)
-	holed := bytes.Clone(whole)
-	clear(holed[starts[2]:][:512])
-	for _, torn := range [][]byte{whole[:starts[2]+3], whole[:len(whole)-1], holed} {
+	withZeroedSector := bytes.Clone(intact)
+	clear(withZeroedSector[recordOffsets[2]:][:512])
+	for _, torn := range [][]byte{intact[:recordOffsets[2]+3], intact[:len(intact)-1], withZeroedSector} {
 		d.must(os.WriteFile(m.path, torn, 0o600))
 		d.must(checkManifest(options, dir))
 	}

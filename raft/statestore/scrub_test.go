@@ -41,11 +41,11 @@ func (d *damageRig) files(s *Store, group raft.GroupID) []filecheck.File {
 	return files
 }
 
-// expectScrub checks all files of a store.
-func (d *damageRig) expectScrub(s *Store, replicas, problems int) {
+// expectScrub checks all files of a store, and expects the given numbers of damaged replicas and of other problems.
+func (d *damageRig) expectScrub(s *Store, wantReplicas, wantProblems int) {
 	d.t.Helper()
 	damaged, found := d.checkFiles(d.files(s, 0))
-	if len(damaged) != replicas || len(s.Damaged()) != replicas || len(found) != problems || len(d.fatal) > 0 {
+	if len(damaged) != wantReplicas || len(s.Damaged()) != wantReplicas || len(found) != wantProblems || len(d.fatal) > 0 {
 		d.t.Fatalf("found %v and %v, marked %v, with %d fatal errors", damaged, found, s.Damaged(), len(d.fatal))
 	}
 }
@@ -60,7 +60,8 @@ func TestScrubFindsColdDamageOnce(t *testing.T) {
 	d.must(d.receive(s.Replica(key(2, 1))).Finish())
 	d.expectScrub(s, 0, 0)
 	e := s.engine.(*pebbleEngine)
-	// A failure here would cause a second, unpaced read of the file in each pass.
+	// The remaining tables must pass the check, although their file still has the damaged block. Otherwise
+	// each scrub would read the file a second time, at full speed, to locate the damage.
 	for _, table := range tablesOf(e.db) {
 		d.must(e.scrubTable(table, e.tablePath(fileNumber(table)), filecheck.Unmetered))
 	}
@@ -108,27 +109,27 @@ func TestScrubReadsTheFilterOfACutTable(t *testing.T) {
 }
 
 // flipByteOf flips a bit of a file that may be in use.
-func (d *damageRig) flipByteOf(path string, at int64) {
+func (d *damageRig) flipByteOf(path string, offset int64) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	d.must(err)
 	var b [1]byte
-	_, err = f.ReadAt(b[:], at)
+	_, err = f.ReadAt(b[:], offset)
 	d.must(err)
-	_, err = f.WriteAt([]byte{b[0] ^ 1}, at)
+	_, err = f.WriteAt([]byte{b[0] ^ 1}, offset)
 	d.must(errors.Join(err, f.Close()))
 }
 
 // Whichever block of keys is damaged, the scrubber finds it. If it marks a replica, a snapshot removes the damage.
 func TestScrubOfEachBlock(t *testing.T) {
-	for at := 100; at < 300_000; at += size.Of(t, 100_000, 8_000) {
+	for offset := 100; offset < 300_000; offset += size.Of(t, 100_000, 8_000) {
 		d := newDamageRig(t, protocol.Level5)
 		text, err := os.ReadFile(d.table)
 		d.must(err)
-		text[at] ^= 1
+		text[offset] ^= 1
 		d.must(os.WriteFile(d.table, text, 0o600))
 		s := openTest(t, d.options)
 		if replicas, problems := d.checkFiles(d.files(s, 0)); len(replicas)+len(problems) == 0 {
-			t.Fatalf("byte %d: the check found nothing", at)
+			t.Fatalf("byte %d: the check found nothing", offset)
 		}
 		for _, id := range s.Damaged() {
 			d.must(d.receive(s.Replica(id)).Finish())
@@ -144,14 +145,14 @@ func TestScrubRaisesNoFalseAlarm(t *testing.T) {
 	s := openTest(t, d.options)
 	defer closeTest(t, s)
 	e := s.engine.(*pebbleEngine)
-	var seen []pebble.SSTableInfo
+	var seenTables []pebble.SSTableInfo
 	var files []filecheck.File
 	checkAll := func() {
 		t.Helper()
 		d.must(s.Flush())
 		levels, err := e.db.SSTables()
 		d.must(err)
-		seen = append(seen, slices.Concat(levels...)...)
+		seenTables = append(seenTables, slices.Concat(levels...)...)
 		files = append(files, d.files(s, 0)...)
 		if replicas, problems := d.checkFiles(files); len(replicas)+len(problems) > 0 {
 			t.Fatalf("found %v and %v", replicas, problems)
@@ -170,7 +171,7 @@ func TestScrubRaisesNoFalseAlarm(t *testing.T) {
 	checkAll()
 	d.must(d.compact(s))
 	checkAll()
-	if !slices.ContainsFunc(seen, func(table pebble.SSTableInfo) bool { return table.Virtual }) {
+	if !slices.ContainsFunc(seenTables, func(table pebble.SSTableInfo) bool { return table.Virtual }) {
 		t.Error("no table was cut")
 	}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // Snapshot streams the state of a replica at one moment. It may be kept for long,
-// because it keeps files in use and little memory: a chunk and a record. Only one
+// because it needs little memory: one chunk and one record. It does keep files in use. Only one
 // goroutine may use it at a time.
 type Snapshot struct {
 	// Mark describes the state.
@@ -24,13 +24,13 @@ type Snapshot struct {
 	valid bool
 	// chunks is the number of chunks that iter has read.
 	chunks int
-	// resume is the key, with its prefix, at which the next iterator begins.
-	resume []byte
-	// chunksMax is iterChunks, or less in tests.
+	// resumeKey is the key, with its prefix, at which the next iterator begins.
+	resumeKey []byte
+	// chunksMax is how many chunks one iterator reads. It is iterChunks, or less in tests.
 	chunksMax int
 	ended     bool
-	// failed is the first failure. It is final, because a new iterator would repeat records.
-	failed error
+	// err is the first failure. It is final, because a new iterator would repeat records.
+	err error
 }
 
 // Snapshot returns a snapshot of the current state. It must be closed. The error
@@ -43,15 +43,15 @@ func (r *Replica) Snapshot() (*Snapshot, error) {
 	if err != nil {
 		return nil, fmt.Errorf("snapshot of group %d: %w", r.id.Group, err)
 	}
-	a, ok, err := readApplied(r.prefix, raw.newIter)
+	record, ok, err := readApplied(r.prefix, raw.newIter)
 	if err == nil && !ok {
 		err = ErrNoState
 	}
 	if err != nil {
 		return nil, fmt.Errorf("snapshot of group %d: %w", r.id.Group, errors.Join(err, raw.close()))
 	}
-	resume, _ := r.bounds(nil, nil)
-	s := &Snapshot{Mark: a.SnapshotMark, replica: r, raw: raw, stream: newStreamWriter(), resume: resume}
+	resumeKey, _ := r.bounds(nil, nil)
+	s := &Snapshot{Mark: record.SnapshotMark, replica: r, raw: raw, stream: newStreamWriter(), resumeKey: resumeKey}
 	s.chunksMax = iterChunks
 	return s, nil
 }
@@ -59,12 +59,12 @@ func (r *Replica) Snapshot() (*Snapshot, error) {
 // Next returns the next chunk, which has at most ChunkBytes and is valid until
 // the next call. After the last chunk it returns io.EOF.
 func (s *Snapshot) Next() ([]byte, error) {
-	s.stream.forget()
-	if s.failed == nil && len(s.stream.pending) < ChunkBytes && !s.ended {
-		s.failed = s.fill()
+	s.stream.dropChunk()
+	if s.err == nil && len(s.stream.pending) < ChunkBytes && !s.ended {
+		s.err = s.fill()
 	}
-	if s.failed != nil {
-		return nil, fmt.Errorf("snapshot of group %d: %w", s.replica.id.Group, s.failed)
+	if s.err != nil {
+		return nil, fmt.Errorf("snapshot of group %d: %w", s.replica.id.Group, s.err)
 	}
 	if len(s.stream.pending) == 0 {
 		return nil, io.EOF
@@ -80,7 +80,7 @@ const iterChunks = 64
 // fill encodes records until a chunk is full.
 func (s *Snapshot) fill() error {
 	if s.iter == nil {
-		iter, err := s.raw.newIter(s.resume, s.replica.end)
+		iter, err := s.raw.newIter(s.resumeKey, s.replica.end)
 		if err != nil {
 			return err
 		}
@@ -107,7 +107,7 @@ func (s *Snapshot) fill() error {
 	if s.chunks < s.chunksMax {
 		return nil
 	}
-	s.resume = append(s.resume[:0], s.iter.Key()...)
+	s.resumeKey = append(s.resumeKey[:0], s.iter.Key()...)
 	return s.closeIter()
 }
 

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// sparesKeep is the interval at which unused tables are dropped.
-const sparesKeep = 10 * time.Second
+// sparesDropInterval is the interval at which unused tables are dropped.
+const sparesDropInterval = 10 * time.Second
 
 // spares keeps the store's empty tables for reuse, because new memory costs a page fault
 // every 4 KiB. A sync.Pool would not work: the garbage collector empties it long before the
@@ -20,10 +20,11 @@ type spares struct {
 	tables []*table
 	// bytes is the total size of the tables' memory.
 	bytes int
-	// least is the smallest number of tables since the last drop.
-	least int
-	// drop is nil while there are no tables.
-	drop *time.Timer
+	// unusedTables is the smallest length that the list has had since dropUnused last ran. That many tables
+	// were not needed in that time.
+	unusedTables int
+	// dropTimer calls dropUnused. It is nil while there are no tables.
+	dropTimer *time.Timer
 }
 
 // take returns an empty table.
@@ -38,7 +39,7 @@ func (s *spares) take() *table {
 	s.tables[n] = nil
 	s.tables = s.tables[:n]
 	s.bytes -= t.capacity()
-	s.least = min(s.least, n)
+	s.unusedTables = min(s.unusedTables, n)
 	return t
 }
 
@@ -56,23 +57,23 @@ func (s *spares) give(t *table) {
 	}
 	s.tables = append(s.tables, t)
 	s.bytes += t.capacity()
-	if s.drop == nil {
-		s.drop = time.AfterFunc(sparesKeep, s.dropUnused)
+	if s.dropTimer == nil {
+		s.dropTimer = time.AfterFunc(sparesDropInterval, s.dropUnused)
 	}
 }
 
-// dropUnused drops the tables that nobody needed since the last drop.
+// dropUnused drops the tables that nobody needed since its previous call.
 func (s *spares) dropUnused() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, t := range s.tables[:s.least] {
+	for _, t := range s.tables[:s.unusedTables] {
 		s.bytes -= t.capacity()
 	}
-	s.tables = slices.Delete(s.tables, 0, s.least)
-	s.least = len(s.tables)
-	s.drop = nil
+	s.tables = slices.Delete(s.tables, 0, s.unusedTables)
+	s.unusedTables = len(s.tables)
+	s.dropTimer = nil
 	if len(s.tables) > 0 {
-		s.drop = time.AfterFunc(sparesKeep, s.dropUnused)
+		s.dropTimer = time.AfterFunc(sparesDropInterval, s.dropUnused)
 	}
 }
 
@@ -82,8 +83,8 @@ func (s *spares) close() {
 	defer s.mu.Unlock()
 	s.tables = nil
 	s.bytes = 0
-	s.least = 0
-	if s.drop != nil {
-		s.drop.Stop()
+	s.unusedTables = 0
+	if s.dropTimer != nil {
+		s.dropTimer.Stop()
 	}
 }

@@ -14,21 +14,21 @@ func TestSparesKeepWhatIsInUse(t *testing.T) {
 	// The first call drops nothing, because the demand is not known yet.
 	s.dropUnused()
 	if len(s.tables) != 4 {
-		t.Fatalf("%d tables at once, want 4", len(s.tables))
+		t.Fatalf("%d tables after the first call, want 4", len(s.tables))
 	}
-	one := s.take()
-	s.give(one)
+	used := s.take()
+	s.give(used)
 	s.dropUnused()
 	if len(s.tables) != 1 {
 		t.Fatalf("%d tables, want the one that was in use", len(s.tables))
 	}
-	if s.take() != one {
+	if s.take() != used {
 		t.Fatal("a new table was made although a spare existed")
 	}
-	s.give(one)
+	s.give(used)
 	s.dropUnused()
 	s.dropUnused()
-	if len(s.tables) != 0 || s.drop != nil {
+	if len(s.tables) != 0 || s.dropTimer != nil {
 		t.Fatalf("%d unused tables are kept", len(s.tables))
 	}
 }
@@ -36,10 +36,10 @@ func TestSparesKeepWhatIsInUse(t *testing.T) {
 func TestSparesLeaveWhatViewsLookAt(t *testing.T) {
 	s := spares{bytesMax: 1 << 20}
 	defer s.close()
-	held := new(table)
-	held.views.Store(1)
-	s.give(held)
-	if s.take() == held {
+	viewed := new(table)
+	viewed.views.Store(1)
+	s.give(viewed)
+	if s.take() == viewed {
 		t.Fatal("a table with an open view was reused")
 	}
 }
@@ -58,12 +58,12 @@ func TestSparesAreBounded(t *testing.T) {
 		}
 		s.give(large)
 	}
-	held := 0
+	keptBytes := 0
 	for _, spare := range s.tables {
-		held += spare.capacity()
+		keptBytes += spare.capacity()
 	}
-	if len(s.tables) == 0 || held > limit || held != s.bytes {
-		t.Fatalf("%d tables keep %d bytes, %d are counted, want at most %d", len(s.tables), held, s.bytes, limit)
+	if len(s.tables) == 0 || keptBytes > limit || keptBytes != s.bytes {
+		t.Fatalf("%d tables keep %d bytes, %d are counted, want at most %d", len(s.tables), keptBytes, s.bytes, limit)
 	}
 	for len(s.tables) > 0 {
 		s.take()
@@ -76,7 +76,7 @@ func TestSparesAreBounded(t *testing.T) {
 // TestATableThatWasHardlyUsedIsNotKept checks that a replica with few writes does not keep
 // the large table of a busy one forever.
 func TestATableThatWasHardlyUsedIsNotKept(t *testing.T) {
-	const keys, keptUnused = 20_000, 256 << 10
+	const keys, keptBytesMax = 20_000, 256 << 10
 	var table table
 	fill := func(keys int) {
 		for i := range keys {
@@ -90,7 +90,7 @@ func TestATableThatWasHardlyUsedIsNotKept(t *testing.T) {
 		t.Fatalf("%d bytes are kept of a table that was full", table.capacity())
 	}
 	fill(1)
-	if table.capacity() > keptUnused {
+	if table.capacity() > keptBytesMax {
 		t.Fatalf("%d bytes are kept after one key was written", table.capacity())
 	}
 }

@@ -13,7 +13,8 @@ import (
 type Stats struct {
 	// Depth is the number of overlapping files in level 0. A read may have to look into each of them.
 	Depth int
-	// DebtBytes estimates how much data waits for compactions. It includes separated values, which they do not copy.
+	// DebtBytes estimates how much data waits for compactions. It includes the values in blob files, although
+	// compactions do not copy those.
 	DebtBytes uint64
 	// BlobBytes is the size of the files with large values, and GarbageBytes the part of it that is no longer needed.
 	BlobBytes, GarbageBytes uint64
@@ -52,7 +53,8 @@ func (s *Store) WriteRate() int64 {
 	return 0
 }
 
-// The write rate falls with the depth of level 0. So the depth settles where compactions keep up, whatever the disk.
+// The write rate falls as level 0 gets deeper. So on any disk, the depth settles at the point where
+// compactions keep up with the writes.
 const (
 	// pacedDepth is the depth at which the limit begins. At that depth, Pebble runs the
 	// maximum number of compactions.

@@ -10,14 +10,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// heldFS lets Pebble create files of a category only after release is closed.
-type heldFS struct {
+// blockingFS lets Pebble create files of a category only after its channel is closed.
+type blockingFS struct {
 	vfs.FS
 	category vfs.DiskWriteCategory
 	release  chan struct{}
 }
 
-func (fs heldFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+func (fs blockingFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	if category == fs.category {
 		<-fs.release
 	}
@@ -26,31 +26,31 @@ func (fs heldFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, 
 
 func TestTheWriteRateFallsSmoothlyWhileCompactionsAreBehind(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		fs := heldFS{vfs.NewMem(), compactionWrites, make(chan struct{})}
+		fs := blockingFS{vfs.NewMem(), compactionWrites, make(chan struct{})}
 		l := newLoadRig(t, fs)
 		defer closeTest(t, l)
-		var last int64
+		var lastRate int64
 		for range pacedDepth + 8 {
 			l.load(2, 1, noise(10))
 			l.must(l.Flush())
 			time.Sleep(time.Second)
 			depth, rate := l.Stats().Depth, l.WriteRate()
-			if rate > 0 != (depth >= pacedDepth) || last > 0 && (rate >= last || rate < last*8/10) {
-				t.Errorf("at depth %d the rate goes from %d to %d", depth, last, rate)
+			if rate > 0 != (depth >= pacedDepth) || lastRate > 0 && (rate >= lastRate || rate < lastRate*8/10) {
+				t.Errorf("at depth %d the rate goes from %d to %d", depth, lastRate, rate)
 			}
-			last = rate
+			lastRate = rate
 		}
 		close(fs.release)
 		time.Sleep(time.Minute)
-		if last == 0 || l.WriteRate() != 0 {
-			t.Errorf("the rate was %d, and is %d after the compactions", last, l.WriteRate())
+		if lastRate == 0 || l.WriteRate() != 0 {
+			t.Errorf("the rate was %d, and is %d after the compactions", lastRate, l.WriteRate())
 		}
 	})
 }
 
 func TestStatsCountStallsAndHits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		fs := heldFS{vfs.NewMem(), "pebble-memtable-flush", make(chan struct{})}
+		fs := blockingFS{vfs.NewMem(), "pebble-memtable-flush", make(chan struct{})}
 		l := newLoadRig(t, fs)
 		defer func() { closeTest(t, l) }()
 		time.AfterFunc(5*time.Second, func() { close(fs.release) })

@@ -56,19 +56,19 @@ func (s *Store) Replica(id raft.ReplicaKey) *Replica {
 // from the same moment, unless there is damage. With Options.OnDamage, it skips
 // the replicas whose applied records are unreadable.
 func (s *Store) EachDurable(visit func(raft.ReplicaKey, raft.Index)) error {
-	return s.each(s.engine.newDurableIter, (*Replica).DurableApplied, visit)
+	return s.eachIndex(s.engine.newDurableIter, (*Replica).DurableApplied, visit)
 }
 
 // EachApplied is like EachDurable for the visible state, durable or not.
 func (s *Store) EachApplied(visit func(raft.ReplicaKey, raft.Index)) error {
-	return s.each(s.engine.newIter, (*Replica).Index, visit)
+	return s.eachIndex(s.engine.newIter, (*Replica).Index, visit)
 }
 
-// each scans the applied records. If the scan meets damage, it looks up the remaining ones with indexOf.
-func (s *Store) each(open func(lo, hi []byte) (rawIter, error), indexOf func(*Replica) (raft.Index, error), visit func(raft.ReplicaKey, raft.Index)) error {
-	var visited []byte
+// eachIndex scans the applied records. If the scan meets damage, it looks up the remaining ones with indexOf.
+func (s *Store) eachIndex(open func(lo, hi []byte) (rawIter, error), indexOf func(*Replica) (raft.Index, error), visit func(raft.ReplicaKey, raft.Index)) error {
+	var lastVisited []byte
 	err := scanApplied(open, func(id raft.ReplicaKey, index raft.Index) {
-		visited = appendPrefix(visited[:0], id)
+		lastVisited = appendPrefix(lastVisited[:0], id)
 		visit(id, index)
 	})
 	if !IsDamage(err) || !s.engine.survivesDamage() {
@@ -76,7 +76,7 @@ func (s *Store) each(open func(lo, hi []byte) (rawIter, error), indexOf func(*Re
 	}
 	for _, id := range s.engine.owners() {
 		r := s.Replica(id)
-		if !less(visited, r.prefix) {
+		if !less(lastVisited, r.prefix) {
 			continue
 		}
 		index, err := indexOf(r)
@@ -137,9 +137,9 @@ func (s *Store) Close() error { return s.engine.close() }
 
 const prefixBytes = 16
 
-func appendPrefix(to []byte, id raft.ReplicaKey) []byte {
-	to = binary.BigEndian.AppendUint64(to, uint64(id.Group))
-	return binary.BigEndian.AppendUint64(to, uint64(id.Replica))
+func appendPrefix(buf []byte, id raft.ReplicaKey) []byte {
+	buf = binary.BigEndian.AppendUint64(buf, uint64(id.Group))
+	return binary.BigEndian.AppendUint64(buf, uint64(id.Replica))
 }
 
 func splitPrefix(prefix []byte) raft.ReplicaKey {

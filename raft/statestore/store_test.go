@@ -50,8 +50,7 @@ func key(group, replica uint64) raft.ReplicaKey {
 	return raft.ReplicaKey{Group: raft.GroupID(group), Replica: raft.ReplicaID(replica)}
 }
 
-// put commits "key=value" pairs as entry index. A "key" without a value deletes
-// it.
+// put commits "key=value" pairs as the entry with the given index. A string without "=" deletes that key.
 func put(t testing.TB, r *Replica, index raft.Index, pairs ...string) {
 	t.Helper()
 	b := r.NewBatch()
@@ -85,15 +84,15 @@ func content(t testing.TB, iter *Iter) string {
 	return strings.Join(text, " ")
 }
 
-func want(t testing.TB, r *Replica, text string) {
+func wantContent(t testing.TB, r *Replica, text string) {
 	t.Helper()
 	if got := content(t, r.NewIter(nil, nil)); got != text {
 		t.Fatalf("replica holds %q, want %q", got, text)
 	}
 }
 
-// engines runs a test on both implementations.
-func engines(t *testing.T, test func(t *testing.T, s *Store)) {
+// onBothEngines runs a test on both implementations.
+func onBothEngines(t *testing.T, test func(t *testing.T, s *Store)) {
 	t.Run("pebble", func(t *testing.T) {
 		s := openTest(t, testOptions(t, vfs.NewMem()))
 		test(t, s)
@@ -107,23 +106,23 @@ func engines(t *testing.T, test func(t *testing.T, s *Store)) {
 }
 
 func TestReplicasDoNotSeeEachOther(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		a, b, c := s.Replica(key(2, 1)), s.Replica(key(2, 2)), s.Replica(key(3, 1))
 		put(t, a, 1, "k=a", "\xff=x", "\x00=z")
 		put(t, b, 2, "k=b")
-		want(t, a, "\x00=z k=a \xff=x")
-		want(t, b, "k=b")
-		want(t, c, "")
-		bb := b.NewBatch()
-		bb.DeleteRange(nil, nil)
-		bb.SetApplied(3, 1, membership())
-		if err := bb.Commit(); err != nil {
+		wantContent(t, a, "\x00=z k=a \xff=x")
+		wantContent(t, b, "k=b")
+		wantContent(t, c, "")
+		batch := b.NewBatch()
+		batch.DeleteRange(nil, nil)
+		batch.SetApplied(3, 1, membership())
+		if err := batch.Commit(); err != nil {
 			t.Fatal(err)
 		}
-		want(t, a, "\x00=z k=a \xff=x")
-		want(t, b, "")
+		wantContent(t, a, "\x00=z k=a \xff=x")
+		wantContent(t, b, "")
 		if index, term, m, err := b.Applied(); err != nil || index != 3 || term != 1 || m.Voters[0].Node != 4 {
-			t.Fatalf("a range delete of everything took the applied record: %d %d %+v %v", index, term, m, err)
+			t.Fatalf("deleting all keys has also removed the applied record: %d %d %+v %v", index, term, m, err)
 		}
 		var seen []raft.ReplicaKey
 		if err := s.EachApplied(func(id raft.ReplicaKey, _ raft.Index) { seen = append(seen, id) }); err != nil {
@@ -136,7 +135,7 @@ func TestReplicasDoNotSeeEachOther(t *testing.T) {
 }
 
 func TestBatchReadsItsOwnWrites(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		r := s.Replica(key(2, 1))
 		put(t, r, 1, "a=1", "b=1", "c=1", "d=1")
 		b := r.NewBatch()
@@ -155,7 +154,7 @@ func TestBatchReadsItsOwnWrites(t *testing.T) {
 			t.Fatalf("batch iterates %q", got)
 		}
 		// The batch is not committed yet.
-		want(t, r, "a=1 b=1 c=1 d=1")
+		wantContent(t, r, "a=1 b=1 c=1 d=1")
 		// A key that was set twice may count once.
 		if n := b.Changes(); n < 4 || n > 5 {
 			t.Fatalf("the batch has %d changes", n)
@@ -164,7 +163,7 @@ func TestBatchReadsItsOwnWrites(t *testing.T) {
 		if err := b.Commit(); err != nil {
 			t.Fatal(err)
 		}
-		want(t, r, "a=2 c=3 d=head")
+		wantContent(t, r, "a=2 c=3 d=head")
 	})
 }
 
@@ -177,7 +176,7 @@ func wantGet(t testing.TB, get func([]byte) ([]byte, bool, error), key, value st
 }
 
 func TestBatchIsRefused(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		r := s.Replica(key(2, 1))
 		b := r.NewBatch()
 		b.Set([]byte("a"), nil)
@@ -196,7 +195,7 @@ func TestBatchIsRefused(t *testing.T) {
 		if err := b.Commit(); !errors.Is(err, ErrEmptyKey) {
 			t.Errorf("empty key: %v", err)
 		}
-		want(t, r, "")
+		wantContent(t, r, "")
 		if index, _, _, err := r.Applied(); index != 0 || err != nil {
 			t.Errorf("applied is %d, %v", index, err)
 		}
@@ -207,7 +206,7 @@ func TestBatchIsRefused(t *testing.T) {
 }
 
 func TestIterMovesBothWays(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		put(t, s.Replica(key(2, 0)), 1, "z=below")
 		put(t, s.Replica(key(2, 2)), 1, "a=above")
 		r := s.Replica(key(2, 1))
@@ -227,7 +226,7 @@ func TestIterMovesBothWays(t *testing.T) {
 			{"next", iter.Next, ""},
 			{"seek", func() bool { return iter.SeekGE([]byte("bb")) }, "c"},
 			{"seek below", func() bool { return iter.SeekGE([]byte("a")) }, "b"},
-			{"seek behind", func() bool { return iter.SeekGE([]byte("x")) }, ""},
+			{"seek above", func() bool { return iter.SeekGE([]byte("x")) }, ""},
 			{"seek lt", func() bool { return iter.SeekLT([]byte("c")) }, "b"},
 			{"seek lt all", func() bool { return iter.SeekLT([]byte("z")) }, "c"},
 		} {
@@ -244,7 +243,7 @@ func TestIterMovesBothWays(t *testing.T) {
 }
 
 func TestViewStaysWhatItWas(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		r := s.Replica(key(2, 1))
 		put(t, r, 7, "a=1", "b=1")
 		v, err := r.View()
@@ -270,19 +269,19 @@ func TestViewStaysWhatItWas(t *testing.T) {
 		}
 		check()
 		closeTest(t, v)
-		want(t, r, "")
+		wantContent(t, r, "")
 	})
 }
 
 // copyTo streams one replica's state to another.
-func copyTo(t testing.TB, from, to *Replica) raft.SnapshotMark {
+func copyTo(t testing.TB, source, target *Replica) raft.SnapshotMark {
 	t.Helper()
-	snapshot, err := from.Snapshot()
+	snapshot, err := source.Snapshot()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer closeTest(t, snapshot)
-	install := to.NewInstall(snapshot.Mark)
+	install := target.NewInstall(snapshot.Mark)
 	for {
 		chunk, err := snapshot.Next()
 		if err == io.EOF {
@@ -305,7 +304,7 @@ func copyTo(t testing.TB, from, to *Replica) raft.SnapshotMark {
 }
 
 func TestInstallReplacesTheState(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		a, b := s.Replica(key(2, 1)), s.Replica(key(2, 2))
 		big := strings.Repeat("v", 3*ChunkBytes+17)
 		put(t, a, 40, "a=1", "big="+big, "c=3")
@@ -314,7 +313,7 @@ func TestInstallReplacesTheState(t *testing.T) {
 		if mark.Index != 40 || mark.Term != 1 || mark.Membership.Epoch != 1 {
 			t.Fatalf("mark is %+v", mark)
 		}
-		want(t, b, "a=1 big="+big+" c=3")
+		wantContent(t, b, "a=1 big="+big+" c=3")
 		if index, err := b.DurableApplied(); err != nil || index != 40 {
 			t.Fatalf("durable index is %d, %v", index, err)
 		}
@@ -326,13 +325,13 @@ func TestInstallReplacesTheState(t *testing.T) {
 			t.Fatalf("the mark outlives an apply: %v %v", ok, err)
 		}
 		if _, err := s.Replica(key(5, 5)).Snapshot(); !errors.Is(err, ErrNoState) {
-			t.Fatalf("snapshot of nothing: %v", err)
+			t.Fatalf("snapshot of a replica without state: %v", err)
 		}
 	})
 }
 
 func TestBadStreamsAreRefusedAndChangeNothing(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		a, b := s.Replica(key(2, 1)), s.Replica(key(2, 2))
 		put(t, a, 40, "a=1", "b=2", "c=3")
 		put(t, b, 9, "mine=1")
@@ -341,7 +340,7 @@ func TestBadStreamsAreRefusedAndChangeNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer closeTest(t, snapshot)
-		whole, err := snapshot.Next()
+		valid, err := snapshot.Next()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -349,8 +348,8 @@ func TestBadStreamsAreRefusedAndChangeNothing(t *testing.T) {
 			t.Helper()
 			install := b.NewInstall(snapshot.Mark)
 			err := install.Add(stream)
-			if finished := install.Finish(); err == nil {
-				err = finished
+			if finishErr := install.Finish(); err == nil {
+				err = finishErr
 			}
 			if !errors.Is(err, ErrBadStream) {
 				t.Errorf("%s: %v", name, err)
@@ -359,27 +358,27 @@ func TestBadStreamsAreRefusedAndChangeNothing(t *testing.T) {
 				t.Errorf("%s: abort: %v", name, err)
 			}
 		}
-		for n := range whole {
-			try(fmt.Sprintf("cut at %d", n), whole[:n])
+		for n := range valid {
+			try(fmt.Sprintf("cut at %d", n), valid[:n])
 		}
-		for n := range whole {
-			flipped := bytes.Clone(whole)
+		for n := range valid {
+			flipped := bytes.Clone(valid)
 			flipped[n] ^= 0x10
 			try(fmt.Sprintf("flipped at %d", n), flipped)
 		}
-		try("twice", append(bytes.Clone(whole), whole...))
-		want(t, b, "mine=1")
+		try("twice", append(bytes.Clone(valid), valid...))
+		wantContent(t, b, "mine=1")
 	})
 }
 
 func TestSnapshotOutlivesChanges(t *testing.T) {
-	engines(t, func(t *testing.T, s *Store) {
+	onBothEngines(t, func(t *testing.T, s *Store) {
 		a, b := s.Replica(key(2, 1)), s.Replica(key(2, 2))
-		var pairs, shown []string
+		var pairs, original []string
 		for i := range 200 {
 			pairs = append(pairs, fmt.Sprintf("k%03d=%s", i, strings.Repeat("x", 10<<10)))
 		}
-		shown = append(shown, pairs...)
+		original = append(original, pairs...)
 		put(t, a, 5, pairs...)
 		snapshot, err := a.Snapshot()
 		if err != nil {
@@ -417,7 +416,7 @@ func TestSnapshotOutlivesChanges(t *testing.T) {
 		if err := install.Finish(); err != nil {
 			t.Fatal(err)
 		}
-		want(t, b, strings.Join(shown, " "))
+		wantContent(t, b, strings.Join(original, " "))
 	})
 }
 
@@ -448,7 +447,7 @@ func TestCloseFlushesAndReopenFindsIt(t *testing.T) {
 	s = openTest(t, o)
 	defer closeTest(t, s)
 	r = s.Replica(key(2, 1))
-	want(t, r, "a=1 b=2")
+	wantContent(t, r, "a=1 b=2")
 	var seen []string
 	if err := s.EachDurable(func(id raft.ReplicaKey, index raft.Index) { seen = append(seen, fmt.Sprint(id, index)) }); err != nil {
 		t.Fatal(err)

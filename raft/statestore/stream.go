@@ -27,12 +27,11 @@ const (
 
 // streamWriter encodes records.
 type streamWriter struct {
-	// pending is the encoded data. It starts with the last returned chunk until forget is
-	// called.
+	// pending is the encoded data. It starts with the last returned chunk until dropChunk is called.
 	pending []byte
-	// given is the length of the last returned chunk.
-	given   int
-	records uint64
+	// chunkBytes is the length of the last returned chunk.
+	chunkBytes int
+	records    uint64
 	// hash covers all bytes before pending.
 	hash *xxhash.Digest
 }
@@ -53,17 +52,17 @@ func (w *streamWriter) end() {
 	w.pending = binary.BigEndian.AppendUint64(w.pending, w.hash.Sum64())
 }
 
-// chunk returns the next chunk, which is valid until forget.
+// chunk returns the next chunk, which is valid until dropChunk is called.
 func (w *streamWriter) chunk() []byte {
-	w.given = min(len(w.pending), ChunkBytes)
-	return w.pending[:w.given]
+	w.chunkBytes = min(len(w.pending), ChunkBytes)
+	return w.pending[:w.chunkBytes]
 }
 
-// forget removes the last chunk.
-func (w *streamWriter) forget() {
-	_, _ = w.hash.Write(w.pending[:w.given])
-	w.pending = append(w.pending[:0], w.pending[w.given:]...)
-	w.given = 0
+// dropChunk removes the last chunk.
+func (w *streamWriter) dropChunk() {
+	_, _ = w.hash.Write(w.pending[:w.chunkBytes])
+	w.pending = append(w.pending[:0], w.pending[w.chunkBytes:]...)
+	w.chunkBytes = 0
 }
 
 // streamReader decodes records from chunks.
@@ -71,8 +70,8 @@ type streamReader struct {
 	// pending is the data that was received and not yet decoded.
 	pending []byte
 	records uint64
-	// last is the last decoded key.
-	last []byte
+	// lastKey is the last decoded key.
+	lastKey []byte
 	// hash covers all bytes before pending.
 	hash  *xxhash.Digest
 	begun bool
@@ -87,7 +86,7 @@ func (r *streamReader) add(chunk []byte, visit func(key, value []byte) error) er
 	r.pending = append(r.pending, chunk...)
 	rest := r.pending
 	for {
-		n, err := r.step(rest, visit)
+		n, err := r.decodeNext(rest, visit)
 		if err != nil {
 			return err
 		}
@@ -104,9 +103,9 @@ func (r *streamReader) add(chunk []byte, visit func(key, value []byte) error) er
 	return nil
 }
 
-// step decodes the first element of p and returns its length, or 0 if p does not
+// decodeNext decodes the first element of p and returns its length, or 0 if p does not
 // contain all of it.
-func (r *streamReader) step(p []byte, visit func(key, value []byte) error) (int, error) {
+func (r *streamReader) decodeNext(p []byte, visit func(key, value []byte) error) (int, error) {
 	switch {
 	case len(p) == 0:
 		return 0, nil
@@ -124,22 +123,22 @@ func (r *streamReader) step(p []byte, visit func(key, value []byte) error) (int,
 	case p[0] == 0:
 		return r.end(p)
 	}
-	key, n, err := field(p)
+	key, n, err := cutField(p)
 	if n == 0 || err != nil {
 		return 0, err
 	}
-	value, m, err := field(p[n:])
+	value, m, err := cutField(p[n:])
 	if m == 0 || err != nil {
 		return 0, err
 	}
-	if bytes.Compare(key, r.last) <= 0 {
+	if bytes.Compare(key, r.lastKey) <= 0 {
 		return 0, fmt.Errorf("%w: keys are out of order", ErrBadStream)
 	}
 	if err := visit(key, value); err != nil {
 		return 0, err
 	}
 	r.records++
-	r.last = append(r.last[:0], key...)
+	r.lastKey = append(r.lastKey[:0], key...)
 	return n + m, nil
 }
 
@@ -150,12 +149,12 @@ func (e newerStreamError) Error() string {
 	return fmt.Sprintf("the snapshot stream was %v: it has version %d, this node supports up to %d", raft.ErrNewerVersion, byte(e), streamVersion)
 }
 
-// Unwrap returns ErrBadStream too, because the old state remains.
+// Unwrap returns ErrBadStream too, because the effect is the same: the replica keeps its old state.
 func (e newerStreamError) Unwrap() []error { return []error{raft.ErrNewerVersion, ErrBadStream} }
 
-// field reads a length and that many bytes. n is 0 if p does not contain all of
+// cutField reads a length and that many bytes. n is 0 if p does not contain all of
 // them.
-func field(p []byte) (content []byte, n int, err error) {
+func cutField(p []byte) (content []byte, n int, err error) {
 	length, n := binary.Uvarint(p)
 	if n < 0 || length > streamFieldBytesMax {
 		return nil, 0, fmt.Errorf("%w: invalid length %d", ErrBadStream, length)
@@ -166,7 +165,7 @@ func field(p []byte) (content []byte, n int, err error) {
 	return p[n : n+int(length)], n + int(length), nil
 }
 
-// end checks the end of the stream. p is the part of pending that begins with it.
+// end checks the end of the stream. p is the tail of r.pending, starting at the zero that marks the end.
 func (r *streamReader) end(p []byte) (int, error) {
 	if len(p) < 1+streamEndTail {
 		return 0, nil

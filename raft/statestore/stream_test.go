@@ -10,17 +10,17 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// encodeStream passes the chunks of a stream of records to take.
-func encodeStream(records int, value []byte, take func(chunk []byte)) {
+// encodeStream passes the chunks of a stream of records to onChunk.
+func encodeStream(records int, value []byte, onChunk func(chunk []byte)) {
 	w, key := newStreamWriter(), make([]byte, 8)
 	for i := range records {
 		binary.BigEndian.PutUint64(key, uint64(i))
-		for w.record(key, value); len(w.pending) >= ChunkBytes; w.forget() {
-			take(w.chunk())
+		for w.record(key, value); len(w.pending) >= ChunkBytes; w.dropChunk() {
+			onChunk(w.chunk())
 		}
 	}
-	for w.end(); len(w.pending) > 0; w.forget() {
-		take(w.chunk())
+	for w.end(); len(w.pending) > 0; w.dropChunk() {
+		onChunk(w.chunk())
 	}
 }
 

@@ -39,18 +39,18 @@ func sweepKey(id raft.ReplicaKey, row int) []byte {
 	return rowKey(row)
 }
 
-// sweepRig is a store with several tables, and a model with the content that the store
-// should have.
+// sweepRig is for tests that sweep over the blocks of a store and damage them. It has a store with several
+// tables, and a model with the content that the store should have.
 type sweepRig struct {
 	t     *testing.T
 	name  string
 	rng   *rand.Rand
 	fs    *vfs.MemFS
 	store *Store
-	truth *Store
+	model *Store
 	ids   marks
-	// separatedFrom is the smallest size of a value that goes to a blob file.
-	separatedFrom int
+	// separatedBytesMin is the smallest size of a value that goes to a blob file.
+	separatedBytesMin int
 	// lacksFile is true if a file was removed from the open store. Open would fail if a
 	// crash also left a new file behind.
 	lacksFile bool
@@ -68,8 +68,8 @@ type tableBlock struct {
 
 func (b tableBlock) String() string { return fmt.Sprintf("%s: %s at %d", b.path, b.kind, b.Offset) }
 
-func newSweepRig(t *testing.T, seed, separatedFrom int) *sweepRig {
-	w := &sweepRig{t: t, separatedFrom: separatedFrom, rng: rand.New(rand.NewPCG(1, 1)), fs: vfs.NewCrashableMem(), truth: OpenModel(NewModel(), nil)}
+func newSweepRig(t *testing.T, seed, separatedBytesMin int) *sweepRig {
+	w := &sweepRig{t: t, separatedBytesMin: separatedBytesMin, rng: rand.New(rand.NewPCG(1, 1)), fs: vfs.NewCrashableMem(), model: OpenModel(NewModel(), nil)}
 	for g := range sweepRows {
 		w.ids.add(key(uint64(g), 1))
 	}
@@ -114,7 +114,7 @@ func (w *sweepRig) options() Options {
 	}))
 	return Options{
 		Dir: "state", FS: fs, Logger: quiet(), MemTableBytes: 8 << 20, OnDamage: func(raft.ReplicaKey) {}, Replicas: w.ids.list,
-		separatedBytesMin: w.separatedFrom,
+		separatedBytesMin: w.separatedBytesMin,
 		OnFatal:           func(err error) { w.t.Errorf("%s: the store has stopped: %v", w.name, err) },
 	}
 }
@@ -129,17 +129,17 @@ func (w *sweepRig) open() {
 func (w *sweepRig) close() { w.must(w.store.Close()) }
 
 // restartOn restarts the store on the disk that a power failure has left.
-func (w *sweepRig) restartOn(left *vfs.MemFS) {
+func (w *sweepRig) restartOn(crashedDisk *vfs.MemFS) {
 	w.close()
-	w.fs = left
+	w.fs = crashedDisk
 	w.open()
 }
 
 // commit makes the same change to the store and to the model.
 func (w *sweepRig) commit(id raft.ReplicaKey, change func(*Batch)) {
-	index, err := w.truth.Replica(id).Index()
+	index, err := w.model.Replica(id).Index()
 	w.must(err)
-	for _, s := range []*Store{w.store, w.truth} {
+	for _, s := range []*Store{w.store, w.model} {
 		b := s.Replica(id).NewBatch()
 		change(b)
 		b.SetApplied(index+1, 1, membership())
@@ -147,7 +147,8 @@ func (w *sweepRig) commit(id raft.ReplicaKey, change func(*Batch)) {
 	}
 }
 
-// writeRows changes each nth row, and flushes. Group 5 is idle after it was filled.
+// writeRows changes each nth row, and flushes. Group 5 changes only if nth is 1, so that it stays idle
+// after the initial fill.
 func (w *sweepRig) writeRows(nth int) {
 	for _, id := range w.ids.list() {
 		for row := w.rng.IntN(nth); row < sweepRows[id.Group] && (id.Group != 5 || nth == 1); row += nth {
@@ -168,7 +169,7 @@ func (w *sweepRig) compact() {
 
 func (w *sweepRig) destroy(id raft.ReplicaKey) {
 	w.ids.remove(id)
-	w.must(errors.Join(w.store.Replica(id).Destroy(), w.truth.Replica(id).Destroy()))
+	w.must(errors.Join(w.store.Replica(id).Destroy(), w.model.Replica(id).Destroy()))
 }
 
 // blocks lists the blocks of all files, from the oldest file to the newest.
@@ -179,8 +180,8 @@ func (w *sweepRig) blocks() (all []tableBlock) {
 			continue
 		}
 		seen[fileNumber(t)] = true
-		var l *sstable.Layout
-		w.must(w.engine().readTable(t, func(r *sstable.Reader) (err error) { l, err = r.Layout(); return err }))
+		var layout *sstable.Layout
+		w.must(w.engine().readTable(t, func(r *sstable.Reader) (err error) { layout, err = r.Layout(); return err }))
 		add := func(kind string, handles ...block.Handle) {
 			for _, h := range handles {
 				if h.Length > 0 {
@@ -188,19 +189,19 @@ func (w *sweepRig) blocks() (all []tableBlock) {
 				}
 			}
 		}
-		for _, h := range l.Data {
+		for _, h := range layout.Data {
 			add("data", h.Handle)
 		}
-		add("index", l.Index...)
-		add("top index", l.TopIndex)
-		add("filter", l.Filter[0].Handle)
-		add("range deletions", l.RangeDel)
-		add("properties", l.Properties)
-		add("metaindex", l.MetaIndex)
-		add("footer", l.Footer)
-		add("truncated", l.Properties)
-		add("missing", l.Footer)
-		add("value list", l.BlobReferenceIndex)
+		add("index", layout.Index...)
+		add("top index", layout.TopIndex)
+		add("filter", layout.Filter[0].Handle)
+		add("range deletions", layout.RangeDel)
+		add("properties", layout.Properties)
+		add("metaindex", layout.MetaIndex)
+		add("footer", layout.Footer)
+		add("truncated", layout.Properties)
+		add("missing", layout.Footer)
+		add("value list", layout.BlobReferenceIndex)
 	}
 	for _, f := range w.engine().blobFiles() {
 		path := w.engine().blobPath(f.number)
@@ -229,10 +230,10 @@ func (w *sweepRig) nth(kind string, n int) tableBlock {
 func (w *sweepRig) flip(b tableBlock, bit uint64) {
 	f, err := w.fs.OpenReadWrite(b.path, vfs.WriteCategoryUnspecified)
 	w.must(err)
-	one, at := []byte{0}, int64(b.Offset+bit/8%b.Length)
+	oneByte, offset := []byte{0}, int64(b.Offset+bit/8%b.Length)
 	// The read fails if the file was truncated.
-	if _, err := f.ReadAt(one, at); err == nil {
-		_, err = f.WriteAt([]byte{one[0] ^ 1<<(bit%8)}, at)
+	if _, err := f.ReadAt(oneByte, offset); err == nil {
+		_, err = f.WriteAt([]byte{oneByte[0] ^ 1<<(bit%8)}, offset)
 		w.must(err)
 	}
 	w.must(errors.Join(f.Sync(), f.Close()))
@@ -265,58 +266,58 @@ func (w *sweepRig) scrub() {
 
 // check reads all keys in all ways. Each read must be right, or fail with damage. If all damage has been located,
 // reads outside the unreadable ranges must not fail.
-func (w *sweepRig) check(located bool) {
+func (w *sweepRig) check(isLocated bool) {
 	w.t.Helper()
 	for _, each := range []func(func(raft.ReplicaKey, raft.Index)) error{w.store.EachApplied, w.store.EachDurable} {
 		listed := map[raft.ReplicaKey]raft.Index{}
 		damaged := w.store.Damaged()
 		w.must(each(func(id raft.ReplicaKey, index raft.Index) { listed[id] = index }))
 		for _, id := range w.ids.list() {
-			want, _ := w.truth.Replica(id).Index()
-			mayLack := !located || slices.Contains(damaged, id)
-			w.expect(listed[id] == want || listed[id] == 0 && mayLack, "%v is listed with index %d, want %d", id, listed[id], want)
+			want, _ := w.model.Replica(id).Index()
+			mayBeMissing := !isLocated || slices.Contains(damaged, id)
+			w.expect(listed[id] == want || listed[id] == 0 && mayBeMissing, "%v is listed with index %d, want %d", id, listed[id], want)
 		}
 	}
 	for _, id := range w.ids.list() {
-		excused := []KeyRange{{}}
-		if located {
-			excused = w.store.Replica(id).Unreadable()
+		unreadable := []KeyRange{{}}
+		if isLocated {
+			unreadable = w.store.Replica(id).Unreadable()
 		}
-		w.checkReplica(w.store.Replica(id), excused)
+		w.checkReplica(w.store.Replica(id), unreadable)
 	}
 }
 
-func (w *sweepRig) checkReplica(r *Replica, excused []KeyRange) {
-	truth := w.truth.Replica(r.id)
+func (w *sweepRig) checkReplica(r *Replica, unreadable []KeyRange) {
+	model := w.model.Replica(r.id)
 	view, err := r.View()
 	w.must(err)
 	defer view.Close()
-	wantIndex, _ := truth.Index()
+	wantIndex, _ := model.Index()
 	index, err := r.Index()
-	w.expect(index == wantIndex || IsDamage(err) && len(excused) > 0, "%v: index %d, %v", r.id, index, err)
+	w.expect(index == wantIndex || IsDamage(err) && len(unreadable) > 0, "%v: index %d, %v", r.id, index, err)
 	for row := range sweepRows[r.id.Group] {
 		k := sweepKey(r.id, row)
-		want, wantOK, _ := truth.Get(k)
-		mayFail := slices.ContainsFunc(excused, func(x KeyRange) bool { return !less(k, x.Lo) && (x.Hi == nil || less(k, x.Hi)) })
+		want, wantOK, _ := model.Get(k)
+		mayFail := slices.ContainsFunc(unreadable, func(x KeyRange) bool { return !less(k, x.Lo) && (x.Hi == nil || less(k, x.Hi)) })
 		for _, get := range []func([]byte) ([]byte, bool, error){view.Get, r.Get} {
 			got, ok, err := get(k)
 			w.expect(err == nil && ok == wantOK && string(got) == string(want) || IsDamage(err) && mayFail, "%v row %d: found %v, %v", r.id, row, ok, err)
 		}
 	}
-	w.checkScan(r.NewIter, truth, KeyRange{}, len(excused) > 0)
+	w.checkScan(r.NewIter, model, KeyRange{}, len(unreadable) > 0)
 	from := []byte{0}
-	for _, x := range excused {
+	for _, x := range unreadable {
 		if x.Lo != nil {
-			w.checkScan(view.NewIter, truth, KeyRange{from, x.Lo}, false)
+			w.checkScan(view.NewIter, model, KeyRange{from, x.Lo}, false)
 		}
 		from = x.Hi
 	}
 	if from != nil {
-		w.checkScan(view.NewIter, truth, KeyRange{Lo: from}, false)
+		w.checkScan(view.NewIter, model, KeyRange{Lo: from}, false)
 	}
 	got, err := streamOf(r)
-	want, _ := streamOf(truth)
-	w.expect(got == want || IsDamage(err) && len(excused) > 0, "the snapshot of %v is wrong: %v", r.id, err)
+	want, _ := streamOf(model)
+	w.expect(got == want || IsDamage(err) && len(unreadable) > 0, "the snapshot of %v is wrong: %v", r.id, err)
 }
 
 func streamOf(r *Replica) (stream string, err error) {
@@ -333,37 +334,37 @@ func streamOf(r *Replica) (stream string, err error) {
 	return stream, err
 }
 
-func (w *sweepRig) checkScan(open func(lo, hi []byte) *Iter, truth *Replica, x KeyRange, mayFail bool) {
-	k := sweepKey(truth.id, w.rng.IntN(sweepRows[truth.id.Group]))
+func (w *sweepRig) checkScan(open func(lo, hi []byte) *Iter, model *Replica, keyRange KeyRange, mayFail bool) {
+	k := sweepKey(model.id, w.rng.IntN(sweepRows[model.id.Group]))
 	for direction, moves := range [][2]func(*Iter) bool{
 		{(*Iter).First, (*Iter).Next},
 		{(*Iter).Last, (*Iter).Prev},
 		{func(it *Iter) bool { return it.SeekGE(k) }, (*Iter).Prev},
 		{func(it *Iter) bool { return it.SeekLT(k) }, (*Iter).Next},
 	} {
-		if direction >= 2 && (!less(x.Lo, k) || x.Hi != nil && !less(k, x.Hi)) {
+		if direction >= 2 && (!less(keyRange.Lo, k) || keyRange.Hi != nil && !less(k, keyRange.Hi)) {
 			// A seek out of bounds may follow a range deletion into the damage.
 			return
 		}
-		got, want := open(x.Lo, x.Hi), truth.NewIter(x.Lo, x.Hi)
-		right := true
-		for move := moves[0]; right; move = moves[1] {
-			more := move(want)
+		got, want := open(keyRange.Lo, keyRange.Hi), model.NewIter(keyRange.Lo, keyRange.Hi)
+		isCorrect := true
+		for move := moves[0]; isCorrect; move = moves[1] {
+			wantMore := move(want)
 			if !move(got) {
-				right = !more && got.Error() == nil || IsDamage(got.Error()) && mayFail
+				isCorrect = !wantMore && got.Error() == nil || IsDamage(got.Error()) && mayFail
 				break
 			}
-			right = more && string(got.Key()) == string(want.Key()) && string(got.Value()) == string(want.Value())
+			isCorrect = wantMore && string(got.Key()) == string(want.Key()) && string(got.Value()) == string(want.Value())
 		}
-		w.expect(right, "%v: scan %d of %.8q is wrong: %v", truth.id, direction, x, got.Close())
+		w.expect(isCorrect, "%v: scan %d of %.8q is wrong: %v", model.id, direction, keyRange, got.Close())
 	}
 }
 
 // patchFrom patches a range with the records of another replica.
-func patchFrom(from, to *Replica, x KeyRange) error {
-	p := to.NewPatch(x)
+func patchFrom(source, target *Replica, keyRange KeyRange) error {
+	p := target.NewPatch(keyRange)
 	defer p.Abort()
-	it := from.NewIter(x.Lo, x.Hi)
+	it := source.NewIter(keyRange.Lo, keyRange.Hi)
 	for ok := it.First(); ok; ok = it.Next() {
 		_ = p.Add(it.Key(), it.Value()) // Finish repeats the error.
 	}
@@ -372,38 +373,38 @@ func patchFrom(from, to *Replica, x KeyRange) error {
 
 // repair replaces all or a part of a replica.
 func (w *sweepRig) repair(id raft.ReplicaKey) {
-	r, truth := w.store.Replica(id), w.truth.Replica(id)
+	r, model := w.store.Replica(id), w.model.Replica(id)
 	ranges := r.Unreadable()
 	if _, err := r.Index(); err != nil || len(ranges) == 0 || w.rng.IntN(4) == 0 {
-		copyTo(w.t, truth, r)
+		copyTo(w.t, model, r)
 		return
 	}
-	x := ranges[w.rng.IntN(len(ranges))]
-	if k := sweepKey(id, w.rng.IntN(2*sweepRows[id.Group])); less(x.Lo, k) && less(k, x.Hi) {
-		x.Hi = k
+	keyRange := ranges[w.rng.IntN(len(ranges))]
+	if k := sweepKey(id, w.rng.IntN(2*sweepRows[id.Group])); less(keyRange.Lo, k) && less(k, keyRange.Hi) {
+		keyRange.Hi = k
 	}
-	w.must(patchFrom(truth, r, x))
+	w.must(patchFrom(model, r, keyRange))
 }
 
-// crashDuring loses power before a random change to the disk, or at the end of do.
-func (w *sweepRig) crashDuring(do func()) {
+// crashDuring loses power before a random change to the disk, or at the end of the action.
+func (w *sweepRig) crashDuring(action func()) {
 	var changes atomic.Int64
-	at, fs := w.rng.Int64N(60), w.fs
-	left := sync.OnceValue(func() *vfs.MemFS { return afterPowerCut(fs) })
+	crashAt, fs := w.rng.Int64N(60), w.fs
+	crashedDisk := sync.OnceValue(func() *vfs.MemFS { return afterPowerCut(fs) })
 	observe := func() {
-		if changes.Add(1) == at {
-			left()
+		if changes.Add(1) == crashAt {
+			crashedDisk()
 		}
 	}
 	w.observe.Store(&observe)
-	do()
+	action()
 	w.observe.Store(nil)
-	w.restartOn(left())
+	w.restartOn(crashedDisk())
 }
 
 // step performs one random action on a damaged store.
-func (w *sweepRig) step(among []raft.ReplicaKey) {
-	id := among[w.rng.IntN(len(among))]
+func (w *sweepRig) step(candidates []raft.ReplicaKey) {
+	id := candidates[w.rng.IntN(len(candidates))]
 	switch n := w.rng.IntN(12); {
 	case n == 0 && len(w.ids.list()) > 3:
 		w.destroy(id)
@@ -415,7 +416,7 @@ func (w *sweepRig) step(among []raft.ReplicaKey) {
 		err := w.engine().compactSoon(span{[]byte{0}, []byte{1}})
 		w.expect(err == nil || IsDamage(err) || errors.Is(err, context.Canceled), "a compaction: %v", err)
 	case n == 7:
-		w.engine().reclaimBlobs(w.engine().damage.reports.blocked.Load)
+		w.engine().reclaimBlobs(w.engine().damage.reports.compactionsBlocked.Load)
 	case n <= 6 && !w.lacksFile:
 		w.crashDuring(func() { w.repair(id) })
 	default:
@@ -423,10 +424,10 @@ func (w *sweepRig) step(among []raft.ReplicaKey) {
 	}
 }
 
-// cutAll does what the store does if compactions are blocked.
+// cutAll cuts all known damage out of the files, as the store does if the damage blocks compactions.
 func (w *sweepRig) cutAll() {
 	e := w.engine()
-	for _, file := range slices.Sorted(maps.Keys(e.damage.known.Load().files)) {
+	for _, file := range slices.Sorted(maps.Keys(e.damage.damageMap.Load().files)) {
 		w.must(e.damage.withRepairLock(func() error { return e.cutFile(file) }))
 	}
 }
@@ -458,9 +459,9 @@ func sweepTest(t *testing.T, seed int, test func(*sweepRig)) { runSweep(t, seed,
 // blobSweepTest is sweepTest with the values of groups 3 and 6 in blob files.
 func blobSweepTest(t *testing.T, seed int, test func(*sweepRig)) { runSweep(t, seed, 1000, test) }
 
-func runSweep(t *testing.T, seed, separatedFrom int, test func(*sweepRig)) {
+func runSweep(t *testing.T, seed, separatedBytesMin int, test func(*sweepRig)) {
 	bubble.Test(t, func(t *testing.T) {
-		w := newSweepRig(t, seed, separatedFrom)
+		w := newSweepRig(t, seed, separatedBytesMin)
 		defer w.close()
 		test(w)
 	})
@@ -482,6 +483,7 @@ func damageEachBlock(t *testing.T, sweepTest func(*testing.T, int, func(*sweepRi
 			lastOfKind[b.kind] = i
 			count++
 		}
+		// These calls panic if the store lacks such a block.
 		w.nth(neededKind, 0)
 		w.nth("range deletions", 0)
 	})

@@ -11,9 +11,10 @@ import (
 // unconfirmed. Its arguments are the group ID and the replica ID.
 const unconfirmedName = "UNCONFIRMED-%d-%d"
 
-// SetUnconfirmed durably records whether the replica has exchanged records with another
-// replica without confirmation by a third. The store only keeps the mark and does not act
-// on it. If the mark cannot be written, it lasts until the store is closed.
+// SetUnconfirmed durably records whether the replica is unconfirmed: it has sent or received a copy of data
+// that no third replica has confirmed, so that both replicas may hold the same wrong record.
+// The store only keeps the mark and does not act on it. If the mark cannot be written, it lasts until the
+// store is closed.
 func (r *Replica) SetUnconfirmed(marked bool) error {
 	if marked == r.Unconfirmed() {
 		return nil
