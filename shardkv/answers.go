@@ -37,14 +37,14 @@ func (c *call) response(a *leader.Answer) *flotillav1.Response {
 	}
 	if c.IfHeld == leader.Skip {
 		requests.AsFrame(r)
-	} else if c.command > 0 {
-		requests.OfCommand(r, c.command)
+	} else if c.outcomeCommand > 0 {
+		requests.OfCommand(r, c.outcomeCommand)
 	}
-	if a.Ran { // The program may have used other groups.
+	if a.Ran { // The program may have read from other groups, so pass on the latest moment of any group.
 		r.Moment = c.server.latestMoment.Load()
 	}
 	if c.read != nil {
-		return c.read.limitRun(r)
+		return c.read.limitBatchResponse(r)
 	}
 	return r
 }
@@ -68,31 +68,32 @@ var refusalCodes = [...]flotillav1.Code{
 
 // refusal returns the response to a request that the leader has ended with an error.
 func (g *group) refusal(err error) *flotillav1.Response {
-	var passed responseError
-	var why *leader.Refusal
+	var wrapped responseError
+	var refusal *leader.Refusal
 	switch {
-	case errors.As(err, &passed):
-		return proto.CloneOf(passed.response)
-	case !errors.As(err, &why):
+	case errors.As(err, &wrapped):
+		return proto.CloneOf(wrapped.response)
+	case !errors.As(err, &refusal):
 		return g.failure(err)
-	case why.Reason == leader.NotLeader:
+	case refusal.Reason == leader.NotLeader:
 		return g.failure(multiraft.ErrNotLeader)
-	case why.Reason == leader.LeaderOnly:
+	case refusal.Reason == leader.LeaderOnly:
 		return g.leaderOnly()
 	}
-	r := &flotillav1.Response{Code: refusalCodes[why.Reason], Message: why.Text}
-	r.Locked = why.Reason == leader.Locked
-	r.Replayed = why.Reason == leader.Apart && why.Closed
-	if why.Reason == leader.Elsewhere {
-		r.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(why.Home)}}
+	r := &flotillav1.Response{Code: refusalCodes[refusal.Reason], Message: refusal.Text}
+	r.Locked = refusal.Reason == leader.Locked
+	r.Replayed = refusal.Reason == leader.Apart && refusal.Closed
+	if refusal.Reason == leader.Elsewhere {
+		r.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(refusal.Home)}}
 	}
 	return r
 }
 
-func unavailable(why string) *flotillav1.Response {
-	return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: why}
+func unavailable(message string) *flotillav1.Response {
+	return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: message}
 }
 
+// cannotSend refuses a request that needs other groups, on a server without Options.Send.
 func cannotSend() *flotillav1.Response {
 	return busy("this node cannot reach the groups of other shards")
 }
@@ -101,6 +102,7 @@ func stopping() *flotillav1.Response {
 	return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: "the node is stopping"}
 }
 
+// notHere refuses a request for a group of which this node has no replica.
 func notHere(group uint64) *flotillav1.Response {
 	return &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE, Message: fmt.Sprintf("group %d is not on this node", group)}
 }
@@ -127,7 +129,7 @@ func (s *Server) notAdmitted(err error) *flotillav1.Response {
 	return busy("%v", err)
 }
 
-// failure calls Server.failure for this group.
+// failure returns the response to a request for this group that the host did not carry out.
 func (g *group) failure(err error) *flotillav1.Response { return g.server.failure(g.host(), g.id, err) }
 
 // failure returns the response to a request that the host did not carry out.

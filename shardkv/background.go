@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// background runs long reads of the store, one after another. Its queue is bounded: a move
-// has at most two functions in it, and a Settle order or a size estimate has one. Each
-// function returns soon after the server's context has ended.
+// background runs long reads of the store, one after another. Its queue needs no explicit limit: each shard
+// move queues at most two functions, and each call of Server.Settle or estimate of a group's size queues
+// one. Each function returns soon after the server's context has ended.
 type background struct {
 	running sync.WaitGroup
 	// queued counts the unfinished functions of runAndWait.
@@ -16,41 +16,41 @@ type background struct {
 
 	mu     sync.Mutex // mu guards the fields below.
 	closed bool
-	// last is closed when the latest function has returned. It is nil before the first one.
-	last chan struct{}
+	// lastDone is closed when the latest function has returned. It is nil before the first one.
+	lastDone chan struct{}
 }
 
 // run runs a function later. If background is closed, it runs the function at once.
 func (b *background) run(f func()) {
 	b.mu.Lock()
-	closed := b.closed
-	if !closed {
-		before, done := b.last, make(chan struct{})
-		b.last = done
+	isClosed := b.closed
+	if !isClosed {
+		previousDone, done := b.lastDone, make(chan struct{})
+		b.lastDone = done
 		b.running.Go(func() {
 			defer close(done)
-			if before != nil {
-				<-before
+			if previousDone != nil {
+				<-previousDone
 			}
 			f()
 		})
 	}
 	b.mu.Unlock()
-	if closed {
+	if isClosed {
 		f()
 	}
 }
 
-// runAndWait is like run, but waits for f up to the given time. It does not wait if f is
-// queued behind another function.
+// runAndWait is like run, but waits until the function has returned or the timeout has passed. It does not
+// wait if the function is queued behind another function.
 func (b *background) runAndWait(timeout time.Duration, f func()) {
-	first, done := b.queued.Add(1) == 1, make(chan struct{})
+	isFirst, done := b.queued.Add(1) == 1, make(chan struct{})
 	b.run(func() {
 		f()
 		b.queued.Add(-1)
 		close(done)
 	})
-	if first {
+	if isFirst {
 		select {
 		case <-done:
 		case <-time.After(timeout):

@@ -12,33 +12,33 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestVersionsHaveRoomAfterARestore checks that a restore cannot start versions too high, because a version shares a
-// word with the type of its record.
+// TestVersionsHaveRoomAfterARestore checks that a restore cannot start versions too high, because a version
+// shares a 64-bit word with the type of its record.
 func TestVersionsHaveRoomAfterARestore(t *testing.T) {
-	for after, fits := range map[uint64]bool{1: true, 1 << 40: true, 1 << 56: false, 1<<64 - 1: false} {
-		if _, err := writeForLoad(&flotillav1.LoadRequest{Backup: "monday", VersionsAfter: after}, 1); (err == nil) != fits {
-			t.Errorf("versions after %d: %v", after, err)
+	for firstVersion, isValid := range map[uint64]bool{1: true, 1 << 40: true, 1 << 56: false, 1<<64 - 1: false} {
+		if _, err := writeForLoad(&flotillav1.LoadRequest{Backup: "monday", VersionsAfter: firstVersion}, 1); (err == nil) != isValid {
+			t.Errorf("versions after %d: %v", firstVersion, err)
 		}
 	}
 }
 
-// TestAWriteIsNotBeforeWhatItsClientKnows checks that a write never gets an earlier moment than the one that its client
-// sends, even if the group's clock is behind that moment.
+// TestAWriteIsNotBeforeWhatItsClientKnows checks that a write never gets an earlier moment (hybrid logical
+// time) than the one that its client sends, even if the group's clock is behind that moment.
 func TestAWriteIsNotBeforeWhatItsClientKnows(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: 2}))
-		write := func(clientMoment time.Duration) (moment, reached int64, commands int) {
+		write := func(clientLead time.Duration) (sentMoment, groupMoment int64, commands int) {
 			before := b.host.committed()
 			q := ask(wirePut(keyIn(0), "v"))
-			q.Moment = time.Now().Add(clientMoment).UnixMilli()
+			q.Moment = time.Now().Add(clientLead).UnixMilli()
 			r := b.want(b.do(q), flotillav1.Code_OK)
 			return q.Moment, r.Moment, b.host.committed() - before
 		}
-		if clientMoment, reached, commands := write(-time.Second); reached < clientMoment || commands != 1 {
-			t.Errorf("the group has reached %d with %d commands, want at least %d with one", reached, commands, clientMoment)
+		if clientMoment, groupMoment, commands := write(-time.Second); groupMoment < clientMoment || commands != 1 {
+			t.Errorf("the group has reached %d with %d commands, want at least %d with one", groupMoment, commands, clientMoment)
 		}
-		if clientMoment, reached, _ := write(time.Minute); reached < clientMoment {
-			t.Errorf("got moment %d, want at least the client's moment %d", reached, clientMoment)
+		if clientMoment, groupMoment, _ := write(time.Minute); groupMoment < clientMoment {
+			t.Errorf("got moment %d, want at least the client's moment %d", groupMoment, clientMoment)
 		}
 		if _, _, commands := write(30 * time.Second); commands != 1 {
 			t.Errorf("got %d commands for a moment that the group had already reached, want 1", commands)
@@ -57,7 +57,7 @@ func TestAWriteIsNotBeforeWhatItsClientKnows(t *testing.T) {
 }
 
 // TestNoClientCanEndBackups sends the largest possible moment in a write and in a transaction. Backups must still be
-// able to choose a cut afterwards.
+// able to choose a cut, the moment at which they end, afterwards.
 func TestNoClientCanEndBackups(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		write := ask(wirePut(keyIn(0), "v"))
@@ -68,21 +68,21 @@ func TestNoClientCanEndBackups(t *testing.T) {
 		}
 		cut := int64(1)
 		for range 3 {
-			next := cut
+			nextCut := cut
 			for _, b := range []*bench{w.participant, w.home} {
-				node := &backups{server: b.server, copies: func() Copies { return struct{ Copies }{} }}
-				r, err := node.Mark(t.Context(), &flotillav1.MarkRequest{ClusterId: "cluster", Group: uint64(b.id), Cut: cut})
+				service := &backups{server: b.server, copies: func() Copies { return struct{ Copies }{} }}
+				r, err := service.Mark(t.Context(), &flotillav1.MarkRequest{ClusterId: "cluster", Group: uint64(b.id), Cut: cut})
 				if err != nil || r.Code != flotillav1.Code_OK || r.Moment <= cut {
 					t.Fatalf("cut %d of group %d: %v, %v", cut, b.id, r, err)
 				}
-				next = max(next, r.Moment)
+				nextCut = max(nextCut, r.Moment)
 			}
-			cut = next
+			cut = nextCut
 		}
-		again := ask(wirePut(keyIn(0), "v"))
-		again.Moment = cut + 1
-		if r := w.want(w.do(again), flotillav1.Code_OK); r.Moment <= cut {
-			t.Errorf("a write sent with moment %d got the earlier moment %d", again.Moment, r.Moment)
+		laterWrite := ask(wirePut(keyIn(0), "v"))
+		laterWrite.Moment = cut + 1
+		if r := w.want(w.do(laterWrite), flotillav1.Code_OK); r.Moment <= cut {
+			t.Errorf("a write sent with moment %d got the earlier moment %d", laterWrite.Moment, r.Moment)
 		}
 	})
 }
@@ -117,8 +117,8 @@ func TestTheLogTellsWhetherAGroupHasShards(t *testing.T) {
 			defer b.server.Close()
 			b.level.Store(2)
 			b.assignShards(shards...)
-			node := &backups{server: b.server, copies: func() Copies { return noEntries{} }}
-			r, err := node.ReadLog(t.Context(), &flotillav1.ReadLogRequest{ClusterId: "cluster", Group: uint64(b.id)})
+			service := &backups{server: b.server, copies: func() Copies { return noEntries{} }}
+			r, err := service.ReadLog(t.Context(), &flotillav1.ReadLogRequest{ClusterId: "cluster", Group: uint64(b.id)})
 			if err != nil || r.HasShards != (shards != nil) {
 				t.Errorf("with the shards %v: %v, %v", shards, r, err)
 			}

@@ -12,52 +12,54 @@ import (
 )
 
 // A batch whose programs use keys of several groups commits as a multi-shard transaction.
-// The node's client carries it out, and this group is the transaction's home.
+// The node's client carries it out, and this group is the transaction's home, which means that it decides
+// the outcome.
 
 // commitAcross commits a batch that has read keys of other groups.
-func (b *batchRun) commitAcross(entry *machine.ProgramBatch, done []*batches.Program) {
-	changes := slices.ContainsFunc(entry.Parts, func(p machine.TxnPart) bool { return len(p.Ops) > 0 })
+func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches.Program) {
+	hasWrites := slices.ContainsFunc(entry.Parts, func(p machine.TxnPart) bool { return len(p.Ops) > 0 })
 	switch {
-	case !changes && !b.Exact && !b.Again:
-		// The batch has only read. If it runs again on an exact snapshot, it may need no
-		// locks.
-		for _, p := range done {
+	case !hasWrites && !b.Exact && !b.Again:
+		// The batch has only read, but from cached or separately fetched values. Run it again on values that are
+		// all read as of one time. It may then need no locks.
+		for _, p := range finished {
 			p.Learn(entry)
 		}
-		b.RestartExactly(b.takeBack(done))
+		b.RestartExactly(b.takeBack(finished))
 		b.start()
-	case !changes && !b.Mixed:
-		// All keys were read at the same time, so only the request numbers are left to
-		// record.
+	case !hasWrites && !b.Mixed:
+		// All keys were read at the same time, so nothing has to be compared. Only the programs' sequence numbers
+		// are left to record.
 		entry.Parts = nil
-		b.commitHere(entry, done)
+		b.commitHere(entry, finished)
 	default:
 		b.CompareContents(entry)
 		b.group.server.options.Send(requestOf(entry), func(a *flotillav1.Response, err error) {
-			b.remember(err == nil && a.GetCompared())
+			b.cacheRemoteKeys(err == nil && a.GetCompared())
 			ran := leader.Ran{Entry: entry, Conflict: err == nil && !a.GetCompared()}
 			if err != nil {
 				ran.Err = responseError{clientErrorResponse(err)}
 				ran.Permanent = isPermanent(err)
 			}
-			b.end(done, ran)
+			b.end(finished, ran)
 		})
 	}
 }
 
-// remember caches the values that a batch has left in other groups. After a failed commit
-// it also suspends reads from local replicas.
-func (b *batchRun) remember(committed bool) {
+// cacheRemoteKeys caches the values that keys of other groups have after the batch. After a failed commit
+// it also keeps batches from reading this node's replicas of other groups for a while, because those may
+// lag.
+func (b *batchRun) cacheRemoteKeys(committed bool) {
 	s := b.group.server
 	now := s.now()
 	if !committed {
-		s.copiesPausedUntil.Store(now.Add(copyPause).UnixNano())
+		s.localReadsPausedUntil.Store(now.Add(copyPause).UnixNano())
 	}
-	elsewhere := func(key []byte) bool {
+	isRemote := func(key []byte) bool {
 		shard := s.shardOf(key)
 		return s.owner(shard) != b.group.id && !b.Current[shard]
 	}
-	s.recent.Note(&b.Batch, committed, elsewhere, now.UnixMilli())
+	s.remoteKeyCache.Note(&b.Batch, committed, isRemote, now.UnixMilli())
 }
 
 // codedError is implemented by the errors of the node's client.
@@ -92,9 +94,9 @@ func clientErrorResponse(err error) *flotillav1.Response {
 const opBytes = 64
 
 // requestOf converts a batch to a transaction for the node's client.
-func requestOf(cmd *machine.ProgramBatch) *flotillav1.Request {
+func requestOf(entry *machine.ProgramBatch) *flotillav1.Request {
 	q, bytes := new(flotillav1.Request), 0
-	for _, part := range cmd.Parts {
+	for _, part := range entry.Parts {
 		for _, c := range part.Compares {
 			q.Compares = append(q.Compares, &flotillav1.Compare{Target: flotillav1.Compare_Target(c.Target), Key: c.Key, Version: c.Version, Value: c.Value})
 			bytes += opBytes + len(c.Key)
@@ -104,7 +106,7 @@ func requestOf(cmd *machine.ProgramBatch) *flotillav1.Request {
 			bytes += opBytes + len(part.Ops[i].Key) + len(part.Ops[i].Value)
 		}
 	}
-	for _, p := range cmd.Programs {
+	for _, p := range entry.Programs {
 		q.Programs = append(q.Programs, &flotillav1.ProgramAnswer{
 			Shard: uint64(p.Shard), Compared: p.Compared, Replies: p.Replies,
 			Session: &flotillav1.Session{ClientId: p.Session.ID.Client, BirthMs: p.Session.ID.Birth, Seq: p.Session.Seq, Lowest: p.Session.Lowest},

@@ -18,33 +18,33 @@ func (b *batchRun) awaitMemory() error {
 	s := b.group.server
 	b.Memory.Gate = s.options.Gate
 	var owner admit.Tag
-	need := 0
+	neededBytes := 0
 	for _, p := range b.Programs {
-		if p.LacksMemory > need {
+		if p.LacksMemory > neededBytes {
 			owner = callOf(p.Request).owner
-			need = p.LacksMemory
+			neededBytes = p.LacksMemory
 		}
 	}
-	if need == 0 {
+	if neededBytes == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, batchMemoryWaitMax)
 	defer cancel()
-	return b.Memory.Wait(ctx, owner, need)
+	return b.Memory.Wait(ctx, owner, neededBytes)
 }
 
 // awaitTurn waits for a processor if the batch has a script or another command that may
-// take long. The batch holds keys and may serve other clients too. So it runs even if the
-// wait fails.
-func (b *batchRun) awaitTurn() (end func()) {
+// take long. It returns the function that releases the processor. The batch runs even if the wait fails,
+// because it has locked keys and may include programs of other clients.
+func (b *batchRun) awaitTurn() (endTurn func()) {
 	s := b.group.server
 	for _, p := range b.Programs {
 		if owner := callOf(p.Request).owner; p.Lengthy && p.Slow && owner != 0 {
 			ctx, cancel := context.WithTimeout(s.ctx, batchTurnWaitMax)
-			end, err := takeTurn(ctx, s.options.Gate.ByTag(owner))
+			endTurn, err := takeTurn(ctx, s.options.Gate.ByTag(owner))
 			cancel()
 			if err == nil {
-				return end
+				return endTurn
 			}
 			break
 		}

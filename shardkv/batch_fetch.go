@@ -15,42 +15,42 @@ import (
 // fetch reads the keys that the batch's programs name and that the batch does not have yet,
 // and then runs the batch. It returns false if there is nothing to read, so that the caller
 // can run the batch at once.
-func (b *batchRun) fetch() (later bool) {
+func (b *batchRun) fetch() (isPending bool) {
 	s := b.group.server
 	if s.options.Send == nil {
 		b.fail(cannotSend())
 		return true
 	}
 	b.PrepareFetch()
-	missing := b.missing()
+	missing := b.missingKeys()
 	if len(missing) == 0 {
 		return false
 	}
 	b.Fetches++
-	most := fetchKeysExactMax
+	keysPerRequest := fetchKeysExactMax
 	if !b.Exact { // With small requests sorted by shard, a moving shard delays only a few keys.
 		slices.SortFunc(missing, func(a, b []byte) int { return cmp.Compare(s.shardOf(a), s.shardOf(b)) })
-		most = fetchKeysMax
+		keysPerRequest = fetchKeysMax
 	}
-	f := &fetch{batch: b, unsent: slices.Collect(slices.Chunk(missing, most))}
-	f.left = len(f.unsent)
-	b.Mixed = b.Mixed || f.left > 1
-	for range min(f.left, fetchesAtOnce) {
+	f := &fetch{batch: b, unsent: slices.Collect(slices.Chunk(missing, keysPerRequest))}
+	f.unanswered = len(f.unsent)
+	b.Mixed = b.Mixed || f.unanswered > 1
+	for range min(f.unanswered, fetchesAtOnce) {
 		f.sendNext()
 	}
 	return true
 }
 
-// missing returns the keys that the batch has to fetch. It leaves out those in the node's
+// missingKeys returns the keys that the batch has to fetch. It leaves out those in the node's
 // cache.
-func (b *batchRun) missing() (missing [][]byte) {
-	keys := &batchKeys{server: b.group.server, batch: b, time: b.group.programTime()}
+func (b *batchRun) missingKeys() (missing [][]byte) {
+	keys := &batchKeys{server: b.group.server, batch: b, now: b.group.programTime()}
 	for _, p := range b.Programs {
 		for _, key := range p.Keys {
 			if !b.Lacks(key, keys) {
 				continue
 			}
-			if _, known := keys.remembered(key); !known {
+			if _, known := keys.cached(key); !known {
 				b.Fetched[string(key)] = keyspace.Stored{}
 				missing = append(missing, key)
 			}
@@ -78,12 +78,12 @@ type fetch struct {
 	mu sync.Mutex // mu guards the fields below and batch.Fetched.
 	// unsent holds the keys of the requests that were not sent yet.
 	unsent [][][]byte
-	// left is the number of requests without a response, including the unsent ones.
-	left  int
-	bytes int
-	// short is true if there is no memory for the fetched values.
-	short  bool
-	failed *flotillav1.Response
+	// unanswered is the number of requests without a response, including the unsent ones.
+	unanswered int
+	bytes      int
+	// lacksMemory is true if there is no memory for the fetched values.
+	lacksMemory bool
+	failure     *flotillav1.Response
 }
 
 // sendNext sends the next request, if there is one.
@@ -100,55 +100,55 @@ func (f *fetch) sendNext() {
 	for _, key := range keys {
 		q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key, AnyType: true}}})
 	}
-	f.batch.group.server.options.Send(q, func(a *flotillav1.Response, err error) { f.answered(keys, a, err) })
+	f.batch.group.server.options.Send(q, func(a *flotillav1.Response, err error) { f.onResponse(keys, a, err) })
 }
 
-// answered handles a response and sends the next request. After the last response, it runs
+// onResponse handles a response and sends the next request. After the last response, it runs
 // the batch.
-func (f *fetch) answered(keys [][]byte, a *flotillav1.Response, err error) {
+func (f *fetch) onResponse(keys [][]byte, response *flotillav1.Response, err error) {
 	f.mu.Lock()
-	f.left--
-	f.take(keys, a, err)
-	if f.failed != nil || f.short {
-		f.left -= len(f.unsent)
+	f.unanswered--
+	f.storeResults(keys, response, err)
+	if f.failure != nil || f.lacksMemory {
+		f.unanswered -= len(f.unsent)
 		f.unsent = nil
 	}
-	left, why := f.left, f.failed
+	unanswered, failure := f.unanswered, f.failure
 	f.mu.Unlock()
 	switch {
-	case left > 0:
+	case unanswered > 0:
 		f.sendNext()
-	case why == nil && f.short:
+	case failure == nil && f.lacksMemory:
 		f.batch.waitForMemory()
-	case why == nil:
+	case failure == nil:
 		f.batch.start()
 	default:
-		f.batch.fail(why)
+		f.batch.fail(failure)
 	}
 }
 
-// take stores the keys that were read. The caller holds f.mu.
-func (f *fetch) take(keys [][]byte, a *flotillav1.Response, err error) {
-	if err == nil && len(a.GetResults()) != len(keys) {
+// storeResults stores the keys that were read. The caller holds f.mu.
+func (f *fetch) storeResults(keys [][]byte, response *flotillav1.Response, err error) {
+	if err == nil && len(response.GetResults()) != len(keys) {
 		err = errors.New("the answer does not fit the request")
 	}
 	switch {
-	case f.failed != nil || f.short:
+	case f.failure != nil || f.lacksMemory:
 		return
 	case err != nil && isPermanent(err) && len(keys) > 1:
 		// The values are too large for one response, so split the request.
 		f.unsent = append(f.unsent, keys[:len(keys)/2], keys[len(keys)/2:])
-		f.left += 2
+		f.unanswered += 2
 		f.batch.Mixed = true
 		return
 	case err != nil:
-		f.failed = clientErrorResponse(err)
-		if f.failed.Code == flotillav1.Code_UNKNOWN { // A read has no effect, so it is safe to retry.
-			f.failed.Code = flotillav1.Code_BUSY
+		f.failure = clientErrorResponse(err)
+		if f.failure.Code == flotillav1.Code_UNKNOWN { // A read has no effect, so it is safe to retry.
+			f.failure.Code = flotillav1.Code_BUSY
 		}
 		return
 	}
-	for i, result := range a.GetResults() {
+	for i, result := range response.GetResults() {
 		if result.GetStatus() != flotillav1.Result_ABSENT {
 			f.batch.Fetched[string(keys[i])] = keyspace.Stored{
 				Version: result.Version, Expires: result.ExpireAtMs, Kind: keyspace.Kind(result.Type),
@@ -157,9 +157,9 @@ func (f *fetch) take(keys [][]byte, a *flotillav1.Response, err error) {
 			f.bytes += len(result.Value)
 		}
 	}
-	f.short = f.batch.Memory.Grant(f.bytes) < f.bytes
+	f.lacksMemory = f.batch.Memory.Grant(f.bytes) < f.bytes
 	if f.bytes > limits.RequestWorkBytesMax {
-		f.failed = invalid("the commands read more than %d MiB of values: ask for less at once",
+		f.failure = invalid("the commands read more than %d MiB of values: ask for less at once",
 			limits.RequestWorkBytesMax>>20)
 	}
 }

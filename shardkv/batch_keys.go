@@ -16,9 +16,9 @@ import (
 type batchKeys struct {
 	server *Server
 	batch  *batchRun
-	time   int64
-	// own reads the replica of the batch's group.
-	own statestore.Reader
+	now    int64
+	// reader reads the replica of the batch's group.
+	reader statestore.Reader
 	// basis describes the state on which the batch's reads depend.
 	basis machine.Basis
 	// key is scratch memory.
@@ -44,34 +44,34 @@ func (x *batchKeys) IsHigher(shard shardmap.ShardID) bool {
 func (x *batchKeys) Level() uint32 { return x.batch.group.machine.level.Load() }
 
 // Read implements batches.Keys.
-func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, from batches.Origin, err error) {
+func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, origin batches.Origin, err error) {
 	g, shard := x.batch.group, x.Shard(name)
-	owner, _, _, known := g.machine.owned.now(shard)
-	if !known || !owner.state.Serves() {
-		if stored, known := x.remembered(name); known {
+	shardState, _, _, known := g.machine.owned.current(shard)
+	if !known || !shardState.state.Serves() {
+		if stored, known := x.cached(name); known {
 			return stored, batches.Read, nil
 		}
-		_, fetched := x.batch.Fetched[string(keyname.Owner(name))]
-		g, owner = x.localCopy(shard)
-		if g == nil || fetched && keyname.IsPage(name) { // The local copy of a page may be older than its fetched key.
+		_, isKeyFetched := x.batch.Fetched[string(keyname.Owner(name))]
+		g, shardState = x.localCopy(shard)
+		if g == nil || isKeyFetched && keyname.IsPage(name) { // This is a part of a large value whose head was fetched. The local copy of the part may be older than that head.
 			return keyspace.Stored{}, batches.Unread, nil
 		}
 	}
 	if !x.batch.lock(name) {
 		return keyspace.Stored{}, batches.Busy, nil
 	}
-	get := x.own.Get
+	get := x.reader.Get
 	if g != x.batch.group {
 		get = g.replica.Get
 	}
-	x.key = machine.AppendValueKey(x.key[:0], shard, owner.incarnation, name)
+	x.key = machine.AppendValueKey(x.key[:0], shard, shardState.incarnation, name)
 	value, exists, err := get(x.key)
 	if err != nil || !exists {
 		return keyspace.Stored{}, batches.Read, err
 	}
 	record, err := machine.DecodeRecord(value)
-	x.basis.Saw(&record, x.time)
-	if err != nil || record.Expires != 0 && record.Expires <= x.time {
+	x.basis.Saw(&record, x.now)
+	if err != nil || record.Expires != 0 && record.Expires <= x.now {
 		return keyspace.Stored{}, batches.Read, err
 	}
 	return storedOf(record), batches.Read, nil
@@ -81,12 +81,12 @@ func storedOf(r machine.Record) keyspace.Stored {
 	return keyspace.Stored{Version: r.Version, Expires: r.Expires, Kind: keyspace.Kind(r.Type), Body: r.Value}
 }
 
-// remembered returns a key of another group from the cache of this node's recent batches.
-func (x *batchKeys) remembered(key []byte) (stored keyspace.Stored, known bool) {
+// cached returns a key of another group from the cache of this node's recent batches.
+func (x *batchKeys) cached(key []byte) (stored keyspace.Stored, known bool) {
 	if shard := x.Shard(key); x.guessableGroup(shard) == 0 || x.batch.Current[shard] {
 		return keyspace.Stored{}, false
 	}
-	stored, known = x.server.recent.Get(string(key), x.time)
+	stored, known = x.server.remoteKeyCache.Get(string(key), x.now)
 	known = known && x.batch.lock(key)
 	if known {
 		x.batch.Fetched[string(key)] = stored
@@ -95,8 +95,8 @@ func (x *batchKeys) remembered(key []byte) (stored keyspace.Stored, known bool) 
 }
 
 // guessableGroup returns the group of a shard if the batch may use this node's possibly
-// stale knowledge of its keys, and 0 otherwise. A group with a higher ID does not qualify,
-// because the program has to run there.
+// stale knowledge of its keys, and 0 otherwise. A group with a higher ID does not qualify, because a
+// program must run in the group with the highest ID among those of its keys.
 func (x *batchKeys) guessableGroup(shard shardmap.ShardID) raft.GroupID {
 	if owner := x.server.owner(shard); x.batch.Fetched != nil && !x.batch.Exact && owner < x.batch.group.id {
 		return owner
@@ -109,15 +109,15 @@ func (x *batchKeys) guessableGroup(shard shardmap.ShardID) raft.GroupID {
 const copyPause = 50 * time.Millisecond
 
 // localCopy returns this node's replica of the other group that serves a shard, or nil if
-// the batch cannot use it. The replica may lag by some milliseconds, so it is used only for
-// keys that a program does not name. The client has rarely written those just before. A
-// replica that has caught up for an import is used for all keys.
+// the batch cannot use it. The replica may lag by some milliseconds, so it is used only for keys that a
+// program finds while it runs, and not for those in its arguments. It is unlikely that the client has just
+// written such a key. A replica that has caught up for an import is used for all keys.
 func (x *batchKeys) localCopy(shard shardmap.ShardID) (*group, ownedShard) {
-	g, current := x.server.group(x.guessableGroup(shard)), x.batch.Current[shard]
-	if g != nil && (current || x.server.now().UnixNano() > x.server.copiesPausedUntil.Load()) {
-		owner, locked, _, known := g.machine.owned.now(shard)
-		if known && (current || !locked) && owner.state.Serves() {
-			return g, owner
+	g, isCaughtUp := x.server.group(x.guessableGroup(shard)), x.batch.Current[shard]
+	if g != nil && (isCaughtUp || x.server.now().UnixNano() > x.server.localReadsPausedUntil.Load()) {
+		shardState, locked, _, known := g.machine.owned.current(shard)
+		if known && (isCaughtUp || !locked) && shardState.state.Serves() {
+			return g, shardState
 		}
 	}
 	return nil, ownedShard{}
@@ -126,9 +126,9 @@ func (x *batchKeys) localCopy(shard shardmap.ShardID) (*group, ownedShard) {
 // programTime returns the time at which programs run. No entry proposed from now on has an
 // earlier time, unless the leader changes.
 func (g *group) programTime() int64 {
-	time, clock := g.machine.owned.groupTime(), g.host().GroupClock(g.id)
-	if clock != 0 && machine.Ahead(g.machine.level.Load(), time, clock) && !g.machine.isAhead(clock) {
+	groupTime, clock := g.machine.owned.groupTime(), g.host().GroupClock(g.id)
+	if clock != 0 && machine.Ahead(g.machine.level.Load(), groupTime, clock) && !g.machine.isAhead(clock) {
 		return clock // The next entry will set the group's time back.
 	}
-	return max(time, clock)
+	return max(groupTime, clock)
 }

@@ -12,11 +12,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 )
 
-// A transaction of an import has thousands of commands on keys of all groups. If it fetched
-// the keys, it would run again for each level of each large collection. But nobody else
-// writes during an import, so this node's replicas of the other groups are current as soon
-// as they have applied the previous transaction. The batch therefore reads from them. That
-// is only an optimization: the commit still compares the keys.
+// An import, which replays the writes of another database, sends transactions with thousands of commands on
+// keys of all groups. If such a batch fetched its keys from the other groups, it would have to run again
+// for each level of pages in each large collection. But nobody else writes during an import, so this node's
+// replicas of the other groups are current as soon as they have applied the previous transaction. The batch
+// therefore reads from them. That is only an optimization: the commit still compares the keys.
 
 const (
 	// After catchUpMax, the batch fetches the keys of replicas that are still behind.
@@ -36,11 +36,11 @@ func (b *batchRun) catchUp() {
 	b.Current = make(map[shardmap.ShardID]bool)
 	for g, index := range readIndexes(ctx, shards) {
 		for _, shard := range shards[g] {
-			free := g.machine.owned.wasFreeSince(shard, index)
-			for !free && tick.Sleep(ctx, catchUpPoll) == nil {
-				free = g.machine.owned.wasFreeSince(shard, index)
+			isCaughtUp := g.machine.owned.wasUnlockedSince(shard, index)
+			for !isCaughtUp && tick.Sleep(ctx, catchUpPoll) == nil {
+				isCaughtUp = g.machine.owned.wasUnlockedSince(shard, index)
 			}
-			b.Current[shard] = free
+			b.Current[shard] = isCaughtUp
 		}
 	}
 }
@@ -64,22 +64,22 @@ func (b *batchRun) shardsWithCopies() map[*group][]shardmap.ShardID {
 	return shards
 }
 
-// readIndexes performs a read index on each replica, and returns the indexes. Each replica
+// readIndexes asks each replica for a read index, and returns the indexes. Each replica
 // has then applied all that its group had committed before the call. Replicas that fail or
 // are too late are left out.
-func readIndexes(ctx context.Context, of map[*group][]shardmap.ShardID) map[*group]raft.Index {
+func readIndexes(ctx context.Context, replicas map[*group][]shardmap.ShardID) map[*group]raft.Index {
 	type answer struct {
 		group *group
 		index raft.Index
 		err   error
 	}
-	answers, indexes := make(chan answer, len(of)), make(map[*group]raft.Index)
-	for g := range of {
+	answers, indexes := make(chan answer, len(replicas)), make(map[*group]raft.Index)
+	for g := range replicas {
 		g.host().ReadIndex(g.id, multiraft.ReadOptions{Follower: true}, func(index raft.Index, err error) {
 			answers <- answer{g, index, err}
 		})
 	}
-	for range of {
+	for range replicas {
 		select {
 		case a := <-answers:
 			if a.err == nil {
@@ -92,10 +92,10 @@ func readIndexes(ctx context.Context, of map[*group][]shardmap.ShardID) map[*gro
 	return indexes
 }
 
-// wasFreeSince reports whether a shard has been without locks at some point since the given
+// wasUnlockedSince reports whether a shard has been without locks at some point since the given
 // index, which must be applied. If so, the shard has the writes of all transactions that
 // had prepared up to that index.
-func (o *ownedShards) wasFreeSince(shard shardmap.ShardID, index raft.Index) bool {
+func (o *ownedShards) wasUnlockedSince(shard shardmap.ShardID, index raft.Index) bool {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
 	l := o.locks[shard]
@@ -104,7 +104,7 @@ func (o *ownedShards) wasFreeSince(shard shardmap.ShardID, index raft.Index) boo
 
 // isPermanentlyRefused reports whether all programs of an import's batch were refused, and
 // stale local reads cannot be the reason.
-func (b *batchRun) isPermanentlyRefused(done []*batches.Program) bool {
-	guessed := b.Fetched != nil && !b.Exact && !b.Again && len(done) > 0
-	return b.Replays && !guessed && !slices.ContainsFunc(done, func(p *batches.Program) bool { return !p.Refused() })
+func (b *batchRun) isPermanentlyRefused(finished []*batches.Program) bool {
+	mayBeStale := b.Fetched != nil && !b.Exact && !b.Again && len(finished) > 0
+	return b.Replays && !mayBeStale && !slices.ContainsFunc(finished, func(p *batches.Program) bool { return !p.Refused() })
 }

@@ -12,10 +12,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// programOf returns the batches.Program that contains a program of the leader.
+// programOf returns the batches.Program in which the given leader.Program is embedded.
 func programOf(p *leader.Program) *batches.Program { return callOf(p.Request).program }
 
-// batchRun runs the programs of a batch in memory, and tells the leader what they have changed.
+// batchRun runs the programs (Redis commands) of a batch in memory, and tells the group's leader.Group what
+// they have changed.
 type batchRun struct {
 	batches.Batch
 	group       *group
@@ -70,39 +71,39 @@ func (b *batchRun) run() {
 		return
 	}
 	endTurn := b.awaitTurn()
-	keys := &batchKeys{server: g.server, batch: b, time: g.programTime(), own: g.replica.NewReader()}
+	keys := &batchKeys{server: g.server, batch: b, now: g.programTime(), reader: g.replica.NewReader()}
 	keys.basis = machine.NewBasis(g.machine.owned.applied())
-	b.LeadsSince = g.leadsSince(keys.time)
+	b.LeadsSince = g.leadsSince(keys.now)
 	for _, p := range b.Programs {
 		if len(p.Parts) > 1 {
 			g.prefetchProgram(p)
 		}
 	}
-	r := b.Run(g.server.interpreter, keys, keys.time)
-	keys.own.Close()
+	result := b.Run(g.server.interpreter, keys, keys.now)
+	keys.reader.Close()
 	endTurn()
-	b.interrupt(r.Unfinished)
+	b.interrupt(result.Unfinished)
 	switch {
-	case r.LacksKeys && b.CanGoOn(&r, b.withRetries(r.Done), keys, b.lock):
-		b.Programs = b.takeBack(r.Done)
+	case result.LacksKeys && b.CanGoOn(&result, b.withRetries(result.Done), keys, b.lock):
+		b.Programs = b.takeBack(result.Done)
 		if !b.fetch() {
 			b.start()
 		}
-	case b.isPermanentlyRefused(r.Done):
-		b.commitHere(new(machine.ProgramBatch), r.Done) // A closed group refuses entries that have no session of the import.
-	case len(r.Done) > 0 && b.Fetched != nil:
-		b.commitAcross(r.Entry, r.Done)
+	case b.isPermanentlyRefused(result.Done):
+		b.commitHere(new(machine.ProgramBatch), result.Done) // Propose nothing. During an import the group would refuse an entry without one of the import's sessions.
+	case len(result.Done) > 0 && b.Fetched != nil:
+		b.commitAcross(result.Entry, result.Done)
 	default:
 		if keys.Level() >= protocol.Level4 {
-			r.Entry.Basis = keys.basis
+			result.Entry.Basis = keys.basis
 		}
-		b.commitHere(r.Entry, r.Done)
+		b.commitHere(result.Entry, result.Done)
 	}
 }
 
-// withRetries returns the programs in done, followed by those that have to run again.
-func (b *batchRun) withRetries(done []*batches.Program) []*batches.Program {
-	all := slices.Clone(done)
+// withRetries returns the finished programs, followed by those that have to run again.
+func (b *batchRun) withRetries(finished []*batches.Program) []*batches.Program {
+	all := slices.Clone(finished)
 	for _, p := range b.leaderBatch.Again {
 		all = append(all, programOf(p))
 	}
@@ -110,8 +111,8 @@ func (b *batchRun) withRetries(done []*batches.Program) []*batches.Program {
 }
 
 // takeBack rewinds and returns all programs that are still in the batch, for another run.
-func (b *batchRun) takeBack(done []*batches.Program) []*batches.Program {
-	all := b.withRetries(done)
+func (b *batchRun) takeBack(finished []*batches.Program) []*batches.Program {
+	all := b.withRetries(finished)
 	b.leaderBatch.Again = nil
 	for _, p := range all {
 		p.Rewind()
@@ -132,16 +133,16 @@ var interruptions = map[batches.Reason]leader.Interruption{
 
 // interrupt returns unfinished programs to the leader, and starts to obtain what each of
 // them needs.
-func (b *batchRun) interrupt(all []batches.Unfinished) {
-	if len(all) == 0 {
+func (b *batchRun) interrupt(unfinished []batches.Unfinished) {
+	if len(unfinished) == 0 {
 		return
 	}
-	g, in := b.group, leader.Interrupted{Batch: b.leaderBatch}
-	for _, u := range all {
-		in.Programs = append(in.Programs, leader.Unfinished{Program: &u.Program.Program, Why: interruptions[u.Why]})
+	g, input := b.group, leader.Interrupted{Batch: b.leaderBatch}
+	for _, u := range unfinished {
+		input.Programs = append(input.Programs, leader.Unfinished{Program: &u.Program.Program, Why: interruptions[u.Why]})
 	}
-	g.step(in)
-	for _, u := range all {
+	g.step(input)
+	for _, u := range unfinished {
 		switch c := callOf(u.Request); u.Why {
 		case batches.NeedsListing:
 			c.listKeys(u.Prefix)
@@ -150,7 +151,7 @@ func (b *batchRun) interrupt(all []batches.Unfinished) {
 		case batches.NeedsRoom:
 			// Do not wait after a conflict, because the program may be blocking other writes
 			// to its keys.
-			c.awaitRoom(roomWanted{length: u.AnswerBytes, promise: true, atOnce: u.Tries > 0}, c.resume)
+			c.awaitRoom(writeNeeds{length: u.AnswerBytes, mustReserve: true, mustNotWait: u.Tries > 0}, c.resume)
 		case batches.ReadFailed:
 			c.answer(g.readFailed(u.Shard, u.Err))
 		}
@@ -158,19 +159,19 @@ func (b *batchRun) interrupt(all []batches.Unfinished) {
 }
 
 // commitHere commits a batch that concerns only this group. If nothing was read or written, it needs no entry.
-func (b *batchRun) commitHere(entry *machine.ProgramBatch, done []*batches.Program) {
+func (b *batchRun) commitHere(entry *machine.ProgramBatch, finished []*batches.Program) {
 	ran := leader.Ran{Entry: entry}
-	if len(done) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
+	if len(finished) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
 		ran.Command = machine.EncodeCommand(entry)
-		ran.Urgent = batches.AllRunOnFullDisk(done)
+		ran.Urgent = batches.AllRunOnFullDisk(finished)
 	}
-	b.end(done, ran)
+	b.end(finished, ran)
 }
 
-// fail ends a batch that cannot run. INVALID is reported as permanent, because one program
-// may have asked for too much.
-func (b *batchRun) fail(why *flotillav1.Response) {
-	b.end(b.Programs, leader.Ran{Err: responseError{why}, Permanent: why.Code == flotillav1.Code_INVALID})
+// fail ends a batch that cannot run. An INVALID refusal is marked as permanent: a single program may have
+// asked for too much, so the same batch would fail again.
+func (b *batchRun) fail(refusal *flotillav1.Response) {
+	b.end(b.Programs, leader.Ran{Err: responseError{refusal}, Permanent: refusal.Code == flotillav1.Code_INVALID})
 }
 
 // waitForMemory ends a batch that has no memory for the keys that it fetches. Its programs
@@ -184,10 +185,10 @@ func (b *batchRun) waitForMemory() {
 }
 
 // end hands the batch back to the leader.
-func (b *batchRun) end(done []*batches.Program, ran leader.Ran) {
+func (b *batchRun) end(finished []*batches.Program, ran leader.Ran) {
 	ran.Batch = b.leaderBatch
 	b.leaderBatch.Done = b.leaderBatch.Programs[:0] // Reuse the list, which is no longer needed.
-	for _, p := range done {
+	for _, p := range finished {
 		p.Publishes = ran.Err == nil && !p.Refused() && len(p.Published) > 0 && b.group.server.options.Publish != nil
 		b.leaderBatch.Done = append(b.leaderBatch.Done, &p.Program)
 	}
@@ -218,15 +219,15 @@ func (c *call) resume() {
 // countReceivers counts the subscribers for the messages of a program that uses those
 // counts, and then resumes the program.
 func (c *call) countReceivers(messages []keyspace.Message) {
-	counted := func(receivers []int) {
+	onCounts := func(receivers []int) {
 		c.program.Count(messages, receivers)
 		c.resume()
 	}
 	if count := c.group.server.options.Receivers; count != nil {
-		count(messages, counted)
+		count(messages, onCounts)
 		return
 	}
-	counted(make([]int, len(messages)))
+	onCounts(make([]int, len(messages)))
 }
 
 // listKeys lists the keys with a prefix for a program, and then resumes it.
@@ -240,9 +241,9 @@ func (c *call) listKeys(prefix []byte) {
 		c.answer(invalid("a script can only list keys with %d prefixes", batches.ListingsMax))
 		return
 	}
-	batches.List(s.options.Send, s.options.Shards(), prefix, func(names [][]byte, why *flotillav1.Response) {
-		if why != nil {
-			c.answer(why)
+	batches.List(s.options.Send, s.options.Shards(), prefix, func(names [][]byte, refusal *flotillav1.Response) {
+		if refusal != nil {
+			c.answer(refusal)
 			return
 		}
 		if p.Listed == nil {
@@ -264,12 +265,12 @@ type batchRunners struct {
 	running sync.WaitGroup
 }
 
-// run calls do in a goroutine of its own. It returns false if the server is stopping.
-func (q *batchRunners) run(do func()) bool {
+// run runs a task in a goroutine of its own. It returns false if the server is stopping.
+func (q *batchRunners) run(task func()) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if !q.closed {
-		q.running.Go(do)
+		q.running.Go(task)
 	}
 	return !q.closed
 }

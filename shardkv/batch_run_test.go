@@ -29,8 +29,8 @@ type otherGroups struct {
 	fetches int
 	commits int
 	running sync.WaitGroup
-	// higher is true if shard 3 belongs to a group with a higher ID than the group under test.
-	higher atomic.Bool
+	// hasHigherGroup is true if shard 3 belongs to a group with a higher ID than the group under test.
+	hasHigherGroup atomic.Bool
 }
 
 // send responds to a batch's read or transaction after 1 ms.
@@ -72,14 +72,14 @@ func (o *otherGroups) put(key, value string) {
 }
 
 func (o *otherGroups) differs(c *flotillav1.Compare) bool {
-	now := o.values[string(c.Key)]
+	stored := o.values[string(c.Key)]
 	switch c.Target {
 	case flotillav1.Compare_VERSION:
-		return now.GetVersion() != c.Version
+		return stored.GetVersion() != c.Version
 	case flotillav1.Compare_CONTENT:
-		return now == nil || !bytes.Equal(c.Value, machine.ContentIs(c.Key, machine.Record{Value: now.Value}).Value)
+		return stored == nil || !bytes.Equal(c.Value, machine.ContentIs(c.Key, machine.Record{Value: stored.Value}).Value)
 	}
-	return now == nil
+	return stored == nil
 }
 
 // acrossBench returns a server whose group has shards 0 and 1, and a fake for the groups that have the other shards.
@@ -88,7 +88,7 @@ func acrossBench(t *testing.T) (*bench, *otherGroups) {
 	b := newBench(t, rigGroup, nil, func(o *Options) {
 		o.Send = others.send
 		o.Owner = func(shard shardmap.ShardID) raft.GroupID {
-			if shard == 3 && others.higher.Load() {
+			if shard == 3 && others.hasHigherGroup.Load() {
 				return rigGroup + 1
 			}
 			return rigGroup - raft.GroupID(shard/2)
@@ -126,7 +126,7 @@ func (b *bench) eval(code string, keys ...string) int64 {
 // TestWorkersThatShareAQueue runs scripts that use keys of other groups. The names of these keys depend on what earlier
 // scripts did, and half of the jobs refer to another key. The scripts must still share batches.
 func TestWorkersThatShareAQueue(t *testing.T) {
-	const take = `
+	const takeJob = `
 		local n = redis.call('INCR', KEYS[2])
 		local job = '{' .. KEYS[2] .. '}' .. n
 		local parent = redis.call('GET', job)
@@ -143,7 +143,7 @@ func TestWorkersThatShareAQueue(t *testing.T) {
 		var workers sync.WaitGroup
 		numbers := make([]int64, 20)
 		for i := range numbers {
-			workers.Go(func() { numbers[i] = b.eval(take, keyIn(2)) })
+			workers.Go(func() { numbers[i] = b.eval(takeJob, keyIn(2)) })
 		}
 		workers.Wait()
 		slices.Sort(numbers)
@@ -161,7 +161,7 @@ func TestWorkersThatShareAQueue(t *testing.T) {
 // TestKeysFoundInData runs a script that finds the names of thousands of keys in a value. It must fetch them from the
 // other groups in a few large reads.
 func TestKeysFoundInData(t *testing.T) {
-	const drain = `
+	const drainJobs = `
 		local deleted = 0
 		for job in redis.call('GET', KEYS[2]):gmatch('%d+') do
 			deleted = deleted + redis.call('DEL', '{' .. KEYS[2] .. '}' .. job)
@@ -178,11 +178,11 @@ func TestKeysFoundInData(t *testing.T) {
 			others.put(fmt.Sprintf("{%s}%d", keyIn(2), n), "job")
 		}
 		others.put(keyIn(2), jobs.String())
-		if n := b.eval(drain, keyIn(2)); n != 8_000 {
+		if n := b.eval(drainJobs, keyIn(2)); n != 8_000 {
 			t.Errorf("the script has deleted %d keys", n)
 		}
 		if others.fetches > 12 || others.commits != 1 {
-			t.Errorf("it needed %d reads of other groups and %d transactions, want 12 and 1", others.fetches, others.commits)
+			t.Errorf("the script needed %d reads of other groups and %d transactions, want 12 and 1", others.fetches, others.commits)
 		}
 	})
 }
@@ -193,9 +193,9 @@ func TestScriptsThatRunLong(t *testing.T) {
 		b, _ := acrossBench(t)
 		defer b.server.Close()
 		for _, test := range []struct {
-			grace time.Duration
-			reads bool
-			want  flotillav1.Code
+			grace      time.Duration
+			isReadOnly bool
+			want       flotillav1.Code
 		}{
 			{0, false, flotillav1.Code_UNKNOWN},
 			{10 * time.Second, false, flotillav1.Code_OK},
@@ -214,7 +214,7 @@ func TestScriptsThatRunLong(t *testing.T) {
 			q := askToEval("return redis.call('EXISTS', KEYS[1])")
 			q.TimeoutMs = 1_000
 			q.GraceMs = uint32(test.grace.Milliseconds())
-			if run := q.Ops[0].GetRun(); test.reads {
+			if run := q.Ops[0].GetRun(); test.isReadOnly {
 				run.Args[0] = []byte("eval_ro")
 				run.Reads = true
 			}
@@ -266,7 +266,7 @@ func TestLargeBatches(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b, _ := acrossBench(t)
 		defer b.server.Close()
-		before := b.host.committed()
+		entriesBefore := b.host.committed()
 		// Occupy all script slots, so that the first program waits until the others have arrived.
 		for range batches.ScriptsAtOnce {
 			b.server.interpreter.Running <- struct{}{}
@@ -280,8 +280,8 @@ func TestLargeBatches(t *testing.T) {
 			<-b.server.interpreter.Running
 		}
 		programs.Wait()
-		if batches := b.host.committed() - before; batches != 3 {
-			t.Errorf("there were %d batches, want one of the first program, and two of two programs", batches)
+		if batches := b.host.committed() - entriesBefore; batches != 3 {
+			t.Errorf("there were %d batches, want 3: one with the first program, and two with two programs each", batches)
 		}
 	})
 }
@@ -289,15 +289,15 @@ func TestLargeBatches(t *testing.T) {
 // TestBatchesRemember checks that a script need not fetch keys of other groups that the previous script wrote. If
 // another client writes such a key, one script fails and runs again, and later scripts fetch the key first.
 func TestBatchesRemember(t *testing.T) {
-	const count = "return redis.call('INCR', KEYS[2])"
+	const countScript = "return redis.call('INCR', KEYS[2])"
 	bubble.Test(t, func(t *testing.T) {
 		b, others := acrossBench(t)
 		defer others.running.Wait()
 		defer b.server.Close()
 		for _, step := range []struct {
-			// written is the value that another client writes before the step.
-			written string
-			want    int64
+			// otherWrite is the value that another client writes before the step.
+			otherWrite string
+			want       int64
 			// fetches and commits are running totals.
 			fetches, commits int
 		}{
@@ -308,17 +308,17 @@ func TestBatchesRemember(t *testing.T) {
 			{"20", 21, 3, 6},
 			{"", 22, 4, 7},
 		} {
-			if step.written != "" {
-				others.put(keyIn(2), step.written)
+			if step.otherWrite != "" {
+				others.put(keyIn(2), step.otherWrite)
 			}
-			n := b.eval(count, keyIn(2))
+			n := b.eval(countScript, keyIn(2))
 			if n != step.want || others.fetches != step.fetches || others.commits != step.commits {
 				t.Errorf("the script counted %d after %d reads and %d transactions, want %+v", n, others.fetches, others.commits, step)
 			}
 		}
 		time.Sleep(batches.ForeignMs * time.Millisecond)
-		b.eval(count, keyIn(2))
-		if before := others.fetches; b.eval(count, keyIn(2)) != 24 || others.fetches != before {
+		b.eval(countScript, keyIn(2))
+		if fetchesBefore := others.fetches; b.eval(countScript, keyIn(2)) != 24 || others.fetches != fetchesBefore {
 			t.Error("the key is still fetched, although no other client has written it for a long time")
 		}
 		others.put(keyIn(2), "30")
@@ -336,7 +336,7 @@ func TestAHigherGroupIsTheHome(t *testing.T) {
 		defer others.running.Wait()
 		defer b.server.Close()
 		b.eval("return redis.call('INCR', KEYS[2])", keyIn(3))
-		others.higher.Store(true)
+		others.hasHigherGroup.Store(true)
 		code := fmt.Sprintf("redis.call('GET', '%s') return redis.call('INCR', KEYS[2])", keyIn(3))
 		r := b.want(b.do(askToEval(code, keyIn(2))), flotillav1.Code_ELSEWHERE)
 		if len(r.Parts) != 1 || r.Parts[0].Shard != 3 || others.commits != 1 {
@@ -345,32 +345,33 @@ func TestAHigherGroupIsTheHome(t *testing.T) {
 	})
 }
 
-// TestProgramsOnTheSameKeysHaveOneHome lets a group with a higher ID run a program on a key. Later programs on that key
-// must be redirected to that group, unless all their keys are local.
+// TestProgramsOnTheSameKeysHaveOneHome lets a group with a higher ID run a program (a script) on a key,
+// which makes that group the program's home. Later programs on that key must be redirected to that group,
+// unless all their keys are local.
 func TestProgramsOnTheSameKeysHaveOneHome(t *testing.T) {
-	const count = "return redis.call('INCR', KEYS[1])"
+	const countScript = "return redis.call('INCR', KEYS[1])"
 	bubble.Test(t, func(t *testing.T) {
 		b, others := acrossBench(t)
 		defer others.running.Wait()
 		defer b.server.Close()
-		others.higher.Store(true)
+		others.hasHigherGroup.Store(true)
 		number := func(shard uint64) *flotillav1.TxnNumber {
 			return &flotillav1.TxnNumber{Shard: shard, ClientId: 1, BirthMs: time.Now().UnixMilli(), Seq: 1}
 		}
 		prepare := step(number(0), &flotillav1.Txn{Step: flotillav1.Txn_PREPARE, Home: number(3), Parts: []*flotillav1.TxnPart{partOf(0, wirePut(keyIn(0), "1"))}, Runs: true})
 		prepare.Group = uint64(b.id)
 		b.want(b.do(prepare), flotillav1.Code_OK)
-		if r := b.want(b.do(askToEval(count, keyIn(2))), flotillav1.Code_ELSEWHERE); len(r.Parts) != 1 || r.Parts[0].Shard != 3 {
+		if r := b.want(b.do(askToEval(countScript, keyIn(2))), flotillav1.Code_ELSEWHERE); len(r.Parts) != 1 || r.Parts[0].Shard != 3 {
 			t.Errorf("the script was sent to %v, want shard 3", r.Parts)
 		}
 		resolve := step(number(0), &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: number(0), Verdict: flotillav1.Txn_COMPARED})
 		resolve.Session = nil
 		resolve.Group = uint64(b.id)
 		b.want(b.do(resolve), flotillav1.Code_OK)
-		if n := b.eval(count); n != 2 {
+		if n := b.eval(countScript); n != 2 {
 			t.Errorf("a script on one group counted %d, want 2", n)
 		}
 		time.Sleep(time.Minute)
-		b.eval(count, keyIn(2))
+		b.eval(countScript, keyIn(2))
 	})
 }

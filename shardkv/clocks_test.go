@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// sessionClient is a client with one session. It numbers its writes separately for each shard.
+// sessionClient is a client with one session. It numbers its writes separately for each shard. birth is the
+// session's creation time, in Unix milliseconds.
 type sessionClient struct {
 	*testing.T
 	id    uint64
@@ -39,7 +40,7 @@ func wirePutFor(key string, ttl time.Duration) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key), Value: []byte("v"), TtlMs: ttl.Milliseconds()}}}
 }
 
-func (b *bench) has(shard shardmap.ShardID, key string) bool {
+func (b *bench) hasKey(shard shardmap.ShardID, key string) bool {
 	b.Helper()
 	q := &flotillav1.Request{Id: 1, Group: uint64(b.id), Shard: uint64(shard), Ops: []*flotillav1.Op{wireGet(key)}}
 	return b.want(b.do(q), flotillav1.Code_OK).Results[0].GetExisted()
@@ -62,66 +63,66 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 		}
 		// Give each group one shard.
 		move(a, b, 1, 1)
-		at := []*bench{a, b}
+		owners := []*bench{a, b}
 		now := func() int64 { return time.Now().UnixMilli() }
-		known := newClient(w.T, 1, now())
-		for shard, g := range at {
-			known.write(g, shardmap.ShardID(shard), wirePut(keyIn(shardmap.ShardID(shard)), "v"))
+		oldClient := newClient(w.T, 1, now())
+		for shard, g := range owners {
+			oldClient.write(g, shardmap.ShardID(shard), wirePut(keyIn(shardmap.ShardID(shard)), "v"))
 		}
 
-		for _, g := range at {
+		for _, g := range owners {
 			g.host.clockSkew.Store(2 * time.Hour.Milliseconds())
 		}
-		var repeated []*flotillav1.Request
-		for shard, g := range at {
-			q := known.request(g, shardmap.ShardID(shard), wireIncr(fmt.Sprintf("{%s}n", keyIn(shardmap.ShardID(shard)))))
+		var increments []*flotillav1.Request
+		for shard, g := range owners {
+			q := oldClient.request(g, shardmap.ShardID(shard), wireIncr(fmt.Sprintf("{%s}n", keyIn(shardmap.ShardID(shard)))))
 			g.want(g.do(q), flotillav1.Code_OK)
-			repeated = append(repeated, q)
-			known.write(g, shardmap.ShardID(shard), wirePutFor(fmt.Sprintf("{%s}meanwhile", keyIn(shardmap.ShardID(shard))), time.Second))
+			increments = append(increments, q)
+			oldClient.write(g, shardmap.ShardID(shard), wirePutFor(fmt.Sprintf("{%s}meanwhile", keyIn(shardmap.ShardID(shard))), time.Second))
 		}
 		time.Sleep(5 * time.Second)
-		for _, g := range at {
+		for _, g := range owners {
 			g.host.clockSkew.Store(0)
 		}
 
-		next := uint64(100)
+		nextID := uint64(100)
 		check := func(when string) {
 			t.Helper()
-			for shard, g := range at {
+			for shard, g := range owners {
 				shard := shardmap.ShardID(shard)
-				next++
-				short := fmt.Sprintf("{%s}%d", keyIn(shard), next)
-				for _, c := range []*sessionClient{known, newClient(w.T, next, now()), newClient(w.T, next+1000, now()+90_000)} {
-					c.write(g, shard, wirePutFor(short, time.Second))
+				nextID++
+				shortLivedKey := fmt.Sprintf("{%s}%d", keyIn(shard), nextID)
+				for _, c := range []*sessionClient{oldClient, newClient(w.T, nextID, now()), newClient(w.T, nextID+1000, now()+90_000)} {
+					c.write(g, shard, wirePutFor(shortLivedKey, time.Second))
 				}
-				if !g.has(shard, short) || !g.has(shard, keyIn(shard)) {
+				if !g.hasKey(shard, shortLivedKey) || !g.hasKey(shard, keyIn(shard)) {
 					t.Fatalf("%s: a key of shard %d is lost", when, shard)
 				}
 				time.Sleep(2 * time.Second)
-				if g.has(shard, short) {
-					t.Errorf("%s: a key of one second is still in shard %d", when, shard)
+				if g.hasKey(shard, shortLivedKey) {
+					t.Errorf("%s: a key with a TTL of one second is still in shard %d", when, shard)
 				}
 			}
 		}
 		check("at once")
-		for _, g := range at {
-			g.host.set(func() { g.host.rig.restart(t) })
+		for _, g := range owners {
+			g.host.set(func() { g.host.replica.restart(t) })
 		}
 		check("after a restart")
 		move(a, b, 0, 1)
 		move(b, a, 1, 2)
-		at = []*bench{b, a}
+		owners = []*bench{b, a}
 		check("after moves")
-		for shard, g := range at {
-			q := repeated[shard]
+		for shard, g := range owners {
+			q := increments[shard]
 			q.Group = uint64(g.id)
 			if r := b.do(q); g == b && r.GetCode() == flotillav1.Code_OK && !r.GetReplayed() {
 				t.Errorf("a repeated write took effect again: %v", r)
 			}
 		}
 		time.Sleep(2 * time.Hour)
-		for shard, g := range at {
-			if g.has(shardmap.ShardID(shard), fmt.Sprintf("{%s}meanwhile", keyIn(shardmap.ShardID(shard)))) {
+		for shard, g := range owners {
+			if g.hasKey(shardmap.ShardID(shard), fmt.Sprintf("{%s}meanwhile", keyIn(shardmap.ShardID(shard)))) {
 				t.Errorf("a key of shard %d lives for more than the two hours that the clocks were off", shard)
 			}
 		}
@@ -149,15 +150,15 @@ func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 		b.host.clockSkew.Store(2 * time.Hour.Milliseconds())
 		b.host.commit(machine.EncodeCommand(machine.TimeOnly{}))
 		b.host.clockSkew.Store(0)
-		begun := time.Now()
+		began := time.Now()
 		w.begin(b, a.id, 0, 2, 1)
 		w.until("the shard is served there", func() bool { return b.shard(0).State == machine.ShardOwned })
-		took, pause := time.Since(begun), time.Duration(b.shard(0).Pause)*time.Microsecond
+		took, pause := time.Since(began), time.Duration(b.shard(0).Pause)*time.Microsecond
 		if took > time.Second || pause == 0 || pause > 20*time.Millisecond {
 			t.Errorf("the move took %v, and no group served the shard for %v", took, pause)
 		}
 		time.Sleep(time.Minute)
-		if !b.has(0, keyIn(0)) {
+		if !b.hasKey(0, keyIn(0)) {
 			t.Error("a key was lost in the move")
 		}
 	})
@@ -170,8 +171,8 @@ func TestARefusedClientIsToldTheTime(t *testing.T) {
 		b.host.clockSkew.Store(2 * time.Hour.Milliseconds())
 		b.do(ask(wirePut(keyIn(0), "v")))
 		b.host.clockSkew.Store(0)
-		for i, off := range []time.Duration{0, 90 * time.Second, -5 * time.Hour, 1000 * time.Hour} {
-			c := newClient(t, uint64(i+1), time.Now().Add(off).UnixMilli())
+		for i, clockError := range []time.Duration{0, 90 * time.Second, -5 * time.Hour, 1000 * time.Hour} {
+			c := newClient(t, uint64(i+1), time.Now().Add(clockError).UnixMilli())
 			r := b.want(b.do(c.request(b, 0, wirePut(keyIn(0), "v"))), flotillav1.Code_SESSION_EXPIRED)
 			newClient(t, uint64(i+100), r.GetClockMs()).write(b, 0, wirePut(keyIn(0), "v"))
 		}
@@ -187,7 +188,7 @@ func TestSessionsEndWhenClocksAgree(t *testing.T) {
 		c := newClient(t, 1, time.Now().UnixMilli())
 		q := c.request(b, 0, wireIncr(keyIn(0)))
 		b.want(b.do(q), flotillav1.Code_OK)
-		replayed := func(when string) {
+		wantReplayed := func(when string) {
 			t.Helper()
 			if r := b.want(b.do(q), flotillav1.Code_OK); !r.GetReplayed() {
 				t.Fatalf("%s the write took effect again", when)
@@ -199,10 +200,10 @@ func TestSessionsEndWhenClocksAgree(t *testing.T) {
 			time.Sleep(9 * time.Minute)
 			b.host.clockSkew.Store(0)
 			time.Sleep(time.Minute)
-			replayed("after wrong clocks")
+			wantReplayed("after wrong clocks")
 		}
 		time.Sleep(39 * time.Minute)
-		replayed("after 69 minutes")
+		wantReplayed("after 69 minutes")
 		time.Sleep(15 * time.Minute)
 		if r := b.want(b.do(q), flotillav1.Code_SESSION_EXPIRED); r.GetClockMs() != time.Now().UnixMilli() {
 			t.Errorf("the refusal has clock %d, want the current time", r.GetClockMs())
@@ -227,12 +228,12 @@ func TestAnIdleGroupGetsRidOfExpiredKeys(t *testing.T) {
 				puts = append(puts, &machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: fmt.Append(nil, "k", i), TTL: time.Hour.Milliseconds()}}})
 			}
 			now := b.host.GroupClock(0)
-			b.host.rig.apply(now, puts...)
-			b.host.rig.apply(now+2*time.Hour.Milliseconds(), machine.TimeOnly{})
+			b.host.replica.apply(now, puts...)
+			b.host.replica.apply(now+2*time.Hour.Milliseconds(), machine.TimeOnly{})
 		})
 		time.Sleep(time.Minute)
-		if due, time, clock := b.server.group(b.id).machine.NextDue(), b.server.group(b.id).machine.owned.groupTime(), b.host.GroupClock(0); due < 1<<62 || time > clock {
-			t.Errorf("a key is due at %d, the group's time is %d, its clock %d", due, time, clock)
+		if due, groupTime, clock := b.server.group(b.id).machine.NextDue(), b.server.group(b.id).machine.owned.groupTime(), b.host.GroupClock(0); due < 1<<62 || groupTime > clock {
+			t.Errorf("a key is due at %d, the group's time is %d, its clock %d", due, groupTime, clock)
 		}
 		entries := b.host.committed()
 		time.Sleep(time.Hour)

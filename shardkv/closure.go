@@ -7,38 +7,40 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
+// A group is closed while a restore, an import, a standby or a freeze keeps clients out. A machine.Closure says why.
+
 // refuseClosed returns a refusal if the group is closed to the request, and otherwise nil.
 // This is only an early check: the state machine checks log entries again, and answerReads
 // checks reads.
-func refuseClosed(closed *machine.Closure, r *requests.Request) *machine.Answer {
+func refuseClosed(closure *machine.Closure, r *requests.Request) *machine.Answer {
 	switch {
-	case closed.For == "":
+	case closure.For == "":
 		return nil
 	case r.Program.MayChange():
-		return closed.RefuseWrite(r.Program.Session)
+		return closure.RefuseWrite(r.Program.Session)
 	case r.Changes():
-		return closed.Refuse(r.Command())
+		return closure.Refuse(r.Command())
 	}
-	return closed.RefuseRead()
+	return closure.RefuseRead()
 }
 
 // refuseClosedWatch returns the refusal of a watch if the group is closed to reads, and otherwise nil.
 func (g *group) refuseClosedWatch() *flotillav1.WatchResponse {
-	if why := g.machine.closure().RefuseRead(); why != nil {
-		return &flotillav1.WatchResponse{Code: flotillav1.Code_UNAVAILABLE, Message: why.Message}
+	if refusal := g.machine.closure().RefuseRead(); refusal != nil {
+		return &flotillav1.WatchResponse{Code: flotillav1.Code_UNAVAILABLE, Message: refusal.Message}
 	}
 	return nil
 }
 
-// heldHost is a Host that stops the clock of a closed group at the time that its closure
+// clockLimitingHost is a Host that stops the clock of a closed group at the time that its closure
 // specifies.
-type heldHost struct {
+type clockLimitingHost struct {
 	Host
 	server *Server
 }
 
 // GroupClock implements Host.
-func (h heldHost) GroupClock(id raft.GroupID) int64 {
+func (h clockLimitingHost) GroupClock(id raft.GroupID) int64 {
 	clock := h.Host.GroupClock(id)
 	if g := h.server.group(id); g != nil {
 		return g.machine.closure().Limit(clock)

@@ -78,8 +78,8 @@ func (b *memoryBench) must(err error) {
 
 func (b *memoryBench) connect() *admit.Owner { return b.gate.Connect(admit.GRPC, "other:1", func() {}) }
 
-// fill promises all free memory to another client.
-func (b *memoryBench) fill() (free func()) {
+// fillMemory reserves all free memory for another client. It returns the function that releases it.
+func (b *memoryBench) fillMemory() (free func()) {
 	// A read releases its memory just after it responds.
 	synctest.Wait()
 	promise, err := b.connect().Take(b.Context(), b.gate.Stats().Free)
@@ -87,10 +87,10 @@ func (b *memoryBench) fill() (free func()) {
 	return promise.End
 }
 
-// submit starts a request of a client, or of another node if from is nil.
-func (b *memoryBench) submit(from *admit.Owner, q *flotillav1.Request) <-chan *flotillav1.Response {
+// submit starts a request of a client, or of another node if owner is nil.
+func (b *memoryBench) submit(owner *admit.Owner, q *flotillav1.Request) <-chan *flotillav1.Response {
 	done := make(chan *flotillav1.Response, 1)
-	b.server.Submit(admit.WithOwner(b.Context(), from), []*flotillav1.Request{q}, func(r *flotillav1.Response) { done <- r })
+	b.server.Submit(admit.WithOwner(b.Context(), owner), []*flotillav1.Request{q}, func(r *flotillav1.Response) { done <- r })
 	time.Sleep(100 * time.Millisecond)
 	return done
 }

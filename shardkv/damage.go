@@ -17,11 +17,11 @@ import (
 )
 
 // ShardsIn returns, in ascending order, the shards whose keys are stored in the range [lo, hi) of this node's replica of
-// a group. A nil bound means no bound. other is true if the range also covers the group's own records, such as sessions,
-// locks and the index of expiries.
+// a group. A nil bound means no bound. hasOtherRecords is true if the range also covers the group's own
+// records, such as sessions, locks and the index of expiries.
 //
 // ShardsIn does not read the store, so it works for an unreadable range. It may name a shard that has no keys.
-func (s *Server) ShardsIn(group raft.GroupID, lo, hi []byte) (shards []shardmap.ShardID, other bool) {
+func (s *Server) ShardsIn(group raft.GroupID, lo, hi []byte) (shards []shardmap.ShardID, hasOtherRecords bool) {
 	for shard := range shardmap.ShardID(s.options.Shards()) {
 		if machine.CoversKeysOf(shard, lo, hi) && s.hasCopy(group, shard) {
 			shards = append(shards, shard)
@@ -30,14 +30,15 @@ func (s *Server) ShardsIn(group raft.GroupID, lo, hi []byte) (shards []shardmap.
 	return shards, !machine.CoversOnlyKeys(lo, hi)
 }
 
-// Dispensable implements multiraft.ReplicaSpec.Dispensable. A group can lose the keys of clients, but not its own records.
+// Dispensable implements multiraft.ReplicaSpec.Dispensable. It reports whether a range has only keys of
+// clients. A group can go on after losing those, but not after losing its own records.
 func Dispensable(keys statestore.KeyRange) bool { return machine.CoversOnlyKeys(keys.Lo, keys.Hi) }
 
 // hasCopy reports whether a group stores a shard. If the replica on this node cannot tell, the shard map decides.
 func (s *Server) hasCopy(id raft.GroupID, shard shardmap.ShardID) bool {
 	if g := s.group(id); g != nil {
-		held, _, _, known := g.machine.owned.now(shard)
-		return known && held.state != machine.ShardAbsent
+		shardState, _, _, known := g.machine.owned.current(shard)
+		return known && shardState.state != machine.ShardAbsent
 	}
 	return s.options.Owner == nil || s.options.Owner(shard) == id
 }
@@ -81,18 +82,18 @@ func (g *group) refuseUnreadable(r *requests.Request) *flotillav1.Response {
 		return nil
 	}
 	u := unreadableKeys{group: g, ranges: g.replica.Unreadable()}
-	var uses bool
+	var usesUnreadable bool
 	switch {
 	case r.Frame != nil:
 		u.skipInFrame(r)
 	case r.Program != nil:
-		uses = slices.ContainsFunc(r.Program.Keys, u.has)
+		usesUnreadable = slices.ContainsFunc(r.Program.Keys, u.isUnreadable)
 	case r.Txn != nil:
-		uses = slices.ContainsFunc(r.Txn.Parts(), u.usedBy)
+		usesUnreadable = slices.ContainsFunc(r.Txn.Parts(), u.anyUsedBy)
 	case r.Write != nil:
-		uses = u.usedBy(machine.TxnPart{Compares: r.Write.Compares, Ops: r.Write.Ops, Otherwise: r.Write.Otherwise})
+		usesUnreadable = u.anyUsedBy(machine.TxnPart{Compares: r.Write.Compares, Ops: r.Write.Ops, Otherwise: r.Write.Otherwise})
 	}
-	if uses {
+	if usesUnreadable {
 		return damaged("a key in group %d cannot be read on node %d", g.id, g.server.options.Self())
 	}
 	return nil
@@ -104,37 +105,37 @@ type unreadableKeys struct {
 	ranges []statestore.KeyRange
 }
 
-func (u unreadableKeys) has(key []byte) bool {
+func (u unreadableKeys) isUnreadable(key []byte) bool {
 	shard := u.group.server.shardOf(key)
-	owner, _, _, _ := u.group.machine.owned.now(shard)
-	at := machine.AppendValueKey(nil, shard, owner.incarnation, key)
+	shardState, _, _, _ := u.group.machine.owned.current(shard)
+	storedKey := machine.AppendValueKey(nil, shard, shardState.incarnation, key)
 	contains := func(r statestore.KeyRange) bool {
-		return bytes.Compare(r.Lo, at) <= 0 && (r.Hi == nil || bytes.Compare(at, r.Hi) < 0)
+		return bytes.Compare(r.Lo, storedKey) <= 0 && (r.Hi == nil || bytes.Compare(storedKey, r.Hi) < 0)
 	}
 	if len(key) == 0 || len(u.ranges) > 0 && !slices.ContainsFunc(u.ranges, contains) {
 		return false
 	}
-	_, _, err := u.group.replica.Get(at) // A range may contain readable keys, or may not be located yet.
+	_, _, err := u.group.replica.Get(storedKey) // Try the read, because a damaged range may contain readable keys, and some damage may not be located yet.
 	return statestore.IsDamage(err)
 }
 
-func (u unreadableKeys) usedBy(p machine.TxnPart) bool {
-	uses := func(o machine.Op) bool { return u.has(o.Key) }
-	return slices.ContainsFunc(p.Ops, uses) || slices.ContainsFunc(p.Otherwise, uses) ||
-		slices.ContainsFunc(p.Compares, func(c machine.Compare) bool { return u.has(c.Key) })
+func (u unreadableKeys) anyUsedBy(p machine.TxnPart) bool {
+	usesUnreadable := func(o machine.Op) bool { return u.isUnreadable(o.Key) }
+	return slices.ContainsFunc(p.Ops, usesUnreadable) || slices.ContainsFunc(p.Otherwise, usesUnreadable) ||
+		slices.ContainsFunc(p.Compares, func(c machine.Compare) bool { return u.isUnreadable(c.Key) })
 }
 
 func (u unreadableKeys) skipInFrame(r *requests.Request) {
 	if p := r.Program; p != nil {
 		for i := range p.Parts {
-			p.Parts[i].Skipped = p.Parts[i].Skipped || slices.ContainsFunc(p.Parts[i].Keys, u.has)
+			p.Parts[i].Skipped = p.Parts[i].Skipped || slices.ContainsFunc(p.Parts[i].Keys, u.isUnreadable)
 		}
 		return
 	}
 	w := r.Frame.Write
 	w.Commands = bytes.Clone(w.Commands) // The client may send the frame again.
 	for _, c := range frame.All(w.Commands) {
-		if ops, _ := machine.AppendOps(nil, c); u.usedBy(machine.TxnPart{Ops: ops}) {
+		if ops, _ := machine.AppendOps(nil, c); u.anyUsedBy(machine.TxnPart{Ops: ops}) {
 			c.Skip()
 		}
 	}

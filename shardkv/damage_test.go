@@ -40,7 +40,7 @@ func TestShardsIn(t *testing.T) {
 		Shards: func() int { return 6 },
 		Owner:  func(shard shardmap.ShardID) raft.GroupID { return raft.GroupID(2 + shard%2) },
 	}}
-	at := func(shard shardmap.ShardID, key string) []byte {
+	storedKey := func(shard shardmap.ShardID, key string) []byte {
 		return machine.AppendValueKey(nil, shard, 1, []byte(key))
 	}
 	for _, test := range []struct {
@@ -48,9 +48,9 @@ func TestShardsIn(t *testing.T) {
 		want   string
 	}{
 		{nil, nil, "[0 2 4] true"},
-		{at(2, "a"), at(2, "b"), "[2] false"},
-		{at(0, "z"), at(2, "a"), "[0 2] false"},
-		{at(4, "a"), nil, "[4] true"},
+		{storedKey(2, "a"), storedKey(2, "b"), "[2] false"},
+		{storedKey(0, "z"), storedKey(2, "a"), "[0 2] false"},
+		{storedKey(4, "a"), nil, "[4] true"},
 		{[]byte("a"), []byte("h"), "[] true"},
 	} {
 		if got := fmt.Sprint(s.ShardsIn(2, test.lo, test.hi)); got != test.want {
@@ -62,18 +62,18 @@ func TestShardsIn(t *testing.T) {
 func TestAHaltedReplicaServesNothing(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.want(b.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-		s, m := b.server, b.host.rig.machine
+		s, m := b.server, b.host.replica.machine
 		backups := &backups{server: s, copies: func() Copies { return new(multiraft.Host) }}
-		stale, follower := ask(wireGet(keyIn(0))), ask(wireGet(keyIn(0)))
-		stale.Consistency = flotillav1.Consistency_STALE
-		stale.StalenessMs = 60_000
-		follower.Follower = true
+		staleRead, followerRead := ask(wireGet(keyIn(0))), ask(wireGet(keyIn(0)))
+		staleRead.Consistency = flotillav1.Consistency_STALE
+		staleRead.StalenessMs = 60_000
+		followerRead.Follower = true
 
 		m.SetDamage(raft.Halted)
-		_, watch := s.newWatch(&flotillav1.WatchRequest{Group: uint64(b.id)}, nil)
+		_, watchRefusal := s.newWatch(&flotillav1.WatchRequest{Group: uint64(b.id)}, nil)
 		page, _ := s.Pull(t.Context(), &flotillav1.PullRequest{ClusterId: "cluster", Group: uint64(b.id), Migration: 1, Generation: 1})
-		_, _, backup := backups.replica("cluster", uint64(b.id))
-		for i, answer := range []any{b.do(stale), b.do(follower), watch, page, backup} {
+		_, _, backupErr := backups.replica("cluster", uint64(b.id))
+		for i, answer := range []any{b.do(staleRead), b.do(followerRead), watchRefusal, page, backupErr} {
 			if !strings.Contains(fmt.Sprint(answer), "data is damaged") {
 				t.Errorf("answer %d is %v", i, answer)
 			}
@@ -83,6 +83,6 @@ func TestAHaltedReplicaServesNothing(t *testing.T) {
 		}
 
 		m.SetDamage(raft.Unreadable)
-		b.want(b.do(stale), flotillav1.Code_OK)
+		b.want(b.do(staleRead), flotillav1.Code_OK)
 	})
 }

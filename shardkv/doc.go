@@ -8,12 +8,37 @@
 // waits, and what happens after its log entry. shardkv/internal/machine defines what a
 // group stores and how each entry changes it. This package provides their goroutines,
 // timers, streams and views of the store.
+// # Terms
+//
+//   - The host runs the Raft groups of the node (package multiraft).
+//   - "The leader", as a receiver of requests and inputs, is a group's leader.Group. To step it is to give
+//     it one input.
+//   - A program is one or more Redis commands that run together: a single command, a MULTI or a script.
+//   - A batch is a series of programs that run one after another and share a log entry.
+//   - A frame is one request with small commands of many callers. A spread request has the commands of one
+//     caller for several shards of a group. Neither waits for locks.
+//   - The group's time decides which keys have expired. It advances only through log entries, so it lags
+//     behind the leader's clock. To commit the time is to propose an entry that only advances it.
+//   - A moment is a value of a group's hybrid logical clock, which never goes back. Requests and responses
+//     carry it between groups. A cut is the moment at which a backup ends.
+//   - A group is born when it gets its first list of shards. A session's birth is the time of its creation.
+//   - A group is closed while a restore, an import, a standby or a freeze keeps clients out. Its closure
+//     records why.
+//   - The home of a transaction on several groups is the group that decides it. The other groups are participants.
+//   - A shard moves from a source group to a target group, which pulls its data in pages. The hand-off is
+//     the entry with which the source stops serving the shard. A page is also one stored part of a large
+//     value or collection.
+//   - The owner of a request (admit.Owner) is the client connection to which its memory and processor time
+//     are charged. The owner of a shard is the group that serves it.
+//   - Room is memory for a response, a promise is a reservation of memory, and a turn is the use of one of
+//     the node's processors. A group's window limits the total size of its large writes in progress.
+//   - A manual server has no goroutines. A simulation drives it with [Server.RunOnce].
 //
 // # The path of a request
 //
 //	submit.go      checks the request, and describes it to the group's leader.Group
 //	step.go        steps the leader.Group, and performs the effects that it returns
-//	batch_run.go   runs a batch of programs; batch_fetch.go and batch_across.go if they use other groups
+//	batch_run.go   runs a batch of programs; batch_fetch.go and batch_across.go handle keys of other groups
 //	pieces.go      divides a large command into several log entries
 //	read.go        answers a read from the store
 //	answers.go     converts the state machine's result to a response
@@ -102,5 +127,5 @@
 // A move delays few requests. The source proposes HandOff right after other requests for
 // the shard, and their responses already name the new group. So do the responses to writes
 // that arrive while HandOff is being committed. At the target, writes wait until Activate
-// is proposed, and follow it in the log. Reads wait until Activate is applied.
+// is proposed, and then follow it in the log. Reads wait until Activate is applied.
 package shardkv

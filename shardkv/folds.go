@@ -12,9 +12,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// sessionCompactor chooses which sessions the leader compacts if its group has too many. A
-// write adds at most one session to a shard. So after every few writes, the leader compacts
-// the sessions that have written most since their last compaction.
+// sessionCompactor chooses which sessions the leader compacts if its group has too many. A session has a
+// record in each shard that it has written. Compacting it (a machine.Fold) replaces those records by one
+// watermark, the sequence number below which the client waits for no response. A write adds at most one
+// such record. So after every few writes, the leader compacts the sessions that have written most since
+// their last compaction.
 type sessionCompactor struct {
 	// inFlight is the number of compaction commands that are not applied yet.
 	inFlight atomic.Int32
@@ -25,7 +27,7 @@ type sessionCompactor struct {
 	writes int
 }
 
-// writer is a session that has written while the group was crowded.
+// writer is a session that has written while the group had too many sessions.
 type writer struct {
 	machine.Fold
 	writes int
@@ -36,35 +38,35 @@ type writer struct {
 // With the default limit, a round starts after 1,024 writes. It selects sessions with at
 // least 16 writes each, until they account for 2,048 writes. So it catches up after a
 // delay, and has at most 128 commands.
-func (f *sessionCompactor) note(c machine.Fold, writersMax int) (due []machine.Fold) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	w := f.writers[c.ID]
+func (s *sessionCompactor) note(fold machine.Fold, writersMax int) (due []machine.Fold) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	w := s.writers[fold.ID]
 	if w == nil {
-		if f.writers == nil || len(f.writers) >= writersMax {
-			f.writers = make(map[machine.SessionID]*writer)
+		if s.writers == nil || len(s.writers) >= writersMax {
+			s.writers = make(map[machine.SessionID]*writer)
 		}
-		w = &writer{Fold: c}
-		f.writers[c.ID] = w
+		w = &writer{Fold: fold}
+		s.writers[fold.ID] = w
 	}
-	w.Watermark = max(w.Watermark, c.Watermark)
+	w.Watermark = max(w.Watermark, fold.Watermark)
 	w.writes++
-	f.writes++
-	round := max(writersMax/16, 2)
-	if f.writes < round || f.inFlight.Load() > 0 {
+	s.writes++
+	roundWrites := max(writersMax/16, 2)
+	if s.writes < roundWrites || s.inFlight.Load() > 0 {
 		return nil
 	}
-	left, least := 2*round, max(round/64, 2)
-	f.writes = 0
-	for _, w := range slices.SortedFunc(maps.Values(f.writers), busierFirst) {
-		if left <= 0 || w.writes < least {
+	writesToCover, writesMin := 2*roundWrites, max(roundWrites/64, 2)
+	s.writes = 0
+	for _, w := range slices.SortedFunc(maps.Values(s.writers), busierFirst) {
+		if writesToCover <= 0 || w.writes < writesMin {
 			break
 		}
 		due = append(due, w.Fold)
-		left -= w.writes
-		delete(f.writers, w.ID)
+		writesToCover -= w.writes
+		delete(s.writers, w.ID)
 	}
-	f.inFlight.Store(int32(len(due)))
+	s.inFlight.Store(int32(len(due)))
 	return due
 }
 
@@ -77,8 +79,8 @@ func (g *group) noteWatermark(host Host, s *flotillav1.Session) {
 	if s.GetWatermark() == 0 || s.Watermark >= s.Lowest || !g.machine.crowded.Load() {
 		return
 	}
-	c := machine.Fold{ID: machine.SessionID{Client: s.ClientId, Birth: s.BirthMs}, Watermark: s.Watermark}
-	for _, due := range g.compactor.note(c, g.machine.state.Limits.WatermarksMax()) {
+	fold := machine.Fold{ID: machine.SessionID{Client: s.ClientId, Birth: s.BirthMs}, Watermark: s.Watermark}
+	for _, due := range g.compactor.note(fold, g.machine.state.Limits.WatermarksMax()) {
 		host.ProposeUrgent(g.id, machine.EncodeCommand(&due), func(multiraft.Result) { g.compactor.inFlight.Add(-1) })
 	}
 }

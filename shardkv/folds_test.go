@@ -12,9 +12,10 @@ import (
 )
 
 // TestSessionsDoNotGrowWithShardsTimesClients has 24 new clients write to 256 shards, with a limit of 1,024 sessions.
-// Without watermarks, or below their feature level, the group reaches the limit after a sixth of the writes.
+// A watermark lets the group replace a session's records in all shards by one number. Without watermarks,
+// or below their feature level, the group reaches the limit after a sixth of the writes.
 func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
-	const clients, shards, room = 24, 256, 1024
+	const clients, shards, sessionsMax = 24, 256, 1024
 	keys := make(map[uint64]string)
 	for i := 0; len(keys) < shards; i++ {
 		keys[uint64(shardmap.Shard(fmt.Append(nil, i), shards))] = fmt.Sprint(i)
@@ -23,11 +24,11 @@ func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
 		level      uint32
 		watermarks bool
 		want       int
-	}{{protocol.Level4, true, clients * shards}, {protocol.Level4, false, room}, {protocol.Level3, true, room}} {
+	}{{protocol.Level4, true, clients * shards}, {protocol.Level4, false, sessionsMax}, {protocol.Level3, true, sessionsMax}} {
 		bubble.Test(t, func(t *testing.T) {
 			b := newBench(t, rigGroup, nil, func(o *Options) {
 				o.Shards = func() int { return shards }
-				o.Limits.Sessions = room
+				o.Limits.Sessions = sessionsMax
 			})
 			defer b.server.Close()
 			all := make([]shardmap.ShardID, shards)
@@ -37,9 +38,9 @@ func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
 			b.assignShards(all...)
 			b.level.Store(test.level)
 			time.Sleep(time.Second)
-			written, birth := 0, time.Now().UnixMilli()
-			for ; written < clients*shards; written++ {
-				shard, client := uint64(written/clients), uint64(written%clients)
+			writes, birth := 0, time.Now().UnixMilli()
+			for ; writes < clients*shards; writes++ {
+				shard, client := uint64(writes/clients), uint64(writes%clients)
 				q, seq := ask(wirePut(keys[shard], "")), 2*shard+2
 				q.Shard = shard
 				q.Session = &flotillav1.Session{ClientId: client, BirthMs: birth, Seq: seq, Lowest: seq}
@@ -50,8 +51,8 @@ func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
 					break
 				}
 			}
-			if written != test.want {
-				t.Errorf("%+v: %d writes were accepted", test, written)
+			if writes != test.want {
+				t.Errorf("%+v: %d writes were accepted", test, writes)
 			}
 		})
 	}

@@ -30,9 +30,10 @@ func commandsOf(kind frame.Kind, ops ...*flotillav1.Op) (encoded []byte) {
 	return encoded
 }
 
-// frame returns a request with the commands of several callers.
-func (w *pair) frame(home shardmap.ShardID, callers ...[]byte) *flotillav1.Request {
-	q := w.numbered(home)
+// frame returns a frame: one request with the commands of several callers. The given shard supplies its
+// sequence number.
+func (w *pair) frame(shard shardmap.ShardID, callers ...[]byte) *flotillav1.Request {
+	q := w.numbered(shard)
 	for _, commands := range callers {
 		q.Frame = frame.Join(q.Frame, commands)
 	}
@@ -49,14 +50,14 @@ func (w *pair) answers(q *flotillav1.Request) string {
 func describeAnswers(q *flotillav1.Request, r *flotillav1.Response) string {
 	var all []string
 	kind, _ := frame.Check(q.Frame, 4)
-	for one, rest, ok := frame.CutAnswer(r.Frame); ok; one, rest, ok = frame.CutAnswer(rest) {
+	for answer, rest, ok := frame.CutAnswer(r.Frame); ok; answer, rest, ok = frame.CutAnswer(rest) {
 		var result frame.Result
-		result.Cut(one)
+		result.Cut(answer)
 		if got, _ := reply.Decode(result.Value); kind&frame.Programs != 0 {
 			result.Value, result.Number = got.Data, got.N
 		}
 		switch {
-		case len(one) == 0:
+		case len(answer) == 0:
 			all = append(all, "-")
 		case len(result.Value) > 0:
 			all = append(all, string(result.Value))
@@ -74,21 +75,22 @@ func (w *pair) wantAnswers(q *flotillav1.Request, want string) {
 	}
 }
 
-// counter encodes commands that increment or read keys, either as operations or as programs.
-type counter struct{ programs frame.Kind }
+// counter encodes commands that increment or read keys, either as plain operations or as programs (Redis
+// commands). programFlag is frame.Programs for the latter, and otherwise 0.
+type counter struct{ programFlag frame.Kind }
 
-func (c counter) incr(keys ...string) []byte { return c.each(frame.Writes, "incr", wireIncr, keys) }
-func (c counter) get(keys ...string) []byte  { return c.each(0, "get", wireGet, keys) }
+func (c counter) incr(keys ...string) []byte { return c.encode(frame.Writes, "incr", wireIncr, keys) }
+func (c counter) get(keys ...string) []byte  { return c.encode(0, "get", wireGet, keys) }
 
-func (c counter) each(kind frame.Kind, name string, plain func(string) *flotillav1.Op, keys []string) []byte {
+func (c counter) encode(kind frame.Kind, name string, plainOp func(string) *flotillav1.Op, keys []string) []byte {
 	var ops []*flotillav1.Op
 	for _, key := range keys {
-		ops = append(ops, plain(key))
-		if c.programs != 0 {
+		ops = append(ops, plainOp(key))
+		if c.programFlag != 0 {
 			ops[len(ops)-1] = wireRun(name, key)
 		}
 	}
-	return commandsOf(kind|c.programs, ops...)
+	return commandsOf(kind|c.programFlag, ops...)
 }
 
 func atLevel4(t *testing.T, test func(*testing.T, *pair)) {
@@ -115,10 +117,10 @@ func TestAFrameIsOneCommand(t *testing.T) {
 		entries, q := host.committed(), w.frame(1, c.incr(a, b, a), c.incr(a))
 		w.wantAnswers(q, "1 1 2 3")
 		w.wantAnswers(q, "1 1 2 3") // A retry gets the same results.
-		asked := len(host.readIndexCalls)
+		indexesBefore := len(host.readIndexCalls)
 		w.wantAnswers(w.frame(1, c.get(b, a, keyInSameShard(a))), "1 3 0")
-		if n := host.committed() - entries; n != 2 || len(host.readIndexCalls) != asked+1 {
-			t.Errorf("two frames of writes took %d entries, and one of reads %d read indexes", n, len(host.readIndexCalls)-asked)
+		if n := host.committed() - entries; n != 2 || len(host.readIndexCalls) != indexesBefore+1 {
+			t.Errorf("two frames of writes took %d entries, and one of reads %d read indexes", n, len(host.readIndexCalls)-indexesBefore)
 		}
 	})
 }
@@ -127,11 +129,11 @@ func TestAFrameIsOneCommand(t *testing.T) {
 // The refusal is recorded, so an outcome request reports it.
 func TestAFrameWaitsForNoLock(t *testing.T) {
 	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
-		locked, free := keyIn(0), keyIn(1)
+		locked, unlocked := keyIn(0), keyIn(1)
 		w.lock()
-		q := w.frame(0, c.incr(free, locked, keyInSameShard(locked), free))
+		q := w.frame(0, c.incr(unlocked, locked, keyInSameShard(locked), unlocked))
 		w.wantAnswers(q, "1 - - 2")
-		w.wantAnswers(w.frame(0, c.get(locked, keyInSameShard(locked), free), c.get(keyInSameShard(locked))), "- - 2 0")
+		w.wantAnswers(w.frame(0, c.get(locked, keyInSameShard(locked), unlocked), c.get(keyInSameShard(locked))), "- - 2 0")
 		for command, want := range map[uint32]flotillav1.OutcomeState{
 			1: flotillav1.OutcomeState_APPLIED, 2: flotillav1.OutcomeState_NOT_APPLIED,
 			4: flotillav1.OutcomeState_APPLIED,
@@ -159,13 +161,13 @@ func TestAFrameWithAShardOfAnotherGroup(t *testing.T) {
 // valid commands.
 func TestWhatIsWrongIsRefusedByItself(t *testing.T) {
 	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
-		elsewhere := c.incr(keyIn(0))
-		elsewhere[1] = 1 // Overwrite the command's shard.
-		garbage := frame.End(append(frame.Begin(nil, frame.Head{Kind: frame.Writes | c.programs}), 0xff, 0xff), 0)
-		disguised := c.incr(keyIn(0))
-		disguised[0] &^= byte(frame.Writes)
-		w.wantAnswers(w.frame(0, elsewhere, garbage, c.incr(""), c.incr(keyIn(0))), "- - - 1")
-		w.wantAnswers(w.frame(0, disguised, c.get(keyIn(0))), "- 1")
+		wrongShard := c.incr(keyIn(0))
+		wrongShard[1] = 1 // Overwrite the command's shard.
+		garbage := frame.End(append(frame.Begin(nil, frame.Head{Kind: frame.Writes | c.programFlag}), 0xff, 0xff), 0)
+		writeAsRead := c.incr(keyIn(0))
+		writeAsRead[0] &^= byte(frame.Writes)
+		w.wantAnswers(w.frame(0, wrongShard, garbage, c.incr(""), c.incr(keyIn(0))), "- - - 1")
+		w.wantAnswers(w.frame(0, writeAsRead, c.get(keyIn(0))), "- 1")
 		w.want(w.do(w.frame(0, c.incr(keyIn(0)), c.get(keyIn(0)))), flotillav1.Code_INVALID)
 		unnumbered := w.frame(0, c.incr(keyIn(0)))
 		unnumbered.Session = nil
@@ -213,11 +215,11 @@ func TestScriptsInAFrameAreConfined(t *testing.T) {
 // heldLog is a host that holds proposals back until the test releases them.
 type heldLog struct {
 	Host
-	held chan func()
+	pending chan func()
 }
 
 func (h heldLog) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
-	h.held <- func() { h.Host.Propose(g, command, done) }
+	h.pending <- func() { h.Host.Propose(g, command, done) }
 }
 
 // whileTheLogIsHeld submits requests one after another, and only then commits their entries. It returns their
@@ -231,8 +233,8 @@ func (w *pair) whileTheLogIsHeld(requests ...*flotillav1.Request) []*flotillav1.
 		b.server.Submit(w.Context(), requests[i:i+1], func(r *flotillav1.Response) { answers[i] = r })
 		synctest.Wait()
 	}
-	for len(log.held) > 0 {
-		(<-log.held)()
+	for len(log.pending) > 0 {
+		(<-log.pending)()
 		synctest.Wait()
 	}
 	return answers
@@ -254,8 +256,8 @@ func TestAConflictConcernsOneShard(t *testing.T) {
 // TestAFrameWaitsOnlyForQuickPrograms sends a frame while an earlier program holds one of its keys. The frame must wait
 // only if that program is known to be quick.
 func TestAFrameWaitsOnlyForQuickPrograms(t *testing.T) {
-	unknown := wireScript("return redis.call('incr', KEYS[1])", keyIn(1)) // This script might take long.
-	for first, want := range map[*flotillav1.Op]string{wireRun("incr", keyIn(1)): "1 2", unknown: "1 -"} {
+	script := wireScript("return redis.call('incr', KEYS[1])", keyIn(1)) // This script might take long.
+	for first, want := range map[*flotillav1.Op]string{wireRun("incr", keyIn(1)): "1 2", script: "1 -"} {
 		atLevel4(t, func(t *testing.T, w *pair) {
 			q := w.frame(0, counter{frame.Programs}.incr(keyIn(0), keyIn(1)))
 			if got := describeAnswers(q, w.whileTheLogIsHeld(w.numbered(1, first), q)[1]); got != want {
@@ -267,8 +269,8 @@ func TestAFrameWaitsOnlyForQuickPrograms(t *testing.T) {
 
 func TestAFrameQueuesBehindNoSlowProgram(t *testing.T) {
 	atLevel4(t, func(t *testing.T, w *pair) {
-		quick, unknown := wireRun("incr", keyIn(1)), wireScript("return redis.call('incr', KEYS[1])", keyIn(1))
-		requests := []*flotillav1.Request{w.numbered(1, quick), w.numbered(1, unknown)}
+		quick, script := wireRun("incr", keyIn(1)), wireScript("return redis.call('incr', KEYS[1])", keyIn(1))
+		requests := []*flotillav1.Request{w.numbered(1, quick), w.numbered(1, script)}
 		q := w.frame(0, counter{frame.Programs}.incr(keyIn(0), keyIn(1)))
 		if got := describeAnswers(q, w.whileTheLogIsHeld(append(requests, q)...)[2]); got != "1 -" {
 			t.Errorf("the answers are %q", got)
@@ -278,10 +280,10 @@ func TestAFrameQueuesBehindNoSlowProgram(t *testing.T) {
 
 func TestAnUnknownChangeToAUserHoldsUpNoOther(t *testing.T) {
 	atLevel4(t, func(t *testing.T, w *pair) {
-		ahead := wireRun("incr", keyIn(0))
-		ahead.GetRun().User, ahead.GetRun().UserRevision = "app", 1<<40
-		ofUser := commandsOf(frame.Writes|frame.Programs, ahead)
-		w.wantAnswers(w.frame(0, ofUser, counter{frame.Programs}.incr(keyIn(0))), "- 1")
+		command := wireRun("incr", keyIn(0))
+		command.GetRun().User, command.GetRun().UserRevision = "app", 1<<40
+		userCommands := commandsOf(frame.Writes|frame.Programs, command)
+		w.wantAnswers(w.frame(0, userCommands, counter{frame.Programs}.incr(keyIn(0))), "- 1")
 	})
 }
 

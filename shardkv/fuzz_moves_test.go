@@ -16,8 +16,8 @@ import (
 )
 
 // splitFuzzInput splits a fuzzer's input into messages. Each message begins with a flag byte and a two-byte length.
-func splitFuzzInput(b []byte, most int) (all []fuzzMessage) {
-	for len(b) >= 3 && len(all) < most {
+func splitFuzzInput(b []byte, messagesMax int) (all []fuzzMessage) {
+	for len(b) >= 3 && len(all) < messagesMax {
 		n := min(int(binary.BigEndian.Uint16(b[1:])), len(b)-3)
 		all = append(all, fuzzMessage{b[0], b[3 : 3+n]})
 		b = b[3+n:]
@@ -27,7 +27,7 @@ func splitFuzzInput(b []byte, most int) (all []fuzzMessage) {
 
 type fuzzMessage struct {
 	flag byte
-	b    []byte
+	data []byte
 }
 
 // encodeFuzzMessage encodes one message as input for the fuzzer.
@@ -44,9 +44,9 @@ func encodeFuzzMessage(f *testing.F, flag byte, m proto.Message) []byte {
 func FuzzPullAnswers(f *testing.F) {
 	item := &flotillav1.MoveItem{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: storedKey(1, "v")}
 	scan := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, Begun: machine.TouchPosition(1, 0), To: []byte{1}, Items: []*flotillav1.MoveItem{item}})
-	nothing := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, To: machine.TouchPosition(1, 0)})
-	handed := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, Frozen: true, Summed: true, To: machine.TouchPosition(1, 0), Handed: &flotillav1.HandedOff{Index: 3, Time: epoch, Writes: 1}})
-	f.Add(append(append(scan, nothing...), handed...))
+	emptyPage := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, To: machine.TouchPosition(1, 0)})
+	handOffPage := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, Frozen: true, Summed: true, To: machine.TouchPosition(1, 0), Handed: &flotillav1.HandedOff{Index: 3, Time: epoch, Writes: 1}})
+	f.Add(append(append(scan, emptyPage...), handOffPage...))
 	f.Add(append(scan, encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Ended: true, Code: flotillav1.Code_INVALID})...))
 	f.Add(encodeFuzzMessage(f, 0, &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{{Kind: 99}}}))
 	f.Add(encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{{Kind: 'a', Name: make([]byte, 24), There: true}}}))
@@ -54,11 +54,11 @@ func FuzzPullAnswers(f *testing.F) {
 		r := newReplica(t)
 		r.assignShards(0)
 		r.apply(epoch, &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup})
-		var v moves.Importer
+		var importer moves.Importer
 		now := time.Unix(0, 0)
 		for _, p := range splitFuzzInput(b, 20) {
 			answer := new(flotillav1.PullResponse)
-			if proto.Unmarshal(p.b, answer) != nil {
+			if proto.Unmarshal(p.data, answer) != nil {
 				return
 			}
 			// Correct the checksum, because a fuzzer cannot guess it.
@@ -66,25 +66,25 @@ func FuzzPullAnswers(f *testing.F) {
 				answer.Checksum = wireform.ItemsChecksum(answer.Items)
 			}
 			now = now.Add(time.Minute)
-			x, importing := r.machine.movesNow().Importing(movedShard)
+			status, importing := r.machine.movesNow().Importing(movedShard)
 			if !importing {
 				return
 			}
-			act := v.Next(now, moves.Target{ImportStatus: &x})
-			if act.Ask != nil {
-				v.Answered(now, act.Ask, answer)
-				act = v.Next(now.Add(time.Hour), moves.Target{ImportStatus: &x})
+			action := importer.Next(now, moves.Target{ImportStatus: &status})
+			if action.Ask != nil {
+				importer.Answered(now, action.Ask, answer)
+				action = importer.Next(now.Add(time.Hour), moves.Target{ImportStatus: &status})
 			}
-			for _, c := range act.Entries {
+			for _, c := range action.Entries {
 				mustRoundTrip(t, c)
 				a := r.apply(epoch, c)[0]
-				if now, unverified := r.machine.movesNow().Importing(movedShard); c.Kind == machine.MoveActivate && a.Refused == machine.CodeOK && unverified && now.Record.State == machine.ShardOwned && now.Import.Digest != c.Digest {
-					t.Fatalf("the shard is served with digest %v, want %v", now.Import.Digest, c.Digest)
+				if current, isImporting := r.machine.movesNow().Importing(movedShard); c.Kind == machine.MoveActivate && a.Refused == machine.CodeOK && isImporting && current.Record.State == machine.ShardOwned && current.Import.Digest != c.Digest {
+					t.Fatalf("the shard is served with digest %v, want %v", current.Import.Digest, c.Digest)
 				}
-				v.Applied(now, true)
+				importer.Applied(now, true)
 			}
-			if act.Compare != nil || act.CheckDigest {
-				v.Compared(now, act.Compare, "", nil)
+			if action.Compare != nil || action.CheckDigest {
+				importer.Compared(now, action.Compare, "", nil)
 			}
 		}
 	})
@@ -93,41 +93,41 @@ func FuzzPullAnswers(f *testing.F) {
 // FuzzPullRequests sends arbitrary requests to the source of a move. The source must respond. Afterwards it must either
 // still serve the shard, or have handed it off because a request asked for that.
 func FuzzPullRequests(f *testing.F) {
-	question := func(q *flotillav1.PullRequest) []byte {
+	encodeRequest := func(q *flotillav1.PullRequest) []byte {
 		q.ClusterId = "cluster"
 		q.Group = uint64(rigGroup)
 		q.ToGroup = uint64(otherGroup)
 		return encodeFuzzMessage(f, 0, q)
 	}
-	scan := question(&flotillav1.PullRequest{Migration: 1, Generation: 1})
-	hand := question(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_HAND_OFF, From: machine.TouchPosition(1, 0)})
-	f.Add(append(scan, hand...))
-	f.Add(append(append(scan, hand...), question(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_DELETE})...))
-	f.Add(append(scan, question(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_CANCEL})...))
-	f.Add(question(&flotillav1.PullRequest{Shard: 1 << 63, Migration: 1 << 63, Generation: 1 << 63, Want: 77, BytesMax: 1 << 31}))
+	scan := encodeRequest(&flotillav1.PullRequest{Migration: 1, Generation: 1})
+	handOff := encodeRequest(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_HAND_OFF, From: machine.TouchPosition(1, 0)})
+	f.Add(append(scan, handOff...))
+	f.Add(append(append(scan, handOff...), encodeRequest(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_DELETE})...))
+	f.Add(append(scan, encodeRequest(&flotillav1.PullRequest{Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_CANCEL})...))
+	f.Add(encodeRequest(&flotillav1.PullRequest{Shard: 1 << 63, Migration: 1 << 63, Generation: 1 << 63, Want: 77, BytesMax: 1 << 31}))
 	f.Add(encodeFuzzMessage(f, 0, &flotillav1.PullRequest{}))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		serve(t, func(t *testing.T, host *bench) {
+		serve(t, func(t *testing.T, server *bench) {
 			key := keyIn(0)
-			host.want(host.do(ask(wirePut(key, "v"))), flotillav1.Code_OK)
-			given := false
+			server.want(server.do(ask(wirePut(key, "v"))), flotillav1.Code_OK)
+			wasHandedOff := false
 			for _, p := range splitFuzzInput(b, 20) {
 				q := new(flotillav1.PullRequest)
-				if proto.Unmarshal(p.b, q) != nil {
+				if proto.Unmarshal(p.data, q) != nil {
 					return
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-				answer, err := host.server.Pull(ctx, q)
+				answer, err := server.server.Pull(ctx, q)
 				cancel()
 				if err != nil || answer == nil {
 					t.Fatalf("%v: %v, %v", q, answer, err)
 				}
-				given = given || q.Want == flotillav1.PullRequest_WANT_HAND_OFF && answer.Code == flotillav1.Code_OK && answer.Frozen
+				wasHandedOff = wasHandedOff || q.Want == flotillav1.PullRequest_WANT_HAND_OFF && answer.Code == flotillav1.Code_OK && answer.Frozen
 				synctest.Wait()
 			}
-			r := host.do(ask(wireGet(key)))
-			if served := r.GetCode() == flotillav1.Code_OK; !served && (!given || r.GetCode() != flotillav1.Code_MOVED) || served && string(r.GetResults()[0].GetValue()) != "v" {
-				t.Fatalf("handed off %t, the key reads as %v", given, r)
+			r := server.do(ask(wireGet(key)))
+			if served := r.GetCode() == flotillav1.Code_OK; !served && (!wasHandedOff || r.GetCode() != flotillav1.Code_MOVED) || served && string(r.GetResults()[0].GetValue()) != "v" {
+				t.Fatalf("handed off %t, the key reads as %v", wasHandedOff, r)
 			}
 		})
 	})
@@ -157,15 +157,15 @@ func FuzzWatchRequests(f *testing.F) {
 		if proto.Unmarshal(b, q) != nil {
 			return
 		}
-		serve(t, func(t *testing.T, host *bench) {
-			host.want(host.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-			asked := make(map[uint64]bool)
+		serve(t, func(t *testing.T, server *bench) {
+			server.want(server.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+			requestedShards := make(map[uint64]bool)
 			for _, sh := range q.GetShards() {
-				asked[sh.GetShard()] = true
+				requestedShards[sh.GetShard()] = true
 			}
-			d := host.server.WatchDirectly(q, func(p *flotillav1.WatchResponse) error {
+			watch := server.server.WatchDirectly(q, func(p *flotillav1.WatchResponse) error {
 				for _, part := range p.GetParts() {
-					if !asked[part.GetShard()] || part.GetVersion() < part.GetAfter() {
+					if !requestedShards[part.GetShard()] || part.GetVersion() < part.GetAfter() {
 						t.Fatalf("watch %v got the unexpected part %v", q, part)
 					}
 				}
@@ -173,11 +173,11 @@ func FuzzWatchRequests(f *testing.F) {
 			})
 			for range 3 {
 				synctest.Wait()
-				host.do(ask(wirePut(keyIn(0), "w")))
-				time.Sleep(watchBeat)
-				d.Turn(time.Now())
+				server.do(ask(wirePut(keyIn(0), "w")))
+				time.Sleep(watchHeartbeat)
+				watch.Turn(time.Now())
 			}
-			d.End()
+			watch.End()
 		})
 	})
 }

@@ -59,21 +59,21 @@ func mustRoundTrip(t *testing.T, c machine.Command) {
 }
 
 func checkOps(t *testing.T, shard shardmap.ShardID, compares []machine.Compare, lists ...[]machine.Op) {
-	check := func(key []byte) {
+	checkKey := func(key []byte) {
 		if len(key) == 0 || len(key) > limits.KeyBytesMax || shardmap.Shard(key, 2) != shard {
-			t.Fatalf("key %q was let through to shard %d", key, shard)
+			t.Fatalf("the invalid key %q was accepted for shard %d", key, shard)
 		}
 	}
 	for _, c := range compares {
-		check(c.Key)
+		checkKey(c.Key)
 	}
 	for _, ops := range lists {
 		for i := range ops {
 			if ops[i].Kind != machine.OpScan && ops[i].Kind != machine.OpClear {
-				check(ops[i].Key)
+				checkKey(ops[i].Key)
 			}
 			if ops[i].ExpireAt < 0 || ops[i].Kind == machine.OpPut && ops[i].TTL < 0 {
-				t.Fatalf("expiry %d, %d was let through", ops[i].ExpireAt, ops[i].TTL)
+				t.Fatalf("a negative expiry was accepted: ExpireAt %d, TTL %d", ops[i].ExpireAt, ops[i].TTL)
 			}
 		}
 	}

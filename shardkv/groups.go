@@ -29,29 +29,30 @@ type group struct {
 	// committingTime is true while an entry that only advances the time is being committed.
 	committingTime atomic.Bool
 	// raisingLevel is true while the group's feature level is being raised.
-	raisingLevel atomic.Bool
-	over         overSessions
-	compactor    sessionCompactor
-	largeWrites  admit.Window
-	counts       counts
-	keyCount     keyCount
-	meter        meter
-	size         measuredSize
+	raisingLevel    atomic.Bool
+	expiredSessions expiredSessions
+	compactor       sessionCompactor
+	largeWrites     admit.Window
+	shardCounts     shardCounts
+	keyCount        keyCount
+	meter           meter
+	size            measuredSize
 	// leaving holds the shardmap.ShardID of each shard whose HandOff is being committed.
 	leaving sync.Map
-	// leaderTerm is maintained by leadsSince.
+	// leaderTerm records when this node ran its first batch in the current term; see leadsSince.
 	leaderTerm atomic.Pointer[leaderTerm]
 
 	// mu guards leader. It is never held while proposing, sending or responding.
 	mu     sync.Mutex
 	leader *leader.Group
-	// busy and slows cache leader.Busy and leader.Slows as of the last step.
-	busy, slows atomic.Bool
+	// busy and slowsWrites cache leader.Busy and leader.Slows as of the last step: whether the leader has
+	// waiting requests or transactions, and whether it slows down the writes to a moving shard.
+	busy, slowsWrites atomic.Bool
 
-	// raising is held while a moment is proposed; see raiseMoment.
-	raising sync.Mutex
-	// proposed is the latest proposed moment, or 0 if that proposal has failed.
-	proposed atomic.Int64
+	// momentMu is held while a moment is proposed; see raiseMoment.
+	momentMu sync.Mutex
+	// proposedMoment is the latest proposed moment, or 0 if that proposal has failed.
+	proposedMoment atomic.Int64
 }
 
 // host returns the server's host, which must have been attached.
@@ -126,9 +127,9 @@ func (s *Server) GroupLevel(id raft.GroupID) uint32 {
 // nextOwner returns the group that a shard was handed to, or is about to be handed to. It
 // returns 0 if the shard stays.
 func (g *group) nextOwner(shard shardmap.ShardID) raft.GroupID {
-	x, exporting := g.machine.movesNow().Exporting(shard)
-	if exporting && (x.Record.State == machine.ShardHandedOff || g.isLeaving(shard)) {
-		return x.Record.Peer
+	export, exporting := g.machine.movesNow().Exporting(shard)
+	if exporting && (export.Record.State == machine.ShardHandedOff || g.isLeaving(shard)) {
+		return export.Record.Peer
 	}
 	return 0
 }
@@ -139,9 +140,10 @@ func (g *group) isLeaving(shard shardmap.ShardID) bool {
 	return leaving
 }
 
-// A client's moment may be far in the future, because the clocks were once ahead, and
-// backups rely on it. So clientMomentMax only guards against faulty clients. The cuts of
-// backups can exceed it, one millisecond at a time.
+// A client sends the latest moment (hybrid logical time) that it has seen. That may rightly be far in the
+// future, if the cluster's clocks were once ahead, and backups are consistent only if groups accept it. So
+// clientMomentMax is huge, and only guards against faulty clients. The cut at which a backup ends can
+// exceed it, by one millisecond for each backup.
 const (
 	clientMomentMax = math.MaxInt64 / 4
 	cutMax          = math.MaxInt64 / 2
@@ -165,15 +167,15 @@ func (g *group) raiseMoment(moment int64) {
 	}
 	// Hold the lock while proposing, so that a write that finds the moment already proposed
 	// comes later in the log.
-	g.raising.Lock()
-	defer g.raising.Unlock()
-	if moment <= g.proposed.Load() {
+	g.momentMu.Lock()
+	defer g.momentMu.Unlock()
+	if moment <= g.proposedMoment.Load() {
 		return
 	}
-	g.proposed.Store(moment)
+	g.proposedMoment.Store(moment)
 	host.ProposeUrgent(g.id, machine.EncodeCommand(machine.TimeOnly{Moment: moment}), func(r multiraft.Result) {
 		if r.Err != nil {
-			g.proposed.Store(0)
+			g.proposedMoment.Store(0)
 		}
 	})
 }

@@ -17,22 +17,22 @@ type Host interface {
 	GroupClock(g raft.GroupID) int64
 }
 
-// WithRoom returns a host that refuses writes which add data, if full gives a reason. They
+// WithRoom returns a host that refuses writes which add data, if the function whyFull returns a reason. They
 // are refused before they enter the log, because an entry in the log must be applied.
 // Deletes, the groups' own entries, and transactions that have locked their keys continue.
-// full is called for each write and must not block.
-func WithRoom(host Host, full func(raft.GroupID) (why string)) Host {
-	return spaceCheckingHost{Host: host, full: full}
+// whyFull is called for each write and must not block.
+func WithRoom(host Host, whyFull func(raft.GroupID) (why string)) Host {
+	return spaceCheckingHost{Host: host, whyFull: whyFull}
 }
 
 type spaceCheckingHost struct {
 	Host
-	full func(raft.GroupID) string
+	whyFull func(raft.GroupID) string
 }
 
 // Propose implements Host.
 func (h spaceCheckingHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
-	if why := h.full(g); why != "" && addsAnyData(encoded) {
+	if why := h.whyFull(g); why != "" && addsAnyData(encoded) {
 		done(multiraft.Result{Value: noSpace(why)})
 		return
 	}
@@ -74,6 +74,7 @@ func addsAnyData(encoded []byte) bool {
 	return false
 }
 
+// signal sends on a buffered channel, unless it is full.
 func signal(c chan struct{}) {
 	select {
 	case c <- struct{}{}:

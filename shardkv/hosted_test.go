@@ -11,46 +11,46 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// hosted is a replica that commits entries as soon as they are proposed.
-type hosted struct {
+// testReplica is a replica that commits entries as soon as they are proposed.
+type testReplica struct {
 	replica *statestore.Replica
 	machine *Machine
 	index   raft.Index
-	// floor is the Floor of the group's membership. It is 0 if the group was never recovered.
-	floor  raft.ReplicaID
-	stored *statestore.Store
+	// floor is raft.Membership.Floor. It is 0 unless the group was forced back into service after losing its majority.
+	floor      raft.ReplicaID
+	stateStore *statestore.Store
 }
 
-func newHosted(t testing.TB, store *statestore.Store, group raft.GroupID, machine func(*statestore.Replica) multiraft.StateMachine) *hosted {
+func newHosted(t testing.TB, store *statestore.Store, group raft.GroupID, newMachine func(*statestore.Replica) multiraft.StateMachine) *testReplica {
 	t.Helper()
-	h := &hosted{stored: store, replica: store.Replica(raft.ReplicaKey{Group: group, Replica: 1})}
-	h.machine = machine(h.replica).(*Machine)
+	h := &testReplica{stateStore: store, replica: store.Replica(raft.ReplicaKey{Group: group, Replica: 1})}
+	h.machine = newMachine(h.replica).(*Machine)
 	h.restart(t)
 	return h
 }
 
 // newReplica returns a replica without a server.
-func newReplica(t testing.TB) *hosted {
+func newReplica(t testing.TB) *testReplica {
 	t.Helper()
 	return newReplicaOn(t, statestore.OpenModel(statestore.NewModel(), nil))
 }
 
-func newReplicaOn(t testing.TB, store *statestore.Store) *hosted {
+func newReplicaOn(t testing.TB, store *statestore.Store) *testReplica {
 	t.Helper()
 	return newHosted(t, store, rigGroup, func(*statestore.Replica) multiraft.StateMachine { return NewMachine(rigGroup) })
 }
 
 // restart makes the state machine rebuild its in-memory state from the store.
-func (h *hosted) restart(t testing.TB) {
+func (h *testReplica) restart(t testing.TB) {
 	t.Helper()
 	if err := h.machine.Restored(h.replica); err != nil {
 		t.Fatalf("restored: %v", err)
 	}
 }
 
-// store applies commands as one entry and commits it, but does not call the machine's
+// applyUnpublished applies commands as one entry and commits it, but does not call the machine's
 // Committed.
-func (h *hosted) store(stamp int64, commands ...machine.Command) (answers []*machine.Answer, err error) {
+func (h *testReplica) applyUnpublished(stamp int64, commands ...machine.Command) (answers []*machine.Answer, err error) {
 	e := multiraft.Applied{Index: h.index + 1, Term: 1, Stamp: stamp, Floor: h.floor, Waited: true}
 	for _, c := range commands {
 		e.Commands = append(e.Commands, machine.EncodeCommand(c))
@@ -75,8 +75,8 @@ func (h *hosted) store(stamp int64, commands ...machine.Command) (answers []*mac
 }
 
 // apply applies and commits commands as one entry.
-func (h *hosted) apply(stamp int64, commands ...machine.Command) []*machine.Answer {
-	answers, err := h.store(stamp, commands...)
+func (h *testReplica) apply(stamp int64, commands ...machine.Command) []*machine.Answer {
+	answers, err := h.applyUnpublished(stamp, commands...)
 	if err != nil {
 		panic(err) // The caller may not have a testing.T.
 	}
@@ -85,7 +85,7 @@ func (h *hosted) apply(stamp int64, commands ...machine.Command) []*machine.Answ
 }
 
 // assignShards gives the group shards 0 to n-1.
-func (h *hosted) assignShards(n int) {
+func (h *testReplica) assignShards(n int) {
 	c := &machine.Birth{Generation: 1}
 	for shard := range n {
 		c.Shards = append(c.Shards, shardmap.ShardID(shard))
@@ -94,7 +94,7 @@ func (h *hosted) assignShards(n int) {
 }
 
 // shard returns the stored record of a shard.
-func (h *hosted) shard(id shardmap.ShardID) machine.ShardRecord {
+func (h *testReplica) shard(id shardmap.ShardID) machine.ShardRecord {
 	view, err := h.replica.View()
 	if err != nil {
 		return machine.ShardRecord{}
@@ -127,7 +127,7 @@ func storedKey(version uint64, value string) []byte {
 
 // The functions below build commands that tests apply without the server.
 
-func plain(shard shardmap.ShardID, ops ...machine.Op) *machine.Write {
+func plainWrite(shard shardmap.ShardID, ops ...machine.Op) *machine.Write {
 	return &machine.Write{Shard: shard, Ops: ops}
 }
 func put(key, value string) machine.Op {

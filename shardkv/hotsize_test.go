@@ -11,9 +11,9 @@ func TestHotKeysHaveSizes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		b, _ := acrossBench(t)
 		defer b.server.Close()
-		for _, x := range []struct {
-			add, kind string
-			size      uint64
+		for _, test := range []struct {
+			script, kind string
+			size         uint64
 		}{
 			{"redis.call('SET', KEYS[1], 'value')", "string", 5},
 			{"redis.call('HSET', KEYS[1], 'a', 1, 'b', 2)", "hash", 2},
@@ -22,11 +22,11 @@ func TestHotKeysHaveSizes(t *testing.T) {
 			{"redis.call('XADD', KEYS[1], '*', 'a', 'b')", "stream", 1},
 			{"for i = 1, 5000 do redis.call('RPUSH', KEYS[1], 'element') end", "list", 5000},
 		} {
-			b.eval("redis.call('DEL', KEYS[1]) " + x.add + " return 1")
+			b.eval("redis.call('DEL', KEYS[1]) " + test.script + " return 1")
 			k := &flotillav1.HotKey{Key: []byte(keyIn(0))}
 			b.server.group(b.id).describe(0, k)
-			if k.Type != x.kind || k.Size != x.size {
-				t.Errorf("a %s of %d is described as a %q of %d", x.kind, x.size, k.Type, k.Size)
+			if k.Type != test.kind || k.Size != test.size {
+				t.Errorf("a %s of size %d is described as a %q of size %d", test.kind, test.size, k.Type, k.Size)
 			}
 		}
 	})

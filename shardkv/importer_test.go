@@ -16,16 +16,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/wireform"
 )
 
-// TestNoTimerTakesAShardBack checks that time alone never ends a move. The target asks for its
-// end only after its own log has refused the shard, and only then does the source serve the
+// TestNoTimerTakesAShardBack checks that time alone never ends a move. The target asks the source to end
+// the move only after it has committed its refusal of the shard, and only then does the source serve the
 // shard again.
 func TestNoTimerTakesAShardBack(t *testing.T) {
 	r := newReplica(t)
 	r.assignShards(1)
-	x := machine.MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Peer: otherGroup}
-	r.apply(epoch, entryOf(x, machine.MoveBeginExport), entryOf(x, machine.MoveHandOff))
-	in := moves.Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{Scanned: true, Position: machine.TouchPosition(1, 0)}}}
-	var v moves.Importer
+	move := machine.MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Peer: otherGroup}
+	r.apply(epoch, entryOf(move, machine.MoveBeginExport), entryOf(move, machine.MoveHandOff))
+	target := moves.Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{Scanned: true, Position: machine.TouchPosition(1, 0)}}}
+	var importer moves.Importer
 	now := time.Now()
 	for hour := range 100 {
 		now = now.Add(time.Hour)
@@ -33,18 +33,18 @@ func TestNoTimerTakesAShardBack(t *testing.T) {
 		if sh := r.shard(movedShard); sh.State != machine.ShardHandedOff {
 			t.Fatalf("after %d hours the source's shard is %s", hour+1, sh.State)
 		}
-		act := v.Next(now, in)
+		action := importer.Next(now, target)
 		switch {
-		case act.Ask != nil && (act.Ask.Want == flotillav1.PullRequest_WANT_TAKE_BACK || act.Ask.Want == flotillav1.PullRequest_WANT_CANCEL):
-			t.Fatalf("after %d hours the target asks for %v", hour+1, act.Ask.Want)
-		case act.Ask != nil && hour%10 == 0:
+		case action.Ask != nil && (action.Ask.Want == flotillav1.PullRequest_WANT_TAKE_BACK || action.Ask.Want == flotillav1.PullRequest_WANT_CANCEL):
+			t.Fatalf("after %d hours the target asks for %v", hour+1, action.Ask.Want)
+		case action.Ask != nil && hour%10 == 0:
 			// Sometimes the target gets all that it needs for Activate, but cannot commit the entry.
-			v.Answered(now, act.Ask, &flotillav1.PullResponse{To: act.Ask.From, Done: true, Frozen: true, Summed: true, Checksum: wireform.ItemsChecksum(nil), Handed: &flotillav1.HandedOff{}})
-		case act.Ask != nil:
-			v.Answered(now, act.Ask, nil)
-		case len(act.Entries) > 0:
-			for range act.Entries {
-				v.Applied(now, false)
+			importer.Answered(now, action.Ask, &flotillav1.PullResponse{To: action.Ask.From, Done: true, Frozen: true, Summed: true, Checksum: wireform.ItemsChecksum(nil), Handed: &flotillav1.HandedOff{}})
+		case action.Ask != nil:
+			importer.Answered(now, action.Ask, nil)
+		case len(action.Entries) > 0:
+			for range action.Entries {
+				importer.Applied(now, false)
 			}
 		default:
 			t.Fatalf("after %d hours the importer does nothing", hour+1)
@@ -62,14 +62,14 @@ func TestNothingIsHandedOffWhileMuchIsLeft(t *testing.T) {
 			return q.Want != flotillav1.PullRequest_WANT_SCAN
 		})
 		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("it has scanned", func() bool {
-			m, _ := b.host.rig.machine.movesNow().Importing(0)
+		w.until("the target has scanned the shard", func() bool {
+			m, _ := b.host.replica.machine.movesNow().Importing(0)
 			return m.Import.Scanned
 		})
 		for i := range 50 {
 			a.want(a.do(ask(wirePut(fmt.Sprintf("{%s}%d", key, i), strings.Repeat("x", 1000)))), flotillav1.Code_OK)
 		}
-		m, _ := b.host.rig.machine.movesNow().Importing(0)
+		m, _ := b.host.replica.machine.movesNow().Importing(0)
 		r, err := a.server.Pull(w.Context(), &flotillav1.PullRequest{ClusterId: "cluster", Group: uint64(rigGroup), ToGroup: uint64(otherGroup),
 			Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_HAND_OFF, From: m.Import.Position, BytesMax: 4_000})
 		if err != nil || r.GetCode() != flotillav1.Code_OK || r.GetDone() || r.GetFrozen() || a.shard(0).State != machine.ShardExporting {
@@ -87,10 +87,10 @@ func TestAnEndedReadBackIsNoneThatPassed(t *testing.T) {
 			return b.shard(0).State == machine.ShardOwned
 		})
 		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
+		w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		b.server.stop()
-		if differs, err := b.server.compareCopy(b.server.group(b.id), moves.ImportID{Group: b.id, Move: 1}, nil); err == nil || differs != "" {
-			t.Errorf("%q, %v", differs, err)
+		if difference, err := b.server.compareCopy(b.server.group(b.id), moves.ImportID{Group: b.id, Move: 1}, nil); err == nil || difference != "" {
+			t.Errorf("%q, %v", difference, err)
 		}
 		if wait := b.server.driveOnce(time.Now()); wait != 0 {
 			t.Error("a stopping server still drives moves")
@@ -107,7 +107,7 @@ func TestAClearBetweenCommitAndPublishIsNoDamage(t *testing.T) {
 			return b.shard(0).State == machine.ShardOwned
 		})
 		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
+		w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		page := &moves.Page{PullResponse: &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{
 			{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: storedKey(1, "v")},
 		}}}
@@ -115,18 +115,18 @@ func TestAClearBetweenCommitAndPublishIsNoDamage(t *testing.T) {
 			return b.server.compareCopy(b.server.group(b.id), moves.ImportID{Group: b.id, Move: 1}, page)
 		}
 		b.host.set(func() {
-			if differs, err := compare(); differs != "" || err != nil {
-				t.Fatalf("before the clear: %q, %v", differs, err)
+			if difference, err := compare(); difference != "" || err != nil {
+				t.Fatalf("before the clear: %q, %v", difference, err)
 			}
-			if _, err := b.host.rig.store(time.Now().UnixMilli(), plain(0, machine.Op{Kind: machine.OpClear})); err != nil {
+			if _, err := b.host.replica.applyUnpublished(time.Now().UnixMilli(), plainWrite(0, machine.Op{Kind: machine.OpClear})); err != nil {
 				t.Fatal(err)
 			}
-			if differs, err := compare(); differs != "" || !errors.Is(err, moves.ErrChanged) {
-				t.Errorf("before the clear is published: %q, %v", differs, err)
+			if difference, err := compare(); difference != "" || !errors.Is(err, moves.ErrChanged) {
+				t.Errorf("before the clear is published: %q, %v", difference, err)
 			}
-			b.host.rig.machine.Committed(b.host.rig.index)
-			if differs, err := compare(); differs != "" || err != nil {
-				t.Errorf("after it is published: %q, %v", differs, err)
+			b.host.replica.machine.Committed(b.host.replica.index)
+			if difference, err := compare(); difference != "" || err != nil {
+				t.Errorf("after it is published: %q, %v", difference, err)
 			}
 		})
 	})
@@ -141,7 +141,7 @@ func TestAShardOfManyPagesMoves(t *testing.T) {
 		}
 		b.server.options.Limits = Limits{PageBytes: 1, ComparedPages: 2}
 		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("it is verified", func() bool { sh := b.shard(0); return sh.State == machine.ShardOwned && !sh.Unverified })
+		w.until("the target has verified its copy", func() bool { sh := b.shard(0); return sh.State == machine.ShardOwned && !sh.Unverified })
 	})
 }
 
@@ -167,10 +167,10 @@ func TestWhoWaitsAtAFollowerIsNotForgotten(t *testing.T) {
 func TestALongDigestHoldsUpOnlyDigests(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-		long := make(chan struct{})
-		end := sync.OnceFunc(func() { close(long) })
-		defer end()
-		a.server.digests.runAndWait(time.Millisecond, func() { <-long })
+		blocked := make(chan struct{})
+		unblock := sync.OnceFunc(func() { close(blocked) })
+		defer unblock()
+		a.server.digests.runAndWait(time.Millisecond, func() { <-blocked })
 		w.begin(b, rigGroup, 0, 1, 1)
 		w.until("the wait for the digest counts as progress", func() bool {
 			r := b.server.MoveReports(b.id)
@@ -179,7 +179,7 @@ func TestALongDigestHoldsUpOnlyDigests(t *testing.T) {
 		settled := make(chan error, 1)
 		a.server.Settle(rigGroup, 2, new(flotillav1.Settle), func(_ []*flotillav1.ShardStatus, err error) { settled <- err })
 		w.until("the source answers an order", func() bool { return len(settled) > 0 })
-		end()
-		w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
+		unblock()
+		w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 	})
 }

@@ -10,16 +10,16 @@ import (
 )
 
 // One call of CountKeys reads up to keysReadMax keys of all groups together, but may always
-// read keysReadOfGroup keys of each.
+// read keysReadPerGroup keys of each.
 const (
-	keysReadMax     = 128 << 10
-	keysReadOfGroup = 1 << 10
+	keysReadMax      = 128 << 10
+	keysReadPerGroup = 1 << 10
 )
 
-// keyCountKept is how long a count that used its whole budget is cached. A cheaper count is
+// keyCountTTL is how long a count that used its whole budget is cached. A cheaper count is
 // cached for a shorter time. This bounds the CPU time spent on counts, regardless of how
 // many nodes ask for them.
-const keyCountKept = 10 * time.Second
+const keyCountTTL = 10 * time.Second
 
 // keyCount is the last count of a group's keys.
 type keyCount struct {
@@ -41,7 +41,7 @@ func (s *Server) CountKeys(groups []raft.GroupID) (all []*flotillav1.GroupKeys) 
 		if g == nil || !g.machine.Born() {
 			continue
 		}
-		keys, err := g.countKeys(max(keysReadMax/len(groups), keysReadOfGroup))
+		keys, err := g.countKeys(max(keysReadMax/len(groups), keysReadPerGroup))
 		if err != nil {
 			s.logger.Warn("cannot count the keys of a group", "group", id, "error", err)
 			continue
@@ -61,7 +61,8 @@ func usedDatabases(keys machine.KeyCount) []int64 {
 	return keys[:used]
 }
 
-// countKeys returns the cached count, unless it has expired and entries were applied since.
+// countKeys returns the cached count. If that has expired and entries were applied since, it counts again,
+// and reads about as many keys as the budget allows.
 func (g *group) countKeys(budget int) (machine.Census, error) {
 	c := &g.keyCount
 	c.mu.Lock()
@@ -82,7 +83,7 @@ func (g *group) countKeys(budget int) (machine.Census, error) {
 	if err == nil {
 		c.applied = applied
 		c.keys = keys
-		c.keepUntil = time.Now().Add(keyCountKept * time.Duration(min(keys.Cost, budget)) / time.Duration(budget))
+		c.keepUntil = time.Now().Add(keyCountTTL * time.Duration(min(keys.Cost, budget)) / time.Duration(budget))
 	}
 	return keys, err
 }

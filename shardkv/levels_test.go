@@ -11,46 +11,46 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// raises returns the positions of the RaiseLevel commands among all proposals.
-func (h *fakeHost) raises() (at []int) {
+// raisePositions returns the positions of the RaiseLevel commands among all proposals.
+func (h *fakeHost) raisePositions() (positions []int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for i, c := range h.commands {
-		if _, is := c.(*machine.RaiseLevel); is {
-			at = append(at, i)
+		if _, ok := c.(*machine.RaiseLevel); ok {
+			positions = append(positions, i)
 		}
 	}
-	return at
+	return positions
 }
 
-// TestAGroupFollowsTheClusterLevel checks that the leader raises its group's level once, retries if that fails, and
-// otherwise writes nothing.
+// TestAGroupFollowsTheClusterLevel checks that the leader raises its group's feature level once, retries if
+// that fails, and otherwise writes nothing.
 func TestAGroupFollowsTheClusterLevel(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		begun := b.host.committed()
+		entriesBefore := b.host.committed()
 		time.Sleep(time.Minute)
-		if got := b.server.GroupLevel(b.id); got != 1 || b.host.committed() != begun {
-			t.Fatalf("the group has level %d after %d entries", got, b.host.committed()-begun)
+		if got := b.server.GroupLevel(b.id); got != 1 || b.host.committed() != entriesBefore {
+			t.Fatalf("the group has level %d after %d entries", got, b.host.committed()-entriesBefore)
 		}
 		b.host.set(func() { b.host.leader = 0 })
 		b.level.Store(2)
 		time.Sleep(10 * time.Second)
-		if n := len(b.host.raises()); n != 0 {
+		if n := len(b.host.raisePositions()); n != 0 {
 			t.Fatalf("a follower proposed the level %d times", n)
 		}
 		b.host.set(func() { b.host.leader, b.host.err = self, errors.New("lost") })
 		time.Sleep(10 * time.Second)
-		if n := len(b.host.raises()); n < 2 || n > 200 {
+		if n := len(b.host.raisePositions()); n < 2 || n > 200 {
 			t.Fatalf("the level was proposed %d times while all proposals failed", n)
 		}
 		b.host.set(func() { b.host.err = nil })
 		time.Sleep(5 * time.Second)
-		if got := b.server.GroupLevel(b.id); got != 2 || b.host.committed() != begun+1 {
-			t.Fatalf("the group has level %d after %d entries", got, b.host.committed()-begun)
+		if got := b.server.GroupLevel(b.id); got != 2 || b.host.committed() != entriesBefore+1 {
+			t.Fatalf("the group has level %d after %d entries", got, b.host.committed()-entriesBefore)
 		}
 		time.Sleep(time.Minute)
-		if b.host.committed() != begun+1 {
-			t.Fatalf("an idle group committed %d entries", b.host.committed()-begun)
+		if b.host.committed() != entriesBefore+1 {
+			t.Fatalf("an idle group committed %d entries", b.host.committed()-entriesBefore)
 		}
 		if b.server.GroupLevel(99) != 0 {
 			t.Error("a group that is not here has a level")
@@ -68,8 +68,8 @@ func TestAReplicaThatArrivesLateIsRaised(t *testing.T) {
 			t.Fatalf("the group has level %d", got)
 		}
 		b.host.set(func() { b.host.leader = 0 })
-		late := newHosted(t, statestore.OpenModel(statestore.NewModel(), nil), rigGroup, b.server.NewStateMachine(b.id))
-		b.host.set(func() { b.host.rig = late })
+		lateReplica := newHosted(t, statestore.OpenModel(statestore.NewModel(), nil), rigGroup, b.server.NewStateMachine(b.id))
+		b.host.set(func() { b.host.replica = lateReplica })
 		time.Sleep(5 * time.Second)
 		if got := b.server.GroupLevel(b.id); got != 1 {
 			t.Fatalf("the replica that arrived has level %d", got)
@@ -89,7 +89,7 @@ func TestANewGroupBeginsAtTheClusterLevel(t *testing.T) {
 		defer b.server.Close()
 		b.level.Store(2)
 		b.assignShards(0)
-		if got := b.host.raises(); !slices.Equal(got, []int{0}) || b.server.GroupLevel(b.id) != 2 {
+		if got := b.host.raisePositions(); !slices.Equal(got, []int{0}) || b.server.GroupLevel(b.id) != 2 {
 			t.Errorf("the level was proposed at %v and is %d", got, b.server.GroupLevel(b.id))
 		}
 	})
@@ -130,27 +130,27 @@ func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
 	raise := func(b *bench) {
 		b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: 2}))
 	}
-	for _, x := range []struct {
+	for _, test := range []struct {
 		name string
-		// when is the kind of pull request at which the source's level is raised.
-		when flotillav1.PullRequest_Want
+		// raiseAt is the kind of pull request at which the source's level is raised.
+		raiseAt flotillav1.PullRequest_Want
 		// targetHigher is true if the target has the higher level.
 		targetHigher bool
 	}{
-		{name: "before the scan", when: flotillav1.PullRequest_WANT_SCAN},
-		{name: "after the scan", when: flotillav1.PullRequest_WANT_TOUCHED},
-		{name: "before the hand-off", when: flotillav1.PullRequest_WANT_HAND_OFF},
+		{name: "before the scan", raiseAt: flotillav1.PullRequest_WANT_SCAN},
+		{name: "after the scan", raiseAt: flotillav1.PullRequest_WANT_TOUCHED},
+		{name: "before the hand-off", raiseAt: flotillav1.PullRequest_WANT_HAND_OFF},
 		{name: "from a lower level", targetHigher: true},
 	} {
-		t.Run(x.name, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-				raised := x.targetHigher
-				if x.targetHigher {
+				raised := test.targetHigher
+				if test.targetHigher {
 					raise(b)
 				}
 				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
-					if raised || q.GetWant() != x.when {
+					if raised || q.GetWant() != test.raiseAt {
 						return false
 					}
 					raised = true
@@ -162,15 +162,15 @@ func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
 				if got := b.server.GroupLevel(b.id); got != 2 {
 					t.Fatalf("the target has level %d", got)
 				}
-				raises := b.host.raises()
+				raises := b.host.raisePositions()
 				if len(raises) != 1 {
 					t.Fatalf("the level was proposed at %v", raises)
 				}
-				if activated := slices.IndexFunc(b.host.commands, func(c machine.Command) bool {
-					m, is := c.(*machine.MoveEntry)
-					return is && m.Kind == machine.MoveActivate
-				}); activated < raises[0] {
-					t.Errorf("the shard was activated by command %d, the level raised by command %d", activated, raises[0])
+				if activateAt := slices.IndexFunc(b.host.commands, func(c machine.Command) bool {
+					m, ok := c.(*machine.MoveEntry)
+					return ok && m.Kind == machine.MoveActivate
+				}); activateAt < raises[0] {
+					t.Errorf("the shard was activated by command %d, the level raised by command %d", activateAt, raises[0])
 				}
 				q := ask(wireGet(keyIn(0)))
 				q.Group = uint64(otherGroup)

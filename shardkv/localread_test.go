@@ -9,34 +9,36 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestANearbyRead checks that a follower either responds to a nearby read as the leader would, or redirects it to the
-// leader. The same holds for a read of several shards.
+// TestANearbyRead checks that a follower either responds to a nearby read, which a client sends to its
+// closest replica, as the leader would, or redirects it to the leader. The same holds for a read of several
+// shards.
 func TestANearbyRead(t *testing.T) {
-	const other = self + 1
+	const otherNode = self + 1
 	for name, c := range map[string]struct {
-		happens func(*bench, string)
-		code    flotillav1.Code
-		value   string
-		// healthy is true if the refusal must say that the replica itself works.
-		healthy bool
+		setUp func(*bench, string)
+		code  flotillav1.Code
+		value string
+		// wantLeaderOnly is true if the refusal must say that only this read needs the leader, and that the
+		// replica itself works.
+		wantLeaderOnly bool
 	}{
-		"in step":              {happens: func(*bench, string) {}, value: "v"},
-		"without a leader":     {happens: func(b *bench, _ string) { b.host.set(func() { b.host.leader = 0 }) }, code: flotillav1.Code_NOT_LEADER},
-		"the index is refused": {happens: func(b *bench, _ string) { b.host.set(func() { b.host.err = multiraft.ErrNotLeader }) }, code: flotillav1.Code_NOT_LEADER},
-		"no answer in time":    {happens: func(b *bench, _ string) { b.host.set(func() { b.host.err = multiraft.ErrNoQuorum }) }, code: flotillav1.Code_NOT_LEADER},
+		"up to date":           {setUp: func(*bench, string) {}, value: "v"},
+		"without a leader":     {setUp: func(b *bench, _ string) { b.host.set(func() { b.host.leader = 0 }) }, code: flotillav1.Code_NOT_LEADER},
+		"the index is refused": {setUp: func(b *bench, _ string) { b.host.set(func() { b.host.err = multiraft.ErrNotLeader }) }, code: flotillav1.Code_NOT_LEADER},
+		"no answer in time":    {setUp: func(b *bench, _ string) { b.host.set(func() { b.host.err = multiraft.ErrNoQuorum }) }, code: flotillav1.Code_NOT_LEADER},
 		"a key that expired by the clock only": {
-			happens: func(b *bench, key string) {
-				b.host.rig.apply(time.Now().UnixMilli(), plain(0, machine.Op{Kind: machine.OpPut, Key: []byte(key), Value: []byte("v"), TTL: 50}))
+			setUp: func(b *bench, key string) {
+				b.host.replica.apply(time.Now().UnixMilli(), plainWrite(0, machine.Op{Kind: machine.OpPut, Key: []byte(key), Value: []byte("v"), TTL: 50}))
 				time.Sleep(60 * time.Millisecond) // virtual time
 			},
-			code:    flotillav1.Code_NOT_LEADER,
-			healthy: true,
+			code:           flotillav1.Code_NOT_LEADER,
+			wantLeaderOnly: true,
 		},
 		"a key that expired by the group's time": {
-			happens: func(b *bench, key string) {
+			setUp: func(b *bench, key string) {
 				now := time.Now().UnixMilli()
-				b.host.rig.apply(now, plain(0, machine.Op{Kind: machine.OpPut, Key: []byte(key), Value: []byte("v"), TTL: 50}))
-				b.host.rig.apply(now+60, machine.TimeOnly{})
+				b.host.replica.apply(now, plainWrite(0, machine.Op{Kind: machine.OpPut, Key: []byte(key), Value: []byte("v"), TTL: 50}))
+				b.host.replica.apply(now+60, machine.TimeOnly{})
 			},
 		},
 	} {
@@ -44,13 +46,13 @@ func TestANearbyRead(t *testing.T) {
 			inPair(t, func(t *testing.T, w *pair) {
 				b, key := w.participant, keyIn(0)
 				b.do(ask(wirePut(key, "v")))
-				b.host.set(func() { b.host.leader = other })
-				c.happens(b, key)
+				b.host.set(func() { b.host.leader = otherNode })
+				c.setUp(b, key)
 				for _, q := range []*flotillav1.Request{ask(wireGet(key)), readParts(partOf(0, wireGet(key)))} {
 					q.Group = uint64(rigGroup)
 					q.Nearby = true
 					r := b.want(b.do(q), c.code)
-					if r.LeaderOnly != c.healthy {
+					if r.LeaderOnly != c.wantLeaderOnly {
 						t.Errorf("got %v", r)
 					}
 					if len(r.Parts) > 0 {

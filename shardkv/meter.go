@@ -19,15 +19,15 @@ import (
 
 // Times and limits of load measurement.
 const (
-	// meterSmooth is the time constant of the averages.
-	meterSmooth = 10 * time.Second
-	meterStep   = 500 * time.Millisecond
+	// meterTimeConstant is the time constant of the averages.
+	meterTimeConstant = 10 * time.Second
+	meterStep         = 500 * time.Millisecond
 	// meterPage is the number of shards whose pointers are allocated together.
 	meterPage = 256
-	// hotFrom is the load at which a shard starts to count its keys.
-	hotFrom = 100
-	// hotUntil is the load below which a shard stops counting its keys.
-	hotUntil = 10
+	// hotLoadStart is the load at which a shard starts to count its keys.
+	hotLoadStart = 100
+	// hotLoadStop is the load below which a shard stops counting its keys.
+	hotLoadStop = 10
 	// hotKeysKept is the number of keys that a shard tracks.
 	hotKeysKept  = 16
 	hotKeysShown = 5
@@ -43,7 +43,7 @@ const (
 // Counting takes a few additions. Averages are computed when they are asked for. A shard
 // without requests has no meter.
 type meter struct {
-	pages atomic.Pointer[[]atomic.Pointer[meterPages]]
+	pages atomic.Pointer[[]atomic.Pointer[meterPageSlots]]
 
 	mu  sync.Mutex // mu guards the fields below and the averages.
 	all []*shardMeter
@@ -51,11 +51,11 @@ type meter struct {
 	term raft.Term
 	// since is when this node began to lead or to follow.
 	since time.Time
-	// at is when the averages were last computed.
-	at time.Time
+	// computedAt is when the averages were last computed.
+	computedAt time.Time
 }
 
-type meterPages [meterPage]atomic.Pointer[shardMeter]
+type meterPageSlots [meterPage]atomic.Pointer[shardMeter]
 
 // measure is something that is counted for each shard.
 type measure int
@@ -93,62 +93,62 @@ type shardMeter struct {
 // average is an exponentially smoothed rate. It does not include the time before the leader
 // began to count; see meter.totalWeight.
 type average struct {
-	// seen is the count at the last step.
-	seen uint64
-	sum  float64
+	// lastCount is the count at the last step.
+	lastCount uint64
+	sum       float64
 }
 
 // step updates the average with the current count, which was taken some seconds after the
 // previous one.
 func (a *average) step(count uint64, seconds, weight float64) {
-	a.sum += weight * (float64(count-a.seen)/seconds - a.sum)
-	a.seen = count
+	a.sum += weight * (float64(count-a.lastCount)/seconds - a.sum)
+	a.lastCount = count
 }
 
 // decay returns the weight that an average keeps after the time d.
-func decay(d time.Duration) float64 { return math.Exp(-float64(d) / float64(meterSmooth)) }
+func decay(d time.Duration) float64 { return math.Exp(-float64(d) / float64(meterTimeConstant)) }
 
 // totalWeight returns the total weight of all steps since the leader began. Dividing by it
 // makes the averages correct from the first step on.
-func (m *meter) totalWeight() float64 { return max(1-decay(m.at.Sub(m.since)), 1e-9) }
+func (m *meter) totalWeight() float64 { return max(1-decay(m.computedAt.Sub(m.since)), 1e-9) }
 
-// count counts a request and its size. The size of the response is counted by answered.
+// count counts a request and its size. The size of the response is counted by countResponse.
 func (m *meter) count(r *requests.Request, shards int) {
-	switch as := measureOf(r); {
+	switch kind := measureOf(r); {
 	case r.Frame != nil:
-		m.countFrame(r, shards, as)
+		m.countFrame(r, shards, kind)
 	case r.Txn != nil:
-		m.countTxn(r.Txn, shards, as)
+		m.countTxn(r.Txn, shards, kind)
 	case r.Program != nil:
 		// Each key that the program names counts as an operation.
 		bytes := r.Bytes
 		for _, key := range r.Program.Keys {
-			m.add(shardmap.Shard(key, shards), shards, as, []machine.Op{{Key: key}}, bytes)
+			m.add(shardmap.Shard(key, shards), shards, kind, []machine.Op{{Key: key}}, bytes)
 			bytes = 0
 		}
 	case r.Spread != nil:
-		for i, at := range r.Spread {
-			m.add(at.Shard, shards, as, r.Read.Ops[i:i+1], len(r.Read.Ops[i].Key))
+		for i, place := range r.Spread {
+			m.add(place.Shard, shards, kind, r.Read.Ops[i:i+1], len(r.Read.Ops[i].Key))
 		}
 	case r.Write != nil:
-		m.add(r.Shard, shards, as, r.Write.Ops, r.Bytes)
+		m.add(r.Shard, shards, kind, r.Write.Ops, r.Bytes)
 	default:
-		m.add(r.Shard, shards, as, r.Read.Ops, r.Bytes)
+		m.add(r.Shard, shards, kind, r.Read.Ops, r.Bytes)
 	}
 }
 
 // add counts operations in one shard.
-func (m *meter) add(shard shardmap.ShardID, shards int, as measure, ops []machine.Op, bytes int) {
+func (m *meter) add(shard shardmap.ShardID, shards int, kind measure, ops []machine.Op, bytes int) {
 	s := m.shard(shard, shards)
 	if s == nil {
 		return
 	}
 	n := max(len(ops), 1) // Outcome requests and compare-only transactions count as one operation.
-	before := s.counts[as].Add(uint64(n)) - uint64(n)
+	opsBefore := s.counts[kind].Add(uint64(n)) - uint64(n)
 	s.counts[sizeBytes].Add(uint64(bytes))
 	if k := s.keys.Load(); k != nil {
 		for i := range ops {
-			if scramble(before+uint64(i))%hotSample == 0 && len(ops[i].Key) > 0 {
+			if scramble(opsBefore+uint64(i))%hotSample == 0 && len(ops[i].Key) > 0 {
 				k.note(ops[i].Key)
 			}
 		}
@@ -156,7 +156,7 @@ func (m *meter) add(shard shardmap.ShardID, shards int, as measure, ops []machin
 }
 
 // countFrame counts the commands of a frame, each as an operation on its first key.
-func (m *meter) countFrame(r *requests.Request, shards int, as measure) {
+func (m *meter) countFrame(r *requests.Request, shards int, kind measure) {
 	var first frame.Op
 	var ops [1]machine.Op
 	for i, c := range frame.All(r.Frame.Commands) {
@@ -166,26 +166,26 @@ func (m *meter) countFrame(r *requests.Request, shards int, as measure) {
 		} else if keys := r.Program.Parts[i].Keys; len(keys) > 0 {
 			ops[0].Key = keys[0]
 		}
-		m.add(shardmap.ShardID(c.Shard), shards, as, ops[:], len(c.Body))
+		m.add(shardmap.ShardID(c.Shard), shards, kind, ops[:], len(c.Body))
 	}
 }
 
 // countTxn counts the parts of a transaction, each in its shard.
-func (m *meter) countTxn(t *requests.TxnStep, shards int, as measure) {
+func (m *meter) countTxn(t *requests.TxnStep, shards int, kind measure) {
 	for _, p := range t.Parts() {
 		size := 0
 		for i := range p.Ops {
 			size += len(p.Ops[i].Key) + len(p.Ops[i].Value)
 		}
-		m.add(p.Shard, shards, as, p.Ops, size)
+		m.add(p.Shard, shards, kind, p.Ops, size)
 	}
 	for i := range t.Reads {
-		m.add(t.Reads[i].Shard, shards, as, t.Reads[i].Query.Ops, 0)
+		m.add(t.Reads[i].Shard, shards, kind, t.Reads[i].Query.Ops, 0)
 	}
 }
 
-// answered counts the size of what was read.
-func (m *meter) answered(shard shardmap.ShardID, bytes int) {
+// countResponse counts the size of what was read.
+func (m *meter) countResponse(shard shardmap.ShardID, bytes int) {
 	if pages := m.pages.Load(); pages != nil && int(shard)/meterPage < len(*pages) {
 		if p := (*pages)[shard/meterPage].Load(); p != nil {
 			if s := p[shard%meterPage].Load(); s != nil {
@@ -207,11 +207,11 @@ func scramble(n uint64) uint64 {
 func (m *meter) shard(shard shardmap.ShardID, shards int) *shardMeter {
 	pages := m.pages.Load()
 	if pages == nil {
-		made := make([]atomic.Pointer[meterPages], (shards+meterPage-1)/meterPage)
-		if !m.pages.CompareAndSwap(nil, &made) {
+		newPages := make([]atomic.Pointer[meterPageSlots], (shards+meterPage-1)/meterPage)
+		if !m.pages.CompareAndSwap(nil, &newPages) {
 			return m.shard(shard, shards)
 		}
-		pages = &made
+		pages = &newPages
 	}
 	if int(shard)/meterPage >= len(*pages) {
 		return nil
@@ -219,21 +219,21 @@ func (m *meter) shard(shard shardmap.ShardID, shards int) *shardMeter {
 	page := &(*pages)[shard/meterPage]
 	p := page.Load()
 	if p == nil {
-		page.CompareAndSwap(nil, new(meterPages))
+		page.CompareAndSwap(nil, new(meterPageSlots))
 		p = page.Load()
 	}
-	at := &p[shard%meterPage]
-	if s := at.Load(); s != nil {
+	slot := &p[shard%meterPage]
+	if s := slot.Load(); s != nil {
 		return s
 	}
-	made := &shardMeter{shard: shard}
-	if !at.CompareAndSwap(nil, made) {
-		return at.Load()
+	newMeter := &shardMeter{shard: shard}
+	if !slot.CompareAndSwap(nil, newMeter) {
+		return slot.Load()
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.all = withMeter(m.all, made)
-	return made
+	m.all = withMeter(m.all, newMeter)
+	return newMeter
 }
 
 // withMeter inserts a meter. Meters are in ascending order of shards.
@@ -244,37 +244,37 @@ func withMeter(all []*shardMeter, s *shardMeter) []*shardMeter {
 
 // load returns the recent load while this node led the group in the given term. Term 0
 // means as a follower. It returns nil if the load is not known yet.
-func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, keys bool) *flotillav1.GroupLoad {
+func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, withHotKeys bool) *flotillav1.GroupLoad {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.term != term || m.at.IsZero() || now.Before(m.at) {
+	if m.term != term || m.computedAt.IsZero() || now.Before(m.computedAt) {
 		m.restart(term, now)
 		return nil
 	}
-	if passed := now.Sub(m.at); passed >= meterStep {
-		m.at = now
-		left, part := decay(passed), m.totalWeight()
+	if elapsed := now.Sub(m.computedAt); elapsed >= meterStep {
+		m.computedAt = now
+		retained, weight := decay(elapsed), m.totalWeight()
 		for _, s := range m.all {
-			s.step(passed, left, part)
+			s.step(elapsed, retained, weight)
 		}
 	}
-	w := &flotillav1.GroupLoad{Group: uint64(group), MeasuredMs: m.at.Sub(m.since).Milliseconds()}
-	part := m.totalWeight()
+	groupLoad := &flotillav1.GroupLoad{Group: uint64(group), MeasuredMs: m.computedAt.Sub(m.since).Milliseconds()}
+	weight := m.totalWeight()
 	for _, s := range m.all {
-		reads, writes := s.reads()/part, s.averages[writeOps].sum/part
+		reads, writes := s.reads()/weight, s.averages[writeOps].sum/weight
 		if reads+writes < 0.5 {
 			continue
 		}
-		line := &flotillav1.ShardLoad{
+		shardLoad := &flotillav1.ShardLoad{
 			Shard: uint64(s.shard), ReadsPerS: rounded(reads), WritesPerS: rounded(writes),
-			BytesPerS: rounded(s.averages[sizeBytes].sum / part), LocalReadsPerS: rounded(s.averages[localReadOps].sum / part),
+			BytesPerS: rounded(s.averages[sizeBytes].sum / weight), LocalReadsPerS: rounded(s.averages[localReadOps].sum / weight),
 		}
-		if k := s.keys.Load(); keys && k != nil {
-			line.HotKeys = k.hottest()
+		if k := s.keys.Load(); withHotKeys && k != nil {
+			shardLoad.HotKeys = k.hottest()
 		}
-		w.Shards = append(w.Shards, line)
+		groupLoad.Shards = append(groupLoad.Shards, shardLoad)
 	}
-	return w
+	return groupLoad
 }
 
 func rounded(rate float64) uint64 { return uint64(math.Round(rate)) }
@@ -283,42 +283,42 @@ func rounded(rate float64) uint64 { return uint64(math.Round(rate)) }
 func (m *meter) restart(term raft.Term, now time.Time) {
 	m.term = term
 	m.since = now
-	m.at = now
+	m.computedAt = now
 	for _, s := range m.all {
 		for i := range s.counts {
-			s.averages[i] = average{seen: s.counts[i].Load()}
+			s.averages[i] = average{lastCount: s.counts[i].Load()}
 		}
 	}
 }
 
 func (s *shardMeter) reads() float64 { return s.averages[readOps].sum + s.averages[localReadOps].sum }
 
-func (s *shardMeter) step(passed time.Duration, left, part float64) {
+func (s *shardMeter) step(elapsed time.Duration, retained, weight float64) {
 	for i := range s.counts {
-		s.averages[i].step(s.counts[i].Load(), passed.Seconds(), 1-left)
+		s.averages[i].step(s.counts[i].Load(), elapsed.Seconds(), 1-retained)
 	}
-	load := (s.reads() + s.averages[writeOps].sum + s.averages[sizeBytes].sum/shardmap.LoadBytes) / part
+	load := (s.reads() + s.averages[writeOps].sum + s.averages[sizeBytes].sum/shardmap.LoadBytes) / weight
 	switch k := s.keys.Load(); {
-	case k == nil && load >= hotFrom:
+	case k == nil && load >= hotLoadStart:
 		s.keys.Store(newHotKeys())
-	case k != nil && load < hotUntil:
+	case k != nil && load < hotLoadStop:
 		s.keys.Store(nil)
 	case k != nil:
-		k.fade(left)
+		k.fade(retained)
 	}
 }
 
 // Load returns the recent load of a group while this node led it in the given term, or nil
-// if that is not known yet. If keys is true, the result names the most requested keys.
+// if that is not known yet. If the last argument is true, the result names the most requested keys.
 func (s *Server) Load(id raft.GroupID, term raft.Term, keys bool) *flotillav1.GroupLoad {
 	g := s.group(id)
 	if g == nil {
 		return nil
 	}
 	load := g.meter.load(id, term, s.now(), keys)
-	for _, line := range load.GetShards() {
-		for _, k := range line.HotKeys {
-			g.describe(shardmap.ShardID(line.Shard), k)
+	for _, shardLoad := range load.GetShards() {
+		for _, k := range shardLoad.HotKeys {
+			g.describe(shardmap.ShardID(shardLoad.Shard), k)
 		}
 	}
 	return load
@@ -332,8 +332,8 @@ func (s *Server) FollowerLoads(keys bool) (loads []*flotillav1.GroupLoad) {
 			return true
 		}
 		if load := s.Load(g.id, 0, keys); len(load.GetShards()) > 0 {
-			for _, line := range load.Shards {
-				line.WritesPerS = 0 // The writes were redirected to the leader, which counts them.
+			for _, shardLoad := range load.Shards {
+				shardLoad.WritesPerS = 0 // The writes were redirected to the leader, which counts them.
 			}
 			loads = append(loads, load)
 		}
@@ -355,8 +355,8 @@ type hotKeys struct {
 type hotKey struct {
 	key   string
 	count float64
-	// over is the part of count that may belong to other keys.
-	over float64
+	// overcount is the part of count that may belong to other keys.
+	overcount float64
 }
 
 func newHotKeys() *hotKeys { return &hotKeys{kept: make([]hotKey, 0, hotKeysKept)} }
@@ -366,33 +366,33 @@ func (h *hotKeys) note(key []byte) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.total++
-	least := 0
+	rarest := 0
 	for i := range h.kept {
 		k := &h.kept[i]
 		if k.key == string(key) {
 			k.count++
 			return
 		}
-		if k.count < h.kept[least].count {
-			least = i
+		if k.count < h.kept[rarest].count {
+			rarest = i
 		}
 	}
 	if len(h.kept) < hotKeysKept {
 		h.kept = append(h.kept, hotKey{key: string(key), count: 1})
 		return
 	}
-	count := h.kept[least].count
-	h.kept[least] = hotKey{key: string(key), count: count + 1, over: count}
+	count := h.kept[rarest].count
+	h.kept[rarest] = hotKey{key: string(key), count: count + 1, overcount: count}
 }
 
 // fade reduces the weight of old requests.
-func (h *hotKeys) fade(left float64) {
+func (h *hotKeys) fade(factor float64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.total *= left
+	h.total *= factor
 	for i := range h.kept {
-		h.kept[i].count *= left
-		h.kept[i].over *= left
+		h.kept[i].count *= factor
+		h.kept[i].overcount *= factor
 	}
 }
 
@@ -403,11 +403,11 @@ func (h *hotKeys) hottest() []*flotillav1.HotKey {
 	defer h.mu.Unlock()
 	kept := slices.Clone(h.kept)
 	slices.SortFunc(kept, func(a, b hotKey) int {
-		return cmp.Or(cmp.Compare(b.count-b.over, a.count-a.over), cmp.Compare(a.key, b.key))
+		return cmp.Or(cmp.Compare(b.count-b.overcount, a.count-a.overcount), cmp.Compare(a.key, b.key))
 	})
 	var all []*flotillav1.HotKey
 	for _, k := range kept[:min(len(kept), hotKeysShown)] {
-		if share := (k.count - k.over) / max(h.total, 1); share >= hotShareMin {
+		if share := (k.count - k.overcount) / max(h.total, 1); share >= hotShareMin {
 			all = append(all, &flotillav1.HotKey{Key: []byte(k.key), Share: min(share, 1)})
 		}
 	}
@@ -420,11 +420,11 @@ const hotShareMin = 0.01
 // describe adds the type and size of a hot key's value, as this replica has it. It reads only the key's record, because
 // that has the size of a collection, however large the collection is.
 func (g *group) describe(shard shardmap.ShardID, k *flotillav1.HotKey) {
-	owner, _, _, known := g.machine.owned.now(shard)
+	shardState, _, _, known := g.machine.owned.current(shard)
 	if !known || len(k.Key) == hotKeyBytes { // The key may be truncated.
 		return
 	}
-	stored, exists, err := g.replica.Get(machine.AppendValueKey(nil, shard, owner.incarnation, k.Key))
+	stored, exists, err := g.replica.Get(machine.AppendValueKey(nil, shard, shardState.incarnation, k.Key))
 	if err != nil || !exists {
 		return
 	}

@@ -13,10 +13,10 @@ import (
 )
 
 // meterRequest returns a request for one key of a shard.
-func meterRequest(shard shardmap.ShardID, key string, writes bool, bytes int) *requests.Request {
+func meterRequest(shard shardmap.ShardID, key string, isWrite bool, bytes int) *requests.Request {
 	ops := []machine.Op{{Kind: machine.OpGet, Key: []byte(key)}}
 	r := &requests.Request{Shard: shard, Bytes: bytes, Read: machine.Query{Ops: ops}}
-	if writes {
+	if isWrite {
 		r.Write = &machine.Write{Shard: shard, Ops: ops}
 		r.Read = machine.Query{}
 	}
@@ -25,10 +25,10 @@ func meterRequest(shard shardmap.ShardID, key string, writes bool, bytes int) *r
 
 // run counts perSecond requests in each of the given seconds, and reads the load every two seconds. It returns the last
 // load.
-func (m *meter) run(now *time.Time, seconds int, perSecond int, next func(i int) *requests.Request) (last *flotillav1.GroupLoad) {
+func (m *meter) run(now *time.Time, seconds int, perSecond int, request func(i int) *requests.Request) (last *flotillav1.GroupLoad) {
 	for second := range seconds {
 		for i := range perSecond {
-			m.count(next(second*perSecond+i), 1024)
+			m.count(request(second*perSecond+i), 1024)
 		}
 		*now = now.Add(time.Second)
 		if second%2 == 1 {
@@ -45,18 +45,18 @@ func TestRatesFollowTheRequests(t *testing.T) {
 	if m.load(2, 7, now, false) != nil {
 		t.Error("a new meter reports a load, want nil")
 	}
-	near := func(got, want uint64) bool { return math.Abs(float64(got)-float64(want)) <= 0.1*float64(want) }
+	isNear := func(got, want uint64) bool { return math.Abs(float64(got)-float64(want)) <= 0.1*float64(want) }
 	mixed := func(i int) *requests.Request { return meterRequest(700, "k", i%4 == 0, 100) }
 	got := m.run(&now, 4, 400, mixed)
 	if got == nil || len(got.Shards) != 1 || got.MeasuredMs != 4000 {
 		t.Fatalf("%v", got)
 	}
-	if s := got.Shards[0]; s.Shard != 700 || !near(s.ReadsPerS, 300) || !near(s.WritesPerS, 100) || !near(s.BytesPerS, 40_000) {
+	if s := got.Shards[0]; s.Shard != 700 || !isNear(s.ReadsPerS, 300) || !isNear(s.WritesPerS, 100) || !isNear(s.BytesPerS, 40_000) {
 		t.Errorf("300 reads, 100 writes, 40,000 bytes a second for four seconds: %v", s)
 	}
 	m.run(&now, 30, 400, mixed)
 	got = m.run(&now, 40, 40, mixed)
-	if s := got.Shards[0]; !near(s.ReadsPerS, 35) && !near(s.ReadsPerS, 30) {
+	if s := got.Shards[0]; !isNear(s.ReadsPerS, 35) && !isNear(s.ReadsPerS, 30) {
 		t.Errorf("30 reads a second for forty seconds: %v", s)
 	}
 	got = m.run(&now, 120, 0, nil)
@@ -70,11 +70,11 @@ func TestANewLeaderBeginsAnew(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
 	m.run(&now, 10, 400, func(int) *requests.Request { return meterRequest(1, "k", true, 1) })
 	if got := m.load(2, 8, now, false); got != nil {
-		t.Errorf("in a new term %v", got)
+		t.Errorf("in a new term the load is %v, want nil", got)
 	}
 	now = now.Add(time.Second)
 	if got := m.load(2, 8, now, false); got == nil || got.MeasuredMs != 1000 || len(got.Shards) != 0 {
-		t.Errorf("a second later %v", got)
+		t.Errorf("a second into the new term the load is %v, want one without shards", got)
 	}
 }
 
@@ -117,11 +117,11 @@ func TestTheHottestKeysAreNamed(t *testing.T) {
 // shard that gets few requests with large values.
 func TestOperationsAreCounted(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
-	joined := meterRequest(4, "first", false, 1000)
+	tenReads := meterRequest(4, "first", false, 1000)
 	for range 9 {
-		joined.Read.Ops = append(joined.Read.Ops, machine.Op{Kind: machine.OpGet, Key: []byte("second")})
+		tenReads.Read.Ops = append(tenReads.Read.Ops, machine.Op{Kind: machine.OpGet, Key: []byte("second")})
 	}
-	got := m.run(&now, 20, 100, func(int) *requests.Request { return joined }).Shards[0]
+	got := m.run(&now, 20, 100, func(int) *requests.Request { return tenReads }).Shards[0]
 	if got.ReadsPerS < 950 || got.ReadsPerS > 1050 {
 		t.Errorf("100 requests of 10 reads each are %d reads a second", got.ReadsPerS)
 	}

@@ -21,10 +21,10 @@ func (g *group) comparesReplicas() bool {
 
 // compareReplicas continues the comparison of a moving shard. It calls done when the whole
 // copy is confirmed, or after a bounded part of a large copy. If no majority has confirmed
-// a part, waitingFor gives the reason. It does not call done if the server closes.
-func (g *group) compareReplicas(a *moves.Agreement, done func(complete bool, waitingFor string)) {
+// agreement part, waitingFor gives the reason. It does not call done if the server closes.
+func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete bool, waitingFor string)) {
 	s := g.server
-	keys, more := a.Next()
+	keys, more := agreement.Next()
 	if !more || s.options.Compare == nil {
 		done(true, "")
 		return
@@ -42,12 +42,12 @@ func (g *group) compareReplicas(a *moves.Agreement, done func(complete bool, wai
 			done(false, fmt.Sprintf("a majority of group %d to agree on the shard (%v)", g.id, err))
 			return
 		}
-		a.Confirm(keys, c.Next, s.now().Sub(began))
+		agreement.Confirm(keys, c.Next, s.now().Sub(began))
 		if c.Next != nil {
 			done(false, "")
 			return
 		}
-		g.compareReplicas(a, done)
+		g.compareReplicas(agreement, done)
 	})
 }
 
@@ -79,28 +79,28 @@ var (
 	errTooFewReplicas = errors.New("too few replicas could be read")
 )
 
-// whenConfirmed runs then, which may take long, once a majority of the voters has confirmed
+// whenConfirmed calls the function proceed, which may take long, once a majority of the voters has confirmed
 // this replica's copy of the shard. Otherwise it responds with BUSY.
-func (p *pullRequest) whenConfirmed(then func()) {
-	x, known := p.export()
-	handedOff := x.Record.State == machine.ShardHandedOff
+func (p *pullRequest) whenConfirmed(proceed func()) {
+	export, known := p.export()
+	handedOff := export.Record.State == machine.ShardHandedOff
 	wantsChanges := p.GetWant() == flotillav1.PullRequest_WANT_TOUCHED || p.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF
 	endsPause := handedOff && wantsChanges
 	if !known || endsPause || !p.group.comparesReplicas() {
-		p.later(then)
+		p.runSlow(proceed)
 		return
 	}
-	a, begun := p.group.machine.agreements.For(x.Shard, &x.Record, p.GetRound())
-	if begun && p.GetRound() > 0 {
-		// The digest stays wrong if a client has overwritten a wrong value, so make the next
-		// entry compute it again.
-		x.Export.Distrust()
+	a, isNewRound := p.group.machine.agreements.For(export.Shard, &export.Record, p.GetRound())
+	if isNewRound && p.GetRound() > 0 {
+		// The digest stays wrong if a client has overwritten a wrong value, so make the next entry compute the
+		// digest from scratch.
+		export.Export.Distrust()
 	}
-	before := a.Spent()
+	spentBefore := a.Spent()
 	p.group.compareReplicas(a, func(complete bool, waitingFor string) {
-		p.compared += a.Spent() - before
+		p.compareTime += a.Spent() - spentBefore
 		if complete {
-			p.later(then)
+			p.runSlow(proceed)
 			return
 		}
 		agreement := flotillav1.PullResponse_AGREEMENT_PARTIAL
@@ -113,14 +113,14 @@ func (p *pullRequest) whenConfirmed(then func()) {
 	})
 }
 
-// recheckImport carries out moves.Action.CompareReplicas.
-func (g *group) recheckImport(v *moves.Importer, x *machine.ImportStatus, round uint64) {
-	a, _ := g.machine.agreements.For(x.Shard, &x.Record, round)
+// recheckImport compares the target group's replicas of an imported shard, and reports the result to the importer.
+func (g *group) recheckImport(importer *moves.Importer, status *machine.ImportStatus, round uint64) {
+	a, _ := g.machine.agreements.For(status.Shard, &status.Record, round)
 	g.compareReplicas(a, func(complete bool, waitingFor string) {
 		if complete {
-			g.machine.agreements.End(x.Shard)
+			g.machine.agreements.End(status.Shard)
 		}
-		g.server.updateImporter(func(now time.Time) { v.ComparedReplicas(now, complete, waitingFor) })
+		g.server.updateImporter(func(now time.Time) { importer.ComparedReplicas(now, complete, waitingFor) })
 	})
 }
 
@@ -132,8 +132,8 @@ func (s *Server) HeldMoves() (lines []string) {
 	defer s.drivers.mu.Unlock()
 	for _, g := range groups {
 		for _, x := range g.machine.movesNow().Imports {
-			if why := s.drivers.importers.Held(g.id, &x); why != "" {
-				lines = append(lines, why)
+			if reason := s.drivers.importers.Held(g.id, &x); reason != "" {
+				lines = append(lines, reason)
 			}
 		}
 	}

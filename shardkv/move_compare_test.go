@@ -39,9 +39,9 @@ func serveComparedMove(t *testing.T, level uint32, test func(m *comparedMove)) {
 		m.twoGroups = w
 		m.source = a
 		m.target = b
-		for _, x := range []*bench{a, b} {
-			x.level.Store(level)
-			w.until("the group has its level", func() bool { return x.server.GroupLevel(x.id) == level })
+		for _, group := range []*bench{a, b} {
+			group.level.Store(level)
+			w.until("the group has its level", func() bool { return group.server.GroupLevel(group.id) == level })
 		}
 		a.want(a.do(ask(wirePut(keyIn(0), "right"))), flotillav1.Code_OK)
 		test(m)
@@ -68,12 +68,12 @@ func (m *comparedMove) compare(_ context.Context, id raft.GroupID, keys statesto
 }
 
 // wantSteps checks how many comparison steps a group ran while the shard was in the given states.
-func (m *comparedMove) wantSteps(want int, at *bench, states string) {
+func (m *comparedMove) wantSteps(want int, group *bench, states string) {
 	m.Helper()
 	m.stepsMu.Lock()
 	defer m.stepsMu.Unlock()
-	if got := strings.Count(fmt.Sprint(m.steps), fmt.Sprintf("%d:%s", at.id, states)); got != want {
-		m.Errorf("group %d has compared %d steps in %q, want %d: %v", at.id, got, states, want, m.steps)
+	if got := strings.Count(fmt.Sprint(m.steps), fmt.Sprintf("%d:%s", group.id, states)); got != want {
+		m.Errorf("group %d has compared %d steps in %q, want %d: %v", group.id, got, states, want, m.steps)
 	}
 }
 
@@ -91,12 +91,14 @@ func (m *comparedMove) waitDone() {
 	m.until("the move is done", func() bool { return !m.target.importing(0) && m.source.shard(0).State == machine.ShardAbsent })
 }
 
-func (m *comparedMove) waitHeld(source machine.ShardState, advice string) {
+// waitHeld waits until the move is reported as stuck with the given advice, and checks the shard's state at
+// the source.
+func (m *comparedMove) waitHeld(wantState machine.ShardState, advice string) {
 	m.Helper()
 	m.until("the move is held", func() bool { return strings.Contains(fmt.Sprint(m.target.server.HeldMoves()), advice) })
 	time.Sleep(10 * time.Second)
-	if got := m.source.shard(0).State; got != source {
-		m.Fatalf("the shard is %v at the source, want %v", got, source)
+	if got := m.source.shard(0).State; got != wantState {
+		m.Fatalf("the shard is %v at the source, want %v", got, wantState)
 	}
 }
 
@@ -116,10 +118,10 @@ func corruptPage(r *flotillav1.PullResponse) {
 func TestAMoveComparesBeforeAndAfterItsPause(t *testing.T) {
 	for level, steps := range map[uint32]int{protocol.Level4: 0, protocol.Level5: 3} {
 		serveComparedMove(t, level, func(m *comparedMove) {
-			var repeated atomic.Bool
+			var hasCorrupted atomic.Bool
 			m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
-				if r.Handed != nil && !repeated.Swap(true) {
-					r.Checksum++ // The target has to ask again during the pause.
+				if r.Handed != nil && !hasCorrupted.Swap(true) {
+					r.Checksum++ // The target has to ask again while no group serves the shard.
 				}
 			})
 			m.waitDone()
@@ -153,7 +155,7 @@ func TestOldCopiesStayWithoutAMajority(t *testing.T) {
 			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 				if q.Want == flotillav1.PullRequest_WANT_SCAN && r.Frozen && r.Done {
 					m.disputed.Store(true)
-					m.source.host.set(func() { m.source.host.rig.restart(m) })
+					m.source.host.set(func() { m.source.host.replica.restart(m) })
 				}
 			})
 			m.waitHeld(machine.ShardHandedOff, "move finish")
@@ -168,7 +170,7 @@ func TestOldCopiesStayWithoutAMajority(t *testing.T) {
 func TestOldCopiesStayIfTheMajorityHasOtherData(t *testing.T) {
 	serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
 		repair := sync.OnceFunc(func() {
-			rig := m.source.host.rig
+			rig := m.source.host.replica
 			b := rig.replica.NewBatch()
 			b.Delete(machine.AppendValueKey(nil, 0, rig.shard(0).Incarnation, []byte(keyIn(0))))
 			rig.index++
@@ -184,8 +186,8 @@ func TestOldCopiesStayIfTheMajorityHasOtherData(t *testing.T) {
 			}
 		})
 		m.waitHeld(machine.ShardHandedOff, "has received other data")
-		m.target.host.set(func() { m.target.host.rig.restart(m) })
-		if x, _ := m.target.host.rig.machine.movesNow().Importing(0); x.Import.Handed == nil {
+		m.target.host.set(func() { m.target.host.replica.restart(m) })
+		if x, _ := m.target.host.replica.machine.movesNow().Importing(0); x.Import.Handed == nil {
 			m.Error("a restart has lost the digest of the hand-off")
 		}
 		m.force()

@@ -48,14 +48,14 @@ type pullRequest struct {
 	server *Server
 	host   Host
 	group  *group
-	// later runs a function that may take long.
-	later func(func())
-	done  func(*flotillav1.PullResponse)
-	// compared is how long the replicas were compared for this request.
-	compared time.Duration
+	// runSlow runs a function that may take long.
+	runSlow func(func())
+	done    func(*flotillav1.PullResponse)
+	// compareTime is how long the replicas were compared for this request.
+	compareTime time.Duration
 }
 
-func (s *Server) pull(q *flotillav1.PullRequest, later func(func()), done func(*flotillav1.PullResponse)) {
+func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func(*flotillav1.PullResponse)) {
 	host, g := s.host.Load(), s.group(raft.GroupID(q.GetGroup()))
 	switch {
 	case q.GetClusterId() != s.options.ClusterID():
@@ -69,41 +69,41 @@ func (s *Server) pull(q *flotillav1.PullRequest, later func(func()), done func(*
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_NOT_LEADER, LeaderNode: uint64(leader.Node)})
 		return
 	}
-	p := &pullRequest{PullRequest: q, server: s, host: *host, group: g, later: later}
+	p := &pullRequest{PullRequest: q, server: s, host: *host, group: g, runSlow: runSlow}
 	p.done = func(r *flotillav1.PullResponse) {
-		r.ComparedUs = p.compared.Microseconds()
+		r.ComparedUs = p.compareTime.Microseconds()
 		done(r)
 	}
-	ok := func() { done(&flotillav1.PullResponse{}) }
+	respondOK := func() { done(&flotillav1.PullResponse{}) }
 	switch q.GetWant() {
 	case flotillav1.PullRequest_WANT_CANCEL:
-		p.propose(machine.MoveCancelExport, ok)
+		p.propose(machine.MoveCancelExport, respondOK)
 	case flotillav1.PullRequest_WANT_TAKE_BACK:
-		p.propose(machine.MoveTakeBack, ok)
+		p.propose(machine.MoveTakeBack, respondOK)
 	case flotillav1.PullRequest_WANT_DELETE:
 		p.deleteCopy()
 	case flotillav1.PullRequest_WANT_SCAN, flotillav1.PullRequest_WANT_TOUCHED, flotillav1.PullRequest_WANT_HAND_OFF:
-		p.page()
+		p.servePage()
 	default:
 		done(&flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Message: "this version does not know what is asked for"})
 	}
 }
 
-// page answers with a page. Before that it commits BeginExport or HandOff, if the request needs
+// servePage answers with a page. Before that it commits BeginExport or HandOff, if the request needs
 // it.
-func (p *pullRequest) page() {
-	x, known := p.export()
-	_, summed := x.Export.Digest()
+func (p *pullRequest) servePage() {
+	export, known := p.export()
+	_, hasDigest := export.Export.Digest()
 	read := func() { p.whenConfirmed(func() { p.answer(p.readPage(p.GetFrom())) }) }
 	switch {
 	case !known && p.GetWant() != flotillav1.PullRequest_WANT_SCAN:
 		p.whenCurrent(read)
 	case !known && p.isCoolingDown():
 		p.busy("the group has just moved another shard, and pauses before the next move")
-	case !known, x.Export.Failed():
+	case !known, export.Export.Failed():
 		// After a failed DigestScan, the entry changes no state, but starts another scan.
 		p.propose(machine.MoveBeginExport, read)
-	case summed && p.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF && x.Record.State == machine.ShardExporting:
+	case hasDigest && p.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF && export.Record.State == machine.ShardExporting:
 		p.whenConfirmed(p.handOff)
 	default:
 		read()
@@ -116,15 +116,15 @@ func (p *pullRequest) export() (machine.ExportStatus, bool) {
 	return x, exporting && x.Record.Migration == machine.MigrationID(p.GetMigration())
 }
 
-// whenCurrent calls then when this replica has applied all committed entries. A new leader
+// whenCurrent calls the function proceed when this replica has applied all committed entries. A new leader
 // may not have applied all entries of the move yet.
-func (p *pullRequest) whenCurrent(then func()) {
+func (p *pullRequest) whenCurrent(proceed func()) {
 	p.host.ReadIndex(p.group.id, multiraft.ReadOptions{}, func(_ raft.Index, err error) {
 		if err != nil {
-			p.failed(err)
+			p.fail(err)
 			return
 		}
-		then()
+		proceed()
 	})
 }
 
@@ -140,16 +140,16 @@ func (p *pullRequest) deleteCopy() {
 
 // deleteIfServed deletes the copy if this replica's digest is the one that the target has activated.
 func (p *pullRequest) deleteIfServed() {
-	x, known := p.export()
-	digest, summed := x.Export.Digest()
-	wait := func() { p.busy("it computes the digest of its copy") }
+	export, known := p.export()
+	digest, hasDigest := export.Export.Digest()
+	respondBusy := func() { p.busy("it computes the digest of its copy") }
 	switch {
-	case !known || x.Record.State != machine.ShardHandedOff || p.GetServed() == nil:
+	case !known || export.Record.State != machine.ShardHandedOff || p.GetServed() == nil:
 		p.commitDelete() // There is no digest to compare, so the state machine decides.
-	case x.Export.Failed():
-		p.propose(machine.MoveBeginExport, wait)
-	case !summed:
-		wait()
+	case export.Export.Failed():
+		p.propose(machine.MoveBeginExport, respondBusy)
+	case !hasDigest:
+		respondBusy()
 	case digest != moves.DigestOf(p.GetServed()):
 		p.done(&flotillav1.PullResponse{
 			Code: flotillav1.Code_BUSY, Agreement: flotillav1.PullResponse_AGREEMENT_ON_OTHER_COPY,
@@ -163,7 +163,7 @@ func (p *pullRequest) deleteIfServed() {
 // Time spent on comparisons does not lengthen the cool-down.
 func (p *pullRequest) commitDelete() {
 	s, g, shard := p.server, p.group, shardmap.ShardID(p.GetShard())
-	begun := g.machine.movesNow().times[shard].begun
+	begun := g.machine.movesNow().times[shard].begunAt
 	p.propose(machine.MoveDeleteCopy, func() {
 		if spent := g.machine.agreements.End(shard); !begun.IsZero() {
 			s.drivers.mu.Lock()
@@ -194,7 +194,7 @@ func (p *pullRequest) handOff() {
 		p.busy(fmt.Sprintf("group %d first gets feature level %d", p.group.id, level))
 		return
 	}
-	if h, is := (*p.server.host.Load()).(*pieceHost); is && h.delaysHandOff(p.group.id) {
+	if h, ok := (*p.server.host.Load()).(*pieceHost); ok && h.delaysHandOff(p.group.id) {
 		p.busy("the group carries out a large request")
 		return
 	}
@@ -203,11 +203,11 @@ func (p *pullRequest) handOff() {
 		p.answer(r, err)
 		return
 	}
-	p.whenFree(func(waited bool, ended func()) {
+	p.whenUnlocked(func(waited bool, endDrain func()) {
 		if waited { // Clients may have written a lot in the meantime.
 			r, err = p.readPage(p.GetFrom())
 			if err != nil || !r.GetDone() {
-				ended()
+				endDrain()
 				p.answer(r, err)
 				return
 			}
@@ -215,56 +215,56 @@ func (p *pullRequest) handOff() {
 		shard := shardmap.ShardID(p.GetShard())
 		handOff := func() {
 			p.group.leaving.Store(shard, true)
-			p.propose(machine.MoveHandOff, func() { p.later(func() { p.readRest(r) }) }, func() { p.group.leaving.Delete(shard) }, ended)
+			p.propose(machine.MoveHandOff, func() { p.runSlow(func() { p.readRest(r) }) }, func() { p.group.leaving.Delete(shard) }, endDrain)
 		}
 		if len(r.GetItems()) == 0 || p.server.options.Manual {
 			handOff()
 			return
 		}
 		// Clients are writing to the shard, so hand it off right after one of their requests.
-		p.server.lastRequests.ProposeAfterRequest(p.group.id, shard, handOff)
+		p.server.handOffs.ProposeAfterRequest(p.group.id, shard, handOff)
 	})
 }
 
 // readRest answers with the page that was read before HandOff, plus the keys that have
 // changed since. If that page is large, everything is read again, because two pages might
 // not fit into one entry.
-func (p *pullRequest) readRest(before *flotillav1.PullResponse) {
-	if moves.PageBytes(before) > moves.PageBytesDefault {
+func (p *pullRequest) readRest(earlierPage *flotillav1.PullResponse) {
+	if moves.PageBytes(earlierPage) > moves.PageBytesDefault {
 		p.answer(p.readPage(p.GetFrom()))
 		return
 	}
-	r, err := p.readPage(before.GetTo())
+	r, err := p.readPage(earlierPage.GetTo())
 	if r.GetCode() == flotillav1.Code_OK && err == nil {
-		moves.Join(before, r)
+		moves.Join(earlierPage, r)
 	}
 	p.answer(r, err)
 }
 
-// propose commits an entry of the move, and calls then when it is applied. Before that it calls
-// decided, whether the entry was committed or not.
-func (p *pullRequest) propose(kind machine.MoveKind, then func(), decided ...func()) {
+// propose commits an entry of the move, and calls onApplied when it is applied. Before that it calls each
+// function in onResult, whether the entry was committed or not.
+func (p *pullRequest) propose(kind machine.MoveKind, onApplied func(), onResult ...func()) {
 	c := &machine.MoveEntry{Kind: kind, Shard: shardmap.ShardID(p.GetShard()), ID: machine.MigrationID(p.GetMigration()), Generation: p.GetGeneration(), Peer: raft.GroupID(p.GetToGroup())}
 	if p.group.machine.level.Load() >= protocol.Level2 {
 		c.Moment = p.GetMoment()
 	}
 	p.host.ProposeUrgent(p.group.id, machine.EncodeCommand(c), func(res multiraft.Result) {
-		for _, f := range decided {
+		for _, f := range onResult {
 			f()
 		}
 		if res.Err != nil {
-			p.failed(res.Err)
+			p.fail(res.Err)
 			return
 		}
 		if a := res.Value.(*machine.Answer); a.Refused != machine.CodeOK {
 			p.done(&flotillav1.PullResponse{Code: flotillav1.Code(a.Refused), Message: a.Message, Ended: a.Refused == machine.CodeInvalid})
 			return
 		}
-		then()
+		onApplied()
 	})
 }
 
-func (p *pullRequest) failed(err error) {
+func (p *pullRequest) fail(err error) {
 	f := p.group.failure(err)
 	p.done(&flotillav1.PullResponse{Code: f.GetCode(), Message: f.GetMessage(), LeaderNode: f.GetLeaderNode()})
 }
@@ -281,16 +281,16 @@ func (p *pullRequest) answer(r *flotillav1.PullResponse, err error) {
 func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	shard := shardmap.ShardID(p.GetShard())
 	// Read the moves before taking the view, so that the view is at least as new.
-	now := p.group.machine.movesNow()
+	groupMoves := p.group.machine.movesNow()
 	view, err := p.group.view()
 	if err != nil {
 		return nil, err
 	}
 	defer view.Close()
 	source := moves.Source{View: view}
-	if x, exporting := now.Exporting(shard); exporting {
+	if x, exporting := groupMoves.Exporting(shard); exporting {
 		source.Export = &x
-		source.HandedAgo = p.handedAgo(&x, now.times[shard].handed)
+		source.HandedAgo = p.handedAgo(&x, groupMoves.times[shard].handedOffAt)
 	}
 	r, touches, err := source.ReadPage(p.PullRequest, from)
 	if err == nil && r.GetCode() == flotillav1.Code_OK && !r.GetFrozen() && p.GetWant() != flotillav1.PullRequest_WANT_SCAN {
@@ -301,11 +301,11 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 }
 
 // handedAgo returns how long ago the shard was handed off, or 0 if that is not known.
-// handed is when this replica committed HandOff, or zero if that is not known.
-func (p *pullRequest) handedAgo(x *machine.ExportStatus, handed time.Time) time.Duration {
+// handedOffAt is when this replica committed HandOff, or zero if that is not known.
+func (p *pullRequest) handedAgo(x *machine.ExportStatus, handedOffAt time.Time) time.Duration {
 	switch {
-	case !handed.IsZero():
-		return p.server.now().Sub(handed)
+	case !handedOffAt.IsZero():
+		return p.server.now().Sub(handedOffAt)
 	case x.Record.HandedTime != 0:
 		return time.Duration(p.host.GroupClock(p.group.id)-x.Record.HandedTime) * time.Millisecond
 	}
@@ -327,32 +327,33 @@ func (s *Server) runDigestScan(scan *machine.DigestScan) {
 	})
 }
 
-// drainFor limits how long a hand-off blocks new transactions while it waits for older ones
+// drainTimeout limits how long a hand-off blocks new transactions while it waits for older ones
 // to finish.
-const drainFor = 500 * time.Millisecond
+const drainTimeout = 500 * time.Millisecond
 
-// whenFree calls handOff once no transaction has locked a key of the shard. waited is true
-// if it had to wait. handOff must call ended when the hand-off has committed or failed.
-func (p *pullRequest) whenFree(handOff func(waited bool, ended func())) {
+// whenUnlocked calls the function handOff once no transaction has locked a key of the shard. Its argument
+// waited says whether that took a wait. It must call its argument ended when the hand-off has committed or
+// failed.
+func (p *pullRequest) whenUnlocked(handOff func(waited bool, ended func())) {
 	if !p.group.busy.Load() {
 		handOff(false, func() {})
 		return
 	}
-	var over atomic.Bool // over is true once the request is answered or the hand-off has begun.
+	var isDecided atomic.Bool // It is true once the request is answered or the hand-off has begun.
 	c := &call{server: p.server, group: p.group, stepped: true}
 	c.Request = leader.Request{Caller: c, Kind: leader.Drain, Shard: shardmap.ShardID(p.GetShard())}
 	c.done = func(r *flotillav1.Response) {
-		if over.CompareAndSwap(false, true) {
+		if isDecided.CompareAndSwap(false, true) {
 			p.done(&flotillav1.PullResponse{Code: r.GetCode(), Message: r.GetMessage(), LeaderNode: r.GetLeaderNode()})
 		}
 	}
-	c.drained = func() {
-		// If the target has gone away, the function passed to later never runs. The call's
+	c.onDrained = func() {
+		// If the target has gone away, the function passed to runSlow never runs. The call's
 		// timeout then ends the drain.
-		if over.CompareAndSwap(false, true) {
-			p.later(func() { handOff(true, func() { c.answer(new(flotillav1.Response)) }) })
+		if isDecided.CompareAndSwap(false, true) {
+			p.runSlow(func() { handOff(true, func() { c.answer(new(flotillav1.Response)) }) })
 		}
 	}
-	p.server.wheel.add(c, drainFor)
+	p.server.wheel.add(c, drainTimeout)
 	p.group.step(leader.Arrived{Request: &c.Request})
 }

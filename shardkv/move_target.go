@@ -40,13 +40,13 @@ func (m *moveDrivers) add(g *group) {
 	signal(m.wake)
 }
 
-// moved is called when a move of a group has made progress. It ignores groups that only
+// noteProgress is called when a move of a group has made progress. It ignores groups that only
 // export: they have nothing to drive, and each of their writes counts as progress.
-func (m *moveDrivers) moved(g *group) {
+func (m *moveDrivers) noteProgress(g *group) {
 	m.mu.Lock()
-	listed := m.groups[g.id] == g
+	isListed := m.groups[g.id] == g
 	m.mu.Unlock()
-	if listed || len(g.machine.movesNow().Imports) > 0 {
+	if isListed || len(g.machine.movesNow().Imports) > 0 {
 		m.add(g)
 	}
 }
@@ -62,10 +62,10 @@ func (s *Server) movingGroups() []*group {
 	return slices.SortedFunc(maps.Values(s.drivers.groups), func(a, b *group) int { return cmp.Compare(a.id, b.id) })
 }
 
-// hasMoves calls leader.Group.HasMoves.
-func (g *group) hasMoves() (has bool) {
-	g.inspect(func(l *leader.Group) { has = l.HasMoves() })
-	return has
+// hasMoves reports whether the group's leader.Group has work that concerns a moving shard.
+func (g *group) hasMoves() (hasMoves bool) {
+	g.inspect(func(l *leader.Group) { hasMoves = l.HasMoves() })
+	return hasMoves
 }
 
 // moveCheck is how often imports are checked if nothing happens.
@@ -97,7 +97,7 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 	if host == nil || s.options.Pull == nil || s.ctx.Err() != nil {
 		return 0
 	}
-	led := make(map[moves.ImportID]bool)
+	ledImports := make(map[moves.ImportID]bool)
 	for _, g := range s.movingGroups() {
 		if g.hasMoves() {
 			g.step(leader.MovesChecked{})
@@ -110,13 +110,13 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 		wait = sooner(wait, moveCheck)
 		for i := range imports {
 			id := moves.ImportID{Group: g.id, Shard: imports[i].Shard, Move: imports[i].Record.Migration}
-			led[id] = true
+			ledImports[id] = true
 			wait = sooner(wait, s.driveImport(*host, g, id, &imports[i], now))
 		}
 	}
 	s.drivers.mu.Lock()
 	defer s.drivers.mu.Unlock()
-	s.drivers.importers.Keep(led, now)
+	s.drivers.importers.Keep(ledImports, now)
 	return wait
 }
 
@@ -130,43 +130,43 @@ func sooner(a, b time.Duration) time.Duration {
 
 // driveImport carries out the importer's next action. It returns the time until the next
 // call, or 0 if no call is needed before the next event.
-func (s *Server) driveImport(host Host, g *group, id moves.ImportID, x *machine.ImportStatus, now time.Time) (wait time.Duration) {
-	target := moves.Target{ImportStatus: x, Level: g.machine.level.Load(), Ahead: g.machine.isAhead(host.GroupClock(g.id))}
+func (s *Server) driveImport(host Host, g *group, id moves.ImportID, status *machine.ImportStatus, now time.Time) (wait time.Duration) {
+	target := moves.Target{ImportStatus: status, Level: g.machine.level.Load(), Ahead: g.machine.isAhead(host.GroupClock(g.id))}
 	s.drivers.mu.Lock()
-	v := s.drivers.importers.Importer(id, s.options.Limits.ComparedPages)
-	act := v.Next(now, target)
+	importer := s.drivers.importers.Importer(id, s.options.Limits.ComparedPages)
+	action := importer.Next(now, target)
 	s.drivers.mu.Unlock()
 	switch {
-	case act.Raise > 0:
-		raiseLevel(host, g.id, act.Raise, func(res multiraft.Result) {
-			s.updateImporter(func(now time.Time) { v.Applied(now, res.Err == nil) })
+	case action.Raise > 0:
+		raiseLevel(host, g.id, action.Raise, func(res multiraft.Result) {
+			s.updateImporter(func(now time.Time) { importer.Applied(now, res.Err == nil) })
 		})
-	case act.Ask != nil:
-		act.Ask.ClusterId = s.options.ClusterID()
-		act.Ask.ToGroup = uint64(g.id)
-		act.Ask.BytesMax = uint32(s.options.Limits.PageBytes)
-		act.Ask.Moment = g.machine.moment.Load()
-		s.options.Pull(act.Ask, func(r *flotillav1.PullResponse) {
-			s.updateImporter(func(now time.Time) { v.Answered(now, act.Ask, r) })
+	case action.Ask != nil:
+		action.Ask.ClusterId = s.options.ClusterID()
+		action.Ask.ToGroup = uint64(g.id)
+		action.Ask.BytesMax = uint32(s.options.Limits.PageBytes)
+		action.Ask.Moment = g.machine.moment.Load()
+		s.options.Pull(action.Ask, func(r *flotillav1.PullResponse) {
+			s.updateImporter(func(now time.Time) { importer.Answered(now, action.Ask, r) })
 		})
-	case act.Entries != nil:
-		s.proposeImport(host, g, v, act.Entries)
-	case act.CompareReplicas > 0:
-		g.recheckImport(v, x, act.CompareReplicas)
-	case act.Compare != nil || act.CheckDigest:
+	case action.Entries != nil:
+		s.proposeImport(host, g, importer, action.Entries)
+	case action.CompareReplicas > 0:
+		g.recheckImport(importer, status, action.CompareReplicas)
+	case action.Compare != nil || action.CheckDigest:
 		queue := &s.background
-		if act.CheckDigest {
+		if action.CheckDigest {
 			queue = &s.digests
 		}
 		queue.run(func() {
-			differs, err := s.compareCopy(g, id, act.Compare)
-			if differs != "" {
-				s.logger.Error("a moved shard differs from what its source handed off; both copies are kept", "group", g.id, "shard", id.Shard, "migration", id.Move, "differs", differs)
+			difference, err := s.compareCopy(g, id, action.Compare)
+			if difference != "" {
+				s.logger.Error("a moved shard differs from what its source handed off; both copies are kept", "group", g.id, "shard", id.Shard, "migration", id.Move, "differs", difference)
 			}
-			s.updateImporter(func(now time.Time) { v.Compared(now, act.Compare, differs, err) })
+			s.updateImporter(func(now time.Time) { importer.Compared(now, action.Compare, difference, err) })
 		})
 	}
-	return act.Wait
+	return action.Wait
 }
 
 // updateImporter passes a result to an importer.
@@ -185,7 +185,7 @@ func (s *Server) SetCopyRate(bytesPerSecond int64) {
 
 // proposeImport proposes entries of an import in order. Requests that wait for the shard follow
 // Activate immediately.
-func (s *Server) proposeImport(host Host, g *group, v *moves.Importer, entries []*machine.MoveEntry) {
+func (s *Server) proposeImport(host Host, g *group, importer *moves.Importer, entries []*machine.MoveEntry) {
 	last := entries[len(entries)-1]
 	if last.Kind == machine.MoveActivate {
 		g.step(leader.Activation{Shard: last.Shard, Stage: leader.ActivateBegins})
@@ -197,7 +197,7 @@ func (s *Server) proposeImport(host Host, g *group, v *moves.Importer, entries [
 			}
 			a, ok := res.Value.(*machine.Answer)
 			s.updateImporter(func(now time.Time) {
-				pause, activated := v.Applied(now, res.Err == nil && ok && a.Refused == machine.CodeOK)
+				pause, activated := importer.Applied(now, res.Err == nil && ok && a.Refused == machine.CodeOK)
 				if activated {
 					s.movePaused(pause)
 				}
@@ -211,7 +211,7 @@ func (s *Server) proposeImport(host Host, g *group, v *moves.Importer, entries [
 
 // compareCopy compares the stored copy with a page of the source's copy, or with the
 // expected digest if page is nil. It returns a description of the difference, or "".
-func (s *Server) compareCopy(g *group, id moves.ImportID, page *moves.Page) (differs string, err error) {
+func (s *Server) compareCopy(g *group, id moves.ImportID, page *moves.Page) (difference string, err error) {
 	view, err := g.replica.View()
 	if err != nil {
 		return "", err
@@ -225,8 +225,8 @@ func (s *Server) compareCopy(g *group, id moves.ImportID, page *moves.Page) (dif
 // continues the move. Repeating an order does no harm: a move that is under way continues,
 // and one that is over stays as it is.
 //
-// number identifies the move and grows with every order, over all groups. done is called once,
-// from any goroutine, with the state of the move.
+// number identifies the move and grows with every order that the config group gives to any group. done is
+// called once, from any goroutine, with the state of the move.
 func (s *Server) Import(id raft.GroupID, number uint64, order *flotillav1.ImportShard, done func(*flotillav1.MoveReport, error)) {
 	host, g := s.host.Load(), s.group(id)
 	if host == nil || g == nil {
@@ -275,9 +275,9 @@ func (s *Server) moveReport(g *group, c *machine.MoveEntry) (report *flotillav1.
 	if err != nil || record.Migration < c.ID {
 		return nil, false, err
 	}
-	x, underWay := g.machine.movesNow().Importing(c.Shard)
-	if underWay && x.Record.Migration == c.ID && record.Migration == c.ID {
-		return s.importReport(g, &x), x.Record.State == machine.ShardImporting && !x.Import.Cancelled, nil
+	status, isImporting := g.machine.movesNow().Importing(c.Shard)
+	if isImporting && status.Record.Migration == c.ID && record.Migration == c.ID {
+		return s.importReport(g, &status), status.Record.State == machine.ShardImporting && !status.Import.Cancelled, nil
 	}
 	report, err = moves.ReportEnded(c, &record)
 	return report, false, err
@@ -343,14 +343,14 @@ func adoptTable(host Host, g *group, number machine.MigrationID, order *flotilla
 		return
 	}
 	defer view.Close()
-	has, err := moves.ReadHoldings(view)
+	holdings, err := moves.ReadHoldings(view)
 	if err != nil {
 		done(nil, err)
 		return
 	}
-	entries := has.AdoptTable(g.id, number, order)
+	entries := holdings.AdoptTable(g.id, number, order)
 	if len(entries) == 0 {
-		done(has.Statuses(g.id), nil)
+		done(holdings.Statuses(g.id), nil)
 		return
 	}
 	for i, c := range entries {

@@ -64,17 +64,17 @@ func (w *twoGroups) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRe
 	})
 }
 
-func (w *twoGroups) intercept(how func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool) {
+func (w *twoGroups) intercept(interceptor func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.interceptor = how
+	w.interceptor = interceptor
 }
 
 // begin starts a move of a shard.
-func (w *twoGroups) begin(to *bench, from raft.GroupID, shard shardmap.ShardID, id machine.MigrationID, generation uint64) {
+func (w *twoGroups) begin(target *bench, source raft.GroupID, shard shardmap.ShardID, id machine.MigrationID, generation uint64) {
 	w.Helper()
-	c := &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: shard, ID: id, Generation: generation, Attempt: 1, Peer: from}
-	if res, _ := to.host.commit(machine.EncodeCommand(c)); res.Err != nil || res.Value.(*machine.Answer).Refused != machine.CodeOK {
+	c := &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: shard, ID: id, Generation: generation, Attempt: 1, Peer: source}
+	if res, _ := target.host.commit(machine.EncodeCommand(c)); res.Err != nil || res.Value.(*machine.Answer).Refused != machine.CodeOK {
 		w.Fatalf("the import was refused: %+v", res)
 	}
 }
@@ -82,13 +82,13 @@ func (w *twoGroups) begin(to *bench, from raft.GroupID, shard shardmap.ShardID, 
 func (b *bench) shard(id shardmap.ShardID) machine.ShardRecord {
 	b.host.mu.Lock()
 	defer b.host.mu.Unlock()
-	return b.host.rig.shard(id)
+	return b.host.replica.shard(id)
 }
 
 // importing reports whether the group still has a record of an import.
 func (b *bench) importing(id shardmap.ShardID) bool {
-	_, is := b.host.rig.machine.movesNow().Importing(id)
-	return is
+	_, ok := b.host.replica.machine.movesNow().Importing(id)
+	return ok
 }
 
 func (w *twoGroups) until(what string, done func() bool) {
@@ -105,7 +105,7 @@ func (w *twoGroups) until(what string, done func() bool) {
 // incrementUntil increments a key until stop is closed, and follows the key's shard between the groups. Retries keep
 // their sequence number.
 func (w *twoGroups) incrementUntil(client uint64, key string, stop <-chan struct{}) (acked int) {
-	at := rigGroup
+	group := rigGroup
 	for seq := uint64(1); ; seq++ {
 		for {
 			select {
@@ -113,15 +113,15 @@ func (w *twoGroups) incrementUntil(client uint64, key string, stop <-chan struct
 				return acked
 			default:
 			}
-			q := &flotillav1.Request{Id: seq, Group: uint64(at), TimeoutMs: 1000, Session: &flotillav1.Session{ClientId: client, BirthMs: bubbleStartMs, Seq: seq, Lowest: seq}, Ops: []*flotillav1.Op{wireIncr(key)}}
-			r, err := w.byID[at].server.Do(context.Background(), q)
+			q := &flotillav1.Request{Id: seq, Group: uint64(group), TimeoutMs: 1000, Session: &flotillav1.Session{ClientId: client, BirthMs: bubbleStartMs, Seq: seq, Lowest: seq}, Ops: []*flotillav1.Op{wireIncr(key)}}
+			r, err := w.byID[group].server.Do(context.Background(), q)
 			time.Sleep(time.Duration(rand.IntN(3)) * time.Millisecond)
 			switch {
-			case err == nil && r.GetCode() == flotillav1.Code_MOVED && r.GetGroup() != uint64(rigGroup+otherGroup-at):
-				w.Errorf("group %d says that the shard is at group %d", at, r.GetGroup())
+			case err == nil && r.GetCode() == flotillav1.Code_MOVED && r.GetGroup() != uint64(rigGroup+otherGroup-group):
+				w.Errorf("group %d says that the shard is at group %d", group, r.GetGroup())
 				return acked
 			case err != nil || r.GetCode() == flotillav1.Code_MOVED:
-				at = rigGroup + otherGroup - at
+				group = rigGroup + otherGroup - group
 				continue
 			case r.GetCode() == flotillav1.Code_BUSY:
 				continue
@@ -146,7 +146,7 @@ var bubbleStartMs = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
 // TestAShardMovesUnderItsWriters moves a shard back and forth while clients increment. No
 // increment may be lost or count twice.
 func TestAShardMovesUnderItsWriters(t *testing.T) {
-	for _, x := range []struct {
+	for _, test := range []struct {
 		name        string
 		interceptor func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool
 	}{
@@ -159,7 +159,7 @@ func TestAShardMovesUnderItsWriters(t *testing.T) {
 			return false
 		}},
 	} {
-		t.Run(x.name, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				key := keyIn(0)
 				for i := range 300 {
@@ -167,7 +167,7 @@ func TestAShardMovesUnderItsWriters(t *testing.T) {
 						a.want(a.do(ask(wirePut(k, "v"))), flotillav1.Code_OK)
 					}
 				}
-				w.intercept(x.interceptor)
+				w.intercept(test.interceptor)
 				stop := make(chan struct{})
 				acked := make(chan int)
 				const callers = 5
@@ -201,19 +201,19 @@ func TestAShardMovesUnderItsWriters(t *testing.T) {
 // TestADamageThatPassesTheChecksumIsNotServed checks that a damaged copy is made again, and that the source takes the
 // shard back after the third failed attempt.
 func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
-	for _, x := range []struct {
+	for _, test := range []struct {
 		name string
-		// damaged is the number of attempts that the test damages.
-		damaged int
-		serves  raft.GroupID
+		// damagedAttempts is the number of attempts that the test damages.
+		damagedAttempts int
+		wantOwner       raft.GroupID
 	}{{"once", 1, otherGroup}, {"always", 3, rigGroup}} {
-		t.Run(x.name, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-				left := x.damaged
+				attemptsToDamage := test.damagedAttempts
 				w.intercept(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
-					if q.Want == flotillav1.PullRequest_WANT_SCAN && len(r.GetItems()) > 0 && left > 0 {
-						left--
+					if q.Want == flotillav1.PullRequest_WANT_SCAN && len(r.GetItems()) > 0 && attemptsToDamage > 0 {
+						attemptsToDamage--
 						r.Items[0].Stored[len(storedKey(0, ""))] ^= 1
 						r.Checksum = wireform.ItemsChecksum(r.Items)
 					}
@@ -221,15 +221,15 @@ func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
 				})
 				w.begin(b, rigGroup, 0, 1, 1)
 				w.until("one of them serves", func() bool {
-					return w.byID[x.serves].shard(0).State == machine.ShardOwned && w.byID[rigGroup+otherGroup-x.serves].shard(0).State != machine.ShardImporting
+					return w.byID[test.wantOwner].shard(0).State == machine.ShardOwned && w.byID[rigGroup+otherGroup-test.wantOwner].shard(0).State != machine.ShardImporting
 				})
 				q := ask(wireGet(keyIn(0)))
-				q.Group = uint64(x.serves)
-				bench := w.byID[x.serves]
+				q.Group = uint64(test.wantOwner)
+				bench := w.byID[test.wantOwner]
 				if r := bench.want(bench.do(q), flotillav1.Code_OK); string(r.Results[0].Value) != "v" {
 					t.Fatalf("served %q", r.Results[0].Value)
 				}
-				if g := bench.shard(0).Generation; g != uint64(map[raft.GroupID]int{otherGroup: 2, rigGroup: 3}[x.serves]) {
+				if g := bench.shard(0).Generation; g != uint64(map[raft.GroupID]int{otherGroup: 2, rigGroup: 3}[test.wantOwner]) {
 					t.Fatalf("served at generation %d", g)
 				}
 			})
@@ -259,26 +259,26 @@ func TestACancelledMoveStays(t *testing.T) {
 // TestWhoComesEarlyWaits checks that a request that reaches the target early waits until the target serves the shard.
 // If that takes too long, the request is redirected to the source.
 func TestWhoComesEarlyWaits(t *testing.T) {
-	for _, x := range []struct {
+	for _, test := range []struct {
 		name string
-		// closed is how long the source delays the hand-off.
-		closed time.Duration
-		code   flotillav1.Code
+		// delay is how long the source delays the hand-off.
+		delay time.Duration
+		code  flotillav1.Code
 	}{{"soon", leader.ArrivalWaitMax / 2, flotillav1.Code_OK}, {"late", 3 * leader.ArrivalWaitMax,
 		flotillav1.Code_MOVED}} {
-		t.Run(x.name, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-				open := time.Now().Add(x.closed)
+				delayEnd := time.Now().Add(test.delay)
 				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
-					return q.Want == flotillav1.PullRequest_WANT_TOUCHED && time.Now().Before(open)
+					return q.Want == flotillav1.PullRequest_WANT_TOUCHED && time.Now().Before(delayEnd)
 				})
 				w.begin(b, rigGroup, 0, 1, 1)
 				for _, op := range []*flotillav1.Op{wireGet(keyIn(0)), wirePut(keyIn(0), "w")} {
 					q := ask(op)
 					q.Group = uint64(otherGroup)
 					q.TimeoutMs = 5000
-					if r := b.want(b.do(q), x.code); x.code == flotillav1.Code_MOVED && r.GetGroup() != uint64(rigGroup) {
+					if r := b.want(b.do(q), test.code); test.code == flotillav1.Code_MOVED && r.GetGroup() != uint64(rigGroup) {
 						t.Errorf("sent to group %d", r.GetGroup())
 					}
 				}
@@ -307,11 +307,11 @@ func TestAFollowerKeepsNoWrites(t *testing.T) {
 // gateHost holds back entries of one kind, and everything that is proposed after them.
 type gateHost struct {
 	Host
-	kind  machine.MoveKind
-	early func()
+	kind             machine.MoveKind
+	beforeGatedEntry func()
 	// mu guards the field below.
 	mu   sync.Mutex
-	kept []func(lost error)
+	held []func(lost error)
 }
 
 func (h *gateHost) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
@@ -322,52 +322,52 @@ func (h *gateHost) ProposeUrgent(g raft.GroupID, command []byte, done func(multi
 	h.propose(command, done, func() { h.Host.ProposeUrgent(g, command, done) })
 }
 
-func (h *gateHost) propose(command []byte, done func(multiraft.Result), pass func()) {
+func (h *gateHost) propose(command []byte, done func(multiraft.Result), forward func()) {
 	c, err := machine.DecodeCommand(command, nil)
 	if err != nil {
 		panic(err)
 	}
 	h.mu.Lock()
-	m, is := c.(*machine.MoveEntry)
-	keep := is && m.Kind == h.kind || len(h.kept) > 0
-	if is && m.Kind == h.kind && h.early != nil {
+	m, isMoveEntry := c.(*machine.MoveEntry)
+	mustHold := isMoveEntry && m.Kind == h.kind || len(h.held) > 0
+	if isMoveEntry && m.Kind == h.kind && h.beforeGatedEntry != nil {
 		h.mu.Unlock()
 		// Submit a request while Activate is being proposed.
-		h.early()
+		h.beforeGatedEntry()
 		h.mu.Lock()
 	}
-	if keep {
-		h.kept = append(h.kept, func(lost error) {
+	if mustHold {
+		h.held = append(h.held, func(lost error) {
 			if lost != nil {
 				done(multiraft.Result{Err: lost})
 				return
 			}
-			pass()
+			forward()
 		})
 	}
 	h.mu.Unlock()
-	if !keep {
-		pass()
+	if !mustHold {
+		forward()
 	}
 }
 
 func (h *gateHost) waiting() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return len(h.kept)
+	return len(h.held)
 }
 
-// open releases the held entries. If lost is not nil, the first entry fails with that error.
-func (h *gateHost) open(lost error) {
+// open releases the held entries. If failure is not nil, the first entry fails with that error.
+func (h *gateHost) open(failure error) {
 	h.mu.Lock()
-	kept := h.kept
-	h.kept = nil
+	kept := h.held
+	h.held = nil
 	h.mu.Unlock()
 	for i, f := range kept {
 		if i > 0 {
-			lost = nil
+			failure = nil
 		}
-		f(lost)
+		f(failure)
 	}
 }
 
@@ -402,26 +402,26 @@ func TestWritesFollowActivate(t *testing.T) {
 			})
 			synctest.Wait()
 		}
-		want := func(when string, all map[string]flotillav1.Code) {
+		want := func(when string, wantCodes map[string]flotillav1.Code) {
 			t.Helper()
 			synctest.Wait()
 			mu.Lock()
 			defer mu.Unlock()
 			for name, r := range answers {
-				if code, is := all[name]; !is || r.GetCode() != code {
+				if code, ok := wantCodes[name]; !ok || r.GetCode() != code {
 					t.Fatalf("%s, %s got %v %s", when, name, r.GetCode(), r.GetMessage())
 				}
 			}
-			if len(answers) != len(all) {
+			if len(answers) != len(wantCodes) {
 				t.Fatalf("%s, %d requests have a response", when, len(answers))
 			}
 			clear(answers)
 		}
 		call("early", 1, wireIncr(keyIn(0)))
 		call("read", 0, wireGet(keyIn(0)))
-		want("before", nil)
-		gate.early = func() {
-			gate.early = nil
+		want("before Activate", nil)
+		gate.beforeGatedEntry = func() {
+			gate.beforeGatedEntry = nil
 			q := ask(wireIncr(keyIn(0)))
 			q.Group = uint64(otherGroup)
 			q.TimeoutMs = 5000
@@ -441,16 +441,16 @@ func TestWritesFollowActivate(t *testing.T) {
 		if n := gate.waiting(); n != 4 {
 			t.Fatalf("%d entries wait, want Activate and three writes", n)
 		}
-		want("while it is not decided", nil)
+		want("while Activate is not committed", nil)
 		gate.open(multiraft.ErrNotLeader)
-		want("when it is lost", map[string]flotillav1.Code{"early": flotillav1.Code_MOVED, "behind": flotillav1.Code_MOVED})
+		want("when Activate is lost", map[string]flotillav1.Code{"early": flotillav1.Code_MOVED, "behind": flotillav1.Code_MOVED})
 
 		call("again", 1, wireIncr(keyIn(0)))
 		call("again too", 2, wireIncr(keyIn(0)))
 		w.until("Activate is proposed again", func() bool { return gate.waiting() > 0 })
-		want("while it is not decided again", nil)
+		want("while the second Activate is not committed", nil)
 		gate.open(nil)
-		want("then", map[string]flotillav1.Code{"read": flotillav1.Code_OK, "again": flotillav1.Code_OK, "again too": flotillav1.Code_OK})
+		want("after Activate", map[string]flotillav1.Code{"read": flotillav1.Code_OK, "again": flotillav1.Code_OK, "again too": flotillav1.Code_OK})
 		q := ask(wireGet(keyIn(0)))
 		q.Group = uint64(otherGroup)
 		if r := b.want(b.do(q), flotillav1.Code_OK); string(r.Results[0].Value) != "2" {
@@ -466,7 +466,7 @@ func TestWritesGoAhead(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		gate := &gateHost{Host: a.host, kind: machine.MoveHandOff}
 		a.server.Attach(gate)
-		away := func(when string) {
+		wantRedirect := func(when string) {
 			entries := a.host.committed()
 			r := a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_MOVED)
 			if r.GetGroup() != uint64(otherGroup) || a.host.committed() != entries {
@@ -475,14 +475,14 @@ func TestWritesGoAhead(t *testing.T) {
 		}
 		w.begin(b, rigGroup, 0, 1, 1)
 		w.until("HandOff is proposed", func() bool { return gate.waiting() > 0 })
-		away("before it is lost")
+		wantRedirect("before HandOff is lost")
 		a.want(a.do(ask(wireGet(keyIn(0)))), flotillav1.Code_OK) // The source still serves reads.
 		gate.open(multiraft.ErrNotLeader)
 		a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_OK)
 		w.until("HandOff is proposed again", func() bool { return gate.waiting() > 0 })
-		away("before it is committed")
+		wantRedirect("before HandOff is committed")
 		gate.open(nil)
-		away("afterwards")
+		wantRedirect("afterwards")
 	})
 }
 
@@ -508,7 +508,7 @@ func (h *slowHost) ProposeUrgent(g raft.GroupID, encoded []byte, done func(multi
 // TestHandOffFollowsRequests checks that HandOff is proposed right after the next request for the shard, and that the
 // response to that request names the new group. Without a request, HandOff is proposed after a short wait.
 func TestHandOffFollowsRequests(t *testing.T) {
-	for _, comes := range []bool{true, false} {
+	for _, hasRequest := range []bool{true, false} {
 		serveTwo(t, func(w *twoGroups, a, b *bench) {
 			host := &slowHost{fakeHost: a.host}
 			defer host.answers.Wait()
@@ -520,11 +520,11 @@ func TestHandOffFollowsRequests(t *testing.T) {
 				return false
 			})
 			w.begin(b, rigGroup, 0, 1, 1)
-			for !a.server.lastRequests.Waiting() {
+			for !a.server.handOffs.Waiting() {
 				time.Sleep(moves.HandOffWait / 100)
 			}
 			began, entries := time.Now(), a.host.committed()
-			if comes {
+			if hasRequest {
 				r := a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_OK)
 				if r.GetGroup() != uint64(otherGroup) || a.host.committed() != entries+2 {
 					t.Errorf("the request and HandOff took %d entries; the shard is at group %d", a.host.committed()-entries, r.GetGroup())
@@ -533,10 +533,10 @@ func TestHandOffFollowsRequests(t *testing.T) {
 			for a.shard(0).State != machine.ShardHandedOff {
 				time.Sleep(moves.HandOffWait / 100)
 			}
-			if took := time.Since(began); comes != (took < moves.HandOffWait/2) || took > 2*moves.HandOffWait {
-				t.Errorf("handed off after %v; a request came: %t", took, comes)
+			if took := time.Since(began); hasRequest != (took < moves.HandOffWait/2) || took > 2*moves.HandOffWait {
+				t.Errorf("handed off after %v; a request came: %t", took, hasRequest)
 			}
-			w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
+			w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 			q := ask(wireGet(keyIn(0)))
 			q.Group = uint64(otherGroup)
 			if r, n := b.want(b.do(q), flotillav1.Code_OK), a.host.proposedWrites(); string(r.Results[0].Value) != fmt.Sprint(n) {
@@ -549,7 +549,7 @@ func TestHandOffFollowsRequests(t *testing.T) {
 // behindHost acts like a newly elected leader: it applies the last entry only when a read asks for a read index.
 type behindHost struct {
 	Host
-	last func()
+	applyLastEntry func()
 }
 
 func (h *behindHost) Leader(g raft.GroupID) (raft.Member, raft.Term, bool) {
@@ -558,7 +558,7 @@ func (h *behindHost) Leader(g raft.GroupID) (raft.Member, raft.Term, bool) {
 }
 
 func (h *behindHost) ReadIndex(g raft.GroupID, options multiraft.ReadOptions, done func(raft.Index, error)) {
-	h.last()
+	h.applyLastEntry()
 	h.Host.ReadIndex(g, options, done)
 }
 
@@ -587,19 +587,19 @@ func TestAnOldStateSendsNoClientAway(t *testing.T) {
 func TestTheSourceRestsToo(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		// This is the pause that follows a move of 40 ms.
-		const rest = 600 * time.Millisecond
+		const pause = 600 * time.Millisecond
 		a.server.drivers.mu.Lock()
 		a.server.drivers.importers.RestAfterMove(rigGroup, time.Now().Add(-40*time.Millisecond), time.Now())
 		a.server.drivers.mu.Unlock()
 		began := time.Now()
 		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
-		if took := time.Since(began); took < rest {
+		w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+		if took := time.Since(began); took < pause {
 			t.Errorf("the shard moved after only %v", took)
 		}
 		b.server.drivers.mu.Lock()
 		defer b.server.drivers.mu.Unlock()
-		if b.server.drivers.importers.Rests(otherGroup, time.Now().Add(rest)) {
+		if b.server.drivers.importers.Rests(otherGroup, time.Now().Add(pause)) {
 			t.Error("the target pauses too long: it counts the source's pause as part of the move")
 		}
 	})
@@ -608,10 +608,10 @@ func TestTheSourceRestsToo(t *testing.T) {
 // TestWhatIsStoredIsReadBack damages the target's copy in the store. The damage must be found
 // before the source deletes its copy.
 func TestWhatIsStoredIsReadBack(t *testing.T) {
-	for _, x := range []struct {
-		name   string
-		damage func(sh machine.ShardRecord) (key, value []byte)
-		alarm  bool
+	for _, test := range []struct {
+		name         string
+		damage       func(sh machine.ShardRecord) (key, value []byte)
+		wantDetected bool
 	}{
 		{"as it was", nil, false},
 		{"a value is replaced", func(sh machine.ShardRecord) (key, value []byte) {
@@ -621,22 +621,22 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 			return machine.AppendValueKey(nil, 0, sh.Incarnation, []byte("nobody's")), storedKey(1, "")
 		}, true},
 	} {
-		t.Run(x.name, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			serveTwo(t, func(w *twoGroups, a, b *bench) {
 				a.want(a.do(ask(wirePut(keyIn(0), "v"), wirePut(keyIn(0)+"{"+keyIn(0)+"}", "w"))), flotillav1.Code_OK)
 				w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 					return b.shard(0).State == machine.ShardOwned
 				})
 				w.begin(b, rigGroup, 0, 1, 1)
-				w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
+				w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 				q := ask(wirePut(keyIn(0)+"{"+keyIn(0)+"}", "written since"))
 				q.Group = uint64(otherGroup)
 				b.want(b.do(q), flotillav1.Code_OK)
-				if x.damage != nil {
+				if test.damage != nil {
 					b.host.set(func() {
-						batch := b.host.rig.replica.NewBatch()
-						batch.Set(x.damage(b.host.rig.shard(0)))
-						batch.SetApplied(b.host.rig.index, 1, raft.Membership{})
+						batch := b.host.replica.replica.NewBatch()
+						batch.Set(test.damage(b.host.replica.shard(0)))
+						batch.SetApplied(b.host.replica.index, 1, raft.Membership{})
 						if err := batch.Commit(); err != nil {
 							t.Error(err)
 						}
@@ -644,10 +644,10 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 				}
 				w.intercept(nil)
 				time.Sleep(10 * time.Second)
-				if gone := a.shard(0).State == machine.ShardAbsent; gone == x.alarm {
+				if gone := a.shard(0).State == machine.ShardAbsent; gone == test.wantDetected {
 					t.Fatalf("the source's copy is deleted: %v", gone)
 				}
-				if m, importing := b.host.rig.machine.movesNow().Importing(0); importing != x.alarm || m.Import.Unequal != x.alarm {
+				if m, importing := b.host.replica.machine.movesNow().Importing(0); importing != test.wantDetected || m.Import.Unequal != test.wantDetected {
 					t.Fatalf("the move goes on: %v, %+v", importing, m.Import)
 				}
 			})

@@ -12,14 +12,14 @@ import (
 
 // move starts to move a shard to a group. The returned function reports whether that group serves the shard, and if so
 // records it as the owner.
-func (w *pair) move(shard shardmap.ShardID, to *bench) (over func() bool) {
+func (w *pair) move(shard shardmap.ShardID, target *bench) (hasMoved func() bool) {
 	from := w.ownerOf(shard)
-	w.begin(to, from.id, shard, 1, 1)
+	w.begin(target, from.id, shard, 1, 1)
 	return func() bool {
-		if to.shard(shard).State != machine.ShardOwned {
+		if target.shard(shard).State != machine.ShardOwned {
 			return false
 		}
-		w.owners[shard].Store(to)
+		w.owners[shard].Store(target)
 		return true
 	}
 }
@@ -29,18 +29,18 @@ func TestAHandOffWaitsForLocks(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wireGet(keyIn(3))))
 		w.want(w.do(prepare), flotillav1.Code_OK)
-		over := w.move(0, w.home)
+		hasMoved := w.move(0, w.home)
 		time.Sleep(200 * time.Millisecond) // Let the hand-off enter the wait queue.
-		next, _ := w.steps(partOf(0, wirePut(keyIn(0), "b")), partOf(3, wireGet(keyIn(3))))
-		next.Txn.Wait = true
-		late := w.doAsync(next)
+		nextPrepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "b")), partOf(3, wireGet(keyIn(3))))
+		nextPrepare.Txn.Wait = true
+		queuedPrepare := w.doAsync(nextPrepare)
 		neighbour := w.doAsync(shardRequest(0, wirePut(keyIn(0)+"x", "")))
 		w.want(w.do(w.resolve(prepare, flotillav1.Txn_COMPARED)), flotillav1.Code_OK)
-		if r := w.want(<-late, flotillav1.Code_MOVED); r.Group != uint64(otherGroup) {
+		if r := w.want(<-queuedPrepare, flotillav1.Code_MOVED); r.Group != uint64(otherGroup) {
 			t.Errorf("a transaction queued after the hand-off got %v", r)
 		}
 		<-neighbour
-		w.until("the shard has moved", over)
+		w.until("the shard has moved", hasMoved)
 		if got := w.value(0); got != "a" {
 			t.Errorf("the key is %q", got)
 		}
@@ -52,14 +52,14 @@ func TestAHandOffWaitsForLocks(t *testing.T) {
 // the shard must continue.
 func TestAMoveSaysWhatItWaitsFor(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
-		other := keyIn(0) + "x"
-		for shardmap.Shard([]byte(other), 4) != 0 {
-			other += "x"
+		otherKey := keyIn(0) + "x"
+		for shardmap.Shard([]byte(otherKey), 4) != 0 {
+			otherKey += "x"
 		}
 		prepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wireGet(keyIn(3))))
 		w.want(w.do(prepare), flotillav1.Code_OK)
 		w.partitioned.Store(true)
-		over := w.move(0, w.home)
+		hasMoved := w.move(0, w.home)
 		time.Sleep(5 * time.Second)
 		reports := w.home.server.MoveReports(otherGroup)
 		if len(reports) != 1 || !strings.Contains(reports[0].WaitingFor, "a transaction on several shards has locked a key, and waits for group 8, for ") {
@@ -72,17 +72,18 @@ func TestAMoveSaysWhatItWaitsFor(t *testing.T) {
 		if longest := w.participant.server.LongestTxnWaits(); len(longest) != 1 || longest[otherGroup] < 4*time.Second {
 			t.Errorf("the longest waits: %v", longest)
 		}
-		next, _ := w.steps(partOf(0, wirePut(other, "b")), partOf(3, wireGet(keyIn(3))))
-		if r := w.want(w.do(next), flotillav1.Code_OK); r.Verdict != flotillav1.Txn_COMPARED {
+		nextPrepare, _ := w.steps(partOf(0, wirePut(otherKey, "b")), partOf(3, wireGet(keyIn(3))))
+		if r := w.want(w.do(nextPrepare), flotillav1.Code_OK); r.Verdict != flotillav1.Txn_COMPARED {
 			t.Errorf("another transaction got %v", r)
 		}
 		w.partitioned.Store(false)
-		w.until("the shard has moved", over)
+		w.until("the shard has moved", hasMoved)
 		w.wantIdle()
 	})
 }
 
-// TestADecisionMovesWithItsShard moves a transaction's home shard before the participant has confirmed the decision.
+// TestADecisionMovesWithItsShard moves the shard that stores a transaction's decision (its home) before the
+// participant has confirmed the decision.
 func TestADecisionMovesWithItsShard(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wirePut(keyIn(3), "b")))
@@ -93,10 +94,10 @@ func TestADecisionMovesWithItsShard(t *testing.T) {
 		if waits := w.home.server.TxnWaits(otherGroup); len(waits) != 1 || waits[0].ForGroup != uint64(rigGroup) || !waits[0].Decided || waits[0].Count != 1 {
 			t.Errorf("the transactions that wait: %v", waits)
 		}
-		next, n := shardRequest(3, wirePut(keyIn(3), "c")), w.number(3)
-		next.Session = &flotillav1.Session{ClientId: n.ClientId, BirthMs: n.BirthMs, Seq: n.Seq, Lowest: n.Seq}
+		write, n := shardRequest(3, wirePut(keyIn(3), "c")), w.number(3)
+		write.Session = &flotillav1.Session{ClientId: n.ClientId, BirthMs: n.BirthMs, Seq: n.Seq, Lowest: n.Seq}
 		// This write acknowledges the response to Decide, so the verdict survives only in the stored decision.
-		w.want(w.do(next), flotillav1.Code_OK)
+		w.want(w.do(write), flotillav1.Code_OK)
 		w.until("the home has moved", w.move(3, w.participant))
 		if n := w.home.server.Stats().TxnsOpen; n != 0 {
 			t.Errorf("the old home still has %d decisions", n)

@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// Limits of keys, values and requests, in bytes.
+// These are the limits of keys, values and requests, in bytes.
 const (
 	KeyBytesMax   = limits.KeyBytesMax
 	ValueBytesMax = limits.ValueBytesMax

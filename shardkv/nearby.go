@@ -5,13 +5,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A nearby read comes to a follower that is closer to the client than the leader. The
+// A nearby read is sent to a follower that is closer to the client than the leader. The
 // follower either responds promptly with the same result as the leader would, or sends the
 // client to the leader. There are two such refusals:
 //
 //   - askLeader, if the replica knows no leader, gets no read index or lags. The client avoids it for a while.
-//   - leaderOnly, if the cause lies in the read: a key is locked, has just expired or is in another group, or its
-//     shard is arriving. The client's other reads still come here.
+//   - leaderOnly, if only this read needs the leader: a key is locked, has just expired or is in another
+//     group, or its shard is being imported. The client's other reads still come here.
 
 // refuseNearby returns a refusal if it is clear at once that this replica cannot answer a nearby read.
 func (g *group) refuseNearby(shard shardmap.ShardID) *flotillav1.Response {

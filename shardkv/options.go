@@ -18,7 +18,7 @@ import (
 
 // Options configures a Server.
 type Options struct {
-	// The functions are called while requests are served, some from the host's callbacks.
+	// The functions below are called while requests are served, some from the host's callbacks.
 	// They must not block or call the host. None may be nil, unless its comment allows that.
 
 	// ClusterID is the cluster's ID, "" before the node belongs to a cluster.
@@ -39,8 +39,8 @@ type Options struct {
 	// calls done once, from any goroutine, with nil if there was no response. If Pull is
 	// nil, the groups of this node cannot import shards.
 	Pull func(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse))
-	// Compare is multiraft.Host.CompareRange. Unlike the other functions, it blocks. If it
-	// is nil, moves trust the leader's replica.
+	// Compare compares a range of keys among the replicas of a group, like multiraft.Host.CompareRange. Unlike
+	// the other functions, it blocks. If it is nil, moves trust the leader's replica.
 	Compare func(context.Context, raft.GroupID, statestore.KeyRange) (multiraft.Comparison, error)
 	// Go starts a task that may block. Only a Manual server with Compare needs it.
 	Go func(task func())
@@ -73,7 +73,8 @@ type Options struct {
 	Gate *admit.Gate
 	// Cores decides how many goroutines answer reads. Zero means GOMAXPROCS.
 	Cores int
-	// WriteRate is statestore.Store.WriteRate. If it or Gate is nil, writes are not slowed down.
+	// WriteRate returns how many bytes a second the state store can take, or 0 for no limit. If it or Gate is
+	// nil, writes are not slowed down.
 	WriteRate func() int64
 	Logger    *slog.Logger
 	// Random returns random numbers. It may be called concurrently. If it is nil, they are those of math/rand.
@@ -86,12 +87,12 @@ type Options struct {
 // Limits bounds the work that is done at once. Zero selects the default. Simulations set
 // lower limits, because their shards are too small to reach the defaults.
 type Limits struct {
-	// PageBytes is the size of a page that the target of a move asks for.
+	// PageBytes is the size of the parts (pages) of a shard's data that the target of a move asks for.
 	PageBytes int
 	// ComparedPages is how many pages are compared before the progress is committed.
 	ComparedPages int
-	// Sessions limits the sessions that a group remembers. A session younger than
-	// SessionYoung never ends early. All replicas of a group must have the same values.
+	// Sessions limits the sessions that a group remembers. At that limit it ends sessions before they expire,
+	// but never one that is younger than SessionYoung. All replicas of a group must have the same values.
 	Sessions     int
 	SessionYoung time.Duration
 	// AnswerBytes limits the total size of all recorded responses.

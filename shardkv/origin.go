@@ -30,7 +30,8 @@ func (o *origin) addWaiting(requests int) {
 	}
 }
 
-// tagOf returns the owner of a request. Only nodes may name one.
+// tagOf identifies the client connection to which a request is charged. A client's request is charged to
+// its own connection. Only a node may name another one, when it forwards a request.
 func (o *origin) tagOf(q *flotillav1.Request) admit.Tag {
 	if o.isClient() {
 		return o.client.Tag()
@@ -49,7 +50,7 @@ func (o *origin) fits(length int) bool {
 // it.
 type messageMemory struct {
 	requests atomic.Int64
-	end      func()
+	release  func()
 }
 
 // keepMessage takes over the memory reservation of the message that was received last.
@@ -57,7 +58,7 @@ func (o *origin) keepMessage(requests int) *messageMemory {
 	if !o.isClient() || requests == 0 {
 		return nil
 	}
-	m := &messageMemory{end: admitrpc.Keep(o.ctx)}
+	m := &messageMemory{release: admitrpc.Keep(o.ctx)}
 	m.requests.Store(int64(requests))
 	return m
 }
@@ -66,14 +67,14 @@ func (o *origin) keepMessage(requests int) *messageMemory {
 // Further calls do nothing.
 func (c *call) releaseMessage() {
 	if m := c.message; m != nil && !c.released.Swap(true) && m.requests.Add(-1) == 0 {
-		m.end()
+		m.release()
 	}
 }
 
-// lacksMemoryFor reports whether the node has to refuse the given bytes for lack of memory.
-// That applies only to client requests that were admitted elsewhere.
+// lacksMemoryFor reports whether the node has to refuse a request or response of the given size for lack of
+// memory. That applies only to large ones that have come over gRPC on behalf of a client.
 func (c *call) lacksMemoryFor(bytes int) bool {
-	return bytes > admit.Small && c.from != nil && c.owner != 0 && c.server.options.Gate.Short()
+	return bytes > admit.Small && c.origin != nil && c.owner != 0 && c.server.options.Gate.Short()
 }
 
 // refuseForMemory returns the response for a call for which lacksMemoryFor is true.

@@ -14,8 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
-// TestAMoveOfLargeValuesConverges writes values that each fill a page. The target copies ten of them per second, while
-// four writers write sixty. The source must slow the writers down enough, without failing a write.
+// TestAMoveOfLargeValuesConverges writes values that each fill one page of a shard's copy. The target
+// copies ten of them per second, while four writers write sixty. The source must slow the writers down
+// enough, without failing a write.
 func TestAMoveOfLargeValuesConverges(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		key := keyIn(0)
@@ -26,10 +27,10 @@ func TestAMoveOfLargeValuesConverges(t *testing.T) {
 		value := strings.Repeat("x", moves.PageBytesDefault)
 		stop := make(chan struct{})
 		var writers sync.WaitGroup
-		var slowest atomic.Int64
+		var slowestNanos atomic.Int64
 		for i := range 4 {
 			writers.Go(func() {
-				at := rigGroup
+				group := rigGroup
 				for n := i; ; n += 4 {
 					select {
 					case <-stop:
@@ -39,12 +40,12 @@ func TestAMoveOfLargeValuesConverges(t *testing.T) {
 					began := time.Now()
 					for answered := false; !answered; time.Sleep(60 * time.Millisecond) {
 						q := ask(wirePut(fmt.Sprintf("{%s}%d", key, n%20), value))
-						q.Group = uint64(at)
+						q.Group = uint64(group)
 						q.TimeoutMs = 5_000
-						r, err := w.byID[at].server.Do(context.Background(), q)
+						r, err := w.byID[group].server.Do(context.Background(), q)
 						switch {
 						case err == nil && r.GetCode() == flotillav1.Code_MOVED:
-							at = rigGroup + otherGroup - at
+							group = rigGroup + otherGroup - group
 						case err != nil || r.GetCode() != flotillav1.Code_OK && r.GetCode() != flotillav1.Code_BUSY:
 							t.Errorf("a write got %v: %v", r, err)
 							return
@@ -52,7 +53,7 @@ func TestAMoveOfLargeValuesConverges(t *testing.T) {
 							answered = r.GetCode() == flotillav1.Code_OK
 						}
 					}
-					slowest.Store(max(slowest.Load(), int64(time.Since(began))))
+					slowestNanos.Store(max(slowestNanos.Load(), int64(time.Since(began))))
 				}
 			})
 		}
@@ -60,10 +61,10 @@ func TestAMoveOfLargeValuesConverges(t *testing.T) {
 		w.begin(b, rigGroup, 0, 1, 1)
 		began := time.Now()
 		w.until("it is served at the target", func() bool { return b.shard(0).State == machine.ShardOwned })
-		t.Logf("served after %v; the slowest write took %v", time.Since(began), time.Duration(slowest.Load()))
+		t.Logf("served after %v; the slowest write took %v", time.Since(began), time.Duration(slowestNanos.Load()))
 		close(stop)
 		writers.Wait()
-		if slowest := time.Duration(slowest.Load()); slowest > 5*time.Second {
+		if slowest := time.Duration(slowestNanos.Load()); slowest > 5*time.Second {
 			t.Errorf("a write took %v", slowest)
 		}
 	})

@@ -29,10 +29,10 @@ func TestAMoveConvergesAtAnyRate(t *testing.T) {
 		value := strings.Repeat("x", 2<<10)
 		stop := make(chan struct{})
 		var writers sync.WaitGroup
-		var moved, slowest atomic.Int64
+		var redirects, slowestNanos atomic.Int64
 		for i := range 40 {
 			writers.Go(func() {
-				at := rigGroup
+				group := rigGroup
 				for n := i; ; n += 40 {
 					select {
 					case <-stop:
@@ -41,15 +41,15 @@ func TestAMoveConvergesAtAnyRate(t *testing.T) {
 					}
 					began := time.Now()
 					q := ask(wirePut(fmt.Sprintf("{%s}%d", key, n%2_000), value))
-					q.Group = uint64(at)
+					q.Group = uint64(group)
 					q.TimeoutMs = 5_000
-					r, err := w.byID[at].server.Do(context.Background(), q)
-					slowest.Store(max(slowest.Load(), int64(time.Since(began))))
+					r, err := w.byID[group].server.Do(context.Background(), q)
+					slowestNanos.Store(max(slowestNanos.Load(), int64(time.Since(began))))
 					time.Sleep(time.Duration(rand.IntN(2000)) * time.Microsecond)
 					switch {
 					case err == nil && r.GetCode() == flotillav1.Code_MOVED:
-						at = rigGroup + otherGroup - at
-						moved.Add(1)
+						group = rigGroup + otherGroup - group
+						redirects.Add(1)
 					case err != nil || r.GetCode() != flotillav1.Code_OK && r.GetCode() != flotillav1.Code_BUSY:
 						t.Errorf("a write got %v: %v", r, err)
 						return
@@ -61,10 +61,10 @@ func TestAMoveConvergesAtAnyRate(t *testing.T) {
 		w.begin(b, rigGroup, 0, 1, 1)
 		began := time.Now()
 		w.until("it is served at the target", func() bool { return b.shard(0).State == machine.ShardOwned })
-		t.Logf("served after %v and %d pages; the slowest write took %v", time.Since(began), pages.Load(), time.Duration(slowest.Load()))
+		t.Logf("served after %v and %d pages; the slowest write took %v", time.Since(began), pages.Load(), time.Duration(slowestNanos.Load()))
 		close(stop)
 		writers.Wait()
-		if slowest := time.Duration(slowest.Load()); slowest > 2*time.Second {
+		if slowest := time.Duration(slowestNanos.Load()); slowest > 2*time.Second {
 			t.Errorf("a write took %v", slowest)
 		}
 	})

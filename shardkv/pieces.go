@@ -25,27 +25,27 @@ type pieceHost struct {
 
 	mu     sync.Mutex // mu guards the fields below.
 	queues map[raft.GroupID][]*largeCommand
-	// since is when each queue last became non-empty.
-	since map[raft.GroupID]time.Time
-	// sent counts the large commands.
-	sent uint64
+	// busySince is when each queue last became non-empty.
+	busySince map[raft.GroupID]time.Time
+	// lastNumber is the number of the latest large command.
+	lastNumber uint64
 }
 
 // largeCommand is a command that enters the log in pieces.
 type largeCommand struct {
-	group   raft.GroupID
-	number  uint64
-	encoded []byte
-	adds    bool
-	// at is the offset of the next piece.
-	at int
+	group    raft.GroupID
+	number   uint64
+	encoded  []byte
+	addsData bool
+	// offset is the offset of the next piece.
+	offset int
 	// took is the total time of the pieces so far.
 	took time.Duration
 	done func(multiraft.Result)
 }
 
-func newPieceHost(host Host, level func(raft.GroupID) uint32, piece int, now func() time.Time) *pieceHost {
-	return &pieceHost{Host: host, level: level, pieceBytes: piece, now: now, queues: make(map[raft.GroupID][]*largeCommand), since: make(map[raft.GroupID]time.Time)}
+func newPieceHost(host Host, level func(raft.GroupID) uint32, pieceBytes int, now func() time.Time) *pieceHost {
+	return &pieceHost{Host: host, level: level, pieceBytes: pieceBytes, now: now, queues: make(map[raft.GroupID][]*largeCommand), busySince: make(map[raft.GroupID]time.Time)}
 }
 
 // Propose implements Host.
@@ -54,12 +54,12 @@ func (h *pieceHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.
 		h.Host.Propose(g, encoded, done)
 		return
 	}
-	h.enqueue(&largeCommand{group: g, encoded: encoded, adds: addsAnyData(encoded), done: done})
+	h.enqueue(&largeCommand{group: g, encoded: encoded, addsData: addsAnyData(encoded), done: done})
 }
 
 // ProposeUrgent implements Host. It splits only commands that do not fit into any entry, so
 // that the entries of a move stay in order. Such a command is a page with a very large
-// recorded response. If Activate overtakes it, the move tries again.
+// recorded response. If the entry that activates the shard overtakes its pieces, the move tries again.
 func (h *pieceHost) ProposeUrgent(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
 	if len(encoded) <= limits.EntryBytesMax || h.level(g) < protocol.Level3 {
 		h.Host.ProposeUrgent(g, encoded, done)
@@ -76,15 +76,15 @@ func (h *pieceHost) enqueue(c *largeCommand) {
 		return
 	}
 	h.mu.Lock()
-	h.sent++
-	c.number = h.sent
+	h.lastNumber++
+	c.number = h.lastNumber
 	h.queues[g] = append(h.queues[g], c)
-	first := len(h.queues[g]) == 1
-	if first {
-		h.since[g] = h.now()
+	isFirst := len(h.queues[g]) == 1
+	if isFirst {
+		h.busySince[g] = h.now()
 	}
 	h.mu.Unlock()
-	if first {
+	if isFirst {
 		h.sendPiece(c)
 	}
 }
@@ -92,24 +92,24 @@ func (h *pieceHost) enqueue(c *largeCommand) {
 // sendPiece proposes the next piece of a command. The last one is proposed when all others are committed. So only its
 // own outcome can be unknown.
 func (h *pieceHost) sendPiece(c *largeCommand) {
-	from, to := c.at, min(c.at+h.pieceBytes, len(c.encoded))
-	last := to == len(c.encoded)
-	piece := machine.EncodeCommand(&machine.Piece{Command: c.number, At: uint64(from), Last: last, Adds: c.adds, Data: c.encoded[from:to]})
+	start, end := c.offset, min(c.offset+h.pieceBytes, len(c.encoded))
+	isLast := end == len(c.encoded)
+	piece := machine.EncodeCommand(&machine.Piece{Command: c.number, At: uint64(start), Last: isLast, Adds: c.addsData, Data: c.encoded[start:end]})
 	propose := h.Host.Propose
-	if from > 0 { // The first piece was admitted, and a refusal now would waste it.
+	if start > 0 { // The first piece was admitted, and a refusal now would waste it.
 		propose = h.Host.ProposeUrgent
 	}
 	propose(c.group, piece, func(r multiraft.Result) {
 		r.Took += c.took
 		a, _ := r.Value.(*machine.Answer)
-		if last || r.Err != nil || a.Refused != machine.CodeOK {
-			if !last && errors.Is(r.Err, multiraft.ErrUnknown) {
+		if isLast || r.Err != nil || a.Refused != machine.CodeOK {
+			if !isLast && errors.Is(r.Err, multiraft.ErrUnknown) {
 				r.Err = multiraft.ErrBusy // Without the last piece, the command has no effect.
 			}
 			h.finish(c, r)
 			return
 		}
-		c.at = to
+		c.offset = end
 		c.took = r.Took
 		h.sendPiece(c)
 	})
@@ -124,7 +124,7 @@ func (h *pieceHost) finish(c *largeCommand, r multiraft.Result) {
 	h.queues[c.group] = queue
 	if len(queue) == 0 {
 		delete(h.queues, c.group)
-		delete(h.since, c.group)
+		delete(h.busySince, c.group)
 	}
 	h.mu.Unlock()
 	c.done(r)
@@ -133,14 +133,14 @@ func (h *pieceHost) finish(c *largeCommand, r multiraft.Result) {
 	}
 }
 
-// largeWait limits how long a hand-off waits for a group's large commands.
-const largeWait = 10 * time.Second
+// handOffDelayMax limits how long a hand-off waits for a group's large commands.
+const handOffDelayMax = 10 * time.Second
 
 // delaysHandOff reports whether a hand-off should wait for a large command. Otherwise no group would serve the shard until
 // everything that the command has written is copied.
 func (h *pieceHost) delaysHandOff(g raft.GroupID) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	since, sends := h.since[g]
-	return sends && h.now().Sub(since) < largeWait
+	since, isSending := h.busySince[g]
+	return isSending && h.now().Sub(since) < handOffDelayMax
 }

@@ -79,15 +79,15 @@ func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
 	}
 	host.proposed = host.proposed[:1]
 	for i, want := range []struct {
-		at   uint64
-		last bool
-		of   uint64
+		offset  uint64
+		last    bool
+		command uint64
 	}{{0, false, 1}, {testPieceBytes, false, 1}, {2 * testPieceBytes, true, 1}, {0, false, 2}, {testPieceBytes, true, 2}} {
 		if len(answers) != i/3 {
 			t.Fatalf("before piece %d there are %d answers", i, len(answers))
 		}
 		p := host.next(t, multiraft.Result{})
-		if p.At != want.at || p.Last != want.last || p.Command != want.of {
+		if p.At != want.offset || p.Last != want.last || p.Command != want.command {
 			t.Fatalf("piece %d is at %d, last %t, of command %d", i, p.At, p.Last, p.Command)
 		}
 	}
@@ -106,10 +106,10 @@ func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
 func TestALargeCommandFails(t *testing.T) {
 	refused := &machine.Answer{Refused: machine.CodeInvalid, NoSpace: true}
 	for name, c := range map[string]struct {
-		// at is the index of the piece that fails.
-		at   int
-		with multiraft.Result
-		err  error
+		// failingPiece is the index of the piece that fails.
+		failingPiece int
+		result       multiraft.Result
+		err          error
 	}{
 		"no answer to the first piece": {0, multiraft.Result{Err: multiraft.ErrUnknown}, multiraft.ErrBusy},
 		"no answer to the last piece":  {2, multiraft.Result{Err: multiraft.ErrUnknown}, multiraft.ErrUnknown},
@@ -119,15 +119,15 @@ func TestALargeCommandFails(t *testing.T) {
 		host, pieces := newTestPieceHost(protocol.Highest)
 		var got multiraft.Result
 		pieces.Propose(1, make([]byte, 3*testPieceBytes), func(r multiraft.Result) { got = r })
-		for range c.at {
+		for range c.failingPiece {
 			host.next(t, multiraft.Result{})
 		}
-		host.next(t, c.with)
+		host.next(t, c.result)
 		if !errors.Is(got.Err, c.err) || c.err == nil && got.Value != refused {
 			t.Errorf("%s: got %v %v, want %v", name, got.Value, got.Err, c.err)
 		}
 		if len(host.proposed) != 0 || len(pieces.queues) != 0 {
-			t.Errorf("%s: something is left", name)
+			t.Errorf("%s: a proposal or a queue is left", name)
 		}
 	}
 }
@@ -139,10 +139,10 @@ func TestLargeCommandsAreBounded(t *testing.T) {
 		return err
 	}
 	if err := outcome(limits.CommandBytesMax + 1); !errors.Is(err, multiraft.ErrTooLarge) {
-		t.Errorf("one that is too large: %v", err)
+		t.Errorf("a command that is too large: %v", err)
 	}
-	host, old := newTestPieceHost(protocol.Level2)
-	pieces = old
+	host, level2Pieces := newTestPieceHost(protocol.Level2)
+	pieces = level2Pieces
 	outcome(3 * testPieceBytes)
 	if len(host.proposed) != 1 || len(host.proposed[0].command) != 3*testPieceBytes {
 		t.Error("at level 2 a command must stay whole")
@@ -155,7 +155,7 @@ func TestOnlyHugePagesOfMovesGoInPieces(t *testing.T) {
 	host, pieces := newTestPieceHost(protocol.Highest)
 	pieces.ProposeUrgent(1, make([]byte, limits.EntryBytesMax), func(multiraft.Result) {})
 	pieces.ProposeUrgent(1, make([]byte, limits.EntryBytesMax+1), func(multiraft.Result) {})
-	if whole, cut := len(host.proposed[0].command), len(host.proposed[1].command); whole != limits.EntryBytesMax || cut > 2*testPieceBytes {
-		t.Errorf("the first entries have %d and %d bytes", whole, cut)
+	if firstBytes, secondBytes := len(host.proposed[0].command), len(host.proposed[1].command); firstBytes != limits.EntryBytesMax || secondBytes > 2*testPieceBytes {
+		t.Errorf("the first entries have %d and %d bytes", firstBytes, secondBytes)
 	}
 }

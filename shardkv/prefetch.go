@@ -13,69 +13,69 @@ func (g *group) prefetchReads(batch []*read) {
 	if !g.replica.WaitsForDisk() {
 		return
 	}
-	keys := g.replica.NewPrefetcher()
+	prefetcher := g.replica.NewPrefetcher()
 	for _, r := range batch {
 		switch {
 		case r.call.answered.Load():
 		case r.program != nil:
-			g.announceProgram(&keys, r.program)
+			g.addProgramKeys(&prefetcher, r.program)
 		case r.frame != nil:
-			g.announceFrame(&keys, r.frame)
+			g.addFrameKeys(&prefetcher, r.frame)
 		default:
-			g.announceOps(&keys, r.request.Ops)
+			g.addOpKeys(&prefetcher, r.request.Ops)
 			for i := range r.parts {
-				g.announceOps(&keys, r.parts[i].Query.Ops)
+				g.addOpKeys(&prefetcher, r.parts[i].Query.Ops)
 			}
 		}
 	}
-	keys.Flush()
+	prefetcher.Flush()
 }
 
 // prefetchFrame prefetches the first key of each command in a frame of operations.
 func (g *group) prefetchFrame(commands []byte) {
-	keys := g.replica.NewPrefetcher()
-	g.announceFrame(&keys, commands)
-	keys.Flush()
+	prefetcher := g.replica.NewPrefetcher()
+	g.addFrameKeys(&prefetcher, commands)
+	prefetcher.Flush()
 }
 
-// prefetchProgram prefetches the keys of a program, or of a frame of programs.
+// prefetchProgram prefetches the keys of a program (Redis commands that run together), or of a frame of programs.
 func (g *group) prefetchProgram(p *batches.Program) {
-	keys := g.replica.NewPrefetcher()
-	g.announceProgram(&keys, p)
-	keys.Flush()
+	prefetcher := g.replica.NewPrefetcher()
+	g.addProgramKeys(&prefetcher, p)
+	prefetcher.Flush()
 }
 
-func (g *group) announceFrame(keys *statestore.Prefetcher, commands []byte) {
-	var first frame.Op
+func (g *group) addFrameKeys(prefetcher *statestore.Prefetcher, commands []byte) {
+	var firstOp frame.Op
 	for _, c := range frame.All(commands) {
-		first.Cut(c.Body)
-		g.announce(keys, shardmap.ShardID(c.Shard), first.Key)
+		firstOp.Cut(c.Body)
+		g.addKey(prefetcher, shardmap.ShardID(c.Shard), firstOp.Key)
 	}
 }
 
-func (g *group) announceProgram(keys *statestore.Prefetcher, p *batches.Program) {
+func (g *group) addProgramKeys(prefetcher *statestore.Prefetcher, p *batches.Program) {
 	if len(p.Parts) == 0 {
 		for _, key := range p.Keys {
-			g.announce(keys, g.server.shardOf(key), key)
+			g.addKey(prefetcher, g.server.shardOf(key), key)
 		}
 	}
 	for i := range p.Parts {
 		if part := &p.Parts[i]; len(part.Keys) > 0 {
-			g.announce(keys, shardmap.ShardID(part.Shard), part.Keys[0])
+			g.addKey(prefetcher, shardmap.ShardID(part.Shard), part.Keys[0])
 		}
 	}
 }
 
-func (g *group) announceOps(keys *statestore.Prefetcher, ops []machine.Op) {
+func (g *group) addOpKeys(prefetcher *statestore.Prefetcher, ops []machine.Op) {
 	for i := range ops {
 		if o := &ops[i]; !o.HasSpan() {
-			g.announce(keys, g.server.shardOf(o.Key), o.Key)
+			g.addKey(prefetcher, g.server.shardOf(o.Key), o.Key)
 		}
 	}
 }
 
-func (g *group) announce(keys *statestore.Prefetcher, shard shardmap.ShardID, key []byte) {
+func (g *group) addKey(prefetcher *statestore.Prefetcher, shard shardmap.ShardID, key []byte) {
 	var buf [512]byte // Few keys are longer.
-	owner, _, _, _ := g.machine.owned.now(shard)
-	keys.Add(machine.AppendValueKey(buf[:0], shard, owner.incarnation, key))
+	shardState, _, _, _ := g.machine.owned.current(shard)
+	prefetcher.Add(machine.AppendValueKey(buf[:0], shard, shardState.incarnation, key))
 }

@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// TestAProgramHasItsOwnMemory checks that a program does not refer to its request's buffer, which is reused while the
-// program waits. A script's source is copied only if the script is not compiled yet.
+// TestAProgramHasItsOwnMemory checks that a program (here a Redis script) does not refer to its request's
+// buffer, which is reused while the program waits. A script's source is copied only if the script is not
+// compiled yet.
 func TestAProgramHasItsOwnMemory(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		for _, compiled := range []bool{false, true} {

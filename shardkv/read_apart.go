@@ -17,28 +17,30 @@ import (
 
 // detachedState is the state that a read needs if it is detached.
 type detachedState struct {
-	// long is true if the read needs a processor. It may then read any number of pages.
-	long bool
+	// isLong is true if the read takes long, so that it has to wait for a processor slot. It may then read any
+	// number of pages of large values.
+	isLong bool
 	// claim is the memory for the next run of the program, or nil.
 	claim *admit.Claim
-	// patience is how long the caller waits from the arrival of the read, and grace how much longer for a program.
+	// patience is how long the caller waits from the arrival of the read, and grace is how much longer it
+	// waits for a program that has begun.
 	patience, grace time.Duration
 	// goroutines is the number of goroutines that work on the read. It can exceed 1, because
 	// a goroutine may start its successor before it ends.
 	goroutines atomic.Int32
 }
 
-// needs is the memory, in bytes, that a read lacked for its response and for its program.
-type needs struct{ reply, program int }
+// memoryNeeds is the memory, in bytes, that a read lacked for its response and for its program.
+type memoryNeeds struct{ reply, program int }
 
-// answerSlow detaches the reads of a batch that may take long, and returns the others.
-func answerSlow(batch []*read) (others []*read) {
+// detachSlow detaches the reads of a batch that may take long, and returns the others.
+func detachSlow(batch []*read) (others []*read) {
 	if !slices.ContainsFunc(batch, (*read).isSlow) {
 		return batch
 	}
 	for _, r := range batch {
 		if r.isSlow() {
-			r.detach(needs{})
+			r.detach(memoryNeeds{})
 		} else {
 			others = append(others, r)
 		}
@@ -47,10 +49,11 @@ func answerSlow(batch []*read) (others []*read) {
 }
 
 func (r *read) isSlow() bool {
-	return (r.detached.long || r.program != nil && r.program.Slow) && !r.group.server.options.Manual
+	return (r.detached.isLong || r.program != nil && r.program.Slow) && !r.group.server.options.Manual
 }
 
-// shortScanKeys is the limit up to which a scan of one shard costs no more than a frame.
+// shortScanKeys is the number of keys up to which a scan of one shard counts as short. It then costs no
+// more than a frame of reads.
 const shortScanKeys = 64
 
 // isLongScan reports whether a read may look at many shards or keys. The scan of a named
@@ -61,23 +64,23 @@ func (r *read) isLongScan() bool {
 			return !r.places.Filters()
 		}
 	}
-	return r.further != nil
+	return r.furtherShards != nil
 }
 
 // detach hands the read to a new goroutine. The caller must not use it any more.
-func (r *read) detach(n needs) {
+func (r *read) detach(needs memoryNeeds) {
 	c := r.call
 	if p := r.program; p != nil {
 		p.Answer = nil // The result may be large.
-		r.detached.long = r.detached.long || p.Lengthy
+		r.detached.isLong = r.detached.isLong || p.Lengthy
 	}
-	if n.reply > 0 {
+	if needs.reply > 0 {
 		c.releaseMessage() // A call must not hold one reservation while it waits for another.
 	}
 	if !r.group.server.runners.run(func() {
 		r.countGoroutine(1)
 		defer r.countGoroutine(-1)
-		if err := r.runDetached(n); err != nil {
+		if err := r.runDetached(needs); err != nil {
 			c.answer(c.server.notAdmitted(err))
 		}
 	}) {
@@ -85,14 +88,14 @@ func (r *read) detach(n needs) {
 	}
 }
 
-func (r *read) countGoroutine(n int32) {
-	r.detached.goroutines.Add(n)
-	r.call.from.addWaiting(int(n))
+func (r *read) countGoroutine(delta int32) {
+	r.detached.goroutines.Add(delta)
+	r.call.origin.addWaiting(int(delta))
 }
 
 // runDetached waits for memory and a processor, and then runs the read.
-func (r *read) runDetached(n needs) error {
-	if n == (needs{}) && !r.detached.long {
+func (r *read) runDetached(needs memoryNeeds) error {
+	if needs == (memoryNeeds{}) && !r.detached.isLong {
 		answerFromView([]*read{r})
 		return nil
 	}
@@ -103,31 +106,31 @@ func (r *read) runDetached(n needs) error {
 	}
 	// Stop waiting before the wheel times out the call, so that the response can give the
 	// reason.
-	ctx, cancel := context.WithDeadline(s.ctx, c.since.Add(r.detached.patience+r.detached.grace-2*wheelTick))
+	ctx, cancel := context.WithDeadline(s.ctx, c.arrivedAt.Add(r.detached.patience+r.detached.grace-2*wheelTick))
 	defer cancel()
-	if n.reply > 0 {
-		promise, err := admitrpc.Take(admit.WithOwner(ctx, owner), n.reply*admit.ReplyCopies)
+	if needs.reply > 0 {
+		promise, err := admitrpc.Take(admit.WithOwner(ctx, owner), needs.reply*admit.ReplyCopies)
 		if err != nil {
 			return err
 		}
 		defer promise.End()
-		r.room.promised = n.reply + n.reply/4 // The value may have grown.
+		r.room.reservedBytes = needs.reply + needs.reply/4 // The value may have grown.
 	}
 	claim := &admit.Claim{Gate: s.options.Gate}
 	defer claim.Release()
-	if err := claim.Wait(ctx, c.owner, n.program); err != nil {
+	if err := claim.Wait(ctx, c.owner, needs.program); err != nil {
 		return err
 	}
 	r.detached.claim = claim
 	if owner == nil && r.isLongScan() {
 		owner = s.options.Gate.Anonymous()
 	}
-	if r.detached.long {
-		end, err := takeTurn(ctx, owner)
+	if r.detached.isLong {
+		endTurn, err := takeTurn(ctx, owner)
 		if err != nil {
 			return err
 		}
-		defer end()
+		defer endTurn()
 	}
 	answerFromView([]*read{r})
 	return nil
@@ -138,14 +141,14 @@ func (r *read) patienceLeft() time.Duration {
 	if r == nil || r.detached.goroutines.Load() == 0 {
 		return 0
 	}
-	return r.detached.patience - time.Since(r.call.since)
+	return r.detached.patience - time.Since(r.call.arrivedAt)
 }
 
 // turnMax limits how long a task holds its processor slot. After that it keeps running
 // without a slot, so that a few endless scripts cannot block all long reads.
 const turnMax = 250 * time.Millisecond
 
-// takeTurn is admit.Owner.Turn with the limit turnMax.
+// takeTurn waits for a processor slot. The slot is released by the returned function, or after turnMax.
 func takeTurn(ctx context.Context, owner *admit.Owner) (end func(), err error) {
 	endTurn, err := owner.Turn(ctx)
 	if err != nil || owner == nil {

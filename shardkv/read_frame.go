@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// answerFrame answers a frame of reads from the view. It refuses each command that would
-// have to wait.
+// answerFrame answers a frame of reads (small commands of many callers) from the view. It refuses each
+// command that would have to wait.
 func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, applied raft.Index) {
 	clock := max(state.Time, r.group.host().GroupClock(r.group.id))
 	var answers []byte
@@ -22,23 +22,23 @@ func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, app
 		answers, err = r.runFrame(r.newViewSource(view, state, applied), clock)
 	} else {
 		r.group.prefetchFrame(r.frame)
-		shard := func(id shardmap.ShardID) (machine.ShardRecord, bool, error) { return r.ownership(view, applied, id) }
-		answers, err = (&machine.FrameRead{View: view, Time: state.Time, Clock: clock, Shard: shard}).Answers(r.frame)
+		lookUpShard := func(id shardmap.ShardID) (machine.ShardRecord, bool, error) { return r.ownership(view, applied, id) }
+		answers, err = (&machine.FrameRead{View: view, Time: state.Time, Clock: clock, Shard: lookUpShard}).Answers(r.frame)
 	}
 	if statestore.IsDamage(err) { // The client retries the commands one by one, so only those on damaged keys fail.
-		_, commands := frame.Check(r.frame, r.group.server.options.Shards())
-		answers = frame.Refusals(commands)
+		_, commandCount := frame.Check(r.frame, r.group.server.options.Shards())
+		answers = frame.Refusals(commandCount)
 		err = nil
 	}
 	if err != nil {
 		r.call.answer(r.group.readFailed(r.shard, err))
 		return
 	}
-	left := answers
+	rest := answers
 	for _, c := range frame.All(r.frame) {
 		var answer []byte
-		answer, left, _ = frame.CutAnswer(left)
-		r.group.meter.answered(shardmap.ShardID(c.Shard), len(answer))
+		answer, rest, _ = frame.CutAnswer(rest)
+		r.group.meter.countResponse(shardmap.ShardID(c.Shard), len(answer))
 	}
 	r.reply(&flotillav1.Response{Compared: true, Frame: answers})
 }
@@ -64,9 +64,9 @@ type currentSource struct {
 
 // Load implements keyspace.Source.
 func (x currentSource) Load(name []byte) (keyspace.Stored, bool, error) {
-	x.soonest = 0
+	x.earliestExpiry = 0
 	stored, known, err := x.viewSource.Load(name)
-	if x.soonest != 0 && x.soonest <= x.clock {
+	if x.earliestExpiry != 0 && x.earliestExpiry <= x.clock {
 		return keyspace.Stored{}, false, err
 	}
 	return stored, known, err

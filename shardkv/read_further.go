@@ -11,22 +11,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// finishFurther is like finish, for a scan that continues in further shards. The argument a
-// has the result of the first shard.
+// finishFurther answers a scan that continues in further shards. The given answer has the result of the first shard.
 func (r *read) finishFurther(
-	view *statestore.View, time int64, applied raft.Index, a *machine.Answer, soonest int64,
+	view *statestore.View, time int64, applied raft.Index, answer *machine.Answer, earliestExpiry int64,
 ) {
-	shards := r.further.Shards
-	from, last := shardmap.ShardID(shards[0]), shardmap.ShardID(shards[len(shards)-1])
-	scan := machine.NewFurtherScan(view, time, r.request.Ops[0].Span, &a.Results[0], r.further.Keys, from, last)
-	w := requests.EncodeAnswer(a, r.call.id)
-	r.meterAnswer(w) // Meter before adding other shards, or the first shard would look hot.
-	if err := errors.Join(r.scanFurther(view, applied, scan, w), scan.Close()); err != nil {
+	shards := r.furtherShards.Shards
+	first, last := shardmap.ShardID(shards[0]), shardmap.ShardID(shards[len(shards)-1])
+	scan := machine.NewFurtherScan(view, time, r.request.Ops[0].Span, &answer.Results[0], r.furtherShards.Keys, first, last)
+	response := requests.EncodeAnswer(answer, r.call.id)
+	r.meterAnswer(response) // Meter before adding other shards, or the first shard would look hot.
+	if err := errors.Join(r.scanFurther(view, applied, scan, response), scan.Close()); err != nil {
 		r.call.answer(r.group.readFailed(r.shard, err))
 		return
 	}
-	if !r.needsTime(soonest) && !r.needsTime(scan.Soonest) {
-		r.reply(w)
+	if !r.needsTime(earliestExpiry) && !r.needsTime(scan.Soonest) {
+		r.reply(response)
 	}
 }
 
@@ -34,12 +33,12 @@ func (r *read) finishFurther(
 // does not serve, or in which a transaction has locked a key of the range. The caller's
 // next request begins there, and is redirected or waits.
 func (r *read) scanFurther(
-	view *statestore.View, applied raft.Index, scan *machine.FurtherScan, w *flotillav1.Response,
+	view *statestore.View, applied raft.Index, scan *machine.FurtherScan, response *flotillav1.Response,
 ) error {
-	for _, id := range r.further.Shards {
+	for _, id := range r.furtherShards.Shards {
 		shard, locked := shardmap.ShardID(id), false
-		record, free, err := r.ownership(view, applied, shard)
-		if err == nil && !free {
+		record, isUnlocked, err := r.ownership(view, applied, shard)
+		if err == nil && !isUnlocked {
 			_, locked, err = r.request.LockedKey(view, shard, record.Incarnation)
 		}
 		if err != nil || locked || !record.State.Serves() || scan.Full() {
@@ -49,12 +48,12 @@ func (r *read) scanFurther(
 		if err != nil {
 			return err
 		}
-		w.FurtherDone++
+		response.FurtherDone++
 		if len(found.Pairs) == 0 && len(found.Next) == 0 {
-			w.Results[0].Count += found.Count
+			response.Results[0].Count += found.Count
 			continue
 		}
-		w.Parts = append(w.Parts, requests.EncodeFurther(id, &found))
+		response.Parts = append(response.Parts, requests.EncodeFurther(id, &found))
 	}
 	return nil
 }

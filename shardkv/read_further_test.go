@@ -12,21 +12,21 @@ import (
 )
 
 // scanOf returns a request that scans several shards.
-func scanOf(scan *flotillav1.Scan, keys int, run ...uint32) *flotillav1.Request {
-	return shardscan.Ask(inShard(0, scanOp(scan)), run, keys)
+func scanOf(scan *flotillav1.Scan, keysMax int, shards ...uint32) *flotillav1.Request {
+	return shardscan.Ask(inShard(0, scanOp(scan)), shards, keysMax)
 }
 
 // wantScanned checks the values in the response to a scan, and how many shards the response covers.
 func (w *pair) wantScanned(r *flotillav1.Response, want string) {
 	w.Helper()
-	pages, done, err := shardscan.Read([]uint32{0, 1, 2}, w.want(r, flotillav1.Code_OK))
+	pages, shardsDone, err := shardscan.Read([]uint32{0, 1, 2}, w.want(r, flotillav1.Code_OK))
 	var values []string
 	for _, page := range pages {
 		for _, p := range page.Pairs {
 			values = append(values, string(p.Value))
 		}
 	}
-	if got := fmt.Sprint(values, done); got != want || err != nil {
+	if got := fmt.Sprint(values, shardsDone); got != want || err != nil {
 		w.Errorf("scanned %s (%v), want %s", got, err, want)
 	}
 }
@@ -37,16 +37,16 @@ func TestAScanStopsBeforeALock(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		w.want(w.do(inShard(0, wirePut(keyIn(0), "a"))), flotillav1.Code_OK)
 		w.want(w.do(inShard(1, wirePut(keyIn(1), "old"))), flotillav1.Code_OK)
-		all := new(flotillav1.Scan)
-		w.wantScanned(w.do(scanOf(all, 0, 0, 1, 2)), "[a old] 2") // Shard 2 belongs to another group.
-		w.wantScanned(w.do(scanOf(all, 1, 0, 1)), "[a] 1")
+		fullScan := new(flotillav1.Scan)
+		w.wantScanned(w.do(scanOf(fullScan, 0, 0, 1, 2)), "[a old] 2") // Shard 2 belongs to another group.
+		w.wantScanned(w.do(scanOf(fullScan, 1, 0, 1)), "[a] 1")
 		prepare, decide := w.steps(partOf(1, wirePut(keyIn(1), "new")), partOf(3, wirePut(keyIn(3), "")))
 		w.want(w.do(prepare), flotillav1.Code_OK)
-		w.wantScanned(w.do(scanOf(all, 0, 0, 1)), "[a] 1")
+		w.wantScanned(w.do(scanOf(fullScan, 0, 0, 1)), "[a] 1")
 		w.wantScanned(w.do(scanOf(&flotillav1.Scan{Prefix: []byte("other")}, 0, 0, 1)), "[] 2")
 		w.want(w.do(decide), flotillav1.Code_OK)
 		w.wantIdle()
-		w.wantScanned(w.do(scanOf(all, 0, 0, 1)), "[a new] 2")
+		w.wantScanned(w.do(scanOf(fullScan, 0, 0, 1)), "[a new] 2")
 	})
 }
 
@@ -57,9 +57,9 @@ func TestAScanStopsBeforeAShardThatHasLeft(t *testing.T) {
 		w.want(w.do(inShard(1, wirePut(keyIn(1), "b"))), flotillav1.Code_OK)
 		scan := func() *flotillav1.Response { return w.do(scanOf(new(flotillav1.Scan), 0, 0, 1)) }
 		host, move := w.participant.host, machine.MoveEntry{Shard: 1, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}
-		host.set(func() { host.rig.apply(host.GroupClock(0), entryOf(move, machine.MoveBeginExport)) })
+		host.set(func() { host.replica.apply(host.GroupClock(0), entryOf(move, machine.MoveBeginExport)) })
 		w.wantScanned(scan(), "[b] 2")
-		host.set(func() { host.rig.apply(host.GroupClock(0), entryOf(move, machine.MoveHandOff)) })
+		host.set(func() { host.replica.apply(host.GroupClock(0), entryOf(move, machine.MoveHandOff)) })
 		w.wantScanned(scan(), "[] 1")
 	})
 }
@@ -84,9 +84,9 @@ func TestAKeyExpiresInAFurtherShard(t *testing.T) {
 func TestFurtherShardsKeepToRights(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenancy) {
 		w.setUser(grants{{nil, "R", "a:*"}}.rules()...)
-		for prefix, further := range map[string]uint32{"": 0, "a": 0, "a:": 1} {
+		for prefix, wantFurther := range map[string]uint32{"": 0, "a": 0, "a:": 1} {
 			r := w.want(w.asUser(scanOf(&flotillav1.Scan{Prefix: []byte(prefix)}, 0, 0, 1)), flotillav1.Code_OK)
-			if text := r.String(); r.FurtherDone != further || strings.Contains(text, `"b:`) {
+			if text := r.String(); r.FurtherDone != wantFurther || strings.Contains(text, `"b:`) {
 				t.Errorf("the prefix %q got %v", prefix, r)
 			}
 		}

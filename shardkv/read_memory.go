@@ -14,7 +14,7 @@ import (
 // is dropped:
 //
 //	it exceeds Request.reply_bytes   BUSY with need_bytes. The caller reserves memory, and retries.
-//	a client of this port            The read waits for a reservation, and runs again.
+//	a client of this node            The read waits for a reservation, and runs again.
 //	a client of another node         BUSY, but only if this node is short of memory.
 //
 // A frame never waits. Commands that do not fit are refused, and the client sends them
@@ -29,54 +29,54 @@ const smallMessageBytes = 1 << 10
 type replyRoom struct {
 	// limit is Request.reply_bytes.
 	limit int
-	// promised is the response size for which the read has reserved memory.
-	promised int
-	// earlier is the size of the results in earlier shards of the read.
-	earlier int
+	// reservedBytes is the response size for which the read has reserved memory.
+	reservedBytes int
+	// earlierBytes is the size of the results in earlier shards of the read.
+	earlierBytes int
 }
 
 func (r *replyRoom) exceedsLimit(length int) bool { return r.limit > 0 && length > r.limit }
 
 // Fits implements machine.Room.
-func (r *read) Fits(length int) bool { return r.fits(r.room.earlier + length) }
+func (r *read) Fits(length int) bool { return r.fits(r.room.earlierBytes + length) }
 
 // MayAssemble implements machine.Room. Assembling a large value takes milliseconds, so a
 // client's read needs a processor for it.
 func (r *read) MayAssemble(length int) bool {
-	return (r.detached.long || r.call.owner == 0 || length <= batchBytesMax) && r.Fits(length)
+	return (r.detached.isLong || r.call.owner == 0 || length <= batchBytesMax) && r.Fits(length)
 }
 
 func (r *read) fits(length int) bool {
 	switch c := r.call; {
 	case r.room.exceedsLimit(length):
 		return false
-	case length <= max(smallMessageBytes, r.room.promised):
+	case length <= max(smallMessageBytes, r.room.reservedBytes):
 		return true
-	case c.from.isClient():
-		return c.from.fits(length)
+	case c.origin.isClient():
+		return c.origin.fits(length)
 	default:
 		return !c.lacksMemoryFor(length)
 	}
 }
 
 // reply answers the read with its results, if there is memory for them.
-func (r *read) reply(w *flotillav1.Response) {
-	switch length := responseSize(w); {
-	case w.Code != flotillav1.Code_OK || r.fits(length):
+func (r *read) reply(response *flotillav1.Response) {
+	switch length := responseSize(response); {
+	case response.Code != flotillav1.Code_OK || r.fits(length):
 	case r.frame == nil:
 		r.lacksRoom(length)
 		return
 	case r.room.exceedsLimit(length):
-		w.Frame = frame.Shorten(w.Frame, r.room.limit)
+		response.Frame = frame.Shorten(response.Frame, r.room.limit)
 	default:
-		w.Frame = frame.Shorten(w.Frame, min(r.call.from.client.Allowance(), admit.Small))
+		response.Frame = frame.Shorten(response.Frame, min(r.call.origin.client.Allowance(), admit.Small))
 	}
-	r.call.answer(w)
+	r.call.answer(response)
 }
 
 // fail handles an error of a read's query.
 func (r *read) fail(shard shardmap.ShardID, err error) {
-	if length, lacks := errors.AsType[machine.NoRoom](err); lacks {
+	if length, isNoRoom := errors.AsType[machine.NoRoom](err); isNoRoom {
 		r.lacksRoom(int(length))
 		return
 	}
@@ -88,32 +88,32 @@ func (r *read) lacksRoom(length int) {
 	switch c := r.call; {
 	case r.room.exceedsLimit(length):
 		c.answer(needsRoom(length))
-	case c.from.isClient():
-		r.detached.long = true
-		r.detach(needs{reply: length})
-	case !r.detached.long && !c.lacksMemoryFor(length):
-		r.detached.long = true
-		r.detach(needs{})
+	case c.origin.isClient():
+		r.detached.isLong = true
+		r.detach(memoryNeeds{reply: length})
+	case !r.detached.isLong && !c.lacksMemoryFor(length):
+		r.detached.isLong = true
+		r.detach(memoryNeeds{})
 	default:
 		c.answer(c.refuseForMemory())
 	}
 }
 
-// limitRun replaces the response to a read that has run in a batch with a refusal, if it
+// limitBatchResponse replaces the response to a read that has run in a batch with a refusal, if it
 // does not fit. Such a read cannot wait.
-func (r *read) limitRun(w *flotillav1.Response) *flotillav1.Response {
-	switch length := responseSize(w); {
-	case w.Code != flotillav1.Code_OK:
+func (r *read) limitBatchResponse(response *flotillav1.Response) *flotillav1.Response {
+	switch length := responseSize(response); {
+	case response.Code != flotillav1.Code_OK:
 	case r.room.exceedsLimit(length):
 		return needsRoom(length)
 	case r.call.lacksMemoryFor(length):
 		return r.call.refuseForMemory()
 	}
-	return w
+	return response
 }
 
 func needsRoom(length int) *flotillav1.Response {
-	w := busy("the caller has no room for an answer of %d bytes", length)
-	w.NeedBytes = uint64(length)
-	return w
+	response := busy("the caller has no room for an answer of %d bytes", length)
+	response.NeedBytes = uint64(length)
+	return response
 }

@@ -32,14 +32,14 @@ func TestAnAnswerNeedsRoom(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		for name, q := range b.largeReads() {
 			t.Log(name)
-			whole := responseSize(b.want(b.do(q), flotillav1.Code_OK))
-			wantWhole := func(r *flotillav1.Response) {
+			wantBytes := responseSize(b.want(b.do(q), flotillav1.Code_OK))
+			wantFullResponse := func(r *flotillav1.Response) {
 				t.Helper()
-				if got := responseSize(b.want(r, flotillav1.Code_OK)); got != whole {
-					t.Errorf("the answer has %d bytes, want %d", got, whole)
+				if got := responseSize(b.want(r, flotillav1.Code_OK)); got != wantBytes {
+					t.Errorf("the answer has %d bytes, want %d", got, wantBytes)
 				}
 			}
-			free := b.fill()
+			freeMemory := b.fillMemory()
 			q.Owner = 7
 			q.ReplyBytes = 1000
 			q.ReplyBytes = b.want(b.do(q), flotillav1.Code_BUSY).NeedBytes
@@ -47,14 +47,14 @@ func TestAnAnswerNeedsRoom(t *testing.T) {
 				t.Error("the refusal does not say how much room is needed")
 			}
 			// A request from another node does not wait for memory.
-			wantWhole(b.do(q))
+			wantFullResponse(b.do(q))
 
-			direct := b.submit(b.connect(), q)
-			if len(direct) > 0 {
+			clientResponse := b.submit(b.connect(), q)
+			if len(clientResponse) > 0 {
 				t.Error("a client got its answer without memory")
 			}
-			free()
-			wantWhole(<-direct)
+			freeMemory()
+			wantFullResponse(<-clientResponse)
 		}
 	})
 }
@@ -65,7 +65,7 @@ func TestAFrameLeavesOutWhatDoesNotFit(t *testing.T) {
 		q := ask()
 		q.Frame = wire.AppendCommand(q.Frame, frame.Head{Shard: 1}, wireGet(keyIn(1)))
 		q.Frame = wire.AppendCommand(q.Frame, frame.Head{}, wireGet(keyIn(0)))
-		defer b.fill()()
+		defer b.fillMemory()()
 		small, rest, _ := frame.CutAnswer(b.want(<-b.submit(b.connect(), q), flotillav1.Code_OK).Frame)
 		if large, _, ok := frame.CutAnswer(rest); len(small) == 0 || len(large) > 0 || !ok {
 			t.Errorf("the answers have %d and %d bytes", len(small), len(large))
@@ -96,7 +96,7 @@ func TestALargeStringIsReadInATurn(t *testing.T) {
 		b.must(err)
 		direct, forwarded := b.submit(b.connect(), q), b.submit(nil, q)
 		if len(direct)+len(forwarded) > 0 {
-			t.Error("a reader of the server has assembled the string")
+			t.Error("the string was assembled without waiting for a processor")
 		}
 		endTurn()
 		b.want(<-direct, flotillav1.Code_OK)
@@ -112,7 +112,7 @@ func TestReadsInAFrameDoNotBuildOnEachOther(t *testing.T) {
 			q.Frame = wire.AppendCommand(q.Frame, frame.Head{}, askToRead("lpos", "missing").Ops...)
 		}
 		if answers := b.want(b.do(q), flotillav1.Code_OK).Frame; !bytes.Equal(answers, frame.Refusals(50)) {
-			t.Error("a reader of the server has read the whole list")
+			t.Error("a command in the frame has read the whole list instead of being refused")
 		}
 	})
 }

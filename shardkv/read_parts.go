@@ -35,35 +35,35 @@ const partsBytesMax = limits.RequestResultBytesMax
 
 // answerParts answers a read of several shards from the view.
 func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, applied raft.Index) {
-	w := &flotillav1.Response{Moment: state.Moment}
-	soonest, bytes, fits := int64(0), 0, true
+	response := &flotillav1.Response{Moment: state.Moment}
+	earliestExpiry, bytes, fits := int64(0), 0, true
 	for i := range r.parts {
 		part := partView{View: view, state: state, applied: applied, read: r, PartRead: &r.parts[i]}
-		r.room.earlier = bytes
-		result, expires, refused, err := part.answer()
-		dropped, lacks := errors.AsType[machine.NoRoom](err)
+		r.room.earlierBytes = bytes
+		result, partExpiry, refusal, err := part.answer()
+		droppedBytes, isNoRoom := errors.AsType[machine.NoRoom](err)
 		switch {
-		case lacks:
+		case isNoRoom:
 			fits = false
 		case err != nil:
 			r.call.answer(r.group.readFailed(r.shard, err))
 			return
-		case refused != nil:
-			r.call.answer(refused)
+		case refusal != nil:
+			r.call.answer(refusal)
 			return
 		case result == nil:
 			return // The read is waiting.
 		}
 		fits = fits && (bytes <= batchBytesMax || r.fits(bytes))
 		if fits { // Otherwise the read continues only to learn the size.
-			w.Parts = append(w.Parts, result)
+			response.Parts = append(response.Parts, result)
 		}
-		if expires != 0 && (soonest == 0 || expires < soonest) {
-			soonest = expires
+		if partExpiry != 0 && (earliestExpiry == 0 || partExpiry < earliestExpiry) {
+			earliestExpiry = partExpiry
 		}
 		size := resultsBytes(result.GetResults())
-		r.group.meter.answered(part.Shard, size)
-		bytes += size + int(dropped)
+		r.group.meter.countResponse(part.Shard, size)
+		bytes += size + int(droppedBytes)
 		if bytes > partsBytesMax {
 			r.call.answer(invalid("the values have more than %d MiB together: read them in smaller parts",
 				partsBytesMax>>20))
@@ -71,9 +71,9 @@ func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, app
 		}
 	}
 	if !fits {
-		r.lacksRoom(bytes + (len(r.parts)+1)*responseHead)
-	} else if !r.needsTime(soonest) {
-		r.reply(w)
+		r.lacksRoom(bytes + (len(r.parts)+1)*responseOverhead)
+	} else if !r.needsTime(earliestExpiry) {
+		r.reply(response)
 	}
 }
 
@@ -86,23 +86,24 @@ type partView struct {
 	*requests.PartRead
 }
 
-// answer answers one part. soonest is the earliest expiry of a key in it, or 0 if none
+// answer answers one part. earliestExpiry is when the first of its keys expires, or 0 if none
 // expires. If there is no result, no refusal and no error, the read is waiting.
-func (p *partView) answer() (result *flotillav1.TxnAnswer, soonest int64, refused *flotillav1.Response, err error) {
+func (p *partView) answer() (result *flotillav1.TxnAnswer, earliestExpiry int64, refusal *flotillav1.Response, err error) {
 	r := p.read
-	record, free, err := r.ownership(p.View, p.applied, p.Shard)
+	record, isUnlocked, err := r.ownership(p.View, p.applied, p.Shard)
 	if err != nil {
 		return nil, 0, nil, err
 	}
 	result = &flotillav1.TxnAnswer{Shard: uint64(p.Shard), Writes: p.Writes}
-	if !free && record.State.Serves() {
+	if !isUnlocked && record.State.Serves() {
 		name, locked, err := p.Query.LockedKey(p.View, p.Shard, record.Incarnation)
 		if err != nil {
 			return nil, 0, nil, err
 		}
 		if locked {
 			switch lock := r.group.lockOn(p.Shard, name, p.applied); {
-			// See reads.go of package leader. With several keys, others may have been locked for longer.
+			// A read of one key may ignore a lock that was taken after its read index; see reads.go of package
+			// leader. A read of several keys may not, because its other keys may have older locks.
 			case lock != nil && lock.Since > r.index && p.Query.IsGet() && (p.Check || r.isGet()):
 				p.state.Time = lock.Time
 			case p.Check:
@@ -114,34 +115,34 @@ func (p *partView) answer() (result *flotillav1.TxnAnswer, soonest int64, refuse
 			}
 		}
 	}
-	one := read{group: r.group, shard: p.Shard, request: p.Query}
+	partRead := read{group: r.group, shard: p.Shard, request: p.Query}
 	if !p.Check {
-		one.request.Room = r
+		partRead.request.Room = r
 	}
-	a, soonest, err := one.evaluate(p.View, p.state, record)
+	a, earliestExpiry, err := partRead.evaluate(p.View, p.state, record)
 	switch {
 	case err != nil:
 	case a.Refused != machine.CodeOK:
-		refused = requests.EncodeAnswer(a, 0)
+		refusal = requests.EncodeAnswer(a, 0)
 		if a.Refused == machine.CodeMoved {
-			refused.Parts = []*flotillav1.TxnAnswer{result}
+			refusal.Parts = []*flotillav1.TxnAnswer{result}
 		}
 	case p.Check:
 		result.Changed, err = p.changed(a, record.Incarnation)
 	default:
 		result.Results = requests.EncodeAnswer(a, 0).Results
 	}
-	return result, soonest, refused, err
+	return result, earliestExpiry, refusal, err
 }
 
 // changed reports whether any of the keys may have changed since the shard's write count
-// was p.Since. The argument a has their current state.
-func (p *partView) changed(a *machine.Answer, inc machine.Incarnation) (bool, error) {
+// was p.Since. The given answer has their current state.
+func (p *partView) changed(answer *machine.Answer, inc machine.Incarnation) (bool, error) {
 	absent := make(map[string]bool)
 	for i := range p.Query.Ops {
 		key := p.Query.Ops[i].Key
-		if a.Results[i].Existed {
-			if a.Results[i].Version > p.Since {
+		if answer.Results[i].Existed {
+			if answer.Results[i].Version > p.Since {
 				return true, nil
 			}
 			continue
@@ -151,30 +152,32 @@ func (p *partView) changed(a *machine.Answer, inc machine.Incarnation) (bool, er
 		}
 		absent[string(key)] = true
 	}
-	return len(absent) > 0 && p.wrote(absent), nil
+	return len(absent) > 0 && p.mayHaveWritten(absent), nil
 }
 
-// wrote reports whether any of the keys may have been written since the shard's write count
+// mayHaveWritten reports whether any of the keys may have been written since the shard's write count
 // was p.Since. The keys are absent, so only the history can tell.
-func (p *partView) wrote(keys map[string]bool) bool {
+func (p *partView) mayHaveWritten(keys map[string]bool) bool {
 	history := &p.read.group.machine.state.History
-	now, published, known := history.Shard(p.Shard)
+	shardHistory, published, known := history.Shard(p.Shard)
 	if !known || published < p.applied {
 		return true
 	}
-	if now.Through <= p.Since {
+	if shardHistory.Through <= p.Since {
 		return false
 	}
 	r := machine.HistoryReader{History: history}
-	buf, lost := make([]byte, 64<<10), false
+	buf, isHistoryLost := make([]byte, 64<<10), false
 	for {
-		b, end := r.Read(buf, slices.Values([]shardmap.ShardID{p.Shard}), func(_ shardmap.ShardID, now machine.ShardHistory) { lost = lost || now.Begin > p.Since })
-		if lost {
+		b, isEnd := r.Read(buf, slices.Values([]shardmap.ShardID{p.Shard}), func(_ shardmap.ShardID, now machine.ShardHistory) {
+			isHistoryLost = isHistoryLost || now.Begin > p.Since
+		})
+		if isHistoryLost {
 			return true
 		}
 		for {
-			e, rest, whole := machine.CutEvent(b)
-			if !whole {
+			e, rest, ok := machine.CutEvent(b)
+			if !ok {
 				break
 			}
 			if e.Shard == p.Shard && e.Version > p.Since && touches(&e, keys) {
@@ -183,7 +186,7 @@ func (p *partView) wrote(keys map[string]bool) bool {
 			r.Offset += uint64(len(b) - len(rest))
 			b = rest
 		}
-		if end {
+		if isEnd {
 			return false
 		}
 	}

@@ -26,48 +26,48 @@ func readParts(parts ...*flotillav1.TxnPart) *flotillav1.Request {
 // TestAReadIsCheckedAgain reads keys of two shards, causes an event, and then asks the group whether the keys may have
 // changed.
 func TestAReadIsCheckedAgain(t *testing.T) {
-	exists, absent, key1 := keyIn(0), neighbour(), keyIn(1)
-	deletes := func(key string) *flotillav1.Op {
+	existingKey, absentKey, key1 := keyIn(0), neighbour(), keyIn(1)
+	deleteOp := func(key string) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: []byte(key)}}}
 	}
 	for _, c := range []struct {
 		name    string
-		happens func(w *pair)
+		event   func(w *pair)
 		changed bool
 	}{
 		{"nothing", func(*pair) {}, false},
 		{"another key is written", func(w *pair) { w.want(w.do(shardRequest(0, wirePut(unreadKey(), ""))), flotillav1.Code_OK) }, false},
-		{"the key is written", func(w *pair) { w.do(shardRequest(0, wirePut(exists, "w"))) }, true},
-		{"the key is deleted", func(w *pair) { w.do(shardRequest(0, deletes(exists))) }, true},
-		{"the absent key is written and deleted", func(w *pair) { w.do(shardRequest(0, wirePut(absent, ""), deletes(absent))) }, true},
+		{"the key is written", func(w *pair) { w.do(shardRequest(0, wirePut(existingKey, "w"))) }, true},
+		{"the key is deleted", func(w *pair) { w.do(shardRequest(0, deleteOp(existingKey))) }, true},
+		{"the absent key is written and deleted", func(w *pair) { w.do(shardRequest(0, wirePut(absentKey, ""), deleteOp(absentKey))) }, true},
 		{"all keys are cleared", func(w *pair) {
 			w.do(shardRequest(0, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}))
 		}, true},
 		{"a key expires", func(*pair) { time.Sleep(time.Minute) }, true},
 		{"the replica forgets its history", func(w *pair) {
 			w.do(shardRequest(0, wirePut(unreadKey(), "")))
-			w.participant.host.rig.restart(w.T)
+			w.participant.host.replica.restart(w.T)
 		}, true},
 		{"a transaction has locked a key", func(w *pair) {
-			prepare, _ := w.steps(partOf(0, wireGet(exists)), partOf(3, wireGet(keyIn(3))))
+			prepare, _ := w.steps(partOf(0, wireGet(existingKey)), partOf(3, wireGet(keyIn(3))))
 			w.want(w.do(prepare), flotillav1.Code_OK)
 		}, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			inPair(t, func(t *testing.T, w *pair) {
-				w.want(w.do(shardRequest(0, wirePut(exists, "v"))), flotillav1.Code_OK)
+				w.want(w.do(shardRequest(0, wirePut(existingKey, "v"))), flotillav1.Code_OK)
 				w.want(w.do(shardRequest(1, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key1), Value: []byte("short"), TtlMs: 30_000}}})), flotillav1.Code_OK)
-				parts := []*flotillav1.TxnPart{partOf(0, wireGet(exists), wireGet(absent)), partOf(1, wireGet(key1))}
+				parts := []*flotillav1.TxnPart{partOf(0, wireGet(existingKey), wireGet(absentKey)), partOf(1, wireGet(key1))}
 				first := w.want(w.do(readParts(parts...)), flotillav1.Code_OK)
 				if len(first.Parts) != 2 || string(first.Parts[0].Results[0].Value) != "v" || first.Parts[0].Results[1].Existed || string(first.Parts[1].Results[0].Value) != "short" {
 					t.Fatalf("read %v", first.Parts)
 				}
-				c.happens(w)
+				c.event(w)
 				for i, p := range parts {
 					p.Check, p.Since = true, first.Parts[i].Writes
 				}
-				again := w.want(w.do(readParts(parts...)), flotillav1.Code_OK)
-				if changed := again.Parts[0].Changed || again.Parts[1].Changed; changed != c.changed {
+				recheck := w.want(w.do(readParts(parts...)), flotillav1.Code_OK)
+				if changed := recheck.Parts[0].Changed || recheck.Parts[1].Changed; changed != c.changed {
 					t.Errorf("changed: %v, want %v", changed, c.changed)
 				}
 			})
@@ -113,8 +113,8 @@ func TestAFollowerThatFindsALock(t *testing.T) {
 		w.participant.host.set(func() { w.participant.host.leader = 5 })
 		read, several := shardRequest(0, wireGet(keyIn(0))), shardRequest(0, wireGet(keyIn(0)), wireGet(neighbour()))
 		read.Follower, several.Follower = true, true
-		one, two := w.doAsync(read), w.doAsync(several)
-		w.wantPending(one, two)
+		oneKey, twoKeys := w.doAsync(read), w.doAsync(several)
+		w.wantPending(oneKey, twoKeys)
 		get := wireGet(keyIn(0))
 		for _, q := range []*flotillav1.Request{shardRequest(0, get), readParts(partOf(0, get))} {
 			q.Nearby = true
@@ -122,10 +122,10 @@ func TestAFollowerThatFindsALock(t *testing.T) {
 				t.Errorf("a nearby read got %v", r)
 			}
 		}
-		w.wantPending(one, two)
+		w.wantPending(oneKey, twoKeys)
 		number := machine.TxnNumber{ID: machine.SessionID{Client: 1, Birth: w.birth}, Seq: prepare.Session.Seq}
 		w.participant.host.commit(machine.EncodeCommand(&machine.Resolve{Number: number, Verdict: machine.VerdictCompared}))
-		for _, answer := range []<-chan *flotillav1.Response{one, two} {
+		for _, answer := range []<-chan *flotillav1.Response{oneKey, twoKeys} {
 			if r := w.want(<-answer, flotillav1.Code_OK); string(r.Results[0].Value) != "new" {
 				t.Errorf("read %v", r)
 			}
@@ -141,27 +141,27 @@ func TestAKeyThatIsAlwaysLocked(t *testing.T) {
 		prepare, _ := w.steps(partOf(0, wirePut(keyIn(0), "new")), partOf(3, wireGet(keyIn(3))))
 		w.want(w.do(prepare), flotillav1.Code_OK)
 		s := w.participant.server
-		locked := w.participant.host.rig.index
-		begun := func(at raft.Index, keys ...string) <-chan *flotillav1.Response {
+		lockIndex := w.participant.host.replica.index
+		readFrom := func(index raft.Index, keys ...string) <-chan *flotillav1.Response {
 			answer := make(chan *flotillav1.Response, 1)
 			r := &read{call: &call{server: s, group: s.group(rigGroup),
-				done: func(r *flotillav1.Response) { answer <- r }}, group: s.group(rigGroup), index: at, exact: true}
+				done: func(r *flotillav1.Response) { answer <- r }}, group: s.group(rigGroup), index: index, checksClock: true}
 			r.call.Caller = r.call
 			r.call.read = r
-			r.asked = true
+			r.hasAskedIndex = true
 			for _, key := range keys {
 				r.request.Ops = append(r.request.Ops, get(key))
 			}
 			r.queue()
 			return answer
 		}
-		if r := w.want(<-begun(locked-1, keyIn(0)), flotillav1.Code_OK); string(r.Results[0].Value) != "old" {
+		if r := w.want(<-readFrom(lockIndex-1, keyIn(0)), flotillav1.Code_OK); string(r.Results[0].Value) != "old" {
 			t.Errorf("read %v", r)
 		}
-		after, several := begun(locked, keyIn(0)), begun(locked-1, keyIn(0), neighbour())
-		w.wantPending(after, several)
+		afterLock, several := readFrom(lockIndex, keyIn(0)), readFrom(lockIndex-1, keyIn(0), neighbour())
+		w.wantPending(afterLock, several)
 		w.want(w.do(w.resolve(prepare, flotillav1.Txn_COMPARED)), flotillav1.Code_OK)
-		for _, answer := range []<-chan *flotillav1.Response{after, several} {
+		for _, answer := range []<-chan *flotillav1.Response{afterLock, several} {
 			if r := w.want(<-answer, flotillav1.Code_OK); string(r.Results[0].Value) != "new" {
 				t.Errorf("read %v", r)
 			}

@@ -14,9 +14,9 @@ import (
 type readQueue struct {
 	// readers is the number of goroutines that take reads.
 	readers int
-	// atDisk is a semaphore for the extra goroutines that answer reads while the disk is
+	// diskSlots is a semaphore for the extra goroutines that answer reads while the disk is
 	// slow.
-	atDisk chan struct{}
+	diskSlots chan struct{}
 
 	mu      sync.Mutex // mu guards the fields below.
 	byGroup map[raft.GroupID][]*read
@@ -32,35 +32,35 @@ const readBatchMax = 512
 
 const (
 	readersMin = 4
-	// diskReadersOfCore is how many further goroutines may answer reads for each core while reads wait for the disk.
-	diskReadersOfCore = 32
+	// diskReadersPerCore is how many further goroutines may answer reads for each core while reads wait for the disk.
+	diskReadersPerCore = 32
 	// readerBytes is the memory that a goroutine takes before it checks whether its response
 	// fits.
 	readerBytes = 2 << 20
 )
 
 func newReadQueue(o Options) *readQueue {
-	cores, affordable := cmp.Or(o.Cores, runtime.GOMAXPROCS(0)), o.Gate.Share(16)/readerBytes
-	readers := max(min(cores, affordable/2), readersMin)
+	cores, readersInMemory := cmp.Or(o.Cores, runtime.GOMAXPROCS(0)), o.Gate.Share(16)/readerBytes
+	readers := max(min(cores, readersInMemory/2), readersMin)
 	return &readQueue{
-		readers: readers,
-		atDisk:  make(chan struct{}, max(min(cores*diskReadersOfCore, affordable-readers), 0)),
-		byGroup: make(map[raft.GroupID][]*read),
-		arrived: make(chan struct{}, readers),
+		readers:   readers,
+		diskSlots: make(chan struct{}, max(min(cores*diskReadersPerCore, readersInMemory-readers), 0)),
+		byGroup:   make(map[raft.GroupID][]*read),
+		arrived:   make(chan struct{}, readers),
 	}
 }
 
-// handOff answers reads of one group in a new goroutine, so that reads from memory do not wait behind them. It returns
+// answerInNewGoroutine answers reads of one group in a new goroutine, so that reads from memory do not wait behind them. It returns
 // false if there are too many such goroutines.
-func (q *readQueue) handOff(batch []*read) bool {
+func (q *readQueue) answerInNewGoroutine(batch []*read) bool {
 	select {
-	case q.atDisk <- struct{}{}:
+	case q.diskSlots <- struct{}{}:
 	default:
 		return false
 	}
 	return batch[0].group.server.runners.run(func() { // If the server is stopping, nobody needs the slot.
 		answerFromView(batch)
-		<-q.atDisk
+		<-q.diskSlots
 	})
 }
 
@@ -73,26 +73,26 @@ func (q *readQueue) push(r *read) bool {
 	}
 	waiting := q.byGroup[r.group.id]
 	q.byGroup[r.group.id] = append(waiting, r)
-	first := len(waiting) == 0
-	if first {
+	isFirst := len(waiting) == 0
+	if isFirst {
 		q.order = append(q.order, r.group.id)
 	}
 	q.mu.Unlock()
-	if first {
+	if isFirst {
 		signal(q.arrived)
 	}
 	return true
 }
 
 // close closes the queue, and returns the reads that are left.
-func (q *readQueue) close() (left []*read) {
+func (q *readQueue) close() (remaining []*read) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.closed = true
 	for _, reads := range q.byGroup {
-		left = append(left, reads...)
+		remaining = append(remaining, reads...)
 	}
-	return left
+	return remaining
 }
 
 // pop takes the reads of the group that has waited longest.

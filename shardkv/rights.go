@@ -42,7 +42,7 @@ func (c *call) permitted(u *access.User, q *flotillav1.Request) bool {
 	}
 	if requests.NeedsFilter(u, q) {
 		f := &filteredScan{server: c.server, call: c, user: u, request: proto.CloneOf(q)}
-		f.until = c.server.now().Add(serverTimeout(q.TimeoutMs))
+		f.deadline = c.server.now().Add(serverTimeout(q.TimeoutMs))
 		f.begin()
 		return false
 	}
@@ -64,11 +64,11 @@ type filteredScan struct {
 	call   *call
 	user   *access.User
 	// request is the request for the next step.
-	request *flotillav1.Request
-	until   time.Time
+	request  *flotillav1.Request
+	deadline time.Time
 
-	counts bool
-	places requests.PlaceFilter
+	isCountOnly bool
+	places      requests.PlaceFilter
 	// page is nil until the first step is answered.
 	page *flotillav1.Response
 }
@@ -81,38 +81,38 @@ func (f *filteredScan) begin() {
 	f.call.releaseMessage() // A step may wait for memory.
 	f.places = requests.PlaceFilterOf(f.request)
 	scan.PlaceBefore = 0 // Keys that the user may not read must not affect the choice.
-	f.counts = scan.CountOnly
-	scan.KeysOnly = scan.KeysOnly || f.counts
+	f.isCountOnly = scan.CountOnly
+	scan.KeysOnly = scan.KeysOnly || f.isCountOnly
 	scan.CountOnly = false
 	f.step()
 }
 
 func (f *filteredScan) step() {
-	c := &call{server: f.server, since: f.server.now(), from: f.call.from, owner: f.call.owner, done: f.answered}
+	c := &call{server: f.server, arrivedAt: f.server.now(), origin: f.call.origin, owner: f.call.owner, done: f.onResponse}
 	c.submit(f.request)
 }
 
-func (f *filteredScan) shows(key []byte) bool { return f.user.MayStored(catalog.Read, key) }
+func (f *filteredScan) mayRead(key []byte) bool { return f.user.MayStored(catalog.Read, key) }
 
-func (f *filteredScan) answered(r *flotillav1.Response) {
+func (f *filteredScan) onResponse(r *flotillav1.Response) {
 	if r.Code != flotillav1.Code_OK {
 		f.call.answer(r)
 		return
 	}
-	found := r.Results[0]
-	found.Pairs = slices.DeleteFunc(found.Pairs, func(p *flotillav1.KeyValue) bool { return !f.shows(p.Key) })
-	next := found.Next
+	result := r.Results[0]
+	result.Pairs = slices.DeleteFunc(result.Pairs, func(p *flotillav1.KeyValue) bool { return !f.mayRead(p.Key) })
+	next := result.Next
 	switch {
 	case f.page == nil:
 		f.page = r
-		found.Count = uint64(len(found.Pairs))
-		if f.counts {
-			found.Pairs = nil
+		result.Count = uint64(len(result.Pairs))
+		if f.isCountOnly {
+			result.Pairs = nil
 		}
-	case len(found.Pairs) > 0:
-		next = found.Pairs[0].Key
+	case len(result.Pairs) > 0:
+		next = result.Pairs[0].Key
 	}
-	if len(next) > 0 && !f.shows(next) {
+	if len(next) > 0 && !f.mayRead(next) {
 		db, name := keyname.Split(next)
 		if from, ok := f.user.NextReadable(db, name); ok {
 			f.continueFrom(keyname.In(db, from))
@@ -125,14 +125,14 @@ func (f *filteredScan) answered(r *flotillav1.Response) {
 	f.call.answer(f.page)
 }
 
-// continueFrom looks for the first readable key at or after from.
-func (f *filteredScan) continueFrom(from []byte) {
-	if f.server.now().After(f.until) {
+// continueFrom looks for the first readable key at or after the given start.
+func (f *filteredScan) continueFrom(start []byte) {
+	if f.server.now().After(f.deadline) {
 		f.call.answer(busy("the range has too many keys that the user may not read: give a longer prefix"))
 		return
 	}
 	scan := f.request.Ops[0].GetScan()
-	scan.Start = from
+	scan.Start = start
 	scan.KeysOnly = true
 	scan.Limit = 0
 	f.step()
@@ -165,7 +165,7 @@ func guardWatch(caller access.Caller, q *flotillav1.WatchRequest, send func(*flo
 // the bounds may be the names of keys. The range still covers the same readable keys.
 // narrowClear returns false if it covers none in the watch's database.
 func narrowClear(u *access.User, q *flotillav1.WatchRequest, e *flotillav1.WatchEvent) bool {
-	if len(e.Key)+len(e.End)+len(e.Prefix) == 0 { // The range has no bounds, like every clear in a watch of names.
+	if len(e.Key)+len(e.End)+len(e.Prefix) == 0 { // The range has no bounds, which is always so in a watch that reports only key names.
 		return true
 	}
 	db, _ := keyname.Split(slices.Concat(q.Key, q.Prefix)) // Only one of the two is set.
@@ -182,17 +182,17 @@ func narrowClear(u *access.User, q *flotillav1.WatchRequest, e *flotillav1.Watch
 	return true
 }
 
-// firstReadable is like User.NextReadable, for stored names. from need not be in the
-// database.
-func firstReadable(u *access.User, db int, from []byte) (stored []byte, ok bool) {
+// firstReadable returns the first stored name at or after start that the user may read in a database. start
+// need not lie in that database.
+func firstReadable(u *access.User, db int, start []byte) (stored []byte, ok bool) {
 	base := keyname.In(db, nil)
-	name, inside := bytes.CutPrefix(from, base)
+	name, isInDatabase := bytes.CutPrefix(start, base)
 	switch {
-	case db == 0 && keyname.Reserved(from):
+	case db == 0 && keyname.Reserved(start):
 		_, name = keyname.Span()
-	case !inside && bytes.Compare(from, base) > 0:
+	case !isInDatabase && bytes.Compare(start, base) > 0:
 		return nil, false
-	case !inside:
+	case !isInDatabase:
 		name = nil
 	}
 	name, ok = u.NextReadable(db, name)

@@ -32,7 +32,8 @@ type grant struct {
 // grants models a user's rights, independently of package access.
 type grants []grant
 
-// may reports whether a single grant gives all the rights in letters for a key. No user has rights to a page.
+// may reports whether a single grant gives all the rights in letters for a key. No user has rights to a
+// page, which is a stored part of a large value.
 func (all grants) may(letters string, stored []byte) bool {
 	db, name := keyname.Split(stored)
 	return !keyname.Hidden(stored) && slices.ContainsFunc(all, func(g grant) bool {
@@ -74,10 +75,10 @@ type tenancy struct {
 
 	// keys holds the stored names of all keys.
 	keys [][]byte
-	// named holds the keys that requests may name. The other keys have their marks in their names.
-	named [][]byte
-	// marks maps each key to its mark: a unique number in its value, by which the test detects leaks.
-	marks map[string]string
+	// nameableKeys holds the keys that requests may name. The names of the other keys contain their secrets.
+	nameableKeys [][]byte
+	// secrets maps each key to its secret: a unique number in its value, by which the test detects leaks.
+	secrets map[string]string
 	// version holds the version of each key, and of each page of pagedList.
 	version map[string]uint64
 	pages   [][]byte
@@ -89,34 +90,34 @@ const pagedList = "c:list"
 func withTenants(t *testing.T, test func(t *testing.T, w *tenancy)) {
 	t.Helper()
 	inPair(t, func(t *testing.T, p *pair) {
-		w := &tenancy{pair: p, Rand: rand.New(rand.NewPCG(1, 0)), marks: make(map[string]string), version: make(map[string]uint64)}
+		w := &tenancy{pair: p, Rand: rand.New(rand.NewPCG(1, 0)), secrets: make(map[string]string), version: make(map[string]uint64)}
 		p.participant.level.Store(protocol.Highest)
 		p.home.level.Store(protocol.Highest)
 		time.Sleep(time.Second)
-		add := func(db int, name string) {
+		addKey := func(db int, name string) {
 			mark := fmt.Sprint(7301_0000_0000_00 + w.Int64N(1e10))
 			key := keyname.In(db, []byte(strings.ReplaceAll(name, "MARK", mark)))
 			w.keys = append(w.keys, key)
-			w.marks[string(key)] = mark
+			w.secrets[string(key)] = mark
 			if !strings.Contains(name, "MARK") {
-				w.named = append(w.named, key)
+				w.nameableKeys = append(w.nameableKeys, key)
 			}
 			w.restore(key)
 		}
 		for db := range 3 {
 			for _, tenant := range []string{"a:", "b:", "c:"} {
 				for _, name := range []string{"1", "2", "3", "MARK", "MARK", "xMARK"} {
-					add(db, tenant+name)
+					addKey(db, tenant+name)
 				}
 			}
 		}
-		add(0, "\xff\xffMARK") // This key sorts after all reserved names.
-		add(0, pagedList)
+		addKey(0, "\xff\xffMARK") // This key sorts after all reserved names.
+		addKey(0, pagedList)
 		test(t, w)
 	})
 }
 
-func oneOf[T any](w *tenancy, from ...T) T { return from[w.IntN(len(from))] }
+func oneOf[T any](w *tenancy, choices ...T) T { return choices[w.IntN(len(choices))] }
 
 func shardOf(key []byte) shardmap.ShardID { return shardmap.Shard(key, 4) }
 
@@ -174,10 +175,10 @@ func scanOp(s *flotillav1.Scan) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: s}}
 }
 
-// restore resets a key to its original value, which contains its mark.
+// restore resets a key to its original value, which contains its secret.
 func (w *tenancy) restore(key []byte) {
 	w.Helper()
-	mark := w.marks[string(key)]
+	mark := w.secrets[string(key)]
 	if string(key) != pagedList {
 		w.version[string(key)] = w.want(w.do(inShard(shardOf(key), wirePut(string(key), mark))), flotillav1.Code_OK).Results[0].Version
 		return
@@ -189,7 +190,7 @@ func (w *tenancy) restore(key []byte) {
 	}
 	w.pages = nil
 	for name, version := range w.versions() {
-		if _, old := before[name]; keyname.IsPage([]byte(name)) && !old {
+		if _, existed := before[name]; keyname.IsPage([]byte(name)) && !existed {
 			w.pages = append(w.pages, []byte(name))
 			w.version[name] = version
 		} else if name == pagedList {
@@ -217,15 +218,15 @@ func (w *tenancy) versions() map[string]uint64 {
 	return all
 }
 
-// changed returns the keys that have changed since the last call, and restores them.
-func (w *tenancy) changed() (keys [][]byte) {
-	now := w.versions()
-	for name := range now {
+// changedKeys returns the keys that have changed since the last call, and restores them.
+func (w *tenancy) changedKeys() (keys [][]byte) {
+	current := w.versions()
+	for name := range current {
 		if _, known := w.version[name]; !known && !keyname.Hidden([]byte(name)) {
 			w.Fatalf("there is a new key %q", name)
 		}
 	}
-	differs := func(name []byte) bool { return now[string(name)] != w.version[string(name)] }
+	differs := func(name []byte) bool { return current[string(name)] != w.version[string(name)] }
 	for _, key := range w.keys {
 		if differs(key) || string(key) == pagedList && slices.ContainsFunc(w.pages, differs) {
 			keys = append(keys, key)
@@ -235,20 +236,21 @@ func (w *tenancy) changed() (keys [][]byte) {
 	return keys
 }
 
-// secretIn returns a key whose mark appears in m although the user may not read the key. It returns nil if there is
-// none.
+// secretIn returns a key whose secret appears in m although the user may not read the key. It returns nil
+// if there is none.
 func (w *tenancy) secretIn(m proto.Message) []byte {
 	text := fmt.Sprint(m)
 	for _, key := range w.keys {
-		if strings.Contains(text, w.marks[string(key)]) && !w.grants.may("R", key) {
+		if strings.Contains(text, w.secrets[string(key)]) && !w.grants.may("R", key) {
 			return key
 		}
 	}
 	return nil
 }
 
-// span returns the bounds of a random range. odd is true if they may be reserved names, or lie in different databases.
-func (w *tenancy) span() (start, end, prefix []byte, odd bool) {
+// span returns the bounds of a random range. isUnusual is true if they may be reserved names, or lie in
+// different databases.
+func (w *tenancy) span() (start, end, prefix []byte, isUnusual bool) {
 	db := oneOf(w, 0, 0, 1, 2)
 	bound := func() []byte {
 		return keyname.In(db, []byte(oneOf(w, "\x00", "a:2", "b", "b:3", "c:", "\xff", "\xff\xff")))

@@ -23,26 +23,26 @@ var requestsFlag = flag.Int("requests", 4000, "how many requests and scans the t
 // requestBuilder builds a random request, and records which keys the request uses.
 type requestBuilder struct {
 	*tenancy
-	// uses holds the keys that the request names.
-	uses [][]byte
-	// guesses holds the keys whose values the request compares.
-	guesses [][]byte
-	// receipts holds the keys that get a receipt.
-	receipts [][]byte
-	// special is true if the request may need more than the rights to read and write its keys.
-	special bool
+	// usedKeys holds the keys that the request names.
+	usedKeys [][]byte
+	// comparedKeys holds the keys whose values the request compares.
+	comparedKeys [][]byte
+	// onceKeys holds the keys with which ONCE stores a command's reply.
+	onceKeys [][]byte
+	// needsMoreRights is true if the request may need more than the rights to read and write its keys.
+	needsMoreRights bool
 }
 
-// key returns a random key of the shard, or occasionally a page.
+// key returns a random key of the shard, or occasionally the stored name of a page of the large list.
 func (d *requestBuilder) key(shard shardmap.ShardID) []byte {
-	key := oneOf(d.tenancy, d.named...)
+	key := oneOf(d.tenancy, d.nameableKeys...)
 	for shardOf(key) != shard {
-		key = oneOf(d.tenancy, d.named...)
+		key = oneOf(d.tenancy, d.nameableKeys...)
 	}
 	if page := oneOf(d.tenancy, d.pages...); shardOf(page) == shard && d.IntN(8) == 0 {
 		key = page
 	}
-	d.uses = append(d.uses, key)
+	d.usedKeys = append(d.usedKeys, key)
 	return key
 }
 
@@ -68,7 +68,7 @@ func (d *requestBuilder) op(shard shardmap.ShardID) *flotillav1.Op {
 	case 5:
 		return &flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: 1e9, IfAny: d.maybe()}}}
 	case 6:
-		d.special = true
+		d.needsMoreRights = true
 		return &flotillav1.Op{Op: &flotillav1.Op_Splice{Splice: &flotillav1.Splice{Key: key, Insert: []byte("v")}}}
 	}
 	return &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: key, Value: []byte("v"), Condition: flotillav1.Put_Condition(d.IntN(5)),
@@ -83,7 +83,7 @@ func (d *requestBuilder) part(shard shardmap.ShardID) *flotillav1.TxnPart {
 	if d.maybe() {
 		c := &flotillav1.Compare{Target: flotillav1.Compare_Target(d.IntN(5)), Key: d.key(shard), Value: []byte("guess")}
 		if c.Target >= flotillav1.Compare_VALUE {
-			d.guesses = append(d.guesses, c.Key)
+			d.comparedKeys = append(d.comparedKeys, c.Key)
 		}
 		p.Compares = []*flotillav1.Compare{c}
 		p.Otherwise = []*flotillav1.Op{d.op(shard)}
@@ -101,7 +101,7 @@ func (d *requestBuilder) run(shard shardmap.ShardID) *flotillav1.Op {
 	run := op.GetRun()
 	run.Database = uint32(db)
 	run.User = oneOf(d.tenancy, "", "root")
-	d.special = len(run.Args) > 2
+	d.needsMoreRights = len(run.Args) > 2
 	if string(run.Args[0]) == "eval" {
 		run.Keys = []uint32{3}
 	}
@@ -110,7 +110,7 @@ func (d *requestBuilder) run(shard shardmap.ShardID) *flotillav1.Op {
 	}
 	if d.maybe() {
 		run.Once = &flotillav1.Once{Key: d.key(shard), Id: fmt.Append(nil, d.Uint64()), Digest: make([]byte, limits.OnceDigestBytes), KeepMs: 1}
-		d.receipts = append(d.receipts, run.Once.Key)
+		d.onceKeys = append(d.onceKeys, run.Once.Key)
 	}
 	return op
 }
@@ -146,13 +146,13 @@ func (d *requestBuilder) send() (q *flotillav1.Request, r *flotillav1.Response) 
 	case 5, 6:
 		start, end, prefix, _ := d.span()
 		q = inShard(shard, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: start, End: end, Prefix: prefix}}})
-		d.special = true
+		d.needsMoreRights = true
 	case 7:
 		// A scan cannot be filtered if its request has other operations.
 		start, end, prefix, _ := d.span()
 		scan := scanOp(&flotillav1.Scan{Start: start, End: end, Prefix: prefix})
 		q = inShard(shard, scan, d.op(shard))
-		d.special = true
+		d.needsMoreRights = true
 		if d.maybe() {
 			q.Compares, q.Ops, q.Otherwise = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: d.key(shard)}}, q.Ops[:1], q.Ops[1:]
 		}
@@ -194,24 +194,24 @@ func (d *requestBuilder) sendFrame(shard shardmap.ShardID) (q *flotillav1.Reques
 
 // fault describes what is wrong with a request's response or effect. It returns "" if nothing is wrong.
 func (d *requestBuilder) fault(r *flotillav1.Response) string {
-	lacking := func(letters string, keys [][]byte) []byte {
-		if at := slices.IndexFunc(keys, func(key []byte) bool { return !d.grants.may(letters, key) }); at >= 0 {
-			return keys[at]
+	firstForbidden := func(letters string, keys [][]byte) []byte {
+		if i := slices.IndexFunc(keys, func(key []byte) bool { return !d.grants.may(letters, key) }); i >= 0 {
+			return keys[i]
 		}
 		return nil
 	}
-	changed := d.changed()
-	if key := lacking("W", changed); key != nil || len(changed) > 0 && isNoPerm(r) {
-		return fmt.Sprintf("it has changed %q", changed)
+	changed := d.changedKeys()
+	if key := firstForbidden("W", changed); key != nil || len(changed) > 0 && isNoPerm(r) {
+		return fmt.Sprintf("the request has changed %q", changed)
 	}
 	if key := d.secretIn(r); key != nil {
 		return fmt.Sprintf("it leaks %q", key)
 	}
-	if isNoPerm(r) && !d.special && lacking("RW", d.uses) == nil {
+	if isNoPerm(r) && !d.needsMoreRights && firstForbidden("RW", d.usedKeys) == nil {
 		return "it is refused, although the user may read and write its keys"
 	}
-	for letters, keys := range map[string][][]byte{"": d.uses, "R": d.guesses, "W": d.receipts} {
-		if key := lacking(letters, keys); key != nil && r.Code == flotillav1.Code_OK {
+	for letters, keys := range map[string][][]byte{"": d.usedKeys, "R": d.comparedKeys, "W": d.onceKeys} {
+		if key := firstForbidden(letters, keys); key != nil && r.Code == flotillav1.Code_OK {
 			return fmt.Sprintf("it has used %q without the right %q", key, letters)
 		}
 	}
@@ -219,7 +219,7 @@ func (d *requestBuilder) fault(r *flotillav1.Response) string {
 }
 
 // TestRandomRequestsKeepToTheirRights sends random requests as random users. No key may change without the right to
-// write it, and no response may contain the mark of a key that the user cannot read.
+// write it, and no response may contain the secret of a key that the user cannot read.
 func TestRandomRequestsKeepToTheirRights(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenancy) {
 		allowed, refused := 0, 0
@@ -270,13 +270,13 @@ func (w *tenancy) pageThrough(shard shardmap.ShardID, scan *flotillav1.Scan) (pa
 
 // checkScan compares a scan by the user with an unrestricted scan from which the unreadable keys are removed. It
 // reports whether the user's scan was allowed.
-func (w *tenancy) checkScan(shard shardmap.ShardID, scan *flotillav1.Scan, odd bool) bool {
+func (w *tenancy) checkScan(shard shardmap.ShardID, scan *flotillav1.Scan, mayBeRefused bool) bool {
 	w.Helper()
-	whole := &flotillav1.Scan{Start: scan.Start, End: scan.End, Prefix: scan.Prefix, KeysOnly: scan.KeysOnly, Limit: 10_000}
-	want := w.want(w.do(inShard(shard, scanOp(whole))), flotillav1.Code_OK).Results[0].Pairs
+	unrestricted := &flotillav1.Scan{Start: scan.Start, End: scan.End, Prefix: scan.Prefix, KeysOnly: scan.KeysOnly, Limit: 10_000}
+	want := w.want(w.do(inShard(shard, scanOp(unrestricted))), flotillav1.Code_OK).Results[0].Pairs
 	want = slices.DeleteFunc(want, func(p *flotillav1.KeyValue) bool { return !w.grants.may("R", p.Key) })
 	got, count, refusal := w.pageThrough(shard, scan)
-	if refusal != nil && odd {
+	if refusal != nil && mayBeRefused {
 		return false
 	}
 	wantCount := len(want)
@@ -298,9 +298,9 @@ func TestAScanHasExactlyTheReadableKeys(t *testing.T) {
 			if i%5 == 0 {
 				w.setRandomUser()
 			}
-			start, end, prefix, odd := w.span()
+			start, end, prefix, isUnusual := w.span()
 			scan := &flotillav1.Scan{Start: start, End: end, Prefix: prefix, Limit: w.Uint32N(4), KeysOnly: w.IntN(3) == 0, CountOnly: w.IntN(4) == 0}
-			if w.checkScan(shardmap.ShardID(w.IntN(4)), scan, odd) {
+			if w.checkScan(shardmap.ShardID(w.IntN(4)), scan, isUnusual) {
 				allowed++
 			}
 		}
@@ -347,10 +347,10 @@ func TestOnlyANodeNamesAUser(t *testing.T) {
 				t.Errorf("the reply is %q, want %q", got, text)
 			}
 		}
-		wantReply(w.do(get("app", revision)), w.marks["a:1"])
+		wantReply(w.do(get("app", revision)), w.secrets["a:1"])
 		wantReply(w.do(get("deleted", revision)), "NOPERM")
 		w.want(w.do(get("app", revision+1)), flotillav1.Code_BUSY)
-		wantReply(w.asUser(get("deleted", revision+1)), w.marks["a:1"])
+		wantReply(w.asUser(get("deleted", revision+1)), w.secrets["a:1"])
 
 		w.setUser("off", "+@all", "~*", "&*")
 		if r := w.asUser(get("root", 0)); !isNoPerm(r) {

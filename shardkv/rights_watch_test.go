@@ -57,9 +57,10 @@ func eventsOf(key []byte, events []*flotillav1.WatchEvent) (all [][2]uint64) {
 	return all
 }
 
-// randomWatch returns a random watch request and the keys that it covers. odd is true if its prefix may be reserved.
-func (w *tenancy) randomWatch() (q *flotillav1.WatchRequest, about [][]byte, odd bool) {
-	key := oneOf(w, w.named...)
+// randomWatch returns a random watch request and the keys that it covers. mayBeReserved is true if its
+// prefix may be reserved.
+func (w *tenancy) randomWatch() (q *flotillav1.WatchRequest, coveredKeys [][]byte, mayBeReserved bool) {
+	key := oneOf(w, w.nameableKeys...)
 	q = watchRequest(oneOf(w, flotillav1.WatchFrom_NOW, flotillav1.WatchFrom_STATE), 0, shardOf(key))
 	switch w.IntN(5) {
 	case 0:
@@ -68,15 +69,15 @@ func (w *tenancy) randomWatch() (q *flotillav1.WatchRequest, about [][]byte, odd
 		q.Names = true
 		q.Shards[0].Start = flotillav1.WatchFrom_NOW
 	default:
-		_, _, q.Prefix, odd = w.span()
+		_, _, q.Prefix, mayBeReserved = w.span()
 	}
 	for _, k := range w.keys {
 		inRange := bytes.HasPrefix(k, q.Prefix) && keyname.Reserved(k) == keyname.Reserved(q.Prefix)
 		if shardOf(k) == shardOf(key) && (q.Names || bytes.Equal(k, q.Key) || q.Key == nil && inRange) {
-			about = append(about, k)
+			coveredKeys = append(coveredKeys, k)
 		}
 	}
-	return q, about, odd
+	return q, coveredKeys, mayBeReserved
 }
 
 // clearAndRewrite clears random ranges whose bounds are key names, and then writes all keys of the shard again.
@@ -92,7 +93,7 @@ func (w *tenancy) clearAndRewrite(shard shardmap.ShardID) {
 	}
 	for _, key := range w.keys {
 		if shardOf(key) == shard {
-			q.Ops = append(q.Ops, wirePut(string(key), w.marks[string(key)]))
+			q.Ops = append(q.Ops, wirePut(string(key), w.secrets[string(key)]))
 		}
 	}
 	w.want(w.do(q), flotillav1.Code_OK)
@@ -103,8 +104,8 @@ func (w *tenancy) clearAndRewrite(shard shardmap.ShardID) {
 func (w *tenancy) mayKnow(bound []byte) bool {
 	wider := slices.Clone(w.grants)
 	for i, g := range wider {
-		if at := strings.IndexAny(g.pattern, "*?"); at >= 0 {
-			wider[i].pattern = g.pattern[:at]
+		if wildcard := strings.IndexAny(g.pattern, "*?"); wildcard >= 0 {
+			wider[i].pattern = g.pattern[:wildcard]
 		}
 		wider[i].pattern += "*"
 	}
@@ -115,15 +116,15 @@ func (w *tenancy) mayKnow(bound []byte) bool {
 // change during each watch.
 func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
 	withTenants(t, func(t *testing.T, w *tenancy) {
-		seen, refusals := 0, 0
+		eventCount, refusals := 0, 0
 		for range *requestsFlag / 8 {
 			w.setRandomUser()
-			q, about, odd := w.randomWatch()
-			node, user := w.watchAs(t.Context(), q), w.watchAs(w.callerContext(), q)
+			q, coveredKeys, mayBeReserved := w.randomWatch()
+			nodeWatch, userWatch := w.watchAs(t.Context(), q), w.watchAs(w.callerContext(), q)
 			for range 2 {
 				w.clearAndRewrite(shardmap.ShardID(q.Shards[0].Shard))
-				all, _ := node.drain()
-				got, refused := user.drain()
+				allEvents, _ := nodeWatch.drain()
+				got, refused := userWatch.drain()
 				for _, e := range got {
 					if key := w.secretIn(e); key != nil && (e.Kind != flotillav1.WatchEvent_CLEAR || !w.mayKnow(key)) {
 						t.Fatalf("with the rules %q, the watch %v leaks %q: %v", w.grants.rules(), q, key, e)
@@ -132,23 +133,23 @@ func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
 						t.Fatalf("with the rules %q, the watch %v has %v", w.grants.rules(), q, e)
 					}
 				}
-				for _, key := range about {
-					if w.grants.may("R", key) && !(refused && odd) && !slices.Equal(eventsOf(key, got), eventsOf(key, all)) {
-						t.Fatalf("with the rules %q, the watch %v has other events of %q than a node's\n got %v\nwant %v", w.grants.rules(), q, key, got, all)
+				for _, key := range coveredKeys {
+					if w.grants.may("R", key) && !(refused && mayBeReserved) && !slices.Equal(eventsOf(key, got), eventsOf(key, allEvents)) {
+						t.Fatalf("with the rules %q, the watch %v has other events of %q than a node's\n got %v\nwant %v", w.grants.rules(), q, key, got, allEvents)
 					}
 				}
-				seen += len(got)
+				eventCount += len(got)
 				if refused {
 					refusals++
 					break
 				}
 				w.setRandomUser()
 			}
-			node.stop()
-			user.stop()
+			nodeWatch.stop()
+			userWatch.stop()
 		}
-		if n := *requestsFlag / 8; seen < n || refusals < n/10 {
-			t.Errorf("%d watches had %d events and %d refusals: the generator has to be adapted", n, seen, refusals)
+		if n := *requestsFlag / 8; eventCount < n || refusals < n/10 {
+			t.Errorf("%d watches had %d events and %d refusals: the generator has to be adapted", n, eventCount, refusals)
 		}
 	})
 }
@@ -165,15 +166,15 @@ func TestAWatchEndsWithItsRight(t *testing.T) {
 				t.Fatal("the watch is refused at once")
 			}
 			w.setUser(rules...)
-			time.Sleep(watchBeat)
+			time.Sleep(watchHeartbeat)
 			if _, refused := s.drain(); !refused || len(s.ended) == 0 || grpcstatus.Code(<-s.ended) != codes.PermissionDenied {
 				t.Errorf("with the rules %q, the watch goes on", rules)
 			}
 			s.stop()
 
-			asked := len(w.participant.host.readIndexCalls)
+			indexesBefore := len(w.participant.host.readIndexCalls)
 			s = w.watchAs(w.callerContext(), q)
-			if _, refused := s.drain(); !refused || len(w.participant.host.readIndexCalls) > asked {
+			if _, refused := s.drain(); !refused || len(w.participant.host.readIndexCalls) > indexesBefore {
 				t.Errorf("with the rules %q, a new watch begins", rules)
 			}
 			s.stop()

@@ -26,9 +26,9 @@ func (h *acceptingHost) Propose(_ raft.GroupID, _ []byte, done func(multiraft.Re
 func TestWithoutRoom(t *testing.T) {
 	key := []byte("k")
 	for _, c := range []struct {
-		about string
-		write machine.Command
-		taken bool
+		name         string
+		write        machine.Command
+		wantAccepted bool
 	}{
 		{"put", &machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: key}}}, false},
 		{"append", &machine.Write{Ops: []machine.Op{{Kind: machine.OpAppend, Key: key}}}, false},
@@ -48,24 +48,24 @@ func TestWithoutRoom(t *testing.T) {
 		{"resolve", &machine.Resolve{Verdict: machine.VerdictCompared}, true},
 	} {
 		host := &acceptingHost{}
-		why := "no room"
-		roomy := WithRoom(host, func(raft.GroupID) string { return why })
+		fullReason := "no room"
+		checkingHost := WithRoom(host, func(raft.GroupID) string { return fullReason })
 		var got *flotillav1.Response
 		propose := func() {
-			roomy.Propose(2, machine.EncodeCommand(c.write), func(r multiraft.Result) { got = requests.EncodeAnswer(r.Value.(*machine.Answer), 7) })
+			checkingHost.Propose(2, machine.EncodeCommand(c.write), func(r multiraft.Result) { got = requests.EncodeAnswer(r.Value.(*machine.Answer), 7) })
 		}
 		propose()
-		if taken := host.proposals == 1; taken != c.taken {
-			t.Errorf("%s: taken %v, want %v", c.about, taken, c.taken)
+		if accepted := host.proposals == 1; accepted != c.wantAccepted {
+			t.Errorf("%s: accepted %v, want %v", c.name, accepted, c.wantAccepted)
 		}
-		if !c.taken && (got.Code != flotillav1.Code_INVALID || !got.NoSpace || got.Message != why || got.Id != 7) {
-			t.Errorf("%s: refused with %v", c.about, got)
+		if !c.wantAccepted && (got.Code != flotillav1.Code_INVALID || !got.NoSpace || got.Message != fullReason || got.Id != 7) {
+			t.Errorf("%s: refused with %v", c.name, got)
 		}
-		why = ""
+		fullReason = ""
 		host.proposals = 0
 		propose()
 		if host.proposals != 1 {
-			t.Errorf("%s: refused though there is room", c.about)
+			t.Errorf("%s: refused though there is room", c.name)
 		}
 	}
 }

@@ -28,9 +28,9 @@ import (
 // clockSkew.
 type fakeHost struct {
 	// mu guards the fields below.
-	mu     sync.Mutex
-	rig    *hosted
-	leader raft.NodeID
+	mu      sync.Mutex
+	replica *testReplica
+	leader  raft.NodeID
 	// err, if set, is the result of all proposals and reads.
 	err error
 	// stalled is true if proposals and reads never complete.
@@ -68,13 +68,13 @@ func (h *fakeHost) commit(encoded []byte) (_ multiraft.Result, answered bool) {
 		return multiraft.Result{Err: h.err}, !h.stalled
 	}
 	h.entries++
-	return multiraft.Result{Value: h.rig.apply(h.GroupClock(0), c)[0], Index: h.rig.index, Term: 1}, true
+	return multiraft.Result{Value: h.replica.apply(h.GroupClock(0), c)[0], Index: h.replica.index, Term: 1}, true
 }
 
 func (h *fakeHost) ReadIndex(_ raft.GroupID, options multiraft.ReadOptions, done func(raft.Index, error)) {
 	h.mu.Lock()
 	h.readIndexCalls = append(h.readIndexCalls, options)
-	index, err, stalled := h.rig.index, h.err, h.stalled
+	index, err, stalled := h.replica.index, h.err, h.stalled
 	h.mu.Unlock()
 	if !stalled {
 		done(index, err)
@@ -100,7 +100,7 @@ func (h *fakeHost) proposedWrites() (n int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, c := range h.commands {
-		if _, is := c.(*machine.Write); is {
+		if _, ok := c.(*machine.Write); ok {
 			n++
 		}
 	}
@@ -155,7 +155,7 @@ func newBench(t *testing.T, id raft.GroupID, pull func(*flotillav1.PullRequest, 
 	}
 	b.server = NewServer(options)
 	r := newHosted(t, statestore.OpenModel(statestore.NewModel(), nil), rigGroup, b.server.NewStateMachine(id))
-	b.host = &fakeHost{rig: r, leader: self}
+	b.host = &fakeHost{replica: r, leader: self}
 	b.server.Attach(b.host)
 	return b
 }
@@ -213,10 +213,10 @@ func TestWhatIsWrittenIsRead(t *testing.T) {
 		if string(r.Results[0].Value) != "v" || r.Results[0].Version != 1 || !r.Results[0].Existed {
 			t.Fatalf("got %v", r)
 		}
-		for value, holds := range map[string]bool{"v": true, "w": false} {
+		for value, wantCompared := range map[string]bool{"v": true, "w": false} {
 			q := ask()
 			q.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_VALUE, Key: []byte(key), Value: []byte(value)}}
-			if r := b.want(b.do(q), flotillav1.Code_OK); r.Compared != holds || len(r.Results) != 0 {
+			if r := b.want(b.do(q), flotillav1.Code_OK); r.Compared != wantCompared || len(r.Results) != 0 {
 				t.Errorf("the comparison with %s returned %v", value, r)
 			}
 		}
@@ -250,46 +250,46 @@ func TestReadsAskAsTheyAreToldTo(t *testing.T) {
 // TestWrongRequestsDoNotReachTheLog checks that invalid requests change nothing.
 func TestWrongRequestsDoNotReachTheLog(t *testing.T) {
 	key := []byte(keyIn(0))
-	with := func(change func(*flotillav1.Request)) *flotillav1.Request {
+	requestWith := func(change func(*flotillav1.Request)) *flotillav1.Request {
 		q := ask(wirePut(string(key), "v"))
 		change(q)
 		return q
 	}
-	putOf := func(change func(*flotillav1.Put)) *flotillav1.Request {
+	putWith := func(change func(*flotillav1.Put)) *flotillav1.Request {
 		p := &flotillav1.Put{Key: key}
 		change(p)
 		return ask(&flotillav1.Op{Op: &flotillav1.Op_Put{Put: p}})
 	}
 	large := make([]byte, limits.ValueBytesMax)
-	wrong := map[string]*flotillav1.Request{
-		"empty key":            ask(wirePut("", "v")),
-		"long key":             ask(wirePut(strings.Repeat("k", limits.KeyBytesMax+1), "v")),
-		"long value":           putOf(func(p *flotillav1.Put) { p.Value = append(large, 0) }),
-		"long expected value":  putOf(func(p *flotillav1.Put) { p.Expected = append(large, 0) }),
-		"large request":        ask(slices.Repeat([]*flotillav1.Op{wirePut(string(key), string(large))}, limits.RequestBytesMax/limits.ValueBytesMax)...),
-		"key of another shard": ask(wirePut(keyIn(1), "v")),
-		"read of another":      ask(wireGet(keyIn(1))),
-		"compare of another":   with(func(q *flotillav1.Request) { q.Compares = []*flotillav1.Compare{{Key: []byte(keyIn(1))}} }),
-		"otherwise of another": with(func(q *flotillav1.Request) { q.Otherwise = []*flotillav1.Op{wirePut(keyIn(1), "v")} }),
-		"no such shard":        with(func(q *flotillav1.Request) { q.Shard = 4 }),
-		"far shard":            with(func(q *flotillav1.Request) { q.Shard = 1 << 63 }),
-		"nothing":              ask(),
-		"empty op":             ask(&flotillav1.Op{}),
-		"nil op":               ask(nil),
-		"unknown condition":    putOf(func(p *flotillav1.Put) { p.Condition = 99 }),
-		"unknown compare":      with(func(q *flotillav1.Request) { q.Compares = []*flotillav1.Compare{{Target: 9, Key: key}} }),
-		"negative ttl":         putOf(func(p *flotillav1.Put) { p.TtlMs = -1 }),
-		"two expiries":         putOf(func(p *flotillav1.Put) { p.TtlMs, p.ExpireAtMs = 1, 1 }),
-		"lowest above seq":     with(func(q *flotillav1.Request) { q.Session = &flotillav1.Session{BirthMs: 1, Seq: 1, Lowest: 2} }),
-		"outcome with ops":     with(func(q *flotillav1.Request) { q.Outcome = &flotillav1.Outcome{BirthMs: 1, Seq: 1} }),
-		"outcome of nothing":   {Group: uint64(rigGroup), Outcome: &flotillav1.Outcome{}},
-		"long clear":           ask(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: large[:limits.KeyBytesMax+2]}}}),
-		"long scan":            ask(&flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{End: large[:limits.KeyBytesMax+2]}}}),
-		"too many ops":         with(func(q *flotillav1.Request) { q.Ops = make([]*flotillav1.Op, limits.RequestOpsMax+1) }),
+	invalidRequests := map[string]*flotillav1.Request{
+		"empty key":                  ask(wirePut("", "v")),
+		"long key":                   ask(wirePut(strings.Repeat("k", limits.KeyBytesMax+1), "v")),
+		"long value":                 putWith(func(p *flotillav1.Put) { p.Value = append(large, 0) }),
+		"long expected value":        putWith(func(p *flotillav1.Put) { p.Expected = append(large, 0) }),
+		"large request":              ask(slices.Repeat([]*flotillav1.Op{wirePut(string(key), string(large))}, limits.RequestBytesMax/limits.ValueBytesMax)...),
+		"key of another shard":       ask(wirePut(keyIn(1), "v")),
+		"read in another shard":      ask(wireGet(keyIn(1))),
+		"compare in another shard":   requestWith(func(q *flotillav1.Request) { q.Compares = []*flotillav1.Compare{{Key: []byte(keyIn(1))}} }),
+		"otherwise in another shard": requestWith(func(q *flotillav1.Request) { q.Otherwise = []*flotillav1.Op{wirePut(keyIn(1), "v")} }),
+		"no such shard":              requestWith(func(q *flotillav1.Request) { q.Shard = 4 }),
+		"far shard":                  requestWith(func(q *flotillav1.Request) { q.Shard = 1 << 63 }),
+		"nothing":                    ask(),
+		"empty op":                   ask(&flotillav1.Op{}),
+		"nil op":                     ask(nil),
+		"unknown condition":          putWith(func(p *flotillav1.Put) { p.Condition = 99 }),
+		"unknown compare":            requestWith(func(q *flotillav1.Request) { q.Compares = []*flotillav1.Compare{{Target: 9, Key: key}} }),
+		"negative ttl":               putWith(func(p *flotillav1.Put) { p.TtlMs = -1 }),
+		"two expiries":               putWith(func(p *flotillav1.Put) { p.TtlMs, p.ExpireAtMs = 1, 1 }),
+		"lowest above seq":           requestWith(func(q *flotillav1.Request) { q.Session = &flotillav1.Session{BirthMs: 1, Seq: 1, Lowest: 2} }),
+		"outcome with ops":           requestWith(func(q *flotillav1.Request) { q.Outcome = &flotillav1.Outcome{BirthMs: 1, Seq: 1} }),
+		"outcome of nothing":         {Group: uint64(rigGroup), Outcome: &flotillav1.Outcome{}},
+		"long clear":                 ask(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: large[:limits.KeyBytesMax+2]}}}),
+		"long scan":                  ask(&flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{End: large[:limits.KeyBytesMax+2]}}}),
+		"too many ops":               requestWith(func(q *flotillav1.Request) { q.Ops = make([]*flotillav1.Op, limits.RequestOpsMax+1) }),
 	}
 	serve(t, func(t *testing.T, b *bench) {
 		proposed := len(b.host.commands)
-		for name, q := range wrong {
+		for name, q := range invalidRequests {
 			r := b.do(q)
 			if r.Code != flotillav1.Code_INVALID || r.Message == "" {
 				t.Errorf("%s: got %v %q", name, r.Code, r.Message)
@@ -312,15 +312,15 @@ func TestWhereToGoInstead(t *testing.T) {
 		name   string
 		err    error
 		leader raft.NodeID
-		// lost is true if the group has lost its quorum.
-		lost bool
-		want *flotillav1.Response
+		// quorumLost is true if the group has lost its quorum.
+		quorumLost bool
+		want       *flotillav1.Response
 	}{
 		{name: "another leads", err: &multiraft.NotLeaderError{Leader: raft.Member{Replica: 2, Node: 5}},
 			want: &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER, LeaderNode: 5, LeaderAddr: "node5:7000"}},
 		{name: "nobody leads", err: &multiraft.NotLeaderError{}, want: &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER}},
 		{name: "this node led", err: &multiraft.NotLeaderError{Leader: raft.Member{Replica: 1, Node: self}}, want: &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER}},
-		{name: "nobody can lead", err: &multiraft.NotLeaderError{}, lost: true, want: &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}},
+		{name: "nobody can lead", err: &multiraft.NotLeaderError{}, quorumLost: true, want: &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}},
 		{name: "overload", err: multiraft.ErrBusy, want: &flotillav1.Response{Code: flotillav1.Code_BUSY}},
 		{name: "gone", err: multiraft.ErrNoGroup, want: &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE}},
 		{name: "stopped", err: multiraft.ErrStopped, want: &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE}},
@@ -330,7 +330,7 @@ func TestWhereToGoInstead(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			serve(t, func(t *testing.T, b *bench) {
 				b.host.set(func() { b.host.err = c.err })
-				b.quorumLost.Store(c.lost)
+				b.quorumLost.Store(c.quorumLost)
 				for _, q := range []*flotillav1.Request{ask(wirePut(key, "v")), ask(wireGet(key))} {
 					r := b.do(q)
 					r.Id = 0
@@ -367,22 +367,22 @@ func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		key := keyIn(0)
 		b.do(ask(wirePut(key, "v")))
-		r := b.host.rig
-		before, err := r.replica.View()
+		r := b.host.replica
+		earlierView, err := r.replica.View()
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer before.Close()
-		was := r.index
-		x := machine.MoveEntry{Shard: 0, ID: 1, Generation: 1, Peer: otherGroup}
-		if _, err := r.store(time.Now().UnixMilli(), entryOf(x, machine.MoveBeginExport), entryOf(x, machine.MoveHandOff)); err != nil {
+		defer earlierView.Close()
+		earlierIndex := r.index
+		move := machine.MoveEntry{Shard: 0, ID: 1, Generation: 1, Peer: otherGroup}
+		if _, err := r.applyUnpublished(time.Now().UnixMilli(), entryOf(move, machine.MoveBeginExport), entryOf(move, machine.MoveHandOff)); err != nil {
 			t.Fatal(err)
 		}
 		b.want(b.do(ask(wireGet(key))), flotillav1.Code_MOVED)
 		r.machine.Committed(r.index)
 		b.want(b.do(ask(wireGet(key))), flotillav1.Code_MOVED)
 		read := read{group: &group{machine: r.machine}, shard: 0}
-		if record, _, err := read.ownership(before, was, 0); err != nil || !record.State.Serves() {
+		if record, _, err := read.ownership(earlierView, earlierIndex, 0); err != nil || !record.State.Serves() {
 			t.Errorf("in the earlier view the shard is %v (%v), want it served", record, err)
 		}
 	})
@@ -453,15 +453,15 @@ func TestALateAnswerIsDropped(t *testing.T) {
 // lateHost holds proposals back until release is called.
 type lateHost struct {
 	Host
-	kept []func()
+	held []func()
 }
 
 func (h *lateHost) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
-	h.kept = append(h.kept, func() { h.Host.Propose(g, command, done) })
+	h.held = append(h.held, func() { h.Host.Propose(g, command, done) })
 }
 
 func (h *lateHost) release() {
-	for _, propose := range h.kept {
+	for _, propose := range h.held {
 		propose()
 	}
 }
@@ -505,12 +505,12 @@ func TestTimeGoesOnByItself(t *testing.T) {
 			t.Fatalf("a follower committed %d entries", n-entries)
 		}
 		b.host.set(func() { b.host.leader = self })
-		time.Sleep(2 * dueCheck)
+		time.Sleep(2 * dueCheckInterval)
 		synctest.Wait()
 		if n := b.host.committed(); n != entries+4 {
 			t.Fatalf("%d entries", n-entries)
 		}
-		if d, err := machine.Digest(b.host.rig.replica, 0); err != nil || d.Keys != 0 {
+		if d, err := machine.Digest(b.host.replica.replica, 0); err != nil || d.Keys != 0 {
 			t.Fatalf("%+v are left, %v", d, err)
 		}
 		time.Sleep(time.Hour)
@@ -530,9 +530,9 @@ func TestASessionsEndIsDue(t *testing.T) {
 		if r := b.want(b.do(q), flotillav1.Code_OK); !r.Replayed {
 			t.Fatal("not replayed")
 		}
-		time.Sleep(time.Hour + 2*dueCheck)
+		time.Sleep(time.Hour + 2*dueCheckInterval)
 		synctest.Wait()
-		if d, err := machine.Digest(b.host.rig.replica, 0); err != nil || d.Answers != 0 || d.Keys != 1 {
+		if d, err := machine.Digest(b.host.replica.replica, 0); err != nil || d.Answers != 0 || d.Keys != 1 {
 			t.Fatalf("%+v are left, %v", d, err)
 		}
 		b.want(b.do(q), flotillav1.Code_SESSION_EXPIRED)
@@ -544,12 +544,12 @@ func TestLargeAnswersAreRefused(t *testing.T) {
 		key := keyIn(0)
 		b.do(ask(wirePut(key, strings.Repeat("x", limits.ValueBytesMax))))
 		var gets, lengths []*flotillav1.Op
-		fit := limits.RequestResultBytesMax / limits.ValueBytesMax
-		for range fit + 1 {
+		getsThatFit := limits.RequestResultBytesMax / limits.ValueBytesMax
+		for range getsThatFit + 1 {
 			gets = append(gets, wireGet(key))
 		}
 		b.want(b.do(ask(gets...)), flotillav1.Code_INVALID)
-		b.want(b.do(ask(gets[:fit]...)), flotillav1.Code_OK)
+		b.want(b.do(ask(gets[:getsThatFit]...)), flotillav1.Code_OK)
 		for range 80 {
 			lengths = append(lengths, &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key), NoValue: true}}})
 		}
@@ -709,19 +709,19 @@ func TestAStreamThatIsNotRead(t *testing.T) {
 			t.Fatal("the server still reads from the stream")
 		default:
 		}
-		busy, bytes, answers := 0, 0, 0
+		busyCount, bytes, answers := 0, 0, 0
 		for answers < 101 {
 			for _, r := range (<-s.sent).Responses {
 				answers++
 				if r.Code == flotillav1.Code_BUSY {
-					busy++
+					busyCount++
 				} else {
 					bytes += len(r.Results[0].Value)
 				}
 			}
 		}
-		if bytes > int(b.server.streamBytesMax)+(b.server.reads.readers+1)*limits.ValueBytesMax || busy < 70 {
-			t.Fatalf("%d bytes were held, %d answers were busy", bytes, busy)
+		if bytes > int(b.server.streamBytesMax)+(b.server.reads.readers+1)*limits.ValueBytesMax || busyCount < 70 {
+			t.Fatalf("%d bytes were held, %d answers were busy", bytes, busyCount)
 		}
 		s.requests <- &flotillav1.BatchRequest{Requests: []*flotillav1.Request{ask(wireGet(key))}}
 		// The stream has room again.

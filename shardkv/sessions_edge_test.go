@@ -46,39 +46,39 @@ func TestOneSessionOverTwoConnections(t *testing.T) {
 			t.Errorf("one connection got\n%v, the other\n%v", results[0], results[1])
 		}
 		if r := b.do(ask(wireIncr(key))); r.Results[0].Number != numbers+1 {
-			t.Errorf("%d numbers have counted to %d", numbers, r.Results[0].Number-1)
+			t.Errorf("%d increments have counted to %d", numbers, r.Results[0].Number-1)
 		}
 	})
 }
 
-// TestTheLastNumbers checks that nothing overflows at the largest sequence numbers and session birth times.
+// TestTheLastNumbers checks that nothing overflows at the largest sequence numbers and session creation times.
 func TestTheLastNumbers(t *testing.T) {
 	const last = math.MaxUint64
 	serve(t, func(t *testing.T, b *bench) {
 		key := keyIn(0)
-		count := func(q *flotillav1.Request, want int64) {
+		wantCount := func(q *flotillav1.Request, want int64) {
 			t.Helper()
 			if r := b.want(b.do(q), flotillav1.Code_OK); r.Results[0].Number != want {
 				t.Errorf("write %d returned %d, want %d", q.Session.Seq, r.Results[0].Number, want)
 			}
 		}
-		count(numberedIncr(key, last-1, last-1), 1)
-		count(numberedIncr(key, last, last-1), 2)
-		count(numberedIncr(key, last-1, last-1), 1) // This is a retry.
-		count(numberedIncr(key, last, last), 2)
+		wantCount(numberedIncr(key, last-1, last-1), 1)
+		wantCount(numberedIncr(key, last, last-1), 2)
+		wantCount(numberedIncr(key, last-1, last-1), 1) // This is a retry.
+		wantCount(numberedIncr(key, last, last), 2)
 		// The responses to these numbers are already acknowledged.
-		for _, past := range []uint64{1, last - 1} {
-			if r := b.do(numberedIncr(key, past, 1)); r.Code == flotillav1.Code_OK && !r.Replayed {
-				t.Errorf("write %d took effect after the last number: %v", past, r)
+		for _, oldSeq := range []uint64{1, last - 1} {
+			if r := b.do(numberedIncr(key, oldSeq, 1)); r.Code == flotillav1.Code_OK && !r.Replayed {
+				t.Errorf("write %d took effect after the last number: %v", oldSeq, r)
 			}
 		}
-		born := numberedIncr(key, 1, 1)
-		born.Session.ClientId, born.Session.BirthMs = last, math.MaxInt64
-		if r := b.do(born); r.Code != flotillav1.Code_SESSION_EXPIRED {
-			t.Errorf("a session born at the end of time: %v %s", r.Code, r.Message)
+		futureSession := numberedIncr(key, 1, 1)
+		futureSession.Session.ClientId, futureSession.Session.BirthMs = last, math.MaxInt64
+		if r := b.do(futureSession); r.Code != flotillav1.Code_SESSION_EXPIRED {
+			t.Errorf("a session with the largest creation time: %v %s", r.Code, r.Message)
 		}
-		born.Session.Seq, born.Session.Lowest = 0, last // The number 0 belongs to the session too.
-		if r := b.do(born); r.Code != flotillav1.Code_SESSION_EXPIRED {
+		futureSession.Session.Seq, futureSession.Session.Lowest = 0, last // The number 0 belongs to the session too.
+		if r := b.do(futureSession); r.Code != flotillav1.Code_SESSION_EXPIRED {
 			t.Errorf("with the number 0: %v %s", r.Code, r.Message)
 		}
 		if r := b.do(ask(wireGet(key))); string(r.Results[0].Value) != "2" {

@@ -10,7 +10,7 @@ import (
 )
 
 // TestAMoveEndsWhoseSourceWentBack checks that a move finishes if its source has lost the copy that the target wants to
-// compare with, but only after an order says so.
+// compare with, but only after an order of the config group says that the source has lost it.
 func TestAMoveEndsWhoseSourceWentBack(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
@@ -18,7 +18,7 @@ func TestAMoveEndsWhoseSourceWentBack(t *testing.T) {
 			return b.shard(0).State == machine.ShardOwned
 		})
 		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("it is served", func() bool { return b.shard(0).State == machine.ShardOwned })
+		w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		a.settle(t, 0, uint64(otherGroup), 2)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return false })
 		time.Sleep(5 * time.Second)
@@ -30,19 +30,20 @@ func TestAMoveEndsWhoseSourceWentBack(t *testing.T) {
 	})
 }
 
-// settle calls Settle until it reports the shards.
+// settle orders the group to adopt a shard table in which one shard has the given owner and generation. It
+// calls Settle until that reports the group's shards.
 func (b *bench) settle(t *testing.T, shard, owner, generation uint64) []*flotillav1.ShardStatus {
 	t.Helper()
 	order := &flotillav1.Settle{Groups: make([]uint64, 4), Generations: make([]uint64, 4)}
 	order.Groups[shard], order.Generations[shard] = owner, generation
 	for range 3 {
-		var has []*flotillav1.ShardStatus
-		var failed error
+		var statuses []*flotillav1.ShardStatus
+		var settleErr error
 		done := make(chan struct{})
-		b.server.Settle(b.id, 100, order, func(s []*flotillav1.ShardStatus, err error) { has, failed = s, err; close(done) })
+		b.server.Settle(b.id, 100, order, func(s []*flotillav1.ShardStatus, err error) { statuses, settleErr = s, err; close(done) })
 		<-done
-		if failed == nil {
-			return has
+		if settleErr == nil {
+			return statuses
 		}
 	}
 	t.Fatal("Settle never succeeded")
@@ -60,11 +61,11 @@ func TestAnOldCopyIsInNoMovesWay(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer view.Close()
-	has, err := moves.ReadHoldings(view)
+	holdings, err := moves.ReadHoldings(view)
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.apply(epoch, has.AdoptTable(rigGroup, 100, order)...)
+	r.apply(epoch, holdings.AdoptTable(rigGroup, 100, order)...)
 	if a := r.apply(epoch, &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: movedShard, ID: 50, Generation: 2, Attempt: 1, Peer: otherGroup})[0]; a.Refused != machine.CodeOK {
 		t.Errorf("the move is refused: %s", a.Message)
 	}
@@ -77,21 +78,21 @@ func TestARecoveredGroupTakesPartAgain(t *testing.T) {
 		b.level.Store(2)
 		time.Sleep(2 * time.Second)
 		question := machine.EncodeCommand(&machine.AskVerdict{Home: machine.TxnNumber{ID: machine.SessionID{Client: 1, Birth: epoch}, Seq: 1}})
-		ask := func() machine.Code {
+		askVerdict := func() machine.Code {
 			res, _ := b.host.commit(question)
 			return res.Value.(*machine.Answer).Refused
 		}
-		if got := ask(); got != machine.CodeOK {
+		if got := askVerdict(); got != machine.CodeOK {
 			t.Fatalf("a group that was never recovered answers %v", got)
 		}
-		b.host.set(func() { b.host.rig.floor = 100 })
-		if got := ask(); got != machine.CodeUnavailable {
+		b.host.set(func() { b.host.replica.floor = 100 })
+		if got := askVerdict(); got != machine.CodeUnavailable {
 			t.Fatalf("a recovered group answers %v", got)
 		}
-		if has := b.settle(t, 0, uint64(rigGroup), 1); len(has) != 2 {
-			t.Fatalf("it reports %v", has)
+		if statuses := b.settle(t, 0, uint64(rigGroup), 1); len(statuses) != 2 {
+			t.Fatalf("it reports %v", statuses)
 		}
-		if got := ask(); got != machine.CodeOK {
+		if got := askVerdict(); got != machine.CodeOK {
 			t.Fatalf("a settled group answers %v", got)
 		}
 		committed := b.host.committed()

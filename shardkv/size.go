@@ -15,10 +15,9 @@ import (
 
 // These constants limit the cost of measuring and reporting the size of a group.
 const (
-	sizeEvery = 5 * time.Second
-	// The interval between two estimates is at least sizePause times the duration of the
-	// first.
-	sizePause = 20
+	sizeInterval = 5 * time.Second
+	// The interval between two estimates is also at least sizePauseFactor times the duration of the earlier one.
+	sizePauseFactor = 20
 	// sizeWait is how long a report waits for a new estimate before it uses the previous
 	// one.
 	sizeWait = 20 * time.Millisecond
@@ -28,8 +27,8 @@ const (
 	sizeStepBytes = 16 << 10
 	// A shard is unusual if it differs from the median by at least half the median and by at
 	// least unusualBytes.
-	unusualBytes = 512 << 10
-	unusualMax   = 256
+	unusualBytes     = 512 << 10
+	unusualShardsMax = 256
 )
 
 // measuredSize is the last estimate of a group's size. An estimate visits each shard in
@@ -56,8 +55,8 @@ type measuredSize struct {
 func (m *measuredSize) begin(now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	since := now.Sub(m.began)
-	if m.measuring || m.size.Load() != nil && since >= 0 && since < max(sizeEvery, sizePause*m.took) {
+	elapsed := now.Sub(m.began)
+	if m.measuring || m.size.Load() != nil && elapsed >= 0 && elapsed < max(sizeInterval, sizePauseFactor*m.took) {
 		return false
 	}
 	m.began = now
@@ -118,14 +117,14 @@ func (g *group) measureSize() error {
 		return err
 	}
 	defer view.Close()
-	served, others, err := machine.EstimateShards(g.replica, view)
+	served, otherBytes, err := machine.EstimateShards(g.replica, view)
 	if err != nil {
 		return err
 	}
 	m.total = total
 	m.moves = moves
 	m.shards.Store(&served)
-	bytes := uint64(max(0, total-others))
+	bytes := uint64(max(0, total-otherBytes))
 	m.size.Store(&flotillav1.GroupSize{Bytes: bytes, Shards: uint64(len(served)), Unusual: unusualShards(slices.Clone(served))})
 	return nil
 }
@@ -141,7 +140,7 @@ func unusualShards(shards []machine.ShardBytes) (unusual []*flotillav1.ShardSize
 	slices.SortStableFunc(shards, func(a, b machine.ShardBytes) int {
 		return cmp.Compare(distance(b.Bytes, median), distance(a.Bytes, median))
 	})
-	for _, s := range shards[:min(len(shards), unusualMax)] {
+	for _, s := range shards[:min(len(shards), unusualShardsMax)] {
 		unusual = append(unusual, &flotillav1.ShardSize{Shard: uint64(s.Shard), Bytes: uint64(s.Bytes)})
 	}
 	slices.SortFunc(unusual, func(a, b *flotillav1.ShardSize) int { return cmp.Compare(a.Shard, b.Shard) })

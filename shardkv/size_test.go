@@ -10,18 +10,18 @@ import (
 // the new size afterwards.
 func TestAReportDoesNotWaitForASlowEstimate(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		before := b.server.Size(rigGroup)
+		oldSize := b.server.Size(rigGroup)
 		b.do(ask(wirePut(keyIn(0), string(make([]byte, 1<<20)))))
-		time.Sleep(sizeEvery)
-		slow := make(chan struct{})
-		b.server.estimates.runAndWait(time.Millisecond, func() { <-slow })
-		if got := b.server.Size(rigGroup); before == nil || got != before {
-			t.Errorf("during an estimate: %v, and before it %v", got, before)
+		time.Sleep(sizeInterval)
+		blocked := make(chan struct{})
+		b.server.estimates.runAndWait(time.Millisecond, func() { <-blocked })
+		if got := b.server.Size(rigGroup); oldSize == nil || got != oldSize {
+			t.Errorf("the size during an estimate is %v, want the previous size %v", got, oldSize)
 		}
-		close(slow)
+		close(blocked)
 		synctest.Wait()
 		if got := b.server.Size(rigGroup); got.GetBytes() < 1<<20 {
-			t.Errorf("after it: %v", got)
+			t.Errorf("the size after the estimate is %v, want at least 1 MiB", got)
 		}
 	})
 }

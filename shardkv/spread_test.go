@@ -17,8 +17,10 @@ func (w *pair) numbered(shard shardmap.ShardID, ops ...*flotillav1.Op) *flotilla
 	return q
 }
 
-func (w *pair) spread(lead shardmap.ShardID, ops ...*flotillav1.Op) *flotillav1.Request {
-	q := w.numbered(lead, ops...)
+// spread returns a spread request, whose operations may use any shards of one group. The given shard must
+// be the highest of them.
+func (w *pair) spread(shard shardmap.ShardID, ops ...*flotillav1.Op) *flotillav1.Request {
+	q := w.numbered(shard, ops...)
 	q.Spread = true
 	return q
 }
@@ -53,19 +55,19 @@ func TestASpreadRequestIsOneCommand(t *testing.T) {
 		host := w.participant.host
 		entries := host.committed()
 		q := w.spread(1, wireIncr(keyIn(1)), wireIncr(keyIn(0)), wireIncr(keyIn(1)), wireIncr(keyIn(1)), wireIncr(keyIn(0)))
-		for _, again := range []bool{false, true} {
+		for _, isRetry := range []bool{false, true} {
 			r := w.want(w.do(q), flotillav1.Code_OK)
-			if got := numbersOf(r); !slices.Equal(got, []int64{1, 1, 2, 3, 2}) || r.Replayed != again {
+			if got := numbersOf(r); !slices.Equal(got, []int64{1, 1, 2, 3, 2}) || r.Replayed != isRetry {
 				t.Errorf("the results are %v, replayed: %t", got, r.Replayed)
 			}
 		}
 		if n := host.committed() - entries; n != 2 {
 			t.Errorf("two requests took %d entries", n)
 		}
-		asked := len(host.readIndexCalls)
+		indexesBefore := len(host.readIndexCalls)
 		r := w.want(w.do(w.spread(1, wireGet(keyIn(1)), wireGet(keyIn(0)))), flotillav1.Code_OK)
-		if got := fmt.Sprintf("%s %s", r.Results[0].Value, r.Results[1].Value); got != "3 2" || len(host.readIndexCalls) != asked+1 {
-			t.Errorf("read %s with %d read indexes", got, len(host.readIndexCalls)-asked)
+		if got := fmt.Sprintf("%s %s", r.Results[0].Value, r.Results[1].Value); got != "3 2" || len(host.readIndexCalls) != indexesBefore+1 {
+			t.Errorf("read %s with %d read indexes", got, len(host.readIndexCalls)-indexesBefore)
 		}
 	})
 }
@@ -74,8 +76,8 @@ func TestASpreadRequestIsOneCommand(t *testing.T) {
 // so that its other keys need not wait.
 func TestASpreadRequestWaitsForNoLock(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
-		before := w.spread(1, wireIncr(keyIn(1)), wireIncr(keyIn(0)))
-		w.want(w.do(before), flotillav1.Code_OK)
+		earlier := w.spread(1, wireIncr(keyIn(1)), wireIncr(keyIn(0)))
+		w.want(w.do(earlier), flotillav1.Code_OK)
 		w.lock()
 		for _, ops := range [][]*flotillav1.Op{
 			{wireIncr(keyIn(0)), wireIncr(keyIn(1))},
@@ -92,7 +94,7 @@ func TestASpreadRequestWaitsForNoLock(t *testing.T) {
 		}
 		w.want(w.do(w.spread(1, wireGet(keyIn(0)), wireGet(keyIn(1)))), flotillav1.Code_INVALID)
 		w.want(w.do(w.spread(1, wireRun("get", keyIn(0)), wireRun("get", keyIn(1)))), flotillav1.Code_INVALID)
-		if r := w.want(w.do(before), flotillav1.Code_OK); !r.Replayed || !slices.Equal(numbersOf(r), []int64{1, 1}) {
+		if r := w.want(w.do(earlier), flotillav1.Code_OK); !r.Replayed || !slices.Equal(numbersOf(r), []int64{1, 1}) {
 			t.Errorf("a request that had taken effect before the lock got %v", r)
 		}
 		if got := w.value(1); got != "1" {

@@ -28,8 +28,7 @@ type Stats struct {
 	// Parked is the number of requests that wait for a moving shard.
 	Parked int
 
-	// TxnsCommitted counts the multi-shard transactions that committed with their home in a
-	// group led by this node.
+	// TxnsCommitted counts the multi-shard transactions that a group led by this node has decided to commit.
 	TxnsCommitted uint64
 	// TxnsAborted counts the aborted multi-shard transactions that had locked keys in such a
 	// group.
@@ -45,8 +44,8 @@ type Stats struct {
 	// BackedUp is the time of the last complete backup in Unix milliseconds, or 0 if no
 	// group on this node has one.
 	BackedUp int64
-	// SourceLag is how far the groups on this node are behind the source of a standby or an
-	// import, or 0 if there is none.
+	// SourceLag is how far the groups on this node are behind the source that they copy, as a standby cluster
+	// or in an import. It is 0 if they copy none.
 	SourceLag time.Duration
 }
 
@@ -70,13 +69,13 @@ func (s *Server) Stats() Stats {
 	}
 	backedUp := int64(math.MaxInt64)
 	s.groups.Range(func(_, g any) bool {
-		if at := g.(*group).machine.backedUp.Load(); at > 0 { // Skip a new group, which the next backup will include.
-			backedUp = min(backedUp, at)
+		if backupTime := g.(*group).machine.backedUp.Load(); backupTime > 0 { // Skip a new group, which the next backup will include.
+			backedUp = min(backedUp, backupTime)
 		}
 		if reached := g.(*group).machine.closure().Reached; reached != 0 {
 			all.SourceLag = max(all.SourceLag, time.Millisecond, s.now().Sub(time.UnixMilli(reached)))
 		}
-		g.(*group).count(&all)
+		g.(*group).addToStats(&all)
 		return true
 	})
 	if backedUp != math.MaxInt64 { // Otherwise no group has a backup.
@@ -94,9 +93,9 @@ func (s *Server) movePaused(pause time.Duration) {
 	}
 }
 
-// txnWaitsFrom is how long a transaction must have waited to be reported. Usually it takes
+// txnWaitReportMin is how long a transaction must have waited to be reported. Usually it takes
 // milliseconds.
-const txnWaitsFrom = time.Second
+const txnWaitReportMin = time.Second
 
 // TxnWaits summarizes the transactions of a group that wait for other groups. This node
 // must lead the group.
@@ -107,28 +106,28 @@ func (s *Server) TxnWaits(id raft.GroupID) []*flotillav1.TxnWait {
 	}
 	now := s.now()
 	type direction struct {
-		to      raft.GroupID
+		group   raft.GroupID
 		decided bool
 	}
 	waits := make(map[direction]*flotillav1.TxnWait)
-	wait := func(since time.Time, to shardmap.ShardID, decided bool, keys int) {
-		if since.IsZero() || now.Sub(since) < txnWaitsFrom {
+	addWait := func(since time.Time, shard shardmap.ShardID, decided bool, keys int) {
+		if since.IsZero() || now.Sub(since) < txnWaitReportMin {
 			return
 		}
-		d := direction{s.owner(to), decided}
+		d := direction{s.owner(shard), decided}
 		w := waits[d]
 		if w == nil {
-			w = &flotillav1.TxnWait{Group: uint64(id), ForGroup: uint64(d.to), Decided: decided}
+			w = &flotillav1.TxnWait{Group: uint64(id), ForGroup: uint64(d.group), Decided: decided}
 			waits[d] = w
 		}
 		w.Count++
 		w.Keys += uint64(keys)
 		w.LongestMs = max(w.LongestMs, now.Sub(since).Milliseconds())
 	}
-	var open []leader.TxnWait
-	g.inspect(func(l *leader.Group) { open = l.TxnWaits() })
-	for _, w := range open {
-		wait(w.Since, w.For, w.Decided, w.Keys)
+	var txnWaits []leader.TxnWait
+	g.inspect(func(l *leader.Group) { txnWaits = l.TxnWaits() })
+	for _, w := range txnWaits {
+		addWait(w.Since, w.For, w.Decided, w.Keys)
 	}
 	var all []*flotillav1.TxnWait
 	for _, w := range waits {
@@ -160,16 +159,16 @@ func (s *Server) LongestTxnWaits() map[raft.GroupID]time.Duration {
 			return true
 		}
 		for _, w := range s.TxnWaits(id) {
-			to := raft.GroupID(w.ForGroup)
-			longest[to] = max(longest[to], time.Duration(w.LongestMs)*time.Millisecond)
+			other := raft.GroupID(w.ForGroup)
+			longest[other] = max(longest[other], time.Duration(w.LongestMs)*time.Millisecond)
 		}
 		return true
 	})
 	return longest
 }
 
-// count adds the requests and transactions of a group to the stats.
-func (g *group) count(all *Stats) {
+// addToStats adds the requests and transactions of a group to the stats.
+func (g *group) addToStats(all *Stats) {
 	if !g.busy.Load() {
 		return
 	}

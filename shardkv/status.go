@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// These constants limit the work of one listing of a group. Further shards are reported
+// These constants limit the work of one listing, which is one call of ShardStatuses. Further shards are reported
 // with their last count, or with an estimate.
 const (
 	// countedKeysMax is the budget of a listing, in the unit of machine.ReadCost.
@@ -23,22 +23,22 @@ const (
 	estimateCost = 1_000
 )
 
-// counts caches the size of each shard, with the shard's write count at that time. A
+// shardCounts caches the size of each shard, with the shard's write count at that time. A
 // listing counts only the shards that have changed.
-type counts struct {
+type shardCounts struct {
 	// mu guards the fields below. It is held while keys are counted, which delays only other
 	// listings.
 	mu       sync.Mutex
-	byShard  map[shardmap.ShardID]count
+	byShard  map[shardmap.ShardID]shardCount
 	listings uint64
 
-	// applied is the index at which writes was read.
+	// applied is the index at which the write counts below were read.
 	applied raft.Index
 	writes  map[shardmap.ShardID]uint64
 }
 
-// count is the size of a shard at a given write count.
-type count struct {
+// shardCount is the size of a shard at a given write count.
+type shardCount struct {
 	writes uint64
 	// listing is the number of the listing that made this count.
 	listing uint64
@@ -54,24 +54,24 @@ func (s *Server) ShardStatuses(id raft.GroupID) []*flotillav1.ShardStatus {
 	if g == nil {
 		return nil
 	}
-	g.counts.mu.Lock()
-	defer g.counts.mu.Unlock()
-	if g.counts.byShard == nil {
-		g.counts.byShard = make(map[shardmap.ShardID]count)
+	g.shardCounts.mu.Lock()
+	defer g.shardCounts.mu.Unlock()
+	if g.shardCounts.byShard == nil {
+		g.shardCounts.byShard = make(map[shardmap.ShardID]shardCount)
 	}
 	view, err := g.replica.View()
 	if err != nil {
 		return nil
 	}
 	defer view.Close()
-	if err := g.counts.readWrites(view); err != nil {
+	if err := g.shardCounts.readWrites(view); err != nil {
 		s.logger.Error("cannot read the write counts of a group", "group", id, "error", err)
 		return nil
 	}
 	var all []*flotillav1.ShardStatus
 	var changed []machine.Copy
 	err = machine.EachShard(view, func(shard shardmap.ShardID, record machine.ShardRecord) {
-		if known, counted := g.counts.byShard[shard]; !counted || known.writes != g.counts.writes[shard] {
+		if cached, isCached := g.shardCounts.byShard[shard]; !isCached || cached.writes != g.shardCounts.writes[shard] {
 			changed = append(changed, machine.Copy{Shard: shard, Incarnation: record.Incarnation})
 		}
 		all = append(all, &flotillav1.ShardStatus{
@@ -82,53 +82,53 @@ func (s *Server) ShardStatuses(id raft.GroupID) []*flotillav1.ShardStatus {
 		s.logger.Error("cannot list the shards of a group", "group", id, "error", err)
 	}
 	g.recount(view, changed)
-	for _, line := range all {
-		g.addSize(line)
+	for _, status := range all {
+		g.addSize(status)
 	}
 	return all
 }
 
 // recount counts as many shards as one listing may, those with the oldest counts first.
 func (g *group) recount(view *statestore.View, changed []machine.Copy) {
-	c := &g.counts
+	c := &g.shardCounts
 	c.listings++
 	slices.SortStableFunc(changed, func(a, b machine.Copy) int {
 		return cmp.Compare(c.byShard[a.Shard].listing, c.byShard[b.Shard].listing)
 	})
 	total, _ := g.replica.EstimateBytes(nil, nil) // If the store fails, counting will fail too.
-	budget, large := countedKeysMax, total > countedBytesMax
+	budget, mayBeLarge := countedKeysMax, total > countedBytesMax
 	for ; len(changed) > 0 && budget > 0; changed = changed[1:] {
-		if now, err := g.countShard(view, changed[0], large, &budget); err == nil {
-			now.writes = c.writes[changed[0].Shard]
-			now.listing = c.listings
-			c.byShard[changed[0].Shard] = now
+		if count, err := g.countShard(view, changed[0], mayBeLarge, &budget); err == nil {
+			count.writes = c.writes[changed[0].Shard]
+			count.listing = c.listings
+			c.byShard[changed[0].Shard] = count
 		}
 	}
 }
 
 // addSize fills in what is known about the size of a shard.
-func (g *group) addSize(line *flotillav1.ShardStatus) {
-	known, counted := g.counts.byShard[shardmap.ShardID(line.Shard)]
-	line.Keys = -1
-	line.Bytes = known.size.Bytes
-	if !counted {
-		line.Bytes = g.size.ofShard(shardmap.ShardID(line.Shard))
+func (g *group) addSize(status *flotillav1.ShardStatus) {
+	cached, isCached := g.shardCounts.byShard[shardmap.ShardID(status.Shard)]
+	status.Keys = -1
+	status.Bytes = cached.size.Bytes
+	if !isCached {
+		status.Bytes = g.size.ofShard(shardmap.ShardID(status.Shard))
 	}
-	if !counted || known.estimated {
+	if !isCached || cached.estimated {
 		return
 	}
-	line.Keys = 0
-	for db, keys := range known.size.Keys {
-		line.Keys += keys
+	status.Keys = 0
+	for db, keys := range cached.size.Keys {
+		status.Keys += keys
 		if db > 0 && keys > 0 {
-			line.Others = known.size.Keys[1:]
+			status.Others = cached.size.Keys[1:]
 		}
 	}
 }
 
 // readWrites reads the write count of each shard, unless nothing was applied since the last
 // call.
-func (c *counts) readWrites(view *statestore.View) error {
+func (c *shardCounts) readWrites(view *statestore.View) error {
 	applied, _, _, err := view.Applied()
 	if err != nil || c.writes != nil && applied == c.applied {
 		return err
@@ -141,16 +141,16 @@ func (c *counts) readWrites(view *statestore.View) error {
 	return err
 }
 
-// countShard counts the keys of a shard, and subtracts the cost from the budget. large is
-// true if the shard may be too large to count.
-func (g *group) countShard(view *statestore.View, c machine.Copy, large bool, budget *int) (count, error) {
-	if large {
+// countShard counts the keys of a shard, and subtracts the cost from the budget. mayBeLarge is true if the
+// shard may be too large to count.
+func (g *group) countShard(view *statestore.View, c machine.Copy, mayBeLarge bool, budget *int) (shardCount, error) {
+	if mayBeLarge {
 		*budget -= estimateCost
 		if bytes, err := machine.EstimateCopy(g.replica, c); err != nil || bytes > countedBytesMax {
-			return count{size: machine.Size{Bytes: bytes}, estimated: true}, err
+			return shardCount{size: machine.Size{Bytes: bytes}, estimated: true}, err
 		}
 	}
 	size, err := machine.Measure(view, c.Shard, c.Incarnation)
 	*budget -= machine.ReadCost(int(size.Records), int(size.Bytes))
-	return count{size: size}, err
+	return shardCount{size: size}, err
 }

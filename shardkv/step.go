@@ -32,7 +32,7 @@ func (g *group) stepAt(now leader.Now, in leader.Input) {
 	g.mu.Lock()
 	g.leader.Step(now, in, out)
 	g.busy.Store(g.leader.Busy())
-	g.slows.Store(g.leader.Slows())
+	g.slowsWrites.Store(g.leader.Slows())
 	g.mu.Unlock()
 	g.carryOut(out)
 	out.Reset()
@@ -41,31 +41,33 @@ func (g *group) stepAt(now leader.Now, in leader.Input) {
 
 // committed tells the leader what a commit has changed. The state machine calls it, so it
 // must not call the host.
-func (g *group) committed(n *machine.TxnChanges) {
-	if n.Anew || len(n.Prepared)+len(n.Resolved)+len(n.Decided)+len(n.Forgotten) > 0 {
-		g.stepAt(leader.Now{}, leader.Committed{Changes: n})
+func (g *group) committed(changes *machine.TxnChanges) {
+	if changes.Anew || len(changes.Prepared)+len(changes.Resolved)+len(changes.Decided)+len(changes.Forgotten) > 0 {
+		g.stepAt(leader.Now{}, leader.Committed{Changes: changes})
 	}
 }
 
 // close refuses the waiting requests, and all later requests that would have to wait.
-func (g *group) close(why *flotillav1.Response) {
-	g.stepAt(leader.Now{}, leader.Closed{Err: responseError{why}})
+func (g *group) close(refusal *flotillav1.Response) {
+	g.stepAt(leader.Now{}, leader.Closed{Err: responseError{refusal}})
 }
 
-// inspect calls look with the leader's state, under the lock.
-func (g *group) inspect(look func(*leader.Group)) {
+// inspect calls visit with the leader's state, under the lock.
+func (g *group) inspect(visit func(*leader.Group)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	look(g.leader)
+	visit(g.leader)
 }
 
-// lockOn calls leader.Group.LockOn.
+// lockOn returns the transaction that has locked a key as of an applied index, or nil if the leader does
+// not know it.
 func (g *group) lockOn(shard shardmap.ShardID, key []byte, applied raft.Index) (lock *machine.Intent) {
 	g.inspect(func(l *leader.Group) { lock = l.LockOn(shard, key, applied) })
 	return lock
 }
 
-// intents calls leader.Group.Intents.
+// intents returns the prepared transactions of the group that are unresolved, and that were prepared at or
+// after the given index.
 func (g *group) intents(from raft.Index) (intents []*machine.Intent) {
 	g.inspect(func(l *leader.Group) { intents = l.Intents(from) })
 	return intents
@@ -135,22 +137,22 @@ func (g *group) propose(p leader.Proposal) {
 // unchanged. It skips the step, and so the lock. It returns false if the leader has to
 // decide.
 func (g *group) bypass(c *call) bool {
-	if g.slows.Load() || g.machine.movesNow().any() {
+	if g.slowsWrites.Load() || g.machine.movesNow().hasAny() {
 		return false
 	}
 	switch {
 	case c.Kind == leader.Read:
 		c.proceed()
 	case c.Kind == leader.Write && !g.busy.Load():
-		g.host().Propose(g.id, c.Command, c.applied)
+		g.host().Propose(g.id, c.Command, c.onApplied)
 	default:
 		return false
 	}
 	return true
 }
 
-// applied handles the result of a write that has bypassed the leader.
-func (c *call) applied(res multiraft.Result) {
+// onApplied handles the result of a write that has bypassed the leader.
+func (c *call) onApplied(res multiraft.Result) {
 	c.recordLogTime(res)
 	a, _ := res.Value.(*machine.Answer)
 	if res.Err != nil || c.IsSettledBy(a) {
@@ -163,8 +165,8 @@ func (c *call) applied(res multiraft.Result) {
 // messageTimeoutMs bounds a message to another group.
 const messageTimeoutMs = 2_000
 
-// send sends a decision to a participant of a transaction, or asks the transaction's home
-// for the decision.
+// send sends a decision to a participant of a transaction, or asks the transaction's home (the group that
+// decides it) for the decision.
 func (g *group) send(m leader.Message) {
 	if g.server.options.Send == nil {
 		g.step(leader.Replied{Message: m})
@@ -193,7 +195,7 @@ func (f replicaFacts) Moves() *machine.Moves { return f.group.machine.movesNow()
 func (f replicaFacts) Moment() int64         { return f.group.machine.moment.Load() }
 
 func (f replicaFacts) State(shard shardmap.ShardID) (machine.ShardState, raft.GroupID) {
-	s, _, _, _ := f.group.machine.owned.now(shard)
+	s, _, _, _ := f.group.machine.owned.current(shard)
 	return s.state, s.peer
 }
 

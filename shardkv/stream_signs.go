@@ -36,9 +36,8 @@ func (s *keepalives) run(ctx context.Context) {
 //
 // Clients up to 0.4.0 repeat a request after 2 s plus limits.ExtraTime despite keepalives,
 // and ignore the response to the earlier attempt. In a longer queue, the node would only
-// ever run attempts that the client has abandoned. So it ends the stream after half of that
-// time, and the client sends the request again. Later clients give large messages a
-// deadline.
+// ever run attempts that the client has abandoned. So the node ends the stream after half of that
+// time, and the client sends the request again. Newer clients set a deadline on streams with large messages.
 func oldClientWaitLimit(length int) (limit time.Duration, limited bool) {
 	return time.Second + limits.ExtraTime(length)/2, length >= 2<<20
 }

@@ -25,10 +25,10 @@ func TestAClientThatWaitsRepeatsNothing(t *testing.T) {
 			clients, _ := b.gate.Sample(t.Context(), time.Minute)
 			usage <- clients
 		}()
-		time.AfterFunc(20*time.Second, b.fill())
+		time.AfterFunc(20*time.Second, b.fillMemory())
 		_, err := kv.Put(t.Context(), "k", []byte(largeValue))
 		b.must(err)
-		time.AfterFunc(20*time.Second, b.fill())
+		time.AfterFunc(20*time.Second, b.fillMemory())
 		_, err = kv.Get(t.Context(), "k")
 		b.must(err)
 		var sum admit.Usage
@@ -45,7 +45,7 @@ func TestAClientThatWaitsRepeatsNothing(t *testing.T) {
 func TestLargeWritesThatWaitInVainAreRefused(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		kv := b.goClient(client.Options{Timeout: 10 * time.Second})
-		defer b.fill()()
+		defer b.fillMemory()()
 		var puts sync.WaitGroup
 		for range 12 {
 			puts.Go(func() {
@@ -79,7 +79,7 @@ func TestAReleasedClientIsRefusedBeforeItRepeats(t *testing.T) {
 		})
 		b.must(err)
 		defer conn.Close()
-		defer b.fill()()
+		defer b.fillMemory()()
 		b.must(conn.Send([]*flotillav1.Request{ask(wirePut(keyIn(0), strings.Repeat("x", valueBytes)))}))
 		select {
 		case err := <-ended:
@@ -117,8 +117,8 @@ func TestALockIsRenewedWhileItsClientWaits(t *testing.T) {
 		defer cancel()
 		lock, err := kv.Lock(ctx, "job")
 		b.must(err)
-		free := b.fill()
-		// Leave too little memory even for modest requests.
+		free := b.fillMemory()
+		// Make the heap so large that even requests of just under admit.Small have to wait.
 		b.heap.Store(memoryLimit*65/100 - admit.Small)
 		var puts sync.WaitGroup
 		// These puts fill the first connection and reach the client's own limit.
@@ -149,8 +149,8 @@ func TestAMessageThatTakesLongTravelsOnce(t *testing.T) {
 		_, err = kv.Get(t.Context(), "k")
 		b.must(err)
 		time.Sleep(time.Minute)
-		if up, down := b.network.Sent(clientIP, nodeIP), b.network.Sent(nodeIP, clientIP); int(max(up, down)) > len(largeValue)*11/10 {
-			t.Errorf("%d and %d bytes were sent for %d", up, down, len(largeValue))
+		if sentBytes, receivedBytes := b.network.Sent(clientIP, nodeIP), b.network.Sent(nodeIP, clientIP); int(max(sentBytes, receivedBytes)) > len(largeValue)*11/10 {
+			t.Errorf("the client sent %d bytes and received %d, for a value of %d", sentBytes, receivedBytes, len(largeValue))
 		}
 	})
 }

@@ -6,7 +6,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// grpcServerStream implements the methods of a stream that tests do not use.
+// grpcServerStream is the base of the fake streams in tests. It has a context. Its other methods only
+// satisfy the interface, and must not be called.
 type grpcServerStream struct {
 	grpc.ServerStream
 	ctx context.Context

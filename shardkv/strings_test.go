@@ -21,7 +21,7 @@ func serveAtLevel3(t *testing.T, test func(t *testing.T, b *bench)) {
 }
 
 // TestLargeStringsAreRead checks that a get returns the whole string, alone or together with other gets. A request for
-// the length needs only the string's head.
+// the length needs only the string's first record, and not its pages.
 func TestLargeStringsAreRead(t *testing.T) {
 	serveAtLevel3(t, func(t *testing.T, b *bench) {
 		key, text := keyIn(0), strings.Repeat("large", 1<<20)
@@ -33,8 +33,8 @@ func TestLargeStringsAreRead(t *testing.T) {
 				}
 			}
 		}
-		size := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key), NoValue: true}}}
-		if r := b.want(b.do(ask(size)), flotillav1.Code_OK).Results[0]; r.Number != int64(len(text)) {
+		getLength := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key), NoValue: true}}}
+		if r := b.want(b.do(ask(getLength)), flotillav1.Code_OK).Results[0]; r.Number != int64(len(text)) {
 			t.Errorf("the string has %d bytes, want %d", r.Number, len(text))
 		}
 	})
@@ -61,7 +61,7 @@ func TestLargeStringsAreWatched(t *testing.T) {
 		s.expect("0 BEGIN @0")
 		b.do(ask(wirePut(key, "a string")))
 		s.expect("0 CHANGES @1 PUT " + key + "=a string@1")
-		state := b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
-		state.expect("0 BEGIN @1", "0 STATE_END @1 PUT "+key+"=a string@1")
+		stateWatch := b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
+		stateWatch.expect("0 BEGIN @1", "0 STATE_END @1 PUT "+key+"=a string@1")
 	})
 }

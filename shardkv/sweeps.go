@@ -15,8 +15,9 @@ const (
 	sweepTimeoutMs = 2_000
 )
 
-// sweep removes the expired parts of hashes and virtual etcds, if this node leads their
-// group. A sweep may fail or be skipped, because the state machine reports the key again.
+// sweep removes the expired fields of hashes, and the expired leases of virtual etcds (etcd stores that
+// Flotilla emulates in its keys), if this node leads their group. A sweep may fail or be skipped, because
+// the state machine reports the key again.
 func (s *Server) sweep(g *group, keys [][]byte) {
 	host := s.host.Load()
 	if host == nil || s.options.Send == nil || !g.leads() {
@@ -39,10 +40,10 @@ func (s *Server) sweep(g *group, keys [][]byte) {
 
 // leaderTerm is a term of a group, with the time of its first batch.
 type leaderTerm struct {
-	term  raft.Term
-	since int64
-	// closed is the group's closure at that time.
-	closed *machine.Closure
+	term         raft.Term
+	firstBatchAt int64
+	// closure says whether and why the group was closed to clients at that time.
+	closure *machine.Closure
 }
 
 // leadsSince returns the time of the first batch that this node has run in the current
@@ -52,9 +53,9 @@ type leaderTerm struct {
 func (g *group) leadsSince(now int64) int64 {
 	term, _ := g.leadership()
 	r := g.leaderTerm.Load()
-	if closed := g.machine.closure(); r == nil || r.term != term || r.since > now || r.closed != closed {
-		r = &leaderTerm{term, now, closed}
+	if closure := g.machine.closure(); r == nil || r.term != term || r.firstBatchAt > now || r.closure != closure {
+		r = &leaderTerm{term, now, closure}
 		g.leaderTerm.Store(r)
 	}
-	return r.since
+	return r.firstBatchAt
 }

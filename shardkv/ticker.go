@@ -12,14 +12,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 )
 
-// ticker ticks the groups whose leaders need it.
+// ticker sends periodic ticks to the leader.Group of each group that has waiting requests or open transactions.
 type ticker struct {
 	mu     sync.Mutex // mu guards the fields below.
 	groups map[raft.GroupID]*group
 	// urgent holds the groups that need a tick at once.
 	urgent map[raft.GroupID]*group
-	// allAt is when all groups get their next tick.
-	allAt time.Time
+	// nextTickAt is when all groups get their next tick.
+	nextTickAt time.Time
 	// wake signals that there is an urgent group.
 	wake chan struct{}
 }
@@ -53,17 +53,17 @@ func (d *ticker) forget(g *group) {
 }
 
 // next returns the groups to tick now, in ascending order. It drops the groups that have
-// become idle. more is true if any group remains registered.
-func (d *ticker) next(now time.Time) (groups []*group, more bool) {
+// become idle. hasGroups is true if any group remains registered.
+func (d *ticker) next(now time.Time) (groups []*group, hasGroups bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	look := d.urgent
-	if !now.Before(d.allAt) {
-		d.allAt = now.Add(leader.TickEvery)
+	due := d.urgent
+	if !now.Before(d.nextTickAt) {
+		d.nextTickAt = now.Add(leader.TickEvery)
 		maps.DeleteFunc(d.groups, func(_ raft.GroupID, g *group) bool { return !g.busy.Load() })
-		look = d.groups
+		due = d.groups
 	}
-	groups = slices.SortedFunc(maps.Values(look), func(a, b *group) int { return cmp.Compare(a.id, b.id) })
+	groups = slices.SortedFunc(maps.Values(due), func(a, b *group) int { return cmp.Compare(a.id, b.id) })
 	clear(d.urgent)
 	return groups, len(d.groups) > 0
 }
@@ -88,12 +88,12 @@ func (d *ticker) run(ctx context.Context) {
 }
 
 // tick ticks the groups that are due. It returns false if none needs ticks.
-func (d *ticker) tick(now time.Time) (more bool) {
-	groups, more := d.next(now)
+func (d *ticker) tick(now time.Time) (hasGroups bool) {
+	groups, hasGroups := d.next(now)
 	for _, g := range groups {
 		if s := g.server; s.host.Load() != nil && s.ctx.Err() == nil {
 			g.step(leader.Tick{})
 		}
 	}
-	return more
+	return hasGroups
 }

@@ -18,8 +18,8 @@ import (
 
 // These are the intervals of keepTime.
 const (
-	// dueCheck is how late expired keys may be removed.
-	dueCheck = 100 * time.Millisecond
+	// dueCheckInterval is how late expired keys may be removed.
+	dueCheckInterval = 100 * time.Millisecond
 	// dueCheckMax is the longest time between two checks of a group. There is a limit
 	// because clocks may be adjusted.
 	dueCheckMax = 10 * time.Second
@@ -52,27 +52,27 @@ func (t *timings) forget(g *group) {
 	delete(t.nextCheck, g)
 }
 
-// due returns the groups to check now, in the order of their IDs. after says when to check each
+// due returns the groups to check now, in the order of their IDs. The function delay says when to check each
 // of them again.
-func (t *timings) due(now time.Time, after func(*group) time.Duration) (groups []*group) {
+func (t *timings) due(now time.Time, delay func(*group) time.Duration) (groups []*group) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if now.Before(t.next) {
 		return nil
 	}
 	t.next = now.Add(dueCheckMax)
-	for g, look := range t.nextCheck {
-		if !now.Before(look) {
+	for g, checkAt := range t.nextCheck {
+		if !now.Before(checkAt) {
 			if g.machine.NextDue() == math.MaxInt64 && g.machine.NextOver() == math.MaxInt64 {
 				delete(t.nextCheck, g)
 				continue
 			}
 			groups = append(groups, g)
-			look = now.Add(after(g))
-			t.nextCheck[g] = look
+			checkAt = now.Add(delay(g))
+			t.nextCheck[g] = checkAt
 		}
-		if look.Before(t.next) {
-			t.next = look
+		if checkAt.Before(t.next) {
+			t.next = checkAt
 		}
 	}
 	slices.SortFunc(groups, func(a, b *group) int { return cmp.Compare(a.id, b.id) })
@@ -81,7 +81,7 @@ func (t *timings) due(now time.Time, after func(*group) time.Duration) (groups [
 
 // keepTime commits the time of groups in which something is due.
 func (s *Server) keepTime(ctx context.Context) {
-	ticker := tick.New(dueCheck)
+	ticker := tick.New(dueCheckInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -99,20 +99,20 @@ func (s *Server) keepTimeOnce(now time.Time) {
 	if host == nil {
 		return
 	}
-	after := func(g *group) time.Duration {
-		return halfWay(g.machine.NextDue(), g.machine.dueThrough((*host).GroupClock(g.id)))
+	delay := func(g *group) time.Duration {
+		return nextCheckDelay(g.machine.NextDue(), g.machine.dueThrough((*host).GroupClock(g.id)))
 	}
-	for _, g := range s.timings.due(now, after) {
+	for _, g := range s.timings.due(now, delay) {
 		s.keepGroupTime(*host, g)
 		s.endSessions(*host, g, now)
 	}
 	s.raiseLevels(*host, now)
 }
 
-// halfWay returns how long to wait before the next check of a group whose clock has not
-// reached due. It waits half the remaining time, because the group's clock and the local
-// one run at only about the same speed. A clock of 0 is not known yet.
-func halfWay(due, clock int64) time.Duration {
+// nextCheckDelay returns how long to wait before the next check of a group whose clock has not reached the
+// due time. It waits half the remaining time, because the group's clock and the local one run at only about
+// the same speed. A clock of 0 is not known yet.
+func nextCheckDelay(due, clock int64) time.Duration {
 	if clock == 0 {
 		return 0
 	}
@@ -135,40 +135,40 @@ func (s *Server) keepGroupTime(host Host, g *group) {
 	})
 }
 
-// sessionsOverFor is how long sessions must have been expired by the group's clock before
+// sessionEndDelay is how long sessions must have been expired by the group's clock before
 // its leader ends them. So no session ends because clocks were wrong for a short time.
-const sessionsOverFor = 10 * time.Minute
+const sessionEndDelay = 10 * time.Minute
 
-// overSessions tracks since when a group has had expired sessions. Only keepTimeOnce uses
+// expiredSessions tracks since when a group has had expired sessions. Only keepTimeOnce uses
 // it.
-type overSessions struct {
-	// at is the group's clock at the time since. The clock has not been lower after that.
-	at int64
-	// since is a monotonic time. It is zero if no session has expired.
+type expiredSessions struct {
+	// clock is what the group's clock showed when the wait began. It has not shown less since then.
+	clock int64
+	// since is when the wait began, by the monotonic clock. It is zero if no session has expired.
 	since time.Time
 }
 
-// endSessions ends the group's sessions that have been expired for sessionsOverFor. A new
+// endSessions ends the group's sessions that have been expired for sessionEndDelay. A new
 // leader restarts that wait.
 func (s *Server) endSessions(host Host, g *group, now time.Time) {
 	clock := host.GroupClock(g.id)
 	switch {
 	case g.machine.NextOver() > clock || !g.leads():
-		g.over = overSessions{}
-	case g.over.since.IsZero() || clock < g.over.at:
-		g.over = overSessions{at: clock, since: now}
-	case now.Sub(g.over.since) >= cmp.Or(s.options.Limits.SessionsOver, sessionsOverFor):
-		s.endOver(host, g, g.over.at)
-		g.over = overSessions{at: clock, since: now}
+		g.expiredSessions = expiredSessions{}
+	case g.expiredSessions.since.IsZero() || clock < g.expiredSessions.clock:
+		g.expiredSessions = expiredSessions{clock: clock, since: now}
+	case now.Sub(g.expiredSessions.since) >= cmp.Or(s.options.Limits.SessionsOver, sessionEndDelay):
+		s.endExpired(host, g, g.expiredSessions.clock)
+		g.expiredSessions = expiredSessions{clock: clock, since: now}
 	}
 }
 
-// endOver ends the sessions that had expired at the given time. It repeats that until none
+// endExpired ends the sessions that had expired at the given time. It repeats that until none
 // is left, because one entry ends only a bounded number.
-func (s *Server) endOver(host Host, g *group, at int64) {
-	host.ProposeUrgent(g.id, machine.EncodeCommand(&machine.EndSessions{Over: at}), func(r multiraft.Result) {
-		if r.Err == nil && s.ctx.Err() == nil && g.machine.NextOver() <= at {
-			s.endOver(host, g, at)
+func (s *Server) endExpired(host Host, g *group, clock int64) {
+	host.ProposeUrgent(g.id, machine.EncodeCommand(&machine.EndSessions{Over: clock}), func(r multiraft.Result) {
+		if r.Err == nil && s.ctx.Err() == nil && g.machine.NextOver() <= clock {
+			s.endExpired(host, g, clock)
 		}
 	})
 }
@@ -186,12 +186,12 @@ const (
 )
 
 // levels schedules the checks for groups below the cluster's level. Only keepTimeOnce uses
-// it, except for added.
+// it, except for the atomic field.
 type levels struct {
-	// added is true if a replica was added since the last check.
-	added atomic.Bool
-	// raised is the level that all groups had at the last check, or 0 if some were behind.
-	raised uint32
+	// hasNewReplica is true if a replica was added since the last check.
+	hasNewReplica atomic.Bool
+	// commonLevel is the level that all groups had at the last check, or 0 if some were behind.
+	commonLevel uint32
 	// next is the earliest time of the next check.
 	next time.Time
 }
@@ -200,27 +200,27 @@ type levels struct {
 // the node have it, this costs next to nothing.
 func (s *Server) raiseLevels(host Host, now time.Time) {
 	level := s.clusterLevel()
-	added := s.levels.added.Swap(false)
-	if level <= protocol.Lowest || level <= s.levels.raised && !added || now.Before(s.levels.next) && !added {
+	added := s.levels.hasNewReplica.Swap(false)
+	if level <= protocol.Lowest || level <= s.levels.commonLevel && !added || now.Before(s.levels.next) && !added {
 		return
 	}
-	behind, left := false, levelRaisesMax
+	anyBehind, raisesLeft := false, levelRaisesMax
 	for _, g := range s.sortedGroups() {
 		if g.machine.level.Load() >= level {
 			continue
 		}
-		behind = true
-		if left > 0 && g.leads() && g.raisingLevel.CompareAndSwap(false, true) {
-			left--
+		anyBehind = true
+		if raisesLeft > 0 && g.leads() && g.raisingLevel.CompareAndSwap(false, true) {
+			raisesLeft--
 			raiseLevel(host, g.id, level, func(multiraft.Result) { g.raisingLevel.Store(false) })
 		}
 	}
-	s.levels.raised = level
-	if behind {
-		s.levels.raised = 0 // Check again, even if another node leads the group now.
+	s.levels.commonLevel = level
+	if anyBehind {
+		s.levels.commonLevel = 0 // Check again, even if another node leads the group now.
 	}
 	s.levels.next = now
-	if left == levelRaisesMax {
+	if raisesLeft == levelRaisesMax {
 		s.levels.next = now.Add(levelCheckPause)
 	}
 }

@@ -12,7 +12,7 @@ import (
 // TestWhatIsFarOffIsRarelyLookedAt checks that a group is checked when something is due, rarely
 // before, and never if nothing will be due.
 func TestWhatIsFarOffIsRarelyLookedAt(t *testing.T) {
-	var all timings
+	var schedule timings
 	start := time.Unix(1000, 0)
 	groups := make([]*group, 3)
 	for i, due := range []time.Duration{time.Minute, 250 * time.Millisecond, 0} {
@@ -21,29 +21,29 @@ func TestWhatIsFarOffIsRarelyLookedAt(t *testing.T) {
 			g.machine.nextDue.Store(start.Add(due).UnixMilli())
 		}
 		groups[i] = g
-		all.add(g)
+		schedule.add(g)
 	}
-	checks, served := make(map[*group]int), make(map[*group]time.Duration)
-	for now := start; now.Before(start.Add(2 * time.Minute)); now = now.Add(dueCheck) {
-		due := all.due(now, func(g *group) time.Duration { return halfWay(g.machine.NextDue(), now.UnixMilli()) })
+	checks, handledAfter := make(map[*group]int), make(map[*group]time.Duration)
+	for now := start; now.Before(start.Add(2 * time.Minute)); now = now.Add(dueCheckInterval) {
+		due := schedule.due(now, func(g *group) time.Duration { return nextCheckDelay(g.machine.NextDue(), now.UnixMilli()) })
 		if !slices.IsSortedFunc(due, func(a, b *group) int { return int(a.id) - int(b.id) }) {
-			t.Fatal("not in the order of their ids")
+			t.Fatal("the groups are not in the order of their IDs")
 		}
 		for _, g := range due {
 			checks[g]++
 			if g.machine.NextDue() <= now.UnixMilli() {
-				served[g] = now.Sub(start)
+				handledAfter[g] = now.Sub(start)
 				g.machine.nextDue.Store(math.MaxInt64)
 			}
 		}
 	}
-	if at := served[groups[0]]; at != time.Minute || checks[groups[0]] > 20 {
-		t.Errorf("due after a minute, served after %v and %d looks", at, checks[groups[0]])
+	if delay := handledAfter[groups[0]]; delay != time.Minute || checks[groups[0]] > 20 {
+		t.Errorf("due after a minute, handled after %v and %d checks", delay, checks[groups[0]])
 	}
-	if at := served[groups[1]]; at != 300*time.Millisecond {
-		t.Errorf("due after 250 ms, served after %v", at)
+	if delay := handledAfter[groups[1]]; delay != 300*time.Millisecond {
+		t.Errorf("due after 250 ms, handled after %v", delay)
 	}
-	if checks[groups[2]] != 0 || len(all.nextCheck) != 0 {
-		t.Errorf("the group with nothing due was checked %d times, and %d groups are left, want 0 and 0", checks[groups[2]], len(all.nextCheck))
+	if checks[groups[2]] != 0 || len(schedule.nextCheck) != 0 {
+		t.Errorf("the group with nothing due was checked %d times, and %d groups are left, want 0 and 0", checks[groups[2]], len(schedule.nextCheck))
 	}
 }

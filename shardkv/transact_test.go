@@ -15,7 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/leader"
 )
 
-// pair holds two groups with two shards each. The second group is the home of transactions that use both.
+// pair holds two groups with two shards each. The second group is the home of transactions that use both,
+// so it decides them. The first is a participant, which locks its keys and waits for the decision.
 type pair struct {
 	*twoGroups
 	participant, home *bench
@@ -91,10 +92,10 @@ func (w *pair) number(shard shardmap.ShardID) *flotillav1.TxnNumber {
 }
 
 // steps returns the two requests of a transaction that has one part in each group.
-func (w *pair) steps(ops ...*flotillav1.TxnPart) (prepare, decide *flotillav1.Request) {
-	p, h := w.number(shardmap.ShardID(ops[0].Shard)), w.number(shardmap.ShardID(ops[1].Shard))
-	prepare = step(p, &flotillav1.Txn{Step: flotillav1.Txn_PREPARE, Home: h, Parts: ops[:1]})
-	decide = step(h, &flotillav1.Txn{Step: flotillav1.Txn_DECIDE, Participants: []*flotillav1.TxnNumber{p}, Verdict: flotillav1.Txn_COMPARED, Parts: ops[1:]})
+func (w *pair) steps(parts ...*flotillav1.TxnPart) (prepare, decide *flotillav1.Request) {
+	participant, home := w.number(shardmap.ShardID(parts[0].Shard)), w.number(shardmap.ShardID(parts[1].Shard))
+	prepare = step(participant, &flotillav1.Txn{Step: flotillav1.Txn_PREPARE, Home: home, Parts: parts[:1]})
+	decide = step(home, &flotillav1.Txn{Step: flotillav1.Txn_DECIDE, Participants: []*flotillav1.TxnNumber{participant}, Verdict: flotillav1.Txn_COMPARED, Parts: parts[1:]})
 	return prepare, decide
 }
 
@@ -130,19 +131,19 @@ func (w *pair) wantIdle() {
 
 // TestATransactionOnTwoGroups prepares and decides a transaction, and expects both groups to apply it.
 func TestATransactionOnTwoGroups(t *testing.T) {
-	for _, results := range []bool{false, true} {
+	for _, wantResults := range []bool{false, true} {
 		inPair(t, func(t *testing.T, w *pair) {
 			prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wirePut(keyIn(3), "b")))
 			if r := w.want(w.do(prepare), flotillav1.Code_OK); r.Verdict != flotillav1.Txn_COMPARED || r.Moment == 0 {
 				t.Fatalf("prepare: %v", r)
 			}
-			decide.Txn.Results = results
+			decide.Txn.Results = wantResults
 			for range 2 {
 				r := w.want(w.do(decide), flotillav1.Code_OK)
 				if r.Verdict != flotillav1.Txn_COMPARED || !r.Compared || len(r.Results) != 1 || r.Results[0].Version != 1 {
 					t.Fatalf("decide: %v", r)
 				}
-				if results && (len(r.Parts) != 1 || r.Parts[0].Shard != 0 || len(r.Parts[0].Results) != 1 || r.Parts[0].Results[0].Version != 1) {
+				if wantResults && (len(r.Parts) != 1 || r.Parts[0].Shard != 0 || len(r.Parts[0].Results) != 1 || r.Parts[0].Results[0].Version != 1) {
 					t.Fatalf("the participant's results: %v", r.Parts)
 				}
 				time.Sleep(time.Second)
@@ -251,16 +252,16 @@ func TestLocksAreTakenInOrder(t *testing.T) {
 		second, _ := w.steps(partOf(0, wireAppend(key, "b")), partOf(3, wireGet(keyIn(3))))
 		third, _ := w.steps(partOf(0, wireAppend(key, "d")), partOf(3, wireGet(keyIn(3))))
 		second.Txn.Wait, third.Txn.Wait = true, true
-		one := w.doAsync(second)
+		secondResponse := w.doAsync(second)
 		write := w.doAsync(shardRequest(0, wireAppend(key, "c")))
-		other := w.doAsync(third)
-		w.wantPending(one, write, other)
+		thirdResponse := w.doAsync(third)
+		w.wantPending(secondResponse, write, thirdResponse)
 		w.want(w.do(w.resolve(first, flotillav1.Txn_COMPARED)), flotillav1.Code_OK)
-		w.want(<-one, flotillav1.Code_OK)
-		w.wantPending(other)
+		w.want(<-secondResponse, flotillav1.Code_OK)
+		w.wantPending(thirdResponse)
 		w.want(w.do(w.resolve(second, flotillav1.Txn_COMPARED)), flotillav1.Code_OK)
 		w.want(<-write, flotillav1.Code_OK)
-		w.want(<-other, flotillav1.Code_OK)
+		w.want(<-thirdResponse, flotillav1.Code_OK)
 		w.want(w.do(w.resolve(third, flotillav1.Txn_ABORTED)), flotillav1.Code_OK)
 		if got := w.value(0); got != "abc" {
 			t.Errorf("the key is %q", got)
@@ -309,12 +310,12 @@ func TestAClientThatFallsSilent(t *testing.T) {
 func TestAClientThatRepeatsPrepareIsNotInDoubt(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "new")), partOf(3, wirePut(keyIn(3), "new")))
-		again := step(&flotillav1.TxnNumber{ClientId: 1, BirthMs: w.birth, Seq: prepare.Session.Seq}, &flotillav1.Txn{Step: flotillav1.Txn_PREPARE, Home: prepare.Txn.Home})
+		repeatedPrepare := step(&flotillav1.TxnNumber{ClientId: 1, BirthMs: w.birth, Seq: prepare.Session.Seq}, &flotillav1.Txn{Step: flotillav1.Txn_PREPARE, Home: prepare.Txn.Home})
 		w.want(w.do(prepare), flotillav1.Code_OK)
 		entries := w.participant.host.committed()
 		for range 50 {
 			time.Sleep(100 * time.Millisecond)
-			if r := w.want(w.do(again), flotillav1.Code_OK); r.Verdict != flotillav1.Txn_COMPARED {
+			if r := w.want(w.do(repeatedPrepare), flotillav1.Code_OK); r.Verdict != flotillav1.Txn_COMPARED {
 				t.Fatalf("the repeated PREPARE got %v", r)
 			}
 		}
@@ -378,7 +379,7 @@ func TestWaitingForALockEnds(t *testing.T) {
 // TestADecisionOutlivesItsReplica removes or stops a replica while a client waits for the results of a committed
 // transaction. The response must not say that there was no effect, or the client would run the transaction again.
 func TestADecisionOutlivesItsReplica(t *testing.T) {
-	for name, leave := range map[string]func(*pair){
+	for name, removeReplica := range map[string]func(*pair){
 		"removed": func(w *pair) { w.home.server.forget(w.home.server.group(w.home.id)) },
 		"stopped": func(w *pair) { w.home.server.Close() },
 	} {
@@ -390,7 +391,7 @@ func TestADecisionOutlivesItsReplica(t *testing.T) {
 				decide.Txn.Results = true
 				answer := w.doAsync(decide)
 				w.wantPending(answer)
-				leave(w)
+				removeReplica(w)
 				if r := <-answer; r.GetCode() != flotillav1.Code_UNKNOWN {
 					t.Errorf("a committed transaction got %v: %s", r.GetCode(), r.GetMessage())
 				}

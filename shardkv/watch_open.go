@@ -46,39 +46,39 @@ func (s *openWatches) add(w *watch) *flotillav1.WatchResponse {
 	if err := w.room.owner.Reserve(watchBytes + w.Bytes()); err != nil {
 		return watchRefusal(busy("%v", err))
 	}
-	of := s.of(w.group)
-	of.all[w] = struct{}{}
-	of.waker.Add(w.Watch, w.wake)
+	watches := s.forGroup(w.group)
+	watches.all[w] = struct{}{}
+	watches.waker.Add(w.Watch, w.wake)
 	s.streams.Add(1)
 	s.running.Add(1)
 	return nil
 }
 
-// of returns the watches of a group, and starts their goroutine if there are none. The lock must be held.
-func (s *openWatches) of(g *group) *groupWatches {
+// forGroup returns the watches of a group, and starts their goroutine if there are none. The lock must be held.
+func (s *openWatches) forGroup(g *group) *groupWatches {
 	if s.byGroup == nil {
 		s.byGroup = make(map[*group]*groupWatches)
 	}
-	of := s.byGroup[g]
-	if of == nil {
-		of = &groupWatches{all: make(map[*watch]struct{}), waker: watches.NewWaker(&g.machine.state.History), empty: make(chan struct{})}
-		s.byGroup[g] = of
-		s.running.Go(func() { of.wakeOnCommits(&g.machine.watchers) })
+	entry := s.byGroup[g]
+	if entry == nil {
+		entry = &groupWatches{all: make(map[*watch]struct{}), waker: watches.NewWaker(&g.machine.state.History), empty: make(chan struct{})}
+		s.byGroup[g] = entry
+		s.running.Go(func() { entry.wakeOnCommits(&g.machine.watchers) })
 	}
-	return of
+	return entry
 }
 
-func (of *groupWatches) wakeOnCommits(commits *subscribers) {
+func (gw *groupWatches) wakeOnCommits(commits *subscribers) {
 	committed := make(chan struct{}, 1)
 	commits.add(committed)
 	defer commits.remove(committed)
 	for {
-		if of.waker.Wake() {
+		if gw.waker.Wake() {
 			signal(committed)
 		}
 		select {
 		case <-committed:
-		case <-of.empty:
+		case <-gw.empty:
 			return
 		}
 	}
@@ -89,12 +89,12 @@ func (s *openWatches) remove(w *watch) {
 	w.room.owner.Release(watchBytes + w.Bytes())
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	of := s.byGroup[w.group]
-	of.waker.Remove(w.Watch, w.wake)
-	delete(of.all, w)
+	entry := s.byGroup[w.group]
+	entry.waker.Remove(w.Watch, w.wake)
+	delete(entry.all, w)
 	s.streams.Add(-1)
-	if len(of.all) == 0 {
-		close(of.empty)
+	if len(entry.all) == 0 {
+		close(entry.empty)
 		delete(s.byGroup, w.group)
 	}
 }
@@ -126,16 +126,16 @@ func (s *openWatches) supervise(ctx context.Context) {
 func (s *openWatches) wakeEnded(checkRights bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for g, of := range s.byGroup {
-		all := g.endsWatches()
-		if !all && !checkRights {
+	for g, entry := range s.byGroup {
+		mustEndAll := g.endsWatches()
+		if !mustEndAll && !checkRights {
 			continue
 		}
-		for w := range of.all {
-			if all {
+		for w := range entry.all {
+			if mustEndAll {
 				signal(w.wake)
-			} else if w.lostRight() {
-				w.beatDue.Store(true) // The refusal replaces the next message.
+			} else if w.hasLostRight() {
+				w.heartbeatDue.Store(true) // The refusal replaces the next message.
 				signal(w.wake)
 			}
 		}

@@ -18,7 +18,8 @@ const (
 	watchCopies = 2
 )
 
-// watchRoom implements watches.Room. Only the goroutine that reports may call its methods.
+// watchRoom holds the memory reservation and the processor slot of a watch. It implements watches.Room.
+// Only the goroutine that reports may call its methods.
 type watchRoom struct {
 	// owner is nil for the watch of a node, which never waits.
 	owner   *admit.Owner
@@ -67,8 +68,8 @@ func (r *watchRoom) Turn(ctx context.Context) error {
 	})
 }
 
-// wait calls take with a timeout, because the watch may hold a view.
-func (r *watchRoom) wait(ctx context.Context, take func(context.Context) error) error {
+// wait calls the function acquire with a timeout, because the watch may hold a view.
+func (r *watchRoom) wait(ctx context.Context, acquire func(context.Context) error) error {
 	if r.owner == nil {
 		return nil
 	}
@@ -76,10 +77,11 @@ func (r *watchRoom) wait(ctx context.Context, take func(context.Context) error) 
 	defer cancel()
 	r.waiting.Store(true)
 	defer r.waiting.Store(false)
-	return take(ctx)
+	return acquire(ctx)
 }
 
-// release gives back the memory and the processor. It precedes each send, because that may wait for the client.
+// release gives back the memory and the processor. It is called before each send, because a send may wait
+// for the client.
 func (r *watchRoom) release() {
 	r.promise.End()
 	if r.endTurn != nil {

@@ -26,21 +26,21 @@ func TestWatchesReserveMemory(t *testing.T) {
 
 func TestLargeEventsWaitForMemory(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
-		changes := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
-		changes.expect("0 BEGIN @0")
-		free := b.fill()
-		b.commit(plain(0, put("a", "v")), plain(0, put("k", largeValue)))
-		changes.expect("0 CHANGES @1 PUT a=v@1")
-		keys := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
-		for _, w := range []*watchStream{changes, keys, changes, keys} {
+		changesWatch := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
+		changesWatch.expect("0 BEGIN @0")
+		freeMemory := b.fillMemory()
+		b.commit(plainWrite(0, put("a", "v")), plainWrite(0, put("k", largeValue)))
+		changesWatch.expect("0 CHANGES @1 PUT a=v@1")
+		stateWatch := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
+		for _, w := range []*watchStream{changesWatch, stateWatch, changesWatch, stateWatch} {
 			if p := <-w.sent; p.Code != flotillav1.Code_OK || len(p.Parts) > 0 {
-				t.Fatalf("got %v, want a sign of life", w.read(p))
+				t.Fatalf("got %v, want a keepalive", w.read(p))
 			}
 		}
-		free()
-		large := fmt.Sprintf("PUT k=%d bytes@2", len(largeValue))
-		changes.expect("0 CHANGES @2 " + large)
-		keys.expect("0 BEGIN @2", "0 STATE @2 PUT a=v@1 "+large, "0 STATE_END @2")
+		freeMemory()
+		largeEvent := fmt.Sprintf("PUT k=%d bytes@2", len(largeValue))
+		changesWatch.expect("0 CHANGES @2 " + largeEvent)
+		stateWatch.expect("0 BEGIN @2", "0 STATE @2 PUT a=v@1 "+largeEvent, "0 STATE_END @2")
 	})
 }
 
@@ -53,15 +53,15 @@ func TestACommitWakesTheWatchesThatItConcerns(t *testing.T) {
 		began := time.Now()
 		// These writes exceed the capacity of the history.
 		for range 40 {
-			b.commit(plain(0, put("other", largeValue[:30_000])))
+			b.commit(plainWrite(0, put("other", largeValue[:30_000])))
 			time.Sleep(time.Millisecond)
 		}
 		for version := 41; version <= 42; version++ {
-			b.commit(plain(0, put("config/a", "v")))
+			b.commit(plainWrite(0, put("config/a", "v")))
 			w.expect(fmt.Sprintf("0 CHANGES @%d PUT config/a=v@%[1]d", version))
 		}
-		if time.Since(began) >= watchBeat {
-			t.Error("an event has waited for the next beat")
+		if time.Since(began) >= watchHeartbeat {
+			t.Error("an event has waited for the next heartbeat")
 		}
 	})
 }
@@ -79,11 +79,11 @@ func TestAWatchOfManyShardsBeginsWithAllKeys(t *testing.T) {
 		for _, id := range shards {
 			version, keys := 0, ""
 			if id%7 == 0 {
-				b.commit(plain(id, put("a", "v")), plain(id, put("z", "v")))
+				b.commit(plainWrite(id, put("a", "v")), plainWrite(id, put("z", "v")))
 				version = 2
 			}
 			if id%5 == 1 {
-				b.commit(plain(id, put("config/a", "v")))
+				b.commit(plainWrite(id, put("config/a", "v")))
 				version++
 				keys = fmt.Sprint(" PUT config/a=v@", version)
 			}

@@ -29,8 +29,8 @@ type watchStream struct {
 	stop context.CancelFunc
 	sent chan *flotillav1.WatchResponse
 	// ended receives the result of Watch.
-	ended chan error
-	seen  map[uint64]uint64
+	ended        chan error
+	lastVersions map[uint64]uint64
 }
 
 func (s *watchStream) Context() context.Context { return s.ctx }
@@ -51,7 +51,7 @@ func (b *bench) watch(q *flotillav1.WatchRequest) *watchStream { return b.watchF
 // watchFor starts the watch of a client, or of a node if owner is nil.
 func (b *bench) watchFor(owner *admit.Owner, q *flotillav1.WatchRequest) *watchStream {
 	ctx, stop := context.WithCancel(admit.WithOwner(context.Background(), owner))
-	s := &watchStream{t: b.T, ctx: ctx, stop: stop, sent: make(chan *flotillav1.WatchResponse), ended: make(chan error, 1), seen: make(map[uint64]uint64)}
+	s := &watchStream{t: b.T, ctx: ctx, stop: stop, sent: make(chan *flotillav1.WatchResponse), ended: make(chan error, 1), lastVersions: make(map[uint64]uint64)}
 	q.Group = uint64(b.id)
 	go func() {
 		s.ended <- b.server.Watch(q, s)
@@ -71,14 +71,14 @@ func watchRequest(start flotillav1.WatchFrom_Start, version uint64, shards ...sh
 // next returns the formatted parts of the next response that is not empty.
 func (s *watchStream) next() (parts []string) {
 	s.t.Helper()
-	late := time.After(10 * time.Second)
+	timeout := time.After(10 * time.Second)
 	for len(parts) == 0 {
 		select {
 		case p := <-s.sent:
 			parts = s.read(p)
 		case err := <-s.ended:
 			return []string{fmt.Sprint("ended: ", err)}
-		case <-late:
+		case <-timeout:
 			return []string{"nothing"}
 		}
 	}
@@ -95,16 +95,16 @@ func (s *watchStream) read(p *flotillav1.WatchResponse) (parts []string) {
 		line := fmt.Sprintf("%d %v @%d", part.Shard, part.Kind, part.Version)
 		switch part.Kind {
 		case flotillav1.WatchPart_CHANGES:
-			if part.After != s.seen[part.Shard] {
-				s.t.Errorf("shard %d: got changes after version %d, want after %d", part.Shard, part.After, s.seen[part.Shard])
+			if part.After != s.lastVersions[part.Shard] {
+				s.t.Errorf("shard %d: got changes after version %d, want after %d", part.Shard, part.After, s.lastVersions[part.Shard])
 			}
 		case flotillav1.WatchPart_MOVED:
 			line += fmt.Sprint(" to ", part.Group)
-			if part.Version != 0 && part.Version != s.seen[part.Shard] {
-				s.t.Errorf("shard %d moved at version %d, want %d", part.Shard, part.Version, s.seen[part.Shard])
+			if part.Version != 0 && part.Version != s.lastVersions[part.Shard] {
+				s.t.Errorf("shard %d moved at version %d, want %d", part.Shard, part.Version, s.lastVersions[part.Shard])
 			}
 		}
-		s.seen[part.Shard] = part.Version
+		s.lastVersions[part.Shard] = part.Version
 		for _, e := range part.Events {
 			value := string(e.Value)
 			if len(value) > 10 {
@@ -133,31 +133,31 @@ func (s *watchStream) expect(want ...string) {
 func (b *bench) commit(commands ...machine.Command) []*machine.Answer {
 	b.host.mu.Lock()
 	defer b.host.mu.Unlock()
-	return b.host.rig.apply(time.Now().UnixMilli(), commands...)
+	return b.host.replica.apply(time.Now().UnixMilli(), commands...)
 }
 
 func TestAWatchTellsWhatMatches(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		b.commit(plain(0, put("x1", "a")), plain(0, put("y", "b")))
-		all := b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0, 0))
-		all.expect("0 BEGIN @0", "0 CHANGES @2 PUT x1=a@1 PUT y=b@2")
+		b.commit(plainWrite(0, put("x1", "a")), plainWrite(0, put("y", "b")))
+		fullWatch := b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0, 0))
+		fullWatch.expect("0 BEGIN @0", "0 CHANGES @2 PUT x1=a@1 PUT y=b@2")
 		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1)
 		q.Prefix = []byte("x")
-		prefix := b.watch(q)
-		prefix.expect("0 BEGIN @2", "1 BEGIN @0")
+		prefixWatch := b.watch(q)
+		prefixWatch.expect("0 BEGIN @2", "1 BEGIN @0")
 		synctest.Wait()
-		b.commit(plain(0, put("x2", "c"), put("y", "d")), plain(0, del("x1"), del("nobody")))
-		all.expect("0 CHANGES @5 PUT x2=c@3 PUT y=d@4 DELETE x1=@5")
-		prefix.expect("0 CHANGES @5 PUT x2=c@3 DELETE x1=@5")
-		b.commit(plain(1, put("y", "e")))
-		prefix.expect("1 CHANGES @1") // No key matches, but the version is reported.
-		b.commit(plain(0, machine.Op{Kind: machine.OpClear, Span: machine.Span{Prefix: []byte("x2")}}), plain(0, machine.Op{Kind: machine.OpClear, Span: machine.Span{Prefix: []byte("y")}}))
-		prefix.expect("0 CHANGES @7 CLEAR =@6")
-		b.commit(plain(1, put("x3", "f"), machine.Op{Kind: machine.OpExpire, Key: []byte("x3"), ExpireAt: time.Now().UnixMilli() + 10}))
-		prefix.expect("1 CHANGES @3 PUT x3=f@2 PUT x3=f@3")
-		prefix.expect("1 CHANGES @4 EXPIRED x3=@4")
-		all.stop()
-		prefix.stop()
+		b.commit(plainWrite(0, put("x2", "c"), put("y", "d")), plainWrite(0, del("x1"), del("nobody")))
+		fullWatch.expect("0 CHANGES @5 PUT x2=c@3 PUT y=d@4 DELETE x1=@5")
+		prefixWatch.expect("0 CHANGES @5 PUT x2=c@3 DELETE x1=@5")
+		b.commit(plainWrite(1, put("y", "e")))
+		prefixWatch.expect("1 CHANGES @1") // No key matches, but the version is reported.
+		b.commit(plainWrite(0, machine.Op{Kind: machine.OpClear, Span: machine.Span{Prefix: []byte("x2")}}), plainWrite(0, machine.Op{Kind: machine.OpClear, Span: machine.Span{Prefix: []byte("y")}}))
+		prefixWatch.expect("0 CHANGES @7 CLEAR =@6")
+		b.commit(plainWrite(1, put("x3", "f"), machine.Op{Kind: machine.OpExpire, Key: []byte("x3"), ExpireAt: time.Now().UnixMilli() + 10}))
+		prefixWatch.expect("1 CHANGES @3 PUT x3=f@2 PUT x3=f@3")
+		prefixWatch.expect("1 CHANGES @4 EXPIRED x3=@4")
+		fullWatch.stop()
+		prefixWatch.stop()
 	})
 }
 
@@ -171,7 +171,7 @@ func TestAWatchOfOneKey(t *testing.T) {
 		q.Key = []byte("key3")
 		w := b.watch(q)
 		w.expect(fmt.Sprintf("%d BEGIN @0", shard))
-		b.commit(plain(shard, put("key33", "a"), put("key3", "b"), machine.Op{Kind: machine.OpClear, Span: machine.Span{Start: []byte("key4")}}, machine.Op{Kind: machine.OpClear}))
+		b.commit(plainWrite(shard, put("key33", "a"), put("key3", "b"), machine.Op{Kind: machine.OpClear, Span: machine.Span{Start: []byte("key4")}}, machine.Op{Kind: machine.OpClear}))
 		w.expect(fmt.Sprintf("%d CHANGES @4 PUT key3=b@2 CLEAR =@4", shard))
 		w.stop()
 	})
@@ -180,9 +180,9 @@ func TestAWatchOfOneKey(t *testing.T) {
 // TestAWatchFromElsewhereIsCompacted begins watches at versions that the history does not have.
 func TestAWatchFromElsewhereIsCompacted(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		b.commit(plain(0, put("k", "a"), put("k", "b")))
-		b.host.rig.restart(t)
-		b.commit(plain(0, put("k", "c")))
+		b.commit(plainWrite(0, put("k", "a"), put("k", "b")))
+		b.host.replica.restart(t)
+		b.commit(plainWrite(0, put("k", "c")))
 		for version, want := range []string{"0 COMPACTED @2", "0 COMPACTED @2", "0 BEGIN @2 0 CHANGES @3 PUT k=c@3", "0 BEGIN @3", "0 COMPACTED @2"} {
 			w := b.watch(watchRequest(flotillav1.WatchFrom_AFTER, uint64(version), 0))
 			var got []string
@@ -201,24 +201,24 @@ func TestAWatchFromElsewhereIsCompacted(t *testing.T) {
 // end, and its history must release its memory.
 func TestAReplicaTakesThePlaceOfTheOneBefore(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		historyBytes := b.server.history.Load()
+		historyBytes := b.server.historyBudget.Load()
 		for range 3 {
-			b.commit(plain(0, put("k", strings.Repeat("x", 50_000))))
+			b.commit(plainWrite(0, put("k", strings.Repeat("x", 50_000))))
 		}
 		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		w.expect("0 BEGIN @3")
-		if b.server.history.Load() == historyBytes {
+		if b.server.historyBudget.Load() == historyBytes {
 			t.Fatal("the history uses no memory")
 		}
-		b.server.NewStateMachine(rigGroup)(b.host.rig.replica)
+		b.server.NewStateMachine(rigGroup)(b.host.replica.replica)
 		w.expect("NOT_LEADER 0")
-		if left := b.server.history.Load(); left != historyBytes {
-			t.Errorf("%d bytes were not released", historyBytes-left)
+		if budget := b.server.historyBudget.Load(); budget != historyBytes {
+			t.Errorf("%d bytes were not released", historyBytes-budget)
 		}
 		// The old replica's history must not take memory for new entries.
-		b.commit(plain(0, put("k", strings.Repeat("x", 50_000))))
-		if left := b.server.history.Load(); left != historyBytes {
-			t.Errorf("the old one took %d bytes", historyBytes-left)
+		b.commit(plainWrite(0, put("k", strings.Repeat("x", 50_000))))
+		if budget := b.server.historyBudget.Load(); budget != historyBytes {
+			t.Errorf("the old replica's history took %d bytes", historyBytes-budget)
 		}
 	})
 }
@@ -231,12 +231,12 @@ func TestASlowWatchIsCompacted(t *testing.T) {
 		w.expect("0 BEGIN @0", "1 BEGIN @0")
 		large := strings.Repeat("x", 50_000)
 		for range 40 {
-			b.commit(plain(0, put("k", large)))
+			b.commit(plainWrite(0, put("k", large)))
 			synctest.Wait()
 		}
 		// The first response was already being sent. The history has dropped some of the later changes.
 		w.expect("0 CHANGES @1 PUT k=50000 bytes@1", "0 COMPACTED @20")
-		b.commit(plain(1, put("k", "a")))
+		b.commit(plainWrite(1, put("k", "a")))
 		w.expect("1 CHANGES @1 PUT k=a@1")
 		w.stop()
 	})
@@ -245,7 +245,7 @@ func TestASlowWatchIsCompacted(t *testing.T) {
 // TestAWatchNeedsTheLeadersIndex checks that a watch does not begin without a confirmed read index.
 func TestAWatchNeedsTheLeadersIndex(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		b.host.set(func() { b.host.err = errors.New("who knows") })
+		b.host.set(func() { b.host.err = errors.New("an unexpected failure") })
 		b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("UNAVAILABLE 0")
 	})
 }
@@ -257,11 +257,11 @@ func TestALargeValueIsWatched(t *testing.T) {
 		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
 		w.expect("0 BEGIN @0", "1 BEGIN @0")
 		large := strings.Repeat("x", 64<<10+1)
-		b.commit(plain(0, put("k", large)))
+		b.commit(plainWrite(0, put("k", large)))
 		w.expect("0 CHANGES @1 PUT k=65537 bytes@1")
-		b.commit(plain(0, put("l", "a"), put("k", large), put("k", large)))
+		b.commit(plainWrite(0, put("l", "a"), put("k", large), put("k", large)))
 		w.expect("0 CHANGES @2 PUT l=a@2", "0 COMPACTED @3")
-		b.commit(plain(1, put("k", "a")))
+		b.commit(plainWrite(1, put("k", "a")))
 		w.expect("1 CHANGES @1 PUT k=a@1")
 		w.stop()
 	})
@@ -278,7 +278,7 @@ func TestManyLargeValuesAreNotOneResponse(t *testing.T) {
 		for i := range 10 {
 			ops = append(ops, put(fmt.Sprint("k", i), strings.Repeat("x", watches.PageBytes+1)))
 		}
-		b.commit(plain(0, ops...))
+		b.commit(plainWrite(0, ops...))
 		for v := range 10 {
 			w.expect(fmt.Sprintf("0 CHANGES @%d PUT k%d=262145 bytes@%d", v+1, v, v+1))
 		}
@@ -292,9 +292,9 @@ func TestALargeClearIsCompacted(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		w := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
 		w.expect("0 BEGIN @0", "1 BEGIN @0")
-		b.commit(plain(0, put("k", "a"), machine.Op{Kind: machine.OpClear, Span: machine.Span{Start: make([]byte, 64<<10)}}))
+		b.commit(plainWrite(0, put("k", "a"), machine.Op{Kind: machine.OpClear, Span: machine.Span{Start: make([]byte, 64<<10)}}))
 		w.expect("0 CHANGES @1 PUT k=a@1", "0 COMPACTED @2")
-		b.commit(plain(1, put("k", "a")))
+		b.commit(plainWrite(1, put("k", "a")))
 		w.expect("1 CHANGES @1 PUT k=a@1")
 		w.stop()
 	})
@@ -304,19 +304,19 @@ func TestALargeClearIsCompacted(t *testing.T) {
 // later change is missed.
 func TestAWatchBeginsWithTheKeys(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		soon := machine.Op{Kind: machine.OpPut, Key: []byte("x2"), Value: []byte("b"), TTL: 50}
-		b.commit(plain(0, put("x1", "a"), put("y", "c"), soon, put("x3", "d")))
-		b.host.rig.restart(t)
+		expiringPut := machine.Op{Kind: machine.OpPut, Key: []byte("x2"), Value: []byte("b"), TTL: 50}
+		b.commit(plainWrite(0, put("x1", "a"), put("y", "c"), expiringPut, put("x3", "d")))
+		b.host.replica.restart(t)
 		q := watchRequest(flotillav1.WatchFrom_STATE, 0, 0)
 		q.Prefix = []byte("x")
 		w := b.watch(q)
 		synctest.Wait()
-		b.commit(plain(0, put("x1", "e")))
+		b.commit(plainWrite(0, put("x1", "e")))
 		w.expect("0 BEGIN @4", "0 STATE_END @4 PUT x1=a@1 PUT x2=b@3 PUT x3=d@4", "0 CHANGES @5 PUT x1=e@5")
 		w.expect("0 CHANGES @6 EXPIRED x2=@6")
 		w.stop()
 		large := strings.Repeat("x", watches.PageBytes)
-		b.commit(plain(0, put("x1", large), put("x4", large)))
+		b.commit(plainWrite(0, put("x1", large), put("x4", large)))
 		w = b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
 		w.expect("0 BEGIN @8", "0 STATE @8 PUT x1=262144 bytes@7", "0 STATE @8 PUT x3=d@4 PUT x4=262144 bytes@8", "0 STATE_END @8 PUT y=c@2")
 		w.stop()
@@ -327,13 +327,13 @@ func TestAWatchBeginsWithTheKeys(t *testing.T) {
 // changes in between. Shards with few keys share a message.
 func TestShardsBeginWithTheirKeysOneByOne(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
-		b.commit(plain(0, put("k", strings.Repeat("a", watches.PieceBytes))), plain(1, put("k", "b")))
+		b.commit(plainWrite(0, put("k", strings.Repeat("a", watches.PieceBytes))), plainWrite(1, put("k", "b")))
 		w := b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0, 1))
 		synctest.Wait() // The first response is now blocked in Send.
-		b.commit(plain(0, put("k", "c")))
+		b.commit(plainWrite(0, put("k", "c")))
 		w.expect("0 BEGIN @1", "0 STATE_END @1 PUT k=32768 bytes@1", "0 CHANGES @2 PUT k=c@2")
 		w.expect("1 BEGIN @1", "1 STATE_END @1 PUT k=b@1")
-		b.commit(plain(1, put("k", "d")))
+		b.commit(plainWrite(1, put("k", "d")))
 		w.expect("1 CHANGES @2 PUT k=d@2")
 		w.stop()
 		w = b.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0, 1))
@@ -447,18 +447,18 @@ func TestWrongWatchesAreRefused(t *testing.T) {
 // and that the client can continue from that version at the new group.
 func TestAWatchGoesOnWhereTheShardMoves(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		a.commit(plain(0, put("k", "a")), plain(0, put("k", "b")))
-		at := a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0, 0, 1))
-		at.expect("0 BEGIN @0", "1 BEGIN @0", "0 CHANGES @2 PUT k=a@1 PUT k=b@2")
+		a.commit(plainWrite(0, put("k", "a")), plainWrite(0, put("k", "b")))
+		sourceWatch := a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0, 0, 1))
+		sourceWatch.expect("0 BEGIN @0", "1 BEGIN @0", "0 CHANGES @2 PUT k=a@1 PUT k=b@2")
 		w.begin(b, rigGroup, 0, 1, 1)
-		waiting := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)) // This watch waits for the shard to arrive.
-		at.expect("0 MOVED @2 to 8")
-		waiting.expect("0 BEGIN @2")
-		a.commit(plain(1, put("k", "c")))
-		at.expect("1 CHANGES @1 PUT k=c@1")
+		targetWatch := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)) // This watch waits for the shard to arrive.
+		sourceWatch.expect("0 MOVED @2 to 8")
+		targetWatch.expect("0 BEGIN @2")
+		a.commit(plainWrite(1, put("k", "c")))
+		sourceWatch.expect("1 CHANGES @1 PUT k=c@1")
 		w.until("the move is done", func() bool { return !b.importing(0) })
-		b.commit(plain(0, put("k", "d")))
-		waiting.expect("0 CHANGES @3 PUT k=d@3")
+		b.commit(plainWrite(0, put("k", "d")))
+		targetWatch.expect("0 CHANGES @3 PUT k=d@3")
 		b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 BEGIN @2", "0 CHANGES @3 PUT k=d@3")
 		b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 1, 0)).expect("0 COMPACTED @2")
 		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 MOVED @0 to 8")
@@ -466,12 +466,12 @@ func TestAWatchGoesOnWhereTheShardMoves(t *testing.T) {
 
 		// The shard moves back. The old history of the first group does not count.
 		w.begin(a, otherGroup, 0, 2, 2)
-		waiting.expect("0 MOVED @3 to 7")
+		targetWatch.expect("0 MOVED @3 to 7")
 		w.until("the move is done", func() bool { return !a.importing(0) })
-		a.commit(plain(0, put("k", "e")))
+		a.commit(plainWrite(0, put("k", "e")))
 		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 2, 0)).expect("0 COMPACTED @3")
 		a.watch(watchRequest(flotillav1.WatchFrom_AFTER, 3, 0)).expect("0 BEGIN @3", "0 CHANGES @4 PUT k=e@4")
-		at.stop()
+		sourceWatch.stop()
 	})
 }
 
@@ -483,19 +483,19 @@ func TestAWatchOfAShardThatDoesNotArriveEnds(t *testing.T) {
 		w.begin(b, rigGroup, 0, 1, 1)
 		w.begin(b, rigGroup, 1, 2, 1)
 		began := time.Now()
-		at := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
+		targetWatch := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
 		time.Sleep(watches.ImportMax / 2)
-		in := b.shard(1)
-		b.commit(&machine.MoveEntry{Kind: machine.MoveRefuse, Shard: 1, ID: in.Migration, Generation: 1, Attempt: 1, Peer: rigGroup})
-		at.expect("1 MOVED @0 to 7")
+		importRecord := b.shard(1)
+		b.commit(&machine.MoveEntry{Kind: machine.MoveRefuse, Shard: 1, ID: importRecord.Migration, Generation: 1, Attempt: 1, Peer: rigGroup})
+		targetWatch.expect("1 MOVED @0 to 7")
 		if took := time.Since(began); took > watches.ImportMax*3/4 {
 			t.Errorf("the watch waited %v for a refused import", took)
 		}
-		at.expect("0 MOVED @0 to 7")
-		if took := time.Since(began); took < watches.ImportMax || took > watches.ImportMax+2*watchBeat {
+		targetWatch.expect("0 MOVED @0 to 7")
+		if took := time.Since(began); took < watches.ImportMax || took > watches.ImportMax+2*watchHeartbeat {
 			t.Errorf("it took %v", took)
 		}
-		if err := <-at.ended; err != nil {
+		if err := <-targetWatch.ended; err != nil {
 			t.Errorf("the stream ended with %v", err)
 		}
 	})
@@ -505,18 +505,18 @@ func TestAWatchOfAShardThatDoesNotArriveEnds(t *testing.T) {
 // ends.
 func TestALateWatchIsToldAllOfAShardThatLeft(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		late := a.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
-		late.expect("0 BEGIN @0")
+		slowWatch := a.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
+		slowWatch.expect("0 BEGIN @0")
 		synctest.Wait()
 		large := strings.Repeat("x", watches.PieceBytes/2)
 		for range 10 {
-			a.commit(plain(0, put("k", large)))
+			a.commit(plainWrite(0, put("k", large)))
 		}
 		w.begin(b, rigGroup, 0, 1, 1)
 		w.until("the move is done", func() bool { return !b.importing(0) })
 		last := ""
 		for last != "0 MOVED @10 to 8" {
-			parts := late.next()
+			parts := slowWatch.next()
 			last = parts[len(parts)-1]
 			if !strings.HasPrefix(last, "0 CHANGES") && last != "0 MOVED @10 to 8" {
 				t.Fatalf("the watch says %q", parts)

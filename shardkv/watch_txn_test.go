@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/watches"
 )
 
-// lockForLong prepares an operation in shard 0. The participant cannot ask the home for the decision.
+// lockForLong prepares a transaction with an operation in shard 0, which locks its key. It also cuts the
+// group off from the one that decides the transaction, so the lock stays until the test resolves it.
 func (w *pair) lockForLong(op *flotillav1.Op) (resolve func(flotillav1.Txn_Verdict)) {
 	w.partitioned.Store(true)
 	prepare, _ := w.steps(partOf(0, op), partOf(3, wireGet(keyIn(3))))
@@ -22,39 +23,39 @@ func TestAWatchWaitsOnlyForEarlierWritesOfItsKeys(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
 		resolveRead := w.lockForLong(wireGet(neighbour()))
-		onlyRead, names := watchRequest(flotillav1.WatchFrom_NOW, 0, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
-		onlyRead.Key = []byte(neighbour())
-		names.Names = true
-		for _, q := range []*flotillav1.WatchRequest{onlyRead, names, watchRequest(flotillav1.WatchFrom_AFTER, 0, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 1)} {
+		readKeyWatch, namesWatch := watchRequest(flotillav1.WatchFrom_NOW, 0, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
+		readKeyWatch.Key = []byte(neighbour())
+		namesWatch.Names = true
+		for _, q := range []*flotillav1.WatchRequest{readKeyWatch, namesWatch, watchRequest(flotillav1.WatchFrom_AFTER, 0, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 1)} {
 			s := w.participant.watch(q)
 			s.expect(fmt.Sprint(q.Shards[0].Shard, " BEGIN @0"))
 			s.stop()
 		}
 		resolveRead(flotillav1.Txn_ABORTED)
 
-		now, state := w.participant.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)), w.participant.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
-		defer now.stop()
-		defer state.stop()
-		now.expect("nothing")
-		state.expect("nothing")
+		nowWatch, stateWatch := w.participant.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0)), w.participant.watch(watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
+		defer nowWatch.stop()
+		defer stateWatch.stop()
+		nowWatch.expect("nothing")
+		stateWatch.expect("nothing")
 		w.lockForLong(wirePut(neighbour(), "later"))
 		resolve(flotillav1.Txn_COMPARED)
-		now.expect("0 BEGIN @1")
-		state.expect("0 BEGIN @1", "0 STATE_END @1 PUT "+keyIn(0)+"=a@1")
+		nowWatch.expect("0 BEGIN @1")
+		stateWatch.expect("0 BEGIN @1", "0 STATE_END @1 PUT "+keyIn(0)+"=a@1")
 	})
 }
 
 func TestAWatchBeginsSoonAfterAnAbort(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
-		const locked = 20 * time.Millisecond
+		const lockTime = 20 * time.Millisecond
 		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
 		s := w.participant.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		defer s.stop()
-		time.Sleep(locked)
+		time.Sleep(lockTime)
 		resolve(flotillav1.Txn_ABORTED)
 		aborted := time.Now()
 		s.expect("0 BEGIN @0")
-		if took := time.Since(aborted); took > locked {
+		if took := time.Since(aborted); took > lockTime {
 			t.Errorf("the watch began %v after the abort", took)
 		}
 	})
@@ -72,7 +73,7 @@ func TestAWatchLagsWhileATransactionIsInDoubt(t *testing.T) {
 			return lag
 		}
 		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
-		if lag := lagAfter(5); lag < 4*watchBeat {
+		if lag := lagAfter(5); lag < 4*watchHeartbeat {
 			t.Errorf("the lag is %v while the key is locked", lag)
 		}
 		resolve(flotillav1.Txn_ABORTED)
@@ -91,16 +92,16 @@ func TestAWatchSaysWhereACommitEnds(t *testing.T) {
 		s := b.watch(q)
 		defer s.stop()
 		s.expect("0 BEGIN @0")
-		expect := func(parts int, unfinished bool) {
+		expect := func(wantParts int, unfinished bool) {
 			t.Helper()
-			if p := <-s.sent; len(p.Parts) != parts || p.Unfinished != unfinished {
-				t.Fatalf("got %q and unfinished = %v, want %d parts and %v", s.read(p), p.Unfinished, parts, unfinished)
+			if p := <-s.sent; len(p.Parts) != wantParts || p.Unfinished != unfinished {
+				t.Fatalf("got %q and unfinished = %v, want %d parts and %v", s.read(p), p.Unfinished, wantParts, unfinished)
 			}
 		}
 		piece := strings.Repeat("v", watches.PieceBytes)
-		b.commit(plain(0, put("x1", piece), put("x2", piece), put("y", piece)))
+		b.commit(plainWrite(0, put("x1", piece), put("x2", piece), put("y", piece)))
 		expect(1, true)
-		b.commit(plain(0, put("x3", "a")))
+		b.commit(plainWrite(0, put("x3", "a")))
 		expect(1, true)
 		expect(0, false)
 		expect(1, false)

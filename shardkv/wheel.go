@@ -22,11 +22,11 @@ type wheel struct {
 
 	mu    sync.Mutex // mu guards the fields below, and the links of all calls in the wheel.
 	slots [wheelSlots]*call
-	// at is the next slot to expire.
-	at      int
-	pending int
-	// turns counts the ticks so far. The wheel ticks only while it holds a call.
-	turns uint32
+	// nextSlot is the next slot to expire.
+	nextSlot int
+	pending  int
+	// ticks counts the ticks so far. The wheel ticks only while it holds a call.
+	ticks uint32
 	// wake signals that the wheel is no longer empty.
 	wake chan struct{}
 }
@@ -37,23 +37,23 @@ type links struct {
 	slot       int
 	// revolutions is how many full revolutions remain before the call expires.
 	revolutions int
-	// turns is the value of wheel.turns when the call was added.
-	turns uint32
-	in    bool
+	// addedAtTick is the value of wheel.ticks when the call was added.
+	addedAtTick uint32
+	isLinked    bool
 }
 
 func newWheel(expire func(*call)) *wheel { return &wheel{expire: expire, wake: make(chan struct{}, 1)} }
 
 // add puts a call into the slot of its deadline, and takes it out of an earlier one.
-func (w *wheel) add(c *call, after time.Duration) {
-	ticks := max(1, int(after/wheelTick))
+func (w *wheel) add(c *call, timeout time.Duration) {
+	timeoutTicks := max(1, int(timeout/wheelTick))
 	w.mu.Lock()
 	w.unlink(c)
 	c.links = links{
-		slot:        (w.at + (ticks-1)%wheelSlots) % wheelSlots,
-		revolutions: (ticks - 1) / wheelSlots,
-		turns:       w.turns,
-		in:          true,
+		slot:        (w.nextSlot + (timeoutTicks-1)%wheelSlots) % wheelSlots,
+		revolutions: (timeoutTicks - 1) / wheelSlots,
+		addedAtTick: w.ticks,
+		isLinked:    true,
 	}
 	c.next = w.slots[c.slot]
 	if c.next != nil {
@@ -61,25 +61,25 @@ func (w *wheel) add(c *call, after time.Duration) {
 	}
 	w.slots[c.slot] = c
 	w.pending++
-	first := w.pending == 1
+	isFirst := w.pending == 1
 	w.mu.Unlock()
-	if first {
+	if isFirst {
 		signal(w.wake)
 	}
 }
 
-// remove takes a call out of the wheel, if it is in it. quick reports whether the wheel has not turned meanwhile, so
-// the call was there for less than a tick.
-func (w *wheel) remove(c *call) (quick bool) {
+// remove takes a call out of the wheel, if it is in it. It reports whether the call was in the wheel for
+// less than a tick.
+func (w *wheel) remove(c *call) (wasWithinTick bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	quick = c.in && c.turns == w.turns
+	wasWithinTick = c.isLinked && c.addedAtTick == w.ticks
 	w.unlink(c)
-	return quick
+	return wasWithinTick
 }
 
 func (w *wheel) unlink(c *call) {
-	if !c.in {
+	if !c.isLinked {
 		return
 	}
 	if c.prev != nil {
@@ -112,22 +112,22 @@ func (w *wheel) run(ctx context.Context) {
 func (w *wheel) runUntilEmpty(ctx context.Context) bool {
 	tick := time.NewTicker(wheelTick)
 	defer tick.Stop()
-	for left := true; left; {
+	for hasCalls := true; hasCalls; {
 		select {
 		case <-ctx.Done():
 			return false
 		case <-tick.C:
 		}
-		left = w.expireSlot()
+		hasCalls = w.expireSlot()
 	}
 	return true
 }
 
 // expireSlot expires the calls in the next slot, and reports whether any calls remain.
-func (w *wheel) expireSlot() (left bool) {
+func (w *wheel) expireSlot() (hasCalls bool) {
 	w.mu.Lock()
 	var expired []*call
-	for c := w.slots[w.at]; c != nil; {
+	for c := w.slots[w.nextSlot]; c != nil; {
 		next := c.next
 		if c.revolutions > 0 {
 			c.revolutions--
@@ -137,12 +137,12 @@ func (w *wheel) expireSlot() (left bool) {
 		}
 		c = next
 	}
-	w.at = (w.at + 1) % wheelSlots
-	w.turns++
-	left = w.pending > 0
+	w.nextSlot = (w.nextSlot + 1) % wheelSlots
+	w.ticks++
+	hasCalls = w.pending > 0
 	w.mu.Unlock()
 	for _, c := range expired {
 		w.expire(c)
 	}
-	return left
+	return hasCalls
 }

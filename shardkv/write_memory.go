@@ -18,15 +18,16 @@ import (
 )
 
 // A short write can have a response of megabytes, which cannot be dropped once the write
-// has taken effect. So the leader learns the size before the write enters the log. A
-// program has already run by then, and for operations the leader looks up the values.
+// has taken effect. So the leader learns the size before the write enters the log. For Redis commands the
+// size is known, because they have already run by then. For plain operations the leader looks up the
+// values.
 //
 //	the size exceeds Request.reply_bytes   BUSY with need_bytes. The caller reserves memory, and retries.
 //	a client of this port                  The write waits for a reservation, unless other groups keep locks for it.
-//	operations                             They also wait for the group's window, because Raft does not see their size.
+//	operations                             They also wait for the group's window, because Raft sees only the small request.
 //
-// Large requests from this port's clients also wait for that window. The other ports have
-// their own windows.
+// The window limits the total size of a group's large writes in progress. Large requests from the clients
+// of the gRPC port also wait for it. The other ports have their own windows.
 
 // writeRoom describes the memory that is available for the response to a write.
 type writeRoom struct {
@@ -36,8 +37,8 @@ type writeRoom struct {
 	timeout, patience time.Duration
 	// throttled is true if the write has yet to pass the throttle.
 	throttled bool
-	// end releases the resources that the write has waited for.
-	end atomic.Pointer[func()]
+	// releaseFunc releases the resources that the write has waited for.
+	releaseFunc atomic.Pointer[func()]
 }
 
 func (r *writeRoom) init(q *flotillav1.Request, from *origin) {
@@ -50,17 +51,17 @@ func (r *writeRoom) init(q *flotillav1.Request, from *origin) {
 }
 
 func (r *writeRoom) release() {
-	if r.end.Load() == nil {
+	if r.releaseFunc.Load() == nil {
 		return
 	}
-	if end := r.end.Swap(nil); end != nil {
+	if end := r.releaseFunc.Swap(nil); end != nil {
 		(*end)()
 	}
 }
 
-// largeResults returns the expected size of the response to a client's operations, or zero
+// largeResultBytes returns the expected size of the response to a client's operations, or zero
 // if that is small.
-func (c *call) largeResults(command machine.Command) int {
+func (c *call) largeResultBytes(command machine.Command) int {
 	if command == nil || c.owner == 0 && c.room.limit == 0 {
 		return 0
 	}
@@ -75,27 +76,27 @@ func (g *group) lookUp(shard shardmap.ShardID, key []byte) []byte {
 	if !g.leads() { // The write will be refused anyway.
 		return nil
 	}
-	owner, _, _, _ := g.machine.owned.now(shard)
-	record, _, _ := g.replica.Get(machine.AppendValueKey(nil, shard, owner.incarnation, key)) // An error will be reported when the write is applied.
+	shardState, _, _, _ := g.machine.owned.current(shard)
+	record, _, _ := g.replica.Get(machine.AppendValueKey(nil, shard, shardState.incarnation, key)) // An error will be reported when the write is applied.
 	return record
 }
 
 // startWithLargeResults starts operations once there is room for a response of the given
 // length.
 func (c *call) startWithLargeResults(r *requests.Request, length int) {
-	wanted := roomWanted{length: length, window: length, promise: c.from.isClient()}
+	needs := writeNeeds{length: length, window: length, mustReserve: c.origin.isClient()}
 	if r.Txn != nil && r.Txn.LocksElsewhere() {
-		if wanted.promise && c.lacksMemoryFor(length) {
+		if needs.mustReserve && c.lacksMemoryFor(length) {
 			c.answer(c.refuseForMemory())
 			return
 		}
-		wanted.promise = false
+		needs.mustReserve = false
 		// Writes in the window may wait for locks. To avoid a deadlock, only a step that
 		// locks groups in order may wait for the window.
-		_, prepares := r.Txn.Command.(*machine.Prepare)
-		wanted.atOnce = prepares && !r.Txn.Wait
+		_, isPrepare := r.Txn.Command.(*machine.Prepare)
+		needs.mustNotWait = isPrepare && !r.Txn.Wait
 	}
-	c.awaitRoom(wanted, c.startLater(r))
+	c.awaitRoom(needs, c.startLater(r))
 }
 
 // largeRequestBytes is the size above which the write of a client waits for the group's window.
@@ -104,15 +105,15 @@ const largeRequestBytes = 256 << 10
 // isLargeRequest reports whether a call must wait for the window because of its own size. Steps of transactions do not,
 // because other groups may keep locks for them.
 func (c *call) isLargeRequest(r *requests.Request) bool {
-	return c.Bytes > largeRequestBytes && c.from.isClient() && r.Frame == nil && (c.Kind == leader.Write || c.Kind == leader.Run)
+	return c.Bytes > largeRequestBytes && c.origin.isClient() && r.Frame == nil && (c.Kind == leader.Write || c.Kind == leader.Run)
 }
 
 // startLargeRequest starts a write once it fits into the group's window. It keeps the memory of its message meanwhile.
 func (c *call) startLargeRequest(r *requests.Request) {
-	if deadline, has := c.from.ctx.Deadline(); has { // The request does not know how long it has waited for admission.
+	if deadline, ok := c.origin.ctx.Deadline(); ok { // The request does not know how long it has waited for admission.
 		c.room.patience = min(c.room.patience, time.Until(deadline))
 	}
-	c.awaitRoom(roomWanted{window: min(c.Bytes, admit.WindowPartMax)}, c.startLater(r))
+	c.awaitRoom(writeNeeds{window: min(c.Bytes, admit.WindowPartMax)}, c.startLater(r))
 }
 
 // isThrottled reports whether a request has to wait because compactions are behind. Small writes pass, because they may
@@ -143,51 +144,51 @@ func (c *call) startLater(r *requests.Request) func() {
 	}
 }
 
-// roomWanted describes what a write needs before it may proceed.
-type roomWanted struct {
+// writeNeeds describes what a write needs before it may proceed.
+type writeNeeds struct {
 	// length is the size of the response, and window is how much the write takes of the
 	// group's window.
 	length, window int
-	// promise is true if this node has to reserve the memory for the response.
-	promise bool
-	// atOnce is true if the write must be refused instead of waiting.
-	atOnce bool
+	// mustReserve is true if this node has to reserve the memory for the response.
+	mustReserve bool
+	// mustNotWait is true if the write must be refused instead of waiting.
+	mustNotWait bool
 }
 
 // FitsAnswer implements batches.Room.
 func (c *call) FitsAnswer(length int) bool {
 	switch {
-	case length <= max(admit.Small, c.room.promised):
+	case length <= max(admit.Small, c.room.reservedBytes):
 		return true
 	case c.room.exceedsLimit(length):
 		return false
 	}
-	return !c.from.isClient() || c.from.fits(length)
+	return !c.origin.isClient() || c.origin.fits(length)
 }
 
-// awaitRoom calls then once there is room for the response, or refuses the write.
-func (c *call) awaitRoom(wanted roomWanted, then func()) {
-	s, length := c.server, wanted.length
+// awaitRoom calls the function proceed once there is room for the response, or refuses the write.
+func (c *call) awaitRoom(needs writeNeeds, proceed func()) {
+	s, length := c.server, needs.length
 	if c.room.exceedsLimit(length) {
 		c.answer(needsRoom(length))
 		return
 	}
 	if s.options.Manual {
-		then()
+		proceed()
 		return
 	}
 	c.room.release()
 	c.prolong(c.room.patience + c.room.timeout)
 	if !s.runners.run(func() {
-		if err := c.takeRoom(wanted); err != nil {
+		if err := c.takeRoom(needs); err != nil {
 			c.answer(s.notAdmitted(err))
 		}
 		if c.answered.Load() {
 			c.room.release()
 			return
 		}
-		c.prolong(min(c.room.timeout+limits.ExtraTime(length), c.room.patience-time.Since(c.since)))
-		then()
+		c.prolong(min(c.room.timeout+limits.ExtraTime(length), c.room.patience-time.Since(c.arrivedAt)))
+		proceed()
 	}) {
 		c.answer(stopping())
 	}
@@ -195,22 +196,22 @@ func (c *call) awaitRoom(wanted roomWanted, then func()) {
 
 // takeRoom waits for the throttle, the memory reservation and the window. The caller must
 // release the room, even after an error.
-func (c *call) takeRoom(wanted roomWanted) (err error) {
-	s, length := c.server, wanted.length
-	ctx, cancel := context.WithDeadline(s.ctx, c.since.Add(c.room.patience/2)) // The other half is for the commit.
+func (c *call) takeRoom(needs writeNeeds) (err error) {
+	s, length := c.server, needs.length
+	ctx, cancel := context.WithDeadline(s.ctx, c.arrivedAt.Add(c.room.patience/2)) // The other half is for the commit.
 	defer cancel()
-	if wanted.atOnce {
+	if needs.mustNotWait {
 		cancel()
 	}
 	var promise *admit.Promise
-	var leave func()
-	c.from.addWaiting(1) // Keepalives continue until the response, which may take long too.
-	defer c.room.end.Store(new(func() {
+	var leaveWindow func()
+	c.origin.addWaiting(1) // Keepalives continue until the response, which may take long too.
+	defer c.room.releaseFunc.Store(new(func() {
 		promise.End()
-		if leave != nil {
-			leave()
+		if leaveWindow != nil {
+			leaveWindow()
 		}
-		c.from.addWaiting(-1)
+		c.origin.addWaiting(-1)
 	}))
 	owner := s.options.Gate.ByTag(c.owner)
 	if c.room.throttled {
@@ -219,14 +220,14 @@ func (c *call) takeRoom(wanted roomWanted) (err error) {
 			return err
 		}
 	}
-	if wanted.promise {
+	if needs.mustReserve {
 		c.releaseMessage() // A call must not hold one reservation while it waits for another.
 		bytes := min(c.Bytes+length*admit.ReplyCopies/admit.RequestCopies, owner.LargestRequest()) * admit.RequestCopies
 		promise, err = admitrpc.Take(admit.WithOwner(ctx, owner), bytes)
-		c.room.promised = length + length/4 // The values may grow.
+		c.room.reservedBytes = length + length/4 // The values may grow.
 	}
-	if err == nil && wanted.window > 0 {
-		leave, err = owner.Enter(ctx, &c.group.largeWrites, wanted.window)
+	if err == nil && needs.window > 0 {
+		leaveWindow, err = owner.Enter(ctx, &c.group.largeWrites, needs.window)
 	}
 	return err
 }

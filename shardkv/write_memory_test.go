@@ -33,7 +33,7 @@ func TestAWriteHasNoEffectUntilItsAnswerHasRoom(t *testing.T) {
 				if q.ReplyBytes < uint64(len(largeValue)) || b.isMarked() {
 					t.Fatalf("a refusal asks for %d bytes; effect: %v", q.ReplyBytes, b.isMarked())
 				}
-				free := b.fill()
+				free := b.fillMemory()
 				b.want(<-b.submit(b.connect(), q), flotillav1.Code_BUSY) // This request times out.
 				direct := b.submit(b.connect(), q)
 				if len(direct) > 0 || b.isMarked() {
