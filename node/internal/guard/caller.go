@@ -23,20 +23,20 @@ type caller struct {
 	addr   string
 	// certificate is nil without TLS.
 	certificate *x509.Certificate
-	// login is nil if the call has no credentials. Otherwise it takes precedence over the certificate.
+	// login is nil if the call has no credentials. If there is a login, it takes precedence over the certificate.
 	login      *login
 	claimsNode bool
 	// author has the values of access.NameHeader, with which a node names the user on whose behalf it calls.
 	author []string
 
-	last atomic.Pointer[identity]
+	lastIdentity atomic.Pointer[identity]
 }
 
 // identity is the result of authenticating a caller against one version of the shard map and the users.
 type identity struct {
 	shardMap *shardmap.Map
 	users    *access.Table
-	node     bool
+	isNode   bool
 	// user is nil for a node, and for a certificate that may do everything.
 	user *access.User
 	// unknownCert is true if the certificate belongs neither to a node nor to a user.
@@ -46,9 +46,9 @@ type identity struct {
 func (g *Guard) newCaller(ctx context.Context, method string) *caller {
 	c := &caller{guard: g, method: method, claimsNode: wire.FromNode(ctx), author: metadata.ValueFromIncomingContext(ctx, access.NameHeader)}
 	c.login = loginOf(ctx)
-	if from, known := peer.FromContext(ctx); known {
-		c.addr = from.Addr.String()
-		if info, is := from.AuthInfo.(credentials.TLSInfo); is && len(info.State.VerifiedChains) > 0 {
+	if sender, ok := peer.FromContext(ctx); ok {
+		c.addr = sender.Addr.String()
+		if info, ok := sender.AuthInfo.(credentials.TLSInfo); ok && len(info.State.VerifiedChains) > 0 {
 			c.certificate = info.State.VerifiedChains[0][0]
 		}
 	}
@@ -72,35 +72,35 @@ func (c *caller) identity() *identity {
 	// Read the map first, so that the table of users is at least as new.
 	m := users.Map()
 	t := users.Table()
-	if s := c.last.Load(); s != nil && s.shardMap == m && s.users == t {
-		return s
+	if cached := c.lastIdentity.Load(); cached != nil && cached.shardMap == m && cached.users == t {
+		return cached
 	}
-	s := &identity{shardMap: m, users: t}
+	id := &identity{shardMap: m, users: t}
 	if c.login != nil {
-		s.user = c.guard.userOf(t, c.login)
+		id.user = c.guard.userOf(t, c.login)
 	} else {
-		c.identify(s)
+		c.identify(id)
 	}
-	c.last.Store(s)
-	return s
+	c.lastIdentity.Store(id)
+	return id
 }
 
 // identify fills in the identity of a caller without a login.
-func (c *caller) identify(s *identity) {
-	t := s.users
-	s.node = c.isNode(s.shardMap)
+func (c *caller) identify(id *identity) {
+	t := id.users
+	id.isNode = c.isNode(id.shardMap)
 	u := t.User(c.userName())
 	if c.certificate != nil && u != nil && u.Revision == 0 {
 		// A certificate named "default" maps to that user only after an operator has configured the user.
 		u = nil
 	}
-	s.unknownCert = u == nil && !s.node
+	id.unknownCert = u == nil && !id.isNode
 	switch {
-	case s.node, s.unknownCert && !t.Enforced:
-	case s.unknownCert || !u.On:
-		s.user = access.Nobody(c.userName())
+	case id.isNode, id.unknownCert && !t.Enforced:
+	case id.unknownCert || !u.On:
+		id.user = access.Nobody(c.userName())
 	default:
-		s.user = u
+		id.user = u
 	}
 }
 
@@ -134,7 +134,7 @@ func (c *caller) User() *access.User { return c.identity().user }
 
 // Name implements access.Caller.
 func (c *caller) Name() string {
-	if len(c.author) == 1 && c.identity().node {
+	if len(c.author) == 1 && c.identity().isNode {
 		return c.author[0]
 	}
 	return c.userName()

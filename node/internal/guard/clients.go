@@ -27,7 +27,7 @@ const (
 	portRedis = "redis"
 )
 
-// clientKey identifies a client. Door is portGRPC or portRedis.
+// clientKey identifies a client. Door is the port that it uses: portGRPC or portRedis.
 type clientKey struct{ Door, Name, Host string }
 
 // client is a caller that is not a node.
@@ -48,26 +48,27 @@ type clients struct {
 
 func newClients() *clients { return &clients{since: time.Now(), byKey: make(map[clientKey]client)} }
 
-// noteCall records that a client has made a call that needs the permission n. It does nothing if n is empty.
-func (all *clients) noteCall(port, name, addr string, n need) {
-	if n == "" {
+// noteCall records that a client has made a call that needs the given permission. It does nothing if that
+// permission is empty.
+func (l *clients) noteCall(port, name, addr string, needed need) {
+	if needed == "" {
 		return
 	}
 	host, _, _ := net.SplitHostPort(addr)
 	key := clientKey{port, name[:min(len(name), limits.UserNameBytesMax)], host}
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	c, known := all.byKey[key]
-	if !known && len(all.byKey) >= clientsMax {
-		delete(all.byKey, slices.MinFunc(slices.Collect(maps.Values(all.byKey)), func(a, b client) int { return a.Last.Compare(b.Last) }).clientKey)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c, known := l.byKey[key]
+	if !known && len(l.byKey) >= clientsMax {
+		delete(l.byKey, slices.MinFunc(slices.Collect(maps.Values(l.byKey)), func(a, b client) int { return a.Last.Compare(b.Last) }).clientKey)
 	}
-	if !slices.Contains(c.Needs, n) {
-		c.Needs = append(slices.Clip(c.Needs), n)
+	if !slices.Contains(c.Needs, needed) {
+		c.Needs = append(slices.Clip(c.Needs), needed)
 	}
 	c.clientKey = key
 	c.Last = time.Now()
-	all.changed = true
-	all.byKey[key] = c
+	l.changed = true
+	l.byKey[key] = c
 }
 
 // SawUnnamed records a Redis client that acts as the user "default" without a password.
@@ -83,15 +84,15 @@ type record struct {
 	Clients []client
 }
 
-func (all *clients) record() record {
-	all.mu.Lock()
-	defer all.mu.Unlock()
+func (l *clients) record() record {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	oldest := time.Now().Add(-clientsKept)
-	maps.DeleteFunc(all.byKey, func(_ clientKey, c client) bool { return c.Last.Before(oldest) })
-	if all.since.Before(oldest) {
-		all.since = oldest
+	maps.DeleteFunc(l.byKey, func(_ clientKey, c client) bool { return c.Last.Before(oldest) })
+	if l.since.Before(oldest) {
+		l.since = oldest
 	}
-	return record{all.since, slices.Collect(maps.Values(all.byKey))}
+	return record{l.since, slices.Collect(maps.Values(l.byKey))}
 }
 
 // EncodeClients encodes the list of recent clients, to be persisted. It returns nil if nothing has changed since the

@@ -25,20 +25,20 @@ func (w *world) verdicts() map[string]string {
 func TestVerdictsOnClients(t *testing.T) {
 	w := withUsers(t, false)
 	for _, name := range []string{"x", "default", "viewer", "later", "later-off"} {
-		w.call(from(user(name)), v1.Cluster_GetStatus_FullMethodName, nil)
+		w.call(callFrom(userCert(name)), v1.Cluster_GetStatus_FullMethodName, nil)
 	}
 	// These calls are refused already, so enforcing rights changes nothing for them.
-	w.call(from(user("app")), v1.Cluster_GetStatus_FullMethodName, nil)
-	w.call(from(user("off")), v1.Cluster_GetStatus_FullMethodName, nil)
-	w.call(from(user("viewer")), v1.Cluster_CancelMove_FullMethodName, nil)
-	w.call(from(user("reader")), v1.KV_Do_FullMethodName, nil)
-	w.call(from(user("impostor"), saysNode...), v1.Migration_Pull_FullMethodName, nil)
+	w.call(callFrom(userCert("app")), v1.Cluster_GetStatus_FullMethodName, nil)
+	w.call(callFrom(userCert("off")), v1.Cluster_GetStatus_FullMethodName, nil)
+	w.call(callFrom(userCert("viewer")), v1.Cluster_CancelMove_FullMethodName, nil)
+	w.call(callFrom(userCert("reader")), v1.KV_Do_FullMethodName, nil)
+	w.call(callFrom(userCert("impostor"), nodeHeaders...), v1.Migration_Pull_FullMethodName, nil)
 	w.SawUnnamed("x", clientAddr)
 	w.SawUnnamed("app", clientAddr)
 	// These calls need no user.
-	w.call(from(user("balancer")), v1.Cluster_GetMap_FullMethodName, nil)
-	w.call(from(server("n1.test")), v1.Migration_Pull_FullMethodName, nil)
-	w.call(from(server("n2.test"), saysNode...), v1.Cluster_Register_FullMethodName, new(v1.RegisterRequest))
+	w.call(callFrom(userCert("balancer")), v1.Cluster_GetMap_FullMethodName, nil)
+	w.call(callFrom(serverCert("n1.test")), v1.Migration_Pull_FullMethodName, nil)
+	w.call(callFrom(serverCert("n2.test"), nodeHeaders...), v1.Cluster_Register_FullMethodName, new(v1.RegisterRequest))
 
 	w.set("reader", "on ~* +get")
 	w.set("later", "on ~* +get")
@@ -89,8 +89,8 @@ func TestTheRecordOfClientsIsBounded(t *testing.T) {
 			time.Sleep(time.Second)
 		}
 		all := w.verdicts()
-		if _, kept := all["redis 0"]; kept || len(all) != clientsMax {
-			t.Errorf("%d clients are recorded, the oldest among them: %v", len(all), kept)
+		if _, hasOldest := all["redis 0"]; hasOldest || len(all) != clientsMax {
+			t.Errorf("%d clients are recorded, the oldest among them: %v", len(all), hasOldest)
 		}
 		time.Sleep(clientsKept)
 		if all := w.verdicts(); len(all) > 0 {

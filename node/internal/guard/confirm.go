@@ -20,24 +20,24 @@ const (
 	confirmPause = 20 * time.Millisecond
 )
 
-// unconfirmed waits until all nodes have stored the given revision of the users, and returns the names of those that
+// awaitConfirmations waits until all nodes have stored the given revision of the users, and returns the names of those that
 // have not confirmed in time. It does not wait for nodes that are down.
-func (g *Guard) unconfirmed(ctx context.Context, revision uint64) (names []string) {
+func (g *Guard) awaitConfirmations(ctx context.Context, revision uint64) (names []string) {
 	timeout := confirmTimeout
-	if deadline, has := ctx.Deadline(); has {
+	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(deadline)-responseMargin)
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	nodes := g.options.Users.Map().Nodes
 	confirmed := make([]bool, len(nodes))
-	var asked sync.WaitGroup
+	var calls sync.WaitGroup
 	for i, n := range nodes {
 		if n.State != shardmap.NodeDown || n.Name == g.options.Name {
-			asked.Go(func() { confirmed[i] = g.confirms(ctx, n, revision) })
+			calls.Go(func() { confirmed[i] = g.awaitRevision(ctx, n, revision) })
 		}
 	}
-	asked.Wait()
+	calls.Wait()
 	for i, n := range nodes {
 		if !confirmed[i] {
 			names = append(names, n.Name)
@@ -46,17 +46,17 @@ func (g *Guard) unconfirmed(ctx context.Context, revision uint64) (names []strin
 	return names
 }
 
-// confirms polls one node until it has the revision. It returns false if the node is unreachable, or if ctx ends.
-func (g *Guard) confirms(ctx context.Context, n shardmap.Node, revision uint64) bool {
+// awaitRevision polls one node until it has the revision. It returns false if the node is unreachable, or if ctx ends.
+func (g *Guard) awaitRevision(ctx context.Context, n shardmap.Node, revision uint64) bool {
 	r := &flotillav1.GetUsersRequest{AwaitRevision: revision}
 	if n.Name == g.options.Name {
-		has, _ := g.options.Cluster.UsersRevision(ctx, r)
-		return has.GetRevision() >= revision
+		users, _ := g.options.Cluster.UsersRevision(ctx, r)
+		return users.GetRevision() >= revision
 	}
 	for _, conn := range g.options.Cluster.Conns(n.ID) {
 		for {
-			has, err := flotillav1.NewAccessClient(conn).GetUsers(ctx, r)
-			if has.GetRevision() >= revision {
+			users, err := flotillav1.NewAccessClient(conn).GetUsers(ctx, r)
+			if users.GetRevision() >= revision {
 				return true
 			}
 			if err != nil || tick.Sleep(ctx, confirmPause) != nil {
@@ -67,15 +67,15 @@ func (g *Guard) confirms(ctx context.Context, n shardmap.Node, revision uint64) 
 	return false
 }
 
-// outdated returns the names of the nodes whose revision of the users is not the latest. records[i] is nil if nodes[i]
+// outdatedNodes returns the names of the nodes whose revision of the users is not the latest. records[i] is nil if nodes[i]
 // did not respond. Nodes that report no revision, like those of release 0.3.0, are skipped.
-func outdated(nodes []shardmap.Node, records []*flotillav1.AccessRecord) (names []string) {
+func outdatedNodes(nodes []shardmap.Node, records []*flotillav1.AccessRecord) (names []string) {
 	latest := uint64(0)
 	for _, r := range records {
 		latest = max(latest, r.GetUsersRevision())
 	}
 	for i, r := range records {
-		if has := r.GetUsersRevision(); has != 0 && has < latest {
+		if revision := r.GetUsersRevision(); revision != 0 && revision < latest {
 			names = append(names, nodes[i].Name)
 		}
 	}

@@ -17,19 +17,19 @@ import (
 func TestOnlyClientsWaitForTheUsers(t *testing.T) {
 	w := withUsers(t, true)
 	w.options.Users.Hold()
-	impatient := func(ctx context.Context) context.Context {
+	canceled := func(ctx context.Context) context.Context {
 		ctx, cancel := context.WithCancel(ctx)
 		cancel()
 		return ctx
 	}
-	if err := w.call(impatient(from(user("app"))), v1.KV_Do_FullMethodName, nil); status.Code(err) != codes.Canceled {
+	if err := w.call(canceled(callFrom(userCert("app"))), v1.KV_Do_FullMethodName, nil); status.Code(err) != codes.Canceled {
 		t.Errorf("a client gets %v", err)
 	}
-	if got := w.rights(impatient(from(server("n1.test")))); got != everything {
+	if got := w.rights(canceled(callFrom(serverCert("n1.test")))); got != everything {
 		t.Errorf("a node may %q", got)
 	}
 	w.options.Users.EndHold()
-	if got := w.rights(from(user("viewer"))); got != "status" {
+	if got := w.rights(callFrom(userCert("viewer"))); got != "status" {
 		t.Errorf("afterwards a client may %q", got)
 	}
 }
@@ -38,9 +38,9 @@ func TestOnlyClientsWaitForTheUsers(t *testing.T) {
 // under way, and even if the users change meanwhile.
 func TestSuspendedUsers(t *testing.T) {
 	w := withUsers(t, true)
-	open := w.newCaller(from(user("viewer")), v1.Cluster_GetStatus_FullMethodName)
+	ongoingCall := w.newCaller(callFrom(userCert("viewer")), v1.Cluster_GetStatus_FullMethodName)
 	for _, step := range []struct {
-		do      func()
+		change  func()
 		allowed bool
 	}{
 		{func() {}, true},
@@ -48,16 +48,16 @@ func TestSuspendedUsers(t *testing.T) {
 		{w.publish, false},
 		{func() { w.options.Users.Suspend(false) }, true},
 	} {
-		step.do()
-		if err := open.admit(nil); (err == nil) != step.allowed || w.rights(from(user("admin"))) != "status" {
-			t.Errorf("a restricted user gets %v, and an unrestricted one may %q", err, w.rights(from(user("admin"))))
+		step.change()
+		if err := ongoingCall.admit(nil); (err == nil) != step.allowed || w.rights(callFrom(userCert("admin"))) != "status" {
+			t.Errorf("a restricted user gets %v, and an unrestricted one may %q", err, w.rights(callFrom(userCert("admin"))))
 		}
 	}
 }
 
 func TestOutdatedNodes(t *testing.T) {
 	nodes := []shardmap.Node{{Name: "old"}, {Name: "silent"}, {Name: "earlier release"}, {Name: "new"}}
-	got := outdated(nodes, []*v1.AccessRecord{{UsersRevision: 5}, nil, {}, {UsersRevision: 9}})
+	got := outdatedNodes(nodes, []*v1.AccessRecord{{UsersRevision: 5}, nil, {}, {UsersRevision: 9}})
 	if !slices.Equal(got, []string{"old"}) {
 		t.Errorf("outdated are %q", got)
 	}

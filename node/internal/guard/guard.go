@@ -87,7 +87,7 @@ func (g *Guard) Allows(ctx context.Context, method string) bool {
 
 func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 	if needsUsers(info.FullMethod, request) {
-		if err := g.knowsUsers(ctx); err != nil {
+		if err := g.checkUsersKnown(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -99,7 +99,7 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 		return nil, err
 	}
 	response, err := handle(access.WithCaller(ctx, c), request)
-	if a, is := response.(*flotillav1.LoadResponse); is && err == nil && a.GetCode() == flotillav1.Code_OK {
+	if loaded, ok := response.(*flotillav1.LoadResponse); ok && err == nil && loaded.GetCode() == flotillav1.Code_OK {
 		g.noteRestore(ctx, c.Name(), request)
 	}
 	if u := c.User(); err == nil && u != nil && !u.ReadsAll() {
@@ -113,16 +113,16 @@ func (g *Guard) stream(server any, stream grpc.ServerStream, info *grpc.StreamSe
 	if err := c.awaitUsers(stream.Context()); err != nil {
 		return err
 	}
-	s := &guardedStream{ServerStream: stream, caller: c, ctx: access.WithCaller(stream.Context(), c), single: !info.IsClientStream}
+	s := &guardedStream{ServerStream: stream, caller: c, ctx: access.WithCaller(stream.Context(), c), hasOneRequest: !info.IsClientStream}
 	if err := s.check(); err != nil {
 		return err
 	}
 	return handle(server, s)
 }
 
-// knowsUsers fails if the node has no shard map yet. Such a node cannot check a call. If it let the call wait, it would
+// checkUsersKnown fails if the node has no shard map yet. Such a node cannot check a call. If it let the call wait, it would
 // pass it on later with the rights of a node.
-func (g *Guard) knowsUsers(ctx context.Context) error {
+func (g *Guard) checkUsersKnown(ctx context.Context) error {
 	if !g.options.Users.Table().Provisional {
 		return nil
 	}
@@ -133,7 +133,7 @@ func (g *Guard) knowsUsers(ctx context.Context) error {
 
 // awaitUsers blocks a client's call while a newly started node fetches the latest users.
 func (c *caller) awaitUsers(ctx context.Context) error {
-	if n := methods[c.method]; n == needNothing || n == needJoining || n == needNode || c.identity().node {
+	if needed := methods[c.method]; needed == needNothing || needed == needJoining || needed == needNode || c.identity().isNode {
 		return nil
 	}
 	if c.login != nil && c.guard.options.Users.Table().Provisional {
@@ -150,69 +150,69 @@ func (c *caller) awaitUsers(ctx context.Context) error {
 
 // admit checks a call, and records it.
 func (c *caller) admit(request any) error {
-	s := c.identity()
-	n := needOf(c.method, request)
-	r, why := c.refusal(s, n, request)
+	id := c.identity()
+	needed := needOf(c.method, request)
+	r, reason := c.refusal(id, needed, request)
 	// The list of clients shows whom enforcing rights would lock out. Omit calls that a user's own rules deny, because
 	// those fail either way.
-	if !s.node && n != needNothing && c.certificate != nil && c.login == nil && (r == nil || s.unknownCert) {
-		c.guard.clients.noteCall(portGRPC, c.userName(), c.addr, c.needToRecord(s, n))
+	if !id.isNode && needed != needNothing && c.certificate != nil && c.login == nil && (r == nil || id.unknownCert) {
+		c.guard.clients.noteCall(portGRPC, c.userName(), c.addr, c.needToRecord(id, needed))
 	}
 	if r == nil {
 		return nil
 	}
 	c.Refused(r)
-	return status.Error(codes.PermissionDenied, wire.Denied+why)
+	return status.Error(codes.PermissionDenied, wire.Denied+reason)
 }
 
 // needToRecord returns the permission to record in the list of clients. It is empty for a joining node, which needs no
 // user.
-func (c *caller) needToRecord(s *identity, n need) need {
-	if s.unknownCert && c.isServer() && c.claimsNode {
+func (c *caller) needToRecord(id *identity, needed need) need {
+	if id.unknownCert && c.isServer() && c.claimsNode {
 		return ""
 	}
-	return n
+	return needed
 }
 
 // refusal returns why the caller may not make a call; nil if it may.
-func (c *caller) refusal(s *identity, n need, request any) (r *access.Refusal, why string) {
+func (c *caller) refusal(id *identity, needed need, request any) (r *access.Refusal, reason string) {
 	name := c.userName()
-	switch register, registers := request.(*flotillav1.RegisterRequest); {
-	case n == "":
+	switch register, isRegister := request.(*flotillav1.RegisterRequest); {
+	case needed == "":
 		r = access.ForNodes(name, c.method)
 		return r, "nobody may call " + c.method
-	case n == needNothing, n == needKeys, s.user == nil && !registers:
+	case needed == needNothing, needed == needKeys, id.user == nil && !isRegister:
 		return nil, ""
-	case registers && c.certificate != nil && c.guard.options.Users.Table().Enforced && (s.node && len(c.author) == 0 || s.unknownCert && c.isServer()):
+	case isRegister && c.certificate != nil && c.guard.options.Users.Table().Enforced && (id.isNode && len(c.author) == 0 || id.unknownCert && c.isServer()):
 		if c.certMatchesHost(register.Addr) {
 			return nil, ""
 		}
 		return access.ForNodes(name, c.method), fmt.Sprintf("the certificate %q may not register a node at %.255q, because it does not name that host", name, register.Addr)
-	case s.user == nil, s.unknownCert && c.isServer() && n == needJoining:
+	case id.user == nil, id.unknownCert && c.isServer() && needed == needJoining:
 		return nil, ""
-	case c.certificate == nil && s.user.Unrestricted():
+	case c.certificate == nil && id.user.Unrestricted():
 		// Without TLS a refusal would be pointless, because the caller could claim to be a node.
 		return nil, ""
 	}
-	r = permit(s.user, n, c.method)
+	r = permit(id.user, needed, c.method)
 	if r != nil {
-		why = r.Explain()
+		reason = r.Explain()
 	}
-	return r, why
+	return r, reason
 }
 
-// permit returns a refusal if the user lacks the permission n, and nil otherwise. what describes the call in the
-// refusal.
-func permit(u *access.User, n need, what string) *access.Refusal {
+// permit returns a refusal if the user lacks the needed permission, and nil otherwise. callName describes
+// the call in the refusal.
+func permit(u *access.User, needed need, callName string) *access.Refusal {
 	switch {
 	case !u.On:
-		return u.RefuseOff(what)
-	case n == needKeys:
+		return u.RefuseOff(callName)
+	case needed == needKeys:
 		return nil
-	case n == needNode, n == needJoining:
-		return access.ForNodes(u.Name, what)
+	case needed == needNode, needed == needJoining:
+		return access.ForNodes(u.Name, callName)
 	}
-	return u.Permit(access.CallOf(string(n)))
+	return u.Permit(access.CallOf(string(needed)))
 }
 
 // guardedStream rechecks a stream's authorization at the first message after the shard map or the users have changed.
@@ -220,11 +220,12 @@ type guardedStream struct {
 	grpc.ServerStream
 	caller *caller
 	ctx    context.Context
-	// single is true if the client sends only one request.
-	single bool
+	// hasOneRequest is true if the client sends only one request.
+	hasOneRequest bool
 
-	// request is the client's only request if single is true. It is set before any message is sent.
-	request  any
+	// request is the client's only request if hasOneRequest is true. It is set before any message is sent.
+	request any
+	// admitted is the caller's identity at the last successful check, or nil if a check is due.
 	admitted atomic.Pointer[identity]
 	// recordedMinute is the Unix time, in minutes, at which the stream was last recorded in the list of clients.
 	recordedMinute atomic.Int64
@@ -234,14 +235,14 @@ type guardedStream struct {
 func (s *guardedStream) Context() context.Context { return s.ctx }
 
 func (s *guardedStream) check() error {
-	now := s.caller.identity()
-	if now == s.admitted.Load() && (now.node || !s.isDue()) {
+	current := s.caller.identity()
+	if current == s.admitted.Load() && (current.isNode || !s.isDue()) {
 		return nil
 	}
 	if err := s.caller.admit(s.request); err != nil {
 		return err
 	}
-	s.admitted.Store(now)
+	s.admitted.Store(current)
 	return nil
 }
 
@@ -256,7 +257,7 @@ func (s *guardedStream) RecvMsg(m any) error {
 	if err := s.ServerStream.RecvMsg(m); err != nil {
 		return err
 	}
-	if s.single {
+	if s.hasOneRequest {
 		s.request = m
 		s.admitted.Store(nil)
 	}
@@ -273,12 +274,12 @@ func (s *guardedStream) SendMsg(m any) error {
 
 // withoutKeys returns a response from which the names of slow and hot keys are removed.
 func withoutKeys(response any) any {
-	report, is := response.(interface {
+	report, ok := response.(interface {
 		proto.Message
 		GetSlow() []*flotillav1.SlowRequest
 		GetLoads() []*flotillav1.GroupLoad
 	})
-	if !is {
+	if !ok {
 		return response
 	}
 	report = proto.CloneOf(report)

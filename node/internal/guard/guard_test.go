@@ -41,9 +41,9 @@ type world struct {
 var errNoMap = status.Error(codes.Unavailable, "no map")
 
 // newWorld returns a guard without a map.
-func newWorld(t *testing.T, secure bool) *world {
+func newWorld(t *testing.T, hasTLS bool) *world {
 	w := &world{t: t, m: shardmap.Map{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Name: "n1", Addr: "n1.test:7000"}}}}
-	w.Guard = New(Options{Users: access.NewUsers(), TLS: secure, Name: "n1", Cluster: w, Moved: func(*shardmap.Map) []string { return w.moved }})
+	w.Guard = New(Options{Users: access.NewUsers(), TLS: hasTLS, Name: "n1", Cluster: w, Moved: func(*shardmap.Map) []string { return w.moved }})
 	return w
 }
 
@@ -96,7 +96,7 @@ func (w *world) set(name, rules string) {
 	w.publish()
 }
 
-func user(name string) *x509.Certificate {
+func userCert(name string) *x509.Certificate {
 	return &x509.Certificate{Subject: pkix.Name{CommonName: name}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
 }
 
@@ -105,17 +105,17 @@ func certificateFor(name, host string, usage ...x509.ExtKeyUsage) *x509.Certific
 	return &x509.Certificate{Subject: pkix.Name{CommonName: name}, DNSNames: []string{host}, ExtKeyUsage: usage}
 }
 
-func server(host string) *x509.Certificate {
+func serverCert(host string) *x509.Certificate {
 	return certificateFor(host, host, x509.ExtKeyUsageClientAuth, x509.ExtKeyUsageServerAuth)
 }
 
 var (
-	clientAddr = &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 5000}
-	saysNode   = []string{"user-agent", wire.NodeAgent}
+	clientAddr  = &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 5000}
+	nodeHeaders = []string{"user-agent", wire.NodeAgent}
 )
 
-// from returns the context of a call. certificate may be nil.
-func from(certificate *x509.Certificate, headers ...string) context.Context {
+// callFrom returns the context of a call. certificate may be nil.
+func callFrom(certificate *x509.Certificate, headers ...string) context.Context {
 	p := &peer.Peer{Addr: clientAddr}
 	if certificate != nil {
 		p.AuthInfo = credentials.TLSInfo{State: tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{certificate}}}}
@@ -140,13 +140,13 @@ func (w *world) allows(ctx context.Context, method string, request any) bool {
 
 // rights lists which of three sample calls a caller may make.
 func (w *world) rights(ctx context.Context) string {
-	var may []string
+	var allowed []string
 	for _, call := range [][2]string{{"join", v1.Founding_MayFound_FullMethodName}, {"node", v1.Migration_Pull_FullMethodName}, {"status", v1.Cluster_GetStatus_FullMethodName}} {
 		if w.allows(ctx, call[1], nil) {
-			may = append(may, call[0])
+			allowed = append(allowed, call[0])
 		}
 	}
-	return strings.Join(may, " ")
+	return strings.Join(allowed, " ")
 }
 
 const everything = "join node status"
@@ -155,26 +155,26 @@ func TestWhoIsWho(t *testing.T) {
 	for _, test := range []struct {
 		who string
 		ctx context.Context
-		// before and after are the allowed calls before and after rights are enforced.
-		before, after string
+		// beforeEnforcing and afterEnforcing are the allowed calls before and after rights are enforced.
+		beforeEnforcing, afterEnforcing string
 	}{
-		{"a node", from(server("n1.test")), everything, everything},
-		{"a node whose certificate is for any use", from(certificateFor("x", "n1.test", x509.ExtKeyUsageAny)), everything, everything},
-		{"a node whose certificate names no use", from(certificateFor("x", "n1.test")), everything, everything},
-		{"a node with the name of a user", from(certificateFor("off", "n1.test")), everything, everything},
-		{"a node that has moved", from(server("moved.test")), everything, everything},
-		{"another server", from(server("n9.test"), saysNode...), everything, "join"},
-		{"a server with the name of a user", from(certificateFor("viewer", "n9.test")), "status", "status"},
-		{"a client that names the host of a node", from(certificateFor("x", "n1.test", x509.ExtKeyUsageClientAuth), saysNode...), everything, ""},
-		{"a certificate without hosts and uses", from(&x509.Certificate{Subject: pkix.Name{CommonName: "n1.test"}}), everything, ""},
-		{"a certificate without a user", from(user("x")), everything, ""},
-		{"a certificate called default", from(user("default")), everything, ""},
-		{"a user that is off", from(user("off")), "", ""},
-		{"an application", from(user("app"), saysNode...), "", ""},
-		{"a viewer", from(user("viewer")), "status", "status"},
-		{"an administrator", from(user("admin")), "status", "status"},
+		{"a node", callFrom(serverCert("n1.test")), everything, everything},
+		{"a node whose certificate is for any use", callFrom(certificateFor("x", "n1.test", x509.ExtKeyUsageAny)), everything, everything},
+		{"a node whose certificate names no use", callFrom(certificateFor("x", "n1.test")), everything, everything},
+		{"a node with the name of a user", callFrom(certificateFor("off", "n1.test")), everything, everything},
+		{"a node that has moved", callFrom(serverCert("moved.test")), everything, everything},
+		{"another server", callFrom(serverCert("n9.test"), nodeHeaders...), everything, "join"},
+		{"a server with the name of a user", callFrom(certificateFor("viewer", "n9.test")), "status", "status"},
+		{"a client that names the host of a node", callFrom(certificateFor("x", "n1.test", x509.ExtKeyUsageClientAuth), nodeHeaders...), everything, ""},
+		{"a certificate without hosts and uses", callFrom(&x509.Certificate{Subject: pkix.Name{CommonName: "n1.test"}}), everything, ""},
+		{"a certificate without a user", callFrom(userCert("x")), everything, ""},
+		{"a certificate called default", callFrom(userCert("default")), everything, ""},
+		{"a user that is off", callFrom(userCert("off")), "", ""},
+		{"an application", callFrom(userCert("app"), nodeHeaders...), "", ""},
+		{"a viewer", callFrom(userCert("viewer")), "status", "status"},
+		{"an administrator", callFrom(userCert("admin")), "status", "status"},
 	} {
-		for enforced, want := range map[bool]string{false: test.before, true: test.after} {
+		for enforced, want := range map[bool]string{false: test.beforeEnforcing, true: test.afterEnforcing} {
 			w := withUsers(t, enforced)
 			w.moved = []string{"moved.test:7000"}
 			if got := w.rights(test.ctx); got != want {
@@ -184,13 +184,13 @@ func TestWhoIsWho(t *testing.T) {
 	}
 	w := withUsers(t, true)
 	w.set("default", "-@all +flotilla|status")
-	if got := w.rights(from(user("default"))); got != "status" {
+	if got := w.rights(callFrom(userCert("default"))); got != "status" {
 		t.Errorf("a certificate called default, after default got rules: may make the calls %q", got)
 	}
-	if got := w.rights(from(nil, saysNode...)); got != "status" {
+	if got := w.rights(callFrom(nil, nodeHeaders...)); got != "status" {
 		t.Errorf("a caller without a certificate that says that it is a node: may make the calls %q", got)
 	}
-	if u := w.newCaller(from(user("off")), "").User(); u.Unrestricted() || u.ReadsAll() {
+	if u := w.newCaller(callFrom(userCert("off")), "").User(); u.Unrestricted() || u.ReadsAll() {
 		t.Error("a user that is off keeps its rules")
 	}
 }
@@ -199,10 +199,10 @@ func TestWithoutTLS(t *testing.T) {
 	w := newWorld(t, false)
 	for _, step := range [][2]string{{"", everything}, {"-@all +flotilla|status", "status"}, {"off", ""}} {
 		w.set("default", step[0])
-		if got := w.rights(from(nil)); got != step[1] {
+		if got := w.rights(callFrom(nil)); got != step[1] {
 			t.Errorf("default with %q may make the calls %q, want %q", step[0], got, step[1])
 		}
-		if got := w.rights(from(nil, saysNode...)); got != everything {
+		if got := w.rights(callFrom(nil, nodeHeaders...)); got != everything {
 			t.Errorf("default has %q: a node may make the calls %q", step[0], got)
 		}
 	}
@@ -210,8 +210,8 @@ func TestWithoutTLS(t *testing.T) {
 
 func TestUnknownMethodsAreRefused(t *testing.T) {
 	w := withUsers(t, false)
-	for _, certificate := range []*x509.Certificate{server("n1.test"), user("x"), user("admin")} {
-		if w.allows(from(certificate), "/flotilla.v1.Cluster/Unknown", nil) {
+	for _, certificate := range []*x509.Certificate{serverCert("n1.test"), userCert("x"), userCert("admin")} {
+		if w.allows(callFrom(certificate), "/flotilla.v1.Cluster/Unknown", nil) {
 			t.Errorf("%s may call a method that the table does not have", certificate.Subject)
 		}
 	}
@@ -232,11 +232,11 @@ func TestRequestsThatNeedSomethingElse(t *testing.T) {
 		{"viewer", v1.Upgrades_Upgrade_FullMethodName, &v1.UpgradeRequest{}, &v1.UpgradeRequest{Finish: true}},
 		{"creator", v1.Access_ChangeAccess_FullMethodName, &v1.ChangeAccessRequest{}, deletion},
 	} {
-		if ctx := from(user(test.user)); !w.allows(ctx, test.method, test.allowed) || w.allows(ctx, test.method, test.refused) {
+		if ctx := callFrom(userCert(test.user)); !w.allows(ctx, test.method, test.allowed) || w.allows(ctx, test.method, test.refused) {
 			t.Errorf("%s at %s: want {%v} allowed and {%v} refused", test.user, test.method, test.allowed, test.refused)
 		}
 	}
-	if w.allows(from(user("viewer")), v1.Cluster_Execute_FullMethodName, new(v1.ExecuteRequest)) {
+	if w.allows(callFrom(userCert("viewer")), v1.Cluster_Execute_FullMethodName, new(v1.ExecuteRequest)) {
 		t.Error("a viewer may transfer leadership")
 	}
 }
@@ -244,22 +244,22 @@ func TestRequestsThatNeedSomethingElse(t *testing.T) {
 func TestWhoRegistersWhichHost(t *testing.T) {
 	passedOn := []string{access.NameHeader, ""}
 	for _, test := range []struct {
-		who           string
-		ctx           context.Context
-		addr          string
-		before, after bool
+		who                             string
+		ctx                             context.Context
+		addr                            string
+		beforeEnforcing, afterEnforcing bool
 	}{
-		{"a new node", from(server("n2.test")), "n2.test:7000", true, true},
-		{"a new node", from(server("n2.test")), "n3.test:7000", true, false},
-		{"a new node", from(server("n2.test")), "n2.test", true, false},
-		{"a new node that names an author", from(server("n2.test"), passedOn...), "n3.test:7000", true, false},
-		{"a node", from(server("n1.test")), "n1.test:7100", true, true},
-		{"a node", from(server("n1.test")), "n3.test:7000", true, false},
-		{"a node that passes the call on", from(server("n1.test"), passedOn...), "n3.test:7000", true, true},
-		{"a client", from(certificateFor("x", "n2.test", x509.ExtKeyUsageClientAuth)), "n2.test:7000", true, false},
-		{"a user", from(certificateFor("admin", "n2.test")), "n2.test:7000", false, false},
+		{"a new node", callFrom(serverCert("n2.test")), "n2.test:7000", true, true},
+		{"a new node", callFrom(serverCert("n2.test")), "n3.test:7000", true, false},
+		{"a new node", callFrom(serverCert("n2.test")), "n2.test", true, false},
+		{"a new node that names an author", callFrom(serverCert("n2.test"), passedOn...), "n3.test:7000", true, false},
+		{"a node", callFrom(serverCert("n1.test")), "n1.test:7100", true, true},
+		{"a node", callFrom(serverCert("n1.test")), "n3.test:7000", true, false},
+		{"a node that passes the call on", callFrom(serverCert("n1.test"), passedOn...), "n3.test:7000", true, true},
+		{"a client", callFrom(certificateFor("x", "n2.test", x509.ExtKeyUsageClientAuth)), "n2.test:7000", true, false},
+		{"a user", callFrom(certificateFor("admin", "n2.test")), "n2.test:7000", false, false},
 	} {
-		for enforced, want := range map[bool]bool{false: test.before, true: test.after} {
+		for enforced, want := range map[bool]bool{false: test.beforeEnforcing, true: test.afterEnforcing} {
 			if got := withUsers(t, enforced).allows(test.ctx, v1.Cluster_Register_FullMethodName, &v1.RegisterRequest{Addr: test.addr}); got != want {
 				t.Errorf("%s registers %s, enforced %v: allowed %v, want %v", test.who, test.addr, enforced, got, want)
 			}
@@ -269,8 +269,8 @@ func TestWhoRegistersWhichHost(t *testing.T) {
 
 func TestOnlyNodesNameAnAuthor(t *testing.T) {
 	w := withUsers(t, false)
-	for certificate, want := range map[*x509.Certificate]string{server("n1.test"): "other", server("n2.test"): "n2.test", user("admin"): "admin", user("x"): "x"} {
-		if got := w.newCaller(from(certificate, access.NameHeader, "other", "user-agent", wire.NodeAgent), "").Name(); got != want {
+	for certificate, want := range map[*x509.Certificate]string{serverCert("n1.test"): "other", serverCert("n2.test"): "n2.test", userCert("admin"): "admin", userCert("x"): "x"} {
+		if got := w.newCaller(callFrom(certificate, access.NameHeader, "other", "user-agent", wire.NodeAgent), "").Name(); got != want {
 			t.Errorf("a request of %s has the author %q, want %q", certificate.Subject, got, want)
 		}
 	}
@@ -285,7 +285,7 @@ func TestANodeWithoutAMapPassesNothingOn(t *testing.T) {
 		v1.Cluster_Register_FullMethodName: errNoMap,
 		v1.Cluster_Init_FullMethodName:     nil, v1.Cluster_GetNodeReport_FullMethodName: nil, v1.Founding_MayFound_FullMethodName: nil,
 	} {
-		if err := w.call(from(user("x")), method, nil); !errors.Is(err, want) {
+		if err := w.call(callFrom(userCert("x")), method, nil); !errors.Is(err, want) {
 			t.Errorf("%s: %v, want %v", method, err, want)
 		}
 	}
@@ -307,9 +307,9 @@ func TestEnforceLocksNobodyOut(t *testing.T) {
 		ctx  context.Context
 		want codes.Code
 	}{
-		{"a caller without TLS", plain, from(nil), codes.FailedPrecondition},
-		{"a certificate without a user", withUsers(t, false), from(user("x")), codes.FailedPrecondition},
-		{"a user", withUsers(t, false), from(user("admin")), codes.OK},
+		{"a caller without TLS", plain, callFrom(nil), codes.FailedPrecondition},
+		{"a certificate without a user", withUsers(t, false), callFrom(userCert("x")), codes.FailedPrecondition},
+		{"a user", withUsers(t, false), callFrom(userCert("admin")), codes.OK},
 	} {
 		_, err := test.w.Guard.ChangeAccess(access.WithCaller(test.ctx, test.w.newCaller(test.ctx, "")), enforce)
 		if status.Code(err) != test.want || (test.w.changes == 1) != (err == nil) {
@@ -342,31 +342,31 @@ func TestStreamsAreCheckedAgain(t *testing.T) {
 	w := withUsers(t, true)
 	messages := grpc.StreamServerInfo{FullMethod: v1.RaftTransport_Messages_FullMethodName, IsClientStream: true}
 	maps := grpc.StreamServerInfo{FullMethod: v1.Cluster_WatchMap_FullMethodName}
-	if w.open(from(user("admin")), messages, new(v1.RaftBatch)) != nil {
+	if w.open(callFrom(userCert("admin")), messages, new(v1.RaftBatch)) != nil {
 		t.Error("a user opens a stream for nodes")
 	}
-	if s := w.open(from(user("admin")), maps, &v1.WatchMapRequest{Users: true}); s.SendMsg(nil) != nil || s.RecvMsg(new(v1.WatchMapRequest)) == nil {
+	if s := w.open(callFrom(userCert("admin")), maps, &v1.WatchMapRequest{Users: true}); s.SendMsg(nil) != nil || s.RecvMsg(new(v1.WatchMapRequest)) == nil {
 		t.Error("want a stream of maps refused when a user asks for the users, and not before")
 	}
-	in, out := w.open(from(server("n1.test")), messages, new(v1.RaftBatch)), w.open(from(server("n1.test")), maps, &v1.WatchMapRequest{Users: true})
-	if err := errors.Join(in.RecvMsg(new(v1.RaftBatch)), out.RecvMsg(new(v1.WatchMapRequest)), out.SendMsg(nil)); err != nil {
+	incoming, outgoing := w.open(callFrom(serverCert("n1.test")), messages, new(v1.RaftBatch)), w.open(callFrom(serverCert("n1.test")), maps, &v1.WatchMapRequest{Users: true})
+	if err := errors.Join(incoming.RecvMsg(new(v1.RaftBatch)), outgoing.RecvMsg(new(v1.WatchMapRequest)), outgoing.SendMsg(nil)); err != nil {
 		t.Fatal(err)
 	}
-	if u := access.CallerOf(w.open(from(user("app")), grpc.StreamServerInfo{FullMethod: v1.KV_Batch_FullMethodName}, nil).Context()).User(); u == nil || u.Name != "app" {
+	if u := access.CallerOf(w.open(callFrom(userCert("app")), grpc.StreamServerInfo{FullMethod: v1.KV_Batch_FullMethodName}, nil).Context()).User(); u == nil || u.Name != "app" {
 		t.Errorf("the handler of a stream gets the user %v", u)
 	}
 	w.m.Nodes = nil
 	w.publish()
-	if in.RecvMsg(new(v1.RaftBatch)) == nil {
+	if incoming.RecvMsg(new(v1.RaftBatch)) == nil {
 		t.Error("a removed node can still send")
 	}
-	if out.SendMsg(nil) == nil {
+	if outgoing.SendMsg(nil) == nil {
 		t.Error("a removed node still gets the users")
 	}
 }
 
 func TestTheHandlerGetsTheCaller(t *testing.T) {
-	withUsers(t, true).unary(from(user("app")), nil, &grpc.UnaryServerInfo{FullMethod: v1.KV_Do_FullMethodName}, func(ctx context.Context, _ any) (any, error) {
+	withUsers(t, true).unary(callFrom(userCert("app")), nil, &grpc.UnaryServerInfo{FullMethod: v1.KV_Do_FullMethodName}, func(ctx context.Context, _ any) (any, error) {
 		if u := access.CallerOf(ctx).User(); u == nil || u.Name != "app" {
 			t.Errorf("the handler gets the user %v", u)
 		}
@@ -382,7 +382,7 @@ func TestNamesOfKeysAreWithheld(t *testing.T) {
 		// The viewer goes first. Responses share their data, so hiding keys from the viewer
 		// must not hide them from the admin.
 		for _, name := range []string{"viewer", "admin"} {
-			got, err := w.unary(from(user(name)), nil, &grpc.UnaryServerInfo{FullMethod: v1.Cluster_GetStatus_FullMethodName},
+			got, err := w.unary(callFrom(userCert(name)), nil, &grpc.UnaryServerInfo{FullMethod: v1.Cluster_GetStatus_FullMethodName},
 				func(context.Context, any) (any, error) { return answer, nil })
 			if err != nil {
 				t.Fatal(err)
@@ -399,7 +399,7 @@ func TestNamesOfKeysAreWithheld(t *testing.T) {
 
 func TestRefusalsAreRecorded(t *testing.T) {
 	w := withUsers(t, true)
-	err := w.call(from(user("app")), v1.Cluster_GetStatus_FullMethodName, nil)
+	err := w.call(callFrom(userCert("app")), v1.Cluster_GetStatus_FullMethodName, nil)
 	if want := `NOPERM user "app" may not run flotilla|status: it needs the rule "+flotilla|status"`; status.Convert(err).Message() != want {
 		t.Errorf("the refusal is %v, want %s", err, want)
 	}
@@ -415,10 +415,10 @@ func TestRefusalsAreRecorded(t *testing.T) {
 
 func TestOnlyAServerMayClaimToBeANode(t *testing.T) {
 	g := New(Options{TLS: true})
-	if g.MayBeNode(from(user("app"), "user-agent", wire.NodeAgent)) || g.MayBeNode(from(server("new"))) {
+	if g.MayBeNode(callFrom(userCert("app"), "user-agent", wire.NodeAgent)) || g.MayBeNode(callFrom(serverCert("new"))) {
 		t.Error("a client counts as a node")
 	}
-	if !g.MayBeNode(from(server("new"), "user-agent", wire.NodeAgent)) {
+	if !g.MayBeNode(callFrom(serverCert("new"), "user-agent", wire.NodeAgent)) {
 		t.Error("a node that is not registered yet counts as a client")
 	}
 }

@@ -37,8 +37,8 @@ func loginOf(ctx context.Context) *login {
 // otherwise escape the restrictions of its certificate.
 func (g *Guard) userOf(t *access.Table, l *login) *access.User {
 	u := t.User(l.name)
-	given := g.options.RedisPasswords
-	if !l.valid || !given.Accepts(t, u, l.password) || g.options.TLS && u.NoPass && !given.StandFor(u) {
+	flagPasswords := g.options.RedisPasswords
+	if !l.valid || !flagPasswords.Accepts(t, u, l.password) || g.options.TLS && u.NoPass && !flagPasswords.StandFor(u) {
 		return access.FailedLogin(l.name)
 	}
 	return u

@@ -50,7 +50,7 @@ func (g *Guard) Page(passwords []access.Password, next http.Handler) http.Handle
 		// This goroutine ends with the request.
 		go func() {
 			defer cancel()
-			for now := visitor; now == visitor && refusal == nil; now, refusal = visitorOf(t, passwords, r) {
+			for current := visitor; current == visitor && refusal == nil; current, refusal = visitorOf(t, passwords, r) {
 				select {
 				case <-t.Replaced():
 					t = g.options.Users.Table()
@@ -88,7 +88,7 @@ func visitorOf(t *access.Table, passwords []access.Password, r *http.Request) (V
 
 func (g *Guard) refuseVisitor(w http.ResponseWriter, r *http.Request, refusal *access.Refusal, hasPassword bool) {
 	// Do not log requests without credentials, because browsers always try that first.
-	if _, _, given := r.BasicAuth(); given {
+	if _, _, hasLogin := r.BasicAuth(); hasLogin {
 		g.options.Users.Log.Add(refusal, access.AtHTTP, "addr="+r.RemoteAddr)
 	}
 	if refusal.Reason != access.ReasonAuth {

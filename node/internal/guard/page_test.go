@@ -14,14 +14,14 @@ import (
 // visit returns a request with a login of the form name:password, or with none.
 func visit(path, login string) *http.Request {
 	r := httptest.NewRequest(http.MethodGet, path, nil)
-	if name, password, given := strings.Cut(login, ":"); given {
+	if name, password, hasLogin := strings.Cut(login, ":"); hasLogin {
 		r.SetBasicAuth(name, password)
 	}
 	return r
 }
 
 func TestWhoSeesThePage(t *testing.T) {
-	own := access.HashGiven("secret ", "secret")
+	pagePasswords := access.HashGiven("secret ", "secret")
 	for _, test := range []struct {
 		enforced    bool
 		passwords   []access.Password
@@ -30,12 +30,12 @@ func TestWhoSeesThePage(t *testing.T) {
 		visitor     Visitor
 	}{
 		{false, nil, "/", "", 200, Anybody},
-		{false, own, "/", "", 401, 0},
-		{false, own, "/", "x:", 401, 0},
-		{false, own, "/", "x:secre", 401, 0},
-		{false, own, "/", "x:secret", 200, Reader},
-		{false, own, "/", "viewer:viewer-pw", 200, Restricted},
-		{true, own, "/", "x:secret ", 200, Reader},
+		{false, pagePasswords, "/", "", 401, 0},
+		{false, pagePasswords, "/", "x:", 401, 0},
+		{false, pagePasswords, "/", "x:secre", 401, 0},
+		{false, pagePasswords, "/", "x:secret", 200, Reader},
+		{false, pagePasswords, "/", "viewer:viewer-pw", 200, Restricted},
+		{true, pagePasswords, "/", "x:secret ", 200, Reader},
 		{true, nil, "/", "", 401, 0},
 		{true, nil, "/", "default:", 401, 0},
 		{true, nil, "/", "open:anything", 401, 0},
@@ -50,10 +50,10 @@ func TestWhoSeesThePage(t *testing.T) {
 		w, answer, visitor := withUsers(t, test.enforced), httptest.NewRecorder(), Visitor(0)
 		w.set("open", "on nopass ~* +@all")
 		w.Page(test.passwords, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { visitor = VisitorOf(r) })).ServeHTTP(answer, visit(test.path, test.login))
-		asks, logged := answer.Header().Get("WWW-Authenticate") != "", len(w.options.Users.Log.Entries()) > 0
-		if answer.Code != test.code || visitor != test.visitor || asks != (test.code == 401) || logged != (test.code != 200 && test.login != "") {
+		asksForLogin, logged := answer.Header().Get("WWW-Authenticate") != "", len(w.options.Users.Log.Entries()) > 0
+		if answer.Code != test.code || visitor != test.visitor || asksForLogin != (test.code == 401) || logged != (test.code != 200 && test.login != "") {
 			t.Errorf("%q at %s, enforced %v, %d passwords: status %d, visitor %d, asks for a password %v, logged %v; want %d and %d",
-				test.login, test.path, test.enforced, len(test.passwords), answer.Code, visitor, asks, logged, test.code, test.visitor)
+				test.login, test.path, test.enforced, len(test.passwords), answer.Code, visitor, asksForLogin, logged, test.code, test.visitor)
 		}
 	}
 }

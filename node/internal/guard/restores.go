@@ -26,7 +26,7 @@ type restore struct {
 
 type notedRestore struct {
 	restore
-	at time.Time
+	notedAt time.Time
 }
 
 // noteRestore records an event in the config group after a successful call that begins or abandons a restore. Unlike
@@ -53,7 +53,7 @@ func (g *Guard) noteRestore(ctx context.Context, user string, request any) {
 		}
 	}
 	last := g.lastRestore.Load()
-	if last != nil && last.restore == r && time.Since(last.at) < noteEvery {
+	if last != nil && last.restore == r && time.Since(last.notedAt) < noteEvery {
 		return
 	}
 	g.lastRestore.Store(&notedRestore{r, time.Now()})

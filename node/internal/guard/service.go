@@ -39,7 +39,7 @@ func (g *Guard) GetUsers(ctx context.Context, r *flotillav1.GetUsersRequest) (*f
 // ChangeAccess implements the Access service.
 func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	// The Redis port calls this method directly, without the interceptor's check.
-	if err := g.knowsUsers(ctx); err != nil {
+	if err := g.checkUsersKnown(ctx); err != nil {
 		return nil, err
 	}
 	c, _ := access.CallerOf(ctx).(*caller)
@@ -51,7 +51,7 @@ func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequ
 	}
 	response, err := g.options.Cluster.ChangeAccess(ctx, &flotillav1.ChangeAccessRequest{Change: r.GetChange()})
 	if err == nil && r.GetConfirm() && response.GetRevision() != 0 {
-		response.UnconfirmedNodes = g.unconfirmed(ctx, response.Revision)
+		response.UnconfirmedNodes = g.awaitConfirmations(ctx, response.Revision)
 	}
 	return response, err
 }
@@ -70,7 +70,7 @@ func (g *Guard) GetAccessRecord(ctx context.Context, r *flotillav1.GetAccessReco
 	t := g.options.Users.Table()
 	all.Enforced = t.Enforced
 	all.Tls = g.options.TLS
-	all.Clients = merged(all.Clients)
+	all.Clients = mergeClients(all.Clients)
 	for _, c := range all.Clients {
 		c.Problem = problemOf(t, c)
 	}
@@ -125,9 +125,9 @@ func (g *Guard) addOthers(ctx context.Context, all *flotillav1.AccessRecord, m *
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.Name == g.options.Name })
 	records := make([]*flotillav1.AccessRecord, len(others))
-	var asked sync.WaitGroup
+	var calls sync.WaitGroup
 	for i, n := range others {
-		asked.Go(func() {
+		calls.Go(func() {
 			for _, conn := range g.options.Cluster.Conns(n.ID) {
 				if record, err := flotillav1.NewAccessClient(conn).GetAccessRecord(ctx, r); err == nil {
 					records[i] = record
@@ -136,7 +136,7 @@ func (g *Guard) addOthers(ctx context.Context, all *flotillav1.AccessRecord, m *
 			}
 		})
 	}
-	asked.Wait()
+	calls.Wait()
 	for i, record := range records {
 		if record == nil {
 			all.SilentNodes = append(all.SilentNodes, others[i].Name)
@@ -147,15 +147,15 @@ func (g *Guard) addOthers(ctx context.Context, all *flotillav1.AccessRecord, m *
 		all.ClientsSinceMs = max(all.ClientsSinceMs, record.ClientsSinceMs)
 		all.Warnings = union(all.Warnings, record.Warnings)
 	}
-	all.OutdatedNodes = outdated(append(others, shardmap.Node{Name: g.options.Name}), append(records, all))
+	all.OutdatedNodes = outdatedNodes(append(others, shardmap.Node{Name: g.options.Name}), append(records, all))
 }
 
 func union(a, b []string) []string {
 	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(a, b))))
 }
 
-// merged combines the entries for a client that several nodes have seen. The result has the most recent client first.
-func merged(seen []*flotillav1.SeenClient) (all []*flotillav1.SeenClient) {
+// mergeClients combines the entries for a client that several nodes have seen. The result has the most recent client first.
+func mergeClients(seen []*flotillav1.SeenClient) (all []*flotillav1.SeenClient) {
 	slices.SortStableFunc(seen, func(a, b *flotillav1.SeenClient) int { return cmp.Compare(b.LastMs, a.LastMs) })
 	byKey := make(map[clientKey]*flotillav1.SeenClient)
 	for _, c := range seen {
