@@ -8,30 +8,30 @@ import (
 
 // DialOptions returns options that make a gRPC connection dial through the route and report its outstanding calls. They
 // are for an owner that does not call Sent and Answered itself.
-func (t *Route) DialOptions() []grpc.DialOption {
+func (rt *Route) DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
-		grpc.WithContextDialer(t.Dial),
-		grpc.WithChainUnaryInterceptor(t.call),
-		grpc.WithChainStreamInterceptor(t.openStream),
+		grpc.WithContextDialer(rt.Dial),
+		grpc.WithChainUnaryInterceptor(rt.call),
+		grpc.WithChainStreamInterceptor(rt.openStream),
 	}
 }
 
-func (t *Route) call(ctx context.Context, method string, request, reply any, cc *grpc.ClientConn,
+func (rt *Route) call(ctx context.Context, method string, request, reply any, cc *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-	t.Sent(1)
-	defer t.Answered(1)
+	rt.Sent(1)
+	defer rt.Answered(1)
 	return invoke(ctx, method, request, reply, cc, options...)
 }
 
-func (t *Route) openStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+func (rt *Route) openStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
 	open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
-	t.Sent(1)
-	defer t.Answered(1)
+	rt.Sent(1)
+	defer rt.Answered(1)
 	s, err := open(ctx, desc, cc, method, options...)
 	if err != nil {
 		return nil, err
 	}
-	return routedStream{s, t}, nil
+	return routedStream{s, rt}, nil
 }
 
 type routedStream struct {

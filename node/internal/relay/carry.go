@@ -11,6 +11,7 @@ import (
 )
 
 const (
+	// pieceBytes limits the data in one message of a relayed connection.
 	pieceBytes = 32 << 10
 	// windowBytes limits the data that is sent but not yet acknowledged by the other side.
 	windowBytes = 1 << 20
@@ -25,8 +26,8 @@ type stream interface {
 // pipe copies bytes between a stream and a socket.
 type pipe struct {
 	stream stream
-	// sending serializes the calls of stream.Send.
-	sending    sync.Mutex
+	// sendMu serializes the calls of stream.Send.
+	sendMu     sync.Mutex
 	socket     net.Conn
 	sendWindow window
 	// lastActive is when data was last copied, in Unix nanoseconds.
@@ -34,7 +35,7 @@ type pipe struct {
 }
 
 func newPipe(s stream, socket net.Conn) *pipe {
-	return &pipe{stream: s, socket: socket, sendWindow: window{free: windowBytes, more: make(chan struct{}, 1)}}
+	return &pipe{stream: s, socket: socket, sendWindow: window{free: windowBytes, grown: make(chan struct{}, 1)}}
 }
 
 // run copies until the stream or the socket ends, and closes the socket. ctx must be the stream's context. The caller
@@ -62,7 +63,7 @@ func (p *pipe) send(ctx context.Context) error {
 				return err
 			}
 			p.lastActive.Store(time.Now().UnixNano())
-			if err := p.put(&flotillav1.RelayPiece{Data: buffer[:n]}); err != nil {
+			if err := p.sendPiece(&flotillav1.RelayPiece{Data: buffer[:n]}); err != nil {
 				return err
 			}
 		}
@@ -74,7 +75,7 @@ func (p *pipe) send(ctx context.Context) error {
 
 // receive copies from the stream to the socket.
 func (p *pipe) receive() error {
-	passed := 0
+	unacknowledged := 0
 	for {
 		m, err := p.stream.Recv()
 		if err != nil {
@@ -88,12 +89,12 @@ func (p *pipe) receive() error {
 		if _, err := p.socket.Write(m.GetData()); err != nil {
 			return err
 		}
-		passed += len(m.GetData())
-		if passed >= windowBytes/4 {
-			if err := p.put(&flotillav1.RelayPiece{Taken: uint32(passed)}); err != nil {
+		unacknowledged += len(m.GetData())
+		if unacknowledged >= windowBytes/4 {
+			if err := p.sendPiece(&flotillav1.RelayPiece{Taken: uint32(unacknowledged)}); err != nil {
 				return err
 			}
-			passed = 0
+			unacknowledged = 0
 		}
 	}
 }
@@ -103,9 +104,9 @@ func (p *pipe) idleFor(now time.Time) time.Duration {
 	return now.Sub(time.Unix(0, p.lastActive.Load()))
 }
 
-func (p *pipe) put(m *flotillav1.RelayPiece) error {
-	p.sending.Lock()
-	defer p.sending.Unlock()
+func (p *pipe) sendPiece(m *flotillav1.RelayPiece) error {
+	p.sendMu.Lock()
+	defer p.sendMu.Unlock()
 	return p.stream.Send(m)
 }
 
@@ -114,8 +115,8 @@ type window struct {
 	// mu guards free.
 	mu   sync.Mutex
 	free int
-	// more is signalled when free grows.
-	more chan struct{}
+	// grown is signalled when free grows.
+	grown chan struct{}
 }
 
 // acquire waits until the window is open, and takes n bytes from it. It may overdraw the window by less than one piece.
@@ -129,7 +130,7 @@ func (w *window) acquire(ctx context.Context, n int) error {
 		}
 		w.mu.Unlock()
 		select {
-		case <-w.more:
+		case <-w.grown:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -144,7 +145,7 @@ func (w *window) release(n int) {
 	w.free += n
 	w.mu.Unlock()
 	select {
-	case w.more <- struct{}{}:
+	case w.grown <- struct{}{}:
 	default:
 	}
 }

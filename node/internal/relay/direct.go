@@ -28,8 +28,8 @@ type directConn struct {
 	net.Conn
 	route *Route
 	addr  string
-	// to is the ID of the node at addr, or 0 while that is unknown.
-	to     atomic.Uint64
+	// target is the ID of the node at addr, or 0 while that is unknown.
+	target atomic.Uint64
 	opened time.Time
 	// readAt is when bytes last arrived, as an offset from opened.
 	readAt atomic.Int64
@@ -40,61 +40,61 @@ type directConn struct {
 	timer *time.Timer
 	// waitingSince is when the connection began to wait for data. It is zero if no data is expected.
 	waitingSince time.Time
-	// suspect is true if the connection must be checked even without outstanding requests.
-	suspect bool
+	// isSuspect is true if the connection must be checked even without outstanding requests.
+	isSuspect bool
 	// usedAt is when the connection last stopped waiting for data.
 	usedAt time.Time
 	closed bool
 }
 
-// trackDirect makes conn the route's direct connection. to is 0 if the node at addr is unknown.
-func (t *Route) trackDirect(to raft.NodeID, addr string, conn net.Conn) net.Conn {
-	c := &directConn{Conn: conn, route: t, addr: addr, opened: time.Now()}
-	c.to.Store(uint64(to))
-	t.mu.Lock()
-	t.direct = c
-	if t.pending > 0 {
-		c.scheduleCheckLocked(t.relay.probeAfter())
+// trackDirect makes conn the route's direct connection. target is 0 if the node at addr is unknown.
+func (rt *Route) trackDirect(target raft.NodeID, addr string, conn net.Conn) net.Conn {
+	c := &directConn{Conn: conn, route: rt, addr: addr, opened: time.Now()}
+	c.target.Store(uint64(target))
+	rt.mu.Lock()
+	rt.direct = c
+	if rt.pending > 0 {
+		c.scheduleCheckLocked(rt.relay.probeAfter())
 	}
-	t.mu.Unlock()
-	t.relay.mu.Lock()
-	defer t.relay.mu.Unlock()
-	t.relay.direct[c] = struct{}{}
+	rt.mu.Unlock()
+	rt.relay.mu.Lock()
+	defer rt.relay.mu.Unlock()
+	rt.relay.direct[c] = struct{}{}
 	return c
 }
 
 // node returns the node at the other end, or 0 if the shard map does not list it yet. A connection can be older than
 // that entry: a node joins its cluster over one, and keeps using it afterwards. The caller must hold no lock.
 func (c *directConn) node() raft.NodeID {
-	if c.to.Load() == 0 {
+	if c.target.Load() == 0 {
 		if id, known := c.route.relay.peerAt(c.addr); known {
-			c.to.Store(uint64(id))
+			c.target.Store(uint64(id))
 		}
 	}
-	return raft.NodeID(c.to.Load())
+	return raft.NodeID(c.target.Load())
 }
 
 // Sent adds to the number of outstanding requests. The caller must later report each of them to Answered. Sent(0)
-// reports a message that may get no response; any sign of life from the node then ends the wait.
-func (t *Route) Sent(requests int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.pending += requests
-	if c := t.direct; c != nil {
-		if c.waitingSince.IsZero() || t.pending == requests && requests > 0 {
+// reports a message that may get no response; any sign of life from the node then ends the wait for that response.
+func (rt *Route) Sent(requests int) {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	rt.pending += requests
+	if c := rt.direct; c != nil {
+		if c.waitingSince.IsZero() || rt.pending == requests && requests > 0 {
 			c.waitingSince = time.Time{}
-			c.scheduleCheckLocked(t.relay.probeAfter())
+			c.scheduleCheckLocked(rt.relay.probeAfter())
 		}
-		c.suspect = c.suspect || requests == 0
+		c.isSuspect = c.isSuspect || requests == 0
 	}
 }
 
 // Answered subtracts requests that have completed or were abandoned.
-func (t *Route) Answered(requests int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.pending = max(0, t.pending-requests)
-	if c := t.direct; c != nil && t.pending == 0 && !c.suspect {
+func (rt *Route) Answered(requests int) {
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
+	rt.pending = max(0, rt.pending-requests)
+	if c := rt.direct; c != nil && rt.pending == 0 && !c.isSuspect {
 		c.stopLocked()
 	}
 }
@@ -116,11 +116,11 @@ func (c *directConn) scheduleCheckLocked(after time.Duration) {
 
 func (c *directConn) stopLocked() {
 	c.waitingSince = time.Time{}
-	c.suspect = false
+	c.isSuspect = false
 	c.usedAt = time.Now()
 	switch {
 	case c.timer == nil:
-	case c.route.resends && !c.closed:
+	case c.route.ownerResends && !c.closed:
 		c.timer.Reset(unusedTime)
 	default:
 		c.timer.Stop()
@@ -136,39 +136,39 @@ func (c *directConn) check() {
 // shouldClose reports whether the connection has been idle for too long, or waits for a node that does not respond to
 // pings. If not, it schedules the next check if one is needed.
 func (c *directConn) shouldClose() bool {
-	t := c.route
-	to := c.node()
+	rt := c.route
+	target := c.node()
 	pings := c.route.relay.options.Pings
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
 	if c.waitingSince.IsZero() {
-		unused := t.resends && time.Since(c.usedAt) >= unusedTime
-		if unused && pings.Alive(to) {
+		isUnused := rt.ownerResends && time.Since(c.usedAt) >= unusedTime
+		if isUnused && pings.Alive(target) {
 			c.stopLocked()
 			return false
 		}
-		return unused
+		return isUnused
 	}
-	if read := c.opened.Add(time.Duration(c.readAt.Load())); read.After(c.waitingSince) {
-		c.waitingSince = read
-		c.suspect = false
+	if lastRead := c.opened.Add(time.Duration(c.readAt.Load())); lastRead.After(c.waitingSince) {
+		c.waitingSince = lastRead
+		c.isSuspect = false
 	}
-	left := t.relay.probeAfter() - time.Since(c.waitingSince)
+	remaining := rt.relay.probeAfter() - time.Since(c.waitingSince)
 	switch {
-	case t.pending == 0 && (!c.suspect || to == 0 || pings.Alive(to)):
+	case rt.pending == 0 && (!c.isSuspect || target == 0 || pings.Alive(target)):
 		c.stopLocked()
-	case left > 0:
-		c.scheduleCheckLocked(left)
-	case to == 0:
+	case remaining > 0:
+		c.scheduleCheckLocked(remaining)
+	case target == 0:
 		c.scheduleCheckLocked(pingInterval)
-	case pings.Silent(to):
+	case pings.Silent(target):
 		return true
-	case pings.Alive(to):
+	case pings.Alive(target):
 		// A long interval is enough, because PeerDown is called if the node stops responding.
-		pings.Ask(to)
+		pings.Ask(target)
 		c.scheduleCheckLocked(pingInterval)
 	default:
-		pings.Ask(to)
+		pings.Ask(target)
 		c.scheduleCheckLocked(pollInterval)
 	}
 	return false
@@ -187,14 +187,14 @@ func (c *directConn) Read(b []byte) (int, error) {
 
 // Close closes the connection.
 func (c *directConn) Close() error {
-	t := c.route
-	t.mu.Lock()
+	rt := c.route
+	rt.mu.Lock()
 	c.closed = true
 	c.stopLocked()
-	t.mu.Unlock()
-	t.relay.mu.Lock()
-	delete(t.relay.direct, c)
-	t.relay.mu.Unlock()
+	rt.mu.Unlock()
+	rt.relay.mu.Lock()
+	delete(rt.relay.direct, c)
+	rt.relay.mu.Unlock()
 	return c.Conn.Close()
 }
 
@@ -212,12 +212,12 @@ func (r *Relay) PeerDown(node raft.NodeID) {
 }
 
 func (c *directConn) markSuspect() {
-	t := c.route
-	t.mu.Lock()
-	defer t.mu.Unlock()
+	rt := c.route
+	rt.mu.Lock()
+	defer rt.mu.Unlock()
 	if c.waitingSince.IsZero() {
-		c.suspect = true
-		c.scheduleCheckLocked(idleProbeDelay + t.relay.options.Pings.Lateness())
+		c.isSuspect = true
+		c.scheduleCheckLocked(idleProbeDelay + rt.relay.options.Pings.Lateness())
 		return
 	}
 	c.scheduleCheckLocked(0)

@@ -53,8 +53,8 @@ type Options struct {
 type Relay struct {
 	flotillav1.UnimplementedRelayServer
 	options Options
-	// carried is a semaphore for the connections that this node relays for others.
-	carried chan struct{}
+	// carrySlots is a semaphore for the connections that this node relays for others.
+	carrySlots chan struct{}
 
 	// ctx is cancelled by Close.
 	ctx    context.Context
@@ -65,8 +65,8 @@ type Relay struct {
 	// mu guards the fields below.
 	mu     sync.Mutex
 	closed bool
-	// through maps each target node to the node that last relayed a connection to it.
-	through map[raft.NodeID]raft.NodeID
+	// lastRelay maps each target node to the node that last relayed a connection to it.
+	lastRelay map[raft.NodeID]raft.NodeID
 	// direct is the set of open direct connections, including those dialed for others.
 	direct map[*directConn]struct{}
 	// relayed counts this node's relayed connections by target node.
@@ -78,11 +78,11 @@ func New(options Options) *Relay {
 	options.CarriedMax = cmp.Or(options.CarriedMax, CarriedMax)
 	options.Logger = cmp.Or(options.Logger, slog.New(slog.DiscardHandler))
 	r := &Relay{
-		options: options,
-		carried: make(chan struct{}, options.CarriedMax),
-		through: make(map[raft.NodeID]raft.NodeID),
-		direct:  make(map[*directConn]struct{}),
-		relayed: make(map[raft.NodeID]int),
+		options:    options,
+		carrySlots: make(chan struct{}, options.CarriedMax),
+		lastRelay:  make(map[raft.NodeID]raft.NodeID),
+		direct:     make(map[*directConn]struct{}),
+		relayed:    make(map[raft.NodeID]int),
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	return r
@@ -117,25 +117,25 @@ func (r *Relay) Reaches(node raft.NodeID) bool {
 	return r.relayed[node] > 0
 }
 
-// Uses reports whether via is the most recent relay for any node to which a relayed connection is still open.
-func (r *Relay) Uses(via raft.NodeID) bool {
+// Uses reports whether relayNode is the most recent relay for any node to which a relayed connection is still open.
+func (r *Relay) Uses(relayNode raft.NodeID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for to := range r.relayed {
-		if r.through[to] == via {
+	for target := range r.relayed {
+		if r.lastRelay[target] == relayNode {
 			return true
 		}
 	}
 	return false
 }
 
-// count adds n to the number of relayed connections to a node.
-func (r *Relay) count(to raft.NodeID, n int) {
+// addRelayed adds n to the number of relayed connections to a node.
+func (r *Relay) addRelayed(target raft.NodeID, n int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.relayed[to] += n
-	if r.relayed[to] == 0 {
-		delete(r.relayed, to)
+	r.relayed[target] += n
+	if r.relayed[target] == 0 {
+		delete(r.relayed, target)
 	}
 }
 
@@ -145,23 +145,23 @@ var (
 	errSilent    = errors.New("it does not respond")
 )
 
-// Connect carries a connection for another node; see flotillav1.Relay.
+// Connect carries (relays) a connection for another node; see flotillav1.Relay.
 func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 	first, err := s.Recv()
 	if err != nil {
 		return err
 	}
-	to, err := r.mayCarry(first)
+	target, err := r.mayCarry(first)
 	if err != nil {
 		return err
 	}
 	select {
-	case r.carried <- struct{}{}:
-		defer func() { <-r.carried }()
+	case r.carrySlots <- struct{}{}:
+		defer func() { <-r.carrySlots }()
 	default:
-		return status.Errorf(codes.ResourceExhausted, "the node already carries %d connections for others", cap(r.carried))
+		return status.Errorf(codes.ResourceExhausted, "the node already carries %d connections for others", cap(r.carrySlots))
 	}
-	return r.carry(s.Context(), to, func(ctx context.Context, socket net.Conn) error {
+	return r.carry(s.Context(), target, func(ctx context.Context, socket net.Conn) error {
 		if err := s.Send(new(flotillav1.RelayPiece)); err != nil {
 			return err
 		}
@@ -170,8 +170,9 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 	})
 }
 
-// carry dials a member directly, and calls use with the socket. use must return when its context ends.
-func (r *Relay) carry(ctx context.Context, to shardmap.Node, use func(context.Context, net.Conn) error) error {
+// carry dials a member directly, and calls the function serve with the socket. That function must return
+// when its context ends.
+func (r *Relay) carry(ctx context.Context, target shardmap.Node, serve func(context.Context, net.Conn) error) error {
 	if !r.enter() {
 		return status.Error(codes.Unavailable, errClosed.Error())
 	}
@@ -179,8 +180,8 @@ func (r *Relay) carry(ctx context.Context, to shardmap.Node, use func(context.Co
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(r.ctx, cancel)()
-	dialing, connected := context.WithTimeout(ctx, r.dialTimeout())
-	direct := r.dialUnlessSilent(dialing, to.ID, to.Addr)
+	dialCtx, cancelDial := context.WithTimeout(ctx, r.dialTimeout())
+	direct := r.dialUnlessSilent(dialCtx, target.ID, target.Addr)
 	var socket net.Conn
 	err := errSilent
 	if direct.ended() {
@@ -189,42 +190,42 @@ func (r *Relay) carry(ctx context.Context, to shardmap.Node, use func(context.Co
 	} else {
 		direct.abandon()
 	}
-	connected()
+	cancelDial()
 	if err != nil {
-		return status.Errorf(codes.Unavailable, "node %d cannot be reached from here: %v", to.ID, err)
+		return status.Errorf(codes.Unavailable, "node %d cannot be reached from here: %v", target.ID, err)
 	}
-	carried := r.NewRoute(false)
+	route := r.NewRoute(false)
 	// A relay cannot see whether requests are outstanding, so it assumes that one always is.
-	carried.Sent(1)
+	route.Sent(1)
 	// If this closes the socket, the node that asked for it dials again.
-	socket = carried.trackDirect(to.ID, to.Addr, socket)
+	socket = route.trackDirect(target.ID, target.Addr, socket)
 	defer socket.Close()
-	return use(ctx, socket)
+	return serve(ctx, socket)
 }
 
 // mayCarry returns the node to connect to, or an error if this node must not or cannot connect it.
-func (r *Relay) mayCarry(first *flotillav1.RelayPiece) (to shardmap.Node, err error) {
+func (r *Relay) mayCarry(first *flotillav1.RelayPiece) (peer shardmap.Node, err error) {
 	cluster, self := r.options.Identity()
 	e := first.GetEnvelope()
 	m := r.options.Map()
 	target := raft.NodeID(first.GetNode())
 	if self == 0 || m == nil {
-		return to, errNoCluster
+		return peer, errNoCluster
 	}
 	if e.GetClusterId() != cluster || e.GetToNode() != uint64(self) {
-		return to, status.Errorf(codes.FailedPrecondition, "this is node %d of cluster %q, not node %d of %.64q", self, cluster, e.GetToNode(), e.GetClusterId())
+		return peer, status.Errorf(codes.FailedPrecondition, "this is node %d of cluster %q, not node %d of %.64q", self, cluster, e.GetToNode(), e.GetClusterId())
 	}
 	if _, known := member(m, raft.NodeID(e.GetFromNode())); !known {
-		return to, status.Errorf(codes.FailedPrecondition, "node %d is not a member of the cluster", e.GetFromNode())
+		return peer, status.Errorf(codes.FailedPrecondition, "node %d is not a member of the cluster", e.GetFromNode())
 	}
-	to, known := member(m, target)
+	peer, known := member(m, target)
 	if !known || target == self || uint64(target) == e.GetFromNode() {
-		return to, status.Errorf(codes.FailedPrecondition, "there is no node %d to connect to", target)
+		return peer, status.Errorf(codes.FailedPrecondition, "there is no node %d to connect to", target)
 	}
 	if r.options.Pings.Silent(target) {
-		return to, status.Errorf(codes.Unavailable, "node %d does not respond to this node either", target)
+		return peer, status.Errorf(codes.Unavailable, "node %d does not respond to this node either", target)
 	}
-	return to, nil
+	return peer, nil
 }
 
 // member finds a node that belongs to the cluster and has an address.

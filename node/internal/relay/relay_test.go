@@ -39,8 +39,8 @@ type world struct {
 type testNode struct {
 	*Relay
 	id raft.NodeID
-	// carries counts the calls of Relay.Connect, both accepted and refused.
-	carries atomic.Int64
+	// connectCalls counts the calls of Relay.Connect, both accepted and refused.
+	connectCalls atomic.Int64
 }
 
 // pings is a fake failure detector that always knows which links are cut.
@@ -54,7 +54,8 @@ func (p pings) Silent(to raft.NodeID) bool { return p.w.isCut(p.self, to) }
 func (p pings) Ask(raft.NodeID)            {}
 func (p pings) Lateness() time.Duration    { return 0 }
 
-func newWorld(t *testing.T, nodes int, old ...raft.NodeID) *world {
+// newWorld starts a cluster. Those in oldNodes run a release that has no relay service.
+func newWorld(t *testing.T, nodes int, oldNodes ...raft.NodeID) *world {
 	w := &world{T: t, shards: &shardmap.Map{ClusterID: "c"}, cut: make(map[[2]raft.NodeID]bool)}
 	var listeners []net.Listener
 	for i := range nodes {
@@ -75,12 +76,12 @@ func newWorld(t *testing.T, nodes int, old ...raft.NodeID) *world {
 			CarriedMax: 2,
 		})
 		count := grpc.StreamInterceptor(func(s any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-			n.carries.Add(1)
+			n.connectCalls.Add(1)
 			return handle(s, stream)
 		})
 		server := grpc.NewServer(append(wire.ServerOptions(), count)...)
 		healthv1.RegisterHealthServer(server, health.NewServer())
-		if !slices.Contains(old, n.id) {
+		if !slices.Contains(oldNodes, n.id) {
 			n.Register(server)
 		}
 		go server.Serve(l)
@@ -123,8 +124,8 @@ func (w *world) conn(addr string, dial func(context.Context, string) (net.Conn, 
 	return conn
 }
 
-// reach returns a connection from the first node to another node, and its route.
-func (w *world) reach(to raft.NodeID, resends bool) (*grpc.ClientConn, *Route) {
+// connectTo returns a connection from the first node to another node, and its route.
+func (w *world) connectTo(to raft.NodeID, resends bool) (*grpc.ClientConn, *Route) {
 	route := w.nodes[0].NewRoute(resends)
 	return w.conn(w.shards.Nodes[to-1].Addr, route.Dial), route
 }
@@ -141,7 +142,7 @@ func (w *world) check(conn *grpc.ClientConn) error {
 func TestAThirdNodeConnects(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 5, 2)
-		conn, route := w.reach(5, true)
+		conn, route := w.connectTo(5, true)
 		if err := w.check(conn); err != nil || route.Relayed() {
 			t.Fatalf("directly: %v, relayed: %t", err, route.Relayed())
 		}
@@ -177,7 +178,7 @@ func TestTheDirectWayIsTakenAgain(t *testing.T) {
 		var conns []*grpc.ClientConn
 		var routes []*Route
 		for _, resends := range []bool{true, false} {
-			conn, route := w.reach(3, resends)
+			conn, route := w.connectTo(3, resends)
 			watch, err := healthv1.NewHealthClient(conn).Watch(t.Context(), new(healthv1.HealthCheckRequest))
 			if err == nil {
 				_, err = watch.Recv()
@@ -197,7 +198,7 @@ func TestTheDirectWayIsTakenAgain(t *testing.T) {
 		if err := w.check(conns[1]); err != nil || !routes[1].Relayed() {
 			t.Errorf("a call over the other: %v, relayed: %t", err, routes[1].Relayed())
 		}
-		if _, err := watches[1].Recv(); err == nil || time.Since(healed) < quietAfter-quietTime {
+		if _, err := watches[1].Recv(); err == nil || time.Since(healed) < finishTime-quietTime {
 			t.Errorf("the other connection: %v after %v", err, time.Since(healed))
 		}
 		for i, conn := range conns {
@@ -225,7 +226,7 @@ func TestWhatIsNotCarried(t *testing.T) {
 			return err
 		}
 		for _, x := range []struct {
-			about          string
+			name           string
 			cluster        string
 			from, to, node uint64
 			want           codes.Code
@@ -245,7 +246,7 @@ func TestWhatIsNotCarried(t *testing.T) {
 			{"one too many", "c", 1, 2, 3, codes.ResourceExhausted},
 		} {
 			if err := ask(x.cluster, x.from, x.to, x.node); status.Code(err) != x.want {
-				t.Errorf("%s: %v, want %v", x.about, err, x.want)
+				t.Errorf("%s: %v, want %v", x.name, err, x.want)
 			}
 		}
 	})
@@ -265,8 +266,8 @@ func TestADeadNode(t *testing.T) {
 			t.Errorf("connected over %v", conn.RemoteAddr())
 		}
 		for _, n := range w.nodes[1:3] {
-			if asked := n.carries.Load(); asked != 1 {
-				t.Errorf("node %d was asked %d times", n.id, asked)
+			if calls := n.connectCalls.Load(); calls != 1 {
+				t.Errorf("node %d was asked %d times", n.id, calls)
 			}
 		}
 	})
@@ -307,19 +308,19 @@ func (p forgetfulPings) Silent(to raft.NodeID) bool {
 // gives up soon. Its later attempts find the only relay that reaches the node.
 func TestAWatchAsksFewThirdNodes(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		const lost, notice = 12, 650 * time.Millisecond
-		w := newWorld(t, lost)
-		addr := w.shards.Nodes[lost-1].Addr
-		w.setCut(1, lost, true)
-		w.nodes[0].options.Pings = forgetfulPings{pings{w, 1}, time.Now().Add(notice / 2)}
+		const lostNode, noticeDelay = 12, 650 * time.Millisecond
+		w := newWorld(t, lostNode)
+		addr := w.shards.Nodes[lostNode-1].Addr
+		w.setCut(1, lostNode, true)
+		w.nodes[0].options.Pings = forgetfulPings{pings{w, 1}, time.Now().Add(noticeDelay / 2)}
 		// helper is the only node that reaches the lost one.
 		var helper atomic.Uint64
-		for _, n := range w.nodes[1 : lost-1] {
+		for _, n := range w.nodes[1 : lostNode-1] {
 			n.options.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 				if helper.Load() == uint64(n.id) {
 					return w.dial(ctx, n.id, addr)
 				}
-				time.Sleep(notice)
+				time.Sleep(noticeDelay)
 				return nil, errSilent
 			}
 		}
@@ -362,16 +363,16 @@ func TestAWatchReachesANodeThatIsBack(t *testing.T) {
 type memStream struct {
 	ctx     context.Context
 	in, out chan *flotillav1.RelayPiece
-	// unread counts the bytes in out that the other end has not read. other counts those in
-	// in.
-	unread *atomic.Int64
-	other  *atomic.Int64
-	// most is the highest value of unread. It is atomic because a Send can outlast pipe.run.
-	most atomic.Int64
+	// unread counts the bytes in the channel out that the other end has not read. unreadIn counts the bytes in
+	// the channel in that this end has not read.
+	unread   *atomic.Int64
+	unreadIn *atomic.Int64
+	// unreadMax is the highest value of unread. It is atomic because a Send can outlast pipe.run.
+	unreadMax atomic.Int64
 }
 
 func (s *memStream) Send(m *flotillav1.RelayPiece) error {
-	s.most.Store(max(s.most.Load(), s.unread.Add(int64(len(m.Data)))))
+	s.unreadMax.Store(max(s.unreadMax.Load(), s.unread.Add(int64(len(m.Data)))))
 	select {
 	case s.out <- &flotillav1.RelayPiece{Data: bytes.Clone(m.Data), Taken: m.Taken}:
 		return nil
@@ -383,7 +384,7 @@ func (s *memStream) Send(m *flotillav1.RelayPiece) error {
 func (s *memStream) Recv() (*flotillav1.RelayPiece, error) {
 	select {
 	case m := <-s.in:
-		s.other.Add(-int64(len(m.Data)))
+		s.unreadIn.Add(-int64(len(m.Data)))
 		return m, nil
 	case <-s.ctx.Done():
 		return nil, s.ctx.Err()
@@ -395,9 +396,9 @@ func TestBytesInFlightAreLimited(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	there, back := make(chan *flotillav1.RelayPiece, 4096), make(chan *flotillav1.RelayPiece, 4096)
+	leftToRight, rightToLeft := make(chan *flotillav1.RelayPiece, 4096), make(chan *flotillav1.RelayPiece, 4096)
 	var a, b atomic.Int64
-	left, right := &memStream{ctx: ctx, in: back, out: there, unread: &a, other: &b}, &memStream{ctx: ctx, in: there, out: back, unread: &b, other: &a}
+	left, right := &memStream{ctx: ctx, in: rightToLeft, out: leftToRight, unread: &a, unreadIn: &b}, &memStream{ctx: ctx, in: leftToRight, out: rightToLeft, unread: &b, unreadIn: &a}
 	near, nearEnd := net.Pipe()
 	far, farEnd := net.Pipe()
 	var running sync.WaitGroup
@@ -405,22 +406,22 @@ func TestBytesInFlightAreLimited(t *testing.T) {
 	running.Go(func() { newPipe(right, farEnd).run(ctx) })
 
 	sent := bytes.Repeat([]byte("0123456789abcdef!"), 1<<20)
-	for _, way := range [][2]net.Conn{{near, far}, {far, near}} {
-		way[0].SetWriteDeadline(time.Now().Add(200 * time.Millisecond))
-		n, err := way[0].Write(sent)
+	for _, direction := range [][2]net.Conn{{near, far}, {far, near}} {
+		direction[0].SetWriteDeadline(time.Now().Add(200 * time.Millisecond))
+		n, err := direction[0].Write(sent)
 		if err == nil || n > windowBytes+3*pieceBytes {
 			t.Errorf("nobody reads, but %d bytes were taken: %v", n, err)
 		}
-		way[0].SetWriteDeadline(time.Time{})
-		running.Go(func() { way[0].Write(sent[n:]) })
+		direction[0].SetWriteDeadline(time.Time{})
+		running.Go(func() { direction[0].Write(sent[n:]) })
 		got := make([]byte, len(sent))
-		if _, err := io.ReadFull(way[1], got); err != nil || !bytes.Equal(got, sent) {
+		if _, err := io.ReadFull(direction[1], got); err != nil || !bytes.Equal(got, sent) {
 			t.Errorf("what arrives is different: %v", err)
 		}
 	}
 	cancel()
 	running.Wait()
-	if most := max(left.most.Load(), right.most.Load()); most > windowBytes+pieceBytes {
-		t.Errorf("%d bytes were in flight, at most %d are allowed", most, windowBytes)
+	if unreadMax := max(left.unreadMax.Load(), right.unreadMax.Load()); unreadMax > windowBytes+pieceBytes {
+		t.Errorf("%d bytes were in flight, at most %d are allowed", unreadMax, windowBytes)
 	}
 }

@@ -31,17 +31,17 @@ const (
 	relaysMin = 2
 
 	// A relayed connection is closed once the target has responded directly for directTime, if its owner retries
-	// requests. Otherwise calls in flight get quietAfter to finish, and the connection must also have been idle for
+	// requests. Otherwise calls in flight get finishTime to finish, and the connection must also have been idle for
 	// quietTime.
 	directTime = time.Second
-	quietAfter = 5 * time.Second
+	finishTime = 5 * time.Second
 	quietTime  = 250 * time.Millisecond
 )
 
-// Route dials the connections of one owner to one node.
+// Route dials the connections of one owner, such as a gRPC connection, to one node.
 type Route struct {
-	relay   *Relay
-	resends bool
+	relay        *Relay
+	ownerResends bool
 	// failFast is true if the route tries few relays, and does not wait long for an unresponsive node.
 	failFast bool
 	relayed  atomic.Bool
@@ -54,45 +54,45 @@ type Route struct {
 	direct *directConn
 }
 
-// NewRoute returns a Route that has not dialed yet. resends says that the owner sends requests again if their
-// connection breaks. A relayed connection may then end while it is busy.
-func (r *Relay) NewRoute(resends bool) *Route { return &Route{relay: r, resends: resends} }
+// NewRoute returns a Route that has not dialed yet. The argument resends says that the owner sends requests
+// again if their connection breaks. A relayed connection may then end while it is busy.
+func (r *Relay) NewRoute(resends bool) *Route { return &Route{relay: r, ownerResends: resends} }
 
 // NewWatchRoute returns a Route for watches, which always expect data, and resume if their connection breaks. A watch
 // cannot try another replica while it dials, so the route tries few relays and gives up quickly.
 func (r *Relay) NewWatchRoute() *Route {
-	return &Route{relay: r, resends: true, failFast: true, pending: 1}
+	return &Route{relay: r, ownerResends: true, failFast: true, pending: 1}
 }
 
 // Relayed reports whether the last connection leads through a third node.
-func (t *Route) Relayed() bool { return t.relayed.Load() }
+func (rt *Route) Relayed() bool { return rt.relayed.Load() }
 
 // Dial connects to an address before ctx ends. It is for grpc.WithContextDialer.
-func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
-	t.relayed.Store(false)
-	r := t.relay
+func (rt *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
+	rt.relayed.Store(false)
+	r := rt.relay
 	ctx, cancel := context.WithTimeout(ctx, r.dialTimeout())
 	defer cancel()
-	to, isPeer := r.peerAt(addr)
+	target, isPeer := r.peerAt(addr)
 	if !isPeer {
 		conn, err := r.options.Dial(ctx, addr)
 		if err != nil {
 			return nil, err
 		}
-		return t.trackDirect(0, addr, conn), nil
+		return rt.trackDirect(0, addr, conn), nil
 	}
-	direct := r.dialUnlessSilent(ctx, to, addr)
-	if !r.options.Pings.Silent(to) && direct.ended() && direct.err == nil {
-		return t.trackDirect(to, addr, direct.conn), nil
+	direct := r.dialUnlessSilent(ctx, target, addr)
+	if !r.options.Pings.Silent(target) && direct.ended() && direct.err == nil {
+		return rt.trackDirect(target, addr, direct.conn), nil
 	}
-	candidates := r.relayCandidates(to)
-	if t.failFast {
+	candidates := r.relayCandidates(target)
+	if rt.failFast {
 		candidates = candidates[:min(len(candidates), relaysFailFast)]
 	}
-	conn, err := r.dialRelayed(ctx, candidates, to, t.resends)
+	conn, err := r.dialRelayed(ctx, candidates, target, rt.ownerResends)
 	if err != nil {
 		// If the direct dial is still pending, the node was found unresponsive, even if Pings no longer reports that.
-		if t.failFast && direct.pendingAfter(ctx, r.probeAfter()) {
+		if rt.failFast && direct.pendingAfter(ctx, r.probeAfter()) {
 			direct.abandon()
 			return nil, errSilent
 		}
@@ -100,10 +100,10 @@ func (t *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		return t.trackDirect(to, addr, conn), nil
+		return rt.trackDirect(target, addr, conn), nil
 	}
 	direct.abandon()
-	t.relayed.Store(true)
+	rt.relayed.Store(true)
 	return conn, nil
 }
 
@@ -147,20 +147,20 @@ func (r *Relay) dialTimeout() time.Duration { return dialTime + r.options.Pings.
 
 // dialUnlessSilent starts a direct dial. It returns when the dial has finished, or when pings show that the node does
 // not respond.
-func (r *Relay) dialUnlessSilent(ctx context.Context, to raft.NodeID, addr string) *dialAttempt {
+func (r *Relay) dialUnlessSilent(ctx context.Context, target raft.NodeID, addr string) *dialAttempt {
 	pings := r.options.Pings
 	d := r.dial(ctx, addr)
-	for probeAt := time.Now().Add(r.probeAfter()); !pings.Silent(to) && d.pendingAfter(ctx, pollInterval); {
+	for probeAt := time.Now().Add(r.probeAfter()); !pings.Silent(target) && d.pendingAfter(ctx, pollInterval); {
 		if !time.Now().Before(probeAt) {
-			pings.Ask(to)
+			pings.Ask(target)
 		}
 	}
 	return d
 }
 
-// pendingAfter waits for up to t. It returns false as soon as the attempt or ctx ends.
-func (d *dialAttempt) pendingAfter(ctx context.Context, t time.Duration) bool {
-	timer := time.NewTimer(t)
+// pendingAfter waits for up to timeout. It returns false as soon as the attempt or ctx ends.
+func (d *dialAttempt) pendingAfter(ctx context.Context, timeout time.Duration) bool {
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -205,48 +205,48 @@ var errNoOtherNode = errors.New("no other node responds")
 
 // relayResult is the result of asking one node to relay a connection.
 type relayResult struct {
-	from raft.NodeID
-	conn net.Conn
-	err  error
+	relayNode raft.NodeID
+	conn      net.Conn
+	err       error
 }
 
 // dialRelayed tries the candidates in order, and returns the first relayed connection. It starts the next attempt when
 // one fails, or after hedgeDelay.
-func (r *Relay) dialRelayed(ctx context.Context, candidates []shardmap.Node, to raft.NodeID, resends bool) (net.Conn, error) {
+func (r *Relay) dialRelayed(ctx context.Context, candidates []shardmap.Node, target raft.NodeID, resends bool) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	results := make(chan relayResult, len(candidates))
-	rest := candidates
-	last := errNoOtherNode
-	open := 0
-	defer func() { go closeAll(results, open) }()
-	for len(rest) > 0 || open > 0 {
-		if len(rest) > 0 {
-			via := rest[0]
-			rest = rest[1:]
-			open++
+	untried := candidates
+	lastErr := errNoOtherNode
+	pendingAttempts := 0
+	defer func() { go closeAll(results, pendingAttempts) }()
+	for len(untried) > 0 || pendingAttempts > 0 {
+		if len(untried) > 0 {
+			via := untried[0]
+			untried = untried[1:]
+			pendingAttempts++
 			// This goroutine ends with ctx.
 			go func() {
-				conn, err := r.connect(ctx, via, to, resends)
+				conn, err := r.connect(ctx, via, target, resends)
 				results <- relayResult{via.ID, conn, err}
 			}()
 		}
-		next := time.NewTimer(hedgeDelay)
+		hedge := time.NewTimer(hedgeDelay)
 		select {
 		case a := <-results:
-			next.Stop()
-			open--
+			hedge.Stop()
+			pendingAttempts--
 			if a.err == nil {
-				r.rememberRelay(to, a.from)
+				r.rememberRelay(target, a.relayNode)
 				return a.conn, nil
 			}
-			last = a.err
-		case <-next.C:
+			lastErr = a.err
+		case <-hedge.C:
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
 	}
-	return nil, last
+	return nil, lastErr
 }
 
 // closeAll closes the connections that arrive too late.
@@ -259,18 +259,18 @@ func closeAll(late <-chan relayResult, n int) {
 }
 
 // relayCandidates returns nodes that may be able to relay to the target. The last successful relay comes first.
-func (r *Relay) relayCandidates(to raft.NodeID) []shardmap.Node {
+func (r *Relay) relayCandidates(target raft.NodeID) []shardmap.Node {
 	_, self := r.options.Identity()
 	m := r.options.Map()
 	r.mu.Lock()
-	last := r.through[to]
+	lastRelay := r.lastRelay[target]
 	r.mu.Unlock()
 	var candidates, unknown []shardmap.Node
 	for _, i := range rand.Perm(len(m.Nodes)) {
 		n := m.Nodes[i]
 		switch {
-		case n.ID == self || n.ID == to || n.State == shardmap.NodeRemoved || n.Addr == "" || r.options.Pings.Silent(n.ID):
-		case n.ID == last:
+		case n.ID == self || n.ID == target || n.State == shardmap.NodeRemoved || n.Addr == "" || r.options.Pings.Silent(n.ID):
+		case n.ID == lastRelay:
 			candidates = slices.Insert(candidates, 0, n)
 		case r.options.Pings.Alive(n.ID):
 			candidates = append(candidates, n)
@@ -283,18 +283,18 @@ func (r *Relay) relayCandidates(to raft.NodeID) []shardmap.Node {
 }
 
 // rememberRelay records which node has relayed a connection to the target.
-func (r *Relay) rememberRelay(to, through raft.NodeID) {
+func (r *Relay) rememberRelay(target, relayNode raft.NodeID) {
 	r.mu.Lock()
-	changed := r.through[to] != through
-	r.through[to] = through
+	changed := r.lastRelay[target] != relayNode
+	r.lastRelay[target] = relayNode
 	r.mu.Unlock()
 	if changed {
-		r.options.Logger.Info("a node does not respond directly, reaching it through another one", slog.Uint64("peer", uint64(to)), slog.Uint64("through", uint64(through)))
+		r.options.Logger.Info("a node does not respond directly, reaching it through another one", slog.Uint64("peer", uint64(target)), slog.Uint64("through", uint64(relayNode)))
 	}
 }
 
 // connect asks the node via to relay a connection to the target.
-func (r *Relay) connect(ctx context.Context, via shardmap.Node, to raft.NodeID, resends bool) (net.Conn, error) {
+func (r *Relay) connect(ctx context.Context, via shardmap.Node, target raft.NodeID, resends bool) (net.Conn, error) {
 	cc, err := r.options.Conn(via.Addr)
 	if err != nil {
 		return nil, err
@@ -305,7 +305,7 @@ func (r *Relay) connect(ctx context.Context, via shardmap.Node, to raft.NodeID, 
 	s, err := flotillav1.NewRelayClient(cc).Connect(streamCtx)
 	if err == nil {
 		cluster, self := r.options.Identity()
-		s.Send(&flotillav1.RelayPiece{Node: uint64(to), Envelope: &flotillav1.Envelope{ClusterId: cluster, FromNode: uint64(self), ToNode: uint64(via.ID)}})
+		s.Send(&flotillav1.RelayPiece{Node: uint64(target), Envelope: &flotillav1.Envelope{ClusterId: cluster, FromNode: uint64(self), ToNode: uint64(via.ID)}})
 		// Recv also reports a failure of Send.
 		_, err = s.Recv()
 	}
@@ -321,12 +321,12 @@ func (r *Relay) connect(ctx context.Context, via shardmap.Node, to raft.NodeID, 
 	}
 	near, far := net.Pipe()
 	p := newPipe(s, far)
-	r.count(to, 1)
+	r.addRelayed(target, 1)
 	go func() {
 		defer r.running.Done()
-		defer r.count(to, -1)
+		defer r.addRelayed(target, -1)
 		var watching sync.WaitGroup
-		watching.Go(func() { r.endWhenDirect(streamCtx, cancel, p, via.ID, to, resends) })
+		watching.Go(func() { r.endWhenDirect(streamCtx, cancel, p, via.ID, target, resends) })
 		p.run(streamCtx)
 		cancel()
 		watching.Wait()
@@ -336,7 +336,7 @@ func (r *Relay) connect(ctx context.Context, via shardmap.Node, to raft.NodeID, 
 
 // endWhenDirect closes a relayed connection once the target is directly reachable again. Until then it keeps pinging
 // the relay and the target.
-func (r *Relay) endWhenDirect(ctx context.Context, end context.CancelFunc, p *pipe, via, to raft.NodeID, resends bool) {
+func (r *Relay) endWhenDirect(ctx context.Context, cancel context.CancelFunc, p *pipe, via, target raft.NodeID, resends bool) {
 	ticker := time.NewTicker(quietTime)
 	defer ticker.Stop()
 	lastSilent := time.Now()
@@ -344,13 +344,13 @@ func (r *Relay) endWhenDirect(ctx context.Context, end context.CancelFunc, p *pi
 		select {
 		case now := <-ticker.C:
 			r.options.Pings.Ask(via)
-			r.options.Pings.Ask(to)
-			if !r.options.Pings.Alive(to) {
+			r.options.Pings.Ask(target)
+			if !r.options.Pings.Alive(target) {
 				lastSilent = now
 			}
-			direct := now.Sub(lastSilent)
-			if resends && direct >= directTime || direct >= quietAfter && p.idleFor(now) >= quietTime {
-				end()
+			directFor := now.Sub(lastSilent)
+			if resends && directFor >= directTime || directFor >= finishTime && p.idleFor(now) >= quietTime {
+				cancel()
 			}
 		case <-ctx.Done():
 			return

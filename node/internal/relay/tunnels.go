@@ -47,7 +47,7 @@ func (t *Tunnels) Open(s flotillav1.Tunnels_OpenServer) error {
 	if err != nil {
 		return err
 	}
-	to, err := t.destination(first.To)
+	target, err := t.destination(first.To)
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (t *Tunnels) Open(s flotillav1.Tunnels_OpenServer) error {
 	}
 	defer release()
 	connected := false
-	err = t.Relay.carry(s.Context(), to, func(ctx context.Context, socket net.Conn) error {
+	err = t.Relay.carry(s.Context(), target, func(ctx context.Context, socket net.Conn) error {
 		connected = true
 		if err := s.Send(new(flotillav1.TunnelPiece)); err != nil {
 			return err
@@ -88,17 +88,17 @@ func (t *Tunnels) Open(s flotillav1.Tunnels_OpenServer) error {
 }
 
 // destination returns the member that a client asks for. The address comes from this node's own map.
-func (t *Tunnels) destination(wanted *flotillav1.NodeIdentity) (shardmap.Node, error) {
+func (t *Tunnels) destination(requested *flotillav1.NodeIdentity) (shardmap.Node, error) {
 	cluster, self := t.Relay.options.Identity()
 	m := t.Relay.options.Map()
 	if self == 0 || m == nil {
 		return shardmap.Node{}, errNoCluster
 	}
-	to, known := member(m, raft.NodeID(wanted.GetNode()))
-	if wanted.GetClusterId() != cluster || !known || to.ID == self {
-		return to, status.Errorf(codes.FailedPrecondition, "node %d of cluster %.64q is not a peer of this node", wanted.GetNode(), wanted.GetClusterId())
+	target, known := member(m, raft.NodeID(requested.GetNode()))
+	if requested.GetClusterId() != cluster || !known || target.ID == self {
+		return target, status.Errorf(codes.FailedPrecondition, "node %d of cluster %.64q is not a peer of this node", requested.GetNode(), requested.GetClusterId())
 	}
-	return to, nil
+	return target, nil
 }
 
 // reservingWriter writes to a cluster member. If the member stops reading, the client's data fills the stream's receive
