@@ -44,8 +44,8 @@ func TestALockLooksAtTheClock(t *testing.T) {
 	began := time.Now()
 	cluster := flotillatest.Start(t)
 	t.Logf("ready after %v", time.Since(began))
-	var paused atomic.Int64
-	clock := func() time.Time { return time.Now().Add(time.Duration(paused.Load())) }
+	var pauseNanos atomic.Int64
+	clock := func() time.Time { return time.Now().Add(time.Duration(pauseNanos.Load())) }
 	c, err := client.New(client.Options{Servers: cluster.Servers(), Clock: clock, Timeout: wait.Deadline})
 	if err != nil {
 		t.Fatal(err)
@@ -64,22 +64,22 @@ func TestALockLooksAtTheClock(t *testing.T) {
 		}
 		break
 	}
-	fenced := func() bool {
+	writeIfHeld := func() bool {
 		result, err := c.Txn().If(lock.Held()).Then(client.CommandOp("RPUSH", "list", "x")).Commit(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		return result.Succeeded
 	}
-	if !fenced() {
+	if !writeIfHeld() {
 		t.Error("the holder cannot write")
 	}
-	paused.Store(int64(50 * time.Minute))
+	pauseNanos.Store(int64(50 * time.Minute))
 	if lock.Context().Err() == nil {
 		t.Error("the context is alive after the pause")
 	}
-	paused.Store(0)
-	if err := lock.Unlock(t.Context()); !errors.Is(err, client.ErrNotHeld) || fenced() {
+	pauseNanos.Store(0)
+	if err := lock.Unlock(t.Context()); !errors.Is(err, client.ErrNotHeld) || writeIfHeld() {
 		t.Errorf("Unlock has returned %v, or the former holder can write", err)
 	}
 	err = c.Update(t.Context(), func(tx *client.Tx) error { tx.Require(lock.Held()); tx.Delete("list"); return nil })

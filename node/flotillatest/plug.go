@@ -10,8 +10,9 @@ import (
 // plug is the machine's network for one start of a node. Goroutines cannot be killed, so Kill pulls the plug before it
 // stops the node. Then nobody hears what the node says while it stops. It implements gossip.Network.
 type plug struct {
-	mu    sync.Mutex         // guards conns
-	conns map[*conn]struct{} // that are open; nil after pull
+	mu sync.Mutex // guards conns
+	// conns holds the open connections. It is nil once the plug is pulled.
+	conns map[*conn]struct{}
 }
 
 func newPlug() *plug { return &plug{conns: make(map[*conn]struct{})} }
@@ -27,13 +28,14 @@ func (p *plug) pull() {
 	}
 }
 
-func (p *plug) pulled() bool {
+func (p *plug) isPulled() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.conns == nil
 }
 
-// adopt returns a connection that pull breaks. After pull it closes the connection, and returns nil.
+// adopt wraps a connection, so that pulling the plug breaks it. If the plug is already pulled, it closes
+// the connection, and returns nil.
 func (p *plug) adopt(raw net.Conn) *conn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -73,7 +75,7 @@ func (p *plug) ListenPacket(ctx context.Context, network, address string) (net.P
 	if err != nil {
 		return nil, err
 	}
-	return packets{raw, p}, nil
+	return packetConn{raw, p}, nil
 }
 
 type conn struct {
@@ -89,7 +91,7 @@ func (c *conn) Close() error {
 	return c.Conn.Close()
 }
 
-// listener stays open after pull, because a node reports a port that closes as a failure.
+// listener stays open when the plug is pulled, because a node reports a port that closes as a failure.
 type listener struct {
 	*net.TCPListener
 	plug *plug
@@ -108,14 +110,14 @@ func (l listener) Accept() (net.Conn, error) {
 	}
 }
 
-type packets struct {
+type packetConn struct {
 	net.PacketConn
 	plug *plug
 }
 
 // WriteTo implements net.PacketConn.
-func (c packets) WriteTo(b []byte, to net.Addr) (int, error) {
-	if c.plug.pulled() {
+func (c packetConn) WriteTo(b []byte, to net.Addr) (int, error) {
+	if c.plug.isPulled() {
 		return len(b), nil
 	}
 	return c.PacketConn.WriteTo(b, to)
