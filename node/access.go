@@ -46,29 +46,31 @@ func (n *Node) newGuard() *guard.Guard {
 	return g
 }
 
-// heldListener accepts no connections until a starting node has fetched the latest users.
+// delayedListener accepts no connections until a starting node has fetched the latest users.
 // Clients wait in the backlog meanwhile.
-type heldListener struct {
+type delayedListener struct {
 	net.Listener
-	held, stopped <-chan struct{}
+	// usersFetched is closed when clients may be served. stopped is closed when the node stops.
+	usersFetched, stopped <-chan struct{}
 }
 
-func (n *Node) held(l net.Listener) net.Listener {
-	return heldListener{l, n.users.Held(), n.life.ctx.Done()}
+func (n *Node) delayUntilUsersFetched(l net.Listener) net.Listener {
+	return delayedListener{l, n.users.Held(), n.life.ctx.Done()}
 }
 
 // Accept implements net.Listener.
-func (l heldListener) Accept() (net.Conn, error) {
+func (l delayedListener) Accept() (net.Conn, error) {
 	select {
-	case <-l.held:
+	case <-l.usersFetched:
 	case <-l.stopped:
-		if !isClosed(l.held) {
+		if !isClosed(l.usersFetched) {
 			return nil, net.ErrClosed
 		}
 	}
 	return l.Listener.Accept()
 }
 
+// holdsClients reports whether the node's ports still wait for the latest users.
 func (n *Node) holdsClients() bool { return !isClosed(n.users.Held()) }
 
 func isClosed(c <-chan struct{}) bool {
@@ -97,8 +99,8 @@ func (n *Node) gossipedAddresses(m *shardmap.Map) (addrs []string) {
 // saveClients writes the record of clients from time to time, and when ctx ends.
 func (n *Node) saveClients(ctx context.Context) {
 	path := filepath.Join(n.options.DataDir, clientsFile)
-	for last := false; !last; {
-		last = tick.Sleep(ctx, clientsSaveEvery) != nil
+	for isStopping := false; !isStopping; {
+		isStopping = tick.Sleep(ctx, clientsSaveEvery) != nil
 		encoded := n.servers.guard.EncodeClients()
 		if encoded == nil {
 			continue

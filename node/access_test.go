@@ -30,7 +30,7 @@ import (
 // expectEnforced checks that the user app can work with a key at a node, and that others cannot.
 func (s *secured) expectEnforced(n testNode, key string) {
 	s.Helper()
-	s.expect(s.redis(n.Addresses().RESP, s.as("no-user")), "GET "+key, "NOAUTH", "AUTH app wrong", "WRONGPASS", "AUTH app app-pw", "OK",
+	s.expect(s.redis(n.Addresses().RESP, s.certOf("no-user")), "GET "+key, "NOAUTH", "AUTH app wrong", "WRONGPASS", "AUTH app app-pw", "OK",
 		"SET "+key+" 1", "OK", "GET other", "NOPERM")
 	if _, err := s.client(n, "app").Put(s.Context(), key, nil); err != nil {
 		s.Errorf("app at %s: %v", n.options.Name, err)
@@ -50,7 +50,7 @@ func (s *secured) expectEnforced(n testNode, key string) {
 func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(1, 1, 3)
+		s.createCluster(1, 1, 3)
 		s.change(enforce(true))
 		s.nodes[0].stop()
 		first := s.restart(0)
@@ -63,7 +63,7 @@ func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 		cl.Settle()
 		for _, n := range s.nodes[1:] {
 			wait.For(t, n.options.Name+" has a replica of a group with keys", func() bool {
-				return slices.ContainsFunc(n.ctrl.Maps().Current().Groups, func(g shardmap.Group) bool { return g.ID != raft.ConfigGroup && votes(n, g.ID) })
+				return slices.ContainsFunc(n.ctrl.Maps().Current().Groups, func(g shardmap.Group) bool { return g.ID != raft.ConfigGroup && isVoter(n, g.ID) })
 			})
 			if stats := n.host.Load().Stats(); int(stats.SnapshotsInstalled) < stats.Groups {
 				t.Errorf("%s has got %d snapshots for %d groups: the test proves too little", n.options.Name, stats.SnapshotsInstalled, stats.Groups)
@@ -80,20 +80,20 @@ func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 		}
 
 		first.stop()
-		admin := s.redis(s.nodes[1].Addresses().RESP, s.as("admin"))
+		admin := s.redis(s.nodes[1].Addresses().RESP, s.certOf("admin"))
 		s.expect(admin, "ACL SETUSER app ~more:*", "OK", "ACL USERS", "admin app backup default off operator viewer", "ACL DRYRUN app GET more:1", "OK")
-		s.expect(s.redis(s.nodes[1].Addresses().RESP, s.as("no-user")), "PING", "NOAUTH", "AUTH app app-pw", "OK")
+		s.expect(s.redis(s.nodes[1].Addresses().RESP, s.certOf("no-user")), "PING", "NOAUTH", "AUTH app app-pw", "OK")
 	})
 }
 
 // TestARemovedNodeIsNoNode checks that a removed node loses its rights, but still learns
 // that it was removed.
 func TestARemovedNodeIsNoNode(t *testing.T) {
-	for _, runs := range []bool{true, false} {
-		t.Run(fmt.Sprint("runs=", runs), func(t *testing.T) {
+	for _, isRunning := range []bool{true, false} {
+		t.Run(fmt.Sprint("runs=", isRunning), func(t *testing.T) {
 			inWorld(t, func(t *testing.T, cl *world) {
 				s := newSecured(t, cl)
-				s.found(1, 1, 1)
+				s.createCluster(1, 1, 1)
 				s.change(enforce(true))
 				first, leaver := s.nodes[0], s.add()
 				cl.Settle()
@@ -101,12 +101,12 @@ func TestARemovedNodeIsNoNode(t *testing.T) {
 				if _, err := asLeaver.ReplicaState(t.Context(), new(v1.ReplicaStateRequest)); err != nil {
 					t.Fatal(err)
 				}
-				operator := v1.NewClusterClient(s.dial(first, s.as("operator")))
+				operator := v1.NewClusterClient(s.dial(first, s.certOf("operator")))
 				if _, err := operator.ChangeCluster(t.Context(), &v1.ChangeClusterRequest{Change: &v1.ChangeClusterRequest_DrainNode{DrainNode: id}}); err != nil {
 					t.Fatal(err)
 				}
 				wait.For(t, "the node is empty", func() bool { return len(slices.Collect(first.ctrl.Maps().Current().Replicas(raft.NodeID(id)))) == 0 })
-				if !runs {
+				if !isRunning {
 					leaver.stop()
 				}
 				wait.For(t, "the node is removed", func() bool {
@@ -117,7 +117,7 @@ func TestARemovedNodeIsNoNode(t *testing.T) {
 					_, err := asLeaver.ReplicaState(t.Context(), new(v1.ReplicaStateRequest))
 					return status.Code(err) == codes.PermissionDenied
 				})
-				if !runs {
+				if !isRunning {
 					leaver = s.restart(1)
 				}
 				wait.For(t, "the node learns that it was removed", func() bool { return len(leaver.Failed()) > 0 })
@@ -135,18 +135,18 @@ func TestARemovedNodeIsNoNode(t *testing.T) {
 // TestNodesMoveUnderEnforcement checks that one node can always restart on another host.
 // All nodes can do so at once if gossip has a key.
 func TestNodesMoveUnderEnforcement(t *testing.T) {
-	for moved, key := range map[int][]byte{1: nil, 3: []byte("0123456789abcdef")} {
-		t.Run(fmt.Sprint("moved=", moved), func(t *testing.T) {
+	for movedNodes, key := range map[int][]byte{1: nil, 3: []byte("0123456789abcdef")} {
+		t.Run(fmt.Sprint("moved=", movedNodes), func(t *testing.T) {
 			inWorld(t, func(t *testing.T, cl *world) {
 				s := newSecured(t, cl)
 				s.adjust = func(o *Options) { o.GossipKey = key }
-				s.found(3, 3, 2)
+				s.createCluster(3, 3, 2)
 				s.change(enforce(true))
-				for _, n := range s.nodes[:moved] {
+				for _, n := range s.nodes[:movedNodes] {
 					n.stop()
 					cl.relocate(n.index)
 				}
-				for i := range moved {
+				for i := range movedNodes {
 					s.restart(i)
 				}
 				cl.Settle()
@@ -164,13 +164,13 @@ func TestNodesMoveUnderEnforcement(t *testing.T) {
 	}
 }
 
-// Gossip without a key proves nothing, so an address in it gives no rights.
+// Gossip without a key proves nothing, so an address that it announces gives no rights.
 func TestGossipWithoutAKeyMakesNoNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(2, 1, 1)
+		s.createCluster(2, 1, 1)
 		n := s.nodes[0]
-		wait.For(t, "gossip has the other node", func() bool { all := n.gossip.Members(); return len(all) == 1 && all[0].Node != 0 })
+		wait.For(t, "gossip has the other node", func() bool { members := n.gossip.Members(); return len(members) == 1 && members[0].Node != 0 })
 		if addrs := n.gossipedAddresses(n.ctrl.Maps().Current()); len(addrs) > 0 {
 			t.Errorf("the addresses %v count", addrs)
 		}
@@ -181,43 +181,43 @@ func TestGossipWithoutAKeyMakesNoNode(t *testing.T) {
 // promises.
 const changeMax = time.Second
 
-// TestAChangeCountsEverywhere revokes the rights of a user that has something open at each
-// port of each node. One node has no replica of the config group.
+// TestAChangeCountsEverywhere revokes the rights of a user that has connections and blocked calls open at
+// each port of each node. One node has no replica of the config group.
 func TestAChangeCountsEverywhere(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(4, 3, 2)
-		if !slices.ContainsFunc(s.nodes, func(n testNode) bool { return !votes(n, raft.ConfigGroup) }) {
+		s.createCluster(4, 3, 2)
+		if !slices.ContainsFunc(s.nodes, func(n testNode) bool { return !isVoter(n, raft.ConfigGroup) }) {
 			t.Fatal("all nodes have the config group")
 		}
 		s.change(enforce(true))
 		s.change(setUser("app", "+flotilla|status"))
-		admin := s.redis(s.nodes[1].Addresses().RESP, s.as("admin"))
-		ends := make(map[string]func() bool) // Each function waits until the change has taken effect.
+		admin := s.redis(s.nodes[1].Addresses().RESP, s.certOf("admin"))
+		waitsForRefusal := make(map[string]func() bool) // Each function waits until the change has taken effect.
 		for _, n := range s.nodes {
-			at := fmt.Sprintf(" at %s (config group: %v)", n.options.Name, votes(n, raft.ConfigGroup))
-			line := func() redisConn { return s.redis(n.Addresses().RESP, s.as("app")) }
-			open, blocked, subscriber, c := line(), line(), line(), s.client(n, "app")
-			s.expect(open, "SET app:1 1", "OK")
-			ends["Redis connection"+at] = func() bool {
-				return until(t.Context(), func() bool { return open.do("GET app:1") != "1" }) == nil && strings.HasPrefix(open.do("GET app:1"), "NOPERM")
+			where := fmt.Sprintf(" at %s (config group: %v)", n.options.Name, isVoter(n, raft.ConfigGroup))
+			connect := func() redisConn { return s.redis(n.Addresses().RESP, s.certOf("app")) }
+			plain, blocked, subscriber, c := connect(), connect(), connect(), s.client(n, "app")
+			s.expect(plain, "SET app:1 1", "OK")
+			waitsForRefusal["Redis connection"+where] = func() bool {
+				return until(t.Context(), func() bool { return plain.do("GET app:1") != "1" }) == nil && strings.HasPrefix(plain.do("GET app:1"), "NOPERM")
 			}
 			blocked.send("BLPOP app:list 0")
-			here := s.redis(n.Addresses().RESP, s.as("admin"))
-			wait.For(t, "BLPOP blocks", func() bool { return strings.Contains(here.do("INFO clients"), "blocked_clients:1") })
-			ends["BLPOP"+at] = func() bool { return strings.HasPrefix(blocked.next(), "NOPERM") }
+			localAdmin := s.redis(n.Addresses().RESP, s.certOf("admin"))
+			wait.For(t, "BLPOP blocks", func() bool { return strings.Contains(localAdmin.do("INFO clients"), "blocked_clients:1") })
+			waitsForRefusal["BLPOP"+where] = func() bool { return strings.HasPrefix(blocked.next(), "NOPERM") }
 			s.expect(subscriber, "SUBSCRIBE app:news", "subscribe")
-			ends["subscription"+at] = func() bool { return subscriber.next() == closed }
+			waitsForRefusal["subscription"+where] = func() bool { return subscriber.next() == replyClosed }
 			ctx, cancel := context.WithTimeout(t.Context(), 2*answerTimeout)
 			defer cancel()
-			ends["Go client"+at] = func() bool {
+			waitsForRefusal["Go client"+where] = func() bool {
 				return until(ctx, func() bool { _, err := c.Get(ctx, "app:1"); return errors.Is(err, client.ErrDenied) }) == nil
 			}
 			watch, err := c.Watch(ctx, "app:"+n.options.Name)
 			if err != nil {
 				t.Fatal(err)
 			}
-			ends["watch"+at] = func() bool {
+			waitsForRefusal["watch"+where] = func() bool {
 				for {
 					if _, err := watch.Next(ctx); err != nil {
 						return errors.Is(err, client.ErrDenied)
@@ -225,15 +225,15 @@ func TestAChangeCountsEverywhere(t *testing.T) {
 				}
 			}
 			page := s.browse(n, s.withCerts(), "GET /console/live", "app:app-pw")
-			ends["page"+at] = func() bool { _, err := io.Copy(io.Discard, page.Body); return err == nil && page.StatusCode == 200 }
+			waitsForRefusal["page"+where] = func() bool { _, err := io.Copy(io.Discard, page.Body); return err == nil && page.StatusCode == 200 }
 		}
 
 		began := time.Now()
 		var waiting sync.WaitGroup
-		for what, end := range ends {
+		for what, waitForRefusal := range waitsForRefusal {
 			waiting.Go(func() {
-				if ended, took := end(), time.Since(began); !ended || took > changeMax {
-					t.Errorf("%s: refused %v, after %v", what, ended, took)
+				if isRefused, took := waitForRefusal(), time.Since(began); !isRefused || took > changeMax {
+					t.Errorf("%s: refused %v, after %v", what, isRefused, took)
 				} else {
 					t.Logf("%s: refused after %v", what, took.Round(time.Millisecond))
 				}
@@ -250,17 +250,17 @@ func TestAChangeCountsEverywhere(t *testing.T) {
 func TestRightsWithoutTheConfigGroup(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(3, 1, 3)
+		s.createCluster(3, 1, 3)
 		s.change(enforce(true))
 		// The last node must be the only member of a group.
-		last, key := s.nodes[2], ""
+		lastNode, key := s.nodes[2], ""
 		wait.For(t, "the last node has a shard", func() bool {
-			m := last.ctrl.Maps().Current()
+			m := lastNode.ctrl.Maps().Current()
 			for i := range 100 {
 				key = fmt.Sprint("app:", i)
-				_, at := m.Owner([]byte(key))
-				g, _ := m.Group(at.Group)
-				if st, _ := last.host.Load().Status(g.ID); st.Role == raft.Leader && !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node != last.id() }) {
+				_, assignment := m.Owner([]byte(key))
+				g, _ := m.Group(assignment.Group)
+				if st, _ := lastNode.host.Load().Status(g.ID); st.Role == raft.Leader && !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node != lastNode.id() }) {
 					return true
 				}
 			}
@@ -270,11 +270,11 @@ func TestRightsWithoutTheConfigGroup(t *testing.T) {
 		cl.Kill(1)
 		for _, restarts := range []bool{false, true} {
 			if restarts {
-				last.stop()
-				last = s.restart(2)
+				lastNode.stop()
+				lastNode = s.restart(2)
 			}
-			s.expectEnforced(last, key)
-			admin := v1.NewAccessClient(s.dial(last, s.as("admin")))
+			s.expectEnforced(lastNode, key)
+			admin := v1.NewAccessClient(s.dial(lastNode, s.certOf("admin")))
 			if users, err := admin.GetUsers(t.Context(), new(v1.GetUsersRequest)); len(users.GetUsers()) != len(usualUsers)+1 {
 				t.Errorf("the users are %v (%v)", users, err)
 			}
@@ -285,41 +285,42 @@ func TestRightsWithoutTheConfigGroup(t *testing.T) {
 	})
 }
 
-// TestOrdersNameTheirUser gives orders at each node, so that most are forwarded.
+// TestOrdersNameTheirUser gives orders (changes of the cluster or of its users) at each node, so that most
+// are forwarded to the leader of the config group. The events must still name the user that gave the order.
 func TestOrdersNameTheirUser(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(3, 3, 1)
+		s.createCluster(3, 3, 1)
 		s.change(enforce(true))
 		s.change(setUser("keeper", "on +acl"))
 		forged := metadata.AppendToOutgoingContext(t.Context(), access.NameHeader, "somebody-else")
 		want := make(map[string]string)
 		for _, n := range s.nodes {
 			name := n.options.Name
-			if _, err := v1.NewAccessClient(s.dial(n, s.as("admin"), grpc.WithUserAgent(wire.NodeAgent))).ChangeAccess(forged, setUser("grpc-"+name, "on")); err != nil {
+			if _, err := v1.NewAccessClient(s.dial(n, s.certOf("admin"), grpc.WithUserAgent(wire.NodeAgent))).ChangeAccess(forged, setUser("grpc-"+name, "on")); err != nil {
 				t.Fatal(err)
 			}
-			s.expect(s.redis(n.Addresses().RESP, s.as("keeper")), "ACL SETUSER redis-"+name+" on", "OK")
+			s.expect(s.redis(n.Addresses().RESP, s.certOf("keeper")), "ACL SETUSER redis-"+name+" on", "OK")
 			want["user grpc-"+name], want["user redis-"+name] = "admin", "keeper"
-			_, err := v1.NewClusterClient(s.dial(n, s.as("operator"))).ChangeCluster(forged, &v1.ChangeClusterRequest{Change: &v1.ChangeClusterRequest_AddGroups{AddGroups: 1}})
+			_, err := v1.NewClusterClient(s.dial(n, s.certOf("operator"))).ChangeCluster(forged, &v1.ChangeClusterRequest{Change: &v1.ChangeClusterRequest_AddGroups{AddGroups: 1}})
 			if err != nil {
 				t.Fatal(err)
 			}
 		}
-		events, err := v1.NewClusterClient(s.dial(s.nodes[2], s.as("viewer"))).ListEvents(t.Context(), new(v1.ListEventsRequest))
+		events, err := v1.NewClusterClient(s.dial(s.nodes[2], s.certOf("viewer"))).ListEvents(t.Context(), new(v1.ListEventsRequest))
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, ofOperator := make(map[string]string), 0
+		got, operatorEvents := make(map[string]string), 0
 		for _, e := range events.Events {
 			if e.User == "operator" {
-				ofOperator++
+				operatorEvents++
 			} else if e.User != "" {
 				got[e.Subject] = e.User
 			}
 		}
-		if !maps.Equal(got, want) || ofOperator < len(s.nodes) {
-			t.Errorf("the authors are %v, want %v; %d events name the operator, who gave %d orders", got, want, ofOperator, len(s.nodes))
+		if !maps.Equal(got, want) || operatorEvents < len(s.nodes) {
+			t.Errorf("the authors are %v, want %v; %d events name the operator, who gave %d orders", got, want, operatorEvents, len(s.nodes))
 		}
 	})
 }
@@ -329,16 +330,16 @@ func TestOrdersNameTheirUser(t *testing.T) {
 func TestTheRecordOfClients(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(2, 1, 1)
+		s.createCluster(2, 1, 1)
 		n := s.nodes[1]
 		for _, name := range []string{"app", "no-user"} {
 			if _, err := s.client(n, name).Put(t.Context(), "app:1", nil); err != nil {
 				t.Fatal(err)
 			}
 		}
-		v1.NewClusterClient(s.dial(n, s.as("viewer"))).CancelMove(t.Context(), new(v1.CancelMoveRequest))
-		s.expect(s.redis(n.Addresses().RESP, s.as("old")), "GET other", "(nil)", "AUTH app wrong", "WRONGPASS")
-		s.expect(s.redis(n.Addresses().RESP, s.as("app")), "GET other", "NOPERM", "GET another", "NOPERM", "PUBLISH other x", "NOPERM")
+		v1.NewClusterClient(s.dial(n, s.certOf("viewer"))).CancelMove(t.Context(), new(v1.CancelMoveRequest))
+		s.expect(s.redis(n.Addresses().RESP, s.certOf("old")), "GET other", "(nil)", "AUTH app wrong", "WRONGPASS")
+		s.expect(s.redis(n.Addresses().RESP, s.certOf("app")), "GET other", "NOPERM", "GET another", "NOPERM", "PUBLISH other x", "NOPERM")
 
 		metrics, _ := io.ReadAll(s.browse(n, s.withCerts(), "GET /metrics", "").Body)
 		for reason, count := range map[string]int{"auth": 1, "channel": 1, "command": 1, "database": 0, "key": 2} {
@@ -349,7 +350,7 @@ func TestTheRecordOfClients(t *testing.T) {
 
 		n.stop()
 		s.restart(1)
-		admin, record := v1.NewAccessClient(s.dial(s.nodes[0], s.as("admin"))), new(v1.AccessRecord)
+		admin, record := v1.NewAccessClient(s.dial(s.nodes[0], s.certOf("admin"))), new(v1.AccessRecord)
 		wait.For(t, "both nodes answer", func() bool {
 			var err error
 			record, err = admin.GetAccessRecord(t.Context(), &v1.GetAccessRecordRequest{Clients: true})
@@ -370,9 +371,9 @@ func TestTheRecordOfClients(t *testing.T) {
 func TestAHeldCommandIsCheckedAgain(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(1, 1, 1)
+		s.createCluster(1, 1, 1)
 		addr := s.nodes[0].Addresses().RESP
-		admin, app := s.redis(addr, s.as("admin")), s.redis(addr, s.as("app"))
+		admin, app := s.redis(addr, s.certOf("admin")), s.redis(addr, s.certOf("app"))
 		s.expect(admin, "CLIENT PAUSE 60000 WRITE", "OK")
 		s.expect(app, "PING\r\nSET app:1 1", "PONG")
 		s.change(setUser("app", "resetkeys"))

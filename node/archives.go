@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// archiveWait is how long the log is kept for a silent archive.
+	// archiveWait is how long the log is kept for an archive that has stopped reporting.
 	archiveWait = 30 * time.Minute
 	// archiveForget is the time after which the node forgets a silent archive.
 	archiveForget = 7 * 24 * time.Hour
@@ -27,19 +27,19 @@ const (
 	archiveSaveEvery = time.Minute
 )
 
-// The log that is kept for archives takes at most 1/archiveLogPart of the disk, and no more
+// The log that is kept for archives takes at most 1/archiveLogDivisor of the disk, and no more
 // than archiveLogMax. The limits exist because a starting node reads the whole log, and the
 // log store needs about 40 bytes of memory for each record. Each segment is also an open
 // file; see openFiles.
 const (
-	archiveLogPart = 20
-	archiveLogMax  = 1 << 30
+	archiveLogDivisor = 20
+	archiveLogMax     = 1 << 30
 )
 
 // logSegmentBytes is the size of a segment of the log.
 const logSegmentBytes = 16 << 20
 
-// archives tracks how much of each log the cluster's archives have stored. A restart loses
+// archives tracks how much of each log the cluster's archives (continuous backups) have stored. A restart loses
 // that progress, so the node then keeps its whole log until the archives report again.
 type archives struct {
 	node *Node
@@ -51,12 +51,14 @@ type archives struct {
 	savedAt time.Time
 }
 
+// archive is what the node knows about one archive.
 type archive struct {
 	logstore.Archive
+	// cut is the moment of the archive's latest record, up to which it can restore the cluster.
 	cut int64
 	// stored is the last archived index of each group. It is nil after a restart.
 	stored map[raft.GroupID]raft.Index
-	// frozen and exported are the flags that the archive has reported for its record at cut.
+	// frozen and exported are the flags that the archive has reported for its latest record.
 	frozen, exported bool
 }
 
@@ -68,70 +70,70 @@ func (n *Node) openArchives(identity logstore.Identity) {
 	}
 }
 
-// keeper gives backups access to the node's replicas and its list of archives.
-type keeper struct {
+// logKeeper gives backups access to the node's replicas and its list of archives.
+type logKeeper struct {
 	*multiraft.Host
 	archives *archives
 }
 
 // KeepLog implements shardkv.LogKeeper.
-func (k keeper) KeepLog(q *flotillav1.KeepLogRequest) error {
-	save := k.archives.update(q, time.Now())
+func (k logKeeper) KeepLog(q *flotillav1.KeepLogRequest) error {
+	mustSave := k.archives.update(q, time.Now())
 	k.Host.KeepLogs(k.archives.logs(time.Now()))
-	if !save {
+	if !mustSave {
 		return nil
 	}
-	_, err := k.archives.node.identity.change(func(i *logstore.Identity) { i.Archives = k.archives.list() })
+	_, err := k.archives.node.identity.modify(func(i *logstore.Identity) { i.Archives = k.archives.list() })
 	return err
 }
 
 // update records a report of an archive. It returns true if the caller must persist the
 // list of archives.
-func (a *archives) update(q *flotillav1.KeepLogRequest, now time.Time) (save bool) {
+func (a *archives) update(q *flotillav1.KeepLogRequest, now time.Time) (mustSave bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	maps.DeleteFunc(a.known, func(_ string, old *archive) bool { return now.Sub(old.Heard) > archiveForget })
 	location := strings.Clone(q.GetArchive())
 	if q.GetEnded() {
-		before := len(a.known)
+		countBefore := len(a.known)
 		maps.DeleteFunc(a.known, func(_ string, old *archive) bool { return locationOf(old.Place) == location })
 		a.savedAt = now
-		return len(a.known) < before
+		return len(a.known) < countBefore
 	}
-	own := a.known[location]
-	save = own == nil || now.Sub(a.savedAt) >= archiveSaveEvery || now.Before(a.savedAt)
-	if own == nil {
+	known := a.known[location]
+	mustSave = known == nil || now.Sub(a.savedAt) >= archiveSaveEvery || now.Before(a.savedAt)
+	if known == nil {
 		if len(a.known) >= archivesMax {
 			oldest := slices.MinFunc(slices.Collect(maps.Values(a.known)), func(x, y *archive) int { return x.Heard.Compare(y.Heard) })
 			delete(a.known, oldest.Place)
 		}
-		own = &archive{Archive: logstore.Archive{Place: location, Stored: now}, cut: q.GetCut()}
-		a.known[location] = own
+		known = &archive{Archive: logstore.Archive{Place: location, Stored: now}, cut: q.GetCut()}
+		a.known[location] = known
 	}
-	if q.GetCut() > own.cut {
-		if own.cut != 0 || own.stored != nil {
-			own.Stored = now
+	if q.GetCut() > known.cut {
+		if known.cut != 0 || known.stored != nil {
+			known.Stored = now
 		}
-		own.cut = q.GetCut()
+		known.cut = q.GetCut()
 	}
-	if q.GetCut() == own.cut {
-		own.frozen = q.GetFrozen()
-		own.exported = q.GetExported()
+	if q.GetCut() == known.cut {
+		known.frozen = q.GetFrozen()
+		known.exported = q.GetExported()
 	}
-	own.Heard = now
-	own.Every = time.Duration(q.GetEvery()) * time.Millisecond
-	own.stored = make(map[raft.GroupID]raft.Index, len(q.GetLogs()))
+	known.Heard = now
+	known.Every = time.Duration(q.GetEvery()) * time.Millisecond
+	known.stored = make(map[raft.GroupID]raft.Index, len(q.GetLogs()))
 	for _, log := range q.GetLogs() {
-		own.stored[raft.GroupID(log.GetGroup())] = raft.Index(log.GetLast())
+		known.stored[raft.GroupID(log.GetGroup())] = raft.Index(log.GetLast())
 	}
-	if save {
+	if mustSave {
 		a.savedAt = now
 	}
-	return save
+	return mustSave
 }
 
-// locationOf returns the location of an archive as users know it. Several archives can
-// share one, such as the same directory on two machines, or the same bucket on two servers.
+// locationOf returns the location of an archive as users know it. Several archives can share a location,
+// such as the same directory on two machines, or the same bucket on two servers.
 func locationOf(archive string) string {
 	if i := strings.LastIndexByte(archive, '@'); i >= 0 {
 		return archive[:i]
@@ -143,9 +145,9 @@ func locationOf(archive string) string {
 func (a *archives) logs(now time.Time) (logs []multiraft.KeptLog) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, own := range a.known {
-		if left := archiveWait - now.Sub(own.Heard); left > 0 {
-			logs = append(logs, multiraft.KeptLog{After: own.stored, For: min(left, archiveWait)})
+	for _, known := range a.known {
+		if remaining := archiveWait - now.Sub(known.Heard); remaining > 0 {
+			logs = append(logs, multiraft.KeptLog{After: known.stored, For: min(remaining, archiveWait)})
 		}
 	}
 	return logs
@@ -165,10 +167,10 @@ func (a *archives) list() (all []logstore.Archive) {
 func (a *archives) describe(now time.Time) (all []*flotillav1.KnownArchive) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for name, own := range a.known {
-		if now.Sub(own.Heard) <= archiveForget {
-			all = append(all, &flotillav1.KnownArchive{Archive: name, Cut: own.cut, Every: own.Every.Milliseconds(),
-				Frozen: own.frozen, Exported: own.exported})
+	for name, known := range a.known {
+		if now.Sub(known.Heard) <= archiveForget {
+			all = append(all, &flotillav1.KnownArchive{Archive: name, Cut: known.cut, Every: known.Every.Milliseconds(),
+				Frozen: known.frozen, Exported: known.exported})
 		}
 	}
 	return all
@@ -177,26 +179,26 @@ func (a *archives) describe(now time.Time) (all []*flotillav1.KnownArchive) {
 // overdue returns how late each archive is, by location. If several archives share a
 // location, the most overdue one counts.
 func (a *archives) overdue(now time.Time) map[string]time.Duration {
-	late := make(map[string]time.Duration)
-	for _, own := range a.list() {
-		if now.Sub(own.Heard) <= archiveForget {
-			location := locationOf(own.Place)
-			late[location] = max(late[location], now.Sub(own.Stored)-own.Every)
+	delays := make(map[string]time.Duration)
+	for _, known := range a.list() {
+		if now.Sub(known.Heard) <= archiveForget {
+			location := locationOf(known.Place)
+			delays[location] = max(delays[location], now.Sub(known.Stored)-known.Every)
 		}
 	}
-	return late
+	return delays
 }
 
 // archiveLogLimit returns how many bytes of log a node may keep for archives, in at most
 // the given number of segments. The limit is low enough that this log never makes the disk
 // nearly full.
 func archiveLogLimit(free, total uint64, segments int) int64 {
-	most := min(archiveLogMax, uint64(segments)*logSegmentBytes)
+	limitBytes := min(archiveLogMax, uint64(segments)*logSegmentBytes)
 	if total == 0 { // The file system does not report its size.
-		return int64(most / 4)
+		return int64(limitBytes / 4)
 	}
-	spare := max(free, 2*disk.Reserve(total)) - 2*disk.Reserve(total)
-	return int64(min(total/archiveLogPart, most, spare/2))
+	spareBytes := max(free, 2*disk.Reserve(total)) - 2*disk.Reserve(total)
+	return int64(min(total/archiveLogDivisor, limitBytes, spareBytes/2))
 }
 
 // archiveCollector exports how late the archives are.
@@ -211,11 +213,11 @@ func newArchiveCollector(n *Node) *archiveCollector {
 }
 
 // Describe implements prometheus.Collector.
-func (c *archiveCollector) Describe(to chan<- *prometheus.Desc) { to <- c.desc }
+func (c *archiveCollector) Describe(descs chan<- *prometheus.Desc) { descs <- c.desc }
 
 // Collect implements prometheus.Collector.
-func (c *archiveCollector) Collect(to chan<- prometheus.Metric) {
-	for location, late := range c.node.archives.overdue(time.Now()) {
-		to <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, late.Seconds(), location)
+func (c *archiveCollector) Collect(metrics chan<- prometheus.Metric) {
+	for location, delay := range c.node.archives.overdue(time.Now()) {
+		metrics <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, delay.Seconds(), location)
 	}
 }

@@ -26,24 +26,24 @@ func TestArchivesAreRemembered(t *testing.T) {
 		t.Errorf("kept: %v", logs)
 	}
 
-	var next Node
-	next.openArchives(logstore.Identity{Archives: n.archives.list()})
-	for after, want := range map[time.Duration]int{0: 1, archiveWait - time.Minute: 1, archiveWait + time.Minute: 0} {
-		logs := next.archives.logs(began.Add(after))
-		if len(logs) != want || want > 0 && (logs[0].After != nil || logs[0].For > archiveWait-after+time.Second) {
-			t.Errorf("after %v: kept: %v", after, logs)
+	var restarted Node
+	restarted.openArchives(logstore.Identity{Archives: n.archives.list()})
+	for elapsed, want := range map[time.Duration]int{0: 1, archiveWait - time.Minute: 1, archiveWait + time.Minute: 0} {
+		logs := restarted.archives.logs(began.Add(elapsed))
+		if len(logs) != want || want > 0 && (logs[0].After != nil || logs[0].For > archiveWait-elapsed+time.Second) {
+			t.Errorf("after %v: kept: %v", elapsed, logs)
 		}
 	}
 	later := began.Add(5 * time.Minute)
-	next.archives.update(report(2), later) // The archive is alive, but has stored nothing new.
-	if stored := next.archives.list()[0].Stored; !stored.Equal(began.Add(time.Second)) {
+	restarted.archives.update(report(2), later) // The archive is alive, but has stored nothing new.
+	if stored := restarted.archives.list()[0].Stored; !stored.Equal(began.Add(time.Second)) {
 		t.Errorf("Stored is %v, which is %v after the start", stored, stored.Sub(began))
 	}
-	next.archives.update(report(3), later)
-	if stored := next.archives.list()[0].Stored; !stored.Equal(later) {
+	restarted.archives.update(report(3), later)
+	if stored := restarted.archives.list()[0].Stored; !stored.Equal(later) {
 		t.Errorf("Stored is %v, which is %v after the start", stored, stored.Sub(began))
 	}
-	if !next.archives.update(&flotillav1.KeepLogRequest{Archive: "a", Ended: true}, later) || len(next.archives.list()) != 0 {
+	if !restarted.archives.update(&flotillav1.KeepLogRequest{Archive: "a", Ended: true}, later) || len(restarted.archives.list()) != 0 {
 		t.Error("an archive that has ended is still known")
 	}
 }
@@ -65,8 +65,8 @@ func TestArchivesOfTheSameName(t *testing.T) {
 	if logs := n.archives.logs(began); len(logs) != 3 {
 		t.Errorf("kept: %v", logs)
 	}
-	if late := n.archives.overdue(later); len(late) != 2 || late["/mnt/b@ckups"] != time.Hour-10*time.Second || late["/mnt/other"] != 0 {
-		t.Errorf("late: %v", late)
+	if delays := n.archives.overdue(later); len(delays) != 2 || delays["/mnt/b@ckups"] != time.Hour-10*time.Second || delays["/mnt/other"] != 0 {
+		t.Errorf("late: %v", delays)
 	}
 	if !n.archives.update(&flotillav1.KeepLogRequest{Archive: "/mnt/b@ckups", Ended: true}, later) || len(n.archives.list()) != 1 {
 		t.Errorf("known: %v", n.archives.list())

@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Pebble takes its memtables out of the block cache. Even in a busy store, the size that
-// was passed to NewCache must remain available for blocks. Otherwise each read of a key
-// would load megabytes of filters again.
+// Pebble takes its memtables out of the block cache. Even in a busy store, the size that was passed to
+// NewCache must remain available for blocks. Otherwise each read of a key would load megabytes of filters
+// again.
 func TestLongMemTablesLeaveTheCacheItsSize(t *testing.T) {
 	cache := NewCache(64<<20, 1)
 	defer cache.Unref()

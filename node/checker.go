@@ -21,7 +21,7 @@ import (
 type checker struct{ *Node }
 
 func (n checker) CheckFiles(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (*flotillav1.CheckProgress, error) {
-	before := lastNumber(n.damage.findings.after(0))
+	lastFinding := lastNumber(n.damage.findings.after(0))
 	pass, err := n.checkFiles(ctx, group, progress)
 	if err != nil {
 		return nil, err
@@ -32,8 +32,9 @@ func (n checker) CheckFiles(ctx context.Context, group raft.GroupID, progress fu
 			damaged = append(damaged, key.Group)
 		}
 	}
-	// The journal also has the replicas that were repaired before the check could look at their marks.
-	for _, f := range n.damage.findings.after(before) {
+	// A replica that was repaired during the check is no longer marked as damaged, but the journal of findings
+	// lists it.
+	for _, f := range n.damage.findings.after(lastFinding) {
 		if f.Kind == shardctrler.FindingDamaged && f.Group != 0 && (group == 0 || group == f.Group) {
 			damaged = append(damaged, f.Group)
 		}
@@ -81,12 +82,12 @@ func isDisputed(v multiraft.Verdict) bool { return v.Finding == multiraft.Disput
 // disputedRanges returns the key ranges in which replicas may differ. A long list of
 // differences may have been truncated, so the rest of the compared range counts too.
 func disputedRanges(c multiraft.Comparison) (ranges []statestore.KeyRange) {
-	const surelyComplete = 8
+	const untruncatedMax = 8
 	for _, v := range c.Replicas {
 		for _, d := range v.Differences {
 			ranges = append(ranges, statestore.KeyRange{Lo: d.Key, Hi: append(slices.Clip(d.Key), 0)})
 		}
-		if len(v.Differences) > surelyComplete {
+		if len(v.Differences) > untruncatedMax {
 			ranges[len(ranges)-1].Hi = c.Next
 		}
 	}
@@ -108,15 +109,15 @@ func verdictKind(f multiraft.Finding) flotillav1.ReplicaVerdict_Kind {
 }
 
 // shardsIn returns the shards with keys in the given ranges of a replica, in ascending
-// order. It returns none if any shard may be affected, because the ranges have records of
-// the group itself.
+// order. It returns none if any shard may be affected, which is so if the ranges include records that
+// belong to the whole group.
 func (n checker) shardsIn(group raft.GroupID, ranges []statestore.KeyRange) (all []uint64) {
 	if group == raft.ConfigGroup {
 		return nil
 	}
 	for _, r := range ranges {
-		shards, other := n.kv.ShardsIn(group, r.Lo, r.Hi)
-		if other {
+		shards, hasGroupRecords := n.kv.ShardsIn(group, r.Lo, r.Hi)
+		if hasGroupRecords {
 			return nil
 		}
 		for _, shard := range shards {

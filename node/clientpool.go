@@ -15,21 +15,21 @@ const (
 	callsMax = 1 << 18
 	// coresPerClient is how many cores share a client. More clients reduce contention,
 	// because a client routes all its calls under one mutex. But only calls of the same
-	// client share frames, and each client has its own connection to every other node.
+	// client share frames (messages with many requests), and each client has its own connection to every other node.
 	coresPerClient = 6
 )
 
-// clientPool holds the node's own clients. Each Redis connection keeps one of them, which
-// preserves its order.
+// clientPool holds the node's own clients. Each Redis connection always uses the same client, which
+// preserves the order of its commands.
 type clientPool struct {
-	clients []*client.Client
-	turn    atomic.Uint64
-	// moment is the latest moment that any of the clients has seen.
+	clients   []*client.Client
+	handedOut atomic.Uint64
+	// moment is the latest moment (timestamp for backups) that any of the clients has seen.
 	moment atomic.Int64
 }
 
-// ShareMoment implements routing.Options.ShareMoment. A backup must not have a program's write without its earlier
-// ones, even if they came over different connections to this node.
+// ShareMoment implements routing.Options.ShareMoment. If a backup has a write of an application, it must
+// also have that application's earlier writes, even if they came over different connections to this node.
 func (d *dialer) ShareMoment(moment int64) int64 {
 	shared := &d.node.servers.pool.moment
 	for {
@@ -40,11 +40,13 @@ func (d *dialer) ShareMoment(moment int64) int64 {
 }
 
 // next returns the client for a new connection.
-func (p *clientPool) next() *client.Client { return p.clients[p.turn.Add(1)%uint64(len(p.clients))] }
+func (p *clientPool) next() *client.Client {
+	return p.clients[p.handedOut.Add(1)%uint64(len(p.clients))]
+}
 
 // openClients fills the pool. The caller must close its clients, even after an error.
 func (n *Node) openClients(clock *clusterTime) error {
-	d := &n.servers
+	servers := &n.servers
 	cores := cmp.Or(n.options.Cores, runtime.GOMAXPROCS(0)) / max(n.options.SharedBy, 1)
 	for range 1 + (cores-1)/coresPerClient {
 		c, err := client.New(client.Options{
@@ -61,9 +63,9 @@ func (n *Node) openClients(clock *clusterTime) error {
 		if err != nil {
 			return err
 		}
-		d.pool.clients = append(d.pool.clients, c)
+		servers.pool.clients = append(servers.pool.clients, c)
 	}
-	d.client = d.pool.clients[0]
-	d.own.Store(d.client)
+	servers.client = servers.pool.clients[0]
+	servers.sharedClient.Store(servers.client)
 	return nil
 }

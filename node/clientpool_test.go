@@ -12,7 +12,7 @@ func TestRedisConnectionsShareSeveralClients(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const clients, connections, increments = 3, 6, 20
 		cl.adjust = func(_ int, o *Options) { o.Cores = clients * coresPerClient }
-		n := cl.found(3)[0]
+		n := cl.createCluster(3)[0]
 		var running sync.WaitGroup
 		for range connections {
 			pipeline := n.redis().Pipeline()
@@ -33,7 +33,7 @@ func TestRedisConnectionsShareSeveralClients(t *testing.T) {
 		for range clients {
 			used[n.servers.pool.next()] = true
 		}
-		if turns := n.servers.pool.turn.Load(); len(used) != clients || turns < clients+connections {
+		if turns := n.servers.pool.handedOut.Load(); len(used) != clients || turns < clients+connections {
 			t.Errorf("%d clients took %d turns", len(used), turns)
 		}
 	})
@@ -43,7 +43,7 @@ func TestTheClientsOfANodeShareTheirMoment(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const ahead = 1 << 62 // No group accepts this moment, so only the clients can pass it on.
 		cl.adjust = func(_ int, o *Options) { o.Cores = 2 * coresPerClient }
-		clients := cl.found(1)[0].servers.pool.clients
+		clients := cl.createCluster(1)[0].servers.pool.clients
 		get := []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("k")}}}}
 		moments := make(chan int64, 1)
 		for i, moment := range []int64{ahead, 0} {

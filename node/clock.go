@@ -61,21 +61,21 @@ func (c *wallClock) accept() {
 // system call. In between it advances with the monotonic clock. Only one goroutine may use
 // it at a time.
 type quickUptime struct {
-	// asked is the monotonic time of the last system call. offset is the uptime minus the
+	// lastCallAt is the monotonic time of the last system call. offset is the uptime minus the
 	// monotonic time.
-	asked, offset time.Duration
+	lastCallAt, offset time.Duration
 }
 
 func (u *quickUptime) read() time.Duration {
-	if now := monotonic(); u.asked != 0 && now-u.asked < time.Millisecond {
+	if now := monotonic(); u.lastCallAt != 0 && now-u.lastCallAt < time.Millisecond {
 		return now + u.offset
 	}
-	up := uptime()
+	machineUptime := uptime()
 	// Read the monotonic clock second, so that a pause in between cannot make later results
 	// too large.
-	u.asked = monotonic()
-	u.offset = up - u.asked
-	return up
+	u.lastCallAt = monotonic()
+	u.offset = machineUptime - u.lastCallAt
+	return machineUptime
 }
 
 // processBegan is the origin of monotonic.
@@ -95,10 +95,10 @@ type clusterTime struct {
 	clock func(now time.Time) int64
 
 	mu sync.Mutex // mu guards the fields below.
-	// read is when the clocks were last read, or zero.
-	read time.Time
-	// ms is their median at that time.
-	ms int64
+	// readAt is when the clocks were last read, or zero.
+	readAt time.Time
+	// medianMillis is their median at that time.
+	medianMillis int64
 }
 
 // At returns the cluster's time for a time of this node's clock. Between two readings it advances
@@ -106,11 +106,11 @@ type clusterTime struct {
 func (c *clusterTime) At(now time.Time) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.read.IsZero() || now.Sub(c.read) >= clusterTimeKept {
-		c.read = now
-		c.ms = c.clock(now)
+	if c.readAt.IsZero() || now.Sub(c.readAt) >= clusterTimeKept {
+		c.readAt = now
+		c.medianMillis = c.clock(now)
 	}
-	return c.ms + now.Sub(c.read).Milliseconds()
+	return c.medianMillis + now.Sub(c.readAt).Milliseconds()
 }
 
 // clusterClock returns the median of the nodes' clocks. Before the node has a host, it returns this

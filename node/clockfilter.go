@@ -27,7 +27,7 @@ const (
 //
 // The filter compares the wall clock with the machine's uptime. It trusts the first reading.
 type clockFilter struct {
-	began bool
+	hasReading bool
 	// offset is the filtered time minus the uptime.
 	offset time.Duration
 
@@ -39,17 +39,17 @@ type clockFilter struct {
 	// ahead is how far the clock was ahead of the filtered time at the last reading. It is 0
 	// unless the clock has jumped.
 	ahead time.Duration
-	// least is the smallest value of ahead since the jump.
-	least time.Duration
-	// since is the uptime at the jump.
-	since time.Duration
+	// minAhead is the smallest value of ahead since the jump.
+	minAhead time.Duration
+	// jumpedAt is the uptime at the jump.
+	jumpedAt time.Duration
 }
 
 // read returns the filtered time. wall is the time since 1970 that the clock shows.
 func (f *clockFilter) read(wall, uptime time.Duration) time.Duration {
 	offset := wall - uptime
-	if !f.began {
-		f.began = true
+	if !f.hasReading {
+		f.hasReading = true
 		f.offset = offset
 	}
 	ahead := offset - f.offset
@@ -57,20 +57,20 @@ func (f *clockFilter) read(wall, uptime time.Duration) time.Duration {
 		f.formerOffset = f.offset
 		f.returnUntil = uptime + clockProbation
 	}
-	returned := uptime < f.returnUntil && offset <= f.formerOffset+clockJump
-	if ahead <= clockJump || returned || uptime < clockSettles {
+	hasReturned := uptime < f.returnUntil && offset <= f.formerOffset+clockJump
+	if ahead <= clockJump || hasReturned || uptime < clockSettles {
 		f.offset = offset
 		f.ahead = 0
 		return wall
 	}
 	if f.ahead == 0 {
-		f.least = ahead
-		f.since = uptime
+		f.minAhead = ahead
+		f.jumpedAt = uptime
 	}
 	f.ahead = ahead
-	f.least = min(f.least, ahead)
-	if uptime-f.since >= clockProbation {
-		f.offset += f.least // If the clock has jumped again, the remainder counts as a new jump.
+	f.minAhead = min(f.minAhead, ahead)
+	if uptime-f.jumpedAt >= clockProbation {
+		f.offset += f.minAhead // If the clock has jumped again, the remainder counts as a new jump.
 		f.ahead = 0
 	}
 	return uptime + f.offset

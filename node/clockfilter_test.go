@@ -8,12 +8,12 @@ import (
 // TestClockFilter changes a clock, and reads it every second for ten minutes.
 func TestClockFilter(t *testing.T) {
 	const (
-		s, m, h = time.Second, time.Minute, time.Hour
-		long    = clockProbation
+		s, m, h   = time.Second, time.Minute, time.Hour
+		probation = clockProbation
 	)
 	type change struct {
 		at time.Duration
-		// ahead is the clock's offset from the correct time, starting at that moment.
+		// ahead is the clock's offset from the correct time after this change.
 		ahead time.Duration
 	}
 	for _, c := range []struct {
@@ -24,19 +24,19 @@ func TestClockFilter(t *testing.T) {
 	}{
 		{"right", nil, nil},
 		{"ahead for seconds", []change{{m, 2 * h}, {m + 10*s, 0}}, nil},
-		{"ahead for good", []change{{m, 2 * h}}, []change{{m + long, 2 * h}}},
+		{"ahead for good", []change{{m, 2 * h}}, []change{{m + probation, 2 * h}}},
 		{"wrong at the start, put right", []change{{0, 2 * h}, {m, 0}}, []change{{0, 2 * h}, {m, 0}}},
-		{"wrong at the start, put right, and wrong again later", []change{{0, 2 * h}, {m, 0}, {m + long, 2 * h}, {m + long + 5*s, 0}}, []change{{0, 2 * h}, {m, 0}}},
+		{"wrong at the start, put right, and wrong again later", []change{{0, 2 * h}, {m, 0}, {m + probation, 2 * h}, {m + probation + 5*s, 0}}, []change{{0, 2 * h}, {m, 0}}},
 		{"set back for seconds", []change{{m, -2 * h}, {m + 10*s, 0}}, []change{{m, -2 * h}, {m + 10*s, 0}}},
 		{"set back in steps, and put right", []change{{m, -h}, {m + 20*s, -2 * h}, {m + 40*s, 0}}, []change{{m, -h}, {m + 20*s, -2 * h}, {m + 40*s, 0}}},
-		{"set back for longer", []change{{m, -h}, {m + long, 0}}, []change{{m, -h}, {m + 2*long, 0}}},
-		{"ahead, then further", []change{{m, h}, {m + 40*s, 9999 * h}}, []change{{m + long, h}, {m + 2*long + s, 9999 * h}}},
-		{"ahead, then less far", []change{{m, 9999 * h}, {m + 20*s, h}}, []change{{m + long, h}}},
+		{"set back for longer", []change{{m, -h}, {m + probation, 0}}, []change{{m, -h}, {m + 2*probation, 0}}},
+		{"ahead, then further", []change{{m, h}, {m + 40*s, 9999 * h}}, []change{{m + probation, h}, {m + 2*probation + s, 9999 * h}}},
+		{"ahead, then less far", []change{{m, 9999 * h}, {m + 20*s, h}}, []change{{m + probation, h}}},
 		{"small steps", []change{{m, s}, {2 * m, 2 * s}}, []change{{m, s}, {2 * m, 2 * s}}},
 		{"ahead, then set back beyond the right time", []change{{m, h}, {m + s, -h}, {m + 2*s, 0}}, []change{{m + s, -h}, {m + 2*s, 0}}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			at := func(changes []change, now time.Duration) (ahead time.Duration) {
+			aheadAt := func(changes []change, now time.Duration) (ahead time.Duration) {
 				for _, c := range changes {
 					if c.at <= now {
 						ahead = c.ahead
@@ -47,7 +47,7 @@ func TestClockFilter(t *testing.T) {
 			const boot = 400_000 * h // This is the time since 1970.
 			var f clockFilter
 			for now := time.Duration(0); now <= 10*m; now += s {
-				if got, want := f.read(boot+now+at(c.clock, now), clockSettles+now)-boot-now, at(c.want, now); got != want {
+				if got, want := f.read(boot+now+aheadAt(c.clock, now), clockSettles+now)-boot-now, aheadAt(c.want, now); got != want {
 					t.Fatalf("after %v the filtered time is %v ahead, want %v", now, got, want)
 				}
 			}
@@ -99,24 +99,24 @@ func TestWallClock(t *testing.T) {
 		clock:  func() time.Time { return time.Now().Round(0).Add(ahead) },
 		uptime: func() time.Duration { return clockSettles + time.Since(began) },
 	}
-	near := func(want time.Duration) {
+	expectAhead := func(want time.Duration) {
 		t.Helper()
 		if off := time.Duration(c.now()-time.Now().UnixMilli())*time.Millisecond - want; off.Abs() > 500*time.Millisecond {
 			t.Errorf("the clock is %v off", off)
 		}
 	}
-	near(0)
+	expectAhead(0)
 	ahead = 2 * time.Hour
-	near(0)
-	if by := c.jump(); by.Round(time.Second) != ahead {
-		t.Errorf("a jump of %v, want %v", by, ahead)
+	expectAhead(0)
+	if jump := c.jump(); jump.Round(time.Second) != ahead {
+		t.Errorf("a jump of %v, want %v", jump, ahead)
 	}
 	c.accept()
-	near(ahead)
+	expectAhead(ahead)
 	ahead = 0
-	near(0)
-	if by := c.jump(); by != 0 {
-		t.Errorf("a jump of %v after the clock was put right", by)
+	expectAhead(0)
+	if jump := c.jump(); jump != 0 {
+		t.Errorf("a jump of %v after the clock was put right", jump)
 	}
 }
 
@@ -125,8 +125,8 @@ func TestUptime(t *testing.T) {
 	began := time.Now()
 	before := uptime()
 	time.Sleep(20 * time.Millisecond)
-	if by, want := uptime()-before, time.Since(began); by < 19*time.Millisecond || by > want+time.Millisecond {
-		t.Errorf("the uptime has advanced by %v in %v", by, want)
+	if advance, want := uptime()-before, time.Since(began); advance < 19*time.Millisecond || advance > want+time.Millisecond {
+		t.Errorf("the uptime has advanced by %v in %v", advance, want)
 	}
 }
 

@@ -6,18 +6,18 @@ import (
 )
 
 // followJump handles a jump of this node's clock. It logs when the node stops trusting its
-// clock, and when it trusts it again. before is the result of the last call, and readings
+// clock, and when it trusts it again. lastJump is the result of the last call, and readings
 // is the result of clockReadings.
-func (n *Node) followJump(before time.Duration, readings []clockReading) (jump time.Duration) {
+func (n *Node) followJump(lastJump time.Duration, readings []clockReading) (jump time.Duration) {
 	jump = n.clock.jump()
 	if confirmsJump(jump, readings) {
 		n.clock.accept()
 		jump = 0
 	}
 	switch {
-	case jump != 0 && before == 0:
+	case jump != 0 && lastJump == 0:
 		n.logger.Warn("this node's clock has jumped ahead: check its time service. The node continues with the earlier time, unless the new one lasts", "by", roughly(jump), "for", clockProbation)
-	case jump == 0 && before != 0:
+	case jump == 0 && lastJump != 0:
 		n.logger.Info("this node goes by its clock again")
 	}
 	return jump

@@ -35,14 +35,14 @@ type clockReading struct {
 
 // clockVerdict maps each node whose clock is wrong to how far it is ahead of the others. If
 // two clocks or two equal halves of the clocks differ, there is no way to tell which are
-// wrong. The only key is then node 0.
+// wrong. The only key is then 0, which is no node, and its value is the gap between the two sides.
 type clockVerdict map[raft.NodeID]time.Duration
 
 // compareClocks compares the clocks of the nodes that are up, including this one.
 func compareClocks(readings []clockReading) clockVerdict {
-	wrong := make(clockVerdict)
+	verdict := make(clockVerdict)
 	if len(readings) < 2 {
-		return wrong
+		return verdict
 	}
 	bound := clockBound
 	for _, r := range readings {
@@ -50,15 +50,15 @@ func compareClocks(readings []clockReading) clockVerdict {
 	}
 	low, high := medians(readings)
 	if high-low > bound {
-		wrong[0] = high - low
-		return wrong
+		verdict[0] = high - low
+		return verdict
 	}
 	for _, r := range readings {
-		if by := r.ahead - min(max(r.ahead, low), high); by.Abs() > bound {
-			wrong[r.node] = by
+		if distance := r.ahead - min(max(r.ahead, low), high); distance.Abs() > bound {
+			verdict[r.node] = distance
 		}
 	}
-	return wrong
+	return verdict
 }
 
 // medians returns the lower and the upper median of at least one reading.
@@ -71,31 +71,31 @@ func medians(readings []clockReading) (low, high time.Duration) {
 type clockWatch struct {
 	// loggedWrong is true for each node whose clock was last logged as wrong.
 	loggedWrong map[raft.NodeID]bool
-	// against counts the consecutive verdicts that contradict loggedWrong.
-	against map[raft.NodeID]int
+	// contradictions counts the consecutive verdicts that contradict loggedWrong.
+	contradictions map[raft.NodeID]int
 }
 
 func newClockWatch() *clockWatch {
-	return &clockWatch{loggedWrong: make(map[raft.NodeID]bool), against: make(map[raft.NodeID]int)}
+	return &clockWatch{loggedWrong: make(map[raft.NodeID]bool), contradictions: make(map[raft.NodeID]int)}
 }
 
 // update handles a verdict. It returns the nodes whose clocks have become wrong or right,
 // which must be logged. It ignores nodes that are down.
-func (w *clockWatch) update(readings []clockReading, wrong clockVerdict) (changed []raft.NodeID) {
+func (w *clockWatch) update(readings []clockReading, verdict clockVerdict) (changed []raft.NodeID) {
 	nodes := []raft.NodeID{0}
-	if _, split := wrong[0]; !split && len(readings) > 1 { // Otherwise the verdict says nothing about single nodes.
+	if _, isSplit := verdict[0]; !isSplit && len(readings) > 1 { // Otherwise the verdict says nothing about single nodes.
 		for _, r := range readings {
 			nodes = append(nodes, r.node)
 		}
 	}
 	for _, node := range nodes {
-		if _, differs := wrong[node]; differs == w.loggedWrong[node] {
-			delete(w.against, node)
+		if _, differs := verdict[node]; differs == w.loggedWrong[node] {
+			delete(w.contradictions, node)
 			continue
 		}
-		w.against[node]++
-		if w.against[node] == clockConfirmations {
-			delete(w.against, node)
+		w.contradictions[node]++
+		if w.contradictions[node] == clockConfirmations {
+			delete(w.contradictions, node)
 			w.loggedWrong[node] = !w.loggedWrong[node]
 			changed = append(changed, node)
 		}
@@ -110,34 +110,34 @@ func (n *Node) clockWarnings() []string {
 		return []string{jumpWarning(jump)}
 	}
 	self, readings := n.clockReadings()
-	if what := clockWarning(self, readings); what != "" {
-		return []string{what}
+	if warning := clockWarning(self, readings); warning != "" {
+		return []string{warning}
 	}
 	return nil
 }
 
 func clockWarning(self raft.NodeID, readings []clockReading) string {
-	wrong := compareClocks(readings)
-	by, split := wrong[0]
-	own, differs := wrong[self]
+	verdict := compareClocks(readings)
+	gap, isSplit := verdict[0]
+	ownOffset, differs := verdict[self]
 	lowest := slices.MinFunc(append(readings, clockReading{node: self}), func(a, b clockReading) int { return cmp.Compare(a.node, b.node) })
 	switch {
 	case differs:
-		return fmt.Sprintf("its clock is %s the clocks of the other nodes: check its time service", aheadOf(own))
-	case !split || lowest.node != self:
+		return fmt.Sprintf("its clock is %s the clocks of the other nodes: check its time service", aheadOf(ownOffset))
+	case !isSplit || lowest.node != self:
 		return ""
 	case len(readings) == 2:
 		other := readings[0].node + readings[1].node - self
-		return fmt.Sprintf("its clock and the clock of node %d differ by %s, and no third node is up to show which is wrong: check the time services of both", other, roughly(by))
+		return fmt.Sprintf("its clock and the clock of node %d differ by %s, and no third node is up to show which is wrong: check the time services of both", other, roughly(gap))
 	}
-	return fmt.Sprintf("half of the nodes' clocks are %s the others: check the time services of all nodes", aheadOf(by))
+	return fmt.Sprintf("half of the nodes' clocks are %s the others: check the time services of all nodes", aheadOf(gap))
 }
 
-func aheadOf(by time.Duration) string {
-	if by < 0 {
-		return roughly(-by) + " behind"
+func aheadOf(offset time.Duration) string {
+	if offset < 0 {
+		return roughly(-offset) + " behind"
 	}
-	return roughly(by) + " ahead of"
+	return roughly(offset) + " ahead of"
 }
 
 // roughly rounds d, so that the text does not change with each comparison.
@@ -152,10 +152,10 @@ func (n *Node) clockReadings() (self raft.NodeID, readings []clockReading) {
 	}
 	readings = append(readings, clockReading{node: id.Node})
 	for _, p := range n.transport.Peers() {
-		theirs, up := n.transport.Clock(p.Node)
-		ours, started := n.transport.Clock(id.Node)
-		if up && started {
-			readings = append(readings, clockReading{p.Node, time.Duration(theirs-ours) * time.Millisecond, max(p.RTT, 0)})
+		peerMillis, isUp := n.transport.Clock(p.Node)
+		ownMillis, hasStarted := n.transport.Clock(id.Node)
+		if isUp && hasStarted {
+			readings = append(readings, clockReading{p.Node, time.Duration(peerMillis-ownMillis) * time.Millisecond, max(p.RTT, 0)})
 		}
 	}
 	return id.Node, readings
@@ -176,26 +176,26 @@ func (n *Node) followClocks(ctx context.Context) {
 		}
 		self, readings := n.clockReadings()
 		jump = n.followJump(jump, readings)
-		wrong := compareClocks(readings)
-		for _, node := range watch.update(readings, wrong) {
-			by, differs := wrong[node]
-			n.logClock(node, node == self, differs, by)
+		verdict := compareClocks(readings)
+		for _, node := range watch.update(readings, verdict) {
+			offset, differs := verdict[node]
+			n.logClock(node, node == self, differs, offset)
 		}
 	}
 }
 
-func (n *Node) logClock(node raft.NodeID, own, differs bool, by time.Duration) {
+func (n *Node) logClock(node raft.NodeID, isSelf, differs bool, offset time.Duration) {
 	switch {
 	case node == 0 && differs:
-		n.logger.Warn("the nodes' clocks differ, and no majority shows which are wrong: check the time services of all nodes", "by", roughly(by))
+		n.logger.Warn("the nodes' clocks differ, and no majority shows which are wrong: check the time services of all nodes", "by", roughly(offset))
 	case node == 0:
 		n.logger.Info("most of the nodes' clocks agree again")
 	case !differs:
 		n.logger.Info("a node's clock agrees with the other nodes again", "of", node)
-	case own:
-		n.logger.Warn("this node's clock differs from the other nodes: check its time service", "ahead", roughly(by))
+	case isSelf:
+		n.logger.Warn("this node's clock differs from the other nodes: check its time service", "ahead", roughly(offset))
 	default:
-		n.logger.Warn("a node's clock differs from the other nodes: check its time service", "of", node, "ahead", roughly(by))
+		n.logger.Warn("a node's clock differs from the other nodes: check its time service", "of", node, "ahead", roughly(offset))
 	}
 }
 
@@ -211,10 +211,10 @@ func newClockCollector(n *Node) *clockCollector {
 }
 
 // Describe implements prometheus.Collector.
-func (c *clockCollector) Describe(to chan<- *prometheus.Desc) { to <- c.desc }
+func (c *clockCollector) Describe(descs chan<- *prometheus.Desc) { descs <- c.desc }
 
 // Collect implements prometheus.Collector.
-func (c *clockCollector) Collect(to chan<- prometheus.Metric) {
+func (c *clockCollector) Collect(metrics chan<- prometheus.Metric) {
 	_, readings := c.node.clockReadings()
 	if len(readings) == 0 {
 		return
@@ -222,6 +222,6 @@ func (c *clockCollector) Collect(to chan<- prometheus.Metric) {
 	low, _ := medians(readings)
 	readings[0].ahead += c.node.clock.jump() // Other nodes see a jump only if it lasts.
 	for _, r := range readings {
-		to <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, (r.ahead - low).Seconds(), strconv.FormatUint(uint64(r.node), 10))
+		metrics <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, (r.ahead - low).Seconds(), strconv.FormatUint(uint64(r.node), 10))
 	}
 }

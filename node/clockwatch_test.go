@@ -11,8 +11,8 @@ import (
 
 // clocksAhead returns the readings that node 1 has of nodes 1, 2 and so on.
 func clocksAhead(ahead ...time.Duration) (readings []clockReading) {
-	for i, by := range ahead {
-		readings = append(readings, clockReading{node: raft.NodeID(i + 1), ahead: by})
+	for i, offset := range ahead {
+		readings = append(readings, clockReading{node: raft.NodeID(i + 1), ahead: offset})
 	}
 	return readings
 }
@@ -23,8 +23,8 @@ func TestClocksThatDiffer(t *testing.T) {
 		name     string
 		readings []clockReading
 		want     clockVerdict
-		// said lists the warning of each node.
-		said string
+		// warnings lists the warning of each node.
+		warnings string
 	}{
 		{"alone", clocksAhead(0), clockVerdict{}, `[""]`},
 		{"all agree", clocksAhead(0, s/5, -s/5), clockVerdict{}, `["" "" ""]`},
@@ -46,12 +46,12 @@ func TestClocksThatDiffer(t *testing.T) {
 			if got := compareClocks(c.readings); fmt.Sprint(got) != fmt.Sprint(c.want) {
 				t.Errorf("%v, want %v", got, c.want)
 			}
-			var said []string
+			var warnings []string
 			for _, r := range c.readings {
-				said = append(said, clockWarning(r.node, c.readings))
+				warnings = append(warnings, clockWarning(r.node, c.readings))
 			}
-			if got := fmt.Sprintf("%q", said); got != c.said {
-				t.Errorf("the nodes say\n%s, want\n%s", got, c.said)
+			if got := fmt.Sprintf("%q", warnings); got != c.warnings {
+				t.Errorf("the nodes say\n%s, want\n%s", got, c.warnings)
 			}
 		})
 	}

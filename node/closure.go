@@ -38,8 +38,8 @@ type closures struct {
 
 	local  atomic.Pointer[localGroups]
 	remote atomic.Pointer[remoteClosure]
-	// wanted signals that follow should refresh remote.
-	wanted chan struct{}
+	// refreshWanted signals that the method follow should ask another node and update the field remote.
+	refreshWanted chan struct{}
 }
 
 // localGroups lists the groups of a map that have shards and a voter on this node. Only
@@ -56,7 +56,7 @@ type remoteClosure struct {
 	received time.Time
 }
 
-func newClosures(n *Node) *closures { return &closures{node: n, wanted: make(chan struct{}, 1)} }
+func newClosures(n *Node) *closures { return &closures{node: n, refreshWanted: make(chan struct{}, 1)} }
 
 // usableGroups returns the local groups whose replicas have not halted.
 func (c *closures) usableGroups() []raft.GroupID {
@@ -153,7 +153,7 @@ func (c *closures) lastKnown() *flotillav1.Closure {
 		}
 	}
 	select {
-	case c.wanted <- struct{}{}:
+	case c.refreshWanted <- struct{}{}:
 	default:
 	}
 	if last := c.remote.Load(); last != nil && time.Since(last.received) < closureResponseLife {
@@ -162,12 +162,12 @@ func (c *closures) lastKnown() *flotillav1.Closure {
 	return nil
 }
 
-// follow refreshes remote whenever lastKnown asks for it, until ctx ends. So an idle node
+// follow refreshes c.remote whenever lastKnown asks for it, until ctx ends. So an idle node
 // sends no requests.
 func (c *closures) follow(ctx context.Context) {
 	for tick.Sleep(ctx, closureAskPause) == nil {
 		select {
-		case <-c.wanted:
+		case <-c.refreshWanted:
 		case <-ctx.Done():
 			return
 		}

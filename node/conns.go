@@ -35,9 +35,9 @@ const (
 	connIdleTime = 30 * time.Second
 )
 
-// handshakeMax limits a handshake over a route. It can be generous, because the route
-// itself detects a dead node. A busy node needs a long time, and restarting the handshake
-// would make that worse.
+// handshakeMax limits a handshake over a relay.Route, which may lead through a third node. It can be
+// generous, because the route itself detects a dead node. A busy node needs a long time, and restarting the
+// handshake would make that worse.
 const handshakeMax = 20 * time.Second
 
 func connectParams(timeout time.Duration) grpc.DialOption {
@@ -53,9 +53,9 @@ type conns struct {
 	credentials credentials.TransportCredentials
 	// options are added to the default dial options.
 	options []grpc.DialOption
-	// route returns a new route, which may lead a connection through a third node. If it is
+	// newRoute returns a new route, which may lead a connection through a third node. If it is
 	// nil, connections are direct.
-	route func() *relay.Route
+	newRoute func() *relay.Route
 
 	// ctx is canceled by close.
 	ctx    context.Context
@@ -65,20 +65,20 @@ type conns struct {
 
 	// mu guards the fields below. It is never held during I/O.
 	mu     sync.Mutex
-	byAddr map[string]pooled
+	byAddr map[string]pooledConn
 	closed bool
 }
 
-// pooled is a connection with its route, which may be nil.
-type pooled struct {
+// pooledConn is a connection with its route, which may be nil.
+type pooledConn struct {
 	*grpc.ClientConn
 	route *relay.Route
 }
 
-func newConns(c credentials.TransportCredentials, options []grpc.DialOption, route func() *relay.Route) *conns {
-	all := &conns{credentials: c, options: options, route: route, byAddr: make(map[string]pooled)}
-	all.ctx, all.cancel = context.WithCancel(context.Background())
-	return all
+func newConns(c credentials.TransportCredentials, options []grpc.DialOption, newRoute func() *relay.Route) *conns {
+	pool := &conns{credentials: c, options: options, newRoute: newRoute, byAddr: make(map[string]pooledConn)}
+	pool.ctx, pool.cancel = context.WithCancel(context.Background())
+	return pool
 }
 
 // get returns the connection to an address.
@@ -88,14 +88,14 @@ func (c *conns) get(addr string) (grpc.ClientConnInterface, error) {
 	if c.closed {
 		return nil, errors.New("the node is stopping")
 	}
-	if conn, kept := c.byAddr[addr]; kept {
+	if conn, ok := c.byAddr[addr]; ok {
 		return conn.ClientConn, nil
 	}
 	if len(c.byAddr) >= connsMax {
-		c.drop()
+		c.closeAll()
 	}
 	timeout := connTimeout
-	if c.route != nil {
+	if c.newRoute != nil {
 		timeout = handshakeMax
 	}
 	options := append(wire.DialOptions(),
@@ -105,24 +105,24 @@ func (c *conns) get(addr string) (grpc.ClientConnInterface, error) {
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(transport.ReceiveBytesMax)))
 	options = append(options, c.options...)
 	var route *relay.Route
-	if c.route != nil {
-		route = c.route()
+	if c.newRoute != nil {
+		route = c.newRoute()
 		options = append(append(options, route.DialOptions()...), grpc.WithIdleTimeout(connIdleTime))
 	}
 	conn, err := grpc.NewClient("passthrough:///"+addr, options...)
 	if err != nil {
 		return nil, err
 	}
-	c.byAddr[addr] = pooled{conn, route}
+	c.byAddr[addr] = pooledConn{conn, route}
 	return conn, nil
 }
 
-// prepare connects to an address before the first call, unless there are many connections already.
-func (c *conns) prepare(addr string, many int) {
+// prepare connects to an address before the first call, unless there are already connsLimit connections.
+func (c *conns) prepare(addr string, connsLimit int) {
 	c.mu.Lock()
-	enough := len(c.byAddr) >= many
+	hasEnough := len(c.byAddr) >= connsLimit
 	c.mu.Unlock()
-	if enough {
+	if hasEnough {
 		return
 	}
 	if conn, err := c.get(addr); err == nil {
@@ -135,21 +135,21 @@ func (c *conns) prepare(addr string, many int) {
 func (c *conns) forget(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if conn, kept := c.byAddr[addr]; kept && !c.closed {
+	if conn, ok := c.byAddr[addr]; ok && !c.closed {
 		delete(c.byAddr, addr)
 		c.closing.Go(func() { conn.Close() })
 	}
 }
 
 // renew makes later calls use a direct connection, if the current one leads through a third
-// node. Calls in progress continue until the relay closes the old connection. An unused one
-// closes after connIdleTime. Otherwise a flapping link would leave one behind each time,
-// and the third node relays only a limited number.
+// node. Calls in progress continue until the relay closes the old connection. If the old connection is
+// unused, it closes after connIdleTime. Otherwise a flapping link would leave a connection behind each
+// time, and the third node relays only a limited number of them.
 func (c *conns) renew(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	conn, kept := c.byAddr[addr]
-	if !kept || c.closed || conn.route == nil || !conn.route.Relayed() || conn.GetState() != connectivity.Ready {
+	conn, ok := c.byAddr[addr]
+	if !ok || c.closed || conn.route == nil || !conn.route.Relayed() || conn.GetState() != connectivity.Ready {
 		return
 	}
 	delete(c.byAddr, addr)
@@ -159,8 +159,8 @@ func (c *conns) renew(addr string) {
 	})
 }
 
-// drop closes all connections. Calls in progress fail.
-func (c *conns) drop() {
+// closeAll closes all connections. Calls in progress fail.
+func (c *conns) closeAll() {
 	for addr, conn := range c.byAddr {
 		conn.Close()
 		delete(c.byAddr, addr)
@@ -171,7 +171,7 @@ func (c *conns) close() {
 	c.cancel()
 	c.mu.Lock()
 	c.closed = true
-	c.drop()
+	c.closeAll()
 	c.mu.Unlock()
 	c.closing.Wait()
 }

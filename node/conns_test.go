@@ -45,7 +45,7 @@ func TestConnectionsToAllNodesAreKept(t *testing.T) {
 // A dead connection must be noticed even by calls that only wait on it. If the node learns
 // otherwise that the peer is gone, the calls must end at once.
 func TestHalfOpenConnectionsOfControllers(t *testing.T) {
-	for told, within := range map[bool]time.Duration{true: 0, false: connAliveEvery + connAliveTimeout} {
+	for isForgotten, timeLimit := range map[bool]time.Duration{true: 0, false: connAliveEvery + connAliveTimeout} {
 		bubble.Test(t, func(t *testing.T) {
 			const addr, first, second = "10.0.0.1:7000", "10.0.0.2", "10.0.0.3"
 			network := memnet.New()
@@ -53,26 +53,26 @@ func TestHalfOpenConnectionsOfControllers(t *testing.T) {
 			healthv1.RegisterHealthServer(server, health.NewServer())
 			go server.Serve(succeed(network.Host("10.0.0.1").Listen(t.Context(), "tcp", addr))(t))
 			defer server.Stop()
-			var from atomic.Pointer[memnet.Host] // The source host changes, so that only the first connection is dead.
-			from.Store(network.Host(first))
+			var sourceHost atomic.Pointer[memnet.Host] // The source host changes, so that only the first connection is dead.
+			sourceHost.Store(network.Host(first))
 			c := newConns(insecure.NewCredentials(), []grpc.DialOption{grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-				return from.Load().DialContext(ctx, "tcp", addr)
+				return sourceHost.Load().DialContext(ctx, "tcp", addr)
 			})}, nil)
 			defer c.close()
-			watch := succeed(healthv1.NewHealthClient(succeed(c.get(addr))(t)).Watch(patient(t), &healthv1.HealthCheckRequest{}))(t)
+			watch := succeed(healthv1.NewHealthClient(succeed(c.get(addr))(t)).Watch(longContext(t), &healthv1.HealthCheckRequest{}))(t)
 			succeed(watch.Recv())(t)
 			network.Cut(first, "10.0.0.1")
 			network.Cut("10.0.0.1", first)
-			from.Store(network.Host(second))
+			sourceHost.Store(network.Host(second))
 			began := time.Now()
-			if told {
+			if isForgotten {
 				c.forget(addr)
 			}
-			if _, err := watch.Recv(); err == nil || err == io.EOF || time.Since(began) > within {
-				t.Fatalf("told %t: the waiting call has ended after %v with %v", told, time.Since(began), err)
+			if _, err := watch.Recv(); err == nil || err == io.EOF || time.Since(began) > timeLimit {
+				t.Fatalf("told %t: the waiting call has ended after %v with %v", isForgotten, time.Since(began), err)
 			}
-			if _, err := healthv1.NewHealthClient(succeed(c.get(addr))(t)).Check(patient(t), &healthv1.HealthCheckRequest{}, grpc.WaitForReady(true)); err != nil {
-				t.Errorf("told %t: a new call fails: %v", told, err)
+			if _, err := healthv1.NewHealthClient(succeed(c.get(addr))(t)).Check(longContext(t), &healthv1.HealthCheckRequest{}, grpc.WaitForReady(true)); err != nil {
+				t.Errorf("told %t: a new call fails: %v", isForgotten, err)
 			}
 		})
 	}

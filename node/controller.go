@@ -38,7 +38,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Meet:   n.meet,
 		Silent: n.gossip.Silent,
 		Dial:   n.conns.get,
-		Alive:  func(id raft.NodeID) bool { return n.transport.Alive(id) || n.reach.Reaches(id) },
+		Alive:  func(id raft.NodeID) bool { return n.transport.Alive(id) || n.connector.Reaches(id) },
 		Heard: func(id raft.NodeID) bool {
 			serves, current := n.transport.Serves(id)
 			return n.transport.Alive(id) || serves && current
@@ -46,11 +46,11 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Ready: func() (bool, []string) {
 			waiting := n.WaitingFor()
 			if host := n.host.Load(); host != nil && host.SlowDisk() {
-				why := "its slow disk to recover; other nodes lead its groups meanwhile"
+				reason := "its slow disk to recover; other nodes lead its groups meanwhile"
 				if n.stores.diskSpace.space.Level() != disk.Roomy {
-					why = "free space on its disk; other nodes lead its groups meanwhile"
+					reason = "free space on its disk; other nodes lead its groups meanwhile"
 				}
-				waiting = append(waiting, why)
+				waiting = append(waiting, reason)
 			}
 			if len(waiting) > 0 {
 				return false, waiting

@@ -37,13 +37,14 @@ func (cl *world) drain(i int) {
 
 func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		n := cl.foundAs(1, cluster.Shape{Groups: 2})[0]
-		shard, from := cl.Locate(cl.fillShard(10))
+		n := cl.createClusterAs(1, cluster.Shape{Groups: 2})[0]
+		shard, sourceGroup := cl.Locate(cl.fillShard(10))
 		n.setCopyRate(1000)
-		move := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 5 - from}
+		// The groups are 2 and 3, so this names the other one.
+		move := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 5 - sourceGroup}
 		order := succeed(cl.Operator(0).MoveShard(t.Context(), move))(t)
 		time.Sleep(5 * time.Second)
-		if cl.Map().Shards[shard].Group != from {
+		if cl.Map().Shards[shard].Group != sourceGroup {
 			t.Fatal("the shard has moved faster than the rate allows")
 		}
 		n.setCopyRate(0)
@@ -56,7 +57,7 @@ func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
 
 func TestTheCopyRateChangesForASnapshotUnderWay(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
+		first := cl.createClusterAs(1, cluster.Shape{Groups: 1})[0]
 		cl.fillShard(10)
 		first.cutLogs()
 		second := cl.add()

@@ -41,7 +41,7 @@ func (c cost) String() string {
 const valueBytes = 256
 
 func TestLongWhatACallCosts(t *testing.T) {
-	nodes := onLoopback(t).found(3)
+	nodes := onLoopback(t).createCluster(3)
 	c := nodes[0].client()
 	value := make([]byte, valueBytes)
 	keys := make([]string, 1000)
@@ -65,7 +65,7 @@ func TestLongWhatACallCosts(t *testing.T) {
 		name    string
 		callers int
 		run     func(ctx context.Context, i int) error
-		most    cost
+		limit   cost
 	}{
 		{"put", 1, put, cost{210, 40_000, 130, 1.1}},
 		{"get", 1, get, cost{145, 15_000, 90, 0.01}},
@@ -74,7 +74,7 @@ func TestLongWhatACallCosts(t *testing.T) {
 	} {
 		t.Run(fmt.Sprintf("%s/%d", w.name, w.callers), func(t *testing.T) {
 			ops := max(1000, 40*w.callers)
-			wantCost(t, nodes, ops, w.most, func() {
+			wantCost(t, nodes, ops, w.limit, func() {
 				var callers sync.WaitGroup
 				for caller := range w.callers {
 					callers.Go(func() {
@@ -96,10 +96,10 @@ func TestLongWhatACallCosts(t *testing.T) {
 // four groups.
 func TestLongWhatAPipelineCosts(t *testing.T) {
 	const pipelines, pipelined = 200, 16
-	nodes := onLoopback(t).found(3)
+	nodes := onLoopback(t).createCluster(3)
 	for _, w := range []struct {
 		command string
-		most    cost
+		limit   cost
 	}{
 		{"SET string-# VALUE", cost{55, 16_000, 28, 0.35}},
 		{"GET string-#", cost{36, 5_000, 16, 0.01}},
@@ -109,22 +109,22 @@ func TestLongWhatAPipelineCosts(t *testing.T) {
 		{"EVAL return(redis.call('incr',KEYS[1])) 1 counter-#", cost{145, 26_000, 28, 0.35}},
 	} {
 		t.Run(strings.Fields(w.command)[0], func(t *testing.T) {
-			wantCost(t, nodes, pipelines*pipelined, w.most, pipelining(t, nodes[0], w.command, 0, pipelined, pipelines))
+			wantCost(t, nodes, pipelines*pipelined, w.limit, pipelining(t, nodes[0], w.command, 0, pipelined, pipelines))
 		})
 	}
 }
 
-// TestLongWhatFramesCost has 64 connections, whose pipelines share frames. A GET or SET
-// then needs no objects of its own. It costs only its share of the objects of the pipeline
-// and the frame. That share grows on an overloaded machine, where frames are smaller and
-// commands reach the slow log.
+// TestLongWhatFramesCost has 64 connections, whose pipelines share frames (messages with many requests). A
+// GET or SET then needs no objects of its own. It costs only its share of the objects of the pipeline and
+// the frame. That share grows on an overloaded machine, where frames are smaller and commands reach the
+// slow log.
 func TestLongWhatFramesCost(t *testing.T) {
 	const connections, commands = 64, 320
-	nodes := onLoopback(t).found(3)
+	nodes := onLoopback(t).createCluster(3)
 	for _, w := range []struct {
 		command   string
 		pipelined int
-		most      cost
+		limit     cost
 	}{
 		{"SET string-# VALUE", 64, cost{1.75, 6_000, 2, 0.05}},
 		{"GET string-#", 64, cost{1, 2_000, 1, 0.01}},
@@ -138,7 +138,7 @@ func TestLongWhatFramesCost(t *testing.T) {
 			for i := range connections {
 				all = append(all, pipelining(t, nodes[0], w.command, i*w.pipelined, w.pipelined, commands/w.pipelined))
 			}
-			wantCost(t, nodes, connections*commands, w.most, func() {
+			wantCost(t, nodes, connections*commands, w.limit, func() {
 				var running sync.WaitGroup
 				for _, send := range all {
 					running.Go(send)
@@ -150,11 +150,11 @@ func TestLongWhatFramesCost(t *testing.T) {
 }
 
 // pipelining connects to a node. The function that it returns sends some pipelines, each after the replies to the last.
-// In the command, # stands for the numbers from first on, and VALUE for a value.
-func pipelining(t *testing.T, n testNode, command string, first, pipelined, pipelines int) (send func()) {
+// In the command, # stands for consecutive numbers that start at firstNumber, and VALUE for a value.
+func pipelining(t *testing.T, n testNode, command string, firstNumber, commandsEach, pipelines int) (send func()) {
 	var pipeline []byte
-	for i := range pipelined {
-		words := strings.NewReplacer("#", fmt.Sprint(first+i), "VALUE", strings.Repeat("v", valueBytes))
+	for i := range commandsEach {
+		words := strings.NewReplacer("#", fmt.Sprint(firstNumber+i), "VALUE", strings.Repeat("v", valueBytes))
 		args := strings.Split(words.Replace(command), " ")
 		pipeline = fmt.Appendf(pipeline, "*%d\r\n", len(args))
 		for _, arg := range args {
@@ -171,7 +171,7 @@ func pipelining(t *testing.T, n testNode, command string, first, pipelined, pipe
 		conn.SetDeadline(time.Now().Add(5 * time.Minute))
 		for range pipelines {
 			_, err := conn.Write(pipeline)
-			for i := 0; i < pipelined && err == nil; i++ {
+			for i := 0; i < commandsEach && err == nil; i++ {
 				err = skipReply(replies)
 			}
 			if err != nil {
@@ -193,34 +193,36 @@ func skipReply(replies *bufio.Reader) error {
 	return err
 }
 
-// wantCost measures the cost of work, which performs ops operations. A flush or an election
+// wantCost measures the cost of the function work, which performs ops operations. A flush or an election
 // can inflate any run, so it uses the median of several runs.
-func wantCost(t *testing.T, nodes []testNode, ops int, most cost, work func()) {
+func wantCost(t *testing.T, nodes []testNode, ops int, limit cost, work func()) {
 	t.Helper()
 	const runs = 5
 	work() // Warm up pools and caches.
 	var objects, bytes, handOvers, commands []float64
 	for range runs {
-		idle, rested := measureCost(nodes, func() { time.Sleep(200 * time.Millisecond) }) // Measure the cost of idle nodes.
-		busy, took := measureCost(nodes, work)
-		each := func(busy, idle float64) float64 { return (busy - idle*float64(took)/float64(rested)) / float64(ops) }
-		objects = append(objects, each(busy.objects, idle.objects))
-		bytes = append(bytes, each(busy.bytes, idle.bytes))
-		handOvers = append(handOvers, each(busy.handOvers, idle.handOvers))
-		commands = append(commands, each(busy.commands, idle.commands))
+		idle, idleTime := measureCost(nodes, func() { time.Sleep(200 * time.Millisecond) }) // Measure the cost of idle nodes.
+		busy, busyTime := measureCost(nodes, work)
+		perOp := func(busy, idle float64) float64 {
+			return (busy - idle*float64(busyTime)/float64(idleTime)) / float64(ops)
+		}
+		objects = append(objects, perOp(busy.objects, idle.objects))
+		bytes = append(bytes, perOp(busy.bytes, idle.bytes))
+		handOvers = append(handOvers, perOp(busy.handOvers, idle.handOvers))
+		commands = append(commands, perOp(busy.commands, idle.commands))
 	}
 	median := func(all []float64) float64 { return slices.Sorted(slices.Values(all))[runs/2] }
 	got := cost{median(objects), median(bytes), median(handOvers), median(commands)}
 	t.Log("an operation costs", got)
-	if got.objects > most.objects || got.bytes > most.bytes || got.handOvers > most.handOvers || got.commands > most.commands {
-		t.Errorf("want at most %v", most)
+	if got.objects > limit.objects || got.bytes > limit.bytes || got.handOvers > limit.handOvers || got.commands > limit.commands {
+		t.Errorf("want at most %v", limit)
 	}
 }
 
-// measureCost returns the cost and the duration of do.
-func measureCost(nodes []testNode, do func()) (cost, time.Duration) {
+// measureCost returns the cost and the duration of the function work.
+func measureCost(nodes []testNode, work func()) (cost, time.Duration) {
 	before, begin := totalCost(nodes), time.Now()
-	do()
+	work()
 	took, after := time.Since(begin), totalCost(nodes)
 	return cost{after.objects - before.objects, after.bytes - before.bytes, after.handOvers - before.handOvers, after.commands - before.commands}, took
 }

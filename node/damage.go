@@ -36,8 +36,8 @@ func (n *Node) openDamage() {
 	n.metrics.registry.MustRegister(n.damage.found, n.damage.repaired, newDamageCollector(n))
 }
 
-// replicaDamaged is the state store's callback when it has marked a replica. A replica that starts later finds the
-// mark by itself.
+// replicaDamaged is the state store's callback when it has marked a replica as damaged. A replica that
+// starts later finds the mark by itself.
 func (n *Node) replicaDamaged(key raft.ReplicaKey) {
 	host := n.host.Load() // Until there is a host, the store may still be opening.
 	n.countDamage()
@@ -47,32 +47,33 @@ func (n *Node) replicaDamaged(key raft.ReplicaKey) {
 	}
 }
 
-func (n *Node) noteMark(key raft.ReplicaKey, different bool) {
-	kind, what := shardctrler.FindingDamaged, "has unreadable records"
-	if different {
+// noteMark adds to the journal of findings that a replica on this node was marked as damaged.
+func (n *Node) noteMark(key raft.ReplicaKey, isDifferent bool) {
+	kind, problem := shardctrler.FindingDamaged, "has unreadable records"
+	if isDifferent {
 		kind = shardctrler.FindingDifferent
-		what = "differs from the majority"
+		problem = "differs from the majority"
 	}
-	n.damage.findings.add(finding{Kind: kind, Here: true, Group: key.Group, Text: fmt.Sprintf("its replica of group %d %s", key.Group, what)})
+	n.damage.findings.add(finding{Kind: kind, Here: true, Group: key.Group, Text: fmt.Sprintf("its replica of group %d %s", key.Group, problem)})
 }
 
-// noteOldMarks adds the marks and repairs that the journal lacks, because the node crashed
-// right after they happened.
+// noteOldMarks adds to the journal of findings the damage marks and the repairs that it lacks, because the
+// node crashed right after they happened.
 func (n *Node) noteOldMarks() {
-	open := make(map[raft.GroupID]bool)
+	isUnrepaired := make(map[raft.GroupID]bool)
 	for _, f := range n.damage.findings.after(0) {
 		if f.Here {
-			open[f.Group] = f.Kind != shardctrler.FindingRepaired
+			isUnrepaired[f.Group] = f.Kind != shardctrler.FindingRepaired
 		}
 	}
 	for _, key := range n.stores.states.Damaged() {
-		if !open[key.Group] {
+		if !isUnrepaired[key.Group] {
 			n.noteMark(key, n.stores.states.Replica(key).Different())
 		}
-		delete(open, key.Group)
+		delete(isUnrepaired, key.Group)
 	}
 	for _, key := range datadir.Replicas(n.stores.log) {
-		if open[key.Group] {
+		if isUnrepaired[key.Group] {
 			text := fmt.Sprintf("its replica of group %d is whole again", key.Group)
 			n.damage.findings.add(finding{Kind: shardctrler.FindingRepaired, Here: true, Group: key.Group, Text: text})
 		}
@@ -111,11 +112,11 @@ func (n *Node) replicasDiffer(group raft.GroupID, c multiraft.Comparison) {
 }
 
 // noteFileProblem records that a problem of a file was found, repaired, or both.
-func (n *Node) noteFileProblem(p filecheck.Problem, newDamage bool) {
-	if newDamage {
+func (n *Node) noteFileProblem(p filecheck.Problem, isNewDamage bool) {
+	if isNewDamage {
 		n.countDamage()
 	}
-	if newDamage || !p.Repaired {
+	if isNewDamage || !p.Repaired {
 		n.damage.findings.add(finding{Kind: shardctrler.FindingDamaged, Here: true, Text: p.Path + ": " + p.Cause})
 	}
 	if p.Repaired {

@@ -11,7 +11,7 @@ import (
 // newDiagnostics returns the service behind flotilla debug bundle.
 func (n *Node) newDiagnostics() *bundle.Server {
 	return bundle.NewServer(bundle.Sources{
-		Log:     n.recent,
+		Log:     n.recentLog,
 		Metrics: n.metrics.registry,
 		Options: n.publicOptions(),
 		Records: n.ctrl.LocalRecords,

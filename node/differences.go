@@ -39,11 +39,11 @@ const (
 // operator removes the file.
 type differences struct {
 	path string
-	// written signals that watch has to check the file again.
+	// written signals that the method watch has to check the file again.
 	written chan struct{}
 
-	// writing guards the file and all changes of latest.
-	writing sync.Mutex
+	// fileMu guards the file and all changes of the field latest.
+	fileMu sync.Mutex
 	// latest is the time of the last difference, or nil.
 	latest atomic.Pointer[time.Time]
 }
@@ -63,8 +63,8 @@ type differenceLine struct {
 func openDifferences(dir string) *differences {
 	d := &differences{path: filepath.Join(dir, differencesFile), written: make(chan struct{}, 1)}
 	if info, err := os.Stat(d.path); err == nil {
-		at := info.ModTime()
-		d.latest.Store(&at)
+		modifiedAt := info.ModTime()
+		d.latest.Store(&modifiedAt)
 		d.written <- struct{}{}
 	}
 	return d
@@ -72,8 +72,8 @@ func openDifferences(dir string) *differences {
 
 // keep adds the differing records of a comparison to the file. It raises the alarm even if that fails.
 func (d *differences) keep(group raft.GroupID, c multiraft.Comparison) error {
-	d.writing.Lock()
-	defer d.writing.Unlock()
+	d.fileMu.Lock()
+	defer d.fileMu.Unlock()
 	now := time.Now()
 	d.latest.Store(&now)
 	lines, err := filecheck.ReadSmall(vfs.Default, d.path, differencesBytesMax)
@@ -81,8 +81,8 @@ func (d *differences) keep(group raft.GroupID, c multiraft.Comparison) error {
 		return err
 	}
 	for _, v := range c.Replicas {
-		for _, one := range v.Differences {
-			line, err := json.Marshal(differenceLine{now.UTC(), group, c.Index, v.Member.Node, v.Finding.String(), one.Key, one.Got, one.Want})
+		for _, record := range v.Differences {
+			line, err := json.Marshal(differenceLine{now.UTC(), group, c.Index, v.Member.Node, v.Finding.String(), record.Key, record.Got, record.Want})
 			if err != nil {
 				return err
 			}
@@ -105,30 +105,30 @@ func (d *differences) keep(group raft.GroupID, c multiraft.Comparison) error {
 // watch ends the alarm when the file is gone. Reports and metrics do not check the file
 // themselves, because the disk may hang.
 func (d *differences) watch(ctx context.Context) {
-	for look := (<-chan time.Time)(nil); ; {
+	for nextCheck := (<-chan time.Time)(nil); ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-d.written:
-		case <-look:
+		case <-nextCheck:
 		}
-		d.writing.Lock()
+		d.fileMu.Lock()
 		if _, err := os.Stat(d.path); errors.Is(err, fs.ErrNotExist) {
 			d.latest.Store(nil)
 		}
-		d.writing.Unlock()
+		d.fileMu.Unlock()
 		if len(d.warnings()) > 0 {
-			look = time.After(differencesCheckEvery)
+			nextCheck = time.After(differencesCheckEvery)
 		}
 	}
 }
 
 // warnings returns one line during the alarm.
 func (d *differences) warnings() []string {
-	at := d.latest.Load()
-	if at == nil || time.Since(*at) > differencesAlarm {
+	foundAt := d.latest.Load()
+	if foundAt == nil || time.Since(*foundAt) > differencesAlarm {
 		return nil
 	}
 	return []string{fmt.Sprintf("it found replicas that differed at %s, which means bad memory or a bug: the records are in %s; "+
-		"move that file away to end this warning", at.UTC().Format(time.RFC3339), d.path)}
+		"move that file away to end this warning", foundAt.UTC().Format(time.RFC3339), d.path)}
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 )
 
-// A node that a disk error has stopped does not come back as healthy. It is put on probation at once, and has a warning
-// until it has read all its files.
+// A node that a disk error has stopped does not come back as healthy. It is put on probation at once (other
+// nodes lead its groups for a while), and has a warning until it has read all its files.
 
 const (
 	// diskErrorMark is an empty file in the data dir. It exists from a disk error until the next start has recorded it.
@@ -53,9 +53,9 @@ func (n *Node) markDiskError() {
 // uncheckedDiskError returns the cause of a disk error if the node has not read all its
 // files since, and otherwise "".
 func (n *Node) uncheckedDiskError() string {
-	checked := n.lastFileCheck().Began
+	checkedAt := n.lastFileCheck().Began
 	for _, f := range *n.failures.latest.Load() {
-		if (f.Cause == causeDiskError || f.Cause == causeDamagedLog) && checked.Before(f.At) && !f.At.After(time.Now()) {
+		if (f.Cause == causeDiskError || f.Cause == causeDamagedLog) && checkedAt.Before(f.At) && !f.At.After(time.Now()) {
 			return f.Cause
 		}
 	}

@@ -33,21 +33,21 @@ import (
 // never resolved.
 const etcdDomain = ".etcd.test"
 
-// openEtcd makes the nodes open their etcd ports. more sets further options, and may be
+// openEtcd makes the nodes open their etcd ports. The function adjust sets further options, and may be
 // nil.
-func (cl *world) openEtcd(more func(i int, o *Options)) {
+func (cl *world) openEtcd(adjust func(i int, o *Options)) {
 	cl.adjust = func(i int, o *Options) {
 		o.EtcdListen = cl.Etcd(i)
-		if more != nil {
-			more(i, o)
+		if adjust != nil {
+			adjust(i, o)
 		}
 	}
 }
 
 // etcdCluster starts a cluster whose nodes have the etcd port.
-func (cl *world) etcdCluster(size int, more func(i int, o *Options)) []testNode {
-	cl.openEtcd(more)
-	return cl.foundAs(size, cluster.Shape{Groups: 2})
+func (cl *world) etcdCluster(size int, adjust func(i int, o *Options)) []testNode {
+	cl.openEtcd(adjust)
+	return cl.createClusterAs(size, cluster.Shape{Groups: 2})
 }
 
 // eachWithEtcdNode runs each test with a node of its own, and checks that no watcher is left.
@@ -66,7 +66,7 @@ func eachWithEtcdNode(t *testing.T, tests map[string]func(*testing.T, testNode))
 	}
 }
 
-// etcdClient calls a virtual etcd at one node.
+// etcdClient calls a virtual etcd (an etcd whose data is one key of the cluster) at one node.
 type etcdClient struct {
 	pb.KVClient
 	pb.LeaseClient
@@ -76,8 +76,8 @@ type etcdClient struct {
 	node testNode
 	host string
 	conn *grpc.ClientConn
-	// inner accesses the same virtual etcd directly, bypassing the port.
-	inner virtual.Etcd
+	// direct accesses the same virtual etcd directly, bypassing the port.
+	direct virtual.Etcd
 }
 
 // dialEtcd connects to a node with the given host name as the authority.
@@ -86,7 +86,7 @@ func dialEtcd(t *testing.T, n testNode, host string, options ...grpc.DialOption)
 	conn := n.cl.ConnAs(n.Addresses().Etcd, nil, append([]grpc.DialOption{grpc.WithAuthority(host), grpc.WithStaticStreamWindowSize(64 << 10)}, options...)...)
 	return &etcdClient{
 		KVClient: pb.NewKVClient(conn), LeaseClient: pb.NewLeaseClient(conn), MaintenanceClient: pb.NewMaintenanceClient(conn),
-		t: t, ctx: patient(t), node: n, host: host, conn: conn, inner: virtual.Etcd{Cluster: n.servers.client, Name: strings.TrimSuffix(host, etcdDomain)},
+		t: t, ctx: longContext(t), node: n, host: host, conn: conn, direct: virtual.Etcd{Cluster: n.servers.client, Name: strings.TrimSuffix(host, etcdDomain)},
 	}
 }
 
@@ -94,7 +94,7 @@ func dialEtcd(t *testing.T, n testNode, host string, options ...grpc.DialOption)
 func newEtcd(t *testing.T, n testNode, name string, s store.Settings) *etcdClient {
 	t.Helper()
 	c := dialEtcd(t, n, name+etcdDomain)
-	succeed(virtual.Call(c.ctx, c.inner, store.Create, &store.Creation{Settings: s}))(t)
+	succeed(virtual.Call(c.ctx, c.direct, store.Create, &store.Creation{Settings: s}))(t)
 	return c
 }
 
@@ -204,7 +204,7 @@ func testEtcdJSON(t *testing.T, n testNode) {
 		method, path, body string
 		headers            []string
 		status             int
-		has                string
+		wantText           string
 	}{
 		{"POST", "/v3/kv/put", `{"key":"aw==","value":"dg==","unknown":1}`, nil, 200, `"revision":"2"`},
 		{"POST", "/v3/kv/range", `{"key":"aw=="}`, nil, 200, `"kvs":[{"key":"aw==","create_revision":"2","mod_revision":"2","version":"1","value":"dg=="}]`},
@@ -229,8 +229,8 @@ func testEtcdJSON(t *testing.T, n testNode) {
 		{"GET", "/v2/keys", ``, nil, 404, ``},
 	} {
 		r := c.request(x.method, x.path, strings.NewReader(x.body), x.headers...)
-		if got := compactJSON(string(succeed(io.ReadAll(r.Body))(t))); r.StatusCode != x.status || !strings.Contains(got, x.has) {
-			t.Errorf("%s %s: got %d %s, want %d and %s", x.path, x.body, r.StatusCode, got, x.status, x.has)
+		if got := compactJSON(string(succeed(io.ReadAll(r.Body))(t))); r.StatusCode != x.status || !strings.Contains(got, x.wantText) {
+			t.Errorf("%s %s: got %d %s, want %d and %s", x.path, x.body, r.StatusCode, got, x.status, x.wantText)
 		}
 	}
 	if r := dialEtcd(t, n, "absent").request("GET", "/health", nil); r.StatusCode != http.StatusServiceUnavailable {
@@ -241,29 +241,29 @@ func testEtcdJSON(t *testing.T, n testNode) {
 func testEtcdJSONStreams(t *testing.T, n testNode) {
 	const create = `{"create_request":{"key":"aw=="}}`
 	c := newEtcd(t, n, "streams", store.Settings{})
-	expect := func(lines *bufio.Reader, has string) {
+	expect := func(lines *bufio.Reader, wantText string) {
 		t.Helper()
-		if line, err := lines.ReadString('\n'); !strings.Contains(compactJSON(line), has) {
-			t.Fatalf("got %q (%v), want %s", line, err, has)
+		if line, err := lines.ReadString('\n'); !strings.Contains(compactJSON(line), wantText) {
+			t.Fatalf("got %q (%v), want %s", line, err, wantText)
 		}
 	}
-	requests, more := io.Pipe()
-	defer more.Close()
-	gone := c.request("POST", "/v3/watch", strings.NewReader(create)).Body
-	whole := bufio.NewReader(c.request("POST", "/v3/watch", strings.NewReader(create)).Body)
-	open := bufio.NewReader(c.request("POST", "/v3/watch", io.MultiReader(strings.NewReader(create), requests)).Body)
-	expect(whole, `"created":true`)
-	expect(open, `"created":true`)
-	gone.Close()
+	requests, requestWriter := io.Pipe()
+	defer requestWriter.Close()
+	abandoned := c.request("POST", "/v3/watch", strings.NewReader(create)).Body
+	requestEnded := bufio.NewReader(c.request("POST", "/v3/watch", strings.NewReader(create)).Body)
+	requestOpen := bufio.NewReader(c.request("POST", "/v3/watch", io.MultiReader(strings.NewReader(create), requests)).Body)
+	expect(requestEnded, `"created":true`)
+	expect(requestOpen, `"created":true`)
+	abandoned.Close()
 	wait.For(t, "a watcher ends with its connection", func() bool { return n.servers.etcd.Stats().Watchers == 2 })
 	c.put("k", "v")
-	expect(whole, `"events":[{"kv":{"key":"aw=="`)
-	expect(open, `"events":[{"kv":{"key":"aw=="`)
-	io.WriteString(more, `{"progress_request":{}}`)
-	expect(open, `"watch_id":"-1"`)
-	succeed(virtual.Call(c.ctx, c.inner, store.Drop, new(store.Nothing)))(t)
-	expect(whole, `{"error":{"code":9`)
-	expect(open, `{"error":{"code":9`)
+	expect(requestEnded, `"events":[{"kv":{"key":"aw=="`)
+	expect(requestOpen, `"events":[{"kv":{"key":"aw=="`)
+	io.WriteString(requestWriter, `{"progress_request":{}}`)
+	expect(requestOpen, `"watch_id":"-1"`)
+	succeed(virtual.Call(c.ctx, c.direct, store.Drop, new(store.Nothing)))(t)
+	expect(requestEnded, `{"error":{"code":9`)
+	expect(requestOpen, `{"error":{"code":9`)
 	if r := c.request("POST", "/v3/watch", strings.NewReader(create)); r.StatusCode != http.StatusNotFound || !r.Close {
 		t.Errorf("a stream that is refused before its body is read: %s, the connection ends: %v", r.Status, r.Close)
 	}
@@ -272,11 +272,11 @@ func testEtcdJSONStreams(t *testing.T, n testNode) {
 // hookedCluster is a cluster that calls a function before each request.
 type hookedCluster struct {
 	virtual.Cluster
-	before func()
+	beforeRequest func()
 }
 
 func (m hookedCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
-	m.before()
+	m.beforeRequest()
 	m.Cluster.Submit(q, done)
 }
 
@@ -303,7 +303,7 @@ func testEtcdLargeRanges(t *testing.T, n testNode) {
 		}
 	}
 	for _, compact := range []bool{false, true} {
-		requests, e := 0, c.inner
+		requests, e := 0, c.direct
 		e.Cluster = hookedCluster{e.Cluster, func() {
 			requests++
 			if requests == 2 {
@@ -325,10 +325,10 @@ func testEtcdLeases(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "leases", store.Settings{})
 	long := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
 	succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte("long"), Lease: long}))(t)
-	w, alive := c.watch(&pb.WatchCreateRequest{RangeEnd: []byte{0}}), succeed(c.LeaseKeepAlive(c.ctx))(t)
+	w, keepAlives := c.watch(&pb.WatchCreateRequest{RangeEnd: []byte{0}}), succeed(c.LeaseKeepAlive(c.ctx))(t)
 	renew := func(id int64) int64 {
-		alive.Send(&pb.LeaseKeepAliveRequest{ID: id})
-		return succeed(alive.Recv())(t).TTL
+		keepAlives.Send(&pb.LeaseKeepAliveRequest{ID: id})
+		return succeed(keepAlives.Recv())(t).TTL
 	}
 	short := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 3}))(t).ID
 	succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte("short"), Lease: short}))(t)
@@ -339,8 +339,8 @@ func testEtcdLeases(t *testing.T, n testNode) {
 	if lived := time.Since(renewed); ttl != 3 || lived < 3*time.Second {
 		t.Errorf("the lease has ended %v after it was renewed", lived)
 	}
-	if ended, kept := renew(short), renew(long); ended != 0 || kept != 600 {
-		t.Errorf("keep-alives return %d and %d", ended, kept)
+	if endedTTL, keptTTL := renew(short), renew(long); endedTTL != 0 || keptTTL != 600 {
+		t.Errorf("keep-alives return %d and %d", endedTTL, keptTTL)
 	}
 	succeed(c.LeaseRevoke(c.ctx, &pb.LeaseRevokeRequest{ID: long}))(t)
 	w.expect("DELETE long 5")
@@ -418,8 +418,8 @@ func testEtcdAndRedis(t *testing.T, n testNode) {
 		c.put(fmt.Sprint(i), strings.Repeat("x", 1000))
 	}
 	for _, x := range []struct {
-		args []any
-		has  string
+		args     []any
+		wantText string
 	}{
 		{[]any{"type", key}, "etcd"},
 		{[]any{"object", "encoding", key}, "etcd"},
@@ -434,8 +434,8 @@ func testEtcdAndRedis(t *testing.T, n testNode) {
 		{[]any{"copy", key, store.Key("copy")}, "1 <nil>"},
 		{[]any{"move", key, 3}, "1 <nil>"},
 	} {
-		if got := fmt.Sprintln(r.Do(c.ctx, x.args...).Result()); !strings.Contains(got, x.has) {
-			t.Errorf("%v: got %s, want %s", x.args, got, x.has)
+		if got := fmt.Sprintln(r.Do(c.ctx, x.args...).Result()); !strings.Contains(got, x.wantText) {
+			t.Errorf("%v: got %s, want %s", x.args, got, x.wantText)
 		}
 	}
 	succeed(n.client().Database(3).Do(c.ctx, "move", key, 0))(t)

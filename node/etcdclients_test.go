@@ -32,12 +32,12 @@ func (c *etcdClient) urls() (all []string) {
 	return all
 }
 
-// keepLeases grants leases, and renews them over one stream as etcd's Go client does. It
-// runs for lives times the TTL.
-func (c *etcdClient) keepLeases(leases int, ttl int64, lives int) {
+// keepLeases grants leases, and renews them over one stream as etcd's Go client does. It runs for ttlsToRun
+// times the TTL.
+func (c *etcdClient) keepLeases(leases int, ttl int64, ttlsToRun int) {
 	c.t.Helper()
 	stream := succeed(c.LeaseKeepAlive(c.ctx))(c.t)
-	due, every := make(chan int64, leases), time.Duration(ttl)*time.Second/3
+	due, renewEvery := make(chan int64, leases), time.Duration(ttl)*time.Second/3
 	ctx, cancel := context.WithCancel(c.ctx)
 	var clients sync.WaitGroup
 	defer clients.Wait()
@@ -46,12 +46,12 @@ func (c *etcdClient) keepLeases(leases int, ttl int64, lives int) {
 	for first := range granters {
 		clients.Go(func() {
 			for id := int64(1 + first); id <= int64(leases); id += granters {
-				spread := id * 0x5851f42d4c957f2d // Spread the IDs like random ones.
-				if _, err := c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{ID: spread, TTL: ttl}); err != nil {
+				leaseID := id * 0x5851f42d4c957f2d // Spread the IDs like random ones.
+				if _, err := c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{ID: leaseID, TTL: ttl}); err != nil {
 					c.t.Error(err)
 					return
 				}
-				due <- spread
+				due <- leaseID
 			}
 		})
 	}
@@ -62,15 +62,15 @@ func (c *etcdClient) keepLeases(leases int, ttl int64, lives int) {
 			}
 		}
 	})
-	for range 3 * lives * leases {
+	for range 3 * ttlsToRun * leases {
 		a := succeed(stream.Recv())(c.t)
 		if a.TTL != ttl {
 			c.t.Fatalf("a lease has ended: %v", a)
 		}
-		time.AfterFunc(every, func() { due <- a.ID })
+		time.AfterFunc(renewEvery, func() { due <- a.ID })
 	}
-	if kept := len(succeed(c.LeaseLeases(c.ctx, new(pb.LeaseLeasesRequest)))(c.t).Leases); kept != leases {
-		c.t.Errorf("%d of %d leases are left", kept, leases)
+	if remaining := len(succeed(c.LeaseLeases(c.ctx, new(pb.LeaseLeasesRequest)))(c.t).Leases); remaining != leases {
+		c.t.Errorf("%d of %d leases are left", remaining, leases)
 	}
 }
 
@@ -145,7 +145,7 @@ func testEtcdWithoutAName(t *testing.T, n testNode) {
 		t.Errorf("probes have left %d keys", keys)
 	}
 
-	as := func(user, rules string) *etcdClient {
+	loginAs := func(user, rules string) *etcdClient {
 		setEtcdUser(t, n, user, "on >secret +flotilla|etcd "+rules)
 		c := dialEtcd(t, n, n.Addresses().Etcd)
 		c.ctx = metadata.AppendToOutgoingContext(c.ctx, rpctypes.TokenFieldNameGRPC,
@@ -153,14 +153,14 @@ func testEtcdWithoutAName(t *testing.T, n testNode) {
 		return c
 	}
 	a, b := newEtcd(t, n, "a", store.Settings{}), newEtcd(t, n, "b", store.Settings{})
-	ofA, ofB := as("a", "~etcd:{a} ~cache:*"), as("b", "%R~etcd:{b} %W~etcd:{b} (~* +get)")
-	ofA.put("leader", "a")
-	ofB.put("leader", "b")
+	userA, userB := loginAs("a", "~etcd:{a} ~cache:*"), loginAs("b", "%R~etcd:{b} %W~etcd:{b} (~* +get)")
+	userA.put("leader", "a")
+	userB.put("leader", "b")
 	if a.value("leader") != "a" || b.value("leader") != "b" {
 		t.Error("users with one etcd have written to another")
 	}
-	for name, c := range map[string]*etcdClient{"two": as("two", "~etcd:{a} ~etcd:{b}"),
-		"pattern": as("pattern", "~etcd:{a} ~etcd:{a*}")} {
+	for name, c := range map[string]*etcdClient{"two": loginAs("two", "~etcd:{a} ~etcd:{b}"),
+		"pattern": loginAs("pattern", "~etcd:{a} ~etcd:{a*}")} {
 		if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
 			t.Errorf("the user %s: %v", name, err)
 		}
@@ -172,8 +172,8 @@ func testEtcdWithoutAName(t *testing.T, n testNode) {
 		t.Error("a client that has not logged in yet gets no members")
 	}
 	newEtcd(t, n, store.Default, store.Settings{}).put("leader", "default")
-	both := as("both", "~etcd:{a} ~etcd:{default}")
-	if got := anybody.value("leader") + both.value("leader") + ofA.value("leader"); got != "defaultdefaulta" {
+	userOfBoth := loginAs("both", "~etcd:{a} ~etcd:{default}")
+	if got := anybody.value("leader") + userOfBoth.value("leader") + userA.value("leader"); got != "defaultdefaulta" {
 		t.Errorf("beside an etcd default the clients read %s", got)
 	}
 }
@@ -190,16 +190,16 @@ func testEtcdOnFullDisks(t *testing.T, n testNode) {
 	n.kv.Attach(shardkv.WithRoom(n.host.Load(), func(raft.GroupID) string { return "no space" }))
 	revision := succeed(c.DeleteRange(c.ctx, &pb.DeleteRangeRequest{Key: []byte("large")}))(t).Header.Revision
 	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: revision}))(t)
-	alive := succeed(c.LeaseKeepAlive(c.ctx))(t)
+	keepAlives := succeed(c.LeaseKeepAlive(c.ctx))(t)
 	for range 8 {
-		alive.Send(&pb.LeaseKeepAliveRequest{ID: 1})
+		keepAlives.Send(&pb.LeaseKeepAliveRequest{ID: 1})
 		if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
 			t.Fatalf("a put: %v", err)
 		}
-		succeed(alive.Recv())(t)
+		succeed(keepAlives.Recv())(t)
 		time.Sleep(700 * time.Millisecond)
 	}
-	if info := succeed(c.inner.Describe(c.ctx))(t); c.value("kept") == "" || info.Keys != 1 || info.Bytes > 1000 {
+	if info := succeed(c.direct.Describe(c.ctx))(t); c.value("kept") == "" || info.Keys != 1 || info.Bytes > 1000 {
 		t.Errorf("the etcd is %+v", info)
 	}
 }
@@ -213,11 +213,11 @@ func testEtcdMaintenance(t *testing.T, n testNode) {
 		t.Errorf("the hash before a compaction: %v", a)
 	}
 	stream := succeed(c.Snapshot(c.ctx, new(pb.SnapshotRequest)))(t)
-	for left := succeed(stream.Recv())(t).RemainingBytes; left > 0; {
+	for remainingBytes := succeed(stream.Recv())(t).RemainingBytes; remainingBytes > 0; {
 		a := succeed(stream.Recv())(t)
-		left -= uint64(len(a.Blob))
-		if a.RemainingBytes != left {
-			t.Fatalf("%d bytes remain, want %d", a.RemainingBytes, left)
+		remainingBytes -= uint64(len(a.Blob))
+		if a.RemainingBytes != remainingBytes {
+			t.Fatalf("%d bytes remain, want %d", a.RemainingBytes, remainingBytes)
 		}
 	}
 	if _, err := stream.Recv(); err != io.EOF {

@@ -22,7 +22,7 @@ func (c *etcdClient) grantAll(n int64) {
 	}
 }
 
-// claim starts a call that may block, and gives it time to get there. The channel receives
+// claim starts a call that may block, and gives it time to reach the server and block. The channel receives
 // the error message, or "" after success.
 func (c *etcdClient) claim(ctx context.Context, method string, q *lockpb.Claim, a any) <-chan string {
 	ended := make(chan string, 1)
@@ -34,27 +34,27 @@ func (c *etcdClient) claim(ctx context.Context, method string, q *lockpb.Claim, 
 func testEtcdLocks(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "locks", store.Settings{})
 	c.grantAll(5)
-	var locked [6]lockpb.Locked
+	var responses [6]lockpb.Locked
 	lock := func(ctx context.Context, lease int64) <-chan string {
-		return c.claim(ctx, "/v3lockpb.Lock/Lock", &lockpb.Claim{Name: []byte("l"), Lease: lease}, &locked[lease])
+		return c.claim(ctx, "/v3lockpb.Lock/Lock", &lockpb.Claim{Name: []byte("l"), Lease: lease}, &responses[lease])
 	}
-	impatient, leave := context.WithCancel(c.ctx)
-	holder, leaver, expired, next, last := lock(c.ctx, 5), lock(impatient, 4), lock(c.ctx, 3), lock(c.ctx, 2),
+	leaverCtx, leave := context.WithCancel(c.ctx)
+	holder, leaver, expired, next, last := lock(c.ctx, 5), lock(leaverCtx, 4), lock(c.ctx, 3), lock(c.ctx, 2),
 		lock(c.ctx, 1)
 	leave()
 	<-leaver
 	succeed(c.LeaseRevoke(c.ctx, &pb.LeaseRevokeRequest{ID: 3}))(t)
 	time.Sleep(time.Second)
-	if <-holder != "" || <-lock(c.ctx, 5) != "" || string(locked[5].Key) != "l/5" || len(next)+len(last) > 0 {
-		t.Fatalf("the holder has %v, and %d others have the lock", &locked[5], len(next)+len(last))
+	if <-holder != "" || <-lock(c.ctx, 5) != "" || string(responses[5].Key) != "l/5" || len(next)+len(last) > 0 {
+		t.Fatalf("the holder has %v, and %d others have the lock", &responses[5], len(next)+len(last))
 	}
-	if err := c.conn.Invoke(c.ctx, "/v3lockpb.Lock/Unlock", &lockpb.Release{Key: locked[5].Key},
+	if err := c.conn.Invoke(c.ctx, "/v3lockpb.Lock/Unlock", &lockpb.Release{Key: responses[5].Key},
 		new(lockpb.Done)); err != nil {
 		t.Fatal(err)
 	}
-	lost, won := <-expired, <-next
-	if time.Sleep(time.Second); lost != "mutex: session is expired" || won != "" || len(last) > 0 {
-		t.Fatalf("after the unlock: %q, %q, and %d further calls have ended", lost, won, len(last))
+	expiredError, nextError := <-expired, <-next
+	if time.Sleep(time.Second); expiredError != "mutex: session is expired" || nextError != "" || len(last) > 0 {
+		t.Fatalf("after the unlock: %q, %q, and %d further calls have ended", expiredError, nextError, len(last))
 	}
 	succeed(c.LeaseRevoke(c.ctx, &pb.LeaseRevokeRequest{ID: 2}))(t)
 	if err := <-last; err != "" {
@@ -80,25 +80,25 @@ func testEtcdElections(t *testing.T, n testNode) {
 	observer.SendMsg(name) // RecvMsg reports any error.
 	observe := func(want string) {
 		t.Helper()
-		var seen, asked lockpb.Holder
-		expect("", "Leader", name, &asked)
-		if err := observer.RecvMsg(&seen); err != nil || string(seen.Kv.Value) != want ||
-			string(asked.Kv.Value) != want {
-			t.Fatalf("the leader is %v, and the observer gets %v, %v; want %s", &asked, &seen, err, want)
+		var observed, leader lockpb.Holder
+		expect("", "Leader", name, &leader)
+		if err := observer.RecvMsg(&observed); err != nil || string(observed.Kv.Value) != want ||
+			string(leader.Kv.Value) != want {
+			t.Fatalf("the leader is %v, and the observer gets %v, %v; want %s", &leader, &observed, err, want)
 		}
 	}
 	expect("election: no leader", "Leader", name, new(lockpb.Holder))
 	var first, second lockpb.Elected
 	<-c.claim(c.ctx, service+"Campaign", &lockpb.Claim{Name: name.Name, Lease: 2, Value: []byte("first")}, &first)
-	waits := c.claim(c.ctx, service+"Campaign", &lockpb.Claim{Name: name.Name, Lease: 1, Value: []byte("second")},
+	secondCampaign := c.claim(c.ctx, service+"Campaign", &lockpb.Claim{Name: name.Name, Lease: 1, Value: []byte("second")},
 		&second)
 	observe("first")
 	expect("", "Proclaim", &lockpb.Proclamation{Leader: first.Leader, Value: []byte("again")}, new(lockpb.Done))
-	if observe("again"); len(waits) > 0 {
+	if observe("again"); len(secondCampaign) > 0 {
 		t.Fatal("there are two leaders")
 	}
 	expect("", "Resign", &lockpb.Resignation{Leader: first.Leader}, new(lockpb.Done))
-	if observe("second"); <-waits != "" || string(second.Leader.GetKey()) != "e/1" {
+	if observe("second"); <-secondCampaign != "" || string(second.Leader.GetKey()) != "e/1" {
 		t.Errorf("the successor is %v", &second)
 	}
 	expect("election: not leader", "Proclaim", &lockpb.Proclamation{Leader: first.Leader}, new(lockpb.Done))

@@ -85,14 +85,14 @@ func testEtcdDeleteAndPut(t *testing.T, n testNode) {
 // start over.
 func testEtcdOlderImport(t *testing.T, n testNode) {
 	c := dialEtcd(t, n, "a"+etcdDomain)
-	info := succeed(virtual.Call(c.ctx, c.inner, store.Create, &store.Creation{Loading: true}))(t)
-	succeed(virtual.Call(c.ctx, c.inner, store.Load, &store.Part{ID: info.ID, Revision: 10}))(t)
-	level, ahead := c.watch(allKeysFrom(11)), c.watch(allKeysFrom(12))
+	info := succeed(virtual.Call(c.ctx, c.direct, store.Create, &store.Creation{Loading: true}))(t)
+	succeed(virtual.Call(c.ctx, c.direct, store.Load, &store.Part{ID: info.ID, Revision: 10}))(t)
+	upToDate, ahead := c.watch(allKeysFrom(11)), c.watch(allKeysFrom(12))
 	if r := ahead.next(); !r.Canceled || r.CompactRevision != 10 {
 		t.Errorf("the watcher that is ahead got %v", r)
 	}
 	c.put("k", "")
-	level.expect("PUT k 11")
+	upToDate.expect("PUT k 11")
 }
 
 func (c *etcdClient) requireLeader() {
@@ -133,12 +133,12 @@ func TestEtcdCallsThatRequireALeaderFailAtOnce(t *testing.T) {
 func TestEtcdFindsItsLeaderThroughAThirdNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		cl.openEtcd(nil)
-		nodes := cl.foundAs(3, cluster.Shape{Groups: 1, Replicas: 1})
+		nodes := cl.createClusterAs(3, cluster.Shape{Groups: 1, Replicas: 1})
 		leader := cl.LeaderOf(store.Key("a"))
-		from := (leader + 1) % len(nodes)
-		c := newEtcd(t, nodes[from], "a", store.Settings{})
+		caller := (leader + 1) % len(nodes)
+		c := newEtcd(t, nodes[caller], "a", store.Settings{})
 		c.requireLeader()
-		cl.Cut(from, leader)
+		cl.Cut(caller, leader)
 		time.Sleep(3 * time.Second)
 		c.put("k", "")
 	})

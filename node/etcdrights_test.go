@@ -64,7 +64,7 @@ type etcdCaller struct {
 	// tls is nil for plain text.
 	tls   *tls.Config
 	token string
-	has   etcdRight
+	right etcdRight
 }
 
 func (x etcdCaller) dial(t *testing.T, n testNode) *etcdClient {
@@ -110,38 +110,38 @@ func (x etcdCaller) overJSON(c *etcdClient, transport *http.Transport, path stri
 func (x etcdCaller) callAll(t *testing.T, n testNode) {
 	c, transport := x.dial(t, n), &http.Transport{DialContext: n.cl.Dial, TLSClientConfig: x.tls}
 	defer transport.CloseIdleConnections()
-	check := func(call string, needs etcdRight, message string) {
-		refused := false
+	check := func(call string, neededRight etcdRight, message string) {
+		isRefused := false
 		for _, err := range []error{rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty, rpctypes.ErrInvalidAuthToken} {
-			refused = refused || strings.Contains(message, err.Error())
+			isRefused = isRefused || strings.Contains(message, err.Error())
 		}
-		if never := needs == etcdNever; never != strings.Contains(message, "not implemented") || !never && refused != (x.has < needs) {
-			t.Errorf("%s has right %d, and %s needs %d: %q", x.name, x.has, call, needs, message)
+		if isUnimplemented := neededRight == etcdNever; isUnimplemented != strings.Contains(message, "not implemented") || !isUnimplemented && isRefused != (x.right < neededRight) {
+			t.Errorf("%s has right %d, and %s needs %d: %q", x.name, x.right, call, neededRight, message)
 		}
 	}
 	services := new(pb.PutRequest).ProtoReflect().Descriptor().ParentFile().Services()
 	for i := range services.Len() {
 		for j := range services.Get(i).Methods().Len() {
 			m := services.Get(i).Methods().Get(j)
-			name, listed := string(m.Name()), false
-			for needs, names := range etcdNeeds {
+			name, isListed := string(m.Name()), false
+			for neededRight, names := range etcdNeeds {
 				if !strings.Contains(" "+names+" ", " "+name+" ") {
 					continue
 				}
-				q := etcdRequests[needs][name]
-				listed = true
+				q := etcdRequests[neededRight][name]
+				isListed = true
 				if q == nil {
 					q = new(emptypb.Empty)
 				}
 				if name == "MemberList" && x.token == "" && (x.tls == nil || len(x.tls.Certificates) == 0) {
-					needs = etcdNothing // Before a login, MemberList only echoes the address that was called.
+					neededRight = etcdNothing // Before a login, MemberList only echoes the address that was called.
 				}
-				check(name, needs, c.overGRPC(m, q))
+				check(name, neededRight, c.overGRPC(m, q))
 				if path := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule).GetPost(); path != "" {
-					check(path, needs, x.overJSON(c, transport, path, q))
+					check(path, neededRight, x.overJSON(c, transport, path, q))
 				}
 			}
-			if !listed {
+			if !isListed {
 				t.Errorf("etcdNeeds lacks %s", name)
 			}
 		}
@@ -155,7 +155,7 @@ func setEtcdUser(t *testing.T, n testNode, name, rules string) {
 	for rule := range strings.FieldsSeq(rules) {
 		q.Rules = append(q.Rules, []byte(rule))
 	}
-	a := succeed(n.ctrl.ChangeAccess(patient(t), &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: q}}))(t)
+	a := succeed(n.ctrl.ChangeAccess(longContext(t), &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: q}}))(t)
 	wait.For(t, "the node knows the user", func() bool { return n.users.Table().Revision >= a.Revision })
 }
 
@@ -177,15 +177,15 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 		} {
 			setEtcdUser(t, n, name, rules)
 		}
-		with := func(pairs ...tlstest.Pair) *tls.Config {
+		tlsWith := func(pairs ...tlstest.Pair) *tls.Config {
 			config := &tls.Config{RootCAs: ca.Pool()}
 			for _, pair := range pairs {
 				config.Certificates = append(config.Certificates, pair.TLS(t))
 			}
 			return config
 		}
-		as := func(user string) *tls.Config { return with(ca.User(t, user)) }
-		nobody := etcdCaller{tls: with()}.dial(t, n)
+		tlsAs := func(user string) *tls.Config { return tlsWith(ca.User(t, user)) }
+		nobody := etcdCaller{tls: tlsWith()}.dial(t, n)
 		for _, login := range [][2]string{{"alice", "wrong"}, {"alice", ""}, {"absent", "secret"}, {"owner", ""}, {"open", "any"}, {"default", ""}} {
 			if _, err := nobody.login(login[0], login[1]); !errors.Is(err, rpctypes.ErrGRPCAuthFailed) {
 				t.Errorf("login as %q: %v", login, err)
@@ -193,26 +193,26 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 		}
 		alice, bob := succeed(nobody.login("alice", "secret"))(t), succeed(nobody.login("bob", "secret"))(t)
 		for _, x := range []etcdCaller{
-			{"its own certificate", as("owner"), "", etcdWrite},
-			{"an unrestricted user", as("root"), "", etcdWrite},
-			{"a reader", as("reader"), "", etcdRead},
-			{"a user that may only write", as("writer"), "", etcdNothing},
-			{"the certificate of another etcd", as("neighbor"), "", etcdNothing},
-			{"a user that is off", as("off"), "", etcdNothing},
-			{"a user of Redis commands", as("redis"), "", etcdNothing},
-			{"a certificate without a user", as("stranger"), "", etcdNothing},
-			{"a certificate for default", as("default"), "", etcdNothing},
-			{"a node's certificate", with(ca.Node(t, hostOf(n))), "", etcdNothing},
-			{"no certificate", with(), "", etcdNothing},
-			{"its own token", with(), alice, etcdWrite},
-			{"the token of another etcd", with(), bob, etcdNothing},
-			{"a token without the password", as("neighbor"), "YWxpY2Ug", etcdNothing}, // This is "alice " in base64.
-			{"a malformed token", as("owner"), "?", etcdNothing},
+			{"its own certificate", tlsAs("owner"), "", etcdWrite},
+			{"an unrestricted user", tlsAs("root"), "", etcdWrite},
+			{"a reader", tlsAs("reader"), "", etcdRead},
+			{"a user that may only write", tlsAs("writer"), "", etcdNothing},
+			{"the certificate of another etcd", tlsAs("neighbor"), "", etcdNothing},
+			{"a user that is off", tlsAs("off"), "", etcdNothing},
+			{"a user of Redis commands", tlsAs("redis"), "", etcdNothing},
+			{"a certificate without a user", tlsAs("stranger"), "", etcdNothing},
+			{"a certificate for default", tlsAs("default"), "", etcdNothing},
+			{"a node's certificate", tlsWith(ca.Node(t, hostOf(n))), "", etcdNothing},
+			{"no certificate", tlsWith(), "", etcdNothing},
+			{"its own token", tlsWith(), alice, etcdWrite},
+			{"the token of another etcd", tlsWith(), bob, etcdNothing},
+			{"a token without the password", tlsAs("neighbor"), "YWxpY2Ug", etcdNothing}, // This is "alice " in base64.
+			{"a malformed token", tlsAs("owner"), "?", etcdNothing},
 		} {
 			x.callAll(t, n)
 		}
 		expired := ca.Issue(t, func(c *x509.Certificate) { tlstest.Expired(c); c.Subject.CommonName = "owner" })
-		for name, x := range map[string]etcdCaller{"plain text": {}, "expired": {tls: with(expired)}, "of another CA": {tls: with(tlstest.NewCA(t, "ca").User(t, "owner"))}} {
+		for name, x := range map[string]etcdCaller{"plain text": {}, "expired": {tls: tlsWith(expired)}, "of another CA": {tls: tlsWith(tlstest.NewCA(t, "ca").User(t, "owner"))}} {
 			c := x.dial(t, n)
 			if _, err := c.Status(c.ctx, new(pb.StatusRequest)); status.Code(err) != codes.Unavailable && !errors.Is(err, rpctypes.ErrGRPCUserEmpty) {
 				t.Errorf("%s: %v", name, err)
@@ -220,7 +220,7 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 		}
 
 		for user, want := range map[string]codes.Code{"owner": codes.PermissionDenied, "redis": codes.PermissionDenied, "root": codes.OK} {
-			direct := cl.ClientAs(as(user))
+			direct := cl.ClientAs(tlsAs(user))
 			if _, err := (virtual.Etcd{Cluster: direct, Name: "a"}).Describe(nobody.ctx); status.Code(err) != want {
 				t.Errorf("%s sends the command of the port to the gRPC port: got %v, want %v", user, err, want)
 			}
@@ -231,9 +231,9 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 			change string
 			want   error
 		}{
-			{etcdCaller{name: "owner", tls: as("owner")}, "resetkeys", rpctypes.ErrGRPCPermissionDenied},
-			{etcdCaller{name: "reader", tls: as("reader")}, "off", rpctypes.ErrGRPCPermissionDenied},
-			{etcdCaller{name: "alice", tls: with(), token: alice}, "resetpass >new", rpctypes.ErrGRPCInvalidAuthToken},
+			{etcdCaller{name: "owner", tls: tlsAs("owner")}, "resetkeys", rpctypes.ErrGRPCPermissionDenied},
+			{etcdCaller{name: "reader", tls: tlsAs("reader")}, "off", rpctypes.ErrGRPCPermissionDenied},
+			{etcdCaller{name: "alice", tls: tlsWith(), token: alice}, "resetpass >new", rpctypes.ErrGRPCInvalidAuthToken},
 		} {
 			w := x.dial(t, n).watch(allKeysFrom(0))
 			setEtcdUser(t, n, x.name, x.change)
@@ -249,10 +249,10 @@ func TestEtcdRightsWithoutTLS(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.etcdCluster(1, nil)[0]
 		c := newEtcd(t, n, "a", store.Settings{})
-		etcdCaller{name: "anybody", has: etcdWrite}.callAll(t, n)
+		etcdCaller{name: "anybody", right: etcdWrite}.callAll(t, n)
 		setEtcdUser(t, n, "default", "resetpass >secret")
 		etcdCaller{name: "anybody, if default has a password"}.callAll(t, n)
-		etcdCaller{name: "default", token: succeed(c.login("default", "secret"))(t), has: etcdWrite}.callAll(t, n)
+		etcdCaller{name: "default", token: succeed(c.login("default", "secret"))(t), right: etcdWrite}.callAll(t, n)
 	})
 }
 
@@ -262,6 +262,6 @@ func TestEtcdRightsWithTheRedisPassword(t *testing.T) {
 		c := newEtcd(t, n, "a", store.Settings{})
 		etcdCaller{name: "anybody, if the Redis port has a password"}.callAll(t, n)
 		etcdCaller{name: "a wrong password", token: "ZGVmYXVsdCB4"}.callAll(t, n) // This is "default x" in base64.
-		etcdCaller{name: "the password of the Redis port", token: succeed(c.login("default", "secret"))(t), has: etcdWrite}.callAll(t, n)
+		etcdCaller{name: "the password of the Redis port", token: succeed(c.login("default", "secret"))(t), right: etcdWrite}.callAll(t, n)
 	})
 }

@@ -97,9 +97,9 @@ func (w *etcdWatch) ends(want error) {
 	}
 }
 
-// follow reads a watcher of all keys and keeps requesting progress. Each revision must have
-// one event. It stops at the key "last" or at a compaction, and returns the last revision
-// that it has received.
+// follow reads a watcher of all keys and keeps requesting progress. Its argument is the last revision that
+// the watcher has received so far. Each revision must have one event. It stops at the key "last" or at a
+// compaction, and returns the last revision that it has received.
 func (w *etcdWatch) follow(received int64) (last int64, compacted bool) {
 	w.t.Helper()
 	for w.askProgress(); ; {
@@ -213,13 +213,13 @@ func testEtcdFragments(t *testing.T, n testNode) {
 	for i := range keys {
 		c.put(fmt.Sprint(i), strings.Repeat("x", store.EventBytes/3))
 	}
-	for _, late := range []bool{true, false} {
-		revision := succeed(c.inner.Describe(c.ctx))(t).Revision + 1
+	for _, startsLate := range []bool{true, false} {
+		revision := succeed(c.direct.Describe(c.ctx))(t).Revision + 1
 		watch := func(fragment bool) *etcdWatch {
 			return c.watch(&pb.WatchCreateRequest{RangeEnd: []byte{0}, StartRevision: revision, PrevKv: true, Fragment: fragment})
 		}
 		watchers := map[bool]*etcdWatch{}
-		if !late {
+		if !startsLate {
 			watchers[false] = watch(false)
 			watchers[true] = watch(true)
 		}
@@ -228,21 +228,21 @@ func testEtcdFragments(t *testing.T, n testNode) {
 			q.Success = append(q.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: fmt.Append(nil, i), IgnoreValue: true}}})
 		}
 		succeed(c.Txn(c.ctx, q))(t)
-		if late {
+		if startsLate {
 			watchers[false] = watch(false)
 			watchers[true] = watch(true)
 		}
 		for fragment, w := range watchers {
 			got, responses := "", 0
-			for more := true; more; responses++ {
+			for hasMore := true; hasMore; responses++ {
 				a := w.next()
 				for _, e := range a.Events {
 					got += string(e.PrevKv.GetKey())
 				}
-				more = a.Fragment
+				hasMore = a.Fragment
 			}
 			if got != "01234567" || fragment != (responses > 1) {
-				t.Errorf("late %v, fragments %v: the keys %s come in %d responses", late, fragment, got, responses)
+				t.Errorf("late %v, fragments %v: the keys %s come in %d responses", startsLate, fragment, got, responses)
 			}
 			w.stop()
 		}
@@ -291,7 +291,7 @@ func testEtcdDeletion(t *testing.T, n testNode) {
 		return status.Code(err) != codes.Unavailable
 	})
 	w.expectOnly(2, "PUT k 2")
-	succeed(virtual.Call(c.ctx, c.inner, store.Drop, new(store.Nothing)))(t)
+	succeed(virtual.Call(c.ctx, c.direct, store.Drop, new(store.Nothing)))(t)
 	w.ends(virtual.ErrReplaced)
 }
 
@@ -308,32 +308,32 @@ func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 			clients = append(clients, dialEtcd(t, n, first.host))
 			watchers = append(watchers, clients[len(clients)-1].watch(allKeysFrom(0)))
 		}
-		kept := succeed(first.LeaseGrant(first.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
-		// during keeps the clients writing while happen runs. A failed write may or may not
+		longLease := succeed(first.LeaseGrant(first.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
+		// writeDuring keeps the clients writing while the function disturb runs. A failed write may or may not
 		// have taken effect.
 		acked, unknown := int64(0), int64(0)
-		during := func(clients []*etcdClient, happen func()) {
+		writeDuring := func(clients []*etcdClient, disturb func()) {
 			var writers sync.WaitGroup
-			var counts sync.Mutex
-			ctx, done := context.WithCancel(t.Context())
+			var countsMu sync.Mutex
+			ctx, stopWriters := context.WithCancel(t.Context())
 			defer writers.Wait()
-			defer done()
+			defer stopWriters()
 			for i, c := range clients {
 				writers.Go(func() {
 					for err := error(nil); ctx.Err() == nil || err != nil && c.ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
-						_, err = c.Put(c.ctx, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: kept})
-						if counts.Lock(); err == nil {
+						_, err = c.Put(c.ctx, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: longLease})
+						if countsMu.Lock(); err == nil {
 							acked++
 						} else {
 							unknown++
 						}
-						counts.Unlock()
+						countsMu.Unlock()
 					}
 				})
 			}
-			happen()
+			disturb()
 		}
-		during(clients, func() {
+		writeDuring(clients, func() {
 			for range 2 {
 				if m := cl.MoveShardOf(store.Key("a")); !m.Verified {
 					t.Fatalf("the move ended as %+v", m)
@@ -347,7 +347,7 @@ func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 		succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 3}))(t)
 		time.Sleep(time.Second) // The next leader must not count this time against the lease.
 		stopped := time.Now()
-		during(clients, func() { cl.Kill(leader) })
+		writeDuring(clients, func() { cl.Kill(leader) })
 		last := c.put("last", "")
 		if writes := last - 2; writes < acked || writes > acked+unknown {
 			t.Errorf("%d revisions for %d writes and %d that have failed", writes, acked, unknown)
@@ -359,7 +359,7 @@ func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 		}
 		wait.For(t, "only the short lease ends", func() bool {
 			a, _ := c.LeaseLeases(c.ctx, new(pb.LeaseLeasesRequest))
-			return len(a.GetLeases()) == 1 && a.Leases[0].ID == kept
+			return len(a.GetLeases()) == 1 && a.Leases[0].ID == longLease
 		})
 		if time.Since(stopped) < 3*time.Second {
 			t.Errorf("a lease of 3 s has ended %v after the leader stopped", time.Since(stopped))
@@ -374,12 +374,12 @@ func TestEtcdWatchWithoutAMajority(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.etcdCluster(3, nil)
 		c := newEtcd(t, nodes[0], "a", store.Settings{})
-		waits := c.watch(allKeysFrom(0))
+		plainWatch := c.watch(allKeysFrom(0))
 		c.ctx = metadata.AppendToOutgoingContext(c.ctx, rpctypes.MetadataRequireLeaderKey, rpctypes.MetadataHasLeader)
-		asks := c.watch(allKeysFrom(0))
+		leaderWatch := c.watch(allKeysFrom(0))
 		c.put("k", "")
-		asks.expect("PUT k 2")
-		waits.expect("PUT k 2")
+		leaderWatch.expect("PUT k 2")
+		plainWatch.expect("PUT k 2")
 		nodes[1].stop()
 		nodes[2].stop()
 		var calls sync.WaitGroup
@@ -396,9 +396,9 @@ func TestEtcdWatchWithoutAMajority(t *testing.T) {
 		if calls.Wait(); refused.Load() == 0 {
 			t.Error("the port has forwarded all calls, want some refused")
 		}
-		asks.ends(rpctypes.ErrGRPCNoLeader)
-		waits.stop()
-		if a, err := waits.Recv(); status.Code(err) != codes.Canceled {
+		leaderWatch.ends(rpctypes.ErrGRPCNoLeader)
+		plainWatch.stop()
+		if a, err := plainWatch.Recv(); status.Code(err) != codes.Canceled {
 			t.Errorf("the other watcher got %v, %v", a, err)
 		}
 	})

@@ -28,13 +28,14 @@ const (
 )
 
 // failures remembers the node's failures across restarts. The config group reads them in the node's reports, and puts a
-// node that keeps failing on probation. No data depends on them, so errors of their files are only logged.
+// node that keeps failing on probation, so that other nodes lead its groups. No data depends on them, so errors of
+// their files are only logged.
 type failures struct {
 	dir    string
 	logger *slog.Logger
 
-	adding sync.Mutex
-	// latest is replaced while adding is held. It is read without the lock, so that a report
+	addMu sync.Mutex
+	// latest is replaced while addMu is held. It is read without the lock, so that a report
 	// never waits for the disk.
 	latest atomic.Pointer[[]failure]
 }
@@ -48,8 +49,8 @@ type failure struct {
 }
 
 // openFailures records a failure if the node's last run did not end with an orderly stop,
-// or if its log was cut. The caller must have locked the data dir.
-func openFailures(dir string, logCut bool, logger *slog.Logger) *failures {
+// or if the log store had to cut off a damaged end of its log. The caller must have locked the data dir.
+func openFailures(dir string, wasLogCut bool, logger *slog.Logger) *failures {
 	f := &failures{dir: dir, logger: logger}
 	f.latest.Store(new([]failure))
 	f.logError(f.load())
@@ -59,7 +60,7 @@ func openFailures(dir string, logCut bool, logger *slog.Logger) *failures {
 		logger.Warn("the node's last run ended with a disk error")
 		f.add(failure{Cause: causeDiskError, Severe: true})
 		f.logError(os.Remove(filepath.Join(dir, diskErrorMark)))
-	case logCut:
+	case wasLogCut:
 		f.add(failure{Cause: causeDamagedLog, Severe: true})
 	case crashed:
 		logger.Info("the node's last run ended without an orderly stop")
@@ -92,14 +93,14 @@ func (f *failures) load() error {
 // add counts a failure toward the node's probation. It waits for the disk. The cause is a short noun phrase that
 // appears in the status and in events, so it must not contain keys or values.
 func (f *failures) add(next failure) {
-	f.adding.Lock()
-	defer f.adding.Unlock()
-	before, now := *f.latest.Load(), time.Now()
+	f.addMu.Lock()
+	defer f.addMu.Unlock()
+	previous, now := *f.latest.Load(), time.Now()
 	// The numbers follow the clock, so that they still rise if the file was lost.
 	next.Number = uint64(max(1, now.UnixMilli()))
 	next.At = now
 	var kept []failure
-	for _, earlier := range before[max(0, len(before)+1-failuresKept):] {
+	for _, earlier := range previous[max(0, len(previous)+1-failuresKept):] {
 		next.Number = max(next.Number, earlier.Number+1)
 		kept = append(kept, earlier)
 	}
@@ -115,9 +116,9 @@ func (f *failures) add(next failure) {
 
 // report returns the failures for a node report.
 func (f *failures) report() (all []*flotillav1.NodeFailure) {
-	for _, one := range *f.latest.Load() {
-		all = append(all, &flotillav1.NodeFailure{Number: one.Number, AgeMs: time.Since(one.At).Abs().Milliseconds(),
-			Cause: one.Cause, Severe: one.Severe})
+	for _, latest := range *f.latest.Load() {
+		all = append(all, &flotillav1.NodeFailure{Number: latest.Number, AgeMs: time.Since(latest.At).Abs().Milliseconds(),
+			Cause: latest.Cause, Severe: latest.Severe})
 	}
 	return all
 }

@@ -35,19 +35,19 @@ func (cl *world) countEvents(kind string) (n int) {
 
 func TestProbationOfACrashingNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		cl.found(4)
+		cl.createCluster(4)
 		cl.Set("replace-after", "1m")
-		const bad = 1
+		const crashingNode = 1
 		status := func() *flotillav1.NodeStatus {
-			nodes, id := cl.Status().Nodes, cl.ID(bad)
+			nodes, id := cl.Status().Nodes, cl.ID(crashingNode)
 			return nodes[slices.IndexFunc(nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.Id == id })]
 		}
 		onProbation := func() bool {
 			return strings.Contains(strings.Join(cl.Status().Warnings, "\n"), "(n2) is on probation until") && status().Leaders == 0
 		}
 		for range 3 {
-			cl.Kill(bad)
-			cl.startAndReport(bad)
+			cl.Kill(crashingNode)
+			cl.startAndReport(crashingNode)
 		}
 		wait.For(t, "the node is on probation and leads nothing", onProbation)
 
@@ -62,8 +62,8 @@ func TestProbationOfACrashingNode(t *testing.T) {
 
 		for range 2 {
 			time.Sleep(20 * time.Second)
-			cl.Kill(bad)
-			cl.startAndReport(bad)
+			cl.Kill(crashingNode)
+			cl.startAndReport(crashingNode)
 		}
 		wait.For(t, "the replicas are replaced, although the node was never down for long", func() bool { return status().Replicas == 0 })
 		if n := cl.countEvents("probation"); n != 1 {
@@ -74,7 +74,7 @@ func TestProbationOfACrashingNode(t *testing.T) {
 
 func TestNoProbationAfterRestartsAndPowerCuts(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		cl.foundAs(3, cluster.Shape{Groups: 1})
+		cl.createClusterAs(3, cluster.Shape{Groups: 1})
 		for range 3 {
 			cl.Stop(1)
 			cl.startAndReport(1)

@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func (cl *world) foundSingle() testNode {
-	return cl.foundAs(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})[0]
+func (cl *world) createSingleNode() testNode {
+	return cl.createClusterAs(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})[0]
 }
 
 func (n testNode) restarted() testNode {
@@ -29,9 +29,9 @@ func (n testNode) restarted() testNode {
 // damageLog changes a value in the files of the node's log.
 func (n testNode) damageLog(t *testing.T, value []byte) {
 	for _, path := range succeed(filepath.Glob(filepath.Join(n.dir(), "log", "segments", "*.log")))(t) {
-		if at := bytes.Index(succeed(os.ReadFile(path))(t), value); at >= 0 {
+		if offset := bytes.Index(succeed(os.ReadFile(path))(t), value); offset >= 0 {
 			f := succeed(os.OpenFile(path, os.O_WRONLY, 0))(t)
-			_, err := f.WriteAt([]byte("A"), int64(at))
+			_, err := f.WriteAt([]byte("A"), int64(offset))
 			succeed(0, errors.Join(err, f.Close()))(t)
 		}
 	}
@@ -39,7 +39,7 @@ func (n testNode) damageLog(t *testing.T, value []byte) {
 
 // keepValueInLogs returns two nodes that keep a value in an older file of their logs, because the third one is down.
 func (cl *world) keepValueInLogs(t *testing.T, value []byte) []testNode {
-	nodes := cl.foundAs(3, cluster.Shape{Shards: 2, Groups: 1})
+	nodes := cl.createClusterAs(3, cluster.Shape{Shards: 2, Groups: 1})
 	nodes[2].stop()
 	succeed(nodes[0].client().Put(t.Context(), "k", value))(t)
 	time.Sleep(time.Second) // Let the follower apply the write.
@@ -88,7 +88,7 @@ func TestAMajorityStartsWithDamagedLogs(t *testing.T) {
 
 func TestARunningNodeRepairsItsLog(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		n, value := cl.foundSingle(), []byte("a value in the log")
+		n, value := cl.createSingleNode(), []byte("a value in the log")
 		succeed(n.client().Put(t.Context(), "k", value))(t)
 		n.kill()
 		n = cl.start(0) // The entry is now neither in the log's memory nor in a table.
@@ -110,7 +110,7 @@ func TestARunningNodeRepairsItsLog(t *testing.T) {
 // The only node of this cluster is on probation, and must still serve.
 func TestADiskErrorIsRemembered(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		n := cl.foundSingle()
+		n := cl.createSingleNode()
 		n.storeFailed(errors.New("a sync has failed"))
 		<-n.Failed()
 		n = n.restarted().restarted()

@@ -14,19 +14,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// serveFinder opens the finder port as soon as the node knows the ports of the other nodes,
-// and serves it until the Redis port closes. Releases before 0.3.0 have no finder port, so
-// another program may be using its number. The node then runs without it, so that no
-// upgrade fails.
+// serveFinder opens the finder port, at which clients for Redis Cluster and Sentinel discover the nodes. It
+// does so as soon as the node knows the ports of the other nodes, and serves the port until the Redis port
+// closes. Releases before 0.3.0 have no finder port, so another program may be using its number. The node
+// then runs without it, so that no upgrade fails.
 func (n *Node) serveFinder(ctx context.Context) {
 	peers := finderPeers{n}
-	registered := func() bool {
+	isRegistered := func() bool {
 		m := n.ctrl.Maps().Current()
 		return m != nil && slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return node.ID == peers.Self() })
 	}
 	// If the system has chosen the Redis port, the number of the finder port may belong to
 	// another program.
-	if n.listeners.ports[2].Opens.Port() == 0 || until(ctx, registered) != nil {
+	if n.listeners.ports[respIndex].Opens.Port() == 0 || until(ctx, isRegistered) != nil {
 		n.servers.finderKnown.Store(true)
 		return
 	}
@@ -34,7 +34,7 @@ func (n *Node) serveFinder(ctx context.Context) {
 	n.transport.TellFinder(err == nil)
 	n.servers.finderKnown.Store(true)
 	if err == nil {
-		err = n.servers.resp.ServeFinder(n.security.respListener(n.held(listener), n.options.RespPassword), peers)
+		err = n.servers.resp.ServeFinder(n.security.respListener(n.delayUntilUsersFetched(listener), n.options.RespPassword), peers)
 		n.transport.TellFinder(false)
 	}
 	if err != nil && ctx.Err() == nil {
@@ -45,19 +45,19 @@ func (n *Node) serveFinder(ctx context.Context) {
 // listenFinder opens the finder port, unless a node of the map has that address. That node
 // may be down now, but need the address later.
 func (l *listeners) listenFinder(ctx context.Context, m *shardmap.Map) (net.Listener, error) {
-	port := l.ports[2]
+	port := l.ports[respIndex]
 	number := int(port.Opens.Port()) + resp.FinderOffset
 	if number > math.MaxUint16 {
 		return nil, errors.New("the Redis port is too high: the finder port is 2 above it")
 	}
 	port.Opens = netip.AddrPortFrom(port.Opens.Addr(), uint16(number))
-	addr := withPortOf(l.hosts[2], port.Opens.String())
+	addr := withPortOf(l.hosts[respIndex], port.Opens.String())
 	for _, other := range m.Nodes {
 		if other.State != shardmap.NodeRemoved && slices.Contains([]string{other.Addr, other.GossipAddr, other.RespAddr, other.HTTPAddr}, addr) {
 			return nil, fmt.Errorf("%s is a port of node %s", addr, other.Name)
 		}
 	}
-	return l.open(ctx, "tcp", port.at())
+	return l.listen(ctx, "tcp", port.listenAddr())
 }
 
 // finderPeers implements resp.Peers.
@@ -74,8 +74,8 @@ func (p finderPeers) Serves(id raft.NodeID) bool {
 	if id == p.Self() {
 		return !p.node.life.stopping.Load()
 	}
-	serves, current := p.node.transport.Serves(id)
-	return serves && (current || p.node.gossip.knows(id)) // Gossip is slower, but needs no config group.
+	serves, isCurrent := p.node.transport.Serves(id)
+	return serves && (isCurrent || p.node.gossip.knows(id)) // Gossip is slower, but needs no config group.
 }
 
 // Alone implements resp.Peers.

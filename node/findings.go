@@ -43,6 +43,7 @@ type findings struct {
 	latest []finding
 }
 
+// finding is one entry of the journal: damage was found, repaired, or cannot be repaired.
 type finding struct {
 	Number uint64    `json:"number"`
 	At     time.Time `json:"at"`
@@ -85,16 +86,16 @@ func (j *findings) add(f finding) {
 // addUnlessRecent is like add, for a lasting condition, which each check finds again. It
 // reports whether it added the finding.
 func (j *findings) addUnlessRecent(f finding) bool {
-	recent := slices.ContainsFunc(j.after(0), func(old finding) bool {
+	isRecent := slices.ContainsFunc(j.after(0), func(old finding) bool {
 		return old.Group == f.Group && old.Text == f.Text && time.Since(old.At).Abs() < findingRepeat
 	})
-	if !recent {
+	if !isRecent {
 		j.add(f)
 	}
-	return !recent
+	return !isRecent
 }
 
-// after returns the findings with a higher number.
+// after returns the findings whose number is higher than the given one.
 func (j *findings) after(number uint64) []finding {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -151,13 +152,13 @@ func (j *findings) run(ctx context.Context, deliver func(context.Context, []find
 func (n *Node) deliverFindings(ctx context.Context, all []finding) error {
 	id, _ := n.ctrl.Identity()
 	now := n.clusterClock(time.Now())
-	var wire []*flotillav1.Finding
+	var encoded []*flotillav1.Finding
 	for _, f := range all {
 		w := &flotillav1.Finding{Number: f.Number, TimeMs: now - time.Since(f.At).Milliseconds(), Kind: f.Kind, Group: uint64(f.Group), Text: f.Text}
 		if f.Here {
 			w.NodeId = uint64(id.Node)
 		}
-		wire = append(wire, w)
+		encoded = append(encoded, w)
 	}
-	return n.ctrl.RecordFindings(ctx, wire)
+	return n.ctrl.RecordFindings(ctx, encoded)
 }

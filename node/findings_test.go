@@ -17,25 +17,25 @@ import (
 
 func TestFindingsOutlastAnOutageAndARestart(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		dir, back := t.TempDir(), time.Now().Add(90*time.Second)
+		dir, outageEnd := t.TempDir(), time.Now().Add(90*time.Second)
 		var delivered []finding
-		live := func(found int) {
+		runNode := func(newFindings int) {
 			j := openFindings(dir, slog.New(slog.DiscardHandler))
-			for range found {
+			for range newFindings {
 				j.add(finding{Text: "\xff"})
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
 			j.run(ctx, func(_ context.Context, all []finding) error {
-				if time.Now().Before(back) {
+				if time.Now().Before(outageEnd) {
 					return errors.New("the config group is down")
 				}
 				delivered = append(delivered, all...)
 				return nil
 			})
 		}
-		live(findingsKept + 10)
-		live(0)
+		runNode(findingsKept + 10)
+		runNode(0)
 		if len(delivered) != findingsKept || delivered[0].Number >= delivered[1].Number || delivered[0].Text != "?" {
 			t.Errorf("delivered: %v", delivered)
 		}

@@ -30,7 +30,7 @@ const followPauseFactor = 4
 // the addresses of the nodes, starts the node's replicas, and deletes removed ones.
 type assignments struct {
 	node *Node
-	// changed signals that follow may have work.
+	// changed signals that the method follow may have work.
 	changed chan struct{}
 
 	removedMu sync.Mutex // removedMu guards removed.
@@ -40,10 +40,9 @@ type assignments struct {
 
 	// correcting is true while correctAddress runs.
 	correcting atomic.Bool
-	// startErrors holds the last logged error of each replica that failed to start. Only
-	// follow uses it.
+	// startErrors holds the last logged error of each replica that failed to start. Only the method follow uses it.
 	startErrors map[raft.ReplicaKey]string
-	// copyRate is the copy rate of the last map. Only follow uses it.
+	// copyRate is the copy rate of the last map. Only the method follow uses it.
 	copyRate uint64
 }
 
@@ -51,7 +50,7 @@ func newAssignments(n *Node) assignments {
 	return assignments{node: n, changed: make(chan struct{}, 1), startErrors: make(map[raft.ReplicaKey]string)}
 }
 
-// wake makes follow apply the map again: the config group's leader, the set of replicas or
+// wake has the map applied again. It is called when the config group's leader, the set of replicas or
 // gossip's members have changed.
 func (a *assignments) wake() {
 	select {
@@ -66,7 +65,7 @@ func (a *assignments) follow(ctx context.Context) {
 	for {
 		changed, began := maps.Changed(), time.Now()
 		var retry <-chan time.Time
-		if again := a.apply(ctx, maps.Current()); again {
+		if mustRetry := a.apply(ctx, maps.Current()); mustRetry {
 			retry = time.After(followRetry)
 		}
 		// Applying a map with thousands of groups takes a while, and the map changes all the
@@ -86,7 +85,7 @@ func (a *assignments) follow(ctx context.Context) {
 
 // apply brings the node in line with m. It returns true if something failed that may
 // succeed later.
-func (a *assignments) apply(ctx context.Context, m *shardmap.Map) (again bool) {
+func (a *assignments) apply(ctx context.Context, m *shardmap.Map) (mustRetry bool) {
 	n := a.node
 	host := n.host.Load()
 	id, known := n.ctrl.Identity()
@@ -102,15 +101,15 @@ func (a *assignments) apply(ctx context.Context, m *shardmap.Map) (again bool) {
 		a.copyRate = m.CopyRate
 		n.setCopyRate(int64(min(m.CopyRate, math.MaxInt64)))
 	}
-	self, listed := m.Node(id.Node)
-	if !listed {
+	self, isListed := m.Node(id.Node)
+	if !isListed {
 		return !a.failIfRemoved(ctx, id.Node)
 	}
 	a.deleteRemoved(host)
-	again = a.followAddresses(m, id)
+	mustRetry = a.followAddresses(m, id)
 	if self.Addr != n.listeners.addresses.GRPC {
 		a.correctAddress(self.Addr)
-		again = true
+		mustRetry = true
 	}
 	assigned := make(map[raft.ReplicaKey]bool, len(m.Groups))
 	var missing []raft.ReplicaKey
@@ -121,20 +120,20 @@ func (a *assignments) apply(ctx context.Context, m *shardmap.Map) (again bool) {
 		}
 	}
 	if !a.startAll(host, m, missing) {
-		again = true
+		mustRetry = true
 	}
-	for _, key := range a.present(host) {
+	for _, key := range a.localReplicas(host) {
 		if _, exists := m.Group(key.Group); !exists && host.Followed(key.Group) {
-			again = true // A backup still has to read the end of the log.
+			mustRetry = true // A backup still has to read the end of the log.
 		} else if !assigned[key] && a.removeUnassigned(ctx, host, key) != nil {
-			again = true
+			mustRetry = true
 		}
 	}
-	return again
+	return mustRetry
 }
 
-// present lists the replicas that run here, and those whose votes are lost.
-func (a *assignments) present(host *multiraft.Host) (keys []raft.ReplicaKey) {
+// localReplicas lists the replicas that run here, and those that cannot run because the log has lost their votes.
+func (a *assignments) localReplicas(host *multiraft.Host) (keys []raft.ReplicaKey) {
 	keys = host.Running()
 	if a.node.stores.log.Lost() {
 		for _, record := range host.Recorded() {
@@ -152,33 +151,33 @@ func (a *assignments) present(host *multiraft.Host) (keys []raft.ReplicaKey) {
 // An address proves nothing, so the transport checks which node responds there. A node
 // keeps its address for as long as it is alive. A different address then belongs to a copy
 // of the node, or to the restart of a process that is still dying.
-func (a *assignments) followAddresses(m *shardmap.Map, id shardctrler.Identity) (again bool) {
+func (a *assignments) followAddresses(m *shardmap.Map, id shardctrler.Identity) (mustRetry bool) {
 	n := a.node
-	heard := make(map[raft.NodeID]string)
+	gossiped := make(map[raft.NodeID]string)
 	for _, member := range n.gossip.Members() {
 		if member.Node != 0 && member.ClusterID == id.ClusterID {
-			heard[member.Node] = member.Addr
+			gossiped[member.Node] = member.Addr
 		}
 	}
-	now := make(map[raft.NodeID]string)
+	inUse := make(map[raft.NodeID]string)
 	for _, peer := range n.transport.Peers() {
-		now[peer.Node] = peer.Addr
+		inUse[peer.Node] = peer.Addr
 	}
 	for _, node := range m.Nodes {
 		if node.ID == id.Node {
 			continue
 		}
 		addr := node.Addr
-		if at, ok := heard[node.ID]; ok {
-			addr = at
+		if gossipedAddr, ok := gossiped[node.ID]; ok {
+			addr = gossipedAddr
 		}
-		if addr != now[node.ID] && n.transport.Alive(node.ID) {
-			again = true
+		if addr != inUse[node.ID] && n.transport.Alive(node.ID) {
+			mustRetry = true
 			continue
 		}
 		if err := n.transport.SetAddr(node.ID, addr); err != nil {
 			n.logger.Warn("peer has an invalid address", "peer", node.ID, "addr", addr, "error", err)
-			again = true
+			mustRetry = true
 		}
 	}
 	for _, peer := range n.transport.Peers() {
@@ -186,14 +185,14 @@ func (a *assignments) followAddresses(m *shardmap.Map, id shardctrler.Identity) 
 			n.transport.RemovePeer(peer.Node)
 		}
 	}
-	return again
+	return mustRetry
 }
 
 // correctAddress registers this node again, because the map has a wrong address for it.
 // That is an earlier address, or that of a copy of its data dir that an operator has
 // started. It runs in the background, at most once in each followRetry. A node that reaches
 // no other node may itself be such a copy, so it corrects nothing.
-func (a *assignments) correctAddress(wrong string) {
+func (a *assignments) correctAddress(wrongAddr string) {
 	n := a.node
 	if len(n.transport.Clocks()) == 1 || !a.correcting.CompareAndSwap(false, true) {
 		return
@@ -203,7 +202,7 @@ func (a *assignments) correctAddress(wrong string) {
 		ctx, cancel := context.WithTimeout(n.life.ctx, 2*time.Second)
 		defer cancel()
 		if known, err := n.ctrl.RegisterAgain(ctx); known && err == nil {
-			n.logger.Info("the shard map had a wrong address for this node, corrected it", "addr", wrong)
+			n.logger.Info("the shard map had a wrong address for this node, corrected it", "addr", wrongAddr)
 		}
 		_ = tick.Sleep(n.life.ctx, followRetry)
 	})
@@ -211,13 +210,13 @@ func (a *assignments) correctAddress(wrong string) {
 
 // failIfRemoved ends the node if the cluster has removed it. A map without the node may be
 // old, so it asks the config group. A recovered config group may have forgotten the node,
-// and then registers it again.
+// in which case the node registers again.
 func (a *assignments) failIfRemoved(ctx context.Context, self raft.NodeID) bool {
 	n := a.node
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	w, err := n.ctrl.GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true})
-	if err != nil || slices.ContainsFunc(w.Nodes, func(node *flotillav1.Node) bool { return raft.NodeID(node.Id) == self }) {
+	latest, err := n.ctrl.GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true})
+	if err != nil || slices.ContainsFunc(latest.Nodes, func(node *flotillav1.Node) bool { return raft.NodeID(node.Id) == self }) {
 		return false
 	}
 	if known, err := n.ctrl.RegisterAgain(ctx); known || err != nil {
@@ -233,7 +232,7 @@ const startsMax = 64
 
 // startAll starts replicas that the map assigns to this node. It returns true if all have
 // started.
-func (a *assignments) startAll(host *multiraft.Host, m *shardmap.Map, missing []raft.ReplicaKey) (all bool) {
+func (a *assignments) startAll(host *multiraft.Host, m *shardmap.Map, missing []raft.ReplicaKey) (allStarted bool) {
 	errs := make([]error, len(missing))
 	slots := make(chan struct{}, startsMax)
 	var starting sync.WaitGroup
@@ -246,18 +245,18 @@ func (a *assignments) startAll(host *multiraft.Host, m *shardmap.Map, missing []
 		})
 	}
 	starting.Wait()
-	all = true
+	allStarted = true
 	for i, err := range errs {
-		a.started(missing[i], err)
-		all = all && err == nil
+		a.logStartError(missing[i], err)
+		allStarted = allStarted && err == nil
 	}
-	return all
+	return allStarted
 }
 
-// started logs why a replica could not be started. As the start is retried, it logs each
+// logStartError logs why a replica could not be started. As the start is retried, it logs each
 // error once. logstore.ErrOldReplica is normal: the map is old and names a replica that was
 // removed here.
-func (a *assignments) started(key raft.ReplicaKey, err error) {
+func (a *assignments) logStartError(key raft.ReplicaKey, err error) {
 	if err == nil {
 		delete(a.startErrors, key)
 	} else if errors.Is(err, logstore.ErrOldReplica) {
@@ -289,8 +288,8 @@ func (a *assignments) remove(host *multiraft.Host, key raft.ReplicaKey) error {
 	return nil
 }
 
-// replicaRemoved is the host's callback when a replica has applied its own removal. follow
-// then deletes it.
+// replicaRemoved is the host's callback when a replica has applied its own removal. The goroutine that
+// follows the map then deletes it.
 func (a *assignments) replicaRemoved(key raft.ReplicaKey) {
 	a.removedMu.Lock()
 	a.removed = append(a.removed, key)

@@ -22,7 +22,7 @@ type neighbours struct {
 
 	// changes counts the changes of the member list.
 	changes atomic.Uint64
-	known   atomic.Pointer[knownNodes]
+	cached  atomic.Pointer[knownNodes]
 }
 
 // knownNodes caches the member list as of a value of neighbours.changes.
@@ -38,7 +38,7 @@ func (g *neighbours) knows(id raft.NodeID) bool { return g.current().nodes[id] }
 
 // current returns what gossip knows now.
 func (g *neighbours) current() *knownNodes {
-	known, changes := g.known.Load(), g.changes.Load()
+	known, changes := g.cached.Load(), g.changes.Load()
 	if known != nil && known.changes == changes {
 		return known
 	}
@@ -50,7 +50,7 @@ func (g *neighbours) current() *knownNodes {
 			known.smallestMemory = memory
 		}
 	}
-	g.known.Store(known)
+	g.cached.Store(known)
 	return known
 }
 
@@ -61,8 +61,8 @@ func (n *Node) openGossip(identity logstore.Identity) error {
 	var err error
 	n.gossip.Gossip, err = gossip.Start(gossip.Options{
 		RandomID:  identity.RandomID,
-		Listen:    n.listeners.ports[1].at(),
-		Advertise: n.listeners.hosts[1],
+		Listen:    n.listeners.ports[gossipIndex].listenAddr(),
+		Advertise: n.listeners.hosts[gossipIndex],
 		Join:      n.options.Join,
 
 		Remembered: n.rememberedGossip(identity),
@@ -74,7 +74,7 @@ func (n *Node) openGossip(identity logstore.Identity) error {
 		Network: n.options.Network,
 		OnChange: func() {
 			n.gossip.changes.Add(1)
-			n.assigned.wake()
+			n.assignments.wake()
 			n.gossip.notifyController(func(c *shardctrler.Controller) { c.PeersChanged() })
 		},
 		OnHint: func(h gossip.Hint) {
@@ -87,7 +87,7 @@ func (n *Node) openGossip(identity logstore.Identity) error {
 	if err != nil {
 		return err
 	}
-	n.listeners.addresses.Gossip = withPortOf(n.listeners.hosts[1], n.gossip.Addr())
+	n.listeners.addresses.Gossip = withPortOf(n.listeners.hosts[gossipIndex], n.gossip.Addr())
 	return nil
 }
 

@@ -24,10 +24,10 @@ const (
 
 // newGRPCServer returns the server of the gRPC port. With or without TLS, a connection must begin to speak HTTP/2
 // within handshakeTimeout.
-func (n *Node) newGRPCServer(callers *gate) *admitrpc.Server {
-	d := &n.servers
-	more := slices.Concat(transport.ServerOptions(), n.ctrl.ServerOptions(), d.guard.ServerOptions(),
-		callers.serverOptions(), d.calls.serverOptions())
+func (n *Node) newGRPCServer(clientGate *gate) *admitrpc.Server {
+	servers := &n.servers
+	options := slices.Concat(transport.ServerOptions(), n.ctrl.ServerOptions(), servers.guard.ServerOptions(),
+		clientGate.serverOptions(), servers.calls.serverOptions())
 	return admitrpc.NewServer(admitrpc.Options{
 		Gate:            n.admission,
 		Port:            admit.GRPC,
@@ -36,19 +36,20 @@ func (n *Node) newGRPCServer(callers *gate) *admitrpc.Server {
 		PartsBytesMax:   wire.PartsBytesMax,
 		WindowBytes:     n.clientWindowBytes(),
 		ReadBufferBytes: clientReadBufferBytes,
-		User:            d.guard.UserName,
+		User:            servers.guard.UserName,
 		MayBeNode:       n.mayBeNode,
-		IsNode:          d.guard.MayBeNode,
+		IsNode:          servers.guard.MayBeNode,
 		Logger:          n.logger,
-	}, append(more, grpc.ConnectionTimeout(handshakeTimeout))...)
+	}, append(options, grpc.ConnectionTimeout(handshakeTimeout))...)
 }
 
 func (n *Node) clientWindowBytes() int {
 	return min(max(n.admission.Share(clientWindowShare), clientWindowBytesMin), wire.StreamWindowBytes)
 }
 
-// mayBeNode reports whether a connection gets large windows. Nodes before 0.5.0 dial like
-// Go clients, so Go clients get large windows too until the upgrade is finished.
+// mayBeNode reports whether a connection may come from a node, and so gets large flow-control windows.
+// Nodes before 0.5.0 dial like Go clients, so Go clients get large windows too until the upgrade is
+// finished.
 func (n *Node) mayBeNode(dialer wire.Dialer) bool {
 	return dialer == wire.NodeDialer || dialer == wire.FlotillaDialer && n.levels.Prepared() < protocol.Level5
 }

@@ -13,10 +13,10 @@ import (
 func TestExpiredFieldsAreSwept(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const shard = 5
-		cl.found(3)
+		cl.createCluster(3)
 		ctx := t.Context()
 		c := cl.Client()
-		whole, part := "{"+keyIn(shard, 16)+"}whole", "{"+keyIn(shard, 16)+"}part"
+		allExpire, someExpire := "{"+keyIn(shard, 16)+"}whole", "{"+keyIn(shard, 16)+"}part"
 		do := func(db int, name string, args ...any) {
 			t.Helper()
 			if _, err := c.Database(db).Do(ctx, name, args...); err != nil {
@@ -33,25 +33,25 @@ func TestExpiredFieldsAreSwept(t *testing.T) {
 			}
 			return nil
 		}
-		expireDuring := func(what string, ms int, happen func()) {
+		expireDuring := func(when string, ms int, disturb func()) {
 			t.Helper()
-			do(0, "hset", part, "stays", 1)
-			do(0, "hsetex", part, "px", ms, "fields", 1, "goes", 1)
-			do(0, "hsetex", whole, "px", ms, "fields", 2, "a", 1, "b", 1)
-			do(3, "hsetex", whole, "px", ms, "fields", 1, "a", 1)
-			happen()
-			wait.For(t, "fields are swept "+what, func() bool {
+			do(0, "hset", someExpire, "stays", 1)
+			do(0, "hsetex", someExpire, "px", ms, "fields", 1, "goes", 1)
+			do(0, "hsetex", allExpire, "px", ms, "fields", 2, "a", 1, "b", 1)
+			do(3, "hsetex", allExpire, "px", ms, "fields", 1, "a", 1)
+			disturb()
+			wait.For(t, "fields are swept "+when, func() bool {
 				// This type lacks the flag for expiring fields.
 				const largeHash = 0x41
-				return stored(part).GetType() == largeHash && stored(whole).GetStatus() == flotillav1.Result_ABSENT &&
-					stored(string(keyname.In(3, []byte(whole)))).GetStatus() == flotillav1.Result_ABSENT
+				return stored(someExpire).GetType() == largeHash && stored(allExpire).GetStatus() == flotillav1.Result_ABSENT &&
+					stored(string(keyname.In(3, []byte(allExpire)))).GetStatus() == flotillav1.Result_ABSENT
 			})
-			if got, err := c.Hash(part).Len(ctx); got != 1 || err != nil {
-				t.Fatalf("%s the hash has %d fields: %v", what, got, err)
+			if got, err := c.Hash(someExpire).Len(ctx); got != 1 || err != nil {
+				t.Fatalf("%s the hash has %d fields: %v", when, got, err)
 			}
 		}
 		expireDuring("in an idle group", 100, func() {})
-		expireDuring("after a move", 1000, func() { cl.MoveShardOf(part) })
-		expireDuring("after the leader was killed", 500, func() { cl.Kill(cl.LeaderOf(part)) })
+		expireDuring("after a move", 1000, func() { cl.MoveShardOf(someExpire) })
+		expireDuring("after the leader was killed", 500, func() { cl.Kill(cl.LeaderOf(someExpire)) })
 	})
 }

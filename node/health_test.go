@@ -17,9 +17,9 @@ import (
 // regain them, and when the node stops. This holds for both Check and Watch.
 func TestHealthAgreesWithReadiness(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		n := nodes[0]
-		watch, err := healthv1.NewHealthClient(cl.Conn(0)).Watch(patient(t), &healthv1.HealthCheckRequest{})
+		watch, err := healthv1.NewHealthClient(cl.Conn(0)).Watch(longContext(t), &healthv1.HealthCheckRequest{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -54,7 +54,7 @@ func TestHealthAgreesWithReadiness(t *testing.T) {
 
 // expectChecks checks the responses to load balancers that do not use GET. HAProxy uses
 // OPTIONS, and requests / unless a path is configured.
-func expectChecks(t *testing.T, when string, n testNode, ready int) {
+func expectChecks(t *testing.T, when string, n testNode, readyStatus int) {
 	t.Helper()
 	for _, check := range []struct {
 		method, path string
@@ -62,9 +62,9 @@ func expectChecks(t *testing.T, when string, n testNode, ready int) {
 	}{
 		{http.MethodHead, "/healthz", http.StatusOK},
 		{http.MethodOptions, "/healthz", http.StatusOK},
-		{http.MethodHead, "/readyz", ready},
-		{http.MethodOptions, "/readyz", ready},
-		{http.MethodOptions, "/", ready},
+		{http.MethodHead, "/readyz", readyStatus},
+		{http.MethodOptions, "/readyz", readyStatus},
+		{http.MethodOptions, "/", readyStatus},
 	} {
 		r, err := http.NewRequestWithContext(t.Context(), check.method, "http://"+n.Addresses().HTTP+check.path, nil)
 		if err != nil {
@@ -85,13 +85,13 @@ func expectChecks(t *testing.T, when string, n testNode, ready int) {
 // majority because other nodes are down. It fails if the node itself is cut off.
 func TestReadyBesidesQuorums(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.foundAs(5, cluster.Shape{Replicas: 5, Groups: 1})
-		expect := func(when string, all, besides int) {
+		nodes := cl.createClusterAs(5, cluster.Shape{Replicas: 5, Groups: 1})
+		expect := func(when string, wantPlain, wantExcluded int) {
 			t.Helper()
 			wait.For(t, when, func() bool {
 				plain, _ := nodes[0].get("/readyz")
 				excluded, _ := nodes[0].get("/readyz?exclude=quorum")
-				return plain == all && excluded == besides
+				return plain == wantPlain && excluded == wantExcluded
 			})
 		}
 		expect("all run", http.StatusOK, http.StatusOK)
@@ -111,7 +111,7 @@ func TestReadyBesidesQuorums(t *testing.T) {
 // clients off from the other groups, provided that its nodes are up.
 func TestReadyBesidesLeaderlessGroup(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		const group = 3
 		members, ok := nodes[0].ctrl.Maps().Current().Group(group)
 		if !ok || len(members.Members) != len(nodes) {
@@ -119,10 +119,10 @@ func TestReadyBesidesLeaderlessGroup(t *testing.T) {
 		}
 		// The leader's replica remains, because a sleeping follower would not notice
 		// anything.
-		left := nodes[cl.Leader(group)]
+		survivor := nodes[cl.Leader(group)]
 		for _, n := range nodes {
 			for _, m := range members.Members {
-				if m.Node != n.id() || n == left {
+				if m.Node != n.id() || n == survivor {
 					continue
 				}
 				if err := n.host.Load().Remove(raft.ReplicaKey{Group: group, Replica: m.Replica}); err != nil {
@@ -132,10 +132,10 @@ func TestReadyBesidesLeaderlessGroup(t *testing.T) {
 		}
 		wait.For(t, "the node waits for a leader, and clients can use it", func() bool {
 			// The proposal wakes the group.
-			left.host.Load().Propose(group, nil, func(multiraft.Result) {})
-			plain, why := left.get("/readyz")
-			besides, _ := left.get("/readyz?exclude=quorum")
-			return plain == http.StatusServiceUnavailable && why == "waiting for a leader of group 3\n" && besides == http.StatusOK
+			survivor.host.Load().Propose(group, nil, func(multiraft.Result) {})
+			plain, body := survivor.get("/readyz")
+			excluded, _ := survivor.get("/readyz?exclude=quorum")
+			return plain == http.StatusServiceUnavailable && body == "waiting for a leader of group 3\n" && excluded == http.StatusOK
 		})
 	})
 }

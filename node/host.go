@@ -19,15 +19,15 @@ import (
 // identity.
 type replicaHost struct {
 	atomic.Pointer[multiraft.Host]
-	// opening is held while the host opens, because Found and Adopt may run concurrently.
-	opening sync.Mutex
+	// openMu is held while the host opens, because Found and Adopt may run concurrently.
+	openMu sync.Mutex
 }
 
 // openHost opens the host of the node's replicas and starts the replicas that the log
 // knows.
 func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
-	n.host.opening.Lock()
-	defer n.host.opening.Unlock()
+	n.host.openMu.Lock()
+	defer n.host.openMu.Unlock()
 	if host := n.host.Load(); host != nil {
 		return shardctrler.OverMultiraft(host), nil
 	}
@@ -41,7 +41,7 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 		Clock:      n.env.clock,
 		Wall:       n.clock.now,
 		OnLeader:   n.leaderChanged,
-		OnRemoved:  n.assigned.replicaRemoved,
+		OnRemoved:  n.assignments.replicaRemoved,
 		OnPartners: n.partnersChanged,
 		Lateness:   n.transport.Lateness,
 		OnFatal:    n.fail,
@@ -72,7 +72,7 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 	if err := n.transport.Start(boot, hostAndConns{host, n}); err != nil {
 		return nil, err
 	}
-	n.assigned.wake()
+	n.assignments.wake()
 	n.partnersChanged()
 	return shardctrler.OverMultiraft(host), nil
 }
@@ -81,7 +81,7 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 // identity.
 func (n *Node) copies() shardkv.Copies {
 	if host := n.host.Load(); host != nil {
-		return keeper{host, &n.archives}
+		return logKeeper{host, &n.archives}
 	}
 	return nil
 }
@@ -107,7 +107,7 @@ func (n *Node) leaderChanged(c multiraft.LeaderChange) {
 		n.gossip.BroadcastHint(gossip.Hint{Group: c.Group, Leader: c.Leader.Node, Term: c.Term})
 	}
 	if c.Group == raft.ConfigGroup {
-		n.assigned.wake()
+		n.assignments.wake()
 		n.partnersChanged()
 	}
 }
@@ -135,7 +135,7 @@ func (h hostAndConns) PeerDown(id raft.NodeID) {
 // appends of groups that can commit without it.
 func (h hostAndConns) HandleMessages(from raft.NodeID, ms []raft.Message) {
 	if h.node.stores.diskSpace.space.Level() == disk.Out {
-		ms = withoutData(ms, func(id raft.GroupID) bool {
+		ms = withoutLargeAppends(ms, func(id raft.GroupID) bool {
 			level, _ := h.node.levelOfGroup(id)
 			return level == disk.Roomy
 		})
@@ -145,10 +145,10 @@ func (h hostAndConns) HandleMessages(from raft.NodeID, ms []raft.Message) {
 
 // HandleSnapshot implements transport.Handler. If the group can commit without this node,
 // its snapshot may not use the last free space on the disk.
-func (h hostAndConns) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport.SnapshotHeader, next func() ([]byte, error)) error {
-	install := func(next func() ([]byte, error)) error { return h.Host.HandleSnapshot(ctx, from, s, next) }
+func (h hostAndConns) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
+	install := func(nextChunk func() ([]byte, error)) error { return h.Host.HandleSnapshot(ctx, from, s, nextChunk) }
 	if level, _ := h.node.levelOfGroup(s.Group); level != disk.Roomy {
-		return install(next)
+		return install(nextChunk)
 	}
-	return h.node.stores.diskSpace.takeSnapshot(install, next)
+	return h.node.stores.diskSpace.installIfRoom(install, nextChunk)
 }

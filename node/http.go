@@ -53,34 +53,34 @@ type httpOptions struct {
 }
 
 func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readiness, o httpOptions, logger *slog.Logger) *httpServer {
-	open := http.NewServeMux()
-	open.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
+	public := http.NewServeMux()
+	public.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
 	healthz := func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") }
 	readyz := func(w http.ResponseWriter, r *http.Request) { answerReady(w, r, ready) }
 	servingz := func(w http.ResponseWriter, r *http.Request) { answerServing(w, r, ready, o.checkOpen) }
-	open.HandleFunc("GET /healthz", healthz) // GET also matches HEAD.
-	open.HandleFunc("GET /readyz", readyz)
-	open.HandleFunc("GET /servingz", servingz)
+	public.HandleFunc("GET /healthz", healthz) // GET also matches HEAD.
+	public.HandleFunc("GET /readyz", readyz)
+	public.HandleFunc("GET /servingz", servingz)
 	// HAProxy's health check uses the method OPTIONS, and the path / unless another is
 	// configured.
-	open.HandleFunc("OPTIONS /healthz", healthz)
-	open.HandleFunc("OPTIONS /readyz", readyz)
-	open.HandleFunc("OPTIONS /servingz", servingz)
-	open.HandleFunc("OPTIONS /{$}", readyz)
-	mux := http.NewServeMux()
-	open.Handle("/", o.protect(mux))
-	mux.HandleFunc("GET /{$}", o.pages.Page)
-	o.pages.AddTo(mux)
+	public.HandleFunc("OPTIONS /healthz", healthz)
+	public.HandleFunc("OPTIONS /readyz", readyz)
+	public.HandleFunc("OPTIONS /servingz", servingz)
+	public.HandleFunc("OPTIONS /{$}", readyz)
+	protected := http.NewServeMux()
+	public.Handle("/", o.protect(protected))
+	protected.HandleFunc("GET /{$}", o.pages.Page)
+	o.pages.AddTo(protected)
 	if o.pprof {
-		mux.HandleFunc("GET /debug/pprof/", pprof.Index) // Omit cmdline, because it may contain a password.
-		mux.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
-		mux.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
-		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
+		protected.HandleFunc("GET /debug/pprof/", pprof.Index) // Omit cmdline, because it may contain a password.
+		protected.HandleFunc("GET /debug/pprof/profile", pprof.Profile)
+		protected.HandleFunc("GET /debug/pprof/symbol", pprof.Symbol)
+		protected.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
 	}
 	s := &httpServer{
 		pages: o.pages,
 		server: &http.Server{
-			Handler:           open,
+			Handler:           public,
 			ReadHeaderTimeout: httpHeaderTimeout,
 			IdleTimeout:       httpIdleTimeout,
 			MaxHeaderBytes:    httpHeaderBytes,
@@ -130,12 +130,12 @@ func answerServing(w http.ResponseWriter, r *http.Request, ready readiness, chec
 }
 
 // stop closes the port. Requests in progress may take httpStopTimeout, and are then cut off.
-func (d *httpServer) stop() {
-	d.pages.Close()
+func (s *httpServer) stop() {
+	s.pages.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), httpStopTimeout)
 	defer cancel()
-	if err := d.server.Shutdown(ctx); err != nil {
-		d.server.Close()
+	if err := s.server.Shutdown(ctx); err != nil {
+		s.server.Close()
 	}
-	<-d.done
+	<-s.done
 }

@@ -18,10 +18,10 @@ type identity struct {
 	mu sync.Mutex
 }
 
-// own returns the identity in the data dir. In a new data dir it creates a random id and
+// loadOrCreate returns the identity in the data dir. In a new data dir it creates a random id and
 // makes it durable before the node sends anything: if the node repeats its registration
 // after a crash, the controller finds the same node.
-func (i *identity) own(o Options) (logstore.Identity, error) {
+func (i *identity) loadOrCreate(o Options) (logstore.Identity, error) {
 	current, known := i.log.Identity()
 	if known {
 		if current.Name != o.Name {
@@ -33,9 +33,9 @@ func (i *identity) own(o Options) (logstore.Identity, error) {
 	return current, i.log.SetIdentity(current)
 }
 
-// change changes the durable identity. Changes exclude each other: otherwise saveMap could
+// modify changes the durable identity. Changes exclude each other: otherwise saveMap could
 // overwrite the cluster and node id that a registration has just stored.
-func (i *identity) change(change func(*logstore.Identity)) (logstore.Identity, error) {
+func (i *identity) modify(change func(*logstore.Identity)) (logstore.Identity, error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	current, _ := i.log.Identity()
@@ -45,7 +45,7 @@ func (i *identity) change(change func(*logstore.Identity)) (logstore.Identity, e
 
 // saveMap stores the controller's map, so that a restart needs neither gossip nor --join.
 func (i *identity) saveMap(encoded []byte) error {
-	_, err := i.change(func(current *logstore.Identity) { current.LastNodes = encoded })
+	_, err := i.modify(func(current *logstore.Identity) { current.LastNodes = encoded })
 	return err
 }
 
@@ -66,7 +66,7 @@ func (n *Node) Adopt(_ context.Context, id shardctrler.Identity) (shardctrler.Ho
 }
 
 func (n *Node) adopt(id shardctrler.Identity) (shardctrler.Host, error) {
-	changed, err := n.identity.change(func(i *logstore.Identity) { i.ClusterID, i.Node = id.ClusterID, id.Node })
+	changed, err := n.identity.modify(func(i *logstore.Identity) { i.ClusterID, i.Node = id.ClusterID, id.Node })
 	if err != nil {
 		return nil, err
 	}

@@ -15,34 +15,34 @@ const keyCountLife = 10 * time.Second
 
 // keyCount caches the approximate number of keys in the cluster.
 type keyCount struct {
-	mu       sync.Mutex
-	at       time.Time
-	keys     int64
-	others   map[int]int64
-	expiring map[int]int64
+	mu             sync.Mutex
+	countedAt      time.Time
+	keys           int64
+	otherDatabases map[int]int64
+	expiring       map[int]int64
 }
 
-// estimate returns the total number of keys, or -1 if that is not known. others has the
+// estimate returns the total number of keys, or -1 if that is not known. otherDatabases has the
 // number of keys in each database except 0, and expiring has the number of expiring keys in
 // each database. It asks the other nodes at most every ten seconds.
-func (k *keyCount) estimate(ctrl *shardctrler.Controller) (keys int64, others, expiring map[int]int64) {
+func (k *keyCount) estimate(ctrl *shardctrler.Controller) (keys int64, otherDatabases, expiring map[int]int64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !k.at.IsZero() && time.Since(k.at) < keyCountLife {
-		return k.keys, k.others, k.expiring
+	if !k.countedAt.IsZero() && time.Since(k.countedAt) < keyCountLife {
+		return k.keys, k.otherDatabases, k.expiring
 	}
-	databases, timed := ctrl.CountKeyspace(context.Background())
+	databases, expiringCounts := ctrl.CountKeyspace(context.Background())
 	k.keys = -1
-	k.others = nil
-	k.expiring = maps.Collect(slices.All(timed))
+	k.otherDatabases = nil
+	k.expiring = maps.Collect(slices.All(expiringCounts))
 	if databases != nil {
 		k.keys = databases[0]
-		k.others = make(map[int]int64)
+		k.otherDatabases = make(map[int]int64)
 		for db := 1; db < len(databases); db++ {
 			k.keys += databases[db]
-			k.others[db] = databases[db]
+			k.otherDatabases[db] = databases[db]
 		}
 	}
-	k.at = time.Now()
-	return k.keys, k.others, k.expiring
+	k.countedAt = time.Now()
+	return k.keys, k.otherDatabases, k.expiring
 }

@@ -10,7 +10,7 @@ import (
 // does not wait for a node that is known to be down.
 func TestInfoCountsFewKeysExactly(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		r := nodes[0].redis()
 		var pairs []any
 		for i := range 100 {

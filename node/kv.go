@@ -61,7 +61,7 @@ func (n *Node) kvOptions() shardkv.Options {
 
 // send sends a request from one replica group to another, through the node's client.
 func (n *Node) send(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
-	if c := n.servers.own.Load(); c != nil {
+	if c := n.servers.sharedClient.Load(); c != nil {
 		c.Submit(q, done)
 		return
 	}
@@ -99,13 +99,13 @@ func (n *Node) hasQuorum(id raft.GroupID) bool {
 	}
 	self, _ := n.ctrl.Identity()
 	voters, alive := 0, 0
-	here := slices.ContainsFunc(group.Members, func(m shardmap.Member) bool { return m.Node == self.Node })
+	hasLocalReplica := slices.ContainsFunc(group.Members, func(m shardmap.Member) bool { return m.Node == self.Node })
 	for _, member := range group.Members {
 		if member.Learner {
 			continue
 		}
 		voters++
-		if member.Node == self.Node || n.transport.Alive(member.Node) || !here && !n.transport.Silent(member.Node) {
+		if member.Node == self.Node || n.transport.Alive(member.Node) || !hasLocalReplica && !n.transport.Silent(member.Node) {
 			alive++
 		}
 	}

@@ -12,7 +12,7 @@ import (
 // pages that its verification takes several commits.
 func TestLongALargeShardMoves(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		const shard, values = 5, 80
 		value := func(i int) []byte { return bytes.Repeat([]byte{byte(i)}, 256<<10) }
 		key := func(i int) string { return fmt.Sprintf("{%s}%d", keyIn(shard, 16), i) }
@@ -22,9 +22,10 @@ func TestLongALargeShardMoves(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		_, from := cl.Locate(key(0))
-		for _, to := range []uint64{from%4 + 2, from} {
-			if m := cl.MoveShard(shard, to); m.BytesTotal < values*256<<10 {
+		_, firstGroup := cl.Locate(key(0))
+		// The groups are numbered from 2 to 5, so the first target is another group.
+		for _, group := range []uint64{firstGroup%4 + 2, firstGroup} {
+			if m := cl.MoveShard(shard, group); m.BytesTotal < values*256<<10 {
 				t.Fatalf("the move ended as %+v", m)
 			}
 			for i := range values {

@@ -132,25 +132,25 @@ func openTestLevels(t *testing.T, fs vfs.FS) *Node {
 	return n
 }
 
-// crashes takes an image of the disk before each operation on a FORMAT file or its directory, as a
+// crashImages takes an image of the disk before each operation on a FORMAT file or its directory, as a
 // power failure would leave it.
-type crashes struct {
+type crashImages struct {
 	disk    *vfs.MemFS
 	mu      sync.Mutex // guards images
 	images  []*vfs.MemFS
 	started atomic.Bool
 }
 
-func (*crashes) String() string { return "crashes" }
+func (*crashImages) String() string { return "crashes" }
 
-func (c *crashes) MaybeError(op errorfs.Op) error {
+func (c *crashImages) MaybeError(op errorfs.Op) error {
 	if c.started.Load() && (op.Path == "log" || op.Path == "state" || strings.Contains(op.Path, "FORMAT")) {
 		c.take()
 	}
 	return nil
 }
 
-func (c *crashes) take() {
+func (c *crashImages) take() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// unsynced is the percentage of unsynced data that survives.
@@ -165,19 +165,19 @@ func (c *crashes) take() {
 // must reach level 2 before the state store does. A level that Prepare has confirmed is
 // never lost.
 func TestCrashWhilePreparing(t *testing.T) {
-	c := &crashes{disk: vfs.NewCrashableMem()}
+	c := &crashImages{disk: vfs.NewCrashableMem()}
 	n := openTestLevels(t, errorfs.Wrap(c.disk, c))
 	c.started.Store(true)
 	if err := n.levels.Prepare(2); err != nil {
 		t.Fatal(err)
 	}
-	during := len(c.images)
+	imagesDuringPrepare := len(c.images)
 	c.take()
 	c.started.Store(false)
 	if err := n.stores.close(); err != nil {
 		t.Error(err)
 	}
-	found := make(map[string]int)
+	levelCounts := make(map[string]int)
 	for i, image := range c.images {
 		var formats [2]string
 		for j, dir := range []string{"log", "state"} {
@@ -192,21 +192,21 @@ func TestCrashWhilePreparing(t *testing.T) {
 			}
 			formats[j] = strings.Fields(string(text))[2]
 		}
-		left := formats[0] + formats[1]
-		found[left]++
-		if left == "12" || i >= during && left != "22" {
-			t.Errorf("crash %d of %d leaves the log with level %s and the state with level %s", i, during, formats[0], formats[1])
+		levels := formats[0] + formats[1]
+		levelCounts[levels]++
+		if levels == "12" || i >= imagesDuringPrepare && levels != "22" {
+			t.Errorf("crash %d of %d leaves the log with level %s and the state with level %s", i, imagesDuringPrepare, formats[0], formats[1])
 		}
-		again := openTestLevels(t, image)
-		log, state := again.stores.log.Level(), again.stores.states.Level()
-		if log != state || again.levels.Prepared() != log || formats[0] == "2" && log != 2 {
-			t.Errorf("crash %d: restarted with the levels %d and %d, prepared for %d", i, log, state, again.levels.Prepared())
+		restarted := openTestLevels(t, image)
+		log, state := restarted.stores.log.Level(), restarted.stores.states.Level()
+		if log != state || restarted.levels.Prepared() != log || formats[0] == "2" && log != 2 {
+			t.Errorf("crash %d: restarted with the levels %d and %d, prepared for %d", i, log, state, restarted.levels.Prepared())
 		}
-		if err := again.stores.close(); err != nil {
+		if err := restarted.stores.close(); err != nil {
 			t.Error(err)
 		}
 	}
-	if found["11"] == 0 || found["21"] == 0 || found["22"] == 0 {
-		t.Errorf("the crashes have left %v, want some before, between and after", found)
+	if levelCounts["11"] == 0 || levelCounts["21"] == 0 || levelCounts["22"] == 0 {
+		t.Errorf("the crashes have left %v, want some before, between and after", levelCounts)
 	}
 }

@@ -10,15 +10,15 @@ import (
 // and the fatal error.
 type life struct {
 	// ctx is canceled when the node begins to close its parts.
-	ctx context.Context
-	end context.CancelFunc
+	ctx    context.Context
+	cancel context.CancelFunc
 	// running tracks the goroutines that must end before the connections and stores close.
 	running sync.WaitGroup
 
 	// stopping is true once the node no longer serves.
 	stopping atomic.Bool
-	// failing ensures that only the first fatal error is reported.
-	failing sync.Once
+	// failOnce ensures that only the first fatal error is reported.
+	failOnce sync.Once
 	// failed delivers the fatal error; see Node.Failed.
 	failed chan error
 	// crashed is true after a fatal error. The stop that follows does not count as orderly.
@@ -26,18 +26,18 @@ type life struct {
 	// damaged signals that damage was found and has not been counted as a failure yet.
 	damaged chan struct{}
 
-	// closing ensures that Stop closes the parts only once.
-	closing sync.Once
-	// closed is closed when all parts are closed.
-	closed chan struct{}
-	// closeErr is the result of closing the parts. It is valid once closed is closed.
+	// closeOnce ensures that Stop closes the parts only once.
+	closeOnce sync.Once
+	// closeDone is closed when all parts are closed.
+	closeDone chan struct{}
+	// closeErr is the result of closing the parts. It is valid once closeDone is closed.
 	closeErr error
 }
 
 // makeContext creates the node's context and channels.
 func (l *life) makeContext() {
-	l.ctx, l.end = context.WithCancel(context.Background())
+	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.failed = make(chan error, 1)
-	l.closed = make(chan struct{})
+	l.closeDone = make(chan struct{})
 	l.damaged = make(chan struct{}, 1)
 }

@@ -28,26 +28,35 @@ type Port struct {
 	Opens netip.AddrPort
 }
 
+// These are the positions of the ports in the result of Options.Ports, and in listeners.hosts.
+const (
+	grpcIndex = iota
+	gossipIndex
+	respIndex
+	httpIndex
+	etcdIndex
+)
+
 // anyLoopback is the address of the RESP and HTTP ports if Options has none.
 const anyLoopback = "127.0.0.1:0"
 
-// Ports resolves the addresses at which the node will listen. Start uses the result of the last
-// call, so a check of the result remains valid.
+// Ports resolves the addresses at which the node will listen. Start reuses the result of the last call, so
+// if the caller has checked these addresses, the node opens exactly those.
 func (o *Options) Ports(ctx context.Context) ([]Port, error) {
-	before := o.ports
+	previous := o.ports
 	o.ports = nil
 	var ports []Port
-	wanted := []Port{{Name: "gRPC", Listen: o.Listen}, {Name: "gossip", Listen: o.GossipListen}, {Name: "RESP", Listen: o.RespListen}, {Name: "HTTP", Listen: o.HTTPListen}}
+	unresolved := []Port{{Name: "gRPC", Listen: o.Listen}, {Name: "gossip", Listen: o.GossipListen}, {Name: "RESP", Listen: o.RespListen}, {Name: "HTTP", Listen: o.HTTPListen}}
 	if o.EtcdListen != "" {
-		wanted = append(wanted, Port{Name: "etcd", Listen: o.EtcdListen})
+		unresolved = append(unresolved, Port{Name: "etcd", Listen: o.EtcdListen})
 	}
-	for i, port := range wanted {
-		if i < len(before) && before[i].Listen == port.Listen {
-			ports = append(ports, before[i])
+	for i, port := range unresolved {
+		if i < len(previous) && previous[i].Listen == port.Listen {
+			ports = append(ports, previous[i])
 			continue
 		}
 		listen := port.Listen
-		if listen == "" && i >= 2 {
+		if listen == "" && i >= respIndex {
 			listen = anyLoopback
 		}
 		host, text, err := net.SplitHostPort(listen)
@@ -75,8 +84,8 @@ func (p Port) host() string {
 	return host
 }
 
-// at returns the address for net.Listen.
-func (p Port) at() string {
+// listenAddr returns the address for net.Listen.
+func (p Port) listenAddr() string {
 	if p.host() == "" && p.Listen != "" {
 		return ":" + strconv.Itoa(int(p.Opens.Port())) // Listen on all addresses, even on a machine without IPv6.
 	}
@@ -88,11 +97,11 @@ type listeners struct {
 	grpc, resp, http net.Listener
 	// etcd is nil if the etcd port is disabled.
 	etcd net.Listener
-	// turned is closed when turnAway has ended.
-	turned chan struct{}
+	// turnAwayDone is closed when turnAway has ended.
+	turnAwayDone chan struct{}
 
-	open  func(ctx context.Context, network, address string) (net.Listener, error)
-	ports []Port
+	listen func(ctx context.Context, network, address string) (net.Listener, error)
+	ports  []Port
 	// hosts has the host at which others reach each port.
 	hosts []string
 
@@ -103,9 +112,9 @@ type listeners struct {
 // TCP and UDP.
 func listen(o Options) (*listeners, error) {
 	ctx := context.Background() // Package hosts sets a timeout for each lookup.
-	l := &listeners{open: new(net.ListenConfig).Listen}
+	l := &listeners{listen: new(net.ListenConfig).Listen}
 	if o.Network != nil {
-		l.open = o.Network.Listen
+		l.listen = o.Network.Listen
 	}
 	var err error
 	l.ports, err = o.Ports(ctx)
@@ -116,18 +125,18 @@ func listen(o Options) (*listeners, error) {
 	if err != nil {
 		return nil, err
 	}
-	for i, to := range []*net.Listener{&l.grpc, nil, &l.resp, &l.http, &l.etcd}[:len(l.ports)] {
-		if to == nil {
+	for i, field := range []*net.Listener{&l.grpc, nil, &l.resp, &l.http, &l.etcd}[:len(l.ports)] {
+		if field == nil {
 			continue
 		}
-		listener, err := l.open(ctx, "tcp", l.ports[i].at())
+		listener, err := l.listen(ctx, "tcp", l.ports[i].listenAddr())
 		if err != nil {
 			return nil, errors.Join(portError(l.ports[i], err), l.close())
 		}
-		*to = listener
+		*field = listener
 	}
-	if hosts.IsName(l.ports[0].host()) {
-		o.Logger.Info("resolved the host name to listen at", "listen", l.ports[0].Listen, "opens", l.ports[0].Opens)
+	if hosts.IsName(l.ports[grpcIndex].host()) {
+		o.Logger.Info("resolved the host name to listen at", "listen", l.ports[grpcIndex].Listen, "opens", l.ports[grpcIndex].Opens)
 	}
 	l.setAddresses(o.Name)
 	if host, port, _ := o.respAdvertised(); port != "" { // Options.check has already reported any error.
@@ -139,13 +148,13 @@ func listen(o Options) (*listeners, error) {
 	return l, nil
 }
 
-// turnAway closes all connections to the gRPC port until admit is called. The port is open before the
+// turnAway closes all connections to the gRPC port until stopTurningAway is called. The port is open before the
 // node can serve, and opening the stores takes a while. A client whose connection is neither refused
 // nor served would wait for it instead of asking another node.
 func (l *listeners) turnAway() {
-	l.turned = make(chan struct{})
+	l.turnAwayDone = make(chan struct{})
 	go func() {
-		defer close(l.turned)
+		defer close(l.turnAwayDone)
 		for {
 			conn, err := l.grpc.Accept()
 			if err != nil {
@@ -156,8 +165,8 @@ func (l *listeners) turnAway() {
 	}()
 }
 
-// admit ends turnAway.
-func (l *listeners) admit() error {
+// stopTurningAway ends turnAway.
+func (l *listeners) stopTurningAway() error {
 	port, ok := l.grpc.(interface{ SetDeadline(time.Time) error })
 	if !ok {
 		return fmt.Errorf("its listener, a %T, has no method SetDeadline", l.grpc)
@@ -165,7 +174,7 @@ func (l *listeners) admit() error {
 	if err := port.SetDeadline(time.Now()); err != nil { // This makes Accept return.
 		return err
 	}
-	<-l.turned
+	<-l.turnAwayDone
 	return port.SetDeadline(time.Time{})
 }
 
@@ -180,8 +189,8 @@ func portError(p Port, err error) error {
 // close closes the listeners that are still open. A server closes its own listener.
 func (l *listeners) close() error {
 	defer func() {
-		if l.turned != nil {
-			<-l.turned
+		if l.turnAwayDone != nil {
+			<-l.turnAwayDone
 		}
 	}()
 	var errs []error
@@ -205,7 +214,7 @@ const hostBytesMax = limits.AddressBytesMax - len(":65535")
 // addresses, it is the machine's own address.
 func advertisedHosts(ctx context.Context, o Options, ports []Port) ([]string, error) {
 	names := make([]string, len(ports))
-	var own string
+	var machineAddr string
 	for i, port := range ports {
 		switch host := port.host(); {
 		case o.advertised() != "":
@@ -213,21 +222,21 @@ func advertisedHosts(ctx context.Context, o Options, ports []Port) ([]string, er
 		case hosts.IsName(host):
 			// The first two ports are gRPC and gossip. The others may be meant for this
 			// machine only.
-			forNodes := i < 2
+			forNodes := i < respIndex
 			if forNodes && port.Opens.Addr().IsLoopback() && host != "localhost" && hosts.Beyond(ctx, o.Join) {
 				return nil, fmt.Errorf("%s port %s: on this machine %s resolves to %s, which other machines cannot reach: "+
 					"listen at 0.0.0.0 or at an address of the machine, and set --advertise %s", port.Name, port.Listen, host, port.Opens.Addr(), host)
 			}
 			names[i] = port.Opens.Addr().String()
 		case port.Opens.Addr().IsUnspecified():
-			if own == "" {
-				addr, sure := hosts.Finder{}.Own(ctx, o.Join, port.Opens.Addr().Is4())
-				own = addr.String()
-				if !sure {
-					o.Logger.Warn("this machine has no route to other machines, so the node advertises one of its addresses: if that is wrong, set --advertise", "addr", own)
+			if machineAddr == "" {
+				addr, isCertain := hosts.Finder{}.Own(ctx, o.Join, port.Opens.Addr().Is4())
+				machineAddr = addr.String()
+				if !isCertain {
+					o.Logger.Warn("this machine has no route to other machines, so the node advertises one of its addresses: if that is wrong, set --advertise", "addr", machineAddr)
 				}
 			}
-			names[i] = own
+			names[i] = machineAddr
 		default:
 			names[i] = port.Opens.Addr().String()
 		}
@@ -257,11 +266,11 @@ func (o *Options) respAdvertised() (host, port string, err error) {
 	} else {
 		host = o.RespAdvertise
 	}
-	addr, notIP := netip.ParseAddr(host)
-	wrongName := notIP != nil && strings.ContainsFunc(host, func(c rune) bool {
+	addr, parseErr := netip.ParseAddr(host)
+	isInvalidName := parseErr != nil && strings.ContainsFunc(host, func(c rune) bool {
 		return c <= ' ' || c > '~' || strings.ContainsRune("[]/:,@", c)
 	})
-	if host == "" || wrongName || addr.IsUnspecified() || len(host) > hostBytesMax ||
+	if host == "" || isInvalidName || addr.IsUnspecified() || len(host) > hostBytesMax ||
 		number == 0 || number > math.MaxUint16-resp.FinderOffset {
 		return "", "", fmt.Errorf("the advertised Redis address %.64q: want HOST[:PORT], with a port from 1 to %d",
 			o.RespAdvertise, math.MaxUint16-resp.FinderOffset)
@@ -282,12 +291,12 @@ type Addresses struct {
 func (l *listeners) setAddresses(name string) {
 	l.addresses = Addresses{
 		Name: name,
-		GRPC: withPortOf(l.hosts[0], l.grpc.Addr().String()),
-		RESP: withPortOf(l.hosts[2], l.resp.Addr().String()),
-		HTTP: withPortOf(l.hosts[3], l.http.Addr().String()),
+		GRPC: withPortOf(l.hosts[grpcIndex], l.grpc.Addr().String()),
+		RESP: withPortOf(l.hosts[respIndex], l.resp.Addr().String()),
+		HTTP: withPortOf(l.hosts[httpIndex], l.http.Addr().String()),
 	}
 	if l.etcd != nil {
-		l.addresses.Etcd = withPortOf(l.hosts[4], l.etcd.Addr().String())
+		l.addresses.Etcd = withPortOf(l.hosts[etcdIndex], l.etcd.Addr().String())
 	}
 }
 

@@ -21,7 +21,7 @@ func TestStartingNodeTurnsCallersAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.close()
-	call := func() net.Conn {
+	connect := func() net.Conn {
 		t.Helper()
 		conn, err := net.DialTimeout("tcp", l.addresses.GRPC, wait.Deadline)
 		if err != nil {
@@ -34,14 +34,14 @@ func TestStartingNodeTurnsCallersAway(t *testing.T) {
 		return conn
 	}
 	for range 3 {
-		if n, err := call().Read(make([]byte, 1)); !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
+		if n, err := connect().Read(make([]byte, 1)); !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
 			t.Fatalf("a starting node lets a caller wait: read %d bytes, %v", n, err)
 		}
 	}
-	if err := l.admit(); err != nil {
+	if err := l.stopTurningAway(); err != nil {
 		t.Fatal(err)
 	}
-	caller := call()
+	caller := connect()
 	served, err := l.grpc.Accept()
 	if err != nil {
 		t.Fatalf("after the start nobody is accepted: %v", err)

@@ -15,7 +15,7 @@ import (
 type load struct {
 	t       *testing.T
 	client  *client.Client
-	end     context.CancelFunc
+	cancel  context.CancelFunc
 	callers sync.WaitGroup
 
 	mu    sync.Mutex // guards acked
@@ -24,8 +24,8 @@ type load struct {
 
 // increment starts a load. Each caller pauses after each call.
 func increment(t *testing.T, clients []*client.Client, keys []string, callers int, pause time.Duration) *load {
-	ctx, end := context.WithCancel(t.Context())
-	l := &load{t: t, client: clients[0], end: end, acked: make(map[string]int)}
+	ctx, cancel := context.WithCancel(t.Context())
+	l := &load{t: t, client: clients[0], cancel: cancel, acked: make(map[string]int)}
 	t.Cleanup(l.callers.Wait)
 	for i := range callers {
 		l.callers.Go(func() {
@@ -47,7 +47,7 @@ func increment(t *testing.T, clients []*client.Client, keys []string, callers in
 // stop ends the load, and checks that each increment was applied exactly once.
 func (l *load) stop() {
 	l.t.Helper()
-	l.end()
+	l.cancel()
 	l.callers.Wait()
 	if len(l.acked) == 0 {
 		l.t.Error("no increment was acknowledged")

@@ -107,7 +107,7 @@ func (c *localConn) answer(r *flotillav1.Response) {
 
 func (c *localConn) run() {
 	defer close(c.done)
-	var spare []*flotillav1.Response
+	var reusable []*flotillav1.Response
 	for {
 		select {
 		case <-c.arrived:
@@ -117,13 +117,13 @@ func (c *localConn) run() {
 		}
 		c.mu.Lock()
 		batch := c.answers
-		c.answers = spare[:0]
+		c.answers = reusable[:0]
 		c.mu.Unlock()
 		if len(batch) > 0 {
 			c.deliver(batch, nil)
 		}
 		clear(batch)
-		spare = batch
+		reusable = batch
 	}
 }
 
@@ -137,7 +137,7 @@ func (c *localConn) Close() error {
 // backend connects the RESP port with the node's own client.
 type backend struct{ node *Node }
 
-// NewLane returns the lane for a connection; see resp.Backend.
+// NewLane returns the lane for a connection, through which it sends its requests; see resp.Backend.
 func (b *backend) NewLane() resp.Lane { return b.node.servers.pool.next().NewLane().SkipVersions() }
 
 // Map returns the shard map with which the node routes requests.
@@ -161,13 +161,13 @@ var changeKinds = map[client.EventKind]resp.ChangeKind{
 }
 
 // FollowNames implements resp.Names.
-func (b *backend) FollowNames(ctx context.Context, tell func(resp.Change)) error {
+func (b *backend) FollowNames(ctx context.Context, notify func(resp.Change)) error {
 	w, err := b.node.servers.client.WatchNames(ctx)
 	if err != nil {
 		return err
 	}
 	return follow.Each(ctx, w, func(e client.Event) {
-		tell(resp.Change{Kind: changeKinds[e.Kind], Shard: e.Shard, Database: e.Database, Key: e.Key})
+		notify(resp.Change{Kind: changeKinds[e.Kind], Shard: e.Shard, Database: e.Database, Key: e.Key})
 	})
 }
 

@@ -36,7 +36,7 @@ func (s *secured) logIn(config *tls.Config, user, password string) *client.Clien
 }
 
 // expectRights checks which of the names app:1 and other a client may use, as keys and as channels.
-func (s *secured) expectRights(who string, c *client.Client, allowed string) {
+func (s *secured) expectRights(caller string, c *client.Client, allowed string) {
 	s.Helper()
 	for _, name := range []string{"app:1", "other"} {
 		_, put := c.Put(s.Context(), name, nil)
@@ -45,8 +45,8 @@ func (s *secured) expectRights(who string, c *client.Client, allowed string) {
 		_, publish := c.Publish(s.Context(), name, nil)
 		_, subscribe := c.Subscribe(s.Context(), name)
 		for i, err := range []error{put, script, mirror, publish, subscribe} {
-			if may := among(allowed, name); may && err != nil || !may && !errors.Is(err, client.ErrDenied) {
-				s.Errorf("%s, call %d with %s: %v", who, i, name, err)
+			if isAllowed := hasWord(allowed, name); isAllowed && err != nil || !isAllowed && !errors.Is(err, client.ErrDenied) {
+				s.Errorf("%s, call %d with %s: %v", caller, i, name, err)
 			}
 		}
 	}
@@ -57,12 +57,12 @@ func (s *secured) expectRights(who string, c *client.Client, allowed string) {
 func TestALoginDecides(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(1, 1, 1)
+		s.createCluster(1, 1, 1)
 		s.change(setUser("open", "on nopass ~* &* +@all"))
 		asNode := s.withCerts(s.ca.Node(s, hostOf(s.nodes[0])))
 		for _, enforced := range []bool{false, true} {
 			s.change(enforce(enforced))
-			for _, config := range []*tls.Config{s.as("no-user"), s.as("viewer"), asNode} {
+			for _, config := range []*tls.Config{s.certOf("no-user"), s.certOf("viewer"), asNode} {
 				for login, allowed := range map[string]string{
 					"app:app-pw": "app:1", "admin:admin-pw": "app:1 other",
 					"admin:app-pw": "", "admin:": "", "off:off-pw": "", "absent:pw": "", "open:pw": "", ":pw": "",
@@ -84,7 +84,7 @@ func TestALoginDecides(t *testing.T) {
 func TestEveryRPCWithALogin(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(1, 1, 1)
+		s.createCluster(1, 1, 1)
 		n := s.nodes[0]
 		user, password := wire.LoginUser, wire.LoginPassword
 		for _, login := range []struct {
@@ -102,7 +102,7 @@ func TestEveryRPCWithALogin(t *testing.T) {
 			) (grpc.ClientStream, error) {
 				return open(metadata.AppendToOutgoingContext(ctx, login.pairs...), d, cc, method, options...)
 			}))
-			allowed := func(r rpc) bool { return among(r.allowed, login.kind) }
+			allowed := func(r rpc) bool { return hasWord(r.allowed, login.kind) }
 			s.callAll(n, strings.Join(login.pairs, " "), conn, false, allowed)
 		}
 	})
@@ -115,7 +115,7 @@ func TestALoginEndsWithItsPassword(t *testing.T) {
 		s := newSecured(t, cl)
 		s.adjust = func(o *Options) { o.TLS, o.RespPassword = tlsfiles.Paths{}, "redis-pw" }
 		cl.TLS = nil
-		s.found(1, 1, 1)
+		s.createCluster(1, 1, 1)
 		s.expectRights("default", s.logIn(nil, "", "redis-pw"), "app:1 other")
 		s.expectRights("default with a wrong password", s.logIn(nil, "", "guess"), "")
 		deletion := &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: &v1.DeleteUsers{Names: [][]byte{[]byte("app")}}}
@@ -149,13 +149,13 @@ func TestALoginEndsWithItsPassword(t *testing.T) {
 func TestNotificationsHideKeys(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(1, 1, 1)
+		s.createCluster(1, 1, 1)
 		s.change(setUser("app", "allchannels"))
 		events, err := s.client(s.nodes[0], "app").Subscribe(t.Context(), "__keyevent@0__:del")
 		if err != nil {
 			t.Fatal(err)
 		}
-		admin := s.redis(s.cl.RESP(0), s.as("admin"))
+		admin := s.redis(s.cl.RESP(0), s.certOf("admin"))
 		for _, key := range []string{"other{a}", "app:{a}"} {
 			s.expect(admin, "SET "+key+" 1", "OK", "DEL "+key, "1")
 		}

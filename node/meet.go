@@ -27,17 +27,17 @@ func (n *Node) meet(ctx context.Context) (others []shardctrler.Peer, silent []st
 	ctx, cancel := context.WithTimeout(ctx, meetMax)
 	defer cancel()
 	addrs := n.gossip.Meet(ctx)
-	found := make([]*flotillav1.ShardMap, len(addrs))
+	maps := make([]*flotillav1.ShardMap, len(addrs))
 	var asking sync.WaitGroup
 	for i, addr := range addrs {
-		asking.Go(func() { found[i] = n.mapAt(ctx, addr) })
+		asking.Go(func() { maps[i] = n.mapAt(ctx, addr) })
 	}
 	asking.Wait()
 	for i, addr := range addrs {
-		if found[i] == nil {
+		if maps[i] == nil {
 			silent = append(silent, addr)
 		} else {
-			others = append(others, shardctrler.Peer{Addr: addr, ClusterID: found[i].ClusterId})
+			others = append(others, shardctrler.Peer{Addr: addr, ClusterID: maps[i].ClusterId})
 		}
 	}
 	return others, silent
@@ -119,23 +119,23 @@ func gossipAddr(node shardmap.Node) string {
 // answers at the addresses to join. It returns "" if one answers, or if there are no such
 // addresses.
 func (n *Node) joinTrouble() string {
-	lonely := n.gossip.Lonely()
-	if len(lonely) == 0 {
+	unreachable := n.gossip.Lonely()
+	if len(unreachable) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("; cannot reach any --join address: %s (gossip listens on the gRPC port + 1); if the cluster exists, do not run init", strings.Join(lonely, ", "))
+	return fmt.Sprintf("; cannot reach any --join address: %s (gossip listens on the gRPC port + 1); if the cluster exists, do not run init", strings.Join(unreachable, ", "))
 }
 
 // isolation explains that this node finds no other node of its cluster, although its groups need
 // them. Otherwise it returns "".
 func (n *Node) isolation(m *shardmap.Map, self raft.NodeID) string {
-	lonely := n.gossip.Lonely()
-	if len(lonely) == 0 || len(n.transport.Clocks()) > 1 {
+	unreachable := n.gossip.Lonely()
+	if len(unreachable) == 0 || len(n.transport.Clocks()) > 1 {
 		return ""
 	}
 	for key := range m.Replicas(self) {
 		if !n.hasQuorum(key.Group) {
-			return fmt.Sprintf("the other nodes of the cluster: none answers at %s. If they have new addresses, restart this node with --join and the gossip address of one of them", strings.Join(lonely, ", "))
+			return fmt.Sprintf("the other nodes of the cluster: none answers at %s. If they have new addresses, restart this node with --join and the gossip address of one of them", strings.Join(unreachable, ", "))
 		}
 	}
 	return ""

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// hotBytesMax limits the cache of single keys, whose tables have 32-bit offsets and grow under a lock.
-	hotBytesMax = 4 << 30
+	// keyCacheBytesMax limits the cache of single keys, whose tables have 32-bit offsets and grow under a lock.
+	keyCacheBytesMax = 4 << 30
 	// memTableBytesMax limits the write buffers, because a start replays the log for what they held.
 	memTableBytesMax = 64 << 20
 	// raftQueueBytesMin lets a Raft queue hold twice the appends that a leader may have in
@@ -48,6 +48,6 @@ func hostLimits(b admit.Budget) multiraft.Limits {
 
 func memTableBytes(b admit.Budget) int { return min(b.Share(32), memTableBytesMax) }
 
-func hotBytes(b admit.Budget) int { return int(min(int64(b.Share(16)), hotBytesMax)) }
+func keyCacheBytes(b admit.Budget) int { return int(min(int64(b.Share(16)), keyCacheBytesMax)) }
 
 func sendQueuesBytes(b admit.Budget) int { return max(b.Share(16), 2*raftQueueBytesMin) }

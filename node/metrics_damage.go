@@ -6,43 +6,43 @@ import (
 
 // damageCollector exports the state of the checks for damage.
 type damageCollector struct {
-	node                            *Node
-	replicas, files, differed, read *prometheus.Desc
-	verified, overdue, lost         *prometheus.Desc
+	node                                    *Node
+	replicas, files, differed, filesChecked *prometheus.Desc
+	verified, overdue, lost                 *prometheus.Desc
 }
 
 func newDamageCollector(n *Node) *damageCollector {
 	desc := func(name, help string) *prometheus.Desc { return prometheus.NewDesc("flotilla_"+name, help, nil, nil) }
 	const byLeader = " Only the leader of the config group exports it."
 	return &damageCollector{
-		node:     n,
-		replicas: desc("replicas_damaged", "Replicas on this node that are damaged and not repaired yet."),
-		files:    desc("files_damaged", "Files on this node that are damaged or unreadable, and that the node could not repair."),
-		differed: desc("replicas_differed", "1 if this node has found replicas that differ, for 30 days or until the file with their records is removed."),
-		read:     desc("files_checked_timestamp_seconds", "When the last complete check of this node's files began; 0 if there was none."),
-		verified: desc("verified_timestamp_seconds", "The time since which all files were read and all replicas compared; 0 if there is none."+byLeader),
-		overdue:  desc("verification_overdue", "1 if something has not been verified for three periods of verify-every."+byLeader),
-		lost:     desc("groups_beyond_repair", "Groups with damage that the cluster cannot repair."+byLeader),
+		node:         n,
+		replicas:     desc("replicas_damaged", "Replicas on this node that are damaged and not repaired yet."),
+		files:        desc("files_damaged", "Files on this node that are damaged or unreadable, and that the node could not repair."),
+		differed:     desc("replicas_differed", "1 if this node has found replicas that differ, for 30 days or until the file with their records is removed."),
+		filesChecked: desc("files_checked_timestamp_seconds", "When the last complete check of this node's files began; 0 if there was none."),
+		verified:     desc("verified_timestamp_seconds", "The time since which all files were read and all replicas compared; 0 if there is none."+byLeader),
+		overdue:      desc("verification_overdue", "1 if something has not been verified for three periods of verify-every."+byLeader),
+		lost:         desc("groups_beyond_repair", "Groups with damage that the cluster cannot repair."+byLeader),
 	}
 }
 
 // Describe implements prometheus.Collector.
-func (c *damageCollector) Describe(to chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{c.replicas, c.files, c.differed, c.read, c.verified, c.overdue, c.lost} {
-		to <- desc
+func (c *damageCollector) Describe(descs chan<- *prometheus.Desc) {
+	for _, desc := range []*prometheus.Desc{c.replicas, c.files, c.differed, c.filesChecked, c.verified, c.overdue, c.lost} {
+		descs <- desc
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (c *damageCollector) Collect(to chan<- prometheus.Metric) {
+func (c *damageCollector) Collect(metrics chan<- prometheus.Metric) {
 	gauge := func(desc *prometheus.Desc, value float64) {
-		to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value)
+		metrics <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, value)
 	}
 	n := c.node
 	gauge(c.replicas, float64(len(n.stores.states.Damaged())))
 	gauge(c.files, float64(len(n.fileProblems())))
 	gauge(c.differed, float64(len(n.damage.differences.warnings())))
-	gauge(c.read, float64(max(0, n.lastFileCheck().Began.Unix())))
+	gauge(c.filesChecked, float64(max(0, n.lastFileCheck().Began.Unix())))
 	v := n.ctrl.LastSeen().GetVerification()
 	if v == nil || v.Partial {
 		return

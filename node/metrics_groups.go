@@ -25,21 +25,21 @@ const (
 // have lost all its nodes.
 type groupWatch struct {
 	node *Node
-	// since is when the node first noticed each group's problem. Only follow uses it.
-	since map[raft.GroupID]time.Time
+	// problemSince is when the node first noticed each group's problem. Only the method follow uses it.
+	problemSince map[raft.GroupID]time.Time
 
 	leaderless, withoutQuorum atomic.Int64
 }
 
 func newGroupWatch(n *Node) *groupWatch {
-	w := &groupWatch{node: n, since: make(map[raft.GroupID]time.Time)}
+	w := &groupWatch{node: n, problemSince: make(map[raft.GroupID]time.Time)}
 	gauge := func(name, help string, value func() float64) {
 		n.metrics.registry.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "flotilla", Name: name, Help: help}, value))
 	}
-	const which = " The node counts groups of which it has replicas, and the leader of the config group counts all."
-	gauge("groups_without_leader", "Groups that have had no leader for 5 s, so their shards are not served."+which,
+	const scope = " The node counts groups of which it has replicas, and the leader of the config group counts all."
+	gauge("groups_without_leader", "Groups that have had no leader for 5 s, so their shards are not served."+scope,
 		func() float64 { return float64(w.leaderless.Load()) })
-	gauge("groups_without_quorum", "Those of flotilla_groups_without_leader of which most replicas are on nodes that do not respond."+which,
+	gauge("groups_without_quorum", "Those of flotilla_groups_without_leader of which most replicas are on nodes that do not respond."+scope,
 		func() float64 { return float64(w.withoutQuorum.Load()) })
 	gauge("moves_held", "Moves into groups that this node leads which cannot finish, because copies of their shard disagree.",
 		func() float64 { return float64(len(n.kv.HeldMoves())) })
@@ -80,33 +80,33 @@ func (w *groupWatch) count(now time.Time) {
 		return
 	}
 	self, _ := w.node.ctrl.Identity()
-	config, _, _ := host.Leader(raft.ConfigGroup)
-	since, leaderless, withoutQuorum := make(map[raft.GroupID]time.Time), int64(0), int64(0)
+	configLeader, _, _ := host.Leader(raft.ConfigGroup)
+	problemSince, leaderless, withoutQuorum := make(map[raft.GroupID]time.Time), int64(0), int64(0)
 	for _, g := range m.Groups {
-		here := slices.ContainsFunc(g.Members, func(member shardmap.Member) bool {
+		hasLocalReplica := slices.ContainsFunc(g.Members, func(member shardmap.Member) bool {
 			return member.Node == self.Node && host.Runs(raft.ReplicaKey{Group: g.ID, Replica: member.Replica})
 		})
-		if !here && config.Node != self.Node {
+		if !hasLocalReplica && configLeader.Node != self.Node {
 			continue
 		}
-		_, _, led := host.Leader(g.ID)
-		quorum := w.node.hasQuorum(g.ID)
-		if (led || !here) && quorum {
+		_, _, hasLeader := host.Leader(g.ID)
+		hasQuorum := w.node.hasQuorum(g.ID)
+		if (hasLeader || !hasLocalReplica) && hasQuorum {
 			continue
 		}
-		from, known := w.since[g.ID]
+		noticedAt, known := w.problemSince[g.ID]
 		if !known {
-			from = now
+			noticedAt = now
 		}
-		since[g.ID] = from
-		if now.Sub(from) >= leaderlessAfter {
+		problemSince[g.ID] = noticedAt
+		if now.Sub(noticedAt) >= leaderlessAfter {
 			leaderless++
-			if !quorum {
+			if !hasQuorum {
 				withoutQuorum++
 			}
 		}
 	}
-	w.since = since
+	w.problemSince = problemSince
 	w.leaderless.Store(leaderless)
 	w.withoutQuorum.Store(withoutQuorum)
 }

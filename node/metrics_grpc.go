@@ -24,9 +24,9 @@ import (
 // are not counted, because those nodes have counted them. Redirects are not counted either,
 // because the client repeats the request at another node.
 type grpcCalls struct {
-	byKind [requests.Kinds]requests.Counter
-	slowN  atomic.Uint64
-	slow   requests.Latest[*flotillav1.SlowRequest]
+	byKind    [requests.Kinds]requests.Counter
+	slowCount atomic.Uint64
+	slow      requests.Latest[*flotillav1.SlowRequest]
 }
 
 func (g *grpcCalls) counts() (all requests.Counts) {
@@ -39,14 +39,14 @@ func (g *grpcCalls) counts() (all requests.Counts) {
 func (g *grpcCalls) serverOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.ChainUnaryInterceptor(func(ctx context.Context, q any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-			request, is := q.(*flotillav1.Request)
-			if !is || wire.FromNode(ctx) {
+			request, ok := q.(*flotillav1.Request)
+			if !ok || wire.FromNode(ctx) {
 				return handle(ctx, q)
 			}
 			c := newClientCalls(g, ctx)
 			c.arrived(time.Now(), []*flotillav1.Request{request})
 			r, err := handle(ctx, q)
-			if response, is := r.(*flotillav1.Response); is && err == nil {
+			if response, ok := r.(*flotillav1.Response); ok && err == nil {
 				c.answered(time.Now(), []*flotillav1.Response{response})
 			}
 			return r, err
@@ -69,7 +69,7 @@ type measuredStream struct {
 // RecvMsg implements grpc.ServerStream.
 func (s *measuredStream) RecvMsg(m any) error {
 	err := s.ServerStream.RecvMsg(m)
-	if batch, is := m.(*flotillav1.BatchRequest); is && err == nil {
+	if batch, ok := m.(*flotillav1.BatchRequest); ok && err == nil {
 		s.calls.arrived(time.Now(), batch.Requests)
 	}
 	return err
@@ -78,7 +78,7 @@ func (s *measuredStream) RecvMsg(m any) error {
 // SendMsg implements grpc.ServerStream.
 func (s *measuredStream) SendMsg(m any) error {
 	err := s.ServerStream.SendMsg(m)
-	if batch, is := m.(*flotillav1.BatchResponse); is && err == nil {
+	if batch, ok := m.(*flotillav1.BatchResponse); ok && err == nil {
 		s.calls.answered(time.Now(), batch.Responses)
 	}
 	return err
@@ -86,21 +86,21 @@ func (s *measuredStream) SendMsg(m any) error {
 
 // clientCalls tracks a client's unanswered requests. The server limits their number.
 type clientCalls struct {
-	all    *grpcCalls
+	totals *grpcCalls
 	client string
 
 	mu sync.Mutex
-	// open is keyed by request ID.
-	open map[uint64]openCall
+	// unanswered is keyed by request ID.
+	unanswered map[uint64]openCall
 }
 
 // openCall describes an unanswered request.
 type openCall struct {
-	since time.Time
-	kind  requests.Kind
-	// n is the number of commands in a frame, and otherwise 1.
-	n       int
-	command string
+	arrivedAt time.Time
+	kind      requests.Kind
+	// commands is the number of commands if the request is a frame (a bundle of small commands), and otherwise 1.
+	commands int
+	command  string
 	// key is the beginning of the request's first key.
 	key []byte
 	// database is set if the request is a Redis command. Otherwise the database is part of
@@ -110,72 +110,72 @@ type openCall struct {
 	group    uint64
 }
 
-func newClientCalls(all *grpcCalls, ctx context.Context) *clientCalls {
-	c := &clientCalls{all: all, open: make(map[uint64]openCall)}
-	if from, ok := peer.FromContext(ctx); ok {
-		c.client = from.Addr.String()
+func newClientCalls(totals *grpcCalls, ctx context.Context) *clientCalls {
+	c := &clientCalls{totals: totals, unanswered: make(map[uint64]openCall)}
+	if caller, ok := peer.FromContext(ctx); ok {
+		c.client = caller.Addr.String()
 	}
 	return c
 }
 
-func (c *clientCalls) arrived(now time.Time, all []*flotillav1.Request) {
+func (c *clientCalls) arrived(now time.Time, batch []*flotillav1.Request) {
 	// Copy all keys into one buffer, so that they do not keep large messages in memory.
 	var keys []byte
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, q := range all {
-		o := openCall{since: now, shard: q.GetShard(), group: q.GetGroup()}
+	for _, q := range batch {
+		o := openCall{arrivedAt: now, shard: q.GetShard(), group: q.GetGroup()}
 		var key []byte
-		asked, n := firstOf(q)
-		o.n = n
-		o.kind, o.command, key = describe(asked)
+		first, n := firstOf(q)
+		o.commands = n
+		o.kind, o.command, key = describe(first)
 		if len(q.GetOps()) > 0 {
 			o.database = q.GetOps()[0].GetRun().GetDatabase()
 		}
-		from := len(keys)
+		keyStart := len(keys)
 		keys = append(keys, key[:min(len(key), requests.KeyBytesMax)]...)
-		o.key = keys[from:len(keys):len(keys)]
-		c.open[q.GetId()] = o
+		o.key = keys[keyStart:len(keys):len(keys)]
+		c.unanswered[q.GetId()] = o
 	}
 }
 
-func (c *clientCalls) answered(now time.Time, all []*flotillav1.Response) {
+func (c *clientCalls) answered(now time.Time, batch []*flotillav1.Response) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, r := range all {
-		o, known := c.open[r.GetId()]
+	for _, r := range batch {
+		o, known := c.unanswered[r.GetId()]
 		if !known {
 			continue
 		}
-		delete(c.open, r.GetId())
-		wrong, failed, elsewhere := outcomeOf(r)
-		if elsewhere {
+		delete(c.unanswered, r.GetId())
+		invalid, failed, isRedirect := outcomeOf(r)
+		if isRedirect {
 			continue
 		}
-		took := now.Sub(o.since)
-		n := o.n - refusedIn(r) // The client sends refused commands again.
+		took := now.Sub(o.arrivedAt)
+		n := o.commands - refusedIn(r) // The client sends refused commands again.
 		if n <= 0 {
 			continue
 		}
-		c.all.byKind[o.kind].Add(took, n, n*wrong, n*failed)
+		c.totals.byKind[o.kind].Add(took, n, n*invalid, n*failed)
 		if took >= requests.SlowTime {
-			c.all.slowN.Add(uint64(n))
-			c.all.slow.Add(o.slow(c.client, now, r, wrong+failed > 0))
+			c.totals.slowCount.Add(uint64(n))
+			c.totals.slow.Add(o.slowRequest(c.client, now, r, invalid+failed > 0))
 		}
 	}
 }
 
-func (o *openCall) slow(client string, now time.Time, r *flotillav1.Response, failed bool) *flotillav1.SlowRequest {
+func (o *openCall) slowRequest(client string, now time.Time, r *flotillav1.Response, failed bool) *flotillav1.SlowRequest {
 	db, key := keyname.Split(o.key)
 	shard := o.shard // Copy the shard, so that o does not escape to the heap.
-	return &flotillav1.SlowRequest{EndMs: now.UnixMilli(), TookUs: now.Sub(o.since).Microseconds(), Door: "grpc", Client: client,
+	return &flotillav1.SlowRequest{EndMs: now.UnixMilli(), TookUs: now.Sub(o.arrivedAt).Microseconds(), Door: "grpc", Client: client,
 		Command: o.command, Key: bytes.Clone(key), Database: max(uint32(db), o.database), Shard: &shard, Group: o.group, Failed: failed,
 		SpentUs: int64(r.GetSpentUs()), LogUs: int64(r.GetLogUs())}
 }
 
-// outcomeOf classifies a response. wrong is 1 if the request was invalid, and failed is 1
-// if the cluster could not carry it out. elsewhere is true for a redirect.
-func outcomeOf(r *flotillav1.Response) (wrong, failed int, elsewhere bool) {
+// outcomeOf classifies a response. invalid is 1 if the request was invalid, and failed is 1
+// if the cluster could not carry it out. isRedirect is true for a redirect.
+func outcomeOf(r *flotillav1.Response) (invalid, failed int, isRedirect bool) {
 	switch r.GetCode() {
 	case flotillav1.Code_OK:
 		return 0, 0, false
@@ -205,7 +205,7 @@ func firstOf(q *flotillav1.Request) (first *flotillav1.Request, n int) {
 
 // refusedIn counts the commands of a frame that were refused.
 func refusedIn(r *flotillav1.Response) (n int) {
-	for answer, left, ok := frame.CutAnswer(r.GetFrame()); ok; answer, left, ok = frame.CutAnswer(left) {
+	for answer, rest, ok := frame.CutAnswer(r.GetFrame()); ok; answer, rest, ok = frame.CutAnswer(rest) {
 		if len(answer) == 0 {
 			n++
 		}
@@ -223,7 +223,7 @@ func describe(q *flotillav1.Request) (kind requests.Kind, command string, key []
 	}
 	kind, command, key = describeOp(q.GetOps()[0])
 	for _, op := range q.GetOps()[1:] {
-		if other, _, _ := describeOp(op); other == requests.Write {
+		if opKind, _, _ := describeOp(op); opKind == requests.Write {
 			kind = requests.Write
 		}
 	}
@@ -237,12 +237,12 @@ func describeOp(op *flotillav1.Op) (kind requests.Kind, command string, key []by
 	if run := op.GetRun(); run != nil {
 		return describeRun(run)
 	}
-	what, key, _, _ := wire.Fields(op)
+	opInfo, key, _, _ := wire.Fields(op)
 	kind = requests.Read
-	if what.Writes {
+	if opInfo.Writes {
 		kind = requests.Write
 	}
-	return kind, cmp.Or(what.Name, "other"), key
+	return kind, cmp.Or(opInfo.Name, "other"), key
 }
 
 func describeRun(run *flotillav1.Run) (kind requests.Kind, command string, key []byte) {

@@ -12,9 +12,9 @@ import (
 // healthCollector exports the cluster's health. Only the leader of the config group does
 // so, because only it has the reports of all nodes.
 type healthCollector struct {
-	node                         *Node
-	concerns, problems, warnings *prometheus.Desc
-	survived, short, single      *prometheus.Desc
+	node                              *Node
+	concerns, problems, warnings      *prometheus.Desc
+	survived, shortOfCopies, lastCopy *prometheus.Desc
 }
 
 func newHealthCollector(n *Node) *healthCollector {
@@ -22,49 +22,49 @@ func newHealthCollector(n *Node) *healthCollector {
 		return prometheus.NewDesc("flotilla_"+name, help+" Only the leader of the config group exports it.", labels, nil)
 	}
 	return &healthCollector{
-		node:     n,
-		concerns: desc("concerns", "Problems and warnings of this kind that flotilla status --check prints.", "kind"),
-		problems: desc("problems", "Problems that make flotilla status --check fail."),
-		warnings: desc("warnings", "Warnings that flotilla status --check prints."),
-		survived: desc("node_failures_survived", "How many more nodes may fail while each group keeps a majority of its replicas; negative if a group has lost it."),
-		short:    desc("groups_short_of_copies", "Groups that survive fewer node failures than their number of replicas promises, or have no node for a missing replica."),
-		single:   desc("groups_with_last_copy", "Those of flotilla_groups_short_of_copies that have only one copy left, or none."),
+		node:          n,
+		concerns:      desc("concerns", "Problems and warnings of this kind that flotilla status --check prints.", "kind"),
+		problems:      desc("problems", "Problems that make flotilla status --check fail."),
+		warnings:      desc("warnings", "Warnings that flotilla status --check prints."),
+		survived:      desc("node_failures_survived", "How many more nodes may fail while each group keeps a majority of its replicas; negative if a group has lost it."),
+		shortOfCopies: desc("groups_short_of_copies", "Groups that survive fewer node failures than their number of replicas promises, or have no node for a missing replica."),
+		lastCopy:      desc("groups_with_last_copy", "Those of flotilla_groups_short_of_copies that have only one copy left, or none."),
 	}
 }
 
 // Describe implements prometheus.Collector.
-func (c *healthCollector) Describe(to chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{c.concerns, c.problems, c.warnings, c.survived, c.short, c.single} {
-		to <- desc
+func (c *healthCollector) Describe(descs chan<- *prometheus.Desc) {
+	for _, desc := range []*prometheus.Desc{c.concerns, c.problems, c.warnings, c.survived, c.shortOfCopies, c.lastCopy} {
+		descs <- desc
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (c *healthCollector) Collect(to chan<- prometheus.Metric) {
-	seen := c.node.ctrl.LastSeen()
-	if seen == nil {
+func (c *healthCollector) Collect(metrics chan<- prometheus.Metric) {
+	status := c.node.ctrl.LastSeen()
+	if status == nil {
 		return
 	}
 	gauge := func(desc *prometheus.Desc, value int, labels ...string) {
-		to <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value), labels...)
+		metrics <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(value), labels...)
 	}
-	health := report.Judge(seen, time.Now())
+	health := report.Judge(status, time.Now())
 	for _, kind := range concern.Kinds() {
 		gauge(c.concerns, len(health.Of(kind)), string(kind))
 	}
 	gauge(c.problems, len(health.Texts(report.Problem)))
 	gauge(c.warnings, len(health.Texts(report.Warning)))
 
-	short, single := health.Survival.Short, 0
-	if len(seen.Groups) < 2 {
-		short = nil // There is no data yet.
+	shortOfCopies, lastCopy := health.Survival.Short, 0
+	if len(status.Groups) < 2 {
+		shortOfCopies = nil // There is no data yet.
 	}
-	for _, g := range short {
+	for _, g := range shortOfCopies {
 		if g.Copies <= 1 {
-			single++
+			lastCopy++
 		}
 	}
 	gauge(c.survived, health.Survival.Failures)
-	gauge(c.short, len(short))
-	gauge(c.single, single)
+	gauge(c.shortOfCopies, len(shortOfCopies))
+	gauge(c.lastCopy, lastCopy)
 }

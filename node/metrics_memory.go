@@ -10,12 +10,14 @@ import (
 type memoryCollector struct{ gate *admit.Gate }
 
 // Describe implements prometheus.Collector.
-func (c memoryCollector) Describe(to chan<- *prometheus.Desc) { prometheus.DescribeByCollect(c, to) }
+func (c memoryCollector) Describe(descs chan<- *prometheus.Desc) {
+	prometheus.DescribeByCollect(c, descs)
+}
 
 // Collect implements prometheus.Collector.
-func (c memoryCollector) Collect(to chan<- prometheus.Metric) {
+func (c memoryCollector) Collect(metrics chan<- prometheus.Metric) {
 	export := func(kind prometheus.ValueType, name string, value float64, help string) {
-		to <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_"+name, help, nil, nil), kind, value)
+		metrics <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_"+name, help, nil, nil), kind, value)
 	}
 	const gauge, counter = prometheus.GaugeValue, prometheus.CounterValue
 	s := c.gate.Stats()

@@ -27,35 +27,35 @@ func newRequestCollector(n *Node) *requestCollector {
 }
 
 // Describe implements prometheus.Collector.
-func (c *requestCollector) Describe(to chan<- *prometheus.Desc) {
-	to <- c.seconds
-	to <- c.errors
-	to <- c.slow
+func (c *requestCollector) Describe(descs chan<- *prometheus.Desc) {
+	descs <- c.seconds
+	descs <- c.errors
+	descs <- c.slow
 }
 
 // Collect implements prometheus.Collector.
-func (c *requestCollector) Collect(to chan<- prometheus.Metric) {
+func (c *requestCollector) Collect(metrics chan<- prometheus.Metric) {
 	if c.node.host.Load() == nil {
 		return
 	}
-	d := &c.node.servers
-	c.port(to, "redis", d.resp.Requests(), d.resp.Stats().Slow)
-	c.port(to, "grpc", d.calls.counts(), d.calls.slowN.Load())
+	servers := &c.node.servers
+	c.collectPort(metrics, "redis", servers.resp.Requests(), servers.resp.Stats().Slow)
+	c.collectPort(metrics, "grpc", servers.calls.counts(), servers.calls.slowCount.Load())
 }
 
-func (c *requestCollector) port(to chan<- prometheus.Metric, port string, counts requests.Counts, slow uint64) {
+func (c *requestCollector) collectPort(metrics chan<- prometheus.Metric, port string, counts requests.Counts, slow uint64) {
 	bounds := latencyBuckets()
-	for kind, n := range counts {
-		name, upTo, sum := requests.Kind(kind).String(), make(map[float64]uint64, len(bounds)), uint64(0)
+	for kind, count := range counts {
+		name, buckets, sum := requests.Kind(kind).String(), make(map[float64]uint64, len(bounds)), uint64(0)
 		for i, bound := range bounds {
-			sum += n.Latencies[i]
-			upTo[bound] = sum
+			sum += count.Latencies[i]
+			buckets[bound] = sum
 		}
-		to <- prometheus.MustNewConstHistogram(c.seconds, n.All(), n.Time.Seconds(), upTo, port, name)
-		to <- prometheus.MustNewConstMetric(c.errors, prometheus.CounterValue, float64(n.Wrong), port, name, "request")
-		to <- prometheus.MustNewConstMetric(c.errors, prometheus.CounterValue, float64(n.Failed), port, name, "cluster")
+		metrics <- prometheus.MustNewConstHistogram(c.seconds, count.All(), count.Time.Seconds(), buckets, port, name)
+		metrics <- prometheus.MustNewConstMetric(c.errors, prometheus.CounterValue, float64(count.Wrong), port, name, "request")
+		metrics <- prometheus.MustNewConstMetric(c.errors, prometheus.CounterValue, float64(count.Failed), port, name, "cluster")
 	}
-	to <- prometheus.MustNewConstMetric(c.slow, prometheus.CounterValue, float64(slow), port)
+	metrics <- prometheus.MustNewConstMetric(c.slow, prometheus.CounterValue, float64(slow), port)
 }
 
 // slowRequests returns the last slow requests at both ports.

@@ -18,7 +18,7 @@ import (
 // forwards it.
 func TestRequestsCountWhereClientsAsk(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		counts := func() (redis, grpc requests.Counts) {
 			for _, n := range nodes {
 				redis = redis.Plus(n.servers.resp.Requests())
@@ -26,18 +26,18 @@ func TestRequestsCountWhereClientsAsk(t *testing.T) {
 			}
 			return redis, grpc
 		}
-		const each = 20
+		const perKind = 20
 		conn, err := cl.Dial(t.Context(), "tcp", nodes[0].Addresses().RESP)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
 		// The keys cover all groups, so most requests go to other nodes.
-		for i := range each {
+		for i := range perKind {
 			fmt.Fprintf(conn, "SET redis%d v\r\n", i)
 		}
 		c := nodes[0].client()
-		for i := range each {
+		for i := range perKind {
 			if _, err := c.Put(t.Context(), fmt.Sprint("grpc", i), []byte("v")); err != nil {
 				t.Fatal(err)
 			}
@@ -47,9 +47,9 @@ func TestRequestsCountWhereClientsAsk(t *testing.T) {
 		}
 		wait.For(t, "the writes at both ports count once", func() bool {
 			redis, grpc := counts()
-			return redis[requests.Write].All() == each && grpc[requests.Write].All() == each && grpc[requests.Read].All() == each
+			return redis[requests.Write].All() == perKind && grpc[requests.Write].All() == perKind && grpc[requests.Read].All() == perKind
 		})
-		if _, page := nodes[0].get("/metrics"); !strings.Contains(page, fmt.Sprintf(`flotilla_client_request_seconds_count{kind="write",protocol="redis"} %d`, each)) || strings.Contains(page, "redis1") {
+		if _, page := nodes[0].get("/metrics"); !strings.Contains(page, fmt.Sprintf(`flotilla_client_request_seconds_count{kind="write",protocol="redis"} %d`, perKind)) || strings.Contains(page, "redis1") {
 			t.Errorf("the metrics have no count of writes, or names of keys")
 		}
 	})
@@ -59,7 +59,7 @@ func TestRequestsCountWhereClientsAsk(t *testing.T) {
 // of all nodes.
 func TestStatusHasTheLastHour(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		c := nodes[0].client()
 		if _, err := c.Put(t.Context(), "k", []byte("v")); err != nil {
 			t.Fatal(err)
@@ -81,7 +81,7 @@ func TestStatusHasTheLastHour(t *testing.T) {
 // BenchmarkClientCalls measures the cost of the metrics for one request at the gRPC port.
 func BenchmarkClientCalls(b *testing.B) {
 	const batch = 100
-	c := &clientCalls{all: new(grpcCalls), open: make(map[uint64]openCall)}
+	c := &clientCalls{totals: new(grpcCalls), unanswered: make(map[uint64]openCall)}
 	requests, responses := make([]*flotillav1.Request, batch), make([]*flotillav1.Response, batch)
 	for i := range batch {
 		get := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("key:000000000123")}}}
@@ -96,7 +96,7 @@ func BenchmarkClientCalls(b *testing.B) {
 }
 
 func TestTheCommandsOfAFrameAreCounted(t *testing.T) {
-	c := &clientCalls{all: new(grpcCalls), open: make(map[uint64]openCall)}
+	c := &clientCalls{totals: new(grpcCalls), unanswered: make(map[uint64]openCall)}
 	q, r, done := &flotillav1.Request{Id: 1}, &flotillav1.Response{Id: 1, Frame: frame.Refusals(1)}, frame.Result{}
 	put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}
 	for range 3 {
@@ -107,7 +107,7 @@ func TestTheCommandsOfAFrameAreCounted(t *testing.T) {
 	}
 	c.arrived(time.Now(), []*flotillav1.Request{q})
 	c.answered(time.Now(), []*flotillav1.Response{r})
-	if n := c.all.byKind[requests.Write].Count(); n.All() != 2 {
+	if n := c.totals.byKind[requests.Write].Count(); n.All() != 2 {
 		t.Errorf("two of three writes were carried out, and the count is %+v", n)
 	}
 }
@@ -162,7 +162,7 @@ func TestDescribe(t *testing.T) {
 // serve.
 func TestGroupsWithoutMajority(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		value := func(name string) string {
 			_, page := nodes[0].get("/metrics")
 			lines := strings.Split(page, "\n")

@@ -14,12 +14,14 @@ import (
 type storeCollector struct{ store *statestore.Store }
 
 // Describe implements prometheus.Collector.
-func (c storeCollector) Describe(to chan<- *prometheus.Desc) { prometheus.DescribeByCollect(c, to) }
+func (c storeCollector) Describe(descs chan<- *prometheus.Desc) {
+	prometheus.DescribeByCollect(c, descs)
+}
 
 // Collect implements prometheus.Collector.
-func (c storeCollector) Collect(to chan<- prometheus.Metric) {
+func (c storeCollector) Collect(metrics chan<- prometheus.Metric) {
 	export := func(kind prometheus.ValueType, name string, value float64, help string) {
-		to <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_"+name, help, nil, nil), kind, value)
+		metrics <- prometheus.MustNewConstMetric(prometheus.NewDesc("flotilla_"+name, help, nil, nil), kind, value)
 	}
 	const gauge, counter = prometheus.GaugeValue, prometheus.CounterValue
 	s := c.store.Stats()
@@ -36,7 +38,7 @@ func (c storeCollector) Collect(to chan<- prometheus.Metric) {
 	export(counter, "store_block_cache_misses_total", float64(s.BlockMisses), "Blocks that were read from files.")
 }
 
-// compactionWarnings warns if writers are slowed down to rate.
+// compactionWarnings warns if writers are slowed down. rate is their limit in bytes a second, or 0 if there is none.
 func compactionWarnings(s statestore.Stats, rate int64) []string {
 	if rate == 0 {
 		return nil

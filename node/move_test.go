@@ -19,9 +19,9 @@ import (
 // increment is applied once, and each move reports the length of its pause.
 func TestAShardMovesUnderLoad(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		cl.found(3)
+		cl.createCluster(3)
 		const key, moves = "key", 12
-		l := increment(t, []*client.Client{cl.Client(0), cl.Client(1), cl.Client(2)}, []string{key}, 8, 10*time.Millisecond)
+		writers := increment(t, []*client.Client{cl.Client(0), cl.Client(1), cl.Client(2)}, []string{key}, 8, 10*time.Millisecond)
 		for range moves {
 			time.Sleep(50 * time.Millisecond)
 			_, from := cl.Locate(key)
@@ -30,7 +30,7 @@ func TestAShardMovesUnderLoad(t *testing.T) {
 				t.Errorf("the move ended as %+v", m)
 			}
 		}
-		l.stop()
+		writers.stop()
 	})
 }
 
@@ -43,10 +43,10 @@ func TestNodesComeAndGo(t *testing.T) {
 		for range 4 {
 			nodes = append(nodes, cl.add())
 		}
-		ctx := patient(t)
+		ctx := longContext(t)
 		succeed(nodes[0].ctrl.Init(ctx, &flotillav1.InitRequest{Shards: 16, Replicas: 3, Groups: 4, ReplaceAfterMs: 6_000}))(t)
 		cl.Settle()
-		l := increment(t, []*client.Client{nodes[1].client()}, numbered("key", 4), 4, 100*time.Millisecond)
+		writers := increment(t, []*client.Client{nodes[1].client()}, numbered("key", 4), 4, 100*time.Millisecond)
 		change := func(r *flotillav1.ChangeClusterRequest) {
 			t.Helper()
 			succeed(nodes[1].ctrl.ChangeCluster(ctx, r))(t)
@@ -62,16 +62,16 @@ func TestNodesComeAndGo(t *testing.T) {
 		}
 		nodes[3].kill()
 		wait.NoError(t, func() error { return checkPlacement(nodes[1], nodes[1], nodes[2], n5) })
-		l.stop()
+		writers.stop()
 	})
 }
 
 // checkPlacement returns an error unless every data group has three replicas on the given
 // nodes and no shard is moving.
-func checkPlacement(n testNode, on ...testNode) error {
+func checkPlacement(n testNode, targets ...testNode) error {
 	m := n.ctrl.Maps().Current()
 	allowed := make(map[uint64]bool)
-	for _, o := range on {
+	for _, o := range targets {
 		id, _ := o.ctrl.Identity()
 		allowed[uint64(id.Node)] = true
 	}
@@ -79,17 +79,17 @@ func checkPlacement(n testNode, on ...testNode) error {
 		if g.ID != 1 && len(g.Members) != 3 {
 			return fmt.Errorf("group %d has members %v", g.ID, g.Members)
 		}
-		good := 0
+		placed := 0
 		for _, member := range g.Members {
 			if member.Learner || g.ID != 1 && !allowed[uint64(member.Node)] {
 				return fmt.Errorf("group %d has members %v", g.ID, g.Members)
 			}
 			if allowed[uint64(member.Node)] {
-				good++
+				placed++
 			}
 		}
 		// The config group keeps a member whose node is down if there is no substitute.
-		if good < 3 {
+		if placed < 3 {
 			return fmt.Errorf("group %d has members %v", g.ID, g.Members)
 		}
 	}
@@ -104,7 +104,7 @@ func checkPlacement(n testNode, on ...testNode) error {
 // the source group that no longer has a replica of it.
 func TestTheSourceOfAMoveIsFoundAgain(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(4)
+		nodes := cl.createCluster(4)
 		m := nodes[0].ctrl.Maps().Current()
 		for _, group := range m.Groups[1:] {
 			for _, n := range m.Nodes {

@@ -34,19 +34,19 @@ func testInitAtAllNodesAtOnce(t *testing.T, cl *world) {
 		cl.WaitReady(i)
 	}
 	id, _ := nodes[0].ctrl.Identity()
-	made := 0
+	succeeded := 0
 	for i, err := range errs {
 		if other, _ := nodes[i].ctrl.Identity(); other.ClusterID != id.ClusterID {
 			t.Errorf("n%d is in cluster %s, n1 in %s", i+1, other.ClusterID, id.ClusterID)
 		}
 		if err == nil {
-			made++
+			succeeded++
 		} else if !strings.Contains(err.Error(), id.ClusterID) {
 			t.Errorf("init at n%d does not name cluster %s: %v", i+1, id.ClusterID, err)
 		}
 	}
-	if made != 1 {
-		t.Errorf("%d inits succeeded", made)
+	if succeeded != 1 {
+		t.Errorf("%d inits succeeded", succeeded)
 	}
 }
 
@@ -57,9 +57,9 @@ func TestListenAtAName(t *testing.T) {
 	cl.adjust = func(_ int, o *Options) { o.Listen, o.GossipListen = "localhost:0", "localhost:0" }
 	n := cl.add()
 	a := n.Addresses()
-	for what, c := range map[string]struct{ addr, host string }{"gRPC": {a.GRPC, "127.0.0.1"}, "gossip": {a.Gossip, "127.0.0.1"}, "RESP": {a.RESP, "127.0.0.1"}} {
+	for port, c := range map[string]struct{ addr, host string }{"gRPC": {a.GRPC, "127.0.0.1"}, "gossip": {a.Gossip, "127.0.0.1"}, "RESP": {a.RESP, "127.0.0.1"}} {
 		if host, _, _ := net.SplitHostPort(c.addr); host != c.host {
-			t.Errorf("%s is advertised as %s, want %s", what, c.addr, c.host)
+			t.Errorf("%s is advertised as %s, want %s", port, c.addr, c.host)
 		}
 	}
 	if got := n.listeners.grpc.Addr().(*net.TCPAddr); !got.IP.IsLoopback() {
@@ -106,11 +106,11 @@ func TestOthersHosts(t *testing.T) {
 // A name that resolves to loopback is refused for the ports that other nodes need, and only
 // for those.
 func TestAHostThatOthersCannotReach(t *testing.T) {
-	self := Port{Name: "gRPC", Listen: "self:7000", Opens: netip.MustParseAddrPort("127.0.1.1:7000")}
-	away := Port{Name: "gRPC", Listen: "10.0.0.1:7000", Opens: netip.MustParseAddrPort("10.0.0.1:7000")}
+	loopback := Port{Name: "gRPC", Listen: "self:7000", Opens: netip.MustParseAddrPort("127.0.1.1:7000")}
+	reachable := Port{Name: "gRPC", Listen: "10.0.0.1:7000", Opens: netip.MustParseAddrPort("10.0.0.1:7000")}
 	for i := range 4 {
-		ports := []Port{away, away, away, away}
-		ports[i] = self
+		ports := []Port{reachable, reachable, reachable, reachable}
+		ports[i] = loopback
 		for _, test := range []struct {
 			join   string
 			refuse bool
@@ -126,14 +126,14 @@ func TestAHostThatOthersCannotReach(t *testing.T) {
 // The certificate must name the host of --listen, or the address that the host resolves to.
 func TestTLSNamesTheHostOfListen(t *testing.T) {
 	ca := tlstest.NewCA(t, "ca")
-	for _, named := range []string{"localhost", "127.0.0.1"} {
+	for _, certHost := range []string{"localhost", "127.0.0.1"} {
 		files := tlstest.FilesIn(t.TempDir())
-		files.Write(t, ca.Node(t, named), ca)
+		files.Write(t, ca.Node(t, certHost), ca)
 		cl := onLoopback(t)
 		cl.adjust = func(_ int, o *Options) { o.TLS, o.Listen = tlsfiles.Paths(files), "localhost:0" }
 		n := cl.add()
-		if host, _, _ := net.SplitHostPort(n.Addresses().GRPC); host != named {
-			t.Errorf("the certificate names %s, but the node advertises %s", named, host)
+		if host, _, _ := net.SplitHostPort(n.Addresses().GRPC); host != certHost {
+			t.Errorf("the certificate names %s, but the node advertises %s", certHost, host)
 		}
 	}
 	files := tlstest.FilesIn(t.TempDir())
@@ -151,7 +151,7 @@ func TestTLSNamesTheHostOfListen(t *testing.T) {
 // second cluster is created.
 func TestJoinWithTheWrongPort(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
+		first := cl.createClusterAs(1, cluster.Shape{Groups: 1})[0]
 		cl.adjust = func(_ int, o *Options) { o.Join = []string{first.Addresses().GRPC} }
 		n := cl.add()
 		wait.For(t, "it says what is wrong", func() bool {
@@ -169,7 +169,7 @@ func TestJoinWithTheWrongPort(t *testing.T) {
 // what is missing.
 func TestFoundWhereTheMapHasThem(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		for _, n := range cl.found(3) {
+		for _, n := range cl.createCluster(3) {
 			n.stop()
 			cl.Nodes[n.index].Port += 100
 		}

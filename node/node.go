@@ -26,14 +26,14 @@ import (
 // Node is one running node. Its parts open in the order of the fields, and close roughly
 // in the opposite order; see open and closeAll.
 type Node struct {
-	options Options
-	logger  *slog.Logger
-	recent  *bundle.Log
-	metrics *metrics
-	vitals  vitals
-	env     environment
-	clock   *wallClock
-	life    life
+	options   Options
+	logger    *slog.Logger
+	recentLog *bundle.Log
+	metrics   *metrics
+	vitals    vitals
+	env       environment
+	clock     *wallClock
+	life      life
 
 	budget    admit.Budget
 	admission *admit.Gate
@@ -47,23 +47,23 @@ type Node struct {
 	damage    damageReports
 	transport *transport.Transport
 	gossip    neighbours
-	reach     reach
+	connector connector
 	// conns holds the connections for calls between controllers.
 	conns  *conns
 	kv     *shardkv.Server
 	ctrl   *shardctrler.Controller
 	pubsub *pubsub.Hub
 	// scripts caches the scripts of Redis clients.
-	scripts  *script.Cache
-	keys     keyCount
-	host     replicaHost
-	assigned assignments
-	// partners signals that followPartners may have work.
-	partners chan struct{}
-	replays  replays
-	archives archives
-	closures *closures
-	servers  servers
+	scripts     *script.Cache
+	keys        keyCount
+	host        replicaHost
+	assignments assignments
+	// partnersWake signals that followPartners may have work.
+	partnersWake chan struct{}
+	replays      replays
+	archives     archives
+	closures     *closures
+	servers      servers
 }
 
 // Start opens the node's ports and stores and begins to serve what it can. It
@@ -73,14 +73,14 @@ func Start(options Options) (*Node, error) {
 	if err := options.check(); err != nil {
 		return nil, err
 	}
-	recent := new(bundle.Log)
-	options.Logger = recent.Tee(cmp.Or(options.Logger, slog.New(slog.DiscardHandler)))
+	recentLog := new(bundle.Log)
+	options.Logger = recentLog.Tee(cmp.Or(options.Logger, slog.New(slog.DiscardHandler)))
 	if err := finishDeletion(options.DataDir); err != nil {
 		return nil, err
 	}
-	n := &Node{options: options, logger: options.Logger, recent: recent, users: access.NewUsers(), replays: newReplays()}
-	n.assigned = newAssignments(n)
-	n.partners = make(chan struct{}, 1)
+	n := &Node{options: options, logger: options.Logger, recentLog: recentLog, users: access.NewUsers(), replays: newReplays()}
+	n.assignments = newAssignments(n)
+	n.partnersWake = make(chan struct{}, 1)
 	n.closures = newClosures(n)
 	n.users.Hold()
 	n.life.makeContext()
@@ -105,7 +105,7 @@ func (n *Node) open() error {
 	if err != nil {
 		return err
 	}
-	n.env = n.env.with(n.options)
+	n.env = n.env.withOptions(n.options)
 	n.clock = newWallClock(n.env.clock)
 	if n.options.OpenFiles == 0 {
 		n.options.OpenFiles = OpenFilesLimit()
@@ -115,7 +115,7 @@ func (n *Node) open() error {
 	}
 	files := shareOpenFiles(n.options.OpenFiles)
 	if n.options.EtcdListen != "" {
-		files.clients = files.withEtcd()
+		files.clientLimits = files.shareWithEtcd()
 	}
 	n.listeners, err = listen(n.options)
 	if err != nil {
@@ -130,13 +130,13 @@ func (n *Node) open() error {
 		return err
 	}
 	n.identity.log = n.stores.log
-	identity, err := n.ownDataDir()
+	identity, err := n.claimDataDir()
 	if err != nil {
 		return err
 	}
 	n.openArchives(identity)
-	if last, err := shardctrler.DecodeMap(identity.LastNodes); err == nil {
-		if err := n.levels.Prepare(last.Level); err != nil {
+	if lastMap, err := shardctrler.DecodeMap(identity.LastNodes); err == nil {
+		if err := n.levels.Prepare(lastMap.Level); err != nil {
 			return err
 		}
 	}
@@ -160,8 +160,8 @@ func (n *Node) open() error {
 	if err := n.openGossip(identity); err != nil {
 		return err
 	}
-	n.openReach(files)
-	n.conns = newConns(n.security.credentials(), n.env.dialOptions(), func() *relay.Route { return n.reach.NewRoute(false) })
+	n.openConnector(files)
+	n.conns = newConns(n.security.credentials(), n.env.dialOptions(), func() *relay.Route { return n.connector.NewRoute(false) })
 	n.scripts = script.NewCache(n.admission.Share(script.CacheShare))
 	n.kv = shardkv.NewServer(n.kvOptions())
 	n.ctrl = shardctrler.New(n.controllerOptions(identity))
@@ -178,12 +178,12 @@ func (n *Node) open() error {
 			return err
 		}
 	}
-	return n.startServers(files.clients)
+	return n.startServers(files.clientLimits)
 }
 
 // fail reports the first fatal error; see Failed.
 func (n *Node) fail(err error) {
-	n.life.failing.Do(func() {
+	n.life.failOnce.Do(func() {
 		n.life.stopping.Store(true)
 		n.life.crashed.Store(true)
 		if errors.Is(err, syscall.EIO) || statestore.IsDamage(err) { // A replica may notice it before its store does.
@@ -234,14 +234,14 @@ const handOverMax = 5 * time.Second
 // calls wait for the first one, and return the same result.
 func (n *Node) Stop(ctx context.Context) error {
 	n.beginStop()
-	n.life.closing.Do(func() {
+	n.life.closeOnce.Do(func() {
 		go func() {
-			defer close(n.life.closed)
+			defer close(n.life.closeDone)
 			n.life.closeErr = n.closeAll(ctx)
 		}()
 	})
 	select {
-	case <-n.life.closed:
+	case <-n.life.closeDone:
 		return n.life.closeErr
 	case <-ctx.Done():
 		return fmt.Errorf("the node did not stop in time: %w", ctx.Err())
@@ -251,7 +251,7 @@ func (n *Node) Stop(ctx context.Context) error {
 // closeAll closes the parts that are open: first those that accept requests, then those
 // that process them, and the stores last.
 func (n *Node) closeAll(ctx context.Context) error {
-	n.life.end()
+	n.life.cancel()
 	n.admission.Close()
 	if n.failures != nil && !n.life.crashed.Load() {
 		n.failures.recordOrderlyStop()
@@ -279,7 +279,7 @@ func (n *Node) closeAll(ctx context.Context) error {
 	if n.conns != nil {
 		n.conns.close()
 	}
-	n.reach.close()
+	n.connector.close()
 	if host := n.host.Load(); host != nil {
 		host.Close()
 	}

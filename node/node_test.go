@@ -27,7 +27,7 @@ import (
 // new addresses that none of them knows.
 func TestWriteRestartRead(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		c := nodes[0].client()
 		const keys = 200
 		for i := range keys {
@@ -57,7 +57,7 @@ func TestWriteRestartRead(t *testing.T) {
 // its replicas down and reports why. It still forwards requests to the other nodes.
 func TestANodeThatLostItsVotesIsADoor(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		c := nodes[0].client()
 		for i := range 50 {
 			if _, err := c.Put(t.Context(), fmt.Sprint("key-", i), []byte("before")); err != nil {
@@ -100,20 +100,20 @@ func TestANodeThatLostItsVotesIsADoor(t *testing.T) {
 // config group confirms its removal.
 func TestAnOldMapRemovesNothing(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		n := nodes[2]
 		host := n.host.Load()
-		before := len(host.Statuses())
-		if before == 0 {
+		replicasBefore := len(host.Statuses())
+		if replicasBefore == 0 {
 			t.Fatal("the test needs a node with replicas")
 		}
 		old := *n.ctrl.Maps().Current()
 		old.Groups = nil
-		if again := n.assigned.apply(t.Context(), &old); again {
+		if mustRetry := n.assignments.apply(t.Context(), &old); mustRetry {
 			t.Error("the config group could not be asked")
 		}
-		if after := len(host.Statuses()); after != before {
-			t.Errorf("%d replicas are left of %d", after, before)
+		if replicasAfter := len(host.Statuses()); replicasAfter != replicasBefore {
+			t.Errorf("%d replicas are left of %d", replicasAfter, replicasBefore)
 		}
 	})
 }
@@ -139,7 +139,7 @@ func TestDoorsSayWhetherTheNodeServes(t *testing.T) {
 		if waiting := alone.WaitingFor(); !slices.Equal(waiting, []string{"init"}) {
 			t.Errorf("before init the node waits for %v", waiting)
 		}
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		for _, path := range []string{"/healthz", "/readyz", "/metrics", "/"} {
 			if status, body := nodes[1].get(path); status != http.StatusOK || body == "" {
 				t.Errorf("%s of a node that serves: %d %q", path, status, body)
@@ -161,8 +161,8 @@ func TestDoorsSayWhetherTheNodeServes(t *testing.T) {
 // A node that has handed over its leaderships stops without a failed request.
 func TestHandOver(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
-		l := increment(t, []*client.Client{nodes[0].client()}, numbered("key-", 50), 4, 0)
+		nodes := cl.createCluster(3)
+		writers := increment(t, []*client.Client{nodes[0].client()}, numbered("key-", 50), 4, 0)
 		time.Sleep(100 * time.Millisecond)
 		nodes[2].HandOver(t.Context())
 		for _, s := range nodes[2].host.Load().Statuses() {
@@ -171,7 +171,7 @@ func TestHandOver(t *testing.T) {
 			}
 		}
 		nodes[2].stop()
-		l.stop()
+		writers.stop()
 	})
 }
 
@@ -194,9 +194,9 @@ func TestCallsThatProgramsMakeInPassing(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		// This node waits for init.
 		n := cl.add()
-		brief, cancel := context.WithTimeout(t.Context(), time.Second)
+		briefCtx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := n.WaitReady(brief, nil); err == nil {
+		if err := n.WaitReady(briefCtx, nil); err == nil {
 			t.Error("a node without a cluster is ready")
 		}
 		for range 2 {
@@ -209,7 +209,7 @@ func TestCallsThatProgramsMakeInPassing(t *testing.T) {
 
 func TestStartRefuses(t *testing.T) {
 	good := Options{Name: "n", DataDir: t.TempDir(), Listen: "127.0.0.1:0", GossipListen: "127.0.0.1:0", RespListen: "127.0.0.1:0", HTTPListen: "127.0.0.1:0"}
-	for what, change := range map[string]func(*Options){
+	for name, change := range map[string]func(*Options){
 		"no name":        func(o *Options) { o.Name = "" },
 		"long name":      func(o *Options) { o.Name = strings.Repeat("n", 65) },
 		"name and blank": func(o *Options) { o.Name = "a b" },
@@ -223,7 +223,7 @@ func TestStartRefuses(t *testing.T) {
 		change(&o)
 		if n, err := Start(o); err == nil {
 			n.Stop(t.Context())
-			t.Errorf("%s: the node started", what)
+			t.Errorf("%s: the node started", name)
 		}
 	}
 	// The refused starts have left nothing behind, so the same data dir and ports work.
@@ -242,7 +242,7 @@ func TestStartRefuses(t *testing.T) {
 // Gossip spreads the revision of the newest map to every node.
 func TestGossipTellsOfTheNewestMap(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		newest := cl.Map().Revision
 		for _, n := range nodes {
 			wait.For(t, n.options.Name+" has heard of the newest map", func() bool { return n.gossip.HighWater() >= newest })

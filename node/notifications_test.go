@@ -15,32 +15,32 @@ import (
 // database, even after their shard has moved, and never about hidden keys.
 func TestNotificationsAtAnyNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
-		ctx := patient(t)
+		nodes := cl.createCluster(3)
+		ctx := longContext(t)
 		writer, subscriber := nodes[0].redis().Conn(), nodes[2].redis().PSubscribe(ctx, "__keyevent@*")
 		defer subscriber.Close()
 		if _, err := subscriber.Receive(ctx); err != nil {
 			t.Fatal(err)
 		}
 		replyTo(t, writer, "select 4")
-		heard := func(within time.Duration) string {
+		nextMessage := func(timeout time.Duration) string {
 			for {
-				m, err := subscriber.ReceiveTimeout(ctx, within)
-				if text := fmt.Sprint(m); err != nil || text != "Message<__keyevent@4__:del: probe>" || within < time.Second {
+				m, err := subscriber.ReceiveTimeout(ctx, timeout)
+				if text := fmt.Sprint(m); err != nil || text != "Message<__keyevent@4__:del: probe>" || timeout < time.Second {
 					return text
 				}
 			}
 		}
-		// followed waits until the subscriber gets the changes of the probe key's shard.
-		followed := func() {
+		// waitUntilFollowed waits until the subscriber gets the changes of the probe key's shard.
+		waitUntilFollowed := func() {
 			wait.For(t, "changes are heard", func() bool {
 				replyTo(t, writer, "set probe v")
 				replyTo(t, writer, "del probe")
-				return heard(100*time.Millisecond) != "<nil>"
+				return nextMessage(100*time.Millisecond) != "<nil>"
 			})
 		}
 		for range 2 {
-			followed()
+			waitUntilFollowed()
 			for _, step := range [][2]string{
 				{"once id 1 rpush {probe}list x", ""},
 				{"lpop {probe}list", "del: {probe}list"},
@@ -49,11 +49,12 @@ func TestNotificationsAtAnyNode(t *testing.T) {
 				if replyTo(t, writer, step[0]); step[1] == "" {
 					continue
 				}
-				if got, want := heard(20*time.Second), "Message<__keyevent@4__:"+step[1]+">"; got != want {
+				if got, want := nextMessage(20*time.Second), "Message<__keyevent@4__:"+step[1]+">"; got != want {
 					t.Fatalf("after %s: %q, want %q", step[0], got, want)
 				}
 			}
 			shard := shardmap.Shard(keyname.In(4, []byte("{probe}")), 16)
+			// The groups are numbered from 2 to 5, so this names another group.
 			cl.MoveShard(uint64(shard), cl.Map().Shards[shard].Group%4+2)
 		}
 	})
@@ -63,8 +64,8 @@ func TestNotificationsAtAnyNode(t *testing.T) {
 // interruption, and resumes without listing the existing keys.
 func TestAWatchOfNamesTellsWhenItIsInterrupted(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
-		ctx := patient(t)
+		nodes := cl.createCluster(3)
+		ctx := longContext(t)
 		c := nodes[0].client()
 		w, err := c.Database(1).WatchNames(ctx)
 		if err != nil {
@@ -96,11 +97,11 @@ func TestAWatchOfNamesTellsWhenItIsInterrupted(t *testing.T) {
 			group := nodes[0].ctrl.Maps().Current().Shards[shard].Group
 			_, term, _ := nodes[0].host.Load().Leader(group)
 			wait.For(t, "another node leads", func() bool {
-				_, now, _ := nodes[0].host.Load().Leader(group)
-				if now == term {
+				_, currentTerm, _ := nodes[0].host.Load().Leader(group)
+				if currentTerm == term {
 					transfer(nodes, group)
 				}
-				return now > term
+				return currentTerm > term
 			})
 			next(client.EventReset)
 		}

@@ -26,7 +26,7 @@ func replyTo(t *testing.T, c *redis.Conn, command string) string {
 
 func TestOnce(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		var conns []*redis.Conn
 		for _, n := range nodes {
 			conns = append(conns, n.redis().Conn())
@@ -46,9 +46,9 @@ func TestOnce(t *testing.T) {
 			}
 		}
 		// These keys cover all groups.
-		var many []string
+		var keys []string
 		for i := range 20 {
-			many = append(many, fmt.Sprint("k", i))
+			keys = append(keys, fmt.Sprint("k", i))
 		}
 		const script = "return_redis.call('incr',KEYS[1])"
 		sha := redis.NewScript(strings.ReplaceAll(script, "_", " ")).Hash()
@@ -65,9 +65,9 @@ func TestOnce(t *testing.T) {
 			{"once e 60 lpush n x", "WRONGTYPE"},
 			{"once e 60 incr n", "3"},
 			{"once e 60 get n", "3"},
-			{"once f 60 mset " + strings.Join(many, " 1 ") + " 1; once g 60 del " + strings.Join(many, " "), "20"},
-			{"exists " + strings.Join(many, " "), "0"},
-			{"multi; once h 60 incr " + strings.Join(many, "; once h 60 incr ") + "; exec", "[" + strings.Repeat("1 ", 19) + "1]"},
+			{"once f 60 mset " + strings.Join(keys, " 1 ") + " 1; once g 60 del " + strings.Join(keys, " "), "20"},
+			{"exists " + strings.Join(keys, " "), "0"},
+			{"multi; once h 60 incr " + strings.Join(keys, "; once h 60 incr ") + "; exec", "[" + strings.Repeat("1 ", 19) + "1]"},
 			{"multi; select 6; once i 60 incr n; select 0; once i 60 incr n; exec", "[OK 1 OK 4]"},
 			{"once j 60 eval " + script + " 1 n", "5"},
 			{"once j 60 evalsha " + sha + " 1 n", "5"},
@@ -100,13 +100,14 @@ func TestOnce(t *testing.T) {
 			everywhere(test[0], test[1])
 		}
 
+		// The receipt is what ONCE stores of a command: its reply and a digest of its arguments.
 		everywhere("once short 1 incr fresh; del fresh; exists fresh", "0")
 		wait.For(t, "the receipt expires", func() bool { return replyTo(t, conns[0], "once short 1 decr fresh") == "-1" })
 
 		// block sends a blocking command to some nodes, and returns their replies.
-		block := func(command string, at ...int) chan string {
-			replies := make(chan string, len(at))
-			for _, i := range at {
+		block := func(command string, nodeIndexes ...int) chan string {
+			replies := make(chan string, len(nodeIndexes))
+			for _, i := range nodeIndexes {
 				go func() { replies <- replyTo(t, conns[i], command) }()
 				c := nodes[i].redis()
 				wait.For(t, "the client waits", func() bool { return strings.Contains(c.Info(t.Context(), "clients").Val(), "blocked_clients:1") })
@@ -116,8 +117,8 @@ func TestOnce(t *testing.T) {
 		for i, jobs := range []string{"1", "1 2 3"} {
 			replies := block(fmt.Sprintf("once w%d 60 blpop first jobs 0", i), 0, 1)
 			replyTo(t, conns[2], "rpush jobs "+jobs)
-			if a, b, left := <-replies, <-replies, replyTo(t, conns[2], "llen jobs"); a != "[jobs 1]" || b != a || left != fmt.Sprint(2*i) {
-				t.Errorf("the same command at two nodes got %s and %s, and %s of the jobs %s are left", a, b, left, jobs)
+			if a, b, remaining := <-replies, <-replies, replyTo(t, conns[2], "llen jobs"); a != "[jobs 1]" || b != a || remaining != fmt.Sprint(2*i) {
+				t.Errorf("the same command at two nodes got %s and %s, and %s of the jobs %s are left", a, b, remaining, jobs)
 			}
 		}
 		id := replyTo(t, conns[0], "client id")

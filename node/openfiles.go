@@ -27,22 +27,22 @@ type openFiles struct {
 	archives int
 	// relayed is the number of connections that may be relayed for other nodes.
 	relayed int
-	clients
+	clientLimits
 }
 
-// clients holds the number of connections that is guaranteed to each port.
-type clients struct {
+// clientLimits holds the number of connections that is guaranteed to each port.
+type clientLimits struct {
 	grpc, resp, http, etcd int
 	// spare is how many more the gRPC port and the etcd port can have together.
 	spare int
 }
 
-// withEtcd takes half of the connections of RESP for the etcd port. That port shares most of its connections with the
+// shareWithEtcd takes half of the connections of RESP for the etcd port. That port shares most of its connections with the
 // gRPC port, because often only one of the two is in heavy use.
-func (c clients) withEtcd() clients {
-	both := c.grpc + c.resp/2
-	own := both / 12
-	return clients{grpc: own, resp: c.resp / 2, http: c.http, etcd: own, spare: both - 2*own}
+func (c clientLimits) shareWithEtcd() clientLimits {
+	shared := c.grpc + c.resp/2
+	guaranteed := shared / 12
+	return clientLimits{grpc: guaranteed, resp: c.resp / 2, http: c.http, etcd: guaranteed, spare: shared - 2*guaranteed}
 }
 
 // Limits of openFiles.
@@ -57,10 +57,10 @@ const (
 func shareOpenFiles(limit int) openFiles {
 	half := max(limit, openFilesMin) / 2
 	return openFiles{
-		stores:   min(half/2, storeFilesMax),
-		archives: half / 8,
-		relayed:  min(half/10, relay.CarriedMax),
-		clients:  clients{grpc: min(half*9/20, portClientsMax), resp: min(half*9/20, portClientsMax), http: min(half/10, browserClientMax)},
+		stores:       min(half/2, storeFilesMax),
+		archives:     half / 8,
+		relayed:      min(half/10, relay.CarriedMax),
+		clientLimits: clientLimits{grpc: min(half*9/20, portClientsMax), resp: min(half*9/20, portClientsMax), http: min(half/10, browserClientMax)},
 	}
 }
 
@@ -86,26 +86,26 @@ type gate struct {
 	// spare is a pool of connections beyond max that the gate shares with another gate. It
 	// may be nil.
 	spare *semaphore.Weighted
-	// nodes is true if other nodes connect to this port too.
-	nodes  bool
-	logger *slog.Logger
+	// servesNodes is true if other nodes connect to this port too.
+	servesNodes bool
+	logger      *slog.Logger
 	// refusals counts the connections beyond the limit. It may be nil.
 	refusals *atomic.Uint64
 
-	// crowded is true if unproven is not empty.
-	crowded atomic.Bool
+	// hasUnproven is true if unproven is not empty.
+	hasUnproven atomic.Bool
 
 	mu sync.Mutex // mu guards the fields below.
-	// open is the number of connections that count against max or spare.
-	open int
+	// openCount is the number of connections that count against max or spare.
+	openCount int
 	// unproven holds the connections beyond max, by remote address.
-	unproven map[string]*gated
+	unproven map[string]*gatedConn
 	// loggedAt is when closed connections were last logged.
 	loggedAt time.Time
 }
 
-// gated is a connection accepted by a gate.
-type gated struct {
+// gatedConn is a connection accepted by a gate.
+type gatedConn struct {
 	net.Conn
 	gate *gate
 	// counted is true if the connection counts against the limit. The gate's lock guards it.
@@ -130,45 +130,45 @@ func (g *gate) Accept() (net.Conn, error) {
 func (g *gate) admit(c net.Conn) net.Conn {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	in := &gated{Conn: c, gate: g}
+	conn := &gatedConn{Conn: c, gate: g}
 	if g.takeLocked() {
-		in.counted = true
-		return in
+		conn.counted = true
+		return conn
 	}
 	if g.refusals != nil {
 		g.refusals.Add(1)
 	}
 	if time.Since(g.loggedAt) > gateLogPause {
 		g.loggedAt = time.Now()
-		g.logger.Warn("too many connections, closing new ones of clients: raise ulimit -n, or close unused connections", "port", g.portName, "max", g.open)
+		g.logger.Warn("too many connections, closing new ones of clients: raise ulimit -n, or close unused connections", "port", g.portName, "max", g.openCount)
 	}
-	if !g.nodes || len(g.unproven) >= unprovenMax {
+	if !g.servesNodes || len(g.unproven) >= unprovenMax {
 		return nil
 	}
 	if g.unproven == nil {
-		g.unproven = make(map[string]*gated)
+		g.unproven = make(map[string]*gatedConn)
 	}
-	g.unproven[in.RemoteAddr().String()] = in
-	g.crowded.Store(true)
+	g.unproven[conn.RemoteAddr().String()] = conn
+	g.hasUnproven.Store(true)
 	time.AfterFunc(unprovenTime, func() {
-		if g.prove(in.RemoteAddr().String(), in) {
-			in.Conn.Close() // No node has called, so the connection belongs to a client.
+		if g.removeUnproven(conn.RemoteAddr().String(), conn) {
+			conn.Conn.Close() // No node has called, so the connection belongs to a client.
 		}
 	})
-	return in
+	return conn
 }
 
 func (g *gate) takeLocked() bool {
-	if g.open < g.max || g.spare != nil && g.spare.TryAcquire(1) {
-		g.open++
+	if g.openCount < g.max || g.spare != nil && g.spare.TryAcquire(1) {
+		g.openCount++
 		return true
 	}
 	return false
 }
 
 func (g *gate) releaseLocked() {
-	g.open--
-	if g.open >= g.max {
+	g.openCount--
+	if g.openCount >= g.max {
 		g.spare.Release(1)
 	}
 }
@@ -187,21 +187,21 @@ func (g *gate) takeSocket() (release func(), ok bool) {
 	}, true
 }
 
-// prove removes the connection with a remote address from unproven. If c is not nil, it must be
-// that connection. prove returns false if there is no such connection.
-func (g *gate) prove(addr string, c *gated) bool {
+// removeUnproven removes the connection with a remote address from unproven. If c is not nil, it must be
+// that connection. It returns false if there is no such connection.
+func (g *gate) removeUnproven(addr string, c *gatedConn) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if in := g.unproven[addr]; in == nil || c != nil && c != in {
+	if listed := g.unproven[addr]; listed == nil || c != nil && c != listed {
 		return false
 	}
 	delete(g.unproven, addr)
-	g.crowded.Store(len(g.unproven) > 0)
+	g.hasUnproven.Store(len(g.unproven) > 0)
 	return true
 }
 
 // Close closes the connection, which then no longer counts against the limit.
-func (c *gated) Close() error {
+func (c *gatedConn) Close() error {
 	c.gate.mu.Lock()
 	if c.counted {
 		c.counted = false
@@ -232,20 +232,20 @@ func (g *gate) serverOptions() []grpc.ServerOption {
 // checkCall refuses a client's call over a connection beyond the limit. A node's call
 // proves that the connection belongs to a node.
 func (g *gate) checkCall(ctx context.Context) error {
-	if !g.crowded.Load() {
+	if !g.hasUnproven.Load() {
 		return nil
 	}
-	from, ok := peer.FromContext(ctx)
+	caller, ok := peer.FromContext(ctx)
 	if !ok {
 		return nil
 	}
 	if wire.FromNode(ctx) {
-		g.prove(from.Addr.String(), nil)
+		g.removeUnproven(caller.Addr.String(), nil)
 		return nil
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.unproven[from.Addr.String()] != nil {
+	if g.unproven[caller.Addr.String()] != nil {
 		return status.Error(codes.Unavailable, "the node has too many connections")
 	}
 	return nil

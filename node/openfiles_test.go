@@ -61,7 +61,7 @@ func TestTheDoorIsFull(t *testing.T) {
 		refused := dial()
 		refused.SetReadDeadline(time.Now().Add(wait.Deadline))
 		if n, err := refused.Read(make([]byte, 1)); err != io.EOF && !strings.Contains(err.Error(), "reset") {
-			t.Fatalf("a connection too many reads %d, %v", n, err)
+			t.Fatalf("a connection beyond the limit reads %d, %v", n, err)
 		}
 	}
 	first.Close()
@@ -73,7 +73,7 @@ func TestTheDoorIsFull(t *testing.T) {
 	inner.Close()
 	<-ended
 	if len(accepted) != 0 || strings.Count(logged.String(), "too many connections") != 1 {
-		t.Errorf("%d too many, said %q", len(accepted), logged.String())
+		t.Errorf("%d connections beyond the limit were accepted, and the log is %q", len(accepted), logged.String())
 	}
 }
 
@@ -85,13 +85,13 @@ func testNodesFindAPlace(t *testing.T) {
 	host := memnet.New().Host("10.0.0.1")
 	listener := succeed(host.Listen(t.Context(), "tcp", ":7000"))(t)
 	dial := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) })
-	port := &gate{Listener: listener, portName: "gRPC", max: 3, nodes: true, logger: slog.New(slog.DiscardHandler)}
+	port := &gate{Listener: listener, portName: "gRPC", max: 3, servesNodes: true, logger: slog.New(slog.DiscardHandler)}
 	server := grpc.NewServer(port.serverOptions()...)
 	healthv1.RegisterHealthServer(server, health.NewServer())
 	served := make(chan error, 1)
 	go func() { served <- server.Serve(port) }()
 	defer func() { server.Stop(); <-served }()
-	ask := func(options ...grpc.DialOption) (again func() error) {
+	newCaller := func(options ...grpc.DialOption) (call func() error) {
 		conn, err := grpc.NewClient("passthrough:///"+listener.Addr().String(), append(options, dial, grpc.WithTransportCredentials(insecure.NewCredentials()))...)
 		if err != nil {
 			t.Fatal(err)
@@ -105,22 +105,22 @@ func testNodesFindAPlace(t *testing.T) {
 		}
 	}
 	for i := range 3 {
-		if err := ask()(); err != nil {
+		if err := newCaller()(); err != nil {
 			t.Fatalf("client %d: %v", i, err)
 		}
 	}
-	if err := ask()(); status.Code(err) != codes.Unavailable {
-		t.Errorf("a client too many: %v", err)
+	if err := newCaller()(); status.Code(err) != codes.Unavailable {
+		t.Errorf("a client beyond the limit: %v", err)
 	}
-	node := ask(grpc.WithUserAgent(wire.NodeAgent))
-	if err := node(); err != nil {
+	callAsNode := newCaller(grpc.WithUserAgent(wire.NodeAgent))
+	if err := callAsNode(); err != nil {
 		t.Fatalf("a node: %v", err)
 	}
-	if !port.crowded.Load() {
-		t.Error("the client too many is forgotten before its time")
+	if !port.hasUnproven.Load() {
+		t.Error("the connection of the client beyond the limit was dropped too early")
 	}
-	wait.For(t, "its connection is closed", func() bool { return !port.crowded.Load() })
-	if err := node(); err != nil {
+	wait.For(t, "its connection is closed", func() bool { return !port.hasUnproven.Load() })
+	if err := callAsNode(); err != nil {
 		t.Errorf("a node later on: %v", err)
 	}
 }
@@ -128,7 +128,7 @@ func testNodesFindAPlace(t *testing.T) {
 func TestOpenFilesAreShared(t *testing.T) {
 	for _, limit := range []int{openFilesMin, 1024, 20_000, 1 << 20} {
 		f := shareOpenFiles(limit)
-		if least := min(f.stores, f.archives, f.grpc, f.resp, f.http); least < 10 || f.stores+f.archives+f.grpc+f.resp+f.http > limit*7/8 {
+		if smallest := min(f.stores, f.archives, f.grpc, f.resp, f.http); smallest < 10 || f.stores+f.archives+f.grpc+f.resp+f.http > limit*7/8 {
 			t.Errorf("of %d: %+v", limit, f)
 		}
 	}

@@ -44,9 +44,9 @@ type Options struct {
 	// towards the nodes in Join.
 	Advertise string
 	// RespAdvertise is the host, or host and port, at which Redis clients reach this node.
-	// The finder port reports this address, and clients must reach the finder port at the
-	// port number plus 2. If it is empty, they get the host of Advertise and the port of
-	// RespListen.
+	// The finder port, at which clients for Redis Cluster and Sentinel discover the nodes, reports this
+	// address, and clients must reach the finder port at the port number plus 2. If it is empty, they get the
+	// host of Advertise and the port of RespListen.
 	RespAdvertise string
 	// Join lists gossip addresses of other nodes. The node keeps retrying those that do not
 	// respond, and resolves their names each time.
@@ -74,7 +74,7 @@ type Options struct {
 	// Pprof enables /debug/pprof.
 	Pprof bool
 
-	// Memory is how many bytes the process should stay within, including what the rest of the program uses. The node
+	// Memory is how many bytes the process should stay within, including what the rest of the process uses. The node
 	// sizes its caches and queues from it, and makes large requests wait while Go's heap exceeds 60 % of it. The
 	// program should set GOMEMLIMIT to 75 % of it. Zero means the limit of the container, or half of the machine.
 	Memory int64

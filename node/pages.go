@@ -48,12 +48,12 @@ func isLocal(r *http.Request) bool {
 			return false
 		}
 	}
-	asked := r.Host
-	if host, _, err := net.SplitHostPort(asked); err == nil {
-		asked = host
+	requestedHost := r.Host
+	if host, _, err := net.SplitHostPort(requestedHost); err == nil {
+		requestedHost = host
 	}
 	caller, err := netip.ParseAddrPort(r.RemoteAddr)
-	return err == nil && caller.Addr().Unmap().IsLoopback() && isLoopbackName(asked)
+	return err == nil && caller.Addr().Unmap().IsLoopback() && isLoopbackName(requestedHost)
 }
 
 func isLoopbackName(host string) bool {

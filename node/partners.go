@@ -16,10 +16,11 @@ const (
 	partnersMin = 2
 )
 
-// partnersOf returns the nodes that a node has to ping: those with which it shares a group. The map may be
-// behind the groups' own memberships or ahead of them, so both count. m may be nil.
-func partnersOf(self raft.NodeID, members []raft.NodeID, m *shardmap.Map) []raft.NodeID {
-	partners := slices.Clone(members)
+// partnersOf returns the nodes that a node has to ping: those with which it shares a group. knownMembers
+// are the nodes in the memberships of its replicas. The map m may be older or newer than those memberships,
+// so both count. m may be nil.
+func partnersOf(self raft.NodeID, knownMembers []raft.NodeID, m *shardmap.Map) []raft.NodeID {
+	partners := slices.Clone(knownMembers)
 	var others []raft.NodeID
 	if m != nil {
 		for key := range m.Replicas(self) {
@@ -60,7 +61,7 @@ func (n *Node) followPartners(ctx context.Context) {
 		}
 		select {
 		case <-changed:
-		case <-n.partners:
+		case <-n.partnersWake:
 		case <-ctx.Done():
 			return
 		}
@@ -70,7 +71,7 @@ func (n *Node) followPartners(ctx context.Context) {
 // partnersChanged wakes followPartners. It does not block.
 func (n *Node) partnersChanged() {
 	select {
-	case n.partners <- struct{}{}:
+	case n.partnersWake <- struct{}{}:
 	default:
 	}
 }

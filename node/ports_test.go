@@ -43,7 +43,7 @@ const (
 // strangers are the kinds of certificates that may do everything until rights are enforced.
 const strangers = "server client-with-host no-user default"
 
-func among(kinds, kind string) bool { return slices.Contains(strings.Fields(kinds), kind) }
+func hasWord(kinds, kind string) bool { return slices.Contains(strings.Fields(kinds), kind) }
 
 // rpc is a call, and who may make it.
 type rpc struct {
@@ -62,8 +62,8 @@ const unregisteredHost = "127.0.0.19"
 func rpcs(n testNode) []rpc {
 	m := n.ctrl.Maps().Current()
 	get := func(key string) *v1.Request {
-		shard, at := m.Owner([]byte(key))
-		return &v1.Request{Shard: uint64(shard), Group: uint64(at.Group), Ops: []*v1.Op{{Op: &v1.Op_Get{Get: &v1.Get{Key: []byte(key)}}}}}
+		shard, assignment := m.Owner([]byte(key))
+		return &v1.Request{Shard: uint64(shard), Group: uint64(assignment.Group), Ops: []*v1.Op{{Op: &v1.Op_Get{Get: &v1.Get{Key: []byte(key)}}}}}
 	}
 	watch := func(key string) *v1.WatchRequest {
 		return &v1.WatchRequest{Group: get(key).Group, Key: []byte(key), Shards: []*v1.WatchFrom{{Shard: get(key).Shard, Start: v1.WatchFrom_NOW}}}
@@ -181,7 +181,7 @@ func (r rpc) call(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
 
 // callAll makes every call. allowed says which calls must be accepted. isNode says whether
 // the caller has the rights of a node.
-func (s *secured) callAll(n testNode, who string, conn *grpc.ClientConn, isNode bool, allowed func(rpc) bool) {
+func (s *secured) callAll(n testNode, caller string, conn *grpc.ClientConn, isNode bool, allowed func(rpc) bool) {
 	s.Helper()
 	hash := []byte(access.Hash([]byte("admin-pw")).String())
 	for _, r := range rpcs(n) {
@@ -189,11 +189,11 @@ func (s *secured) callAll(n testNode, who string, conn *grpc.ClientConn, isNode 
 		refused := status.Code(err) == codes.PermissionDenied && strings.HasPrefix(status.Convert(err).Message(), "NOPERM ") ||
 			strings.HasPrefix(r.method, "KV/") && bytes.Contains(answer, []byte("NOPERM "))
 		if code := status.Code(err); refused == allowed(r) || code == codes.DeadlineExceeded || code == codes.Unimplemented {
-			s.Errorf("%s calls %s {%v}: refused %v (%v)", who, r.method, r.request, refused, err)
+			s.Errorf("%s calls %s {%v}: refused %v (%v)", caller, r.method, r.request, refused, err)
 		}
 		watch, _ := r.request.(*v1.WatchMapRequest)
 		if want := !refused && (r.method == "Access/GetUsers" || isNode && watch.GetUsers()); bytes.Contains(answer, hash) != want || bytes.Contains(answer, []byte("-pw")) {
-			s.Errorf("%s calls %s {%v}: want the hash of a password: %v, and no password; got %q", who, r.method, r.request, want, answer)
+			s.Errorf("%s calls %s {%v}: want the hash of a password: %v, and no password; got %q", caller, r.method, r.request, want, answer)
 		}
 	}
 }
@@ -205,11 +205,11 @@ func (s *secured) kinds(n testNode) map[string]*tls.Config {
 		"node":             s.withCerts(s.ca.Node(s, hostOf(n))),
 		"server":           s.withCerts(s.ca.Node(s, unregisteredHost)),
 		"client-with-host": s.withCerts(s.ca.Issue(s, func(c *x509.Certificate) { c.IPAddresses = []net.IP{net.ParseIP(hostOf(n))} })),
-		"no-user":          s.as("no-user"),
-		"default":          s.as("default"),
+		"no-user":          s.certOf("no-user"),
+		"default":          s.certOf("default"),
 	}
 	for name := range usualUsers {
-		all[name] = s.as(name)
+		all[name] = s.certOf(name)
 	}
 	return all
 }
@@ -224,7 +224,7 @@ func (s *secured) outsiders(n testNode) map[string]*tls.Config {
 func TestEveryRPC(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(1, 1, 1)
+		s.createCluster(1, 1, 1)
 		n := s.nodes[0]
 		for service, info := range n.servers.grpc.GetServiceInfo() {
 			for _, method := range info.Methods {
@@ -238,14 +238,14 @@ func TestEveryRPC(t *testing.T) {
 		for _, enforced := range []bool{false, true} {
 			s.change(enforce(enforced))
 			for kind, config := range s.kinds(n) {
-				isNode := kind == "node" || !enforced && among(strangers, kind)
+				isNode := kind == "node" || !enforced && hasWord(strangers, kind)
 				// With TLS, claiming to be a node gives no rights.
 				conn := s.dial(n, config, grpc.WithUserAgent(wire.NodeAgent))
 				s.callAll(n, fmt.Sprintf("%s (enforced: %v)", kind, enforced), conn, isNode, func(r rpc) bool {
-					if register, is := r.request.(*v1.RegisterRequest); is && enforced && isNode {
+					if register, ok := r.request.(*v1.RegisterRequest); ok && enforced && isNode {
 						return register.Addr == n.Addresses().GRPC
 					}
-					return isNode || among(r.allowed, kind)
+					return isNode || hasWord(r.allowed, kind)
 				})
 			}
 			for kind, config := range outsiders {
@@ -267,17 +267,17 @@ func TestEveryRPCWithoutTLS(t *testing.T) {
 		s := newSecured(t, cl)
 		s.adjust = func(o *Options) { o.TLS = tlsfiles.Paths{} }
 		cl.TLS = nil
-		s.found(1, 1, 1)
-		n, all := s.nodes[0], func(rpc) bool { return true }
+		s.createCluster(1, 1, 1)
+		n, allowAll := s.nodes[0], func(rpc) bool { return true }
 		caller, node := s.dial(n, nil), s.dial(n, nil, grpc.WithUserAgent(wire.NodeAgent))
-		s.callAll(n, "default", caller, true, all)
+		s.callAll(n, "default", caller, true, allowAll)
 		if _, err := v1.NewAccessClient(caller).ChangeAccess(t.Context(), enforce(true)); status.Code(err) != codes.FailedPrecondition {
 			t.Errorf("enforcing rights: %v", err)
 		}
 		for name, rules := range usualUsers {
 			s.change(setUser("default", "reset "+rules))
-			s.callAll(n, "default with the rules of "+name, caller, name == "admin", func(r rpc) bool { return name == "admin" || among(r.allowed, name) })
-			s.callAll(n, "a node", node, true, all)
+			s.callAll(n, "default with the rules of "+name, caller, name == "admin", func(r rpc) bool { return name == "admin" || hasWord(r.allowed, name) })
+			s.callAll(n, "a node", node, true, allowAll)
 		}
 	})
 }
@@ -285,7 +285,7 @@ func TestEveryRPCWithoutTLS(t *testing.T) {
 // withFinder makes a cluster of one node, and returns the addresses of its Redis port and its finder port.
 func (s *secured) withFinder(password string) (n testNode, addrs []string) {
 	s.adjust = func(o *Options) { o.RespPassword = password }
-	s.found(1, 1, 1)
+	s.createCluster(1, 1, 1)
 	return s.nodes[0], []string{s.cl.RESP(0), s.cl.Finder(0)}
 }
 
@@ -299,12 +299,12 @@ var redisRights = map[string][2]string{
 func (s *secured) expectLogins(addr string, config *tls.Config) {
 	s.Helper()
 	for name, want := range redisRights {
-		l := s.redis(addr, config)
-		s.expect(l, "AUTH "+name+" wrong", "WRONGPASS")
+		conn := s.redis(addr, config)
+		s.expect(conn, "AUTH "+name+" wrong", "WRONGPASS")
 		if name == "off" {
-			s.expect(l, "AUTH off off-pw", "WRONGPASS")
+			s.expect(conn, "AUTH off off-pw", "WRONGPASS")
 		} else {
-			s.expect(l, "AUTH "+name+" "+name+"-pw", "OK", "GET app:1", want[0], "GET other", want[1])
+			s.expect(conn, "AUTH "+name+" "+name+"-pw", "OK", "GET app:1", want[0], "GET other", want[1])
 		}
 	}
 }
@@ -329,11 +329,11 @@ func TestRedisPortsWithCertificates(t *testing.T) {
 					s.expect(s.redis(addr, config), "GET app:1", want[0], "GET other", want[1])
 				}
 				for _, config := range s.outsiders(n) {
-					s.expect(s.redis(addr, config), "AUTH admin admin-pw", closed)
+					s.expect(s.redis(addr, config), "AUTH admin admin-pw", replyClosed)
 				}
-				s.expectLogins(addr, s.as("no-user"))
+				s.expectLogins(addr, s.certOf("no-user"))
 				if enforced {
-					s.expect(s.redis(addr, s.as("no-user")), "AUTH default anything", "WRONGPASS")
+					s.expect(s.redis(addr, s.certOf("no-user")), "AUTH default anything", "WRONGPASS")
 				}
 			}
 		}
@@ -363,16 +363,16 @@ func TestRedisPortsWithAPassword(t *testing.T) {
 // TestEveryHTTPPath checks that the HTTP port accepts only passwords, and that metrics and
 // health checks need none.
 func TestEveryHTTPPath(t *testing.T) {
-	open := []string{"GET /metrics", "GET /healthz", "HEAD /healthz", "OPTIONS /healthz", "GET /readyz", "OPTIONS /readyz", "OPTIONS /"}
+	public := []string{"GET /metrics", "GET /healthz", "HEAD /healthz", "OPTIONS /healthz", "GET /readyz", "OPTIONS /readyz", "OPTIONS /"}
 	page := []string{"GET /", "GET /console/page.js", "GET /console/live", "GET /console/why?shard=1", "GET /unknown", "POST /metrics"}
 	profiles := []string{"GET /debug/pprof/", "GET /debug/pprof/symbol", "GET /debug/pprof/heap", "GET /console/../debug/pprof/", "GET /%64ebug/pprof/"}
-	const passes = 0
+	const notRefused = 0
 	for _, password := range []string{"", "secret"} {
 		t.Run("password="+password, func(t *testing.T) {
 			inWorld(t, func(t *testing.T, cl *world) {
 				s := newSecured(t, cl)
 				s.adjust = func(o *Options) { o.HTTPPassword, o.Pprof = password, true }
-				s.found(1, 1, 1)
+				s.createCluster(1, 1, 1)
 				n := s.nodes[0]
 				expect := func(config *tls.Config, login string, requests []string, want int) {
 					t.Helper()
@@ -381,7 +381,7 @@ func TestEveryHTTPPath(t *testing.T) {
 						response.Body.Close()
 						got := response.StatusCode
 						if got != http.StatusUnauthorized && got != http.StatusForbidden {
-							got = passes
+							got = notRefused
 						}
 						if got != want {
 							t.Errorf("%s as %q, enforced %v: %s, want %d", request, login, n.users.Table().Enforced, response.Status, want)
@@ -393,7 +393,7 @@ func TestEveryHTTPPath(t *testing.T) {
 					// Each login has two expected statuses: for the page and for profiles.
 					logins := map[string][2]int{
 						"": {401, 401}, "x:secret": {401, 401}, "default:": {401, 401}, "admin:wrong": {401, 401}, "off:off-pw": {401, 401}, "app:app-pw": {403, 403},
-						"viewer:viewer-pw": {passes, 403}, "operator:operator-pw": {passes, 403}, "backup:backup-pw": {passes, passes}, "admin:admin-pw": {passes, passes},
+						"viewer:viewer-pw": {notRefused, 403}, "operator:operator-pw": {notRefused, 403}, "backup:backup-pw": {notRefused, notRefused}, "admin:admin-pw": {notRefused, notRefused},
 					}
 					for login, want := range logins {
 						if password == "" && !enforced || login == "x:"+password {
@@ -403,7 +403,7 @@ func TestEveryHTTPPath(t *testing.T) {
 						expect(s.withCerts(), login, page, want[0])
 						expect(s.withCerts(), login, profiles, want[1])
 					}
-					expect(s.withCerts(), "", open, passes)
+					expect(s.withCerts(), "", public, notRefused)
 					for _, configs := range []map[string]*tls.Config{s.kinds(n), s.outsiders(n)} {
 						for _, config := range configs {
 							expect(config, "", page[:1], logins[""][0])
@@ -420,18 +420,18 @@ func TestEveryHTTPPath(t *testing.T) {
 func TestNamesOfKeysInTheStatus(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(1, 1, 1)
+		s.createCluster(1, 1, 1)
 		s.change(enforce(true))
 		n := s.nodes[0]
 		n.servers.calls.slow.Add(&v1.SlowRequest{Door: "grpc", Command: "slow-command", Key: []byte("app:slow")})
-		app := s.redis(n.Addresses().RESP, s.as("app"))
+		app := s.redis(n.Addresses().RESP, s.certOf("app"))
 		// This goroutine runs until the test closes the connection.
 		go func() {
 			for app.do("GET app:hot") == "(nil)" {
 				time.Sleep(5 * time.Millisecond)
 			}
 		}()
-		conns := map[string]*grpc.ClientConn{"admin": s.dial(n, s.as("admin")), "viewer": s.dial(n, s.as("viewer"))}
+		conns := map[string]*grpc.ClientConn{"admin": s.dial(n, s.certOf("admin")), "viewer": s.dial(n, s.certOf("viewer"))}
 		for _, r := range []rpc{
 			{method: "Cluster/GetStatus", request: &v1.GetStatusRequest{Loads: true, Slow: true}},
 			{method: "Cluster/GetNodeReport", request: &v1.GetNodeReportRequest{HotKeys: true, Slow: true}},

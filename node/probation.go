@@ -63,10 +63,10 @@ func (n *Node) countDamage() {
 
 // countFaults records damage and lasting faults as failures, until ctx ends.
 func (n *Node) countFaults(ctx context.Context) {
-	looks := tick.New(faultEvery)
-	defer looks.Stop()
+	ticker := tick.New(faultEvery)
+	defer ticker.Stop()
 	var damagedAt time.Time
-	before := n.lastingFault()
+	lastFault := n.lastingFault()
 	for {
 		select {
 		case <-n.life.damaged:
@@ -74,13 +74,13 @@ func (n *Node) countFaults(ctx context.Context) {
 				damagedAt = time.Now()
 				n.failures.add(failure{Cause: "damaged data"})
 			}
-		case <-looks.C:
-			looks.Again()
+		case <-ticker.C:
+			ticker.Again()
 			fault := n.lastingFault()
-			if fault != "" && before != "" {
+			if fault != "" && lastFault != "" {
 				n.failures.add(failure{Cause: fault, Severe: true})
 			}
-			before = fault
+			lastFault = fault
 		case <-ctx.Done():
 			return
 		}

@@ -14,7 +14,7 @@ import (
 // restarted one.
 func TestPublishAtAnyNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		subscribe := func(n testNode) *redis.PubSub {
 			t.Helper()
 			s := n.redis().Subscribe(t.Context(), "news")
@@ -75,7 +75,7 @@ func TestPublishAtAnyNode(t *testing.T) {
 // learned that the channel has no subscribers, and the news of the subscription is delayed.
 func TestAMessageAfterSubscribeArrives(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		time.Sleep(2 * time.Second)
 		publisher := nodes[0].redis()
 		succeed(publisher.SPublish(t.Context(), "news", "nobody").Result())(t)

@@ -12,10 +12,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// pullTimeout limits one request from the target of a shard move to its source. A page can
-// hold a recorded response of 132 MiB, and the link may be slow. So a request gets four
-// times as long as the previous one took, if that is more. The route detects a dead source
-// sooner.
+// pullTimeout limits one request from the target of a shard move to its source. A page (one part of the
+// shard's copy) can hold a recorded response of 132 MiB, and the link may be slow. So a request gets four
+// times as long as the previous one took, if that is more. A dead source is noticed sooner than that, by
+// the connection's relay.Route.
 const (
 	pullTimeout    = 3 * time.Second
 	pullTimeoutMax = time.Hour
@@ -30,12 +30,12 @@ type puller struct {
 	mu sync.Mutex // mu guards the fields below.
 	// leaders holds the node that last responded as the leader of each group.
 	leaders map[raft.GroupID]raft.NodeID
-	// slow holds the timeout for the next request of each move whose last request was slow.
-	slow map[uint64]time.Duration
+	// timeouts holds the timeout for the next request of each move whose last request was slow.
+	timeouts map[uint64]time.Duration
 }
 
 func newPuller(n *Node) *puller {
-	return &puller{node: n, leaders: make(map[raft.GroupID]raft.NodeID), slow: make(map[uint64]time.Duration)}
+	return &puller{node: n, leaders: make(map[raft.GroupID]raft.NodeID), timeouts: make(map[uint64]time.Duration)}
 }
 
 // pull sends a request and calls done with the response, from a goroutine of its own. Each
@@ -43,37 +43,37 @@ func newPuller(n *Node) *puller {
 func (p *puller) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullResponse)) {
 	n := p.node
 	n.life.running.Go(func() {
-		limit := p.takeLimit(q.GetMigration())
-		ctx, cancel := context.WithTimeout(n.life.ctx, limit)
+		timeout := p.takeTimeout(q.GetMigration())
+		ctx, cancel := context.WithTimeout(n.life.ctx, timeout)
 		defer cancel()
 		began := time.Now()
 		r := p.ask(ctx, q)
 		if next := 4 * time.Since(began); next > pullTimeout {
-			p.setLimit(q.GetMigration(), min(next, pullTimeoutMax))
+			p.setTimeout(q.GetMigration(), min(next, pullTimeoutMax))
 		}
 		done(r)
 	})
 }
 
-// takeLimit returns the time limit for the next request of a move.
-func (p *puller) takeLimit(move uint64) time.Duration {
+// takeTimeout returns the time limit for the next request of a move.
+func (p *puller) takeTimeout(move uint64) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	defer delete(p.slow, move)
-	return max(p.slow[move], pullTimeout)
+	defer delete(p.timeouts, move)
+	return max(p.timeouts[move], pullTimeout)
 }
 
-// slowMax limits the size of puller.slow. An entry stays there if another node continues
+// timeoutsMax limits the size of puller.timeouts. An entry stays there if another node continues
 // the move.
-const slowMax = 1024
+const timeoutsMax = 1024
 
-func (p *puller) setLimit(move uint64, limit time.Duration) {
+func (p *puller) setTimeout(move uint64, timeout time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.slow) >= slowMax {
-		clear(p.slow)
+	if len(p.timeouts) >= timeoutsMax {
+		clear(p.timeouts)
 	}
-	p.slow[move] = limit
+	p.timeouts[move] = timeout
 }
 
 // ask tries the nodes that may lead the group, and those that they name as the leader. It
@@ -81,35 +81,35 @@ func (p *puller) setLimit(move uint64, limit time.Duration) {
 // responded.
 func (p *puller) ask(ctx context.Context, q *flotillav1.PullRequest) *flotillav1.PullResponse {
 	group := raft.GroupID(q.GetGroup())
-	order := p.order(group)
+	candidates := p.likelyLeaders(group)
 	var last *flotillav1.PullResponse
-	for asked := 0; asked < len(order) && ctx.Err() == nil; asked++ {
-		to := order[asked]
-		r, err := p.askOne(ctx, to, q)
+	for i := 0; i < len(candidates) && ctx.Err() == nil; i++ {
+		target := candidates[i]
+		r, err := p.askOne(ctx, target, q)
 		if err != nil {
 			continue
 		}
 		// A node that is stopping or has no replica any more answers UNAVAILABLE. It must not be
 		// the first one to ask next time.
 		if r.GetCode() != flotillav1.Code_NOT_LEADER && r.GetCode() != flotillav1.Code_UNAVAILABLE {
-			p.remember(group, to)
+			p.remember(group, target)
 			return r
 		}
 		last = r
-		if named := raft.NodeID(r.GetLeaderNode()); named != 0 && !slices.Contains(order[:asked+1], named) {
-			order = slices.Insert(order, asked+1, named)
+		if leader := raft.NodeID(r.GetLeaderNode()); leader != 0 && !slices.Contains(candidates[:i+1], leader) {
+			candidates = slices.Insert(candidates, i+1, leader)
 		}
 	}
 	p.remember(group, 0)
 	return last
 }
 
-func (p *puller) askOne(ctx context.Context, to raft.NodeID, q *flotillav1.PullRequest) (*flotillav1.PullResponse, error) {
+func (p *puller) askOne(ctx context.Context, target raft.NodeID, q *flotillav1.PullRequest) (*flotillav1.PullResponse, error) {
 	n := p.node
-	if id, _ := n.ctrl.Identity(); id.Node == to {
+	if id, _ := n.ctrl.Identity(); id.Node == target {
 		return n.kv.Pull(ctx, q)
 	}
-	addr := n.address(to)
+	addr := n.address(target)
 	if addr == "" {
 		return nil, errUnknownNode
 	}
@@ -120,12 +120,12 @@ func (p *puller) askOne(ctx context.Context, to raft.NodeID, q *flotillav1.PullR
 	return flotillav1.NewMigrationClient(conn).Pull(ctx, q)
 }
 
-// order returns the nodes that may lead a group, the most likely one first.
-func (p *puller) order(group raft.GroupID) []raft.NodeID {
+// likelyLeaders returns the nodes that may lead a group, the most likely one first.
+func (p *puller) likelyLeaders(group raft.GroupID) []raft.NodeID {
 	n := p.node
-	var known raft.Member
+	var knownLeader raft.Member
 	if host := n.host.Load(); host != nil {
-		known, _, _ = host.Leader(group)
+		knownLeader, _, _ = host.Leader(group)
 	}
 	var g shardmap.Group
 	if m := n.ctrl.Maps().Current(); m != nil {
@@ -133,7 +133,7 @@ func (p *puller) order(group raft.GroupID) []raft.NodeID {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return g.LikelyLeaders(known.Node, p.leaders[group])
+	return g.LikelyLeaders(knownLeader.Node, p.leaders[group])
 }
 
 func (p *puller) remember(group raft.GroupID, leader raft.NodeID) {

@@ -44,7 +44,7 @@ func (n *Node) WaitingFor() []string { return n.waiting(func(raft.GroupID) bool 
 
 // WaitingBesidesQuorums is like WaitingFor, but ignores the groups that no node can lead,
 // because other nodes are down or have lost log entries. A node that reaches no other one
-// may be cut off itself, so it lists them.
+// may be cut off itself, so it lists those groups too.
 func (n *Node) WaitingBesidesQuorums(ctx context.Context) []string {
 	status := sync.OnceValue(func() *flotillav1.ClusterStatus {
 		ctx, cancel := context.WithTimeout(ctx, time.Second) // Probes have short timeouts.
@@ -59,8 +59,8 @@ func (n *Node) WaitingBesidesQuorums(ctx context.Context) []string {
 		case !n.hasQuorum(group):
 			return false
 		}
-		own, running := n.host.Load().Status(group)
-		return !running || own.Leader.Node != 0 || !leaderless(status(), group, n.transport.Alive)
+		local, running := n.host.Load().Status(group)
+		return !running || local.Leader.Node != 0 || !leaderless(status(), group, n.transport.Alive)
 	})
 }
 
@@ -86,27 +86,27 @@ func (n *Node) isAlone() bool {
 	return m == nil || !slices.ContainsFunc(m.Nodes, func(other shardmap.Node) bool { return other.ID != self.Node && n.transport.Alive(other.ID) })
 }
 
-// waiting lists what the node waits for, but only for the groups for which counts returns
+// waiting lists what the node waits for, but only for the groups for which the function includes returns
 // true. Group 0 stands for the whole node.
-func (n *Node) waiting(counts func(raft.GroupID) bool) (waiting []string) {
-	for group, what := range n.waits(0) {
-		if !counts(group) {
+func (n *Node) waiting(includes func(raft.GroupID) bool) (waiting []string) {
+	for group, reason := range n.waits(0) {
+		if !includes(group) {
 			continue
 		}
 		if len(waiting) == waitsShown {
 			return append(waiting, "more of the same kind")
 		}
-		waiting = append(waiting, what)
+		waiting = append(waiting, reason)
 	}
 	return waiting
 }
 
 // waits yields what the node still waits for, each with its group, or 0 if it concerns the whole
-// node. It skips groups before from.
-func (n *Node) waits(from raft.GroupID) iter.Seq2[raft.GroupID, string] {
+// node. It skips the groups with IDs below firstGroup.
+func (n *Node) waits(firstGroup raft.GroupID) iter.Seq2[raft.GroupID, string] {
 	return func(yield func(raft.GroupID, string) bool) {
-		if what := n.standstill(); what != "" {
-			yield(0, what)
+		if reason := n.standstill(); reason != "" {
+			yield(0, reason)
 			return
 		}
 		if n.life.stopping.Load() {
@@ -135,14 +135,14 @@ func (n *Node) waits(from raft.GroupID) iter.Seq2[raft.GroupID, string] {
 			return
 		}
 		id, _ := n.ctrl.Identity()
-		if what := n.isolation(m, id.Node); what != "" && !yield(0, what) {
+		if reason := n.isolation(m, id.Node); reason != "" && !yield(0, reason) {
 			return
 		}
 		for key := range m.Replicas(id.Node) {
-			if key.Group < from {
+			if key.Group < firstGroup {
 				continue
 			}
-			if what := n.groupWaitsFor(host, key); what != "" && !n.isNew(m, key) && !yield(key.Group, what) {
+			if reason := n.groupWaitsFor(host, key); reason != "" && !n.isNew(m, key) && !yield(key.Group, reason) {
 				return
 			}
 		}
@@ -170,8 +170,8 @@ func (n *Node) newReplicasWaitFor() (waiting []string) {
 	}
 	id, _ := n.ctrl.Identity()
 	for key := range m.Replicas(id.Node) {
-		if what := n.groupWaitsFor(host, key); what != "" && n.isNew(m, key) {
-			waiting = append(waiting, what)
+		if reason := n.groupWaitsFor(host, key); reason != "" && n.isNew(m, key) {
+			waiting = append(waiting, reason)
 		}
 		if len(waiting) == waitsShown {
 			break
@@ -182,8 +182,8 @@ func (n *Node) newReplicasWaitFor() (waiting []string) {
 
 // groupWaitsFor returns what a replica assigned to this node waits for, or "" if it is ready.
 func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
-	born := key.Group == raft.ConfigGroup || n.kv.Born(key.Group)
-	if _, _, led := host.Leader(key.Group); led && born && n.hasQuorum(key.Group) && n.replays.isReady(key) {
+	knowsShards := key.Group == raft.ConfigGroup || n.kv.Born(key.Group)
+	if _, _, hasLeader := host.Leader(key.Group); hasLeader && knowsShards && n.hasQuorum(key.Group) && n.replays.isReady(key) {
 		return "" // This is the usual case, which needs no request to the group's worker.
 	}
 	status, running := host.Status(key.Group)
@@ -196,7 +196,7 @@ func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 		return fmt.Sprintf("a leader of group %d", key.Group)
 	case !n.replays.hasReplayed(status):
 		return fmt.Sprintf("the log of group %d to be replayed", key.Group)
-	case !born:
+	case !knowsShards:
 		return fmt.Sprintf("the shards of group %d", key.Group)
 	case !n.replays.caughtUp(host, key):
 		return fmt.Sprintf("the replica of group %d to catch up with its leader", key.Group)
@@ -211,30 +211,30 @@ func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 // ready, even if it later lags behind a busy leader.
 type replays struct {
 	mu sync.Mutex // mu guards the fields below.
-	// end is the index up to which each replica has to replay its log, or 0 once it has.
-	end map[raft.ReplicaKey]raft.Index
-	// behind holds the replicas that have not caught up yet. The value is true while
+	// replayEnd is the index up to which each replica has to replay its log, or 0 once it has.
+	replayEnd map[raft.ReplicaKey]raft.Index
+	// catchingUp holds the replicas that have not caught up yet. The value is true while
 	// caughtUp waits for a read index.
-	behind map[raft.ReplicaKey]bool
+	catchingUp map[raft.ReplicaKey]bool
 }
 
 func newReplays() replays {
-	return replays{end: make(map[raft.ReplicaKey]raft.Index), behind: make(map[raft.ReplicaKey]bool)}
+	return replays{replayEnd: make(map[raft.ReplicaKey]raft.Index), catchingUp: make(map[raft.ReplicaKey]bool)}
 }
 
 // resume records a replica that existed before the start.
 func (r *replays) resume(key raft.ReplicaKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.behind[key] = false
+	r.catchingUp[key] = false
 }
 
 // isReady reports whether a replica has replayed its log and caught up, or was created after the start.
 func (r *replays) isReady(key raft.ReplicaKey) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	_, behind := r.behind[key]
-	return !behind
+	_, isBehind := r.catchingUp[key]
+	return !isBehind
 }
 
 // indexReader is the part of multiraft.Host that caughtUp uses.
@@ -246,61 +246,61 @@ type indexReader interface {
 // committed at the first check. It asks the leader in the background, and again if that fails.
 func (r *replays) caughtUp(host indexReader, key raft.ReplicaKey) bool {
 	r.mu.Lock()
-	asking, behind := r.behind[key]
-	if behind {
-		r.behind[key] = true
+	isAsking, isBehind := r.catchingUp[key]
+	if isBehind {
+		r.catchingUp[key] = true
 	}
 	r.mu.Unlock()
-	if behind && !asking {
+	if isBehind && !isAsking {
 		host.ReadIndex(key.Group, multiraft.ReadOptions{Follower: true}, func(_ raft.Index, err error) {
 			r.mu.Lock()
 			defer r.mu.Unlock()
 			if err == nil {
-				delete(r.behind, key)
+				delete(r.catchingUp, key)
 			} else {
-				r.behind[key] = false
+				r.catchingUp[key] = false
 			}
 		})
 	}
-	return !behind
+	return !isBehind
 }
 
 // hasReplayed checks whether a replica has replayed its log, and remembers it.
 func (r *replays) hasReplayed(s multiraft.GroupStatus) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if _, behind := r.behind[s.Key]; !behind {
+	if _, isBehind := r.catchingUp[s.Key]; !isBehind {
 		return true
 	}
-	end, seen := r.end[s.Key]
+	end, seen := r.replayEnd[s.Key]
 	if !seen {
 		end = s.Last
 	}
 	if s.Applied >= min(end, s.Last) { // A leader may have replaced the end of the log with fewer entries.
 		end = 0
 	}
-	r.end[s.Key] = end
+	r.replayEnd[s.Key] = end
 	return end == 0
 }
 
 // WaitReady returns nil when the node is ready, or the error of ctx. It calls report with what the
 // node waits for, each time that changes. report may be nil.
 func (n *Node) WaitReady(ctx context.Context, report func(waiting string)) error {
-	last, at := "", raft.GroupID(0)
+	lastReason, firstGroup := "", raft.GroupID(0)
 	return until(ctx, func() bool {
 		for {
-			for group, what := range n.waits(at) {
-				at = group // Do not check the earlier groups again each time.
-				if what != last && report != nil {
-					last = what
-					report(last)
+			for group, reason := range n.waits(firstGroup) {
+				firstGroup = group // Do not check the earlier groups again each time.
+				if reason != lastReason && report != nil {
+					lastReason = reason
+					report(lastReason)
 				}
 				return false
 			}
-			if at == 0 {
+			if firstGroup == 0 {
 				return true
 			}
-			at = 0 // Check all groups once more.
+			firstGroup = 0 // Check all groups once more.
 		}
 	})
 }
@@ -337,9 +337,9 @@ func (n *Node) WaitRegistered(ctx context.Context) error {
 	return nil
 }
 
-// until calls done every readyCheck, until it returns true or ctx is done.
-func until(ctx context.Context, done func() bool) error {
-	for !done() {
+// until calls isDone every readyCheck, until that returns true or ctx is done.
+func until(ctx context.Context, isDone func() bool) error {
+	for !isDone() {
 		if err := tick.Sleep(ctx, readyCheck); err != nil {
 			return err
 		}

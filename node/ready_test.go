@@ -18,7 +18,7 @@ import (
 // the next node of a rolling restart may be stopped.
 func TestReadyMeansCaughtUp(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		nodes[2].stop()
 		c := nodes[0].client()
 		value := bytes.Repeat([]byte("v"), 256<<10)
@@ -36,10 +36,10 @@ func TestReadyMeansCaughtUp(t *testing.T) {
 		}
 		// With this delay, catching up spans many readiness checks.
 		cl.Delay(50 * time.Millisecond)
-		again := cl.start(2)
+		restarted := cl.start(2)
 		cl.WaitReady(2)
 		for group, index := range committed {
-			if status, _ := again.host.Load().Status(group); status.Applied < index {
+			if status, _ := restarted.host.Load().Status(group); status.Applied < index {
 				t.Errorf("the node is ready, but its replica of group %d has applied %d of %d entries", group, status.Applied, index)
 			}
 		}
@@ -49,7 +49,7 @@ func TestReadyMeansCaughtUp(t *testing.T) {
 // A node stays ready and serves while it receives a replica, and is ready again if it restarts meanwhile.
 func TestALearnerLeavesItsNodeReady(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
+		first := cl.createClusterAs(1, cluster.Shape{Groups: 1})[0]
 		key := cl.fillShard(10)
 		first.cutLogs()
 		second := cl.add()
@@ -82,7 +82,7 @@ func TestALearnerLeavesItsNodeReady(t *testing.T) {
 
 func TestANewGroupLeavesItsNodesReady(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.foundAs(3, cluster.Shape{Groups: 1})
+		nodes := cl.createClusterAs(3, cluster.Shape{Groups: 1})
 		cl.Delay(20 * time.Millisecond)
 		add := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}}
 		added := raft.GroupID(succeed(cl.Operator(0).ChangeCluster(t.Context(), add))(t).Groups[0])

@@ -27,11 +27,11 @@ func (s *stores) reclaim(ctx context.Context, logger *slog.Logger) {
 }
 
 func (s *stores) reclaimLog(ctx context.Context) {
-	full := false
+	wasFull := false
 	for tick.Sleep(ctx, reclaimEvery) == nil {
-		if is := s.diskSpace.space.Level() != disk.Roomy; is != full {
-			full = is
-			if s.log.SpareRoom(full) != nil {
+		if isFull := s.diskSpace.space.Level() != disk.Roomy; isFull != wasFull {
+			wasFull = isFull
+			if s.log.SpareRoom(wasFull) != nil {
 				return // The store logs the reason.
 			}
 		}
@@ -40,23 +40,23 @@ func (s *stores) reclaimLog(ctx context.Context) {
 
 func (s *stores) reclaimStates(ctx context.Context, logger *slog.Logger) {
 	space := s.diskSpace.space
-	roomy := func() bool { return space.Level() == disk.Roomy || ctx.Err() != nil }
-	merged := false
-	for wait := reclaimEvery; tick.Sleep(ctx, wait) == nil; {
-		wait = reclaimEvery
-		if roomy() {
-			merged = false
+	isRoomy := func() bool { return space.Level() == disk.Roomy || ctx.Err() != nil }
+	hasReclaimed := false
+	for pause := reclaimEvery; tick.Sleep(ctx, pause) == nil; {
+		pause = reclaimEvery
+		if isRoomy() {
+			hasReclaimed = false
 			continue
 		}
 		began := time.Now()
 		if space.Level() == disk.Out {
-			s.diskSpace.spare.Release()
+			s.diskSpace.reclaimBallast.Release()
 		}
-		if err := s.states.Reclaim(merged, roomy); err != nil {
+		if err := s.states.Reclaim(hasReclaimed, isRoomy); err != nil {
 			logger.Warn("could not free the disk space of deleted data, will retry", "error", err)
 		}
-		s.diskSpace.spare.Fill()
-		merged = true
-		wait = max(wait, reclaimPauseFactor*time.Since(began))
+		s.diskSpace.reclaimBallast.Fill()
+		hasReclaimed = true
+		pause = max(pause, reclaimPauseFactor*time.Since(began))
 	}
 }

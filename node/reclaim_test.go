@@ -45,8 +45,8 @@ func TestReclaimWhileTheLogWaits(t *testing.T) {
 			t.Fatal(err)
 		}
 		s := &stores{log: log, states: states}
-		s.diskSpace = &diskSpace{space: disk.NewSpace(fs, "", quiet), spare: disk.NewBallast(fs, "", "spare")}
-		ctx, end := context.WithCancel(t.Context())
+		s.diskSpace = &diskSpace{space: disk.NewSpace(fs, "", quiet), reclaimBallast: disk.NewBallast(fs, "", "spare")}
+		ctx, cancel := context.WithCancel(t.Context())
 
 		r := states.Replica(raft.ReplicaKey{Group: 2, Replica: 1})
 		// The value is random, so that it cannot be compressed.
@@ -77,7 +77,7 @@ func TestReclaimWhileTheLogWaits(t *testing.T) {
 			t.Errorf("tables take %d bytes, and took %d before", after, before)
 		}
 		close(unblock)
-		end()
+		cancel()
 		for _, store := range []interface{ Close() error }{states, log} {
 			if err := store.Close(); err != nil {
 				t.Error(err)
@@ -110,9 +110,9 @@ func tableBytes(t *testing.T, fs vfs.FS) (bytes int64) {
 func TestSnapshotsLeaveRoom(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		fs := &nearlyFull{vfs.NewMem(), 400 << 20}
-		r := &diskSpace{space: disk.NewSpace(fs, "", slog.New(slog.DiscardHandler))}
+		tracker := &diskSpace{space: disk.NewSpace(fs, "", slog.New(slog.DiscardHandler))}
 		attempt := func() (chunks int, err error) {
-			err = r.takeSnapshot(func(next func() ([]byte, error)) error {
+			err = tracker.installIfRoom(func(next func() ([]byte, error)) error {
 				for {
 					if _, err := next(); err != nil {
 						return err
@@ -124,12 +124,12 @@ func TestSnapshotsLeaveRoom(t *testing.T) {
 					return nil, io.EOF
 				}
 				fs.free -= 50 << 20
-				r.space.Refresh(time.Now())
+				tracker.space.Refresh(time.Now())
 				return nil, nil
 			})
 			// The partial snapshot is deleted.
 			fs.free = 400 << 20
-			r.space.Refresh(time.Now())
+			tracker.space.Refresh(time.Now())
 			return chunks, err
 		}
 		if chunks, err := attempt(); chunks != 6 || !errors.Is(err, statestore.ErrNoRoom) {
@@ -143,7 +143,7 @@ func TestSnapshotsLeaveRoom(t *testing.T) {
 			t.Error("snapshots are still refused after the pause")
 		}
 		fs.free = 10 << 30
-		r.space.Refresh(time.Now())
+		tracker.space.Refresh(time.Now())
 		if chunks, err := attempt(); chunks != 11 || err != io.EOF {
 			t.Errorf("with room it ended after %d chunks: %v", chunks, err)
 		}

@@ -161,17 +161,19 @@ func (r *Remains) readState(replica *statestore.Replica, log logstore.State) err
 // RecoverConfig makes the replica in a stopped node's data dir the only member of the config group,
 // in a new cluster. It returns the argument for FollowConfig at the other nodes. It refuses a replica whose
 // state is damaged.
-func RecoverConfig(dataDir string) (follow string, err error) { return prepareRecovery(dataDir, false) }
+func RecoverConfig(dataDir string) (followArg string, err error) {
+	return prepareRecovery(dataDir, false)
+}
 
 // RecoverDamagedConfig is like RecoverConfig, for a replica whose state is damaged. It
 // computes the state from the log if that is complete. Otherwise it keeps a state that can
 // be read, although that may be wrong, or rebuilds an unreadable one from the node's shard
 // map.
-func RecoverDamagedConfig(dataDir string) (follow string, err error) {
+func RecoverDamagedConfig(dataDir string) (followArg string, err error) {
 	return prepareRecovery(dataDir, true)
 }
 
-func prepareRecovery(dataDir string, useDamaged bool) (follow string, err error) {
+func prepareRecovery(dataDir string, useDamaged bool) (followArg string, err error) {
 	log, err := openStoppedLog(dataDir)
 	if err != nil {
 		return "", err
@@ -204,15 +206,15 @@ func prepareRecovery(dataDir string, useDamaged bool) (follow string, err error)
 		}
 	}
 	identity.Recovery = &logstore.Recovery{Epoch: r.membership.Epoch + shardctrler.RecoverEpochs, Floor: max(highest, r.membership.Floor) + shardctrler.LostReplicas}
-	to := shardctrler.NewClusterID()
-	return r.ClusterID + followArrow + to, moveTo(log, identity, to)
+	newCluster := shardctrler.NewClusterID()
+	return r.ClusterID + followArrow + newCluster, moveToCluster(log, identity, newCluster)
 }
 
 // followArrow separates the old cluster id from the new one in the argument of FollowConfig.
 const followArrow = "/"
 
 // FollowConfig moves a stopped node to the cluster in which the config group was recovered.
-// follow comes from RecoverConfig. The node must belong to the cluster from which the new
+// The argument follow is the result of RecoverConfig. The node must belong to the cluster from which the new
 // one was recovered.
 func FollowConfig(dataDir, follow string) error { return followConfig(dataDir, follow, false) }
 
@@ -221,9 +223,9 @@ func FollowConfig(dataDir, follow string) error { return followConfig(dataDir, f
 // taken part in the resulting cluster.
 func FollowConfigInstead(dataDir, follow string) error { return followConfig(dataDir, follow, true) }
 
-func followConfig(dataDir, follow string, instead bool) (err error) {
-	from, to, is := strings.Cut(follow, followArrow)
-	if !is || from == "" || len(to) != len(shardctrler.NewClusterID()) {
+func followConfig(dataDir, follow string, abandonOther bool) (err error) {
+	oldCluster, newCluster, ok := strings.Cut(follow, followArrow)
+	if !ok || oldCluster == "" || len(newCluster) != len(shardctrler.NewClusterID()) {
 		return fmt.Errorf("%q is invalid: use the text that the recovery has printed", follow)
 	}
 	log, err := openStoppedLog(dataDir)
@@ -233,18 +235,18 @@ func followConfig(dataDir, follow string, instead bool) (err error) {
 	defer func() { err = errors.Join(err, log.Close()) }()
 	identity, known := log.Identity()
 	switch {
-	case known && identity.ClusterID == to:
+	case known && identity.ClusterID == newCluster:
 		return nil
-	case known && identity.ClusterID == from:
-	case !canLeaveRecovery(log, dataDir, from):
+	case known && identity.ClusterID == oldCluster:
+	case !canLeaveRecovery(log, dataDir, oldCluster):
 		return fmt.Errorf("the node in %s belongs to cluster %q, not %q: check --data-dir and --follow. If the node has run "+
 			"after another recovery, it cannot follow this one. Keep its data, which may be the only copy",
-			dataDir, identity.ClusterID, from)
-	case !instead:
+			dataDir, identity.ClusterID, oldCluster)
+	case !abandonOther:
 		return fmt.Errorf("the node in %s is prepared for another recovery, as cluster %q. If that was a mistake, "+
 			"add --instead, and use the same --follow on all nodes", dataDir, identity.ClusterID)
 	default:
-		identity.ClusterID = from
+		identity.ClusterID = oldCluster
 		identity.Before = identity.Before[:len(identity.Before)-1]
 	}
 	if key, exists := configReplica(log); exists {
@@ -255,15 +257,15 @@ func followConfig(dataDir, follow string, instead bool) (err error) {
 		}
 	}
 	identity.Recovery = nil // This node may have begun its own recovery earlier.
-	return moveTo(log, identity, to)
+	return moveToCluster(log, identity, newCluster)
 }
 
-// canLeaveRecovery reports whether a node was moved out of the cluster with the ID from,
+// canLeaveRecovery reports whether a node was moved out of the cluster with the ID oldCluster,
 // and has not taken part in its new cluster: it has neither received a shard map nor run a
 // replica of the new config group.
-func canLeaveRecovery(log *logstore.Store, dataDir, from string) bool {
+func canLeaveRecovery(log *logstore.Store, dataDir, oldCluster string) bool {
 	identity, _ := log.Identity()
-	if n := len(identity.Before); n == 0 || identity.Before[n-1] != from {
+	if n := len(identity.Before); n == 0 || identity.Before[n-1] != oldCluster {
 		return false
 	}
 	if m, err := shardctrler.DecodeMap(identity.LastNodes); err == nil && m.Revision != 0 {
@@ -273,9 +275,9 @@ func canLeaveRecovery(log *logstore.Store, dataDir, from string) bool {
 	return err == nil && (r.Replica == 0 || identity.Recovery != nil && r.membership.Epoch < identity.Recovery.Epoch)
 }
 
-// moveTo stores an identity with a new cluster id. It keeps the shard map in the identity, because
+// moveToCluster stores an identity with a new cluster id. It keeps the shard map in the identity, because
 // its addresses are still useful, but sets its revision to 0, so that any other map replaces it.
-func moveTo(log *logstore.Store, identity logstore.Identity, cluster string) error {
+func moveToCluster(log *logstore.Store, identity logstore.Identity, cluster string) error {
 	identity.Before = append(slices.Clone(identity.Before), identity.ClusterID)
 	identity.ClusterID = cluster
 	if m, err := shardctrler.DecodeMap(identity.LastNodes); err == nil {
@@ -293,8 +295,8 @@ func moveTo(log *logstore.Store, identity logstore.Identity, cluster string) err
 // data dir. If the recovered group has given the node a new replica since, the recovery is over.
 func recoverConfig(host *multiraft.Host, identity logstore.Identity) error {
 	r := identity.Recovery
-	st, runs := host.Status(raft.ConfigGroup)
-	if r == nil || !runs || st.Key.Replica >= r.Floor || st.Membership.Epoch > r.Epoch {
+	st, isRunning := host.Status(raft.ConfigGroup)
+	if r == nil || !isRunning || st.Key.Replica >= r.Floor || st.Membership.Epoch > r.Epoch {
 		return nil
 	}
 	if err := host.Recover(st.Key, r.Epoch, r.Floor); err != nil {

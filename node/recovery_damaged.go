@@ -12,7 +12,7 @@ import (
 )
 
 // replaceState repairs the damaged replica of the config group. It builds the new state in
-// memory, and installs it like a snapshot, which is atomic and removes the mark.
+// memory, and installs it like a snapshot, which is atomic and removes the replica's mark of damage.
 func (r *Remains) replaceState(dataDir string, log *logstore.Store) (err error) {
 	states, err := openStoppedStates(dataDir, log)
 	if err != nil {
@@ -58,26 +58,26 @@ func (r *Remains) rebuildState(b *statestore.Batch, identity logstore.Identity) 
 	return shardctrler.RebuildState(b, m, r.Last)
 }
 
-func copyState(b *statestore.Batch, from *statestore.Replica) error {
-	index, term, membership, err := from.Applied()
+func copyState(b *statestore.Batch, source *statestore.Replica) error {
+	index, term, membership, err := source.Applied()
 	if err != nil {
 		return err
 	}
 	b.SetApplied(index, term, membership)
-	it := from.NewIter(nil, nil)
+	it := source.NewIter(nil, nil)
 	for ok := it.First(); ok; ok = it.Next() {
 		b.Set(it.Key(), it.Value())
 	}
 	return it.Close()
 }
 
-func installState(to, from *statestore.Replica) (err error) {
-	snapshot, err := from.Snapshot()
+func installState(target, source *statestore.Replica) (err error) {
+	snapshot, err := source.Snapshot()
 	if err != nil {
 		return err
 	}
 	defer snapshot.Close()
-	install := to.NewInstall(snapshot.Mark)
+	install := target.NewInstall(snapshot.Mark)
 	defer func() { err = errors.Join(err, install.Abort()) }()
 	for {
 		chunk, err := snapshot.Next()

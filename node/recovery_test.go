@@ -13,34 +13,34 @@ import (
 // only some nodes.
 func TestARecoveryIsOrderedAgain(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		for _, n := range nodes {
 			n.kill()
 		}
-		one, other := nodes[0].dir(), nodes[1].dir()
-		first, err := RecoverConfig(one)
+		firstDir, secondDir := nodes[0].dir(), nodes[1].dir()
+		first, err := RecoverConfig(firstDir)
 		if err != nil {
 			t.Fatal(err)
 		}
-		again, err := RecoverConfig(one)
-		if err != nil || again != first {
-			t.Errorf("first to follow was %q, then %q: %v", first, again, err)
+		repeated, err := RecoverConfig(firstDir)
+		if err != nil || repeated != first {
+			t.Errorf("the first recovery returned %q, and its repetition %q: %v", first, repeated, err)
 		}
-		if err := FollowConfig(other, again); err != nil {
+		if err := FollowConfig(secondDir, repeated); err != nil {
 			t.Error(err)
 		}
 		n := cl.start(0)
 		cl.Start(1)
 		wait.For(t, "a leader of the config group", func() bool { _, leads := n.ctrl.Maps().Current().Group(raft.ConfigGroup); return leads })
 		n.stop()
-		if r, err := InspectConfig(one); err != nil {
+		if r, err := InspectConfig(firstDir); err != nil {
 			t.Error(err)
 		} else if r.Follow != first {
 			t.Errorf("the node says that others follow %q, not %q", r.Follow, first)
 		}
 		// After the node has run, another call starts a new recovery.
-		if next, err := RecoverConfig(one); err != nil || next == first {
-			t.Errorf("then %q, as before: %v", next, err)
+		if next, err := RecoverConfig(firstDir); err != nil || next == first {
+			t.Errorf("a recovery after the node has run returns %q, want a new value: %v", next, err)
 		}
 	})
 }
@@ -49,7 +49,7 @@ func TestARecoveryIsOrderedAgain(t *testing.T) {
 // config group, even if that replica is still empty.
 func TestARecoveryIsOver(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		nodes[2].stop()
 		log, err := openStoppedLog(nodes[2].dir())
 		if err != nil {
@@ -75,8 +75,8 @@ func TestARecoveryIsOver(t *testing.T) {
 // switch again.
 func TestAMistakenRecoveryIsCorrected(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
-		succeed(nodes[0].client().Put(patient(t), "key", []byte("value")))(t)
+		nodes := cl.createCluster(3)
+		succeed(nodes[0].client().Put(longContext(t), "key", []byte("value")))(t)
 		for _, n := range nodes {
 			n.kill()
 		}
@@ -94,7 +94,7 @@ func TestAMistakenRecoveryIsCorrected(t *testing.T) {
 			cl.Start(n.index)
 		}
 		cl.Settle()
-		succeed(cl.Client().Get(patient(t), "key"))(t)
+		succeed(cl.Client().Get(longContext(t), "key"))(t)
 		for _, n := range nodes {
 			n.kill()
 			if FollowConfigInstead(n.dir(), wrong) == nil {

@@ -49,14 +49,14 @@ func isMarked(dataDir string) bool {
 	return err == nil
 }
 
-// whileUnused calls do while no node can use the data dir. A node locks its log first, and releases it
-// last.
-func whileUnused(dataDir string, do func() error) error {
+// whileUnused calls the function work while no node can use the data dir. A node locks its log first, and
+// releases it last.
+func whileUnused(dataDir string, work func() error) error {
 	claim, err := disk.Take(disk.Private(vfs.Default), filepath.Join(dataDir, "log"), "logstore")
 	if err != nil {
 		return err
 	}
-	return errors.Join(do(), claim.Close())
+	return errors.Join(work(), claim.Close())
 }
 
 // deleteMarked deletes the stores and then the mark. If there is no mark, another process
@@ -99,14 +99,14 @@ func deleteMarked(dataDir string) error {
 	return disk.SyncDir(vfs.Default, dataDir) // If the mark reappeared after a crash, the new node's data would be deleted.
 }
 
-// removedMax limits the duration of IsRemoved.
-const removedMax = 5 * time.Second
+// removedTimeout limits the duration of IsRemoved.
+const removedTimeout = 5 * time.Second
 
 // IsRemoved asks the config group whether an operator has removed this node from the cluster. Only
 // then is its data of no use. shardctrler.ErrNodeRemoved from Failed does not prove it: the cluster
 // may also have forgotten the node in a recovery.
 func (n *Node) IsRemoved(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, removedMax)
+	ctx, cancel := context.WithTimeout(ctx, removedTimeout)
 	defer cancel()
 	removed, err := n.ctrl.IsRemoved(ctx)
 	if err != nil {
@@ -115,8 +115,8 @@ func (n *Node) IsRemoved(ctx context.Context) bool {
 	return removed
 }
 
-// spareTimeout is how long CheckDataIsSpare waits for gossip, which knows no other node right after a start.
-const spareTimeout = 15 * time.Second
+// gossipTimeout is how long CheckDataIsSpare waits for gossip, which knows no other node right after a start.
+const gossipTimeout = 15 * time.Second
 
 // CheckDataIsSpare returns an error if a removed node still has replicas, and the cluster may have lost its own copies
 // since the removal. It checks all groups, because shards may have moved.
@@ -124,7 +124,7 @@ func (n *Node) CheckDataIsSpare(ctx context.Context) error {
 	if len(n.stores.log.Replicas()) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, spareTimeout)
+	ctx, cancel := context.WithTimeout(ctx, gossipTimeout)
 	defer cancel()
 	m, err := n.ctrl.GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true})
 	if err != nil {
@@ -147,18 +147,18 @@ func (n *Node) checkMajorities(clusterID string, groups []*flotillav1.Group) err
 		}
 	}
 	for _, g := range groups {
-		voters, up := 0, 0
+		voters, aliveVoters := 0, 0
 		for _, member := range g.GetMembers() {
 			if member.GetLearner() {
 				continue
 			}
 			voters++
 			if alive[raft.NodeID(member.GetNodeId())] {
-				up++
+				aliveVoters++
 			}
 		}
-		if up <= voters/2 {
-			return fmt.Errorf("only %d of the %d replicas of group %d are up", up, voters, g.GetId())
+		if aliveVoters <= voters/2 {
+			return fmt.Errorf("only %d of the %d replicas of group %d are up", aliveVoters, voters, g.GetId())
 		}
 	}
 	return nil

@@ -29,7 +29,7 @@ func TestDeleteDataIsCompleted(t *testing.T) {
 		}
 		cl.Nodes[0].Name = "renamed"
 		n = cl.start(0)
-		if now, _ := n.identity.log.Identity(); now.RandomID == old.RandomID {
+		if current, _ := n.identity.log.Identity(); current.RandomID == old.RandomID {
 			t.Error("the node has kept its identity")
 		}
 		if _, err := os.Stat(filepath.Join(dir, deletingMark)); !errors.Is(err, os.ErrNotExist) {
@@ -79,7 +79,7 @@ func TestDeleteDataOfARunningNode(t *testing.T) {
 			t.Errorf("deleteMarked without a mark: %v", err)
 		}
 		n = cl.start(0)
-		if now, _ := n.identity.log.Identity(); now.RandomID != old.RandomID {
+		if current, _ := n.identity.log.Identity(); current.RandomID != old.RandomID {
 			t.Error("the node has lost its identity")
 		}
 	})

@@ -14,22 +14,22 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// reach connects the node to other nodes, directly or through a third node.
-type reach struct {
+// connector connects the node to other nodes, directly or through a third node.
+type connector struct {
 	*relay.Relay
 	// relays holds direct connections to the nodes that may act as relays.
 	relays *conns
 }
 
-// relaysReady is how many connections to relays are opened in advance. They save two round
+// relaysPrepared is how many connections to relays are opened in advance. They save two round
 // trips when a link breaks.
-const relaysReady = 4
+const relaysPrepared = 4
 
-// openReach opens the relay through which n.conns and the node's client dial. Its callbacks
+// openConnector opens the relay through which n.conns and the node's client dial. Its callbacks
 // run only later, when n.ctrl is set.
-func (n *Node) openReach(files openFiles) {
-	n.reach.relays = newConns(n.security.credentials(), append(n.env.dialOptions(), grpc.WithIdleTimeout(0)), nil)
-	n.reach.Relay = relay.New(relay.Options{
+func (n *Node) openConnector(files openFiles) {
+	n.connector.relays = newConns(n.security.credentials(), append(n.env.dialOptions(), grpc.WithIdleTimeout(0)), nil)
+	n.connector.Relay = relay.New(relay.Options{
 		Identity: func() (string, raft.NodeID) {
 			id, _ := n.ctrl.Identity()
 			return id.ClusterID, id.Node
@@ -37,13 +37,13 @@ func (n *Node) openReach(files openFiles) {
 		Map:        func() *shardmap.Map { return n.ctrl.Maps().Current() },
 		Pings:      n.transport,
 		Dial:       n.env.connect,
-		Conn:       n.reach.relays.get,
+		Conn:       n.connector.relays.get,
 		CarriedMax: files.relayed,
 		Logger:     n.logger,
 	})
 }
 
-func (r *reach) close() {
+func (r *connector) close() {
 	if r.Relay != nil {
 		r.Relay.Close()
 		r.relays.close()
@@ -55,7 +55,7 @@ func (r *reach) close() {
 func (n *Node) peerUp(id raft.NodeID) {
 	if addr := n.address(id); addr != "" {
 		n.conns.renew(addr)
-		n.reach.relays.prepare(addr, relaysReady)
+		n.connector.relays.prepare(addr, relaysPrepared)
 	}
 }
 
@@ -66,14 +66,14 @@ func (n *Node) peerDown(id raft.NodeID) {
 	if !n.transport.Silent(id) {
 		return // The node has restarted, or is no longer pinged.
 	}
-	n.reach.PeerDown(id)
-	wait := connTimeout + n.transport.Lateness()
-	if n.reach.Uses(id) {
-		wait = 0
+	n.connector.PeerDown(id)
+	delay := connTimeout + n.transport.Lateness()
+	if n.connector.Uses(id) {
+		delay = 0
 	}
-	time.AfterFunc(wait, func() {
+	time.AfterFunc(delay, func() {
 		if n.transport.Silent(id) {
-			n.reach.relays.forget(n.address(id))
+			n.connector.relays.forget(n.address(id))
 		}
 	})
 }
@@ -85,10 +85,10 @@ type remoteDialer struct{ node *Node }
 func (d remoteDialer) Dial(ctx context.Context, to client.Target, deliver func([]*flotillav1.Response, error)) (client.Conn, error) {
 	ctx, cancel := d.prolong(ctx)
 	defer cancel()
-	route := d.node.reach.NewRoute(true)
+	route := d.node.connector.NewRoute(true)
 	route.Sent(1)
 	defer route.Answered(1)
-	conn, err := d.over(route).Dial(ctx, to, func(answers []*flotillav1.Response, err error) {
+	conn, err := d.dialerOver(route).Dial(ctx, to, func(answers []*flotillav1.Response, err error) {
 		route.Answered(len(answers))
 		deliver(answers, err)
 	})
@@ -101,18 +101,18 @@ func (d remoteDialer) Dial(ctx context.Context, to client.Target, deliver func([
 // prolong extends the deadline of a connection attempt while nodes are slow for lack of
 // CPU.
 func (d remoteDialer) prolong(ctx context.Context) (context.Context, context.CancelFunc) {
-	deadline, limited := ctx.Deadline()
-	late := d.node.transport.Lateness()
-	if !limited || late == 0 {
+	deadline, hasDeadline := ctx.Deadline()
+	lateness := d.node.transport.Lateness()
+	if !hasDeadline || lateness == 0 {
 		return ctx, func() {}
 	}
-	longer, cancel := context.WithDeadline(d.node.life.ctx, deadline.Add(2*late))
+	prolonged, cancel := context.WithDeadline(d.node.life.ctx, deadline.Add(2*lateness))
 	stop := context.AfterFunc(ctx, func() {
 		if errors.Is(ctx.Err(), context.Canceled) {
 			cancel()
 		}
 	})
-	return longer, func() { stop(); cancel() }
+	return prolonged, func() { stop(); cancel() }
 }
 
 // routedConn tells its route how many responses are outstanding.
@@ -129,10 +129,10 @@ func (c routedConn) Send(requests []*flotillav1.Request) error {
 
 // DialWatches implements client.WatchDialer.
 func (d remoteDialer) DialWatches(to client.Target) (client.WatchConn, error) {
-	return d.over(d.node.reach.NewWatchRoute()).DialWatches(to)
+	return d.dialerOver(d.node.connector.NewWatchRoute()).DialWatches(to)
 }
 
-func (d remoteDialer) over(route *relay.Route) *client.GRPCDialer {
+func (d remoteDialer) dialerOver(route *relay.Route) *client.GRPCDialer {
 	options := append(d.node.env.dialOptions(), grpc.WithContextDialer(route.Dial), connectParams(handshakeMax))
 	return &client.GRPCDialer{Credentials: d.node.security.credentials(), Options: options}
 }

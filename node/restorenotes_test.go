@@ -16,16 +16,16 @@ import (
 func TestRestoresNameTheirUser(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(3, 3, 1)
+		s.createCluster(3, 3, 1)
 		s.change(enforce(true))
-		operator := v1.NewClusterClient(s.dial(s.nodes[0], s.as("admin")))
+		operator := v1.NewClusterClient(s.dial(s.nodes[0], s.certOf("admin")))
 		m, err := operator.GetMap(t.Context(), &v1.GetMapRequest{Linearizable: true})
 		if err != nil {
 			t.Fatal(err)
 		}
 		var backups []v1.BackupClient
 		for _, n := range s.nodes {
-			backups = append(backups, v1.NewBackupClient(s.dial(n, s.as("admin"))))
+			backups = append(backups, v1.NewBackupClient(s.dial(n, s.certOf("admin"))))
 		}
 		for _, step := range []v1.CloseRequest_Step{v1.CloseRequest_CHECK, v1.CloseRequest_CLOSE, v1.CloseRequest_OPEN_CLEARED} {
 			q := &v1.CloseRequest{ClusterId: m.ClusterId, Group: m.Shards[0].Group, Backup: "b1", Step: step}
@@ -37,7 +37,7 @@ func TestRestoresNameTheirUser(t *testing.T) {
 			})
 		}
 		note := &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Restore{Restore: &v1.RestoreNote{Backup: "b2"}}}
-		if _, err := v1.NewAccessClient(s.dial(s.nodes[0], s.as("admin"))).ChangeAccess(t.Context(), note); status.Code(err) != codes.PermissionDenied {
+		if _, err := v1.NewAccessClient(s.dial(s.nodes[0], s.certOf("admin"))).ChangeAccess(t.Context(), note); status.Code(err) != codes.PermissionDenied {
 			t.Errorf("a user asks for an event: %v", err)
 		}
 		for _, n := range s.nodes {
@@ -67,12 +67,12 @@ func TestRestoresNameTheirUser(t *testing.T) {
 func TestAnArchiveLearnsWhetherItMayFreeze(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		s.found(1, 1, 1)
+		s.createCluster(1, 1, 1)
 		s.change(setUser("backup", "on %R~* +flotilla|backup"))
 		s.change(enforce(true))
 		q := &v1.DescribeClosureRequest{ClusterId: s.nodes[0].ctrl.Maps().Current().ClusterID}
 		for user, want := range map[string]bool{"backup": false, "admin": true} {
-			r, err := v1.NewClosuresClient(s.dial(s.nodes[0], s.as(user))).Describe(t.Context(), q)
+			r, err := v1.NewClosuresClient(s.dial(s.nodes[0], s.certOf(user))).Describe(t.Context(), q)
 			if err != nil || r.GetMayFreeze() != want {
 				t.Errorf("%s: %v, %v", user, r, err)
 			}

@@ -25,18 +25,18 @@ import (
 // diskSpace tracks the free space on this node's disk and on the disks of other nodes.
 type diskSpace struct {
 	space *disk.Space
-	// ballast is reserved for the next start. A running node never uses it.
+	// ballast is a file that reserves disk space for the next start. A running node never uses it.
 	ballast *disk.Ballast
-	// spare is reserved for reclaim.
-	spare *disk.Ballast
-	// scarce is true if at least one node has no space for new data.
-	scarce atomic.Bool
+	// reclaimBallast is released while the method reclaim works on a full disk.
+	reclaimBallast *disk.Ballast
+	// isScarce is true if at least one node has no space for new data.
+	isScarce atomic.Bool
 	// refused counts the writes that were refused for lack of space.
 	refused atomic.Uint64
 	// handedOverAt is when watchDiskSpace last transferred leaderships.
 	handedOverAt time.Time
-	// gaveUp is when a snapshot was last refused because the disk was full, or nil.
-	gaveUp atomic.Pointer[time.Time]
+	// snapshotRefusedAt is when a snapshot was last refused because the disk was full, or nil.
+	snapshotRefusedAt atomic.Pointer[time.Time]
 }
 
 // openDiskSpace checks the disk before the stores open. If the disk is full, it releases the
@@ -45,41 +45,41 @@ func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *pro
 	if err := disk.Protect(fs, dataDir, "log", "state"); err != nil {
 		logger.Warn("could not restrict access to the data dir", "error", err)
 	}
-	r := &diskSpace{
-		space:   disk.NewSpace(fs, dataDir, logger),
-		ballast: disk.NewBallast(fs, dataDir, "ballast"),
-		spare:   disk.NewBallast(fs, dataDir, "ballast-deletes"),
+	d := &diskSpace{
+		space:          disk.NewSpace(fs, dataDir, logger),
+		ballast:        disk.NewBallast(fs, dataDir, "ballast"),
+		reclaimBallast: disk.NewBallast(fs, dataDir, "ballast-deletes"),
 	}
-	if r.space.Level() == disk.Out {
-		r.ballast.Release()
+	if d.space.Level() == disk.Out {
+		d.ballast.Release()
 	}
 	registry.MustRegister(
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "flotilla_disk_free_bytes", Help: "Free space on the disk of the data dir."},
-			func() float64 { free, _ := r.space.Free(); return float64(free) }),
+			func() float64 { free, _ := d.space.Free(); return float64(free) }),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "flotilla_disk_reserve_bytes", Help: "Reserved disk space. With less free space, writes of new data are refused."},
-			func() float64 { _, reserve := r.space.Free(); return float64(reserve) }),
+			func() float64 { _, reserve := d.space.Free(); return float64(reserve) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "flotilla_writes_refused_no_space_total", Help: "Writes refused because most nodes of their group have no disk space."},
-			func() float64 { return float64(r.refused.Load()) }),
+			func() float64 { return float64(d.refused.Load()) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "flotilla_disk_full_errors_total", Help: "Writes to the disk that failed because it was full."},
-			func() float64 { return float64(r.space.Refused()) }),
+			func() float64 { return float64(d.space.Refused()) }),
 	)
-	return r
+	return d
 }
 
 // opened is called when the stores are open. It refills the ballast for the next start, as
 // far as there is space.
-func (r *diskSpace) opened() {
-	r.space.Opened()
-	r.ballast.Fill()
-	r.spare.Fill()
+func (d *diskSpace) opened() {
+	d.space.Opened()
+	d.ballast.Fill()
+	d.reclaimBallast.Fill()
 }
 
 // watchDiskSpace checks the free space until the node stops, and tells the other nodes.
 func (n *Node) watchDiskSpace() {
-	r := n.stores.diskSpace
+	d := n.stores.diskSpace
 	// Writers that wait for disk space must end even while this goroutine waits for a
 	// worker, which may be one of them.
-	context.AfterFunc(n.life.ctx, r.space.Close)
+	context.AfterFunc(n.life.ctx, d.space.Close)
 	ticker := tick.New(disk.SpaceEvery)
 	defer ticker.Stop()
 	for {
@@ -89,23 +89,23 @@ func (n *Node) watchDiskSpace() {
 		case <-n.life.ctx.Done():
 			return
 		}
-		level := r.space.Refresh(time.Now())
+		level := d.space.Refresh(time.Now())
 		if level == disk.Roomy {
-			r.ballast.Fill()
-			r.spare.Fill()
+			d.ballast.Fill()
+			d.reclaimBallast.Fill()
 		}
 		host := n.host.Load()
 		if host == nil {
 			continue
 		}
 		n.transport.TellDiskFull(uint32(level))
-		r.scarce.Store(level != disk.Roomy || n.othersLackSpace())
+		d.isScarce.Store(level != disk.Roomy || n.othersLackSpace())
 		host.SpareRoom(level != disk.Roomy)
-		free, total := r.space.Size()
+		free, total := d.space.Size()
 		host.ArchiveLogMax(archiveLogLimit(free, total, shareOpenFiles(n.options.OpenFiles).archives))
 		host.NoRoom(level == disk.Out)
-		if now := time.Now(); level != disk.Roomy && now.Sub(r.handedOverAt) >= handOverEvery {
-			r.handedOverAt = now
+		if now := time.Now(); level != disk.Roomy && now.Sub(d.handedOverAt) >= handOverEvery {
+			d.handedOverAt = now
 			n.transferToNodesWithSpace(host)
 		}
 	}
@@ -128,13 +128,13 @@ func (n *Node) othersLackSpace() bool {
 	return false
 }
 
-// unheard is the disk level of a node that has been silent for unheardAfter, so that the
+// levelSilent is the disk level of a node that has been silent for silentAfter, so that the
 // majority has to do without it. A node that is silent for a shorter time keeps the level
 // that it sent last. Otherwise a write would get a permanent refusal although the group
 // could accept it soon after.
 const (
-	unheard      = disk.Out + 1
-	unheardAfter = 10 * time.Second
+	levelSilent = disk.Out + 1
+	silentAfter = 10 * time.Second
 )
 
 // levelOf returns how full a node's disk is.
@@ -146,8 +146,8 @@ func (n *Node) levelOf(id raft.NodeID) disk.Level {
 	if n.env.clock != nil {
 		now = n.env.clock
 	}
-	if l, known := n.transport.Liveness(id); !known || now().Sub(l.HeardAt) > unheardAfter {
-		return unheard
+	if l, known := n.transport.Liveness(id); !known || now().Sub(l.HeardAt) > silentAfter {
+		return levelSilent
 	}
 	return disk.Level(min(n.transport.DiskFull(id), uint32(disk.Out)))
 }
@@ -165,21 +165,21 @@ func levelOfMajority(levels []disk.Level) disk.Level {
 // noSpaceReason says why a group refuses new data. It returns "" if the group accepts it, which
 // needs free space on a majority of its voters. It is called for each write.
 func (n *Node) noSpaceReason(id raft.GroupID) string {
-	r := n.stores.diskSpace
-	if !r.scarce.Load() {
+	d := n.stores.diskSpace
+	if !d.isScarce.Load() {
 		return ""
 	}
-	level, full := n.levelOfGroup(id)
-	if level == disk.Roomy || level == unheard {
+	level, fullNodes := n.levelOfGroup(id)
+	if level == disk.Roomy || level == levelSilent {
 		return ""
 	}
-	r.refused.Add(1)
-	return fmt.Sprintf("no space left on the nodes of group %d (%s): delete data or free space on their disks", id, strings.Join(full, ", "))
+	d.refused.Add(1)
+	return fmt.Sprintf("no space left on the nodes of group %d (%s): delete data or free space on their disks", id, strings.Join(fullNodes, ", "))
 }
 
 // levelOfGroup returns the levelOfMajority of a group's voters, and the names of those
 // whose disks have no space.
-func (n *Node) levelOfGroup(id raft.GroupID) (level disk.Level, full []string) {
+func (n *Node) levelOfGroup(id raft.GroupID) (level disk.Level, fullNodes []string) {
 	m := n.ctrl.Maps().Current()
 	if m == nil {
 		return disk.Roomy, nil
@@ -193,10 +193,10 @@ func (n *Node) levelOfGroup(id raft.GroupID) (level disk.Level, full []string) {
 		level := n.levelOf(member.Node)
 		levels = append(levels, level)
 		if node, ok := m.Node(member.Node); ok && (level == disk.Low || level == disk.Out) {
-			full = append(full, cmp.Or(node.Name, fmt.Sprint(node.ID)))
+			fullNodes = append(fullNodes, cmp.Or(node.Name, fmt.Sprint(node.ID)))
 		}
 	}
-	return levelOfMajority(levels), full
+	return levelOfMajority(levels), fullNodes
 }
 
 // transferToNodesWithSpace transfers leaderships to nodes that have disk space, if there
@@ -222,18 +222,18 @@ func (n *Node) transferToNodesWithSpace(host *multiraft.Host) {
 	}
 }
 
-// smallBytes is the size up to which a node accepts an append even if its disk is full.
-const smallBytes = 16 << 10
+// smallAppendBytes is the size up to which a node accepts an append even if its disk is full.
+const smallAppendBytes = 16 << 10
 
-// withoutData drops the large appends of groups for which hasSpace is true: they can commit
+// withoutLargeAppends drops the large appends of groups for which hasSpace is true: they can commit
 // without this node. If no majority has room, the leader refuses new data, so its appends
 // carry deletes, perhaps many at once, and writes accepted earlier. Dropping those would
 // block everything behind them.
-func withoutData(ms []raft.Message, hasSpace func(raft.GroupID) bool) []raft.Message {
+func withoutLargeAppends(ms []raft.Message, hasSpace func(raft.GroupID) bool) []raft.Message {
 	return slices.DeleteFunc(slices.Clone(ms), func(m raft.Message) bool { return isLargeAppend(m) && hasSpace(m.Group) })
 }
 
-// isLargeAppend reports whether m appends entries of more than smallBytes.
+// isLargeAppend reports whether m appends entries of more than smallAppendBytes.
 func isLargeAppend(m raft.Message) bool {
 	a, ok := m.Body.(*raft.AppendEntries)
 	if !ok {
@@ -243,7 +243,7 @@ func isLargeAppend(m raft.Message) bool {
 	for i := range a.Entries {
 		bytes += len(a.Entries[i].Data)
 	}
-	return bytes > smallBytes
+	return bytes > smallAppendBytes
 }
 
 // snapshotPause is how long the node refuses snapshots after one did not fit on the disk.
@@ -251,20 +251,20 @@ func isLargeAppend(m raft.Message) bool {
 // again.
 const snapshotPause = time.Minute
 
-// takeSnapshot installs a snapshot, and gives up when the disk is full.
-func (r *diskSpace) takeSnapshot(install func(next func() ([]byte, error)) error, next func() ([]byte, error)) error {
-	if at := r.gaveUp.Load(); at != nil && time.Since(*at) < snapshotPause && r.space.Level() != disk.Roomy {
+// installIfRoom installs a snapshot, and gives up when the disk is full.
+func (d *diskSpace) installIfRoom(install func(next func() ([]byte, error)) error, next func() ([]byte, error)) error {
+	if refusedAt := d.snapshotRefusedAt.Load(); refusedAt != nil && time.Since(*refusedAt) < snapshotPause && d.space.Level() != disk.Roomy {
 		return statestore.ErrNoRoom
 	}
 	err := install(func() ([]byte, error) {
-		if r.space.Level() == disk.Out {
+		if d.space.Level() == disk.Out {
 			return nil, statestore.ErrNoRoom
 		}
 		return next()
 	})
 	if errors.Is(err, statestore.ErrNoRoom) {
 		now := time.Now()
-		r.gaveUp.Store(&now)
+		d.snapshotRefusedAt.Store(&now)
 	}
 	return err
 }
@@ -273,12 +273,12 @@ func (r *diskSpace) takeSnapshot(install func(next func() ([]byte, error)) error
 func (n *Node) diskSpaceWarnings() []string {
 	space := n.stores.diskSpace.space
 	free, reserve := space.Free()
-	left := fmt.Sprintf("%d MiB are free on the disk of %s", free>>20, n.options.DataDir)
+	freeText := fmt.Sprintf("%d MiB are free on the disk of %s", free>>20, n.options.DataDir)
 	switch space.Level() {
 	case disk.Low:
-		return []string{fmt.Sprintf("%s, less than the reserve of %d MiB: groups with most of their nodes in this state refuse new data, reads and deletes still work", left, reserve>>20)}
+		return []string{fmt.Sprintf("%s, less than the reserve of %d MiB: groups with most of their nodes in this state refuse new data, reads and deletes still work", freeText, reserve>>20)}
 	case disk.Out:
-		return []string{left + ": the disk is full, and the node accepts no new data"}
+		return []string{freeText + ": the disk is full, and the node accepts no new data"}
 	}
 	return nil
 }

@@ -13,7 +13,7 @@ import (
 func TestLevelOfMajority(t *testing.T) {
 	const r, l, o = disk.Roomy, disk.Low, disk.Out
 	for _, c := range []struct {
-		about  string
+		name   string
 		levels []disk.Level
 		want   disk.Level
 	}{
@@ -23,13 +23,13 @@ func TestLevelOfMajority(t *testing.T) {
 		{"two full disks of three", []disk.Level{r, l, o}, l},
 		{"two full disks of five", []disk.Level{o, r, l, r, r}, r},
 		{"three full disks of five", []disk.Level{o, r, l, r, l}, l},
-		{"a full disk and a dead node: both others are needed", []disk.Level{r, l, unheard}, l},
-		{"a dead node of three", []disk.Level{unheard, r, r}, r},
-		{"no majority: that is another matter", []disk.Level{unheard, l, unheard}, unheard},
+		{"a full disk and a dead node: both others are needed", []disk.Level{r, l, levelSilent}, l},
+		{"a dead node of three", []disk.Level{levelSilent, r, r}, r},
+		{"most nodes are silent, so space is not the problem", []disk.Level{levelSilent, l, levelSilent}, levelSilent},
 		{"two replicas", []disk.Level{r, l}, l},
 	} {
 		if got := levelOfMajority(c.levels); got != c.want {
-			t.Errorf("%s: %d, want %d", c.about, got, c.want)
+			t.Errorf("%s: %d, want %d", c.name, got, c.want)
 		}
 	}
 }
@@ -38,19 +38,19 @@ func TestLevelOfMajority(t *testing.T) {
 // Without a new leader's first entry nothing could be read after a restart, and without
 // deletes no space could be freed.
 func TestFullDisksTakeSmallEntries(t *testing.T) {
-	with := func(sizes ...int) raft.Message {
+	appendOf := func(sizes ...int) raft.Message {
 		a := &raft.AppendEntries{}
 		for _, size := range sizes {
 			a.Entries = append(a.Entries, raft.Entry{Data: make([]byte, size)})
 		}
 		return raft.Message{Body: a}
 	}
-	for _, m := range []raft.Message{with(), with(0), with(100, 100), {Body: &raft.RequestVote{}}} {
+	for _, m := range []raft.Message{appendOf(), appendOf(0), appendOf(100, 100), {Body: &raft.RequestVote{}}} {
 		if isLargeAppend(m) {
 			t.Errorf("%+v is dropped", m.Body)
 		}
 	}
-	if !isLargeAppend(with(smallBytes/2, smallBytes/2, 1)) {
+	if !isLargeAppend(appendOf(smallAppendBytes/2, smallAppendBytes/2, 1)) {
 		t.Error("a large append does not count as large")
 	}
 }
@@ -60,13 +60,13 @@ func TestFullDisksTakeSmallEntries(t *testing.T) {
 // space could be freed.
 func TestFullGroupsTakeDeletes(t *testing.T) {
 	const roomy, full raft.GroupID = 2, 3
-	much := []raft.Entry{{Data: make([]byte, smallBytes+1)}}
+	largeEntries := []raft.Entry{{Data: make([]byte, smallAppendBytes+1)}}
 	var ms []raft.Message
 	for _, group := range []raft.GroupID{roomy, full} {
-		ms = append(ms, raft.Message{Group: group, Body: &raft.AppendEntries{Entries: much}}, raft.Message{Group: group, Body: &raft.AppendEntries{}})
+		ms = append(ms, raft.Message{Group: group, Body: &raft.AppendEntries{Entries: largeEntries}}, raft.Message{Group: group, Body: &raft.AppendEntries{}})
 	}
 	var taken []raft.GroupID
-	for _, m := range withoutData(ms, func(id raft.GroupID) bool { return id == roomy }) {
+	for _, m := range withoutLargeAppends(ms, func(id raft.GroupID) bool { return id == roomy }) {
 		taken = append(taken, m.Group)
 	}
 	if want := []raft.GroupID{roomy, full, full}; !slices.Equal(taken, want) {

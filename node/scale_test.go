@@ -24,8 +24,8 @@ type scaleCluster struct {
 	*testing.T
 	cl    *world
 	nodes []testNode
-	// made is the number of replicas ever created, as of the last call of balanced.
-	made int
+	// replicasMade is the number of replicas ever created, as of the last call of waitBalanced.
+	replicasMade int
 }
 
 func (s *scaleCluster) add() { s.nodes = append(s.nodes, s.cl.add()) }
@@ -52,60 +52,60 @@ func (s *scaleCluster) fill(size int64) {
 
 // replicas returns the lowest and highest number of replicas on the given nodes, and the
 // number of replicas ever created.
-func (s *scaleCluster) replicas(on []testNode) (least, most, made int) {
+func (s *scaleCluster) replicas(nodes []testNode) (lowest, highestCount, replicasMade int) {
 	m := s.nodes[1].ctrl.Maps().Current()
-	has := make(map[uint64]int)
+	counts := make(map[uint64]int)
 	for _, g := range m.Groups {
 		if g.ID == 1 {
 			continue
 		}
 		highest := 0
 		for _, member := range g.Members {
-			has[uint64(member.Node)]++
+			counts[uint64(member.Node)]++
 			highest = max(highest, int(member.Replica))
 		}
-		made += highest
+		replicasMade += highest
 	}
-	least = 1 << 30
-	for _, n := range on {
-		least = min(least, has[uint64(n.id())])
-		most = max(most, has[uint64(n.id())])
+	lowest = 1 << 30
+	for _, n := range nodes {
+		lowest = min(lowest, counts[uint64(n.id())])
+		highestCount = max(highestCount, counts[uint64(n.id())])
 	}
-	return least, most, made
+	return lowest, highestCount, replicasMade
 }
 
-// balanced waits until all replicas are spread evenly over the given nodes. Meanwhile it
+// waitBalanced waits until all replicas are spread evenly over the given nodes. Meanwhile it
 // checks each second whether the status reports progress.
-func (s *scaleCluster) balanced(what string, on []testNode) {
+func (s *scaleCluster) waitBalanced(step string, nodes []testNode) {
 	s.Helper()
-	began, shown := time.Now(), time.Now()
+	began, checkedAt := time.Now(), time.Now()
 	// checks counts the status calls. reports counts those that showed progress.
 	checks, reports := 0, 0
 	wait.Within(s, 10*time.Minute, func() error {
-		if time.Since(shown) > time.Second {
-			shown = time.Now()
+		if time.Since(checkedAt) > time.Second {
+			checkedAt = time.Now()
 			status, err := s.cl.StatusAt(1)
 			if err != nil {
-				s.Errorf("%s: %v", what, err)
+				s.Errorf("%s: %v", step, err)
 			}
 			checks++
 			if len(status.GetWaitingFor())+len(status.GetMoves()) > 0 {
 				reports++
 			}
 		}
-		if least, most, _ := s.replicas(on); most-least > 1 {
-			return fmt.Errorf("%s: %d to %d replicas a node", what, least, most)
+		if least, most, _ := s.replicas(nodes); most-least > 1 {
+			return fmt.Errorf("%s: %d to %d replicas a node", step, least, most)
 		}
-		return checkPlacement(s.nodes[1], on...)
+		return checkPlacement(s.nodes[1], nodes...)
 	})
-	least, most, made := s.replicas(on)
-	s.Logf("%s: balanced after %v, %d replicas were made; each node has %d to %d", what, time.Since(began).Round(100*time.Millisecond), made-s.made, least, most)
-	if moved := made - s.made; s.made > 0 && moved > most+2 {
-		s.Errorf("%s: %d replicas were made, %d would do", what, moved, most)
+	least, most, made := s.replicas(nodes)
+	s.Logf("%s: balanced after %v, %d replicas were made; each node has %d to %d", step, time.Since(began).Round(100*time.Millisecond), made-s.replicasMade, least, most)
+	if moved := made - s.replicasMade; s.replicasMade > 0 && moved > most+2 {
+		s.Errorf("%s: %d replicas were made, %d would do", step, moved, most)
 	}
-	s.made = made
+	s.replicasMade = made
 	if checks > 2 && reports == 0 {
-		s.Errorf("%s: none of %d status calls showed progress", what, checks)
+		s.Errorf("%s: none of %d status calls showed progress", step, checks)
 	}
 }
 
@@ -133,21 +133,21 @@ func TestLongTenNodes(t *testing.T) {
 	began := time.Now()
 	s.fill(*scaleBytes)
 	t.Logf("%d bytes of values written in %v", *scaleBytes, time.Since(began).Round(100*time.Millisecond))
-	s.balanced("at first", s.nodes)
+	s.waitBalanced("at first", s.nodes)
 
-	l := increment(t, []*client.Client{s.nodes[1].client()}, numbered("counter", 8), 8, 0)
+	writers := increment(t, []*client.Client{s.nodes[1].client()}, numbered("counter", 8), 8, 0)
 	s.add()
 	s.cl.WaitReady(len(s.nodes) - 1)
-	s.balanced("a node is added", s.nodes)
+	s.waitBalanced("a node is added", s.nodes)
 	drained, dead := s.nodes[4], s.nodes[7]
 	if _, err := s.nodes[1].ctrl.ChangeCluster(ctx, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: uint64(drained.id())}}); err != nil {
 		t.Fatal(err)
 	}
 	rest := without(s.nodes, drained)
-	s.balanced("a node is drained", rest)
+	s.waitBalanced("a node is drained", rest)
 	dead.stop()
-	s.balanced("a node is dead", without(rest, dead))
-	l.stop()
+	s.waitBalanced("a node is dead", without(rest, dead))
+	writers.stop()
 }
 
 func without(nodes []testNode, n testNode) (rest []testNode) {

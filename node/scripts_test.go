@@ -13,37 +13,37 @@ import (
 // transaction would fail otherwise.
 func TestScriptsAtAnyNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		clients := make([]*redis.Client, len(nodes))
 		for i, n := range nodes {
 			clients[i] = n.redis()
 		}
 		loaded := clients[0].ScriptLoad(t.Context(), "return redis.call('incr', KEYS[1])").Val()
-		run := redis.NewScript("return redis.call('decr', KEYS[1])")
-		if err := run.Eval(t.Context(), clients[0], []string{"k"}).Err(); err != nil {
+		evaluated := redis.NewScript("return redis.call('decr', KEYS[1])")
+		if err := evaluated.Eval(t.Context(), clients[0], []string{"k"}).Err(); err != nil {
 			t.Fatal(err)
 		}
-		both := func(c *redis.Client) {
+		runBoth := func(c *redis.Client) {
 			t.Helper()
 			_, err := c.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
 				p.EvalSha(t.Context(), loaded, []string{"k"})
-				p.EvalSha(t.Context(), run.Hash(), []string{"k"})
+				p.EvalSha(t.Context(), evaluated.Hash(), []string{"k"})
 				return nil
 			})
 			if err != nil {
 				t.Error(err)
 			}
 		}
-		both(clients[1])
+		runBoth(clients[1])
 		nodes[2].stop()
 		nodes[2] = cl.start(2)
 		cl.WaitReady(2)
-		both(nodes[2].redis())
+		runBoth(nodes[2].redis())
 		if got := clients[0].Get(t.Context(), "k").Val(); got != "-1" {
 			t.Errorf("the scripts counted %s, want -1", got)
 		}
 		clients[1].ScriptFlush(t.Context())
-		if exists := clients[0].ScriptExists(t.Context(), loaded, run.Hash()).Val(); exists[0] || exists[1] {
+		if exists := clients[0].ScriptExists(t.Context(), loaded, evaluated.Hash()).Val(); exists[0] || exists[1] {
 			t.Errorf("after SCRIPT FLUSH, scripts are there: %v", exists)
 		}
 	})
@@ -53,7 +53,7 @@ func TestScriptsAtAnyNode(t *testing.T) {
 // transactions too.
 func TestReceiversInScripts(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		for _, n := range nodes {
 			s := n.redis().Subscribe(t.Context(), "news")
 			if _, err := s.Receive(t.Context()); err != nil {

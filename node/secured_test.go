@@ -48,7 +48,7 @@ type secured struct {
 
 func newSecured(t *testing.T, cl *world) *secured {
 	s := &secured{T: t, cl: cl, ca: tlstest.NewCA(t, "ca"), adjust: func(*Options) {}}
-	cl.TLS = s.as("admin")
+	cl.TLS = s.certOf("admin")
 	cl.adjust = func(i int, o *Options) {
 		o.TLS = tlsFiles(t, s.ca, cl.Nodes[i].Host)
 		s.adjust(o)
@@ -72,10 +72,10 @@ func (s *secured) add() testNode {
 	return s.nodes[len(s.nodes)-1]
 }
 
-// found creates a cluster with the usual users.
-func (s *secured) found(nodes, replicas, groups int) {
+// createCluster creates a cluster with the usual users.
+func (s *secured) createCluster(nodes, replicas, groups int) {
 	s.Helper()
-	s.nodes = s.cl.foundAs(nodes, cluster.Shape{Replicas: replicas, Groups: groups})
+	s.nodes = s.cl.createClusterAs(nodes, cluster.Shape{Replicas: replicas, Groups: groups})
 	for name, rules := range usualUsers {
 		s.change(setUser(name, rules+" >"+name+"-pw"))
 	}
@@ -108,8 +108,8 @@ func (s *secured) change(r *flotillav1.ChangeAccessRequest) {
 	}
 }
 
-// votes reports whether a node is a voter of a group, as far as it knows.
-func votes(n testNode, group raft.GroupID) bool {
+// isVoter reports whether a node is a voter of a group, as far as it knows.
+func isVoter(n testNode, group raft.GroupID) bool {
 	m := n.ctrl.Maps().Current()
 	if m == nil {
 		return false
@@ -134,7 +134,7 @@ func (s *secured) withCerts(pairs ...tlstest.Pair) *tls.Config {
 	return &tls.Config{RootCAs: s.ca.Pool(), GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate, nil }}
 }
 
-func (s *secured) as(user string) *tls.Config { return s.withCerts(s.ca.User(s, user)) }
+func (s *secured) certOf(user string) *tls.Config { return s.withCerts(s.ca.User(s, user)) }
 
 // dial connects to the gRPC port, without TLS if config is nil.
 func (s *secured) dial(n testNode, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
@@ -143,7 +143,7 @@ func (s *secured) dial(n testNode, config *tls.Config, options ...grpc.DialOptio
 
 func (s *secured) client(n testNode, user string) *client.Client {
 	s.Helper()
-	return s.cl.ClientAs(s.as(user), n.index)
+	return s.cl.ClientAs(s.certOf(user), n.index)
 }
 
 // redisConn is one connection to a Redis port. Unlike a client library, it never reconnects
@@ -153,8 +153,8 @@ type redisConn struct {
 	replies *bufio.Reader
 }
 
-// closed stands for the reply if the node has closed the connection.
-const closed = "(closed)"
+// replyClosed stands for the reply if the node has closed the connection.
+const replyClosed = "(closed)"
 
 func (s *secured) redis(addr string, config *tls.Config) redisConn {
 	s.Helper()
@@ -172,24 +172,24 @@ func (s *secured) redis(addr string, config *tls.Config) redisConn {
 	return redisConn{secure, bufio.NewReader(secure)}
 }
 
-func (l redisConn) send(command string) {
-	l.conn.SetDeadline(time.Now().Add(answerTimeout))
+func (c redisConn) send(command string) {
+	c.conn.SetDeadline(time.Now().Add(answerTimeout))
 	// If the write fails, the next read fails too.
-	io.WriteString(l.conn, command+"\r\n")
+	io.WriteString(c.conn, command+"\r\n")
 }
 
-func (l redisConn) do(command string) string {
-	l.send(command)
-	return l.next()
+func (c redisConn) do(command string) string {
+	c.send(command)
+	return c.next()
 }
 
 // next returns the next reply, with spaces between the elements of an array.
-func (l redisConn) next() string {
-	line, err := l.replies.ReadString('\n')
-	if e, is := err.(net.Error); is && e.Timeout() {
+func (c redisConn) next() string {
+	line, err := c.replies.ReadString('\n')
+	if e, ok := err.(net.Error); ok && e.Timeout() {
 		return "(no reply)"
 	} else if err != nil {
-		return closed
+		return replyClosed
 	}
 	kind, text := line[0], strings.TrimSpace(line[1:])
 	size, _ := strconv.Atoi(text)
@@ -198,25 +198,25 @@ func (l redisConn) next() string {
 		return "(nil)"
 	case kind == '$':
 		bulk := make([]byte, size+2)
-		io.ReadFull(l.replies, bulk)
+		io.ReadFull(c.replies, bulk)
 		return string(bulk[:size])
 	case kind == '*':
 		elements := make([]string, size)
 		for i := range elements {
-			elements[i] = l.next()
+			elements[i] = c.next()
 		}
 		return strings.Join(elements, " ")
 	}
 	return text
 }
 
-// expect sends commands and checks their replies. In talk, each command is followed by the
+// expect sends commands and checks their replies. In commandsAndReplies, each command is followed by the
 // expected beginning of its reply.
-func (s *secured) expect(l redisConn, talk ...string) {
+func (s *secured) expect(conn redisConn, commandsAndReplies ...string) {
 	s.Helper()
-	for i := 0; i < len(talk); i += 2 {
-		if got := l.do(talk[i]); !strings.HasPrefix(got, talk[i+1]) {
-			s.Errorf("%s at %s: %s, want %s", talk[i], l.conn.RemoteAddr(), got, talk[i+1])
+	for i := 0; i < len(commandsAndReplies); i += 2 {
+		if got := conn.do(commandsAndReplies[i]); !strings.HasPrefix(got, commandsAndReplies[i+1]) {
+			s.Errorf("%s at %s: %s, want %s", commandsAndReplies[i], conn.conn.RemoteAddr(), got, commandsAndReplies[i+1])
 		}
 	}
 }
@@ -229,7 +229,7 @@ func (s *secured) browse(n testNode, config *tls.Config, request, login string) 
 	if err != nil {
 		s.Fatal(err)
 	}
-	if name, password, given := strings.Cut(login, ":"); given {
+	if name, password, hasLogin := strings.Cut(login, ":"); hasLogin {
 		r.SetBasicAuth(name, password)
 	}
 	response, err := s.cl.Browser(config).Do(r)

@@ -29,11 +29,11 @@ type servers struct {
 	// pool runs the commands of the Redis port. client is its first client, which also does all other work.
 	pool   clientPool
 	client *client.Client
-	// own is the same as client. It is atomic, because the replica groups' server may read
+	// sharedClient is the same as client. It is atomic, because the replica groups' server may read
 	// it before it is set.
-	own  atomic.Pointer[client.Client]
-	resp *resp.Server
-	http *httpServer
+	sharedClient atomic.Pointer[client.Client]
+	resp         *resp.Server
+	http         *httpServer
 	// etcd is nil if the etcd port is closed.
 	etcd *door.Server
 
@@ -47,43 +47,43 @@ type servers struct {
 
 // startServers begins to serve: gRPC, the controller's loops, the client, RESP and HTTP.
 // limits has the number of connections for each port.
-func (n *Node) startServers(limits clients) error {
-	d := &n.servers
+func (n *Node) startServers(limits clientLimits) error {
+	s := &n.servers
 	spare := semaphore.NewWeighted(int64(limits.spare))
-	callers := &gate{Listener: n.listeners.grpc, portName: "gRPC", max: limits.grpc, spare: spare, nodes: true, logger: n.logger,
+	grpcGate := &gate{Listener: n.listeners.grpc, portName: "gRPC", max: limits.grpc, spare: spare, servesNodes: true, logger: n.logger,
 		refusals: &n.vitals.connectionRefusals}
-	d.guard = n.newGuard()
-	d.grpc = n.newGRPCServer(callers)
-	d.health = newHealthService(n.serves)
-	n.transport.Register(d.grpc)
-	flotillav1.RegisterKVServer(d.grpc, n.kv)
-	flotillav1.RegisterClusterServer(d.grpc, n.ctrl)
-	flotillav1.RegisterFoundingServer(d.grpc, n.ctrl.Founding())
-	flotillav1.RegisterUpgradesServer(d.grpc, n.ctrl.Upgrades())
-	flotillav1.RegisterSettingsServer(d.grpc, n.ctrl.Settings())
-	flotillav1.RegisterVerifierServer(d.grpc, n.ctrl.Verifier())
-	flotillav1.RegisterClientsServer(d.grpc, top.NewServer(n.admission))
-	flotillav1.RegisterDiagnosticsServer(d.grpc, n.newDiagnostics())
-	flotillav1.RegisterAccessServer(d.grpc, d.guard)
-	flotillav1.RegisterMigrationServer(d.grpc, n.kv)
-	flotillav1.RegisterClosuresServer(d.grpc, n.closures)
-	n.kv.RegisterBackup(d.grpc, n.copies)
-	n.pubsub.RegisterWith(d.grpc)
-	n.reach.Register(d.grpc)
-	flotillav1.RegisterTunnelsServer(d.grpc, &relay.Tunnels{Relay: n.reach.Relay, WindowBytes: n.clientWindowBytes(), TakeSocket: callers.takeSocket})
-	healthv1.RegisterHealthServer(d.grpc, d.health)
-	reflection.Register(d.grpc)
+	s.guard = n.newGuard()
+	s.grpc = n.newGRPCServer(grpcGate)
+	s.health = newHealthService(n.serves)
+	n.transport.Register(s.grpc)
+	flotillav1.RegisterKVServer(s.grpc, n.kv)
+	flotillav1.RegisterClusterServer(s.grpc, n.ctrl)
+	flotillav1.RegisterFoundingServer(s.grpc, n.ctrl.Founding())
+	flotillav1.RegisterUpgradesServer(s.grpc, n.ctrl.Upgrades())
+	flotillav1.RegisterSettingsServer(s.grpc, n.ctrl.Settings())
+	flotillav1.RegisterVerifierServer(s.grpc, n.ctrl.Verifier())
+	flotillav1.RegisterClientsServer(s.grpc, top.NewServer(n.admission))
+	flotillav1.RegisterDiagnosticsServer(s.grpc, n.newDiagnostics())
+	flotillav1.RegisterAccessServer(s.grpc, s.guard)
+	flotillav1.RegisterMigrationServer(s.grpc, n.kv)
+	flotillav1.RegisterClosuresServer(s.grpc, n.closures)
+	n.kv.RegisterBackup(s.grpc, n.copies)
+	n.pubsub.RegisterWith(s.grpc)
+	n.connector.Register(s.grpc)
+	flotillav1.RegisterTunnelsServer(s.grpc, &relay.Tunnels{Relay: n.connector.Relay, WindowBytes: n.clientWindowBytes(), TakeSocket: grpcGate.takeSocket})
+	healthv1.RegisterHealthServer(s.grpc, s.health)
+	reflection.Register(s.grpc)
 
 	clusterClock := &clusterTime{clock: n.clusterClock}
 	if err := n.openClients(clusterClock); err != nil {
 		return err
 	}
 	var err error
-	d.resp, err = resp.New(resp.Options{
-		Listener:         n.security.respListener(n.held(n.listeners.resp), n.options.RespPassword),
+	s.resp, err = resp.New(resp.Options{
+		Listener:         n.security.respListener(n.delayUntilUsersFetched(n.listeners.resp), n.options.RespPassword),
 		Backend:          &backend{node: n},
 		Users:            n.users,
-		Access:           d.guard,
+		Access:           s.guard,
 		Password:         n.options.RespPassword,
 		PasswordTyped:    n.options.RespPasswordTyped,
 		Admission:        n.admission,
@@ -101,26 +101,26 @@ func (n *Node) startServers(limits clients) error {
 	if err != nil {
 		return err
 	}
-	d.history = requests.NewHistory(func() requests.Counts { return d.resp.Requests().Plus(d.calls.counts()) })
-	browsers := &gate{Listener: n.listeners.http, portName: "HTTP", max: limits.http, logger: n.logger,
+	s.history = requests.NewHistory(func() requests.Counts { return s.resp.Requests().Plus(s.calls.counts()) })
+	httpGate := &gate{Listener: n.listeners.http, portName: "HTTP", max: limits.http, logger: n.logger,
 		refusals: &n.vitals.connectionRefusals}
-	d.http = serveHTTP(n.security.httpListener(browsers), n.metrics.registry, n,
+	s.http = serveHTTP(n.security.httpListener(httpGate), n.metrics.registry, n,
 		httpOptions{pages: n.newPages(limits.http), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
 	if err := n.serveEtcd(limits.etcd, spare); err != nil {
 		return err
 	}
 
-	if err := n.listeners.admit(); err != nil {
+	if err := n.listeners.stopTurningAway(); err != nil {
 		return fmt.Errorf("the gRPC port failed: %w", err)
 	}
 	ctx := n.life.ctx
 	n.life.running.Go(func() {
-		if err := d.grpc.Serve(n.transport.Listener(callers)); err != nil && ctx.Err() == nil {
+		if err := s.grpc.Serve(n.transport.Listener(grpcGate)); err != nil && ctx.Err() == nil {
 			n.fail(fmt.Errorf("the gRPC port failed: %w", err))
 		}
 	})
 	n.life.running.Go(func() {
-		if err := d.resp.Serve(); err != nil && ctx.Err() == nil {
+		if err := s.resp.Serve(); err != nil && ctx.Err() == nil {
 			n.fail(fmt.Errorf("the RESP port failed: %w", err))
 		}
 	})
@@ -130,11 +130,11 @@ func (n *Node) startServers(limits clients) error {
 		n.life.running.Go(func() { n.watchTrust(ctx) })
 	}
 	n.life.running.Go(func() { n.saveClients(ctx) })
-	n.life.running.Go(func() { n.assigned.follow(ctx) })
+	n.life.running.Go(func() { n.assignments.follow(ctx) })
 	n.life.running.Go(func() { n.followPartners(ctx) })
-	n.life.running.Go(func() { d.history.Follow(ctx) })
+	n.life.running.Go(func() { s.history.Follow(ctx) })
 	n.life.running.Go(func() { newGroupWatch(n).follow(ctx) })
-	n.life.running.Go(func() { d.health.follow(ctx) })
+	n.life.running.Go(func() { s.health.follow(ctx) })
 	n.life.running.Go(func() { n.closures.follow(ctx) })
 	n.life.running.Go(func() { n.damage.findings.run(ctx, n.deliverFindings) })
 	n.life.running.Go(func() { n.damage.differences.watch(ctx) })
@@ -144,18 +144,18 @@ func (n *Node) startServers(limits clients) error {
 
 // closeToClients closes the ports that are open, except gRPC: the other nodes need it until
 // the controller and the replica groups' server have closed.
-func (d *servers) closeToClients(ctx context.Context) error {
+func (s *servers) closeToClients(ctx context.Context) error {
 	var errs []error
-	if d.resp != nil {
-		errs = append(errs, d.resp.Close(ctx))
+	if s.resp != nil {
+		errs = append(errs, s.resp.Close(ctx))
 	}
-	if d.etcd != nil {
-		errs = append(errs, d.etcd.Close(ctx))
+	if s.etcd != nil {
+		errs = append(errs, s.etcd.Close(ctx))
 	}
-	if d.http != nil {
-		d.http.stop()
+	if s.http != nil {
+		s.http.stop()
 	}
-	for _, c := range d.pool.clients {
+	for _, c := range s.pool.clients {
 		errs = append(errs, c.Close())
 	}
 	return errors.Join(errs...)

@@ -107,7 +107,7 @@ func startShards(t *testing.T, shards int) *shardCluster {
 		defer close(costs)
 		t.Run(fmt.Sprint(shards), func(t *testing.T) {
 			aloneInWorld(t, func(t *testing.T, cl *world) {
-				n := cl.foundAs(3, cluster.Shape{Shards: shards, Groups: 4})[0]
+				n := cl.createClusterAs(3, cluster.Shape{Shards: shards, Groups: 4})[0]
 				b := &shardBench{T: t, ctx: t.Context(), cl: cl, client: n.client(), redis: n.redis()}
 				costs <- b.measure(shardWork{run: func(*shardBench) { time.Sleep(time.Minute) }})
 				for w := range works {
@@ -287,7 +287,7 @@ type sessionCost struct {
 // 3,072 keys.
 func measureSessions(t *testing.T, shards int, clients []int) (costs []sessionCost) {
 	aloneInWorld(t, func(t *testing.T, cl *world) {
-		n, had := cl.foundAs(1, cluster.Shape{Shards: shards, Groups: 1, Replicas: 1})[0], 0
+		n, had := cl.createClusterAs(1, cluster.Shape{Shards: shards, Groups: 1, Replicas: 1})[0], 0
 		for _, total := range clients {
 			var added []*shardBench
 			for ; had < total; had++ {

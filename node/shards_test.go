@@ -14,14 +14,14 @@ import (
 func TestScansOfManyShardsWhileTheyMove(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const keys = 400
-		n, ctx := cl.foundAs(1, cluster.Shape{Shards: 512, Groups: 2, Replicas: 1})[0], t.Context()
+		n, ctx := cl.createClusterAs(1, cluster.Shape{Shards: 512, Groups: 2, Replicas: 1})[0], t.Context()
 		c, r := n.client(), n.redis()
 		pipeline := r.Pipeline()
 		for i := range keys {
 			pipeline.Set(ctx, fmt.Sprint("key-", i), "value", 0)
 		}
 		succeed(pipeline.Exec(ctx))(t)
-		early, cursor, err := r.Scan(ctx, 0, "", 50).Result()
+		firstKeys, cursor, err := r.Scan(ctx, 0, "", 50).Result()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -57,6 +57,6 @@ func TestScansOfManyShardsWhileTheyMove(t *testing.T) {
 			cl.MoveShardOf(fmt.Sprint("key-", i))
 			scans.Wait()
 		}
-		check("SCAN with an early cursor", scanFrom(cursor, early))
+		check("SCAN with an early cursor", scanFrom(cursor, firstKeys))
 	})
 }

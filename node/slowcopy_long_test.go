@@ -18,7 +18,7 @@ import (
 // may lag. It must be promoted anyway.
 func TestLongADistantLearnerOfABusyGroupBecomesAVoter(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		cl.foundAs(1, cluster.Shape{Groups: 1})
+		cl.createClusterAs(1, cluster.Shape{Groups: 1})
 		kv := cl.Client()
 		cl.add()
 		cl.Settle()

@@ -20,7 +20,7 @@ func TestASlowCopyFromTheLogEnds(t *testing.T) { copySlowly(t, 20, false) }
 // that the copy takes the given number of seconds.
 func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		first := cl.foundAs(1, cluster.Shape{Groups: 1})[0]
+		first := cl.createClusterAs(1, cluster.Shape{Groups: 1})[0]
 		kv := cl.Client()
 		fill := func() { cl.fillShard(int(seconds) / 2) }
 		if bySnapshot {
@@ -66,18 +66,19 @@ func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
 // all the time.
 func TestAShardMovesOverASlowLink(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		cl.foundAs(2, cluster.Shape{Groups: 2, Replicas: 1})
+		cl.createClusterAs(2, cluster.Shape{Groups: 2, Replicas: 1})
 		const values, rate = 9, 50_000
 		key, kv := cl.fillShard(values), cl.Client()
-		shard, from := cl.Locate(key)
-		source := cl.Leader(from)
+		shard, sourceGroup := cl.Locate(key)
+		source := cl.Leader(sourceGroup)
 		cl.Net.Limit(cl.Nodes[source].Host, cl.Nodes[1-source].Host, rate)
-		move := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 5 - from}
+		// The groups are 2 and 3, so this names the other one.
+		move := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 5 - sourceGroup}
 		succeed(cl.Operator(0).MoveShard(t.Context(), move))(t)
 		for range 2 * values * 100_000 / rate {
 			time.Sleep(time.Second)
 			succeed(kv.Incr(t.Context(), key+"counter", 1))(t)
-			if uint64(cl.Node(0).ctrl.Maps().Current().Shards[shard].Group) != from {
+			if uint64(cl.Node(0).ctrl.Maps().Current().Shards[shard].Group) != sourceGroup {
 				return
 			}
 		}

@@ -17,7 +17,7 @@ import (
 func TestANodeSaysThatItStandsStill(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const group = 2
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		leader := func(n testNode) raft.NodeID {
 			m, _, _ := n.host.Load().Leader(group)
 			return m.Node

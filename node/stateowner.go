@@ -8,17 +8,17 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/logstore"
 )
 
-// ownDataDir returns the node's identity, and creates one in a new data dir. It refuses a state directory that was
+// claimDataDir returns the node's identity, and creates one in a new data dir. It refuses a state directory that was
 // written with another log.
-func (n *Node) ownDataDir() (logstore.Identity, error) {
+func (n *Node) claimDataDir() (logstore.Identity, error) {
 	fs, dir := disk.Private(n.env.disk()), filepath.Join(n.options.DataDir, "state")
 	stored, _ := n.stores.log.Identity()
-	marked, err := datadir.CheckOwner(fs, dir, stored.RandomID)
+	hasOwner, err := datadir.CheckOwner(fs, dir, stored.RandomID)
 	if err != nil {
 		return stored, datadir.WrapError(n.options.DataDir, err)
 	}
-	identity, err := n.identity.own(n.options)
-	if err != nil || marked {
+	identity, err := n.identity.loadOrCreate(n.options)
+	if err != nil || hasOwner {
 		return identity, err
 	}
 	// A node must be able to start on a full disk. The next start tries again.

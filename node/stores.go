@@ -35,9 +35,9 @@ type stores struct {
 func (n *Node) openStores(filesMax int) error {
 	s := &n.stores
 	s.cache = n.options.Cache
-	hot := 0 // Nodes that share a cache have the store's small default.
+	keyCacheSize := 0 // Nodes that share a cache have the store's small default.
 	if s.cache == nil {
-		hot = hotBytes(n.budget)
+		keyCacheSize = keyCacheBytes(n.budget)
 		s.cache = pebble.NewCache(int64(n.budget.BlockCache()))
 	} else {
 		s.cache.Ref()
@@ -69,7 +69,7 @@ func (n *Node) openStores(filesMax int) error {
 		OnFatal: n.storeFailed,
 
 		MemTableBytes: uint64(memTableBytes(n.budget)),
-		HotBytes:      hot,
+		HotBytes:      keyCacheSize,
 		Cores:         n.options.Cores,
 		OpenFilesMax:  filesMax,
 		OnDamage:      n.replicaDamaged,

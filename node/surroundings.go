@@ -23,8 +23,8 @@ type environment struct {
 	leaseReads bool
 }
 
-// with returns the environment with the replacements from the options.
-func (s environment) with(o Options) environment {
+// withOptions returns the environment with the replacements from the options.
+func (s environment) withOptions(o Options) environment {
 	if o.Clock != nil {
 		s.clock = o.Clock
 	}

@@ -48,7 +48,7 @@ func (n *Node) openSecurity() error {
 // this node. If Listen has a host name and the certificate names only that, not its
 // address, the node advertises the name instead of the address.
 func (n *Node) loadTLS() (*tlsfiles.Files, error) {
-	advertised, name := n.listeners.hosts[0], n.listeners.ports[0].host()
+	advertised, name := n.listeners.hosts[grpcIndex], n.listeners.ports[grpcIndex].host()
 	files, err := tlsfiles.Load(tlsfiles.Options{Paths: n.options.TLS, Host: advertised, Logger: n.logger})
 	if err == nil || n.options.advertised() != "" || !hosts.IsName(name) {
 		return files, err

@@ -25,13 +25,13 @@ func tlsFiles(t *testing.T, ca *tlstest.CA, hosts ...string) tlsfiles.Paths {
 	return tlsfiles.Paths(files)
 }
 
-// testPort is one of a node's ports. hello is a first request, and word is a part of its
+// testPort is one of a node's ports. request is a first request, and wantText is a part of its
 // response.
 type testPort struct {
-	cl          *world
-	name, addr  string
-	protos      []string
-	hello, word string
+	cl                *world
+	name, addr        string
+	protos            []string
+	request, wantText string
 	// needsCert is true if the port requires a client certificate.
 	needsCert bool
 }
@@ -50,9 +50,9 @@ func portsOf(n, withPassword testNode) []testPort {
 	}
 }
 
-// probe sends hello and returns the response. It uses no TLS if config is nil.
-func (d testPort) probe(config *tls.Config) (string, error) {
-	raw, err := d.cl.Dial(context.Background(), "tcp", d.addr)
+// probe sends the port's request and returns the response. It uses no TLS if config is nil.
+func (p testPort) probe(config *tls.Config) (string, error) {
+	raw, err := p.cl.Dial(context.Background(), "tcp", p.addr)
 	if err != nil {
 		return "", err
 	}
@@ -61,15 +61,15 @@ func (d testPort) probe(config *tls.Config) (string, error) {
 	conn := raw
 	if config != nil {
 		config = config.Clone()
-		config.NextProtos = d.protos
-		config.ServerName, _, _ = net.SplitHostPort(d.addr)
+		config.NextProtos = p.protos
+		config.ServerName, _, _ = net.SplitHostPort(p.addr)
 		conn = tls.Client(raw, config)
 	}
-	if _, err := io.WriteString(conn, d.hello); err != nil {
+	if _, err := io.WriteString(conn, p.request); err != nil {
 		return "", err
 	}
 	answer := make([]byte, 64)
-	n, err := io.ReadAtLeast(conn, answer, len(d.word))
+	n, err := io.ReadAtLeast(conn, answer, len(p.wantText))
 	return string(answer[:n]), err
 }
 
@@ -113,14 +113,14 @@ func TestTLSDoors(t *testing.T) {
 			{"TLS 1.2", upTo(tls.VersionTLS12), false, false},
 			{"plain text", nil, false, false},
 		} {
-			for _, d := range portsOf(n, withPassword) {
-				answer, err := d.probe(caller.config)
-				in := err == nil && strings.Contains(answer, d.word)
-				if want := caller.validCert || caller.validTLS && !d.needsCert; in != want {
-					t.Errorf("%s at %s: let in %v, want %v (%q, %v)", caller.name, d.name, in, want, answer, err)
+			for _, port := range portsOf(n, withPassword) {
+				answer, err := port.probe(caller.config)
+				isAccepted := err == nil && strings.Contains(answer, port.wantText)
+				if want := caller.validCert || caller.validTLS && !port.needsCert; isAccepted != want {
+					t.Errorf("%s at %s: let in %v, want %v (%q, %v)", caller.name, port.name, isAccepted, want, answer, err)
 				}
 				if e, ok := err.(net.Error); ok && e.Timeout() {
-					t.Errorf("%s at %s: neither let in nor refused", caller.name, d.name)
+					t.Errorf("%s at %s: neither let in nor refused", caller.name, port.name)
 				}
 			}
 		}
@@ -144,20 +144,20 @@ func TestTLSHandshakeThatStalls(t *testing.T) {
 			conn net.Conn
 		}
 		var all []stalled
-		for _, d := range ports {
-			for what, hello := range map[string]string{"nothing": "", "half a hello": "\x16\x03\x01\x07\xd0\x01\x00\x07\xcc"} {
-				conn, err := cl.Dial(t.Context(), "tcp", d.addr)
+		for _, port := range ports {
+			for what, request := range map[string]string{"nothing": "", "half a hello": "\x16\x03\x01\x07\xd0\x01\x00\x07\xcc"} {
+				conn, err := cl.Dial(t.Context(), "tcp", port.addr)
 				if err != nil {
 					t.Fatal(err)
 				}
 				defer conn.Close()
-				io.WriteString(conn, hello)
-				all = append(all, stalled{d.name + ", " + what, conn})
+				io.WriteString(conn, request)
+				all = append(all, stalled{port.name + ", " + what, conn})
 			}
 		}
-		for _, d := range ports {
-			if answer, err := d.probe(good); err != nil || !strings.Contains(answer, d.word) {
-				t.Errorf("%s, while others stall: %q, %v", d.name, answer, err)
+		for _, port := range ports {
+			if answer, err := port.probe(good); err != nil || !strings.Contains(answer, port.wantText) {
+				t.Errorf("%s, while others stall: %q, %v", port.name, answer, err)
 			}
 		}
 		for _, s := range all {
@@ -185,13 +185,13 @@ func TestTLSCluster(t *testing.T) {
 			}
 			o.TLS = files[i]
 		}
-		of := func(ca *tlstest.CA) *tls.Config {
+		clientOf := func(ca *tlstest.CA) *tls.Config {
 			return &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 		}
-		cl.TLS = of(old)
-		nodes := cl.found(3)
-		before := cl.ClientAs(of(old), 1)
-		if _, err := before.Put(t.Context(), "k", []byte("1")); err != nil {
+		cl.TLS = clientOf(old)
+		nodes := cl.createCluster(3)
+		oldClient := cl.ClientAs(clientOf(old), 1)
+		if _, err := oldClient.Put(t.Context(), "k", []byte("1")); err != nil {
 			t.Fatal(err)
 		}
 		// Reach every leader through each node's internal client, as the RESP port does.
@@ -215,32 +215,32 @@ func TestTLSCluster(t *testing.T) {
 				tlstest.Files(files[j]).Write(t, pair, step.trusted...)
 				wait.For(t, "the new certificate is in use", func() bool { return presentsCert(n, watcher, pair.Serial(t)) })
 			}
-			if _, err := before.Put(t.Context(), "k", fmt.Append(nil, i)); err != nil {
+			if _, err := oldClient.Put(t.Context(), "k", fmt.Append(nil, i)); err != nil {
 				t.Fatalf("a client from before, at step %d: %v", i, err)
 			}
 		}
-		after := cl.ClientAs(of(next), 0)
-		if item, err := after.Get(t.Context(), "k"); err != nil || string(item.Value) != "2" {
+		newClient := cl.ClientAs(clientOf(next), 0)
+		if item, err := newClient.Get(t.Context(), "k"); err != nil || string(item.Value) != "2" {
 			t.Fatalf("with the new CA: %q, %v", item.Value, err)
 		}
-		short, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		shortCtx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
-		if _, err := cl.ClientAs(of(old), 0).Get(short, "k"); err == nil {
+		if _, err := cl.ClientAs(clientOf(old), 0).Get(shortCtx, "k"); err == nil {
 			t.Error("a client of the old CA is let in")
 		}
 
 		nodes[2].stop()
-		cl.TLS = of(next)
+		cl.TLS = clientOf(next)
 		cl.Start(2)
 		cl.Settle()
-		if _, err := cl.ClientAs(of(next), 2).Put(t.Context(), "k", []byte("3")); err != nil {
+		if _, err := cl.ClientAs(clientOf(next), 2).Put(t.Context(), "k", []byte("3")); err != nil {
 			t.Errorf("through the node that was started again: %v", err)
 		}
 
 		n := cl.add()
-		second, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		registerCtx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		if err := n.WaitRegistered(second); err == nil {
+		if err := n.WaitRegistered(registerCtx); err == nil {
 			t.Error("a node with a certificate of the old CA was registered")
 		}
 	})

@@ -22,15 +22,15 @@ const trustCheckEvery = 10 * time.Second
 // go unnoticed until they break. The node uses the files anyway, because an operator must
 // be able to drop a stolen CA at once.
 func (n *Node) watchTrust(ctx context.Context) {
-	var accepted uint64
+	var testedChanges uint64
 	for tick.Sleep(ctx, trustCheckEvery) == nil {
 		changes, m := n.security.files.Changes(), n.ctrl.Maps().Current()
-		if changes == accepted || m == nil {
+		if changes == testedChanges || m == nil {
 			continue
 		}
 		warning := n.findMismatch(ctx, m)
 		if warning == "" {
-			accepted = changes
+			testedChanges = changes
 			n.security.mismatch.Store(nil)
 		} else if n.security.mismatch.Swap(&warning) == nil {
 			n.logger.Warn("the new TLS files do not match those of another node", "problem", warning)
@@ -45,9 +45,9 @@ func (n *Node) findMismatch(ctx context.Context, m *shardmap.Map) string {
 			continue
 		}
 		// gRPC keeps only the text of a handshake's error.
-		if _, why, failed := strings.Cut(status.Convert(n.connectAnew(ctx, peer.Addr)).Message(), "tls: "); failed {
+		if _, reason, failed := strings.Cut(status.Convert(n.connectAnew(ctx, peer.Addr)).Message(), "tls: "); failed {
 			return fmt.Sprintf("new TLS connections to %s fail (%s): put both the old and the new CA into --tls-ca "+
-				"on all nodes before you restart any", peer.Name, strings.TrimSuffix(why, `"`))
+				"on all nodes before you restart any", peer.Name, strings.TrimSuffix(reason, `"`))
 		}
 	}
 	return ""
@@ -73,8 +73,8 @@ func (n *Node) tlsProblems() (problems []string) {
 	if n.security.files == nil {
 		return nil
 	}
-	if why := n.security.files.Invalid(); why != "" {
-		problems = append(problems, "it could not restart, because its TLS files are invalid: "+why)
+	if reason := n.security.files.Invalid(); reason != "" {
+		problems = append(problems, "it could not restart, because its TLS files are invalid: "+reason)
 	}
 	if mismatch := n.security.mismatch.Load(); mismatch != nil {
 		problems = append(problems, *mismatch)

@@ -15,15 +15,15 @@ func TestReplacingTheCAInTheWrongOrder(t *testing.T) {
 		old, next := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
 		cl.adjust = func(i int, o *Options) { o.TLS = tlsFiles(t, old, cl.Nodes[i].Host) }
 		cl.TLS = &tls.Config{RootCAs: old.Pool(), Certificates: []tls.Certificate{old.Client(t).TLS(t)}}
-		nodes := cl.found(3)
-		step := func(what string, warns bool, at []testNode, signer *tlstest.CA, trusted ...*tlstest.CA) {
+		nodes := cl.createCluster(3)
+		step := func(what string, wantWarning bool, changed []testNode, signer *tlstest.CA, trusted ...*tlstest.CA) {
 			t.Helper()
-			for _, n := range at {
+			for _, n := range changed {
 				tlstest.Files(n.options.TLS).Write(t, signer.Node(t, hostOf(n)), trusted...)
 			}
 			time.Sleep(3 * trustCheckEvery)
 			warnings := succeed(nodes[0].ctrl.GetStatus(t.Context(), new(v1.GetStatusRequest)))(t).Warnings
-			if strings.Contains(strings.Join(warnings, " "), "new TLS connections") != warns {
+			if strings.Contains(strings.Join(warnings, " "), "new TLS connections") != wantWarning {
 				t.Errorf("%s: the warnings are %q", what, warnings)
 			}
 		}

@@ -18,23 +18,23 @@ import (
 // shard moves, and keeps checking the sum.
 func TestMoneyMovesBetweenShards(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
-		const accounts, clients, each = 8, 6, 100
+		nodes := cl.createCluster(3)
+		const accounts, clients, startBalance = 8, 6, 100
 		account := func(i int) string { return keyIn(shardmap.ShardID(2*i), 16) }
-		ctx := patient(t)
+		ctx := longContext(t)
 		c := nodes[0].client()
 		for i := range accounts {
-			if _, err := c.Put(ctx, account(i), []byte(strconv.Itoa(each))); err != nil {
+			if _, err := c.Put(ctx, account(i), []byte(strconv.Itoa(startBalance))); err != nil {
 				t.Fatal(err)
 			}
 		}
 		var callers sync.WaitGroup
 		var transfers, sums atomic.Int64
-		until := time.Now().Add(2 * time.Second)
+		deadline := time.Now().Add(2 * time.Second)
 		for i := range clients {
 			c := nodes[i%len(nodes)].client()
 			callers.Go(func() {
-				for time.Now().Before(until) {
+				for time.Now().Before(deadline) {
 					from, to := rand.IntN(accounts), rand.IntN(accounts-1)
 					if to >= from {
 						to++
@@ -48,25 +48,25 @@ func TestMoneyMovesBetweenShards(t *testing.T) {
 			})
 		}
 		sum := func() (sum int) {
-			all := c.Txn()
+			txn := c.Txn()
 			for i := range accounts {
-				all.Then(client.GetOp(account(i)))
+				txn.Then(client.GetOp(account(i)))
 			}
-			r, err := all.Commit(ctx)
+			r, err := txn.Commit(ctx)
 			if err != nil {
 				t.Errorf("a read of all accounts: %v", err)
-				return accounts * each
+				return accounts * startBalance
 			}
-			for _, one := range r.Results {
-				n, _ := strconv.Atoi(string(one.Item.Value))
+			for _, result := range r.Results {
+				n, _ := strconv.Atoi(string(result.Item.Value))
 				sum += n
 			}
 			return sum
 		}
 		callers.Go(func() {
-			for time.Now().Before(until) {
-				if got := sum(); got != accounts*each {
-					t.Errorf("the accounts have %d together, want %d", got, accounts*each)
+			for time.Now().Before(deadline) {
+				if got := sum(); got != accounts*startBalance {
+					t.Errorf("the accounts have %d together, want %d", got, accounts*startBalance)
 					return
 				}
 				sums.Add(1)
@@ -74,8 +74,8 @@ func TestMoneyMovesBetweenShards(t *testing.T) {
 		})
 		cl.MoveShardOf(account(2))
 		callers.Wait()
-		if got := sum(); got != accounts*each {
-			t.Errorf("the accounts have %d together, want %d", got, accounts*each)
+		if got := sum(); got != accounts*startBalance {
+			t.Errorf("the accounts have %d together, want %d", got, accounts*startBalance)
 		}
 		if transfers.Load() < 100 || sums.Load() < 5 {
 			t.Errorf("only %d transfers and %d sums", transfers.Load(), sums.Load())
@@ -87,8 +87,8 @@ func TestMoneyMovesBetweenShards(t *testing.T) {
 // own.
 func TestAllTouchOneKey(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
-		ctx := patient(t)
+		nodes := cl.createCluster(3)
+		ctx := longContext(t)
 		m := nodes[0].ctrl.Maps().Current()
 		low, high := shardmap.ShardID(0), shardmap.ShardID(0)
 		for shard := range m.Shards {
@@ -99,10 +99,11 @@ func TestAllTouchOneKey(t *testing.T) {
 				high = shardmap.ShardID(shard)
 			}
 		}
+		// The home is the group that decides a transaction. Its other groups are participants.
 		for name, hot := range map[string]shardmap.ShardID{"at a participant": low, "at the home": high} {
 			other := low + high - hot
 			key, begun := "{"+keyIn(hot, 16)+"}hot", time.Now()
-			var done atomic.Int64
+			var committed atomic.Int64
 			var callers sync.WaitGroup
 			for i := range 16 {
 				c := nodes[i%len(nodes)].client()
@@ -112,14 +113,14 @@ func TestAllTouchOneKey(t *testing.T) {
 							t.Errorf("%s: %v", name, err)
 							return
 						}
-						done.Add(1)
+						committed.Add(1)
 					}
 				})
 			}
 			callers.Wait()
 			got, err := nodes[0].client().Get(ctx, key)
-			if err != nil && !errors.Is(err, client.ErrNotFound) || string(got.Value) != fmt.Sprint(done.Load()) {
-				t.Errorf("%s: %d transactions were answered, the key has %q: %v", name, done.Load(), got.Value, err)
+			if err != nil && !errors.Is(err, client.ErrNotFound) || string(got.Value) != fmt.Sprint(committed.Load()) {
+				t.Errorf("%s: %d transactions were answered, the key has %q: %v", name, committed.Load(), got.Value, err)
 			}
 		}
 	})

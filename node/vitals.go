@@ -30,8 +30,8 @@ type vitals struct {
 	mu sync.Mutex // mu guards the fields below.
 	// samples cover the longest period, the oldest first.
 	samples []vitalSample
-	// memoryFree is the last time at which no request waited for memory.
-	memoryFree time.Time
+	// noMemoryWaitAt is the last time at which no request waited for memory.
+	noMemoryWaitAt time.Time
 }
 
 // vitalSample has the totals since the node's start.
@@ -52,8 +52,8 @@ func (n *Node) measureVitals() *flotillav1.Vitals {
 		v.CertificateExpiresMs = n.security.files.Expires().UnixMilli()
 	}
 	v.ArchivesOverdueMs = make(map[string]int64)
-	for location, late := range n.archives.overdue(now) {
-		v.ArchivesOverdueMs[strings.ToValidUTF8(location, "?")] = late.Milliseconds()
+	for location, delay := range n.archives.overdue(now) {
+		v.ArchivesOverdueMs[strings.ToValidUTF8(location, "?")] = delay.Milliseconds()
 	}
 	return v
 }
@@ -61,10 +61,10 @@ func (n *Node) measureVitals() *flotillav1.Vitals {
 // totals returns the counts since the node started.
 func (n *Node) totals() *flotillav1.RecentCounts {
 	counts := n.servers.resp.Requests().Plus(n.servers.calls.counts())
-	timed := counts[requests.Read].Plus(counts[requests.Write])
+	readsAndWrites := counts[requests.Read].Plus(counts[requests.Write])
 	t := &flotillav1.RecentCounts{
-		ReadsAndWrites:     timed.All(),
-		SlowReadsAndWrites: timed.Above(concern.SlowRequest),
+		ReadsAndWrites:     readsAndWrites.All(),
+		SlowReadsAndWrites: readsAndWrites.Above(concern.SlowRequest),
 		MemoryRefusals:     uint64(n.admission.Stats().Refusals),
 		ConnectionRefusals: n.vitals.connectionRefusals.Load() + uint64(n.servers.resp.Stats().Rejected),
 		SpaceRefusals:      uint64(n.stores.diskSpace.refused.Load()),
@@ -85,11 +85,11 @@ func (n *Node) totals() *flotillav1.RecentCounts {
 }
 
 // record takes a sample if one is due, and returns the vitals computed from the samples.
-func (v *vitals) record(now time.Time, totals *flotillav1.RecentCounts, memoryWaits bool) *flotillav1.Vitals {
+func (v *vitals) record(now time.Time, totals *flotillav1.RecentCounts, hasMemoryWaiters bool) *flotillav1.Vitals {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if !memoryWaits || v.memoryFree.IsZero() {
-		v.memoryFree = now
+	if !hasMemoryWaiters || v.noMemoryWaitAt.IsZero() {
+		v.noMemoryWaitAt = now
 	}
 	if len(v.samples) == 0 || now.Sub(v.samples[len(v.samples)-1].at) >= vitalsEvery {
 		user, system, _ := process.Usage()
@@ -99,7 +99,7 @@ func (v *vitals) record(now time.Time, totals *flotillav1.RecentCounts, memoryWa
 		v.samples = v.samples[1:]
 	}
 	last := v.samples[len(v.samples)-1]
-	measured := &flotillav1.Vitals{MemoryBytes: last.resident, MemoryWaitMs: now.Sub(v.memoryFree).Milliseconds(), Recent: v.recentLocked(now, totals)}
+	measured := &flotillav1.Vitals{MemoryBytes: last.resident, MemoryWaitMs: now.Sub(v.noMemoryWaitAt).Milliseconds(), Recent: v.recentLocked(now, totals)}
 	if len(v.samples) > 1 {
 		before := v.samples[len(v.samples)-2]
 		measured.BusyCores = float32(last.cpu-before.cpu) / float32(last.at.Sub(before.at))
@@ -109,7 +109,7 @@ func (v *vitals) record(now time.Time, totals *flotillav1.RecentCounts, memoryWa
 
 // recentLocked subtracts from each total what it was when its period began.
 func (v *vitals) recentLocked(now time.Time, t *flotillav1.RecentCounts) *flotillav1.RecentCounts {
-	ago := func(period time.Duration) *flotillav1.RecentCounts {
+	totalsAgo := func(period time.Duration) *flotillav1.RecentCounts {
 		for _, s := range slices.Backward(v.samples) {
 			if now.Sub(s.at) >= period {
 				return s.totals
@@ -117,25 +117,25 @@ func (v *vitals) recentLocked(now time.Time, t *flotillav1.RecentCounts) *flotil
 		}
 		return new(flotillav1.RecentCounts)
 	}
-	short, long := ago(concern.ShortPeriod), ago(concern.LongPeriod)
-	since := func(total, before uint64) uint64 { return total - min(total, before) } // CONFIG RESETSTAT lowers some totals.
+	short, long := totalsAgo(concern.ShortPeriod), totalsAgo(concern.LongPeriod)
+	increase := func(total, before uint64) uint64 { return total - min(total, before) } // CONFIG RESETSTAT lowers some totals.
 	slow := uint64(0)
 	if v.slowSpanLocked(now) >= slowSpanMin {
-		slow = since(t.SlowReadsAndWrites, long.SlowReadsAndWrites)
+		slow = increase(t.SlowReadsAndWrites, long.SlowReadsAndWrites)
 	}
 	return &flotillav1.RecentCounts{
-		Requests:           since(t.Requests, short.Requests),
-		FailedRequests:     since(t.FailedRequests, short.FailedRequests),
-		MemoryRefusals:     since(t.MemoryRefusals, short.MemoryRefusals),
-		ConnectionRefusals: since(t.ConnectionRefusals, short.ConnectionRefusals),
-		ReadsAndWrites:     since(t.ReadsAndWrites, long.ReadsAndWrites),
+		Requests:           increase(t.Requests, short.Requests),
+		FailedRequests:     increase(t.FailedRequests, short.FailedRequests),
+		MemoryRefusals:     increase(t.MemoryRefusals, short.MemoryRefusals),
+		ConnectionRefusals: increase(t.ConnectionRefusals, short.ConnectionRefusals),
+		ReadsAndWrites:     increase(t.ReadsAndWrites, long.ReadsAndWrites),
 		SlowReadsAndWrites: slow,
-		Syncs:              since(t.Syncs, long.Syncs),
-		SlowSyncs:          since(t.SlowSyncs, long.SlowSyncs),
-		BusyRefusals:       since(t.BusyRefusals, long.BusyRefusals),
-		SpaceRefusals:      since(t.SpaceRefusals, long.SpaceRefusals),
-		Standstills:        since(t.Standstills, ago(concern.StandstillPeriod).Standstills),
-		DamageFindings:     since(t.DamageFindings, ago(concern.DamagePeriod).DamageFindings),
+		Syncs:              increase(t.Syncs, long.Syncs),
+		SlowSyncs:          increase(t.SlowSyncs, long.SlowSyncs),
+		BusyRefusals:       increase(t.BusyRefusals, long.BusyRefusals),
+		SpaceRefusals:      increase(t.SpaceRefusals, long.SpaceRefusals),
+		Standstills:        increase(t.Standstills, totalsAgo(concern.StandstillPeriod).Standstills),
+		DamageFindings:     increase(t.DamageFindings, totalsAgo(concern.DamagePeriod).DamageFindings),
 	}
 }
 

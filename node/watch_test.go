@@ -31,42 +31,42 @@ type watchState struct {
 	events  int
 }
 
-// take checks and applies an event. Each event must raise its counter by exactly one.
-func (f *watchState) take(e client.Event) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.events++
+// apply checks and applies an event. Each event must raise its counter by exactly one.
+func (s *watchState) apply(e client.Event) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.events++
 	if e.Kind == client.EventComplete {
-		f.partial[e.Shard] = false
+		s.partial[e.Shard] = false
 		return nil
 	}
 	if e.Kind == client.EventReset {
-		f.resets++
-		maps.DeleteFunc(f.keys, func(_ string, old client.Event) bool { return old.Shard == e.Shard })
-		f.partial[e.Shard] = true
+		s.resets++
+		maps.DeleteFunc(s.keys, func(_ string, old client.Event) bool { return old.Shard == e.Shard })
+		s.partial[e.Shard] = true
 		return nil
 	}
-	before, known := f.keys[e.Key]
-	if known && e.Version <= before.Version {
-		return fmt.Errorf("%s: %s has version %d after version %d", f.name, e.Key, e.Version, before.Version)
+	previous, known := s.keys[e.Key]
+	if known && e.Version <= previous.Version {
+		return fmt.Errorf("%s: %s has version %d after version %d", s.name, e.Key, e.Version, previous.Version)
 	}
 	if known {
-		was, _ := strconv.Atoi(string(before.Value))
-		if is, _ := strconv.Atoi(string(e.Value)); is != was+1 {
-			return fmt.Errorf("%s: %s went from %d to %d", f.name, e.Key, was, is)
+		oldCount, _ := strconv.Atoi(string(previous.Value))
+		if newCount, _ := strconv.Atoi(string(e.Value)); newCount != oldCount+1 {
+			return fmt.Errorf("%s: %s went from %d to %d", s.name, e.Key, oldCount, newCount)
 		}
-	} else if !f.partial[e.Shard] && string(e.Value) != "1" {
-		return fmt.Errorf("%s: %s begins with %s", f.name, e.Key, e.Value)
+	} else if !s.partial[e.Shard] && string(e.Value) != "1" {
+		return fmt.Errorf("%s: %s begins with %s", s.name, e.Key, e.Value)
 	}
-	f.keys[e.Key] = e
+	s.keys[e.Key] = e
 	return nil
 }
 
 // followEvents reads a watch until the test ends it.
-func followEvents(t *testing.T, w *client.Watcher, f *watchState, into *sync.WaitGroup, done <-chan struct{}) {
+func followEvents(t *testing.T, w *client.Watcher, state *watchState, readers *sync.WaitGroup, done <-chan struct{}) {
 	ctx, cancel := context.WithCancel(t.Context())
 	go func() { <-done; cancel() }()
-	into.Go(func() {
+	readers.Go(func() {
 		defer w.Close()
 		for {
 			e, err := w.Next(ctx)
@@ -74,10 +74,10 @@ func followEvents(t *testing.T, w *client.Watcher, f *watchState, into *sync.Wai
 				return
 			}
 			if err == nil {
-				err = f.take(e)
+				err = state.apply(e)
 			}
 			if err != nil {
-				t.Errorf("%s: %v", f.name, err)
+				t.Errorf("%s: %v", state.name, err)
 				return
 			}
 		}
@@ -97,49 +97,50 @@ func newWatchState(name string) *watchState {
 // the move.
 func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		ctx := t.Context()
 		keys := numbered("n:", 40)
 		clients := []*client.Client{nodes[0].client(), nodes[1].client(), nodes[2].client()}
 		var readers sync.WaitGroup
 		done := make(chan struct{})
-		one, all, resumed := newWatchState("key"), newWatchState("prefix"), newWatchState("resumed")
+		ofKey, ofPrefix, resumed := newWatchState("key"), newWatchState("prefix"), newWatchState("resumed")
 		w, err := clients[0].Watch(ctx, keys[0])
 		if err != nil {
 			t.Fatal(err)
 		}
-		followEvents(t, w, one, &readers, done)
+		followEvents(t, w, ofKey, &readers, done)
 		w, err = clients[1].WatchPrefix(ctx, "n:")
 		if err != nil {
 			t.Fatal(err)
 		}
-		followEvents(t, w, all, &readers, done)
+		followEvents(t, w, ofPrefix, &readers, done)
 		w, err = clients[2].WatchPrefix(ctx, "n:")
 		if err != nil {
 			t.Fatal(err)
 		}
 		readers.Go(func() { followAgain(t, clients, w, resumed, done) })
 
-		l := increment(t, clients, keys, 8, 10*time.Millisecond)
+		writers := increment(t, clients, keys, 8, 10*time.Millisecond)
 		ctrl := nodes[1].ctrl
 		const moves = 12
 		resets := map[*watchState]int{resumed: moves}
 		for i := range moves {
 			shard := uint64(i % 4)
-			from := uint64(ctrl.Maps().Current().Shards[shard].Group)
-			order, err := ctrl.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: from%4 + 2})
+			sourceGroup := uint64(ctrl.Maps().Current().Shards[shard].Group)
+			// The groups are numbered from 2 to 5, so the target is another group.
+			order, err := ctrl.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: sourceGroup%4 + 2})
 			if err != nil {
 				t.Fatal(err)
 			}
 			// Change the target's leader during the move.
-			transfer(nodes, raft.GroupID(from%4+2))
+			transfer(nodes, raft.GroupID(sourceGroup%4+2))
 			cl.WaitMove(order.MoveId)
 		}
-		l.stop()
-		for _, f := range []*watchState{one, all, resumed} {
-			want := map[string]int{keys[0]: l.acked[keys[0]]}
-			if f != one {
-				want = l.acked
+		writers.stop()
+		for _, f := range []*watchState{ofKey, ofPrefix, resumed} {
+			want := map[string]int{keys[0]: writers.acked[keys[0]]}
+			if f != ofKey {
+				want = writers.acked
 			}
 			awaitState(t, f, want)
 		}
@@ -148,7 +149,7 @@ func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 			defer f.mu.Unlock()
 			return uint64(f.events)
 		}
-		received := eventCount(one) + eventCount(all)
+		received := eventCount(ofKey) + eventCount(ofPrefix)
 		var sum shardkv.Stats
 		for _, n := range nodes {
 			s := n.kv.Stats()
@@ -164,10 +165,10 @@ func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 		}
 		close(done)
 		readers.Wait()
-		for _, f := range []*watchState{one, all, resumed} {
+		for _, f := range []*watchState{ofKey, ofPrefix, resumed} {
 			t.Logf("%s: %d events", f.name, f.events)
-			if most := resets[f]; f.resets > most {
-				t.Errorf("%s: %d resets, at most %d", f.name, f.resets, most)
+			if resetsMax := resets[f]; f.resets > resetsMax {
+				t.Errorf("%s: %d resets, at most %d", f.name, f.resets, resetsMax)
 			}
 		}
 	})
@@ -190,19 +191,19 @@ func transfer(nodes []testNode, group raft.GroupID) {
 	}
 }
 
-// awaitState waits until f has the wanted values.
-func awaitState(t *testing.T, f *watchState, want map[string]int) {
+// awaitState waits until the state has the wanted values.
+func awaitState(t *testing.T, state *watchState, want map[string]int) {
 	t.Helper()
-	wait.NoError(t, func() error { return f.differs(want) })
+	wait.NoError(t, func() error { return state.differs(want) })
 }
 
-// differs returns an error unless f has the wanted values.
-func (f *watchState) differs(want map[string]int) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+// differs returns an error unless the state has the wanted values.
+func (s *watchState) differs(want map[string]int) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	for key, n := range want {
-		if got := string(f.keys[key].Value); got != fmt.Sprint(n) {
-			return fmt.Errorf("%s: %s ends as %q after %d increments", f.name, key, got, n)
+		if got := string(s.keys[key].Value); got != fmt.Sprint(n) {
+			return fmt.Errorf("%s: %s ends as %q after %d increments", s.name, key, got, n)
 		}
 	}
 	return nil
@@ -210,7 +211,7 @@ func (f *watchState) differs(want map[string]int) error {
 
 // followAgain repeatedly closes a watch and resumes it from its token, each time with the
 // next client.
-func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, f *watchState, done <-chan struct{}) {
+func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, state *watchState, done <-chan struct{}) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	go func() { <-done; cancel() }()
@@ -222,10 +223,10 @@ func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, f *w
 				return
 			}
 			if err == nil {
-				err = f.take(e)
+				err = state.apply(e)
 			}
 			if err != nil {
-				t.Errorf("%s: %v", f.name, err)
+				t.Errorf("%s: %v", state.name, err)
 				w.Close()
 				return
 			}
@@ -239,7 +240,7 @@ func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, f *w
 		w, err = clients[i%len(clients)].WatchPrefix(ctx, "n:", client.FromToken(token))
 		if err != nil {
 			if ctx.Err() == nil {
-				t.Errorf("%s: %v", f.name, err)
+				t.Errorf("%s: %v", state.name, err)
 			}
 			return
 		}
@@ -251,30 +252,30 @@ func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, f *w
 // the current state.
 func TestWatchesLeadToTheTruth(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
+		nodes := cl.createCluster(3)
 		c, keys := cl.Client(), numbered("n:", 40)
 		var readers sync.WaitGroup
 		done := make(chan struct{})
-		f := newWatchState("prefix")
-		l := increment(t, []*client.Client{c}, keys, 8, 10*time.Millisecond)
+		state := newWatchState("prefix")
+		writers := increment(t, []*client.Client{c}, keys, 8, 10*time.Millisecond)
 		w, err := c.WatchPrefix(t.Context(), "n:", client.WithState())
 		if err != nil {
 			t.Fatal(err)
 		}
-		followEvents(t, w, f, &readers, done)
+		followEvents(t, w, state, &readers, done)
 		for i := range nodes {
 			cl.Kill(i)
 			cl.Start(i)
 			cl.WaitReady(i)
 		}
-		l.stop()
-		awaitState(t, f, l.acked)
+		writers.stop()
+		awaitState(t, state, writers.acked)
 		close(done)
 		readers.Wait()
-		if f.resets < 16 {
-			t.Errorf("got %d resets, want at least one for each shard", f.resets)
+		if state.resets < 16 {
+			t.Errorf("got %d resets, want at least one for each shard", state.resets)
 		}
-		t.Logf("%d events, %d resets", f.events, f.resets)
+		t.Logf("%d events, %d resets", state.events, state.resets)
 	})
 }
 
@@ -284,8 +285,8 @@ func TestWatchesLeadToTheTruth(t *testing.T) {
 // once.
 func TestAWatchFromAVersionToCome(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		nodes := cl.found(3)
-		ctx := patient(t)
+		nodes := cl.createCluster(3)
+		ctx := longContext(t)
 		c := nodes[0].client()
 		const key = "k"
 		write := func(value string) uint64 {
@@ -296,8 +297,8 @@ func TestAWatchFromAVersionToCome(t *testing.T) {
 			}
 			return r.Version
 		}
-		now := write("there")
-		w, err := nodes[1].client().Watch(ctx, key, client.FromVersion(now+3))
+		current := write("there")
+		w, err := nodes[1].client().Watch(ctx, key, client.FromVersion(current+3))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -312,16 +313,16 @@ func TestAWatchFromAVersionToCome(t *testing.T) {
 				t.Fatalf("got %s, want %s", got, want)
 			}
 		}
-		expect(fmt.Sprintf("reset  @%d", now))
-		expect(fmt.Sprintf("put there @%d", now))
-		expect(fmt.Sprintf("complete  @%d", now))
+		expect(fmt.Sprintf("reset  @%d", current))
+		expect(fmt.Sprintf("put there @%d", current))
+		expect(fmt.Sprintf("complete  @%d", current))
 		// Write up to the requested version, and beyond it.
 		for i := uint64(1); i <= 5; i++ {
 			value := fmt.Sprint("write ", i)
-			if version := write(value); version != now+i {
-				t.Fatalf("%s has version %d, want %d", value, version, now+i)
+			if version := write(value); version != current+i {
+				t.Fatalf("%s has version %d, want %d", value, version, current+i)
 			}
-			expect(fmt.Sprintf("put %s @%d", value, now+i))
+			expect(fmt.Sprintf("put %s @%d", value, current+i))
 		}
 	})
 }

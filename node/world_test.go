@@ -66,10 +66,12 @@ type testNode struct {
 	index int
 }
 
-// found creates a cluster of the given size, with 16 shards in 4 groups.
-func (cl *world) found(nodes int) []testNode { return cl.foundAs(nodes, cluster.Shape{}) }
+// createCluster creates a cluster of the given size, with 16 shards in 4 groups.
+func (cl *world) createCluster(nodes int) []testNode {
+	return cl.createClusterAs(nodes, cluster.Shape{})
+}
 
-func (cl *world) foundAs(nodes int, shape cluster.Shape) (all []testNode) {
+func (cl *world) createClusterAs(nodes int, shape cluster.Shape) (all []testNode) {
 	cl.Found(nodes, shape)
 	for i := range cl.Nodes {
 		all = append(all, testNode{cl.Node(i), cl, i})
@@ -101,14 +103,14 @@ func (n testNode) id() raft.NodeID {
 	return id.Node
 }
 
-// patient returns a context that ends only if the test hangs.
-func patient(t *testing.T) context.Context {
+// longContext returns a context that ends only if the test hangs.
+func longContext(t *testing.T) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*wait.Deadline)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// succeed returns a function that returns a response, or ends the test if the call has failed.
+// succeed is used as succeed(call())(t). That returns the call's result, or ends the test if the call has failed.
 func succeed[A any](a A, err error) func(*testing.T) A {
 	return func(t *testing.T) A {
 		t.Helper()
