@@ -109,7 +109,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "last-piece-too-early",
 			breaks:  "the last piece is proposed when all others are committed, so that only its outcome can be unknown",
-			changes: in("shardkv/pieces.go", "if !last && errors.Is(r.Err, multiraft.ErrUnknown) {", "if errors.Is(r.Err, multiraft.ErrUnknown) {"),
+			changes: in("shardkv/pieces.go", "if !isLast && errors.Is(r.Err, multiraft.ErrUnknown) {", "if errors.Is(r.Err, multiraft.ErrUnknown) {"),
 			killers: by(server, "TestALargeCommandFails"),
 		},
 	}

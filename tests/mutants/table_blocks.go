@@ -30,7 +30,7 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-excise-unchecked",
 			breaks:  "an excise ends in readable blocks",
-			changes: in("raft/statestore/pebble_replace.go", "if !left && !right {", "if true {"),
+			changes: in("raft/statestore/pebble_replace.go", "if !keepsLeft && !keepsRight {", "if true {"),
 			killers: by("./raft/statestore", "TestASalvageBeyondItsLimitKeepsTheAppliedRecord"),
 		},
 		{
@@ -42,7 +42,7 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-split-unchecked",
 			breaks:  "bulk data splits a table only between readable blocks",
-			changes: in("raft/statestore/bulk.go", "stored.SeekLTWithLimit(fullKey, fullKey)", ""),
+			changes: in("raft/statestore/bulk.go", "storedKeys.SeekLTWithLimit(fullKey, fullKey)", ""),
 			killers: by("./raft/statestore", "TestBulkDataBesideDamage"),
 		},
 		{

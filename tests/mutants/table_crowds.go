@@ -18,7 +18,7 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-write-unsized",
 			breaks:  "the response to a write needs reserved memory",
-			changes: in("shardkv/submit.go", "if length > 0 {", "if length < 0 {"),
+			changes: in("shardkv/submit.go", "if resultBytes > 0 {", "if resultBytes < 0 {"),
 			killers: by("./shardkv", "TestAWriteHasNoEffectUntilItsAnswerHasRoom"),
 		},
 		{
@@ -42,7 +42,7 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-reply-unasked",
 			breaks:  "a large response waits for memory",
-			changes: in("shardkv/read_memory.go", "return c.from.fits(length)", "return true"),
+			changes: in("shardkv/read_memory.go", "return c.origin.fits(length)", "return true"),
 			killers: by("./shardkv", "TestAnAnswerNeedsRoom"),
 		},
 		{

@@ -105,7 +105,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-program-reads-an-expired-key",
 			breaks:  "no program finds a key after its expiry",
-			changes: in("shardkv/read_frame.go", "if x.soonest != 0 && x.soonest <= x.clock {", "if false {"),
+			changes: in("shardkv/read_frame.go", "if x.earliestExpiry != 0 && x.earliestExpiry <= x.clock {", "if false {"),
 			killers: by(server, "TestAFrameReadsNoKeyThatHasExpiredByTheClock"),
 		},
 		{

@@ -49,31 +49,31 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-never-enforces",
 			breaks:  "a certificate without a user loses its rights when they are enforced",
-			changes: in("node/internal/guard/caller.go", "s.unknownCert && !t.Enforced:", "s.unknownCert:"),
+			changes: in("node/internal/guard/caller.go", "id.unknownCert && !t.Enforced:", "id.unknownCert:"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-always-enforces",
 			breaks:  "a certificate without a user keeps its rights until they are enforced",
-			changes: in("node/internal/guard/caller.go", "case s.node, s.unknownCert && !t.Enforced:", "case s.node:"),
+			changes: in("node/internal/guard/caller.go", "case id.isNode, id.unknownCert && !t.Enforced:", "case id.isNode:"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-user-that-is-off",
 			breaks:  "a disabled user has no rights",
-			changes: in("node/internal/guard/caller.go", "case s.unknownCert || !u.On:", "case s.unknownCert:"),
+			changes: in("node/internal/guard/caller.go", "case id.unknownCert || !u.On:", "case id.unknownCert:"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-standing-outlives-map",
 			breaks:  "a removed node loses its rights on open streams",
-			changes: in("node/internal/guard/caller.go", "s != nil && s.shardMap == m && s.users == t {", "s != nil {"),
+			changes: in("node/internal/guard/caller.go", "cached != nil && cached.shardMap == m && cached.users == t {", "cached != nil {"),
 			killers: by(guard, "TestStreamsAreCheckedAgain"),
 		},
 		{
 			name:    "guard-anybody-names-an-author",
 			breaks:  "only nodes name the author of an order",
-			changes: in("node/internal/guard/caller.go", "len(c.author) == 1 && c.identity().node", "len(c.author) == 1"),
+			changes: in("node/internal/guard/caller.go", "len(c.author) == 1 && c.identity().isNode", "len(c.author) == 1"),
 			killers: by(guard, "TestOnlyNodesNameAnAuthor"),
 		},
 		{
@@ -139,49 +139,49 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-node-registers-any-host",
 			breaks:  "a node may register another host only when it forwards that host's call",
-			changes: in("node/internal/guard/guard.go", "s.node && len(c.author) == 0 || ", ""),
+			changes: in("node/internal/guard/guard.go", "id.isNode && len(c.author) == 0 || ", ""),
 			killers: by(guard, "TestWhoRegistersWhichHost"),
 		},
 		{
 			name:    "guard-registration-is-not-passed-on",
 			breaks:  "a node may forward the registration of another",
-			changes: in("node/internal/guard/guard.go", "s.node && len(c.author) == 0 ||", "s.node ||"),
+			changes: in("node/internal/guard/guard.go", "id.isNode && len(c.author) == 0 ||", "id.isNode ||"),
 			killers: by(guard, "TestWhoRegistersWhichHost"),
 		},
 		{
 			name:    "guard-client-registers",
 			breaks:  "only a server certificate may register a node",
-			changes: in("node/internal/guard/guard.go", "|| s.unknownCert && c.isServer()):", "|| s.unknownCert):"),
+			changes: in("node/internal/guard/guard.go", "|| id.unknownCert && c.isServer()):", "|| id.unknownCert):"),
 			killers: by(guard, "TestWhoRegistersWhichHost"),
 		},
 		{
 			name:    "guard-server-acts-as-a-node",
 			breaks:  "a certificate of an unregistered host may only join",
-			changes: in("node/internal/guard/guard.go", "s.unknownCert && c.isServer() && n == needJoining:", "s.unknownCert && c.isServer():"),
+			changes: in("node/internal/guard/guard.go", "id.unknownCert && c.isServer() && needed == needJoining:", "id.unknownCert && c.isServer():"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-admin-acts-as-a-node",
 			breaks:  "with TLS, no user may call node-only methods",
-			changes: in("node/internal/guard/guard.go", "case c.certificate == nil && s.user.Unrestricted():", "case s.user.Unrestricted():"),
+			changes: in("node/internal/guard/guard.go", "case c.certificate == nil && id.user.Unrestricted():", "case id.user.Unrestricted():"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-default-acts-as-a-node",
 			breaks:  "without TLS, the rules of the user default apply",
-			changes: in("node/internal/guard/guard.go", "case c.certificate == nil && s.user.Unrestricted():", "case c.certificate == nil:"),
+			changes: in("node/internal/guard/guard.go", "case c.certificate == nil && id.user.Unrestricted():", "case c.certificate == nil:"),
 			killers: by(guard, "TestWithoutTLS"),
 		},
 		{
 			name:    "guard-user-calls-what-nodes-call",
 			breaks:  "no rule allows node-only methods",
-			changes: in("node/internal/guard/guard.go", "return access.ForNodes(u.Name, what)", "return nil"),
+			changes: in("node/internal/guard/guard.go", "return access.ForNodes(u.Name, callName)", "return nil"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
 			name:    "guard-rules-do-not-count",
 			breaks:  "a user needs the command that the table names",
-			changes: in("node/internal/guard/guard.go", "return u.Permit(access.CallOf(string(n)))", "return nil"),
+			changes: in("node/internal/guard/guard.go", "return u.Permit(access.CallOf(string(needed)))", "return nil"),
 			killers: by(guard, "TestWhoIsWho"),
 		},
 		{
@@ -217,7 +217,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-setuser-waits-for-the-map",
 			breaks:  "a node without a map forwards no ACL SETUSER",
-			changes: in("node/internal/guard/service.go", "g.knowsUsers(ctx); err != nil {", "g.knowsUsers(ctx); false {"),
+			changes: in("node/internal/guard/service.go", "g.checkUsersKnown(ctx); err != nil {", "g.checkUsersKnown(ctx); false {"),
 			killers: by(guard, "TestANodeWithoutAMapPassesNothingOn"),
 		},
 		{
@@ -307,25 +307,25 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-page-outlives-its-rights",
 			breaks:  "the stream of a page ends when its user may not see it",
-			changes: in("node/internal/guard/page.go", "now == visitor && refusal == nil;", "now == visitor;"),
+			changes: in("node/internal/guard/page.go", "current == visitor && refusal == nil;", "current == visitor;"),
 			killers: by(guard, "TestARequestEndsWithItsRights"),
 		},
 		{
 			name:    "guard-page-keeps-telling-keys",
 			breaks:  "the stream of a page ends when its user may not read all keys any more",
-			changes: in("node/internal/guard/page.go", "now == visitor && refusal == nil;", "(now == visitor || true) && refusal == nil;"),
+			changes: in("node/internal/guard/page.go", "current == visitor && refusal == nil;", "(current == visitor || true) && refusal == nil;"),
 			killers: by(guard, "TestARequestEndsWithItsRights"),
 		},
 		{
 			name:    "guard-nodes-are-clients",
 			breaks:  "nodes are not in the record of clients",
-			changes: in("node/internal/guard/guard.go", "if !s.node && n != needNothing &&", "if n != needNothing &&"),
+			changes: in("node/internal/guard/guard.go", "if !id.isNode && needed != needNothing &&", "if needed != needNothing &&"),
 			killers: by(guard, "TestVerdictsOnClients"),
 		},
 		{
 			name:    "guard-joining-node-is-a-client",
 			breaks:  "a node that joins is not in the record of clients",
-			changes: in("node/internal/guard/guard.go", "if s.unknownCert && c.isServer() && c.claimsNode {", "if false {"),
+			changes: in("node/internal/guard/guard.go", "if id.unknownCert && c.isServer() && c.claimsNode {", "if false {"),
 			killers: by(guard, "TestVerdictsOnClients"),
 		},
 		{
@@ -343,7 +343,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-record-grows",
 			breaks:  "the record of clients is bounded",
-			changes: in("node/internal/guard/clients.go", "if !known && len(all.byKey) >= clientsMax {", "if !known && false {"),
+			changes: in("node/internal/guard/clients.go", "if !known && len(l.byKey) >= clientsMax {", "if !known && false {"),
 			killers: by(guard, "TestTheRecordOfClientsIsBounded"),
 		},
 		{

@@ -196,7 +196,7 @@ func importMutants() []*mutant {
 		{
 			name:    "import-fetches-pages",
 			breaks:  "an import needs no round trips for the pages of large collections",
-			changes: in("shardkv/batch_replay.go", "b.Current[shard] = free", "b.Current[shard] = false"),
+			changes: in("shardkv/batch_replay.go", "b.Current[shard] = isCaughtUp", "b.Current[shard] = false"),
 			killers: by(virtual, "TestAnImportFetchesNoPages"),
 		},
 		{

@@ -73,7 +73,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "time-not-committed-first",
 			breaks:  "if a key has expired by the leader's clock, the leader commits its time before it answers",
-			changes: in("shardkv/read.go", "return r.exact && r.commitTimeFirst(soonest)", "return false"),
+			changes: in("shardkv/read.go", "return r.checksClock && r.commitTimeFirst(earliestExpiry)", "return false"),
 			killers: by(shardkv, "TestALeaderCommitsItsTimeFirst"),
 		},
 		{
@@ -85,7 +85,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "owner-of-an-earlier-state",
 			breaks:  "the ownership that is published to readers only applies to the state for which it was published",
-			changes: in("shardkv/machine.go", "applied > o.through", "false"),
+			changes: in("shardkv/machine.go", "applied > o.lastIndex", "false"),
 			killers: by(shardkv, "TestAReadChecksOwnershipInItsOwnState"),
 		},
 		{
@@ -97,7 +97,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "local-read-by-the-group's-time-only",
 			breaks:  "only the leader answers for a key that has expired by the clock",
-			changes: in("shardkv/read.go", "case r.call.nearby && soonest <=", "case false && soonest <="),
+			changes: in("shardkv/read.go", "case r.call.nearby && earliestExpiry <=", "case false && earliestExpiry <="),
 			killers: by(shardkv, "TestANearbyRead"),
 		},
 		{
@@ -109,7 +109,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "nearby-read-without-an-index",
 			breaks:  "a follower answers a read only after it has applied the leader's commit index",
-			changes: in("shardkv/read.go", "if r.asked {", "if r.asked || c.nearby {"),
+			changes: in("shardkv/read.go", "if r.hasAskedIndex {", "if r.hasAskedIndex || c.nearby {"),
 			killers: []killer{{pkg: "./tests/sim", test: "TestSeeds", args: []string{"-seeds", "200"}}},
 		},
 		{

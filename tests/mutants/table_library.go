@@ -72,7 +72,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "login-takes-any-password",
 			breaks:  "logging in at the gRPC port needs the user's password",
-			changes: in("node/internal/guard/login.go", "!given.Accepts(t, u, l.password)", "u == nil"),
+			changes: in("node/internal/guard/login.go", "!flagPasswords.Accepts(t, u, l.password)", "u == nil"),
 			killers: by("./node", "TestALoginDecides"),
 		},
 		{

@@ -56,7 +56,7 @@ func lineMutants() []*mutant {
 		{
 			name:    "absent-key-not-checked",
 			breaks:  "a key that was written and deleted between two reads counts as changed",
-			changes: in("shardkv/read_parts.go", "return len(absent) > 0 && p.wrote(absent), nil", "return false, nil"),
+			changes: in("shardkv/read_parts.go", "return len(absent) > 0 && p.mayHaveWritten(absent), nil", "return false, nil"),
 			killers: by(shardkv, "TestAReadIsCheckedAgain"),
 		},
 		{

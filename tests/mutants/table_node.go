@@ -7,13 +7,13 @@ func nodeMutants() []*mutant {
 		{
 			name:    "a-broken-link-stays-broken",
 			breaks:  "a node that cannot be reached directly is reached through any third node that reaches it",
-			changes: in("node/internal/relay/route.go", "for len(rest) > 0 || open > 0 {", "for open > 0 {"),
+			changes: in("node/internal/relay/route.go", "for len(untried) > 0 || pendingAttempts > 0 {", "for pendingAttempts > 0 {"),
 			killers: by(relay, "TestAThirdNodeConnects"),
 		},
 		{
 			name:    "a-watch-waits-for-a-dead-node",
 			breaks:  "a node's watch soon tries another node if its own is lost",
-			changes: in("node/internal/relay/route.go", "if t.failFast && ", "if false && t.failFast && "),
+			changes: in("node/internal/relay/route.go", "if rt.failFast && ", "if false && rt.failFast && "),
 			killers: by(relay, "TestAWatchSoonGivesUpADeadNode"),
 		},
 		{
@@ -31,13 +31,13 @@ func nodeMutants() []*mutant {
 		{
 			name:    "joining-connection-is-not-watched",
 			breaks:  "the connection over which a node has joined also ends if its link is cut",
-			changes: in("node/internal/relay/route.go", "return t.trackDirect(0, addr, conn), nil", "return conn, nil"),
+			changes: in("node/internal/relay/route.go", "return rt.trackDirect(0, addr, conn), nil", "return conn, nil"),
 			killers: by("./tests/virtual", "TestRedisOrdersAvoidACutLink"),
 		},
 		{
 			name:    "healing-breaks-calls",
 			breaks:  "calls that are not retried survive the return to the direct link",
-			changes: in("node/internal/relay/route.go", "if resends && direct >= directTime ||", "if direct >= directTime ||"),
+			changes: in("node/internal/relay/route.go", "if resends && directFor >= directTime ||", "if directFor >= directTime ||"),
 			killers: by(relay, "TestTheDirectWayIsTakenAgain"),
 		},
 		{
@@ -154,7 +154,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "clock-that-jumped-trusted-at-once",
 			breaks:  "no key expires because a clock is ahead for a short time",
-			changes: in("node/clockfilter.go", "if ahead <= clockJump || returned || uptime < clockSettles {", "if returned || true {"),
+			changes: in("node/clockfilter.go", "if ahead <= clockJump || hasReturned || uptime < clockSettles {", "if hasReturned || true {"),
 			killers: by("./node", "TestClockFilter"),
 		},
 		{

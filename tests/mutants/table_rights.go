@@ -457,19 +457,19 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-scan-unfiltered",
 			breaks:  "a page has only readable keys",
-			changes: in(server, "bool { return !f.shows(p.Key) }", "bool { return false }"),
+			changes: in(server, "bool { return !f.mayRead(p.Key) }", "bool { return false }"),
 			killers: scans,
 		},
 		{
 			name:    "rights-scan-counts-all",
 			breaks:  "a page counts only readable keys",
-			changes: in(server, "found.Count = uint64(len(found.Pairs))", ""),
+			changes: in(server, "result.Count = uint64(len(result.Pairs))", ""),
 			killers: scans,
 		},
 		{
 			name:    "rights-scan-tells-next",
 			breaks:  "a page names only a readable key as the next",
-			changes: in(server, "len(next) > 0 && !f.shows(next)", "false"),
+			changes: in(server, "len(next) > 0 && !f.mayRead(next)", "false"),
 			killers: scans,
 		},
 		{

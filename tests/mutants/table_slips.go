@@ -43,7 +43,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-rejoin-deletes-last-copy",
 			breaks:  "a removed node keeps its data while a group has no majority",
-			changes: in("node/rejoin.go", "up <= voters/2", "up < 0"),
+			changes: in("node/rejoin.go", "aliveVoters <= voters/2", "aliveVoters < 0"),
 			killers: by(tool, "TestARemovedNodeKeepsWhatMayBeTheLastCopy"),
 		},
 		{
@@ -87,7 +87,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-node-changes-sides",
 			breaks:  "a node that has run after one recovery follows no other",
-			changes: in("node/recovery.go", "case !canLeaveRecovery(log, dataDir, from):", "case false:"),
+			changes: in("node/recovery.go", "case !canLeaveRecovery(log, dataDir, oldCluster):", "case false:"),
 			killers: by("./node", "TestAMistakenRecoveryIsCorrected"),
 		},
 	}

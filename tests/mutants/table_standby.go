@@ -137,7 +137,7 @@ func standbyMutants() []*mutant {
 			name:   "watch-survives-freeze",
 			breaks: "a freeze ends open watches",
 			changes: in("shardkv/watch.go",
-				"err != nil || !closed.Frozen() {", "err != nil || true {"),
+				"err != nil || !closure.Frozen() {", "err != nil || true {"),
 			killers: by(virtual, "TestAFreezeEndsWatches"),
 		},
 		{
@@ -167,7 +167,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "thawing-counts-as-frozen",
 			breaks:  "no record shows a freeze that is being undone",
-			changes: in("shardkv/backup.go", " && closed.For != protocol.Thawing", ""),
+			changes: in("shardkv/backup.go", " && closure.For != protocol.Thawing", ""),
 			killers: by(virtual, "TestAFreezeIsUndoneWithoutTheLocation"),
 		},
 		{
@@ -203,7 +203,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "lagging-follower-ignores-freeze",
 			breaks:  "no replica serves a read after a freeze",
-			changes: in("shardkv/read.go", "case closed != nil:", "case closed != nil && false:"),
+			changes: in("shardkv/read.go", "case closedRefusal != nil:", "case closedRefusal != nil && false:"),
 			killers: by(virtual, "TestALaggingFollowerServesNoReadAfterAFreeze"),
 		},
 		{

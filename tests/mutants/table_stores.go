@@ -83,7 +83,7 @@ func storeMutants() []*mutant {
 		{
 			name:    "bulk-in-one-file",
 			breaks:  "bulk data is written only once",
-			changes: in("raft/statestore/bulk.go", "if bounded && bytes", "if false && bounded && bytes"),
+			changes: in("raft/statestore/bulk.go", "if hasNextStored && bytes", "if false && hasNextStored && bytes"),
 			killers: by(statestore, "TestBulkDataIsWrittenOnce"),
 		},
 		{

@@ -25,7 +25,7 @@ func wrongCopyMutants() []*mutant {
 		{
 			name:    "copy-compared-in-part",
 			breaks:  "a move compares all of a large shard",
-			changes: in(compare, "a.Confirm(keys, c.Next,", "a.Confirm(keys, nil,"),
+			changes: in(compare, "agreement.Confirm(keys, c.Next,", "agreement.Confirm(keys, nil,"),
 			killers: by("./shardkv", "TestAMoveComparesBeforeAndAfterItsPause"),
 		},
 		{
@@ -37,7 +37,7 @@ func wrongCopyMutants() []*mutant {
 		{
 			name:    "copy-deleted-without-majority",
 			breaks:  "old copies are deleted only if a majority of them agrees",
-			changes: in(source, "p.whenConfirmed(p.deleteIfServed)", "p.later(p.deleteIfServed)"),
+			changes: in(source, "p.whenConfirmed(p.deleteIfServed)", "p.runSlow(p.deleteIfServed)"),
 			killers: by("./shardkv", "TestOldCopiesStayWithoutAMajority"),
 		},
 		{
