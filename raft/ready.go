@@ -127,7 +127,7 @@ type LogReader interface {
 	LastIndex() Index
 	// Term returns the term of the entry at i. It also works for FirstIndex-1.
 	Term(i Index) (Term, error)
-	// Entries returns entries from [lo, hi): at least one, and more only as long
-	// as they fit into maxBytes.
+	// Entries returns a prefix of the entries in [lo, hi) whose Data has at most
+	// maxBytes in total. If the first entry is larger, it is returned alone.
 	Entries(lo, hi Index, maxBytes int) ([]Entry, error)
 }

@@ -60,14 +60,14 @@ func (g *group) readTail(lo, hi raft.Index, maxBytes int) ([]raft.Entry, error) 
 	return append([]raft.Entry(nil), cached[:countFitting(cached, maxBytes)]...), nil
 }
 
-// countFitting returns how many entries to return: the first, and more as long as they fit
-// into maxBytes.
+// countFitting returns how many of the first entries have at most maxBytes of data in total.
+// The result is at least 1.
 func countFitting(entries []raft.Entry, maxBytes int) int {
 	bytes := 0
-	for n, e := range entries[1:] {
+	for n, e := range entries {
 		bytes += len(e.Data)
-		if bytes > maxBytes {
-			return n + 1
+		if n > 0 && bytes > maxBytes {
+			return n
 		}
 	}
 	return len(entries)
@@ -86,11 +86,9 @@ func (r reader) readStored(lo, hi raft.Index, maxBytes int) (entries []raft.Entr
 			return nil, err
 		}
 		for _, e := range runEntries {
-			if len(entries) > 0 {
-				bytes += len(e.Data)
-				if bytes > maxBytes {
-					return entries, nil
-				}
+			bytes += len(e.Data)
+			if len(entries) > 0 && bytes > maxBytes {
+				return entries, nil
 			}
 			entries = append(entries, e)
 		}

@@ -253,10 +253,10 @@ func TestEntriesStopsAtMaxBytesButReturnsOne(t *testing.T) {
 	mustAppend(t, s, id, raft.Write{Entries: entries})
 	entrySize := len(entries[0].Data)
 	for _, source := range []string{"memory", "the files"} {
-		for maxBytes, want := range map[int]int{0: 1, entrySize - 1: 1, entrySize: 2, 3 * entrySize: 4, 1 << 20: 9} {
+		for maxBytes, want := range map[int]int{0: 1, entrySize - 1: 1, entrySize: 1, 2*entrySize - 1: 1, 2 * entrySize: 2, 3 * entrySize: 3, 1 << 20: 9} {
 			got, err := s.Reader(id).Entries(1, 10, maxBytes)
 			if err != nil || len(got) != want {
-				t.Errorf("from %s with %d bytes beyond the first: %d entries, %v; want %d", source, maxBytes, len(got), err, want)
+				t.Errorf("from %s with a limit of %d bytes: got %d entries, %v; want %d", source, maxBytes, len(got), err, want)
 			}
 		}
 		dropTails(s)

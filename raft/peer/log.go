@@ -57,7 +57,7 @@ func (l *memoryLog) Entries(lo, hi raft.Index, maxBytes int) ([]raft.Entry, erro
 		return nil, raft.ErrUnavailable
 	}
 	es := l.entries[lo-l.base-1 : hi-l.base-1 : hi-l.base-1]
-	n, bytes := 1, 0
+	n, bytes := 1, len(es[0].Data)
 	for n < len(es) && bytes+len(es[n].Data) <= maxBytes {
 		bytes += len(es[n].Data)
 		n++

@@ -63,7 +63,7 @@ func (d *Disk) Entries(lo, hi raft.Index, maxBytes int) ([]raft.Entry, error) {
 		return nil, raft.ErrUnavailable
 	}
 	es := d.entries[lo-d.base-1 : hi-d.base-1]
-	n, bytes := 1, 0
+	n, bytes := 1, len(es[0].Data)
 	for n < len(es) && bytes+len(es[n].Data) <= maxBytes {
 		bytes += len(es[n].Data)
 		n++
