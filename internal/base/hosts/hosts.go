@@ -52,7 +52,7 @@ func Lookup(ctx context.Context, host string) ([]netip.Addr, error) {
 	for i := range addrs {
 		addrs[i] = addrs[i].Unmap()
 	}
-	slices.SortStableFunc(addrs, func(a, b netip.Addr) int { return a.BitLen() - b.BitLen() })
+	sortIPv4First(addrs)
 	return addrs, nil
 }
 
@@ -68,7 +68,8 @@ func reason(err error) string {
 type Finder struct {
 	// Source returns the source address of packets to an address. The default consults the routing table.
 	Source func(to netip.AddrPort) (netip.Addr, bool)
-	// Interfaces returns the addresses of the network interfaces. The default asks the operating system.
+	// Interfaces returns the addresses of the network interfaces that are up, the best first. The default asks the
+	// operating system.
 	Interfaces func() []netip.Addr
 }
 
@@ -79,7 +80,7 @@ var defaultRouteTargets = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"
 // Own returns the address at which other machines can reach a port that listens on all interfaces. That is the source
 // address of packets to the peers, which are HOST:PORTs. If no peer can be resolved, it is the source address of
 // packets on the default route. It is a loopback address if all peers are on this machine. If there is no route,
-// hasRoute is false, and Own returns the address of some interface or a loopback address.
+// hasRoute is false, and Own returns the address of an interface that is up, or a loopback address.
 func (f Finder) Own(ctx context.Context, peers []string, onlyIPv4 bool) (addr netip.Addr, hasRoute bool) {
 	if f.Source == nil {
 		f.Source = routeSource
@@ -191,18 +192,45 @@ func routeSource(to netip.AddrPort) (netip.Addr, bool) {
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().WithZone(""), true
 }
 
-func interfaceAddrs() (addrs []netip.Addr) {
-	all, err := net.InterfaceAddrs()
+func interfaceAddrs() []netip.Addr {
+	interfaces, err := net.Interfaces()
 	if err != nil {
 		return nil
 	}
-	for _, a := range all {
-		if prefix, err := netip.ParsePrefix(a.String()); err == nil {
-			addrs = append(addrs, prefix.Addr().Unmap())
+	return usableAddrs(interfaces, (*net.Interface).Addrs)
+}
+
+// usableAddrs returns the addresses of the interfaces that are up, IPv4 first. Interfaces without a carrier, such as a
+// bridge without containers, come after all others.
+func usableAddrs(interfaces []net.Interface, addrsOf func(*net.Interface) ([]net.Addr, error)) []netip.Addr {
+	var running, noCarrier []netip.Addr
+	for _, ifi := range interfaces {
+		if ifi.Flags&net.FlagUp == 0 {
+			continue
+		}
+		addrs, err := addrsOf(&ifi)
+		if err != nil {
+			continue
+		}
+		for _, a := range addrs {
+			prefix, err := netip.ParsePrefix(a.String())
+			if err != nil {
+				continue
+			}
+			if ifi.Flags&net.FlagRunning != 0 {
+				running = append(running, prefix.Addr().Unmap())
+			} else {
+				noCarrier = append(noCarrier, prefix.Addr().Unmap())
+			}
 		}
 	}
+	sortIPv4First(running)
+	sortIPv4First(noCarrier)
+	return append(running, noCarrier...)
+}
+
+func sortIPv4First(addrs []netip.Addr) {
 	slices.SortStableFunc(addrs, func(a, b netip.Addr) int { return a.BitLen() - b.BitLen() })
-	return addrs
 }
 
 // Beyond reports whether any of the peers is on another machine. It ignores hosts that cannot be resolved.

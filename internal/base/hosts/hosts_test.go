@@ -1,6 +1,7 @@
 package hosts
 
 import (
+	"net"
 	"net/netip"
 	"strings"
 	"testing"
@@ -84,5 +85,35 @@ func TestOwn(t *testing.T) {
 	alone := Finder{Source: routes(false), Interfaces: func() []netip.Addr { return nil }}
 	if addr, hasRoute := alone.Own(t.Context(), nil, false); addr.String() != "127.0.0.1" || hasRoute {
 		t.Errorf("without a network: %v (has a route: %v)", addr, hasRoute)
+	}
+}
+
+// TestOwnAvoidsInterfacesThatAreDown uses a machine without routes, so Own must choose among its interfaces.
+func TestOwnAvoidsInterfacesThatAreDown(t *testing.T) {
+	// The name of each interface is its address.
+	addrsOf := func(ifi *net.Interface) ([]net.Addr, error) {
+		ip, network, err := net.ParseCIDR(ifi.Name)
+		if err != nil {
+			return nil, err
+		}
+		return []net.Addr{&net.IPNet{IP: ip, Mask: network.Mask}}, nil
+	}
+	down := net.Interface{Name: "10.0.0.5/8"}
+	noCarrier := net.Interface{Name: "172.17.0.1/16", Flags: net.FlagUp}
+	running6 := net.Interface{Name: "fd00::5/64", Flags: net.FlagUp | net.FlagRunning}
+	running4 := net.Interface{Name: "192.168.0.5/24", Flags: net.FlagUp | net.FlagRunning}
+	for want, interfaces := range map[string][]net.Interface{
+		"192.168.0.5": {down, noCarrier, running6, running4},
+		"fd00::5":     {down, noCarrier, running6},
+		"172.17.0.1":  {down, noCarrier},
+		"127.0.0.1":   {down},
+	} {
+		f := Finder{
+			Source:     func(netip.AddrPort) (netip.Addr, bool) { return netip.Addr{}, false },
+			Interfaces: func() []netip.Addr { return usableAddrs(interfaces, addrsOf) },
+		}
+		if got, hasRoute := f.Own(t.Context(), nil, false); got.String() != want || hasRoute {
+			t.Errorf("got %v (has a route: %v), want %s without a route", got, hasRoute, want)
+		}
 	}
 }
