@@ -33,12 +33,18 @@ type Process struct {
 	lineAdded chan struct{}
 }
 
+// childCommand returns a command whose process does not outlive the test's process.
+func childCommand(path string, args []string) *exec.Cmd {
+	cmd := exec.Command(path, args...)
+	cmd.SysProcAttr = endsWithTest()
+	return cmd
+}
+
 // Launch starts the binary at path with args. It is killed when the test ends.
 func Launch(t testing.TB, path, name string, args ...string) *Process {
 	t.Helper()
 	p := &Process{t: t, Name: name, Exited: make(chan struct{}), lineAdded: make(chan struct{})}
-	p.Cmd = exec.Command(path, args...)
-	p.Cmd.SysProcAttr = endsWithTest()
+	p.Cmd = childCommand(path, args)
 	stdout, err := p.Cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -70,7 +76,7 @@ func Launch(t testing.TB, path, name string, args ...string) *Process {
 // LaunchTo is like Launch, but sends the output to a file, such as a pipe that the test reads.
 func LaunchTo(t testing.TB, out *os.File, path, name string, args ...string) *Process {
 	t.Helper()
-	p := &Process{t: t, Name: name, Cmd: exec.Command(path, args...), Exited: make(chan struct{}), lineAdded: make(chan struct{})}
+	p := &Process{t: t, Name: name, Cmd: childCommand(path, args), Exited: make(chan struct{}), lineAdded: make(chan struct{})}
 	p.Cmd.Stdout, p.Cmd.Stderr = out, out
 	if err := p.Cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -204,7 +210,7 @@ type Command struct {
 // Begin starts a command; it is killed when the test ends.
 func Begin(t testing.TB, path string, args ...string) *Command {
 	t.Helper()
-	c := &Command{t: t, cmd: exec.Command(path, args...), exited: make(chan struct{})}
+	c := &Command{t: t, cmd: childCommand(path, args), exited: make(chan struct{})}
 	c.cmd.Stdout, c.cmd.Stderr = &c.stdout, &c.stderr
 	if err := c.cmd.Start(); err != nil {
 		t.Fatal(err)

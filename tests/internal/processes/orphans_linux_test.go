@@ -1,0 +1,37 @@
+package processes
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// TestChildrenEndWithAKilledTest runs itself in a second process, which starts a child in each possible way. It kills
+// that process, so that no cleanup runs. The children must end too.
+func TestChildrenEndWithAKilledTest(t *testing.T) {
+	const asParent = "FLOTILLA_TEST_AS_PARENT"
+	if os.Getenv(asParent) != "" {
+		seconds := fmt.Sprint(2 * wait.Deadline.Seconds())
+		launched := Launch(t, "sleep", "child", seconds)
+		redirected := LaunchTo(t, os.Stdin, "sleep", "child", seconds) // The standard input is the null device.
+		begun := Begin(t, "sleep", seconds)
+		fmt.Println("children", launched.Cmd.Process.Pid, redirected.Cmd.Process.Pid, begun.cmd.Process.Pid)
+		<-launched.Exited
+		return
+	}
+	t.Setenv(asParent, "1")
+	parent := Launch(t, os.Args[0], "parent", "-test.run=^"+t.Name()+"$")
+	parent.WaitLine("children", wait.Deadline)
+	pids := strings.Fields(parent.Tail(1))[1:]
+	parent.Kill()
+	for i, function := range []string{"Launch", "LaunchTo", "Begin"} {
+		wait.For(t, "the child of "+function+" ends", func() bool {
+			// A process that has ended stays a zombie until its new parent waits for it.
+			stat, err := os.ReadFile("/proc/" + pids[i] + "/stat")
+			return err != nil || strings.Contains(string(stat), ") Z ")
+		})
+	}
+}
