@@ -154,6 +154,9 @@
 //	                       respects their real-time order (txn_check.go)
 //	One Moment             all reads of a transaction see the same point in time: money that moves between
 //	                       accounts is never lost or doubled (txn_check.go)
+//	Backup                 a backup can be rebuilt, and holds the keys of one point in an order of all
+//	                       transactions that respects each client's own order (backup.go, txn_check.go)
+//	Held Clock             no replica of a standby lacks a key that expires after its held clock (standby.go)
 //	Acknowledged Writes    are still there at the end (history.go)
 //	Backup                 a backup can be restored, and holds a consistent state of all keys (backup.go)
 //	Held Clock             a standby keeps each key that expires after its held clock (standby.go)
