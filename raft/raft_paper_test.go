@@ -144,8 +144,6 @@ func TestCandidateAsksAll(t *testing.T) {
 // RPCs". No vote is requested or granted before term and vote are on disk.
 func TestVoteIsDurableFirst(t *testing.T) {
 	g := newIdleGroup(t, 3)
-	moveToRole(g, raft.Candidate)
-	g = newIdleGroup(t, 3)
 	g.core(1).Campaign()
 	g.turn()
 	take[*raft.RequestVote](g, 1)
@@ -153,6 +151,10 @@ func TestVoteIsDurableFirst(t *testing.T) {
 	g.turn()
 	if out := g.replica(1).Outbox; len(out) != 0 {
 		t.Errorf("the candidate sends %+v before its own vote is durable", out)
+	}
+	g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
+	if requests := take[*raft.RequestVote](g, 1); len(requests) != 2 {
+		t.Errorf("got %d requests for votes after its own vote is durable, want 2", len(requests))
 	}
 	g.must(g.core(2).Step(raft.Message{Group: rafttest.Group, From: 1, To: 2, Term: 1, Body: &raft.RequestVote{}}))
 	g.turn()

@@ -668,22 +668,48 @@ func TestAStreamCarriesManyInFew(t *testing.T) {
 	})
 }
 
-// TestAFullStreamGoesOn checks that a full stream accepts more requests once its responses are sent.
+// TestAFullStreamGoesOn checks that a full stream stops receiving requests, and continues once its responses are sent.
 func TestAFullStreamGoesOn(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		s := newFakeStream(t.Context(), 0)
 		go b.server.Batch(s)
-		q := new(flotillav1.BatchRequest)
-		for range streamRequestsMax {
-			q.Requests = append(q.Requests, &flotillav1.Request{})
-		}
-		answers := 0
-		for range 2 {
-			s.requests <- q
-			for end := answers + streamRequestsMax; answers < end; {
-				answers += len((<-s.sent).Responses)
+		trySend := func(requests int) bool {
+			q := new(flotillav1.BatchRequest)
+			for range requests {
+				q.Requests = append(q.Requests, &flotillav1.Request{})
+			}
+			synctest.Wait()
+			select {
+			case s.requests <- q:
+				return true
+			default:
+				return false
 			}
 		}
+		receive := func(want int) {
+			t.Helper()
+			for got := 0; got < want; {
+				synctest.Wait()
+				select {
+				case m := <-s.sent:
+					got += len(m.Responses)
+				default:
+					t.Fatalf("got %d responses, want %d", got, want)
+				}
+			}
+		}
+		// The first message fills the stream. The server receives the second one, and then waits for room.
+		if !trySend(streamRequestsMax) || !trySend(streamRequestsMax) {
+			t.Fatal("the server did not receive the first two messages")
+		}
+		if trySend(1) {
+			t.Fatal("the server still receives from a full stream")
+		}
+		receive(2 * streamRequestsMax)
+		if !trySend(1) {
+			t.Fatal("the server does not receive again after it has sent all responses")
+		}
+		receive(1)
 	})
 }
 

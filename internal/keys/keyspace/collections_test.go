@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
@@ -143,7 +144,7 @@ func TestNamesWithTheSameLongBeginning(t *testing.T) {
 }
 
 // TestDamagedPages corrupts and removes the stored pages of collections. Programs may then return anything, but
-// they must terminate without a panic.
+// they must terminate without a panic. They must not modify the source's records in memory, or write to other keys.
 func TestDamagedPages(t *testing.T) {
 	defer SmallPages(40, 100)()
 	rng := rand.New(rand.NewPCG(3, 0))
@@ -174,12 +175,36 @@ func TestDamagedPages(t *testing.T) {
 				delete(c.stored, name)
 			}
 		}
-		useAll(New(c, 1), rng)
+		checkContained(t, c, []string{"h", "z", "l", "s", "copy"}, func() []Change { return useAll(New(c, 1), rng) })
 	}
 }
 
-// useAll reads and changes one collection of each kind.
-func useAll(space *Space, rng *rand.Rand) {
+// checkContained runs a program that reads from c. The program must leave the records of c as they are, and its changes
+// must affect only the given keys and their pages.
+func checkContained(t *testing.T, c *cluster, keys []string, program func() []Change) {
+	t.Helper()
+	bodies := make(map[string]string)
+	for name, s := range c.stored {
+		bodies[name] = string(s.Body)
+	}
+	for _, change := range program() {
+		owner := change.Key
+		if keyname.IsPage(owner) {
+			owner = keyname.Owner(owner)
+		}
+		if !slices.Contains(keys, string(owner)) {
+			t.Fatalf("the program changes %q, want only changes of %q", change.Key, keys)
+		}
+	}
+	for name, want := range bodies {
+		if got := c.stored[name].Body; string(got) != want {
+			t.Fatalf("the source's record %q was modified: got %q, want %q", name, got, want)
+		}
+	}
+}
+
+// useAll reads and changes one collection of each kind, and returns the changes.
+func useAll(space *Space, rng *rand.Rand) []Change {
 	for range 40 {
 		name := []byte(strconv.Itoa(rng.IntN(70)))
 		h, z, l, s := space.Key([]byte("h")), space.Key([]byte("z")), space.Key([]byte("l")), space.Key([]byte("s"))
@@ -214,7 +239,8 @@ func useAll(space *Space, rng *rand.Rand) {
 			k.CopyTo(space.Key([]byte("copy")))
 		}
 	}
-	space.Take()
+	changes, _ := space.Take()
+	return changes
 }
 
 func useGroups(s *Stream, id EntryID, name []byte) {

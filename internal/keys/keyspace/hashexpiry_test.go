@@ -74,19 +74,22 @@ func TestDamagedTimedHashes(t *testing.T) {
 			}
 			c.stored[name] = s
 		}
-		space := c.space()
-		k := space.Key([]byte("h"))
-		for range 10 {
-			name := []byte(strconv.Itoa(rng.IntN(45)))
-			k.Hash().Update(name, name)
-			k.Hash().Expire(name, 90+rng.Int64N(80))
-			k.Hash().Scan(0, 10, func(_, _ []byte) {})
-			k.Hash().Sample(rng, 3, func(_, _ []byte) {})
-			k.Sweep(2)
-		}
-		if k.Exists() {
-			k.CopyTo(space.Key([]byte("copy")))
-		}
-		space.Take()
+		checkContained(t, c, []string{"h", "copy"}, func() []Change {
+			space := c.space()
+			k := space.Key([]byte("h"))
+			for range 10 {
+				name := []byte(strconv.Itoa(rng.IntN(45)))
+				k.Hash().Update(name, name)
+				k.Hash().Expire(name, 90+rng.Int64N(80))
+				k.Hash().Scan(0, 10, func(_, _ []byte) {})
+				k.Hash().Sample(rng, 3, func(_, _ []byte) {})
+				k.Sweep(2)
+			}
+			if k.Exists() {
+				k.CopyTo(space.Key([]byte("copy")))
+			}
+			changes, _ := space.Take()
+			return changes
+		})
 	}
 }

@@ -149,7 +149,8 @@ func TestConsumersAreSeenNowAndThen(t *testing.T) {
 	}
 }
 
-// A damaged stream may have arbitrary contents, but reading or changing it must not panic.
+// TestDamagedStreams corrupts a stored stream. The stream may then have any contents, but reading or changing it must
+// not panic, and must not modify the source's record in memory.
 func TestDamagedStreams(t *testing.T) {
 	// Keep the whole stream in one record.
 	defer SmallPages(1<<20, 2<<10)()
@@ -165,7 +166,9 @@ func TestDamagedStreams(t *testing.T) {
 		for range 1 + rng.IntN(4) {
 			body[rng.IntN(min(len(body), 1<<rng.IntN(16)))] = byte(rng.Uint32())
 		}
-		s := streamOf(body[:len(body)-rng.IntN(2)*rng.IntN(len(body))])
+		body = body[:len(body)-rng.IntN(2)*rng.IntN(len(body))]
+		before := string(body)
+		s := streamOf(body)
 		describe(s)
 		if s.LastID.Time < 1<<60 {
 			for range 10 {
@@ -173,6 +176,9 @@ func TestDamagedStreams(t *testing.T) {
 			}
 		}
 		describe(streamOf(s.encode()))
+		if string(body) != before {
+			t.Fatalf("the source's record was modified: got %q, want %q", body, before)
+		}
 	}
 }
 

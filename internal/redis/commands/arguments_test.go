@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// A command keeps executing after its first error. That must never panic, whatever the arguments are. localDB.do also
-// checks that a failed command changes no key.
+// TestWrongArgumentsDoNoHarm runs commands with random arguments. A command keeps executing after its first error, and
+// that must never cause a panic. localDB.do also panics if a failed or read-only command changes a key, or if a command
+// uses a key that its arguments do not name.
 func TestWrongArgumentsDoNoHarm(t *testing.T) {
 	words := strings.Fields(`0 1 -1 2 17 -300 99999999999 9223372036854775807 -9223372036854775808 1.5 -inf u8 i64 #9 1-1 5-* * $ > ~ = - + ( (1 [a none
 		a b ab and not bit nx xx get ex px keepttl persist replace db count match by asc alpha store limit withscores rev byscore bylex weights aggregate
@@ -15,6 +16,7 @@ func TestWrongArgumentsDoNoHarm(t *testing.T) {
 		m ifeq ifne ids keepref delref acked idx len overflow sat set incrby string hash list zset stream`)
 	keys := strings.Fields("a b ab string hash list zset stream none")
 	commands, local, rng := leaderCommands(), newLocal(), rand.New(rand.NewPCG(1, 2))
+	var succeeded, failed int
 	for n := range 50000 {
 		if n%100 == 0 {
 			local.do("flushall")
@@ -35,6 +37,17 @@ func TestWrongArgumentsDoNoHarm(t *testing.T) {
 		for range max(c.Arity, -c.Arity) - len(args) + rng.IntN(6) {
 			args = append(args, words[rng.IntN(len(words))])
 		}
-		local.do(args...)
+		switch reply := local.do(args...); {
+		case !strings.HasSuffix(reply, "\r\n"):
+			t.Fatalf("%q: got %q, want a complete reply", args, reply)
+		case reply[0] == '-':
+			failed++
+		default:
+			succeeded++
+		}
+	}
+	// The test proves little if nearly all commands fail at their first check, or if nearly none fails.
+	if min(succeeded, failed) < (succeeded+failed)/20 {
+		t.Errorf("%d commands succeeded and %d failed, want at least 5 %% of each", succeeded, failed)
 	}
 }

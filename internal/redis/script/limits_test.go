@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// runawayScripts exceed the limits on time or memory. Each must end quickly and use little memory.
+// runawayScripts exceed the limits on time or memory. Each must end quickly with an error, and use little memory.
 var runawayScripts = lines(`
 	while true do end
 	while true do pcall(function() while true do end end) end
@@ -55,7 +55,7 @@ var runawayScripts = lines(`
 	return table.concat({'a'}, 'x', 1, 1e18)
 	local t = {} t[1] = t return cjson.encode(t)
 	local t = {} for i = 1, 50 do t = {t, t} end return cjson.encode(t)
-	local t = {} for i = 1, 50 do t = {t, t} end return cmsgpack.pack(t, t, t)
+	local t = {} for i = 1, 50 do t = {t, t, t, t, t, t, t, t} end return cmsgpack.pack(t, t, t)
 	local t = {'x'} for i = 1, 50 do t = {t, t} end return t
 	local t = {} t[1] = t return t
 	return cjson.decode(('['):rep(1e7))
@@ -90,7 +90,7 @@ var runawayScripts = lines(`
 	while true do loadstring(('x = 1 '):rep(1e4)) end
 	return load(function() return ('x'):rep(1e6) end)
 	xpcall(function() while true do end end, function() while true do end end)
-	local function f() xpcall(error, f) end f()
+	local function f() assert(xpcall(error, f)) end f()
 	local t = {} for i = 1, 200 do t[i] = ('x'):rep(1e5) end return string.char(unpack(t))
 	for i = 1, 1e9 do redis.sha1hex(('x'):rep(1e6)) end
 	for i = 1, 1e9 do redis.pcall('get', 'x') end
@@ -111,14 +111,17 @@ func TestHungryScriptsEnd(t *testing.T) {
 	for _, s := range runawayScripts {
 		runtime.GC()
 		runtime.ReadMemStats(&before)
-		var text string
+		var r reply.Reply
 		took := cputime.Of(func() {
-			text = db.eval(Options{Time: size.Of(t, 30*time.Millisecond, 150*time.Millisecond)}, s, nil, nil).Text
+			r = db.eval(Options{Time: size.Of(t, 30*time.Millisecond, 150*time.Millisecond)}, s, nil, nil)
 		})
 		runtime.ReadMemStats(&after)
 		grownBytes := int64(after.Sys) - int64(before.Sys)
 		t.Logf("%6d ms %5d MiB %5d MiB %s\n\t%.150s", took.Milliseconds(), (after.TotalAlloc-before.TotalAlloc)>>20, grownBytes>>20, s,
-			strings.TrimSpace(text))
+			strings.TrimSpace(r.Text))
+		if !r.IsError() {
+			t.Errorf("got a reply of kind %d, want an error: %s", r.Kind, s)
+		}
 		if took > 10*time.Second {
 			t.Errorf("took %v: %s", took, s)
 		}

@@ -1,7 +1,9 @@
 package machine
 
 import (
+	"bytes"
 	"encoding/binary"
+	"slices"
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
@@ -59,20 +61,28 @@ func TestClientsSeeNoPages(t *testing.T) {
 }
 
 // TestDamagedCollections stores and deletes records that claim to have pages but have none. Applying these entries must
-// not fail.
+// not fail, and must not harm other keys, even if their collections have the same IDs.
 func TestDamagedCollections(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	for _, body := range []string{"", "short", "\x00\x00\x00\x00\x00\x00\x00\x07", "\x00\x00\x00\x00\x00\x00\x00\x07\xff\xff"} {
+	others := slices.Concat(largeSet("\x00", 7, 3), largeSet("a\x00", 7, 3), largeSet("aa", 8, 3), []Op{put("b", "text")})
+	r.applyOne(t, epoch, plain(0, others...))
+	const id7, id8 = "\x00\x00\x00\x00\x00\x00\x00\x07", "\x00\x00\x00\x00\x00\x00\x00\x08"
+	manyPages := string(binary.AppendUvarint([]byte(id8), 1<<40))
+	for _, body := range []string{"", "short", id7, id7 + "\xff\xff", manyPages} {
 		o := put("a", body)
 		o.Type = 1 | typeLarge
 		r.applyOne(t, epoch, plain(0, o))
-		r.applyOne(t, epoch, plain(0, del("a")))
+		if a := r.applyOne(t, epoch, plain(0, del("a"), get("a"))); !a.Results[0].Existed || a.Results[1].Existed {
+			t.Errorf("body %q: the record was not stored and deleted: %s", body, show(a))
+		}
+		r.checkPages(t)
+		for _, want := range others {
+			read := Op{Kind: OpGet, Key: want.Key, AnyType: true}
+			if got := r.applyOne(t, epoch, plain(0, read)).Results[0]; !bytes.Equal(got.Value, want.Value) {
+				t.Errorf("body %q: key %q has the value %q, want %q", body, want.Key, got.Value, want.Value)
+			}
+		}
 	}
-	hugeSet := put("a", string(binary.AppendUvarint([]byte("\x00\x00\x00\x00\x00\x00\x00\x08"), 1<<40)))
-	hugeSet.Type = 1 | typeLarge
-	r.applyOne(t, epoch, plain(0, hugeSet))
-	r.applyOne(t, epoch, plain(0, del("a")))
-	r.applyOne(t, epoch, TimeOnly{})
 }
 
 // TestLevelOneReservesNoNames checks that no key names are reserved at level 1. Until all nodes are upgraded, an entry

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // TestOverPebble applies the same log to a Pebble store and to the model store. Both must end up with the same
@@ -33,10 +34,12 @@ func TestOverPebble(t *testing.T) {
 	if got, gotKeys := pebble.contents(t); got != want {
 		t.Fatalf("over Pebble:\n%q\nover the model:\n%q", gotKeys, keys)
 	}
-	for shard := range 2 {
-		a, err := Digest(model.replica, 0)
-		b, err2 := Digest(pebble.replica, 0)
-		if err != nil || err2 != nil || a != b || a.Keys == 0 || a.Answers == 0 {
+	for shard := range shardmap.ShardID(2) {
+		a, err := Digest(model.replica, shard)
+		b, err2 := Digest(pebble.replica, shard)
+		// Only the commands of shard 0 have a session, so only that shard stores responses.
+		wantAnswers := shard == 0
+		if err != nil || err2 != nil || a != b || a.Keys == 0 || (a.Answers > 0) != wantAnswers {
 			t.Fatalf("digests of shard %d: %+v %v, %+v %v", shard, a, err, b, err2)
 		}
 	}
