@@ -205,7 +205,7 @@ soak: ## seeds of the simulation until told to stop, or for DURATION, with LIMIT
 load: build $(GATE) ## DURATION of full load with flat memory, and the long tests at full size
 	$(MEASURED) $(LONG) -timeout 3h ./tests/process -v \
 	  -run '^(TestSoak|TestAwayUnderLoad|TestAStoppedNodeCostsNoMemory|TestNewReplicaSpeed|TestManyKeys|TestManyGroups|TestPagesCost|TestRedisBenchmarkOnACluster|TestIncrementsThroughEverything|TestOnceThroughEverything|TestCachesFollowTheCluster|TestOthersDuringLargeRequests)$$' -soak $(or $(DURATION),10m)
-	$(MEASURED) $(LONG) -timeout 1h ./tests/process -v -run '^TestRightsSpeed$$' -rights-rounds 24
+	$(MEASURED) $(GO) test -tags process,long -timeout 1h ./tests/process -v -run '^$$' -bench '^BenchmarkRights$$' -benchtime 24x
 	$(MEASURED) $(LONG) -timeout 1h ./tests/process -v -run '^TestLargestNumbers$$'
 	$(TEST) -count=1 -timeout 1h -tags long ./node -run '^TestLongTenNodes$$' -v -scale-bytes 1000000000
 	$(TEST) -count=1 -timeout 1h ./tests/sim -run '^(TestEachStepOfAMove|TestAnOperatorsHour)$$' -all-steps -orders 1h

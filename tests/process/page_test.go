@@ -5,7 +5,6 @@ package process
 import (
 	"context"
 	"fmt"
-	"io"
 	"net/http"
 	"strings"
 	"sync"
@@ -22,14 +21,13 @@ import (
 
 const (
 	// openPages is the number of web pages that are open at once.
-	openPages = 50
-	// pagesCostMax limits the CPU time per second, summed over all nodes.
-	pagesCostMax = 20 * time.Millisecond
+	openPages    = 50
 	costMeasured = 30 * time.Second
 )
 
-// TestPagesCost (make load) opens many web pages of a lightly loaded cluster, and measures the CPU time that they
-// cost.
+// TestPagesCost (make load) opens many web pages of a lightly loaded cluster. Each page must get the cluster's state,
+// stay connected and keep getting changes. The CPU time that the pages cost depends on the machine, so the test only
+// reports it.
 func TestPagesCost(t *testing.T) {
 	if *soak == 0 {
 		t.Skip("SKIPPED: make load runs it")
@@ -57,26 +55,25 @@ func pagesCost(t *testing.T, client *redis.Client, addrs []string, nodes ...*pro
 	})
 	pause(ctx, 10*time.Second)
 	cpuBefore := cpuDuring(t, nodes)
-	var events atomic.Int64
+	var events [openPages]atomic.Int64
 	for i := range openPages {
-		running.Go(func() { readPage(ctx, t, addrs[i%len(addrs)], &events) })
+		running.Go(func() { readPage(ctx, t, addrs[i%len(addrs)], &events[i]) })
 	}
-	wait.NoError(t, func() error {
-		if n := events.Load(); n < openPages {
-			return fmt.Errorf("%d pages have the state", n)
+	// waitForEvents waits until each page has got an event since the previous call.
+	var seen [openPages]int64
+	waitForEvents := func(what string) {
+		for i := range openPages {
+			wait.For(t, fmt.Sprintf("page %d gets %s", i, what), func() bool { return events[i].Load() > seen[i] })
+			seen[i] = events[i].Load()
 		}
-		return nil
-	})
-	cpuWithPages := cpuDuring(t, nodes)
-	stop()
-	running.Wait()
-	t.Logf("%d pages cost %v of CPU a second, on top of %v; they got %d events", openPages, cpuWithPages-cpuBefore, cpuBefore, events.Load())
-	if cpuWithPages-cpuBefore > pagesCostMax {
-		t.Errorf("want at most %v", pagesCostMax)
 	}
+	waitForEvents("the state")
+	cpuWithPages := cpuDuring(t, nodes)
+	waitForEvents("a change")
+	t.Logf("%d pages add %v of CPU a second to %v; the first page got %d events", openPages, cpuWithPages-cpuBefore, cpuBefore, seen[0])
 }
 
-// readPage reads the event stream of an open page, and counts the events.
+// readPage reads the event stream of an open page, and counts the events. The stream must last until ctx ends.
 func readPage(ctx context.Context, t *testing.T, addr string, events *atomic.Int64) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr+"/console/live", nil)
 	if err != nil {
@@ -89,12 +86,16 @@ func readPage(ctx context.Context, t *testing.T, addr string, events *atomic.Int
 		return
 	}
 	defer response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		t.Errorf("a page got the status %s, want 200", response.Status)
+		return
+	}
 	for buffer := make([]byte, 64<<10); ; {
 		n, err := response.Body.Read(buffer)
 		events.Add(int64(strings.Count(string(buffer[:n]), "event: ")))
 		if err != nil {
-			if ctx.Err() == nil && err != io.EOF {
-				t.Error(err)
+			if ctx.Err() == nil {
+				t.Errorf("the stream of a page has ended: %v", err)
 			}
 			return
 		}

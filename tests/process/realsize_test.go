@@ -152,7 +152,8 @@ func TestRealSizeKeys(t *testing.T) {
 }
 
 // TestRealSizeCosts measures the total CPU usage of idle nodes, and the CPU cost of a write and of a read. Each node
-// has its own clients, whose rate is the same for every cluster size.
+// has its own clients, whose rate is the same for every cluster size. The costs depend on the machine, so the test
+// limits only how much they grow with the cluster.
 func TestRealSizeCosts(t *testing.T) {
 	needRealSize(t)
 	// Two cores can sustain this rate with 24 nodes.
@@ -164,6 +165,17 @@ func TestRealSizeCosts(t *testing.T) {
 		action()
 		return cpuOfNodes(t, processesOf(c)) - before
 	}
+	// A cost that is proportional to the cluster's size would be 8 times as high with 24 nodes as with 3. Some growth
+	// is expected, because a larger cluster forwards more of its requests.
+	const growthMax = 3
+	withThree := make(map[string]time.Duration)
+	checkGrowth := func(what string, nodes int, cost time.Duration) {
+		if nodes == 3 {
+			withThree[what] = cost
+		} else if cost > growthMax*withThree[what] {
+			t.Errorf("%s costs %v with %d nodes, want at most %d times the %v with 3 nodes", what, cost, nodes, growthMax, withThree[what])
+		}
+	}
 	for _, nodes := range []int{3, 12, 24, 40} {
 		addInZones(c, nodes)
 		c.StartAll()
@@ -171,6 +183,7 @@ func TestRealSizeCosts(t *testing.T) {
 		wait.Within(t, rebalanceDeadline, func() error { return quiet.check(t, c) })
 		idle := cpuTimeOf(func() { pause(t.Context(), duration) })
 		t.Logf("%d nodes: %.2f cores while idle", nodes, float64(idle)/float64(duration))
+		checkGrowth("an idle node", nodes, idle/time.Duration(nodes))
 		if nodes > 24 {
 			break
 		}
@@ -178,6 +191,7 @@ func TestRealSizeCosts(t *testing.T) {
 			used := cpuTimeOf(func() { paceAtEachNode(t, c, command, ratePerNode, duration) })
 			requests := time.Duration(nodes * ratePerNode * int(duration.Seconds()))
 			t.Logf("%d nodes: %v for a %s, %v without what idle nodes use", nodes, used/requests, command[0], (used-idle)/requests)
+			checkGrowth(fmt.Sprint("a ", command[0]), nodes, (used-idle)/requests)
 		}
 	}
 }
