@@ -53,7 +53,8 @@ func TestMain(m *testing.M) {
 // ready is the first line that a child prints.
 const ready = "ready\n"
 
-// startChild runs this program in a role, and waits until it is ready. stop ends it, and returns its further output.
+// startChild runs this program in a role, and waits until it is ready. The returned function ends the child, and
+// returns the rest of its output.
 func (w *world) startChild(t *testing.T, role string) (stop func() string) {
 	child := exec.CommandContext(t.Context(), os.Args[0], "-role", role, w.GRPC(0), w.RESP(0), w.Etcd(0))
 	child.Stderr = os.Stderr
@@ -77,9 +78,10 @@ func (w *world) startChild(t *testing.T, role string) (stop func() string) {
 	}
 }
 
-// runBystander works until the crowd has gone, and then prints its latencies.
-func runBystander(crowd context.Context) error {
-	ctx := context.WithoutCancel(crowd)
+// runBystander sends requests until crowdCtx is canceled, which means that the crowd has gone. Then it prints its
+// latencies.
+func runBystander(crowdCtx context.Context) error {
+	ctx := context.WithoutCancel(crowdCtx)
 	kv, err := client.New(client.Options{Servers: []string{flag.Arg(0)}})
 	if err != nil {
 		return err
@@ -113,7 +115,7 @@ func runBystander(crowd context.Context) error {
 		if !slices.Contains(reads, p) {
 			pause *= 10
 		}
-		running.Go(func() error { return p.repeat(crowd, pause) })
+		running.Go(func() error { return p.repeat(crowdCtx, pause) })
 	}
 	fmt.Print(ready)
 	err = running.Wait()
@@ -122,7 +124,7 @@ func runBystander(crowd context.Context) error {
 }
 
 func newRedisClient(addr string) *redis.Client {
-	return redis.NewClient(&redis.Options{Addr: addr, MaxRetries: -1, ReadTimeout: patience})
+	return redis.NewClient(&redis.Options{Addr: addr, MaxRetries: -1, ReadTimeout: clientTimeout})
 }
 
 func grantLease(ctx context.Context, leases pb.LeaseClient) (renew func() error, err error) {
@@ -146,7 +148,7 @@ type probe struct {
 	durations []time.Duration
 }
 
-// repeat makes the call until ctx ends or it fails.
+// repeat makes the call until ctx ends or the call fails.
 func (p *probe) repeat(ctx context.Context, pause time.Duration) (err error) {
 	for err == nil && (len(p.durations) == 0 || ctx.Err() == nil) {
 		time.Sleep(pause)

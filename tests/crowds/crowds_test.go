@@ -21,36 +21,38 @@ import (
 )
 
 var (
-	memoryMiB = flag.Int("mib", 512, "the --memory of each node, in MiB")
-	nodes     = flag.Int("nodes", 3, "the number of nodes")
-	times     = flag.Int("times", 1, "multiply the size of each crowd")
+	memoryMiB  = flag.Int("mib", 512, "the --memory of each node, in MiB")
+	nodes      = flag.Int("nodes", 3, "the number of nodes")
+	sizeFactor = flag.Int("times", 1, "multiply the size of each crowd")
 )
 
 const (
 	// stayTime is how long slow readers wait before they read, and how long repeating clients repeat.
 	stayTime = 4 * time.Second
-	// patience is how long a client waits for an answer or a refusal.
-	patience = 90 * time.Second
+	// clientTimeout is how long a client waits for an answer or a refusal.
+	clientTimeout = 90 * time.Second
 )
 
-// crowd is one cell of the matrix.
+// crowd is one test case: many clients that load one port in the same way.
 type crowd struct {
 	name string
 	size int
 	// prepare writes the data that the crowd reads. It may be nil.
 	prepare func(*world) error
-	// member is one client. It returns nil if it was served, and a refusal if it was clearly refused.
+	// member runs one client. It returns nil if it was served, and a refusal if it was clearly
+	// refused.
 	member func(*member) error
 	// trigger runs once all members have called gather or have ended. It may be nil.
 	trigger func(*world) error
-	// written reports whether a member's key exists. It is nil if members do not write.
-	written func(w *world, key string) (bool, error)
+	// keyExists reports whether a member's key exists. It is nil if members do not write.
+	keyExists func(w *world, key string) (bool, error)
 }
 
 // refusal is an error which says that the request had no effect.
 type refusal struct{ error }
 
-// world is a cluster that a crowd visits. Redis and etcd clients all use its first node.
+// world is the cluster under test, with the test's own clients. Redis and etcd clients all use its
+// first node.
 type world struct {
 	*processes.Cluster
 	t    *testing.T
@@ -105,9 +107,9 @@ func newWorld(t *testing.T) *world {
 	t.Setenv("GOGC", "") // The nodes must choose these themselves.
 	t.Setenv("GOMEMLIMIT", "")
 	c := processes.New(t, *nodes)
-	c.Adjust = func(i int, line []string) []string {
-		line = append(line, "--etcd-listen", c.Etcd(i), "--pprof", fmt.Sprintf("--memory=%dMiB", *memoryMiB))
-		return slices.Concat(confine(t), line)
+	c.Adjust = func(i int, args []string) []string {
+		args = append(args, "--etcd-listen", c.Etcd(i), "--pprof", fmt.Sprintf("--memory=%dMiB", *memoryMiB))
+		return slices.Concat(confine(t), args)
 	}
 	c.Found(*nodes, cluster.Shape{Shards: 1024, Groups: 4, Replicas: min(*nodes, 3)})
 	return &world{Cluster: c, t: t, ctx: t.Context(), kv: c.Client(), etcd: pb.NewKVClient(c.ConnAs(c.Etcd(0), nil))}
@@ -117,10 +119,10 @@ func memberKey(i int) string { return fmt.Sprint("member/", i) }
 
 // visit runs all members, and returns their outcomes.
 func (c crowd) visit(t *testing.T, w *world) []error {
-	ctx, cancel := context.WithTimeout(w.ctx, patience)
+	ctx, cancel := context.WithTimeout(w.ctx, clientTimeout)
 	defer cancel()
 	w = &world{Cluster: w.Cluster, t: t, ctx: ctx, kv: w.kv, etcd: w.etcd}
-	outcomes := make([]error, c.size**times)
+	outcomes := make([]error, c.size**sizeFactor)
 	var gathering, running sync.WaitGroup
 	gathering.Add(len(outcomes))
 	for i := range outcomes {
@@ -162,10 +164,10 @@ func (c crowd) judge(t *testing.T, w *world, outcomes []error) (served, refused 
 			unclear = append(unclear, outcome)
 			continue
 		}
-		if c.written == nil {
+		if c.keyExists == nil {
 			continue
 		}
-		if exists, err := c.written(w, memberKey(i)); err != nil || exists != (outcome == nil) {
+		if exists, err := c.keyExists(w, memberKey(i)); err != nil || exists != (outcome == nil) {
 			t.Errorf("the write of %s ended with %v, but the key exists: %v (%v)", memberKey(i), outcome, exists, err)
 		}
 	}

@@ -25,25 +25,25 @@ const listKeys = 60
 func etcdCrowds() []crowd {
 	large, event := make([]byte, 1e6), make([]byte, 34e3)
 	put := func(value []byte) func(*member) error {
-		return atEtcd(func(m *member, conn *grpc.ClientConn) error {
+		return withEtcdConn(func(m *member, conn *grpc.ClientConn) error {
 			m.gather()
 			return errorOf(pb.NewKVClient(conn).Put(m.ctx, &pb.PutRequest{Key: []byte(m.key), Value: value}))
 		})
 	}
 	return []crowd{
-		{name: "requests", size: 400, written: etcdKeyExists, member: put(large)},
-		{name: "replies", size: 100, prepare: fillList, member: atEtcd(func(m *member, conn *grpc.ClientConn) error {
+		{name: "requests", size: 400, keyExists: etcdKeyExists, member: put(large)},
+		{name: "replies", size: 100, prepare: fillList, member: withEtcdConn(func(m *member, conn *grpc.ClientConn) error {
 			m.gather()
 			return repeat(func() error { return list(m, conn, 0) })
 		})},
-		{name: "slow", size: 400, prepare: fillList, member: atEtcd(func(m *member, conn *grpc.ClientConn) error {
+		{name: "slow", size: 400, prepare: fillList, member: withEtcdConn(func(m *member, conn *grpc.ClientConn) error {
 			m.gather()
 			return list(m, conn, stayTime)
 		})},
-		{name: "connections", size: 1000, written: etcdKeyExists, member: put(event)},
+		{name: "connections", size: 1000, keyExists: etcdKeyExists, member: put(event)},
 		watchersOfOneKey("watchers", event),
 		watchersOfOneKey("events", make([]byte, 400e3)),
-		{name: "transactions", size: 150, prepare: fillList, written: etcdKeyExists, member: atEtcd(putAndListLate)},
+		{name: "transactions", size: 150, prepare: fillList, keyExists: etcdKeyExists, member: withEtcdConn(putAndListLate)},
 	}
 }
 
@@ -64,7 +64,8 @@ func connect(ctx context.Context, addr string) (*grpc.ClientConn, error) {
 	return conn, nil
 }
 
-func atEtcd(f func(*member, *grpc.ClientConn) error) func(*member) error {
+// withEtcdConn returns a member that calls f with its own connection to the etcd port.
+func withEtcdConn(f func(*member, *grpc.ClientConn) error) func(*member) error {
 	return func(m *member) error {
 		conn, err := connect(m.ctx, m.Etcd(0))
 		if err != nil {
@@ -75,7 +76,7 @@ func atEtcd(f func(*member, *grpc.ClientConn) error) func(*member) error {
 	}
 }
 
-// classify wraps the errors that say that the node has refused a call.
+// classify wraps err in a refusal if it says that the node has refused the call.
 func classify(err error) error {
 	if err != nil && (status.Code(err) == codes.ResourceExhausted || strings.Contains(err.Error(), admit.ErrBusy.Error()) ||
 		strings.HasSuffix(err.Error(), "the call had no effect")) {
@@ -106,12 +107,13 @@ func list(m *member, conn *grpc.ClientConn, delay time.Duration) error {
 	return wantLength(len(r.Kvs), listKeys)
 }
 
-// putAndListLate is a write with a large reply, which the node cannot drop and read again.
+// putAndListLate sends a write with a large reply, and reads the reply late. The node must keep that reply in
+// memory, because it cannot repeat a write as it could repeat a read.
 func putAndListLate(m *member, conn *grpc.ClientConn) error {
 	put := &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(m.key)}}
-	all := &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("list/"), RangeEnd: []byte("list0")}}
+	rangeOp := &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("list/"), RangeEnd: []byte("list0")}}
 	m.gather()
-	q := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: put}, {Request: all}}}
+	q := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: put}, {Request: rangeOp}}}
 	return callAndReadLate(m, conn, pb.KV_Txn_FullMethodName, q, new(pb.TxnResponse), stayTime)
 }
 
@@ -132,7 +134,7 @@ func watchersOfOneKey(name string, value []byte) crowd {
 	create := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: key}}}
 	return crowd{name: name, size: 300,
 		trigger: func(w *world) error { return errorOf(w.etcd.Put(w.ctx, &pb.PutRequest{Key: key, Value: value})) },
-		member: atEtcd(func(m *member, conn *grpc.ClientConn) error {
+		member: withEtcdConn(func(m *member, conn *grpc.ClientConn) error {
 			var streams [10]pb.Watch_WatchClient
 			for i := range streams {
 				stream, err := pb.NewWatchClient(conn).Watch(m.ctx)

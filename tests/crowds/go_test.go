@@ -25,7 +25,7 @@ func goCrowds() []crowd {
 		})
 	}
 	return []crowd{
-		{name: "requests", size: 16, written: keyExists, member: put(huge)},
+		{name: "requests", size: 16, keyExists: keyExists, member: put(huge)},
 		{name: "replies", size: 150, prepare: putLarge, member: withClient(func(m *member, kv *client.Client) error {
 			m.gather()
 			return repeat(func() error {
@@ -39,14 +39,14 @@ func goCrowds() []crowd {
 		slowGRPCReaders("slow", large),
 		slowGRPCReaders("transactions", large, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("{large}.read")}}}),
 		releasedClients(huge),
-		{name: "connections", size: 500, written: keyExists, member: put(event)},
-		{name: "watchers", size: 500, member: withClient(mirror),
+		{name: "connections", size: 500, keyExists: keyExists, member: put(event)},
+		{name: "watchers", size: 500, member: withClient(runMirror),
 			trigger: func(w *world) error { return errorOf(w.kv.Put(w.ctx, newSetting, event)) }},
 	}
 }
 
-// startTime is how long a Go client tries to connect, or to start a mirror.
-const startTime = 30 * time.Second
+// startTimeout is how long a Go client tries to connect, or to start a mirror.
+const startTimeout = 30 * time.Second
 
 // withClient returns a member that calls f with a client of its own, which has reached the cluster.
 func withClient(f func(*member, *client.Client) error) func(*member) error {
@@ -56,7 +56,7 @@ func withClient(f func(*member, *client.Client) error) func(*member) error {
 			return err
 		}
 		defer kv.Close()
-		ctx, cancel := context.WithTimeout(m.ctx, startTime)
+		ctx, cancel := context.WithTimeout(m.ctx, startTimeout)
 		defer cancel()
 		if _, err := kv.Get(ctx, m.key); !errors.Is(err, client.ErrNotFound) {
 			return refusal{err}
@@ -69,10 +69,10 @@ func withClient(f func(*member, *client.Client) error) func(*member) error {
 	}
 }
 
-func mirror(m *member, kv *client.Client) error {
+func runMirror(m *member, kv *client.Client) error {
 	ctx, cancel := context.WithCancel(m.ctx)
 	defer cancel()
-	giveUp := time.AfterFunc(startTime, cancel)
+	giveUp := time.AfterFunc(startTimeout, cancel)
 	mirror, err := kv.Mirror(ctx, "config/")
 	if !giveUp.Stop() || err != nil {
 		return refusal{fmt.Errorf("the mirror did not start: %w", err)}
@@ -82,6 +82,7 @@ func mirror(m *member, kv *client.Client) error {
 	return awaitNewSetting(ctx, mirror)
 }
 
+// newSetting is the key that the test writes once all mirrors have started.
 const newSetting = "config/new"
 
 func awaitNewSetting(ctx context.Context, mirror *client.Mirror) error {
@@ -100,10 +101,10 @@ func awaitNewSetting(ctx context.Context, mirror *client.Mirror) error {
 }
 
 // slowGRPCReaders is a crowd that uses plain gRPC, because the Go client always reads at once.
-func slowGRPCReaders(name string, value []byte, more ...*flotillav1.Op) crowd {
+func slowGRPCReaders(name string, value []byte, extraOps ...*flotillav1.Op) crowd {
 	var leader string
 	request := &flotillav1.Request{Id: 1, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("large")}}}}}
-	request.Ops = append(request.Ops, more...)
+	request.Ops = append(request.Ops, extraOps...)
 	return crowd{name: name, size: 150,
 		prepare: func(w *world) error {
 			leader = w.GRPC(w.LeaderOf("large"))
@@ -131,10 +132,11 @@ func slowGRPCReaders(name string, value []byte, more ...*flotillav1.Op) crowd {
 		}}
 }
 
-// releasedClients is a crowd of clients of 0.4.0, which do not know that a node can make them wait. All must get through.
+// releasedClients is a crowd of clients of 0.4.0, which do not know that a node can make them wait. All their
+// writes must succeed.
 func releasedClients(value []byte) crowd {
 	var binary string
-	return crowd{name: "released", size: 12, written: keyExists,
+	return crowd{name: "released", size: 12, keyExists: keyExists,
 		prepare: func(w *world) error {
 			binary = releases.All[3].Binary(w.t)
 			return nil

@@ -19,7 +19,7 @@ func TestLimits(t *testing.T) {
 	}
 	w := newWorld(t)
 	w.Set("balancing", "off") // A huge transaction starts over whenever one of its shards moves.
-	ctx, cancel := context.WithTimeout(w.ctx, 10*patience)
+	ctx, cancel := context.WithTimeout(w.ctx, 10*clientTimeout)
 	defer cancel()
 	redis := newRedisClient(w.RESP(0))
 	defer redis.Close()

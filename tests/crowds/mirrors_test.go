@@ -14,18 +14,19 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// mirrorsOfChild keeps the connections of one process within a common limit of open files.
-const mirrorsOfChild = 250
+// mirrorsPerChild keeps the connections of one process within a common limit of open files.
+const mirrorsPerChild = 250
 
-// TestMirrors starts 5,000 programs for each 2 GiB of memory. None may be refused, and all must see a later write.
+// TestMirrors starts 5,000 clients, each with a mirror, for each 2 GiB of memory. None may be refused,
+// and all must see a later write.
 func TestMirrors(t *testing.T) {
 	w := newWorld(t)
 	stopBystander := w.startChild(t, "bystander")
-	first := time.Now()
+	testStart := time.Now()
 	var children []func() string
-	for range 5000 * *memoryMiB / 2048 / mirrorsOfChild {
+	for range 5000 * *memoryMiB / 2048 / mirrorsPerChild {
 		children = append(children, w.startChild(t, "mirrors"))
-		t.Logf("%d mirrors after %.0f s: peak %d MiB", len(children)*mirrorsOfChild, time.Since(first).Seconds(), w.peakMiB(t))
+		t.Logf("%d mirrors after %.0f s: peak %d MiB", len(children)*mirrorsPerChild, time.Since(testStart).Seconds(), w.peakMiB(t))
 	}
 	latencies := stopBystander()
 	if _, err := w.Client().Lock(w.ctx, "free"); err != nil {
@@ -39,14 +40,15 @@ func TestMirrors(t *testing.T) {
 		stop()
 	}
 	t.Logf("%d mirrors had the write and ended within %.1f s; %s peak %d MiB",
-		len(children)*mirrorsOfChild, time.Since(began).Seconds(), latencies, w.peakMiB(t))
+		len(children)*mirrorsPerChild, time.Since(began).Seconds(), latencies, w.peakMiB(t))
 }
 
-// runMirrors mirrors a prefix with many clients. When written ends, it waits until all have newSetting.
-func runMirrors(written context.Context) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(written), 6*patience)
+// runMirrors mirrors a prefix with many clients. The test cancels untilWritten after it has written
+// newSetting. runMirrors then waits until all mirrors have that key.
+func runMirrors(untilWritten context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(untilWritten), 6*clientTimeout)
 	defer cancel()
-	mirrors := make([]*client.Mirror, mirrorsOfChild)
+	mirrors := make([]*client.Mirror, mirrorsPerChild)
 	var starting errgroup.Group
 	starting.SetLimit(16)
 	for i := range mirrors {
@@ -55,7 +57,7 @@ func runMirrors(written context.Context) error {
 			return err
 		}
 		starting.Go(func() (err error) {
-			defer time.AfterFunc(startTime, cancel).Stop()
+			defer time.AfterFunc(startTimeout, cancel).Stop()
 			mirrors[i], err = kv.Mirror(ctx, "config/")
 			return err
 		})
@@ -64,7 +66,7 @@ func runMirrors(written context.Context) error {
 		return err
 	}
 	fmt.Print(ready)
-	<-written.Done()
+	<-untilWritten.Done()
 	for _, mirror := range mirrors {
 		if err := awaitNewSetting(ctx, mirror); err != nil {
 			return err

@@ -16,13 +16,13 @@ import (
 // confine returns the start of a command line that runs a node in a new cgroup below that of the test. It returns
 // nothing if the machine does not allow that.
 func confine(t *testing.T) []string {
-	groups, _ := os.ReadFile("/proc/self/cgroup")
-	_, own, found := strings.Cut(string(groups), ":memory:")
+	cgroups, _ := os.ReadFile("/proc/self/cgroup")
+	_, ownCgroup, found := strings.Cut(string(cgroups), ":memory:")
 	if !found || strings.HasPrefix(os.TempDir(), "/dev/shm") { // Files in memory would count against the limit.
 		return nil
 	}
-	own, _, _ = strings.Cut(own, "\n")
-	dir, err := os.MkdirTemp(filepath.Join("/sys/fs/cgroup/memory", own), "crowds")
+	ownCgroup, _, _ = strings.Cut(ownCgroup, "\n")
+	dir, err := os.MkdirTemp(filepath.Join("/sys/fs/cgroup/memory", ownCgroup), "crowds")
 	if err != nil {
 		t.Logf("no cgroup, so only the resident memory is checked: %v", err)
 		return nil
@@ -53,7 +53,7 @@ func (w *world) peakMiB(t *testing.T) (peak int) {
 
 func errorOf[T any](_ T, err error) error { return err }
 
-// servesLargeValues tries new connections to the first node's ports.
+// servesLargeValues checks that each port of the first node can transfer a value of 1 MiB on a new connection.
 func (w *world) servesLargeValues() error {
 	value := make([]byte, 1<<20)
 	_, etcdErr := pb.NewKVClient(w.ConnAs(w.Etcd(0), nil)).Put(w.ctx, &pb.PutRequest{Key: []byte("after"), Value: value})

@@ -17,11 +17,11 @@ func redisCrowds() []crowd {
 	huge, large, message := make([]byte, 16e6), make([]byte, 5e6), make([]byte, 34e3)
 	putLarge := func(w *world) error { return errorOf(w.kv.Put(w.ctx, "large", large)) }
 	return []crowd{
-		{name: "requests", size: 16, written: keyExists, member: atRedis(func(m *member, c *redisConn) error {
+		{name: "requests", size: 16, keyExists: keyExists, member: withRedisConn(func(m *member, c *redisConn) error {
 			m.gather()
 			return c.call(0, "SET "+m.key, huge)
 		})},
-		{name: "replies", size: 150, prepare: putLarge, member: atRedis(func(m *member, c *redisConn) error {
+		{name: "replies", size: 150, prepare: putLarge, member: withRedisConn(func(m *member, c *redisConn) error {
 			m.gather()
 			return repeat(func() error { return c.call(len(large), "GET large") })
 		})},
@@ -29,13 +29,13 @@ func redisCrowds() []crowd {
 		{name: "transactions", size: 150, prepare: putLarge, member: readLate(len(large), "MULTI", "GET large", "INCR {large}.read", "EXEC")},
 		{name: "scripts", size: 150, prepare: putLarge,
 			member: readLate(len(large), "EVAL redis.call('incr',KEYS[2]);return(redis.call('get',KEYS[1])) 2 large {large}.read")},
-		{name: "connections", size: 1000, written: keyExists, member: atRedis(func(m *member, c *redisConn) error {
+		{name: "connections", size: 1000, keyExists: keyExists, member: withRedisConn(func(m *member, c *redisConn) error {
 			m.gather()
 			return c.call(0, "SET "+m.key, message)
 		})},
 		{name: "watchers", size: 1000,
 			trigger: func(w *world) error { return w.Redis(len(w.Nodes)-1).Publish(w.ctx, "news", message).Err() },
-			member: atRedis(func(m *member, c *redisConn) error {
+			member: withRedisConn(func(m *member, c *redisConn) error {
 				if err := c.call(len("subscribenews"), "SUBSCRIBE news"); err != nil {
 					return err
 				}
@@ -43,14 +43,14 @@ func redisCrowds() []crowd {
 				return c.expect(len("messagenews") + len(message))
 			})},
 		{name: "impatient", size: 50, prepare: fillHash, member: func(m *member) error {
-			return repeat(func() error { return atRedis(giveUpOnHash)(m) })
+			return repeat(func() error { return withRedisConn(giveUpOnHash)(m) })
 		}},
 	}
 }
 
 // readLate returns a member that sends commands, and reads the replies after a while. Only the last reply is long.
 func readLate(replyBytes int, commands ...string) func(*member) error {
-	return atRedis(func(m *member, c *redisConn) error {
+	return withRedisConn(func(m *member, c *redisConn) error {
 		m.gather()
 		for _, command := range commands {
 			c.send(command)
@@ -97,8 +97,8 @@ type redisConn struct {
 	in *bufio.Reader
 }
 
-// atRedis returns a member that calls f with a connection that the node has accepted.
-func atRedis(f func(*member, *redisConn) error) func(*member) error {
+// withRedisConn returns a member that calls f with a connection that the node has accepted.
+func withRedisConn(f func(*member, *redisConn) error) func(*member) error {
 	return func(m *member) error {
 		conn, err := m.Dial(m.ctx, "tcp", m.RESP(0))
 		if err != nil {
@@ -133,13 +133,13 @@ func (c *redisConn) send(words string, values ...[]byte) {
 	out.WriteTo(c.Conn)
 }
 
-// expect reads a reply whose strings must have the given length in all.
-func (c *redisConn) expect(bytes int) error {
+// expect reads a reply whose strings must have the given total length.
+func (c *redisConn) expect(wantBytes int) error {
 	got, err := c.skip()
 	if err != nil {
 		return err
 	}
-	return wantLength(got, bytes)
+	return wantLength(got, wantBytes)
 }
 
 // skip reads a reply, and returns the length of its strings.
@@ -159,11 +159,11 @@ func (c *redisConn) skip() (bytes int, err error) {
 		return n, errorOf(c.in.Discard(n + 2))
 	case line[0] == '*':
 		for range n {
-			more, err := c.skip()
+			elementBytes, err := c.skip()
 			if err != nil {
 				return 0, err
 			}
-			bytes += more
+			bytes += elementBytes
 		}
 	}
 	return bytes, nil
