@@ -16,26 +16,26 @@ type axis struct {
 // overlap.
 const ticksMax = 5
 
-// linearAxis returns an axis from 0 to the first tick at or above most.
-func linearAxis(most float64) axis {
-	if most <= 0 {
-		most = 1
+// linearAxis returns an axis from 0 to the first tick at or above highest.
+func linearAxis(highest float64) axis {
+	if highest <= 0 {
+		highest = 1
 	}
-	step := roundUp(most / ticksMax)
+	step := roundUp(highest / ticksMax)
 	a := axis{ticks: []float64{0}}
 	// Multiply instead of adding, so that rounding errors do not accumulate.
-	for n := 1.0; a.to < most; n++ {
+	for n := 1.0; a.to < highest; n++ {
 		a.to = n * step
 		a.ticks = append(a.ticks, a.to)
 	}
 	return a
 }
 
-// logAxis returns a logarithmic axis that covers least and most, which must be
-// positive. Its ticks are the round numbers, or only the powers of ten if there
+// logAxis returns a logarithmic axis that covers the values lowest and highest, which must be
+// positive. Its ticks are the series 1, 2, 5, 10, 20 and so on, or only the powers of ten if there
 // would be too many.
-func logAxis(least, most float64) axis {
-	a := axis{from: roundDown(least), to: roundUp(most), log: true}
+func logAxis(lowest, highest float64) axis {
+	a := axis{from: roundDown(lowest), to: roundUp(highest), log: true}
 	if a.to <= a.from {
 		a.to = roundUp(a.from * 1.5)
 	}
@@ -52,8 +52,8 @@ func logAxis(least, most float64) axis {
 	return a
 }
 
-// at returns the position of a value.
-func (a axis) at(value float64) float64 {
+// position returns the position of a value.
+func (a axis) position(value float64) float64 {
 	if a.log {
 		return math.Log(value/a.from) / math.Log(a.to/a.from)
 	}
@@ -91,8 +91,8 @@ func roundDown(value float64) float64 {
 	return power
 }
 
-// short formats a value with three significant digits, such as 53.2k.
-func short(value float64) string {
+// formatShort formats a value with three significant digits, such as 53.2k.
+func formatShort(value float64) string {
 	unit := ""
 	switch {
 	case value >= 999_500:

@@ -29,21 +29,21 @@ import (
 //
 // A command without a value is a read. Integers are little-endian.
 const (
-	commandHead = 6
-	answerHead  = 4
+	commandHeaderBytes = 6
+	answerHeaderBytes  = 4
 )
 
-func appendCommand(to []byte, key string, value []byte) []byte {
-	to = binary.LittleEndian.AppendUint16(to, uint16(len(key)))
-	to = binary.LittleEndian.AppendUint32(to, uint32(len(value)))
-	return append(append(to, key...), value...)
+func appendCommand(buf []byte, key string, value []byte) []byte {
+	buf = binary.LittleEndian.AppendUint16(buf, uint16(len(key)))
+	buf = binary.LittleEndian.AppendUint32(buf, uint32(len(value)))
+	return append(append(buf, key...), value...)
 }
 
 // cutCommand splits the first command off a message.
 func cutCommand(m []byte) (command, key, value, rest []byte) {
-	keyEnd := commandHead + int(binary.LittleEndian.Uint16(m))
+	keyEnd := commandHeaderBytes + int(binary.LittleEndian.Uint16(m))
 	end := keyEnd + int(binary.LittleEndian.Uint32(m[2:]))
-	return m[:end], m[commandHead:keyEnd], m[keyEnd:end], m[end:]
+	return m[:end], m[commandHeaderBytes:keyEnd], m[keyEnd:end], m[end:]
 }
 
 // bareCodec sends bytes unchanged. gRPC owns them afterwards.
@@ -83,7 +83,7 @@ const bareWindow = 8 << 20
 // bareMember is one of three members. The one that is given followers is the leader.
 type bareMember struct {
 	log       *os.File
-	at        int64
+	logOffset int64
 	values    map[string][]byte
 	followers []grpc.ClientStream
 	requests  chan bareRequest
@@ -92,7 +92,7 @@ type bareMember struct {
 }
 
 type bareRequest struct {
-	from     grpc.ServerStream
+	stream   grpc.ServerStream
 	commands []byte
 }
 
@@ -122,7 +122,7 @@ func runBareMember(ctx context.Context, args []string) error {
 	}
 	for address := range strings.SplitSeq(*followers, ",") {
 		var follower grpc.ClientStream
-		err := until(ctx, "a follower", func(context.Context) (err error) {
+		err := retry(ctx, "a follower", func(context.Context) (err error) {
 			follower, err = openBare(ctx, address, bareFollow)
 			return err
 		})
@@ -160,13 +160,13 @@ func (m *bareMember) store(record []byte) error {
 	if len(record) == 0 {
 		return nil
 	}
-	if m.at+int64(len(record)) > bareLogSize {
-		m.at = 0
+	if m.logOffset+int64(len(record)) > bareLogSize {
+		m.logOffset = 0
 	}
-	if _, err := m.log.WriteAt(record, m.at); err != nil {
+	if _, err := m.log.WriteAt(record, m.logOffset); err != nil {
 		return err
 	}
-	m.at += int64(len(record))
+	m.logOffset += int64(len(record))
 	return syscall.Fdatasync(int(m.log.Fd()))
 }
 
@@ -187,22 +187,22 @@ func (m *bareMember) apply(commands []byte) (answers []byte) {
 }
 
 // serve handles an incoming stream.
-func (m *bareMember) serve(_ any, from grpc.ServerStream) error {
-	method, _ := grpc.MethodFromServerStream(from)
+func (m *bareMember) serve(_ any, stream grpc.ServerStream) error {
+	method, _ := grpc.MethodFromServerStream(stream)
 	for {
 		var commands []byte
-		if err := from.RecvMsg(&commands); err != nil {
+		if err := stream.RecvMsg(&commands); err != nil {
 			return err
 		}
 		if method == bareClient {
-			m.requests <- bareRequest{from, commands}
+			m.requests <- bareRequest{stream, commands}
 			continue
 		}
 		if err := m.store(commands); err != nil {
 			return err
 		}
 		m.apply(commands)
-		if err := from.SendMsg(new([]byte)); err != nil {
+		if err := stream.SendMsg(new([]byte)); err != nil {
 			return err
 		}
 	}
@@ -218,7 +218,7 @@ func (m *bareMember) awaitAcks(follower grpc.ClientStream) {
 // writes waits for a majority, so that reads are linearizable.
 func (m *bareMember) lead(ctx context.Context) error {
 	var batch []bareRequest
-	for round, stored := 1, 0; ; round++ {
+	for round, ackedRound := 1, 0; ; round++ {
 		batch = batch[:0]
 		select {
 		case first := <-m.requests:
@@ -247,13 +247,13 @@ func (m *bareMember) lead(ctx context.Context) error {
 		if err := m.store(record); err != nil {
 			return err
 		}
-		for stored < round {
-			stored = max(stored, <-m.acks)
+		for ackedRound < round {
+			ackedRound = max(ackedRound, <-m.acks)
 		}
 		for _, r := range batch {
 			answers := m.apply(r.commands)
 			// An error only means that the client is gone.
-			_ = r.from.SendMsg(&answers)
+			_ = r.stream.SendMsg(&answers)
 		}
 	}
 }
@@ -261,11 +261,11 @@ func (m *bareMember) lead(ctx context.Context) error {
 // startBare starts three members and a client of the leader.
 func startBare(ctx context.Context, _ options, dir string, s *system) error {
 	s.version = ownVersion("google.golang.org/grpc")
-	at := s.addresses(3)
-	for i, address := range at {
+	addrs := s.addresses(3)
+	for i, address := range addrs {
 		args := []string{"bare-member", "-dir", filepath.Join(dir, address), "-listen", address}
 		if i == 0 {
-			args = append(args, "-followers", strings.Join(at[1:], ","))
+			args = append(args, "-followers", strings.Join(addrs[1:], ","))
 		}
 		if err := s.startSelf(args...); err != nil {
 			return err
@@ -273,12 +273,12 @@ func startBare(ctx context.Context, _ options, dir string, s *system) error {
 	}
 	clientCtx, stop := context.WithCancel(context.Background())
 	s.close = stop
-	return until(ctx, "the leader", func(context.Context) error {
-		to, err := openBare(clientCtx, at[0], bareClient)
+	return retry(ctx, "the leader", func(context.Context) error {
+		stream, err := openBare(clientCtx, addrs[0], bareClient)
 		if err != nil {
 			return err
 		}
-		c := &bareConn{stream: to, more: make(chan struct{}, 1)}
+		c := &bareConn{stream: stream, wakeSender: make(chan struct{}, 1)}
 		go c.send()
 		go c.receive()
 		s.put = c.do
@@ -291,15 +291,15 @@ func startBare(ctx context.Context, _ options, dir string, s *system) error {
 // batched into the next.
 type bareConn struct {
 	stream grpc.ClientStream
-	// more signals that there are commands to send.
-	more chan struct{}
+	// wakeSender signals that there are commands to send.
+	wakeSender chan struct{}
 
 	// mu guards the fields below.
 	mu       sync.Mutex
 	commands []byte
 	// waiting has one channel for each pending command, in order.
-	waiting []chan error
-	broken  error
+	waiting   []chan error
+	streamErr error
 }
 
 func (c *bareConn) do(ctx context.Context, key string, value []byte) error {
@@ -307,13 +307,13 @@ func (c *bareConn) do(ctx context.Context, key string, value []byte) error {
 	c.mu.Lock()
 	c.commands = appendCommand(c.commands, key, value)
 	c.waiting = append(c.waiting, answer)
-	broken := c.broken
+	streamErr := c.streamErr
 	c.mu.Unlock()
-	if broken != nil {
-		return broken
+	if streamErr != nil {
+		return streamErr
 	}
 	select {
-	case c.more <- struct{}{}:
+	case c.wakeSender <- struct{}{}:
 	default:
 		// A signal is already pending.
 	}
@@ -326,7 +326,7 @@ func (c *bareConn) do(ctx context.Context, key string, value []byte) error {
 }
 
 func (c *bareConn) send() {
-	for range c.more {
+	for range c.wakeSender {
 		c.mu.Lock()
 		commands := c.commands
 		c.commands = nil
@@ -347,14 +347,14 @@ func (c *bareConn) receive() {
 		c.mu.Lock()
 		n := 0
 		for ; len(answers) > 0; n++ {
-			answers = answers[answerHead+binary.LittleEndian.Uint32(answers):]
+			answers = answers[answerHeaderBytes+binary.LittleEndian.Uint32(answers):]
 		}
 		answered := c.waiting[:n]
 		c.waiting = c.waiting[n:]
 		if err != nil {
-			c.broken = errors.Join(errBareEnded, err)
+			c.streamErr = errors.Join(errBareEnded, err)
 			for _, answer := range c.waiting {
-				answer <- c.broken
+				answer <- c.streamErr
 			}
 		}
 		c.mu.Unlock()

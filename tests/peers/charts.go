@@ -18,9 +18,9 @@ type chart struct {
 	title string
 	unit  string
 	// workloads is a comma-separated list of name patterns.
-	workloads string
-	log       bool
-	bar       func(n numbers) bar
+	workloads   string
+	logarithmic bool
+	bar         func(n numbers) bar
 }
 
 // bar spans a range of values. On a linear axis it starts at 0.
@@ -32,17 +32,17 @@ type bar struct {
 var charts = []chart{
 	{file: "throughput.svg", title: "Throughput", unit: "operations a second", workloads: "put-1,put-64,put-256,get-*", bar: throughput},
 	{file: "latency.svg", title: "Latency: a bar goes from p50 to p99", unit: "milliseconds, logarithmic", workloads: "put-*,get-*",
-		log: true, bar: latency},
+		logarithmic: true, bar: latency},
 	{file: "cpu.svg", title: "CPU time of all servers for an operation", unit: "microseconds", workloads: "put-64,put-256,get-*,resp-set,resp-get", bar: serverCPU},
 	{file: "resp.svg", title: "Throughput over the Redis protocol", unit: "operations a second", workloads: "resp-*", bar: throughput},
 }
 
-func throughput(n numbers) bar { return bar{to: n.OpsPerS, label: short(n.OpsPerS)} }
+func throughput(n numbers) bar { return bar{to: n.OpsPerS, label: formatShort(n.OpsPerS)} }
 
-func serverCPU(n numbers) bar { return bar{to: n.ServerCPUus, label: short(n.ServerCPUus)} }
+func serverCPU(n numbers) bar { return bar{to: n.ServerCPUus, label: formatShort(n.ServerCPUus)} }
 
 func latency(n numbers) bar {
-	return bar{from: n.P50ms, to: n.P99ms, label: short(n.P50ms) + " / " + short(n.P99ms)}
+	return bar{from: n.P50ms, to: n.P99ms, label: formatShort(n.P50ms) + " / " + formatShort(n.P99ms)}
 }
 
 // runCharts draws the charts for which there are measurements.
@@ -107,21 +107,21 @@ func (c chart) panels(r *report) []panel {
 }
 
 func (c chart) axis(rows []row) axis {
-	least, most := rows[0].from, rows[0].to
+	lowest, highest := rows[0].from, rows[0].to
 	for _, r := range rows {
-		least, most = min(least, r.from), max(most, r.to)
+		lowest, highest = min(lowest, r.from), max(highest, r.to)
 	}
-	if c.log {
-		return logAxis(least, most)
+	if c.logarithmic {
+		return logAxis(lowest, highest)
 	}
-	return linearAxis(most)
+	return linearAxis(highest)
 }
 
 // class returns the CSS class of a bar. Flotilla's bar is highlighted, and a
 // bar with a caveat is only outlined.
 func (m median) class() string {
 	switch {
-	case m.System == ours:
+	case m.System == ourSystem:
 		return "ours"
 	case m.Caveat != "":
 		return "caveat"

@@ -26,18 +26,18 @@ func TestAxes(t *testing.T) {
 		if !same {
 			t.Errorf("ticks %v, want %v", test.axis.ticks, test.ticks)
 		}
-		if a := test.axis; a.at(a.from) != 0 || a.at(a.to) != 1 {
-			t.Errorf("%+v goes from %v to %v", a, a.at(a.from), a.at(a.to))
+		if a := test.axis; a.position(a.from) != 0 || a.position(a.to) != 1 {
+			t.Errorf("%+v goes from %v to %v", a, a.position(a.from), a.position(a.to))
 		}
 	}
-	if at := logAxis(1, 100).at(10); math.Abs(at-0.5) > 1e-9 {
+	if at := logAxis(1, 100).position(10); math.Abs(at-0.5) > 1e-9 {
 		t.Errorf("10 stands at %v between 1 and 100", at)
 	}
 }
 
 func TestShortNumbers(t *testing.T) {
 	for value, want := range map[float64]string{0: "0", 0.1734: "0.173", 7.2: "7.2", 100: "100", 999.7: "1k", 53_190: "53.2k", 999_900: "1M", 2.5e6: "2.5M"} {
-		if got := short(value); got != want {
+		if got := formatShort(value); got != want {
 			t.Errorf("%v is %q, want %q", value, got, want)
 		}
 	}

@@ -16,14 +16,14 @@ func compare(ctx context.Context, o options) error {
 	if err != nil {
 		return fmt.Errorf("-systems: %w", err)
 	}
-	todo, err := pickWorkloads(o.workloads)
+	selected, err := pickWorkloads(o.workloads)
 	if err != nil {
 		return fmt.Errorf("-workloads: %w", err)
 	}
 	r := newReport()
-	systems = slices.DeleteFunc(systems, func(p peer) bool { return p.earlier && o.before == "" })
-	systems = slices.DeleteFunc(systems, func(p peer) bool { return !r.installed(p.name, p.needs) })
-	todo = slices.DeleteFunc(todo, func(w workload) bool { return !r.installed(w.name, w.needs) })
+	systems = slices.DeleteFunc(systems, func(p peer) bool { return p.usesEarlierBinary && o.before == "" })
+	systems = slices.DeleteFunc(systems, func(p peer) bool { return !r.installed(p.name, p.requiredProgram) })
+	selected = slices.DeleteFunc(selected, func(w workload) bool { return !r.installed(w.name, w.requiredProgram) })
 	dir, err := os.MkdirTemp("", "flotilla-peers-")
 	if err != nil {
 		return err
@@ -32,7 +32,7 @@ func compare(ctx context.Context, o options) error {
 	for round := range o.rounds {
 		for _, p := range systems {
 			t := &trial{options: o, peer: p, round: round, report: r}
-			t.run(ctx, todo, filepath.Join(dir, fmt.Sprintf("%s-%d", p.name, round)))
+			t.run(ctx, selected, filepath.Join(dir, fmt.Sprintf("%s-%d", p.name, round)))
 			if ctx.Err() != nil {
 				return ctx.Err()
 			}
@@ -48,15 +48,15 @@ type trial struct {
 	round   int
 	report  *report
 	system  system
-	// most is the throughput that the workload basis reached in requests per
-	// second, or 0 if it is unknown.
-	most float64
+	// maxOpsPerSecond is the throughput that the workload named by basisWorkload reached in
+	// requests per second, or 0 if it is unknown.
+	maxOpsPerSecond float64
 }
 
 // run starts the system, measures the workloads that it supports, and stops it.
 func (t *trial) run(ctx context.Context, all []workload, dir string) {
-	todo := t.peer.todo(all)
-	if len(todo) == 0 {
+	selected := t.peer.supported(all)
+	if len(selected) == 0 {
 		return
 	}
 	// Removing the directory also drops dirty pages, which the kernel would
@@ -69,33 +69,33 @@ func (t *trial) run(ctx context.Context, all []workload, dir string) {
 		t.system.harness.Errorf("%s does not start", t.peer.name)
 		return
 	}
-	t.report.introduce(t.peer, t.system.version)
-	var calls, resp []workload
-	for _, w := range todo {
+	t.report.addSystem(t.peer, t.system.version)
+	var clientWorkloads, respWorkloads []workload
+	for _, w := range selected {
 		if w.overRESP() {
-			resp = append(resp, w)
+			respWorkloads = append(respWorkloads, w)
 		} else {
-			calls = append(calls, w)
+			clientWorkloads = append(clientWorkloads, w)
 		}
 	}
-	t.measure(ctx, calls, fill, measure)
-	t.measure(ctx, resp, fillRESP, measureRESP)
+	t.measure(ctx, clientWorkloads, fill, measure)
+	t.measure(ctx, respWorkloads, fillRESP, measureRESP)
 }
 
 // measure fills the system and then measures one workload after the other.
-func (t *trial) measure(ctx context.Context, todo []workload, fill func(context.Context, options, *system) error,
+func (t *trial) measure(ctx context.Context, selected []workload, fill func(context.Context, options, *system) error,
 	measure func(ctx context.Context, o options, s *system, w workload, rate float64) (numbers, error)) {
-	if len(todo) == 0 {
+	if len(selected) == 0 {
 		return
 	}
 	if err := fill(ctx, t.options, &t.system); err != nil {
 		t.fail("fill", err)
 		return
 	}
-	for _, w := range todo {
+	for _, w := range selected {
 		rate := 0.0
 		if w.paced {
-			rate = t.most / 2
+			rate = t.maxOpsPerSecond / 2
 			if rate == 0 {
 				t.fail(w.name, errors.New("the system's maximum is not known"))
 				continue
@@ -109,8 +109,8 @@ func (t *trial) measure(ctx context.Context, todo []workload, fill func(context.
 			t.fail(w.name, err)
 			continue
 		}
-		if w.name == basis {
-			t.most = n.OpsPerS
+		if w.name == basisWorkload {
+			t.maxOpsPerSecond = n.OpsPerS
 		}
 		t.report.add(t.peer, w, t.round, n)
 	}

@@ -11,20 +11,20 @@ import (
 	"time"
 )
 
-// spent holds the resources that a system and its client have used so far.
-type spent struct {
-	// servers is the CPU time of all servers.
-	servers time.Duration
-	// client is the CPU time of this process.
-	client time.Duration
-	// memory is the servers' peak memory since the previous sample, in bytes.
-	memory int64
+// usage holds the resources that a system and its client have used so far.
+type usage struct {
+	// serverCPU is the CPU time of all servers.
+	serverCPU time.Duration
+	// clientCPU is the CPU time of this process.
+	clientCPU time.Duration
+	// peakBytes is the servers' peak memory since the previous sample, in bytes.
+	peakBytes int64
 }
 
-// spent takes a sample, and resets the kernel's record of peak memory. The servers may peak at different
+// sampleUsage takes a sample, and resets the kernel's record of peak memory. The servers may peak at different
 // times, so the sum of their peaks is an upper bound.
-func (p servers) spent() (spent, error) {
-	s := spent{client: ownCPU()}
+func (p servers) sampleUsage() (usage, error) {
+	s := usage{clientCPU: ownCPU()}
 	for _, server := range p {
 		dir := fmt.Sprintf("/proc/%d/", server.Cmd.Process.Pid)
 		stat, err := os.ReadFile(dir + "stat")
@@ -43,8 +43,8 @@ func (p servers) spent() (spent, error) {
 		if err != nil {
 			return s, err
 		}
-		s.servers += cpu
-		s.memory += memory
+		s.serverCPU += cpu
+		s.peakBytes += memory
 		// See clear_refs in proc(5).
 		const forgetPeak = "5"
 		if err := os.WriteFile(dir+"clear_refs", []byte(forgetPeak), 0); err != nil {
@@ -54,18 +54,18 @@ func (p servers) spent() (spent, error) {
 	return s, nil
 }
 
-// awaitRest waits until the servers use little CPU, and reports whether they are still busy after ten seconds.
-// If a server has ended, the next measurement fails.
+// awaitRest waits until the servers use at most an eighth of a core, and reports whether they are still busy
+// after ten seconds. If a server has ended, the next measurement fails.
 func (p servers) awaitRest(ctx context.Context) (stillBusy bool) {
-	const window, windowsMax, restingPart = 400 * time.Millisecond, 25, 8
+	const window, windowsMax, idleDivisor = 400 * time.Millisecond, 25, 8
 	for range windowsMax {
-		before, _ := p.spent()
+		before, _ := p.sampleUsage()
 		select {
 		case <-time.After(window):
 		case <-ctx.Done():
 			return false
 		}
-		if after, err := p.spent(); err != nil || after.servers-before.servers <= window/restingPart {
+		if after, err := p.sampleUsage(); err != nil || after.serverCPU-before.serverCPU <= window/idleDivisor {
 			return false
 		}
 	}
@@ -108,12 +108,12 @@ func ownCPU() time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// charge records the resources that were used between two samples.
-func (n *numbers) charge(before, after spent, took time.Duration) {
-	each := func(cpu time.Duration) (us, percent float64) {
+// recordUsage records the resources that were used between two samples.
+func (n *numbers) recordUsage(before, after usage, took time.Duration) {
+	perOpAndPercent := func(cpu time.Duration) (us, percent float64) {
 		return float64(cpu.Microseconds()) / float64(n.Ops), 100 * cpu.Seconds() / took.Seconds()
 	}
-	n.ServerCPUus, n.ServerCPUPercent = each(after.servers - before.servers)
-	n.ClientCPUus, n.ClientCPUPercent = each(after.client - before.client)
-	n.ServerMemoryMB = float64(after.memory) / 1e6
+	n.ServerCPUus, n.ServerCPUPercent = perOpAndPercent(after.serverCPU - before.serverCPU)
+	n.ClientCPUus, n.ClientCPUPercent = perOpAndPercent(after.clientCPU - before.clientCPU)
+	n.ServerMemoryMB = float64(after.peakBytes) / 1e6
 }

@@ -56,8 +56,8 @@ func runEtcdMember(ctx context.Context, args []string) error {
 // startEtcd starts three members and a client at their leader.
 func startEtcd(ctx context.Context, _ options, dir string, s *system) error {
 	s.version = ownVersion("go.etcd.io/etcd/server/v3")
-	at := s.addresses(6)
-	clients, members := at[:3], at[3:]
+	addrs := s.addresses(6)
+	clients, members := addrs[:3], addrs[3:]
 	var cluster []string
 	for i, member := range members {
 		cluster = append(cluster, fmt.Sprintf("m%d=http://%s", i, member))
@@ -70,7 +70,7 @@ func startEtcd(ctx context.Context, _ options, dir string, s *system) error {
 		}
 	}
 	var client *clientv3.Client
-	err := until(ctx, "no leader", func(ctx context.Context) (err error) {
+	err := retry(ctx, "no leader", func(ctx context.Context) (err error) {
 		client, err = etcdLeader(ctx, clients)
 		return err
 	})
@@ -84,7 +84,7 @@ func startEtcd(ctx context.Context, _ options, dir string, s *system) error {
 // startVirtualEtcd starts three nodes with etcd ports, and a client at the node that leads the default etcd.
 func startVirtualEtcd(ctx context.Context, o options, dir string, s *system) error {
 	nodes := startNodes(o, dir, s, func(c *processes.Cluster, i int) []string { return []string{"--etcd-listen", c.Etcd(i)} })
-	return until(ctx, "the first write", func(ctx context.Context) error {
+	return retry(ctx, "the first write", func(ctx context.Context) error {
 		leader := nodes.Etcd(nodes.LeaderOf("etcd:{default}"))
 		client, err := clientv3.New(clientv3.Config{Endpoints: []string{leader}, DialTimeout: time.Second, Logger: zap.NewNop()})
 		if err != nil {
@@ -110,9 +110,9 @@ func (s *system) useEtcd(client *clientv3.Client) {
 		return err
 	}
 	s.list = func(ctx context.Context, from, to string) error {
-		a, err := client.Get(ctx, from, clientv3.WithRange(to))
-		if err == nil && len(a.Kvs) != listedKeys {
-			err = fmt.Errorf("the list has %d keys, want %d", len(a.Kvs), listedKeys)
+		response, err := client.Get(ctx, from, clientv3.WithRange(to))
+		if err == nil && len(response.Kvs) != listedKeys {
+			err = fmt.Errorf("the list has %d keys, want %d", len(response.Kvs), listedKeys)
 		}
 		return err
 	}

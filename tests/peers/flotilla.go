@@ -18,16 +18,16 @@ func startNodes(o options, dir string, s *system, flags func(c *processes.Cluste
 	s.version = moduleVersion(o.binary, "github.com/flotilla-kv/flotilla")
 	c := processes.New(&s.harness, 3)
 	c.Binary = o.binary
-	c.Adjust = func(i int, line []string) []string {
-		return slices.Concat(line, []string{"--log-level", "error"}, flags(c, i))
+	c.Adjust = func(i int, args []string) []string {
+		return slices.Concat(args, []string{"--log-level", "error"}, flags(c, i))
 	}
 	for _, n := range c.Nodes {
 		n.DataDir = filepath.Join(dir, n.Name)
 	}
 	c.Found(3, cluster.Shape{})
 	c.Settle()
-	// From level 4 on, the planner would move some shards after half a minute, in the middle of whichever
-	// workload is running.
+	// From feature level 4 on, the planner would move some shards after half a minute, in the middle of
+	// whichever workload is running.
 	if c.Map().GetLevel() >= protocol.Level4 {
 		c.Set("balancing", "off")
 	}
@@ -45,7 +45,7 @@ func startFlotilla(ctx context.Context, o options, dir string, s *system) error 
 
 // connect creates the system's client.
 func connect(ctx context.Context, nodes *processes.Cluster, s *system) (*client.Client, error) {
-	// Use the default options, which the harness's own client does not.
+	// The harness's own client changes some options. Measure a client with the defaults instead.
 	c, err := client.New(client.Options{Servers: nodes.Servers()})
 	if err != nil {
 		return nil, err
@@ -62,5 +62,5 @@ func connect(ctx context.Context, nodes *processes.Cluster, s *system) (*client.
 		}
 		return nil
 	}
-	return c, until(ctx, "the first write", func(ctx context.Context) error { return s.put(ctx, "warm-up", []byte("x")) })
+	return c, retry(ctx, "the first write", func(ctx context.Context) error { return s.put(ctx, "warm-up", []byte("x")) })
 }

@@ -25,45 +25,45 @@ func startHashicorp(ctx context.Context, o options, dir string, s *system) error
 		return fmt.Errorf("building the nodes in %s: %w\n%s", o.hashiraft, err, out)
 	}
 	s.version = moduleVersion(program, "github.com/hashicorp/raft")
-	at := s.addresses(6)
-	clients, nodes := at[:3], at[3:]
+	addrs := s.addresses(6)
+	clients, nodes := addrs[:3], addrs[3:]
 	for i := range nodes {
 		s.start(program, "-dir", filepath.Join(dir, fmt.Sprint(i)), "-client", clients[i],
 			"-node", nodes[i], "-nodes", strings.Join(nodes, ","))
 	}
-	var wires wires
-	s.close = func() { wires.close() }
-	s.put = func(ctx context.Context, key string, value []byte) error { return wires.put(ctx, key, value) }
-	return until(ctx, "no leader", func(ctx context.Context) (err error) {
-		wires, err = wiresToLeader(ctx, clients)
+	var conns connPool
+	s.close = func() { conns.close() }
+	s.put = func(ctx context.Context, key string, value []byte) error { return conns.put(ctx, key, value) }
+	return retry(ctx, "no leader", func(ctx context.Context) (err error) {
+		conns, err = connectToLeader(ctx, clients)
 		return err
 	})
 }
 
-// wiresMax is the number of connections that the callers share. With two, one
+// connsMax is the number of connections that the callers share. With two, one
 // batch is in flight while the next is collected. More connections only make the
 // batches smaller.
-const wiresMax = 2
+const connsMax = 2
 
-// wires are the connections to the leader. hashiraft/door.go describes the
+// connPool holds the connections to the leader. hashiraft/door.go describes the
 // protocol.
-type wires []*wire
+type connPool []*leaderConn
 
-// turn distributes the requests of all callers over the connections,
+// nextConn distributes the requests of all callers over the connections,
 // round-robin.
-var turn atomic.Uint32
+var nextConn atomic.Uint32
 
-func wiresToLeader(ctx context.Context, addresses []string) (wires, error) {
+func connectToLeader(ctx context.Context, addresses []string) (connPool, error) {
 	errs := []error{errors.New("no node leads")}
 	for _, address := range addresses {
-		first, err := newWire(ctx, address)
+		first, err := dialLeader(ctx, address)
 		if err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		all := wires{first}
-		for len(all) < wiresMax {
-			next, err := newWire(ctx, address)
+		all := connPool{first}
+		for len(all) < connsMax {
+			next, err := dialLeader(ctx, address)
 			if err != nil {
 				all.close()
 				return nil, err
@@ -75,32 +75,32 @@ func wiresToLeader(ctx context.Context, addresses []string) (wires, error) {
 	return nil, errors.Join(errs...)
 }
 
-func (w wires) put(ctx context.Context, key string, value []byte) error {
-	return w[int(turn.Add(1))%len(w)].put(ctx, key, value)
+func (w connPool) put(ctx context.Context, key string, value []byte) error {
+	return w[int(nextConn.Add(1))%len(w)].put(ctx, key, value)
 }
 
-func (w wires) close() {
-	for _, one := range w {
-		one.connection.Close()
+func (w connPool) close() {
+	for _, conn := range w {
+		conn.connection.Close()
 	}
 }
 
-// wire is one connection. Frames that arrive during a write are batched into the
+// leaderConn is one connection. Frames that arrive during a write are batched into the
 // next one. Responses arrive in the order of the frames.
-type wire struct {
+type leaderConn struct {
 	connection net.Conn
-	// more signals that there are frames to write.
-	more chan struct{}
+	// wakeWriter signals that there are frames to write.
+	wakeWriter chan struct{}
 
 	// mu guards the fields below.
 	mu sync.Mutex
 	// frames holds the bytes that are not written yet.
 	frames  []byte
 	waiting []chan error
-	broken  error
+	connErr error
 }
 
-func newWire(ctx context.Context, address string) (*wire, error) {
+func dialLeader(ctx context.Context, address string) (*leaderConn, error) {
 	connection, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
@@ -110,13 +110,13 @@ func newWire(ctx context.Context, address string) (*wire, error) {
 		connection.Close()
 		return nil, errors.Join(fmt.Errorf("%s does not lead", address), err)
 	}
-	w := &wire{connection: connection, more: make(chan struct{}, 1)}
+	w := &leaderConn{connection: connection, wakeWriter: make(chan struct{}, 1)}
 	go w.write()
 	go w.read()
 	return w, nil
 }
 
-func (w *wire) put(ctx context.Context, key string, value []byte) error {
+func (w *leaderConn) put(ctx context.Context, key string, value []byte) error {
 	answer := make(chan error, 1)
 	if err := w.add(key, value, answer); err != nil {
 		return err
@@ -130,11 +130,11 @@ func (w *wire) put(ctx context.Context, key string, value []byte) error {
 	}
 }
 
-func (w *wire) add(key string, value []byte, answer chan error) error {
+func (w *leaderConn) add(key string, value []byte, answer chan error) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.broken != nil {
-		return w.broken
+	if w.connErr != nil {
+		return w.connErr
 	}
 	w.frames = binary.BigEndian.AppendUint32(w.frames, uint32(2+len(key)+len(value)))
 	w.frames = binary.BigEndian.AppendUint16(w.frames, uint16(len(key)))
@@ -143,22 +143,22 @@ func (w *wire) add(key string, value []byte, answer chan error) error {
 	return nil
 }
 
-func (w *wire) wake() {
+func (w *leaderConn) wake() {
 	select {
-	case w.more <- struct{}{}:
+	case w.wakeWriter <- struct{}{}:
 	default:
 		// A signal is already pending.
 	}
 }
 
-func (w *wire) write() {
+func (w *leaderConn) write() {
 	var batch []byte
-	for range w.more {
+	for range w.wakeWriter {
 		w.mu.Lock()
 		batch, w.frames = w.frames, batch[:0]
-		broken := w.broken
+		connErr := w.connErr
 		w.mu.Unlock()
-		if broken != nil {
+		if connErr != nil {
 			return
 		}
 		// If this write fails, read fails too and notifies all waiting callers.
@@ -168,7 +168,7 @@ func (w *wire) write() {
 
 var errRefused = errors.New("the node refused the write")
 
-func (w *wire) read() {
+func (w *leaderConn) read() {
 	answers := make([]byte, 4096)
 	for {
 		n, err := w.connection.Read(answers)
@@ -176,9 +176,9 @@ func (w *wire) read() {
 		answered := w.waiting[:n]
 		w.waiting = w.waiting[n:]
 		if err != nil {
-			w.broken = fmt.Errorf("the connection ended: %w", err)
+			w.connErr = fmt.Errorf("the connection ended: %w", err)
 			for _, answer := range w.waiting {
-				answer <- w.broken
+				answer <- w.connErr
 			}
 			w.waiting = nil
 		}

@@ -41,26 +41,26 @@ func fill(ctx context.Context, o options, s *system) error {
 
 func keyName(i int) string { return fmt.Sprintf("key-%08d", i) }
 
-// values produces slices of one random, incompressible buffer.
-type values struct {
+// valueSource produces slices of one random, incompressible buffer.
+type valueSource struct {
 	buffer []byte
 	size   int
-	at     int
+	offset int
 	// step is the distance between the beginnings of two values.
 	step int
 }
 
-func newValues(size int) *values {
+func newValues(size int) *valueSource {
 	// spread is the number of possible start offsets.
 	const spread = 4096
-	v := &values{buffer: make([]byte, size+spread), size: size, step: 61}
+	v := &valueSource{buffer: make([]byte, size+spread), size: size, step: 61}
 	rand.NewChaCha8([32]byte{}).Read(v.buffer)
 	return v
 }
 
-func (v *values) next() []byte {
-	v.at = (v.at + v.step) % (len(v.buffer) - v.size)
-	return v.buffer[v.at : v.at+v.size : v.at+v.size]
+func (v *valueSource) next() []byte {
+	v.offset = (v.offset + v.step) % (len(v.buffer) - v.size)
+	return v.buffer[v.offset : v.offset+v.size : v.offset+v.size]
 }
 
 // schedule says when requests are due. All callers share it, so a slow response
@@ -70,34 +70,34 @@ type schedule struct {
 	end   time.Time
 	// rate is in requests per second. If it is 0, each caller sends as soon as it
 	// has its previous response.
-	rate  float64
-	taken atomic.Int64
+	rate            float64
+	requestsClaimed atomic.Int64
 }
 
 // wakeMax is how late Go may wake a sleeper, since epoll counts in milliseconds.
 const wakeMax = time.Millisecond
 
-// next waits until the next request is due. from is the time from which its
-// latency counts, and ok is false once the schedule has ended.
+// next waits until the next request is due. It returns the time from which the request's latency
+// counts. ok is false once the schedule has ended.
 //
 // To avoid coordinated omission, a stall never shifts due times: a delayed
 // request counts from when it was due. But if a free caller merely woke up late,
 // the system is not at fault, and up to wakeMax of the delay is not counted.
-func (s *schedule) next() (from time.Time, ok bool) {
+func (s *schedule) next() (start time.Time, ok bool) {
 	if s.rate == 0 {
-		from = time.Now()
-		return from, from.Before(s.end)
+		start = time.Now()
+		return start, start.Before(s.end)
 	}
-	n := s.taken.Add(1) - 1
+	n := s.requestsClaimed.Add(1) - 1
 	due := s.begin.Add(time.Duration(float64(n) / s.rate * float64(time.Second)))
 	if !due.Before(s.end) {
 		return due, false
 	}
-	early := time.Until(due)
-	if early <= 0 {
+	untilDue := time.Until(due)
+	if untilDue <= 0 {
 		return due, true
 	}
-	time.Sleep(early)
+	time.Sleep(untilDue)
 	if now := time.Now(); now.Sub(due) < wakeMax {
 		return now, true
 	}
@@ -114,20 +114,20 @@ func measure(ctx context.Context, o options, s *system, w workload, rate float64
 	defer cancel()
 	// Do not charge this measurement for the garbage of the previous one.
 	runtime.GC()
-	before, err := s.servers.spent()
+	before, err := s.servers.sampleUsage()
 	if err != nil {
 		return numbers{}, err
 	}
 	begin := time.Now()
-	due := &schedule{begin: begin, end: begin.Add(o.duration), rate: rate}
+	plan := &schedule{begin: begin, end: begin.Add(o.duration), rate: rate}
 	callers := make([]caller, w.callers)
 	var group sync.WaitGroup
 	for i := range callers {
-		group.Go(func() { callers[i].run(ctx, o, s, w, due, uint64(i)) })
+		group.Go(func() { callers[i].run(ctx, o, s, w, plan, uint64(i)) })
 	}
 	group.Wait()
 	took := time.Since(begin)
-	after, err := s.servers.spent()
+	after, err := s.servers.sampleUsage()
 	if err != nil {
 		return numbers{}, err
 	}
@@ -138,7 +138,7 @@ func measure(ctx context.Context, o options, s *system, w workload, rate float64
 	if err != nil {
 		return numbers{}, err
 	}
-	n.charge(before, after, took)
+	n.recordUsage(before, after, took)
 	return n, nil
 }
 
@@ -156,11 +156,11 @@ type caller struct {
 	err error
 }
 
-func (c *caller) run(ctx context.Context, o options, s *system, w workload, due *schedule, seed uint64) {
+func (c *caller) run(ctx context.Context, o options, s *system, w workload, plan *schedule, seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 1))
 	values := newValues(o.valueSize)
 	for ctx.Err() == nil {
-		from, ok := due.next()
+		start, ok := plan.next()
 		if !ok {
 			return
 		}
@@ -169,8 +169,8 @@ func (c *caller) run(ctx context.Context, o options, s *system, w workload, due 
 		case get:
 			err = s.get(ctx, keyName(random.IntN(filled)))
 		case list:
-			from := random.IntN(max(filled-listedKeys, 1))
-			err = s.list(ctx, keyName(from), keyName(from+listedKeys))
+			firstKey := random.IntN(max(filled-listedKeys, 1))
+			err = s.list(ctx, keyName(firstKey), keyName(firstKey+listedKeys))
 		default:
 			err = s.put(ctx, keyName(random.IntN(o.keys)), values.next())
 		}
@@ -179,8 +179,8 @@ func (c *caller) run(ctx context.Context, o options, s *system, w workload, due 
 			c.err = err
 			continue
 		}
-		c.latencies = append(c.latencies, time.Since(from))
-		c.seconds = append(c.seconds, int32(from.Sub(due.begin)/time.Second))
+		c.latencies = append(c.latencies, time.Since(start))
+		c.seconds = append(c.seconds, int32(start.Sub(plan.begin)/time.Second))
 	}
 }
 
@@ -202,27 +202,27 @@ func worstSecond(callers []caller) (worst time.Duration) {
 // summarise computes the throughput and the latency percentiles of all callers.
 func summarise(callers []caller, took time.Duration) (numbers, error) {
 	const longest = int64(time.Minute / time.Microsecond)
-	all := hdrhistogram.New(1, longest, 3)
+	histogram := hdrhistogram.New(1, longest, 3)
 	var n numbers
-	var last error
+	var lastErr error
 	for _, c := range callers {
 		n.Failed += c.failed
 		if c.err != nil {
-			last = c.err
+			lastErr = c.err
 		}
 		for _, latency := range c.latencies {
-			if err := all.RecordValue(min(max(latency.Microseconds(), 1), longest)); err != nil {
+			if err := histogram.RecordValue(min(max(latency.Microseconds(), 1), longest)); err != nil {
 				return n, err
 			}
 		}
 	}
-	if all.TotalCount() == 0 {
-		return n, fmt.Errorf("no request succeeded: %w", last)
+	if histogram.TotalCount() == 0 {
+		return n, fmt.Errorf("no request succeeded: %w", lastErr)
 	}
-	at := func(percent float64) float64 { return float64(all.ValueAtQuantile(percent)) / 1000 }
-	n.Ops = int(all.TotalCount())
+	percentileMs := func(percent float64) float64 { return float64(histogram.ValueAtQuantile(percent)) / 1000 }
+	n.Ops = int(histogram.TotalCount())
 	n.OpsPerS = float64(n.Ops) / took.Seconds()
-	n.P50ms, n.P99ms, n.P999ms, n.MaxMs = at(50), at(99), at(99.9), float64(all.Max())/1000
+	n.P50ms, n.P99ms, n.P999ms, n.MaxMs = percentileMs(50), percentileMs(99), percentileMs(99.9), float64(histogram.Max())/1000
 	n.WorstP99ms = worstSecond(callers).Seconds() * 1000
 	return n, nil
 }

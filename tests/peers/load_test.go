@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// inBubble measures a fake system in virtual time. delay returns the duration of
+// measureFake measures a fake system in virtual time. The function delay returns the duration of
 // request n.
-func inBubble(t *testing.T, callers int, rate float64, delay func(n int64) time.Duration) (n numbers) {
+func measureFake(t *testing.T, callers int, rate float64, delay func(n int64) time.Duration) (n numbers) {
 	synctest.Test(t, func(t *testing.T) {
 		var count atomic.Int64
 		s := &system{put: func(context.Context, string, []byte) error {
@@ -28,7 +28,7 @@ func inBubble(t *testing.T, callers int, rate float64, delay func(n int64) time.
 }
 
 func TestWithoutARateCallersSendWhenTheyAreAnswered(t *testing.T) {
-	n := inBubble(t, 4, 0, func(int64) time.Duration { return 10 * time.Millisecond })
+	n := measureFake(t, 4, 0, func(int64) time.Duration { return 10 * time.Millisecond })
 	if n.Ops != 400 || n.OpsPerS != 400 || n.P50ms < 9.9 || n.MaxMs > 10.1 {
 		t.Errorf("4 callers, each answered after 10 ms, for a second: %+v", n)
 	}
@@ -36,13 +36,13 @@ func TestWithoutARateCallersSendWhenTheyAreAnswered(t *testing.T) {
 
 func TestAStallCountsForAllThatWasDueMeanwhile(t *testing.T) {
 	for _, callers := range []int{1, 20} {
-		// until is the end of the stall in Unix nanoseconds.
-		var until atomic.Int64
-		n := inBubble(t, callers, 1000, func(n int64) time.Duration {
+		// stallEnd is the end of the stall in Unix nanoseconds.
+		var stallEnd atomic.Int64
+		n := measureFake(t, callers, 1000, func(n int64) time.Duration {
 			if n == 100 {
-				until.Store(time.Now().Add(300 * time.Millisecond).UnixNano())
+				stallEnd.Store(time.Now().Add(300 * time.Millisecond).UnixNano())
 			}
-			return time.Until(time.Unix(0, until.Load()))
+			return time.Until(time.Unix(0, stallEnd.Load()))
 		})
 		// Of the 1,000 requests, 300 were due during the stall. All must have been
 		// sent.

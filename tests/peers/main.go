@@ -1,7 +1,7 @@
-// Peers measures Flotilla and others of its kind side by side, in turn, in one
-// run on one machine: the same callers, keys and values, every server a process
-// of its own, all on loopback. Each round starts a system anew, measures it and
-// ends it; the medians of the rounds count.
+// Peers compares Flotilla with similar systems, its peers. It measures them in turn, in one run on
+// one machine, with the same callers, keys and values. Every server is a separate process on
+// loopback. Each round starts a system anew, measures it and stops it. The results are the medians
+// of the rounds.
 //
 //	make bench-peers                               # builds the binary first
 //	cd tests/peers
@@ -12,8 +12,8 @@
 //	go run . storage -before OLD_BINARY            # large values, short scans and FLUSHALL
 //	go run . slow-disk -before-source OLD_CHECKOUT # GET on a disk that takes 0.5 ms
 //
-// The systems stand in peer.go, the workloads in workload.go. GOMAXPROCS in the
-// environment holds for all servers written in Go, and for the client.
+// peer.go lists the systems, and workload.go the workloads. GOMAXPROCS in the environment applies
+// to all servers written in Go, and for the client.
 package main
 
 import (
@@ -27,7 +27,7 @@ import (
 	"time"
 )
 
-// options of a run.
+// options holds the flags of a run. parseOptions describes them.
 type options struct {
 	binary    string
 	before    string
@@ -85,13 +85,13 @@ func parseOptions() (options, error) {
 	flag.StringVar(&o.binary, "flotilla", "../../bin/flotilla", "the binary to measure")
 	flag.StringVar(&o.before, "before", "", "an earlier binary to measure in turn with it, as the systems before and before-used")
 	flag.StringVar(&o.hashiraft, "hashiraft", "hashiraft", "the folder with the source of the hashicorp-raft nodes")
-	flag.DurationVar(&o.duration, "duration", 8*time.Second, "of each measurement")
-	flag.IntVar(&o.rounds, "rounds", 3, "how often each is repeated; the medians count")
+	flag.DurationVar(&o.duration, "duration", 8*time.Second, "the duration of each measurement")
+	flag.IntVar(&o.rounds, "rounds", 3, "how often each measurement is repeated; the results are the medians")
 	flag.IntVar(&o.valueSize, "value-size", 256, "bytes of a value")
 	flag.IntVar(&o.keys, "keys", 100_000, "size of the key space")
-	flag.IntVar(&o.requests, "requests", 1_000_000, "that redis-benchmark sends for each measurement")
-	flag.StringVar(&o.systems, "systems", "*", "to measure: names or patterns, with commas between them")
-	flag.StringVar(&o.workloads, "workloads", "*", "to measure them with: likewise")
+	flag.IntVar(&o.requests, "requests", 1_000_000, "the number of requests that redis-benchmark sends for each measurement")
+	flag.StringVar(&o.systems, "systems", "*", "the systems to measure: names or patterns, separated by commas")
+	flag.StringVar(&o.workloads, "workloads", "*", "the workloads to run: names or patterns, separated by commas")
 	flag.StringVar(&o.json, "json", "", "write all that was measured to this `FILE` too")
 	quick := flag.Bool("quick", false, "a smoke test: one round of 2 s each")
 	flag.Parse()
@@ -112,8 +112,7 @@ func parseOptions() (options, error) {
 	return o, err
 }
 
-// flagsOf are the flags of this run for the record, without those that say where
-// something lies on this machine.
+// flagsOf returns the flags of this run for the report. It leaves out those that name local paths.
 func flagsOf(all *flag.FlagSet) map[string]string {
 	flags := make(map[string]string)
 	all.VisitAll(func(f *flag.Flag) {

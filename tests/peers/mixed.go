@@ -14,33 +14,35 @@ import (
 // mixedCommands selects pipelines that alternate SET and GET, which redis-benchmark cannot send.
 const mixedCommands = "SET and GET"
 
-// measureMixed sends such pipelines with the same settings and keys as redis-benchmark.
-func measureMixed(ctx context.Context, o options, s *system, before spent) (numbers, error) {
-	const connections, pipelined = 64, 16
+// measureMixed sends pipelines that alternate SET and GET, with the same settings and keys as
+// redis-benchmark.
+func measureMixed(ctx context.Context, o options, s *system, before usage) (numbers, error) {
+	const connections, pipelineDepth = 64, 16
 	callers := make([]caller, connections)
 	begin := time.Now()
 	var group sync.WaitGroup
 	for i := range callers {
 		group.Go(func() {
 			c := &callers[i]
-			if c.err = c.mix(ctx, o, s.resp, max(1, o.requests/connections/pipelined), pipelined); c.err != nil {
+			if c.err = c.mix(ctx, o, s.resp, max(1, o.requests/connections/pipelineDepth), pipelineDepth); c.err != nil {
 				c.failed++
 			}
 		})
 	}
 	group.Wait()
 	took := time.Since(begin)
-	after, err := s.servers.spent()
+	after, err := s.servers.sampleUsage()
 	if err != nil {
 		return numbers{}, err
 	}
 	n, err := summarise(callers, took)
-	n.charge(before, after, took)
+	n.recordUsage(before, after, took)
 	return n, err
 }
 
-// mix sends pipelines on one connection. It reads all replies of one before it sends the next.
-func (c *caller) mix(ctx context.Context, o options, addr string, pipelines, pipelined int) error {
+// mix sends pipelines on one connection. It reads all replies of a pipeline before it sends the
+// next.
+func (c *caller) mix(ctx context.Context, o options, addr string, pipelines, pipelineDepth int) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return err
@@ -51,7 +53,7 @@ func (c *caller) mix(ctx context.Context, o options, addr string, pipelines, pip
 	var out []byte
 	for range pipelines {
 		out = out[:0]
-		for range pipelined / 2 {
+		for range pipelineDepth / 2 {
 			out = fmt.Appendf(out, "*3\r\n$3\r\nSET\r\n$16\r\nkey:%012d\r\n$%d\r\n%s\r\n",
 				rand.IntN(o.keys), o.valueSize, values.next())
 			out = fmt.Appendf(out, "*2\r\n$3\r\nGET\r\n$16\r\nkey:%012d\r\n", rand.IntN(o.keys))
@@ -60,7 +62,7 @@ func (c *caller) mix(ctx context.Context, o options, addr string, pipelines, pip
 		if _, err := conn.Write(out); err != nil {
 			return err
 		}
-		for range pipelined {
+		for range pipelineDepth {
 			if err := skipReply(replies); err != nil {
 				return err
 			}

@@ -35,9 +35,9 @@ func runNATSMember(ctx context.Context, args []string) error {
 		NoLog:      true,
 		NoSigs:     true,
 	}
-	options.Host, options.Port = split(*client)
+	options.Host, options.Port = splitAddr(*client)
 	options.Cluster.Name = "peers"
-	options.Cluster.Host, options.Cluster.Port = split(*route)
+	options.Cluster.Host, options.Cluster.Port = splitAddr(*route)
 	s, err := server.NewServer(options)
 	if err != nil {
 		return err
@@ -53,22 +53,22 @@ func runNATSMember(ctx context.Context, args []string) error {
 func startNATS(syncAlways bool) func(context.Context, options, string, *system) error {
 	return func(ctx context.Context, _ options, dir string, s *system) error {
 		s.version = ownVersion("github.com/nats-io/nats-server/v2")
-		at := s.addresses(6)
+		addrs := s.addresses(6)
 		routes := make([]string, 3)
 		// clients maps each server's name to its client URL.
 		clients := make(map[string]string)
 		for i := range routes {
-			routes[i] = "nats://" + at[3+i]
-			clients[fmt.Sprintf("s%d", i)] = "nats://" + at[i]
+			routes[i] = "nats://" + addrs[3+i]
+			clients[fmt.Sprintf("s%d", i)] = "nats://" + addrs[i]
 		}
 		for i := range routes {
 			name := fmt.Sprintf("s%d", i)
-			if err := s.startSelf("nats-member", "-name", name, "-dir", filepath.Join(dir, name), "-client", at[i],
-				"-route", at[3+i], "-routes", strings.Join(routes, ","), fmt.Sprintf("-sync=%t", syncAlways)); err != nil {
+			if err := s.startSelf("nats-member", "-name", name, "-dir", filepath.Join(dir, name), "-client", addrs[i],
+				"-route", addrs[3+i], "-routes", strings.Join(routes, ","), fmt.Sprintf("-sync=%t", syncAlways)); err != nil {
 				return err
 			}
 		}
-		return until(ctx, "no bucket", func(ctx context.Context) error { return s.openBucket(ctx, clients) })
+		return retry(ctx, "no bucket", func(ctx context.Context) error { return s.openBucket(ctx, clients) })
 	}
 }
 

@@ -9,18 +9,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
-// ours is the system that all others are compared with.
-const ours = "flotilla"
+// ourSystem is the system that all others are compared with.
+const ourSystem = "flotilla"
 
 // peer is a system that can be measured.
 type peer struct {
 	name  string
-	does  []kind
+	kinds []kind
 	start starter
-	// earlier is true if the peer uses the binary of -before.
-	earlier bool
-	// needs names a program that must be installed.
-	needs string
+	// usesEarlierBinary is true if the peer uses the binary of -before.
+	usesEarlierBinary bool
+	// requiredProgram names a program that must be installed.
+	requiredProgram string
 	// caveats says briefly where the peer's guarantees are weaker than those of the
 	// others.
 	caveats map[kind]string
@@ -35,43 +35,43 @@ type starter func(ctx context.Context, o options, dir string, s *system) error
 var allKinds = []kind{put, get, respSet, respGet, respOther}
 
 var peers = []peer{
-	{name: "etcd", does: []kind{put, get, list}, start: startEtcd,
+	{name: "etcd", kinds: []kind{put, get, list}, start: startEtcd,
 		note: "3 members, client at the leader"},
-	{name: "virtual-etcd", does: []kind{put, get, list}, start: startVirtualEtcd,
+	{name: "virtual-etcd", kinds: []kind{put, get, list}, start: startVirtualEtcd,
 		note: "3 Flotilla nodes with one virtual etcd, etcd's client at its leader"},
-	{name: "hashicorp-raft", does: []kind{put}, start: startHashicorp,
+	{name: "hashicorp-raft", kinds: []kind{put}, start: startHashicorp,
 		note: "3 nodes with raft-boltdb, defaults and BatchApplyCh, a map in memory; client at the leader over plain TCP, writes only"},
-	{name: "nats-sync", does: []kind{put, get}, start: startNATS(true), caveats: map[kind]string{get: "leader only"},
+	{name: "nats-sync", kinds: []kind{put, get}, start: startNATS(true), caveats: map[kind]string{get: "leader only"},
 		note: "3 servers, a JetStream KV bucket of 3 replicas, sync_interval always; the leader answers reads and asks no majority"},
-	{name: "nats-default", does: []kind{put, get}, start: startNATS(false),
+	{name: "nats-default", kinds: []kind{put, get}, start: startNATS(false),
 		caveats: map[kind]string{put: "not durable", get: "leader only"},
 		note:    "as nats-sync, but with the default sync_interval: fsynced every two minutes, not before a write is acknowledged"},
-	{name: "redis", does: []kind{respSet, respGet, respOther}, start: startRedis(0), needs: "redis-server",
+	{name: "redis", kinds: []kind{respSet, respGet, respOther}, start: startRedis(0), requiredProgram: "redis-server",
 		caveats: map[kind]string{respSet: "one node", respGet: "one node", respOther: "one node"},
 		note:    "1 server, appendfsync always, not replicated"},
-	{name: "redis-replicas", does: []kind{respSet}, start: startRedis(2), needs: "redis-server",
+	{name: "redis-replicas", kinds: []kind{respSet}, start: startRedis(2), requiredProgram: "redis-server",
 		caveats: map[kind]string{respSet: "asynchronous"},
 		note:    "1 master and 2 replicas, all with appendfsync always; the master does not wait for the replicas"},
-	{name: "bare", does: []kind{put, get}, start: startBare, caveats: map[kind]string{put: "no database", get: "no database"},
+	{name: "bare", kinds: []kind{put, get}, start: startBare, caveats: map[kind]string{put: "no database", get: "no database"},
 		note: "3 processes with gRPC streams, a log that is synced and a map, and nothing that makes them a database: what the machine allows"},
-	{name: ours, does: allKinds, start: startFlotilla,
+	{name: ourSystem, kinds: allKinds, start: startFlotilla,
 		note: "3 nodes, balancing off, otherwise defaults (which raise GOMAXPROCS by 2 unless the environment sets it)"},
-	{name: "flotilla-used", does: allKinds, start: startUsed, needs: benchmarkProgram,
+	{name: "flotilla-used", kinds: allKinds, start: startUsed, requiredProgram: benchmarkProgram,
 		note: "the same with ten times the keys, receipts, large hashes, expiries and a watcher, after a restart"},
-	{name: "before", does: allKinds, start: withEarlier(startFlotilla), earlier: true, note: "as flotilla, with -before"},
-	{name: "before-used", does: allKinds, start: withEarlier(startUsed), earlier: true, needs: benchmarkProgram,
+	{name: "before", kinds: allKinds, start: withEarlier(startFlotilla), usesEarlierBinary: true, note: "as flotilla, with -before"},
+	{name: "before-used", kinds: allKinds, start: withEarlier(startUsed), usesEarlierBinary: true, requiredProgram: benchmarkProgram,
 		note: "as flotilla-used, with -before"},
 }
 
-// todo returns the workloads that the peer supports.
-func (p peer) todo(all []workload) []workload {
-	var can []workload
+// supported returns the workloads that the peer supports.
+func (p peer) supported(all []workload) []workload {
+	var supported []workload
 	for _, w := range all {
-		if slices.Contains(p.does, w.kind) {
-			can = append(can, w)
+		if slices.Contains(p.kinds, w.kind) {
+			supported = append(supported, w)
 		}
 	}
-	return can
+	return supported
 }
 
 // system is a running peer. Operations that the peer does not support are nil or

@@ -31,12 +31,13 @@ func (s *system) startSelf(args ...string) error {
 	return nil
 }
 
-// until repeats try until it succeeds, the harness's deadline has passed, or ctx ends.
-func until(ctx context.Context, what string, try func(ctx context.Context) error) error {
+// retry calls the function attempt until it succeeds, the harness's deadline has passed, or ctx
+// ends.
+func retry(ctx context.Context, what string, attempt func(ctx context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, wait.Deadline)
 	defer cancel()
 	return wait.Poll(wait.Deadline, func() error {
-		err := try(ctx)
+		err := attempt(ctx)
 		if err == nil {
 			return nil
 		}
@@ -56,8 +57,8 @@ func (s *system) addresses(n int) (all []string) {
 	return all
 }
 
-// split returns the host and port of an address.
-func split(address string) (host string, port int) {
+// splitAddr returns the host and port of an address.
+func splitAddr(address string) (host string, port int) {
 	host, text, _ := net.SplitHostPort(address)
 	port, _ = strconv.Atoi(text)
 	return host, port

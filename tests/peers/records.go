@@ -23,17 +23,18 @@ func scramble(n int) uint64 {
 // randomBytes is large enough that neighbouring records share no bytes. A server could compress shared bytes.
 var randomBytes = sync.OnceValue(func() []byte { return newValues(64 << 20).buffer })
 
-func newRecordValues(size int) *values {
-	return &values{buffer: randomBytes(), size: size, step: size, at: rand.N(len(randomBytes()))}
+func newRecordValues(size int) *valueSource {
+	return &valueSource{buffer: randomBytes(), size: size, step: size, offset: rand.N(len(randomBytes()))}
 }
 
-// load writes the first records. A batch that fails is sent again, because a server may refuse writes while it compacts.
-func (s *single) load(ctx context.Context, records, valueBytes int) (took time.Duration, err error) {
+// load writes the given number of records, starting with record 0. A batch that fails is sent again, because a
+// server may refuse writes while it compacts.
+func (s *singleServer) load(ctx context.Context, records, valueBytes int) (took time.Duration, err error) {
 	const writers, batchBytes = 32, 32_000
 	batch := max(1, batchBytes/valueBytes)
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
-	var taken atomic.Int64
+	var nextRecord atomic.Int64
 	var group sync.WaitGroup
 	begin := time.Now()
 	for range writers {
@@ -41,14 +42,14 @@ func (s *single) load(ctx context.Context, records, valueBytes int) (took time.D
 			values := newRecordValues(valueBytes)
 			for ctx.Err() == nil {
 				var keys []string
-				end := int(taken.Add(int64(batch)))
+				end := int(nextRecord.Add(int64(batch)))
 				for record := end - batch; record < min(end, records); record++ {
 					keys = append(keys, recordKey(record))
 				}
 				if len(keys) == 0 {
 					return
 				}
-				if err := until(ctx, "load", func(ctx context.Context) error { return s.write(ctx, values, keys...) }); err != nil {
+				if err := retry(ctx, "load", func(ctx context.Context) error { return s.write(ctx, values, keys...) }); err != nil {
 					fail(err)
 				}
 			}
@@ -58,7 +59,7 @@ func (s *single) load(ctx context.Context, records, valueBytes int) (took time.D
 	return time.Since(begin), context.Cause(ctx)
 }
 
-// repeatCalls runs count callers for the given duration. Each repeats the call as fast as it can.
+// repeatCalls runs the given number of callers for the given duration. Each repeats the call as fast as it can.
 func repeatCalls(ctx context.Context, count int, duration time.Duration, call func() error) (numbers, error) {
 	callers := make([]caller, count)
 	var group sync.WaitGroup

@@ -15,30 +15,30 @@ import (
 func startRedis(replicas int) func(context.Context, options, string, *system) error {
 	return func(ctx context.Context, _ options, dir string, s *system) error {
 		s.version = redisVersion()
-		at := s.addresses(1 + replicas)
-		s.resp = at[0]
-		for i, addr := range at {
-			own := filepath.Join(dir, strconv.Itoa(i))
-			if err := os.MkdirAll(own, 0o755); err != nil {
+		addrs := s.addresses(1 + replicas)
+		s.resp = addrs[0]
+		for i, addr := range addrs {
+			serverDir := filepath.Join(dir, strconv.Itoa(i))
+			if err := os.MkdirAll(serverDir, 0o755); err != nil {
 				return err
 			}
-			host, port := split(addr)
-			args := []string{"--bind", host, "--port", strconv.Itoa(port), "--dir", own, "--appendonly", "yes", "--appendfsync", "always",
+			host, port := splitAddr(addr)
+			args := []string{"--bind", host, "--port", strconv.Itoa(port), "--dir", serverDir, "--appendonly", "yes", "--appendfsync", "always",
 				"--save", "", "--loglevel", "warning", "--repl-diskless-sync-delay", "0"}
 			if i > 0 {
-				host, port := split(s.resp)
+				host, port := splitAddr(s.resp)
 				args = append(args, "--replicaof", host, strconv.Itoa(port))
 			}
 			s.start("redis-server", args...)
 		}
-		return until(ctx, "redis", func(ctx context.Context) error { return replicasOnline(ctx, s.resp, replicas) })
+		return retry(ctx, "redis", func(ctx context.Context) error { return replicasOnline(ctx, s.resp, replicas) })
 	}
 }
 
 // replicasOnline returns an error unless the master responds and has the wanted
 // number of online replicas.
 func replicasOnline(ctx context.Context, master string, want int) error {
-	host, port := split(master)
+	host, port := splitAddr(master)
 	out, err := exec.CommandContext(ctx, "redis-cli", "-h", host, "-p", strconv.Itoa(port), "info", "replication").Output()
 	if n := bytes.Count(out, []byte("state=online")); err == nil && (n != want || !bytes.Contains(out, []byte("role:master"))) {
 		err = fmt.Errorf("%d of %d replicas are online", n, want)

@@ -26,11 +26,11 @@ func fillRESP(ctx context.Context, o options, s *system) error {
 // measureRESP runs redis-benchmark for one command. Each command has a separate
 // run, so that its costs can be measured separately.
 func measureRESP(ctx context.Context, o options, s *system, w workload, _ float64) (numbers, error) {
-	before, err := s.servers.spent()
+	before, err := s.servers.sampleUsage()
 	if err != nil {
 		return numbers{}, err
 	}
-	o.requests = max(1, o.requests/max(1, w.fewer))
+	o.requests = max(1, o.requests/max(1, w.requestDivisor))
 	if w.command == mixedCommands {
 		return measureMixed(ctx, o, s, before)
 	}
@@ -41,22 +41,22 @@ func measureRESP(ctx context.Context, o options, s *system, w workload, _ float6
 	if err != nil {
 		return numbers{}, explainExit(err)
 	}
-	after, err := s.servers.spent()
+	after, err := s.servers.sampleUsage()
 	if err != nil {
 		return numbers{}, err
 	}
-	after.client = before.client + cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	after.clientCPU = before.clientCPU + cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
 	n, err := parseBenchmark(out)
 	if err != nil {
 		return numbers{}, err
 	}
 	n.Ops = o.requests
-	n.charge(before, after, took)
+	n.recordUsage(before, after, took)
 	return n, nil
 }
 
 func benchmarkCommand(ctx context.Context, o options, s *system, w workload) *exec.Cmd {
-	host, port := split(s.resp)
+	host, port := splitAddr(s.resp)
 	args := []string{"-h", host, "-p", strconv.Itoa(port), "-c", "64", "-P", "16",
 		"-d", strconv.Itoa(o.valueSize), "-r", strconv.Itoa(o.keys), "-n", strconv.Itoa(o.requests), "--csv"}
 	switch w.kind {
@@ -65,8 +65,10 @@ func benchmarkCommand(ctx context.Context, o options, s *system, w workload) *ex
 	case respGet:
 		args = append(args, "-t", "get")
 	default:
-		words := strings.NewReplacer("KEYS", "KEYS", "KEY", "__rand_int__", "VALUE", strings.Repeat("v", o.valueSize))
-		args = append(args, strings.Fields(words.Replace(w.command))...)
+		// KEYS maps to itself, so that the KEYS[1] of a script is not taken for the placeholder
+		// KEY.
+		placeholders := strings.NewReplacer("KEYS", "KEYS", "KEY", "__rand_int__", "VALUE", strings.Repeat("v", o.valueSize))
+		args = append(args, strings.Fields(placeholders.Replace(w.command))...)
 	}
 	return exec.CommandContext(ctx, benchmarkProgram, args...)
 }
@@ -87,20 +89,20 @@ func parseBenchmark(out []byte) (numbers, error) {
 		return n, fmt.Errorf("%s said %q: %v", benchmarkProgram, out, err)
 	}
 	for i, column := range rows[0] {
-		var into *float64
+		var field *float64
 		switch column {
 		case "rps":
-			into = &n.OpsPerS
+			field = &n.OpsPerS
 		case "p50_latency_ms":
-			into = &n.P50ms
+			field = &n.P50ms
 		case "p99_latency_ms":
-			into = &n.P99ms
+			field = &n.P99ms
 		case "max_latency_ms":
-			into = &n.MaxMs
+			field = &n.MaxMs
 		default:
 			continue
 		}
-		*into, err = strconv.ParseFloat(rows[1][i], 64)
+		*field, err = strconv.ParseFloat(rows[1][i], 64)
 		if err != nil {
 			return n, err
 		}

@@ -122,7 +122,7 @@ func (r *report) installed(what, program string) bool {
 	return false
 }
 
-func (r *report) introduce(p peer, version string) {
+func (r *report) addSystem(p peer, version string) {
 	if !slices.ContainsFunc(r.Systems, func(s systemInfo) bool { return s.Name == p.name }) {
 		r.Systems = append(r.Systems, systemInfo{Name: p.name, Version: version, Note: p.note})
 	}
@@ -142,7 +142,7 @@ func (r *report) fail(f failure) {
 // finish computes the medians, prints them, and writes the report to file unless
 // that is empty.
 func (r *report) finish(file string) error {
-	r.conclude()
+	r.computeMedians()
 	if err := r.print(os.Stdout); err != nil {
 		return err
 	}
@@ -160,22 +160,21 @@ func (r *report) finish(file string) error {
 	return nil
 }
 
-// conclude fills in Workloads and Medians, in the order of the tables workloads
-// and peers.
-func (r *report) conclude() {
+// computeMedians fills in Workloads and Medians, in the order of the variables workloads and peers.
+func (r *report) computeMedians() {
 	for _, w := range workloads {
-		var those []median
+		var medians []median
 		for _, p := range peers {
 			if rounds := r.roundsOf(p.name, w.name); len(rounds) > 0 {
-				those = append(those, median{System: p.name, Workload: w.name, Caveat: p.caveats[w.kind], numbers: medianOf(rounds)})
+				medians = append(medians, median{System: p.name, Workload: w.name, Caveat: p.caveats[w.kind], numbers: medianOf(rounds)})
 			}
 		}
-		if len(those) == 0 {
+		if len(medians) == 0 {
 			continue
 		}
-		compareWithOurs(those)
+		compareWithOurs(medians)
 		r.Workloads = append(r.Workloads, workloadInfo{Name: w.name, Title: w.title})
-		r.Medians = append(r.Medians, those...)
+		r.Medians = append(r.Medians, medians...)
 	}
 }
 
@@ -190,19 +189,19 @@ func (r *report) roundsOf(system, workload string) []numbers {
 }
 
 // compareWithOurs fills in the ratios of one workload.
-func compareWithOurs(those []median) {
-	i := slices.IndexFunc(those, func(m median) bool { return m.System == ours })
+func compareWithOurs(medians []median) {
+	i := slices.IndexFunc(medians, func(m median) bool { return m.System == ourSystem })
 	if i < 0 {
 		return
 	}
-	us := those[i]
-	for j, them := range those {
+	ourMedian := medians[i]
+	for j, theirMedian := range medians {
 		if j != i {
-			those[j].OursToTheirs = &ratios{
-				OpsPerS:     ratio(us.OpsPerS, them.OpsPerS),
-				P50ms:       ratio(us.P50ms, them.P50ms),
-				P99ms:       ratio(us.P99ms, them.P99ms),
-				ServerCPUus: ratio(us.ServerCPUus, them.ServerCPUus),
+			medians[j].OursToTheirs = &ratios{
+				OpsPerS:     ratio(ourMedian.OpsPerS, theirMedian.OpsPerS),
+				P50ms:       ratio(ourMedian.P50ms, theirMedian.P50ms),
+				P99ms:       ratio(ourMedian.P99ms, theirMedian.P99ms),
+				ServerCPUus: ratio(ourMedian.ServerCPUus, theirMedian.ServerCPUus),
 			}
 		}
 	}
@@ -221,7 +220,7 @@ func ratio(ours, theirs float64) float64 {
 // single round is representative. Failures are summed instead, so that none is
 // hidden.
 func medianOf(rounds []numbers) numbers {
-	of := func(number func(numbers) float64) float64 {
+	medianBy := func(number func(numbers) float64) float64 {
 		all := make([]float64, len(rounds))
 		for i, n := range rounds {
 			all[i] = number(n)
@@ -229,18 +228,18 @@ func medianOf(rounds []numbers) numbers {
 		return middle(all)
 	}
 	m := numbers{
-		Ops:              int(of(func(n numbers) float64 { return float64(n.Ops) })),
-		OpsPerS:          of(func(n numbers) float64 { return n.OpsPerS }),
-		P50ms:            of(func(n numbers) float64 { return n.P50ms }),
-		P99ms:            of(func(n numbers) float64 { return n.P99ms }),
-		P999ms:           of(func(n numbers) float64 { return n.P999ms }),
-		MaxMs:            of(func(n numbers) float64 { return n.MaxMs }),
-		WorstP99ms:       of(func(n numbers) float64 { return n.WorstP99ms }),
-		ServerCPUus:      of(func(n numbers) float64 { return n.ServerCPUus }),
-		ServerCPUPercent: of(func(n numbers) float64 { return n.ServerCPUPercent }),
-		ClientCPUus:      of(func(n numbers) float64 { return n.ClientCPUus }),
-		ClientCPUPercent: of(func(n numbers) float64 { return n.ClientCPUPercent }),
-		ServerMemoryMB:   of(func(n numbers) float64 { return n.ServerMemoryMB }),
+		Ops:              int(medianBy(func(n numbers) float64 { return float64(n.Ops) })),
+		OpsPerS:          medianBy(func(n numbers) float64 { return n.OpsPerS }),
+		P50ms:            medianBy(func(n numbers) float64 { return n.P50ms }),
+		P99ms:            medianBy(func(n numbers) float64 { return n.P99ms }),
+		P999ms:           medianBy(func(n numbers) float64 { return n.P999ms }),
+		MaxMs:            medianBy(func(n numbers) float64 { return n.MaxMs }),
+		WorstP99ms:       medianBy(func(n numbers) float64 { return n.WorstP99ms }),
+		ServerCPUus:      medianBy(func(n numbers) float64 { return n.ServerCPUus }),
+		ServerCPUPercent: medianBy(func(n numbers) float64 { return n.ServerCPUPercent }),
+		ClientCPUus:      medianBy(func(n numbers) float64 { return n.ClientCPUus }),
+		ClientCPUPercent: medianBy(func(n numbers) float64 { return n.ClientCPUPercent }),
+		ServerMemoryMB:   medianBy(func(n numbers) float64 { return n.ServerMemoryMB }),
 	}
 	for _, n := range rounds {
 		m.Failed += n.Failed

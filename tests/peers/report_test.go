@@ -27,16 +27,16 @@ func sample() *report {
 		Flags:   map[string]string{"rounds": "2"},
 		Skipped: []string{"redis: redis-server is not installed"},
 	}
-	etcd, flotilla := peer{name: "etcd"}, peer{name: ours}
-	r.introduce(etcd, "v3")
-	r.introduce(flotilla, "v1")
-	r.introduce(etcd, "v3")
+	etcd, flotilla := peer{name: "etcd"}, peer{name: ourSystem}
+	r.addSystem(etcd, "v3")
+	r.addSystem(flotilla, "v1")
+	r.addSystem(etcd, "v3")
 	for round := range 2 {
 		r.add(etcd, workloads[0], round, numbers{Ops: 10, OpsPerS: 100, P50ms: 2, P99ms: 9, Failed: 1, ServerCPUus: 50})
 		r.add(flotilla, workloads[0], round, numbers{Ops: 30, OpsPerS: 200 + 200*float64(round), P50ms: 1, P99ms: 3})
 	}
 	r.fail(failure{System: "etcd", What: "get-64", Error: "no luck"})
-	r.conclude()
+	r.computeMedians()
 	return r
 }
 
@@ -45,11 +45,11 @@ func TestMediansAndRatios(t *testing.T) {
 	if len(r.Medians) != 2 || len(r.Workloads) != 1 || len(r.Systems) != 2 {
 		t.Fatalf("%+v", r)
 	}
-	them, us := r.Medians[0], r.Medians[1]
-	if us.OpsPerS != 300 || us.OursToTheirs != nil || them.Failed != 2 {
-		t.Errorf("medians %+v and %+v", them, us)
+	theirs, ours := r.Medians[0], r.Medians[1]
+	if ours.OpsPerS != 300 || ours.OursToTheirs != nil || theirs.Failed != 2 {
+		t.Errorf("medians %+v and %+v", theirs, ours)
 	}
-	if q := *them.OursToTheirs; q != (ratios{OpsPerS: 3, P50ms: 0.5, P99ms: 3.0 / 9, ServerCPUus: 0}) {
+	if q := *theirs.OursToTheirs; q != (ratios{OpsPerS: 3, P50ms: 0.5, P99ms: 3.0 / 9, ServerCPUus: 0}) {
 		t.Errorf("ratios %+v", q)
 	}
 	var out strings.Builder
@@ -68,8 +68,8 @@ func TestAReportComesBackFromItsFile(t *testing.T) {
 	if err := r.save(file); err != nil {
 		t.Fatal(err)
 	}
-	if back, err := loadReport(file); err != nil || !reflect.DeepEqual(back, r) {
-		t.Errorf("%+v came back as %+v, %v", r, back, err)
+	if loaded, err := loadReport(file); err != nil || !reflect.DeepEqual(loaded, r) {
+		t.Errorf("%+v came back as %+v, %v", r, loaded, err)
 	}
 }
 

@@ -25,11 +25,11 @@ const (
 	singleCallers = 64
 )
 
-// single is one unreplicated server that syncs each write, for measurements of its storage.
-type single struct {
+// singleServer is one unreplicated server that syncs each write, for measurements of its storage.
+type singleServer struct {
 	system
 	// write stores the next values under the keys, in one round trip.
-	write func(ctx context.Context, values *values, keys ...string) error
+	write func(ctx context.Context, values *valueSource, keys ...string) error
 	// read fails if the key is missing.
 	read func(ctx context.Context, key string) error
 	// scan reads keys in order, with their values. It is nil if the server cannot do that.
@@ -42,17 +42,18 @@ type single struct {
 // singlePeer is a server that can be started alone.
 type singlePeer struct {
 	name  string
-	start func(ctx context.Context, dir string, s *single) error
+	start func(ctx context.Context, dir string, s *singleServer) error
 }
 
-// use starts the server with an empty directory, calls f, and removes both.
-func (p singlePeer) use(ctx context.Context, f func(*single) error) error {
+// use starts the server with an empty directory and calls f. Then it stops the server and removes
+// the directory.
+func (p singlePeer) use(ctx context.Context, f func(*singleServer) error) error {
 	dir, err := os.MkdirTemp("", "peers")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	s := new(single)
+	s := new(singleServer)
 	defer s.stop()
 	if err = p.start(ctx, dir, s); err == nil {
 		err = f(s)
@@ -65,23 +66,23 @@ func (p singlePeer) use(ctx context.Context, f func(*single) error) error {
 	return nil
 }
 
-// singleNodes returns the current build, and also an earlier one if before is not empty.
-func singleNodes(binary, before string) []singlePeer {
-	all := []singlePeer{singleNode(ours, binary, fmt.Sprintf("--memory=%dMiB", memoryMiB))}
-	if before != "" {
-		all = append(all, singleNode("before", before))
+// singleNodes returns the current build, and also an earlier one if earlierBinary is not empty.
+func singleNodes(binary, earlierBinary string) []singlePeer {
+	all := []singlePeer{singleNode(ourSystem, binary, fmt.Sprintf("--memory=%dMiB", memoryMiB))}
+	if earlierBinary != "" {
+		all = append(all, singleNode("before", earlierBinary))
 	}
 	return all
 }
 
 // singleNode reads and writes with the Redis protocol, and scans with the Go client.
 func singleNode(name, binary string, flags ...string) singlePeer {
-	return singlePeer{name, func(ctx context.Context, dir string, s *single) (err error) {
+	return singlePeer{name, func(ctx context.Context, dir string, s *singleServer) (err error) {
 		c := processes.New(&s.harness, 1)
 		if c.Binary, err = filepath.Abs(binary); err != nil {
 			return err
 		}
-		c.Adjust = func(_ int, line []string) []string { return append(line, flags...) }
+		c.Adjust = func(_ int, args []string) []string { return append(args, flags...) }
 		c.Nodes[0].DataDir = filepath.Join(dir, "node")
 		c.Found(1, cluster.Shape{Shards: 1024, Groups: 4, Replicas: 1})
 		c.Set("balancing", "off")
@@ -102,19 +103,19 @@ func singleNode(name, binary string, flags ...string) singlePeer {
 
 // singleKvrocks has no scan, because its SCAN cannot begin at a key.
 func singleKvrocks(program string) singlePeer {
-	return singlePeer{"kvrocks", func(ctx context.Context, dir string, s *single) error {
+	return singlePeer{"kvrocks", func(ctx context.Context, dir string, s *singleServer) error {
 		addr := s.addresses(1)[0]
-		host, port := split(addr)
+		host, port := splitAddr(addr)
 		s.start(program, "--bind", host, "--port", fmt.Sprint(port), "--dir", dir, "--pidfile", filepath.Join(dir, "pid"),
 			"--rocksdb.block_cache_size", fmt.Sprint(cacheMiB), "--rocksdb.write_options.sync", "yes")
 		return s.connectRedis(ctx, addr)
 	}}
 }
 
-func (s *single) connectRedis(ctx context.Context, addr string) error {
+func (s *singleServer) connectRedis(ctx context.Context, addr string) error {
 	s.redis = redis.NewClient(&redis.Options{Addr: addr, Protocol: 2, PoolSize: singleCallers, MaxRetries: -1, ReadTimeout: 2 * time.Minute})
 	s.close = func() { s.redis.Close() }
-	s.write = func(ctx context.Context, values *values, keys ...string) error {
+	s.write = func(ctx context.Context, values *valueSource, keys ...string) error {
 		pipeline := s.redis.Pipeline()
 		for _, key := range keys {
 			pipeline.Set(ctx, key, values.next(), 0)
@@ -123,25 +124,25 @@ func (s *single) connectRedis(ctx context.Context, addr string) error {
 		return err
 	}
 	s.read = func(ctx context.Context, key string) error { return s.redis.Get(ctx, key).Err() }
-	return until(ctx, "PING", func(ctx context.Context) error { return s.redis.Ping(ctx).Err() })
+	return retry(ctx, "PING", func(ctx context.Context) error { return s.redis.Ping(ctx).Err() })
 }
 
 // startSingleEtcd has no cache to set: etcd maps its file into memory.
-func startSingleEtcd(ctx context.Context, dir string, s *single) error {
-	at := s.addresses(2)
-	if err := s.startSelf("etcd-member", "-name", "m", "-dir", dir, "-client", at[0], "-peer", at[1], "-cluster", "m=http://"+at[1]); err != nil {
+func startSingleEtcd(ctx context.Context, dir string, s *singleServer) error {
+	addrs := s.addresses(2)
+	if err := s.startSelf("etcd-member", "-name", "m", "-dir", dir, "-client", addrs[0], "-peer", addrs[1], "-cluster", "m=http://"+addrs[1]); err != nil {
 		return err
 	}
 	var etcd *clientv3.Client
-	err := until(ctx, "no leader", func(ctx context.Context) (err error) {
-		etcd, err = etcdLeader(ctx, at[:1])
+	err := retry(ctx, "no leader", func(ctx context.Context) (err error) {
+		etcd, err = etcdLeader(ctx, addrs[:1])
 		return err
 	})
 	if err != nil {
 		return err
 	}
 	s.useEtcd(etcd)
-	s.write = func(ctx context.Context, values *values, keys ...string) error {
+	s.write = func(ctx context.Context, values *valueSource, keys ...string) error {
 		if len(keys) == 1 {
 			return s.put(ctx, keys[0], values.next())
 		}

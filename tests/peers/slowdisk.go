@@ -37,7 +37,7 @@ func runSlowDisk(ctx context.Context, args []string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	binary, before := filepath.Join(dir, ours), ""
+	binary, before := filepath.Join(dir, ourSystem), ""
 	err = buildWithSlowDisk(ctx, *source, binary)
 	if err == nil && *beforeSource != "" {
 		before = filepath.Join(dir, "before")
@@ -49,7 +49,7 @@ func runSlowDisk(ctx context.Context, args []string) error {
 	var errs []error
 	for _, p := range singleNodes(binary, before) {
 		fmt.Println(p.name)
-		errs = append(errs, p.use(ctx, func(s *single) error { return s.measureRandomReads(ctx) }))
+		errs = append(errs, p.use(ctx, func(s *singleServer) error { return s.measureRandomReads(ctx) }))
 	}
 	return errors.Join(errs...)
 }
@@ -59,11 +59,11 @@ func buildWithSlowDisk(ctx context.Context, source, binary string) error {
 	if err != nil {
 		return err
 	}
-	added, err := overlay.Write(filepath.Dir(binary), map[string]string{filepath.Join(source, "cmd/flotilla/slowdisk.go"): slowDiskSource})
+	overlayFile, err := overlay.Write(filepath.Dir(binary), map[string]string{filepath.Join(source, "cmd/flotilla/slowdisk.go"): slowDiskSource})
 	if err != nil {
 		return err
 	}
-	build := exec.CommandContext(ctx, "go", "build", "-overlay", added, "-o", binary, "./cmd/flotilla")
+	build := exec.CommandContext(ctx, "go", "build", "-overlay", overlayFile, "-o", binary, "./cmd/flotilla")
 	build.Dir = source
 	build.Env = append(build.Environ(), "CGO_ENABLED=0")
 	if output, err := build.CombinedOutput(); err != nil {
@@ -72,28 +72,28 @@ func buildWithSlowDisk(ctx context.Context, source, binary string) error {
 	return nil
 }
 
-func (s *single) measureRandomReads(ctx context.Context) error {
-	const callers, pipelined = 16, 16
+func (s *singleServer) measureRandomReads(ctx context.Context) error {
+	const callers, pipelineDepth = 16, 16
 	if _, err := s.load(ctx, slowDiskRecords, ycsbRecordBytes); err != nil {
 		return err
 	}
 	s.awaitCompactions(ctx)
 	readSome := func() error {
 		pipeline := s.redis.Pipeline()
-		for range pipelined {
+		for range pipelineDepth {
 			pipeline.Get(ctx, recordKey(rand.N(slowDiskRecords)))
 		}
 		_, err := pipeline.Exec(ctx)
 		return err
 	}
-	// The first reads fill the caches, and make Pebble compact the files that they pass.
+	// The first reads fill the caches, and make Pebble compact the files that these reads have to search.
 	if _, err := repeatCalls(ctx, callers, 10*time.Second, readSome); err != nil {
 		return err
 	}
 	s.awaitCompactions(ctx)
 	reads, err := repeatCalls(ctx, callers, 10*time.Second, readSome)
 	if err == nil {
-		fmt.Printf("  %.0f GET/s, %d pipelines failed\n", reads.OpsPerS*pipelined, reads.Failed)
+		fmt.Printf("  %.0f GET/s, %d pipelines failed\n", reads.OpsPerS*pipelineDepth, reads.Failed)
 	}
 	return err
 }

@@ -33,9 +33,9 @@ func runStorage(ctx context.Context, args []string) error {
 	for _, p := range singleNodes(*binary, *before) {
 		fmt.Println(p.name)
 		if records := int(*gigabytes * 1e9 / largeValueBytes); records > 0 {
-			errs = append(errs, p.use(ctx, func(s *single) error { return s.measureLargeValues(ctx, records) }))
+			errs = append(errs, p.use(ctx, func(s *singleServer) error { return s.measureLargeValues(ctx, records) }))
 		}
-		errs = append(errs, p.use(ctx, func(s *single) error {
+		errs = append(errs, p.use(ctx, func(s *singleServer) error {
 			if _, err := s.load(ctx, scannedRecords, ycsbRecordBytes); err != nil {
 				return err
 			}
@@ -45,35 +45,36 @@ func runStorage(ctx context.Context, args []string) error {
 	return errors.Join(errs...)
 }
 
-func (s *single) measureLargeValues(ctx context.Context, records int) error {
+func (s *singleServer) measureLargeValues(ctx context.Context, records int) error {
 	var took time.Duration
-	written, err := s.countIO("wchar", func() (err error) {
+	bytesWritten, err := s.countIO("wchar", func() (err error) {
 		took, err = s.load(ctx, records, largeValueBytes)
 		return err
 	})
 	if err == nil {
 		loaded := float64(records) * largeValueBytes
-		fmt.Printf("  large values: %.0f MB/s, %.1f bytes written for each byte\n", loaded/1e6/took.Seconds(), written/loaded)
+		fmt.Printf("  large values: %.0f MB/s, %.1f bytes written for each byte\n", loaded/1e6/took.Seconds(), bytesWritten/loaded)
 	}
 	return err
 }
 
-// measureScanBytes uses the command of the node's own build, because the client decides how much a scan fetches.
-func (s *single) measureScanBytes(ctx context.Context) error {
+// measureScanBytes runs "flotilla scan" from the same build as the node, because the client decides how much a
+// scan fetches.
+func (s *singleServer) measureScanBytes(ctx context.Context) error {
 	s.awaitCompactions(ctx)
-	sent, err := s.countIO("wchar", func() error {
+	bytesSent, err := s.countIO("wchar", func() error {
 		if _, stderr, code := s.nodes.Run("scan", "--limit", fmt.Sprint(shortScanKeys), "--server", s.nodes.GRPC(0)); code != 0 {
 			return errors.New(stderr)
 		}
 		return nil
 	})
 	if err == nil {
-		fmt.Printf("  a short scan: %.0f bytes fetched for each byte shown\n", sent/shortScanKeys/ycsbRecordBytes)
+		fmt.Printf("  a short scan: %.0f bytes fetched for each byte shown\n", bytesSent/shortScanKeys/ycsbRecordBytes)
 	}
 	return err
 }
 
-func (s *single) measureReadsBesideScans(ctx context.Context) error {
+func (s *singleServer) measureReadsBesideScans(ctx context.Context) error {
 	const duration = 10 * time.Second
 	anyKey := func() string { return recordKey(rand.N(scannedRecords)) }
 	var scans numbers
@@ -89,21 +90,21 @@ func (s *single) measureReadsBesideScans(ctx context.Context) error {
 }
 
 // measureFlush restarts the node first, so that its caches hide no reads.
-func (s *single) measureFlush(ctx context.Context) error {
+func (s *singleServer) measureFlush(ctx context.Context) error {
 	s.nodes.Stop(0)
 	s.nodes.Start(0)
 	s.nodes.Settle()
 	s.servers = servers{s.nodes.Process(0)}
 	s.awaitCompactions(ctx)
-	read, err := s.countIO("rchar", func() error { return s.redis.FlushAll(ctx).Err() })
+	bytesRead, err := s.countIO("rchar", func() error { return s.redis.FlushAll(ctx).Err() })
 	if err == nil {
-		fmt.Printf("  FLUSHALL: reads %.0f %% of the data\n", 100*read/scannedRecords/ycsbRecordBytes)
+		fmt.Printf("  FLUSHALL: reads %.0f %% of the data\n", 100*bytesRead/scannedRecords/ycsbRecordBytes)
 	}
 	return err
 }
 
 // awaitCompactions waits up to a minute until the server is idle.
-func (s *single) awaitCompactions(ctx context.Context) {
+func (s *singleServer) awaitCompactions(ctx context.Context) {
 	for range 6 {
 		if !s.servers.awaitRest(ctx) {
 			return
@@ -112,7 +113,7 @@ func (s *single) awaitCompactions(ctx context.Context) {
 }
 
 // countIO returns how much a counter in the server's /proc/PID/io grows during f. It includes files and sockets.
-func (s *single) countIO(counter string, f func() error) (float64, error) {
+func (s *singleServer) countIO(counter string, f func() error) (float64, error) {
 	sample := func() (n float64, err error) {
 		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", s.servers[0].Cmd.Process.Pid))
 		if err == nil {

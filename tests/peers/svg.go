@@ -85,8 +85,8 @@ func draw(title, origin string, panels []panel) []byte {
 	fmt.Fprintf(&out, "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"%d\" height=\"%d\" viewBox=\"0 0 %d %d\" role=\"img\">\n", width, top, width, top)
 	fmt.Fprintf(&out, "<title>%s</title>\n<style>%s</style>\n", html.EscapeString(title), style)
 	fmt.Fprintf(&out, "<rect class=\"ground\" x=\"0.5\" y=\"0.5\" width=\"%d\" height=\"%d\" rx=\"6\"/>\n", width-1, top-1)
-	text(&out, margin, 28, "head", "start", title)
-	text(&out, margin, 47, "faint", "start", origin)
+	writeText(&out, margin, 28, "head", "start", title)
+	writeText(&out, margin, 47, "faint", "start", origin)
 	body.WriteTo(&out)
 	fmt.Fprintln(&out, "</svg>")
 	return out.Bytes()
@@ -96,17 +96,17 @@ func (p panel) height() int { return titleHeight + len(p.rows)*rowHeight + axisH
 
 // x returns the horizontal position of a value.
 func (p panel) x(value float64) float64 {
-	return nameWidth + p.axis.at(value)*(panelWidth-nameWidth-labelWidth)
+	return nameWidth + p.axis.position(value)*(panelWidth-nameWidth-labelWidth)
 }
 
 func (p panel) draw(out *bytes.Buffer) {
-	text(out, 0, 16, "title", "start", p.title)
+	writeText(out, 0, 16, "title", "start", p.title)
 	bottom := titleHeight + len(p.rows)*rowHeight
 	for _, tick := range p.axis.ticks {
 		fmt.Fprintf(out, "<path class=\"grid\" d=\"M%.1f %dV%d\"/>\n", p.x(tick), titleHeight, bottom+4)
-		text(out, p.x(tick), bottom+17, "faint", "middle", short(tick))
+		writeText(out, p.x(tick), bottom+17, "faint", "middle", formatShort(tick))
 	}
-	text(out, p.x(p.axis.to), bottom+33, "faint", "end", p.unit)
+	writeText(out, p.x(p.axis.to), bottom+33, "faint", "end", p.unit)
 	for i, r := range p.rows {
 		r.draw(out, titleHeight+i*rowHeight, p.x(r.from), p.x(r.to))
 	}
@@ -115,18 +115,18 @@ func (p panel) draw(out *bytes.Buffer) {
 func (r row) draw(out *bytes.Buffer, top int, from, to float64) {
 	// widthMin keeps even the smallest bar visible.
 	const widthMin = 2
-	middle := top + rowHeight/2 + 4
+	baseline := top + rowHeight/2 + 4
 	class := ""
 	if r.class == "ours" {
 		class = "strong"
 	}
-	text(out, nameWidth-8, middle, class, "end", r.name)
+	writeText(out, nameWidth-8, baseline, class, "end", r.name)
 	fmt.Fprintf(out, "<rect class=\"%s\" x=\"%.1f\" y=\"%d\" width=\"%.1f\" height=\"%d\"/>\n", r.class, from, top+(rowHeight-barHeight)/2,
 		max(to-from, widthMin), barHeight)
-	text(out, max(to, from+widthMin)+6, middle, "value "+class, "start", r.label)
+	writeText(out, max(to, from+widthMin)+6, baseline, "value "+class, "start", r.label)
 }
 
-// text writes a line of text. anchor says which part of it is at x.
-func text[T int | float64](out *bytes.Buffer, x T, y int, class, anchor, line string) {
+// writeText writes a line of text. anchor says which part of it is at x.
+func writeText[T int | float64](out *bytes.Buffer, x T, y int, class, anchor, line string) {
 	fmt.Fprintf(out, "<text class=\"%s\" x=\"%.1f\" y=\"%d\" text-anchor=\"%s\">%s</text>\n", class, float64(x), y, anchor, html.EscapeString(line))
 }

@@ -37,18 +37,18 @@ func (r *report) print(out io.Writer) error {
 
 func (m median) print(out io.Writer) {
 	fmt.Fprintf(out, "%s\t%.0f\t%.2f\t%.2f\t%s\t%.2f\t%s\t", m.label(), m.OpsPerS, m.P50ms, m.P99ms,
-		known("%.2f", m.P999ms), m.MaxMs, known("%.2f", m.WorstP99ms))
+		formatOrDash("%.2f", m.P999ms), m.MaxMs, formatOrDash("%.2f", m.WorstP99ms))
 	fmt.Fprintf(out, "%.1f\t%.0f\t%.0f\t%.1f\t%.0f\t",
 		m.ServerCPUus, m.ServerCPUPercent, m.ServerMemoryMB, m.ClientCPUus, m.ClientCPUPercent)
 	if q := m.OursToTheirs; q != nil {
-		fmt.Fprintf(out, "%s\t%s\t%s\t\n", known("%.2fx", q.OpsPerS), known("%.2fx", q.P99ms), known("%.2fx", q.ServerCPUus))
+		fmt.Fprintf(out, "%s\t%s\t%s\t\n", formatOrDash("%.2fx", q.OpsPerS), formatOrDash("%.2fx", q.P99ms), formatOrDash("%.2fx", q.ServerCPUus))
 	} else {
 		fmt.Fprint(out, "\t\t\t\n")
 	}
 }
 
-// known formats a number, or returns "-" for 0, which means not measured.
-func known(format string, number float64) string {
+// formatOrDash formats a number, or returns "-" for 0, which means not measured.
+func formatOrDash(format string, number float64) string {
 	if number == 0 {
 		return "-"
 	}

@@ -13,7 +13,7 @@ import (
 func startUsed(ctx context.Context, o options, dir string, s *system) error {
 	nodes := startNodes(o, dir, s, func(*processes.Cluster, int) []string { return nil })
 	s.resp = nodes.RESP(0)
-	for _, past := range []struct {
+	for _, fillStep := range []struct {
 		command  string
 		requests int
 	}{
@@ -22,10 +22,10 @@ func startUsed(ctx context.Context, o options, dir string, s *system) error {
 		{"ONCE KEY 86400 INCR once:KEY", o.keys / 10},
 		{"HSET large:KEY a " + strings.Repeat("v", 6<<10) + " b " + strings.Repeat("v", 6<<10), o.keys / 50},
 	} {
-		many := o
-		many.keys, many.requests = 1<<30, max(1, past.requests)
-		if _, err := benchmarkCommand(ctx, many, s, workload{kind: respOther, command: past.command}).Output(); err != nil {
-			return fmt.Errorf("%.30s: %w", past.command, explainExit(err))
+		fillOptions := o
+		fillOptions.keys, fillOptions.requests = 1<<30, max(1, fillStep.requests)
+		if _, err := benchmarkCommand(ctx, fillOptions, s, workload{kind: respOther, command: fillStep.command}).Output(); err != nil {
+			return fmt.Errorf("%.30s: %w", fillStep.command, explainExit(err))
 		}
 	}
 	for i := range nodes.Nodes {

@@ -23,20 +23,20 @@ const (
 // ycsbWorkload is a mix of two operations.
 type ycsbWorkload struct {
 	name string
-	// percent is the share of first.
-	percent       int
+	// firstPercent is the share of calls that run the first operation. The rest run the second.
+	firstPercent  int
 	first, second func(*ycsbRun, context.Context) error
 	scans         bool
 }
 
-// ycsbWorkloads has those that insert records last.
+// ycsbWorkloads lists the workloads in the order in which they run. Those that insert records come last.
 var ycsbWorkloads = []ycsbWorkload{
-	{name: "A", percent: 50, first: (*ycsbRun).readPopular, second: (*ycsbRun).update},
-	{name: "B", percent: 95, first: (*ycsbRun).readPopular, second: (*ycsbRun).update},
-	{name: "C", percent: 100, first: (*ycsbRun).readPopular},
-	{name: "F", percent: 50, first: (*ycsbRun).readPopular, second: (*ycsbRun).readAndUpdate},
-	{name: "D", percent: 95, first: (*ycsbRun).readLatest, second: (*ycsbRun).insert},
-	{name: "E", percent: 95, first: (*ycsbRun).shortScan, second: (*ycsbRun).insert, scans: true},
+	{name: "A", firstPercent: 50, first: (*ycsbRun).readPopular, second: (*ycsbRun).update},
+	{name: "B", firstPercent: 95, first: (*ycsbRun).readPopular, second: (*ycsbRun).update},
+	{name: "C", firstPercent: 100, first: (*ycsbRun).readPopular},
+	{name: "F", firstPercent: 50, first: (*ycsbRun).readPopular, second: (*ycsbRun).readAndUpdate},
+	{name: "D", firstPercent: 95, first: (*ycsbRun).readLatest, second: (*ycsbRun).insert},
+	{name: "E", firstPercent: 95, first: (*ycsbRun).shortScan, second: (*ycsbRun).insert, scans: true},
 }
 
 // runYCSB prints a table of all workloads on single servers.
@@ -69,7 +69,7 @@ func runYCSB(ctx context.Context, args []string) error {
 	var errs []error
 	for _, p := range all {
 		fmt.Printf("| %s |", p.name)
-		errs = append(errs, p.use(ctx, func(s *single) error { return newYCSBRun(s, *records).printRow(ctx, *duration) }))
+		errs = append(errs, p.use(ctx, func(s *singleServer) error { return newYCSBRun(s, *records).printRow(ctx, *duration) }))
 		fmt.Println()
 	}
 	return errors.Join(errs...)
@@ -77,7 +77,7 @@ func runYCSB(ctx context.Context, args []string) error {
 
 // ycsbRun is the state of the workloads on one server.
 type ycsbRun struct {
-	*single
+	*singleServer
 	// ranks has one element for each loaded record.
 	ranks zipfian
 	// inserts counts the inserts that have begun.
@@ -88,8 +88,8 @@ type ycsbRun struct {
 	inserted []int
 }
 
-func newYCSBRun(s *single, records int) *ycsbRun {
-	return &ycsbRun{single: s, ranks: newZipfian(records)}
+func newYCSBRun(s *singleServer, records int) *ycsbRun {
+	return &ycsbRun{singleServer: s, ranks: newZipfian(records)}
 }
 
 func (r *ycsbRun) printRow(ctx context.Context, duration time.Duration) error {
@@ -123,7 +123,7 @@ func (r *ycsbRun) printRow(ctx context.Context, duration time.Duration) error {
 }
 
 func (r *ycsbRun) operate(ctx context.Context, w ycsbWorkload) error {
-	if rand.N(100) < w.percent {
+	if rand.N(100) < w.firstPercent {
 		return w.first(r, ctx)
 	}
 	return w.second(r, ctx)

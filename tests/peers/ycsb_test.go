@@ -22,8 +22,8 @@ func TestYCSBReadsOnlyWhatItHasWritten(t *testing.T) {
 	const records, operations = 100, 10_000
 	var stored sync.Map
 	var writes atomic.Int64
-	s := new(single)
-	s.write = func(_ context.Context, _ *values, keys ...string) error {
+	s := new(singleServer)
+	s.write = func(_ context.Context, _ *valueSource, keys ...string) error {
 		for _, key := range keys {
 			stored.Store(key, true)
 			writes.Add(1)

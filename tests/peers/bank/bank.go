@@ -5,7 +5,7 @@
 //
 // The callers run in the process that leads their group, because hashicorp/raft does not forward proposals.
 // All libraries sync their logs. Flotilla keeps the balances on disk and applies each command at most
-// once; the others keep them in memory, and do not.
+// once; the other libraries keep the balances in memory, and may apply a repeated command twice.
 //
 // The programs are modules of their own, because the libraries want versions of go-metrics that exclude
 // each other.
@@ -62,7 +62,7 @@ type Place struct {
 	addrs        []string
 }
 
-// Addr returns a node's address for a group. A library with one port uses that of group 0.
+// Addr returns a node's address for a group. A library with one port uses the address of group 0.
 func (p Place) Addr(node, group int) string { return p.addrs[node*p.Groups+group] }
 
 // Group is a replica in this process.
@@ -93,10 +93,10 @@ func Main(libraries map[string]Open) {
 	if o.groups < 1 || o.callers < o.groups || o.duration <= 0 {
 		log.Fatal("want at least one group, a caller for each, and a duration")
 	}
-	// With these arguments, this is a child process that measure has started.
+	// With these arguments, this is a child process that the function measure has started.
 	if args := flag.Args(); len(args) > 4 {
 		self, _ := strconv.Atoi(args[2])
-		from, _ := strconv.ParseInt(args[3], 10, 64)
+		startNanos, _ := strconv.ParseInt(args[3], 10, 64)
 		groups, err := libraries[args[0]](Place{Dir: args[1], Self: self, Groups: o.groups, addrs: args[4:]})
 		if err != nil {
 			log.Fatal(err)
@@ -104,7 +104,7 @@ func Main(libraries map[string]Open) {
 		if o.profile != "" {
 			defer profile(o.profile + "." + args[2])()
 		}
-		c := load(groups, o, time.Unix(0, from))
+		c := load(groups, o, time.Unix(0, startNanos))
 		fmt.Println(c.done, c.failed, c.cpu)
 		return
 	}
@@ -129,7 +129,7 @@ func profile(path string) (stop func()) {
 	return pprof.StopCPUProfile
 }
 
-// measure runs the processes of one library, and prints their sum.
+// measure runs the processes of one library, and prints the sum of their results.
 func measure(name string, o options) error {
 	dir, err := os.MkdirTemp("", "bank")
 	if err != nil {
@@ -140,18 +140,18 @@ func measure(name string, o options) error {
 	if err != nil {
 		return err
 	}
-	from := time.Now().Add(o.warmUp)
-	ctx, cancel := context.WithDeadline(context.Background(), from.Add(o.duration+time.Minute))
+	start := time.Now().Add(o.warmUp)
+	ctx, cancel := context.WithDeadline(context.Background(), start.Add(o.duration+time.Minute))
 	defer cancel()
 	var done, failed, cpu atomic.Int64
 	var running sync.WaitGroup
 	errs := make([]error, Nodes)
 	for node := range Nodes {
 		self := strconv.Itoa(node)
-		args := []string{name, filepath.Join(dir, self), self, fmt.Sprint(from.UnixNano())}
+		args := []string{name, filepath.Join(dir, self), self, fmt.Sprint(start.UnixNano())}
 		cmd := exec.CommandContext(ctx, os.Args[0], slices.Concat(os.Args[1:], args, addrs)...)
-		var complaints strings.Builder
-		cmd.Stderr = &complaints
+		var stderr strings.Builder
+		cmd.Stderr = &stderr
 		running.Go(func() {
 			var c counts
 			out, err := cmd.Output()
@@ -159,7 +159,7 @@ func measure(name string, o options) error {
 				_, err = fmt.Sscan(string(out), &c.done, &c.failed, &c.cpu)
 			}
 			if err != nil {
-				errs[node] = fmt.Errorf("process %d: %w\n%s", node, err, &complaints)
+				errs[node] = fmt.Errorf("process %d: %w\n%s", node, err, &stderr)
 			}
 			done.Add(c.done)
 			failed.Add(c.failed)
@@ -205,19 +205,19 @@ func cpuTime() int64 {
 
 // load proposes commands to the groups that this process leads, and counts the outcomes during the
 // measured interval.
-func load(groups []Group, o options, from time.Time) counts {
-	const lookEvery = 200 * time.Millisecond
-	var dones, failures atomic.Int64
+func load(groups []Group, o options, start time.Time) counts {
+	const leaderPollInterval = 200 * time.Millisecond
+	var successes, failures atomic.Int64
 	leads := make([]atomic.Bool, len(groups))
-	ctx, cancel := context.WithDeadline(context.Background(), from.Add(o.duration+time.Second))
+	ctx, cancel := context.WithDeadline(context.Background(), start.Add(o.duration+time.Second))
 	defer cancel()
 	for caller := range o.callers {
 		go func() {
 			for g := caller % len(groups); ctx.Err() == nil; {
 				if !leads[g].Load() {
-					time.Sleep(lookEvery)
+					time.Sleep(leaderPollInterval)
 				} else if groups[g].Propose(ctx, randomCommand()) == nil {
-					dones.Add(1)
+					successes.Add(1)
 				} else {
 					failures.Add(1)
 					time.Sleep(time.Millisecond)
@@ -226,17 +226,17 @@ func load(groups []Group, o options, from time.Time) counts {
 		}()
 	}
 	go func() {
-		for ; ctx.Err() == nil; time.Sleep(lookEvery) {
+		for ; ctx.Err() == nil; time.Sleep(leaderPollInterval) {
 			for i, g := range groups {
 				leads[i].Store(g.Leads())
 			}
 		}
 	}()
-	time.Sleep(time.Until(from))
-	before := counts{dones.Load(), failures.Load(), cpuTime()}
-	time.Sleep(time.Until(from.Add(o.duration)))
-	during := counts{dones.Load() - before.done, failures.Load() - before.failed, cpuTime() - before.cpu}
+	time.Sleep(time.Until(start))
+	before := counts{successes.Load(), failures.Load(), cpuTime()}
+	time.Sleep(time.Until(start.Add(o.duration)))
+	measured := counts{successes.Load() - before.done, failures.Load() - before.failed, cpuTime() - before.cpu}
 	// Keep running, because the other processes may still need this one for a quorum.
 	<-ctx.Done()
-	return during
+	return measured
 }

@@ -20,9 +20,9 @@ import (
 
 const (
 	commandMax = 8 << 20
-	// underWayMax limits the pending commands of a connection. At the limit, the
+	// pendingMax limits the pending commands of a connection. At the limit, the
 	// node stops reading.
-	underWayMax = 4096
+	pendingMax = 4096
 )
 
 func serve(listener net.Listener, r *raft.Raft) {
@@ -44,11 +44,11 @@ func serveClient(connection net.Conn, r *raft.Raft) {
 	if _, err := connection.Write([]byte{1}); err != nil {
 		return
 	}
-	futures := make(chan raft.ApplyFuture, underWayMax)
+	futures := make(chan raft.ApplyFuture, pendingMax)
 	defer close(futures)
-	answers := make(chan byte, underWayMax)
+	answers := make(chan byte, pendingMax)
 	go await(futures, answers)
-	go answer(connection, answers)
+	go writeAnswers(connection, answers)
 	in := bufio.NewReaderSize(connection, 64<<10)
 	for {
 		command, err := readCommand(in)
@@ -86,9 +86,9 @@ func await(futures <-chan raft.ApplyFuture, answers chan<- byte) {
 	}
 }
 
-// answer writes all available responses in one batch, without waiting for more.
-func answer(connection net.Conn, answers <-chan byte) {
-	batch := make([]byte, 0, underWayMax)
+// writeAnswers writes all available responses in one batch, without waiting for more.
+func writeAnswers(connection net.Conn, answers <-chan byte) {
+	batch := make([]byte, 0, pendingMax)
 	for first := range answers {
 		batch = append(batch[:0], first)
 		for n := len(answers); n > 0 && len(batch) < cap(batch); n-- {

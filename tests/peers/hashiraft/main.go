@@ -27,9 +27,9 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	dir := flag.String("dir", "", "")
-	client := flag.String("client", "", "where clients come in")
-	node := flag.String("node", "", "where the other nodes do")
-	nodes := flag.String("nodes", "", "where all nodes are, with commas between them")
+	client := flag.String("client", "", "the address for clients")
+	node := flag.String("node", "", "the address for other nodes")
+	nodes := flag.String("nodes", "", "the -node addresses of all nodes, separated by commas")
 	flag.Parse()
 	if err := run(ctx, *dir, *client, *node, strings.Split(*nodes, ",")); err != nil {
 		fmt.Fprintln(os.Stderr, "hashiraft:", err)
@@ -37,12 +37,12 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, dir, client, node string, nodes []string) error {
-	r, err := startRaft(dir, node, nodes)
+func run(ctx context.Context, dir, clientAddr, raftAddr string, raftAddrs []string) error {
+	r, err := startRaft(dir, raftAddr, raftAddrs)
 	if err != nil {
 		return err
 	}
-	listener, err := net.Listen("tcp", client)
+	listener, err := net.Listen("tcp", clientAddr)
 	if err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func run(ctx context.Context, dir, client, node string, nodes []string) error {
 
 // startRaft starts a node with the library's defaults, except that concurrent
 // proposals are batched. It would be slower without that.
-func startRaft(dir, node string, nodes []string) (*raft.Raft, error) {
+func startRaft(dir, raftAddr string, raftAddrs []string) (*raft.Raft, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
@@ -71,12 +71,12 @@ func startRaft(dir, node string, nodes []string) (*raft.Raft, error) {
 	if err != nil {
 		return nil, err
 	}
-	transport, err := raft.NewTCPTransport(node, nil, 3, 10*time.Second, io.Discard)
+	transport, err := raft.NewTCPTransport(raftAddr, nil, 3, 10*time.Second, io.Discard)
 	if err != nil {
 		return nil, err
 	}
 	config := raft.DefaultConfig()
-	config.LocalID = raft.ServerID(node)
+	config.LocalID = raft.ServerID(raftAddr)
 	config.BatchApplyCh = true
 	config.Logger = hclog.NewNullLogger()
 	r, err := raft.NewRaft(config, newStore(), cached, log, snapshots, transport)
@@ -84,7 +84,7 @@ func startRaft(dir, node string, nodes []string) (*raft.Raft, error) {
 		return nil, err
 	}
 	var all raft.Configuration
-	for _, other := range nodes {
+	for _, other := range raftAddrs {
 		all.Servers = append(all.Servers, raft.Server{ID: raft.ServerID(other), Address: raft.ServerAddress(other)})
 	}
 	// All nodes bootstrap with the same members, so this node may already have

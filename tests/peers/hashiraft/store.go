@@ -16,8 +16,8 @@ func newStore() *store { return &store{values: make(map[string][]byte)} }
 
 // Apply stores a value. door.go describes the command's format.
 func (s *store) Apply(entry *raft.Log) any {
-	key := 2 + int(binary.BigEndian.Uint16(entry.Data))
-	s.values[string(entry.Data[2:key])] = entry.Data[key:]
+	keyEnd := 2 + int(binary.BigEndian.Uint16(entry.Data))
+	s.values[string(entry.Data[2:keyEnd])] = entry.Data[keyEnd:]
 	return nil
 }
 
