@@ -70,7 +70,7 @@ func TestTheTour(t *testing.T) {
 // aged returns the healthy cluster with only the samples of the last ms milliseconds.
 func aged(ms int64) *console.State {
 	s := healthy()
-	maps.DeleteFunc(s.History, func(at int64, _ console.Sample) bool { return at < start-ms })
+	maps.DeleteFunc(s.History, func(sampleTime int64, _ console.Sample) bool { return sampleTime < start-ms })
 	return s
 }
 

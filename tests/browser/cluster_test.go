@@ -45,10 +45,10 @@ func TestCluster(t *testing.T) {
 	page.waitText("#summary", "All 5 groups serve, and all 3 nodes are up.")
 }
 
-// showsAfter runs do, waits until the page shows the result, and logs how long that took.
-func (p *tab) showsAfter(what string, do func(), selector string, parts ...string) {
+// showsAfter runs the action, waits until the page shows the result, and logs how long that took.
+func (p *tab) showsAfter(what string, action func(), selector string, parts ...string) {
 	p.t.Helper()
-	do()
+	action()
 	began := time.Now()
 	p.waitText(selector, parts...)
 	p.t.Logf("the page showed %s after %v", what, time.Since(began).Round(time.Millisecond))

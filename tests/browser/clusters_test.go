@@ -17,6 +17,7 @@ const (
 	gib    = int64(1) << 30
 )
 
+// start is the current time in all test states. Like all times here, it is in milliseconds.
 var start = time.Now().UnixMilli() / second * second
 
 // hostile is a key name that would run a script if the page treated it as HTML.
@@ -103,6 +104,7 @@ func assignShard(s *console.State, shard, to uint64) {
 
 func round(f float64) uint64 { return uint64(f) }
 
+// history returns an hour of load samples, one for every 10 seconds.
 func history() map[int64]console.Sample {
 	random := rand.New(rand.NewPCG(3, 4))
 	samples := make(map[int64]console.Sample)

@@ -22,7 +22,8 @@ import (
 
 var screenshots = flag.String("screenshots", "", "write pictures of the main states to this `directory`")
 
-// browser is nil if Chromium is not installed.
+// browser is the context of the Chromium process that all tests share. It is nil if Chromium is not
+// installed.
 var browser context.Context
 
 func needBrowser(t *testing.T) {
@@ -85,9 +86,9 @@ func (s *site) tab(width, height int64) *tab {
 	ctx, end := chromedp.NewContext(browser)
 	p := &tab{t: s.t, ctx: ctx}
 	messages := chromedp.Console(ctx)
-	read := make(chan struct{})
+	consoleDone := make(chan struct{})
 	go func() {
-		defer close(read)
+		defer close(consoleDone)
 		for message, err := range messages {
 			// A network error is expected if a node does not respond, and is not the page's fault.
 			if err == nil && message.Source != "network" {
@@ -97,7 +98,7 @@ func (s *site) tab(width, height int64) *tab {
 	}()
 	s.t.Cleanup(func() {
 		end()
-		<-read
+		<-consoleDone
 	})
 	p.do(chromedp.EmulateViewport(width, height), chromedp.Navigate("http://"+s.addr+"/"))
 	return p
@@ -112,8 +113,8 @@ func (p *tab) do(actions ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
-// ask runs an action that has a result.
-func ask[T any](p *tab, action chromedp.Action[T]) T {
+// evaluate runs an action that has a result.
+func evaluate[T any](p *tab, action chromedp.Action[T]) T {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.ctx, wait.Deadline)
 	defer cancel()
@@ -127,7 +128,7 @@ func ask[T any](p *tab, action chromedp.Action[T]) T {
 // js evaluates a JavaScript expression in the page.
 func js[T any](p *tab, expression string) T {
 	p.t.Helper()
-	return ask(p, chromedp.Evaluate[T](expression))
+	return evaluate(p, chromedp.Evaluate[T](expression))
 }
 
 // waitText waits until the visible text of an element contains all parts.
@@ -167,7 +168,7 @@ func (p *tab) screenshot(name string) {
 		return
 	}
 	time.Sleep(400 * time.Millisecond) // the page's transitions take 300 ms
-	if err := os.WriteFile(filepath.Join(*screenshots, name+".png"), ask(p, chromedp.CaptureScreenshot()), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(*screenshots, name+".png"), evaluate(p, chromedp.CaptureScreenshot()), 0o644); err != nil {
 		p.t.Fatal(err)
 	}
 }

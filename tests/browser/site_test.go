@@ -16,9 +16,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
 )
 
+// policy is the Content-Security-Policy header of the page.
 const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; font-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-const web = "../../internal/ops/console/web"
+const webDir = "../../internal/ops/console/web"
 
 // site serves the page as a node does, with a state that the test sets.
 type site struct {
@@ -28,7 +29,8 @@ type site struct {
 
 	mu sync.Mutex
 	// state is a console.State, decoded from JSON into maps.
-	state   any
+	state any
+	// changed is closed and replaced whenever the state changes.
 	changed chan struct{}
 	streams int
 }
@@ -48,10 +50,10 @@ func (s *site) start() {
 	}
 	s.addr = listener.Addr().String()
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) { http.ServeFile(w, r, web+"/index.html") })
-	mux.Handle("GET /console/", http.StripPrefix("/console/", http.FileServer(http.Dir(web))))
-	mux.HandleFunc("GET /console/live", s.live)
-	mux.HandleFunc("GET /console/why", why)
+	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) { http.ServeFile(w, r, webDir+"/index.html") })
+	mux.Handle("GET /console/", http.StripPrefix("/console/", http.FileServer(http.Dir(webDir))))
+	mux.HandleFunc("GET /console/live", s.serveLive)
+	mux.HandleFunc("GET /console/why", serveWhy)
 	s.server = &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Content-Security-Policy", policy)
 		w.Header().Set("X-Content-Type-Options", "nosniff")
@@ -72,12 +74,13 @@ func (s *site) set(state *console.State) {
 	s.changed = make(chan struct{})
 }
 
-func (s *site) now() (state any, changed chan struct{}) {
+func (s *site) current() (state any, changed chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.state, s.changed
 }
 
+// addStreams adds n to the number of open event streams, and returns the new number.
 func (s *site) addStreams(n int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -85,11 +88,12 @@ func (s *site) addStreams(n int) int {
 	return s.streams
 }
 
-func (s *site) live(w http.ResponseWriter, r *http.Request) {
+// serveLive streams the whole state, and then a patch for each change.
+func (s *site) serveLive(w http.ResponseWriter, r *http.Request) {
 	s.addStreams(1)
 	defer s.addStreams(-1)
 	w.Header().Set("Content-Type", "text/event-stream")
-	state, changed := s.now()
+	state, changed := s.current()
 	send(w, "state", state)
 	for {
 		select {
@@ -98,7 +102,7 @@ func (s *site) live(w http.ResponseWriter, r *http.Request) {
 		case <-changed:
 		}
 		var next any
-		next, changed = s.now()
+		next, changed = s.current()
 		if patch, differs := diff(state, next); differs {
 			send(w, "change", patch)
 		}
@@ -145,8 +149,8 @@ func decoded(t *testing.T, state *console.State) any {
 	return value
 }
 
-// why responds as "flotilla explain -o json" does.
-func why(w http.ResponseWriter, r *http.Request) {
+// serveWhy responds as "flotilla explain -o json" does.
+func serveWhy(w http.ResponseWriter, r *http.Request) {
 	if r.URL.RawQuery == "shard=9" {
 		http.Error(w, "the config group has no leader", http.StatusServiceUnavailable)
 		return
