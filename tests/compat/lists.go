@@ -29,11 +29,11 @@ func (o Offers) Compare(t *testing.T, folder, list string) {
 	}
 	release, released := read(t, folder, list)
 	for _, name := range slices.Sorted(maps.Keys(released)) {
-		switch now, offered := o[name]; {
+		switch current, offered := o[name]; {
 		case !offered:
 			t.Errorf("%s is missing; %s has it (%s)", name, release, released[name])
-		case now != released[name]:
-			t.Errorf("%s is %s; in %s it is %s", name, now, release, released[name])
+		case current != released[name]:
+			t.Errorf("%s is %s; in %s it is %s", name, current, release, released[name])
 		}
 	}
 }

@@ -31,11 +31,11 @@ func TestMetricsCompat(t *testing.T) {
 		}
 		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 		c.Found(1, cluster.Shape{Shards: 4, Groups: 1})
-		call, err := c.Browser(c.TLS).Post("https://"+c.Etcd(0)+"/v3/maintenance/status", "application/json", strings.NewReader("{}"))
+		response, err := c.Browser(c.TLS).Post("https://"+c.Etcd(0)+"/v3/maintenance/status", "application/json", strings.NewReader("{}"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		call.Body.Close() // even a refused call creates the series
+		response.Body.Close() // even a refused call creates the series
 		_, page := c.Get(0, "/metrics")
 		seriesIn(page).Compare(t, ".", "metrics.txt")
 		reference.Check(t, "../../docs/metrics.md", metricsReference(page))
@@ -55,7 +55,7 @@ func metricsReference(page string) string {
 		name, help, _ := strings.Cut(strings.TrimSpace(strings.TrimPrefix(line, "# HELP ")), " ")
 		var labels []string
 		for offer := range offers {
-			if series, label, has := strings.Cut(offer, " label "); has && (series == "metric "+name || series == "metric "+name+"_sum") {
+			if series, label, isLabel := strings.Cut(offer, " label "); isLabel && (series == "metric "+name || series == "metric "+name+"_sum") {
 				labels = append(labels, label)
 			}
 		}

@@ -44,7 +44,7 @@ func wire() Offers {
 		for service := range all(file.Services()) {
 			for method := range all(service.Methods()) {
 				offers[fmt.Sprintf("rpc %s/%s", service.FullName(), method.Name())] = fmt.Sprintf("%s to %s",
-					streamed(method.Input(), method.IsStreamingClient()), streamed(method.Output(), method.IsStreamingServer()))
+					messageType(method.Input(), method.IsStreamingClient()), messageType(method.Output(), method.IsStreamingServer()))
 			}
 		}
 		offers.addEnums(file.Enums())
@@ -68,8 +68,8 @@ func all[D any](list interface {
 	}
 }
 
-func streamed(message protoreflect.MessageDescriptor, stream bool) string {
-	if stream {
+func messageType(message protoreflect.MessageDescriptor, isStream bool) string {
+	if isStream {
 		return "stream of " + string(message.FullName())
 	}
 	return string(message.FullName())

@@ -25,14 +25,14 @@ func TestReleasedAPI(t *testing.T) {
 		t.Fatalf("exceptions.txt: %v", err)
 	}
 	root := releases.Root(t)
-	others := dependencies(t, root)
-	present, err := load(t, os.DirFS(root), others)
+	externalImporter := dependencies(t, root)
+	current, err := load(t, os.DirFS(root), externalImporter)
 	if err != nil {
 		t.Fatal(err)
 	}
-	broken := make(map[string][]string) // maps each break to the releases that it affects
+	releasesByBreak := make(map[string][]string)
 	for _, r := range releases.All {
-		released, err := load(t, os.DirFS(r.Source(t)), others)
+		released, err := load(t, os.DirFS(r.Source(t)), externalImporter)
 		if err != nil {
 			// The release may import a package that the current source does not. If its API uses that package, a break
 			// that says "invalid type" is reported below.
@@ -41,12 +41,12 @@ func TestReleasedAPI(t *testing.T) {
 		if !slices.ContainsFunc(released, func(p *types.Package) bool { return p.Name() == "client" && p.Scope().Lookup("Client") != nil }) {
 			t.Fatalf("release %s has no client.Client: nothing would be checked", r.Version)
 		}
-		for _, message := range breaks(released, present, accepted) {
-			broken[message] = append(broken[message], r.Version)
+		for _, message := range breaks(released, current, accepted) {
+			releasesByBreak[message] = append(releasesByBreak[message], r.Version)
 		}
 	}
-	for _, message := range slices.Sorted(maps.Keys(broken)) {
-		t.Errorf("%s (breaks programs for %s)", message, strings.Join(broken[message], ", "))
+	for _, message := range slices.Sorted(maps.Keys(releasesByBreak)) {
+		t.Errorf("%s (breaks programs for %s)", message, strings.Join(releasesByBreak[message], ", "))
 	}
 	for _, line := range accepted.unused() {
 		t.Errorf("exceptions.txt: %q matches nothing: delete it", line)
@@ -54,10 +54,10 @@ func TestReleasedAPI(t *testing.T) {
 }
 
 // breaks returns the incompatible changes that are not listed as exceptions.
-func breaks(released, present []*types.Package, accepted exceptions) (messages []string) {
+func breaks(released, current []*types.Package, accepted exceptions) (messages []string) {
 	unmoved := func(name string) string { return name }
-	for _, change := range apidiff.Changes(merge(released, accepted.moved), merge(present, unmoved)).Changes {
-		message := strings.ReplaceAll(change.Message, exported, "")
+	for _, change := range apidiff.Changes(merge(released, accepted.moved), merge(current, unmoved)).Changes {
+		message := strings.ReplaceAll(change.Message, exportedPrefix, "")
 		if change.Compatible || accepted.allow(message) {
 			continue
 		}
@@ -95,7 +95,7 @@ func parseExceptions(text string) (exceptions, error) {
 	return e, nil
 }
 
-// allow reports whether a break is accepted.
+// allow reports whether a break is accepted, and marks its exception as used.
 func (e exceptions) allow(message string) bool {
 	_, listed := e[message]
 	if listed {

@@ -46,7 +46,7 @@ func TestBreaksAreFound(t *testing.T) {
 		return []edit{{"internal/peers", "", "type Member struct { " + fields + " }"},
 			{"kv/peer", sample["kv/peer"], `import "MODULE/internal/peers"; type Peer = peers.Member`}}
 	}
-	others := dependencies(t, releases.Root(t))
+	externalImporter := dependencies(t, releases.Root(t))
 	for _, c := range []struct {
 		name, exception string
 		edits           []edit
@@ -55,9 +55,9 @@ func TestBreaksAreFound(t *testing.T) {
 	}{
 		{name: "no change"},
 		{name: "additions", edits: []edit{{"kv", "Name string", "Name, Zone string"}, {"kv", "const", "func (Key) Prev() Key; const"}, {"more", "", "type T int"}}},
-		{name: "what no program reaches", edits: []edit{{files, "Size int", ""}, {files, "func Read(Paths)", ""}, {"kv", "cache", "held"}}},
+		{name: "changes that no program can reach", edits: []edit{{files, "Size int", ""}, {files, "func Read(Paths)", ""}, {"kv", "cache", "held"}}},
 		{name: "a type leaves an alias behind", edits: movePeer("ID int")},
-		{name: "and loses a field", edits: movePeer(""), want: "kv/peer.Peer.ID: removed"},
+		{name: "a type leaves an alias behind and loses a field", edits: movePeer(""), want: "kv/peer.Peer.ID: removed"},
 		{name: "a package is removed", edits: []edit{{dir: "kv/peer"}}, want: "package kv/peer: removed"},
 		{name: "a function is renamed", edits: []edit{{"kv", "Open", "Dial"}}, want: "kv.Open: removed"},
 		{name: "a variable is removed", edits: []edit{{"kv", "var Default Options", ""}}, want: "kv.Default: removed"},
@@ -67,7 +67,7 @@ func TestBreaksAreFound(t *testing.T) {
 		{name: "a receiver becomes a pointer", edits: []edit{{"kv", "(Key) Next", "(*Key) Next"}}, want: "kv.Key.Next: removed"},
 		{name: "a struct cannot be compared", edits: []edit{{"kv", "N int", "N int; parts []int"}}, want: "kv.Key: old is comparable"},
 		{name: "an interface gets a method", edits: []edit{{"kv", "Get(", "Close(); Get("}}, want: "kv.Store.Close: added"},
-		{name: "as an exception", edits: []edit{{"kv", "Get(", "Close(); Get("}}, exception: "kv.Store.Close: added"},
+		{name: "an interface gets a method, which is listed as an exception", edits: []edit{{"kv", "Get(", "Close(); Get("}}, exception: "kv.Store.Close: added"},
 		{name: "an interface loses a method", edits: []edit{{"kv", "Get(key string) string", ""}}, want: "kv.Store.Get: removed"},
 		{name: "a type argument changes", edits: []edit{{"kv", "Seq[Key]", "Seq[int]"}}, want: "kv.Keys: changed"},
 		{name: "a generic method changes", edits: []edit{{"kv", "Pop() E", "Pop() *E"}}, want: "Pop: changed"},
@@ -76,8 +76,8 @@ func TestBreaksAreFound(t *testing.T) {
 		{name: "an internal type behind an alias", edits: []edit{{files, "Zone string", "Zone int"}}, want: "internal/files.Node.Zone: changed"},
 		{name: "a method of an internal type", edits: []edit{{files, "Up()", "Alive()"}}, want: "(*internal/files.Node).Up: removed"},
 		{name: "an internal package moves", edits: moveFiles, want: "internal/files.Paths: removed, or moved"},
-		{name: "and is listed", edits: moveFiles, exception: "internal/files -> internal/base/files"},
-		{name: "and a type loses a field", edits: append(moveFiles, edit{"internal/base/files", "CA, Cert", "CA"}),
+		{name: "an internal package moves and is listed", edits: moveFiles, exception: "internal/files -> internal/base/files"},
+		{name: "an internal package moves and one of its types loses a field", edits: append(moveFiles, edit{"internal/base/files", "CA, Cert", "CA"}),
 			exception: "internal/files -> internal/base/files", want: "Paths.Cert: removed"},
 		{name: "an internal type is renamed and listed", edits: []edit{{files, "Node", "Member"}, {files, "Members", "Nodes"}},
 			exception: "internal/files.Node -> internal/files.Member"},
@@ -89,15 +89,15 @@ func TestBreaksAreFound(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			released, err := load(t, edited(t), others)
+			released, err := load(t, edited(t), externalImporter)
 			if err != nil {
 				t.Fatal(err)
 			}
-			present, err := load(t, edited(t, c.edits...), others)
+			current, err := load(t, edited(t, c.edits...), externalImporter)
 			if err != nil {
 				t.Fatal(err)
 			}
-			got := breaks(released, present, accepted)
+			got := breaks(released, current, accepted)
 			got = append(got, accepted.unused()...)
 			if c.want == "" && len(got) > 0 || !strings.Contains(strings.Join(got, "\n"), c.want) {
 				t.Errorf("the messages are %q, want %q", got, c.want)

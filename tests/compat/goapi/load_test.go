@@ -24,18 +24,18 @@ const module = "github.com/flotilla-kv/flotilla/"
 // tree is the source of one version of the module.
 type tree struct {
 	files fs.FS
-	// others imports the packages from outside the module.
-	others  types.Importer
-	set     *token.FileSet
-	checked map[string]*types.Package
-	errs    []error
+	// external imports the packages from outside the module.
+	external types.Importer
+	fileSet  *token.FileSet
+	checked  map[string]*types.Package
+	errs     []error
 }
 
 // load type-checks the packages that other modules can import. If it returns an error, the packages are still complete
 // except for what the error names.
-func load(t *testing.T, files fs.FS, others types.Importer) ([]*types.Package, error) {
+func load(t *testing.T, files fs.FS, external types.Importer) ([]*types.Package, error) {
 	t.Helper()
-	tr := &tree{files: files, others: others, set: token.NewFileSet(), checked: make(map[string]*types.Package)}
+	tr := &tree{files: files, external: external, fileSet: token.NewFileSet(), checked: make(map[string]*types.Package)}
 	var public []*types.Package
 	for _, dir := range publicDirs(t, files) {
 		pkg, err := tr.Import(module + dir)
@@ -49,32 +49,32 @@ func load(t *testing.T, files fs.FS, others types.Importer) ([]*types.Package, e
 
 // Import implements types.Importer.
 func (tr *tree) Import(importPath string) (*types.Package, error) {
-	dir, own := strings.CutPrefix(importPath, module)
-	if !own {
-		return tr.others.Import(importPath)
+	dir, inModule := strings.CutPrefix(importPath, module)
+	if !inModule {
+		return tr.external.Import(importPath)
 	}
 	if pkg := tr.checked[dir]; pkg != nil {
 		return pkg, nil
 	}
-	listed, err := list(tr.files, dir)
+	buildPkg, err := list(tr.files, dir)
 	if err != nil {
 		return nil, err
 	}
 	var files []*ast.File
-	for _, name := range listed.GoFiles {
+	for _, name := range buildPkg.GoFiles {
 		name = path.Join(dir, name)
 		text, err := fs.ReadFile(tr.files, name)
 		if err != nil {
 			return nil, err
 		}
-		file, err := parser.ParseFile(tr.set, name, text, parser.SkipObjectResolution)
+		file, err := parser.ParseFile(tr.fileSet, name, text, parser.SkipObjectResolution)
 		if err != nil {
 			return nil, err
 		}
 		files = append(files, file)
 	}
 	config := types.Config{Importer: tr, IgnoreFuncBodies: true, Error: func(err error) { tr.errs = append(tr.errs, err) }}
-	tr.checked[dir], _ = config.Check(importPath, tr.set, files, nil)
+	tr.checked[dir], _ = config.Check(importPath, tr.fileSet, files, nil)
 	return tr.checked[dir], nil
 }
 
@@ -104,8 +104,8 @@ func publicDirs(t *testing.T, files fs.FS) (dirs []string) {
 			return err
 		}
 		name := entry.Name()
-		_, noModule := fs.Stat(files, path.Join(dir, "go.mod"))
-		if dir == "tests" || name == "internal" || name == "testdata" || name[0] == '.' || name[0] == '_' || noModule == nil {
+		_, goModErr := fs.Stat(files, path.Join(dir, "go.mod"))
+		if dir == "tests" || name == "internal" || name == "testdata" || name[0] == '.' || name[0] == '_' || goModErr == nil {
 			return fs.SkipDir
 		}
 		pkg, err := list(files, dir)

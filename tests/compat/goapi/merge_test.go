@@ -7,27 +7,27 @@ import (
 	"strings"
 )
 
-// exported is the prefix of the names in a merged package that programs can reach. Its capital letter makes apidiff
+// exportedPrefix is the prefix of the names in a merged package that programs can reach. Its capital letter makes apidiff
 // treat them as exported.
-const exported = "EXPORTED·"
+const exportedPrefix = "EXPORTED·"
 
 // merger copies an API into a single package, in which each name includes its directory, such as raft/peer.Options.
 //
 // apidiff compares one package at a time, and compares types from other packages only by name. So it would miss a
-// field that an internal type has lost. It would also report a type as changed that has moved and left an alias
-// behind. Within one package, it compares all types by structure.
+// field that an internal type has lost. It would also report a change if a type has moved and left an alias behind.
+// Within one package, it compares all types by structure.
 type merger struct {
 	pkg *types.Package
-	// moved returns the current name of an internal type.
-	moved func(name string) string
+	// currentName returns the current name of an internal type.
+	currentName func(name string) string
 	// copies maps defined types and type parameters to their copies.
 	copies map[types.Type]types.Type
 }
 
-func merge(public []*types.Package, moved func(string) string) *types.Package {
-	m := &merger{pkg: types.NewPackage(module, "api"), moved: moved, copies: make(map[types.Type]types.Type)}
+func merge(public []*types.Package, currentName func(string) string) *types.Package {
+	m := &merger{pkg: types.NewPackage(module, "api"), currentName: currentName, copies: make(map[types.Type]types.Type)}
 	for _, pkg := range public {
-		name := exported + "package " + strings.TrimPrefix(pkg.Path(), module)
+		name := exportedPrefix + "package " + strings.TrimPrefix(pkg.Path(), module)
 		m.pkg.Scope().Insert(types.NewConst(token.NoPos, m.pkg, name, types.Typ[types.UntypedString], constant.MakeString(pkg.Name())))
 		for _, name := range pkg.Scope().Names() {
 			if token.IsExported(name) {
@@ -60,11 +60,11 @@ func (m *merger) declare(o types.Object) {
 }
 
 func (m *merger) name(o types.Object) string {
-	dir, own := strings.CutPrefix(o.Pkg().Path(), module)
-	if !own || !o.Exported() {
+	dir, inModule := strings.CutPrefix(o.Pkg().Path(), module)
+	if !inModule || !o.Exported() {
 		return dir + "." + o.Name()
 	}
-	return exported + m.moved(dir+"."+o.Name())
+	return exportedPrefix + m.currentName(dir+"."+o.Name())
 }
 
 func (m *merger) copy(t types.Type) types.Type {
