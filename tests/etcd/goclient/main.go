@@ -51,12 +51,13 @@ func connect(endpoints []string) (*clientv3.Client, error) {
 	return clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
 }
 
-// each calls do for each number below n, with at most atOnce calls in parallel. It returns the first error.
-func each(n, atOnce int, do func(i int) error) error {
-	calls, failed := errgroup.WithContext(context.Background())
+// each runs the function call for each number below n, with at most atOnce calls in parallel. It returns the
+// first error.
+func each(n, atOnce int, call func(i int) error) error {
+	calls, groupCtx := errgroup.WithContext(context.Background())
 	calls.SetLimit(atOnce)
-	for i := 0; i < n && failed.Err() == nil; i++ {
-		calls.Go(func() error { return do(i) })
+	for i := 0; i < n && groupCtx.Err() == nil; i++ {
+		calls.Go(func() error { return call(i) })
 	}
 	return calls.Wait()
 }
@@ -84,12 +85,12 @@ func keepLeases(ctx context.Context, c *clientv3.Client) error {
 		return err
 	}
 	time.Sleep(3 * leaseTTL * time.Second)
-	left, err := c.Leases(ctx)
+	remaining, err := c.Leases(ctx)
 	if err != nil {
 		return err
 	}
-	if len(left.Leases) != leases || lost.Load() > 0 {
-		return fmt.Errorf("%d of %d leases are left, and the client has given up %d", len(left.Leases), leases, lost.Load())
+	if len(remaining.Leases) != leases || lost.Load() > 0 {
+		return fmt.Errorf("%d of %d leases are left, and the client has given up %d", len(remaining.Leases), leases, lost.Load())
 	}
 	fmt.Printf("%d leases were kept, with %d renewals\n", leases, renewals.Load())
 	return nil
@@ -104,22 +105,22 @@ func fill(ctx context.Context, c *clientv3.Client) error {
 	})
 }
 
-func resume(ctx context.Context, first *clientv3.Client) error {
+func resume(ctx context.Context, seedClient *clientv3.Client) error {
 	return each(watchers, watchers, func(i int) error {
-		c, err := connect(first.Endpoints())
+		c, err := connect(seedClient.Endpoints())
 		if err != nil {
 			return err
 		}
 		defer c.Close()
-		version, header := int64(0), int64(0)
+		version, headerRevision := int64(0), int64(0)
 		for r := range c.Watch(ctx, keyOf(i), clientv3.WithRev(2)) {
 			for _, e := range r.Events {
 				version++
-				if e.Kv.Version != version || e.Kv.ModRevision <= header {
-					return fmt.Errorf("after a header with revision %d comes %v, want version %d", header, e.Kv, version)
+				if e.Kv.Version != version || e.Kv.ModRevision <= headerRevision {
+					return fmt.Errorf("after a header with revision %d comes %v, want version %d", headerRevision, e.Kv, version)
 				}
 			}
-			header = r.Header.Revision
+			headerRevision = r.Header.Revision
 			if r.Err() != nil || version == puts/watchers {
 				return r.Err()
 			}

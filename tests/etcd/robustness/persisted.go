@@ -18,8 +18,8 @@ import (
 type operation struct {
 	request  model.EtcdRequest
 	response model.MaybeEtcdResponse
-	// call and returned are in nanoseconds since the start of the run.
-	call, returned int64
+	// sentAt and returnedAt are in nanoseconds since the start of the run.
+	sentAt, returnedAt int64
 }
 
 // failed reports whether the outcome is unknown to the client.
@@ -35,9 +35,9 @@ func operations(reports []report.ClientReport) (all []operation) {
 }
 
 // persistedRequests returns the requests that took effect, in order. etcd's own tests read them from its write-ahead
-// log. Here they are inferred from the witness's events, which serve only to identify the request behind each
-// revision. The validators replay those requests in etcd's model, so the model, not the server, decides which events
-// and values are expected.
+// log. Here they are inferred from the events of the witness, a client that watches all keys. The events serve only
+// to identify the request behind each revision. The validators replay those requests in etcd's model, so the model,
+// not the server, decides which events and values are expected.
 func persistedRequests(h history) ([]model.EtcdRequest, error) {
 	var persisted []model.EtcdRequest
 	all := operations(h.reports)
@@ -55,49 +55,49 @@ func persistedRequests(h history) ([]model.EtcdRequest, error) {
 		}
 	}
 
-	leases := map[string]int64{} // by key
+	leaseByKey := map[string]int64{}
 	for _, events := range h.revisions {
 		var request model.EtcdRequest
 		var found bool
 		if i := slices.IndexFunc(events, func(e *clientv3.Event) bool { return e.Type == mvccpb.Event_PUT }); i >= 0 {
 			kv := events[i].Kv
 			request, found = puts[model.PutOptions{Key: string(kv.Key), Value: model.ToValueOrHash(string(kv.Value))}]
-		} else if request, found = deleteBehind(events, all); !found {
-			request, found = revokeOf(leases[string(events[0].Kv.Key)], all)
+		} else if request, found = findDelete(events, all); !found {
+			request, found = findRevoke(leaseByKey[string(events[0].Kv.Key)], all)
 		}
 		if !found {
 			return nil, fmt.Errorf("no request explains revision %d: %v", events[0].Kv.ModRevision, events)
 		}
 		persisted = append(persisted, request)
 		for _, e := range events {
-			leases[string(e.Kv.Key)] = e.Kv.Lease
+			leaseByKey[string(e.Kv.Key)] = e.Kv.Lease
 		}
 	}
 	return persisted, nil
 }
 
-// deleteBehind returns a delete request that can have caused the events of a revision without puts, if there is one.
+// findDelete returns a delete request that can have caused the events of a revision without puts, if there is one.
 //
 // A failed delete qualifies if it was sent before any client saw the revision. The true cause may then be the
 // revocation of the key's lease. That is harmless, because the events are the same, and the delete fits into the
 // history as a no-op right after the revocation.
-func deleteBehind(events []*clientv3.Event, all []operation) (model.EtcdRequest, bool) {
+func findDelete(events []*clientv3.Event, all []operation) (model.EtcdRequest, bool) {
 	if len(events) != 1 {
 		return model.EtcdRequest{}, false
 	}
 	revision := events[0].Kv.ModRevision
 	steps := []model.EtcdOperation{{Type: model.DeleteOperation, Delete: model.DeleteOptions{Key: string(events[0].Kv.Key)}}}
-	seen := int64(math.MaxInt64)
+	firstSeenAt := int64(math.MaxInt64)
 	for _, op := range all {
 		if op.response.Revision >= revision {
-			seen = min(seen, op.returned)
+			firstSeenAt = min(firstSeenAt, op.returnedAt)
 		}
 	}
 	for _, op := range all {
 		if op.request.Type != model.Txn || !slices.Equal(op.request.Txn.OperationsOnSuccess, steps) {
 			continue
 		}
-		if op.failed() && op.call < seen || !op.failed() && op.response.Revision == revision && deletedOne(op.response.Txn) {
+		if op.failed() && op.sentAt < firstSeenAt || !op.failed() && op.response.Revision == revision && deletedOne(op.response.Txn) {
 			// Drop the conditions, because several failed deletes with different conditions may qualify.
 			return model.EtcdRequest{Type: model.Txn, Txn: &model.TxnRequest{OperationsOnSuccess: steps}}, true
 		}
@@ -109,8 +109,8 @@ func deletedOne(response *model.TxnResponse) bool {
 	return !response.Failure && len(response.Results) == 1 && response.Results[0].Deleted == 1
 }
 
-// revokeOf returns a client's request to revoke a lease. The traffic's leases last two hours, so none expires.
-func revokeOf(lease int64, all []operation) (model.EtcdRequest, bool) {
+// findRevoke returns a client's request to revoke a lease. The traffic's leases last two hours, so none expires.
+func findRevoke(lease int64, all []operation) (model.EtcdRequest, bool) {
 	for _, op := range all {
 		if op.request.Type == model.LeaseRevoke && op.request.LeaseRevoke.LeaseID == lease {
 			return op.request, true

@@ -31,8 +31,9 @@ const (
 	// and each write with an unknown outcome widens the search for a linearization.
 	requestTimeout = time.Second
 
-	// compactionLagMax is the most revisions by which a compaction trails the witness. The traffic starts watches up
-	// to 100 revisions back, so some of them start at a compacted revision.
+	// compactionLagMax is the most revisions by which a compaction trails the witness, the client that watches
+	// all keys. The traffic starts watches up to 100 revisions back, so some of them start at a compacted
+	// revision.
 	compactionLagMax = 150
 
 	// progressInterval is the time between two progress requests of askProgress.
@@ -69,19 +70,19 @@ func record(log *zap.Logger, kind traffic.Traffic, endpoints []string, finish <-
 
 	var w witness
 	lastRevision := make(chan int64, 1)
-	g, running := errgroup.WithContext(ctx)
-	g.Go(func() error { return w.follow(running, endpoints) })
+	g, groupCtx := errgroup.WithContext(ctx)
+	g.Go(func() error { return w.follow(groupCtx, endpoints) })
 	g.Go(func() error {
-		return client.CollectClusterWatchEvents(running, client.CollectClusterWatchEventsParam{
+		return client.CollectClusterWatchEvents(groupCtx, client.CollectClusterWatchEventsParam{
 			Lg: log, Endpoints: endpoints, MaxRevisionChan: lastRevision, ClientSet: watchers,
 		})
 	})
 	g.Go(func() error {
 		defer close(lastRevision)
-		if err := send(running, log, kind, endpoints, callers, &w, finish); err != nil {
+		if err := send(groupCtx, log, kind, endpoints, callers, &w, finish); err != nil {
 			return err
 		}
-		revision, err := writeLast(running, endpoints, callers)
+		revision, err := writeLast(groupCtx, endpoints, callers)
 		lastRevision <- revision
 		return err
 	})
@@ -89,8 +90,8 @@ func record(log *zap.Logger, kind traffic.Traffic, endpoints []string, finish <-
 	// etcd's watchers do not return if their context is cancelled, so a failure must not wait for them.
 	done := make(chan error, 1)
 	go func() { done <- g.Wait() }()
-	<-running.Done()
-	if err := context.Cause(running); !errors.Is(err, context.Canceled) {
+	<-groupCtx.Done()
+	if err := context.Cause(groupCtx); !errors.Is(err, context.Canceled) {
 		return history{}, fmt.Errorf("at revision %d: %w", w.revision.Load(), err)
 	}
 	if err := <-done; err != nil {
@@ -152,13 +153,13 @@ func askProgress(ctx context.Context, c *client.RecordingClient, w *witness, fin
 			return
 		case <-tick.C:
 		}
-		watching, cancel := context.WithTimeout(ctx, traffic.WatchTimeout)
-		responses := c.Watch(watching, "", max(2, w.revision.Load()-rand.Int64N(compactionLagMax/2)), true, true, true)
+		watchCtx, cancel := context.WithTimeout(ctx, traffic.WatchTimeout)
+		responses := c.Watch(watchCtx, "", max(2, w.revision.Load()-rand.Int64N(compactionLagMax/2)), true, true, true)
 		for open := true; open; {
 			select {
 			case _, open = <-responses:
 			case <-tick.C:
-				_ = c.RequestProgress(watching) // fails only if the watch is ending anyway
+				_ = c.RequestProgress(watchCtx) // fails only if the watch is ending anyway
 			}
 		}
 		cancel()
