@@ -24,23 +24,24 @@ func (noGroups) Map(context.Context) (*shardmap.Map, error) {
 }
 func (noGroups) Conn(string) (grpc.ClientConnInterface, error) { return nil, errors.New("no nodes") }
 
-// TestAnArchiveWaitsForTheServer checks that an archive survives a server outage that lasts longer than its lock. An
-// archive that has never reached the server must exit instead.
+// TestAnArchiveWaitsForTheServer checks that an archive (a continuous backup) survives a server
+// outage that outlasts its lock on the repository. An archive that has never reached the server
+// must exit instead.
 func TestAnArchiveWaitsForTheServer(t *testing.T) {
 	const outage = 55 * time.Second
 	eachServer(t, func(t *testing.T, p *proxy) {
 		if strings.HasSuffix(t.Name(), "versitygw") {
-			t.Skip("the proxy does not let either server answer")
+			t.Skip("one server is enough, because the proxy causes the outage")
 		}
-		to := create(t, p, "")
+		repo := create(t, p, "")
 		ctx, stop := context.WithTimeout(t.Context(), 4*time.Minute)
 		defer stop()
 		var outageStart time.Time
 		var messages []string
-		a := backup.Archive{Cluster: noGroups{}, To: to, Every: time.Second,
+		a := backup.Archive{Cluster: noGroups{}, To: repo, Every: time.Second,
 			Save: func(ctx context.Context, r *backup.Record) error {
 				r.Cut = time.Now().UnixMilli()
-				return backup.Save(ctx, to, r)
+				return backup.Save(ctx, repo, r)
 			},
 			Saved: func(context.Context, *backup.Record) error {
 				switch {
@@ -69,7 +70,7 @@ func TestAnArchiveWaitsForTheServer(t *testing.T) {
 			t.Errorf("it said %q, want why it waits, and that it goes on", messages)
 		}
 		p.set(func() { p.decide = func(*http.Request) fault { return forbid } })
-		a = backup.Archive{Cluster: noGroups{}, To: to, Every: time.Second, Waits: a.Waits}
+		a = backup.Archive{Cluster: noGroups{}, To: repo, Every: time.Second, Waits: a.Waits}
 		if err := a.Run(t.Context()); err == nil || errors.Is(err, repository.ErrAway) {
 			t.Errorf("the server refuses everything: %v", err)
 		}

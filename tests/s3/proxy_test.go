@@ -39,17 +39,17 @@ const (
 type proxy struct {
 	*httptest.Server
 	bucket string
-	// server connects to the server, whatever address a request has.
-	server *http.Transport
+	// upstream connects to the server, whatever address a request has.
+	upstream *http.Transport
 
 	// mu guards the fields below.
 	mu     sync.Mutex
 	random *rand.Rand
-	// drawn counts the random faults so far.
-	drawn int
-	// percent is the share of requests that get a random fault.
-	percent int
-	// decide, if not nil, chooses the fault for each request. It overrides percent.
+	// randomFaults counts the random faults so far.
+	randomFaults int
+	// faultPercent is the share of requests that get a random fault.
+	faultPercent int
+	// decide, if not nil, chooses the fault for each request. It overrides faultPercent.
 	decide func(*http.Request) fault
 	count  [faultKinds]int
 	// pages counts the requests that continue a listing.
@@ -57,11 +57,11 @@ type proxy struct {
 }
 
 func newProxy(t *testing.T, dial dialer) *proxy {
-	p := &proxy{server: &http.Transport{DialContext: dial}, random: rand.New(rand.NewPCG(1, 2))}
+	p := &proxy{upstream: &http.Transport{DialContext: dial}, random: rand.New(rand.NewPCG(1, 2))}
 	p.Server = httptest.NewServer(p)
 	t.Cleanup(func() {
 		p.Close()
-		p.server.CloseIdleConnections()
+		p.upstream.CloseIdleConnections()
 	})
 	return p
 }
@@ -73,8 +73,8 @@ func (p *proxy) set(change func()) {
 	change()
 }
 
-// draw decides what happens to a request.
-func (p *proxy) draw(r *http.Request) fault {
+// chooseFault decides what happens to a request.
+func (p *proxy) chooseFault(r *http.Request) fault {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if r.URL.Query().Get("start-after") != "" || r.URL.Query().Get("continuation-token") != "" {
@@ -84,9 +84,9 @@ func (p *proxy) draw(r *http.Request) fault {
 		return p.decide(r)
 	}
 	chosen := none
-	if p.random.IntN(100) < p.percent {
-		p.drawn++
-		chosen = 1 + fault(p.drawn)%(faultKinds-1) // each kind in turn
+	if p.random.IntN(100) < p.faultPercent {
+		p.randomFaults++
+		chosen = 1 + fault(p.randomFaults)%(faultKinds-1) // each kind in turn
 	}
 	p.count[chosen]++
 	return chosen
@@ -97,7 +97,7 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
-	chosen := p.draw(r)
+	chosen := p.chooseFault(r)
 	switch chosen {
 	case forbid:
 		writeError(w, http.StatusForbidden, "AccessDenied")
@@ -120,7 +120,7 @@ func (p *proxy) forward(w http.ResponseWriter, r *http.Request, body []byte, cho
 	out := r.Clone(r.Context())
 	out.URL = &url.URL{Scheme: "http", Host: "server", Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
 	out.RequestURI, out.Body, out.ContentLength = "", io.NopCloser(bytes.NewReader(body)), int64(len(body))
-	response, err := p.server.RoundTrip(out) // keep the Host header, which the client has signed
+	response, err := p.upstream.RoundTrip(out) // keep the Host header, which the client has signed
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}

@@ -19,7 +19,7 @@ import (
 func TestNothingIsLost(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
 		r := create(t, p, "some/prefix")
-		p.set(func() { p.percent = 40 })
+		p.set(func() { p.faultPercent = 40 })
 		data := make(map[string][]byte)
 		for i := range 3 {
 			name := fmt.Sprint("backup-", i)
@@ -40,9 +40,9 @@ func TestNothingIsLost(t *testing.T) {
 			t.Fatal(freed, err)
 		}
 		// Open without faults, because opening gives up quickly if the server does not respond.
-		p.set(func() { p.percent = 0 })
+		p.set(func() { p.faultPercent = 0 })
 		r = create(t, p, "some/prefix")
-		p.set(func() { p.percent = 40 })
+		p.set(func() { p.faultPercent = 40 })
 		if names, err := r.Names(t.Context()); err != nil || len(names) != len(data) {
 			t.Fatal(names, err)
 		}
@@ -70,7 +70,7 @@ func TestManyFiles(t *testing.T) {
 		for i := range records {
 			save(t, r, fmt.Sprintf("record-%04d", i), i)
 		}
-		p.set(func() { p.percent, p.pages = 40, 0 })
+		p.set(func() { p.faultPercent, p.pages = 40, 0 })
 		names, err := r.Names(t.Context())
 		if err != nil || len(names) != records || names[records-1] != "record-1099" {
 			t.Fatalf("%d names, %v", len(names), err)

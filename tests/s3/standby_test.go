@@ -61,26 +61,28 @@ func inBackground(t *testing.T, run func(context.Context) error) (stop func()) {
 	return stop
 }
 
-// TestAStandbyFollowsThroughABucket fails each link, the follow process and the archive in turn. In the end, the
-// standby must have all acknowledged transactions.
+// TestAStandbyFollowsThroughABucket lets a primary cluster archive its changes to a bucket, from
+// which a follower copies them to a standby cluster. It cuts each side's link to the bucket, and
+// restarts the follower and the archive, in turn. In the end, the standby must have all
+// acknowledged transactions.
 func TestAStandbyFollowsThroughABucket(t *testing.T) {
-	eachServer(t, func(t *testing.T, near *proxy) {
-		far := newProxy(t, near.server.DialContext) // the link from the standby's region
-		far.bucket = near.bucket
+	eachServer(t, func(t *testing.T, primaryLink *proxy) {
+		standbyLink := newProxy(t, primaryLink.upstream.DialContext) // the link from the standby's region
+		standbyLink.bucket = primaryLink.bucket
 		primary := foundOneNode(t, cluster.Shape{Shards: 8, Groups: 3})
 		standby := foundOneNode(t, cluster.Shape{Shards: 2, Groups: 2})
 		archive := func() (stop func()) {
-			to := create(t, near, "")
-			a := &backup.Archive{Cluster: primary, To: to, Every: time.Second, Waits: func(error, time.Duration) {},
-				Save:  func(ctx context.Context, r *backup.Record) error { return backup.Save(ctx, to, r) },
+			repo := create(t, primaryLink, "")
+			a := &backup.Archive{Cluster: primary, To: repo, Every: time.Second, Waits: func(error, time.Duration) {},
+				Save:  func(ctx context.Context, r *backup.Record) error { return backup.Save(ctx, repo, r) },
 				Saved: func(context.Context, *backup.Record) error { return nil },
 			}
 			stop = inBackground(t, a.Run)
-			wait.For(t, "the archive has begun", func() bool { return backup.Owns(t.Context(), primary, to) })
+			wait.For(t, "the archive has begun", func() bool { return backup.Owns(t.Context(), primary, repo) })
 			return stop
 		}
 		follower := func() *backup.Follower {
-			return &backup.Follower{From: create(t, far, ""), Standby: standby, Dir: filepath.Join(t.TempDir(), "d"),
+			return &backup.Follower{From: create(t, standbyLink, ""), Standby: standby, Dir: filepath.Join(t.TempDir(), "d"),
 				Say: t.Logf}
 		}
 		stopArchive := archive()
@@ -90,8 +92,8 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 		var acknowledged atomic.Int64
 		kv := primary.c.Client()
 		stopWriting := inBackground(t, func(ctx context.Context) error {
-			for turns := time.Tick(10 * time.Millisecond); ctx.Err() == nil; acknowledged.Add(1) {
-				<-turns
+			for ticks := time.Tick(10 * time.Millisecond); ctx.Err() == nil; acknowledged.Add(1) {
+				<-ticks
 				var ops []client.Op
 				for i := range counters {
 					ops = append(ops, client.IncrOp(fmt.Sprint("counter", i), 1))
@@ -106,32 +108,32 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			p.set(func() { p.decide = func(*http.Request) fault { return refuse } })
 			began := time.Now().UnixMilli()
 			wait.For(t, "the follower reports that it lacks some records", func() bool {
-				closed, _ := backup.Closed(t.Context(), standby)
-				return closed.GetReported()-max(began, closed.GetReached()) > 3*time.Second.Milliseconds()
+				closure, _ := backup.Closed(t.Context(), standby)
+				return closure.GetReported()-max(began, closure.GetReached()) > 3*time.Second.Milliseconds()
 			})
 			p.set(func() { p.decide = nil })
 		}
-		for _, fail := range []func(){
+		for _, injectFault := range []func(){
 			func() {},
-			func() { cut(far) },
-			func() { cut(near) },
+			func() { cut(standbyLink) },
+			func() { cut(primaryLink) },
 			func() { stopFollower(); stopFollower = inBackground(t, follower().Run) },
 			func() { stopArchive(); stopArchive = archive() },
-			func() { far.set(func() { far.percent = 20 }) }, // this fault stays until the end
+			func() { standbyLink.set(func() { standbyLink.faultPercent = 20 }) }, // this fault stays until the end
 		} {
-			fail()
-			healed := time.Now().UnixMilli()
+			injectFault()
+			healedAt := time.Now().UnixMilli()
 			wait.For(t, "the standby has caught up", func() bool {
-				closed, _ := backup.Closed(t.Context(), standby)
-				return closed.GetReached() > healed && closed.GetUntil() > 1
+				closure, _ := backup.Closed(t.Context(), standby)
+				return closure.GetReached() > healedAt && closure.GetUntil() > 1
 			})
 		}
 		stopWriting()
 		if err := backup.Freeze(t.Context(), primary); err != nil {
 			t.Fatal(err)
 		}
-		at := backup.Location{Name: location(far, far.bucket, ""), Options: repository.Options{Key: bytes.Repeat([]byte("k"), 32)}}
-		if r, err := follower().TakeOver(t.Context(), backup.TakeOverOptions{Archive: at}); err != nil || !r.Last.Frozen {
+		archiveLocation := backup.Location{Name: location(standbyLink, standbyLink.bucket, ""), Options: repository.Options{Key: bytes.Repeat([]byte("k"), 32)}}
+		if r, err := follower().TakeOver(t.Context(), backup.TakeOverOptions{Archive: archiveLocation}); err != nil || !r.Last.Frozen {
 			t.Fatal(r, err)
 		}
 		for i := range counters {
