@@ -10,10 +10,28 @@
 // # The table
 //
 // A mutant is a row in table_*.go. It has a name, the rule that it breaks, one or
-// more replacements of source text, and the tests that must fail. The old text
+// more replacements of source text, and its killers: the tests that must fail. The old text
 // must occur exactly once in its file. The compiler gets the changed text with
 // "go test -overlay", so the working tree is not modified. The tests are built
 // with the tag long, so a row may name a TestLong... if the quick variant misses the bug.
+//
+// # Terms
+//
+// The rules in the table use the words of the package under test. "Terms" in
+// docs/architecture.md has them all. These are the most frequent:
+//
+//   - program: Redis commands that run together, such as a MULTI or a script.
+//   - batch: programs that share a log entry.
+//   - frame: small commands of many callers that share one request to a group.
+//   - lane: the requests of one caller or connection.
+//   - receipt: the stored reply of a command that was sent with ONCE.
+//   - page: a part of a large collection or string, or of a shard's copy.
+//   - moment: a reading of a group's hybrid logical clock.
+//   - home: the group that decides a transaction on several groups.
+//   - fence: makes plain writes wait for a program that they have made fail.
+//   - promise: memory that a node has set aside for a request.
+//   - patch: keys that other replicas send to repair a damaged range.
+//   - level: the cluster's feature level, which rises after an upgrade.
 //
 // # Builds
 //

@@ -119,11 +119,11 @@ func parse(stdout []byte, stderr string) result {
 	return r
 }
 
-// of returns the outcome of a top-level test. If the test binary crashes, the
+// outcomeOf returns the outcome of a top-level test. If the test binary crashes, the
 // test that was running has failed.
-func (r result) of(test string) outcome {
+func (r result) outcomeOf(test string) outcome {
 	ran, ended, crashed := false, false, false
-	end := notRun
+	final := notRun
 	for _, e := range r.events {
 		switch {
 		case e.FailedBuild != "" || e.Action == "build-fail":
@@ -131,19 +131,19 @@ func (r result) of(test string) outcome {
 		case e.Test == test && e.Action == "run":
 			ran = true
 		case e.Test == test && e.Action == "pass":
-			ended, end = true, passed
+			ended, final = true, passed
 		case e.Test == test && e.Action == "fail":
-			ended, end = true, failed
+			ended, final = true, failed
 		case e.Test == test && e.Action == "skip":
-			ended, end = true, notRun
+			ended, final = true, notRun
 		case e.Test == "" && e.Action == "fail":
 			crashed = true
 		}
 	}
 	switch {
-	case !ran || ended && end == notRun || !ended && !crashed:
+	case !ran || ended && final == notRun || !ended && !crashed:
 		return notRun
-	case ended && end == passed:
+	case ended && final == passed:
 		return passed
 	case strings.Contains(r.output, "panic: test timed out after"):
 		return hung

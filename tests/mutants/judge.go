@@ -61,7 +61,8 @@ func judge(ctx context.Context, root string, m *mutant, timeout time.Duration) (
 	return v, nil
 }
 
-// kills reports whether all tests of m fail in the shared build. If they do not, judge has to find out why.
+// kills reports whether all tests of m fail in the shared build. If they do not, the function judge has to find out
+// why.
 func (b *sharedBuild) kills(ctx context.Context, root string, m *mutant, timeout time.Duration) (bool, error) {
 	if !slices.Contains(b.mutants, m) {
 		return false, nil
@@ -83,7 +84,7 @@ func (k killer) run(root string, timeout time.Duration) run {
 
 // outcome returns how the test ended, taking k.says into account.
 func (k killer) outcome(r result) outcome {
-	got := r.of(k.test)
+	got := r.outcomeOf(k.test)
 	if got == failed && !strings.Contains(r.output, k.says) {
 		return failedOtherwise
 	}
@@ -112,7 +113,7 @@ func (s *trial) baseline(ctx context.Context, m *mutant) error {
 		if err != nil {
 			return err
 		}
-		if r.of(k.test) != passed {
+		if r.outcomeOf(k.test) != passed {
 			return fmt.Errorf("%s does not pass even without a mutant; fix it first:\n%s", k, r.tail())
 		}
 		s.passed = append(s.passed, k)
@@ -133,12 +134,12 @@ func (s *trial) sharedBaseline(ctx context.Context, b *sharedBuild) error {
 		if err != nil {
 			return err
 		}
-		bad := slices.DeleteFunc(tests, func(k killer) bool { return r.of(k.test) == passed })
-		s.note("without a mutant: %d tests of %s pass in %.1f s\n", len(names)-len(bad), pkg, time.Since(start).Seconds())
-		if len(bad) > 0 {
-			s.note("%v do not pass in the shared build, so their mutants are built one by one:\n%s\n", bad, r.tail())
+		failing := slices.DeleteFunc(tests, func(k killer) bool { return r.outcomeOf(k.test) == passed })
+		s.printf("without a mutant: %d tests of %s pass in %.1f s\n", len(names)-len(failing), pkg, time.Since(start).Seconds())
+		if len(failing) > 0 {
+			s.printf("%v do not pass in the shared build, so their mutants are built one by one:\n%s\n", failing, r.tail())
 		}
-		for _, k := range bad {
+		for _, k := range failing {
 			b.mutants = slices.DeleteFunc(b.mutants, func(m *mutant) bool { return slices.ContainsFunc(m.killers, k.equal) })
 		}
 	}

@@ -78,23 +78,23 @@ func TestLongVerdicts(t *testing.T) {
 	}
 	sumTest, zeroTest := killer{pkg: ".", test: "TestSum"}, killer{pkg: ".", test: "TestZero"}
 	endless := mutant{name: "endless", changes: in("toy.go", "n--", "n++"), killers: by(".", "TestSteps")}
-	patient := endless
-	patient.hangs = true
+	expectedToHang := endless
+	expectedToHang.hangs = true
 	for _, c := range []struct {
-		m                *mutant
-		survived, failed string
+		m                     *mutant
+		wantSurvived, wantErr string
 	}{
 		{m: sum("killed", "return a - b", sumTest)},
 		{m: sum("crashes", "panic(a)", sumTest, zeroTest)},
-		{m: sum("exits", "os.Exit(3); return 0", sumTest), failed: "does not compile"},
-		{m: sum("survives-one", "return a - b", sumTest, zeroTest), survived: "TestZero"},
-		{m: sum("rotten", "return a - b", killer{pkg: ".", test: "TestGone"}), failed: "did not run"},
-		{m: &mutant{name: "rotted", changes: in("toy.go", "return a * b", ""), killers: by(".", "TestSum")}, failed: "occurs 0 times"},
-		{m: &mutant{name: "ambiguous", changes: in("toy.go", "func S", ""), killers: by(".", "TestSum")}, failed: "occurs 2 times"},
+		{m: sum("exits", "os.Exit(3); return 0", sumTest), wantErr: "does not compile"},
+		{m: sum("survives-one", "return a - b", sumTest, zeroTest), wantSurvived: "TestZero"},
+		{m: sum("rotten", "return a - b", killer{pkg: ".", test: "TestGone"}), wantErr: "did not run"},
+		{m: &mutant{name: "rotted", changes: in("toy.go", "return a * b", ""), killers: by(".", "TestSum")}, wantErr: "occurs 0 times"},
+		{m: &mutant{name: "ambiguous", changes: in("toy.go", "func S", ""), killers: by(".", "TestSum")}, wantErr: "occurs 2 times"},
 		{m: sum("says", "return a - b", killer{pkg: ".", test: "TestSum", says: "wrong"})},
-		{m: sum("says-not", "panic(a)", killer{pkg: ".", test: "TestSum", says: "wrong"}), failed: "without saying"},
-		{m: &endless, failed: "hangs"},
-		{m: &patient},
+		{m: sum("says-not", "panic(a)", killer{pkg: ".", test: "TestSum", says: "wrong"}), wantErr: "without saying"},
+		{m: &endless, wantErr: "hangs"},
+		{m: &expectedToHang},
 	} {
 		timeout := wait.Deadline
 		if c.m.name == endless.name {
@@ -108,15 +108,15 @@ func TestLongVerdicts(t *testing.T) {
 		if v.err != nil {
 			gotErr = v.err.Error()
 		}
-		if (gotErr == "") != (c.failed == "") || !strings.Contains(gotErr, c.failed) {
-			t.Errorf("%s: error %q, want one that has %q", c.m.name, gotErr, c.failed)
+		if (gotErr == "") != (c.wantErr == "") || !strings.Contains(gotErr, c.wantErr) {
+			t.Errorf("%s: error %q, want one that has %q", c.m.name, gotErr, c.wantErr)
 		}
-		if survived := strings.Join(v.survived, " "); (survived == "") != (c.survived == "") || !strings.Contains(survived, c.survived) {
-			t.Errorf("%s: survived %q, want %q", c.m.name, survived, c.survived)
+		if survived := strings.Join(v.survived, " "); (survived == "") != (c.wantSurvived == "") || !strings.Contains(survived, c.wantSurvived) {
+			t.Errorf("%s: survived %q, want %q", c.m.name, survived, c.wantSurvived)
 		}
 	}
 	for name, text := range toy {
-		if have, err := os.ReadFile(filepath.Join(dir, name)); err != nil || string(have) != text {
+		if content, err := os.ReadFile(filepath.Join(dir, name)); err != nil || string(content) != text {
 			t.Errorf("%s was changed: %v", name, err)
 		}
 	}
@@ -160,7 +160,7 @@ func TestLongSharedBuild(t *testing.T) {
 	}
 	var out bytes.Buffer
 	s := &trial{root: toyModule(t), timeout: time.Minute, out: &out}
-	shared, err := share(s.root, t.TempDir(), mutants)
+	shared, err := newSharedBuild(s.root, t.TempDir(), mutants)
 	if err == nil {
 		err = s.sharedBaseline(t.Context(), shared)
 	}

@@ -33,14 +33,14 @@ func command(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if flags.Parse(args) != nil {
 		return 2
 	}
-	name, err := regexp.Compile(*pattern)
+	nameRegexp, err := regexp.Compile(*pattern)
 	if err != nil || flags.NArg() > 0 {
 		fmt.Fprintln(stderr, "mutants: usage: mutants [-run REGEXP] [-list] [-sim SEEDS]")
 		return 2
 	}
 	var picked []*mutant
 	for _, m := range allMutants() {
-		if name.MatchString(m.name) {
+		if nameRegexp.MatchString(m.name) {
 			picked = append(picked, m)
 		}
 	}
@@ -95,7 +95,7 @@ type trial struct {
 	passed []killer
 }
 
-func (s *trial) note(format string, args ...any) { fmt.Fprintf(s.out, format, args...) }
+func (s *trial) printf(format string, args ...any) { fmt.Fprintf(s.out, format, args...) }
 
 // run prints a row for each mutant when it is finished. It returns an error if a
 // mutant survived or the table is wrong.
@@ -106,19 +106,19 @@ func (s *trial) run(ctx context.Context) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	shared, err := share(s.root, dir, s.mutants)
+	shared, err := newSharedBuild(s.root, dir, s.mutants)
 	if err != nil {
 		return err
 	}
-	s.note("%d of %d mutants share a build\n", len(shared.mutants), len(s.mutants))
+	s.printf("%d of %d mutants share a build\n", len(shared.mutants), len(s.mutants))
 	if err := s.sharedBaseline(ctx, shared); err != nil {
 		return err
 	}
 	sims := s.simulations()
 	rows := newRows(s.mutants, sims)
-	s.note("\n%s", rows.head())
+	s.printf("\n%s", rows.header())
 	var survivors []string
-	var wrong []error
+	var rowErrs []error
 	for _, m := range s.mutants {
 		began := time.Now()
 		v, err := s.try(ctx, shared, m)
@@ -128,26 +128,26 @@ func (s *trial) run(ctx context.Context) error {
 		cells := []string{m.name, m.killedBy(), fmt.Sprintf("%.1f", time.Since(began).Seconds())}
 		switch {
 		case v.err != nil:
-			wrong = append(wrong, v.err)
+			rowErrs = append(rowErrs, v.err)
 			cells[1] = "ERROR: see below"
 		case len(v.survived) > 0:
 			survivors = append(survivors, m.name)
 			cells[1] = "SURVIVED: " + strings.Join(v.survived, ", ") + " passes"
 		}
 		for i := range sims {
-			needed, err := sims[i].seedsToKill(ctx, s.root, m, s.seeds)
+			seedsNeeded, err := sims[i].seedsToKill(ctx, s.root, m, s.seeds)
 			if err != nil {
 				return err
 			}
-			cells = append(cells, needed)
+			cells = append(cells, seedsNeeded)
 		}
-		s.note("%s", rows.row(cells))
+		s.printf("%s", rows.row(cells))
 	}
-	s.note("\n%d mutants, %d killed, %.0f s\n", len(s.mutants), len(s.mutants)-len(survivors)-len(wrong), time.Since(start).Seconds())
+	s.printf("\n%d mutants, %d killed, %.0f s\n", len(s.mutants), len(s.mutants)-len(survivors)-len(rowErrs), time.Since(start).Seconds())
 	if len(survivors) > 0 {
-		wrong = append(wrong, fmt.Errorf("survived: %s\nThese tests passed although the code was wrong. Improve them; -run NAME runs a single mutant", strings.Join(survivors, ", ")))
+		rowErrs = append(rowErrs, fmt.Errorf("survived: %s\nThese tests passed although the code was wrong. Improve them; -run NAME runs a single mutant", strings.Join(survivors, ", ")))
 	}
-	return errors.Join(wrong...)
+	return errors.Join(rowErrs...)
 }
 
 // simulations returns the simulations to run. It prints which ones do not exist
@@ -160,7 +160,7 @@ func (s *trial) simulations() (sims []simulation) {
 		if sim.present(s.root) {
 			sims = append(sims, sim)
 		} else {
-			s.note("no column %q: %s does not exist\n", sim.column, sim.pkg)
+			s.printf("no column %q: %s does not exist\n", sim.column, sim.pkg)
 		}
 	}
 	return sims
@@ -186,7 +186,7 @@ func newRows(mutants []*mutant, sims []simulation) *rows {
 	return r
 }
 
-func (r *rows) head() string { return r.row(r.titles) }
+func (r *rows) header() string { return r.row(r.titles) }
 
 func (r *rows) row(cells []string) string {
 	padded := slices.Clone(cells)

@@ -54,8 +54,8 @@ func (m *mutant) apply(root string) (map[string]string, error) {
 	texts := make(map[string]string)
 	for _, c := range m.changes {
 		path := filepath.Join(root, filepath.FromSlash(c.file))
-		text, changed := texts[path]
-		if !changed {
+		text, alreadyChanged := texts[path]
+		if !alreadyChanged {
 			content, err := os.ReadFile(path)
 			if err != nil {
 				return nil, fmt.Errorf("the row of %s has to be adapted: %w", m.name, err)

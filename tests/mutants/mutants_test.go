@@ -20,11 +20,11 @@ import (
 // root returns the module's root.
 func root(t *testing.T) string {
 	t.Helper()
-	at, err := moduleRoot()
+	dir, err := moduleRoot()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return at
+	return dir
 }
 
 // TestEveryMutantFits checks the table without running the mutants: each text
@@ -76,30 +76,30 @@ func TestEveryMutantFits(t *testing.T) {
 func leftUnused(t *testing.T, path, text string) (unused []error) {
 	t.Helper()
 	set := token.NewFileSet()
-	others, err := filepath.Glob(filepath.Join(filepath.Dir(path), "*.go"))
+	paths, err := filepath.Glob(filepath.Join(filepath.Dir(path), "*.go"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	files := make([]*ast.File, 0, len(others))
-	for _, other := range others {
+	files := make([]*ast.File, 0, len(paths))
+	for _, filePath := range paths {
 		// With a nil source, the parser reads the file from disk.
 		var source any
-		if other == path {
+		if filePath == path {
 			source = text
 		}
-		parsed, err := parser.ParseFile(set, other, source, parser.SkipObjectResolution)
+		parsed, err := parser.ParseFile(set, filePath, source, parser.SkipObjectResolution)
 		if err != nil {
 			// The caller has already reported the syntax error.
 			return nil
 		}
-		if !strings.HasSuffix(other, "_test.go") {
+		if !strings.HasSuffix(filePath, "_test.go") {
 			files = append(files, parsed)
 		}
 	}
 	// Type-checking without an importer yields many errors. Those about unused
 	// names are marked as soft.
 	check := types.Config{Error: func(err error) {
-		if found, is := errors.AsType[types.Error](err); is && found.Soft && set.Position(found.Pos).Filename == path {
+		if typeErr, ok := errors.AsType[types.Error](err); ok && typeErr.Soft && set.Position(typeErr.Pos).Filename == path {
 			unused = append(unused, err)
 		}
 	}}

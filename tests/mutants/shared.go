@@ -43,15 +43,15 @@ type branch struct {
 	text   string
 }
 
-// share writes the source of the shared build to dir. It leaves out the mutants that need a build of their own.
-func share(root, dir string, mutants []*mutant) (*sharedBuild, error) {
+// newSharedBuild writes the source of the shared build to dir. It leaves out the mutants that need a build of their own.
+func newSharedBuild(root, dir string, mutants []*mutant) (*sharedBuild, error) {
 	b := &sharedBuild{dir: dir}
 	all := make(map[string][]branch)
 	for _, m := range mutants {
 		if branches, ok := m.branches(root); ok {
 			b.mutants = append(b.mutants, m)
-			for path, more := range branches {
-				all[path] = append(all[path], more...)
+			for path, fileBranches := range branches {
+				all[path] = append(all[path], fileBranches...)
 			}
 		}
 	}
@@ -61,7 +61,7 @@ func share(root, dir string, mutants []*mutant) (*sharedBuild, error) {
 		if err != nil {
 			return nil, err
 		}
-		texts[path] = s.with(branches)
+		texts[path] = s.withBranches(branches)
 		texts[filepath.Join(filepath.Dir(path), "planted_bug.go")] = fmt.Sprintf(switchFile, s.pkg, switchVariable)
 	}
 	var err error
@@ -76,7 +76,7 @@ func (b *sharedBuild) use(r run, mutant string) run {
 }
 
 // branches returns the mutant's branches by file path. It returns false if branches cannot express the mutant, or if
-// its row has an error. judge reports such errors.
+// its row has an error. The function judge reports such errors.
 func (m *mutant) branches(root string) (map[string][]branch, bool) {
 	texts, err := m.apply(root)
 	if err != nil {
@@ -94,7 +94,7 @@ func (m *mutant) branches(root string) (map[string][]branch, bool) {
 		}
 		for i, f := range changed.functions {
 			body := original.functions[i].Body
-			if changed.of(f.Body) == original.of(body) {
+			if changed.textOf(f.Body) == original.textOf(body) {
 				continue
 			}
 			call, ok := changed.asCall(f)
@@ -135,15 +135,17 @@ func parseSource(text string) (*source, error) {
 	}
 	s := &source{text: text, pkg: parsed.Name.Name, file: set.File(parsed.Pos())}
 	for _, d := range parsed.Decls {
-		if f, is := d.(*ast.FuncDecl); is && f.Body != nil {
+		if f, isFunc := d.(*ast.FuncDecl); isFunc && f.Body != nil {
 			s.functions = append(s.functions, f)
 		}
 	}
 	return s, nil
 }
 
-// of returns the text of a node.
-func (s *source) of(n ast.Node) string { return s.text[s.file.Offset(n.Pos()):s.file.Offset(n.End())] }
+// textOf returns the text of a node.
+func (s *source) textOf(n ast.Node) string {
+	return s.text[s.file.Offset(n.Pos()):s.file.Offset(n.End())]
+}
 
 // outsideBodies returns the texts before, between and after the bodies of functions.
 func (s *source) outsideBodies() (texts []string) {
@@ -158,7 +160,7 @@ func (s *source) outsideBodies() (texts []string) {
 // asCall returns statements that run the body of f as a function literal and then return. It returns false if the
 // literal might behave differently from f: recover depends on the call depth, and a parameter may shadow a type name.
 func (s *source) asCall(f *ast.FuncDecl) (string, bool) {
-	if strings.Contains(s.of(f.Body), "recover()") || hidesType(f) {
+	if strings.Contains(s.textOf(f.Body), "recover()") || hidesType(f) {
 		return "", false
 	}
 	var parameters, arguments []string
@@ -167,17 +169,17 @@ func (s *source) asCall(f *ast.FuncDecl) (string, bool) {
 			if name.Name == "_" {
 				continue
 			}
-			parameters, arguments = append(parameters, name.Name+" "+s.of(field.Type)), append(arguments, name.Name)
+			parameters, arguments = append(parameters, name.Name+" "+s.textOf(field.Type)), append(arguments, name.Name)
 			if _, variadic := field.Type.(*ast.Ellipsis); variadic {
 				arguments[len(arguments)-1] += "..."
 			}
 		}
 	}
-	head, tail := "func("+strings.Join(parameters, ", ")+") ", s.of(f.Body)+"("+strings.Join(arguments, ", ")+")"
+	head, tail := "func("+strings.Join(parameters, ", ")+") ", s.textOf(f.Body)+"("+strings.Join(arguments, ", ")+")"
 	if f.Type.Results == nil {
 		return head + tail + "; return", true
 	}
-	return "return " + head + s.of(f.Type.Results) + tail, true
+	return "return " + head + s.textOf(f.Type.Results) + tail, true
 }
 
 // hidesType reports whether a name in the signature of f also occurs in one of its types.
@@ -191,8 +193,8 @@ func hidesType(f *ast.FuncDecl) (hides bool) {
 	}
 	for _, field := range fields {
 		for n := range ast.Preorder(field.Type) {
-			name, is := n.(*ast.Ident)
-			hides = hides || is && declared[name.Name]
+			name, isIdent := n.(*ast.Ident)
+			hides = hides || isIdent && declared[name.Name]
 		}
 	}
 	return hides
@@ -207,8 +209,8 @@ func fieldsOf(lists ...*ast.FieldList) (fields []*ast.Field) {
 	return fields
 }
 
-// with returns the text with the branches inserted. It sorts branches in place.
-func (s *source) with(branches []branch) string {
+// withBranches returns the text with the branches inserted. It sorts branches in place.
+func (s *source) withBranches(branches []branch) string {
 	slices.SortStableFunc(branches, func(a, b branch) int { return b.offset - a.offset })
 	text := s.text
 	for _, b := range branches {

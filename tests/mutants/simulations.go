@@ -19,13 +19,13 @@ type simulation struct {
 	test   string
 	// reaches lists the packages whose bugs the simulation can find.
 	reaches []string
-	// first is the first seed.
-	first int
+	// firstSeed is the first seed.
+	firstSeed int
 	// args returns the arguments for n seeds. With one processor the seeds run in
 	// order.
 	args func(n int) []string
-	// seed matches the first failed seed in the output.
-	seed *regexp.Regexp
+	// failedSeed matches the first failed seed in the output.
+	failedSeed *regexp.Regexp
 }
 
 // simulationTimeout limits the run of all seeds for one mutant.
@@ -33,23 +33,23 @@ const simulationTimeout = 20 * time.Minute
 
 var simulations = []simulation{
 	{
-		column: "one group", pkg: "./raft/rafttest", test: "TestSimulation", first: 1,
-		reaches: []string{"raft"},
-		args:    func(n int) []string { return []string{"-cpu", "1", "-seeds", strconv.Itoa(n)} },
-		seed:    regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): `),
+		column: "one group", pkg: "./raft/rafttest", test: "TestSimulation", firstSeed: 1,
+		reaches:    []string{"raft"},
+		args:       func(n int) []string { return []string{"-cpu", "1", "-seeds", strconv.Itoa(n)} },
+		failedSeed: regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): `),
 	},
 	{
-		column: "many groups", pkg: "./raft/multiraft", test: "TestLongSeeds", first: 0,
+		column: "many groups", pkg: "./raft/multiraft", test: "TestLongSeeds", firstSeed: 0,
 		reaches: []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore"},
 		// This test has a fixed set of seeds.
-		args: func(int) []string { return nil },
-		seed: regexp.MustCompile(`(?m)^\s*--- FAIL: TestLongSeeds/(\d+) `),
+		args:       func(int) []string { return nil },
+		failedSeed: regexp.MustCompile(`(?m)^\s*--- FAIL: TestLongSeeds/(\d+) `),
 	},
 	{
-		column: "cluster", pkg: "./tests/sim", test: "TestSeeds", first: 1,
-		reaches: []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore", "raft/transport", "shardctrler", "shardctrler/internal/topology", "shardkv", "shardkv/internal/machine", "client/routing"},
-		args:    func(n int) []string { return []string{"-seeds", strconv.Itoa(n), "-first", "1"} },
-		seed:    regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): violation: `),
+		column: "cluster", pkg: "./tests/sim", test: "TestSeeds", firstSeed: 1,
+		reaches:    []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore", "raft/transport", "shardctrler", "shardctrler/internal/topology", "shardkv", "shardkv/internal/machine", "client/routing"},
+		args:       func(n int) []string { return []string{"-seeds", strconv.Itoa(n), "-first", "1"} },
+		failedSeed: regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): violation: `),
 	},
 }
 
@@ -61,9 +61,9 @@ func (s *simulation) present(root string) bool {
 
 // reachesAny reports whether the simulation uses one of the packages.
 func (s *simulation) reachesAny(packages []string) bool {
-	for _, have := range packages {
+	for _, pkg := range packages {
 		for _, reached := range s.reaches {
-			if have == reached {
+			if pkg == reached {
 				return true
 			}
 		}
@@ -95,7 +95,7 @@ func (s *simulation) seedsToKill(ctx context.Context, root string, m *mutant, n 
 
 // read extracts the number of needed seeds from a result.
 func (s *simulation) read(r result) (string, error) {
-	switch r.of(s.test) {
+	switch r.outcomeOf(s.test) {
 	case passed:
 		return "-", nil
 	case hung:
@@ -103,7 +103,7 @@ func (s *simulation) read(r result) (string, error) {
 	case notBuilt, notRun:
 		return "", fmt.Errorf("simulation %s: %s did not run:\n%s", s.column, s.test, r.tail())
 	}
-	found := s.seed.FindStringSubmatch(r.output)
+	found := s.failedSeed.FindStringSubmatch(r.output)
 	if found == nil {
 		if strings.Contains(r.output, "panic: ") {
 			// The output of a crash does not name the seed.
@@ -115,5 +115,5 @@ func (s *simulation) read(r result) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("simulation %s: seed %q: %w", s.column, found[1], err)
 	}
-	return strconv.Itoa(seed - s.first + 1), nil
+	return strconv.Itoa(seed - s.firstSeed + 1), nil
 }

@@ -18,14 +18,14 @@ func allMutants() []*mutant {
 	)
 }
 
-// by returns a list with one killer.
+// by returns a list with one killer: a test that must fail if the bug is planted.
 func by(pkg, test string) []killer { return []killer{{pkg: pkg, test: test}} }
 
-// drawn returns a list with one killer that uses package rapid. The argument
+// byRapid returns a list with one killer that uses package rapid. The argument
 // prevents rapid from writing failed cases to the working tree.
-func drawn(pkg, test string) []killer {
+func byRapid(pkg, test string) []killer {
 	return []killer{{pkg: pkg, test: test, args: []string{"-rapid.nofailfile"}}}
 }
 
-// in returns a list with one change.
+// in returns a list with one change, which replaces the text old in the file with the text new.
 func in(file, old, new string) []change { return []change{{file: file, old: old, new: new}} }

@@ -11,7 +11,7 @@ func admitMutants() []*mutant {
 		},
 		{
 			name:    "admit-ignores-promises",
-			breaks:  "open promises count against free memory",
+			breaks:  "memory that is promised to a request does not count as free",
 			changes: in("internal/base/admit/memory.go", " - g.memory.promised\n", "\n"),
 			killers: by("./internal/base/admit", "TestWorkWaitsForPromisesAndTheHeap"),
 		},
@@ -23,7 +23,7 @@ func admitMutants() []*mutant {
 		},
 		{
 			name:    "admit-huge-not-alone",
-			breaks:  "a request beyond the ceiling runs alone",
+			breaks:  "a request that needs more memory than the ceiling runs alone",
 			changes: in("internal/base/admit/relief.go", " && g.memory.promised == g.memory.modestPromised", ""),
 			killers: by("./internal/base/admit", "TestAHugeRequestRunsAloneOrIsRefused"),
 		},

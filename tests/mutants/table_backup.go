@@ -1,6 +1,8 @@
 package main
 
-// backupMutants returns bugs in backups.
+// backupMutants returns bugs in backups. A moment is a reading of a group's hybrid logical clock. A
+// record describes one backup, whose data is stored in pieces at a location, such as a directory or
+// a bucket. An archive is a backup that runs continuously.
 func backupMutants() []*mutant {
 	const (
 		rebuild    = "./shardkv/rebuild"
@@ -23,7 +25,7 @@ func backupMutants() []*mutant {
 		},
 		{
 			name:    "cut-too-late",
-			breaks:  "a backup contains nothing that is later than its cut",
+			breaks:  "a backup contains nothing that happened after its cut, the moment at which it ends",
 			changes: in("shardkv/rebuild/rebuild.go", "if g.machine.Moment() > cut {", "if g.machine.Moment() > cut+1 {"),
 			killers: by(rebuild, "TestATransactionIsWholeAtEachCut"),
 		},
@@ -35,7 +37,7 @@ func backupMutants() []*mutant {
 		},
 		{
 			name:    "decision-forgotten-early",
-			breaks:  "a group does not forget a decision at an earlier moment than the participants applied it",
+			breaks:  "the moment at which a group forgets a decision is not before the moments at which the participants applied it",
 			changes: in("shardkv/internal/machine/txn.go", "	case *Forget:\n		m.raiseMoment(c.Moment)\n", "	case *Forget:\n"),
 			killers: by(rebuild, "TestATransactionIsWholeAtEachCut"),
 		},
@@ -47,7 +49,7 @@ func backupMutants() []*mutant {
 		},
 		{
 			name:    "faulty-client-ends-backups",
-			breaks:  "no moment that a client reports can prevent later cuts",
+			breaks:  "a client cannot prevent future backups by reporting a wrong moment",
 			changes: in("shardkv/groups.go", "max(clientMomentMax,", "max(cutMax,"),
 			killers: by("./shardkv", "TestNoClientCanEndBackups"),
 		},
@@ -89,7 +91,7 @@ func backupMutants() []*mutant {
 		},
 		{
 			name:    "join-forgets-clocks",
-			breaks:  "joined records still show when the clocks were changed",
+			breaks:  "merged backup records still show when the clocks were changed",
 			changes: in("internal/ops/backup/keep.go", "step.matters()", "false"),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
@@ -115,7 +117,7 @@ func backupMutants() []*mutant {
 			name:    "sweep-beside-an-archive",
 			breaks:  "pieces are not removed while a process is about to save a record that uses them",
 			changes: in(files+"sweep.go", "return isOld || !strings", "return true || !strings"),
-			killers: drawn(repository, "TestAnyOrder"),
+			killers: byRapid(repository, "TestAnyOrder"),
 		},
 		{
 			name:    "half-stored-piece-reused",
@@ -173,7 +175,7 @@ func backupMutants() []*mutant {
 		},
 		{
 			name:    "records-exchanged",
-			breaks:  "a record is not read under the name of another one",
+			breaks:  "a backup record that is stored under the name of another record is refused",
 			changes: in(files+"record.go", `hash.Write([]byte(file + "\n"))`, `hash.Write([]byte("\n"))`),
 			killers: by(repository, "TestEachDamageIsFound"),
 		},

@@ -1,6 +1,8 @@
 package main
 
-// batchMutants returns bugs in how a group commits Redis commands that its leader has run.
+// batchMutants returns bugs in how a group commits Redis commands that its leader has run. A
+// program is a set of Redis commands that run together, and a batch is a set of programs that share
+// a log entry.
 func batchMutants() []*mutant {
 	const machine, server = "./shardkv/internal/machine", "./shardkv"
 	return []*mutant{
@@ -48,7 +50,7 @@ func batchMutants() []*mutant {
 		},
 		{
 			name:    "lock-waits-for-a-fence",
-			breaks:  "a fenced command does not wait for a lock that waits behind its fence",
+			breaks:  "a command that has set a fence does not wait for a lock that itself waits behind that fence",
 			changes: in("shardkv/internal/locks/table.go", "if !q.waiters[i].isFenced() {", "if i >= 0 {"),
 			killers: by("./shardkv/internal/locks", "TestNoLockWaitsForAFence"),
 		},

@@ -5,7 +5,7 @@ func blockMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "block-hole-not-found",
-			breaks:  "reading a key that may have been in a hole returns an error",
+			breaks:  "reading a key that may have been in a hole (a range lost to damage) returns an error",
 			changes: in("raft/statestore/pebble_read.go", "if ss.contains(key) {", "if false {"),
 			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
 		},
@@ -29,7 +29,7 @@ func blockMutants() []*mutant {
 		},
 		{
 			name:    "block-excise-unchecked",
-			breaks:  "an excise ends in readable blocks",
+			breaks:  "the range that an excise removes ends in readable blocks",
 			changes: in("raft/statestore/pebble_replace.go", "if !keepsLeft && !keepsRight {", "if true {"),
 			killers: by("./raft/statestore", "TestASalvageBeyondItsLimitKeepsTheAppliedRecord"),
 		},
@@ -47,7 +47,7 @@ func blockMutants() []*mutant {
 		},
 		{
 			name:    "block-nothing-salvaged",
-			breaks:  "a cut keeps the records that are readable",
+			breaks:  "cutting out damage keeps the records that are readable",
 			changes: in("raft/statestore/pebble_salvage.go", "keys = s.storedKeys(part, tables)", "keys = s.storedKeys(part, nil)"),
 			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
 		},
@@ -71,7 +71,7 @@ func blockMutants() []*mutant {
 		},
 		{
 			name:    "block-patch-clears-different",
-			breaks:  "a patch does not clear a replica's mark as different",
+			breaks:  "a patch does not clear the mark that a replica differs from the others",
 			changes: in("raft/statestore/pebble_damage.go", "e.different().has(id) || e.unreadable()", "e.unreadable()"),
 			killers: by("./raft/statestore", "TestPatchKeepsTheMarkOfADifferentReplica"),
 		},
@@ -89,7 +89,7 @@ func blockMutants() []*mutant {
 		},
 		{
 			name:    "block-repair-fills-disk",
-			breaks:  "a repair leaves the reserve of the disk",
+			breaks:  "a repair does not use the disk's reserve",
 			changes: in("raft/statestore/pebble_install.go", "files.checksSpace = true", ""),
 			killers: by("./raft/statestore", "TestARepairLeavesTheReserveOfTheDisk"),
 		},

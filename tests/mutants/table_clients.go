@@ -42,7 +42,7 @@ func clientMutants() []*mutant {
 		},
 		{
 			name:    "failed-script-runs-again",
-			breaks:  "a script that has failed after a change has a receipt",
+			breaks:  "a script that has failed after a change gets a receipt (its stored reply)",
 			changes: in("shardkv/internal/batches/once.go", "r.IsError() && !c.Once.KeepsErrors ||", "r.IsError() ||"),
 			killers: by(node, "TestOnce"),
 		},

@@ -1,6 +1,6 @@
 package main
 
-// collectionMutants returns bugs in the pages of large collections.
+// collectionMutants returns bugs in pages, the separately stored parts of large collections.
 func collectionMutants() []*mutant {
 	const (
 		machine  = "./shardkv/internal/machine"

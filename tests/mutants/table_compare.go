@@ -1,6 +1,7 @@
 package main
 
-// compareMutants returns bugs in comparing replicas, and in repairing ranges.
+// compareMutants returns bugs in comparing replicas, and in repairing ranges. A patch consists of
+// the keys that other replicas send for a damaged range.
 func compareMutants() []*mutant {
 	sim := killer{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}
 	return []*mutant{
@@ -18,7 +19,7 @@ func compareMutants() []*mutant {
 		},
 		{
 			name:    "unconfirmed-for-ever",
-			breaks:  "a whole pass confirms a copy",
+			breaks:  "a complete pass over the keys confirms a copy",
 			changes: in("raft/multiraft/unconfirmed.go", "return hi == nil", "return false"),
 			killers: by("./raft/multiraft", "TestACopyIsConfirmedByTheNextPass"),
 		},
@@ -48,13 +49,13 @@ func compareMutants() []*mutant {
 		},
 		{
 			name:    "different-serves",
-			breaks:  "a different replica halts",
+			breaks:  "a replica that differs from the majority halts",
 			changes: in("raft/multiraft/damage.go", "r.phase == running && r.state.Different()", "false"),
 			killers: append(by("./raft/multiraft", "TestADifferentReplicaStaysHaltedAfterARestart"), sim),
 		},
 		{
 			name:    "different-after-repair",
-			breaks:  "a verdict on an old state does not mark the new one",
+			breaks:  "a verdict on an old state does not mark the new state as different",
 			changes: in("raft/multiraft/snapshots.go", "r.worker.h.views.dropReplica(r.key)", ""),
 			killers: by("./raft/multiraft", "TestALateVerdictIsIgnored"),
 		},
@@ -144,13 +145,13 @@ func compareMutants() []*mutant {
 		},
 		{
 			name:    "patch-impatient",
-			breaks:  "a patch waits for an absent witness",
+			breaks:  "a patch waits for an absent replica that could confirm it",
 			changes: in("raft/multiraft/patchranges.go", "absent && p.waitForWitness", "absent && false"),
 			killers: by("./raft/multiraft", "TestARepairWaitsForAWitnessThatRestarts"),
 		},
 		{
 			name:    "snapshot-impatient",
-			breaks:  "a snapshot waits for an absent witness",
+			breaks:  "a snapshot waits for an absent replica that could confirm it",
 			changes: in("raft/multiraft/witness.go", "!urgent && w.keepsWaiting()", "false"),
 			killers: by("./raft/multiraft", "TestARepairWaitsForAWitnessThatRestarts"),
 		},

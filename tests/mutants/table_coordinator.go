@@ -42,7 +42,7 @@ func coordinatorMutants() []*mutant {
 		},
 		{
 			name:    "moved-decide-taken-for-aborted",
-			breaks:  "only the home's log can prove that a Decide with an unknown outcome had no effect",
+			breaks:  "only the log of the home group can prove that a Decide with an unknown outcome had no effect",
 			changes: in("client/routing/transaction.go", "\tcase !t.doubt:\n", "\tcase flotillav1.Code(f.Last) == flotillav1.Code_MOVED, !t.doubt:\n"),
 			killers: by(routing, "TestADecideThatMovedIsCleared"),
 		},
@@ -72,7 +72,7 @@ func coordinatorMutants() []*mutant {
 		},
 		{
 			name:    "unknown-transaction-overtaken",
-			breaks:  "an unknown transaction cannot take effect after the next call in any shard of its home",
+			breaks:  "a transaction with an unknown outcome cannot take effect after the next call in any shard of its home group",
 			changes: in("client/routing/lane.go", "(c.txn == nil || c.txn.atHome(i)) {", "i == 0 {"),
 			killers: by(routing, "TestAnUnknownTransactionIsClosedBeforeTheNextCall"),
 		},

@@ -85,13 +85,13 @@ func coreMutants() []*mutant {
 		},
 		{
 			name:    "any-follower-confirms-its-read",
-			breaks:  "a follower's read needs a round, unless the follower and the leader are a quorum",
+			breaks:  "a follower's read needs a round of heartbeats, unless the follower and the leader are a quorum",
 			changes: in("raft/readindex.go", "id == r.self || id == read.from })", "true })"),
 			killers: by(raft, "TestAFollowersReadCountsAsItsConfirmation"),
 		},
 		{
 			name:    "suspect-confirms-its-read",
-			breaks:  "a suspect replica counts for no quorum, also not for its own read",
+			breaks:  "a suspect replica counts for no quorum, not even for its own read",
 			changes: in("raft/readindex.go", " || r.leading.find(read.from).suspect", ""),
 			killers: by(raft, "TestSuspectDoesNotConfirmItsRead"),
 		},

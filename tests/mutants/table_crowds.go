@@ -29,7 +29,7 @@ func crowdMutants() []*mutant {
 		},
 		{
 			name:    "crowd-kv-doubtful-write-limited",
-			breaks:  "a write that may have had an effect gets no new number",
+			breaks:  "a write that may have had an effect gets no new sequence number",
 			changes: in("client/routing/replylimit.go", "c.history.possible || ", ""),
 			killers: by("./client/routing", "TestAWriteAsksForRoomOnlyIfItHadNoEffect"),
 		},

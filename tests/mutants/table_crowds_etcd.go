@@ -29,7 +29,7 @@ func etcdCrowdMutants() []*mutant {
 		},
 		{
 			name:    "crowd-rpc-nodes-narrow",
-			breaks:  "nodes keep large windows",
+			breaks:  "connections between nodes keep large flow-control windows",
 			changes: in("internal/base/admit/admitrpc/conn.go", "if !s.options.MayBeNode(dialer) {", "if !s.options.MayBeNode(dialer) || true {"),
 			killers: by("./internal/base/admit/admitrpc", "TestADistantNodeIsNoSlowerThanWithoutAdmission"),
 		},
@@ -41,7 +41,7 @@ func etcdCrowdMutants() []*mutant {
 		},
 		{
 			name:    "crowd-etcd-waits-holding",
-			breaks:  "a range holds no promise while it waits",
+			breaks:  "a range request holds no promise of memory while it waits",
 			changes: in("internal/etcd/door/reply.go", "\tm.release()\n\tm.promise, err", "\tdefer m.promise.End()\n\tm.promise, err"),
 			killers: by("./internal/etcd/door", "TestARangeThatOutgrowsItsMemoryStartsOver"),
 		},

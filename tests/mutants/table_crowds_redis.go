@@ -6,7 +6,7 @@ func redisCrowdMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "large-redis-command-read-unasked",
-			breaks:  "a large command is not read before it has a promise",
+			breaks:  "a large command is not read before memory is promised to it",
 			changes: in("resp/reader.go", "if d.weight <= c.owner.Allowance() {", "if true {"),
 			killers: by(resp, "TestALargeCommandAsksBeforeItIsRead"),
 		},
@@ -30,7 +30,7 @@ func redisCrowdMutants() []*mutant {
 		},
 		{
 			name:    "redis-read-waits-with-a-promise",
-			breaks:  "a connection that waits for memory holds no promise",
+			breaks:  "a connection that waits for memory holds no promise of other memory",
 			changes: in("resp/reread.go", "p.replies.grants.endAll()", ""),
 			killers: by(resp, "TestADroppedReadKeepsItsPlace"),
 		},

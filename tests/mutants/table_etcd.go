@@ -12,7 +12,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-deletion-ignores-new-keys",
-			breaks:  "an etcd that has just received a key is not deleted as empty",
+			breaks:  "a virtual etcd that has just received a key is not deleted as empty",
 			changes: in("internal/etcd/store/manage.go", " || info.HasData() && !q.AcceptLoss", ""),
 			killers: by(store, "TestDeletionChecksItsConditions"),
 		},
@@ -54,7 +54,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-sweep-at-once",
-			breaks:  "a watcher that is a moment behind a compaction gets its events",
+			breaks:  "a watcher that is slightly behind a compaction gets its events",
 			changes: in("internal/etcd/store/compact.go", "e.now + sweepAfterMs", "e.now"),
 			killers: by(store, "TestLiveEventsAreWholeOrRefused"),
 		},
@@ -183,13 +183,13 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-header-is-ahead-of-events",
-			breaks:  "a watcher that resumes from a header misses no event",
+			breaks:  "a watcher that resumes from the revision of a response header misses no event",
 			changes: in("internal/etcd/door/deliver.go", "return r.w.send(r.through, last)", "return r.w.send(r.w.feed.currentState().revision, last)"),
 			killers: by("./internal/etcd/door", "TestWatchersResumeTogether"),
 		},
 		{
 			name:    "etcd-tenants-share-default",
-			breaks:  "a client that names no etcd gets its user's only one",
+			breaks:  "a client that names no virtual etcd gets the only one that its user has",
 			changes: in("internal/etcd/door/default.go", "\t\tc.etcd = name\n", "\t\t_ = name\n"),
 			killers: by("./node", "TestEtcdForItsClients"),
 		},

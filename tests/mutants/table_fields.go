@@ -27,7 +27,7 @@ func fieldMutants() []*mutant {
 		},
 		{
 			name:    "fields-keep-the-latest-expiry",
-			breaks:  "a hash knows when its last field expires, after a later one was deleted",
+			breaks:  "a hash knows when its last field expires, even after a field with a later expiry was deleted",
 			changes: in("internal/keys/keyspace/hashexpiry.go", "	if expiry == h.lastExpiry {", "	if expiryTree.count == 0 {"),
 			killers: by(commands, "TestFieldsExpireAsInAModel"),
 		},

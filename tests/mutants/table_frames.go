@@ -1,6 +1,8 @@
 package main
 
-// frameMutants returns bugs in frames.
+// frameMutants returns bugs in frames. A frame carries the small commands of many callers to one
+// group. A lane is the sequence of calls of one caller, and a program is a set of Redis commands
+// that run together.
 func frameMutants() []*mutant {
 	const (
 		routing, server = "./client/routing", "./shardkv"
@@ -201,7 +203,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-in-doubt-is-dissolved",
-			breaks:  "a write takes effect at most once, also through a move",
+			breaks:  "a write takes effect at most once, even if its shard moves",
 			changes: in("client/routing/retry.go", "stepFollowMove && !h.possible {", "stepFollowMove {"),
 			killers: by(routing, "TestAFrameFollowsItsShardOnlyInDoubt"),
 		},
@@ -213,7 +215,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "chain-passes-a-refused-call",
-			breaks:  "the calls of a lane take effect in order, also in a frame",
+			breaks:  "the calls of a lane take effect in order, even within a frame",
 			changes: in(parts, "Follows: follows}", "Follows: follows && false}"),
 			killers: by(routing, "TestSimulation"),
 		},
@@ -225,7 +227,7 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "chain-is-over-with-its-first-call",
-			breaks:  "a lane has one request in flight for each shard",
+			breaks:  "a lane has at most one request in flight for each shard",
 			changes: in("client/routing/lane.go", "slices.Delete(q.running, i, i+1)", "q.running[:0]"),
 			killers: by(routing, "TestACallOfAChainEndsAtItsOwnDeadline"),
 		},

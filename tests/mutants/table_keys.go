@@ -44,7 +44,7 @@ func keyMutants() []*mutant {
 			name:    "version-from-the-entry's-index",
 			breaks:  "the version of a key is its shard's write count, which moves with the shard",
 			changes: in("shardkv/internal/machine/machine.go", "\tm.scratch.beginEntry(len(e.Commands), e.Waited)\n", "\tfor _, sh := range m.shards {\n\t\tsh.Writes = max(sh.Writes, uint64(e.Index))\n\t}\n\tm.scratch.beginEntry(len(e.Commands), e.Waited)\n"),
-			killers: drawn(machine, "TestTheMachineIsTheSpec"),
+			killers: byRapid(machine, "TestTheMachineIsTheSpec"),
 		},
 		{
 			name:    "expiry-by-the-local-clock",
@@ -186,13 +186,13 @@ func keyMutants() []*mutant {
 		},
 		{
 			name:    "renumbered-after-a-possible-effect",
-			breaks:  "a write that may have had an effect is never repeated with another number",
+			breaks:  "a write that may have had an effect is never repeated with another sequence number",
 			changes: in("client/routing/retry.go", "!c.numbered || c.history.possible || c.history.renewals > renewalsMax", "!c.numbered || c.history.renewals > renewalsMax"),
 			killers: by(routing, "TestAnExpiredSessionEndsAWriteThatMayHaveHappened"),
 		},
 		{
 			name:    "told-time-ignored",
-			breaks:  "after a refusal, the next session uses the group's time as its birth time",
+			breaks:  "after a refusal, the next session uses the group's time as its creation time",
 			changes: in("client/routing/births.go", "l.clock = clock{ms: groupMS, at: now}", "l.clock = clock{}"),
 			killers: by(routing, "TestAClientWithAWrongClockWrites"),
 		},
@@ -212,7 +212,7 @@ func keyMutants() []*mutant {
 			name:    "expired-keys-not-counted",
 			breaks:  "each change has its own version, including the removal of an expired key",
 			changes: in("shardkv/internal/machine/expiry.go", "\td.shard.Writes++\n", ""),
-			killers: drawn(machine, "TestEventsAreTheWrites"),
+			killers: byRapid(machine, "TestEventsAreTheWrites"),
 		},
 		{
 			name:    "lost-events-not-compacted",

@@ -1,7 +1,7 @@
 package main
 
 // lineMutants returns bugs in how leaders execute transactions on several shards, and in the wait
-// queues for their locks.
+// queues for their locks. A program is a set of Redis commands that run together.
 func lineMutants() []*mutant {
 	const shardkv, locks = "./shardkv", "./shardkv/internal/locks"
 	return []*mutant{
@@ -61,7 +61,7 @@ func lineMutants() []*mutant {
 		},
 		{
 			name:    "participant-never-asks",
-			breaks:  "a participant that does not hear from the client asks the home",
+			breaks:  "a participant that does not hear from the client asks the home group",
 			changes: in("shardkv/internal/leader/in_doubt.go", "if !g.now.Time.Before(txn.inDoubt.next) &&", "if false &&"),
 			killers: by(shardkv, "TestAClientThatFallsSilent"),
 		},
@@ -73,7 +73,7 @@ func lineMutants() []*mutant {
 		},
 		{
 			name:    "home-tells-once",
-			breaks:  "the home repeats its decision until the participants have confirmed it",
+			breaks:  "the home group repeats its decision until the participants have confirmed it",
 			changes: in("shardkv/internal/leader/decisions.go", "p.inFlight = false\n", ""),
 			killers: by(shardkv, "TestAClientThatFallsSilent"),
 		},

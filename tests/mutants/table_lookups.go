@@ -5,7 +5,7 @@ func lookupMutants() []*mutant {
 	const statestore, machine = "./raft/statestore", "./shardkv/internal/machine"
 	// The simulator stops at the first seed that finds the bug. The rarest bug needs about 30 seeds.
 	races := []killer{{pkg: "./tests/sim", test: "TestRaces", args: []string{"-seeds", "200"}}}
-	basis := append(drawn(machine, "TestABasisChangesNoOutcome"), races...)
+	basis := append(byRapid(machine, "TestABasisChangesNoOutcome"), races...)
 	return []*mutant{
 		{
 			name:   "index-trusts-the-hash",
@@ -145,28 +145,28 @@ func lookupMutants() []*mutant {
 		},
 		{
 			name:   "basis-ignores-deletions",
-			breaks: "a deleted key is compared",
+			breaks: "the check for conflicts notices a deleted key",
 			changes: in("shardkv/internal/machine/effects.go",
 				"\tx.batch.Delete(storeKey)\n\tx.machine.lastWrites.note(key)\n", "\tx.batch.Delete(storeKey)\n"),
 			killers: basis,
 		},
 		{
 			name:   "basis-ignores-clears",
-			breaks: "a cleared key is compared",
+			breaks: "the check for conflicts notices a cleared key",
 			changes: in("shardkv/internal/machine/effects.go",
 				"\tx.machine.lastWrites.noteAll()\n", ""),
 			killers: basis,
 		},
 		{
 			name:   "basis-ignores-time",
-			breaks: "a key that has expired meanwhile is compared",
+			breaks: "the check for conflicts compares a key that has expired meanwhile",
 			changes: in("shardkv/internal/machine/last_writes.go",
 				" && m.state.Time < basis.Until", ""),
 			killers: append(by(machine, "TestAKeyThatHasExpiredSinceItWasReadIsCompared"), races...),
 		},
 		{
 			name:   "basis-ignores-an-early-leader",
-			breaks: "a key that has not expired yet is compared",
+			breaks: "the check for conflicts compares a key that has not expired yet",
 			changes: in("shardkv/internal/machine/last_writes.go",
 				"basis.From <= m.state.Time && ", ""),
 			killers: basis,
@@ -180,7 +180,7 @@ func lookupMutants() []*mutant {
 		},
 		{
 			name:   "basis-ignores-writes",
-			breaks: "a written key is compared",
+			breaks: "the check for conflicts notices a written key",
 			changes: in("shardkv/internal/machine/last_writes.go",
 				"*w.slot(key) = w.index", "_ = key"),
 			killers: basis,

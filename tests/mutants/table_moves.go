@@ -38,13 +38,13 @@ func moveMutants() []*mutant {
 			name:    "level-rises-past-a-new-member",
 			breaks:  "the feature level does not rise if a node has joined that was not asked whether it supports it",
 			changes: in("shardctrler/internal/topology/levels.go", "n.State != shardmap.NodeRemoved && !slices.Contains(c.Nodes, n.ID)", "n.State != shardmap.NodeRemoved && len(c.Nodes) == 0"),
-			killers: append(by(topology, "TestRaiseLevel"), drawn(topology, "TestNoOldNodeAtALevel")...),
+			killers: append(by(topology, "TestRaiseLevel"), byRapid(topology, "TestNoOldNodeAtALevel")...),
 		},
 		{
 			name:    "level-is-forgotten",
 			breaks:  "the feature level of the cluster survives restarts and is part of snapshots",
 			changes: in("shardctrler/internal/topology/draft.go", "d.touched[recordKey{kind: recordLevel}] = true", ""),
-			killers: drawn(topology, "TestRestoredEqualsApplied"),
+			killers: byRapid(topology, "TestRestoredEqualsApplied"),
 		},
 		{
 			name:    "recovered-copy-goes-on-serving",
@@ -80,19 +80,19 @@ func moveMutants() []*mutant {
 			name:    "source-deletes-before-the-target-has-it",
 			breaks:  "a shard's old copy is deleted when the target says so, not at the handoff",
 			changes: in("shardkv/internal/machine/move_apply.go", "case MoveHandOff:\n\t\treturn m.handOff(b, c, sh)", "case MoveHandOff:\n\t\tm.deleteCopy(b, sh)\n\t\treturn m.handOff(b, c, sh)"),
-			killers: drawn(machine, "TestAMoveDoesNotShow"),
+			killers: byRapid(machine, "TestAMoveDoesNotShow"),
 		},
 		{
 			name:    "session-table-left-behind",
 			breaks:  "recorded responses that clients may still need move with the shard",
 			changes: in("shardkv/internal/machine/copy_pages.go", "if head.seq >= index.lowest {", "if false {"),
-			killers: drawn(machine, "TestAMoveDoesNotShow"),
+			killers: byRapid(machine, "TestAMoveDoesNotShow"),
 		},
 		{
 			name:    "hand-off-taken-back",
 			breaks:  "a move cannot be cancelled after the handoff",
 			changes: in("shardkv/internal/machine/move_export.go", "\t\treturn refused(\"shard %d was handed to group %d: what was decided stands\", sh.ID, sh.Peer)", "\t\tm.endExport(b, sh, ShardOwned)"),
-			killers: drawn(machine, "TestAMoveDoesNotShow"),
+			killers: byRapid(machine, "TestAMoveDoesNotShow"),
 		},
 		{
 			name:    "two-groups-leave-one-node",
@@ -266,7 +266,7 @@ func moveMutants() []*mutant {
 			name:    "decision-without-what-was-seen",
 			breaks:  "a recorded decision gives the same result when it is repeated",
 			changes: in("shardctrler/internal/topology/decision.go", "packScene(s, o.needed(planned))", "packScene(s, Observed{})"),
-			killers: drawn(topology, "TestPlansInAnyHistory"),
+			killers: byRapid(topology, "TestPlansInAnyHistory"),
 		},
 		{
 			name:    "loads-of-former-owners",
@@ -281,7 +281,7 @@ func moveMutants() []*mutant {
 				{"shardctrler/internal/topology/plan_load.go", "overloadFactor = 1.25", "overloadFactor = 1.0"},
 				{"shardctrler/internal/topology/plan_load.go", "loadGain = 0.10", "loadGain = 0"},
 			},
-			killers: drawn(topology, "TestLoadsAreEvenedOut"),
+			killers: byRapid(topology, "TestLoadsAreEvenedOut"),
 		},
 		{
 			name:    "membership-observed-uncommitted",
@@ -293,7 +293,7 @@ func moveMutants() []*mutant {
 			name:    "replica-id-given-again",
 			breaks:  "a replica id is never reused",
 			changes: in("shardctrler/internal/topology/members.go", "\t\tg.LastReplica++\n\t\tmembers[i].Replica = g.LastReplica\n", "\t\tmembers[i].Replica = 1\n\t\tfor range assigned {\n\t\t\tmembers[i].Replica++\n\t\t}\n"),
-			killers: drawn(topology, "TestPlansInAnyHistory"),
+			killers: byRapid(topology, "TestPlansInAnyHistory"),
 		},
 		{
 			name:    "learners-not-waited-for",

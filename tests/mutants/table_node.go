@@ -12,7 +12,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "a-watch-waits-for-a-dead-node",
-			breaks:  "a node's watch soon tries another node if its own is lost",
+			breaks:  "a node's watch soon tries another node if its own node is lost",
 			changes: in("node/internal/relay/route.go", "if rt.failFast && ", "if false && rt.failFast && "),
 			killers: by(relay, "TestAWatchSoonGivesUpADeadNode"),
 		},
@@ -54,7 +54,7 @@ func nodeMutants() []*mutant {
 		},
 		{
 			name:    "two-copies-run",
-			breaks:  "a process with a copy of another node's data is refused by the nodes that still hear the original, with a reason",
+			breaks:  "a process with a copy of another node's data is refused, with a reason, by the nodes that still hear the original",
 			changes: in("raft/transport/link.go", "return l.boot != boot && l.up && !l.leaving && l.isFresh(now, suspectAfter)", "return false"),
 			killers: by("./raft/transport", "TestTwins"),
 		},
@@ -227,7 +227,7 @@ func nodeMutants() []*mutant {
 			name:    "log-cut-before-the-flush",
 			breaks:  "the log is compacted only up to the index that is durable in the state store",
 			changes: in("raft/multiraft/trimplan.go", "through := min(u.durable, u.needed-1, u.pinned-1)", "through := min(u.needed-1, u.pinned-1)"),
-			killers: drawn(multiraft, "TestNoCutGoesBehindWhatIsDurableOrPinned"),
+			killers: byRapid(multiraft, "TestNoCutGoesBehindWhatIsDurableOrPinned"),
 		},
 		{
 			name:    "gone-believed-from-an-old-map",

@@ -137,7 +137,7 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-waiter-is-named",
-			breaks:  "only callers that get a lock are named as its holder",
+			breaks:  "only callers that have acquired a lock are named as its holder",
 			changes: in("client/lockholder.go", "if !first.Claimed {", "if false {"),
 			killers: by("./tests/virtual", "TestOnlyHoldersAreNamed"),
 		},

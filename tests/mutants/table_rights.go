@@ -1,6 +1,8 @@
 package main
 
-// rightMutants returns bugs in the key permissions of a user's programs, requests and watches.
+// rightMutants returns bugs in the key permissions of a user's programs (Redis commands that run
+// together), requests and watches. The guard is the check that is asked before each access to a
+// key.
 func rightMutants() []*mutant {
 	const (
 		program = "internal/keys/access/checker.go"
@@ -174,25 +176,25 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-operation-without-command",
-			breaks:  "an operation needs the command that it counts as",
+			breaks:  "an operation needs the right to the Redis command that corresponds to it",
 			changes: in(keys, "case command != nil && !s.commands.allowed.has(command):", "case false:"),
 			killers: rules,
 		},
 		{
 			name:    "rights-operation-in-any-database",
-			breaks:  "an operation needs its database",
+			breaks:  "an operation needs the right to its database",
 			changes: in(keys, "case !s.hasDatabase(db):", "case false:"),
 			killers: rules,
 		},
 		{
 			name:    "rights-operation-on-any-key",
-			breaks:  "an operation needs its key",
+			breaks:  "an operation needs the right to its key",
 			changes: in(keys, "case !allowsKey(s):", "case false:"),
 			killers: rules,
 		},
 		{
 			name:    "rights-prefix-as-a-key",
-			breaks:  "an operation on a range needs all of its keys",
+			breaks:  "an operation on a range needs the rights to all of its keys",
 			changes: in(keys, "return s.hasPrefix(prefix, use) }", "return s.hasKey(prefix, use) }"),
 			killers: rules,
 		},
@@ -456,19 +458,19 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-scan-unfiltered",
-			breaks:  "a page has only readable keys",
+			breaks:  "a page of a scan has only readable keys",
 			changes: in(server, "bool { return !f.mayRead(p.Key) }", "bool { return false }"),
 			killers: scans,
 		},
 		{
 			name:    "rights-scan-counts-all",
-			breaks:  "a page counts only readable keys",
+			breaks:  "a page of a scan counts only readable keys",
 			changes: in(server, "result.Count = uint64(len(result.Pairs))", ""),
 			killers: scans,
 		},
 		{
 			name:    "rights-scan-tells-next",
-			breaks:  "a page names only a readable key as the next",
+			breaks:  "a page of a scan names only a readable key as the next key",
 			changes: in(server, "len(next) > 0 && !f.mayRead(next)", "false"),
 			killers: scans,
 		},
@@ -480,7 +482,7 @@ func rightMutants() []*mutant {
 		},
 		{
 			name:    "rights-watch-outlives-right",
-			breaks:  "a watch ends with its right",
+			breaks:  "a watch ends when its user loses the right to it",
 			changes: in(server, "refuseWatch(caller, u, q); refused != nil {", "refuseWatch(caller, nil, q); refused != nil {"),
 			killers: revoked,
 		},

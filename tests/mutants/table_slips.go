@@ -48,13 +48,13 @@ func slipMutants() []*mutant {
 		},
 		{
 			name:    "slip-archive-replaces-good-backup",
-			breaks:  "a record without all shards replaces no backup",
+			breaks:  "a backup record that lacks some shards replaces no backup",
 			changes: in("cmd/flotilla/backuparchive.go", "r.LacksShards = a.shards.lost", ""),
 			killers: by(tool, "TestABackupWithLostShardsIsRefused"),
 		},
 		{
 			name:   "slip-closed-cluster-takes-location",
-			breaks: "a cluster that cannot be backed up takes no location over",
+			breaks: "a cluster that cannot be backed up does not take over a backup location",
 			changes: in("cmd/flotilla/backupguards.go",
 				"case closure == nil:", "case closure.GetReason() != flotillav1.Closure_FREEZE:"),
 			killers: by(tool, "TestTheWrongClusterDoesNotTakeALocationOver"),
@@ -74,7 +74,7 @@ func slipMutants() []*mutant {
 		},
 		{
 			name:    "slip-any-answer-confirms",
-			breaks:  "only the input yes confirms",
+			breaks:  "only the input 'yes' confirms a command",
 			changes: in("cmd/flotilla/confirm.go", "line == \"y\" ||", "line != \"\" ||"),
 			killers: by(tool, "TestQuestionsOnATerminal"),
 		},
@@ -86,7 +86,7 @@ func slipMutants() []*mutant {
 		},
 		{
 			name:    "slip-node-changes-sides",
-			breaks:  "a node that has run after one recovery follows no other",
+			breaks:  "a node that has run after one recovery does not follow a different recovery",
 			changes: in("node/recovery.go", "case !canLeaveRecovery(log, dataDir, oldCluster):", "case false:"),
 			killers: by("./node", "TestAMistakenRecoveryIsCorrected"),
 		},

@@ -1,6 +1,7 @@
 package main
 
-// standbyMutants returns bugs in closed groups, and in following an archive.
+// standbyMutants returns bugs in groups that are closed to clients, and in a standby cluster that
+// follows the archive (the continuous backup) of a primary.
 func standbyMutants() []*mutant {
 	const (
 		machine  = "./shardkv/internal/machine"
@@ -196,7 +197,7 @@ func standbyMutants() []*mutant {
 		},
 		{
 			name:    "take-over-reuses-revisions",
-			breaks:  "a take-over with a loss raises the revisions of etcds",
+			breaks:  "a takeover that loses writes raises the revisions of virtual etcds",
 			changes: in(backup+"finish.go", "if !lossless {", "if false {"),
 			killers: by(virtual, "TestATakeOverWithALossRaisesRevisions"),
 		},

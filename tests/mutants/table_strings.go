@@ -1,6 +1,7 @@
 package main
 
-// stringMutants returns bugs in large strings.
+// stringMutants returns bugs in large strings, which are stored in parts called pages. A program is
+// a set of Redis commands that run together.
 func stringMutants() []*mutant {
 	const (
 		keyspace = "./internal/keys/keyspace"

@@ -6,7 +6,7 @@ func txnMutants() []*mutant {
 	return []*mutant{
 		{
 			name:    "home-forgets-its-answer",
-			breaks:  "if the home has forgotten a decision, it finds it in the session's recorded response",
+			breaks:  "if the home group has forgotten a decision, it finds it in the session's recorded response",
 			changes: in("shardkv/internal/machine/txn.go", "		a.Verdict = verdictOf(a.Compared)\n", "		a.Verdict = VerdictAborted\n"),
 			killers: by(machine, "TestTheHomeRemembersWhatItDecided"),
 		},
@@ -18,7 +18,7 @@ func txnMutants() []*mutant {
 		},
 		{
 			name:    "aborted-number-not-closed",
-			breaks:  "a number that the home has reported as aborted is closed",
+			breaks:  "a sequence number that the home group has reported as aborted is closed, so that no write with it takes effect",
 			changes: in("shardkv/internal/machine/txn.go", "	return &Answer{Verdict: VerdictAborted}, m.record(b, s, n, closedAnswer(abortedMessage))", "	return &Answer{Verdict: VerdictAborted}, nil"),
 			killers: by(machine, "TestAnAbortedNumberStaysClosed"),
 		},
@@ -62,7 +62,7 @@ func txnMutants() []*mutant {
 			name:    "step-ignores-locks",
 			breaks:  "a step of a transaction waits for locked keys",
 			changes: in("shardkv/internal/machine/txn.go", "if sh.touchesLockedKey(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {", "if false {"),
-			killers: drawn(machine, "TestTheMachineIsTheSpec"),
+			killers: byRapid(machine, "TestTheMachineIsTheSpec"),
 		},
 		{
 			name:    "locked-key-expires",

@@ -47,13 +47,13 @@ func userMutants() []*mutant {
 		},
 		{
 			name:    "invalidations-tell-all",
-			breaks:  "a client that tracks prefixes hears only of keys that it may read",
+			breaks:  "a client that tracks prefixes is notified only of keys that it may read",
 			changes: in("resp/trackers.go", "t.own.login.sees(db, []byte(key))", "true"),
 			killers: by("./resp", "TestOnlyReadableKeysAreTold"),
 		},
 		{
 			name:    "notifications-tell-all",
-			breaks:  "a subscriber to notifications hears only of keys that it may read",
+			breaks:  "a subscriber to notifications is notified only of keys that it may read",
 			changes: in("resp/notifications.go", "s.login.sees(c.Database, []byte(c.Key))", "s != nil"),
 			killers: by("./resp", "TestOnlyReadableKeysAreTold"),
 		},
