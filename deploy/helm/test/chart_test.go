@@ -31,9 +31,9 @@ type release struct {
 	namespace string
 	// revision defaults to 1.
 	revision int
-	// running is the current number of replicas of the StatefulSet, or 0 if it does not
+	// currentReplicas is the current number of replicas of the StatefulSet, or 0 if it does not
 	// exist.
-	running int32
+	currentReplicas int32
 	// values is in YAML.
 	values string
 }
@@ -56,21 +56,21 @@ func (r release) render() (*objects, error) {
 	if err != nil {
 		return nil, err
 	}
-	given := make(map[string]any)
-	if err := yaml.Unmarshal([]byte(r.values), &given); err != nil {
+	overrides := make(map[string]any)
+	if err := yaml.Unmarshal([]byte(r.values), &overrides); err != nil {
 		return nil, err
 	}
 	r.revision = max(r.revision, 1)
 	if r.namespace == "" {
 		r.namespace = "default"
 	}
-	values, err := util.ToRenderValues(chart, given, common.ReleaseOptions{
+	values, err := util.ToRenderValues(chart, overrides, common.ReleaseOptions{
 		Name: r.name, Namespace: r.namespace, Revision: r.revision, IsInstall: r.revision == 1, IsUpgrade: r.revision > 1,
 	}, common.DefaultCapabilities)
 	if err != nil {
 		return nil, err
 	}
-	files, err := engine.RenderWithClientProvider(chart, values, running{replicas: int64(r.running)})
+	files, err := engine.RenderWithClientProvider(chart, values, liveStatefulSet{replicas: int64(r.currentReplicas)})
 	if err != nil {
 		return nil, err
 	}
@@ -103,45 +103,45 @@ func (o *objects) add(file string) error {
 		if err := yaml.Unmarshal(document, &head); err != nil {
 			return fmt.Errorf("%w in:\n%s", err, document)
 		}
-		var to any
+		var target any
 		switch {
 		case head.Kind == "":
 			// The document has only comments.
 			continue
 		case head.Kind == "StatefulSet":
-			to = &o.nodes
+			target = &o.nodes
 		case head.Kind == "Service" && strings.HasSuffix(head.Name, "-peers"):
-			to = &o.peers
+			target = &o.peers
 		case head.Kind == "Service":
-			to = &o.clients
+			target = &o.clients
 		case head.Kind == "PodDisruptionBudget":
-			to = &o.budget
+			target = &o.budget
 		case head.Kind == "Job" && strings.HasSuffix(head.Name, "-drain"):
-			to = &o.drain
+			target = &o.drain
 		case head.Kind == "Job":
-			to = &o.setup
+			target = &o.setup
 		default:
 			return fmt.Errorf("the test does not know objects of kind %q", head.Kind)
 		}
-		if err := yaml.UnmarshalStrict(document, to); err != nil {
+		if err := yaml.UnmarshalStrict(document, target); err != nil {
 			return fmt.Errorf("%s %s: %w", head.Kind, head.Name, err)
 		}
 	}
 }
 
-// running implements Helm's lookup function for the existing StatefulSet.
-type running struct {
+// liveStatefulSet implements Helm's lookup function for the existing StatefulSet.
+type liveStatefulSet struct {
 	dynamic.NamespaceableResourceInterface
 	replicas int64
 }
 
-func (r running) GetClientFor(_, _ string) (dynamic.NamespaceableResourceInterface, bool, error) {
+func (r liveStatefulSet) GetClientFor(_, _ string) (dynamic.NamespaceableResourceInterface, bool, error) {
 	return r, true, nil
 }
 
-func (r running) Namespace(string) dynamic.ResourceInterface { return r }
+func (r liveStatefulSet) Namespace(string) dynamic.ResourceInterface { return r }
 
-func (r running) Get(_ context.Context, name string, _ metav1.GetOptions, _ ...string) (*unstructured.Unstructured, error) {
+func (r liveStatefulSet) Get(_ context.Context, name string, _ metav1.GetOptions, _ ...string) (*unstructured.Unstructured, error) {
 	if r.replicas == 0 {
 		return nil, apierrors.NewNotFound(schema.GroupResource{Resource: "statefulsets"}, name)
 	}

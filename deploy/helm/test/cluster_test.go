@@ -23,14 +23,14 @@ func TestCluster(t *testing.T) {
 	helm := func(what, values string) {
 		t.Helper()
 		began := time.Now()
-		if err := k.helm(quick + values); err != nil {
+		if err := k.helm(quickValues + values); err != nil {
 			t.Fatalf("%s: %v", what, err)
 		}
 		t.Logf("%s: %v", what, time.Since(began).Round(100*time.Millisecond))
 		k.expectHealthy(what)
 	}
-	const before, changed = "\nextraArgs: [--stop-delay=500ms]", "\nextraArgs: [--stop-delay=500ms, --pprof]"
-	helm("install", "replicas: 3"+before)
+	const firstArgs, changedArgs = "\nextraArgs: [--stop-delay=500ms]", "\nextraArgs: [--stop-delay=500ms, --pprof]"
+	helm("install", "replicas: 3"+firstArgs)
 	k.flotilla("put", "key", "value")
 	for _, command := range []string{"create", "verify"} {
 		if out, err := k.pod(0).exec(t.Context(), "/usr/bin/flotilla", "backup", command, "/var/lib/flotilla/backups"); err != nil {
@@ -38,21 +38,21 @@ func TestCluster(t *testing.T) {
 		}
 	}
 	load := k.startLoad()
-	helm("restart all nodes", "replicas: 3"+changed)
-	helm("scale up", "replicas: 5"+changed)
-	if err := k.helm(quick + "replicas: 1\ncopies: 1" + changed); err == nil || !strings.Contains(err.Error(), "a group needs 3") {
+	helm("restart all nodes", "replicas: 3"+changedArgs)
+	helm("scale up", "replicas: 5"+changedArgs)
+	if err := k.helm(quickValues + "replicas: 1\ncopies: 1" + changedArgs); err == nil || !strings.Contains(err.Error(), "a group needs 3") {
 		t.Errorf("scaling to fewer nodes than copies: %v", err)
 	}
 	k.expectHealthy("the refusal")
-	helm("scale down and change the nodes", "replicas: 3"+before)
-	helm("scale up to a volume of a removed node", "replicas: 4"+before)
+	helm("scale down and change the nodes", "replicas: 3"+firstArgs)
+	helm("scale up to a volume of a removed node", "replicas: 4"+firstArgs)
 	// Scale down with kubectl, which bypasses the chart's drain job.
 	k.deletePod(3)
-	helm("repair what kubectl has scaled down", "replicas: 3"+before)
+	helm("repair what kubectl has scaled down", "replicas: 3"+firstArgs)
 	load.stop()
 
-	for _, p := range k.all() {
-		p.end()
+	for _, p := range k.allPods() {
+		p.stopProbes()
 		p.cmd.Process.Kill()
 		<-p.exited
 	}
@@ -75,12 +75,12 @@ func TestCluster(t *testing.T) {
 func TestClusterWithTLS(t *testing.T) {
 	k := newKubernetes(t, "flotilla", "default")
 	k.writeSecrets()
-	if err := k.helm(quick + "secrets: [tls, gossip]\nextraArgs: [--stop-delay=500ms]"); err != nil {
+	if err := k.helm(quickValues + "secrets: [tls, gossip]\nextraArgs: [--stop-delay=500ms]"); err != nil {
 		t.Fatal(err)
 	}
 	k.flotilla("put", "key", "value")
 	load := k.startLoad()
-	if err := k.helm(quick + "secrets: [tls, gossip]\nextraArgs: [--stop-delay=500ms, --pprof]"); err != nil {
+	if err := k.helm(quickValues + "secrets: [tls, gossip]\nextraArgs: [--stop-delay=500ms, --pprof]"); err != nil {
 		t.Fatal(err)
 	}
 	k.expectHealthy("the restart of all nodes")
@@ -97,7 +97,7 @@ func TestArgoCD(t *testing.T) {
 	k := newKubernetes(t, "flotilla", "data")
 	drain := func(values string) error {
 		t.Helper()
-		o := mustRender(t, release{name: "flotilla", namespace: "data", values: quick + values})
+		o := mustRender(t, release{name: "flotilla", namespace: "data", values: quickValues + values})
 		if hook := o.drain.Annotations["argocd.argoproj.io/hook"]; hook != "PreSync" {
 			t.Fatalf("the drain runs at %q", hook)
 		}
@@ -108,7 +108,7 @@ func TestArgoCD(t *testing.T) {
 	if err := drain("replicas: 4"); err != nil {
 		t.Fatalf("before the first installation: %v", err)
 	}
-	if err := k.helm(quick + "replicas: 4"); err != nil {
+	if err := k.helm(quickValues + "replicas: 4"); err != nil {
 		t.Fatal(err)
 	}
 	k.expectHealthy("the installation")
@@ -122,8 +122,8 @@ func TestArgoCD(t *testing.T) {
 		t.Errorf("the node to be removed is not drained: %s", nodes)
 	}
 	// Kill all nodes, so that the cluster does not respond.
-	for _, p := range k.all() {
-		p.end()
+	for _, p := range k.allPods() {
+		p.stopProbes()
 		p.cmd.Process.Kill()
 		<-p.exited
 	}
@@ -135,8 +135,8 @@ func TestArgoCD(t *testing.T) {
 	}
 }
 
-// quick holds values that speed up the tests.
-const quick = "shards: 64\n"
+// quickValues holds values that speed up the tests.
+const quickValues = "shards: 64\n"
 
 // flotilla runs a command against the cluster and returns its output.
 func (k *kubernetes) flotilla(args ...string) string {
@@ -153,13 +153,13 @@ func (k *kubernetes) flotilla(args ...string) string {
 }
 
 // expectHealthy waits until the cluster reports no problems and its nodes match the pods of the
-// StatefulSet.
-func (k *kubernetes) expectHealthy(after string) {
+// StatefulSet. A failure names the step that the test has just completed.
+func (k *kubernetes) expectHealthy(step string) {
 	k.t.Helper()
 	wait.NoError(k.t, func() error {
 		k.flotilla("status", "--check", "--wait", "100s")
 		if why := k.nodeMismatch(); why != "" {
-			return fmt.Errorf("%s: %s", after, why)
+			return fmt.Errorf("%s: %s", step, why)
 		}
 		return nil
 	})
@@ -181,7 +181,7 @@ func (k *kubernetes) nodeMismatch() string {
 			got = append(got, fmt.Sprintf("%s %s %s replicas: %v", n.Name, n.State, n.Zone, n.Replicas > 0))
 		}
 	}
-	for _, p := range k.all() {
+	for _, p := range k.allPods() {
 		want = append(want, fmt.Sprintf("%s up zone-%s replicas: true", p.name, p.name[len(p.name)-1:]))
 	}
 	slices.Sort(got)

@@ -28,10 +28,10 @@ type kubernetes struct {
 	// volumes is the directory that holds each pod's volume. Volumes are never deleted.
 	volumes string
 
-	// stopSetup cancels the setup job of the latest revision, and setup receives that job's
+	// stopSetup cancels the setup job of the latest revision, and setupResult receives that job's
 	// result.
-	stopSetup context.CancelFunc
-	setup     chan error
+	stopSetup   context.CancelFunc
+	setupResult chan error
 
 	// mu guards pods.
 	mu   sync.Mutex
@@ -41,8 +41,8 @@ type kubernetes struct {
 func newKubernetes(t *testing.T, name, namespace string) *kubernetes {
 	k := &kubernetes{t: t, kubelet: newKubelet(t, namespace), release: release{name: name, namespace: namespace}, volumes: t.TempDir(), pods: make(map[int]*pod)}
 	t.Cleanup(func() {
-		for _, p := range k.all() {
-			p.end()
+		for _, p := range k.allPods() {
+			p.stopProbes()
 			if t.Failed() {
 				t.Logf("last lines of %s:\n%s", p.name, p.tail(15))
 			}
@@ -51,7 +51,7 @@ func newKubernetes(t *testing.T, name, namespace string) *kubernetes {
 	return k
 }
 
-func (k *kubernetes) all() (pods []*pod) {
+func (k *kubernetes) allPods() (pods []*pod) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for i := range 1000 {
@@ -66,7 +66,7 @@ func (k *kubernetes) all() (pods []*pod) {
 func (k *kubernetes) helm(values string) error {
 	k.release.values = values
 	k.release.revision++
-	k.release.running = int32(len(k.all()))
+	k.release.currentReplicas = int32(len(k.allPods()))
 	o, err := k.release.render()
 	if err != nil {
 		return err
@@ -80,14 +80,15 @@ func (k *kubernetes) helm(values string) error {
 	if k.stopSetup != nil {
 		// Helm deletes the old job, because it is not part of the new revision.
 		k.stopSetup()
-		<-k.setup
+		<-k.setupResult
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	k.stopSetup, k.setup = cancel, make(chan error, 1)
-	done := k.setup
+	k.stopSetup, k.setupResult = cancel, make(chan error, 1)
+	done := k.setupResult
 	go func() { done <- k.runJob(ctx, o.setup) }()
 	k.reconcile()
 	err = <-done
+	// Refill the channel, because the next upgrade waits for this job again.
 	done <- nil
 	return err
 }
@@ -103,7 +104,7 @@ func (k *kubernetes) reconcile() {
 			changes.Go(func() { k.startPod(i) })
 		}
 	}
-	for _, p := range k.all() {
+	for _, p := range k.allPods() {
 		if i := ordinal(p.name); i >= want {
 			changes.Go(func() { k.deletePod(i) })
 		}
@@ -165,7 +166,7 @@ func (k *kubernetes) deletePod(i int) {
 // publish updates the DNS records of the services.
 func (k *kubernetes) publish() {
 	var ready, all []net.IP
-	for _, p := range k.all() {
+	for _, p := range k.allPods() {
 		k.kubelet.network.set(p.name+"."+k.objects.peers.Name, p.ip)
 		all = append(all, p.ip)
 		if p.isReady() {
@@ -208,18 +209,18 @@ func (k *kubernetes) runJob(ctx context.Context, job batchv1.Job) error {
 }
 
 func (k *kubernetes) runOnce(ctx context.Context, name string, spec corev1.PodSpec, c corev1.Container) (string, error) {
-	running, err := k.kubelet.start(name, k.t.TempDir(), spec, c)
+	process, err := k.kubelet.start(name, k.t.TempDir(), spec, c)
 	if err != nil {
 		return "", err
 	}
 	select {
-	case <-running.exited:
+	case <-process.exited:
 	case <-ctx.Done():
-		running.cmd.Process.Kill()
-		<-running.exited
+		process.cmd.Process.Kill()
+		<-process.exited
 	}
-	if code := running.cmd.ProcessState.ExitCode(); code != 0 {
-		return running.tail(5), fmt.Errorf("container %s ends with %d", c.Name, code)
+	if code := process.cmd.ProcessState.ExitCode(); code != 0 {
+		return process.tail(5), fmt.Errorf("container %s ends with %d", c.Name, code)
 	}
-	return running.tail(5), nil
+	return process.tail(5), nil
 }

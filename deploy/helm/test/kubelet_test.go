@@ -68,7 +68,8 @@ type container struct {
 
 // containerScript prepares a container's file system and waits for its network. Its arguments are
 // the volume, the program, the Secrets directory, the user, a path for an empty directory (or ""),
-// and then the container's own arguments.
+// and then the container's own arguments. It prints "box" when the file system is ready, and
+// continues when it has read a line from its standard input.
 const containerScript = `set -e
 mount -t tmpfs none /var/lib
 mkdir /var/lib/flotilla
@@ -90,8 +91,8 @@ exec setpriv --reuid="$user" --regid="$user" --clear-groups --no-new-privs --bou
 
 // start starts a container of a pod with a new address.
 func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Container) (*container, error) {
-	started := &container{name: pod, ip: k.network.address(), user: strconv.FormatInt(*spec.SecurityContext.RunAsUser, 10), exited: make(chan struct{})}
-	started.env = []string{"PATH=" + os.Getenv("PATH")}
+	box := &container{name: pod, ip: k.network.address(), user: strconv.FormatInt(*spec.SecurityContext.RunAsUser, 10), exited: make(chan struct{})}
+	box.env = []string{"PATH=" + os.Getenv("PATH")}
 	variables := make(map[string]string)
 	expand := func(text string) string {
 		return reference.ReplaceAllStringFunc(text, func(ref string) string {
@@ -108,7 +109,7 @@ func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Contai
 			case "metadata.name":
 				value = pod
 			case "status.podIP":
-				value = started.ip.String()
+				value = box.ip.String()
 			case "metadata.labels['topology.kubernetes.io/zone']":
 				value = "zone-" + pod[len(pod)-1:]
 			default:
@@ -116,58 +117,58 @@ func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Contai
 			}
 		}
 		variables[v.Name] = value
-		started.env = append(started.env, v.Name+"="+value)
+		box.env = append(box.env, v.Name+"="+value)
 	}
-	empty := ""
+	tmpPath := ""
 	for _, m := range c.VolumeMounts {
 		if m.Name == "tmp" {
-			empty = m.MountPath
+			tmpPath = m.MountPath
 		}
 	}
-	args := []string{"--net", "--mount", "sh", "-c", containerScript, volume, k.program, k.secrets, started.user, empty}
+	args := []string{"--net", "--mount", "sh", "-c", containerScript, volume, k.program, k.secrets, box.user, tmpPath}
 	for _, arg := range c.Args {
 		args = append(args, expand(arg))
 	}
-	started.cmd = exec.Command("unshare", args...)
-	started.cmd.Env = started.env
-	stdin, err := started.cmd.StdinPipe()
+	box.cmd = exec.Command("unshare", args...)
+	box.cmd.Env = box.env
+	stdin, err := box.cmd.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
-	output, err := started.cmd.StdoutPipe()
+	output, err := box.cmd.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
-	started.cmd.Stderr = started.cmd.Stdout
-	if err := started.cmd.Start(); err != nil {
+	box.cmd.Stderr = box.cmd.Stdout
+	if err := box.cmd.Start(); err != nil {
 		return nil, err
 	}
 	k.t.Cleanup(func() {
-		started.cmd.Process.Kill()
-		<-started.exited
+		box.cmd.Process.Kill()
+		<-box.exited
 	})
 	lines := bufio.NewScanner(output)
 	lines.Buffer(nil, 1<<20)
 	isUp := lines.Scan() && lines.Text() == "box"
 	if !isUp {
 		err = fmt.Errorf("the box of %s: %s", pod, lines.Text())
-	} else if err = k.network.attach(started.cmd.Process.Pid, started.ip); err == nil {
+	} else if err = k.network.attach(box.cmd.Process.Pid, box.ip); err == nil {
 		_, err = fmt.Fprintln(stdin)
 	}
 	if err != nil {
-		started.cmd.Process.Kill()
+		box.cmd.Process.Kill()
 	}
 	go func() {
 		for lines.Scan() {
-			started.mu.Lock()
-			started.lines = append(started.lines, lines.Text())
-			started.mu.Unlock()
+			box.mu.Lock()
+			box.lines = append(box.lines, lines.Text())
+			box.mu.Unlock()
 		}
 		// The exit status is available in ProcessState.
-		started.cmd.Wait()
-		close(started.exited)
+		box.cmd.Wait()
+		close(box.exited)
 	}()
-	return started, err
+	return box, err
 }
 
 // reference matches a $(VARIABLE) in the arguments or the environment of a container.
@@ -198,8 +199,8 @@ type pod struct {
 	kubelet *kubelet
 	spec    corev1.PodSpec
 	// ctx is canceled when the deletion of the pod begins.
-	ctx context.Context
-	end context.CancelFunc
+	ctx        context.Context
+	stopProbes context.CancelFunc
 
 	// mu guards ready.
 	mu    sync.Mutex
@@ -213,7 +214,7 @@ func (k *kubelet) runPod(name, volume string, spec corev1.PodSpec) (*pod, error)
 		return nil, err
 	}
 	p := &pod{container: c, kubelet: k, spec: spec}
-	p.ctx, p.end = context.WithCancel(context.Background())
+	p.ctx, p.stopProbes = context.WithCancel(context.Background())
 	go p.probe()
 	return p, nil
 }
@@ -223,19 +224,19 @@ func (k *kubelet) runPod(name, volume string, spec corev1.PodSpec) (*pod, error)
 // test.
 func (p *pod) probe() {
 	c := p.spec.Containers[0]
-	lethal := func(probe *corev1.Probe, done bool) func(ok bool, failures int32) bool {
+	failTestAtThreshold := func(probe *corev1.Probe, stopOnSuccess bool) func(ok bool, failures int32) bool {
 		return func(ok bool, failures int32) bool {
 			if failures >= max(probe.FailureThreshold, 3) {
 				p.kubelet.t.Errorf("%s would be killed: %d times no answer from %s", p.name, failures, probe.HTTPGet.Path)
-				p.end()
+				p.stopProbes()
 			}
-			return ok && done
+			return ok && stopOnSuccess
 		}
 	}
-	if !p.probeUntil(c.StartupProbe, lethal(c.StartupProbe, true)) {
+	if !p.probeUntil(c.StartupProbe, failTestAtThreshold(c.StartupProbe, true)) {
 		return
 	}
-	go p.probeUntil(c.LivenessProbe, lethal(c.LivenessProbe, false))
+	go p.probeUntil(c.LivenessProbe, failTestAtThreshold(c.LivenessProbe, false))
 	p.probeUntil(c.ReadinessProbe, func(ok bool, failures int32) bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -244,8 +245,8 @@ func (p *pod) probe() {
 	})
 }
 
-// probeUntil repeats a probe until done returns true. It returns false if the pod is deleted first.
-// failures counts the failures since the last success.
+// probeUntil repeats a probe until the function done returns true. It returns false if the pod is
+// deleted first. failures counts the failures since the last success.
 func (p *pod) probeUntil(probe *corev1.Probe, done func(ok bool, failures int32) bool) bool {
 	// Probing more often than configured shortens the test.
 	const speedUp = 4
@@ -272,9 +273,9 @@ func (p *pod) probeUntil(probe *corev1.Probe, done func(ok bool, failures int32)
 
 func (p *pod) probeOnce(probe *corev1.Probe) bool {
 	port := 0
-	for _, named := range p.spec.Containers[0].Ports {
-		if named.Name == probe.HTTPGet.Port.StrVal {
-			port = int(named.ContainerPort)
+	for _, containerPort := range p.spec.Containers[0].Ports {
+		if containerPort.Name == probe.HTTPGet.Port.StrVal {
+			port = int(containerPort.ContainerPort)
 		}
 	}
 	client := http.Client{
@@ -304,7 +305,7 @@ func (p *pod) isReady() bool {
 // delete stops the pod as Kubernetes does, with preStop and SIGTERM. The test fails if SIGKILL is
 // needed after the grace period.
 func (p *pod) delete() {
-	p.end()
+	p.stopProbes()
 	graceCtx, cancel := context.WithTimeout(context.Background(), time.Duration(*p.spec.TerminationGracePeriodSeconds)*time.Second)
 	defer cancel()
 	if out, err := p.exec(graceCtx, p.spec.Containers[0].Lifecycle.PreStop.Exec.Command...); err != nil {

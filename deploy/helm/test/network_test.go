@@ -28,15 +28,15 @@ func TestMain(m *testing.M) {
 	}
 	// Pdeathsig kills the child when this thread exits, so keep the thread alive.
 	runtime.LockOSThread()
-	inside := exec.Command("unshare", slices.Concat(namespaces, os.Args)...)
-	inside.Env = append(os.Environ(), insideEnv+"=1")
-	inside.Stdout, inside.Stderr = os.Stdout, os.Stderr
-	inside.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := inside.Run(); err != nil && inside.ProcessState == nil {
+	child := exec.Command("unshare", slices.Concat(namespaces, os.Args)...)
+	child.Env = append(os.Environ(), insideEnv+"=1")
+	child.Stdout, child.Stderr = os.Stdout, os.Stderr
+	child.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := child.Run(); err != nil && child.ProcessState == nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	os.Exit(inside.ProcessState.ExitCode())
+	os.Exit(child.ProcessState.ExitCode())
 }
 
 // namespaces are the arguments of unshare for the tests.
@@ -128,14 +128,14 @@ var ports atomic.Int64
 
 // attach connects the network namespace of a process to the bridge.
 func (n *network) attach(pid int, ip net.IP) error {
-	port, inside := fmt.Sprintf("pod%d", ports.Add(1)), fmt.Sprintf("nsenter --target %d --net ", pid)
+	port, nsenter := fmt.Sprintf("pod%d", ports.Add(1)), fmt.Sprintf("nsenter --target %d --net ", pid)
 	for _, line := range []string{
 		fmt.Sprintf("ip link add %s type veth peer name eth0 netns %d", port, pid),
 		fmt.Sprintf("ip link set %s master pods up", port),
-		inside + fmt.Sprintf("ip addr add %s/16 dev eth0", ip),
-		inside + "ip link set eth0 up",
-		inside + "ip link set lo up",
-		inside + "ip route add default via 10.244.0.1",
+		nsenter + fmt.Sprintf("ip addr add %s/16 dev eth0", ip),
+		nsenter + "ip link set eth0 up",
+		nsenter + "ip link set lo up",
+		nsenter + "ip route add default via 10.244.0.1",
 	} {
 		if err := run(strings.Fields(line)...); err != nil {
 			return err
@@ -181,13 +181,13 @@ func (n *network) reply(query []byte) ([]byte, error) {
 		return nil, err
 	}
 	name := strings.TrimSuffix(strings.ToLower(q.Name.String()), ".")
-	service, isPort := strings.CutPrefix(name, "_grpc._tcp.")
+	service, isSRVName := strings.CutPrefix(name, "_grpc._tcp.")
 	n.mu.Lock()
 	ips, known := n.hosts[service]
 	// pods lists the targets for an SRV query.
 	var pods []string
 	for host := range n.hosts {
-		if isPort && strings.HasSuffix(host, "."+service) {
+		if isSRVName && strings.HasSuffix(host, "."+service) {
 			pods = append(pods, host+".")
 		}
 	}

@@ -192,7 +192,7 @@ func TestNotes(t *testing.T) {
 
 // Scaling must not restart the nodes that stay.
 func TestScalingKeepsThePods(t *testing.T) {
-	three, five := mustRender(t, release{name: "flotilla", values: "replicas: 3"}), mustRender(t, release{name: "flotilla", revision: 2, running: 3, values: "replicas: 5"})
+	three, five := mustRender(t, release{name: "flotilla", values: "replicas: 3"}), mustRender(t, release{name: "flotilla", revision: 2, currentReplicas: 3, values: "replicas: 5"})
 	if !reflect.DeepEqual(three.nodes.Spec.Template, five.nodes.Spec.Template) {
 		t.Error("the pods of a cluster of 5 nodes differ from those of a cluster of 3")
 	}
@@ -203,12 +203,12 @@ func TestScalingKeepsThePods(t *testing.T) {
 // revision.
 func TestWhenTheDrainRuns(t *testing.T) {
 	for _, test := range []struct {
-		running int32
-		want    string
+		currentReplicas int32
+		want            string
 	}{{5, "pre-upgrade,pre-rollback"}, {4, "pre-rollback"}, {3, "pre-rollback"}, {0, "pre-upgrade,pre-rollback"}} {
-		o := mustRender(t, release{name: "flotilla", revision: 2, running: test.running, values: "replicas: 4"})
+		o := mustRender(t, release{name: "flotilla", revision: 2, currentReplicas: test.currentReplicas, values: "replicas: 4"})
 		if got := o.drain.Annotations["helm.sh/hook"]; got != test.want {
-			t.Errorf("from %d to 4 replicas the drain runs at %s, want %s", test.running, got, test.want)
+			t.Errorf("from %d to 4 replicas the drain runs at %s, want %s", test.currentReplicas, got, test.want)
 		}
 	}
 }
