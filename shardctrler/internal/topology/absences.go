@@ -19,13 +19,13 @@ type Absence struct {
 
 // Absences returns the nodes that are down.
 func (s *State) Absences() (absences []Absence) {
-	replaces := !s.tooManyDown()
+	willReplace := !s.tooManyDown()
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeDown {
 			continue
 		}
 		a := Absence{Node: n.ID, Since: n.Since - DownAfter.Milliseconds()}
-		if replaces && s.hasSpare(n.ID) {
+		if willReplace && s.hasSpareNode(n.ID) {
 			a.ReplacedAt = a.Since + s.silenceAllowed(n).Milliseconds()
 		}
 		absences = append(absences, a)
@@ -33,8 +33,8 @@ func (s *State) Absences() (absences []Absence) {
 	return absences
 }
 
-// hasSpare reports whether one of a node's groups could get a replica on another node that is up.
-func (s *State) hasSpare(id raft.NodeID) bool {
+// hasSpareNode reports whether one of a node's groups could get a replica on another node that is up.
+func (s *State) hasSpareNode(id raft.NodeID) bool {
 	return slices.ContainsFunc(s.Groups, func(g Group) bool {
 		return hasMember(g, id) && slices.ContainsFunc(s.Nodes, func(n Node) bool { return n.State == shardmap.NodeUp && !hasMember(g, n.ID) })
 	})
@@ -44,8 +44,8 @@ func hasMember(g Group, id raft.NodeID) bool {
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id })
 }
 
-// tooManyDown reports whether more than a third of the nodes are down. Then the cause is probably not the machines,
-// so nothing is replaced. An operator can remove nodes that are permanently lost.
+// tooManyDown reports whether more than a third of the nodes are down. Then the cause is probably a common one,
+// such as the network, so nothing is replaced. An operator can remove nodes that are permanently lost.
 //
 // A node that is down and holds no data counts as removed, so that failures that were already repaired do not
 // accumulate. A replica of the config group is not counted as data, because it stays until another node is free to

@@ -149,7 +149,7 @@ func (d *draft) commitOne(o Operation) error {
 	if o.Body == nil {
 		return errors.New("an operation without a body")
 	}
-	if id, waits := o.Group(); waits {
+	if id, onGroup := o.Group(); onGroup {
 		if err := d.checkPending(id, o.Body); err != nil {
 			return err
 		}
@@ -216,11 +216,11 @@ func (d *draft) commit(c Commit) Committed {
 	decision := Decision{ID: d.decision, Time: d.Time, Planned: clipped(c.Operations), Made: make([]OperationID, len(c.Operations)), Scene: c.Scene}
 	accepted := false
 	for i, o := range c.Operations {
-		last := d.LastOperation
+		lastOperation := d.LastOperation
 		refused[i] = d.commitOne(o)
 		if refused[i] == nil {
 			accepted = true
-			if d.LastOperation > last {
+			if d.LastOperation > lastOperation {
 				decision.Made[i] = d.LastOperation
 			}
 		}

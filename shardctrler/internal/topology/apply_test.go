@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// run applies commands to a state, one per entry.
+// run is a test cluster that applies commands to a state, one per entry.
 type run struct {
 	state *State
 	index raft.Index
@@ -45,14 +45,14 @@ func allUp(s *State) Observed {
 		o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Alive: true, Ready: true})
 	}
 	for _, g := range s.Groups {
-		seen := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Preferred}
+		observed := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Preferred}
 		if g.ID == raft.ConfigGroup {
-			seen.Leader = 1
+			observed.Leader = 1
 		}
 		for _, m := range g.Members {
-			seen.Members = append(seen.Members, ObservedMember{Member: m})
+			observed.Members = append(observed.Members, ObservedMember{Member: m})
 		}
-		o.Groups = append(o.Groups, seen)
+		o.Groups = append(o.Groups, observed)
 	}
 	return o
 }
@@ -62,28 +62,28 @@ func bringUpCommands(t testing.TB) []Command {
 	t.Helper()
 	r := newRun()
 	var commands []Command
-	do := func(c Command) {
+	mustApply := func(c Command) {
 		commands = append(commands, c)
 		if err, refused := r.apply(c).(error); refused {
 			t.Fatalf("%T was refused: %v", c, err)
 		}
 	}
-	do(initCommand(512, 3, 4))
+	mustApply(initCommand(512, 3, 4))
 	for _, name := range []string{"b", "c", "d"} {
-		do(Register{Registration: registrationOf(name)})
+		mustApply(Register{Registration: registrationOf(name)})
 	}
 	for range 10 {
 		planned := Plan(r.state, allUp(r.state))
 		if len(planned) == 0 {
 			return commands
 		}
-		do(Commit{Operations: planned})
+		mustApply(Commit{Operations: planned})
 		for _, o := range r.state.Operations {
 			switch b := o.Body.(type) {
 			case Birth:
-				do(Finish{Operation: o.ID, Done: true, Detail: "born"})
+				mustApply(Finish{Operation: o.ID, Done: true, Detail: "born"})
 			case ChangeMembership:
-				do(Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members})
+				mustApply(Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members})
 			}
 		}
 	}
@@ -163,11 +163,11 @@ func TestRegister(t *testing.T) {
 		t.Errorf("the map has %q at revision %d", n.Addr, r.state.Revision)
 	}
 	var taken *NameTakenError
-	thief := Registration{RandomID: "thief", Name: "b", Addr: "x:1"}
-	if err, _ := r.apply(Register{Registration: thief}).(error); !errors.As(err, &taken) || !strings.Contains(err.Error(), "flotilla node remove b") {
-		t.Errorf("thief: %v", err)
+	sameName := Registration{RandomID: "thief", Name: "b", Addr: "x:1"}
+	if err, _ := r.apply(Register{Registration: sameName}).(error); !errors.As(err, &taken) || !strings.Contains(err.Error(), "flotilla node remove b") {
+		t.Errorf("another node with the same name: %v", err)
 	}
-	for name, wrong := range map[string]Register{
+	for name, invalid := range map[string]Register{
 		"no random id":    {Registration: Registration{Name: "n", Addr: "x"}},
 		"no name":         {Registration: Registration{RandomID: "r", Addr: "x"}},
 		"no address":      {Registration: Registration{RandomID: "r", Name: "n"}},
@@ -177,7 +177,7 @@ func TestRegister(t *testing.T) {
 		"not this node":   {Node: 1, Registration: registrationOf("b")},
 		"rename to taken": {Registration: Registration{RandomID: "random-b", Name: "a", Addr: "b:7000"}},
 	} {
-		if err, refused := r.apply(wrong).(error); !refused {
+		if err, refused := r.apply(invalid).(error); !refused {
 			t.Errorf("%s was accepted", name)
 		} else if err.Error() == "" {
 			t.Errorf("%s: no text", name)
@@ -404,11 +404,11 @@ func TestRestoredEqualsApplied(t *testing.T) {
 			}
 			before := s
 			index, stamp := raft.Index(i+1), int64(rapid.IntRange(0, 5000).Draw(t, "stamp"))
-			results, twins := make([]any, len(encoded)), make([]any, len(encoded))
+			results, twinResults := make([]any, len(encoded)), make([]any, len(encoded))
 			s = applyStored(t, s, records, index, stamp, encoded, results)
-			twin = applyStored(t, twin, newMemoryRecords(), index, stamp, encoded, twins)
-			if !reflect.DeepEqual(results, twins) {
-				t.Fatalf("answers differ: %v and %v", results, twins)
+			twin = applyStored(t, twin, newMemoryRecords(), index, stamp, encoded, twinResults)
+			if !reflect.DeepEqual(results, twinResults) {
+				t.Fatalf("answers differ: %v and %v", results, twinResults)
 			}
 			checkState(t, before, s)
 		}
@@ -449,7 +449,7 @@ func checkState(t *rapid.T, before, s *State) {
 		t.Fatal("another cluster")
 	}
 	for _, n := range before.Nodes {
-		if now, ok := s.node(n.ID); !ok || now.RandomID != n.RandomID {
+		if current, ok := s.node(n.ID); !ok || current.RandomID != n.RandomID {
 			t.Fatalf("node %d became another one", n.ID)
 		}
 	}
@@ -460,13 +460,13 @@ func checkState(t *rapid.T, before, s *State) {
 		}
 		names[n.Name] = true
 	}
-	on := make(map[raft.GroupID]bool)
+	hasOperation := make(map[raft.GroupID]bool)
 	for _, o := range s.Operations {
 		id, _ := o.Group()
-		if on[id] {
+		if hasOperation[id] {
 			t.Fatalf("two operations on group %d", id)
 		}
-		on[id] = true
+		hasOperation[id] = true
 	}
 	for _, g := range s.Groups {
 		if old, ok := before.Group(g.ID); ok && (g.Epoch < old.Epoch || g.LastReplica < old.LastReplica || old.Born && !g.Born) {

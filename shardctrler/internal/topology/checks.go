@@ -13,7 +13,7 @@ import (
 type Checks struct {
 	// Since is when the checks began, or when their period was last changed.
 	Since int64
-	// Verified is a time since which all files have been read and all replicas compared, or 0.
+	// Verified is a time after which every file has been read and every replica compared at least once, or 0.
 	Verified int64
 	// Found and Repaired count all findings.
 	Found, Repaired uint64
@@ -122,11 +122,11 @@ func (d *draft) reportDispute(c ReportDispute) {
 
 // setChecksBack corrects the times that lie in the future because the clocks were ahead; see setTime. Otherwise no
 // new pass would count until the clocks had reached those times.
-func (d *draft) setChecksBack(ahead int64) {
+func (d *draft) setChecksBack(aheadMs int64) {
 	correct := func(times ...*int64) {
-		for _, at := range times {
-			if *at > d.Time {
-				*at = max(1, *at-ahead)
+		for _, timestamp := range times {
+			if *timestamp > d.Time {
+				*timestamp = max(1, *timestamp-aheadMs)
 			}
 		}
 	}

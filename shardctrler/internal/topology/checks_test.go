@@ -31,13 +31,15 @@ func newCheckedCluster(t *testing.T, level uint32) *checkedCluster {
 		}
 		return answers[0]
 	}
-	first := auto(16)
-	first.ClusterID, first.Level, first.First = "c", level, registrationOf("a")
-	c.apply(first)
+	initCmd := auto(16)
+	initCmd.ClusterID, initCmd.Level, initCmd.First = "c", level, registrationOf("a")
+	c.apply(initCmd)
 	return c
 }
 
-func (c *checkedCluster) pass(began int64, next string) Comparison {
+// reportPass reports the progress of a comparison of the config group, and returns the group's record. It
+// also reports a group that does not exist, which must be ignored.
+func (c *checkedCluster) reportPass(began int64, next string) Comparison {
 	c.apply(ReportPasses{Passes: []Pass{{Group: raft.ConfigGroup, Began: began, Next: next}, {Group: 99, Began: began}}})
 	return c.Comparison(raft.ConfigGroup)
 }
@@ -69,12 +71,12 @@ func TestOnlyALaterCompletePassEndsADispute(t *testing.T) {
 	early := c.now
 	c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{7, 1 << 40}})
 	c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{3, 7}})
-	c.pass(early, "")
+	c.reportPass(early, "")
 	late := c.now
-	if r := c.pass(late, "k"); r.Verified != early || !slices.Equal(r.Shards, []uint64{3, 7}) {
+	if r := c.reportPass(late, "k"); r.Verified != early || !slices.Equal(r.Shards, []uint64{3, 7}) {
 		t.Errorf("after an early pass and half a late one: %+v", r)
 	}
-	if r := c.pass(late, ""); r.Verified != late || r.Disputed != 0 || len(c.Comparisons) != 1 {
+	if r := c.reportPass(late, ""); r.Verified != late || r.Disputed != 0 || len(c.Comparisons) != 1 {
 		t.Errorf("after a late pass: %+v", c.Comparisons)
 	}
 }
@@ -82,11 +84,11 @@ func TestOnlyALaterCompletePassEndsADispute(t *testing.T) {
 func TestPassesCountAfterTheClocksWereAhead(t *testing.T) {
 	c := newCheckedCluster(t, 5)
 	c.now += (365 * day).Milliseconds()
-	c.pass(c.now, "")
+	c.reportPass(c.now, "")
 	c.apply(ReportPasses{Verified: c.now})
 	c.now -= (365 * day).Milliseconds()
 	began := c.now
-	if r := c.pass(began, ""); r.Verified != began || c.Checks.Verified > c.now || c.Checks.Since > c.now {
+	if r := c.reportPass(began, ""); r.Verified != began || c.Checks.Verified > c.now || c.Checks.Since > c.now {
 		t.Errorf("at %d: %+v, %+v", c.now, r, c.Checks)
 	}
 }

@@ -191,11 +191,11 @@ func (c *codec) count(n int) int { return c.length("%d elements in %d bytes", n)
 
 // length writes or reads the number of items that follow. Each item takes at least one byte, so the number must not
 // exceed the remaining input.
-func (c *codec) length(tooLong string, n int) int {
+func (c *codec) length(errFormat string, n int) int {
 	length := uint64(n)
 	c.uint(&length)
 	if c.reading && length > uint64(len(c.b)) {
-		c.fail(tooLong, length, len(c.b))
+		c.fail(errFormat, length, len(c.b))
 		return 0
 	}
 	return int(length)
@@ -234,28 +234,28 @@ func (c *codec) flags(values ...*bool) {
 	}
 }
 
-// state writes or reads an enum as one byte. Values above last are malformed.
-func (c *codec) state(what string, v *byte, last byte) {
+// state writes or reads an enum as one byte. Values above highest are malformed.
+func (c *codec) state(what string, v *byte, highest byte) {
 	c.byte(v)
-	if c.reading && *v > last {
+	if c.reading && *v > highest {
 		c.fail("%s state %d", what, *v)
 	}
 }
 
 // version writes or checks the first byte of a command or record.
-func (c *codec) version(known byte) {
-	v := known
+func (c *codec) version(current byte) {
+	v := current
 	c.byte(&v)
 	switch {
 	case c.err != nil:
-	case v > known:
-		c.failNewer("version %d, this program knows %d", v, known)
-	case v < known:
-		c.fail("version %d, and no release has written one below %d", v, known)
+	case v > current:
+		c.failNewer("version %d, this program knows %d", v, current)
+	case v < current:
+		c.fail("version %d, and no release has written one below %d", v, current)
 	}
 }
 
-// level writes or reads a feature level, which must be at least lowest.
+// level writes or reads a feature level, which must be at least the given lowest level.
 func (c *codec) level(v *uint32, lowest uint32) {
 	level := uint64(*v)
 	c.uint(&level)

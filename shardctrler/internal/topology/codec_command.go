@@ -101,7 +101,7 @@ func DecodeCommand(b []byte) (Command, error) {
 func (c *codec) command(tag byte, v Command) Command {
 	switch tag {
 	case tagInit, tagInitAt:
-		return coded(v, func(v *Init) {
+		return codeFields(v, func(v *Init) {
 			if tag == tagInitAt {
 				c.level(&v.Level, protocol.Level2)
 			}
@@ -112,7 +112,7 @@ func (c *codec) command(tag byte, v Command) Command {
 			}
 		})
 	case tagRegister, tagRegisterAt:
-		return coded(v, func(v *Register) {
+		return codeFields(v, func(v *Register) {
 			if tag == tagRegisterAt {
 				c.level(&v.Highest, protocol.Level1)
 			}
@@ -120,97 +120,97 @@ func (c *codec) command(tag byte, v Command) Command {
 			c.registration(&v.Registration)
 		})
 	case tagCommit:
-		return coded(v, func(v *Commit) {
+		return codeFields(v, func(v *Commit) {
 			list(c, &v.Operations, c.operation)
 			c.fields(&v.Applied, &v.Scene)
 		})
 	case tagFinish:
-		return coded(v, func(v *Finish) {
+		return codeFields(v, func(v *Finish) {
 			c.fields(&v.Operation, &v.Done)
 			c.reason(&v.Detail)
 		})
 	case tagObserve:
-		return coded(v, func(v *Observe) { c.fields(&v.Group, &v.Epoch, &v.Members) })
+		return codeFields(v, func(v *Observe) { c.fields(&v.Group, &v.Epoch, &v.Members) })
 	case tagPrefer:
-		return coded(v, func(v *Prefer) { c.fields(&v.Group, &v.Node) })
+		return codeFields(v, func(v *Prefer) { c.fields(&v.Group, &v.Node) })
 	case tagOrderMove:
-		return coded(v, func(v *OrderMove) { c.fields(&v.Shard, &v.To) })
+		return codeFields(v, func(v *OrderMove) { c.fields(&v.Shard, &v.To) })
 	case tagCancelMove:
-		return coded(v, func(v *CancelMove) { c.fields(&v.Move) })
+		return codeFields(v, func(v *CancelMove) { c.fields(&v.Move) })
 	case tagFinishMove:
-		return coded(v, func(v *FinishMove) { c.fields(&v.Move) })
+		return codeFields(v, func(v *FinishMove) { c.fields(&v.Move) })
 	case tagReportMove:
-		return coded(v, func(v *ReportMove) { c.fields(&v.Move, &v.State, &v.Pause, &v.Bytes) })
+		return codeFields(v, func(v *ReportMove) { c.fields(&v.Move, &v.State, &v.Pause, &v.Bytes) })
 	case tagAddGroups:
-		return coded(v, func(v *AddGroups) {
+		return codeFields(v, func(v *AddGroups) {
 			list(c, &v.Groups, c.newGroup)
 			c.fields(&v.Config)
 		})
 	case tagRemoveGroup:
-		return coded(v, func(v *RemoveGroup) { c.fields(&v.Group) })
+		return codeFields(v, func(v *RemoveGroup) { c.fields(&v.Group) })
 	case tagDrainNode:
-		return coded(v, func(v *DrainNode) { c.fields(&v.Node, &v.Back) })
+		return codeFields(v, func(v *DrainNode) { c.fields(&v.Node, &v.Back) })
 	case tagRemoveNode:
-		return coded(v, func(v *RemoveNode) { c.fields(&v.Node) })
+		return codeFields(v, func(v *RemoveNode) { c.fields(&v.Node) })
 	case tagRecoverGroup:
-		return coded(v, func(v *RecoverGroup) { c.fields(&v.Group, &v.Node, &v.Replica) })
+		return codeFields(v, func(v *RecoverGroup) { c.fields(&v.Group, &v.Node, &v.Replica) })
 	case tagTakeOver:
-		return coded(v, func(v *TakeOver) { c.fields(&v.ClusterID, &v.From, &v.Floor) })
+		return codeFields(v, func(v *TakeOver) { c.fields(&v.ClusterID, &v.From, &v.Floor) })
 	case tagReportShards:
-		return coded(v, func(v *ReportShards) {
+		return codeFields(v, func(v *ReportShards) {
 			c.fields(&v.Operation, &v.Epoch)
 			list(c, &v.Shards, func(s *Claim) { c.fields(&s.Shard, &s.Generation, &s.Serves, &s.HandedOff) })
 		})
 	case tagAdoptGroup:
-		return coded(v, func(v *AdoptGroup) { c.fields(&v.Group, &v.Epoch, &v.Members) })
+		return codeFields(v, func(v *AdoptGroup) { c.fields(&v.Group, &v.Epoch, &v.Members) })
 	case tagRemakeShard:
-		return coded(v, func(v *RemakeShard) { c.fields(&v.Shard) })
+		return codeFields(v, func(v *RemakeShard) { c.fields(&v.Shard) })
 	case tagStallMove:
-		return coded(v, func(v *StallMove) { c.fields(&v.Move, &v.Stalled) })
+		return codeFields(v, func(v *StallMove) { c.fields(&v.Move, &v.Stalled) })
 	case tagRaiseLevel:
-		return coded(v, func(v *RaiseLevel) {
+		return codeFields(v, func(v *RaiseLevel) {
 			c.level(&v.Level, protocol.Level2)
 			c.fields(&v.Nodes)
 			c.reason(&v.By)
 		})
 	case tagPutUser:
-		return coded(v, func(v *PutUser) {
+		return codeFields(v, func(v *PutUser) {
 			c.fields(&v.Name, &v.Rules, &v.Before)
 			c.reason(&v.Told)
 		})
 	case tagDeleteUsers:
-		return coded(v, func(v *DeleteUsers) { list(c, &v.Names, c.text) })
+		return codeFields(v, func(v *DeleteUsers) { list(c, &v.Names, c.text) })
 	case tagEnforce:
-		return coded(v, func(v *Enforce) { c.fields(&v.On) })
+		return codeFields(v, func(v *Enforce) { c.fields(&v.On) })
 	case tagSigned:
-		return coded(v, c.signed)
+		return codeFields(v, c.signed)
 	case tagNoteRestore:
-		return coded(v, func(v *NoteRestore) { c.reason(&v.Told) })
+		return codeFields(v, func(v *NoteRestore) { c.reason(&v.Told) })
 	case tagSet:
-		return coded(v, func(v *Set) { c.fields(&v.Name, &v.Number, &v.Text) })
+		return codeFields(v, func(v *Set) { c.fields(&v.Name, &v.Number, &v.Text) })
 	case tagOnce:
-		return coded(v, c.once)
+		return codeFields(v, c.once)
 	case tagReportPasses:
-		return coded(v, func(v *ReportPasses) {
+		return codeFields(v, func(v *ReportPasses) {
 			list(c, &v.Passes, c.pass)
 			c.fields(&v.Verified)
 		})
 	case tagReportDispute:
-		return coded(v, func(v *ReportDispute) { c.fields(&v.Group, &v.Shards) })
+		return codeFields(v, func(v *ReportDispute) { c.fields(&v.Group, &v.Shards) })
 	case tagReportFindings:
-		return coded(v, func(v *ReportFindings) {
+		return codeFields(v, func(v *ReportFindings) {
 			c.fields(&v.Node)
 			list(c, &v.Findings, c.finding)
 		})
 	case tagReportFailures:
-		return coded(v, func(v *ReportFailures) {
+		return codeFields(v, func(v *ReportFailures) {
 			c.fields(&v.Node)
 			list(c, &v.Failures, func(f *Failure) { c.fields(&f.Number, &f.Age, &f.Cause, &f.Severe) })
 		})
 	case tagReportAbsence:
-		return coded(v, func(v *ReportAbsence) { c.fields(&v.Node) })
+		return codeFields(v, func(v *ReportAbsence) { c.fields(&v.Node) })
 	case tagEndProbation:
-		return coded(v, func(v *EndProbation) { c.fields(&v.Node, &v.Number) })
+		return codeFields(v, func(v *EndProbation) { c.fields(&v.Node, &v.Number) })
 	}
 	c.failTag("a command", tag)
 	return nil
@@ -244,8 +244,8 @@ func (c *codec) once(v *Once) {
 	}
 }
 
-// coded writes the fields of v, or reads them into a new T if v is nil.
-func coded[T any](v any, fields func(*T)) T {
+// codeFields writes the fields of v, or reads them into a new T if v is nil.
+func codeFields[T any](v any, fields func(*T)) T {
 	value, _ := v.(T)
 	fields(&value)
 	return value
@@ -273,42 +273,42 @@ func (c *codec) operation(o *Operation) {
 func (c *codec) body(tag byte, v Body) Body {
 	switch tag {
 	case tagCreateGroups:
-		return coded(v, func(v *CreateGroups) {
+		return codeFields(v, func(v *CreateGroups) {
 			list(c, &v.Groups, c.newGroup)
 			c.fields(&v.Owners)
 		})
 	case tagSetNodeState:
-		return coded(v, func(v *SetNodeState) { c.fields(&v.Node, &v.State) })
+		return codeFields(v, func(v *SetNodeState) { c.fields(&v.Node, &v.State) })
 	case tagBirth:
-		return coded(v, func(v *Birth) { c.fields(&v.Group, &v.Generation) })
+		return codeFields(v, func(v *Birth) { c.fields(&v.Group, &v.Generation) })
 	case tagTransferLeader:
-		return coded(v, func(v *TransferLeader) { c.fields(&v.Group, &v.Epoch, &v.To) })
+		return codeFields(v, func(v *TransferLeader) { c.fields(&v.Group, &v.Epoch, &v.To) })
 	case tagChangeMembership:
-		return coded(v, func(v *ChangeMembership) {
+		return codeFields(v, func(v *ChangeMembership) {
 			added := uint64(v.Added)
 			c.fields(&v.Group, &v.Epoch, &v.Members, &added)
 			v.Added = int(added & 0xffff)
 		})
 	case tagStartMove:
-		return coded(v, func(v *StartMove) { c.fields(&v.Shard, &v.From, &v.To, &v.Generation) })
+		return codeFields(v, func(v *StartMove) { c.fields(&v.Shard, &v.From, &v.To, &v.Generation) })
 	case tagDestroyGroup:
-		return coded(v, func(v *DestroyGroup) { c.fields(&v.Group) })
+		return codeFields(v, func(v *DestroyGroup) { c.fields(&v.Group) })
 	case tagSetPreferred:
-		return coded(v, func(v *SetPreferred) { c.fields(&v.Group, &v.Node) })
+		return codeFields(v, func(v *SetPreferred) { c.fields(&v.Group, &v.Node) })
 	case tagReassign:
-		return coded(v, func(v *Reassign) {
+		return codeFields(v, func(v *Reassign) {
 			c.fields(&v.Config)
 			list(c, &v.Shards, c.reassigned)
 			c.fields(&v.Expected.Group, &v.Expected.Weight)
 		})
 	case tagNoteEffect:
-		return coded(v, func(v *NoteEffect) { c.fields(&v.Config, &v.Has, &v.Others) })
+		return codeFields(v, func(v *NoteEffect) { c.fields(&v.Config, &v.Has, &v.Others) })
 	case tagRecover:
-		return coded(v, func(v *Recover) { c.fields(&v.Group, &v.Node, &v.Replica, &v.Epoch, &v.Floor) })
+		return codeFields(v, func(v *Recover) { c.fields(&v.Group, &v.Node, &v.Replica, &v.Epoch, &v.Floor) })
 	case tagSettle:
-		return coded(v, func(v *Settle) { c.fields(&v.Group) })
+		return codeFields(v, func(v *Settle) { c.fields(&v.Group) })
 	case tagRebalance:
-		return coded(v, func(v *Rebalance) {
+		return codeFields(v, func(v *Rebalance) {
 			c.fields(&v.Config)
 			list(c, &v.Add, c.newGroup)
 			c.fields(&v.Remove)

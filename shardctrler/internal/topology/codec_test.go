@@ -96,9 +96,9 @@ func TestDrawnCommandsRoundTrip(t *testing.T) {
 		s := new(State)
 		s, _, _ = apply(s, 1, 1, []Command{initCommand(16, 1, 2), Register{Registration: registrationOf("b")}})
 		c := drawCommand(t, s)
-		again, err := DecodeCommand(EncodeCommand(c))
-		if err != nil || !reflect.DeepEqual(EncodeCommand(again), EncodeCommand(c)) {
-			t.Fatalf("%+v became %+v: %v", c, again, err)
+		redecoded, err := DecodeCommand(EncodeCommand(c))
+		if err != nil || !reflect.DeepEqual(EncodeCommand(redecoded), EncodeCommand(c)) {
+			t.Fatalf("%+v became %+v: %v", c, redecoded, err)
 		}
 	})
 }
@@ -112,12 +112,12 @@ func FuzzDecodeCommand(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again, err := DecodeCommand(EncodeCommand(c))
+		redecoded, err := DecodeCommand(EncodeCommand(c))
 		if err != nil && len(b) < reasonMax {
 			t.Fatalf("%+v cannot be read again: %v", c, err)
 		}
-		if err == nil && len(b) < reasonMax && !reflect.DeepEqual(c, again) {
-			t.Fatalf("%+v became %+v", c, again)
+		if err == nil && len(b) < reasonMax && !reflect.DeepEqual(c, redecoded) {
+			t.Fatalf("%+v became %+v", c, redecoded)
 		}
 		// Every command that can be decoded can be applied.
 		s, _, _ := apply(new(State), 1, 1, []Command{initCommand(16, 1, 2), c, Register{Registration: registrationOf("b")}, c})
@@ -129,20 +129,20 @@ func FuzzDecodeCommand(f *testing.F) {
 // FuzzRestored restores a state from arbitrary records, as a snapshot might deliver them. The records are either
 // refused, or yield a state that can be queried, planned for and changed.
 func FuzzRestored(f *testing.F) {
-	good := newMemoryRecords()
+	validRecords := newMemoryRecords()
 	s := new(State)
 	for i, c := range bringUpCommands(f) {
-		s = applyStored(f, s, good, raft.Index(i+1), 1, [][]byte{EncodeCommand(c)}, make([]any, 1))
+		s = applyStored(f, s, validRecords, raft.Index(i+1), 1, [][]byte{EncodeCommand(c)}, make([]any, 1))
 	}
-	var whole []byte
-	for ok := good.First(); ok; ok = good.Next() {
-		one := append([]byte(nil), good.Key()...)
-		one = binary.BigEndian.AppendUint16(one, uint16(len(good.Value())))
-		one = append(one, good.Value()...)
-		f.Add(one)
-		whole = append(whole, one...)
+	var allRecords []byte
+	for ok := validRecords.First(); ok; ok = validRecords.Next() {
+		record := append([]byte(nil), validRecords.Key()...)
+		record = binary.BigEndian.AppendUint16(record, uint16(len(validRecords.Value())))
+		record = append(record, validRecords.Value()...)
+		f.Add(record)
+		allRecords = append(allRecords, record...)
 	}
-	f.Add(whole)
+	f.Add(allRecords)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		records := newMemoryRecords()
 		for len(b) >= recordKeySize+2 {

@@ -54,8 +54,8 @@ type Prefer struct {
 	Node  raft.NodeID
 }
 
-// DrainNode moves all replicas and leaderships away from a node and gives it no new ones. If Back is set, it ends
-// the drain instead. Its result is nil.
+// DrainNode moves all replicas and leaderships away from a node and gives it no new ones. If the field Back is set,
+// it ends the drain instead. Its result is nil.
 type DrainNode struct {
 	Node raft.NodeID
 	Back bool
@@ -80,8 +80,8 @@ type Added struct {
 	Config shardmap.ConfigNum
 }
 
-// RemoveGroup moves all shards of a group to other groups and then deletes it. It makes one config. Its result is
-// Left.
+// RemoveGroup moves all shards of a group to other groups and then deletes it. It makes one config. Its result has
+// the type Left.
 type RemoveGroup struct{ Group raft.GroupID }
 
 // Left is the result of RemoveGroup.
@@ -134,7 +134,7 @@ type Commit struct {
 	Operations []Operation
 	// Applied is the index of the state that the plan was made from. If it is 0, no decision is stored.
 	Applied raft.Index
-	// Scene holds the planner's inputs, encoded by packScene.
+	// Scene holds the planner's inputs, encoded by packScene, so that the decision can be replayed.
 	Scene []byte
 }
 
@@ -142,8 +142,8 @@ type Commit struct {
 // accepted.
 type Committed struct{ Refused []error }
 
-// Finish ends a pending operation. Done says that the group's leader has carried it out; otherwise it was given up.
-// It has no effect if the operation is not pending. Its result is nil.
+// Finish ends a pending operation. The field Done says that the group's leader has carried it out; otherwise it was
+// given up. It has no effect if the operation is not pending. Its result is nil.
 type Finish struct {
 	Operation OperationID
 	Done      bool
@@ -158,7 +158,8 @@ type Observe struct {
 	Members []shardmap.Member
 }
 
-// RecoverGroup restarts a group that has permanently lost its majority from a single replica. Its result is nil.
+// RecoverGroup makes a group that has permanently lost its majority continue from a single replica. Its result is
+// nil.
 type RecoverGroup struct {
 	Group   raft.GroupID
 	Node    raft.NodeID

@@ -39,27 +39,27 @@ type dealerGroup struct {
 	gave, took bool
 }
 
-func (h *dealerGroup) surplus() float64 { return h.weight - h.target }
+func (group *dealerGroup) surplus() float64 { return group.weight - group.target }
 
 // newDealer returns a dealer with the shards as the config assigns them. The caller sets the targets.
 func (p *planner) newDealer() *dealer {
 	d, config := &dealer{layout: &p.layout}, p.state.Config()
 	groups := make(map[raft.GroupID]*dealerGroup)
 	for _, id := range p.state.servingGroups() {
-		h := &dealerGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(p.groupUse(id).nodes), p.draining), weight: p.groupUse(id).weight}
-		groups[id] = h
-		d.serving = append(d.serving, h)
-		d.weight += h.weight
+		group := &dealerGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(p.groupUse(id).nodes), p.draining), weight: p.groupUse(id).weight}
+		groups[id] = group
+		d.serving = append(d.serving, group)
+		d.weight += group.weight
 	}
 	for i, owner := range config.Owners {
 		if _, pinned := slices.BinarySearch(config.Pinned, shardmap.ShardID(i)); !pinned && groups[owner] != nil {
 			groups[owner].shards = append(groups[owner].shards, shardmap.ShardID(i))
 		}
 	}
-	for _, h := range d.serving {
-		slices.SortFunc(h.shards, func(a, b shardmap.ShardID) int {
+	for _, group := range d.serving {
+		slices.SortFunc(group.shards, func(a, b shardmap.ShardID) int {
 			// Among shards of equal weight, one that has not arrived yet leaves first, because that saves a move.
-			absent := func(s shardmap.ShardID) bool { return p.state.Shards[s].Group != h.id }
+			absent := func(s shardmap.ShardID) bool { return p.state.Shards[s].Group != group.id }
 			return cmp.Or(cmp.Compare(p.sizes.weight(a), p.sizes.weight(b)), falseFirst(absent(a), absent(b)), cmp.Compare(a, b))
 		})
 	}
@@ -77,29 +77,29 @@ func falseFirst(a, b bool) int {
 	return 1
 }
 
-// deal moves at most limit shards, and returns the moves sorted by shard.
+// deal moves at most the given number of shards, and returns the moves sorted by shard.
 func (d *dealer) deal(limit int) (moved []Reassigned) {
 	bySurplus := func(a, b *dealerGroup) int {
 		return cmp.Or(cmp.Compare(a.surplus(), b.surplus()), cmp.Compare(a.id, b.id))
 	}
-	open := slices.SortedFunc(slices.Values(d.serving), bySurplus)
-	for len(open) > 1 && len(moved) < limit {
-		from, to := open[len(open)-1], open[0]
-		worth := d.worthMoving(from, to)
-		if from.took || worth == 0 {
-			open = open[:len(open)-1]
+	remaining := slices.SortedFunc(slices.Values(d.serving), bySurplus)
+	for len(remaining) > 1 && len(moved) < limit {
+		from, to := remaining[len(remaining)-1], remaining[0]
+		movable := d.countWorthMoving(from, to)
+		if from.took || movable == 0 {
+			remaining = remaining[:len(remaining)-1]
 			continue
 		}
-		i := d.choose(from, to, worth)
-		open = open[1:]
+		i := d.choose(from, to, movable)
+		remaining = remaining[1:]
 		if to.gave || to.full || i < 0 {
 			continue
 		}
 		moved = append(moved, d.move(from, to, i))
-		open = open[:len(open)-1]
-		for _, h := range []*dealerGroup{from, to} {
-			at, _ := slices.BinarySearchFunc(open, h, bySurplus)
-			open = slices.Insert(open, at, h)
+		remaining = remaining[:len(remaining)-1]
+		for _, group := range []*dealerGroup{from, to} {
+			position, _ := slices.BinarySearchFunc(remaining, group, bySurplus)
+			remaining = slices.Insert(remaining, position, group)
 		}
 	}
 	slices.SortFunc(moved, func(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
@@ -109,21 +109,23 @@ func (d *dealer) deal(limit int) (moved []Reassigned) {
 // gainMin is the fraction by which a move must reduce the difference between two groups.
 const gainMin = 0.1
 
-// worthMoving returns how many shards of from are light enough that moving one would make the two groups more even.
-func (d *dealer) worthMoving(from, to *dealerGroup) int {
-	return d.lighter(from, (1-gainMin/2)*(from.surplus()-to.surplus()))
+// countWorthMoving returns how many shards of the source group are light enough that moving one would make the two
+// groups more even.
+func (d *dealer) countWorthMoving(from, to *dealerGroup) int {
+	return d.countLighter(from, (1-gainMin/2)*(from.surplus()-to.surplus()))
 }
 
-// lighter returns how many of a group's shards weigh at most weight.
-func (d *dealer) lighter(h *dealerGroup, weight float64) int {
-	return sort.Search(len(h.shards), func(i int) bool { return d.sizes.weight(h.shards[i]) > weight })
+// countLighter returns how many of a group's shards weigh at most weightMax.
+func (d *dealer) countLighter(group *dealerGroup, weightMax float64) int {
+	return sort.Search(len(group.shards), func(i int) bool { return d.sizes.weight(group.shards[i]) > weightMax })
 }
 
-// choose returns the index of the shard to move, among the first n shards of from. It picks the heaviest shard that
-// takes neither group past its target, or else a lightest one. It returns -1 if the group to can take none of them.
+// choose returns the index of the shard to move, among the first n shards of the source group. It picks the
+// heaviest shard that takes neither group past its target, or else a lightest one. It returns -1 if the target
+// group can take none of them.
 func (d *dealer) choose(from, to *dealerGroup, n int) int {
 	if !from.leaves {
-		n = min(n, d.lighter(from, max(d.sizes.weight(from.shards[0]), min(from.surplus(), -to.surplus()))))
+		n = min(n, d.countLighter(from, max(d.sizes.weight(from.shards[0]), min(from.surplus(), -to.surplus()))))
 	}
 	for i, shard := range slices.Backward(from.shards[:n]) {
 		if bytes := d.sizes.bytes[shard]; to.load+d.loads[shard] <= d.loadMax && d.mayAssign(from.nodes, to.nodes, bytes, bytes) {

@@ -17,7 +17,8 @@ type Decision struct {
 	// Time is in Unix milliseconds.
 	Time int64
 
-	// Planned holds the operations of a plan. Made holds the ID of each, or 0 if it was refused.
+	// Planned holds the operations of a plan. The field Made holds the ID of each operation, or 0 if it was
+	// refused.
 	Planned []Operation
 	Made    []OperationID
 	// Order is the operator's encoded command. Digest is a hash of the state after that command.
@@ -63,15 +64,15 @@ func CommitPlan(s *State, o Observed, planned []Operation) Commit {
 
 // Replay makes the decision again from the stored inputs, and describes the difference, or returns "" if there is
 // none. It does not compare reasons, because another release may word them differently.
-func (d *Decision) Replay() (differs string, err error) {
-	then, err := decodeScene(d.Scene)
+func (d *Decision) Replay() (difference string, err error) {
+	inputs, err := decodeScene(d.Scene)
 	if err != nil {
 		return "", err
 	}
 	if d.Order != nil {
-		return d.replayOrder(then)
+		return d.replayOrder(inputs)
 	}
-	planned := Plan(then.state, then.observed)
+	planned := Plan(inputs.state, inputs.observed)
 	for i := range max(len(planned), len(d.Planned)) {
 		switch {
 		case i >= len(planned):
@@ -86,12 +87,12 @@ func (d *Decision) Replay() (differs string, err error) {
 	return "", nil
 }
 
-func (d *Decision) replayOrder(then scene) (differs string, err error) {
+func (d *Decision) replayOrder(inputs scene) (difference string, err error) {
 	c, err := DecodeCommand(d.Order)
 	if err != nil {
 		return "", err
 	}
-	after, answers, _ := apply(then.state, then.state.Applied+1, d.Time, []Command{c})
+	after, answers, _ := apply(inputs.state, inputs.state.Applied+1, d.Time, []Command{c})
 	if refused, ok := answers[0].(error); ok {
 		return fmt.Sprintf("the order would be refused: %v", refused), nil
 	}
@@ -103,36 +104,36 @@ func (d *Decision) replayOrder(then scene) (differs string, err error) {
 
 // digestOf hashes a state without its times, log indexes and event numbers.
 func digestOf(s *State) uint64 {
-	plain := *s
-	plain.Applied, plain.Revision, plain.Time, plain.LastEvent, plain.LastDecision = 0, 0, 0, 0, 0
+	stripped := *s
+	stripped.Applied, stripped.Revision, stripped.Time, stripped.LastEvent, stripped.LastDecision = 0, 0, 0, 0, 0
 	h := fnv.New64a()
-	h.Write(encodeScene(&plain, Observed{}))
+	h.Write(encodeScene(&stripped, Observed{}))
 	return h.Sum64()
 }
 
 // order applies an order of an operator and stores it as a decision.
-func (d *draft) order(c Command, apply func() any) any {
-	var before []byte
+func (d *draft) order(c Command, applyCommand func() any) any {
+	var sceneBefore []byte
 	// Earlier commands of the same entry have changed the state.
 	if d.changed() {
-		before = encodeScene(&d.State, Observed{})
+		sceneBefore = encodeScene(&d.State, Observed{})
 	}
-	last := d.LastEvent
+	lastEvent := d.LastEvent
 	d.decision = d.LastDecision + 1
-	answer := apply()
+	answer := applyCommand()
 	decision := Decision{ID: d.decision, Time: d.Time, Order: EncodeCommand(c)}
 	d.decision = 0
-	if _, refused := answer.(error); refused || d.LastEvent == last {
+	if _, refused := answer.(error); refused || d.LastEvent == lastEvent {
 		// The order had no effect.
 		return answer
 	}
 	d.beginMoves()
 	decision.Digest = digestOf(&d.State)
-	if before == nil {
-		before = encodeScene(d.base, Observed{})
+	if sceneBefore == nil {
+		sceneBefore = encodeScene(d.base, Observed{})
 	}
-	if len(before) <= sceneMax {
-		decision.Scene = before
+	if len(sceneBefore) <= sceneMax {
+		decision.Scene = sceneBefore
 	}
 	d.addDecision(decision)
 	return answer

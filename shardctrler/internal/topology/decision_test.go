@@ -19,12 +19,12 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 		w.loads[shardmap.ShardID(i)] = ShardLoad{Shard: shardmap.ShardID(i), Writes: 20}
 	}
 	w.loads[5] = ShardLoad{Shard: 5, Writes: 9_000}
-	home := w.state.Shards[5].Group
+	hotGroup := w.state.Shards[5].Group
 	step := func() int {
-		seen := w.observe()
-		planned, moving := Plan(w.state, seen), len(w.state.MovingShards())
+		observed := w.observe()
+		planned, moving := Plan(w.state, observed), len(w.state.MovingShards())
 		if len(planned) > 0 {
-			w.must(t, CommitPlan(w.state, seen, planned))
+			w.must(t, CommitPlan(w.state, observed, planned))
 		}
 		for _, m := range w.state.MovesUnderWay() {
 			w.must(t, ReportMove{Move: m.ID, State: MoveDone, Pause: 4_000})
@@ -61,7 +61,7 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 		t.Error(err)
 	}
 	hot, _ := ExplainShard(s, w.observe(), 5)
-	if c := hot.Candidates[home-2]; !c.Chosen || !strings.Contains(strings.Join(c.For, "\n"), "its other shards move away") {
+	if c := hot.Candidates[hotGroup-2]; !c.Chosen || !strings.Contains(strings.Join(c.For, "\n"), "its other shards move away") {
 		t.Errorf("the explanation does not say why the hot shard stays: %+v", c)
 	}
 	moved := balance.Parts[0].Subject
@@ -76,7 +76,7 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	if want := "config 2 was expected to leave group 3 with a load of 9000; it has 9000, and no other group has more than"; !strings.Contains(facts(effect), want) {
 		t.Errorf("the explanation lacks %q:\n%s", want, facts(effect))
 	}
-	if x, _ := ExplainShard(s, w.observe(), s.ShardsOf(home)[0]); !strings.Contains(facts(x), "9000 writes and") {
+	if x, _ := ExplainShard(s, w.observe(), s.ShardsOf(hotGroup)[0]); !strings.Contains(facts(x), "9000 writes and") {
 		t.Errorf("the explanation lacks the shard's load:\n%s", facts(x))
 	}
 	for _, e := range s.Events {
@@ -92,30 +92,30 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 // Replay reports a stored decision that differs from what would be decided now.
 func TestReplayNoticesADifference(t *testing.T) {
 	r := afterBringUp(t)
-	seen := allUp(r.state)
-	seen.Nodes[3] = ObservedNode{ID: 4, Silent: DownAfter}
-	planned := Plan(r.state, seen)
+	observed := allUp(r.state)
+	observed.Nodes[3] = ObservedNode{ID: 4, Silent: DownAfter}
+	planned := Plan(r.state, observed)
 	if len(planned) == 0 {
 		t.Fatal("nothing is planned")
 	}
-	r.must(t, CommitPlan(r.state, seen, planned))
+	r.must(t, CommitPlan(r.state, observed, planned))
 	d := r.state.Decisions[0]
-	if differs, err := d.Replay(); differs != "" || err != nil {
-		t.Fatalf("%s, %v", differs, err)
+	if difference, err := d.Replay(); difference != "" || err != nil {
+		t.Fatalf("%s, %v", difference, err)
 	}
 	d.Planned = clipped(d.Planned)
 	d.Planned[0].Reason = "because"
-	if differs, _ := d.Replay(); differs != "" {
-		t.Errorf("Replay reports a different wording as a difference: %q", differs)
+	if difference, _ := d.Replay(); difference != "" {
+		t.Errorf("Replay reports a different wording as a difference: %q", difference)
 	}
 	body := d.Planned[0].Body
 	d.Planned[0].Body = DestroyGroup{Group: 9}
-	if differs, _ := d.Replay(); !strings.Contains(differs, "destroy-group") {
-		t.Errorf("another operation: %q", differs)
+	if difference, _ := d.Replay(); !strings.Contains(difference, "destroy-group") {
+		t.Errorf("another operation: %q", difference)
 	}
 	d.Planned[0].Body = body
 	d.Planned = d.Planned[:len(d.Planned)-1]
-	if differs, _ := d.Replay(); differs == "" {
+	if difference, _ := d.Replay(); difference == "" {
 		t.Error("Replay did not notice a missing operation")
 	}
 	d.Scene = nil
@@ -124,8 +124,8 @@ func TestReplayNoticesADifference(t *testing.T) {
 	}
 	r.must(t, OrderMove{Shard: 7, To: r.state.Shards[8].Group})
 	order := r.state.Decisions[1]
-	if differs, err := order.Replay(); differs != "" || err != nil {
-		t.Fatalf("%s, %v", differs, err)
+	if difference, err := order.Replay(); difference != "" || err != nil {
+		t.Fatalf("%s, %v", difference, err)
 	}
 	r.must(t, CancelMove{Move: r.state.Moves[0].ID})
 	r.must(t, ReportMove{Move: r.state.Moves[0].ID, State: MoveCancelled})
@@ -138,7 +138,7 @@ func TestReplayNoticesADifference(t *testing.T) {
 		t.Errorf("the explanation lacks %q: %v, %v", want, x, err)
 	}
 	order.Digest++
-	if differs, _ := order.Replay(); differs == "" {
+	if difference, _ := order.Replay(); difference == "" {
 		t.Error("Replay did not notice a different digest")
 	}
 }
@@ -148,9 +148,9 @@ func TestReplayNoticesADifference(t *testing.T) {
 func TestALatePlanIsKeptAsItWasMade(t *testing.T) {
 	r := afterBringUp(t)
 	r.must(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 3}}, {Nodes: []raft.NodeID{2, 3, 4}}}})
-	seen := allUp(r.state)
-	planned := Plan(r.state, seen)
-	plan := CommitPlan(r.state, seen, planned)
+	observed := allUp(r.state)
+	planned := Plan(r.state, observed)
+	plan := CommitPlan(r.state, observed, planned)
 	r.must(t, Commit{Operations: planned[:1]})
 	r.apply(Register{Registration: registrationOf("e")})
 	refused := r.apply(plan).(Committed).Refused
@@ -166,16 +166,16 @@ func TestALatePlanIsKeptAsItWasMade(t *testing.T) {
 	if d.Made[0] != 0 || d.Made[1] == 0 {
 		t.Errorf("made %v", d.Made)
 	}
-	if differs, err := d.Replay(); differs != "" || err != nil {
-		t.Errorf("%s, %v", differs, err)
+	if difference, err := d.Replay(); difference != "" || err != nil {
+		t.Errorf("%s, %v", difference, err)
 	}
 	if x, _ := ExplainDecision(r.state, d.ID); !strings.Contains(facts(x), "refused, because the state had changed") {
 		t.Errorf("%s", facts(x))
 	}
-	all := r.apply(plan).(Committed).Refused
-	for _, err := range all {
+	refusals := r.apply(plan).(Committed).Refused
+	for _, err := range refusals {
 		if err == nil && len(r.state.Decisions) == 2 {
-			t.Errorf("got the refusals %v", all)
+			t.Errorf("got the refusals %v", refusals)
 		}
 	}
 }
@@ -200,15 +200,16 @@ func TestDecisionsAreBounded(t *testing.T) {
 	}
 }
 
-// Packed and plain scenes survive a round trip, and a truncated scene is an error.
+// Packed and plain scenes (the stored inputs of a decision) survive a round trip, and a truncated scene is an
+// error.
 func TestScenesRoundTrip(t *testing.T) {
 	r := afterBringUp(t)
 	w := &loadWorld{run: *r, loads: map[shardmap.ShardID]ShardLoad{3: {Shard: 3, Reads: 1, Writes: 1 << 40, Bytes: 7}}}
-	seen := w.observe()
-	seen.Groups[2].Members[1].Stalled, seen.Groups[2].Members[1].Lag = true, -1
-	for _, b := range [][]byte{encodeScene(r.state, seen), packScene(r.state, seen)} {
+	observed := w.observe()
+	observed.Groups[2].Members[1].Stalled, observed.Groups[2].Members[1].Lag = true, -1
+	for _, b := range [][]byte{encodeScene(r.state, observed), packScene(r.state, observed)} {
 		got, err := decodeScene(b)
-		if err != nil || !reflect.DeepEqual(got.observed, seen) || !reflect.DeepEqual(got.state.Shards, r.state.Shards) ||
+		if err != nil || !reflect.DeepEqual(got.observed, observed) || !reflect.DeepEqual(got.state.Shards, r.state.Shards) ||
 			!reflect.DeepEqual(got.state.Groups, r.state.Groups) || !reflect.DeepEqual(got.state.Nodes, r.state.Nodes) {
 			t.Fatalf("%v: %+v", err, got)
 		}
@@ -218,7 +219,7 @@ func TestScenesRoundTrip(t *testing.T) {
 			}
 		}
 	}
-	if plain, packed := len(encodeScene(r.state, seen)), len(packScene(r.state, seen)); packed*2 > plain {
+	if plain, packed := len(encodeScene(r.state, observed)), len(packScene(r.state, observed)); packed*2 > plain {
 		t.Errorf("%d bytes were packed to %d, want at most half", plain, packed)
 	}
 }

@@ -50,14 +50,15 @@ type space struct {
 	released int64
 }
 
-// measure sets the capacity and the spare bytes. stored must be set.
+// measure sets the capacity and the spare bytes. The field stored must already be set.
 func (s *space) measure(d Disk) {
 	if d.Total == 0 {
 		s.spare = unlimited
 		return
 	}
 	free, total := int64(min(d.Free, unlimited)), int64(min(d.Total, unlimited))
-	// A laptop's disk may be 90 % full, and still have room for a thousand times the node's data.
+	// Do not count the space that other programs use as capacity. A laptop's disk may be 90 % full, and still have
+	// room for a thousand times the node's data.
 	s.capacity = max(1, min(total, 2*(s.stored+free)))
 	s.spare = free - max(int64((1-fillMax)*float64(s.capacity)), int64(min(d.Reserve, unlimited)))
 	s.lendable = int64(lendablePart * float64(free-int64(min(d.Reserve, unlimited))))
@@ -82,7 +83,7 @@ func (s *space) overfull() bool { return s.spare-s.assigned+s.released < 0 }
 // CheckRoom refuses an order that needs more room than the disks have: a move, a drain, or a higher
 // number of replicas. Other orders pass, and so do those that the state machine will refuse.
 func CheckRoom(s *State, o Observed, order Command) error {
-	var what string
+	var subject string
 	switch c := order.(type) {
 	case OrderMove:
 		return checkRoomForMove(s, o, c)
@@ -90,12 +91,12 @@ func CheckRoom(s *State, o Observed, order Command) error {
 		if n, _ := s.node(c.Node); c.Back || n.Drain {
 			return nil
 		}
-		what = "the replicas of " + subjectNode(c.Node)
+		subject = "the replicas of " + subjectNode(c.Node)
 	case Set:
 		if c.Name != SettingReplicas || c.Number <= s.Policy.Replicas {
 			return nil
 		}
-		what = "so many replicas"
+		subject = "so many replicas"
 	default:
 		return nil
 	}
@@ -105,7 +106,7 @@ func CheckRoom(s *State, o Observed, order Command) error {
 	}
 	if missing := newPlanner(after, o).missingBytes(); missing > 0 {
 		return Stalef("there is no room for %s: %s are missing on the disks, which are filled to at most %.0f %%. "+
-			"Add nodes, enlarge disks or delete data first", what, bytesize.Text(missing), 100*fillMax)
+			"Add nodes, enlarge disks or delete data first", subject, bytesize.Text(missing), 100*fillMax)
 	}
 	return nil
 }
@@ -133,34 +134,34 @@ func (p *planner) missingBytes() (missing int64) {
 		if g.Leaving {
 			continue
 		}
-		var taken []Site
+		var occupied []Site
 		for _, m := range g.Members {
 			if p.keeps(m.Node) {
-				taken = append(taken, Site{ID: m.Node, Zone: p.nodeUse(m.Node).zone})
+				occupied = append(occupied, Site{ID: m.Node, Zone: p.nodeUse(m.Node).zone})
 			}
 		}
 		bytes := p.bytesOf(g.ID)
 		for range p.lacks(g) {
-			free := slices.DeleteFunc(slices.Clone(p.live), func(s Site) bool { return isAmong(taken, s.ID) })
-			if len(free) == 0 {
+			candidates := slices.DeleteFunc(slices.Clone(p.live), func(s Site) bool { return isAmong(occupied, s.ID) })
+			if len(candidates) == 0 {
 				// The group lacks nodes, not disk space.
 				break
 			}
-			to := slices.MaxFunc(free, func(a, b Site) int { return cmp.Compare(p.nodeUse(a.ID).room(), p.nodeUse(b.ID).room()) })
-			roomy := slices.DeleteFunc(free, func(s Site) bool { return p.nodeUse(s.ID).room() < bytes })
-			if len(roomy) > 0 {
-				to = p.zoning.pickSites(roomy, taken, 1, func(a, b Site, _ []Site) int { return p.emptier(a, b) })[0]
+			to := slices.MaxFunc(candidates, func(a, b Site) int { return cmp.Compare(p.nodeUse(a.ID).room(), p.nodeUse(b.ID).room()) })
+			withRoom := slices.DeleteFunc(candidates, func(s Site) bool { return p.nodeUse(s.ID).room() < bytes })
+			if len(withRoom) > 0 {
+				to = p.zoning.pickSites(withRoom, occupied, 1, func(a, b Site, _ []Site) int { return p.emptier(a, b) })[0]
 			}
 			missing += max(0, bytes-max(0, p.nodeUse(to.ID).room()))
 			p.addLearner(g.ID, to.ID)
-			taken = append(taken, to)
+			occupied = append(occupied, to)
 		}
 	}
 	return missing
 }
 
-// gainers returns the nodes in to that are not in from. When a shard moves between the two groups, only these nodes
-// need the space permanently.
+// gainers returns the nodes of a target group that are not also nodes of the source group. When a shard moves
+// between the two groups, only these nodes need the space permanently.
 func gainers(to, from []raft.NodeID) []raft.NodeID {
 	return slices.DeleteFunc(slices.Clone(to), func(id raft.NodeID) bool { return slices.Contains(from, id) })
 }

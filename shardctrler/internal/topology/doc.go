@@ -20,12 +20,25 @@
 //   - [Group].Members are the replicas that nodes should run. The group's own log
 //     decides who votes; an [Observe] command reports it.
 //
+// # Terms
+//
+//   - An order is a command of an operator. Its receipt is its stored outcome.
+//   - A decision is a plan or an order. Its scene is the inputs that it was made from.
+//   - A draft is a State while a log entry is changing it.
+//   - The Birth of a new group gives it its first shards. The group is then born.
+//   - The epoch of a group numbers its memberships. The generation of a shard grows whenever another group serves it.
+//   - A pinned shard stays in the group to which an operator has moved it.
+//   - A hot group has had far more load than the others for some time.
+//   - A node that keeps failing is on probation: the planner avoids it. It is unfit if it also loses its replicas.
+//   - A site is a node with its zone, as a candidate for a replica.
+//   - A pass is one comparison of a group's replicas over all keys. A finding is damage that was found or repaired.
+//
 // # Invariants
 //
 //   - Applying the same log gives the same records on every replica, byte for byte.
-//     Nodes of neighbouring releases share one config group, so a change of what
-//     applying an entry stores, texts of events included, needs a new feature level:
-//     see levels.go. TestRecordsOfARelease checks this.
+//     Nodes of neighbouring releases share one config group, so any change to the stored
+//     result of an entry needs a new feature level, even a change to the text of an
+//     event: see levels.go. TestRecordsOfARelease checks this.
 //   - A published State is never modified.
 //   - An operation has an ID in the log before anything is sent. IDs only grow. An operation names the membership
 //     epoch or the shard generation that it was planned for, and is refused if that is outdated. So every step can

@@ -34,40 +34,40 @@ func (s *State) diffWithTable(g Group, c ReportShards) tableDiff {
 	moving, lost := s.MovingShards(), s.missing()
 	// A group that has not reported yet may have the shards that this group handed off.
 	_, unreported := s.Unreported(g.ID)
-	has := make(map[shardmap.ShardID]bool)
-	found := tableDiff{final: c.Epoch != 0 && c.Epoch == g.Epoch}
+	claimed := make(map[shardmap.ShardID]bool)
+	diff := tableDiff{final: c.Epoch != 0 && c.Epoch == g.Epoch}
 	for _, m := range moving {
-		found.final = found.final && m.From != g.ID && m.To != g.ID
+		diff.final = diff.final && m.From != g.ID && m.To != g.ID
 	}
-	waits := false
+	awaitsReport := false
 	for _, claim := range c.Shards {
 		if uint64(claim.Shard) >= uint64(len(s.Shards)) {
 			continue
 		}
-		has[claim.Shard] = true
-		at := s.Shards[claim.Shard]
-		_, moves := moving[claim.Shard]
+		claimed[claim.Shard] = true
+		assignment := s.Shards[claim.Shard]
+		_, isMoving := moving[claim.Shard]
 		switch {
-		case moves || claim.Serves && at.Group == g.ID && at.Generation == claim.Generation:
-		case claim.Serves && claim.Generation > at.Generation:
-			found.newer = append(found.newer, claim)
-		case claim.HandedOff && (at == shardmap.Assignment{Group: g.ID, Generation: claim.Generation} || lost[claim.Shard]):
-			waits = waits || unreported
+		case isMoving || claim.Serves && assignment.Group == g.ID && assignment.Generation == claim.Generation:
+		case claim.Serves && claim.Generation > assignment.Generation:
+			diff.newer = append(diff.newer, claim)
+		case claim.HandedOff && (assignment == shardmap.Assignment{Group: g.ID, Generation: claim.Generation} || lost[claim.Shard]):
+			awaitsReport = awaitsReport || unreported
 			if !unreported {
-				found.orphaned = append(found.orphaned, Claim{Shard: claim.Shard, Generation: at.Generation})
+				diff.orphaned = append(diff.orphaned, Claim{Shard: claim.Shard, Generation: assignment.Generation})
 			}
 		default:
-			found.final = false
+			diff.final = false
 		}
 	}
-	for i, at := range s.Shards {
+	for i, assignment := range s.Shards {
 		shard := shardmap.ShardID(i)
-		if _, moves := moving[shard]; at.Group == g.ID && !has[shard] && !moves {
-			found.missing = append(found.missing, shard)
+		if _, isMoving := moving[shard]; assignment.Group == g.ID && !claimed[shard] && !isMoving {
+			diff.missing = append(diff.missing, shard)
 		}
 	}
-	found.settled = found.final && !waits
-	return found
+	diff.settled = diff.final && !awaitsReport
+	return diff
 }
 
 // reportShards corrects the table from a group's report. The operation ends when the table reflects all the group's
@@ -79,45 +79,45 @@ func (d *draft) reportShards(c ReportShards) error {
 		return nil
 	}
 	g, _ := d.Group(b.Group)
-	found := d.diffWithTable(g, c)
-	d.takeShards(g.ID, found.newer)
+	diff := d.diffWithTable(g, c)
+	d.takeShards(g.ID, diff.newer)
 	// A copy that was handed off in a forgotten move is the best remaining copy. An operator may order the shard to
 	// be created again.
-	d.takeShards(g.ID, slices.DeleteFunc(slices.Clone(found.orphaned), func(c Claim) bool { return d.Shards[c.Shard].Group == g.ID }))
-	for _, c := range found.orphaned {
-		found.missing = withPin(found.missing, c.Shard)
+	d.takeShards(g.ID, slices.DeleteFunc(slices.Clone(diff.orphaned), func(c Claim) bool { return d.Shards[c.Shard].Group == g.ID }))
+	for _, c := range diff.orphaned {
+		diff.missing = withPin(diff.missing, c.Shard)
 	}
-	if !found.settled {
-		if u, _ := d.doubt(g.ID); found.final && !u.Told {
-			u.Group, u.Told = g.ID, true
-			d.putDoubt(u)
+	if !diff.settled {
+		if doubt, _ := d.doubt(g.ID); diff.final && !doubt.Told {
+			doubt.Group, doubt.Told = g.ID, true
+			d.putDoubt(doubt)
 		}
 		return nil
 	}
-	detail := fmt.Sprintf("%d of its shards were at other groups by the table", len(found.newer))
-	u := Doubt{Group: g.ID, Settled: true, Missing: found.missing}
-	d.putDoubt(u)
-	if len(u.Missing) == 0 {
+	detail := fmt.Sprintf("%d of its shards were at other groups by the table", len(diff.newer))
+	doubt := Doubt{Group: g.ID, Settled: true, Missing: diff.missing}
+	d.putDoubt(doubt)
+	if len(doubt.Missing) == 0 {
 		d.removeDoubt(g.ID)
 	} else {
-		detail += fmt.Sprintf("; shards %v are its by the table, and it does not serve them", u.Missing)
+		detail += fmt.Sprintf("; shards %v are its by the table, and it does not serve them", doubt.Missing)
 	}
 	d.endOperation(o, true, detail)
 	return nil
 }
 
 // takeShards records that a group serves shards, and assigns them to it.
-func (d *draft) takeShards(group raft.GroupID, later []Claim) {
-	if len(later) == 0 {
+func (d *draft) takeShards(group raft.GroupID, claims []Claim) {
+	if len(claims) == 0 {
 		return
 	}
 	config := d.Config()
 	owners := slices.Clone(d.assigned())
 	found := make(map[shardmap.ShardID]bool)
-	for _, claim := range later {
-		if before := d.Shards[claim.Shard].Group; before != group {
+	for _, claim := range claims {
+		if previousOwner := d.Shards[claim.Shard].Group; previousOwner != group {
 			// The previous owner may still serve its outdated copy.
-			d.addDoubt(before)
+			d.addDoubt(previousOwner)
 		}
 		d.setOwner(claim.Shard, shardmap.Assignment{Group: group, Generation: claim.Generation})
 		found[claim.Shard] = true
@@ -125,19 +125,19 @@ func (d *draft) takeShards(group raft.GroupID, later []Claim) {
 			owners[claim.Shard] = group
 		}
 	}
-	for _, u := range slices.Clone(d.Doubts) {
-		left := slices.DeleteFunc(slices.Clone(u.Missing), func(s shardmap.ShardID) bool { return found[s] })
-		if len(left) == len(u.Missing) {
+	for _, doubt := range slices.Clone(d.Doubts) {
+		stillMissing := slices.DeleteFunc(slices.Clone(doubt.Missing), func(s shardmap.ShardID) bool { return found[s] })
+		if len(stillMissing) == len(doubt.Missing) {
 			continue
 		}
-		u.Missing = left
-		if u.Settled && len(left) == 0 {
-			d.removeDoubt(u.Group)
+		doubt.Missing = stillMissing
+		if doubt.Settled && len(stillMissing) == 0 {
+			d.removeDoubt(doubt.Group)
 		} else {
-			d.putDoubt(u)
+			d.putDoubt(doubt)
 		}
 	}
-	reason := fmt.Sprintf("group %d has the latest of %d shards", group, len(later))
+	reason := fmt.Sprintf("group %d has the latest of %d shards", group, len(claims))
 	switch g, _ := d.Group(group); {
 	case len(owners) == 0:
 	case d.Has(protocol.Level2) && g.Leaving && len(d.servingGroups()) > 0:
@@ -158,45 +158,46 @@ func (d *draft) remakeShard(c RemakeShard) error {
 	if uint64(c.Shard) >= uint64(len(d.Shards)) {
 		return Invalidf("there is no shard %d: the shards are 0 to %d", c.Shard, len(d.Shards)-1)
 	}
-	at := d.Shards[c.Shard]
-	u, _ := d.doubt(at.Group)
-	to := at.Group
+	assignment := d.Shards[c.Shard]
+	doubt, _ := d.doubt(assignment.Group)
+	to := assignment.Group
 	switch {
-	case slices.Contains(u.Remake, c.Shard):
+	case slices.Contains(doubt.Remake, c.Shard):
 		// This is a retry of the same order.
 		return nil
-	case d.isLost(at.Group), at.Group == 0 && d.Has(protocol.Level2):
+	case d.isLost(assignment.Group), assignment.Group == 0 && d.Has(protocol.Level2):
 		// Group 0 means that no group has reported the shard since a recovery.
 		to = d.owners()[c.Shard]
-		if to == at.Group || d.isLost(to) {
+		if to == assignment.Group || d.isLost(to) {
 			return Stalef("shard %d is not assigned to another running group yet: try again in a moment", c.Shard)
 		}
-	case !slices.Contains(u.Missing, c.Shard):
-		return Stalef("shard %d is not known to be lost: it belongs to group %d. If all replicas of that group are lost, run `flotilla group remove %d` first", c.Shard, at.Group, at.Group)
+	case !slices.Contains(doubt.Missing, c.Shard):
+		return Stalef("shard %d is not known to be lost: it belongs to group %d. If all replicas of that group are lost, run `flotilla group remove %d` first", c.Shard, assignment.Group, assignment.Group)
 	}
-	if g, ok := d.Unreported(at.Group); ok {
+	if g, ok := d.Unreported(assignment.Group); ok {
 		return Stalef("group %d has not reported its shards since the recovery, and may have shard %d: bring the group back or recover it. If it is lost for good, run `flotilla group remove %d`", g, c.Shard, g)
 	}
-	if to != at.Group {
+	if to != assignment.Group {
 		d.forgetMove(c.Shard)
 		// The lost group must be checked if it comes back.
-		d.addDoubt(at.Group)
+		d.addDoubt(assignment.Group)
 	}
-	d.setOwner(c.Shard, shardmap.Assignment{Group: to, Generation: at.Generation + remadeGenerations})
-	u, _ = d.doubt(to)
-	u.Group = to
-	u.Remake = withPin(u.Remake, c.Shard)
-	u.Settled = false
-	d.putDoubt(u)
+	d.setOwner(c.Shard, shardmap.Assignment{Group: to, Generation: assignment.Generation + remadeGenerations})
+	doubt, _ = d.doubt(to)
+	doubt.Group = to
+	doubt.Remake = withPin(doubt.Remake, c.Shard)
+	doubt.Settled = false
+	d.putDoubt(doubt)
 	d.addEvent("remake-shard", subjectShard(c.Shard), fmt.Sprintf("an operator has it begin without keys at group %d: nobody has them any more", to))
 	return nil
 }
 
-// Unreported returns a group that has not reported its shards yet, ignoring the group except.
+// Unreported returns a group that has not reported its shards yet. It ignores the group that is given as the
+// argument.
 func (s *State) Unreported(except raft.GroupID) (raft.GroupID, bool) {
-	for _, u := range s.Doubts {
-		if u.Group != except && !u.Settled && !u.Told && len(u.Remake) == 0 && !s.isLost(u.Group) {
-			return u.Group, true
+	for _, doubt := range s.Doubts {
+		if doubt.Group != except && !doubt.Settled && !doubt.Told && len(doubt.Remake) == 0 && !s.isLost(doubt.Group) {
+			return doubt.Group, true
 		}
 	}
 	return 0, false
@@ -210,7 +211,7 @@ func (s *State) isLost(id raft.GroupID) bool {
 
 // forgetMove ends the move of a shard whose source is lost.
 func (d *draft) forgetMove(shard shardmap.ShardID) {
-	if m, moves := d.moveOf(shard); moves {
+	if m, isMoving := d.moveOf(shard); isMoving {
 		m.State, m.Ended = MoveCancelled, d.Time
 		d.putMove(m)
 		d.addMoveEvent(m, "move-forgotten", "the shard begins without keys")
@@ -220,9 +221,9 @@ func (d *draft) forgetMove(shard shardmap.ShardID) {
 // addDoubt makes a group report its shards, even if it has done so before.
 func (d *draft) addDoubt(id raft.GroupID) {
 	if _, exists := d.Group(id); exists {
-		u, _ := d.doubt(id)
-		u.Group, u.Settled, u.Told = id, false, false
-		d.putDoubt(u)
+		doubt, _ := d.doubt(id)
+		doubt.Group, doubt.Settled, doubt.Told = id, false, false
+		d.putDoubt(doubt)
 	}
 }
 
@@ -232,20 +233,20 @@ func (d *draft) addDoubt(id raft.GroupID) {
 func (s *State) SettleTable(group raft.GroupID) (table []shardmap.Assignment, remake []shardmap.ShardID) {
 	table = make([]shardmap.Assignment, len(s.Shards))
 	moving := s.MovingShards()
-	for i, at := range s.Shards {
-		if m, moves := moving[shardmap.ShardID(i)]; !moves || m.To == group && m.State == MoveOrdered {
-			table[i] = at
+	for i, assignment := range s.Shards {
+		if m, isMoving := moving[shardmap.ShardID(i)]; !isMoving || m.To == group && m.State == MoveOrdered {
+			table[i] = assignment
 		}
 	}
-	u, _ := s.doubt(group)
-	return table, u.Remake
+	doubt, _ := s.doubt(group)
+	return table, doubt.Remake
 }
 
 // IsNews reports whether the response to a Settle would change the state.
 func (s *State) IsNews(settle Operation, c ReportShards) bool {
 	id, _ := settle.Group()
 	g, _ := s.Group(id)
-	u, _ := s.doubt(id)
-	found := s.diffWithTable(g, c)
-	return found.settled || len(found.newer) > 0 || !u.Told && found.final
+	doubt, _ := s.doubt(id)
+	diff := s.diffWithTable(g, c)
+	return diff.settled || len(diff.newer) > 0 || !doubt.Told && diff.final
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// recovered makes a group continue from an earlier state, and asks it for its shards.
-func (r *run) recovered(t *testing.T, id raft.GroupID) OperationID {
+// recoverGroup makes a group continue from an earlier state, and asks it for its shards.
+func (r *run) recoverGroup(t *testing.T, id raft.GroupID) OperationID {
 	t.Helper()
 	g, _ := r.state.Group(id)
 	for _, m := range g.Members[1:] {
@@ -24,10 +24,10 @@ func (r *run) recovered(t *testing.T, id raft.GroupID) OperationID {
 	return o.ID
 }
 
-// claims returns the shards that the table assigns to a group, without the shard except.
-func (r *run) claims(id raft.GroupID, except shardmap.ShardID) (claims []Claim) {
+// claims returns the shards that the table assigns to a group, except for the skipped shard.
+func (r *run) claims(id raft.GroupID, skipped shardmap.ShardID) (claims []Claim) {
 	for _, shard := range r.state.ShardsOf(id) {
-		if shard != except {
+		if shard != skipped {
 			claims = append(claims, Claim{Shard: shard, Generation: r.state.Shards[shard].Generation, Serves: true})
 		}
 	}
@@ -51,11 +51,11 @@ func TestAMoveHearsThatItsSourceWentBack(t *testing.T) {
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
 	id := r.must(t, OrderMove{Shard: 0, To: to}).(Ordered).Move
 	r.must(t, ReportMove{Move: id, State: MoveServed, Bytes: -1})
-	settle := r.recovered(t, from)
+	settle := r.recoverGroup(t, from)
 	g, _ := r.state.Group(from)
 	// The source was rolled back to before the hand-off.
-	has := append([]Claim{{Shard: 0, Generation: 1, Serves: true}}, r.claims(from, 0)...)
-	r.apply(ReportShards{Operation: settle, Epoch: g.Epoch, Shards: has})
+	claims := append([]Claim{{Shard: 0, Generation: 1, Serves: true}}, r.claims(from, 0)...)
+	r.apply(ReportShards{Operation: settle, Epoch: g.Epoch, Shards: claims})
 	if !r.state.Unsettled(from) {
 		t.Errorf("the source is settled too early; doubts: %+v", r.state.Doubts)
 	}
@@ -71,7 +71,7 @@ func TestAMoveEndsWhoseTargetWentBack(t *testing.T) {
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
 	id := r.must(t, OrderMove{Shard: 0, To: to}).(Ordered).Move
 	r.must(t, ReportMove{Move: id, State: MoveServed, Bytes: -1})
-	settle := r.recovered(t, to)
+	settle := r.recoverGroup(t, to)
 	g, _ := r.state.Group(to)
 	r.apply(ReportShards{Operation: settle, Epoch: g.Epoch, Shards: r.claims(to, 0)})
 	// The source has deleted its copy, so the import cannot start over.
@@ -87,8 +87,8 @@ func TestAMoveEndsWhoseTargetWentBack(t *testing.T) {
 func TestAnOldCopyIsInNoMovesWay(t *testing.T) {
 	r := afterBringUp(t)
 	a, b := r.state.Shards[0].Group, r.state.Shards[1].Group
-	away := r.must(t, OrderMove{Shard: 0, To: b}).(Ordered).Move
-	r.must(t, ReportMove{Move: away, State: MoveDone, Bytes: -1})
+	firstMove := r.must(t, OrderMove{Shard: 0, To: b}).(Ordered).Move
+	r.must(t, ReportMove{Move: firstMove, State: MoveDone, Bytes: -1})
 	r.must(t, OrderMove{Shard: 0, To: a})
 	for group, want := range map[raft.GroupID]raft.GroupID{a: b, b: 0} {
 		if table, _ := r.state.SettleTable(group); table[0].Group != want {
@@ -97,14 +97,14 @@ func TestAnOldCopyIsInNoMovesWay(t *testing.T) {
 	}
 }
 
-// settleGroup asks a group for its shards. The group reports what the table says, without the shard except, plus
-// the claims in has.
-func (r *run) settleGroup(t *testing.T, id raft.GroupID, except shardmap.ShardID, has ...Claim) {
+// settleGroup asks a group for its shards. The group reports the shards that the table assigns to it, except for
+// the skipped shard. It also reports the given claims.
+func (r *run) settleGroup(t *testing.T, id raft.GroupID, skipped shardmap.ShardID, claims ...Claim) {
 	t.Helper()
 	r.must(t, Commit{Operations: []Operation{{Body: Settle{Group: id}}}})
 	o, _ := r.state.PendingFor(id)
 	g, _ := r.state.Group(id)
-	r.must(t, ReportShards{Operation: o.ID, Epoch: g.Epoch, Shards: append(has, r.claims(id, except)...)})
+	r.must(t, ReportShards{Operation: o.ID, Epoch: g.Epoch, Shards: append(claims, r.claims(id, skipped)...)})
 }
 
 // Two groups and the table were rolled back to different times. The group with the older copy reports first, and
@@ -115,8 +115,8 @@ func TestAnOlderCopyIsFoundLater(t *testing.T) {
 	r.must(t, TakeOver{ClusterID: "new", From: r.state.ClusterID})
 	r.settleGroup(t, a, 0, Claim{Shard: 0, Generation: 1, Serves: true})
 	r.settleGroup(t, b, 0, Claim{Shard: 0, Generation: 2, Serves: true})
-	if at := r.state.Shards[0]; at.Group != b || at.Generation != 2 {
-		t.Fatalf("the shard is assigned to %+v, want the newer copy", at)
+	if assignment := r.state.Shards[0]; assignment.Group != b || assignment.Generation != 2 {
+		t.Fatalf("the shard is assigned to %+v, want the newer copy", assignment)
 	}
 	if !r.state.Unsettled(a) {
 		t.Errorf("group %d is not checked again, and would keep serving its old copy", a)
@@ -141,8 +141,8 @@ func TestWhatSomebodyMayHaveIsNotRemade(t *testing.T) {
 	if x, err := ExplainDecision(r.state, r.state.LastDecision); err != nil || !strings.HasSuffix(x.Facts[0], ": shard remake 0") {
 		t.Errorf("the order is explained as %+v, %v", x, err)
 	}
-	if at := r.state.Shards[0]; at.Group != a || at.Generation < 100 {
-		t.Errorf("the shard is assigned to %+v, but an old map may name group %d in a later generation", at, b)
+	if assignment := r.state.Shards[0]; assignment.Group != a || assignment.Generation < 100 {
+		t.Errorf("the shard is assigned to %+v, but an old map may name group %d in a later generation", assignment, b)
 	}
 	r.settleGroup(t, a, 0, Claim{Shard: 0, Generation: r.state.Shards[0].Generation, Serves: true})
 	if len(r.state.Doubts) > 0 {
@@ -162,29 +162,29 @@ func TestAGroupThatIsLostWhole(t *testing.T) {
 		r.must(t, Finish{Operation: o.ID, Done: true})
 	}
 	groups := r.state.replicaGroups()
-	gone := groups[slices.IndexFunc(groups, func(g Group) bool { return g.Members[0].Node == 2 })].ID
+	lostGroup := groups[slices.IndexFunc(groups, func(g Group) bool { return g.Members[0].Node == 2 })].ID
 	r.must(t, Commit{Operations: []Operation{{Body: SetNodeState{2, shardmap.NodeDown}}}})
-	lost := r.state.ShardsOf(gone)
+	lost := r.state.ShardsOf(lostGroup)
 	r.refuses(t, RemakeShard{Shard: lost[0]}, "group remove")
-	r.must(t, RemoveGroup{Group: gone})
+	r.must(t, RemoveGroup{Group: lostGroup})
 	// Start the moves out of the lost group.
 	for _, o := range Plan(r.state, Observed{}) {
-		if _, is := o.Body.(StartMove); is {
+		if _, ok := o.Body.(StartMove); ok {
 			r.must(t, Commit{Operations: []Operation{o}})
 		}
 	}
 	for _, shard := range lost {
 		r.must(t, RemakeShard{Shard: shard})
 	}
-	for _, u := range r.state.Doubts {
-		if u.Group != gone {
-			r.settleGroup(t, u.Group, 99)
+	for _, doubt := range r.state.Doubts {
+		if doubt.Group != lostGroup {
+			r.settleGroup(t, doubt.Group, 99)
 		}
 	}
-	if n := len(r.state.ShardsOf(gone)); n > 0 || len(r.state.MovingShards()) > 0 {
+	if n := len(r.state.ShardsOf(lostGroup)); n > 0 || len(r.state.MovingShards()) > 0 {
 		t.Errorf("%d shards are left, and these are moving: %+v", n, r.state.MovingShards())
 	}
-	r.must(t, Commit{Operations: []Operation{{Body: DestroyGroup{Group: gone}}}})
+	r.must(t, Commit{Operations: []Operation{{Body: DestroyGroup{Group: lostGroup}}}})
 	if len(r.state.Doubts) > 0 {
 		t.Errorf("got the doubts %+v, want none", r.state.Doubts)
 	}
@@ -218,11 +218,11 @@ func TestAShardThatWasHandedOffToNobody(t *testing.T) {
 			r.settleGroup(t, b, 0)
 		}
 		r.must(t, RemakeShard{Shard: 0})
-		at := r.state.Shards[0]
-		if _, anew := r.state.SettleTable(a); at.Group != a || len(anew) != 1 {
-			t.Fatalf("the shard is assigned to %+v, and the shards to remake are %v", at, anew)
+		assignment := r.state.Shards[0]
+		if _, remake := r.state.SettleTable(a); assignment.Group != a || len(remake) != 1 {
+			t.Fatalf("the shard is assigned to %+v, and the shards to remake are %v", assignment, remake)
 		}
-		r.settleGroup(t, a, 0, Claim{Shard: 0, Generation: at.Generation, Serves: true})
+		r.settleGroup(t, a, 0, Claim{Shard: 0, Generation: assignment.Generation, Serves: true})
 		if len(r.state.Doubts) > 0 {
 			t.Errorf("got the doubts %+v, want none", r.state.Doubts)
 		}
@@ -247,8 +247,8 @@ func TestTwoGroupsThatHandedOffToNobody(t *testing.T) {
 		}
 	}
 	for _, g := range groups {
-		if u, _ := r.state.doubt(g.ID); !u.Settled || !slices.Equal(u.Missing, []shardmap.ShardID{shards[g.ID]}) {
-			t.Errorf("group %d is not settled after two reports: %+v", g.ID, u)
+		if doubt, _ := r.state.doubt(g.ID); !doubt.Settled || !slices.Equal(doubt.Missing, []shardmap.ShardID{shards[g.ID]}) {
+			t.Errorf("group %d is not settled after two reports: %+v", g.ID, doubt)
 		}
 		r.must(t, RemakeShard{Shard: shards[g.ID]})
 	}

@@ -19,9 +19,9 @@ type rolledBack struct {
 	run
 	truth *State
 	// answer is the result of the last command.
-	answer any
-	given  map[raft.GroupID]raft.ReplicaID
-	leads  map[raft.GroupID]raft.NodeID
+	answer         any
+	lastReplicaIDs map[raft.GroupID]raft.ReplicaID
+	leaders        map[raft.GroupID]raft.NodeID
 }
 
 func (w *rolledBack) must(c Command) {
@@ -44,14 +44,14 @@ func (w *rolledBack) observe() Observed {
 		}
 	}
 	for _, g := range w.truth.Groups {
-		seen := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Members[0].Node}
+		observed := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Members[0].Node}
 		for _, m := range g.Members {
-			if m.Node == w.leads[g.ID] {
-				seen.Leader = m.Node
+			if m.Node == w.leaders[g.ID] {
+				observed.Leader = m.Node
 			}
-			seen.Members = append(seen.Members, ObservedMember{Member: m})
+			observed.Members = append(observed.Members, ObservedMember{Member: m})
 		}
-		o.Groups = append(o.Groups, seen)
+		o.Groups = append(o.Groups, observed)
 	}
 	return o
 }
@@ -65,7 +65,7 @@ func (w *rolledBack) turn() (busy bool) {
 	}
 	for _, c := range commands {
 		w.must(c)
-		if planned, is := c.(Commit); is {
+		if planned, ok := c.(Commit); ok {
 			for i, err := range w.answer.(Committed).Refused {
 				if err != nil {
 					w.Fatalf("the plan's own operation %+v was refused: %v", planned.Operations[i], err)
@@ -92,9 +92,9 @@ func (w *rolledBack) carryOut(op Operation) {
 	switch b := op.Body.(type) {
 	case Settle:
 		c := ReportShards{Operation: op.ID, Epoch: g.Epoch}
-		for i, at := range w.truth.Shards {
-			if at.Group == id {
-				c.Shards = append(c.Shards, Claim{Shard: shardmap.ShardID(i), Generation: at.Generation, Serves: true})
+		for i, assignment := range w.truth.Shards {
+			if assignment.Group == id {
+				c.Shards = append(c.Shards, Claim{Shard: shardmap.ShardID(i), Generation: assignment.Generation, Serves: true})
 			}
 		}
 		if w.state.IsNews(op, c) {
@@ -103,16 +103,16 @@ func (w *rolledBack) carryOut(op Operation) {
 	case ChangeMembership:
 		for _, m := range b.Members {
 			known := slices.ContainsFunc(g.Members, func(o shardmap.Member) bool { return o.Replica == m.Replica && o.Node == m.Node })
-			if !known && m.Replica <= w.given[id] {
-				w.Fatalf("group %d: replica id %d is given again; %d were", id, m.Replica, w.given[id])
+			if !known && m.Replica <= w.lastReplicaIDs[id] {
+				w.Fatalf("group %d: replica ID %d is used again; the highest so far was %d", id, m.Replica, w.lastReplicaIDs[id])
 			}
-			w.given[id] = max(w.given[id], m.Replica)
+			w.lastReplicaIDs[id] = max(w.lastReplicaIDs[id], m.Replica)
 		}
 		g.Members, g.Epoch = slices.Clone(b.Members), b.Epoch+1
 		i := slices.IndexFunc(w.truth.Groups, func(o Group) bool { return o.ID == id })
 		w.truth.Groups[i] = g
 	case TransferLeader:
-		w.leads[id] = b.To
+		w.leaders[id] = b.To
 		w.must(Finish{Operation: op.ID, Done: exists})
 	default:
 		w.must(Finish{Operation: op.ID, Done: exists})
@@ -134,24 +134,24 @@ func (w *rolledBack) checkReplicas() {
 // replica counts as removed, no ID is used twice, and in the end the table matches the groups.
 func TestAConfigGroupThatWentBack(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		before := newPlanWorld(t)
+		world := newPlanWorld(t)
 		for i := range 4 {
-			before.apply(Register{Registration: registrationOf(fmt.Sprint("first", i))})
+			world.apply(Register{Registration: registrationOf(fmt.Sprint("first", i))})
 		}
-		before.settle()
-		then, thenIndex := before.state, before.index
+		world.settle()
+		oldState, oldIndex := world.state, world.index
 		forgotten := rapid.IntRange(0, 12).Draw(t, "forgotten")
 		for i := range 12 {
 			if i == 12-forgotten {
-				then, thenIndex = before.state, before.index
+				oldState, oldIndex = world.state, world.index
 			}
-			before.event(i)
-			clear(before.dead)
-			before.settle()
+			world.event(i)
+			clear(world.dead)
+			world.settle()
 		}
-		truth := *before.state
+		truth := *world.state
 		truth.Groups, truth.Shards = slices.Clone(truth.Groups), slices.Clone(truth.Shards)
-		w := &rolledBack{T: t, run: run{state: then, index: thenIndex}, truth: &truth, given: before.given, leads: make(map[raft.GroupID]raft.NodeID)}
+		w := &rolledBack{T: t, run: run{state: oldState, index: oldIndex}, truth: &truth, lastReplicaIDs: world.lastReplicaIDs, leaders: make(map[raft.GroupID]raft.NodeID)}
 
 		takeOver := TakeOver{ClusterID: "new", From: "cluster", Floor: 1 << 30}
 		if _, refused := w.apply(TakeOver{ClusterID: "new", From: "another"}).(error); !refused {
@@ -182,8 +182,8 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 			t.Fatalf("the table is %v, the shards are %v; doubts %+v", w.state.Shards, truth.Shards, w.state.Doubts)
 		}
 		for _, g := range truth.Groups {
-			if has, _ := w.state.Group(g.ID); !SameMembers(has.Members, SortedMembers(g.Members)) {
-				t.Fatalf("group %d has the members %s, but the state says %s", g.ID, membersText(g.Members), membersText(has.Members))
+			if recorded, _ := w.state.Group(g.ID); !SameMembers(recorded.Members, SortedMembers(g.Members)) {
+				t.Fatalf("group %d has the members %s, but the state says %s", g.ID, membersText(g.Members), membersText(recorded.Members))
 			}
 		}
 		if len(w.state.Doubts) > 0 {

@@ -38,8 +38,8 @@ func newDraft(s *State, index raft.Index, stamp int64) *draft {
 // it does if the clocks were ahead and have been corrected. Future times in the live records are then reset to the
 // present, so that nothing appears to have begun in the future.
 func (d *draft) setTime(stamp int64) {
-	ahead := d.Time - stamp
-	if !d.Has(protocol.Level2) || ahead <= clockSlack {
+	aheadMs := d.Time - stamp
+	if !d.Has(protocol.Level2) || aheadMs <= clockSlack {
 		d.Time = max(d.Time, stamp)
 		return
 	}
@@ -63,9 +63,9 @@ func (d *draft) setTime(stamp int64) {
 		}
 	}
 	d.setFailuresBack()
-	d.setChecksBack(ahead)
+	d.setChecksBack(aheadMs)
 	d.addEvent("clocks-set-back", "cluster", fmt.Sprintf("the clocks were ahead by %v and are right again: the times of events before this one may be too late by that",
-		time.Duration(ahead)*time.Millisecond))
+		time.Duration(aheadMs)*time.Millisecond))
 }
 
 // clockSlack is how far a stamp may be behind State.Time before the clocks count as corrected. The clocks of two
@@ -185,8 +185,8 @@ func (d *draft) setOwner(shard shardmap.ShardID, a shardmap.Assignment) {
 
 // addConfig appends a config, and deletes the oldest if there are too many.
 func (d *draft) addConfig(reason string, owners []raft.GroupID, pinned []shardmap.ShardID) {
-	if before := d.Config(); before.Expected.Group != 0 && !before.Noted {
-		d.addEvent(NoteEffect{}.Kind(), "cluster", fmt.Sprintf("config %d was replaced before it was known what it brought", before.Num))
+	if previous := d.Config(); previous.Expected.Group != 0 && !previous.Noted {
+		d.addEvent(NoteEffect{}.Kind(), "cluster", fmt.Sprintf("config %d was replaced before it was known what it brought", previous.Num))
 	}
 	c := Config{Num: d.Config().Num + 1, Created: d.Time, Reason: clip(reason), Owners: owners, Pinned: pinned}
 	for _, g := range d.replicaGroups() {
@@ -237,8 +237,8 @@ func (d *draft) dropQueued(owners []raft.GroupID) {
 
 func (d *draft) putMove(m Move) { put(d, &d.Moves, m) }
 
-func (d *draft) putDoubt(u Doubt) {
-	put(d, &d.Doubts, u)
+func (d *draft) putDoubt(doubt Doubt) {
+	put(d, &d.Doubts, doubt)
 	// A new map makes the nodes ask again whether their replicas were removed.
 	d.mapChanged()
 }

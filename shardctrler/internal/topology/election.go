@@ -24,25 +24,25 @@ func newLeaderBalancer(cores func(raft.NodeID) float64) *leaderBalancer {
 	return &leaderBalancer{led: make(map[raft.NodeID]float64), cores: cores}
 }
 
-// add adds a group with its current leader. A leader that is not among nodes will be replaced.
-func (e *leaderBalancer) add(nodes []raft.NodeID, leader raft.NodeID) {
+// add adds a group with its current leader. A leader that is not among the given nodes will be replaced.
+func (lb *leaderBalancer) add(nodes []raft.NodeID, leader raft.NodeID) {
 	if slices.Contains(nodes, leader) {
-		e.led[leader]++
+		lb.led[leader]++
 	} else {
 		leader = 0
 	}
-	e.groups = append(e.groups, nodes)
-	e.leaders = append(e.leaders, leader)
+	lb.groups = append(lb.groups, nodes)
+	lb.leaders = append(lb.leaders, leader)
 }
 
 // fill gives each group without a leader the candidate that leads the fewest groups.
-func (e *leaderBalancer) fill() {
-	for g, nodes := range e.groups {
-		if e.leaders[g] == 0 {
-			e.leaders[g] = slices.MinFunc(nodes, func(a, b raft.NodeID) int {
-				return cmp.Or(cmp.Compare(e.loadIfTaking(a), e.loadIfTaking(b)), cmp.Compare(a, b))
+func (lb *leaderBalancer) fill() {
+	for g, nodes := range lb.groups {
+		if lb.leaders[g] == 0 {
+			lb.leaders[g] = slices.MinFunc(nodes, func(a, b raft.NodeID) int {
+				return cmp.Or(cmp.Compare(lb.loadIfTaking(a), lb.loadIfTaking(b)), cmp.Compare(a, b))
 			})
-			e.led[e.leaders[g]]++
+			lb.led[lb.leaders[g]]++
 		}
 	}
 }
@@ -53,52 +53,52 @@ const leadMargin = 0.75
 
 // loadIfTaking and loadIfGiving measure how busy a node is. A node may pass a leadership to another if its
 // loadIfGiving is above the other's loadIfTaking. A node that leads nothing accepts from any node.
-func (e *leaderBalancer) loadIfTaking(n raft.NodeID) float64 {
-	if e.led[n] == 0 {
+func (lb *leaderBalancer) loadIfTaking(n raft.NodeID) float64 {
+	if lb.led[n] == 0 {
 		return 0
 	}
-	return (e.led[n] + leadMargin) / e.cores(n)
+	return (lb.led[n] + leadMargin) / lb.cores(n)
 }
 
-func (e *leaderBalancer) loadIfGiving(n raft.NodeID) float64 {
-	return (e.led[n] - leadMargin) / e.cores(n)
+func (lb *leaderBalancer) loadIfGiving(n raft.NodeID) float64 {
+	return (lb.led[n] - leadMargin) / lb.cores(n)
 }
 
 // balance passes leaderships from the busiest nodes to less busy ones, through a chain of groups if necessary. When
 // no such chain is left, the assignment is optimal.
-func (e *leaderBalancer) balance() {
+func (lb *leaderBalancer) balance() {
 	// byLeader holds the sorted indexes of the groups that each node leads.
 	byLeader := make(map[raft.NodeID][]int)
-	for g, leader := range e.leaders {
+	for g, leader := range lb.leaders {
 		byLeader[leader] = append(byLeader[leader], g)
 	}
-	for e.improve(byLeader) {
+	for lb.improve(byLeader) {
 	}
 }
 
 // improve passes one leadership on, over the shortest chain of groups. It reports whether there was a chain.
-func (e *leaderBalancer) improve(byLeader map[raft.NodeID][]int) bool {
-	givers := slices.DeleteFunc(slices.Collect(maps.Keys(byLeader)), func(n raft.NodeID) bool { return e.led[n] < 2 })
+func (lb *leaderBalancer) improve(byLeader map[raft.NodeID][]int) bool {
+	givers := slices.DeleteFunc(slices.Collect(maps.Keys(byLeader)), func(n raft.NodeID) bool { return lb.led[n] < 2 })
 	slices.SortFunc(givers, func(a, b raft.NodeID) int {
-		return cmp.Or(cmp.Compare(e.loadIfGiving(b), e.loadIfGiving(a)), cmp.Compare(a, b))
+		return cmp.Or(cmp.Compare(lb.loadIfGiving(b), lb.loadIfGiving(a)), cmp.Compare(a, b))
 	})
-	// through records the group through which each node was reached. Nodes that the search from a busier node has
+	// reachedVia records the group through which each node was reached. Nodes that the search from a busier node has
 	// already visited need not be searched again.
-	through := make(map[raft.NodeID]int)
+	reachedVia := make(map[raft.NodeID]int)
 	for _, from := range givers {
-		if _, searched := through[from]; searched {
+		if _, searched := reachedVia[from]; searched {
 			continue
 		}
-		through[from] = -1
+		reachedVia[from] = -1
 		for queue := []raft.NodeID{from}; len(queue) > 0; queue = queue[1:] {
-			if e.loadIfTaking(queue[0]) < e.loadIfGiving(from) {
-				e.pass(from, queue[0], through, byLeader)
+			if lb.loadIfTaking(queue[0]) < lb.loadIfGiving(from) {
+				lb.pass(from, queue[0], reachedVia, byLeader)
 				return true
 			}
 			for _, g := range byLeader[queue[0]] {
-				for _, next := range e.groups[g] {
-					if _, seen := through[next]; !seen {
-						through[next] = g
+				for _, next := range lb.groups[g] {
+					if _, seen := reachedVia[next]; !seen {
+						reachedVia[next] = g
 						queue = append(queue, next)
 					}
 				}
@@ -108,17 +108,17 @@ func (e *leaderBalancer) improve(byLeader map[raft.NodeID][]int) bool {
 	return false
 }
 
-// pass moves a leadership along the chain that improve has found.
-func (e *leaderBalancer) pass(from, to raft.NodeID, through map[raft.NodeID]int, byLeader map[raft.NodeID][]int) {
-	e.led[from]--
-	e.led[to]++
-	for at := to; at != from; {
-		g := through[at]
-		before := e.leaders[g]
-		e.leaders[g] = at
-		byLeader[before] = slices.DeleteFunc(byLeader[before], func(led int) bool { return led == g })
-		i, _ := slices.BinarySearch(byLeader[at], g)
-		byLeader[at] = slices.Insert(byLeader[at], i, g)
-		at = before
+// pass moves a leadership along the chain that the method improve has found.
+func (lb *leaderBalancer) pass(from, to raft.NodeID, reachedVia map[raft.NodeID]int, byLeader map[raft.NodeID][]int) {
+	lb.led[from]--
+	lb.led[to]++
+	for node := to; node != from; {
+		g := reachedVia[node]
+		previousLeader := lb.leaders[g]
+		lb.leaders[g] = node
+		byLeader[previousLeader] = slices.DeleteFunc(byLeader[previousLeader], func(group int) bool { return group == g })
+		i, _ := slices.BinarySearch(byLeader[node], g)
+		byLeader[node] = slices.Insert(byLeader[node], i, g)
+		node = previousLeader
 	}
 }

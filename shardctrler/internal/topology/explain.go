@@ -36,7 +36,7 @@ type Candidate struct {
 // explainedEvents is how many events an explanation shows.
 const explainedEvents = 20
 
-func (x *Explanation) fact(format string, args ...any) {
+func (x *Explanation) addFact(format string, args ...any) {
 	x.Facts = append(x.Facts, fmt.Sprintf(format, args...))
 }
 
@@ -48,8 +48,8 @@ func (c *Candidate) con(format string, args ...any) {
 	c.Against = append(c.Against, fmt.Sprintf(format, args...))
 }
 
-// events adds the latest events of the subject.
-func (x *Explanation) events(s *State) {
+// addEvents adds the latest events of the subject.
+func (x *Explanation) addEvents(s *State) {
 	for _, e := range s.Events {
 		if e.Subject == x.Subject {
 			x.Events = append(x.Events, e)
@@ -64,48 +64,48 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 		return nil, Invalidf("there is no shard %d: the shards are 0 to %d", shard, len(s.Shards)-1)
 	}
 	x := &Explanation{Subject: subjectShard(shard)}
-	at := s.Shards[shard]
+	assignment := s.Shards[shard]
 	if len(s.Configs) == 0 {
-		x.fact("no group serves it yet: groups are created when %d nodes are up", s.Policy.Replicas)
+		x.addFact("no group serves it yet: groups are created when %d nodes are up", s.Policy.Replicas)
 		return x, nil
 	}
 	config := s.Config()
 	config.Owners = s.owners()
 	assigned := config.Owners[shard]
-	since, known := s.assignedSince(shard)
-	x.fact("it is in group %d (generation %d)", at.Group, at.Generation)
+	assigningConfig, known := s.assignedSince(shard)
+	x.addFact("it is in group %d (generation %d)", assignment.Group, assignment.Generation)
 	if known {
-		x.fact("it has been assigned to group %d since config %d (%s): %s", assigned, since.Num, TimeText(since.Created), since.Reason)
+		x.addFact("it has been assigned to group %d since config %d (%s): %s", assigned, assigningConfig.Num, TimeText(assigningConfig.Created), assigningConfig.Reason)
 	} else {
-		x.fact("it has been assigned to group %d since config %d or earlier; the reason is no longer stored", assigned, since.Num)
+		x.addFact("it has been assigned to group %d since config %d or earlier; the reason is no longer stored", assigned, assigningConfig.Num)
 	}
 	_, pinned := slices.BinarySearch(config.Pinned, shard)
 	if pinned {
-		x.fact("an operator pinned it to group %d: it stays there until it is unpinned or the group is removed", assigned)
+		x.addFact("an operator pinned it to group %d: it stays there until it is unpinned or the group is removed", assigned)
 	}
 	if m, moving := s.moveOf(shard); moving {
-		x.fact("move %d from group %d to group %d is under way (%v): %s", m.ID, m.From, m.To, m.State, m.Reason)
+		x.addFact("move %d from group %d to group %d is under way (%v): %s", m.ID, m.From, m.To, m.State, m.Reason)
 		if m.Stalled {
-			x.fact("the move has made no progress for %v: see `flotilla move list` for what it waits for", StalledAfter)
+			x.addFact("the move has made no progress for %v: see `flotilla move list` for what it waits for", StalledAfter)
 		}
-	} else if stalled := s.stalledGroups(); at.Group != assigned && (stalled[at.Group] || stalled[assigned]) {
-		x.fact("its move waits, because another move from or to one of its groups makes no progress: see `flotilla move list`")
-	} else if at.Group != assigned {
-		x.fact("its move is not planned yet: at most %d moves are planned at a time", movesMax)
+	} else if stalled := s.stalledGroups(); assignment.Group != assigned && (stalled[assignment.Group] || stalled[assigned]) {
+		x.addFact("its move waits, because another move from or to one of its groups makes no progress: see `flotilla move list`")
+	} else if assignment.Group != assigned {
+		x.addFact("its move is not planned yet: at most %d moves are planned at a time", movesMax)
 	}
 	p := newPlanner(s, o)
 	if bytes := p.sizes.bytes[shard]; bytes > 0 {
-		x.fact("it takes about %s on each disk, and the usual shard %s", bytesize.Text(bytes), bytesize.Text(p.sizes.usual))
+		x.addFact("it takes about %s on each disk, and the usual shard %s", bytesize.Text(bytes), bytesize.Text(p.sizes.usual))
 	}
-	shardLoad, groupLoad := x.load(s, p, shard)
-	has := make(map[raft.GroupID]int)
+	shardLoad, groupLoad := x.addLoad(s, p, shard)
+	shardCounts := make(map[raft.GroupID]int)
 	for _, g := range config.Owners {
-		has[g]++
+		shardCounts[g]++
 	}
 	quota := shardQuotas(config.Owners, config.Pinned, s.servingGroups())
 	for _, g := range s.replicaGroups() {
 		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == assigned}
-		n := has[g.ID]
+		n := shardCounts[g.ID]
 		switch {
 		case g.Leaving:
 			c.con("it is being removed")
@@ -113,8 +113,8 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 			c.con("it is being created, and takes shards when it has a leader")
 		case c.Chosen && pinned:
 			c.pro("an operator pinned the shard to it")
-		case c.Chosen && known && since.Expected.Group != 0:
-			c.pro("it had the lowest load when config %d balanced the loads", since.Num)
+		case c.Chosen && known && assigningConfig.Expected.Group != 0:
+			c.pro("it had the lowest load when config %d balanced the loads", assigningConfig.Num)
 		case c.Chosen && n <= quota[g.ID]:
 			c.pro("it has %d shards, no more than its share of %d", n, quota[g.ID])
 		case c.Chosen:
@@ -127,22 +127,22 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 			c.pro("it has %d shards, and its share would be %d", n, quota[g.ID])
 			c.con("shards move only when groups are added or removed, or when loads or sizes differ clearly")
 		}
-		seen, heard := p.group(g.ID)
+		observed, isObserved := p.group(g.ID)
 		switch {
-		case !heard || shardLoad == 0:
-		case g.ID != at.Group:
-			c.compareLoads(loadAt(s, seen)+shardLoad, groupLoad, at.Group)
+		case !isObserved || shardLoad == 0:
+		case g.ID != assignment.Group:
+			c.compareLoads(loadAt(s, observed)+shardLoad, groupLoad, assignment.Group)
 		case 2*shardLoad > groupLoad && groupLoad >= overloadMin:
 			c.pro("the shard causes %d%% of the group's load, and would do so in any group: if the group has too much, its other shards move away", 100*shardLoad/groupLoad)
 		}
 		x.Candidates = append(x.Candidates, c)
 	}
-	x.events(s)
+	x.addEvents(s)
 	return x, nil
 }
 
-// assignedSince returns the config that assigned a shard to its current group. known is false if that config is no
-// longer stored.
+// assignedSince returns the config that assigned a shard to its current group. The result known is false if that
+// config is no longer stored.
 func (s *State) assignedSince(shard shardmap.ShardID) (since Config, known bool) {
 	i := len(s.Configs) - 1
 	for i > 0 && s.Configs[i-1].owner(shard) == s.Configs[i].owner(shard) {
@@ -151,30 +151,30 @@ func (s *State) assignedSince(shard shardmap.ShardID) (since Config, known bool)
 	return s.Configs[i], i > 0 || s.Configs[0].Num == 1
 }
 
-// load adds a fact about the load of the shard and of its group, and returns both loads. They are 0 if unknown.
-func (x *Explanation) load(s *State, p *planner, shard shardmap.ShardID) (shardLoad, groupLoad uint64) {
-	seen, known := p.group(s.Shards[shard].Group)
-	if !known || seen.Measured == 0 {
+// addLoad adds a fact about the load of the shard and of its group, and returns both loads. They are 0 if unknown.
+func (x *Explanation) addLoad(s *State, p *planner, shard shardmap.ShardID) (shardLoad, groupLoad uint64) {
+	observed, known := p.group(s.Shards[shard].Group)
+	if !known || observed.Measured == 0 {
 		return 0, 0
 	}
-	line := ShardLoad{Shard: shard}
-	for _, l := range seen.Loads {
+	ownLoad := ShardLoad{Shard: shard}
+	for _, l := range observed.Loads {
 		if l.Shard == shard {
-			line = l
+			ownLoad = l
 		}
 	}
-	groupLoad = loadAt(s, seen)
-	x.fact("its load is %s; the %d shards of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(line), len(s.ShardsOf(seen.ID)), seen.ID, groupLoad)
-	return line.weight(), groupLoad
+	groupLoad = loadAt(s, observed)
+	x.addFact("its load is %s; the %d shards of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(ownLoad), len(s.ShardsOf(observed.ID)), observed.ID, groupLoad)
+	return ownLoad.weight(), groupLoad
 }
 
 // compareLoads compares the load that a group would have with the shard to that of the
 // shard's present group.
-func (c *Candidate) compareLoads(with, groupLoad uint64, at raft.GroupID) {
-	if with < groupLoad {
-		c.pro("with this shard its load would be %d, less than that of group %d", with, at)
+func (c *Candidate) compareLoads(loadWithShard, groupLoad uint64, currentGroup raft.GroupID) {
+	if loadWithShard < groupLoad {
+		c.pro("with this shard its load would be %d, less than that of group %d", loadWithShard, currentGroup)
 	} else {
-		c.con("with this shard its load would be %d; group %d has %d", with, at, groupLoad)
+		c.con("with this shard its load would be %d; group %d has %d", loadWithShard, currentGroup, groupLoad)
 	}
 }
 
@@ -184,8 +184,8 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 	if !ok {
 		if id != 0 && id <= s.LastGroup {
 			x := &Explanation{Subject: subjectGroup(id)}
-			x.fact("it was removed")
-			x.events(s)
+			x.addFact("it was removed")
+			x.addEvents(s)
 			return x, nil
 		}
 		return nil, Invalidf("there is no group %d; the groups are %s", id, groupsText(s.Groups))
@@ -194,33 +194,33 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 	p := newPlanner(s, o)
 	want := int(s.Policy.Replicas)
 	if id == raft.ConfigGroup {
-		x.fact("it is the config group: it has 3 replicas if there are 3 nodes, and 5 if there are 5")
+		x.addFact("it is the config group: it has 3 replicas if there are 3 nodes, and 5 if there are 5")
 		want = len(g.Members)
 	}
-	x.fact("its members (replica@node) are %s (membership epoch %d); it should have %d replicas", membersText(g.Members), g.Epoch, want)
+	x.addFact("its members (replica@node) are %s (membership epoch %d); it should have %d replicas", membersText(g.Members), g.Epoch, want)
 	if use := p.groupUse(id); use.served > 0 {
-		x.fact("its %d shards take about %s on each disk, of %s in the cluster", use.shards, bytesize.Text(use.served), bytesize.Text(p.bytes))
+		x.addFact("its %d shards take about %s on each disk, of %s in the cluster", use.shards, bytesize.Text(use.served), bytesize.Text(p.bytes))
 	}
 	if g.Leaving {
-		x.fact("it is being removed; it still has %d shards", len(s.ShardsOf(id)))
+		x.addFact("it is being removed; it still has %d shards", len(s.ShardsOf(id)))
 	}
-	seen, known := p.group(id)
+	observed, known := p.group(id)
 	switch {
-	case !known || seen.Leader == 0:
-		x.fact("its leader is not known")
-	case g.Preferred == 0 || seen.Leader == g.Preferred:
-		x.fact("node %d leads it", seen.Leader)
+	case !known || observed.Leader == 0:
+		x.addFact("its leader is not known")
+	case g.Preferred == 0 || observed.Leader == g.Preferred:
+		x.addFact("node %d leads it", observed.Leader)
 	default:
-		x.fact("node %d leads it; node %d is preferred, and takes over when it is up and has caught up", seen.Leader, g.Preferred)
+		x.addFact("node %d leads it; node %d is preferred, and takes over when it is up and has caught up", observed.Leader, g.Preferred)
 	}
-	x.damage(p, seen)
+	x.addDamage(p, observed)
 	if op, pending := s.PendingFor(id); pending {
-		x.fact("operation %d (%s) has been under way since %s: %s", op.ID, op.Body.Kind(), TimeText(op.At), op.Reason)
+		x.addFact("operation %d (%s) has been under way since %s: %s", op.ID, op.Body.Kind(), TimeText(op.At), op.Reason)
 	}
 	picked := make(map[raft.NodeID]bool)
 	for _, planned := range Plan(s, o) {
-		if on, waits := planned.Group(); waits && on == id {
-			x.fact("next: %s: %s", planned.Body.Kind(), planned.Reason)
+		if group, onGroup := planned.Group(); onGroup && group == id {
+			x.addFact("next: %s: %s", planned.Body.Kind(), planned.Reason)
 			if change, ok := planned.Body.(ChangeMembership); ok {
 				for _, m := range change.Members {
 					picked[m.Node] = true
@@ -239,12 +239,12 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 		}
 		x.Candidates = append(x.Candidates, p.explainNode(g, n, zones, picked[n.ID]))
 	}
-	x.events(s)
+	x.addEvents(s)
 	return x, nil
 }
 
-// explainNode lists the reasons for and against placing a replica of the group on a node. picked is true if the
-// next plan places one there.
+// explainNode lists the reasons for and against placing a replica of the group on a node. The argument picked is
+// true if the next plan places one there.
 func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool) Candidate {
 	c := Candidate{ID: uint64(n.ID), Name: n.Name}
 	i := slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
@@ -277,26 +277,26 @@ func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool
 	default:
 		c.pro("zone %q has no replica of the group", n.Zone)
 	}
-	has := p.holdsText(n.ID)
-	const order = "zones with the fewest replicas of the group come first, then nodes with the fewest replicas for the size of their disks"
+	holdings := p.holdsText(n.ID)
+	const placementRule = "zones with the fewest replicas of the group come first, then nodes with the fewest replicas for the size of their disks"
 	fullest := slices.MaxFunc(g.Members, func(a, b shardmap.Member) int { return p.fuller(a.Node, b.Node) }).Node
 	switch {
 	case c.Chosen:
-		c.pro("it has a replica of the group, and %s in all; replicas move only to nodes that are clearly emptier", has)
+		c.pro("it has a replica of the group, and %s in all; replicas move only to nodes that are clearly emptier", holdings)
 		if g.Members[i].Learner {
 			c.pro("the replica is a learner, and votes when it has caught up")
 		}
 	case picked:
-		c.pro("it gets the next replica: %s; this node has %s", order, has)
+		c.pro("it gets the next replica: %s; this node has %s", placementRule, holdings)
 	case p.isLive(n.ID) && p.hasReported(n.ID) && !p.hasRoom(n.ID, g.ID):
 		c.con("the group needs %s, and the disk has room for %s until it is %.0f %% full",
 			bytesize.Text(p.bytesOf(g.ID)), bytesize.Text(max(0, p.nodeUse(n.ID).room())), 100*fillMax)
 	case p.lacks(g) > 0:
-		c.con("another node gets the next replica: %s; this node has %s", order, has)
+		c.con("another node gets the next replica: %s; this node has %s", placementRule, holdings)
 	case evens(p.nodeUse(fullest), p.nodeUse(n.ID), max(1, p.groupUse(g.ID).replica)):
-		c.pro("it has %s, and a node of the group has %s", has, p.holdsText(fullest))
+		c.pro("it has %s, and a node of the group has %s", holdings, p.holdsText(fullest))
 	default:
-		c.con("it has %s; replicas move only from nodes that are clearly fuller, and the fullest of the group has %s", has, p.holdsText(fullest))
+		c.con("it has %s; replicas move only from nodes that are clearly fuller, and the fullest of the group has %s", holdings, p.holdsText(fullest))
 	}
 	return c
 }
@@ -314,40 +314,40 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 	if n.Zone != "" {
 		zone = fmt.Sprintf(" in zone %q", n.Zone)
 	}
-	x.fact("%s%s has been %v since %s", n.Name, zone, n.State, TimeText(n.Since))
-	x.probation(p, n)
-	var has, leads, shouldLead []string
+	x.addFact("%s%s has been %v since %s", n.Name, zone, n.State, TimeText(n.Since))
+	x.addProbation(p, n)
+	var replicaGroups, ledGroups, preferredFor []string
 	for _, g := range s.Groups {
 		if slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id }) {
-			has = append(has, fmt.Sprint(g.ID))
+			replicaGroups = append(replicaGroups, fmt.Sprint(g.ID))
 		}
-		if seen, known := p.group(g.ID); known && seen.Leader == id {
-			leads = append(leads, fmt.Sprint(g.ID))
+		if observed, known := p.group(g.ID); known && observed.Leader == id {
+			ledGroups = append(ledGroups, fmt.Sprint(g.ID))
 		}
 		if g.Preferred == id {
-			shouldLead = append(shouldLead, fmt.Sprint(g.ID))
+			preferredFor = append(preferredFor, fmt.Sprint(g.ID))
 		}
 	}
-	x.fact("it has replicas of these groups: %s", listText(has))
-	x.fact("it leads these groups: %s; it is the preferred leader of: %s", listText(leads), listText(shouldLead))
-	if at := p.nodeUse(id); at.capacity > 0 {
-		x.fact("it stores %s, and has room for %s more until its disk is %.0f %% full; it has %.0f cores",
-			bytesize.Text(at.stored), bytesize.Text(max(0, at.room())), 100*fillMax, at.cores)
+	x.addFact("it has replicas of these groups: %s", listText(replicaGroups))
+	x.addFact("it leads these groups: %s; it is the preferred leader of: %s", listText(ledGroups), listText(preferredFor))
+	if use := p.nodeUse(id); use.capacity > 0 {
+		x.addFact("it stores %s, and has room for %s more until its disk is %.0f %% full; it has %.0f cores",
+			bytesize.Text(use.stored), bytesize.Text(max(0, use.room())), 100*fillMax, use.cores)
 	}
 	if s.Policy.Paused {
-		x.fact("balancing is off, so replicas and leaders move only for repairs and orders")
+		x.addFact("balancing is off, so replicas and leaders move only for repairs and orders")
 	}
-	switch heard := p.observedNode(id); {
-	case n.State == shardmap.NodeDraining && len(has) > 0:
-		x.fact("it is being drained: each replica leaves when one on another node has caught up")
+	switch observed := p.observedNode(id); {
+	case n.State == shardmap.NodeDraining && len(replicaGroups) > 0:
+		x.addFact("it is being drained: each replica leaves when one on another node has caught up")
 	case n.State == shardmap.NodeDraining:
-		x.fact("it is drained: you can stop it, and remove it with `flotilla node remove %s`", n.Name)
+		x.addFact("it is drained: you can stop it, and remove it with `flotilla node remove %s`", n.Name)
 	case n.State == shardmap.NodeDown && p.tooManyDown:
-		x.fact("it is down; more than a third of the nodes are down, so nothing is replaced until some return or are removed")
-	case n.State == shardmap.NodeDown && !p.unfit[id] && heard.Silent < s.silenceAllowed(n):
-		x.fact("it has been down for %v; its replicas are replaced after %v", heard.Silent.Round(time.Second), s.silenceAllowed(n))
-	case n.State == shardmap.NodeDown && len(has) > 0:
-		x.fact("its replicas are being replaced on other nodes, if there are enough")
+		x.addFact("it is down; more than a third of the nodes are down, so nothing is replaced until some return or are removed")
+	case n.State == shardmap.NodeDown && !p.unfit[id] && observed.Silent < s.silenceAllowed(n):
+		x.addFact("it has been down for %v; its replicas are replaced after %v", observed.Silent.Round(time.Second), s.silenceAllowed(n))
+	case n.State == shardmap.NodeDown && len(replicaGroups) > 0:
+		x.addFact("its replicas are being replaced on other nodes, if there are enough")
 	}
 	for _, site := range p.live {
 		c := Candidate{ID: uint64(site.ID), Chosen: site.ID == id}
@@ -356,7 +356,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 		c.pro("it has %s, not counting the config group", p.holdsText(site.ID))
 		x.Candidates = append(x.Candidates, c)
 	}
-	x.events(s)
+	x.addEvents(s)
 	return x, nil
 }
 

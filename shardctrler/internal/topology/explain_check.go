@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// CheckExplained is for tests. It checks the explanations of everything in s, and of the decisions with an ID above
-// after. It returns the ID of the last decision.
+// CheckExplained is for tests. It checks the explanations of everything in s, and of the decisions whose ID is
+// higher than the given one. It returns the ID of the last decision.
 //
 // Each explanation must have facts, and each candidate must have a reason. The chosen candidate must be the
 // assigned one. The explanation of a shard must name its group, and since when and why it is there. A decision must
@@ -18,7 +18,7 @@ import (
 func CheckExplained(s *State, o Observed, after DecisionID) (last DecisionID, err error) {
 	c := explainCheck{state: s, observed: o, next: make(map[replicaAt]bool)}
 	for _, planned := range Plan(s, o) {
-		if change, is := planned.Body.(ChangeMembership); is {
+		if change, ok := planned.Body.(ChangeMembership); ok {
 			for _, m := range change.Members {
 				c.next[replicaAt{change.Group, m.Node}] = true
 			}
@@ -30,8 +30,8 @@ func CheckExplained(s *State, o Observed, after DecisionID) (last DecisionID, er
 	for _, n := range s.Nodes {
 		c.add(ExplainNode(s, o, n.ID))
 	}
-	for i, at := range s.Shards {
-		c.shard(shardmap.ShardID(i), at)
+	for i, assignment := range s.Shards {
+		c.shard(shardmap.ShardID(i), assignment)
 	}
 	for last = after; last < s.LastDecision; last++ {
 		if _, kept := s.decisionOf(last + 1); kept {
@@ -93,7 +93,7 @@ func (c *explainCheck) group(g Group) {
 	}
 }
 
-func (c *explainCheck) shard(id shardmap.ShardID, at shardmap.Assignment) {
+func (c *explainCheck) shard(id shardmap.ShardID, assignment shardmap.Assignment) {
 	x := c.add(ExplainShard(c.state, c.observed, id))
 	if len(c.state.Configs) == 0 {
 		return
@@ -104,8 +104,8 @@ func (c *explainCheck) shard(id shardmap.ShardID, at shardmap.Assignment) {
 		c.fail("shard %d is assigned at group %d: %+v", id, assigned, x.Candidates)
 	}
 	text := strings.Join(x.Facts, "\n")
-	if !strings.Contains(text, subjectGroup(at.Group)) {
-		c.fail("shard %d is at group %d:\n%s", id, at.Group, text)
+	if !strings.Contains(text, subjectGroup(assignment.Group)) {
+		c.fail("shard %d is at group %d:\n%s", id, assignment.Group, text)
 	}
 	if config := c.lastReassignment(id); config != nil && !strings.Contains(text, fmt.Sprintf("since config %d (%s): %s", config.Num, TimeText(config.Created), config.Reason)) {
 		c.fail("shard %d came to group %d by config %d, %s:\n%s", id, assigned, config.Num, config.Reason, text)
@@ -113,13 +113,13 @@ func (c *explainCheck) shard(id shardmap.ShardID, at shardmap.Assignment) {
 }
 
 // lastReassignment returns the last stored config that assigned the shard to a different group, or nil.
-func (c *explainCheck) lastReassignment(id shardmap.ShardID) (by *Config) {
+func (c *explainCheck) lastReassignment(id shardmap.ShardID) (result *Config) {
 	for i, config := range c.state.Configs {
 		if i > 0 && config.owner(id) != c.state.Configs[i-1].owner(id) {
-			by = &c.state.Configs[i]
+			result = &c.state.Configs[i]
 		}
 	}
-	return by
+	return result
 }
 
 func (c *explainCheck) decision(id DecisionID) {
@@ -143,7 +143,7 @@ func (c *explainCheck) decision(id DecisionID) {
 	}
 	for _, part := range x.Parts {
 		for _, candidate := range part.Candidates {
-			if to, is := chosen[part.Subject]; is && (candidate.Chosen != (candidate.ID == uint64(to)) || candidate.Chosen && len(candidate.For) == 0) {
+			if to, ok := chosen[part.Subject]; ok && (candidate.Chosen != (candidate.ID == uint64(to)) || candidate.Chosen && len(candidate.For) == 0) {
 				c.fail("decision %d gives %s to group %d, and says of it %+v", id, part.Subject, to, candidate)
 			}
 		}

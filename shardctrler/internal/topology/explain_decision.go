@@ -35,37 +35,37 @@ func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
 	}
 	x := &Explanation{Subject: fmt.Sprintf("decision %d", id)}
 	if d.Order != nil {
-		x.fact("an operator ordered at %s: %s", TimeText(d.Time), orderText(d.Order))
+		x.addFact("an operator ordered at %s: %s", TimeText(d.Time), orderText(d.Order))
 	} else {
-		x.fact("the planner decided it at %s; number of operations: %d", TimeText(d.Time), len(d.Planned))
+		x.addFact("the planner decided it at %s; number of operations: %d", TimeText(d.Time), len(d.Planned))
 	}
-	then, err := decodeScene(d.Scene)
+	inputs, err := decodeScene(d.Scene)
 	if err == nil {
-		x.inputs(then)
+		x.addInputs(inputs)
 	}
 	for i, o := range d.Planned {
 		if i == explainedOperations {
-			x.fact("and %d more operations", len(d.Planned)-i)
+			x.addFact("and %d more operations", len(d.Planned)-i)
 			break
 		}
-		x.fact("%s", outcomeText(s, o, d.Made[i]))
+		x.addFact("%s", outcomeText(s, o, d.Made[i]))
 	}
-	x.orderedMoves(s, id)
+	x.addOrderedMoves(s, id)
 	if err == nil && d.Order != nil {
-		x.effect(s, then, &d)
+		x.addEffect(s, inputs, &d)
 	}
-	x.reassignEffect(s, &d)
-	switch differs, err := d.Replay(); {
+	x.addReassignEffect(s, &d)
+	switch difference, err := d.Replay(); {
 	case err != nil:
-		x.fact("it cannot be replayed: %v", err)
-	case differs != "":
-		x.fact("replayed with the same inputs, the decision would differ: %s", differs)
+		x.addFact("it cannot be replayed: %v", err)
+	case difference != "":
+		x.addFact("replayed with the same inputs, the decision would differ: %s", difference)
 	default:
-		x.fact(sameReplayed)
+		x.addFact(sameReplayed)
 	}
 	if err == nil {
-		then.state.Configs = s.configsUntil(then.state.Configs)
-		x.parts(then, &d)
+		inputs.state.Configs = s.configsUntil(inputs.state.Configs)
+		x.addParts(inputs, &d)
 	}
 	for _, e := range s.Events {
 		if e.Decision == id {
@@ -117,7 +117,7 @@ func orderText(order []byte) string {
 	case RemakeShard:
 		return fmt.Sprintf("shard remake %d", c.Shard)
 	case Set:
-		policy, _ := Policy{}.with(c)
+		policy, _ := Policy{}.withSetting(c)
 		return fmt.Sprintf("settings set %s %s", c.Name, policy.Setting(c.Name))
 	case RaiseLevel:
 		return "upgrade finish"
@@ -125,41 +125,41 @@ func orderText(order []byte) string {
 	return fmt.Sprintf("%T", c)
 }
 
-// inputs describes the inputs of the decision.
-func (x *Explanation) inputs(then scene) {
+// addInputs describes the inputs of the decision.
+func (x *Explanation) addInputs(inputs scene) {
 	var nodes []string
-	for _, n := range then.state.Nodes {
+	for _, n := range inputs.state.Nodes {
 		if n.State == shardmap.NodeRemoved {
 			continue
 		}
 		text := fmt.Sprintf("%d %v", n.ID, n.State)
-		if heard := then.observed.node(n.ID); heard.Silent > 0 {
-			text += fmt.Sprintf(" (silent for %v)", heard.Silent.Round(time.Second))
+		if observedNode := inputs.observed.node(n.ID); observedNode.Silent > 0 {
+			text += fmt.Sprintf(" (silent for %v)", observedNode.Silent.Round(time.Second))
 		}
 		nodes = append(nodes, text)
 	}
-	groups := fmt.Sprintf("%d groups", len(then.state.Groups))
-	if len(then.observed.Nodes) > 0 {
-		groups += fmt.Sprintf(", %d of them with a report", len(then.observed.Groups))
+	groups := fmt.Sprintf("%d groups", len(inputs.state.Groups))
+	if len(inputs.observed.Nodes) > 0 {
+		groups += fmt.Sprintf(", %d of them with a report", len(inputs.observed.Groups))
 	}
-	x.fact("inputs: nodes %s; %s; config %d; %d moves and %d operations under way", strings.Join(nodes, ", "), groups,
-		then.state.Config().Num, len(then.state.MovingShards()), len(then.state.Operations))
-	if then.observed.Quiet == 0 {
+	x.addFact("inputs: nodes %s; %s; config %d; %d moves and %d operations under way", strings.Join(nodes, ", "), groups,
+		inputs.state.Config().Num, len(inputs.state.MovingShards()), len(inputs.state.Operations))
+	if inputs.observed.Quiet == 0 {
 		return
 	}
 	var loads []string
-	for _, g := range then.observed.Groups {
+	for _, g := range inputs.observed.Groups {
 		if g.Measured > 0 {
-			loads = append(loads, fmt.Sprintf("group %d %d", g.ID, loadAt(then.state, g)))
+			loads = append(loads, fmt.Sprintf("group %d %d", g.ID, loadAt(inputs.state, g)))
 		}
 	}
-	x.fact("loads (1 is one operation or 4 KiB a second): %s", strings.Join(loads, ", "))
+	x.addFact("loads (1 is one operation or 4 KiB a second): %s", strings.Join(loads, ", "))
 }
 
 // OperationText says what an operation does.
 func OperationText(o Operation) string {
 	what := o.Body.Kind()
-	if g, on := o.Body.onGroup(); on {
+	if g, onGroup := o.Body.onGroup(); onGroup {
 		what += " of " + subjectGroup(g)
 	}
 	switch b := o.Body.(type) {
@@ -186,7 +186,7 @@ func outcomeText(s *State, o Operation, id OperationID) string {
 
 // endText says how an operation ended.
 func endText(s *State, o Operation, id OperationID) string {
-	if m, is := s.Move(id); is {
+	if m, ok := s.Move(id); ok {
 		return moveText(m)
 	}
 	if _, pending := s.Operation(id); pending {
@@ -196,7 +196,7 @@ func endText(s *State, o Operation, id OperationID) string {
 		return e.Operation == id && (e.Kind == o.Body.Kind()+"-done" || e.Kind == o.Body.Kind()+"-refused")
 	})
 	_, isMove := o.Body.(StartMove)
-	if _, waits := o.Body.onGroup(); !waits && !isMove {
+	if _, onGroup := o.Body.onGroup(); !onGroup && !isMove {
 		return "took effect at once"
 	} else if i < 0 {
 		return endUnknown
@@ -220,18 +220,18 @@ func moveText(m Move) string {
 	return m.State.String()
 }
 
-// orderedMoves adds the moves that an order has started.
-func (x *Explanation) orderedMoves(s *State, id DecisionID) {
+// addOrderedMoves adds the moves that an order has started.
+func (x *Explanation) addOrderedMoves(s *State, id DecisionID) {
 	d, _ := s.decisionOf(id)
 	for _, m := range s.Moves {
 		if m.Decision == id && d.Order != nil {
-			x.fact("move %d of shard %d from group %d to group %d: %s", m.ID, m.Shard, m.From, m.To, moveText(m))
+			x.addFact("move %d of shard %d from group %d to group %d: %s", m.ID, m.Shard, m.From, m.To, moveText(m))
 		}
 	}
 }
 
-// effect adds what an order should achieve, and how much of that is done.
-func (x *Explanation) effect(s *State, then scene, d *Decision) {
+// addEffect adds what an order should achieve, and how much of that is done.
+func (x *Explanation) addEffect(s *State, inputs scene, d *Decision) {
 	order, err := DecodeCommand(d.Order)
 	if err != nil {
 		return
@@ -245,15 +245,15 @@ func (x *Explanation) effect(s *State, then scene, d *Decision) {
 	case RemoveNode:
 		node = c.Node
 	}
-	if had := then.state.replicasAt(node); had > 0 {
-		x.fact("expected: the %d replicas of node %d move to other nodes; %d are left", had, node, s.replicasAt(node))
+	if replicas := inputs.state.replicasAt(node); replicas > 0 {
+		x.addFact("expected: the %d replicas of node %d move to other nodes; %d are left", replicas, node, s.replicasAt(node))
 	}
-	after, _, _ := apply(then.state, then.state.Applied+1, d.Time, []Command{order})
-	before, wanted := then.state.owners(), after.owners()
+	after, _, _ := apply(inputs.state, inputs.state.Applied+1, d.Time, []Command{order})
+	before, newOwners := inputs.state.owners(), after.owners()
 	targets := make(map[shardmap.ShardID]raft.GroupID)
 	for i := range before {
-		if before[i] != wanted[i] {
-			targets[shardmap.ShardID(i)] = wanted[i]
+		if before[i] != newOwners[i] {
+			targets[shardmap.ShardID(i)] = newOwners[i]
 		}
 	}
 	if len(targets) == 0 {
@@ -265,57 +265,57 @@ func (x *Explanation) effect(s *State, then scene, d *Decision) {
 			arrived++
 		}
 	}
-	x.fact("expected: config %d assigns %d shards to other groups; %d have arrived", after.Config().Num, len(targets), arrived)
-	var by []string
+	x.addFact("expected: config %d assigns %d shards to other groups; %d have arrived", after.Config().Num, len(targets), arrived)
+	var decisions []string
 	for _, m := range s.Moves {
-		if text := fmt.Sprint(m.Decision); m.Decision > d.ID && targets[m.Shard] == m.To && !slices.Contains(by, text) {
-			by = append(by, text)
+		if text := fmt.Sprint(m.Decision); m.Decision > d.ID && targets[m.Shard] == m.To && !slices.Contains(decisions, text) {
+			decisions = append(decisions, text)
 		}
 	}
-	if len(by) > 0 {
-		x.fact("their moves were planned by decisions %s", strings.Join(by, ", "))
+	if len(decisions) > 0 {
+		x.addFact("their moves were planned by decisions %s", strings.Join(decisions, ", "))
 	}
 }
 
-// reassignEffect adds the expected and the measured effect of each Reassign in a decision.
-func (x *Explanation) reassignEffect(s *State, d *Decision) {
+// addReassignEffect adds the expected and the measured effect of each Reassign in a decision.
+func (x *Explanation) addReassignEffect(s *State, d *Decision) {
 	for i, o := range d.Planned {
-		r, is := o.Body.(Reassign)
-		if !is || d.Made[i] == 0 {
+		r, ok := o.Body.(Reassign)
+		if !ok || d.Made[i] == 0 {
 			continue
 		}
-		x.fact("expected: group %d is left with a load of %d", r.Expected.Group, r.Expected.Weight)
-		made := r.Config + 1
+		x.addFact("expected: group %d is left with a load of %d", r.Expected.Group, r.Expected.Weight)
+		configNum := r.Config + 1
 		for _, later := range s.Decisions {
 			for _, o := range later.Planned {
-				if n, is := o.Body.(NoteEffect); is && n.Config == made {
-					x.fact("measured: it has %d, and no other group has more than %d (decision %d)", n.Has, n.Others, later.ID)
+				if n, ok := o.Body.(NoteEffect); ok && n.Config == configNum {
+					x.addFact("measured: it has %d, and no other group has more than %d (decision %d)", n.Has, n.Others, later.ID)
 					return
 				}
 			}
 		}
-		if s.Config().Num > made {
-			x.fact("its effect was not measured, because config %d came before the loads had settled", made+1)
+		if s.Config().Num > configNum {
+			x.addFact("its effect was not measured, because config %d came before the loads had settled", configNum+1)
 		} else {
-			x.fact("its effect is measured when no shard has moved for %v", loadSettle)
+			x.addFact("its effect is measured when no shard has moved for %v", loadSettle)
 		}
 	}
 }
 
-// configsUntil returns the stored configs that precede last, followed by last.
-func (s *State) configsUntil(last []Config) []Config {
-	if len(last) == 0 {
+// configsUntil returns the stored configs that precede the given latest ones, followed by those.
+func (s *State) configsUntil(latest []Config) []Config {
+	if len(latest) == 0 {
 		return nil
 	}
-	before := slices.IndexFunc(s.Configs, func(c Config) bool { return c.Num >= last[0].Num })
+	before := slices.IndexFunc(s.Configs, func(c Config) bool { return c.Num >= latest[0].Num })
 	if before < 0 {
 		before = len(s.Configs)
 	}
-	return append(slices.Clone(s.Configs[:before]), last...)
+	return append(slices.Clone(s.Configs[:before]), latest...)
 }
 
-// parts explains the first subjects of the decision, as of its time.
-func (x *Explanation) parts(then scene, d *Decision) {
+// addParts explains the first subjects of the decision, as of its time.
+func (x *Explanation) addParts(inputs scene, d *Decision) {
 	add := func(part *Explanation, err error) {
 		same := func(p *Explanation) bool { return p.Subject == part.Subject }
 		if err == nil && len(x.Parts) < explainedParts && !slices.ContainsFunc(x.Parts, same) {
@@ -326,38 +326,38 @@ func (x *Explanation) parts(then scene, d *Decision) {
 	for _, o := range d.Planned {
 		switch b := o.Body.(type) {
 		case StartMove:
-			add(ExplainShard(then.state, then.observed, b.Shard))
+			add(ExplainShard(inputs.state, inputs.observed, b.Shard))
 		case Reassign:
 			for _, moved := range b.Shards[:min(len(b.Shards), explainedParts)] {
-				add(explainReassigned(then.state, then.observed, moved, o.Reason), nil)
+				add(explainReassigned(inputs.state, inputs.observed, moved, o.Reason), nil)
 			}
 		case Rebalance:
 			if len(b.Add) > 0 {
-				add(explainPlacement(then.state, AddGroups{Groups: b.Add}), nil)
+				add(explainPlacement(inputs.state, AddGroups{Groups: b.Add}), nil)
 			}
 		case ChangeMembership, TransferLeader, SetPreferred:
 			g := groupOf(b)
-			add(ExplainGroup(then.state, then.observed, g))
+			add(ExplainGroup(inputs.state, inputs.observed, g))
 		}
 	}
 	switch order, _ := DecodeCommand(d.Order); order := order.(type) {
 	case OrderMove:
-		add(ExplainShard(then.state, then.observed, order.Shard))
+		add(ExplainShard(inputs.state, inputs.observed, order.Shard))
 	case AddGroups:
-		add(explainPlacement(then.state, order), nil)
+		add(explainPlacement(inputs.state, order), nil)
 	}
 }
 
 // explainReassigned says why the balancing of loads chose a group for a shard.
-func explainReassigned(then *State, o Observed, moved Reassigned, reason string) *Explanation {
+func explainReassigned(inputs *State, o Observed, moved Reassigned, reason string) *Explanation {
 	x := &Explanation{Subject: subjectShard(moved.Shard)}
-	p, from := newPlanner(then, o), then.Shards[moved.Shard].Group
-	x.fact("it was assigned from group %d to group %d: %s", from, moved.To, reason)
-	x.load(then, p, moved.Shard)
-	for _, g := range then.replicaGroups() {
+	p, from := newPlanner(inputs, o), inputs.Shards[moved.Shard].Group
+	x.addFact("it was assigned from group %d to group %d: %s", from, moved.To, reason)
+	x.addLoad(inputs, p, moved.Shard)
+	for _, g := range inputs.replicaGroups() {
 		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == moved.To}
 		seen, _ := p.group(g.ID)
-		switch load := loadAt(then, seen); {
+		switch load := loadAt(inputs, seen); {
 		case c.Chosen:
 			c.pro("its load was %d; a shard goes to the group with the lowest load, counting the shards that the same plan gave it before", load)
 		case g.ID == from:
@@ -373,30 +373,30 @@ func explainReassigned(then *State, o Observed, moved Reassigned, reason string)
 }
 
 // explainPlacement says why new groups were placed on their nodes.
-func explainPlacement(then *State, order AddGroups) *Explanation {
+func explainPlacement(inputs *State, order AddGroups) *Explanation {
 	x := &Explanation{Subject: "the nodes of the new groups"}
-	x.fact("replicas go to the nodes with the fewest replicas for the size of their disks, and those of a group to different zones if possible")
-	has := make(map[raft.NodeID]int)
+	x.addFact("replicas go to the nodes with the fewest replicas for the size of their disks, and those of a group to different zones if possible")
+	newReplicas := make(map[raft.NodeID]int)
 	for i, g := range order.Groups {
 		if i < explainedOperations {
-			x.fact("one group is placed on nodes %v", g.Nodes)
+			x.addFact("one group is placed on nodes %v", g.Nodes)
 		}
 		for _, id := range g.Nodes {
-			has[id]++
+			newReplicas[id]++
 		}
 	}
-	for _, n := range then.Nodes {
-		c := Candidate{ID: uint64(n.ID), Name: n.Name, Chosen: has[n.ID] > 0}
-		carries := fmt.Sprintf("it had %d replicas, in zone %q", then.replicasAt(n.ID), n.Zone)
+	for _, n := range inputs.Nodes {
+		c := Candidate{ID: uint64(n.ID), Name: n.Name, Chosen: newReplicas[n.ID] > 0}
+		holdings := fmt.Sprintf("it had %d replicas, in zone %q", inputs.replicasAt(n.ID), n.Zone)
 		switch {
 		case n.State == shardmap.NodeRemoved:
 			continue
 		case c.Chosen:
-			c.For = append(c.For, fmt.Sprintf("%s, and gets %d", carries, has[n.ID]))
+			c.For = append(c.For, fmt.Sprintf("%s, and gets %d", holdings, newReplicas[n.ID]))
 		case n.State != shardmap.NodeUp:
 			c.Against = append(c.Against, fmt.Sprintf("it was %v", n.State))
 		default:
-			c.Against = append(c.Against, carries)
+			c.Against = append(c.Against, holdings)
 		}
 		x.Candidates = append(x.Candidates, c)
 	}
@@ -405,7 +405,7 @@ func explainPlacement(then *State, order AddGroups) *Explanation {
 
 // groupOf returns the group of an operation.
 func groupOf(b Body) raft.GroupID {
-	if p, is := b.(SetPreferred); is {
+	if p, ok := b.(SetPreferred); ok {
 		return p.Group
 	}
 	id, _ := b.onGroup()

@@ -39,7 +39,8 @@ type Finding struct {
 	Text  string
 }
 
-// Journal says how much of a node's journal of findings is recorded.
+// Journal says how much of a node's journal is recorded in the config group. The journal is the list of findings
+// that the node keeps locally.
 type Journal struct {
 	Node raft.NodeID
 	// Number is the number of the last recorded finding.

@@ -47,12 +47,12 @@ type fleet struct {
 	planned int
 }
 
-func newFleet(t testing.TB, first Init, bytes int64, nodes []machine) *fleet {
-	first.ClusterID, first.Level, first.First = "fleet", cmp.Or(first.Level, protocol.Level5), registrationOf("n1")
-	first.First.Zone = nodes[0].zone
+func newFleet(t testing.TB, initCmd Init, bytes int64, nodes []machine) *fleet {
+	initCmd.ClusterID, initCmd.Level, initCmd.First = "fleet", cmp.Or(initCmd.Level, protocol.Level5), registrationOf("n1")
+	initCmd.First.Zone = nodes[0].zone
 	f := &fleet{t: t, dryRun: newDryRun(new(State), Observed{}), distort: func(*Observed) {}}
-	f.bytes = make([]int64, first.Shards)
-	f.must(first)
+	f.bytes = make([]int64, initCmd.Shards)
+	f.must(initCmd)
 	f.start(nodes[0])
 	f.join(nodes[1:]...)
 	f.settle()
@@ -62,6 +62,7 @@ func newFleet(t testing.TB, first Init, bytes int64, nodes []machine) *fleet {
 	return f
 }
 
+// auto returns an Init with which the planner chooses the number of groups. With fixed, that number stays as given.
 func auto(shards uint64) Init  { return Init{Shards: shards, Replicas: 3, Groups: 4, AutoGroups: true} }
 func fixed(groups uint64) Init { return Init{Shards: 1024, Replicas: 3, Groups: groups} }
 
@@ -108,30 +109,31 @@ func (f *fleet) data() (bytes int64) {
 }
 
 // silence makes the selected nodes silent for d. If d is 0, they are alive again.
-func (f *fleet) silence(d time.Duration, which func(Node) bool) {
+func (f *fleet) silence(d time.Duration, selected func(Node) bool) {
 	for i := range f.now.Nodes {
-		seen := &f.now.Nodes[i]
-		if n, _ := f.state.node(seen.ID); which(n) {
-			seen.Alive, seen.Ready, seen.Silent = d == 0, d == 0, d
+		observed := &f.now.Nodes[i]
+		if n, _ := f.state.node(observed.ID); selected(n) {
+			observed.Alive, observed.Ready, observed.Silent = d == 0, d == 0, d
 		}
 	}
 }
 
 func inZone(zone string) func(Node) bool { return func(n Node) bool { return n.Zone == zone } }
 
-// load gives every shard the load each, plus its entry in hot.
-func (f *fleet) load(each uint64, hot map[shardmap.ShardID]uint64) {
+// load gives every shard the base load, plus its entry in the map hot.
+func (f *fleet) load(baseLoad uint64, hot map[shardmap.ShardID]uint64) {
 	f.loads = nil
 	for i := range shardmap.ShardID(len(f.bytes)) {
-		f.loads = append(f.loads, ShardLoad{Shard: i, Reads: each + hot[i]})
+		f.loads = append(f.loads, ShardLoad{Shard: i, Reads: baseLoad + hot[i]})
 	}
 }
 
-func (f *fleet) see() Observed {
+// plannerInput returns the observation for the next plan. An overloaded group counts as hot at once.
+func (f *fleet) plannerInput() Observed {
 	o := f.observe()
-	over := Overloaded(f.state, o)
+	overloaded := Overloaded(f.state, o)
 	for i := range o.Groups {
-		if over[o.Groups[i].ID] {
+		if overloaded[o.Groups[i].ID] {
 			o.Groups[i].Over = loadSettle
 		}
 	}
@@ -142,7 +144,7 @@ func (f *fleet) see() Observed {
 // step makes one plan and carries it out. It reports whether there was anything to do.
 func (f *fleet) step() bool {
 	f.t.Helper()
-	o := f.see()
+	o := f.plannerInput()
 	var planned []Operation
 	planned, f.notes = PlanWithNotes(f.state, o)
 	if len(planned) == 0 && len(f.state.Operations) == 0 && len(f.state.MovingShards()) == 0 {
@@ -163,8 +165,8 @@ func (f *fleet) step() bool {
 		}
 	}
 	if replays && len(planned) > 0 {
-		if differs, err := next.Decisions[len(next.Decisions)-1].Replay(); differs != "" || err != nil {
-			f.t.Fatalf("the replay differs: %s, %v", differs, err)
+		if difference, err := next.Decisions[len(next.Decisions)-1].Replay(); difference != "" || err != nil {
+			f.t.Fatalf("the replay differs: %s, %v", difference, err)
 		}
 	}
 	before := f.storedBytes()
@@ -192,13 +194,14 @@ func (f *fleet) checkSecondCopies(stored map[raft.NodeID]int64) {
 		}
 	}
 	for id, bytes := range arriving {
-		disk, has := float64(f.now.node(id).Disk.Total), float64(stored[id])
-		if f.state.Has(protocol.Level5) && float64(bytes) > max(fillMax*disk-has, lendablePart*(disk-has))+1 {
-			f.t.Fatalf("node %d has %.0f of %.0f bytes, and gets %d more", id, has, disk, bytes)
+		disk, storedBytes := float64(f.now.node(id).Disk.Total), float64(stored[id])
+		if f.state.Has(protocol.Level5) && float64(bytes) > max(fillMax*disk-storedBytes, lendablePart*(disk-storedBytes))+1 {
+			f.t.Fatalf("node %d has %.0f of %.0f bytes, and gets %d more", id, storedBytes, disk, bytes)
 		}
 	}
 }
 
+// settle makes plans and carries them out until nothing is left to do.
 func (f *fleet) settle() {
 	f.t.Helper()
 	for round := 0; f.step(); round++ {
@@ -208,7 +211,8 @@ func (f *fleet) settle() {
 	}
 }
 
-// copies settles, and returns how many times the data was copied since the last call.
+// copies runs the planner until it has nothing left to do, and returns how many times the data was copied since the
+// last call.
 func (f *fleet) copies() float64 {
 	f.t.Helper()
 	f.settle()
@@ -227,16 +231,16 @@ func (f *fleet) ledBytes() map[raft.NodeID]int64 {
 }
 
 // spreadOf returns the largest deviation of a node that is up from the mean, as a fraction of the mean.
-func (f *fleet) spreadOf(bytes map[raft.NodeID]int64) (off float64) {
+func (f *fleet) spreadOf(bytes map[raft.NodeID]int64) (deviation float64) {
 	up := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.State != shardmap.NodeUp })
 	mean := 0.0
 	for _, n := range up {
 		mean += float64(bytes[n.ID]) / float64(len(up))
 	}
 	for _, n := range up {
-		off = max(off, math.Abs(float64(bytes[n.ID])/mean-1))
+		deviation = max(deviation, math.Abs(float64(bytes[n.ID])/mean-1))
 	}
-	return off
+	return deviation
 }
 
 // checkEven checks that all nodes store and lead the same amount, within 15 %. It allows more if three zones differ
@@ -274,10 +278,10 @@ func (f *fleet) checkZones(when string) {
 	}
 }
 
-// shrinkTo drains and removes the nodes with an ID above last.
-func (f *fleet) shrinkTo(last raft.NodeID) {
+// shrinkTo drains and removes the nodes with an ID above lastID.
+func (f *fleet) shrinkTo(lastID raft.NodeID) {
 	f.t.Helper()
-	leaving := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.ID <= last || n.State == shardmap.NodeRemoved })
+	leaving := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.ID <= lastID || n.State == shardmap.NodeRemoved })
 	for _, n := range leaving {
 		f.must(DrainNode{Node: n.ID})
 	}

@@ -21,7 +21,7 @@ type dryRun struct {
 	bytes []int64
 	// loads is sorted by shard.
 	loads []ShardLoad
-	// stored is what each node stored when the disks in now were measured.
+	// stored is what each node stored when the disks in the field now were measured.
 	stored map[raft.NodeID]int64
 	copied int64
 }

@@ -34,8 +34,8 @@ func (d *draft) createGroups(o Operation, c CreateGroups) error {
 	return nil
 }
 
-// createGroup creates a group and returns its ID. initial is true for the groups that get their shards from config
-// 1.
+// createGroup creates a group and returns its ID. The argument initial is true for the groups that get their
+// shards from config 1.
 func (d *draft) createGroup(g NewGroup, initial bool) raft.GroupID {
 	d.LastGroup++
 	group := Group{ID: d.LastGroup, Epoch: 1, Preferred: g.Preferred, LastReplica: raft.ReplicaID(len(g.Nodes)), Initial: initial}
@@ -101,8 +101,8 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 	if len(d.Configs) == 0 {
 		return Added{}, Stalef("the cluster has no groups yet: they are created when enough nodes are up")
 	}
-	if now := d.Config().Num; c.Config != 0 && c.Config != now {
-		return Added{}, Stalef("the request was made for config %d, and the cluster is at config %d: the groups may exist already, see `flotilla group list`", c.Config, now)
+	if current := d.Config().Num; c.Config != 0 && c.Config != current {
+		return Added{}, Stalef("the request was made for config %d, and the cluster is at config %d: the groups may exist already, see `flotilla group list`", c.Config, current)
 	}
 	if len(c.Groups) == 0 || len(c.Groups) > groupsAddedMax {
 		return Added{}, Invalidf("%d groups: want 1 to %d at once", len(c.Groups), groupsAddedMax)
@@ -130,10 +130,10 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 	return added, nil
 }
 
-// Join returns the command that adds n groups on the emptiest live nodes. It is refused if config is not the
-// latest. Zero skips that check.
-func Join(s *State, seen Observed, n int, config shardmap.ConfigNum) (Command, error) {
-	p := newPlanner(s, seen)
+// Join returns the command that adds n groups on the emptiest live nodes. The command is refused unless the given
+// config number is the latest. The number 0 skips that check.
+func Join(s *State, observed Observed, n int, config shardmap.ConfigNum) (Command, error) {
+	p := newPlanner(s, observed)
 	if want := int(s.Policy.Replicas); len(p.live) < want {
 		return nil, Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.live), want)
 	}
@@ -195,7 +195,7 @@ func (d *draft) destroyGroup(o Operation, b DestroyGroup) error {
 	if p, pending := d.PendingFor(b.Group); pending {
 		d.endOperation(p, false, "the group is removed")
 	}
-	if _, doubted := d.doubt(b.Group); doubted {
+	if _, inDoubt := d.doubt(b.Group); inDoubt {
 		d.removeDoubt(b.Group)
 	}
 	d.deleteGroup(b.Group)

@@ -51,9 +51,9 @@ func (n *nodeUse) add(weight float64, replicas int) {
 	}
 }
 
-// fill returns how full the node would be with the weight more added. If all disks and groups are equal, that is
+// fill returns how full the node would be with extraWeight added. If all disks and groups are equal, that is
 // the number of replicas.
-func (n *nodeUse) fill(more float64) float64 { return (n.replicas + more) / n.size }
+func (n *nodeUse) fill(extraWeight float64) float64 { return (n.replicas + extraWeight) / n.size }
 
 // groupUse is what a group has.
 type groupUse struct {
@@ -162,14 +162,14 @@ func (l *layout) addShards(s *State) {
 }
 
 func (l *layout) addReplicas(s *State) {
-	serving, all := s.servingGroups(), 0.0
+	serving, totalWeight := s.servingGroups(), 0.0
 	for _, id := range serving {
-		all += l.groupUse(id).weight
+		totalWeight += l.groupUse(id).weight
 	}
 	for _, g := range s.Groups {
 		use := l.groupUse(g.ID)
 		if g.ID != raft.ConfigGroup && !g.Leaving {
-			use.replica = dampen(max(1, use.weight*float64(len(serving))/max(1, all)))
+			use.replica = dampen(max(1, use.weight*float64(len(serving))/max(1, totalWeight)))
 		}
 		for _, m := range use.members {
 			if m.Learner {
@@ -216,9 +216,9 @@ func (l *layout) addDisks(s *State, o Observed) {
 			capacities = append(capacities, n.capacity)
 		}
 	}
-	usual := median(capacities)
+	medianCapacity := median(capacities)
 	for _, n := range l.nodes {
-		if size := float64(n.capacity) / float64(max(1, usual)); n.capacity > 0 && math.Abs(size-1) > sameSize {
+		if size := float64(n.capacity) / float64(max(1, medianCapacity)); n.capacity > 0 && math.Abs(size-1) > sameSize {
 			n.size = size
 		}
 	}
@@ -263,12 +263,12 @@ func (l *layout) roomForMove(from, to []raft.NodeID) (room int64, tightest raft.
 	room = math.MaxInt64
 	for _, id := range to {
 		n := l.nodeUse(id)
-		has := n.roomNow()
+		nodeRoom := n.roomNow()
 		if slices.Contains(from, id) {
-			has = l.roomForSecondCopy(n, from, to) - n.learning - n.moving
+			nodeRoom = l.roomForSecondCopy(n, from, to) - n.learning - n.moving
 		}
-		if has < room {
-			room, tightest = has, id
+		if nodeRoom < room {
+			room, tightest = nodeRoom, id
 		}
 	}
 	return room, tightest
@@ -297,8 +297,8 @@ func (l *layout) assign(from, to []raft.NodeID, bytes int64) {
 	}
 }
 
-// mayAssign reports whether the nodes of a group have room for more bytes from those of another. largest is the size of
-// the largest shard among these bytes.
+// mayAssign reports whether the nodes of a group have room for more bytes from those of another. The bytes belong to
+// one or more shards, and the argument largest is the size of the largest of them.
 func (l *layout) mayAssign(from, to []raft.NodeID, bytes, largest int64) bool {
 	return !slices.ContainsFunc(to, func(id raft.NodeID) bool {
 		if slices.Contains(from, id) {

@@ -24,7 +24,7 @@ type RaiseLevel struct {
 	Level uint32
 	// Nodes are the nodes that are prepared for the level.
 	Nodes []raft.NodeID
-	// By says who asked for the upgrade and why. It appears in the event.
+	// The field By says who asked for the upgrade and why. It appears in the event.
 	By string
 }
 
@@ -39,13 +39,13 @@ func (d *draft) raiseLevel(c RaiseLevel) error {
 			return Stalef("node %d (%s) has joined and is not known to support feature level %d: try again", n.ID, n.Name, c.Level)
 		}
 	}
-	before := d.FeatureLevel()
+	previousLevel := d.FeatureLevel()
 	d.setLevel(c.Level)
 	// The config has no owners; see State.assigned.
 	if len(d.replicaGroups()) > 0 && len(d.Config().Owners) == 0 {
 		d.addConfig("the config group was recovered from before its first config: each shard belongs where it is", d.owners(), nil)
 	}
-	d.addEvent("raise-level", "cluster", fmt.Sprintf("from feature level %d to %d, by %s; prepared nodes: %s", before, c.Level, c.By, IDsText(c.Nodes)))
+	d.addEvent("raise-level", "cluster", fmt.Sprintf("from feature level %d to %d, by %s; prepared nodes: %s", previousLevel, c.Level, c.By, IDsText(c.Nodes)))
 	return nil
 }
 

@@ -56,8 +56,8 @@ func recordKeysOf(s *State) []recordKey {
 	for _, m := range s.Moves {
 		keys = append(keys, recordKey{recordMove, uint64(m.ID)})
 	}
-	for _, u := range s.Doubts {
-		keys = append(keys, recordKey{recordDoubt, uint64(u.Group)})
+	for _, doubt := range s.Doubts {
+		keys = append(keys, recordKey{recordDoubt, uint64(doubt.Group)})
 	}
 	return keys
 }
@@ -132,10 +132,10 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 		r.apply(initCommand(16, 3, 2))
 		// old records whether each node, by random ID, currently runs an old release.
 		old := make(map[string]bool)
-		// asked holds the members at the leader's last survey. It is nil if one of them was old.
-		var asked []raft.NodeID
-		// late holds the registrations that have been checked but not yet proposed.
-		var late []Register
+		// surveyed holds the members at the leader's last survey. It is nil if one of them was old.
+		var surveyed []raft.NodeID
+		// unproposed holds the registrations that have been checked but not yet proposed.
+		var unproposed []Register
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			switch rapid.IntRange(0, 4).Draw(t, "step") {
 			case 0:
@@ -146,31 +146,31 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 					c.Highest = map[bool]uint32{true: 1, false: 2}[isOld]
 				}
 				if _, _, err := r.state.CheckRegister(c); err == nil {
-					if _, known := r.state.byRandomID(c.RandomID); known && isOld && asked != nil {
+					if _, known := r.state.byRandomID(c.RandomID); known && isOld && surveyed != nil {
 						// The node's files are prepared, so an old build cannot open them.
 						continue
 					}
 					old[c.RandomID] = isOld
-					late = append(late, c)
+					unproposed = append(unproposed, c)
 				}
 			case 1, 2:
-				if len(late) > 0 {
-					r.apply(late[0])
-					late = late[1:]
+				if len(unproposed) > 0 {
+					r.apply(unproposed[0])
+					unproposed = unproposed[1:]
 				}
 			case 3:
 				// All members are asked and prepared.
-				asked = nil
+				surveyed = nil
 				for _, n := range r.state.Nodes {
 					if old[n.RandomID] {
-						asked = nil
+						surveyed = nil
 						break
 					}
-					asked = append(asked, n.ID)
+					surveyed = append(surveyed, n.ID)
 				}
 			case 4:
-				if asked != nil {
-					r.apply(RaiseLevel{Level: 2, Nodes: asked})
+				if surveyed != nil {
+					r.apply(RaiseLevel{Level: 2, Nodes: surveyed})
 				}
 			}
 			for _, n := range r.state.Nodes {
@@ -223,8 +223,8 @@ func TestMovesWhenClocksAreSetBack(t *testing.T) {
 	r := afterBringUp(t)
 	r.must(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
 	now := time.Duration(r.state.Time) * time.Millisecond
-	at := r.state.Shards[0]
-	to := raft.GroupID(2 + 3 - at.Group)
+	assignment := r.state.Shards[0]
+	to := raft.GroupID(2 + 3 - assignment.Group)
 	ordered, ok := r.applyAt(now+time.Hour, OrderMove{Shard: 0, To: to}).(Ordered)
 	if !ok || ordered.Move == 0 {
 		t.Fatalf("the move was not ordered: %+v", ordered)
@@ -245,9 +245,9 @@ func TestRecoveredFromBeforeTheFirstConfig(t *testing.T) {
 		t.Run("level 2 "+raise, func(t *testing.T) {
 			r := newRun()
 			r.must(t, initCommand(16, 1, 2))
-			up := RaiseLevel{Level: 2, Nodes: []raft.NodeID{1}}
+			raiseCmd := RaiseLevel{Level: 2, Nodes: []raft.NodeID{1}}
 			if raise == "at first" {
-				r.must(t, up)
+				r.must(t, raiseCmd)
 			}
 			r.must(t, TakeOver{ClusterID: "new", From: "cluster"})
 			first := raft.GroupID(r.state.Lost.Groups.After + 1)
@@ -268,12 +268,12 @@ func TestRecoveredFromBeforeTheFirstConfig(t *testing.T) {
 				return
 			}
 			if raise == "at last" {
-				r.must(t, up)
+				r.must(t, raiseCmd)
 			}
 			r.settle(t, first)
-			for i, at := range r.state.Shards {
-				if owner := r.state.Config().Owners[i]; at.Group != owner || at.Group == first {
-					t.Errorf("shard %d is at group %d and assigned to %d", i, at.Group, owner)
+			for i, assignment := range r.state.Shards {
+				if owner := r.state.Config().Owners[i]; assignment.Group != owner || assignment.Group == first {
+					t.Errorf("shard %d is at group %d and assigned to %d", i, assignment.Group, owner)
 				}
 			}
 			if _, exists := r.state.Group(first); exists {
@@ -291,9 +291,9 @@ func (r *run) settle(t *testing.T, first raft.GroupID) {
 			switch b := o.Body.(type) {
 			case Settle:
 				report := ReportShards{Operation: o.ID, Epoch: 1}
-				for i, at := range r.state.Shards {
-					if at.Group == b.Group || at.Group == 0 && first+raft.GroupID(i%2) == b.Group {
-						report.Shards = append(report.Shards, Claim{Shard: shardmap.ShardID(i), Generation: max(1, at.Generation), Serves: true})
+				for i, assignment := range r.state.Shards {
+					if assignment.Group == b.Group || assignment.Group == 0 && first+raft.GroupID(i%2) == b.Group {
+						report.Shards = append(report.Shards, Claim{Shard: shardmap.ShardID(i), Generation: max(1, assignment.Generation), Serves: true})
 					}
 				}
 				r.must(t, report)
@@ -306,11 +306,11 @@ func (r *run) settle(t *testing.T, first raft.GroupID) {
 		for _, m := range r.state.MovesUnderWay() {
 			r.must(t, ReportMove{Move: m.ID, State: MoveDone, Bytes: -1})
 		}
-		seen := allUp(r.state)
-		for i := range seen.Groups {
-			seen.Groups[i].Leader = 1
+		observed := allUp(r.state)
+		for i := range observed.Groups {
+			observed.Groups[i].Leader = 1
 		}
-		planned := Plan(r.state, seen)
+		planned := Plan(r.state, observed)
 		if len(planned) == 0 && len(r.state.Operations) == 0 && len(r.state.MovingShards()) == 0 {
 			return
 		}
@@ -321,10 +321,10 @@ func (r *run) settle(t *testing.T, first raft.GroupID) {
 
 // Data of a newer release must not be called "malformed", or an operator would delete good data.
 func TestNewerIsNotDamaged(t *testing.T) {
-	of := func(tag byte) []byte { return []byte{commandVersion, tag, 1, 2, 3} }
+	withTag := func(tag byte) []byte { return []byte{commandVersion, tag, 1, 2, 3} }
 	operation := EncodeCommand(Commit{Operations: []Operation{{Body: Settle{Group: 1}}}})
 	operation[lastIndexOf(operation, tagSettle)] = 200
-	for what, b := range map[string][]byte{"a command": of(tagReportFindings + 1), "the last tag": of(255), "a version": {commandVersion + 1, 1}, "an operation": operation} {
+	for what, b := range map[string][]byte{"a command": withTag(tagReportFindings + 1), "the last tag": withTag(255), "a version": {commandVersion + 1, 1}, "an operation": operation} {
 		_, err := DecodeCommand(b)
 		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(fmt.Sprint(err), "malformed") {
 			t.Errorf("%s of a newer release: %v", what, err)
@@ -339,7 +339,7 @@ func TestNewerIsNotDamaged(t *testing.T) {
 			t.Errorf("%s of a newer release: %v", what, err)
 		}
 	}
-	for what, b := range map[string][]byte{"no tag": of(0), "an old version": {commandVersion - 1, 1}, "a cut command": of(tagCommit)[:2]} {
+	for what, b := range map[string][]byte{"no tag": withTag(0), "an old version": {commandVersion - 1, 1}, "a cut command": withTag(tagCommit)[:2]} {
 		if _, err := DecodeCommand(b); !errors.Is(err, errMalformed) || errors.Is(err, raft.ErrNewerVersion) {
 			t.Errorf("%s: %v", what, err)
 		}

@@ -18,7 +18,7 @@ func TestNodesThatWereRemovedDoNotCount(t *testing.T) {
 		answer := r.apply(Register{Registration: registrationOf(name)})
 		registered, ok := answer.(Registered)
 		if !ok {
-			t.Fatalf("a node of a cluster of two is refused: %v", answer)
+			t.Fatalf("a new node is refused, although the cluster has room: %v", answer)
 		}
 		return registered.Node
 	}
@@ -32,9 +32,9 @@ func TestNodesThatWereRemovedDoNotCount(t *testing.T) {
 	r.apply(RemoveNode{Node: last})
 	join("one more")
 	for name, id := range map[string]raft.NodeID{"first": first, "last": last} {
-		back := r.apply(Register{ClusterID: "cluster", Node: id, Registration: registrationOf(name)})
-		if err, _ := back.(error); !errors.Is(err, ErrNodeRemoved) && !errors.Is(err, ErrUnknownNode) {
-			t.Errorf("the %s node that was removed is back: %v", name, back)
+		result := r.apply(Register{ClusterID: "cluster", Node: id, Registration: registrationOf(name)})
+		if err, _ := result.(error); !errors.Is(err, ErrNodeRemoved) && !errors.Is(err, ErrUnknownNode) {
+			t.Errorf("the %s node that was removed is back: %v", name, result)
 		}
 	}
 	if len(r.state.Nodes) > nodesMax {

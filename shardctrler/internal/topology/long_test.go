@@ -63,14 +63,14 @@ func TestLongMixedZonesComeToRest(t *testing.T) { mixZones(t, 100) }
 
 // The cluster grows to 150 nodes and 15 TiB. Each node has 16 cores and adds an equal part of the data.
 func TestLongTheDefaultShardsReach150Nodes(t *testing.T) {
-	const each = 15 << 40 / 150
+	const bytesPerNode = 15 << 40 / 150
 	all := machines(150, "abc", 16, 500*gb)
-	f := newFleet(t, auto(1024), 30*each, all[:30])
+	f := newFleet(t, auto(1024), 30*bytesPerNode, all[:30])
 	var largest int64
 	for _, nodes := range []int{60, 66, 99, 150} {
 		f.join(all[len(f.state.Nodes):nodes]...)
 		copies := f.copies()
-		f.resize(int64(nodes) * each)
+		f.resize(int64(nodes) * bytesPerNode)
 		f.settle()
 		largest = slices.Max(slices.Collect(maps.Values(f.groupBytes())))
 		t.Logf("%d nodes: %d groups of up to %d GiB; stored within %.0f %%, led within %.0f %%; copied %.2f times", nodes,

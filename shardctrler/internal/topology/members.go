@@ -18,20 +18,20 @@ func (d *draft) observe(c Observe) error {
 	if c.Epoch <= g.Epoch {
 		return nil
 	}
-	u, _ := d.doubt(c.Group)
-	before := g.Members
+	doubt, _ := d.doubt(c.Group)
+	previous := g.Members
 	g.Epoch = c.Epoch
 	g.Members = SortedMembers(c.Members)
 	for i := range g.Members {
-		has := func(m shardmap.Member) bool { return m.Replica == g.Members[i].Replica && !m.Gone }
+		isSameReplica := func(m shardmap.Member) bool { return m.Replica == g.Members[i].Replica && !m.Gone }
 		g.Members[i].First = false
-		g.Members[i].Gone = !u.Members && !slices.ContainsFunc(before, has)
+		g.Members[i].Gone = !doubt.Members && !slices.ContainsFunc(previous, isSameReplica)
 		g.LastReplica = max(g.LastReplica, g.Members[i].Replica)
 	}
 	d.addUnknownNodes(g.Members)
 	d.putGroup(g)
 	o, pending := d.PendingFor(g.ID)
-	if b, recovers := o.Body.(Recover); pending && recovers && c.Epoch >= b.Epoch {
+	if b, isRecover := o.Body.(Recover); pending && isRecover && c.Epoch >= b.Epoch {
 		d.putDoubt(Doubt{Group: g.ID})
 		d.endOperation(o, true, fmt.Sprintf("the group is at epoch %d with %s", g.Epoch, membersText(g.Members)))
 		return nil
@@ -44,8 +44,8 @@ func (d *draft) observe(c Observe) error {
 		d.addEvent("membership", subjectGroup(g.ID), fmt.Sprintf("epoch %d: %s", g.Epoch, membersText(g.Members)))
 		return nil
 	}
-	done := SameMembers(change.(ChangeMembership).Members, g.Members)
-	d.endOperation(o, done, fmt.Sprintf("the group is at epoch %d with %s", g.Epoch, membersText(g.Members)))
+	succeeded := SameMembers(change.(ChangeMembership).Members, g.Members)
+	d.endOperation(o, succeeded, fmt.Sprintf("the group is at epoch %d with %s", g.Epoch, membersText(g.Members)))
 	return nil
 }
 
@@ -113,7 +113,7 @@ func (d *draft) commitChange(o Operation, c ChangeMembership) error {
 }
 
 // unassign withdraws the replicas that a change would have added, so that nodes need not run them. If the change
-// still takes effect, observe marks them as Gone.
+// still takes effect, the method observe marks them as Gone.
 func (d *draft) unassign(c ChangeMembership) {
 	g, ok := d.Group(c.Group)
 	if !ok || c.Added == 0 || g.Epoch != c.Epoch || c.Added > len(c.Members) {
@@ -143,8 +143,8 @@ func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
 		if m.Replica == 0 && !m.Learner {
 			return Invalidf("the new replica at node %d must learn before it votes", m.Node)
 		}
-		has := func(o shardmap.Member) bool { return o.Replica == m.Replica && o.Node == m.Node }
-		if m.Replica != 0 && !slices.ContainsFunc(g.Members, has) {
+		isSameReplica := func(o shardmap.Member) bool { return o.Replica == m.Replica && o.Node == m.Node }
+		if m.Replica != 0 && !slices.ContainsFunc(g.Members, isSameReplica) {
 			return Stalef("group %d has no replica %d at node %d", g.ID, m.Replica, m.Node)
 		}
 		if m.Replica == 0 && slices.ContainsFunc(g.Members, func(o shardmap.Member) bool { return o.Node == m.Node }) {

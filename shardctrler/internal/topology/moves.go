@@ -25,14 +25,14 @@ const (
 
 // beginMoves begins the oldest waiting moves, as far as the limits allow.
 func (d *draft) beginMoves() {
-	busy := moveLoad{groups: make(map[moveEnd]int), nodes: make(map[moveEnd]int)}
+	running := moveLoad{groups: make(map[moveEnd]int), nodes: make(map[moveEnd]int)}
 	for _, m := range d.MovesUnderWay() {
-		busy.add(&d.State, m)
+		running.add(&d.State, m)
 	}
 	for _, m := range d.Moves {
-		if m.Active() && !m.Begun && busy.hasRoom(&d.State, m) {
+		if m.Active() && !m.Begun && running.hasRoom(&d.State, m) {
 			m.Begun, m.Turn = true, d.Time
-			busy.add(&d.State, m)
+			running.add(&d.State, m)
 			d.putMove(m)
 		}
 	}
@@ -40,8 +40,8 @@ func (d *draft) beginMoves() {
 
 // moveEnd identifies a group or node as the source or the target of moves.
 type moveEnd struct {
-	id   uint64
-	into bool
+	id       uint64
+	isTarget bool
 }
 
 // moveLoad counts the moves that are running.
@@ -62,15 +62,15 @@ func (l *moveLoad) add(s *State, m Move) {
 
 // hasRoom reports whether the limits allow m to begin.
 func (l *moveLoad) hasRoom(s *State, m Move) bool {
-	free := func(w moveEnd) bool { return w.id == 0 || l.nodes[w] < MovesPerNode }
+	nodeHasRoom := func(end moveEnd) bool { return end.id == 0 || l.nodes[end] < MovesPerNode }
 	return l.all < MovesAtOnce && l.groups[moveEnd{uint64(m.From), false}] < MovesPerGroup && l.groups[moveEnd{uint64(m.To), true}] < MovesPerGroup &&
-		free(s.leaderEnd(m.From, false)) && free(s.leaderEnd(m.To, true))
+		nodeHasRoom(s.leaderEnd(m.From, false)) && nodeHasRoom(s.leaderEnd(m.To, true))
 }
 
 // leaderEnd returns the moveEnd of a group's preferred leader. Its id is 0 if the group has none.
-func (s *State) leaderEnd(id raft.GroupID, into bool) moveEnd {
+func (s *State) leaderEnd(id raft.GroupID, isTarget bool) moveEnd {
 	g, _ := s.Group(id)
-	return moveEnd{uint64(g.Preferred), into}
+	return moveEnd{uint64(g.Preferred), isTarget}
 }
 
 // forgetMoves deletes the oldest ended moves beyond the limit.
@@ -106,9 +106,9 @@ func (d *draft) orderMove(c OrderMove) (Ordered, error) {
 	owners[c.Shard] = c.To
 	d.addConfig(reason, owners, withPin(config.Pinned, c.Shard))
 	ordered := Ordered{Config: d.Config().Num}
-	if at := d.Shards[c.Shard]; at.Group != c.To {
+	if assignment := d.Shards[c.Shard]; assignment.Group != c.To {
 		_, pinned := slices.BinarySearch(config.Pinned, c.Shard)
-		ordered.Move = d.startMove(StartMove{Shard: c.Shard, From: at.Group, To: c.To, Generation: at.Generation}, reason, pinned)
+		ordered.Move = d.startMove(StartMove{Shard: c.Shard, From: assignment.Group, To: c.To, Generation: assignment.Generation}, reason, pinned)
 	} else {
 		d.addEvent("move", subjectShard(c.Shard), reason+": it is there, and stays")
 	}
@@ -121,9 +121,9 @@ func (d *draft) unpin(shard shardmap.ShardID) (Ordered, error) {
 	if uint64(shard) >= uint64(len(d.Shards)) {
 		return Ordered{}, Invalidf("there is no shard %d: the shards are 0 to %d", shard, len(d.Shards)-1)
 	}
-	if without := withoutPin(config.Pinned, shard); len(without) < len(config.Pinned) {
+	if remaining := withoutPin(config.Pinned, shard); len(remaining) < len(config.Pinned) {
 		reason := fmt.Sprintf("an operator wants shard %d pinned no more", shard)
-		d.addConfig(reason, d.assigned(), without)
+		d.addConfig(reason, d.assigned(), remaining)
 		d.addEvent("unpin", subjectShard(shard), reason)
 	}
 	return Ordered{Config: d.Config().Num}, nil
@@ -201,8 +201,8 @@ func (d *draft) commitMove(o Operation, s StartMove) error {
 	if uint64(s.Shard) >= uint64(len(d.Shards)) || len(d.Configs) == 0 {
 		return Stalef("there is no shard %d", s.Shard)
 	}
-	if at := d.Shards[s.Shard]; at.Group != s.From || at.Generation != s.Generation || d.owners()[s.Shard] != s.To || s.From == s.To {
-		return Stalef("shard %d is at group %d in generation %d", s.Shard, at.Group, at.Generation)
+	if assignment := d.Shards[s.Shard]; assignment.Group != s.From || assignment.Generation != s.Generation || d.owners()[s.Shard] != s.To || s.From == s.To {
+		return Stalef("shard %d is at group %d in generation %d", s.Shard, assignment.Group, assignment.Generation)
 	}
 	if g, ok := d.Group(s.To); !ok || !g.Born {
 		return Stalef("group %d takes no shards", s.To)
@@ -282,7 +282,7 @@ func (d *draft) reportMove(c ReportMove) error {
 	if m.State == MoveServed && c.State != MoveDone {
 		return Invalidf("move %d cannot be %v: it is %v", m.ID, c.State, m.State)
 	}
-	// A new leader of the target has seen only the end of the pause.
+	// A new leader of the target has seen only the end of the pause, so keep the longest one that was reported.
 	m.Pause = max(m.Pause, c.Pause)
 	if c.Bytes >= 0 {
 		m.Bytes = c.Bytes
@@ -328,23 +328,23 @@ func (d *draft) handedOver(m Move) {
 }
 
 // keepAt makes a config that assigns a shard to the group where it has ended up.
-func (d *draft) keepAt(m Move, at raft.GroupID, reason string) {
+func (d *draft) keepAt(m Move, group raft.GroupID, reason string) {
 	config := d.Config()
-	if g, ok := d.Group(at); !ok || g.Leaving || d.owners()[m.Shard] == at {
+	if g, ok := d.Group(group); !ok || g.Leaving || d.owners()[m.Shard] == group {
 		return
 	}
 	owners := slices.Clone(d.owners())
-	owners[m.Shard] = at
+	owners[m.Shard] = group
 	d.addConfig(reason, owners, config.Pinned)
 	d.addMoveEvent(m, "keep-shard", reason)
 }
 
-// withoutPin returns pinned without a shard.
+// withoutPin returns a copy of a list of shards without the given shard.
 func withoutPin(pinned []shardmap.ShardID, shard shardmap.ShardID) []shardmap.ShardID {
 	return slices.DeleteFunc(slices.Clone(pinned), func(s shardmap.ShardID) bool { return s == shard })
 }
 
-// withPin returns the sorted slice pinned with a shard added.
+// withPin returns a sorted list of shards with the given shard added.
 func withPin(pinned []shardmap.ShardID, shard shardmap.ShardID) []shardmap.ShardID {
 	i, found := slices.BinarySearch(pinned, shard)
 	if found {

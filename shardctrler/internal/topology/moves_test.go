@@ -31,14 +31,14 @@ func (r *run) must(t testing.TB, c Command) any {
 	return answer
 }
 
-// refuses checks that a command is refused with a text that contains why, and that it changes nothing.
-func (r *run) refuses(t testing.TB, c Command, why string) {
+// refuses checks that a command is refused with a text that contains wantText, and that it changes nothing.
+func (r *run) refuses(t testing.TB, c Command, wantText string) {
 	t.Helper()
 	before := *r.state
 	err, refused := r.apply(c).(error)
 	switch {
-	case !refused || !strings.Contains(err.Error(), why):
-		t.Errorf("%+v: got %v, want an error with %q", c, err, why)
+	case !refused || !strings.Contains(err.Error(), wantText):
+		t.Errorf("%+v: got %v, want an error with %q", c, err, wantText)
 	case r.state.Revision != before.Revision || len(r.state.Moves) != len(before.Moves) || r.state.LastEvent != before.LastEvent:
 		t.Errorf("%+v was refused and has changed something", c)
 	}
@@ -71,8 +71,8 @@ func TestOrderMove(t *testing.T) {
 	r.refuses(t, OrderMove{Shard: 7, To: from}, fmt.Sprintf("move cancel %d", m.ID))
 
 	r.must(t, ReportMove{Move: m.ID, State: MoveServed, Pause: 1500, Bytes: 70})
-	if at := r.state.Shards[7]; at.Group != to || at.Generation != 2 {
-		t.Errorf("served by the target, the shard is %+v", at)
+	if assignment := r.state.Shards[7]; assignment.Group != to || assignment.Generation != 2 {
+		t.Errorf("served by the target, the shard is %+v", assignment)
 	}
 	r.refuses(t, CancelMove{Move: m.ID}, fmt.Sprintf("flotilla shard move 7 %d", from))
 	r.refuses(t, OrderMove{Shard: 7, To: from}, "still being verified")
@@ -98,13 +98,13 @@ func TestCancelMove(t *testing.T) {
 		if c := r.state.Config(); c.Num != 3 || c.Owners[0] != from || len(c.Pinned) != 0 {
 			t.Errorf("config %d assigns the shard to group %d, and pins %v", c.Num, c.Owners[0], c.Pinned)
 		}
-		end, wanted, generation := MoveCancelled, from, shardmap.Generation(1)
+		endState, wantGroup, generation := MoveCancelled, from, shardmap.Generation(1)
 		if late {
-			end, wanted, generation = MoveDone, to, 2
+			endState, wantGroup, generation = MoveDone, to, 2
 		}
-		r.must(t, ReportMove{Move: id, State: end})
-		if at := r.state.Shards[0]; at.Group != wanted || at.Generation != generation {
-			t.Errorf("late %v: the shard is %+v", late, at)
+		r.must(t, ReportMove{Move: id, State: endState})
+		if assignment := r.state.Shards[0]; assignment.Group != wantGroup || assignment.Generation != generation {
+			t.Errorf("late %v: the shard is %+v", late, assignment)
 		}
 		if planned := Plan(r.state, allUp(r.state)); len(planned) != 0 {
 			t.Errorf("late %v: got the plan %+v, want none", late, planned)
@@ -170,8 +170,8 @@ func TestARefusedShardStays(t *testing.T) {
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
 	id := r.must(t, OrderMove{Shard: 0, To: to}).(Ordered).Move
 	r.must(t, ReportMove{Move: id, State: MoveFailed})
-	if at := r.state.Shards[0]; at.Group != from || at.Generation != 3 {
-		t.Errorf("the shard is %+v", at)
+	if assignment := r.state.Shards[0]; assignment.Group != from || assignment.Generation != 3 {
+		t.Errorf("the shard is %+v", assignment)
 	}
 	if planned := Plan(r.state, allUp(r.state)); len(planned) != 0 {
 		t.Errorf("the failed move is planned again: %+v", planned)
@@ -201,7 +201,7 @@ func TestMovesInAnyOrder(t *testing.T) {
 			checkMoves(t, before, r.state)
 			if planned := Plan(r.state, allUp(r.state)); len(planned) > 0 {
 				r.apply(Commit{Operations: planned})
-				if again := Plan(r.state, allUp(r.state)); slices.ContainsFunc(again, func(o Operation) bool { _, is := o.Body.(StartMove); return is }) {
+				if again := Plan(r.state, allUp(r.state)); slices.ContainsFunc(again, func(o Operation) bool { _, ok := o.Body.(StartMove); return ok }) {
 					t.Fatalf("planned %+v, and then %+v", planned, again)
 				}
 			}
@@ -239,20 +239,20 @@ func anyMove(t *rapid.T, s *State) OperationID {
 func checkMoves(t *rapid.T, before, after *State) {
 	moving := make(map[shardmap.ShardID]OperationID)
 	for _, m := range after.Moves {
-		if other, is := moving[m.Shard]; is && m.Active() {
+		if other, isMoving := moving[m.Shard]; isMoving && m.Active() {
 			t.Fatalf("shard %d is in moves %d and %d", m.Shard, other, m.ID)
 		}
-		at := after.Shards[m.Shard]
+		assignment := after.Shards[m.Shard]
 		if m.Active() {
 			moving[m.Shard] = m.ID
-			if m.State == MoveOrdered && (at.Group != m.From || at.Generation != m.Generation) || m.State == MoveServed && (at.Group != m.To || at.Generation != m.Generation+1) {
-				t.Fatalf("the shard is %+v in %+v", at, m)
+			if m.State == MoveOrdered && (assignment.Group != m.From || assignment.Generation != m.Generation) || m.State == MoveServed && (assignment.Group != m.To || assignment.Generation != m.Generation+1) {
+				t.Fatalf("the shard is %+v in %+v", assignment, m)
 			}
 		}
 	}
-	for i, at := range after.Shards {
-		if was := before.Shards[i]; at.Generation < was.Generation || at.Generation == was.Generation && at.Group != was.Group {
-			t.Fatalf("shard %d went from %+v to %+v", i, was, at)
+	for i, assignment := range after.Shards {
+		if previous := before.Shards[i]; assignment.Generation < previous.Generation || assignment.Generation == previous.Generation && assignment.Group != previous.Group {
+			t.Fatalf("shard %d went from %+v to %+v", i, previous, assignment)
 		}
 	}
 	from, into := make(map[raft.GroupID]int), make(map[raft.GroupID]int)
@@ -268,12 +268,12 @@ func checkMoves(t *rapid.T, before, after *State) {
 		}
 	}
 	for _, m := range underWay {
-		if was, known := before.Move(m.ID); (!known || !was.Begun) && after.Config().Owners[m.Shard] != m.To {
+		if previous, known := before.Move(m.ID); (!known || !previous.Begun) && after.Config().Owners[m.Shard] != m.To {
 			t.Fatalf("move %d begins, and shard %d is wanted at group %d: %+v", m.ID, m.Shard, after.Config().Owners[m.Shard], m)
 		}
 	}
 	for _, m := range before.MovesUnderWay() {
-		if now, ok := after.Move(m.ID); ok && now.Active() && !slices.ContainsFunc(underWay, func(u Move) bool { return u.ID == m.ID }) {
+		if current, ok := after.Move(m.ID); ok && current.Active() && !slices.ContainsFunc(underWay, func(u Move) bool { return u.ID == m.ID }) {
 			t.Fatalf("move %d was under way and has to wait", m.ID)
 		}
 	}

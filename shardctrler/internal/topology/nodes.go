@@ -95,8 +95,9 @@ func (d *draft) register(c Register) (Registered, error) {
 }
 
 // forgetNode makes room for a new node by deleting the record of the first removed node that has no replicas. It
-// reports whether there was one. If the deleted node comes back, it is refused, because its ID is unknown. That
-// does not hold for IDs that the lost part of a recovered log may have assigned, so such nodes are kept.
+// reports whether there was one. If the deleted node comes back, it is refused, because its ID is unknown. But
+// an unknown ID is accepted if the lost part of a recovered log may have assigned it. So nodes with such IDs are
+// never deleted.
 func (d *draft) forgetNode() bool {
 	i := slices.IndexFunc(d.Nodes, func(n Node) bool {
 		return n.State == shardmap.NodeRemoved && !d.Lost.Nodes.has(uint64(n.ID)) && d.replicasAt(n.ID) == 0
@@ -120,9 +121,9 @@ func (s *State) CheckRegister(c Register) (known Node, isKnown bool, err error) 
 		return Node{}, false, fmt.Errorf("%w: it belongs to %s, and this cluster is %s", ErrOtherCluster, c.ClusterID, s.ClusterID)
 	}
 	known, isKnown = s.byRandomID(c.RandomID)
-	named, idTaken := s.node(c.Node)
+	nodeWithID, idTaken := s.node(c.Node)
 	// A node without a random ID is a placeholder that addUnknownNodes has added.
-	idTaken = idTaken && named.RandomID != ""
+	idTaken = idTaken && nodeWithID.RandomID != ""
 	switch {
 	case isKnown && known.State == shardmap.NodeRemoved:
 		return Node{}, false, ErrNodeRemoved
@@ -141,14 +142,14 @@ func (s *State) CheckRegister(c Register) (known Node, isKnown bool, err error) 
 }
 
 // registerAgain updates the registration of a known node.
-func (d *draft) registerAgain(known Node, now Registration) Registered {
-	if known.Registration != now {
-		before := known.Registration
-		known.Registration = now
-		d.putNode(known)
-		d.addEvent("register", subjectNode(known.ID), fmt.Sprintf("started again with %s, before %s", now, before))
+func (d *draft) registerAgain(node Node, current Registration) Registered {
+	if node.Registration != current {
+		previous := node.Registration
+		node.Registration = current
+		d.putNode(node)
+		d.addEvent("register", subjectNode(node.ID), fmt.Sprintf("started again with %s, before %s", current, previous))
 	}
-	return Registered{ClusterID: d.ClusterID, Node: known.ID}
+	return Registered{ClusterID: d.ClusterID, Node: node.ID}
 }
 
 // String formats the registration. The text is stored in events, so it must not change.
@@ -193,10 +194,10 @@ func (d *draft) drainNode(c DrainNode) error {
 			return err
 		}
 	}
-	what := "drained: its replicas go to other nodes"
+	description := "drained: its replicas go to other nodes"
 	n.Drain = !c.Back
 	if c.Back {
-		what = "back: it takes part again"
+		description = "back: it takes part again"
 	}
 	if n.State != shardmap.NodeDown {
 		n.State, n.Since = shardmap.NodeDraining, d.Time
@@ -205,21 +206,21 @@ func (d *draft) drainNode(c DrainNode) error {
 		}
 	}
 	d.putNode(n)
-	d.addEvent("drain-node", subjectNode(n.ID), "an operator wants it "+what)
+	d.addEvent("drain-node", subjectNode(n.ID), "an operator wants it "+description)
 	return nil
 }
 
 // checkDrain refuses to drain a node if the other nodes could not hold all replicas.
 func (d *draft) checkDrain(n Node) error {
-	left := uint64(0)
+	nodesUp := uint64(0)
 	for _, other := range d.Nodes {
 		if other.ID != n.ID && other.State == shardmap.NodeUp {
-			left++
+			nodesUp++
 		}
 	}
-	has := d.replicasAt(n.ID)
-	if has > 0 && len(d.replicaGroups()) > 0 && left < d.Policy.Replicas {
-		return Stalef("node %d has %d replicas. Without it %d nodes are up, and a group needs %d: add a node first", n.ID, has, left, d.Policy.Replicas)
+	replicas := d.replicasAt(n.ID)
+	if replicas > 0 && len(d.replicaGroups()) > 0 && nodesUp < d.Policy.Replicas {
+		return Stalef("node %d has %d replicas. Without it %d nodes are up, and a group needs %d: add a node first", n.ID, replicas, nodesUp, d.Policy.Replicas)
 	}
 	return nil
 }
@@ -243,14 +244,14 @@ func (d *draft) removeNode(c RemoveNode) error {
 		// This is a retry. The first attempt may have gone through the removed node, which has stopped.
 		return nil
 	}
-	has := d.replicasAt(n.ID)
-	if has > 0 && n.State == shardmap.NodeDraining {
-		return Stalef("node %d is being drained and still has %d replicas: remove it when `flotilla node list` shows none", n.ID, has)
+	replicas := d.replicasAt(n.ID)
+	if replicas > 0 && n.State == shardmap.NodeDraining {
+		return Stalef("node %d is being drained and still has %d replicas: remove it when `flotilla node list` shows none", n.ID, replicas)
 	}
-	if has > 0 && n.State != shardmap.NodeDown {
-		return Stalef("node %d is %v and has %d replicas: drain it first with `flotilla node drain %s`", n.ID, n.State, has, n.Name)
+	if replicas > 0 && n.State != shardmap.NodeDown {
+		return Stalef("node %d is %v and has %d replicas: drain it first with `flotilla node drain %s`", n.ID, n.State, replicas, n.Name)
 	}
-	if has > 0 {
+	if replicas > 0 {
 		if err := d.checkQuorumsWithout(n); err != nil {
 			return err
 		}
@@ -259,7 +260,7 @@ func (d *draft) removeNode(c RemoveNode) error {
 	d.putNode(n)
 	removeIfPresent(d, &d.Failures, n.ID)
 	removeIfPresent(d, &d.Journals, n.ID)
-	d.addEvent("remove-node", subjectNode(n.ID), fmt.Sprintf("an operator removes %q; its %d replicas are made anew elsewhere", n.Name, has))
+	d.addEvent("remove-node", subjectNode(n.ID), fmt.Sprintf("an operator removes %q; its %d replicas are made anew elsewhere", n.Name, replicas))
 	return nil
 }
 
@@ -276,7 +277,7 @@ func (d *draft) checkQuorumsWithout(n Node) error {
 				isVoter = true
 				continue
 			}
-			if at, ok := d.node(m.Node); ok && (at.State == shardmap.NodeUp || at.State == shardmap.NodeDraining) {
+			if node, ok := d.node(m.Node); ok && (node.State == shardmap.NodeUp || node.State == shardmap.NodeDraining) {
 				up++
 			}
 		}

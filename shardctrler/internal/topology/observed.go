@@ -68,8 +68,9 @@ type ObservedGroup struct {
 	// Hold is true if leadership must not be transferred now, because the leader is new or a transfer has just
 	// failed.
 	Hold bool
-	// Measured is how long the leader has been measuring the loads. Over is how long the group has had far more
-	// load than the others. Loads holds the load of each shard, sorted by shard, and may omit idle shards.
+	// The field Measured is how long the leader has been measuring the loads. The field Over is how long the group
+	// has had far more load than the others. Loads holds the load of each shard, sorted by shard, and may omit idle
+	// shards.
 	Measured time.Duration
 	Over     time.Duration
 	Loads    []ShardLoad

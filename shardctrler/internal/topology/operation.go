@@ -98,9 +98,9 @@ type Expectation struct {
 type NoteEffect struct {
 	// Config is the config that the Reassign created.
 	Config shardmap.ConfigNum
-	// Has is the measured load of the group in the Expectation.
+	// The field Has is the measured load of the group in the Expectation.
 	Has uint64
-	// Others is the highest load of any other group.
+	// The field Others is the highest load of any other group.
 	Others uint64
 }
 
@@ -159,9 +159,8 @@ type ChangeMembership struct {
 	Added int
 }
 
-// Recover makes a replica the only member of its group. It is sent to the replica's
-// node, because the group has no leader, until the replica leads and reports the new
-// membership.
+// Recover makes a replica the only member of its group. The group has no leader, so the operation is sent to
+// the replica's node. It is repeated until the replica leads and reports the new membership.
 type Recover struct {
 	Group   raft.GroupID
 	Node    raft.NodeID
@@ -173,7 +172,7 @@ type Recover struct {
 }
 
 // Settle asks a group in doubt which shards it has, and tells it to delete those that
-// other groups serve in a later generation. Any other operation on the group ends it.
+// other groups serve in a later generation. Any other operation on the group ends the Settle.
 type Settle struct{ Group raft.GroupID }
 
 func (Birth) Kind() string            { return "birth" }

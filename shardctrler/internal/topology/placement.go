@@ -20,18 +20,18 @@ func isAmong(sites []Site, id raft.NodeID) bool {
 	return slices.ContainsFunc(sites, func(s Site) bool { return s.ID == id })
 }
 
-// pickSites chooses n different nodes for a group that already has replicas on the sites in taken. It prefers the
-// least crowded zone, then the node that compare orders first, then the lowest ID. compare also receives the sites
-// chosen so far. The result is shorter if there are too few sites.
-func (z zoning) pickSites(sites, taken []Site, n int, compare func(a, b Site, chosen []Site) int) []Site {
-	chosen := slices.Clone(taken)
-	open := slices.Clone(sites)
+// pickSites chooses n different nodes for a group that already has replicas on the occupied sites. It prefers the
+// least crowded zone, then the node that the function compare orders first, then the lowest ID. That function also
+// receives the sites chosen so far. The result is shorter if there are too few sites.
+func (z zoning) pickSites(sites, occupied []Site, n int, compare func(a, b Site, chosen []Site) int) []Site {
+	chosen := slices.Clone(occupied)
+	remaining := slices.Clone(sites)
 	for range n {
-		open = slices.DeleteFunc(open, func(s Site) bool { return isAmong(chosen, s.ID) })
-		if len(open) == 0 {
+		remaining = slices.DeleteFunc(remaining, func(s Site) bool { return isAmong(chosen, s.ID) })
+		if len(remaining) == 0 {
 			break
 		}
-		best := slices.MinFunc(open, func(a, b Site) int {
+		best := slices.MinFunc(remaining, func(a, b Site) int {
 			if order := cmp.Compare(z.crowding(a.Zone, chosen), z.crowding(b.Zone, chosen)); order != 0 {
 				return order
 			}
@@ -39,7 +39,7 @@ func (z zoning) pickSites(sites, taken []Site, n int, compare func(a, b Site, ch
 		})
 		chosen = append(chosen, best)
 	}
-	return chosen[len(taken):]
+	return chosen[len(occupied):]
 }
 
 // emptier orders nodes by how full they would be with another replica.
@@ -51,11 +51,11 @@ func (l *layout) emptier(a, b Site) int {
 // placeGroups chooses the nodes of n new groups, and counts their replicas in the layout. There must be at
 // least as many live nodes as replicas.
 func (p *planner) placeGroups(n int) []NewGroup {
-	partners, e := make(partners), p.newLeaderBalancer()
+	partners, balancer := make(partners), p.newLeaderBalancer()
 	for _, g := range p.state.replicaGroups() {
 		if !g.Leaving {
 			partners.add(p.groupUse(g.ID).nodes)
-			e.led[g.Preferred]++
+			balancer.led[g.Preferred]++
 		}
 	}
 	compare := func(a, b Site, chosen []Site) int {
@@ -71,11 +71,11 @@ func (p *planner) placeGroups(n int) []NewGroup {
 			p.nodeUse(s.ID).add(1, 1)
 		}
 		partners.add(groups[i].Nodes)
-		e.add(p.bestLeaders(groups[i].Nodes), 0)
+		balancer.add(p.bestLeaders(groups[i].Nodes), 0)
 	}
-	e.fill()
-	e.balance()
-	for i, leader := range e.leaders {
+	balancer.fill()
+	balancer.balance()
+	for i, leader := range balancer.leaders {
 		groups[i].Preferred = leader
 	}
 	return groups
@@ -84,8 +84,8 @@ func (p *planner) placeGroups(n int) []NewGroup {
 // partners maps each node to the nodes that share a group with it.
 type partners map[raft.NodeID]map[raft.NodeID]bool
 
-// partnersWanted is how many partners a node should have. With few, they alone take over its work and rebuild
-// its replicas if it fails. With many, it sends many pings.
+// partnersWanted is how many partners a node should have. If it has few partners and fails, those few must take
+// over all its work and rebuild all its replicas. If it has many, it sends many pings.
 const partnersWanted = 6
 
 func (p partners) add(group []raft.NodeID) {
@@ -101,8 +101,8 @@ func (p partners) add(group []raft.NodeID) {
 	}
 }
 
-// cost counts the sites that are poor companions for a node in a new group. Those are its existing partners while
-// both nodes need more partners, and all other nodes after that.
+// cost counts the sites that are poor companions for a node in a new group. While both nodes need more partners,
+// an existing partner is a poor companion. Once either has enough, a node that is not yet a partner is.
 func (p partners) cost(id raft.NodeID, sites []Site) (cost int) {
 	for _, s := range sites {
 		if wantMore := max(len(p[id]), len(p[s.ID])) < partnersWanted; p[id][s.ID] == wantMore {
@@ -113,9 +113,9 @@ func (p partners) cost(id raft.NodeID, sites []Site) (cost int) {
 }
 
 // balanceShards assigns the shards to groups, so that the numbers of shards differ by at most one, with the fewest
-// moves from owners. If the shards do not divide evenly, the groups with the most shards keep one more. Pinned
-// shards stay, and a group whose pinned shards exceed its share gets no others. pinned and groups must be sorted,
-// and groups must not be empty.
+// moves from the given owners. If the shards do not divide evenly, the groups with the most shards keep one more.
+// Pinned shards stay, and a group whose pinned shards exceed its share gets no others. The slices pinned and
+// groups must be sorted, and there must be at least one group.
 func balanceShards(owners []raft.GroupID, pinned []shardmap.ShardID, groups []raft.GroupID) []raft.GroupID {
 	quota := shardQuotas(owners, pinned, groups)
 	balanced := make([]raft.GroupID, len(owners))
@@ -148,33 +148,33 @@ func balanceShards(owners []raft.GroupID, pinned []shardmap.ShardID, groups []ra
 
 // shardQuotas returns how many shards each group should have.
 func shardQuotas(owners []raft.GroupID, pinned []shardmap.ShardID, groups []raft.GroupID) map[raft.GroupID]int {
-	has, fixed := make(map[raft.GroupID]int), make(map[raft.GroupID]int)
+	shardCounts, pinnedCounts := make(map[raft.GroupID]int), make(map[raft.GroupID]int)
 	for _, g := range owners {
-		has[g]++
+		shardCounts[g]++
 	}
 	for _, shard := range pinned {
-		fixed[owners[shard]]++
+		pinnedCounts[owners[shard]]++
 	}
 	quota := make(map[raft.GroupID]int, len(groups))
-	open, left := slices.Clone(groups), len(owners)
+	remaining, shardsLeft := slices.Clone(groups), len(owners)
 	// A group whose pinned shards exceed its share keeps just those.
-	for over := true; over; {
-		over = false
-		share := left / max(1, len(open))
-		for _, g := range open {
-			if fixed[g] > share {
-				quota[g], over = fixed[g], true
-				left -= fixed[g]
+	for anyOverShare := true; anyOverShare; {
+		anyOverShare = false
+		share := shardsLeft / max(1, len(remaining))
+		for _, g := range remaining {
+			if pinnedCounts[g] > share {
+				quota[g], anyOverShare = pinnedCounts[g], true
+				shardsLeft -= pinnedCounts[g]
 			}
 		}
-		open = slices.DeleteFunc(open, func(g raft.GroupID) bool { return quota[g] > 0 })
+		remaining = slices.DeleteFunc(remaining, func(g raft.GroupID) bool { return quota[g] > 0 })
 	}
-	slices.SortFunc(open, func(a, b raft.GroupID) int {
-		return cmp.Or(cmp.Compare(has[b], has[a]), cmp.Compare(a, b))
+	slices.SortFunc(remaining, func(a, b raft.GroupID) int {
+		return cmp.Or(cmp.Compare(shardCounts[b], shardCounts[a]), cmp.Compare(a, b))
 	})
-	for i, g := range open {
-		quota[g] = left / len(open)
-		if i < left%len(open) {
+	for i, g := range remaining {
+		quota[g] = shardsLeft / len(remaining)
+		if i < shardsLeft%len(remaining) {
 			quota[g]++
 		}
 	}

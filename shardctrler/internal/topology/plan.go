@@ -49,10 +49,10 @@ func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 // nodeStates plans the state changes of nodes that went down or came back.
 func (p *planner) nodeStates() {
 	for _, n := range p.state.Nodes {
-		switch seen := p.observedNode(n.ID); {
-		case (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining) && seen.Silent >= DownAfter:
-			p.add(SetNodeState{n.ID, shardmap.NodeDown}, "no message from it for %v", seen.Silent.Round(time.Second))
-		case n.State == shardmap.NodeDown && seen.Alive:
+		switch observed := p.observedNode(n.ID); {
+		case (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining) && observed.Silent >= DownAfter:
+			p.add(SetNodeState{n.ID, shardmap.NodeDown}, "no message from it for %v", observed.Silent.Round(time.Second))
+		case n.State == shardmap.NodeDown && observed.Alive:
 			p.add(SetNodeState{n.ID, shardmap.NodeUp}, "it responds again")
 		}
 	}
@@ -60,10 +60,10 @@ func (p *planner) nodeStates() {
 
 // settleDoubts asks the groups in doubt for their shards, if nothing else is pending for them.
 func (p *planner) settleDoubts() {
-	for _, u := range p.state.Doubts {
-		g, exists := p.state.Group(u.Group)
-		seen, known := p.group(u.Group)
-		if _, pending := p.state.PendingFor(u.Group); u.Settled || !exists || !g.Born || pending || p.pending[g.ID] || !known || seen.Leader == 0 {
+	for _, doubt := range p.state.Doubts {
+		g, exists := p.state.Group(doubt.Group)
+		observed, known := p.group(doubt.Group)
+		if _, pending := p.state.PendingFor(doubt.Group); doubt.Settled || !exists || !g.Born || pending || p.pending[g.ID] || !known || observed.Leader == 0 {
 			continue
 		}
 		p.add(Settle{Group: g.ID}, "after a recovery, compare the shards of the group with the shard table")

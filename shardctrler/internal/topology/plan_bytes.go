@@ -49,7 +49,7 @@ func (p *planner) balanceBytes() {
 	}
 	nodes, gauges := p.gauges(groups)
 	before := deviations(gauges, weights)
-	if !slices.ContainsFunc(before, func(off float64) bool { return math.Abs(off) > deadBand }) {
+	if !slices.ContainsFunc(before, func(deviation float64) bool { return math.Abs(deviation) > deadBand }) {
 		return
 	}
 	d := p.newDealer()
@@ -59,8 +59,8 @@ func (p *planner) balanceBytes() {
 	p.limitLoads(d)
 	p.keepLastShards(d)
 	moved := d.deal(len(s.Shards))
-	for i, h := range d.serving {
-		weights[i] = h.weight
+	for i, group := range d.serving {
+		weights[i] = group.weight
 	}
 	after, worst := deviations(gauges, weights), -1
 	for i := range gauges {
@@ -86,19 +86,19 @@ func (p *planner) worthwhile(moved []Reassigned) bool {
 // limitLoads keeps the dealer from giving a group so much load that balanceLoad would move it away again.
 func (p *planner) limitLoads(d *dealer) {
 	d.loads = make(map[shardmap.ShardID]uint64)
-	over, sum := Overloaded(p.state, p.observed), uint64(0)
-	for _, h := range d.serving {
-		seen, _ := p.group(h.id)
-		for _, l := range ownLoads(p.state.Shards, h.id, seen.Loads) {
+	overloaded, sum := Overloaded(p.state, p.observed), uint64(0)
+	for _, group := range d.serving {
+		observed, _ := p.group(group.id)
+		for _, l := range ownLoads(p.state.Shards, group.id, observed.Loads) {
 			d.loads[l.Shard] = l.weight()
-			h.load += l.weight()
+			group.load += l.weight()
 		}
-		h.full = seen.Cooling
-		if !over[h.id] {
-			sum += h.load
+		group.full = observed.Cooling
+		if !overloaded[group.id] {
+			sum += group.load
 		}
 	}
-	mean := float64(sum) / float64(max(1, len(d.serving)-len(over)))
+	mean := float64(sum) / float64(max(1, len(d.serving)-len(overloaded)))
 	d.loadMax = uint64(max(loadTakeFactor*mean, overloadMin*loadTakeFactor/overloadFactor))
 }
 
@@ -118,7 +118,7 @@ type gauge struct {
 
 func (g *gauge) subject() string { return fmt.Sprintf(g.format, g.id) }
 
-// deviation returns the fraction by which the gauge exceeds its share. The mean of sizes must be 1.
+// deviation returns the fraction by which the gauge exceeds its share. The mean of the given sizes must be 1.
 func (g *gauge) deviation(sizes []float64) float64 {
 	sum := 0.0
 	for _, i := range g.groups {
@@ -149,7 +149,8 @@ func normalise(values []float64) {
 	}
 }
 
-// gauges returns the gauges of nodes, which decide the shares of the groups, and all gauges.
+// gauges returns two lists. The first has the gauges of the nodes, which decide the shares of the groups. The second
+// also has a gauge for each group.
 func (p *planner) gauges(groups []raft.GroupID) (nodes, all []gauge) {
 	band := deadBand
 	if p.state.Policy.AutoGroups {
@@ -167,35 +168,35 @@ func (p *planner) gauges(groups []raft.GroupID) (nodes, all []gauge) {
 }
 
 func (p *planner) nodeGauges(groups []raft.GroupID) []gauge {
-	stores, leads := make(map[raft.NodeID][]int), make(map[raft.NodeID][]int)
+	storedGroups, ledGroups := make(map[raft.NodeID][]int), make(map[raft.NodeID][]int)
 	for i, id := range groups {
 		g, _ := p.state.Group(id)
-		leads[g.Preferred] = append(leads[g.Preferred], i)
+		ledGroups[g.Preferred] = append(ledGroups[g.Preferred], i)
 		for _, m := range g.Members {
-			stores[m.Node] = append(stores[m.Node], i)
+			storedGroups[m.Node] = append(storedGroups[m.Node], i)
 		}
 	}
 	if counted, all := p.cores(); counted < all {
 		// A single large machine must not cause data to move.
-		leads = nil
+		ledGroups = nil
 	}
 	return slices.Concat(
-		p.gaugesOf("node %d stores", stores, func(n *nodeUse) float64 { return n.size }),
-		p.gaugesOf("node %d leads", leads, func(n *nodeUse) float64 { return n.cores }))
+		p.gaugesOf("node %d stores", storedGroups, func(n *nodeUse) float64 { return n.size }),
+		p.gaugesOf("node %d leads", ledGroups, func(n *nodeUse) float64 { return n.cores }))
 }
 
-// gaugesOf returns a gauge for each node that has groups. Their shares are proportional to part.
-func (p *planner) gaugesOf(format string, has map[raft.NodeID][]int, part func(*nodeUse) float64) (gauges []gauge) {
-	groups, parts := 0, 0.0
+// gaugesOf returns a gauge for each node that has groups. Their shares are proportional to the results of capacityOf.
+func (p *planner) gaugesOf(format string, groupsByNode map[raft.NodeID][]int, capacityOf func(*nodeUse) float64) (gauges []gauge) {
+	groups, totalCapacity := 0, 0.0
 	for _, s := range p.live {
-		if len(has[s.ID]) > 0 {
-			gauges = append(gauges, gauge{format: format, id: uint64(s.ID), groups: has[s.ID], share: part(p.nodeUse(s.ID)), band: deadBand})
-			groups += len(has[s.ID])
-			parts += part(p.nodeUse(s.ID))
+		if len(groupsByNode[s.ID]) > 0 {
+			gauges = append(gauges, gauge{format: format, id: uint64(s.ID), groups: groupsByNode[s.ID], share: capacityOf(p.nodeUse(s.ID)), band: deadBand})
+			groups += len(groupsByNode[s.ID])
+			totalCapacity += capacityOf(p.nodeUse(s.ID))
 		}
 	}
 	for i := range gauges {
-		gauges[i].share *= float64(groups) / parts
+		gauges[i].share *= float64(groups) / totalCapacity
 	}
 	return gauges
 }
@@ -218,10 +219,10 @@ func sharesFor(gauges []gauge, n int) []float64 {
 			slope[i], curvature[i] = sharePull*(shares[i]-1), sharePull
 		}
 		for _, g := range gauges {
-			off := g.deviation(shares)
-			steep := off * off / (shareSteep * shareSteep)
+			deviation := g.deviation(shares)
+			steep := deviation * deviation / (shareSteep * shareSteep)
 			for _, i := range g.groups {
-				slope[i] += off * (1 + steep) / g.share
+				slope[i] += deviation * (1 + steep) / g.share
 				// This term assumes that all groups of the gauge change alike.
 				curvature[i] += (1 + 3*steep) * float64(len(g.groups)) / (g.share * g.share)
 			}

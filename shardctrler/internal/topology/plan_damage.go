@@ -35,15 +35,15 @@ func (p *planner) isIntact(m ObservedMember) bool {
 
 // lacksIntact reports whether a group has damaged members, and none that is known to be intact.
 func (p *planner) lacksIntact(id raft.GroupID) bool {
-	seen, _ := p.group(id)
-	return seen.hasDamage() && !slices.ContainsFunc(seen.Members, p.isIntact)
+	observed, _ := p.group(id)
+	return observed.hasDamage() && !slices.ContainsFunc(observed.Members, p.isIntact)
 }
 
 // risksData reports whether a change would remove a replica that may have the last readable copy of a record. If no
 // intact replica stays, any replica may have that copy, even one that is damaged or down.
-func (p *planner) risksData(seen ObservedGroup, staying []ObservedMember) bool {
+func (p *planner) risksData(observed ObservedGroup, staying []ObservedMember) bool {
 	leavesWithData := func(m ObservedMember) bool { return !slices.Contains(staying, m) && (!m.Learner || m.caughtUp()) }
-	return seen.hasDamage() && !slices.ContainsFunc(staying, p.isIntact) && slices.ContainsFunc(seen.Members, leavesWithData)
+	return observed.hasDamage() && !slices.ContainsFunc(staying, p.isIntact) && slices.ContainsFunc(observed.Members, leavesWithData)
 }
 
 // CheckLastWhole refuses to remove a node that is down if all other voters of one of its groups are damaged. The node
@@ -52,48 +52,48 @@ func CheckLastWhole(s *State, o Observed, node raft.NodeID) error {
 	if n, known := s.node(node); !known || n.State != shardmap.NodeDown {
 		return nil
 	}
-	for _, seen := range o.Groups {
-		voters, _ := splitMembers(seen.Members)
+	for _, observed := range o.Groups {
+		voters, _ := splitMembers(observed.Members)
 		onNode := func(m ObservedMember) bool { return m.Node == node }
 		intactElsewhere := func(m ObservedMember) bool { return m.Node != node && !m.Damaged && s.IsUp(m.Node) }
-		if seen.hasDamage() && slices.ContainsFunc(voters, onNode) && !slices.ContainsFunc(voters, intactElsewhere) {
+		if observed.hasDamage() && slices.ContainsFunc(voters, onNode) && !slices.ContainsFunc(voters, intactElsewhere) {
 			return Stalef("node %d may have the last readable copy of data of group %d, whose other replicas are damaged: "+
-				"bring the node back, or wait until one of them is repaired. If it is permanently lost, add --accept-loss", node, seen.ID)
+				"bring the node back, or wait until one of them is repaired. If it is permanently lost, add --accept-loss", node, observed.ID)
 		}
 	}
 	return nil
 }
 
-// overdue reports whether a member has been damaged for replace-after without a repair.
+// overdue reports whether a member has been damaged for as long as the setting replace-after, without a repair.
 func (p *planner) overdue(m ObservedMember) bool {
 	return m.Damaged && m.Unrepaired >= p.state.Policy.replaceAfter()
 }
 
 // keepsVoter reports whether a voter stays. A voter whose repair is overdue leaves if another node can take over.
-func (p *planner) keepsVoter(seen ObservedGroup, m ObservedMember) bool {
+func (p *planner) keepsVoter(observed ObservedGroup, m ObservedMember) bool {
 	if !p.keeps(m.Node) {
 		return false
 	}
-	if !p.overdue(m) || p.lacksIntact(seen.ID) {
+	if !p.overdue(m) || p.lacksIntact(observed.ID) {
 		return true
 	}
-	_, learners := splitMembers(seen.Members)
-	return len(learners) == 0 && len(p.takers(seen.ID, seen.Members)) == 0
+	_, learners := splitMembers(observed.Members)
+	return len(learners) == 0 && len(p.takers(observed.ID, observed.Members)) == 0
 }
 
-// damage adds the damaged replicas of a group, and what the planner does about them.
-func (x *Explanation) damage(p *planner, seen ObservedGroup) {
-	lacksIntact := p.lacksIntact(seen.ID)
-	for _, m := range seen.Members {
+// addDamage adds the damaged replicas of a group, and what the planner does about them.
+func (x *Explanation) addDamage(p *planner, observed ObservedGroup) {
+	lacksIntact := p.lacksIntact(observed.ID)
+	for _, m := range observed.Members {
 		switch {
 		case m.Damaged && lacksIntact:
-			x.fact("its replica on node %d is damaged", m.Node)
+			x.addFact("its replica on node %d is damaged", m.Node)
 		case m.Damaged:
-			x.fact("its replica on node %d is damaged: it is given no leadership, and moves to another node if no repair begins within %v",
+			x.addFact("its replica on node %d is damaged: it is given no leadership, and moves to another node if no repair begins within %v",
 				m.Node, p.state.Policy.replaceAfter())
 		}
 	}
 	if lacksIntact {
-		x.fact("no replica is known to be whole, so none is removed, and no move of a shard is started")
+		x.addFact("no replica is known to be whole, so none is removed, and no move of a shard is started")
 	}
 }

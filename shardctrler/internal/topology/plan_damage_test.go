@@ -17,23 +17,23 @@ func (f *fleet) members(id raft.GroupID) []shardmap.Member {
 // damage makes the planner see some members of a group as damaged, and no others.
 func (f *fleet) damage(id raft.GroupID, unrepaired time.Duration, members ...shardmap.Member) {
 	f.distort = func(o *Observed) {
-		seen, _ := o.group(id)
-		for i, m := range seen.Members {
+		observed, _ := o.group(id)
+		for i, m := range observed.Members {
 			if slices.ContainsFunc(members, func(d shardmap.Member) bool { return d.Replica == m.Replica }) {
-				seen.Members[i].Damaged, seen.Members[i].Unrepaired = true, unrepaired
+				observed.Members[i].Damaged, observed.Members[i].Unrepaired = true, unrepaired
 			}
 		}
 	}
 }
 
-// wantReplicas settles the cluster, and checks that the given members are in the group if want is true, or gone
-// otherwise.
-func (f *fleet) wantReplicas(id raft.GroupID, want bool, members ...shardmap.Member) {
+// wantReplicas settles the cluster, and checks that the given members are in the group if wantPresent is true,
+// or gone otherwise.
+func (f *fleet) wantReplicas(id raft.GroupID, wantPresent bool, members ...shardmap.Member) {
 	f.t.Helper()
 	f.settle()
 	for _, m := range members {
-		if slices.ContainsFunc(f.members(id), func(has shardmap.Member) bool { return has.Replica == m.Replica }) != want {
-			f.t.Fatalf("group %d has %s; replica %d should be among them: %v", id, membersText(f.members(id)), m.Replica, want)
+		if slices.ContainsFunc(f.members(id), func(member shardmap.Member) bool { return member.Replica == m.Replica }) != wantPresent {
+			f.t.Fatalf("group %d has %s; replica %d should be among them: %v", id, membersText(f.members(id)), m.Replica, wantPresent)
 		}
 	}
 }
@@ -58,13 +58,13 @@ func TestADamagedReplicaIsGivenNoLeadership(t *testing.T) {
 func TestAnUnrepairedReplicaIsReplaced(t *testing.T) {
 	for _, id := range []raft.GroupID{raft.ConfigGroup, 2} {
 		f := probationFleet(t, 4)
-		all := f.members(id)
-		f.damage(id, replaceAfterDefault-time.Second, all[0])
-		f.wantReplicas(id, true, all...)
-		f.damage(id, replaceAfterDefault, all...)
-		f.wantReplicas(id, true, all...)
-		f.damage(id, replaceAfterDefault, all[:2]...)
-		f.wantReplicas(id, false, all[:2]...)
+		members := f.members(id)
+		f.damage(id, replaceAfterDefault-time.Second, members[0])
+		f.wantReplicas(id, true, members...)
+		f.damage(id, replaceAfterDefault, members...)
+		f.wantReplicas(id, true, members...)
+		f.damage(id, replaceAfterDefault, members[:2]...)
+		f.wantReplicas(id, false, members[:2]...)
 	}
 	f := probationFleet(t, 3)
 	f.damage(2, replaceAfterDefault, f.members(2)[0])
@@ -74,29 +74,29 @@ func TestAnUnrepairedReplicaIsReplaced(t *testing.T) {
 }
 
 func TestNoReplicaLeavesUnlessAWholeOneStays(t *testing.T) {
-	for name, lose := range map[string]func(*fleet, raft.NodeID){
+	for name, loseNode := range map[string]func(*fleet, raft.NodeID){
 		"surplus": func(*fleet, raft.NodeID) {},
 		"drained": func(f *fleet, id raft.NodeID) { f.must(DrainNode{Node: id}) },
 		"down":    func(f *fleet, id raft.NodeID) { f.silence(replaceAfterDefault, only(id)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := probationFleet(t, 4)
-			all := f.members(2)
+			members := f.members(2)
 			f.state.Policy.Replicas, f.state.Policy.Paused = 2, true
-			f.damage(2, 0, all[1:]...)
+			f.damage(2, 0, members[1:]...)
 			if name == "surplus" {
-				f.damage(2, 0, all...)
+				f.damage(2, 0, members...)
 			}
-			lose(f, all[0].Node)
-			f.wantReplicas(2, true, all...)
-			if err := CheckLastWhole(f.state, f.see(), all[0].Node); (err != nil) != (name == "down") {
+			loseNode(f, members[0].Node)
+			f.wantReplicas(2, true, members...)
+			if err := CheckLastWhole(f.state, f.plannerInput(), members[0].Node); (err != nil) != (name == "down") {
 				t.Errorf("an operator removes the node: %v", err)
 			}
-			f.damage(2, 0, all[:2]...)
-			if err := CheckLastWhole(f.state, f.see(), all[0].Node); err != nil {
+			f.damage(2, 0, members[:2]...)
+			if err := CheckLastWhole(f.state, f.plannerInput(), members[0].Node); err != nil {
 				t.Error(err)
 			}
-			f.wantReplicas(2, true, all[2])
+			f.wantReplicas(2, true, members[2])
 			if len(f.members(2)) != 2 {
 				t.Errorf("after a repair the members are %s", membersText(f.members(2)))
 			}
@@ -127,12 +127,12 @@ func TestNoMoveWithoutAWholeReplica(t *testing.T) {
 func TestThePlannerSeesNoDamageBelowLevel5(t *testing.T) {
 	f := probationFleet(t, 3)
 	f.damage(2, time.Hour, f.members(2)[0])
-	seen, old := f.see(), *f.state
+	observed, old := f.plannerInput(), *f.state
 	old.Level = 4
-	if g, _ := newPlanner(&old, seen).group(2); g.hasDamage() || g.Members[0].Unrepaired != 0 {
+	if g, _ := newPlanner(&old, observed).group(2); g.hasDamage() || g.Members[0].Unrepaired != 0 {
 		t.Errorf("at level 4 the planner sees %+v", g.Members)
 	}
-	if g, _ := newPlanner(f.state, seen).group(2); !g.hasDamage() {
+	if g, _ := newPlanner(f.state, observed).group(2); !g.hasDamage() {
 		t.Errorf("at level 5 the planner sees %+v", g.Members)
 	}
 }

@@ -67,7 +67,8 @@ func (p *planner) births() {
 		case g.Born || p.pending[g.ID]:
 			continue
 		case g.Leaving && !p.state.Unsettled(g.ID):
-			// An adopted group is not skipped, because it may have shards that it must report first.
+			// A group that was adopted after a recovery is not skipped, because it may have shards that it
+			// must report first.
 			continue
 		case g.Initial:
 			p.add(Birth{Group: g.ID, Generation: 1}, "the new group gets its shards of config 1")

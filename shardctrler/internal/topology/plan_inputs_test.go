@@ -11,10 +11,10 @@ import (
 
 // restart makes a node silent for a time. Its hardware is unknown in the meantime, as it is after a change of the
 // config group's leader.
-func (f *fleet) restart(id raft.NodeID, away time.Duration) {
+func (f *fleet) restart(id raft.NodeID, duration time.Duration) {
 	f.t.Helper()
 	before := f.now.Nodes[id-1]
-	for _, silent := range []time.Duration{DownAfter / 2, away} {
+	for _, silent := range []time.Duration{DownAfter / 2, duration} {
 		f.now.Nodes[id-1] = ObservedNode{ID: id, Silent: silent}
 		f.settle()
 	}
@@ -98,13 +98,13 @@ func TestMovesTakeTurnsForRoomWithoutAWarning(t *testing.T) {
 
 func TestAFullClusterCanGrow(t *testing.T) {
 	for _, shards := range []uint64{16, 256} {
-		for more := 1; more <= 3; more++ {
+		for newNodes := 1; newNodes <= 3; newNodes++ {
 			f := newFleet(t, auto(shards), 92*gb, machines(3, "a", 2, 100*gb))
-			f.join(machines(more, "a", 2, 100*gb)...)
+			f.join(machines(newNodes, "a", 2, 100*gb)...)
 			f.settle()
 			f.checkDisks("afterwards")
 			if waiting := f.state.MovesToPlan(); waiting > 0 {
-				t.Errorf("with %d more nodes, %d of %d shards wait", more, waiting, shards)
+				t.Errorf("with %d more nodes, %d of %d shards wait", newNodes, waiting, shards)
 			}
 		}
 	}

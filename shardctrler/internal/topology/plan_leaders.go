@@ -21,38 +21,38 @@ func (p *planner) leaders() {
 		if inFlight >= transfersMax {
 			return
 		}
-		seen, known := p.group(g.ID)
+		observed, known := p.group(g.ID)
 		if !known || !g.Born || p.pending[g.ID] || p.newPreferred[g.ID] {
 			continue
 		}
-		if p.shouldTransfer(g, seen, g.Preferred) {
+		if p.shouldTransfer(g, observed, g.Preferred) {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: g.Preferred},
-				"node %d leads, but node %d is preferred", seen.Leader, g.Preferred)
+				"node %d leads, but node %d is preferred", observed.Leader, g.Preferred)
 			inFlight++
-		} else if to := p.standIns[g.ID]; p.shouldTransfer(g, seen, to) {
+		} else if to := p.standIns[g.ID]; p.shouldTransfer(g, observed, to) {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d stands in while node %d is down", to, g.Preferred)
 			inFlight++
-		} else if to, ok := p.reliefFor(g, seen); ok {
-			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but is on probation", seen.Leader)
+		} else if to, ok := p.reliefFor(g, observed); ok {
+			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but is on probation", observed.Leader)
 			inFlight++
 		}
 	}
 }
 
 // shouldTransfer reports whether a node could take over now.
-func (p *planner) shouldTransfer(g Group, seen ObservedGroup, to raft.NodeID) bool {
-	if to == 0 || seen.Leader == 0 || seen.Leader == to || seen.Joint || seen.Hold || seen.Epoch != g.Epoch {
+func (p *planner) shouldTransfer(g Group, observed ObservedGroup, to raft.NodeID) bool {
+	if to == 0 || observed.Leader == 0 || observed.Leader == to || observed.Joint || observed.Hold || observed.Epoch != g.Epoch {
 		return false
 	}
-	if !p.isLive(to) || !p.observedNode(to).Ready || !p.trusts(to) && p.trusts(seen.Leader) {
+	if !p.isLive(to) || !p.observedNode(to).Ready || !p.trusts(to) && p.trusts(observed.Leader) {
 		return false
 	}
-	copies := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
-	if slices.ContainsFunc(seen.Members, copies) {
+	isBeingCopied := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
+	if slices.ContainsFunc(observed.Members, isBeingCopied) {
 		// Only the current leader keeps the log entries that the copy will need.
 		return false
 	}
-	return slices.ContainsFunc(seen.Members, func(m ObservedMember) bool {
+	return slices.ContainsFunc(observed.Members, func(m ObservedMember) bool {
 		return m.Node == to && !m.Learner && !m.Damaged && m.Lag >= 0 && m.Lag <= transferLagMax
 	})
 }
@@ -60,31 +60,31 @@ func (p *planner) shouldTransfer(g Group, seen ObservedGroup, to raft.NodeID) bo
 // preferences chooses other preferred leaders if the present ones cannot lead, or to
 // spread leaders more evenly.
 func (p *planner) preferences() {
-	e, hot := p.newLeaderBalancer(), p.hotGroups()
-	var groups, orphans []Group
+	balancer, hot := p.newLeaderBalancer(), p.hotGroups()
+	var groups, awaitingRestart []Group
 	for _, g := range p.state.replicaGroups() {
 		candidates := p.couldLead(g)
 		leader, stays := g.Preferred, slices.Contains(candidates, g.Preferred)
-		if seen, known := p.group(g.ID); known && !stays {
-			leader = seen.Leader
+		if observed, known := p.group(g.ID); known && !stays {
+			leader = observed.Leader
 		}
 		switch {
 		case len(candidates) == 0 || g.Leaving && stays:
 		case g.Born && p.restarting[g.Preferred] && hasMember(g, g.Preferred):
-			orphans = append(orphans, g)
+			awaitingRestart = append(awaitingRestart, g)
 		case !g.Born || hot[g.ID] > 0 && stays:
-			e.led[g.Preferred] += max(1, hot[g.ID])
+			balancer.led[g.Preferred] += max(1, hot[g.ID])
 		default:
 			groups = append(groups, g)
-			e.add(candidates, leader)
+			balancer.add(candidates, leader)
 		}
 	}
-	e.fill()
+	balancer.fill()
 	if p.balances() {
-		e.balance()
+		balancer.balance()
 	}
-	p.chooseStandIns(orphans, e.led)
-	for i, to := range e.leaders {
+	p.chooseStandIns(awaitingRestart, balancer.led)
+	for i, to := range balancer.leaders {
 		if g := groups[i]; to != g.Preferred && len(p.newPreferred) < preferencesMax {
 			p.newPreferred[g.ID] = true
 			p.add(SetPreferred{Group: g.ID, Node: to}, "%s; node %d was preferred before", p.leadersText(g), g.Preferred)
@@ -123,12 +123,12 @@ func (p *planner) bestLeaders(nodes []raft.NodeID) []raft.NodeID {
 }
 
 // preferring returns the nodes that are good, or all of them if none is.
-func preferring(nodes []raft.NodeID, good func(raft.NodeID) bool) []raft.NodeID {
-	bad := func(id raft.NodeID) bool { return !good(id) }
-	if !slices.ContainsFunc(nodes, good) || !slices.ContainsFunc(nodes, bad) {
+func preferring(nodes []raft.NodeID, isGood func(raft.NodeID) bool) []raft.NodeID {
+	isBad := func(id raft.NodeID) bool { return !isGood(id) }
+	if !slices.ContainsFunc(nodes, isGood) || !slices.ContainsFunc(nodes, isBad) {
 		return nodes
 	}
-	return slices.DeleteFunc(slices.Clone(nodes), bad)
+	return slices.DeleteFunc(slices.Clone(nodes), isBad)
 }
 
 // hotGroups returns the hot groups, each with its load as a multiple of the mean load of the other groups. The

@@ -25,8 +25,8 @@ const (
 	loadGain = 0.10
 	// movableLoadMin is the fraction of the mean load below which a shard is not moved.
 	movableLoadMin = 0.001
-	// isolateLoadMin is the fraction of a group's load that the neighbours of a hot shard must have together to be
-	// moved away.
+	// isolateLoadMin is the fraction of a group's load that the other shards in the group of a hot shard must have
+	// together. If they have less, they are not moved away.
 	isolateLoadMin = 0.2
 	// reassignsMax limits the shards of one Reassign. The rest follow when these have settled.
 	reassignsMax = 256
@@ -35,13 +35,13 @@ const (
 // atRest reports whether nothing else is planned, no shard has moved for a while, and all loads are known.
 func (p *planner) atRest() bool {
 	s := p.state
-	moves := len(p.routes) > 0 || len(s.MovingShards()) > 0
-	if len(s.Config().Owners) == 0 || p.observed.Quiet < loadSettle || moves || len(p.operations) > 0 || !p.balances() {
+	anyMoves := len(p.routes) > 0 || len(s.MovingShards()) > 0
+	if len(s.Config().Owners) == 0 || p.observed.Quiet < loadSettle || anyMoves || len(p.operations) > 0 || !p.balances() {
 		return false
 	}
 	return !slices.ContainsFunc(s.replicaGroups(), func(g Group) bool {
-		seen, _ := p.group(g.ID)
-		return !g.Leaving && (!g.Born || seen.Leader == 0 || seen.Measured < loadSettle)
+		observed, _ := p.group(g.ID)
+		return !g.Leaving && (!g.Born || observed.Leader == 0 || observed.Measured < loadSettle)
 	})
 }
 
@@ -54,8 +54,8 @@ func (p *planner) balanceLoad() {
 	config, groups := s.Config(), s.servingGroups()
 	b := &loadBalance{weights: make(map[raft.GroupID]uint64), hottest: make(map[raft.GroupID]placedShard)}
 	for _, id := range groups {
-		seen, _ := p.group(id)
-		for _, l := range ownLoads(s.Shards, id, seen.Loads) {
+		observed, _ := p.group(id)
+		for _, l := range ownLoads(s.Shards, id, observed.Loads) {
 			b.weights[id] += l.weight()
 			if _, pinned := slices.BinarySearch(config.Pinned, l.Shard); !pinned {
 				b.shards = append(b.shards, placedShard{l.Shard, id, l.weight()})
@@ -66,17 +66,17 @@ func (p *planner) balanceLoad() {
 		}
 	}
 	if e := config.Expected; e.Group != 0 && !config.Noted {
-		has, others := b.weights[e.Group], uint64(0)
+		load, others := b.weights[e.Group], uint64(0)
 		for g, weight := range b.weights {
 			if g != e.Group {
 				others = max(others, weight)
 			}
 		}
-		p.add(NoteEffect{config.Num, has, others}, "config %d was expected to leave group %d with a load of %d; it has %d, and no other group has more than %d",
-			config.Num, e.Group, e.Weight, has, others)
+		p.add(NoteEffect{config.Num, load, others}, "config %d was expected to leave group %d with a load of %d; it has %d, and no other group has more than %d",
+			config.Num, e.Group, e.Weight, load, others)
 		return
 	}
-	b.isHot = func(id raft.GroupID) bool { seen, _ := p.group(id); return seen.Hot() }
+	b.isHot = func(id raft.GroupID) bool { observed, _ := p.group(id); return observed.Hot() }
 	// Assume that the target may get all shards of the source.
 	b.hasRoom = func(to, from raft.GroupID) bool {
 		return to == from || p.mayAssign(p.groupUse(from).nodes, p.groupUse(to).nodes, p.groupUse(from).served, p.groupUse(from).largest)
@@ -103,16 +103,16 @@ func Overloaded(s *State, o Observed) map[raft.GroupID]bool {
 		}
 	}
 	slices.SortStableFunc(groups, func(a, b group) int { return cmp.Compare(b.weight, a.weight) })
-	over := make(map[raft.GroupID]bool)
+	overloaded := make(map[raft.GroupID]bool)
 	// Each group is compared with the mean of the groups that have at most its load.
 	for i, g := range groups {
 		if g.weight < overloadMin || float64(g.weight)*float64(len(groups)-i) <= overloadFactor*float64(sum) {
 			break
 		}
-		over[g.id] = true
+		overloaded[g.id] = true
 		sum -= g.weight
 	}
-	return over
+	return overloaded
 }
 
 // loadBalance is one attempt to balance the loads.
@@ -150,58 +150,58 @@ type relief struct {
 }
 
 // balance relieves the groups in the order of their load, highest first. It usually moves the shards that even out
-// the groups best. If a single shard has more load than a group should have, moving it would not help, so its
-// neighbours move away instead. A group drops out of the mean once it has been handled.
+// the groups best. If a single shard has more load than a group should have, moving it would not help, so the
+// other shards of its group move away instead. A group drops out of the mean once it has been handled.
 func (b *loadBalance) balance(groups []raft.GroupID) {
-	open := slices.Clone(groups)
+	remaining := slices.Clone(groups)
 	b.limit = reassignsMax
-	for len(open) > 1 && len(b.moved) < b.limit {
+	for len(remaining) > 1 && len(b.moved) < b.limit {
 		sum := uint64(0)
-		for _, g := range open {
+		for _, g := range remaining {
 			sum += b.weights[g]
 		}
-		r := relief{mean: sum / uint64(len(open))}
-		r.group = b.extreme(open, func(a, than uint64) bool { return a > than })
+		r := relief{mean: sum / uint64(len(remaining))}
+		r.group = b.extreme(remaining, func(a, other uint64) bool { return a > other })
 		r.before = b.weights[r.group]
 		if r.before < overloadMin || float64(r.before) <= overloadFactor*float64(r.mean) {
 			break
 		}
-		takers := slices.DeleteFunc(slices.Clone(open), func(g raft.GroupID) bool { return !b.hasRoom(g, r.group) })
-		if unlimitedRelief := r; b.isHot(r.group) && len(takers) > 1 && b.trial(len(b.shards)).relieve(&unlimitedRelief, takers) {
+		takers := slices.DeleteFunc(slices.Clone(remaining), func(g raft.GroupID) bool { return !b.hasRoom(g, r.group) })
+		if unlimitedRelief := r; b.isHot(r.group) && len(takers) > 1 && b.clone(len(b.shards)).relieve(&unlimitedRelief, takers) {
 			// Move only up to the limit now. The rest follow when these shards have settled.
-			tried := b.trial(b.limit)
-			tried.relieve(&r, takers)
-			r.shards = len(tried.moved) - len(b.moved)
-			b.weights, b.shards, b.moved = tried.weights, tried.shards, tried.moved
+			attempt := b.clone(b.limit)
+			attempt.relieve(&r, takers)
+			r.shards = len(attempt.moved) - len(b.moved)
+			b.weights, b.shards, b.moved = attempt.weights, attempt.shards, attempt.moved
 			b.reliefs = append(b.reliefs, r)
 		}
-		open = slices.DeleteFunc(open, func(g raft.GroupID) bool { return g == r.group })
+		remaining = slices.DeleteFunc(remaining, func(g raft.GroupID) bool { return g == r.group })
 	}
 	slices.SortFunc(b.moved, func(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
 }
 
-// trial returns a copy of b for a tentative plan, with a limit of at least the given one.
-func (b *loadBalance) trial(limit int) *loadBalance {
+// clone returns a copy of b for a tentative plan, with a limit of at least the given one.
+func (b *loadBalance) clone(limit int) *loadBalance {
 	return &loadBalance{weights: maps.Clone(b.weights), hottest: b.hottest, shards: slices.Clone(b.shards), moved: slices.Clone(b.moved), limit: max(limit, b.limit)}
 }
 
 // relieve moves shards of a group to the groups with the lowest load, and reports
 // whether that is worthwhile.
-func (b *loadBalance) relieve(r *relief, open []raft.GroupID) bool {
+func (b *loadBalance) relieve(r *relief, remaining []raft.GroupID) bool {
 	if hot := b.hottest[r.group]; hot.weight > r.mean && 2*hot.weight > r.before {
 		r.hot = hot
-		b.isolate(r, open)
+		b.isolate(r, remaining)
 		return float64(r.before-b.weights[r.group]) >= isolateLoadMin*float64(r.before)
 	}
-	b.evenOut(r, open)
+	b.evenOut(r, remaining)
 	return float64(r.after) <= (1-loadGain)*float64(r.before)
 }
 
 // evenOut moves the shards that even out the loads best, until the group has about the
 // mean.
-func (b *loadBalance) evenOut(r *relief, open []raft.GroupID) {
+func (b *loadBalance) evenOut(r *relief, remaining []raft.GroupID) {
 	for len(b.moved) < b.limit && b.weights[r.group] > r.mean {
-		to := b.idlest(open)
+		to := b.idlest(remaining)
 		best, lowest := -1, b.weights[r.group]
 		for i, s := range b.shards {
 			if !b.movable(s, r) {
@@ -220,7 +220,7 @@ func (b *loadBalance) evenOut(r *relief, open []raft.GroupID) {
 }
 
 // isolate moves all shards of the group except the hot one, the heaviest first.
-func (b *loadBalance) isolate(r *relief, open []raft.GroupID) {
+func (b *loadBalance) isolate(r *relief, remaining []raft.GroupID) {
 	var neighbours []int
 	for i, s := range b.shards {
 		if b.movable(s, r) && s.shard != r.hot.shard {
@@ -229,7 +229,7 @@ func (b *loadBalance) isolate(r *relief, open []raft.GroupID) {
 	}
 	slices.SortStableFunc(neighbours, func(i, j int) int { return cmp.Compare(b.shards[j].weight, b.shards[i].weight) })
 	for _, i := range neighbours[:min(len(neighbours), b.limit-len(b.moved))] {
-		b.move(r, i, b.idlest(open))
+		b.move(r, i, b.idlest(remaining))
 	}
 }
 
@@ -253,14 +253,14 @@ func (b *loadBalance) move(r *relief, i int, to raft.GroupID) {
 }
 
 func (b *loadBalance) idlest(groups []raft.GroupID) raft.GroupID {
-	return b.extreme(groups, func(a, than uint64) bool { return a < than })
+	return b.extreme(groups, func(a, other uint64) bool { return a < other })
 }
 
-// extreme returns the group whose load beats all others. Ties go to the lowest ID.
-func (b *loadBalance) extreme(groups []raft.GroupID, beats func(a, than uint64) bool) raft.GroupID {
+// extreme returns the group whose load is the best according to isBetter. Ties go to the lowest ID.
+func (b *loadBalance) extreme(groups []raft.GroupID, isBetter func(a, other uint64) bool) raft.GroupID {
 	best := groups[0]
 	for _, g := range groups[1:] {
-		if beats(b.weights[g], b.weights[best]) {
+		if isBetter(b.weights[g], b.weights[best]) {
 			best = g
 		}
 	}

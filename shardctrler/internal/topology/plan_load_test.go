@@ -30,13 +30,13 @@ func drawLoads(t *rapid.T, shards int) map[shardmap.ShardID]ShardLoad {
 
 // loadsAt returns the loads of a group's shards as its leader would report them.
 func loadsAt(s *State, g raft.GroupID, loads map[shardmap.ShardID]ShardLoad) []ShardLoad {
-	var all []ShardLoad
+	var groupLoads []ShardLoad
 	for _, shard := range s.ShardsOf(g) {
 		if l := loads[shard]; l.weight() > 0 {
-			all = append(all, l)
+			groupLoads = append(groupLoads, l)
 		}
 	}
-	return all
+	return groupLoads
 }
 
 // loadWorld is a cluster in which all groups are healthy and complete every operation at once.
@@ -51,36 +51,36 @@ func (w *loadWorld) observe() Observed {
 		o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Alive: true, Ready: true})
 	}
 	for _, g := range w.state.Groups {
-		seen := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Members[0].Node, Hold: true,
+		observed := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Members[0].Node, Hold: true,
 			Measured: loadSettle, Over: loadSettle, Loads: loadsAt(w.state, g.ID, w.loads)}
 		for _, m := range g.Members {
-			seen.Members = append(seen.Members, ObservedMember{Member: m})
+			observed.Members = append(observed.Members, ObservedMember{Member: m})
 		}
-		o.Groups = append(o.Groups, seen)
+		o.Groups = append(o.Groups, observed)
 	}
 	return o
 }
 
 // weights returns the loads of the groups, highest first.
-func (w *loadWorld) weights() (all []uint64) {
+func (w *loadWorld) weights() (weights []uint64) {
 	for _, g := range w.observe().Groups {
-		all = append(all, g.weight())
+		weights = append(weights, g.weight())
 	}
-	slices.Sort(all)
-	slices.Reverse(all)
-	return all
+	slices.Sort(weights)
+	slices.Reverse(weights)
+	return weights
 }
 
 // plannedReassign returns the Reassign of the next plan, or false if it has none.
 func plannedReassign(t interface{ Fatalf(string, ...any) }, s *State, o Observed) (Operation, bool) {
-	all := Plan(s, o)
-	if !reflect.DeepEqual(all, Plan(s, o)) {
+	plan := Plan(s, o)
+	if !reflect.DeepEqual(plan, Plan(s, o)) {
 		t.Fatalf("the same input gave two different results")
 	}
-	for _, op := range all {
-		if _, is := op.Body.(Reassign); is {
-			if len(all) > 1 {
-				t.Fatalf("loads are balanced together with %+v", all)
+	for _, op := range plan {
+		if _, ok := op.Body.(Reassign); ok {
+			if len(plan) > 1 {
+				t.Fatalf("loads are balanced together with %+v", plan)
 			}
 			return op, true
 		}
@@ -97,15 +97,15 @@ func (w *loadWorld) carryOut(t interface{ Fatalf(string, ...any) }, o Operation)
 		for _, m := range w.state.MovesUnderWay() {
 			w.apply(ReportMove{Move: m.ID, State: MoveDone})
 		}
-		all := Plan(w.state, w.observe())
-		if _, more := plannedReassign(t, w.state, w.observe()); len(all) == 0 && len(w.state.MovingShards()) == 0 || more {
+		plan := Plan(w.state, w.observe())
+		if _, planned := plannedReassign(t, w.state, w.observe()); len(plan) == 0 && len(w.state.MovingShards()) == 0 || planned {
 			return
 		}
 		if round > 200 {
-			t.Fatalf("the moves do not end: %+v", all)
+			t.Fatalf("the moves do not end: %+v", plan)
 		}
-		if len(all) > 0 {
-			w.apply(Commit{Operations: all})
+		if len(plan) > 0 {
+			w.apply(Commit{Operations: plan})
 		}
 	}
 }
@@ -124,14 +124,14 @@ func TestLoadsAreEvenedOut(t *testing.T) {
 		pinned := w.state.Config().Pinned
 		owners := slices.Clone(w.state.Shards)
 		for round := 0; ; round++ {
-			o, more := plannedReassign(t, w.state, w.observe())
-			if !more {
+			o, planned := plannedReassign(t, w.state, w.observe())
+			if !planned {
 				break
 			}
 			before, config := w.weights(), w.state.Config().Num
 			w.carryOut(t, o)
-			if now := w.state.Config().Num; now != config+1 {
-				t.Fatalf("%+v makes config %d of %d", o, now, config)
+			if current := w.state.Config().Num; current != config+1 {
+				t.Fatalf("%+v makes config %d after config %d", o, current, config)
 			}
 			if after := w.weights(); slices.Compare(after, before) >= 0 {
 				t.Fatalf("%s: the groups had %d and have %d", o.Reason, before, after)
@@ -149,10 +149,10 @@ func TestLoadsAreEvenedOut(t *testing.T) {
 		for range 20 {
 			steady := maps.Clone(w.loads)
 			for _, shard := range slices.Sorted(maps.Keys(w.loads)) {
-				part, l := uint64(noise.IntN(7)+97), w.loads[shard]
-				w.loads[shard] = ShardLoad{Shard: shard, Reads: l.Reads * part / 100, Writes: l.Writes * part / 100, Bytes: l.Bytes * part / 100}
+				percent, l := uint64(noise.IntN(7)+97), w.loads[shard]
+				w.loads[shard] = ShardLoad{Shard: shard, Reads: l.Reads * percent / 100, Writes: l.Writes * percent / 100, Bytes: l.Bytes * percent / 100}
 			}
-			if o, more := plannedReassign(t, w.state, w.observe()); more {
+			if o, planned := plannedReassign(t, w.state, w.observe()); planned {
 				w.carryOut(t, o)
 				restarts++
 			}
@@ -172,10 +172,10 @@ func TestAHotShardIsIsolated(t *testing.T) {
 	}
 	hot := shardmap.ShardID(5)
 	w.loads[hot] = ShardLoad{Shard: hot, Writes: 9_000}
-	home := w.state.Shards[hot].Group
+	hotGroup := w.state.Shards[hot].Group
 	for range 10 {
-		o, more := plannedReassign(t, w.state, w.observe())
-		if !more {
+		o, planned := plannedReassign(t, w.state, w.observe())
+		if !planned {
 			break
 		}
 		if !strings.Contains(o.Reason, "shard 5 alone causes 9000") {
@@ -183,12 +183,12 @@ func TestAHotShardIsIsolated(t *testing.T) {
 		}
 		w.carryOut(t, o)
 	}
-	if at := w.state.ShardsOf(home); !slices.Equal(at, []shardmap.ShardID{hot}) {
-		t.Errorf("with the hot shard, group %d has %v", home, at)
+	if remaining := w.state.ShardsOf(hotGroup); !slices.Equal(remaining, []shardmap.ShardID{hot}) {
+		t.Errorf("with the hot shard, group %d has %v", hotGroup, remaining)
 	}
 	least, most := 1<<30, 0
 	for _, g := range w.state.servingGroups() {
-		if n := len(w.state.ShardsOf(g)); g != home {
+		if n := len(w.state.ShardsOf(g)); g != hotGroup {
 			least, most = min(least, n), max(most, n)
 		}
 	}
@@ -207,9 +207,9 @@ func TestLoadsThatMoveNothing(t *testing.T) {
 	for _, i := range []shardmap.ShardID{1, 9} {
 		hot[i] = ShardLoad{Shard: i, Reads: 4_000}
 	}
-	fewer := maps.Clone(hot)
-	for i, l := range fewer {
-		fewer[i] = ShardLoad{Shard: i, Reads: l.Reads / 10}
+	lowLoads := maps.Clone(hot)
+	for i, l := range lowLoads {
+		lowLoads[i] = ShardLoad{Shard: i, Reads: l.Reads / 10}
 	}
 	for name, c := range map[string]struct {
 		loads   map[shardmap.ShardID]ShardLoad
@@ -217,7 +217,7 @@ func TestLoadsThatMoveNothing(t *testing.T) {
 		moves   bool
 	}{
 		"all is known":             {hot, func(*Observed) {}, true},
-		"the load is low":          {fewer, func(*Observed) {}, false},
+		"the load is low":          {lowLoads, func(*Observed) {}, false},
 		"shards moved just now":    {hot, func(o *Observed) { o.Quiet = loadSettle - 1 }, false},
 		"the overload is recent":   {hot, func(o *Observed) { o.Groups[2].Over = loadSettle - 1 }, false},
 		"a leader is new":          {hot, func(o *Observed) { o.Groups[2].Measured = loadSettle - 1 }, false},

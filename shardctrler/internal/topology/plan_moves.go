@@ -33,7 +33,7 @@ func (p *planner) moves() {
 			damaged += len(r.shards)
 			continue
 		}
-		if !to.Born || p.leavesDrained(to) {
+		if !to.Born || p.isLeavingDrainedNode(to) {
 			p.giving[r.from] = p.giving[r.from] || p.allLive(to)
 			continue
 		}
@@ -61,7 +61,7 @@ type dueMove struct {
 	*route
 }
 
-// startMoves starts up to limit moves, as far as the disks have room.
+// startMoves starts up to the given number of moves, as far as the disks have room.
 func (p *planner) startMoves(due []dueMove, limit int) {
 	slices.SortFunc(due, func(a, b dueMove) int { return cmp.Compare(a.shard, b.shard) })
 	config := p.state.Config()
@@ -91,9 +91,9 @@ func (p *planner) startMoves(due []dueMove, limit int) {
 	}
 }
 
-// leavesDrained reports whether a group has a replica on a drained node, and can move that replica. Incoming shards
+// isLeavingDrainedNode reports whether a group has a replica on a drained node, and can move that replica. Incoming shards
 // wait for the replica, because they would otherwise be copied twice.
-func (p *planner) leavesDrained(g Group) bool {
+func (p *planner) isLeavingDrainedNode(g Group) bool {
 	if !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return p.draining(m.Node) }) {
 		return false
 	}

@@ -20,7 +20,8 @@ func (p *planner) trusts(id raft.NodeID) bool {
 	return !onProbation
 }
 
-// trusted returns the sites that are not on probation. If those are fewer than needed, it adds some of the others.
+// trusted returns the sites that are not on probation. If those are fewer than the needed number, it adds some of
+// the others.
 func (p *planner) trusted(sites []Site, needed int) []Site {
 	chosen := slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return !p.trusts(s.ID) })
 	for _, s := range sites {
@@ -31,15 +32,16 @@ func (p *planner) trusted(sites []Site, needed int) []Site {
 	return chosen
 }
 
-// findUnfit returns the nodes on probation that have kept failing for replace-after. Their replicas are replaced
-// even while they run. It returns none if the other nodes are too few to hold all replicas of a group.
+// findUnfit returns the nodes on probation that have kept failing for as long as the setting replace-after. Their
+// replicas are replaced even while they run. It returns none if the other nodes are too few to hold all replicas
+// of a group.
 func (p *planner) findUnfit() map[raft.NodeID]bool {
 	unfit, others := make(map[raft.NodeID]bool), uint64(0)
 	for _, n := range p.state.Nodes {
-		switch r, onProbation := p.state.probation(n.ID); {
+		switch record, onProbation := p.state.probation(n.ID); {
 		case !onProbation && p.keeps(n.ID):
 			others++
-		case onProbation && r.last()-r.Since >= p.state.Policy.replaceAfter().Milliseconds():
+		case onProbation && record.last()-record.Since >= p.state.Policy.replaceAfter().Milliseconds():
 			unfit[n.ID] = true
 		}
 	}
@@ -52,45 +54,45 @@ func (p *planner) findUnfit() map[raft.NodeID]bool {
 // silenceAllowed returns how long a node that is down may be silent before its replicas are replaced. If a node on
 // probation goes down within shortUptime, the time since its first failure counts toward replace-after.
 func (s *State) silenceAllowed(n Node) time.Duration {
-	r, onProbation := s.probation(n.ID)
+	record, onProbation := s.probation(n.ID)
 	silentSince := n.Since - DownAfter.Milliseconds()
-	if !onProbation || silentSince-r.last() >= shortUptime.Milliseconds() {
+	if !onProbation || silentSince-record.last() >= shortUptime.Milliseconds() {
 		return s.Policy.replaceAfter()
 	}
-	failing := time.Duration(max(0, silentSince-r.Since)) * time.Millisecond
-	return max(0, s.Policy.replaceAfter()-failing).Round(time.Second)
+	failingFor := time.Duration(max(0, silentSince-record.Since)) * time.Millisecond
+	return max(0, s.Policy.replaceAfter()-failingFor).Round(time.Second)
 }
 
 // reliefFor returns the node that should take over a group now, because its leader is on probation.
-func (p *planner) reliefFor(g Group, seen ObservedGroup) (raft.NodeID, bool) {
-	if p.trusts(seen.Leader) || seen.Joint || seen.Hold || seen.Epoch != g.Epoch {
+func (p *planner) reliefFor(g Group, observed ObservedGroup) (raft.NodeID, bool) {
+	if p.trusts(observed.Leader) || observed.Joint || observed.Hold || observed.Epoch != g.Epoch {
 		return 0, false
 	}
-	to, ok := p.successor(seen.Members)
+	to, ok := p.successor(observed.Members)
 	return to, ok && p.trusts(to)
 }
 
 // warnOfProbations lists the nodes on probation for the status.
 func (p *planner) warnOfProbations() {
-	for _, r := range p.state.Failures {
-		if n, _ := p.state.node(r.Node); r.onProbation() {
-			p.warn("node %d (%s) is %s", n.ID, n.Name, r.text())
+	for _, record := range p.state.Failures {
+		if n, _ := p.state.node(record.Node); record.onProbation() {
+			p.warn("node %d (%s) is %s", n.ID, n.Name, record.text())
 		}
 	}
 }
 
-// probation adds why a node is on probation, and what follows from that.
-func (x *Explanation) probation(p *planner, n Node) {
-	r, onProbation := p.state.probation(n.ID)
+// addProbation adds why a node is on probation, and what follows from that.
+func (x *Explanation) addProbation(p *planner, n Node) {
+	record, onProbation := p.state.probation(n.ID)
 	if !onProbation {
 		return
 	}
-	x.fact("it is %s", r.text())
-	x.fact("until then it leads groups and gets new replicas only if no other node can; each failure prolongs the probation")
-	switch after := p.state.Policy.replaceAfter(); {
+	x.addFact("it is %s", record.text())
+	x.addFact("until then it leads groups and gets new replicas only if no other node can; each failure prolongs the probation")
+	switch replaceAfter := p.state.Policy.replaceAfter(); {
 	case p.unfit[n.ID]:
-		x.fact("it has kept failing for at least %v, so its replicas move to other nodes", after)
+		x.addFact("it has kept failing for at least %v, so its replicas move to other nodes", replaceAfter)
 	case n.State == shardmap.NodeUp:
-		x.fact("if it keeps failing for %v and there are enough other nodes, its replicas move to them", after)
+		x.addFact("if it keeps failing for %v and there are enough other nodes, its replicas move to them", replaceAfter)
 	}
 }

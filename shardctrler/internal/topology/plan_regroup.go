@@ -20,10 +20,11 @@ const (
 	coresPerGroup = 2
 	// bytesPerGroup is small enough that a replica is copied within minutes.
 	bytesPerGroup = 16 << 30
-	// groupsPerNode is a minimum. With one group per node, nodes in zones of unequal size could not store equal
-	// amounts.
+	// groupsPerNode is the fewest groups for each node. With one group per node, nodes in zones of unequal size
+	// could not store equal amounts.
 	groupsPerNode = 2
-	// shardsPerGroup is a minimum, so that groups can be equally large. Each node still gets one group.
+	// shardsPerGroup is the fewest shards in a group, so that groups can be equally large. If there are too few
+	// shards for that, each node still gets one group.
 	shardsPerGroup = 4
 	// groupsTolerance is the factor by which the number of groups may differ from the ideal.
 	groupsTolerance = 1.25
@@ -41,7 +42,7 @@ type demand struct {
 	nodes, shards int
 	cores         float64
 	bytes         int64
-	// down counts the unresponsive nodes, which are not included in nodes.
+	// down counts the unresponsive nodes, which the field nodes does not include.
 	down int
 }
 
@@ -95,10 +96,10 @@ func (d demand) ideal() float64 {
 // groups returns how many groups the cluster should have, given its current and its initial number. A new number is
 // a multiple of the number of nodes, so that all nodes lead equally many groups.
 func (d demand) groups(current, initial int) int {
-	near := func(perNode float64) bool {
+	isNearIdeal := func(perNode float64) bool {
 		return perNode*groupsTolerance >= d.ideal() && perNode <= groupsTolerance*d.ideal()
 	}
-	times := func(perNode float64) int { return min(int(perNode)*d.nodes, d.shards, groupsMax/2) }
+	totalGroups := func(perNode float64) int { return min(int(perNode)*d.nodes, d.shards, groupsMax/2) }
 	perNode := float64(current) / float64(d.nodes)
 	switch {
 	case current == initial && current >= d.nodes && float64(current)*groupsTolerance >= d.needed():
@@ -107,74 +108,75 @@ func (d demand) groups(current, initial int) int {
 	case d.down > 0 && current >= d.nodes && perNode*groupsTolerance >= d.ideal():
 		// The nodes that are down may return.
 		return current
-	case near(perNode) && math.Ceil(perNode) <= leadsTolerance*perNode && math.Floor(perNode)*leadsTolerance >= perNode:
+	case isNearIdeal(perNode) && math.Ceil(perNode) <= leadsTolerance*perNode && math.Floor(perNode)*leadsTolerance >= perNode:
 		return current
-	case near(perNode) && near(math.Round(perNode)):
-		return times(min(d.perNodeMax(), math.Round(perNode)))
+	case isNearIdeal(perNode) && isNearIdeal(math.Round(perNode)):
+		return totalGroups(min(d.perNodeMax(), math.Round(perNode)))
 	}
-	return times(math.Round(d.ideal()))
+	return totalGroups(math.Round(d.ideal()))
 }
 
 // regroup adds or removes groups, and reports whether it has planned that.
 func (p *planner) regroup() bool {
 	s := p.state
-	has, d := len(s.servingGroups()), p.demand()
+	current, d := len(s.servingGroups()), p.demand()
 	if len(s.Config().Owners) == 0 || len(s.Doubts) > 0 || d.nodes < int(s.Policy.Replicas) || !p.informed {
 		return false
 	}
-	shared := d.groups(has, int(s.Policy.Groups))
-	want, separate := shared, p.separates(d, has)
+	// sharedGroups is the best number of groups if groups have several shards each.
+	sharedGroups := d.groups(current, int(s.Policy.Groups))
+	want, separate := sharedGroups, p.separates(d, current)
 	if separate {
 		want = d.shards
 	}
-	p.adviseOnGroups(d, has, want)
+	p.adviseOnGroups(d, current, want)
 	if !s.Policy.AutoGroups {
 		return false
 	}
-	if lostNewGroups := p.lostNewGroups(); len(lostNewGroups) > 0 && len(lostNewGroups) < has {
+	if lostNewGroups := p.lostNewGroups(); len(lostNewGroups) > 0 && len(lostNewGroups) < current {
 		return p.removeGroups(lostNewGroups, "the nodes of new groups were lost before these had a leader")
 	}
 	switch {
-	case want == has || !p.balances():
+	case want == current || !p.balances():
 		return false
 	case p.observed.Steady < joinWait:
 		p.regrouping = true
 		return false
-	case want > has && separate && p.separateShards(d):
+	case want > current && separate && p.separateShards(d):
 		return true
-	case want > has && separate && shared <= has:
+	case want > current && separate && sharedGroups <= current:
 		return false
-	case want > has:
-		p.addGroups(shared-has, fmt.Sprintf("%v need %d groups", d, shared))
+	case want > current:
+		p.addGroups(sharedGroups-current, fmt.Sprintf("%v need %d groups", d, sharedGroups))
 		return true
 	}
-	return p.allLed() && p.removeGroups(p.dispensable(has-want), fmt.Sprintf("%v need only %d groups", d, want))
+	return p.allLed() && p.removeGroups(p.dispensable(current-want), fmt.Sprintf("%v need only %d groups", d, want))
 }
 
 // adviseOnGroups adds advice if the number of groups or shards limits the cluster.
-func (p *planner) adviseOnGroups(d demand, has, want int) {
+func (p *planner) adviseOnGroups(d demand, current, want int) {
 	s := p.state
 	if d.shards < shardsPerGroup*d.nodes {
 		p.advise("%d shards are too few to spread evenly over %d nodes; only a new cluster can have more", d.shards, d.nodes)
 	}
-	if each := d.bytes / int64(max(has, want)); each > 2*bytesPerGroup {
+	if groupBytes := d.bytes / int64(max(current, want)); groupBytes > 2*bytesPerGroup {
 		remedy := "create a standby with more --shards, and switch to it; see `flotilla follow --help`"
 		if !s.Has(protocol.Level5) && d.outgrowsShards() && d.bytes/int64(d.shards) <= 2*bytesPerGroup {
 			remedy = "after `flotilla upgrade finish`, each shard can have its own group"
 		}
-		p.advise("with %d shards, groups have at least %s on average, so repairs are slow: %s", d.shards, bytesize.Text(each), remedy)
+		p.advise("with %d shards, groups have at least %s on average, so repairs are slow: %s", d.shards, bytesize.Text(groupBytes), remedy)
 	}
-	tooFew := want > has && (has < d.nodes || float64(2*has) < d.needed())
-	tooMany := has > 4*want
+	tooFew := want > current && (current < d.nodes || float64(2*current) < d.needed())
+	tooMany := current > 4*want
 	if s.Policy.AutoGroups || !tooFew && !tooMany {
 		return
 	}
 	if s.Has(protocol.Level4) {
 		p.advise("there are %d groups, but %v should have %d: `flotilla settings set groups auto` lets the cluster adjust them",
-			has, d, want)
+			current, d, want)
 	} else if tooFew {
 		p.advise("there are %d groups for %d nodes: after `flotilla upgrade finish`, "+
-			"`flotilla settings set groups auto` lets the cluster adjust them", has, d.nodes)
+			"`flotilla settings set groups auto` lets the cluster adjust them", current, d.nodes)
 	}
 }
 
@@ -197,57 +199,57 @@ func (p *planner) lostNewGroups() (groups []raft.GroupID) {
 // allLed reports whether each group has a leader.
 func (p *planner) allLed() bool {
 	return !slices.ContainsFunc(p.state.Groups, func(g Group) bool {
-		seen, _ := p.group(g.ID)
-		return seen.Leader == 0
+		observed, _ := p.group(g.ID)
+		return observed.Leader == 0
 	})
 }
 
 // addGroups creates n groups on the emptiest nodes, and gives them their share of the shards.
-func (p *planner) addGroups(n int, why string) {
+func (p *planner) addGroups(n int, reason string) {
 	b := Rebalance{Config: p.state.Config().Num, Add: p.placeGroups(n)}
 	d := p.newDealer()
 	for i, g := range b.Add {
 		d.serving = append(d.serving, &dealerGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
 	}
 	share := d.weight / float64(len(d.serving))
-	for _, h := range d.serving[len(d.serving)-n:] {
-		h.target = share
+	for _, group := range d.serving[len(d.serving)-n:] {
+		group.target = share
 	}
-	for _, h := range d.serving[:len(d.serving)-n] {
+	for _, group := range d.serving[:len(d.serving)-n] {
 		// Shrink the old groups proportionally, so that no shard moves between them.
-		h.target = h.weight * float64(len(d.serving)-n) / float64(len(d.serving))
+		group.target = group.weight * float64(len(d.serving)-n) / float64(len(d.serving))
 	}
 	b.Shards = d.deal(len(p.state.Shards))
-	p.add(b, "%s: %d are added, and get %s", why, n, p.shardsText(b.Shards))
+	p.add(b, "%s: %d are added, and get %s", reason, n, p.shardsText(b.Shards))
 }
 
 // removeGroups plans to remove groups and to give their shards to the others. It returns false if the disks have no
 // room for that.
-func (p *planner) removeGroups(groups []raft.GroupID, why string) bool {
+func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
 	if len(groups) == 0 {
 		return false
 	}
 	d := p.newDealer()
 	freed := 0.0
-	for _, h := range d.serving {
-		if _, h.leaves = slices.BinarySearch(groups, h.id); h.leaves {
-			freed += h.weight
+	for _, group := range d.serving {
+		if _, group.leaves = slices.BinarySearch(groups, group.id); group.leaves {
+			freed += group.weight
 		}
 	}
-	for _, h := range d.serving {
-		h.target = h.weight + freed/float64(len(d.serving)-len(groups))
-		if h.leaves {
+	for _, group := range d.serving {
+		group.target = group.weight + freed/float64(len(d.serving)-len(groups))
+		if group.leaves {
 			// A negative target makes the group give first, and keep giving.
-			h.target, h.full = -d.weight, true
+			group.target, group.full = -d.weight, true
 		}
 	}
 	b := Rebalance{Config: p.state.Config().Num, Remove: groups, Shards: d.deal(len(p.state.Shards))}
-	if slices.ContainsFunc(d.serving, func(h *dealerGroup) bool { return h.leaves && len(h.shards) > 0 }) {
+	if slices.ContainsFunc(d.serving, func(group *dealerGroup) bool { return group.leaves && len(group.shards) > 0 }) {
 		// Undo the dealer's assignments.
 		p.layout = layoutOf(p.state, p.observed)
 		return false
 	}
-	p.add(b, "%s: %d are removed, and the others get %s", why, len(groups), p.shardsText(b.Shards))
+	p.add(b, "%s: %d are removed, and the others get %s", reason, len(groups), p.shardsText(b.Shards))
 	return true
 }
 
@@ -263,7 +265,7 @@ func (p *planner) dispensable(n int) (groups []raft.GroupID) {
 	for _, shard := range config.Pinned {
 		pinned[config.Owners[shard]] = true
 	}
-	var open []candidate
+	var remaining []candidate
 	for _, g := range p.state.replicaGroups() {
 		c := candidate{id: g.ID, copies: p.lacks(g)}
 		for _, m := range g.Members {
@@ -272,7 +274,7 @@ func (p *planner) dispensable(n int) (groups []raft.GroupID) {
 			}
 		}
 		if !g.Leaving && !pinned[g.ID] {
-			open = append(open, c)
+			remaining = append(remaining, c)
 		}
 	}
 	removed := make(map[*nodeUse]float64)
@@ -282,8 +284,8 @@ func (p *planner) dispensable(n int) (groups []raft.GroupID) {
 		}
 		return sum
 	}
-	for len(groups) < n && len(open) > 0 {
-		best := slices.MaxFunc(open, func(a, b candidate) int {
+	for len(groups) < n && len(remaining) > 0 {
+		best := slices.MaxFunc(remaining, func(a, b candidate) int {
 			if a.copies != b.copies {
 				return cmp.Compare(a.copies, b.copies)
 			}
@@ -293,7 +295,7 @@ func (p *planner) dispensable(n int) (groups []raft.GroupID) {
 			removed[n] += p.groupUse(best.id).replica
 		}
 		groups = append(groups, best.id)
-		open = slices.DeleteFunc(open, func(c candidate) bool { return c.id == best.id })
+		remaining = slices.DeleteFunc(remaining, func(c candidate) bool { return c.id == best.id })
 	}
 	slices.Sort(groups)
 	return groups

@@ -55,17 +55,17 @@ func (p *planner) replicas() {
 // expectSwap releases the replica that a pending learner will replace, so that no other group gives up a replica on
 // the same node.
 func (p *planner) expectSwap(g Group) {
-	var in, kept []ObservedMember
+	var incoming, kept []ObservedMember
 	for _, m := range p.groupUse(g.ID).members {
 		if m.Learner {
-			in = append(in, ObservedMember{Member: m})
+			incoming = append(incoming, ObservedMember{Member: m})
 		} else if p.keeps(m.Node) {
 			kept = append(kept, ObservedMember{Member: m})
 		}
 	}
-	if len(in) > 0 && len(kept) >= int(p.state.Policy.Replicas) {
-		out, _ := p.voterToReplace(in[0], kept)
-		p.release(g.ID, out.Node)
+	if len(incoming) > 0 && len(kept) >= int(p.state.Policy.Replicas) {
+		outgoing, _ := p.voterToReplace(incoming[0], kept)
+		p.release(g.ID, outgoing.Node)
 	}
 }
 
@@ -97,12 +97,12 @@ func (p *planner) keeps(id raft.NodeID) bool {
 
 // groupReplicas plans the next step of a group, if it needs one.
 func (p *planner) groupReplicas(g Group) {
-	seen, known := p.group(g.ID)
-	if !known || seen.Joint || seen.Epoch != g.Epoch || p.pending[g.ID] || !g.Born {
+	observed, known := p.group(g.ID)
+	if !known || observed.Joint || observed.Epoch != g.Epoch || p.pending[g.ID] || !g.Born {
 		return
 	}
-	voters, learners := splitMembers(seen.Members)
-	kept := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return !p.keepsVoter(seen, m) })
+	voters, learners := splitMembers(observed.Members)
+	kept := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return !p.keepsVoter(observed, m) })
 	usable := slices.DeleteFunc(slices.Clone(learners), func(m ObservedMember) bool { return !p.staysLearner(g, m) })
 	size := p.wantedSize(g, voters)
 	if len(voters) == 0 || size == 0 {
@@ -110,23 +110,23 @@ func (p *planner) groupReplicas(g Group) {
 		return
 	}
 	switch need := size - len(kept); {
-	case need > 0 && len(learners) == 0 && !seen.hasDamage() && p.mayBeRemovedFirst(g, voters, size):
+	case need > 0 && len(learners) == 0 && !observed.hasDamage() && p.mayBeRemovedFirst(g, voters, size):
 	case need > 0:
-		p.fill(g, seen, voters, kept, usable[:min(len(usable), need)], size)
+		p.fill(g, observed, voters, kept, usable[:min(len(usable), need)], size)
 	case need < 0 && g.ID != raft.ConfigGroup:
-		p.shrink(g, seen, kept, size, fmt.Sprintf("groups should have %d replicas", size))
+		p.shrink(g, observed, kept, size, fmt.Sprintf("groups should have %d replicas", size))
 	case len(usable) > 0 && g.ID != raft.ConfigGroup:
-		p.swap(g, seen, kept, usable[0])
+		p.swap(g, observed, kept, usable[0])
 	case len(usable) > 0 && len(kept) == size && p.evensZones(usable[0], kept):
-		p.swapConfig(g, seen, kept, usable[0])
+		p.swapConfig(g, observed, kept, usable[0])
 	case len(kept) < len(voters) || len(learners) > 0:
 		p.repairing = true
-		p.replaceVoters(g, seen, kept, nil, "replicas on drained or lost nodes and unneeded learners leave")
-	case seen.hasDamage(): // Balancing waits for the repair.
+		p.replaceVoters(g, observed, kept, nil, "replicas on drained or lost nodes and unneeded learners leave")
+	case observed.hasDamage(): // Balancing waits for the repair.
 	case g.ID == raft.ConfigGroup:
-		p.rezoneConfig(g, seen, voters)
+		p.rezoneConfig(g, observed, voters)
 	case !g.Leaving:
-		p.stable = append(p.stable, stableGroup{g, voters, seen.Leader})
+		p.stable = append(p.stable, stableGroup{g, voters, observed.Leader})
 	}
 }
 
@@ -157,25 +157,25 @@ func (p *planner) hasLost(voters []ObservedMember) bool {
 
 // shrink removes a group's surplus voters. It picks unresponsive voters first, then damaged ones, then those in the
 // most crowded zone, then those on probation, and then those on the fullest nodes. The leader stays if possible.
-func (p *planner) shrink(g Group, seen ObservedGroup, kept []ObservedMember, size int, why string) {
+func (p *planner) shrink(g Group, observed ObservedGroup, kept []ObservedMember, size int, reason string) {
 	p.repairing = true
 	if p.changes >= changesMax {
 		return
 	}
-	leader := seen.Leader
+	leader := observed.Leader
 	if _, canLead := p.successor(slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return m.Node != g.Preferred })); canLead {
 		leader = g.Preferred
 	}
 	for len(kept) > size {
-		out := slices.MaxFunc(kept, func(a, b ObservedMember) int {
+		outgoing := slices.MaxFunc(kept, func(a, b ObservedMember) int {
 			return cmp.Or(falseFirst(!p.isLive(a.Node), !p.isLive(b.Node)), falseFirst(a.Damaged, b.Damaged),
 				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!p.trusts(a.Node), !p.trusts(b.Node)),
 				falseFirst(a.Node != leader, b.Node != leader), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 		})
-		p.release(g.ID, out.Node)
-		kept = without(kept, out)
+		p.release(g.ID, outgoing.Node)
+		kept = without(kept, outgoing)
 	}
-	p.replaceVoters(g, seen, kept, nil, why)
+	p.replaceVoters(g, observed, kept, nil, reason)
 }
 
 // wantedSize returns how many voters a group should have.
@@ -187,8 +187,8 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 	if size := nextConfigSize(len(voters), len(candidates)); size > 0 && !p.weakensZones(len(voters), size) {
 		return size
 	}
-	// Except for its zones, the config group shrinks only if an operator drains or removes nodes and no others
-	// are free. A node that is merely down may come back with its log.
+	// Unless it shrinks to survive the loss of a zone, the config group shrinks only if an operator drains or
+	// removes nodes and no others are free. A node that is merely down may come back with its log.
 	kept, free := 0, 0
 	for _, m := range voters {
 		if n, ok := p.state.node(m.Node); ok && n.State != shardmap.NodeRemoved && !n.Drain {
@@ -212,14 +212,14 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 	return size
 }
 
-// fill plans the next step for a group that has too few healthy voters. usable holds the learners that stay, and no
-// more than the group needs.
-func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []ObservedMember, size int) {
+// fill plans the next step for a group that has too few healthy voters. The argument kept holds the healthy voters,
+// and usable holds the learners that stay, at most as many as the group needs.
+func (p *planner) fill(g Group, observed ObservedGroup, voters, kept, usable []ObservedMember, size int) {
 	missing := size - len(kept) - len(usable)
-	takers := p.trusted(p.takers(g.ID, seen.Members), missing)
+	takers := p.trusted(p.takers(g.ID, observed.Members), missing)
 	// Balancing waits for repairs, but not for those that cannot be done.
 	p.repairing = p.repairing || g.ID != raft.ConfigGroup && len(usable)+len(takers) > 0
-	if missing > 0 && len(takers) == 0 && p.informed && len(p.live) >= len(seen.Members)+missing-(len(voters)-len(kept)) {
+	if missing > 0 && len(takers) == 0 && p.informed && len(p.live) >= len(observed.Members)+missing-(len(voters)-len(kept)) {
 		p.roomless = append(p.roomless, g.ID)
 	}
 	if missing > 0 && p.changes < changesMax {
@@ -238,7 +238,7 @@ func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []Obser
 			return
 		}
 	}
-	if len(usable) == 0 && len(seen.Members) > len(voters) {
+	if len(usable) == 0 && len(observed.Members) > len(voters) {
 		p.addLearners(g, voters, nil, nil, "the learners of group %d are lost or make no progress: remove them", g.ID)
 		return
 	}
@@ -246,12 +246,12 @@ func (p *planner) fill(g Group, seen ObservedGroup, voters, kept, usable []Obser
 		return
 	}
 	// While there are too few healthy voters, some unhealthy ones stay.
-	bad := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return slices.Contains(kept, m) })
-	slices.SortStableFunc(bad, func(a, b ObservedMember) int {
+	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return slices.Contains(kept, m) })
+	slices.SortStableFunc(unhealthy, func(a, b ObservedMember) int {
 		return cmp.Or(cmp.Compare(p.badness(a.Node), p.badness(b.Node)), falseFirst(a.Damaged, b.Damaged))
 	})
-	staying := append(slices.Clone(kept), bad[:min(len(bad), max(0, missing))]...)
-	p.replaceVoters(g, seen, staying, usable, "the learners have caught up")
+	staying := append(slices.Clone(kept), unhealthy[:min(len(unhealthy), max(0, missing))]...)
+	p.replaceVoters(g, observed, staying, usable, "the learners have caught up")
 }
 
 // badness ranks a node whose replica is leaving. A lower rank means that the replica is more useful.
@@ -282,21 +282,21 @@ func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked
 
 // replaceVoters gives a group its new voters: those that stay and the promoted learners. If
 // the leader does not stay, it transfers leadership first, if possible.
-func (p *planner) replaceVoters(g Group, seen ObservedGroup, staying, promoted []ObservedMember, why string) {
+func (p *planner) replaceVoters(g Group, observed ObservedGroup, staying, promoted []ObservedMember, reason string) {
 	if p.changes >= changesMax || len(staying)+len(promoted) == 0 {
 		return
 	}
-	if p.risksData(seen, slices.Concat(staying, promoted)) {
+	if p.risksData(observed, slices.Concat(staying, promoted)) {
 		p.warn("group %d keeps all its replicas for now, because none of those that would remain is known to be whole", g.ID)
 		return
 	}
 	stays := func(node raft.NodeID) bool {
-		is := func(m ObservedMember) bool { return m.Node == node }
-		return slices.ContainsFunc(staying, is) || slices.ContainsFunc(promoted, is)
+		isOnNode := func(m ObservedMember) bool { return m.Node == node }
+		return slices.ContainsFunc(staying, isOnNode) || slices.ContainsFunc(promoted, isOnNode)
 	}
-	if seen.Leader != 0 && !stays(seen.Leader) && !seen.Hold {
+	if observed.Leader != 0 && !stays(observed.Leader) && !observed.Hold {
 		if to, ok := p.successor(staying); ok {
-			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but its replica will be removed", seen.Leader)
+			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but its replica will be removed", observed.Leader)
 			return
 		}
 	}
@@ -310,15 +310,15 @@ func (p *planner) replaceVoters(g Group, seen ObservedGroup, staying, promoted [
 		return
 	}
 	p.changes++
-	p.add(ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: SortedMembers(members)}, "%s: the members of group %d become %s", why, g.ID, membersText(SortedMembers(members)))
+	p.add(ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: SortedMembers(members)}, "%s: the members of group %d become %s", reason, g.ID, membersText(SortedMembers(members)))
 }
 
 // countPresent counts the voters that have caught up, and so can commit the change at once. A change that its new
 // majority cannot commit cannot be undone.
 //
-// It is not enough that a node counts as alive. A node that has just failed does so for a while, and so do all
-// nodes when the config group has a new leader. But a failed node lacks the latest entries. In the config group,
-// those include the operation for this change.
+// It is not enough that a node counts as alive. A node that has just failed still counts as alive for a while.
+// After the config group has got a new leader, all nodes count as alive at first. But a failed node lacks the
+// latest entries. In the config group, those include the operation for this change.
 func (p *planner) countPresent(g Group, voters []ObservedMember) (present int) {
 	lagMax := int64(LearnerLagMax)
 	if g.ID == raft.ConfigGroup {
@@ -355,8 +355,8 @@ func (p *planner) takers(id raft.GroupID, members []ObservedMember) []Site {
 
 // pickNow is like pickSites, for replicas that must be copied. If the best nodes are busy with other copies, it
 // picks fewer, because a replica on a worse node would have to move again.
-func (p *planner) pickNow(takers, taken []Site, n int) []Site {
-	picked := p.zoning.pickSites(takers, taken, n, func(a, b Site, _ []Site) int {
+func (p *planner) pickNow(takers, occupied []Site, n int) []Site {
+	picked := p.zoning.pickSites(takers, occupied, n, func(a, b Site, _ []Site) int {
 		return cmp.Or(p.emptier(a, b), falseFirst(p.busy(a), p.busy(b)))
 	})
 	return slices.DeleteFunc(picked, p.busy)

@@ -20,38 +20,38 @@ func (p *planner) findRestarting() map[raft.NodeID]bool {
 	}
 	restarting := make(map[raft.NodeID]bool)
 	for _, n := range p.state.Nodes {
-		heard := p.observedNode(n.ID)
-		away := !heard.Alive || n.State == shardmap.NodeDown
-		if away && heard.Silent < restartMax && p.keeps(n.ID) && p.trusts(n.ID) && p.nodeUse(n.ID).count > 0 {
+		observed := p.observedNode(n.ID)
+		isAway := !observed.Alive || n.State == shardmap.NodeDown
+		if isAway && observed.Silent < restartMax && p.keeps(n.ID) && p.trusts(n.ID) && p.nodeUse(n.ID).count > 0 {
 			restarting[n.ID] = true
 		}
 	}
 	return restarting
 }
 
-// chooseStandIns spreads the groups whose preferred leaders are restarting over the other nodes. led is how many
-// groups each node already leads.
+// chooseStandIns spreads the groups whose preferred leaders are restarting over the other nodes. The map led says
+// how many groups each node already leads.
 func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
-	e := p.newLeaderBalancer()
-	e.led = led
+	balancer := p.newLeaderBalancer()
+	balancer.led = led
 	for _, g := range groups {
-		seen, _ := p.group(g.ID)
-		e.add(p.couldLead(g), seen.Leader)
+		observed, _ := p.group(g.ID)
+		balancer.add(p.couldLead(g), observed.Leader)
 	}
-	e.fill()
+	balancer.fill()
 	if p.balances() {
-		e.balance()
+		balancer.balance()
 	}
 	p.standIns = make(map[raft.GroupID]raft.NodeID, len(groups))
 	for i, g := range groups {
 		if p.observedNode(g.Preferred).Silent >= DownAfter {
-			p.standIns[g.ID] = e.leaders[i]
+			p.standIns[g.ID] = balancer.leaders[i]
 		}
 	}
 }
 
-// firstToAsk returns the preferred leader of a group for the shard map. Clients try that node first, so while it is
-// down they get a voter that is up.
+// firstToAsk returns the preferred leader of a group for the shard map. Clients try that node first, so while it
+// is down, the map names a voter that is up instead.
 func (s *State) firstToAsk(g Group) raft.NodeID {
 	if n, _ := s.node(g.Preferred); n.State != shardmap.NodeDown || !s.Has(protocol.Level5) {
 		return g.Preferred

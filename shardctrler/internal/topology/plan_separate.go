@@ -15,26 +15,26 @@ import (
 // outgrowsShards reports whether the cluster needs more groups than half its shards.
 func (d demand) outgrowsShards() bool { return 2*d.needed() > float64(d.shards) }
 
-// separates reports whether each shard should have its own group. has is the current number of groups.
-func (p *planner) separates(d demand, has int) bool {
+// separates reports whether each shard should have its own group. The argument current is the number of groups now.
+func (p *planner) separates(d demand, current int) bool {
 	switch {
 	case !p.state.Has(protocol.Level5) || d.shards > groupsMax/2:
 		return false
 	case d.outgrowsShards():
 		return true
-	case 4*has <= 3*d.shards:
+	case 4*current <= 3*d.shards:
 		// The shards do not have their own groups yet. The margin allows for a few new groups that were lost before
 		// they had a leader.
 		return false
 	}
 	// Going back moves most shards again, so missing nodes or reports must not cause it.
-	sized := slices.ContainsFunc(p.observed.Groups, func(g ObservedGroup) bool { return g.Size.Known })
-	return shardsPerGroup*d.needed() > float64(d.shards) || d.down > 0 || !sized
+	anySizeKnown := slices.ContainsFunc(p.observed.Groups, func(g ObservedGroup) bool { return g.Size.Known })
+	return shardsPerGroup*d.needed() > float64(d.shards) || d.down > 0 || !anySizeKnown
 }
 
 // separateShards adds groups until there is one for each shard, and reports whether it has planned that. It waits for
 // nodes that restart, and until the result fits on the disks. Each move then waits for its own room.
-func (p *planner) separateShards(need demand) bool {
+func (p *planner) separateShards(d demand) bool {
 	if len(p.restarting) > 0 {
 		return false
 	}
@@ -45,12 +45,12 @@ func (p *planner) separateShards(need demand) bool {
 	// This check saves a full cluster from computing the placement in every plan.
 	if room >= p.sizes.usual {
 		if b := p.separation(); !slices.ContainsFunc(b.Add, p.overfills) {
-			p.add(b, "%v need a group for each shard: %d are added, and get %s", need, len(b.Add), p.shardsText(b.Shards))
+			p.add(b, "%v need a group for each shard: %d are added, and get %s", d, len(b.Add), p.shardsText(b.Shards))
 			return true
 		}
 		p.layout = layoutOf(p.state, p.observed)
 	}
-	p.advise("%v need a group for each shard, but the disks are too full for the moves: add nodes, enlarge disks or delete data", need)
+	p.advise("%v need a group for each shard, but the disks are too full for the moves: add nodes, enlarge disks or delete data", d)
 	return false
 }
 
@@ -68,15 +68,15 @@ func (p *planner) separation() Rebalance {
 	for _, owner := range p.state.Config().Owners {
 		assigned[owner]++
 	}
-	empty := slices.DeleteFunc(slices.Clone(d.serving), func(h *dealerGroup) bool { return assigned[h.id] > 0 })
+	empty := slices.DeleteFunc(slices.Clone(d.serving), func(group *dealerGroup) bool { return assigned[group.id] > 0 })
 	for i, g := range b.Add {
 		empty = append(empty, &dealerGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
 	}
-	for _, h := range d.serving {
-		present := func(shard shardmap.ShardID) bool { return p.state.Shards[shard].Group == h.id }
-		slices.SortStableFunc(h.shards, func(a, b shardmap.ShardID) int { return falseFirst(present(a), present(b)) })
-		for range min(len(h.shards), assigned[h.id]-1) {
-			b.Shards = append(b.Shards, d.move(h, empty[len(b.Shards)], 0))
+	for _, group := range d.serving {
+		isPresent := func(shard shardmap.ShardID) bool { return p.state.Shards[shard].Group == group.id }
+		slices.SortStableFunc(group.shards, func(a, b shardmap.ShardID) int { return falseFirst(isPresent(a), isPresent(b)) })
+		for range min(len(group.shards), assigned[group.id]-1) {
+			b.Shards = append(b.Shards, d.move(group, empty[len(b.Shards)], 0))
 		}
 	}
 	slices.SortFunc(b.Shards, func(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
@@ -88,9 +88,9 @@ func (p *planner) keepLastShards(d *dealer) {
 	if !p.state.Has(protocol.Level5) || len(d.serving) < len(p.state.Shards) {
 		return
 	}
-	for _, h := range d.serving {
-		if p.groupUse(h.id).shards == 1 {
-			h.shards = nil
+	for _, group := range d.serving {
+		if p.groupUse(group.id).shards == 1 {
+			group.shards = nil
 		}
 	}
 }

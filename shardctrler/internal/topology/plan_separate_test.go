@@ -10,6 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// checkGroups settles the cluster, and checks that it has the wanted number of groups, each with a
+// shard.
 func (f *fleet) checkGroups(when string, want int) {
 	f.t.Helper()
 	f.settle()
@@ -75,15 +77,15 @@ func TestUnequalAndPinnedShardsAreSeparated(t *testing.T) {
 		f.bytes[i] = gb << (i % 7)
 	}
 	f.checkGroups("afterwards", 64)
-	if at := f.state.Shards[0].Group; at != to {
-		t.Errorf("the pinned shard has gone from group %d to group %d", to, at)
+	if group := f.state.Shards[0].Group; group != to {
+		t.Errorf("the pinned shard has gone from group %d to group %d", to, group)
 	}
 }
 
 func TestAdviceOnLargeGroups(t *testing.T) {
-	first := auto(16)
-	first.Level = protocol.Level4
-	f := newFleet(t, first, 32*bytesPerGroup, machines(4, "abcd", 2, 4000*gb))
+	initCmd := auto(16)
+	initCmd.Level = protocol.Level4
+	f := newFleet(t, initCmd, 32*bytesPerGroup, machines(4, "abcd", 2, 4000*gb))
 	f.checkGroups("at level 4", 4)
 	f.checkAdvice("upgrade finish", true)
 	f.must(RaiseLevel{Level: protocol.Level5, Nodes: []raft.NodeID{1, 2, 3, 4}})

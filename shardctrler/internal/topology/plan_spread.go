@@ -14,9 +14,9 @@ import (
 // spread moves replicas off disks that are too full, and then evens out the others.
 func (p *planner) spread() {
 	onNode := make(map[raft.NodeID][]stableGroup)
-	for _, q := range p.stable {
-		for _, m := range q.voters {
-			onNode[m.Node] = append(onNode[m.Node], q)
+	for _, stable := range p.stable {
+		for _, m := range stable.voters {
+			onNode[m.Node] = append(onNode[m.Node], stable)
 		}
 	}
 	sites := slices.Clone(p.live)
@@ -49,17 +49,17 @@ func (p *planner) relieve(from Site, groups []stableGroup, sites []Site) bool {
 			break
 		}
 		if _, known := allowed[to.Zone]; !known {
-			allowed[to.Zone] = slices.DeleteFunc(slices.Clone(groups), func(q stableGroup) bool {
-				return p.pending[q.group.ID] || !urgent && p.giving[q.group.ID] || !p.keepsZones(q.voters, from.ID, to.Zone)
+			allowed[to.Zone] = slices.DeleteFunc(slices.Clone(groups), func(stable stableGroup) bool {
+				return p.pending[stable.group.ID] || !urgent && p.giving[stable.group.ID] || !p.keepsZones(stable.voters, from.ID, to.Zone)
 			})
 		}
-		for _, q := range allowed[to.Zone] {
-			id := q.group.ID
+		for _, stable := range allowed[to.Zone] {
+			id := stable.group.ID
 			fits := p.trusts(to.ID) && target.incoming < incomingMax && target.roomForBalance() >= p.bytesOf(id)
-			if fits && !hasMember(q.group, to.ID) && (urgent || evens(source, target, p.groupUse(id).replica)) {
-				why := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdsText(from.ID), to.ID, p.holdsText(to.ID))
+			if fits && !hasMember(stable.group, to.ID) && (urgent || evens(source, target, p.groupUse(id).replica)) {
+				reason := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdsText(from.ID), to.ID, p.holdsText(to.ID))
 				p.release(id, from.ID)
-				p.addLearners(q.group, q.voters, nil, []Site{to}, "%s: move one of group %d%s", why, id, p.sizeText(id))
+				p.addLearners(stable.group, stable.voters, nil, []Site{to}, "%s: move one of group %d%s", reason, id, p.sizeText(id))
 				return true
 			}
 		}
@@ -68,7 +68,7 @@ func (p *planner) relieve(from Site, groups []stableGroup, sites []Site) bool {
 }
 
 // evens reports whether moving a replica of the given weight makes two nodes more even. For equal nodes, that is so
-// if from has at least two more replicas.
+// if the source has at least two more replicas than the target.
 func evens(from, to *nodeUse, weight float64) bool { return to.fill(weight) <= from.fill(-weight/2) }
 
 // holdsText describes the replicas and the disk usage of a node.
@@ -95,41 +95,41 @@ func (l *layout) sizeText(id raft.GroupID) string {
 // swap completes what rezone or spread began: a learner replaces a voter in a zone that
 // has too many, or else the voter on the fullest node. If that no longer
 // improves anything, the learner is removed.
-func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, in ObservedMember) {
-	if !p.trusts(in.Node) {
-		p.release(g.ID, in.Node)
+func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, learner ObservedMember) {
+	if !p.trusts(learner.Node) {
+		p.release(g.ID, learner.Node)
 		p.replaceVoters(g, seen, kept, nil, "the learner's node is on probation")
 		return
 	}
-	out, better := p.voterToReplace(in, kept)
-	if out.Node == 0 || !better && !out.Damaged && !p.nodeUse(out.Node).overfull() && p.nodeUse(out.Node).fill(0) < p.nodeUse(in.Node).fill(0) {
-		p.release(g.ID, in.Node)
+	outgoing, evensZones := p.voterToReplace(learner, kept)
+	if outgoing.Node == 0 || !evensZones && !outgoing.Damaged && !p.nodeUse(outgoing.Node).overfull() && p.nodeUse(outgoing.Node).fill(0) < p.nodeUse(learner.Node).fill(0) {
+		p.release(g.ID, learner.Node)
 		p.replaceVoters(g, seen, kept, nil, "the nodes have become even, so the learner is not needed")
 		return
 	}
-	p.release(g.ID, out.Node)
-	if p.mayVote(in) {
-		p.replaceVoters(g, seen, without(kept, out), []ObservedMember{in}, "the learner has caught up")
+	p.release(g.ID, outgoing.Node)
+	if p.mayVote(learner) {
+		p.replaceVoters(g, seen, without(kept, outgoing), []ObservedMember{learner}, "the learner has caught up")
 	}
 }
 
 // voterToReplace returns the voter that a learner replaces, or the zero value if there is none. It prefers a
-// damaged voter, then one in a crowded zone, then the one on the fullest node. better reports whether the zones
-// become more even.
-func (p *planner) voterToReplace(in ObservedMember, kept []ObservedMember) (out ObservedMember, better bool) {
-	zone := p.zoneOf(in)
+// damaged voter, then one in a crowded zone, then the one on the fullest node. The second result reports whether
+// the zones become more even.
+func (p *planner) voterToReplace(learner ObservedMember, kept []ObservedMember) (outgoing ObservedMember, evensZones bool) {
+	zone := p.zoneOf(learner)
 	candidates := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return !p.keepsZones(kept, m.Node, zone) })
 	if len(candidates) == 0 {
 		return ObservedMember{}, false
 	}
 	crowded := func(m ObservedMember) bool { return p.zoneGain(kept, m.Node, zone) > 0 }
-	out = slices.MaxFunc(candidates, func(a, b ObservedMember) int {
+	outgoing = slices.MaxFunc(candidates, func(a, b ObservedMember) int {
 		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(crowded(a), crowded(b)), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
-	return out, crowded(out)
+	return outgoing, crowded(outgoing)
 }
 
-// without returns a copy of members without the member out.
-func without(members []ObservedMember, out ObservedMember) []ObservedMember {
-	return slices.DeleteFunc(slices.Clone(members), func(m ObservedMember) bool { return m.Replica == out.Replica })
+// without returns a copy of a list of members without the given member.
+func without(members []ObservedMember, outgoing ObservedMember) []ObservedMember {
+	return slices.DeleteFunc(slices.Clone(members), func(m ObservedMember) bool { return m.Replica == outgoing.Replica })
 }

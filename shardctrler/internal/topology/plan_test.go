@@ -34,13 +34,13 @@ func plannerOn(sites []Site, replicas int) *planner {
 
 // preferLeaders balances the leaders among equal nodes.
 func preferLeaders(groups [][]raft.NodeID, leaders []raft.NodeID) []raft.NodeID {
-	e := newLeaderBalancer(func(raft.NodeID) float64 { return 1 })
+	balancer := newLeaderBalancer(func(raft.NodeID) float64 { return 1 })
 	for i, nodes := range groups {
-		e.add(nodes, leaders[i])
+		balancer.add(nodes, leaders[i])
 	}
-	e.fill()
-	e.balance()
-	return e.leaders
+	balancer.fill()
+	balancer.balance()
+	return balancer.leaders
 }
 
 func TestGroupsArePlacedWell(t *testing.T) {
@@ -175,24 +175,24 @@ func TestShardsAreBalanced(t *testing.T) {
 		if !slices.Equal(balanced, balanceShards(owners, nil, groups)) {
 			t.Fatal("the same input gave two different results")
 		}
-		has, had := make(map[raft.GroupID]int), make(map[raft.GroupID]int)
+		countsAfter, countsBefore := make(map[raft.GroupID]int), make(map[raft.GroupID]int)
 		moved := 0
 		for i, g := range balanced {
 			if !slices.Contains(groups, g) {
 				t.Fatalf("shard %d is given to %d", i, g)
 			}
-			has[g]++
-			had[owners[i]]++
+			countsAfter[g]++
+			countsBefore[owners[i]]++
 			if g != owners[i] {
 				moved++
 			}
 		}
 		for _, g := range groups {
-			if n := has[g]; n != shards/len(groups) && n != shards/len(groups)+1 {
+			if n := countsAfter[g]; n != shards/len(groups) && n != shards/len(groups)+1 {
 				t.Fatalf("group %d has %d of %d shards among %d groups", g, n, shards, len(groups))
 			}
 		}
-		if fewest := shards - mostKept(groups, had, shards); moved != fewest {
+		if fewest := shards - mostKept(groups, countsBefore, shards); moved != fewest {
 			t.Fatalf("%d moves, %d would do", moved, fewest)
 		}
 		if again := balanceShards(balanced, nil, groups); !slices.Equal(again, balanced) {
@@ -203,14 +203,14 @@ func TestShardsAreBalanced(t *testing.T) {
 
 // mostKept returns the most shards that can stay where they are. Each group keeps up to the rounded-down share, and
 // the remainder goes to groups that have more than that.
-func mostKept(groups []raft.GroupID, had map[raft.GroupID]int, shards int) int {
-	share, odd := shards/len(groups), shards%len(groups)
+func mostKept(groups []raft.GroupID, countsBefore map[raft.GroupID]int, shards int) int {
+	share, remainder := shards/len(groups), shards%len(groups)
 	kept := 0
 	for _, g := range groups {
-		kept += min(had[g], share)
-		if had[g] > share && odd > 0 {
+		kept += min(countsBefore[g], share)
+		if countsBefore[g] > share && remainder > 0 {
 			kept++
-			odd--
+			remainder--
 		}
 	}
 	return kept
@@ -220,7 +220,7 @@ func mostKept(groups []raft.GroupID, had map[raft.GroupID]int, shards int) int {
 // of the config group has not heard from yet, does not count.
 func TestAGroupGoesToThoseThatAreThere(t *testing.T) {
 	state := &State{Nodes: []Node{{ID: 1}, {ID: 2}, {ID: 3}}}
-	changes := func(g raft.GroupID, lags ...int64) bool {
+	plansChange := func(g raft.GroupID, lags ...int64) bool {
 		p := newPlanner(state, Observed{})
 		var voters []ObservedMember
 		for i, lag := range lags {
@@ -247,7 +247,7 @@ func TestAGroupGoesToThoseThatAreThere(t *testing.T) {
 		{2, []int64{0, LearnerLagMax + 1}, false},
 		{2, []int64{0, 1, -1}, true},
 	} {
-		if got := changes(x.group, x.lags...); got != x.changes {
+		if got := plansChange(x.group, x.lags...); got != x.changes {
 			t.Errorf("group %d with the lags %v: got changes = %t", x.group, x.lags, got)
 		}
 	}
@@ -392,8 +392,8 @@ func TestAChangeThatGoesThroughAfterAll(t *testing.T) {
 		t.Fatalf("the group is %+v", g)
 	}
 	dropsLearner := func(o Operation) bool {
-		c, is := o.Body.(ChangeMembership)
-		return is && c.Group == 2 && !slices.ContainsFunc(c.Members, func(m shardmap.Member) bool { return m.Replica == learner })
+		c, ok := o.Body.(ChangeMembership)
+		return ok && c.Group == 2 && !slices.ContainsFunc(c.Members, func(m shardmap.Member) bool { return m.Replica == learner })
 	}
 	if planned := Plan(r.state, allUp(r.state)); !slices.ContainsFunc(planned, dropsLearner) {
 		t.Errorf("got the plan %+v", planned)

@@ -23,10 +23,10 @@ type planWorld struct {
 	leaders map[raft.GroupID]raft.NodeID
 	// members holds the membership of each group according to its own log.
 	members map[raft.GroupID][]shardmap.Member
-	// given holds the highest replica ID that each group has used.
-	given map[raft.GroupID]raft.ReplicaID
-	loads map[shardmap.ShardID]ShardLoad
-	zones int
+	// lastReplicaIDs holds the highest replica ID that each group has used.
+	lastReplicaIDs map[raft.GroupID]raft.ReplicaID
+	loads          map[shardmap.ShardID]ShardLoad
+	zones          int
 
 	// explained is the last decision whose explanation has been checked.
 	explained DecisionID
@@ -34,10 +34,10 @@ type planWorld struct {
 
 func newPlanWorld(t *rapid.T) *planWorld {
 	w := &planWorld{T: t, run: *newRun(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
-		members: make(map[raft.GroupID][]shardmap.Member), given: make(map[raft.GroupID]raft.ReplicaID), loads: make(map[shardmap.ShardID]ShardLoad), zones: rapid.IntRange(1, 3).Draw(t, "zones")}
-	first := initCommand(32, rapid.Uint64Range(1, 4).Draw(t, "replicas"), rapid.Uint64Range(1, 6).Draw(t, "groups"))
-	first.First.Zone = "z1"
-	w.apply(first)
+		members: make(map[raft.GroupID][]shardmap.Member), lastReplicaIDs: make(map[raft.GroupID]raft.ReplicaID), loads: make(map[shardmap.ShardID]ShardLoad), zones: rapid.IntRange(1, 3).Draw(t, "zones")}
+	initCmd := initCommand(32, rapid.Uint64Range(1, 4).Draw(t, "replicas"), rapid.Uint64Range(1, 6).Draw(t, "groups"))
+	initCmd.First.Zone = "z1"
+	w.apply(initCmd)
 	return w
 }
 
@@ -48,7 +48,7 @@ func (w *planWorld) alive(id raft.NodeID) bool {
 
 // leader returns the node that leads a group, or 0 if the group has no quorum.
 func (w *planWorld) leader(g raft.GroupID) raft.NodeID {
-	up, first := 0, raft.NodeID(0)
+	up, initCmd := 0, raft.NodeID(0)
 	voters := 0
 	for _, m := range w.members[g] {
 		if m.Learner {
@@ -57,16 +57,16 @@ func (w *planWorld) leader(g raft.GroupID) raft.NodeID {
 		voters++
 		if w.alive(m.Node) {
 			up++
-			if first == 0 || m.Node == w.leaders[g] {
-				first = m.Node
+			if initCmd == 0 || m.Node == w.leaders[g] {
+				initCmd = m.Node
 			}
 		}
 	}
 	if up <= voters/2 {
 		return 0
 	}
-	w.leaders[g] = first
-	return first
+	w.leaders[g] = initCmd
+	return initCmd
 }
 
 func (w *planWorld) observe() Observed {
@@ -86,16 +86,16 @@ func (w *planWorld) observe() Observed {
 		if leader == 0 {
 			continue
 		}
-		seen := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: leader}
+		observed := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: leader}
 		for _, m := range w.members[g.ID] {
 			lag := int64(0)
 			if !w.alive(m.Node) {
 				lag = 1_000_000
 			}
-			seen.Members = append(seen.Members, ObservedMember{Member: m, Lag: lag})
+			observed.Members = append(observed.Members, ObservedMember{Member: m, Lag: lag})
 		}
-		seen.Measured, seen.Over, seen.Loads = loadSettle, loadSettle, loadsAt(w.state, g.ID, w.loads)
-		o.Groups = append(o.Groups, seen)
+		observed.Measured, observed.Over, observed.Loads = loadSettle, loadSettle, loadsAt(w.state, g.ID, w.loads)
+		o.Groups = append(o.Groups, observed)
 	}
 	return o
 }
@@ -121,7 +121,7 @@ func (w *planWorld) settle() {
 				}
 			}
 			for _, again := range Plan(w.state, o) {
-				if id, waits := again.Group(); waits && slices.ContainsFunc(planned, func(p Operation) bool { g, _ := p.Group(); return g == id }) {
+				if id, onGroup := again.Group(); onGroup && slices.ContainsFunc(planned, func(p Operation) bool { g, _ := p.Group(); return g == id }) {
 					w.Fatalf("planned again though it is pending: %+v", again)
 				}
 			}
@@ -137,8 +137,8 @@ func (w *planWorld) begin() {
 		w.run.apply(CommitPlan(w.state, o, planned))
 	}
 	for _, m := range w.state.Moves {
-		if wanted := w.state.Config().Owners[m.Shard]; m.Active() && !m.Begun && wanted != m.To {
-			w.Fatalf("move %d waits for its turn, and shard %d is wanted at group %d: %+v", m.ID, m.Shard, wanted, m)
+		if assignedGroup := w.state.Config().Owners[m.Shard]; m.Active() && !m.Begun && assignedGroup != m.To {
+			w.Fatalf("move %d waits for its turn, and shard %d is wanted at group %d: %+v", m.ID, m.Shard, assignedGroup, m)
 		}
 	}
 	// observe records the members of the new groups.
@@ -186,12 +186,12 @@ func (w *planWorld) change(b ChangeMembership) {
 	before := w.members[b.Group]
 	for _, m := range b.Members {
 		known := slices.ContainsFunc(before, func(o shardmap.Member) bool { return o.Replica == m.Replica && o.Node == m.Node })
-		if !known && (m.Replica <= w.given[b.Group] || !m.Learner) {
-			w.Fatalf("group %d: replica %d of node %d is new and %+v; %d were given", b.Group, m.Replica, m.Node, m, w.given[b.Group])
+		if !known && (m.Replica <= w.lastReplicaIDs[b.Group] || !m.Learner) {
+			w.Fatalf("group %d: replica %d of node %d is new and %+v; the highest ID so far was %d", b.Group, m.Replica, m.Node, m, w.lastReplicaIDs[b.Group])
 		}
 	}
 	for _, m := range append(slices.Clone(before), b.Members...) {
-		w.given[b.Group] = max(w.given[b.Group], m.Replica)
+		w.lastReplicaIDs[b.Group] = max(w.lastReplicaIDs[b.Group], m.Replica)
 	}
 	w.members[b.Group] = slices.Clone(b.Members)
 	if w.leader(b.Group) == 0 {
@@ -251,7 +251,7 @@ func (w *planWorld) event(n int) {
 // No group is ever lost in this world.
 func (w *planWorld) reviveIfFatal(id raft.NodeID) {
 	for _, o := range w.state.Operations {
-		if b, is := o.Body.(ChangeMembership); is {
+		if b, ok := o.Body.(ChangeMembership); ok {
 			voters := slices.DeleteFunc(slices.Clone(b.Members), func(m shardmap.Member) bool { return m.Learner })
 			up := slices.DeleteFunc(slices.Clone(voters), func(m shardmap.Member) bool { return !w.alive(m.Node) })
 			if len(up) <= len(voters)/2 {
@@ -280,13 +280,13 @@ func (w *planWorld) checkFewest(c Command, before, after Config) {
 		return
 	}
 	if after.Num != before.Num+1 {
-		w.Fatalf("%T makes config %d of %d", c, after.Num, before.Num)
+		w.Fatalf("%T makes config %d after config %d", c, after.Num, before.Num)
 	}
 	groups := w.state.servingGroups()
-	had, has, moved := make(map[raft.GroupID]int), make(map[raft.GroupID]int), 0
+	countsBefore, countsAfter, moved := make(map[raft.GroupID]int), make(map[raft.GroupID]int), 0
 	for shard, g := range after.Owners {
-		had[before.Owners[shard]]++
-		has[g]++
+		countsBefore[before.Owners[shard]]++
+		countsAfter[g]++
 		if g != before.Owners[shard] {
 			moved++
 		}
@@ -295,11 +295,11 @@ func (w *planWorld) checkFewest(c Command, before, after Config) {
 		return
 	}
 	for _, g := range groups {
-		if n := has[g]; n != len(after.Owners)/len(groups) && n != len(after.Owners)/len(groups)+1 {
+		if n := countsAfter[g]; n != len(after.Owners)/len(groups) && n != len(after.Owners)/len(groups)+1 {
 			w.Fatalf("group %d has %d of %d shards among %d groups", g, n, len(after.Owners), len(groups))
 		}
 	}
-	if fewest := len(after.Owners) - mostKept(groups, had, len(after.Owners)); moved != fewest {
+	if fewest := len(after.Owners) - mostKept(groups, countsBefore, len(after.Owners)); moved != fewest {
 		w.Fatalf("%T moves %d shards, %d would do", c, moved, fewest)
 	}
 }
@@ -308,9 +308,9 @@ func (w *planWorld) checkFewest(c Command, before, after Config) {
 func (w *planWorld) check() {
 	s := w.state
 	p := newPlanner(s, w.observe())
-	for i, at := range s.Shards {
-		if len(s.Configs) > 0 && s.Config().Owners[i] != at.Group {
-			w.Fatalf("shard %d is in group %d, but assigned to group %d", i, at.Group, s.Config().Owners[i])
+	for i, assignment := range s.Shards {
+		if len(s.Configs) > 0 && s.Config().Owners[i] != assignment.Group {
+			w.Fatalf("shard %d is in group %d, but assigned to group %d", i, assignment.Group, s.Config().Owners[i])
 		}
 	}
 	var err error
@@ -341,25 +341,25 @@ func (w *planWorld) check() {
 			want = voters
 		}
 		if free := len(p.live); kept < want && kept < free && !(g.ID == raft.ConfigGroup) {
-			others := slices.ContainsFunc(p.live, func(site Site) bool {
+			hasFreeNode := slices.ContainsFunc(p.live, func(site Site) bool {
 				return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == site.ID })
 			})
-			if others {
+			if hasFreeNode {
 				w.Fatalf("group %d has %d of %d good replicas: %s; live %v", g.ID, kept, want, membersText(g.Members), p.live)
 			}
 		}
 		if kept < want {
 			complete = false
 		}
-		ordered := 0
+		leavingVoters := 0
 		for _, m := range g.Members {
 			if n, _ := s.node(m.Node); n.State == shardmap.NodeRemoved || n.Drain {
-				ordered++
+				leavingVoters++
 			}
 		}
-		dead := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return !w.alive(m.Node) })
-		if g.ID == raft.ConfigGroup && ordered > 0 && ordered < voters && !dead {
-			w.Fatalf("the config group has %d voters on nodes that are drained or removed: %s", ordered, membersText(g.Members))
+		anyDead := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return !w.alive(m.Node) })
+		if g.ID == raft.ConfigGroup && leavingVoters > 0 && leavingVoters < voters && !anyDead {
+			w.Fatalf("the config group has %d voters on nodes that are drained or removed: %s", leavingVoters, membersText(g.Members))
 		}
 		if g.ID != raft.ConfigGroup && voters > want {
 			w.Fatalf("group %d has %d voters", g.ID, voters)
@@ -385,15 +385,15 @@ func (w *planWorld) check() {
 
 // checkZones checks that no replica of a group could move to a zone that has two fewer.
 func (w *planWorld) checkZones(p *planner, g Group) {
-	inZone, has := make(map[string]int), make(map[raft.NodeID]bool)
+	inZone, isMember := make(map[string]int), make(map[raft.NodeID]bool)
 	for _, m := range g.Members {
 		n, _ := w.state.node(m.Node)
 		inZone[n.Zone]++
-		has[m.Node] = true
+		isMember[m.Node] = true
 	}
 	for _, site := range p.live {
 		for zone, n := range inZone {
-			if !has[site.ID] && n >= inZone[site.Zone]+2 {
+			if !isMember[site.ID] && n >= inZone[site.Zone]+2 {
 				w.Fatalf("group %d has %d replicas in zone %q and %d in zone %q, where node %d has none: %s", g.ID, n, zone, inZone[site.Zone], site.Zone, site.ID, membersText(g.Members))
 			}
 		}
@@ -407,7 +407,7 @@ func TestPlansInAnyHistory(t *testing.T) {
 		w := newPlanWorld(t)
 		for i := range rapid.IntRange(1, 40).Draw(t, "events") {
 			w.event(i)
-			if rapid.IntRange(0, 2).Draw(t, "the next comes meanwhile") == 0 {
+			if rapid.IntRange(0, 2).Draw(t, "the next event comes before the plan is carried out") == 0 {
 				w.begin()
 				continue
 			}
@@ -417,8 +417,8 @@ func TestPlansInAnyHistory(t *testing.T) {
 	})
 }
 
-// Nothing is replaced while more than a third of the nodes are down, because the cause is probably not the
-// machines.
+// Nothing is replaced while more than a third of the nodes are down, because the cause is probably a common one,
+// such as the network.
 func TestNothingIsReplacedInALargeFailure(t *testing.T) {
 	r := newRun()
 	r.apply(initCommand(64, 3, 4))
@@ -468,59 +468,59 @@ func TestForesee(t *testing.T) {
 			return
 		}
 		node := raft.NodeID(rapid.IntRange(1, len(w.state.Nodes)).Draw(t, "node"))
-		what := WhatIf{}
+		whatIf := WhatIf{}
 		switch rapid.IntRange(0, 3).Draw(t, "what") {
 		case 0:
-			what.Command = DrainNode{Node: node}
+			whatIf.Command = DrainNode{Node: node}
 		case 1:
-			what.Lose = []raft.NodeID{node}
+			whatIf.Lose = []raft.NodeID{node}
 		case 2:
-			what.Add = []string{"z1"}
+			whatIf.Add = []string{"z1"}
 		default:
-			what.Command = RemoveGroup{Group: raft.GroupID(rapid.IntRange(2, 7).Draw(t, "group"))}
+			whatIf.Command = RemoveGroup{Group: raft.GroupID(rapid.IntRange(2, 7).Draw(t, "group"))}
 		}
 		before := w.state
-		forecast, err := Foresee(t.Context().Err, before, w.observe(), what)
+		forecast, err := Foresee(t.Context().Err, before, w.observe(), whatIf)
 		if w.state != before {
 			t.Fatal("Foresee changed the state")
 		}
 		if err != nil {
-			if answer := w.apply(what.Command); answer == nil {
-				t.Fatalf("%+v is refused in the dry run (%v), but then accepted", what, err)
+			if answer := w.apply(whatIf.Command); answer == nil {
+				t.Fatalf("%+v is refused in the dry run (%v), but then accepted", whatIf, err)
 			}
 			return
 		}
-		for _, id := range what.Lose {
+		for _, id := range whatIf.Lose {
 			w.dead[id] = true
 			if w.leader(raft.ConfigGroup) == 0 {
 				return
 			}
 		}
-		for _, zone := range what.Add {
+		for _, zone := range whatIf.Add {
 			w.apply(Register{Registration: Registration{RandomID: "what-if-new-1", Name: "new-1", Zone: zone, Addr: "new-1:0"}})
 		}
-		if what.Command != nil {
-			w.apply(what.Command)
+		if whatIf.Command != nil {
+			w.apply(whatIf.Command)
 		}
 		w.settle()
 		var shards []ShardChange
-		for i, at := range before.Shards {
-			if to := w.state.Shards[i]; to.Group != at.Group {
-				shards = append(shards, ShardChange{Shard: shardmap.ShardID(i), From: at.Group, To: to.Group})
+		for i, assignment := range before.Shards {
+			if to := w.state.Shards[i]; to.Group != assignment.Group {
+				shards = append(shards, ShardChange{Shard: shardmap.ShardID(i), From: assignment.Group, To: to.Group})
 			}
 		}
 		if !reflect.DeepEqual(shards, forecast.Shards) {
-			t.Fatalf("%+v: predicted %v, got %v", what, forecast.Shards, shards)
+			t.Fatalf("%+v: predicted %v, got %v", whatIf, forecast.Shards, shards)
 		}
 		for _, l := range forecast.Leaders {
 			if slices.Contains(forecast.Waits, fmt.Sprintf("group %d would have no majority", l.Group)) {
-				t.Fatalf("%+v: node %d is foreseen to lead group %d, which has no majority", what, l.To, l.Group)
+				t.Fatalf("%+v: node %d is foreseen to lead group %d, which has no majority", whatIf, l.To, l.Group)
 			}
 		}
 		for _, r := range forecast.Replicas {
 			g, _ := w.state.Group(r.Group)
 			if after := nodesOf(g.Members); !slices.Equal(after, r.After) && len(after)+len(r.After) > 0 {
-				t.Fatalf("%+v: group %d was predicted on %v, but is on %v", what, r.Group, r.After, after)
+				t.Fatalf("%+v: group %d was predicted on %v, but is on %v", whatIf, r.Group, r.After, after)
 			}
 		}
 	})
@@ -530,13 +530,13 @@ func TestForesee(t *testing.T) {
 func TestANodeMoreCopiesNothingTwice(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &planWorld{T: t, run: *newRun(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
-			members: make(map[raft.GroupID][]shardmap.Member), given: make(map[raft.GroupID]raft.ReplicaID)}
+			members: make(map[raft.GroupID][]shardmap.Member), lastReplicaIDs: make(map[raft.GroupID]raft.ReplicaID)}
 		w.apply(initCommand(32, 3, rapid.Uint64Range(1, 8).Draw(t, "groups")))
 		w.apply(Register{Registration: registrationOf("b")})
 		w.apply(Register{Registration: registrationOf("c")})
 		w.settle()
 		w.apply(Register{Registration: registrationOf("d")})
-		fair := (len(w.state.Groups) - 1) * 3 / 4
+		fairShare := (len(w.state.Groups) - 1) * 3 / 4
 		for round := 0; ; round++ {
 			w.begin()
 			if len(w.state.Operations) == 0 {
@@ -552,13 +552,13 @@ func TestANodeMoreCopiesNothingTwice(t *testing.T) {
 			}
 		}
 		copied := 0
-		for id, last := range w.given {
+		for id, last := range w.lastReplicaIDs {
 			if id != raft.ConfigGroup {
 				copied += max(0, int(last)-3)
 			}
 		}
-		if copied != fair {
-			t.Fatalf("%d replicas were copied, %d would do", copied, fair)
+		if copied != fairShare {
+			t.Fatalf("%d replicas were copied, %d would do", copied, fairShare)
 		}
 	})
 }
@@ -637,9 +637,9 @@ func TestAMissingReportChangesNoPreference(t *testing.T) {
 		t.Fatalf("planned %+v", planned)
 	}
 	for i := 1; i < len(o.Groups); i++ {
-		without := o
-		without.Groups = slices.Delete(slices.Clone(o.Groups), i, i+1)
-		if planned := Plan(r.state, without); len(planned) > 0 {
+		partial := o
+		partial.Groups = slices.Delete(slices.Clone(o.Groups), i, i+1)
+		if planned := Plan(r.state, partial); len(planned) > 0 {
 			t.Errorf("without group %d: %+v", o.Groups[i].ID, planned)
 		}
 	}
@@ -662,14 +662,15 @@ func TestAGroupThatWasNeverBornGoes(t *testing.T) {
 // The replacement of a leaving replica may be in the same zone as that replica.
 func TestReplicasStayInTheirZones(t *testing.T) {
 	r := newRun()
-	first := initCommand(16, 3, 1)
-	first.First.Zone = "z1"
-	r.apply(first)
+	initCmd := initCommand(16, 3, 1)
+	initCmd.First.Zone = "z1"
+	r.apply(initCmd)
 	for i, zone := range []string{"z2", "z3", "z1", "z3"} {
 		reg := registrationOf(fmt.Sprint("n", i))
 		reg.Zone = zone
 		r.apply(Register{Registration: reg})
-		// The loop runs only when there are three nodes, so that the group is created in z1, z2 and z3.
+		// The loop count is positive only for i == 1. So plans run only when there are three nodes, and the group
+		// is created in z1, z2 and z3.
 		for range 2 * i * (2 - i) {
 			r.apply(Commit{Operations: Plan(r.state, allUp(r.state))})
 			for _, o := range r.state.Operations {

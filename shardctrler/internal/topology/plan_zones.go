@@ -86,8 +86,8 @@ func (p *planner) weakensZones(voters, more int) bool {
 	return int(p.state.Policy.Replicas) < more && p.zoning.fit(voters, nodes) && !p.zoning.fit(more, nodes)
 }
 
-// crowded returns the voter that a learner of the config group replaces. It picks the most crowded zone. Within
-// that zone it prefers a voter that is not live, and then one that does not lead.
+// crowded returns the voter that a learner of the config group replaces. It picks the most crowded zone, the one
+// with the most voters. Within that zone it prefers a voter that is not live, and then one that does not lead.
 func (p *planner) crowded(voters []ObservedMember, leader raft.NodeID) ObservedMember {
 	use := func(m ObservedMember) int {
 		switch {

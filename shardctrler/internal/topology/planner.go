@@ -15,7 +15,7 @@ type planner struct {
 	state    *State
 	observed Observed
 	layout
-	// live has the nodes that are up, respond and are not unfit, sorted by ID.
+	// live has the nodes that are up, respond and are not in the map unfit, sorted by ID.
 	live []Site
 	// unfit has the nodes that lose their replicas because they keep failing.
 	unfit map[raft.NodeID]bool
@@ -66,7 +66,7 @@ func newPlanner(s *State, o Observed) *planner {
 		}
 	}
 	for _, g := range s.Groups {
-		if _, led := p.group(g.ID); led {
+		if _, hasLeader := p.group(g.ID); hasLeader {
 			continue
 		}
 		for _, m := range p.groupUse(g.ID).members {
@@ -102,7 +102,7 @@ func (p *planner) advise(format string, args ...any) {
 }
 
 func (p *planner) add(b Body, format string, args ...any) {
-	if id, waits := b.onGroup(); waits {
+	if id, onGroup := b.onGroup(); onGroup {
 		p.pending[id] = true
 	}
 	p.operations = append(p.operations, Operation{Body: b, Reason: fmt.Sprintf(format, args...)})

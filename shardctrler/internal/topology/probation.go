@@ -61,8 +61,8 @@ func (r FailureRecord) until() int64 { return r.last() + probationTime.Milliseco
 
 // recent counts the failures within probationTime before now.
 func (r FailureRecord) recent(now int64) (n int) {
-	for _, at := range r.Times {
-		if now-at < probationTime.Milliseconds() {
+	for _, failedAt := range r.Times {
+		if now-failedAt < probationTime.Milliseconds() {
 			n++
 		}
 	}
@@ -106,18 +106,18 @@ func (ReportFailures) tag() byte { return tagReportFailures }
 func (EndProbation) tag() byte   { return tagEndProbation }
 
 // NewFailures returns those of a node's failures that are recent and not recorded yet.
-func (s *State) NewFailures(id raft.NodeID, reported []Failure) (fresh []Failure) {
+func (s *State) NewFailures(id raft.NodeID, reported []Failure) (unrecorded []Failure) {
 	if n, known := s.node(id); !known || n.State == shardmap.NodeRemoved {
 		return nil
 	}
 	r, _ := find(s.Failures, id)
 	for _, f := range reported {
 		if f.Number > r.Number && f.Age < probationTime {
-			fresh = append(fresh, f)
+			unrecorded = append(unrecorded, f)
 			r.Number = f.Number
 		}
 	}
-	return fresh
+	return unrecorded
 }
 
 // ExpiredProbations returns the commands that end the probations whose time is up.
@@ -147,9 +147,9 @@ func (d *draft) reportAbsence(c ReportAbsence) {
 
 func (d *draft) addFailure(id raft.NodeID, f Failure) {
 	r, onProbation := d.probation(id)
-	at := max(r.last(), d.Time-max(0, f.Age.Milliseconds()))
+	failedAt := max(r.last(), d.Time-max(0, f.Age.Milliseconds()))
 	r.Node, r.Number, r.Cause = id, f.Number, clip(f.Cause)
-	r.Times = append(slices.Clone(r.Times), at)
+	r.Times = append(slices.Clone(r.Times), failedAt)
 	r.Times = r.Times[max(0, len(r.Times)-probationFailures):]
 	if onProbation {
 		// Add no event, because a crash loop would push all other events out of the event log.
@@ -160,7 +160,8 @@ func (d *draft) addFailure(id raft.NodeID, f Failure) {
 	put(d, &d.Failures, r)
 }
 
-// reviewProbation puts a node that has just failed on probation, if it fails often or severely, and most others do not.
+// reviewProbation puts a node that has just failed on probation, if it fails often or severely. It does not if most
+// other nodes fail too.
 func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 	if d.mostNodesFail() {
 		for _, r := range slices.Clone(d.Failures) {
@@ -201,12 +202,12 @@ func (d *draft) endProbation(c EndProbation) {
 }
 
 // liftProbation ends the probation of a node, if it is on probation. Its recent failures still count toward the next one.
-func (d *draft) liftProbation(id raft.NodeID, why string) {
+func (d *draft) liftProbation(id raft.NodeID, reason string) {
 	if r, onProbation := d.probation(id); onProbation {
 		r.Count, r.Since = 0, 0
 		put(d, &d.Failures, r)
 		d.mapChanged()
-		d.addEvent("probation-ended", subjectNode(id), why)
+		d.addEvent("probation-ended", subjectNode(id), reason)
 	}
 }
 
@@ -215,8 +216,8 @@ func (d *draft) setFailuresBack() {
 	for _, r := range slices.Clone(d.Failures) {
 		r.Since = min(r.Since, d.Time)
 		r.Times = slices.Clone(r.Times)
-		for i, at := range r.Times {
-			r.Times[i] = min(at, d.Time)
+		for i, failedAt := range r.Times {
+			r.Times[i] = min(failedAt, d.Time)
 		}
 		put(d, &d.Failures, r)
 	}

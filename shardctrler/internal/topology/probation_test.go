@@ -15,15 +15,15 @@ import (
 
 // probationFleet returns a small cluster with feature level 5.
 func probationFleet(t testing.TB, nodes int) *fleet {
-	first := auto(64)
-	first.Level = protocol.Level5
-	f := newFleet(t, first, gb, machines(nodes, "a", 2, 100*gb))
-	f.pass(24 * time.Hour)
+	initCmd := auto(64)
+	initCmd.Level = protocol.Level5
+	f := newFleet(t, initCmd, gb, machines(nodes, "a", 2, 100*gb))
+	f.advance(24 * time.Hour)
 	return f
 }
 
-// pass advances the time by d, and ends the probations that have expired.
-func (f *fleet) pass(d time.Duration) {
+// advance advances the time by d, and ends the probations that have expired.
+func (f *fleet) advance(d time.Duration) {
 	now := time.UnixMilli(f.state.Time).Add(d)
 	f.index++
 	f.state, _, _ = apply(f.state, f.index, now.UnixMilli(), f.state.ExpiredProbations(now))
@@ -32,7 +32,7 @@ func (f *fleet) pass(d time.Duration) {
 // crash lets a node report some crashes, each after a pause.
 func (f *fleet) crash(id raft.NodeID, times int, pause time.Duration) {
 	for range times {
-		f.pass(pause)
+		f.advance(pause)
 		f.must(ReportFailures{Node: id, Failures: []Failure{{Number: uint64(f.index), Cause: "a crash"}}})
 	}
 }
@@ -62,10 +62,10 @@ func TestProbationBeginsAndEnds(t *testing.T) {
 	f.wantOnProbation()
 	f.crash(1, 1, time.Second)
 	f.wantOnProbation(1)
-	late := EndProbation{Node: 1, Number: f.state.Failures[0].Number}
+	staleEnd := EndProbation{Node: 1, Number: f.state.Failures[0].Number}
 	f.crash(1, 1, probationTime-time.Second)
-	f.must(late)
-	f.pass(probationTime - time.Second)
+	f.must(staleEnd)
+	f.advance(probationTime - time.Second)
 	f.wantOnProbation(1)
 
 	key, loaded := f.state.Failures[0].key(), new(State)
@@ -73,16 +73,16 @@ func TestProbationBeginsAndEnds(t *testing.T) {
 	if err := loaded.load(key.encode(), value); err != nil || !reflect.DeepEqual(loaded.Failures, f.state.Failures) {
 		t.Errorf("%+v is loaded as %+v: %v", f.state.Failures, loaded.Failures, err)
 	}
-	f.pass(time.Second)
+	f.advance(time.Second)
 	f.wantOnProbation()
 
 	f.crash(1, 3, time.Second)
 	f.must(Prefer{Group: 2, Node: 1})
 	f.wantOnProbation()
 	f.crash(1, 1, time.Second)
-	f.pass(-10 * time.Hour) // The clocks were ahead.
+	f.advance(-10 * time.Hour) // The clocks were ahead.
 	f.wantOnProbation(1)
-	f.pass(probationTime)
+	f.advance(probationTime)
 	f.wantOnProbation()
 }
 
@@ -96,24 +96,24 @@ func TestProbationIgnoresOldAndRepeatedReports(t *testing.T) {
 
 func TestProbationMovesLeadersButNoData(t *testing.T) {
 	f := probationFleet(t, 4)
-	bad := f.leader(raft.ConfigGroup)
-	f.crash(bad, 3, time.Second)
-	if copies := f.copies(); copies > 0 || f.leadsAny(bad) {
+	failing := f.leader(raft.ConfigGroup)
+	f.crash(failing, 3, time.Second)
+	if copies := f.copies(); copies > 0 || f.leadsAny(failing) {
 		t.Errorf("the data was copied %.2f times, and the leaders are %v", copies, f.leaders)
 	}
-	const why = "on probation until 1970-01-02T00:15:03Z: it has failed 3 times since 1970-01-02T00:00:01Z, most recently with a crash"
-	x, err := ExplainNode(f.state, f.see(), bad)
+	const wantReason = "on probation until 1970-01-02T00:15:03Z: it has failed 3 times since 1970-01-02T00:00:01Z, most recently with a crash"
+	x, err := ExplainNode(f.state, f.plannerInput(), failing)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, lines := range [][]string{x.Facts, f.notes.Warnings, {x.Events[len(x.Events)-1].Reason}} {
-		if !strings.Contains(strings.Join(lines, "\n"), why) {
-			t.Errorf("%q lacks %q", lines, why)
+		if !strings.Contains(strings.Join(lines, "\n"), wantReason) {
+			t.Errorf("%q lacks %q", lines, wantReason)
 		}
 	}
-	f.pass(probationTime)
+	f.advance(probationTime)
 	f.settle()
-	if !f.leadsAny(bad) {
+	if !f.leadsAny(failing) {
 		t.Error("the node leads nothing after its probation")
 	}
 }
@@ -152,19 +152,19 @@ func TestProbationOutlastsShortLives(t *testing.T) {
 }
 
 func TestProbationShortensTheNextAbsence(t *testing.T) {
-	for life, allowed := range map[time.Duration]time.Duration{10 * time.Second: replaceAfterDefault - 130*time.Second, shortUptime: replaceAfterDefault} {
+	for uptime, allowed := range map[time.Duration]time.Duration{10 * time.Second: replaceAfterDefault - 130*time.Second, shortUptime: replaceAfterDefault} {
 		f := probationFleet(t, 4)
 		f.crash(1, 3, time.Minute)
-		f.pass(life + DownAfter)
+		f.advance(uptime + DownAfter)
 		f.silence(allowed-time.Second, only(1))
 		f.settle()
 		if a := f.state.Absences()[0]; a.ReplacedAt-a.Since != allowed.Milliseconds() {
-			t.Errorf("after a life of %v: %+v, want a replacement after %v", life, a, allowed)
+			t.Errorf("after an uptime of %v: %+v, want a replacement after %v", uptime, a, allowed)
 		}
 		f.silence(allowed, only(1))
 		f.settle()
 		if f.state.holdsData(1) {
-			t.Errorf("after a life of %v, the replicas are not replaced within %v", life, allowed)
+			t.Errorf("after an uptime of %v, the replicas are not replaced within %v", uptime, allowed)
 		}
 	}
 }
@@ -177,7 +177,7 @@ func TestNoProbationIfAllNodesCrash(t *testing.T) {
 			f.wantOnProbation()
 		}
 	}
-	f.pass(probationTime)
+	f.advance(probationTime)
 	f.crash(1, 3, 0)
 	f.crash(2, 3, 0)
 	f.wantOnProbation(1, 2)
@@ -195,7 +195,7 @@ func TestProbationInAnyHistory(t *testing.T) {
 			id := raft.NodeID(rapid.IntRange(1, nodes).Draw(rt, "node"))
 			switch event := rapid.IntRange(0, 5).Draw(rt, "event"); event {
 			case 3:
-				f.pass(probationTime / 2)
+				f.advance(probationTime / 2)
 			case 4, 5:
 				for _, n := range f.state.Nodes {
 					f.silence(0, only(n.ID))
@@ -212,12 +212,12 @@ func TestProbationInAnyHistory(t *testing.T) {
 			default:
 				f.crash(id, 3, time.Duration(event)*replaceAfterDefault/4)
 			}
-			if rapid.Bool().Draw(rt, "the next comes meanwhile") {
+			if rapid.Bool().Draw(rt, "the next event comes before the plan is carried out") {
 				f.step()
 				continue
 			}
 			f.settle()
-			p := newPlanner(f.state, f.see())
+			p := newPlanner(f.state, f.plannerInput())
 			for _, g := range f.state.Groups {
 				for _, m := range g.Members {
 					if m.Learner || g.ID != raft.ConfigGroup && (len(g.Members) != 3 || !p.isLive(m.Node)) {
@@ -229,7 +229,7 @@ func TestProbationInAnyHistory(t *testing.T) {
 				}
 			}
 		}
-		if _, err := CheckExplained(f.state, f.see(), f.state.LastDecision-2); err != nil {
+		if _, err := CheckExplained(f.state, f.plannerInput(), f.state.LastDecision-2); err != nil {
 			rt.Fatal(err)
 		}
 	})

@@ -102,9 +102,9 @@ func (s *State) groupsWithPending() map[raft.GroupID]bool {
 // members.
 func (s *State) MembershipsChanging() bool {
 	return slices.ContainsFunc(s.Operations, func(o Operation) bool {
-		_, is := o.Body.(ChangeMembership)
-		_, recovers := o.Body.(Recover)
-		return is || recovers
+		_, ok := o.Body.(ChangeMembership)
+		_, isRecover := o.Body.(Recover)
+		return ok || isRecover
 	}) ||
 		slices.ContainsFunc(s.Groups, func(g Group) bool {
 			return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner })
@@ -141,8 +141,8 @@ func (s *State) owners() []raft.GroupID {
 		return owners
 	}
 	owners := make([]raft.GroupID, len(s.Shards))
-	for i, at := range s.Shards {
-		owners[i] = at.Group
+	for i, assignment := range s.Shards {
+		owners[i] = assignment.Group
 	}
 	return owners
 }
@@ -211,8 +211,8 @@ func (s *State) MovesToPlan() (n int) {
 		return 0
 	}
 	moving, owners := s.MovingShards(), s.owners()
-	for i, at := range s.Shards {
-		if _, is := moving[shardmap.ShardID(i)]; !is && at.Group != owners[i] {
+	for i, assignment := range s.Shards {
+		if _, ok := moving[shardmap.ShardID(i)]; !ok && assignment.Group != owners[i] {
 			n++
 		}
 	}
@@ -237,8 +237,8 @@ func (s *State) doubt(id raft.GroupID) (Doubt, bool) {
 
 // Unsettled reports whether a group's shards still have to be compared with the table.
 func (s *State) Unsettled(id raft.GroupID) bool {
-	u, inDoubt := s.doubt(id)
-	return inDoubt && !u.Settled
+	doubt, inDoubt := s.doubt(id)
+	return inDoubt && !doubt.Settled
 }
 
 // accounted reports whether every shard is known to be in the group that the table names.
@@ -246,28 +246,30 @@ func (s *State) accounted() bool {
 	if len(s.Doubts) == 0 {
 		return true
 	}
-	return len(s.missing()) == 0 && !slices.ContainsFunc(s.Shards, func(at shardmap.Assignment) bool { return at.Group == 0 || s.Unsettled(at.Group) })
+	return len(s.missing()) == 0 && !slices.ContainsFunc(s.Shards, func(assignment shardmap.Assignment) bool {
+		return assignment.Group == 0 || s.Unsettled(assignment.Group)
+	})
 }
 
 // missing returns the shards that no group has, as far as is known.
 func (s *State) missing() map[shardmap.ShardID]bool {
 	missing := make(map[shardmap.ShardID]bool)
-	for _, u := range s.Doubts {
-		for _, shard := range u.Missing {
+	for _, doubt := range s.Doubts {
+		for _, shard := range doubt.Missing {
 			missing[shard] = true
 		}
 	}
 	return missing
 }
 
-// Removed reports whether a replica was removed from its group. known is false if this state has no record of the
-// replica. The replica may then be newer than the state, so it must not be deleted.
+// Removed reports whether a replica was removed from its group. The result known is false if this state has no
+// record of the replica. The replica may then be newer than the state, so it must not be deleted.
 func (s *State) Removed(key raft.ReplicaKey) (removed, known bool) {
 	g, ok := s.Group(key.Group)
-	u, _ := s.doubt(key.Group)
+	doubt, _ := s.doubt(key.Group)
 	isMember := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Replica == key.Replica })
 	switch {
-	case u.Members && !isMember, !ok && s.Lost.Groups.has(uint64(key.Group)):
+	case doubt.Members && !isMember, !ok && s.Lost.Groups.has(uint64(key.Group)):
 		// The lost part of the log may have created the replica.
 		return false, false
 	case !ok:

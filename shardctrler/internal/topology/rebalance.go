@@ -42,8 +42,8 @@ func (d *draft) commitRebalance(o Operation, b Rebalance) error {
 	}
 	o = d.withID(o)
 	for _, g := range b.Add {
-		made, _ := d.Group(d.createGroup(g, false))
-		d.addOperationEvent(o, "add-group", subjectGroup(made.ID), "replicas "+membersText(made.Members))
+		created, _ := d.Group(d.createGroup(g, false))
+		d.addOperationEvent(o, "add-group", subjectGroup(created.ID), "replicas "+membersText(created.Members))
 	}
 	for _, id := range b.Remove {
 		g, _ := d.Group(id)
@@ -91,15 +91,15 @@ func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 	return owners, err
 }
 
-// reassigned returns the owners of the current config with the given shards reassigned. Their new groups must be in
-// serving, which must be sorted.
+// reassigned returns the owners of the current config with the given shards reassigned. Their new groups must
+// be among the serving groups, whose list must be sorted.
 func (s *State) reassigned(shards []Reassigned, serving []raft.GroupID) ([]raft.GroupID, error) {
 	owners, pinned := slices.Clone(s.assigned()), s.Config().Pinned
 	for _, r := range shards {
 		if _, serves := slices.BinarySearch(serving, r.To); uint64(r.Shard) >= uint64(len(owners)) || !serves {
 			return nil, Stalef("shard %d cannot go to group %d", r.Shard, r.To)
 		}
-		if _, is := slices.BinarySearch(pinned, r.Shard); is {
+		if _, isPinned := slices.BinarySearch(pinned, r.Shard); isPinned {
 			return nil, Stalef("shard %d is pinned", r.Shard)
 		}
 		owners[r.Shard] = r.To

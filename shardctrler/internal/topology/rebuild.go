@@ -18,7 +18,7 @@ const operationsPerMs = 1_000
 // finds what has changed since the map was made.
 //
 // History, pins, pending orders and the settings that nodes do not need are lost. Balancing is turned off, so that
-// the planner does not undo their effects.
+// the planner does not undo what the lost pins and settings had achieved.
 func Rebuild(w RecordWriter, m *shardmap.Map, index raft.Index, now int64) error {
 	if m.Level < protocol.Level5 || m.Config == 0 {
 		return Stalef("the shard map has no groups, or is from before feature level %d", protocol.Level5)
@@ -65,8 +65,8 @@ func (d *draft) rebuildNodes(nodes []shardmap.Node) {
 
 func (d *draft) rebuildGroups(groups []shardmap.Group) {
 	shards := d.shardCounts()
-	for _, known := range groups {
-		g := Group{ID: known.ID, Members: slices.Clone(known.Members), Epoch: known.Epoch, Preferred: known.Preferred}
+	for _, mapGroup := range groups {
+		g := Group{ID: mapGroup.ID, Members: slices.Clone(mapGroup.Members), Epoch: mapGroup.Epoch, Preferred: mapGroup.Preferred}
 		g.Born = g.ID == raft.ConfigGroup || shards[g.ID] > 0
 		for _, m := range g.Members {
 			g.LastReplica = max(g.LastReplica, m.Replica)

@@ -9,13 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// From feature level 4 on, an order takes effect once, and never after a later order on its subject. Package
-// internal/base/orders describes what its sender does.
+// From feature level 4 on, an order (an operator's command) takes effect once, and never after a later order on its
+// subject. The config group keeps the outcome of each order as a numbered receipt. Package internal/base/orders
+// describes what its sender does.
 
 // receiptsMax is how many receipts are kept. A sender that has missed more orders cannot learn its outcome.
 const receiptsMax = 1_024
 
-// Once is an order with the stamp of its sender. Its result is Outcome.
+// Once is an order with the stamp of its sender: an ID, and the number of the latest receipt that the sender knows.
+// Its result is Outcome.
 //
 // It leaves a receipt even if the order is refused or changes nothing. Otherwise a delayed duplicate could take
 // effect after the sender has got its response.
@@ -122,14 +124,14 @@ func (s *State) CheckOnce(c Once) (*Outcome, error) {
 }
 
 func (d *draft) once(c Once) any {
-	switch done, err := d.CheckOnce(c); {
+	switch outcome, err := d.CheckOnce(c); {
 	case err != nil:
 		return err
-	case done != nil:
-		return *done
+	case outcome != nil:
+		return *outcome
 	}
 	var answer any
-	auto := d.Policy.AutoGroups
+	wasAuto := d.Policy.AutoGroups
 	if c.Refused {
 		answer = ErrOrderRefused
 	} else if c.Order != nil {
@@ -138,7 +140,7 @@ func (d *draft) once(c Once) any {
 	r := Receipt{Number: d.LastReceipt() + 1, Subject: c.Subject}
 	if _, refused := answer.(error); !refused {
 		r.ID, r.Outcome = c.ID, OutcomeOf(answer)
-		r.Outcome.GroupsFixed = auto && !d.Policy.AutoGroups
+		r.Outcome.GroupsFixed = wasAuto && !d.Policy.AutoGroups
 		r.Outcome.Note = c.Note
 		answer = r.Outcome
 	}

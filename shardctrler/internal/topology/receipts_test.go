@@ -9,26 +9,26 @@ import (
 // An order takes effect once, even if duplicates pass the leader's own check because they are proposed together.
 func TestOrdersTakeEffectOnce(t *testing.T) {
 	r := afterBringUp(t)
-	give := func(commands ...Command) (answers []any) {
+	applyEntry := func(commands ...Command) (answers []any) {
 		r.state, answers, _ = apply(r.state, r.state.Applied+1, r.state.Time, commands)
 		return answers
 	}
-	overtaken := func(answer any, latest uint64) bool {
+	isOvertaken := func(answer any, latest uint64) bool {
 		return reflect.DeepEqual(answer, &OvertakenError{Latest: latest})
 	}
 
-	give(PutUser{Name: "a"}, PutUser{Name: "b"})
+	applyEntry(PutUser{Name: "a"}, PutUser{Name: "b"})
 	deletion := Once{ID: 7, Subject: "user a", Note: []byte("note"), Order: DeleteUsers{Names: []string{"a"}}}
-	got := give(deletion, deletion, Once{ID: 8, Subject: "user b"},
+	got := applyEntry(deletion, deletion, Once{ID: 8, Subject: "user b"},
 		Once{ID: 9, Subject: "user a"}, Once{ID: 10, Subject: "user"})
 	want := Outcome{Deleted: 1, Note: []byte("note")}
-	if !reflect.DeepEqual(got[:3], []any{want, want, Outcome{}}) || !overtaken(got[3], 2) || !overtaken(got[4], 2) {
+	if !reflect.DeepEqual(got[:3], []any{want, want, Outcome{}}) || !isOvertaken(got[3], 2) || !isOvertaken(got[4], 2) {
 		t.Errorf("the answers are %+v", got)
 	}
 
 	refused := Once{ID: 11, After: 2, Order: RemoveNode{Node: 99}}
-	got = give(refused, refused)
-	if _, is := got[0].(error); !is || overtaken(got[0], 3) || !overtaken(got[1], 3) {
+	got = applyEntry(refused, refused)
+	if _, isErr := got[0].(error); !isErr || isOvertaken(got[0], 3) || !isOvertaken(got[1], 3) {
 		t.Errorf("a refused order and its copy get %+v", got)
 	}
 
@@ -40,11 +40,11 @@ func TestOrdersTakeEffectOnce(t *testing.T) {
 	}
 
 	for r.state.LastReceipt() <= receiptsMax {
-		give(Once{ID: 100 + r.state.LastReceipt(), After: r.state.LastReceipt(), Subject: "other"})
+		applyEntry(Once{ID: 100 + r.state.LastReceipt(), After: r.state.LastReceipt(), Subject: "other"})
 	}
-	for _, answer := range give(deletion, Once{ID: 12, After: 1 << 40}) {
+	for _, answer := range applyEntry(deletion, Once{ID: 12, After: 1 << 40}) {
 		if err, _ := answer.(error); !errors.Is(err, ErrOrderForgotten) || len(r.state.Receipts) != receiptsMax {
-			t.Errorf("with %d receipts, an order from outside them gets %v", len(r.state.Receipts), answer)
+			t.Errorf("with %d receipts kept, an order that refers to none of them gets %v", len(r.state.Receipts), answer)
 		}
 	}
 }

@@ -16,7 +16,7 @@ const recordVersion = 3
 // recordKind is the first byte of a record's key.
 type recordKind byte
 
-// The kinds of records. Shards are stored in pages.
+// The kinds of records. The shard table is stored in pages of shardsPerPage shards, one page in each record.
 const (
 	recordMeta      recordKind = 'm'
 	recordNode      recordKind = 'n'
@@ -285,10 +285,10 @@ func (c *codec) config(v *Config) {
 
 func (c *codec) move(m *Move) {
 	c.fields(&m.ID, &m.Shard, &m.From, &m.To, &m.Generation, &m.State, &m.Reason, &m.Decision, &m.Started, &m.Ended)
-	turn := m.Turn != 0
-	c.flags(&m.Begun, &m.Stalled, &turn, &m.Pinned, &m.Forced)
+	hasTurn := m.Turn != 0
+	c.flags(&m.Begun, &m.Stalled, &hasTurn, &m.Pinned, &m.Forced)
 	c.fields(&m.Cancel, &m.Pause, &m.Bytes)
-	if turn {
+	if hasTurn {
 		c.fields(&m.Turn)
 	}
 }

@@ -27,8 +27,8 @@ func (d *draft) takeOver(c TakeOver) error {
 	}
 	d.ClusterID = c.ClusterID
 	d.endOperations("the config group has lost its majority, and goes on from an earlier state")
-	d.Lost.Nodes = skip(&d.LastNode, d.Lost.Nodes, lostNodes)
-	d.Lost.Groups = skip(&d.LastGroup, d.Lost.Groups, lostGroups)
+	d.Lost.Nodes = skipIDs(&d.LastNode, d.Lost.Nodes, lostNodes)
+	d.Lost.Groups = skipIDs(&d.LastGroup, d.Lost.Groups, lostGroups)
 	d.touched[recordKey{kind: recordLost}] = true
 	for _, g := range slices.Clone(d.Groups) {
 		g.LastReplica += LostReplicas
@@ -47,12 +47,12 @@ func (d *draft) takeOver(c TakeOver) error {
 	return nil
 }
 
-// skip raises the last ID past all that may have been given out, and returns their range.
-func skip[T ~uint64](last *T, lost Span, by uint64) Span {
+// skipIDs raises the last ID past all that may have been given out, and returns their range.
+func skipIDs[T ~uint64](last *T, lost Span, count uint64) Span {
 	if lost == (Span{}) {
 		lost.After = uint64(*last)
 	}
-	*last += T(by)
+	*last += T(count)
 	lost.Through = uint64(*last)
 	return lost
 }
@@ -60,24 +60,24 @@ func skip[T ~uint64](last *T, lost Span, by uint64) Span {
 // endOperations ends all pending operations and active moves, because some of them ended in the lost part of the
 // log. A move that its target knows of continues without the config group, and the groups' reports later show how
 // it ended.
-func (d *draft) endOperations(why string) {
-	last := d.LastOperation
+func (d *draft) endOperations(reason string) {
+	lastEnded := d.LastOperation
 	for _, m := range slices.Clone(d.Moves) {
 		if !m.Active() {
 			continue
 		}
-		last = min(last, m.ID-1)
+		lastEnded = min(lastEnded, m.ID-1)
 		m.State, m.Ended = MoveCancelled, d.Time
 		d.putMove(m)
-		d.addMoveEvent(m, "move-forgotten", why)
+		d.addMoveEvent(m, "move-forgotten", reason)
 	}
 	for _, o := range slices.Clone(d.Operations) {
-		if b, is := o.Body.(ChangeMembership); is {
+		if b, ok := o.Body.(ChangeMembership); ok {
 			d.unassign(b)
 		}
-		d.endOperation(o, false, why)
+		d.endOperation(o, false, reason)
 	}
-	after := uint64(last)
+	after := uint64(lastEnded)
 	if d.Lost.Moves != (Span{}) {
 		after = min(after, d.Lost.Moves.After)
 	}
@@ -131,7 +131,7 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 	case !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == c.Node && m.Replica == c.Replica }):
 		return Invalidf("node %d has no replica %d of group %d; the members (replica@node) are %s", c.Node, c.Replica, g.ID, membersText(g.Members))
 	}
-	after := g.Epoch
+	lastEpoch := g.Epoch
 	if o, pending := d.PendingFor(g.ID); pending {
 		switch b := o.Body.(type) {
 		case Recover:
@@ -141,7 +141,7 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 			}
 			// The pending recovery either cannot be carried out, or was carried out before its node died too. The
 			// new epoch must be above its epoch.
-			after = b.Epoch
+			lastEpoch = b.Epoch
 		case ChangeMembership:
 			d.unassign(b)
 			g, _ = d.Group(g.ID)
@@ -150,7 +150,7 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 	}
 	d.addPending(Operation{At: d.Time, Decision: d.decision,
 		Reason: fmt.Sprintf("an operator has group %d go on from replica %d at node %d alone, of %s", g.ID, c.Replica, c.Node, membersText(g.Members)),
-		Body:   Recover{Group: g.ID, Node: c.Node, Replica: c.Replica, Epoch: after + RecoverEpochs, Floor: g.LastReplica + 1}})
+		Body:   Recover{Group: g.ID, Node: c.Node, Replica: c.Replica, Epoch: lastEpoch + RecoverEpochs, Floor: g.LastReplica + 1}})
 	return nil
 }
 

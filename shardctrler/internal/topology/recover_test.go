@@ -12,12 +12,12 @@ import (
 // may come back.
 func TestRecoverGroup(t *testing.T) {
 	r := afterBringUp(t)
-	down := func(ids ...raft.NodeID) {
+	markDown := func(ids ...raft.NodeID) {
 		for _, id := range ids {
 			r.must(t, Commit{Operations: []Operation{{Body: SetNodeState{id, shardmap.NodeDown}}}})
 		}
 	}
-	down(2, 3)
+	markDown(2, 3)
 	r.refuses(t, RecoverGroup{Group: raft.ConfigGroup, Node: 1, Replica: 1}, "config group")
 	r.refuses(t, RecoverGroup{Group: 99, Node: 1, Replica: 1}, "no group 99")
 	before, _ := r.state.Group(2)
@@ -30,8 +30,8 @@ func TestRecoverGroup(t *testing.T) {
 
 	r.must(t, order)
 	o, pending := r.state.PendingFor(2)
-	b, recovers := o.Body.(Recover)
-	if !pending || !recovers || b.Node != 1 || b.Epoch <= before.Epoch || b.Floor <= before.LastReplica {
+	b, isRecover := o.Body.(Recover)
+	if !pending || !isRecover || b.Node != 1 || b.Epoch <= before.Epoch || b.Floor <= before.LastReplica {
 		t.Fatalf("the pending operation is %+v", o)
 	}
 	events := len(r.state.Events)
@@ -53,11 +53,11 @@ func TestRecoverGroup(t *testing.T) {
 	r.must(t, Commit{Operations: []Operation{{Body: SetNodeState{2, shardmap.NodeUp}}}})
 	// Recover from another node, as if node 1 could not carry out the order.
 	r.must(t, RecoverGroup{Group: 2, Node: 2, Replica: replicaAt(2)})
-	again, _ := r.state.PendingFor(2)
-	if other := again.Body.(Recover); other.Node != 2 || other.Epoch <= b.Epoch {
+	second, _ := r.state.PendingFor(2)
+	if other := second.Body.(Recover); other.Node != 2 || other.Epoch <= b.Epoch {
 		t.Fatalf("the pending recovery is %+v, want a higher epoch than %+v", other, b)
 	}
-	b = again.Body.(Recover)
+	b = second.Body.(Recover)
 	r.must(t, Observe{Group: 2, Epoch: b.Epoch, Members: []shardmap.Member{{Replica: b.Replica, Node: 2}}})
 	after, _ := r.state.Group(2)
 	if _, pending := r.state.PendingFor(2); pending || len(after.Members) != 1 || after.Epoch != b.Epoch {
@@ -66,11 +66,11 @@ func TestRecoverGroup(t *testing.T) {
 	if last := r.state.Events[len(r.state.Events)-1]; last.Kind != "recover-done" {
 		t.Errorf("the last event is %+v", last)
 	}
-	learners := func(o Operation) bool {
-		c, is := o.Body.(ChangeMembership)
-		return is && c.Group == 2 && len(c.Members) == 3
+	addsLearners := func(o Operation) bool {
+		c, ok := o.Body.(ChangeMembership)
+		return ok && c.Group == 2 && len(c.Members) == 3
 	}
-	if planned := Plan(r.state, allUp(r.state)); !slices.ContainsFunc(planned, learners) {
+	if planned := Plan(r.state, allUp(r.state)); !slices.ContainsFunc(planned, addsLearners) {
 		t.Errorf("got the plan %+v", planned)
 	}
 }

@@ -47,8 +47,8 @@ func sumOfHistory(t *testing.T, level uint32, seed uint64) uint64 {
 	h := history{seed: seed, level: level, state: new(State)}
 	for i := range 8_000 {
 		var encoded [][]byte
-		for range 1 + h.below(3)/2 {
-			command := EncodeCommand(h.orFailure(h.atLevel(h.next())))
+		for range 1 + h.intN(3)/2 {
+			command := EncodeCommand(h.maybeFailure(h.atLevel(h.next())))
 			// The hashes of level 1 do not include the commands.
 			if level > protocol.Level1 {
 				sum.Write(command)
@@ -108,7 +108,8 @@ type history struct {
 	state *State
 }
 
-func (h *history) below(n int) int {
+// intN returns a pseudo-random number in [0, n).
+func (h *history) intN(n int) int {
 	h.drawn++
 	x := (h.seed<<32 + h.drawn) * 0x9e3779b97f4a7c15
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
@@ -116,38 +117,39 @@ func (h *history) below(n int) int {
 	return int((x ^ x>>31) % uint64(n))
 }
 
-func (h *history) often() bool { return h.below(8) > 0 }
+// often returns true seven times out of eight.
+func (h *history) often() bool { return h.intN(8) > 0 }
 
-func pick[T any](h *history, from []T) (one T) {
-	if len(from) > 0 {
-		one = from[h.below(len(from))]
+func pick[T any](h *history, choices []T) (chosen T) {
+	if len(choices) > 0 {
+		chosen = choices[h.intN(len(choices))]
 	}
-	return one
+	return chosen
 }
 
 func (h *history) node() raft.NodeID {
 	if h.often() {
 		return pick(h, h.state.Nodes).ID
 	}
-	return raft.NodeID(h.below(12))
+	return raft.NodeID(h.intN(12))
 }
 
 func (h *history) group() raft.GroupID {
 	if h.often() {
 		return pick(h, h.state.Groups).ID
 	}
-	return raft.GroupID(h.below(12))
+	return raft.GroupID(h.intN(12))
 }
 
 func (h *history) shard() shardmap.ShardID {
-	return shardmap.ShardID(h.below(max(1, len(h.state.Shards)) + h.below(2)))
+	return shardmap.ShardID(h.intN(max(1, len(h.state.Shards)) + h.intN(2)))
 }
 
 func (h *history) registration() Registration {
-	name := string(rune('a' + h.below(9)))
-	r := Registration{RandomID: fmt.Sprint("random-", name, h.below(8)/7), Name: name, Zone: fmt.Sprint("z", h.below(3)), Addr: name + ":1",
-		GossipAddr: name + ":2", RespAddr: name + ":3", HTTPAddr: name + ":4", Version: fmt.Sprint("v", h.below(9)/8)}
-	if h.below(30) == 0 {
+	name := string(rune('a' + h.intN(9)))
+	r := Registration{RandomID: fmt.Sprint("random-", name, h.intN(8)/7), Name: name, Zone: fmt.Sprint("z", h.intN(3)), Addr: name + ":1",
+		GossipAddr: name + ":2", RespAddr: name + ":3", HTTPAddr: name + ":4", Version: fmt.Sprint("v", h.intN(9)/8)}
+	if h.intN(30) == 0 {
 		r.Addr = ""
 	}
 	return r
@@ -156,14 +158,14 @@ func (h *history) registration() Registration {
 // next draws a command, usually one that continues something under way.
 func (h *history) next() Command {
 	s := h.state
-	if s.ClusterID == "" || h.below(200) == 0 {
-		return Init{ClusterID: "cluster", Shards: uint64(pick(h, []int{16, 300, 300, 70})), Replicas: uint64(1 + h.below(4)), Groups: uint64(1 + h.below(5)),
-			ReplaceAfter: uint64(h.below(2) * 70_000), First: h.registration()}
+	if s.ClusterID == "" || h.intN(200) == 0 {
+		return Init{ClusterID: "cluster", Shards: uint64(pick(h, []int{16, 300, 300, 70})), Replicas: uint64(1 + h.intN(4)), Groups: uint64(1 + h.intN(5)),
+			ReplaceAfter: uint64(h.intN(2) * 70_000), First: h.registration()}
 	}
 	if len(s.Nodes) < 5 {
 		return Register{Registration: h.registration()}
 	}
-	switch h.below(24) {
+	switch h.intN(24) {
 	case 0:
 		return Register{ClusterID: pick(h, []string{"", s.ClusterID, "other"}), Node: pick(h, []raft.NodeID{0, h.node()}), Registration: h.registration()}
 	case 1:
@@ -175,16 +177,16 @@ func (h *history) next() Command {
 	case 4:
 		return CancelMove{Move: h.move()}
 	case 5, 6, 7:
-		return ReportMove{Move: h.move(), State: MoveState(h.below(5)), Pause: int64(h.below(90)), Bytes: int64(h.below(1000) - 1)}
+		return ReportMove{Move: h.move(), State: MoveState(h.intN(5)), Pause: int64(h.intN(90)), Bytes: int64(h.intN(1000) - 1)}
 	case 8:
-		return StallMove{Move: h.move(), Stalled: h.below(2) == 0}
+		return StallMove{Move: h.move(), Stalled: h.intN(2) == 0}
 	case 9:
-		if len(s.Configs) > 0 && h.below(2) == 0 {
+		if len(s.Configs) > 0 && h.intN(2) == 0 {
 			return RemoveGroup{Group: h.group()}
 		}
 		return h.addGroups()
 	case 10:
-		return DrainNode{Node: h.node(), Back: h.below(2) == 0}
+		return DrainNode{Node: h.node(), Back: h.intN(2) == 0}
 	case 11:
 		return pick(h, []Command{Prefer{Group: h.group(), Node: h.node()}, RemoveNode{Node: h.node()}})
 	case 12:
@@ -192,12 +194,12 @@ func (h *history) next() Command {
 		m := pick(h, g.Members)
 		return RecoverGroup{Group: g.ID, Node: m.Node, Replica: m.Replica}
 	case 13:
-		return h.lose()
+		return h.configRecovery()
 	case 14, 15, 16:
 		return h.finish()
 	case 17:
 		g := h.groupOf(h.group())
-		return Observe{Group: g.ID, Epoch: g.Epoch + uint64(h.below(3)), Members: h.members(g)}
+		return Observe{Group: g.ID, Epoch: g.Epoch + uint64(h.intN(3)), Members: h.members(g)}
 	}
 	return h.commit()
 }
@@ -215,9 +217,9 @@ func (h *history) atLevel(c Command) Command {
 		c.Highest = pick(h, []uint32{h.level, h.level, h.level, h.level - 1, 0})
 		return c
 	}
-	if h.below(300) == 0 {
+	if h.intN(300) == 0 {
 		raise := RaiseLevel{Level: h.level, By: "history"}
-		for _, n := range h.state.Nodes[h.below(2):] {
+		for _, n := range h.state.Nodes[h.intN(2):] {
 			raise.Nodes = append(raise.Nodes, n.ID)
 		}
 		return raise
@@ -232,19 +234,19 @@ func (h *history) atLevel(c Command) Command {
 }
 
 func (h *history) withUsers(c Command) Command {
-	name := fmt.Sprint("user", h.below(5))
-	switch h.below(40) {
+	name := fmt.Sprint("user", h.intN(5))
+	switch h.intN(40) {
 	case 0, 1:
-		u, _ := h.state.User(name)
-		c = PutUser{Name: name, Rules: fmt.Sprint("on ~", h.below(9)), Before: u.Revision + uint64(h.below(6)/5), Told: "on"}
+		user, _ := h.state.User(name)
+		c = PutUser{Name: name, Rules: fmt.Sprint("on ~", h.intN(9)), Before: user.Revision + uint64(h.intN(6)/5), Told: "on"}
 	case 2:
 		c = DeleteUsers{Names: []string{name, "nobody"}}
 	case 3:
-		c = Enforce{On: h.below(2) == 0}
+		c = Enforce{On: h.intN(2) == 0}
 	case 4:
-		c = NoteRestore{Told: fmt.Sprint("backup ", h.below(2))}
+		c = NoteRestore{Told: fmt.Sprint("backup ", h.intN(2))}
 	}
-	if IsOrder(c) && h.below(2) == 0 {
+	if IsOrder(c) && h.intN(2) == 0 {
 		return Signed{User: name, Order: c}
 	}
 	return c
@@ -252,16 +254,16 @@ func (h *history) withUsers(c Command) Command {
 
 // withSettings sometimes replaces a command by one of level 4.
 func (h *history) withSettings(c Command) Command {
-	switch h.below(40) {
+	switch h.intN(40) {
 	case 0:
 		return pick(h, []Set{
-			{Name: SettingGroups, Number: 1}, {Name: SettingGroups, Number: 1}, {Name: SettingBalancing, Number: uint64(h.below(2))},
-			{Name: SettingReplicas, Number: uint64(h.below(4))}, {Name: SettingCopyRate, Number: uint64(h.below(3)) << 20},
-			{Name: SettingReplaceAfter, Number: uint64(h.below(3000))}, {Name: SettingLeaderZone, Text: h.registration().Zone}, {Name: "none"},
+			{Name: SettingGroups, Number: 1}, {Name: SettingGroups, Number: 1}, {Name: SettingBalancing, Number: uint64(h.intN(2))},
+			{Name: SettingReplicas, Number: uint64(h.intN(4))}, {Name: SettingCopyRate, Number: uint64(h.intN(3)) << 20},
+			{Name: SettingReplaceAfter, Number: uint64(h.intN(3000))}, {Name: SettingLeaderZone, Text: h.registration().Zone}, {Name: "none"},
 		})
 	case 1:
 		b := Rebalance{Config: h.state.Config().Num, Shards: []Reassigned{{Shard: h.shard(), To: h.group()}}}
-		switch h.below(3) {
+		switch h.intN(3) {
 		case 0:
 			b.Add, b.Shards[0].To = []NewGroup{h.newGroup()}, h.state.LastGroup+1
 		case 1:
@@ -269,9 +271,9 @@ func (h *history) withSettings(c Command) Command {
 		}
 		return Commit{Operations: []Operation{{Reason: "reason", Body: b}}}
 	}
-	if IsOrder(c) && h.below(2) == 0 {
-		after := h.state.LastReceipt() - uint64(h.below(8)/6)
-		return Once{ID: uint64(h.below(9)), After: after, Subject: pick(h, []string{"", "a", "b"}), Order: c}
+	if IsOrder(c) && h.intN(2) == 0 {
+		after := h.state.LastReceipt() - uint64(h.intN(8)/6)
+		return Once{ID: uint64(h.intN(9)), After: after, Subject: pick(h, []string{"", "a", "b"}), Order: c}
 	}
 	return c
 }
@@ -301,7 +303,7 @@ func (h *history) move() OperationID {
 func (h *history) newGroup() NewGroup {
 	var g NewGroup
 	for _, n := range h.state.Nodes {
-		if uint64(len(g.Nodes)) < h.state.Policy.Replicas && (n.State == shardmap.NodeUp || !h.often()) && h.below(3) > 0 {
+		if uint64(len(g.Nodes)) < h.state.Policy.Replicas && (n.State == shardmap.NodeUp || !h.often()) && h.intN(3) > 0 {
 			g.Nodes = append(g.Nodes, n.ID)
 		}
 	}
@@ -311,11 +313,11 @@ func (h *history) newGroup() NewGroup {
 
 func (h *history) addGroups() AddGroups {
 	add := AddGroups{Groups: []NewGroup{h.newGroup()}}
-	if h.below(3) == 0 {
+	if h.intN(3) == 0 {
 		add.Groups = append(add.Groups, h.newGroup())
 	}
-	if len(h.state.Configs) > 0 && h.below(2) == 0 {
-		add.Config = h.state.Configs[len(h.state.Configs)-1].Num - shardmap.ConfigNum(h.below(2))
+	if len(h.state.Configs) > 0 && h.intN(2) == 0 {
+		add.Config = h.state.Configs[len(h.state.Configs)-1].Num - shardmap.ConfigNum(h.intN(2))
 	}
 	return add
 }
@@ -325,36 +327,36 @@ func (h *history) members(g Group) []shardmap.Member {
 	var members []shardmap.Member
 	for _, m := range g.Members {
 		m.First, m.Gone = false, false
-		if m.Learner && h.below(3) > 0 {
+		if m.Learner && h.intN(3) > 0 {
 			m.Learner = false
 		}
-		if len(g.Members) < 3 || h.below(5) > 0 {
+		if len(g.Members) < 3 || h.intN(5) > 0 {
 			members = append(members, m)
 		}
 	}
 	return members
 }
 
-// lose draws a recovery of the config group, or a command that follows from one.
-func (h *history) lose() Command {
+// configRecovery draws a recovery of the config group, or a command that follows from one.
+func (h *history) configRecovery() Command {
 	s := h.state
-	if len(s.Doubts) == 0 && s.Lost == (Lost{}) && h.below(20) > 0 {
+	if len(s.Doubts) == 0 && s.Lost == (Lost{}) && h.intN(20) > 0 {
 		return Prefer{Group: h.group(), Node: h.node()}
 	}
-	switch h.below(6) {
+	switch h.intN(6) {
 	case 0:
-		if h.below(10) == 0 {
+		if h.intN(10) == 0 {
 			return TakeOver{ClusterID: s.ClusterID + "'", From: pick(h, []string{s.ClusterID, s.ClusterID, "other"}), Floor: 1 << 21}
 		}
 	case 1:
-		if s.Lost.Groups.Through > 0 && h.below(8) == 0 {
-			return AdoptGroup{Group: raft.GroupID(s.Lost.Groups.After) + 1 + raft.GroupID(h.below(4)), Epoch: 4,
-				Members: []shardmap.Member{{Replica: 1, Node: h.node()}, {Replica: 2, Node: raft.NodeID(s.Lost.Nodes.After) + 1 + raft.NodeID(h.below(2))}}}
+		if s.Lost.Groups.Through > 0 && h.intN(8) == 0 {
+			return AdoptGroup{Group: raft.GroupID(s.Lost.Groups.After) + 1 + raft.GroupID(h.intN(4)), Epoch: 4,
+				Members: []shardmap.Member{{Replica: 1, Node: h.node()}, {Replica: 2, Node: raft.NodeID(s.Lost.Nodes.After) + 1 + raft.NodeID(h.intN(2))}}}
 		}
 	}
-	for _, u := range s.Doubts {
-		if len(u.Missing) > 0 && h.below(2) == 0 {
-			return RemakeShard{Shard: pick(h, u.Missing)}
+	for _, doubt := range s.Doubts {
+		if len(doubt.Missing) > 0 && h.intN(2) == 0 {
+			return RemakeShard{Shard: pick(h, doubt.Missing)}
 		}
 	}
 	return RemakeShard{Shard: h.shard()}
@@ -378,14 +380,14 @@ func (h *history) finish() Command {
 
 // claims returns the shards that the table assigns to a group, with occasional differences.
 func (h *history) claims(group raft.GroupID) (claims []Claim) {
-	for i, at := range h.state.Shards {
-		c := Claim{Shard: shardmap.ShardID(i), Generation: at.Generation, Serves: true}
+	for i, assignment := range h.state.Shards {
+		c := Claim{Shard: shardmap.ShardID(i), Generation: assignment.Generation, Serves: true}
 		switch {
-		case h.below(900) == 0:
+		case h.intN(900) == 0:
 			c.Generation += 2
-		case at.Group != group, h.below(900) == 0:
+		case assignment.Group != group, h.intN(900) == 0:
 			continue
-		case h.below(900) == 0:
+		case h.intN(900) == 0:
 			c.Serves, c.HandedOff = false, true
 		}
 		claims = append(claims, c)
@@ -396,10 +398,10 @@ func (h *history) claims(group raft.GroupID) (claims []Claim) {
 // commit draws a Commit with operations that a planner might have made.
 func (h *history) commit() Command {
 	c := Commit{}
-	for range 1 + h.below(3) {
-		c.Operations = append(c.Operations, Operation{Reason: strings.Repeat("reason ", h.below(200)), Body: h.operation()})
+	for range 1 + h.intN(3) {
+		c.Operations = append(c.Operations, Operation{Reason: strings.Repeat("reason ", h.intN(200)), Body: h.operation()})
 	}
-	if h.below(3) > 0 {
+	if h.intN(3) > 0 {
 		c.Applied, c.Scene = h.state.Applied, []byte("scene")
 	}
 	return c
@@ -408,12 +410,12 @@ func (h *history) commit() Command {
 func (h *history) operation() Body {
 	s := h.state
 	if len(s.Configs) == 0 {
-		if h.below(3) > 0 {
+		if h.intN(3) > 0 {
 			return h.create()
 		}
 	}
 	g := h.groupOf(h.group())
-	switch h.below(14) {
+	switch h.intN(14) {
 	case 0:
 		return SetNodeState{Node: h.node(), State: shardmap.NodeDown}
 	case 1, 2, 3:
@@ -424,7 +426,7 @@ func (h *history) operation() Body {
 		return TransferLeader{Group: g.ID, Epoch: g.Epoch, To: h.node()}
 	case 7:
 		members := h.members(g)
-		if h.below(2) == 0 {
+		if h.intN(2) == 0 {
 			members = append(members, shardmap.Member{Node: h.node(), Learner: h.often()})
 		}
 		return ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: members}
@@ -445,9 +447,9 @@ func (h *history) operation() Body {
 		}
 		return n
 	case 12:
-		for _, u := range s.Doubts {
-			if !u.Settled && h.below(2) == 0 {
-				return Settle{Group: u.Group}
+		for _, doubt := range s.Doubts {
+			if !doubt.Settled && h.intN(2) == 0 {
+				return Settle{Group: doubt.Group}
 			}
 		}
 		return Settle{Group: g.ID}
@@ -461,7 +463,7 @@ func (h *history) create() CreateGroups {
 		c.Groups = append(c.Groups, h.newGroup())
 	}
 	for range h.state.Shards {
-		c.Owners = append(c.Owners, uint64(h.below(int(h.state.Policy.Groups))))
+		c.Owners = append(c.Owners, uint64(h.intN(int(h.state.Policy.Groups))))
 	}
 	return c
 }
@@ -472,32 +474,32 @@ func (h *history) startMove() Body {
 	first := int(h.shard())
 	for i := range s.Shards {
 		shard := (first + i) % len(s.Shards)
-		at := s.Shards[shard]
-		if len(s.Configs) > 0 && s.Configs[len(s.Configs)-1].Owners[shard] != at.Group {
-			return StartMove{Shard: shardmap.ShardID(shard), From: at.Group, To: s.Configs[len(s.Configs)-1].Owners[shard], Generation: at.Generation}
+		assignment := s.Shards[shard]
+		if len(s.Configs) > 0 && s.Configs[len(s.Configs)-1].Owners[shard] != assignment.Group {
+			return StartMove{Shard: shardmap.ShardID(shard), From: assignment.Group, To: s.Configs[len(s.Configs)-1].Owners[shard], Generation: assignment.Generation}
 		}
 	}
 	return StartMove{Shard: h.shard(), From: h.group(), To: h.group(), Generation: 1}
 }
 
-// orFailure sometimes replaces a command by one about probation or damage, from level 5 on.
-func (h *history) orFailure(c Command) Command {
+// maybeFailure sometimes replaces a command by one about probation or damage, from level 5 on.
+func (h *history) maybeFailure(c Command) Command {
 	if !h.state.Has(protocol.Level5) {
 		return c
 	}
-	switch h.below(200) {
+	switch h.intN(200) {
 	case 0, 1:
-		return ReportFailures{Node: h.node(), Failures: []Failure{{Number: h.drawn, Age: time.Duration(h.below(100)) * time.Second, Cause: "a crash"}}}
+		return ReportFailures{Node: h.node(), Failures: []Failure{{Number: h.drawn, Age: time.Duration(h.intN(100)) * time.Second, Cause: "a crash"}}}
 	case 110:
-		began := h.state.Time - int64(h.below(1000))
-		return ReportPasses{Passes: []Pass{{Group: h.group(), Began: began, Next: "k"[:h.below(2)], Bytes: 9}}, Verified: began}
+		began := h.state.Time - int64(h.intN(1000))
+		return ReportPasses{Passes: []Pass{{Group: h.group(), Began: began, Next: "k"[:h.intN(2)], Bytes: 9}}, Verified: began}
 	case 111:
 		return ReportDispute{Group: h.group(), Shards: []uint64{uint64(h.shard())}}
 	case 112:
 		kind := pick(h, []string{FindingDamaged, FindingDifferent, FindingRepaired, FindingLost})
 		return ReportFindings{Node: h.node(), Findings: []Finding{{Number: h.drawn, Kind: kind, Node: h.node(), Group: h.group()}}}
 	case 113:
-		return Set{Name: SettingVerifyEvery, Number: uint64(h.below(4)) * uint64(day.Milliseconds()) / 2}
+		return Set{Name: SettingVerifyEvery, Number: uint64(h.intN(4)) * uint64(day.Milliseconds()) / 2}
 	case 100:
 		return ReportAbsence{Node: h.node()}
 	case 101:

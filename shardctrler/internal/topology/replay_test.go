@@ -21,14 +21,14 @@ func TestPlansOfLevel4StayTheSame(t *testing.T) {
 		draw := func() machine {
 			return machine{[]string{"", "a", "b", "c"}[random.IntN(4)], 2 << random.IntN(4), 100 * gb}
 		}
-		first := auto(16 << random.IntN(4))
-		first.Level = protocol.Level4
-		f := newFleet(t, first, (10+random.Int64N(74))*gb, []machine{draw(), draw(), draw()})
+		initCmd := auto(16 << random.IntN(4))
+		initCmd.Level = protocol.Level4
+		f := newFleet(t, initCmd, (10+random.Int64N(74))*gb, []machine{draw(), draw(), draw()})
 		for range 5 {
 			f.join(draw())
-			away := f.state.Nodes[random.IntN(len(f.state.Nodes))].ID
+			silentNode := f.state.Nodes[random.IntN(len(f.state.Nodes))].ID
 			for _, silent := range []time.Duration{0, time.Minute << random.IntN(5), 0} {
-				f.silence(silent, func(n Node) bool { return n.ID == away })
+				f.silence(silent, func(n Node) bool { return n.ID == silentNode })
 				f.settle()
 			}
 		}

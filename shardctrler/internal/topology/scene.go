@@ -111,7 +111,7 @@ func decodeScene(b []byte) (scene, error) {
 	return scene{s, o}, s.check()
 }
 
-// needed returns o without the loads if none of the planned operations depends on them.
+// needed returns the observation without the loads if none of the planned operations depends on them.
 func (o Observed) needed(planned []Operation) Observed {
 	if slices.ContainsFunc(planned, func(op Operation) bool { return byLoad(op.Body) }) || slices.ContainsFunc(o.Groups, ObservedGroup.Hot) {
 		return o

@@ -103,7 +103,7 @@ const (
 // Setting returns the value of a setting as an operator writes it. It is stored in events, so it must not
 // change.
 func (p Policy) Setting(name string) string {
-	either := func(first bool, a, b string) string {
+	choose := func(first bool, a, b string) string {
 		if first {
 			return a
 		}
@@ -113,19 +113,19 @@ func (p Policy) Setting(name string) string {
 	case SettingReplicas:
 		return fmt.Sprint(p.Replicas)
 	case SettingGroups:
-		return either(p.AutoGroups, "auto", "fixed")
+		return choose(p.AutoGroups, "auto", "fixed")
 	case SettingCopyRate:
-		return either(p.CopyRate == 0, "default", bytesize.Exact(p.CopyRate))
+		return choose(p.CopyRate == 0, "default", bytesize.Exact(p.CopyRate))
 	case SettingReplaceAfter:
 		return p.replaceAfter().String()
 	case SettingBalancing:
-		return either(p.Paused, "off", "on")
+		return choose(p.Paused, "off", "on")
 	case SettingLeaderZone:
-		return either(p.LeaderZone == "", "any", p.LeaderZone)
+		return choose(p.LeaderZone == "", "any", p.LeaderZone)
 	case SettingRightsTimeout:
-		return either(p.RightsTimeout == 0, "off", p.rightsTimeout().String())
+		return choose(p.RightsTimeout == 0, "off", p.rightsTimeout().String())
 	case SettingMasterName:
-		return either(p.MasterName == "", shardmap.DefaultMasterName, p.MasterName)
+		return choose(p.MasterName == "", shardmap.DefaultMasterName, p.MasterName)
 	case SettingVerifyEvery:
 		return periodText(p.verifyEvery())
 	}
@@ -164,8 +164,8 @@ var ErrNoSettingsYet = Stalef("settings cannot be changed until the upgrade of t
 var ErrNoChecksYet = Stalef("checks for damage need feature level 5: upgrade all nodes to release 0.5.0 or later, " +
 	"and run flotilla upgrade finish")
 
-// with returns the policy with a setting changed.
-func (p Policy) with(c Set) (Policy, error) {
+// withSetting returns the policy with a setting changed.
+func (p Policy) withSetting(c Set) (Policy, error) {
 	switch c.Name {
 	case SettingReplicas:
 		// A group needs one extra member while it replaces a replica.
@@ -222,7 +222,7 @@ func (d *draft) set(c Set) error {
 	if c.Name == SettingVerifyEvery && !d.Has(protocol.Level5) {
 		return ErrNoChecksYet
 	}
-	next, err := d.Policy.with(c)
+	next, err := d.Policy.withSetting(c)
 	if err != nil || next == d.Policy {
 		return err
 	}
@@ -247,8 +247,8 @@ func (d *draft) set(c Set) error {
 }
 
 // setPolicy records that one setting has changed.
-func (d *draft) setPolicy(next Policy, name, by string) {
-	d.addEvent("set", "cluster", fmt.Sprintf("%s changes %s from %s to %s", by, name, d.Policy.Setting(name), next.Setting(name)))
+func (d *draft) setPolicy(next Policy, name, author string) {
+	d.addEvent("set", "cluster", fmt.Sprintf("%s changes %s from %s to %s", author, name, d.Policy.Setting(name), next.Setting(name)))
 	d.Policy = next
 	d.touched[recordKey{kind: recordSettings}] = true
 	d.mapChanged()

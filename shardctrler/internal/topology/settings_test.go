@@ -41,11 +41,11 @@ func TestWrongSettingsChangeNothing(t *testing.T) {
 
 // Settings are stored, even when they return to their defaults.
 func TestSettingsAreStored(t *testing.T) {
-	first := auto(16)
-	first.ClusterID, first.Level, first.First = "c", 4, registrationOf("a")
-	first.First.Zone = "z"
+	initCmd := auto(16)
+	initCmd.ClusterID, initCmd.Level, initCmd.First = "c", 4, registrationOf("a")
+	initCmd.First.Zone = "z"
 	s, records := new(State), newMemoryRecords()
-	for i, c := range []Command{first,
+	for i, c := range []Command{initCmd,
 		Set{Name: SettingReplicas, Number: 1}, Set{Name: SettingCopyRate, Number: mb}, Set{Name: SettingBalancing},
 		Set{Name: SettingReplaceAfter, Number: uint64(time.Hour.Milliseconds())}, Set{Name: SettingLeaderZone, Text: "z"},
 		Set{Name: SettingGroups}, Set{Name: SettingCopyRate}, Set{Name: SettingBalancing, Number: 1}, Set{Name: SettingLeaderZone},

@@ -26,8 +26,8 @@ type ShardSize struct {
 // sizes has the size of each shard, in bytes and as a weight.
 //
 // Bytes decide whether something fits on a disk. Weights decide whether groups are balanced. A store's estimate
-// varies with flushes and compactions, but the hash spreads most data evenly, also the data that is yet to come. So
-// a shard has the weight 1 unless its size clearly differs from the usual one.
+// varies with flushes and compactions, but the hash spreads most data evenly over the shards, and will do the same
+// with future data. So a shard has the weight 1 unless its size clearly differs from the usual one.
 type sizes struct {
 	// bytes is indexed by shard.
 	bytes []int64
@@ -61,8 +61,8 @@ func sizesOf(s *State, o Observed) sizes {
 		return z
 	}
 	z.usual = medianShard(s, usual)
-	for i, at := range s.Shards {
-		bytes, known := usual[at.Group]
+	for i, assignment := range s.Shards {
+		bytes, known := usual[assignment.Group]
 		if !known {
 			bytes = z.usual
 		}
@@ -82,16 +82,16 @@ func sizesOf(s *State, o Observed) sizes {
 func medianShard(s *State, usual map[raft.GroupID]int64) int64 {
 	shards := s.shardCounts()
 	var groups []raft.GroupID
-	all := 0
+	totalShards := 0
 	for id := range usual {
 		groups = append(groups, id)
-		all += shards[id]
+		totalShards += shards[id]
 	}
 	slices.SortFunc(groups, func(a, b raft.GroupID) int { return cmp.Compare(usual[a], usual[b]) })
-	seen := 0
+	shardsSoFar := 0
 	for _, id := range groups {
-		seen += shards[id]
-		if 2*seen > all {
+		shardsSoFar += shards[id]
+		if 2*shardsSoFar > totalShards {
 			return usual[id]
 		}
 	}

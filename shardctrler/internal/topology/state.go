@@ -199,13 +199,13 @@ type Move struct {
 	State      MoveState
 	Reason     string
 	Decision   DecisionID
-	// Started is in Unix milliseconds.
+	// Started is when the move was ordered or planned, in Unix milliseconds.
 	Started int64
 	// Ended is in Unix milliseconds. It is 0 while the move is active.
 	Ended int64
 	// Begun is true once the limits have let the move begin. Until then only the config group knows of the move.
 	Begun bool
-	// Turn is when the move began, in Unix milliseconds, or 0 if that is unknown.
+	// Turn is when it was the move's turn to begin, in Unix milliseconds, or 0 if that is unknown.
 	Turn int64
 	// Stalled is true if the move has made no progress for StalledAfter. It then blocks only other moves of its two
 	// groups.
@@ -274,13 +274,14 @@ type Event struct {
 // Doubt marks a group whose shards may not be those in the shard table.
 type Doubt struct {
 	Group raft.GroupID
-	// Members is true if the group's members may have changed too. No replica then counts as removed.
+	// Members is true if the group's members are in doubt too, because they may have changed. No replica then
+	// counts as removed.
 	Members bool
 	// Settled is true once the group's shards have been compared with the table. Only Missing and Remake then
 	// remain to be handled.
 	Settled bool
-	// Told is true if the group has reported its shards, but cannot be settled yet. It has copies of shards that it
-	// handed off, and the groups that may have received them have not reported.
+	// The field Told is true if the group has reported its shards, but cannot be settled yet. It has copies of
+	// shards that it handed off, and the groups that may have received them have not reported.
 	Told bool
 	// Missing holds the shards that the group should have and does not, sorted.
 	Missing []shardmap.ShardID
@@ -292,7 +293,7 @@ type Doubt struct {
 // are never assigned again.
 type Lost struct{ Nodes, Groups, Moves Span }
 
-// Span is a range of IDs: those above After, up to and including Through.
+// Span is a range of IDs: those that are higher than the field After, and not higher than the field Through.
 type Span struct{ After, Through uint64 }
 
 func (s Span) has(id uint64) bool { return id > s.After && id <= s.Through }

@@ -18,9 +18,9 @@ import (
 
 // memoryRecords is an in-memory RecordWriter and RecordReader.
 type memoryRecords struct {
-	values map[string][]byte
-	keys   []string
-	at     int
+	values   map[string][]byte
+	keys     []string
+	position int
 }
 
 func newMemoryRecords() *memoryRecords { return &memoryRecords{values: make(map[string][]byte)} }
@@ -33,12 +33,12 @@ func (m *memoryRecords) First() bool {
 		m.keys = append(m.keys, k)
 	}
 	sort.Strings(m.keys)
-	m.at = 0
+	m.position = 0
 	return len(m.keys) > 0
 }
-func (m *memoryRecords) Next() bool    { m.at++; return m.at < len(m.keys) }
-func (m *memoryRecords) Key() []byte   { return []byte(m.keys[m.at]) }
-func (m *memoryRecords) Value() []byte { return m.values[m.keys[m.at]] }
+func (m *memoryRecords) Next() bool    { m.position++; return m.position < len(m.keys) }
+func (m *memoryRecords) Key() []byte   { return []byte(m.keys[m.position]) }
+func (m *memoryRecords) Value() []byte { return m.values[m.keys[m.position]] }
 func (m *memoryRecords) Error() error  { return nil }
 
 // encodedState encodes a state, so that equal states yield equal bytes.
@@ -74,8 +74,8 @@ func encodedState(s *State) []byte {
 	for _, v := range s.Decisions {
 		add(recordKey{recordDecision, uint64(v.ID)})
 	}
-	for _, u := range s.Doubts {
-		add(recordKey{recordDoubt, uint64(u.Group)})
+	for _, doubt := range s.Doubts {
+		add(recordKey{recordDoubt, uint64(doubt.Group)})
 	}
 	add(recordKey{kind: recordLost})
 	add(recordKey{kind: recordLevel})
@@ -148,7 +148,7 @@ func (e entry) applyTo(t *rapid.T, s *State, r *statestore.Replica) *State {
 	return next
 }
 
-func restored(t *rapid.T, r *statestore.Replica) *State {
+func restoreFrom(t *rapid.T, r *statestore.Replica) *State {
 	records := r.NewIter(nil, nil)
 	defer records.Close()
 	s, err := Restore(records)
@@ -164,13 +164,13 @@ func TestCrashReplayAndSnapshot(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		model := statestore.NewModel()
 		store := statestore.OpenModel(model, func() {})
-		at := store.Replica(raft.ReplicaKey{Group: 1, Replica: 1})
+		replica := store.Replica(raft.ReplicaKey{Group: 1, Replica: 1})
 		s := new(State)
 		var log []entry
 		for i := range rapid.IntRange(1, 30).Draw(t, "entries") {
 			e := entry{raft.Index(i + 1), int64(i), [][]byte{EncodeCommand(drawCommand(t, s))}}
 			log = append(log, e)
-			s = e.applyTo(t, s, at)
+			s = e.applyTo(t, s, replica)
 			if rapid.IntRange(0, 5).Draw(t, "flush") == 0 {
 				model.FlushSome(rapid.IntRange(0, model.Unflushed()).Draw(t, "batches"))
 			}
@@ -178,22 +178,22 @@ func TestCrashReplayAndSnapshot(t *testing.T) {
 		want := encodedState(s)
 
 		to := statestore.OpenModel(statestore.NewModel(), func() {}).Replica(raft.ReplicaKey{Group: 1, Replica: 2})
-		copySnapshot(t, at, to)
-		if !slices.Equal(encodedState(restored(t, to)), want) {
+		copySnapshot(t, replica, to)
+		if !slices.Equal(encodedState(restoreFrom(t, to)), want) {
 			t.Fatal("the state that came by snapshot differs")
 		}
 
 		model.Crash()
-		at = statestore.OpenModel(model, func() {}).Replica(raft.ReplicaKey{Group: 1, Replica: 1})
-		applied, _, _, err := at.Applied()
+		replica = statestore.OpenModel(model, func() {}).Replica(raft.ReplicaKey{Group: 1, Replica: 1})
+		applied, _, _, err := replica.Applied()
 		if err != nil {
 			t.Fatal(err)
 		}
-		again := restored(t, at)
+		replayed := restoreFrom(t, replica)
 		for _, e := range log[applied:] {
-			again = e.applyTo(t, again, at)
+			replayed = e.applyTo(t, replayed, replica)
 		}
-		if !slices.Equal(encodedState(again), want) {
+		if !slices.Equal(encodedState(replayed), want) {
 			t.Fatalf("the state after a crash at %d of %d differs", applied, len(log))
 		}
 	})
@@ -225,25 +225,25 @@ func copySnapshot(t *rapid.T, from, to *statestore.Replica) {
 
 // Restore fails if a record cannot be read.
 func TestRestoreRefusesDamage(t *testing.T) {
-	good := newMemoryRecords()
+	valid := newMemoryRecords()
 	s := new(State)
 	for i, c := range bringUpCommands(t) {
-		s = applyStored(t, s, good, raft.Index(i+1), 1, [][]byte{EncodeCommand(c)}, make([]any, 1))
+		s = applyStored(t, s, valid, raft.Index(i+1), 1, [][]byte{EncodeCommand(c)}, make([]any, 1))
 	}
-	if _, err := Restore(good); err != nil {
+	if _, err := Restore(valid); err != nil {
 		t.Fatal(err)
 	}
-	for key, value := range good.values {
+	for key, value := range valid.values {
 		for _, bad := range [][]byte{nil, value[:len(value)-1], append([]byte{recordVersion + 1}, value[1:]...)} {
-			good.values[key] = bad
-			if _, err := Restore(good); err == nil {
+			valid.values[key] = bad
+			if _, err := Restore(valid); err == nil {
 				t.Errorf("record %q was read from %x", key, bad)
 			}
 		}
-		good.values[key] = value
+		valid.values[key] = value
 	}
-	good.values["?12345678"] = []byte{recordVersion}
-	if _, err := Restore(good); err == nil {
+	valid.values["?12345678"] = []byte{recordVersion}
+	if _, err := Restore(valid); err == nil {
 		t.Error("a record of an unknown kind was skipped")
 	}
 }

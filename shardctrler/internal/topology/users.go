@@ -29,10 +29,10 @@ type Access struct {
 // PutUser creates or replaces a user. Its result is nil.
 type PutUser struct {
 	Name, Rules string
-	// Before is the revision of the user that the new rules are based on, or 0 for a new user. If the user's
-	// revision differs, the command is refused with ErrUserChanged.
+	// The field Before is the revision of the user that the new rules are based on, or 0 for a new user. If the
+	// user's revision differs, the command is refused with ErrUserChanged.
 	Before uint64
-	// Told is the text of the rules for the event, without passwords.
+	// The field Told is the text of the rules for the event, without passwords.
 	Told string
 }
 
@@ -42,7 +42,7 @@ type DeleteUsers struct{ Names []string }
 // Enforce sets whether rights are enforced. Its result is nil.
 type Enforce struct{ On bool }
 
-// NoteRestore adds an event for a restore, which the replica groups carry out by themselves. Its result is nil.
+// NoteRestore adds an event for a restore, which the data groups carry out by themselves. Its result is nil.
 type NoteRestore struct{ Told string }
 
 // Signed wraps an order with the name of the user who gave it, for its events. Its result is the result of the

@@ -77,8 +77,8 @@ type LeaderChange struct {
 const foreseeRounds = 2_000
 
 // Foresee simulates a change. In a large cluster that can take seconds, so it calls
-// stop between two plans, and returns its error if there is one.
-func Foresee(stop func() error, s *State, o Observed, w WhatIf) (Foresight, error) {
+// checkCanceled between two plans, and returns that function's error if there is one.
+func Foresee(checkCanceled func() error, s *State, o Observed, w WhatIf) (Foresight, error) {
 	f := newDryRun(s, o)
 	for i, zone := range w.Add {
 		name := fmt.Sprintf("new-%d", i+1)
@@ -120,7 +120,7 @@ func Foresee(stop func() error, s *State, o Observed, w WhatIf) (Foresight, erro
 	}
 	var forecast Foresight
 	for round := 0; ; round++ {
-		if err := stop(); err != nil {
+		if err := checkCanceled(); err != nil {
 			return Foresight{}, err
 		}
 		planned, notes := PlanWithNotes(f.state, f.observe())
@@ -145,22 +145,22 @@ func Foresee(stop func() error, s *State, o Observed, w WhatIf) (Foresight, erro
 	return forecast, nil
 }
 
-// compare records how the state has changed since before.
+// compare records how the state differs from the given earlier state.
 func (f *dryRun) compare(before *State, forecast *Foresight) {
 	after := f.state
-	for i, at := range before.Shards {
-		if to := after.Shards[i]; to.Group != at.Group {
-			forecast.Shards = append(forecast.Shards, ShardChange{Shard: shardmap.ShardID(i), From: at.Group, To: to.Group, Bytes: uint64(f.bytes[i])})
+	for i, assignment := range before.Shards {
+		if to := after.Shards[i]; to.Group != assignment.Group {
+			forecast.Shards = append(forecast.Shards, ShardChange{Shard: shardmap.ShardID(i), From: assignment.Group, To: to.Group, Bytes: uint64(f.bytes[i])})
 		}
 	}
 	for _, g := range after.Groups {
-		was, existed := before.Group(g.ID)
-		from, to := nodesOf(was.Members), nodesOf(g.Members)
+		previous, existed := before.Group(g.ID)
+		from, to := nodesOf(previous.Members), nodesOf(g.Members)
 		if !slices.Equal(from, to) {
 			forecast.Replicas = append(forecast.Replicas, ReplicaChange{Group: g.ID, Before: from, After: to, Created: !existed})
 		}
-		if existed && was.Preferred != g.Preferred && f.leader(g.ID) != 0 {
-			forecast.Leaders = append(forecast.Leaders, LeaderChange{Group: g.ID, From: was.Preferred, To: g.Preferred})
+		if existed && previous.Preferred != g.Preferred && f.leader(g.ID) != 0 {
+			forecast.Leaders = append(forecast.Leaders, LeaderChange{Group: g.ID, From: previous.Preferred, To: g.Preferred})
 		}
 		voters := 0
 		for _, m := range g.Members {

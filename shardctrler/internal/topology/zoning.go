@@ -13,7 +13,8 @@ import (
 type zoning struct {
 	// mixed is true if some nodes have a zone and some have none.
 	mixed bool
-	// avoided is true if most nodes have a zone, and a group on these alone can survive the loss of any zone.
+	// avoided is true if the planner avoids the nodes without a zone. It does if most nodes have a zone, and a
+	// group on these alone can survive the loss of any zone.
 	avoided bool
 	// incomplete is true if a node without a zone holds data. The zones may then be arriving by a rolling restart.
 	incomplete bool
@@ -43,8 +44,8 @@ func (p *planner) findZoning() zoning {
 func (z zoning) unknown(zone string) bool { return z.mixed && zone == "" }
 
 // crowding ranks a zone as the location of a replica: the lower, the safer. It is the number of the group's other
-// replicas in that zone. An unknown zone ranks like the fullest one. If it is avoided, it ranks after the zones
-// that can take another replica safely, and before the rest.
+// replicas in that zone. An unknown zone ranks like the fullest one. If nodes without a zone are avoided, it ranks
+// after the zones that can take another replica safely, and before the rest.
 func (z zoning) crowding(zone string, others []Site) float64 {
 	if !z.unknown(zone) {
 		return float64(countIn(others, zone))
