@@ -21,10 +21,10 @@ func (m *Map) Replicas(node raft.NodeID) iter.Seq[raft.ReplicaKey] {
 	}
 }
 
-// First returns the membership that a replica starts with. For one of the group's first replicas, that consists of
-// all first replicas. For any other replica it has epoch 0: the replica starts empty, and cannot vote until the
-// group's leader adds it. Members are marked as First only until the group's first change, so either all first
-// replicas are marked or none is.
+// First returns the membership that a replica starts with. The group's first replicas are those with which it was
+// created. Each of them starts with all of them as voters. Any other replica gets a membership with epoch 0: it
+// starts empty, and cannot vote until the group's leader adds it. Members are marked as First only until the
+// group's first change, so either all first replicas are marked or none is.
 func (g Group) First(replica raft.ReplicaID) raft.Membership {
 	if !slices.ContainsFunc(g.Members, func(m Member) bool { return m.First && m.Replica == replica }) {
 		return raft.Membership{}
@@ -38,9 +38,9 @@ func (g Group) First(replica raft.ReplicaID) raft.Membership {
 	return first
 }
 
-// Merge combines the map that a node has with another one. The higher revision wins,
-// but for a single shard always the higher generation. A map of another cluster is
-// ignored. Either may be nil.
+// Merge combines the map that a node has with another one. The map with the higher revision wins, except that each
+// shard keeps the assignment with the higher generation. A map of another cluster is ignored. Either map may be
+// nil.
 func Merge(old, update *Map) *Map {
 	switch {
 	case update == nil:
@@ -57,7 +57,7 @@ func Merge(old, update *Map) *Map {
 	return newer.withHigherGenerations(older)
 }
 
-// withHigherGenerations returns m with the assignments of other that have a higher
+// withHigherGenerations returns m with those assignments of the other map that have a higher
 // generation, or m itself if there are none.
 func (m *Map) withHigherGenerations(other *Map) *Map {
 	if len(m.Shards) > 0 && len(other.Shards) > 0 && &m.Shards[0] == &other.Shards[0] {

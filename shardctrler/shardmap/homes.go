@@ -6,8 +6,9 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Homes remembers for a few seconds the shard in which commands on each key last got their sequence number. That
-// shard's group is the home of their transactions. Commands on the same keys do not conflict if they all have the
+// Homes remembers for a few seconds, for each key, the shard in which the last command on that key
+// got its sequence number. That shard's group is the home of the command's transaction: the group
+// that decides whether it commits. Commands on the same keys do not conflict if they all have the
 // same home. The entries are only hints.
 type Homes struct {
 	// shards is keyed by the hash of the key.
@@ -37,6 +38,6 @@ func (h *Homes) Find(key []byte, now time.Time) (shard ShardID, known bool) {
 	if len(h.shards) == 0 {
 		return 0, false
 	}
-	n, ok := h.shards[xxhash.Sum64(key)]
-	return n.shard, ok && now.Before(n.until)
+	entry, ok := h.shards[xxhash.Sum64(key)]
+	return entry.shard, ok && now.Before(entry.until)
 }

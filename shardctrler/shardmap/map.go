@@ -26,13 +26,15 @@ type Map struct {
 	// The following fields are the cluster settings that nodes need. They are zero below feature level 4.
 	// GroupReplicas is the number of replicas that each group except the config group should have.
 	GroupReplicas uint32
-	// CopyRate limits the copies of each node, in bytes per second. Zero selects the defaults.
+	// CopyRate limits how fast each node copies replicas and shards, in bytes per second. Zero selects the
+	// defaults.
 	CopyRate uint64
 	// RightsTimeout is how long a node serves restricted users without the config group. Zero means forever.
 	RightsTimeout time.Duration
 	// MasterName is the name that Sentinel clients ask for. Empty means DefaultMasterName.
 	MasterName string
-	// VerifyEvery is the period of the background checks. It is 0 if they are off, and below feature level 5.
+	// VerifyEvery is the period of the background checks for damaged data. It is 0 if they are off, and below
+	// feature level 5.
 	VerifyEvery time.Duration
 }
 
@@ -52,7 +54,7 @@ type Group struct {
 	Members []Member
 	// Preferred is the node that should lead, or 0 for any node. It is only a hint.
 	Preferred raft.NodeID
-	// Epoch is the epoch of the latest membership that the controller knows.
+	// Epoch numbers the memberships of the group. This is the latest one that the controller knows.
 	Epoch uint64
 }
 

@@ -40,15 +40,15 @@ func CheckShards(n int) error {
 // the same routing key are in the same shard.
 func RoutingKey(key []byte) []byte {
 	key = keyname.Owner(key)
-	open := bytes.IndexByte(key, '{')
-	if open < 0 {
+	brace := bytes.IndexByte(key, '{')
+	if brace < 0 {
 		return key
 	}
-	end := bytes.IndexByte(key[open+1:], '}')
+	end := bytes.IndexByte(key[brace+1:], '}')
 	if end <= 0 {
 		return key
 	}
-	return key[open+1 : open+1+end]
+	return key[brace+1 : brace+1+end]
 }
 
 // Shard returns the shard of a key among n shards. n must pass CheckShards.
