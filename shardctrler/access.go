@@ -19,7 +19,8 @@ import (
 
 var errNoUsersYet = topology.Stalef("there are no users until the upgrade of the cluster is finished: run flotilla upgrade finish")
 
-// ChangeAccess changes the users; see the Access service.
+// ChangeAccess creates, changes or deletes users, switches the enforcement of their rights, or records a restore.
+// It is a method of the Access service.
 func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	answer, err := send(ctx, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
 		return forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
@@ -33,7 +34,7 @@ func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAcces
 		return nil, toStatus(errNoUsersYet)
 	}
 	if err == nil && hopsOf(ctx) == 0 {
-		c.awaitUsers(ctx, answer.Revision, c.usersInForce)
+		c.awaitUsers(ctx, answer.Revision, c.activeUsersRevision)
 	}
 	return answer, err
 }
@@ -124,8 +125,8 @@ func toStrings(all [][]byte) []string {
 
 var storedPassword = regexp.MustCompile(`(?m)^#.*$`)
 
-// redactRules formats stored rules for an event. It hides the password hashes, because users who may not see them
-// can read events.
+// redactRules formats stored rules for an event. It hides the password hashes, because events can be read by
+// users who must not see the hashes.
 func redactRules(rules string) string {
 	return strings.ToValidUTF8(strings.ReplaceAll(storedPassword.ReplaceAllString(rules, "(password)"), "\n", " "), "?")
 }

@@ -38,9 +38,9 @@ func (f *fakeCluster) settled(nodes, groups, shards, voters int) error {
 			}
 			continue
 		}
-		if g.born != nil {
+		if g.shards != nil {
 			born++
-			total += len(g.born)
+			total += len(g.shards)
 		}
 		if g.births > 1 {
 			f.t.Errorf("group %d was born %d times", id, g.births)
@@ -101,7 +101,7 @@ func (f *fakeCluster) describe() string {
 	defer f.mu.Unlock()
 	var b strings.Builder
 	for id, g := range f.groups {
-		fmt.Fprintf(&b, "group %d leader %d term %d %+v born %d\n", id, g.leader, g.term, g.membership, len(g.born))
+		fmt.Fprintf(&b, "group %d leader %d term %d %+v born %d\n", id, g.leader, g.term, g.membership, len(g.shards))
 	}
 	for _, n := range f.nodes {
 		fmt.Fprintf(&b, "%s alive %v id %v waits %v\n", n.reg.Name, n.alive, n.identity.Node, n.ctrl.WaitingFor())
@@ -144,17 +144,17 @@ func (f *fakeCluster) checkLeadersEven(t *testing.T) {
 	waitFor(t, "leaders within one of each other", 10*time.Second, func() bool {
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		led := make(map[raft.NodeID]int)
+		ledGroups := make(map[raft.NodeID]int)
 		for _, n := range f.nodes {
-			led[n.identity.Node] = 0
+			ledGroups[n.identity.Node] = 0
 		}
 		for id, g := range f.groups {
 			if id != raft.ConfigGroup {
-				led[g.leader]++
+				ledGroups[g.leader]++
 			}
 		}
 		least, most := 1<<30, 0
-		for _, n := range led {
+		for _, n := range ledGroups {
 			least, most = min(least, n), max(most, n)
 		}
 		return most-least <= 1
@@ -255,9 +255,9 @@ func TestInitIsRefused(t *testing.T) {
 		defer f.close()
 		a, b := f.add("a", ""), f.add("b", "")
 		ctx := context.Background()
-		for _, wrong := range []*flotillav1.InitRequest{initRequest(100, 3, 4), initRequest(256, 0, 4), initRequest(256, 10, 4), initRequest(4, 3, 5), initRequest(0, 3, 1), initRequest(1<<20, 3, 1)} {
-			if _, err := a.controller().Init(ctx, wrong); status.Code(err) != codes.InvalidArgument {
-				t.Errorf("%v: %v", wrong, err)
+		for _, invalid := range []*flotillav1.InitRequest{initRequest(100, 3, 4), initRequest(256, 0, 4), initRequest(256, 10, 4), initRequest(4, 3, 5), initRequest(0, 3, 1), initRequest(1<<20, 3, 1)} {
+			if _, err := a.controller().Init(ctx, invalid); status.Code(err) != codes.InvalidArgument {
+				t.Errorf("%v: %v", invalid, err)
 			}
 		}
 		if _, err := a.controller().GetStatus(ctx, &flotillav1.GetStatusRequest{}); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "flotilla init") {
@@ -415,8 +415,8 @@ func TestWatchFollowsWithoutReplica(t *testing.T) {
 		})
 		// Node d forwards the calls that it cannot serve.
 		ctx := context.Background()
-		linear, err := d.controller().GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true})
-		if err != nil || len(linear.Nodes) != 4 {
+		linearMap, err := d.controller().GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true})
+		if err != nil || len(linearMap.Nodes) != 4 {
 			t.Errorf("linearizable map at d: %v", err)
 		}
 		config, err := d.controller().GetConfig(ctx, &flotillav1.GetConfigRequest{})
@@ -478,8 +478,8 @@ func TestALaggingReplicaDoesNotSayWhatIsGone(t *testing.T) {
 	})
 }
 
-// A member of the config group that has missed its own removal cannot tell itself from a member of an idle group. A
-// request for a newer map must reveal that it is outdated.
+// A member of the config group that has missed its own removal cannot tell whether it was removed or the group is
+// idle. A request for a newer map must reveal that it is outdated.
 func TestAReplicaThatHearsNothingIsNotBelieved(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
@@ -488,8 +488,8 @@ func TestAReplicaThatHearsNothingIsNotBelieved(t *testing.T) {
 		mustInit(t, nodes[0], initRequest(16, 3, 2))
 		waitSettled(t, f, 5*time.Second, 3, 2, 16, 3)
 		f.mu.Lock()
-		led := slices.IndexFunc(nodes, func(n *fakeNode) bool { return n.identity.Node == f.groups[raft.ConfigGroup].leader })
-		leader, other := nodes[led], nodes[(led+1)%3]
+		leaderIndex := slices.IndexFunc(nodes, func(n *fakeNode) bool { return n.identity.Node == f.groups[raft.ConfigGroup].leader })
+		leader, other := nodes[leaderIndex], nodes[(leaderIndex+1)%3]
 		other.severed = true
 		f.mu.Unlock()
 		g, _ := leader.machine.State().Group(2)
@@ -637,8 +637,8 @@ func TestExecuteRefuses(t *testing.T) {
 		if answer, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: a.identity.ClusterID, OperationId: 1, Group: 2, Epoch: 0, Operation: stale}); err != nil || answer.Accepted {
 			t.Errorf("an outdated epoch: %v %v", answer, err)
 		}
-		done := &flotillav1.ExecuteRequest_ChangeMembership{ChangeMembership: &flotillav1.ChangeMembership{Members: []*flotillav1.GroupMember{{ReplicaId: 1, NodeId: 1}}}}
-		if answer, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: a.identity.ClusterID, OperationId: 1, Group: 2, Epoch: 0, Operation: done}); err != nil || !answer.Accepted {
+		applied := &flotillav1.ExecuteRequest_ChangeMembership{ChangeMembership: &flotillav1.ChangeMembership{Members: []*flotillav1.GroupMember{{ReplicaId: 1, NodeId: 1}}}}
+		if answer, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: a.identity.ClusterID, OperationId: 1, Group: 2, Epoch: 0, Operation: applied}); err != nil || !answer.Accepted {
 			t.Errorf("a change that was made: %v %v", answer, err)
 		}
 	})

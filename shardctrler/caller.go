@@ -66,8 +66,8 @@ func (c *Controller) ServerOptions() []grpc.ServerOption {
 // try another node.
 func (c *Controller) checkCaller(ctx context.Context) error {
 	target := metadata.ValueFromIncomingContext(ctx, clusterKey)
-	if own := c.identity().ClusterID; len(target) > 0 && target[0] != own {
-		return status.Error(codes.Unavailable, fmt.Sprintf("the call is for a node of cluster %.64q, and this node belongs to %q", target[0], own))
+	if ownCluster := c.identity().ClusterID; len(target) > 0 && target[0] != ownCluster {
+		return status.Error(codes.Unavailable, fmt.Sprintf("the call is for a node of cluster %.64q, and this node belongs to %q", target[0], ownCluster))
 	}
 	return nil
 }

@@ -11,8 +11,9 @@ import (
 const confirmEvery = time.Second
 
 // confirm checks whether this node's replica of the config group is up to date. A replica that has missed its own
-// removal cannot tell itself from a member of an idle group. So confirm runs a read barrier whenever a newer map is
-// wanted. While the barrier times out, the map comes from other nodes.
+// removal hears nothing from the leader, just like a member of an idle group, and cannot tell which it is. So
+// confirm runs a read barrier (a linearizable read) whenever MapSource.Refresh asks for a newer map. While the
+// barrier times out, the map comes from other nodes.
 func (c *Controller) confirm(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {
@@ -33,7 +34,7 @@ func (c *Controller) confirmOnce(ctx context.Context) bool {
 	if host == nil || machine == nil {
 		return true
 	}
-	if _, runs := host.Status(raft.ConfigGroup); !runs {
+	if _, hasReplica := host.Status(raft.ConfigGroup); !hasReplica {
 		return true
 	}
 	barrierCtx, cancel := context.WithTimeout(ctx, confirmEvery)
@@ -47,12 +48,12 @@ func (c *Controller) confirmOnce(ctx context.Context) bool {
 		return false
 	}
 	c.mu.Lock()
-	was := c.unconfirmed
+	previous := c.unconfirmed
 	c.unconfirmed = nil
 	if err != nil {
 		c.unconfirmed = machine
 	}
-	changed := was != c.unconfirmed
+	changed := previous != c.unconfirmed
 	c.mu.Unlock()
 	if changed {
 		c.changed.fire()

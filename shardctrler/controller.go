@@ -20,8 +20,9 @@ import (
 type Options struct {
 	// Registration describes this node. Its RandomID must already be durable.
 	Registration topology.Registration
-	// Before and Floor are set if the config group was recovered on this node. Before lists the IDs of the clusters
-	// that the node belonged to. Floor is higher than every replica ID of the config group at that time.
+	// The fields Before and Floor are set if the config group was recovered on this node. A recovery gives the
+	// cluster a new ID, and Before lists the IDs that it had earlier. Floor is higher than every replica ID of the
+	// config group at that time.
 	Before []string
 	Floor  raft.ReplicaID
 	Home   Home
@@ -131,15 +132,18 @@ type Controller struct {
 	refusal string
 	// waits describes what the reconciler's operations are waiting for.
 	waits []string
-	// awaited lists the nodes whose first report the planner is waiting for.
-	awaited []raft.NodeID
+	// awaitedNodes lists the nodes whose first report the planner is waiting for.
+	awaitedNodes []raft.NodeID
 	// notes are the warnings and advice of the reconciler's last plan.
 	notes topology.Notes
+	// hints holds the last known leader of each group.
 	hints map[raft.GroupID]raft.NodeID
-	// seen is the status that LastSeen returns.
-	seen      *flotillav1.ClusterStatus
+	// lastStatus is the status that LastSeen returns.
+	lastStatus *flotillav1.ClusterStatus
+	// oversight lists the stuck operations and moves, and the drained nodes, as of the reconciler's last turn.
 	oversight *flotillav1.Oversight
-	progress  publishedProgress
+	// progress is the last measured progress of copies.
+	progress publishedProgress
 }
 
 // proposalsMax limits the pending proposals of this node. Further callers wait.
@@ -149,8 +153,8 @@ const proposalsMax = 256
 func New(options Options) *Controller {
 	options.Logger = cmp.Or(options.Logger, slog.New(slog.DiscardHandler))
 	if options.Levels == nil {
-		ours := protocol.Ours()
-		options.Levels = protocol.NewLevels(ours.Current, ours.Oldest, func(uint32) error { return nil })
+		buildLevels := protocol.Ours()
+		options.Levels = protocol.NewLevels(buildLevels.Current, buildLevels.Oldest, func(uint32) error { return nil })
 	}
 	c := &Controller{options: options, logger: options.Logger, identitySem: make(chan struct{}, 1), upgradeSem: make(chan struct{}, 1),
 		proposalSem: make(chan struct{}, proposalsMax), hints: make(map[raft.GroupID]raft.NodeID)}
@@ -160,9 +164,9 @@ func New(options Options) *Controller {
 	c.saver.save, c.saver.logger = options.SaveMap, options.Logger
 	c.maps = newMapSource(c, options.Logger)
 	c.maps.users = cmp.Or(options.Users, c.maps.users)
-	if last, err := DecodeMap(options.LastMap); err == nil {
+	if lastMap, err := DecodeMap(options.LastMap); err == nil {
 		// The stored users apply even if a recovery has given the cluster a new ID.
-		c.maps.users.Follow(last)
+		c.maps.users.Follow(lastMap)
 	}
 	return c
 }
@@ -174,8 +178,8 @@ func (c *Controller) Attach(id Identity, host Host) {
 	c.id, c.host = id, host
 	c.mu.Unlock()
 	c.maps.setCluster(id.ClusterID)
-	if last, err := DecodeMap(c.options.LastMap); err == nil {
-		c.maps.offer(last)
+	if lastMap, err := DecodeMap(c.options.LastMap); err == nil {
+		c.maps.offer(lastMap)
 	} else if len(c.options.LastMap) > 0 {
 		c.logger.Warn("stored shard map is unreadable and ignored", "error", err)
 	}

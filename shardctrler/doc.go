@@ -7,6 +7,22 @@
 // shardctrler/internal/topology, which does no I/O. [State], [Command] and the other names
 // in names.go come from there.
 //
+// # Terms
+//
+//   - A config is a numbered table that assigns each shard to a group.
+//   - The identity of a node is its cluster ID and its node ID. To found a cluster is
+//     to create it, with this node as the first.
+//   - The epoch of a group numbers its memberships.
+//   - A new group is born when it has received its first shards.
+//   - A turn is one iteration of the reconciler.
+//   - A receipt is the stored outcome of an order. A repeated order gets it back.
+//   - A feature level says what nodes may write. It rises after an upgrade.
+//   - A node that keeps failing is put on probation: the planner avoids it.
+//   - A concern is a problem or a warning that is shown to operators.
+//   - A pass is one comparison of a group's replicas over all keys.
+//   - After a recovery, a group's shards are in doubt until a Settle operation has
+//     decided which copy of each shard counts.
+//
 // # The reconciler
 //
 // The leader of the config group plans operations, commits them to the config group's
@@ -65,7 +81,7 @@
 //
 // The node implements [Home]. Found and Adopt write the identity, open the host and
 // return OverMultiraft(host). Found also starts replica 1 of group 1 with
-// First = {epoch 1, voter 1@1}. Every replica of raft.ConfigGroup gets
+// First = {epoch 1, replica 1 on node 1 as the only voter}. Every replica of raft.ConfigGroup gets
 // NewStateMachine: ctrl.NewStateMachine.
 //
 // The node calls ctrl.PeersChanged when gossip reports a change, and

@@ -43,17 +43,18 @@ func (c *Controller) Execute(ctx context.Context, r *flotillav1.ExecuteRequest) 
 	}
 }
 
-// CarryOut executes an operation of the reconciler if the local node, represented by groups and shards, leads the
-// group. It calls done at most once, possibly from another goroutine, and never if the node stops. An error means
-// that the request is invalid. The response reports every other outcome.
+// CarryOut executes an operation of the reconciler if the local node leads the group. The arguments
+// groups and shards give access to that node's replicas. It calls the function done at most once,
+// possibly from another goroutine, and never if the node stops. An error means that the request is
+// invalid. The response reports every other outcome.
 func CarryOut(groups Groups, shards Shards, r *flotillav1.ExecuteRequest, done func(*flotillav1.ExecuteResponse, error)) {
 	st, ok := groups.Status(raft.GroupID(r.Group))
-	order, recovers := r.Operation.(*flotillav1.ExecuteRequest_Recover)
+	order, isRecover := r.Operation.(*flotillav1.ExecuteRequest_Recover)
 	switch {
 	case !ok:
 		done(&flotillav1.ExecuteResponse{Message: fmt.Sprintf("this node has no replica of group %d", r.Group)}, nil)
 		return
-	case recovers:
+	case isRecover:
 		done(carryOutRecover(groups, st, order.Recover), nil)
 		return
 	case !st.IsLeader:
@@ -61,12 +62,12 @@ func CarryOut(groups Groups, shards Shards, r *flotillav1.ExecuteRequest, done f
 		done(&flotillav1.ExecuteResponse{Message: err.Error(), LeaderNode: uint64(st.Leader.Node)}, nil)
 		return
 	}
-	finish := func(what string, err error) {
+	finish := func(message string, err error) {
 		if err != nil {
 			done(&flotillav1.ExecuteResponse{Message: err.Error()}, nil)
 			return
 		}
-		done(&flotillav1.ExecuteResponse{Accepted: true, Message: what, LeaderNode: uint64(st.Leader.Node)}, nil)
+		done(&flotillav1.ExecuteResponse{Accepted: true, Message: message, LeaderNode: uint64(st.Leader.Node)}, nil)
 	}
 	switch op := r.Operation.(type) {
 	case *flotillav1.ExecuteRequest_TransferLeader:
@@ -88,12 +89,12 @@ func CarryOut(groups Groups, shards Shards, r *flotillav1.ExecuteRequest, done f
 			done(&flotillav1.ExecuteResponse{Accepted: true, Message: report.GetPhase(), LeaderNode: uint64(st.Leader.Node), Move: report}, nil)
 		})
 	case *flotillav1.ExecuteRequest_Settle:
-		shards.Settle(st.Group, r.OperationId, op.Settle, func(has []*flotillav1.ShardStatus, err error) {
+		shards.Settle(st.Group, r.OperationId, op.Settle, func(remaining []*flotillav1.ShardStatus, err error) {
 			if err != nil {
 				finish("", err)
 				return
 			}
-			answer := &flotillav1.ExecuteResponse{Accepted: true, Message: fmt.Sprintf("it has %d shards", len(has)), LeaderNode: uint64(st.Leader.Node), Shards: has}
+			answer := &flotillav1.ExecuteResponse{Accepted: true, Message: fmt.Sprintf("it has %d shards", len(remaining)), LeaderNode: uint64(st.Leader.Node), Shards: remaining}
 			if !st.changing() {
 				answer.Epoch = st.Membership.Epoch
 			}
@@ -105,28 +106,28 @@ func CarryOut(groups Groups, shards Shards, r *flotillav1.ExecuteRequest, done f
 }
 
 // transferLeadership hands leadership over to the replica on a node.
-func transferLeadership(groups Groups, st GroupStatus, to raft.NodeID) (string, error) {
-	if st.Leader.Node == to {
-		return fmt.Sprintf("node %d leads already", to), nil
+func transferLeadership(groups Groups, st GroupStatus, target raft.NodeID) (string, error) {
+	if st.Leader.Node == target {
+		return fmt.Sprintf("node %d leads already", target), nil
 	}
-	i := slices.IndexFunc(st.Membership.Voters, func(m raft.Member) bool { return m.Node == to })
+	i := slices.IndexFunc(st.Membership.Voters, func(m raft.Member) bool { return m.Node == target })
 	if i < 0 {
-		return "", topology.Stalef("node %d has no voting replica of group %d", to, st.Group)
+		return "", topology.Stalef("node %d has no voting replica of group %d", target, st.Group)
 	}
 	if err := groups.Transfer(st.Group, st.Membership.Voters[i].Replica); err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("node %d hands over to node %d", st.Leader.Node, to), nil
+	return fmt.Sprintf("node %d hands over to node %d", st.Leader.Node, target), nil
 }
 
 // changeMembership proposes a new membership. It is idempotent.
 func changeMembership(groups Groups, st GroupStatus, epoch uint64, members []shardmap.Member, finish func(string, error)) {
-	have := observedMembers(st)
+	current := observedMembers(st)
 	switch {
 	case st.changing():
 		finish("a membership change is under way", nil)
 		return
-	case st.Membership.Epoch > epoch && topology.SameMembers(plainMembers(have), topology.SortedMembers(members)):
+	case st.Membership.Epoch > epoch && topology.SameMembers(plainMembers(current), topology.SortedMembers(members)):
 		finish("the group has this membership", nil)
 		return
 	case st.Membership.Epoch > epoch:

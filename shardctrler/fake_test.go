@@ -52,11 +52,11 @@ type fakeCluster struct {
 	groups    map[raft.GroupID]*fakeGroup
 	// nodes is keyed by address.
 	nodes map[string]*fakeNode
-	// stuck makes all moves stop progressing.
-	stuck bool
-	// refuse makes the targets of moves refuse their copies.
-	refuse bool
-	closed bool
+	// stallMoves makes all moves stop progressing.
+	stallMoves bool
+	// refuseCopies makes the targets of moves refuse their copies.
+	refuseCopies bool
+	closed       bool
 	// heldBack is a group that stays at feature level 1.
 	heldBack raft.GroupID
 	work     sync.WaitGroup
@@ -69,8 +69,8 @@ type fakeGroup struct {
 	leader     raft.NodeID
 	term       raft.Term
 	electing   bool
-	// born holds the group's shards. It is nil until the group's Birth.
-	born       []shardmap.ShardID
+	// shards holds the group's shards. It is nil until the group's Birth.
+	shards     []shardmap.ShardID
 	generation shardmap.Generation
 	// births counts the Birth calls that had an effect.
 	births  int
@@ -82,8 +82,8 @@ type fakeImport struct {
 	number uint64
 	order  *flotillav1.ImportShard
 	// phase is an index into fakePhases.
-	phase int
-	ended string
+	phase    int
+	endPhase string
 }
 
 // fakeNode is one process with its data directory.
@@ -104,8 +104,8 @@ type fakeNode struct {
 	applied  int
 	stopped  chan struct{}
 
-	// release is the highest feature level that the node's build supports.
-	release uint32
+	// highestLevel is the highest feature level that the node's build supports.
+	highestLevel uint32
 	// onPrepare is called before the node's files are prepared for a level. It may be nil.
 	onPrepare func(uint32) error
 
@@ -113,12 +113,12 @@ type fakeNode struct {
 	founded int
 	// onFound is called at the end of Found. It may be nil.
 	onFound func()
-	// deaf hides the nodes without a cluster from this node's gossip.
-	deaf bool
+	// seesOnlyMembers hides the nodes without a cluster from this node's gossip.
+	seesOnlyMembers bool
 	// lags makes the node's replica of the config group apply entries only during a Barrier.
 	lags bool
-	// former is an outdated address that gossip still lists for the node, or empty. Nothing responds there.
-	former string
+	// formerAddr is an outdated address that gossip still lists for the node, or empty. Nothing responds there.
+	formerAddr string
 	// lastChanges holds the statuses at the last call of Changes.
 	lastChanges map[raft.GroupID]GroupStatus
 	// severed cuts the node off from the config group without the node noticing.
@@ -151,7 +151,7 @@ func (f *fakeCluster) add(name, zone string) *fakeNode {
 
 // addRelease is like add, for a build that supports feature levels up to highest.
 func (f *fakeCluster) addRelease(name, zone string, highest uint32) *fakeNode {
-	n := &fakeNode{cluster: f, release: highest, prepared: protocol.Lowest, addr: name + ":7000", hosted: make(map[raft.GroupID]raft.ReplicaID),
+	n := &fakeNode{cluster: f, highestLevel: highest, prepared: protocol.Lowest, addr: name + ":7000", hosted: make(map[raft.GroupID]raft.ReplicaID),
 		reg: topology.Registration{RandomID: "random-" + name, Name: name, Zone: zone, Addr: name + ":7000"}}
 	f.mu.Lock()
 	f.nodes[n.addr] = n
@@ -166,7 +166,7 @@ func (n *fakeNode) start() {
 	if os.Getenv("FLOTILLA_TEST_LOG") != "" {
 		logger = slog.New(slog.NewTextHandler(os.Stderr, nil)).With("at", n.reg.Name)
 	}
-	levels := protocol.NewLevels(n.release, n.prepared, n.prepare)
+	levels := protocol.NewLevels(n.highestLevel, n.prepared, n.prepare)
 	ctrl := New(Options{Levels: levels, Registration: n.reg, Home: n, Shards: n, Peers: n, Meet: f.meet, Dial: n.dial, Alive: f.isAlive,
 		Ready: func() (bool, []string) { return true, nil }, LastMap: n.lastMap, Logger: logger,
 		Disk:    func() (free, total uint64) { return f.diskFree, f.diskTotal },
@@ -175,7 +175,7 @@ func (n *fakeNode) start() {
 	server := grpc.NewServer(ctrl.ServerOptions()...)
 	flotillav1.RegisterClusterServer(server, ctrl)
 	flotillav1.RegisterFoundingServer(server, ctrl.Founding())
-	if n.release > protocol.Lowest {
+	if n.highestLevel > protocol.Lowest {
 		flotillav1.RegisterUpgradesServer(server, ctrl.Upgrades())
 		flotillav1.RegisterSettingsServer(server, ctrl.Settings())
 	}
@@ -394,8 +394,8 @@ func (n *fakeNode) catchUp() {
 }
 
 func (n *fakeNode) isMember(g *fakeGroup) bool {
-	has := func(m raft.Member) bool { return m.Node == n.identity.Node }
-	return slices.ContainsFunc(g.membership.Voters, has) || slices.ContainsFunc(g.membership.Learners, has)
+	isThisNode := func(m raft.Member) bool { return m.Node == n.identity.Node }
+	return slices.ContainsFunc(g.membership.Voters, isThisNode) || slices.ContainsFunc(g.membership.Learners, isThisNode)
 }
 
 // fakeNow returns the time stamp for all entries.
@@ -598,12 +598,12 @@ func (n *fakeNode) Changes(all bool) (c Changes, ok bool) {
 	return c, true
 }
 
-func (n *fakeNode) Transfer(id raft.GroupID, to raft.ReplicaID) error {
+func (n *fakeNode) Transfer(id raft.GroupID, target raft.ReplicaID) error {
 	f := n.cluster
 	f.mu.Lock()
 	g := f.groups[id]
 	for _, m := range g.membership.Voters {
-		if other := f.byID(m.Node); m.Replica == to && other != nil && other.alive {
+		if other := f.byID(m.Node); m.Replica == target && other != nil && other.alive {
 			g.leader = m.Node
 			g.term++
 		}
@@ -652,8 +652,8 @@ func (n *fakeNode) changeMembership(id raft.GroupID, epoch uint64, voters, learn
 
 func (n *fakeNode) Birth(id raft.GroupID, shards []shardmap.ShardID, generation shardmap.Generation, done func(error)) {
 	n.cluster.mu.Lock()
-	if g := n.cluster.groups[id]; g.born == nil {
-		g.born, g.generation = append([]shardmap.ShardID{}, shards...), generation
+	if g := n.cluster.groups[id]; g.shards == nil {
+		g.shards, g.generation = append([]shardmap.ShardID{}, shards...), generation
 		g.births++
 	}
 	n.cluster.mu.Unlock()
@@ -663,7 +663,7 @@ func (n *fakeNode) Birth(id raft.GroupID, shards []shardmap.ShardID, generation 
 func (n *fakeNode) Born(id raft.GroupID) bool {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
-	return n.cluster.groups[id].born != nil
+	return n.cluster.groups[id].shards != nil
 }
 
 var fakePhases = []string{"importing", "catching-up", "handing-off", "verifying", "done"}
@@ -675,40 +675,40 @@ func (n *fakeNode) Import(id raft.GroupID, number uint64, order *flotillav1.Impo
 		g.imports = make(map[shardmap.ShardID]*fakeImport)
 	}
 	shard := shardmap.ShardID(order.GetShard())
-	x := g.imports[shard]
-	if x == nil || x.number < number {
-		x = &fakeImport{number: number, order: order}
-		g.imports[shard] = x
+	move := g.imports[shard]
+	if move == nil || move.number < number {
+		move = &fakeImport{number: number, order: order}
+		g.imports[shard] = move
 	}
 	switch {
-	case number < x.number:
+	case number < move.number:
 		// The request is for an earlier move.
 		n.cluster.mu.Unlock()
-		done(nil, fmt.Errorf("shard %d has seen migration %d", shard, x.number))
+		done(nil, fmt.Errorf("shard %d has seen migration %d", shard, move.number))
 		return
-	case x.ended != "":
-	case order.GetCancel() && fakePhases[x.phase] != phaseVerifying && fakePhases[x.phase] != phaseDone:
-		x.ended = phaseCancelled
-	case n.cluster.refuse:
-		x.ended = phaseFailed
-	case n.cluster.stuck:
-	case x.phase < len(fakePhases)-1:
-		x.phase++
-		if fakePhases[x.phase] == phaseVerifying {
+	case move.endPhase != "":
+	case order.GetCancel() && fakePhases[move.phase] != phaseVerifying && fakePhases[move.phase] != phaseDone:
+		move.endPhase = phaseCancelled
+	case n.cluster.refuseCopies:
+		move.endPhase = phaseFailed
+	case n.cluster.stallMoves:
+	case move.phase < len(fakePhases)-1:
+		move.phase++
+		if fakePhases[move.phase] == phaseVerifying {
 			from := n.cluster.groups[raft.GroupID(order.GetFromGroup())]
-			from.born = slices.DeleteFunc(from.born, func(s shardmap.ShardID) bool { return s == shard })
-			g.born = append(g.born, shard)
+			from.shards = slices.DeleteFunc(from.shards, func(s shardmap.ShardID) bool { return s == shard })
+			g.shards = append(g.shards, shard)
 		}
 	}
-	report := x.report()
+	report := move.report()
 	n.cluster.mu.Unlock()
 	done(report, nil)
 }
 
-func (x *fakeImport) report() *flotillav1.MoveReport {
-	r := &flotillav1.MoveReport{Id: x.number, Shard: x.order.GetShard(), Phase: fakePhases[x.phase], BytesDone: 5, BytesTotal: 10, PauseUs: 900}
-	if x.ended != "" {
-		r.Phase = x.ended
+func (move *fakeImport) report() *flotillav1.MoveReport {
+	r := &flotillav1.MoveReport{Id: move.number, Shard: move.order.GetShard(), Phase: fakePhases[move.phase], BytesDone: 5, BytesTotal: 10, PauseUs: 900}
+	if move.endPhase != "" {
+		r.Phase = move.endPhase
 	}
 	return r
 }
@@ -719,28 +719,28 @@ func (n *fakeNode) Settle(id raft.GroupID, _ uint64, order *flotillav1.Settle, d
 	n.cluster.mu.Lock()
 	g := n.cluster.groups[id]
 	for _, s := range order.GetAnew() {
-		if shard := shardmap.ShardID(s); !slices.Contains(g.born, shard) {
-			g.born = append(g.born, shard)
+		if shard := shardmap.ShardID(s); !slices.Contains(g.shards, shard) {
+			g.shards = append(g.shards, shard)
 		}
 	}
-	var has []*flotillav1.ShardStatus
-	for _, s := range g.born {
+	var statuses []*flotillav1.ShardStatus
+	for _, s := range g.shards {
 		generation := order.GetGenerations()[s]
 		if order.GetGroups()[s] != uint64(id) {
 			generation++
 		}
-		has = append(has, &flotillav1.ShardStatus{Shard: uint64(s), Group: uint64(id), Generation: generation, State: "owned"})
+		statuses = append(statuses, &flotillav1.ShardStatus{Shard: uint64(s), Group: uint64(id), Generation: generation, State: "owned"})
 	}
 	n.cluster.mu.Unlock()
-	done(has, nil)
+	done(statuses, nil)
 }
 
 // GroupLevel returns the cluster's level, unless the group is held back.
 func (n *fakeNode) GroupLevel(id raft.GroupID) uint32 {
 	n.cluster.mu.Lock()
-	back := n.cluster.heldBack == id
+	isHeldBack := n.cluster.heldBack == id
 	n.cluster.mu.Unlock()
-	if m := n.controller().Maps().Current(); m != nil && !back {
+	if m := n.controller().Maps().Current(); m != nil && !isHeldBack {
 		return max(protocol.Lowest, m.Level)
 	}
 	return protocol.Lowest
@@ -762,8 +762,8 @@ func (n *fakeNode) MoveReports(id raft.GroupID) []*flotillav1.MoveReport {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
 	var reports []*flotillav1.MoveReport
-	for _, x := range n.cluster.groups[id].imports {
-		if r := x.report(); r.Phase != phaseDone && x.ended == "" {
+	for _, move := range n.cluster.groups[id].imports {
+		if r := move.report(); r.Phase != phaseDone && move.endPhase == "" {
 			reports = append(reports, r)
 		}
 	}
@@ -774,7 +774,7 @@ func (n *fakeNode) ShardStatuses(id raft.GroupID) []*flotillav1.ShardStatus {
 	n.cluster.mu.Lock()
 	defer n.cluster.mu.Unlock()
 	var statuses []*flotillav1.ShardStatus
-	for _, s := range n.cluster.groups[id].born {
+	for _, s := range n.cluster.groups[id].shards {
 		statuses = append(statuses, &flotillav1.ShardStatus{Shard: uint64(s), Group: uint64(id), Generation: 1, State: "owned", Keys: 7, Bytes: 70})
 	}
 	return statuses
@@ -787,9 +787,9 @@ func (n *fakeNode) Peers() []Peer {
 	defer n.cluster.mu.Unlock()
 	var peers []Peer
 	for _, other := range n.cluster.nodes {
-		if other.alive && !(n.deaf && other.identity.Node == 0) {
-			if other.former != "" {
-				peers = append(peers, Peer{Addr: other.former, ClusterID: other.identity.ClusterID, Node: other.identity.Node})
+		if other.alive && !(n.seesOnlyMembers && other.identity.Node == 0) {
+			if other.formerAddr != "" {
+				peers = append(peers, Peer{Addr: other.formerAddr, ClusterID: other.identity.ClusterID, Node: other.identity.Node})
 			}
 			peers = append(peers, Peer{Addr: other.addr, ClusterID: other.identity.ClusterID, Node: other.identity.Node})
 		}
@@ -807,7 +807,7 @@ func (n *fakeNode) dial(addr string) (grpc.ClientConnInterface, error) {
 	conn, err := grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, streamer grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
 			stream, err := streamer(ctx, desc, cc, method, opts...)
-			return lateStream{stream, n.cluster}, err
+			return delayedStream{stream, n.cluster}, err
 		}),
 		grpc.WithUnaryInterceptor(func(ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoker grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 			if n.cluster.callDelay != nil {
@@ -816,11 +816,11 @@ func (n *fakeNode) dial(addr string) (grpc.ClientConnInterface, error) {
 			return invoker(ctx, method, req, reply, cc, opts...)
 		}),
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-			to := n.cluster.lookup(addr)
-			if to == nil || !n.cluster.isUp(to) {
+			target := n.cluster.lookup(addr)
+			if target == nil || !n.cluster.isUp(target) {
 				return nil, errors.New("connection refused")
 			}
-			return to.listener.DialContext(ctx)
+			return target.listener.DialContext(ctx)
 		}))
 	if err == nil {
 		n.conns[addr] = conn
@@ -828,13 +828,13 @@ func (n *fakeNode) dial(addr string) (grpc.ClientConnInterface, error) {
 	return conn, err
 }
 
-// lateStream delays each received message by the cluster's latency.
-type lateStream struct {
+// delayedStream delays each received message by the cluster's latency.
+type delayedStream struct {
 	grpc.ClientStream
 	f *fakeCluster
 }
 
-func (s lateStream) RecvMsg(m any) error {
+func (s delayedStream) RecvMsg(m any) error {
 	if err := s.ClientStream.RecvMsg(m); err != nil {
 		return err
 	}

@@ -73,8 +73,8 @@ var errElsewhere = errors.New("another node has to do this")
 // clusterMethod is a method of the Cluster service.
 type clusterMethod[Q, A any] = func(flotillav1.ClusterClient, context.Context, Q, ...grpc.CallOption) (A, error)
 
-// forward handles a call of the Cluster service by calling local. If local returns errElsewhere, it forwards the
-// call to another node.
+// forward handles a call of the Cluster service by calling the function local. If that returns errElsewhere,
+// forward sends the call to another node.
 func forward[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A],
 	r Q, local func(context.Context) (A, error)) (A, error) {
 	return forwardTo(ctx, c, local, func(ctx context.Context, conn grpc.ClientConnInterface) (A, error) {
@@ -84,14 +84,14 @@ func forward[Q, A any](ctx context.Context, c *Controller, method clusterMethod[
 
 // readState is like forward, for a call that only reads the latest state.
 func readState[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A],
-	r Q, answer func(*topology.State) (A, error)) (A, error) {
+	r Q, respond func(*topology.State) (A, error)) (A, error) {
 	return forward(ctx, c, method, r, func(ctx context.Context) (A, error) {
 		s, err := c.current(ctx)
 		if err != nil {
 			var none A
 			return none, err
 		}
-		return answer(s)
+		return respond(s)
 	})
 }
 
@@ -137,43 +137,43 @@ func forwardOnce[A any](ctx context.Context, c *Controller, timeout time.Duratio
 	if hopsOf(ctx) >= hopsMax {
 		return v, errHops
 	}
-	last := error(errNoLeader)
+	lastErr := error(errNoLeader)
 	if c.identity().Node == 0 {
-		last = c.noCluster()
+		lastErr = c.noCluster()
 	}
 	for _, node := range c.configLeaders() {
 		for _, conn := range c.Conns(node) {
-			attempt, cancel := context.WithTimeout(oneMoreHop(ctx), timeout)
-			v, err = remote(attempt, conn)
+			attemptCtx, cancel := context.WithTimeout(oneMoreHop(ctx), timeout)
+			v, err = remote(attemptCtx, conn)
 			cancel()
 			if err == nil || isFinal(err) || ctx.Err() != nil {
 				return v, err
 			}
-			last = err
+			lastErr = err
 		}
 	}
-	return v, last
+	return v, lastErr
 }
 
 // configLeaders returns the other nodes that may lead the config group, the most likely
 // first.
 func (c *Controller) configLeaders() []raft.NodeID {
 	id, host, _ := c.parts()
-	var known raft.Member
+	var leader raft.Member
 	if host != nil {
-		known, _, _ = host.Leader(raft.ConfigGroup)
+		leader, _, _ = host.Leader(raft.ConfigGroup)
 	}
 	c.mu.Lock()
 	hint := c.hints[raft.ConfigGroup]
 	c.mu.Unlock()
-	nodes := configNodes(c.maps.Current(), known.Node, hint)
+	nodes := configNodes(c.maps.Current(), leader.Node, hint)
 	return slices.DeleteFunc(nodes, func(n raft.NodeID) bool { return n == id.Node })
 }
 
 // propose commits a command and returns its result. It returns errElsewhere if this node does not lead the config
 // group.
 func (c *Controller) propose(ctx context.Context, command topology.Command) (any, error) {
-	at, leads := c.leads()
+	lead, leads := c.leads()
 	if !leads {
 		return nil, errElsewhere
 	}
@@ -183,7 +183,7 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (any
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	answer, err := at.host.Propose(ctx, topology.EncodeCommand(withCaller(ctx, at.machine.State(), command)))
+	answer, err := lead.host.Propose(ctx, topology.EncodeCommand(withCaller(ctx, lead.machine.State(), command)))
 	var notLeader *NotLeaderError
 	if errors.As(err, &notLeader) || errors.Is(err, ErrNoReplica) {
 		return nil, errElsewhere
@@ -222,7 +222,8 @@ func (c *Controller) current(ctx context.Context) (*topology.State, error) {
 	return s, nil
 }
 
-// toStatus is like the function toStatus, but adds node names to the errors of the config group.
+// toStatus converts an error to a gRPC status, like the package-level function of that name. It also adds node
+// names to the errors of the config group.
 func (c *Controller) toStatus(err error) error {
 	var invalid *topology.InvalidError
 	var stale *topology.StaleError

@@ -64,16 +64,16 @@ const (
 	candidacyFounding
 )
 
-// ask begins a round of requests to all other nodes.
-func (c *candidacy) ask() { c.state = candidacyAsking }
+// beginRound begins a round of requests to all other nodes.
+func (c *candidacy) beginRound() { c.state = candidacyAsking }
 
-// asked handles the request of another candidate, and reports whether this node objects.
-func (c *candidacy) asked(by string) (objects bool) {
+// handleRequest handles the request of another candidate, and reports whether this node objects.
+func (c *candidacy) handleRequest(askerID string) (objects bool) {
 	switch c.state {
 	case candidacyFounding:
 		return true
 	case candidacyAsking, candidacyYielded:
-		if by < c.self {
+		if askerID < c.self {
 			c.state = candidacyYielded
 			return false
 		}
@@ -82,8 +82,8 @@ func (c *candidacy) asked(by string) (objects bool) {
 	return false
 }
 
-// found ends a round in which no node objected. It returns false if this node has yielded to another candidate.
-func (c *candidacy) found() bool {
+// finishRound ends a round in which no node objected. It returns false if this node has yielded to another candidate.
+func (c *candidacy) finishRound() bool {
 	if c.state == candidacyYielded {
 		return false
 	}
@@ -102,8 +102,8 @@ type lockedCandidacy struct {
 	askers map[string]time.Time
 }
 
-// askedBy is like asked, and also remembers the asker's address.
-func (c *lockedCandidacy) askedBy(id, addr string) (objects bool) {
+// handleRequestFrom is like handleRequest, and also remembers the asker's address.
+func (c *lockedCandidacy) handleRequestFrom(id, addr string) (objects bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.askers == nil {
@@ -113,11 +113,11 @@ func (c *lockedCandidacy) askedBy(id, addr string) (objects bool) {
 	if _, known := c.askers[addr]; addr != "" && (known || len(c.askers) < foundingAsksMax) {
 		c.askers[addr] = time.Now()
 	}
-	return c.asked(id)
+	return c.handleRequest(id)
 }
 
-// recent returns the nodes that have asked recently.
-func (c *lockedCandidacy) recent() (peers []Peer) {
+// recentAskers returns the nodes that have asked recently.
+func (c *lockedCandidacy) recentAskers() (peers []Peer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.expireAskers()
@@ -132,7 +132,7 @@ func (c *lockedCandidacy) expireAskers() {
 	maps.DeleteFunc(c.askers, func(_ string, at time.Time) bool { return time.Since(at) > askerTTL })
 }
 
-func (c *lockedCandidacy) change(step func(*candidacy)) {
+func (c *lockedCandidacy) update(step func(*candidacy)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	step(&c.candidacy)
@@ -151,45 +151,45 @@ func (c *Controller) Founding() flotillav1.FoundingServer { return foundingServe
 // MayFound handles the request of another candidate. It reads the cluster ID after the candidacy, because a
 // candidacy that has just ended may have set the ID.
 func (f foundingServer) MayFound(_ context.Context, r *flotillav1.MayFoundRequest) (*flotillav1.MayFoundResponse, error) {
-	answer := &flotillav1.MayFoundResponse{Objects: f.controller.candidacy.askedBy(r.RandomId, r.Addr)}
+	answer := &flotillav1.MayFoundResponse{Objects: f.controller.candidacy.handleRequestFrom(r.RandomId, r.Addr)}
 	answer.ClusterId = f.controller.identity().ClusterID
 	answer.Protocol = f.controller.options.Levels.Highest()
 	return answer, nil
 }
 
-// agree waits until every reachable node without a cluster lets this node create one. The caller must withdraw the
-// candidacy in any case. level is the highest feature level that all known nodes support. If no node responded at
-// any join address, silent lists those addresses.
-func (c *Controller) agree(ctx context.Context) (level uint32, silent []string, err error) {
+// awaitAgreement waits until every reachable node without a cluster lets this node create one. The caller must withdraw the
+// candidacy in any case. The result level is the highest feature level that all known nodes support. If no node
+// responded at any join address, the result silent lists those addresses.
+func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silent []string, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, foundingTimeout, fmt.Errorf("no agreement within %s", foundingTimeout))
 	defer cancel()
-	c.candidacy.change((*candidacy).ask)
-	var met []Peer
-	// One call is enough, because a node that starts later finds this one and asks it.
+	c.candidacy.update((*candidacy).beginRound)
+	var discovered []Peer
+	// One call of Meet is enough, because a node that starts later finds this one and asks it.
 	if c.options.Meet != nil {
-		met, silent = c.options.Meet(ctx)
+		discovered, silent = c.options.Meet(ctx)
 	}
 	began := time.Now()
 	rounds := 0
 	for {
-		round := time.Now()
-		c.candidacy.change((*candidacy).ask)
-		verdicts := c.askAll(ctx, slices.Concat(c.options.Peers.Peers(), met, c.candidacy.recent()))
-		var objects, unanswered []string
+		roundStart := time.Now()
+		c.candidacy.update((*candidacy).beginRound)
+		verdicts := c.askAll(ctx, slices.Concat(c.options.Peers.Peers(), discovered, c.candidacy.recentAskers()))
+		var objectors, unanswered []string
 		for _, v := range verdicts {
 			switch {
 			case v.cluster != "":
 				return 0, nil, fmt.Errorf("%w: the node at %s belongs to cluster %s", ErrHeardOfCluster, v.addr, v.cluster)
 			case v.objects:
-				objects = append(objects, v.addr)
+				objectors = append(objectors, v.addr)
 			case v.err != nil:
 				unanswered = append(unanswered, v.addr)
 			}
 		}
 		waitedEnough := len(unanswered) == 0 || time.Since(began) > foundingSilentMax
-		if len(objects) == 0 && waitedEnough && time.Since(round) < foundingRoundMax && ctx.Err() == nil {
+		if len(objectors) == 0 && waitedEnough && time.Since(roundStart) < foundingRoundMax && ctx.Err() == nil {
 			agreed := false
-			c.candidacy.change(func(c *candidacy) { agreed = c.found() })
+			c.candidacy.update(func(c *candidacy) { agreed = c.finishRound() })
 			if agreed {
 				if len(unanswered) > 0 {
 					c.logger.Warn("creating the cluster although some known nodes did not answer", "addrs", unanswered)
@@ -203,25 +203,25 @@ func (c *Controller) agree(ctx context.Context) (level uint32, silent []string, 
 		sleep(ctx, backoff.Backoff{First: foundingPauseMin, Most: foundingPauseMax}.Wait(rounds))
 		rounds++
 		if ctx.Err() != nil {
-			return 0, nil, disagreement(ctx, objects, unanswered)
+			return 0, nil, disagreementError(ctx, objectors, unanswered)
 		}
 	}
 }
 
 // commonLevel returns the highest feature level that this node and all others support. A node that did not respond
 // may run the first release.
-func commonLevel(own uint32, others []verdict) uint32 {
+func commonLevel(level uint32, others []verdict) uint32 {
 	for _, v := range others {
-		own = min(own, max(protocol.Lowest, v.highest))
+		level = min(level, max(protocol.Lowest, v.highest))
 	}
-	return own
+	return level
 }
 
-// disagreement is the error of an Init that got no agreement in time.
-func disagreement(ctx context.Context, objects, unanswered []string) error {
+// disagreementError is the error of an Init that got no agreement in time.
+func disagreementError(ctx context.Context, objectors, unanswered []string) error {
 	switch {
-	case len(objects) > 0:
-		return status.Errorf(codes.FailedPrecondition, "another node is creating a cluster (%s): see `flotilla status`, and try again if there is none", strings.Join(objects, ", "))
+	case len(objectors) > 0:
+		return status.Errorf(codes.FailedPrecondition, "another node is creating a cluster (%s): see `flotilla status`, and try again if there is none", strings.Join(objectors, ", "))
 	case len(unanswered) > 0:
 		return status.Errorf(codes.FailedPrecondition, "nodes that gossip found do not answer (%s): start or stop them, then try again", strings.Join(unanswered, ", "))
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// modelNode is a node in the model of founding. Each of its steps is either one request, or the decision at the end
-// of a round.
+// modelNode is a node in the model of how nodes agree on which of them creates the cluster. Each of its steps is
+// either one request, or the decision at the end of a round.
 type modelNode struct {
 	candidacy
 	// next is the index of the node to ask next.
@@ -37,12 +37,12 @@ func (world modelNodes) steps() (next []modelNodes) {
 		if world[i].dead || world[i].founded || world[i].lost {
 			continue
 		}
-		turned := world
-		turned.turn(i)
-		next = append(next, turned)
-		if died := world; !died.anyDead() {
-			died[i] = modelNode{dead: true}
-			next = append(next, died)
+		afterStep := world
+		afterStep.step(i)
+		next = append(next, afterStep)
+		if afterDeath := world; !afterDeath.anyDead() {
+			afterDeath[i] = modelNode{dead: true}
+			next = append(next, afterDeath)
 		}
 	}
 	return next
@@ -50,11 +50,11 @@ func (world modelNodes) steps() (next []modelNodes) {
 
 func (world *modelNodes) anyDead() bool { return world[0].dead || world[1].dead || world[2].dead }
 
-func (world *modelNodes) turn(i int) {
+func (world *modelNodes) step(i int) {
 	node := &world[i]
 	switch {
 	case node.state == candidacyNone:
-		node.ask()
+		node.beginRound()
 	case node.state == candidacyFounding:
 		node.founded = true
 		node.withdraw()
@@ -64,7 +64,7 @@ func (world *modelNodes) turn(i int) {
 		if other == node || other.dead {
 			return
 		}
-		if other.asked(node.self) {
+		if other.handleRequest(node.self) {
 			node.objected = true
 		}
 		if other.founded {
@@ -72,8 +72,8 @@ func (world *modelNodes) turn(i int) {
 			node.withdraw()
 		}
 	default:
-		if node.objected || !node.found() {
-			node.ask()
+		if node.objected || !node.finishRound() {
+			node.beginRound()
 		}
 		node.next, node.objected = 0, false
 	}
@@ -86,12 +86,12 @@ func TestOneFounder(t *testing.T) {
 	for i := range first {
 		first[i].self = string(rune('a' + i))
 	}
-	before := make(map[modelNodes][]modelNodes)
+	predecessors := make(map[modelNodes][]modelNodes)
 	seen := map[modelNodes]bool{first: true}
 	var ended []modelNodes
-	for open := []modelNodes{first}; len(open) > 0; {
-		world := open[len(open)-1]
-		open = open[:len(open)-1]
+	for pending := []modelNodes{first}; len(pending) > 0; {
+		world := pending[len(pending)-1]
+		pending = pending[:len(pending)-1]
 		founders := 0
 		for _, node := range world {
 			if node.founded || node.state == candidacyFounding {
@@ -105,10 +105,10 @@ func TestOneFounder(t *testing.T) {
 			t.Fatalf("two clusters: %+v", world)
 		}
 		for _, next := range world.steps() {
-			before[next] = append(before[next], world)
+			predecessors[next] = append(predecessors[next], world)
 			if !seen[next] {
 				seen[next] = true
-				open = append(open, next)
+				pending = append(pending, next)
 			}
 		}
 	}
@@ -119,7 +119,7 @@ func TestOneFounder(t *testing.T) {
 		ended = ended[:len(ended)-1]
 		if !leadsToCluster[world] {
 			leadsToCluster[world] = true
-			ended = append(ended, before[world]...)
+			ended = append(ended, predecessors[world]...)
 		}
 	}
 	for world := range seen {
@@ -144,9 +144,9 @@ func TestInitAtAllNodesAtOnce(t *testing.T) {
 				return time.Duration(random.IntN(4)) * time.Millisecond
 			}
 			nodes := make([]*fakeNode, 2+int(seed%4))
-			after := make([]time.Duration, len(nodes))
-			for i := range after {
-				after[i] = time.Duration(random.IntN(6)) * time.Millisecond * time.Duration(seed%3)
+			delays := make([]time.Duration, len(nodes))
+			for i := range delays {
+				delays[i] = time.Duration(random.IntN(6)) * time.Millisecond * time.Duration(seed%3)
 			}
 			for i := range nodes {
 				nodes[i] = f.add(fmt.Sprint("n", i), "")
@@ -155,7 +155,7 @@ func TestInitAtAllNodesAtOnce(t *testing.T) {
 			var inits sync.WaitGroup
 			for i, n := range nodes {
 				inits.Go(func() {
-					time.Sleep(after[i])
+					time.Sleep(delays[i])
 					answer, err := n.controller().Init(context.Background(), initRequest(16, 1, 1))
 					clusters[i], errs[i] = answer.GetClusterId(), err
 				})
@@ -190,7 +190,7 @@ func TestInitAsksBack(t *testing.T) {
 		b := f.add("b", "")
 		a := f.add("a", "")
 		f.mu.Lock()
-		b.deaf = true
+		b.seesOnlyMembers = true
 		f.mu.Unlock()
 		for _, v := range a.controller().askAll(t.Context(), a.Peers()) {
 			if v.objects || v.err != nil {
@@ -198,7 +198,7 @@ func TestInitAsksBack(t *testing.T) {
 			}
 		}
 		// Node a now has the consent of b.
-		a.controller().candidacy.change(func(c *candidacy) { c.ask(); c.found() })
+		a.controller().candidacy.update(func(c *candidacy) { c.beginRound(); c.finishRound() })
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
 		if answer, err := b.controller().Init(ctx, initRequest(16, 1, 1)); err == nil {
@@ -242,8 +242,8 @@ func TestInitWithoutItsCaller(t *testing.T) {
 		if id, _ := a.controller().Identity(); id.ClusterID != "" {
 			t.Errorf("cluster %s was created after the caller had gone", id.ClusterID)
 		}
-		ctx, leave := context.WithCancel(t.Context())
-		a.onFound = leave
+		ctx, cancelCall := context.WithCancel(t.Context())
+		a.onFound = cancelCall
 		if _, err := a.controller().Init(ctx, initRequest(16, 1, 1)); err != nil {
 			t.Errorf("the cluster was left incomplete: %v", err)
 		}
@@ -257,7 +257,7 @@ func TestInitOutlivesARival(t *testing.T) {
 		defer f.close()
 		a, b := f.add("a", ""), f.add("b", "")
 		// Node a becomes a candidate, and then makes no progress.
-		a.controller().candidacy.change((*candidacy).ask)
+		a.controller().candidacy.update((*candidacy).beginRound)
 		var took time.Duration
 		done := make(chan error)
 		go func() {

@@ -53,12 +53,12 @@ func FuzzWireMap(f *testing.F) {
 			merged.Owner([]byte("key"))
 			merged.Node(1)
 		}
-		again, err := EncodeMap(m)
+		encodedAgain, err := EncodeMap(m)
 		if err != nil {
 			// A string that is not UTF-8 cannot have come over the wire.
 			return
 		}
-		if twice, err := DecodeMap(again); err != nil || !slices.Equal(m.Shards, twice.Shards) || len(m.Groups) != len(twice.Groups) {
+		if decoded, err := DecodeMap(encodedAgain); err != nil || !slices.Equal(m.Shards, decoded.Shards) || len(m.Groups) != len(decoded.Groups) {
 			t.Fatalf("the map changed in a round trip: %v", err)
 		}
 	})
@@ -149,9 +149,9 @@ func FuzzService(f *testing.F) {
 		if err != nil {
 			f.Fatal(err)
 		}
-		one := append(binary.BigEndian.AppendUint16([]byte{call}, uint16(len(b))), b...)
-		f.Add(one)
-		return one
+		encoded := append(binary.BigEndian.AppendUint16([]byte{call}, uint16(len(b))), b...)
+		f.Add(encoded)
+		return encoded
 	}
 	register := add(1, &flotillav1.RegisterRequest{RandomId: "r", Name: "b", Zone: "z", Addr: "b:7000"})
 	report := add(4, &flotillav1.GetNodeReportRequest{})
@@ -181,7 +181,7 @@ func FuzzService(f *testing.F) {
 			n := cluster.add("a", "")
 			mustInit(t, n, initRequest(4, 1, 1))
 			waitSettled(t, cluster, time.Minute, 1, 1, 4, 1)
-			made := n.controller().Maps().Current()
+			mapBefore := n.controller().Maps().Current()
 			for len(b) >= 3 {
 				call, size := serviceCalls[int(b[0])%len(serviceCalls)].call, int(binary.BigEndian.Uint16(b[1:]))
 				size = min(size, len(b)-3)
@@ -193,9 +193,9 @@ func FuzzService(f *testing.F) {
 				}
 				b = b[3+size:]
 			}
-			now, err := n.controller().GetMap(context.Background(), &flotillav1.GetMapRequest{Linearizable: true})
-			if err != nil || now.ClusterId != made.ClusterID || len(now.Shards) != len(made.Shards) {
-				t.Fatalf("the cluster is gone: %v %v", now, err)
+			mapAfter, err := n.controller().GetMap(context.Background(), &flotillav1.GetMapRequest{Linearizable: true})
+			if err != nil || mapAfter.ClusterId != mapBefore.ClusterID || len(mapAfter.Shards) != len(mapBefore.Shards) {
+				t.Fatalf("the cluster is gone: %v %v", mapAfter, err)
 			}
 		})
 	})

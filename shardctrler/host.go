@@ -48,7 +48,7 @@ type Groups interface {
 	// begun.
 	Transfer(group raft.GroupID, to raft.ReplicaID) error
 	// ChangeMembership proposes a membership to the local leader, which refuses it unless
-	// the group is in that epoch. done is called once, from any goroutine, perhaps before
+	// the group is in that epoch. The function done is called once, from any goroutine, perhaps before
 	// the change is complete.
 	ChangeMembership(group raft.GroupID, epoch uint64, voters, learners []raft.Member, done func(error))
 	// Recover makes the local replica the only member of its group; see raft.Raft.Recover.
@@ -91,7 +91,7 @@ type GroupStatus struct {
 	Different bool
 }
 
-// GroupChanges is an optional interface of a Host. It makes a report cheap when few groups have changed.
+// GroupChanges is an optional interface of a Host. It makes a node report cheap when few groups have changed.
 type GroupChanges interface {
 	// Changes returns the groups that may have changed since the last call, or every group if all is true. It must
 	// not be called concurrently. If it returns false, the caller must ask for all groups.
@@ -126,15 +126,15 @@ func (e *NotLeaderError) Error() string {
 // implements it.
 type Shards interface {
 	// Birth gives a group, which this node leads, its first shards. It has no effect if
-	// the group has had them. done is called once, from any goroutine.
+	// the group has already received them. The function done is called once, from any goroutine.
 	Birth(group raft.GroupID, shards []shardmap.ShardID, generation shardmap.Generation, done func(error))
-	// Born reports whether this node knows that the group has had its first shards.
+	// Born reports whether this node knows that the group has received its first shards.
 	Born(group raft.GroupID) bool
-	// Import starts or cancels the move of a shard into a group that this node leads. number identifies the move.
-	// done receives its progress, and is called once, from any goroutine.
+	// Import starts or cancels the move of a shard into a group that this node leads. The argument number
+	// identifies the move. The function done receives its progress, and is called once, from any goroutine.
 	Import(group raft.GroupID, number uint64, order *flotillav1.ImportShard, done func(*flotillav1.MoveReport, error))
 	// Settle makes a group that this node leads delete its copies of the shards that other groups serve in a later
-	// generation. done receives the remaining shards, and is called once, from any goroutine.
+	// generation. The function done receives the remaining shards, and is called once, from any goroutine.
 	Settle(group raft.GroupID, number uint64, order *flotillav1.Settle, done func([]*flotillav1.ShardStatus, error))
 	// MoveReports reports the progress of the moves into a group.
 	MoveReports(group raft.GroupID) []*flotillav1.MoveReport
@@ -153,13 +153,13 @@ type BackupTimes interface {
 
 // closureReporter may be implemented by the value in Options.Shards.
 type closureReporter interface {
-	// Closure returns why a group is closed, or nil if it is open.
+	// Closure returns why a group is closed to clients, such as for a restore, or nil if it is open.
 	Closure(group raft.GroupID) *flotillav1.Closure
 }
 
 // followerLoadReporter may be implemented by the value in Options.Shards.
 type followerLoadReporter interface {
-	// FollowerLoads returns the reads of the groups that this node does not lead.
+	// FollowerLoads returns the reads that this node serves for groups that it does not lead.
 	FollowerLoads(keys bool) []*flotillav1.GroupLoad
 }
 

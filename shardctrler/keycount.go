@@ -31,10 +31,10 @@ func (c *Controller) CountKeyspace(ctx context.Context) (keys, expiring []int64)
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	up := *m
-	up.Nodes = slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.State == shardmap.NodeDown })
+	upNodes := *m
+	upNodes.Nodes = slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.State == shardmap.NodeDown })
 	// Nodes of release 0.3.0 cannot count keys, so the request also asks for their shards.
-	reports := receivedReports(c.collect(ctx, &up, &flotillav1.GetNodeReportRequest{OnlyKeys: true, Shards: true}))
+	reports := receivedReports(c.collect(ctx, &upNodes, &flotillav1.GetNodeReportRequest{OnlyKeys: true, Shards: true}))
 	return sumKeys(m, reports), sumExpiring(m, reports)
 }
 
@@ -53,9 +53,9 @@ func reportKeys(node raft.NodeID, groups Groups, counter KeyCounter) *flotillav1
 // keys.
 func sumKeys(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
 	sum := make([]int64, keyname.Databases)
-	add := func(first int, keys []int64) (total int64) {
-		for i, n := range keys[:min(len(keys), len(sum)-first)] {
-			sum[first+i] += n
+	add := func(firstDB int, keys []int64) (total int64) {
+		for i, n := range keys[:min(len(keys), len(sum)-firstDB)] {
+			sum[firstDB+i] += n
 			total += n
 		}
 		return total
@@ -72,24 +72,24 @@ func sumKeys(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
 	}
 	for _, r := range reports {
 		for _, s := range r.Shards {
-			owns := s.Shard < uint64(len(m.Shards)) && m.Shards[s.Shard].Group == raft.GroupID(s.Group)
-			if owns && s.Keys >= 0 && !groups[raft.GroupID(s.Group)] && !shards[s.Shard] {
+			isOwner := s.Shard < uint64(len(m.Shards)) && m.Shards[s.Shard].Group == raft.GroupID(s.Group)
+			if isOwner && s.Keys >= 0 && !groups[raft.GroupID(s.Group)] && !shards[s.Shard] {
 				shards[s.Shard] = true
 				sum[0] += s.Keys - add(1, s.Others)
 			}
 		}
 	}
-	counted := int64(len(shards))
+	countedShards := int64(len(shards))
 	for _, a := range m.Shards {
 		if groups[a.Group] {
-			counted++
+			countedShards++
 		}
 	}
-	if counted == 0 {
+	if countedShards == 0 {
 		return nil
 	}
 	for db := range sum {
-		sum[db] = sum[db] * int64(len(m.Shards)) / counted
+		sum[db] = sum[db] * int64(len(m.Shards)) / countedShards
 	}
 	return sum
 }

@@ -30,8 +30,8 @@ func followerLoads(reports []*flotillav1.NodeReport) map[uint64][]*flotillav1.Sh
 }
 
 // sumByShard returns one load for each shard, in ascending order. It does not modify its arguments.
-func sumByShard(led, atFollowers []*flotillav1.ShardLoad) []*flotillav1.ShardLoad {
-	all := slices.Concat(led, atFollowers)
+func sumByShard(atLeader, atFollowers []*flotillav1.ShardLoad) []*flotillav1.ShardLoad {
+	all := slices.Concat(atLeader, atFollowers)
 	slices.SortStableFunc(all, func(a, b *flotillav1.ShardLoad) int { return cmp.Compare(a.GetShard(), b.GetShard()) })
 	sums := all[:0]
 	for _, l := range all {
@@ -49,9 +49,9 @@ func addLoads(a, b *flotillav1.ShardLoad) *flotillav1.ShardLoad {
 		BytesPerS: a.BytesPerS + b.BytesPerS, LocalReadsPerS: a.LocalReadsPerS + b.LocalReadsPerS}
 	keys := make(map[string]*flotillav1.HotKey)
 	for _, l := range [...]*flotillav1.ShardLoad{a, b} {
-		part := float64(l.ReadsPerS+l.WritesPerS) / float64(max(1, sum.ReadsPerS+sum.WritesPerS))
+		weight := float64(l.ReadsPerS+l.WritesPerS) / float64(max(1, sum.ReadsPerS+sum.WritesPerS))
 		for _, k := range l.HotKeys {
-			share := keys[string(k.Key)].GetShare() + part*k.Share
+			share := keys[string(k.Key)].GetShare() + weight*k.Share
 			keys[string(k.Key)] = &flotillav1.HotKey{Key: k.Key, Type: k.Type, Size: k.Size, Share: min(1, share)}
 		}
 	}
@@ -76,31 +76,31 @@ func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []rep
 		if led[g.Id] == nil && atFollowers[g.Id] == nil {
 			continue
 		}
-		own := slices.DeleteFunc(sumByShard(led[g.Id].GetShards(), atFollowers[g.Id]), func(s *flotillav1.ShardLoad) bool {
+		ownShards := slices.DeleteFunc(sumByShard(led[g.Id].GetShards(), atFollowers[g.Id]), func(s *flotillav1.ShardLoad) bool {
 			return s.Shard >= uint64(len(m.Shards)) || uint64(m.Shards[s.Shard].Group) != g.Id
 		})
-		loads = append(loads, &flotillav1.GroupLoad{Group: g.Id, MeasuredMs: led[g.Id].GetMeasuredMs(), Shards: own})
+		loads = append(loads, &flotillav1.GroupLoad{Group: g.Id, MeasuredMs: led[g.Id].GetMeasuredMs(), Shards: ownShards})
 	}
 	return loads
 }
 
-// observedLoad returns the load of a group for the planner. led is what its leader reports, and may be nil.
+// observedLoad returns the load of a group for the planner. atLeader is what its leader reports, and may be nil.
 //
 // Below feature level 5, some followers may not report their reads. Local reads, which a node serves whether or not
 // it leads, are then ignored altogether. Otherwise the groups that such a node leads would seem busier than the
 // others.
-func observedLoad(s *topology.State, led *flotillav1.GroupLoad, atFollowers []*flotillav1.ShardLoad) (measured time.Duration, loads []topology.ShardLoad) {
-	allReport := s.Has(protocol.Level5)
-	if !allReport {
+func observedLoad(s *topology.State, atLeader *flotillav1.GroupLoad, atFollowers []*flotillav1.ShardLoad) (measured time.Duration, loads []topology.ShardLoad) {
+	followersReport := s.Has(protocol.Level5)
+	if !followersReport {
 		atFollowers = nil
 	}
-	for _, w := range sumByShard(led.GetShards(), atFollowers) {
+	for _, w := range sumByShard(atLeader.GetShards(), atFollowers) {
 		l := topology.ShardLoad{Shard: shardmap.ShardID(w.GetShard()), Reads: w.GetReadsPerS(), Writes: w.GetWritesPerS(), Bytes: w.GetBytesPerS()}
-		if local := min(w.GetLocalReadsPerS(), l.Reads); local > 0 && !allReport {
+		if local := min(w.GetLocalReadsPerS(), l.Reads); local > 0 && !followersReport {
 			l.Bytes -= uint64(float64(l.Bytes) * (float64(local) / float64(l.Reads+l.Writes)))
 			l.Reads -= local
 		}
 		loads = append(loads, l)
 	}
-	return time.Duration(max(0, led.GetMeasuredMs())) * time.Millisecond, loads
+	return time.Duration(max(0, atLeader.GetMeasuredMs())) * time.Millisecond, loads
 }

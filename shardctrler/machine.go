@@ -14,8 +14,8 @@ import (
 // changed record in the same batch as the applied index. Readers see the state when that batch is committed. Only
 // one goroutine at a time may apply.
 type Machine struct {
-	// highest is the highest feature level that this build supports.
-	highest uint32
+	// highestLevel is the highest feature level that this build supports.
+	highestLevel uint32
 	// applied is owned by the goroutine that applies entries.
 	applied   *topology.State
 	published atomic.Pointer[publication]
@@ -32,7 +32,7 @@ type publication struct {
 
 // NewMachine returns a machine that has applied nothing.
 func NewMachine() *Machine {
-	m := &Machine{highest: protocol.Highest, applied: new(topology.State)}
+	m := &Machine{highestLevel: protocol.Highest, applied: new(topology.State)}
 	m.publish()
 	return m
 }
@@ -63,8 +63,8 @@ func (m *Machine) restore(r topology.RecordReader) error {
 // accept makes s the applied state. It fails if this build does not support the feature level of s, because it
 // would then apply the next entries differently from other replicas.
 func (m *Machine) accept(s *topology.State) error {
-	if level := s.FeatureLevel(); level > m.highest {
-		return fmt.Errorf("config group: %w: it has feature level %d, and this version supports only levels up to %d", raft.ErrNewerVersion, level, m.highest)
+	if level := s.FeatureLevel(); level > m.highestLevel {
+		return fmt.Errorf("config group: %w: it has feature level %d, and this version supports only levels up to %d", raft.ErrNewerVersion, level, m.highestLevel)
 	}
 	m.applied = s
 	return nil
@@ -73,13 +73,13 @@ func (m *Machine) accept(s *topology.State) error {
 // publish lets readers see the applied state. It makes a new map only if the revision
 // has changed.
 func (m *Machine) publish() {
-	before := m.published.Load()
-	if before != nil && before.state == m.applied {
+	previous := m.published.Load()
+	if previous != nil && previous.state == m.applied {
 		return
 	}
 	p := &publication{state: m.applied}
-	if before != nil && before.state.Revision == m.applied.Revision && before.state.ClusterID == m.applied.ClusterID {
-		p.shardMap = before.shardMap
+	if previous != nil && previous.state.Revision == m.applied.Revision && previous.state.ClusterID == m.applied.ClusterID {
+		p.shardMap = previous.shardMap
 	} else {
 		p.shardMap = m.applied.Map()
 	}

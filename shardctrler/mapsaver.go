@@ -28,9 +28,9 @@ type mapSaver struct {
 	// saved fires after each attempt to save.
 	saved signal
 
-	last *shardmap.Map
-	// next is the earliest time at which a change that is not urgent is saved.
-	next time.Time
+	lastSaved *shardmap.Map
+	// nextSaveAt is the earliest time at which a change that is not urgent is saved.
+	nextSaveAt time.Time
 }
 
 // run saves the maps of a source until ctx ends, and then saves the final map.
@@ -39,16 +39,16 @@ func (s *mapSaver) run(ctx context.Context, source *MapSource) {
 		changed := source.Changed()
 		sleep(ctx, s.maybeSave(time.Now(), source.Current(), source.view.self()), changed)
 	}
-	s.maybeSave(s.next, source.Current(), source.view.self())
+	s.maybeSave(s.nextSaveAt, source.Current(), source.view.self())
 }
 
 // maybeSave saves m if a save is due. It returns how long the caller can wait if the map does not change.
 func (s *mapSaver) maybeSave(now time.Time, m *shardmap.Map, self raft.NodeID) (wait time.Duration) {
-	if m == nil || m == s.last {
+	if m == nil || m == s.lastSaved {
 		return time.Hour
 	}
-	if now.Before(s.next) && !urgent(s.last, m, self) {
-		return s.next.Sub(now)
+	if now.Before(s.nextSaveAt) && !isUrgent(s.lastSaved, m, self) {
+		return s.nextSaveAt.Sub(now)
 	}
 	b, err := EncodeMap(m)
 	if err == nil && s.save != nil {
@@ -57,17 +57,17 @@ func (s *mapSaver) maybeSave(now time.Time, m *shardmap.Map, self raft.NodeID) (
 	if err != nil {
 		s.logger.Warn("cannot save the shard map for the next start", "error", err)
 	}
-	s.last = m
-	s.next = now.Add(max(saveEvery, time.Duration(len(b))*time.Second/saveBytesPerSecond))
+	s.lastSaved = m
+	s.nextSaveAt = now.Add(max(saveEvery, time.Duration(len(b))*time.Second/saveBytesPerSecond))
 	s.usersRevision.Store(m.Access.Revision)
 	s.saved.fire()
 	return time.Hour
 }
 
-// urgent reports whether a node that starts with the old map would miss something that it needs before it has a
-// newer one: the users, the settings for clients, the addresses of nodes, or the members of the config group and of its
-// own groups.
-func urgent(old, m *shardmap.Map, self raft.NodeID) bool {
+// isUrgent reports whether the change from old to m must be saved at once. That is so if it changes something
+// that a restarted node needs before it can fetch a newer map: the users, the settings for clients, the
+// addresses of nodes, or the members of the config group and of its own groups.
+func isUrgent(old, m *shardmap.Map, self raft.NodeID) bool {
 	sameNode := func(a, b shardmap.Node) bool {
 		a.State = b.State
 		return a == b

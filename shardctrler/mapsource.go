@@ -21,12 +21,13 @@ import (
 )
 
 const (
-	// freshCheck is the interval between checks of whether the local replica is up to date.
-	freshCheck = 250 * time.Millisecond
-	// freshCheckAlone replaces freshCheck while the replica is behind and there is no other node to ask.
-	freshCheckAlone = 10 * time.Millisecond
-	watchBackoffMin = 20 * time.Millisecond
-	watchBackoffMax = 500 * time.Millisecond
+	// freshCheckInterval is the interval between checks of whether the local replica is up to date.
+	freshCheckInterval = 250 * time.Millisecond
+	// freshCheckIntervalAlone replaces freshCheckInterval while the replica is behind and there is no other node
+	// to ask.
+	freshCheckIntervalAlone = 10 * time.Millisecond
+	watchBackoffMin         = 20 * time.Millisecond
+	watchBackoffMax         = 500 * time.Millisecond
 	// silenceMin and silenceMax bound how long a stream may deliver no newer map before a Refresh cancels it. The
 	// time doubles with each stream that delivers none.
 	silenceMin = 250 * time.Millisecond
@@ -70,7 +71,8 @@ type view interface {
 	peerAddrs() []string
 	self() raft.NodeID
 	dial(addr string) (grpc.ClientConnInterface, error)
-	// News returns a channel that is closed when local, peerAddrs or the config group's leader may have changed.
+	// News returns a channel that is closed when the result of local, the result of peerAddrs, or the config
+	// group's leader may have changed.
 	News() <-chan struct{}
 }
 
@@ -92,11 +94,11 @@ func (s *MapSource) version() mapcodec.Version {
 	return s.history.Latest()
 }
 
-// encode returns the latest map, and the message for a receiver whose map has the digest since. If since is nil,
-// the receiver cannot apply changes and gets the whole map. Both results are nil if there is no map.
-func (s *MapSource) encode(since *uint64, withUsers bool) (*shardmap.Map, *flotillav1.ShardMap) {
+// encode returns the latest map, and the message for a receiver whose map has the digest receiverDigest. If that
+// is nil, the receiver cannot apply changes and gets the whole map. Both results are nil if there is no map.
+func (s *MapSource) encode(receiverDigest *uint64, withUsers bool) (*shardmap.Map, *flotillav1.ShardMap) {
 	s.mu.Lock()
-	m, message := s.current, s.history.Since(since)
+	m, message := s.current, s.history.Since(receiverDigest)
 	s.mu.Unlock()
 	if m == nil {
 		return nil, nil
@@ -109,7 +111,7 @@ func (s *MapSource) encode(since *uint64, withUsers bool) (*shardmap.Map, *floti
 // Current to miss no change.
 func (s *MapSource) Changed() <-chan struct{} { return s.changed.wait() }
 
-// Refresh asks for a map with a revision above after. It does not wait: see Changed.
+// Refresh asks for a map with a higher revision than the given one. It does not wait: see Changed.
 func (s *MapSource) Refresh(after uint64) {
 	if m := s.Current(); m != nil && m.Revision > after {
 		return
@@ -181,9 +183,10 @@ type watcher struct {
 	source *MapSource
 	// next is the index of the address to try next.
 	next int
-	// waits counts the pauses since the last new map.
-	waits   int
-	silence time.Duration
+	// pauses counts the pauses since the last new map.
+	pauses int
+	// gracePeriod is how long the current stream may deliver no newer map; see silenceMin.
+	gracePeriod time.Duration
 }
 
 // follow watches one source of maps until it delivers a map or fails.
@@ -196,28 +199,28 @@ func (w *watcher) follow(ctx context.Context) {
 		changed = machine.Changed()
 	}
 	if fresh {
-		w.waits = 0
+		w.pauses = 0
 		s.offerFresh(machine.Map(), trust)
-		sleep(ctx, freshCheck, changed, viewChanged, s.kick)
+		sleep(ctx, freshCheckInterval, changed, viewChanged, s.kick)
 		return
 	}
 	addr := w.address()
 	if addr == "" {
-		pause := freshCheck
+		pause := freshCheckInterval
 		// The replica may become up to date just after its last change, and no signal announces that.
 		if machine != nil {
-			pause = freshCheckAlone
+			pause = freshCheckIntervalAlone
 		}
 		sleep(ctx, pause, changed, viewChanged, s.kick)
 		return
 	}
 	if w.stream(ctx, addr) {
-		w.waits, w.silence = 0, 0
+		w.pauses, w.gracePeriod = 0, 0
 	} else {
 		w.next++
 	}
-	pause := backoff.Backoff{First: watchBackoffMin, Most: watchBackoffMax, Factor: 1.5}.Wait(w.waits)
-	w.waits++
+	pause := backoff.Backoff{First: watchBackoffMin, Most: watchBackoffMax, Factor: 1.5}.Wait(w.pauses)
+	w.pauses++
 	sleep(ctx, pause, viewChanged, s.kick)
 }
 
@@ -262,7 +265,7 @@ func configNodes(m *shardmap.Map, hints ...raft.NodeID) []raft.NodeID {
 
 // stream receives maps from one node until that fails or the local replica is up to date. It reports whether a new
 // map arrived.
-func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
+func (w *watcher) stream(ctx context.Context, addr string) (gotMap bool) {
 	s := w.source
 	conn, err := s.view.dial(addr)
 	if err != nil {
@@ -282,25 +285,25 @@ func (w *watcher) stream(ctx context.Context, addr string) (got bool) {
 	if err != nil {
 		return false
 	}
-	guard := w.guard(ctx, cancel, trust)
-	defer func() { cancel(); <-guard }()
+	guardEnded := w.guard(ctx, cancel, trust)
+	defer func() { cancel(); <-guardEnded }()
 	for {
 		update, err := stream.Recv()
 		if status.Code(err) == codes.PermissionDenied {
-			return s.offerIfRemoved(ctx, conn) || got
+			return s.offerIfRemoved(ctx, conn) || gotMap
 		}
 		if status.Code(err) == codes.DataLoss {
 			s.distrust()
 		}
 		if err != nil {
-			return got
+			return gotMap
 		}
 		base, err = base.Next(update)
 		if err != nil {
 			s.logger.Warn("ignored an invalid shard map", "addr", addr, "error", err)
-			return got
+			return gotMap
 		}
-		got = s.offerFresh(base.Map, trust) || got
+		gotMap = s.offerFresh(base.Map, trust) || gotMap
 	}
 }
 
@@ -327,25 +330,25 @@ func (s *MapSource) offerIfRemoved(ctx context.Context, conn grpc.ClientConnInte
 // guard cancels a stream when the local replica is up to date, or when Refresh wants a newer map than the stream
 // delivers. Refresh may be called more often than a stream can start, so each stream gets a grace period. The
 // returned channel is closed when the guard has ended.
-func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, before trust) <-chan struct{} {
+func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, trustAtStart trust) <-chan struct{} {
 	s := w.source
-	w.silence = min(max(w.silence*2, silenceMin), silenceMax)
+	w.gracePeriod = min(max(w.gracePeriod*2, silenceMin), silenceMax)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		defer cancel()
-		known, since := s.Current(), time.Now()
+		lastMap, lastMapAt := s.Current(), time.Now()
 		for ctx.Err() == nil {
 			viewChanged := s.view.News()
-			if _, fresh := s.view.local(); fresh || s.currentTrust().losses != before.losses {
+			if _, fresh := s.view.local(); fresh || s.currentTrust().distrustCount != trustAtStart.distrustCount {
 				return
 			}
-			if m := s.Current(); m != known {
-				known, since = m, time.Now()
+			if m := s.Current(); m != lastMap {
+				lastMap, lastMapAt = m, time.Now()
 			}
-			wait, kick := tick.Until(freshCheck), s.kick
-			if left := w.silence - time.Since(since); left > 0 {
-				wait, kick = min(wait, left), nil
+			wait, kick := tick.Until(freshCheckInterval), s.kick
+			if remaining := w.gracePeriod - time.Since(lastMapAt); remaining > 0 {
+				wait, kick = min(wait, remaining), nil
 			}
 			timer := time.NewTimer(wait)
 			select {
@@ -354,7 +357,7 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, before t
 			case <-timer.C:
 			case <-kick:
 				// Check again, because gossip often announces a map just before the stream delivers it.
-				if s.Current() == known && s.isBehind() {
+				if s.Current() == lastMap && s.isBehind() {
 					timer.Stop()
 					return
 				}

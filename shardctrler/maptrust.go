@@ -13,8 +13,8 @@ import (
 type trust struct {
 	// lost is true from a call of distrust until the map is replaced.
 	lost bool
-	// losses counts the calls of distrust.
-	losses uint64
+	// distrustCount counts the calls of distrust.
+	distrustCount uint64
 }
 
 func (s *MapSource) currentTrust() trust {
@@ -27,13 +27,13 @@ func (s *MapSource) currentTrust() trust {
 // because their revisions and generations need not be lower than the right ones.
 func (s *MapSource) distrust() {
 	s.mu.Lock()
-	s.trust = trust{lost: true, losses: s.trust.losses + 1}
+	s.trust = trust{lost: true, distrustCount: s.trust.distrustCount + 1}
 	s.mu.Unlock()
 	s.changed.fire()
 }
 
-// offerFresh is like offer, but m may replace a distrusted map. atRequest is the trust at the time when m was
-// requested.
+// offerFresh merges m into the map, like the method offer. If the current map is distrusted, m replaces it instead.
+// atRequest is the trust at the time when m was requested.
 func (s *MapSource) offerFresh(m *shardmap.Map, atRequest trust) bool {
 	if !atRequest.lost || m == nil || !s.replace(m, atRequest) {
 		return s.offer(m)
@@ -62,11 +62,11 @@ var errNotFresh = status.Error(codes.Unavailable, "this node has no up-to-date r
 // checkOrigin returns an error if this node must not send its map to another node. atStart is the trust at the time
 // when that node began to watch. The code DataLoss tells the receiver to distrust the maps that it has received.
 func (c *Controller) checkOrigin(r *flotillav1.WatchMapRequest, atStart trust) error {
-	switch now := c.maps.currentTrust(); {
+	switch current := c.maps.currentTrust(); {
 	case !r.Origin:
-	case now.losses != atStart.losses:
+	case current.distrustCount != atStart.distrustCount:
 		return status.Error(codes.DataLoss, "this node's shard map came from a damaged replica of the config group")
-	case now.lost:
+	case current.lost:
 		return errNotFresh
 	case r.OnlyFresh:
 		if _, fresh := c.local(); !fresh {

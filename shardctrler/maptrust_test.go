@@ -29,7 +29,7 @@ func TestADistrustedMapIsReplaced(t *testing.T) {
 	}
 	s.offerFresh(wrong, before)
 	if !s.currentTrust().lost {
-		t.Error("a map that was asked for earlier has restored the trust")
+		t.Error("a map that was requested before the call of distrust has restored the trust")
 	}
 	s.offerFresh(right, s.currentTrust())
 	if s.Current() != right || !s.users.Table().Enforced || s.currentTrust().lost {

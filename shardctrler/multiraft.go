@@ -115,9 +115,9 @@ func (m multiraftHost) Statuses() []GroupStatus {
 
 // Changes implements GroupChanges.
 func (m multiraftHost) Changes(all bool) (Changes, bool) {
-	some, ok := m.host.Changes(all)
-	c := Changes{Others: some.Others, Replicas: some.Running}
-	for _, s := range some.Led {
+	changes, ok := m.host.Changes(all)
+	c := Changes{Others: changes.Others, Replicas: changes.Running}
+	for _, s := range changes.Led {
 		if st := statusFromMultiraft(s); st.IsLeader {
 			c.Led = append(c.Led, st)
 		} else {

@@ -42,28 +42,29 @@ var nodeNumbers = regexp.MustCompile(`\b([Nn]ode |\d+@)(\d+)\b`)
 func (name nodeNamer) annotate(text string) string {
 	var b strings.Builder
 	end := 0
-	for _, at := range nodeNumbers.FindAllStringSubmatchIndex(text, -1) {
-		id, _ := strconv.ParseUint(text[at[4]:at[5]], 10, 64)
-		named := name(raft.NodeID(id))
+	// match holds three pairs of offsets: the whole match, the text before the node ID, and the node ID.
+	for _, match := range nodeNumbers.FindAllStringSubmatchIndex(text, -1) {
+		id, _ := strconv.ParseUint(text[match[4]:match[5]], 10, 64)
+		nodeName := name(raft.NodeID(id))
 		switch {
-		case named == "" || strings.HasPrefix(text[at[1]:], " ("+named):
+		case nodeName == "" || strings.HasPrefix(text[match[1]:], " ("+nodeName):
 			continue
-		case strings.HasSuffix(text[at[2]:at[3]], "@"):
-			b.WriteString(text[end:at[4]] + named)
+		case strings.HasSuffix(text[match[2]:match[3]], "@"):
+			b.WriteString(text[end:match[4]] + nodeName)
 		default:
-			b.WriteString(text[end:at[1]] + " (" + named + ")")
+			b.WriteString(text[end:match[1]] + " (" + nodeName + ")")
 		}
-		end = at[1]
+		end = match[1]
 	}
 	return b.String() + text[end:]
 }
 
 func (name nodeNamer) annotateAll(texts []string) []string {
-	named := make([]string, len(texts))
+	annotated := make([]string, len(texts))
 	for i, text := range texts {
-		named[i] = name.annotate(text)
+		annotated[i] = name.annotate(text)
 	}
-	return named
+	return annotated
 }
 
 // ofSubject returns the name of the node that an event is about, or "" if the event is not about a node.

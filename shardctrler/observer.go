@@ -16,8 +16,8 @@ type Observer struct {
 	c     *Controller
 	nodes map[raft.NodeID]*nodeGroups
 
-	// m is the map that the last status was based on.
-	m        *shardmap.Map
+	// lastMap is the map that the last status was based on.
+	lastMap  *shardmap.Map
 	shards   map[raft.GroupID]uint64
 	answered []raft.NodeID
 	cache    map[uint64]cachedStatus
@@ -60,12 +60,12 @@ func (o *Observer) GetStatus(ctx context.Context, r *flotillav1.GetStatusRequest
 // collect asks all nodes for what has changed.
 func (o *Observer) collect(ctx context.Context, m *shardmap.Map, r *flotillav1.GetStatusRequest) []report {
 	return o.c.collectEach(ctx, m, func(node raft.NodeID) *flotillav1.GetNodeReportRequest {
-		q := reportRequest(r)
-		q.GroupsAfter = new(uint64)
+		request := reportRequest(r)
+		request.GroupsAfter = new(uint64)
 		if known := o.nodes[node]; known != nil {
-			*q.GroupsAfter = known.revision
+			*request.GroupsAfter = known.revision
 		}
-		return q
+		return request
 	})
 }
 
@@ -116,20 +116,20 @@ func (o *Observer) combine(m *shardmap.Map, reports []report, changed map[uint64
 			answered = append(answered, r.node)
 		}
 	}
-	all := m != o.m || !slices.Equal(answered, o.answered)
-	if !all && len(changed) == 0 {
+	rebuildAll := m != o.lastMap || !slices.Equal(answered, o.answered)
+	if !rebuildAll && len(changed) == 0 {
 		return o.statuses
 	}
-	if m != o.m {
+	if m != o.lastMap {
 		maps.DeleteFunc(o.nodes, func(id raft.NodeID, _ *nodeGroups) bool { _, exists := m.Node(id); return !exists })
-		o.m, o.shards = m, shardCounts(m)
+		o.lastMap, o.shards = m, shardCounts(m)
 		o.statuses = make([]*flotillav1.GroupStatus, len(m.Groups))
 	} else {
 		o.statuses = slices.Clone(o.statuses)
 	}
 	o.answered = answered
 	for i := range m.Groups {
-		if all || changed[uint64(m.Groups[i].ID)] {
+		if rebuildAll || changed[uint64(m.Groups[i].ID)] {
 			o.statuses[i] = o.statusOf(&m.Groups[i])
 		}
 	}
@@ -148,9 +148,9 @@ func (o *Observer) statusOf(g *shardmap.Group) *flotillav1.GroupStatus {
 			reported = s
 		}
 	}
-	before := o.cache[uint64(g.ID)]
-	if reported != nil && reported == before.reported && before.status.Shards == o.shards[g.ID] {
-		return before.status
+	cached := o.cache[uint64(g.ID)]
+	if reported != nil && reported == cached.reported && cached.status.Shards == o.shards[g.ID] {
+		return cached.status
 	}
 	var status *flotillav1.GroupStatus
 	if reported == nil {

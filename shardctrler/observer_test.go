@@ -22,7 +22,7 @@ func TestObserverSeesTheSame(t *testing.T) {
 		waitSettled(t, f, 5*time.Second, 3, 8, 16, 3)
 		o := nodes[2].controller().Observe()
 		var last *flotillav1.ClusterStatus
-		same := func(when string) {
+		checkSame := func(when string) {
 			t.Helper()
 			// Wait until all cached results have expired.
 			time.Sleep(readyPauseMax)
@@ -39,16 +39,16 @@ func TestObserverSeesTheSame(t *testing.T) {
 			}
 			last = got
 		}
-		same("at first")
+		checkSame("at first")
 		before := last.Groups
-		same("again")
+		checkSame("again")
 		if &before[0] != &last.Groups[0] {
 			t.Error("nothing has changed, and there is a new list")
 		}
 		if err := nodes[0].Transfer(3, raft.ReplicaID(1+f.leaderOf(3)%3)); err != nil {
 			t.Fatal(err)
 		}
-		same("after a transfer")
+		checkSame("after a transfer")
 		changed := 0
 		for i, g := range last.Groups {
 			if g != before[i] {
@@ -58,27 +58,27 @@ func TestObserverSeesTheSame(t *testing.T) {
 		if changed != 1 {
 			t.Errorf("got %d changed groups after a transfer, want 1", changed)
 		}
-		to := last.Groups[slices.IndexFunc(last.Groups, func(g *flotillav1.GroupStatus) bool {
+		targetGroup := last.Groups[slices.IndexFunc(last.Groups, func(g *flotillav1.GroupStatus) bool {
 			return g.Id > 1 && g.Id != uint64(nodes[0].controller().Maps().Current().Shards[3].Group)
 		})].Id
-		if _, err := nodes[0].controller().MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: 3, ToGroup: to}); err != nil {
+		if _, err := nodes[0].controller().MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: 3, ToGroup: targetGroup}); err != nil {
 			t.Fatal(err)
 		}
-		same("after a move")
+		checkSame("after a move")
 		f.mu.Lock()
-		f.stuck = true
+		f.stallMoves = true
 		f.mu.Unlock()
-		if _, err := nodes[0].controller().MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: 4, ToGroup: to}); err != nil {
+		if _, err := nodes[0].controller().MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: 4, ToGroup: targetGroup}); err != nil {
 			t.Fatal(err)
 		}
-		same("during a move")
+		checkSame("during a move")
 		if len(last.Moves) != 1 || last.Moves[0].BytesDone != 5 {
 			t.Errorf("the moves under way are %v", last.Moves)
 		}
 		nodes[1].crash()
-		same("without a node")
+		checkSame("without a node")
 		nodes[1].start()
-		same("with the node again")
+		checkSame("with the node again")
 	})
 }
 
@@ -93,7 +93,7 @@ func TestObserverOfMixedReleases(t *testing.T) {
 		report *flotillav1.NodeReport
 		want   []uint64
 	}{
-		{"a part of what the observer never had", &flotillav1.NodeReport{Partial: true, Revision: 7, Groups: []*flotillav1.GroupStatus{status(2, 1)}, Left: []uint64{3}}, []uint64{2}},
+		{"changes to a report that the observer never had", &flotillav1.NodeReport{Partial: true, Revision: 7, Groups: []*flotillav1.GroupStatus{status(2, 1)}, Left: []uint64{3}}, []uint64{2}},
 		{"all groups", &flotillav1.NodeReport{Groups: []*flotillav1.GroupStatus{status(2, 1), status(3, 1)}}, []uint64{2, 3}},
 		{"all groups again", &flotillav1.NodeReport{Groups: []*flotillav1.GroupStatus{status(3, 1), status(4, 1)}}, []uint64{3, 4}},
 		{"all groups of a newer release", &flotillav1.NodeReport{Revision: 9, Groups: []*flotillav1.GroupStatus{status(4, 1), status(5, 1)}}, []uint64{4, 5}},

@@ -10,18 +10,20 @@ import (
 )
 
 const (
-	// slotKept is how long an overtaken order keeps its slot for its next attempt. If its sender is gone, other
+	// slotRetention is how long an overtaken order keeps its slot for its next attempt. If its sender is gone, other
 	// orders on the same subject are delayed by this long.
-	slotKept = time.Second
+	slotRetention = time.Second
 	// slotsMax limits the queue. Further orders bypass it: they neither wait nor make others wait.
 	slotsMax = 4_096
 )
 
-// orderQueue makes the leader decide orders with overlapping subjects first come, first served. An overtaken order
-// keeps its slot while its sender retries with a new number. Otherwise a stream of orders on single users could
-// starve an order on all users.
+// orderQueue makes the leader decide orders with overlapping subjects first come, first served. An order is
+// overtaken if another order on its subject has taken effect since it got its number. It then keeps its slot while
+// its sender retries with a new number. Otherwise a stream of orders on single users could starve an order on all
+// users.
 //
-// The queue is only about fairness, so it is not replicated. The receipts decide what may take effect.
+// The queue is only about fairness, so it is not replicated. The receipts (the stored outcomes of orders) decide
+// what may take effect.
 type orderQueue struct {
 	// mu guards slots and their timers.
 	mu    sync.Mutex
@@ -42,24 +44,24 @@ type orderSlot struct {
 func (q *orderQueue) join(id uint64, subject string) *orderSlot {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for _, p := range q.slots {
-		if p.id == id {
-			if p.expiry != nil {
-				p.expiry.Stop()
+	for _, slot := range q.slots {
+		if slot.id == id {
+			if slot.expiry != nil {
+				slot.expiry.Stop()
 			}
-			return p
+			return slot
 		}
 	}
-	p := &orderSlot{id: id, subject: subject, gone: make(chan struct{})}
+	slot := &orderSlot{id: id, subject: subject, gone: make(chan struct{})}
 	if len(q.slots) < slotsMax {
-		q.slots = append(q.slots, p)
+		q.slots = append(q.slots, slot)
 	}
-	return p
+	return slot
 }
 
-// await waits until no earlier order in the queue can overtake the order in slot p.
-func (q *orderQueue) await(ctx context.Context, p *orderSlot) error {
-	for earlier := q.before(p); earlier != nil; earlier = q.before(p) {
+// await waits until no earlier order in the queue can overtake the order in the given slot.
+func (q *orderQueue) await(ctx context.Context, slot *orderSlot) error {
+	for earlier := q.predecessor(slot); earlier != nil; earlier = q.predecessor(slot) {
 		select {
 		case <-earlier.gone:
 		case <-ctx.Done():
@@ -69,12 +71,12 @@ func (q *orderQueue) await(ctx context.Context, p *orderSlot) error {
 	return nil
 }
 
-// before returns the last slot before p with an overlapping subject, or nil.
-func (q *orderQueue) before(p *orderSlot) *orderSlot {
+// predecessor returns the last slot before the given one with an overlapping subject, or nil.
+func (q *orderQueue) predecessor(slot *orderSlot) *orderSlot {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for i := slices.Index(q.slots, p) - 1; i >= 0; i-- {
-		if topology.Overlap(q.slots[i].subject, p.subject) {
+	for i := slices.Index(q.slots, slot) - 1; i >= 0; i-- {
+		if topology.Overlap(q.slots[i].subject, slot.subject) {
 			return q.slots[i]
 		}
 	}
@@ -82,18 +84,18 @@ func (q *orderQueue) before(p *orderSlot) *orderSlot {
 }
 
 // leave ends an attempt.
-func (q *orderQueue) leave(p *orderSlot, overtaken bool) {
+func (q *orderQueue) leave(slot *orderSlot, overtaken bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if p.expiry != nil {
-		p.expiry.Stop()
+	if slot.expiry != nil {
+		slot.expiry.Stop()
 	}
-	switch i := slices.Index(q.slots, p); {
+	switch i := slices.Index(q.slots, slot); {
 	case i < 0:
 	case overtaken:
-		p.expiry = time.AfterFunc(slotKept, func() { q.leave(p, false) })
+		slot.expiry = time.AfterFunc(slotRetention, func() { q.leave(slot, false) })
 	default:
 		q.slots = slices.Delete(q.slots, i, i+1)
-		close(p.gone)
+		close(slot.gone)
 	}
 }

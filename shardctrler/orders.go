@@ -10,11 +10,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// Every call that changes the config group for an operator goes through send at the node that gets it, and through
-// decide at the leader. Package internal/base/orders describes the protocol.
+// Every call that changes the config group for an operator goes through the function send at the node that gets it,
+// and through the function decide at the leader. Package internal/base/orders describes the protocol.
 
-// send attempts an order until it is decided. If the call already has a stamp, the caller does the retrying, and
-// send makes a single attempt.
+// send attempts an order until it is decided. If the call already has a stamp (the order's ID and number), the
+// caller does the retrying, and send makes a single attempt.
 func send[A any](ctx context.Context, attempt func(context.Context) (A, error)) (A, error) {
 	if _, stamped := orders.Of(ctx); stamped {
 		return attempt(ctx)
@@ -37,7 +37,7 @@ type order struct {
 	// command builds the command from the latest state, or refuses the request. It returns nil if there is nothing
 	// to change.
 	command func(*topology.State) (topology.Command, error)
-	// note returns the value of topology.Outcome.Note. It is called after command, and may be nil.
+	// note returns the value of topology.Outcome.Note. It is called after the function command, and may be nil.
 	note func() []byte
 }
 
@@ -46,8 +46,8 @@ func plainOrder(subject string, command topology.Command) order {
 	return order{subject: subject, command: func(*topology.State) (topology.Command, error) { return command, nil }}
 }
 
-// These are the subjects of orders. Orders on users and orders on the layout do not overtake each other, so a
-// program that constantly creates users does not delay a drain.
+// These are the subjects of orders. Orders on users and orders on the layout do not overtake each other, so an
+// application that constantly creates users does not delay a drain.
 const (
 	// subjectUsers covers all users, and whether their rights are enforced.
 	subjectUsers = "users/"
@@ -67,7 +67,7 @@ func subjectOf(parent, kind string, name any) string {
 // decide executes an order unless it has already taken effect. It returns the outcome and a state that includes the
 // order. It returns errElsewhere if this node does not lead the config group.
 func (c *Controller) decide(ctx context.Context, o order) (topology.Outcome, *topology.State, error) {
-	at, leads := c.leads()
+	lead, leads := c.leads()
 	if !leads {
 		return topology.Outcome{}, nil, errElsewhere
 	}
@@ -83,15 +83,15 @@ func (c *Controller) decide(ctx context.Context, o order) (topology.Outcome, *to
 	if err != nil {
 		return topology.Outcome{}, nil, err
 	}
-	carryOut := c.decideOnce
+	decideFunc := c.decideOnce
 	if !s.Has(protocol.Level4) {
-		carryOut = c.decideWithoutReceipt
+		decideFunc = c.decideWithoutReceipt
 	}
-	outcome, err := carryOut(ctx, s, o)
+	outcome, err := decideFunc(ctx, s, o)
 	if errors.As(err, &overtaken) {
 		err = orders.Overtaken(overtaken.Latest)
 	}
-	return outcome, at.machine.State(), err
+	return outcome, lead.machine.State(), err
 }
 
 func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order) (topology.Outcome, error) {
@@ -100,11 +100,11 @@ func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order)
 		return topology.Outcome{}, &topology.OvertakenError{Latest: s.LastReceipt()}
 	}
 	once := topology.Once{ID: stamp.ID, After: stamp.After, Subject: o.subject}
-	switch done, err := s.CheckOnce(once); {
+	switch outcome, err := s.CheckOnce(once); {
 	case err != nil:
 		return topology.Outcome{}, err
-	case done != nil:
-		return *done, nil
+	case outcome != nil:
+		return *outcome, nil
 	}
 	command, refusal := o.command(s)
 	switch {
@@ -122,7 +122,8 @@ func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order)
 	return topology.OutcomeOf(answer), err
 }
 
-// decideWithoutReceipt replaces decideOnce below feature level 4, where the config group keeps no receipts.
+// decideWithoutReceipt replaces decideOnce below feature level 4, where the config group keeps no receipts (stored
+// outcomes of orders).
 func (c *Controller) decideWithoutReceipt(ctx context.Context, s *topology.State, o order) (topology.Outcome, error) {
 	for {
 		command, err := o.command(s)

@@ -71,7 +71,7 @@ func TestAForgottenOrderIsNotTriedAgain(t *testing.T) {
 func TestNarrowOrdersDoNotStarveAWideOne(t *testing.T) {
 	const roundTrip = 50 * time.Millisecond
 	atLeader(t, func(t *testing.T, c *Controller) {
-		give := func(subject string, delay time.Duration) (attempts int, err error) {
+		sendOrder := func(subject string, delay time.Duration) (attempts int, err error) {
 			_, err = send(t.Context(), func(ctx context.Context) (any, error) {
 				attempts++
 				time.Sleep(delay)
@@ -80,20 +80,20 @@ func TestNarrowOrdersDoNotStarveAWideOne(t *testing.T) {
 			})
 			return attempts, err
 		}
-		stream, stop := context.WithCancel(t.Context())
+		streamCtx, stop := context.WithCancel(t.Context())
 		var senders sync.WaitGroup
 		for i := range 3 {
 			senders.Go(func() {
-				for stream.Err() == nil {
+				for streamCtx.Err() == nil {
 					began := time.Now()
-					_, err := give(subjectOf(subjectUsers, "user", i), roundTrip/10)
+					_, err := sendOrder(subjectOf(subjectUsers, "user", i), roundTrip/10)
 					if err != nil || time.Since(began) > 2*roundTrip {
 						t.Errorf("a narrow order took %v: %v", time.Since(began), err)
 					}
 				}
 			})
 		}
-		if attempts, err := give(subjectUsers, roundTrip); err != nil || attempts > 3 {
+		if attempts, err := sendOrder(subjectUsers, roundTrip); err != nil || attempts > 3 {
 			t.Errorf("after %d attempts: %v", attempts, err)
 		}
 		stop()
@@ -106,7 +106,7 @@ func TestAnAbandonedPlaceDelaysOnlyItsSubjectAndBriefly(t *testing.T) {
 		var q orderQueue
 		q.leave(q.join(1, subjectUsers), true)
 		began := time.Now()
-		ended, cancel := context.WithCancel(t.Context())
+		canceledCtx, cancel := context.WithCancel(t.Context())
 		cancel()
 		for i, test := range []struct {
 			ctx     context.Context
@@ -114,7 +114,7 @@ func TestAnAbandonedPlaceDelaysOnlyItsSubjectAndBriefly(t *testing.T) {
 			want    string
 		}{
 			{t.Context(), subjectLayout, "0s <nil>"},
-			{ended, subjectUsers, fmt.Sprint("0s ", context.Canceled)},
+			{canceledCtx, subjectUsers, fmt.Sprint("0s ", context.Canceled)},
 			{t.Context(), subjectOf(subjectUsers, "user", "a"), "1s <nil>"},
 		} {
 			p := q.join(uint64(2+i), test.subject)

@@ -22,9 +22,9 @@ func TestAReportIsAwaitedWhileItsNodeIsHeard(t *testing.T) {
 				t.Errorf("a node that is heard for %v gets %v, want %v", heardFor, took, want)
 			}
 		}
-		caller, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+		callerCtx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
-		ctx, cancel := reportContext(caller, func() bool { return true })
+		ctx, cancel := reportContext(callerCtx, func() bool { return true })
 		defer cancel()
 		began := time.Now()
 		<-ctx.Done()
@@ -37,7 +37,7 @@ func TestAReportIsAwaitedWhileItsNodeIsHeard(t *testing.T) {
 func TestAttemptsAtASlowNodeGetMoreTime(t *testing.T) {
 	var a attempt
 	now := time.Unix(1_000, 0)
-	try := func(what string, takes time.Duration, alive bool, want time.Duration) {
+	checkNextTimeout := func(what string, takes time.Duration, alive bool, want time.Duration) {
 		t.Helper()
 		now = now.Add(min(takes, a.begin(now, 2, nil).Timeout))
 		a.adjustTimeout(TurnInput{Now: now, Self: 1, Alive: func(raft.NodeID) bool { return alive }})
@@ -45,11 +45,11 @@ func TestAttemptsAtASlowNodeGetMoreTime(t *testing.T) {
 			t.Errorf("after %s the next attempt gets %v, want %v", what, got, want)
 		}
 	}
-	try("a timeout", time.Hour, true, 4*time.Second)
-	try("a slow answer", 3*time.Second, true, 4*time.Second)
-	try("a second timeout", time.Hour, true, 8*time.Second)
-	try("a third", time.Hour, true, 16*time.Second)
-	try("a fourth", time.Hour, true, 16*time.Second)
-	try("a quick answer", time.Millisecond, true, 2*time.Second)
-	try("a timeout at a dead node", time.Hour, false, 2*time.Second)
+	checkNextTimeout("a timeout", time.Hour, true, 4*time.Second)
+	checkNextTimeout("a slow answer", 3*time.Second, true, 4*time.Second)
+	checkNextTimeout("a second timeout", time.Hour, true, 8*time.Second)
+	checkNextTimeout("a third", time.Hour, true, 16*time.Second)
+	checkNextTimeout("a fourth", time.Hour, true, 16*time.Second)
+	checkNextTimeout("a quick answer", time.Millisecond, true, 2*time.Second)
+	checkNextTimeout("a timeout at a dead node", time.Hour, false, 2*time.Second)
 }

@@ -24,7 +24,7 @@ type Reconciler struct {
 	// heard records when each node last responded.
 	heard   map[raft.NodeID]time.Time
 	leaders map[raft.GroupID]leadership
-	// holds records the time before which a group's leadership must not be transferred.
+	// holds maps each group to the time before which its leadership must not be transferred.
 	holds    map[raft.GroupID]time.Time
 	learners map[raft.ReplicaKey]learnerProgress
 	// overloadedSince records when each overloaded group became overloaded.
@@ -34,7 +34,8 @@ type Reconciler struct {
 	// lastMoved is when a shard was last moving or a config was last created.
 	lastMoved time.Time
 
-	// hot records when each group was last hot. Entries expire after topology.CoolFor.
+	// hot records when each group last had a high load (topology.ObservedGroup.Hot). Entries expire after
+	// topology.CoolFor.
 	hot        map[raft.GroupID]time.Time
 	capacities capacities
 	steadiness steadiness
@@ -149,17 +150,17 @@ const lostShardsPrefix = "an operator: shards "
 func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
 	var waits []string
 	for _, o := range s.Operations {
-		last := "sent"
+		lastResponse := "sent"
 		if a := r.attempts[o.ID]; a != nil && a.last != "" {
-			last = a.last
+			lastResponse = a.last
 		}
 		id, _ := o.Group()
 		waits = append(waits, fmt.Sprintf("operation %d (%s of group %d, %v old): %s", o.ID, o.Body.Kind(), id,
-			now.Sub(time.UnixMilli(o.At)).Round(time.Second), last))
+			now.Sub(time.UnixMilli(o.At)).Round(time.Second), lastResponse))
 	}
-	for _, u := range s.Doubts {
-		if _, more := s.Unreported(u.Group); u.Settled && !more {
-			waits = append(waits, lostShardsPrefix+fmt.Sprintf("%v of group %d are lost; `flotilla shard remake` creates them again without keys", u.Missing, u.Group))
+	for _, doubt := range s.Doubts {
+		if _, hasUnreported := s.Unreported(doubt.Group); doubt.Settled && !hasUnreported {
+			waits = append(waits, lostShardsPrefix+fmt.Sprintf("%v of group %d are lost; `flotilla shard remake` creates them again without keys", doubt.Missing, doubt.Group))
 		}
 	}
 	for _, m := range s.MovesUnderWay() {

@@ -16,14 +16,14 @@ type damageRecord struct {
 	term raft.Term
 	// since is when the damage was first reported.
 	since time.Time
-	// received is the most bytes that any snapshot has delivered, and grew is when that number last rose. So
+	// received is the most bytes that any snapshot has delivered, and grewAt is when that number last rose. So
 	// attempts that keep failing at the same point, as on a full disk, do not count as progress.
 	received int64
-	grew     time.Time
+	grewAt   time.Time
 }
 
-// markUnrepaired sets how long damaged members have waited for a repair. It also carries their damage across an
-// election, until they have caught up with the new leader.
+// markUnrepaired sets how long damaged members have waited for a repair. A new leader does not know yet which
+// members are damaged. So after an election, they stay marked as damaged until they have caught up with it.
 func (r *Reconciler) markUnrepaired(in TurnInput, groups []topology.ObservedGroup) {
 	copies := reportedCopies(in.Reports)
 	for _, g := range groups {
@@ -44,11 +44,11 @@ func (r *Reconciler) markUnrepaired(in TurnInput, groups []topology.ObservedGrou
 				d.since = in.Now
 			}
 			if received := copies[key].received; received > d.received {
-				d.received, d.grew = received, in.Now
+				d.received, d.grewAt = received, in.Now
 			}
 			r.damaged[key] = d
 			m.Damaged = true
-			if in.Now.Sub(d.grew) >= learnerTimeout {
+			if in.Now.Sub(d.grewAt) >= learnerTimeout {
 				m.Unrepaired = in.Now.Sub(d.since)
 			}
 		}

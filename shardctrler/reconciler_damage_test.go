@@ -10,7 +10,7 @@ import (
 )
 
 func TestHowLongAReplicaIsUnrepaired(t *testing.T) {
-	const whole = -1
+	const notDamaged = -1
 	r, began := NewReconciler(), time.Now()
 	state := &topology.State{Groups: []topology.Group{{ID: 2, Members: []shardmap.Member{{Replica: 1, Node: 1}}}}}
 	for minute, step := range []struct {
@@ -23,11 +23,11 @@ func TestHowLongAReplicaIsUnrepaired(t *testing.T) {
 		{"no repair", 1, 0, 0, true, 1},
 		{"a snapshot arrives", 1, 0, 500, true, 0},
 		{"the next attempt gets no further", 1, 0, 400, true, 3},
-		{"a new leader has no answer yet", 2, 1000, 0, false, 4},
-		{"it has one", 2, 0, 0, true, 5},
-		{"repaired, but behind", 2, 1000, 0, false, whole},
+		{"a new leader has not heard from the replica yet", 2, 1000, 0, false, 4},
+		{"the new leader learns of the damage", 2, 0, 0, true, 5},
+		{"repaired, but behind", 2, 1000, 0, false, notDamaged},
 		{"new damage", 2, 0, 0, true, 0},
-		{"repaired during an election", 3, 0, 0, false, whole},
+		{"repaired during an election", 3, 0, 0, false, notDamaged},
 	} {
 		in := TurnInput{Now: began.Add(time.Duration(minute) * time.Minute), State: state, Reports: []*flotillav1.NodeReport{{
 			Groups: []*flotillav1.GroupStatus{{Id: 2, Term: step.term,
@@ -35,7 +35,7 @@ func TestHowLongAReplicaIsUnrepaired(t *testing.T) {
 			Snapshots: []*flotillav1.SnapshotProgress{{Group: 2, ReplicaId: 1, ReceivedBytes: step.received}},
 		}}}
 		m := r.observe(in).Groups[1].Members[0]
-		if m.Damaged != (step.wantMinutes != whole) || m.Unrepaired != max(0, step.wantMinutes)*time.Minute {
+		if m.Damaged != (step.wantMinutes != notDamaged) || m.Unrepaired != max(0, step.wantMinutes)*time.Minute {
 			t.Errorf("%s: %+v", step.what, m)
 		}
 	}

@@ -29,8 +29,8 @@ type learnerProgress struct {
 	restarts int
 	// began is when the learner was first seen.
 	began time.Time
-	// at is when the learner last made progress.
-	at time.Time
+	// progressAt is when the learner last made progress.
+	progressAt time.Time
 }
 
 // snapshotReport is what the nodes report about the snapshot for a learner.
@@ -39,27 +39,27 @@ type snapshotReport struct {
 	queued   bool
 }
 
-// after returns the progress after a report. Waiting for other copies counts as progress too.
-func (l learnerProgress) after(now time.Time, lag int64, c snapshotReport) learnerProgress {
+// updated returns the progress after a report. Waiting for other copies counts as progress too.
+func (l learnerProgress) updated(now time.Time, lag int64, c snapshotReport) learnerProgress {
 	if c.received > 0 && c.received < l.received && l.restarts < restartsMax {
 		l.received = 0
 		l.restarts++
 	}
-	closer := lag >= 0 && (lag < l.lag || l.lag < 0 || lag <= topology.LearnerLagMax)
-	if closer || c.queued || c.received > l.received {
-		l.lag, l.received, l.at = lag, max(l.received, c.received), now
+	isCloser := lag >= 0 && (lag < l.lag || l.lag < 0 || lag <= topology.LearnerLagMax)
+	if isCloser || c.queued || c.received > l.received {
+		l.lag, l.received, l.progressAt = lag, max(l.received, c.received), now
 	}
 	return l
 }
 
 func (l learnerProgress) stalled(now time.Time) bool {
-	return now.Sub(l.at) >= min(max(learnerTimeout, l.at.Sub(l.began)/10), learnerTimeoutMax)
+	return now.Sub(l.progressAt) >= min(max(learnerTimeout, l.progressAt.Sub(l.began)/10), learnerTimeoutMax)
 }
 
 // markStalled marks the learners that have made no progress for a long time.
 func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup, reports []*flotillav1.NodeReport) {
 	copies := reportedCopies(reports)
-	seen := make(map[raft.ReplicaKey]learnerProgress)
+	current := make(map[raft.ReplicaKey]learnerProgress)
 	for _, g := range groups {
 		for i, m := range g.Members {
 			if !m.Learner {
@@ -68,13 +68,13 @@ func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup,
 			key := raft.ReplicaKey{Group: g.ID, Replica: m.Replica}
 			l, known := r.learners[key]
 			if !known {
-				l = learnerProgress{lag: m.Lag, began: now, at: now}
+				l = learnerProgress{lag: m.Lag, began: now, progressAt: now}
 			}
-			seen[key] = l.after(now, m.Lag, copies[key])
-			g.Members[i].Stalled = seen[key].stalled(now)
+			current[key] = l.updated(now, m.Lag, copies[key])
+			g.Members[i].Stalled = current[key].stalled(now)
 		}
 	}
-	r.learners = seen
+	r.learners = current
 }
 
 // reportedCopies merges the reports of senders and receivers. The receivers count the bytes, because a snapshot

@@ -14,8 +14,8 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 	const never = -1
 	type progress = flotillav1.SnapshotProgress
 	for name, c := range map[string]struct {
-		at     func(second int64) (lag int64, p *progress)
-		stalls int64
+		reportAt func(second int64) (lag int64, p *progress)
+		stallsAt int64
 	}{
 		"nothing happens":       {func(s int64) (int64, *progress) { return 1000 + s, nil }, 60},
 		"a copy of hours":       {func(s int64) (int64, *progress) { return 1000 + s, &progress{ReceivedBytes: s / 50} }, never},
@@ -28,7 +28,7 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 		"a long copy that stops": {func(s int64) (int64, *progress) {
 			return 1000 + s, &progress{ReceivedBytes: min(s, 3000)}
 		}, 3300},
-		"the log after a copy, longer than that before it": {func(s int64) (int64, *progress) {
+		"the lag shrinks after a copy, but stays above the initial lag": {func(s int64) (int64, *progress) {
 			if s < 500 {
 				return 1000 + 100*s, &progress{ReceivedBytes: s}
 			}
@@ -36,9 +36,9 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 		}, never},
 	} {
 		var r Reconciler
-		stalls := int64(never)
-		for s := int64(0); s < 10_000 && stalls == never; s++ {
-			lag, p := c.at(s)
+		stallsAt := int64(never)
+		for s := int64(0); s < 10_000 && stallsAt == never; s++ {
+			lag, p := c.reportAt(s)
 			// This snapshot is for another learner.
 			report := &flotillav1.NodeReport{Snapshots: []*progress{{Group: 2, ReplicaId: 5, Queued: true}}}
 			if p != nil {
@@ -48,11 +48,11 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 			groups := []topology.ObservedGroup{{ID: 2, Members: []topology.ObservedMember{{Member: shardmap.Member{Replica: 4, Learner: true}, Lag: lag}}}}
 			r.markStalled(time.Unix(s, 0), groups, []*flotillav1.NodeReport{nil, report})
 			if groups[0].Members[0].Stalled {
-				stalls = s
+				stallsAt = s
 			}
 		}
-		if stalls != c.stalls {
-			t.Errorf("%s: stalled after %d s, want %d", name, stalls, c.stalls)
+		if stallsAt != c.stallsAt {
+			t.Errorf("%s: stalled after %d s, want %d", name, stallsAt, c.stallsAt)
 		}
 	}
 }

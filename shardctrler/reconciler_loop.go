@@ -21,11 +21,11 @@ const (
 	observeOften = 100 * time.Millisecond
 	// turnEvery is the interval between turns if nothing happens.
 	turnEvery = time.Second
-	// turnRestMax limits the pause after a turn, however long the turn took.
-	turnRestMax = 200 * time.Millisecond
+	// turnPauseMax limits the pause after a turn, however long the turn took.
+	turnPauseMax = 200 * time.Millisecond
 	// After calmAfter without events, turns become less frequent.
 	calmAfter = 10 * time.Second
-	// calmDelayPerGroup is then added to the interval for each group, because a turn over thousands of groups is
+	// calmDelayPerGroup is then added to the interval once for each group, because a turn over thousands of groups is
 	// slow.
 	calmDelayPerGroup = 6 * time.Millisecond
 	// catchUpCheck is the polling interval while the config group's own membership is changing.
@@ -39,13 +39,13 @@ const (
 func (c *Controller) reconcile(ctx context.Context) {
 	for ctx.Err() == nil {
 		viewChanged := c.News()
-		at, leads := c.leads()
+		lead, leads := c.leads()
 		if !leads || c.stopping.Load() {
 			c.setWaits(nil, topology.Notes{}, nil)
 			sleep(ctx, turnEvery, viewChanged)
 			continue
 		}
-		l := &reconcilerLoop{leading: at, c: c, reconciler: NewReconciler()}
+		l := &reconcilerLoop{leading: lead, c: c, reconciler: NewReconciler()}
 		l.run(ctx)
 	}
 }
@@ -74,7 +74,7 @@ type reconcilerLoop struct {
 	calls    sync.WaitGroup
 	progress progressWatch
 
-	answered signal
+	responded signal
 	// mu guards the fields below.
 	mu      sync.Mutex
 	results []SendResult
@@ -98,17 +98,17 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 	}
 	l.c.logger.Info("leading the config group", "term", l.term)
 	for ctx.Err() == nil {
-		changed, viewChanged, answered := l.machine.Changed(), l.c.News(), l.answered.wait()
+		changed, viewChanged, answered := l.machine.Changed(), l.c.News(), l.responded.wait()
 		config, hosted := l.host.Status(raft.ConfigGroup)
-		if at, leads := l.c.leads(); !leads || at != l.leading || !hosted || l.c.stopping.Load() {
+		if lead, leads := l.c.leads(); !leads || lead != l.leading || !hosted || l.c.stopping.Load() {
 			return
 		}
 		wait := turnEvery
 		if state := l.machine.State(); state.Initialised() {
 			wait = l.reconcile(ctx, state, config)
 		}
-		if since := time.Since(l.awaitingSince); since < observeEvery {
-			wait = min(wait, time.Millisecond+since/4)
+		if waited := time.Since(l.awaitingSince); waited < observeEvery {
+			wait = min(wait, time.Millisecond+waited/4)
 		}
 		sleep(ctx, wait, changed, viewChanged, answered)
 	}
@@ -122,13 +122,13 @@ func (l *reconcilerLoop) catchUp(ctx context.Context) error {
 	if err := l.host.Barrier(ctx); err != nil {
 		return err
 	}
-	s, now := l.machine.State(), l.c.identity().ClusterID
-	if !s.Initialised() || s.ClusterID == now {
+	s, clusterID := l.machine.State(), l.c.identity().ClusterID
+	if !s.Initialised() || s.ClusterID == clusterID {
 		return nil
 	}
-	err := fmt.Errorf("%w: the config group belongs to %s, this node to %s", topology.ErrOtherCluster, s.ClusterID, now)
+	err := fmt.Errorf("%w: the config group belongs to %s, this node to %s", topology.ErrOtherCluster, s.ClusterID, clusterID)
 	if slices.Contains(l.c.options.Before, s.ClusterID) {
-		_, err = l.c.propose(ctx, topology.TakeOver{ClusterID: now, From: s.ClusterID, Floor: l.c.options.Floor})
+		_, err = l.c.propose(ctx, topology.TakeOver{ClusterID: clusterID, From: s.ClusterID, Floor: l.c.options.Floor})
 	}
 	if err != nil {
 		l.c.logger.Warn("cannot continue the recovered config group yet", "error", err)
@@ -136,8 +136,8 @@ func (l *reconcilerLoop) catchUp(ctx context.Context) error {
 	return err
 }
 
-// reconcile runs a turn, unless nothing has happened since the last one. It returns how long to wait for a change,
-// or 0 if the turn has changed the state and another may be needed.
+// reconcile runs a turn, unless nothing has happened since the last one. It returns how long to wait for a change, or 0
+// if the turn has changed the state and another turn may be needed.
 func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, config GroupStatus) time.Duration {
 	now := time.Now()
 	if l.awaitsFirstNodes(now, state) {
@@ -161,7 +161,7 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 		l.send(ctx, s)
 	}
 	// Pause for as long as the turn took, so that the next turn can handle the responses of many groups.
-	sleep(ctx, min(time.Since(now), turnRestMax))
+	sleep(ctx, min(time.Since(now), turnPauseMax))
 	if len(out.Commands) > 0 {
 		if l.propose(ctx, out.Commands) {
 			return 0
@@ -245,7 +245,7 @@ func (l *reconcilerLoop) propose(ctx context.Context, commands []topology.Comman
 	return err == nil
 }
 
-// send makes one attempt in a goroutine. The reconciler has at most sendsMax at once.
+// send makes one attempt in a goroutine. The reconciler has at most sendsMax attempts running at once.
 func (l *reconcilerLoop) send(ctx context.Context, s Send) {
 	l.calls.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, s.Timeout)
@@ -254,22 +254,22 @@ func (l *reconcilerLoop) send(ctx context.Context, s Send) {
 		l.mu.Lock()
 		l.results = append(l.results, result)
 		l.mu.Unlock()
-		l.answered.fire()
+		l.responded.fire()
 	})
 }
 
 // askReports asks all nodes for reports in the background, if it is time.
 func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *topology.State) {
-	every := observeEvery + l.calmDelay(now, state)
+	interval := observeEvery + l.calmDelay(now, state)
 	if state.MembershipsChanging() {
-		every = observeOften + time.Duration(len(state.Groups))*calmDelayPerGroup/40
+		interval = observeOften + time.Duration(len(state.Groups))*calmDelayPerGroup/40
 	}
 	if l.awaitsReport(now, state) {
-		every = min(every, time.Millisecond+now.Sub(l.awaitingSince)/2)
+		interval = min(interval, time.Millisecond+now.Sub(l.awaitingSince)/2)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.asking || now.Sub(l.askedAt) < every {
+	if l.asking || now.Sub(l.askedAt) < interval {
 		return
 	}
 	l.asking, l.askedAt = true, now
@@ -280,7 +280,7 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 		l.mu.Lock()
 		l.reports, l.asking, l.reported = reports, false, true
 		l.mu.Unlock()
-		l.answered.fire()
+		l.responded.fire()
 		l.measureProgress(ctx, receivedReports(reports))
 	})
 }
@@ -288,30 +288,30 @@ func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *t
 // awaitsReport reports whether a node has just come up and has not reported its disk and cores yet. The planner
 // balances nothing without that report, so the node is asked at once, and then again with a backoff.
 func (l *reconcilerLoop) awaitsReport(now time.Time, state *topology.State) bool {
-	var unknown []raft.NodeID
+	var unreported []raft.NodeID
 	for _, n := range state.Nodes {
 		if n.State == shardmap.NodeUp && !l.reconciler.capacities.knows(n.ID) {
-			unknown = append(unknown, n.ID)
+			unreported = append(unreported, n.ID)
 		}
 	}
 	switch {
-	case len(unknown) == 0:
+	case len(unreported) == 0:
 		l.awaitingSince = time.Time{}
 	case l.awaitingSince.IsZero():
 		l.awaitingSince = now
 	}
 	if now.Sub(l.awaitingSince) >= observeEvery {
-		unknown = nil
+		unreported = nil
 	}
-	l.c.setAwaited(unknown)
-	return len(unknown) > 0
+	l.c.setAwaited(unreported)
+	return len(unreported) > 0
 }
 
 // setAwaited records the nodes whose first reports the planner waits for.
 func (c *Controller) setAwaited(nodes []raft.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.awaited = nodes
+	c.awaitedNodes = nodes
 }
 
 // awaitedReports describes the first reports that the planner is waiting for, so that the status does not show an
@@ -319,7 +319,7 @@ func (c *Controller) setAwaited(nodes []raft.NodeID) {
 // those are reported as a separate problem.
 func (c *Controller) awaitedReports() (waits []string) {
 	c.mu.Lock()
-	nodes := c.awaited
+	nodes := c.awaitedNodes
 	c.mu.Unlock()
 	for _, id := range nodes {
 		if c.options.Alive(id) || !hasReplicas(c.maps.Current(), id) {
@@ -343,13 +343,13 @@ func (c *Controller) executeAt(ctx context.Context, node raft.NodeID, request *f
 	if node == c.self() {
 		return c.Execute(ctx, request)
 	}
-	last := error(&NotLeaderError{Group: raft.GroupID(request.Group)})
+	lastErr := error(&NotLeaderError{Group: raft.GroupID(request.Group)})
 	for _, conn := range c.Conns(node) {
 		answer, err := flotillav1.NewClusterClient(conn).Execute(ctx, request)
 		if err == nil {
 			return answer, nil
 		}
-		last = err
+		lastErr = err
 	}
-	return nil, last
+	return nil, lastErr
 }

@@ -14,8 +14,9 @@ import (
 const (
 	// aliveFor is how long a silent node still counts as alive.
 	aliveFor = 2 * time.Second
-	// newLeaderRest is how long a new leader keeps its leadership: there may be more elections, or a node may be stopping.
-	// It is longer than observeEvery, so that the preferred node has reported whether it is ready.
+	// newLeaderRest is how long the planner leaves a new leader alone, because there may be more elections, or a
+	// node may be stopping. It is longer than observeEvery, so that the preferred node has reported whether it is
+	// ready.
 	newLeaderRest = 3 * time.Second
 )
 

@@ -24,22 +24,22 @@ func probationCommands(in TurnInput) []topology.Command {
 				Cause: f.GetCause(), Severe: f.GetSevere()})
 		}
 		node := raft.NodeID(report.GetNodeId())
-		if fresh := in.State.NewFailures(node, reported); len(fresh) > 0 {
-			commands = append(commands, topology.ReportFailures{Node: node, Failures: fresh})
+		if newFailures := in.State.NewFailures(node, reported); len(newFailures) > 0 {
+			commands = append(commands, topology.ReportFailures{Node: node, Failures: newFailures})
 		}
 	}
 	return commands
 }
 
-// absenceMargin is how long a process must have been running before an absence for the absence to count. A restart
-// is noticed with a delay, and its silence must not be blamed on the new process.
+// absenceMargin is how long before an absence the node's process must have started. Otherwise the absence does not
+// count. A restart is noticed with a delay, and its silence must not be blamed on the new process.
 const absenceMargin = 10 * time.Second
 
 // absenceCommands returns the commands that record the return of nodes that were down although their process kept
 // running. A node that has restarted reports its own crash.
 func (r *Reconciler) absenceCommands(in TurnInput) (commands []topology.Command) {
 	for _, n := range in.State.Nodes {
-		since, absent := r.absent[n.ID]
+		silentSince, absent := r.absent[n.ID]
 		if !absent && n.State != shardmap.NodeDown {
 			continue
 		}
@@ -51,7 +51,7 @@ func (r *Reconciler) absenceCommands(in TurnInput) (commands []topology.Command)
 		case i >= 0 && n.State != shardmap.NodeDown:
 			delete(r.absent, n.ID)
 			uptime := time.Duration(in.Reports[i].GetUptimeMs()) * time.Millisecond
-			if in.State.Has(protocol.Level5) && uptime > in.Now.Sub(since)+absenceMargin {
+			if in.State.Has(protocol.Level5) && uptime > in.Now.Sub(silentSince)+absenceMargin {
 				commands = append(commands, topology.ReportAbsence{Node: n.ID})
 			}
 		}

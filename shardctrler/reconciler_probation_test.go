@@ -13,9 +13,9 @@ import (
 func TestProbationCommands(t *testing.T) {
 	r := newRun(t, 3, 16, 3, 2)
 	reports := []*flotillav1.NodeReport{{NodeId: 2, Failures: []*flotillav1.NodeFailure{{Number: 1}, {Number: 2}, {Number: 3}}}}
-	expect := func(when string, later time.Duration, want int) {
+	expect := func(when string, elapsed time.Duration, want int) {
 		t.Helper()
-		commands := probationCommands(TurnInput{Now: time.UnixMilli(r.state.Time).Add(later), State: r.state, Reports: reports})
+		commands := probationCommands(TurnInput{Now: time.UnixMilli(r.state.Time).Add(elapsed), State: r.state, Reports: reports})
 		if len(commands) != want {
 			t.Fatalf("%s: %+v, want %d commands", when, commands, want)
 		}

@@ -14,12 +14,13 @@ import (
 const (
 	// progressKept is how long a former leader reports its progress, so that the next one can continue from there.
 	progressKept = 10 * time.Second
-	// The next forecast is made after forecastEvery, and forecastRest times as long as the last one took. In a large
-	// cluster it takes seconds.
+	// The time between two forecasts is forecastEvery plus forecastRest times the duration of the last forecast. In a
+	// large cluster, a forecast takes seconds.
 	forecastEvery   = 5 * time.Second
 	forecastRest    = 20
 	forecastTimeout = 20 * time.Second
-	// forecastKept is how long foreseen copies count while none runs. It is longer than the planner's pauses.
+	// forecastKept is how long the copies of a forecast still count while no copy is running. It is longer than the
+	// planner's pauses.
 	forecastKept = 45 * time.Second
 )
 
@@ -30,10 +31,10 @@ type publishedProgress struct {
 	term raft.Term
 }
 
-// progressWatch measures the progress of copies during one term. The planner orders only a few copies at a time, so the
-// rest comes from a dry run. Nothing is decided from it.
+// progressWatch measures the progress of copies during one term. The planner orders only a few copies at a time, so a
+// dry run of the planner forecasts the rest. The result is only displayed, and no decision depends on it.
 type progressWatch struct {
-	// busy is set by the goroutine that may use the other fields.
+	// busy works as a lock: only the goroutine that has set it may use the other fields.
 	busy  atomic.Bool
 	meter copyMeter
 	// sizes has the last reported size of each group. It is nil before the first measurement.

@@ -15,7 +15,8 @@ import (
 // sendsMax limits the operations and moves that are being sent at a time. The others wait.
 const sendsMax = 128
 
-// Send is one attempt at an operation or a move. The caller delivers Request to CarryOut on the node To.
+// Send is one attempt at an operation or a move. The caller delivers its Request to the node in the field To,
+// which passes it to CarryOut.
 type Send struct {
 	To      raft.NodeID
 	Request *flotillav1.ExecuteRequest
@@ -34,7 +35,7 @@ type attempt struct {
 	// began is when this node first saw the operation or move.
 	began   time.Time
 	running bool
-	// sent and to are the time and the destination of the last request.
+	// The fields sent and to are the time and the destination of the last request.
 	sent time.Time
 	to   raft.NodeID
 	// doublings is how many times sendTimeout has been doubled.
@@ -44,16 +45,16 @@ type attempt struct {
 	notBefore time.Time
 	// target is where to send next. If it is 0, nextNode chooses.
 	target raft.NodeID
-	// tried counts the members that nextNode has tried.
-	tried int
+	// membersTried counts the members that nextNode has tried.
+	membersTried int
 	// last is the text of the last response or error.
 	last string
 	// progress is used only for moves.
 	progress moveProgress
 }
 
-// send adds the attempts that are due to out. A move is sent repeatedly, until the leader of its target reports
-// that it has ended.
+// send fills out.Sends with the attempts that are due. A move is sent repeatedly, until the leader of its target
+// reports that it has ended.
 func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput) {
 	running := 0
 	for _, a := range r.attempts {
@@ -66,7 +67,7 @@ func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput)
 		if running < sendsMax && a.isDue(in.Now) {
 			running++
 			to := raft.NodeID(0)
-			if b, recovers := o.Body.(topology.Recover); recovers {
+			if b, isRecover := o.Body.(topology.Recover); isRecover {
 				// The group has no leader to send to.
 				to = b.Node
 			} else {
@@ -148,18 +149,18 @@ func (a *attempt) nextNode(s *topology.State, seen topology.Observed, id raft.Gr
 		a.target = 0
 		return to
 	}
-	var reported raft.NodeID
+	var reportedLeader raft.NodeID
 	byID := func(g topology.ObservedGroup, id raft.GroupID) int { return cmp.Compare(g.ID, id) }
 	if i, ok := slices.BinarySearchFunc(seen.Groups, id, byID); ok {
-		reported = seen.Groups[i].Leader
+		reportedLeader = seen.Groups[i].Leader
 	}
 	g, _ := s.Group(id)
-	order := (&shardmap.Group{Members: g.Members, Preferred: g.Preferred}).LikelyLeaders(reported)
-	if len(order) == 0 {
+	candidates := (&shardmap.Group{Members: g.Members, Preferred: g.Preferred}).LikelyLeaders(reportedLeader)
+	if len(candidates) == 0 {
 		return 0
 	}
-	a.tried++
-	return order[(a.tried-1)%len(order)]
+	a.membersTried++
+	return candidates[(a.membersTried-1)%len(candidates)]
 }
 
 // operationRequest encodes an operation.
@@ -187,15 +188,16 @@ func operationRequest(s *topology.State, o topology.Operation) *flotillav1.Execu
 	return r
 }
 
-// settleOrder encodes the Settle request for a group whose shards are in doubt.
+// settleOrder encodes the Settle request for a group whose shards are in doubt after a recovery. The request tells
+// the group which copy of each shard counts.
 func settleOrder(s *topology.State, group raft.GroupID) *flotillav1.Settle {
-	table, anew := s.SettleTable(group)
+	table, remade := s.SettleTable(group)
 	order := &flotillav1.Settle{LostAfter: s.Lost.Moves.After, LostThrough: s.Lost.Moves.Through}
-	for _, at := range table {
-		order.Groups = append(order.Groups, uint64(at.Group))
-		order.Generations = append(order.Generations, uint64(at.Generation))
+	for _, assignment := range table {
+		order.Groups = append(order.Groups, uint64(assignment.Group))
+		order.Generations = append(order.Generations, uint64(assignment.Generation))
 	}
-	for _, shard := range anew {
+	for _, shard := range remade {
 		order.Anew = append(order.Anew, uint64(shard))
 	}
 	return order

@@ -37,11 +37,11 @@ func (c *capacities) describe(s *topology.State, reports []*flotillav1.NodeRepor
 	for _, r := range reports {
 		c.nodes[raft.NodeID(r.NodeId)] = hardware{uint64(r.Cores), uint64(r.Millicores), topology.Disk{Free: r.DiskFree, Total: r.DiskTotal, Reserve: r.DiskReserve}}
 	}
-	sharing := nodesOnHosts(s)
+	nodesOnHost := nodesOnHosts(s)
 	for i := range o.Nodes {
 		n := &o.Nodes[i]
 		if h := c.nodes[n.ID]; h.cores > 0 {
-			n.Cores, n.Disk = max(1, h.cores/max(1, sharing[n.ID])), h.disk
+			n.Cores, n.Disk = max(1, h.cores/max(1, nodesOnHost[n.ID])), h.disk
 			n.Millicores = h.millicores
 		}
 	}
@@ -64,24 +64,24 @@ func nodesOnHosts(s *topology.State) map[raft.NodeID]uint64 {
 			hosts[host] = append(hosts[host], n.ID)
 		}
 	}
-	sharing := make(map[raft.NodeID]uint64, len(s.Nodes))
+	nodesOnHost := make(map[raft.NodeID]uint64, len(s.Nodes))
 	for nodes := range maps.Values(hosts) {
 		for _, id := range nodes {
-			sharing[id] = uint64(len(nodes))
+			nodesOnHost[id] = uint64(len(nodes))
 		}
 	}
-	return sharing
+	return nodesOnHost
 }
 
 // observedSize converts the reported size of a group, which may be nil.
 func observedSize(w *flotillav1.GroupSize) topology.GroupSize {
-	size, rest := topology.GroupSize{Known: w.GetShards() > 0}, w.GetBytes()
+	size, usualBytes := topology.GroupSize{Known: w.GetShards() > 0}, w.GetBytes()
 	for _, u := range w.GetUnusual() {
 		size.Unusual = append(size.Unusual, topology.ShardSize{Shard: shardmap.ShardID(u.Shard), Bytes: u.Bytes})
-		rest -= min(rest, u.Bytes)
+		usualBytes -= min(usualBytes, u.Bytes)
 	}
 	if unusual := uint64(len(size.Unusual)); w.GetShards() > unusual {
-		size.Usual = rest / (w.GetShards() - unusual)
+		size.Usual = usualBytes / (w.GetShards() - unusual)
 	}
 	return size
 }
@@ -93,6 +93,7 @@ type steadiness struct {
 	since time.Time
 }
 
+// at records the current set of nodes, and returns for how long it has been unchanged.
 func (m *steadiness) at(now time.Time, s *topology.State) time.Duration {
 	var nodes []raft.NodeID
 	for _, n := range s.Nodes {

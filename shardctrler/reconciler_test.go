@@ -32,19 +32,19 @@ func pendingBirths(t *testing.T) *run {
 	return r
 }
 
-// input returns the input of a turn in which the cluster looks like seen. Nodes that seen omits have just become
-// silent.
-func (r *run) input(reconciler *Reconciler, now time.Time, seen topology.Observed) TurnInput {
+// input returns the input of a turn in which the cluster looks as observed. Nodes that the observation omits have
+// just become silent.
+func (r *run) input(reconciler *Reconciler, now time.Time, observed topology.Observed) TurnInput {
 	in := TurnInput{Now: now, State: r.state, Alive: func(id raft.NodeID) bool {
-		return slices.ContainsFunc(seen.Nodes, func(n topology.ObservedNode) bool { return n.ID == id && n.Alive })
+		return slices.ContainsFunc(observed.Nodes, func(n topology.ObservedNode) bool { return n.ID == id && n.Alive })
 	}}
 	for _, n := range r.state.Nodes {
 		reconciler.heard[n.ID] = now.Add(-aliveFor)
 	}
-	for _, n := range seen.Nodes {
+	for _, n := range observed.Nodes {
 		in.Reports = append(in.Reports, &flotillav1.NodeReport{NodeId: uint64(n.ID), Ready: n.Ready})
 	}
-	for _, g := range seen.Groups {
+	for _, g := range observed.Groups {
 		st := GroupStatus{Group: g.ID, Leader: raft.Member{Node: g.Leader}, Term: g.Term, Unsettled: g.Joint,
 			Membership: raft.Membership{Epoch: g.Epoch}, Lag: make(map[raft.ReplicaID]int64)}
 		for _, m := range g.Members {
@@ -64,9 +64,9 @@ func (r *run) input(reconciler *Reconciler, now time.Time, seen topology.Observe
 	return in
 }
 
-// turn runs a turn in which the cluster looks like seen.
-func (r *run) turn(reconciler *Reconciler, now time.Time, seen topology.Observed, results ...SendResult) TurnOutput {
-	in := r.input(reconciler, now, seen)
+// turn runs a turn of the reconciler in which the cluster looks as observed.
+func (r *run) turn(reconciler *Reconciler, now time.Time, observed topology.Observed, results ...SendResult) TurnOutput {
+	in := r.input(reconciler, now, observed)
 	in.Results = results
 	return reconciler.Turn(in)
 }
@@ -75,8 +75,8 @@ func TestReconcilerSendsUntilAccepted(t *testing.T) {
 	run := pendingBirths(t)
 	r := NewReconciler()
 	now := time.Unix(1_000, 0)
-	quiet := topology.Observed{}
-	out := run.turn(r, now, quiet)
+	noReports := topology.Observed{}
+	out := run.turn(r, now, noReports)
 	if len(out.Sends) != 2 || len(out.Commands) != 0 {
 		t.Fatalf("first turn %+v", out)
 	}
@@ -87,44 +87,44 @@ func TestReconcilerSendsUntilAccepted(t *testing.T) {
 		t.Errorf("sent to %d with %d shards, preferred is %d", sent.To, len(shards), g.Preferred)
 	}
 	// An operation is not sent again while an attempt is running.
-	if out = run.turn(r, now.Add(time.Hour), quiet); len(out.Sends) != 0 {
+	if out = run.turn(r, now.Add(time.Hour), noReports); len(out.Sends) != 0 {
 		t.Fatalf("sent twice: %+v", out.Sends)
 	}
 	// A response that names the leader causes an immediate retry there.
-	out = run.turn(r, now, quiet, SendResult{Operation: id, Leader: 7, Detail: "not here"})
+	out = run.turn(r, now, noReports, SendResult{Operation: id, Leader: 7, Detail: "not here"})
 	if len(out.Sends) != 1 || out.Sends[0].To != 7 {
 		t.Fatalf("after a hint %+v", out.Sends)
 	}
 	// Other failures back off, and set the time of the next turn.
-	out = run.turn(r, now, quiet, SendResult{Operation: id, Detail: "nobody"})
+	out = run.turn(r, now, noReports, SendResult{Operation: id, Detail: "nobody"})
 	if len(out.Sends) != 0 || !out.Next.After(now) || out.Next.Sub(now) > sendBackoffQuick {
 		t.Fatalf("after a failure %+v", out)
 	}
 	// A leader hint causes an immediate retry.
-	in := run.input(r, now, quiet)
+	in := run.input(r, now, noReports)
 	in.Hints = []LeaderHint{{Group: g.ID, Node: 3}}
 	out = r.Turn(in)
 	if len(out.Sends) != 1 || out.Sends[0].To != 3 {
 		t.Fatalf("after the leader appeared %+v", out)
 	}
-	out = run.turn(r, now, quiet, SendResult{Operation: id, Accepted: true, Detail: "born"})
+	out = run.turn(r, now, noReports, SendResult{Operation: id, Accepted: true, Detail: "born"})
 	if len(out.Commands) != 1 || out.Commands[0] != (topology.Finish{Operation: id, Done: true, Detail: "born"}) {
 		t.Fatalf("accepted %+v", out.Commands)
 	}
 	// If the Finish is lost, the operation is sent again, but only after resendAfter.
-	if out = run.turn(r, now, quiet); len(out.Sends) != 0 {
+	if out = run.turn(r, now, noReports); len(out.Sends) != 0 {
 		t.Fatalf("at once: %+v", out.Sends)
 	}
-	if out = run.turn(r, now.Add(resendAfter), quiet); len(out.Sends) != 1 {
+	if out = run.turn(r, now.Add(resendAfter), noReports); len(out.Sends) != 1 {
 		t.Fatalf("later: %+v", out.Sends)
 	}
 	// A new reconciler remembers nothing, and sends all operations.
-	if out = run.turn(NewReconciler(), now, quiet); len(out.Sends) != 2 {
+	if out = run.turn(NewReconciler(), now, noReports); len(out.Sends) != 2 {
 		t.Fatalf("another leader sends %+v", out.Sends)
 	}
 	// An operation that has ended is forgotten, and a late response to it is ignored.
 	run.apply(t, topology.Finish{Operation: id, Done: true})
-	out = run.turn(r, now, quiet, SendResult{Operation: id, Accepted: true})
+	out = run.turn(r, now, noReports, SendResult{Operation: id, Accepted: true})
 	if len(out.Commands) != 0 || r.attempts[id] != nil {
 		t.Fatalf("after the end %+v", out)
 	}
@@ -230,9 +230,9 @@ func TestWhatMayBeUndoneIsNotObserved(t *testing.T) {
 	for _, unsettled := range []bool{true, false} {
 		st := GroupStatus{Group: 2, IsLeader: true, Leader: raft.Member{Replica: 1, Node: 1}, Term: 1, Unsettled: unsettled,
 			Membership: raft.Membership{Epoch: 9, Voters: []raft.Member{{Replica: 1, Node: 1}}}}
-		seen := observedGroup(groupReport(st, true))
-		if news := topology.Observations(r.state, topology.Observed{Groups: []topology.ObservedGroup{seen}}); (len(news) == 0) != unsettled {
-			t.Errorf("unsettled %v: observed %+v", unsettled, news)
+		observed := observedGroup(groupReport(st, true))
+		if commands := topology.Observations(r.state, topology.Observed{Groups: []topology.ObservedGroup{observed}}); (len(commands) == 0) != unsettled {
+			t.Errorf("unsettled %v: observed %+v", unsettled, commands)
 		}
 	}
 }
@@ -240,10 +240,10 @@ func TestWhatMayBeUndoneIsNotObserved(t *testing.T) {
 // The target of a move skips the comparison with the source only if the source may have been rolled back to before
 // the move. The loss of another shard of the source is no reason to skip it.
 func TestOnlyASourceInDoubtExcusesFromComparing(t *testing.T) {
-	for _, u := range []topology.Doubt{{Group: 2}, {Group: 2, Settled: true, Missing: []shardmap.ShardID{9}}, {Group: 3}} {
-		s := &topology.State{Doubts: []topology.Doubt{u}}
-		if lost := importRequest(s, topology.Move{ID: 1, From: 2, To: 4}).GetImportShard().GetSourceLost(); lost != (u.Group == 2 && !u.Settled) {
-			t.Errorf("with %+v the source counts as lost: %v", u, lost)
+	for _, doubt := range []topology.Doubt{{Group: 2}, {Group: 2, Settled: true, Missing: []shardmap.ShardID{9}}, {Group: 3}} {
+		s := &topology.State{Doubts: []topology.Doubt{doubt}}
+		if lost := importRequest(s, topology.Move{ID: 1, From: 2, To: 4}).GetImportShard().GetSourceLost(); lost != (doubt.Group == 2 && !doubt.Settled) {
+			t.Errorf("with %+v the source counts as lost: %v", doubt, lost)
 		}
 	}
 }

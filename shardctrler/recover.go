@@ -17,7 +17,7 @@ import (
 )
 
 // Only an operator can recover a group that has permanently lost its majority. The group then continues from one
-// replica. The config group decides which, so no two replicas can continue separately. The lost replicas are no
+// replica. The config group chooses that replica, so no two replicas can continue separately. The lost replicas are no
 // longer members: if their nodes come back, they delete them.
 
 // carryOutRecover carries out a Recover on the node of the replica.
@@ -34,7 +34,7 @@ func carryOutRecover(groups Groups, st GroupStatus, r *flotillav1.Recover) *flot
 
 // recoverGroup handles a request to recover a group on the leader of the config group. In a dry run it only reports
 // which replica it would use.
-func (c *Controller) recoverGroup(ctx context.Context, r *flotillav1.RecoverGroup, dry bool) (
+func (c *Controller) recoverGroup(ctx context.Context, r *flotillav1.RecoverGroup, dryRun bool) (
 	*flotillav1.ChangeClusterResponse, error) {
 	w := new(flotillav1.ChangeClusterResponse)
 	choose := func(s *topology.State) (_ topology.Command, err error) {
@@ -45,7 +45,7 @@ func (c *Controller) recoverGroup(ctx context.Context, r *flotillav1.RecoverGrou
 		}
 		return command, err
 	}
-	if dry {
+	if dryRun {
 		s, err := c.ledState(ctx)
 		if err == nil {
 			_, err = choose(s)
@@ -72,32 +72,32 @@ func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotil
 		// CheckRecover returns the reason for the refusal.
 		return nil, command, s.CheckRecover(command)
 	}
-	found := &flotillav1.Recovery{Group: r.GetGroup()}
+	recovery := &flotillav1.Recovery{Group: r.GetGroup()}
 	var silent []raft.NodeID
 	for _, m := range g.Members {
 		i := slices.IndexFunc(reports, func(n *flotillav1.NodeReport) bool { return raft.NodeID(n.GetNodeId()) == m.Node })
 		switch {
 		case i >= 0 && reports[i].GetReplica().GetReplicaId() == uint64(m.Replica):
-			found.Replicas = append(found.Replicas, reports[i].GetReplica())
+			recovery.Replicas = append(recovery.Replicas, reports[i].GetReplica())
 		case i >= 0:
 			// The node has lost the replica's log.
 		case s.IsUp(m.Node):
 			silent = append(silent, m.Node)
 		default:
-			found.LostNodes = append(found.LostNodes, uint64(m.Node))
+			recovery.LostNodes = append(recovery.LostNodes, uint64(m.Node))
 		}
 	}
-	slices.Sort(found.LostNodes)
-	slices.SortFunc(found.Replicas, func(a, b *flotillav1.LocalReplica) int { return cmp.Compare(a.GetNodeId(), b.GetNodeId()) })
+	slices.Sort(recovery.LostNodes)
+	slices.SortFunc(recovery.Replicas, func(a, b *flotillav1.LocalReplica) int { return cmp.Compare(a.GetNodeId(), b.GetNodeId()) })
 	for _, m := range s.Moves {
 		if m.Active() && (m.From == g.ID || m.To == g.ID) {
-			found.Moving = append(found.Moving, uint64(m.Shard))
+			recovery.Moving = append(recovery.Moving, uint64(m.Shard))
 		}
 	}
-	if err := checkRecoveryNeeded(found.Replicas, command, silent); err != nil && (command.Node == 0 || !hasHalted(s.Map(), g.ID, reports)) {
+	if err := checkRecoveryNeeded(recovery.Replicas, command, silent); err != nil && (command.Node == 0 || !hasHalted(s.Map(), g.ID, reports)) {
 		return nil, command, err
 	}
-	chosen, err := chooseReplica(found.Replicas, command)
+	chosen, err := chooseReplica(recovery.Replicas, command)
 	if err != nil {
 		return nil, command, err
 	}
@@ -106,12 +106,12 @@ func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotil
 			"so the group cannot continue from it: see \"flotilla group recover --help\"", chosen.GetNodeId(), command.Group)
 	}
 	command.Node, command.Replica = raft.NodeID(chosen.GetNodeId()), raft.ReplicaID(chosen.GetReplicaId())
-	found.Node = chosen.GetNodeId()
-	return found, command, nil
+	recovery.Node = chosen.GetNodeId()
+	return recovery, command, nil
 }
 
-// checkRecoveryNeeded refuses a recovery that is unnecessary, or that could miss a better replica. silent are the
-// nodes that are up but did not report.
+// checkRecoveryNeeded refuses a recovery that is unnecessary, or that could miss a better replica. The argument silent
+// lists the nodes that are up but did not report.
 func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.RecoverGroup, silent []raft.NodeID) error {
 	if len(remaining) == 0 {
 		return topology.Stalef("no running node has a replica of group %d: start a node that has one. If all are lost, run \"flotilla group remove %d\", and then \"flotilla shard remake\" for each of its shards", c.Group, c.Group)
@@ -119,16 +119,16 @@ func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.Recove
 	if isBeyondRepair(remaining) {
 		return nil
 	}
-	verdict := "the group needs no recovery"
+	advice := "the group needs no recovery"
 	if !slices.ContainsFunc(remaining, func(l *flotillav1.LocalReplica) bool { return !l.GetDamaged() }) {
-		verdict = "a recovery is only for a lost majority. For the damaged replicas, run \"flotilla verify\""
+		advice = "a recovery is only for a lost majority. For the damaged replicas, run \"flotilla verify\""
 	}
 	canVote := make(map[uint64]bool)
-	for _, l := range remaining {
-		if l.GetLeads() {
-			return topology.Stalef("node %d leads group %d: %s", l.GetNodeId(), c.Group, verdict)
+	for _, replica := range remaining {
+		if replica.GetLeads() {
+			return topology.Stalef("node %d leads group %d: %s", replica.GetNodeId(), c.Group, advice)
 		}
-		canVote[l.GetReplicaId()] = !l.GetSuspect()
+		canVote[replica.GetReplicaId()] = !replica.GetSuspect()
 	}
 	majority := func(voters []uint64) (up int, hasMajority bool) {
 		for _, id := range voters {
@@ -140,8 +140,8 @@ func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.Recove
 	}
 	latest := slices.MaxFunc(remaining, func(a, b *flotillav1.LocalReplica) int { return cmp.Compare(a.GetEpoch(), b.GetEpoch()) })
 	up, hasMajority := majority(latest.GetVoters())
-	if _, outgoing := majority(latest.GetOutgoing()); hasMajority && (outgoing || len(latest.GetOutgoing()) == 0) {
-		return topology.Stalef("group %d has a majority, %d of %d voters are up: %s", c.Group, up, len(latest.GetVoters()), verdict)
+	if _, hasOutgoingMajority := majority(latest.GetOutgoing()); hasMajority && (hasOutgoingMajority || len(latest.GetOutgoing()) == 0) {
+		return topology.Stalef("group %d has a majority, %d of %d voters are up: %s", c.Group, up, len(latest.GetVoters()), advice)
 	}
 	if len(silent) > 0 && c.Node == 0 {
 		return topology.Stalef("nodes %v did not report their replicas of group %d: if they have just failed, try again in a few seconds, or name the node to recover from with --from", silent, c.Group)
@@ -154,13 +154,13 @@ func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.Recove
 func isBeyondRepair(remaining []*flotillav1.LocalReplica) bool {
 	return slices.ContainsFunc(remaining, func(l *flotillav1.LocalReplica) bool {
 		alone := slices.Equal(l.GetVoters(), []uint64{l.GetReplicaId()}) && len(l.GetOutgoing()) == 0
-		later := func(o *flotillav1.LocalReplica) bool { return o.GetEpoch() > l.GetEpoch() }
-		return l.GetDamaged() && alone && !slices.ContainsFunc(remaining, later)
+		hasLaterEpoch := func(o *flotillav1.LocalReplica) bool { return o.GetEpoch() > l.GetEpoch() }
+		return l.GetDamaged() && alone && !slices.ContainsFunc(remaining, hasLaterEpoch)
 	})
 }
 
 // hasHalted reports whether a group cannot be repaired, and at most one of its voters still applies entries.
-// Without that one, the others cannot serve clients, although they are a majority.
+// The other voters are a majority, but they have halted, so they cannot serve clients without that one.
 func hasHalted(m *shardmap.Map, group raft.GroupID, reports []*flotillav1.NodeReport) bool {
 	var damaged []*flotillav1.DamagedReplica
 	for _, r := range reports {
@@ -168,7 +168,7 @@ func hasHalted(m *shardmap.Map, group raft.GroupID, reports []*flotillav1.NodeRe
 	}
 	voters := votersIfAllDamaged(m, group, damaged)
 	reason, _ := lossOf(voters)
-	return reason != "" && len(applying(voters)) <= 1
+	return reason != "" && len(notHalted(voters)) <= 1
 }
 
 // chooseReplica returns the replica on the node that the operator has named, or else the replica with the best log.

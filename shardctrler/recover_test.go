@@ -40,7 +40,9 @@ func TestWhatAGroupIsRecoveredFrom(t *testing.T) {
 		return &flotillav1.NodeReport{NodeId: node, Replica: l}
 	}
 	// Node 2 has lost its log.
-	none := &flotillav1.NodeReport{NodeId: 2}
+	withoutLog := &flotillav1.NodeReport{NodeId: 2}
+	// damagedBeside returns a damaged replica whose log ends at index 10, and an intact one whose log ends at
+	// the given index.
 	damagedBeside := func(last uint64) []*flotillav1.NodeReport {
 		return []*flotillav1.NodeReport{report(1, &local{LastIndex: 10, Damaged: true}), report(2, &local{LastIndex: last})}
 	}
@@ -53,32 +55,32 @@ func TestWhatAGroupIsRecoveredFrom(t *testing.T) {
 	}{
 		{"a later term", []*flotillav1.NodeReport{report(1, &local{LastTerm: 3, LastIndex: 50}), report(2, &local{LastTerm: 4, LastIndex: 10})}, 0, 2, ""},
 		{"a longer log", []*flotillav1.NodeReport{report(2, &local{LastTerm: 4, LastIndex: 10}), report(1, &local{LastTerm: 4, LastIndex: 11})}, 0, 1, ""},
-		{"a whole log", []*flotillav1.NodeReport{report(1, &local{LastTerm: 9, Suspect: true}), report(2, &local{LastTerm: 4})}, 0, 2, ""},
+		{"a log that has lost no entries", []*flotillav1.NodeReport{report(1, &local{LastTerm: 9, Suspect: true}), report(2, &local{LastTerm: 4})}, 0, 2, ""},
 		{"a voter", []*flotillav1.NodeReport{report(1, &local{LastTerm: 9, Voters: []uint64{2, 3, 4, 5}}), report(2, &local{LastTerm: 4})}, 0, 2, ""},
 		{"the operator's choice", []*flotillav1.NodeReport{report(1, &local{LastTerm: 9}), report(2, &local{LastTerm: 4})}, 2, 2, ""},
-		{"the last, though it was cut", []*flotillav1.NodeReport{none, report(1, &local{Voters: []uint64{1}, Suspect: true})}, 0, 1, ""},
-		{"whole data, if the logs are equal", damagedBeside(10), 0, 2, ""},
-		{"whole data with the longer log", damagedBeside(11), 0, 2, ""},
-		{"whole data with the shorter log", damagedBeside(9), 0, 0, "--from"},
-		{"whole data with the shorter log, if the operator says so", damagedBeside(9), 2, 2, ""},
-		{"damaged data, if there is no other", []*flotillav1.NodeReport{report(1, &local{Damaged: true}), none}, 0, 0, "--from"},
-		{"damaged data, if the operator says so", []*flotillav1.NodeReport{report(1, &local{Damaged: true}), none}, 1, 1, ""},
-		{"an unreadable membership", []*flotillav1.NodeReport{report(1, &local{Damaged: true, Voters: []uint64{}}), none}, 1, 0, "membership"},
-		{"a damaged one leads", []*flotillav1.NodeReport{report(1, &local{Damaged: true, Leads: true}), none}, 0, 0, "flotilla verify"},
+		{"the last replica, although its log was cut", []*flotillav1.NodeReport{withoutLog, report(1, &local{Voters: []uint64{1}, Suspect: true})}, 0, 1, ""},
+		{"intact data, if the logs are equal", damagedBeside(10), 0, 2, ""},
+		{"intact data with the longer log", damagedBeside(11), 0, 2, ""},
+		{"intact data with the shorter log", damagedBeside(9), 0, 0, "--from"},
+		{"intact data with the shorter log, if the operator says so", damagedBeside(9), 2, 2, ""},
+		{"damaged data, if there is no other", []*flotillav1.NodeReport{report(1, &local{Damaged: true}), withoutLog}, 0, 0, "--from"},
+		{"damaged data, if the operator says so", []*flotillav1.NodeReport{report(1, &local{Damaged: true}), withoutLog}, 1, 1, ""},
+		{"an unreadable membership", []*flotillav1.NodeReport{report(1, &local{Damaged: true, Voters: []uint64{}}), withoutLog}, 1, 0, "membership"},
+		{"a damaged one leads", []*flotillav1.NodeReport{report(1, &local{Damaged: true, Leads: true}), withoutLog}, 0, 0, "flotilla verify"},
 		{"nobody", nil, 0, 0, "no running node"},
-		{"one leads", []*flotillav1.NodeReport{report(1, &local{Leads: true}), none}, 0, 0, "needs no recovery"},
+		{"one leads", []*flotillav1.NodeReport{report(1, &local{Leads: true}), withoutLog}, 0, 0, "needs no recovery"},
 		{"a majority", []*flotillav1.NodeReport{report(1, &local{Voters: []uint64{1, 2, 3}}), report(2, &local{Voters: []uint64{1, 2, 3}})}, 0, 0, "needs no recovery"},
-		{"a majority of the old ones only", []*flotillav1.NodeReport{report(1, &local{Epoch: 4, Voters: []uint64{4, 5, 6}, Outgoing: []uint64{1, 2, 3}}), report(2, &local{Epoch: 3, Voters: []uint64{1, 2, 3}})}, 0, 2, ""},
+		{"a majority of the outgoing voters only", []*flotillav1.NodeReport{report(1, &local{Epoch: 4, Voters: []uint64{4, 5, 6}, Outgoing: []uint64{1, 2, 3}}), report(2, &local{Epoch: 3, Voters: []uint64{1, 2, 3}})}, 0, 2, ""},
 		{"one does not answer", []*flotillav1.NodeReport{report(1, &local{})}, 0, 0, "did not report"},
-		{"one does not answer, and need not", []*flotillav1.NodeReport{report(1, &local{})}, 1, 1, ""},
-		{"a chosen node without a replica", []*flotillav1.NodeReport{report(1, &local{}), none}, 2, 0, "choose a node that"},
+		{"one does not answer, but the operator has chosen a node", []*flotillav1.NodeReport{report(1, &local{})}, 1, 1, ""},
+		{"a chosen node without a replica", []*flotillav1.NodeReport{report(1, &local{}), withoutLog}, 2, 0, "choose a node that"},
 	} {
-		found, command, err := planRecovery(r.state, x.reports, &flotillav1.RecoverGroup{Group: 2, Node: x.from})
+		recovery, command, err := planRecovery(r.state, x.reports, &flotillav1.RecoverGroup{Group: 2, Node: x.from})
 		switch {
 		case x.refused != "" && (err == nil || !strings.Contains(err.Error(), x.refused)):
-			t.Errorf("%s: %v, %v", x.name, found, err)
-		case x.refused == "" && (err != nil || found.Node != x.node || uint64(command.Node) != x.node || uint64(command.Replica) != x.node):
-			t.Errorf("%s: %v, %+v, %v", x.name, found, command, err)
+			t.Errorf("%s: %v, %v", x.name, recovery, err)
+		case x.refused == "" && (err != nil || recovery.Node != x.node || uint64(command.Node) != x.node || uint64(command.Replica) != x.node):
+			t.Errorf("%s: %v, %+v, %v", x.name, recovery, command, err)
 		}
 	}
 }

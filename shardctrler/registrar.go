@@ -26,9 +26,9 @@ const (
 type registrar struct {
 	// next is the index of the address to try next.
 	next int
-	// failed counts consecutive failures.
-	failed  int
-	refusal string
+	// failures counts consecutive failures.
+	failures int
+	refusal  string
 }
 
 // nextAddr returns the address to try now, or "" if none is known.
@@ -39,22 +39,22 @@ func (r *registrar) nextAddr(addrs []string) string {
 	return addrs[r.next%len(addrs)]
 }
 
-// failure records a failed attempt and returns how long to wait before the next. Even a refusal is retried, though
+// recordFailure records a failed attempt and returns how long to wait before the next. Even a refusal is retried, though
 // slowly, because an operator may remove its cause.
-func (r *registrar) failure(err error, addrs int) time.Duration {
+func (r *registrar) recordFailure(err error, addrCount int) time.Duration {
 	r.next++
-	r.failed++
+	r.failures++
 	r.refusal = ""
 	if isRefusal(err) {
 		r.refusal = status.Convert(err).Message()
 		return registerBackoffMax
 	}
-	if addrs > 0 && r.failed%addrs != 0 {
+	if addrCount > 0 && r.failures%addrCount != 0 {
 		return 0
 	}
-	rounds := r.failed
-	if addrs > 0 {
-		rounds = r.failed / addrs
+	rounds := r.failures
+	if addrCount > 0 {
+		rounds = r.failures / addrCount
 	}
 	return backoff.Backoff{First: registerBackoffMin, Most: registerBackoffMax}.Wait(rounds)
 }
@@ -81,9 +81,9 @@ func (c *Controller) register(ctx context.Context) {
 		if err == nil {
 			return
 		}
-		wait := freshCheck
+		wait := freshCheckInterval
 		if !errors.Is(err, errNoPeer) {
-			wait = r.failure(err, len(addrs))
+			wait = r.recordFailure(err, len(addrs))
 		}
 		if r.refusal != "" && c.setRefusal(r.refusal) {
 			c.logger.Warn("registration refused", "reason", r.refusal)
@@ -123,7 +123,7 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 		if err != nil {
 			return err
 		}
-		return c.registered(ctx, id, answer)
+		return c.storeRegistration(ctx, id, answer)
 	}
 	if addr == "" {
 		return errNoPeer
@@ -138,7 +138,7 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 	if err != nil {
 		return err
 	}
-	return c.registered(ctx, id, answer)
+	return c.storeRegistration(ctx, id, answer)
 }
 
 // RegisterAgain registers this node again and reports whether the config group knows it. An error means that the
@@ -169,28 +169,28 @@ func (c *Controller) IsRemoved(ctx context.Context) (bool, error) {
 	return false, err
 }
 
-// registered stores the identity that the registration returned.
-func (c *Controller) registered(ctx context.Context, before Identity, answer *flotillav1.RegisterResponse) error {
-	now := identityOf(answer)
-	if now.ClusterID == "" || now.Node == 0 {
-		return fmt.Errorf("a registration without an identity: cluster %q node %d", now.ClusterID, now.Node)
+// storeRegistration stores the identity that the registration returned.
+func (c *Controller) storeRegistration(ctx context.Context, previous Identity, answer *flotillav1.RegisterResponse) error {
+	assigned := identityOf(answer)
+	if assigned.ClusterID == "" || assigned.Node == 0 {
+		return fmt.Errorf("a registration without an identity: cluster %q node %d", assigned.ClusterID, assigned.Node)
 	}
-	if before.Node != 0 && before != now {
+	if previous.Node != 0 && previous != assigned {
 		return status.Errorf(codes.FailedPrecondition, "registered as node %d of cluster %s, but this data directory belongs to node %d of cluster %s",
-			now.Node, now.ClusterID, before.Node, before.ClusterID)
+			assigned.Node, assigned.ClusterID, previous.Node, previous.ClusterID)
 	}
 	// The node must prepare for the cluster's feature level before it receives any of the cluster's data.
 	if err := c.options.Levels.Prepare(answer.GetMap().GetLevel()); err != nil {
 		return toStatus(err)
 	}
-	if before.Node == 0 {
+	if previous.Node == 0 {
 		// The identity must be stored completely, even if the call is cancelled.
-		host, err := c.options.Home.Adopt(context.WithoutCancel(ctx), now)
+		host, err := c.options.Home.Adopt(context.WithoutCancel(ctx), assigned)
 		if err != nil {
-			return fmt.Errorf("adopting the identity of node %d: %w", now.Node, err)
+			return fmt.Errorf("adopting the identity of node %d: %w", assigned.Node, err)
 		}
-		c.Attach(now, host)
-		c.logger.Info("registered", "id", now.Node, "cluster", now.ClusterID)
+		c.Attach(assigned, host)
+		c.logger.Info("registered", "id", assigned.Node, "cluster", assigned.ClusterID)
 	}
 	if m, err := mapFromWire(answer.Map); err == nil {
 		c.maps.offer(m)

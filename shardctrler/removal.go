@@ -10,10 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// checkRemoval refuses to remove a node that a group needs to elect a leader, and accepts all other changes. The
-// state machine only counts the nodes that are up. It does not know that some of their replicas have lost log
-// entries and cannot vote. The node may then have the only copy of those entries, and a removed node can never
-// return.
+// checkRemoval refuses to remove a node that a group needs to elect a leader, and accepts every other kind of change.
+// The state machine only counts the nodes that are up. It does not know that some of their replicas have lost log
+// entries and cannot vote. The node may then have the only copy of those entries, and a removed node can never return.
 func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, seen topology.Observed, r *flotillav1.ChangeClusterRequest) error {
 	node := raft.NodeID(r.GetRemoveNode())
 	if s.IsUp(node) {
@@ -23,15 +22,15 @@ func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, seen t
 		return err
 	}
 	for _, g := range s.Groups {
-		votes := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == node && !m.Learner })
-		if !votes || !g.Born || slices.ContainsFunc(seen.Groups, func(led topology.ObservedGroup) bool { return led.ID == g.ID }) {
+		isVoter := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == node && !m.Learner })
+		if !isVoter || !g.Born || slices.ContainsFunc(seen.Groups, func(observed topology.ObservedGroup) bool { return observed.ID == g.ID }) {
 			continue
 		}
-		members := *s.Map()
-		members.Nodes = slices.DeleteFunc(slices.Clone(members.Nodes), func(n shardmap.Node) bool {
+		liveMembers := *s.Map()
+		liveMembers.Nodes = slices.DeleteFunc(slices.Clone(liveMembers.Nodes), func(n shardmap.Node) bool {
 			return !s.IsUp(n.ID) || !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
 		})
-		reports := receivedReports(c.collect(ctx, &members, &flotillav1.GetNodeReportRequest{ReplicaOf: uint64(g.ID)}))
+		reports := receivedReports(c.collect(ctx, &liveMembers, &flotillav1.GetNodeReportRequest{ReplicaOf: uint64(g.ID)}))
 		if damaged := blockingVoters(g, reports); len(damaged) > 0 {
 			return topology.Stalef("group %d cannot elect a leader without node %d, because nodes %v have lost log entries: "+
 				"bring the node back. If it is permanently lost, run `flotilla group recover %d` first", g.ID, node, damaged, g.ID)

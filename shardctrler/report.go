@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// Report describes a node and the groups that it leads. The caller fills in whether the
-// node is ready, its disk, and its cores if it has more than one.
+// Report describes a node and the groups that it leads. The caller adds the node's readiness and disk space, and
+// the number of its cores if it has more than one.
 func Report(node raft.NodeID, groups Groups, shards Shards, r *flotillav1.GetNodeReportRequest) *flotillav1.NodeReport {
 	report := &flotillav1.NodeReport{NodeId: uint64(node), Cores: 1}
 	for _, st := range groups.Statuses() {
@@ -38,18 +38,18 @@ func Report(node raft.NodeID, groups Groups, shards Shards, r *flotillav1.GetNod
 
 // describeGroup returns the status of a group that this node leads.
 func describeGroup(shards Shards, st GroupStatus) *flotillav1.GroupStatus {
-	led := groupReport(st, st.Group == raft.ConfigGroup || shards.Born(st.Group))
-	led.Level = groupLevel(shards, st.Group)
+	status := groupReport(st, st.Group == raft.ConfigGroup || shards.Born(st.Group))
+	status.Level = groupLevel(shards, st.Group)
 	if s, ok := shards.(BackupTimes); ok && st.Group != raft.ConfigGroup {
-		led.BackedUp = s.BackedUp(st.Group)
+		status.BackedUp = s.BackedUp(st.Group)
 	}
 	if s, ok := shards.(closureReporter); ok && st.Group != raft.ConfigGroup {
-		led.Closure = s.Closure(st.Group)
+		status.Closure = s.Closure(st.Group)
 	}
 	if s, ok := shards.(GroupSizes); ok && st.Group != raft.ConfigGroup {
-		led.Size = s.Size(st.Group)
+		status.Size = s.Size(st.Group)
 	}
-	return led
+	return status
 }
 
 // groupLevel returns the feature level of a group's log, or 0 if it is unknown.

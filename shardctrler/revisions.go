@@ -22,12 +22,12 @@ const (
 	// the duration of the last check, and at most for readyPauseMax.
 	readyPauseFactor = 1000
 	readyPauseMax    = 10 * time.Second
-	// busyFor is how long after its last step a group is still examined for moves and transactions. It is long
-	// enough because a waiting move or transaction is reported after one second, and then keeps the group busy
-	// until it ends. Size estimates are updated within five seconds.
+	// busyFor is how long after its last Raft activity a group is still examined for moves and transactions. It
+	// is long enough because a waiting move or transaction is reported after one second, and then keeps the group
+	// busy until it ends. Size estimates are updated within five seconds.
 	busyFor = 6 * time.Second
-	// fullScanEvery is how often all groups are asked for their load. Only stale reads can cause load without a
-	// step of the group.
+	// fullScanEvery is how often all groups are asked for their load. Only stale reads can cause load without
+	// Raft activity in the group.
 	fullScanEvery = 30 * time.Second
 	// lagStep is the granularity of reported lags. The followers of a busy group are always a few entries behind,
 	// and that should not count as a change.
@@ -40,8 +40,8 @@ type revisions struct {
 	// mu guards the fields below. It is held while waiting for the groups' workers, which delays only other
 	// callers.
 	mu sync.Mutex
-	// at is the time of the last refresh.
-	at time.Time
+	// refreshedAt is the time of the last refresh.
+	refreshedAt time.Time
 	// first is the first revision. It is random, so that a revision of an earlier process is not mistaken for a
 	// valid one.
 	first  uint64
@@ -53,7 +53,7 @@ type revisions struct {
 
 	// busy holds the groups that may have moves, transactions or load. There are usually few.
 	busy map[raft.GroupID]*trackedGroup
-	// fullScanAt is when loads last examined all groups.
+	// fullScanAt is when the method loads last examined all groups.
 	fullScanAt time.Time
 	moves      []*flotillav1.MoveReport
 	waits      []*flotillav1.TxnWait
@@ -61,10 +61,10 @@ type revisions struct {
 	// incomplete is true if the last refresh could not reach all groups.
 	incomplete bool
 
-	// readyAt is when readiness is checked next.
-	readyAt time.Time
-	ready   bool
-	waiting []string
+	// nextReadyCheck is when readiness is checked next.
+	nextReadyCheck time.Time
+	ready          bool
+	waiting        []string
 }
 
 // trackedGroup is a group with the revision of its last change.
@@ -76,10 +76,10 @@ type trackedGroup struct {
 	status  *flotillav1.GroupStatus
 	element *list.Element
 
-	// stepped is when the group was last active.
-	stepped time.Time
-	// loaded is true if the group had load at the last check.
-	loaded bool
+	// activeAt is when the group was last active.
+	activeAt time.Time
+	// hasLoad is true if the group had load at the last check.
+	hasLoad bool
 }
 
 // reportSince returns a report with only the groups that have changed since the revision in r.
@@ -88,13 +88,13 @@ func (c *Controller) reportSince(host Host, r *flotillav1.GetNodeReportRequest) 
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now := time.Now()
-	if now.Sub(v.at) >= refreshEvery {
+	if now.Sub(v.refreshedAt) >= refreshEvery {
 		v.refresh(c, host)
 	}
-	if !v.ready || now.After(v.readyAt) {
+	if !v.ready || now.After(v.nextReadyCheck) {
 		began := time.Now()
 		v.ready, v.waiting = c.options.Ready()
-		v.readyAt = now.Add(min(max(refreshEvery, readyPauseFactor*time.Since(began)), readyPauseMax))
+		v.nextReadyCheck = now.Add(min(max(refreshEvery, readyPauseFactor*time.Since(began)), readyPauseMax))
 	}
 	report := &flotillav1.NodeReport{Replicas: uint64(v.replicas), Revision: v.latest, Moves: v.moves, TxnWaits: v.waits, Ready: v.ready, WaitingFor: v.waiting}
 	v.addGroups(report, r.GetGroupsAfter())
@@ -131,8 +131,8 @@ func (v *revisions) loads(shards Shards) (loads []*flotillav1.GroupLoad) {
 			continue
 		}
 		load := shards.Load(id, g.term, true)
-		g.loaded = len(load.GetShards()) > 0
-		if g.loaded {
+		g.hasLoad = len(load.GetShards()) > 0
+		if g.hasLoad {
 			loads = append(loads, load)
 			v.busy[id] = g
 		}
@@ -146,7 +146,7 @@ func (v *revisions) forget() {
 		return
 	}
 	defer v.mu.Unlock()
-	if v.groups != nil && time.Since(v.at) >= revisionsKept {
+	if v.groups != nil && time.Since(v.refreshedAt) >= revisionsKept {
 		v.groups, v.busy, v.moves, v.waits = nil, nil, nil, nil
 		v.order.Init()
 	}
@@ -166,7 +166,7 @@ func (v *revisions) refresh(c *Controller, host Host) {
 		v.first = 1 + rand.Uint64N(1<<62)
 		v.latest = v.first
 	}
-	v.at, v.replicas = time.Now(), changes.Replicas
+	v.refreshedAt, v.replicas = time.Now(), changes.Replicas
 	for i := range changes.Led {
 		v.setLed(c, &changes.Led[i])
 	}
@@ -175,7 +175,7 @@ func (v *revisions) refresh(c *Controller, host Host) {
 	}
 	if all {
 		for id, g := range v.groups {
-			if g.stepped != v.at {
+			if g.activeAt != v.refreshedAt {
 				v.setStatus(id, 0, nil)
 			}
 		}
@@ -196,7 +196,7 @@ func (v *revisions) setLed(c *Controller, st *GroupStatus) {
 	}
 	v.setStatus(st.Group, st.Term, status)
 	g := v.groups[st.Group]
-	g.stepped = v.at
+	g.activeAt = v.refreshedAt
 	if st.Group != raft.ConfigGroup {
 		v.busy[st.Group] = g
 	}
@@ -204,8 +204,8 @@ func (v *revisions) setLed(c *Controller, st *GroupStatus) {
 
 // updateSizes refreshes the sizes of the busy groups. An estimate lags a write by a few seconds.
 func (v *revisions) updateSizes(shards Shards) {
-	sizes, known := shards.(GroupSizes)
-	if !known {
+	sizes, ok := shards.(GroupSizes)
+	if !ok {
 		return
 	}
 	for id, g := range v.busy {
@@ -233,7 +233,7 @@ func (v *revisions) collectWaits(shards Shards) {
 			waits = txns.TxnWaits(id)
 			v.waits = append(v.waits, waits...)
 		}
-		if len(moves)+len(waits) == 0 && !g.loaded && v.at.Sub(g.stepped) >= busyFor {
+		if len(moves)+len(waits) == 0 && !g.hasLoad && v.refreshedAt.Sub(g.activeAt) >= busyFor {
 			delete(v.busy, id)
 		}
 	}
@@ -269,13 +269,13 @@ func sameStatus(a, b *flotillav1.GroupStatus) bool {
 	})
 }
 
-// changesOf returns the groups that may have changed since the last call. If all is true, c.Led lists every
-// responding group that the node leads. If a group did not respond, complete is false, and the next call must ask
-// for everything.
-func changesOf(host Host, everything bool) (c Changes, all, complete bool) {
-	groups, known := host.(GroupChanges)
-	if known {
-		if !everything {
+// changesOf returns the groups that may have changed since the last call. If the result all is true, c.Led lists
+// every responding group that the node leads. If a group did not respond, complete is false, and the next call
+// must ask for everything.
+func changesOf(host Host, wantAll bool) (c Changes, all, complete bool) {
+	groups, tracksChanges := host.(GroupChanges)
+	if tracksChanges {
+		if !wantAll {
 			if c, ok := groups.Changes(false); ok {
 				return c, false, true
 			}
@@ -287,5 +287,5 @@ func changesOf(host Host, everything bool) (c Changes, all, complete bool) {
 	statuses := host.Statuses()
 	c.Replicas = len(statuses)
 	c.Led = slices.DeleteFunc(statuses, func(st GroupStatus) bool { return !st.IsLeader })
-	return c, true, !known
+	return c, true, !tracksChanges
 }

@@ -13,11 +13,11 @@ import (
 type quietNode struct {
 	Host
 	Shards
-	// stepped lists the groups that were active since the last call of Changes.
-	stepped []raft.GroupID
-	load    map[raft.GroupID]bool
-	// asked counts the calls of MoveReports and Load.
-	asked int
+	// active lists the groups that were active since the last call of Changes.
+	active []raft.GroupID
+	load   map[raft.GroupID]bool
+	// calls counts the calls of MoveReports and Load.
+	calls int
 	// stuck makes Changes fail, as if the workers responded too late.
 	stuck bool
 }
@@ -32,31 +32,31 @@ func (n *quietNode) Statuses() []GroupStatus { return nil }
 func (n *quietNode) Changes(all bool) (c Changes, ok bool) {
 	if n.stuck {
 		// The changes are lost, because the caller has given up.
-		n.stepped = nil
+		n.active = nil
 		return Changes{}, false
 	}
 	if all {
-		n.stepped = nil
+		n.active = nil
 		for id := range raft.GroupID(1000) {
-			n.stepped = append(n.stepped, id+2)
+			n.active = append(n.active, id+2)
 		}
 	}
-	for _, id := range n.stepped {
+	for _, id := range n.active {
 		c.Led = append(c.Led, GroupStatus{Group: id, IsLeader: true, Leader: raft.Member{Node: 1}})
 	}
-	n.stepped, c.Replicas = nil, 1000
+	n.active, c.Replicas = nil, 1000
 	return c, true
 }
 
 func (n *quietNode) Born(raft.GroupID) bool { return true }
 
 func (n *quietNode) MoveReports(raft.GroupID) []*flotillav1.MoveReport {
-	n.asked++
+	n.calls++
 	return nil
 }
 
 func (n *quietNode) Load(id raft.GroupID, _ raft.Term, _ bool) *flotillav1.GroupLoad {
-	n.asked++
+	n.calls++
 	load := &flotillav1.GroupLoad{Group: uint64(id)}
 	if n.load[id] {
 		load.Shards = []*flotillav1.ShardLoad{{Shard: 7}}
@@ -86,17 +86,17 @@ func TestQuietGroupsCostNothing(t *testing.T) {
 		for range int(busyFor / time.Second) {
 			ask()
 		}
-		n.asked = 0
+		n.calls = 0
 		for range 10 {
 			if r := ask(); len(r.Groups) != 0 || !r.Partial {
 				t.Fatalf("nothing has changed, and a report has %d groups", len(r.Groups))
 			}
 		}
-		if n.asked > 0 {
-			t.Errorf("%d groups were asked although nothing happens", n.asked)
+		if n.calls > 0 {
+			t.Errorf("%d groups were asked although nothing happens", n.calls)
 		}
 
-		n.stepped, n.load[5] = []raft.GroupID{5}, true
+		n.active, n.load[5] = []raft.GroupID{5}, true
 		if r := ask(); len(r.Loads) != 1 || len(r.Groups) != 0 {
 			t.Errorf("a group that gets requests: %v", r)
 		}
@@ -109,7 +109,7 @@ func TestQuietGroupsCostNothing(t *testing.T) {
 		if r := ask(); len(r.Loads) != 0 {
 			t.Errorf("the load has ended: %v", r)
 		}
-		// This load comes from stale reads, which cause no step of the group.
+		// This load comes from stale reads, which cause no Raft activity in the group.
 		n.load[6] = true
 		shown := false
 		for range int(fullScanEvery/time.Second) + 1 {
@@ -135,18 +135,18 @@ func TestAStuckWorkerForgetsNothing(t *testing.T) {
 		n := new(quietNode)
 		c := New(Options{Shards: n, Ready: func() (bool, []string) { return true, nil }})
 		c.Attach(Identity{ClusterID: "c", Node: 1}, n)
-		var has nodeGroups
+		var observer nodeGroups
 		for _, stuck := range []bool{false, true, false} {
 			n.stuck = stuck
 			time.Sleep(time.Second)
-			r, err := c.GetNodeReport(t.Context(), &flotillav1.GetNodeReportRequest{GroupsAfter: &has.revision})
+			r, err := c.GetNodeReport(t.Context(), &flotillav1.GetNodeReportRequest{GroupsAfter: &observer.revision})
 			if err != nil {
 				t.Fatal(err)
 			}
-			has.record(r, make(map[uint64]bool))
+			observer.record(r, make(map[uint64]bool))
 		}
-		if len(has.groups) != 1000 {
-			t.Errorf("the observer has %d groups, want 1000", len(has.groups))
+		if len(observer.groups) != 1000 {
+			t.Errorf("the observer has %d groups, want 1000", len(observer.groups))
 		}
 	})
 }

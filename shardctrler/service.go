@@ -38,7 +38,7 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 	case <-ctx.Done():
 		return nil, toStatus(ctx.Err())
 	}
-	id, silent, err := c.found(ctx, command.ClusterID)
+	id, silent, err := c.foundCluster(ctx, command.ClusterID)
 	if err != nil {
 		return nil, toStatus(err)
 	}
@@ -61,9 +61,9 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 	return &flotillav1.InitResponse{ClusterId: id.ClusterID, Warning: warning}, nil
 }
 
-// found makes this node the first of a new cluster if all other nodes agree. If an interrupted Init has already
+// foundCluster makes this node the first of a new cluster if all other nodes agree. If an interrupted Init has already
 // done so, it returns that identity. If no node responded at any join address, silent lists those addresses.
-func (c *Controller) found(ctx context.Context, cluster string) (id Identity, silent []string, err error) {
+func (c *Controller) foundCluster(ctx context.Context, cluster string) (id Identity, silent []string, err error) {
 	id, _, machine := c.parts()
 	if id.Node != 0 {
 		if id.Node == 1 && machine != nil && !machine.State().Initialised() && c.maps.Current() == nil {
@@ -71,9 +71,9 @@ func (c *Controller) found(ctx context.Context, cluster string) (id Identity, si
 		}
 		return Identity{}, nil, fmt.Errorf("%w: this is node %d of cluster %s", topology.ErrInitialised, id.Node, id.ClusterID)
 	}
-	defer c.candidacy.change((*candidacy).withdraw)
+	defer c.candidacy.update((*candidacy).withdraw)
 	level := uint32(0)
-	level, silent, err = c.agree(ctx)
+	level, silent, err = c.awaitAgreement(ctx)
 	if err != nil {
 		return Identity{}, nil, err
 	}
@@ -83,9 +83,9 @@ func (c *Controller) found(ctx context.Context, cluster string) (id Identity, si
 		return Identity{}, nil, fmt.Errorf("creating the cluster on this node: %w", err)
 	}
 	c.Attach(id, host)
-	// The identity must be stored before the level is prepared. Otherwise a prepared node without a cluster could
-	// join a cluster with a lower level. If Prepare fails, the next Init creates the cluster with the node's
-	// current level.
+	// The identity must be stored before the level is prepared (before the node's files are marked with it). Otherwise
+	// a prepared node without a cluster could join a cluster with a lower level. If Prepare fails, the next Init
+	// creates the cluster with the node's current level.
 	if err := c.options.Levels.Prepare(level); err != nil {
 		return Identity{}, nil, err
 	}
@@ -131,13 +131,13 @@ func (c *Controller) checkProtocol(r *flotillav1.RegisterRequest) error {
 }
 
 // registerHere registers a node at the leader. A registration that changes nothing
-// needs no log entry. highest is the highest feature level that the node supports.
+// needs no log entry. The argument highest is the highest feature level that the node supports.
 func (c *Controller) registerHere(ctx context.Context, command topology.Register, highest uint32) (*flotillav1.RegisterResponse, error) {
-	at, leads := c.leads()
+	lead, leads := c.leads()
 	if !leads {
 		return nil, errElsewhere
 	}
-	s := at.machine.State()
+	s := lead.machine.State()
 	if s.Initialised() && s.ClusterID != c.identity().ClusterID {
 		// The config group was recovered, and still has its old cluster ID.
 		return nil, errElsewhere
@@ -162,7 +162,7 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 	if !ok {
 		return nil, fmt.Errorf("unexpected answer %T to a registration", answer)
 	}
-	return registerResponse(at.machine.State(), registered.Node), nil
+	return registerResponse(lead.machine.State(), registered.Node), nil
 }
 
 func registerResponse(s *topology.State, node raft.NodeID) *flotillav1.RegisterResponse {
@@ -192,25 +192,25 @@ func (c *Controller) GetMap(ctx context.Context, r *flotillav1.GetMapRequest) (*
 // Another node's MapSource sets Origin. The stream then ends when this node's replica of the config group is no
 // longer up to date, because two nodes that watch each other would wait forever.
 func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerStreamingServer[flotillav1.ShardMap]) error {
-	var sent *shardmap.Map
+	var lastSent *shardmap.Map
 	after := r.AfterRevision
 	checkEvery := time.Hour
 	if r.Origin {
-		checkEvery = freshCheck
+		checkEvery = freshCheckInterval
 	}
-	since, trust := r.ChangesSince, c.maps.currentTrust()
+	receiverDigest, trust := r.ChangesSince, c.maps.currentTrust()
 	for {
 		changed, viewChanged := c.maps.Changed(), (<-chan struct{})(nil)
 		if err := c.checkOrigin(r, trust); err != nil {
 			return err
 		}
-		if m := c.maps.Current(); m != nil && m != sent && (m.Revision > after || sent != nil) {
+		if m := c.maps.Current(); m != nil && m != lastSent && (m.Revision > after || lastSent != nil) {
 			var w *flotillav1.ShardMap
-			if sent, w = c.maps.encode(since, r.Users); w == nil {
+			if lastSent, w = c.maps.encode(receiverDigest, r.Users); w == nil {
 				continue
 			}
-			if since != nil {
-				since = new(w.Digest)
+			if receiverDigest != nil {
+				receiverDigest = new(w.Digest)
 			}
 			if err := stream.Send(w); err != nil {
 				return err
@@ -254,7 +254,7 @@ func (c *Controller) ListEvents(ctx context.Context, r *flotillav1.ListEventsReq
 }
 
 // LocalRecords returns the events and the settings in this node's replica of the config group, and the index that it has
-// applied. They may be stale, because it needs no quorum. The index is 0 if the node has no such replica.
+// applied. They may be stale, because LocalRecords needs no quorum. The index is 0 if the node has no such replica.
 func (c *Controller) LocalRecords() (events *flotillav1.ListEventsResponse, settings *flotillav1.ClusterSettings, applied uint64) {
 	_, _, machine := c.parts()
 	if machine == nil || !machine.State().Initialised() {
@@ -264,7 +264,7 @@ func (c *Controller) LocalRecords() (events *flotillav1.ListEventsResponse, sett
 	return &flotillav1.ListEventsResponse{Events: eventsAfter(s, 0, eventsLimit)}, settingsToWire(s), uint64(s.Applied)
 }
 
-// eventsAfter returns the newest events with an ID above after, at most limit of them.
+// eventsAfter returns the newest events whose ID is higher than the given one, up to the limit.
 func eventsAfter(s *topology.State, after topology.EventID, limit int) []*flotillav1.Event {
 	if limit <= 0 || limit > eventsLimit {
 		limit = eventsLimit

@@ -13,12 +13,12 @@ import (
 // MoveShard records an operator's order to move a shard.
 func (c *Controller) MoveShard(ctx context.Context, r *flotillav1.MoveShardRequest) (*flotillav1.MoveShardResponse, error) {
 	local := func(ctx context.Context) (*flotillav1.MoveShardResponse, error) {
-		checked := func(s *topology.State) (topology.Command, error) {
+		buildCommand := func(s *topology.State) (topology.Command, error) {
 			command := orderFromWire(r)
 			reports := receivedReports(c.collect(ctx, c.liveNodes(s), new(flotillav1.GetNodeReportRequest)))
 			return command, topology.CheckRoom(s, c.observeReports(s, reports), command)
 		}
-		outcome, _, err := c.decide(ctx, order{subject: subjectOf(subjectLayout, "shard", r.Shard), command: checked})
+		outcome, _, err := c.decide(ctx, order{subject: subjectOf(subjectLayout, "shard", r.Shard), command: buildCommand})
 		if err != nil {
 			return nil, err
 		}

@@ -28,7 +28,7 @@ func TestMovesStallAndGoOn(t *testing.T) {
 		mustInit(t, a, initRequest(16, 3, 4))
 		waitSettled(t, f, 5*time.Second, 3, 4, 16, 3)
 		f.mu.Lock()
-		f.stuck = true
+		f.stallMoves = true
 		f.mu.Unlock()
 		to := uint64(a.controller().Maps().Current().Shards[3].Group)%4 + 2
 		answer, err := a.controller().MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: 3, ToGroup: to})
@@ -38,10 +38,10 @@ func TestMovesStallAndGoOn(t *testing.T) {
 		move := func() topology.Move { m, _ := a.machine.State().Move(topology.OperationID(answer.MoveId)); return m }
 		if took := waitFor(t, "it is stalled", 2*topology.StalledAfter,
 			func() bool { return move().Stalled }); took < topology.StalledAfter/2 {
-			t.Errorf("it was given up after %v", took)
+			t.Errorf("the move was marked as stalled after only %v", took)
 		}
 		f.mu.Lock()
-		f.stuck = false
+		f.stallMoves = false
 		f.mu.Unlock()
 		waitFor(t, "it is done", 10*time.Second, func() bool { return move().State == topology.MoveDone && !move().Stalled })
 	})
@@ -83,12 +83,12 @@ func TestAnOperatorMovesShards(t *testing.T) {
 			t.Errorf("%+v", m)
 		}
 		waitFor(t, "all know the new owner", 5*time.Second, func() bool {
-			at := b.controller().Maps().Current().Shards[3]
-			return uint64(at.Group) == m.To && at.Generation == 2
+			assignment := b.controller().Maps().Current().Shards[3]
+			return uint64(assignment.Group) == m.To && assignment.Generation == 2
 		})
 
 		f.mu.Lock()
-		f.stuck = true
+		f.stallMoves = true
 		f.mu.Unlock()
 		id = move(4)
 		waitFor(t, "its progress shows", 5*time.Second, func() bool { m := list()[id]; return m.BytesDone == 5 && m.BytesTotal == 10 })
@@ -98,9 +98,9 @@ func TestAnOperatorMovesShards(t *testing.T) {
 		if m := list()[id]; m.Phase != "cancelled" || m.Verified {
 			t.Errorf("cancelled, it is %+v", m)
 		}
-		var all []uint64
+		var moveIDs []uint64
 		for shard := range uint64(16) {
-			all = append(all, move(shard))
+			moveIDs = append(moveIDs, move(shard))
 		}
 		time.Sleep(time.Second)
 		waiting := 0
@@ -113,18 +113,18 @@ func TestAnOperatorMovesShards(t *testing.T) {
 			t.Errorf("%d of 16 moves wait for their turn", waiting)
 		}
 		f.mu.Lock()
-		f.stuck = false
+		f.stallMoves = false
 		f.mu.Unlock()
-		for _, id := range all {
+		for _, id := range moveIDs {
 			for began := time.Now(); list()[id].Phase != "done"; time.Sleep(5 * time.Millisecond) {
 				if time.Since(began) > 20*time.Second {
 					t.Fatalf("move %d is %+v\n%s", id, list()[id], f.describe())
 				}
 			}
 		}
-		now, err := a.controller().GetStatus(ctx, &flotillav1.GetStatusRequest{})
-		if err != nil || len(now.Moves) != 0 {
-			t.Errorf("%v %v", now.GetMoves(), err)
+		clusterStatus, err := a.controller().GetStatus(ctx, &flotillav1.GetStatusRequest{})
+		if err != nil || len(clusterStatus.Moves) != 0 {
+			t.Errorf("%v %v", clusterStatus.GetMoves(), err)
 		}
 	})
 }
@@ -162,17 +162,17 @@ func TestMovesSurviveTheControllersLeader(t *testing.T) {
 					for status.Code(err) == codes.Unavailable {
 						err = order()
 					}
-					ordered := err
-					var at shardmap.Assignment
+					orderErr := err
+					var assignment shardmap.Assignment
 					var answer *flotillav1.ListMovesResponse
 					for began := time.Now(); ; time.Sleep(5 * time.Millisecond) {
-						at = c.controller().Maps().Current().Shards[5]
+						assignment = c.controller().Maps().Current().Shards[5]
 						answer, err = c.controller().ListMoves(context.Background(), &flotillav1.ListMovesRequest{})
-						if uint64(at.Group) == to && at.Generation == 2 && err == nil && len(answer.Moves) == 1 && answer.Moves[0].Phase == "done" {
+						if uint64(assignment.Group) == to && assignment.Generation == 2 && err == nil && len(answer.Moves) == 1 && answer.Moves[0].Phase == "done" {
 							return
 						}
 						if time.Since(began) > 30*time.Second {
-							t.Fatalf("the shard is %+v, it was to go to %d; the order was answered %v; moves %v, %v\n%s", at, to, ordered, answer.GetMoves(), err, f.describe())
+							t.Fatalf("the shard is %+v, it was to go to %d; the order was answered %v; moves %v, %v\n%s", assignment, to, orderErr, answer.GetMoves(), err, f.describe())
 						}
 					}
 				})
@@ -203,8 +203,8 @@ func TestAMoveThatCatchesUpIsNotStalled(t *testing.T) {
 	for waitingFor, want := range map[string]bool{"": false, "group 2 to answer": true} {
 		a := &attempt{began: time.Unix(1000, 0)}
 		later := a.began.Add(2 * topology.StalledAfter)
-		for _, now := range []time.Time{a.began, later} {
-			a.recordMove(now, topology.Move{}, SendResult{Move: &flotillav1.MoveReport{Phase: phaseCatchingUp, WaitingFor: waitingFor}})
+		for _, clusterStatus := range []time.Time{a.began, later} {
+			a.recordMove(clusterStatus, topology.Move{}, SendResult{Move: &flotillav1.MoveReport{Phase: phaseCatchingUp, WaitingFor: waitingFor}})
 		}
 		if got := a.isStalled(later, topology.Move{}); got != want {
 			t.Errorf("waiting for %q: stalled is %v", waitingFor, got)

@@ -182,7 +182,7 @@ func nodesToWire(nodes []raft.NodeID) []uint64 {
 	return w
 }
 
-// Explain says why something is where it is.
+// Explain says why a shard, a group or a node is placed as it is, or why the planner made a decision.
 func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) (*flotillav1.Explanation, error) {
 	return forward(ctx, c, flotillav1.ClusterClient.Explain, r, func(ctx context.Context) (*flotillav1.Explanation, error) {
 		if _, leads := c.leads(); !leads {

@@ -21,9 +21,9 @@ import (
 
 // setting describes a setting of the cluster to operators.
 type setting struct {
-	name, meaning, want string
+	name, meaning, expected string
 	// parse parses a trimmed value, and reports whether it is well formed. The state machine checks its range.
-	parse func(value string, into *topology.Set) bool
+	parse func(value string, command *topology.Set) bool
 }
 
 func allSettings() []setting {
@@ -42,58 +42,59 @@ func allSettings() []setting {
 	}
 }
 
-func parseReplicas(value string, into *topology.Set) bool {
+func parseReplicas(value string, command *topology.Set) bool {
 	n, err := strconv.ParseUint(value, 10, 32)
-	into.Number = n
+	command.Number = n
 	return err == nil
 }
 
-func parseEither(one, zero string) func(string, *topology.Set) bool {
-	return func(value string, into *topology.Set) bool {
-		if strings.EqualFold(value, one) {
-			into.Number = 1
+// parseEither returns a parser for a setting with two values, which are stored as the numbers 1 and 0.
+func parseEither(wordForOne, wordForZero string) func(string, *topology.Set) bool {
+	return func(value string, command *topology.Set) bool {
+		if strings.EqualFold(value, wordForOne) {
+			command.Number = 1
 		}
-		return into.Number == 1 || strings.EqualFold(value, zero)
+		return command.Number == 1 || strings.EqualFold(value, wordForZero)
 	}
 }
 
 // parseRate refuses 0, because it could mean either "no copies" or "no limit".
-func parseRate(value string, into *topology.Set) bool {
+func parseRate(value string, command *topology.Set) bool {
 	n, err := bytesize.Parse(strings.TrimSuffix(value, "/s"))
-	into.Number = uint64(n)
+	command.Number = uint64(n)
 	return err == nil && n > 0 || strings.EqualFold(value, "default")
 }
 
 // leadingDays matches a time that begins with days, which time.ParseDuration does not know.
 var leadingDays = regexp.MustCompile(`^(\d{1,5}(?:\.\d+)?)d(\d.*)?$`)
 
-func parseTime(value string, into *topology.Set) bool {
+func parseTime(value string, command *topology.Set) bool {
 	if parts := leadingDays.FindStringSubmatch(value); parts != nil {
 		days, _ := strconv.ParseFloat(parts[1], 64)
 		value = strconv.FormatFloat(24*days, 'f', -1, 64) + "h" + parts[2]
 	}
 	d, err := time.ParseDuration(value)
-	into.Number = uint64(max(0, d.Milliseconds()))
+	command.Number = uint64(max(0, d.Milliseconds()))
 	return err == nil
 }
 
-func parseTimeOrOff(value string, into *topology.Set) bool {
-	return strings.EqualFold(value, "off") || parseTime(value, into) && into.Number > 0
+func parseTimeOrOff(value string, command *topology.Set) bool {
+	return strings.EqualFold(value, "off") || parseTime(value, command) && command.Number > 0
 }
 
 // masterName allows no spaces, because spaces separate the words of a Sentinel's messages.
 var masterName = regexp.MustCompile(`^[-_.:0-9A-Za-z]{1,255}$`)
 
-func parseMasterName(value string, into *topology.Set) bool {
+func parseMasterName(value string, command *topology.Set) bool {
 	if value != shardmap.DefaultMasterName {
-		into.Text = value
+		command.Text = value
 	}
 	return masterName.MatchString(value)
 }
 
-func parseZone(value string, into *topology.Set) bool {
+func parseZone(value string, command *topology.Set) bool {
 	if value != "any" {
-		into.Text = value
+		command.Text = value
 	}
 	return len(value) <= zoneBytesMax
 }
@@ -114,7 +115,7 @@ func parseSetting(r *flotillav1.SetSettingRequest) (topology.Set, error) {
 	}
 	command := topology.Set{Name: r.Name}
 	if !all[i].parse(strings.TrimSpace(r.Value), &command) {
-		return topology.Set{}, topology.Invalidf("%s %.64q: want %s", r.Name, r.Value, all[i].want)
+		return topology.Set{}, topology.Invalidf("%s %.64q: want %s", r.Name, r.Value, all[i].expected)
 	}
 	return command, nil
 }
@@ -176,7 +177,7 @@ func (s settingsServer) SetSetting(ctx context.Context, r *flotillav1.SetSetting
 
 // set changes a setting at the leader.
 func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1.ClusterSettings, error) {
-	check := func(s *topology.State) (topology.Command, error) {
+	buildCommand := func(s *topology.State) (topology.Command, error) {
 		if !s.Has(protocol.Level4) {
 			// Nodes of earlier releases would halt on this command.
 			return nil, topology.ErrNoSettingsYet
@@ -193,9 +194,9 @@ func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1
 		}
 		return command, topology.CheckRoom(s, c.observeCluster(ctx, s), command)
 	}
-	_, after, err := c.decide(ctx, order{subject: subjectLayout, command: check})
+	_, newState, err := c.decide(ctx, order{subject: subjectLayout, command: buildCommand})
 	if err != nil {
 		return nil, err
 	}
-	return settingsToWire(after), nil
+	return settingsToWire(newState), nil
 }

@@ -14,7 +14,7 @@ type signal struct {
 	ch chan struct{}
 }
 
-// wait returns a channel that the next fire closes.
+// wait returns a channel that the next call of fire closes.
 func (s *signal) wait() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,9 +13,9 @@ import (
 // silentCheck is the interval at which unresponsive nodes are checked again.
 const silentCheck = 50 * time.Millisecond
 
-// recordSilent marks the nodes that stay unresponsive for aliveFor as down, and returns the resulting state. The
-// planner does the same, but only after topology.DownAfter. The status shows such nodes as down at once, so orders
-// and explanations must not treat them as running in the meantime.
+// recordSilent waits up to aliveFor for unresponsive nodes, marks those that stay silent as down, and returns
+// the resulting state. The planner does the same, but only after topology.DownAfter. The status shows such
+// nodes as down at once, so orders and explanations must not treat them as running in the meantime.
 func (c *Controller) recordSilent(ctx context.Context, s *topology.State) (*topology.State, error) {
 	responds := func(n topology.Node) bool {
 		return !s.IsUp(n.ID) || n.ID == c.self() || c.options.Alive(n.ID)
@@ -30,12 +30,12 @@ func (c *Controller) recordSilent(ctx context.Context, s *topology.State) (*topo
 	if len(silent) == 0 {
 		return s, nil
 	}
-	var found topology.Commit
+	var commit topology.Commit
 	for _, n := range silent {
-		found.Operations = append(found.Operations, topology.Operation{Body: topology.SetNodeState{Node: n.ID, State: shardmap.NodeDown},
+		commit.Operations = append(commit.Operations, topology.Operation{Body: topology.SetNodeState{Node: n.ID, State: shardmap.NodeDown},
 			Reason: fmt.Sprintf("no message from it for %v, and an operator asks for it", aliveFor)})
 	}
-	if _, err := c.propose(ctx, found); err != nil {
+	if _, err := c.propose(ctx, commit); err != nil {
 		return nil, err
 	}
 	return c.current(ctx)

@@ -29,12 +29,12 @@ func TestOrdersSeeCrashedNodes(t *testing.T) {
 		if state := status.Nodes[id-1].Node.State; state != "down" {
 			t.Errorf("the status says that the node is %s", state)
 		}
-		why, err := nodes[0].controller().Explain(t.Context(), &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Node{Node: id}})
+		explanation, err := nodes[0].controller().Explain(t.Context(), &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Node{Node: id}})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !strings.Contains(why.Facts[0], "has been down since") {
-			t.Errorf("explain says %q", why.Facts[0])
+		if !strings.Contains(explanation.Facts[0], "has been down since") {
+			t.Errorf("explain says %q", explanation.Facts[0])
 		}
 		if _, err := nodes[0].controller().ChangeCluster(t.Context(), &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: id}}); err != nil {
 			t.Errorf("the removal is refused: %v", err)

@@ -67,6 +67,7 @@ func TestSourceTakesWhatIsNewer(t *testing.T) {
 // often for a large map.
 func TestTheMapIsSavedSparingly(t *testing.T) {
 	saves := 0
+	// Each step changes the map, lets time pass, and checks the total number of saves.
 	s := mapSaver{save: func([]byte) error { saves++; return nil }}
 	now, m := time.Unix(1_000, 0), smallMap(1, 1)
 	step := func(what string, change func(*shardmap.Map), after time.Duration, want int) (wait time.Duration) {
@@ -84,9 +85,9 @@ func TestTheMapIsSavedSparingly(t *testing.T) {
 		return wait
 	}
 	revise := func(m *shardmap.Map) { m.Revision++ }
-	group := func(id raft.GroupID, on raft.NodeID) func(*shardmap.Map) {
+	group := func(id raft.GroupID, node raft.NodeID) func(*shardmap.Map) {
 		return func(m *shardmap.Map) {
-			m.Groups = append(m.Groups, shardmap.Group{ID: id, Members: []shardmap.Member{{Replica: 1, Node: on}}})
+			m.Groups = append(m.Groups, shardmap.Group{ID: id, Members: []shardmap.Member{{Replica: 1, Node: node}}})
 		}
 	}
 	step("the first", nil, 0, 1)
@@ -255,21 +256,21 @@ func TestInitTwiceAtOnce(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
 		a := f.add("a", "")
-		var done sync.WaitGroup
+		var inits sync.WaitGroup
 		errs := make([]error, 4)
 		for i := range errs {
-			done.Add(1)
+			inits.Add(1)
 			go func() {
-				defer done.Done()
+				defer inits.Done()
 				_, errs[i] = a.controller().Init(context.Background(), initRequest(16, 1, uint32(i+1)))
 			}()
 		}
-		done.Wait()
-		made := 0
+		inits.Wait()
+		succeeded := 0
 		for i, err := range errs {
 			switch {
 			case err == nil:
-				made++
+				succeeded++
 				if got := a.machine.State().Policy.Groups; got != uint64(i+1) {
 					t.Errorf("the policy is that of another init: %d groups", got)
 				}
@@ -279,8 +280,8 @@ func TestInitTwiceAtOnce(t *testing.T) {
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if made != 1 || a.founded != 1 {
-			t.Errorf("%d of %d were made, the node was founded %d times", made, len(errs), a.founded)
+		if succeeded != 1 || a.founded != 1 {
+			t.Errorf("%d of %d calls of Init succeeded, and the node has created a cluster %d times", succeeded, len(errs), a.founded)
 		}
 	})
 }
@@ -337,9 +338,9 @@ func TestALoneNodeSoonFindsItsMap(t *testing.T) {
 		defer running.Wait()
 		defer cancel()
 		running.Go(func() { s.run(ctx) })
-		time.Sleep(2 * freshCheckAlone)
+		time.Sleep(2 * freshCheckIntervalAlone)
 		if s.Current() == nil {
-			t.Errorf("the node has no map after %v", 2*freshCheckAlone)
+			t.Errorf("the node has no map after %v", 2*freshCheckIntervalAlone)
 		}
 	})
 }

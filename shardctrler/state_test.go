@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// run applies commands to a state, one per entry.
+// run is a test cluster that applies commands to a state, one per entry.
 type run struct {
 	state *topology.State
 	index raft.Index
@@ -50,11 +50,11 @@ func allUp(s *topology.State) topology.Observed {
 		o.Nodes = append(o.Nodes, topology.ObservedNode{ID: n.ID, Alive: true, Ready: true})
 	}
 	for _, g := range s.Groups {
-		seen := topology.ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: max(g.Preferred, 1)}
+		observed := topology.ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: max(g.Preferred, 1)}
 		for _, m := range g.Members {
-			seen.Members = append(seen.Members, topology.ObservedMember{Member: m})
+			observed.Members = append(observed.Members, topology.ObservedMember{Member: m})
 		}
-		o.Groups = append(o.Groups, seen)
+		o.Groups = append(o.Groups, observed)
 	}
 	return o
 }
@@ -70,7 +70,7 @@ func settledCluster(t testing.TB) *run {
 		}
 		r.apply(t, topology.Commit{Operations: planned})
 		for _, o := range r.state.Operations {
-			if c, changes := o.Body.(topology.ChangeMembership); changes {
+			if c, isChange := o.Body.(topology.ChangeMembership); isChange {
 				r.apply(t, topology.Observe{Group: c.Group, Epoch: c.Epoch + 1, Members: c.Members})
 			} else {
 				r.apply(t, topology.Finish{Operation: o.ID, Done: true})

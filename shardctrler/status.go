@@ -121,16 +121,16 @@ func (c *Controller) collect(ctx context.Context, m *shardmap.Map, r *flotillav1
 // collectEach is like collect, with a separate request for each node.
 func (c *Controller) collectEach(ctx context.Context, m *shardmap.Map, request func(raft.NodeID) *flotillav1.GetNodeReportRequest) []report {
 	reports := make([]report, len(m.Nodes))
-	var asked sync.WaitGroup
+	var requests sync.WaitGroup
 	for i, n := range m.Nodes {
 		reports[i].node = n.ID
-		asked.Go(func() {
+		requests.Go(func() {
 			ctx, cancel := reportContext(ctx, func() bool { return c.hears(n.ID) })
 			defer cancel()
 			reports[i].report = c.askReport(ctx, n.ID, request(n.ID))
 		})
 	}
-	asked.Wait()
+	requests.Wait()
 	return reports
 }
 
@@ -138,10 +138,10 @@ func (c *Controller) hears(node raft.NodeID) bool {
 	return c.options.Heard != nil && (node == c.self() || c.options.Heard(node))
 }
 
-// reportContext returns a context that ends after statusTimeout. As long as heard returns true, the context is
+// reportContext returns a context that ends after statusTimeout. As long as isHeard returns true, the context is
 // extended up to busyTimeout, or to half of the caller's remaining time, because the caller prefers an incomplete
 // response to none.
-func reportContext(ctx context.Context, heard func() bool) (context.Context, context.CancelFunc) {
+func reportContext(ctx context.Context, isHeard func() bool) (context.Context, context.CancelFunc) {
 	limit := busyTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, max(statusTimeout, time.Until(deadline)/2))
@@ -149,7 +149,7 @@ func reportContext(ctx context.Context, heard func() bool) (context.Context, con
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	var check func()
 	check = func() {
-		if ctx.Err() == nil && heard() {
+		if ctx.Err() == nil && isHeard() {
 			time.AfterFunc(statusTimeout, check)
 		} else {
 			cancel()
@@ -270,7 +270,7 @@ func splitLostShards(lines []string) (lost, others []string) {
 func (c *Controller) LastSeen() *flotillav1.ClusterStatus {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.seen
+	return c.lastStatus
 }
 
 // setSeen stores the status that LastSeen returns. m is nil if this node no longer leads the config group.
@@ -281,7 +281,7 @@ func (c *Controller) setSeen(m *shardmap.Map, reports []report) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.seen = seen
+	c.lastStatus = seen
 }
 
 // reportRequest returns the request for the node reports that a status needs.
@@ -358,11 +358,11 @@ func addAbsences(nodes []*flotillav1.NodeStatus, reports []report) {
 // groupStatuses returns the status of each group in the map. If several leaders report a group, the highest term
 // wins. A group without a report is described from the map.
 func groupStatuses(m *shardmap.Map, reports []report) []*flotillav1.GroupStatus {
-	led := make(map[uint64]*flotillav1.GroupStatus)
+	byGroup := make(map[uint64]*flotillav1.GroupStatus)
 	for _, r := range reports {
 		for _, g := range r.report.GetGroups() {
-			if before := led[g.Id]; before == nil || before.Term < g.Term {
-				led[g.Id] = g
+			if previous := byGroup[g.Id]; previous == nil || previous.Term < g.Term {
+				byGroup[g.Id] = g
 			}
 		}
 	}
@@ -370,7 +370,7 @@ func groupStatuses(m *shardmap.Map, reports []report) []*flotillav1.GroupStatus 
 	statuses := make([]*flotillav1.GroupStatus, 0, len(m.Groups))
 	for i := range m.Groups {
 		g := &m.Groups[i]
-		s := led[uint64(g.ID)]
+		s := byGroup[uint64(g.ID)]
 		if s == nil {
 			s = statusByMap(g)
 		}
@@ -461,11 +461,11 @@ func tooFewNodesSuffix(m *shardmap.Map) string {
 	return fmt.Sprintf(", and takes more when there are %d nodes instead of %d", topology.ConfigReplicasMin, nodes)
 }
 
-// fromNodes collects the texts that field returns for each report, and prefixes each with its node.
+// fromNodes collects the texts that the function field returns for each report, and prefixes each with its node.
 func fromNodes(m *shardmap.Map, reports []report, field func(*flotillav1.NodeReport) []string) (all []string) {
 	for _, r := range reports {
-		for _, what := range field(r.report) {
-			all = append(all, namesInMap(m).annotate(fmt.Sprintf("node %d: %s", r.node, what)))
+		for _, text := range field(r.report) {
+			all = append(all, namesInMap(m).annotate(fmt.Sprintf("node %d: %s", r.node, text)))
 		}
 	}
 	return all

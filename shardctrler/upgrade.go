@@ -22,9 +22,8 @@ import (
 
 // The feature level of the cluster rises in steps, each of which can be repeated:
 //
-//  1. The leader of the config group asks every member which levels it supports. If one does not respond or too
-//     old, nothing changes.
-//  2. Every member prepares its files, the leader's node first. From then on they refuse
+//  1. The leader of the config group asks every member which levels it supports. If one does not respond or is too old, nothing changes.
+//  2. Every member prepares its files, the leader's node first. From then on the files refuse
 //     older builds.
 //  3. The config group commits the level, unless another node has joined since step 1.
 //  4. The leaders of the groups see the level in the shard map, and commit it to their logs.
@@ -94,9 +93,9 @@ func (c *Controller) upgradeStatus(ctx context.Context) (*flotillav1.UpgradeStat
 	if err != nil {
 		return nil, err
 	}
-	seen := survey(ctx, newLevelSurvey(s.Map(), s), localUpgradeSteps{c})
-	answer := seen.status()
-	if seen.blocked() {
+	levels := survey(ctx, newLevelSurvey(s.Map(), s), localUpgradeSteps{c})
+	answer := levels.status()
+	if levels.blocked() {
 		return answer, nil
 	}
 	return c.withGroups(ctx, s, answer), nil
@@ -111,14 +110,14 @@ func (c *Controller) ledState(ctx context.Context) (*topology.State, error) {
 }
 
 // finishUpgrade runs RaiseClusterLevel on this node. Concurrent calls run one after another.
-func (c *Controller) finishUpgrade(ctx context.Context, to uint32, by string) (*flotillav1.UpgradeStatus, error) {
+func (c *Controller) finishUpgrade(ctx context.Context, targetLevel uint32, initiator string) (*flotillav1.UpgradeStatus, error) {
 	select {
 	case c.upgradeSem <- struct{}{}:
 		defer func() { <-c.upgradeSem }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	answer, s, err := RaiseClusterLevel(ctx, localUpgradeSteps{c}, to, by)
+	answer, s, err := RaiseClusterLevel(ctx, localUpgradeSteps{c}, targetLevel, initiator)
 	if err != nil || s == nil {
 		return answer, err
 	}
@@ -144,34 +143,34 @@ type LevelAnswer struct {
 	Err    error
 }
 
-// RaiseClusterLevel raises the cluster's feature level to the level to, or to the highest level that any node
-// supports if to is 0. If a node blocks the upgrade, the level stays unchanged, and answer names the node.
-// Otherwise s is the state with the new level. by names the initiator in the event.
-func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, to uint32, by string) (answer *flotillav1.UpgradeStatus, s *State, err error) {
+// RaiseClusterLevel raises the cluster's feature level to targetLevel. If that is 0, it uses the highest level that any
+// node supports. If a node blocks the upgrade, the level stays unchanged, and answer names the node. Otherwise s is the
+// state with the new level. The initiator is named in the event.
+func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, targetLevel uint32, initiator string) (answer *flotillav1.UpgradeStatus, s *State, err error) {
 	for {
 		s, err = steps.LatestState(ctx)
 		if err != nil {
 			return nil, nil, err
 		}
-		seen := survey(ctx, newLevelSurvey(s.Map(), s), steps)
-		if to != 0 {
-			seen.next = to
+		levels := survey(ctx, newLevelSurvey(s.Map(), s), steps)
+		if targetLevel != 0 {
+			levels.next = targetLevel
 		}
-		if seen.next <= seen.level {
-			return seen.status(), s, nil
+		if levels.next <= levels.level {
+			return levels.status(), s, nil
 		}
-		if !seen.blocked() {
+		if !levels.blocked() {
 			// Prepare this node first, so that it knows to complete the upgrade after an interruption.
-			err = steps.PrepareOwn(seen.next)
+			err = steps.PrepareOwn(levels.next)
 			if err != nil {
 				return nil, nil, err
 			}
-			seen.ask(ctx, steps, seen.next)
+			levels.ask(ctx, steps, levels.next)
 		}
-		if seen.blocked() {
-			return seen.status(), nil, nil
+		if levels.blocked() {
+			return levels.status(), nil, nil
 		}
-		err = steps.RaiseLevel(ctx, topology.RaiseLevel{Level: seen.next, Nodes: seen.ids(), By: by})
+		err = steps.RaiseLevel(ctx, topology.RaiseLevel{Level: levels.next, Nodes: levels.ids(), By: initiator})
 		var stale *topology.StaleError
 		// Retry after a StaleError: another node has joined, or another leader has raised the level first.
 		if err != nil && !errors.As(err, &stale) {
@@ -184,7 +183,9 @@ func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, to uint32, by st
 type localUpgradeSteps struct{ c *Controller }
 
 // LatestState implements UpgradeSteps.
-func (a localUpgradeSteps) LatestState(ctx context.Context) (*State, error) { return a.c.ledState(ctx) }
+func (a localUpgradeSteps) LatestState(ctx context.Context) (*State, error) {
+	return a.c.ledState(ctx)
+}
 
 // PrepareOwn implements UpgradeSteps.
 func (a localUpgradeSteps) PrepareOwn(level uint32) error { return a.c.options.Levels.Prepare(level) }
@@ -213,8 +214,8 @@ type surveyedNode struct {
 	name string
 	// version is the version that the node has registered, or empty if that is unknown.
 	version string
-	// down is when the node went down, or zero if it is not known to be down.
-	down time.Time
+	// downSince is when the node went down, or zero if it is not known to be down.
+	downSince time.Time
 	// answer is the node's last response, or nil.
 	answer *flotillav1.PrepareLevelResponse
 	// err is the error of the last request.
@@ -224,22 +225,22 @@ type surveyedNode struct {
 // newLevelSurvey returns a survey of the members in a map, without responses. s is the state that the map was made
 // from, or nil.
 func newLevelSurvey(m *shardmap.Map, s *topology.State) *levelSurvey {
-	seen := &levelSurvey{level: max(protocol.Lowest, m.Level)}
+	levels := &levelSurvey{level: max(protocol.Lowest, m.Level)}
 	for _, n := range m.Nodes {
 		if n.State == shardmap.NodeRemoved {
 			continue
 		}
-		one := &surveyedNode{id: n.ID, name: n.Name}
+		node := &surveyedNode{id: n.ID, name: n.Name}
 		if s != nil {
 			registered := s.Nodes[slices.IndexFunc(s.Nodes, func(r topology.Node) bool { return r.ID == n.ID })]
-			one.version = releaseOf(registered.Version)
+			node.version = releaseOf(registered.Version)
 			if n.State == shardmap.NodeDown {
-				one.down = time.UnixMilli(registered.Since)
+				node.downSince = time.UnixMilli(registered.Since)
 			}
 		}
-		seen.nodes = append(seen.nodes, one)
+		levels.nodes = append(levels.nodes, node)
 	}
-	return seen
+	return levels
 }
 
 // releaseOf returns the version that a node has registered. The first release registers Go's build version, such as
@@ -252,13 +253,13 @@ func releaseOf(registered string) string {
 }
 
 // survey asks all members which levels they support.
-func survey(ctx context.Context, seen *levelSurvey, steps UpgradeSteps) *levelSurvey {
-	seen.ask(ctx, steps, 0)
-	seen.next = seen.level
-	for _, n := range seen.nodes {
-		seen.next = max(seen.next, n.answer.GetHighest())
+func survey(ctx context.Context, levels *levelSurvey, steps UpgradeSteps) *levelSurvey {
+	levels.ask(ctx, steps, 0)
+	levels.next = levels.level
+	for _, n := range levels.nodes {
+		levels.next = max(levels.next, n.answer.GetHighest())
 	}
-	return seen
+	return levels
 }
 
 // ask asks all members, and keeps the last response of each.
@@ -301,12 +302,12 @@ func (c *Controller) askLevel(ctx context.Context, node raft.NodeID, level uint3
 	if node == id.Node {
 		return upgradesServer{controller: c}.PrepareLevel(ctx, request)
 	}
-	return askFirst(ctx, c.Conns(node), request, grpc.WaitForReady(c.options.Alive(node)))
+	return askAnyAddress(ctx, c.Conns(node), request, grpc.WaitForReady(c.options.Alive(node)))
 }
 
-// askFirst calls a node at all its addresses in parallel, because an outdated address may never respond. For a live
+// askAnyAddress calls a node at all its addresses in parallel, because an outdated address may never respond. For a live
 // node, callers pass grpc.WaitForReady, because the connection may be backing off after the node has restarted.
-func askFirst(ctx context.Context, conns []grpc.ClientConnInterface, request *flotillav1.PrepareLevelRequest, options ...grpc.CallOption) (*flotillav1.PrepareLevelResponse, error) {
+func askAnyAddress(ctx context.Context, conns []grpc.ClientConnInterface, request *flotillav1.PrepareLevelRequest, options ...grpc.CallOption) (*flotillav1.PrepareLevelResponse, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answers := make([]LevelAnswer, len(conns))
@@ -320,23 +321,23 @@ func askFirst(ctx context.Context, conns []grpc.ClientConnInterface, request *fl
 		})
 	}
 	asking.Wait()
-	last := errors.New("its address is not known")
-	var old *flotillav1.PrepareLevelResponse
+	lastErr := errors.New("its address is not known")
+	var oldRelease *flotillav1.PrepareLevelResponse
 	for i, a := range answers {
 		switch code := status.Code(a.Err); {
 		case code == codes.OK:
 			return a.Answer, nil
 		case code == codes.Unimplemented:
-			old = &firstRelease
+			oldRelease = &firstRelease
 		case i == 0 || code != codes.DeadlineExceeded:
 			// Prefer any other error to a timeout, which says less.
-			last = errors.New(status.Convert(a.Err).Message())
+			lastErr = errors.New(status.Convert(a.Err).Message())
 		}
 	}
-	if old != nil {
-		return old, nil
+	if oldRelease != nil {
+		return oldRelease, nil
 	}
-	return nil, last
+	return nil, lastErr
 }
 
 // problem returns why a node blocks the upgrade, or "" if it does not.
@@ -344,11 +345,11 @@ func (s *levelSurvey) problem(n *surveyedNode) string {
 	switch {
 	case s.next <= s.level:
 		return ""
-	case n.answer == nil && n.down.IsZero():
+	case n.answer == nil && n.downSince.IsZero():
 		return fmt.Sprintf("it does not answer (%v). Start it with %s; if it is lost for good, run `flotilla node remove %s`", n.err, releaseFor(s.next), n.name)
 	case n.answer == nil:
 		return fmt.Sprintf("it has been down for %v. Start it with %s; if it is lost for good, run `flotilla node remove %s`",
-			max(0, time.Since(n.down)).Round(time.Second), releaseFor(s.next), n.name)
+			max(0, time.Since(n.downSince)).Round(time.Second), releaseFor(s.next), n.name)
 	case n.answer.Highest < s.next:
 		return fmt.Sprintf("it runs version %s: restart it with %s", n.answer.Version, releaseFor(s.next))
 	case n.err != nil:
@@ -381,13 +382,13 @@ func (s *levelSurvey) ids() []raft.NodeID {
 func (s *levelSurvey) status() *flotillav1.UpgradeStatus {
 	w := &flotillav1.UpgradeStatus{Level: s.level, Next: s.next}
 	for _, n := range s.nodes {
-		one := &flotillav1.NodeLevel{NodeId: uint64(n.id), Name: n.name, Version: n.version, Problem: s.problem(n)}
+		node := &flotillav1.NodeLevel{NodeId: uint64(n.id), Name: n.name, Version: n.version, Problem: s.problem(n)}
 		if n.answer != nil {
-			one.Version, one.Highest, one.Prepared = n.answer.Version, n.answer.Highest, n.answer.Prepared
+			node.Version, node.Highest, node.Prepared = n.answer.Version, n.answer.Highest, n.answer.Prepared
 		}
-		w.Nodes = append(w.Nodes, one)
-		if one.Problem != "" {
-			w.WaitingFor = append(w.WaitingFor, fmt.Sprintf("node %d (%s): %s", n.id, n.name, one.Problem))
+		w.Nodes = append(w.Nodes, node)
+		if node.Problem != "" {
+			w.WaitingFor = append(w.WaitingFor, fmt.Sprintf("node %d (%s): %s", n.id, n.name, node.Problem))
 		}
 	}
 	return w
@@ -401,15 +402,15 @@ func (c *Controller) withGroups(ctx context.Context, s *topology.State, w *floti
 	}
 	m := s.Map()
 	for _, g := range groupStatuses(m, c.collect(ctx, m, new(flotillav1.GetNodeReportRequest))) {
-		late := &flotillav1.GroupLevel{Group: g.Id, Level: g.Level}
+		lagging := &flotillav1.GroupLevel{Group: g.Id, Level: g.Level}
 		switch {
 		case g.Level >= w.Level, raft.GroupID(g.Id) == raft.ConfigGroup, g.Level == 0 && g.LeaderNode != 0:
 			continue
 		case g.LeaderNode == 0:
-			late.Problem = "it has no leader; it gets the level as soon as a majority of its replicas runs"
+			lagging.Problem = "it has no leader; it gets the level as soon as a majority of its replicas runs"
 		}
-		w.Groups = append(w.Groups, late)
-		w.WaitingFor = append(w.WaitingFor, strings.TrimSuffix(fmt.Sprintf("group %d to get level %d: %s", g.Id, w.Level, late.Problem), ": "))
+		w.Groups = append(w.Groups, lagging)
+		w.WaitingFor = append(w.WaitingFor, strings.TrimSuffix(fmt.Sprintf("group %d to get level %d: %s", g.Id, w.Level, lagging.Problem), ": "))
 	}
 	return w
 }
@@ -430,8 +431,8 @@ func (l *reconcilerLoop) completeUpgrade(ctx context.Context, now time.Time, sta
 	l.calls.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, levelAskTimeout+levelPrepareTimeout+proposeTimeout)
 		defer cancel()
-		by := fmt.Sprintf("node %d, because a node was prepared for it already", l.c.self())
-		if _, err := l.c.finishUpgrade(ctx, prepared, by); err != nil && ctx.Err() == nil {
+		initiator := fmt.Sprintf("node %d, because a node was prepared for it already", l.c.self())
+		if _, err := l.c.finishUpgrade(ctx, prepared, initiator); err != nil && ctx.Err() == nil {
 			l.c.logger.Info("cannot complete the upgrade yet", "level", prepared, "error", err)
 		}
 	})

@@ -22,8 +22,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// rolling is a cluster of the first release whose nodes are being upgraded.
-type rolling struct {
+// rollingUpgrade is a cluster of the first release whose nodes are being upgraded.
+type rollingUpgrade struct {
 	*fakeCluster
 	t *testing.T
 	// nodes holds the nodes in the order of their IDs, starting at 1.
@@ -31,9 +31,9 @@ type rolling struct {
 }
 
 // startRolling creates a cluster of n nodes of the first release.
-func startRolling(t *testing.T, n int) *rolling {
+func startRolling(t *testing.T, n int) *rollingUpgrade {
 	t.Helper()
-	r := &rolling{fakeCluster: newFakeCluster(t), t: t}
+	r := &rollingUpgrade{fakeCluster: newFakeCluster(t), t: t}
 	defer func() {
 		if t.Failed() {
 			r.close()
@@ -52,15 +52,15 @@ func startRolling(t *testing.T, n int) *rolling {
 }
 
 // roll restarts nodes with this build.
-func (r *rolling) roll(nodes ...*fakeNode) {
+func (r *rollingUpgrade) roll(nodes ...*fakeNode) {
 	r.t.Helper()
 	for _, n := range nodes {
 		n.crash()
 		// Let the other nodes notice that their connections have ended.
 		synctest.Wait()
-		n.release = protocol.Highest
+		n.highestLevel = protocol.Highest
 		n.start()
-		r.ready()
+		r.awaitLeaders()
 	}
 	waitFor(r.t, "connections to all nodes", time.Minute, func() bool {
 		for _, n := range r.upgrade(nodes[0], false).Nodes {
@@ -72,8 +72,8 @@ func (r *rolling) roll(nodes ...*fakeNode) {
 	})
 }
 
-// ready waits until all groups have a leader.
-func (r *rolling) ready() {
+// awaitLeaders waits until all groups have a leader.
+func (r *rollingUpgrade) awaitLeaders() {
 	r.t.Helper()
 	waitFor(r.t, "leaders", time.Minute, func() bool {
 		r.mu.Lock()
@@ -87,15 +87,15 @@ func (r *rolling) ready() {
 	})
 }
 
-func (r *rolling) leader() *fakeNode {
-	r.ready()
+func (r *rollingUpgrade) leader() *fakeNode {
+	r.awaitLeaders()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.byID(r.groups[raft.ConfigGroup].leader)
 }
 
 // upgrade asks a node for the levels, or to finish the upgrade.
-func (r *rolling) upgrade(n *fakeNode, finish bool) *flotillav1.UpgradeStatus {
+func (r *rollingUpgrade) upgrade(n *fakeNode, finish bool) *flotillav1.UpgradeStatus {
 	r.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
@@ -107,7 +107,7 @@ func (r *rolling) upgrade(n *fakeNode, finish bool) *flotillav1.UpgradeStatus {
 }
 
 // finish finishes the upgrade at a node. Like the command, it waits for the groups, whose leaders must first get the new map.
-func (r *rolling) finish(n *fakeNode) *flotillav1.UpgradeStatus {
+func (r *rollingUpgrade) finish(n *fakeNode) *flotillav1.UpgradeStatus {
 	r.t.Helper()
 	s := r.upgrade(n, true)
 	waitFor(r.t, "the level in all groups that are not held back", 10*time.Second, func() bool {
@@ -121,7 +121,7 @@ func (r *rolling) finish(n *fakeNode) *flotillav1.UpgradeStatus {
 }
 
 // checkLevels checks the level of the cluster, and which level the nodes' files are prepared for.
-func (r *rolling) checkLevels(cluster uint32, prepared ...uint32) {
+func (r *rollingUpgrade) checkLevels(cluster uint32, prepared ...uint32) {
 	r.t.Helper()
 	if got := r.leader().controller().machine.State().FeatureLevel(); got != cluster {
 		r.t.Errorf("the cluster has level %d, want %d", got, cluster)
@@ -135,22 +135,22 @@ func (r *rolling) checkLevels(cluster uint32, prepared ...uint32) {
 	}
 }
 
-// top is the level to which the tests upgrade.
-const top = protocol.Highest
+// topLevel is the level to which the tests upgrade.
+const topLevel = protocol.Highest
 
-// once returns an onPrepare hook that calls do only the first time.
-func once(do func() error) func(uint32) error {
-	var did atomic.Bool
+// once returns an onPrepare hook that calls the given function only the first time.
+func once(hook func() error) func(uint32) error {
+	var called atomic.Bool
 	return func(uint32) error {
-		if did.Swap(true) {
+		if called.Swap(true) {
 			return nil
 		}
-		return do()
+		return hook()
 	}
 }
 
 // timesRaised counts how often the level was raised.
-func (r *rolling) timesRaised() (times int) {
+func (r *rollingUpgrade) timesRaised() (times int) {
 	for _, e := range r.leader().controller().machine.State().Events {
 		if e.Kind == "raise-level" {
 			times++
@@ -160,9 +160,9 @@ func (r *rolling) timesRaised() (times int) {
 }
 
 // awaitCompletion waits until the cluster reaches the highest level without another command.
-func (r *rolling) awaitCompletion() {
+func (r *rollingUpgrade) awaitCompletion() {
 	r.t.Helper()
-	waitFor(r.t, "the level", 2*time.Minute, func() bool { return r.leader().controller().machine.State().Has(top) })
+	waitFor(r.t, "the level", 2*time.Minute, func() bool { return r.leader().controller().machine.State().Has(topLevel) })
 	if times := r.timesRaised(); times != 1 {
 		r.t.Errorf("the level was raised %d times", times)
 	}
@@ -174,28 +174,28 @@ func TestFinishUpgrade(t *testing.T) {
 		defer r.close()
 		r.roll(r.nodes...)
 		for _, n := range r.nodes {
-			if s := r.upgrade(n, false); s.Level != 1 || s.Next != top || len(s.WaitingFor) != 0 || len(s.Nodes) != 3 || s.Nodes[2].Highest != top || s.Nodes[2].Prepared != 1 {
+			if s := r.upgrade(n, false); s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 0 || len(s.Nodes) != 3 || s.Nodes[2].Highest != topLevel || s.Nodes[2].Prepared != 1 {
 				t.Errorf("before, %s says %v", n.reg.Name, s)
 			}
 		}
 		r.checkLevels(1, 1, 1, 1)
 		r.heldBack = 3
-		if s := r.finish(r.nodes[2]); s.Level != top || len(s.Groups) != 1 || s.Groups[0].Group != 3 || len(s.WaitingFor) != 1 {
+		if s := r.finish(r.nodes[2]); s.Level != topLevel || len(s.Groups) != 1 || s.Groups[0].Group != 3 || len(s.WaitingFor) != 1 {
 			t.Errorf("while group 3 has not followed: %v", s)
 		}
 		r.heldBack = 0
 		for _, n := range r.nodes {
-			if s := r.finish(n); s.Level != top || s.Next != top || len(s.WaitingFor) != 0 {
+			if s := r.finish(n); s.Level != topLevel || s.Next != topLevel || len(s.WaitingFor) != 0 {
 				t.Errorf("again at %s: %v", n.reg.Name, s)
 			}
 		}
-		r.checkLevels(top, top, top, top)
+		r.checkLevels(topLevel, topLevel, topLevel, topLevel)
 		if times := r.timesRaised(); times != 1 {
 			t.Errorf("the level was raised %d times", times)
 		}
 		waitFor(t, "the level in all maps", time.Minute, func() bool {
 			for _, n := range r.nodes {
-				if n.controller().Maps().Current().Level != top {
+				if n.controller().Maps().Current().Level != topLevel {
 					return false
 				}
 			}
@@ -219,7 +219,7 @@ func TestWhoIsInTheWay(t *testing.T) {
 		waitFor(t, "node 5 down", time.Minute, func() bool { return state() == shardmap.NodeDown })
 		for _, finish := range []bool{false, true} {
 			s := r.upgrade(r.nodes[0], finish)
-			if s.Level != 1 || s.Next != top || len(s.WaitingFor) != 2 {
+			if s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 2 {
 				t.Fatalf("finish %v: %v", finish, s)
 			}
 			if got := s.Nodes[3]; got.Version != "0.1.0" || !strings.Contains(got.Problem, "0.1.0: restart it with release 0.5.0 or later") {
@@ -235,10 +235,10 @@ func TestWhoIsInTheWay(t *testing.T) {
 		if _, err := r.leader().controller().propose(context.Background(), topology.RemoveNode{Node: 5}); err != nil {
 			t.Fatal(err)
 		}
-		if s := r.upgrade(r.nodes[0], true); s.Level != top {
+		if s := r.upgrade(r.nodes[0], true); s.Level != topLevel {
 			t.Errorf("with node 5 removed: %v", s)
 		}
-		r.checkLevels(top, top, top, top, top, 1)
+		r.checkLevels(topLevel, topLevel, topLevel, topLevel, topLevel, 1)
 	})
 }
 
@@ -262,7 +262,7 @@ func TestOldLeader(t *testing.T) {
 					continue
 				}
 				s := r.upgrade(n, finish)
-				if s.Level != 1 || s.Next != top || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], fmt.Sprintf("(%s): it runs version 0.1.0", old.reg.Name)) {
+				if s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], fmt.Sprintf("(%s): it runs version 0.1.0", old.reg.Name)) {
 					t.Errorf("finish %v at %s: %v", finish, n.reg.Name, s)
 				}
 			}
@@ -274,25 +274,25 @@ func TestOldLeader(t *testing.T) {
 // The leader crashes at each step of an upgrade. The next leader completes the upgrade if any node is prepared.
 // Otherwise nothing has changed.
 func TestFinishIsBrokenOff(t *testing.T) {
-	for _, at := range []string{"own files", "files of another node", "before the commit", "after the commit"} {
-		t.Run(at, func(t *testing.T) {
+	for _, crashPoint := range []string{"own files", "files of another node", "before the commit", "after the commit"} {
+		t.Run(crashPoint, func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				r := startRolling(t, 3)
 				defer r.close()
 				r.roll(r.nodes...)
 				leader := r.leader()
 				crashed := make(chan struct{})
-				dies := func() { r.kill(leader); close(crashed) }
+				killLeader := func() { r.kill(leader); close(crashed) }
 				follower := r.nodes[leader.identity.Node%3]
 				r.mu.Lock()
-				switch at {
+				switch crashPoint {
 				case "own files":
-					leader.onPrepare = once(func() error { dies(); return errors.New("the disk is gone") })
+					leader.onPrepare = once(func() error { killLeader(); return errors.New("the disk is gone") })
 				case "files of another node":
-					follower.onPrepare = once(func() error { dies(); return nil })
+					follower.onPrepare = once(func() error { killLeader(); return nil })
 				default:
 					r.crash = func(_ int, applied bool) bool {
-						if dead := applied == (at == "after the commit"); dead {
+						if dead := applied == (crashPoint == "after the commit"); dead {
 							r.crash = nil
 							close(crashed)
 							return true
@@ -305,13 +305,13 @@ func TestFinishIsBrokenOff(t *testing.T) {
 				defer cancel()
 				leader.controller().Upgrades().Upgrade(ctx, &flotillav1.UpgradeRequest{Finish: true})
 				<-crashed
-				if at == "own files" {
+				if crashPoint == "own files" {
 					time.Sleep(time.Minute)
 					r.checkLevels(1, 1, 1, 1)
 					return
 				}
 				r.awaitCompletion()
-				r.checkLevels(top, top, top, top)
+				r.checkLevels(topLevel, topLevel, topLevel, topLevel)
 			})
 		})
 	}
@@ -326,10 +326,10 @@ func TestPreparedNodeIsEnough(t *testing.T) {
 		r.roll(r.nodes...)
 		other := r.nodes[r.leader().identity.Node%3]
 		other.crash()
-		other.prepared = top
+		other.prepared = topLevel
 		other.start()
 		r.awaitCompletion()
-		r.checkLevels(top, top, top, top)
+		r.checkLevels(topLevel, topLevel, topLevel, topLevel)
 	})
 }
 
@@ -352,10 +352,10 @@ func TestJoinWhileFinishing(t *testing.T) {
 				r.mu.Unlock()
 				s := r.upgrade(follower, true)
 				if release == protocol.Highest {
-					if s.Level != top || len(s.Nodes) != 4 {
+					if s.Level != topLevel || len(s.Nodes) != 4 {
 						t.Errorf("with a new node: %v", s)
 					}
-					r.checkLevels(top, top, top, top, top)
+					r.checkLevels(topLevel, topLevel, topLevel, topLevel, topLevel)
 					return
 				}
 				if s.Level != 1 || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], "(late)") {
@@ -363,7 +363,7 @@ func TestJoinWhileFinishing(t *testing.T) {
 				}
 				r.roll(r.nodes[3])
 				r.awaitCompletion()
-				r.checkLevels(top, top, top, top, top)
+				r.checkLevels(topLevel, topLevel, topLevel, topLevel, topLevel)
 			})
 		})
 	}
@@ -379,7 +379,7 @@ func TestTwoFinishAtOnce(t *testing.T) {
 			go func() { done <- r.finish(r.nodes[i%3]) }()
 		}
 		for range 6 {
-			if s := <-done; s.Level != top || len(s.WaitingFor) > 0 {
+			if s := <-done; s.Level != topLevel || len(s.WaitingFor) > 0 {
 				t.Errorf("answered %v", s)
 			}
 		}
@@ -394,7 +394,7 @@ func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
 	for _, oldest := range []uint32{protocol.Lowest, protocol.Highest} {
 		t.Run(fmt.Sprint("with release ", oldest), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				r := &rolling{fakeCluster: newFakeCluster(t), t: t}
+				r := &rollingUpgrade{fakeCluster: newFakeCluster(t), t: t}
 				defer r.close()
 				r.nodes = append(r.nodes, r.add("a", ""), r.addRelease("b", "", oldest))
 				mustInit(t, r.nodes[0], initRequest(16, 1, 1))
@@ -425,7 +425,7 @@ func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
 // it could join another cluster and force its level on that cluster.
 func TestOnlyMembersArePrepared(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		r := &rolling{fakeCluster: newFakeCluster(t), t: t}
+		r := &rollingUpgrade{fakeCluster: newFakeCluster(t), t: t}
 		defer r.close()
 		n := r.add("a", "")
 		r.nodes = append(r.nodes, n)
@@ -443,7 +443,7 @@ func TestOnlyMembersArePrepared(t *testing.T) {
 			t.Fatal("the node began to prepare its files before it had an identity")
 		}
 		n.start()
-		r.ready()
+		r.awaitLeaders()
 		mustInit(t, n, initRequest(16, 1, 1))
 		r.checkLevels(1, 1)
 	})
@@ -457,9 +457,9 @@ func TestPrepareLevelIsForOneNode(t *testing.T) {
 		r.roll(r.nodes...)
 		service := r.nodes[0].controller().Upgrades()
 		cluster := r.nodes[0].identity.ClusterID
-		for _, wrong := range []*flotillav1.PrepareLevelRequest{{Level: 2}, {ClusterId: cluster, NodeId: 2, Level: 2}, {ClusterId: "other", NodeId: 1, Level: 2}, {ClusterId: cluster, NodeId: 1, Level: top + 1}} {
-			if answer, err := service.PrepareLevel(context.Background(), wrong); err == nil {
-				t.Errorf("%v is answered %v", wrong, answer)
+		for _, invalid := range []*flotillav1.PrepareLevelRequest{{Level: 2}, {ClusterId: cluster, NodeId: 2, Level: 2}, {ClusterId: "other", NodeId: 1, Level: 2}, {ClusterId: cluster, NodeId: 1, Level: topLevel + 1}} {
+			if answer, err := service.PrepareLevel(context.Background(), invalid); err == nil {
+				t.Errorf("%v is answered %v", invalid, answer)
 			}
 		}
 		r.checkLevels(1, 1, 1, 1)
@@ -474,12 +474,12 @@ func TestFinishWithAnOutdatedAddress(t *testing.T) {
 		r.roll(r.nodes...)
 		r.mu.Lock()
 		for _, n := range r.nodes {
-			n.former = "former-" + n.addr
+			n.formerAddr = "former-" + n.addr
 		}
 		r.mu.Unlock()
-		if s := r.finish(r.nodes[0]); s.Level != top || len(s.WaitingFor) != 0 {
+		if s := r.finish(r.nodes[0]); s.Level != topLevel || len(s.WaitingFor) != 0 {
 			t.Errorf("finish: %v", s)
 		}
-		r.checkLevels(top, top, top, top)
+		r.checkLevels(topLevel, topLevel, topLevel, topLevel)
 	})
 }

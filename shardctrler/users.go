@@ -11,8 +11,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// A node cannot tell by itself that its users are outdated. So it asks the config group when it starts, and
-// periodically if the setting rights-timeout is on.
+// A node cannot tell by itself that its copy of the users and their rights is outdated. So it asks the config group
+// when it starts, and periodically if the setting rights-timeout is on.
 
 const (
 	// usersWaitMax limits how long a starting node makes its clients wait for the latest users.
@@ -44,15 +44,15 @@ const (
 	mapWaitMax = 2 * time.Second
 )
 
-// awaitUsers waits until current returns at least the given revision of the users, or for mapWaitMax. It returns
-// the last result of current.
-func (c *Controller) awaitUsers(ctx context.Context, revision uint64, current func() uint64) uint64 {
+// awaitUsers waits until currentRevision returns at least the given revision of the users, or for mapWaitMax. It
+// returns the last result of currentRevision.
+func (c *Controller) awaitUsers(ctx context.Context, revision uint64, currentRevision func() uint64) uint64 {
 	ctx, cancel := context.WithTimeout(ctx, mapWaitMax)
 	defer cancel()
 	for began := time.Now(); ; {
 		changed, saved := c.maps.Changed(), c.saver.saved.wait()
-		if now := current(); now >= revision || ctx.Err() != nil || c.ctx.Err() != nil {
-			return now
+		if reached := currentRevision(); reached >= revision || ctx.Err() != nil || c.ctx.Err() != nil {
+			return reached
 		}
 		if time.Since(began) >= mapWait {
 			c.maps.Refresh(revision - 1)
@@ -61,11 +61,11 @@ func (c *Controller) awaitUsers(ctx context.Context, revision uint64, current fu
 	}
 }
 
-// usersInForce returns the revision of the users by which this node checks its clients.
-func (c *Controller) usersInForce() uint64 { return c.maps.users.Table().Revision }
+// activeUsersRevision returns the revision of the users by which this node checks its clients.
+func (c *Controller) activeUsersRevision() uint64 { return c.maps.users.Table().Revision }
 
 // checkUsers fetches the latest revision of the users from the config group, and reports whether this node has
-// reached that revision within limit.
+// reached that revision within the time limit.
 func (c *Controller) checkUsers(ctx context.Context, limit time.Duration) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -75,7 +75,7 @@ func (c *Controller) checkUsers(ctx context.Context, limit time.Duration) bool {
 		if status.Code(err) == codes.Unimplemented {
 			return true
 		}
-		if err == nil && c.awaitUsers(ctx, latest.Revision, c.usersInForce) >= latest.Revision {
+		if err == nil && c.awaitUsers(ctx, latest.Revision, c.activeUsersRevision) >= latest.Revision {
 			return true
 		}
 		sleep(ctx, forwardBackoffMax)
@@ -94,30 +94,30 @@ func (c *Controller) rightsTimeout() time.Duration {
 // followUsers admits the node's clients once the node has the latest users. It suspends restricted users whenever
 // the last successful check is older than rights-timeout.
 func (c *Controller) followUsers(ctx context.Context) {
-	// The node's users were up to date at the time checked.
-	checked := time.Now()
+	// checkedAt is the last time at which the node's users were known to be up to date.
+	checkedAt := time.Now()
 	if c.self() != 0 && !c.checkUsers(ctx, usersWaitMax) && ctx.Err() == nil {
 		c.logger.Warn("the config group does not answer, so the node starts with the users that it has stored")
-		checked = time.Time{}
+		checkedAt = time.Time{}
 	}
 	for ctx.Err() == nil {
 		changed, timeout, now := c.maps.Changed(), c.rightsTimeout(), time.Now()
-		expired := timeout > 0 && now.Sub(checked) >= timeout
+		expired := timeout > 0 && now.Sub(checkedAt) >= timeout
 		c.suspendUsers(expired)
 		c.maps.users.EndHold()
 		limit := callTimeout
 		if !expired {
-			limit = min(limit, timeout-now.Sub(checked))
+			limit = min(limit, timeout-now.Sub(checkedAt))
 		}
-		switch due := checked.Add(timeout / asksPerTimeout); {
+		switch due := checkedAt.Add(timeout / asksPerTimeout); {
 		case timeout == 0:
 			sleep(ctx, time.Hour, changed)
 			// If the setting is on now, it has just arrived from the config group together with the users.
-			checked = time.Now()
+			checkedAt = time.Now()
 		case now.Before(due):
 			sleep(ctx, due.Sub(now), changed)
 		case c.checkUsers(ctx, limit):
-			checked = now
+			checkedAt = now
 		}
 	}
 }

@@ -80,22 +80,22 @@ func (v verifier) CheckFiles(r *flotillav1.CheckFilesRequest, stream progressStr
 		return v.checkFilesElsewhere(r, stream)
 	}
 	// A caller that stops reading must not hold up the check, so another goroutine sends the progress.
-	latest, sent := make(chan *flotillav1.CheckProgress, 1), make(chan struct{})
+	updates, senderDone := make(chan *flotillav1.CheckProgress, 1), make(chan struct{})
 	go func() {
-		defer close(sent)
-		for p := range latest {
+		defer close(senderDone)
+		for p := range updates {
 			_ = stream.Send(p) // A broken stream ends its context.
 		}
 	}()
-	var last time.Time
+	var lastUpdateAt time.Time
 	result, err := v.c.options.Checker.CheckFiles(stream.Context(), raft.GroupID(r.Group), func(done, total int64) {
-		if time.Since(last) >= progressEvery && len(latest) == 0 {
-			last = time.Now()
-			latest <- &flotillav1.CheckProgress{BytesDone: done, BytesTotal: total}
+		if time.Since(lastUpdateAt) >= progressEvery && len(updates) == 0 {
+			lastUpdateAt = time.Now()
+			updates <- &flotillav1.CheckProgress{BytesDone: done, BytesTotal: total}
 		}
 	})
-	close(latest)
-	<-sent
+	close(updates)
+	<-senderDone
 	if err != nil {
 		return toStatus(err)
 	}
@@ -107,10 +107,10 @@ func (v verifier) checkFilesElsewhere(r *flotillav1.CheckFilesRequest, stream pr
 		return status.Errorf(codes.Unavailable, "another node has the address of node %d", r.NodeId)
 	}
 	for _, conn := range v.c.Conns(raft.NodeID(r.NodeId)) {
-		from, err := flotillav1.NewVerifierClient(conn).CheckFiles(oneMoreHop(stream.Context()), r)
+		remote, err := flotillav1.NewVerifierClient(conn).CheckFiles(oneMoreHop(stream.Context()), r)
 		for err == nil {
 			var p *flotillav1.CheckProgress
-			if p, err = from.Recv(); err == nil {
+			if p, err = remote.Recv(); err == nil {
 				err = stream.Send(p)
 			}
 		}
@@ -140,8 +140,8 @@ func (v verifier) CompareRange(ctx context.Context, r *flotillav1.CompareRangeRe
 	return nil, status.Error(codes.Unavailable, err.Error())
 }
 
-// RecordFindings turns the findings in this node's journal into events. It may be repeated. Their times must be those
-// of the cluster's clock.
+// RecordFindings turns the findings in this node's journal into events. The call may be repeated. The times of the
+// findings must come from the cluster's clock.
 func (c *Controller) RecordFindings(ctx context.Context, findings []*flotillav1.Finding) error {
 	_, err := c.Verifier().RecordChecks(ctx, &flotillav1.RecordChecksRequest{NodeId: uint64(c.self()), Findings: findings})
 	return err
@@ -149,15 +149,15 @@ func (c *Controller) RecordFindings(ctx context.Context, findings []*flotillav1.
 
 func (v verifier) RecordChecks(ctx context.Context, r *flotillav1.RecordChecksRequest) (*flotillav1.RecordChecksResponse, error) {
 	return forwardTo(ctx, v.c, func(ctx context.Context) (*flotillav1.RecordChecksResponse, error) {
-		at, leads := v.c.leads()
+		lead, leads := v.c.leads()
 		if !leads {
 			return nil, errElsewhere
 		}
-		if !at.machine.State().Has(protocol.Level5) {
+		if !lead.machine.State().Has(protocol.Level5) {
 			// Nodes of earlier releases would halt on these commands.
 			return nil, topology.ErrNoChecksYet
 		}
-		for _, command := range checkCommands(r, configClock(at.host)) {
+		for _, command := range checkCommands(r, configClock(lead.host)) {
 			if _, err := v.c.propose(ctx, command); err != nil {
 				return nil, fmt.Errorf("record checks: %w", err)
 			}

@@ -28,32 +28,32 @@ const (
 // compareInBackground compares the replicas of all groups while this node leads the config group.
 func (c *Controller) compareInBackground(ctx context.Context) {
 	for started := time.Now(); ctx.Err() == nil && c.options.Checker != nil; {
-		news, newMap := c.News(), c.maps.Changed()
-		if at, leads := c.leads(); leads && at.machine.State().Has(protocol.Level5) {
-			c.compareWhileLeading(ctx, at, started)
+		viewChanged, newMap := c.News(), c.maps.Changed()
+		if lead, leads := c.leads(); leads && lead.machine.State().Has(protocol.Level5) {
+			c.compareWhileLeading(ctx, lead, started)
 			continue
 		}
 		select {
 		case <-ctx.Done():
-		case <-news:
+		case <-viewChanged:
 		case <-newMap:
 		}
 	}
 }
 
 // compareWhileLeading follows a schedule until the leadership ends or the period changes.
-func (c *Controller) compareWhileLeading(ctx context.Context, at leading, started time.Time) {
+func (c *Controller) compareWhileLeading(ctx context.Context, lead leading, started time.Time) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s := newSchedule(at.machine.State().VerifyEvery())
+	s := newSchedule(lead.machine.State().VerifyEvery())
 	saveEvery := min(saveEveryMax, cmp.Or(s.period/savesPerPeriod, saveEveryMax))
-	warm := started.Add(warmUpSaves * saveEvery)
-	done, running, saveAt := make(chan *scheduledRange), 0, warm
+	warmAt := started.Add(warmUpSaves * saveEvery)
+	done, running, saveAt := make(chan *scheduledRange), 0, warmAt
 	for ctx.Err() == nil {
-		newMap, state := c.maps.Changed(), at.machine.State()
-		if now, leads := c.leads(); !leads || now != at || state.VerifyEvery() != s.period {
+		newMap, state := c.maps.Changed(), lead.machine.State()
+		if current, leads := c.leads(); !leads || current != lead || state.VerifyEvery() != s.period {
 			return
 		}
 		if !time.Now().Before(saveAt) {
@@ -64,8 +64,8 @@ func (c *Controller) compareWhileLeading(ctx context.Context, at leading, starte
 			saveAt = time.Now().Add(saveEvery)
 			continue
 		}
-		wait, clock := time.Until(saveAt), configClock(at.host)
-		if s.period > 0 && clock > 0 && !time.Now().Before(warm) && running < rangesAtOnce+len(state.Nodes)/nodesPerRange {
+		wait, clock := time.Until(saveAt), configClock(lead.host)
+		if s.period > 0 && clock > 0 && !time.Now().Before(warmAt) && running < rangesAtOnce+len(state.Nodes)/nodesPerRange {
 			r, idle := s.next(state, time.Now(), clock)
 			if wait = min(wait, idle); r != nil {
 				running++
@@ -75,7 +75,7 @@ func (c *Controller) compareWhileLeading(ctx context.Context, at leading, starte
 		select {
 		case r := <-done:
 			running--
-			s.finish(r, max(state.Comparison(r.group).Size, c.seenSize(r.group)), time.Now())
+			s.finish(r, max(state.Comparison(r.group).Size, c.lastSeenSize(r.group)), time.Now())
 		case <-time.After(wait):
 		case <-newMap:
 		case <-ctx.Done():
@@ -100,18 +100,18 @@ func (c *Controller) savePasses(ctx context.Context, state *topology.State, s *s
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	verified := min(c.LastSeen().GetVerification().GetVerifiedMs(), state.OldestComparison().Verified)
-	news := state.Checks.Since == 0 || verified > state.Checks.Verified+time.Second.Milliseconds()
-	for passes := s.unsaved(state); news || len(passes) > 0; passes = s.unsaved(state) {
+	mustReport := state.Checks.Since == 0 || verified > state.Checks.Verified+time.Second.Milliseconds()
+	for passes := s.unsaved(state); mustReport || len(passes) > 0; passes = s.unsaved(state) {
 		if _, err := c.propose(ctx, topology.ReportPasses{Passes: passes, Verified: verified}); err != nil {
 			return
 		}
 		s.saved(passes)
-		news = false
+		mustReport = false
 	}
 }
 
-// seenSize returns the disk usage of one replica of a group, or 0 if that is unknown.
-func (c *Controller) seenSize(group raft.GroupID) int64 {
+// lastSeenSize returns the disk usage of one replica of a group, or 0 if that is unknown.
+func (c *Controller) lastSeenSize(group raft.GroupID) int64 {
 	groups := c.LastSeen().GetGroups()
 	i, found := slices.BinarySearchFunc(groups, uint64(group), func(g *flotillav1.GroupStatus, id uint64) int { return cmp.Compare(g.Id, id) })
 	if !found {

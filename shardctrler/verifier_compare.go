@@ -28,12 +28,12 @@ func (all verdicts) has(kind flotillav1.ReplicaVerdict_Kind) bool {
 	return slices.ContainsFunc(all, func(v *flotillav1.ReplicaVerdict) bool { return v.Kind == kind })
 }
 
-// equal reports whether every replica was checked and is intact.
-func (all verdicts) equal() bool {
+// allEqual reports whether every replica was checked and is intact.
+func (all verdicts) allEqual() bool {
 	return len(all) > 0 && !slices.ContainsFunc(all, func(v *flotillav1.ReplicaVerdict) bool { return v.Kind != flotillav1.ReplicaVerdict_EQUAL })
 }
 
-func (all verdicts) of(node uint64) *flotillav1.ReplicaVerdict {
+func (all verdicts) forNode(node uint64) *flotillav1.ReplicaVerdict {
 	if i := slices.IndexFunc(all, func(v *flotillav1.ReplicaVerdict) bool { return v.NodeId == node }); i >= 0 {
 		return all[i]
 	}
@@ -44,14 +44,14 @@ func isDamage(v *flotillav1.ReplicaVerdict) bool {
 	return v.Kind != flotillav1.ReplicaVerdict_EQUAL && v.Kind != flotillav1.ReplicaVerdict_NOT_CHECKED
 }
 
-// followedBy combines the verdicts of the ranges so far with those of the next one. Each replica keeps its worst
+// combine combines the verdicts of the ranges so far with those of the next one. Each replica keeps its worst
 // verdict. A replica that has left the group is dropped unless it was damaged.
-func (all verdicts) followedBy(next verdicts) (combined verdicts) {
+func (all verdicts) combine(next verdicts) (combined verdicts) {
 	if len(all) == 0 {
 		return next
 	}
 	for _, v := range next {
-		switch before := all.of(v.NodeId); {
+		switch before := all.forNode(v.NodeId); {
 		case before == nil && !isDamage(v):
 			v = &flotillav1.ReplicaVerdict{Group: v.Group, NodeId: v.NodeId, Reason: "it joined the group during the comparison"}
 		case before != nil && (isDamage(before) || v.Kind == flotillav1.ReplicaVerdict_EQUAL):
@@ -60,7 +60,7 @@ func (all verdicts) followedBy(next verdicts) (combined verdicts) {
 		combined = append(combined, v)
 	}
 	for _, v := range all {
-		if isDamage(v) && next.of(v.NodeId) == nil {
+		if isDamage(v) && next.forNode(v.NodeId) == nil {
 			combined = append(combined, v)
 		}
 	}
@@ -81,7 +81,7 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 			return err
 		}
 		result.BytesDone += step.Bytes
-		result.Verdicts = verdicts(result.Verdicts).followedBy(step.Verdicts)
+		result.Verdicts = verdicts(result.Verdicts).combine(step.Verdicts)
 		if from = step.Next; len(from) == 0 {
 			break
 		}
@@ -89,7 +89,7 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 			return err
 		}
 	}
-	if verdicts(result.Verdicts).equal() {
+	if verdicts(result.Verdicts).allEqual() {
 		compared := &flotillav1.ComparedGroup{Group: r.Group, TookMs: time.Since(began).Milliseconds(), Bytes: result.BytesDone}
 		v.c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Compared: compared})
 	}
@@ -100,16 +100,16 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 // not be checked.
 func (c *Controller) compareWithRetries(ctx context.Context, r *flotillav1.CompareRangeRequest, soFar verdicts) (*flotillav1.CompareRangeResponse, error) {
 	worthWaiting := func(v *flotillav1.ReplicaVerdict) bool {
-		return v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && soFar.of(v.NodeId).GetKind() == flotillav1.ReplicaVerdict_EQUAL
+		return v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && soFar.forNode(v.NodeId).GetKind() == flotillav1.ReplicaVerdict_EQUAL
 	}
-	for end := (time.Time{}); ; sleep(ctx, rangePause) {
+	for deadline := (time.Time{}); ; sleep(ctx, rangePause) {
 		step, err := c.compareRange(ctx, r)
-		if end.IsZero() {
-			end = time.Now().Add(rangeRetryMax)
+		if deadline.IsZero() {
+			deadline = time.Now().Add(rangeRetryMax)
 		}
-		again := status.Code(err) == codes.Aborted && len(soFar) > 0 ||
+		shouldRetry := status.Code(err) == codes.Aborted && len(soFar) > 0 ||
 			slices.ContainsFunc(step.GetVerdicts(), worthWaiting) && !slices.ContainsFunc(step.GetVerdicts(), isDamage)
-		if !again || ctx.Err() != nil || time.Now().After(end) {
+		if !shouldRetry || ctx.Err() != nil || time.Now().After(deadline) {
 			return step, err
 		}
 	}
@@ -130,12 +130,12 @@ func (c *Controller) compareRange(ctx context.Context, r *flotillav1.CompareRang
 	c.mu.Lock()
 	hint := c.hints[group]
 	c.mu.Unlock()
-	why := "the group has no leader that answers"
+	reason := "the group has no leader that answers"
 	for _, node := range g.LikelyLeaders(hint) {
 		step, err := c.compareRangeAt(ctx, node, r)
 		if err != nil {
 			if status.Code(err) != codes.Unavailable {
-				why = status.Convert(err).Message()
+				reason = status.Convert(err).Message()
 			}
 			continue
 		}
@@ -144,11 +144,12 @@ func (c *Controller) compareRange(ctx context.Context, r *flotillav1.CompareRang
 		}
 		return step, nil
 	}
-	return nil, status.Error(codes.Aborted, why)
+	return nil, status.Error(codes.Aborted, reason)
 }
 
-// needsOperator reports whether a step has found a dispute that either blocks a copy, or that no unchecked replica
-// could resolve.
+// needsOperator reports whether the comparison of a range has found a dispute that cannot wait. In a dispute,
+// replicas differ and no majority of them agrees. It cannot wait if it blocks a copy, or if all replicas were
+// checked, so that none is left to resolve it.
 func needsOperator(step *flotillav1.CompareRangeResponse) bool {
 	all := verdicts(step.Verdicts)
 	return all.has(flotillav1.ReplicaVerdict_DISPUTED) && (step.NeedsCopy || !all.has(flotillav1.ReplicaVerdict_NOT_CHECKED))
@@ -171,9 +172,9 @@ func (c *Controller) compareRangeAt(ctx context.Context, node raft.NodeID, r *fl
 // recordComparison stores the result of a comparison in the config group. It only logs a failure, because a
 // comparison is useful even while the config group is down.
 func (c *Controller) recordComparison(ctx context.Context, r *flotillav1.RecordChecksRequest) {
-	bounded, cancel := context.WithTimeout(ctx, callTimeout)
+	callCtx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	if _, err := c.Verifier().RecordChecks(bounded, r); err != nil && ctx.Err() == nil {
+	if _, err := c.Verifier().RecordChecks(callCtx, r); err != nil && ctx.Err() == nil {
 		c.logger.Warn("could not record the result of a comparison", "error", err)
 	}
 }

@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// A pass takes about 1/passShare of the period. The rest is a reserve for outages and wrong estimates.
-	passShare = 3
+	// A pass, the comparison of all keys of a group, takes about 1/passShare of the period. The rest is a reserve for
+	// outages and wrong estimates.
+	passesPerPeriod = 3
 	// passesPerReport and savedKeyMax bound a log entry. A pass that continues at a truncated key repeats some
 	// records.
 	passesPerReport = 256
@@ -29,14 +30,14 @@ const (
 type schedule struct {
 	period time.Duration
 	groups map[raft.GroupID]*scheduledGroup
-	// turn is the index of the group that is considered first, so that none starves.
-	turn int
+	// cursor is the index of the group that is considered first, so that none starves.
+	cursor int
 	// spacedUntil delays new passes and retries, so that thousands of groups do not wake at once.
 	spacedUntil time.Time
 }
 
 type scheduledGroup struct {
-	// pass covers only the ranges in which all replicas were equal. It is in progress if active is true.
+	// pass covers only the ranges in which all replicas were equal. It is in progress if the field active is true.
 	pass   topology.Pass
 	active bool
 	// running is true while a range is being compared.
@@ -47,9 +48,9 @@ type scheduledGroup struct {
 	due time.Time
 	// failures counts the failed attempts to compare the range at pass.Next.
 	failures int
-	// ahead is a second pass that continues with the available replicas while pass is stuck. It does not count as
-	// verification. Without it, a dead node or a lost record would hide all damage in later ranges. aheadDue is the
-	// earliest time for its next range.
+	// The field ahead is a second pass that continues with the available replicas while the main pass is stuck. It
+	// does not count as verification. Without it, a dead node or a lost record would hide all damage in later ranges.
+	// aheadDue is the earliest time for its next range.
 	ahead    topology.Pass
 	aheadDue time.Time
 }
@@ -71,14 +72,14 @@ func newSchedule(period time.Duration) *schedule {
 func (s *schedule) next(state *topology.State, now time.Time, clock int64) (*scheduledRange, time.Duration) {
 	soonest := s.period
 	for range state.Groups {
-		s.turn = (s.turn + 1) % len(state.Groups)
-		record := state.Comparison(state.Groups[s.turn].ID)
+		s.cursor = (s.cursor + 1) % len(state.Groups)
+		record := state.Comparison(state.Groups[s.cursor].ID)
 		g := s.group(record, clock)
 		if g.running {
 			continue
 		}
-		wait, spaced := max(0, g.due.Sub(now)), !g.active || g.failures > 0
-		if spaced {
+		wait, needsSpacing := max(0, g.due.Sub(now)), !g.active || g.failures > 0
+		if needsSpacing {
 			wait = max(wait, s.spacedUntil.Sub(now))
 		}
 		if !g.active {
@@ -95,8 +96,8 @@ func (s *schedule) next(state *topology.State, now time.Time, clock int64) (*sch
 			soonest = min(soonest, wait)
 			continue
 		}
-		if spaced {
-			s.spacedUntil = now.Add(min(time.Second, s.period/passShare/time.Duration(len(state.Groups))))
+		if needsSpacing {
+			s.spacedUntil = now.Add(min(time.Second, s.period/passesPerPeriod/time.Duration(len(state.Groups))))
 		}
 		if !g.active || g.pass.Next == "" {
 			g.pass = topology.Pass{Group: record.Group, Began: clock}
@@ -136,13 +137,13 @@ func (s *schedule) untilStale(record topology.Comparison, clock int64) time.Dura
 func (s *schedule) finish(r *scheduledRange, size int64, now time.Time) {
 	g := s.groups[r.group]
 	g.running = false
-	retries := backoff.Backoff{First: min(10*time.Second, s.period/30), Most: min(15*time.Minute, s.period/passShare)}
+	retries := backoff.Backoff{First: min(10*time.Second, s.period/30), Most: min(15*time.Minute, s.period/passesPerPeriod)}
 	switch {
 	case r.ahead && r.result == nil:
 		g.aheadDue = now.Add(retries.Most)
 	case r.ahead:
 		g.aheadDue = s.advance(&g.ahead, r, size)
-	case verdicts(r.result.GetVerdicts()).equal():
+	case verdicts(r.result.GetVerdicts()).allEqual():
 		g.due = s.advance(&g.pass, r, size)
 		g.active = g.pass.Next != ""
 		g.failures = 0
@@ -166,12 +167,12 @@ func (s *schedule) advance(p *topology.Pass, r *scheduledRange, size int64) time
 	p.Next = string(r.result.Next)
 	p.Bytes += r.result.Bytes
 	if p.Next == "" {
-		return r.began.Add(s.period / passShare)
+		return r.began.Add(s.period / passesPerPeriod)
 	}
 	if p.Bytes >= size {
 		size = 8*p.Bytes + 1
 	}
-	return r.began.Add(time.Duration(float64(s.period/passShare) * float64(r.result.Bytes) / float64(size)))
+	return r.began.Add(time.Duration(float64(s.period/passesPerPeriod) * float64(r.result.Bytes) / float64(size)))
 }
 
 // unsaved returns the progress that the config group has not recorded yet. It also forgets the groups that no
@@ -188,7 +189,7 @@ func (s *schedule) unsaved(state *topology.State) (passes []topology.Pass) {
 	return passes
 }
 
-// saved must be called when the config group has recorded the result of unsaved, before any other method.
+// saved must be called when the config group has recorded the result of the method unsaved, before any other method.
 func (s *schedule) saved(passes []topology.Pass) {
 	for _, p := range passes {
 		s.groups[p.Group].unsaved = nil

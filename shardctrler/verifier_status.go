@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The checks are overdue after overduePeriods periods and overdueSlack. Two periods are normal, because a pass counts
-// from its beginning, and only once it has ended.
+// The checks are overdue after overduePeriods periods and overdueSlack. Two periods are normal, because a pass over
+// the data is dated by its beginning, but is recorded only when it has ended.
 const (
 	overduePeriods = 3
 	overdueSlack   = time.Minute
@@ -22,11 +22,11 @@ const (
 
 // recordedChecks returns what the config group knows about checks, if this node leads it.
 func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
-	at, leads := c.leads()
-	if !leads || !at.machine.State().Has(protocol.Level5) {
+	lead, leads := c.leads()
+	if !leads || !lead.machine.State().Has(protocol.Level5) {
 		return nil
 	}
-	s := at.machine.State()
+	s := lead.machine.State()
 	summary := &flotillav1.Verification{VerifiedMs: s.Checks.Verified, Found: s.Checks.Found, Repaired: s.Checks.Repaired}
 	for _, f := range s.Checks.Findings {
 		summary.Findings = append(summary.Findings, &flotillav1.Finding{Number: f.Number, TimeMs: f.Time, Kind: f.Kind,
@@ -39,7 +39,7 @@ func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
 	}
 	oldest := s.OldestComparison()
 	return &flotillav1.RecordedChecks{Summary: summary, ComparedMs: oldest.Verified, OldestGroup: uint64(oldest.Group),
-		SinceMs: s.Checks.Since, NowMs: configClock(at.host)}
+		SinceMs: s.Checks.Since, NowMs: configClock(lead.host)}
 }
 
 // addVerification adds the state of the checks to a status that has its groups.
@@ -64,22 +64,22 @@ func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []rep
 	v.Found = summary.Found
 	v.Repaired = summary.Repaired
 	v.Findings = summary.Findings
-	oldest, what := oldestCheck(m, recorded, reports)
+	oldest, oldestItem := oldestCheck(m, recorded, reports)
 	v.VerifiedMs = max(summary.VerifiedMs, oldest)
 	waited := recorded.NowMs - max(v.VerifiedMs, recorded.SinceMs)
 	v.Overdue = v.EveryMs > 0 && recorded.SinceMs > 0 && waited > overduePeriods*v.EveryMs+overdueSlack.Milliseconds()
 	if v.Overdue {
-		text := namesInMap(m).annotate("the checks for damage are overdue, most of all for " + what + ": run flotilla verify to see why")
+		text := namesInMap(m).annotate("the checks for damage are overdue, most of all for " + oldestItem + ": run flotilla verify to see why")
 		s.Warnings = append(s.Warnings, text)
 		s.Health = cmp.Or(s.Health, new(flotillav1.HealthFacts))
 		s.Health.Concerns = append(s.Health.Concerns, concern.VerificationOverdue.Warnings(text)...)
 	}
 }
 
-// oldestCheck returns the time since which everything has been checked, or 0. what describes the item that has gone
-// unchecked longest.
-func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports []report) (at int64, what string) {
-	at, what = recorded.ComparedMs, fmt.Sprintf("the replicas of group %d", recorded.OldestGroup)
+// oldestCheck returns the time since which everything has been checked, or 0. oldestItem describes the item that has
+// gone unchecked longest.
+func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports []report) (checkedAt int64, oldestItem string) {
+	checkedAt, oldestItem = recorded.ComparedMs, fmt.Sprintf("the replicas of group %d", recorded.OldestGroup)
 	hasData := make(map[raft.NodeID]bool)
 	for _, g := range m.Groups {
 		for _, member := range g.Members {
@@ -87,15 +87,15 @@ func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports [
 		}
 	}
 	for _, r := range reports {
-		read := int64(0)
+		filesReadAt := int64(0)
 		if checks := r.report.GetChecks(); checks != nil && checks.FilesAgeMs != nil {
-			read = max(0, recorded.NowMs-checks.GetFilesAgeMs())
+			filesReadAt = max(0, recorded.NowMs-checks.GetFilesAgeMs())
 		}
-		if hasData[r.node] && read < at {
-			at, what = read, fmt.Sprintf("the files of node %d", r.node)
+		if hasData[r.node] && filesReadAt < checkedAt {
+			checkedAt, oldestItem = filesReadAt, fmt.Sprintf("the files of node %d", r.node)
 		}
 	}
-	return at, what
+	return checkedAt, oldestItem
 }
 
 // losses returns the damage that the cluster cannot repair, sorted by group.
@@ -107,7 +107,7 @@ func losses(m *shardmap.Map, damaged []*flotillav1.DamagedReplica, disputes []*f
 	for id, replicas := range byGroup {
 		voters := votersIfAllDamaged(m, id, replicas)
 		if reason, shards := lossOf(voters); reason != "" {
-			all = append(all, &flotillav1.Loss{Group: uint64(id), Shards: shards, Reason: reason, LastNode: lastApplying(voters)})
+			all = append(all, &flotillav1.Loss{Group: uint64(id), Shards: shards, Reason: reason, LastNode: lastNotHalted(voters)})
 		}
 	}
 	for _, d := range disputes {
@@ -147,15 +147,15 @@ func votersIfAllDamaged(m *shardmap.Map, id raft.GroupID, damaged []*flotillav1.
 	return voters
 }
 
-// applying returns the replicas that have not halted.
-func applying(voters []*flotillav1.DamagedReplica) []*flotillav1.DamagedReplica {
+// notHalted returns the replicas that have not halted.
+func notHalted(voters []*flotillav1.DamagedReplica) []*flotillav1.DamagedReplica {
 	return slices.DeleteFunc(slices.Clone(voters), (*flotillav1.DamagedReplica).GetHalted)
 }
 
-// lastApplying returns the node of the only voter that has not halted, or 0.
-func lastApplying(voters []*flotillav1.DamagedReplica) uint64 {
-	if left := applying(voters); len(left) == 1 {
-		return left[0].NodeId
+// lastNotHalted returns the node of the only voter that has not halted, or 0.
+func lastNotHalted(voters []*flotillav1.DamagedReplica) uint64 {
+	if running := notHalted(voters); len(running) == 1 {
+		return running[0].NodeId
 	}
 	return 0
 }
@@ -163,24 +163,24 @@ func lastApplying(voters []*flotillav1.DamagedReplica) uint64 {
 // lossOf returns why a group with these damaged voters cannot be repaired, or "" if a repair may be possible. If
 // shards is empty, any shard may be affected.
 func lossOf(voters []*flotillav1.DamagedReplica) (reason string, shards []uint64) {
-	left := applying(voters)
-	applies := len(left) > 0
+	running := notHalted(voters)
+	anyRunning := len(running) > 0
 	switch {
 	case len(voters) == 0:
 		return "", nil
-	case len(voters) == 1 && applies:
+	case len(voters) == 1 && anyRunning:
 		return "its only replica has unreadable records", voters[0].Shards
 	case len(voters) == 1:
 		return "its only replica is damaged and has stopped", nil
-	case !applies:
+	case !anyRunning:
 		return "all its replicas are damaged and have stopped", nil
 	}
-	for _, d := range left {
+	for _, d := range running {
 		if !d.Lost {
 			continue
 		}
 		reason = "none of its replicas can read some records"
-		if len(left) < len(voters) {
+		if len(running) < len(voters) {
 			reason = "some records are unreadable, and the replicas that may have them have stopped at earlier writes"
 		}
 		if len(d.Shards) == 0 {

@@ -28,8 +28,8 @@ type scheduleWorld struct {
 	ranges int
 	// estimate is the group size that the schedule is given.
 	estimate int64
-	// missed reports whether one replica goes unchecked in the range with this number.
-	missed func(number int) bool
+	// missesReplica reports whether one replica goes unchecked in the range with this number.
+	missesReplica func(number int) bool
 	// compared counts the comparisons of each range, and total is their sum.
 	compared map[int]int
 	total    int
@@ -37,7 +37,7 @@ type scheduleWorld struct {
 
 func newScheduleWorld(groups, ranges int) *scheduleWorld {
 	w := &scheduleWorld{state: new(topology.State), now: time.UnixMilli(1 << 40), ranges: ranges, estimate: int64(ranges) * rangeBytes,
-		missed: func(int) bool { return false }, compared: make(map[int]int)}
+		missesReplica: func(int) bool { return false }, compared: make(map[int]int)}
 	for id := range raft.GroupID(groups) {
 		w.state.Groups = append(w.state.Groups, topology.Group{ID: id + 1})
 		w.state.Comparisons = append(w.state.Comparisons, topology.Comparison{Pass: topology.Pass{Group: id + 1}})
@@ -45,7 +45,7 @@ func newScheduleWorld(groups, ranges int) *scheduleWorld {
 	return w
 }
 
-// lead runs a new schedule for d, like one leadership of the config group.
+// lead runs a new schedule for the duration d, like one leadership of the config group.
 func (w *scheduleWorld) lead(d time.Duration) {
 	s, end, savedAt := newSchedule(aWeek), w.now.Add(d), w.now
 	for w.now.Before(end) {
@@ -76,7 +76,7 @@ func (w *scheduleWorld) compare(r *scheduledRange) {
 	w.compared[number]++
 	w.total++
 	r.result = &flotillav1.CompareRangeResponse{Bytes: rangeBytes, Verdicts: verdicts{{Kind: flotillav1.ReplicaVerdict_EQUAL}}}
-	if w.missed(number) {
+	if w.missesReplica(number) {
 		r.result.Verdicts = append(r.result.Verdicts, new(flotillav1.ReplicaVerdict))
 	}
 	if number+1 < w.ranges {
@@ -90,7 +90,7 @@ func TestAPassOver100GiBSurvivesDailyRestarts(t *testing.T) {
 	for _, estimate := range []int64{100 << 30, 10 << 30, 0} {
 		w := newScheduleWorld(1, 100<<30/rangeBytes)
 		w.estimate = estimate
-		w.missed = func(int) bool { return w.now.UTC().Hour() == 3 }
+		w.missesReplica = func(int) bool { return w.now.UTC().Hour() == 3 }
 		w.lead(aDay)
 		if w.total > w.ranges/2 {
 			t.Errorf("estimate %d: %d ranges on the first day", estimate, w.total)
@@ -120,16 +120,16 @@ func TestIdleGroupsAreComparedOnceInAPeriod(t *testing.T) {
 
 func TestAMissedReplicaIsNotVerifiedAndHidesNothing(t *testing.T) {
 	w := newScheduleWorld(1, 10)
-	w.missed = func(number int) bool { return number == 4 }
+	w.missesReplica = func(number int) bool { return number == 4 }
 	w.lead(aWeek)
 	if w.verified() || w.compared[9] == 0 || w.compared[9] > 2 {
 		t.Errorf("verified: %v, compared: %v", w.verified(), w.compared)
 	}
 	w = newScheduleWorld(1, 1)
-	back := w.now.Add(aDay)
-	w.missed = func(int) bool { return w.now.Before(back) }
+	returnsAt := w.now.Add(aDay)
+	w.missesReplica = func(int) bool { return w.now.Before(returnsAt) }
 	w.lead(aDay + 20*time.Minute)
-	if w.state.Comparisons[0].Verified < back.UnixMilli() {
+	if w.state.Comparisons[0].Verified < returnsAt.UnixMilli() {
 		t.Errorf("20 minutes after the replica is back: %+v", w.state.Comparisons)
 	}
 }
@@ -153,10 +153,10 @@ func TestAReplicaKeepsItsWorstVerdict(t *testing.T) {
 				next = append(next, &flotillav1.ReplicaVerdict{NodeId: uint64(node), Kind: flotillav1.ReplicaVerdict_Kind(kind - '0')})
 			}
 		}
-		all = all.followedBy(next)
+		all = all.combine(next)
 	}
 	for node, want := range strings.Fields("EQUAL NOT_CHECKED DIFFERENT UNREADABLE UNREADABLE NOT_CHECKED") {
-		if got := all.of(uint64(node)); got.Kind.String() != want {
+		if got := all.forNode(uint64(node)); got.Kind.String() != want {
 			t.Errorf("node %d is %v, want %s", node, got.Kind, want)
 		}
 	}

@@ -44,7 +44,7 @@ func (c *Controller) parts() (Identity, Host, *Machine) {
 // from then on.
 func (c *Controller) newMachine() *Machine {
 	m := NewMachine()
-	m.highest = c.options.Levels.Highest()
+	m.highestLevel = c.options.Levels.Highest()
 	c.mu.Lock()
 	c.machine = m
 	c.mu.Unlock()
@@ -70,7 +70,7 @@ func (c *Controller) leads() (leading, bool) {
 	return leading{host, machine, term}, known && leader.Node == id.Node
 }
 
-// local implements view.
+// local implements view. It returns this node's replica of the config group, and whether it is up to date.
 func (c *Controller) local() (*Machine, bool) {
 	c.mu.Lock()
 	host, machine, unconfirmed := c.host, c.machine, c.unconfirmed
@@ -171,7 +171,7 @@ func SaysNoCluster(message string) bool {
 // have changed.
 func (c *Controller) News() <-chan struct{} { return c.changed.wait() }
 
-// PeersChanged must be called when the result of Peers has changed.
+// PeersChanged must be called when the result of Options.Peers has changed.
 func (c *Controller) PeersChanged() { c.changed.fire() }
 
 // LeaderChanged must be called when this node learns which node leads a group, from its

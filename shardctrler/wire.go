@@ -74,8 +74,8 @@ func DecodeMap(b []byte) (*shardmap.Map, error) {
 }
 
 // toStatus converts an error to a gRPC status. Unavailable means that the caller can
-// only try again. DataLoss means that the outcome of an order is unknown, and that further
-// attempts will not tell. Any other code is definite, and the call had no effect.
+// only try again. DataLoss means that the outcome of an order is unknown, and that further attempts
+// will not reveal it. Any other code is definite, and the call had no effect.
 func toStatus(err error) error {
 	if err == nil {
 		return nil
@@ -140,7 +140,7 @@ func movesToWire(s *topology.State, reports []report, activeOnly bool) []*flotil
 }
 
 func moveToWire(m topology.Move, r *flotillav1.MoveReport, underWay bool) *flotillav1.Move {
-	since := time.UnixMilli(m.Started)
+	orderedAt := time.UnixMilli(m.Started)
 	w := &flotillav1.Move{Id: uint64(m.ID), Shard: uint64(m.Shard), From: uint64(m.From), To: uint64(m.To), Generation: uint64(m.Generation),
 		BytesDone: -1, BytesTotal: m.Bytes, PauseUs: m.Pause, Started: topology.TimeText(m.Started), Ended: topology.TimeText(m.Ended), Reason: m.Reason, Begun: topology.TimeText(m.Turn)}
 	switch m.State {
@@ -162,7 +162,7 @@ func moveToWire(m topology.Move, r *flotillav1.MoveReport, underWay bool) *floti
 		w.PauseUs = max(w.PauseUs, r.GetPauseUs())
 	case !underWay:
 		w.WaitingFor = fmt.Sprintf("its turn, for %v (limits: %d moves out of a group, %d into a group, %d for each leader node, %d in all)",
-			time.Since(since).Round(time.Second), topology.MovesPerGroup, topology.MovesPerGroup, topology.MovesPerNode, topology.MovesAtOnce)
+			time.Since(orderedAt).Round(time.Second), topology.MovesPerGroup, topology.MovesPerGroup, topology.MovesPerNode, topology.MovesAtOnce)
 	default:
 		w.WaitingFor = fmt.Sprintf("the leader of group %d", m.To)
 	}

@@ -16,9 +16,9 @@ func TestMapRoundTrip(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	again, err := DecodeMap(b)
-	if err != nil || !reflect.DeepEqual(m, again) {
-		t.Errorf("the map became\n%+v\nfrom\n%+v\n%v", again, m, err)
+	decoded, err := DecodeMap(b)
+	if err != nil || !reflect.DeepEqual(m, decoded) {
+		t.Errorf("the map became\n%+v\nfrom\n%+v\n%v", decoded, m, err)
 	}
 	for _, bad := range [][]byte{nil, {1, 2, 3}, b[:len(b)-1]} {
 		if _, err := DecodeMap(bad); err == nil {
@@ -30,8 +30,8 @@ func TestMapRoundTrip(t *testing.T) {
 // A node may delete its data after this refusal, so it must be distinguishable from all others, even in a cluster
 // of mixed releases.
 func TestSaysRemoved(t *testing.T) {
-	const ofFirstRelease = "this node was removed from the cluster; it can come back only as a new one, with an empty data dir"
-	for _, err := range []error{toStatus(topology.ErrNodeRemoved), status.Error(codes.FailedPrecondition, ofFirstRelease)} {
+	const firstReleaseText = "this node was removed from the cluster; it can come back only as a new one, with an empty data dir"
+	for _, err := range []error{toStatus(topology.ErrNodeRemoved), status.Error(codes.FailedPrecondition, firstReleaseText)} {
 		if !saysRemoved(err) {
 			t.Errorf("%v does not say that the node was removed", err)
 		}
