@@ -50,8 +50,8 @@ type progressSample struct {
 	done int64
 }
 
-// update records the copies that are running or expected, and returns the progress. It takes ownership of the map
-// open. arrived reports whether a copy that has ended was completed rather than abandoned.
+// update records the copies that are running or expected, and returns the progress. It takes ownership of open.
+// arrived reports whether a copy that has ended was completed rather than abandoned.
 func (m *copyMeter) update(now time.Time, open map[copyKey]copySize, arrived func(copyKey) bool) *flotillav1.CopyProgress {
 	if len(open) == 0 {
 		*m = copyMeter{}

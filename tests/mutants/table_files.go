@@ -43,7 +43,7 @@ func fileMutants() []*mutant {
 		{
 			name:    "planner-removes-a-needed-replica",
 			breaks:  "no replica leaves a damaged group unless an undamaged one stays",
-			changes: in(topology+"/plan_replicas.go", "p.risksData(seen, slices.Concat(staying, promoted))", "false"),
+			changes: in(topology+"/plan_replicas.go", "p.risksData(observed, slices.Concat(staying, promoted))", "false"),
 			killers: by("./"+topology, "TestNoReplicaLeavesUnlessAWholeOneStays"),
 		},
 		{

@@ -32,7 +32,7 @@ func frameMutants() []*mutant {
 			name:   "reads-at-followers-do-not-count",
 			breaks: "an even load at one node moves no shard",
 			changes: in("shardctrler/loads.go",
-				"if !allReport {", "if true {"),
+				"if !followersReport {", "if true {"),
 			killers: by("./tests/virtual", "TestEvenReadsAtOneNodeMoveNoShard"),
 		},
 		{

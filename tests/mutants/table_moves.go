@@ -19,19 +19,19 @@ func moveMutants() []*mutant {
 		{
 			name:    "another-cluster's-node-answers",
 			breaks:  "a node of another cluster that now uses an old address is ignored, because its responses could cause the deletion of replicas",
-			changes: in("shardctrler/caller.go", "len(target) > 0 && target[0] != own", "len(target) > 0 && target[0] == \"\" && own != \"\""),
+			changes: in("shardctrler/caller.go", "len(target) > 0 && target[0] != ownCluster", "len(target) > 0 && target[0] == \"\" && ownCluster != \"\""),
 			killers: by(controller, "TestAnotherClusterIsNoAnswer"),
 		},
 		{
 			name:    "forgotten-replicas-count-as-removed",
 			breaks:  "a config group that was restored to an earlier state does not treat forgotten replicas as removed",
-			changes: in("shardctrler/internal/topology/queries.go", "case u.Members && !isMember, !ok", "case u.Members && key.Replica == 0, !ok"),
+			changes: in("shardctrler/internal/topology/queries.go", "case doubt.Members && !isMember, !ok", "case doubt.Members && key.Replica == 0, !ok"),
 			killers: by(topology, "TestAConfigGroupThatWentBack"),
 		},
 		{
 			name:    "silent-member-counts-as-upgraded",
 			breaks:  "an upgrade is finished only if every member of the cluster has said that it supports the new feature level",
-			changes: in("shardctrler/upgrade.go", "seen.nodes = append(seen.nodes, one)", "if one.down.IsZero() {\n\t\t\tseen.nodes = append(seen.nodes, one)\n\t\t}"),
+			changes: in("shardctrler/upgrade.go", "levels.nodes = append(levels.nodes, node)", "if node.downSince.IsZero() {\n\t\t\tlevels.nodes = append(levels.nodes, node)\n\t\t}"),
 			killers: by(controller, "TestWhoIsInTheWay"),
 		},
 		{

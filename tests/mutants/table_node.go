@@ -208,7 +208,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "impatience-ends-the-map's-stream",
 			breaks:  "a newer map arrives, however often it is requested",
-			changes: in("shardctrler/mapsource.go", "wait, kick = min(wait, left), nil", "wait = min(wait, left)"),
+			changes: in("shardctrler/mapsource.go", "wait, kick = min(wait, remaining), nil", "wait = min(wait, remaining)"),
 			killers: by("./shardctrler", "TestImpatienceBringsTheMapNoLater"),
 		},
 		{

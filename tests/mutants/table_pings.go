@@ -31,13 +31,13 @@ func pingMutants() []*mutant {
 		{
 			name:    "busy-node-looks-dead",
 			breaks:  "the controller keeps waiting for a node's report while it still hears from the node",
-			changes: in("shardctrler/status.go", "ctx.Err() == nil && heard()", "ctx.Err() != nil && heard()"),
+			changes: in("shardctrler/status.go", "ctx.Err() == nil && isHeard()", "ctx.Err() != nil && isHeard()"),
 			killers: by("./shardctrler", "TestAReportIsAwaitedWhileItsNodeIsHeard"),
 		},
 		{
 			name:    "gossip-ends-the-stream-of-maps",
 			breaks:  "a stream of maps stays open after it has delivered the wanted map",
-			changes: in("shardctrler/mapsource.go", "s.Current() == known && s.isBehind()", "s.Current() == known"),
+			changes: in("shardctrler/mapsource.go", "s.Current() == lastMap && s.isBehind()", "s.Current() == lastMap"),
 			killers: by("./shardctrler", "TestNodesGetChanges"),
 		},
 		{

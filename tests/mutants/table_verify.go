@@ -6,7 +6,7 @@ func verifyMutants() []*mutant {
 		{
 			name:    "verify-missed-counts",
 			breaks:  "a replica that was not checked is not verified",
-			changes: in("shardctrler/verifier_schedule.go", "case verdicts(r.result.GetVerdicts()).equal():", "case r.result != nil:"),
+			changes: in("shardctrler/verifier_schedule.go", "case verdicts(r.result.GetVerdicts()).allEqual():", "case r.result != nil:"),
 			killers: by("./shardctrler", "TestAMissedReplicaIsNotVerifiedAndHidesNothing"),
 		},
 		{
@@ -18,7 +18,7 @@ func verifyMutants() []*mutant {
 		{
 			name:    "verify-waits-for-the-future",
 			breaks:  "comparisons count again after the clocks were ahead",
-			changes: in("shardctrler/internal/topology/draft.go", "d.setChecksBack(ahead)", ""),
+			changes: in("shardctrler/internal/topology/draft.go", "d.setChecksBack(aheadMs)", ""),
 			killers: by("./shardctrler/internal/topology", "TestPassesCountAfterTheClocksWereAhead"),
 		},
 		{
