@@ -22,7 +22,8 @@ import (
 
 // The feature level of the cluster rises in steps, each of which can be repeated:
 //
-//  1. The leader of the config group asks every member which levels it supports. If one does not respond or is too old, nothing changes.
+//  1. The leader of the config group asks every member which levels it supports. If one does not respond or is
+//     too old, nothing changes.
 //  2. Every member prepares its files, the leader's node first. From then on the files refuse
 //     older builds.
 //  3. The config group commits the level, unless another node has joined since step 1.

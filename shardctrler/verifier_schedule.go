@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// A pass, the comparison of all keys of a group, takes about 1/passShare of the period. The rest is a reserve for
+	// A pass, the comparison of all keys of a group, takes about 1/passesPerPeriod of the period. The rest is a reserve for
 	// outages and wrong estimates.
 	passesPerPeriod = 3
 	// passesPerReport and savedKeyMax bound a log entry. A pass that continues at a truncated key repeats some

@@ -113,13 +113,13 @@ func (c *explainCheck) shard(id shardmap.ShardID, assignment shardmap.Assignment
 }
 
 // lastReassignment returns the last stored config that assigned the shard to a different group, or nil.
-func (c *explainCheck) lastReassignment(id shardmap.ShardID) (result *Config) {
+func (c *explainCheck) lastReassignment(id shardmap.ShardID) (reassigning *Config) {
 	for i, config := range c.state.Configs {
 		if i > 0 && config.owner(id) != c.state.Configs[i-1].owner(id) {
-			result = &c.state.Configs[i]
+			reassigning = &c.state.Configs[i]
 		}
 	}
-	return result
+	return reassigning
 }
 
 func (c *explainCheck) decision(id DecisionID) {

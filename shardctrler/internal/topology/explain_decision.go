@@ -356,8 +356,8 @@ func explainReassigned(inputs *State, o Observed, moved Reassigned, reason strin
 	x.addLoad(inputs, p, moved.Shard)
 	for _, g := range inputs.replicaGroups() {
 		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == moved.To}
-		seen, _ := p.group(g.ID)
-		switch load := loadAt(inputs, seen); {
+		observed, _ := p.group(g.ID)
+		switch load := loadAt(inputs, observed); {
 		case c.Chosen:
 			c.pro("its load was %d; a shard goes to the group with the lowest load, counting the shards that the same plan gave it before", load)
 		case g.ID == from:

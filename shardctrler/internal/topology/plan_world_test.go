@@ -48,7 +48,7 @@ func (w *planWorld) alive(id raft.NodeID) bool {
 
 // leader returns the node that leads a group, or 0 if the group has no quorum.
 func (w *planWorld) leader(g raft.GroupID) raft.NodeID {
-	up, initCmd := 0, raft.NodeID(0)
+	up, leader := 0, raft.NodeID(0)
 	voters := 0
 	for _, m := range w.members[g] {
 		if m.Learner {
@@ -57,16 +57,16 @@ func (w *planWorld) leader(g raft.GroupID) raft.NodeID {
 		voters++
 		if w.alive(m.Node) {
 			up++
-			if initCmd == 0 || m.Node == w.leaders[g] {
-				initCmd = m.Node
+			if leader == 0 || m.Node == w.leaders[g] {
+				leader = m.Node
 			}
 		}
 	}
 	if up <= voters/2 {
 		return 0
 	}
-	w.leaders[g] = initCmd
-	return initCmd
+	w.leaders[g] = leader
+	return leader
 }
 
 func (w *planWorld) observe() Observed {
