@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
 // A command runs without consulting the admission gate (package admit) while its connection stays within its memory
@@ -127,10 +128,10 @@ func (p *pipe) grantSize(d demand) int {
 
 // full reports whether the connection has reached a limit of its own. A single command always fits.
 func (p *pipe) full(bytes int) bool {
-	if p.replies.held == 0 && p.order.ops == 0 {
+	if p.replies.held == 0 && p.order.Ops() == 0 {
 		return false
 	}
-	return p.order.ops >= opsMax || p.replies.exceedsShare(bytes)
+	return p.order.Ops() >= pipeline.OpsMax || p.replies.exceedsShare(bytes)
 }
 
 // waitForMemory is the slow path of admit. First it submits what is due, because answers free memory.

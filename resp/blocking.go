@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
 // A blocking command, such as BLPOP, runs like any other. If it finds nothing, the client waits in the queues of its
@@ -74,7 +75,7 @@ func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 		r, _ = j.runAndWait(w.call.args, w.call.receipt, true)
 	}
 	// The client asked to block, so the wait does not count as latency.
-	j.c.pipe.arrival.received = time.Now()
+	j.c.pipe.arrival.Received = time.Now()
 	return r
 }
 
@@ -160,11 +161,11 @@ func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once, signed bool) (
 	if signed {
 		j.c.mailbox.login.sign(op)
 	}
-	shards, ok := j.shardsOf(opKeys(op))
+	shards, ok := j.shardsOf(pipeline.Keys(op))
 	if !ok || !j.mayCross(shards) {
 		return *j.dst, false
 	}
-	j.c.pipe.arrival.received = time.Now()
+	j.c.pipe.arrival.Received = time.Now()
 	responses, ok := j.runRequests([]*flotillav1.Request{{Shard: uint64(shards[0]), Ops: []*flotillav1.Op{op}}})
 	if !ok {
 		return *j.dst, false

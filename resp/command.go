@@ -36,7 +36,7 @@ const (
 	afterAnswers
 	// atLeaderInMulti commands run at the leader if they are inside MULTI; see runAtLeader.
 	atLeaderInMulti
-	// wakesOthers commands may notify or unblock other clients; see wakeups.go.
+	// wakesOthers commands may notify or unblock other clients; see package pipeline.
 	wakesOthers
 	// wraps marks a prefix to another command; see once.go.
 	wraps

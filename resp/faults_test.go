@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/resp/internal/parser"
 	"github.com/flotilla-kv/flotilla/resp/internal/parsertest"
-	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
 // TestProtocolErrors sends what must end a connection: an error line, then the
@@ -205,7 +205,7 @@ func TestManyKeys(t *testing.T) {
 	s, _ := startModel(t, 256, nil)
 	c := dial(t, s.Addr().String())
 	keys := []string{"EXISTS"}
-	for i := range 3 * opsMax {
+	for i := range 3 * pipeline.OpsMax {
 		keys = append(keys, fmt.Sprint("k", i%1000))
 	}
 	for i := range 1000 {
@@ -214,11 +214,11 @@ func TestManyKeys(t *testing.T) {
 	for range 1000 {
 		c.reply()
 	}
-	c.expect(fmt.Sprintf(":%d\r\n", 3*opsMax), keys...)
+	c.expect(fmt.Sprintf(":%d\r\n", 3*pipeline.OpsMax), keys...)
 	keys[0] = "MGET"
 	var want strings.Builder
-	fmt.Fprintf(&want, "*%d\r\n", 3*opsMax)
-	for i := range 3 * opsMax {
+	fmt.Fprintf(&want, "*%d\r\n", 3*pipeline.OpsMax)
+	for i := range 3 * pipeline.OpsMax {
 		v := fmt.Sprint(i % 1000)
 		fmt.Fprintf(&want, "$%d\r\n%s\r\n", len(v), v)
 	}
@@ -287,46 +287,6 @@ func TestBackendErrors(t *testing.T) {
 			c.expect(f.want, "EXEC")
 		}
 	})
-}
-
-// TestTimeouts: a command that has waited behind a failed one has the rest of its time, as long as another attempt
-// makes sense. One that is received later has the full time. Other shards are not affected.
-func TestTimeouts(t *testing.T) {
-	const full = 10 * time.Second
-	one, two, both := []shardmap.ShardID{1}, []shardmap.ShardID{2}, []shardmap.ShardID{1, 2}
-	begin := time.Now()
-	at := func(seconds float64) time.Time { return begin.Add(time.Duration(seconds * float64(time.Second))) }
-	p := timeouts{full: full}
-	left := func(shards []shardmap.ShardID, received float64, bulk bool, want time.Duration) {
-		t.Helper()
-		if got := p.left(shards, len(shards) > 1, at(received), bulk); got != want {
-			t.Errorf("a command on the shards %v that was received after %v s has %v left, want %v", shards, received, got, want)
-		}
-	}
-	left(one, 0, false, full)
-	left(one, 0, true, 4*full)
-	p.learn(at(10), one, false, flotillav1.Code_NO_QUORUM)
-	left(one, 0, false, 0)
-	left(one, 4, false, 0)
-	left(one, 5, false, 5*time.Second)
-	left(one, 10, false, full)
-	left(one, 10.5, false, full)
-	left(one, 0, true, 5*time.Second)
-	left(one, 10, true, 4*full)
-	left(both, 0, false, 0)
-	left(two, 0, false, full)
-	p.learn(at(11), one, false, flotillav1.Code_INVALID)
-	left(one, 0, false, full)
-
-	p.learn(at(20), both, true, flotillav1.Code_UNKNOWN)
-	left(both, 10, false, 0)
-	left(two, 10, false, full) // the other shard may be to blame
-	p.forget(at(20))
-	left(both, 10, false, 0)
-	p.forget(at(21))
-	if len(p.lost) > 0 {
-		t.Errorf("it remembers %v forever", p.lost)
-	}
 }
 
 type codedError struct{ code flotillav1.Code }

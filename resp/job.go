@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -47,11 +48,11 @@ type job struct {
 	dst *reply.Reply
 	// exec is set while EXEC runs its commands.
 	exec  *execute
-	parts []part
+	parts []pipeline.Part
 	spare spareOps
 
-	// request is the single request for a transaction. EXEC sets it and the following fields.
-	request *request
+	// collected is the transaction to push. EXEC sets it and the following fields.
+	collected *execute
 	// selected is the database that is selected once the transaction has taken effect.
 	selected int
 	// apart is true if later commands must wait for the transaction, because it may use keys that it does not name.
@@ -110,7 +111,7 @@ const shardsPause = 20 * time.Millisecond
 // shards returns the number of shards. A node that has just started may not know it yet. In that case shards waits, and
 // returns 0 after the request timeout.
 func (j *job) shards() int {
-	until := j.c.pipe.arrival.received.Add(j.c.server.options.RequestTimeout)
+	until := j.c.pipe.arrival.Received.Add(j.c.server.options.RequestTimeout)
 	for {
 		if n := j.c.server.shards(); n > 0 || time.Now().After(until) {
 			return n
@@ -133,7 +134,7 @@ func (j *job) shardsOf(keys [][]byte) ([]shardmap.ShardID, bool) {
 			return nil, false
 		}
 	}
-	return distinct(shards), true
+	return pipeline.Distinct(shards), true
 }
 
 // mayCross reports whether a request may have keys in these shards. If not, the reply is an error.
@@ -164,8 +165,8 @@ func (j *job) anyShard() ([]shardmap.ShardID, bool) {
 }
 
 // on returns an empty part for the given shards.
-func (j *job) on(shards []shardmap.ShardID) part {
-	return part{shard: shards[0], also: shards[1:], groups: j.c.server.groups(shards)}
+func (j *job) on(shards []shardmap.ShardID) pipeline.Part {
+	return pipeline.Part{Shard: shards[0], OtherShards: shards[1:], Groups: j.c.server.groups(shards)}
 }
 
 // each adds one operation per key. The operations are atomic, unless they exceed the limits of a request or the feature
@@ -186,25 +187,26 @@ func (j *job) each(keys [][]byte, s shape, write bool, before reply.Reply, newOp
 			ops[i] = newOp(key)
 		}
 		p := j.on(shards)
-		p.write = write
-		p.bytes = bytes
-		p.op = ops[0]
-		p.more = ops[1:]
-		p.item.shape = s
+		p.Write = write
+		p.Bytes = bytes
+		p.Op = ops[0]
+		p.More = ops[1:]
+		p.Divisible = true
+		p.Target.Shape = s
 		j.add(p)
 		return
 	}
 	for i, key := range keys {
 		shard, _ := j.shard(key)
-		j.add(part{shard: shard, write: write, bytes: len(key) + opBytes, op: newOp(key), item: item{shape: s, index: int32(i)}})
+		j.add(pipeline.Part{Shard: shard, Write: write, Bytes: len(key) + opBytes, Op: newOp(key), Target: pipeline.Target{Shape: s, Index: int32(i)}})
 	}
 }
 
 // read adds a read of one key, whose reply has the given shape.
 func (j *job) read(key []byte, s shape) {
 	if shard, ok := j.shard(key); ok {
-		op := reuse(&j.spare.get).set(key, !s.hasValue())
-		j.add(part{shard: shard, bytes: len(key) + opBytes, op: op, item: item{shape: s}})
+		op := reuse(&j.spare.get).set(key, !hasValue(s))
+		j.add(pipeline.Part{Shard: shard, Bytes: len(key) + opBytes, Op: op, Target: pipeline.Target{Shape: s}})
 	}
 }
 
@@ -218,7 +220,7 @@ func (j *job) write(key []byte, size int, s shape, op *flotillav1.Op, more ...*f
 		j.fail(errValueBytes)
 		return
 	}
-	j.add(part{shard: shard, write: true, bytes: size + opBytes*(1+len(more)), op: op, more: more, item: item{shape: s}})
+	j.add(pipeline.Part{Shard: shard, Write: true, Bytes: size + opBytes*(1+len(more)), Op: op, More: more, Target: pipeline.Target{Shape: s}})
 }
 
 // runAtLeader sends the command as it is to the leader of its keys, which runs it (see package commands)
@@ -231,7 +233,7 @@ func runAtLeader(j *job) {
 }
 
 // sendToLeader adds a command that runs at the leader of its keys. at lists the positions of the keys in args. For
-// wakeup, see part.wakeup.
+// wakeup, see pipeline.Part.Wakeup.
 func (j *job) sendToLeader(args [][]byte, at []int, reads bool, wakeup string) {
 	if len(at) > 0 && at[0] != 1 {
 		j.slot.asked.key = args[at[0]]
@@ -251,27 +253,27 @@ func (j *job) sendToLeader(args [][]byte, at []int, reads bool, wakeup string) {
 	if !ok {
 		return
 	}
-	p.run = true
-	p.write = !reads
-	p.wakeup = wakeup
-	p.bytes = argsBytes(args) + receipt.SizeVT()
-	p.op = op
-	p.item.shape = shapeRun
+	p.Run = true
+	p.Write = !reads
+	p.Wakeup = wakeup
+	p.Bytes = argsBytes(args) + receipt.SizeVT()
+	p.Op = op
+	p.Target.Shape = shapeRun
 	if j.cmd.Group == "scripting" {
 		// A script's source is counted separately, because it is neither written data nor memory owned by this command.
-		p.source = len(args[1])
-		p.bytes -= p.source
+		p.SourceBytes = len(args[1])
+		p.Bytes -= p.SourceBytes
 	}
 	j.add(p)
 }
 
 // partFor returns a part without operations for the shards of a Run. If it returns false, the reply is an error.
-func (j *job) partFor(run *flotillav1.Op) (p part, ok bool) {
-	if key := onlyKey(run); key != nil {
-		p.shard, ok = j.shard(key)
+func (j *job) partFor(run *flotillav1.Op) (p pipeline.Part, ok bool) {
+	if key := pipeline.OnlyKey(run); key != nil {
+		p.Shard, ok = j.shard(key)
 		return p, ok
 	}
-	shards, ok := j.shardsOf(opKeys(run))
+	shards, ok := j.shardsOf(pipeline.Keys(run))
 	if ok && len(shards) == 0 {
 		shards, ok = j.anyShard()
 	}
@@ -292,19 +294,18 @@ func (j *job) receipt() *flotillav1.Once {
 }
 
 // add adds a part. Inside EXEC it goes into the transaction's request.
-func (j *job) add(p part) {
-	p.item.slot = j.slot
-	p.item.dst = j.dst
-	p.item.shard = p.shard
+func (j *job) add(p pipeline.Part) {
+	p.Target.Slot = j.slot
+	p.Target.Reply = j.dst
 	if j.exec != nil {
-		j.exec.commands = append(j.exec.commands, cmp.Or(p.wakeup, j.cmd.Name))
-		j.exec.wakesOthers = j.exec.wakesOthers || p.wakeup != ""
+		j.exec.commands = append(j.exec.commands, cmp.Or(p.Wakeup, j.cmd.Name))
+		j.exec.wakesOthers = j.exec.wakesOthers || p.Wakeup != ""
 		j.exec.add(&p)
 		j.spare = spareOps{}
 		return
 	}
-	if p.fitsFrame() {
-		p.group = j.c.server.frameGroup(p.shard)
+	if p.FitsFrame() {
+		p.FrameGroup = j.c.server.frameGroup(p.Shard)
 	}
 	j.parts = append(j.parts, p)
 	if len(j.parts) >= partsMax {
@@ -315,7 +316,7 @@ func (j *job) add(p part) {
 
 // execute collects the operations of a transaction in one request.
 type execute struct {
-	request *request
+	request *pipeline.Request
 	// shards lists the shards of the keys added so far.
 	shards []shardmap.ShardID
 	bytes  int
@@ -332,29 +333,36 @@ type execute struct {
 	wakesOthers bool
 }
 
-func (e *execute) add(p *part) {
-	if !p.run || len(p.op.GetRun().Keys) > 0 {
-		e.shards = append(append(e.shards, p.shard), p.also...)
+func (e *execute) add(p *pipeline.Part) {
+	if !p.Run || len(p.Op.GetRun().Keys) > 0 {
+		e.shards = append(append(e.shards, p.Shard), p.OtherShards...)
 	}
-	e.bytes += p.bytes
-	e.request.write = e.request.write || p.write
-	e.request.add(p, p.bytes)
+	e.bytes += p.Bytes
+	e.request.Append(p)
+}
+
+// wakeup returns the transaction's kind of wake-up, or "" if it wakes no other client.
+func (e *execute) wakeup() string {
+	if !e.wakesOthers {
+		return ""
+	}
+	return strings.Join(e.commands, " ")
 }
 
 // push passes the parts to the pipe. last completes the command.
 func (j *job) push(last bool) {
-	if r := j.request; r != nil {
-		j.request = nil
-		j.c.pipe.pushRequest(j.slot, r)
+	if e := j.collected; e != nil {
+		j.collected = nil
+		j.c.pipe.pushTransaction(j.slot, e.request, e.shards, e.wakeup())
 		selects := j.selected != j.c.session.database
-		if (selects || j.apart) && j.c.pipe.waitForAnswers() && selects && r.state == requestApplied {
+		if (selects || j.apart) && j.c.pipe.waitForAnswers() && selects && e.request.Applied() {
 			j.c.session.database = j.selected
 		}
 		return
 	}
 	j.c.pipe.push(j.slot, j.parts, last)
 	for i := range j.parts {
-		if !j.parts[i].copied {
+		if !j.parts[i].Copied {
 			j.spare = spareOps{}
 		}
 	}

@@ -412,8 +412,8 @@ func (j *job) eachShard(c coverage, op func(start []byte) *flotillav1.Op, each f
 	if !ok {
 		return false
 	}
-	begin := j.c.pipe.arrival.received
-	defer func() { j.c.pipe.arrival.received = begin }()
+	begin := j.c.pipe.arrival.Received
+	defer func() { j.c.pipe.arrival.Received = begin }()
 	m := j.c.server.backend.Map()
 	scans := op(nil).GetScan() != nil
 	var tasks []shardTask
@@ -431,7 +431,7 @@ func (j *job) eachShard(c coverage, op func(start []byte) *flotillav1.Op, each f
 		again, ok = j.runTasks(tasks[:n], op, each)
 		tasks = append(tasks[n:], again...)
 		// Each step gets the full timeout, because there may be many keys.
-		j.c.pipe.arrival.received = time.Now()
+		j.c.pipe.arrival.Received = time.Now()
 	}
 	return ok
 }

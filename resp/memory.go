@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
 // heldBytesMax is the default of Options.HeldBytesMax.
@@ -33,6 +34,8 @@ type pool struct {
 	offered atomic.Int64
 	// windows maps the ID of each group that has received a large write to its *writeWindow.
 	windows sync.Map
+	// outputs holds *pipeline.Output values. Connections share them, because one that has served a large frame is large.
+	outputs sync.Pool
 }
 
 func newPool(o *Options) *pool {
@@ -42,6 +45,18 @@ func newPool(o *Options) *pool {
 	}
 	p.share = p.gate.Share(8)
 	return p
+}
+
+func (p *pool) newOutput() *pipeline.Output {
+	if out, ok := p.outputs.Get().(*pipeline.Output); ok {
+		return out
+	}
+	return new(pipeline.Output)
+}
+
+func (p *pool) freeOutput(out *pipeline.Output) {
+	out.Reset()
+	p.outputs.Put(out)
 }
 
 func (p *pool) holdMessage(bytes int) {

@@ -27,6 +27,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -212,7 +213,7 @@ func (m *model) lock(req *flotillav1.Request) (unlock func()) {
 			shards = append(shards, shardmap.ShardID(i))
 		}
 	}
-	shards = distinct(shards)
+	shards = pipeline.Distinct(shards)
 	for _, s := range shards {
 		m.shards[s].mu.Lock()
 	}
@@ -261,7 +262,7 @@ func requestKeys(req *flotillav1.Request) [][]byte {
 		keys = append(keys, c.Key)
 	}
 	for _, op := range slices.Concat(req.Ops, req.Otherwise) {
-		for _, key := range opKeys(op) {
+		for _, key := range pipeline.Keys(op) {
 			if key != nil {
 				keys = append(keys, key)
 			}

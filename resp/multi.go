@@ -2,12 +2,12 @@ package resp
 
 import (
 	"slices"
-	"strings"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/keyname"
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -113,22 +113,22 @@ func (c *conn) watches(key []byte) bool {
 // watch adds conditions for the watched keys. If there are no operations, it adds one without effect,
 // because a request needs one.
 func (e *execute) watch(j *job, keys []watched) {
-	if len(keys) > 0 && len(e.request.items) == 0 {
-		p := part{shard: keys[0].shard, op: newGet(keys[0].key, true), item: item{slot: j.slot, dst: j.dst, shape: shapeNone}}
-		if e.request.run {
+	if len(keys) > 0 && e.request.Parts() == 0 {
+		p := pipeline.Part{Shard: keys[0].shard, Op: newGet(keys[0].key, true), Target: pipeline.Target{Slot: j.slot, Reply: j.dst, Shape: shapeNone}}
+		if e.request.Run {
 			db, name := keyname.Split(keys[0].key)
-			p.write = true
-			p.op = newRun(db, [][]byte{[]byte("exists"), name}, []int{1}, false)
+			p.Write = true
+			p.Op = newRun(db, [][]byte{[]byte("exists"), name}, []int{1}, false)
 		}
 		e.add(&p)
 	}
 	for _, w := range keys {
 		e.shards = append(e.shards, w.shard)
 		e.bytes += len(w.key) + opBytes
-		e.request.req.Compares = append(e.request.req.Compares,
+		e.request.Message.Compares = append(e.request.Message.Compares,
 			&flotillav1.Compare{Target: flotillav1.Compare_VERSION, Key: w.key, Version: w.version})
 	}
-	e.shards = distinct(e.shards)
+	e.shards = pipeline.Distinct(e.shards)
 }
 
 // runExec turns the transaction into one request with the versions of watched keys as
@@ -154,7 +154,7 @@ func runExec(j *job) {
 	// A queued SELECT applies only after the transaction has taken effect.
 	j.selected = j.c.session.database
 	j.c.session.database = before
-	if len(e.shards) == 0 && len(e.request.items) > 0 {
+	if len(e.shards) == 0 && e.request.Parts() > 0 {
 		e.shards, _ = j.anyShard()
 	}
 	switch {
@@ -162,13 +162,9 @@ func runExec(j *job) {
 		j.fail(unsupported + "the replies of commands about the server are too large for one transaction")
 	case len(e.shards) == 0:
 		j.c.session.database = j.selected
-	case !j.mayCross(e.shards), !j.fitsRequest(len(e.request.req.Ops)+len(keys), e.bytes):
+	case !j.mayCross(e.shards), !j.fitsRequest(e.request.Ops+len(keys), e.bytes):
 	default:
-		e.request.shards = e.shards
-		if e.wakesOthers {
-			e.request.wakeup = strings.Join(e.commands, " ")
-		}
-		j.request = e.request
+		j.collected = e
 		j.apart = apart
 	}
 }
@@ -203,7 +199,7 @@ func (j *job) needsLeader(queued []queued, keys []watched) bool {
 			}
 		}
 	}
-	return reads && len(distinct(shards)) > 1
+	return reads && len(pipeline.Distinct(shards)) > 1
 }
 
 // start runs the handler of the job's command. If atLeader is true, the command is sent to the leader even if it could
@@ -221,8 +217,7 @@ func (j *job) start(atLeader bool) {
 // others set their reply at once.
 func (j *job) collect(queued []queued, keys []watched) *execute {
 	atLeader := j.needsLeader(queued, keys)
-	e := &execute{request: newRequest(false, atLeader), watches: len(keys) > 0, scripts: make(map[string]struct{})}
-	e.request.sealed = true
+	e := &execute{request: j.c.pipe.order.NewTransaction(atLeader), watches: len(keys) > 0, scripts: make(map[string]struct{})}
 	elems := make([]reply.Reply, len(queued))
 	cmd, args, dst := j.cmd, j.args, j.dst
 	j.exec = e

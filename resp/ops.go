@@ -1,15 +1,12 @@
 package resp
 
 import (
-	"slices"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/keyname"
-	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
 // opBytes is the approximate size of an operation without its key and value.
-const opBytes = 24
+const opBytes = pipeline.OpBytes
 
 // Operations are allocated together with their oneof.
 type (
@@ -112,29 +109,6 @@ func (o *runOp) set(db int, args [][]byte, keys []int, reads bool) *flotillav1.O
 	o.as.Run = &o.run
 	o.op.Op = &o.as
 	return &o.op
-}
-
-// onlyKey returns the stored key of an operation, or nil if it has no key or several.
-func onlyKey(op *flotillav1.Op) []byte {
-	run := op.GetRun()
-	if run == nil {
-		key, _ := wire.Key(op)
-		return key
-	}
-	if len(run.Keys) != 1 || len(run.Others) > 0 {
-		return nil
-	}
-	return keyname.In(int(run.Database), run.Args[run.Keys[0]])
-}
-
-// opKeys returns the stored keys of an operation.
-func opKeys(op *flotillav1.Op) [][]byte {
-	run := op.GetRun()
-	if run == nil {
-		key, _ := wire.Key(op)
-		return [][]byte{key}
-	}
-	return slices.AppendSeq(make([][]byte, 0, len(run.Keys)), keyname.Of(run))
 }
 
 // once holds the parameters of a ONCE prefix.

@@ -8,6 +8,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -104,19 +105,19 @@ func playOutage(t *testing.T, seed uint64) {
 		if random.IntN(4) == 0 {
 			burst = 1 + random.IntN(20)
 		}
-		p.arrival.received = time.Now()
+		p.arrival.Received = time.Now()
 		spread := random.IntN(2) == 0
-		dark := settled && !spread && o.down == [outageShards]bool{true, true, true, true} && p.arrival.received.After(o.begin) && p.arrival.received.Add(full).Before(o.end)
+		dark := settled && !spread && o.down == [outageShards]bool{true, true, true, true} && p.arrival.Received.After(o.begin) && p.arrival.Received.Add(full).Before(o.end)
 		for range burst {
 			shard, also := byte(random.IntN(outageShards)), byte(random.IntN(outageShards))
-			get := part{shard: shardmap.ShardID(shard), write: random.IntN(2) == 0, op: newGet([]byte{shard}, false)}
+			get := pipeline.Part{Shard: shardmap.ShardID(shard), Write: random.IntN(2) == 0, Op: newGet([]byte{shard}, false)}
 			if also != shard && spread && random.IntN(2) == 0 {
-				get.also, get.more = []shardmap.ShardID{shardmap.ShardID(also)}, []*flotillav1.Op{newGet([]byte{also}, false)}
+				get.OtherShards, get.More = []shardmap.ShardID{shardmap.ShardID(also)}, []*flotillav1.Op{newGet([]byte{also}, false)}
 			}
-			commands <- issued{p.arrival.received, fmt.Sprintf("a command on shards %d%v", shard, get.also), dark}
+			commands <- issued{p.arrival.Received, fmt.Sprintf("a command on shards %d%v", shard, get.OtherShards), dark}
 			s, _ := p.newSlot(demand{})
-			get.item = item{slot: s, dst: &s.reply, shape: shapeNone}
-			p.push(s, []part{get}, true)
+			get.Target = pipeline.Target{Slot: s, Reply: &s.reply, Shape: shapeNone}
+			p.push(s, []pipeline.Part{get}, true)
 		}
 		p.flush()
 		time.Sleep(upTo(2 * gap))

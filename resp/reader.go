@@ -53,7 +53,7 @@ func (c *conn) readOnce() bool {
 	}
 	pause := c.input.drained
 	received, err := c.input.read()
-	c.pipe.arrival.received = received
+	c.pipe.arrival.Received = received
 	if c.pipe.unread && pause {
 		c.pipe.acceptAgain()
 	}
@@ -95,14 +95,14 @@ func (c *conn) runReceived(whole bool) (more bool, last *command, commands int64
 		commands++
 		if at, another := c.input.nextPiece(); another {
 			c.pipe.flush()
-			c.pipe.arrival.reached = time.Now()
+			c.pipe.arrival.Reached = time.Now()
 			if !whole && c.cutOff() {
 				// Treat the command as if it had not been read.
 				return false, last, commands - 1
 			}
 			// Never move the time back: a blocking command may have advanced it.
-			if at.After(c.pipe.arrival.received) {
-				c.pipe.arrival.received = at
+			if at.After(c.pipe.arrival.Received) {
+				c.pipe.arrival.Received = at
 			}
 		}
 		if !c.run(args) {
@@ -218,7 +218,7 @@ func (c *conn) run(args [][]byte) bool {
 	args = j.args
 	s.resp3 = c.session.resp3
 	s.asked.cmd = j.cmd
-	s.asked.arrived = c.pipe.arrival.counted()
+	s.asked.arrived = c.pipe.arrival.Start()
 	s.asked.args = int32(len(args))
 	s.asked.database = uint8(c.session.database)
 	if len(args) > 1 {

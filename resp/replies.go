@@ -36,8 +36,6 @@ type replies struct {
 	ring   ring
 	// open is the number of incomplete slots in the ring.
 	open int
-	// pushed counts the slots pushed so far. It wraps around.
-	pushed uint32
 	// inbox is created on first use.
 	inbox *inbox
 	// recorder collects statistics of completed commands.
@@ -87,17 +85,18 @@ func (r *replies) push(s *slot) {
 	if s.pushed {
 		return
 	}
-	r.pushed++
 	s.pushed = true
-	s.number = r.pushed
 	s.missing++
 	r.open++
 	r.ring.push(s)
 }
 
-// partDone counts one part of a slot as answered.
-func (r *replies) partDone(s *slot) {
-	s.missing--
+// partDone records that the reader has pushed all parts of a slot, or that a pending part is complete.
+func (r *replies) partDone(s *slot) { r.opsDone(s, 1) }
+
+// opsDone records that n operations of a slot have ended.
+func (r *replies) opsDone(s *slot, n int) {
+	s.missing -= n
 	if s.missing > 0 {
 		return
 	}

@@ -1,6 +1,7 @@
 package resp
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -15,7 +16,7 @@ type slot struct {
 	fault string
 	// applied is true if a write of the command has succeeded.
 	applied bool
-	// missing is the number of parts without a response, plus one until the reader has pushed all parts.
+	// missing is the number of operations without a response, plus one until the reader has pushed all parts.
 	missing int
 	// weight is the memory charged to the connection for this slot.
 	weight int
@@ -31,8 +32,6 @@ type slot struct {
 	pushed bool
 	// pending is true if the slot waits for something other than a request; see pipe.addPending.
 	pending bool
-	// number is the command's sequence number on the connection.
-	number uint32
 
 	// expected is the estimated size of the values, until the reply is complete.
 	expected int
@@ -76,6 +75,12 @@ type path struct {
 	spentUs uint32
 	// logUs is the part of spentUs that was needed to log, replicate and apply the command.
 	logUs uint32
+}
+
+// fail replaces the reply by an error line, unless an earlier part has already failed.
+func (s *slot) fail(fault string) {
+	s.fault = cmp.Or(s.fault, fault)
+	s.reply = reply.Reply{}
 }
 
 // errorText returns the error line of a complete reply, or "" if the reply is not an error.

@@ -2,10 +2,10 @@ package resp
 
 import (
 	"errors"
-	"slices"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
 // The size of a reply is not known before the read has run. If there is no memory for the response, the leader or this
@@ -19,53 +19,41 @@ import (
 // rereads are the dropped reads of a connection. The pipe's lock guards them.
 type rereads struct {
 	// dropped lists the reads that wait only for memory, in command order.
-	dropped []*request
+	dropped *pipeline.Dropped
 	// asking is true while a read that was taken from dropped waits at the gate.
 	asking bool
 	// running is the expected size of the responses to the retries in flight.
 	running int
 }
 
-func (q *rereads) waits() bool { return q.asking || len(q.dropped) > 0 }
+func (q *rereads) waits() bool { return q.asking || q.dropped.Len() > 0 }
 
-func (q *rereads) add(r *request) {
-	i, _ := slices.BinarySearchFunc(q.dropped, r, func(a, b *request) int {
-		return int(int32(a.first().number - b.first().number))
-	})
-	q.dropped = slices.Insert(q.dropped, i, r)
-}
-
-func (q *rereads) pop() *request {
-	r := q.dropped[0]
-	q.dropped[0] = nil
-	q.dropped = q.dropped[1:]
-	return r
-}
+func (q *rereads) pop() *request { return requestOf(q.dropped.Pop()) }
 
 // roomFor returns the size limit for retrying a response of need bytes. It allows for some growth.
 func roomFor(need int) int { return need + need/8 + 1<<10 }
 
 // room returns the size up to which a response is kept without consulting the gate. The admission of a command covers a
 // short reply.
-func (r *request) room() int { return roomFor(r.need) + len(r.items)<<10 + r.ops<<7 }
+func (r *request) room() int { return roomFor(r.Need) + r.Parts()<<10 + r.Ops<<7 }
 
 // offerRoom sets the response size limit of a request before it is submitted. Frames have their own limit.
 func (p *pipe) offerRoom(r *request) {
-	if r.framed {
+	if r.Framed() {
 		return
 	}
-	if r.need == 0 {
-		r.offer = p.replies.pool.offer(r.write)
+	if r.Need == 0 {
+		r.offer = p.replies.pool.offer(r.Write)
 	}
-	r.req.ReplyBytes = uint64(max(r.offer, r.room(), p.replies.owner.Allowance()))
-	if r.write && r.need == 0 {
-		r.req.ReplyBytes = min(r.req.ReplyBytes, writeOfferMax)
+	r.Message.ReplyBytes = uint64(max(r.offer, r.room(), p.replies.owner.Allowance()))
+	if r.Write && r.Need == 0 {
+		r.Message.ReplyBytes = min(r.Message.ReplyBytes, writeOfferMax)
 	}
 }
 
 // missingRoom returns the size of a response if it was or must be dropped, and otherwise zero.
 func (p *pipe) missingRoom(r *request, resp *flotillav1.Response) int {
-	if need := resp.GetNeedBytes(); need > 0 || r.write {
+	if need := resp.GetNeedBytes(); need > 0 || r.Write {
 		return int(need)
 	}
 	size := len(resp.GetFrame())
@@ -75,8 +63,8 @@ func (p *pipe) missingRoom(r *request, resp *flotillav1.Response) int {
 	if size <= r.room() || p.replies.isSmall(size) {
 		return 0
 	}
-	isNext := r.single() && r.first() == p.replies.ring.first()
-	if (isNext || size <= r.guessed() || p.hasShareFor(size)) && p.replies.owner.Fits(size) {
+	isNext := r.Single() && r.first() == p.replies.ring.first()
+	if (isNext || size <= r.ValueBytes() || p.hasShareFor(size)) && p.replies.owner.Fits(size) {
 		return 0
 	}
 	return size
@@ -86,52 +74,26 @@ func (p *pipe) hasShareFor(size int) bool {
 	return p.replies.held+p.rereads.running+size <= p.replies.pool.share
 }
 
-// drop queues a request to be retried when there is memory for a response of the given size.
-func (p *pipe) drop(r *request, size int) {
-	r.unframe()
-	p.replies.estimate(size / r.ops)
+// mayRereadAtOnce reports whether a dropped response of the given size may be fetched again in one piece. Otherwise
+// its commands are retried separately.
+func (p *pipe) mayRereadAtOnce(size int) bool {
 	share := p.replies.pool.share
-	if r.single() || r.sealed || size <= share/16 || size <= share/2 && p.hasShareFor(size) {
-		r.need = size
-		p.rereads.add(r)
-		return
-	}
-	// Retry the commands separately, so that fetching the next reply does not also fetch many others.
-	each := r.split(p.cluster.shards())
-	for _, one := range each {
-		one.need = size/len(each) + 1
-	}
-	r.state = requestAnswered
-	p.order.replaceBy(r, each)
-	p.remove(r)
-}
-
-// remove takes a completed request out of the order. Its successors are submitted, unless they must wait for memory.
-func (p *pipe) remove(r *request) {
-	before := len(p.next)
-	p.next = p.order.remove(r, p.next)
-	ready := slices.DeleteFunc(p.next[before:], func(r *request) bool {
-		if r.need > 0 {
-			p.rereads.add(r)
-		}
-		return r.need > 0
-	})
-	p.next = p.next[:before+len(ready)]
+	return size <= share/16 || size <= share/2 && p.hasShareFor(size)
 }
 
 // resume passes dropped reads to the writer for as long as memory is available.
 func (p *pipe) resume() {
 	q := &p.rereads
-	for len(q.dropped) > 0 && !q.asking && !p.abandoned() {
-		r := q.dropped[0]
-		allowed := p.hasShareFor(r.need) || p.blocksNextReply(r) || r.write && p.output == outputStalled
+	for q.dropped.Len() > 0 && !q.asking && !p.abandoned() {
+		r := requestOf(q.dropped.First())
+		allowed := p.hasShareFor(r.Need) || p.blocksNextReply(r) || r.Write && p.output == outputStalled
 		if allowed {
-			if promise, ok := p.replies.owner.TryTake(r.need * admit.ReplyCopies); ok {
+			if promise, ok := p.replies.owner.TryTake(r.Need * admit.ReplyCopies); ok {
 				p.reread(q.pop(), promise)
 				continue
 			}
 		}
-		if p.output == outputStalled && !r.write {
+		if p.output == outputStalled && !r.Write {
 			// Only reads fail here. A write must not, because later writes may depend on it.
 			p.failRead(q.pop(), errUnread)
 			continue
@@ -149,7 +111,7 @@ func (p *pipe) resume() {
 // nothing else is in flight, because a cross-shard request may be queued behind a later command.
 func (p *pipe) blocksNextReply(r *request) bool {
 	next := p.replies.ring.first()
-	return next == r.first() || next.missing > 0 && !next.pending && p.order.started == len(p.rereads.dropped)
+	return next == r.first() || next.missing > 0 && !next.pending && p.order.Started() == p.rereads.dropped.Len()
 }
 
 // askForRoom makes a read wait at the gate. If the node stays busy, the other dropped reads fail with it, because each
@@ -158,17 +120,17 @@ func (p *pipe) askForRoom(r *request) {
 	q := &p.rereads
 	q.asking = true
 	take := p.replies.owner.Take
-	if r.write {
+	if r.Write {
 		take = p.replies.owner.TakeEvenIfGone
 	}
-	p.ask(take, r.need*admit.ReplyCopies, func(promise *admit.Promise, err error) {
+	p.ask(take, r.Need*admit.ReplyCopies, func(promise *admit.Promise, err error) {
 		q.asking = false
 		if err == nil {
 			p.reread(r, promise)
 		} else {
 			p.failRead(r, refusalText(err))
 		}
-		for errors.Is(err, admit.ErrBusy) && len(q.dropped) > 0 && !q.dropped[0].write {
+		for errors.Is(err, admit.ErrBusy) && q.dropped.Len() > 0 && !q.dropped.First().Write {
 			p.failRead(q.pop(), refusalText(err))
 		}
 		p.resume()
@@ -177,7 +139,7 @@ func (p *pipe) askForRoom(r *request) {
 
 func (p *pipe) reread(r *request, promise *admit.Promise) {
 	r.promise = promise
-	p.rereads.running += r.need
+	p.rereads.running += r.Need
 	p.next = append(p.next, r)
 	p.writer.Broadcast()
 }
@@ -189,13 +151,15 @@ func (p *pipe) releaseRoom(r *request) {
 	if r.promise != nil {
 		r.promise.End()
 		r.promise = nil
-		p.rereads.running -= r.need
+		p.rereads.running -= r.Need
 	}
 }
 
 func (p *pipe) failRead(r *request, fault string) {
-	r.fail(&p.replies, fault)
-	p.remove(r)
+	out := p.replies.pool.newOutput()
+	p.order.Fail(&r.Request, out)
+	failReplies(&p.replies, out, fault)
+	p.takeOutput(out)
 	p.reader.Signal()
 	p.writer.Broadcast()
 }

@@ -1,15 +1,15 @@
 package resp
 
 import (
-	"cmp"
-
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // shape says how the results of a part become the reply.
-type shape uint8
+type shape = pipeline.Shape
 
 const (
 	// shapeNone ignores the results.
@@ -49,7 +49,7 @@ const (
 )
 
 // hasValue reports whether the response contains a value, whose size is not known in advance.
-func (s shape) hasValue() bool {
+func hasValue(s shape) bool {
 	return s == shapeValue || s == shapeElement || s == shapePrevious || s == shapeRun
 }
 
@@ -81,65 +81,69 @@ func statusText(s flotillav1.Result_Status) string {
 	return ""
 }
 
-// fill sets the replies to all commands in a request from its response.
-func (r *request) fill(replies *replies, clock *cluster, resp *flotillav1.Response, err error) {
-	fault := faultText(resp, err)
-	unmet := fault == "" && len(r.req.Compares) > 0 && !resp.Compared
-	if fault == "" && !unmet && len(resp.Results) != r.ops {
-		fault = errBadResponse
-	}
-	if fault == "" && !unmet {
-		r.state = requestApplied
-	}
-	for i := range r.items {
-		it := &r.items[i]
+// fillReplies sets the replies of the parts that have ended after the response to a request. fault is the error line if
+// the request has failed.
+func (r *request) fillReplies(replies *replies, clock *cluster, out *pipeline.Output, resp *flotillav1.Response, fault string) {
+	var found keysFound
+	for i := range out.Ended {
+		end := &out.Ended[i]
+		it := itemOf(&end.Target)
 		s := it.slot
-		r.recordPath(it, resp)
+		r.recordPath(s, end.Shard, resp)
 		switch {
 		case s.fault != "":
-		case fault != "":
-			s.fault = fault
-			s.reply = reply.Reply{}
-		case unmet && it.shape == shapeAllNew:
+		case end.Outcome == pipeline.Done:
+			it.fill(replies, clock, end.Results)
+			found.add(&it, end.Results)
+		case end.Outcome == pipeline.Unmet && it.shape == shapeAllNew:
 			*it.dst = reply.Int(0)
-		case unmet:
+		case end.Outcome == pipeline.Unmet:
 			s.reply = reply.NullArray()
+		case end.Outcome == pipeline.Malformed:
+			s.fail(errBadResponse)
 		default:
-			it.fill(replies, clock, resp.Results[it.first:it.first+it.n])
+			s.fail(fault)
 		}
-		replies.partDone(s)
+		replies.opsDone(s, int(end.Ops))
 	}
-	if !r.write && r.state == requestApplied {
-		var found keysFound
-		for i := range r.items {
-			it := &r.items[i]
-			found.add(it, resp.Results[it.first:it.first+it.n])
-		}
+	if !r.Write && r.Applied() {
 		replies.recorder.countKeys(found)
+	}
+	for i := range out.Refused {
+		if s := itemOf(&out.Refused[i]).slot.script; s != nil {
+			s.WasRefused()
+		}
+	}
+}
+
+// failReplies answers the parts that have ended with an error.
+func failReplies(replies *replies, out *pipeline.Output, fault string) {
+	for i := range out.Ended {
+		s := itemOf(&out.Ended[i].Target).slot
+		s.fail(fault)
+		replies.opsDone(s, int(out.Ended[i].Ops))
 	}
 }
 
 // recordPath records a command's shard and timings, and whether it has written anything.
-func (r *request) recordPath(it *item, resp *flotillav1.Response) {
-	s := it.slot
-	shard := r.shards[0]
-	if r.spread {
-		shard = it.shard
-	}
-	s.applied = s.applied || r.write && r.state == requestApplied
+func (r *request) recordPath(s *slot, shard shardmap.ShardID, resp *flotillav1.Response) {
+	s.applied = s.applied || r.Write && r.Applied()
 	spent, logged := uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())
 	s.asked.path = path{true, uint32(shard), uint32(r.delayed.Microseconds()), spent, logged}
 }
 
-// fail answers all commands in a request with an error.
-func (r *request) fail(replies *replies, fault string) {
-	r.state = requestAnswered
-	for i := range r.items {
-		s := r.items[i].slot
-		s.fault = cmp.Or(s.fault, fault)
-		s.reply = reply.Reply{}
-		replies.partDone(s)
-	}
+// item says where the results of a part go. It is a pipeline.Target with the slot's real type.
+type item struct {
+	slot *slot
+	// dst points to slot.reply or to one of its elements.
+	dst *reply.Reply
+	// index is the position of the first result in dst.List.
+	index int32
+	shape shape
+}
+
+func itemOf(t *pipeline.Target) item {
+	return item{slot: t.Slot.(*slot), dst: t.Reply, index: t.Index, shape: t.Shape}
 }
 
 // fill sets the reply, or the item's part of it.
@@ -165,7 +169,7 @@ func (it *item) fill(replies *replies, clock *cluster, results []*flotillav1.Res
 		*it.dst = reply.Encoded(r.GetValue())
 		replies.valueRead(it.slot, len(r.GetValue()))
 		return
-	case it.shape.hasValue():
+	case hasValue(it.shape):
 		it.fillValue(replies, r)
 		return
 	}
@@ -200,7 +204,7 @@ func (it *item) fill(replies *replies, clock *cluster, results []*flotillav1.Res
 			*it.dst = reply.Int(r.GetNumber() + commands.KeyOverhead)
 		}
 	case shapeTTL, shapePTTL, shapeExpireAt, shapePExpireAt:
-		*it.dst = reply.Int(it.shape.expiry(absent, r.GetExpireAtMs(), clock.now().UnixMilli()))
+		*it.dst = reply.Int(expiryReply(it.shape, absent, r.GetExpireAtMs(), clock.now().UnixMilli()))
 	}
 }
 
@@ -229,9 +233,9 @@ func (it *item) fillElement(replies *replies, r *flotillav1.Result, i int) {
 	replies.valueRead(it.slot, len(value))
 }
 
-// expiry is the reply to TTL and similar commands. Seconds are rounded to the nearest, as in
+// expiryReply is the reply to TTL and similar commands. Seconds are rounded to the nearest, as in
 // Redis. A key that still exists has at least 0 left, even if clocks differ.
-func (s shape) expiry(absent bool, at, now int64) int64 {
+func expiryReply(s shape, absent bool, at, now int64) int64 {
 	if absent {
 		return -2
 	}

@@ -107,9 +107,9 @@ func runEval(j *job) {
 		_, ending, _ := strings.Cut(j.cmd.Name, "_")
 		args[0], args[1] = []byte(strings.TrimSuffix("evalsha_"+ending, "_")), []byte(s.SHA)
 	}
-	before := len(j.exec.request.items)
+	before := j.exec.request.Parts()
 	j.sendToLeader(args, at, reads, wakeup)
-	if len(j.exec.request.items) > before {
+	if j.exec.request.Parts() > before {
 		// The call was accepted, so the request now contains the source.
 		j.exec.scripts[s.SHA] = struct{}{}
 	}

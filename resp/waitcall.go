@@ -13,6 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -140,7 +141,7 @@ func (q *waitQueue) choose(reads bool) (chosen []*queueEntry) {
 		before[rivals]++
 		bytes += argsBytes(p.call.args)
 		chosen = append(chosen, p)
-		if len(chosen) >= widthMax || bytes >= mergeRunBytesMax || q.alone {
+		if len(chosen) >= widthMax || bytes >= pipeline.MergeRunBytesMax || q.alone {
 			break
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
 // A large write waits for the window of its group, and its time limit begins after that. So a crowd of such writes gets
@@ -21,11 +22,11 @@ const (
 
 // windowBytes returns how much of the window a request and its answer take, or zero if they do not wait for it.
 func (r *request) windowBytes() int {
-	large := min(largeCommandBytes*len(r.items), largeRequestBytes)
-	if !r.write || r.need+r.bytes <= large {
+	large := min(largeCommandBytes*r.Parts(), largeRequestBytes)
+	if !r.Write || r.Need+r.Bytes <= large {
 		return 0
 	}
-	if bytes := r.need + min(r.bytes, r.req.SizeVT()); bytes > large { // r.bytes includes guesses for values.
+	if bytes := r.Need + min(r.Bytes, r.Message.SizeVT()); bytes > large { // r.Bytes includes guesses for values.
 		return min(bytes, admit.WindowPartMax)
 	}
 	return 0
@@ -42,9 +43,9 @@ type writeWindow struct {
 // a group that is down does not fill the window of a healthy one.
 func (p *pipe) windowOf(r *request) *writeWindow {
 	var group raft.GroupID
-	if m := p.cluster.backend.Map(); m != nil && int(slices.Max(r.shards)) < len(m.Shards) {
-		group = m.Shards[r.shards[0]].Group
-		for _, shard := range r.shards {
+	if m := p.cluster.backend.Map(); m != nil && int(slices.Max(r.Shards)) < len(m.Shards) {
+		group = m.Shards[r.Shards[0]].Group
+		for _, shard := range r.Shards {
 			if m.Shards[shard].Group != group {
 				group = 0
 				break
@@ -74,7 +75,7 @@ func (p *pipe) startInWindow(r *request, bytes int, limit time.Duration) {
 	if window.failures.Load() != failures {
 		left -= time.Since(began)
 	}
-	if left < limit/leastPart {
+	if !pipeline.WorthTrying(left, limit) {
 		leave()
 		r.answered(earlierCommandsFailed(), nil)
 		return
@@ -91,7 +92,7 @@ type writeInWindow struct {
 }
 
 func (w *writeInWindow) answered(resp *flotillav1.Response, err error) {
-	if code := answerCode(resp, err); gaveUp(code) && code != flotillav1.Code_BUSY {
+	if code := answerCode(resp, err); pipeline.GaveUp(code) && code != flotillav1.Code_BUSY {
 		w.window.failures.Add(1)
 	}
 	w.leave()

@@ -97,7 +97,7 @@ var allowedImports = map[string][]string{
 	"client":                       {"internal/base/reach", "internal/keys/lockqueue", "internal/base/admit", "internal/keys/shardscan", "internal/base/limits", "internal/keys/largestring", "client/routing", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/hosts", "internal/keys/mapcodec", "internal/keys/reply", "internal/base/wire", "internal/base/protocol", "internal/base/tick", "internal/keys/catalog", "internal/base/backoff"},
 	"client/routing":               {"internal/base/frame", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "raft", "api/flotilla/v1", "internal/base/assert", "internal/base/protocol", "internal/base/wire", "internal/base/backoff"},
 	"gossip":                       {"raft", "internal/base/assert", "internal/base/hosts", "internal/base/limits", "internal/base/backoff"},
-	"resp":                         {"internal/base/process", "internal/base/admit", "internal/redis/hashslot", "internal/base/frame", "internal/keys/follow", "internal/keys/shardscan", "internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/base/assert", "internal/redis/pubsub", "internal/redis/commands", "internal/keys/glob", "internal/keys/reply", "internal/redis/script", "internal/base/requests", "internal/base/protocol", "resp/internal/parser", "internal/base/tick", "internal/base/wire", "internal/keys/syntax", "internal/base/backoff"},
+	"resp":                         {"internal/base/process", "internal/base/admit", "internal/redis/hashslot", "internal/keys/follow", "internal/keys/shardscan", "internal/keys/access", "internal/keys/catalog", "internal/base/limits", "internal/base/keyname", "shardctrler/shardmap", "api/flotilla/v1", "raft", "internal/base/assert", "internal/redis/pubsub", "internal/redis/commands", "internal/keys/glob", "internal/keys/reply", "internal/redis/script", "internal/base/requests", "internal/base/protocol", "resp/internal/finder", "resp/internal/parser", "resp/internal/pipeline", "resp/internal/tracking", "internal/base/tick", "internal/base/wire", "internal/keys/syntax", "internal/base/backoff"},
 
 	"internal/ops/backup/repository": {"internal/base/disk", "internal/base/textfile", "internal/base/tick", "internal/base/backoff"},
 	"shardkv/rebuild":                {"internal/base/protocol", "internal/etcd/store", "internal/base/keyname", "raft", "raft/multiraft", "raft/statestore", "shardctrler/shardmap", "shardkv", "shardkv/internal/machine"},
@@ -112,6 +112,9 @@ var allowedImports = map[string][]string{
 	"shardctrler/internal/topology":  {"internal/base/zones", "shardctrler/shardmap", "raft", "internal/base/protocol", "internal/base/limits", "internal/base/bytesize"},
 	"resp/internal/parser":           {"internal/base/limits", "internal/keys/syntax"},
 	"resp/internal/parsertest":       {},
+	"resp/internal/finder":           {"internal/base/tick", "internal/keys/glob", "internal/keys/reply", "internal/redis/hashslot", "internal/redis/pubsub", "raft", "shardctrler/shardmap"},
+	"resp/internal/pipeline":         {"api/flotilla/v1", "internal/base/frame", "internal/base/keyname", "internal/base/limits", "internal/base/wire", "internal/keys/reply", "raft", "shardctrler/shardmap"},
+	"resp/internal/tracking":         {"internal/keys/reply"},
 }
 
 // wiringPackages lists the prefixes of the packages that assemble the others. They may import any package.

@@ -119,8 +119,8 @@ func TestImpuritiesAreFound(t *testing.T) {
 }
 
 // impurities returns the reasons why a package's results may differ between replicas. It follows the imports of this
-// module's packages.
-func impurities(root, pkg string) (found []string, err error) {
+// module's packages, except those in allowed.
+func impurities(root, pkg string, allowed ...string) (found []string, err error) {
 	packages := []string{pkg}
 	for i := 0; i < len(packages); i++ {
 		files, err := filepath.Glob(filepath.Join(root, filepath.FromSlash(packages[i]), "*.go"))
@@ -144,7 +144,7 @@ func impurities(root, pkg string) (found []string, err error) {
 				}
 				found = append(found, fmt.Sprintf("%s. Replicas must not differ: %s", text, advice))
 			}
-			for _, ownPkg := range checkFile(syntax, report) {
+			for _, ownPkg := range checkFile(syntax, allowed, report) {
 				if _, ok := trusted[ownPkg]; !ok && !slices.Contains(packages, ownPkg) {
 					packages = append(packages, ownPkg)
 				}
@@ -155,7 +155,7 @@ func impurities(root, pkg string) (found []string, err error) {
 }
 
 // checkFile reports each impurity in a file, and returns the packages of this module that the file imports.
-func checkFile(file *ast.File, report func(pos token.Pos, violation, advice string)) (ownPackages []string) {
+func checkFile(file *ast.File, allowed []string, report func(pos token.Pos, violation, advice string)) (ownPackages []string) {
 	names := make(map[string]string) // maps local names to import paths
 	for _, spec := range file.Imports {
 		imported, err := strconv.Unquote(spec.Path.Value)
@@ -169,6 +169,9 @@ func checkFile(file *ast.File, report func(pos token.Pos, violation, advice stri
 		names[name] = imported
 		if name == "." {
 			report(spec.Pos(), "imports "+imported+" without a name", "name the package, so that this test sees what is called")
+		}
+		if slices.Contains(allowed, strings.TrimPrefix(imported, module)) {
+			continue
 		}
 		if advice := forbiddenImport(imported); advice != "" {
 			report(spec.Pos(), "imports "+imported, advice)

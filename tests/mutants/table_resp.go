@@ -19,7 +19,7 @@ func respMutants() []*mutant {
 		{
 			name:    "each-command-waits-for-a-shard-that-is-down",
 			breaks:  "a pipeline completes within about the time limit of one command",
-			changes: in("resp/timeouts.go", "waited := p.waited(shards, crosses, received)", "waited := time.Duration(0)"),
+			changes: in("resp/internal/pipeline/timeouts.go", "waited := t.waited(shards, crosses, received)", "waited := time.Duration(0)"),
 			killers: by(resp, "TestAPipelineTakesTheTimeOfACommand"),
 		},
 		{
@@ -31,25 +31,25 @@ func respMutants() []*mutant {
 		{
 			name:    "read-ahead-counts-as-sent-before",
 			breaks:  "a command that was sent after an outage gets its full time limit, even if the client has never stopped sending",
-			changes: in("resp/reader.go", "if at.After(c.pipe.arrival.received) {", "if false {"),
+			changes: in("resp/reader.go", "if at.After(c.pipe.arrival.Received) {", "if false {"),
 			killers: by(resp, "TestAClientThatNeverStopsSending"),
 		},
 		{
 			name:    "a-bulk-load-waits-again-for-a-shard-that-is-down",
 			breaks:  "the commands behind a failed request get only a short attempt, even during a bulk load",
-			changes: in("resp/timeouts.go", "case bulk && waited == 0:", "case bulk && waited < 2*full:"),
+			changes: in("resp/internal/pipeline/timeouts.go", "case bulk && waited == 0:", "case bulk && waited < 2*full:"),
 			killers: by(resp, "TestALongPipelineTakesTheTimeOfACommand"),
 		},
 		{
 			name:    "an-outage-shortens-later-commands",
 			breaks:  "a command that is received after an outage gets its full time limit",
-			changes: in("resp/timeouts.go", "longest = max(longest, at.Sub(received))", "longest = max(longest, at.Sub(received), p.full*9/10)"),
+			changes: in("resp/internal/pipeline/timeouts.go", "longest = max(longest, at.Sub(received))", "longest = max(longest, at.Sub(received), t.full*9/10)"),
 			killers: by(resp, "TestNoCommandFailsAfterAnOutage"),
 		},
 		{
 			name:    "attempts-too-short-for-a-slow-link",
 			breaks:  "a command that has waited behind a failed one makes an attempt only if a slow link can answer in time",
-			changes: in("resp/timeouts.go", "left >= full/leastPart {", "left > 0 {"),
+			changes: in("resp/internal/pipeline/timeouts.go", "WorthTrying(left, full) {", "left > 0 {"),
 			killers: by(resp, "TestNoCommandFailsAfterAnOutage"),
 		},
 		{
@@ -68,32 +68,32 @@ func respMutants() []*mutant {
 		{
 			name:    "crossing-request-overtakes",
 			breaks:  "a request with keys in several shards is submitted only when it is first in line in all of them",
-			changes: in("resp/order.go", "if r.behind > 0 {", "if r.behind > 1 {"),
+			changes: in("resp/internal/pipeline/order.go", "if r.behind > 0 {", "if r.behind > 1 {"),
 			killers: by(resp, "TestPipelinesKeepTheirOrder"),
 		},
 		{
 			name:    "crossing-request-joined-too-late",
 			breaks:  "a command joins a request only if no command on its keys came in between",
-			changes: in("resp/order.go", "t.request != r", "t.request == nil"),
+			changes: in("resp/internal/pipeline/order.go", "t.request != r", "t.request == nil"),
 			killers: by(resp, "TestPipelinesKeepTheirOrder"),
 		},
 		{
 			name:    "event-before-its-order",
 			breaks:  "a command that can wake other clients takes effect after the earlier writes of its connection",
-			changes: in("resp/wakeups.go", "case len(w.open) > 0 && w.open[0].number <= max(c.behind, w.past):", "case false:"),
+			changes: in("resp/internal/pipeline/wakeups.go", "case len(w.open) > 0 && w.open[0].number <= max(c.behind, w.past):", "case false:"),
 			killers: by(resp, "TestWakeupsComeLast"),
 		},
 		{
 			name:    "commands-overtake-held-ones",
 			breaks:  "commands on the same key take effect in the order in which the client has sent them",
-			changes: in("resp/wakeups.go", "waits = waits || w.tags[tag] > 0", "waits = waits || w.tags[tag] > 1"),
-			killers: by(resp, "TestOrder"),
+			changes: in("resp/internal/pipeline/wakeups.go", "waits = waits || w.tags[tag] > 0", "waits = waits || w.tags[tag] > 1"),
+			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},
 		{
 			name:    "later-write-counts-as-part-of-an-event",
 			breaks:  "a write counts as part of a wake-up only until the wake-up has completed",
-			changes: in("resp/wakeups.go", "if w.unanswered == 0 && len(w.held) == 0 {", "if false {"),
-			killers: by(resp, "TestOrder"),
+			changes: in("resp/internal/pipeline/wakeups.go", "if w.unanswered == 0 && len(w.held) == 0 {", "if false {"),
+			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},
 		{
 			name:    "last-to-wait-is-served-first",

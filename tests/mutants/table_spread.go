@@ -37,13 +37,19 @@ func spreadMutants() []*mutant {
 		{
 			name:    "unframed-chain-keeps-ended-calls",
 			breaks:  `a write that got the answer "no effect" has none`,
-			changes: in("client/routing/attempt.go", "if c.mustRepack() {", "if false {"),
+			changes: in("client/routing/belowlevel4.go", "if c.mustRepack() {", "if false {"),
 			killers: by(routing, "TestAnUnframedChainWithoutEffectLosesItsEndedCalls"),
+		},
+		{
+			name:    "unframed-chain-keeps-calls-that-end-while-it-connects",
+			breaks:  `a write that got the answer "no effect" has none`,
+			changes: in("client/routing/links.go", "case c.hasDroppedParts():", "case false:"),
+			killers: by(routing, "TestAnUnframedChainLosesCallsThatEndWhileItConnects"),
 		},
 		{
 			name:    "unframed-chain-in-doubt-is-repacked",
 			breaks:  "a write takes effect at most once",
-			changes: in("client/routing/belowlevel4.go", " > 0 && !c.history.possible", " > 0"),
+			changes: in("client/routing/belowlevel4.go", " && !c.history.possible", ""),
 			killers: by(routing, "TestSimulation"),
 		},
 		{
@@ -61,7 +67,7 @@ func spreadMutants() []*mutant {
 		{
 			name:    "pipeline-not-spread",
 			breaks:  "a pipeline costs one log command for each group",
-			changes: in("resp/order.go", "\t\to.open[key] = r\n", "\t\t_ = key\n"),
+			changes: in("resp/internal/pipeline/order.go", "\t\tp.open[key] = r\n", "\t\t_ = key\n"),
 			killers: by("./node", "TestLongWhatAPipelineCosts"),
 		},
 		{
@@ -97,8 +103,8 @@ func spreadMutants() []*mutant {
 		{
 			name:    "spread-request-overtakes",
 			breaks:  "commands on the same key take effect in order",
-			changes: in("resp/request.go", "return r.behind > 0 && part.group != 0", "return part.group != 0"),
-			killers: by("./resp", "TestOrder"),
+			changes: in("resp/internal/pipeline/request.go", "return r.behind > 0 && part.FrameGroup != 0", "return part.FrameGroup != 0"),
+			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},
 	}
 }

@@ -1,4 +1,4 @@
-package resp
+package pipeline
 
 import (
 	"bytes"
@@ -10,7 +10,8 @@ import (
 
 // A wake-up is a command that notifies other clients, as PUBLISH does, or can wake a client that waits for a key, as
 // LPUSH and XADD do. Such a client may read at once what earlier commands have written. So a wake-up is held until all
-// earlier writes of the connection have taken effect, in whatever shards. PUBLISH waits in the reader; see pubsub.go.
+// earlier writes of the connection have taken effect, in whatever shards. PUBLISH outside a transaction
+// never enters a pipeline: package resp makes it wait.
 //
 // Wake-ups of the same kind do not wait for each other, so of several LPUSH in a row only the first one waits. A write
 // on the key of the latest wake-up, for example EXPIRE or LTRIM, counts as a part of it. Later commands do not wait for
@@ -62,13 +63,14 @@ type openWrite struct {
 
 // held is a command that waits for earlier writes, or for another held command.
 type held struct {
-	part  part
-	bytes int
-	// request is set instead of part if the command is a request of its own.
-	request *request
-	at      arrival
-	wakeup  string
-	write   bool
+	part Part
+	// number is the sequence number of part.
+	number uint32
+	// transaction is set instead of part if the command is a transaction.
+	transaction *Request
+	at          Arrival
+	wakeup      string
+	write       bool
 	// behind is the number of the last write before the command.
 	behind uint64
 	tags   []shardmap.ShardID
@@ -85,7 +87,7 @@ const (
 func tagsOf(req *flotillav1.Request) (tags []shardmap.ShardID) {
 	add := func(key []byte) { tags = append(tags, shardmap.Shard(key, tagsN)) }
 	for _, op := range req.Ops {
-		for _, key := range opKeys(op) {
+		for _, key := range Keys(op) {
 			add(key)
 		}
 	}
@@ -99,21 +101,21 @@ func tagsOf(req *flotillav1.Request) (tags []shardmap.ShardID) {
 	return slices.Compact(tags)
 }
 
-// of returns a part's kind of wake-up. A plain write to the key of the latest wake-up inherits that wake-up's kind.
-func (w *wakeups) of(p *part) string {
-	if !p.write || p.wakeup == "" && w.latest.key == nil {
-		return p.wakeup
+// kindOf returns a part's kind of wake-up. A plain write to the key of the latest wake-up inherits that wake-up's kind.
+func (w *wakeups) kindOf(p *Part) string {
+	if !p.Write || p.Wakeup == "" && w.latest.key == nil {
+		return p.Wakeup
 	}
 	var key []byte
-	if len(p.more) == 0 {
-		key = onlyKey(p.op)
+	if len(p.More) == 0 {
+		key = OnlyKey(p.Op)
 	}
-	if p.wakeup != "" {
-		w.latest = latestWakeup{key, p.wakeup}
+	if p.Wakeup != "" {
+		w.latest = latestWakeup{key, p.Wakeup}
 	} else if bytes.Equal(key, w.latest.key) {
 		return w.latest.wakeup
 	}
-	return p.wakeup
+	return p.Wakeup
 }
 
 // hold reports whether a command must wait, and if so keeps it until release. If bulk is true, the command does not
@@ -123,11 +125,10 @@ func (w *wakeups) hold(c held, bulk bool) bool {
 	if len(w.held) == 0 && w.mayRelease(&c, bulk) {
 		return false
 	}
-	if c.request != nil {
-		c.tags = tagsOf(&c.request.req)
+	if c.transaction != nil {
+		c.tags = tagsOf(&c.transaction.Message)
 	} else {
-		c.tags = tagsOf(&flotillav1.Request{Ops: append([]*flotillav1.Op{c.part.op}, c.part.more...),
-			Compares: c.part.compares})
+		c.tags = tagsOf(&flotillav1.Request{Ops: c.part.appendOps(nil), Compares: c.part.Compares})
 	}
 	waits := c.wakeup != ""
 	for _, tag := range c.tags {
@@ -178,51 +179,51 @@ func (w *wakeups) release(bulk bool) (c held, ok bool) {
 	return c, true
 }
 
-// now returns the effective kind of a wake-up. During a bulk load, different kinds become bulkWakeup, so that they
+// effectiveKind returns the effective kind of a wake-up. During a bulk load, different kinds become bulkWakeup, so that they
 // share requests instead of waiting for each other.
-func (w *wakeups) now(what string, bulk bool) string {
-	if what != "" && bulk && w.unanswered > 0 && w.kind != what {
+func (w *wakeups) effectiveKind(kind string, bulk bool) string {
+	if kind != "" && bulk && w.unanswered > 0 && w.kind != kind {
 		return bulkWakeup
 	}
-	return what
+	return kind
 }
 
-// made records a new request.
-func (w *wakeups) made(r *request) {
+// created records a new request.
+func (w *wakeups) created(r *Request) {
 	switch {
 	case r.wakeup != "":
 		w.unanswered++
 		w.kind = r.wakeup
-	case r.write:
+	case r.Write:
 		w.writes++
 		if last := len(w.spare) - 1; last >= 0 {
-			r.place = w.spare[last]
+			r.position = w.spare[last]
 			w.spare = w.spare[:last]
 		} else {
-			r.place = new(openWrite)
+			r.position = new(openWrite)
 		}
-		*r.place = openWrite{number: w.writes, requests: 1}
-		w.open = append(w.open, r.place)
+		*r.position = openWrite{number: w.writes, requests: 1}
+		w.open = append(w.open, r.position)
 	}
 }
 
-// replaced records that the request one replaces a part of r.
-func (w *wakeups) replaced(r, one *request) {
-	one.wakeup = r.wakeup
-	one.place = r.place
+// replaced records that piece carries some of the operations of r.
+func (w *wakeups) replaced(r, piece *Request) {
+	piece.wakeup = r.wakeup
+	piece.position = r.position
 	if r.wakeup != "" {
 		w.unanswered++
-	} else if r.place != nil {
-		r.place.requests++
+	} else if r.position != nil {
+		r.position.requests++
 	}
 }
 
-// answered records that a request has completed.
-func (w *wakeups) answered(r *request) {
+// ended records that a request has completed.
+func (w *wakeups) ended(r *Request) {
 	if r.wakeup != "" {
 		w.unanswered--
-	} else if r.place != nil {
-		r.place.requests--
+	} else if r.position != nil {
+		r.position.requests--
 	}
 	if w.unanswered == 0 && len(w.held) == 0 {
 		w.latest = latestWakeup{}

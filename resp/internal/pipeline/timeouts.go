@@ -1,4 +1,4 @@
-package resp
+package pipeline
 
 import (
 	"math"
@@ -15,8 +15,7 @@ import (
 // about one timeout, even if many of its commands need a shard that is down. Otherwise clients would time out and
 // resend the whole pipeline.
 //
-// A command that arrives after a failure gets the full timeout, so the first new command after an outage succeeds. The
-// type input records when the commands of a long pipeline arrived.
+// A command that arrives after a failure gets the full timeout, so the first new command after an outage succeeds.
 type timeouts struct {
 	full time.Duration
 	// lost records when a request last timed out on a shard. The shard's next response clears the entry.
@@ -40,7 +39,7 @@ const (
 	// to wait, and the cluster may be saturated, so the timeout is multiplied by bulkTimes. If a command fails anyway,
 	// or one that started before the bulk load fails, the shard is probably down. The commands behind it get one more
 	// short attempt, in case the shard was only slow.
-	bulkOps   = opsMax * 3 / 4
+	bulkOps   = OpsMax * 3 / 4
 	bulkTimes = 4
 
 	// A short attempt gets 1/shortPart of the full timeout. A pipeline may spend one on each shard that is down, if it
@@ -48,18 +47,34 @@ const (
 	shortPart = 8
 )
 
+// WorthTrying reports whether enough of the full timeout is left for another attempt.
+func WorthTrying(left, full time.Duration) bool { return left >= full/leastPart }
+
+// TimeLeft returns the timeout for a request that bypasses the pipeline. If it is 0, the request should fail.
+func (p *Pipeline) TimeLeft(shards []shardmap.ShardID, received time.Time) time.Duration {
+	return p.timeouts.left(shards, len(shards) > 1, received, false)
+}
+
+// Learn records the result of a request that has bypassed the pipeline.
+func (p *Pipeline) Learn(now time.Time, shards []shardmap.ShardID, code flotillav1.Code) {
+	p.timeouts.learn(now, shards, len(shards) > 1, code)
+}
+
+// ForgetFailures drops the failures that happened before received. All earlier commands must have ended.
+func (p *Pipeline) ForgetFailures(received time.Time) { p.timeouts.forget(received) }
+
 // left returns the remaining timeout of a request that is ready to be submitted. If it is 0, the request fails. crosses
 // is true if one command spans the shards, and false if each command uses a single shard.
-func (p *timeouts) left(shards []shardmap.ShardID, crosses bool, received time.Time, bulk bool) time.Duration {
-	full := p.full
-	waited := p.waited(shards, crosses, received)
+func (t *timeouts) left(shards []shardmap.ShardID, crosses bool, received time.Time, bulk bool) time.Duration {
+	full := t.full
+	waited := t.waited(shards, crosses, received)
 	switch {
 	case bulk && waited == 0:
 		return full * bulkTimes
 	case bulk:
 		waited = max(waited-full/leastPart, 0)
 	}
-	if left := full - waited; left >= full/leastPart {
+	if left := full - waited; WorthTrying(left, full) {
 		return left
 	}
 	return 0
@@ -67,17 +82,17 @@ func (p *timeouts) left(shards []shardmap.ShardID, crosses bool, received time.T
 
 // leftForWakeup returns the remaining timeout of a wake-up, which has waited for earlier writes in all shards. If one
 // of those timed out, the wake-up still gets a short attempt, because its own shard may be up.
-func (p *timeouts) leftForWakeup(received time.Time) time.Duration {
-	waited := p.lostAfter(received)
+func (t *timeouts) leftForWakeup(received time.Time) time.Duration {
+	waited := t.lostAfter(received)
 	if waited == 0 {
 		return math.MaxInt64
 	}
-	return max(p.full-waited, p.full/shortPart)
+	return max(t.full-waited, t.full/shortPart)
 }
 
 // lostAfter returns the time from received to the latest timeout in any shard, or 0 if there was none since.
-func (p *timeouts) lostAfter(received time.Time) (waited time.Duration) {
-	for _, at := range p.lost {
+func (t *timeouts) lostAfter(received time.Time) (waited time.Duration) {
+	for _, at := range t.lost {
 		waited = max(waited, at.Sub(received))
 	}
 	return waited
@@ -85,13 +100,13 @@ func (p *timeouts) lostAfter(received time.Time) (waited time.Duration) {
 
 // waited returns the time from received to the latest timeout that affects the given shards, or 0 if there was none
 // since.
-func (p *timeouts) waited(shards []shardmap.ShardID, crosses bool, received time.Time) (longest time.Duration) {
-	if len(p.lost) == 0 {
+func (t *timeouts) waited(shards []shardmap.ShardID, crosses bool, received time.Time) (longest time.Duration) {
+	if len(t.lost) == 0 {
 		return 0
 	}
 	for _, shard := range shards {
 		for _, others := range [2]bool{false, true} {
-			if at, there := p.lost[lostKey{shard, others}]; there && (!others || crosses) {
+			if at, there := t.lost[lostKey{shard, others}]; there && (!others || crosses) {
 				longest = max(longest, at.Sub(received))
 			}
 		}
@@ -100,34 +115,34 @@ func (p *timeouts) waited(shards []shardmap.ShardID, crosses bool, received time
 }
 
 // learn records the result of a request.
-func (p *timeouts) learn(now time.Time, shards []shardmap.ShardID, crosses bool, code flotillav1.Code) {
+func (t *timeouts) learn(now time.Time, shards []shardmap.ShardID, crosses bool, code flotillav1.Code) {
 	switch {
-	case gaveUp(code):
-		if p.lost == nil {
-			p.lost = make(map[lostKey]time.Time)
+	case GaveUp(code):
+		if t.lost == nil {
+			t.lost = make(map[lostKey]time.Time)
 		}
 		for _, shard := range shards {
-			p.lost[lostKey{shard, crosses}] = now
+			t.lost[lostKey{shard, crosses}] = now
 		}
-	case len(p.lost) > 0:
+	case len(t.lost) > 0:
 		for _, shard := range shards {
-			delete(p.lost, lostKey{shard, false})
-			delete(p.lost, lostKey{shard, true})
+			delete(t.lost, lostKey{shard, false})
+			delete(t.lost, lostKey{shard, true})
 		}
 	}
 }
 
-// forget drops the failures that happened before received. All earlier commands must have completed.
-func (p *timeouts) forget(received time.Time) {
-	for at, since := range p.lost {
-		if received.After(since) {
-			delete(p.lost, at)
+// forget drops the failures that happened before received.
+func (t *timeouts) forget(received time.Time) {
+	for key, at := range t.lost {
+		if received.After(at) {
+			delete(t.lost, key)
 		}
 	}
 }
 
-// gaveUp reports whether code is a temporary failure, which means that the request was retried until it timed out.
-func gaveUp(code flotillav1.Code) bool {
+// GaveUp reports whether code is a temporary failure, which means that the request was retried until it timed out.
+func GaveUp(code flotillav1.Code) bool {
 	switch code {
 	case flotillav1.Code_NO_QUORUM, flotillav1.Code_UNAVAILABLE, flotillav1.Code_UNKNOWN,
 		flotillav1.Code_BUSY, flotillav1.Code_NOT_LEADER, flotillav1.Code_MOVED:

@@ -1,0 +1,177 @@
+package pipeline
+
+import (
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Answer describes how an attempt to run a request has ended.
+type Answer struct {
+	Code flotillav1.Code
+	// Response is nil if the attempt has failed without one.
+	Response *flotillav1.Response
+	// Frame is used instead of Response.Frame, so that the caller can pass a copy. The values of results point into it.
+	Frame []byte
+	// Inconclusive is true if a failure says nothing about the health of the shards, for example because the client has
+	// disconnected.
+	Inconclusive bool
+
+	// Need is the size of the response if it was dropped for lack of memory, and otherwise 0. The request has then had
+	// no effect.
+	Need int
+	// KeepTogether is true if the dropped response is small enough to be fetched again in one piece.
+	KeepTogether bool
+
+	// ShardCount is the number of shards in the cluster. It is needed to split a request.
+	ShardCount int
+}
+
+// Output is what the caller has to do after a step. The zero value is empty.
+type Output struct {
+	// Submit lists the requests to submit. The caller must call Answered for each of them.
+	Submit []*Request
+	// Ended lists the parts that have ended.
+	Ended []Ended
+	// Refused lists the parts that the group has refused in a frame. They have not ended, and will be sent again.
+	Refused []Target
+
+	// decoded backs the results of a frame. Its elements are reused.
+	decoded []*flotillav1.Result
+}
+
+// Reset empties the output, and keeps its memory for the next step.
+func (o *Output) Reset() {
+	for _, result := range o.decoded {
+		result.Value = nil
+	}
+	clear(o.Submit)
+	clear(o.Ended)
+	o.Submit = o.Submit[:0]
+	o.Ended = o.Ended[:0]
+	o.Refused = nil
+	o.decoded = o.decoded[:0]
+}
+
+// Ended reports the end of a part. A part that was divided ends in several pieces, whose Ops add up to those of the
+// part.
+type Ended struct {
+	Target Target
+	// Results has one result per operation if Outcome is Done. It is valid until Output.Reset.
+	Results []*flotillav1.Result
+	// Shard is the shard to which the part was sent.
+	Shard   shardmap.ShardID
+	Ops     int32
+	Outcome Outcome
+}
+
+// Outcome says how a part has ended.
+type Outcome uint8
+
+const (
+	// Done means that the operations have run.
+	Done Outcome = iota
+	// Unmet means that a condition of the request did not hold, so no operation has run.
+	Unmet
+	// Failed means that the request has failed. Its Answer says why.
+	Failed
+	// Malformed means that the response does not fit the request.
+	Malformed
+	// refused means that the part has had no effect and must be sent again. It never appears in an Output.
+	refused
+)
+
+// Answered handles the end of an attempt. Each part of the request ends, or is sent again. The request must be in
+// flight. The caller may read its fields until the next call of a method, which may reuse it.
+func (p *Pipeline) Answered(now time.Time, r *Request, a *Answer, out *Output) {
+	if r.Timeout > 0 && !a.Inconclusive {
+		p.timeouts.learn(now, r.Shards, r.crosses(), a.Code)
+	}
+	switch {
+	case a.Need > 0:
+		p.sendAgain(r, r.items, a)
+		if !r.Ended() {
+			// The request keeps its position while it waits for memory.
+			return
+		}
+	case a.Code == flotillav1.Code_INVALID && r.splittable():
+		// The request had no effect. It may have been refused only for its size or the size of its response.
+		p.sendAgain(r, r.items, a)
+	default:
+		if again := r.readResults(a, out); again != nil {
+			p.sendAgain(r, again, a)
+		}
+	}
+	p.remove(r, out)
+	p.recycle(r)
+}
+
+// Fail ends a request that was taken from p.Dropped and will not be retried. All its parts end as Failed.
+func (p *Pipeline) Fail(r *Request, out *Output) {
+	r.readResults(&Answer{Code: flotillav1.Code_BUSY}, out)
+	p.remove(r, out)
+}
+
+// readResults ends the request. It appends the parts that have ended to out, and returns those that must be sent again.
+func (r *Request) readResults(a *Answer, out *Output) (again []item) {
+	whole := r.outcome(a)
+	r.state = requestEnded
+	if whole == Done {
+		r.state = requestApplied
+	}
+	unread := a.Frame
+	for i := range r.items {
+		it := &r.items[i]
+		end := Ended{Target: it.target, Shard: r.Shards[0], Ops: it.ops, Outcome: whole}
+		if r.spread {
+			end.Shard = it.shard
+		}
+		switch {
+		case whole != Done:
+		case r.framed:
+			end.Results, end.Outcome = out.decodeNext(&unread, int(it.ops))
+		default:
+			end.Results = a.Response.Results[it.first : it.first+it.ops]
+		}
+		if end.Outcome == refused {
+			again = append(again, *it)
+			out.Refused = append(out.Refused, it.target)
+		} else {
+			out.Ended = append(out.Ended, end)
+		}
+	}
+	return again
+}
+
+// outcome returns the outcome of the request as a whole. If a frame is Done, each of its parts has its own outcome.
+func (r *Request) outcome(a *Answer) Outcome {
+	switch {
+	case a.Code != flotillav1.Code_OK || a.Response == nil:
+		return Failed
+	case r.framed:
+		return Done
+	case len(r.Message.Compares) > 0 && !a.Response.Compared:
+		return Unmet
+	case len(a.Response.Results) != r.Ops:
+		return Malformed
+	}
+	return Done
+}
+
+// decodeNext consumes the response to the next command of a frame, which has the given number of operations.
+func (o *Output) decodeNext(unread *[]byte, ops int) ([]*flotillav1.Result, Outcome) {
+	encoded, rest, ok := frame.CutAnswer(*unread)
+	*unread = rest
+	if ok && len(encoded) == 0 {
+		return nil, refused
+	}
+	first := len(o.decoded)
+	o.decoded, ok = wire.AppendResults(o.decoded, encoded)
+	if !ok || len(o.decoded)-first != ops {
+		return nil, Malformed
+	}
+	return o.decoded[first:], Done
+}

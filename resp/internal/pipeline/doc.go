@@ -1,0 +1,43 @@
+// Package pipeline decides how the commands of one Redis connection travel to the cluster: which commands share a
+// request, when a request may be submitted, how long it may take, and what happens after its response.
+//
+// A [Pipeline] is a pure state machine. It has no lock, clock or goroutine, and it submits nothing itself. Sockets,
+// replies and memory belong to its caller, package resp.
+//
+//	Add(part)            queues the operations of a command
+//	Flush(out)           ends a batch of commands, usually one read from the socket
+//	Answered(r, a, out)  handles the response to a request
+//
+// Flush and Answered append to an [Output] the requests to submit and the parts that have ended.
+//
+// # Guarantees
+//
+//   - Commands on the same key, or on keys with the same {tag}, take effect in the order in which they were added, even
+//     if some are sent again. To ensure that, each shard has at most one request in flight.
+//   - A command that can wake other clients takes effect after all earlier writes.
+//   - Each operation ends exactly once, provided that the caller answers each request in Output.Submit, and retries or
+//     fails each request in [Pipeline.Dropped].
+//   - If a shard is down, all commands that are queued for it end within about one timeout.
+//
+// # The two forms of a request
+//
+// A frame holds small commands for one group as bytes. The group runs or refuses each of them separately. Any other
+// request holds operations, and succeeds or fails as a whole. A request keeps its form while it is being filled: a
+// command that does not fit a frame starts the next request.
+//
+// Commands are sent again in three cases, always as operations:
+//
+//	the group refused them in a frame   one request per shard
+//	their request was invalid           one request per command, or per shard for a command such as MGET
+//	the response was too large to keep  the same request or one per command, once the caller has the memory
+//
+// # Where to look
+//
+//	part.go      what the caller adds
+//	order.go     which request a part joins, and which requests wait for each other
+//	request.go   what a request may hold
+//	wakeups.go   which commands wait until earlier writes have taken effect
+//	timeouts.go  how long a request may take
+//	answer.go    how a response ends parts
+//	resend.go    how commands are sent again
+package pipeline

@@ -1,0 +1,440 @@
+package pipeline
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+const (
+	modelShards  = 8
+	modelKeys    = 12
+	modelTimeout = time.Second
+)
+
+// TestOrder runs random commands through a pipeline. A simulated cluster answers the requests in random order. It also
+// refuses commands in frames, declares requests invalid, lets them time out, and drops responses for lack of memory.
+// The test checks the guarantees in the package documentation. Each seed is a subtest, so that -run can replay it.
+func TestOrder(t *testing.T) {
+	const seeds = 1000
+	events := make(map[string]int)
+	ran := 0
+	for seed := range uint64(seeds) {
+		ok := t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
+			ran++
+			newModel(t, seed, events).run()
+		})
+		if !ok {
+			return
+		}
+	}
+	for _, event := range []string{
+		"frame", "spread request", "refusal", "invalid request", "divided part", "unmet condition", "timeout",
+		"no time left", "dropped frame", "dropped response", "split response", "retry with memory", "no memory",
+	} {
+		if ran == seeds && events[event] < seeds/20 {
+			t.Errorf("%q occurred only %d times in %d seeds", event, events[event], seeds)
+		}
+	}
+}
+
+// command is a command of the simulated client. It is the Target.Slot of its parts.
+type command struct {
+	// id is the position in the client's order, starting at 1.
+	id     int
+	keys   []string
+	write  bool
+	wakeup string
+	// open counts the operations that have not ended.
+	open int
+}
+
+// observation records that a read has seen the write with the ID saw, or no write if saw is 0.
+type observation struct {
+	reader, saw int
+	key         string
+}
+
+// model is the client, the caller and the cluster of one pipeline.
+type model struct {
+	t      *testing.T
+	random *rand.Rand
+	// events counts what has happened in all seeds.
+	events map[string]int
+	// faulty is false in seeds in which every request succeeds.
+	faulty bool
+	now    time.Time
+	p      *Pipeline
+	out    Output
+
+	commands []*command
+	inFlight []submitted
+	// writes lists for each key the IDs of the commands that have written it, in the order of their effects.
+	writes map[string][]int
+	reads  []observation
+	// lastTimeout is when any request last timed out.
+	lastTimeout time.Time
+	// down holds when each shard last timed out, unless it has responded since.
+	down map[shardmap.ShardID]time.Time
+}
+
+// submitted is a request in flight, with the number of operations that it had when it was submitted.
+type submitted struct {
+	request *Request
+	ops     int
+}
+
+func newModel(t *testing.T, seed uint64, events map[string]int) *model {
+	return &model{
+		t: t, random: rand.New(rand.NewPCG(seed, 0)), events: events, faulty: seed%3 > 0, now: time.Unix(1e9, 0),
+		p:      newTestPipeline(modelTimeout, seed%4 > 0),
+		writes: make(map[string][]int), down: make(map[shardmap.ShardID]time.Time),
+	}
+}
+
+func (m *model) oneIn(n int) bool { return m.random.IntN(n) == 0 }
+
+// fault decides whether a fault happens, and counts it.
+func (m *model) fault(name string, oneIn int) bool {
+	happens := m.faulty && m.oneIn(oneIn)
+	if happens {
+		m.events[name]++
+	}
+	return happens
+}
+
+func (m *model) run() {
+	addShare := 1 + m.random.IntN(6)
+	for range 200 {
+		m.now = m.now.Add(time.Millisecond)
+		switch m.random.IntN(4 + addShare) {
+		case 0:
+			m.flush()
+		case 1, 2:
+			m.answerOne()
+		case 3:
+			m.resumeOne()
+		default:
+			m.addCommand()
+		}
+	}
+	m.flush()
+	for len(m.inFlight)+m.p.Dropped.Len() > 0 {
+		m.answerOne()
+		m.resumeOne()
+	}
+	m.checkEnd()
+}
+
+func (m *model) flush() {
+	m.p.Flush(&m.out)
+	m.takeOutput()
+}
+
+func shardOf(key string) shardmap.ShardID { return shardmap.Shard([]byte(key), modelShards) }
+
+func groupOf(shard shardmap.ShardID) raft.GroupID { return raft.GroupID(1 + shard%2) }
+
+// addCommand adds a random command: operations, a Run or a transaction, on one to three keys.
+func (m *model) addCommand() {
+	c := &command{id: len(m.commands) + 1, write: m.oneIn(2)}
+	var shards []shardmap.ShardID
+	for _, i := range m.random.Perm(modelKeys)[:max(1, m.random.IntN(8)-4)] {
+		key := fmt.Sprint("key", i)
+		c.keys = append(c.keys, key)
+		shards = append(shards, shardOf(key))
+	}
+	shards = Distinct(shards)
+	part := Part{Shard: shards[0], OtherShards: shards[1:], Write: c.write, Run: m.oneIn(2), Bytes: 1, Target: Target{Slot: c}}
+	ops := c.operations(part.Run)
+	part.Op = ops[0]
+	part.More = ops[1:]
+	part.Divisible = !part.Run && m.oneIn(2)
+	c.open = len(ops)
+	if c.write {
+		part.Wakeup = []string{"", "", "lpush", "xadd"}[m.random.IntN(4)]
+	}
+	if m.oneIn(20) {
+		c.wakeup = part.Wakeup
+		m.commands = append(m.commands, c)
+		r := m.p.NewTransaction(part.Run)
+		r.Append(&part)
+		r.Message.Compares = []*flotillav1.Compare{{Key: []byte(c.keys[0])}}
+		m.p.AddTransaction(r, shards, c.wakeup, Arrival{Received: m.now})
+		return
+	}
+	for _, shard := range shards {
+		part.Groups = append(part.Groups, groupOf(shard))
+	}
+	if part.FitsFrame() && !m.oneIn(8) {
+		part.FrameGroup = groupOf(part.Shard)
+	}
+	c.wakeup = m.p.wakeups.kindOf(&part)
+	isOpenWakeup := func(earlier *command) bool { return earlier.open > 0 && earlier.wakeup != "" }
+	if c.wakeup != part.Wakeup && !slices.ContainsFunc(m.commands, isOpenWakeup) {
+		m.t.Fatalf("write %d counts as %s, although all wake-ups have ended", c.id, c.wakeup)
+	}
+	m.commands = append(m.commands, c)
+	m.p.Add(&part, Arrival{Received: m.now})
+}
+
+// operations returns one operation per key, or a single Run for all keys. A write stores the command's ID.
+func (c *command) operations(asRun bool) (ops []*flotillav1.Op) {
+	id := []byte(strconv.Itoa(c.id))
+	run := &flotillav1.Run{Args: [][]byte{id}, Reads: !c.write, Quick: true}
+	for i, key := range c.keys {
+		run.Args = append(run.Args, []byte(key))
+		run.Keys = append(run.Keys, uint32(i+1))
+		if c.write {
+			ops = append(ops, &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key), Value: id}}})
+		} else {
+			ops = append(ops, newGet([]byte(key)))
+		}
+	}
+	if asRun {
+		return []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}
+	}
+	return ops
+}
+
+// takeOutput checks and carries out the output of a step.
+func (m *model) takeOutput() {
+	for _, end := range m.out.Ended {
+		m.ended(end)
+	}
+	ready := slices.Clone(m.out.Submit)
+	m.out.Reset()
+	for _, r := range ready {
+		m.checkTimeout(r)
+		m.submit(r)
+	}
+}
+
+// checkTimeout checks the timeout of a request that has just become ready.
+func (m *model) checkTimeout(r *Request) {
+	if !r.latest.Before(m.lastTimeout) && r.Timeout != modelTimeout {
+		m.t.Fatalf("a request that arrived after the last timeout got %v, want %v", r.Timeout, modelTimeout)
+	}
+	for _, shard := range r.Shards {
+		if at, down := m.down[shard]; down && at.Sub(r.latest) >= modelTimeout && r.Timeout > 0 {
+			m.t.Fatalf("a request that has waited %v for shard %d got another %v", at.Sub(r.latest), shard, r.Timeout)
+		}
+	}
+}
+
+// submit checks that a request may be in flight now, and records that it is.
+func (m *model) submit(r *Request) {
+	for _, other := range m.inFlight {
+		if slices.ContainsFunc(r.Shards, func(s shardmap.ShardID) bool { return slices.Contains(other.request.Shards, s) }) {
+			m.t.Fatalf("requests on the shards %v and %v are in flight together", r.Shards, other.request.Shards)
+		}
+	}
+	for _, it := range r.items {
+		c := it.target.Slot.(*command)
+		for _, earlier := range m.commands[:c.id-1] {
+			mayOverlap := earlier.wakeup == c.wakeup || earlier.wakeup != "" && r.wakeup == bulkWakeup
+			if c.wakeup != "" && earlier.write && earlier.open > 0 && !mayOverlap {
+				m.t.Fatalf("wake-up %d (%s) was submitted before write %d (%q) had ended", c.id, c.wakeup, earlier.id, earlier.wakeup)
+			}
+		}
+	}
+	m.inFlight = append(m.inFlight, submitted{r, r.Ops})
+}
+
+// resumeOne retries or fails the first request that waits for memory, if there is one.
+func (m *model) resumeOne() {
+	if m.p.Dropped.Len() == 0 {
+		return
+	}
+	r := m.p.Dropped.Pop()
+	for _, other := range m.p.Dropped.requests {
+		if first, later := r.FirstSlot().(*command), other.FirstSlot().(*command); later.id < first.id {
+			m.t.Fatalf("command %d got memory before command %d", first.id, later.id)
+		}
+	}
+	if r.Need == 0 || r.Framed() {
+		m.t.Fatalf("a request that waits for memory needs %d bytes, and is framed: %v", r.Need, r.Framed())
+	}
+	if m.fault("no memory", 5) {
+		m.p.Fail(r, &m.out)
+		m.takeOutput()
+		return
+	}
+	m.events["retry with memory"]++
+	m.submit(r)
+}
+
+// answerOne answers a random request in flight, if there is one.
+func (m *model) answerOne() {
+	if len(m.inFlight) == 0 {
+		return
+	}
+	i := m.random.IntN(len(m.inFlight))
+	r, ops := m.inFlight[i].request, m.inFlight[i].ops
+	m.inFlight = slices.Delete(m.inFlight, i, i+1)
+	if r.Ops != ops {
+		m.t.Fatalf("a request has grown from %d to %d operations after it was submitted", ops, r.Ops)
+	}
+	a := m.answer(r)
+	a.ShardCount = modelShards
+	if r.Timeout > 0 && !a.Inconclusive && !GaveUp(a.Code) {
+		for _, shard := range r.Shards {
+			delete(m.down, shard)
+		}
+	}
+	m.p.Answered(m.now, r, &a, &m.out)
+	if a.Need > 0 && r.Ended() {
+		m.events["split response"]++
+	}
+	m.takeOutput()
+}
+
+// answer runs a request, or chooses a fault for it.
+func (m *model) answer(r *Request) Answer {
+	switch {
+	case r.Timeout == 0:
+		m.events["no time left"]++
+		return Answer{Code: flotillav1.Code_UNAVAILABLE}
+	case m.fault("timeout", 40):
+		if m.oneIn(2) {
+			// The request has taken effect, but its response is lost.
+			m.execute(&r.Message)
+		}
+		m.now = m.now.Add(r.Timeout)
+		m.lastTimeout = m.now
+		if !r.crosses() {
+			for _, shard := range r.Shards {
+				m.down[shard] = m.now
+			}
+		}
+		return Answer{Code: flotillav1.Code_UNKNOWN}
+	case m.fault("invalid request", 8):
+		return Answer{Code: flotillav1.Code_INVALID}
+	case m.fault("dropped response", 8):
+		if r.Framed() {
+			m.events["dropped frame"]++
+		}
+		return Answer{Code: flotillav1.Code_BUSY, Inconclusive: true, Need: 1 << 20, KeepTogether: m.oneIn(2)}
+	case len(r.Message.Compares) > 0 && m.fault("unmet condition", 3):
+		return Answer{Response: new(flotillav1.Response)}
+	}
+	response := m.execute(&r.Message)
+	return Answer{Response: response, Frame: response.Frame}
+}
+
+// execute runs a message as a group would.
+func (m *model) execute(message *flotillav1.Request) *flotillav1.Response {
+	response := &flotillav1.Response{Compared: true, Results: m.apply(message.Ops)}
+	if message.Spread {
+		m.events["spread request"]++
+	}
+	if len(message.Frame) == 0 {
+		return response
+	}
+	m.events["frame"]++
+	if _, n := frame.Check(message.Frame, modelShards); n == 0 || len(message.Ops) > 0 || message.Spread {
+		m.t.Fatalf("the frame is malformed, or its request has other contents: %v", message)
+	}
+	var order frame.Order
+	for _, one := range frame.All(message.Frame) {
+		if !order.Allows(one.Head) || m.fault("refusal", 5) {
+			response.Frame = order.Refuse(one.Head, response.Frame)
+			continue
+		}
+		ops, _ := wire.AppendOps(nil, one)
+		response.Frame = wire.AppendAnswer(response.Frame, m.apply(ops))
+	}
+	return response
+}
+
+// apply runs operations. The value of a result lists "key=ID " for each key, with the ID of the key's last writer.
+func (m *model) apply(ops []*flotillav1.Op) (results []*flotillav1.Result) {
+	for _, op := range ops {
+		writer := op.GetPut().GetValue()
+		if run := op.GetRun(); run != nil && !run.Reads {
+			writer = run.Args[0]
+		}
+		result := new(flotillav1.Result)
+		for _, name := range Keys(op) {
+			key := string(name)
+			last := 0
+			if n := len(m.writes[key]); n > 0 {
+				last = m.writes[key][n-1]
+			}
+			if id, err := strconv.Atoi(string(writer)); err == nil {
+				if id <= last {
+					m.t.Fatalf("write %d took effect on %s after write %d", id, key, last)
+				}
+				m.writes[key] = append(m.writes[key], id)
+				last = id
+			}
+			result.Value = fmt.Appendf(result.Value, "%s=%d ", key, last)
+		}
+		results = append(results, result)
+	}
+	return results
+}
+
+// ended checks that a part has ended only once, and has received its own results.
+func (m *model) ended(end Ended) {
+	c := end.Target.Slot.(*command)
+	c.open -= int(end.Ops)
+	if c.open < 0 || end.Outcome == Malformed || end.Outcome != Done && !m.faulty {
+		m.t.Fatalf("command %d ended with outcome %d, and has %d operations left", c.id, end.Outcome, c.open)
+	}
+	if end.Target.Index > 0 {
+		m.events["divided part"]++
+	}
+	if end.Outcome == Done && len(end.Results) != int(end.Ops) {
+		m.t.Fatalf("command %d got %d results, want %d", c.id, len(end.Results), end.Ops)
+	}
+	keys := c.keys[end.Target.Index:]
+	for _, result := range end.Results {
+		for field := range strings.FieldsSeq(string(result.Value)) {
+			key, id, _ := strings.Cut(field, "=")
+			saw, _ := strconv.Atoi(id)
+			if len(keys) == 0 || key != keys[0] || c.write && saw != c.id {
+				m.t.Fatalf("command %d on %v got the result %q", c.id, c.keys, result.Value)
+			}
+			keys = keys[1:]
+			if !c.write {
+				m.reads = append(m.reads, observation{reader: c.id, saw: saw, key: key})
+			}
+		}
+	}
+}
+
+// checkEnd checks that everything has ended, and that each read has seen exactly the writes before it.
+func (m *model) checkEnd() {
+	for _, c := range m.commands {
+		if c.open > 0 {
+			m.t.Fatalf("command %d on %v has never ended", c.id, c.keys)
+		}
+	}
+	for _, read := range m.reads {
+		want := 0
+		if i, _ := slices.BinarySearch(m.writes[read.key], read.reader); i > 0 {
+			want = m.writes[read.key][i-1]
+		}
+		if read.saw != want {
+			m.t.Fatalf("read %d of %s saw write %d, want %d", read.reader, read.key, read.saw, want)
+		}
+	}
+	p, w := m.p, &m.p.wakeups
+	if p.Ops() != 0 || p.Started() != 0 || len(p.tails) != 0 || p.crossing != nil {
+		m.t.Fatalf("%d operations, %d requests and %d queues are left", p.Ops(), p.Started(), len(p.tails))
+	}
+	if len(w.held)+len(w.open)+len(w.tags)+w.unanswered != 0 {
+		m.t.Fatalf("wake-ups are left: %+v", *w)
+	}
+}

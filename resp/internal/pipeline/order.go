@@ -1,0 +1,315 @@
+package pipeline
+
+import (
+	"slices"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// OpsMax is the number of operations in progress at which the caller must stop adding parts.
+const OpsMax = 16 << 10
+
+// Options configure a Pipeline.
+type Options struct {
+	// Timeout is the time that a request gets while the cluster is healthy.
+	Timeout time.Duration
+	// Frames is true if requests may be frames. Otherwise small parts on several shards share a request with
+	// Message.Spread set.
+	Frames bool
+	// NewRequest allocates a request that is zero except for Owner. It lets the caller keep its own state of the
+	// request in the same allocation.
+	NewRequest func() *Request
+}
+
+// Pipeline batches the commands of a connection into requests, and decides when each request may be submitted. It is
+// not safe for concurrent use.
+//
+// A request waits for its predecessor on each of its shards. Later parts are merged into a waiting request, so that a
+// long pipeline needs few requests. There is no deadlock, because all shards have their requests in the same order.
+//
+// Small parts that need not wait share a request with other parts for the same group, regardless of their shards. So
+// one read from the socket produces one frame per group.
+type Pipeline struct {
+	// Dropped holds the requests that wait for memory.
+	Dropped Dropped
+
+	options  Options
+	timeouts timeouts
+	wakeups  wakeups
+	// tails holds the last request of each shard that has any.
+	tails map[shardmap.ShardID]tail
+	// fresh lists the requests that wait only for the next Flush.
+	fresh []*Request
+	// open holds the unsubmitted requests that parts on other shards may still join.
+	open map[frameKey]*Request
+	// crossing is the latest cross-shard request, until it ends.
+	crossing *Request
+	// crossings counts the cross-shard requests so far.
+	crossings uint64
+	// added counts the parts and transactions so far. It wraps around.
+	added   uint32
+	ops     int
+	started int
+	// spare holds requests for reuse.
+	spare []*Request
+}
+
+// New returns an empty pipeline.
+func New(options Options) *Pipeline {
+	return &Pipeline{
+		options:  options,
+		timeouts: timeouts{full: options.Timeout},
+		tails:    make(map[shardmap.ShardID]tail),
+		open:     make(map[frameKey]*Request),
+	}
+}
+
+// Ops returns the number of operations that have been added and have not ended.
+func (p *Pipeline) Ops() int { return p.ops }
+
+// Started returns the number of requests that no longer wait for a predecessor and have not ended. It includes those
+// in p.Dropped.
+func (p *Pipeline) Started() int { return p.started }
+
+// frameKey is what the parts in a frame have in common.
+type frameKey struct {
+	group      raft.GroupID
+	write, run bool
+}
+
+// tail is the last request on a shard.
+type tail struct {
+	// request is nil if the shard has no request.
+	request *Request
+	// index is the position of the shard in request.Shards.
+	index int
+	// crossing is the value of Pipeline.crossings when a cross-shard request was last queued on the shard.
+	crossing uint64
+}
+
+// extend queues r behind t and returns the new tail. It must be called once for each of r.Shards, in order.
+func (t tail) extend(r *Request) tail {
+	if t.request != nil {
+		t.request.next[t.index] = r
+		r.behind++
+	}
+	t.request = r
+	t.index = len(r.next)
+	r.next = append(r.next, nil)
+	return t
+}
+
+// Add queues a part. The caller may reuse the Part afterwards, but its operations only if part.Copied is true.
+func (p *Pipeline) Add(part *Part, at Arrival) {
+	p.added++
+	p.ops += part.Ops()
+	part.Wakeup = p.wakeups.kindOf(part)
+	if part.Wakeup != "" || len(p.wakeups.held) > 0 {
+		bulk := p.isBulk(at)
+		part.Wakeup = p.wakeups.effectiveKind(part.Wakeup, bulk)
+		if p.wakeups.hold(held{part: *part, number: p.added, wakeup: part.Wakeup, write: part.Write, at: at}, bulk) {
+			return
+		}
+	}
+	p.merge(part, p.added, at)
+}
+
+// AddTransaction queues a request from NewTransaction. It must have at least one part. shards lists the shards of all
+// its keys in ascending order. For wakeup, see Part.Wakeup.
+func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup string, at Arrival) {
+	p.added++
+	p.ops += r.Ops
+	r.items[0].number = p.added
+	r.Shards = shards
+	r.wakeup = wakeup
+	if r.wakeup != "" {
+		p.wakeups.latest = latestWakeup{}
+	}
+	if r.wakeup != "" || len(p.wakeups.held) > 0 {
+		bulk := p.isBulk(at)
+		r.wakeup = p.wakeups.effectiveKind(r.wakeup, bulk)
+		if p.wakeups.hold(held{transaction: r, wakeup: r.wakeup, write: r.Write, at: at}, bulk) {
+			return
+		}
+	}
+	p.enqueue(r, at)
+}
+
+// Flush appends to out.Submit the requests that were created since the last Flush and have no predecessor.
+func (p *Pipeline) Flush(out *Output) {
+	clear(p.open)
+	p.startFresh(0, out)
+}
+
+// merge adds a part to the last request on its shards if possible, and otherwise to a new request.
+func (p *Pipeline) merge(part *Part, number uint32, at Arrival) {
+	if len(part.OtherShards) > 0 {
+		p.mergeCrossing(part, number, at)
+		return
+	}
+	r := p.tails[part.Shard].request
+	idle := r == nil
+	key := frameKey{part.FrameGroup, part.Write, part.Run}
+	if idle && part.FrameGroup != 0 {
+		r = p.open[key]
+	}
+	if r != nil && r.takes(part, idle) {
+		r.add(part, number)
+		r.latest = at.Received
+		if idle {
+			r.Shards = append(r.Shards, part.Shard)
+			r.spread = true
+			r.Message.Spread = !r.framed
+			p.tails[part.Shard] = tail{}.extend(r)
+		}
+		return
+	}
+	r = p.reuseRequest(part.Write, part.Run)
+	r.wakeup = part.Wakeup
+	r.group = part.FrameGroup
+	r.framed = part.FrameGroup != 0 && p.options.Frames
+	r.Shards = append(r.Shards, part.Shard)
+	r.add(part, number)
+	p.enqueue(r, at)
+	// Shards share a request only if none has timed out. Otherwise their remaining timeouts may differ.
+	if idle && part.FrameGroup != 0 && len(p.timeouts.lost) == 0 {
+		p.open[key] = r
+	}
+}
+
+// mergeCrossing is merge for a part with keys in several shards. The part joins the last cross-shard request if that
+// keeps the order in each shard, and makes no command wait for a group that it does not need.
+func (p *Pipeline) mergeCrossing(part *Part, number uint32, at Arrival) {
+	shards := append([]shardmap.ShardID{part.Shard}, part.OtherShards...)
+	r := p.crossing
+	unsent := r != nil && r.behind > 0
+	if joins := unsent && r.accepts(part) && p.mayJoin(r, shards, part.Groups); !joins {
+		r = p.newRequest(part.Write, part.Run)
+		r.wakeup = part.Wakeup
+		r.Shards = shards
+		r.groups = part.Groups
+		r.add(part, number)
+		p.enqueue(r, at)
+		return
+	}
+	r.add(part, number)
+	r.latest = at.Received
+	for _, shard := range shards {
+		if p.tails[shard].crossing != p.crossings {
+			r.Shards = append(r.Shards, shard)
+			p.link(shard, r)
+		}
+	}
+}
+
+// mayJoin reports whether a part on the given shards and groups may join r, the last cross-shard request.
+func (p *Pipeline) mayJoin(r *Request, shards []shardmap.ShardID, groups []raft.GroupID) bool {
+	for _, shard := range shards {
+		if t := p.tails[shard]; t.crossing == p.crossings && t.request != r {
+			// Other commands were queued on this shard after r.
+			return false
+		}
+	}
+	return len(groups) > 0 && !slices.ContainsFunc(groups, func(g raft.GroupID) bool { return !slices.Contains(r.groups, g) })
+}
+
+// isBulk reports whether a command may skip waiting for other kinds of wake-ups. It may during a bulk load, or if a
+// shard is down and each wait could be long.
+func (p *Pipeline) isBulk(at Arrival) bool {
+	return p.ops >= bulkWakeupOps || p.timeouts.lostAfter(at.Received) > 0
+}
+
+// enqueue makes a request the last one on its shards.
+func (p *Pipeline) enqueue(r *Request, at Arrival) {
+	r.Since = at.Start()
+	r.latest = at.Received
+	p.wakeups.created(r)
+	r.Message.Shard = uint64(r.Shards[0])
+	if r.crosses() {
+		p.crossing = r
+		p.crossings++
+	}
+	for _, shard := range r.Shards {
+		p.link(shard, r)
+	}
+	if r.behind == 0 {
+		r.behind = 1
+		p.fresh = append(p.fresh, r)
+	}
+}
+
+// link appends a request to the queue of a shard.
+func (p *Pipeline) link(shard shardmap.ShardID, r *Request) {
+	t := p.tails[shard].extend(r)
+	if r.crosses() {
+		t.crossing = p.crossings
+	}
+	p.tails[shard] = t
+}
+
+// startFresh starts the requests in p.fresh[first:].
+func (p *Pipeline) startFresh(first int, out *Output) {
+	for _, r := range p.fresh[first:] {
+		p.unblock(r, out)
+	}
+	p.fresh = slices.Delete(p.fresh, first, len(p.fresh))
+}
+
+// unblock removes one dependency of a request. If none is left, the request is submitted or waits for memory.
+func (p *Pipeline) unblock(r *Request, out *Output) {
+	r.behind--
+	if r.behind > 0 {
+		return
+	}
+	p.started++
+	r.Timeout = p.timeouts.left(r.Shards, r.crosses(), r.latest, p.ops >= bulkOps)
+	if r.wakeup != "" {
+		r.Timeout = min(r.Timeout, p.timeouts.leftForWakeup(r.latest))
+	}
+	if r.Need > 0 {
+		p.Dropped.add(r)
+	} else {
+		out.Submit = append(out.Submit, r)
+	}
+}
+
+// remove takes a request that has ended out of its queues, and starts the requests that waited only for it.
+func (p *Pipeline) remove(r *Request, out *Output) {
+	p.ops -= r.Ops
+	p.started--
+	for i, next := range r.next {
+		if next != nil {
+			p.unblock(next, out)
+		} else {
+			delete(p.tails, r.Shards[i])
+		}
+	}
+	clear(r.next)
+	if p.crossing == r {
+		p.crossing = nil
+	}
+	p.wakeups.ended(r)
+	p.releaseHeld(out)
+}
+
+// releaseHeld queues the held commands that need not wait any longer. They do not wait for the next Flush.
+func (p *Pipeline) releaseHeld(out *Output) {
+	before := len(p.fresh)
+	for len(p.wakeups.held) > 0 {
+		bulk := p.isBulk(p.wakeups.held[0].at)
+		c, ok := p.wakeups.release(bulk)
+		if !ok {
+			break
+		}
+		if c.transaction != nil {
+			c.transaction.wakeup = p.wakeups.effectiveKind(c.wakeup, bulk)
+			p.enqueue(c.transaction, c.at)
+			continue
+		}
+		c.part.Wakeup = p.wakeups.effectiveKind(c.wakeup, bulk)
+		p.merge(&c.part, c.number, c.at)
+	}
+	p.startFresh(before, out)
+}

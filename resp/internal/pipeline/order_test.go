@@ -1,0 +1,180 @@
+package pipeline
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+func newTestPipeline(timeout time.Duration, frames bool) *Pipeline {
+	return New(Options{Timeout: timeout, Frames: frames, NewRequest: func() *Request { return new(Request) }})
+}
+
+func newGet(key []byte) *flotillav1.Op {
+	return &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key}}}
+}
+
+// flush returns the requests that Flush submits.
+func flush(p *Pipeline) []*Request {
+	var out Output
+	p.Flush(&out)
+	return out.Submit
+}
+
+// succeed answers a request that is not a frame, and returns the requests to submit next.
+func succeed(p *Pipeline, r *Request) []*Request {
+	var out Output
+	p.Answered(time.Time{}, r, &Answer{Response: &flotillav1.Response{Results: make([]*flotillav1.Result, r.Ops)}}, &out)
+	return out.Submit
+}
+
+// TestReadsOfLongKeysFitTheirFrames checks that reads start a new frame when one is full, although the size limit of a
+// read request is higher than that of a frame.
+func TestReadsOfLongKeysFitTheirFrames(t *testing.T) {
+	const reads = 200
+	p := newTestPipeline(time.Second, true)
+	key := make([]byte, 10<<10)
+	for shard := range shardmap.ShardID(reads) {
+		p.Add(&Part{Shard: shard, FrameGroup: 1, Op: newGet(key), Bytes: len(key)}, Arrival{})
+	}
+	framed := 0
+	for _, r := range flush(p) {
+		_, n := frame.Check(r.Message.Frame, reads)
+		framed += n
+	}
+	if framed != reads {
+		t.Errorf("%d of %d reads are in valid frames", framed, reads)
+	}
+}
+
+// TestARequestKeepsItsForm checks that a part that does not fit a frame starts the next request. Later small parts join
+// that request, so alternating sizes do not cost a round trip each.
+func TestARequestKeepsItsForm(t *testing.T) {
+	p := newTestPipeline(time.Second, true)
+	for range 3 {
+		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("small"))}, Arrival{})
+		p.Add(&Part{Op: newGet([]byte("large"))}, Arrival{})
+	}
+	first := flush(p)
+	if len(first) != 1 || !first[0].Framed() || first[0].Ops != 1 {
+		t.Fatalf("got %d requests at first, want a frame with one command", len(first))
+	}
+	var out Output
+	p.Answered(time.Time{}, first[0], &Answer{Response: new(flotillav1.Response), Frame: oneResult(nil)}, &out)
+	if len(out.Submit) != 1 || out.Submit[0].Framed() || len(out.Submit[0].Message.Ops) != 5 {
+		t.Errorf("got %d requests next, want one with the other five commands as operations", len(out.Submit))
+	}
+}
+
+// oneResult appends the response to a command with one operation.
+func oneResult(to []byte) []byte { return wire.AppendAnswer(to, []*flotillav1.Result{{}}) }
+
+// TestAMalformedFrameResponse checks that a response that is too short fails only the commands that it lacks.
+func TestAMalformedFrameResponse(t *testing.T) {
+	p := newTestPipeline(time.Second, true)
+	for range 2 {
+		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("k"))}, Arrival{})
+	}
+	var out Output
+	p.Answered(time.Time{}, flush(p)[0], &Answer{Response: new(flotillav1.Response), Frame: oneResult(nil)}, &out)
+	if len(out.Ended) != 2 || out.Ended[0].Outcome != Done || out.Ended[1].Outcome != Malformed {
+		t.Errorf("got %+v, want one part that is done and one that is malformed", out.Ended)
+	}
+}
+
+// TestFramesAllocateNothing checks the hot path: small commands that succeed in a frame.
+func TestFramesAllocateNothing(t *testing.T) {
+	const commands = 16
+	p := newTestPipeline(time.Second, true)
+	op := newGet([]byte("k"))
+	answer := Answer{Response: new(flotillav1.Response)}
+	for range commands {
+		answer.Frame = oneResult(answer.Frame)
+	}
+	var out Output
+	allocations := testing.AllocsPerRun(100, func() {
+		for shard := range shardmap.ShardID(commands) {
+			p.Add(&Part{Shard: shard, FrameGroup: 1, Op: op}, Arrival{})
+		}
+		p.Flush(&out)
+		r := out.Submit[0]
+		out.Reset()
+		p.Answered(time.Time{}, r, &answer, &out)
+		out.Reset()
+	})
+	if allocations > 0 || p.Ops() > 0 {
+		t.Errorf("got %v allocations per frame and %d operations left, want none", allocations, p.Ops())
+	}
+}
+
+// TestARunWaitsOnce checks that wake-ups of the same kind do not wait for each other, even if there are other writes
+// between them. So a long pipeline takes few rounds of requests. During a bulk load that also holds for wake-ups of
+// different kinds.
+func TestARunWaitsOnce(t *testing.T) {
+	const commands, shards = 60_000, 256
+	for name, wakeups := range map[string][]string{
+		"events": {"", "xadd"}, "bulk load": {"", "lpush", "", "", "zadd", ""}, "lists that expire": {"rpush", "its expire"},
+	} {
+		p := newTestPipeline(time.Second, true)
+		rounds, added := 0, 0
+		for inFlight := []*Request(nil); added < commands || len(inFlight) > 0; rounds++ {
+			for ; added < commands && p.Ops() < OpsMax; added++ {
+				key := fmt.Append(nil, "key", added)
+				wakeup := wakeups[added%len(wakeups)]
+				switch wakeup {
+				case "xadd":
+					key = []byte("events")
+				case "its expire":
+					key = fmt.Append(nil, "key", added-1)
+					wakeup = ""
+				}
+				p.Add(&Part{Shard: shardmap.Shard(key, shards), Write: true, Wakeup: wakeup, Op: newGet(key), Bytes: 100}, Arrival{})
+			}
+			var next []*Request
+			for _, r := range append(inFlight, flush(p)...) {
+				next = append(next, succeed(p, r)...)
+			}
+			inFlight = next
+		}
+		t.Logf("%s: %d rounds", name, rounds)
+		if rounds > 1000 || p.Ops() > 0 {
+			t.Errorf("%s: %d commands took %d rounds, and %d are left", name, commands, rounds, p.Ops())
+		}
+	}
+}
+
+// TestDifferentWakeupsDuringAnOutage checks that wake-ups of different kinds stop waiting for each other once a command
+// before them has timed out. Wake-ups that are received after the timeout wait as usual.
+func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
+	const full = 3 * time.Second
+	received := time.Now()
+	p := newTestPipeline(full, true)
+	add := func(shard int, at time.Time) {
+		key := fmt.Append(nil, "key", shard)
+		wakeup := []string{"lpush", "zadd"}[shard%2]
+		p.Add(&Part{Shard: shardmap.ShardID(shard), Write: true, Wakeup: wakeup, Op: newGet(key), Bytes: 100}, Arrival{Received: at})
+	}
+	const commands = bulkWakeupOps / 2
+	for shard := range commands {
+		add(shard, received)
+	}
+	first := flush(p)
+	if len(first) != 1 {
+		t.Fatalf("got %d requests at first, want 1", len(first))
+	}
+	var out Output
+	p.Answered(received.Add(full), first[0], &Answer{Code: flotillav1.Code_NO_QUORUM}, &out)
+	if len(out.Submit) != commands-1 {
+		t.Errorf("got %d requests after the timeout, want %d", len(out.Submit), commands-1)
+	}
+	add(commands, received.Add(2*full))
+	add(commands+1, received.Add(2*full))
+	if later := flush(p); len(later) > 0 {
+		t.Errorf("%d later commands were submitted without waiting", len(later))
+	}
+}

@@ -1,0 +1,128 @@
+package pipeline
+
+import (
+	"slices"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/keyname"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/reply"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// OpBytes is the approximate size of an operation without its key and value.
+const OpBytes = 24
+
+// Part holds operations of a command that take effect together. Most commands have exactly one part.
+type Part struct {
+	// Shard is the lowest shard of the part's keys.
+	Shard shardmap.ShardID
+	// OtherShards lists the remaining shards, if the keys span several.
+	OtherShards []shardmap.ShardID
+	// Groups lists the groups of all those shards. If it is nil, a cross-shard part gets its own request.
+	Groups []raft.GroupID
+	// FrameGroup is the group that serves Shard, or 0 if the part must not go into a frame; see FitsFrame.
+	FrameGroup raft.GroupID
+
+	// Op is the first operation.
+	Op *flotillav1.Op
+	// More holds the operations after Op. It is usually empty.
+	More []*flotillav1.Op
+	// Compares are conditions that must all hold for the part to take effect.
+	Compares []*flotillav1.Compare
+
+	Write bool
+	// Run is true if the operation is a Run, which is a command that the leader executes.
+	Run bool
+	// Divisible is true if the operations may take effect one by one when they cannot take effect together.
+	Divisible bool
+	// Copied is set by Add if it has encoded the operations into a frame. The caller may then reuse them.
+	Copied bool
+	// Wakeup is the kind of wake-up, or "" if the part wakes no other client. Wake-ups of the same kind need not wait
+	// for each other; see wakeups.go.
+	Wakeup string
+
+	// Bytes is the approximate size of the part and of its expected response, excluding SourceBytes.
+	Bytes int
+	// SourceBytes is the size of the script's source, if the part runs a script.
+	SourceBytes int
+	// ValueBytes is the estimated size of each value in the response, or 0 if the response has no values.
+	ValueBytes int
+
+	Target Target
+}
+
+// Target tells the caller where the results of a part belong. The pipeline returns it in Ended.
+type Target struct {
+	// Slot identifies the command. All parts of a command have the same Slot, which must be comparable.
+	Slot any
+	// Reply is the reply that the results fill in.
+	Reply *reply.Reply
+	// Index is the position of the first result in Reply.List. The pipeline adjusts it if it divides the part.
+	Index int32
+	Shape Shape
+}
+
+// Shape says how results become a reply. The caller defines its values.
+type Shape uint8
+
+// Ops returns the number of operations in the part.
+func (p *Part) Ops() int { return 1 + len(p.More) }
+
+// FitsFrame reports whether the part may be a command of a frame.
+func (p *Part) FitsFrame() bool {
+	var space [frame.OpsMax]*flotillav1.Op
+	return len(p.OtherShards) == 0 && p.Compares == nil && p.Ops() <= len(space) &&
+		wire.FitsFrame(p.appendOps(space[:0])...)
+}
+
+func (p *Part) appendOps(to []*flotillav1.Op) []*flotillav1.Op {
+	return append(append(to, p.Op), p.More...)
+}
+
+// Arrival says when commands have arrived.
+type Arrival struct {
+	Received time.Time
+	// Reached is when the connection began to process the commands, if they had been read ahead.
+	Reached time.Time
+}
+
+// Start returns the time from which the latency of the commands is measured.
+func (a *Arrival) Start() time.Time {
+	if a.Reached.After(a.Received) {
+		return a.Reached
+	}
+	return a.Received
+}
+
+// OnlyKey returns the stored key of an operation, or nil if it has no key or several.
+func OnlyKey(op *flotillav1.Op) []byte {
+	run := op.GetRun()
+	if run == nil {
+		key, _ := wire.Key(op)
+		return key
+	}
+	if len(run.Keys) != 1 || len(run.Others) > 0 {
+		return nil
+	}
+	return keyname.In(int(run.Database), run.Args[run.Keys[0]])
+}
+
+// Keys returns the stored keys of an operation.
+func Keys(op *flotillav1.Op) [][]byte {
+	run := op.GetRun()
+	if run == nil {
+		key, _ := wire.Key(op)
+		return [][]byte{key}
+	}
+	return slices.AppendSeq(make([][]byte, 0, len(run.Keys)), keyname.Of(run))
+}
+
+// Distinct returns the shards in ascending order, each once. It changes the slice.
+func Distinct(shards []shardmap.ShardID) []shardmap.ShardID {
+	slices.Sort(shards)
+	return slices.Compact(shards)
+}

@@ -1,0 +1,272 @@
+package pipeline
+
+import (
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Limits of a merged request. A write becomes part of a log entry, so its limit is lower than that of a read.
+const (
+	mergeOpsMax        = 1 << 10
+	mergeWriteBytesMax = 1 << 20
+	mergeReadBytesMax  = 4 << 20
+	// MergeRunBytesMax is the limit for commands that change collections. A small element can change a page of 2 KiB.
+	MergeRunBytesMax = 64 << 10
+	// mergeSourceBytesMax limits the total size of script sources. Each call carries its own copy.
+	mergeSourceBytesMax = 2 << 20
+)
+
+// Request is a batch of parts that is submitted as one message. The caller may set options of Message, such as its
+// timeout. It must not change the other fields, unless their comments say so.
+type Request struct {
+	Message flotillav1.Request
+	// Owner belongs to the caller; see Options.NewRequest.
+	Owner any
+
+	Shards []shardmap.ShardID
+	Write  bool
+	// Run is true if all operations are Runs.
+	Run bool
+	Size
+	// Need is the size of a response that was dropped for lack of memory, or 0 if none was dropped.
+	Need int
+	// Timeout is set when the request becomes ready. If it is 0, the caller must answer with a failure instead of
+	// submitting the request.
+	Timeout time.Duration
+	// Since is when the first part arrived.
+	Since time.Time
+
+	// latest is when the last part arrived.
+	latest time.Time
+	items  []item
+	state  requestState
+	merging
+	links
+	// wakeup is the kind of wake-up of all parts, or "".
+	wakeup string
+	// position is the request's position in the order of writes. It is nil for reads and wake-ups.
+	position *openWrite
+
+	// space backs the slices of a short request, so that they need no allocations.
+	space struct {
+		shards [requestSpace]shardmap.ShardID
+		next   [requestSpace]*Request
+		items  [requestSpace]item
+		ops    [requestSpace]*flotillav1.Op
+	}
+}
+
+// requestSpace is how many parts a request has room for without further allocations.
+const requestSpace = 4
+
+// Size holds the sums of the fields with the same names over the parts of a request.
+type Size struct{ Ops, Bytes, SourceBytes int }
+
+// merging holds the fields that decide which further parts may join a request.
+type merging struct {
+	// groups lists the groups of the shards. It is set only if other cross-shard parts may join.
+	groups []raft.GroupID
+	// group is the common group of all parts. If it is 0, parts on other shards cannot join.
+	group raft.GroupID
+	// spread is true if the request combines single-shard parts on different shards.
+	spread bool
+	// framed is true if the parts are encoded in Message.Frame.
+	framed bool
+	// sealed is true if no other parts may join, and the request must not be split.
+	sealed bool
+}
+
+// links holds a request's position in the queues of its shards.
+type links struct {
+	// next[i] is the request that waits for this one on Shards[i], or nil.
+	next []*Request
+	// behind is the number of shards on which the request has a predecessor, plus 1 while it is in Pipeline.fresh.
+	behind int
+}
+
+// requestState says what is known of the effect of a request.
+type requestState uint8
+
+const (
+	requestOpen requestState = iota
+	// requestEnded means that the request has failed, or that other requests have replaced it.
+	requestEnded
+	// requestApplied means that the request has ended and taken effect.
+	requestApplied
+)
+
+// item is what a request remembers of one of its parts.
+type item struct {
+	target Target
+	// shard is the lowest shard of the part's keys.
+	shard shardmap.ShardID
+	// number is the part's sequence number in the pipeline. It wraps around.
+	number uint32
+	// first is the index of the part's first operation in the request.
+	first int32
+	ops   int32
+	// valueBytes is the estimated size of each value.
+	valueBytes int32
+	// divisible is true if the part has several operations, which may take effect one by one.
+	divisible bool
+}
+
+// Ended reports whether the request has ended. A request whose response was dropped has not.
+func (r *Request) Ended() bool { return r.state != requestOpen }
+
+// Applied reports whether the request has ended and taken effect.
+func (r *Request) Applied() bool { return r.state == requestApplied }
+
+// Framed reports whether the request is a frame.
+func (r *Request) Framed() bool { return r.framed }
+
+// Parts returns the number of parts in the request.
+func (r *Request) Parts() int { return len(r.items) }
+
+// FirstSlot returns the Target.Slot of the request's earliest command.
+func (r *Request) FirstSlot() any { return r.items[0].target.Slot }
+
+// Single reports whether all parts of the request belong to one command.
+func (r *Request) Single() bool { return r.FirstSlot() == r.items[len(r.items)-1].target.Slot }
+
+// ValueBytes returns the estimated size of all values in the response.
+func (r *Request) ValueBytes() (bytes int) {
+	for i := range r.items {
+		bytes += int(r.items[i].valueBytes) * int(r.items[i].ops)
+	}
+	return bytes
+}
+
+// crosses reports whether a single part of the request may have keys in several shards.
+func (r *Request) crosses() bool { return len(r.Shards) > 1 && !r.spread }
+
+// opsOf returns the operations of an item. The request must not be a frame.
+func (r *Request) opsOf(it *item) []*flotillav1.Op { return r.Message.Ops[it.first : it.first+it.ops] }
+
+// accepts reports whether a part on the same shards may join. Reads and writes are not merged, because a read in a
+// write request would go through the log. Runs are never merged with other operations.
+func (r *Request) accepts(part *Part) bool {
+	limit := mergeReadBytesMax
+	switch {
+	case r.Write && r.Run:
+		limit = MergeRunBytesMax
+	case r.Write:
+		limit = mergeWriteBytesMax
+	}
+	sameKind := r.Write == part.Write && r.Run == part.Run && r.wakeup == part.Wakeup
+	fitsForm := !r.framed || part.FrameGroup != 0 && len(r.Message.Frame) <= frame.BytesMax/2
+	return sameKind && fitsForm && !r.sealed && part.Compares == nil && r.Ops+part.Ops() <= mergeOpsMax &&
+		r.Bytes+part.Bytes <= limit && r.SourceBytes+part.SourceBytes <= mergeSourceBytesMax
+}
+
+// takes reports whether a single-shard part may join the request. newShard is true if the part would add a shard.
+func (r *Request) takes(part *Part, newShard bool) bool {
+	if newShard || r.spread {
+		return r.behind > 0 && part.FrameGroup != 0 && part.FrameGroup == r.group && r.accepts(part)
+	}
+	return r.behind > 0 && len(r.Shards) == 1 && r.accepts(part)
+}
+
+// add appends a part that has the given sequence number.
+func (r *Request) add(part *Part, number uint32) {
+	if part.FrameGroup != r.group {
+		r.group = 0
+	}
+	if r.framed {
+		r.encode(part)
+	} else {
+		r.Message.Ops = part.appendOps(r.Message.Ops)
+	}
+	r.items = append(r.items, item{
+		target: part.Target, shard: part.Shard, number: number, first: int32(r.Ops), ops: int32(part.Ops()),
+		valueBytes: int32(part.ValueBytes), divisible: part.Divisible && len(part.More) > 0,
+	})
+	r.Ops += part.Ops()
+	r.Bytes += part.Bytes
+	r.SourceBytes += part.SourceBytes
+	if part.Compares != nil {
+		r.Message.Compares = part.Compares
+		r.sealed = true
+	}
+}
+
+// encode appends a part to the request's frame.
+func (r *Request) encode(part *Part) {
+	head := frame.Head{Shard: uint32(part.Shard), Follows: true}
+	if r.Write {
+		head.Kind = frame.Writes
+	}
+	if r.Run {
+		head.Kind |= frame.Programs
+	}
+	var space [frame.OpsMax]*flotillav1.Op
+	r.Message.Frame = wire.AppendCommand(r.Message.Frame, head, part.appendOps(space[:0])...)
+	part.Copied = true
+}
+
+// NewTransaction returns an empty request for parts that take effect together. The caller appends the parts, may add
+// Message.Compares, and then calls AddTransaction. run is true if all operations will be Runs.
+//
+// NewTransaction does not change the pipeline, so it may be called concurrently with other methods.
+func (p *Pipeline) NewTransaction(run bool) *Request {
+	r := p.newRequest(false, run)
+	r.sealed = true
+	return r
+}
+
+// Append adds a part to a request from NewTransaction.
+func (r *Request) Append(part *Part) {
+	r.Write = r.Write || part.Write
+	r.add(part, 0)
+}
+
+func (p *Pipeline) newRequest(write, run bool) *Request {
+	r := p.options.NewRequest()
+	r.Write = write
+	r.Run = run
+	r.Shards = r.space.shards[:0]
+	r.items = r.space.items[:0]
+	r.next = r.space.next[:0]
+	r.Message.Ops = r.space.ops[:0]
+	return r
+}
+
+// A pipeline keeps up to requestsKept requests for reuse, if their frames have at most frameBytesKept bytes.
+const (
+	requestsKept   = 16
+	frameBytesKept = 4 << 10
+)
+
+// recycle keeps a frame that has been applied for reuse. The lane has copied its bytes, so nothing refers to it.
+func (p *Pipeline) recycle(r *Request) {
+	if !r.framed || !r.Applied() || len(p.spare) == requestsKept || cap(r.Message.Frame) > frameBytesKept {
+		return
+	}
+	for key, open := range p.open {
+		if open == r {
+			delete(p.open, key)
+		}
+	}
+	clear(r.items)
+	p.spare = append(p.spare, r)
+}
+
+// reuseRequest is like newRequest, but uses a recycled request if there is one.
+func (p *Pipeline) reuseRequest(write, run bool) *Request {
+	last := len(p.spare) - 1
+	if last < 0 {
+		return p.newRequest(write, run)
+	}
+	r := p.spare[last]
+	p.spare = p.spare[:last]
+	encoded := r.Message.Frame[:0]
+	*r = Request{Owner: r.Owner, Write: write, Run: run, Shards: r.Shards[:0], items: r.items[:0], links: links{next: r.next[:0]}}
+	r.Message.Frame = encoded
+	r.Message.Ops = r.space.ops[:0]
+	return r
+}

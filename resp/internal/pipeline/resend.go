@@ -1,0 +1,183 @@
+package pipeline
+
+import (
+	"slices"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/frame"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// sendAgain arranges for items of r that have had no effect to be sent again, as operations. They keep their position,
+// so no later command overtakes them. Either r itself waits for memory, or r ends and new requests replace it.
+func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer) {
+	for _, command := range frame.All(r.Message.Frame) {
+		r.Message.Ops, _ = wire.AppendOps(r.Message.Ops, command)
+	}
+	r.Message.Frame = nil
+	r.Message.Spread = r.spread
+	r.framed = false
+
+	switch {
+	case r.Applied():
+		// The group has refused these items, and has run the rest of the frame.
+		p.replace(r, p.splitByShard(r, items))
+	case a.Need > 0 && (a.KeepTogether || r.Single() || r.sealed):
+		r.Need = a.Need
+		p.Dropped.add(r)
+	default:
+		// Separate requests keep an invalid command from failing the others. After a dropped response, they let the
+		// caller fetch the next reply without also fetching many others.
+		pieces := p.split(r, a.ShardCount)
+		if a.Need > 0 {
+			for _, piece := range pieces {
+				piece.Need = a.Need/len(pieces) + 1
+			}
+		}
+		r.state = requestEnded
+		p.replace(r, pieces)
+	}
+}
+
+// replace queues pieces, which carry operations of r, between r and the requests that wait for r.
+func (p *Pipeline) replace(r *Request, pieces []*Request) {
+	waiting := slices.Clone(r.next)
+	tails := make(map[shardmap.ShardID]tail, len(r.Shards))
+	for i, shard := range r.Shards {
+		tails[shard] = tail{r, i, p.tails[shard].crossing}
+	}
+	for _, piece := range pieces {
+		p.ops += piece.Ops
+		piece.Since = r.Since
+		piece.latest = r.latest
+		piece.Message.Shard = uint64(piece.Shards[0])
+		p.wakeups.replaced(r, piece)
+		for _, shard := range piece.Shards {
+			tails[shard] = tails[shard].extend(piece)
+		}
+	}
+	for i, shard := range r.Shards {
+		t := tails[shard]
+		t.request.next[t.index] = waiting[i]
+		if waiting[i] == nil {
+			p.tails[shard] = t
+		}
+	}
+}
+
+// part turns an item back into a part with the given operations and size.
+func (it *item) part(ops []*flotillav1.Op, bytes int) Part {
+	return Part{
+		Shard: it.shard, Op: ops[0], More: ops[1:], Divisible: it.divisible, Bytes: bytes,
+		ValueBytes: int(it.valueBytes), Target: it.target,
+	}
+}
+
+// splitByShard returns one request for each shard of the given items.
+func (p *Pipeline) splitByShard(r *Request, items []item) (pieces []*Request) {
+	ofShard := make(map[shardmap.ShardID]*Request)
+	for i := range items {
+		it := &items[i]
+		piece := ofShard[it.shard]
+		if piece == nil {
+			piece = p.newRequest(r.Write, r.Run)
+			piece.Shards = append(piece.Shards, it.shard)
+			ofShard[it.shard] = piece
+			pieces = append(pieces, piece)
+		}
+		part := it.part(r.opsOf(it), r.Bytes/len(r.items))
+		piece.add(&part, it.number)
+	}
+	return pieces
+}
+
+// splittable reports whether split can make smaller requests of r.
+func (r *Request) splittable() bool { return !r.sealed && (len(r.items) > 1 || r.items[0].divisible) }
+
+// split returns one request for each part of r. If r has only one part, split divides that part.
+func (p *Pipeline) split(r *Request, shardCount int) []*Request {
+	if len(r.items) == 1 {
+		return p.divide(r, shardCount)
+	}
+	pieces := make([]*Request, len(r.items))
+	for i := range r.items {
+		pieces[i] = p.isolate(r, &r.items[i], shardCount)
+	}
+	return pieces
+}
+
+// isolate returns a separate request for an item of r.
+func (p *Pipeline) isolate(r *Request, it *item, shardCount int) *Request {
+	ops := r.opsOf(it)
+	part := it.part(ops, r.Bytes)
+	piece := p.newRequest(r.Write, r.Run)
+	piece.add(&part, it.number)
+	piece.sealed = !it.divisible
+	if len(r.Shards) > 1 {
+		for _, op := range ops {
+			for _, key := range Keys(op) {
+				piece.Shards = append(piece.Shards, shardmap.Shard(key, shardCount))
+			}
+		}
+		piece.Shards = Distinct(piece.Shards)
+	}
+	if len(piece.Shards) == 0 {
+		// Either r has only one shard, or the command has no keys.
+		piece.Shards = append(piece.Shards, r.Shards[0])
+	}
+	return piece
+}
+
+// divide splits the only part of r into requests by shard and size. The command is then no longer atomic.
+func (p *Pipeline) divide(r *Request, shardCount int) (pieces []*Request) {
+	// last holds the latest request for each shard.
+	last := make(map[shardmap.ShardID]*Request)
+	it, ops := &r.items[0], r.Message.Ops
+	for i, op := range ops {
+		key, _ := wire.Key(op)
+		part := it.part(ops[i:i+1], len(key)+OpBytes)
+		part.Write = r.Write
+		part.Shard = shardmap.Shard(key, shardCount)
+		part.Target.Index += int32(i)
+		if part.ValueBytes > 0 {
+			// The values did not fit into one response, so assume that they are large.
+			part.Bytes += max(part.ValueBytes, limits.RequestResultBytesMax/len(ops))
+		}
+		piece := last[part.Shard]
+		if piece == nil || !piece.accepts(&part) {
+			piece = p.newRequest(r.Write, r.Run)
+			piece.Shards = append(piece.Shards, part.Shard)
+			last[part.Shard] = piece
+			pieces = append(pieces, piece)
+		}
+		piece.add(&part, it.number)
+	}
+	return pieces
+}
+
+// Dropped is a queue of requests whose responses were dropped for lack of memory, in the order of their commands. They
+// wait for nothing else. The caller pops each of them, and then submits it again or passes it to Pipeline.Fail.
+type Dropped struct{ requests []*Request }
+
+// Len returns the number of requests in the queue.
+func (q *Dropped) Len() int { return len(q.requests) }
+
+// First returns the request with the earliest command. The queue must not be empty.
+func (q *Dropped) First() *Request { return q.requests[0] }
+
+// Pop removes and returns the first request.
+func (q *Dropped) Pop() *Request {
+	r := q.requests[0]
+	q.requests[0] = nil
+	q.requests = q.requests[1:]
+	return r
+}
+
+func (q *Dropped) add(r *Request) {
+	i, _ := slices.BinarySearchFunc(q.requests, r, func(a, b *Request) int {
+		return int(int32(a.items[0].number - b.items[0].number))
+	})
+	q.requests = slices.Insert(q.requests, i, r)
+}

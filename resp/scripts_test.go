@@ -1,0 +1,72 @@
+package resp
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/protocol"
+	"github.com/flotilla-kv/flotilla/internal/redis/script"
+)
+
+// TestSourcesInARequest: calls of a long script share requests, but not too many, because each has the source.
+func TestSourcesInARequest(t *testing.T) {
+	const calls, scriptBytes = 200, 100 << 10
+	s, m := startModel(t, 1, nil)
+	var largest, requests int
+	m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
+		bytes := 0
+		for _, op := range req.Ops {
+			bytes += argsBytes(op.GetRun().GetArgs())
+		}
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		largest, requests = max(largest, bytes), requests+1
+		return nil, nil
+	}
+	c := dial(t, s.Addr().String())
+	source := "return 1 --" + strings.Repeat("x", scriptBytes)
+	c.do("SCRIPT", "LOAD", source)
+	c.send(strings.Repeat(array("EVALSHA", script.SHA1([]byte(source)), "1", "k"), calls))
+	for range calls {
+		if r := c.reply(); r != ":1\r\n" {
+			t.Fatal(r)
+		}
+	}
+	if largest > 3<<20 || requests > calls/10 {
+		t.Errorf("%d requests, the largest has %d bytes", requests, largest)
+	}
+}
+
+// TestOneSourceForATransaction: of many calls of a script in MULTI, only the first has the source.
+func TestOneSourceForATransaction(t *testing.T) {
+	const calls = 50
+	s, m := startModel(t, 8, nil)
+	m.level = protocol.Level3
+	var bytes atomic.Int64
+	m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
+		for _, op := range req.Ops {
+			bytes.Add(int64(argsBytes(op.GetRun().GetArgs())))
+		}
+		return nil, nil
+	}
+	source := "return redis.call('get', KEYS[1]) --" + strings.Repeat("x", 10<<10)
+	c := dial(t, s.Addr().String())
+	c.expect("+OK\r\n", "SET", "k", "v")
+	c.expect("+OK\r\n", "MULTI")
+	for i := range calls {
+		name, script := "EVAL", source
+		if i%2 == 1 {
+			name, script = "EVALSHA_RO", sha1Of(source)
+		}
+		c.expect("+QUEUED\r\n", name, script, "1", "k")
+	}
+	c.expect(fmt.Sprintf("*%d\r\n", calls)+strings.Repeat("$1\r\nv\r\n", calls), "EXEC")
+	if n := bytes.Load(); n > 2*int64(len(source)) {
+		t.Errorf("the request has %d bytes", n)
+	}
+}
+
+func sha1Of(source string) string { return script.SHA1([]byte(source)) }
