@@ -21,6 +21,9 @@ import (
 //
 // An ordinary request takes effect atomically, so it may contain the commands of only one caller: either a preframed
 // call or a chain of a lane.
+//
+// Requests enter this file only through adaptRequest, and responses only through adaptResponse. The other functions
+// that the router calls answer questions and change nothing.
 
 // hasFrames reports whether the groups accept frames.
 func (r *Router) hasFrames() bool { return r.routes.current.Level >= protocol.Level4 }
@@ -30,13 +33,23 @@ func (r *Router) levelAllowsBatching(c *Call) bool {
 	return r.hasFrames() || c.Lane != nil && c.fitsUnframedChain()
 }
 
-// admitUnframed admits a preframed call. All its commands fail if the group refuses the request.
-func (r *Router) admitUnframed(now time.Time, c *Call) {
-	if !c.unframe() {
-		r.refuse(now, c, ReasonInvalid, "the frame is malformed")
-		return
+// adaptRequest prepares the request of a call that is about to start an attempt. It returns false if it has ended the
+// call instead.
+func (r *Router) adaptRequest(now time.Time, c *Call) bool {
+	if c.mustRepack() {
+		c.repack()
 	}
-	r.beginInGroup(now, c)
+	if len(c.Request.GetFrame()) == 0 || r.hasFrames() {
+		return true
+	}
+	why := "the frame is malformed"
+	if c.unframe() {
+		why = r.spreadFault(c)
+	}
+	if why != "" {
+		r.refuse(now, c, ReasonInvalid, why)
+	}
+	return why == ""
 }
 
 func (c *Call) isUnframed() bool { return c.framing.opCounts != nil }
@@ -63,6 +76,20 @@ func (c *Call) unframe() bool {
 	c.framing.opCounts = counts
 	c.framing.alone = true
 	return true
+}
+
+// adaptResponse turns the response to an unframed call into the response that its frame would have had. It returns any
+// other response unchanged, including nil.
+func (c *Call) adaptResponse(p *flotillav1.Response) *flotillav1.Response {
+	switch {
+	case p == nil || !c.isUnframed():
+	case p.NeedBytes > 0 && p.Code == flotillav1.Code_BUSY:
+		// A frame would have refused the commands whose results do not fit.
+		return &flotillav1.Response{Compared: true, Frame: frame.Refusals(c.framing.commands)}
+	default:
+		c.reframe(p)
+	}
+	return p
 }
 
 // reframe encodes the results of an unframed call as the response to a frame. It stops at the first command whose
@@ -117,20 +144,21 @@ func (r *Router) chainOpsMax(k kind) int {
 // may have had an effect, such writes stay in the request: their callers were told that the outcome is unknown, and the
 // recorded results must match the request.
 func (c *Call) mustRepack() bool {
-	return c.isFrame() && c.isUnframed() && c.numbered && len(c.frameState.skips) > 0 && !c.history.possible
+	return c.isUnframed() && c.kind == kindWrite && c.hasDroppedParts() && !c.history.possible
 }
 
-// repack starts an unframed chain again, with the parts that are left and under a new number.
-func (r *Router) repack(now time.Time, f *Call) {
-	if f.frameState.inDoubt {
-		f.number.abandon()
-	} else {
-		f.number.finish()
+// repack rebuilds an unframed chain from the parts that are left, and gives up its number.
+func (c *Call) repack() {
+	switch {
+	case !c.numbered:
+	case c.frameState.inDoubt:
+		c.number.abandon()
+	default:
+		c.number.finish()
 	}
-	f.numbered = false
-	f.frameState.inDoubt = false
-	f.frameState.skips = nil
-	f.encode()
-	f.unframe()
-	r.start(now, f)
+	c.numbered = false
+	c.frameState.inDoubt = false
+	c.frameState.skips = nil
+	c.encode()
+	c.unframe()
 }

@@ -83,10 +83,13 @@ func (r *Router) dropPart(now time.Time, part *Call, inDoubt bool) {
 	}
 }
 
+// hasDroppedParts reports whether a call is a frame whose request still has commands of parts that have ended.
+func (c *Call) hasDroppedParts() bool { return c.isFrame() && len(c.frameState.skips) > 0 }
+
 // skipDropped makes the next attempt of a frame skip the parts that were dropped. All commands keep their indexes,
 // because callers may ask for their outcome.
 func (c *Call) skipDropped() {
-	if !c.isFrame() || len(c.frameState.skips) == 0 || c.isUnframed() {
+	if !c.hasDroppedParts() || c.isUnframed() {
 		return
 	}
 	skipped := make([]bool, c.framing.commands)

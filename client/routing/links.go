@@ -107,7 +107,12 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 	waiting := l.waiting
 	l.waiting = nil
 	for _, c := range waiting {
-		if c.state == stateLinking && c.attempt.link == l {
+		switch {
+		case c.state != stateLinking || c.attempt.link != l:
+		case c.hasDroppedParts():
+			// The frame has changed since its attempt was prepared.
+			r.start(now, c)
+		default:
 			r.emit(now, c, l)
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
-	"github.com/flotilla-kv/flotilla/internal/base/frame"
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
@@ -42,11 +41,7 @@ func (c *Call) lacksRoom(length int) bool {
 
 // askForRoom ends a call by telling its caller that the response needs length bytes.
 func (r *Router) askForRoom(now time.Time, c *Call, length int) {
-	p := &flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: uint64(length)}
-	if c.isUnframed() {
-		p = &flotillav1.Response{Compared: true, Frame: frame.Refusals(c.framing.commands)}
-	}
-	r.finish(now, c, p, nil)
+	r.finish(now, c, &flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: uint64(length)}, nil)
 }
 
 // commonOwner returns the owner of all parts of a frame, or zero if they have several.

@@ -119,7 +119,7 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 		}
 		if h.redirects < redirectsMax && r.elsewhere(c, rule.next) {
 			h.redirects++
-			r.send(now, c)
+			r.start(now, c)
 			return
 		}
 		if rule.next == stepOtherMember && r.routes.owner(c.shard) == c.attempt.group {

@@ -20,18 +20,21 @@ func (r *Router) admitSpread(now time.Time, c *Call) {
 		return
 	}
 	c.shard = c.laneShards[len(c.laneShards)-1]
-	r.beginInGroup(now, c)
+	if why := r.spreadFault(c); why != "" {
+		r.refuse(now, c, ReasonInvalid, why)
+		return
+	}
+	r.begin(now, c)
 }
 
-// beginInGroup begins a call if a single group can serve all its shards, and refuses it otherwise.
-func (r *Router) beginInGroup(now time.Time, c *Call) {
+// spreadFault says why no single group can serve all shards of a call. It returns "" if one can.
+func (r *Router) spreadFault(c *Call) string {
 	group := r.routes.owner(c.shard)
 	switch {
 	case c.Request.GetSpread() && r.routes.current.Level < protocol.Level3:
-		r.refuse(now, c, ReasonInvalid, "a spread request needs feature level 3")
+		return "a spread request needs feature level 3"
 	case slices.ContainsFunc(c.laneShards, func(s shardmap.ShardID) bool { return r.routes.owner(s) != group }):
-		r.refuse(now, c, ReasonInvalid, "the keys of a spread request are in several groups")
-	default:
-		r.begin(now, c)
+		return "the keys of a spread request are in several groups"
 	}
+	return ""
 }

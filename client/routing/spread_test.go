@@ -267,3 +267,18 @@ func TestAFrameThatCannotBeUnframedIsNotSent(t *testing.T) {
 	b.submit(framed(1, 3))
 	b.fails(ReasonInvalid, false)
 }
+
+// TestAnUnframedChainLosesCallsThatEndWhileItConnects redirects a chain to a node without a connection, and cancels one
+// of its calls before the connection is made.
+func TestAnUnframedChainLosesCallsThatEndWhileItConnects(t *testing.T) {
+	b := newChainBench(t, protocol.Level3)
+	calls := b.queue(putOf(1), putOf(2), putOf(3))
+	q := b.release()
+	redirect := &flotillav1.Response{Id: q.Id, Code: flotillav1.Code_NOT_LEADER}
+	leaderIs(2)(redirect)
+	b.r.Response(b.now, redirect)
+	b.cancel(calls[0], false)
+	if got, want := valueSizes(b.sent(2)), []int{2, 3}; !slices.Equal(got, want) {
+		t.Errorf("sent values of the sizes %v, want %v", got, want)
+	}
+}
