@@ -3,7 +3,6 @@ package resp
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
@@ -11,7 +10,7 @@ import (
 )
 
 // clusterCommands returns the commands with which Redis Cluster clients discover the nodes. Only the finder port has
-// them. See roster.go for how hash slots are assigned.
+// them. See package finder for how hash slots are assigned.
 func clusterCommands() []*command {
 	const accepted = "Accepted and without effect"
 	return []*command{
@@ -51,75 +50,22 @@ func (j *job) redirection() string {
 		return ""
 	}
 	slot := hashslot.Of(j.args[at[0]])
-	to := c.roster().moved(slot, c.since)
-	if to == nil || slices.ContainsFunc(at[1:], func(i int) bool { return hashslot.Of(j.args[i]) != slot }) {
+	to := c.roster().MovedTo(slot, c.since)
+	if to == "" || slices.ContainsFunc(at[1:], func(i int) bool { return hashslot.Of(j.args[i]) != slot }) {
 		return ""
 	}
-	if c.redirected.stuck(j.args, time.Now()) {
+	if c.redirects.Stuck(j.args, time.Now()) {
 		return ""
 	}
-	return fmt.Sprintf("MOVED %d %s", slot, to.finderAddr())
+	return fmt.Sprintf("MOVED %d %s", slot, to)
 }
 
-func runMyID(j *job) {
-	r := j.c.roster()
-	j.reply(reply.Text(r.all[r.self].runID))
-}
-
-func runClusterSlots(j *job) {
-	r := j.c.roster()
-	list := reply.Array()
-	for _, s := range r.ranges() {
-		m := &r.all[s.owner]
-		node := reply.Array(reply.Text(m.host), reply.Int(int64(m.finderPort())), reply.Text(m.runID), reply.Map())
-		list.Elems = append(list.Elems, reply.Array(reply.Int(int64(s.first)), reply.Int(int64(s.last)), node))
-	}
-	j.reply(list)
-}
+func runMyID(j *job)         { j.reply(j.c.roster().MyID()) }
+func runClusterSlots(j *job) { j.reply(j.c.roster().Slots()) }
+func runClusterNodes(j *job) { j.reply(j.c.roster().Nodes()) }
+func runClusterInfo(j *job)  { j.reply(j.c.roster().Info()) }
 
 func runClusterShards(j *job) {
-	r := j.c.roster()
-	list := reply.Array()
-	bounds := make([][]reply.Reply, len(r.all))
-	for _, s := range r.ranges() {
-		bounds[s.owner] = append(bounds[s.owner], reply.Int(int64(s.first)), reply.Int(int64(s.last)))
-	}
-	for _, i := range r.active {
-		m := &r.all[i]
-		node := texts("id", m.runID, "ip", m.host, "endpoint", m.host, "role", "master", "health", "online")
-		port := reply.Int(int64(m.finderPort()))
-		node.Elems = append(node.Elems, reply.Text("replication-offset"), reply.Int(0), reply.Text("port"), port)
-		if _, tls := j.c.nc.(handshaker); tls {
-			node.Elems = append(node.Elems, reply.Text("tls-port"), port)
-		}
-		list.Elems = append(list.Elems, reply.Map(reply.Text("slots"), reply.Array(bounds[i]...), reply.Text("nodes"), reply.Array(node)))
-	}
-	j.reply(list)
-}
-
-// runClusterNodes lists the nodes that take clients, and this one. There is no cluster bus, so its port is 0.
-func runClusterNodes(j *job) {
-	r := j.c.roster()
-	ranges := make([]string, len(r.all))
-	for _, s := range r.ranges() {
-		ranges[s.owner] += fmt.Sprintf(" %d-%d", s.first, s.last)
-	}
-	var b strings.Builder
-	for i := range r.all {
-		m := &r.all[i]
-		flags := "master"
-		if i == r.self {
-			flags = "myself,master"
-		}
-		if i == r.self || m.takesClients() {
-			fmt.Fprintf(&b, "%s %s@0 %s - 0 0 %d connected%s\n", m.runID, m.finderAddr(), flags, m.id, ranges[i])
-		}
-	}
-	j.reply(reply.Verbatim(b.String()))
-}
-
-func runClusterInfo(j *job) {
-	r := j.c.roster()
-	j.reply(reply.Verbatim(fmt.Sprintf("cluster_state:ok\r\ncluster_slots_assigned:%d\r\ncluster_slots_ok:%[1]d\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:0\r\n"+
-		"cluster_known_nodes:%d\r\ncluster_size:%[2]d\r\ncluster_current_epoch:%d\r\ncluster_my_epoch:%d\r\n", slots, len(r.active), r.all[len(r.all)-1].id, r.all[r.self].id)))
+	_, tls := j.c.nc.(handshaker)
+	j.reply(j.c.roster().Shards(tls))
 }

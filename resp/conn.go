@@ -13,6 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
+	"github.com/flotilla-kv/flotilla/resp/internal/finder"
+	"github.com/flotilla-kv/flotilla/resp/internal/tracking"
 )
 
 // conn is a connection. Only its reader uses the fields, except for pipe, mailbox, gone and profile.
@@ -28,8 +30,8 @@ type conn struct {
 	output *output
 	job    job
 
-	mailbox    *mailbox
-	redirected redirected
+	mailbox   *mailbox
+	redirects finder.Redirects
 
 	// reviewed is the user table against which the reader last checked the connection; see follow.
 	reviewed *access.Table
@@ -54,11 +56,11 @@ type conn struct {
 type port struct {
 	commands *commandTable
 	// finder is nil at the Redis port.
-	finder *finder
+	finder *finder.Finder
 }
 
 // roster returns the current roster. It must be called only at the finder port.
-func (p *port) roster() *roster { return p.finder.roster.Load() }
+func (p *port) roster() *finder.Roster { return p.finder.Roster() }
 
 // mode returns the server mode that HELLO and INFO report.
 func (p *port) mode() string {
@@ -80,7 +82,7 @@ type connState struct {
 	tx      *transaction
 	watched []watched
 	// tracker is nil unless client-side caching is on.
-	tracker *tracker
+	tracker *tracking.Tracker
 
 	watchedMemory, trackerMemory reservation
 }
@@ -108,10 +110,7 @@ func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
 	c.owner = s.pool.gate.Connect(admit.Redis, fmt.Sprint(nc.RemoteAddr()), c.disconnect)
 	c.pipe = newPipe(s.backend.NewLane(), &s.cluster, s.pool, c.owner, s.options.RequestTimeout)
 	c.job.c = c
-	c.mailbox = &mailbox{pipe: c.pipe, login: new(login), giveUp: c.dropSlow}
-	if at.finder != nil {
-		c.mailbox.roster = &at.finder.roster
-	}
+	c.mailbox = &mailbox{pipe: c.pipe, login: new(login), giveUp: c.dropSlow, finder: at.finder}
 	if from, tcp := nc.RemoteAddr().(*net.TCPAddr); tcp && at.finder != nil {
 		c.mailbox.clientAddr = from.AddrPort().Addr().Unmap()
 	}
@@ -177,7 +176,7 @@ func (c *conn) endSubscriptions() {
 // endTracking ends client-side caching.
 func (c *conn) endTracking() {
 	if t := c.session.tracker; t != nil {
-		c.server.trackers.remove(t)
+		c.server.trackers.Remove(t)
 		c.server.feed.Leave()
 		c.session.tracker = nil
 		c.session.trackerMemory.release(c.owner)
@@ -189,7 +188,7 @@ func (c *conn) redirect() int64 {
 	if c.session.tracker == nil {
 		return -1
 	}
-	return int64(c.session.tracker.redirect)
+	return int64(c.session.tracker.Redirect)
 }
 
 // giveUp ends the connection without waiting for replies.

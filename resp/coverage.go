@@ -48,13 +48,13 @@ func (j *job) widenIfSlotsMoved(s *keyScan) {
 	}
 	now := j.c.roster()
 	from := 0
-	to := slots
+	to := hashslot.Count
 	if hasLiteralTag(s.prefix) { // All keys of the scan are in one slot.
 		from = hashslot.Of(s.prefix)
 		to = from + 1
 	}
 	for slot := from; slot < to; slot++ {
-		if began.all[began.owner(slot)].id != now.all[now.owner(slot)].id {
+		if !began.SameOwner(now, slot) {
 			s.at = position{order: s.at.order, coverage: allKeys}
 			return
 		}

@@ -10,6 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/shardscan"
 	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/resp/internal/finder"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -33,7 +34,7 @@ type position struct {
 	// coverage is fixed when the scan begins, even if the feature level rises later.
 	coverage coverage
 	// roster is the slot assignment that the scan has used so far. It is nil unless the coverage is ownSlots.
-	roster *roster
+	roster *finder.Roster
 }
 
 // shardOrder has the shards of a scan in the order in which it reads them. A scan keeps its order if shards move.

@@ -19,26 +19,20 @@
 //	session   review.go                  Who may log in? What if the rights of a client change?
 //	          waitqueue.go, waitcall.go  Which clients wait for a key? Which of them get something when it changes?
 //	          cursor.go                  Where does a SCAN continue?
-//	          finder.go                  Which nodes take clients? Who is notified if that changes?
 //	          monitor.go                 Who sees the commands of all clients?
 //	          conn.go, transaction.go    What does the server know about a client? What has it queued in MULTI?
 //	pipe      output.go, subscriber.go   What if a client does not read its replies or messages?
 //	          feed.go                    Which keys of the cluster change?
-//	          trackers.go                Which clients cache them?
 //	          notifications.go           Which subscribers are notified?
 //	          sentinelchannels.go        Who may publish and subscribe on Sentinel's channels?
 //	          mailbox.go                 How does a message reach a client?
-//	          roster.go                  To which node is a client of Redis Cluster or Sentinel sent?
 //	          pipe.go, admission.go, reread.go, windows.go   How do reader, writer and cluster work at once? What waits for memory?
-//	order     order.go, timeouts.go      Which operations travel in one request? When, and for how long?
-//	          wakeups.go                 Which commands wait until earlier ones have taken effect?
-//	          request.go, split.go       Which commands may share a request? What replaces one that was refused?
-//	          frames.go                  How do small commands become the bytes of a frame, and operations again?
+//	          request.go                 What does the server keep of a request in flight?
 //	replies   results.go                 How does a response of the cluster become a reply?
 //	          replies.go                 How do replies stay in order, and how much memory may they take?
 //	          stats.go                   What is counted?
 //	          replyslot.go, inbox.go     What does the server know about one reply? Which messages wait?
-//	input     input.go, internal/parser  What has the client sent, and when?
+//	input     input.go                   When has a command arrived?
 //	          hangup.go                  Has the client gone?
 //	basics    memory.go, cluster.go      How much may a connection hold? How many shards are there?
 //	          grants.go                  Which memory was promised for its commands?
@@ -47,21 +41,28 @@
 //	          ops.go, backend.go         How does an operation look? How does a request reach the cluster?
 //	          errors.go, command.go      Which error does a client get? What is a row of the command table?
 //
+// Four jobs have packages of their own:
+//
+//	internal/parser    What has the client sent?
+//	internal/pipeline  Which operations travel in one request? When, and for how long? What is sent again?
+//	internal/finder    To which node is a client of Redis Cluster or Sentinel sent?
+//	internal/tracking  Which clients cache which keys?
+//
 // # The path of a command
 //
-//	socket -> input -> reader -> command -> pipe -> order -> Lane.Submit
-//	socket <- output <-------- replies <--- pipe <---------- its response
+//	socket -> input -> reader -> command -> pipe -> pipeline -> Lane.Submit
+//	socket <- output <-------- replies <--- pipe <- pipeline <- its response
 //
 // Each connection has two goroutines, a reader and a writer. The reader parses all commands of one read. For each it adds
-// a slot to the replies, and passes the command's operations to the order. The order decides which operations travel in
-// one request: those of one read that go to the same group. Small ones are encoded as a frame, which the lane joins
+// a slot to the replies, and passes the command's operations to the pipeline. The pipeline puts the operations of one
+// read that go to the same group into one request. Small ones are encoded as a frame, which the lane joins
 // with those of other connections. A connection has one request in flight per shard, and operations that arrive
 // meanwhile are merged into the next one.
 //
 // So commands on the same key, or on keys with a common {tag}, take effect in order, even if some are retried. The
 // connection's [Lane] neither orders nor merges them again. It only ensures that a command whose outcome is unknown cannot
 // take effect after a later one has. Other commands have no order, except that those that notify or wake other clients wait
-// for earlier writes; see wakeups.go.
+// for earlier writes; see package pipeline.
 //
 // Most commands are forwarded unchanged. The leader of their keys runs them (package commands) and returns
 // the reply. Some common commands on strings and expiry are translated to KV operations instead, which cost

@@ -10,6 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/keys/follow"
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
+	"github.com/flotilla-kv/flotilla/resp/internal/tracking"
 )
 
 // Names reports which keys of the cluster change, for client-side caching and keyspace notifications.
@@ -49,8 +50,6 @@ const (
 	feedKept = time.Minute
 	// feedPause is the retry interval after a failure, or while the cluster's feature level is too low.
 	feedPause = time.Second
-	// forgetAfter delays a full invalidation, so that events in many shards cause only one.
-	forgetAfter = 10 * time.Millisecond
 )
 
 // feed watches the cluster for changed keys. It runs only while clients of this node need it.
@@ -58,7 +57,7 @@ type feed struct {
 	*follow.Follower
 	names    Names
 	cluster  *cluster
-	trackers *trackers
+	trackers *tracking.Table
 	notifier *notifier
 	stop     context.CancelFunc
 	running  sync.WaitGroup
@@ -75,7 +74,7 @@ func newFeed(s *Server) *feed {
 	failed := func(err error) {
 		if !errors.Is(err, errNoNames) {
 			s.options.Logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)
-			f.trackers.forgetSoon(false)
+			f.trackers.ForgetSoon(false)
 		}
 	}
 	f.Follower = follow.New(ctx, &f.running, follow.Options{Watch: f.watch, Failed: failed, Pause: feedPause,
@@ -133,7 +132,7 @@ func (f *feed) close() {
 	f.mu.Unlock()
 	f.stop()
 	f.running.Wait()
-	f.trackers.forgetIfDue()
+	f.trackers.ForgetIfDue()
 }
 
 func (f *feed) watch(ctx context.Context, begun func()) error {
@@ -143,18 +142,18 @@ func (f *feed) watch(ctx context.Context, begun func()) error {
 	followed := make(map[int]struct{})
 	return f.names.FollowNames(ctx, func(c Change) {
 		if c.Kind <= KeyExpired {
-			f.trackers.changed(c.Database, c.Key)
+			f.trackers.Changed(c.Database, c.Key)
 			f.notifier.changed(&c)
 			return
 		}
-		f.trackers.forgetSoon(c.Kind == KeysCleared)
+		f.trackers.ForgetSoon(c.Kind == KeysCleared)
 		if _, before := followed[c.Shard]; before || c.Kind != NamesResumed {
 			return
 		}
 		followed[c.Shard] = struct{}{}
 		if len(followed) == f.cluster.shards() {
 			// Invalidate now, so that clients that are waiting for the feed to start get no needless invalidation.
-			f.trackers.forgetIfDue()
+			f.trackers.ForgetIfDue()
 			begun()
 		}
 	})

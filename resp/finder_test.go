@@ -3,16 +3,14 @@ package resp
 import (
 	"fmt"
 	"net"
-	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
-	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
@@ -118,7 +116,7 @@ func TestTheFinderPortTellsOfItsShareOfKeys(t *testing.T) {
 		}
 		share := 0
 		for _, key := range keys {
-			inShards, inSlots := shardmap.Shard([]byte(key), 16) < 16/3, hashslot.Of([]byte(key)) <= slots/3
+			inShards, inSlots := shardmap.Shard([]byte(key), 16) < 16/3, hashslot.Of([]byte(key)) <= hashslot.Count/3
 			if inShards {
 				share++
 			}
@@ -168,7 +166,7 @@ func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 	_, addr := serveFinder(t, nodes, nil)
 	c, listener := dial(t, addr), dial(t, addr)
 	tag := "{0}"
-	for i := 1; hashslot.Of([]byte(tag)) >= slots/9; i++ { // This node never gives these slots away.
+	for i := 1; hashslot.Of([]byte(tag)) >= hashslot.Count/9; i++ { // This node never gives these slots away.
 		tag = fmt.Sprintf("{%d}", i)
 	}
 	var keys []string
@@ -208,11 +206,19 @@ func TestALostNode(t *testing.T) {
 	listener.do("subscribe", "+switch-master")
 	nodeRedis := dial(t, finderAddr)
 	nodeRedis.do("psubscribe", "[-+]sdown")
-	client := netip.MustParseAddr("127.0.0.1")
-	old := rosterOf(3, 0, 0b111, time.Now()).master(client).id
-	next := rosterOf(3, 0, 0b111&^(1<<(old-1)), time.Now()).master(client).id
+	master := func() int {
+		host := strings.Fields(c.do("sentinel", "get-master-addr-by-name", "mymaster"))[2]
+		id, _ := strconv.Atoi(strings.TrimPrefix(host, "n"))
+		return id
+	}
+	old := master()
 	nodes.silent[old].Store(true)
-	if got, want := listener.reply(), bulkOf(fmt.Sprintf("mymaster n%d 7002 n%d 7002", old, next)); !strings.HasSuffix(got, want) {
+	got := listener.reply()
+	next := master()
+	if next == old {
+		t.Errorf("node %d is still the master after it has failed", old)
+	}
+	if want := bulkOf(fmt.Sprintf("mymaster n%d 7002 n%d 7002", old, next)); !strings.HasSuffix(got, want) {
 		t.Errorf("the subscriber got %q, want %q", got, want)
 	}
 	if got, want := nodeRedis.reply(), bulkOf(fmt.Sprintf("master mymaster n%d 7002", old)); !strings.HasSuffix(got, want) {
@@ -232,49 +238,4 @@ func TestALostNode(t *testing.T) {
 	c.do("set", moved, "v")
 	c.expect("*1\r\n+OK\r\n", "exec")
 	dial(t, redisAddr).expect(bulkOf("v"), "get", moved)
-}
-
-// TestTheFirstNodeTakesClients: a node that is alone in the map, and then learns of others before it hears them, was not lost.
-func TestTheFirstNodeTakesClients(t *testing.T) {
-	nodes := &threeNodes{model: newModel(1, 0)}
-	f, all, now := &finder{peers: nodes}, listNodes(nodes.Map()), time.Now()
-	nodes.silent[2].Store(true)
-	nodes.silent[3].Store(true)
-	f.choose(all[:1], 0, now)
-	f.choose(all, 0, now)
-	nodes.silent[2].Store(false)
-	nodes.silent[3].Store(false)
-	if got := f.choose(all, 0, now); len(got) != 3 {
-		t.Errorf("nodes %v take clients, want all", got)
-	}
-}
-
-func TestWhoTakesClients(t *testing.T) {
-	nodes := &threeNodes{model: newModel(1, 0)}
-	f := &finder{peers: nodes, backend: nodes, hub: pubsub.New(pubsub.Options{})}
-	began := time.Now()
-	for _, step := range []struct {
-		second int
-		silent string
-		want   []int
-		why    string
-	}{
-		{0, "3", []int{0, 1}, "one has not started"},
-		{1, "", []int{0, 1, 2}, "a new node takes clients at once"},
-		{2, "2", []int{0, 2}, "one is lost"},
-		{3, "", []int{0, 2}, "it may be lost again"},
-		{12, "", []int{0, 1, 2}, "it has been back for ten seconds"},
-		{13, "23", []int{1, 2}, "this node is cut off"},
-		{14, "", []int{1, 2}, "it may be cut off again"},
-		{15, "13", []int{1}, "it stops, and another is lost"},
-		{16, "2", []int{0, 2}, "nodes that have just come back are better than none"},
-	} {
-		for id := range nodes.silent {
-			nodes.silent[id].Store(strings.Contains(step.silent, fmt.Sprint(id)))
-		}
-		f.update(began.Add(time.Duration(step.second) * time.Second))
-		if got := f.roster.Load().active; !slices.Equal(got, step.want) {
-			t.Errorf("%s: nodes %v take clients, want %v", step.why, got, step.want)
-		}
-	}
 }

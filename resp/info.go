@@ -16,6 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/process"
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
+	"github.com/flotilla-kv/flotilla/resp/internal/finder"
 )
 
 // infoSection is a section of INFO. Its lines have the form "name:value".
@@ -23,7 +24,7 @@ type infoSection struct {
 	name  string
 	lines func(*Server) []string
 	// atFinder takes the place of lines at the finder port, if it is set.
-	atFinder func(*Server, *roster) []string
+	atFinder func(*Server, *finder.Roster) []string
 	// extra is true if INFO omits the section by default.
 	extra bool
 }
@@ -100,7 +101,7 @@ func serverLines(s *Server) []string {
 		"os:" + runtime.GOOS + " " + runtime.GOARCH,
 		fmt.Sprintf("arch_bits:%d", 32<<(^uint(0)>>63)),
 		fmt.Sprintf("process_id:%d", os.Getpid()),
-		"run_id:" + runID(info.ClusterID, info.NodeID),
+		"run_id:" + finder.RunID(info.ClusterID, info.NodeID),
 		fmt.Sprintf("tcp_port:%d", port),
 		fmt.Sprintf("server_time_usec:%d", s.now().UnixMicro()),
 		fmt.Sprintf("uptime_in_seconds:%d", int64(up.Seconds())),
@@ -118,7 +119,7 @@ func clientLines(s *Server) []string {
 		"cluster_connections:0",
 		fmt.Sprintf("maxclients:%d", s.options.MaxClients),
 		fmt.Sprintf("blocked_clients:%d", s.blocked.blocked()),
-		fmt.Sprintf("tracking_clients:%d", s.trackers.count()),
+		fmt.Sprintf("tracking_clients:%d", s.trackers.Count()),
 	}
 }
 
@@ -208,14 +209,14 @@ func cpuLines(*Server) []string {
 
 func replicationLines(s *Server) []string {
 	info := identityOf(s.options.Backend)
-	return []string{"role:master", "connected_slaves:0", "master_failover_state:no-failover", "master_replid:" + runID(info.ClusterID, info.NodeID),
+	return []string{"role:master", "connected_slaves:0", "master_failover_state:no-failover", "master_replid:" + finder.RunID(info.ClusterID, info.NodeID),
 		"master_repl_offset:0", "second_repl_offset:-1", "repl_backlog_active:0"}
 }
 
 func clusterLines(*Server) []string { return []string{"cluster_enabled:0"} }
 
 // keyspaceLines reports the key counts of the cluster or, if r is not nil, this node's share of them.
-func keyspaceLines(s *Server, r *roster) []string {
+func keyspaceLines(s *Server, r *finder.Roster) []string {
 	info := s.options.Backend.Info()
 	keys := [keyname.Databases]int64{info.Keys}
 	for db := 1; db < len(keys); db++ {
@@ -226,7 +227,7 @@ func keyspaceLines(s *Server, r *roster) []string {
 	for db, n := range keys {
 		expiring := min(info.Expiring[db], n)
 		if r != nil && n > 0 {
-			from, to := r.share(int(n))
+			from, to := r.Share(int(n))
 			// The shares of all nodes add up, and none has more expiring keys than keys.
 			before := func(keys int) int64 { return int64(math.Round(float64(keys) * float64(expiring) / float64(n))) }
 			expiring = before(to) - before(from)

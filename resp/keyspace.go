@@ -270,7 +270,7 @@ func (j *job) share(c coverage) (*shardOrder, bool) {
 	case c != ownShards:
 		return j.c.server.cursors.orderOf(m), true
 	default:
-		from, to := j.c.roster().share(shards)
+		from, to := j.c.roster().Share(shards)
 		return &shardOrder{shards: shardscan.Order(m, from, to)}, true
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/flotilla-kv/flotilla/internal/redis/hashslot"
+	"github.com/flotilla-kv/flotilla/resp/internal/finder"
 )
 
 // mailbox lets any goroutine send push messages to a client.
@@ -13,8 +14,8 @@ type mailbox struct {
 	login *login
 	// giveUp disconnects a client that reads its messages too slowly.
 	giveUp func()
-	// roster is the finder port's roster, or nil at the Redis port.
-	roster *atomic.Pointer[roster]
+	// finder is nil at the Redis port.
+	finder *finder.Finder
 	// clientAddr is the client's IP address. It is valid only at the finder port.
 	clientAddr netip.Addr
 
@@ -36,11 +37,52 @@ func (m *mailbox) put(f *message) {
 // port it includes only its own hash slots, because cluster clients ask all nodes or the slot's owner. At the Redis
 // port it includes all keys.
 func (m *mailbox) reportsKey(key []byte) bool {
-	if m.roster == nil {
-		return true
+	return m.finder == nil || m.finder.Roster().Owns(hashslot.Of(key))
+}
+
+// ClientAddr implements finder.Subscriber.
+func (m *mailbox) ClientAddr() netip.Addr { return m.clientAddr }
+
+// Sees implements tracking.Client.
+func (m *mailbox) Sees(db int, key []byte) bool { return m.login.sees(db, key) }
+
+// AwaitsTrackedReply implements tracking.Client.
+func (m *mailbox) AwaitsTrackedReply() bool { return m.pipe.announces() }
+
+// Closed implements tracking.Client.
+func (m *mailbox) Closed() bool { return m.closed.Load() }
+
+// Invalidate implements tracking.Client. In RESP 2, only a subscribed connection can receive invalidations, and only
+// those that another connection has redirected to it.
+func (m *mailbox) Invalidate(keys [][]byte, redirected bool) {
+	var b []byte
+	resp3 := m.resp3.Load()
+	switch {
+	case resp3:
+		b = appendBulk(appendPush(b, true, 2), []byte("invalidate"))
+	case redirected && m.subscribed.Load():
+		b = appendBulk(appendBulk(appendPush(b, false, 3), []byte("message")), []byte("__redis__:invalidate"))
+	default:
+		return
 	}
-	r := m.roster.Load()
-	return r.owner(hashslot.Of(key)) == r.self
+	if len(keys) == 0 {
+		b = appendNull(b, resp3)
+	} else {
+		// The keys form a plain array in both protocol versions.
+		b = appendPush(b, false, int64(len(keys)))
+	}
+	for _, key := range keys {
+		b = appendBulk(b, key)
+	}
+	m.put(&message{bytes: b})
+}
+
+// RedirectBroken implements tracking.Client. RESP 2 has no such message.
+func (m *mailbox) RedirectBroken(id uint64) {
+	if m.resp3.Load() {
+		b := appendBulk(appendPush(nil, true, 2), []byte("tracking-redir-broken"))
+		m.put(&message{bytes: append(b, ":"+itoa(int64(id))+"\r\n"...)})
+	}
 }
 
 // appendPush begins a message or a confirmation with n elements.

@@ -324,7 +324,7 @@ func TestTrackingHidesOtherDatabases(t *testing.T) {
 	w.names.tell(KeyDeleted, "k") // in database 3
 	c.wasTold()
 	w.set("tenant", "resetdbs") // it must still hear that its copy is old
-	w.trackers.changed(0, "k")
+	w.trackers.Changed(0, "k")
 	c.wasTold("k")
 }
 

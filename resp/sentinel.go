@@ -16,7 +16,7 @@ func sentinelCommand() *command {
 		own("sentinel|slaves", "Likewise", 0, ofMaster(func(*job) reply.Reply { return reply.Array() })),
 		own("sentinel|sentinels", "The other nodes", 0, ofMaster((*job).describeSentinels)),
 		own("sentinel|ckquorum", "Count the nodes that serve", 0, ofMaster(func(j *job) reply.Reply {
-			return reply.Status("OK " + strconv.Itoa(len(j.c.roster().active)) + " usable Sentinels. Quorum and failover authorization can be reached")
+			return reply.Status("OK " + strconv.Itoa(j.c.roster().Active()) + " usable Sentinels. Quorum and failover authorization can be reached")
 		})),
 		own("sentinel|myid", "ID of this node", 0, runMyID),
 		own("sentinel|help", "Describe SENTINEL's subcommands", 0, help(
@@ -31,18 +31,17 @@ func sentinelCommand() *command {
 }
 
 func runSentinelAddr(j *job) {
-	if string(j.arg(2)) != j.c.roster().masterName {
+	if string(j.arg(2)) != j.c.roster().MasterName() {
 		j.reply(reply.NullArray())
 		return
 	}
-	m := j.c.roster().master(j.c.mailbox.clientAddr)
-	j.reply(reply.Array(reply.Text(m.host), reply.Text(strconv.Itoa(m.port))))
+	j.reply(j.c.roster().MasterAddr(j.c.mailbox.clientAddr))
 }
 
 // ofMaster returns the handler for a subcommand whose argument is a master name.
 func ofMaster(answer func(*job) reply.Reply) func(*job) {
 	return func(j *job) {
-		if string(j.arg(2)) != j.c.roster().masterName {
+		if string(j.arg(2)) != j.c.roster().MasterName() {
 			j.fail("ERR No such master with that name")
 			return
 		}
@@ -50,30 +49,5 @@ func ofMaster(answer func(*job) reply.Reply) func(*job) {
 	}
 }
 
-func (j *job) describeMaster() reply.Reply {
-	r := j.c.roster()
-	m := r.master(j.c.mailbox.clientAddr)
-	return texts("name", r.masterName, "ip", m.host, "port", strconv.Itoa(m.port), "runid", m.runID,
-		"flags", "master", "role-reported", "master", "config-epoch", "0", "num-slaves", "0",
-		"num-other-sentinels", strconv.Itoa(len(j.describeSentinels().Elems)), "quorum", "1")
-}
-
-func (j *job) describeSentinels() reply.Reply {
-	r := j.c.roster()
-	list := reply.Array()
-	for _, i := range r.active {
-		if m := &r.all[i]; i != r.self {
-			list.Elems = append(list.Elems, texts("name", m.runID, "ip", m.host, "port", strconv.Itoa(m.finderPort()), "runid", m.runID, "flags", "sentinel"))
-		}
-	}
-	return list
-}
-
-// texts returns a map reply from alternating names and values.
-func texts(words ...string) reply.Reply {
-	r := reply.Map()
-	for _, w := range words {
-		r.Elems = append(r.Elems, reply.Text(w))
-	}
-	return r
-}
+func (j *job) describeMaster() reply.Reply    { return j.c.roster().Master(j.c.mailbox.clientAddr) }
+func (j *job) describeSentinels() reply.Reply { return j.c.roster().Sentinels() }

@@ -52,8 +52,8 @@ func startNames(t *testing.T) (*Server, *model, *toldNames) {
 	return s, m, names
 }
 
-// tracking returns a client of RESP 3 that has turned tracking on.
-func tracking(t *testing.T, s *Server, options ...string) *rawClient {
+// dialTracking returns a client of RESP 3 that has turned tracking on.
+func dialTracking(t *testing.T, s *Server, options ...string) *rawClient {
 	c := dial(t, s.Addr().String())
 	c.do("hello", "3")
 	c.expect("+OK\r\n", append([]string{"client", "tracking", "on"}, options...)...)
@@ -95,7 +95,7 @@ func TestTrackingCommandsAsRedis(t *testing.T) {
 
 func TestWhichKeysAreTracked(t *testing.T) {
 	s, _, names := startNames(t)
-	all, optIn, optOut, prefix := tracking(t, s), tracking(t, s, "optin"), tracking(t, s, "optout"), tracking(t, s, "bcast", "prefix", "b", "prefix", "z")
+	all, optIn, optOut, prefix := dialTracking(t, s), dialTracking(t, s, "optin"), dialTracking(t, s, "optout"), dialTracking(t, s, "bcast", "prefix", "b", "prefix", "z")
 	for c, word := range map[*rawClient]string{all: "", optIn: "yes", optOut: "no"} {
 		c.do("get", "a")
 		c.do("client", "caching", word)
@@ -129,7 +129,7 @@ func TestWhichKeysAreTracked(t *testing.T) {
 func TestNoInvalidationOvertakesAValue(t *testing.T) {
 	for _, options := range [][]string{nil, {"bcast"}} {
 		s, m, names := startNames(t)
-		c, hold := tracking(t, s, options...), make(chan struct{})
+		c, hold := dialTracking(t, s, options...), make(chan struct{})
 		release := sync.OnceFunc(func() { close(hold) })
 		t.Cleanup(release)
 		m.mu.Lock()
@@ -149,7 +149,7 @@ func TestNoInvalidationOvertakesAValue(t *testing.T) {
 // TestATransactionIsTrackedWhenItRuns: a change before EXEC must not use up the invalidation.
 func TestATransactionIsTrackedWhenItRuns(t *testing.T) {
 	s, _, names := startNames(t)
-	c := tracking(t, s)
+	c := dialTracking(t, s)
 	c.do("multi")
 	c.do("get", "k")
 	names.tell(KeyWritten, "k")
@@ -162,7 +162,7 @@ func TestATransactionIsTrackedWhenItRuns(t *testing.T) {
 func TestClientsForgetEverythingIfChangesMayBeMissing(t *testing.T) {
 	const all = invalidate + "_\r\n"
 	s, _, names := startNames(t)
-	c, idle, bcast, large := tracking(t, s), tracking(t, s), tracking(t, s, "bcast"), tracking(t, s)
+	c, idle, bcast, large := dialTracking(t, s), dialTracking(t, s), dialTracking(t, s, "bcast"), dialTracking(t, s)
 	long := strings.Repeat("k", 16<<10)
 	for _, kind := range []ChangeKind{NamesInterrupted, NamesResumed, KeysCleared} {
 		c.do("get", "k")
@@ -200,7 +200,7 @@ func TestRedirectedInvalidations(t *testing.T) {
 	listener := dial(t, s.Addr().String())
 	id := strings.Trim(listener.do("client", "id"), ":\r\n")
 	listener.do("subscribe", "__redis__:invalidate")
-	c := tracking(t, s, "redirect", id)
+	c := dialTracking(t, s, "redirect", id)
 	c.do("mget", "a", "b")
 	names.tell(KeyDeleted, "a")
 	if got, want := listener.reply(), "*3\r\n"+bulkOf("message")+bulkOf("__redis__:invalidate")+array("a"); got != want {
@@ -220,7 +220,7 @@ func TestAnEarlyInvalidationIsNotTheLast(t *testing.T) {
 	s, m, names := startNames(t)
 	listener, hold := dial(t, s.Addr().String()), make(chan struct{})
 	listener.do("hello", "3")
-	c := tracking(t, s, "redirect", strings.Trim(listener.do("client", "id"), ":\r\n"))
+	c := dialTracking(t, s, "redirect", strings.Trim(listener.do("client", "id"), ":\r\n"))
 	m.mu.Lock()
 	m.hold = hold
 	m.mu.Unlock()
@@ -233,24 +233,6 @@ func TestAnEarlyInvalidationIsNotTheLast(t *testing.T) {
 	c.reply()
 	names.tell(KeyWritten, "k", "k")
 	listener.wasTold("k", "k")
-}
-
-func TestTrackedKeysHaveALimit(t *testing.T) {
-	const limit = 10
-	s, _, _ := startNames(t)
-	s.trackers.bytesMax = limit * (trackedKeyBytes + len("k00") + readerBytes)
-	c, cached := tracking(t, s), make(map[string]bool)
-	for i := range 100 {
-		key := fmt.Sprintf("k%02d", i)
-		c.do("get", key)
-		cached[array(key)] = true
-		for r := c.do("ping"); r != "+PONG\r\n"; r = c.reply() {
-			delete(cached, strings.TrimPrefix(r, invalidate))
-		}
-	}
-	if len(cached) != limit {
-		t.Errorf("the client has %d keys, want %d", len(cached), limit)
-	}
 }
 
 func TestNotifications(t *testing.T) {

@@ -7,25 +7,25 @@ func clientMutants() []*mutant {
 		{
 			name:    "moved-in-a-circle",
 			breaks:  "no command is redirected twice, whatever the nodes believe",
-			changes: in("resp/roster.go", "gaveAway := home == r.self && keptFor != home", "gaveAway := home == r.self"),
-			killers: by(resp, "TestNoCommandGoesInACircle"),
+			changes: in("resp/internal/finder/roster.go", "gaveAway := home == r.self && keptFor != home", "gaveAway := home == r.self"),
+			killers: by("./resp/internal/finder", "TestNoCommandGoesInACircle"),
 		},
 		{
 			name:    "old-maps-stay",
 			breaks:  "a cluster client learns that a node has come back",
-			changes: in("resp/roster.go", "(gaveAway || returned)", "(gaveAway || returned && false)"),
-			killers: by(resp, "TestOldMapsGetMoved"),
+			changes: in("resp/internal/finder/roster.go", "(gaveAway || returned)", "(gaveAway || returned && false)"),
+			killers: by("./resp/internal/finder", "TestOldMapsGetMoved"),
 		},
 		{
 			name:    "cut-off-node-keeps-clients",
 			breaks:  "a partitioned node redirects its clients to the others",
-			changes: in("resp/finder.go", "cutOff := len(all) > 2 && f.peers.Alone()", "cutOff := false"),
-			killers: by(resp, "TestWhoTakesClients"),
+			changes: in("resp/internal/finder/finder.go", "cutOff := len(all) > 2 && f.peers.Alone()", "cutOff := false"),
+			killers: by("./resp/internal/finder", "TestWhoTakesClients"),
 		},
 		{
 			name:    "invalidation-overtakes-value",
 			breaks:  "an invalidation never overtakes the value that it invalidates",
-			changes: in("resp/tracking.go", "if notes || writes || reads && t.bcast {", "if writes {"),
+			changes: in("resp/tracking.go", "if notes || writes || reads && t.Broadcast {", "if writes {"),
 			killers: by(resp, "TestNoInvalidationOvertakesAValue"),
 		},
 		{

@@ -48,7 +48,7 @@ func userMutants() []*mutant {
 		{
 			name:    "invalidations-tell-all",
 			breaks:  "a client that tracks prefixes is notified only of keys that it may read",
-			changes: in("resp/trackers.go", "t.own.login.sees(db, []byte(key))", "true"),
+			changes: in("resp/internal/tracking/table.go", "t.own.Sees(db, []byte(key))", "true"),
 			killers: by("./resp", "TestOnlyReadableKeysAreTold"),
 		},
 		{

@@ -1,4 +1,4 @@
-package resp
+package finder
 
 import (
 	"cmp"
@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Peers provides the liveness of nodes to the finder port.
+// Peers provides the liveness of nodes. It is the same as resp.Peers.
 type Peers interface {
 	// Self is this node.
 	Self() raft.NodeID
@@ -30,18 +30,24 @@ type Peers interface {
 }
 
 const (
-	// finderPeriod is how often the finder checks the peers.
-	finderPeriod = 50 * time.Millisecond
+	// checkPeriod is how often the finder checks the peers.
+	checkPeriod = 50 * time.Millisecond
 	// returnAfter is how long a node must be up after a failure before clients are sent to it again.
 	returnAfter = 10 * time.Second
 )
 
-// finder keeps the roster of the finder port up to date.
-type finder struct {
-	peers   Peers
-	backend Backend
-	hub     *pubsub.Hub
-	roster  atomic.Pointer[roster]
+// Subscriber is a pubsub.Subscriber that may get Sentinel's events.
+type Subscriber interface {
+	// ClientAddr returns the client's IP address. The address is invalid unless the client is at the finder port.
+	ClientAddr() netip.Addr
+}
+
+// Finder keeps a roster up to date. It is safe for concurrent use.
+type Finder struct {
+	peers     Peers
+	newestMap func() *shardmap.Map
+	hub       *pubsub.Hub
+	roster    atomic.Pointer[Roster]
 
 	// mu guards the following fields and serializes updates of roster.
 	mu sync.Mutex
@@ -61,26 +67,34 @@ type presence struct {
 	lost time.Time
 }
 
-// follow updates the roster until closed.
-func (f *finder) follow(closed <-chan struct{}) {
-	ticker := tick.New(finderPeriod)
+// New returns a finder that publishes Sentinel's events on hub. It has no roster before the first Update.
+func New(peers Peers, newestMap func() *shardmap.Map, hub *pubsub.Hub) *Finder {
+	return &Finder{peers: peers, newestMap: newestMap, hub: hub}
+}
+
+// Roster returns the current roster. It is nil until Update has found this node in a shard map.
+func (f *Finder) Roster() *Roster { return f.roster.Load() }
+
+// Follow updates the roster until closed.
+func (f *Finder) Follow(closed <-chan struct{}) {
+	ticker := tick.New(checkPeriod)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ticker.C:
 			ticker.Again()
-			f.update(time.Now())
+			f.Update(time.Now())
 		case <-closed:
 			return
 		}
 	}
 }
 
-// update makes a new roster if anything has changed, and tells Sentinel clients.
-func (f *finder) update(now time.Time) {
+// Update makes a new roster if anything has changed, and tells Sentinel clients.
+func (f *Finder) Update(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if m := f.backend.Map(); m != f.m {
+	if m := f.newestMap(); m != f.m {
 		f.m = m
 		f.listed = listNodes(m)
 	} else if f.allSteady && f.allServe() {
@@ -111,13 +125,13 @@ func (f *finder) update(now time.Time) {
 }
 
 // allServe reports whether every listed node is serving and this node is not isolated.
-func (f *finder) allServe() bool {
+func (f *Finder) allServe() bool {
 	fails := func(n listedNode) bool { return !f.peers.Serves(n.id) }
 	return !slices.ContainsFunc(f.listed, fails) && (len(f.listed) <= 2 || !f.peers.Alone())
 }
 
 // since returns when a node began to accept clients, or zero if it accepts none. r may be nil.
-func (r *roster) since(id raft.NodeID) time.Time {
+func (r *Roster) since(id raft.NodeID) time.Time {
 	if r != nil {
 		byID := func(m listedNode, id raft.NodeID) int { return cmp.Compare(m.id, id) }
 		if i, found := slices.BinarySearchFunc(r.all, id, byID); found {
@@ -135,7 +149,7 @@ func listNodes(m *shardmap.Map) (all []listedNode) {
 	for _, n := range m.Nodes {
 		host, text, _ := net.SplitHostPort(n.RespAddr)
 		if port, err := strconv.Atoi(text); err == nil && n.State != shardmap.NodeRemoved {
-			all = append(all, listedNode{id: n.ID, runID: runID(m.ClusterID, uint64(n.ID)), host: host, port: port})
+			all = append(all, listedNode{id: n.ID, runID: RunID(m.ClusterID, uint64(n.ID)), host: host, port: port})
 		}
 	}
 	slices.SortFunc(all, func(a, b listedNode) int { return cmp.Compare(a.id, b.id) })
@@ -143,7 +157,7 @@ func listNodes(m *shardmap.Map) (all []listedNode) {
 }
 
 // choose returns the nodes that take clients, at least one.
-func (f *finder) choose(all []listedNode, self int, now time.Time) []int {
+func (f *Finder) choose(all []listedNode, self int, now time.Time) []int {
 	// A node that has lost contact with several others cannot serve. It is more likely to be partitioned than to be the
 	// only survivor.
 	cutOff := len(all) > 2 && f.peers.Alone()
@@ -182,7 +196,7 @@ func (f *finder) choose(all []listedNode, self int, now time.Time) []int {
 // switchMasters sends +switch-master to the subscribers whose master has changed. Losing a machine does not close its
 // connections, so without this event clients would wait for their timeouts. If the old master is down, +sdown is sent
 // first, as in Redis. node-redis receives only +sdown, because it subscribes to switch-master without the plus sign.
-func (f *finder) switchMasters(before, now *roster) {
+func (f *Finder) switchMasters(before, now *Roster) {
 	f.publish("+sdown", func(client netip.Addr) string {
 		old := before.master(client)
 		if !now.since(old.id).IsZero() {
@@ -200,10 +214,10 @@ func (f *finder) switchMasters(before, now *roster) {
 }
 
 // publish sends each subscriber of the finder port the message for its address, unless that is "".
-func (f *finder) publish(name string, messageFor func(client netip.Addr) string) {
+func (f *Finder) publish(name string, messageFor func(client netip.Addr) string) {
 	message := func(who pubsub.Subscriber) string {
-		if s, is := who.(*subscriber); is && s.clientAddr.IsValid() {
-			return messageFor(s.clientAddr)
+		if s, is := who.(Subscriber); is && s.ClientAddr().IsValid() {
+			return messageFor(s.ClientAddr())
 		}
 		return ""
 	}
@@ -220,8 +234,8 @@ func (f *finder) publish(name string, messageFor func(client netip.Addr) string)
 	}
 }
 
-// runID returns a node's ID as 40 hex digits, as in Redis.
-func runID(cluster string, node uint64) string {
+// RunID returns a node's ID as 40 hex digits, as in Redis.
+func RunID(cluster string, node uint64) string {
 	digits := strings.ReplaceAll(cluster, "-", "")
 	return fmt.Sprintf("%024.24s%016x", digits, node)
 }

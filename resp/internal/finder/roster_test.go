@@ -1,4 +1,4 @@
-package resp
+package finder
 
 import (
 	"net/netip"
@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// rosterOf is that of one of n nodes. active has a bit for each node that takes clients.
-func rosterOf(n, self, active int, since time.Time) *roster {
+// rosterOf returns the roster of node self in a cluster of n nodes. active has a bit for each node that takes clients.
+func rosterOf(n, self, active int, since time.Time) *Roster {
 	all := make([]listedNode, n)
 	for i := range all {
 		all[i].id, all[i].port = raft.NodeID(i+1), i
@@ -20,7 +20,7 @@ func rosterOf(n, self, active int, since time.Time) *roster {
 	return newRoster(all, self)
 }
 
-// someSlots has a slot of each part.
+// someSlots returns one slot from each part of each node's home range.
 func someSlots(n int) (some []int) {
 	for part := range n * n {
 		some = append(some, (2*part+1)*slots/(2*n*n))
@@ -28,7 +28,7 @@ func someSlots(n int) (some []int) {
 	return some
 }
 
-// TestNoCommandGoesInACircle, whatever each of the nodes believes.
+// TestNoCommandGoesInACircle checks that no command is redirected twice, even if the nodes have different rosters.
 func TestNoCommandGoesInACircle(t *testing.T) {
 	const n = 4
 	now := time.Now()
@@ -44,14 +44,15 @@ func TestNoCommandGoesInACircle(t *testing.T) {
 		for from := range n {
 			for to := range n {
 				if redirects[from][to] && redirects[to] != [n]bool{} {
-					t.Errorf("slot %d may go from node %d to node %d, and on: %v", slot, from, to, redirects[to])
+					t.Errorf("slot %d may go from node %d to node %d, which redirects it again: %v", slot, from, to, redirects[to])
 				}
 			}
 		}
 	}
 }
 
-// TestOldMapsGetMoved: a client with the current map never gets MOVED. One with the map from before a node was lost or came back does.
+// TestOldMapsGetMoved checks that a client gets MOVED if its slot map is from before a node failed or came back, and
+// never if its map is current.
 func TestOldMapsGetMoved(t *testing.T) {
 	now := time.Now()
 	for n := 3; n <= 6; n++ {
@@ -89,15 +90,15 @@ func TestSlotsAndShardsAreShared(t *testing.T) {
 			}
 			next = s.last + 1
 		}
-		var told [shards]int
+		var reported [shards]int
 		for self := range n {
-			for from, to := rosterOf(n, self, active, time.Now()).share(shards); from < to; from++ {
-				told[from]++
+			for from, to := rosterOf(n, self, active, time.Now()).Share(shards); from < to; from++ {
+				reported[from]++
 			}
 		}
-		for shard, times := range told {
+		for shard, times := range reported {
 			if times != 1 || next != slots {
-				t.Fatalf("active %b: %d slots, and %d nodes tell of shard %d", active, next, times, shard)
+				t.Fatalf("active %b: %d slots, and %d nodes report shard %d", active, next, times, shard)
 			}
 		}
 	}
@@ -109,7 +110,8 @@ func TestMastersSpreadAndStay(t *testing.T) {
 	for i := range 900 {
 		client := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
 		old, next := before.master(client).port, after.master(client).port
-		if clients[old]++; next == 1 || old != 1 && next != old {
+		clients[old]++
+		if next == 1 || old != 1 && next != old {
 			t.Fatalf("%s goes from node %d to node %d", client, old, next)
 		}
 	}

@@ -1,4 +1,4 @@
-package resp
+package finder
 
 import (
 	"bytes"
@@ -7,12 +7,13 @@ import (
 	"time"
 )
 
-// TestRedirectLoops: only a connection that repeats one command often and for some time is spared MOVED.
+// TestRedirectLoops checks that a connection stops getting MOVED only if it repeats one command many times and for some
+// time.
 func TestRedirectLoops(t *testing.T) {
-	var conns [4]redirected
+	var conns [4]Redirects
 	began := time.Now()
 	stuck := func(conn uint64, command string, after time.Duration) bool {
-		return conns[conn].stuck(bytes.Fields([]byte(command)), began.Add(after))
+		return conns[conn].Stuck(bytes.Fields([]byte(command)), began.Add(after))
 	}
 	for i := range 10 * loopRepeats {
 		if stuck(1, fmt.Sprint("set k ", i), time.Duration(i)*loopTime) || stuck(2, "incr k", 0) {

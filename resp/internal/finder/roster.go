@@ -1,4 +1,4 @@
-package resp
+package finder
 
 import (
 	"encoding/binary"
@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// FinderOffset is added to a node's Redis port number to get its finder port number.
-const FinderOffset = 2
+// PortOffset is added to a node's Redis port number to get its finder port number.
+const PortOffset = 2
 
 // listedNode is a node as it is advertised to clients.
 type listedNode struct {
@@ -28,14 +28,14 @@ type listedNode struct {
 }
 
 func (m *listedNode) takesClients() bool { return !m.since.IsZero() }
-func (m *listedNode) finderPort() int    { return m.port + FinderOffset }
+func (m *listedNode) finderPort() int    { return m.port + PortOffset }
 
 // finderAddr returns the address of the finder port. As in Redis, an IPv6 address has no brackets.
 func (m *listedNode) finderAddr() string { return m.host + ":" + strconv.Itoa(m.finderPort()) }
 
-// roster is an immutable list of the nodes to which clients are sent. Any node can run any command, so it does no harm
+// Roster is an immutable list of the nodes to which clients are sent. Any node can run any command, so it does no harm
 // if nodes have different rosters.
-type roster struct {
+type Roster struct {
 	// all lists the nodes, sorted by ID.
 	all []listedNode
 	// active holds the indexes of the nodes that accept clients. It is never empty.
@@ -47,8 +47,8 @@ type roster struct {
 	masterName string
 }
 
-func newRoster(all []listedNode, self int) *roster {
-	r := &roster{all: all, self: self}
+func newRoster(all []listedNode, self int) *Roster {
+	r := &Roster{all: all, self: self}
 	for i := range all {
 		if all[i].takesClients() {
 			r.active = append(r.active, i)
@@ -59,7 +59,7 @@ func newRoster(all []listedNode, self int) *roster {
 
 // master chooses the node for a Sentinel client by rendezvous hashing of the client's address. So all nodes choose the
 // same master, and only the clients of a failed node move.
-func (r *roster) master(client netip.Addr) *listedNode {
+func (r *Roster) master(client netip.Addr) *listedNode {
 	var best *listedNode
 	highest := uint64(0)
 	for _, i := range r.active {
@@ -70,14 +70,14 @@ func (r *roster) master(client netip.Addr) *listedNode {
 	return best
 }
 
-// share returns this node's range when a number of items, such as shards, is divided among the active nodes. It is for
+// Share returns this node's range when a number of items, such as shards, is divided among the active nodes. It is for
 // clients that add up the replies of all nodes.
-func (r *roster) share(things int) (from, to int) {
+func (r *Roster) Share(items int) (from, to int) {
 	i := slices.Index(r.active, r.self)
 	if i < 0 {
 		return 0, 0
 	}
-	return i * things / len(r.active), (i + 1) * things / len(r.active)
+	return i * items / len(r.active), (i + 1) * items / len(r.active)
 }
 
 // Hash slots are unrelated to shards and only spread clients evenly. With n nodes, each node is the "home" of 1/n of
@@ -89,16 +89,16 @@ func (r *roster) share(things int) (from, to int) {
 // redirects cannot form a cycle, even if the rosters differ.
 const slots = hashslot.Count
 
-// place returns a slot's home node and the node with which the slot's part is associated.
-func (r *roster) place(slot int) (home, keptFor int) {
+// locate returns a slot's home node and the node with which the slot's part is associated.
+func (r *Roster) locate(slot int) (home, keptFor int) {
 	n := len(r.all)
 	part := slot * n * n / slots
 	return part / n, part % n
 }
 
 // owner is the node to which clients are told to send a slot's commands.
-func (r *roster) owner(slot int) int {
-	home, keptFor := r.place(slot)
+func (r *Roster) owner(slot int) int {
+	home, keptFor := r.locate(slot)
 	i := slices.Index(r.active, home)
 	switch {
 	case i < 0:
@@ -109,9 +109,26 @@ func (r *roster) owner(slot int) int {
 	return home
 }
 
-// moved returns the node to which a command is redirected, nil if this one runs it. connected is when its connection began.
-func (r *roster) moved(slot int, connected time.Time) *listedNode {
-	home, keptFor := r.place(slot)
+// Owns reports whether clients are told to send a slot's commands to this node.
+func (r *Roster) Owns(slot int) bool { return r.owner(slot) == r.self }
+
+// SameOwner reports whether two rosters assign a slot to the same node.
+func (r *Roster) SameOwner(other *Roster, slot int) bool {
+	return r.all[r.owner(slot)].id == other.all[other.owner(slot)].id
+}
+
+// MovedTo returns the address to which a command is redirected, or "" if this node runs it. connected is when the
+// command's connection began.
+func (r *Roster) MovedTo(slot int, connected time.Time) string {
+	if to := r.moved(slot, connected); to != nil {
+		return to.finderAddr()
+	}
+	return ""
+}
+
+// moved is like MovedTo, but returns the node or nil.
+func (r *Roster) moved(slot int, connected time.Time) *listedNode {
+	home, keptFor := r.locate(slot)
 	owner := r.owner(slot)
 	gaveAway := home == r.self && keptFor != home
 	returned := home == keptFor && owner == home && connected.Before(r.all[home].since)
@@ -128,10 +145,10 @@ const (
 	loopTime    = 250 * time.Millisecond
 )
 
-// redirected tracks the last command that got MOVED, to detect clients that cannot follow the redirect. phpredis 5
+// Redirects tracks the last command that got MOVED, to detect clients that cannot follow the redirect. phpredis 5
 // never reconnects to a node that has once refused a connection. It retries at another node without limit, so it would
 // hang once the first node is back.
-type redirected struct {
+type Redirects struct {
 	// command is a hash of the command's arguments.
 	command uint64
 	repeats int
@@ -139,8 +156,8 @@ type redirected struct {
 	loops   bool
 }
 
-// stuck counts a command that would get MOVED. Once it returns true, the connection gets no more MOVED.
-func (r *redirected) stuck(args [][]byte, now time.Time) bool {
+// Stuck counts a command that would get MOVED. Once it returns true, the connection gets no more MOVED.
+func (r *Redirects) Stuck(args [][]byte, now time.Time) bool {
 	if r.loops {
 		return true
 	}
@@ -149,7 +166,7 @@ func (r *redirected) stuck(args [][]byte, now time.Time) bool {
 		command = command*31 + xxhash.Sum64(arg)
 	}
 	if r.repeats == 0 || r.command != command {
-		*r = redirected{command: command, since: now}
+		*r = Redirects{command: command, since: now}
 	}
 	r.repeats++
 	r.loops = r.repeats >= loopRepeats && now.Sub(r.since) >= loopTime
@@ -159,7 +176,7 @@ func (r *redirected) stuck(args [][]byte, now time.Time) bool {
 // slotRange is the slots from first through last, and their owner.
 type slotRange struct{ first, last, owner int }
 
-func (r *roster) ranges() (ranges []slotRange) {
+func (r *Roster) ranges() (ranges []slotRange) {
 	for slot := range slots {
 		if owner, n := r.owner(slot), len(ranges); n > 0 && ranges[n-1].owner == owner {
 			ranges[n-1].last = slot

@@ -1,0 +1,80 @@
+package finder
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
+	"github.com/flotilla-kv/flotilla/raft"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// threeNodes is a cluster of three nodes, as node 1 sees it.
+type threeNodes struct {
+	// silent[id] is true if the node with that ID does not respond.
+	silent [4]atomic.Bool
+}
+
+func (c *threeNodes) Map() *shardmap.Map {
+	m := new(shardmap.Map)
+	for id := raft.NodeID(1); id <= 3; id++ {
+		m.Nodes = append(m.Nodes, shardmap.Node{ID: id, RespAddr: fmt.Sprintf("n%d:7002", id)})
+	}
+	return m
+}
+
+func (c *threeNodes) Self() raft.NodeID          { return 1 }
+func (c *threeNodes) Serves(id raft.NodeID) bool { return !c.silent[id].Load() }
+func (c *threeNodes) Alone() bool                { return c.silent[2].Load() && c.silent[3].Load() }
+
+// TestTheFirstNodeTakesClients starts with a node that is alone in the map. It then learns about other nodes before it
+// hears from them. That must not count as an outage.
+func TestTheFirstNodeTakesClients(t *testing.T) {
+	nodes := new(threeNodes)
+	f := New(nodes, nodes.Map, nil)
+	all := listNodes(nodes.Map())
+	now := time.Now()
+	nodes.silent[2].Store(true)
+	nodes.silent[3].Store(true)
+	f.choose(all[:1], 0, now)
+	f.choose(all, 0, now)
+	nodes.silent[2].Store(false)
+	nodes.silent[3].Store(false)
+	if got := f.choose(all, 0, now); len(got) != 3 {
+		t.Errorf("nodes %v take clients, want all", got)
+	}
+}
+
+func TestWhoTakesClients(t *testing.T) {
+	nodes := new(threeNodes)
+	f := New(nodes, nodes.Map, pubsub.New(pubsub.Options{}))
+	began := time.Now()
+	for _, step := range []struct {
+		second int
+		silent string
+		want   []int
+		why    string
+	}{
+		{0, "3", []int{0, 1}, "one has not started"},
+		{1, "", []int{0, 1, 2}, "a new node takes clients at once"},
+		{2, "2", []int{0, 2}, "one is lost"},
+		{3, "", []int{0, 2}, "it may be lost again"},
+		{12, "", []int{0, 1, 2}, "it has been back for ten seconds"},
+		{13, "23", []int{1, 2}, "this node is cut off"},
+		{14, "", []int{1, 2}, "it may be cut off again"},
+		{15, "13", []int{1}, "it stops, and another is lost"},
+		{16, "2", []int{0, 2}, "nodes that have just come back are better than none"},
+	} {
+		for id := range nodes.silent {
+			nodes.silent[id].Store(strings.Contains(step.silent, fmt.Sprint(id)))
+		}
+		f.Update(began.Add(time.Duration(step.second) * time.Second))
+		if got := f.Roster().active; !slices.Equal(got, step.want) {
+			t.Errorf("%s: nodes %v take clients, want %v", step.why, got, step.want)
+		}
+	}
+}
