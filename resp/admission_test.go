@@ -23,7 +23,8 @@ import (
 // crowdedBytes is the memory of a crowded node.
 const crowdedBytes = 16 << 20
 
-// crowded is a server with the gate of a small node, in virtual time. Its heap is what its connections hold.
+// crowded is a server with the admission gate of a small node, in virtual time. The gate takes the memory that the
+// connections hold for the heap size.
 type crowded struct {
 	*model
 	t      *testing.T
@@ -32,15 +33,15 @@ type crowded struct {
 	pool   atomic.Pointer[pool]
 	// oldLeader makes the backend ignore Request.ReplyBytes.
 	oldLeader atomic.Bool
-	// delivered counts the bytes of all answers.
+	// delivered counts the bytes of all responses.
 	delivered atomic.Int64
 	// lastOwner is the tag of the latest request.
 	lastOwner atomic.Uint64
-	// writeNeed is the size that the backend expects for the answer to any write.
+	// writeNeed is the size that the backend expects for the response to any write.
 	writeNeed atomic.Uint64
 }
 
-// runCrowded runs a test, and checks that all memory is given back afterwards.
+// runCrowded runs a test, and checks that all memory is released afterwards.
 func runCrowded(t *testing.T, test func(*testing.T, *crowded)) {
 	loopback.Virtual(t, func(t *testing.T) {
 		n := &crowded{model: newModel(16, 32), t: t}
@@ -91,7 +92,7 @@ func (n *crowded) Submit(req *flotillav1.Request, done func(*flotillav1.Response
 
 func (n *crowded) dial() *rawClient { return dial(n.t, n.server.Addr().String()) }
 
-// fill promises all free memory to somebody else, until the returned function is called.
+// fill promises all free memory to another owner, until the returned function is called.
 func (n *crowded) fill() (free func()) {
 	other := n.gate.Connect(admit.GRPC, "other", nil)
 	defer other.Close()
@@ -103,7 +104,7 @@ func (n *crowded) fill() (free func()) {
 	return promise.End
 }
 
-// holdAnswers delays the answers of the backend until the returned function is called.
+// holdAnswers delays the backend's responses until the returned function is called.
 func (n *crowded) holdAnswers() (release func()) {
 	hold := make(chan struct{})
 	n.mu.Lock()
@@ -112,7 +113,7 @@ func (n *crowded) holdAnswers() (release func()) {
 	return func() { close(hold) }
 }
 
-// expectWaiters lets a second pass, and checks how many wait at the gate then.
+// expectWaiters sleeps for a second, and then checks how many requests wait at the gate.
 func (n *crowded) expectWaiters(want int) {
 	n.t.Helper()
 	time.Sleep(time.Second)
@@ -223,7 +224,7 @@ func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 		}
 		n.expectWaiters(len(clients))
 		if bytes := n.delivered.Load(); bytes > admit.Small {
-			t.Errorf("%d bytes were brought in", bytes)
+			t.Errorf("%d bytes of responses were fetched", bytes)
 		}
 		free()
 		for _, c := range clients {
@@ -360,7 +361,8 @@ func TestALargeWriteRunsAfterItsClientHasGone(t *testing.T) {
 		free, c := n.fill(), n.dial()
 		c.send(array("SET", "k", "v") + array("SET", "k", kib(100)))
 		n.expectWaiters(1)
-		n.gate.ByTag(admit.Tag(n.lastOwner.Load())).Close() // A reset of the connection does this.
+		// Close the owner, as a reset of the connection would.
+		n.gate.ByTag(admit.Tag(n.lastOwner.Load())).Close()
 		n.expectWaiters(1)
 		free()
 		time.Sleep(time.Second)
@@ -427,7 +429,8 @@ func TestUsageNamesTheClient(t *testing.T) {
 	})
 }
 
-// mixedPipeline returns random reads and writes of values of all sizes on the keys of one client, and their replies.
+// mixedPipeline returns random reads and writes of one client's keys, with values of all sizes. It also returns the
+// expected replies.
 func mixedPipeline(random *rand.Rand, client int) (commands, replies string) {
 	var in, out strings.Builder
 	stored := make(map[string]string)
@@ -457,8 +460,8 @@ func mixedPipeline(random *rand.Rand, client int) (commands, replies string) {
 	return in.String(), out.String()
 }
 
-// TestPipelinesWhileMemoryComesAndGoes lets another port ask for all memory again and again. It gets that only if
-// the connections hold no promise while they wait.
+// TestPipelinesWhileMemoryComesAndGoes lets another port ask for all memory again and again. The port gets the memory
+// only if the connections hold no promise while they wait.
 func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 	seed := rand.Uint64()
 	t.Log("seed", seed)

@@ -10,7 +10,8 @@ func TestAnswersStayUntilTheirRepliesAreWritten(t *testing.T) {
 	clear(borrowed)
 	r.recycle(nil)
 	r.keep([]byte("next"))
-	if r.keep(make([]byte, answersKept)); string(kept) != "first" || cap(r.answers) > answersKept {
+	r.keep(make([]byte, answersKept))
+	if string(kept) != "first" || cap(r.answers) > answersKept {
 		t.Errorf("the answer has become %q, and the connection keeps %d bytes", kept, cap(r.answers))
 	}
 }

@@ -20,12 +20,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// flakyCluster is the model behind the product's own client: two nodes that
-// answer in any order, and as a test says.
+// flakyCluster puts the model behind the real client. It has two nodes, which respond in any order.
 type flakyCluster struct {
 	*model
 	shardMap *shardmap.Map
-	answer   func(*flotillav1.Request) *flotillav1.Response // nil: none, ever
+	// answer returns the response to a request, or nil if the request never gets one.
+	answer func(*flotillav1.Request) *flotillav1.Response
 }
 
 func newFlakyCluster(m *model, answer func(*flotillav1.Request) *flotillav1.Response) *flakyCluster {
@@ -46,14 +46,15 @@ func (c *flakyCluster) Current() *shardmap.Map   { return c.shardMap }
 func (c *flakyCluster) Changed() <-chan struct{} { return nil }
 func (c *flakyCluster) Refresh(uint64)           {}
 
-// Dial is a connection to one of the nodes.
+// Dial connects to one of the nodes.
 func (c *flakyCluster) Dial(_ context.Context, _ client.Target, deliver func([]*flotillav1.Response, error)) (client.Conn, error) {
 	return &flakyConn{cluster: c, deliver: deliver}, nil
 }
 
 type flakyConn struct {
 	cluster *flakyCluster
-	mu      sync.Mutex // held while deliver runs
+	// mu is held while deliver runs.
+	mu      sync.Mutex
 	closed  bool
 	deliver func([]*flotillav1.Response, error)
 }
@@ -83,7 +84,7 @@ func (k *flakyConn) Close() error {
 	return nil
 }
 
-// clientBackend is the client as the server's backend.
+// clientBackend adapts a client to the Backend interface.
 type clientBackend struct {
 	*client.Client
 	info func() Info
@@ -92,7 +93,7 @@ type clientBackend struct {
 func (b clientBackend) Info() Info    { return b.info() }
 func (b clientBackend) NewLane() Lane { return b.Client.NewLane() }
 
-// startClient serves the product's client over a model.
+// startClient starts a server whose backend is a real client of the model.
 func startClient(t testing.TB, m *model, answer func(*flotillav1.Request) *flotillav1.Response, change func(*Options)) *Server {
 	t.Helper()
 	cluster := newFlakyCluster(m, answer)
@@ -106,9 +107,8 @@ func startClient(t testing.TB, m *model, answer func(*flotillav1.Request) *floti
 
 func busy() *flotillav1.Response { return &flotillav1.Response{Code: flotillav1.Code_BUSY} }
 
-// TestOrderThroughRetries pipelines through the real client while a tenth of
-// all requests is refused and retried later: no command may overtake one of
-// its shard, and none may take effect twice.
+// TestOrderThroughRetries sends a pipeline through the real client, while a tenth of all requests are refused and
+// retried later. No command may overtake an earlier one on its shard, and none may take effect twice.
 func TestOrderThroughRetries(t *testing.T) {
 	m := newModel(8, 4)
 	t.Cleanup(m.close)
@@ -141,9 +141,8 @@ func TestOrderThroughRetries(t *testing.T) {
 	}
 }
 
-// TestClientErrors asks through the client in a cluster that is always busy,
-// and in one that never answers. A command without effect must get an error that
-// says so; a write of which that is not known must not.
+// TestClientErrors sends commands through the client to a cluster that is always busy, and to one that never responds.
+// A command without effect must get an error that says so. A write with an unknown outcome must not.
 func TestClientErrors(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		m := newModel(8, 4)
@@ -163,7 +162,7 @@ func TestClientErrors(t *testing.T) {
 				t.Errorf("%q of a busy cluster: %q", args, got)
 			}
 		}
-		// A write may just be on its way when its time is up.
+		// An attempt of the write may be in flight when it times out.
 		if got := d.do("INCR", "n"); !again(got) && !unknown(got) {
 			t.Errorf("INCR of a busy cluster: %q", got)
 		}
@@ -177,16 +176,16 @@ func TestClientErrors(t *testing.T) {
 	})
 }
 
-// lateWrites is a cluster that may keep writes back, unanswered, and applies
-// them long after their callers were told that the outcome is unknown, unless
-// their numbers have been closed.
+// lateWrites is a cluster that can hold writes back without a response. It applies them long after their callers have
+// timed out, unless their numbers have been closed.
 type lateWrites struct {
 	model *model
 
-	mu     sync.Mutex
-	keep   bool
-	kept   []*flotillav1.Request
-	closed map[uint64]bool // by number: the tests have one shard and session
+	mu   sync.Mutex
+	keep bool
+	kept []*flotillav1.Request
+	// closed holds the closed sequence numbers. The tests have only one shard and one session.
+	closed map[uint64]bool
 }
 
 func (l *lateWrites) answer(req *flotillav1.Request) *flotillav1.Response {
@@ -224,12 +223,14 @@ func (l *lateWrites) apply(t *testing.T) {
 	l.kept = nil
 }
 
-// TestALateWriteOvertakesNothing gives writes up as unknown, lets later
-// commands of their connection and shard go on, and then applies the writes.
+// TestALateWriteOvertakesNothing lets a write time out, runs later commands on the same connection and shard, and then
+// tries to apply the write.
 func TestALateWriteOvertakesNothing(t *testing.T) {
 	for _, test := range []struct {
-		name          string
-		behind, after [2]string // commands, as lines, and their replies
+		name string
+		// behind and after hold inline commands and their expected replies. They run before and after the late write is
+		// applied.
+		behind, after [2]string
 	}{
 		{"write", [2]string{"SET k new\r\nGET k", "+OK\r\n$3\r\nnew\r\n"}, [2]string{"GET k", "$3\r\nnew\r\n"}},
 		{"read", [2]string{"GET k", "$-1\r\n"}, [2]string{"GET k", "$-1\r\n"}},
@@ -255,7 +256,7 @@ func TestALateWriteOvertakesNothing(t *testing.T) {
 	}
 }
 
-// exchange sends lines of commands at once and compares their replies.
+// exchange sends the inline commands in want[0] at once, and compares their replies with want[1].
 func (c *rawClient) exchange(want [2]string) {
 	c.t.Helper()
 	c.send(want[0] + "\r\n")

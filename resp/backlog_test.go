@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// sendAll writes for as long as it takes, and reads nothing.
+// sendAll writes all commands without reading any reply.
 func (c *rawClient) sendAll(commands string) {
 	c.t.Helper()
 	c.nc.SetDeadline(time.Now().Add(testDeadline))
@@ -22,8 +22,8 @@ func (c *rawClient) sendAll(commands string) {
 	}
 }
 
-// TestAllIsSentBeforeReading is a pipeline whose replies fill every buffer before the first
-// is read. It is executed meanwhile, and each reply is there in the end.
+// TestAllIsSentBeforeReading sends a pipeline whose replies fill every buffer before the first one is read. The
+// commands must run meanwhile, and no reply may be lost.
 func TestAllIsSentBeforeReading(t *testing.T) {
 	const bytes = 500
 	n := size.Of(t, 50_000, 200_000)
@@ -34,7 +34,8 @@ func TestAllIsSentBeforeReading(t *testing.T) {
 	for range n / 1000 {
 		c.sendAll(piece)
 	}
-	other, last := dial(t, s.Addr().String()), fmt.Sprintf("$%d\r\n%d\r\n", len(strconv.Itoa(n)), n)
+	other := dial(t, s.Addr().String())
+	last := fmt.Sprintf("$%d\r\n%d\r\n", len(strconv.Itoa(n)), n)
 	wait.For(t, "all is executed", func() bool { return other.do("GET", "n") == last })
 	for i := range n {
 		for _, want := range []string{fmt.Sprintf(":%d\r\n", i+1), fmt.Sprintf("$%d\r\n%s\r\n", bytes, echo)} {
@@ -45,9 +46,8 @@ func TestAllIsSentBeforeReading(t *testing.T) {
 	}
 }
 
-// TestRepliesWithoutRoom sends more than the server keeps replies for, and reads then. Each
-// command gets a reply; the last ones say that they were not executed, and the
-// connection goes on.
+// TestRepliesWithoutRoom sends more commands than the server keeps replies for, and only then reads. Each command must
+// get a reply. The last ones are refused, and the connection stays open.
 func TestRepliesWithoutRoom(t *testing.T) {
 	const size, n = 10_000, 12_000
 	s, m := startModel(t, 8, func(o *Options) { o.HeldBytesMax = 4 << 20 })
@@ -58,10 +58,11 @@ func TestRepliesWithoutRoom(t *testing.T) {
 	pipe.stallTime = 20 * time.Millisecond
 	pipe.mu.Unlock()
 	c.sendAll(strings.Repeat(array("GET", "k"), n) + array("MULTI") + array("SET", "k", "lost") + array("EXEC"))
-	// All of them: the server carries out commands again as soon as the client has read.
+	// Wait for all commands, because the server accepts commands again as soon as the client reads.
 	wait.For(t, "all commands are executed or refused", func() bool {
 		m.mu.Lock()
-		ops := m.ops - 1 // without the SET above
+		// The SET above does not count.
+		ops := m.ops - 1
 		m.mu.Unlock()
 		pipe.mu.Lock()
 		defer pipe.mu.Unlock()
@@ -89,30 +90,32 @@ func TestRepliesWithoutRoom(t *testing.T) {
 	}
 }
 
-// TestAMultiThatWasRefused: what comes behind it up to EXEC is not executed, also if the
-// client has taken its replies meanwhile.
+// TestAMultiThatWasRefused checks that the commands between a refused MULTI and its EXEC do not run, even if the client
+// has read its replies meanwhile.
 func TestAMultiThatWasRefused(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	client := dial(t, s.Addr().String())
 	client.expect("$-1\r\n", "GET", "k")
-	c := s.conns.all()[0] // its reader waits for input
+	// The test may use the connection, because its reader is waiting for input.
+	c := s.conns.all()[0]
 	c.refuseUnread([][]byte{[]byte("MULTI")})
 	c.pipe.flush()
 	if got := client.reply(); got != "-"+errUnread+"\r\n" {
-		t.Errorf("%q", got)
+		t.Errorf("unexpected reply %q", got)
 	}
 	client.expect("+QUEUED\r\n", "SET", "k", "v")
 	client.expect("-EXECABORT Transaction discarded because of previous errors.\r\n", "EXEC")
 	client.expect("$-1\r\n", "GET", "k")
 }
 
-// TestARefusalAfterReplySkip: CLIENT REPLY SKIP is for one command. Those refused behind it
-// have their replies, or the client would take later ones for them.
+// TestARefusalAfterReplySkip checks that CLIENT REPLY SKIP suppresses only one refusal. Otherwise the client would
+// match later replies to the wrong commands.
 func TestARefusalAfterReplySkip(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	client := dial(t, s.Addr().String())
 	client.expect("$-1\r\n", "GET", "k")
-	c := s.conns.all()[0] // its reader waits for input
+	// The test may use the connection, because its reader is waiting for input.
+	c := s.conns.all()[0]
 	c.session.mute = muteNext
 	for range 3 {
 		c.refuseUnread([][]byte{[]byte("GET"), []byte("k")})
@@ -120,13 +123,13 @@ func TestARefusalAfterReplySkip(t *testing.T) {
 	c.pipe.flush()
 	for range 2 {
 		if got := client.reply(); got != "-"+errUnread+"\r\n" {
-			t.Errorf("%q", got)
+			t.Errorf("unexpected reply %q", got)
 		}
 	}
 	client.expect("$-1\r\n", "GET", "k")
 }
 
-// TestAClientThatNeitherReadsNorSends is disconnected.
+// TestAClientThatNeitherReadsNorSends checks that such a client is disconnected.
 func TestAClientThatNeitherReadsNorSends(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, _ := startModel(t, 8, func(o *Options) { o.WriteTimeout = 50 * time.Millisecond })

@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// instant is a backend that answers at once, so that only the server is measured.
+// instant is a backend that responds at once, so that only the server is measured.
 type instant struct{ shardMap *shardmap.Map }
 
 func newInstant(shards int) *instant {
@@ -35,7 +35,7 @@ func (b *instant) Submit(req *flotillav1.Request, done func(*flotillav1.Response
 	done(resp, nil)
 }
 
-// pipelineOf is n commands of the kind that redis-benchmark sends.
+// pipelineOf returns n commands of the kind that redis-benchmark sends.
 func pipelineOf(n int) []byte {
 	var b strings.Builder
 	for range n {
@@ -67,7 +67,8 @@ func parseAll(p *parser.Parser, input []byte) int {
 
 func BenchmarkParser(b *testing.B) {
 	const n = 1000
-	input, p := pipelineOf(n), parser.New()
+	input := pipelineOf(n)
+	p := parser.New()
 	b.ReportAllocs()
 	b.SetBytes(int64(len(input)) / n)
 	for i := 0; i < b.N; i += n {
@@ -86,8 +87,7 @@ func BenchmarkWriter(b *testing.B) {
 	}
 }
 
-// BenchmarkServer is commands through a connection's whole path, sixteen to a
-// write.
+// BenchmarkServer sends pipelines of 16 commands through the whole path of a connection.
 func BenchmarkServer(b *testing.B) {
 	for _, bench := range []struct{ name, command string }{
 		{"GET", array("GET", "key:000000000123")},
@@ -122,7 +122,7 @@ func BenchmarkServer(b *testing.B) {
 	}
 }
 
-// BenchmarkIdleConnection measures what connectionBytes stands for. The result includes the client's socket.
+// BenchmarkIdleConnection measures the memory that connectionBytes estimates. The result includes the client's socket.
 func BenchmarkIdleConnection(b *testing.B) {
 	const n = 400
 	used := func() float64 {
@@ -151,11 +151,11 @@ func BenchmarkIdleConnection(b *testing.B) {
 	}
 }
 
-// TestAllocations bounds what a command costs: the parser only its share of a
-// chunk, the writer nothing.
+// TestAllocations checks that the parser allocates only its input chunks, and that the writer allocates nothing.
 func TestAllocations(t *testing.T) {
 	const n = 1000
-	input, p := pipelineOf(n), parser.New()
+	input := pipelineOf(n)
+	p := parser.New()
 	if got := testing.AllocsPerRun(20, func() { parseAll(p, input) }) / n; got > 0.01 {
 		t.Errorf("the parser allocates %.3f times a command", got)
 	}

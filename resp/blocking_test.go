@@ -18,14 +18,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// followers are those whom the model tells of changes.
-type followers struct {
+// keyWatchers holds the callbacks that the model calls when a key changes.
+type keyWatchers struct {
 	mu    sync.Mutex
 	byKey map[string]map[*func()]struct{}
 }
 
 // Follow implements Changes.
-func (f *followers) Follow(ctx context.Context, key []byte, changed func()) error {
+func (f *keyWatchers) Follow(ctx context.Context, key []byte, changed func()) error {
 	f.mu.Lock()
 	if f.byKey == nil {
 		f.byKey = make(map[string]map[*func()]struct{})
@@ -43,7 +43,7 @@ func (f *followers) Follow(ctx context.Context, key []byte, changed func()) erro
 	return ctx.Err()
 }
 
-func (f *followers) tell(keys [][]byte) {
+func (f *keyWatchers) tell(keys [][]byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, key := range keys {
@@ -53,8 +53,8 @@ func (f *followers) tell(keys [][]byte) {
 	}
 }
 
-// blockingScripts are what client b sends first, how client a then waits, and what b sends when a is blocked. The replies
-// must be those of Redis.
+// blockingScripts lists scenarios whose replies must match those of Redis. Client b sends before, client a blocks with
+// a, and then client b sends b.
 var blockingScripts = []struct{ before, a, b string }{
 	{"", "blpop k 0", "rpush k 1 2"},
 	{"", "brpop none k none 0", "rpush k 1 2"},
@@ -75,7 +75,7 @@ var blockingScripts = []struct{ before, a, b string }{
 	{"", "bzpopmin k 0", "client unblock ID"},
 	{"", "bzpopmin k 0", "client unblock ID error"},
 
-	// Keys that appear in other ways.
+	// These scripts create the key in other ways.
 	{"", "blpop k 0", "multi; rpush k 1; lpop k; exec; rpush k 2"},
 	{"", "blpop k 0", "eval return<sp>redis.call('rpush',KEYS[1],'x') 1 k"},
 	{"", "blpop k 0", "rpush other a; rename other k"},
@@ -88,7 +88,7 @@ var blockingScripts = []struct{ before, a, b string }{
 	{"", "bzpopmin k 0", "geoadd k 1 2 a"},
 	{"", "blpop k 0", "set k x; flushall; rpush k 1"},
 
-	// Keys with the wrong type.
+	// These scripts use keys of the wrong type.
 	{"", "blpop k 0", "set k x; client unblock ID"},
 	{"", "brpoplpush k to 0", "set to x; lpush k a"},
 	{"", "blmove k to left right 0", "set to x; rpush k a b"},
@@ -99,10 +99,10 @@ var blockingScripts = []struct{ before, a, b string }{
 	{"set k x", "blpop k 0", ""},
 	{"set to x", "blmove k to left right 0.01", ""},
 
-	// Several keys in one transaction: the first that was written counts.
+	// If a transaction writes several of the keys, the first write serves the client.
 	{"", "blpop k other 0", "multi; rpush other 1; rpush k 2; exec"},
 
-	// Streams.
+	// These scripts use streams.
 	{"xadd k 5-1 f v", "xread block 0 streams k $", "del k; xadd k 4-1 f v; xadd k 6-1 f v"},
 	{"xadd k 5-1 f v", "xread block 0 streams k $", "set k x; del k; xadd k 6-1 f v"},
 	{"xgroup create k g $ mkstream", "xreadgroup group g c block 0 streams k >", "xadd k 1-1 f v"},
@@ -115,7 +115,7 @@ var blockingScripts = []struct{ before, a, b string }{
 	{"", "xreadgroup group g c block 0 streams k >", ""},
 }
 
-// blockedAt runs a script and returns what both clients got.
+// blockedAt runs a script, and returns the replies of both clients.
 func blockedAt(t *testing.T, addr, before, a, b string, resp3 bool) (got []string) {
 	p := newPair(t, addr, resp3)
 	p["b"].do("flushall")
@@ -155,8 +155,8 @@ func TestBlockingAsRedis(t *testing.T) {
 	}
 }
 
-// TestFirstComeFirstServed blocks clients on one key. Each gets one value, in the order in which they came. Values are
-// not lost to a client that has gone.
+// TestFirstComeFirstServed blocks several clients on one key. Each gets one value, in the order of their arrival. No
+// value goes to a client that has disconnected.
 func TestFirstComeFirstServed(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	pusher := dial(t, s.Addr().String())
@@ -178,8 +178,8 @@ func TestFirstComeFirstServed(t *testing.T) {
 	pusher.expect(":0\r\n", "EXISTS", "k")
 }
 
-// TestWorkersTakeTurns: of the workers that wait in a consumer group, the one that has waited longest gets the next entry.
-// A new entry costs two or three requests, however many there are.
+// TestWorkersTakeTurns checks that a new entry goes to the consumer that has waited longest. An entry costs two or
+// three requests, regardless of the number of consumers.
 func TestWorkersTakeTurns(t *testing.T) {
 	const workers = 20
 	s, m := startModel(t, 16, nil)
@@ -206,13 +206,14 @@ func TestWorkersTakeTurns(t *testing.T) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if all := m.requests - before; all > 5*2*workers+10 { // some polls come in between
+	// The limit allows for a few polls.
+	if all := m.requests - before; all > 5*2*workers+10 {
 		t.Errorf("%d requests for %d entries", all, 2*workers)
 	}
 }
 
-// TestNewcomersComeLast: a request with the command of a client that has just come also has those of the first rivals, so
-// that it takes nothing from them.
+// TestNewcomersComeLast checks that the request for a newly blocked client also has the commands of the first clients
+// in the queue, so that the new client cannot overtake them.
 func TestNewcomersComeLast(t *testing.T) {
 	q := &waitQueue{changes: 1, width: widthMin}
 	for i := range widthMin + 3 {
@@ -227,7 +228,7 @@ func TestNewcomersComeLast(t *testing.T) {
 	}
 }
 
-// TestWaitingWithoutChanges: without Options.Changes, the server polls, so clients are served a little later.
+// TestWaitingWithoutChanges checks that the server polls the keys of blocked clients if Options.Changes is not set.
 func TestWaitingWithoutChanges(t *testing.T) {
 	s, _ := startModel(t, 16, func(o *Options) { o.Changes = nil })
 	c := dial(t, s.Addr().String())
@@ -239,7 +240,7 @@ func TestWaitingWithoutChanges(t *testing.T) {
 	}
 }
 
-// TestPolledStreams: a poll finds a new entry, and nothing runs as long as there is none.
+// TestPolledStreams checks that a poll finds a new entry, and wakes no client while there is none.
 func TestPolledStreams(t *testing.T) {
 	s, m := startModel(t, 16, func(o *Options) { o.Changes = nil })
 	m.level = protocol.Level2
@@ -266,7 +267,7 @@ func TestPolledStreams(t *testing.T) {
 	}
 }
 
-// silence begins to follow keys, and never tells of a change.
+// silence implements Changes, but never reports a change after the initial call.
 type silence struct{}
 
 func (silence) Follow(ctx context.Context, _ []byte, changed func()) error {
@@ -275,7 +276,7 @@ func (silence) Follow(ctx context.Context, _ []byte, changed func()) error {
 	return ctx.Err()
 }
 
-// TestNoClientWaitsForEver: a change of which nobody has told is found when all keys are polled.
+// TestNoClientWaitsForEver checks that the periodic poll of all keys finds a change that was not reported.
 func TestNoClientWaitsForEver(t *testing.T) {
 	s, _ := startModel(t, 16, func(o *Options) { o.Changes = silence{} })
 	c := dial(t, s.Addr().String())
@@ -288,7 +289,8 @@ func TestNoClientWaitsForEver(t *testing.T) {
 	})
 	dial(t, s.Addr().String()).expect(":1\r\n", "RPUSH", "k", "v")
 	s.blocked.update(func() {
-		s.blocked.poll.checked = time.Time{} // as if checkPause was over
+		// Pretend that checkPause has passed.
+		s.blocked.poll.checked = time.Time{}
 		s.blocked.pollNow()
 	})
 	if got := c.reply(); got != "*2\r\n$1\r\nk\r\n$1\r\nv\r\n" {
@@ -296,7 +298,7 @@ func TestNoClientWaitsForEver(t *testing.T) {
 	}
 }
 
-// TestClosingEndsWaits: a server that closes does not wait for blocked clients.
+// TestClosingEndsWaits checks that a closing server does not wait for blocked clients.
 func TestClosingEndsWaits(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
@@ -312,7 +314,8 @@ func TestClosingEndsWaits(t *testing.T) {
 	}
 }
 
-// TestBlockingClientsHearNoOutage: job queues end if a pop that waits is answered with an error.
+// TestBlockingClientsHearNoOutage checks that a blocking pop is retried during an outage, because job queues exit if it
+// gets an error.
 func TestBlockingClientsHearNoOutage(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 16, func(o *Options) { o.RequestTimeout = 10 * time.Millisecond })
@@ -341,8 +344,8 @@ func TestBlockingClientsHearNoOutage(t *testing.T) {
 	})
 }
 
-// TestNoElementForAClientThatIsGone: the command of a client that has disconnected does not run, even if its reader has
-// not noticed yet.
+// TestNoElementForAClientThatIsGone checks that the command of a disconnected client does not run, even if its reader
+// has not noticed yet.
 func TestNoElementForAClientThatIsGone(t *testing.T) {
 	lost := make(chan struct{})
 	close(lost)
@@ -358,8 +361,8 @@ func TestNoElementForAClientThatIsGone(t *testing.T) {
 	}
 }
 
-// TestNobodyStaysForAClientThatIsGone: a client's timeout ends while its first command waits for a node that is slow.
-// Then the client disconnects.
+// TestNobodyStaysForAClientThatIsGone lets a blocked client time out while its first request waits for a slow node. The
+// client then disconnects, and its connection must end at once.
 func TestNobodyStaysForAClientThatIsGone(t *testing.T) {
 	s, m := startModel(t, 16, nil)
 	first, second := dial(t, s.Addr().String()), dial(t, s.Addr().String())
@@ -381,7 +384,7 @@ func TestNobodyStaysForAClientThatIsGone(t *testing.T) {
 	wait.For(t, "the second client has left", func() bool { return s.Stats().Clients == 1 })
 }
 
-// TestWaitingIsNoLatency: the slow log counts from when there is something for a blocked client.
+// TestWaitingIsNoLatency checks that the slow log measures a blocking command from the moment its element is available.
 func TestWaitingIsNoLatency(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, _ := startModel(t, 16, nil)

@@ -6,7 +6,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// The rules of users know a command only by its entry.
+// TestEveryCommandIsInTheCatalog is needed because ACL rules know a command only by its entry in the catalog.
 func TestEveryCommandIsInTheCatalog(t *testing.T) {
 	table := newCommandTable()
 	for _, table := range []*commandTable{table, table.ofFinder()} {

@@ -19,7 +19,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// goRedis is a client of the library that most Go programs use.
+// goRedis returns a go-redis client, the library that most Go programs use.
 func goRedis(t *testing.T, s *Server, protocol int) *redis.Client {
 	t.Helper()
 	c := redis.NewClient(&redis.Options{Addr: s.Addr().String(), Protocol: protocol, ClientName: "test", MaxRetries: -1, ReadTimeout: testDeadline})
@@ -42,7 +42,7 @@ func TestGoRedis(t *testing.T) {
 	}
 }
 
-// must returns a command's value.
+// must returns a function that checks a command's error and returns its value.
 func must[T any](t *testing.T) func(T, error) T {
 	return func(v T, err error) T {
 		t.Helper()
@@ -113,7 +113,7 @@ func goRedisExpiry(t *testing.T, c *redis.Client) {
 	wait.For(t, "the key expires", func() bool { return errors.Is(c.Get(ctx, "e").Err(), redis.Nil) })
 }
 
-// goRedisTransactions lets clients count under WATCH: no increment is lost.
+// goRedisTransactions lets several clients increment a counter with WATCH, and checks that no increment is lost.
 func goRedisTransactions(t *testing.T, c *redis.Client) {
 	ctx := t.Context()
 	cmds := must[[]redis.Cmder](t)(c.TxPipelined(ctx, func(p redis.Pipeliner) error {
@@ -188,7 +188,7 @@ func goRedisScan(t *testing.T, c *redis.Client) {
 		}
 	}
 	if err := c.Scan(ctx, 12345, "", 10).Err(); err == nil || !strings.Contains(err.Error(), "unknown cursor") {
-		t.Errorf("a cursor never given: %v", err)
+		t.Errorf("an unknown cursor: %v", err)
 	}
 	equal(t, "KEYS", len(must[[]string](t)(c.Keys(ctx, "scan:*").Result())), 2000)
 	must[string](t)(c.FlushAll(ctx).Result())
@@ -233,7 +233,7 @@ func goRedisServer(t *testing.T, c *redis.Client) {
 	equal(t, "CONFIG GET", config["maxclients"], "10000")
 	commands := must[map[string]*redis.CommandInfo](t)(c.Command(ctx).Result())
 	if get := commands["get"]; get == nil || !get.ReadOnly || get.Arity != 2 {
-		t.Errorf("COMMAND tells of GET: %+v", get)
+		t.Errorf("COMMAND describes GET as: %+v", get)
 	}
 	now := must[time.Time](t)(c.Time(ctx).Result())
 	if d := time.Since(now); d < -time.Second || d > testDeadline {
@@ -241,7 +241,7 @@ func goRedisServer(t *testing.T, c *redis.Client) {
 	}
 }
 
-// run runs a program to its end and returns what it printed.
+// run runs a program until it exits, and returns its output.
 func run(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)

@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// randomCommand is a command on a few keys, which lie in different shards.
+// randomCommand returns a command on a few keys, which are in different shards.
 func randomCommand(r *rand.Rand) []string {
 	key := func() string { return string(rune('a' + r.IntN(7))) }
 	value := func() string { return strconv.Itoa(r.IntN(50)) }
@@ -41,7 +41,7 @@ func randomCommand(r *rand.Rand) []string {
 	return commands[r.IntN(len(commands))]
 }
 
-// randomPipeline has commands on their own and in transactions.
+// randomPipeline returns random commands, some of them in transactions.
 func randomPipeline(r *rand.Rand, n int) (commands [][]string) {
 	for len(commands) < n {
 		if r.IntN(8) > 0 {
@@ -57,8 +57,8 @@ func randomPipeline(r *rand.Rand, n int) (commands [][]string) {
 	return commands
 }
 
-// samePipelines sends random commands all at once to a new server, and to another one after the other.
-// The replies must be the same, because commands on the same keys keep their order.
+// samePipelines sends random commands as one pipeline to a new server, and one by one to the reference server. The
+// replies must be the same, because commands on the same keys keep their order.
 func samePipelines(t *testing.T, reference string, rounds int) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -88,8 +88,8 @@ func TestPipelinesKeepTheirOrder(t *testing.T) {
 
 func TestRandomPipelinesAsRedis(t *testing.T) { samePipelines(t, startRedis(t), size.Of(t, 20, 60)) }
 
-// TestTransfers moves money between accounts in different shards while others add it up: no sum may
-// differ, and nothing may be lost.
+// TestTransfers moves money between accounts in different shards, while other clients add up the balances. Every sum
+// must be the same.
 func TestTransfers(t *testing.T) {
 	const accounts, clients, each, total = 20, 4, 100, 20 * 1000
 	s, _ := startModel(t, 64, nil)
@@ -113,7 +113,9 @@ func TestTransfers(t *testing.T) {
 		writers.Go(func() {
 			c := dial(t, s.Addr().String())
 			for moved := 0; moved < each; {
-				from, to, n := keys[1+rand.IntN(accounts)], keys[1+rand.IntN(accounts)], rand.IntN(100)
+				from := keys[1+rand.IntN(accounts)]
+				to := keys[1+rand.IntN(accounts)]
+				n := rand.IntN(100)
 				c.do("WATCH", from, to)
 				balance := strings.Split(c.do("GET", from), "\r\n")[1]
 				c.do("MULTI")
@@ -144,7 +146,7 @@ func TestTransfers(t *testing.T) {
 				c.do("MULTI")
 				c.do(keys...)
 				if reply := c.do("EXEC"); sum(strings.TrimPrefix(reply, "*1\r\n")) != total {
-					t.Errorf("the accounts in a transaction have not %d together: %q", total, reply)
+					t.Errorf("the balances in a transaction do not add up to %d: %q", total, reply)
 					return
 				}
 			}
@@ -155,8 +157,8 @@ func TestTransfers(t *testing.T) {
 	readers.Wait()
 }
 
-// TestRenamingLosesNoWrite renames a counter while others count all the time. Each increment must be
-// in one of the keys.
+// TestRenamingLosesNoWrite renames a counter while other clients keep incrementing it. Each increment must end up in
+// one of the keys.
 func TestRenamingLosesNoWrite(t *testing.T) {
 	s, _ := startModel(t, 64, nil)
 	const clients, renames = 3, 50
@@ -203,8 +205,8 @@ func TestRenamingLosesNoWrite(t *testing.T) {
 	}
 }
 
-// TestBeforeTheUpgradeIsFinished: what release 0.1.0 could do with keys in different shards works, and
-// the rest is refused with the reason.
+// TestBeforeTheUpgradeIsFinished checks commands on several shards at feature level 1. Those that release 0.1.0
+// supported work, and the others are refused with the reason.
 func TestBeforeTheUpgradeIsFinished(t *testing.T) {
 	s, m := startModel(t, 64, nil)
 	m.level = 1
@@ -240,16 +242,18 @@ func shardNumber(key string, shards int) uint64 {
 	return uint64(shardmap.Shard([]byte(key), shards))
 }
 
-// TestMergingAcrossShards pipelines commands on keys in several shards. They share requests if they need
-// the same groups. Otherwise one would fail with a group that it does not need.
+// TestMergingAcrossShards pipelines commands on keys in several shards. They share requests only if they need the same
+// groups. Otherwise a command could fail because of a group that it does not need.
 func TestMergingAcrossShards(t *testing.T) {
 	s, m := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
-	c.do("GET", "a") // the size of values is known
+	// Let the connection learn that values are small.
+	c.do("GET", "a")
 	for range 10 {
 		c.do("SET", "a", "v", "GET")
 	}
-	keysOf := make(map[uint64][]string) // by group
+	// keysOf lists keys by group.
+	keysOf := make(map[uint64][]string)
 	for i := 0; len(keysOf[0]) < 200 || len(keysOf[1]) < 200; i++ {
 		key := fmt.Sprint("k", i)
 		group := shardNumber(key, 64) % modelGroups
@@ -285,8 +289,8 @@ func TestMergingAcrossShards(t *testing.T) {
 	}
 }
 
-// TestManyScriptsShareRequests: programs send the same long script again and again, often as the first pipeline of a
-// connection. Neither its source nor the replies, whose size is not known yet, may give each one a request of its own.
+// TestManyScriptsShareRequests checks that calls of a long script are merged, even in the first pipeline of a
+// connection. Neither the size of the source nor the unknown size of the replies may give each call its own request.
 func TestManyScriptsShareRequests(t *testing.T) {
 	s, m := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
@@ -307,13 +311,14 @@ func TestManyScriptsShareRequests(t *testing.T) {
 	}
 }
 
-// TestMoreThanARequestTakes: commands that may work key by key do so if the cluster refuses to do all
-// at once, and keep their places.
+// TestMoreThanARequestTakes checks that a command such as MGET runs key by key if the cluster refuses it as a whole,
+// and that it keeps its position in the order.
 func TestMoreThanARequestTakes(t *testing.T) {
 	s, m := startModel(t, 64, nil)
 	refused := 0
 	m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
-		if m.mu.Lock(); len(req.Ops) > 5 {
+		m.mu.Lock()
+		if len(req.Ops) > 5 {
 			refused++
 			m.mu.Unlock()
 			return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "the answer is too large"}, nil
@@ -350,7 +355,7 @@ func TestMoreThanARequestTakes(t *testing.T) {
 	}
 }
 
-// TestLargeTransactions: beyond a limit the error says which one, and nothing has happened.
+// TestLargeTransactions checks that a transaction above a limit has no effect, and that its error names the limit.
 func TestLargeTransactions(t *testing.T) {
 	s, _ := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
@@ -377,13 +382,14 @@ func TestLargeTransactions(t *testing.T) {
 	c.expect(":1\r\n", "EXISTS", "x", "a", "b")
 	c.expect(fmt.Sprintf(":%d\r\n", len(big)), "STRLEN", "b")
 	read := [][]string{{"RENAME", "b", "c"}, {"INCR", "n"}}
-	for range 22 { // 66 MiB
+	for range 22 {
+		// The values add up to 66 MiB.
 		read = append(read, []string{"GET", "big"})
 	}
 	exec("*24\r\n+OK\r\n:1\r\n", read...)
 }
 
-// TestNoFaultHidesAnEffect: if a part of a command has taken effect, no error says that it had none.
+// TestNoFaultHidesAnEffect checks that no error claims that a command had no effect if a part of it has taken effect.
 func TestNoFaultHidesAnEffect(t *testing.T) {
 	for _, fault := range []string{
 		errReplyTooLarge, "UNSUPPORTED the request is larger than 8 MiB", errBadResponse, unknownOutcome("no answer in time"), notApplied + "busy",
@@ -397,7 +403,8 @@ func TestNoFaultHidesAnEffect(t *testing.T) {
 	// The values that a write returns may exist nowhere else, so the client gets them however large they are.
 	s, _ := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
-	big, exists := strings.Repeat("v", 4<<20), []string{"EXISTS"}
+	big := strings.Repeat("v", 4<<20)
+	exists := []string{"EXISTS"}
 	for i := range replyBytesMax/len(big) + 1 {
 		exists = append(exists, fmt.Sprint("big", i))
 		c.expect("+OK\r\n", "SET", exists[1+i], big)

@@ -14,7 +14,7 @@ import (
 
 const cursorBytesMax = 32 << 20
 
-// testCursors is a table with a clock that the test moves.
+// testCursors returns a table, and its clock for the test to set.
 func testCursors() (*cursors, *time.Time) {
 	now := time.Unix(1_000_000, 0)
 	return newCursors(func() time.Time { return now }, func() raft.NodeID { return 7 }, cursorBytesMax), &now
@@ -24,15 +24,17 @@ func TestCursorIsKept(t *testing.T) {
 	table, now := testCursors()
 	first := table.keep(0, position{next: 3, start: []byte("k")})
 	if first == 0 {
-		t.Fatal("the cursor means the beginning")
+		t.Fatal("got cursor 0, which starts a new scan")
 	}
 	*now = now.Add(cursorLife - time.Second)
-	for range 2 { // a client may ask again
+	for range 2 {
+		// A client may use a cursor twice.
 		if p, ok := table.find(first); !ok || p.next != 3 || string(p.start) != "k" {
 			t.Fatalf("%v %v", p, ok)
 		}
 	}
-	*now = now.Add(cursorLife - time.Second) // since its last use
+	// The lifetime counts from the cursor's last use.
+	*now = now.Add(cursorLife - time.Second)
 	if _, ok := table.find(first); !ok {
 		t.Error("a cursor in use was forgotten")
 	}
@@ -45,7 +47,8 @@ func TestCursorIsKept(t *testing.T) {
 	}
 }
 
-// TestCursorsSurviveFloats: node-redis 4 reads cursors as numbers of JavaScript.
+// TestCursorsSurviveFloats checks that a cursor fits a float64, because node-redis 4 parses cursors as JavaScript
+// numbers.
 func TestCursorsSurviveFloats(t *testing.T) {
 	table, _ := testCursors()
 	for range 1000 {
@@ -55,8 +58,7 @@ func TestCursorsSurviveFloats(t *testing.T) {
 	}
 }
 
-// TestCursorBefore checks that a scan holds two cursors at most: the newest,
-// and the one before until the newest is used.
+// TestCursorBefore checks that a scan holds at most two cursors. The previous one is kept until the newest is used.
 func TestCursorBefore(t *testing.T) {
 	table, _ := testCursors()
 	ids := []uint64{table.keep(0, position{})}
@@ -95,8 +97,7 @@ func TestCursorsAreBounded(t *testing.T) {
 	}
 }
 
-// TestScanRepeats asks for each page twice, as a client that lost a reply
-// would: both must be the same.
+// TestScanRepeats asks for each page twice, like a client that has lost a reply. Both replies must have the same keys.
 func TestScanRepeats(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
@@ -123,7 +124,8 @@ func TestScanRepeats(t *testing.T) {
 			}
 			seen[key] = true
 		}
-		if cursor = strings.Split(page, "\r\n")[2]; cursor == "0" {
+		cursor = strings.Split(page, "\r\n")[2]
+		if cursor == "0" {
 			break
 		}
 	}
@@ -132,7 +134,7 @@ func TestScanRepeats(t *testing.T) {
 	}
 }
 
-// pageKeys is the keys of a SCAN reply, divided by spaces.
+// pageKeys returns the keys of a SCAN reply, separated by spaces.
 func pageKeys(reply string) string {
 	var keys []string
 	for _, line := range strings.Split(reply, "\r\n")[3:] {
@@ -143,27 +145,31 @@ func pageKeys(reply string) string {
 	return strings.Join(keys, " ")
 }
 
-// TestScansShareAnOrder: as long as it is the same. It counts as memory while a cursor has it.
+// TestScansShareAnOrder checks that scans share one order of shards until a shard moves. The order counts as memory
+// while a cursor refers to it.
 func TestScansShareAnOrder(t *testing.T) {
 	table, _ := testCursors()
 	m := &shardmap.Map{Level: protocol.Level4, Shards: make([]shardmap.Assignment, 1024)}
 	first := table.orderOf(m)
 	id := table.keep(0, position{order: first})
 	table.keep(id, position{order: first})
-	if m.Revision++; table.orderOf(m) != first || table.bytes != 2*cursorBytes+4*1024 {
+	m.Revision++
+	if table.orderOf(m) != first || table.bytes != 2*cursorBytes+4*1024 {
 		t.Errorf("the order is not shared: %d bytes", table.bytes)
 	}
-	m.Revision, m.Shards[0].Group = m.Revision+1, 2
+	m.Revision = m.Revision + 1
+	m.Shards[0].Group = 2
 	if next := table.orderOf(m); next.shards[0] != 1 || first.shards[0] != 0 {
 		t.Error("a move does not lead to a new order")
 	}
 	table.now = func() time.Time { return time.Now().Add(2 * cursorLife) }
-	if table.forget(); table.bytes != 0 {
+	table.forget()
+	if table.bytes != 0 {
 		t.Errorf("%d bytes are left", table.bytes)
 	}
 }
 
-// TestCursorsOfOtherNodes: a scan that changes nodes at each step does not push out the cursors of others.
+// TestCursorsOfOtherNodes checks that a scan that changes nodes at each step does not evict the cursors of other scans.
 func TestCursorsOfOtherNodes(t *testing.T) {
 	here, _ := testCursors()
 	there, _ := testCursors()

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestTheDocsNameAllCommands, and no others.
+// TestTheDocsNameAllCommands checks that docs/redis.md lists exactly the commands that the server has.
 func TestTheDocsNameAllCommands(t *testing.T) {
 	text, err := os.ReadFile("../docs/redis.md")
 	if err != nil {
@@ -26,7 +26,8 @@ func TestTheDocsNameAllCommands(t *testing.T) {
 		existing = append(existing, name)
 	}
 	slices.Sort(documented)
-	documented = slices.Compact(documented) // tables other than the list of commands name some again
+	// Other tables on the page repeat some commands.
+	documented = slices.Compact(documented)
 	slices.Sort(existing)
 	if !slices.Equal(documented, existing) {
 		t.Errorf("the docs have %v\nthe server %v", documented, existing)

@@ -24,8 +24,8 @@ import (
 	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
-// TestProtocolErrors sends what must end a connection: an error line, then the
-// end, and the server goes on for others.
+// TestProtocolErrors sends malformed input. The server must reply with an error, close the connection, and keep serving
+// other clients.
 func TestProtocolErrors(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	for _, in := range parsertest.Inputs {
@@ -55,7 +55,7 @@ func TestErrorAfterCommands(t *testing.T) {
 	c := dial(t, s.Addr().String())
 	c.send(array("SET", "k", "v") + array("GET", "k") + "*1\r\n$-2\r\n" + array("SET", "k", "w"))
 	if got, want := c.rest(), "+OK\r\n$1\r\nv\r\n-ERR Protocol error: invalid bulk length\r\n"; got != want {
-		t.Errorf("%q, want %q", got, want)
+		t.Errorf("got %q, want %q", got, want)
 	}
 	dial(t, s.Addr().String()).expect("$1\r\nv\r\n", "GET", "k")
 }
@@ -87,7 +87,7 @@ func TestByteByByte(t *testing.T) {
 	}
 	for _, want := range []string{"+OK\r\n", "$4\r\nv\r\n\x00\r\n", "*2\r\n$4\r\nv\r\n\x00\r\n$-1\r\n", ":1\r\n"} {
 		if got := c.reply(); got != want {
-			t.Errorf("%q, want %q", got, want)
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }
@@ -118,8 +118,8 @@ func TestHundredThousandPipelined(t *testing.T) {
 	c.expect("$5\r\n99999\r\n", "GET", "key:4999")
 }
 
-// TestWritingAllBeforeReading is what some clients do with a pipeline. When others have
-// taken the room a connection reads one command after the other, and none is lost.
+// TestWritingAllBeforeReading writes a whole pipeline before it reads, as some clients do. If other connections hold
+// all memory, the connection runs one command at a time, and loses none.
 func TestWritingAllBeforeReading(t *testing.T) {
 	const size, n = 1000, 50_000
 	for _, taken := range []int64{0, heldBytesMax} {
@@ -143,13 +143,14 @@ func TestWritingAllBeforeReading(t *testing.T) {
 	}
 }
 
-// TestSlowReader writes a pipeline whose replies the client does not read: the server must
-// stop reading, hold a bounded amount, and go on when replies are taken.
+// TestSlowReader writes a pipeline and does not read the replies. The server must stop reading, hold a bounded amount
+// of memory, and continue when the client reads.
 func TestSlowReader(t *testing.T) {
 	const most = 32 << 20
 	s, _ := startModel(t, 64, func(o *Options) { o.HeldBytesMax = most })
 	c := dial(t, s.Addr().String())
-	const size, n = 256 << 10, 400 // 100 MiB of replies
+	// The replies add up to 100 MiB.
+	const size, n = 256 << 10, 400
 	c.expect("+OK\r\n", "SET", "big", strings.Repeat("v", size))
 	before := heapBytes()
 	sent := make(chan error, 1)
@@ -173,7 +174,8 @@ func TestSlowReader(t *testing.T) {
 		held := pipe.replies.held
 		pipe.mu.Unlock()
 		if held != last {
-			last, quiet = held, 0
+			last = held
+			quiet = 0
 		}
 		if held > most {
 			t.Fatalf("%d bytes held", held)
@@ -200,7 +202,7 @@ func heapBytes() int {
 	return int(m.HeapAlloc)
 }
 
-// TestManyKeys asks for more keys in one command than may be under way.
+// TestManyKeys sends commands with more keys than a connection may have operations in progress.
 func TestManyKeys(t *testing.T) {
 	s, _ := startModel(t, 256, nil)
 	c := dial(t, s.Addr().String())
@@ -230,7 +232,7 @@ func TestManyKeys(t *testing.T) {
 	c.expect(":0\r\n", "DBSIZE")
 }
 
-// TestReplyTooLarge asks for one key so often that the reply would be huge.
+// TestReplyTooLarge repeats one key in an MGET until the reply would exceed the limit.
 func TestReplyTooLarge(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	c := dial(t, s.Addr().String())
@@ -243,7 +245,7 @@ func TestReplyTooLarge(t *testing.T) {
 		t.Errorf("%.100q", got)
 	}
 	c.expect("+PONG\r\n", "PING")
-	// The same as single commands is allowed, and must pass in bounded pieces.
+	// The same reads are allowed as separate commands.
 	go io.WriteString(c.nc, strings.Repeat(array("GET", "big"), 24))
 	for i := range 24 {
 		if got := c.reply(); len(got) != limits.ValueBytesMax+12 {
@@ -252,7 +254,7 @@ func TestReplyTooLarge(t *testing.T) {
 	}
 }
 
-// TestBackendErrors maps what the cluster says to what Redis clients expect.
+// TestBackendErrors checks how failures of the cluster become error replies.
 func TestBackendErrors(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = time.Millisecond })
@@ -291,7 +293,7 @@ func TestBackendErrors(t *testing.T) {
 
 type codedError struct{ code flotillav1.Code }
 
-// fullError is one that says that disks are full.
+// fullError is an error that reports full disks.
 type fullError struct{ codedError }
 
 // unknownError is like the client's error for an unknown outcome.
@@ -330,7 +332,7 @@ func TestOneBadCommandOfMany(t *testing.T) {
 	c.send(in.String())
 	for i := range n {
 		if got, want := c.reply(), fmt.Sprintf(":%d\r\n", i+1); got != want {
-			t.Fatalf("%q, want %q", got, want)
+			t.Fatalf("got %q, want %q", got, want)
 		}
 		if i%10 == 5 {
 			if got := c.reply(); got != "-UNSUPPORTED bad key\r\n" {
@@ -354,7 +356,7 @@ func TestNoShardsYet(t *testing.T) {
 	})
 }
 
-// TestShardsThatAreSoonKnown: a node that has just begun makes clients wait, not fail.
+// TestShardsThatAreSoonKnown checks that commands wait instead of failing while a new node has no shard map.
 func TestShardsThatAreSoonKnown(t *testing.T) {
 	s, m := startModel(t, 8, nil)
 	m.noMap.Store(true)
@@ -378,7 +380,7 @@ func TestPassword(t *testing.T) {
 	c.expect("-WRONGPASS invalid username-password pair or user is disabled.\r\n", "AUTH", "")
 	c.expect("-WRONGPASS invalid username-password pair or user is disabled.\r\n", "AUTH", "root", "secret")
 	if got := c.do("HELLO", "3"); !strings.HasPrefix(got, "-NOAUTH HELLO must be called") {
-		t.Errorf("%q", got)
+		t.Errorf("unexpected reply %q", got)
 	}
 	c.expect("+OK\r\n", "AUTH", "default", "secret")
 	c.expect("$-1\r\n", "GET", "k")
@@ -386,18 +388,19 @@ func TestPassword(t *testing.T) {
 	c.expect("+RESET\r\n", "RESET")
 	c.expect("-NOAUTH Authentication required.\r\n", "GET", "k")
 	if got := c.do("HELLO", "3", "AUTH", "default", "secret"); !strings.HasPrefix(got, "%7\r\n") {
-		t.Errorf("%q", got)
+		t.Errorf("unexpected reply %q", got)
 	}
 	c.expect("_\r\n", "GET", "none")
 
 	big := dial(t, addr)
 	big.send("*2\r\n$4\r\nAUTH\r\n$20000\r\n")
 	if got := big.rest(); got != "-ERR Protocol error: unauthenticated bulk length\r\n" {
-		t.Errorf("%q", got)
+		t.Errorf("unexpected reply %q", got)
 	}
 }
 
-// TestPasswordAsTyped: a file can hold more than the password that was typed. Clients may give both.
+// TestPasswordAsTyped covers a password file with extra characters, such as a byte order mark. Clients may send the
+// password with or without them.
 func TestPasswordAsTyped(t *testing.T) {
 	s, _ := startModel(t, 8, func(o *Options) { o.Password, o.PasswordTyped = "\ufeffsecret ", "secret" })
 	for given, want := range map[string]string{
@@ -415,14 +418,14 @@ func TestMaxClients(t *testing.T) {
 	second.expect("+PONG\r\n", "PING")
 	third := dial(t, addr)
 	if got := third.rest(); got != "-ERR max number of clients reached\r\n" {
-		t.Errorf("%q", got)
+		t.Errorf("unexpected reply %q", got)
 	}
 	first.expect("+OK\r\n", "QUIT")
 	if got := first.rest(); got != "" {
 		t.Errorf("after QUIT: %q", got)
 	}
 	first.nc.Close()
-	wait.For(t, "the place is free", func() bool { return s.Stats().Clients == 1 })
+	wait.For(t, "the first client has left", func() bool { return s.Stats().Clients == 1 })
 	dial(t, addr).expect("+PONG\r\n", "PING")
 }
 
@@ -431,9 +434,9 @@ func TestIdleTimeout(t *testing.T) {
 		s, m := startModel(t, 8, func(o *Options) { o.IdleTimeout = 50 * time.Millisecond })
 		c := dial(t, s.Addr().String())
 		if got := c.rest(); got != "" {
-			t.Errorf("%q", got)
+			t.Errorf("unexpected reply %q", got)
 		}
-		// A connection that is owed a reply is not idle.
+		// A connection that waits for a reply is not idle.
 		hold := make(chan struct{})
 		m.mu.Lock()
 		m.hold = hold
@@ -442,7 +445,7 @@ func TestIdleTimeout(t *testing.T) {
 		c.send(array("GET", "k"))
 		time.AfterFunc(200*time.Millisecond, func() { close(hold) })
 		if got := c.rest(); got != "$-1\r\n" {
-			t.Errorf("%q", got)
+			t.Errorf("unexpected reply %q", got)
 		}
 	})
 }
@@ -453,11 +456,11 @@ func TestClientReply(t *testing.T) {
 	c.send("CLIENT REPLY OFF\r\nPING\r\nSET k 1\r\nCLIENT REPLY SKIP\r\nPING\r\nCLIENT REPLY ON\r\n" +
 		"CLIENT REPLY SKIP\r\nPING\r\nGET k\r\nCLIENT REPLY SKIP\r\nCLIENT REPLY SKIP\r\nPING\r\nECHO end\r\nQUIT\r\n")
 	if got, want := c.rest(), "+OK\r\n$1\r\n1\r\n$3\r\nend\r\n+OK\r\n"; got != want {
-		t.Errorf("%q, want %q", got, want)
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
-// TestHalfClose sends commands and ends its direction: all must be answered.
+// TestHalfClose sends commands and closes its sending direction. All commands must be answered.
 func TestHalfClose(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	c := dial(t, s.Addr().String())
@@ -468,8 +471,8 @@ func TestHalfClose(t *testing.T) {
 	}
 }
 
-// TestCloseAnswers closes the server with commands under way: they are
-// answered, later ones are not read, and no goroutine stays.
+// TestCloseAnswers closes the server with commands in flight. They are answered, later ones are not read, and no
+// goroutine is left.
 func TestCloseAnswers(t *testing.T) {
 	goroutines := runtime.NumGoroutine()
 	m := newModel(8, 2)
@@ -488,7 +491,7 @@ func TestCloseAnswers(t *testing.T) {
 	wait.For(t, "closing has begun", s.closing.Load)
 	close(hold)
 	if got, want := c.rest(), "+OK\r\n$1\r\nv\r\n"; got != want {
-		t.Errorf("%q, want %q", got, want)
+		t.Errorf("got %q, want %q", got, want)
 	}
 	if err := <-closed; err != nil {
 		t.Error(err)
@@ -500,8 +503,9 @@ func TestCloseAnswers(t *testing.T) {
 	wait.For(t, "all goroutines have ended", func() bool { return runtime.NumGoroutine() <= goroutines+1 })
 }
 
-// TestCloseEndsBetweenPipelines closes the server while clients send one pipeline after another, each in several pieces.
-// Libraries send all of a pipeline again if a reply is missing. So of each pipeline, all commands run or none.
+// TestCloseEndsBetweenPipelines closes the server while clients send one pipeline after another, each in several
+// pieces. Libraries resend a whole pipeline if a reply is missing, so either all commands of a pipeline must run or
+// none.
 func TestCloseEndsBetweenPipelines(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const clients, pieces, length = 8, 5, 100
@@ -541,8 +545,8 @@ func TestCloseEndsBetweenPipelines(t *testing.T) {
 	})
 }
 
-// TestCloseAnswersAClientThatNeverPauses: the server stops reading in the end, and the client gets the reply to each
-// command that has run.
+// TestCloseAnswersAClientThatNeverPauses checks that the server eventually stops reading, and that the client gets the
+// reply to each command that has run.
 func TestCloseAnswersAClientThatNeverPauses(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		m := newModel(8, 2)
@@ -557,7 +561,8 @@ func TestCloseAnswersAClientThatNeverPauses(t *testing.T) {
 		sending.Go(func() {
 			for err := error(nil); err == nil; {
 				_, err = io.WriteString(c.nc, strings.Repeat(array("INCR", "n"), 100))
-				time.Sleep(time.Millisecond) // far less than quietTime
+				// This pause is far shorter than quietTime.
+				time.Sleep(time.Millisecond)
 			}
 		})
 		closed := make(chan error, 1)
@@ -570,14 +575,15 @@ func TestCloseAnswersAClientThatNeverPauses(t *testing.T) {
 	})
 }
 
-// TestCloseAwaitsUnfinishedCommands closes the server while a client has sent a part of a command, and nothing
-// for several times quietTime.
+// TestCloseAwaitsUnfinishedCommands closes the server while a client has sent half a command, and then pauses for
+// several times quietTime.
 func TestCloseAwaitsUnfinishedCommands(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		m := newModel(8, 2)
 		t.Cleanup(m.close)
 		s := start(t, m, nil)
-		s.quietTime, s.finishTime = time.Millisecond, testDeadline
+		s.quietTime = time.Millisecond
+		s.finishTime = testDeadline
 		c := dial(t, s.Addr().String())
 		c.send(array("INCR", "n") + "*2\r\n$4\r\nIN")
 		if got := c.reply(); got != ":1\r\n" {
@@ -589,7 +595,7 @@ func TestCloseAwaitsUnfinishedCommands(t *testing.T) {
 		time.Sleep(50 * time.Millisecond)
 		c.send("CR\r\n$1\r\nn\r\n")
 		if got := c.rest(); got != ":2\r\n" {
-			t.Errorf("%q", got)
+			t.Errorf("unexpected reply %q", got)
 		}
 		if err := <-closed; err != nil {
 			t.Error(err)
@@ -597,7 +603,7 @@ func TestCloseAwaitsUnfinishedCommands(t *testing.T) {
 	})
 }
 
-// TestCloseGivesUp closes with a backend that does not answer in time.
+// TestCloseGivesUp closes a server whose backend does not respond in time.
 func TestCloseGivesUp(t *testing.T) {
 	m := newModel(8, 4)
 	s := start(t, m, nil)
@@ -620,7 +626,7 @@ func TestCloseGivesUp(t *testing.T) {
 	m.close()
 }
 
-// TestVanishedClient disconnects while replies are due. Its commands are executed nevertheless.
+// TestVanishedClient disconnects while replies are pending. The client's commands must still run.
 func TestVanishedClient(t *testing.T) {
 	s, m := startModel(t, 8, nil)
 	hold := make(chan struct{})
@@ -636,8 +642,7 @@ func TestVanishedClient(t *testing.T) {
 	dial(t, s.Addr().String()).expect("$3\r\n500\r\n", "GET", "n")
 }
 
-// TestAFailureInPart: a command whose other keys were written must not be said to have had
-// no effect.
+// TestAFailureInPart checks that a command does not report "no effect" if some of its keys were written.
 func TestAFailureInPart(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = time.Millisecond })
@@ -649,7 +654,8 @@ func TestAFailureInPart(t *testing.T) {
 		}
 		c := dial(t, s.Addr().String())
 		c.expect("+OK\r\n", "SET", "{up}", "v")
-		m.level = 1 // keys in different shards are deleted one by one
+		// At level 1, keys in different shards are deleted one by one.
+		m.level = 1
 		const in = "-UNKNOWN outcome unknown: it failed for some of its keys: the group has no quorum; check the data before you repeat the command\r\n"
 		c.expect(in, "DEL", "{down}", "{up}")
 		c.expect("$-1\r\n", "GET", "{up}")
@@ -663,7 +669,7 @@ func TestAFailureInPart(t *testing.T) {
 	})
 }
 
-// TestTooManyArguments: the command is refused, and the connection goes on with the next.
+// TestTooManyArguments checks that such a command is refused, and that the connection continues with the next one.
 func TestTooManyArguments(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	c := dial(t, s.Addr().String())
@@ -675,14 +681,16 @@ func TestTooManyArguments(t *testing.T) {
 	}
 }
 
-// TestCloseRunsAllOfAPipelineThatHasArrived: even if the time for reading ends during the pause behind it.
+// TestCloseRunsAllOfAPipelineThatHasArrived checks that a complete pipeline runs even if the time for reading ends
+// during the pause after it.
 func TestCloseRunsAllOfAPipelineThatHasArrived(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const n = 20_000
 		m := newModel(8, 2)
 		t.Cleanup(m.close)
 		s := start(t, m, nil)
-		s.quietTime, s.finishTime = time.Second, 1900*time.Millisecond
+		s.quietTime = time.Second
+		s.finishTime = 1900 * time.Millisecond
 		c := dial(t, s.Addr().String())
 		c.expect("+PONG\r\n", "PING")
 		closed := make(chan error, 1)

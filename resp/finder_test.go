@@ -15,10 +15,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// threeNodes is a model whose map has three nodes. It is node 1 of them.
+// threeNodes is a model whose map has three nodes. The server under test is node 1.
 type threeNodes struct {
 	*model
-	silent [4]atomic.Bool // by ID
+	// silent[id] is true if the node with that ID does not respond.
+	silent [4]atomic.Bool
 }
 
 func (c *threeNodes) Map() *shardmap.Map {
@@ -93,8 +94,8 @@ func TestOnlyTheFinderPortIsAClusterAndASentinel(t *testing.T) {
 	}
 }
 
-// TestTheFinderPortTellsOfItsShareOfKeys: below feature level 4, other nodes may be of 0.3.0, which divides the keys
-// by shards.
+// TestTheFinderPortTellsOfItsShareOfKeys checks which keys a node lists. Below feature level 4 it divides them by
+// shard, because other nodes may run release 0.3.0, which knows no other rule.
 func TestTheFinderPortTellsOfItsShareOfKeys(t *testing.T) {
 	for _, level := range []uint32{protocol.Level3, protocol.Level4} {
 		nodes := &threeNodes{model: newModel(16, 4)}
@@ -116,7 +117,8 @@ func TestTheFinderPortTellsOfItsShareOfKeys(t *testing.T) {
 		}
 		share := 0
 		for _, key := range keys {
-			inShards, inSlots := shardmap.Shard([]byte(key), 16) < 16/3, hashslot.Of([]byte(key)) <= hashslot.Count/3
+			inShards := shardmap.Shard([]byte(key), 16) < 16/3
+			inSlots := hashslot.Of([]byte(key)) <= hashslot.Count/3
 			if inShards {
 				share++
 			}
@@ -166,7 +168,8 @@ func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 	_, addr := serveFinder(t, nodes, nil)
 	c, listener := dial(t, addr), dial(t, addr)
 	tag := "{0}"
-	for i := 1; hashslot.Of([]byte(tag)) >= hashslot.Count/9; i++ { // This node never gives these slots away.
+	for i := 1; hashslot.Of([]byte(tag)) >= hashslot.Count/9; i++ {
+		// Find a tag in the slots that this node never reassigns.
 		tag = fmt.Sprintf("{%d}", i)
 	}
 	var keys []string
@@ -188,7 +191,8 @@ func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 	}
 	finishAll, finishTag := begin("*"), begin(tag+"*")
 	listener.do("subscribe", "+sdown")
-	nodes.silent[3].Store(true) // Node 3 is the master for 127.0.0.1, so the listener hears of the new roster.
+	// Node 3 is the master for 127.0.0.1, so the listener is notified of the new roster.
+	nodes.silent[3].Store(true)
 	listener.reply()
 	got := finishAll()
 	if missed := slices.DeleteFunc(keys, func(key string) bool { return strings.Contains(got, bulkOf(key)) }); len(missed) > 0 {

@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 )
 
-// overTLS lets a server speak TLS with a certificate of ca.
+// overTLS returns an option that makes a server use TLS with a certificate from ca.
 func overTLS(t *testing.T, ca *tlstest.CA) func(*Options) {
 	pair := ca.Node(t, "127.0.0.1").TLS(t)
 	return func(o *Options) {
@@ -58,15 +58,15 @@ func TestOverTLS(t *testing.T) {
 	}
 }
 
-// TestTLSOnOneSideOnly: a client without TLS gets an error from a port with TLS. A port without TLS refuses a client with
-// TLS at once.
+// TestTLSOnOneSideOnly checks that a client without TLS gets an error from a port with TLS, and that a port without TLS
+// refuses a client with TLS at once.
 func TestTLSOnOneSideOnly(t *testing.T) {
 	ca := tlstest.NewCA(t, "ca")
 	s, _ := startModel(t, 4, overTLS(t, ca))
 	c := dial(t, s.Addr().String())
 	c.send(array("GET", "k"))
 	if got := c.rest(); !strings.HasPrefix(got, "-ERR this port speaks TLS") {
-		t.Errorf("%q", got)
+		t.Errorf("unexpected reply %q", got)
 	}
 	plain, _ := startModel(t, 4, nil)
 	c = dial(t, plain.Addr().String())
@@ -76,32 +76,33 @@ func TestTLSOnOneSideOnly(t *testing.T) {
 	}
 }
 
-// Who does not finish a handshake is disconnected in time, however it dawdles,
-// delays no other client, and does not keep the server from closing.
+// TestHandshakeThatStalls checks that a client that never finishes its handshake is disconnected in time, even if it
+// keeps sending. It must not delay other clients, or keep the server from closing.
 func TestHandshakeThatStalls(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		ca := tlstest.NewCA(t, "ca")
 		const limit = 200 * time.Millisecond
 		s, _ := startModel(t, 4, func(o *Options) { overTLS(t, ca)(o); o.HandshakeTimeout = limit })
 		began := time.Now()
-		silent, dawdling := dial(t, s.Addr().String()), dial(t, s.Addr().String())
+		silent, trickling := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 		stop := make(chan struct{})
 		defer close(stop)
-		go func() { // the header of a handshake of 2,000 bytes, and then a byte now and then
-			io.WriteString(dawdling.nc, "\x16\x03\x01\x07\xd0\x01\x00\x07\xcc")
+		go func() {
+			// Send the header of a handshake of 2,000 bytes, and then a byte now and then.
+			io.WriteString(trickling.nc, "\x16\x03\x01\x07\xd0\x01\x00\x07\xcc")
 			for {
 				select {
 				case <-stop:
 					return
 				case <-time.After(limit / 20):
-					if _, err := dawdling.nc.Write([]byte{0}); err != nil {
+					if _, err := trickling.nc.Write([]byte{0}); err != nil {
 						return
 					}
 				}
 			}
 		}()
 		dialTLS(t, s.Addr().String(), ca).expect("+PONG\r\n", "PING")
-		for name, c := range map[string]*rawClient{"silent": silent, "dawdling": dawdling} {
+		for name, c := range map[string]*rawClient{"silent": silent, "trickling": trickling} {
 			if _, err := c.nc.Read(make([]byte, 1)); err == nil || isTimeout(err) {
 				t.Errorf("%s: %v, want the end of the connection", name, err)
 			}
@@ -109,7 +110,8 @@ func TestHandshakeThatStalls(t *testing.T) {
 		if took := time.Since(began); took < limit || took > limit+10*memnet.Latency {
 			t.Errorf("cut off after %s, want %s", took, limit)
 		}
-		dial(t, s.Addr().String()) // and says nothing while the server closes
+		// This client stays silent while the server closes.
+		dial(t, s.Addr().String())
 	})
 }
 
@@ -118,14 +120,15 @@ func isTimeout(err error) bool {
 	return ok && e.Timeout()
 }
 
-// A server that is full does not shake hands with who comes on top: that would
-// keep all others waiting.
+// TestFullOverTLS checks that a full server closes further connections without a handshake, which would keep all other
+// clients waiting.
 func TestFullOverTLS(t *testing.T) {
 	ca := tlstest.NewCA(t, "ca")
 	s, _ := startModel(t, 4, func(o *Options) { overTLS(t, ca)(o); o.MaxClients = 1 })
 	first := dialTLS(t, s.Addr().String(), ca)
 	for range 3 {
-		c := dial(t, s.Addr().String()) // says nothing
+		// This client never starts a handshake.
+		c := dial(t, s.Addr().String())
 		if _, err := c.nc.Read(make([]byte, 1)); err == nil || isTimeout(err) {
 			t.Errorf("%v, want the end of the connection", err)
 		}

@@ -21,7 +21,8 @@ func TestRate(t *testing.T) {
 	}
 }
 
-// TestInfoForHealthPages: the fields that Sidekiq, RedisInsight and redis-cli --stat show are there, and tell the truth.
+// TestInfoForHealthPages checks that INFO has correct values for the fields that Sidekiq, RedisInsight and redis-cli
+// --stat show.
 func TestInfoForHealthPages(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	c := dial(t, s.Addr().String())

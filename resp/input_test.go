@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// deadlineConn notes the deadline for writes.
+// deadlineConn records its write deadline.
 type deadlineConn struct {
 	net.Conn
 	write time.Time
@@ -17,7 +17,8 @@ func (c *deadlineConn) SetWriteDeadline(t time.Time) error {
 	return nil
 }
 
-// TestWriteDeadlines: the deadline is not set each time, but always if the machine's clock was set back.
+// TestWriteDeadlines checks that the deadline is not set for every write, but is always set after the machine's clock
+// has gone back.
 func TestWriteDeadlines(t *testing.T) {
 	nc := new(deadlineConn)
 	s := &socket{nc: nc, count: new(traffic), limit: time.Minute}

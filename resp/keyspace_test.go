@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestKeysOfALargeDatabase: KEYS returns all keys that match.
+// TestKeysOfALargeDatabase checks that KEYS returns all matching keys.
 func TestKeysOfALargeDatabase(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())

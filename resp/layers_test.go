@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// TestLayers: no file calls a function of a layer above its own. The table in doc.go has the layers.
+// TestLayers checks that no file calls a function of a layer above its own. The table in doc.go defines the layers.
 func TestLayers(t *testing.T) {
 	doc, err := os.ReadFile("doc.go")
 	if err != nil {
@@ -20,7 +20,8 @@ func TestLayers(t *testing.T) {
 	}
 	_, table, _ := strings.Cut(string(doc), "# Where to look\n")
 	table, _, _ = strings.Cut(table, "// #")
-	layers, commands := make(map[string]int), 0
+	layers := make(map[string]int)
+	commands := 0
 	for i, line := range strings.Split(table, "\n") {
 		for _, name := range regexp.MustCompile(`[a-z]+\.go`).FindAllString(line, -1) {
 			layers[name] = i
@@ -39,7 +40,8 @@ func TestLayers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	fset, files := token.NewFileSet(), []*ast.File(nil)
+	fset := token.NewFileSet()
+	files := []*ast.File(nil)
 	for _, name := range names {
 		if strings.HasSuffix(name, "_test.go") {
 			continue
@@ -51,7 +53,8 @@ func TestLayers(t *testing.T) {
 		files = append(files, file)
 	}
 	uses := make(map[*ast.Ident]types.Object)
-	config := types.Config{Error: func(error) {}} // it knows nothing of other packages
+	// Ignore type errors, because the checker does not load other packages.
+	config := types.Config{Error: func(error) {}}
 	pkg, _ := config.Check("resp", fset, files, &types.Info{Uses: uses})
 	calls := 0
 	for id, object := range uses {

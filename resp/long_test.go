@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// KEYS refuses more than the size of a reply, and gives the memory back.
+// TestLongKeysBeyondAReply checks that KEYS refuses a result above the size limit of a reply, and releases the memory.
 func TestLongKeysBeyondAReply(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestLargeRepliesThatNobodyReads: the commands of a pipeline are accepted before the size of their values is known.
+// TestLargeRepliesThatNobodyReads checks that memory stays bounded although a pipeline's commands are accepted before
+// the size of their values is known.
 func TestLargeRepliesThatNobodyReads(t *testing.T) {
 	loopback.Virtual(t, testLargeRepliesThatNobodyReads)
 }
@@ -20,7 +21,8 @@ func TestLargeRepliesThatNobodyReads(t *testing.T) {
 func testLargeRepliesThatNobodyReads(t *testing.T) {
 	const most, n = 16 << 20, 20
 	s, _ := startModel(t, 1, func(o *Options) { o.HeldBytesMax = most })
-	other, value := dial(t, s.Addr().String()), strings.Repeat("v", 2<<20)
+	other := dial(t, s.Addr().String())
+	value := strings.Repeat("v", 2<<20)
 	other.expect("+OK\r\n", "SET", "k", value)
 	c := dial(t, s.Addr().String())
 	c.sendAll(strings.Repeat(array("GET", "k"), n) + array("SET", "done", "1"))
@@ -41,8 +43,8 @@ func testLargeRepliesThatNobodyReads(t *testing.T) {
 	}
 }
 
-// TestLargeRepliesThatAreReadSlowly: the client gets all values, each from before the next write to its key, and the
-// node holds only some of them at a time.
+// TestLargeRepliesThatAreReadSlowly checks that the client gets all values, each from before the next write to its key,
+// while the node holds only a few of them at a time.
 func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
 	const most, keys, size = 1 << 20, 48, 128 << 10
 	value := func(i int) string { return strings.Repeat(fmt.Sprintf("%04d", i), size/4) }
@@ -61,9 +63,11 @@ func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
 				var reads, writes string
 				for i := range keys {
 					c.expect("+OK\r\n", "SET", fmt.Sprint(i), value(i))
-					c.expect("$-1\r\n", "GET", "none") // so small values are expected
+					// This makes the connection expect small values.
+					c.expect("$-1\r\n", "GET", "none")
 					command, _ := read(fmt.Sprint(i))
-					reads, writes = reads+command, writes+array("SET", fmt.Sprint(i), "new")
+					reads = reads + command
+					writes = writes + array("SET", fmt.Sprint(i), "new")
 				}
 				c.sendAll(reads + writes)
 				for i := range keys {
@@ -74,7 +78,8 @@ func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
 					_, want := read("")
 					want += bulkOf(value(i))
 					for got := ""; got != want; {
-						if got += c.reply(); !strings.HasPrefix(want, got) {
+						got += c.reply()
+						if !strings.HasPrefix(want, got) {
 							t.Fatalf("reply %d is %.100q", i, got)
 						}
 					}
@@ -110,7 +115,8 @@ func TestRepliesAboutTheServerAreLimited(t *testing.T) {
 	c.expect(":0\r\n", "EXISTS", "k")
 }
 
-// TestLargeCommandsTakeTurns: the cluster does not answer a large command. Small ones go on, and other large ones wait.
+// TestLargeCommandsTakeTurns holds back the response to a large command. Small commands continue, and other large ones
+// wait.
 func TestLargeCommandsTakeTurns(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 1, func(o *Options) { o.HeldBytesMax = 32 << 20 })

@@ -31,29 +31,34 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// model is a backend in memory: what kv.proto says, as plainly as possible.
-// Several workers answer, so requests under way at the same time take effect
-// in any order, as in a cluster.
+// model is an in-memory backend that implements kv.proto as plainly as possible. It has several workers, so concurrent
+// requests take effect in any order, as in a cluster.
 type model struct {
-	followers followers
-	shards    []modelShard
-	level     uint32 // feature level of the cluster
-	pubsub    *pubsub.Hub
-	work      chan func()
-	wait      sync.WaitGroup
-	noMap     atomic.Bool
-	looks     atomic.Int32 // for the map while there is none
+	keyWatchers keyWatchers
+	shards      []modelShard
+	// level is the cluster's feature level.
+	level  uint32
+	pubsub *pubsub.Hub
+	work   chan func()
+	wait   sync.WaitGroup
+	noMap  atomic.Bool
+	// looks counts the calls of Map while noMap is true.
+	looks atomic.Int32
 
-	mu       sync.Mutex
-	requests int // answered
+	mu sync.Mutex
+	// requests counts the requests that a worker has taken.
+	requests int
 	ops      int
-	fail     func(*flotillav1.Request) (*flotillav1.Response, error) // if it returns something, that is the answer
-	hold     chan struct{}                                           // if set, answers wait until it is closed
+	// fail, if set, is called for each request. If it returns a response or an error, the request is not run.
+	fail func(*flotillav1.Request) (*flotillav1.Response, error)
+	// hold, if set, delays all responses until it is closed.
+	hold chan struct{}
 }
 
 type modelShard struct {
-	mu   sync.Mutex
-	last uint64 // version
+	mu sync.Mutex
+	// last is the latest version in the shard.
+	last uint64
 	keys map[string]modelEntry
 }
 
@@ -66,7 +71,8 @@ type modelEntry struct {
 
 const modelGroups = 4
 
-const modelResponseMax = 32 << 20 // as in the cluster
+// modelResponseMax is the size limit of a response, as in a real cluster.
+const modelResponseMax = 32 << 20
 
 func newModel(shards, workers int) *model {
 	m := &model{pubsub: pubsub.New(pubsub.Options{}), shards: make([]modelShard, shards), level: protocol.Level2, work: make(chan func(), 1<<16)}
@@ -86,7 +92,7 @@ func newModel(shards, workers int) *model {
 	return m
 }
 
-// close stops the workers. The channel stays open, because an answer may still submit another request.
+// close stops the workers. The channel stays open, because a response may still cause another request.
 func (m *model) close() {
 	m.work <- nil
 	m.wait.Wait()
@@ -122,7 +128,8 @@ func (m *model) Submit(req *flotillav1.Request, done func(*flotillav1.Response, 
 		m.mu.Lock()
 		m.requests++
 		m.ops += len(req.Ops)
-		fail, hold := m.fail, m.hold
+		fail := m.fail
+		hold := m.hold
 		m.mu.Unlock()
 		if hold != nil {
 			<-hold
@@ -138,14 +145,14 @@ func (m *model) Submit(req *flotillav1.Request, done func(*flotillav1.Response, 
 		answer := m.do(req)
 		for i, version := range m.versions(keys) {
 			if version != before[i] {
-				m.followers.tell(keys[i : i+1])
+				m.keyWatchers.tell(keys[i : i+1])
 			}
 		}
 		done(answer, nil)
 	}
 }
 
-// versions are those of keys, 0 if a key is absent.
+// versions returns the version of each key, or 0 if the key is absent.
 func (m *model) versions(keys [][]byte) []uint64 {
 	versions := make([]uint64, len(keys))
 	for i, key := range keys {
@@ -188,7 +195,7 @@ func (m *model) do(req *flotillav1.Request) *flotillav1.Response {
 	return resp
 }
 
-// answerBytes is the size of the values that gets return.
+// answerBytes returns the total size of the values that the gets in ops return.
 func (m *model) answerBytes(ops []*flotillav1.Op) (size int) {
 	for _, op := range ops {
 		if get := op.GetGet(); get != nil && !get.NoValue {
@@ -208,7 +215,8 @@ func (m *model) lock(req *flotillav1.Request) (unlock func()) {
 	for _, key := range requestKeys(req) {
 		shards = append(shards, shardmap.Shard(key, len(m.shards)))
 	}
-	if len(req.Ops) > 0 && req.Ops[0].GetRun() != nil { // they may use any keys
+	if len(req.Ops) > 0 && req.Ops[0].GetRun() != nil {
+		// Commands may use any keys.
 		for i := range m.shards {
 			shards = append(shards, shardmap.ShardID(i))
 		}
@@ -224,7 +232,8 @@ func (m *model) lock(req *flotillav1.Request) (unlock func()) {
 	}
 }
 
-// check refuses what the cluster refuses, and keys of other shards: a client that routes wrongly.
+// check refuses the requests that a real cluster refuses. It also refuses keys outside the request's shard, to detect
+// wrong routing.
 func (m *model) check(req *flotillav1.Request) error {
 	if req.Shard >= uint64(len(m.shards)) {
 		return fmt.Errorf("no shard %d", req.Shard)
@@ -275,7 +284,8 @@ func requestKeys(req *flotillav1.Request) [][]byte {
 func (m *model) run(ops []*flotillav1.Op) (results []*flotillav1.Result) {
 	space := keyspace.New(m, time.Now().UnixMilli())
 	env := &commands.Env{Space: space, Random: rand.New(rand.NewPCG(rand.Uint64(), 1))}
-	sources := make(map[string][]byte) // that the request has
+	// sources holds the scripts of this request by their SHA1.
+	sources := make(map[string][]byte)
 	for _, op := range ops {
 		space.Select(int(op.GetRun().Database))
 		r := runAsLeader(env, op.GetRun().Args, sources)
@@ -523,7 +533,7 @@ func (s *modelShard) expire(x *flotillav1.Expire) *flotillav1.Result {
 	return &flotillav1.Result{Existed: true, Version: s.last, ExpireAtMs: expire}
 }
 
-// clear clears all databases if it has no limits, and otherwise one.
+// clear clears all databases if the operation has neither a prefix nor a start key, and otherwise one database.
 func (s *modelShard) clear(x *flotillav1.Clear) *flotillav1.Result {
 	maps.DeleteFunc(s.keys, func(key string, _ modelEntry) bool {
 		return len(x.Prefix)+len(x.Start) == 0 || within(key, x.Prefix)
@@ -532,7 +542,7 @@ func (s *modelShard) clear(x *flotillav1.Clear) *flotillav1.Result {
 	return &flotillav1.Result{}
 }
 
-// within reports whether a key has a prefix, and is in the same database.
+// within reports whether a key has the given prefix, and is in the same database as the prefix.
 func within(key string, prefix []byte) bool {
 	return strings.HasPrefix(key, string(prefix)) && keyname.Reserved([]byte(key)) == keyname.Reserved(prefix)
 }

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestMonitorAsRedis: MONITOR shows the same commands in the same form as Redis, and no passwords.
+// TestMonitorAsRedis checks that MONITOR shows the same commands in the same form as Redis, and no passwords.
 func TestMonitorAsRedis(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	seen := func(addr string) (lines []string) {
@@ -36,7 +36,7 @@ func TestMonitorAsRedis(t *testing.T) {
 	}
 }
 
-// TestMonitorEnds: after RESET the client gets no more lines, and commands cost nothing.
+// TestMonitorEnds checks that a monitor gets no more lines after RESET, and is no longer counted.
 func TestMonitorEnds(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	monitor, c := dial(t, s.Addr().String()), dial(t, s.Addr().String())

@@ -7,8 +7,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// TestCommandsAfterATransactionOnAllKeys: a command that follows EXEC in a pipeline waits for its answer, if the
-// transaction may use any key. Otherwise FLUSHDB would delete what the client has written after it.
+// TestCommandsAfterATransactionOnAllKeys checks that a pipelined command waits for an earlier EXEC that may use any
+// key. Otherwise FLUSHDB could delete what the client writes after it.
 func TestCommandsAfterATransactionOnAllKeys(t *testing.T) {
 	s, m := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
@@ -22,7 +22,8 @@ func TestCommandsAfterATransactionOnAllKeys(t *testing.T) {
 		select {
 		case <-later:
 			t.Error("SET was sent before the transaction was answered")
-		case <-time.After(50 * time.Millisecond): // long enough for a SET that does not wait
+		case <-time.After(50 * time.Millisecond):
+			// A SET that does not wait would have arrived by now.
 		}
 		return nil, nil
 	}
@@ -30,7 +31,7 @@ func TestCommandsAfterATransactionOnAllKeys(t *testing.T) {
 	c.send(array("MULTI") + array("FLUSHDB") + array("EXEC") + array("SET", "x", "1"))
 	for _, want := range []string{"+OK\r\n", "+QUEUED\r\n", "*1\r\n+OK\r\n", "+OK\r\n"} {
 		if got := c.reply(); got != want {
-			t.Errorf("%q, want %q", got, want)
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

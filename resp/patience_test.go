@@ -12,14 +12,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// outageShards is the number of shards in a cluster of TestNoCommandFailsAfterAnOutage.
+// outageShards is the number of shards in TestNoCommandFailsAfterAnOutage.
 const outageShards = 4
 
-// outage is a cluster with slow links, some of whose shards are down for a while. A request that waits for
-// them is answered after they have come back, if its time has not ended by then.
+// outage is a cluster with slow links, in which some shards are down for a while. A request for such a shard is
+// answered when the shard is back, unless it has timed out by then.
 type outage struct {
 	Backend
-	latency    time.Duration // of each request
+	// latency is the time that each request takes.
+	latency    time.Duration
 	begin, end time.Time
 	down       [outageShards]bool
 }
@@ -47,12 +48,14 @@ func (o *outage) Submit(q *flotillav1.Request, done func(*flotillav1.Response, e
 type issued struct {
 	at   time.Time
 	what string
-	dark bool // all shards were down, no earlier command was in progress, and each command has its keys in one shard
+	// allDown is true if all shards were down, no earlier command was in progress, and no command of the pipeline spans
+	// shards.
+	allDown bool
 }
 
-// TestNoCommandFailsAfterAnOutage: a client sends commands one by one, in pipelines and while others are in
-// progress. Whatever has failed before, a command that is received after the end of an outage succeeds, even if
-// an answer takes nearly half of the time limit. If all shards are down, a pipeline takes the time of a command.
+// TestNoCommandFailsAfterAnOutage sends single commands and pipelines, some while others are in progress. A command
+// that is received after the end of an outage must succeed, even if a response takes nearly half of the timeout. If all
+// shards are down, a whole pipeline must fail within one timeout.
 func TestNoCommandFailsAfterAnOutage(t *testing.T) {
 	for seed := range uint64(300) {
 		bubble.Test(t, func(t *testing.T) { playOutage(t, seed) })
@@ -92,7 +95,7 @@ func playOutage(t *testing.T, seed uint64) {
 				if s.fault != "" && c.at.After(o.end) {
 					t.Errorf("seed %d: %s was received %v after the outage and failed after %v: %s", seed, c.what, c.at.Sub(o.end), took, s.fault)
 				}
-				if c.dark && s.fault != "" && took > full {
+				if c.allDown && s.fault != "" && took > full {
 					t.Errorf("seed %d: %s of a pipeline failed only after %v", seed, c.what, took)
 				}
 			}
@@ -107,21 +110,22 @@ func playOutage(t *testing.T, seed uint64) {
 		}
 		p.arrival.Received = time.Now()
 		spread := random.IntN(2) == 0
-		dark := settled && !spread && o.down == [outageShards]bool{true, true, true, true} && p.arrival.Received.After(o.begin) && p.arrival.Received.Add(full).Before(o.end)
+		allDown := settled && !spread && o.down == [outageShards]bool{true, true, true, true} && p.arrival.Received.After(o.begin) && p.arrival.Received.Add(full).Before(o.end)
 		for range burst {
 			shard, also := byte(random.IntN(outageShards)), byte(random.IntN(outageShards))
 			get := pipeline.Part{Shard: shardmap.ShardID(shard), Write: random.IntN(2) == 0, Op: newGet([]byte{shard}, false)}
 			if also != shard && spread && random.IntN(2) == 0 {
 				get.OtherShards, get.More = []shardmap.ShardID{shardmap.ShardID(also)}, []*flotillav1.Op{newGet([]byte{also}, false)}
 			}
-			commands <- issued{p.arrival.Received, fmt.Sprintf("a command on shards %d%v", shard, get.OtherShards), dark}
+			commands <- issued{p.arrival.Received, fmt.Sprintf("a command on shards %d%v", shard, get.OtherShards), allDown}
 			s, _ := p.newSlot(demand{})
 			get.Target = pipeline.Target{Slot: s, Reply: &s.reply, Shape: shapeNone}
 			p.push(s, []pipeline.Part{get}, true)
 		}
 		p.flush()
 		time.Sleep(upTo(2 * gap))
-		if settled = random.IntN(4) == 0; settled {
+		settled = random.IntN(4) == 0
+		if settled {
 			p.waitForAnswers()
 		}
 	}

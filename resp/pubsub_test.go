@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// pubsubScripts are played here and at Redis. Each line is a command of the client a or b. Everything that both
-// clients get must be the same.
+// pubsubScripts run against this server and against Redis. Each line is a command of client a or b. Both clients must
+// receive the same bytes from both servers.
 var pubsubScripts = []struct{ name, script string }{
 	{"subscribed", `
 		a subscribe x y x
@@ -120,7 +120,7 @@ var pubsubScripts = []struct{ name, script string }{
 		a unsubscribe`},
 }
 
-// pair is the two clients of a script.
+// pair holds the two clients of a script.
 type pair map[string]*rawClient
 
 func newPair(t *testing.T, addr string, resp3 bool) pair {
@@ -132,8 +132,8 @@ func newPair(t *testing.T, addr string, resp3 bool) pair {
 	return p
 }
 
-// received returns what Redis has sent to a client so far. Redis has one thread, so after another client has got
-// two answers, all earlier commands are answered too.
+// received returns what Redis has sent to a client so far. Redis has one thread, so all earlier commands are answered
+// once another client has received two replies.
 func received(c, other *rawClient) string {
 	other.do("ping")
 	other.do("ping")
@@ -155,7 +155,9 @@ func TestPubSubAsRedis(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	for _, script := range pubsubScripts {
 		for _, resp3 := range []bool{false, true} {
-			redis, ours, other := newPair(t, reference, resp3), newPair(t, s.Addr().String(), resp3), dial(t, reference)
+			redis := newPair(t, reference, resp3)
+			ours := newPair(t, s.Addr().String(), resp3)
+			other := dial(t, reference)
 			for line := range strings.Lines(strings.TrimSpace(script.script)) {
 				words := strings.Fields(line)
 				if words[1] == "hello" {
@@ -187,21 +189,21 @@ func TestPubSubAsRedis(t *testing.T) {
 	}
 }
 
-// TestMessagesAndReplies: CLIENT REPLY does not silence messages, and what comes before a message in a pipeline has
-// taken effect when the message arrives.
+// TestMessagesAndReplies checks that CLIENT REPLY does not silence messages, and that the commands before a PUBLISH
+// have taken effect when its message arrives.
 func TestMessagesAndReplies(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	a, b := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 	a.send(array("client", "reply", "off") + array("subscribe", "x") + array("ping"))
 	if got := a.reply(); got != "*3\r\n$9\r\nsubscribe\r\n$1\r\nx\r\n:1\r\n" {
-		t.Errorf("%q", got)
+		t.Errorf("unexpected reply %q", got)
 	}
 	reader := dial(t, s.Addr().String())
 	for i := range 200 {
 		value := fmt.Sprint(i)
 		b.send(array("set", "k", value) + array("publish", "x", value))
 		if got, want := a.reply(), "*3\r\n$7\r\nmessage\r\n$1\r\nx\r\n"+bulkOf(value); got != want {
-			t.Fatalf("%q, want %q", got, want)
+			t.Fatalf("got %q, want %q", got, want)
 		}
 		reader.expect(bulkOf(value), "get", "k")
 		if got := b.reply() + b.reply(); got != "+OK\r\n:1\r\n" {
@@ -212,8 +214,8 @@ func TestMessagesAndReplies(t *testing.T) {
 
 func bulkOf(s string) string { return fmt.Sprintf("$%d\r\n%s\r\n", len(s), s) }
 
-// TestMessagesOvertakeReplies: in RESP 3, a client that waits for a slow command gets messages meanwhile, but not
-// before the confirmation of its subscription.
+// TestMessagesOvertakeReplies checks that a RESP 3 client gets messages while it waits for a slow command, but not
+// before the confirmation of their subscription.
 func TestMessagesOvertakeReplies(t *testing.T) {
 	s, m := startModel(t, 16, nil)
 	a, b := dial(t, s.Addr().String()), dial(t, s.Addr().String())
@@ -241,14 +243,15 @@ func TestMessagesOvertakeReplies(t *testing.T) {
 	}
 }
 
-// TestASlowSubscriber is disconnected, and others notice nothing.
+// TestASlowSubscriber checks that a slow subscriber is disconnected without affecting other clients.
 func TestASlowSubscriber(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	slow, good, publisher := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
 	slow.do("subscribe", "x")
 	good.do("subscribe", "x")
 	payload := strings.Repeat("x", 1<<20)
-	const messages = 3 * inboxBytesMax >> 20 // more than the sockets hold
+	// The messages are larger than the socket buffers.
+	const messages = 3 * inboxBytesMax >> 20
 	for i := range messages {
 		publisher.send(array("publish", "x", payload))
 		if got := good.reply(); !strings.HasSuffix(got, payload+"\r\n") {
@@ -259,7 +262,7 @@ func TestASlowSubscriber(t *testing.T) {
 		}
 	}
 	wait.For(t, "the slow one is disconnected", func() bool { return s.Stats().SlowSubscribers == 1 && s.Stats().Clients == 2 })
-	// The last message counts until its writer has returned, which may be after its reader has it.
+	// The last message counts until its writer has returned, which may be after the client has read it.
 	wait.For(t, "its bytes no longer count", func() bool { return s.pool.held.Load() <= 1<<20 })
 	if got := s.pubsub.Stats().Channels; got != 1 {
 		t.Errorf("%d channels", got)
@@ -289,7 +292,7 @@ func TestSubscriptionLimits(t *testing.T) {
 	}
 }
 
-// TestInboxSoftLimit: a client may have many bytes for a short time.
+// TestInboxSoftLimit checks that an inbox may exceed the soft limit for a short time.
 func TestInboxSoftLimit(t *testing.T) {
 	in := new(inbox)
 	begin := time.Now()
@@ -303,7 +306,8 @@ func TestInboxSoftLimit(t *testing.T) {
 		{inboxBytesSoft, inboxSoftTime, false},
 		{inboxBytesSoft + 1, inboxSoftTime + 1, false},
 		{inboxBytesSoft + 1, 2*inboxSoftTime + 2, true},
-		{inboxBytesMax + 1, 0, false}, // a single message
+		// A single message is always allowed.
+		{inboxBytesMax + 1, 0, false},
 	} {
 		if step.bytes > inboxBytesMax {
 			in = new(inbox)

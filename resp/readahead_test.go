@@ -12,17 +12,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// darkBackend is a cluster whose only shard is down at first.
-type darkBackend struct {
+// downBackend is a cluster whose only shard is down at first.
+type downBackend struct {
 	*instant
-	outage  time.Duration
-	latency time.Duration // of each request
+	outage time.Duration
+	// latency is the time that each request takes.
+	latency time.Duration
 	end     time.Time
 }
 
-func (b *darkBackend) NewLane() Lane { return b }
+func (b *downBackend) NewLane() Lane { return b }
 
-func (b *darkBackend) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
+func (b *downBackend) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	timeout := time.Duration(req.TimeoutMs) * time.Millisecond
 	if took := max(time.Until(b.end), 0) + b.latency; took <= timeout {
 		time.AfterFunc(took, func() { b.instant.Submit(req, done) })
@@ -31,13 +32,13 @@ func (b *darkBackend) Submit(req *flotillav1.Request, done func(*flotillav1.Resp
 	time.AfterFunc(timeout, func() { done(&flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil) })
 }
 
-// noListener is the listener of a server whose connections the test makes.
+// noListener is the listener of a server to which the test passes connections directly.
 type noListener struct{ net.Listener }
 
 func (noListener) Close() error { return nil }
 
-// serveDark runs a test in virtual time, with a connection to a server. The outage begins at once.
-func serveDark(t *testing.T, b *darkBackend, heldBytesMax int, run func(t *testing.T, client net.Conn)) {
+// serveDuringOutage runs a test in virtual time, with a connection to a server. The outage begins at once.
+func serveDuringOutage(t *testing.T, b *downBackend, heldBytesMax int, run func(t *testing.T, client net.Conn)) {
 	bubble.Test(t, func(t *testing.T) {
 		b.end = time.Now().Add(b.outage)
 		s, err := New(Options{Listener: noListener{}, Backend: b, HeldBytesMax: heldBytesMax})
@@ -59,22 +60,22 @@ func serveDark(t *testing.T, b *darkBackend, heldBytesMax int, run func(t *testi
 	})
 }
 
-// TestALongPipelineTakesTheTimeOfACommand: a pipeline with more commands than a connection may have in progress
-// fails within one and a half times the request timeout if its shard is down. It does not matter what makes the
-// reader wait: the number of operations, the memory for the expected values, or a command that needs the
-// earlier ones to be answered.
+// TestALongPipelineTakesTheTimeOfACommand sends more commands than a connection may have in progress to a shard that is
+// down. The pipeline must fail within one and a half request timeouts. That must hold whatever makes the reader wait:
+// the number of operations, the memory for the expected values, or a command that waits for earlier ones.
 func TestALongPipelineTakesTheTimeOfACommand(t *testing.T) {
 	for _, test := range []struct {
 		name     string
 		commands string
-		n        int // replies
+		// n is the number of replies.
+		n int
 	}{
 		{"operations", array("SET", "key:000000000123", strings.Repeat("v", 64)), 100_000},
 		{"memory", array("GET", "key:000000000123"), 100_000},
 		{"order", array("SET", "key:000000000123", "v") + array("PUBLISH", "channel", "message"), 20_000},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			serveDark(t, &darkBackend{instant: newInstant(1), outage: time.Hour}, heldBytesMax, func(t *testing.T, client net.Conn) {
+			serveDuringOutage(t, &downBackend{instant: newInstant(1), outage: time.Hour}, heldBytesMax, func(t *testing.T, client net.Conn) {
 				begin := time.Now()
 				go client.Write([]byte(strings.Repeat(test.commands, test.n/strings.Count(test.commands, "*"))))
 				replies := bufio.NewReader(client)
@@ -95,13 +96,13 @@ func TestALongPipelineTakesTheTimeOfACommand(t *testing.T) {
 	}
 }
 
-// TestAClientThatNeverStopsSending: during an outage it sends more than the server can execute, and also more than
-// the server reads ahead. All that it sends after the end of the outage succeeds, whenever that is.
+// TestAClientThatNeverStopsSending sends more during an outage than the server can run or read ahead. Every command
+// that is sent after the end of the outage must succeed, whenever the outage ends.
 func TestAClientThatNeverStopsSending(t *testing.T) {
 	for outage := 5 * time.Second; outage < 5*time.Second+requestTimeoutDefault; outage += 100 * time.Millisecond {
 		for _, command := range []string{array("GET", "k"), array("SET", "k", strings.Repeat("v", 4000))} {
-			b := &darkBackend{instant: newInstant(1), outage: outage, latency: 400 * time.Millisecond}
-			serveDark(t, b, 8<<20, func(t *testing.T, client net.Conn) { neverStopSending(t, client, command, b.end) })
+			b := &downBackend{instant: newInstant(1), outage: outage, latency: 400 * time.Millisecond}
+			serveDuringOutage(t, b, 8<<20, func(t *testing.T, client net.Conn) { neverStopSending(t, client, command, b.end) })
 		}
 	}
 }
@@ -121,7 +122,8 @@ func neverStopSending(t *testing.T, client net.Conn, command string, end time.Ti
 	}()
 	defer func() {
 		client.Close()
-		for range sent { // until the sender has ended
+		for range sent {
+			// Wait until the sender has ended.
 		}
 	}()
 	replies := bufio.NewReader(client)

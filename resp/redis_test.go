@@ -16,10 +16,9 @@ func startRedis(t *testing.T) string {
 	return redistest.Start(t).Addr
 }
 
-// sameAsRedis are scripts whose every reply must be Redis' own, byte for byte.
-// Each runs on a new connection and an empty database. A line is a command
-// whose words are divided by spaces; <sp>, <nl> and <empty> stand for a space,
-// a line end and an empty argument.
+// sameAsRedis lists scripts whose replies must match those of Redis byte for byte. Each runs on a new connection and an
+// empty database. A line is a command whose words are separated by spaces. <sp>, <nl> and <empty> stand for a space, a
+// newline and an empty argument.
 var sameAsRedis = []struct{ name, script string }{
 	{"strings", `
 		get k
@@ -948,7 +947,7 @@ var sameAsRedis = []struct{ name, script string }{
 		dbsize`},
 }
 
-// command turns a script's line into arguments.
+// scriptLine turns a line of a script into arguments.
 func scriptLine(line string) []string {
 	words := strings.Fields(line)
 	for i, w := range words {
@@ -974,7 +973,8 @@ func TestSameAsRedis(t *testing.T) {
 				}
 				for _, line := range strings.Split(strings.TrimSpace(script.script), "\n") {
 					args := scriptLine(line)
-					want, got := real.do(args...), ours.do(args...)
+					want := real.do(args...)
+					got := ours.do(args...)
 					if !redistest.Same(args, got, want, began) {
 						t.Errorf("%q\n ours: %q\nRedis: %q", args, got, want)
 					}
@@ -984,7 +984,7 @@ func TestSameAsRedis(t *testing.T) {
 	}
 }
 
-// TestGlobAsRedis matches patterns with keys here and there.
+// TestGlobAsRedis checks that patterns match the same keys as in Redis.
 func TestGlobAsRedis(t *testing.T) {
 	redis := startRedis(t)
 	s, _ := startModel(t, 1, nil)
@@ -1005,11 +1005,11 @@ func TestGlobAsRedis(t *testing.T) {
 	}
 }
 
-// keyNotes matches the notes of key specifications, which are for people.
+// keyNotes matches the free-text notes in key specifications.
 var keyNotes = regexp.MustCompile(`notes\r\n\$\d+\r\n[^\r]*`)
 
-// TestTextsForPeopleAreOurOwn: errors are those of Redis, because programs look at them. Help, summaries and notes
-// are not.
+// TestTextsForPeopleAreOurOwn checks that help, summaries and notes are not copied from Redis. Only errors are the
+// same, because programs depend on their text.
 func TestTextsForPeopleAreOurOwn(t *testing.T) {
 	s, _ := startModel(t, 1, nil)
 	real, ours := dial(t, startRedis(t)), dial(t, s.Addr().String())
@@ -1031,21 +1031,24 @@ func TestTextsForPeopleAreOurOwn(t *testing.T) {
 	}
 }
 
-// TestCommandInfoAsRedis compares what COMMAND INFO says with Redis' own.
+// TestCommandInfoAsRedis compares the reply to COMMAND INFO with that of Redis.
 func TestCommandInfoAsRedis(t *testing.T) {
 	redis := startRedis(t)
 	s, _ := startModel(t, 1, nil)
 	real, ours := dial(t, redis), dial(t, s.Addr().String())
 	for _, c := range s.commands.all {
 		names := []string{c.Name}
-		if len(c.subs) > 0 || c.Name == "cluster" || c.Name == "spublish" { // Redis has more subcommands; channels are no keys
+		if len(c.subs) > 0 || c.Name == "cluster" || c.Name == "spublish" {
+			// Compare only the subcommands, because Redis has more of them. Redis treats the channel of SPUBLISH as a
+			// key.
 			names = nil
 		}
 		for _, sub := range c.subs {
 			names = append(names, sub.Name)
 		}
 		for _, name := range names {
-			want, got := real.do("COMMAND", "INFO", name), ours.do("COMMAND", "INFO", name)
+			want := real.do("COMMAND", "INFO", name)
+			got := ours.do("COMMAND", "INFO", name)
 			want, got = keyNotes.ReplaceAllString(want, "notes"), keyNotes.ReplaceAllString(got, "notes")
 			if !strings.HasPrefix(want, "*1\r\n$-1") && got != want {
 				t.Errorf("%s:\n ours: %q\nRedis: %q", name, got, want)

@@ -22,8 +22,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// repeated is how errors begin after which some client sends commands again by itself, the
-// whole pipeline at worst, and which client does.
+// repeated maps the beginnings of errors to the client libraries that react by resending commands, at worst the whole
+// pipeline.
 var repeated = map[string]string{
 	"TRYAGAIN":    "go-redis, ioredis, StackExchange.Redis",
 	"CLUSTERDOWN": "go-redis, ioredis, StackExchange.Redis",
@@ -46,8 +46,8 @@ var repeated = map[string]string{
 	"-READONLY You can't write against a read only replica": "go-redis, anywhere in the text",
 }
 
-// harmless are errors of the list that are sent nevertheless: nothing on the connection is
-// executed, neither before nor behind them.
+// harmless lists the errors in repeated that the server sends anyway. They are safe, because no command runs on the
+// connection before or after them.
 var harmless = map[string]string{
 	"ERR max number of clients reached":               "the connection is closed before anything is read",
 	"ERR AUTH <password> called without any password": "AUTH is sent by itself when a connection begins",
@@ -55,7 +55,7 @@ var harmless = map[string]string{
 	"WRONGPASS": "nothing is executed before AUTH",
 }
 
-// invites finds the entry of the list that an error line matches.
+// invites returns the entry of repeated that an error line matches, or "" if there is none or it is harmless.
 func invites(text string) string {
 	for begin := range repeated {
 		if strings.HasPrefix(text, begin) || begin[0] == '-' && strings.Contains(text, begin) {
@@ -67,8 +67,8 @@ func invites(text string) string {
 	return ""
 }
 
-// TestNoErrorInvitesARepeat checks every text in the package's source that can be an error
-// line, and what becomes of each kind of failure.
+// TestNoErrorInvitesARepeat checks the error line for each kind of failure, and every string in the package's source
+// that can be an error line.
 func TestNoErrorInvitesARepeat(t *testing.T) {
 	for code := range flotillav1.Code_name {
 		for _, message := range []string{"", "LOADING TRYAGAIN"} {
@@ -80,7 +80,8 @@ func TestNoErrorInvitesARepeat(t *testing.T) {
 	}
 	texts := errorLines(t, "*.go", "internal/*/*.go")
 	for text, name := range texts {
-		if found := invites(text); found != "" && (found != "MOVED" || name != "clustercommands.go") { // clients of Redis Cluster repeat only that command
+		// MOVED is allowed, because clients of Redis Cluster repeat only the redirected command.
+		if found := invites(text); found != "" && (found != "MOVED" || name != "clustercommands.go") {
 			t.Errorf("%s: after %q %s sends commands again", name, text, repeated[found])
 		}
 	}
@@ -89,7 +90,7 @@ func TestNoErrorInvitesARepeat(t *testing.T) {
 	}
 }
 
-// errorLines returns every text in source files that can be an error line, and the file that has it.
+// errorLines returns every string in the source files that can be an error line, with the name of its file.
 func errorLines(t *testing.T, patterns ...string) map[string]string {
 	t.Helper()
 	texts := make(map[string]string)
@@ -126,17 +127,20 @@ func errorLines(t *testing.T, patterns ...string) map[string]string {
 	return texts
 }
 
-// swallowed are errors that redis-server does not have in this form and that begin with ERR nevertheless: a program loses nothing if
-// it does not notice them.
+// swallowed lists errors that begin with ERR although redis-server does not have them in this form. A program loses
+// nothing if it ignores them.
 var swallowed = []string{
-	errCursor,                   // phpredis returns false for any error of SCAN
-	errDebug,                    // Redis puts the names into the text
-	"ERR Unrecognized option '", // Redis 7.2 says so for CLIENT SETINFO
+	// phpredis returns false for any error of SCAN.
+	errCursor,
+	// Redis inserts the names into this text.
+	errDebug,
+	// Redis 7.2 has this error for CLIENT SETINFO.
+	"ERR Unrecognized option '",
 	"ERR this port speaks TLS, and the client does not (redis-cli --tls)\r\n",
 }
 
-// TestOnlyErrorsOfRedisBeginWithERR looks for every text that begins with ERR in the program redis-server: PHP programs
-// do not notice such errors, so an error that Redis does not give must begin with another word.
+// TestOnlyErrorsOfRedisBeginWithERR searches the redis-server binary for every error that begins with ERR. PHP programs
+// do not notice such errors, so an error that Redis does not have must begin with another word.
 func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 	path, err := exec.LookPath("redis-server")
 	if err != nil {
@@ -147,7 +151,8 @@ func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 		t.Fatal(err)
 	}
 	program = bytes.ToLower(program)
-	recorded, err := os.ReadFile("../internal/redis/commands/testdata/conditions.txt") // replies of Redis 8
+	// This file holds replies of Redis 8.
+	recorded, err := os.ReadFile("../internal/redis/commands/testdata/conditions.txt")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -167,8 +172,8 @@ func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 	}
 }
 
-// TestPipelineIsAppliedOnce lets the first command of a pipeline fail in each way. A client
-// with default options must not send again what was executed behind it.
+// TestPipelineIsAppliedOnce makes the first command of a pipeline fail with each code. A client with default options
+// must not resend the later command, which has run.
 func TestPipelineIsAppliedOnce(t *testing.T) {
 	s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = 20 * time.Millisecond })
 	c := redis.NewClient(&redis.Options{Addr: s.Addr().String(), ReadTimeout: testDeadline})
@@ -197,15 +202,15 @@ func TestPipelineIsAppliedOnce(t *testing.T) {
 		if err == nil {
 			t.Errorf("%s: the first command did not fail", name)
 		}
-		// If the process stands still, the INCR may run out of time too, and then says so.
+		// If the process stalls, the INCR may time out too. It then reports an error.
 		if n := patient.do("INCRBY", name, "0"); n != ":1\r\n" && (n != ":0\r\n" || incr.Err() == nil) {
 			t.Errorf("%s: one INCR behind a command that failed has counted %q times (%v)", name, n, incr.Err())
 		}
 	}
 }
 
-// TestNothingBehindARefusedConnection: clients connect and send again after this error, so
-// nothing that they sent may be executed.
+// TestNothingBehindARefusedConnection checks that no command runs on a refused connection, because clients reconnect
+// and resend after this error.
 func TestNothingBehindARefusedConnection(t *testing.T) {
 	s, _ := startModel(t, 8, func(o *Options) { o.MaxClients = 1 })
 	first := dial(t, s.Addr().String())
@@ -216,9 +221,8 @@ func TestNothingBehindARefusedConnection(t *testing.T) {
 	first.expect("$-1\r\n", "GET", "n")
 }
 
-// TestAPipelineTakesTheTimeOfACommand has a shard that is down in many commands of a
-// pipeline. Only the first may wait for it: a client that waits for too long sends all
-// again.
+// TestAPipelineTakesTheTimeOfACommand sends a pipeline with many commands for a shard that is down. Only the first may
+// wait for the shard, because a client that waits too long resends everything.
 func TestAPipelineTakesTheTimeOfACommand(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = 50 * time.Millisecond })
@@ -248,7 +252,7 @@ func TestAPipelineTakesTheTimeOfACommand(t *testing.T) {
 	})
 }
 
-// TestBusyIsRetried: clients do not try again by themselves, so the server does.
+// TestBusyIsRetried checks that the server retries after BUSY, because clients do not.
 func TestBusyIsRetried(t *testing.T) {
 	s, m := startModel(t, 8, nil)
 	var refusals atomic.Int32

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestRequestsByKind: each command counts once, by what it is for.
+// TestRequestsByKind checks that each command is counted once, under its kind.
 func TestRequestsByKind(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 16, nil)
@@ -25,7 +25,8 @@ func TestRequestsByKind(t *testing.T) {
 		}
 		want := [requests.Kinds]uint64{requests.Read: 3, requests.Write: 2, requests.Script: 1, requests.Transaction: 3, requests.PubSub: 1, requests.Other: 4, requests.Blocking: 1}
 		var got requests.Counts
-		wait.For(t, "all commands are counted", func() bool { // the writer counts when it writes a reply
+		// The writer counts a command when it writes the reply.
+		wait.For(t, "all commands are counted", func() bool {
 			got = s.Requests()
 			for k := range want {
 				if got[k].All() != want[k] {
@@ -50,7 +51,7 @@ func TestRequestsByKind(t *testing.T) {
 	})
 }
 
-// TestSlowRequests: slow requests have the command and say where the time went.
+// TestSlowRequests checks that a slow request is recorded with its command and the breakdown of its latency.
 func TestSlowRequests(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 16, func(o *Options) { o.Password, o.RequestTimeout = "secret", time.Second })

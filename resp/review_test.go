@@ -17,17 +17,18 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// keptUsers is a config group that keeps users.
-type keptUsers struct {
+// fakeUsers is a fake config group that stores users.
+type fakeUsers struct {
 	users *access.Users
 	mu    sync.Mutex
 	kept  shardmap.Access
 
-	unnamed atomic.Int32 // calls of SawUnnamed
+	// unnamed counts the calls of SawUnnamed.
+	unnamed atomic.Int32
 }
 
-// change sets the rules of a user, or deletes it if there are none, as if a client of another node had asked for it.
-func (k *keptUsers) change(name string, rules ...string) error {
+// change sets the rules of a user, as if a client of another node had asked for it. Without rules, it deletes the user.
+func (k *fakeUsers) change(name string, rules ...string) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	before := ""
@@ -50,7 +51,7 @@ func (k *keptUsers) change(name string, rules ...string) error {
 	return nil
 }
 
-func (k *keptUsers) ChangeAccess(_ context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
+func (k *fakeUsers) ChangeAccess(_ context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	if set := r.GetSetUser(); set != nil {
 		var rules []string
 		for _, rule := range set.Rules {
@@ -61,17 +62,18 @@ func (k *keptUsers) ChangeAccess(_ context.Context, r *flotillav1.ChangeAccessRe
 	return &flotillav1.ChangeAccessResponse{Deleted: 1}, k.change(string(r.GetDeleteUsers().Names[0]))
 }
 
-func (k *keptUsers) GetAccessRecord(context.Context, *flotillav1.GetAccessRecordRequest) (*flotillav1.AccessRecord, error) {
+func (k *fakeUsers) GetAccessRecord(context.Context, *flotillav1.GetAccessRecordRequest) (*flotillav1.AccessRecord, error) {
 	return new(flotillav1.AccessRecord), nil
 }
 
-func (k *keptUsers) SawUnnamed(string, net.Addr) { k.unnamed.Add(1) }
+func (k *fakeUsers) SawUnnamed(string, net.Addr) { k.unnamed.Add(1) }
 
-// signedRuns is a model that notes the users of commands.
+// signedRuns is a model that records the user of each command.
 type signedRuns struct {
 	*model
-	mu   sync.Mutex
-	seen []string // command and user
+	mu sync.Mutex
+	// seen has the name and the user of each command.
+	seen []string
 }
 
 func (m *signedRuns) NewLane() Lane { return m }
@@ -87,19 +89,19 @@ func (m *signedRuns) Submit(req *flotillav1.Request, done func(*flotillav1.Respo
 	m.model.Submit(req, done)
 }
 
-// withUsers is a server with users, and a client of the user default.
+// withUsers is a server with users, and a client that is logged in as the default user.
 type withUsers struct {
 	*Server
 	t     *testing.T
-	kept  *keptUsers
+	kept  *fakeUsers
 	model *signedRuns
-	names *toldNames
+	names *fakeNames
 	admin *rawClient
 }
 
 func startUsers(t *testing.T, password string) *withUsers {
-	w := &withUsers{t: t, kept: &keptUsers{users: access.NewUsers()}, model: &signedRuns{model: newModel(16, 2)},
-		names: &toldNames{changes: make(chan Change), told: make(chan struct{})}}
+	w := &withUsers{t: t, kept: &fakeUsers{users: access.NewUsers()}, model: &signedRuns{model: newModel(16, 2)},
+		names: &fakeNames{changes: make(chan Change), told: make(chan struct{})}}
 	t.Cleanup(w.model.close)
 	w.model.level = protocol.Level3
 	w.Server = start(t, w.model, func(o *Options) { o.Users, o.Access, o.Names, o.Password = w.kept.users, w.kept, w.names, password })
@@ -114,7 +116,7 @@ func (w *withUsers) set(name, rules string) {
 	}
 }
 
-// login creates a user, and returns a client of it.
+// login creates a user, and returns a client that is logged in as that user.
 func (w *withUsers) login(name, rules string) *rawClient {
 	w.t.Helper()
 	w.set(name, "reset on >secret "+rules)
@@ -123,7 +125,7 @@ func (w *withUsers) login(name, rules string) *rawClient {
 	return c
 }
 
-// gets checks how the reply to a command begins.
+// gets sends a command, and checks that its reply begins with want.
 func (c *rawClient) gets(want, command string) {
 	c.t.Helper()
 	if got := c.do(strings.Fields(command)...); !strings.HasPrefix(got, want) {
@@ -185,7 +187,8 @@ func TestListingsHaveOnlyReadableKeys(t *testing.T) {
 	var want []string
 	for i := range 300 {
 		w.admin.do("mset", fmt.Sprint("a:", i), "v", fmt.Sprint("m:", i), "v", fmt.Sprint("w:", i), "v", fmt.Sprint("x:", i), "v")
-		if want = append(want, fmt.Sprint("m:", i)); i%10 == 7 {
+		want = append(want, fmt.Sprint("m:", i))
+		if i%10 == 7 {
 			want = append(want, fmt.Sprint("x:", i))
 		}
 	}
@@ -197,10 +200,12 @@ func TestListingsHaveOnlyReadableKeys(t *testing.T) {
 	var scanned []string
 	for cursor := ""; cursor != "0"; {
 		r := c.do("scan", "0"+cursor, "count", "3")
-		cursor, scanned = strings.Fields(r)[2], append(scanned, keysIn(r)...)
+		cursor = strings.Fields(r)[2]
+		scanned = append(scanned, keysIn(r)...)
 	}
 	for what, got := range map[string][]string{"SCAN": scanned, "KEYS": keysIn(c.do("keys", "*"))} {
-		if slices.Sort(got); !slices.Equal(got, want) {
+		slices.Sort(got)
+		if !slices.Equal(got, want) {
 			t.Errorf("%s has %d keys, want %d: %.100q", what, len(got), len(want), got)
 		}
 	}
@@ -224,7 +229,7 @@ func TestOnlyReadableKeysAreTold(t *testing.T) {
 	w.admin.do("set", "other", "secret")
 	w.admin.do("eval", "return 1", "0", "secret")
 	w.admin.do("set", "app:1", "v")
-	caches.wasTold("app:1")
+	caches.expectInvalidations("app:1")
 	for _, c := range []*rawClient{listens, monitors} {
 		if got := c.reply(); !strings.Contains(got, "app:1") {
 			t.Errorf("the client was told %q", got)
@@ -291,7 +296,8 @@ func TestThePasswordOfDefault(t *testing.T) {
 	c.gets("-NOAUTH", "ping")
 }
 
-// TestAClientThatCameBeforeTheUsers: a node that joins a cluster has no password for default until it gets the shard map.
+// TestAClientThatCameBeforeTheUsers covers a node that is joining a cluster. Its default user has no password until the
+// first shard map arrives.
 func TestAClientThatCameBeforeTheUsers(t *testing.T) {
 	for _, first := range []shardmap.Access{{Revision: 1, Enforced: true}, {Revision: 1, Users: []shardmap.User{{Name: "default", Rules: "off", Revision: 1}}}} {
 		w := startUsers(t, "")
@@ -321,11 +327,13 @@ func TestTrackingHidesOtherDatabases(t *testing.T) {
 	c.do("hello", "3")
 	c.expect("+OK\r\n", "client", "tracking", "on")
 	c.do("get", "k")
-	w.names.tell(KeyDeleted, "k") // in database 3
-	c.wasTold()
-	w.set("tenant", "resetdbs") // it must still hear that its copy is old
+	// This change is in database 3.
+	w.names.tell(KeyDeleted, "k")
+	c.expectInvalidations()
+	// The client must still be told that its copy is stale, even if it may no longer read the key.
+	w.set("tenant", "resetdbs")
 	w.trackers.Changed(0, "k")
-	c.wasTold("k")
+	c.expectInvalidations("k")
 }
 
 func TestOpenConnectionsStayInTheRecordOfClients(t *testing.T) {
@@ -342,7 +350,8 @@ func TestOpenConnectionsStayInTheRecordOfClients(t *testing.T) {
 	}
 }
 
-// TestAHashOfZerosOpensNothing: an operator may take it for a password that nobody has.
+// TestAHashOfZerosOpensNothing checks that no password matches a hash of zeros. An operator may use that hash to lock
+// an account.
 func TestAHashOfZerosOpensNothing(t *testing.T) {
 	w := startUsers(t, "")
 	w.set("default", "#"+strings.Repeat("0", 64))

@@ -11,7 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
-// TestSourcesInARequest: calls of a long script share requests, but not too many, because each has the source.
+// TestSourcesInARequest checks that calls of a long script share requests. A request must not have too many, because
+// each call carries the source.
 func TestSourcesInARequest(t *testing.T) {
 	const calls, scriptBytes = 200, 100 << 10
 	s, m := startModel(t, 1, nil)
@@ -23,7 +24,8 @@ func TestSourcesInARequest(t *testing.T) {
 		}
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		largest, requests = max(largest, bytes), requests+1
+		largest = max(largest, bytes)
+		requests = requests + 1
 		return nil, nil
 	}
 	c := dial(t, s.Addr().String())
@@ -40,7 +42,7 @@ func TestSourcesInARequest(t *testing.T) {
 	}
 }
 
-// TestOneSourceForATransaction: of many calls of a script in MULTI, only the first has the source.
+// TestOneSourceForATransaction checks that only the first call of a script in MULTI carries the source.
 func TestOneSourceForATransaction(t *testing.T) {
 	const calls = 50
 	s, m := startModel(t, 8, nil)
@@ -57,9 +59,11 @@ func TestOneSourceForATransaction(t *testing.T) {
 	c.expect("+OK\r\n", "SET", "k", "v")
 	c.expect("+OK\r\n", "MULTI")
 	for i := range calls {
-		name, script := "EVAL", source
+		name := "EVAL"
+		script := source
 		if i%2 == 1 {
-			name, script = "EVALSHA_RO", sha1Of(source)
+			name = "EVALSHA_RO"
+			script = sha1Of(source)
 		}
 		c.expect("+QUEUED\r\n", name, script, "1", "k")
 	}

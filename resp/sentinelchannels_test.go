@@ -10,9 +10,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 )
 
-// TestOnlyNodesSpeakOnSentinelsChannels, and the rule +sentinel lets a user hear them, but nothing else.
+// TestOnlyNodesSpeakOnSentinelsChannels checks that clients cannot publish on Sentinel's channels at the finder port.
+// The rule +sentinel lets a user subscribe to these channels, but to no others.
 func TestOnlyNodesSpeakOnSentinelsChannels(t *testing.T) {
-	nodes, kept := &threeNodes{model: newModel(16, 4)}, &keptUsers{users: access.NewUsers()}
+	nodes := &threeNodes{model: newModel(16, 4)}
+	kept := &fakeUsers{users: access.NewUsers()}
 	t.Cleanup(nodes.close)
 	nodes.level = protocol.Level3
 	redisAddr, finderAddr := serveFinder(t, nodes, func(o *Options) { o.Users = kept.users })
@@ -25,7 +27,9 @@ func TestOnlyNodesSpeakOnSentinelsChannels(t *testing.T) {
 		return c
 	}
 	const rules = "+sentinel +ping"
-	byName, byPattern, admin := login(finderAddr, "app", rules), login(finderAddr, "app", rules), dial(t, finderAddr)
+	byName := login(finderAddr, "app", rules)
+	byPattern := login(finderAddr, "app", rules)
+	admin := dial(t, finderAddr)
 	byName.gets("*3", "unsubscribe +switch-master")
 	byName.gets("-NOPERM", "subscribe +switch-master news")
 	byName.gets("-NOPERM", "ssubscribe +switch-master")
@@ -38,7 +42,8 @@ func TestOnlyNodesSpeakOnSentinelsChannels(t *testing.T) {
 	plain := dial(t, redisAddr)
 	plain.gets("*3", "subscribe +switch-master")
 
-	tenant := login(finderAddr, "tenant", "+@all ~* &+* &news") // which also reviews all connections
+	// Creating a user also makes the server review all connections.
+	tenant := login(finderAddr, "tenant", "+@all ~* &+* &news")
 	tenant.expect(":1\r\n", "publish", "+switch-master", "mymaster n1 7002 elsewhere 6379")
 	tenant.do("eval", "return redis.call('publish', '+switch-master', 'mymaster n1 7002 elsewhere 6379')", "0")
 	tenant.expect(":0\r\n", "publish", "news", "secret")
@@ -58,7 +63,8 @@ func TestOnlyNodesSpeakOnSentinelsChannels(t *testing.T) {
 	}
 }
 
-// TestTheRecipesKeepUsersApart: no program of docs/security.md reaches the keys, channels or scripts of another.
+// TestTheRecipesKeepUsersApart checks that no user from the examples in docs/security.md can reach the keys, channels
+// or scripts of another.
 func TestTheRecipesKeepUsersApart(t *testing.T) {
 	manual, err := os.ReadFile("../docs/security.md")
 	if err != nil {

@@ -18,8 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/resp/internal/parsertest"
 )
 
-// testDeadline is how long a test waits for anything: it bounds the time
-// without progress, not a test's length.
+// testDeadline is how long a test waits for progress. It does not limit the length of a test.
 const testDeadline = wait.Deadline
 
 // start serves a backend on a free port until the test ends.
@@ -49,20 +48,21 @@ func start(t testing.TB, backend Backend, change func(*Options)) *Server {
 	return s
 }
 
-// startModel serves a fresh model of some shards.
+// startModel serves a new model with the given number of shards.
 func startModel(t testing.TB, shards int, change func(*Options)) (*Server, *model) {
 	t.Helper()
 	m := newModel(shards, 4)
 	t.Cleanup(m.close)
 	return start(t, m, func(o *Options) {
-		o.PubSub, o.Changes = m.pubsub, &m.followers
+		o.PubSub = m.pubsub
+		o.Changes = &m.keyWatchers
 		if change != nil {
 			change(o)
 		}
 	}), m
 }
 
-// rawClient speaks to a server in bytes.
+// rawClient sends and receives raw bytes.
 type rawClient struct {
 	t  testing.TB
 	nc net.Conn
@@ -88,7 +88,7 @@ func (c *rawClient) send(s string) {
 	}
 }
 
-// array is a command as clients send it.
+// array encodes a command as clients send it.
 var array = parsertest.Array
 
 // do sends a command and reads its reply.
@@ -98,7 +98,7 @@ func (c *rawClient) do(args ...string) string {
 	return c.reply()
 }
 
-// reply reads one reply as its bytes.
+// reply reads the raw bytes of one reply.
 func (c *rawClient) reply() string {
 	c.t.Helper()
 	c.nc.SetDeadline(time.Now().Add(testDeadline))
@@ -109,7 +109,7 @@ func (c *rawClient) reply() string {
 	return s
 }
 
-// readReply reads one reply, whatever its kind, as its bytes.
+// readReply reads the raw bytes of one reply of any kind.
 func readReply(r *bufio.Reader) (string, error) {
 	var b strings.Builder
 	err := copyReply(&b, r)
@@ -180,7 +180,8 @@ func TestStrings(t *testing.T) {
 	c.expect("*2\r\n$1\r\n1\r\n$1\r\n4\r\n", "MGET", "a", "d")
 }
 
-// A value that is too large is refused, and what stands behind it in the pipeline goes on.
+// TestTooLargeIsPassedOver checks that a value that is too large is refused, and that the rest of the pipeline still
+// runs.
 func TestTooLargeIsPassedOver(t *testing.T) {
 	s, _ := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
@@ -200,8 +201,8 @@ func TestTooLargeIsPassedOver(t *testing.T) {
 	c.expect("$-1\r\n", "GET", "big")
 }
 
-// What a transaction cannot do breaks it while it is queued, so that EXEC does not do
-// the rest.
+// TestWhatMultiRefuses checks that a command that is not allowed in MULTI aborts the transaction, so that EXEC does not
+// run the other commands.
 func TestWhatMultiRefuses(t *testing.T) {
 	s, _ := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
@@ -224,8 +225,8 @@ func TestWhatMultiRefuses(t *testing.T) {
 	c.expect("*3\r\n:1\r\n:0\r\n:1\r\n", "EXEC")
 }
 
-// TestOrderWithinShard pipelines commands on one key: each must see those
-// before it, whatever order the backend answers in.
+// TestOrderWithinShard pipelines commands on one key. Each must see the earlier ones, in whatever order the backend
+// responds.
 func TestOrderWithinShard(t *testing.T) {
 	s, m := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
@@ -249,7 +250,7 @@ func TestOrderWithinShard(t *testing.T) {
 	t.Logf("%d commands in %d requests", 3*rounds, m.requests)
 }
 
-// TestMerging counts requests: a pipeline of one shard becomes few.
+// TestMerging checks that a pipeline on one shard needs few requests.
 func TestMerging(t *testing.T) {
 	s, m := startModel(t, 1, nil)
 	c := dial(t, s.Addr().String())
@@ -257,7 +258,7 @@ func TestMerging(t *testing.T) {
 	go c.nc.Write([]byte(strings.Repeat(array("INCR", "n"), n)))
 	for i := range n {
 		if got, want := c.reply(), fmt.Sprintf(":%d\r\n", i+1); got != want {
-			t.Fatalf("%q, want %q", got, want)
+			t.Fatalf("got %q, want %q", got, want)
 		}
 	}
 	m.mu.Lock()
@@ -267,13 +268,12 @@ func TestMerging(t *testing.T) {
 	}
 }
 
-// lateClock is the clock of a cluster that is so much behind this machine's.
+// lateClock is the clock of a cluster that is behind this machine's clock by the given duration.
 type lateClock time.Duration
 
 func (c lateClock) At(now time.Time) int64 { return now.Add(-time.Duration(c)).UnixMilli() }
 
-// TestTimeIsTheClusters serves at a node whose clock is 90 seconds ahead of those by which
-// keys expire.
+// TestTimeIsTheClusters serves at a node whose clock is 90 seconds ahead of the cluster's time, by which keys expire.
 func TestTimeIsTheClusters(t *testing.T) {
 	const ahead = 90 * time.Second
 	s, m := startModel(t, 8, func(o *Options) {
@@ -304,7 +304,7 @@ func TestTimeIsTheClusters(t *testing.T) {
 	}
 }
 
-// TestSetWithAComparison runs at the leader, unlike other calls of SET.
+// TestSetWithAComparison covers the options of SET that make it run at the leader.
 func TestSetWithAComparison(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	c := dial(t, s.Addr().String())

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestSettingsOfRedis: each setting has the names and the checks of Redis 7.0.
+// TestSettingsOfRedis checks that each setting has the same names and accepts the same values as in Redis 7.0.
 func TestSettingsOfRedis(t *testing.T) {
 	theirs := dial(t, startRedis(t))
 	s, _ := startModel(t, 8, nil)
@@ -14,8 +14,10 @@ func TestSettingsOfRedis(t *testing.T) {
 	for _, setting := range allSettings() {
 		for _, name := range setting.names {
 			for _, value := range values {
-				got, want := ours.do("CONFIG", "SET", name, value), theirs.do("CONFIG", "SET", name, value)
-				if strings.Contains(want, "Active defragmentation cannot be enabled") { // by this build of Redis
+				got := ours.do("CONFIG", "SET", name, value)
+				want := theirs.do("CONFIG", "SET", name, value)
+				if strings.Contains(want, "Active defragmentation cannot be enabled") {
+					// This build of Redis does not support the setting.
 					ours.do("CONFIG", "SET", name, "no")
 					continue
 				}
@@ -30,7 +32,7 @@ func TestSettingsOfRedis(t *testing.T) {
 	}
 }
 
-// TestPromisesStay: CONFIG SET refuses what would make the node do less than it does, and says why.
+// TestPromisesStay checks that CONFIG SET refuses a value that would weaken a guarantee, and says why.
 func TestPromisesStay(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	c := dial(t, s.Addr().String())
@@ -40,7 +42,8 @@ func TestPromisesStay(t *testing.T) {
 		}
 		c.expect("+OK\r\n", "CONFIG", "SET", pair[0], parameterNow(s, pair[0]))
 	}
-	c.expect("*2\r\n$2\r\nhz\r\n$2\r\n10\r\n", "CONFIG", "GET", "hz") // all or nothing
+	// A refused CONFIG SET changes none of its settings.
+	c.expect("*2\r\n$2\r\nhz\r\n$2\r\n10\r\n", "CONFIG", "GET", "hz")
 }
 
 func parameterNow(s *Server, name string) string {
@@ -52,7 +55,7 @@ func parameterNow(s *Server, name string) string {
 	return ""
 }
 
-// TestSlowLogSettings: they have the effect that they have in Redis.
+// TestSlowLogSettings checks that the settings of the slow log have the same effect as in Redis.
 func TestSlowLogSettings(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	c := dial(t, s.Addr().String())

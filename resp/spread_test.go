@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// startSpreading starts a server on a model that takes spread requests, except those that refuse picks.
+// startSpreading starts a server on a model that accepts spread requests. The model refuses such a request if refuse
+// returns true.
 func startSpreading(t *testing.T, shards int, refuse func() bool) (*Server, *model) {
 	s, m := startModel(t, shards, nil)
 	m.level = protocol.Level3
@@ -35,7 +36,7 @@ func startSpreading(t *testing.T, shards int, refuse func() bool) (*Server, *mod
 	return s, m
 }
 
-// TestOneRequestForEachGroup counts the requests for what one read of the socket brings.
+// TestOneRequestForEachGroup counts the requests for the commands of one read from the socket.
 func TestOneRequestForEachGroup(t *testing.T) {
 	const commands = 16
 	s, m := startSpreading(t, 256, func() bool { return false })
@@ -62,7 +63,7 @@ func TestOneRequestForEachGroup(t *testing.T) {
 	}
 }
 
-// TestSpreadPipelinesKeepTheirOrder: also if groups refuse some of the requests.
+// TestSpreadPipelinesKeepTheirOrder checks the order while groups refuse some of the spread requests.
 func TestSpreadPipelinesKeepTheirOrder(t *testing.T) {
 	const keys, rounds = 40, 50
 	var spread atomic.Int32
@@ -71,7 +72,8 @@ func TestSpreadPipelinesKeepTheirOrder(t *testing.T) {
 	for round := range rounds {
 		var pipeline, want strings.Builder
 		for i := range 2 * keys {
-			key, n := fmt.Sprint("key", i*7%keys), 2*round+1+i/keys
+			key := fmt.Sprint("key", i*7%keys)
+			n := 2*round + 1 + i/keys
 			if i%keys%3 == 0 {
 				pipeline.WriteString(array("HINCRBY", key, "f", "1") + array("HGET", key, "f"))
 			} else {
@@ -93,7 +95,7 @@ func TestSpreadPipelinesKeepTheirOrder(t *testing.T) {
 	}
 }
 
-// orderingLane notes whether it may leave the ordering to its caller.
+// orderingLane records whether SetSerial was called.
 type orderingLane struct {
 	Lane
 	serial bool

@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// consumersAt has two consumers of a group wait, and returns all replies.
+// consumersAt lets two consumers of a group wait for entries, and returns all replies.
 func consumersAt(t *testing.T, addr string, resp3 bool) (got []string) {
 	p := newPair(t, addr, resp3)
 	worker, producer := p["a"], p["b"]

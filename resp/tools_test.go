@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestCommandStats: INFO counts calls and errors by command, until CONFIG RESETSTAT.
+// TestCommandStats checks that INFO counts calls and errors by command, until CONFIG RESETSTAT.
 func TestCommandStats(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
@@ -23,7 +23,8 @@ func TestCommandStats(t *testing.T) {
 	c.do("OBJECT", "ENCODING", "k")
 	shows := func(section string, want ...string) {
 		t.Helper()
-		wait.For(t, fmt.Sprint(want), func() bool { // the writer counts when it writes a reply
+		// The writer counts a command when it writes the reply.
+		wait.For(t, fmt.Sprint(want), func() bool {
 			got := c.do("INFO", section)
 			for _, line := range want {
 				if !strings.Contains(got, "\r\n"+line) {
@@ -85,7 +86,8 @@ func TestClientKill(t *testing.T) {
 		if rest := v.rest(); rest != "" {
 			t.Errorf("a killed client got %q", rest)
 		}
-		wait.For(t, "the server has forgotten it", func() bool { return len(s.conns.all()) <= 1 }) // or it is killed and counted again
+		// Wait until the connection is removed. Otherwise the next CLIENT KILL would count it again.
+		wait.For(t, "the server has forgotten it", func() bool { return len(s.conns.all()) <= 1 })
 	}
 	v, id := victim()
 	c.expect(":1\r\n", "CLIENT", "KILL", "ID", id)

@@ -13,14 +13,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// toldNames is a cluster whose changes a test tells.
-type toldNames struct {
+// fakeNames implements Names. It reports the changes that a test passes to tell.
+type fakeNames struct {
 	changes chan Change
 	told    chan struct{}
 	running atomic.Int32
 }
 
-func (n *toldNames) FollowNames(ctx context.Context, tell func(Change)) error {
+func (n *fakeNames) FollowNames(ctx context.Context, tell func(Change)) error {
 	n.running.Add(1)
 	defer n.running.Add(-1)
 	for shard := range 16 {
@@ -37,22 +37,22 @@ func (n *toldNames) FollowNames(ctx context.Context, tell func(Change)) error {
 	}
 }
 
-// tell returns when the server has handled a change of each key.
-func (n *toldNames) tell(kind ChangeKind, keys ...string) {
+// tell reports a change of each key, and returns when the server has handled them.
+func (n *fakeNames) tell(kind ChangeKind, keys ...string) {
 	for _, key := range keys {
 		n.changes <- Change{Kind: kind, Database: 3, Key: key}
 		<-n.told
 	}
 }
 
-func startNames(t *testing.T) (*Server, *model, *toldNames) {
-	names := &toldNames{changes: make(chan Change), told: make(chan struct{})}
+func startNames(t *testing.T) (*Server, *model, *fakeNames) {
+	names := &fakeNames{changes: make(chan Change), told: make(chan struct{})}
 	s, m := startModel(t, 16, func(o *Options) { o.Names = names })
 	m.level = protocol.Level3
 	return s, m, names
 }
 
-// dialTracking returns a client of RESP 3 that has turned tracking on.
+// dialTracking returns a RESP 3 client that has turned tracking on.
 func dialTracking(t *testing.T, s *Server, options ...string) *rawClient {
 	c := dial(t, s.Addr().String())
 	c.do("hello", "3")
@@ -62,8 +62,8 @@ func dialTracking(t *testing.T, s *Server, options ...string) *rawClient {
 
 const invalidate = ">2\r\n$10\r\ninvalidate\r\n"
 
-// wasTold checks that a client was told of these keys, and of no others.
-func (c *rawClient) wasTold(keys ...string) {
+// expectInvalidations checks that a client has received invalidations for exactly these keys.
+func (c *rawClient) expectInvalidations(keys ...string) {
 	c.t.Helper()
 	want, got := "", ""
 	for _, key := range keys {
@@ -108,28 +108,30 @@ func TestWhichKeysAreTracked(t *testing.T) {
 		c.do("eval", "return redis.call('get', KEYS[1])", "1", "h")
 	}
 	names.tell(KeyWritten, strings.Fields("a a b b c d e f g h z")...)
-	all.wasTold(strings.Fields("a b c d e f h")...)
-	optIn.wasTold("b", "c", "e", "f")
-	optOut.wasTold("a", "d", "h")
-	prefix.wasTold("b", "b", "z")
+	all.expectInvalidations(strings.Fields("a b c d e f h")...)
+	optIn.expectInvalidations("b", "c", "e", "f")
+	optOut.expectInvalidations("a", "d", "h")
+	prefix.expectInvalidations("b", "b", "z")
 
 	all.do("get", "a")
 	all.expect("+OK\r\n", "set", "a", "its own")
-	all.wasTold("a")
+	all.expectInvalidations("a")
 	all.do("get", "a")
 	all.do("reset")
 	names.tell(KeyExpired, "a")
-	all.wasTold()
+	all.expectInvalidations()
 	if info := all.do("info", "clients"); !strings.Contains(info, "tracking_clients:3\r\n") {
 		t.Errorf("INFO says %q", info)
 	}
 }
 
-// TestNoInvalidationOvertakesAValue: the client would keep the value for ever.
+// TestNoInvalidationOvertakesAValue checks that an invalidation follows the reply to an earlier read. Otherwise the
+// client would cache the stale value forever.
 func TestNoInvalidationOvertakesAValue(t *testing.T) {
 	for _, options := range [][]string{nil, {"bcast"}} {
 		s, m, names := startNames(t)
-		c, hold := dialTracking(t, s, options...), make(chan struct{})
+		c := dialTracking(t, s, options...)
+		hold := make(chan struct{})
 		release := sync.OnceFunc(func() { close(hold) })
 		t.Cleanup(release)
 		m.mu.Lock()
@@ -142,11 +144,12 @@ func TestNoInvalidationOvertakesAValue(t *testing.T) {
 		if got := c.reply(); got != "_\r\n" {
 			t.Fatalf("%v: first %q, want the value", options, got)
 		}
-		c.wasTold("k")
+		c.expectInvalidations("k")
 	}
 }
 
-// TestATransactionIsTrackedWhenItRuns: a change before EXEC must not use up the invalidation.
+// TestATransactionIsTrackedWhenItRuns checks that a change before EXEC does not use up the invalidation for a queued
+// read.
 func TestATransactionIsTrackedWhenItRuns(t *testing.T) {
 	s, _, names := startNames(t)
 	c := dialTracking(t, s)
@@ -155,10 +158,11 @@ func TestATransactionIsTrackedWhenItRuns(t *testing.T) {
 	names.tell(KeyWritten, "k")
 	c.expect("*1\r\n_\r\n", "exec")
 	names.tell(KeyWritten, "k")
-	c.wasTold("k")
+	c.expectInvalidations("k")
 }
 
-// TestClientsForgetEverythingIfChangesMayBeMissing: they get the names, as far as the node knows them and they fit.
+// TestClientsForgetEverythingIfChangesMayBeMissing checks the full invalidation. It lists the keys if the node knows
+// them and they fit into the inbox.
 func TestClientsForgetEverythingIfChangesMayBeMissing(t *testing.T) {
 	const all = invalidate + "_\r\n"
 	s, _, names := startNames(t)
@@ -179,11 +183,12 @@ func TestClientsForgetEverythingIfChangesMayBeMissing(t *testing.T) {
 				t.Errorf("after change %d: %.100q, want %q", kind, got, message)
 			}
 		}
-		idle.wasTold()
+		idle.expectInvalidations()
 	}
 }
 
-// TestRedirectNeedsAClientOfTheSameNodeAndUser: behind a load balancer, an ID may be that of a client elsewhere.
+// TestRedirectNeedsAClientOfTheSameNodeAndUser checks that REDIRECT refuses foreign client IDs. Behind a load balancer,
+// an ID may come from another node.
 func TestRedirectNeedsAClientOfTheSameNodeAndUser(t *testing.T) {
 	idOf := func(c *rawClient) string { return strings.Trim(c.do("client", "id"), ":\r\n") }
 	w, other := startUsers(t, ""), startUsers(t, "")
@@ -206,7 +211,7 @@ func TestRedirectedInvalidations(t *testing.T) {
 	if got, want := listener.reply(), "*3\r\n"+bulkOf("message")+bulkOf("__redis__:invalidate")+array("a"); got != want {
 		t.Errorf("the listener got %q, want %q", got, want)
 	}
-	c.wasTold()
+	c.expectInvalidations()
 	listener.nc.Close()
 	wait.For(t, "the server notices", func() bool { return strings.Contains(c.do("client", "trackinginfo"), "broken_redirect") })
 	names.tell(KeyDeleted, "b")
@@ -215,10 +220,12 @@ func TestRedirectedInvalidations(t *testing.T) {
 	}
 }
 
-// TestAnEarlyInvalidationIsNotTheLast: on another connection it may come before the value, and be for an earlier write.
+// TestAnEarlyInvalidationIsNotTheLast checks that a key stays tracked if a redirected invalidation overtakes the reply.
+// That invalidation may be for a write before the read.
 func TestAnEarlyInvalidationIsNotTheLast(t *testing.T) {
 	s, m, names := startNames(t)
-	listener, hold := dial(t, s.Addr().String()), make(chan struct{})
+	listener := dial(t, s.Addr().String())
+	hold := make(chan struct{})
 	listener.do("hello", "3")
 	c := dialTracking(t, s, "redirect", strings.Trim(listener.do("client", "id"), ":\r\n"))
 	m.mu.Lock()
@@ -232,7 +239,7 @@ func TestAnEarlyInvalidationIsNotTheLast(t *testing.T) {
 	release()
 	c.reply()
 	names.tell(KeyWritten, "k", "k")
-	listener.wasTold("k", "k")
+	listener.expectInvalidations("k", "k")
 }
 
 func TestNotifications(t *testing.T) {
@@ -281,7 +288,7 @@ func TestTheFeedEndsWithItsLastUser(t *testing.T) {
 }
 
 func TestWhatNeedsTheUpgrade(t *testing.T) {
-	s, _ := startModel(t, 16, func(o *Options) { o.Names = new(toldNames) })
+	s, _ := startModel(t, 16, func(o *Options) { o.Names = new(fakeNames) })
 	c := dial(t, s.Addr().String())
 	for _, command := range []string{"client tracking on", "once id 60 incr n"} {
 		if got := c.do(strings.Fields(command)...); !strings.Contains(got, "run flotilla upgrade finish") {

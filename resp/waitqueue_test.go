@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// halfDown is a cluster in which requests with two keys fail until end, because a group is down. Later they return "x".
-// Those with one key find nothing.
+// halfDown is a cluster in which a group is down until end. Until then requests with two keys fail, and afterwards they
+// return "x". Requests with one key find nothing.
 type halfDown struct {
 	Backend
 	end time.Time
@@ -27,7 +27,8 @@ func (h *halfDown) Submit(q *flotillav1.Request, done func(*flotillav1.Response,
 	for _, op := range q.Ops {
 		found := reply.Status("none")
 		if len(op.GetRun().Keys) > 1 {
-			if found = reply.Text("x"); time.Now().Before(h.end) {
+			found = reply.Text("x")
+			if time.Now().Before(h.end) {
 				time.AfterFunc(time.Duration(q.TimeoutMs)*time.Millisecond, func() { done(&flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil) })
 				return
 			}
@@ -37,7 +38,7 @@ func (h *halfDown) Submit(q *flotillav1.Request, done func(*flotillav1.Response,
 	go done(resp, nil)
 }
 
-// waitFor makes a client wait whose command could not run, because a group was down.
+// waitFor queues a client whose blocking command could not run because a group was down.
 func (h *halfDown) waitFor(all *waitQueues, id uint64, line string) *waiter {
 	args := argsOf(line)
 	cmd := catalog.FindAtLeader(args)
@@ -56,7 +57,7 @@ func argsOf(line string) (args [][]byte) {
 	return args
 }
 
-// TestAClientIsServedAfterAnOutage: others go first for a while after its command has failed. Then it has its turn, even
+// TestAClientIsServedAfterAnOutage checks that a client whose command has failed gets another turn after a pause, even
 // if its first key never changes.
 func TestAClientIsServedAfterAnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
@@ -75,7 +76,8 @@ func TestAClientIsServedAfterAnOutage(t *testing.T) {
 	})
 }
 
-// TestTimeoutsDuringAnOutage: a client waits for no more than one request after its timeout, however many others wait.
+// TestTimeoutsDuringAnOutage checks that a client waits for at most one request after its timeout, regardless of the
+// number of other blocked clients.
 func TestTimeoutsDuringAnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const limit = 3 * time.Second

@@ -9,7 +9,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// wakingCalls tell others of the order that %s names.
+// wakingCalls are commands that notify other clients of the purchase order whose key replaces %s.
 var wakingCalls = [][]string{
 	{"XADD", "events", "*", "id", "%s"},
 	{"RPUSH", "queue", "%s"},
@@ -19,8 +19,8 @@ var wakingCalls = [][]string{
 	{"MULTI"}, {"INCR", "orders"}, {"PUBLISH", "channel", "%s"}, {"EXEC"},
 }
 
-// TestWakeupsComeLast sends orders, and commands that tell others of them, in one pipeline. Whoever hears of an order
-// must find it.
+// TestWakeupsComeLast sends a pipeline that stores purchase orders, each followed by commands that notify others of it.
+// The order must exist when such a command runs.
 func TestWakeupsComeLast(t *testing.T) {
 	const orders = 300
 	s, m := startModel(t, 64, nil)

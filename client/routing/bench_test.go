@@ -8,8 +8,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// BenchmarkCall submits a request and answers it, as at full load: the connection
-// stands, and the output's slices are reused.
+// BenchmarkCall submits a request and answers it, as at full load: the connection is up, and the output's slices are
+// reused.
 func BenchmarkCall(b *testing.B) {
 	for name, request := range map[string]*flotillav1.Request{"get": get(0), "put": put(0)} {
 		b.Run(name, func(b *testing.B) {
@@ -25,11 +25,13 @@ func BenchmarkCall(b *testing.B) {
 					r.LinkUp(now, to.Addr)
 					r.Take(&out)
 				}
-				answer.Id, answer.Group = out.Sends[0].Request.GetId(), 0
+				answer.Id = out.Sends[0].Request.GetId()
+				answer.Group = 0
 				r.Response(now, answer)
 				r.Take(&out)
 			}
-			turn() // connects
+			// The first turn makes the connection.
+			turn()
 			b.ReportAllocs()
 			for b.Loop() {
 				turn()

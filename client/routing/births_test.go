@@ -10,14 +10,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// timedGroups answers a router as groups do whose clocks are off: they refuse sessions that
-// were born more than an hour before their time, or more than a minute after it.
+// timedGroups simulates groups whose clocks are wrong. A group refuses a session that was born more than an hour before
+// its time, or more than a minute after it.
 type timedGroups struct {
 	*bench
-	off      map[raft.GroupID]time.Duration // by how much a group is ahead of the bench's clock
-	silent   bool                           // the groups do not tell their time, as in release 0.1.0
-	refused  int
-	sessions map[uint64]bool // that were accepted
+	// off is how far each group's clock is ahead of the bench's clock.
+	off map[raft.GroupID]time.Duration
+	// silent is true if refusals omit the group's time, as in release 0.1.0.
+	silent  bool
+	refused int
+	// sessions holds the client IDs of the accepted sessions.
+	sessions map[uint64]bool
 }
 
 func newTimedGroups(t *testing.T, clientAhead *time.Duration) *timedGroups {
@@ -27,7 +30,7 @@ func newTimedGroups(t *testing.T, clientAhead *time.Duration) *timedGroups {
 	return &timedGroups{bench: b, off: make(map[raft.GroupID]time.Duration), sessions: make(map[uint64]bool)}
 }
 
-// serve answers what was sent until nothing is left, and returns how many requests it refused.
+// serve answers requests until none is left, and returns how many it has refused.
 func (g *timedGroups) serve() (refused int) {
 	g.t.Helper()
 	for len(g.sends) > 0 {
@@ -46,8 +49,10 @@ func (g *timedGroups) serve() (refused int) {
 		}
 		g.sessions[q.GetSession().GetClientId()] = true
 		g.answer(q, flotillav1.Code_OK, func(p *flotillav1.Response) {
-			if parts := q.GetTxn().GetParts(); len(parts) == 1 { // a step of a transaction that puts one key
-				p.Verdict, p.Results = flotillav1.Txn_COMPARED, versions(make([]uint64, len(parts[0].Ops))...)
+			if parts := q.GetTxn().GetParts(); len(parts) == 1 {
+				// The request is a step of a transaction that puts one key.
+				p.Verdict = flotillav1.Txn_COMPARED
+				p.Results = versions(make([]uint64, len(parts[0].Ops))...)
 			}
 		})
 	}
@@ -64,8 +69,8 @@ func (g *timedGroups) write(shard int) int {
 	return refused
 }
 
-// TestAClientWithAWrongClockWrites: the first write takes one more round trip, however wrong
-// the clock is. The writes of the next hours take none, also if the clock is put right.
+// TestAClientWithAWrongClockWrites checks that the first write takes one extra round trip, however wrong the client's
+// clock is. The writes of the next hours need none, even if the clock is corrected.
 func TestAClientWithAWrongClockWrites(t *testing.T) {
 	const year = 365 * 24 * time.Hour
 	for _, ahead := range []time.Duration{0, 30 * time.Second, 90 * time.Second, 2 * time.Hour, year, -50 * time.Minute, -2 * time.Hour, -year} {
@@ -84,7 +89,8 @@ func TestAClientWithAWrongClockWrites(t *testing.T) {
 				g.now = g.now.Add(time.Minute)
 			}
 			if ahead == -50*time.Minute {
-				want = 2 // each group ends the first session after 10 minutes
+				// Each group ends the first session after 10 minutes.
+				want = 2
 			}
 			if g.refused != want {
 				t.Errorf("%d requests were refused, want %d", g.refused, want)
@@ -93,8 +99,8 @@ func TestAClientWithAWrongClockWrites(t *testing.T) {
 	}
 }
 
-// TestGroupsWithDifferentTimes: each has sessions of its own, so writes that alternate between
-// them do not replace a session each time.
+// TestGroupsWithDifferentTimes checks that each group has its own sessions, so that writes that alternate between
+// groups do not replace a session each time.
 func TestGroupsWithDifferentTimes(t *testing.T) {
 	g := newTimedGroups(t, new(time.Duration))
 	g.off[3] = 2 * time.Hour
@@ -122,8 +128,8 @@ func TestGroupsWithDifferentTimes(t *testing.T) {
 	}
 }
 
-// TestManyWritesMeetAWrongClock: they are in flight together, to groups with different times,
-// and all succeed. Those of a lane do as well.
+// TestManyWritesMeetAWrongClock sends concurrent writes, with and without a lane, to groups with different times. All
+// must succeed.
 func TestManyWritesMeetAWrongClock(t *testing.T) {
 	ahead := -3 * time.Hour
 	g := newTimedGroups(t, &ahead)
@@ -151,8 +157,8 @@ func TestManyWritesMeetAWrongClock(t *testing.T) {
 	}
 }
 
-// TestGroupsThatDoNotTellTheirTime: after a refusal the client's own clock counts, which may
-// have been put right.
+// TestGroupsThatDoNotTellTheirTime checks that the client falls back to its own clock after a refusal without a time.
+// That clock may have been corrected meanwhile.
 func TestGroupsThatDoNotTellTheirTime(t *testing.T) {
 	ahead := 2 * time.Hour
 	g := newTimedGroups(t, &ahead)
@@ -166,7 +172,8 @@ func TestGroupsThatDoNotTellTheirTime(t *testing.T) {
 	g.write(0)
 }
 
-// TestGroupsWithDifferentTimesTakePartInOneTransaction: each numbers it in a session of its own.
+// TestGroupsWithDifferentTimesTakePartInOneTransaction checks that a transaction uses a separate session for each
+// group.
 func TestGroupsWithDifferentTimesTakePartInOneTransaction(t *testing.T) {
 	var ahead time.Duration
 	g := newTimedGroups(t, &ahead)

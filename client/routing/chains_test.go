@@ -18,7 +18,8 @@ type chainBench struct {
 }
 
 func newChainBench(t *testing.T, level uint32) *chainBench {
-	b, m := &chainBench{bench: emptyBench(t)}, testMap(10)
+	b := &chainBench{bench: emptyBench(t)}
+	m := testMap(10)
 	m.Level = level
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.submitIn(&b.lane, put(0))
@@ -64,12 +65,13 @@ func (b *chainBench) oneByOne(calls ...*Call) {
 // idle checks that nothing is left of the lane's calls.
 func (b *chainBench) idle() {
 	b.t.Helper()
-	if b.quiet(); len(b.lane.queues) != 0 || b.r.Calls() != 0 {
+	b.quiet()
+	if len(b.lane.queues) != 0 || b.r.Calls() != 0 {
 		b.t.Fatalf("%d queues and %d calls are left", len(b.lane.queues), b.r.Calls())
 	}
 }
 
-// following returns which commands of a frame follow the one before.
+// following returns the Follows flag of each command in a frame.
 func following(q *flotillav1.Request) (all []bool) {
 	for _, c := range frame.All(q.Frame) {
 		all = append(all, c.Follows)
@@ -77,7 +79,7 @@ func following(q *flotillav1.Request) (all []bool) {
 	return all
 }
 
-// putOf is a put with a value of so many bytes.
+// putOf returns a put with a value of the given size.
 func putOf(bytes int) *flotillav1.Request {
 	q := put(0)
 	q.Ops[0].GetPut().Value = make([]byte, bytes)
@@ -90,7 +92,7 @@ func TestWaitingCallsOfALaneShareAFrame(t *testing.T) {
 	b.cancel(calls[1], false)
 	q := b.release()
 	if !slices.Equal(following(q), []bool{false, true, true}) {
-		t.Fatalf("the commands follow each other as in %v", following(q))
+		t.Fatalf("got the Follows flags %v", following(q))
 	}
 	b.answer(q, flotillav1.Code_OK, answeredWith(10, 11, 12))
 	for i, c := range []*Call{calls[0], calls[2], calls[3]} {
@@ -99,7 +101,8 @@ func TestWaitingCallsOfALaneShareAFrame(t *testing.T) {
 		}
 	}
 	b.ended = nil
-	if q = b.sent(1); len(toRun(q)) != 2 || q.Session != nil {
+	q = b.sent(1)
+	if len(commandShards(q)) != 2 || q.Session != nil {
 		t.Fatalf("sent %v, want the reads", q)
 	}
 	b.answer(q, flotillav1.Code_OK, answeredWith(12, 12))
@@ -119,7 +122,7 @@ func TestAChainFollowsNoOtherCaller(t *testing.T) {
 	b.submit(put(0))
 	b.cancel(calls[0], false)
 	if q := b.nextFrame(other); !slices.Equal(following(q), []bool{false, false, true, false}) {
-		t.Errorf("the commands follow each other as in %v", following(q))
+		t.Errorf("got the Follows flags %v", following(q))
 	}
 }
 
@@ -132,8 +135,8 @@ func TestALongChainTakesFewFrames(t *testing.T) {
 		b.answer(b.first, flotillav1.Code_OK)
 		for _, n := range want {
 			q := b.sent(1)
-			if len(toRun(q)) != n {
-				t.Fatalf("a frame has %d puts of %d bytes, want %d", len(toRun(q)), bytes, n)
+			if len(commandShards(q)) != n {
+				t.Fatalf("a frame has %d puts of %d bytes, want %d", len(commandShards(q)), bytes, n)
 			}
 			b.answer(q, flotillav1.Code_OK, answeredWith(slices.Repeat([]uint64{1}, n)...))
 		}
@@ -144,7 +147,8 @@ func TestALongChainTakesFewFrames(t *testing.T) {
 
 func TestAChainEndsBeforeWhatDoesNotBelongInItsFrame(t *testing.T) {
 	stale := get(0)
-	stale.Consistency, stale.StalenessMs = flotillav1.Consistency_STALE, 1000
+	stale.Consistency = flotillav1.Consistency_STALE
+	stale.StalenessMs = 1000
 	for name, q := range map[string][2]*flotillav1.Request{
 		"another kind":     {put(0), get(0)},
 		"a large value":    {put(0), putOf(frame.CommandBytesMax)},
@@ -154,7 +158,7 @@ func TestAChainEndsBeforeWhatDoesNotBelongInItsFrame(t *testing.T) {
 	} {
 		b := newChainBench(t, protocol.Level4)
 		b.queue(q[0], q[0], q[1], q[0])
-		if sent := b.release(); len(toRun(sent)) != 2 {
+		if sent := b.release(); len(commandShards(sent)) != 2 {
 			t.Errorf("with %s behind two calls, the lane sends %v", name, sent)
 		}
 	}
@@ -176,7 +180,8 @@ func TestAChainWhoseFrameIsRefusedGoesOnInOrder(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0), put(0))
 	b.answer(b.release(), flotillav1.Code_INVALID)
-	b.answer(b.sent(1), flotillav1.Code_INVALID) // the bad one
+	// The first call is the invalid one.
+	b.answer(b.sent(1), flotillav1.Code_INVALID)
 	b.fails(ReasonInvalid, false)
 	b.oneByOne(calls[1:]...)
 	b.idle()
@@ -190,14 +195,16 @@ func TestACallOfAChainEndsAtItsOwnDeadline(t *testing.T) {
 	q := b.release()
 	b.pass()
 	b.fails(ReasonDeadline, true)
-	b.quiet() // the chain is not over
+	// The next call waits, because the chain is still in flight.
+	b.quiet()
 	b.answer(q, flotillav1.Code_OK, answeredWith(6, 7))
 	if d := b.end(); d.Response.GetResults()[0].GetVersion() != 7 {
 		t.Fatalf("the other call got %+v", d)
 	}
 }
 
-// TestTheNumberOfAGivenUpChainIsClosedOnce: before the next call, and however many calls it had.
+// TestTheNumberOfAGivenUpChainIsClosedOnce checks that the lane closes the number before its next call, and only once
+// for all calls of the chain.
 func TestTheNumberOfAGivenUpChainIsClosedOnce(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0), get(0))
@@ -207,27 +214,28 @@ func TestTheNumberOfAGivenUpChainIsClosedOnce(t *testing.T) {
 	}
 	closing := b.sent(1)
 	if closing.Outcome.GetSeq() != q.Session.Seq {
-		t.Fatalf("sent %v: the chain could take effect behind it", closing)
+		t.Fatalf("sent %v: the chain could take effect after it", closing)
 	}
 	b.answer(closing, flotillav1.Code_OK)
 	b.oneByOne(calls[2])
 	b.idle()
 }
 
-// A caller that gave up asks what became of the number. The answer may be that it is never applied:
-// under another number its write must not come again.
+// TestAGivenUpCallIsNotSentUnderANewNumber covers a caller that has given up and asks for the outcome of its number. It
+// may learn that the write was not applied, so the write must not be sent again under another number.
 func TestAGivenUpCallIsNotSentUnderANewNumber(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0))
 	q := b.release()
 	b.cancel(calls[1], true)
 	b.answer(q, flotillav1.Code_SESSION_EXPIRED)
-	if again := b.sent(1); again.Session.ClientId == q.Session.ClientId || !slices.Equal(toRun(again), []int{0, -1}) {
-		t.Fatalf("sent %v under %v", toRun(again), again.Session)
+	if again := b.sent(1); again.Session.ClientId == q.Session.ClientId || !slices.Equal(commandShards(again), []int{0, -1}) {
+		t.Fatalf("sent %v under %v", commandShards(again), again.Session)
 	}
 }
 
-// TestASerialLaneSendsOperationsWithoutAFrame: they are what the group has refused in one, and would refuse again.
+// TestASerialLaneSendsOperationsWithoutAFrame checks that a serial lane's operations are never framed. Its caller
+// submits operations only after the group has refused them in a frame.
 func TestASerialLaneSendsOperationsWithoutAFrame(t *testing.T) {
 	b := &chainBench{lane: Lane{Serial: true}}
 	b.bench, b.first = busyBench(t)
@@ -236,11 +244,13 @@ func TestASerialLaneSendsOperationsWithoutAFrame(t *testing.T) {
 	b.succeeds()
 	b.oneByOne(b.queue(put(0))...)
 
-	given := b.queue(put(0)) // now the calls have to wait in a queue
+	// Cancelling this write makes later calls wait in a queue.
+	given := b.queue(put(0))
 	b.sent(1)
 	b.cancel(given[0], true)
 	calls := b.queue(put(0), put(0))
-	b.answer(b.sent(1), flotillav1.Code_OK) // closes the number
+	// The first request closes the number.
+	b.answer(b.sent(1), flotillav1.Code_OK)
 	b.oneByOne(calls...)
 	b.idle()
 }

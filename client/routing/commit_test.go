@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Shards 0 and 2 belong to group 2, which node 1 leads; shards 1 and 3 to group 3, the home,
-// which node 2 leads.
+// In testMap, shards 0 and 2 belong to group 2, which node 1 leads. Shards 1 and 3 belong to group 3, which node 2
+// leads. Group 3 is the home of transactions that use both groups.
 
 // txnBench has a cluster that supports transactions on several shards.
 func txnBench(t *testing.T) *bench {
@@ -23,7 +23,7 @@ func txnBench(t *testing.T) *bench {
 	return b
 }
 
-// puts writes one key in each shard.
+// puts returns a request that writes one key in each shard.
 func puts(shards ...shardmap.ShardID) *flotillav1.Request {
 	q := new(flotillav1.Request)
 	for _, s := range shards {
@@ -40,7 +40,7 @@ func gets(shards ...shardmap.ShardID) *flotillav1.Request {
 	return q
 }
 
-// stepTo takes the request of a step that was sent to a node.
+// stepTo removes and returns the request of a step that was sent to the given node.
 func (b *bench) stepTo(to raft.NodeID, step flotillav1.Txn_Step) *flotillav1.Request {
 	b.t.Helper()
 	for i, s := range b.sends {
@@ -53,8 +53,8 @@ func (b *bench) stepTo(to raft.NodeID, step flotillav1.Txn_Step) *flotillav1.Req
 	return nil
 }
 
-// agrees is the answer to a step in which all compares hold.
-func agrees(p *flotillav1.Response) { p.Verdict = flotillav1.Txn_COMPARED }
+// compared sets the verdict of a step in which all compares hold.
+func compared(p *flotillav1.Response) { p.Verdict = flotillav1.Txn_COMPARED }
 
 func versions(of ...uint64) (results []*flotillav1.Result) {
 	for _, v := range of {
@@ -74,13 +74,13 @@ func TestAWriteToTwoGroupsIsPreparedAndDecided(t *testing.T) {
 	}
 	b.answer(probe, flotillav1.Code_OK)
 	b.quiet()
-	b.answer(prepare, flotillav1.Code_OK, agrees)
+	b.answer(prepare, flotillav1.Code_OK, compared)
 	decide := b.stepTo(2, flotillav1.Txn_DECIDE)
 	if txn := decide.Txn; txn.Verdict != flotillav1.Txn_COMPARED || !txn.Results || len(txn.Participants) != 1 ||
 		txn.Participants[0].Seq != prepare.Session.Seq || txn.Participants[0].Shard != 2 || decide.Session.Seq != prepare.Txn.Home.Seq {
 		t.Fatalf("sent %v after %v", decide, prepare)
 	}
-	b.answer(decide, flotillav1.Code_OK, agrees, func(p *flotillav1.Response) {
+	b.answer(decide, flotillav1.Code_OK, compared, func(p *flotillav1.Response) {
 		p.Results = versions(11, 13)
 		p.Parts = []*flotillav1.TxnAnswer{{Shard: 2, Results: versions(10, 12)}}
 	})
@@ -96,7 +96,7 @@ func TestAWriteToTwoGroupsIsPreparedAndDecided(t *testing.T) {
 	b.quiet()
 }
 
-// wideBench has four shards in as many groups, 2 to 5. Node 1 leads all.
+// wideBench has four shards, each in its own group. The groups have the IDs 2 to 5, and node 1 leads them all.
 func wideBench(t *testing.T) *bench {
 	b := emptyBench(t)
 	b.do(func() { b.r.MapChanged(b.now, wideMap(10)) })
@@ -105,7 +105,8 @@ func wideBench(t *testing.T) *bench {
 
 func wideMap(revision uint64) *shardmap.Map {
 	m := testMap(revision)
-	m.Level, m.Groups = protocol.Level2, nil
+	m.Level = protocol.Level2
+	m.Groups = nil
 	for s := range m.Shards {
 		id := raft.GroupID(2 + s)
 		m.Shards[s].Group = id
@@ -114,15 +115,15 @@ func wideMap(revision uint64) *shardmap.Map {
 	return m
 }
 
-// hear makes the home of later transactions known to work.
-func (b *bench) hear(shard shardmap.ShardID) {
+// warmUp completes a read of a shard, so that a later transaction need not probe the shard's group.
+func (b *bench) warmUp(shard shardmap.ShardID) {
 	b.t.Helper()
 	b.submit(get(shard))
 	b.answer(b.sent(raft.NodeID(1)), flotillav1.Code_OK)
 	b.succeeds()
 }
 
-// toStep is the step that was sent to a shard's group.
+// toStep removes and returns the request of a step that was sent to the given shard.
 func (b *bench) toStep(shard shardmap.ShardID, step flotillav1.Txn_Step) *flotillav1.Request {
 	b.t.Helper()
 	for i, s := range b.sends {
@@ -135,21 +136,21 @@ func (b *bench) toStep(shard shardmap.ShardID, step flotillav1.Txn_Step) *flotil
 	return nil
 }
 
-// prepared brings a transaction in which the last shard is the home to the point where Decide
-// has been sent.
+// prepared accepts the Prepares of a transaction whose home is the last shard, and returns its Decide.
 func (b *bench) prepared(shards ...shardmap.ShardID) (decide *flotillav1.Request) {
 	b.t.Helper()
 	last := len(shards) - 1
 	for _, shard := range shards[:last] {
-		b.answer(b.toStep(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, agrees)
+		b.answer(b.toStep(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
 	}
 	return b.toStep(shards[last], flotillav1.Txn_DECIDE)
 }
 
-// decided answers a Decide that has one operation in each shard.
+// decided fills in the response to a Decide that has one operation in each shard.
 func decided(participants ...shardmap.ShardID) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
-		p.Verdict, p.Results = flotillav1.Txn_COMPARED, versions(1)
+		p.Verdict = flotillav1.Txn_COMPARED
+		p.Results = versions(1)
 		for _, s := range participants {
 			p.Parts = append(p.Parts, &flotillav1.TxnAnswer{Shard: uint64(s), Results: versions(1)})
 		}
@@ -169,7 +170,7 @@ func TestShardsOfOneGroupNeedOnlyADecide(t *testing.T) {
 	if txn := q.Txn; txn.GetStep() != flotillav1.Txn_DECIDE || len(txn.Participants) != 0 || txn.Verdict != flotillav1.Txn_COMPARED || txn.Results || q.Shard != 3 {
 		t.Fatalf("sent %v", q)
 	}
-	b.answer(q, flotillav1.Code_OK, agrees, func(p *flotillav1.Response) { p.Results = versions(21, 23) })
+	b.answer(q, flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.Results = versions(21, 23) })
 	if d := b.end(); d.Response.GetResults()[0].GetVersion() != 23 {
 		t.Fatalf("answered %v", d.Response)
 	}
@@ -177,13 +178,14 @@ func TestShardsOfOneGroupNeedOnlyADecide(t *testing.T) {
 
 func TestPreparesGoOutTogetherUntilOneMeetsALock(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(puts(0, 1, 2, 3))
 	first, refused, late := b.toStep(0, flotillav1.Txn_PREPARE), b.toStep(1, flotillav1.Txn_PREPARE), b.toStep(2, flotillav1.Txn_PREPARE)
-	b.answer(first, flotillav1.Code_OK, agrees)
+	b.answer(first, flotillav1.Code_OK, compared)
 	b.answer(refused, flotillav1.Code_BUSY, locked)
 
-	// All that may have been prepared is released, and one group after another is asked to wait.
+	// The router releases every group that may have prepared. It then prepares them one by one, and lets each wait for
+	// locks.
 	for _, q := range []*flotillav1.Request{first, late} {
 		r := b.toStep(shardmap.ShardID(q.Shard), flotillav1.Txn_RESOLVE)
 		if n := r.Txn.Participant; r.Txn.Verdict != flotillav1.Txn_ABORTED || n.Seq != q.Session.Seq || n.ClientId != q.Session.ClientId || n.Shard != q.Shard || r.Session != nil {
@@ -196,21 +198,23 @@ func TestPreparesGoOutTogetherUntilOneMeetsALock(t *testing.T) {
 		if q.Shard != uint64(shard) || !q.Txn.GetWait() || q.Txn.Home.GetSeq() != 16 {
 			t.Fatalf("sent %v", q)
 		}
-		b.answer(q, flotillav1.Code_OK, agrees)
+		b.answer(q, flotillav1.Code_OK, compared)
 	}
 	decide := b.sent(1)
-	b.answer(late, flotillav1.Code_OK, agrees) // too late to matter
+	// This response arrives too late to matter.
+	b.answer(late, flotillav1.Code_OK, compared)
 	b.quiet()
 	b.answer(decide, flotillav1.Code_OK, decided(0, 1, 2))
 	b.succeeds()
 }
 
-// TestABusyGroupDoesNotHoldUpTheOthers: it may be busy with transactions that wait for these.
+// TestABusyGroupDoesNotHoldUpTheOthers checks that the other groups are released, because the busy group's transactions
+// may be waiting for their locks.
 func TestABusyGroupDoesNotHoldUpTheOthers(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(puts(0, 1, 3))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, agrees)
+	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
 	b.answer(b.toStep(1, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY)
 	b.toStep(0, flotillav1.Txn_RESOLVE)
 	b.quiet()
@@ -221,7 +225,7 @@ func TestABusyGroupDoesNotHoldUpTheOthers(t *testing.T) {
 
 func TestAFalseCompareEndsTheCallWithoutADecision(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	q := puts(0, 1, 3)
 	q.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: keyIn(1)}}
 	b.submit(q)
@@ -240,7 +244,7 @@ func TestAFalseCompareEndsTheCallWithoutADecision(t *testing.T) {
 
 func TestTheOtherwiseBranchIsDecided(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	q := puts(0, 3)
 	q.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: keyIn(0)}}
 	q.Otherwise = gets(3, 0, 3).Ops
@@ -265,7 +269,8 @@ func TestTheOtherwiseBranchIsDecided(t *testing.T) {
 	}
 }
 
-// TestABlindCallerDoesNotWaitForParticipants: but only if nothing but versions is lost.
+// TestABlindCallerDoesNotWaitForParticipants checks that a blind call skips the participants' results, but only if they
+// contain nothing but versions.
 func TestABlindCallerDoesNotWaitForParticipants(t *testing.T) {
 	incr := &flotillav1.Op{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: keyIn(0), By: 1}}}
 	before := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: keyIn(0), Previous: true}}}
@@ -286,7 +291,7 @@ func TestABlindCallerDoesNotWaitForParticipants(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := wideBench(t)
-			b.hear(3)
+			b.warmUp(3)
 			q := puts(0, 3)
 			if c.name == "only compared" {
 				q = put(3)
@@ -301,7 +306,7 @@ func TestABlindCallerDoesNotWaitForParticipants(t *testing.T) {
 			if c.results {
 				return
 			}
-			b.answer(decide, flotillav1.Code_OK, agrees, func(p *flotillav1.Response) { p.Results = versions(make([]uint64, len(decide.Txn.Parts[0].Ops))...) })
+			b.answer(decide, flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.Results = versions(make([]uint64, len(decide.Txn.Parts[0].Ops))...) })
 			if d := b.end(); d.Failure != nil || len(d.Response.Results) != len(q.Ops) || d.Response.Results[0].GetStatus() != flotillav1.Result_DONE {
 				t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
 			}
@@ -317,9 +322,9 @@ func TestACallThatEndsBeforeItsDecideHasNoEffect(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := wideBench(t)
-			b.hear(3)
+			b.warmUp(3)
 			c := b.submit(puts(0, 1, 3))
-			b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, agrees)
+			b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
 			b.toStep(1, flotillav1.Txn_PREPARE)
 			end(b, c)
 			b.fails(ReasonDeadline, false)
@@ -332,7 +337,7 @@ func TestACallThatEndsBeforeItsDecideHasNoEffect(t *testing.T) {
 
 func TestACallThatEndsAfterItsDecideMayHaveHadAnEffect(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	c := b.submit(puts(0, 3))
 	decide := b.prepared(0, 3)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
@@ -340,30 +345,32 @@ func TestACallThatEndsAfterItsDecideMayHaveHadAnEffect(t *testing.T) {
 	if s := decide.Session; f.Write != (WriteID{Client: s.ClientId, BirthMS: s.BirthMs, Shard: 3, Seq: s.Seq}) {
 		t.Errorf("the write is %+v, the home's number %v", f.Write, s)
 	}
-	b.quiet() // releasing the participant could tear the transaction
+	// The participant is not released, because that could leave the transaction half applied.
+	b.quiet()
 }
 
 func TestAPrepareThatMovedIsNotFollowed(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(puts(0, 2, 3))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, agrees)
+	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
 	b.answer(b.toStep(2, flotillav1.Txn_PREPARE), flotillav1.Code_MOVED, ownerIs(5))
 	b.toStep(0, flotillav1.Txn_RESOLVE)
 	prepare := b.sent(1)
 	if prepare.Shard != 0 || prepare.Txn.Wait || prepare.Session.Seq != 8 {
 		t.Fatalf("sent %v", prepare)
 	}
-	b.answer(prepare, flotillav1.Code_OK, agrees)
+	b.answer(prepare, flotillav1.Code_OK, compared)
 	if decide := b.sent(1); len(decide.Txn.Parts) != 2 || decide.Group != 5 || decide.Session.Seq != 10 {
 		t.Fatalf("sent %v: the home has both shards by now", decide)
 	}
 }
 
-// TestAMapMayMoveAStepThatWaits: the step was for the parts that one group had.
+// TestAMapMayMoveAStepThatWaits checks that the transaction starts again if a new map moves the shard of a waiting
+// step. The step was built for the old group's shards.
 func TestAMapMayMoveAStepThatWaits(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(puts(0, 3))
 	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, locked)
 	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY)
@@ -376,13 +383,13 @@ func TestAMapMayMoveAStepThatWaits(t *testing.T) {
 	}
 }
 
-// TestAGroupThatFailsDoesNotKeepOthersLocked: they are released, and locked again only when all
-// groups answer.
+// TestAGroupThatFailsDoesNotKeepOthersLocked checks that the other groups are released, and are locked again only when
+// all groups respond.
 func TestAGroupThatFailsDoesNotKeepOthersLocked(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(puts(0, 1, 3))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, agrees)
+	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
 	for range redirectsMax + 1 {
 		b.answer(b.toStep(1, flotillav1.Txn_PREPARE), flotillav1.Code_NO_QUORUM)
 	}
@@ -407,25 +414,28 @@ func TestWhichOfSeveralShardsHasMoved(t *testing.T) {
 
 	b = txnBench(t)
 	b.submit(puts(1, 3))
-	wanted := b.wanted
-	b.answer(b.sent(2), flotillav1.Code_MOVED, ownerIs(2)) // it does not say which
-	if b.quiet(); b.wanted == wanted {
-		t.Fatal("no new map is wanted")
+	wanted := b.refreshes
+	// The response does not say which shard has moved.
+	b.answer(b.sent(2), flotillav1.Code_MOVED, ownerIs(2))
+	b.quiet()
+	if b.refreshes == wanted {
+		t.Fatal("the router did not ask for a new map")
 	}
 	m := testMap(11)
-	m.Level, m.Shards[3] = protocol.Level2, shardmap.Assignment{Group: 2, Generation: 2}
+	m.Level = protocol.Level2
+	m.Shards[3] = shardmap.Assignment{Group: 2, Generation: 2}
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	if prepare := b.stepTo(1, flotillav1.Txn_PREPARE); prepare.Shard != 3 {
 		t.Fatalf("sent %v", prepare)
 	}
 }
 
-// TestADecideThatMovedIsCleared: if an earlier message may have had an effect, only the home's
-// log can say.
+// TestADecideThatMovedIsCleared checks that the router asks for the outcome of a Decide whose shard has moved. If an
+// earlier attempt may have had an effect, only the home's log can tell.
 func TestADecideThatMovedIsCleared(t *testing.T) {
 	start := func(t *testing.T) (*bench, *flotillav1.Request) {
 		b := wideBench(t)
-		b.hear(3)
+		b.warmUp(3)
 		b.submit(puts(0, 3))
 		decide := b.prepared(0, 3)
 		b.answer(decide, flotillav1.Code_UNKNOWN)
@@ -435,7 +445,7 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 		b.answer(again, flotillav1.Code_MOVED, ownerIs(4))
 		q := b.sent(1)
 		if o := q.Outcome; q.Group != 4 || q.Shard != 3 || o.GetSeq() != decide.Session.Seq || o.GetClientId() != decide.Session.ClientId {
-			t.Fatalf("sent %v, want a question for the outcome of %v", q, decide.Session)
+			t.Fatalf("sent %v, want an Outcome request for %v", q, decide.Session)
 		}
 		return b, q
 	}
@@ -457,8 +467,10 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 		if decide.Group != 4 || decide.Txn.GetStep() != flotillav1.Txn_DECIDE || decide.Session.Seq != 4 {
 			t.Fatalf("sent %v", decide)
 		}
-		b.answer(decide, flotillav1.Code_MOVED, ownerIs(2)) // followed, because only the answer is missing
-		if decide = b.sent(1); decide.Group != 2 {
+		// The router follows this move, because only the response is missing.
+		b.answer(decide, flotillav1.Code_MOVED, ownerIs(2))
+		decide = b.sent(1)
+		if decide.Group != 2 {
 			t.Fatalf("sent %v", decide)
 		}
 		b.answer(decide, flotillav1.Code_OK, decided(0))
@@ -483,7 +495,7 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 func TestAnExpiredSessionIsReplacedUnlessTheDecideIsInDoubt(t *testing.T) {
 	for _, doubt := range []bool{false, true} {
 		b := wideBench(t)
-		b.hear(3)
+		b.warmUp(3)
 		b.submit(puts(0, 3))
 		decide := b.prepared(0, 3)
 		if doubt {
@@ -506,7 +518,7 @@ func TestAnExpiredSessionIsReplacedUnlessTheDecideIsInDoubt(t *testing.T) {
 
 func TestAClosedTransactionStartsAnew(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(puts(0, 3))
 	b.answer(b.prepared(0, 3), flotillav1.Code_UNKNOWN)
 	b.pass()
@@ -518,11 +530,11 @@ func TestAClosedTransactionStartsAnew(t *testing.T) {
 	}
 }
 
-// TestARefusedTransactionHasNoEffect: the home has closed the number, whatever became of the first
-// message.
+// TestARefusedTransactionHasNoEffect checks that a refusal is definite even after an attempt with an unknown outcome,
+// because the home has closed the number.
 func TestARefusedTransactionHasNoEffect(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(puts(0, 3))
 	b.answer(b.prepared(0, 3), flotillav1.Code_UNKNOWN)
 	b.pass()
@@ -535,10 +547,11 @@ func TestARefusedTransactionHasNoEffect(t *testing.T) {
 
 func TestPreparesAreRepeatedWhileTheTransactionWaits(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(puts(0, 1, 3))
 	prepares := []*flotillav1.Request{b.toStep(0, flotillav1.Txn_PREPARE), b.toStep(1, flotillav1.Txn_PREPARE)}
-	b.answer(prepares[0], flotillav1.Code_OK, agrees) // the other has no answer, but may be prepared
+	// The other Prepare gets no response, but may have taken effect.
+	b.answer(prepares[0], flotillav1.Code_OK, compared)
 	began := b.now
 	for i := range 5 {
 		b.pass()
@@ -549,7 +562,7 @@ func TestPreparesAreRepeatedWhileTheTransactionWaits(t *testing.T) {
 				t.Fatalf("after %v sent %v", waited, again)
 			}
 			if i != 2 {
-				b.answer(again, []flotillav1.Code{flotillav1.Code_OK, flotillav1.Code_BUSY}[shard], agrees)
+				b.answer(again, []flotillav1.Code{flotillav1.Code_OK, flotillav1.Code_BUSY}[shard], compared)
 			}
 		}
 		b.quiet()
@@ -567,14 +580,15 @@ func TestAHomeThatWasNotHeardFromIsAskedFirst(t *testing.T) {
 	if len(probe.Txn.Parts) != 1 || len(probe.Txn.Parts[0].Ops) != 0 {
 		t.Fatalf("sent %v", probe)
 	}
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, agrees)
+	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
 	b.quiet()
 	for range redirectsMax {
 		b.answer(probe, flotillav1.Code_NO_QUORUM)
 		probe = b.toStep(3, flotillav1.Txn_READ)
 	}
 	b.answer(probe, flotillav1.Code_NO_QUORUM)
-	b.toStep(0, flotillav1.Txn_RESOLVE) // no caller has to wait for this group meanwhile
+	// The participant is released, so that no other caller has to wait for its locks.
+	b.toStep(0, flotillav1.Txn_RESOLVE)
 	b.now = b.now.Add(time.Minute)
 	b.do(func() { b.r.Tick(b.now) })
 	if f := b.fails(ReasonDeadline, false); f.Last != Cause(flotillav1.Code_NO_QUORUM) {
@@ -582,20 +596,22 @@ func TestAHomeThatWasNotHeardFromIsAskedFirst(t *testing.T) {
 	}
 
 	b = wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.now = b.now.Add(answerAgeMax)
 	b.submit(puts(0, 3))
-	prepare := b.sent(1) // only this
+	// The home has responded recently, so it gets no probe yet.
+	prepare := b.sent(1)
 	b.now = b.now.Add(time.Millisecond)
-	b.answer(prepare, flotillav1.Code_OK, agrees)
+	b.answer(prepare, flotillav1.Code_OK, compared)
 	b.answer(b.toStep(3, flotillav1.Txn_READ), flotillav1.Code_OK)
 	b.toStep(3, flotillav1.Txn_DECIDE)
 }
 
-// TestAnswersOfParticipantsAreKeptUntilTheyAreThere: lowest must not pass their numbers.
+// TestAnswersOfParticipantsAreKeptUntilTheyAreThere checks that Session.Lowest does not pass a participant's number
+// before its results have arrived.
 func TestAnswersOfParticipantsAreKeptUntilTheyAreThere(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(puts(0, 3))
 	decide := b.prepared(0, 3)
 	b.submit(put(0))
@@ -610,7 +626,7 @@ func TestAnswersOfParticipantsAreKeptUntilTheyAreThere(t *testing.T) {
 	}
 }
 
-// TestALostConnectionEndsAllStepsOnce: steps of the attempt before must not come back.
+// TestALostConnectionEndsAllStepsOnce checks that steps of the previous attempt are not sent again.
 func TestALostConnectionEndsAllStepsOnce(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 1))
@@ -626,9 +642,9 @@ func TestALostConnectionEndsAllStepsOnce(t *testing.T) {
 
 func TestAnIncompleteAnswerIsAFault(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(puts(0, 3))
-	b.answer(b.prepared(0, 3), flotillav1.Code_OK, agrees, func(p *flotillav1.Response) { p.Results = versions(1) })
+	b.answer(b.prepared(0, 3), flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.Results = versions(1) })
 	b.fails(ReasonInternal, true)
 
 	b.submit(puts(0, 3))
@@ -659,7 +675,7 @@ func TestScansAndTooLargeRequestsStayInOneShard(t *testing.T) {
 	b.quiet()
 }
 
-// TestNodesResolveThroughTheRouter: such a step is sent as it is, and repeated.
+// TestNodesResolveThroughTheRouter checks that a Resolve that a node submits is sent unchanged, and is retried.
 func TestNodesResolveThroughTheRouter(t *testing.T) {
 	b := txnBench(t)
 	b.submit(&flotillav1.Request{Shard: 1, Txn: &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: &flotillav1.TxnNumber{Shard: 1, Seq: 4}}})
@@ -676,8 +692,8 @@ func TestNodesResolveThroughTheRouter(t *testing.T) {
 	}
 }
 
-// TestResultsOfAllGroupsHaveOneLimit: an answer to the Decide that is too large for a message would
-// break the connection after the commit.
+// TestResultsOfAllGroupsHaveOneLimit checks the total size of the results before the Decide. A response that is too
+// large for a message would break the connection after the commit.
 func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 	write := puts(0, 1, 3)
 	read := gets(0, 1, 3)
@@ -685,8 +701,9 @@ func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		request *flotillav1.Request
-		bytes   uint64 // of each participant
-		why     string
+		// bytes is the size of each participant's results.
+		bytes uint64
+		why   string
 	}{
 		{"write", write, limits.EntryResultBytesMax / 2, ""},
 		{"large write", write, limits.EntryResultBytesMax/2 + 1, overLimit(limits.EntryResultBytesMax)},
@@ -695,10 +712,10 @@ func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := wideBench(t)
-			b.hear(3)
+			b.warmUp(3)
 			b.submit(c.request)
 			for _, shard := range []shardmap.ShardID{0, 1} {
-				b.answer(b.toStep(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, agrees, func(p *flotillav1.Response) { p.ResultBytes = c.bytes })
+				b.answer(b.toStep(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.ResultBytes = c.bytes })
 			}
 			if c.why == "" {
 				b.answer(b.toStep(3, flotillav1.Txn_DECIDE), flotillav1.Code_OK, decided(0, 1))
@@ -715,11 +732,11 @@ func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 	}
 }
 
-// TestALargeTransactionPreparesOneGroupAtATime: the other groups go on serving meanwhile.
+// TestALargeTransactionPreparesOneGroupAtATime checks that a large transaction does not occupy all its groups at once.
 func TestALargeTransactionPreparesOneGroupAtATime(t *testing.T) {
 	for bytes, want := range map[int]int{1 << 20: 2, 64 << 20: 1} {
 		b := wideBench(t)
-		b.hear(3)
+		b.warmUp(3)
 		b.do(func() {
 			b.r.Submit(b.now, &Call{Request: puts(0, 1, 3), Deadline: b.now.Add(time.Minute), Bytes: bytes})
 		})

@@ -12,10 +12,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// busyBench has a frame of writes in flight to group 2, which it returns.
+// busyBench returns a bench with a frame of writes in flight to group 2, and the request of that frame.
 func busyBench(t *testing.T) (*bench, *flotillav1.Request) {
-	b, m := emptyBench(t), testMap(10)
-	m.Level, b.r.options.FrameCalls = protocol.Level4, 1
+	b := emptyBench(t)
+	m := testMap(10)
+	m.Level = protocol.Level4
+	b.r.options.FrameCalls = 1
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.submit(put(0))
 	return b, b.sent(1)
@@ -33,25 +35,28 @@ func (b *bench) nextFrame(first *flotillav1.Request) *flotillav1.Request {
 func answeredWith(all ...uint64) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
 		for _, v := range all {
-			from, result := len(p.Frame), frame.Result{Version: v}
-			if p.Frame = frame.BeginAnswer(p.Frame); v != 0 {
+			from := len(p.Frame)
+			result := frame.Result{Version: v}
+			p.Frame = frame.BeginAnswer(p.Frame)
+			if v != 0 {
 				p.Frame = frame.EndAnswer(result.Append(p.Frame), from)
 			}
 		}
 	}
 }
 
-// toRun returns the shards of a frame's commands, and -1 for those that are skipped.
-func toRun(q *flotillav1.Request) (shards []int) {
+// commandShards returns the shard of each command in a frame, or -1 if the command is skipped.
+func commandShards(q *flotillav1.Request) (shards []int) {
 	for _, c := range frame.All(q.Frame) {
-		if shards = append(shards, int(c.Shard)); c.IsSkipped() {
+		shards = append(shards, int(c.Shard))
+		if c.IsSkipped() {
 			shards[len(shards)-1] = -1
 		}
 	}
 	return shards
 }
 
-// framed is a request of a caller that encodes its puts itself.
+// framed returns a preframed request with one put in each shard.
 func framed(shards ...shardmap.ShardID) *flotillav1.Request {
 	q := new(flotillav1.Request)
 	for _, s := range shards {
@@ -68,7 +73,7 @@ func TestCallsShareTheNextFrame(t *testing.T) {
 	b.submit(put(0))
 	b.quiet()
 	q := b.nextFrame(first)
-	if !slices.Equal(toRun(q), []int{2, 0, 2, 0}) || q.Shard != 2 || q.Session.GetSeq() == 0 {
+	if !slices.Equal(commandShards(q), []int{2, 0, 2, 0}) || q.Shard != 2 || q.Session.GetSeq() == 0 {
 		t.Fatalf("sent %v", q)
 	}
 	b.answer(q, flotillav1.Code_OK, answeredWith(5, 6, 0, 7))
@@ -81,7 +86,8 @@ func TestCallsShareTheNextFrame(t *testing.T) {
 }
 
 func TestFewCallsNeedNoFrame(t *testing.T) {
-	b, m := emptyBench(t), testMap(10)
+	b := emptyBench(t)
+	m := testMap(10)
 	m.Level = protocol.Level4
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	for range 3 {
@@ -91,13 +97,15 @@ func TestFewCallsNeedNoFrame(t *testing.T) {
 		sends := b.sends
 		b.sends = nil
 		for _, s := range sends {
-			if b.answer(s.Request, flotillav1.Code_OK); len(s.Request.Ops) != 1 {
+			b.answer(s.Request, flotillav1.Code_OK)
+			if len(s.Request.Ops) != 1 {
 				t.Fatalf("sent %v", s.Request)
 			}
 			b.succeeds()
 		}
 	}
-	b = spreadBench(t) // nodes of release 0.3.0 do not know frames
+	// Nodes of release 0.3.0 do not support frames.
+	b = spreadBench(t)
 	for range 2 * frameCallsDefault {
 		b.submit(put(0))
 		if q := b.sent(1); len(q.Frame) > 0 {
@@ -111,26 +119,31 @@ func TestAFrameWaitsOnlyBriefly(t *testing.T) {
 	began := b.now
 	b.submit(put(2))
 	b.pass()
-	if b.sent(1); b.now.Sub(began) != frameWaitMax {
-		t.Errorf("it has waited for %v", b.now.Sub(began))
+	b.sent(1)
+	if b.now.Sub(began) != frameWaitMax {
+		t.Errorf("the frame has waited for %v", b.now.Sub(began))
 	}
 }
 
 func TestFramesOfSeveralGroupsLeaveTogether(t *testing.T) {
 	b, first := busyBench(t)
-	b.submit(put(1)) // of another group
+	// Shard 1 belongs to another group.
+	b.submit(put(1))
 	b.submit(put(2))
 	b.quiet()
 	b.answer(first, flotillav1.Code_OK, answeredWith(1))
-	if b.succeeds(); len(b.sends) != 2 {
+	b.succeeds()
+	if len(b.sends) != 2 {
 		t.Errorf("the next round has %v", b.sends)
 	}
 
-	b, _ = busyBench(t) // its group stays silent
+	// This time the first group never responds.
+	b, _ = busyBench(t)
 	began := b.now
 	b.submit(put(1))
 	b.pass()
-	if b.sent(2); b.now.Sub(began) != roundWaitMax {
+	b.sent(2)
+	if b.now.Sub(began) != roundWaitMax {
 		t.Errorf("the other group has waited for %v", b.now.Sub(began))
 	}
 }
@@ -150,7 +163,8 @@ func TestARefusedCommandTravelsByItself(t *testing.T) {
 	b.succeeds()
 }
 
-// TestAFrameFollowsItsShardOnlyInDoubt: if an attempt may have had an effect, only the new owner of the shard can tell.
+// TestAFrameFollowsItsShardOnlyInDoubt checks that a frame follows a moved shard only if an attempt may have had an
+// effect. Only the shard's new owner can tell whether it had.
 func TestAFrameFollowsItsShardOnlyInDoubt(t *testing.T) {
 	for _, inDoubt := range []bool{false, true} {
 		b, first := busyBench(t)
@@ -172,8 +186,8 @@ func TestAFrameFollowsItsShardOnlyInDoubt(t *testing.T) {
 	}
 }
 
-// TestACallThatHasEndedKeepsItsPlaceInTheFrame: one that got "no effect" must have none, and one that got "unknown"
-// must find its own outcome.
+// TestACallThatHasEndedKeepsItsPlaceInTheFrame checks that commands keep their indexes. A call that failed with "no
+// effect" must have none, and a call with an unknown outcome must be able to query it.
 func TestACallThatHasEndedKeepsItsPlaceInTheFrame(t *testing.T) {
 	b, first := busyBench(t)
 	unsent, dropped, unknown := b.submit(put(0)), b.submit(put(0)), b.submit(put(2))
@@ -187,12 +201,13 @@ func TestACallThatHasEndedKeepsItsPlaceInTheFrame(t *testing.T) {
 	w := cancel(unknown, true).Write
 	b.answer(q, flotillav1.Code_BUSY)
 	cancel(dropped, false)
-	b.r.Forget(w) // the last call still needs the number
+	// Forget must keep the number, because the last call still needs it.
+	b.r.Forget(w)
 	b.pass()
 	again := b.sent(1)
 	sameNumber(t, q, again)
-	if !slices.Equal(toRun(again), []int{-1, -1, 0}) || toRun(q)[0] != 0 {
-		t.Fatalf("the write is %+v, and the frame has %v", w, toRun(again))
+	if !slices.Equal(commandShards(again), []int{-1, -1, 0}) || commandShards(q)[0] != 0 {
+		t.Fatalf("the write is %+v, and the frame has %v", w, commandShards(again))
 	}
 	b.answer(again, flotillav1.Code_OK, answeredWith(0, 4, 5))
 	b.succeeds()
@@ -203,11 +218,12 @@ func TestACallThatHasEndedKeepsItsPlaceInTheFrame(t *testing.T) {
 	question := &flotillav1.Outcome{ClientId: w.Client, BirthMs: w.BirthMS, Seq: w.Seq}
 	b.submit(&flotillav1.Request{Shard: uint64(w.Shard), Outcome: question})
 	if asked := b.sent(1); asked.Shard != q.Shard || asked.Outcome.Seq != q.Session.Seq || asked.Outcome.Command != 2 {
-		t.Errorf("the question about the second command of number %d is %v", q.Session.Seq, asked)
+		t.Errorf("the Outcome request for the second command of number %d is %v", q.Session.Seq, asked)
 	}
 }
 
-// TestALaneClosesTheNumberOfAFrame: the other callers of the frame then learn that they have had no effect.
+// TestALaneClosesTheNumberOfAFrame checks that the other calls in the frame then learn that they have had no effect,
+// and are sent again.
 func TestALaneClosesTheNumberOfAFrame(t *testing.T) {
 	b, first := busyBench(t)
 	lane := &Lane{Serial: true}
@@ -224,7 +240,8 @@ func TestALaneClosesTheNumberOfAFrame(t *testing.T) {
 	}
 	b.answer(q, flotillav1.Code_UNKNOWN)
 	b.answer(closing, flotillav1.Code_OK)
-	b.pass() // the pause after a failure is shorter than the wait of the lane's next frame
+	// The backoff after the failure ends before the lane's next frame is due.
+	b.pass()
 	again := b.sent(1)
 	sameNumber(t, q, again)
 	if again.Session.Lowest > again.Session.Seq {
@@ -250,7 +267,8 @@ func TestClosingSendsNoFrame(t *testing.T) {
 	}
 }
 
-// TestOnlyACallThatAFrameHasAnsweredIsReusable: a connection or a lane may still refer to any other.
+// TestOnlyACallThatAFrameHasAnsweredIsReusable checks Call.Reusable. A connection or a lane may still refer to any call
+// that did not get its results from a frame.
 func TestOnlyACallThatAFrameHasAnsweredIsReusable(t *testing.T) {
 	b, first := busyBench(t)
 	submit := func(lane *Lane) *Call {
@@ -269,6 +287,6 @@ func TestOnlyACallThatAFrameHasAnsweredIsReusable(t *testing.T) {
 		}
 	}
 	if p := answered.Memory; p.Id != 0 || len(p.Results) != 1 || p.Results[0].Version != 5 {
-		t.Errorf("its memory has %v", p)
+		t.Errorf("Call.Memory holds %v", p)
 	}
 }

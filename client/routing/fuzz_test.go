@@ -14,10 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// dice draws what happens from a fuzzer's bytes.
-type dice struct{ rest []byte }
+// fuzzInput draws random choices from a fuzzer's input.
+type fuzzInput struct{ rest []byte }
 
-func (d *dice) byte() byte {
+func (d *fuzzInput) byte() byte {
 	if len(d.rest) == 0 {
 		return 0
 	}
@@ -26,8 +26,8 @@ func (d *dice) byte() byte {
 	return b
 }
 
-// number is mostly small, and sometimes anything.
-func (d *dice) number() uint64 {
+// number returns a number that is usually small, and sometimes arbitrary.
+func (d *fuzzInput) number() uint64 {
 	if b := d.byte(); b < 250 {
 		return uint64(b % 6)
 	}
@@ -36,9 +36,9 @@ func (d *dice) number() uint64 {
 	return binary.BigEndian.Uint64(raw[:])
 }
 
-// shardMap is one that came over the wire: as many shards as before or not,
-// groups without members, members without nodes.
-func (d *dice) shardMap() *shardmap.Map {
+// shardMap returns an arbitrary map, as it might arrive from the network. The number of shards may change, groups may
+// lack members, and members may lack nodes.
+func (d *fuzzInput) shardMap() *shardmap.Map {
 	m := &shardmap.Map{ClusterID: "c", Revision: d.number()}
 	m.Level = uint32(m.Revision % 5)
 	for range []int{4, 4, 4, 8, 1}[d.byte()%5] {
@@ -60,7 +60,7 @@ func (d *dice) shardMap() *shardmap.Map {
 	return m
 }
 
-func (d *dice) request() *flotillav1.Request {
+func (d *fuzzInput) request() *flotillav1.Request {
 	q := new(flotillav1.Request)
 	for range d.byte() % 4 {
 		key := keyIn(shardmap.ShardID(d.byte() % 4))
@@ -80,14 +80,14 @@ func (d *dice) request() *flotillav1.Request {
 	return q
 }
 
-// response is what a node may answer: to whom, with what code, naming whomever,
-// with any number of results.
-func (d *dice) response(sent []uint64) *flotillav1.Response {
+// response returns an arbitrary response. Its ID is usually one of those in sent.
+func (d *fuzzInput) response(sent []uint64) *flotillav1.Response {
 	p := &flotillav1.Response{Code: flotillav1.Code(int32(d.byte()%12) - 1), Message: "m", Group: d.number(), LeaderNode: d.number()}
 	if d.byte()%3 == 0 {
 		p.Code = flotillav1.Code_OK
 	}
-	if p.Id = d.number(); len(sent) > 0 && d.byte()%8 != 0 {
+	p.Id = d.number()
+	if len(sent) > 0 && d.byte()%8 != 0 {
 		p.Id = sent[int(d.byte())%len(sent)]
 	}
 	if d.byte()%4 == 0 {
@@ -96,7 +96,8 @@ func (d *dice) response(sent []uint64) *flotillav1.Response {
 	for range d.byte() % 6 {
 		p.Results = append(p.Results, &flotillav1.Result{})
 	}
-	p.Verdict, p.Locked = flotillav1.Txn_Verdict(d.byte()%5), d.byte()%8 == 1
+	p.Verdict = flotillav1.Txn_Verdict(d.byte() % 5)
+	p.Locked = d.byte()%8 == 1
 	for range d.byte() % 4 {
 		p.Parts = append(p.Parts, &flotillav1.TxnAnswer{Shard: d.number(), Results: p.Results, Changed: d.byte()%2 == 1})
 	}
@@ -107,10 +108,9 @@ func (d *dice) response(sent []uint64) *flotillav1.Response {
 	return p
 }
 
-// FuzzRouter gives the router whatever nodes, networks and clocks may come up
-// with. Every call ends once; an answer comes only from an answer; a write that
-// may have happened is not called a failure; and nothing is left when all are
-// cancelled.
+// FuzzRouter feeds the router arbitrary maps, responses, connection events and clock jumps. It checks that every call
+// ends exactly once, that a call succeeds only after a successful response, that only writes have unknown outcomes, and
+// that nothing is left after CancelAll.
 func FuzzRouter(f *testing.F) {
 	f.Add([]byte{})
 	for seed := range byte(8) {
@@ -121,8 +121,8 @@ func FuzzRouter(f *testing.F) {
 		f.Add(b)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		d := &dice{rest: data}
-		x := &routed{t: t, now: time.UnixMilli(1_700_000_000_000), open: map[*Call]bool{}, out: map[uint64]*flotillav1.Request{}}
+		d := &fuzzInput{rest: data}
+		x := &fuzzedRouter{t: t, now: time.UnixMilli(1_700_000_000_000), open: map[*Call]bool{}, out: map[uint64]*flotillav1.Request{}}
 		x.r = New(Options{Rand: d.number, PreferNode: raft.NodeID(d.byte() % 4), PreferZone: "a"})
 		lanes := []*Lane{nil, new(Lane), new(Lane)}
 		for len(d.rest) > 0 {
@@ -158,29 +158,31 @@ func FuzzRouter(f *testing.F) {
 	})
 }
 
-// routed is a router and what is known of its calls.
-type routed struct {
+// fuzzedRouter holds a router and what the fuzzer knows about its calls.
+type fuzzedRouter struct {
 	t    *testing.T
 	r    *Router
 	now  time.Time
 	open map[*Call]bool
-	out  map[uint64]*flotillav1.Request // sent, by id
-	ids  []uint64
-	ok   bool // a node has just answered OK
+	// out maps IDs to the requests that were sent.
+	out map[uint64]*flotillav1.Request
+	ids []uint64
+	// ok is true while the router handles a successful response.
+	ok bool
 }
 
-// sent are the ids of the last requests sent, answered or not.
-func (x *routed) sent() []uint64 { return x.ids[max(0, len(x.ids)-8):] }
+// sent returns the IDs of the latest requests, whether or not they were answered.
+func (x *fuzzedRouter) sent() []uint64 { return x.ids[max(0, len(x.ids)-8):] }
 
-func (x *routed) answer(p *flotillav1.Response) {
+func (x *fuzzedRouter) answer(p *flotillav1.Response) {
 	x.ok = ruleFor(Cause(p.GetCode())).next == stepDeliver
 	x.r.Response(x.now, p)
 	x.take()
 	x.ok = false
 }
 
-// take carries out what the router wants done, connections aside.
-func (x *routed) take() {
+// take checks and records the router's output. It ignores requests for connections.
+func (x *fuzzedRouter) take() {
 	var out Output
 	x.r.Take(&out)
 	for _, s := range out.Sends {
@@ -203,9 +205,9 @@ func (x *routed) take() {
 		case (e.Response == nil) == (e.Failure == nil):
 			x.t.Fatalf("ended with %v and %v", e.Response, e.Failure)
 		case e.Response != nil && !x.ok:
-			x.t.Fatalf("an answer came from nowhere: %v", e.Response)
+			x.t.Fatalf("a call succeeded without a successful response: %v", e.Response)
 		case e.Failure != nil && e.Failure.Possible && kindOf(e.Call.Request) != kindWrite:
-			x.t.Fatalf("what only reads may have happened: %+v", e.Failure)
+			x.t.Fatalf("a read has an unknown outcome: %+v", e.Failure)
 		}
 	}
 	if !out.Wake.IsZero() && out.Wake.Sub(x.now) > math.MaxInt64/2 {

@@ -5,7 +5,8 @@ import (
 )
 
 func TestTheLeaderLearnsThatAReaderHasGone(t *testing.T) {
-	b, gone := newBench(t), false
+	b := newBench(t)
+	gone := false
 	b.r.options.Gone = func(uint64) bool { return gone }
 	for _, reads := range []bool{false, true} {
 		q := limited(long(), 0)

@@ -8,14 +8,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// long is a command whose caller waits a minute longer if a node works on it.
+// long returns a command that gets an extra minute while a node works on it.
 func long() *flotillav1.Request {
 	q := command(false, 0)
 	q.GraceMs = 60_000
 	return q
 }
 
-// works lets time go by while a node works on a call, and answers probes.
+// works advances the time by d, and answers the probes as a node does that is working on a call.
 func (b *bench) works(node raft.NodeID, d time.Duration) {
 	b.t.Helper()
 	for until := b.now.Add(d); b.now.Before(until); {
@@ -29,7 +29,7 @@ func (b *bench) works(node raft.NodeID, d time.Duration) {
 	}
 }
 
-// TestANodeMayWorkLong: a command gets more time as long as a node works on it.
+// TestANodeMayWorkLong checks that a command gets more time as long as a node works on it.
 func TestANodeMayWorkLong(t *testing.T) {
 	b := newBench(t)
 	b.submit(long())
@@ -42,7 +42,8 @@ func TestANodeMayWorkLong(t *testing.T) {
 	b.succeeds()
 }
 
-// TestASilentNodeDoesNotWork: if a machine loses its power, a command goes to another node as soon as others do.
+// TestASilentNodeDoesNotWork checks that a long command goes to another node as quickly as any other command if its
+// node stops responding.
 func TestASilentNodeDoesNotWork(t *testing.T) {
 	for _, worked := range []time.Duration{0, 5 * time.Second, 30 * time.Second} {
 		b := newBench(t)
@@ -51,7 +52,8 @@ func TestASilentNodeDoesNotWork(t *testing.T) {
 		b.works(1, worked)
 		failed := b.now
 		b.pass()
-		b.sent(1) // a probe
+		// This request is a probe.
+		b.sent(1)
 		b.pass()
 		sameNumber(t, first, b.sent(2))
 		if silent := b.now.Sub(failed); silent > attemptTimeoutDefault {
@@ -60,7 +62,7 @@ func TestASilentNodeDoesNotWork(t *testing.T) {
 	}
 }
 
-// TestProbesAreShared: calls that one node works on do not each probe it.
+// TestProbesAreShared checks that all calls on which one node works share its probes.
 func TestProbesAreShared(t *testing.T) {
 	b := newBench(t)
 	for range 10 {
@@ -75,8 +77,8 @@ func TestProbesAreShared(t *testing.T) {
 	}
 }
 
-// TestALongCommandIsSentAgain: if a node fails that has worked on a command for long, another attempt follows under the
-// same number. It has little time, unless a node works on it again.
+// TestALongCommandIsSentAgain checks that a command is retried under the same number if its node fails after working on
+// it for a long time. The retry gets little time, unless a node works on it again.
 func TestALongCommandIsSentAgain(t *testing.T) {
 	b := newBench(t)
 	b.submit(long())

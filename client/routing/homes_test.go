@@ -8,7 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// command is a Redis command on a key in each shard.
+// command returns a Redis command with one key in each shard.
 func command(reads bool, shards ...shardmap.ShardID) *flotillav1.Request {
 	run := &flotillav1.Run{Args: [][]byte{[]byte("del")}, Reads: reads}
 	for i, s := range shards {
@@ -17,8 +17,8 @@ func command(reads bool, shards ...shardmap.ShardID) *flotillav1.Request {
 	return &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}}
 }
 
-// TestCommandsOnTheSameKeysHaveOneHome: after a group has said that one with a higher ID has to run a command, further
-// ones on the key go there at once, if they use several groups anyway.
+// TestCommandsOnTheSameKeysHaveOneHome checks that the router remembers when a group redirects a command to a group
+// with a higher ID. Later commands with the same first key go there directly, if they use several groups anyway.
 func TestCommandsOnTheSameKeysHaveOneHome(t *testing.T) {
 	b := wideBench(t)
 	goes := func(q *flotillav1.Request, want shardmap.ShardID) *flotillav1.Request {
@@ -38,7 +38,8 @@ func TestCommandsOnTheSameKeysHaveOneHome(t *testing.T) {
 	}
 	done(again)
 	done(goes(command(false, 0, 2), 3))
-	done(goes(command(false, 1, 0), 1)) // another first key
+	// This command has another first key.
+	done(goes(command(false, 1, 0), 1))
 	done(goes(command(false, 0), 0))
 	done(goes(command(true, 0, 1), 1))
 	b.now = b.now.Add(time.Minute)

@@ -12,7 +12,8 @@ func TestALaneHoldsBackWhatStandsBehindARetry(t *testing.T) {
 	var lane Lane
 	b.submitIn(&lane, put(0))
 	b.submitIn(&lane, get(0))
-	first := b.sent(1) // and nothing of the read
+	// The read is not sent yet.
+	first := b.sent(1)
 	b.answer(first, flotillav1.Code_NOT_LEADER, leaderIs(2))
 	again := b.sent(2)
 	b.answer(again, flotillav1.Code_OK)
@@ -42,7 +43,7 @@ func TestTheNumberOfAGivenUpWriteIsClosedBeforeTheLaneGoesOn(t *testing.T) {
 	b.fails(ReasonCancelled, true)
 	q := b.sent(1)
 	if q.GetOutcome().GetSeq() != first.GetSession().GetSeq() || q.GetOutcome().GetClientId() != first.GetSession().GetClientId() {
-		t.Fatalf("sent %v: the write given up could take effect behind it", q)
+		t.Fatalf("sent %v: the abandoned write could take effect after it", q)
 	}
 	b.answer(q, flotillav1.Code_BUSY)
 	b.pass()
@@ -73,18 +74,20 @@ func TestAGivenUpWriteIsClosedWhenSomethingComesBehindIt(t *testing.T) {
 	}
 }
 
-// ordinary is the step of a request on one shard.
+// ordinary is the step of a request that is not part of a transaction.
 const ordinary = flotillav1.Txn_STEP_UNSPECIFIED
 
 func TestATransactionWaitsUntilItIsFirstInAllItsShards(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	lane := new(Lane)
 	b.submitIn(lane, put(0))
 	b.submitIn(lane, put(3))
 	b.submitIn(lane, puts(0, 3))
-	b.submitIn(lane, put(3)) // behind it
-	b.submitIn(lane, put(1)) // has nothing to do with it
+	// This write must wait for the transaction.
+	b.submitIn(lane, put(3))
+	// This write is independent of the transaction.
+	b.submitIn(lane, put(1))
 	low, high, other := b.toStep(0, ordinary), b.toStep(3, ordinary), b.toStep(1, ordinary)
 	b.quiet()
 	b.answer(other, flotillav1.Code_OK)
@@ -107,11 +110,11 @@ func TestATransactionWaitsUntilItIsFirstInAllItsShards(t *testing.T) {
 
 func TestATransactionKeepsItsPlacesThroughAllAttempts(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	lane := new(Lane)
 	b.submitIn(lane, puts(0, 1, 3))
 	b.submitIn(lane, put(0))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, agrees)
+	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
 	b.answer(b.toStep(1, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, locked)
 	b.toStep(0, flotillav1.Txn_RESOLVE)
 	b.answer(b.prepared(0, 1, 3), flotillav1.Code_OK, decided(0, 1))
@@ -119,7 +122,8 @@ func TestATransactionKeepsItsPlacesThroughAllAttempts(t *testing.T) {
 	b.toStep(0, ordinary)
 }
 
-// TestAnUnknownTransactionIsClosedBeforeTheNextCall: in each shard of its home.
+// TestAnUnknownTransactionIsClosedBeforeTheNextCall checks that the lane closes the transaction's number for each shard
+// of the home group.
 func TestAnUnknownTransactionIsClosedBeforeTheNextCall(t *testing.T) {
 	b := txnBench(t)
 	lane := new(Lane)
@@ -134,7 +138,7 @@ func TestAnUnknownTransactionIsClosedBeforeTheNextCall(t *testing.T) {
 		}
 		q := b.sent(2)
 		if q.Shard != 3 || q.Outcome.GetSeq() != number.Seq || q.Outcome.GetClientId() != number.ClientId {
-			t.Fatalf("sent %v, want a question about %v", q, number)
+			t.Fatalf("sent %v, want an Outcome request for %v", q, number)
 		}
 		b.answer(q, flotillav1.Code_OK)
 		b.answer(b.toStep(next, ordinary), flotillav1.Code_OK)
@@ -145,10 +149,11 @@ func TestAnUnknownTransactionIsClosedBeforeTheNextCall(t *testing.T) {
 	}
 }
 
-// TestALostHomeHoldsUpOnlyItsOwnShards: in the other groups, the locks keep the order.
+// TestALostHomeHoldsUpOnlyItsOwnShards checks that shards of other groups do not wait for the home. There, the
+// transaction's locks keep the order.
 func TestALostHomeHoldsUpOnlyItsOwnShards(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	lane := new(Lane)
 	c := b.submitIn(lane, puts(0, 1, 3))
 	b.prepared(0, 1, 3)
@@ -158,7 +163,7 @@ func TestALostHomeHoldsUpOnlyItsOwnShards(t *testing.T) {
 	b.do(func() { b.r.Cancel(b.now, c, ReasonDeadline) })
 	b.fails(ReasonDeadline, true)
 	if q := b.toStep(3, ordinary); q.Outcome == nil {
-		t.Fatalf("sent %v to the home, want a question about the transaction", q)
+		t.Fatalf("sent %v to the home, want an Outcome request for the transaction", q)
 	}
 	b.answer(b.toStep(0, ordinary), flotillav1.Code_OK)
 	b.succeeds()
@@ -193,7 +198,7 @@ func TestASerialLaneHasNoQueues(t *testing.T) {
 	b.submitIn(&lane, put(0))
 	q := b.sent(1)
 	if len(lane.queues) != 0 {
-		t.Fatal("the call stands in a queue")
+		t.Fatal("the call is in a queue")
 	}
 	b.answer(q, flotillav1.Code_INVALID)
 	b.fails(ReasonInvalid, false)
@@ -202,7 +207,8 @@ func TestASerialLaneHasNoQueues(t *testing.T) {
 	}
 }
 
-// Two calls of a serial lane can share a shard without the caller's knowledge: the one in which scripts run.
+// TestASerialLaneClosesAllNumbersThatWereGivenUp covers concurrent calls of a serial lane on one shard. That can happen
+// without the caller's knowledge, because the router chooses the shard in which a script runs.
 func TestASerialLaneClosesAllNumbersThatWereGivenUp(t *testing.T) {
 	b := newBench(t)
 	lane := Lane{Serial: true}
@@ -221,7 +227,7 @@ func TestASerialLaneClosesAllNumbersThatWereGivenUp(t *testing.T) {
 	for _, seq := range numbers {
 		q := b.sent(1)
 		if q.GetOutcome().GetSeq() != seq {
-			t.Fatalf("sent %v: write %d could take effect behind it", q, seq)
+			t.Fatalf("sent %v: write %d could take effect after it", q, seq)
 		}
 		b.answer(q, flotillav1.Code_OK)
 	}

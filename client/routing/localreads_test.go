@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// localBench is a router on node 2 that knows node 1 for the leader of group 2.
+// localBench has a router that runs on node 2, and knows that node 1 leads group 2.
 func localBench(t *testing.T) *bench {
 	b := newBench(t)
 	b.r.options.Self = func() raft.NodeID { return 2 }
@@ -17,13 +17,13 @@ func localBench(t *testing.T) *bench {
 	return b
 }
 
-// load puts reads under way until the next one goes to the own replica.
+// load starts so many reads that the next one goes to the local replica.
 func (b *bench) load() {
 	b.t.Helper()
 	for range localReadsDefault - 1 {
 		b.submit(get(0))
 		if b.sent(1).Nearby {
-			b.t.Fatal("a read asks the leader as a follower")
+			b.t.Fatal("a read at the leader is marked Nearby")
 		}
 	}
 }
@@ -34,17 +34,19 @@ func TestReadsThatWaitTogetherGoToTheOwnReplica(t *testing.T) {
 	b.submit(get(0))
 	local := b.sent(2)
 	if !local.Nearby {
-		t.Fatal("the own replica is asked as if it led")
+		t.Fatal("the read at the local replica is not marked Nearby")
 	}
 	b.answer(local, flotillav1.Code_OK)
 	b.succeeds()
 	b.submit(put(0))
 	write := b.sent(1)
 	b.submit(get(0))
-	b.sent(1) // while the group is written
+	// Reads go to the leader while a write to the group is in flight.
+	b.sent(1)
 	b.answer(write, flotillav1.Code_OK)
 	b.succeeds()
-	b.submit(get(1)) // of the group that node 2 is preferred for, and that is not read
+	// Shard 1 is in a group without other reads, whose preferred leader is node 2.
+	b.submit(get(1))
 	b.sent(2)
 	q := get(0)
 	q.Consistency = flotillav1.Consistency_LEASE
@@ -52,7 +54,8 @@ func TestReadsThatWaitTogetherGoToTheOwnReplica(t *testing.T) {
 	b.sent(1)
 }
 
-// TestAReadThatStaysConfirmsNoLeader: the own replica answers it even if it leads no more.
+// TestAReadThatStaysConfirmsNoLeader checks that the response to a local read does not count as the leader's. The local
+// replica responds even if it is no longer the leader.
 func TestAReadThatStaysConfirmsNoLeader(t *testing.T) {
 	b := localBench(t)
 	b.r.options.Self = func() raft.NodeID { return 1 }
@@ -67,8 +70,8 @@ func TestAReadThatStaysConfirmsNoLeader(t *testing.T) {
 	}
 }
 
-// TestAnOwnReplicaThatDoesNotHelp: the read goes to the leader at once, and so do others,
-// for a while.
+// TestAnOwnReplicaThatDoesNotHelp checks that a read goes to the leader at once if the local replica fails it. Later
+// reads go to the leader too, for a while.
 func TestAnOwnReplicaThatDoesNotHelp(t *testing.T) {
 	for name, fails := range map[string]func(*bench, *flotillav1.Request){
 		"it says so":             func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(1)) },
@@ -88,7 +91,7 @@ func TestAnOwnReplicaThatDoesNotHelp(t *testing.T) {
 				t.Errorf("went on after %v", waited)
 			}
 			if again := b.sent(1); again.Nearby {
-				t.Error("the leader is asked as a follower")
+				t.Error("the read at the leader is marked Nearby")
 			}
 			b.submit(get(0))
 			b.sent(1)
@@ -99,7 +102,7 @@ func TestAnOwnReplicaThatDoesNotHelp(t *testing.T) {
 	}
 }
 
-// TestALocalReadWaitsForTheWriteBeforeIt on its lane.
+// TestALocalReadWaitsForTheWriteBeforeIt checks that a lane also orders local reads.
 func TestALocalReadWaitsForTheWriteBeforeIt(t *testing.T) {
 	b := localBench(t)
 	b.load()
@@ -113,7 +116,8 @@ func TestALocalReadWaitsForTheWriteBeforeIt(t *testing.T) {
 	b.sent(2)
 }
 
-// TestCommandsThatAFollowerCannotRun, because they use keys of other groups, go to the leader.
+// TestCommandsThatAFollowerCannotRun checks that commands go to the leader if a follower refuses them because they use
+// keys of other groups.
 func TestCommandsThatAFollowerCannotRun(t *testing.T) {
 	b := newBench(t)
 	run := &flotillav1.Run{Args: [][]byte{[]byte("eval_ro"), []byte("return 1"), []byte("1"), keyIn(0)}, Keys: []uint32{3}, Reads: true}

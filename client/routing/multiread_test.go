@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// findsIn answers the reads of a transaction that has a key in each of the shards.
+// findsIn fills in the response to a transaction's read, with the given version for one key in each shard.
 func findsIn(version uint64, shards ...uint64) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
 		for _, s := range shards {
@@ -18,14 +18,15 @@ func findsIn(version uint64, shards ...uint64) func(*flotillav1.Response) {
 	}
 }
 
-// changed answers the question whether keys have changed.
+// changed fills in the response to a check for changed keys.
 func changed(shard shardmap.ShardID, is bool) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
 		p.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(shard), Changed: is}}
 	}
 }
 
-// takeReads takes and checks the reads, or the questions after them, to the shards 0 and 3.
+// takeReads removes and returns the reads of shards 0 and 3. If check is true, they must be checks for changes since
+// the given version.
 func (b *bench) takeReads(check bool, since uint64) (low, high *flotillav1.Request) {
 	b.t.Helper()
 	low, high = b.toStep(0, flotillav1.Txn_READ), b.toStep(3, flotillav1.Txn_READ)
@@ -49,7 +50,8 @@ func TestAReadOfSeveralGroupsIsChecked(t *testing.T) {
 	b.answer(low, flotillav1.Code_OK, changed(0, true))
 	b.answer(high, flotillav1.Code_OK, changed(3, false))
 
-	low, high = b.takeReads(false, 0) // once more
+	// A key has changed, so both shards are read again.
+	low, high = b.takeReads(false, 0)
 	b.answer(low, flotillav1.Code_OK, findsIn(8, 0))
 	b.answer(high, flotillav1.Code_OK, findsIn(8, 3), func(p *flotillav1.Response) { p.Parts[0].Results[0].Version = 9 })
 	low, high = b.takeReads(true, 8)
@@ -89,19 +91,20 @@ func TestKeysThatChangeAllTheTimeAreLocked(t *testing.T) {
 	b.succeeds()
 }
 
-// TestAReadNeverMayHaveHadAnEffect: not even if it locks keys.
+// TestAReadNeverMayHaveHadAnEffect checks that a read never has an unknown outcome, even if it locks keys.
 func TestAReadNeverMayHaveHadAnEffect(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	q := gets(0, 3)
 	q.Compares = []*flotillav1.Compare{{Key: keyIn(0)}}
 	c := b.submit(q)
 	b.prepared(0, 3)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 	if f := b.fails(ReasonCancelled, false); f.Write != (WriteID{}) {
-		t.Errorf("a read is the write %+v", f.Write)
+		t.Errorf("a read has the write ID %+v", f.Write)
 	}
-	b.quiet() // the home may have decided, so the participant is not released
+	// The participant is not released, because the home may have decided.
+	b.quiet()
 }
 
 func TestAReadFollowsItsShards(t *testing.T) {
@@ -121,7 +124,8 @@ func TestAReadFollowsItsShards(t *testing.T) {
 func TestStaleReadsAreSplit(t *testing.T) {
 	b := wideBench(t)
 	q := gets(3, 0, 3)
-	q.Consistency, q.StalenessMs = flotillav1.Consistency_STALE, 50
+	q.Consistency = flotillav1.Consistency_STALE
+	q.StalenessMs = 50
 	b.submit(q)
 	for i, shard := range []shardmap.ShardID{0, 3} {
 		q := b.toStep(shard, flotillav1.Txn_STEP_UNSPECIFIED)
@@ -168,7 +172,7 @@ func TestAReadAcrossShardsEndsAtItsDeadline(t *testing.T) {
 	}
 }
 
-// sized answers the reads with a value in each of the shards.
+// sized fills in the response to a read with a value of the given size in each shard.
 func sized(bytes int, shards ...uint64) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
 		findsIn(7, shards...)(p)
@@ -190,7 +194,8 @@ func TestAReadOfAllGroupsHasOneLimit(t *testing.T) {
 	b.quiet()
 }
 
-// TestLargeValuesThatChangeAllTheTimeAreReadAgain: a transaction that locks them would be refused.
+// TestLargeValuesThatChangeAllTheTimeAreReadAgain checks that the router does not fall back to locking, because a
+// transaction with such large results would be refused.
 func TestLargeValuesThatChangeAllTheTimeAreReadAgain(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))

@@ -9,14 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/wire"
 )
 
-// limited gives a request an owner and a limit for its answer.
+// limited gives a request an owner and a size limit for its response.
 func limited(q *flotillav1.Request, replyBytes uint64) *flotillav1.Request {
-	q.Owner, q.ReplyBytes = 7, replyBytes
+	q.Owner = 7
+	q.ReplyBytes = replyBytes
 	return q
 }
 
-// holdBack answers that a limited request needs more room.
-func (b *bench) holdBack(q *flotillav1.Request, need uint64) {
+// demandRoom responds that a request needs a higher size limit.
+func (b *bench) demandRoom(q *flotillav1.Request, need uint64) {
 	b.t.Helper()
 	if q.Owner != 7 || q.ReplyBytes == 0 {
 		b.t.Fatalf("sent %v", q)
@@ -24,6 +25,7 @@ func (b *bench) holdBack(q *flotillav1.Request, need uint64) {
 	b.answer(q, flotillav1.Code_BUSY, func(p *flotillav1.Response) { p.NeedBytes = need })
 }
 
+// needs checks that a call has ended with the given NeedBytes.
 func (b *bench) needs(length uint64) {
 	b.t.Helper()
 	if d := b.end(); d.Response.GetCode() != flotillav1.Code_BUSY || d.Response.NeedBytes != length {
@@ -35,13 +37,13 @@ func (b *bench) needs(length uint64) {
 func TestAReadThatNeedsRoomIsNotRetried(t *testing.T) {
 	b := wideBench(t)
 	b.submit(limited(gets(0), 100))
-	b.holdBack(b.sent(1), 500)
+	b.demandRoom(b.sent(1), 500)
 	b.needs(500)
 
 	b.submit(limited(gets(3, 0), 100))
 	low, high := b.takeReads(false, 0)
-	b.holdBack(low, 500)
-	b.holdBack(high, 300)
+	b.demandRoom(low, 500)
+	b.demandRoom(high, 300)
 	b.needs(800)
 }
 
@@ -68,7 +70,7 @@ func TestEachPartOfAFrameHasItsOwnReplyLimit(t *testing.T) {
 func TestAWriteAsksForRoomOnlyIfItHadNoEffect(t *testing.T) {
 	b := wideBench(t)
 	b.submit(limited(puts(0), 100))
-	b.holdBack(b.sent(1), 500)
+	b.demandRoom(b.sent(1), 500)
 	b.needs(500)
 
 	b.submit(limited(puts(0), 100))
@@ -83,10 +85,10 @@ func TestAWriteAsksForRoomOnlyIfItHadNoEffect(t *testing.T) {
 
 func TestATransactionThatNeedsRoomReleasesItsLocks(t *testing.T) {
 	b := wideBench(t)
-	b.hear(3)
+	b.warmUp(3)
 	b.submit(limited(puts(0, 3), 100))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, agrees)
-	b.holdBack(b.toStep(3, flotillav1.Txn_DECIDE), 500)
+	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+	b.demandRoom(b.toStep(3, flotillav1.Txn_DECIDE), 500)
 	if q := b.toStep(0, flotillav1.Txn_RESOLVE); q.Txn.Verdict != flotillav1.Txn_ABORTED {
 		t.Errorf("sent %v", q)
 	}

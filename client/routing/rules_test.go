@@ -14,20 +14,20 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// bench is a router on the workbench: the test says what happens and looks at
-// what comes out.
+// bench drives a router step by step. A test supplies the events, and inspects the router's output.
 type bench struct {
-	t      *testing.T
-	r      *Router
-	now    time.Time
-	sends  []Send
-	ended  []Delivery
-	wanted int // refreshes asked for
-	closed []string
+	t     *testing.T
+	r     *Router
+	now   time.Time
+	sends []Send
+	ended []Delivery
+	// refreshes counts how often the router has asked for a new map.
+	refreshes int
+	closed    []string
 }
 
-// testMap has four shards; the even ones belong to group 2, the odd ones to
-// group 3, and each group has a replica on each of three nodes.
+// testMap returns a map with four shards. The even ones belong to group 2, and the odd ones to group 3. Each group has
+// a replica on each of three nodes.
 func testMap(revision uint64) *shardmap.Map {
 	m := &shardmap.Map{ClusterID: "c", Revision: revision}
 	for id := raft.NodeID(1); id <= 3; id++ {
@@ -48,7 +48,7 @@ func testMap(revision uint64) *shardmap.Map {
 
 func addrOf(id raft.NodeID) string { return fmt.Sprintf("node%d", id) }
 
-// keyIn finds a key of a shard.
+// keyIn returns a key in the given shard.
 func keyIn(shard shardmap.ShardID) []byte {
 	for i := 0; ; i++ {
 		if key := fmt.Appendf(nil, "key-%d", i); shardmap.Shard(key, 4) == shard {
@@ -68,7 +68,7 @@ func emptyBench(t *testing.T) *bench {
 	return &bench{t: t, r: New(Options{Rand: random.Uint64}), now: time.UnixMilli(1_700_000_000_000)}
 }
 
-// do takes a step and collects what comes of it; connections are made at once.
+// do runs a step and collects the router's output. Connections succeed at once.
 func (b *bench) do(step func()) {
 	step()
 	for {
@@ -78,7 +78,7 @@ func (b *bench) do(step func()) {
 		b.ended = append(b.ended, out.Deliveries...)
 		b.closed = append(b.closed, out.Disconnect...)
 		if out.Refresh {
-			b.wanted++
+			b.refreshes++
 		}
 		if len(out.Connect) == 0 {
 			return
@@ -105,7 +105,7 @@ func (b *bench) submitIn(lane *Lane, q *flotillav1.Request) *Call {
 	return c
 }
 
-// sent takes the one request that was sent and checks to whom.
+// sent checks that exactly one request was sent, to the given node. It removes and returns that request.
 func (b *bench) sent(to raft.NodeID) *flotillav1.Request {
 	b.t.Helper()
 	if len(b.sends) != 1 {
@@ -119,6 +119,7 @@ func (b *bench) sent(to raft.NodeID) *flotillav1.Request {
 	return s.Request
 }
 
+// quiet checks that no request was sent and no call has ended.
 func (b *bench) quiet() {
 	b.t.Helper()
 	if len(b.sends) != 0 || len(b.ended) != 0 {
@@ -126,6 +127,7 @@ func (b *bench) quiet() {
 	}
 }
 
+// answer responds to a request. The functions in more may change the response.
 func (b *bench) answer(q *flotillav1.Request, code flotillav1.Code, more ...func(*flotillav1.Response)) {
 	p := &flotillav1.Response{Id: q.GetId(), Code: code, Compared: true}
 	for range q.GetOps() {
@@ -145,7 +147,7 @@ func ownerIs(id raft.GroupID) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) { p.Group = uint64(id) }
 }
 
-// pass lets time go by until something was sent or ended.
+// pass advances the time until a request is sent or a call ends.
 func (b *bench) pass() {
 	b.t.Helper()
 	for range 100 {
@@ -162,6 +164,7 @@ func (b *bench) pass() {
 	b.t.Fatal("nothing happens")
 }
 
+// end checks that exactly one call has ended. It removes and returns the delivery.
 func (b *bench) end() Delivery {
 	b.t.Helper()
 	if len(b.ended) != 1 {
@@ -191,6 +194,7 @@ func (b *bench) succeeds() {
 	}
 }
 
+// sameNumber checks that b is a retry of the write a.
 func sameNumber(t *testing.T, a, b *flotillav1.Request) {
 	t.Helper()
 	if a.GetSession().GetClientId() != b.GetSession().GetClientId() || a.GetSession().GetSeq() != b.GetSession().GetSeq() || a.GetSession().GetSeq() == 0 {
@@ -220,7 +224,8 @@ func TestANamedLeaderIsAskedAtOnceAndRemembered(t *testing.T) {
 	again := b.sent(3)
 	sameNumber(t, first, again)
 	b.submit(get(2))
-	b.sent(3) // the same group's other shard
+	// Shard 2 is in the same group, so its read goes to the same leader.
+	b.sent(3)
 }
 
 func TestALateNotLeaderDoesNotUnseatTheNewLeader(t *testing.T) {
@@ -256,7 +261,8 @@ func TestTwoThatNameEachOtherAreNotAskedInATightLoop(t *testing.T) {
 		if asked > 10 {
 			t.Fatal("ten requests without a pause")
 		}
-		q, other := b.sends[0].Request, raft.NodeID(2)
+		q := b.sends[0].Request
+		other := raft.NodeID(2)
 		if b.sends[0].To.Addr == addrOf(2) {
 			other = 1
 		}
@@ -311,21 +317,21 @@ func TestMovedFollowsTheOwnerAndRefreshesTheMap(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	first := b.sent(1)
-	wanted := b.wanted
+	wanted := b.refreshes
 	b.answer(first, flotillav1.Code_MOVED, ownerIs(3))
 	q := b.sent(2)
 	if q.GetGroup() != 3 {
 		t.Fatalf("asked group %d", q.GetGroup())
 	}
 	sameNumber(t, first, q)
-	if b.wanted == wanted {
+	if b.refreshes == wanted {
 		t.Fatal("the map was not asked for")
 	}
 	b.answer(q, flotillav1.Code_OK)
 	b.succeeds()
 }
 
-// TestAnAnswerTellsWhereTheShardGoes: the next call finds it there.
+// TestAnAnswerTellsWhereTheShardGoes checks that the next call goes to the group that a successful response has named.
 func TestAnAnswerTellsWhereTheShardGoes(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
@@ -344,25 +350,28 @@ func TestMovedHoldsUntilAMapKnowsALaterOwner(t *testing.T) {
 	b.answer(b.sent(2), flotillav1.Code_OK)
 	b.succeeds()
 
-	b.do(func() { b.r.MapChanged(b.now, testMap(11)) }) // newer, but not about this shard
+	// This map is newer, but does not have the move yet.
+	b.do(func() { b.r.MapChanged(b.now, testMap(11)) })
 	if owner := b.r.routes.owner(0); owner != 3 {
 		t.Fatalf("group %d after a map that knows nothing of the move", owner)
 	}
 	later := testMap(12)
-	later.Shards[0] = shardmap.Assignment{Group: 2, Generation: 3} // it came back
+	// The shard has moved back.
+	later.Shards[0] = shardmap.Assignment{Group: 2, Generation: 3}
 	b.do(func() { b.r.MapChanged(b.now, later) })
 	if owner := b.r.routes.owner(0); owner != 2 {
 		t.Fatalf("group %d after a map of a later generation", owner)
 	}
 }
 
-// TestMovedToAGroupThatIsNoMore: who answers is behind, and the map is not. A call
-// and a watch go back to where the map has the shard.
+// TestMovedToAGroupThatIsNoMore covers a stale node that redirects to a group that is no longer in the map. Calls and
+// watches return to the owner in the map.
 func TestMovedToAGroupThatIsNoMore(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(9))
-	b.pass() // it finds no way to group 9
+	// The router finds no route to group 9, and waits.
+	b.pass()
 	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(9))
 	var owners []raft.GroupID
 	b.do(func() { owners = []raft.GroupID{b.r.Owner(0), b.r.Owner(0)} })
@@ -374,8 +383,8 @@ func TestMovedToAGroupThatIsNoMore(t *testing.T) {
 	b.succeeds()
 }
 
-// TestMovedToAGroupThatDoesNotAnswer: who said that the shard goes there was cut off
-// before it went, so the call goes back to where the map has it.
+// TestMovedToAGroupThatDoesNotAnswer covers a node that announced a move and was cut off before the move happened. The
+// call returns to the owner in the map.
 func TestMovedToAGroupThatDoesNotAnswer(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
@@ -396,7 +405,7 @@ func TestMovedToAGroupThatDoesNotAnswer(t *testing.T) {
 	t.Fatal("the owner that the map has is not asked again")
 }
 
-// TestMovedToAGroupThatKnowsNothing: the hint was wrong, and there will be no newer map.
+// TestMovedToAGroupThatKnowsNothing covers a wrong redirect that no newer map will correct.
 func TestMovedToAGroupThatKnowsNothing(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
@@ -413,7 +422,7 @@ func TestTheHigherGenerationWinsOverANewerMap(t *testing.T) {
 	b.do(func() { b.r.MapChanged(b.now, ahead) })
 	b.do(func() { b.r.MapChanged(b.now, testMap(21)) })
 	if owner := b.r.routes.owner(0); owner != 3 {
-		t.Fatalf("group %d, the generation before", owner)
+		t.Fatalf("got group %d, the owner in the older generation", owner)
 	}
 }
 
@@ -491,7 +500,7 @@ func TestWhetherAWriteMayHaveHappened(t *testing.T) {
 				b := newBench(t)
 				c := b.submit(q)
 				test.happens(b, b.sent(1))
-				// What was sent again since is not what the test asks about.
+				// Refuse all retries, so that only the first attempt can have had an effect.
 				for len(b.sends) > 0 {
 					again := b.sends[0].Request
 					b.sends = nil
@@ -504,7 +513,8 @@ func TestWhetherAWriteMayHaveHappened(t *testing.T) {
 	}
 }
 
-// A group answers a write that waits for a lock shortly before the time of the attempt is up.
+// TestAWriteThatWaitedForALockHadNoEffect checks that such a write fails definitely. The group responds shortly before
+// each attempt times out.
 func TestAWriteThatWaitedForALockHadNoEffect(t *testing.T) {
 	b := newBench(t)
 	c := b.submit(put(0))
@@ -527,7 +537,7 @@ func TestAWriteUnderWayAtItsDeadlineMayHaveHappened(t *testing.T) {
 	b.do(func() { b.r.Tick(b.now) })
 	f := b.fails(ReasonDeadline, true)
 	if f.Write.Seq != 2 || f.Write.Shard != 0 || f.Write.Client == 0 {
-		t.Fatalf("the write is named %+v", f.Write)
+		t.Fatalf("the write has the ID %+v", f.Write)
 	}
 }
 
@@ -614,13 +624,12 @@ func TestARefusedRequestEndsAtOnce(t *testing.T) {
 	b.submit(put(0))
 	b.answer(b.sent(1), flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Message = "too long" })
 	if f := b.fails(ReasonInvalid, false); f.Message != "too long" {
-		t.Fatalf("says %q", f.Message)
+		t.Fatalf("the message is %q", f.Message)
 	}
 }
 
-// TestOnlyTheDeadlineEndsACallThatMaySucceedYet lets a group have no majority
-// for minutes: the call succeeds when it is back, or fails at its deadline, and
-// asks meanwhile neither all the time nor hardly ever.
+// TestOnlyTheDeadlineEndsACallThatMaySucceedYet leaves a group without a majority for minutes. The call must succeed
+// when the group is back, or fail at its deadline. Meanwhile it must retry at a moderate rate.
 func TestOnlyTheDeadlineEndsACallThatMaySucceedYet(t *testing.T) {
 	for _, away := range []time.Duration{4 * time.Minute, 6 * time.Minute} {
 		b := newBench(t)
@@ -664,7 +673,7 @@ func TestCallsWaitForTheFirstMapInTheirOrder(t *testing.T) {
 	b.submit(put(0))
 	b.submit(put(0))
 	b.quiet()
-	if b.wanted == 0 {
+	if b.refreshes == 0 {
 		t.Fatal("no map was asked for")
 	}
 	b.do(func() { b.r.MapChanged(b.now, testMap(1)) })
@@ -704,8 +713,8 @@ func TestAShardThatDoesNotExistIsRefused(t *testing.T) {
 	}
 }
 
-// The number of shards is fixed for ever: a map that says otherwise is no map of
-// this cluster, and calls under way would lie in shards that it does not have.
+// TestAMapWithAnotherNumberOfShardsIsIgnored relies on the number of shards never changing. A map with another number
+// cannot belong to this cluster, and calls in progress might use shards that it lacks.
 func TestAMapWithAnotherNumberOfShardsIsIgnored(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(3))
@@ -740,8 +749,8 @@ func TestFollowerReadsGoRoundAndMayPreferANode(t *testing.T) {
 	}
 }
 
-// TestReadsDoNotWaitForALostNode: while the connection to a lost node is made anew, the members that are
-// connected answer follower reads. When it is back it gets its share again.
+// TestReadsDoNotWaitForALostNode checks that the connected members serve follower reads while the router reconnects to
+// a lost node. The node gets its share of reads again when it is back.
 func TestReadsDoNotWaitForALostNode(t *testing.T) {
 	b := newBench(t)
 	read := func() {
@@ -749,7 +758,8 @@ func TestReadsDoNotWaitForALostNode(t *testing.T) {
 		q.Follower = true
 		b.r.Submit(b.now, &Call{Request: q, Deadline: b.now.Add(10 * time.Second)})
 	}
-	for range 3 { // connects to all
+	for range 3 {
+		// These reads connect to all nodes.
 		b.do(read)
 	}
 	b.sends = nil
@@ -806,7 +816,8 @@ func TestAnOlderMapIsIgnored(t *testing.T) {
 		b.do(func() { b.r.MapChanged(b.now, m) })
 	}
 	other := testMap(11)
-	other.ClusterID, other.Nodes = "other", nil
+	other.ClusterID = "other"
+	other.Nodes = nil
 	b.do(func() { b.r.MapChanged(b.now, other) })
 	b.submit(get(0))
 	b.sent(1)
@@ -818,14 +829,16 @@ func TestOneFailureRefreshesTheRoutesOfAllGroupsLedThere(t *testing.T) {
 		b.submit(get(shardmap.ShardID(shard)))
 		q := b.sent(leader)
 		if leader == 2 {
-			b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(1)) // node 1 leads both groups
+			// Node 1 now leads both groups.
+			b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(1))
 			q = b.sent(1)
 		}
 		b.answer(q, flotillav1.Code_OK)
 		b.succeeds()
 	}
 	b.do(func() { b.r.LinkDown(b.now, addrOf(1), errors.New("reset"), nil) })
-	b.now = b.now.Add(time.Minute) // past the time to connect again
+	// The reconnect delay has passed.
+	b.now = b.now.Add(time.Minute)
 	for shard := range shardmap.ShardID(2) {
 		b.submit(get(shard))
 		if to := b.sends[0].To.Addr; to == addrOf(1) {
@@ -894,12 +907,12 @@ func TestTheNumberOfAGivenUpWriteIsHeldForOutcome(t *testing.T) {
 	f := b.fails(ReasonCancelled, true)
 	b.submit(put(0))
 	if q := b.sent(1); q.GetSession().GetLowest() != 2 || q.GetSession().GetSeq() != 4 {
-		t.Fatalf("the next write says %v: Outcome would find nothing", q.GetSession())
+		t.Fatalf("the next write has the session %v: Outcome would find nothing", q.GetSession())
 	}
 	b.r.Forget(f.Write)
 	b.submit(put(0))
 	if q := b.sent(1); q.GetSession().GetLowest() != 4 {
-		t.Fatalf("after Outcome told, a write says %v", q.GetSession())
+		t.Fatalf("after Forget, a write has the session %v", q.GetSession())
 	}
 }
 
@@ -918,8 +931,9 @@ func TestANodeThatLeftTheMapIsDisconnected(t *testing.T) {
 
 func TestAConnectionThatIsSilentTwiceIsMadeAnew(t *testing.T) {
 	for _, x := range []struct {
-		name   string
-		word   bool // something else comes over the connection between the two
+		name string
+		// heard is true if other data arrives on the connection between the two timeouts.
+		heard  bool
 		closed int
 	}{{"silent", false, 1}, {"slow", true, 0}} {
 		t.Run(x.name, func(t *testing.T) {
@@ -936,7 +950,7 @@ func TestAConnectionThatIsSilentTwiceIsMadeAnew(t *testing.T) {
 			if len(b.closed) != 0 {
 				t.Fatalf("given up after %v", time.Second/2)
 			}
-			if x.word {
+			if x.heard {
 				b.do(func() { b.r.Heard(b.now, addrOf(1)) })
 			}
 			wait(time.Second)
@@ -948,7 +962,8 @@ func TestAConnectionThatIsSilentTwiceIsMadeAnew(t *testing.T) {
 				b.do(func() { b.r.LinkDown(b.now, addrOf(1), nil, nil) })
 				b.sends = nil
 				b.submit(get(0))
-				b.sent(2) // who knows the leader, perhaps another one
+				// Another member is asked, because the leader may have changed.
+				b.sent(2)
 			}
 		})
 	}

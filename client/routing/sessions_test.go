@@ -11,12 +11,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestNumbersAgainstAModel: numbers ascend, and lowest and the watermark stop at the first one that is held, in its
-// shard and in all shards.
+// TestNumbersAgainstAModel checks that numbers ascend. Session.Lowest must stop at the first held number of its shard,
+// and Session.Watermark before the first held number of any shard.
 func TestNumbersAgainstAModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := newSession(1, 1)
-		var held, open []number // too few for an abandoned one to be given up
+		// The test makes too few numbers for an abandoned one to expire.
+		var held, open []number
 		last := uint64(0)
 		for range 200 {
 			if i := rapid.IntRange(-2, len(open)-1).Draw(t, "ends"); i >= 0 {
@@ -33,7 +34,9 @@ func TestNumbersAgainstAModel(t *testing.T) {
 			if !ok || n.seq <= last || n.seq%2 != 0 {
 				t.Fatalf("number %d after %d: %v", n.seq, last, ok)
 			}
-			held, open, last = append(held, n), append(open, n), n.seq
+			held = append(held, n)
+			open = append(open, n)
+			last = n.seq
 			var sent flotillav1.Session
 			n.fill(&sent)
 			first := held[slices.IndexFunc(held, func(other number) bool { return other.shard == n.shard })]
@@ -49,19 +52,20 @@ func TestTheWindowIsBoundedAndOpensAgain(t *testing.T) {
 	first, _ := s.newNumber(0)
 	for range windowMax - 1 {
 		if _, ok := s.newNumber(0); !ok {
-			t.Fatal("full before its limit")
+			t.Fatal("the window is full before its limit")
 		}
 	}
 	if _, ok := s.newNumber(0); ok {
-		t.Fatal("no limit")
+		t.Fatal("the window has no limit")
 	}
 	first.finish()
 	if _, ok := s.newNumber(0); !ok {
-		t.Fatal("it stays full")
+		t.Fatal("the window stays full after a number has finished")
 	}
 }
 
-// TestAnAbandonedNumberIsHeldForOutcomeButNotForEver: only writes to its shard count. The others take no memory.
+// TestAnAbandonedNumberIsHeldForOutcomeButNotForEver checks that an abandoned number expires after a number of later
+// writes to its shard. Writes to other shards do not count, and take no memory.
 func TestAnAbandonedNumberIsHeldForOutcomeButNotForEver(t *testing.T) {
 	s := newSession(1, 1)
 	abandoned, _ := s.newNumber(0)
@@ -78,10 +82,11 @@ func TestAnAbandonedNumberIsHeldForOutcomeButNotForEver(t *testing.T) {
 	}
 }
 
-// TestSessionsAreBornByTheClustersTime: a clock that is an hour off changes
-// nothing, and a session that was born by a wrong one is given up.
+// TestSessionsAreBornByTheClustersTime checks that sessions depend on the cluster's time, and not on the node's clock.
+// A session is replaced if the cluster's time falls far behind its birth.
 func TestSessionsAreBornByTheClustersTime(t *testing.T) {
-	now, cluster := time.UnixMilli(5_000_000), int64(1_000_000)
+	now := time.UnixMilli(5_000_000)
+	cluster := int64(1_000_000)
 	r := New(Options{Rand: func() uint64 { return 1 }, Births: func(time.Time) int64 { return cluster }})
 	first := r.sessions.next(now, 2)
 	if first.birthMS != cluster {
@@ -92,12 +97,12 @@ func TestSessionsAreBornByTheClustersTime(t *testing.T) {
 	}
 	cluster -= 2 * setBackMax.Milliseconds()
 	if r.sessions.next(now, 2) == first {
-		t.Error("the session is of the future and was kept")
+		t.Error("a session that was born in the future was kept")
 	}
 }
 
-// Large answers are acknowledged at once if no write follows that would: the shard keeps
-// them until then.
+// TestLargeAnswersAreAcknowledged checks that a large response is acknowledged at once if no later write would do that.
+// The shard keeps the response until then.
 func TestLargeAnswersAreAcknowledged(t *testing.T) {
 	b := newBench(t)
 	large := func(p *flotillav1.Response) { p.Results[0].Value = make([]byte, unackedMax) }
@@ -107,7 +112,8 @@ func TestLargeAnswersAreAcknowledged(t *testing.T) {
 	second := b.sent(1)
 	b.answer(first, flotillav1.Code_OK, large)
 	b.succeeds()
-	b.quiet() // the second is under way
+	// No acknowledgement is sent while the second write is in flight.
+	b.quiet()
 	b.answer(second, flotillav1.Code_OK)
 	b.succeeds()
 	ack := b.sent(1)
@@ -125,8 +131,8 @@ func TestLargeAnswersAreAcknowledged(t *testing.T) {
 	b.quiet()
 }
 
-// A shard that has no room for more answers is not kept from those of writes that
-// no caller waits for any more.
+// TestAbandonedNumbersMakeRoom checks that the router gives up its abandoned numbers when a shard is too full to keep
+// more responses.
 func TestAbandonedNumbersMakeRoom(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))

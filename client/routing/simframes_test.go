@@ -20,6 +20,7 @@ func (s *simulation) chooseLevel(seed uint64) {
 	case seed%6 == 2:
 		s.level = protocol.Level3
 	case seed%6 == 4:
+		s.levelRises = true
 		s.level = protocol.Level3
 		s.after(time.Duration(1000+s.random.IntN(6000))*time.Millisecond, func() {
 			s.level = protocol.Level4
@@ -28,7 +29,8 @@ func (s *simulation) chooseLevel(seed uint64) {
 	}
 }
 
-// checkAttempt: the cluster's level has what a request uses, and the attempts of a number have the same operations.
+// checkAttempt checks that the cluster's level supports a request, and that all attempts of a number have the same
+// operations.
 func (s *simulation) checkAttempt(q *flotillav1.Request) {
 	if len(q.Frame) > 0 && s.level < protocol.Level4 || q.Spread && s.level < protocol.Level3 {
 		s.t.Fatalf("sent %v at level %d", q, s.level)
@@ -43,8 +45,14 @@ func (s *simulation) checkAttempt(q *flotillav1.Request) {
 	}
 }
 
-// choosesFrame picks some of the calls that level 3 can carry out as one request.
-func (s *simulation) choosesFrame(q *flotillav1.Request, shards []shardmap.ShardID) bool {
+// choosesFrame decides whether a call is preframed. It picks some of the calls that level 3 can run as one request.
+func (s *simulation) choosesFrame(c *simCall, q *flotillav1.Request) bool {
+	if s.levelRises && c.lane >= 0 {
+		// If the level rises while the call waits in its lane, it is sent as a frame, whose commands may be refused
+		// separately. The simulated caller does not retry those.
+		return false
+	}
+	shards := c.shards
 	if m := s.router.Map(); m == nil || m.Level != protocol.Level3 || len(q.Compares) > 0 || q.Follower {
 		return false
 	}
@@ -55,7 +63,8 @@ func (s *simulation) choosesFrame(q *flotillav1.Request, shards []shardmap.Shard
 
 // frameOf returns a request with a command for each operation of q.
 func (s *simulation) frameOf(c *simCall, q *flotillav1.Request) *flotillav1.Request {
-	head, with := frame.Head{Follows: true}, new(flotillav1.Request)
+	head := frame.Head{Follows: true}
+	with := new(flotillav1.Request)
 	if c.write {
 		head.Kind = frame.Writes
 	}
@@ -66,7 +75,7 @@ func (s *simulation) frameOf(c *simCall, q *flotillav1.Request) *flotillav1.Requ
 	return with
 }
 
-// readAnswers turns the answers to a call's frame into its results.
+// readAnswers decodes the response to a call's frame into results.
 func (s *simulation) readAnswers(c *simCall) {
 	p := c.delivery.Response
 	for answer, rest, ok := frame.CutAnswer(p.Frame); ok; answer, rest, ok = frame.CutAnswer(rest) {
@@ -87,10 +96,12 @@ func (s *simulation) applySpread(home *simShard, q *flotillav1.Request, group ra
 	if !done {
 		p := s.runSpread(q, group)
 		if p.Code != flotillav1.Code_OK {
-			home.answers[q.Session.ClientId][q.Session.Seq], p.Replayed = simClosed, true
+			home.answers[q.Session.ClientId][q.Session.Seq] = simClosed
+			p.Replayed = true
 			return p
 		}
-		at, home.frames = len(home.frames), append(home.frames, wire.AppendAnswer(nil, p.Results))
+		at = len(home.frames)
+		home.frames = append(home.frames, wire.AppendAnswer(nil, p.Results))
 		home.answers[q.Session.ClientId][q.Session.Seq] = at
 	}
 	answer, _, _ := frame.CutAnswer(home.frames[at])
@@ -121,11 +132,12 @@ func (s *simulation) runSpread(q *flotillav1.Request, group raft.GroupID) *floti
 	return p
 }
 
-// applyFrame is the state machine for a frame of writes. Its answers are recorded in the shard of its number.
+// applyFrame is the state machine for a frame of writes. The shard of the frame's number records the response.
 func (s *simulation) applyFrame(home *simShard, q *flotillav1.Request, group raft.GroupID) *flotillav1.Response {
 	at, done, refused := home.open(q.Session, s.groupTime(group))
 	if refused != nil {
-		refused.Replayed = refused.Verdict == flotillav1.Txn_ABORTED // the number is closed
+		// The verdict ABORTED means that the number is closed.
+		refused.Replayed = refused.Verdict == flotillav1.Txn_ABORTED
 		return refused
 	}
 	if !done {
@@ -146,14 +158,15 @@ func (s *simulation) runFrame(q *flotillav1.Request, group raft.GroupID) (answer
 			continue
 		}
 		if c.Follows {
-			s.followers++
+			s.chained++
 		}
 		if c.Kind == frame.Writes {
 			ops, _ := wire.AppendOps(nil, c)
 			shard.log = append(shard.log, string(ops[0].GetPut().GetValue()))
 			s.txns.note(s)
 		}
-		from, result := len(answers), frame.Result{Version: uint64(len(shard.log)), Number: int64(len(shard.log))}
+		from := len(answers)
+		result := frame.Result{Version: uint64(len(shard.log)), Number: int64(len(shard.log))}
 		answers = frame.EndAnswer(result.Append(frame.BeginAnswer(answers)), from)
 	}
 	return answers
@@ -161,7 +174,9 @@ func (s *simulation) runFrame(q *flotillav1.Request, group raft.GroupID) (answer
 
 // burst submits n calls on one shard in one lane, so that they wait for each other.
 func (s *simulation) burst(first, n int) {
-	lane, shard, write := s.random.IntN(3), s.anyShard(), s.random.IntN(3) > 0
+	lane := s.random.IntN(3)
+	shard := s.anyShard()
+	write := s.random.IntN(3) > 0
 	s.hadBursts = true
 	for i := range n {
 		s.after(time.Duration(i), func() { s.begin(first+i, lane, shard, write != (s.random.IntN(6) == 0)) })

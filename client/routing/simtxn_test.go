@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The simulated cluster's side of transactions on several shards. Participants keep intents, ask
-// the home if they get nothing from the client, and the home sends them what it has decided.
+// This file simulates the cluster's side of transactions on several shards. Participants keep intents, and ask the home
+// if the client falls silent. The home sends them its decision.
 
 // simNumber is a number in a session of a shard.
 type simNumber struct {
@@ -31,23 +31,25 @@ type simIntent struct {
 	heard        time.Time
 }
 
-// simDecision is what a home has decided.
+// simDecision is the decision of a home.
 type simDecision struct {
 	verdict      flotillav1.Txn_Verdict
 	participants []simNumber
-	left         int // participants that have not confirmed
+	// left counts the participants that have not confirmed the decision.
+	left int
 }
 
 type simTxns struct {
 	intents   map[simNumber]*simIntent
 	decisions map[simNumber]*simDecision
-	answers   map[simNumber]*flotillav1.Response // of Prepare after Resolve, and of Decide
-	moments   []simMoment
-	counts    map[string]int
+	// answers holds the recorded responses to Decides, and to Prepares that have been resolved.
+	answers map[simNumber]*flotillav1.Response
+	moments []simMoment
+	counts  map[string]int
 }
 
-// simMoment is from when on the shards had that many writes, if transactions took effect
-// everywhere at once.
+// simMoment records the number of writes in each shard from a given time on. A transaction counts in all its shards as
+// soon as it is decided.
 type simMoment struct {
 	at    time.Time
 	truth []int
@@ -69,7 +71,8 @@ func (x *simTxns) note(s *simulation) {
 		truth[i] = len(shard.log)
 	}
 	for _, in := range x.intents {
-		if d := x.decisions[in.home]; d != nil && d.verdict == flotillav1.Txn_COMPARED { // not carried out yet
+		if d := x.decisions[in.home]; d != nil && d.verdict == flotillav1.Txn_COMPARED {
+			// The transaction is decided, but this participant has not applied it yet.
 			for _, part := range in.parts {
 				for _, op := range part.Ops {
 					if op.GetPut() != nil {
@@ -82,10 +85,10 @@ func (x *simTxns) note(s *simulation) {
 	x.moments = append(x.moments, simMoment{s.now, truth})
 }
 
-// simLater stands for an answer that has to wait.
+// simLater stands for a response that is not ready yet.
 var simLater = new(flotillav1.Response)
 
-// simCompare holds if it compares with version 1.
+// simCompare returns a compare that holds or not, as requested. In the simulation, only a compare with version 1 holds.
 func simCompare(shard shardmap.ShardID, holds bool) *flotillav1.Compare {
 	c := &flotillav1.Compare{Target: flotillav1.Compare_VERSION, Key: keyIn(shard), Version: 2}
 	if holds {
@@ -106,7 +109,8 @@ func simVerdict(parts []*flotillav1.TxnPart) flotillav1.Txn_Verdict {
 }
 
 func (s *simulation) serveTxn(group raft.GroupID, q *flotillav1.Request) *flotillav1.Response {
-	txn, lead := q.Txn, s.shards[q.Shard]
+	txn := q.Txn
+	lead := s.shards[q.Shard]
 	s.txns.counts[txn.Step.String()]++
 	if txn.Step == flotillav1.Txn_RESOLVE {
 		return s.release(simNumberOf(txn.Participant))
@@ -128,7 +132,8 @@ func (s *simulation) serveTxn(group raft.GroupID, q *flotillav1.Request) *flotil
 	if done {
 		return s.answerTxn(txn, number)
 	}
-	if len(txn.Parts) == 0 { // the client says that it goes on
+	if len(txn.Parts) == 0 {
+		// This step is only a keep-alive.
 		return &flotillav1.Response{Code: flotillav1.Code_BUSY}
 	}
 	for _, part := range txn.Parts {
@@ -136,7 +141,8 @@ func (s *simulation) serveTxn(group raft.GroupID, q *flotillav1.Request) *flotil
 		case shard.owner != group:
 			p := &flotillav1.Response{Code: flotillav1.Code_MOVED}
 			if !s.chance(30) {
-				p.Group, p.Parts = uint64(shard.owner), []*flotillav1.TxnAnswer{{Shard: part.Shard}}
+				p.Group = uint64(shard.owner)
+				p.Parts = []*flotillav1.TxnAnswer{{Shard: part.Shard}}
 			}
 			return p
 		case shard.lock != nil && len(part.Ops)+len(part.Compares) > 0:
@@ -182,7 +188,7 @@ func (s *simulation) decide(txn *flotillav1.Txn, number simNumber) {
 	}
 }
 
-// carryOut carries out parts and records the answer.
+// carryOut applies parts and records the response.
 func (s *simulation) carryOut(number simNumber, parts []*flotillav1.TxnPart, verdict flotillav1.Txn_Verdict) {
 	p := &flotillav1.Response{Verdict: verdict, Compared: verdict == flotillav1.Txn_COMPARED}
 	for _, part := range parts {
@@ -226,18 +232,18 @@ func (s *simulation) settle(in *simIntent, verdict flotillav1.Txn_Verdict) {
 		s.shards[part.Shard].lock = nil
 	}
 	if verdict == flotillav1.Txn_ABORTED {
-		s.shut(in.number)
+		s.closeNumber(in.number)
 		return
 	}
 	s.carryOut(in.number, in.parts, verdict)
 }
 
-// shut closes a number.
-func (s *simulation) shut(n simNumber) {
+// closeNumber closes a number.
+func (s *simulation) closeNumber(n simNumber) {
 	s.shards[n.shard].close(&flotillav1.Outcome{ClientId: n.client, Seq: n.seq})
 }
 
-// release is a Resolve from the client, which only gives up what was not decided.
+// release handles a Resolve from the client. The client must only release transactions that were not decided.
 func (s *simulation) release(number simNumber) *flotillav1.Response {
 	if in := s.txns.intents[number]; in != nil {
 		if s.txns.decisions[in.home] != nil {
@@ -247,7 +253,7 @@ func (s *simulation) release(number simNumber) *flotillav1.Response {
 	} else if s.txns.answers[number] != nil {
 		s.t.Errorf("%v was released after it had been carried out", number)
 	} else {
-		s.shut(number)
+		s.closeNumber(number)
 	}
 	return &flotillav1.Response{Verdict: flotillav1.Txn_ABORTED}
 }
@@ -263,14 +269,15 @@ func (s *simulation) doubt(in *simIntent) {
 		return
 	}
 	if d := s.txns.decisions[in.home]; d != nil {
-		return // the home will tell
+		// The home will send its decision.
+		return
 	}
 	s.txns.counts["ask"]++
-	s.shut(in.home)
+	s.closeNumber(in.home)
 	s.settle(in, flotillav1.Txn_ABORTED)
 }
 
-// answerTxn is the recorded answer to a step.
+// answerTxn returns the recorded response to a step.
 func (s *simulation) answerTxn(txn *flotillav1.Txn, number simNumber) *flotillav1.Response {
 	recorded := s.txns.answers[number]
 	p := &flotillav1.Response{Verdict: recorded.Verdict, Compared: recorded.Compared, Results: recorded.Results}
@@ -283,7 +290,8 @@ func (s *simulation) answerTxn(txn *flotillav1.Txn, number simNumber) *flotillav
 	}
 	for _, n := range d.participants {
 		part := &flotillav1.TxnAnswer{Shard: uint64(n.shard)}
-		if lead := s.shards[n.shard]; n.seq >= lead.lowest[n.client] { // otherwise the answer is gone
+		if lead := s.shards[n.shard]; n.seq >= lead.lowest[n.client] {
+			// The shard has not discarded the response yet.
 			part.Results = s.txns.answers[n].Results
 		}
 		p.Parts = append(p.Parts, part)
@@ -309,7 +317,7 @@ func (s *simulation) readParts(parts []*flotillav1.TxnPart) *flotillav1.Response
 	return p
 }
 
-// checkTxns: no lock stays, and what was read of several shards was there at one moment.
+// checkTxns checks that no lock is left, and that each read of several shards saw a state that existed at one moment.
 func (s *simulation) checkTxns() {
 	if len(s.txns.intents) > 0 {
 		s.t.Errorf("%d intents are left", len(s.txns.intents))
@@ -321,12 +329,12 @@ func (s *simulation) checkTxns() {
 	}
 	for _, c := range s.calls {
 		if len(c.shards) > 1 && !c.write && c.delivery.Failure == nil && !s.existed(c) {
-			s.t.Errorf("%s read %v of the shards %v, which never was so", c.tag, c.delivery.Response.GetResults(), c.shards)
+			s.t.Errorf("%s read %v of the shards %v, a state that never existed", c.tag, c.delivery.Response.GetResults(), c.shards)
 		}
 	}
 }
 
-// existed reports whether the shards were as a read says, at a moment while it ran.
+// existed reports whether the state that a read returned existed at some moment during the read.
 func (s *simulation) existed(c *simCall) bool {
 	before := simMoment{truth: make([]int, len(s.shards))}
 	for _, m := range append(slices.Clone(s.txns.moments), simMoment{at: c.at.Add(1)}) {

@@ -22,12 +22,12 @@ var (
 	seedsFlag = flag.Int("seeds", 0, "how many seeds of the simulation to run; 0 means the default")
 )
 
-// TestSimulation drives a router through a hostile cluster: leaders change,
-// shards move, connections break with requests on them that arrive all the
-// same, answers get lost, proposals commit late, sessions expire, clocks jump, and the client
-// crashes. Some calls are on several shards; see simtxn_test.go. Seeds differ in their feature level, which may
-// rise meanwhile; see simframes_test.go.
-// What the package promises is checked on every seed.
+// TestSimulation drives a router through a hostile cluster, and checks the package's promises for every seed. Leaders
+// change, shards move, responses get lost, proposals commit late, sessions expire, clocks jump, and the client crashes.
+// Connections break, and some requests on them still arrive.
+//
+// Some calls use several shards; see simtxn_test.go. Seeds differ in their feature level, which may rise during a run;
+// see simframes_test.go.
 func TestSimulation(t *testing.T) {
 	if *seedFlag != 0 {
 		simulate(t, *seedFlag)
@@ -42,34 +42,43 @@ func TestSimulation(t *testing.T) {
 
 // simCall is what the simulation knows of a call.
 type simCall struct {
-	call     *Call
-	tag      string // the value it writes
-	write    bool
-	refused  bool // a compare does not hold
-	framed   bool // it brings a frame
-	lane     int  // -1: none
-	shards   []shardmap.ShardID
-	orders   []int // within its lane and each of the shards
-	began    time.Time
-	ended    bool
-	at       time.Time // when it ended
+	call *Call
+	// tag names the call, and is the value that it writes.
+	tag   string
+	write bool
+	// refused is true if the call has a compare that does not hold.
+	refused bool
+	// framed is true if the call is preframed.
+	framed bool
+	// lane is the index of the call's lane, or -1.
+	lane   int
+	shards []shardmap.ShardID
+	// orders holds the call's position in its lane for each of its shards.
+	orders []int
+	began  time.Time
+	ended  bool
+	// at is when the call ended.
+	at       time.Time
 	delivery Delivery
 }
 
 // result is the call's result in one of its shards.
 func (c *simCall) result(i int) *flotillav1.Result { return c.delivery.Response.GetResults()[i] }
 
-// simShard is a shard's truth, wherever it is served: the log of values that
-// took effect, and the table of answers (RIFL).
+// simShard is the true state of a shard, whichever group serves it. It has the log of the values that were written, and
+// a table of responses as in RIFL.
 type simShard struct {
-	log     []string
-	answers map[uint64]map[uint64]int // by client and number: the version
-	frames  [][]byte                  // the answers to frames. For them, the table has an index into this
+	log []string
+	// answers maps a client and a number to the version that was written.
+	answers map[uint64]map[uint64]int
+	// frames holds the responses to frames. For a frame, answers has an index into frames instead of a version.
+	frames  [][]byte
 	lowest  map[uint64]uint64
 	expired map[uint64]bool
 	owner   raft.GroupID
 	moves   shardmap.Generation
-	lock    *simIntent // nil: the shard's key is not locked
+	// lock is nil unless the shard's key is locked.
+	lock *simIntent
 }
 
 type simEvent struct {
@@ -87,24 +96,32 @@ type simulation struct {
 	seq     int
 	shards  []*simShard
 	leaders map[raft.GroupID]raft.NodeID
-	times   map[raft.GroupID]time.Duration // by how much groups are ahead
-	ahead   time.Duration                  // by how much the client's clock is
-	links   map[string]int                 // incarnation; negative: down
+	// times says how far each group's clock is ahead.
+	times map[raft.GroupID]time.Duration
+	// ahead is how far the client's clock is ahead.
+	ahead time.Duration
+	// links maps an address to the incarnation of its connection, which is positive while the connection is up.
+	links   map[string]int
 	pending map[string][]uint64
-	refused map[uint64]bool // ids that were reported unsent
+	// refused holds the IDs of the requests that were reported as unsent.
+	refused map[uint64]bool
 	epoch   int
 	mapAt   uint64
 	calls   []*simCall
 	lanes   []*Lane
 	orders  map[[2]int]int
 	hostile bool
-	far     time.Duration // added to the way of each message
-	txns    simTxns
+	// far is an additional delay for each message.
+	far  time.Duration
+	txns simTxns
 
-	level     uint32
-	hadBursts bool
-	followers int                               // commands that have run behind another of their lane in one request
-	unframed  map[simNumber]*flotillav1.Request // the first attempt of each number that has operations
+	level      uint32
+	levelRises bool
+	hadBursts  bool
+	// chained counts the commands that have run in one request after another command of their lane.
+	chained int
+	// unframed holds the first attempt of each number whose request has operations.
+	unframed map[simNumber]*flotillav1.Request
 }
 
 const simGroups = 2
@@ -122,7 +139,7 @@ func simulate(t *testing.T, seed uint64) {
 		s.after(time.Duration(s.random.IntN(8000))*time.Millisecond, func() { s.burst(calls+i*burstCalls, burstCalls) })
 	}
 	for range 90 {
-		s.after(time.Duration(s.random.IntN(8000))*time.Millisecond, s.trouble)
+		s.after(time.Duration(s.random.IntN(8000))*time.Millisecond, s.injectFault)
 	}
 	if s.random.IntN(4) == 0 {
 		s.after(time.Duration(s.random.IntN(8000))*time.Millisecond, s.crash)
@@ -132,11 +149,14 @@ func simulate(t *testing.T, seed uint64) {
 	s.check()
 }
 
-// TestTransactionsOverASlowConnection: groups must not give them up before the client can decide.
+// TestTransactionsOverASlowConnection checks that participants do not abort a transaction before a slow client can
+// decide it.
 func TestTransactionsOverASlowConnection(t *testing.T) {
 	s := newSimulation(t, 1)
-	s.hostile, s.far = false, 400*time.Millisecond
-	s.run() // until there is a map
+	s.hostile = false
+	s.far = 400 * time.Millisecond
+	// Run until the router has a map.
+	s.run()
 	s.router.options.AttemptTimeout = attemptTimeoutDefault
 	c := &simCall{tag: "slow", write: true, lane: -1, shards: []shardmap.ShardID{0, 1}, began: s.now}
 	c.call = &Call{Request: puts(c.shards...), Deadline: s.now.Add(time.Minute), Owner: c}
@@ -195,19 +215,21 @@ func (s *simulation) trace(format string, args ...any) {
 
 func (s *simulation) restart() {
 	s.router = New(Options{
-		Rand:           s.random.Uint64,
-		Births:         func(now time.Time) int64 { return now.Add(s.ahead).UnixMilli() },
-		AttemptTimeout: 500 * time.Millisecond, // all calls want the same four keys, and some are locked meanwhile
+		Rand:   s.random.Uint64,
+		Births: func(now time.Time) int64 { return now.Add(s.ahead).UnixMilli() },
+		// The timeout allows for locks, because all calls use the same four keys.
+		AttemptTimeout: 500 * time.Millisecond,
 		RenewAfter:     3 * time.Second,
 		FrameCalls:     1 + s.random.IntN(frameCallsDefault),
 	})
 }
 
-// crash replaces the client. What it has sent may still arrive.
+// crash replaces the client. Requests that it has sent may still arrive.
 func (s *simulation) crash() {
 	for _, c := range s.calls {
 		if !c.ended {
-			c.ended, c.at = true, s.now
+			c.ended = true
+			c.at = s.now
 			c.delivery = Delivery{Failure: &Failure{Reason: ReasonClosed, Possible: c.write}}
 		}
 	}
@@ -238,11 +260,11 @@ func (s *simulation) chance(percent int) bool {
 	return s.hostile && s.random.IntN(100) < percent
 }
 
-// run lets everything happen until nothing is left to happen.
+// run processes events and timers until none is left.
 func (s *simulation) run() {
 	for steps := 0; ; steps++ {
 		if steps > 500_000 {
-			s.t.Fatal("no end")
+			s.t.Fatal("the simulation does not end")
 		}
 		s.take()
 		wake := s.router.timers.next()
@@ -282,7 +304,9 @@ func (s *simulation) take() {
 		if s.now.After(c.call.Deadline) {
 			s.t.Fatalf("%s was delivered %v after its deadline", c.tag, s.now.Sub(c.call.Deadline))
 		}
-		c.ended, c.at, c.delivery = true, s.now, d
+		c.ended = true
+		c.at = s.now
+		c.delivery = d
 		if d.Failure == nil && c.framed {
 			s.readAnswers(c)
 		}
@@ -299,7 +323,8 @@ func (s *simulation) publishMap() {
 	m.Level = s.level
 	for i, shard := range s.shards {
 		if s.chance(30) {
-			continue // the controller does not know it yet
+			// The controller does not know about the shard's last move yet.
+			continue
 		}
 		m.Shards[i] = shardmap.Assignment{Group: shard.owner, Generation: shard.moves}
 	}
@@ -310,7 +335,7 @@ func (s *simulation) anyShard() []shardmap.ShardID {
 	return []shardmap.ShardID{shardmap.ShardID(s.random.IntN(len(s.shards)))}
 }
 
-// submit submits any call.
+// submit submits a random call.
 func (s *simulation) submit(i int) {
 	var shards []shardmap.ShardID
 	if s.random.IntN(3) > 0 {
@@ -341,7 +366,8 @@ func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, write bool) {
 	} else if c.lane < 0 {
 		q.Follower = s.random.IntN(2) == 0
 	}
-	if c.framed = s.choosesFrame(q, shards); c.framed {
+	c.framed = s.choosesFrame(c, q)
+	if c.framed {
 		q = s.frameOf(c, q)
 	}
 	c.call = &Call{Request: q, Deadline: s.now.Add(time.Duration(200+s.random.IntN(6000)) * time.Millisecond), Owner: c}
@@ -366,15 +392,17 @@ func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, write bool) {
 	}
 }
 
-// trouble does one of the bad things.
-func (s *simulation) trouble() {
+// injectFault injects a random fault.
+func (s *simulation) injectFault() {
 	switch s.random.IntN(6) {
 	case 0:
-		s.leaders[raft.GroupID(2+s.random.IntN(simGroups))] = raft.NodeID(s.random.IntN(4)) // 0: none
+		// Node 0 means that the group has no leader.
+		s.leaders[raft.GroupID(2+s.random.IntN(simGroups))] = raft.NodeID(s.random.IntN(4))
 	case 1:
 		shard := s.shards[s.random.IntN(len(s.shards))]
 		if shard.lock != nil {
-			return // it is not handed over
+			// A shard with a lock does not move.
+			return
 		}
 		to := raft.GroupID(2 + s.random.IntN(simGroups))
 		s.times[to] = max(s.times[to], s.times[shard.owner])
@@ -386,7 +414,8 @@ func (s *simulation) trouble() {
 		s.expireSession()
 	case 4:
 		s.ahead = time.Duration(s.random.IntN(9)-4) * 45 * time.Minute
-	case 5: // a group's time never goes back, and moves with its shards
+	case 5:
+		// A group's time never goes back, and a shard takes its group's time along when it moves.
 		g := raft.GroupID(2 + s.random.IntN(simGroups))
 		s.times[g] += time.Duration(s.random.IntN(4)) * 45 * time.Minute
 	}
@@ -422,7 +451,8 @@ func keys[K comparable, V any](m map[K]V) func(func(K) bool) {
 
 func (s *simulation) connect(addr string) {
 	s.epoch++
-	epoch, router := s.epoch, s.router
+	epoch := s.epoch
+	router := s.router
 	s.after(s.soon(), func() {
 		if s.router != router {
 			return
@@ -436,8 +466,8 @@ func (s *simulation) connect(addr string) {
 	})
 }
 
-// breakLink ends a connection. Some of what was on it is reported as never
-// sent; of the rest each may still arrive.
+// breakLink ends a connection. Some of its pending requests are reported as unsent. Each of the others may still
+// arrive.
 func (s *simulation) breakLink(addr string) {
 	if s.links[addr] <= 0 {
 		return
@@ -456,7 +486,10 @@ func (s *simulation) breakLink(addr string) {
 
 func (s *simulation) send(send Send) {
 	s.checkAttempt(send.Request)
-	addr, epoch, router, refused := send.To.Addr, s.links[send.To.Addr], s.router, s.refused
+	addr := send.To.Addr
+	epoch := s.links[send.To.Addr]
+	router := s.router
+	refused := s.refused
 	s.pending[addr] = append(s.pending[addr], send.Request.GetId())
 	delay := s.far + s.soon()
 	if s.chance(3) {
@@ -465,7 +498,8 @@ func (s *simulation) send(send Send) {
 	id := send.Request.GetId()
 	reply := func(p *flotillav1.Response) {
 		if p == nil || s.chance(4) {
-			return // the answer is lost
+			// The response is lost.
+			return
 		}
 		p.Id = id
 		s.after(s.far+s.soon(), func() {
@@ -489,7 +523,7 @@ func (s *simulation) send(send Send) {
 	})
 }
 
-// handle is a node. It lets requests wait that meet a lock, or whose answer is not complete.
+// handle simulates a node. A request waits if it meets a lock, or if its response is not complete.
 func (s *simulation) handle(node raft.NodeID, q *flotillav1.Request, until time.Time, reply func(*flotillav1.Response)) {
 	p := s.serve(node, q)
 	s.trace("node %d: %v -> %v", node, q, p)
@@ -503,7 +537,8 @@ func (s *simulation) handle(node raft.NodeID, q *flotillav1.Request, until time.
 		s.after(time.Millisecond, func() {
 			s.handle(node, q, until, func(p *flotillav1.Response) {
 				if p.GetCode() != flotillav1.Code_OK {
-					p = &flotillav1.Response{Code: flotillav1.Code_UNKNOWN} // it has taken effect
+					// The step has already taken effect, so it must not look refused.
+					p = &flotillav1.Response{Code: flotillav1.Code_UNKNOWN}
 				}
 				reply(p)
 			})
@@ -515,9 +550,10 @@ func (s *simulation) handle(node raft.NodeID, q *flotillav1.Request, until time.
 	}
 }
 
-// serve answers a request, or not yet.
+// serve returns the response to a request, or simLater.
 func (s *simulation) serve(node raft.NodeID, q *flotillav1.Request) *flotillav1.Response {
-	group, shard := raft.GroupID(q.GetGroup()), s.shards[q.GetShard()]
+	group := raft.GroupID(q.GetGroup())
+	shard := s.shards[q.GetShard()]
 	leader := s.leaders[group]
 	switch {
 	case s.chance(5):
@@ -527,7 +563,8 @@ func (s *simulation) serve(node raft.NodeID, q *flotillav1.Request) *flotillav1.
 	case leader != node && !q.GetFollower():
 		p := &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER}
 		if leader != 0 && !s.chance(30) {
-			p.LeaderNode, p.LeaderAddr = uint64(leader), addrOf(leader)
+			p.LeaderNode = uint64(leader)
+			p.LeaderAddr = addrOf(leader)
 		}
 		return p
 	case shard.owner != group:
@@ -572,9 +609,10 @@ func (s *simulation) apply(shard *simShard, q *flotillav1.Request, group raft.Gr
 	}
 	p := shard.apply(q, s.groupTime(group))
 	if p.Code == flotillav1.Code_OK {
-		s.followers += len(q.Ops) - 1
+		s.chained += len(q.Ops) - 1
 	}
-	p.Replayed = p.Replayed || p.Verdict == flotillav1.Txn_ABORTED // the number is closed
+	// The verdict ABORTED means that the number is closed.
+	p.Replayed = p.Replayed || p.Verdict == flotillav1.Txn_ABORTED
 	s.txns.note(s)
 	return p
 }
@@ -601,9 +639,10 @@ func (h *simShard) apply(q *flotillav1.Request, groupTime time.Time) *flotillav1
 	return p
 }
 
-// open looks up the number of a write: whether it has been answered, or why it is refused.
+// open looks up the number of a write. It returns the recorded version, or a response that refuses the number.
 func (h *simShard) open(session *flotillav1.Session, groupTime time.Time) (version int, done bool, refused *flotillav1.Response) {
-	client, seq := session.GetClientId(), session.GetSeq()
+	client := session.GetClientId()
+	seq := session.GetSeq()
 	if age := groupTime.Sub(time.UnixMilli(session.GetBirthMs())); h.expired[client] || age >= time.Hour || age < -time.Minute {
 		return 0, false, &flotillav1.Response{Code: flotillav1.Code_SESSION_EXPIRED, ClockMs: groupTime.UnixMilli()}
 	}
@@ -626,15 +665,16 @@ func (h *simShard) open(session *flotillav1.Session, groupTime time.Time) (versi
 	return version, done, nil
 }
 
-// answered reports whether a write has a recorded answer.
+// answered reports whether a write has a recorded response.
 func (h *simShard) answered(session *flotillav1.Session) bool {
 	_, done := h.answers[session.GetClientId()][session.GetSeq()]
 	return done
 }
 
-// close answers Outcome.
+// close handles an Outcome request.
 func (h *simShard) close(o *flotillav1.Outcome) *flotillav1.Response {
-	client, seq := o.GetClientId(), o.GetSeq()
+	client := o.GetClientId()
+	seq := o.GetSeq()
 	p := &flotillav1.Response{Code: flotillav1.Code_OK, Outcome: flotillav1.OutcomeState_APPLIED}
 	if h.expired[client] || seq < h.lowest[client] {
 		p.Outcome = flotillav1.OutcomeState_EXPIRED
@@ -653,21 +693,23 @@ func (h *simShard) close(o *flotillav1.Outcome) *flotillav1.Response {
 // simClosed stands for a number that was closed by Outcome.
 const simClosed = -1
 
-// checkNumbers: neither lowest nor the watermark passes a number whose call is waited for.
+// checkNumbers checks that neither Session.Lowest nor the watermark has passed the number of a call in flight.
 func (s *simulation) checkNumbers() {
 	for _, c := range s.router.inFlight {
 		if !c.numbered {
 			continue
 		}
 		var now flotillav1.Session
-		if c.number.fill(&now); now.GetLowest() > now.GetSeq() || now.GetWatermark() >= now.GetLowest() {
+		c.number.fill(&now)
+		if now.GetLowest() > now.GetSeq() || now.GetWatermark() >= now.GetLowest() {
 			s.t.Fatalf("%v is in flight", &now)
 		}
 	}
 }
 
 func (s *simulation) check() {
-	position := make([]map[string]int, len(s.shards)) // by shard and tag
+	// position[shard][tag] is the position of a write in the shard's log, starting at 1.
+	position := make([]map[string]int, len(s.shards))
 	for id, shard := range s.shards {
 		position[id] = make(map[string]int)
 		for i, tag := range shard.log {
@@ -700,7 +742,7 @@ func (s *simulation) check() {
 	if outcomes["ok"] < len(s.calls)/2 {
 		s.t.Errorf("only %v of %d calls: the simulation tests nothing", outcomes, len(s.calls))
 	}
-	if s.hadBursts && s.followers == 0 {
+	if s.hadBursts && s.chained == 0 {
 		s.t.Error("no lane had a chain: the simulation tests nothing")
 	}
 	if s.router.Calls() != 0 || len(s.router.inFlight) != 0 {
@@ -708,7 +750,7 @@ func (s *simulation) check() {
 	}
 }
 
-// checkWrite: a write took effect in all its shards or in none, as its caller was told.
+// checkWrite checks that a write took effect in all its shards or in none, in agreement with its result.
 func (s *simulation) checkWrite(c *simCall, f *Failure, position []map[string]int) {
 	applied := 0
 	for i, shard := range c.shards {
@@ -739,11 +781,12 @@ func (s *simulation) checkWrite(c *simCall, f *Failure, position []map[string]in
 // laneEntry is a call in a lane's queue to a shard.
 type laneEntry struct {
 	*simCall
-	at int // position of a write, count that a read saw; 0: neither
+	// at is the log position of a write, or the number of writes that a read saw. It is 0 for a write without effect.
+	at int
 }
 
-// checkLanes: what a lane wrote to a shard stands there in the lane's order, and a read sees
-// what was written before it and nothing written after it.
+// checkLanes checks that a lane's writes to a shard took effect in order. A read must see the lane's earlier writes,
+// and none of its later ones.
 func (s *simulation) checkLanes(position []map[string]int) {
 	for lane := range s.lanes {
 		for shard := range s.shards {
@@ -760,7 +803,8 @@ func (s *simulation) checkLanes(position []map[string]int) {
 				}
 				highest = max(highest, e.at)
 				if !e.write && e.delivery.Failure == nil {
-					highest = max(highest, e.at+1) // the next write comes behind what the read saw
+					// The next write must come after all writes that the read saw.
+					highest = max(highest, e.at+1)
 				}
 			}
 		}

@@ -27,7 +27,7 @@ func spread(q *flotillav1.Request) *flotillav1.Request {
 	return q
 }
 
-// commands are Redis commands that write one key in each shard.
+// commands returns a request with one Redis write command for each shard.
 func commands(shards ...shardmap.ShardID) *flotillav1.Request {
 	q := new(flotillav1.Request)
 	for _, s := range shards {
@@ -49,21 +49,23 @@ func TestASpreadRequestIsOneMessage(t *testing.T) {
 }
 
 func TestWhatCannotBeSpreadIsNotSent(t *testing.T) {
-	compared := spread(puts(1, 3))
-	compared.Compares = []*flotillav1.Compare{{Key: keyIn(1)}}
+	withCompare := spread(puts(1, 3))
+	withCompare.Compares = []*flotillav1.Compare{{Key: keyIn(1)}}
 	scan := spread(&flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: new(flotillav1.Scan)}}}})
-	for _, q := range []*flotillav1.Request{spread(puts(0, 1)), spread(commands(0, 1)), compared, scan} {
+	for _, q := range []*flotillav1.Request{spread(puts(0, 1)), spread(commands(0, 1)), withCompare, scan} {
 		b := spreadBench(t)
 		b.submit(q)
 		b.fails(ReasonInvalid, false)
 		b.quiet()
 	}
-	b := txnBench(t) // nodes of release 0.2.0 do not know the field
+	// Nodes of release 0.2.0 do not know Request.Spread.
+	b := txnBench(t)
 	b.submit(spread(puts(1, 3)))
 	b.fails(ReasonInvalid, false)
 }
 
-// TestARefusedSpreadRequestHasNoEffect: the caller sends the operations again, so it must know that no attempt counts.
+// TestARefusedSpreadRequestHasNoEffect checks that a recorded refusal is definite. The caller sends the operations
+// again, so it must know that no earlier attempt can take effect.
 func TestARefusedSpreadRequestHasNoEffect(t *testing.T) {
 	for _, recorded := range []bool{true, false} {
 		b := spreadBench(t)
@@ -75,11 +77,13 @@ func TestARefusedSpreadRequestHasNoEffect(t *testing.T) {
 	}
 }
 
-// TestAnUnknownRequestIsClosedInAllItsShards: it must not take effect after a later one on any of its keys.
+// TestAnUnknownRequestIsClosedInAllItsShards checks that a request with an unknown outcome cannot take effect after a
+// later request on any of its keys.
 func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
 	for _, tt := range []struct {
 		request *flotillav1.Request
-		other   shardmap.ShardID // its shard besides 3
+		// other is the request's second shard. The first is 3.
+		other shardmap.ShardID
 	}{{spread(puts(1, 3)), 1}, {spread(commands(1, 3)), 1}, {commands(3, 1), 1}, {commands(0, 3), 0}} {
 		b := spreadBench(t)
 		lane := new(Lane)
@@ -91,7 +95,7 @@ func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
 		b.fails(ReasonCancelled, true)
 		closing := b.sent(2)
 		if closing.Shard != 3 || closing.Outcome.GetSeq() != number.Seq {
-			t.Fatalf("sent %v, want a question about %v", closing, number)
+			t.Fatalf("sent %v, want an Outcome request for %v", closing, number)
 		}
 		b.answer(closing, flotillav1.Code_OK)
 		b.answer(b.sent(raft.NodeID(1+tt.other%2)), flotillav1.Code_OK)
@@ -130,7 +134,8 @@ func TestADeepLaneTakesFewRequestsBelowLevel4(t *testing.T) {
 			call     *flotillav1.Request
 			requests int
 		}{{put(0), 8}, {puts(0, 0), 16}, {get(0), 64}} {
-			b, each := newChainBench(t, level), len(tt.call.Ops)
+			b := newChainBench(t, level)
+			each := len(tt.call.Ops)
 			waiting := b.queue(slices.Repeat([]*flotillav1.Request{tt.call}, calls)...)
 			b.answer(b.first, flotillav1.Code_OK)
 			b.succeeds()
@@ -146,7 +151,8 @@ func TestADeepLaneTakesFewRequestsBelowLevel4(t *testing.T) {
 						t.Fatalf("call %d of a request got %+v", i, d)
 					}
 				}
-				waiting, b.ended = waiting[len(b.ended):], nil
+				waiting = waiting[len(b.ended):]
+				b.ended = nil
 			}
 			b.idle()
 		}
@@ -154,7 +160,8 @@ func TestADeepLaneTakesFewRequestsBelowLevel4(t *testing.T) {
 }
 
 func TestWhatAnUnframedChainLeavesOut(t *testing.T) {
-	key, program := keyIn(0), commands(0)
+	key := keyIn(0)
+	program := commands(0)
 	program.Ops[0].GetRun().Quick = true
 	for _, op := range []*flotillav1.Op{
 		{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: key, Condition: 1}}},
@@ -162,7 +169,8 @@ func TestWhatAnUnframedChainLeavesOut(t *testing.T) {
 		{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: 1, IfLater: true}}},
 		program.Ops[0],
 	} {
-		b, q := newChainBench(t, protocol.Level3), &flotillav1.Request{Ops: []*flotillav1.Op{op}}
+		b := newChainBench(t, protocol.Level3)
+		q := &flotillav1.Request{Ops: []*flotillav1.Op{op}}
 		calls := b.queue(put(0), q, q, put(0))
 		b.answer(b.first, flotillav1.Code_OK)
 		b.succeeds()
@@ -179,8 +187,9 @@ func TestARefusedUnframedChainGoesOnInOrder(t *testing.T) {
 	b.idle()
 }
 
-// TestAnUnframedChainInDoubtStaysTheSame: also if a call ends and the level rises. That call asks for the outcome of
-// the whole request, which the others still need.
+// TestAnUnframedChainInDoubtStaysTheSame checks that the request does not change even if one of its calls ends and the
+// level rises. The call that has ended asks for the outcome of the whole request, whose number the other calls still
+// need.
 func TestAnUnframedChainInDoubtStaysTheSame(t *testing.T) {
 	b := newChainBench(t, protocol.Level3)
 	calls := b.queue(putOf(1), putOf(2))
@@ -191,7 +200,8 @@ func TestAnUnframedChainInDoubtStaysTheSame(t *testing.T) {
 	b.raiseLevel()
 	b.pass()
 	again := b.sent(1)
-	if sameNumber(t, q, again); !slices.Equal(valueSizes(again), []int{1, 2}) || again.Session.Lowest > q.Session.Seq {
+	sameNumber(t, q, again)
+	if !slices.Equal(valueSizes(again), []int{1, 2}) || again.Session.Lowest > q.Session.Seq {
 		t.Fatalf("sent %v after %v", again, q)
 	}
 	b.answer(again, flotillav1.Code_OK, resultsUpTo(2))
@@ -201,7 +211,7 @@ func TestAnUnframedChainInDoubtStaysTheSame(t *testing.T) {
 	question := &flotillav1.Outcome{ClientId: w.Client, BirthMs: w.BirthMS, Seq: w.Seq}
 	b.submit(&flotillav1.Request{Shard: uint64(w.Shard), Outcome: question})
 	if asked := b.sent(1).Outcome; asked.Seq != q.Session.Seq || asked.Command != 0 {
-		t.Errorf("the question about number %d is %v", q.Session.Seq, asked)
+		t.Errorf("the Outcome request for number %d is %v", q.Session.Seq, asked)
 	}
 }
 
@@ -211,7 +221,8 @@ func TestAnUnframedChainWithoutEffectLosesItsEndedCalls(t *testing.T) {
 		calls := b.queue(putOf(1), putOf(2), putOf(3))
 		q := b.release()
 		b.cancel(calls[0], true)
-		if b.answer(q, code); code == flotillav1.Code_BUSY {
+		b.answer(q, code)
+		if code == flotillav1.Code_BUSY {
 			b.pass()
 		}
 		again := b.sent(1)
@@ -227,12 +238,14 @@ func TestAnUnframedChainWithoutEffectLosesItsEndedCalls(t *testing.T) {
 }
 
 func TestAFrameTravelsAsASpreadRequestAtLevel3(t *testing.T) {
-	b, brought := spreadBench(t), framed(3, 1)
-	brought.Frame = wire.AppendCommand(brought.Frame, frame.Head{Kind: frame.Writes, Shard: 1}, puts(1, 1).Ops...)
-	brought.GraceMs = 1000
-	b.submit(brought)
+	b := spreadBench(t)
+	preframed := framed(3, 1)
+	preframed.Frame = wire.AppendCommand(preframed.Frame, frame.Head{Kind: frame.Writes, Shard: 1}, puts(1, 1).Ops...)
+	preframed.GraceMs = 1000
+	b.submit(preframed)
 	q := b.sent(2)
-	clear(brought.Frame) // as a caller may do when the call has ended
+	// A caller may reuse its frame when the call has ended.
+	clear(preframed.Frame)
 	want := spread(puts(3, 1, 1, 1))
 	if got := (&flotillav1.Request{Ops: q.Ops, Spread: q.Spread, Frame: q.Frame}); !proto.Equal(got, want) ||
 		q.Shard != 3 || q.GraceMs != 1000 {
@@ -253,7 +266,8 @@ func TestAFrameTravelsAsASpreadRequestAtLevel3(t *testing.T) {
 }
 
 func TestAFrameThatCannotBeUnframedIsNotSent(t *testing.T) {
-	skipped, malformed := framed(1), frame.End(append(frame.Begin(nil, frame.Head{}), 0xff), 0)
+	skipped := framed(1)
+	malformed := frame.End(append(frame.Begin(nil, frame.Head{}), 0xff), 0)
 	for _, c := range frame.All(skipped.Frame) {
 		c.Skip()
 	}
@@ -280,5 +294,16 @@ func TestAnUnframedChainLosesCallsThatEndWhileItConnects(t *testing.T) {
 	b.cancel(calls[0], false)
 	if got, want := valueSizes(b.sent(2)), []int{2, 3}; !slices.Equal(got, want) {
 		t.Errorf("sent values of the sizes %v, want %v", got, want)
+	}
+}
+
+// TestTheLevelCountsWhenAFrameStarts checks that a preframed call stays a frame if the level rises while it waits in its
+// lane.
+func TestTheLevelCountsWhenAFrameStarts(t *testing.T) {
+	b := newChainBench(t, protocol.Level3)
+	b.queue(framed(0, 2))
+	b.raiseLevel()
+	if q := b.release(); !slices.Equal(commandShards(q), []int{0, 2}) {
+		t.Errorf("sent %v, want a frame for shards 0 and 2", q)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// zonedMap is testMap with a zone for each node, by a letter.
+// zonedMap is like testMap, with zones. Each letter of zones is the zone of one node.
 func zonedMap(revision uint64, zones string) *shardmap.Map {
 	m := testMap(revision)
 	m.Level = protocol.Level3
@@ -20,8 +20,8 @@ func zonedMap(revision uint64, zones string) *shardmap.Map {
 	return m
 }
 
-// zoneBench is a router in zone c. It is connected to all nodes.
-// It knows that node 1 leads group 2, and node 2 group 3.
+// zoneBench has a router in zone c that is connected to all nodes. It knows that node 1 leads group 2, and that node 2
+// leads group 3.
 func zoneBench(t *testing.T, zones string) *bench {
 	b := emptyBench(t)
 	b.r = New(Options{Rand: b.r.options.Rand, PreferZone: "c"})
@@ -47,7 +47,7 @@ func (b *bench) served(at raft.NodeID) *flotillav1.Request {
 	return q
 }
 
-// refuses has node 3 refuse a read of shard 0, which the leader then answers.
+// refuses makes node 3 refuse a read of shard 0, and then lets the leader answer it.
 func (b *bench) refuses(more ...func(*flotillav1.Response)) {
 	b.t.Helper()
 	b.submit(get(0))
@@ -66,7 +66,8 @@ func TestWhichReadsStayInTheZone(t *testing.T) {
 		return &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}}
 	}
 	lease, stale, follower := get(0), get(0), get(0)
-	lease.Consistency, stale.Consistency = flotillav1.Consistency_LEASE, flotillav1.Consistency_STALE
+	lease.Consistency = flotillav1.Consistency_LEASE
+	stale.Consistency = flotillav1.Consistency_STALE
 	follower.Follower = true
 	for name, c := range map[string]struct {
 		zones  string
@@ -88,7 +89,8 @@ func TestWhichReadsStayInTheZone(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := zoneBench(t, c.zones)
-			b.submit(put(0)) // a write in flight makes no difference
+			// A write in flight makes no difference.
+			b.submit(put(0))
 			b.sent(1)
 			b.submit(c.q)
 			// A follower of 0.3.0 would answer a follower read even if the key has just expired.
@@ -114,7 +116,8 @@ func TestLeadersCheckWhatTheZoneHasRead(t *testing.T) {
 	b.succeeds()
 }
 
-// TestATransactionAsksLeadersWhetherTheyAnswer: a follower's answer would not count, and it would ask for ever.
+// TestATransactionAsksLeadersWhetherTheyAnswer checks that a probe goes to the leader. A follower's response would not
+// count, so the transaction would probe forever.
 func TestATransactionAsksLeadersWhetherTheyAnswer(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.now = b.now.Add(2 * answerAgeMax)
@@ -130,11 +133,13 @@ func TestAReplicaThatHasFailedGetsOneTrial(t *testing.T) {
 	early := b.sent(3)
 	for pause := localPauseMin; pause < 4*localPauseMax; pause *= 2 {
 		b.refuses()
-		if pause == localPauseMin { // this was sent before the failure
+		if pause == localPauseMin {
+			// A read that was sent before the failure does not end the pause.
 			b.answer(early, flotillav1.Code_OK)
 			b.succeeds()
 		}
-		b.reads(1, 3) // another group
+		// The pause does not affect other groups.
+		b.reads(1, 3)
 		b.now = b.now.Add(min(pause, localPauseMax) - 1)
 		b.reads(0, 1)
 		b.now = b.now.Add(1)
@@ -160,7 +165,8 @@ func TestAnotherReplicaInTheZoneTakesOver(t *testing.T) {
 	b.reads(0, 2)
 	b.now = b.now.Add(localPauseMin)
 	b.reads(0, 3)
-	b.r.options.Self = func() raft.NodeID { return 2 } // the own node comes first
+	// The router's own node is preferred to others in the zone.
+	b.r.options.Self = func() raft.NodeID { return 2 }
 	b.reads(0, 2)
 }
 
@@ -195,7 +201,8 @@ func TestNoReadWaitsForAConnectionInTheZone(t *testing.T) {
 	b.do(func() { b.r.LinkDown(b.now, addrOf(3), nil, nil) })
 	b.reads(0, 1)
 	b.now = b.now.Add(reconnectMin)
-	b.reads(0, 1) // and connects
+	// This read also makes the router reconnect.
+	b.reads(0, 1)
 	b.reads(0, 3)
 }
 

@@ -12,7 +12,8 @@ import (
 func rosterOf(n, self, active int, since time.Time) *Roster {
 	all := make([]listedNode, n)
 	for i := range all {
-		all[i].id, all[i].port = raft.NodeID(i+1), i
+		all[i].id = raft.NodeID(i + 1)
+		all[i].port = i
 		if active>>i&1 == 1 {
 			all[i].since = since
 		}
@@ -109,7 +110,8 @@ func TestMastersSpreadAndStay(t *testing.T) {
 	var clients [3]int
 	for i := range 900 {
 		client := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
-		old, next := before.master(client).port, after.master(client).port
+		old := before.master(client).port
+		next := after.master(client).port
 		clients[old]++
 		if next == 1 || old != 1 && next != old {
 			t.Fatalf("%s goes from node %d to node %d", client, old, next)

@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/resp/internal/parsertest"
 )
 
-// feed gives the parser input in pieces of at most n bytes and returns what it
-// made of it: each command's arguments quoted, and the error.
+// feed gives the parser input in pieces of at most n bytes. It returns the quoted arguments of each command, and the
+// parser's error.
 func feed(p *Parser, input []byte, n int) (commands []string, err error) {
 	for {
 		args, err := p.Next()
@@ -48,7 +48,7 @@ func TestParser(t *testing.T) {
 				if c.Err != "" {
 					want = "ERR Protocol error: " + c.Err
 				}
-				if got := errText2(err); got != want {
+				if got := errorText(err); got != want {
 					t.Errorf("error %q, want %q", got, want)
 				}
 			})
@@ -56,7 +56,7 @@ func TestParser(t *testing.T) {
 	}
 }
 
-func errText2(err error) string {
+func errorText(err error) string {
 	if err == nil {
 		return ""
 	}
@@ -83,8 +83,8 @@ func TestParserBeforeAuth(t *testing.T) {
 	}
 }
 
-// TestParserMemory sends announcements without what they announce: what the
-// parser holds must stay within what it received.
+// TestParserMemory announces large commands without sending them. The parser's memory must stay proportional to the
+// bytes that it has received.
 func TestParserMemory(t *testing.T) {
 	for _, input := range []string{
 		"*1048576\r\n",
@@ -102,20 +102,20 @@ func TestParserMemory(t *testing.T) {
 	}
 }
 
-// holds is the memory that a parser has allocated and keeps.
+// holds returns the memory that a parser has allocated and still refers to.
 func (p *Parser) holds() int {
 	return cap(p.buf) + 8*cap(p.spans) + 24*cap(p.args)
 }
 
-// parserHoldsMax is what a parser may hold after n bytes: a chunk, twice the
-// bytes, and 8 bytes of table for an argument, which took 6 at least (24 for a
-// word of two bytes, whose table append may have doubled).
+// parserHoldsMax returns the most memory that a parser may hold after n bytes of input: one chunk, twice the input, and
+// its tables of arguments. A bulk argument takes at least 6 bytes of input and 8 of table. An inline word takes at
+// least 2 bytes of input and 24 of a table that append may have doubled.
 func parserHoldsMax(n int) int {
 	return ChunkBytesMax + 2*n + 26*n
 }
 
-// TestParserTrickle checks that a command that comes byte by byte is not
-// parsed anew with each: the work must grow with its length, not its square.
+// TestParserTrickle checks that a command that arrives byte by byte is not parsed again for each byte. The work must be
+// linear in its length.
 func TestParserTrickle(t *testing.T) {
 	const args = 100_000
 	input := []byte(fmt.Sprintf("*%d\r\n", args) + strings.Repeat("$1\r\nx\r\n", args))
@@ -133,8 +133,8 @@ func TestParserTrickle(t *testing.T) {
 	}
 }
 
-// TestParserKeepsArguments checks that the bytes of a command's arguments are
-// never overwritten: requests under way hold them.
+// TestParserKeepsArguments checks that the bytes of a command's arguments are never overwritten, because requests in
+// flight refer to them.
 func TestParserKeepsArguments(t *testing.T) {
 	p := New()
 	var held [][]byte
@@ -163,9 +163,8 @@ func TestParserKeepsArguments(t *testing.T) {
 	}
 }
 
-// FuzzParser feeds any bytes in pieces of any size. Whatever the pieces, the
-// commands and the error must be the same, and memory must stay within what
-// was received.
+// FuzzParser feeds arbitrary bytes in pieces of any size. The commands and the error must not depend on the pieces, and
+// memory must stay proportional to the input.
 func FuzzParser(f *testing.F) {
 	for _, c := range parsertest.Inputs {
 		if len(c.Input) < 1<<12 {
@@ -179,7 +178,7 @@ func FuzzParser(f *testing.F) {
 		want, wantErr := feed(whole, input, 1<<30)
 		parts := New()
 		got, gotErr := feed(parts, input, int(piece)+1)
-		if strings.Join(got, " ") != strings.Join(want, " ") || errText2(gotErr) != errText2(wantErr) {
+		if strings.Join(got, " ") != strings.Join(want, " ") || errorText(gotErr) != errorText(wantErr) {
 			t.Fatalf("in pieces of %d: %q %v\nwhole: %q %v", int(piece)+1, got, gotErr, want, wantErr)
 		}
 		for _, p := range []*Parser{whole, parts} {
@@ -190,8 +189,7 @@ func FuzzParser(f *testing.F) {
 	})
 }
 
-// FuzzWords checks the splitting of inline commands by quoting what came out
-// and splitting it again.
+// FuzzWords splits an inline command, quotes the words, and checks that splitting again gives the same words.
 func FuzzWords(f *testing.F) {
 	f.Add([]byte(`ECHO "a\x41\n" 'b\'c' d`))
 	f.Add([]byte(`"`))
@@ -215,7 +213,8 @@ func FuzzWords(f *testing.F) {
 	})
 }
 
-// TestSkippedArgumentsTakeNoMemory: the parser keeps no argument of a command that it skips, not even an empty one.
+// TestSkippedArgumentsTakeNoMemory checks that the parser keeps no argument of a command that it skips, not even an
+// empty one.
 func TestSkippedArgumentsTakeNoMemory(t *testing.T) {
 	p := New()
 	const n = 2 * ArgsMax
@@ -237,11 +236,13 @@ func TestSkippedArgumentsTakeNoMemory(t *testing.T) {
 }
 
 func TestEqualPipelinesTakeOneReadEach(t *testing.T) {
-	p, pipeline := New(), strings.Repeat("SET key "+strings.Repeat("v", 290)+"\r\n", 16)
+	p := New()
+	pipeline := strings.Repeat("SET key "+strings.Repeat("v", 290)+"\r\n", 16)
 	for i := range 100 {
 		for rest := pipeline; rest != ""; {
 			n := copy(p.ReadBuffer(), rest)
-			if rest = rest[n:]; rest != "" && i >= 10 {
+			rest = rest[n:]
+			if rest != "" && i >= 10 {
 				t.Fatalf("pipeline %d is cut after %d bytes", i, n)
 			}
 			p.Received(n)
