@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
@@ -125,7 +126,13 @@ func (r *Request) readResults(a *Answer, out *Output) (again []item) {
 	unread := a.Frame
 	for i := range r.items {
 		it := &r.items[i]
-		end := Ended{Target: it.target, Shard: r.Shards[0], Ops: it.ops, Outcome: whole}
+		last := len(out.Ended)
+		out.Ended = append(out.Ended, Ended{})
+		end := &out.Ended[last]
+		end.Target = it.target
+		end.Shard = r.Shards[0]
+		end.Ops = it.ops
+		end.Outcome = whole
 		if r.spread {
 			end.Shard = it.shard
 		}
@@ -139,8 +146,7 @@ func (r *Request) readResults(a *Answer, out *Output) (again []item) {
 		if end.Outcome == refused {
 			again = append(again, *it)
 			out.Refused = append(out.Refused, it.target)
-		} else {
-			out.Ended = append(out.Ended, end)
+			out.Ended = slices.Delete(out.Ended, last, last+1)
 		}
 	}
 	return again

@@ -182,10 +182,16 @@ func (r *Request) add(part *Part, number uint32) {
 	} else {
 		r.Message.Ops = part.appendOps(r.Message.Ops)
 	}
-	r.items = append(r.items, item{
-		target: part.Target, shard: part.Shard, number: number, first: int32(r.Ops), ops: int32(part.Ops()),
-		valueBytes: int32(part.ValueBytes), divisible: part.Divisible && len(part.More) > 0,
-	})
+	// Fill the item in place, to save a copy on the hot path.
+	r.items = append(r.items, item{})
+	it := &r.items[len(r.items)-1]
+	it.target = part.Target
+	it.shard = part.Shard
+	it.number = number
+	it.first = int32(r.Ops)
+	it.ops = int32(part.Ops())
+	it.valueBytes = int32(part.ValueBytes)
+	it.divisible = part.Divisible && len(part.More) > 0
 	r.Ops += part.Ops()
 	r.Bytes += part.Bytes
 	r.SourceBytes += part.SourceBytes
