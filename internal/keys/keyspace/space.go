@@ -137,6 +137,11 @@ func (s *Space) Missing() [][]byte {
 // replies of commands are only speculative.
 func (s *Space) IsSpeculative() bool { return len(s.missing)+len(s.uncounted) > 0 }
 
+// Guesses is the name under which released programs can reach IsSpeculative.
+//
+// Deprecated: Use IsSpeculative.
+func (s *Space) Guesses() bool { return s.IsSpeculative() }
+
 // Torn reports whether a collection's key refers to a page that is gone, because another client changed the collection
 // between the two reads. If so, the results are invalid, and the program must run again on freshly read keys.
 func (s *Space) Torn() bool { return s.torn }
