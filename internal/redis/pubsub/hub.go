@@ -55,6 +55,8 @@ type Hub struct {
 	backlogs   backlogs
 
 	published, delivered, dropped atomic.Uint64
+	// queuedBytes is the total size of the queues of all peers.
+	queuedBytes atomic.Int64
 
 	// ctx is canceled by Close.
 	ctx        context.Context
