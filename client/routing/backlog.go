@@ -72,8 +72,10 @@ func (r *Router) SignOfLife(now time.Time, addr string) {
 	}
 }
 
-// wasDelayed reports whether the node has sent a sign of life during the attempt.
-func (a *attempt) wasDelayed() bool { return a.link.signOfLife.After(a.sent) }
+// wasDelayed reports whether a node has sent a sign of life during the current attempt or an earlier one.
+func (c *Call) wasDelayed() bool {
+	return c.history.delayed || c.state == stateInFlight && c.attempt.link.signOfLife.After(c.attempt.sent)
+}
 
 // tooLateToRetry reports whether a large write that was refused has too little time left for another attempt. That
 // attempt would probably be in flight at the deadline, which would turn a definite failure into an unknown outcome.

@@ -69,9 +69,7 @@ type history struct {
 
 // failed decides what follows a failed attempt.
 func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
-	if c.state == stateInFlight && c.attempt.wasDelayed() {
-		c.history.delayed = true
-	}
+	c.history.delayed = c.wasDelayed()
 	r.untrack(c)
 	c.state = stateWaiting
 	rule := ruleFor(cause)

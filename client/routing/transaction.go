@@ -308,6 +308,7 @@ func (r *Router) stepEnded(now time.Time, c *Call, p *flotillav1.Response, f *Fa
 	}
 	party.step = nil
 	t.call.history.attempts += c.history.attempts
+	t.call.history.delayed = t.call.history.delayed || f != nil && f.Delayed
 	switch {
 	case f != nil:
 		r.stepFailed(now, c, f)
@@ -390,6 +391,7 @@ func (t *transaction) addStepHistory(h *history) {
 			continue
 		}
 		h.attempts += p.step.history.attempts
+		h.delayed = h.delayed || p.step.wasDelayed()
 		if last := p.step.history.last; last != causeNone {
 			h.last = last
 			h.message = p.step.history.message

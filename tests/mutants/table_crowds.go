@@ -66,7 +66,7 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-retry-forgets-overload",
 			breaks:  "a read that an overloaded node has delayed fails with ErrBusy",
-			changes: in("client/routing/retry.go", "c.history.delayed = true", ""),
+			changes: in("client/routing/retry.go", "c.history.delayed = c.wasDelayed()", ""),
 			killers: by("./client", "TestADelayedReadTimesOutAsBusy"),
 		},
 		{
