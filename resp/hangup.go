@@ -67,6 +67,8 @@ type hangup struct {
 	// timer calls judge. It is nil until the input has ended.
 	timer               *time.Timer
 	isDoubtful, stopped bool
+	// holdsSemaphore is true if the connection has an element in hangups.doubtful.
+	holdsSemaphore bool
 }
 
 // readFailed is called with each error of a read from the client.
@@ -100,9 +102,10 @@ func (h *hangup) judge() {
 		h.timer.Reset(h.patience)
 		return
 	}
+	h.isDoubtful = true
 	select {
 	case h.all.doubtful <- struct{}{}:
-		h.isDoubtful = true
+		h.holdsSemaphore = true
 	default:
 		if h.all.clientsDisconnect() {
 			h.owner.Close()
@@ -152,7 +155,7 @@ func (h *hangup) stop() {
 	if h.timer != nil {
 		h.timer.Stop()
 	}
-	if h.isDoubtful {
+	if h.holdsSemaphore {
 		<-h.all.doubtful
 	}
 }
