@@ -381,23 +381,29 @@ func TestAMessageThatIsWaitedForDoesNotExpire(t *testing.T) {
 }
 
 func TestTheQueuesOfAllPeersShareALimit(t *testing.T) {
-	loopback.Virtual(t, func(t *testing.T) {
-		w := newWorld(t, 17)
-		for _, remote := range w.nodes[1:] {
-			remote.stop()
-		}
-		local, payload := w.nodes[0], make([]byte, 1<<20)
-		for range 2 * queueBytesMax / len(payload) {
-			local.Publish(Channels, []byte("c"), payload, func(int) {})
-		}
-		queued := 0
-		for _, p := range local.peers() {
-			p.mu.Lock()
-			queued += p.bytes
-			p.mu.Unlock()
-		}
-		if limit := local.options.Admission.Share(8); queued > limit || queued < limit/2 {
-			t.Errorf("%d bytes are queued, want nearly %d", queued, limit)
-		}
-	})
+	const peers, messageBytes = 16, 1 << 20
+	share := Options{}.Admission.Share(16)
+	for _, test := range []struct{ silentPeers, queuedMin, queuedMax int }{
+		{1, queueBytesMax - 2*messageBytes, queueBytesMax},
+		{peers, share - peers*messageBytes, 2 * share},
+	} {
+		loopback.Virtual(t, func(t *testing.T) {
+			w := newWorld(t, 1+peers)
+			for _, remote := range w.nodes[1 : 1+test.silentPeers] {
+				remote.stop()
+			}
+			local, payload, done := w.nodes[0], make([]byte, messageBytes), make(chan int, 1)
+			for range 2 * queueBytesMax / messageBytes {
+				local.Publish(Channels, []byte("c"), payload, func(receivers int) { done <- receivers })
+				<-done
+			}
+			if queued := int(local.queuedBytes.Load()); queued < test.queuedMin || queued > test.queuedMax {
+				t.Errorf("%d bytes are queued, want %+v", queued, test)
+			}
+			local.Close()
+			if queued := local.queuedBytes.Load(); queued != 0 {
+				t.Errorf("%d bytes are still counted after Close", queued)
+			}
+		})
+	}
 }

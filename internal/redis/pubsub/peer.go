@@ -101,7 +101,7 @@ func (p *peer) push(e entry) {
 			p.progressTimer.Reset(answerTime)
 		}
 		p.queue = append(p.queue, e)
-		p.bytes += size
+		p.addBytes(size)
 	}
 	p.mu.Unlock()
 	if !publisherWaits {
@@ -111,13 +111,24 @@ func (p *peer) push(e entry) {
 }
 
 func (p *peer) isFull(size int) bool {
-	return len(p.queue) > 0 && (len(p.queue) >= queueMax || p.bytes+size > p.hub.queueBytes())
+	return len(p.queue) > 0 && (len(p.queue) >= queueMax || p.bytes+size > p.hub.queueLimit(size))
 }
 
-// queueBytes returns the limit for the queue of each peer. All queues together get an eighth of the node's memory.
-func (h *Hub) queueBytes() int {
+// queueLimit returns how many bytes the queue of a peer may have. All queues share a sixteenth of the node's memory. If
+// that is used up, each can still have an equal part of another sixteenth, so that slow peers do not block the others.
+func (h *Hub) queueLimit(addedBytes int) int {
+	share := h.options.Admission.Share(16)
+	if int(h.queuedBytes.Load())+addedBytes <= share {
+		return queueBytesMax
+	}
 	peers := max(len(h.nodes.current.Load().list()), 1)
-	return min(h.options.Admission.Share(8)/peers, queueBytesMax)
+	return min(share/peers, queueBytesMax)
+}
+
+// addBytes accounts for a change in the size of the queue.
+func (p *peer) addBytes(delta int) {
+	p.bytes += delta
+	p.hub.queuedBytes.Add(int64(delta))
 }
 
 func (p *peer) wake() {
@@ -145,7 +156,7 @@ func (p *peer) removeUnwanted() (waiting []*tally) {
 			kept = append(kept, e)
 			continue
 		}
-		p.bytes -= e.bytes()
+		p.addBytes(-e.bytes())
 		if e.tally != nil {
 			waiting = append(waiting, e.tally)
 		}
@@ -166,7 +177,7 @@ func (p *peer) drop(from, to int) {
 
 func (p *peer) remove(from, to int) {
 	for i := range p.queue[from:to] {
-		p.bytes -= p.queue[from+i].bytes()
+		p.addBytes(-p.queue[from+i].bytes())
 	}
 	rest := append(p.queue[:from], p.queue[to:]...)
 	clear(p.queue[len(rest):])
