@@ -1,11 +1,13 @@
 package shardctrler
 
 import (
+	"slices"
 	"testing"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 func TestReadsAtFollowersCount(t *testing.T) {
@@ -21,6 +23,11 @@ func TestReadsAtFollowersCount(t *testing.T) {
 		if loads := observedGroups(s, reports)[0].Loads; len(loads) != 1 || loads[0].Reads != want {
 			t.Errorf("at level %d the planner sees %+v, want %d reads", level, loads, want)
 		}
+	}
+	m := &shardmap.Map{Shards: slices.Repeat([]shardmap.Assignment{{Group: 2}}, 8)}
+	shown := groupLoads(m, []*flotillav1.GroupStatus{{Id: 2, LeaderNode: 1}}, []report{{node: 1, report: reports[0]}, {node: 2, report: reports[1]}})
+	if len(shown) != 1 || shown[0].Shards[0].ReadsPerS != 400 {
+		t.Errorf("the status has %v, want 400 reads", shown)
 	}
 	if keys := sumByShard(led, followed)[0].HotKeys; len(keys) != 2 || string(keys[0].Key) != "a" || keys[0].Share != 0.625 {
 		t.Errorf("the hottest keys are %v", keys)

@@ -56,6 +56,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 		r.config, r.lastMoved = now, in.Now
 	}
 	o.Quiet, o.Steady = in.Now.Sub(r.lastMoved), r.steadiness.at(in.Now, in.State)
+	o.ZonesArriving = in.State.ZonesArriving(in.Now)
 	r.capacities.describe(in.State, in.Reports, &o)
 	return o
 }

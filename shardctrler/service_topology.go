@@ -227,6 +227,7 @@ func (c *Controller) observeCluster(ctx context.Context, s *topology.State) topo
 func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.NodeReport) topology.Observed {
 	o := c.observeLiveness(s)
 	o.Groups = observedGroups(s, reports)
+	o.ZonesArriving = s.ZonesArriving(time.Now())
 	new(capacities).describe(s, reports, &o)
 	return o
 }

@@ -52,6 +52,7 @@ func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []report) {
 		}
 		s.Progress = cmp.Or(r.report.GetProgress(), s.Progress)
 		s.Health.DrainedNodes = r.report.GetOversight().GetDrainedNodes()
+		s.Health.ZonesArriving = r.report.GetOversight().GetZonesArriving()
 		s.Health.Concerns = slices.Concat(s.Health.Concerns, concernsOfPlanner(r.report), r.report.GetOversight().GetConcerns())
 	}
 }

@@ -21,6 +21,62 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Activity is work that does not add to done_bytes.
+type CopyProgress_Activity int32
+
+const (
+	CopyProgress_ACTIVITY_UNSPECIFIED CopyProgress_Activity = 0
+	// A move copies what clients have changed since it began.
+	CopyProgress_ACTIVITY_CATCHING_UP CopyProgress_Activity = 1
+	// A move compares copies of its shard, or computes their digest.
+	CopyProgress_ACTIVITY_COMPARING CopyProgress_Activity = 2
+	// A copy has failed, and its new attempt has not yet reached the same point.
+	CopyProgress_ACTIVITY_REPEATING CopyProgress_Activity = 3
+)
+
+// Enum value maps for CopyProgress_Activity.
+var (
+	CopyProgress_Activity_name = map[int32]string{
+		0: "ACTIVITY_UNSPECIFIED",
+		1: "ACTIVITY_CATCHING_UP",
+		2: "ACTIVITY_COMPARING",
+		3: "ACTIVITY_REPEATING",
+	}
+	CopyProgress_Activity_value = map[string]int32{
+		"ACTIVITY_UNSPECIFIED": 0,
+		"ACTIVITY_CATCHING_UP": 1,
+		"ACTIVITY_COMPARING":   2,
+		"ACTIVITY_REPEATING":   3,
+	}
+)
+
+func (x CopyProgress_Activity) Enum() *CopyProgress_Activity {
+	p := new(CopyProgress_Activity)
+	*p = x
+	return p
+}
+
+func (x CopyProgress_Activity) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (CopyProgress_Activity) Descriptor() protoreflect.EnumDescriptor {
+	return file_flotilla_v1_health_proto_enumTypes[0].Descriptor()
+}
+
+func (CopyProgress_Activity) Type() protoreflect.EnumType {
+	return &file_flotilla_v1_health_proto_enumTypes[0]
+}
+
+func (x CopyProgress_Activity) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use CopyProgress_Activity.Descriptor instead.
+func (CopyProgress_Activity) EnumDescriptor() ([]byte, []int) {
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{4, 0}
+}
+
 // Concern is something wrong that an operator should know.
 type Concern struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -120,6 +176,7 @@ type Vitals struct {
 	// This says how late each archive is, by its location.
 	ArchivesOverdueMs map[string]int64 `protobuf:"bytes,8,rep,name=archives_overdue_ms,json=archivesOverdueMs,proto3" json:"archives_overdue_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	Recent            *RecentCounts    `protobuf:"bytes,9,opt,name=recent,proto3" json:"recent,omitempty"`
+	Store             *StoreVitals     `protobuf:"bytes,10,opt,name=store,proto3" json:"store,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -217,6 +274,117 @@ func (x *Vitals) GetRecent() *RecentCounts {
 	return nil
 }
 
+func (x *Vitals) GetStore() *StoreVitals {
+	if x != nil {
+		return x.Store
+	}
+	return nil
+}
+
+// StoreVitals describes the state store of a node. The counters begin when the node starts.
+type StoreVitals struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// This is an estimate of the data that waits for compactions.
+	DebtBytes uint64 `protobuf:"varint,1,opt,name=debt_bytes,json=debtBytes,proto3" json:"debt_bytes,omitempty"`
+	// Writers are slowed down to this many bytes a second. It is 0 if they are not.
+	WriteLimitBytes uint64 `protobuf:"varint,2,opt,name=write_limit_bytes,json=writeLimitBytes,proto3" json:"write_limit_bytes,omitempty"`
+	// These say how often and for how long the store has blocked all writes.
+	Stalls           uint64 `protobuf:"varint,3,opt,name=stalls,proto3" json:"stalls,omitempty"`
+	StalledMs        uint64 `protobuf:"varint,4,opt,name=stalled_ms,json=stalledMs,proto3" json:"stalled_ms,omitempty"`
+	KeyCacheHits     uint64 `protobuf:"varint,5,opt,name=key_cache_hits,json=keyCacheHits,proto3" json:"key_cache_hits,omitempty"`
+	KeyCacheMisses   uint64 `protobuf:"varint,6,opt,name=key_cache_misses,json=keyCacheMisses,proto3" json:"key_cache_misses,omitempty"`
+	BlockCacheHits   uint64 `protobuf:"varint,7,opt,name=block_cache_hits,json=blockCacheHits,proto3" json:"block_cache_hits,omitempty"`
+	BlockCacheMisses uint64 `protobuf:"varint,8,opt,name=block_cache_misses,json=blockCacheMisses,proto3" json:"block_cache_misses,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *StoreVitals) Reset() {
+	*x = StoreVitals{}
+	mi := &file_flotilla_v1_health_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreVitals) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreVitals) ProtoMessage() {}
+
+func (x *StoreVitals) ProtoReflect() protoreflect.Message {
+	mi := &file_flotilla_v1_health_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreVitals.ProtoReflect.Descriptor instead.
+func (*StoreVitals) Descriptor() ([]byte, []int) {
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *StoreVitals) GetDebtBytes() uint64 {
+	if x != nil {
+		return x.DebtBytes
+	}
+	return 0
+}
+
+func (x *StoreVitals) GetWriteLimitBytes() uint64 {
+	if x != nil {
+		return x.WriteLimitBytes
+	}
+	return 0
+}
+
+func (x *StoreVitals) GetStalls() uint64 {
+	if x != nil {
+		return x.Stalls
+	}
+	return 0
+}
+
+func (x *StoreVitals) GetStalledMs() uint64 {
+	if x != nil {
+		return x.StalledMs
+	}
+	return 0
+}
+
+func (x *StoreVitals) GetKeyCacheHits() uint64 {
+	if x != nil {
+		return x.KeyCacheHits
+	}
+	return 0
+}
+
+func (x *StoreVitals) GetKeyCacheMisses() uint64 {
+	if x != nil {
+		return x.KeyCacheMisses
+	}
+	return 0
+}
+
+func (x *StoreVitals) GetBlockCacheHits() uint64 {
+	if x != nil {
+		return x.BlockCacheHits
+	}
+	return 0
+}
+
+func (x *StoreVitals) GetBlockCacheMisses() uint64 {
+	if x != nil {
+		return x.BlockCacheMisses
+	}
+	return 0
+}
+
 // RecentCounts has events at a node. Each is counted for as long as its alert looks back.
 type RecentCounts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -232,6 +400,7 @@ type RecentCounts struct {
 	SlowSyncs          uint64 `protobuf:"varint,8,opt,name=slow_syncs,json=slowSyncs,proto3" json:"slow_syncs,omitempty"`
 	BusyRefusals       uint64 `protobuf:"varint,9,opt,name=busy_refusals,json=busyRefusals,proto3" json:"busy_refusals,omitempty"`
 	SpaceRefusals      uint64 `protobuf:"varint,10,opt,name=space_refusals,json=spaceRefusals,proto3" json:"space_refusals,omitempty"`
+	StoreStalledMs     uint64 `protobuf:"varint,13,opt,name=store_stalled_ms,json=storeStalledMs,proto3" json:"store_stalled_ms,omitempty"`
 	// These are of the last 15 minutes.
 	Standstills uint64 `protobuf:"varint,11,opt,name=standstills,proto3" json:"standstills,omitempty"`
 	// These are of the last hour.
@@ -242,7 +411,7 @@ type RecentCounts struct {
 
 func (x *RecentCounts) Reset() {
 	*x = RecentCounts{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[2]
+	mi := &file_flotilla_v1_health_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -254,7 +423,7 @@ func (x *RecentCounts) String() string {
 func (*RecentCounts) ProtoMessage() {}
 
 func (x *RecentCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[2]
+	mi := &file_flotilla_v1_health_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -267,7 +436,7 @@ func (x *RecentCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecentCounts.ProtoReflect.Descriptor instead.
 func (*RecentCounts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{2}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *RecentCounts) GetRequests() uint64 {
@@ -340,6 +509,13 @@ func (x *RecentCounts) GetSpaceRefusals() uint64 {
 	return 0
 }
 
+func (x *RecentCounts) GetStoreStalledMs() uint64 {
+	if x != nil {
+		return x.StoreStalledMs
+	}
+	return 0
+}
+
 func (x *RecentCounts) GetStandstills() uint64 {
 	if x != nil {
 		return x.Standstills
@@ -364,19 +540,21 @@ type CopyProgress struct {
 	BytesPerS    uint64 `protobuf:"varint,3,opt,name=bytes_per_s,json=bytesPerS,proto3" json:"bytes_per_s,omitempty"`
 	ShardsLeft   uint64 `protobuf:"varint,4,opt,name=shards_left,json=shardsLeft,proto3" json:"shards_left,omitempty"`
 	ReplicasLeft uint64 `protobuf:"varint,5,opt,name=replicas_left,json=replicasLeft,proto3" json:"replicas_left,omitempty"`
-	// For so long, nothing has been copied.
+	// For so long, no copy has made progress.
 	IdleMs int64 `protobuf:"varint,6,opt,name=idle_ms,json=idleMs,proto3" json:"idle_ms,omitempty"`
 	// This is set if no copy runs, because the planner has not ordered the next one yet.
 	Paused bool `protobuf:"varint,7,opt,name=paused,proto3" json:"paused,omitempty"`
 	// This is set if a copy is far larger than expected, so that left_bytes is only a lower limit.
 	Underestimated bool `protobuf:"varint,8,opt,name=underestimated,proto3" json:"underestimated,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// This is set only if done_bytes has not grown for some seconds.
+	Activity      CopyProgress_Activity `protobuf:"varint,9,opt,name=activity,proto3,enum=flotilla.v1.CopyProgress_Activity" json:"activity,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CopyProgress) Reset() {
 	*x = CopyProgress{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[3]
+	mi := &file_flotilla_v1_health_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -388,7 +566,7 @@ func (x *CopyProgress) String() string {
 func (*CopyProgress) ProtoMessage() {}
 
 func (x *CopyProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[3]
+	mi := &file_flotilla_v1_health_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -401,7 +579,7 @@ func (x *CopyProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyProgress.ProtoReflect.Descriptor instead.
 func (*CopyProgress) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{3}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CopyProgress) GetDoneBytes() uint64 {
@@ -460,19 +638,28 @@ func (x *CopyProgress) GetUnderestimated() bool {
 	return false
 }
 
+func (x *CopyProgress) GetActivity() CopyProgress_Activity {
+	if x != nil {
+		return x.Activity
+	}
+	return CopyProgress_ACTIVITY_UNSPECIFIED
+}
+
 // Oversight is what only the leader of the config group knows about the health of the cluster.
 type Oversight struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Concerns []*Concern             `protobuf:"bytes,1,rep,name=concerns,proto3" json:"concerns,omitempty"`
 	// An operator has drained these nodes. They may be down.
-	DrainedNodes  []uint64 `protobuf:"varint,2,rep,packed,name=drained_nodes,json=drainedNodes,proto3" json:"drained_nodes,omitempty"`
+	DrainedNodes []uint64 `protobuf:"varint,2,rep,packed,name=drained_nodes,json=drainedNodes,proto3" json:"drained_nodes,omitempty"`
+	// This is set if a node has recently restarted with its first zone. The planner then waits for the other nodes.
+	ZonesArriving bool `protobuf:"varint,3,opt,name=zones_arriving,json=zonesArriving,proto3" json:"zones_arriving,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Oversight) Reset() {
 	*x = Oversight{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[4]
+	mi := &file_flotilla_v1_health_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -484,7 +671,7 @@ func (x *Oversight) String() string {
 func (*Oversight) ProtoMessage() {}
 
 func (x *Oversight) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[4]
+	mi := &file_flotilla_v1_health_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -497,7 +684,7 @@ func (x *Oversight) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Oversight.ProtoReflect.Descriptor instead.
 func (*Oversight) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{4}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Oversight) GetConcerns() []*Concern {
@@ -514,21 +701,30 @@ func (x *Oversight) GetDrainedNodes() []uint64 {
 	return nil
 }
 
+func (x *Oversight) GetZonesArriving() bool {
+	if x != nil {
+		return x.ZonesArriving
+	}
+	return false
+}
+
 // HealthFacts are the parts of a status that exist only to judge its health.
 type HealthFacts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// This is the Unix time at the node that made the status.
 	NowMs int64 `protobuf:"varint,1,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	// These are what the nodes report. More concerns follow from the rest of the status.
-	Concerns      []*Concern `protobuf:"bytes,2,rep,name=concerns,proto3" json:"concerns,omitempty"`
-	DrainedNodes  []uint64   `protobuf:"varint,3,rep,packed,name=drained_nodes,json=drainedNodes,proto3" json:"drained_nodes,omitempty"`
+	Concerns []*Concern `protobuf:"bytes,2,rep,name=concerns,proto3" json:"concerns,omitempty"`
+	// These two are copied from the Oversight.
+	DrainedNodes  []uint64 `protobuf:"varint,3,rep,packed,name=drained_nodes,json=drainedNodes,proto3" json:"drained_nodes,omitempty"`
+	ZonesArriving bool     `protobuf:"varint,4,opt,name=zones_arriving,json=zonesArriving,proto3" json:"zones_arriving,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HealthFacts) Reset() {
 	*x = HealthFacts{}
-	mi := &file_flotilla_v1_health_proto_msgTypes[5]
+	mi := &file_flotilla_v1_health_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -540,7 +736,7 @@ func (x *HealthFacts) String() string {
 func (*HealthFacts) ProtoMessage() {}
 
 func (x *HealthFacts) ProtoReflect() protoreflect.Message {
-	mi := &file_flotilla_v1_health_proto_msgTypes[5]
+	mi := &file_flotilla_v1_health_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -553,7 +749,7 @@ func (x *HealthFacts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HealthFacts.ProtoReflect.Descriptor instead.
 func (*HealthFacts) Descriptor() ([]byte, []int) {
-	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{5}
+	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *HealthFacts) GetNowMs() int64 {
@@ -577,6 +773,13 @@ func (x *HealthFacts) GetDrainedNodes() []uint64 {
 	return nil
 }
 
+func (x *HealthFacts) GetZonesArriving() bool {
+	if x != nil {
+		return x.ZonesArriving
+	}
+	return false
+}
+
 var File_flotilla_v1_health_proto protoreflect.FileDescriptor
 
 const file_flotilla_v1_health_proto_rawDesc = "" +
@@ -587,7 +790,7 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\aproblem\x18\x02 \x01(\bR\aproblem\x12\x12\n" +
 	"\x04text\x18\x03 \x01(\tR\x04text\x12\x17\n" +
 	"\anode_id\x18\x04 \x01(\x04R\x06nodeId\x12\x12\n" +
-	"\x04move\x18\x05 \x01(\x04R\x04move\"\xfa\x03\n" +
+	"\x04move\x18\x05 \x01(\x04R\x04move\"\xaa\x04\n" +
 	"\x06Vitals\x12\x1b\n" +
 	"\tuptime_ms\x18\x01 \x01(\x03R\buptimeMs\x12\x1d\n" +
 	"\n" +
@@ -598,10 +801,23 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\x0ememory_wait_ms\x18\x06 \x01(\x03R\fmemoryWaitMs\x124\n" +
 	"\x16certificate_expires_ms\x18\a \x01(\x03R\x14certificateExpiresMs\x12Z\n" +
 	"\x13archives_overdue_ms\x18\b \x03(\v2*.flotilla.v1.Vitals.ArchivesOverdueMsEntryR\x11archivesOverdueMs\x121\n" +
-	"\x06recent\x18\t \x01(\v2\x19.flotilla.v1.RecentCountsR\x06recent\x1aD\n" +
+	"\x06recent\x18\t \x01(\v2\x19.flotilla.v1.RecentCountsR\x06recent\x12.\n" +
+	"\x05store\x18\n" +
+	" \x01(\v2\x18.flotilla.v1.StoreVitalsR\x05store\x1aD\n" +
 	"\x16ArchivesOverdueMsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xd6\x03\n" +
+	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\"\xb7\x02\n" +
+	"\vStoreVitals\x12\x1d\n" +
+	"\n" +
+	"debt_bytes\x18\x01 \x01(\x04R\tdebtBytes\x12*\n" +
+	"\x11write_limit_bytes\x18\x02 \x01(\x04R\x0fwriteLimitBytes\x12\x16\n" +
+	"\x06stalls\x18\x03 \x01(\x04R\x06stalls\x12\x1d\n" +
+	"\n" +
+	"stalled_ms\x18\x04 \x01(\x04R\tstalledMs\x12$\n" +
+	"\x0ekey_cache_hits\x18\x05 \x01(\x04R\fkeyCacheHits\x12(\n" +
+	"\x10key_cache_misses\x18\x06 \x01(\x04R\x0ekeyCacheMisses\x12(\n" +
+	"\x10block_cache_hits\x18\a \x01(\x04R\x0eblockCacheHits\x12,\n" +
+	"\x12block_cache_misses\x18\b \x01(\x04R\x10blockCacheMisses\"\x80\x04\n" +
 	"\fRecentCounts\x12\x1a\n" +
 	"\brequests\x18\x01 \x01(\x04R\brequests\x12'\n" +
 	"\x0ffailed_requests\x18\x02 \x01(\x04R\x0efailedRequests\x12'\n" +
@@ -614,9 +830,10 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"slow_syncs\x18\b \x01(\x04R\tslowSyncs\x12#\n" +
 	"\rbusy_refusals\x18\t \x01(\x04R\fbusyRefusals\x12%\n" +
 	"\x0espace_refusals\x18\n" +
-	" \x01(\x04R\rspaceRefusals\x12 \n" +
+	" \x01(\x04R\rspaceRefusals\x12(\n" +
+	"\x10store_stalled_ms\x18\r \x01(\x04R\x0estoreStalledMs\x12 \n" +
 	"\vstandstills\x18\v \x01(\x04R\vstandstills\x12'\n" +
-	"\x0fdamage_findings\x18\f \x01(\x04R\x0edamageFindings\"\x8b\x02\n" +
+	"\x0fdamage_findings\x18\f \x01(\x04R\x0edamageFindings\"\xbb\x03\n" +
 	"\fCopyProgress\x12\x1d\n" +
 	"\n" +
 	"done_bytes\x18\x01 \x01(\x04R\tdoneBytes\x12\x1d\n" +
@@ -628,14 +845,22 @@ const file_flotilla_v1_health_proto_rawDesc = "" +
 	"\rreplicas_left\x18\x05 \x01(\x04R\freplicasLeft\x12\x17\n" +
 	"\aidle_ms\x18\x06 \x01(\x03R\x06idleMs\x12\x16\n" +
 	"\x06paused\x18\a \x01(\bR\x06paused\x12&\n" +
-	"\x0eunderestimated\x18\b \x01(\bR\x0eunderestimated\"b\n" +
+	"\x0eunderestimated\x18\b \x01(\bR\x0eunderestimated\x12>\n" +
+	"\bactivity\x18\t \x01(\x0e2\".flotilla.v1.CopyProgress.ActivityR\bactivity\"n\n" +
+	"\bActivity\x12\x18\n" +
+	"\x14ACTIVITY_UNSPECIFIED\x10\x00\x12\x18\n" +
+	"\x14ACTIVITY_CATCHING_UP\x10\x01\x12\x16\n" +
+	"\x12ACTIVITY_COMPARING\x10\x02\x12\x16\n" +
+	"\x12ACTIVITY_REPEATING\x10\x03\"\x89\x01\n" +
 	"\tOversight\x120\n" +
 	"\bconcerns\x18\x01 \x03(\v2\x14.flotilla.v1.ConcernR\bconcerns\x12#\n" +
-	"\rdrained_nodes\x18\x02 \x03(\x04R\fdrainedNodes\"{\n" +
+	"\rdrained_nodes\x18\x02 \x03(\x04R\fdrainedNodes\x12%\n" +
+	"\x0ezones_arriving\x18\x03 \x01(\bR\rzonesArriving\"\xa2\x01\n" +
 	"\vHealthFacts\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
 	"\bconcerns\x18\x02 \x03(\v2\x14.flotilla.v1.ConcernR\bconcerns\x12#\n" +
-	"\rdrained_nodes\x18\x03 \x03(\x04R\fdrainedNodesB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
+	"\rdrained_nodes\x18\x03 \x03(\x04R\fdrainedNodes\x12%\n" +
+	"\x0ezones_arriving\x18\x04 \x01(\bR\rzonesArrivingB<Z:github.com/flotilla-kv/flotilla/api/flotilla/v1;flotillav1b\x06proto3"
 
 var (
 	file_flotilla_v1_health_proto_rawDescOnce sync.Once
@@ -649,26 +874,31 @@ func file_flotilla_v1_health_proto_rawDescGZIP() []byte {
 	return file_flotilla_v1_health_proto_rawDescData
 }
 
-var file_flotilla_v1_health_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
+var file_flotilla_v1_health_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
+var file_flotilla_v1_health_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_flotilla_v1_health_proto_goTypes = []any{
-	(*Concern)(nil),      // 0: flotilla.v1.Concern
-	(*Vitals)(nil),       // 1: flotilla.v1.Vitals
-	(*RecentCounts)(nil), // 2: flotilla.v1.RecentCounts
-	(*CopyProgress)(nil), // 3: flotilla.v1.CopyProgress
-	(*Oversight)(nil),    // 4: flotilla.v1.Oversight
-	(*HealthFacts)(nil),  // 5: flotilla.v1.HealthFacts
-	nil,                  // 6: flotilla.v1.Vitals.ArchivesOverdueMsEntry
+	(CopyProgress_Activity)(0), // 0: flotilla.v1.CopyProgress.Activity
+	(*Concern)(nil),            // 1: flotilla.v1.Concern
+	(*Vitals)(nil),             // 2: flotilla.v1.Vitals
+	(*StoreVitals)(nil),        // 3: flotilla.v1.StoreVitals
+	(*RecentCounts)(nil),       // 4: flotilla.v1.RecentCounts
+	(*CopyProgress)(nil),       // 5: flotilla.v1.CopyProgress
+	(*Oversight)(nil),          // 6: flotilla.v1.Oversight
+	(*HealthFacts)(nil),        // 7: flotilla.v1.HealthFacts
+	nil,                        // 8: flotilla.v1.Vitals.ArchivesOverdueMsEntry
 }
 var file_flotilla_v1_health_proto_depIdxs = []int32{
-	6, // 0: flotilla.v1.Vitals.archives_overdue_ms:type_name -> flotilla.v1.Vitals.ArchivesOverdueMsEntry
-	2, // 1: flotilla.v1.Vitals.recent:type_name -> flotilla.v1.RecentCounts
-	0, // 2: flotilla.v1.Oversight.concerns:type_name -> flotilla.v1.Concern
-	0, // 3: flotilla.v1.HealthFacts.concerns:type_name -> flotilla.v1.Concern
-	4, // [4:4] is the sub-list for method output_type
-	4, // [4:4] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	8, // 0: flotilla.v1.Vitals.archives_overdue_ms:type_name -> flotilla.v1.Vitals.ArchivesOverdueMsEntry
+	4, // 1: flotilla.v1.Vitals.recent:type_name -> flotilla.v1.RecentCounts
+	3, // 2: flotilla.v1.Vitals.store:type_name -> flotilla.v1.StoreVitals
+	0, // 3: flotilla.v1.CopyProgress.activity:type_name -> flotilla.v1.CopyProgress.Activity
+	1, // 4: flotilla.v1.Oversight.concerns:type_name -> flotilla.v1.Concern
+	1, // 5: flotilla.v1.HealthFacts.concerns:type_name -> flotilla.v1.Concern
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_flotilla_v1_health_proto_init() }
@@ -681,13 +911,14 @@ func file_flotilla_v1_health_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_flotilla_v1_health_proto_rawDesc), len(file_flotilla_v1_health_proto_rawDesc)),
-			NumEnums:      0,
-			NumMessages:   7,
+			NumEnums:      1,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
 		GoTypes:           file_flotilla_v1_health_proto_goTypes,
 		DependencyIndexes: file_flotilla_v1_health_proto_depIdxs,
+		EnumInfos:         file_flotilla_v1_health_proto_enumTypes,
 		MessageInfos:      file_flotilla_v1_health_proto_msgTypes,
 	}.Build()
 	File_flotilla_v1_health_proto = out.File

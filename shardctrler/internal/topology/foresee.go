@@ -28,7 +28,7 @@ type dryRun struct {
 
 func newDryRun(s *State, o Observed) *dryRun {
 	o = o.atLevel(s)
-	f := &dryRun{state: s, index: s.Revision, now: Observed{Nodes: slices.Clone(o.Nodes)}, bytes: sizesOf(s, o).bytes,
+	f := &dryRun{state: s, index: s.Revision, now: Observed{Nodes: slices.Clone(o.Nodes), ZonesArriving: o.ZonesArriving}, bytes: sizesOf(s, o).bytes,
 		members: make(map[raft.GroupID][]shardmap.Member), leaders: make(map[raft.GroupID]raft.NodeID)}
 	for _, g := range o.Groups {
 		f.leaders[g.ID] = g.Leader
@@ -142,7 +142,7 @@ func (f *dryRun) leader(id raft.GroupID) raft.NodeID {
 // observe returns what the planner would see after a long wait. No group counts as overloaded, so no shard moves
 // because of its load.
 func (f *dryRun) observe() Observed {
-	o := Observed{Nodes: slices.Clone(f.now.Nodes), Quiet: loadSettle, Steady: joinWait}
+	o := Observed{Nodes: slices.Clone(f.now.Nodes), Quiet: loadSettle, Steady: joinWait, ZonesArriving: f.now.ZonesArriving}
 	stored, sizes := f.storedBytes(), f.sizes()
 	for i := range o.Nodes {
 		n := &o.Nodes[i]

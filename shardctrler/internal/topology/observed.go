@@ -21,6 +21,8 @@ type Observed struct {
 	Quiet time.Duration
 	// Steady is the time since a node last joined, was drained or was removed, as far as this node knows.
 	Steady time.Duration
+	// ZonesArriving is the result of State.ZonesArriving. It is an input, because a recorded decision has no events.
+	ZonesArriving bool
 }
 
 // node returns what is observed of a node. A node that is not observed counts as neither alive nor silent.

@@ -11,7 +11,7 @@ import (
 // This file keeps the replicas of each group spread over the zones.
 
 // rezone moves a replica to another zone if that is less crowded. While the zones are incomplete, it only does so if
-// the disks become more even too. Otherwise the first node of a zone would get a replica of every group.
+// the disks become more even too, or if the loss of a zone would certainly stop the group; see zoning.waits.
 func (p *planner) rezone() {
 	if p.repairing || p.regrouping {
 		return
@@ -25,11 +25,22 @@ func (p *planner) rezone() {
 			continue
 		}
 		from, to, ok := p.betterZone(q)
-		if ok && (!p.zoning.incomplete || evens(p.nodeUse(from.ID), p.nodeUse(to.ID), p.groupUse(q.group.ID).replica)) {
+		urgent := !p.zoning.waits && p.hasWeakZone(q.voters)
+		if ok && (!p.zoning.incomplete || urgent || evens(p.nodeUse(from.ID), p.nodeUse(to.ID), p.groupUse(q.group.ID).replica)) {
 			p.release(q.group.ID, from.ID)
 			p.addForZone(q, from, to)
 		}
 	}
+}
+
+// hasWeakZone reports whether a named zone has so many of the voters that the others are no majority.
+func (p *planner) hasWeakZone(voters []ObservedMember) bool {
+	for zone, n := range zonesOf(p.sitesOf(voters)) {
+		if zone != "" && 2*n >= len(voters) {
+			return true
+		}
+	}
+	return false
 }
 
 // uneven reports whether one of the zones would be less crowded for one of the voters.
@@ -65,7 +76,8 @@ func (p *planner) addForZone(q stableGroup, from, to Site) {
 // not wait for their repairs.
 func (p *planner) rezoneConfig(g Group, seen ObservedGroup, voters []ObservedMember) {
 	q := stableGroup{g, voters, seen.Leader}
-	fewerSurvive := p.allLive(g) && !p.zoning.incomplete && p.zoning.fit(ConfigReplicasMin, zonesOf(p.sitesOf(voters)))
+	mayShrink := !p.zoning.incomplete || !p.zoning.waits && p.hasWeakZone(voters)
+	fewerSurvive := p.allLive(g) && mayShrink && p.zoning.fit(ConfigReplicasMin, zonesOf(p.sitesOf(voters)))
 	if from, to, ok := p.betterZone(q); ok && (!p.zoning.incomplete || p.zoning.avoided) {
 		p.addForZone(q, from, to)
 	} else if fewerSurvive && p.weakensZones(ConfigReplicasMin, len(voters)) {

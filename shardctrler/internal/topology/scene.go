@@ -63,6 +63,9 @@ func (c *codec) scene(s *State, o *Observed) {
 		for i := range o.Nodes {
 			c.fields(&o.Nodes[i].Millicores)
 		}
+		if more(o.ZonesArriving) {
+			c.fields(&o.ZonesArriving)
+		}
 	}
 }
 
@@ -170,6 +173,7 @@ func (o Observed) atLevel(s *State) Observed {
 	for i, g := range o.Groups {
 		o.Groups[i] = g.withoutDamage()
 	}
+	o.ZonesArriving = false
 	o.Nodes = slices.Clone(o.Nodes)
 	for i := range o.Nodes {
 		o.Nodes[i].Millicores = 0

@@ -2,6 +2,8 @@ package topology
 
 import (
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 	"github.com/flotilla-kv/flotilla/internal/base/zones"
@@ -18,6 +20,29 @@ type zoning struct {
 	avoided bool
 	// incomplete is true if a node without a zone holds data. The zones may then be arriving by a rolling restart.
 	incomplete bool
+	// waits is true if the zones are incomplete, and either still arriving or not sufficient. Even a group that the
+	// loss of a zone would stop is then not repaired, because the first node of a zone would get a replica of each.
+	waits bool
+}
+
+// zonePauseMax is the longest pause between two nodes of a rolling restart that introduces zones.
+const zonePauseMax = time.Hour
+
+// ZonesArriving reports whether a node that had no zone has restarted with one within zonePauseMax.
+func (s *State) ZonesArriving(now time.Time) bool {
+	const noZone = ` zone "" addr ` // See Registration.String.
+	for _, e := range slices.Backward(s.Events) {
+		if now.Sub(time.UnixMilli(e.Time)) >= zonePauseMax {
+			return false
+		}
+		if e.Kind != "register" {
+			continue
+		}
+		if after, before, _ := strings.Cut(e.Reason, ", before name "); strings.Contains(before, noZone) && !strings.Contains(after, noZone) {
+			return true
+		}
+	}
+	return false
 }
 
 func (p *planner) findZoning() zoning {
@@ -37,7 +62,9 @@ func (p *planner) findZoning() zoning {
 	if !p.state.Has(protocol.Level5) || with == 0 || without == 0 {
 		return zoning{}
 	}
-	return zoning{mixed: true, avoided: with > without && zones.Fit(int(p.state.Policy.Replicas), named), incomplete: replicas > 0}
+	z := zoning{mixed: true, avoided: with > without && zones.Fit(int(p.state.Policy.Replicas), named), incomplete: replicas > 0}
+	z.waits = z.incomplete && (p.observed.ZonesArriving || !z.avoided)
+	return z
 }
 
 // unknown reports whether a node with this zone may be in any zone.

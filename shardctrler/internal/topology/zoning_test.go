@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -25,6 +26,7 @@ func (f *fleet) setZone(id raft.NodeID, zone string) {
 	n, _ := f.state.node(id)
 	n.Zone = zone
 	f.must(Register{Registration: n.Registration, Highest: f.state.Level})
+	f.now.ZonesArriving = f.state.ZonesArriving(time.UnixMilli(f.state.Time))
 }
 
 // One node has no zone. Whichever zone it is really in, each group survives the loss of any zone.
@@ -68,6 +70,44 @@ func TestZonesArriveByARollingRestart(t *testing.T) {
 	}
 }
 
+// weakGroups counts the groups that would lose their majority with the nodes of one named zone.
+func (f *fleet) weakGroups() (n int) {
+	p := newPlanner(f.state, f.observe())
+	for _, g := range f.observe().Groups {
+		if p.hasWeakZone(g.Members) {
+			n++
+		}
+	}
+	return n
+}
+
+// TestWeakZonesAreRepairedIfANodeIsForgotten introduces zones by a rolling restart that leaves out the last node.
+func TestWeakZonesAreRepairedIfANodeIsForgotten(t *testing.T) {
+	for _, zones := range []string{"aaabbbcc", "aaaabc", "aabc"} {
+		f := newFleet(t, fixed(12), gb, inZones(strings.Repeat("-", len(zones)+1)))
+		for i, zone := range zones {
+			f.setZone(raft.NodeID(i+1), string(zone))
+		}
+		if copies := f.copies(); copies != 0 || f.weakGroups() == 0 {
+			t.Fatalf("%s: while zones arrive, got %.2f copies and %d weak groups, want no copy and some weak groups", zones, copies, f.weakGroups())
+		}
+		f.now.ZonesArriving = f.state.ZonesArriving(time.UnixMilli(f.state.Time).Add(zonePauseMax))
+		f.settle()
+		if weak := f.weakGroups(); weak > 0 {
+			t.Errorf("%s: got %d weak groups after the pause, want 0", zones, weak)
+		}
+	}
+}
+
+func TestOnlyAFirstZoneCountsAsArriving(t *testing.T) {
+	f := newFleet(t, fixed(4), gb, inZones("abc-"))
+	for _, zone := range []string{"d", ""} {
+		if f.setZone(1, zone); f.now.ZonesArriving {
+			t.Errorf("zones count as arriving after a node has changed its zone to %q", zone)
+		}
+	}
+}
+
 func TestMixedZonesComeToRest(t *testing.T) { mixZones(t, 10) }
 
 // mixZones lets nodes join, fail and change their zones. The fleet checks that planning converges.
@@ -87,6 +127,7 @@ func mixZones(t *testing.T, seeds uint64) {
 				case 1:
 					f.setZone(id, draw().zone)
 				default:
+					f.now.ZonesArriving = false
 					f.restart(id, time.Hour)
 				}
 				f.settle()
