@@ -1,6 +1,7 @@
 package shardctrler
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -12,6 +13,16 @@ import (
 
 // ratePeriod is the time over which the rate of copies is averaged.
 const ratePeriod = time.Minute
+
+// activityAfter is how long the bytes done must stand still until the progress says what happens instead.
+const activityAfter = 5 * time.Second
+
+// abandonedKept is how long a copy that was given up is remembered, in case the planner orders it again.
+const abandonedKept = 5 * time.Minute
+
+type activity = flotillav1.CopyProgress_Activity
+
+const noActivity = flotillav1.CopyProgress_ACTIVITY_UNSPECIFIED
 
 // sizeErrorBytes is the tolerated error of a size estimate, however small the copy is.
 const sizeErrorBytes = 4 << 20
@@ -31,16 +42,37 @@ type copySize struct {
 	received int64
 }
 
+// copyState is the reported state of a copy that is running or expected.
+type copyState struct {
+	copySize
+	// complete is true if the first pass over the data has ended. After that, received may fall without a failure.
+	complete bool
+}
+
+// attempts is the history of one copy.
+type attempts struct {
+	// furthest is the most bytes that any attempt has received.
+	furthest int64
+	restarts int
+	// abandoned is when the copy was given up, and advanced is copyMeter.advanced at that time. Both are zero while the
+	// copy is open.
+	abandoned, advanced time.Time
+}
+
 // copyMeter measures the total progress of copies. It resets when no copy is left. It does no I/O.
+//
+// Bytes that a copy receives again after a failure do not count as done. The first retry still resets the idle time,
+// because a rolling restart can cause one. Later retries do not, so a copy that keeps failing is reported as stalled.
 type copyMeter struct {
-	open map[copyKey]copySize
-	// done counts the bytes copied so far, including those of failed attempts.
+	open    map[copyKey]copyState
+	history map[copyKey]attempts
+	// done is the sum of the bytes of all copies.
 	done int64
 	// finished is the total size of the copies that were seen running and have completed. It gives the compression
 	// ratio.
 	finished copySize
-	// advanced is when a copy last grew or ended.
-	advanced time.Time
+	// grew is when done last grew or a copy ended. advanced is when there was any progress.
+	grew, advanced time.Time
 	// samples cover the last ratePeriod, oldest first.
 	samples []progressSample
 }
@@ -51,19 +83,29 @@ type progressSample struct {
 }
 
 // update records the copies that are running or expected, and returns the progress. It takes ownership of open.
-// arrived reports whether a copy that has ended was completed rather than abandoned.
-func (m *copyMeter) update(now time.Time, open map[copyKey]copySize, arrived func(copyKey) bool) *flotillav1.CopyProgress {
+// arrived reports whether a copy that has ended was completed rather than abandoned. work is the current activity of
+// moves besides copying.
+func (m *copyMeter) update(now time.Time, open map[copyKey]copyState, arrived func(copyKey) bool, work activity) *flotillav1.CopyProgress {
+	before := m.done
+	ended := m.closeEnded(now, open, arrived)
 	if len(open) == 0 {
-		*m = copyMeter{}
+		*m = copyMeter{history: m.history}
 		return new(flotillav1.CopyProgress)
 	}
-	before := m.done
-	ended := m.closeEnded(open, arrived)
-	m.addReceived(open)
+	repeating := m.addReceived(now, open)
 	if ended || m.done > before || m.advanced.IsZero() {
+		m.grew = now
 		m.advanced = now
 	}
+	if work != noActivity {
+		m.advanced = now
+	} else if repeating {
+		work = flotillav1.CopyProgress_ACTIVITY_REPEATING
+	}
 	p := &flotillav1.CopyProgress{DoneBytes: uint64(m.done), BytesPerS: m.rate(now), IdleMs: now.Sub(m.advanced).Milliseconds()}
+	if now.Sub(m.grew) >= activityAfter {
+		p.Activity = work
+	}
 	expansion := m.expansion()
 	for key, c := range open {
 		// A copy that has outgrown its estimate is not over yet.
@@ -80,15 +122,27 @@ func (m *copyMeter) update(now time.Time, open map[copyKey]copySize, arrived fun
 	return p
 }
 
-// closeEnded counts the remaining bytes of the copies that have just completed, and reports whether there were any.
-func (m *copyMeter) closeEnded(open map[copyKey]copySize, arrived func(copyKey) bool) (ended bool) {
+// closeEnded counts the remaining bytes of the copies that have just completed, and reports whether there were any. It
+// remembers abandoned copies for abandonedKept.
+func (m *copyMeter) closeEnded(now time.Time, open map[copyKey]copyState, arrived func(copyKey) bool) (ended bool) {
+	maps.DeleteFunc(m.history, func(_ copyKey, a attempts) bool {
+		return !a.abandoned.IsZero() && now.Sub(a.abandoned) >= abandonedKept
+	})
 	expansion := m.expansion()
 	for key, c := range m.open {
-		if _, still := open[key]; still || !arrived(key) {
+		if _, still := open[key]; still {
+			continue
+		}
+		a := m.history[key]
+		delete(m.history, key)
+		if !arrived(key) {
+			if a.furthest > 0 {
+				m.history[key] = attempts{furthest: a.furthest, restarts: a.restarts + 1, abandoned: now, advanced: m.advanced}
+			}
 			continue
 		}
 		ended = true
-		m.done += max(0, int64(float64(c.stored)*expansion)-c.received)
+		m.done += max(0, int64(float64(c.stored)*expansion)-a.furthest)
 		if c.received > 0 && c.stored > 0 {
 			m.finished.stored += c.stored
 			m.finished.received += c.received
@@ -97,18 +151,33 @@ func (m *copyMeter) closeEnded(open map[copyKey]copySize, arrived func(copyKey) 
 	return ended
 }
 
-// addReceived counts what has arrived since the last update.
-func (m *copyMeter) addReceived(open map[copyKey]copySize) {
+// addReceived counts what has arrived since the last update. It reports whether a copy is repeating a failed attempt.
+func (m *copyMeter) addReceived(now time.Time, open map[copyKey]copyState) (repeating bool) {
+	if m.history == nil {
+		m.history = make(map[copyKey]attempts)
+	}
 	for key, c := range open {
-		switch before := m.open[key].received; {
-		case c.received == 0:
-			// Either a report is missing, or the data has arrived and the replica is catching up.
-			open[key] = copySize{stored: c.stored, received: before}
-		case c.received > before:
-			m.done += c.received - before
+		a, before := m.history[key], m.open[key].received
+		if a.advanced.After(m.advanced) {
+			m.advanced = a.advanced // A pause between two attempts is no progress.
 		}
+		switch {
+		case c.received == 0 || c.complete:
+			// Either a report is missing, or the data has arrived and the copy is catching up.
+			c.received = max(c.received, before)
+			open[key] = c
+		case c.received < before:
+			a.restarts++
+		}
+		if a.restarts == 1 && c.received > before {
+			m.advanced = now
+		}
+		repeating = repeating || 0 < c.received && c.received < a.furthest
+		m.done += max(0, c.received-a.furthest)
+		m.history[key] = attempts{furthest: max(a.furthest, c.received), restarts: a.restarts}
 	}
 	m.open = open
+	return repeating
 }
 
 // expansion returns how many bytes are sent for each byte on a disk.
@@ -143,16 +212,28 @@ func (m *copyMeter) rate(now time.Time) uint64 {
 type copySet struct {
 	state *topology.State
 	sizes map[raft.GroupID]*flotillav1.GroupSize
-	open  map[copyKey]copySize
+	open  map[copyKey]copyState
+	// behind has the voters that are damaged or have not caught up.
+	behind map[copyKey]bool
+	// work is the current activity of moves besides copying.
+	work activity
 }
 
 // runningCopies returns the copies that have been ordered. It leaves out those of the config group, which are tiny.
 func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSize, reports []*flotillav1.NodeReport) copySet {
-	c := copySet{state: s, sizes: sizes, open: make(map[copyKey]copySize)}
-	moved := make(map[topology.OperationID]int64)
+	c := copySet{state: s, sizes: sizes, open: make(map[copyKey]copyState), behind: make(map[copyKey]bool)}
+	moved := make(map[topology.OperationID]*flotillav1.MoveReport)
 	for _, r := range reports {
 		for _, m := range r.Moves {
-			moved[topology.OperationID(m.Id)] = max(0, m.BytesDone)
+			moved[topology.OperationID(m.Id)] = m
+			c.work = max(c.work, activityOf(m))
+		}
+		for _, g := range r.Groups {
+			for _, m := range g.Replicas {
+				if m.Damaged || m.MatchLag < 0 || m.MatchLag > topology.LearnerLagMax {
+					c.behind[copyKey{group: raft.GroupID(g.Id), node: raft.NodeID(m.NodeId)}] = true
+				}
+			}
 		}
 	}
 	for shard, m := range s.MovingShards() {
@@ -169,25 +250,38 @@ func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSi
 	return c
 }
 
+// activityOf returns the work of a move that its bytes do not show. A report does not say how far a comparison is, and
+// changes may replace values of the same size. For a large shard, both take minutes.
+func activityOf(m *flotillav1.MoveReport) activity {
+	switch waits := m.GetWaitingFor() != ""; {
+	case m.GetComparing() || m.GetPhase() == phaseVerifying && !waits:
+		return flotillav1.CopyProgress_ACTIVITY_COMPARING
+	case (m.GetPhase() == phaseCatchingUp || m.GetPhase() == phaseHandingOff) && !waits:
+		return flotillav1.CopyProgress_ACTIVITY_CATCHING_UP
+	}
+	return noActivity
+}
+
 // addForecast adds the copies that the planner is expected to order.
 func (c copySet) addForecast(f topology.Foresight) {
 	moving := c.state.MovingShards()
 	for _, change := range f.Shards {
 		if _, running := moving[change.Shard]; !running && c.state.Shards[change.Shard].Group == change.From {
-			c.addShard(change.Shard, change.To, 0)
+			c.addShard(change.Shard, change.To, nil)
 		}
 	}
 	for _, change := range f.Replicas {
 		for _, node := range change.After {
 			key := copyKey{group: change.Group, node: node}
-			if _, running := c.open[key]; !running && !change.Created && !slices.Contains(change.Before, node) && !c.arrived(key) {
+			if _, running := c.open[key]; !running && !change.Created && !slices.Contains(change.Before, node) && !c.votes(key) {
 				c.addReplica(change.Group, node, 0)
 			}
 		}
 	}
 }
 
-func (c copySet) addShard(shard shardmap.ShardID, to raft.GroupID, received int64) {
+// addShard adds a move. report is nil if the move has not begun.
+func (c copySet) addShard(shard shardmap.ShardID, to raft.GroupID, report *flotillav1.MoveReport) {
 	from := c.state.Shards[shard].Group
 	if from == to {
 		// The shard is already at its target, and is only being verified.
@@ -198,20 +292,27 @@ func (c copySet) addShard(shard shardmap.ShardID, to raft.GroupID, received int6
 	if i := slices.IndexFunc(size.Unusual, func(u topology.ShardSize) bool { return u.Shard == shard }); i >= 0 {
 		stored = size.Unusual[i].Bytes
 	}
-	c.open[copyKey{group: to, shard: shard}] = copySize{stored: int64(stored), received: received}
+	c.open[copyKey{group: to, shard: shard}] = copyState{
+		copySize: copySize{stored: int64(stored), received: max(0, report.GetBytesDone())},
+		complete: report != nil && report.Phase != phaseImporting,
+	}
 }
 
 func (c copySet) addReplica(group raft.GroupID, node raft.NodeID, received int64) {
 	if group != raft.ConfigGroup {
-		c.open[copyKey{group: group, node: node}] = copySize{stored: int64(c.sizes[group].GetBytes()), received: received}
+		c.open[copyKey{group: group, node: node}] = copyState{copySize: copySize{stored: int64(c.sizes[group].GetBytes()), received: received}}
 	}
 }
 
-// arrived reports whether the group serves the shard, or has a voter on the node.
+// arrived reports whether the group serves the shard, or has an undamaged, caught-up voter on the node.
 func (c copySet) arrived(key copyKey) bool {
 	if key.node == 0 {
 		return c.state.Shards[key.shard].Group == key.group
 	}
+	return c.votes(key) && !c.behind[key]
+}
+
+func (c copySet) votes(key copyKey) bool {
 	g, _ := c.state.Group(key.group)
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == key.node && !m.Learner })
 }

@@ -4,7 +4,9 @@ import (
 	"testing"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 func TestTheCopyMeter(t *testing.T) {
@@ -22,11 +24,85 @@ func TestTheCopyMeter(t *testing.T) {
 		{"the data was compressed", copies{a: {100, 300}, b: {100, 0}, c: {100, 0}}, 300, 615, 100},
 		{"one arrives, and one is given up", copies{c: {100, 100}}, 400, 200, 100},
 		{"a copy begins again", copies{c: {100, 10}}, 400, 290, 80},
+		{"it repeats what it had", copies{c: {100, 90}}, 400, 210, 66},
+		{"it gets further", copies{c: {100, 120}}, 420, 180, 60},
 		{"the end", copies{}, 0, 0, 0},
 	} {
-		p := m.update(time.Unix(int64(i), 0), step.open, func(key copyKey) bool { return key != b })
+		open := make(map[copyKey]copyState)
+		for key, size := range step.open {
+			open[key] = copyState{copySize: size}
+		}
+		p := m.update(time.Unix(int64(i), 0), open, func(key copyKey) bool { return key != b }, noActivity)
 		if p.DoneBytes != step.done || p.LeftBytes != step.left || p.BytesPerS != step.rate {
 			t.Errorf("%s: %v, want %d done and %d left at %d", step.what, p, step.done, step.left, step.rate)
+		}
+	}
+}
+
+// copyingCluster has a shard that moves from group 2 to group 3, whose only replica is on node 1.
+func copyingCluster() *topology.State {
+	return &topology.State{
+		Shards: []shardmap.Assignment{{Group: 2}},
+		Groups: []topology.Group{{ID: 3, Members: []shardmap.Member{{Replica: 1, Node: 1}}}},
+		Moves:  []topology.Move{{ID: 7, From: 2, To: 3, State: topology.MoveOrdered}},
+	}
+}
+
+// progressAfter shows a meter one report a second, and returns its last result.
+func progressAfter(s *topology.State, seconds int64, report func(second int64) *flotillav1.NodeReport) (p *flotillav1.CopyProgress) {
+	var m copyMeter
+	for second := range seconds + 1 {
+		copies := runningCopies(s, nil, []*flotillav1.NodeReport{report(second)})
+		p = m.update(time.Unix(second, 0), copies.open, copies.arrived, copies.work)
+	}
+	return p
+}
+
+func TestACopyThatKeepsFailingMakesNoProgress(t *testing.T) {
+	s := copyingCluster()
+	s.Moves = nil
+	for name, test := range map[string]struct {
+		// received is negative while no snapshot runs.
+		received   func(second int64) int64
+		done, idle int64
+	}{
+		"it fails once":                 {func(s int64) int64 { return 1 + s%700 }, 700, 0},
+		"it fails every 100 s":          {func(s int64) int64 { return 1 + s%100 }, 100, 851},
+		"it pauses after every failure": {func(s int64) int64 { return s%100 - 10 }, 0, 851},
+	} {
+		p := progressAfter(s, 1050, func(second int64) *flotillav1.NodeReport {
+			r := &flotillav1.NodeReport{Groups: []*flotillav1.GroupStatus{{Id: 3, Replicas: []*flotillav1.ReplicaStatus{{NodeId: 1, Damaged: true}}}}}
+			if received := test.received(second); received >= 0 {
+				r.Snapshots = []*flotillav1.SnapshotProgress{{Group: 3, ReplicaId: 1, ReceivedBytes: received}}
+			}
+			return r
+		})
+		if int64(p.DoneBytes) != test.done || p.IdleMs != 1000*test.idle || p.Activity != flotillav1.CopyProgress_ACTIVITY_REPEATING {
+			t.Errorf("%s: got %v, want a repetition with %d bytes done that is idle for %d s", name, p, test.done, test.idle)
+		}
+	}
+}
+
+func TestALargeMoveIsNotIdleAfterItsCopy(t *testing.T) {
+	for _, test := range []struct {
+		report *flotillav1.MoveReport
+		want   activity
+	}{
+		{&flotillav1.MoveReport{Phase: phaseCatchingUp, BytesDone: 990}, flotillav1.CopyProgress_ACTIVITY_CATCHING_UP},
+		{&flotillav1.MoveReport{Phase: phaseHandingOff, BytesDone: 1000}, flotillav1.CopyProgress_ACTIVITY_CATCHING_UP},
+		{&flotillav1.MoveReport{Phase: phaseCatchingUp, WaitingFor: "a digest", Comparing: true}, flotillav1.CopyProgress_ACTIVITY_COMPARING},
+		{&flotillav1.MoveReport{Phase: phaseVerifying, BytesDone: 5}, flotillav1.CopyProgress_ACTIVITY_COMPARING},
+		{&flotillav1.MoveReport{Phase: phaseCatchingUp, BytesDone: 990, WaitingFor: "group 2 to answer"}, noActivity},
+	} {
+		test.report.Id = 7
+		p := progressAfter(copyingCluster(), 100, func(second int64) *flotillav1.NodeReport {
+			if second == 0 {
+				return &flotillav1.NodeReport{Moves: []*flotillav1.MoveReport{{Id: 7, Phase: phaseImporting, BytesDone: 1000}}}
+			}
+			return &flotillav1.NodeReport{Moves: []*flotillav1.MoveReport{test.report}}
+		})
+		if p.Activity != test.want || (p.IdleMs > 0) != (test.want == noActivity) || p.DoneBytes != 1000 {
+			t.Errorf("%v: got %v, want %v", test.report, p, test.want)
 		}
 	}
 }

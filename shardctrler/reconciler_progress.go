@@ -73,7 +73,7 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 		w.lastRunning = time.Time{}
 		w.forecast = topology.Foresight{}
 	}
-	p := w.meter.update(now, copies.open, copies.arrived)
+	p := w.meter.update(now, copies.open, copies.arrived, copies.work)
 	p.Paused = !running
 	l.c.setProgress(l.term, p)
 }
@@ -95,7 +95,9 @@ func (w *progressWatch) recordSizes(s *topology.State, reports []*flotillav1.Nod
 func (w *progressWatch) inherit(now time.Time, copies copySet, reports []*flotillav1.NodeReport) {
 	for _, r := range reports {
 		if done := int64(r.Progress.GetDoneBytes()); done > w.meter.done {
-			w.meter = copyMeter{done: done, open: maps.Clone(copies.open)}
+			w.meter = copyMeter{}
+			w.meter.addReceived(now, maps.Clone(copies.open)) // done includes these bytes.
+			w.meter.done = done
 			w.lastRunning = now
 		}
 	}

@@ -175,12 +175,7 @@ type moveProgress struct {
 // recordMove records what the leader of the target has reported, and returns the command that reports a new state.
 func (a *attempt) recordMove(now time.Time, m topology.Move, result SendResult) topology.Command {
 	report, phase := result.Move, result.Move.GetPhase()
-	// The report does not show how far a comparison of the copies has got, so comparing counts as progress.
-	comparing := phase == phaseVerifying && report.GetWaitingFor() == "" || report.GetComparing()
-	// Catching up also counts as progress. It takes minutes for a large shard, and the byte count does not change
-	// when values are replaced by others of the same size.
-	catchingUp := phase == phaseCatchingUp && report.GetWaitingFor() == ""
-	if comparing || catchingUp || a.progress.known && (a.progress.phase != phase || a.progress.bytes != report.GetBytesDone()) {
+	if activityOf(report) != noActivity || a.progress.known && (a.progress.phase != phase || a.progress.bytes != report.GetBytesDone()) {
 		a.progress.at = now
 	}
 	a.progress.known, a.progress.phase, a.progress.bytes = true, phase, report.GetBytesDone()
@@ -205,6 +200,7 @@ func (a *attempt) recordMove(now time.Time, m topology.Move, result SendResult) 
 const (
 	phaseImporting  = "importing"
 	phaseCatchingUp = "catching-up"
+	phaseHandingOff = "handing-off"
 	phaseVerifying  = "verifying"
 	phaseDone       = "done"
 	phaseCancelled  = "cancelled"
