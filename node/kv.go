@@ -43,6 +43,7 @@ func (n *Node) kvOptions() shardkv.Options {
 		Gate:      n.admission,
 		Cores:     n.options.Cores,
 		WriteRate: n.stores.states.WriteRate,
+		FullDisks: n.fullDisks,
 		Users:     n.users,
 		Publish:   func(messages []keyspace.Message, done func([]int)) { n.pubsub.PublishAll(messages, done) },
 		Receivers: func(messages []keyspace.Message, done func([]int)) {

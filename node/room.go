@@ -177,6 +177,15 @@ func (n *Node) noSpaceReason(id raft.GroupID) string {
 	return fmt.Sprintf("no space left on the nodes of group %d (%s): delete data or free space on their disks", id, strings.Join(fullNodes, ", "))
 }
 
+// fullDisks implements shardkv.Options.FullDisks.
+func (n *Node) fullDisks(id raft.GroupID) string {
+	if !n.stores.room.scarce.Load() {
+		return ""
+	}
+	_, full := n.levelOfGroup(id)
+	return strings.Join(full, ", ")
+}
+
 // levelOfGroup returns the levelOfMajority of a group's voters, and the names of those
 // whose disks have no space.
 func (n *Node) levelOfGroup(id raft.GroupID) (level disk.Level, fullNodes []string) {

@@ -132,6 +132,9 @@ func sooner(a, b time.Duration) time.Duration {
 // call, or 0 if no call is needed before the next event.
 func (s *Server) driveImport(host Host, g *group, id moves.ImportID, status *machine.ImportStatus, now time.Time) (wait time.Duration) {
 	target := moves.Target{ImportStatus: status, Level: g.machine.level.Load(), Ahead: g.machine.isAhead(host.GroupClock(g.id))}
+	if s.options.FullDisks != nil {
+		target.FullDisks = s.options.FullDisks(g.id)
+	}
 	s.drivers.mu.Lock()
 	importer := s.drivers.importers.Importer(id, s.options.Limits.ComparedPages)
 	action := importer.Next(now, target)

@@ -76,6 +76,9 @@ type Options struct {
 	// WriteRate returns how many bytes a second the state store can take, or 0 for no limit. If it or Gate is
 	// nil, writes are not slowed down.
 	WriteRate func() int64
+	// FullDisks names the nodes of a group that have no room for new data, or returns "". Moves into such a group pause.
+	// It must not block, and may be nil.
+	FullDisks func(raft.GroupID) string
 	Logger    *slog.Logger
 	// Random returns random numbers. It may be called concurrently. If it is nil, they are those of math/rand.
 	Random func() uint64

@@ -43,6 +43,7 @@
 //
 //	no response, or a damaged page              the target asks again after 10 ms to 1 s
 //	the target gets another leader              it continues from the log
+//	a disk of the target reaches its reserve    the first copy pauses until there is room
 //	clients write faster than it copies         the source slows them down; see pace.go in package leader
 //	the digests differ at Activate              the copy is made again; after the third time the source takes the shard back
 //	the stored copy differs later               both groups compare their replicas; if that does not help, the move waits for an operator
@@ -51,4 +52,12 @@
 //	the source has lost its copy in a recovery  the target finishes without comparing the rest
 //
 // A move never times out.
+//
+// # Costs that grow with the shard
+//
+//   - Each replica of the source computes a digest at full speed, and a node computes one at a time. If a replica
+//     becomes the leader just after HandOff and has not finished its digest, no group serves the shard until it has.
+//   - Changes are copied only after the whole shard. Clients that write faster than half the target's rate are slowed
+//     down for a time that grows with that backlog.
+//   - A new leader of the source compares its replicas from the beginning.
 package moves

@@ -143,6 +143,8 @@ type Target struct {
 	Level uint32
 	// Ahead is true if the group's time must step back before it can serve the shard.
 	Ahead bool
+	// FullDisks names the nodes of the group that have no room for new data, or is "".
+	FullDisks string
 }
 
 // Next decides what to do next.
@@ -185,6 +187,11 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 		}
 	}
 	switch {
+	case !imported.Scanned && imported.Attempt == 1 && target.FullDisks != "":
+		// Only the first copy pauses. At any later step the source may have stopped serving the shard.
+		v.tryLater(now, "free disk space on %s", target.FullDisks)
+		v.report.comparing = false
+		return Action{Wait: v.retryAt.Sub(now)}
 	case !imported.Scanned:
 		return v.askForCopy(now, target, imported.Scan)
 	case v.phase == handingOff && target.Ahead:

@@ -187,3 +187,22 @@ func TestAGroupRestsBetweenMoves(t *testing.T) {
 		t.Error("another group rests too")
 	}
 }
+
+func TestOnlyTheFirstCopyWaitsForDiskSpace(t *testing.T) {
+	for _, test := range []struct {
+		name   string
+		in     machine.Import
+		pauses bool
+	}{
+		{"the first copy", machine.Import{Attempt: 1}, true},
+		{"a cancelled copy", machine.Import{Attempt: 1, Cancelled: true}, false},
+		{"the changes, which may follow the hand-off", machine.Import{Attempt: 1, Scanned: true}, false},
+		{"a second copy", machine.Import{Attempt: 2}, false},
+	} {
+		x := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: test.in}, FullDisks: "n2"}
+		var v Importer
+		if act := v.Next(time.Now(), x); (act.Ask == nil) != test.pauses {
+			t.Errorf("%s: got %+v, want a pause: %t", test.name, act, test.pauses)
+		}
+	}
+}
