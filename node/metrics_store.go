@@ -39,10 +39,11 @@ func (c storeCollector) Collect(metrics chan<- prometheus.Metric) {
 }
 
 // compactionWarnings warns if writers are slowed down. rate is their limit in bytes a second, or 0 if there is none.
-func compactionWarnings(s statestore.Stats, rate int64) []string {
+func compactionWarnings(stats func() statestore.Stats, rate int64) []string {
 	if rate == 0 {
 		return nil
 	}
+	s := stats()
 	percent := func(hits, misses uint64) uint64 { return 100 * hits / max(hits+misses, 1) }
 	return []string{fmt.Sprintf("compactions are %s behind, so writes are limited to %s a second "+
 		"(since the start: stalled for %v, cache hits %d%% of keys and %d%% of blocks): add nodes or use a faster disk",

@@ -45,7 +45,10 @@ type vitalSample struct {
 // measureVitals is called for each report of the node.
 func (n *Node) measureVitals() *flotillav1.Vitals {
 	now, memory := time.Now(), n.admission.Stats()
-	v := n.vitals.record(now, n.totals(), memory.MemoryWaiters > 0)
+	store, totals := n.storeVitals(), n.totals()
+	totals.StoreStalledMs = store.StalledMs
+	v := n.vitals.record(now, totals, memory.MemoryWaiters > 0)
+	v.Store = store
 	v.MemoryLimitBytes = uint64(memory.Limit)
 	v.MemoryReservedBytes = uint64(memory.Standing)
 	if n.security.files != nil {
@@ -56,6 +59,20 @@ func (n *Node) measureVitals() *flotillav1.Vitals {
 		v.ArchivesOverdueMs[strings.ToValidUTF8(location, "?")] = delay.Milliseconds()
 	}
 	return v
+}
+
+func (n *Node) storeVitals() *flotillav1.StoreVitals {
+	s := n.stores.states.Stats()
+	return &flotillav1.StoreVitals{
+		DebtBytes:        s.DebtBytes,
+		WriteLimitBytes:  uint64(n.stores.states.WriteRate()),
+		Stalls:           s.Stalls,
+		StalledMs:        uint64(s.Stalled.Milliseconds()),
+		KeyCacheHits:     s.KeyHits,
+		KeyCacheMisses:   s.KeyMisses,
+		BlockCacheHits:   s.BlockHits,
+		BlockCacheMisses: s.BlockMisses,
+	}
 }
 
 // totals returns the counts since the node started.
@@ -134,6 +151,7 @@ func (v *vitals) recentLocked(now time.Time, t *flotillav1.RecentCounts) *flotil
 		SlowSyncs:          increase(t.SlowSyncs, long.SlowSyncs),
 		BusyRefusals:       increase(t.BusyRefusals, long.BusyRefusals),
 		SpaceRefusals:      increase(t.SpaceRefusals, long.SpaceRefusals),
+		StoreStalledMs:     increase(t.StoreStalledMs, long.StoreStalledMs),
 		Standstills:        increase(t.Standstills, totalsAgo(concern.StandstillPeriod).Standstills),
 		DamageFindings:     increase(t.DamageFindings, totalsAgo(concern.DamagePeriod).DamageFindings),
 	}

@@ -27,8 +27,9 @@ func newCanStopCommand(g *globals) *cobra.Command {
 nodes (ids or names), and otherwise with 1. The command changes nothing.
 
 A replica does not count if it is damaged or behind, or if its node is down, is
-not ready, has no disk space or could not restart. With --zone, nodes without a
-zone count as stopped too, because they may be in that zone.
+not ready, has no disk space or could not restart. The answer is also no if one
+of these nodes could not start again, unless it is drained. With --zone, nodes
+without a zone count as stopped too, because they may be in that zone.
 
 The answer reserves nothing: stop the nodes at once, and do not let two scripts
 stop nodes at the same time.`,

@@ -88,6 +88,8 @@ type nodeJSON struct {
 	BusyCores   float32 `json:"busy_cores"`
 	MemoryBytes uint64  `json:"memory_bytes"`
 	UptimeMs    int64   `json:"uptime_ms"`
+	// Store is null if the node is down, or runs a release up to 0.4.0.
+	Store *report.Store `json:"store"`
 }
 
 type groupJSON struct {
@@ -220,6 +222,7 @@ func toNodeJSON(n *flotillav1.NodeStatus) nodeJSON {
 		DiskTotal:   n.DiskTotal,
 		Cores:       n.Cores,
 		Millicores:  n.Millicores,
+		Store:       report.StoreOf(n),
 		BusyCores:   n.Vitals.GetBusyCores(),
 		MemoryBytes: n.Vitals.GetMemoryBytes(),
 		UptimeMs:    n.Vitals.GetUptimeMs(),

@@ -119,6 +119,7 @@ func printConcerns(out io.Writer, s *flotillav1.ClusterStatus, h report.Health) 
 	}
 	brief := slices.DeleteFunc(slices.Clone(s.TxnWaits), report.IsTxnProblem)
 	block("", report.Each(brief, func(w *flotillav1.TxnWait) string { return report.TxnWaitText(s, w) }))
+	block("", report.StoreNotes(s))
 	block("problem: ", problems)
 	block("warning: ", h.Texts(report.Warning))
 }

@@ -55,7 +55,7 @@ func (v *waitView) refresh(ctx context.Context, g *globals) {
 // update takes a new status.
 func (v *waitView) update(s *flotillav1.ClusterStatus) {
 	v.progress = report.ProgressOf(s)
-	if v.progress != nil && v.progress.DoneBytes > 0 && v.out == nil && time.Since(v.noted) >= progressNoteEvery {
+	if v.progress != nil && v.progress.DoneBytes+v.progress.RepairsLeft > 0 && v.out == nil && time.Since(v.noted) >= progressNoteEvery {
 		v.noted = time.Now()
 		v.note(v.progress.Text)
 	}
@@ -89,7 +89,7 @@ func (v *waitView) draw(details ...string) {
 // getSteadyStatus asks again if the status shows a problem that a handover of leadership can cause for an instant.
 func getSteadyStatus(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
 	s, err := getStatus(ctx, g, false)
-	if err != nil || !report.Judge(s, time.Now()).MayPass() || tick.Sleep(ctx, report.SecondLook) != nil {
+	if err != nil || !report.Judge(s, time.Now()).MayBeTransient() || tick.Sleep(ctx, report.RecheckDelay) != nil {
 		return s, err
 	}
 	return getStatus(ctx, g, false)

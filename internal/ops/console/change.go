@@ -7,7 +7,8 @@ import (
 	"strconv"
 )
 
-// ShardTable has the group of each shard. In JSON it is an object, so that a merge patch can have single shards.
+// ShardTable maps each shard to its group. It is encoded as a JSON object, so that a merge patch can change single
+// shards.
 type ShardTable []uint64
 
 // MarshalJSON implements json.Marshaler.
@@ -24,8 +25,8 @@ func (t ShardTable) MarshalJSON() ([]byte, error) {
 	return append(b, '}'), nil
 }
 
-// changeOf returns the merge patch that makes after of before. It has the time only if something else has changed, or
-// if the time is due.
+// changeOf returns the merge patch that turns before into after. The patch includes the time only if something else
+// has changed, or if timeDue is true.
 func changeOf(before, after *State, timeDue bool) map[string]any {
 	patch := make(map[string]any)
 	addValue(patch, "cluster", before.Cluster, after.Cluster)
@@ -57,18 +58,19 @@ func addValue[V comparable](patch map[string]any, name string, before, after V) 
 
 func addMap[K comparable, V any](patch map[string]any, name string, before, after map[K]V, equal func(a, b V) bool) {
 	if reflect.ValueOf(before).Pointer() == reflect.ValueOf(after).Pointer() {
-		return // the maps of a State are never modified, and most stay what they are
+		// The maps of a State are immutable, so the same map has the same content.
+		return
 	}
 	changed := make(map[K]any)
 	for key, now := range after {
-		if was, there := before[key]; !there {
+		if was, ok := before[key]; !ok {
 			changed[key] = now
 		} else if !equal(was, now) {
 			changed[key] = patchFrom(was, now)
 		}
 	}
 	for key := range before {
-		if _, there := after[key]; !there {
+		if _, ok := after[key]; !ok {
 			changed[key] = nil
 		}
 	}
@@ -77,8 +79,9 @@ func addMap[K comparable, V any](patch map[string]any, name string, before, afte
 	}
 }
 
-// patchFrom returns the merge patch that makes now of was. Thousands of loads and groups may change at once, so those
-// are sent whole, which comes to the same: only the keys of a load may be gone.
+// patchFrom returns the merge patch that turns was into now. Thousands of loads and groups may change at once, so it
+// returns their complete values instead of computing a diff. That is a valid patch unless the hot keys of a load have
+// disappeared.
 func patchFrom(was, now any) any {
 	switch now := now.(type) {
 	case Group:
@@ -91,7 +94,7 @@ func patchFrom(was, now any) any {
 	return patchOf(generic(was), generic(now))
 }
 
-// shownTo returns a change without what an audience may not see. Only loads have that.
+// shownTo removes from a change the key names that an audience must not see. Only loads contain key names.
 func shownTo(who audience, change map[string]any, before, after *State) map[string]any {
 	if _, loads := change["loads"]; who == withNames || !loads {
 		return change
@@ -104,7 +107,8 @@ func shownTo(who audience, change map[string]any, before, after *State) map[stri
 
 func addShards(patch map[string]any, before, after ShardTable) {
 	if len(before) != len(after) {
-		patch["shards"] = after // the number of shards never changes, so before is empty
+		// The number of shards never changes, so before must be empty.
+		patch["shards"] = after
 		return
 	}
 	if len(after) == 0 || &before[0] == &after[0] {
@@ -121,7 +125,7 @@ func addShards(patch map[string]any, before, after ShardTable) {
 	}
 }
 
-// patchOf returns the merge patch (RFC 7396) that makes after of before. Both are values as JSON has them.
+// patchOf returns the merge patch (RFC 7396) that turns before into after. Both arguments are results of generic.
 func patchOf(before, after any) any {
 	was, wasObject := before.(map[string]any)
 	now, isObject := after.(map[string]any)
@@ -130,26 +134,27 @@ func patchOf(before, after any) any {
 	}
 	patch := make(map[string]any)
 	for key, value := range now {
-		if old, there := was[key]; !there || !reflect.DeepEqual(old, value) {
+		if old, ok := was[key]; !ok || !reflect.DeepEqual(old, value) {
 			patch[key] = patchOf(old, value)
 		}
 	}
 	for key := range was {
-		if _, there := now[key]; !there {
+		if _, ok := now[key]; !ok {
 			patch[key] = nil
 		}
 	}
 	return patch
 }
 
-// generic converts a value of the State to maps and lists.
+// generic converts a part of a State to its JSON representation as maps and slices.
 func generic(value any) (converted any) {
 	text, err := json.Marshal(value)
 	if err == nil {
 		err = json.Unmarshal(text, &converted)
 	}
 	if err != nil {
-		panic(err) // every State can be written as JSON
+		// Every State can be encoded as JSON.
+		panic(err)
 	}
 	return converted
 }

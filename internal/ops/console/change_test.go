@@ -35,7 +35,7 @@ func decoded(t interface{ Fatal(...any) }, text []byte) (value any) {
 	return value
 }
 
-// drawState draws a state of few values, so that two of them have much in common.
+// drawState draws a state from a small set of values, so that two states overlap a lot.
 func drawState(t *rapid.T, label string) *State {
 	number := rapid.Uint64Range(0, 2)
 	ids := rapid.Uint64Range(1, 3)
@@ -61,12 +61,13 @@ func drawState(t *rapid.T, label string) *State {
 	return s
 }
 
-// TestChangesLeadToTheState: a page that merges a change has the same as one that gets the whole state.
+// TestChangesLeadToTheState checks that applying a change to the old state gives the new state.
 func TestChangesLeadToTheState(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		before, after := drawState(t, "before"), drawState(t, "after")
 		if rapid.Bool().Draw(t, "same groups") {
-			after.Groups, after.Shards = before.Groups, before.Shards
+			after.Groups = before.Groups
+			after.Shards = before.Shards
 		}
 		change := changeOf(before, after, true)
 		for who := range audiences {

@@ -15,29 +15,32 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Cluster is what the page asks. A *shardctrler.Controller answers.
+// Cluster provides the moves, events and explanations for the page. *shardctrler.Controller implements it.
 type Cluster interface {
 	ListMoves(context.Context, *flotillav1.ListMovesRequest) (*flotillav1.ListMovesResponse, error)
 	ListEvents(context.Context, *flotillav1.ListEventsRequest) (*flotillav1.ListEventsResponse, error)
 	Explain(context.Context, *flotillav1.ExplainRequest) (*flotillav1.Explanation, error)
 }
 
-// Observer follows the status of the cluster. A *shardctrler.Observer does; its comments say what stays the same
-// between two calls.
+// Observer polls the status of the cluster. *shardctrler.Observer implements it, and documents which parts of a
+// status it reuses between calls.
 type Observer interface {
 	GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error)
 }
 
-// Options of a Console. All are required.
+// Options configures a Console. All fields are required.
 type Options struct {
 	Cluster Cluster
-	Observe func() Observer      // called when the first page is opened
-	Map     func() *shardmap.Map // the latest shard map that the node knows; nil: none
-	Name    string               // of the node
-	Version string               // likewise
-	// PagesMax is how many pages may be open. Each has a connection.
+	// Observe is called when the first page is opened.
+	Observe func() Observer
+	// Map returns the node's latest shard map, or nil if it has none.
+	Map func() *shardmap.Map
+	// Name and Version describe this node.
+	Name    string
+	Version string
+	// PagesMax limits the open pages, each of which holds a connection.
 	PagesMax int
-	// KeyNames reports whether an answer to a request may contain names of keys.
+	// KeyNames reports whether the response to a request may contain key names.
 	KeyNames func(*http.Request) bool
 }
 
@@ -53,21 +56,21 @@ func New(o Options) *Console {
 	return &Console{options: o, feed: newFeed(o), files: webFiles()}
 }
 
-// Close ends all streams, and waits for what they have started.
+// Close ends all event streams, and waits until polling has stopped.
 func (c *Console) Close() { c.feed.close() }
 
-// AddTo registers the resources, except for the page itself.
+// AddTo registers all handlers except Page.
 func (c *Console) AddTo(mux *http.ServeMux) {
 	mux.HandleFunc("GET /console/live", c.live)
 	mux.HandleFunc("GET /console/why", c.why)
 	mux.HandleFunc("GET /console/", c.file)
 }
 
-// contentPolicy allows a page only what comes from the node itself, and no script in the page's text.
+// contentPolicy forbids inline scripts, and resources from other origins.
 const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; font-src 'self'; " +
 	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 
-func protect(w http.ResponseWriter) {
+func setSecurityHeaders(w http.ResponseWriter) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", contentPolicy)
 	h.Set("Cross-Origin-Resource-Policy", "same-origin")
@@ -76,14 +79,14 @@ func protect(w http.ResponseWriter) {
 }
 
 func (c *Console) file(w http.ResponseWriter, r *http.Request) {
-	protect(w)
+	setSecurityHeaders(w)
 	c.files.ServeHTTP(w, r)
 }
 
-// Page writes the page, whatever the path of the request is. Its links are relative, so that a proxy can serve it
-// below a path.
+// Page serves the page, regardless of the request path. Its links are relative, so that a proxy can serve it under a
+// prefix.
 func (c *Console) Page(w http.ResponseWriter, r *http.Request) {
-	protect(w)
+	setSecurityHeaders(w)
 	servePage(w, r)
 }
 
@@ -91,22 +94,23 @@ const whyTimeout = 5 * time.Second
 
 // why explains a shard, group, node or decision.
 func (c *Console) why(w http.ResponseWriter, r *http.Request) {
-	protect(w)
-	question, err := parseWhy(r)
+	setSecurityHeaders(w)
+	request, err := parseWhy(r)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), whyTimeout)
 	defer cancel()
-	x, err := c.options.Cluster.Explain(ctx, question)
+	x, err := c.options.Cluster.Explain(ctx, request)
 	if err != nil {
 		http.Error(w, status.Convert(err).Message(), http.StatusServiceUnavailable)
 		return
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
-	json.NewEncoder(w).Encode(report.ToExplanation(x)) // it fails only if the client is gone
+	// Encode fails only if the client has disconnected.
+	json.NewEncoder(w).Encode(report.ToExplanation(x))
 }
 
 var errWhy = errors.New("want one of shard=N, group=N, node=N and decision=N")
@@ -116,7 +120,7 @@ func parseWhy(r *http.Request) (*flotillav1.ExplainRequest, error) {
 	if len(query) != 1 {
 		return nil, errWhy
 	}
-	question := new(flotillav1.ExplainRequest)
+	request := new(flotillav1.ExplainRequest)
 	for what, values := range query {
 		id, err := strconv.ParseUint(values[0], 10, 64)
 		if err != nil {
@@ -124,16 +128,16 @@ func parseWhy(r *http.Request) (*flotillav1.ExplainRequest, error) {
 		}
 		switch what {
 		case "shard":
-			question.What = &flotillav1.ExplainRequest_Shard{Shard: id}
+			request.What = &flotillav1.ExplainRequest_Shard{Shard: id}
 		case "group":
-			question.What = &flotillav1.ExplainRequest_Group{Group: id}
+			request.What = &flotillav1.ExplainRequest_Group{Group: id}
 		case "node":
-			question.What = &flotillav1.ExplainRequest_Node{Node: id}
+			request.What = &flotillav1.ExplainRequest_Node{Node: id}
 		case "decision":
-			question.What = &flotillav1.ExplainRequest_Decision{Decision: id}
+			request.What = &flotillav1.ExplainRequest_Decision{Decision: id}
 		default:
 			return nil, errWhy
 		}
 	}
-	return question, nil
+	return request, nil
 }

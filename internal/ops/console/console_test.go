@@ -19,12 +19,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// fakeCluster has three nodes and two groups.
+// fakeCluster has three nodes, the config group and two data groups.
 type fakeCluster struct {
-	mu     sync.Mutex
-	down   bool  // the third node
-	err    error // of all calls
-	looked int   // calls of GetStatus
+	mu sync.Mutex
+	// down is true if the third node is down.
+	down bool
+	// err is returned by every call except Explain.
+	err error
+	// polls counts the calls of GetStatus.
+	polls int
 }
 
 func (f *fakeCluster) set(change func()) {
@@ -33,10 +36,10 @@ func (f *fakeCluster) set(change func()) {
 	change()
 }
 
-func (f *fakeCluster) looks() int {
+func (f *fakeCluster) pollCount() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.looked
+	return f.polls
 }
 
 func (f *fakeCluster) failure() error {
@@ -48,7 +51,7 @@ func (f *fakeCluster) failure() error {
 func (f *fakeCluster) GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.looked++
+	f.polls++
 	if f.err != nil {
 		return nil, f.err
 	}
@@ -108,13 +111,13 @@ func openPage(t *testing.T, url string) *page {
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer, err := http.DefaultClient.Do(r)
+	response, err := http.DefaultClient.Do(r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	lines := bufio.NewScanner(answer.Body)
+	lines := bufio.NewScanner(response.Body)
 	lines.Buffer(nil, 1<<20)
-	p := &page{t: t, lines: lines, close: func() { stop(); answer.Body.Close() }}
+	p := &page{t: t, lines: lines, close: func() { stop(); response.Body.Close() }}
 	t.Cleanup(p.close)
 	return p
 }
@@ -162,14 +165,16 @@ func TestLive(t *testing.T) {
 	}
 	cluster.set(func() { cluster.err = errors.New("no idea") })
 	if first.next(); !strings.Contains(first.summary(), "cannot tell how the cluster is: no idea") {
-		t.Errorf("the node knows nothing, and the page says %q", first.summary())
+		t.Errorf("after the status has failed, got the summary %q, want the error", first.summary())
 	}
 
 	first.close()
 	second.close()
-	for idle, looks := time.Now(), cluster.looks(); time.Since(idle) < 2*lookEvery; time.Sleep(lookEvery / 10) {
-		if now := cluster.looks(); now != looks {
-			idle, looks = time.Now(), now
+	// Wait until the node has stopped polling.
+	for idle, polls := time.Now(), cluster.pollCount(); time.Since(idle) < 2*pollEvery; time.Sleep(pollEvery / 10) {
+		if now := cluster.pollCount(); now != polls {
+			idle = time.Now()
+			polls = now
 		}
 	}
 	if event := openPage(t, url).next(); event != "state" {
@@ -186,13 +191,13 @@ func TestKeyNames(t *testing.T) {
 	}
 }
 
-// TestReload: a page that is opened again at once has the loads, although they are not asked for at each look.
+// TestReload checks that a reloaded page gets the loads at once, although not every poll requests them.
 func TestReload(t *testing.T) {
 	cluster := new(fakeCluster)
 	options := Options{Cluster: cluster, Observe: func() Observer { return cluster }, Map: func() *shardmap.Map { return nil }}
 	for range 2 {
-		if s := newObserver(options).look(t.Context(), new(State)); len(s.Loads) != 1 {
-			t.Errorf("the loads are %v", s.Loads)
+		if s := newObserver(options).poll(t.Context(), new(State)); len(s.Loads) != 1 {
+			t.Errorf("got the loads %v, want one", s.Loads)
 		}
 	}
 }
@@ -202,19 +207,20 @@ func TestCloseEndsStreams(t *testing.T) {
 	p := openPage(t, url)
 	p.next()
 	c.Close()
-	for p.lines.Scan() { // it ends
+	// Read until the stream ends.
+	for p.lines.Scan() {
 	}
-	answer, err := http.Get(url + "/console/live")
+	response, err := http.Get(url + "/console/live")
 	if err != nil {
 		t.Fatal(err)
 	}
-	answer.Body.Close()
-	if answer.StatusCode != http.StatusServiceUnavailable {
-		t.Errorf("a stopping node answers %s", answer.Status)
+	response.Body.Close()
+	if response.StatusCode != http.StatusServiceUnavailable {
+		t.Errorf("got %s from a stopping node, want 503", response.Status)
 	}
 }
 
-// A proxy may serve the page below a path, of which the node knows nothing.
+// TestNoLinkBeginsAtTheRoot checks that all links are relative, because a proxy may serve the page under a prefix.
 func TestNoLinkBeginsAtTheRoot(t *testing.T) {
 	absolute := regexp.MustCompile("(href=|src=|from |\\w\\()[\"'`]/\\w|url\\(/")
 	names, _ := filepath.Glob("web/*.*")
@@ -247,17 +253,17 @@ func TestResources(t *testing.T) {
 		"/console/why?shard=7&shard=8":       {200, `"subject":"shard 7"`},
 		"/console/why?decision=999999999999": {503, "no such thing"},
 	} {
-		answer, err := http.Get(url + path)
+		response, err := http.Get(url + path)
 		if err != nil {
 			t.Fatal(err)
 		}
 		var body strings.Builder
-		answer.Write(&body)
-		answer.Body.Close()
-		if answer.StatusCode != want.code || !strings.Contains(body.String(), want.text) {
+		response.Write(&body)
+		response.Body.Close()
+		if response.StatusCode != want.code || !strings.Contains(body.String(), want.text) {
 			t.Errorf("%s: %s, want %d and %q", path, body.String(), want.code, want.text)
 		}
-		if policy := answer.Header.Get("Content-Security-Policy"); want.code != 404 && policy != contentPolicy {
+		if policy := response.Header.Get("Content-Security-Policy"); want.code != 404 && policy != contentPolicy {
 			t.Errorf("%s has the policy %q", path, policy)
 		}
 	}

@@ -12,38 +12,46 @@ import (
 )
 
 const (
-	lookEvery    = time.Second
-	timeEvery    = 10 * time.Second
-	editionsKept = 30 // a page that is further behind gets the whole state
+	pollEvery      = time.Second
+	heartbeatEvery = 10 * time.Second
+	// A page that is more than revisionsKept revisions behind gets the whole state.
+	revisionsKept = 30
 )
 
-// feed looks at the cluster as long as there are listeners.
+// feed polls the cluster while there are listeners, and publishes the changes to them.
 type feed struct {
 	options Options
 
-	mu        sync.Mutex // guards what follows
+	// mu guards the fields below.
+	mu        sync.Mutex
 	listeners [audiences]int
-	editions  []*edition    // the latest ones, ascending; none without listeners
-	next      chan struct{} // closed when there is another edition
-	stop      context.CancelFunc
-	closed    bool
-	running   sync.WaitGroup
+	// revisions holds the latest revisions, oldest first. It is empty while there are no listeners.
+	revisions []*revision
+	// next is closed when a new revision is published.
+	next    chan struct{}
+	stop    context.CancelFunc
+	closed  bool
+	running sync.WaitGroup
 }
 
-// audience is who gets the same data.
+// audience is a class of listeners that get the same data.
 type audience int
 
 const (
-	anybody   audience = iota
-	withNames          // may see names of keys
+	anybody audience = iota
+	// withNames is the audience that may see key names.
+	withNames
+	// audiences is the number of audiences.
 	audiences
 )
 
-// edition is the state at some time, for all audiences.
-type edition struct {
-	number  uint64
-	changes [audiences][]byte        // since the edition before; nil for an audience without listeners
-	whole   [audiences]func() []byte // only the latest edition has them
+// revision is the state at one time, encoded for each audience.
+type revision struct {
+	number uint64
+	// changes holds the patch from the previous revision. It is nil for an audience without listeners.
+	changes [audiences][]byte
+	// whole encodes the complete state. It is set only in the latest revision.
+	whole [audiences]func() []byte
 }
 
 func newFeed(o Options) *feed { return &feed{options: o, next: make(chan struct{})} }
@@ -53,7 +61,7 @@ var (
 	errStopping     = errors.New("the node is stopping")
 )
 
-// follow sends the state to a listener, and then each change, until ctx ends or send fails.
+// follow sends the current state to a listener, and then each change. It returns when ctx ends or send fails.
 func (f *feed) follow(ctx context.Context, who audience, send func(event string, data []byte) error) error {
 	if err := f.join(who); err != nil {
 		return err
@@ -107,33 +115,36 @@ func (f *feed) leave(who audience) {
 	f.listeners[who]--
 	if f.listeners[anybody]+f.listeners[withNames] == 0 {
 		f.stop()
-		f.editions = nil
+		f.revisions = nil
 	}
 }
 
-// update is what a listener has to get: the whole state, or changes, or nothing.
+// update is the data that brings a listener up to date. It holds the whole state, some changes, or nothing.
 type update struct {
 	whole   func() []byte
 	changes [][]byte
-	last    uint64 // edition that they lead to
+	// last is the revision that the listener has after the update.
+	last uint64
 }
 
-// since returns the update after an edition, and a channel that is closed when there is another.
+// since returns the update for a listener whose last revision is last. The channel is closed when there is a newer
+// revision.
 func (f *feed) since(last uint64, who audience) (update, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.editions) == 0 {
+	if len(f.revisions) == 0 {
 		return update{last: last}, f.next
 	}
-	latest := f.editions[len(f.editions)-1]
+	latest := f.revisions[len(f.revisions)-1]
 	n := update{last: latest.number}
-	for _, e := range f.editions {
+	for _, e := range f.revisions {
 		if e.number > last {
 			n.changes = append(n.changes, e.changes[who])
 		}
 	}
 	if missed := latest.number - last; uint64(len(n.changes)) < missed || slices.ContainsFunc(n.changes, isNil) {
-		n.changes, n.whole = nil, latest.whole[who]
+		n.changes = nil
+		n.whole = latest.whole[who]
 	}
 	return n, f.next
 }
@@ -159,26 +170,27 @@ func (f *feed) close() {
 	f.running.Wait()
 }
 
-// run looks at the cluster until ctx ends.
+// run polls the cluster until ctx ends.
 func (f *feed) run(ctx context.Context) {
 	o := newObserver(f.options)
-	before, timed := new(State), time.Time{}
+	before, lastSent := new(State), time.Time{}
 	for number := uint64(1); ; {
 		began := time.Now()
-		state := o.look(ctx, before)
-		if change := changeOf(before, state, began.Sub(timed) >= timeEvery); len(change) > 0 {
-			if f.publish(ctx, newEdition(number, before, state, change, f.present())) {
+		state := o.poll(ctx, before)
+		if change := changeOf(before, state, began.Sub(lastSent) >= heartbeatEvery); len(change) > 0 {
+			if f.publish(ctx, newRevision(number, before, state, change, f.activeAudiences())) {
 				number++
 			}
-			before, timed = state, began
+			before = state
+			lastSent = began
 		}
-		if tick.Sleep(ctx, time.Until(began.Add(lookEvery))) != nil {
+		if tick.Sleep(ctx, time.Until(began.Add(pollEvery))) != nil {
 			return
 		}
 	}
 }
 
-func (f *feed) present() (who [audiences]bool) {
+func (f *feed) activeAudiences() (who [audiences]bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for a, n := range f.listeners {
@@ -187,24 +199,25 @@ func (f *feed) present() (who [audiences]bool) {
 	return who
 }
 
-// publish adds an edition, unless ctx has ended: then another run may have begun.
-func (f *feed) publish(ctx context.Context, e *edition) bool {
+// publish adds a revision and wakes the listeners. It does nothing if ctx has ended, because another call of run may
+// have started since.
+func (f *feed) publish(ctx context.Context, e *revision) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if ctx.Err() != nil || f.closed {
 		return false
 	}
-	if n := len(f.editions); n > 0 {
-		f.editions[n-1].whole = [audiences]func() []byte{}
+	if n := len(f.revisions); n > 0 {
+		f.revisions[n-1].whole = [audiences]func() []byte{}
 	}
-	f.editions = append(f.editions[max(0, len(f.editions)+1-editionsKept):], e)
+	f.revisions = append(f.revisions[max(0, len(f.revisions)+1-revisionsKept):], e)
 	close(f.next)
 	f.next = make(chan struct{})
 	return true
 }
 
-func newEdition(number uint64, before, state *State, change map[string]any, present [audiences]bool) *edition {
-	e := &edition{number: number}
+func newRevision(number uint64, before, state *State, change map[string]any, present [audiences]bool) *revision {
+	e := &revision{number: number}
 	for who := range audiences {
 		e.whole[who] = sync.OnceValue(func() []byte { return encode(state.shownTo(who)) })
 		if number > 1 && present[who] {
@@ -217,7 +230,8 @@ func newEdition(number uint64, before, state *State, change map[string]any, pres
 func encode(value any) []byte {
 	text, err := json.Marshal(value)
 	if err != nil {
-		panic(err) // there is a text for every State
+		// Every State can be encoded as JSON.
+		panic(err)
 	}
 	return text
 }

@@ -14,8 +14,8 @@ import (
 //go:embed web
 var web embed.FS
 
-// webFiles serves the files of the page below /console/. Browsers ask each time whether a file has changed, so a
-// page never mixes files of two versions.
+// webFiles serves the page's files under /console/. Browsers must revalidate each file on every load, so that a page
+// never mixes files of two versions.
 func webFiles() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		serveFile(w, r, path.Base(r.URL.Path))

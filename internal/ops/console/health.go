@@ -16,7 +16,7 @@ const (
 	configGroup = 1
 )
 
-// healthOf words the judgement of a status for the page.
+// healthOf formats the judgement of a status for the page.
 func healthOf(s *flotillav1.ClusterStatus, judged report.Health, now time.Time) Health {
 	h := Health{Level: string(judged.Level)}
 	for i, c := range judged.Concerns {
@@ -34,9 +34,9 @@ func healthOf(s *flotillav1.ClusterStatus, judged report.Health, now time.Time) 
 	}
 	h.Summary = "There are no groups yet."
 	if len(s.Groups) > 1 {
-		h.Summary = serving(s) + absent(s, now)
-		if closed, is := report.ClosedOf(s, now); is {
-			h.Summary = closed.Text() + absent(s, now)
+		h.Summary = groupSummary(s) + nodeSummary(s, now)
+		if closed, ok := report.ClosedOf(s, now); ok {
+			h.Summary = closed.Text() + nodeSummary(s, now)
 		}
 		if judged.Survival.Failures >= 0 {
 			h.Summary += " The data " + judged.Survival.Phrase() + "."
@@ -45,7 +45,7 @@ func healthOf(s *flotillav1.ClusterStatus, judged report.Health, now time.Time) 
 	return h
 }
 
-// sentence begins a text with a capital, unless it begins with a command.
+// sentence capitalizes a text, unless it begins with a command.
 func sentence(text string) string {
 	if text == "" || text[0] > 'z' || strings.HasPrefix(text, "flotilla ") {
 		return text
@@ -53,8 +53,8 @@ func sentence(text string) string {
 	return strings.ToUpper(text[:1]) + text[1:]
 }
 
-// absent ends the summary with the nodes that are down.
-func absent(s *flotillav1.ClusterStatus, now time.Time) string {
+// nodeSummary returns the end of the summary, which says which nodes are up or down.
+func nodeSummary(s *flotillav1.ClusterStatus, now time.Time) string {
 	down := absences(s, now)
 	switch up := nodesUp(s); {
 	case len(down) > 2:
@@ -86,42 +86,44 @@ func unknownHealth(err error) Health {
 		Problems: []Problem{{Level: string(report.Problem), Text: text, Command: command}}}
 }
 
-// serving counts the groups that serve. It leaves out the config group, and empty ones that are starting or ending.
-func serving(s *flotillav1.ClusterStatus) string {
-	all, silent := 0, []string{}
+// groupSummary says which data groups serve. It omits leaderless groups without shards, which are being created or
+// removed.
+func groupSummary(s *flotillav1.ClusterStatus) string {
+	all := 0
+	var leaderless []string
 	for _, g := range s.Groups {
 		if g.Id == configGroup || g.Shards == 0 && g.LeaderNode == 0 {
 			continue
 		}
 		all++
 		if g.LeaderNode == 0 {
-			silent = append(silent, fmt.Sprint(g.Id))
+			leaderless = append(leaderless, fmt.Sprint(g.Id))
 		}
 	}
 	switch {
-	case len(silent) == 0 && all == 1:
+	case len(leaderless) == 0 && all == 1:
 		return "The group serves"
-	case len(silent) == 0:
+	case len(leaderless) == 0:
 		return fmt.Sprintf("All %d groups serve", all)
-	case len(silent) == 1 && all > 1:
-		return fmt.Sprintf("Group %s does not serve, %s", silent[0], others(all-1))
-	case len(silent) == all:
+	case len(leaderless) == 1 && all > 1:
+		return fmt.Sprintf("Group %s does not serve, %s", leaderless[0], othersText(all-1))
+	case len(leaderless) == all:
 		return "No group serves"
-	case len(silent) > 5:
-		return fmt.Sprintf("%d of %d groups do not serve", len(silent), all)
+	case len(leaderless) > 5:
+		return fmt.Sprintf("%d of %d groups do not serve", len(leaderless), all)
 	}
-	last := len(silent) - 1
-	return fmt.Sprintf("Groups %s and %s do not serve, %s", strings.Join(silent[:last], ", "), silent[last], others(all-len(silent)))
+	last := len(leaderless) - 1
+	return fmt.Sprintf("Groups %s and %s do not serve, %s", strings.Join(leaderless[:last], ", "), leaderless[last], othersText(all-len(leaderless)))
 }
 
-func others(n int) string {
+func othersText(n int) string {
 	if n == 1 {
 		return "the other one does"
 	}
 	return fmt.Sprintf("the other %d do", n)
 }
 
-// absences has a sentence for each node that is down.
+// absences returns a sentence for each node that is down.
 func absences(s *flotillav1.ClusterStatus, now time.Time) (texts []string) {
 	for _, n := range s.Nodes {
 		if n.Node.GetState() != "down" {

@@ -24,7 +24,8 @@ func TestHealth(t *testing.T) {
 		return s
 	}
 	down := func(s *flotillav1.ClusterStatus, i int, since, replaced time.Duration) {
-		s.Nodes[i].Node.State, s.Nodes[i].DownSinceMs = "down", now.Add(-since).UnixMilli()
+		s.Nodes[i].Node.State = "down"
+		s.Nodes[i].DownSinceMs = now.Add(-since).UnixMilli()
 		if replaced != 0 {
 			s.Nodes[i].ReplacedAtMs = now.Add(replaced).UnixMilli()
 		}
@@ -33,9 +34,10 @@ func TestHealth(t *testing.T) {
 		status  *flotillav1.ClusterStatus
 		level   string
 		summary string
-		first   string // problem, with its command
+		// first is a prefix of the first problem, followed by its command.
+		first string
 	}{
-		"well": {cluster(func(*flotillav1.ClusterStatus) {}), "ok", "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", ""},
+		"healthy": {cluster(func(*flotillav1.ClusterStatus) {}), "ok", "All 4 groups serve, and all 4 nodes are up. The data survives 1 more node failure.", ""},
 		"a standby lags": {cluster(func(s *flotillav1.ClusterStatus) {
 			s.Groups[1].Closure = &flotillav1.Closure{Reason: flotillav1.Closure_FOLLOW, Name: "standby-of-a",
 				Reached: now.Add(-2 * time.Minute).UnixMilli(), Reported: now.UnixMilli()}
@@ -43,12 +45,13 @@ func TestHealth(t *testing.T) {
 			"The data survives 1 more node failure.", ""},
 		"a node is down": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 125*time.Second, 3*time.Minute) }), "problem",
 			"All 4 groups serve. n3 has been down for 2 min, its replicas move in 3 min. The data survives no further node failure.", "Node 3 (n3, ) is down: flotilla explain node n3"},
-		"its replicas have no place": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 3*time.Hour, 0) }), "problem",
+		"no node can take its replicas": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 3*time.Hour, 0) }), "problem",
 			"All 4 groups serve. n3 has been down for 3 h. The data survives no further node failure.", ""},
 		"its replicas move": {cluster(func(s *flotillav1.ClusterStatus) { down(s, 2, 6*time.Minute, -time.Minute) }), "problem",
 			"All 4 groups serve. n3 has been down for 6 min, its replicas are moving. The data survives no further node failure.", ""},
 		"one copy left": {cluster(func(s *flotillav1.ClusterStatus) {
-			s.Replicas, s.Nodes = 3, s.Nodes[:1]
+			s.Replicas = 3
+			s.Nodes = s.Nodes[:1]
 			for _, g := range s.Groups {
 				g.Replicas = g.Replicas[:1]
 			}
@@ -84,7 +87,7 @@ func TestHealth(t *testing.T) {
 			first = h.Problems[0].Text + ": " + h.Problems[0].Command
 		}
 		if h.Level != test.level || h.Summary != test.summary || !strings.HasPrefix(first, test.first) {
-			t.Errorf("%s: %s, %q, first %q", name, h.Level, h.Summary, first)
+			t.Errorf("%s: got %s, %q and %q, want %s, %q and %q", name, h.Level, h.Summary, first, test.level, test.summary, test.first)
 		}
 	}
 }
@@ -92,24 +95,25 @@ func TestHealth(t *testing.T) {
 func TestHistory(t *testing.T) {
 	now := time.UnixMilli(100 * sampleMs)
 	at := func(n int64) int64 { return n * sampleMs }
-	ofTwo := []*flotillav1.Requests{
+	fromTwoNodes := []*flotillav1.Requests{
 		{EndMs: at(98) + 100, Reads: 50, Latencies: []uint64{0, 10}},
 		{EndMs: at(98) - 100, Reads: 30, Writes: 20, Latencies: []uint64{0, 10, 0, 1}},
 		{EndMs: at(99), Writes: 10},
 	}
-	history := historyOf(ofTwo, nil, now)
+	history := historyOf(fromTwoNodes, nil, now)
 	if s := history[at(98)]; len(history) != 2 || s.Reads != 8 || s.Writes != 2 || s.Median < 50 || s.Median > 100 || s.P99 < 200 || s.P99 > 400 {
 		t.Errorf("the history is %v", history)
 	}
 	if from := historyFrom(history); from != at(96) {
-		t.Errorf("asks again from %d on, want %d", from, at(96))
+		t.Errorf("got the start %d for the next request, want %d", from, at(96))
 	}
-	later := historyOf(ofTwo[:1], history, now) // the other node has ended
+	// The second node has stopped, and no longer reports its sample.
+	later := historyOf(fromTwoNodes[:1], history, now)
 	if later[at(98)] != history[at(98)] {
 		t.Errorf("a sample has become smaller: %v", later)
 	}
 	if left := historyOf(nil, history, now.Add(time.Hour-15*time.Second)); len(left) != 1 {
-		t.Errorf("after an hour there are still %v", left)
+		t.Errorf("after an hour, got %v, want one sample", left)
 	}
 }
 

@@ -10,13 +10,15 @@ import (
 const (
 	sampleMs  = 10_000
 	historyMs = 3_600_000
-	// lateMs is how much later than others a node may have its sample of the same ten seconds.
+	// lateMs is how much later than other nodes a node may report its sample of the same interval.
 	lateMs = 3 * sampleMs
 
-	latencyFirst = 50 // microseconds; see Requests in cluster.proto
+	// firstBucketUs is the upper bound of the first latency bucket. See Requests in cluster.proto.
+	firstBucketUs = 50
 )
 
-// historyFrom returns from when on samples of the nodes are needed: the latest ones may not have been complete.
+// historyFrom returns the time from which to request samples. It overlaps the known samples, because the latest ones
+// may be incomplete.
 func historyFrom(before map[int64]Sample) int64 {
 	last := int64(0)
 	for at := range before {
@@ -25,7 +27,7 @@ func historyFrom(before map[int64]Sample) int64 {
 	return max(1, last-lateMs)
 }
 
-// historyOf adds up the samples of all nodes for the same ten seconds.
+// historyOf sums the samples of all nodes by interval, and merges them into the previous history.
 func historyOf(recent []*flotillav1.Requests, before map[int64]Sample, now time.Time) map[int64]Sample {
 	oldest := now.UnixMilli() - historyMs
 	sums := make(map[int64]*flotillav1.Requests)
@@ -43,7 +45,7 @@ func historyOf(recent []*flotillav1.Requests, before map[int64]Sample, now time.
 		}
 	}
 	for at, r := range sums {
-		// A node that has ended since cannot repeat its part, so a sample never becomes smaller.
+		// A node that has stopped no longer reports its share, so never replace a sample with a smaller one.
 		if s := sampleOf(r); at > oldest && s.total() >= history[at].total() {
 			history[at] = s
 		}
@@ -65,14 +67,14 @@ func addRequests(sum, r *flotillav1.Requests) {
 }
 
 func sampleOf(r *flotillav1.Requests) Sample {
-	aSecond := func(n uint64) float64 { return float64(n) / (sampleMs / 1000) }
-	return Sample{Reads: aSecond(r.Reads), Writes: aSecond(r.Writes), Others: aSecond(r.Others), Errors: aSecond(r.Errors),
+	perSecond := func(n uint64) float64 { return float64(n) / (sampleMs / 1000) }
+	return Sample{Reads: perSecond(r.Reads), Writes: perSecond(r.Writes), Others: perSecond(r.Others), Errors: perSecond(r.Errors),
 		Median: quantile(r.Latencies, 0.5), P99: quantile(r.Latencies, 0.99)}
 }
 
 func (s Sample) total() float64 { return s.Reads + s.Writes + s.Others }
 
-// quantile estimates a quantile in microseconds from counts whose limits double.
+// quantile estimates a quantile in microseconds from a histogram whose bucket bounds double.
 func quantile(counts []uint64, q float64) int64 {
 	total := uint64(0)
 	for _, n := range counts {
@@ -81,7 +83,7 @@ func quantile(counts []uint64, q float64) int64 {
 	rank, below := q*float64(total), 0.0
 	for i, n := range counts {
 		if n > 0 && below+float64(n) >= rank {
-			from, to := latencyFirst*math.Pow(2, float64(i-1)), latencyFirst*math.Pow(2, float64(i))
+			from, to := firstBucketUs*math.Pow(2, float64(i-1)), firstBucketUs*math.Pow(2, float64(i))
 			if i == 0 {
 				from = 0
 			}

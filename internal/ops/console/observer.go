@@ -17,42 +17,48 @@ import (
 )
 
 const (
-	askTimeout    = 2 * time.Second // for one look
+	pollTimeout   = 2 * time.Second
 	eventsTimeout = 500 * time.Millisecond
-	loadsEvery    = 3 * time.Second // loads are means of ten seconds, and finding the hottest keys costs something
-	eventsMax     = 200
-	movesMax      = 200
-	shownMax      = 300 // bytes of a reason or another text
+	// Loads are requested less often, because they are ten-second averages and finding hot keys is expensive.
+	loadsEvery = 3 * time.Second
+	eventsMax  = 200
+	movesMax   = 200
+	// textBytesMax limits a reason or a similar text.
+	textBytesMax = 300
 )
 
-// observer makes States of what the cluster answers. One goroutine at a time uses it.
+// observer builds States from the responses of the cluster. It is not safe for concurrent use.
 type observer struct {
 	options Options
 	cluster Observer
-	loaded  time.Time // when it last asked for loads
+	// loadsFetched is when loads were last fetched.
+	loadsFetched time.Time
 
-	// What the last State was made of: what is the same again need not be looked at again.
-	shardMap *shardmap.Map
-	states   map[uint64]string // of nodes
-	groups   []*flotillav1.GroupStatus
+	// These are the inputs of the previous State. Parts whose inputs have not changed are reused.
+	shardMap   *shardmap.Map
+	nodeStates map[uint64]string
+	groups     []*flotillav1.GroupStatus
 }
 
 func newObserver(o Options) *observer { return &observer{options: o, cluster: o.Observe()} }
 
-// answers are what the cluster has said at one look.
-type answers struct {
+// responses holds the results of one poll.
+type responses struct {
 	status *flotillav1.ClusterStatus
 	health report.Health
-	err    error // of the status
-	loads  bool  // the status has loads
+	// err is the error of the status request.
+	err error
+	// loads is true if the status includes loads.
+	loads  bool
 	events []*flotillav1.Event
-	moves  []*flotillav1.Move // all that are kept; nil if nothing has happened to any
+	// moves has all stored moves. It is nil if they were not fetched.
+	moves []*flotillav1.Move
 }
 
-// look returns the present state. What cannot be known now stays as it was at the last look.
-func (o *observer) look(ctx context.Context, before *State) *State {
+// poll returns the current state. Parts that cannot be fetched keep their values from before.
+func (o *observer) poll(ctx context.Context, before *State) *State {
 	now := time.Now()
-	a := o.ask(ctx, before)
+	a := o.fetch(ctx, before)
 	s := &State{Cluster: before.Cluster, Config: before.Config, Via: o.options.Name, Version: o.options.Version, Now: now.UnixMilli(),
 		Nodes: before.Nodes, Groups: before.Groups, Shards: before.Shards, Loads: before.Loads, Moves: before.Moves, Events: before.Events, History: before.History}
 	if m := o.options.Map(); m != nil && m != o.shardMap {
@@ -67,7 +73,8 @@ func (o *observer) look(ctx context.Context, before *State) *State {
 		return s
 	}
 	noteAbsences(a.status, before, now)
-	s.Cluster, s.Config = a.status.ClusterId, a.status.ConfigNum
+	s.Cluster = a.status.ClusterId
+	s.Config = a.status.ConfigNum
 	s.Nodes = nodesOf(a.status, before.Nodes, now)
 	s.Groups = o.groupsOf(a.status, before.Groups)
 	if a.loads {
@@ -80,21 +87,22 @@ func (o *observer) look(ctx context.Context, before *State) *State {
 	return s
 }
 
-// ask asks for everything at the same time. If the config group cannot answer, events and moves stay as they were.
-func (o *observer) ask(ctx context.Context, before *State) (a answers) {
-	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+// fetch requests the status, the events and the moves concurrently. If the config group does not respond, the result
+// has no events and no moves.
+func (o *observer) fetch(ctx context.Context, before *State) (a responses) {
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
-	var asking sync.WaitGroup
-	asking.Go(func() {
-		q := &flotillav1.GetStatusRequest{Loads: before.Loads == nil || time.Since(o.loaded) >= loadsEvery, RequestsAfterMs: historyFrom(before.History)}
+	var requests sync.WaitGroup
+	requests.Go(func() {
+		q := &flotillav1.GetStatusRequest{Loads: before.Loads == nil || time.Since(o.loadsFetched) >= loadsEvery, RequestsAfterMs: historyFrom(before.History)}
 		a.status, a.health, a.err = o.judge(ctx, q, before)
 		a.loads = q.Loads && a.err == nil
 		if a.loads {
-			o.loaded = time.Now()
+			o.loadsFetched = time.Now()
 		}
 	})
-	asking.Go(func() {
-		// Without a leader, the config group takes all the time that it gets.
+	requests.Go(func() {
+		// Without a leader of the config group, these calls block until their deadline, so keep it short.
 		ctx, cancel := context.WithTimeout(ctx, eventsTimeout)
 		defer cancel()
 		last := uint64(0)
@@ -106,18 +114,19 @@ func (o *observer) ask(ctx context.Context, before *State) (a answers) {
 			return
 		}
 		a.events = events.Events
-		if len(before.Moves) > 0 && !anyUnderWay(before.Moves) && !slices.ContainsFunc(a.events, isAboutMove) {
+		if len(before.Moves) > 0 && !anyRunning(before.Moves) && !slices.ContainsFunc(a.events, isAboutMove) {
 			return
 		}
 		if moves, err := o.options.Cluster.ListMoves(ctx, &flotillav1.ListMovesRequest{Brief: true}); err == nil {
 			a.moves = moves.Moves
 		}
 	})
-	asking.Wait()
+	requests.Wait()
 	return a
 }
 
-// judge asks for the status. It asks again if there is a new problem that may pass at once.
+// judge fetches and evaluates the status. It fetches it a second time if there is a new problem that may be
+// transient.
 func (o *observer) judge(ctx context.Context, q *flotillav1.GetStatusRequest, before *State) (*flotillav1.ClusterStatus, report.Health, error) {
 	for first := true; ; first = false {
 		s, err := o.cluster.GetStatus(ctx, q)
@@ -125,21 +134,21 @@ func (o *observer) judge(ctx context.Context, q *flotillav1.GetStatusRequest, be
 			return nil, report.Health{}, err
 		}
 		h := report.Judge(s, time.Now())
-		doubtful := hasLostNode(s, before) || h.MayPass() && before.Health.Level != string(report.Problem)
-		if !first || !doubtful || tick.Sleep(ctx, report.SecondLook) != nil {
+		mayBeTransient := hasLostNode(s, before) || h.MayBeTransient() && before.Health.Level != string(report.Problem)
+		if !first || !mayBeTransient || tick.Sleep(ctx, report.RecheckDelay) != nil {
 			return s, h, nil
 		}
 	}
 }
 
-// hasLostNode reports whether a node does not answer that was up before.
+// hasLostNode reports whether a node that was up before is now down.
 func hasLostNode(s *flotillav1.ClusterStatus, before *State) bool {
 	return slices.ContainsFunc(s.Nodes, func(n *flotillav1.NodeStatus) bool {
 		return n.Node.GetState() == "down" && before.Nodes[n.Node.GetId()].State == "up"
 	})
 }
 
-func anyUnderWay(moves map[uint64]Move) bool {
+func anyRunning(moves map[uint64]Move) bool {
 	for _, m := range moves {
 		if m.Ended == 0 {
 			return true
@@ -150,7 +159,7 @@ func anyUnderWay(moves map[uint64]Move) bool {
 
 func isAboutMove(e *flotillav1.Event) bool { return strings.Contains(e.Kind, "move") }
 
-// noteAbsences adds since when nodes are down, as long as the config group has not decided that they are.
+// noteAbsences sets DownSinceMs for nodes that do not respond, but that the config group has not marked as down yet.
 func noteAbsences(s *flotillav1.ClusterStatus, before *State, now time.Time) {
 	for _, n := range s.Nodes {
 		if n.Node.GetState() == "down" && n.DownSinceMs == 0 {
@@ -162,11 +171,11 @@ func noteAbsences(s *flotillav1.ClusterStatus, before *State, now time.Time) {
 func nodesOf(s *flotillav1.ClusterStatus, before map[uint64]Node, now time.Time) map[uint64]Node {
 	nodes := make(map[uint64]Node, len(s.Nodes))
 	for _, n := range s.Nodes {
-		about := n.GetNode()
-		nodes[about.GetId()] = Node{Name: about.GetName(), Zone: about.GetZone(), State: about.GetState(), Silent: n.DownSinceMs, Replaced: n.ReplacedAtMs,
-			Addr: about.GetAddr(), Resp: about.GetRespAddr(), HTTP: about.GetHttpAddr(), Version: n.Version, Leaders: n.Leaders, Replicas: n.Replicas,
+		node := n.GetNode()
+		nodes[node.GetId()] = Node{Name: node.GetName(), Zone: node.GetZone(), State: node.GetState(), Silent: n.DownSinceMs, Replaced: n.ReplacedAtMs,
+			Addr: node.GetAddr(), Resp: node.GetRespAddr(), HTTP: node.GetHttpAddr(), Version: n.Version, Leaders: n.Leaders, Replicas: n.Replicas,
 			Disk: Disk{Free: int64(steady(0, n.DiskFree)), Total: int64(n.DiskTotal)}, Stored: int64(steady(0, n.StoredBytes)),
-			Usage: usageOf(n, before[about.GetId()].Usage, now)}
+			Usage: usageOf(n, before[node.GetId()].Usage, now)}
 	}
 	return nodes
 }
@@ -178,8 +187,9 @@ func usageOf(n *flotillav1.NodeStatus, before Usage, now time.Time) Usage {
 	}
 	u := Usage{CPU: steady(before.CPU, uint64(100*v.BusyCores)), Cores: n.Cores, Memory: steady(before.Memory, v.MemoryBytes),
 		MemoryLimit: v.MemoryLimitBytes, Started: now.UnixMilli() - v.UptimeMs}
-	if max(u.Started-before.Started, before.Started-u.Started) <= askTimeout.Milliseconds() {
-		u.Started = before.Started // Only the delay of the report differs.
+	if max(u.Started-before.Started, before.Started-u.Started) <= pollTimeout.Milliseconds() {
+		// The node has not restarted. Only the delay of its report differs.
+		u.Started = before.Started
 	}
 	return u
 }
@@ -190,19 +200,21 @@ func (o *observer) groupsOf(s *flotillav1.ClusterStatus, before map[uint64]Group
 		states[n.Node.GetId()] = n.Node.GetState()
 	}
 	known := o.groups
-	if !maps.Equal(states, o.states) {
+	if !maps.Equal(states, o.nodeStates) {
 		known = nil
 	}
-	o.states, o.groups = states, s.Groups
+	o.nodeStates = states
+	o.groups = s.Groups
 	if len(known) > 0 && len(known) == len(s.Groups) && &known[0] == &s.Groups[0] {
 		return before
 	}
 	groups := make(map[uint64]Group, len(s.Groups))
 	lost := withoutQuorum(s)
 	for i, g := range s.Groups {
-		was, there := before[g.Id]
-		if !there || i >= len(known) || known[i] != g {
-			if group := groupOf(g, states, !lost[g.Id]); !there || !was.equal(group) { // otherwise the new list can be forgotten
+		was, ok := before[g.Id]
+		if !ok || i >= len(known) || known[i] != g {
+			// Keep the previous value if it is equal, so that both states share its memory.
+			if group := groupOf(g, states, !lost[g.Id]); !ok || !was.equal(group) {
 				was = group
 			}
 		}
@@ -215,7 +227,8 @@ func groupOf(g *flotillav1.GroupStatus, states map[uint64]string, quorum bool) G
 	replicas := make([]Replica, 0, len(g.Replicas))
 	for _, r := range g.Replicas {
 		lag := roundLag(r.MatchLag)
-		if states[r.NodeId] == "down" { // the leader only knows how far it was
+		// The leader's figure for a node that is down is stale.
+		if states[r.NodeId] == "down" {
 			lag = -1
 		}
 		replicas = append(replicas, Replica{Node: r.NodeId, Role: r.Role, Lag: lag})
@@ -233,14 +246,15 @@ func withoutQuorum(s *flotillav1.ClusterStatus) map[uint64]bool {
 	return lost
 }
 
-// lagMin is how many entries a follower is behind at any time, if its group is busy.
-const lagMin = 256
+// lagStep is the unit to which lags are rounded down. A follower of a busy group is always up to that many entries
+// behind.
+const lagStep = 256
 
 func roundLag(lag int64) int64 {
 	if lag < 0 {
 		return -1
 	}
-	return lag / lagMin * lagMin
+	return lag / lagStep * lagStep
 }
 
 func loadsOf(s *flotillav1.ClusterStatus, before map[uint64]Load) map[uint64]Load {
@@ -264,8 +278,8 @@ func hotKeys(hot []*flotillav1.HotKey) (keys []HotKey) {
 	return keys
 }
 
-// steady returns a number with two significant digits. It keeps the number before if that is nearly the same, so that
-// pages do not flicker.
+// steady rounds now down to two significant digits. It returns before if now is within 10 % of it, so that the page
+// does not flicker.
 func steady(before, now uint64) uint64 {
 	if diff := max(before, now) - min(before, now); before > 0 && diff < before/10 {
 		return before
@@ -277,7 +291,7 @@ func steady(before, now uint64) uint64 {
 	return now / unit * unit
 }
 
-func movesOf(a answers, before map[uint64]Move) map[uint64]Move {
+func movesOf(a responses, before map[uint64]Move) map[uint64]Move {
 	all := a.moves
 	if all == nil && len(a.status.Moves) == 0 {
 		return before
@@ -288,7 +302,8 @@ func movesOf(a answers, before map[uint64]Move) map[uint64]Move {
 			moves[id] = m
 		}
 	}
-	for _, m := range slices.Concat(all, a.status.Moves) { // the status knows more of those under way
+	// The status comes last, because it has more details of running moves.
+	for _, m := range slices.Concat(all, a.status.Moves) {
 		if moves[m.Id].Ended == 0 {
 			moves[m.Id] = moveOf(m)
 		}
@@ -298,9 +313,11 @@ func movesOf(a answers, before map[uint64]Move) map[uint64]Move {
 
 func moveOf(m *flotillav1.Move) Move {
 	move := Move{Shard: m.Shard, From: m.From, To: m.To, Phase: m.Phase, Percent: percent(m.BytesDone, m.BytesTotal), Bytes: max(0, m.BytesTotal),
-		Pause: m.PauseUs, Verified: m.Verified, Waiting: cut(m.WaitingFor), Reason: cut(m.Reason), Started: unixMilli(m.Started), Ended: unixMilli(m.Ended)}
+		Pause: m.PauseUs, Verified: m.Verified, Waiting: truncate(m.WaitingFor), Reason: truncate(m.Reason), Started: unixMilli(m.Started), Ended: unixMilli(m.Ended)}
 	if m.Ended == "" && m.Begun == "" {
-		move.Phase, move.Waiting = "planned", "" // its turn
+		// The move only waits for its turn.
+		move.Phase = "planned"
+		move.Waiting = ""
 	}
 	return move
 }
@@ -324,14 +341,14 @@ func eventsOf(recent []*flotillav1.Event, before map[uint64]Event) map[uint64]Ev
 		events[id] = e
 	}
 	for _, e := range recent {
-		events[e.Id] = Event{Time: unixMilli(e.Time), Kind: e.Kind, Subject: cut(e.Subject), Name: e.Name, Reason: cut(reasonOf(e)), User: cut(e.User), Decision: e.Decision}
+		events[e.Id] = Event{Time: unixMilli(e.Time), Kind: e.Kind, Subject: truncate(e.Subject), Name: e.Name, Reason: truncate(reasonOf(e)), User: truncate(e.User), Decision: e.Decision}
 	}
 	return newest(events, eventsMax)
 }
 
-// newest keeps the highest IDs.
-func newest[V any](all map[uint64]V, most int) map[uint64]V {
-	if len(all) <= most {
+// newest deletes all entries except the limit entries with the highest IDs.
+func newest[V any](all map[uint64]V, limit int) map[uint64]V {
+	if len(all) <= limit {
 		return all
 	}
 	ids := make([]uint64, 0, len(all))
@@ -339,20 +356,20 @@ func newest[V any](all map[uint64]V, most int) map[uint64]V {
 		ids = append(ids, id)
 	}
 	slices.Sort(ids)
-	for _, id := range ids[:len(ids)-most] {
+	for _, id := range ids[:len(ids)-limit] {
 		delete(all, id)
 	}
 	return all
 }
 
-func cut(text string) string {
-	if len(text) <= shownMax {
+func truncate(text string) string {
+	if len(text) <= textBytesMax {
 		return text
 	}
-	return strings.ToValidUTF8(text[:shownMax], "") + "..."
+	return strings.ToValidUTF8(text[:textBytesMax], "") + "..."
 }
 
-// unixMilli converts a time in RFC 3339; "" is 0.
+// unixMilli parses a time in RFC 3339 format. It returns 0 for an empty or invalid time.
 func unixMilli(text string) int64 {
 	t, err := time.Parse(time.RFC3339, text)
 	if err != nil {

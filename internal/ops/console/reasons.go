@@ -10,19 +10,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 )
 
-// The config group stores the reasons of events, so their text cannot change. These parts are reworded for the page.
+// The config group stores the reasons of events, so their format cannot change. These patterns match the parts that
+// the page rewords.
 var (
 	moveFigures = regexp.MustCompile(`: pause (\d{1,18}) us, (-?\d{1,18}) bytes$`)
-	// memberList finds members such as "1@n1 4@n2(learner)" at the end of a reason, with the word before them.
+	// memberList matches a trailing list of members such as "1@n1 4@n2(learner)", and the word before it.
 	memberList = regexp.MustCompile(`(become|with|replicas|of|epoch \d+:)((?: \d+@\S+)+)$`)
 )
 
-// reasonOf returns the reason of an event as the page shows it. It leaves out the numbers of the operation and of
-// replicas, which only matter in lists.
+// reasonOf rewords the reason of an event for the page. It omits the IDs of the operation and of replicas.
 func reasonOf(e *flotillav1.Event) string {
 	reason := strings.TrimPrefix(e.Reason, fmt.Sprintf("operation %d: ", e.Operation))
 	if found := moveFigures.FindStringSubmatch(reason); found != nil {
-		pause, _ := strconv.ParseInt(found[1], 10, 64) // 18 digits fit
+		// The pattern allows at most 18 digits, so parsing cannot fail.
+		pause, _ := strconv.ParseInt(found[1], 10, 64)
 		bytes, _ := strconv.ParseInt(found[2], 10, 64)
 		return strings.TrimSuffix(reason, found[0]) + moveText(pause, bytes)
 	}
@@ -53,7 +54,7 @@ func moveText(pauseMicros, bytes int64) (text string) {
 	return text
 }
 
-// nodesText lists the nodes of members. A node whose name is not known has its number.
+// nodesText lists the nodes of the given members. It uses the ID of a node whose name is unknown.
 func nodesText(members []string) string {
 	nodes := make([]string, len(members))
 	for i, member := range members {

@@ -6,33 +6,38 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
 )
 
-// State is what a page shows. Keys of maps are IDs, as text in JSON. Times are Unix milliseconds, by the node's clock.
+// State is the data that the page shows. Map keys are IDs, which JSON encodes as strings. Times are Unix milliseconds
+// by this node's clock.
 type State struct {
-	Cluster string `json:"cluster"` // ID
-	Via     string `json:"via"`     // name of the node that serves the page
-	Version string `json:"version"` // of that node
+	// Cluster is the cluster's ID.
+	Cluster string `json:"cluster"`
+	// Via and Version are the name and the version of the node that serves the page.
+	Via     string `json:"via"`
+	Version string `json:"version"`
 	Config  uint64 `json:"config"`
-	Now     int64  `json:"now"` // changes only if something else does, or every 10 seconds
+	// Now is sent with every other change, and at least every 10 seconds.
+	Now int64 `json:"now"`
 
 	Health Health `json:"health"`
 
 	Nodes  map[uint64]Node  `json:"nodes"`
 	Groups map[uint64]Group `json:"groups"`
-	// Shards has the group that serves each shard. There are up to 65,536.
+	// Shards maps each shard to the group that serves it. There are up to 65,536 shards.
 	Shards ShardTable `json:"shards"`
-	// Loads has the shards with requests.
+	// Loads has an entry for each shard that gets requests.
 	Loads map[uint64]Load `json:"loads"`
-	// Moves has moves under way, and the last ones that ended, at most 200.
+	// Moves has the latest running and finished moves, at most 200.
 	Moves map[uint64]Move `json:"moves"`
 	// Events has the latest decisions and orders, at most 200.
 	Events map[uint64]Event `json:"events"`
-	// History has samples of the last hour, by their time: at most 360, one for every ten seconds.
+	// History has one sample for every ten seconds of the last hour, keyed by time.
 	History map[int64]Sample `json:"history"`
 }
 
-// Health says in words how the cluster is.
+// Health describes the cluster's health in words.
 type Health struct {
-	Level    string    `json:"level"` // ok, warning or problem
+	// Level is "ok", "warning" or "problem".
+	Level    string    `json:"level"`
 	Summary  string    `json:"summary"`
 	Problems []Problem `json:"problems,omitempty"`
 	// Verified says when all data was last checked for damage. It is empty below feature level 5.
@@ -47,41 +52,53 @@ type Progress struct {
 	Percent int    `json:"percent"`
 }
 
-// Problem is something that an operator should know, the most urgent first.
+// Problem is a report.Concern, formatted for the page.
 type Problem struct {
-	Kind    concern.Kind `json:"kind,omitempty"`
-	Level   string       `json:"level"` // warning or problem
-	Text    string       `json:"text"`
-	Command string       `json:"command,omitempty"` // that helps, such as "flotilla explain node 3"
-	Node    uint64       `json:"node,omitempty"`    // that it is about, if any
-	Group   uint64       `json:"group,omitempty"`   // likewise
-	Move    uint64       `json:"move,omitempty"`    // likewise
+	Kind concern.Kind `json:"kind,omitempty"`
+	// Level is "warning" or "problem".
+	Level string `json:"level"`
+	Text  string `json:"text"`
+	// Command is the command to run next, such as "flotilla explain node 3".
+	Command string `json:"command,omitempty"`
+	// Node, Group and Move identify the subject of the problem. Each may be 0.
+	Node  uint64 `json:"node,omitempty"`
+	Group uint64 `json:"group,omitempty"`
+	Move  uint64 `json:"move,omitempty"`
 }
 
 // Node is a node of the cluster.
 type Node struct {
-	Name     string `json:"name"`
-	Zone     string `json:"zone,omitempty"`
-	State    string `json:"state"`              // up, down, draining, drained or removed
-	Silent   int64  `json:"silent,omitempty"`   // since when it does not answer
-	Replaced int64  `json:"replaced,omitempty"` // when its replicas will be made anew on other nodes, if that is planned
-	Addr     string `json:"addr"`               // for "flotilla --server"
-	Resp     string `json:"resp"`               // for Redis clients
-	HTTP     string `json:"http"`               // of its own page
-	Version  string `json:"version,omitempty"`  // missing if unknown
-	Leaders  int64  `json:"leaders"`            // groups that it leads; -1: unknown
-	Replicas int64  `json:"replicas"`           // -1: unknown
-	Disk     Disk   `json:"disk,omitzero"`      // missing if unknown
-	Stored   int64  `json:"stored,omitempty"`   // bytes of its replicas, with two significant digits
-	Usage    Usage  `json:"usage,omitzero"`     // missing if unknown
+	Name string `json:"name"`
+	Zone string `json:"zone,omitempty"`
+	// State is "up", "down", "draining", "drained" or "removed".
+	State string `json:"state"`
+	// Silent is the time since which the node has been down.
+	Silent int64 `json:"silent,omitempty"`
+	// Replaced is when the node's replicas will be rebuilt elsewhere, or 0 if that is not planned.
+	Replaced int64 `json:"replaced,omitempty"`
+	// Addr, Resp and HTTP are the addresses of the gRPC, Redis and HTTP ports.
+	Addr string `json:"addr"`
+	Resp string `json:"resp"`
+	HTTP string `json:"http"`
+	// Version is omitted if it is unknown.
+	Version string `json:"version,omitempty"`
+	// Leaders and Replicas count the groups that the node leads and hosts. Each is -1 if unknown.
+	Leaders  int64 `json:"leaders"`
+	Replicas int64 `json:"replicas"`
+	// Disk is omitted if it is unknown.
+	Disk Disk `json:"disk,omitzero"`
+	// Stored is the size of the node's replicas in bytes, rounded to two significant digits.
+	Stored int64 `json:"stored,omitempty"`
+	// Usage is omitted if it is unknown.
+	Usage Usage `json:"usage,omitzero"`
 }
 
-// Usage is what the process of a node uses.
+// Usage is the resource usage of a node's process.
 type Usage struct {
 	// CPU is in percent of one core.
 	CPU   uint64 `json:"cpu"`
 	Cores uint32 `json:"cores"`
-	// Memory is the resident bytes, and MemoryLimit is the node's --memory.
+	// Memory is the resident size in bytes, and MemoryLimit is the value of --memory.
 	Memory      uint64 `json:"memory"`
 	MemoryLimit uint64 `json:"memoryLimit"`
 	Started     int64  `json:"started"`
@@ -89,18 +106,23 @@ type Usage struct {
 
 // Disk is the file system with a node's data.
 type Disk struct {
-	Free  int64 `json:"free"` // bytes
+	// Free and Total are in bytes.
+	Free  int64 `json:"free"`
 	Total int64 `json:"total"`
 }
 
 // Group is a Raft group. Group 1 is the config group, which has no shards.
 type Group struct {
-	Leader   uint64    `json:"leader"`          // node; 0: none
-	Quorum   bool      `json:"quorum"`          // a majority of its replicas is on nodes that answer
-	Shards   uint64    `json:"shards"`          // how many it serves
-	Bytes    int64     `json:"bytes,omitempty"` // of one replica, with two significant digits
+	// Leader is the ID of the leader's node, or 0 if there is no leader.
+	Leader uint64 `json:"leader"`
+	// Quorum is true if a majority of the replicas is on nodes that are up.
+	Quorum bool `json:"quorum"`
+	// Shards is the number of shards that the group serves.
+	Shards uint64 `json:"shards"`
+	// Bytes is the size of one replica, rounded to two significant digits.
+	Bytes    int64     `json:"bytes,omitempty"`
 	Replicas []Replica `json:"replicas"`
-	// Empty is true if a group for data has no shards, so that no client needs it.
+	// Empty is true for a data group without shards, which no client needs.
 	Empty bool `json:"empty"`
 }
 
@@ -111,16 +133,18 @@ func (g Group) equal(o Group) bool {
 // Replica is a member of a group.
 type Replica struct {
 	Node uint64 `json:"node"`
-	Role string `json:"role"` // leader, follower or learner
-	// Lag is how many entries it is behind the leader, rounded so that it changes seldom; -1: unknown.
+	// Role is "leader", "follower" or "learner".
+	Role string `json:"role"`
+	// Lag is how many entries the replica is behind the leader, or -1 if that is unknown. It is rounded, so that it
+	// rarely changes.
 	Lag int64 `json:"lag"`
 }
 
-// Load is what the requests for a shard cost lately, with two significant digits.
+// Load is the recent traffic of a shard per second, rounded to two significant digits.
 type Load struct {
-	Reads  uint64   `json:"reads"`  // a second
-	Writes uint64   `json:"writes"` // a second
-	Bytes  uint64   `json:"bytes"`  // a second
+	Reads  uint64   `json:"reads"`
+	Writes uint64   `json:"writes"`
+	Bytes  uint64   `json:"bytes"`
 	Keys   []HotKey `json:"keys,omitempty"`
 }
 
@@ -128,54 +152,71 @@ func (l Load) equal(o Load) bool {
 	return l.Reads == o.Reads && l.Writes == o.Writes && l.Bytes == o.Bytes && slices.Equal(l.Keys, o.Keys)
 }
 
-// HotKey is a key that has a large part of a shard's requests. Its name is missing if the page may not show it.
+// HotKey is a key that gets a large share of a shard's requests.
 type HotKey struct {
-	Name     string `json:"name,omitempty"`     // quoted like a string of Go if it is not printable
-	Database int    `json:"database,omitempty"` // of Redis clients
-	Share    int    `json:"share"`              // percent of the shard's requests
-	Type     string `json:"type,omitempty"`     // of its value, as Redis names it
-	Size     uint64 `json:"size,omitempty"`     // elements, or bytes of a string
+	// Name is quoted if it is not printable. It is omitted if the audience must not see key names.
+	Name string `json:"name,omitempty"`
+	// Database is the number of the Redis database.
+	Database int `json:"database,omitempty"`
+	// Share is the key's percentage of the shard's requests.
+	Share int `json:"share"`
+	// Type is the Redis type of the value.
+	Type string `json:"type,omitempty"`
+	// Size is the number of elements, or the length of a string in bytes.
+	Size uint64 `json:"size,omitempty"`
 }
 
 // Move is a move of a shard from one group to another.
 type Move struct {
-	Shard    uint64 `json:"shard"`
-	From     uint64 `json:"from"`
-	To       uint64 `json:"to"`
-	Phase    string `json:"phase"`             // planned, importing, catching-up, handing-off, verifying, done, cancelled or failed
-	Percent  int    `json:"percent"`           // copied; -1: unknown
-	Bytes    int64  `json:"bytes,omitempty"`   // that have to be copied, if known
-	Pause    int64  `json:"pause,omitempty"`   // how long no group served the shard, in microseconds
-	Verified bool   `json:"verified"`          // both copies had the same digest
-	Waiting  string `json:"waiting,omitempty"` // for what
-	Reason   string `json:"reason"`
-	Started  int64  `json:"started"`
-	Ended    int64  `json:"ended,omitempty"`
+	Shard uint64 `json:"shard"`
+	From  uint64 `json:"from"`
+	To    uint64 `json:"to"`
+	// Phase is "planned", "importing", "catching-up", "handing-off", "verifying", "done", "cancelled" or "failed".
+	Phase string `json:"phase"`
+	// Percent is the part that has been copied, or -1 if that is unknown.
+	Percent int `json:"percent"`
+	// Bytes is the total size of the copy, or 0 if that is unknown.
+	Bytes int64 `json:"bytes,omitempty"`
+	// Pause is how long no group served the shard, in microseconds.
+	Pause int64 `json:"pause,omitempty"`
+	// Verified is true if both copies had the same digest.
+	Verified bool `json:"verified"`
+	// Waiting says what the move is waiting for.
+	Waiting string `json:"waiting,omitempty"`
+	Reason  string `json:"reason"`
+	Started int64  `json:"started"`
+	Ended   int64  `json:"ended,omitempty"`
 }
 
-// Event is a decision of the planner, an order of an operator, or what came of one.
+// Event records a decision of the planner, an operator's order, or the result of either.
 type Event struct {
-	Time     int64  `json:"time"`
-	Kind     string `json:"kind"`           // as "flotilla events" prints it
-	Subject  string `json:"subject"`        // such as "shard 7"
-	Name     string `json:"name,omitempty"` // of the node that is the subject, if it is one
-	Reason   string `json:"reason"`
-	User     string `json:"user,omitempty"`     // who gave the order
-	Decision uint64 `json:"decision,omitempty"` // for /console/why?decision=
+	Time int64 `json:"time"`
+	// Kind is the same as in the output of flotilla events.
+	Kind string `json:"kind"`
+	// Subject is a text such as "shard 7".
+	Subject string `json:"subject"`
+	// Name is the node's name if the subject is a node.
+	Name   string `json:"name,omitempty"`
+	Reason string `json:"reason"`
+	// User is the user who gave the order.
+	User string `json:"user,omitempty"`
+	// Decision is the ID to pass to /console/why.
+	Decision uint64 `json:"decision,omitempty"`
 }
 
-// Sample sums up the clients' requests to all nodes in ten seconds. Fields that are 0 are missing.
+// Sample summarizes ten seconds of client requests to all nodes. Its rates are per second.
 type Sample struct {
-	Reads  float64 `json:"reads,omitempty"`  // a second
-	Writes float64 `json:"writes,omitempty"` // a second
-	Others float64 `json:"others,omitempty"` // a second: scripts, transactions, blocking commands, messages
-	Errors float64 `json:"errors,omitempty"` // a second
+	Reads  float64 `json:"reads,omitempty"`
+	Writes float64 `json:"writes,omitempty"`
+	// Others covers scripts, transactions, blocking commands and pub/sub.
+	Others float64 `json:"others,omitempty"`
+	Errors float64 `json:"errors,omitempty"`
 	// Median and P99 are in microseconds. Blocking commands do not count.
 	Median int64 `json:"median,omitempty"`
 	P99    int64 `json:"p99,omitempty"`
 }
 
-// shownTo returns the state without what an audience may not see.
+// shownTo returns the state without key names, unless the audience may see them.
 func (s *State) shownTo(who audience) *State {
 	if who == withNames {
 		return s

@@ -6,12 +6,12 @@ import (
 	"time"
 )
 
-// sendTimeout is how long a page may take to read what it gets. Then its connection is closed.
+// sendTimeout is how long a page may take to read an event before its connection is closed.
 const sendTimeout = 20 * time.Second
 
 // live sends the state of the cluster and its changes as server-sent events.
 func (c *Console) live(w http.ResponseWriter, r *http.Request) {
-	protect(w)
+	setSecurityHeaders(w)
 	who := anybody
 	if c.options.KeyNames(r) {
 		who = withNames
@@ -23,12 +23,14 @@ func (c *Console) live(w http.ResponseWriter, r *http.Request) {
 			begun = true
 			w.Header().Set("Content-Type", "text/event-stream")
 			w.Header().Set("Cache-Control", "no-store")
-			w.Header().Set("X-Accel-Buffering", "no") // nginx would keep events back
+			// Without this header, nginx would buffer the events.
+			w.Header().Set("X-Accel-Buffering", "no")
 		}
 		if err := out.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
 			return err
 		}
-		for _, part := range [][]byte{[]byte("event: " + event + "\ndata: "), data, []byte("\n\n")} { // data is large, and many pages get it
+		// Write the parts separately, to avoid a copy of data for every page.
+		for _, part := range [][]byte{[]byte("event: " + event + "\ndata: "), data, []byte("\n\n")} {
 			if _, err := w.Write(part); err != nil {
 				return err
 			}

@@ -11,32 +11,36 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Stop says whether some nodes may stop together.
+// Stop is the result of CanStop.
 type Stop struct {
 	OK bool `json:"ok"`
-	// Obstacles say why they may not.
+	// Obstacles are the reasons why the nodes must not stop.
 	Obstacles []string `json:"obstacles"`
-	// Warnings name those of the nodes that could not start again.
+	// Warnings do not prevent the stop. They name drained nodes that could not start again.
 	Warnings []string `json:"warnings"`
 }
 
-// CanStop says whether every group keeps a caught-up, healthy majority without some nodes. What is not known counts
-// against the stop.
+// CanStop says whether every group keeps a caught-up, healthy majority without the given nodes, and whether these
+// could start again. It assumes the worst about anything that is unknown.
 func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
-	p := stopping{counting: newCounting(s), stops: make(map[uint64]bool), unfit: make(map[uint64]string)}
+	p := stopCheck{statusIndex: newStatusIndex(s), stops: make(map[uint64]bool), unreliable: make(map[uint64]string)}
 	for _, id := range nodes {
 		p.stops[id] = true
 	}
 	for _, n := range s.GetNodes() {
 		if isBelowReserve(n) {
-			p.unfit[n.Node.GetId()] = "has no disk space"
+			p.unreliable[n.Node.GetId()] = "has no disk space"
 		}
 	}
 	result := Stop{Obstacles: []string{}, Warnings: []string{}}
 	for _, c := range Judge(s, now).Of(concern.CannotRestart, concern.FileDamaged, concern.DiskFull) {
-		p.unfit[c.Node] = "has a problem that flotilla status shows"
-		if p.stops[c.Node] {
+		p.unreliable[c.Node] = "has a problem that flotilla status shows"
+		switch drained := p.nodes[c.Node].GetState() == "draining" && !p.hasVoter[c.Node]; {
+		case !p.stops[c.Node]:
+		case drained:
 			result.Warnings = append(result.Warnings, c.Text)
+		default:
+			result.Obstacles = append(result.Obstacles, c.Text+". It might not start again: fix this first, or drain it")
 		}
 	}
 	var obstacles groupsByText
@@ -55,16 +59,16 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
 	return result
 }
 
-// stopping is what CanStop knows about the nodes.
-type stopping struct {
-	*counting
+// stopCheck holds the state of one call of CanStop.
+type stopCheck struct {
+	*statusIndex
 	stops map[uint64]bool
-	// unfit says why no group can rely on a node, although it is ready.
-	unfit map[uint64]string
+	// unreliable has a reason for each node that is ready, but that no group should depend on.
+	unreliable map[uint64]string
 }
 
-// obstacle says why a group might not serve after the stop, or returns "".
-func (p stopping) obstacle(g *flotillav1.GroupStatus) string {
+// obstacle returns the reason why a group might not serve after the stop, or "".
+func (p stopCheck) obstacle(g *flotillav1.GroupStatus) string {
 	switch {
 	case g.LeaderNode == 0:
 		return "there is no leader"
@@ -91,7 +95,7 @@ func (p stopping) obstacle(g *flotillav1.GroupStatus) string {
 	case left <= voters/2:
 		return fmt.Sprintf("%d of %d replicas would be left, which is no majority: %s", left, voters, strings.Join(lost, ", "))
 	case left-len(joining) <= voters/2:
-		// That could happen between this answer and the stop.
+		// The learner could be promoted between this check and the stop.
 		return fmt.Sprintf("the new replica on %s may replace one that the majority needs", listed(joining))
 	case g.Id != uint64(raft.ConfigGroup) && wanted > 0 && voters > wanted && len(lost) > (wanted-1)/2:
 		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", Counted(wanted, "replica"), strings.Join(lost, ", "))
@@ -99,8 +103,8 @@ func (p stopping) obstacle(g *flotillav1.GroupStatus) string {
 	return ""
 }
 
-// whyLost says why a voter would not count, or returns "".
-func (p stopping) whyLost(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus) string {
+// whyLost returns the reason why a voter would not count toward the majority, or "".
+func (p stopCheck) whyLost(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus) string {
 	switch {
 	case !Serves(p.nodes[r.NodeId]):
 		return "is down"
@@ -108,15 +112,15 @@ func (p stopping) whyLost(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus
 		return "would stop"
 	case r.Damaged:
 		return "has damaged data"
-	case !p.holds(g, r) || !isCaughtUp(r): // A group without shards may be about to serve one.
+	case !p.isHealthy(g, r) || !isCaughtUp(r): // A group without shards may be about to serve one.
 		return "has not caught up"
-	case p.waits[r.NodeId] != "":
+	case p.notReady[r.NodeId] != "":
 		return "is not ready"
 	}
-	return p.unfit[r.NodeId]
+	return p.unreliable[r.NodeId]
 }
 
-// NodesIn returns the nodes of a zone. The zone "" has those without one, which may be in any.
+// NodesIn returns the nodes of a zone. For the zone "", it returns the nodes that have no zone.
 func NodesIn(s *flotillav1.ClusterStatus, zone string) (ids []uint64) {
 	for _, n := range s.GetNodes() {
 		if n.Node.GetZone() == zone && n.Node.GetState() != "removed" {

@@ -11,6 +11,7 @@ import (
 
 func TestCanStop(t *testing.T) {
 	type status = *flotillav1.ClusterStatus
+	expired := &flotillav1.Vitals{CertificateExpiresMs: 1}
 	third := func(s status) *flotillav1.ReplicaStatus { return s.Groups[1].Replicas[2] }
 	for _, test := range []struct {
 		obstacle string
@@ -35,8 +36,20 @@ func TestCanStop(t *testing.T) {
 		{"1 of 2 replicas", func(s status) { third(s).Role = "learner" }},
 		{"is not ready", func(s status) { s.Nodes[2].NotReady = []string{"a leader of group 2"} }},
 		{"is not ready", func(s status) { s.WaitingFor = []string{"node 3 (c): the node is stopping"} }},
-		{"no disk space", func(s status) { s.Nodes[2].DiskTotal, s.Nodes[2].DiskReserve = 100, 25 }},
-		{"has a problem", func(s status) { s.Nodes[2].Vitals = &flotillav1.Vitals{CertificateExpiresMs: 1} }},
+		{"no disk space", func(s status) {
+			s.Nodes[2].DiskTotal = 100
+			s.Nodes[2].DiskReserve = 25
+		}},
+		{"has a problem", func(s status) { s.Nodes[2].Vitals = expired }},
+		{"node 1 (a): its TLS certificate or CA expired", func(s status) { s.Nodes[0].Vitals = expired }},
+		{"It might not start again", func(s status) {
+			s.Nodes[0].Node.State = "draining"
+			s.Nodes[0].Vitals = expired
+		}},
+		{"", func(s status) {
+			s.Nodes[3].Node.State = "draining"
+			s.Nodes[3].Vitals = expired
+		}},
 		{"group 1: there is no leader", func(s status) { s.Groups[0].LeaderNode = 0 }},
 		{"membership is changing", func(s status) { s.Groups[1].Joint = true }},
 		{"the new replica on node 4", func(s status) {
@@ -47,17 +60,30 @@ func TestCanStop(t *testing.T) {
 		s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: 4, State: "up"}})
 		test.change(s)
 		if got := CanStop(s, []uint64{1, 4}, time.Now()); got.OK != (test.obstacle == "") || !strings.Contains(fmt.Sprint(got.Obstacles), test.obstacle) {
-			t.Errorf("%+v, want the obstacle %q", got, test.obstacle)
+			t.Errorf("got %+v, want the obstacle %q", got, test.obstacle)
 		}
 	}
 }
 
 func TestOrdersThatLowerSurvival(t *testing.T) {
+	// Zone a has two disks of 100 GiB, which share one copy of the data.
+	withData := func(bytes uint64) *flotillav1.ClusterStatus {
+		s := clusterOf(3, "up a", "up a", "up b", "up c")
+		s.Groups[1].Size = &flotillav1.GroupSize{Bytes: bytes}
+		for _, n := range s.Nodes[:2] {
+			n.DiskTotal = 100 << 30
+			n.StoredBytes = bytes / 2
+			n.DiskFree = n.DiskTotal - n.StoredBytes
+		}
+		return s
+	}
 	for _, test := range []struct {
 		status *flotillav1.ClusterStatus
 		order  Order
 		want   string
 	}{
+		{withData(80 << 30), Order{Without: []uint64{1}}, ""},
+		{withData(90 << 30), Order{Without: []uint64{1}}, "any one zone"},
 		{nil, Order{Replicas: 1}, ""},
 		{clusterOf(3, "up a", "up b", "up c", "up a"), Order{Without: []uint64{1}}, ""},
 		{clusterOf(3, "up a", "up b", "up c", "up"), Order{Without: []uint64{1}}, "any one zone"},
@@ -66,7 +92,7 @@ func TestOrdersThatLowerSurvival(t *testing.T) {
 		{clusterOf(3, "up", "up", "down"), Order{Without: []uint64{3}}, "0 node failures instead of 1"},
 	} {
 		if got := test.order.Lowers(test.status); (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
-			t.Errorf("%+v: %q, want %q", test.order, got, test.want)
+			t.Errorf("%+v: got %q, want %q", test.order, got, test.want)
 		}
 	}
 }

@@ -8,32 +8,33 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// LagMax is the lag of a standby or an import beyond which an operator should look at it.
+// LagMax is the lag above which a standby or an import causes a warning.
 const LagMax = time.Minute
 
-// silentAfter is how long a follower or an import may not report until it counts as stopped.
+// silentAfter is the time without a report after which flotilla follow or flotilla import counts as stopped.
 const silentAfter = 10 * time.Second
 
 // Closed says why a cluster does not serve as usual.
 type Closed struct {
 	Reason flotillav1.Closure_Reason
 	Name   string
-	// Lag is how far the last group is behind its source, and Silent is how long ago it has heard of the follower or
-	// import. Both are 0 for other reasons.
+	// Lag is how far the slowest group is behind its source. Silent is the longest time since a group has heard from
+	// flotilla follow or flotilla import. Both are 0 unless the cluster is a standby or runs an import.
 	Lag, Silent time.Duration
 }
 
-// ClosedOf returns why a cluster is closed. closed is false if no group is known to be.
+// ClosedOf returns why a cluster is closed. closed is false if no group reports a closure.
 func ClosedOf(s *flotillav1.ClusterStatus, now time.Time) (c Closed, closed bool) {
 	for _, g := range s.Groups {
-		has := g.GetClosure()
-		if has == nil {
+		closure := g.GetClosure()
+		if closure == nil {
 			continue
 		}
-		group := ClosedBy(has, now)
+		group := ClosedBy(closure, now)
 		group.Lag = max(group.Lag, c.Lag)
 		group.Silent = max(group.Silent, c.Silent)
-		c, closed = group, true
+		c = group
+		closed = true
 	}
 	return c, closed
 }
@@ -48,7 +49,7 @@ func ClosedBy(closure *flotillav1.Closure, now time.Time) Closed {
 	return c
 }
 
-// Text says in a sentence what the cluster does.
+// Text describes the closure in a sentence.
 func (c Closed) Text() string {
 	lag := c.Lag.Round(100 * time.Millisecond)
 	switch c.Reason {
@@ -62,7 +63,7 @@ func (c Closed) Text() string {
 	return fmt.Sprintf("The cluster serves no clients until backup %s is restored", c.Name)
 }
 
-// Warning says what is wrong with a standby or an import, "" if nothing is.
+// Warning returns a warning if a standby or an import lags or has stopped, and otherwise "".
 func (c Closed) Warning() string {
 	command := "flotilla follow"
 	if c.Reason == flotillav1.Closure_IMPORT {

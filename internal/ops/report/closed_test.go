@@ -8,7 +8,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// TestTheLagIsThatOfTheLastGroup, and a warning tells a stopped process from a slow one.
+// TestTheLagIsThatOfTheLastGroup checks that the slowest group determines the lag, and that the warning distinguishes
+// a stopped process from a slow one.
 func TestTheLagIsThatOfTheLastGroup(t *testing.T) {
 	now := time.UnixMilli(1_000_000)
 	for _, c := range []struct {
@@ -26,11 +27,11 @@ func TestTheLagIsThatOfTheLastGroup(t *testing.T) {
 			{Closure: &flotillav1.Closure{Reason: c.reason, Reached: c.reached, Reported: c.reported}},
 			{Closure: &flotillav1.Closure{Reason: c.reason, Reached: 999_999, Reported: 999_999}},
 		}}
-		closed, is := ClosedOf(s, now)
+		closed, found := ClosedOf(s, now)
 		warning := closed.Warning()
-		if !is || !strings.Contains(closed.Text(), c.text) || !strings.HasPrefix(warning, c.warning) ||
+		if !found || !strings.Contains(closed.Text(), c.text) || !strings.HasPrefix(warning, c.warning) ||
 			c.warning == "" && warning != "" {
-			t.Errorf("%+v: %q, and the warning %q", c, closed.Text(), warning)
+			t.Errorf("got %q and the warning %q, want %q and %q", closed.Text(), warning, c.text, c.warning)
 		}
 	}
 }

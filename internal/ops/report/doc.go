@@ -1,6 +1,6 @@
-// Package report judges what a cluster says about itself, and puts it into words and JSON.
+// Package report evaluates the status of a cluster, and formats the result as text and JSON.
 //
-// [Judge] is the only judgement of health. flotilla status, its flag --check, the page and the metrics show its result,
-// and add nothing of their own. [CanStop] and [SurvivalOf] make promises about failures. All three are pure functions
-// of a status. docs/decisions/0036 gives the reasons.
+// [Judge] is the only judgement of health. flotilla status, its flag --check, the web page and the metrics show its
+// result, and add no rules of their own. [CanStop] and [SurvivalOf] say which failures the cluster tolerates. All three
+// are pure functions of a status. docs/decisions/0036 gives the reasons.
 package report

@@ -2,17 +2,17 @@ package report
 
 import flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 
-// Explanation says why something is as it is, in JSON. No list is null.
+// Explanation is the JSON form of the output of flotilla explain. Its lists are never null.
 type Explanation struct {
 	Subject    string      `json:"subject"`
 	Facts      []string    `json:"facts"`
 	Candidates []Candidate `json:"candidates"`
 	Events     []Event     `json:"events"`
-	// Parts explain, for a decision, the things that it was about, as they were then.
+	// Parts is set for a decision. It explains each affected shard, group or node at the time of the decision.
 	Parts []Explanation `json:"parts"`
 }
 
-// Candidate is a group that could have a shard, or a node that could have a replica.
+// Candidate is a group that could serve a shard, or a node that could host a replica.
 type Candidate struct {
 	ID      uint64   `json:"id"`
 	Name    string   `json:"name"`
@@ -21,16 +21,19 @@ type Candidate struct {
 	Against []string `json:"against"`
 }
 
-// Event is an order of an operator, a decision of the planner, or what came of one.
+// Event records an operator's order, a decision of the planner, or the result of either.
 type Event struct {
 	ID      uint64 `json:"id"`
 	Time    string `json:"time"`
 	Kind    string `json:"kind"`
 	Subject string `json:"subject"`
-	Name    string `json:"name"` // of the node that is the subject, if it is one
-	Reason  string `json:"reason"`
-	User    string `json:"user"` // who gave the order; "": it was none, or that is not known
-	// The operation or move, and the decision, to which the event belongs; 0 if none.
+	// Name is the node's name if the subject is a node.
+	Name   string `json:"name"`
+	Reason string `json:"reason"`
+	// User is the user who gave the order. It is empty if the event is not an order, or the user is unknown.
+	User string `json:"user"`
+	// Operation is the ID of the related operation or move, and Decision is the ID of the related decision. Each is 0
+	// if there is none.
 	Operation uint64 `json:"operation"`
 	Decision  uint64 `json:"decision"`
 }
@@ -63,7 +66,7 @@ func Each[A, B any](list []A, convert func(A) B) []B {
 	return out
 }
 
-// SubjectText names the subject of an event, a node with its name.
+// SubjectText returns the subject of an event. If the subject is a node, it adds the node's name.
 func SubjectText(e *flotillav1.Event) string {
 	if e.Name == "" {
 		return e.Subject

@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
 )
 
-// Level says how bad a concern is. Package concern has the rule.
+// Level is the severity of a concern. Package concern defines which concerns are problems.
 type Level string
 
 // Only a Problem makes flotilla status --check fail.
@@ -20,14 +20,14 @@ const (
 	Problem Level = "problem"
 )
 
-// Concern is something wrong that an operator should know.
+// Concern is a problem or a warning for the operator.
 type Concern struct {
 	Kind  concern.Kind `json:"kind"`
 	Level Level        `json:"level"`
 	Text  string       `json:"text"`
-	// Command is the next step, if there is a better one than flotilla status.
+	// Command is the command to run next. It is empty if flotilla status is the best choice.
 	Command string `json:"command,omitempty"`
-	// Node, Group and Move are set if the concern is about a single one.
+	// Node, Group and Move identify the subject, if the concern is about a single node, group or move.
 	Node  uint64 `json:"node,omitempty"`
 	Group uint64 `json:"group,omitempty"`
 	Move  uint64 `json:"move,omitempty"`
@@ -35,36 +35,36 @@ type Concern struct {
 
 // Health is the judgement of a cluster.
 type Health struct {
-	// Level is that of the worst concern.
+	// Level is the level of the worst concern.
 	Level Level `json:"level"`
-	// Concerns has the most urgent first.
+	// Concerns lists problems before warnings.
 	Concerns []Concern `json:"concerns"`
 	Survival Survival  `json:"-"`
 }
 
-// Judge says what is wrong with a cluster. It uses now only if the status has no time of its own.
+// Judge evaluates the health of a cluster. It uses now only if the status has no timestamp.
 func Judge(s *flotillav1.ClusterStatus, now time.Time) Health {
 	if at := s.GetHealth().GetNowMs(); at != 0 {
 		now = time.UnixMilli(at)
 	}
-	j := &judge{counting: newCounting(s), now: now, found: []Concern{}}
+	j := &judge{statusIndex: newStatusIndex(s), now: now, found: []Concern{}}
 	survival := j.survival()
-	j.cutOff()
-	j.losses()
-	j.leaders()
-	j.nodesDown()
-	j.copies(survival)
-	j.zoneLosses(survival)
-	j.readiness()
-	j.reported()
-	j.groupsWithoutRoom()
+	j.checkIsolation()
+	j.checkLosses()
+	j.checkLeaders()
+	j.checkNodesDown()
+	j.checkCopies(survival)
+	j.checkZones(survival)
+	j.checkReadiness()
+	j.addReported()
+	j.checkGroupSpace()
 	for _, n := range s.GetNodes() {
-		j.vitals(n)
+		j.checkVitals(n)
 	}
-	j.requests()
-	j.transactions()
-	j.stalledCopies()
-	j.backups()
+	j.checkRequests()
+	j.checkTransactions()
+	j.checkStalledCopies()
+	j.checkBackups()
 
 	slices.SortStableFunc(j.found, func(a, b Concern) int { return cmp.Compare(a.Level, b.Level) }) // "problem" sorts first.
 	h := Health{Level: OK, Concerns: j.found, Survival: survival}
@@ -74,14 +74,14 @@ func Judge(s *flotillav1.ClusterStatus, now time.Time) Health {
 	return h
 }
 
-// Of returns the concerns of some kinds.
-func (h Health) Of(kinds ...concern.Kind) (some []Concern) {
+// Of returns the concerns of the given kinds.
+func (h Health) Of(kinds ...concern.Kind) (matches []Concern) {
 	for _, c := range h.Concerns {
 		if slices.Contains(kinds, c.Kind) {
-			some = append(some, c)
+			matches = append(matches, c)
 		}
 	}
-	return some
+	return matches
 }
 
 // Texts returns a line for each concern of a level. The result is not nil.
@@ -95,33 +95,33 @@ func (h Health) Texts(level Level) []string {
 	return texts
 }
 
-// SecondLook is the pause after which to ask again if a judgement MayPass. For half a second, nodes give a page
-// the same answer about their groups.
-const SecondLook = 600 * time.Millisecond
+// RecheckDelay is how long to wait before fetching the status again if Health.MayBeTransient. Nodes cache their group
+// reports for the web page for half a second, so it must be longer than that.
+const RecheckDelay = 600 * time.Millisecond
 
-// MayPass reports whether a problem may be due to the moment of the status. Nodes do not answer at the same instant, so
-// a group seems to lack a leader or copies while its leadership is handed over.
-func (h Health) MayPass() bool {
+// MayBeTransient reports whether a problem may be an artifact of the way the status is collected. Nodes do not
+// respond at the same instant, so a group can appear to lack a leader or replicas during a leadership transfer.
+func (h Health) MayBeTransient() bool {
 	return len(h.Of(concern.NoLeader, concern.FewCopies, concern.LastCopy, concern.NotReady, concern.NodeDown, concern.WeakZone)) > 0
 }
 
 // judge collects the concerns of one status.
 type judge struct {
-	*counting
+	*statusIndex
 	now   time.Time
 	found []Concern
 }
 
-// add records a concern. The caller may complete it until the next call.
+// add records a concern. The returned pointer is valid until the next call.
 func (j *judge) add(level Level, kind concern.Kind, format string, args ...any) *Concern {
 	j.found = append(j.found, Concern{Kind: kind, Level: level, Text: fmt.Sprintf(format, args...)})
 	return &j.found[len(j.found)-1]
 }
 
-// reported adds what the nodes and the planner have found themselves.
-func (j *judge) reported() {
+// addReported adds the concerns that the nodes and the planner have detected themselves.
+func (j *judge) addReported() {
 	if j.status.GetHealth() == nil {
-		j.reportedByOldRelease()
+		j.addReportedByOldRelease()
 	}
 	for _, c := range j.status.GetHealth().GetConcerns() {
 		found := Concern{Kind: concern.Kind(c.Kind), Level: Warning, Text: c.Text, Node: c.NodeId, Move: c.Move}

@@ -10,19 +10,20 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// These are the rules of Judge about groups.
+// This file contains the checks of Judge that concern groups.
 
-// stalledAfter is how long no copy may advance. A node may need minutes to install a large replica.
+// stalledAfter is the time without progress after which copies count as stalled. A node may need minutes to install a
+// large replica.
 const stalledAfter = 10 * time.Minute
 
-func (j *judge) losses() {
+func (j *judge) checkLosses() {
 	for _, loss := range Losses(j.status) {
 		j.add(Problem, concern.BeyondRepair, "%s: %s", loss.Text(), strings.Join(loss.Commands, "; ")).Command = strings.Join(loss.Commands, " && ")
 	}
 }
 
-// leaders finds the groups that do not serve.
-func (j *judge) leaders() {
+// checkLeaders reports the groups that do not serve.
+func (j *judge) checkLeaders() {
 	for _, g := range j.status.GetGroups() {
 		if g.LeaderNode != 0 {
 			if !g.Born && g.Shards > 0 && j.status.Health != nil {
@@ -38,7 +39,7 @@ func (j *judge) leaders() {
 			c.Command = "flotilla config recover --help"
 		case lost:
 			c = j.add(Problem, concern.NoQuorum, "group %d has no leader and no quorum, so its %s cannot be used: start %s again, "+
-				"or recover the group if they are lost for good", g.Id, Counted(int(g.Shards), "shard"), listed(j.votersAway(g)))
+				"or recover the group if they are lost for good", g.Id, Counted(int(g.Shards), "shard"), listed(j.unavailableVoters(g)))
 			c.Command = fmt.Sprintf("flotilla group recover %d", g.Id)
 		case j.isEmpty(g):
 			continue
@@ -50,8 +51,8 @@ func (j *judge) leaders() {
 	}
 }
 
-// votersAway names the nodes of a group's voters that are down or removed.
-func (j *judge) votersAway(g *flotillav1.GroupStatus) (names []string) {
+// unavailableVoters names the nodes of a group's voters that are down or removed.
+func (j *judge) unavailableVoters(g *flotillav1.GroupStatus) (names []string) {
 	for _, r := range g.Replicas {
 		if r.Role != "learner" && !Serves(j.nodes[r.NodeId]) {
 			names = append(names, j.name(r.NodeId))
@@ -60,8 +61,8 @@ func (j *judge) votersAway(g *flotillav1.GroupStatus) (names []string) {
 	return names
 }
 
-// copies finds the groups with less redundancy than they should have.
-func (j *judge) copies(v Survival) {
+// checkCopies reports the groups with less redundancy than they should have.
+func (j *judge) checkCopies(v Survival) {
 	for _, short := range v.Problems() {
 		kind := concern.FewCopies
 		if short.Copies <= 1 {
@@ -69,16 +70,16 @@ func (j *judge) copies(v Survival) {
 		}
 		j.add(Problem, kind, "%s", short.Text)
 	}
-	told := make(map[uint64]bool)
+	reported := make(map[uint64]bool)
 	for _, short := range v.Short {
-		told[short.ID] = short.Failures >= 0
+		reported[short.ID] = short.Failures >= 0
 	}
 	var others groupsByText
 	for _, g := range j.status.GetGroups() {
-		if told[g.Id] || g.LeaderNode == 0 {
+		if reported[g.Id] || g.LeaderNode == 0 {
 			continue
 		}
-		if away := j.votersAway(g); len(away) > 0 {
+		if away := j.unavailableVoters(g); len(away) > 0 {
 			others.add(g.Id, fmt.Sprintf("%d of %d replicas down, on %s", len(away), len(g.Replicas), listed(away)))
 		} else if n := j.count(g); n.failures < 0 && n.voters > 0 {
 			others.add(g.Id, "no majority of replicas that are known to have caught up")
@@ -89,8 +90,8 @@ func (j *judge) copies(v Survival) {
 	}
 }
 
-func (j *judge) zoneLosses(v Survival) {
-	if text := v.ZoneWarning(j.status); v.zonesFail(j.status) {
+func (j *judge) checkZones(v Survival) {
+	if text := v.ZoneWarning(j.status); v.weakZoneIsProblem(j.status) {
 		j.add(Problem, concern.WeakZone, "%s", text)
 	} else if text != "" {
 		j.add(Warning, concern.WeakZone, "%s", text)
@@ -100,15 +101,15 @@ func (j *judge) zoneLosses(v Survival) {
 	}
 }
 
-// groupsWithoutRoom finds the groups that refuse new data.
-func (j *judge) groupsWithoutRoom() {
+// checkGroupSpace reports the groups that refuse new data for lack of disk space.
+func (j *judge) checkGroupSpace() {
 	low := make(map[uint64]bool)
 	for _, n := range j.status.GetNodes() {
 		low[n.Node.GetId()] = isBelowReserve(n)
 	}
 	var full []uint64
 	for _, g := range j.status.GetGroups() {
-		voters, up, roomy := 0, 0, 0
+		voters, up, withSpace := 0, 0, 0
 		for _, r := range g.Replicas {
 			if r.Role == "learner" {
 				continue
@@ -119,10 +120,10 @@ func (j *judge) groupsWithoutRoom() {
 			}
 			up++
 			if !low[r.NodeId] {
-				roomy++
+				withSpace++
 			}
 		}
-		if g.Id != uint64(raft.ConfigGroup) && up > voters/2 && roomy <= voters/2 {
+		if g.Id != uint64(raft.ConfigGroup) && up > voters/2 && withSpace <= voters/2 {
 			full = append(full, g.Id)
 		}
 	}
@@ -131,7 +132,7 @@ func (j *judge) groupsWithoutRoom() {
 	}
 }
 
-func (j *judge) transactions() {
+func (j *judge) checkTransactions() {
 	for _, w := range j.status.GetTxnWaits() {
 		if IsTxnProblem(w) {
 			j.add(Problem, concern.TransactionsWait, "%s", TxnWaitText(j.status, w))
@@ -139,8 +140,8 @@ func (j *judge) transactions() {
 	}
 }
 
-// stalledCopies is about replicas. The leader of the config group reports moves that are stuck.
-func (j *judge) stalledCopies() {
+// checkStalledCopies covers only copies of replicas. The leader of the config group reports stalled moves itself.
+func (j *judge) checkStalledCopies() {
 	p := j.status.GetProgress()
 	if idle := milliseconds(p.GetIdleMs()); p.GetReplicasLeft() > 0 && idle >= stalledAfter {
 		j.add(Warning, concern.Stalled, "the copies of %s have made no progress for %s",

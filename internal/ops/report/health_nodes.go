@@ -13,48 +13,49 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// These are the rules of Judge about nodes, their requests and backups.
+// This file contains the checks of Judge that concern nodes, requests and backups.
 
-// The alert rules in deploy/prometheus have the same limits. A test tries both sides of each.
+// The alert rules in deploy/prometheus use the same thresholds. Package tests/alerts checks that they agree.
 const (
 	certificateNotice = 14 * 24 * time.Hour
 	backupAgeMax      = 26 * time.Hour
 	archiveLateMax    = 3 * time.Minute
-	// badShareMax is the share of the requests that may fail, and the share that may be slow.
+	// badShareMax is the tolerated fraction of failed requests, and also that of slow requests.
 	badShareMax           = 0.01
 	busyPerSecondMax      = 1
 	refusalsPerSecondMax  = 0.1
 	reservedMemoryPartMax = 0.2
 )
 
-// grace is how long a normal but passing state may last: a node joins, a drained one awaits its removal, or requests
-// wait for memory.
-const grace = time.Minute
+// gracePeriod is how long a normal, temporary state may last without a concern. Examples are a node that is joining,
+// a drained node that awaits its removal, and requests that wait for memory.
+const gracePeriod = time.Minute
 
-// cutOff says that the node asked may be the problem, before an operator recovers groups that are well.
-func (j *judge) cutOff() {
+// checkIsolation points out that the queried node may itself be partitioned from the others. Otherwise an operator
+// might recover groups that are healthy.
+func (j *judge) checkIsolation() {
 	down := 0
 	for _, n := range j.nodes {
 		if !Serves(n) {
 			down++
 		}
 	}
-	if 2*down > len(j.nodes) && !j.led[uint64(raft.ConfigGroup)] {
+	if 2*down > len(j.nodes) && !j.hasLeader[uint64(raft.ConfigGroup)] {
 		j.add(Problem, concern.NoQuorum, "most nodes do not answer this one. Ask another node too: perhaps only this one is cut off from them")
 	}
 }
 
-func (j *judge) nodesDown() {
+func (j *judge) checkNodesDown() {
 	for _, n := range j.status.GetNodes() {
 		id := n.Node.GetId()
 		var c *Concern
 		switch {
 		case n.Node.GetState() != "down":
 			continue
-		case j.votes[id] || !slices.Contains(j.status.Health.GetDrainedNodes(), id):
+		case j.hasVoter[id] || !slices.Contains(j.status.Health.GetDrainedNodes(), id):
 			c = j.add(Problem, concern.NodeDown, "node %d (%s, %s) is down", id, n.Node.Name, n.Node.Addr)
 			c.Command = "flotilla explain node " + nameOrID(n.Node)
-		case n.DownSinceMs == 0 || j.now.Sub(time.UnixMilli(n.DownSinceMs)) < grace:
+		case n.DownSinceMs == 0 || j.now.Sub(time.UnixMilli(n.DownSinceMs)) < gracePeriod:
 			continue
 		default:
 			c = j.add(Warning, concern.NodeDown, "%s is drained and has stopped: remove it, or start it again", j.name(id))
@@ -64,7 +65,7 @@ func (j *judge) nodesDown() {
 	}
 }
 
-// nameOrID names a node in a command. Some names would mean something to a shell.
+// nameOrID returns a node's name for use in a command, or its ID if a shell might interpret the name.
 func nameOrID(n *flotillav1.Node) string {
 	if strings.Trim(n.Name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._-") != "" {
 		return fmt.Sprint(n.Id)
@@ -72,18 +73,19 @@ func nameOrID(n *flotillav1.Node) string {
 	return n.Name
 }
 
-// readiness finds the nodes that answer, but are starting, stopping or stuck.
-func (j *judge) readiness() {
+// checkReadiness reports the nodes that respond, but are starting, stopping or stuck.
+func (j *judge) checkReadiness() {
 	for _, what := range j.status.GetWaitingFor() {
 		if strings.HasPrefix(what, "more nodes: ") {
 			j.add(Problem, concern.NotReady, "waiting for: %s", what)
-			return // Each node waits for the same.
+			// All nodes wait for the same thing, so one line is enough.
+			return
 		}
 	}
 	for _, n := range j.status.GetNodes() {
 		id := n.Node.GetId()
-		comesOrGoes := !j.votes[id] && (n.Node.GetState() == "draining" || milliseconds(n.Vitals.GetUptimeMs()) < grace)
-		if what := j.waits[id]; what != "" && !comesOrGoes {
+		joiningOrLeaving := !j.hasVoter[id] && (n.Node.GetState() == "draining" || milliseconds(n.Vitals.GetUptimeMs()) < gracePeriod)
+		if what := j.notReady[id]; what != "" && !joiningOrLeaving {
 			j.add(Problem, concern.NotReady, "%s is not ready, and waits for: %s", j.name(id), what).Node = id
 		}
 	}
@@ -93,8 +95,8 @@ func isBelowReserve(n *flotillav1.NodeStatus) bool {
 	return n.DiskTotal > 0 && n.DiskFree < n.DiskReserve
 }
 
-// vitals judges what a node has measured.
-func (j *judge) vitals(n *flotillav1.NodeStatus) {
+// checkVitals evaluates a node's own measurements.
+func (j *judge) checkVitals(n *flotillav1.NodeStatus) {
 	add := func(level Level, kind concern.Kind, format string, args ...any) {
 		j.add(level, kind, "%s: %s", nameOf(n.Node), fmt.Sprintf(format, args...)).Node = n.Node.GetId()
 	}
@@ -133,13 +135,14 @@ func (j *judge) vitals(n *flotillav1.NodeStatus) {
 }
 
 func isShortOfMemory(v *flotillav1.Vitals) bool {
-	return milliseconds(v.GetMemoryWaitMs()) >= grace ||
+	return milliseconds(v.GetMemoryWaitMs()) >= gracePeriod ||
 		float64(v.GetRecent().GetMemoryRefusals()) > refusalsPerSecondMax*concern.ShortPeriod.Seconds() ||
 		float64(v.GetMemoryReservedBytes()) > reservedMemoryPartMax*float64(v.GetMemoryLimitBytes())
 }
 
-// requests only warns. Its counts outlast their cause by minutes, and must not hold up a rolling restart.
-func (j *judge) requests() {
+// checkRequests reports only warnings. The counts stay high for minutes after their cause has ended, and must not
+// delay a rolling restart.
+func (j *judge) checkRequests() {
 	var all, failed, timed, slow float64
 	for _, n := range j.status.GetNodes() {
 		recent := n.Vitals.GetRecent()
@@ -158,8 +161,8 @@ func (j *judge) requests() {
 	}
 }
 
-// LastBackup returns when the last complete backup was made in Unix milliseconds, or 0. Groups that were founded later
-// have none.
+// LastBackup returns the time of the last complete backup in Unix milliseconds, or 0. It takes the maximum, because
+// groups that were created since then report no backup.
 func LastBackup(s *flotillav1.ClusterStatus) (last int64) {
 	for _, g := range s.GetGroups() {
 		last = max(last, g.BackedUp)
@@ -167,22 +170,23 @@ func LastBackup(s *flotillav1.ClusterStatus) (last int64) {
 	return last
 }
 
-// backups finds backups, archives, standbys and imports that are behind.
-func (j *judge) backups() {
+// checkBackups reports backups, archives, standbys and imports that are behind.
+func (j *judge) checkBackups() {
 	if last := LastBackup(j.status); last > 0 && j.now.Sub(time.UnixMilli(last)) > backupAgeMax {
 		j.add(Warning, concern.BackupOld, "the last complete backup is %s old", Spoken(j.now.Sub(time.UnixMilli(last))))
 	}
-	late := make(map[string]int64) // A node that was away may not have heard of the latest progress.
+	// Use the smallest delay of each archive, because a node that was down may have missed recent progress.
+	late := make(map[string]int64)
 	for _, n := range j.status.GetNodes() {
-		for place, ms := range n.Vitals.GetArchivesOverdueMs() {
-			if least, known := late[place]; !known || ms < least {
-				late[place] = ms
+		for location, ms := range n.Vitals.GetArchivesOverdueMs() {
+			if least, known := late[location]; !known || ms < least {
+				late[location] = ms
 			}
 		}
 	}
-	for _, place := range slices.Sorted(maps.Keys(late)) {
-		if by := milliseconds(late[place]); by > archiveLateMax {
-			j.add(Warning, concern.ArchiveLate, "the archive at %s is %s late: see the output of flotilla backup archive", Shown(place), Spoken(by))
+	for _, location := range slices.Sorted(maps.Keys(late)) {
+		if by := milliseconds(late[location]); by > archiveLateMax {
+			j.add(Warning, concern.ArchiveLate, "the archive at %s is %s late: see the output of flotilla backup archive", Shown(location), Spoken(by))
 		}
 	}
 	if closed, _ := ClosedOf(j.status, j.now); closed.Warning() != "" {

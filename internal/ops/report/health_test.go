@@ -19,7 +19,7 @@ func TestStatusProblems(t *testing.T) {
 		status *flotillav1.ClusterStatus
 		want   []string
 	}{
-		"whole": {&flotillav1.ClusterStatus{Nodes: []*flotillav1.NodeStatus{node(1, "up"), node(2, "draining")},
+		"healthy": {&flotillav1.ClusterStatus{Nodes: []*flotillav1.NodeStatus{node(1, "up"), node(2, "draining")},
 			Groups: []*flotillav1.GroupStatus{group(1, 1)}, Warnings: []string{"a clock is off"}}, nil},
 		"one node": {&flotillav1.ClusterStatus{Nodes: []*flotillav1.NodeStatus{node(1, "up")}, Groups: []*flotillav1.GroupStatus{{Id: 1, LeaderNode: 1}},
 			WaitingFor: []string{"the config group to have 3 replicas; it has 1, for some reason"}}, nil},
@@ -42,7 +42,7 @@ func TestStatusProblems(t *testing.T) {
 		}},
 	} {
 		if got := Judge(test.status, time.Now()).Texts(Problem); !slices.Equal(got, test.want) {
-			t.Errorf("%s: %q, want %q", name, got, test.want)
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
 		}
 	}
 }
@@ -53,7 +53,7 @@ func TestANodeMayWaitForAReplicaThatHasMoved(t *testing.T) {
 	for what, want := range map[string]Level{"a leader of group 2": OK, "the replica of group 2 to start": OK, "a leader of group 3": Problem} {
 		s.Nodes[3].NotReady = []string{what}
 		if h := Judge(s, time.Now()); h.Level != want {
-			t.Errorf("%s: %v, want %s", what, h.Concerns, want)
+			t.Errorf("%s: got %v, want %s", what, h.Concerns, want)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package report
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -10,16 +11,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/zones"
 )
 
-// Order is a change that may lower what a cluster survives.
+// Order is an operator's command that may reduce the cluster's fault tolerance.
 type Order struct {
-	// Without has the nodes that are drained or removed.
+	// Without lists the nodes to drain or remove.
 	Without []uint64
-	// Replicas is the new setting, or 0 if that stays.
+	// Replicas is the new number of replicas, or 0 if it does not change.
 	Replicas int
 }
 
-// Lowers says in a sentence what the cluster would no longer survive after an order, or returns "". It compares the
-// best placements before and after, so it counts nodes that are down, and ignores full disks.
+// Lowers describes the fault tolerance that the cluster would lose through the order, or returns "". It compares the
+// best possible placements before and after. It therefore counts nodes that are down.
 func (o Order) Lowers(s *flotillav1.ClusterStatus) string {
 	failures, zone := Order{}.survives(s)
 	failuresAfter, zoneAfter := o.survives(s)
@@ -36,9 +37,10 @@ func (o Order) Lowers(s *flotillav1.ClusterStatus) string {
 	return "after this change, " + strings.Join(losses, ", and ")
 }
 
-// survives returns how many nodes of a group may fail after the order, and whether any one zone may.
+// survives returns how many node failures each group tolerates after the order, and whether it tolerates the loss of
+// any one zone.
 func (o Order) survives(s *flotillav1.ClusterStatus) (failures int, zone bool) {
-	nodes, byZone := 0, make(map[string]int)
+	nodes, byZone, capacity := 0, make(map[string]int), make(map[string]float64)
 	leaving := slices.Concat(o.Without, s.GetHealth().GetDrainedNodes())
 	for _, n := range s.GetNodes() {
 		if state := n.Node.GetState(); state == "draining" || state == "removed" || slices.Contains(leaving, n.Node.GetId()) {
@@ -47,8 +49,34 @@ func (o Order) survives(s *flotillav1.ClusterStatus) (failures int, zone bool) {
 		nodes++
 		if zone := n.Node.GetZone(); zone != "" {
 			byZone[zone]++
+			capacity[zone] += capacityOf(n)
 		}
 	}
 	voters := max(1, min(nodes, cmp.Or(o.Replicas, int(s.GetReplicas()))))
-	return (voters - 1) / 2, zones.Fit(voters, byZone)
+	return (voters - 1) / 2, zones.Fit(voters, byZone) && disksFit(s, voters, byZone, capacity)
+}
+
+// diskFillMax is the fraction of a disk up to which the planner fills it.
+const diskFillMax = 0.85
+
+// capacityOf estimates how many bytes of replicas the planner would put on a node.
+func capacityOf(n *flotillav1.NodeStatus) float64 {
+	if n.DiskTotal == 0 {
+		return math.Inf(1)
+	}
+	usable := float64(min(n.DiskTotal, 2*(n.StoredBytes+n.DiskFree))) // Other programs may use most of the disk.
+	keptFree := max((1-diskFillMax)*usable, float64(n.DiskReserve))
+	return float64(n.StoredBytes) + max(0, float64(n.DiskFree)-keptFree)
+}
+
+// disksFit reports whether all replicas fit on the disks, if no zone holds more of a group than the group can lose.
+func disksFit(s *flotillav1.ClusterStatus, voters int, nodes map[string]int, capacity map[string]float64) bool {
+	var data, placed float64
+	for _, g := range s.GetGroups() {
+		data += float64(g.Size.GetBytes())
+	}
+	for zone, n := range nodes {
+		placed += min(capacity[zone], data*float64(min(n, (voters-1)/2)))
+	}
+	return placed >= data*float64(voters)
 }

@@ -2,19 +2,21 @@ package report
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 )
 
-// If nothing has been copied for so long, the line says that instead of the time left.
+// After this time without progress, the line reports a pause or an idle copy instead of the remaining time.
 const (
 	pauseShown = 5 * time.Second
 	idleShown  = 30 * time.Second
 )
 
-// Progress sums up all copies of shards and replicas: those for growth, drains, repairs and changes of replicas.
+// Progress summarizes all copies of shards and replicas, whether for growth, drains, repairs or a new number of
+// replicas.
 type Progress struct {
 	DoneBytes uint64 `json:"done_bytes"`
 	LeftBytes uint64 `json:"left_bytes"`
@@ -23,21 +25,49 @@ type Progress struct {
 	LeftMs       int64  `json:"left_ms"`
 	ShardsLeft   uint64 `json:"shards_left"`
 	ReplicasLeft uint64 `json:"replicas_left"`
-	// Text says all this in one line.
+	// RepairsLeft counts the damaged replicas that can be repaired. Those that receive a full copy are also among
+	// ReplicasLeft. The others fetch only their unreadable records, whose size is unknown.
+	RepairsLeft uint64 `json:"repairs_left"`
+	// Text is the line of progress for people.
 	Text string `json:"text"`
 }
 
-// ProgressOf returns nil if nothing is being copied.
+// ProgressOf returns nil if nothing is being copied or repaired.
 func ProgressOf(s *flotillav1.ClusterStatus) *Progress {
-	w := s.GetProgress()
-	var what []string
+	p, repairs := copyProgress(s.GetProgress()), repairsLeft(s)
+	if repairs == 0 {
+		return p
+	}
+	text := "repairing " + Counted(repairs, "damaged replica")
+	if p == nil {
+		return &Progress{LeftMs: -1, RepairsLeft: uint64(repairs), Text: text}
+	}
+	p.RepairsLeft = uint64(repairs)
+	p.Text = text + "; " + p.Text
+	return p
+}
+
+// repairsLeft counts the damaged replicas, except those of groups that are beyond repair.
+func repairsLeft(s *flotillav1.ClusterStatus) (n int) {
+	v := s.GetVerification()
+	for _, d := range v.GetDamaged() {
+		if !slices.ContainsFunc(v.Losses, func(l *flotillav1.Loss) bool { return l.Group == d.Group }) {
+			n++
+		}
+	}
+	return n
+}
+
+// copyProgress returns nil if nothing is being copied.
+func copyProgress(w *flotillav1.CopyProgress) *Progress {
+	var parts []string
 	if w.GetReplicasLeft() > 0 {
-		what = append(what, Counted(int(w.ReplicasLeft), "replica"))
+		parts = append(parts, Counted(int(w.ReplicasLeft), "replica"))
 	}
 	if w.GetShardsLeft() > 0 {
-		what = append(what, Counted(int(w.ShardsLeft), "shard"))
+		parts = append(parts, Counted(int(w.ShardsLeft), "shard"))
 	}
-	if len(what) == 0 {
+	if len(parts) == 0 {
 		return nil
 	}
 	p := &Progress{DoneBytes: w.DoneBytes, LeftBytes: w.LeftBytes, BytesPerS: w.BytesPerS, LeftMs: -1, ShardsLeft: w.ShardsLeft, ReplicasLeft: w.ReplicasLeft}
@@ -45,8 +75,14 @@ func ProgressOf(s *flotillav1.ClusterStatus) *Progress {
 	if w.Underestimated {
 		left = "at least " + left
 	}
-	p.Text = fmt.Sprintf("copying %s: %s done, %s left", listed(what), bytesize.Text(p.DoneBytes), left)
+	p.Text = fmt.Sprintf("copying %s: %s done, %s left", listed(parts), bytesize.Text(p.DoneBytes), left)
 	switch idle := milliseconds(w.IdleMs); {
+	case w.Activity == flotillav1.CopyProgress_ACTIVITY_CATCHING_UP:
+		p.Text += ", catching up with recent writes"
+	case w.Activity == flotillav1.CopyProgress_ACTIVITY_COMPARING:
+		p.Text += ", comparing the copies of a shard"
+	case w.Activity == flotillav1.CopyProgress_ACTIVITY_REPEATING:
+		p.Text += ", repeating a copy that has failed"
 	case w.Paused && idle >= pauseShown:
 		p.Text += ", which the planner begins after a pause"
 	case idle >= idleShown:
@@ -54,7 +90,8 @@ func ProgressOf(s *flotillav1.ClusterStatus) *Progress {
 	case p.BytesPerS > 0 && w.Underestimated:
 		p.Text += fmt.Sprintf(", %s/s", bytesize.Text(p.BytesPerS))
 	case p.BytesPerS > 0:
-		const secondsMax = 1 << 30 // More would overflow.
+		// A longer time would overflow a time.Duration.
+		const secondsMax = 1 << 30
 		p.LeftMs = 1000 * int64(min(p.LeftBytes/p.BytesPerS, secondsMax))
 		p.Text += fmt.Sprintf(", %s/s, %s to go", bytesize.Text(p.BytesPerS), timeLeft(milliseconds(p.LeftMs)))
 	}

@@ -38,8 +38,8 @@ func hasLostQuorum(s *flotillav1.ClusterStatus, group *flotillav1.GroupStatus) b
 	return len(down) > 0 && voters-len(down) <= voters/2
 }
 
-// ConfigTrouble says why the config group cannot decide anything, and what to do. It returns
-// "" if the group has a leader. noQuorum means that waiting does not help.
+// ConfigTrouble explains why the config group cannot make decisions, and what to do. It returns "" if the group has a
+// leader. noQuorum is true if waiting for an election will not help.
 func ConfigTrouble(s *flotillav1.ClusterStatus) (text string, noQuorum bool) {
 	for _, group := range s.GetGroups() {
 		if group.Id != uint64(raft.ConfigGroup) || group.LeaderNode != 0 {
@@ -55,8 +55,7 @@ func ConfigTrouble(s *flotillav1.ClusterStatus) (text string, noQuorum bool) {
 	return "", false
 }
 
-// votersDown returns the nodes with voters of a group that are not up, and the number of all
-// voters. A node that was removed from the cluster is not up.
+// votersDown names the nodes of a group's voters that are down or removed, and returns the total number of voters.
 func votersDown(s *flotillav1.ClusterStatus, group *flotillav1.GroupStatus) (down []string, voters int) {
 	for _, r := range group.Replicas {
 		if r.Role == "learner" {

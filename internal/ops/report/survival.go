@@ -3,6 +3,7 @@ package report
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -12,51 +13,57 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Survival says how many more nodes may fail until a group stops.
+// Survival describes the fault tolerance that a cluster has left.
 type Survival struct {
-	// Failures is how many nodes may fail, whichever they are, while each group keeps a majority of its replicas. It is
-	// negative if a group has lost its majority.
+	// Failures is how many arbitrary nodes may fail while each group keeps a majority of its replicas. It is negative
+	// if a group has already lost its majority.
 	Failures int
-	// Planned is what Failures is when each group has all its replicas.
+	// Planned is the value that Failures would have if no replica were missing.
 	Planned int
-	// Short are the groups that need more copies, ascending.
+	// Short lists the groups that lack copies, in ascending order.
 	Short []ShortGroup
-	// Zones is how many zones the nodes are in, and Weak are those whose failure would stop a group.
+	// Zones is the number of zones. Weak lists the zones whose failure might stop a group.
 	Zones int
 	Weak  []string
 
-	// unzoned names the nodes without a zone, if others have one. They count as a part of every zone.
-	unzoned  []string
-	mendable bool // there are nodes to spread one of the groups better that a zone would stop
+	// unzoned names the nodes without a zone, if other nodes have one. They are assumed to fail with any zone.
+	unzoned []string
+	// certainlyWeak has the zones that are weak even if no node without a zone is in them.
+	certainlyWeak []string
+	// repairable is true if the planner can spread a group that a certainly weak zone would stop.
+	repairable bool
 }
 
-// ShortGroup survives fewer failures than it was set up for, or has fewer copies and no node for the others.
+// ShortGroup is a group that tolerates fewer failures than configured, has a damaged replica, or lacks a node for a
+// missing replica.
 type ShortGroup struct {
-	ID       uint64
-	Copies   int    // that it has
-	Replicas int    // that it should have
-	Failures int    // as in Survival
-	Remedy   string // what to do, or what will end this
+	ID uint64
+	// Copies is the actual number of copies, and Replicas is the wanted number.
+	Copies, Replicas int
+	// Failures is Survival.Failures for this group alone.
+	Failures int
+	// Remedy says what the operator should do or wait for.
+	Remedy string
 }
 
-// laggingMin is how many entries a replica may be behind its leader and still count as a copy. Under load, a healthy
-// one is some entries behind at any time.
-const laggingMin = 1000
+// copyLagMax is how many entries a replica may be behind its leader and still count as a copy. Under load, even a
+// healthy replica is always a few entries behind.
+const copyLagMax = 1000
 
-// configReplicas is how many replicas the config group has if there are enough nodes for groups of that size.
+// configReplicas is the minimum size of the config group, provided that the cluster has enough nodes.
 const configReplicas = 3
 
-// SurvivalOf counts the copies of each group. A replica is a copy if it votes, is not damaged, has caught up with its leader, and is on a
-// node that is up. While a node is being drained its replicas still serve, so they count for Failures, but they need
-// a place on another node.
-func SurvivalOf(s *flotillav1.ClusterStatus) Survival { return newCounting(s).survival() }
+// SurvivalOf counts the copies of each group. A replica is a copy if it votes, is not damaged, has caught up with its
+// leader, and is on a node that is up. Replicas on a draining node still serve, so they count for Failures. They do
+// not count for ShortGroup.Copies, because they must move to another node.
+func SurvivalOf(s *flotillav1.ClusterStatus) Survival { return newStatusIndex(s).survival() }
 
-func (c *counting) survival() (v Survival) {
+func (c *statusIndex) survival() (v Survival) {
 	s := c.status
-	weak := make(map[string]bool)
+	weak, certainlyWeak := make(map[string]bool), make(map[string]bool)
 	for i, g := range s.GetGroups() {
 		n := c.count(g)
-		spare, stoppers := c.tolerance(g, n)
+		spare, weakZones := c.tolerance(g, n)
 		if i == 0 || spare < v.Failures {
 			v.Failures = spare
 		}
@@ -64,88 +71,110 @@ func (c *counting) survival() (v Survival) {
 			v.Planned = planned
 		}
 		if n.failures >= 0 && len(c.zones) > 1 {
-			for _, zone := range stoppers {
-				weak[zone] = true
+			mayShrink := g.Id == uint64(raft.ConfigGroup) && s.GetReplicas() <= configReplicas
+			fits := zones.Fit(n.voters, c.upByZone) || mayShrink && zones.Fit(configReplicas, c.upByZone)
+			for _, z := range weakZones {
+				weak[z.name] = true
+				if z.certain {
+					certainlyWeak[z.name] = true
+					v.repairable = v.repairable || fits
+				}
 			}
-			mayShrink := i == 0 && s.GetReplicas() <= configReplicas // the config group
-			fits := zones.Fit(n.voters, c.upIn) || mayShrink && zones.Fit(configReplicas, c.upIn)
-			v.mendable = v.mendable || len(stoppers) > 0 && fits
 		}
 		if n.copies >= n.wanted {
 			continue
 		}
-		places := max(0, n.wanted-c.up) // nodes that are missing: each takes one replica
-		if n.failures < (n.wanted-1)/2 || places > 0 || n.damaged > 0 {
-			v.Short = append(v.Short, ShortGroup{ID: g.Id, Copies: n.copies, Replicas: n.wanted, Failures: n.failures, Remedy: c.remedy(g, places)})
+		missingNodes := max(0, n.wanted-c.up)
+		if n.failures < (n.wanted-1)/2 || missingNodes > 0 || n.damaged > 0 {
+			v.Short = append(v.Short, ShortGroup{ID: g.Id, Copies: n.copies, Replicas: n.wanted, Failures: n.failures, Remedy: c.remedy(g, missingNodes)})
 		}
 	}
 	v.Zones = len(c.zones)
 	for _, id := range NodesIn(s, "") {
-		if v.Zones > 0 && (c.votes[id] || c.nodes[id].GetState() == "up") {
+		if v.Zones > 0 && (c.hasVoter[id] || c.nodes[id].GetState() == "up") {
 			v.unzoned = append(v.unzoned, c.name(id))
 		}
 	}
-	for zone := range weak {
-		v.Weak = append(v.Weak, zone)
-	}
-	slices.Sort(v.Weak)
+	v.Weak = slices.Sorted(maps.Keys(weak))
+	v.certainlyWeak = slices.Sorted(maps.Keys(certainlyWeak))
+	v.repairable = v.repairable && !c.plannerWaitsForZones()
 	return v
 }
 
-// counting is what SurvivalOf knows about the nodes.
-type counting struct {
+// plannerWaitsForZones mirrors a rule of the planner. If a node without a zone holds data, the planner does not
+// repair weak zones while a rolling restart introduces zones, or while too few nodes have one.
+func (c *statusIndex) plannerWaitsForZones() bool {
+	if !slices.ContainsFunc(NodesIn(c.status, ""), func(id uint64) bool { return c.hasVoter[id] }) {
+		return false
+	}
+	zoned := 0
+	for _, n := range c.upByZone {
+		zoned += n
+	}
+	return c.status.Health.GetZonesArriving() || 2*zoned <= c.up || !zones.Fit(int(c.status.Replicas), c.upByZone)
+}
+
+// statusIndex is a cluster status with lookup tables for its nodes and groups.
+type statusIndex struct {
 	status *flotillav1.ClusterStatus
 	nodes  map[uint64]*flotillav1.Node
 	zones  map[string]bool
-	up     int            // nodes that keep their replicas, and may get more
-	upIn   map[string]int // these, by zone
-	// votes has the nodes with a voter, and led has the groups with a leader.
-	votes, led map[uint64]bool
-	// waits says why a node is not ready, or has "".
-	waits map[uint64]string
+	// up counts the nodes that are up and not draining. upByZone counts them for each named zone.
+	up       int
+	upByZone map[string]int
+	// hasVoter contains the nodes that host a voter, and hasLeader contains the groups that have a leader.
+	hasVoter, hasLeader map[uint64]bool
+	// notReady has the reason why each node is not ready, or "" if it is ready.
+	notReady map[uint64]string
 }
 
-func newCounting(s *flotillav1.ClusterStatus) *counting {
-	c := &counting{status: s, nodes: make(map[uint64]*flotillav1.Node, len(s.GetNodes())), zones: make(map[string]bool)}
-	c.upIn = make(map[string]int)
-	c.votes = make(map[uint64]bool)
-	c.led = make(map[uint64]bool, len(s.GetGroups()))
-	c.waits = make(map[uint64]string)
+func newStatusIndex(s *flotillav1.ClusterStatus) *statusIndex {
+	c := &statusIndex{status: s, nodes: make(map[uint64]*flotillav1.Node, len(s.GetNodes())), zones: make(map[string]bool)}
+	c.upByZone = make(map[string]int)
+	c.hasVoter = make(map[uint64]bool)
+	c.hasLeader = make(map[uint64]bool, len(s.GetGroups()))
+	c.notReady = make(map[uint64]string)
 	for _, g := range s.GetGroups() {
-		c.led[g.Id] = g.LeaderNode != 0
+		c.hasLeader[g.Id] = g.LeaderNode != 0
 		for _, r := range g.Replicas {
 			if r.Role != "learner" {
-				c.votes[r.NodeId] = true
+				c.hasVoter[r.NodeId] = true
 			}
 		}
 	}
 	for _, n := range s.GetNodes() {
 		c.nodes[n.Node.GetId()] = n.Node
-		c.waits[n.Node.GetId()] = c.ownWait(n)
+		c.notReady[n.Node.GetId()] = c.notReadyReason(n)
 		if n.Node.GetState() != "removed" && n.Node.GetZone() != "" {
 			c.zones[n.Node.GetZone()] = true
 		}
 		if n.Node.GetState() == "up" {
 			c.up++
-			c.upIn[n.Node.GetZone()]++
+			c.upByZone[n.Node.GetZone()]++
 		}
 	}
+	delete(c.upByZone, "")
 	return c
 }
 
-// counted are the replicas of a group.
-type counted struct {
-	voters  int
-	holding int // voters that answer and have everything
-	// damaged voters answer and acknowledge, but are not among holding.
-	damaged  int
-	staying  int // voters on nodes that are not being drained
-	copies   int // voters of both kinds
-	wanted   int // copies that it should have
-	failures int // as in Survival
+// replicaCounts summarizes the replicas of a group.
+type replicaCounts struct {
+	voters int
+	// healthy counts the voters for which isHealthy is true.
+	healthy int
+	// damaged counts the voters that acknowledge writes, but have damaged data. They are not included in healthy.
+	damaged int
+	// staying counts the voters on nodes that are not draining.
+	staying int
+	// copies counts the voters that are both healthy and staying.
+	copies int
+	// wanted is the number of copies that the group should have.
+	wanted int
+	// failures is Survival.Failures for this group alone.
+	failures int
 }
 
-func (c *counting) count(g *flotillav1.GroupStatus) (n counted) {
+func (c *statusIndex) count(g *flotillav1.GroupStatus) (n replicaCounts) {
 	for _, r := range g.Replicas {
 		if r.Role == "learner" {
 			continue
@@ -157,8 +186,8 @@ func (c *counting) count(g *flotillav1.GroupStatus) (n counted) {
 		if r.Damaged && Serves(c.nodes[r.NodeId]) {
 			n.damaged++
 		}
-		if c.holds(g, r) {
-			n.holding++
+		if c.isHealthy(g, r) {
+			n.healthy++
 			if c.nodes[r.NodeId].GetState() == "up" {
 				n.copies++
 			}
@@ -172,35 +201,38 @@ func (c *counting) count(g *flotillav1.GroupStatus) (n counted) {
 	default:
 		n.wanted = n.staying
 	}
-	n.failures = n.holding - n.voters/2 - 1
+	n.failures = n.healthy - n.voters/2 - 1
 	if n.failures < 0 {
-		n.failures = min(0, n.failures+n.damaged) // Damage does not cost a group its majority.
+		// Damaged voters still count toward the majority.
+		n.failures = min(0, n.failures+n.damaged)
 	}
 	return n
 }
 
-// holds reports whether a replica answers and has everything. Without a leader it is not known how far it is.
-func (c *counting) holds(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus) bool {
+// isHealthy reports whether a replica is up, undamaged and caught up. It ignores the lag in a group without a leader,
+// where it is unknown, and in a group without shards.
+func (c *statusIndex) isHealthy(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus) bool {
 	return Serves(c.nodes[r.NodeId]) && !r.Suspect && !r.Damaged &&
 		(g.LeaderNode == 0 || c.isEmpty(g) || isCaughtUp(r))
 }
 
-func isCaughtUp(r *flotillav1.ReplicaStatus) bool { return r.MatchLag >= 0 && r.MatchLag <= laggingMin }
+func isCaughtUp(r *flotillav1.ReplicaStatus) bool { return r.MatchLag >= 0 && r.MatchLag <= copyLagMax }
 
-// isEmpty reports whether a group for data has no shards. It is just being created or removed, and no client needs it.
-func (c *counting) isEmpty(g *flotillav1.GroupStatus) bool {
+// isEmpty reports whether a data group has no shards. Such a group is being created or removed, and no client needs
+// it.
+func (c *statusIndex) isEmpty(g *flotillav1.GroupStatus) bool {
 	return g.Shards == 0 && c.status.ShardsTotal > 0 && g.Id != uint64(raft.ConfigGroup)
 }
 
-// Serves reports whether a node of a status is up. It also is while it is being drained.
+// Serves reports whether a node is up or draining.
 func Serves(n *flotillav1.Node) bool { return n.GetState() == "up" || n.GetState() == "draining" }
 
-// remedy says how a group gets its missing copies.
-func (c *counting) remedy(g *flotillav1.GroupStatus, places int) string {
+// remedy tells the operator how a group gets its missing copies.
+func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string {
 	var down, behind, damaged []string
 	for _, r := range g.Replicas {
 		switch node := c.nodes[r.NodeId]; {
-		case r.Role == "learner" || c.holds(g, r):
+		case r.Role == "learner" || c.isHealthy(g, r):
 		case node.GetState() == "down":
 			down = append(down, NodeText(c.status, r.NodeId))
 		case r.Damaged:
@@ -214,10 +246,10 @@ func (c *counting) remedy(g *flotillav1.GroupStatus, places int) string {
 		return "the damage cannot be repaired, so keep all data directories"
 	case len(damaged) > 0 && len(damaged) == len(g.Replicas):
 		return "every replica is damaged: keep all data directories, and wait until they have repaired each other"
-	case places > 0 && len(down) > 0:
-		return fmt.Sprintf("start %s again, or %s", strings.Join(down, " and "), Counted(places, "new node"))
-	case places > 0:
-		return "start " + Counted(places, "new node")
+	case missingNodes > 0 && len(down) > 0:
+		return fmt.Sprintf("start %s again, or %s", strings.Join(down, " and "), Counted(missingNodes, "new node"))
+	case missingNodes > 0:
+		return "start " + Counted(missingNodes, "new node")
 	case len(down) > 0:
 		return fmt.Sprintf("start %s again, or wait until other nodes have the copies", strings.Join(down, " and "))
 	case len(damaged) > 0:
@@ -228,20 +260,27 @@ func (c *counting) remedy(g *flotillav1.GroupStatus, places int) string {
 	return "wait until other nodes have the copies"
 }
 
-// tolerance returns how many more nodes of a group may fail, and the zones whose failure would stop it. It does not rely
-// on nodes that are not ready.
-func (c *counting) tolerance(g *flotillav1.GroupStatus, n counted) (spare int, weak []string) {
-	sure, byZone := 0, make(map[string]int)
+// weakZone is a zone whose loss may stop a group.
+type weakZone struct {
+	name string
+	// certain is false if the group would stop only together with nodes that have no zone.
+	certain bool
+}
+
+// tolerance returns how many more node failures a group tolerates, and the zones whose failure might stop it. Nodes
+// that are not ready count as failed.
+func (c *statusIndex) tolerance(g *flotillav1.GroupStatus, n replicaCounts) (spare int, weak []weakZone) {
+	reliable, byZone := 0, make(map[string]int)
 	for _, r := range g.Replicas {
-		if r.Role != "learner" && c.holds(g, r) && c.waits[r.NodeId] == "" {
-			sure++
+		if r.Role != "learner" && c.isHealthy(g, r) && c.notReady[r.NodeId] == "" {
+			reliable++
 			byZone[c.nodes[r.NodeId].GetZone()]++
 		}
 	}
-	spare = min(n.failures, max(0, sure-n.voters/2-1))
+	spare = min(n.failures, max(0, reliable-n.voters/2-1))
 	for zone := range c.zones {
 		if byZone[zone]+byZone[""] > spare {
-			weak = append(weak, zone)
+			weak = append(weak, weakZone{name: zone, certain: byZone[zone] > spare})
 		}
 	}
 	if len(g.Outgoing) > 0 {
@@ -252,8 +291,8 @@ func (c *counting) tolerance(g *flotillav1.GroupStatus, n counted) (spare int, w
 	return spare, weak
 }
 
-// Text says in one line what the cluster survives, and which groups have fewer copies than they should. It returns "" if
-// there are no groups with data yet.
+// Text describes in one line which failures the cluster survives, and which groups lack copies. It returns "" if
+// there are no data groups yet.
 func (v Survival) Text(s *flotillav1.ClusterStatus) string {
 	if len(s.GetGroups()) < 2 {
 		return ""
@@ -262,6 +301,8 @@ func (v Survival) Text(s *flotillav1.ClusterStatus) string {
 	switch {
 	case v.SurvivesZone():
 		text += ", or the failure of a whole zone"
+	case v.Failures > 0 && len(v.unzoned) > 0 && len(v.certainlyWeak) > 0:
+		text += ", but not the loss of zone " + strings.Join(v.certainlyWeak, " or ")
 	case v.Failures > 0 && len(v.unzoned) > 0:
 		text += ", but perhaps not the loss of a zone, because " + v.unzonedText()
 	case v.Failures > 0 && v.Zones > 1 && len(v.Weak) == v.Zones:
@@ -289,7 +330,7 @@ func (v Survival) unzonedText() string {
 	return listed(v.unzoned) + " have no zone"
 }
 
-// Phrase says only how many failures the cluster survives.
+// Phrase is the part of Text that says how many node failures the cluster survives.
 func (v Survival) Phrase() string {
 	switch {
 	case v.Failures < 0:
@@ -302,12 +343,13 @@ func (v Survival) Phrase() string {
 	return "survives " + Counted(v.Failures, "more node failure")
 }
 
-// Problems lists the groups that need more copies, and how they get them. Groups without a majority are listed elsewhere.
+// Problems lists the groups that lack copies, with a remedy. It omits groups without a majority, which Judge reports
+// separately.
 func (v Survival) Problems() []Shortage {
 	return v.shortages(func(g ShortGroup) string {
 		switch {
 		case g.Failures < 0:
-			return "-"
+			return omit
 		case g.Copies <= 1:
 			return ", and another node failure may lose data: " + g.Remedy
 		case g.Failures == 0:
@@ -317,52 +359,62 @@ func (v Survival) Problems() []Shortage {
 	})
 }
 
-// zonesMin is how many zones, and replicas, a group needs to survive the loss of any zone.
+// zonesMin is the number of zones and of replicas that a group needs to survive the loss of any zone.
 const zonesMin = 3
 
 // ZoneWarning names the zones whose loss would stop a group, although the cluster has enough zones and
 // replicas to survive it. It returns "" if there are none, or if missing copies are the cause.
 func (v Survival) ZoneWarning(s *flotillav1.ClusterStatus) string {
-	if v.Zones < zonesMin || s.GetReplicas() < zonesMin || len(v.Weak) == 0 || v.Failures < v.Planned || len(v.unzoned) > 0 {
+	if v.Zones < zonesMin || s.GetReplicas() < zonesMin || len(v.certainlyWeak) == 0 || v.Failures < v.Planned {
 		return ""
 	}
-	return fmt.Sprintf("the loss of zone %s would stop a group: wait until its replicas have moved, or add nodes or disk space to the other zones", strings.Join(v.Weak, " or "))
+	remedy := "wait until its replicas have moved, or add nodes or disk space to the other zones"
+	if len(v.unzoned) > 0 && !v.repairable {
+		remedy = "give every node a zone, so that its replicas can move"
+	}
+	return fmt.Sprintf("the loss of zone %s would stop a group: %s", strings.Join(v.certainlyWeak, " or "), remedy)
 }
 
-// zonesFail reports whether the ZoneWarning is a problem. It is not if the cluster cannot mend it, because
-// restarts and upgrades wait until there are no problems. Below level 4 a planner of 0.3.0 may lead.
-func (v Survival) zonesFail(s *flotillav1.ClusterStatus) bool {
-	return v.mendable && s.GetLevel() >= protocol.Level4 && v.ZoneWarning(s) != ""
+// weakZoneIsProblem reports whether ZoneWarning is a problem and not just a warning. That requires that the planner
+// can repair the weak zone, because restarts and upgrades wait until there are no problems. Below feature level 4,
+// the planner may run release 0.3.0, which cannot.
+func (v Survival) weakZoneIsProblem(s *flotillav1.ClusterStatus) bool {
+	return v.repairable && s.GetLevel() >= protocol.Level4 && v.ZoneWarning(s) != ""
 }
 
-// Shortage says which groups have how many copies too few.
+// Shortage describes groups that lack the same number of copies.
 type Shortage struct {
-	Text   string
-	Copies int // that each of them has
+	Text string
+	// Copies is the number of copies that each of the groups has.
+	Copies int
 }
 
-// shortages joins the short groups with the same numbers and the same end of the line. It leaves out those with the end "-".
-func (v Survival) shortages(end func(ShortGroup) string) (lines []Shortage) {
+// omit is a suffix that leaves a group out of shortages.
+const omit = "-"
+
+// shortages merges the short groups that have the same counts and the same suffix into one line. It omits the groups
+// for which suffix returns omit.
+func (v Survival) shortages(suffix func(ShortGroup) string) (lines []Shortage) {
 	type kind struct {
 		copies, replicas int
-		end              string
+		suffix           string
 	}
 	groups := make(map[kind][]uint64)
 	var kinds []kind
 	for _, g := range v.Short {
-		k := kind{g.Copies, g.Replicas, end(g)}
-		if groups[k] == nil && k.end != "-" {
+		k := kind{g.Copies, g.Replicas, suffix(g)}
+		if groups[k] == nil && k.suffix != omit {
 			kinds = append(kinds, k)
 		}
 		groups[k] = append(groups[k], g.ID)
 	}
 	for _, k := range kinds {
-		lines = append(lines, Shortage{fmt.Sprintf("%s %d of %d copies%s", groupsHave(groups[k]), k.copies, k.replicas, k.end), k.copies})
+		lines = append(lines, Shortage{fmt.Sprintf("%s %d of %d copies%s", groupsHave(groups[k]), k.copies, k.replicas, k.suffix), k.copies})
 	}
 	return lines
 }
 
-// NodeText names a node of a status by its number and its name.
+// NodeText formats a node as its ID and its name.
 func NodeText(s *flotillav1.ClusterStatus, id uint64) string {
 	for _, n := range s.GetNodes() {
 		if n.Node.GetId() == id && n.Node.GetName() != "" {
@@ -374,8 +426,8 @@ func NodeText(s *flotillav1.ClusterStatus, id uint64) string {
 
 func nameOf(n *flotillav1.Node) string { return fmt.Sprintf("node %d (%s)", n.GetId(), n.GetName()) }
 
-// name is NodeText for a node that may have been removed.
-func (c *counting) name(id uint64) string {
+// name is like NodeText, but also marks a node that was removed.
+func (c *statusIndex) name(id uint64) string {
 	if n := c.nodes[id]; n != nil {
 		return nameOf(n)
 	}

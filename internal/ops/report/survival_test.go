@@ -8,8 +8,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// clusterOf describes a cluster in which each node has a replica of the config group and of groups 2 and 3, which all are led
-// by the first node. Each state may have a zone: "up a".
+// clusterOf returns a status with one node for each state. Every node has a replica of groups 1 to 3, and the first
+// node leads them all. The state "up" may be followed by a zone, as in "up a".
 func clusterOf(replicas uint32, states ...string) *flotillav1.ClusterStatus {
 	s := &flotillav1.ClusterStatus{Replicas: replicas}
 	for id := uint64(1); id <= 3; id++ {
@@ -19,7 +19,8 @@ func clusterOf(replicas uint32, states ...string) *flotillav1.ClusterStatus {
 		id := uint64(i + 1)
 		node := &flotillav1.Node{Id: id, Name: string(rune('a' + i)), State: state}
 		if len(state) > 3 && state[2] == ' ' {
-			node.State, node.Zone = state[:2], state[3:]
+			node.State = state[:2]
+			node.Zone = state[3:]
 		}
 		s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: node})
 		for _, g := range s.Groups {
@@ -86,6 +87,9 @@ func TestSurvival(t *testing.T) {
 		"three zones": {clusterOf(3, "up x", "up y", "up z"), "survives 1 more node failure, or the failure of a whole zone", nil},
 		"a forgotten zone": {clusterOf(3, "up x", "up y", "up"),
 			"survives 1 more node failure, but perhaps not the loss of a zone, because node 3 (c) has no zone", nil},
+		"a forgotten zone and a weak one": {with(clusterOf(3, "up x", "up x", "up"), func(s *flotillav1.ClusterStatus) {
+			s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: 9, State: "up", Zone: "y"}})
+		}), "survives 1 more node failure, but not the loss of zone x", nil},
 		"a forgotten zone that cannot matter": {clusterOf(5, "up w", "up x", "up y", "up z", "up"),
 			"survives 2 more node failures, or the failure of a whole zone", nil},
 		"a node is stopping": {with(clusterOf(3, "up", "up", "up"), func(s *flotillav1.ClusterStatus) { s.Nodes[2].NotReady = []string{"the node is stopping"} }),
@@ -98,10 +102,10 @@ func TestSurvival(t *testing.T) {
 	} {
 		v := SurvivalOf(test.status)
 		if got := v.Text(test.status); got != test.text {
-			t.Errorf("%s: %q, want %q", name, got, test.text)
+			t.Errorf("%s: got %q, want %q", name, got, test.text)
 		}
 		if got := Each(v.Problems(), func(s Shortage) string { return s.Text }); !slices.Equal(got, test.problems) {
-			t.Errorf("%s: problems %q, want %q", name, got, test.problems)
+			t.Errorf("%s: got the problems %q, want %q", name, got, test.problems)
 		}
 	}
 }
@@ -113,7 +117,7 @@ func TestAWeakZoneIsAProblemIfItCanBeMended(t *testing.T) {
 		t.Helper()
 		warning := SurvivalOf(s).ZoneWarning(s)
 		if got := slices.Contains(Judge(s, time.Now()).Texts(Problem), warning); got != want || warning == "" {
-			t.Errorf("%s: %q is a problem: %t", when, warning, got)
+			t.Errorf("%s: got problem = %t for %q, want %t", when, got, warning, want)
 		}
 	}
 	check("without a spare node", false)
@@ -121,6 +125,22 @@ func TestAWeakZoneIsAProblemIfItCanBeMended(t *testing.T) {
 	check("with a spare node", true)
 	s.Level = 3
 	check("during an upgrade", false)
+
+	s = clusterOf(3, "up a", "up a", "up")
+	s.Level = 5
+	s.Health = new(flotillav1.HealthFacts)
+	add := func(zones ...string) {
+		for _, zone := range zones {
+			s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: uint64(len(s.Nodes) + 1), State: "up", Zone: zone}})
+		}
+	}
+	add("b", "c")
+	check("with a node without a zone", true)
+	s.Health.ZonesArriving = true
+	check("while zones arrive by a rolling restart", false)
+	s.Health.ZonesArriving = false
+	add("", "", "")
+	check("if half of the nodes have no zone", false)
 
 	s = clusterOf(3, "up a", "up b", "up c", "up a", "up a")
 	s.Level = 4

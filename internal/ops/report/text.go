@@ -11,10 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// Keys and values are bytes. They may contain line breaks, terminal codes or no text at all.
-// Lists, tables and messages then show them quoted, with the escapes of Go.
+// Keys and values are arbitrary bytes, and may contain line breaks or terminal escape codes. Lists, tables and
+// messages show such strings as quoted Go literals.
 
-// Shown returns a text as people should see it.
+// Shown returns text unchanged if it is printable, and quoted otherwise.
 func Shown(text string) string {
 	if IsPrintable(text, "") {
 		return text
@@ -22,8 +22,8 @@ func Shown(text string) string {
 	return strconv.Quote(text)
 }
 
-// ShownKey returns a key as lists show it. Different keys are shown differently: a key that
-// begins with a quotation mark is quoted too.
+// ShownKey is like Shown, but also quotes a key that begins with a quotation mark. That way, different keys never
+// look the same.
 func ShownKey(key string) string {
 	if strings.HasPrefix(key, `"`) {
 		return strconv.Quote(key)
@@ -31,17 +31,16 @@ func ShownKey(key string) string {
 	return Shown(key)
 }
 
-// IsPrintable reports whether a text is valid UTF-8 with only printable characters and those
-// in besides. The spaces of all scripts are printable, and so are the joiners in letters and
-// emoji.
-func IsPrintable(text, besides string) bool {
+// IsPrintable reports whether text is valid UTF-8 and has only printable characters or characters from allowed. All
+// Unicode spaces count as printable, and so do the zero-width joiners.
+func IsPrintable(text, allowed string) bool {
 	for i, r := range text {
 		if r == utf8.RuneError {
 			if _, size := utf8.DecodeRuneInString(text[i:]); size == 1 {
 				return false
 			}
 		}
-		if !strconv.IsPrint(r) && !unicode.In(r, unicode.Zs, unicode.Join_Control) && !strings.ContainsRune(besides, r) {
+		if !strconv.IsPrint(r) && !unicode.In(r, unicode.Zs, unicode.Join_Control) && !strings.ContainsRune(allowed, r) {
 			return false
 		}
 	}
@@ -56,12 +55,13 @@ func Counted(n int, noun string) string {
 	return fmt.Sprintf("%d %s", n, noun)
 }
 
-// AdvisesInit reports whether an error says that there is no cluster yet. A node that cannot know this says something else.
+// AdvisesInit reports whether an error message says that the cluster has not been initialized. A node that is not
+// sure of that returns a different message.
 func AdvisesInit(message string) bool {
 	return strings.Contains(message, shardctrler.ErrNotInitialised.Error())
 }
 
-// Spoken returns a duration as people say it, which changes seldom.
+// Spoken formats a duration coarsely, such as "3 min", so that the text rarely changes.
 func Spoken(d time.Duration) string {
 	switch {
 	case d < 10*time.Second:
@@ -78,7 +78,7 @@ func Spoken(d time.Duration) string {
 
 func milliseconds(ms int64) time.Duration { return time.Duration(ms) * time.Millisecond }
 
-// listedMax is how many names a sentence has.
+// listedMax limits the number of names in a sentence.
 const listedMax = 5
 
 // listed joins names for a sentence.
@@ -104,7 +104,7 @@ func groupsHave(ids []uint64) string {
 	return groupsText(ids) + " have"
 }
 
-// groupsByText joins the groups of which the same is said, so that they need only one line.
+// groupsByText collects the groups that have the same message, so that they share one line.
 type groupsByText struct {
 	texts  []string
 	groups map[string][]uint64

@@ -7,8 +7,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// txnWaitProblem is how long a transaction must have waited to be a problem. If a leader
-// dies, it takes a second or two until its group has another one.
+// txnWaitProblem is how long a transaction must have waited to be a problem. It exceeds the second or two that a
+// group needs to replace a dead leader.
 const txnWaitProblem = 5 * time.Second
 
 // TxnWaited is how long the oldest of the transactions has waited.
@@ -19,8 +19,8 @@ func TxnWaited(w *flotillav1.TxnWait) time.Duration {
 // IsTxnProblem reports whether transactions have waited for too long.
 func IsTxnProblem(w *flotillav1.TxnWait) bool { return TxnWaited(w) >= txnWaitProblem }
 
-// TxnWaitText says which transactions wait for whom. If that group has no leader, the status also says
-// what to do about that.
+// TxnWaitText describes transactions that wait for another group. If that group has a leader and the wait is a
+// problem, it names the log to read.
 func TxnWaitText(s *flotillav1.ClusterStatus, w *flotillav1.TxnWait) string {
 	text := fmt.Sprintf("transactions waiting in group %d for group %d to decide: %d (longest %v, %s locked)",
 		w.Group, w.ForGroup, w.Count, TxnWaited(w).Truncate(time.Second), Counted(int(w.Keys), "key"))
@@ -33,5 +33,6 @@ func TxnWaitText(s *flotillav1.ClusterStatus, w *flotillav1.TxnWait) string {
 			return fmt.Sprintf("%s; see the log of %s, which leads group %d", text, NodeText(s, g.LeaderNode), g.Id)
 		}
 	}
-	return text // it ends by itself when that group has a leader
+	// The wait is short, or ends when the other group has a leader again.
+	return text
 }

@@ -11,20 +11,20 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// Loss is damage that the cluster cannot repair, with the way out.
+// Loss describes damage that the cluster cannot repair, and how to recover from it.
 type Loss struct {
 	Group uint64 `json:"group"`
-	// Shards is empty if the group has none, as the config group.
+	// Shards is empty if the group has no shards, like the config group.
 	Shards []uint64 `json:"shards"`
 	Reason string   `json:"reason"`
-	// Advice says what to do, and leads up to the commands.
+	// Advice says what to do. It is printed before Commands.
 	Advice string `json:"advice"`
 	// Commands are the next steps. The operator replaces LOCATION, NEW_CLUSTER and NODE.
 	Commands []string `json:"commands"`
 }
 
-// Losses returns the damage that the cluster cannot repair. Only the command for a dispute changes the data of this
-// cluster.
+// Losses returns the damage that the cluster cannot repair. Of the suggested commands, only flotilla verify --trust
+// changes the data of this cluster.
 func Losses(s *flotillav1.ClusterStatus) []Loss {
 	groups := s.GetGroups()
 	return Each(s.GetVerification().GetLosses(), func(w *flotillav1.Loss) Loss {
@@ -39,8 +39,8 @@ func Losses(s *flotillav1.ClusterStatus) []Loss {
 		if len(group.GetReplicas()) == 1 {
 			survivor = group.Replicas[0].NodeId
 		}
-		applies := func(d *flotillav1.DamagedReplica) bool { return d.Group == w.Group && !d.Halted }
-		stopped := group.GetLeaderNode() == 0 && !slices.ContainsFunc(s.Verification.Damaged, applies)
+		stillApplies := func(d *flotillav1.DamagedReplica) bool { return d.Group == w.Group && !d.Halted }
+		stopped := group.GetLeaderNode() == 0 && !slices.ContainsFunc(s.Verification.Damaged, stillApplies)
 		switch {
 		case w.Disputed:
 			loss.Advice = "Read the file `differences` in the data directory of its leader, and choose the node whose records are right"
@@ -58,7 +58,7 @@ func Losses(s *flotillav1.ClusterStatus) []Loss {
 	})
 }
 
-// Text says what is lost, and leads up to the commands.
+// Text describes the loss and gives the advice. The caller prints Commands after it.
 func (l Loss) Text() string {
 	affected := "Shards " + strings.ReplaceAll(shardctrler.IDsText(l.Shards), " ", ", ") + " are affected"
 	switch len(l.Shards) {
@@ -70,11 +70,11 @@ func (l Loss) Text() string {
 	return fmt.Sprintf("group %d cannot be repaired: %s. %s. %s", l.Group, l.Reason, affected, l.Advice)
 }
 
-// Finding says that damage was found or repaired.
+// Finding records that damage was found or repaired.
 type Finding struct {
 	Time string `json:"time"`
 	Kind string `json:"kind"`
-	// Node is 0 if nobody knows which replica is wrong, and Group is 0 if the finding is about a file.
+	// Node is 0 if it is unknown which replica is wrong. Group is 0 if the finding is about a file.
 	Node  uint64 `json:"node"`
 	Group uint64 `json:"group"`
 	Text  string `json:"text"`
@@ -84,7 +84,8 @@ type Finding struct {
 type Verification struct {
 	// EveryMs is 0 if the background checks are off.
 	EveryMs int64 `json:"every_ms"`
-	// Verified is the time since which everything has been checked. It is empty if there is none, or it is unknown.
+	// All data has been checked since the time in Verified. It is empty if no check has completed, or the time is
+	// unknown.
 	Verified string `json:"verified"`
 	Overdue  bool   `json:"overdue"`
 	// Found and Repaired count all findings, and Findings has the latest.
@@ -113,14 +114,14 @@ func timeText(ms int64) string {
 	return time.UnixMilli(ms).UTC().Format(time.RFC3339)
 }
 
-// VerifiedText says when everything was last verified, and how much was ever found. when words a time.
-func VerifiedText(v *flotillav1.Verification, when func(time.Time) string) string {
+// VerifiedText says when all data was last verified, and how much damage has ever been found.
+func VerifiedText(v *flotillav1.Verification, formatTime func(time.Time) string) string {
 	text := "not yet"
 	switch {
 	case v.Partial:
 		text = "unknown"
 	case v.VerifiedMs > 0:
-		text = when(time.UnixMilli(v.VerifiedMs))
+		text = formatTime(time.UnixMilli(v.VerifiedMs))
 	}
 	if v.EveryMs == 0 {
 		text += " (verify-every is off)"
@@ -131,10 +132,10 @@ func VerifiedText(v *flotillav1.Verification, when func(time.Time) string) strin
 	return text
 }
 
-// findingsShownFor is how long a status shows a finding. The events keep it longer.
+// findingsShownFor is how long the status shows a finding. The event log keeps it longer.
 const findingsShownFor = 7 * 24 * time.Hour
 
-// RecentFindings returns a line for each recent finding, the latest last.
+// RecentFindings returns a line for each recent finding, oldest first.
 func RecentFindings(s *flotillav1.ClusterStatus, now time.Time) (lines []string) {
 	for _, f := range s.GetVerification().GetFindings() {
 		if now.Sub(time.UnixMilli(f.TimeMs)) > findingsShownFor {

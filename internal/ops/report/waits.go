@@ -9,10 +9,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
 )
 
-// The lines of what a cluster or a node waits for begin alike in all releases.
+// This file parses the lines that say what a cluster or a node is waiting for. Their prefixes are the same in all
+// releases.
 
-// IsForMoreNodes reports whether the config group only waits for a third node. That is no
-// problem: a cluster of one or two nodes may be meant to stay as it is.
+// IsForMoreNodes reports whether a line says that the config group waits for more nodes than the cluster has. That is
+// not a problem, because a cluster of one or two nodes may be intended.
 func IsForMoreNodes(s *flotillav1.ClusterStatus, what string) bool {
 	replicas := 0
 	if _, err := fmt.Sscanf(what, "the config group to have %d replicas", &replicas); err != nil {
@@ -27,13 +28,13 @@ func IsForMoreNodes(s *flotillav1.ClusterStatus, what string) bool {
 	return nodes < replicas
 }
 
-// isForLeader reports whether a line waits for a leader of a group.
+// isForLeader reports whether a line is about a missing leader.
 func isForLeader(what string) bool { return strings.HasPrefix(what, "a leader of group ") }
 
-// ownWait returns the first thing that keeps a node from being ready, or "".
-func (c *counting) ownWait(n *flotillav1.NodeStatus) string {
+// notReadyReason returns the first reason why a node is not ready, or "". It skips reasons outside the node.
+func (c *statusIndex) notReadyReason(n *flotillav1.NodeStatus) string {
 	for _, what := range n.NotReady {
-		if what != "more of the same kind" && !c.excuses(n.Node.GetId(), what) {
+		if what != "more of the same kind" && !c.isExternal(n.Node.GetId(), what) {
 			return what
 		}
 	}
@@ -48,17 +49,19 @@ func (c *counting) ownWait(n *flotillav1.NodeStatus) string {
 	return ""
 }
 
-// excuses reports whether a wait is not the node's fault: its group has no leader at all, or no longer needs the node.
-// A node waits for a replica that was removed until its map says so.
-func (c *counting) excuses(node uint64, what string) bool {
+// isExternal reports whether the cause of a wait lies outside the node. That is so if the group has no leader at all,
+// or if the node's replica was removed. A node keeps waiting for a removed replica until it gets the new shard map.
+func (c *statusIndex) isExternal(node uint64, what string) bool {
 	var group uint64
 	_, rest, _ := strings.Cut(what, " of group ")
 	if _, err := fmt.Sscanf(rest, "%d", &group); err != nil {
 		return false
 	}
-	votes := func(r *flotillav1.ReplicaStatus) bool { return r.NodeId == node && r.Role != "learner" }
-	needs := func(g *flotillav1.GroupStatus) bool { return g.Id == group && slices.ContainsFunc(g.Replicas, votes) }
-	return isForLeader(what) && !c.led[group] || !slices.ContainsFunc(c.status.Groups, needs)
+	isOwnVoter := func(r *flotillav1.ReplicaStatus) bool { return r.NodeId == node && r.Role != "learner" }
+	needsNode := func(g *flotillav1.GroupStatus) bool {
+		return g.Id == group && slices.ContainsFunc(g.Replicas, isOwnVoter)
+	}
+	return isForLeader(what) && !c.hasLeader[group] || !slices.ContainsFunc(c.status.Groups, needsNode)
 }
 
 const readinessHidden = "an earlier release does not say whether nodes are ready while a move or an operation runs"
@@ -71,9 +74,9 @@ func hidesReadiness(s *flotillav1.ClusterStatus) bool {
 	})
 }
 
-// reportedByOldRelease judges the lines in a status of release 0.4.0 or earlier. They do not tell whether a move makes
-// progress.
-func (j *judge) reportedByOldRelease() {
+// addReportedByOldRelease derives concerns from the text lines in a status of release 0.4.0 or earlier. Those lines
+// do not tell whether a move makes progress.
+func (j *judge) addReportedByOldRelease() {
 	if hidesReadiness(j.status) {
 		j.add(Problem, concern.NotReady, readinessHidden)
 	}

@@ -7,10 +7,10 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// Order is a figure by which clients are ranked.
+// Order is the metric by which clients are ranked.
 type Order string
 
-// The orders of a ranking.
+// These are the supported orders.
 const (
 	ByBytes    Order = "bytes"
 	ByRequests Order = "requests"
@@ -21,7 +21,7 @@ const (
 // Orders lists all orders.
 func Orders() []Order { return []Order{ByBytes, ByRequests, ByWaiting, ByMemory} }
 
-// compare puts the client with the higher figure first.
+// compare sorts the client with the higher value first.
 func (o Order) compare(a, b *flotillav1.ClientUsage) int {
 	switch o {
 	case ByRequests:
@@ -34,7 +34,7 @@ func (o Order) compare(a, b *flotillav1.ClientUsage) int {
 	return cmp.Compare(b.ReceivedBytes+b.SentBytes, a.ReceivedBytes+a.SentBytes)
 }
 
-// First sorts usages, and returns up to n of them.
+// First sorts usages in place, and returns the top n.
 func (o Order) First(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
 	slices.SortFunc(usages, func(a, b *flotillav1.ClientUsage) int {
 		return cmp.Or(o.compare(a, b), ByBytes.compare(a, b), ByMemory.compare(a, b),
@@ -43,8 +43,8 @@ func (o Order) First(usages []*flotillav1.ClientUsage, n int) []*flotillav1.Clie
 	return usages[:min(n, len(usages))]
 }
 
-// leaders returns n usages for each order. They include the first n in every order.
-func leaders(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
+// topOfEachOrder keeps up to n usages per order. The result includes the top n by every order.
+func topOfEachOrder(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
 	kept := 0
 	for _, order := range Orders() {
 		kept += len(order.First(usages[kept:], n))

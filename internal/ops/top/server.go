@@ -15,7 +15,7 @@ import (
 const (
 	// IntervalMin and IntervalMax bound the duration of a sample.
 	IntervalMin, IntervalMax = 100 * time.Millisecond, time.Minute
-	// RowsMax is how many users and clients a sample has for each order.
+	// RowsMax limits the users and the clients that a sample has for each order.
 	RowsMax = 200
 	// samplesMax limits the samples in progress, because each takes memory for every connection.
 	samplesMax = 8
@@ -63,8 +63,8 @@ func (s *Server) SampleClients(ctx context.Context, r *flotillav1.SampleClientsR
 		MemoryUsedBytes:  int64(stats.Heap),
 		MemoryFreeBytes:  int64(stats.Free),
 		Total:            total,
-		Users:            leaders(users, RowsMax),
-		Clients:          leaders(clients, RowsMax),
+		Users:            topOfEachOrder(users, RowsMax),
+		Clients:          topOfEachOrder(clients, RowsMax),
 	}, nil
 }
 

@@ -14,14 +14,15 @@ import (
 
 func TestASampleKeepsTheLeadersOfEachOrder(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		const crowd = 5 * RowsMax
+		const clients = 5 * RowsMax
 		gate := admit.New(admit.Options{Budget: admit.Budget{Bytes: 1 << 30}})
 		chatty := gate.Connect(admit.Redis, "chatty:1", nil)
 		chatty.SetName("\xff")
-		chatty.CountRequests(1000) // These came before the sample.
+		// These requests precede the sample, and must not count.
+		chatty.CountRequests(1000)
 		time.AfterFunc(time.Millisecond, func() {
 			chatty.CountRequests(7)
-			for i := range crowd {
+			for i := range clients {
 				o := gate.Connect(admit.GRPC, fmt.Sprintf("host%d:1", i), nil)
 				o.SetUser("batch")
 				o.CountSent(10)
@@ -32,15 +33,15 @@ func TestASampleKeepsTheLeadersOfEachOrder(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := proto.Marshal(s); err != nil || len(s.Clients) >= crowd {
-			t.Errorf("%d clients: %v", len(s.Clients), err)
+		if _, err := proto.Marshal(s); err != nil || len(s.Clients) >= clients {
+			t.Errorf("got %d clients and the error %v, want a truncated sample that can be encoded", len(s.Clients), err)
 		}
 		if first := ByRequests.First(s.Clients, 1)[0]; first.Host != "chatty" || first.Requests != 7 {
-			t.Errorf("the most requests: %v", first)
+			t.Errorf("got %v as the top client by requests, want chatty with 7", first)
 		}
 		twoNodes := Sum(append(s.Users, s.Users...))
-		if first := ByBytes.First(twoNodes, 1)[0]; first.User != "batch" || first.SentBytes != 2*10*crowd || first.Connections != 0 {
-			t.Errorf("the most bytes: %v", first)
+		if first := ByBytes.First(twoNodes, 1)[0]; first.User != "batch" || first.SentBytes != 2*10*clients || first.Connections != 0 {
+			t.Errorf("got %v as the top user by bytes, want batch", first)
 		}
 	})
 }
