@@ -31,6 +31,7 @@ type Node struct {
 	recentLog *bundle.Log
 	metrics   *metrics
 	vitals    vitals
+	restart   restartCheck
 	env       environment
 	clock     *wallClock
 	life      life

@@ -17,7 +17,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/raft/logstore"
@@ -93,6 +95,7 @@ func TestANodeThatLostItsVotesIsADoor(t *testing.T) {
 			s, err := nodes[0].ctrl.GetStatus(t.Context(), &flotillav1.GetStatusRequest{})
 			return err == nil && slices.ContainsFunc(s.WaitingFor, func(what string) bool { return strings.Contains(what, "to be replaced") })
 		})
+		cl.Agree(concern.NotReady, report.Problem)
 	})
 }
 

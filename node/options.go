@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/flotilla-kv/flotilla/gossip"
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
@@ -103,6 +104,13 @@ type Options struct {
 	// uptime.
 	Clock func() time.Time
 
+	// CheckRestart returns an error if the program could not start the node again, for example because its
+	// configuration file has become invalid. The cluster's status shows the error as a problem, so it must contain no
+	// secret. The node calls the function about once a second. It may be nil.
+	CheckRestart func() error
+
+	// fs replaces the file system in tests.
+	fs vfs.FS
 	// ports is the last result of Ports.
 	ports []Port
 }

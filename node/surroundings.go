@@ -25,6 +25,9 @@ type environment struct {
 
 // withOptions returns the environment with the replacements from the options.
 func (s environment) withOptions(o Options) environment {
+	if o.fs != nil {
+		s.fs = o.fs
+	}
 	if o.Clock != nil {
 		s.clock = o.Clock
 	}

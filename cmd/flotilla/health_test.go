@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/internal/ops/console"
@@ -114,7 +115,7 @@ func TestHealthOfCertificates(t *testing.T) {
 
 		tlstest.Replace(t, files[2].Key, []byte("no key"))
 		c.agree(concern.CannotRestart, report.Problem)
-		c.expect("node can-stop n3", exitOK, "could not restart")
+		c.expect("node can-stop n3", exitFailed, "could not restart")
 		renew(1, 15*time.Second)
 		renew(2, 15*time.Second)
 		c.must("status --check --wait 5s")
@@ -145,6 +146,67 @@ func TestHealthOfFailingNodes(t *testing.T) {
 		c.Kill(1)
 		c.agree(concern.NoQuorum, report.Problem)
 		c.expect("node can-stop n3", exitFailed, "there is no leader")
+	})
+}
+
+// TestHealthOfAWeakZoneBesideANodeWithoutOne: the missing zone of one node neither hides the problem nor prevents its
+// repair.
+func TestHealthOfAWeakZoneBesideANodeWithoutOne(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.foundInZones(cluster.Shape{Shards: 2, Groups: 1}, "a", "a", "")
+		c.must("settings set copy-rate 64KiB", "settings set balancing off")
+		c.fill(100)
+		c.LeadersRest = false
+		for _, zone := range []string{"b", "c"} {
+			i := c.Add()
+			c.Nodes[i].Zone = zone
+			c.Start(i)
+		}
+		c.agree(concern.WeakZone, report.Problem)
+		c.must("settings set copy-rate default", "status --check --wait 5m")
+		c.agree(concern.NoZone, report.Warning)
+	})
+}
+
+func TestRefusedCommandsAreNoConcern(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		c.must("user set default -set")
+		for range 10 {
+			c.expect("put key value", exitFailed, "NOPERM")
+		}
+		time.Sleep(15 * time.Second)
+		if all, page := c.check().Concerns, c.page().Health; len(all) > 0 || page.Level != "ok" {
+			t.Errorf("--check has %v and the page has %v, want no concern", all, page)
+		}
+	})
+}
+
+func TestStatusShowsTheStore(t *testing.T) {
+	operate(t, func(t *testing.T, c operated) {
+		c.Found(1, smallShape)
+		c.must("put key value", "get key")
+		var shown statusJSON
+		c.succeed(json.Unmarshal([]byte(c.expect("status -o json", exitOK, "compaction_debt_bytes")), &shown))
+		if store := shown.Nodes[0].Store; store.KeyCacheHits+store.KeyCacheMisses == 0 {
+			t.Errorf("got %+v, want some lookups in the cache", store)
+		}
+
+		s := c.Status()
+		text := func() string {
+			var out strings.Builder
+			c.succeed(printStatus(&out, s))
+			return out.String()
+		}
+		if out := text(); strings.Contains(out, "compaction") {
+			t.Errorf("the status of a healthy store mentions compactions: %s", out)
+		}
+		s.Nodes[0].Vitals.Store = &flotillav1.StoreVitals{DebtBytes: 2 << 30, KeyCacheHits: 1, BlockCacheHits: 1, BlockCacheMisses: 1}
+		s.Nodes[0].Vitals.Recent.StoreStalledMs = 3000
+		const want = "writes have stalled for 3s in the last 5 min (compaction debt 2.0 GiB, cache hits 100% of keys and 50% of blocks)"
+		if out := text(); !strings.Contains(out, want) {
+			t.Errorf("got %s, want %q", out, want)
+		}
 	})
 }
 

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
@@ -102,6 +104,7 @@ func TestMoveFinishEndsAMoveWhoseCopiesDiffer(t *testing.T) {
 		c.Start(0)
 		c.WaitReady(0)
 		c.await("status", "flotilla move finish", true)
+		c.agree(concern.MoveHeld, report.Warning)
 		c.expect(finish, exitFailed, "nothing was changed")
 		c.must("put {row} original", finish+" --accept-loss")
 		c.expect(fmt.Sprint("move wait ", order.MoveId), exitOK, "")

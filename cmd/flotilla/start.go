@@ -17,6 +17,12 @@ import (
 )
 
 func newStartCommand(g *globals) *cobra.Command {
+	command, _ := newStart(g)
+	return command
+}
+
+// newStart also returns the function that completes the node's options from the flags and the files that they name.
+func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node.Options, error)) {
 	var (
 		options      node.Options
 		log          logFlags
@@ -27,8 +33,50 @@ func newStartCommand(g *globals) *cobra.Command {
 		how          serving
 		config       string
 		cores        string
+		restart      *restartCheck
 	)
-	command := &cobra.Command{
+	load = func(logger *slog.Logger) (_ node.Options, err error) {
+		options.Logger = logger
+		for i, addr := range options.Join {
+			options.Join[i] = strings.TrimSpace(addr) // "a, b" in a configuration file
+		}
+		if err := followListen(&options); err != nil {
+			return options, usageError{err}
+		}
+		options.Millicores, err = parseCores(cores)
+		if err != nil {
+			return options, err
+		}
+		options.TLS = g.tls
+		if options.TLS.Check() != nil {
+			return options, usageError{options.TLS.Check()}
+		}
+		options.GossipKey, err = readKey(keyFile)
+		if err != nil {
+			return options, err
+		}
+		for _, p := range []struct {
+			flag, file   string
+			exact, typed *string
+		}{
+			{"--resp-password-file", password, &options.RespPassword, &options.RespPasswordTyped},
+			{"--http-password-file", httpPassword, &options.HTTPPassword, &options.HTTPPasswordTyped},
+		} {
+			if p.file == "" {
+				continue
+			}
+			secret, err := readPassword(options.Logger, p.flag, p.file)
+			if err != nil {
+				return options, err
+			}
+			*p.exact, *p.typed = secret.Exact, secret.Typed
+		}
+		if how.stopDelay < 0 {
+			return options, usagef("--stop-delay %v: want 0 or more", how.stopDelay)
+		}
+		return options, nil
+	}
+	command = &cobra.Command{
 		Use:   "start",
 		Short: "Run one node of a cluster",
 		Long: `Run one node in the foreground. To stop it, press Ctrl-C or send SIGTERM: it
@@ -72,6 +120,7 @@ key. On a network that you trust, --insecure allows it.`,
   flotilla start --name n2 --data-dir /var/lib/flotilla/n2 --listen 127.0.0.1:7110 --join 127.0.0.1:7101`,
 		Args: checkArgs,
 		PreRunE: func(c *cobra.Command, _ []string) error { // the required flags are checked after it
+			restart = newRestartCheck(c.Flags())
 			if config == "" {
 				return nil
 			}
@@ -89,47 +138,14 @@ key. On a network that you trust, --insecure allows it.`,
 					err = errSilent
 				}
 			}()
-			for i, addr := range options.Join {
-				options.Join[i] = strings.TrimSpace(addr) // "a, b" in a configuration file
-			}
-			if err := followListen(&options); err != nil {
-				return usageError{err}
-			}
-			options.Millicores, err = parseCores(cores)
-			if err != nil {
+			if _, err := load(options.Logger); err != nil {
 				return err
-			}
-			options.TLS = g.tls
-			if options.TLS.Check() != nil {
-				return usageError{options.TLS.Check()}
-			}
-			options.GossipKey, err = readKey(keyFile)
-			if err != nil {
-				return err
-			}
-			for _, p := range []struct {
-				flag, file   string
-				exact, typed *string
-			}{
-				{"--resp-password-file", password, &options.RespPassword, &options.RespPasswordTyped},
-				{"--http-password-file", httpPassword, &options.HTTPPassword, &options.HTTPPasswordTyped},
-			} {
-				if p.file == "" {
-					continue
-				}
-				secret, err := readPassword(options.Logger, p.flag, p.file)
-				if err != nil {
-					return err
-				}
-				*p.exact, *p.typed = secret.Exact, secret.Typed
 			}
 			if err := checkExposure(c.Context(), &options, insecure); err != nil {
 				return err
 			}
 			options.Cores = tuneRuntime(options.Memory)
-			if how.stopDelay < 0 {
-				return usagef("--stop-delay %v: want 0 or more", how.stopDelay)
-			}
+			restart.attach(&options, config, keyFile, password, httpPassword)
 			return serve(c.Context(), c.OutOrStdout(), options, how)
 		},
 	}
@@ -167,7 +183,7 @@ key. On a network that you trust, --insecure allows it.`,
 			panic(err) // a name above is misspelt
 		}
 	}
-	return command
+	return command, load
 }
 
 // followListen derives the addresses that were not given from --listen.

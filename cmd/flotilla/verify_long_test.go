@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/raft"
@@ -168,6 +170,7 @@ func TestLongChecksAreOverdueWhileANodeIsDown(t *testing.T) {
 		if v := c.Status().Verification; v.VerifiedMs == 0 || v.VerifiedMs > killed.UnixMilli() || c.Metric(c.Leader(1), "flotilla_verification_overdue") != 1 {
 			t.Errorf("while a node is down: %v", v)
 		}
+		c.agree(concern.VerificationOverdue, report.Warning)
 		c.Start(victim)
 		time.Sleep(2 * time.Minute)
 		if v := c.Status().Verification; v.Overdue {

@@ -3,6 +3,8 @@ package alerts
 import (
 	"cmp"
 	"fmt"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -243,10 +245,34 @@ func TestAlertsAgreeWithTheJudgement(t *testing.T) {
 	a.check(time.Hour)
 }
 
-// TestTroubleshootingNamesAlerts: each row of the manual says which alert it raises, or its section does for all rows.
-func TestTroubleshootingNamesAlerts(t *testing.T) {
+// troubleshooting returns that section of the manual.
+func troubleshooting(t *testing.T) string {
 	_, text, _ := strings.Cut(read(t, "../../docs/operations.md"), "\n## Troubleshooting")
 	text, _, _ = strings.Cut(text, "\n## ")
+	return text
+}
+
+// TestTroubleshootingIsTriedOnRunningClusters checks that for each alert of the troubleshooting tables, a test causes the
+// fault in a running cluster, and compares the status, the page and the metrics.
+func TestTroubleshootingIsTriedOnRunningClusters(t *testing.T) {
+	var tests strings.Builder
+	for _, dir := range []string{"cmd/flotilla", "node", "tests/virtual"} {
+		files, _ := filepath.Glob("../../" + dir + "/*_test.go")
+		for _, file := range files {
+			tests.WriteString(read(t, file))
+		}
+	}
+	for _, alert := range regexp.MustCompile("`Flotilla(\\w+)`").FindAllStringSubmatch(troubleshooting(t), -1) {
+		call := "(concern." + alert[1] + ","
+		if !strings.Contains(tests.String(), ".Agree"+call) && !strings.Contains(tests.String(), ".agree"+call) {
+			t.Errorf("no test calls Agree for %s", alert[0])
+		}
+	}
+}
+
+// TestTroubleshootingNamesAlerts: each row of the manual says which alert it raises, or its section does for all rows.
+func TestTroubleshootingNamesAlerts(t *testing.T) {
+	text := troubleshooting(t)
 	names := func(text string) bool {
 		return strings.Contains(text, "| none |") ||
 			slices.ContainsFunc(concern.Kinds(), func(k concern.Kind) bool { return strings.Contains(text, "`Flotilla"+string(k)+"`") })

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/testkit/bitrot"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
@@ -124,6 +126,7 @@ func TestAMoveWaitsForANodeOnlyToSettleADispute(t *testing.T) {
 		if held := c.Metric(0, "flotilla_moves_held") + c.Metric(1, "flotilla_moves_held"); held != 1 {
 			t.Errorf("%v moves are held", held)
 		}
+		c.Agree(concern.MoveHeld, report.Warning)
 		c.Start(2)
 		if move := c.WaitMove(order.MoveId); move.Phase != "done" {
 			t.Fatal(move)

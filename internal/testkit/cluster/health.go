@@ -1,0 +1,59 @@
+package cluster
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// Agree waits until the judgement of the status, the web page and the metric flotilla_concerns all show a concern of the
+// given kind and level. The config group must have a leader, and the cluster must not use TLS.
+func (c *Cluster) Agree(kind concern.Kind, level report.Level) {
+	c.t.Helper()
+	has := func(all []report.Concern) bool {
+		return slices.ContainsFunc(all, func(one report.Concern) bool { return one.Kind == kind && one.Level == level })
+	}
+	wait.NoError(c.t, func() error {
+		time.Sleep(time.Second)
+		leader := c.Leader(uint64(raft.ConfigGroup))
+		judged := report.Judge(c.Status(), time.Now()).Concerns
+		shown, err := c.concernsOnPage(leader)
+		if err != nil || !has(judged) || !has(shown) {
+			return fmt.Errorf("the status has %v and the page has %v (error: %v), want the %s %s", judged, shown, err, level, kind)
+		}
+		if series := fmt.Sprintf("flotilla_concerns{kind=%q}", kind); c.Metric(leader, series) == 0 {
+			return fmt.Errorf("%s is 0", series)
+		}
+		return nil
+	})
+}
+
+// concernsOnPage returns the concerns in the first state that a node sends to its web page.
+func (c *Cluster) concernsOnPage(i int) ([]report.Concern, error) {
+	response, err := c.Browser(nil).Get("http://" + c.HTTP(i) + "/console/live")
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	for lines := bufio.NewReader(response.Body); ; {
+		line, err := lines.ReadString('\n')
+		if err != nil {
+			return nil, err
+		}
+		if data, found := strings.CutPrefix(line, "data: "); found {
+			var state struct {
+				Health struct{ Problems []report.Concern }
+			}
+			err := json.Unmarshal([]byte(data), &state)
+			return state.Health.Problems, err
+		}
+	}
+}
