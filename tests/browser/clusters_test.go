@@ -51,7 +51,7 @@ func healthy() *console.State {
 func sized(nodes, groups, shards int) *console.State {
 	random := rand.New(rand.NewPCG(1, 2))
 	s := &console.State{
-		Cluster: "7c1e0d52", Via: "n1", Version: "0.4.0", Config: 9, Now: start,
+		Cluster: "7c1e0d52", Via: "n1", Version: "0.5.0", Config: 9, Now: start,
 		Health: console.Health{Level: "ok", Summary: fmt.Sprintf("All %d groups serve, and all %d nodes are up. The data survives 1 more node failure.", groups, nodes)},
 		Nodes:  make(map[uint64]console.Node), Groups: make(map[uint64]console.Group), Shards: make(console.ShardTable, shards),
 		Loads: make(map[uint64]console.Load), Moves: make(map[uint64]console.Move), Events: make(map[uint64]console.Event), History: history(),
@@ -59,8 +59,9 @@ func sized(nodes, groups, shards int) *console.State {
 	for i := range nodes {
 		id := uint64(i + 1)
 		s.Nodes[id] = console.Node{Name: fmt.Sprintf("n%d", id), Zone: string(rune('a' + i%3)), State: "up", Addr: fmt.Sprintf("10.0.0.%d:7000", id),
-			Resp: fmt.Sprintf("10.0.0.%d:7002", id), HTTP: fmt.Sprintf("10.0.0.%d:7003", id), Version: "0.4.0",
-			Disk: console.Disk{Free: (310 - 23*int64(i%9)) * gib, Total: 480 * gib}}
+			Resp: fmt.Sprintf("10.0.0.%d:7002", id), HTTP: fmt.Sprintf("10.0.0.%d:7003", id), Version: "0.5.0",
+			Disk:  console.Disk{Free: (310 - 23*int64(i%9)) * gib, Total: 480 * gib},
+			Usage: console.Usage{CPU: 140 + 30*(id%4), Cores: 8, Memory: (40 + id%5) << 27, MemoryLimit: 16 << 30, Started: start - 9*24*60*minute}}
 	}
 	for i := range groups + 1 {
 		g := console.Group{Quorum: true}
@@ -119,12 +120,13 @@ func history() map[int64]console.Sample {
 // withDeadNode returns the healthy cluster two minutes after node 3 has died.
 func withDeadNode() *console.State {
 	s := healthy()
-	s.Health = console.Health{Level: "warning", Summary: "All 4 groups serve. n3 has been down for 2 min, its replicas move in 3 min. The data survives no further node failure.", Problems: []console.Problem{
-		{Level: "warning", Text: "n3 has been down for 2 min, its replicas move in 3 min", Command: "flotilla explain node n3", Node: 3},
-		{Level: "warning", Text: "Groups 1-3 have 2 of 3 copies, and another node failure may stop requests: start node 3 (n3) again, or wait until other nodes have the copies",
+	s.Health = console.Health{Level: "problem", Summary: "All 4 groups serve. n3 has been down for 2 min, its replicas move in 3 min. The data survives no further node failure.", Problems: []console.Problem{
+		{Level: "problem", Text: "Node 3 (n3, 10.0.0.3:7000) is down", Command: "flotilla explain node n3", Node: 3},
+		{Level: "problem", Text: "Groups 1-3 have 2 of 3 copies, and another node failure may stop requests: start node 3 (n3) again, or wait until other nodes have the copies",
 			Command: "flotilla status"}}}
 	n := s.Nodes[3]
 	n.State, n.Silent, n.Replaced, n.Leaders, n.Replicas, n.Disk = "down", start-2*minute, start+3*minute, 0, -1, console.Disk{}
+	n.Usage = console.Usage{}
 	s.Nodes[3] = n
 	for id, g := range s.Groups {
 		for i, r := range g.Replicas {

@@ -35,7 +35,7 @@ func TestADeadNode(t *testing.T) {
 	p.waitText("#nodes", "all 5 are up")
 	s.set(withDeadNode())
 	p.waitText("#summary", "n3 has been down for 2 min")
-	p.waitText("#problems", "its replicas move in 3 min", "flotilla explain node n3", "another node failure may stop requests")
+	p.waitText("#problems", "Node 3 (n3, 10.0.0.3:7000) is down", "flotilla explain node n3", "another node failure may stop requests")
 	p.waitText("#nodes tbody tr", "n3", "down for 2 min, replicas move in 3 min", "config group, 2, 3")
 	p.waitText("#groups tbody", "replica missing", "n3 (no answer)")
 	p.screenshot("dead-node")
