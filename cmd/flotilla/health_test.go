@@ -149,22 +149,17 @@ func TestHealthOfFailingNodes(t *testing.T) {
 	})
 }
 
-// TestHealthOfAWeakZoneBesideANodeWithoutOne: the missing zone of one node neither hides the problem nor prevents its
-// repair.
-func TestHealthOfAWeakZoneBesideANodeWithoutOne(t *testing.T) {
+// TestHealthWhileZonesArrive checks that a weak zone is reported, but neither blocks a rolling restart that introduces
+// zones nor moves data.
+func TestHealthWhileZonesArrive(t *testing.T) {
 	operate(t, func(t *testing.T, c operated) {
-		c.foundInZones(cluster.Shape{Shards: 2, Groups: 1}, "a", "a", "")
-		c.must("settings set copy-rate 64KiB", "settings set balancing off")
-		c.fill(100)
-		c.LeadersRest = false
-		for _, zone := range []string{"b", "c"} {
-			i := c.Add()
-			c.Nodes[i].Zone = zone
-			c.Start(i)
+		c.Found(5, cluster.Shape{Shards: 8, Groups: 5})
+		for i, zone := range []string{"a", "a", "b", "c"} {
+			c.restartAfter(i, func() { c.Nodes[i].Zone = zone })
 		}
-		c.agree(concern.WeakZone, report.Problem)
-		c.must("settings set copy-rate default", "status --check --wait 5m")
-		c.agree(concern.NoZone, report.Warning)
+		time.Sleep(10 * time.Second)
+		c.agree(concern.WeakZone, report.Warning)
+		c.expect("status --check", exitOK, "the loss of zone a would stop a group: give every node a zone")
 	})
 }
 
