@@ -27,7 +27,7 @@ function row(state, node) {
     h('td', {class: 'number', 'data-title': 'Replicas'}, replicas(state, node)),
     h('td', {class: 'usage', 'data-title': 'CPU'}, node.usage ? [`${node.usage.cpu}% `, detail(many(node.usage.cores, 'core'))] : 'unknown'),
     h('td', {class: 'usage', 'data-title': 'Memory'}, node.usage ? [`${bytes(node.usage.memory)} `, detail(`of ${bytes(node.usage.memoryLimit)}`)] : 'unknown'),
-    h('td', {class: 'disk', 'data-title': 'Disk'}, disk(node.disk), node.stored ? [' ', detail(`${bytes(node.stored)} of data`)] : ''),
+    h('td', {class: 'disk', 'data-title': 'Disk'}, disk(state, node), node.stored ? [' ', detail(`${bytes(node.stored)} of data`)] : ''),
     h('td', {}, h('button', {type: 'button', class: 'why', 'data-why': `node=${node.id}`, 'aria-label': `Why is ${node.name} as it is?`}, 'why?')));
 }
 
@@ -67,8 +67,10 @@ function replacement(state, node) {
   return node.replaced > state.now ? `, replicas move in ${span(node.replaced - state.now)}` : ', replicas are being moved';
 }
 
-function disk(disk) {
+// disk colours the bar only if the judgement of health has a concern about the node's disk space.
+function disk(state, {id, disk}) {
   if (!disk?.total) return 'unknown';
   const used = 100 * (1 - disk.free / disk.total);
-  return [h('meter', {min: 0, max: 100, high: 85, value: Math.round(used), 'aria-hidden': 'true'}), ` ${bytes(disk.free)} free`];
+  const low = state.health.problems?.some(({node, kind}) => node === id && ['DiskSpaceLow', 'DiskFull'].includes(kind));
+  return [h('meter', {min: 0, max: 100, high: low ? 1 : 100, value: Math.round(used), 'aria-hidden': 'true'}), ` ${bytes(disk.free)} free`];
 }
