@@ -36,7 +36,7 @@ func healthMutants() []*mutant {
 		{
 			name:    "hot-list-ignores-follower-reads",
 			breaks:  "reads at followers count for the list of hot shards",
-			changes: in("shardctrler/loads.go", "sumByShard(led[g.Id].GetShards(), followed[g.Id])", "sumByShard(led[g.Id].GetShards(), nil)"),
+			changes: in("shardctrler/loads.go", "sumByShard(led[g.Id].GetShards(), atFollowers[g.Id])", "sumByShard(led[g.Id].GetShards(), nil)"),
 			killers: by("./shardctrler", "TestReadsAtFollowersCount"),
 		},
 		{
@@ -78,7 +78,7 @@ func healthMutants() []*mutant {
 		{
 			name:    "move-fills-the-disk",
 			breaks:  "a move pauses at a disk's reserve",
-			changes: in("shardkv/internal/moves/importer.go", "in.Attempt == 1 && x.FullDisks != \"\"", "false"),
+			changes: in("shardkv/internal/moves/importer.go", `imported.Attempt == 1 && target.FullDisks != ""`, "false"),
 			killers: by("./shardkv/internal/moves", "TestOnlyTheFirstCopyWaitsForDiskSpace"),
 		},
 	}
