@@ -179,7 +179,7 @@ func (n *Node) noSpaceReason(id raft.GroupID) string {
 
 // fullDisks implements shardkv.Options.FullDisks.
 func (n *Node) fullDisks(id raft.GroupID) string {
-	if !n.stores.diskSpace.scarce.Load() {
+	if !n.stores.diskSpace.isScarce.Load() {
 		return ""
 	}
 	_, full := n.levelOfGroup(id)
