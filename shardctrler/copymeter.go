@@ -14,7 +14,8 @@ import (
 // ratePeriod is the time over which the rate of copies is averaged.
 const ratePeriod = time.Minute
 
-// activityAfter is how long the bytes done must stand still until the progress says what happens instead.
+// activityAfter is how long the count of copied bytes must stand still before the progress names the activity that
+// happens instead of copying.
 const activityAfter = 5 * time.Second
 
 // abandonedKept is how long a copy that was given up is remembered, in case the planner orders it again.
@@ -45,7 +46,8 @@ type copySize struct {
 // copyState is the reported state of a copy that is running or expected.
 type copyState struct {
 	copySize
-	// complete is true if the first pass over the data has ended. After that, received may fall without a failure.
+	// complete is true if the first pass over the data has ended. After that, the count of received bytes may fall
+	// without a failure.
 	complete bool
 }
 
@@ -54,9 +56,9 @@ type attempts struct {
 	// furthest is the most bytes that any attempt has received.
 	furthest int64
 	restarts int
-	// abandoned is when the copy was given up, and advanced is copyMeter.advanced at that time. Both are zero while the
-	// copy is open.
-	abandoned, advanced time.Time
+	// abandonedAt is when the copy was given up, and advancedAt is copyMeter.advancedAt at that time. Both are zero
+	// while the copy is open.
+	abandonedAt, advancedAt time.Time
 }
 
 // copyMeter measures the total progress of copies. It resets when no copy is left. It does no I/O.
@@ -66,13 +68,13 @@ type attempts struct {
 type copyMeter struct {
 	open    map[copyKey]copyState
 	history map[copyKey]attempts
-	// done is the sum of the bytes of all copies.
-	done int64
+	// doneBytes is the sum of the bytes of all copies.
+	doneBytes int64
 	// finished is the total size of the copies that were seen running and have completed. It gives the compression
 	// ratio.
 	finished copySize
-	// grew is when done last grew or a copy ended. advanced is when there was any progress.
-	grew, advanced time.Time
+	// grewAt is when doneBytes last grew or a copy ended. advancedAt is when there was last any progress.
+	grewAt, advancedAt time.Time
 	// samples cover the last ratePeriod, oldest first.
 	samples []progressSample
 }
@@ -82,28 +84,28 @@ type progressSample struct {
 	done int64
 }
 
-// update records the copies that are running or expected, and returns the progress. It takes ownership of open.
-// arrived reports whether a copy that has ended was completed rather than abandoned. work is the current activity of
-// moves besides copying.
+// update records the copies that are running or expected, and returns the progress. It takes ownership of the map
+// open. The function arrived reports whether a copy that has ended was completed rather than abandoned.
+// The argument work is the current activity of moves besides copying.
 func (m *copyMeter) update(now time.Time, open map[copyKey]copyState, arrived func(copyKey) bool, work activity) *flotillav1.CopyProgress {
-	before := m.done
+	before := m.doneBytes
 	ended := m.closeEnded(now, open, arrived)
 	if len(open) == 0 {
 		*m = copyMeter{history: m.history}
 		return new(flotillav1.CopyProgress)
 	}
 	repeating := m.addReceived(now, open)
-	if ended || m.done > before || m.advanced.IsZero() {
-		m.grew = now
-		m.advanced = now
+	if ended || m.doneBytes > before || m.advancedAt.IsZero() {
+		m.grewAt = now
+		m.advancedAt = now
 	}
 	if work != noActivity {
-		m.advanced = now
+		m.advancedAt = now
 	} else if repeating {
 		work = flotillav1.CopyProgress_ACTIVITY_REPEATING
 	}
-	p := &flotillav1.CopyProgress{DoneBytes: uint64(m.done), BytesPerS: m.rate(now), IdleMs: now.Sub(m.advanced).Milliseconds()}
-	if now.Sub(m.grew) >= activityAfter {
+	p := &flotillav1.CopyProgress{DoneBytes: uint64(m.doneBytes), BytesPerS: m.rate(now), IdleMs: now.Sub(m.advancedAt).Milliseconds()}
+	if now.Sub(m.grewAt) >= activityAfter {
 		p.Activity = work
 	}
 	expansion := m.expansion()
@@ -126,23 +128,23 @@ func (m *copyMeter) update(now time.Time, open map[copyKey]copyState, arrived fu
 // remembers abandoned copies for abandonedKept.
 func (m *copyMeter) closeEnded(now time.Time, open map[copyKey]copyState, arrived func(copyKey) bool) (ended bool) {
 	maps.DeleteFunc(m.history, func(_ copyKey, a attempts) bool {
-		return !a.abandoned.IsZero() && now.Sub(a.abandoned) >= abandonedKept
+		return !a.abandonedAt.IsZero() && now.Sub(a.abandonedAt) >= abandonedKept
 	})
 	expansion := m.expansion()
 	for key, c := range m.open {
-		if _, still := open[key]; still {
+		if _, stillOpen := open[key]; stillOpen {
 			continue
 		}
 		a := m.history[key]
 		delete(m.history, key)
 		if !arrived(key) {
 			if a.furthest > 0 {
-				m.history[key] = attempts{furthest: a.furthest, restarts: a.restarts + 1, abandoned: now, advanced: m.advanced}
+				m.history[key] = attempts{furthest: a.furthest, restarts: a.restarts + 1, abandonedAt: now, advancedAt: m.advancedAt}
 			}
 			continue
 		}
 		ended = true
-		m.done += max(0, int64(float64(c.stored)*expansion)-a.furthest)
+		m.doneBytes += max(0, int64(float64(c.stored)*expansion)-a.furthest)
 		if c.received > 0 && c.stored > 0 {
 			m.finished.stored += c.stored
 			m.finished.received += c.received
@@ -158,8 +160,8 @@ func (m *copyMeter) addReceived(now time.Time, open map[copyKey]copyState) (repe
 	}
 	for key, c := range open {
 		a, before := m.history[key], m.open[key].received
-		if a.advanced.After(m.advanced) {
-			m.advanced = a.advanced // A pause between two attempts is no progress.
+		if a.advancedAt.After(m.advancedAt) {
+			m.advancedAt = a.advancedAt // A pause between two attempts is no progress.
 		}
 		switch {
 		case c.received == 0 || c.complete:
@@ -170,10 +172,10 @@ func (m *copyMeter) addReceived(now time.Time, open map[copyKey]copyState) (repe
 			a.restarts++
 		}
 		if a.restarts == 1 && c.received > before {
-			m.advanced = now
+			m.advancedAt = now
 		}
 		repeating = repeating || 0 < c.received && c.received < a.furthest
-		m.done += max(0, c.received-a.furthest)
+		m.doneBytes += max(0, c.received-a.furthest)
 		m.history[key] = attempts{furthest: max(a.furthest, c.received), restarts: a.restarts}
 	}
 	m.open = open
@@ -197,7 +199,7 @@ func (c copySize) ratio() float64 { return max(1, float64(c.received)/float64(ma
 // rate takes a sample and returns the rate in bytes per second. It returns 0 during the first second.
 func (m *copyMeter) rate(now time.Time) uint64 {
 	if len(m.samples) == 0 || now.Sub(m.samples[len(m.samples)-1].at) >= time.Second {
-		m.samples = append(m.samples, progressSample{now, m.done})
+		m.samples = append(m.samples, progressSample{now, m.doneBytes})
 	}
 	for len(m.samples) > 1 && now.Sub(m.samples[1].at) >= ratePeriod {
 		m.samples = m.samples[1:]
@@ -205,7 +207,7 @@ func (m *copyMeter) rate(now time.Time) uint64 {
 	if len(m.samples) == 1 {
 		return 0
 	}
-	return uint64(float64(m.done-m.samples[0].done) / now.Sub(m.samples[0].at).Seconds())
+	return uint64(float64(m.doneBytes-m.samples[0].done) / now.Sub(m.samples[0].at).Seconds())
 }
 
 // copySet collects the running and expected copies of a state.
@@ -222,10 +224,10 @@ type copySet struct {
 // runningCopies returns the copies that have been ordered. It leaves out those of the config group, which are tiny.
 func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSize, reports []*flotillav1.NodeReport) copySet {
 	c := copySet{state: s, sizes: sizes, open: make(map[copyKey]copyState), behind: make(map[copyKey]bool)}
-	moved := make(map[topology.OperationID]*flotillav1.MoveReport)
+	moveReports := make(map[topology.OperationID]*flotillav1.MoveReport)
 	for _, r := range reports {
 		for _, m := range r.Moves {
-			moved[topology.OperationID(m.Id)] = m
+			moveReports[topology.OperationID(m.Id)] = m
 			c.work = max(c.work, activityOf(m))
 		}
 		for _, g := range r.Groups {
@@ -237,7 +239,7 @@ func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSi
 		}
 	}
 	for shard, m := range s.MovingShards() {
-		c.addShard(shard, m.To, moved[m.ID])
+		c.addShard(shard, m.To, moveReports[m.ID])
 	}
 	snapshots := reportedCopies(reports)
 	for _, g := range s.Groups {
@@ -253,10 +255,10 @@ func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSi
 // activityOf returns the work of a move that its bytes do not show. A report does not say how far a comparison is, and
 // changes may replace values of the same size. For a large shard, both take minutes.
 func activityOf(m *flotillav1.MoveReport) activity {
-	switch waits := m.GetWaitingFor() != ""; {
-	case m.GetComparing() || m.GetPhase() == phaseVerifying && !waits:
+	switch isWaiting := m.GetWaitingFor() != ""; {
+	case m.GetComparing() || m.GetPhase() == phaseVerifying && !isWaiting:
 		return flotillav1.CopyProgress_ACTIVITY_COMPARING
-	case (m.GetPhase() == phaseCatchingUp || m.GetPhase() == phaseHandingOff) && !waits:
+	case (m.GetPhase() == phaseCatchingUp || m.GetPhase() == phaseHandingOff) && !isWaiting:
 		return flotillav1.CopyProgress_ACTIVITY_CATCHING_UP
 	}
 	return noActivity
@@ -273,7 +275,7 @@ func (c copySet) addForecast(f topology.Foresight) {
 	for _, change := range f.Replicas {
 		for _, node := range change.After {
 			key := copyKey{group: change.Group, node: node}
-			if _, running := c.open[key]; !running && !change.Created && !slices.Contains(change.Before, node) && !c.votes(key) {
+			if _, running := c.open[key]; !running && !change.Created && !slices.Contains(change.Before, node) && !c.hasVoter(key) {
 				c.addReplica(change.Group, node, 0)
 			}
 		}
@@ -309,10 +311,10 @@ func (c copySet) arrived(key copyKey) bool {
 	if key.node == 0 {
 		return c.state.Shards[key.shard].Group == key.group
 	}
-	return c.votes(key) && !c.behind[key]
+	return c.hasVoter(key) && !c.behind[key]
 }
 
-func (c copySet) votes(key copyKey) bool {
+func (c copySet) hasVoter(key copyKey) bool {
 	g, _ := c.state.Group(key.group)
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == key.node && !m.Learner })
 }

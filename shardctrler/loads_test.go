@@ -11,11 +11,11 @@ import (
 )
 
 func TestReadsAtFollowersCount(t *testing.T) {
-	led := []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 100, LocalReadsPerS: 40, HotKeys: []*flotillav1.HotKey{{Key: []byte("a"), Share: 1}}}}
-	followed := []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 300, HotKeys: []*flotillav1.HotKey{{Key: []byte("b"), Share: 0.5}, {Key: []byte("a"), Share: 0.5}}}}
+	atLeader := []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 100, LocalReadsPerS: 40, HotKeys: []*flotillav1.HotKey{{Key: []byte("a"), Share: 1}}}}
+	atFollowers := []*flotillav1.ShardLoad{{Shard: 7, ReadsPerS: 300, HotKeys: []*flotillav1.HotKey{{Key: []byte("b"), Share: 0.5}, {Key: []byte("a"), Share: 0.5}}}}
 	reports := []*flotillav1.NodeReport{
-		{NodeId: 1, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: []*flotillav1.GroupLoad{{Group: 2, Shards: led}}},
-		{NodeId: 2, FollowerLoads: []*flotillav1.GroupLoad{{Group: 2, Shards: followed}}},
+		{NodeId: 1, Groups: []*flotillav1.GroupStatus{{Id: 2}}, Loads: []*flotillav1.GroupLoad{{Group: 2, Shards: atLeader}}},
+		{NodeId: 2, FollowerLoads: []*flotillav1.GroupLoad{{Group: 2, Shards: atFollowers}}},
 	}
 	for level, want := range map[uint32]uint64{protocol.Level4: 60, protocol.Level5: 400} {
 		s := new(topology.State)
@@ -29,7 +29,7 @@ func TestReadsAtFollowersCount(t *testing.T) {
 	if len(shown) != 1 || shown[0].Shards[0].ReadsPerS != 400 {
 		t.Errorf("the status has %v, want 400 reads", shown)
 	}
-	if keys := sumByShard(led, followed)[0].HotKeys; len(keys) != 2 || string(keys[0].Key) != "a" || keys[0].Share != 0.625 {
+	if keys := sumByShard(atLeader, atFollowers)[0].HotKeys; len(keys) != 2 || string(keys[0].Key) != "a" || keys[0].Share != 0.625 {
 		t.Errorf("the hottest keys are %v", keys)
 	}
 }

@@ -34,9 +34,9 @@ type Reconciler struct {
 	// lastMoved is when a shard was last moving or a config was last created.
 	lastMoved time.Time
 
-	// hot records when each group last had a high load (topology.ObservedGroup.Hot). Entries expire after
+	// hotAt records when each group last had a high load (topology.ObservedGroup.Hot). Entries expire after
 	// topology.CoolFor.
-	hot        map[raft.GroupID]time.Time
+	hotAt      map[raft.GroupID]time.Time
 	capacities capacities
 	steadiness steadiness
 	// notes are the warnings and advice of the last plan.
@@ -56,7 +56,7 @@ func NewReconciler() *Reconciler {
 		holds:    make(map[raft.GroupID]time.Time),
 		damaged:  make(map[raft.ReplicaKey]damageRecord),
 		absent:   make(map[raft.NodeID]time.Time),
-		hot:      make(map[raft.GroupID]time.Time),
+		hotAt:    make(map[raft.GroupID]time.Time),
 	}
 }
 
@@ -132,7 +132,7 @@ func (r *Reconciler) forgetEnded(in TurnInput) {
 			delete(r.attempts, id)
 		}
 	}
-	maps.DeleteFunc(r.hot, func(_ raft.GroupID, at time.Time) bool { return in.Now.Sub(at) >= topology.CoolFor })
+	maps.DeleteFunc(r.hotAt, func(_ raft.GroupID, at time.Time) bool { return in.Now.Sub(at) >= topology.CoolFor })
 	if len(r.leaders) > len(in.State.Groups) {
 		maps.DeleteFunc(r.leaders, func(id raft.GroupID, _ leadership) bool { _, exists := in.State.Group(id); return !exists })
 	}

@@ -33,13 +33,13 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	r.recordLiveness(in)
 	var o topology.Observed
 	for _, n := range in.State.Nodes {
-		seen := topology.ObservedNode{ID: n.ID, Ready: isReady(in.Reports, n.ID)}
+		observed := topology.ObservedNode{ID: n.ID, Ready: isReady(in.Reports, n.ID)}
 		if silent := in.Now.Sub(r.heard[n.ID]); silent < aliveFor {
-			seen.Alive = true
+			observed.Alive = true
 		} else {
-			seen.Silent = silent
+			observed.Silent = silent
 		}
-		o.Nodes = append(o.Nodes, seen)
+		o.Nodes = append(o.Nodes, observed)
 	}
 	others := slices.DeleteFunc(observedGroups(in.State, in.Reports), func(g topology.ObservedGroup) bool { return g.ID == raft.ConfigGroup })
 	o.Groups = slices.Insert(others, 0, topology.ObservedGroup{ID: raft.ConfigGroup, Leader: in.Config.Leader.Node, Term: in.Config.Term,
@@ -52,10 +52,10 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	r.markStalled(in.Now, o.Groups, in.Reports)
 	r.markUnrepaired(in, o.Groups)
 	r.measureOverload(in, o)
-	if now := in.State.Config().Num; now != r.config || r.lastMoved.IsZero() || len(in.State.MovingShards()) > 0 {
-		r.config, r.lastMoved = now, in.Now
+	if configNum := in.State.Config().Num; configNum != r.config || r.lastMoved.IsZero() || len(in.State.MovingShards()) > 0 {
+		r.config, r.lastMoved = configNum, in.Now
 	}
-	o.Quiet, o.Steady = in.Now.Sub(r.lastMoved), r.steadiness.at(in.Now, in.State)
+	o.Quiet, o.Steady = in.Now.Sub(r.lastMoved), r.steadiness.update(in.Now, in.State)
 	o.ZonesArriving = in.State.ZonesArriving(in.Now)
 	r.capacities.describe(in.State, in.Reports, &o)
 	return o
@@ -63,16 +63,16 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 
 // recordLiveness records which nodes respond, and reports whether all of them do. A node that has never responded
 // counts as silent from when the reconciler first saw it.
-func (r *Reconciler) recordLiveness(in TurnInput) (all bool) {
-	all = true
+func (r *Reconciler) recordLiveness(in TurnInput) (allRespond bool) {
+	allRespond = true
 	for _, n := range in.State.Nodes {
 		responds := n.ID == in.Self || in.Alive(n.ID)
 		if _, known := r.heard[n.ID]; responds || !known {
 			r.heard[n.ID] = in.Now
 		}
-		all = all && (responds || n.State == shardmap.NodeRemoved)
+		allRespond = allRespond && (responds || n.State == shardmap.NodeRemoved)
 	}
-	return all
+	return allRespond
 }
 
 // isReady reports whether a node's last report says that it is ready.
@@ -93,41 +93,41 @@ func (r *Reconciler) ledSince(now time.Time, g *topology.ObservedGroup) time.Tim
 
 // measureOverload records in o how long each group has been overloaded.
 func (r *Reconciler) measureOverload(in TurnInput, o topology.Observed) {
-	over := make(map[raft.GroupID]time.Time)
+	overloadedSince := make(map[raft.GroupID]time.Time)
 	for id := range topology.Overloaded(in.State, o) {
-		over[id] = in.Now
+		overloadedSince[id] = in.Now
 		if since, known := r.overloadedSince[id]; known {
-			over[id] = since
+			overloadedSince[id] = since
 		}
 	}
-	r.overloadedSince = over
+	r.overloadedSince = overloadedSince
 	for i := range o.Groups {
 		g := &o.Groups[i]
-		if since, ok := over[g.ID]; ok {
+		if since, ok := overloadedSince[g.ID]; ok {
 			g.Over = in.Now.Sub(since)
 		}
 		if g.Hot() {
-			r.hot[g.ID] = in.Now
+			r.hotAt[g.ID] = in.Now
 		}
-		_, g.Cooling = r.hot[g.ID]
+		_, g.Cooling = r.hotAt[g.ID]
 	}
 }
 
 // observedGroups returns the reported groups, sorted by ID. If several leaders report a group, the highest term
 // wins.
 func observedGroups(s *topology.State, reports []*flotillav1.NodeReport) []topology.ObservedGroup {
-	followed := followerLoads(reports)
+	atFollowers := followerLoads(reports)
 	var groups []topology.ObservedGroup
-	for _, rep := range reports {
-		groups = slices.Grow(groups, len(rep.GetGroups()))
-		loads := make(map[uint64]*flotillav1.GroupLoad, len(rep.GetLoads()))
-		for _, l := range rep.GetLoads() {
+	for _, report := range reports {
+		groups = slices.Grow(groups, len(report.GetGroups()))
+		loads := make(map[uint64]*flotillav1.GroupLoad, len(report.GetLoads()))
+		for _, l := range report.GetLoads() {
 			loads[l.GetGroup()] = l
 		}
-		for _, g := range rep.GetGroups() {
-			seen := observedGroup(g)
-			seen.Measured, seen.Loads = observedLoad(s, loads[g.Id], followed[g.Id])
-			groups = append(groups, seen)
+		for _, g := range report.GetGroups() {
+			observed := observedGroup(g)
+			observed.Measured, observed.Loads = observedLoad(s, loads[g.Id], atFollowers[g.Id])
+			groups = append(groups, observed)
 		}
 	}
 	slices.SortStableFunc(groups, func(a, b topology.ObservedGroup) int {

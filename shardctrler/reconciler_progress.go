@@ -53,10 +53,10 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 		return
 	}
 	defer w.busy.Store(false)
-	now, s, first := time.Now(), l.machine.State(), w.sizes == nil
+	now, s, isFirst := time.Now(), l.machine.State(), w.sizes == nil
 	w.recordSizes(s, reports)
 	copies := runningCopies(s, w.sizes, reports)
-	if first {
+	if isFirst {
 		w.inherit(now, copies, reports)
 	}
 	running := len(copies.open) > 0 || len(s.MovesUnderWay()) > 0
@@ -94,22 +94,22 @@ func (w *progressWatch) recordSizes(s *topology.State, reports []*flotillav1.Nod
 // inherit continues from the progress of the former leader, if that still reports it.
 func (w *progressWatch) inherit(now time.Time, copies copySet, reports []*flotillav1.NodeReport) {
 	for _, r := range reports {
-		if done := int64(r.Progress.GetDoneBytes()); done > w.meter.done {
+		if done := int64(r.Progress.GetDoneBytes()); done > w.meter.doneBytes {
 			w.meter = copyMeter{}
-			w.meter.addReceived(now, maps.Clone(copies.open)) // done includes these bytes.
-			w.meter.done = done
+			w.meter.addReceived(now, maps.Clone(copies.open)) // The inherited count includes these bytes.
+			w.meter.doneBytes = done
 			w.lastRunning = now
 		}
 	}
 }
 
 // foresee makes a new forecast. If that fails, only the running copies count.
-func (w *progressWatch) foresee(ctx context.Context, s *topology.State, seen topology.Observed) {
+func (w *progressWatch) foresee(ctx context.Context, s *topology.State, observed topology.Observed) {
 	ctx, cancel := context.WithTimeout(ctx, forecastTimeout)
 	defer cancel()
 	began := time.Now()
-	ahead, _ := Foresee(ctx, s, seen, topology.WhatIf{})
-	w.forecast = topology.Foresight{Shards: ahead.Shards, Replicas: ahead.Replicas}
+	foresight, _ := Foresee(ctx, s, observed, topology.WhatIf{})
+	w.forecast = topology.Foresight{Shards: foresight.Shards, Replicas: foresight.Replicas}
 	w.forecastDue = began.Add(forecastEvery + forecastRest*time.Since(began))
 }
 

@@ -180,8 +180,8 @@ func (a *attempt) recordMove(now time.Time, m topology.Move, result SendResult) 
 	}
 	a.progress.known, a.progress.phase, a.progress.bytes = true, phase, report.GetBytesDone()
 	a.last = phase
-	if why := report.GetWaitingFor(); why != "" {
-		a.last += ", waiting for " + why
+	if waitingFor := report.GetWaitingFor(); waitingFor != "" {
+		a.last += ", waiting for " + waitingFor
 	}
 	a.target = result.Leader
 	state := moveStateOf(phase)

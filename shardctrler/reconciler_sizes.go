@@ -93,8 +93,8 @@ type steadiness struct {
 	since time.Time
 }
 
-// at records the current set of nodes, and returns for how long it has been unchanged.
-func (m *steadiness) at(now time.Time, s *topology.State) time.Duration {
+// update records the current set of nodes, and returns for how long it has been unchanged.
+func (m *steadiness) update(now time.Time, s *topology.State) time.Duration {
 	var nodes []raft.NodeID
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeRemoved && !n.Drain {

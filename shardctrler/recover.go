@@ -46,7 +46,7 @@ func (c *Controller) recoverGroup(ctx context.Context, r *flotillav1.RecoverGrou
 		return command, err
 	}
 	if dryRun {
-		s, err := c.ledState(ctx)
+		s, err := c.leaderState(ctx)
 		if err == nil {
 			_, err = choose(s)
 		}

@@ -16,8 +16,8 @@ import (
 // says what would happen.
 func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClusterRequest) (*flotillav1.ChangeClusterResponse, error) {
 	local := func(ctx context.Context) (*flotillav1.ChangeClusterResponse, error) {
-		switch _, recovers := r.Change.(*flotillav1.ChangeClusterRequest_RecoverGroup); {
-		case recovers:
+		switch _, isRecover := r.Change.(*flotillav1.ChangeClusterRequest_RecoverGroup); {
+		case isRecover:
 			// A recovery has its own handling of nodes that have just failed.
 			return c.recoverGroup(ctx, r.GetRecoverGroup(), r.DryRun)
 		case r.DryRun:
@@ -31,42 +31,42 @@ func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClus
 // dryRunChange predicts the effect of a change on the leader of the config group.
 func (c *Controller) dryRunChange(ctx context.Context, r *flotillav1.ChangeClusterRequest) (
 	*flotillav1.ChangeClusterResponse, error) {
-	s, err := c.ledState(ctx)
+	s, err := c.leaderState(ctx)
 	if err == nil {
 		s, err = c.recordSilent(ctx, s)
 	}
 	if err != nil {
 		return nil, err
 	}
-	seen := c.observeCluster(ctx, s)
-	if err := c.checkRemoval(ctx, s, seen, r); err != nil {
+	observed := c.observeCluster(ctx, s)
+	if err := c.checkRemoval(ctx, s, observed, r); err != nil {
 		return nil, err
 	}
-	return dryRunResponse(ctx, s, seen, r)
+	return dryRunResponse(ctx, s, observed, r)
 }
 
 // changeCluster applies a change on the leader of the config group.
 func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClusterRequest) (
 	*flotillav1.ChangeClusterResponse, error) {
-	choose := func(s *topology.State) (topology.Command, error) {
+	buildCommand := func(s *topology.State) (topology.Command, error) {
 		s, err := c.recordSilent(ctx, s)
 		if err != nil {
 			return nil, err
 		}
-		seen := c.observeCluster(ctx, s)
-		command, err := changeFromWire(s, seen, r)
+		observed := c.observeCluster(ctx, s)
+		command, err := changeFromWire(s, observed, r)
 		if err != nil {
 			return nil, err
 		}
 		if command == nil {
 			return nil, topology.Invalidf("the request names no change")
 		}
-		if err := c.checkRemoval(ctx, s, seen, r); err != nil {
+		if err := c.checkRemoval(ctx, s, observed, r); err != nil {
 			return nil, err
 		}
-		return command, topology.CheckRoom(s, seen, command)
+		return command, topology.CheckRoom(s, observed, command)
 	}
-	outcome, _, err := c.decide(ctx, order{subject: subjectLayout, command: choose})
+	outcome, _, err := c.decide(ctx, order{subject: subjectLayout, command: buildCommand})
 	if err != nil {
 		return nil, err
 	}
@@ -85,24 +85,24 @@ func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClus
 func (c *Controller) observeLiveness(s *topology.State) topology.Observed {
 	var o topology.Observed
 	for _, n := range s.Nodes {
-		seen := topology.ObservedNode{ID: n.ID, Alive: n.ID == c.self() || c.options.Alive(n.ID)}
-		seen.Ready = seen.Alive
-		if !seen.Alive {
-			seen.Silent = topology.DownAfter
+		observed := topology.ObservedNode{ID: n.ID, Alive: n.ID == c.self() || c.options.Alive(n.ID)}
+		observed.Ready = observed.Alive
+		if !observed.Alive {
+			observed.Silent = topology.DownAfter
 			if n.State == shardmap.NodeDown {
-				seen.Silent += max(0, time.Since(time.UnixMilli(n.Since)))
+				observed.Silent += max(0, time.Since(time.UnixMilli(n.Since)))
 			}
 		}
-		o.Nodes = append(o.Nodes, seen)
+		o.Nodes = append(o.Nodes, observed)
 	}
 	return o
 }
 
 // changeFromWire converts a request to a command. It returns nil if the request names no change.
-func changeFromWire(s *topology.State, seen topology.Observed, r *flotillav1.ChangeClusterRequest) (topology.Command, error) {
+func changeFromWire(s *topology.State, observed topology.Observed, r *flotillav1.ChangeClusterRequest) (topology.Command, error) {
 	switch change := r.Change.(type) {
 	case *flotillav1.ChangeClusterRequest_AddGroups:
-		return topology.Join(s, seen, int(change.AddGroups), shardmap.ConfigNum(r.Config))
+		return topology.Join(s, observed, int(change.AddGroups), shardmap.ConfigNum(r.Config))
 	case *flotillav1.ChangeClusterRequest_RemoveGroup:
 		return topology.RemoveGroup{Group: raft.GroupID(change.RemoveGroup)}, nil
 	case *flotillav1.ChangeClusterRequest_DrainNode:
@@ -127,21 +127,21 @@ func changeFromWire(s *topology.State, seen topology.Observed, r *flotillav1.Cha
 // addedNodesMax limits the nodes that one dry run can add.
 const addedNodesMax = 64
 
-func dryRunResponse(ctx context.Context, s *topology.State, seen topology.Observed, r *flotillav1.ChangeClusterRequest) (*flotillav1.ChangeClusterResponse, error) {
+func dryRunResponse(ctx context.Context, s *topology.State, observed topology.Observed, r *flotillav1.ChangeClusterRequest) (*flotillav1.ChangeClusterResponse, error) {
 	if len(r.AddNodes) > addedNodesMax {
 		return nil, topology.Invalidf("%d added nodes: want at most %d", len(r.AddNodes), addedNodesMax)
 	}
 	what := topology.WhatIf{Add: r.AddNodes}
 	var err error
-	if groups, adds := r.Change.(*flotillav1.ChangeClusterRequest_AddGroups); adds {
+	if groups, addsGroups := r.Change.(*flotillav1.ChangeClusterRequest_AddGroups); addsGroups {
 		what.Groups = int(groups.AddGroups)
-	} else if what.Command, err = changeFromWire(s, seen, r); err != nil {
+	} else if what.Command, err = changeFromWire(s, observed, r); err != nil {
 		return nil, err
 	}
 	for _, id := range r.LoseNodes {
 		what.Lose = append(what.Lose, raft.NodeID(id))
 	}
-	forecast, err := Foresee(ctx, s, seen, what)
+	forecast, err := Foresee(ctx, s, observed, what)
 	if err != nil {
 		return nil, err
 	}

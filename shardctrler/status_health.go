@@ -18,9 +18,9 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 	if c.options.Concerns != nil {
 		r.Concerns = c.options.Concerns()
 	}
-	for _, one := range r.Concerns {
+	for _, item := range r.Concerns {
 		// Releases up to 0.4.0 read only the warnings.
-		r.Warnings = append(r.Warnings, one.Text)
+		r.Warnings = append(r.Warnings, item.Text)
 	}
 	if c.options.Vitals != nil {
 		r.Vitals = c.options.Vitals()
@@ -28,11 +28,11 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 	if r.Vitals != nil {
 		r.Vitals.UptimeMs = r.UptimeMs
 	}
-	at, leads := c.leads()
+	lead, leads := c.leads()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r.Oversight = c.oversight
-	if leads && at.term == c.progress.term || time.Since(c.progress.at) < progressKept {
+	if leads && lead.term == c.progress.term || time.Since(c.progress.at) < progressKept {
 		r.Progress = c.progress.last
 	}
 }
@@ -59,10 +59,10 @@ func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []report) {
 
 // concernsOfNode returns the concerns in a report, including the warnings that have no kind.
 func concernsOfNode(r *flotillav1.NodeReport) []*flotillav1.Concern {
-	others := slices.DeleteFunc(slices.Clone(r.GetWarnings()), func(text string) bool {
+	withoutKind := slices.DeleteFunc(slices.Clone(r.GetWarnings()), func(text string) bool {
 		return slices.ContainsFunc(r.Concerns, func(c *flotillav1.Concern) bool { return c.Text == text })
 	})
-	return slices.Concat(r.GetConcerns(), concern.Other.Warnings(others...))
+	return slices.Concat(r.GetConcerns(), concern.Other.Warnings(withoutKind...))
 }
 
 // concernsOfPlanner gives kinds to the planner's warnings, which are plain text in all releases.

@@ -90,7 +90,7 @@ func (u upgradesServer) Upgrade(ctx context.Context, r *flotillav1.UpgradeReques
 
 // upgradeStatus reports the feature levels at the leader.
 func (c *Controller) upgradeStatus(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
-	s, err := c.ledState(ctx)
+	s, err := c.leaderState(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -102,8 +102,8 @@ func (c *Controller) upgradeStatus(ctx context.Context) (*flotillav1.UpgradeStat
 	return c.withGroups(ctx, s, answer), nil
 }
 
-// ledState returns the latest state if this node leads the config group.
-func (c *Controller) ledState(ctx context.Context) (*topology.State, error) {
+// leaderState returns the latest state if this node leads the config group.
+func (c *Controller) leaderState(ctx context.Context) (*topology.State, error) {
 	if _, leads := c.leads(); !leads {
 		return nil, errElsewhere
 	}
@@ -185,7 +185,7 @@ type localUpgradeSteps struct{ c *Controller }
 
 // LatestState implements UpgradeSteps.
 func (a localUpgradeSteps) LatestState(ctx context.Context) (*State, error) {
-	return a.c.ledState(ctx)
+	return a.c.leaderState(ctx)
 }
 
 // PrepareOwn implements UpgradeSteps.

@@ -319,7 +319,7 @@ func moveMutants() []*mutant {
 			name:   "config-group-keeps-five-voters",
 			breaks: "the config group survives the loss of any zone if it could with three voters",
 			changes: in("shardctrler/internal/topology/plan_zones.go",
-				"else if fewerSurvive &&", "else if false && fewerSurvive &&"),
+				"else if survivesWithFewer &&", "else if false && survivesWithFewer &&"),
 			killers: by("./shardctrler/internal/topology", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
 		},
 		{

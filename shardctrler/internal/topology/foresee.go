@@ -41,20 +41,20 @@ func newDryRun(s *State, o Observed) *dryRun {
 
 // assumeMedianHardware gives the median cores and disk to each node that has not reported its own.
 func (f *dryRun) assumeMedianHardware() {
-	var cores, limits, disks, rooms, reserves []uint64
+	var cores, millicores, disks, rooms, reserves []uint64
 	for _, n := range f.now.Nodes {
 		if n.Cores > 0 {
 			cores = append(cores, n.Cores)
 			disks = append(disks, n.Disk.Total)
 			reserves = append(reserves, n.Disk.Reserve)
-			limits = append(limits, n.Millicores)
+			millicores = append(millicores, n.Millicores)
 			rooms = append(rooms, n.Disk.Free+uint64(f.stored[n.ID]))
 		}
 	}
 	for i := range f.now.Nodes {
 		if n := &f.now.Nodes[i]; n.Cores == 0 {
 			free := max(0, int64(median(rooms))-f.stored[n.ID])
-			n.Millicores = median(limits)
+			n.Millicores = median(millicores)
 			n.Cores, n.Disk = max(1, median(cores)), Disk{Free: uint64(free), Total: median(disks), Reserve: median(reserves)}
 		}
 	}
@@ -63,8 +63,8 @@ func (f *dryRun) assumeMedianHardware() {
 // groupBytes returns the size of each group.
 func (f *dryRun) groupBytes() map[raft.GroupID]int64 {
 	groups := make(map[raft.GroupID]int64, len(f.state.Groups))
-	for i, at := range f.state.Shards {
-		groups[at.Group] += f.bytes[i]
+	for i, assignment := range f.state.Shards {
+		groups[assignment.Group] += f.bytes[i]
 	}
 	return groups
 }
@@ -86,16 +86,16 @@ func (f *dryRun) storedBytes() map[raft.NodeID]int64 {
 func (f *dryRun) sizes() map[raft.GroupID]GroupSize {
 	sizes := make(map[raft.GroupID]GroupSize, len(f.state.Groups))
 	shards := make(map[raft.GroupID][]int64, len(f.state.Groups))
-	for i, at := range f.state.Shards {
-		shards[at.Group] = append(shards[at.Group], f.bytes[i])
+	for i, assignment := range f.state.Shards {
+		shards[assignment.Group] = append(shards[assignment.Group], f.bytes[i])
 	}
 	for id, bytes := range shards {
 		sizes[id] = GroupSize{Known: true, Usual: uint64(median(bytes))}
 	}
-	for i, at := range f.state.Shards {
-		if size := sizes[at.Group]; uint64(f.bytes[i]) != size.Usual {
+	for i, assignment := range f.state.Shards {
+		if size := sizes[assignment.Group]; uint64(f.bytes[i]) != size.Usual {
 			size.Unusual = append(size.Unusual, ShardSize{shardmap.ShardID(i), uint64(f.bytes[i])})
-			sizes[at.Group] = size
+			sizes[assignment.Group] = size
 		}
 	}
 	return sizes
@@ -150,8 +150,8 @@ func (f *dryRun) observe() Observed {
 	}
 	loads := make(map[raft.GroupID][]ShardLoad)
 	for _, l := range f.loads {
-		at := f.state.Shards[l.Shard].Group
-		loads[at] = append(loads[at], l)
+		group := f.state.Shards[l.Shard].Group
+		loads[group] = append(loads[group], l)
 	}
 	for _, g := range f.state.Groups {
 		if f.members[g.ID] == nil {
@@ -161,51 +161,51 @@ func (f *dryRun) observe() Observed {
 		if leader == 0 {
 			continue
 		}
-		seen := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: leader, Measured: loadSettle, Loads: loads[g.ID], Size: sizes[g.ID]}
+		observed := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: leader, Measured: loadSettle, Loads: loads[g.ID], Size: sizes[g.ID]}
 		for _, m := range f.members[g.ID] {
 			lag := int64(0)
 			if !f.alive(m.Node) {
 				lag = -1
 			}
-			seen.Members = append(seen.Members, ObservedMember{Member: m, Lag: lag})
+			observed.Members = append(observed.Members, ObservedMember{Member: m, Lag: lag})
 		}
-		o.Groups = append(o.Groups, seen)
+		o.Groups = append(o.Groups, observed)
 	}
 	return o
 }
 
 // carryOut completes all pending operations and moves at once. Moves do not wait for their turn.
 func (f *dryRun) carryOut() error {
-	var done []Command
+	var commands []Command
 	groups := f.groupBytes()
 	for _, o := range slices.Clone(f.state.Operations) {
 		id, _ := o.Group()
 		if g, ok := f.state.Group(id); ok && f.members[id] == nil {
 			f.members[id] = slices.Clone(g.Members)
 		}
-		leads := f.leader(id) != 0
+		hasLeader := f.leader(id) != 0
 		switch b := o.Body.(type) {
 		case ChangeMembership:
-			if leads {
+			if hasLeader {
 				f.copied += int64(b.Added) * groups[id]
 				f.members[id] = slices.Clone(b.Members)
-				done = append(done, Observe{Group: id, Epoch: b.Epoch + 1, Members: b.Members})
+				commands = append(commands, Observe{Group: id, Epoch: b.Epoch + 1, Members: b.Members})
 				continue
 			}
 		case Recover:
 			f.members[id] = []shardmap.Member{{Replica: b.Replica, Node: b.Node}}
-			done = append(done, Observe{Group: id, Epoch: b.Epoch, Members: f.members[id]})
+			commands = append(commands, Observe{Group: id, Epoch: b.Epoch, Members: f.members[id]})
 			continue
 		case TransferLeader:
-			if leads {
+			if hasLeader {
 				f.leaders[id] = b.To
 			}
 		}
-		if b, isSettle := o.Body.(Settle); isSettle && leads {
-			done = append(done, f.shardsReport(o.ID, b.Group))
+		if b, isSettle := o.Body.(Settle); isSettle && hasLeader {
+			commands = append(commands, f.shardsReport(o.ID, b.Group))
 			continue
 		}
-		done = append(done, Finish{Operation: o.ID, Done: leads})
+		commands = append(commands, Finish{Operation: o.ID, Done: hasLeader})
 	}
 	for _, m := range f.state.Moves {
 		if !m.Active() {
@@ -216,12 +216,12 @@ func (f *dryRun) carryOut() error {
 			state = MoveDone
 			f.copied += int64(len(f.members[m.To])) * f.bytes[m.Shard]
 		}
-		done = append(done, ReportMove{Move: m.ID, State: state, Bytes: -1})
+		commands = append(commands, ReportMove{Move: m.ID, State: state, Bytes: -1})
 	}
-	if len(done) == 0 {
+	if len(commands) == 0 {
 		return nil
 	}
-	return f.apply(done...)
+	return f.apply(commands...)
 }
 
 // shardsReport returns the report of a group that has exactly the shards that the table assigns to it.

@@ -100,14 +100,14 @@ type ObservedMember struct {
 // Observations returns the commands that report new memberships.
 func Observations(s *State, o Observed) []Command {
 	var commands []Command
-	for _, seen := range o.Groups {
-		g, known := s.Group(seen.ID)
-		switch members := membersOf(seen.Members); {
-		case seen.Joint:
-		case !known && s.Lost.Groups.has(uint64(seen.ID)):
-			commands = append(commands, AdoptGroup{Group: seen.ID, Epoch: seen.Epoch, Members: members})
-		case known && seen.Epoch > g.Epoch:
-			commands = append(commands, Observe{Group: seen.ID, Epoch: seen.Epoch, Members: members})
+	for _, observed := range o.Groups {
+		g, known := s.Group(observed.ID)
+		switch members := membersOf(observed.Members); {
+		case observed.Joint:
+		case !known && s.Lost.Groups.has(uint64(observed.ID)):
+			commands = append(commands, AdoptGroup{Group: observed.ID, Epoch: observed.Epoch, Members: members})
+		case known && observed.Epoch > g.Epoch:
+			commands = append(commands, Observe{Group: observed.ID, Epoch: observed.Epoch, Members: members})
 		}
 	}
 	return commands

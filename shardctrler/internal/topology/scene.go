@@ -45,12 +45,14 @@ func (c *codec) scene(s *State, o *Observed) {
 	list(c, &s.Operations, c.operation)
 	list(c, &s.Moves, c.move)
 	c.observed(o)
-	more := func(written bool) bool { return written || c.reading && len(c.b) > 0 }
-	if more(len(s.Doubts) > 0 || s.Lost != (Lost{}) || s.Has(protocol.Level2)) {
+	// hasMore reports whether an optional part follows. A writer decides by isWritten, and a reader by the input
+	// that is left.
+	hasMore := func(isWritten bool) bool { return isWritten || c.reading && len(c.b) > 0 }
+	if hasMore(len(s.Doubts) > 0 || s.Lost != (Lost{}) || s.Has(protocol.Level2)) {
 		c.lost(&s.Lost)
 		list(c, &s.Doubts, c.doubt)
 	}
-	if more(s.Has(protocol.Level2)) {
+	if hasMore(s.Has(protocol.Level2)) {
 		c.level(&s.Level, protocol.Level2)
 	}
 	if s.Has(protocol.Level4) {
@@ -63,7 +65,7 @@ func (c *codec) scene(s *State, o *Observed) {
 		for i := range o.Nodes {
 			c.fields(&o.Nodes[i].Millicores)
 		}
-		if more(o.ZonesArriving) {
+		if hasMore(o.ZonesArriving) {
 			c.fields(&o.ZonesArriving)
 		}
 	}
@@ -195,8 +197,8 @@ func (c *codec) observedGroup(g *ObservedGroup) {
 	c.fields(&g.ID, &g.Leader, &g.Term, &g.Epoch, &g.Joint, &g.Hold)
 	list(c, &g.Members, func(m *ObservedMember) {
 		// The format stores each member as a list of one element.
-		if one := c.count(1); one != 1 {
-			c.fail("%d members where one is", one)
+		if count := c.count(1); count != 1 {
+			c.fail("%d members where one is", count)
 		}
 		c.member(&m.Member)
 		c.fields(&m.Lag, &m.Stalled)

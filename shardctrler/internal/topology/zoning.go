@@ -20,8 +20,9 @@ type zoning struct {
 	avoided bool
 	// incomplete is true if a node without a zone holds data. The zones may then be arriving by a rolling restart.
 	incomplete bool
-	// waits is true if the zones are incomplete, and either still arriving or not sufficient. Even a group that the
-	// loss of a zone would stop is then not repaired, because the first node of a zone would get a replica of each.
+	// waits is true if the zones are incomplete, and either nodes are still getting their zones, or too few have
+	// one for the planner to avoid the others. Even a group that the loss of a zone would stop is then not
+	// repaired, because the first node of a zone would get a replica of each such group.
 	waits bool
 }
 
@@ -47,22 +48,22 @@ func (s *State) ZonesArriving(now time.Time) bool {
 
 func (p *planner) findZoning() zoning {
 	named := make(map[string]int)
-	with, without, replicas := 0, 0, 0
+	withZone, withoutZone, replicas := 0, 0, 0
 	for _, n := range p.state.Nodes {
 		switch {
 		case !p.keeps(n.ID):
 		case n.Zone == "":
-			without++
+			withoutZone++
 			replicas += p.nodeUse(n.ID).count
 		default:
-			with++
+			withZone++
 			named[n.Zone]++
 		}
 	}
-	if !p.state.Has(protocol.Level5) || with == 0 || without == 0 {
+	if !p.state.Has(protocol.Level5) || withZone == 0 || withoutZone == 0 {
 		return zoning{}
 	}
-	z := zoning{mixed: true, avoided: with > without && zones.Fit(int(p.state.Policy.Replicas), named), incomplete: replicas > 0}
+	z := zoning{mixed: true, avoided: withZone > withoutZone && zones.Fit(int(p.state.Policy.Replicas), named), incomplete: replicas > 0}
 	z.waits = z.incomplete && (p.observed.ZonesArriving || !z.avoided)
 	return z
 }

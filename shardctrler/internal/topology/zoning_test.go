@@ -32,10 +32,10 @@ func (f *fleet) setZone(id raft.NodeID, zone string) {
 // One node has no zone. Whichever zone it is really in, each group survives the loss of any zone.
 func TestAForgottenZone(t *testing.T) {
 	for _, zones := range []string{"abc-", "-abc", "abcab-", "ab-cabc", "abca-"} {
-		for _, really := range []string{"a", "b", "c"} {
+		for _, actualZone := range []string{"a", "b", "c"} {
 			f := newFleet(t, auto(128), gb, inZones(zones))
-			f.setZone(raft.NodeID(1+slices.Index([]byte(zones), '-')), really)
-			f.checkZones(zones + ", really in " + really)
+			f.setZone(raft.NodeID(1+slices.Index([]byte(zones), '-')), actualZone)
+			f.checkZones(zones + ", really in " + actualZone)
 		}
 	}
 }
@@ -117,9 +117,9 @@ func mixZones(t *testing.T, seeds uint64) {
 			random := rand.New(rand.NewPCG(seed, 7))
 			kinds := inZones("--abcde"[random.IntN(2) : 3+random.IntN(5)])
 			draw := func() machine { return kinds[random.IntN(len(kinds))] }
-			first := auto(16 << random.IntN(3))
-			first.Replicas = 3 + 2*random.Uint64N(2)
-			f := newFleet(t, first, gb, []machine{draw(), draw(), draw(), draw(), draw()})
+			initCmd := auto(16 << random.IntN(3))
+			initCmd.Replicas = 3 + 2*random.Uint64N(2)
+			f := newFleet(t, initCmd, gb, []machine{draw(), draw(), draw(), draw(), draw()})
 			for range 15 {
 				switch id := raft.NodeID(1 + random.IntN(len(f.state.Nodes))); random.IntN(3) {
 				case 0:
