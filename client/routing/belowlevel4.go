@@ -19,8 +19,8 @@ import (
 // the results into the response that the frame would have had. Commands in several shards become a spread request,
 // which needs level 3. A call stays unframed if the level rises, so that all attempts with its number are identical.
 //
-// An ordinary request takes effect atomically, so it may contain the commands of only one caller: either a preframed
-// call or a chain of a lane.
+// An ordinary request takes effect atomically, so it may contain the commands of only one caller: either a call whose
+// caller has built the frame (a preframed call), or a chain, which is consecutive calls of a lane.
 //
 // Requests enter this file only through adaptRequest, and responses only through adaptResponse. The other functions
 // that the router calls answer questions and change nothing.
@@ -42,14 +42,14 @@ func (r *Router) adaptRequest(now time.Time, c *Call) bool {
 	if len(c.Request.GetFrame()) == 0 || r.hasFrames() {
 		return true
 	}
-	why := "the frame is malformed"
+	fault := "the frame is malformed"
 	if c.unframe() {
-		why = r.spreadFault(c)
+		fault = r.spreadFault(c)
 	}
-	if why != "" {
-		r.refuse(now, c, ReasonInvalid, why)
+	if fault != "" {
+		r.refuse(now, c, ReasonInvalid, fault)
 	}
-	return why == ""
+	return fault == ""
 }
 
 func (c *Call) isUnframed() bool { return c.framing.opCounts != nil }
@@ -63,9 +63,9 @@ func (c *Call) unframe() bool {
 	q.ReplyBytes = c.Request.ReplyBytes
 	counts := make([]int, 0, c.framing.commands)
 	// Clone the frame, because a connection may hold the operations after the call has ended.
-	for _, one := range frame.All(bytes.Clone(c.Request.Frame)) {
-		ops, ok := wire.AppendOps(q.Ops, one)
-		if !ok || one.IsSkipped() {
+	for _, command := range frame.All(bytes.Clone(c.Request.Frame)) {
+		ops, ok := wire.AppendOps(q.Ops, command)
+		if !ok || command.IsSkipped() {
 			return false
 		}
 		counts = append(counts, len(ops)-len(q.Ops))
@@ -140,11 +140,11 @@ func (r *Router) chainOpsMax(k kind) int {
 	return limits.MergedOpsMax
 }
 
-// mustRepack reports whether an unframed chain has writes that have ended and must not be sent again. Once an attempt
-// may have had an effect, such writes stay in the request: their callers were told that the outcome is unknown, and the
-// recorded results must match the request.
+// mustRepack reports whether an unframed chain has writes that have ended and must not be sent again. If an attempt
+// may have had an effect, the result is false and such writes stay in the request: their callers were told that the
+// outcome is unknown, and the recorded results must match the request.
 func (c *Call) mustRepack() bool {
-	return c.isUnframed() && c.kind == kindWrite && c.hasDroppedParts() && !c.history.possible
+	return c.isUnframed() && c.kind == kindWrite && c.hasDroppedParts() && !c.history.mayHaveEffect
 }
 
 // repack rebuilds an unframed chain from the parts that are left, and gives up its number.

@@ -16,7 +16,7 @@ import (
 type sessions struct {
 	options *Options
 	common  sessionSeries
-	own     map[raft.GroupID]*sessionSeries
+	byGroup map[raft.GroupID]*sessionSeries
 }
 
 // sessionSeries is a series of sessions, each of which replaces the previous one. All take their birth from the same
@@ -32,74 +32,74 @@ type sessionSeries struct {
 type clock struct {
 	// ms is the reported time in Unix milliseconds.
 	ms int64
-	// at is when the report arrived. If it is zero, there was no report, and Options.Births supplies the time.
-	at time.Time
+	// reportedAt is when the report arrived. If it is zero, there was no report, and Options.Births supplies the time.
+	reportedAt time.Time
 }
 
-func (s *sessions) read(c clock, now time.Time) int64 {
-	if c.at.IsZero() {
+func (s *sessions) timeOf(c clock, now time.Time) int64 {
+	if c.reportedAt.IsZero() {
 		return s.options.Births(now)
 	}
-	return c.ms + now.Sub(c.at).Milliseconds()
+	return c.ms + now.Sub(c.reportedAt).Milliseconds()
 }
 
 func (s *sessions) seriesOf(group raft.GroupID) *sessionSeries {
-	if l := s.own[group]; l != nil {
-		return l
+	if series := s.byGroup[group]; series != nil {
+		return series
 	}
 	return &s.common
 }
 
 // next returns the session for the next write to a group.
 func (s *sessions) next(now time.Time, group raft.GroupID) *session {
-	l := s.seriesOf(group)
-	if ms := s.read(l.clock, now); l.current == nil || l.current.old(ms, s.options.RenewAfter) {
-		l.current = newSession(s.options.Rand(), ms)
+	series := s.seriesOf(group)
+	if ms := s.timeOf(series.clock, now); series.current == nil || series.current.needsRenewal(ms, s.options.RenewAfter) {
+		series.current = newSession(s.options.Rand(), ms)
 	}
-	return l.current
+	return series.current
 }
 
 // refused replaces a session that a group has refused. groupMS is the group's time. It is 0 for servers of release
 // 0.1.0, which do not send it.
 func (s *sessions) refused(now time.Time, group raft.GroupID, refused *session, groupMS int64) {
-	l := s.seriesOf(group)
+	series := s.seriesOf(group)
 	switch {
-	case l.current != refused:
+	case series.current != refused:
 		// The session has already been replaced.
 		return
 	case groupMS == 0 && !refused.accepted:
 		// No group has confirmed this clock, so fall back to the client's.
-		l.clock = clock{}
+		series.clock = clock{}
 	case groupMS == 0:
 		// The session was accepted before, so it has merely expired and the clock is right.
-	case l == &s.common && refused.accepted:
-		l = &sessionSeries{}
-		if s.own == nil {
-			s.own = make(map[raft.GroupID]*sessionSeries)
+	case series == &s.common && refused.accepted:
+		series = &sessionSeries{}
+		if s.byGroup == nil {
+			s.byGroup = make(map[raft.GroupID]*sessionSeries)
 		}
-		s.own[group] = l
+		s.byGroup[group] = series
 		fallthrough
 	default:
-		l.clock = clock{ms: groupMS, at: now}
+		series.clock = clock{ms: groupMS, reportedAt: now}
 	}
-	l.current = nil
+	series.current = nil
 }
 
 // find returns the session of a write, or nil if that session has been replaced.
 func (s *sessions) find(w WriteID) *session {
-	is := func(c *session) bool { return c != nil && c.id == w.Client && c.birthMS == w.BirthMS }
-	if is(s.common.current) {
+	matches := func(c *session) bool { return c != nil && c.id == w.Client && c.birthMS == w.BirthMS }
+	if matches(s.common.current) {
 		return s.common.current
 	}
-	for _, l := range s.own {
-		if is(l.current) {
-			return l.current
+	for _, series := range s.byGroup {
+		if matches(series.current) {
+			return series.current
 		}
 	}
 	return nil
 }
 
 // drop forgets groups that are not in the map.
-func (s *sessions) drop(gone func(raft.GroupID) bool) {
-	maps.DeleteFunc(s.own, func(group raft.GroupID, _ *sessionSeries) bool { return gone(group) })
+func (s *sessions) drop(isGone func(raft.GroupID) bool) {
+	maps.DeleteFunc(s.byGroup, func(group raft.GroupID, _ *sessionSeries) bool { return isGone(group) })
 }

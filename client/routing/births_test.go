@@ -10,15 +10,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// timedGroups simulates groups whose clocks are wrong. A group refuses a session that was born more than an hour before
-// its time, or more than a minute after it.
+// timedGroups simulates groups whose clocks are wrong. A group refuses a session that was created more than an hour
+// before the group's time, or more than a minute after it.
 type timedGroups struct {
 	*bench
-	// off is how far each group's clock is ahead of the bench's clock.
-	off map[raft.GroupID]time.Duration
-	// silent is true if refusals omit the group's time, as in release 0.1.0.
-	silent  bool
-	refused int
+	// clockAhead is how far each group's clock is ahead of the bench's clock.
+	clockAhead map[raft.GroupID]time.Duration
+	// omitsTime is true if refusals omit the group's time, as in release 0.1.0.
+	omitsTime bool
+	refusals  int
 	// sessions holds the client IDs of the accepted sessions.
 	sessions map[uint64]bool
 }
@@ -27,7 +27,7 @@ func newTimedGroups(t *testing.T, clientAhead *time.Duration) *timedGroups {
 	b := emptyBench(t)
 	b.r = New(Options{Rand: b.r.options.Rand, Births: func(now time.Time) int64 { return now.Add(*clientAhead).UnixMilli() }})
 	b.do(func() { b.r.MapChanged(b.now, testMap(1)) })
-	return &timedGroups{bench: b, off: make(map[raft.GroupID]time.Duration), sessions: make(map[uint64]bool)}
+	return &timedGroups{bench: b, clockAhead: make(map[raft.GroupID]time.Duration), sessions: make(map[uint64]bool)}
 }
 
 // serve answers requests until none is left, and returns how many it has refused.
@@ -36,12 +36,12 @@ func (g *timedGroups) serve() (refused int) {
 	for len(g.sends) > 0 {
 		q := g.sends[0].Request
 		g.sends = g.sends[1:]
-		groupTime := g.now.Add(g.off[raft.GroupID(q.GetGroup())])
+		groupTime := g.now.Add(g.clockAhead[raft.GroupID(q.GetGroup())])
 		age := groupTime.Sub(time.UnixMilli(q.GetSession().GetBirthMs()))
 		if q.Session != nil && (age >= time.Hour || age < -time.Minute) {
 			refused++
 			g.answer(q, flotillav1.Code_SESSION_EXPIRED, func(p *flotillav1.Response) {
-				if !g.silent {
+				if !g.omitsTime {
 					p.ClockMs = groupTime.UnixMilli()
 				}
 			})
@@ -56,7 +56,7 @@ func (g *timedGroups) serve() (refused int) {
 			}
 		})
 	}
-	g.refused += refused
+	g.refusals += refused
 	return refused
 }
 
@@ -65,7 +65,7 @@ func (g *timedGroups) write(shard int) int {
 	g.t.Helper()
 	g.submit(put(shardmap.ShardID(shard)))
 	refused := g.serve()
-	g.succeeds()
+	g.expectSuccess()
 	return refused
 }
 
@@ -92,8 +92,8 @@ func TestAClientWithAWrongClockWrites(t *testing.T) {
 				// Each group ends the first session after 10 minutes.
 				want = 2
 			}
-			if g.refused != want {
-				t.Errorf("%d requests were refused, want %d", g.refused, want)
+			if g.refusals != want {
+				t.Errorf("%d requests were refused, want %d", g.refusals, want)
 			}
 		})
 	}
@@ -103,28 +103,28 @@ func TestAClientWithAWrongClockWrites(t *testing.T) {
 // groups do not replace a session each time.
 func TestGroupsWithDifferentTimes(t *testing.T) {
 	g := newTimedGroups(t, new(time.Duration))
-	g.off[3] = 2 * time.Hour
+	g.clockAhead[3] = 2 * time.Hour
 	for i := range 1000 {
 		g.write(i % 4)
 		g.now = g.now.Add(time.Second)
 	}
-	if g.refused != 1 || len(g.sessions) != 2 {
-		t.Errorf("%d requests were refused and %d sessions used, want 1 and 2", g.refused, len(g.sessions))
+	if g.refusals != 1 || len(g.sessions) != 2 {
+		t.Errorf("%d requests were refused and %d sessions used, want 1 and 2", g.refusals, len(g.sessions))
 	}
 	g.now = g.now.Add(time.Hour)
 	for i := range 4 {
 		g.write(i)
 	}
-	if g.refused != 1 {
-		t.Errorf("%d requests were refused after the sessions were renewed", g.refused-1)
+	if g.refusals != 1 {
+		t.Errorf("%d requests were refused after the sessions were renewed", g.refusals-1)
 	}
-	g.off[3] = 0
+	g.clockAhead[3] = 0
 	g.now = g.now.Add(time.Hour)
 	for i := range 8 {
 		g.write(i % 4)
 	}
-	if g.refused > 2 {
-		t.Errorf("%d requests were refused after the groups agreed again", g.refused-1)
+	if g.refusals > 2 {
+		t.Errorf("%d requests were refused after the groups agreed again", g.refusals-1)
 	}
 }
 
@@ -133,7 +133,7 @@ func TestGroupsWithDifferentTimes(t *testing.T) {
 func TestManyWritesMeetAWrongClock(t *testing.T) {
 	ahead := -3 * time.Hour
 	g := newTimedGroups(t, &ahead)
-	g.off[3] = 2 * time.Hour
+	g.clockAhead[3] = 2 * time.Hour
 	var lane Lane
 	const writes = 400
 	for i := range writes {
@@ -163,11 +163,11 @@ func TestGroupsThatDoNotTellTheirTime(t *testing.T) {
 	ahead := 2 * time.Hour
 	g := newTimedGroups(t, &ahead)
 	g.write(0)
-	g.silent = true
-	g.off[2], g.off[3] = -3*time.Hour, -3*time.Hour
+	g.omitsTime = true
+	g.clockAhead[2], g.clockAhead[3] = -3*time.Hour, -3*time.Hour
 	g.submit(put(0))
 	g.serve()
-	g.fails(ReasonSessionExpired, false)
+	g.expectFailure(ReasonSessionExpired, false)
 	ahead = -3 * time.Hour
 	g.write(0)
 }
@@ -180,13 +180,13 @@ func TestGroupsWithDifferentTimesTakePartInOneTransaction(t *testing.T) {
 	m := testMap(2)
 	m.Level = protocol.Level2
 	g.do(func() { g.r.MapChanged(g.now, m) })
-	g.off[3] = 2 * time.Hour
+	g.clockAhead[3] = 2 * time.Hour
 	for i := range 5 {
 		g.do(func() {
 			g.r.Submit(g.now, &Call{Request: puts(0, 1), Deadline: g.now.Add(10 * time.Second), Blind: true})
 		})
 		refused := g.serve()
-		g.succeeds()
+		g.expectSuccess()
 		if i > 0 && refused > 0 {
 			t.Fatalf("transaction %d was refused %d times", i, refused)
 		}

@@ -39,18 +39,18 @@ func (b *chainBench) queue(requests ...*flotillav1.Request) (calls []*Call) {
 func (b *chainBench) release() *flotillav1.Request {
 	b.t.Helper()
 	b.answer(b.first, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	return b.sent(1)
 }
 
 func (b *chainBench) cancel(c *Call, possible bool) *Failure {
 	b.t.Helper()
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	return b.fails(ReasonCancelled, possible)
+	return b.expectFailure(ReasonCancelled, possible)
 }
 
-// oneByOne checks that the calls travel by themselves and in order, and answers them.
-func (b *chainBench) oneByOne(calls ...*Call) {
+// expectOneByOne checks that the calls travel by themselves and in order, and answers them.
+func (b *chainBench) expectOneByOne(calls ...*Call) {
 	b.t.Helper()
 	for i, c := range calls {
 		q := b.sent(1)
@@ -58,29 +58,29 @@ func (b *chainBench) oneByOne(calls ...*Call) {
 			b.t.Fatalf("sent %v, want call %d by itself", q, i)
 		}
 		b.answer(q, flotillav1.Code_OK)
-		b.succeeds()
+		b.expectSuccess()
 	}
 }
 
-// idle checks that nothing is left of the lane's calls.
-func (b *chainBench) idle() {
+// expectIdle checks that nothing is left of the lane's calls.
+func (b *chainBench) expectIdle() {
 	b.t.Helper()
-	b.quiet()
+	b.expectQuiet()
 	if len(b.lane.queues) != 0 || b.r.Calls() != 0 {
 		b.t.Fatalf("%d queues and %d calls are left", len(b.lane.queues), b.r.Calls())
 	}
 }
 
-// following returns the Follows flag of each command in a frame.
-func following(q *flotillav1.Request) (all []bool) {
+// followsFlags returns the Follows flag of each command in a frame.
+func followsFlags(q *flotillav1.Request) (all []bool) {
 	for _, c := range frame.All(q.Frame) {
 		all = append(all, c.Follows)
 	}
 	return all
 }
 
-// putOf returns a put with a value of the given size.
-func putOf(bytes int) *flotillav1.Request {
+// putOfSize returns a put with a value of the given size.
+func putOfSize(bytes int) *flotillav1.Request {
 	q := put(0)
 	q.Ops[0].GetPut().Value = make([]byte, bytes)
 	return q
@@ -91,8 +91,8 @@ func TestWaitingCallsOfALaneShareAFrame(t *testing.T) {
 	calls := b.queue(put(0), put(0), put(0), put(0), get(0), get(0))
 	b.cancel(calls[1], false)
 	q := b.release()
-	if !slices.Equal(following(q), []bool{false, true, true}) {
-		t.Fatalf("got the Follows flags %v", following(q))
+	if !slices.Equal(followsFlags(q), []bool{false, true, true}) {
+		t.Fatalf("got the Follows flags %v", followsFlags(q))
 	}
 	b.answer(q, flotillav1.Code_OK, answeredWith(10, 11, 12))
 	for i, c := range []*Call{calls[0], calls[2], calls[3]} {
@@ -107,7 +107,7 @@ func TestWaitingCallsOfALaneShareAFrame(t *testing.T) {
 	}
 	b.answer(q, flotillav1.Code_OK, answeredWith(12, 12))
 	b.ended = nil
-	b.idle()
+	b.expectIdle()
 }
 
 func TestAChainFollowsNoOtherCaller(t *testing.T) {
@@ -118,11 +118,11 @@ func TestAChainFollowsNoOtherCaller(t *testing.T) {
 	other := b.sent(1)
 	b.submit(put(0))
 	b.answer(b.first, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	b.submit(put(0))
 	b.cancel(calls[0], false)
-	if q := b.nextFrame(other); !slices.Equal(following(q), []bool{false, false, true, false}) {
-		t.Errorf("got the Follows flags %v", following(q))
+	if q := b.nextFrame(other); !slices.Equal(followsFlags(q), []bool{false, false, true, false}) {
+		t.Errorf("got the Follows flags %v", followsFlags(q))
 	}
 }
 
@@ -130,7 +130,7 @@ func TestALongChainTakesFewFrames(t *testing.T) {
 	for bytes, want := range map[int][]int{0: {chainMax, chainMax, 44}, 10 << 10: {25, 25, 10}} {
 		b := newChainBench(t, protocol.Level4)
 		for range want[0] + want[1] + want[2] {
-			b.queue(putOf(bytes))
+			b.queue(putOfSize(bytes))
 		}
 		b.answer(b.first, flotillav1.Code_OK)
 		for _, n := range want {
@@ -141,7 +141,7 @@ func TestALongChainTakesFewFrames(t *testing.T) {
 			b.answer(q, flotillav1.Code_OK, answeredWith(slices.Repeat([]uint64{1}, n)...))
 		}
 		b.ended = nil
-		b.idle()
+		b.expectIdle()
 	}
 }
 
@@ -151,7 +151,7 @@ func TestAChainEndsBeforeWhatDoesNotBelongInItsFrame(t *testing.T) {
 	stale.StalenessMs = 1000
 	for name, q := range map[string][2]*flotillav1.Request{
 		"another kind":     {put(0), get(0)},
-		"a large value":    {put(0), putOf(frame.CommandBytesMax)},
+		"a large value":    {put(0), putOfSize(frame.CommandBytesMax)},
 		"a stale read":     {get(0), stale},
 		"a transaction":    {put(0), puts(0, 3)},
 		"a caller's frame": {put(0), framed(0, 2)},
@@ -170,10 +170,10 @@ func TestTheRefusedCallsOfAChainGoOnInOrder(t *testing.T) {
 	q := b.release()
 	calls = append(calls, b.queue(get(0))...)
 	b.answer(q, flotillav1.Code_OK, answeredWith(5, 0, 0, 0))
-	b.succeeds()
+	b.expectSuccess()
 	b.cancel(calls[2], false)
-	b.oneByOne(calls[1], calls[3], calls[4])
-	b.idle()
+	b.expectOneByOne(calls[1], calls[3], calls[4])
+	b.expectIdle()
 }
 
 func TestAChainWhoseFrameIsRefusedGoesOnInOrder(t *testing.T) {
@@ -182,9 +182,9 @@ func TestAChainWhoseFrameIsRefusedGoesOnInOrder(t *testing.T) {
 	b.answer(b.release(), flotillav1.Code_INVALID)
 	// The first call is the invalid one.
 	b.answer(b.sent(1), flotillav1.Code_INVALID)
-	b.fails(ReasonInvalid, false)
-	b.oneByOne(calls[1:]...)
-	b.idle()
+	b.expectFailure(ReasonInvalid, false)
+	b.expectOneByOne(calls[1:]...)
+	b.expectIdle()
 }
 
 func TestACallOfAChainEndsAtItsOwnDeadline(t *testing.T) {
@@ -193,12 +193,12 @@ func TestACallOfAChainEndsAtItsOwnDeadline(t *testing.T) {
 	b.do(func() { b.r.Submit(b.now, short) })
 	b.queue(put(0), get(0))
 	q := b.release()
-	b.pass()
-	b.fails(ReasonDeadline, true)
+	b.advanceTime()
+	b.expectFailure(ReasonDeadline, true)
 	// The next call waits, because the chain is still in flight.
-	b.quiet()
+	b.expectQuiet()
 	b.answer(q, flotillav1.Code_OK, answeredWith(6, 7))
-	if d := b.end(); d.Response.GetResults()[0].GetVersion() != 7 {
+	if d := b.takeDelivery(); d.Response.GetResults()[0].GetVersion() != 7 {
 		t.Fatalf("the other call got %+v", d)
 	}
 }
@@ -217,8 +217,8 @@ func TestTheNumberOfAGivenUpChainIsClosedOnce(t *testing.T) {
 		t.Fatalf("sent %v: the chain could take effect after it", closing)
 	}
 	b.answer(closing, flotillav1.Code_OK)
-	b.oneByOne(calls[2])
-	b.idle()
+	b.expectOneByOne(calls[2])
+	b.expectIdle()
 }
 
 // TestAGivenUpCallIsNotSentUnderANewNumber covers a caller that has given up and asks for the outcome of its number. It
@@ -241,16 +241,16 @@ func TestASerialLaneSendsOperationsWithoutAFrame(t *testing.T) {
 	b.bench, b.first = busyBench(t)
 	b.queue(framed(0))
 	b.answer(b.nextFrame(b.first), flotillav1.Code_OK, answeredWith(0))
-	b.succeeds()
-	b.oneByOne(b.queue(put(0))...)
+	b.expectSuccess()
+	b.expectOneByOne(b.queue(put(0))...)
 
 	// Cancelling this write makes later calls wait in a queue.
-	given := b.queue(put(0))
+	cancelled := b.queue(put(0))
 	b.sent(1)
-	b.cancel(given[0], true)
+	b.cancel(cancelled[0], true)
 	calls := b.queue(put(0), put(0))
 	// The first request closes the number.
 	b.answer(b.sent(1), flotillav1.Code_OK)
-	b.oneByOne(calls...)
-	b.idle()
+	b.expectOneByOne(calls...)
+	b.expectIdle()
 }

@@ -40,8 +40,8 @@ func gets(shards ...shardmap.ShardID) *flotillav1.Request {
 	return q
 }
 
-// stepTo removes and returns the request of a step that was sent to the given node.
-func (b *bench) stepTo(to raft.NodeID, step flotillav1.Txn_Step) *flotillav1.Request {
+// stepToNode removes and returns the request of a step that was sent to the given node.
+func (b *bench) stepToNode(to raft.NodeID, step flotillav1.Txn_Step) *flotillav1.Request {
 	b.t.Helper()
 	for i, s := range b.sends {
 		if s.To.Addr == addrOf(to) && s.Request.GetTxn().GetStep() == step {
@@ -56,8 +56,8 @@ func (b *bench) stepTo(to raft.NodeID, step flotillav1.Txn_Step) *flotillav1.Req
 // compared sets the verdict of a step in which all compares hold.
 func compared(p *flotillav1.Response) { p.Verdict = flotillav1.Txn_COMPARED }
 
-func versions(of ...uint64) (results []*flotillav1.Result) {
-	for _, v := range of {
+func versions(values ...uint64) (results []*flotillav1.Result) {
+	for _, v := range values {
 		results = append(results, &flotillav1.Result{Version: v})
 	}
 	return results
@@ -66,16 +66,16 @@ func versions(of ...uint64) (results []*flotillav1.Result) {
 func TestAWriteToTwoGroupsIsPreparedAndDecided(t *testing.T) {
 	b := txnBench(t)
 	b.submit(puts(1, 0, 3, 2))
-	prepare := b.stepTo(1, flotillav1.Txn_PREPARE)
-	probe := b.stepTo(2, flotillav1.Txn_READ)
-	b.quiet()
+	prepare := b.stepToNode(1, flotillav1.Txn_PREPARE)
+	probe := b.stepToNode(2, flotillav1.Txn_READ)
+	b.expectQuiet()
 	if txn := prepare.Txn; prepare.Shard != 2 || prepare.Group != 2 || len(txn.Parts) != 2 || txn.Parts[0].Shard != 0 || txn.Home.GetShard() != 3 || txn.Wait {
 		t.Fatalf("sent %v", prepare)
 	}
 	b.answer(probe, flotillav1.Code_OK)
-	b.quiet()
+	b.expectQuiet()
 	b.answer(prepare, flotillav1.Code_OK, compared)
-	decide := b.stepTo(2, flotillav1.Txn_DECIDE)
+	decide := b.stepToNode(2, flotillav1.Txn_DECIDE)
 	if txn := decide.Txn; txn.Verdict != flotillav1.Txn_COMPARED || !txn.Results || len(txn.Participants) != 1 ||
 		txn.Participants[0].Seq != prepare.Session.Seq || txn.Participants[0].Shard != 2 || decide.Session.Seq != prepare.Txn.Home.Seq {
 		t.Fatalf("sent %v after %v", decide, prepare)
@@ -84,7 +84,7 @@ func TestAWriteToTwoGroupsIsPreparedAndDecided(t *testing.T) {
 		p.Results = versions(11, 13)
 		p.Parts = []*flotillav1.TxnAnswer{{Shard: 2, Results: versions(10, 12)}}
 	})
-	d := b.end()
+	d := b.takeDelivery()
 	if d.Failure != nil || !d.Response.Compared {
 		t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
 	}
@@ -93,7 +93,7 @@ func TestAWriteToTwoGroupsIsPreparedAndDecided(t *testing.T) {
 			t.Errorf("result %d has version %d, want %d", i, got, want)
 		}
 	}
-	b.quiet()
+	b.expectQuiet()
 }
 
 // wideBench has four shards, each in its own group. The groups have the IDs 2 to 5, and node 1 leads them all.
@@ -120,11 +120,11 @@ func (b *bench) warmUp(shard shardmap.ShardID) {
 	b.t.Helper()
 	b.submit(get(shard))
 	b.answer(b.sent(raft.NodeID(1)), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 }
 
-// toStep removes and returns the request of a step that was sent to the given shard.
-func (b *bench) toStep(shard shardmap.ShardID, step flotillav1.Txn_Step) *flotillav1.Request {
+// stepToShard removes and returns the request of a step that was sent to the given shard.
+func (b *bench) stepToShard(shard shardmap.ShardID, step flotillav1.Txn_Step) *flotillav1.Request {
 	b.t.Helper()
 	for i, s := range b.sends {
 		if s.Request.GetShard() == uint64(shard) && s.Request.GetTxn().GetStep() == step {
@@ -136,14 +136,14 @@ func (b *bench) toStep(shard shardmap.ShardID, step flotillav1.Txn_Step) *flotil
 	return nil
 }
 
-// prepared accepts the Prepares of a transaction whose home is the last shard, and returns its Decide.
-func (b *bench) prepared(shards ...shardmap.ShardID) (decide *flotillav1.Request) {
+// acceptPrepares accepts the Prepares of a transaction whose home is the last shard, and returns its Decide.
+func (b *bench) acceptPrepares(shards ...shardmap.ShardID) (decide *flotillav1.Request) {
 	b.t.Helper()
 	last := len(shards) - 1
 	for _, shard := range shards[:last] {
-		b.answer(b.toStep(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+		b.answer(b.stepToShard(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
 	}
-	return b.toStep(shards[last], flotillav1.Txn_DECIDE)
+	return b.stepToShard(shards[last], flotillav1.Txn_DECIDE)
 }
 
 // decided fills in the response to a Decide that has one operation in each shard.
@@ -171,7 +171,7 @@ func TestShardsOfOneGroupNeedOnlyADecide(t *testing.T) {
 		t.Fatalf("sent %v", q)
 	}
 	b.answer(q, flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.Results = versions(21, 23) })
-	if d := b.end(); d.Response.GetResults()[0].GetVersion() != 23 {
+	if d := b.takeDelivery(); d.Response.GetResults()[0].GetVersion() != 23 {
 		t.Fatalf("answered %v", d.Response)
 	}
 }
@@ -180,14 +180,14 @@ func TestPreparesGoOutTogetherUntilOneMeetsALock(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 1, 2, 3))
-	first, refused, late := b.toStep(0, flotillav1.Txn_PREPARE), b.toStep(1, flotillav1.Txn_PREPARE), b.toStep(2, flotillav1.Txn_PREPARE)
+	first, refused, late := b.stepToShard(0, flotillav1.Txn_PREPARE), b.stepToShard(1, flotillav1.Txn_PREPARE), b.stepToShard(2, flotillav1.Txn_PREPARE)
 	b.answer(first, flotillav1.Code_OK, compared)
 	b.answer(refused, flotillav1.Code_BUSY, locked)
 
 	// The router releases every group that may have prepared. It then prepares them one by one, and lets each wait for
 	// locks.
 	for _, q := range []*flotillav1.Request{first, late} {
-		r := b.toStep(shardmap.ShardID(q.Shard), flotillav1.Txn_RESOLVE)
+		r := b.stepToShard(shardmap.ShardID(q.Shard), flotillav1.Txn_RESOLVE)
 		if n := r.Txn.Participant; r.Txn.Verdict != flotillav1.Txn_ABORTED || n.Seq != q.Session.Seq || n.ClientId != q.Session.ClientId || n.Shard != q.Shard || r.Session != nil {
 			t.Fatalf("%v does not release %v", r, q.Session)
 		}
@@ -203,9 +203,9 @@ func TestPreparesGoOutTogetherUntilOneMeetsALock(t *testing.T) {
 	decide := b.sent(1)
 	// This response arrives too late to matter.
 	b.answer(late, flotillav1.Code_OK, compared)
-	b.quiet()
+	b.expectQuiet()
 	b.answer(decide, flotillav1.Code_OK, decided(0, 1, 2))
-	b.succeeds()
+	b.expectSuccess()
 }
 
 // TestABusyGroupDoesNotHoldUpTheOthers checks that the other groups are released, because the busy group's transactions
@@ -214,13 +214,13 @@ func TestABusyGroupDoesNotHoldUpTheOthers(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 1, 3))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
-	b.answer(b.toStep(1, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY)
-	b.toStep(0, flotillav1.Txn_RESOLVE)
-	b.quiet()
-	b.pass()
-	b.answer(b.prepared(0, 1, 3), flotillav1.Code_OK, decided(0, 1))
-	b.succeeds()
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+	b.answer(b.stepToShard(1, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY)
+	b.stepToShard(0, flotillav1.Txn_RESOLVE)
+	b.expectQuiet()
+	b.advanceTime()
+	b.answer(b.acceptPrepares(0, 1, 3), flotillav1.Code_OK, decided(0, 1))
+	b.expectSuccess()
 }
 
 func TestAFalseCompareEndsTheCallWithoutADecision(t *testing.T) {
@@ -229,17 +229,17 @@ func TestAFalseCompareEndsTheCallWithoutADecision(t *testing.T) {
 	q := puts(0, 1, 3)
 	q.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: keyIn(1)}}
 	b.submit(q)
-	first, second := b.toStep(0, flotillav1.Txn_PREPARE), b.toStep(1, flotillav1.Txn_PREPARE)
+	first, second := b.stepToShard(0, flotillav1.Txn_PREPARE), b.stepToShard(1, flotillav1.Txn_PREPARE)
 	if len(first.Txn.Parts[0].Compares) != 0 || len(second.Txn.Parts[0].Compares) != 1 {
 		t.Fatalf("sent %v and %v", first, second)
 	}
 	b.answer(second, flotillav1.Code_OK, verdict(flotillav1.Txn_NOT_COMPARED))
-	if d := b.end(); d.Failure != nil || d.Response.Compared || len(d.Response.Results) != 0 {
+	if d := b.takeDelivery(); d.Failure != nil || d.Response.Compared || len(d.Response.Results) != 0 {
 		t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
 	}
-	b.toStep(0, flotillav1.Txn_RESOLVE)
-	b.toStep(1, flotillav1.Txn_RESOLVE)
-	b.quiet()
+	b.stepToShard(0, flotillav1.Txn_RESOLVE)
+	b.stepToShard(1, flotillav1.Txn_RESOLVE)
+	b.expectQuiet()
 }
 
 func TestTheOtherwiseBranchIsDecided(t *testing.T) {
@@ -249,8 +249,8 @@ func TestTheOtherwiseBranchIsDecided(t *testing.T) {
 	q.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: keyIn(0)}}
 	q.Otherwise = gets(3, 0, 3).Ops
 	b.submit(q)
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, verdict(flotillav1.Txn_NOT_COMPARED))
-	decide := b.toStep(3, flotillav1.Txn_DECIDE)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, verdict(flotillav1.Txn_NOT_COMPARED))
+	decide := b.stepToShard(3, flotillav1.Txn_DECIDE)
 	if decide.Txn.Verdict != flotillav1.Txn_NOT_COMPARED {
 		t.Fatalf("sent %v", decide)
 	}
@@ -258,7 +258,7 @@ func TestTheOtherwiseBranchIsDecided(t *testing.T) {
 		p.Results = versions(1, 3)
 		p.Parts = []*flotillav1.TxnAnswer{{Shard: 0, Results: versions(2)}}
 	})
-	d := b.end()
+	d := b.takeDelivery()
 	if d.Response.GetCompared() || len(d.Response.GetResults()) != 3 {
 		t.Fatalf("answered %v", d.Response)
 	}
@@ -273,19 +273,19 @@ func TestTheOtherwiseBranchIsDecided(t *testing.T) {
 // contain nothing but versions.
 func TestABlindCallerDoesNotWaitForParticipants(t *testing.T) {
 	incr := &flotillav1.Op{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: keyIn(0), By: 1}}}
-	before := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: keyIn(0), Previous: true}}}
-	absent := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: keyIn(0), Condition: flotillav1.Put_IF_ABSENT}}}
+	putPrevious := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: keyIn(0), Previous: true}}}
+	putIfAbsent := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: keyIn(0), Condition: flotillav1.Put_IF_ABSENT}}}
 	for _, c := range []struct {
-		name    string
-		blind   bool
-		more    []*flotillav1.Op
-		results bool
+		name         string
+		blind        bool
+		extraOps     []*flotillav1.Op
+		wantsResults bool
 	}{
 		{"puts", true, nil, false},
 		{"not blind", false, nil, true},
 		{"increment", true, []*flotillav1.Op{incr}, true},
-		{"previous value", true, []*flotillav1.Op{before}, true},
-		{"condition", true, []*flotillav1.Op{absent}, true},
+		{"previous value", true, []*flotillav1.Op{putPrevious}, true},
+		{"condition", true, []*flotillav1.Op{putIfAbsent}, true},
 		{"at home", true, get(3).Ops, false},
 		{"only compared", false, nil, false},
 	} {
@@ -297,17 +297,17 @@ func TestABlindCallerDoesNotWaitForParticipants(t *testing.T) {
 				q = put(3)
 				q.Compares = []*flotillav1.Compare{{Key: keyIn(0)}}
 			}
-			q.Ops = append(q.Ops, c.more...)
+			q.Ops = append(q.Ops, c.extraOps...)
 			b.do(func() { b.r.Submit(b.now, &Call{Request: q, Deadline: b.now.Add(time.Second), Blind: c.blind}) })
-			decide := b.prepared(0, 3)
-			if decide.Txn.Results != c.results {
-				t.Fatalf("results = %v, want %v", decide.Txn.Results, c.results)
+			decide := b.acceptPrepares(0, 3)
+			if decide.Txn.Results != c.wantsResults {
+				t.Fatalf("results = %v, want %v", decide.Txn.Results, c.wantsResults)
 			}
-			if c.results {
+			if c.wantsResults {
 				return
 			}
 			b.answer(decide, flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.Results = versions(make([]uint64, len(decide.Txn.Parts[0].Ops))...) })
-			if d := b.end(); d.Failure != nil || len(d.Response.Results) != len(q.Ops) || d.Response.Results[0].GetStatus() != flotillav1.Result_DONE {
+			if d := b.takeDelivery(); d.Failure != nil || len(d.Response.Results) != len(q.Ops) || d.Response.Results[0].GetStatus() != flotillav1.Result_DONE {
 				t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
 			}
 		})
@@ -324,13 +324,13 @@ func TestACallThatEndsBeforeItsDecideHasNoEffect(t *testing.T) {
 			b := wideBench(t)
 			b.warmUp(3)
 			c := b.submit(puts(0, 1, 3))
-			b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
-			b.toStep(1, flotillav1.Txn_PREPARE)
+			b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+			b.stepToShard(1, flotillav1.Txn_PREPARE)
 			end(b, c)
-			b.fails(ReasonDeadline, false)
-			b.toStep(0, flotillav1.Txn_RESOLVE)
-			b.toStep(1, flotillav1.Txn_RESOLVE)
-			b.quiet()
+			b.expectFailure(ReasonDeadline, false)
+			b.stepToShard(0, flotillav1.Txn_RESOLVE)
+			b.stepToShard(1, flotillav1.Txn_RESOLVE)
+			b.expectQuiet()
 		})
 	}
 }
@@ -339,23 +339,23 @@ func TestACallThatEndsAfterItsDecideMayHaveHadAnEffect(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	c := b.submit(puts(0, 3))
-	decide := b.prepared(0, 3)
+	decide := b.acceptPrepares(0, 3)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	f := b.fails(ReasonCancelled, true)
+	f := b.expectFailure(ReasonCancelled, true)
 	if s := decide.Session; f.Write != (WriteID{Client: s.ClientId, BirthMS: s.BirthMs, Shard: 3, Seq: s.Seq}) {
 		t.Errorf("the write is %+v, the home's number %v", f.Write, s)
 	}
 	// The participant is not released, because that could leave the transaction half applied.
-	b.quiet()
+	b.expectQuiet()
 }
 
 func TestAPrepareThatMovedIsNotFollowed(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 2, 3))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
-	b.answer(b.toStep(2, flotillav1.Txn_PREPARE), flotillav1.Code_MOVED, ownerIs(5))
-	b.toStep(0, flotillav1.Txn_RESOLVE)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+	b.answer(b.stepToShard(2, flotillav1.Txn_PREPARE), flotillav1.Code_MOVED, ownerIs(5))
+	b.stepToShard(0, flotillav1.Txn_RESOLVE)
 	prepare := b.sent(1)
 	if prepare.Shard != 0 || prepare.Txn.Wait || prepare.Session.Seq != 8 {
 		t.Fatalf("sent %v", prepare)
@@ -372,12 +372,12 @@ func TestAMapMayMoveAStepThatWaits(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 3))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, locked)
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, locked)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY)
 	m := wideMap(11)
 	m.Shards[0] = shardmap.Assignment{Group: 3, Generation: 2}
 	b.do(func() { b.r.MapChanged(b.now, m) })
-	b.pass()
+	b.advanceTime()
 	if q := b.sent(1); q.Txn.Step != flotillav1.Txn_PREPARE || q.Group != 3 || q.Session.Seq != 10 {
 		t.Fatalf("sent %v: the new group got a step that was meant for another", q)
 	}
@@ -389,43 +389,43 @@ func TestAGroupThatFailsDoesNotKeepOthersLocked(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 1, 3))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
 	for range redirectsMax + 1 {
-		b.answer(b.toStep(1, flotillav1.Txn_PREPARE), flotillav1.Code_NO_QUORUM)
+		b.answer(b.stepToShard(1, flotillav1.Txn_PREPARE), flotillav1.Code_NO_QUORUM)
 	}
-	b.toStep(0, flotillav1.Txn_RESOLVE)
-	b.pass()
+	b.stepToShard(0, flotillav1.Txn_RESOLVE)
+	b.advanceTime()
 	probe := b.sent(1)
 	if probe.Shard != 1 || probe.Txn.Step != flotillav1.Txn_READ {
 		t.Fatalf("sent %v", probe)
 	}
 	b.answer(probe, flotillav1.Code_OK)
-	b.answer(b.prepared(0, 1, 3), flotillav1.Code_OK, decided(0, 1))
-	b.succeeds()
+	b.answer(b.acceptPrepares(0, 1, 3), flotillav1.Code_OK, decided(0, 1))
+	b.expectSuccess()
 }
 
 func TestWhichOfSeveralShardsHasMoved(t *testing.T) {
 	b := txnBench(t)
 	b.submit(puts(1, 3))
 	b.answer(b.sent(2), flotillav1.Code_MOVED, ownerIs(2), func(p *flotillav1.Response) { p.Parts = []*flotillav1.TxnAnswer{{Shard: 1}} })
-	if prepare := b.stepTo(1, flotillav1.Txn_PREPARE); prepare.Shard != 1 {
+	if prepare := b.stepToNode(1, flotillav1.Txn_PREPARE); prepare.Shard != 1 {
 		t.Fatalf("sent %v", prepare)
 	}
 
 	b = txnBench(t)
 	b.submit(puts(1, 3))
-	wanted := b.refreshes
+	refreshesBefore := b.refreshes
 	// The response does not say which shard has moved.
 	b.answer(b.sent(2), flotillav1.Code_MOVED, ownerIs(2))
-	b.quiet()
-	if b.refreshes == wanted {
+	b.expectQuiet()
+	if b.refreshes == refreshesBefore {
 		t.Fatal("the router did not ask for a new map")
 	}
 	m := testMap(11)
 	m.Level = protocol.Level2
 	m.Shards[3] = shardmap.Assignment{Group: 2, Generation: 2}
 	b.do(func() { b.r.MapChanged(b.now, m) })
-	if prepare := b.stepTo(1, flotillav1.Txn_PREPARE); prepare.Shard != 3 {
+	if prepare := b.stepToNode(1, flotillav1.Txn_PREPARE); prepare.Shard != 3 {
 		t.Fatalf("sent %v", prepare)
 	}
 }
@@ -437,11 +437,11 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 		b := wideBench(t)
 		b.warmUp(3)
 		b.submit(puts(0, 3))
-		decide := b.prepared(0, 3)
+		decide := b.acceptPrepares(0, 3)
 		b.answer(decide, flotillav1.Code_UNKNOWN)
-		b.pass()
-		again := b.toStep(3, flotillav1.Txn_DECIDE)
-		sameNumber(t, decide, again)
+		b.advanceTime()
+		again := b.stepToShard(3, flotillav1.Txn_DECIDE)
+		expectSameNumber(t, decide, again)
 		b.answer(again, flotillav1.Code_MOVED, ownerIs(4))
 		q := b.sent(1)
 		if o := q.Outcome; q.Group != 4 || q.Shard != 3 || o.GetSeq() != decide.Session.Seq || o.GetClientId() != decide.Session.ClientId {
@@ -455,8 +455,8 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 	t.Run("not applied", func(t *testing.T) {
 		b, q := start(t)
 		b.answer(q, flotillav1.Code_OK, outcome(flotillav1.OutcomeState_NOT_APPLIED))
-		b.toStep(0, flotillav1.Txn_RESOLVE)
-		if prepare := b.toStep(0, flotillav1.Txn_PREPARE); prepare.Session.Seq != 6 {
+		b.stepToShard(0, flotillav1.Txn_RESOLVE)
+		if prepare := b.stepToShard(0, flotillav1.Txn_PREPARE); prepare.Session.Seq != 6 {
 			t.Fatalf("sent %v", prepare)
 		}
 	})
@@ -474,21 +474,21 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 			t.Fatalf("sent %v", decide)
 		}
 		b.answer(decide, flotillav1.Code_OK, decided(0))
-		b.succeeds()
-		b.quiet()
+		b.expectSuccess()
+		b.expectQuiet()
 	})
 	t.Run("session ended", func(t *testing.T) {
 		b, q := start(t)
 		b.answer(q, flotillav1.Code_OK, outcome(flotillav1.OutcomeState_EXPIRED))
-		b.fails(ReasonSessionExpired, true)
-		b.quiet()
+		b.expectFailure(ReasonSessionExpired, true)
+		b.expectQuiet()
 	})
 	t.Run("deadline", func(t *testing.T) {
 		b, _ := start(t)
 		b.now = b.now.Add(time.Minute)
 		b.do(func() { b.r.Tick(b.now) })
-		b.fails(ReasonDeadline, true)
-		b.quiet()
+		b.expectFailure(ReasonDeadline, true)
+		b.expectQuiet()
 	})
 }
 
@@ -497,20 +497,20 @@ func TestAnExpiredSessionIsReplacedUnlessTheDecideIsInDoubt(t *testing.T) {
 		b := wideBench(t)
 		b.warmUp(3)
 		b.submit(puts(0, 3))
-		decide := b.prepared(0, 3)
+		decide := b.acceptPrepares(0, 3)
 		if doubt {
 			b.answer(decide, flotillav1.Code_UNKNOWN)
-			b.pass()
-			decide = b.toStep(3, flotillav1.Txn_DECIDE)
+			b.advanceTime()
+			decide = b.stepToShard(3, flotillav1.Txn_DECIDE)
 		}
 		b.answer(decide, flotillav1.Code_SESSION_EXPIRED)
 		if doubt {
-			b.fails(ReasonSessionExpired, true)
-			b.quiet()
+			b.expectFailure(ReasonSessionExpired, true)
+			b.expectQuiet()
 			continue
 		}
-		b.toStep(0, flotillav1.Txn_RESOLVE)
-		if again := b.toStep(0, flotillav1.Txn_PREPARE); again.Session.ClientId == decide.Session.ClientId {
+		b.stepToShard(0, flotillav1.Txn_RESOLVE)
+		if again := b.stepToShard(0, flotillav1.Txn_PREPARE); again.Session.ClientId == decide.Session.ClientId {
 			t.Fatalf("%v is in the old session", again)
 		}
 	}
@@ -520,12 +520,12 @@ func TestAClosedTransactionStartsAnew(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 3))
-	b.answer(b.prepared(0, 3), flotillav1.Code_UNKNOWN)
-	b.pass()
-	b.answer(b.toStep(3, flotillav1.Txn_DECIDE), flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
-	b.toStep(0, flotillav1.Txn_RESOLVE)
-	b.pass()
-	if again := b.toStep(0, flotillav1.Txn_PREPARE); again.Session.Seq != 6 || !again.Txn.Wait {
+	b.answer(b.acceptPrepares(0, 3), flotillav1.Code_UNKNOWN)
+	b.advanceTime()
+	b.answer(b.stepToShard(3, flotillav1.Txn_DECIDE), flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
+	b.stepToShard(0, flotillav1.Txn_RESOLVE)
+	b.advanceTime()
+	if again := b.stepToShard(0, flotillav1.Txn_PREPARE); again.Session.Seq != 6 || !again.Txn.Wait {
 		t.Fatalf("sent %v", again)
 	}
 }
@@ -536,28 +536,28 @@ func TestARefusedTransactionHasNoEffect(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 3))
-	b.answer(b.prepared(0, 3), flotillav1.Code_UNKNOWN)
-	b.pass()
-	b.answer(b.toStep(3, flotillav1.Txn_DECIDE), flotillav1.Code_INVALID, verdict(flotillav1.Txn_ABORTED), func(p *flotillav1.Response) { p.Message = "too long" })
-	if f := b.fails(ReasonInvalid, false); f.Message != "too long" {
+	b.answer(b.acceptPrepares(0, 3), flotillav1.Code_UNKNOWN)
+	b.advanceTime()
+	b.answer(b.stepToShard(3, flotillav1.Txn_DECIDE), flotillav1.Code_INVALID, verdict(flotillav1.Txn_ABORTED), func(p *flotillav1.Response) { p.Message = "too long" })
+	if f := b.expectFailure(ReasonInvalid, false); f.Message != "too long" {
 		t.Errorf("the message is %q", f.Message)
 	}
-	b.toStep(0, flotillav1.Txn_RESOLVE)
+	b.stepToShard(0, flotillav1.Txn_RESOLVE)
 }
 
 func TestPreparesAreRepeatedWhileTheTransactionWaits(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 1, 3))
-	prepares := []*flotillav1.Request{b.toStep(0, flotillav1.Txn_PREPARE), b.toStep(1, flotillav1.Txn_PREPARE)}
+	prepares := []*flotillav1.Request{b.stepToShard(0, flotillav1.Txn_PREPARE), b.stepToShard(1, flotillav1.Txn_PREPARE)}
 	// The other Prepare gets no response, but may have taken effect.
 	b.answer(prepares[0], flotillav1.Code_OK, compared)
 	began := b.now
 	for i := range 5 {
-		b.pass()
+		b.advanceTime()
 		for shard, first := range prepares {
-			again := b.toStep(shardmap.ShardID(shard), flotillav1.Txn_PREPARE)
-			sameNumber(t, first, again)
+			again := b.stepToShard(shardmap.ShardID(shard), flotillav1.Txn_PREPARE)
+			expectSameNumber(t, first, again)
 			if waited := b.now.Sub(began); len(again.Txn.Parts) != 0 || waited != time.Duration(i+1)*keepAliveEvery {
 				t.Fatalf("after %v sent %v", waited, again)
 			}
@@ -565,33 +565,33 @@ func TestPreparesAreRepeatedWhileTheTransactionWaits(t *testing.T) {
 				b.answer(again, []flotillav1.Code{flotillav1.Code_OK, flotillav1.Code_BUSY}[shard], compared)
 			}
 		}
-		b.quiet()
+		b.expectQuiet()
 	}
-	b.pass()
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
-	b.toStep(0, flotillav1.Txn_RESOLVE)
-	b.toStep(1, flotillav1.Txn_RESOLVE)
+	b.advanceTime()
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
+	b.stepToShard(0, flotillav1.Txn_RESOLVE)
+	b.stepToShard(1, flotillav1.Txn_RESOLVE)
 }
 
 func TestAHomeThatWasNotHeardFromIsAskedFirst(t *testing.T) {
 	b := wideBench(t)
 	b.submit(puts(0, 3))
-	probe := b.toStep(3, flotillav1.Txn_READ)
+	probe := b.stepToShard(3, flotillav1.Txn_READ)
 	if len(probe.Txn.Parts) != 1 || len(probe.Txn.Parts[0].Ops) != 0 {
 		t.Fatalf("sent %v", probe)
 	}
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
-	b.quiet()
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+	b.expectQuiet()
 	for range redirectsMax {
 		b.answer(probe, flotillav1.Code_NO_QUORUM)
-		probe = b.toStep(3, flotillav1.Txn_READ)
+		probe = b.stepToShard(3, flotillav1.Txn_READ)
 	}
 	b.answer(probe, flotillav1.Code_NO_QUORUM)
 	// The participant is released, so that no other caller has to wait for its locks.
-	b.toStep(0, flotillav1.Txn_RESOLVE)
+	b.stepToShard(0, flotillav1.Txn_RESOLVE)
 	b.now = b.now.Add(time.Minute)
 	b.do(func() { b.r.Tick(b.now) })
-	if f := b.fails(ReasonDeadline, false); f.Last != Cause(flotillav1.Code_NO_QUORUM) {
+	if f := b.expectFailure(ReasonDeadline, false); f.Last != Cause(flotillav1.Code_NO_QUORUM) {
 		t.Errorf("the last cause is %v", f.Last)
 	}
 
@@ -603,8 +603,8 @@ func TestAHomeThatWasNotHeardFromIsAskedFirst(t *testing.T) {
 	prepare := b.sent(1)
 	b.now = b.now.Add(time.Millisecond)
 	b.answer(prepare, flotillav1.Code_OK, compared)
-	b.answer(b.toStep(3, flotillav1.Txn_READ), flotillav1.Code_OK)
-	b.toStep(3, flotillav1.Txn_DECIDE)
+	b.answer(b.stepToShard(3, flotillav1.Txn_READ), flotillav1.Code_OK)
+	b.stepToShard(3, flotillav1.Txn_DECIDE)
 }
 
 // TestAnswersOfParticipantsAreKeptUntilTheyAreThere checks that Session.Lowest does not pass a participant's number
@@ -613,13 +613,13 @@ func TestAnswersOfParticipantsAreKeptUntilTheyAreThere(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 3))
-	decide := b.prepared(0, 3)
+	decide := b.acceptPrepares(0, 3)
 	b.submit(put(0))
-	if s := b.toStep(0, flotillav1.Txn_STEP_UNSPECIFIED).Session; s.Seq != 6 || s.Lowest != 2 || s.Watermark != 1 {
+	if s := b.stepToShard(0, flotillav1.Txn_STEP_UNSPECIFIED).Session; s.Seq != 6 || s.Lowest != 2 || s.Watermark != 1 {
 		t.Fatalf("the next write has the session %v", s)
 	}
 	b.answer(decide, flotillav1.Code_OK, decided(0))
-	b.succeeds()
+	b.expectSuccess()
 	b.submit(put(0))
 	if s := b.sent(1).Session; s.Lowest != 6 {
 		t.Fatalf("after the answer the session is %v", s)
@@ -644,12 +644,12 @@ func TestAnIncompleteAnswerIsAFault(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 3))
-	b.answer(b.prepared(0, 3), flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.Results = versions(1) })
-	b.fails(ReasonInternal, true)
+	b.answer(b.acceptPrepares(0, 3), flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.Results = versions(1) })
+	b.expectFailure(ReasonInternal, true)
 
 	b.submit(puts(0, 3))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK)
-	b.fails(ReasonInternal, false)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK)
+	b.expectFailure(ReasonInternal, false)
 }
 
 func TestScansAndTooLargeRequestsStayInOneShard(t *testing.T) {
@@ -657,7 +657,7 @@ func TestScansAndTooLargeRequestsStayInOneShard(t *testing.T) {
 	q := puts(0, 1)
 	q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}})
 	b.submit(q)
-	if f := b.fails(ReasonCrossShard, false); f.Message == "" {
+	if f := b.expectFailure(ReasonCrossShard, false); f.Message == "" {
 		t.Error("no message")
 	}
 	q = new(flotillav1.Request)
@@ -665,29 +665,29 @@ func TestScansAndTooLargeRequestsStayInOneShard(t *testing.T) {
 		q.Ops = append(q.Ops, put(shardmap.ShardID(i%2)).Ops...)
 	}
 	b.submit(q)
-	b.fails(ReasonInvalid, false)
+	b.expectFailure(ReasonInvalid, false)
 	q = puts(0, 1, 2)
 	for _, op := range q.Ops {
 		op.GetPut().Value = make([]byte, limits.EntryDataBytesMax/3)
 	}
 	b.submit(q)
-	b.fails(ReasonInvalid, false)
-	b.quiet()
+	b.expectFailure(ReasonInvalid, false)
+	b.expectQuiet()
 }
 
 // TestNodesResolveThroughTheRouter checks that a Resolve that a node submits is sent unchanged, and is retried.
 func TestNodesResolveThroughTheRouter(t *testing.T) {
 	b := txnBench(t)
 	b.submit(&flotillav1.Request{Shard: 1, Txn: &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: &flotillav1.TxnNumber{Shard: 1, Seq: 4}}})
-	b.answer(b.stepTo(2, flotillav1.Txn_RESOLVE), flotillav1.Code_MOVED, ownerIs(2))
-	q := b.stepTo(1, flotillav1.Txn_RESOLVE)
+	b.answer(b.stepToNode(2, flotillav1.Txn_RESOLVE), flotillav1.Code_MOVED, ownerIs(2))
+	q := b.stepToNode(1, flotillav1.Txn_RESOLVE)
 	if q.Session != nil || q.Txn.Participant.Seq != 4 {
 		t.Fatalf("sent %v", q)
 	}
 	b.answer(q, flotillav1.Code_UNKNOWN)
-	b.pass()
-	b.answer(b.stepTo(1, flotillav1.Txn_RESOLVE), flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
-	if d := b.end(); d.Response.GetVerdict() != flotillav1.Txn_ABORTED {
+	b.advanceTime()
+	b.answer(b.stepToNode(1, flotillav1.Txn_RESOLVE), flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
+	if d := b.takeDelivery(); d.Response.GetVerdict() != flotillav1.Txn_ABORTED {
 		t.Fatalf("ended with %+v", d)
 	}
 }
@@ -702,8 +702,8 @@ func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 		name    string
 		request *flotillav1.Request
 		// bytes is the size of each participant's results.
-		bytes uint64
-		why   string
+		bytes       uint64
+		wantMessage string
 	}{
 		{"write", write, limits.EntryResultBytesMax / 2, ""},
 		{"large write", write, limits.EntryResultBytesMax/2 + 1, overLimit(limits.EntryResultBytesMax)},
@@ -715,19 +715,19 @@ func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 			b.warmUp(3)
 			b.submit(c.request)
 			for _, shard := range []shardmap.ShardID{0, 1} {
-				b.answer(b.toStep(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.ResultBytes = c.bytes })
+				b.answer(b.stepToShard(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.ResultBytes = c.bytes })
 			}
-			if c.why == "" {
-				b.answer(b.toStep(3, flotillav1.Txn_DECIDE), flotillav1.Code_OK, decided(0, 1))
-				b.succeeds()
+			if c.wantMessage == "" {
+				b.answer(b.stepToShard(3, flotillav1.Txn_DECIDE), flotillav1.Code_OK, decided(0, 1))
+				b.expectSuccess()
 				return
 			}
-			if f := b.fails(ReasonInvalid, false); f.Message != c.why {
-				t.Errorf("failed with %q, want %q", f.Message, c.why)
+			if f := b.expectFailure(ReasonInvalid, false); f.Message != c.wantMessage {
+				t.Errorf("failed with %q, want %q", f.Message, c.wantMessage)
 			}
-			b.toStep(0, flotillav1.Txn_RESOLVE)
-			b.toStep(1, flotillav1.Txn_RESOLVE)
-			b.quiet()
+			b.stepToShard(0, flotillav1.Txn_RESOLVE)
+			b.stepToShard(1, flotillav1.Txn_RESOLVE)
+			b.expectQuiet()
 		})
 	}
 }

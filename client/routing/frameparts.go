@@ -39,25 +39,25 @@ func (c *Call) addPart(part *Call) {
 	}
 	c.frameState.parts = append(c.frameState.parts, part)
 	part.state = stateInFrame
-	part.framing.into = c
+	part.framing.parent = c
 }
 
 // encode makes the request of a frame from its parts.
 func (c *Call) encode() {
 	encoded := make([]byte, 0, c.frameState.bytes+commandBytes*len(c.frameState.parts))
 	n := 0
-	var before *Lane
+	var previousLane *Lane
 	for _, part := range c.frameState.parts {
 		if part.isPreframed() {
 			encoded = frame.Join(encoded, part.Request.Frame)
 		} else {
-			follows := before != nil && before == part.Lane
+			follows := previousLane != nil && previousLane == part.Lane
 			head := frame.Head{Kind: c.framing.batcher.kind, Shard: uint32(part.shard), Follows: follows}
 			encoded = wire.AppendCommand(encoded, head, part.Request.Ops...)
 		}
 		part.framing.first = n
 		n += part.framing.commands
-		before = part.Lane
+		previousLane = part.Lane
 	}
 	c.Request = &flotillav1.Request{Frame: encoded, Owner: commonOwner(c.frameState.parts)}
 	c.framing.commands = n
@@ -70,7 +70,7 @@ const commandBytes = 16
 // part, because its caller has given up. The attempts of a frame may safely differ, because the recorded response says
 // which commands ran.
 func (r *Router) dropPart(now time.Time, part *Call, inDoubt bool) {
-	f := part.framing.into
+	f := part.framing.parent
 	if f.state == stateDone {
 		return
 	}
@@ -100,9 +100,9 @@ func (c *Call) skipDropped() {
 	}
 	c.frameState.skips = nil
 	c.Request = &flotillav1.Request{Frame: bytes.Clone(c.Request.Frame), Owner: c.Request.Owner}
-	for i, one := range frame.All(c.Request.Frame) {
+	for i, command := range frame.All(c.Request.Frame) {
 		if skipped[i] {
-			one.Skip()
+			command.Skip()
 		}
 	}
 }
@@ -114,51 +114,51 @@ func (r *Router) endParts(now time.Time, f *Call, p *flotillav1.Response, failur
 		return
 	}
 	for _, c := range f.frameState.parts {
-		own := *failure
-		own.Write = c.writeID()
-		r.finish(now, c, nil, &own)
+		partFailure := *failure
+		partFailure.Write = c.writeID()
+		r.finish(now, c, nil, &partFailure)
 	}
 }
 
 // answerParts splits the response to a frame among its parts.
 func (r *Router) answerParts(now time.Time, f *Call, p *flotillav1.Response) {
-	left := p.GetFrame()
-	at := 0
+	unread := p.GetFrame()
+	nextCommand := 0
 	for _, c := range f.frameState.parts {
-		_, rest, _ := frame.CutAnswers(left, c.framing.first-at)
+		_, rest, _ := frame.CutAnswers(unread, c.framing.first-nextCommand)
 		answers, rest, ok := frame.CutAnswers(rest, c.framing.commands)
-		left = rest
-		at = c.framing.first + c.framing.commands
-		to := c.newResponse()
-		to.Compared = true
-		to.Group = p.Group
-		to.Replayed = p.Replayed
-		to.SpentUs = p.SpentUs
-		to.LogUs = p.LogUs
+		unread = rest
+		nextCommand = c.framing.first + c.framing.commands
+		response := c.newResponse()
+		response.Compared = true
+		response.Group = p.Group
+		response.Replayed = p.Replayed
+		response.SpentUs = p.SpentUs
+		response.LogUs = p.LogUs
 		switch results, _, _ := frame.CutAnswer(answers); {
-		case c.isPreframed() && c.lacksRoom(len(answers)):
-			to.Frame = frame.Shorten(answers, int(c.Request.ReplyBytes))
+		case c.isPreframed() && c.exceedsReplyLimit(len(answers)):
+			response.Frame = frame.Shorten(answers, int(c.Request.ReplyBytes))
 		case c.isPreframed():
-			to.Frame = slices.Clip(answers)
+			response.Frame = slices.Clip(answers)
 		case ok && len(results) == 0:
 			r.refusedInFrame(now, c)
 			continue
-		case ok && c.lacksRoom(len(results)):
-			r.askForRoom(now, c, len(results))
+		case ok && c.exceedsReplyLimit(len(results)):
+			r.endWithNeedBytes(now, c, len(results))
 			continue
 		default:
-			setResults(to, results)
-			ok = len(to.Results) == len(c.Request.Ops)
+			setResults(response, results)
+			ok = len(response.Results) == len(c.Request.Ops)
 		}
 		c.framing.answered = ok
 		if ok {
-			r.finish(now, c, to, nil)
+			r.finish(now, c, response, nil)
 			continue
 		}
-		misfit := r.failure(c, ReasonInternal)
-		misfit.Message = "the answer has fewer results than the request has operations"
-		misfit.Possible = c.kind == kindWrite
-		r.finish(now, c, nil, misfit)
+		failure := r.failure(c, ReasonInternal)
+		failure.Message = "the answer has fewer results than the request has operations"
+		failure.Possible = c.kind == kindWrite
+		r.finish(now, c, nil, failure)
 	}
 }
 
@@ -179,9 +179,9 @@ func (c *Call) newResponse() *flotillav1.Response {
 }
 
 // setResults decodes the response to a command. It copies the values, because callers keep them.
-func setResults(to *flotillav1.Response, answer []byte) {
-	to.Results, _ = wire.AppendResults(to.Results, answer)
-	for _, result := range to.Results {
+func setResults(response *flotillav1.Response, answer []byte) {
+	response.Results, _ = wire.AppendResults(response.Results, answer)
+	for _, result := range response.Results {
 		result.Value = bytes.Clone(result.Value)
 	}
 }
@@ -200,7 +200,7 @@ func (r *Router) dissolve(now time.Time, f *Call) {
 // refusedInFrame handles a call whose commands did not take effect in their frame, and never will. A caller that
 // encoded the frame itself receives the refusals. Any other call is retried as a single request.
 func (r *Router) refusedInFrame(now time.Time, c *Call) {
-	c.framing.into = nil
+	c.framing.parent = nil
 	r.leaveBatcher(now, c)
 	switch {
 	case c.isPreframed():
@@ -214,7 +214,7 @@ func (r *Router) refusedInFrame(now time.Time, c *Call) {
 
 // writeID identifies the write of a call. It is zero if neither the call nor its frame has a number.
 func (c *Call) writeID() WriteID {
-	switch f := c.framing.into; {
+	switch f := c.framing.parent; {
 	case f == nil && c.numbered:
 		return c.number.id()
 	case f != nil && f.numbered && f.isUnframed():

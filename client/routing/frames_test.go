@@ -27,14 +27,14 @@ func busyBench(t *testing.T) (*bench, *flotillav1.Request) {
 func (b *bench) nextFrame(first *flotillav1.Request) *flotillav1.Request {
 	b.t.Helper()
 	b.answer(first, flotillav1.Code_OK, answeredWith(1))
-	b.succeeds()
+	b.expectSuccess()
 	return b.sent(1)
 }
 
 // answeredWith answers each command of a frame with a version, or refuses it if that is 0.
-func answeredWith(all ...uint64) func(*flotillav1.Response) {
+func answeredWith(versions ...uint64) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
-		for _, v := range all {
+		for _, v := range versions {
 			from := len(p.Frame)
 			result := frame.Result{Version: v}
 			p.Frame = frame.BeginAnswer(p.Frame)
@@ -71,16 +71,16 @@ func TestCallsShareTheNextFrame(t *testing.T) {
 	b.submit(put(2))
 	b.submit(framed(0, 2))
 	b.submit(put(0))
-	b.quiet()
+	b.expectQuiet()
 	q := b.nextFrame(first)
 	if !slices.Equal(commandShards(q), []int{2, 0, 2, 0}) || q.Shard != 2 || q.Session.GetSeq() == 0 {
 		t.Fatalf("sent %v", q)
 	}
 	b.answer(q, flotillav1.Code_OK, answeredWith(5, 6, 0, 7))
-	var own flotillav1.Response
-	answeredWith(6, 0)(&own)
+	var want flotillav1.Response
+	answeredWith(6, 0)(&want)
 	if e := b.ended; len(e) != 3 || e[0].Response.Results[0].Version != 5 || e[2].Response.Results[0].Version != 7 ||
-		string(e[1].Response.Frame) != string(own.Frame) {
+		string(e[1].Response.Frame) != string(want.Frame) {
 		t.Errorf("the calls end with %v", e)
 	}
 }
@@ -101,7 +101,7 @@ func TestFewCallsNeedNoFrame(t *testing.T) {
 			if len(s.Request.Ops) != 1 {
 				t.Fatalf("sent %v", s.Request)
 			}
-			b.succeeds()
+			b.expectSuccess()
 		}
 	}
 	// Nodes of release 0.3.0 do not support frames.
@@ -118,7 +118,7 @@ func TestAFrameWaitsOnlyBriefly(t *testing.T) {
 	b, _ := busyBench(t)
 	began := b.now
 	b.submit(put(2))
-	b.pass()
+	b.advanceTime()
 	b.sent(1)
 	if b.now.Sub(began) != frameWaitMax {
 		t.Errorf("the frame has waited for %v", b.now.Sub(began))
@@ -130,9 +130,9 @@ func TestFramesOfSeveralGroupsLeaveTogether(t *testing.T) {
 	// Shard 1 belongs to another group.
 	b.submit(put(1))
 	b.submit(put(2))
-	b.quiet()
+	b.expectQuiet()
 	b.answer(first, flotillav1.Code_OK, answeredWith(1))
-	b.succeeds()
+	b.expectSuccess()
 	if len(b.sends) != 2 {
 		t.Errorf("the next round has %v", b.sends)
 	}
@@ -141,7 +141,7 @@ func TestFramesOfSeveralGroupsLeaveTogether(t *testing.T) {
 	b, _ = busyBench(t)
 	began := b.now
 	b.submit(put(1))
-	b.pass()
+	b.advanceTime()
 	b.sent(2)
 	if b.now.Sub(began) != roundWaitMax {
 		t.Errorf("the other group has waited for %v", b.now.Sub(began))
@@ -154,13 +154,13 @@ func TestARefusedCommandTravelsByItself(t *testing.T) {
 	b.submit(put(2))
 	q := b.nextFrame(first)
 	b.answer(q, flotillav1.Code_OK, answeredWith(0, 3))
-	b.succeeds()
+	b.expectSuccess()
 	alone := b.sent(1)
 	if len(alone.Ops) != 1 || alone.Shard != 0 || alone.Session.Seq <= q.Session.Seq {
 		t.Fatalf("sent %v", alone)
 	}
 	b.answer(alone, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 }
 
 // TestAFrameFollowsItsShardOnlyInDoubt checks that a frame follows a moved shard only if an attempt may have had an
@@ -173,12 +173,12 @@ func TestAFrameFollowsItsShardOnlyInDoubt(t *testing.T) {
 		q := b.nextFrame(first)
 		if inDoubt {
 			b.answer(q, flotillav1.Code_UNKNOWN)
-			b.pass()
+			b.advanceTime()
 			q = b.sent(1)
 		}
 		b.answer(q, flotillav1.Code_MOVED, ownerIs(3))
 		if inDoubt {
-			sameNumber(t, q, b.sent(2))
+			expectSameNumber(t, q, b.sent(2))
 		} else if s := b.sends; len(s) != 2 || s[0].Request.Group != 2 || s[1].Request.Group != 3 ||
 			len(s[1].Request.Ops) != 1 {
 			t.Errorf("sent %v", s)
@@ -194,7 +194,7 @@ func TestACallThatHasEndedKeepsItsPlaceInTheFrame(t *testing.T) {
 	b.submit(put(0))
 	cancel := func(c *Call, possible bool) *Failure {
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-		return b.fails(ReasonCancelled, possible)
+		return b.expectFailure(ReasonCancelled, possible)
 	}
 	cancel(unsent, false)
 	q := b.nextFrame(first)
@@ -203,14 +203,14 @@ func TestACallThatHasEndedKeepsItsPlaceInTheFrame(t *testing.T) {
 	cancel(dropped, false)
 	// Forget must keep the number, because the last call still needs it.
 	b.r.Forget(w)
-	b.pass()
+	b.advanceTime()
 	again := b.sent(1)
-	sameNumber(t, q, again)
+	expectSameNumber(t, q, again)
 	if !slices.Equal(commandShards(again), []int{-1, -1, 0}) || commandShards(q)[0] != 0 {
 		t.Fatalf("the write is %+v, and the frame has %v", w, commandShards(again))
 	}
 	b.answer(again, flotillav1.Code_OK, answeredWith(0, 4, 5))
-	b.succeeds()
+	b.expectSuccess()
 	b.submit(put(0))
 	if lowest := b.sent(1).Session.Lowest; lowest > q.Session.Seq {
 		t.Errorf("the shard may forget the answers below %d, but a caller may ask for %d", lowest, q.Session.Seq)
@@ -231,8 +231,8 @@ func TestALaneClosesTheNumberOfAFrame(t *testing.T) {
 	late := &Call{Request: framed(2), Deadline: b.now.Add(time.Second), Lane: lane}
 	b.do(func() { b.r.Submit(b.now, late) })
 	q := b.nextFrame(first)
-	b.pass()
-	b.fails(ReasonDeadline, true)
+	b.advanceTime()
+	b.expectFailure(ReasonDeadline, true)
 	b.submitIn(lane, framed(2))
 	closing := b.sent(1)
 	if closing.Outcome.GetSeq() != q.Session.Seq || closing.Shard != q.Shard {
@@ -241,9 +241,9 @@ func TestALaneClosesTheNumberOfAFrame(t *testing.T) {
 	b.answer(q, flotillav1.Code_UNKNOWN)
 	b.answer(closing, flotillav1.Code_OK)
 	// The backoff after the failure ends before the lane's next frame is due.
-	b.pass()
+	b.advanceTime()
 	again := b.sent(1)
-	sameNumber(t, q, again)
+	expectSameNumber(t, q, again)
 	if again.Session.Lowest > again.Session.Seq {
 		t.Fatalf("the frame has lost its number: %v", again.Session)
 	}

@@ -122,7 +122,7 @@ func FuzzRouter(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		d := &fuzzInput{rest: data}
-		x := &fuzzedRouter{t: t, now: time.UnixMilli(1_700_000_000_000), open: map[*Call]bool{}, out: map[uint64]*flotillav1.Request{}}
+		x := &fuzzedRouter{t: t, now: time.UnixMilli(1_700_000_000_000), open: map[*Call]bool{}, requests: map[uint64]*flotillav1.Request{}}
 		x.r = New(Options{Rand: d.number, PreferNode: raft.NodeID(d.byte() % 4), PreferZone: "a"})
 		lanes := []*Lane{nil, new(Lane), new(Lane)}
 		for len(d.rest) > 0 {
@@ -164,21 +164,21 @@ type fuzzedRouter struct {
 	r    *Router
 	now  time.Time
 	open map[*Call]bool
-	// out maps IDs to the requests that were sent.
-	out map[uint64]*flotillav1.Request
-	ids []uint64
-	// ok is true while the router handles a successful response.
-	ok bool
+	// requests maps IDs to the requests that were sent.
+	requests map[uint64]*flotillav1.Request
+	ids      []uint64
+	// handlingSuccess is true while the router handles a successful response.
+	handlingSuccess bool
 }
 
 // sent returns the IDs of the latest requests, whether or not they were answered.
 func (x *fuzzedRouter) sent() []uint64 { return x.ids[max(0, len(x.ids)-8):] }
 
 func (x *fuzzedRouter) answer(p *flotillav1.Response) {
-	x.ok = ruleFor(Cause(p.GetCode())).next == stepDeliver
+	x.handlingSuccess = ruleFor(Cause(p.GetCode())).next == stepDeliver
 	x.r.Response(x.now, p)
 	x.take()
-	x.ok = false
+	x.handlingSuccess = false
 }
 
 // take checks and records the router's output. It ignores requests for connections.
@@ -187,13 +187,13 @@ func (x *fuzzedRouter) take() {
 	x.r.Take(&out)
 	for _, s := range out.Sends {
 		id := s.Request.GetId()
-		if x.out[id] != nil {
+		if x.requests[id] != nil {
 			x.t.Fatalf("the id %d is used twice", id)
 		}
 		if _, err := proto.Marshal(s.Request); err != nil {
 			x.t.Fatal(err)
 		}
-		x.out[id] = s.Request
+		x.requests[id] = s.Request
 		x.ids = append(x.ids, id)
 	}
 	for _, e := range out.Deliveries {
@@ -204,7 +204,7 @@ func (x *fuzzedRouter) take() {
 		switch {
 		case (e.Response == nil) == (e.Failure == nil):
 			x.t.Fatalf("ended with %v and %v", e.Response, e.Failure)
-		case e.Response != nil && !x.ok:
+		case e.Response != nil && !x.handlingSuccess:
 			x.t.Fatalf("a call succeeded without a successful response: %v", e.Response)
 		case e.Failure != nil && e.Failure.Possible && kindOf(e.Call.Request) != kindWrite:
 			x.t.Fatalf("a read has an unknown outcome: %+v", e.Failure)

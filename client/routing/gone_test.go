@@ -9,7 +9,7 @@ func TestTheLeaderLearnsThatAReaderHasGone(t *testing.T) {
 	gone := false
 	b.r.options.Gone = func(uint64) bool { return gone }
 	for _, reads := range []bool{false, true} {
-		q := limited(long(), 0)
+		q := withReplyLimit(longCommand(), 0)
 		q.Ops[0].GetRun().Reads = reads
 		b.submit(q)
 		b.sent(1)
@@ -21,13 +21,13 @@ func TestTheLeaderLearnsThatAReaderHasGone(t *testing.T) {
 		b.do(func() { b.r.Tick(b.now) })
 	}
 	wake()
-	b.quiet()
+	b.expectQuiet()
 	gone = true
 	wake()
 	if notice := b.sent(1); !notice.OwnerGone || notice.Owner != 7 {
 		t.Errorf("sent %v", notice)
 	}
-	b.fails(ReasonCancelled, false)
+	b.expectFailure(ReasonCancelled, false)
 	if b.r.Calls() != 1 {
 		t.Error("the write must go on")
 	}

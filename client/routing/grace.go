@@ -40,15 +40,15 @@ func (r *Router) mayStillWork(now time.Time, c *Call) bool {
 		return false
 	}
 	l := c.attempt.link
-	if now.Sub(l.probed) >= c.probePause() {
-		if l.received.Before(l.probed) {
+	if now.Sub(l.probedAt) >= c.probePause() {
+		if l.receivedAt.Before(l.probedAt) {
 			return false
 		}
-		l.probed = now
+		l.probedAt = now
 		r.lastID++
 		r.out.Sends = append(r.out.Sends, Send{To: l.target, Request: &flotillav1.Request{Id: r.lastID}})
 	}
-	r.timers.set(c, earlier(l.probed.Add(c.probePause()), c.Deadline))
+	r.timers.set(c, earlier(l.probedAt.Add(c.probePause()), c.Deadline))
 	return true
 }
 
@@ -65,8 +65,8 @@ func (r *Router) shortenGrace(now time.Time, c *Call) {
 		c.graceEnd = now
 		return
 	}
-	if at := now.Add(takeoverTime); !c.graceEnd.IsZero() && at.Before(c.Deadline) {
-		c.Deadline = at
+	if takeoverEnd := now.Add(takeoverTime); !c.graceEnd.IsZero() && takeoverEnd.Before(c.Deadline) {
+		c.Deadline = takeoverEnd
 	}
 }
 

@@ -8,18 +8,18 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// long returns a command that gets an extra minute while a node works on it.
-func long() *flotillav1.Request {
+// longCommand returns a command that gets an extra minute while a node works on it.
+func longCommand() *flotillav1.Request {
 	q := command(false, 0)
 	q.GraceMs = 60_000
 	return q
 }
 
-// works advances the time by d, and answers the probes as a node does that is working on a call.
-func (b *bench) works(node raft.NodeID, d time.Duration) {
+// keepWorking advances the time by d, and answers the probes as a node does that is working on a call.
+func (b *bench) keepWorking(node raft.NodeID, d time.Duration) {
 	b.t.Helper()
 	for until := b.now.Add(d); b.now.Before(until); {
-		b.pass()
+		b.advanceTime()
 		probe := b.sent(node)
 		if len(probe.Ops) > 0 {
 			b.t.Fatal("the command was sent again")
@@ -32,14 +32,14 @@ func (b *bench) works(node raft.NodeID, d time.Duration) {
 // TestANodeMayWorkLong checks that a command gets more time as long as a node works on it.
 func TestANodeMayWorkLong(t *testing.T) {
 	b := newBench(t)
-	b.submit(long())
+	b.submit(longCommand())
 	q := b.sent(1)
 	if q.GraceMs != 60_000 || q.TimeoutMs != 10_000 {
 		t.Errorf("the node is told of %d ms, and of %d more", q.TimeoutMs, q.GraceMs)
 	}
-	b.works(1, 30*time.Second)
+	b.keepWorking(1, 30*time.Second)
 	b.answer(q, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 }
 
 // TestASilentNodeDoesNotWork checks that a long command goes to another node as quickly as any other command if its
@@ -47,17 +47,17 @@ func TestANodeMayWorkLong(t *testing.T) {
 func TestASilentNodeDoesNotWork(t *testing.T) {
 	for _, worked := range []time.Duration{0, 5 * time.Second, 30 * time.Second} {
 		b := newBench(t)
-		b.submit(long())
+		b.submit(longCommand())
 		first := b.sent(1)
-		b.works(1, worked)
-		failed := b.now
-		b.pass()
+		b.keepWorking(1, worked)
+		failedAt := b.now
+		b.advanceTime()
 		// This request is a probe.
 		b.sent(1)
-		b.pass()
-		sameNumber(t, first, b.sent(2))
-		if silent := b.now.Sub(failed); silent > attemptTimeoutDefault {
-			t.Errorf("after %v of work, another node is asked after %v", worked, silent)
+		b.advanceTime()
+		expectSameNumber(t, first, b.sent(2))
+		if silence := b.now.Sub(failedAt); silence > attemptTimeoutDefault {
+			t.Errorf("after %v of work, another node is asked after %v", worked, silence)
 		}
 	}
 }
@@ -66,12 +66,12 @@ func TestASilentNodeDoesNotWork(t *testing.T) {
 func TestProbesAreShared(t *testing.T) {
 	b := newBench(t)
 	for range 10 {
-		b.submit(long())
+		b.submit(longCommand())
 		b.now = b.now.Add(10 * time.Millisecond)
 	}
 	b.sends = nil
 	begun := b.now
-	b.works(1, 5*time.Second)
+	b.keepWorking(1, 5*time.Second)
 	if b.r.lastID > 10+6 {
 		t.Errorf("%d probes in %v", b.r.lastID-10, b.now.Sub(begun))
 	}
@@ -81,16 +81,16 @@ func TestProbesAreShared(t *testing.T) {
 // it for a long time. The retry gets little time, unless a node works on it again.
 func TestALongCommandIsSentAgain(t *testing.T) {
 	b := newBench(t)
-	b.submit(long())
+	b.submit(longCommand())
 	first := b.sent(1)
-	b.works(1, 30*time.Second)
+	b.keepWorking(1, 30*time.Second)
 	b.answer(first, flotillav1.Code_UNKNOWN)
-	b.pass()
+	b.advanceTime()
 	again := b.sent(1)
-	sameNumber(t, first, again)
-	b.works(1, 30*time.Second)
+	expectSameNumber(t, first, again)
+	b.keepWorking(1, 30*time.Second)
 	b.answer(again, flotillav1.Code_BUSY)
-	for begun := b.now; len(b.ended) == 0; b.pass() {
+	for begun := b.now; len(b.ended) == 0; b.advanceTime() {
 		if b.now.Sub(begun) > takeoverTime+time.Second {
 			t.Fatal("the command is repeated for too long")
 		}
@@ -99,5 +99,5 @@ func TestALongCommandIsSentAgain(t *testing.T) {
 		}
 		b.sends = nil
 	}
-	b.fails(ReasonDeadline, true)
+	b.expectFailure(ReasonDeadline, true)
 }

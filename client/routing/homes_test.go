@@ -21,7 +21,7 @@ func command(reads bool, shards ...shardmap.ShardID) *flotillav1.Request {
 // with a higher ID. Later commands with the same first key go there directly, if they use several groups anyway.
 func TestCommandsOnTheSameKeysHaveOneHome(t *testing.T) {
 	b := wideBench(t)
-	goes := func(q *flotillav1.Request, want shardmap.ShardID) *flotillav1.Request {
+	expectShard := func(q *flotillav1.Request, want shardmap.ShardID) *flotillav1.Request {
 		t.Helper()
 		b.submit(q)
 		sent := b.sent(1)
@@ -30,18 +30,18 @@ func TestCommandsOnTheSameKeysHaveOneHome(t *testing.T) {
 		}
 		return sent
 	}
-	done := func(q *flotillav1.Request) { b.answer(q, flotillav1.Code_OK); b.succeeds() }
-	b.answer(goes(command(false, 0, 1), 1), flotillav1.Code_ELSEWHERE, func(p *flotillav1.Response) { p.Parts = []*flotillav1.TxnAnswer{{Shard: 3}} })
+	complete := func(q *flotillav1.Request) { b.answer(q, flotillav1.Code_OK); b.expectSuccess() }
+	b.answer(expectShard(command(false, 0, 1), 1), flotillav1.Code_ELSEWHERE, func(p *flotillav1.Response) { p.Parts = []*flotillav1.TxnAnswer{{Shard: 3}} })
 	again := b.sent(1)
 	if again.Shard != 3 {
 		t.Fatalf("the command was sent again to shard %d, want 3", again.Shard)
 	}
-	done(again)
-	done(goes(command(false, 0, 2), 3))
+	complete(again)
+	complete(expectShard(command(false, 0, 2), 3))
 	// This command has another first key.
-	done(goes(command(false, 1, 0), 1))
-	done(goes(command(false, 0), 0))
-	done(goes(command(true, 0, 1), 1))
+	complete(expectShard(command(false, 1, 0), 1))
+	complete(expectShard(command(false, 0), 0))
+	complete(expectShard(command(true, 0, 1), 1))
 	b.now = b.now.Add(time.Minute)
-	done(goes(command(false, 0, 1), 1))
+	complete(expectShard(command(false, 0, 1), 1))
 }

@@ -17,7 +17,7 @@ func TestALaneHoldsBackWhatStandsBehindARetry(t *testing.T) {
 	b.answer(first, flotillav1.Code_NOT_LEADER, leaderIs(2))
 	again := b.sent(2)
 	b.answer(again, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	if q := b.sent(2); q.GetSession() != nil {
 		t.Fatalf("expected the read, sent %v", q)
 	}
@@ -40,13 +40,13 @@ func TestTheNumberOfAGivenUpWriteIsClosedBeforeTheLaneGoesOn(t *testing.T) {
 	b.submitIn(&lane, put(0))
 	first := b.sent(1)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	b.fails(ReasonCancelled, true)
+	b.expectFailure(ReasonCancelled, true)
 	q := b.sent(1)
 	if q.GetOutcome().GetSeq() != first.GetSession().GetSeq() || q.GetOutcome().GetClientId() != first.GetSession().GetClientId() {
 		t.Fatalf("sent %v: the abandoned write could take effect after it", q)
 	}
 	b.answer(q, flotillav1.Code_BUSY)
-	b.pass()
+	b.advanceTime()
 	b.answer(b.sent(1), flotillav1.Code_OK)
 	if next := b.sent(1); next.GetSession().GetSeq() != 4 || next.GetSession().GetLowest() != 4 {
 		t.Fatalf("sent %v", next)
@@ -59,8 +59,8 @@ func TestAGivenUpWriteIsClosedWhenSomethingComesBehindIt(t *testing.T) {
 	c := b.submitIn(&lane, put(0))
 	b.sent(1)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	b.fails(ReasonCancelled, true)
-	b.quiet()
+	b.expectFailure(ReasonCancelled, true)
+	b.expectQuiet()
 	b.submitIn(&lane, get(0))
 	q := b.sent(1)
 	if q.GetOutcome() == nil {
@@ -68,7 +68,7 @@ func TestAGivenUpWriteIsClosedWhenSomethingComesBehindIt(t *testing.T) {
 	}
 	b.answer(q, flotillav1.Code_OK)
 	b.answer(b.sent(1), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	if len(lane.queues) != 0 {
 		t.Fatal("the lane keeps a queue")
 	}
@@ -88,21 +88,21 @@ func TestATransactionWaitsUntilItIsFirstInAllItsShards(t *testing.T) {
 	b.submitIn(lane, put(3))
 	// This write is independent of the transaction.
 	b.submitIn(lane, put(1))
-	low, high, other := b.toStep(0, ordinary), b.toStep(3, ordinary), b.toStep(1, ordinary)
-	b.quiet()
+	low, high, other := b.stepToShard(0, ordinary), b.stepToShard(3, ordinary), b.stepToShard(1, ordinary)
+	b.expectQuiet()
 	b.answer(other, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	b.answer(low, flotillav1.Code_OK)
-	b.succeeds()
-	b.quiet()
+	b.expectSuccess()
+	b.expectQuiet()
 	b.answer(high, flotillav1.Code_OK)
-	b.succeeds()
-	decide := b.prepared(0, 3)
-	b.quiet()
+	b.expectSuccess()
+	decide := b.acceptPrepares(0, 3)
+	b.expectQuiet()
 	b.answer(decide, flotillav1.Code_OK, decided(0))
-	b.succeeds()
-	b.answer(b.toStep(3, ordinary), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
+	b.answer(b.stepToShard(3, ordinary), flotillav1.Code_OK)
+	b.expectSuccess()
 	if len(lane.queues) != 0 {
 		t.Fatalf("%d queues are left", len(lane.queues))
 	}
@@ -114,12 +114,12 @@ func TestATransactionKeepsItsPlacesThroughAllAttempts(t *testing.T) {
 	lane := new(Lane)
 	b.submitIn(lane, puts(0, 1, 3))
 	b.submitIn(lane, put(0))
-	b.answer(b.toStep(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
-	b.answer(b.toStep(1, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, locked)
-	b.toStep(0, flotillav1.Txn_RESOLVE)
-	b.answer(b.prepared(0, 1, 3), flotillav1.Code_OK, decided(0, 1))
-	b.succeeds()
-	b.toStep(0, ordinary)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+	b.answer(b.stepToShard(1, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, locked)
+	b.stepToShard(0, flotillav1.Txn_RESOLVE)
+	b.answer(b.acceptPrepares(0, 1, 3), flotillav1.Code_OK, decided(0, 1))
+	b.expectSuccess()
+	b.stepToShard(0, ordinary)
 }
 
 // TestAnUnknownTransactionIsClosedBeforeTheNextCall checks that the lane closes the transaction's number for each shard
@@ -128,10 +128,10 @@ func TestAnUnknownTransactionIsClosedBeforeTheNextCall(t *testing.T) {
 	b := txnBench(t)
 	lane := new(Lane)
 	c := b.submitIn(lane, puts(1, 3))
-	number := b.stepTo(2, flotillav1.Txn_DECIDE).Session
+	number := b.stepToNode(2, flotillav1.Txn_DECIDE).Session
 	b.submitIn(lane, put(1))
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	b.fails(ReasonCancelled, true)
+	b.expectFailure(ReasonCancelled, true)
 	for _, next := range []shardmap.ShardID{1, 3} {
 		if next == 3 {
 			b.submitIn(lane, put(3))
@@ -141,8 +141,8 @@ func TestAnUnknownTransactionIsClosedBeforeTheNextCall(t *testing.T) {
 			t.Fatalf("sent %v, want an Outcome request for %v", q, number)
 		}
 		b.answer(q, flotillav1.Code_OK)
-		b.answer(b.toStep(next, ordinary), flotillav1.Code_OK)
-		b.succeeds()
+		b.answer(b.stepToShard(next, ordinary), flotillav1.Code_OK)
+		b.expectSuccess()
 	}
 	if len(lane.queues) != 0 {
 		t.Fatalf("%d queues are left", len(lane.queues))
@@ -156,37 +156,37 @@ func TestALostHomeHoldsUpOnlyItsOwnShards(t *testing.T) {
 	b.warmUp(3)
 	lane := new(Lane)
 	c := b.submitIn(lane, puts(0, 1, 3))
-	b.prepared(0, 1, 3)
+	b.acceptPrepares(0, 1, 3)
 	b.submitIn(lane, put(0))
 	b.submitIn(lane, put(3))
-	b.quiet()
+	b.expectQuiet()
 	b.do(func() { b.r.Cancel(b.now, c, ReasonDeadline) })
-	b.fails(ReasonDeadline, true)
-	if q := b.toStep(3, ordinary); q.Outcome == nil {
+	b.expectFailure(ReasonDeadline, true)
+	if q := b.stepToShard(3, ordinary); q.Outcome == nil {
 		t.Fatalf("sent %v to the home, want an Outcome request for the transaction", q)
 	}
-	b.answer(b.toStep(0, ordinary), flotillav1.Code_OK)
-	b.succeeds()
+	b.answer(b.stepToShard(0, ordinary), flotillav1.Code_OK)
+	b.expectSuccess()
 	b.submitIn(lane, get(1))
-	b.answer(b.toStep(1, ordinary), flotillav1.Code_OK)
-	b.succeeds()
-	b.quiet()
+	b.answer(b.stepToShard(1, ordinary), flotillav1.Code_OK)
+	b.expectSuccess()
+	b.expectQuiet()
 }
 
 func TestATransactionThatEndsWhileItWaitsFreesItsPlaces(t *testing.T) {
 	b := wideBench(t)
 	lane := new(Lane)
 	b.submitIn(lane, put(0))
-	first := b.toStep(0, ordinary)
+	first := b.stepToShard(0, ordinary)
 	c := b.submitIn(lane, puts(0, 3))
 	b.submitIn(lane, put(3))
-	b.quiet()
+	b.expectQuiet()
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	b.fails(ReasonCancelled, false)
-	b.answer(b.toStep(3, ordinary), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectFailure(ReasonCancelled, false)
+	b.answer(b.stepToShard(3, ordinary), flotillav1.Code_OK)
+	b.expectSuccess()
 	b.answer(first, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	if len(lane.queues) != 0 {
 		t.Fatalf("%d queues are left", len(lane.queues))
 	}
@@ -201,7 +201,7 @@ func TestASerialLaneHasNoQueues(t *testing.T) {
 		t.Fatal("the call is in a queue")
 	}
 	b.answer(q, flotillav1.Code_INVALID)
-	b.fails(ReasonInvalid, false)
+	b.expectFailure(ReasonInvalid, false)
 	if len(lane.queues) != 0 {
 		t.Fatal("a call without an effect has left a queue")
 	}
@@ -220,9 +220,9 @@ func TestASerialLaneClosesAllNumbersThatWereGivenUp(t *testing.T) {
 	}
 	for _, c := range calls {
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-		b.fails(ReasonCancelled, true)
+		b.expectFailure(ReasonCancelled, true)
 	}
-	b.quiet()
+	b.expectQuiet()
 	b.submitIn(&lane, get(0))
 	for _, seq := range numbers {
 		q := b.sent(1)
@@ -232,7 +232,7 @@ func TestASerialLaneClosesAllNumbersThatWereGivenUp(t *testing.T) {
 		b.answer(q, flotillav1.Code_OK)
 	}
 	b.answer(b.sent(1), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	if len(lane.queues) != 0 {
 		t.Fatal("the lane keeps a queue")
 	}

@@ -28,14 +28,14 @@ type link struct {
 	cause   Cause
 	message string
 
-	// received is when the last message arrived.
-	received time.Time
-	// silence is when a request first timed out since the last message arrived, or zero.
-	silence time.Time
-	// probed is when the last probe was sent; see grace.go.
-	probed time.Time
-	// missed is true if a local read has timed out since the last message arrived.
-	missed bool
+	// receivedAt is when the last message arrived.
+	receivedAt time.Time
+	// silentSince is when a request first timed out since the last message arrived, or zero.
+	silentSince time.Time
+	// probedAt is when the last probe was sent; see grace.go.
+	probedAt time.Time
+	// localReadTimedOut is true if a local read has timed out since the last message arrived.
+	localReadTimedOut bool
 	// ending is true if the router has asked the driver to disconnect.
 	ending bool
 
@@ -43,8 +43,8 @@ type link struct {
 	smallBacklog, largeBacklog backlog
 	// signOfLife is when the node last signalled that it is delaying requests.
 	signOfLife time.Time
-	// transferred is when a large transfer from the node last made progress.
-	transferred time.Time
+	// transferredAt is when a large transfer from the node last made progress.
+	transferredAt time.Time
 }
 
 type linkState uint8
@@ -56,11 +56,11 @@ const (
 )
 
 // link returns the link to a target, and makes it if there is none.
-func (r *Router) link(to Target) *link {
-	l := r.links[to.Addr]
+func (r *Router) link(target Target) *link {
+	l := r.links[target.Addr]
 	if l == nil {
-		l = &link{target: to}
-		r.links[to.Addr] = l
+		l = &link{target: target}
+		r.links[target.Addr] = l
 	}
 	return l
 }
@@ -99,9 +99,9 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 		return
 	}
 	l.state = linkUp
-	l.received = now
-	l.silence = time.Time{}
-	l.missed = false
+	l.receivedAt = now
+	l.silentSince = time.Time{}
+	l.localReadTimedOut = false
 	l.ending = false
 	r.endIfDisplaced(l)
 	waiting := l.waiting
@@ -138,14 +138,14 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 	for _, g := range r.routes.groups {
 		g.skip(l.target)
 	}
-	lost := CauseLost
+	inFlightCause := CauseLost
 	l.cause = CauseUnsent
 	l.message = l.target.Addr
 	if cause != nil {
 		l.message += ": " + cause.Error()
 	}
 	if errors.Is(cause, ErrForeign) {
-		lost = CauseForeign
+		inFlightCause = CauseForeign
 		l.cause = CauseForeign
 	}
 	for _, id := range unsent {
@@ -157,7 +157,7 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 	for _, c := range sent {
 		// The call may have ended during this loop, because one failed step of a transaction ends the other steps.
 		if c.state == stateInFlight {
-			r.failed(now, c, lost, l.message)
+			r.failed(now, c, inFlightCause, l.message)
 		}
 	}
 	for _, c := range waiting {
@@ -167,7 +167,7 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 	}
 	// If only this link was cut, the other members will name the same leader, which a node can still reach through a
 	// third node. Reconnecting while the members are being asked saves several round trips.
-	if r.options.Self != nil && wasHealthy && len(sent) > 0 && lost == CauseLost {
+	if r.options.Self != nil && wasHealthy && len(sent) > 0 && inFlightCause == CauseLost {
 		r.connect(l)
 	}
 }
@@ -175,14 +175,14 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 // Heard says that something arrived from a node.
 func (r *Router) Heard(now time.Time, addr string) {
 	if l := r.links[addr]; l != nil {
-		l.received = now
-		l.silence = time.Time{}
-		l.missed = false
+		l.receivedAt = now
+		l.silentSince = time.Time{}
+		l.localReadTimedOut = false
 	}
 }
 
-// silenceMax is how long a node may be silent after a request timed out. If another
-// request times out later than that, the connection is given up.
+// silenceMax is how long a node may be silent after a request timed out. If another request times out after this
+// period, and nothing has arrived meanwhile, the connection is given up.
 const silenceMax = time.Second
 
 // checkSilence looks for half-open connections, as after a cable was pulled. It is
@@ -192,10 +192,10 @@ const silenceMax = time.Second
 func (r *Router) checkSilence(now time.Time, c *Call) {
 	l := c.attempt.link
 	switch {
-	case c.state != stateInFlight || c.attempt.local || l.state != linkUp || l.ending || l.received.After(c.attempt.sent):
-	case l.silence.IsZero():
-		l.silence = now
-	case now.Sub(l.silence) >= silenceMax:
+	case c.state != stateInFlight || c.attempt.local || l.state != linkUp || l.ending || l.receivedAt.After(c.attempt.sent):
+	case l.silentSince.IsZero():
+		l.silentSince = now
+	case now.Sub(l.silentSince) >= silenceMax:
 		l.ending = true
 		r.out.Disconnect = append(r.out.Disconnect, l.target.Addr)
 	}
@@ -221,24 +221,24 @@ func (r *Router) sentOver(l *link) []*Call {
 // dropLinks closes connections to nodes that are no longer in the map, unless a call
 // still uses them. It also closes those whose address has passed to another node.
 func (r *Router) dropLinks() {
-	wanted := make(map[string]bool, len(r.routes.current.Nodes))
+	isNeeded := make(map[string]bool, len(r.routes.current.Nodes))
 	for _, n := range r.routes.current.Nodes {
-		wanted[n.Addr] = true
+		isNeeded[n.Addr] = true
 		if l := r.links[n.Addr]; l != nil {
 			r.endIfDisplaced(l)
 		}
 	}
 	for _, c := range r.inFlight {
-		wanted[c.attempt.link.target.Addr] = true
+		isNeeded[c.attempt.link.target.Addr] = true
 	}
-	var gone []string
+	var unusedAddrs []string
 	for addr, l := range r.links {
-		if !wanted[addr] && len(l.waiting) == 0 && l.state != linkConnecting {
-			gone = append(gone, addr)
+		if !isNeeded[addr] && len(l.waiting) == 0 && l.state != linkConnecting {
+			unusedAddrs = append(unusedAddrs, addr)
 		}
 	}
-	slices.Sort(gone)
-	for _, addr := range gone {
+	slices.Sort(unusedAddrs)
+	for _, addr := range unusedAddrs {
 		if r.links[addr].state == linkUp {
 			r.out.Disconnect = append(r.out.Disconnect, addr)
 		}

@@ -13,7 +13,7 @@ func localBench(t *testing.T) *bench {
 	b.r.options.Self = func() raft.NodeID { return 2 }
 	b.submit(get(0))
 	b.answer(b.sent(1), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	return b
 }
 
@@ -37,14 +37,14 @@ func TestReadsThatWaitTogetherGoToTheOwnReplica(t *testing.T) {
 		t.Fatal("the read at the local replica is not marked Nearby")
 	}
 	b.answer(local, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	b.submit(put(0))
 	write := b.sent(1)
 	b.submit(get(0))
 	// Reads go to the leader while a write to the group is in flight.
 	b.sent(1)
 	b.answer(write, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	// Shard 1 is in a group without other reads, whose preferred leader is node 2.
 	b.submit(get(1))
 	b.sent(2)
@@ -61,24 +61,24 @@ func TestAReadThatStaysConfirmsNoLeader(t *testing.T) {
 	b.r.options.Self = func() raft.NodeID { return 1 }
 	b.load()
 	b.submit(get(0))
-	stays := b.sent(1)
+	read := b.sent(1)
 	b.now = b.now.Add(1)
-	b.answer(stays, flotillav1.Code_OK)
-	b.succeeds()
-	if confirmed := b.r.routes.group(2).answeredAt.Equal(b.now); !stays.Nearby || confirmed {
-		t.Errorf("a follower may answer: %t; the answer counts as the leader's: %t", stays.Nearby, confirmed)
+	b.answer(read, flotillav1.Code_OK)
+	b.expectSuccess()
+	if confirmed := b.r.routes.group(2).answeredAt.Equal(b.now); !read.Nearby || confirmed {
+		t.Errorf("a follower may answer: %t; the answer counts as the leader's: %t", read.Nearby, confirmed)
 	}
 }
 
 // TestAnOwnReplicaThatDoesNotHelp checks that a read goes to the leader at once if the local replica fails it. Later
 // reads go to the leader too, for a while.
 func TestAnOwnReplicaThatDoesNotHelp(t *testing.T) {
-	for name, fails := range map[string]func(*bench, *flotillav1.Request){
+	for name, injectFailure := range map[string]func(*bench, *flotillav1.Request){
 		"it says so":             func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(1)) },
 		"it knows no leader":     func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_NOT_LEADER) },
 		"it is gone":             func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_UNAVAILABLE) },
 		"it has too much to do":  func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_BUSY) },
-		"it says nothing":        func(b *bench, _ *flotillav1.Request) { b.pass() },
+		"it says nothing":        func(b *bench, _ *flotillav1.Request) { b.advanceTime() },
 		"the connection is lost": func(b *bench, _ *flotillav1.Request) { b.do(func() { b.r.LinkDown(b.now, addrOf(2), nil, nil) }) },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -86,7 +86,7 @@ func TestAnOwnReplicaThatDoesNotHelp(t *testing.T) {
 			b.load()
 			b.submit(get(0))
 			began := b.now
-			fails(b, b.sent(2))
+			injectFailure(b, b.sent(2))
 			if waited := b.now.Sub(began); waited > localTimeout {
 				t.Errorf("went on after %v", waited)
 			}
@@ -110,9 +110,9 @@ func TestALocalReadWaitsForTheWriteBeforeIt(t *testing.T) {
 	b.submitIn(lane, put(0))
 	write := b.sent(1)
 	b.submitIn(lane, get(0))
-	b.quiet()
+	b.expectQuiet()
 	b.answer(write, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	b.sent(2)
 }
 
@@ -125,5 +125,5 @@ func TestCommandsThatAFollowerCannotRun(t *testing.T) {
 	b.submit(q)
 	b.answer(b.sent(2), flotillav1.Code_NOT_LEADER, leaderIs(1))
 	b.answer(b.sent(1), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 }

@@ -15,16 +15,16 @@ import (
 // values are too large for a locking transaction, the read is retried until the deadline.
 const changedMax = 3
 
-// changing is the error message of a large read that keeps conflicting with writes.
-const changing = "other clients wrote the keys each time before all had been read"
+// msgKeysChanging is the error message of a large read that keeps conflicting with writes.
+const msgKeysChanging = "other clients wrote the keys each time before all had been read"
 
-// reading is the progress of a read-only transaction.
-type reading struct {
+// readProgress is the progress of a read-only transaction.
+type readProgress struct {
 	results []*flotillav1.Result
 	// writes holds each shard's write count at the time of the read.
 	writes map[uint64]uint64
-	// left counts the groups that have not responded in the current phase.
-	left int
+	// pendingGroups counts the groups that have not responded in the current phase.
+	pendingGroups int
 	// checking is true in the second phase, which checks whether keys have changed.
 	checking bool
 	// changed is true if a key has changed since it was read.
@@ -33,21 +33,21 @@ type reading struct {
 	repeats int
 	// bytes is the total size of the values in results.
 	bytes int
-	// missing is the size of the answers that groups have held back because of Request.ReplyBytes.
-	missing int
+	// withheldBytes is the size of the answers that groups have held back because of Request.ReplyBytes.
+	withheldBytes int
 }
 
 // read starts the first phase, in which all groups read their keys. Stale reads have no second phase.
 func (r *Router) read(now time.Time, t *transaction) {
 	q := t.call.Request
-	t.reads = reading{results: make([]*flotillav1.Result, len(q.GetOps())), writes: make(map[uint64]uint64), repeats: t.reads.repeats}
+	t.reads = readProgress{results: make([]*flotillav1.Result, len(q.GetOps())), writes: make(map[uint64]uint64), repeats: t.reads.repeats}
 	r.sendReads(now, t)
 }
 
 func (r *Router) sendReads(now time.Time, t *transaction) {
 	attempt := t.attempt
 	parties := t.parties
-	t.reads.left = len(parties)
+	t.reads.pendingGroups = len(parties)
 	for _, p := range parties {
 		if q := t.call.Request; t.method == methodEach {
 			r.request(now, p, kindRead, &flotillav1.Request{
@@ -59,7 +59,7 @@ func (r *Router) sendReads(now time.Time, t *transaction) {
 		} else {
 			r.request(now, p, kindRead, &flotillav1.Request{
 				Consistency: q.GetConsistency(),
-				Txn:         &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: t.reads.ask(p.parts)},
+				Txn:         &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: t.reads.requestParts(p.parts)},
 			})
 		}
 		if t.attempt != attempt {
@@ -69,10 +69,10 @@ func (r *Router) sendReads(now time.Time, t *transaction) {
 	}
 }
 
-// ask builds the parts of a request for the current phase: reads first, and then checks for changes.
-func (s *reading) ask(parts []*part) []*flotillav1.TxnPart {
+// requestParts builds the parts of a request for the current phase: reads first, and then checks for changes.
+func (s *readProgress) requestParts(parts []*part) []*flotillav1.TxnPart {
 	if !s.checking {
-		return wires(parts)
+		return wireParts(parts)
 	}
 	checks := make([]*flotillav1.TxnPart, len(parts))
 	for i, p := range parts {
@@ -90,22 +90,22 @@ func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
 	t := c.party.txn
 	s := &t.reads
 	if need := int(p.GetNeedBytes()); need > 0 {
-		s.missing += need
+		s.withheldBytes += need
 	} else if !s.addAnswer(t.method, c.party.parts, p) {
-		r.fault(now, t, incomplete)
+		r.failInternally(now, t, msgIncomplete)
 		return
 	}
 	if s.bytes > limits.RequestResultBytesMax {
 		r.refuse(now, t.call, ReasonInvalid, overLimit(limits.RequestResultBytesMax))
 		return
 	}
-	s.left--
-	if s.left > 0 {
+	s.pendingGroups--
+	if s.pendingGroups > 0 {
 		return
 	}
 	switch {
-	case s.missing > 0 || t.call.lacksRoom(s.bytes):
-		r.askForRoom(now, t.call, s.bytes+s.missing)
+	case s.withheldBytes > 0 || t.call.exceedsReplyLimit(s.bytes):
+		r.endWithNeedBytes(now, t.call, s.bytes+s.withheldBytes)
 	case t.method == methodEach, len(t.parties) == 1, s.checking && !s.changed:
 		r.finish(now, t.call, &flotillav1.Response{Compared: true, Results: s.results, Group: p.GetGroup()}, nil)
 	case !s.checking:
@@ -117,7 +117,7 @@ func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
 		case s.repeats < changedMax:
 			r.startAttempt(now, t)
 		case s.bytes > limits.EntryResultBytesMax:
-			r.retryTxn(now, t, Cause(flotillav1.Code_BUSY), changing)
+			r.retryTxn(now, t, Cause(flotillav1.Code_BUSY), msgKeysChanging)
 		default:
 			t.method = methodCommit
 			r.startAttempt(now, t)
@@ -126,7 +126,7 @@ func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
 }
 
 // addAnswer adds what a group has answered. It returns false if something is missing.
-func (s *reading) addAnswer(m method, parts []*part, p *flotillav1.Response) bool {
+func (s *readProgress) addAnswer(m method, parts []*part, p *flotillav1.Response) bool {
 	if m == methodEach {
 		s.bytes += valueBytes(p.GetResults())
 		return collect(s.results, parts, true, p.GetResults())

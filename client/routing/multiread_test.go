@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// findsIn fills in the response to a transaction's read, with the given version for one key in each shard.
-func findsIn(version uint64, shards ...uint64) func(*flotillav1.Response) {
+// withVersion fills in the response to a transaction's read, with the given version for one key in each shard.
+func withVersion(version uint64, shards ...uint64) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
 		for _, s := range shards {
 			p.Parts = append(p.Parts, &flotillav1.TxnAnswer{Shard: s, Results: versions(version), Writes: version})
@@ -19,9 +19,9 @@ func findsIn(version uint64, shards ...uint64) func(*flotillav1.Response) {
 }
 
 // changed fills in the response to a check for changed keys.
-func changed(shard shardmap.ShardID, is bool) func(*flotillav1.Response) {
+func changed(shard shardmap.ShardID, hasChanged bool) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
-		p.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(shard), Changed: is}}
+		p.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(shard), Changed: hasChanged}}
 	}
 }
 
@@ -29,13 +29,13 @@ func changed(shard shardmap.ShardID, is bool) func(*flotillav1.Response) {
 // the given version.
 func (b *bench) takeReads(check bool, since uint64) (low, high *flotillav1.Request) {
 	b.t.Helper()
-	low, high = b.toStep(0, flotillav1.Txn_READ), b.toStep(3, flotillav1.Txn_READ)
+	low, high = b.stepToShard(0, flotillav1.Txn_READ), b.stepToShard(3, flotillav1.Txn_READ)
 	for _, q := range []*flotillav1.Request{low, high} {
 		if p := q.Txn.Parts[0]; q.Session != nil || len(p.Ops) != 1 || p.Check != check || p.Since != since {
 			b.t.Fatalf("sent %v, want check %v since %d", q, check, since)
 		}
 	}
-	b.quiet()
+	b.expectQuiet()
 	return low, high
 }
 
@@ -43,21 +43,21 @@ func TestAReadOfSeveralGroupsIsChecked(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(3, 0))
 	low, high := b.takeReads(false, 0)
-	b.answer(high, flotillav1.Code_OK, findsIn(7, 3))
-	b.quiet()
-	b.answer(low, flotillav1.Code_OK, findsIn(7, 0))
+	b.answer(high, flotillav1.Code_OK, withVersion(7, 3))
+	b.expectQuiet()
+	b.answer(low, flotillav1.Code_OK, withVersion(7, 0))
 	low, high = b.takeReads(true, 7)
 	b.answer(low, flotillav1.Code_OK, changed(0, true))
 	b.answer(high, flotillav1.Code_OK, changed(3, false))
 
 	// A key has changed, so both shards are read again.
 	low, high = b.takeReads(false, 0)
-	b.answer(low, flotillav1.Code_OK, findsIn(8, 0))
-	b.answer(high, flotillav1.Code_OK, findsIn(8, 3), func(p *flotillav1.Response) { p.Parts[0].Results[0].Version = 9 })
+	b.answer(low, flotillav1.Code_OK, withVersion(8, 0))
+	b.answer(high, flotillav1.Code_OK, withVersion(8, 3), func(p *flotillav1.Response) { p.Parts[0].Results[0].Version = 9 })
 	low, high = b.takeReads(true, 8)
 	b.answer(low, flotillav1.Code_OK, changed(0, false))
 	b.answer(high, flotillav1.Code_OK, changed(3, false))
-	d := b.end()
+	d := b.takeDelivery()
 	if d.Failure != nil || !d.Response.Compared || d.Response.Results[0].Version != 9 || d.Response.Results[1].Version != 8 {
 		t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
 	}
@@ -66,8 +66,8 @@ func TestAReadOfSeveralGroupsIsChecked(t *testing.T) {
 func TestAReadOfOneGroupNeedsOneMessage(t *testing.T) {
 	b := txnBench(t)
 	b.submit(gets(1, 3))
-	b.answer(b.sent(2), flotillav1.Code_OK, findsIn(4, 1, 3))
-	if d := b.end(); d.Failure != nil || len(d.Response.Results) != 2 {
+	b.answer(b.sent(2), flotillav1.Code_OK, withVersion(4, 1, 3))
+	if d := b.takeDelivery(); d.Failure != nil || len(d.Response.Results) != 2 {
 		t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
 	}
 }
@@ -77,18 +77,18 @@ func TestKeysThatChangeAllTheTimeAreLocked(t *testing.T) {
 	b.submit(gets(0, 3))
 	for range changedMax {
 		low, high := b.takeReads(false, 0)
-		b.answer(low, flotillav1.Code_OK, findsIn(7, 0))
-		b.answer(high, flotillav1.Code_OK, findsIn(7, 3))
+		b.answer(low, flotillav1.Code_OK, withVersion(7, 0))
+		b.answer(high, flotillav1.Code_OK, withVersion(7, 3))
 		low, high = b.takeReads(true, 7)
 		b.answer(low, flotillav1.Code_OK, changed(0, true))
 		b.answer(high, flotillav1.Code_OK, changed(3, false))
 	}
-	decide := b.prepared(0, 3)
+	decide := b.acceptPrepares(0, 3)
 	if !decide.Txn.Results {
 		t.Fatalf("sent %v", decide)
 	}
 	b.answer(decide, flotillav1.Code_OK, decided(0))
-	b.succeeds()
+	b.expectSuccess()
 }
 
 // TestAReadNeverMayHaveHadAnEffect checks that a read never has an unknown outcome, even if it locks keys.
@@ -98,27 +98,27 @@ func TestAReadNeverMayHaveHadAnEffect(t *testing.T) {
 	q := gets(0, 3)
 	q.Compares = []*flotillav1.Compare{{Key: keyIn(0)}}
 	c := b.submit(q)
-	b.prepared(0, 3)
+	b.acceptPrepares(0, 3)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	if f := b.fails(ReasonCancelled, false); f.Write != (WriteID{}) {
+	if f := b.expectFailure(ReasonCancelled, false); f.Write != (WriteID{}) {
 		t.Errorf("a read has the write ID %+v", f.Write)
 	}
 	// The participant is not released, because the home may have decided.
-	b.quiet()
+	b.expectQuiet()
 }
 
 func TestAReadFollowsItsShards(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
 	low, high := b.takeReads(false, 0)
-	b.answer(high, flotillav1.Code_OK, findsIn(7, 3))
+	b.answer(high, flotillav1.Code_OK, withVersion(7, 3))
 	b.answer(low, flotillav1.Code_MOVED, ownerIs(5))
 	q := b.sent(1)
 	if q.Group != 5 || len(q.Txn.Parts) != 2 {
 		t.Fatalf("sent %v", q)
 	}
-	b.answer(q, flotillav1.Code_OK, findsIn(7, 0, 3))
-	b.succeeds()
+	b.answer(q, flotillav1.Code_OK, withVersion(7, 0, 3))
+	b.expectSuccess()
 }
 
 func TestStaleReadsAreSplit(t *testing.T) {
@@ -128,7 +128,7 @@ func TestStaleReadsAreSplit(t *testing.T) {
 	q.StalenessMs = 50
 	b.submit(q)
 	for i, shard := range []shardmap.ShardID{0, 3} {
-		q := b.toStep(shard, flotillav1.Txn_STEP_UNSPECIFIED)
+		q := b.stepToShard(shard, flotillav1.Txn_STEP_UNSPECIFIED)
 		if q.Txn != nil || q.Consistency != flotillav1.Consistency_STALE || q.StalenessMs != 50 || len(q.Ops) != i+1 {
 			t.Fatalf("sent %v", q)
 		}
@@ -143,7 +143,7 @@ func TestStaleReadsAreSplit(t *testing.T) {
 			}
 		})
 	}
-	d := b.end()
+	d := b.takeDelivery()
 	for i, want := range []uint64{10, 0, 11} {
 		if got := d.Response.GetResults()[i].GetVersion(); got != want {
 			t.Errorf("result %d has version %d, want %d", i, got, want)
@@ -152,11 +152,11 @@ func TestStaleReadsAreSplit(t *testing.T) {
 }
 
 func TestAnIncompleteReadIsAFault(t *testing.T) {
-	for _, p := range []func(*flotillav1.Response){findsIn(1), findsIn(1, 1), findsIn(1, 0, 3)} {
+	for _, p := range []func(*flotillav1.Response){withVersion(1), withVersion(1, 1), withVersion(1, 0, 3)} {
 		b := wideBench(t)
 		b.submit(gets(0, 3))
-		b.answer(b.toStep(0, flotillav1.Txn_READ), flotillav1.Code_OK, p)
-		b.fails(ReasonInternal, false)
+		b.answer(b.stepToShard(0, flotillav1.Txn_READ), flotillav1.Code_OK, p)
+		b.expectFailure(ReasonInternal, false)
 	}
 }
 
@@ -166,16 +166,16 @@ func TestAReadAcrossShardsEndsAtItsDeadline(t *testing.T) {
 	b.takeReads(false, 0)
 	b.now = b.now.Add(time.Minute)
 	b.do(func() { b.r.Tick(b.now) })
-	b.fails(ReasonDeadline, false)
+	b.expectFailure(ReasonDeadline, false)
 	if b.r.Calls() != 0 || len(b.r.inFlight) != 0 {
 		t.Fatalf("%d calls and %d attempts are left", b.r.Calls(), len(b.r.inFlight))
 	}
 }
 
-// sized fills in the response to a read with a value of the given size in each shard.
-func sized(bytes int, shards ...uint64) func(*flotillav1.Response) {
+// withValueSize fills in the response to a read with a value of the given size in each shard.
+func withValueSize(bytes int, shards ...uint64) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
-		findsIn(7, shards...)(p)
+		withVersion(7, shards...)(p)
 		for _, part := range p.Parts {
 			part.Results[0].Value = make([]byte, bytes)
 		}
@@ -186,12 +186,12 @@ func TestAReadOfAllGroupsHasOneLimit(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
 	low, high := b.takeReads(false, 0)
-	b.answer(low, flotillav1.Code_OK, sized(limits.RequestResultBytesMax/2, 0))
-	b.answer(high, flotillav1.Code_OK, sized(limits.RequestResultBytesMax/2+1, 3))
-	if f := b.fails(ReasonInvalid, false); f.Message != overLimit(limits.RequestResultBytesMax) {
+	b.answer(low, flotillav1.Code_OK, withValueSize(limits.RequestResultBytesMax/2, 0))
+	b.answer(high, flotillav1.Code_OK, withValueSize(limits.RequestResultBytesMax/2+1, 3))
+	if f := b.expectFailure(ReasonInvalid, false); f.Message != overLimit(limits.RequestResultBytesMax) {
 		t.Errorf("failed with %q", f.Message)
 	}
-	b.quiet()
+	b.expectQuiet()
 }
 
 // TestLargeValuesThatChangeAllTheTimeAreReadAgain checks that the router does not fall back to locking, because a
@@ -201,8 +201,8 @@ func TestLargeValuesThatChangeAllTheTimeAreReadAgain(t *testing.T) {
 	b.submit(gets(0, 3))
 	attempt := func(changes bool) {
 		low, high := b.takeReads(false, 0)
-		b.answer(low, flotillav1.Code_OK, sized(limits.EntryResultBytesMax/2, 0))
-		b.answer(high, flotillav1.Code_OK, sized(limits.EntryResultBytesMax/2+1, 3))
+		b.answer(low, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax/2, 0))
+		b.answer(high, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax/2+1, 3))
 		low, high = b.takeReads(true, 7)
 		b.answer(low, flotillav1.Code_OK, changed(0, changes))
 		b.answer(high, flotillav1.Code_OK, changed(3, false))
@@ -210,12 +210,12 @@ func TestLargeValuesThatChangeAllTheTimeAreReadAgain(t *testing.T) {
 	for i := range 2 * changedMax {
 		attempt(true)
 		if i+1 >= changedMax {
-			b.quiet()
-			b.pass()
+			b.expectQuiet()
+			b.advanceTime()
 		}
 	}
 	attempt(false)
-	b.succeeds()
+	b.expectSuccess()
 }
 
 func TestALargeReadSaysWhyItTookTooLong(t *testing.T) {
@@ -223,15 +223,15 @@ func TestALargeReadSaysWhyItTookTooLong(t *testing.T) {
 	c := b.submit(gets(0, 3))
 	for range changedMax {
 		low, high := b.takeReads(false, 0)
-		b.answer(low, flotillav1.Code_OK, sized(limits.EntryResultBytesMax, 0))
-		b.answer(high, flotillav1.Code_OK, sized(1, 3))
+		b.answer(low, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax, 0))
+		b.answer(high, flotillav1.Code_OK, withValueSize(1, 3))
 		low, high = b.takeReads(true, 7)
 		b.answer(low, flotillav1.Code_OK, changed(0, true))
 		b.answer(high, flotillav1.Code_OK, changed(3, true))
 	}
 	b.now = c.Deadline
 	b.do(func() { b.r.Tick(b.now) })
-	if f := b.fails(ReasonDeadline, false); f.Message != changing || f.Last != Cause(flotillav1.Code_BUSY) {
+	if f := b.expectFailure(ReasonDeadline, false); f.Message != msgKeysChanging || f.Last != Cause(flotillav1.Code_BUSY) {
 		t.Errorf("failed with %v %q", f.Last, f.Message)
 	}
 }

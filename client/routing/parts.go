@@ -28,33 +28,33 @@ func (p *part) shard() shardmap.ShardID { return shardmap.ShardID(p.wire.Shard) 
 // clears, which name no key.
 func split(q *flotillav1.Request, shards int) (parts []*part, ok bool) {
 	ok = true
-	found := make(map[shardmap.ShardID]*part)
-	at := func(shard shardmap.ShardID) *part {
-		p := found[shard]
+	byShard := make(map[shardmap.ShardID]*part)
+	partOfShard := func(shard shardmap.ShardID) *part {
+		p := byShard[shard]
 		if p == nil {
 			p = &part{wire: &flotillav1.TxnPart{Shard: uint64(shard)}}
-			found[shard] = p
+			byShard[shard] = p
 			parts = append(parts, p)
 		}
 		return p
 	}
-	in := func(key []byte) *part { return at(shardmap.Shard(key, shards)) }
-	for _, a := range q.GetPrograms() {
-		p := at(shardmap.ShardID(a.GetShard()))
-		p.wire.Programs = append(p.wire.Programs, a)
+	partOfKey := func(key []byte) *part { return partOfShard(shardmap.Shard(key, shards)) }
+	for _, program := range q.GetPrograms() {
+		p := partOfShard(shardmap.ShardID(program.GetShard()))
+		p.wire.Programs = append(p.wire.Programs, program)
 	}
 	for _, c := range q.GetCompares() {
-		p := in(c.GetKey())
+		p := partOfKey(c.GetKey())
 		p.wire.Compares = append(p.wire.Compares, c)
 	}
 	for branch, ops := range [2][]*flotillav1.Op{q.GetOps(), q.GetOtherwise()} {
 		for i, op := range ops {
-			key, keyed := wire.Key(op)
-			if !keyed {
+			key, hasKey := wire.Key(op)
+			if !hasKey {
 				ok = false
 				continue
 			}
-			p := in(key)
+			p := partOfKey(key)
 			p.indexes[branch] = append(p.indexes[branch], i)
 			if branch == 0 {
 				p.wire.Ops = append(p.wire.Ops, op)
@@ -68,8 +68,8 @@ func split(q *flotillav1.Request, shards int) (parts []*part, ok bool) {
 }
 
 // overLimit returns the error message for results that are too large. Groups use the same text.
-func overLimit(most int) string {
-	return fmt.Sprintf("the results pass %d bytes: ask for less at once", most)
+func overLimit(bytesMax int) string {
+	return fmt.Sprintf("the results pass %d bytes: ask for less at once", bytesMax)
 }
 
 func valueBytes(results []*flotillav1.Result) (n int) {
@@ -109,21 +109,21 @@ func branchOf(compared bool) int {
 
 // collect puts the results of some parts where the caller expects them. It reports whether
 // there was one for each operation.
-func collect(into []*flotillav1.Result, parts []*part, compared bool, results []*flotillav1.Result) bool {
+func collect(dst []*flotillav1.Result, parts []*part, compared bool, results []*flotillav1.Result) bool {
 	for _, p := range parts {
 		for _, i := range p.indexes[branchOf(compared)] {
 			if len(results) == 0 {
 				return false
 			}
-			into[i] = results[0]
+			dst[i] = results[0]
 			results = results[1:]
 		}
 	}
 	return len(results) == 0
 }
 
-// needsResults reports whether the caller needs one of the part's results. A blind caller does not need
-// those of puts that always succeed and return nothing but a version.
+// needsResults reports whether the caller needs one of the part's results. A caller that has set Call.Blind does not
+// need the results of puts that always succeed and return nothing but a version.
 func (p *part) needsResults(blind bool) bool {
 	needed := func(op *flotillav1.Op) bool {
 		put := op.GetPut()

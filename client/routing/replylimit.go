@@ -13,7 +13,7 @@ import (
 
 // replyLimit returns the response size limit for an attempt. It is 0 (unlimited) once a write may have had an effect.
 func (c *Call) replyLimit() uint64 {
-	if c.history.possible || c.party != nil && (c.party.txn.doubt || c.party.txn.decided) {
+	if c.history.mayHaveEffect || c.party != nil && (c.party.txn.inDoubt || c.party.txn.decided) {
 		return 0
 	}
 	return c.Request.GetReplyBytes()
@@ -27,21 +27,21 @@ func (c *Call) loggedBytes() int {
 	return c.Bytes + int(min(c.Request.GetReplyBytes(), limits.RequestBytesMax))
 }
 
-// askForRoomOfAll ends a transaction with NeedBytes because one group's results have the given length. The estimate
+// endTxnWithNeedBytes ends a transaction with NeedBytes because one group's results have the given length. The estimate
 // assumes that the results of the other groups are equally large.
-func (r *Router) askForRoomOfAll(now time.Time, t *transaction, length int) {
-	r.askForRoom(now, t.call, max(length, min(length*len(t.parties), limits.EntryResultBytesMax)))
+func (r *Router) endTxnWithNeedBytes(now time.Time, t *transaction, resultBytes int) {
+	r.endWithNeedBytes(now, t.call, max(resultBytes, min(resultBytes*len(t.parties), limits.EntryResultBytesMax)))
 }
 
-// lacksRoom reports whether the call is a read whose Request.ReplyBytes is less than length.
-func (c *Call) lacksRoom(length int) bool {
+// exceedsReplyLimit reports whether the call is a read whose Request.ReplyBytes is less than length.
+func (c *Call) exceedsReplyLimit(length int) bool {
 	limit := c.Request.GetReplyBytes()
 	return limit > 0 && c.kind == kindRead && uint64(length) > limit
 }
 
-// askForRoom ends a call by telling its caller that the response needs length bytes.
-func (r *Router) askForRoom(now time.Time, c *Call, length int) {
-	r.finish(now, c, &flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: uint64(length)}, nil)
+// endWithNeedBytes ends a call by telling its caller that the response needs neededBytes.
+func (r *Router) endWithNeedBytes(now time.Time, c *Call, neededBytes int) {
+	r.finish(now, c, &flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: uint64(neededBytes)}, nil)
 }
 
 // commonOwner returns the owner of all parts of a frame, or zero if they have several.

@@ -44,35 +44,35 @@ func hasRedisCommands(q *flotillav1.Request) bool {
 // home returns the shard in which a request with Redis commands is numbered and run. It picks a shard of the group with
 // the highest ID among the owners of the keys. That group's leader commits the changes in all groups. A write across
 // groups goes to a group with an even higher ID if commands with the same first key were recently redirected there.
-// across is true if the keys are in several groups. ok is false if the shard does not exist.
-func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, across, ok bool) {
+// spansGroups is true if the keys are in several groups. ok is false if the shard does not exist.
+func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, spansGroups, ok bool) {
 	shards := len(r.routes.owners)
 	found := false
-	see := func(key []byte) {
+	visit := func(key []byte) {
 		s := shardmap.Shard(key, shards)
-		across = across || found && r.routes.owner(s) != r.routes.owner(home)
+		spansGroups = spansGroups || found && r.routes.owner(s) != r.routes.owner(home)
 		if !found || r.routes.owner(s) > r.routes.owner(home) {
 			home = s
 			found = true
 		}
 	}
 	for _, c := range q.GetCompares() {
-		see(c.GetKey())
+		visit(c.GetKey())
 	}
 	for _, op := range q.GetOps() {
 		for key := range keyname.Of(op.GetRun()) {
-			see(key)
+			visit(key)
 		}
 	}
 	if !found {
 		home = shardmap.ShardID(q.GetShard())
 	}
-	if across && kindOf(q) == kindWrite {
+	if spansGroups && kindOf(q) == kindWrite {
 		if last, known := r.homes.Find(firstKey(q), now); known && r.routes.owner(last) > r.routes.owner(home) {
 			home = last
 		}
 	}
-	return home, across, uint64(home) < uint64(shards)
+	return home, spansGroups, uint64(home) < uint64(shards)
 }
 
 // firstKey is the first key of a request with Redis commands, nil if it names none.
@@ -94,21 +94,21 @@ func opsBytes(ops []*flotillav1.Op) (sum int) {
 
 // appendShards adds the shards of the keys of a request's operations, and returns all in ascending order, each once. ok is
 // false if there is a scan or a clear.
-func appendShards(to []shardmap.ShardID, q *flotillav1.Request, shards int) (_ []shardmap.ShardID, ok bool) {
+func appendShards(dst []shardmap.ShardID, q *flotillav1.Request, shards int) (_ []shardmap.ShardID, ok bool) {
 	ok = true
 	for _, op := range q.GetOps() {
 		if run := op.GetRun(); run != nil {
 			for key := range keyname.Of(run) {
-				to = append(to, shardmap.Shard(key, shards))
+				dst = append(dst, shardmap.Shard(key, shards))
 			}
 			continue
 		}
-		key, keyed := wire.Key(op)
-		to = append(to, shardmap.Shard(key, shards))
-		ok = ok && keyed
+		key, hasKey := wire.Key(op)
+		dst = append(dst, shardmap.Shard(key, shards))
+		ok = ok && hasKey
 	}
-	slices.Sort(to)
-	return slices.Compact(to), ok
+	slices.Sort(dst)
+	return slices.Compact(dst), ok
 }
 
 // shardOf is the shard of all keys in a request. If the request names no key, it is
@@ -116,7 +116,7 @@ func appendShards(to []shardmap.ShardID, q *flotillav1.Request, shards int) (_ [
 // shard does not exist.
 func shardOf(q *flotillav1.Request, shards int) (id shardmap.ShardID, ok bool) {
 	var found, split bool
-	see := func(key []byte) {
+	visit := func(key []byte) {
 		s := shardmap.Shard(key, shards)
 		if found && s != id {
 			split = true
@@ -125,12 +125,12 @@ func shardOf(q *flotillav1.Request, shards int) (id shardmap.ShardID, ok bool) {
 		found = true
 	}
 	for _, c := range q.GetCompares() {
-		see(c.GetKey())
+		visit(c.GetKey())
 	}
 	for _, ops := range [2][]*flotillav1.Op{q.GetOps(), q.GetOtherwise()} {
 		for _, op := range ops {
 			if key, ok := wire.Key(op); ok {
-				see(key)
+				visit(key)
 			}
 		}
 	}

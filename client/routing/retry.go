@@ -35,10 +35,10 @@ type history struct {
 	// message and last describe why the last attempt failed.
 	message string
 	last    Cause
-	// possible is true if an attempt that has ended may have had an effect.
-	possible bool
-	// damage is the last message of a replica that has refused the call because of damaged data.
-	damage string
+	// mayHaveEffect is true if an attempt that has ended may have had an effect.
+	mayHaveEffect bool
+	// damageMessage is the last message of a replica that has refused the call because of damaged data.
+	damageMessage string
 	// extended is true if the deadline was moved because of a transfer.
 	extended bool
 
@@ -59,8 +59,8 @@ type history struct {
 	redirects int
 	// failures counts the backoffs after failures.
 	failures int
-	// busies counts the consecutive backoffs after "busy" responses.
-	busies int
+	// busyBackoffs counts the consecutive backoffs after "busy" responses.
+	busyBackoffs int
 	// silences counts the attempts that timed out.
 	silences int
 	// delayed is true if a node has sent a sign of life during a failed attempt.
@@ -77,12 +77,12 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 	h.last = cause
 	h.message = message
 	if strings.HasPrefix(message, protocol.Damaged) {
-		h.damage = message
+		h.damageMessage = message
 	}
 	if r.localFailed(now, c, cause) {
 		return
 	}
-	h.possible = h.possible || rule.possible && c.kind == kindWrite
+	h.mayHaveEffect = h.mayHaveEffect || rule.mayHaveEffect && c.kind == kindWrite
 	if c.numbered && flotillav1.Code(cause) == flotillav1.Code_BUSY {
 		c.number.session.shards[c.shard].forget()
 	}
@@ -93,7 +93,7 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 		r.finish(now, c, nil, r.failure(c, reasonStep))
 		return
 	}
-	if c.isFrame() && rule.next == stepFollowMove && !h.possible {
+	if c.isFrame() && rule.next == stepFollowMove && !h.mayHaveEffect {
 		// The frame does not follow its shard, because most of its commands are for shards that have not moved.
 		r.dissolve(now, c)
 		return
@@ -115,7 +115,7 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 		if rule.next == stepOtherMember {
 			r.skipMember(c)
 		}
-		if h.redirects < redirectsMax && r.elsewhere(c, rule.next) {
+		if h.redirects < redirectsMax && r.routeHasChanged(c, rule.next) {
 			h.redirects++
 			r.start(now, c)
 			return
@@ -136,9 +136,9 @@ func (r *Router) skipMember(c *Call) {
 	}
 }
 
-// elsewhere reports whether the route now leads to another node than the one that
+// routeHasChanged reports whether the route now leads to another node than the one that
 // just failed. If so, the next attempt need not wait.
-func (r *Router) elsewhere(c *Call, next step) bool {
+func (r *Router) routeHasChanged(c *Call, next step) bool {
 	owner := r.routes.owner(c.shard)
 	g := r.routes.group(owner)
 	if g == nil {
@@ -165,39 +165,39 @@ func (r *Router) wait(now time.Time, c *Call, rule rule) {
 	var delay time.Duration
 	h := &c.history
 	if rule.busy {
-		if h.busies == 0 {
+		if h.busyBackoffs == 0 {
 			h.busySince = now
 		}
-		delay = r.jitter(busyWaitMin, busyWaitMax, h.busies)
-		h.busies++
+		delay = r.jitter(busyWaitMin, busyWaitMax, h.busyBackoffs)
+		h.busyBackoffs++
 	} else {
 		delay = r.jitter(failureWaitMin, failureWaitMax, h.failures)
 		h.failures++
-		h.busies = 0
+		h.busyBackoffs = 0
 	}
 	h.redirects = 0
 	c.state = stateWaiting
-	at := now.Add(delay)
-	if c.tooLateToRetry(now) || at.After(c.Deadline) || h.last == CauseLocked && c.Deadline.Sub(at) < lockWaitMin {
-		at = c.Deadline
+	retryAt := now.Add(delay)
+	if c.tooLateToRetry(now) || retryAt.After(c.Deadline) || h.last == CauseLocked && c.Deadline.Sub(retryAt) < lockWaitMin {
+		retryAt = c.Deadline
 	}
-	r.timers.set(c, at)
+	r.timers.set(c, retryAt)
 	if rule.refresh {
 		// A new map ends the wait early.
 		r.park(c)
 	}
 }
 
-// jitter returns a randomized backoff. before is the number of earlier backoffs.
-func (r *Router) jitter(least, most time.Duration, before int) time.Duration {
-	return backoff.Backoff{First: least, Most: most}.Jittered(before, r.options.Rand())
+// jitter returns a randomized backoff. earlierBackoffs is the number of earlier backoffs.
+func (r *Router) jitter(minWait, maxWait time.Duration, earlierBackoffs int) time.Duration {
+	return backoff.Backoff{First: minWait, Most: maxWait}.Jittered(earlierBackoffs, r.options.Rand())
 }
 
 // giveUp ends a call that no further attempt can help. If the call is a frame
 // and was refused, its parts are tried one by one instead.
 func (r *Router) giveUp(now time.Time, c *Call, cause Cause) {
 	invalid := flotillav1.Code(cause) == flotillav1.Code_INVALID || cause == CauseNoSpace
-	if invalid && c.isFrame() && !c.history.possible {
+	if invalid && c.isFrame() && !c.history.mayHaveEffect {
 		r.dissolve(now, c)
 		return
 	}
@@ -213,7 +213,7 @@ func (r *Router) giveUp(now time.Time, c *Call, cause Cause) {
 // take effect twice.
 func (r *Router) renumber(now time.Time, c *Call) {
 	c.history.renewals++
-	if !c.numbered || c.history.possible || c.history.renewals > renewalsMax {
+	if !c.numbered || c.history.mayHaveEffect || c.history.renewals > renewalsMax {
 		r.finish(now, c, nil, r.failure(c, ReasonSessionExpired))
 		return
 	}

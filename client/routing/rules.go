@@ -98,8 +98,8 @@ const (
 // rule says what follows from a cause.
 type rule struct {
 	next step
-	// possible is true if the attempt may have had an effect, or may still have one.
-	possible bool
+	// mayHaveEffect is true if the attempt may have had an effect, or may still have one.
+	mayHaveEffect bool
 	// busy is true if the node is healthy, but cannot accept the request now.
 	busy bool
 	// refresh is true if the shard map is out of date.
@@ -110,7 +110,7 @@ type rule struct {
 func ruleFor(c Cause) rule {
 	switch c {
 	case CauseLost, CauseSilent:
-		return rule{next: stepOtherMember, possible: true}
+		return rule{next: stepOtherMember, mayHaveEffect: true}
 	case CauseUnsent, CauseForeign:
 		return rule{next: stepOtherMember}
 	case causeLeaderOnly:
@@ -132,7 +132,7 @@ func ruleFor(c Cause) rule {
 	case flotillav1.Code_BUSY:
 		return rule{next: stepWait, busy: true}
 	case flotillav1.Code_UNKNOWN:
-		return rule{next: stepWait, possible: true}
+		return rule{next: stepWait, mayHaveEffect: true}
 	case flotillav1.Code_SESSION_EXPIRED:
 		return rule{next: stepRenumber}
 	case flotillav1.Code_INVALID:
@@ -145,5 +145,5 @@ func ruleFor(c Cause) rule {
 		return rule{next: stepRehome, refresh: true}
 	}
 	// INTERNAL, or a code of a newer server. Nothing is known about the outcome.
-	return rule{next: stepGiveUp, possible: true}
+	return rule{next: stepGiveUp, mayHaveEffect: true}
 }

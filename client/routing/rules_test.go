@@ -119,21 +119,21 @@ func (b *bench) sent(to raft.NodeID) *flotillav1.Request {
 	return s.Request
 }
 
-// quiet checks that no request was sent and no call has ended.
-func (b *bench) quiet() {
+// expectQuiet checks that no request was sent and no call has ended.
+func (b *bench) expectQuiet() {
 	b.t.Helper()
 	if len(b.sends) != 0 || len(b.ended) != 0 {
 		b.t.Fatalf("%d requests sent and %d calls ended, want none", len(b.sends), len(b.ended))
 	}
 }
 
-// answer responds to a request. The functions in more may change the response.
-func (b *bench) answer(q *flotillav1.Request, code flotillav1.Code, more ...func(*flotillav1.Response)) {
+// answer responds to a request. The functions in edits may change the response.
+func (b *bench) answer(q *flotillav1.Request, code flotillav1.Code, edits ...func(*flotillav1.Response)) {
 	p := &flotillav1.Response{Id: q.GetId(), Code: code, Compared: true}
 	for range q.GetOps() {
 		p.Results = append(p.Results, &flotillav1.Result{Version: 1})
 	}
-	for _, m := range more {
+	for _, m := range edits {
 		m(p)
 	}
 	b.do(func() { b.r.Response(b.now, p) })
@@ -147,8 +147,8 @@ func ownerIs(id raft.GroupID) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) { p.Group = uint64(id) }
 }
 
-// pass advances the time until a request is sent or a call ends.
-func (b *bench) pass() {
+// advanceTime advances the time until a request is sent or a call ends.
+func (b *bench) advanceTime() {
 	b.t.Helper()
 	for range 100 {
 		at := b.r.timers.next()
@@ -164,8 +164,8 @@ func (b *bench) pass() {
 	b.t.Fatal("nothing happens")
 }
 
-// end checks that exactly one call has ended. It removes and returns the delivery.
-func (b *bench) end() Delivery {
+// takeDelivery checks that exactly one call has ended. It removes and returns the delivery.
+func (b *bench) takeDelivery() Delivery {
 	b.t.Helper()
 	if len(b.ended) != 1 {
 		b.t.Fatalf("%d calls ended, want 1", len(b.ended))
@@ -175,9 +175,9 @@ func (b *bench) end() Delivery {
 	return d
 }
 
-func (b *bench) fails(reason Reason, possible bool) *Failure {
+func (b *bench) expectFailure(reason Reason, possible bool) *Failure {
 	b.t.Helper()
-	d := b.end()
+	d := b.takeDelivery()
 	if d.Failure == nil {
 		b.t.Fatalf("answered %v, want a failure", d.Response)
 	}
@@ -187,21 +187,21 @@ func (b *bench) fails(reason Reason, possible bool) *Failure {
 	return d.Failure
 }
 
-func (b *bench) succeeds() {
+func (b *bench) expectSuccess() {
 	b.t.Helper()
-	if d := b.end(); d.Failure != nil {
+	if d := b.takeDelivery(); d.Failure != nil {
 		b.t.Fatalf("failed: %+v", *d.Failure)
 	}
 }
 
-// sameNumber checks that b is a retry of the write a.
-func sameNumber(t *testing.T, a, b *flotillav1.Request) {
+// expectSameNumber checks that the second request is a retry of the first, which is a write.
+func expectSameNumber(t *testing.T, first, retry *flotillav1.Request) {
 	t.Helper()
-	if a.GetSession().GetClientId() != b.GetSession().GetClientId() || a.GetSession().GetSeq() != b.GetSession().GetSeq() || a.GetSession().GetSeq() == 0 {
-		t.Fatalf("a retry changed its number from %v to %v", a.GetSession(), b.GetSession())
+	if first.GetSession().GetClientId() != retry.GetSession().GetClientId() || first.GetSession().GetSeq() != retry.GetSession().GetSeq() || first.GetSession().GetSeq() == 0 {
+		t.Fatalf("a retry changed its number from %v to %v", first.GetSession(), retry.GetSession())
 	}
-	if a.GetId() == b.GetId() {
-		t.Fatalf("two attempts share the id %d", a.GetId())
+	if first.GetId() == retry.GetId() {
+		t.Fatalf("two attempts share the id %d", first.GetId())
 	}
 }
 
@@ -213,7 +213,7 @@ func TestAWriteGoesToThePreferredLeaderFirst(t *testing.T) {
 		t.Fatalf("sent %v", q)
 	}
 	b.answer(q, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 }
 
 func TestANamedLeaderIsAskedAtOnceAndRemembered(t *testing.T) {
@@ -222,7 +222,7 @@ func TestANamedLeaderIsAskedAtOnceAndRemembered(t *testing.T) {
 	first := b.sent(1)
 	b.answer(first, flotillav1.Code_NOT_LEADER, leaderIs(3))
 	again := b.sent(3)
-	sameNumber(t, first, again)
+	expectSameNumber(t, first, again)
 	b.submit(get(2))
 	// Shard 2 is in the same group, so its read goes to the same leader.
 	b.sent(3)
@@ -235,7 +235,7 @@ func TestALateNotLeaderDoesNotUnseatTheNewLeader(t *testing.T) {
 	b.submit(get(0))
 	b.answer(b.sent(1), flotillav1.Code_NOT_LEADER, leaderIs(3))
 	b.answer(b.sent(3), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	b.answer(slow, flotillav1.Code_NOT_LEADER)
 	b.sent(3)
 }
@@ -244,21 +244,21 @@ func TestWithoutALeaderOtherMembersAreAskedAfterAWait(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	b.answer(b.sent(1), flotillav1.Code_NOT_LEADER)
-	b.quiet()
-	b.pass()
+	b.expectQuiet()
+	b.advanceTime()
 	b.answer(b.sent(2), flotillav1.Code_NOT_LEADER)
-	b.pass()
+	b.advanceTime()
 	b.sent(3)
 }
 
 func TestTwoThatNameEachOtherAreNotAskedInATightLoop(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))
-	asked := 0
-	at := b.now
+	requests := 0
+	began := b.now
 	for len(b.sends) > 0 {
-		asked++
-		if asked > 10 {
+		requests++
+		if requests > 10 {
 			t.Fatal("ten requests without a pause")
 		}
 		q := b.sends[0].Request
@@ -269,8 +269,8 @@ func TestTwoThatNameEachOtherAreNotAskedInATightLoop(t *testing.T) {
 		b.sends = nil
 		b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(other))
 	}
-	if next := b.r.timers.next(); !next.After(at) {
-		t.Fatalf("next try at %v, not after %v", next, at)
+	if next := b.r.timers.next(); !next.After(began) {
+		t.Fatalf("next try at %v, not after %v", next, began)
 	}
 }
 
@@ -281,24 +281,24 @@ func TestBusyWaitsOnTheSameRouteAndDoesNotLengthenOtherWaits(t *testing.T) {
 	q := first
 	for range 100 {
 		b.answer(q, flotillav1.Code_BUSY)
-		b.pass()
+		b.advanceTime()
 		if len(b.ended) > 0 {
 			break
 		}
 		q = b.sent(1)
-		sameNumber(t, first, q)
+		expectSameNumber(t, first, q)
 	}
 	if q.GetId() < 50 {
 		t.Fatalf("only %d attempts in ten seconds of busy", q.GetId())
 	}
-	at := b.now
+	began := b.now
 	b.answer(q, flotillav1.Code_UNKNOWN)
-	b.pass()
-	if waited := b.now.Sub(at); waited > failureWaitMin {
+	b.advanceTime()
+	if waited := b.now.Sub(began); waited > failureWaitMin {
 		t.Fatalf("the first wait after a failure took %v", waited)
 	}
 	b.answer(b.sent(1), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 }
 
 func TestBusyUntilTheDeadlineIsADefiniteFailure(t *testing.T) {
@@ -307,7 +307,7 @@ func TestBusyUntilTheDeadlineIsADefiniteFailure(t *testing.T) {
 	b.answer(b.sent(1), flotillav1.Code_BUSY)
 	b.now = c.Deadline
 	b.do(func() { b.r.Tick(b.now) })
-	f := b.fails(ReasonDeadline, false)
+	f := b.expectFailure(ReasonDeadline, false)
 	if f.Last != Cause(flotillav1.Code_BUSY) {
 		t.Fatalf("the last cause is %v", f.Last)
 	}
@@ -317,18 +317,18 @@ func TestMovedFollowsTheOwnerAndRefreshesTheMap(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	first := b.sent(1)
-	wanted := b.refreshes
+	refreshesBefore := b.refreshes
 	b.answer(first, flotillav1.Code_MOVED, ownerIs(3))
 	q := b.sent(2)
 	if q.GetGroup() != 3 {
 		t.Fatalf("asked group %d", q.GetGroup())
 	}
-	sameNumber(t, first, q)
-	if b.refreshes == wanted {
+	expectSameNumber(t, first, q)
+	if b.refreshes == refreshesBefore {
 		t.Fatal("the map was not asked for")
 	}
 	b.answer(q, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 }
 
 // TestAnAnswerTellsWhereTheShardGoes checks that the next call goes to the group that a successful response has named.
@@ -336,7 +336,7 @@ func TestAnAnswerTellsWhereTheShardGoes(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	b.answer(b.sent(1), flotillav1.Code_OK, ownerIs(3))
-	b.succeeds()
+	b.expectSuccess()
 	b.submit(put(0))
 	if q := b.sent(2); q.GetGroup() != 3 {
 		t.Errorf("group %d is asked", q.GetGroup())
@@ -348,7 +348,7 @@ func TestMovedHoldsUntilAMapKnowsALaterOwner(t *testing.T) {
 	b.submit(get(0))
 	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(3))
 	b.answer(b.sent(2), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 
 	// This map is newer, but does not have the move yet.
 	b.do(func() { b.r.MapChanged(b.now, testMap(11)) })
@@ -371,16 +371,16 @@ func TestMovedToAGroupThatIsNoMore(t *testing.T) {
 	b.submit(put(0))
 	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(9))
 	// The router finds no route to group 9, and waits.
-	b.pass()
+	b.advanceTime()
 	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(9))
 	var owners []raft.GroupID
 	b.do(func() { owners = []raft.GroupID{b.r.Owner(0), b.r.Owner(0)} })
 	if !slices.Equal(owners, []raft.GroupID{0, 2}) {
 		t.Errorf("a watch is sent to groups %d", owners)
 	}
-	b.pass()
+	b.advanceTime()
 	b.answer(b.sent(1), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 }
 
 // TestMovedToAGroupThatDoesNotAnswer covers a node that announced a move and was cut off before the move happened. The
@@ -394,12 +394,12 @@ func TestMovedToAGroupThatDoesNotAnswer(t *testing.T) {
 		b.sends = nil
 		if q.GetGroup() == 2 {
 			b.answer(q, flotillav1.Code_OK)
-			b.succeeds()
+			b.expectSuccess()
 			return
 		}
 		b.answer(q, flotillav1.Code_UNAVAILABLE)
 		if len(b.sends) == 0 {
-			b.pass()
+			b.advanceTime()
 		}
 	}
 	t.Fatal("the owner that the map has is not asked again")
@@ -412,7 +412,7 @@ func TestMovedToAGroupThatKnowsNothing(t *testing.T) {
 	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(3))
 	b.answer(b.sent(2), flotillav1.Code_MOVED)
 	b.answer(b.sent(1), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 }
 
 func TestTheHigherGenerationWinsOverANewerMap(t *testing.T) {
@@ -449,8 +449,8 @@ func TestABrokenConnectionSendsAllToAnotherMemberUnderTheirNumbers(t *testing.T)
 	if len(b.sends) != 2 {
 		t.Fatalf("%d requests sent again", len(b.sends))
 	}
-	sameNumber(t, first, b.sends[0].Request)
-	sameNumber(t, second, b.sends[1].Request)
+	expectSameNumber(t, first, b.sends[0].Request)
+	expectSameNumber(t, second, b.sends[1].Request)
 	if b.sends[0].To.Addr == addrOf(1) {
 		t.Fatal("the dead node was asked again")
 	}
@@ -467,8 +467,8 @@ func TestADeadLeaderThatIsStillNamedIsNotAsked(t *testing.T) {
 	b.sent(1)
 	b.do(func() { b.r.LinkDown(b.now, addrOf(1), errors.New("reset"), nil) })
 	b.answer(b.sent(2), flotillav1.Code_NOT_LEADER, leaderIs(1))
-	b.quiet()
-	b.pass()
+	b.expectQuiet()
+	b.advanceTime()
 	b.sent(3)
 }
 
@@ -483,7 +483,7 @@ func TestWhetherAWriteMayHaveHappened(t *testing.T) {
 		return func(b *bench, q *flotillav1.Request) { b.answer(q, code) }
 	}
 	for name, test := range map[string]struct {
-		happens  func(*bench, *flotillav1.Request)
+		event    func(*bench, *flotillav1.Request)
 		possible bool
 	}{
 		"lost":        {lost, true},
@@ -499,7 +499,7 @@ func TestWhetherAWriteMayHaveHappened(t *testing.T) {
 			for _, q := range []*flotillav1.Request{put(0), get(0)} {
 				b := newBench(t)
 				c := b.submit(q)
-				test.happens(b, b.sent(1))
+				test.event(b, b.sent(1))
 				// Refuse all retries, so that only the first attempt can have had an effect.
 				for len(b.sends) > 0 {
 					again := b.sends[0].Request
@@ -507,7 +507,7 @@ func TestWhetherAWriteMayHaveHappened(t *testing.T) {
 					b.answer(again, flotillav1.Code_BUSY)
 				}
 				b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-				b.fails(ReasonCancelled, test.possible && c.kind == kindWrite)
+				b.expectFailure(ReasonCancelled, test.possible && c.kind == kindWrite)
 			}
 		})
 	}
@@ -522,9 +522,9 @@ func TestAWriteThatWaitedForALockHadNoEffect(t *testing.T) {
 		q := b.sent(1)
 		b.now = b.now.Add(time.Duration(q.TimeoutMs) * time.Millisecond * 9 / 10)
 		b.answer(q, flotillav1.Code_BUSY, locked)
-		b.pass()
+		b.advanceTime()
 	}
-	if f := b.fails(ReasonDeadline, false); f.Last != CauseLocked || !b.now.Equal(c.Deadline) {
+	if f := b.expectFailure(ReasonDeadline, false); f.Last != CauseLocked || !b.now.Equal(c.Deadline) {
 		t.Errorf("the last cause is %v, %v before the deadline", f.Last, c.Deadline.Sub(b.now))
 	}
 }
@@ -535,7 +535,7 @@ func TestAWriteUnderWayAtItsDeadlineMayHaveHappened(t *testing.T) {
 	b.sent(1)
 	b.now = c.Deadline
 	b.do(func() { b.r.Tick(b.now) })
-	f := b.fails(ReasonDeadline, true)
+	f := b.expectFailure(ReasonDeadline, true)
 	if f.Write.Seq != 2 || f.Write.Shard != 0 || f.Write.Client == 0 {
 		t.Fatalf("the write has the ID %+v", f.Write)
 	}
@@ -557,7 +557,7 @@ func TestAnUnreachableClusterIsADefiniteFailure(t *testing.T) {
 			b.r.Tick(b.now)
 		}
 	}
-	f := b.fails(ReasonDeadline, false)
+	f := b.expectFailure(ReasonDeadline, false)
 	if f.Last != CauseUnsent {
 		t.Fatalf("the last cause is %v", f.Last)
 	}
@@ -567,8 +567,8 @@ func TestSilenceGoesElsewhereUnderTheSameNumber(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	first := b.sent(1)
-	b.pass()
-	sameNumber(t, first, b.sent(2))
+	b.advanceTime()
+	expectSameNumber(t, first, b.sent(2))
 }
 
 func TestAnExpiredSessionIsReplacedIfNothingCanHaveHappened(t *testing.T) {
@@ -586,9 +586,9 @@ func TestAnExpiredSessionEndsAWriteThatMayHaveHappened(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	b.answer(b.sent(1), flotillav1.Code_UNKNOWN)
-	b.pass()
+	b.advanceTime()
 	b.answer(b.sent(1), flotillav1.Code_SESSION_EXPIRED)
-	b.fails(ReasonSessionExpired, true)
+	b.expectFailure(ReasonSessionExpired, true)
 }
 
 func TestAClockThatIsWrongEndsInAnError(t *testing.T) {
@@ -597,7 +597,7 @@ func TestAClockThatIsWrongEndsInAnError(t *testing.T) {
 	for range renewalsMax + 1 {
 		b.answer(b.sent(1), flotillav1.Code_SESSION_EXPIRED)
 	}
-	b.fails(ReasonSessionExpired, false)
+	b.expectFailure(ReasonSessionExpired, false)
 }
 
 func TestSessionsAreRenewedAndOldNumbersFinishUnderTheOldOne(t *testing.T) {
@@ -607,23 +607,23 @@ func TestSessionsAreRenewedAndOldNumbersFinishUnderTheOldOne(t *testing.T) {
 	first := b.sent(1)
 	b.now = b.now.Add(51 * time.Minute)
 	b.submit(put(0))
-	young := b.sent(1)
-	if young.GetSession().GetClientId() == first.GetSession().GetClientId() || young.GetSession().GetSeq() != 2 {
-		t.Fatalf("after 51 minutes a write has %v", young.GetSession())
+	renewed := b.sent(1)
+	if renewed.GetSession().GetClientId() == first.GetSession().GetClientId() || renewed.GetSession().GetSeq() != 2 {
+		t.Fatalf("after 51 minutes a write has %v", renewed.GetSession())
 	}
-	if b.now.UnixMilli() != young.GetSession().GetBirthMs() {
-		t.Fatalf("the new session was born at %d", young.GetSession().GetBirthMs())
+	if b.now.UnixMilli() != renewed.GetSession().GetBirthMs() {
+		t.Fatalf("the new session was born at %d", renewed.GetSession().GetBirthMs())
 	}
 	b.answer(first, flotillav1.Code_BUSY)
-	b.pass()
-	sameNumber(t, first, b.sent(1))
+	b.advanceTime()
+	expectSameNumber(t, first, b.sent(1))
 }
 
 func TestARefusedRequestEndsAtOnce(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	b.answer(b.sent(1), flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Message = "too long" })
-	if f := b.fails(ReasonInvalid, false); f.Message != "too long" {
+	if f := b.expectFailure(ReasonInvalid, false); f.Message != "too long" {
 		t.Fatalf("the message is %q", f.Message)
 	}
 }
@@ -631,7 +631,7 @@ func TestARefusedRequestEndsAtOnce(t *testing.T) {
 // TestOnlyTheDeadlineEndsACallThatMaySucceedYet leaves a group without a majority for minutes. The call must succeed
 // when the group is back, or fail at its deadline. Meanwhile it must retry at a moderate rate.
 func TestOnlyTheDeadlineEndsACallThatMaySucceedYet(t *testing.T) {
-	for _, away := range []time.Duration{4 * time.Minute, 6 * time.Minute} {
+	for _, outage := range []time.Duration{4 * time.Minute, 6 * time.Minute} {
 		b := newBench(t)
 		start := b.now
 		c := &Call{Request: put(0), Deadline: start.Add(5 * time.Minute)}
@@ -639,14 +639,14 @@ func TestOnlyTheDeadlineEndsACallThatMaySucceedYet(t *testing.T) {
 		attempts := 0
 		for len(b.ended) == 0 {
 			if len(b.sends) == 0 {
-				b.pass()
+				b.advanceTime()
 				continue
 			}
 			q := b.sends[0].Request
 			b.sends = nil
 			attempts++
 			code := flotillav1.Code_NO_QUORUM
-			if b.now.Sub(start) >= away {
+			if b.now.Sub(start) >= outage {
 				code = flotillav1.Code_OK
 			}
 			b.answer(q, code)
@@ -655,14 +655,14 @@ func TestOnlyTheDeadlineEndsACallThatMaySucceedYet(t *testing.T) {
 		if perSecond := float64(attempts) / waited.Seconds(); perSecond < 5 || perSecond > 100 {
 			t.Errorf("%d attempts in %v", attempts, waited)
 		}
-		if away < 5*time.Minute {
-			b.succeeds()
-			if waited > away+failureWaitMax {
-				t.Errorf("answered %v after the group was back", waited-away)
+		if outage < 5*time.Minute {
+			b.expectSuccess()
+			if waited > outage+failureWaitMax {
+				t.Errorf("answered %v after the group was back", waited-outage)
 			}
 			continue
 		}
-		if f := b.fails(ReasonDeadline, false); f.Last != Cause(flotillav1.Code_NO_QUORUM) || !b.now.Equal(c.Deadline) {
+		if f := b.expectFailure(ReasonDeadline, false); f.Last != Cause(flotillav1.Code_NO_QUORUM) || !b.now.Equal(c.Deadline) {
 			t.Errorf("ended after %v, the last cause is %v", waited, f.Last)
 		}
 	}
@@ -672,7 +672,7 @@ func TestCallsWaitForTheFirstMapInTheirOrder(t *testing.T) {
 	b := emptyBench(t)
 	b.submit(put(0))
 	b.submit(put(0))
-	b.quiet()
+	b.expectQuiet()
 	if b.refreshes == 0 {
 		t.Fatal("no map was asked for")
 	}
@@ -688,7 +688,7 @@ func TestAShardWithoutOwnerWaitsForTheMap(t *testing.T) {
 	m.Shards[0] = shardmap.Assignment{}
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.submit(put(0))
-	b.quiet()
+	b.expectQuiet()
 	b.do(func() { b.r.MapChanged(b.now, testMap(2)) })
 	b.sent(1)
 }
@@ -698,7 +698,7 @@ func TestKeysInDifferentShardsAreRefusedUntilTheUpgradeIsFinished(t *testing.T) 
 	q := put(0)
 	q.Ops = append(q.Ops, put(1).Ops...)
 	b.submit(q)
-	if f := b.fails(ReasonCrossShard, false); !strings.Contains(f.Message, "flotilla upgrade finish") || !strings.Contains(f.Message, "{tag}") {
+	if f := b.expectFailure(ReasonCrossShard, false); !strings.Contains(f.Message, "flotilla upgrade finish") || !strings.Contains(f.Message, "{tag}") {
 		t.Errorf("the message is %q", f.Message)
 	}
 }
@@ -707,7 +707,7 @@ func TestAShardThatDoesNotExistIsRefused(t *testing.T) {
 	b := newBench(t)
 	for _, shard := range []uint64{4, 1 << 63, 1<<64 - 1} {
 		b.submit(&flotillav1.Request{Shard: shard, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{}}}}})
-		if f := b.fails(ReasonInvalid, false); !strings.Contains(f.Message, "does not exist") {
+		if f := b.expectFailure(ReasonInvalid, false); !strings.Contains(f.Message, "does not exist") {
 			t.Errorf("the message is %q", f.Message)
 		}
 	}
@@ -718,9 +718,9 @@ func TestAShardThatDoesNotExistIsRefused(t *testing.T) {
 func TestAMapWithAnotherNumberOfShardsIsIgnored(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(3))
-	few := testMap(11)
-	few.Shards = few.Shards[:2]
-	b.do(func() { b.r.MapChanged(b.now, few) })
+	smallerMap := testMap(11)
+	smallerMap.Shards = smallerMap.Shards[:2]
+	b.do(func() { b.r.MapChanged(b.now, smallerMap) })
 	if r := b.r.Map().Revision; r != 10 {
 		t.Errorf("routes by the map of revision %d", r)
 	}
@@ -834,7 +834,7 @@ func TestOneFailureRefreshesTheRoutesOfAllGroupsLedThere(t *testing.T) {
 			q = b.sent(1)
 		}
 		b.answer(q, flotillav1.Code_OK)
-		b.succeeds()
+		b.expectSuccess()
 	}
 	b.do(func() { b.r.LinkDown(b.now, addrOf(1), errors.New("reset"), nil) })
 	// The reconnect delay has passed.
@@ -895,7 +895,7 @@ func TestQuickTriesComeBackAfterAWait(t *testing.T) {
 		if tries != redirectsMax+1 {
 			t.Fatalf("%d tries in round %d", tries, round)
 		}
-		b.pass()
+		b.advanceTime()
 	}
 }
 
@@ -904,7 +904,7 @@ func TestTheNumberOfAGivenUpWriteIsHeldForOutcome(t *testing.T) {
 	c := b.submit(put(0))
 	b.sent(1)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	f := b.fails(ReasonCancelled, true)
+	f := b.expectFailure(ReasonCancelled, true)
 	b.submit(put(0))
 	if q := b.sent(1); q.GetSession().GetLowest() != 2 || q.GetSession().GetSeq() != 4 {
 		t.Fatalf("the next write has the session %v: Outcome would find nothing", q.GetSession())
@@ -920,7 +920,7 @@ func TestANodeThatLeftTheMapIsDisconnected(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))
 	b.answer(b.sent(1), flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	m := testMap(11)
 	m.Nodes = m.Nodes[1:]
 	b.do(func() { b.r.MapChanged(b.now, m) })
@@ -943,7 +943,7 @@ func TestAConnectionThatIsSilentTwiceIsMadeAnew(t *testing.T) {
 				b.do(func() { b.r.Submit(b.now, c) })
 				b.now = c.Deadline
 				b.do(func() { b.r.Tick(b.now) })
-				b.fails(ReasonDeadline, false)
+				b.expectFailure(ReasonDeadline, false)
 			}
 			wait(time.Second)
 			wait(time.Second / 2)
@@ -974,10 +974,10 @@ func TestAnUnexpectedAnswerIsIgnored(t *testing.T) {
 	b.submit(put(0))
 	q := b.sent(1)
 	b.answer(q, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	b.answer(q, flotillav1.Code_OK)
 	b.answer(&flotillav1.Request{Id: 999}, flotillav1.Code_NOT_LEADER, leaderIs(3))
-	b.quiet()
+	b.expectQuiet()
 }
 
 func TestCancelAllEndsEveryCallAndStartsNone(t *testing.T) {
@@ -1006,11 +1006,11 @@ func TestCancelAllEndsEveryCallAndStartsNone(t *testing.T) {
 func TestEveryCodeHasARule(t *testing.T) {
 	for code := range flotillav1.Code_name {
 		r := ruleFor(Cause(code))
-		if code != int32(flotillav1.Code_INTERNAL) && r.next == stepGiveUp && r.possible {
+		if code != int32(flotillav1.Code_INTERNAL) && r.next == stepGiveUp && r.mayHaveEffect {
 			t.Errorf("%v falls through to the last rule", flotillav1.Code(code))
 		}
 	}
-	if r := ruleFor(Cause(4711)); r.next != stepGiveUp || !r.possible {
+	if r := ruleFor(Cause(4711)); r.next != stepGiveUp || !r.mayHaveEffect {
 		t.Error("a code of a newer server must end the call and leave its outcome open")
 	}
 }

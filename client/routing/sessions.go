@@ -21,7 +21,7 @@ type WriteID struct {
 }
 
 // The writes in a frame share its number. To tell them apart, WriteID.Seq has the marker inFrame in its highest bits,
-// which no real number reaches, followed by the index of the command. A program that stores the exported fields of a
+// which no real number reaches, followed by the index of the command. An application that stores the exported fields of a
 // WriteID therefore loses nothing.
 const (
 	inFrame      = 0x1f << 59
@@ -47,15 +47,15 @@ func (c *Call) askAboutCommand() {
 	}
 }
 
-// session is an identity of the client, under which it numbers its writes. A shard
-// forgets a session an hour after its birth, so the router changes to a new one before
-// that. Calls numbered in the old session stay there.
+// session is an identity of the client, under which it numbers its writes. A shard forgets a session an hour after
+// its birth (its creation time), so the router changes to a new one before that. Calls numbered in the old session
+// stay there.
 type session struct {
 	id      uint64
 	birthMS int64
 	// accepted is true once a group has executed one of the session's writes.
 	accepted bool
-	shards   map[shardmap.ShardID]*numbers
+	shards   map[shardmap.ShardID]*numberWindow
 
 	// last is the most recently issued number. All shards share one series of even numbers. Watermarks are odd.
 	last uint64
@@ -65,10 +65,10 @@ type session struct {
 
 type issuedNumber struct {
 	seq    uint64
-	window *numbers
+	window *numberWindow
 }
 
-// passed reports whether the shard's lowest has moved past the number.
+// passed reports whether the lowest number that is still needed in the shard is above this number.
 func (g issuedNumber) passed() bool { return g.seq < g.window.lowest() }
 
 // watermark returns a bound below which no caller waits for a response in any shard. It never equals an issued number.
@@ -80,16 +80,16 @@ func (s *session) watermark() uint64 {
 }
 
 func newSession(id uint64, birthMS int64) *session {
-	return &session{id: id, birthMS: birthMS, shards: make(map[shardmap.ShardID]*numbers)}
+	return &session{id: id, birthMS: birthMS, shards: make(map[shardmap.ShardID]*numberWindow)}
 }
 
 // setBackMax is how far the clock may be set back before a session's birth. Beyond that
 // the session is replaced, since shards refuse one born more than a minute ahead of them.
 const setBackMax = 30 * time.Second
 
-// old reports whether the session should be replaced. It goes by the wall clock, as the
+// needsRenewal reports whether the session should be replaced. It goes by the wall clock, as the
 // shards do, so it notices if the machine slept or its clock was set back.
-func (s *session) old(nowMS int64, renewAfter time.Duration) bool {
+func (s *session) needsRenewal(nowMS int64, renewAfter time.Duration) bool {
 	age := time.Duration(nowMS-s.birthMS) * time.Millisecond
 	return age >= renewAfter || age < -setBackMax
 }
@@ -107,7 +107,8 @@ func (n number) id() WriteID {
 	return WriteID{Client: n.session.id, BirthMS: n.session.birthMS, Shard: n.shard, Seq: n.seq}
 }
 
-// fill writes the number into a message, with the current lowest and watermark.
+// fill writes the number into a message. It adds the two bounds below which no caller waits: the lowest number of the
+// shard, and the watermark of all shards.
 func (n number) fill(s *flotillav1.Session) {
 	s.ClientId = n.session.id
 	s.BirthMs = n.session.birthMS
@@ -133,7 +134,7 @@ func (n number) abandon() { n.session.shards[n.shard].setState(n.seq, numberAban
 func (s *session) newNumber(shard shardmap.ShardID) (number, bool) {
 	n := s.shards[shard]
 	if n == nil {
-		n = new(numbers)
+		n = new(numberWindow)
 		s.shards[shard] = n
 	}
 	if !n.open(s.last + 2) {
@@ -141,15 +142,15 @@ func (s *session) newNumber(shard shardmap.ShardID) (number, bool) {
 	}
 	s.last += 2
 	if len(s.recent) == cap(s.recent) {
-		waited := slices.DeleteFunc(s.recent, issuedNumber.passed)
-		s.recent = slices.Grow(waited, len(waited)+recentSpare)
+		unpassed := slices.DeleteFunc(s.recent, issuedNumber.passed)
+		s.recent = slices.Grow(unpassed, len(unpassed)+recentSpare)
 	}
 	s.recent = append(s.recent, issuedNumber{s.last, n})
 	return number{session: s, shard: shard, seq: s.last}, true
 }
 
 // These constants limit a session's numbers in one shard. The shard keeps the response for every number at or above
-// numbers.lowest.
+// numberWindow.lowest.
 const (
 	// windowMax limits how many numbers are held. At the limit, new writes wait until the oldest one ends.
 	windowMax = 4096
@@ -169,8 +170,8 @@ const (
 	numberFinished                     // the caller will not ask for the response again
 )
 
-// numbers are a session's numbers in one shard.
-type numbers struct {
+// numberWindow holds a session's numbers in one shard. It is also called the shard's window.
+type numberWindow struct {
 	// held lists the numbers in ascending order, starting at the lowest one whose response is still needed.
 	held []heldNumber
 	// last is the most recently issued number.
@@ -185,7 +186,7 @@ type heldNumber struct {
 }
 
 // lowest is the number below which no caller waits for an answer.
-func (n *numbers) lowest() uint64 {
+func (n *numberWindow) lowest() uint64 {
 	if len(n.held) == 0 {
 		return n.last + 1
 	}
@@ -193,7 +194,7 @@ func (n *numbers) lowest() uint64 {
 }
 
 // open adds a number that is higher than all others. It returns false if the window is full.
-func (n *numbers) open(seq uint64) bool {
+func (n *numberWindow) open(seq uint64) bool {
 	if len(n.held) >= windowMax {
 		return false
 	}
@@ -204,7 +205,7 @@ func (n *numbers) open(seq uint64) bool {
 }
 
 // setState sets the state of a number, and advances lowest.
-func (n *numbers) setState(seq uint64, s numberState) {
+func (n *numberWindow) setState(seq uint64, s numberState) {
 	i, found := slices.BinarySearchFunc(n.held, seq, func(h heldNumber, seq uint64) int { return cmp.Compare(h.seq, seq) })
 	if found {
 		n.held[i].state = s
@@ -213,7 +214,7 @@ func (n *numbers) setState(seq uint64, s numberState) {
 }
 
 // forget releases the responses to abandoned writes. It is called when the shard may have no room for more responses.
-func (n *numbers) forget() {
+func (n *numberWindow) forget() {
 	for i := range n.held {
 		if n.held[i].state == numberAbandoned {
 			n.held[i].state = numberFinished
@@ -222,7 +223,7 @@ func (n *numbers) forget() {
 	n.advance()
 }
 
-func (n *numbers) advance() {
+func (n *numberWindow) advance() {
 	for len(n.held) > 0 {
 		if s := n.held[0].state; s == numberOpen || s == numberAbandoned && len(n.held) <= abandonedMax {
 			return

@@ -111,11 +111,11 @@ func TestLargeAnswersAreAcknowledged(t *testing.T) {
 	b.submit(put(0))
 	second := b.sent(1)
 	b.answer(first, flotillav1.Code_OK, large)
-	b.succeeds()
+	b.expectSuccess()
 	// No acknowledgement is sent while the second write is in flight.
-	b.quiet()
+	b.expectQuiet()
 	b.answer(second, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	ack := b.sent(1)
 	if o := ack.GetOutcome(); o.GetSeq() != 6 || o.GetLowest() != 6 || ack.GetSession() != nil {
 		t.Fatalf("sent %v", ack)
@@ -127,8 +127,8 @@ func TestLargeAnswersAreAcknowledged(t *testing.T) {
 		t.Fatalf("the next write is %v", q)
 	}
 	b.answer(q, flotillav1.Code_OK)
-	b.succeeds()
-	b.quiet()
+	b.expectSuccess()
+	b.expectQuiet()
 }
 
 // TestAbandonedNumbersMakeRoom checks that the router gives up its abandoned numbers when a shard is too full to keep
@@ -138,10 +138,10 @@ func TestAbandonedNumbersMakeRoom(t *testing.T) {
 	b.submit(put(0))
 	b.sent(1)
 	for len(b.ended) == 0 {
-		b.pass()
+		b.advanceTime()
 		b.sends = nil
 	}
-	b.fails(ReasonDeadline, true)
+	b.expectFailure(ReasonDeadline, true)
 	b.submit(put(0))
 	q := b.sends[0].Request
 	if q.GetSession().GetLowest() != 2 {
@@ -149,7 +149,7 @@ func TestAbandonedNumbersMakeRoom(t *testing.T) {
 	}
 	b.sends = nil
 	b.answer(q, flotillav1.Code_BUSY)
-	b.pass()
+	b.advanceTime()
 	if q := b.sends[0].Request; q.GetSession().GetSeq() != 4 || q.GetSession().GetLowest() != 4 {
 		t.Fatalf("sent %v", q)
 	}

@@ -24,7 +24,7 @@ func (s *simulation) chooseLevel(seed uint64) {
 		s.level = protocol.Level3
 		s.after(time.Duration(1000+s.random.IntN(6000))*time.Millisecond, func() {
 			s.level = protocol.Level4
-			s.after(s.soon(), s.publishMap)
+			s.after(s.shortDelay(), s.publishMap)
 		})
 	}
 }
@@ -64,15 +64,15 @@ func (s *simulation) choosesFrame(c *simCall, q *flotillav1.Request) bool {
 // frameOf returns a request with a command for each operation of q.
 func (s *simulation) frameOf(c *simCall, q *flotillav1.Request) *flotillav1.Request {
 	head := frame.Head{Follows: true}
-	with := new(flotillav1.Request)
+	framed := new(flotillav1.Request)
 	if c.write {
 		head.Kind = frame.Writes
 	}
 	for i, op := range q.Ops {
 		head.Shard = uint32(c.shards[i])
-		with.Frame = wire.AppendCommand(with.Frame, head, op)
+		framed.Frame = wire.AppendCommand(framed.Frame, head, op)
 	}
-	return with
+	return framed
 }
 
 // readAnswers decodes the response to a call's frame into results.
@@ -88,10 +88,10 @@ func (s *simulation) readAnswers(c *simCall) {
 
 // applySpread is the state machine for a spread request that writes. A refusal closes its number.
 func (s *simulation) applySpread(home *simShard, q *flotillav1.Request, group raft.GroupID) *flotillav1.Response {
-	at, done, refused := home.open(q.Session, s.groupTime(group))
-	if refused != nil {
-		refused.Replayed = refused.Verdict == flotillav1.Txn_ABORTED
-		return refused
+	index, done, refusal := home.open(q.Session, s.groupTime(group))
+	if refusal != nil {
+		refusal.Replayed = refusal.Verdict == flotillav1.Txn_ABORTED
+		return refusal
 	}
 	if !done {
 		p := s.runSpread(q, group)
@@ -100,11 +100,11 @@ func (s *simulation) applySpread(home *simShard, q *flotillav1.Request, group ra
 			p.Replayed = true
 			return p
 		}
-		at = len(home.frames)
+		index = len(home.frames)
 		home.frames = append(home.frames, wire.AppendAnswer(nil, p.Results))
-		home.answers[q.Session.ClientId][q.Session.Seq] = at
+		home.answers[q.Session.ClientId][q.Session.Seq] = index
 	}
-	answer, _, _ := frame.CutAnswer(home.frames[at])
+	answer, _, _ := frame.CutAnswer(home.frames[index])
 	results, _ := wire.AppendResults(nil, answer)
 	return &flotillav1.Response{Compared: true, Replayed: done, Results: results}
 }
@@ -128,24 +128,24 @@ func (s *simulation) runSpread(q *flotillav1.Request, group raft.GroupID) *floti
 		n := len(shard.log)
 		p.Results = append(p.Results, &flotillav1.Result{Version: uint64(n), Number: int64(n)})
 	}
-	s.txns.note(s)
+	s.txns.recordState(s)
 	return p
 }
 
 // applyFrame is the state machine for a frame of writes. The shard of the frame's number records the response.
 func (s *simulation) applyFrame(home *simShard, q *flotillav1.Request, group raft.GroupID) *flotillav1.Response {
-	at, done, refused := home.open(q.Session, s.groupTime(group))
-	if refused != nil {
+	index, done, refusal := home.open(q.Session, s.groupTime(group))
+	if refusal != nil {
 		// The verdict ABORTED means that the number is closed.
-		refused.Replayed = refused.Verdict == flotillav1.Txn_ABORTED
-		return refused
+		refusal.Replayed = refusal.Verdict == flotillav1.Txn_ABORTED
+		return refusal
 	}
 	if !done {
-		at = len(home.frames)
+		index = len(home.frames)
 		home.frames = append(home.frames, s.runFrame(q, group))
-		home.answers[q.Session.ClientId][q.Session.Seq] = at
+		home.answers[q.Session.ClientId][q.Session.Seq] = index
 	}
-	return &flotillav1.Response{Compared: true, Replayed: done, Frame: home.frames[at]}
+	return &flotillav1.Response{Compared: true, Replayed: done, Frame: home.frames[index]}
 }
 
 // runFrame carries out the commands of a frame, and refuses some.
@@ -163,7 +163,7 @@ func (s *simulation) runFrame(q *flotillav1.Request, group raft.GroupID) (answer
 		if c.Kind == frame.Writes {
 			ops, _ := wire.AppendOps(nil, c)
 			shard.log = append(shard.log, string(ops[0].GetPut().GetValue()))
-			s.txns.note(s)
+			s.txns.recordState(s)
 		}
 		from := len(answers)
 		result := frame.Result{Version: uint64(len(shard.log)), Number: int64(len(shard.log))}

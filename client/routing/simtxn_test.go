@@ -10,8 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file simulates the cluster's side of transactions on several shards. Participants keep intents, and ask the home
-// if the client falls silent. The home sends them its decision.
+// This file simulates the cluster's side of transactions on several shards. The home is the group that decides, and
+// the others are participants. A participant keeps its prepared writes as an intent, and asks the home if the client
+// falls silent. The home sends the participants its decision.
 
 // simNumber is a number in a session of a shard.
 type simNumber struct {
@@ -28,15 +29,15 @@ type simIntent struct {
 	number, home simNumber
 	parts        []*flotillav1.TxnPart
 	verdict      flotillav1.Txn_Verdict
-	heard        time.Time
+	heardAt      time.Time
 }
 
 // simDecision is the decision of a home.
 type simDecision struct {
 	verdict      flotillav1.Txn_Verdict
 	participants []simNumber
-	// left counts the participants that have not confirmed the decision.
-	left int
+	// unconfirmed counts the participants that have not confirmed the decision.
+	unconfirmed int
 }
 
 type simTxns struct {
@@ -44,15 +45,15 @@ type simTxns struct {
 	decisions map[simNumber]*simDecision
 	// answers holds the recorded responses to Decides, and to Prepares that have been resolved.
 	answers map[simNumber]*flotillav1.Response
-	moments []simMoment
+	states  []simState
 	counts  map[string]int
 }
 
-// simMoment records the number of writes in each shard from a given time on. A transaction counts in all its shards as
+// simState records the number of writes in each shard from a given time on. A transaction counts in all its shards as
 // soon as it is decided.
-type simMoment struct {
-	at    time.Time
-	truth []int
+type simState struct {
+	at          time.Time
+	writeCounts []int
 }
 
 func newSimTxns() simTxns {
@@ -64,29 +65,29 @@ func newSimTxns() simTxns {
 	}
 }
 
-// note adds the present state to moments.
-func (x *simTxns) note(s *simulation) {
-	truth := make([]int, len(s.shards))
+// recordState adds the present state to x.states.
+func (x *simTxns) recordState(s *simulation) {
+	writeCounts := make([]int, len(s.shards))
 	for i, shard := range s.shards {
-		truth[i] = len(shard.log)
+		writeCounts[i] = len(shard.log)
 	}
-	for _, in := range x.intents {
-		if d := x.decisions[in.home]; d != nil && d.verdict == flotillav1.Txn_COMPARED {
+	for _, intent := range x.intents {
+		if d := x.decisions[intent.home]; d != nil && d.verdict == flotillav1.Txn_COMPARED {
 			// The transaction is decided, but this participant has not applied it yet.
-			for _, part := range in.parts {
+			for _, part := range intent.parts {
 				for _, op := range part.Ops {
 					if op.GetPut() != nil {
-						truth[part.Shard]++
+						writeCounts[part.Shard]++
 					}
 				}
 			}
 		}
 	}
-	x.moments = append(x.moments, simMoment{s.now, truth})
+	x.states = append(x.states, simState{s.now, writeCounts})
 }
 
-// simLater stands for a response that is not ready yet.
-var simLater = new(flotillav1.Response)
+// simNotReady stands for a response that is not ready yet.
+var simNotReady = new(flotillav1.Response)
 
 // simCompare returns a compare that holds or not, as requested. In the simulation, only a compare with version 1 holds.
 func simCompare(shard shardmap.ShardID, holds bool) *flotillav1.Compare {
@@ -116,9 +117,9 @@ func (s *simulation) serveTxn(group raft.GroupID, q *flotillav1.Request) *flotil
 		return s.release(simNumberOf(txn.Participant))
 	}
 	number := simNumber{shardmap.ShardID(q.Shard), q.GetSession().GetClientId(), q.GetSession().GetSeq()}
-	if in := s.txns.intents[number]; in != nil {
-		in.heard = s.now
-		return &flotillav1.Response{Verdict: in.verdict}
+	if intent := s.txns.intents[number]; intent != nil {
+		intent.heardAt = s.now
+		return &flotillav1.Response{Verdict: intent.verdict}
 	}
 	done := false
 	if txn.Step != flotillav1.Txn_READ {
@@ -153,13 +154,13 @@ func (s *simulation) serveTxn(group raft.GroupID, q *flotillav1.Request) *flotil
 	case flotillav1.Txn_READ:
 		return s.readParts(txn.Parts)
 	case flotillav1.Txn_PREPARE:
-		in := &simIntent{number: number, home: simNumberOf(txn.Home), parts: txn.Parts, verdict: simVerdict(txn.Parts), heard: s.now}
-		s.txns.intents[number] = in
+		intent := &simIntent{number: number, home: simNumberOf(txn.Home), parts: txn.Parts, verdict: simVerdict(txn.Parts), heardAt: s.now}
+		s.txns.intents[number] = intent
 		for _, part := range txn.Parts {
-			s.shards[part.Shard].lock = in
+			s.shards[part.Shard].lock = intent
 		}
-		s.after(300*time.Millisecond, func() { s.doubt(in) })
-		return &flotillav1.Response{Verdict: in.verdict}
+		s.after(300*time.Millisecond, func() { s.askHomeIfSilent(intent) })
+		return &flotillav1.Response{Verdict: intent.verdict}
 	}
 	s.decide(txn, number)
 	if s.chance(5) {
@@ -170,7 +171,7 @@ func (s *simulation) serveTxn(group raft.GroupID, q *flotillav1.Request) *flotil
 
 // decide is the commit point.
 func (s *simulation) decide(txn *flotillav1.Txn, number simNumber) {
-	d := &simDecision{verdict: txn.Verdict, left: len(txn.Participants)}
+	d := &simDecision{verdict: txn.Verdict, unconfirmed: len(txn.Participants)}
 	if simVerdict(txn.Parts) != flotillav1.Txn_COMPARED {
 		d.verdict = flotillav1.Txn_NOT_COMPARED
 	}
@@ -182,9 +183,9 @@ func (s *simulation) decide(txn *flotillav1.Txn, number simNumber) {
 	}
 	s.txns.decisions[number] = d
 	s.carryOut(number, txn.Parts, d.verdict)
-	s.txns.note(s)
+	s.txns.recordState(s)
 	for _, n := range d.participants {
-		s.after(s.soon(), func() { s.resolve(n, d) })
+		s.after(s.shortDelay(), func() { s.resolve(n, d) })
 	}
 }
 
@@ -219,23 +220,23 @@ func (s *simulation) resolve(number simNumber, d *simDecision) {
 		s.after(20*time.Millisecond, func() { s.resolve(number, d) })
 		return
 	}
-	if in := s.txns.intents[number]; in != nil {
-		s.settle(in, d.verdict)
+	if intent := s.txns.intents[number]; intent != nil {
+		s.settle(intent, d.verdict)
 	}
-	d.left--
+	d.unconfirmed--
 }
 
 // settle ends an intent.
-func (s *simulation) settle(in *simIntent, verdict flotillav1.Txn_Verdict) {
-	delete(s.txns.intents, in.number)
-	for _, part := range in.parts {
+func (s *simulation) settle(intent *simIntent, verdict flotillav1.Txn_Verdict) {
+	delete(s.txns.intents, intent.number)
+	for _, part := range intent.parts {
 		s.shards[part.Shard].lock = nil
 	}
 	if verdict == flotillav1.Txn_ABORTED {
-		s.closeNumber(in.number)
+		s.closeNumber(intent.number)
 		return
 	}
-	s.carryOut(in.number, in.parts, verdict)
+	s.carryOut(intent.number, intent.parts, verdict)
 }
 
 // closeNumber closes a number.
@@ -245,11 +246,11 @@ func (s *simulation) closeNumber(n simNumber) {
 
 // release handles a Resolve from the client. The client must only release transactions that were not decided.
 func (s *simulation) release(number simNumber) *flotillav1.Response {
-	if in := s.txns.intents[number]; in != nil {
-		if s.txns.decisions[in.home] != nil {
-			s.t.Errorf("%v was released after %v had decided", number, in.home)
+	if intent := s.txns.intents[number]; intent != nil {
+		if s.txns.decisions[intent.home] != nil {
+			s.t.Errorf("%v was released after %v had decided", number, intent.home)
 		}
-		s.settle(in, flotillav1.Txn_ABORTED)
+		s.settle(intent, flotillav1.Txn_ABORTED)
 	} else if s.txns.answers[number] != nil {
 		s.t.Errorf("%v was released after it had been carried out", number)
 	} else {
@@ -258,23 +259,23 @@ func (s *simulation) release(number simNumber) *flotillav1.Response {
 	return &flotillav1.Response{Verdict: flotillav1.Txn_ABORTED}
 }
 
-// doubt asks the home about an intent if the client has been silent.
-func (s *simulation) doubt(in *simIntent) {
-	if s.txns.intents[in.number] != in {
+// askHomeIfSilent asks the home about an intent if the client has been silent.
+func (s *simulation) askHomeIfSilent(intent *simIntent) {
+	if s.txns.intents[intent.number] != intent {
 		return
 	}
-	home := s.shards[in.home.shard]
-	if wait := 300*time.Millisecond - s.now.Sub(in.heard); wait > 0 || s.leaders[home.owner] == 0 {
-		s.after(max(wait, 20*time.Millisecond), func() { s.doubt(in) })
+	home := s.shards[intent.home.shard]
+	if wait := 300*time.Millisecond - s.now.Sub(intent.heardAt); wait > 0 || s.leaders[home.owner] == 0 {
+		s.after(max(wait, 20*time.Millisecond), func() { s.askHomeIfSilent(intent) })
 		return
 	}
-	if d := s.txns.decisions[in.home]; d != nil {
+	if d := s.txns.decisions[intent.home]; d != nil {
 		// The home will send its decision.
 		return
 	}
 	s.txns.counts["ask"]++
-	s.closeNumber(in.home)
-	s.settle(in, flotillav1.Txn_ABORTED)
+	s.closeNumber(intent.home)
+	s.settle(intent, flotillav1.Txn_ABORTED)
 }
 
 // answerTxn returns the recorded response to a step.
@@ -285,8 +286,8 @@ func (s *simulation) answerTxn(txn *flotillav1.Txn, number simNumber) *flotillav
 	if txn.Step == flotillav1.Txn_PREPARE || !txn.Results {
 		return p
 	}
-	if d.left > 0 {
-		return simLater
+	if d.unconfirmed > 0 {
+		return simNotReady
 	}
 	for _, n := range d.participants {
 		part := &flotillav1.TxnAnswer{Shard: uint64(n.shard)}
@@ -336,19 +337,19 @@ func (s *simulation) checkTxns() {
 
 // existed reports whether the state that a read returned existed at some moment during the read.
 func (s *simulation) existed(c *simCall) bool {
-	before := simMoment{truth: make([]int, len(s.shards))}
-	for _, m := range append(slices.Clone(s.txns.moments), simMoment{at: c.at.Add(1)}) {
-		if !m.at.Before(c.began) && !before.at.After(c.at) && c.saw(before.truth) {
+	previous := simState{writeCounts: make([]int, len(s.shards))}
+	for _, m := range append(slices.Clone(s.txns.states), simState{at: c.endedAt.Add(1)}) {
+		if !m.at.Before(c.began) && !previous.at.After(c.endedAt) && c.saw(previous.writeCounts) {
 			return true
 		}
-		before = m
+		previous = m
 	}
 	return false
 }
 
-func (c *simCall) saw(truth []int) bool {
+func (c *simCall) saw(writeCounts []int) bool {
 	for i, shard := range c.shards {
-		if int(c.result(i).GetNumber()) != truth[shard] {
+		if int(c.result(i).GetNumber()) != writeCounts[shard] {
 			return false
 		}
 	}

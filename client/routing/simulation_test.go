@@ -46,8 +46,8 @@ type simCall struct {
 	// tag names the call, and is the value that it writes.
 	tag   string
 	write bool
-	// refused is true if the call has a compare that does not hold.
-	refused bool
+	// compareFails is true if the call has a compare that does not hold.
+	compareFails bool
 	// framed is true if the call is preframed.
 	framed bool
 	// lane is the index of the call's lane, or -1.
@@ -57,8 +57,8 @@ type simCall struct {
 	orders []int
 	began  time.Time
 	ended  bool
-	// at is when the call ended.
-	at       time.Time
+	// endedAt is when the call ended.
+	endedAt  time.Time
 	delivery Delivery
 }
 
@@ -72,11 +72,11 @@ type simShard struct {
 	// answers maps a client and a number to the version that was written.
 	answers map[uint64]map[uint64]int
 	// frames holds the responses to frames. For a frame, answers has an index into frames instead of a version.
-	frames  [][]byte
-	lowest  map[uint64]uint64
-	expired map[uint64]bool
-	owner   raft.GroupID
-	moves   shardmap.Generation
+	frames     [][]byte
+	lowest     map[uint64]uint64
+	expired    map[uint64]bool
+	owner      raft.GroupID
+	generation shardmap.Generation
 	// lock is nil unless the shard's key is locked.
 	lock *simIntent
 }
@@ -96,24 +96,24 @@ type simulation struct {
 	seq     int
 	shards  []*simShard
 	leaders map[raft.GroupID]raft.NodeID
-	// times says how far each group's clock is ahead.
-	times map[raft.GroupID]time.Duration
-	// ahead is how far the client's clock is ahead.
-	ahead time.Duration
+	// groupAhead says how far each group's clock is ahead.
+	groupAhead map[raft.GroupID]time.Duration
+	// clientAhead is how far the client's clock is ahead.
+	clientAhead time.Duration
 	// links maps an address to the incarnation of its connection, which is positive while the connection is up.
 	links   map[string]int
 	pending map[string][]uint64
-	// refused holds the IDs of the requests that were reported as unsent.
-	refused map[uint64]bool
-	epoch   int
-	mapAt   uint64
-	calls   []*simCall
-	lanes   []*Lane
-	orders  map[[2]int]int
-	hostile bool
-	// far is an additional delay for each message.
-	far  time.Duration
-	txns simTxns
+	// unsentIDs holds the IDs of the requests that were reported as unsent.
+	unsentIDs   map[uint64]bool
+	epoch       int
+	mapRevision uint64
+	calls       []*simCall
+	lanes       []*Lane
+	orders      map[[2]int]int
+	hostile     bool
+	// extraDelay is an additional delay for each message.
+	extraDelay time.Duration
+	txns       simTxns
 
 	level      uint32
 	levelRises bool
@@ -154,7 +154,7 @@ func simulate(t *testing.T, seed uint64) {
 func TestTransactionsOverASlowConnection(t *testing.T) {
 	s := newSimulation(t, 1)
 	s.hostile = false
-	s.far = 400 * time.Millisecond
+	s.extraDelay = 400 * time.Millisecond
 	// Run until the router has a map.
 	s.run()
 	s.router.options.AttemptTimeout = attemptTimeoutDefault
@@ -175,30 +175,30 @@ func TestTransactionsOverASlowConnection(t *testing.T) {
 func newSimulation(t *testing.T, seed uint64) *simulation {
 	random := rand.New(rand.NewPCG(seed, 77))
 	s := &simulation{
-		t:       t,
-		random:  random,
-		now:     simBegin,
-		leaders: map[raft.GroupID]raft.NodeID{2: 1, 3: 2},
-		times:   make(map[raft.GroupID]time.Duration),
-		links:   make(map[string]int),
-		pending: make(map[string][]uint64),
-		refused: make(map[uint64]bool),
-		lanes:   []*Lane{{}, {}, {}},
-		orders:  make(map[[2]int]int),
-		hostile: true,
-		level:   protocol.Level2,
-		txns:    newSimTxns(),
+		t:          t,
+		random:     random,
+		now:        simBegin,
+		leaders:    map[raft.GroupID]raft.NodeID{2: 1, 3: 2},
+		groupAhead: make(map[raft.GroupID]time.Duration),
+		links:      make(map[string]int),
+		pending:    make(map[string][]uint64),
+		unsentIDs:  make(map[uint64]bool),
+		lanes:      []*Lane{{}, {}, {}},
+		orders:     make(map[[2]int]int),
+		hostile:    true,
+		level:      protocol.Level2,
+		txns:       newSimTxns(),
 
 		unframed: make(map[simNumber]*flotillav1.Request),
 	}
 	s.restart()
 	for i := range 4 {
 		s.shards = append(s.shards, &simShard{
-			answers: make(map[uint64]map[uint64]int),
-			lowest:  make(map[uint64]uint64),
-			expired: make(map[uint64]bool),
-			owner:   raft.GroupID(2 + i%simGroups),
-			moves:   1,
+			answers:    make(map[uint64]map[uint64]int),
+			lowest:     make(map[uint64]uint64),
+			expired:    make(map[uint64]bool),
+			owner:      raft.GroupID(2 + i%simGroups),
+			generation: 1,
 		})
 	}
 	s.after(time.Millisecond, s.publishMap)
@@ -216,7 +216,7 @@ func (s *simulation) trace(format string, args ...any) {
 func (s *simulation) restart() {
 	s.router = New(Options{
 		Rand:   s.random.Uint64,
-		Births: func(now time.Time) int64 { return now.Add(s.ahead).UnixMilli() },
+		Births: func(now time.Time) int64 { return now.Add(s.clientAhead).UnixMilli() },
 		// The timeout allows for locks, because all calls use the same four keys.
 		AttemptTimeout: 500 * time.Millisecond,
 		RenewAfter:     3 * time.Second,
@@ -229,11 +229,11 @@ func (s *simulation) crash() {
 	for _, c := range s.calls {
 		if !c.ended {
 			c.ended = true
-			c.at = s.now
+			c.endedAt = s.now
 			c.delivery = Delivery{Failure: &Failure{Reason: ReasonClosed, Possible: c.write}}
 		}
 	}
-	s.links, s.pending, s.refused = make(map[string]int), make(map[string][]uint64), make(map[uint64]bool)
+	s.links, s.pending, s.unsentIDs = make(map[string]int), make(map[string][]uint64), make(map[uint64]bool)
 	for range 3 {
 		s.lanes = append(s.lanes, new(Lane))
 	}
@@ -244,16 +244,16 @@ func (s *simulation) crash() {
 func (s *simulation) after(d time.Duration, do func()) {
 	s.seq++
 	e := simEvent{at: s.now.Add(d), seq: s.seq, do: do}
-	at, _ := slices.BinarySearchFunc(s.events, e, func(a, b simEvent) int {
+	index, _ := slices.BinarySearchFunc(s.events, e, func(a, b simEvent) int {
 		if c := a.at.Compare(b.at); c != 0 {
 			return c
 		}
 		return a.seq - b.seq
 	})
-	s.events = slices.Insert(s.events, at, e)
+	s.events = slices.Insert(s.events, index, e)
 }
 
-func (s *simulation) soon() time.Duration {
+func (s *simulation) shortDelay() time.Duration {
 	return time.Duration(s.random.IntN(3000)) * time.Microsecond
 }
 func (s *simulation) chance(percent int) bool {
@@ -291,7 +291,7 @@ func (s *simulation) take() {
 		s.connect(to.Addr)
 	}
 	for _, addr := range out.Disconnect {
-		s.after(s.soon(), func() { s.breakLink(addr) })
+		s.after(s.shortDelay(), func() { s.breakLink(addr) })
 	}
 	for _, send := range out.Sends {
 		s.send(send)
@@ -305,7 +305,7 @@ func (s *simulation) take() {
 			s.t.Fatalf("%s was delivered %v after its deadline", c.tag, s.now.Sub(c.call.Deadline))
 		}
 		c.ended = true
-		c.at = s.now
+		c.endedAt = s.now
 		c.delivery = d
 		if d.Failure == nil && c.framed {
 			s.readAnswers(c)
@@ -313,20 +313,20 @@ func (s *simulation) take() {
 		s.trace("%s ended: %v, %+v", c.tag, d.Response, d.Failure)
 	}
 	if out.Refresh {
-		s.after(s.soon(), s.publishMap)
+		s.after(s.shortDelay(), s.publishMap)
 	}
 }
 
 func (s *simulation) publishMap() {
-	s.mapAt++
-	m := testMap(s.mapAt)
+	s.mapRevision++
+	m := testMap(s.mapRevision)
 	m.Level = s.level
 	for i, shard := range s.shards {
 		if s.chance(30) {
 			// The controller does not know about the shard's last move yet.
 			continue
 		}
-		m.Shards[i] = shardmap.Assignment{Group: shard.owner, Generation: shard.moves}
+		m.Shards[i] = shardmap.Assignment{Group: shard.owner, Generation: shard.generation}
 	}
 	s.router.MapChanged(s.now, m)
 }
@@ -360,8 +360,8 @@ func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, write bool) {
 			op.GetPut().Value = []byte(c.tag)
 		}
 		if len(c.shards) > 1 && s.random.IntN(5) == 0 {
-			c.refused = s.random.IntN(2) == 0
-			q.Compares = append(q.Compares, simCompare(c.shards[s.random.IntN(len(c.shards))], !c.refused))
+			c.compareFails = s.random.IntN(2) == 0
+			q.Compares = append(q.Compares, simCompare(c.shards[s.random.IntN(len(c.shards))], !c.compareFails))
 		}
 	} else if c.lane < 0 {
 		q.Follower = s.random.IntN(2) == 0
@@ -384,7 +384,7 @@ func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, write bool) {
 	s.trace("%s submitted: %v", c.tag, q)
 	router.Submit(s.now, c.call)
 	if s.random.IntN(20) == 0 {
-		s.after(s.soon(), func() {
+		s.after(s.shortDelay(), func() {
 			if s.router == router {
 				router.Cancel(s.now, c.call, ReasonCancelled)
 			}
@@ -405,19 +405,19 @@ func (s *simulation) injectFault() {
 			return
 		}
 		to := raft.GroupID(2 + s.random.IntN(simGroups))
-		s.times[to] = max(s.times[to], s.times[shard.owner])
+		s.groupAhead[to] = max(s.groupAhead[to], s.groupAhead[shard.owner])
 		shard.owner = to
-		shard.moves++
+		shard.generation++
 	case 2:
 		s.breakLink(addrOf(raft.NodeID(1 + s.random.IntN(3))))
 	case 3:
 		s.expireSession()
 	case 4:
-		s.ahead = time.Duration(s.random.IntN(9)-4) * 45 * time.Minute
+		s.clientAhead = time.Duration(s.random.IntN(9)-4) * 45 * time.Minute
 	case 5:
 		// A group's time never goes back, and a shard takes its group's time along when it moves.
 		g := raft.GroupID(2 + s.random.IntN(simGroups))
-		s.times[g] += time.Duration(s.random.IntN(4)) * 45 * time.Minute
+		s.groupAhead[g] += time.Duration(s.random.IntN(4)) * 45 * time.Minute
 	}
 	for g, leader := range s.leaders {
 		if leader == 0 {
@@ -453,7 +453,7 @@ func (s *simulation) connect(addr string) {
 	s.epoch++
 	epoch := s.epoch
 	router := s.router
-	s.after(s.soon(), func() {
+	s.after(s.shortDelay(), func() {
 		if s.router != router {
 			return
 		}
@@ -477,7 +477,7 @@ func (s *simulation) breakLink(addr string) {
 	for _, id := range s.pending[addr] {
 		if s.random.IntN(3) == 0 {
 			unsent = append(unsent, id)
-			s.refused[id] = true
+			s.unsentIDs[id] = true
 		}
 	}
 	s.pending[addr] = nil
@@ -489,9 +489,9 @@ func (s *simulation) send(send Send) {
 	addr := send.To.Addr
 	epoch := s.links[send.To.Addr]
 	router := s.router
-	refused := s.refused
+	unsentIDs := s.unsentIDs
 	s.pending[addr] = append(s.pending[addr], send.Request.GetId())
-	delay := s.far + s.soon()
+	delay := s.extraDelay + s.shortDelay()
 	if s.chance(3) {
 		delay += time.Duration(s.random.IntN(4000)) * time.Millisecond
 	}
@@ -502,7 +502,7 @@ func (s *simulation) send(send Send) {
 			return
 		}
 		p.Id = id
-		s.after(s.far+s.soon(), func() {
+		s.after(s.extraDelay+s.shortDelay(), func() {
 			if s.links[addr] == epoch && s.router == router {
 				router.Heard(s.now, addr)
 				router.Response(s.now, p)
@@ -513,7 +513,7 @@ func (s *simulation) send(send Send) {
 		if s.router == router {
 			s.pending[addr] = slices.DeleteFunc(s.pending[addr], func(other uint64) bool { return other == id })
 		}
-		if refused[id] {
+		if unsentIDs[id] {
 			return
 		}
 		if s.links[addr] != epoch && s.random.IntN(2) == 0 {
@@ -524,18 +524,18 @@ func (s *simulation) send(send Send) {
 }
 
 // handle simulates a node. A request waits if it meets a lock, or if its response is not complete.
-func (s *simulation) handle(node raft.NodeID, q *flotillav1.Request, until time.Time, reply func(*flotillav1.Response)) {
+func (s *simulation) handle(node raft.NodeID, q *flotillav1.Request, deadline time.Time, reply func(*flotillav1.Response)) {
 	p := s.serve(node, q)
 	s.trace("node %d: %v -> %v", node, q, p)
 	locked := p.GetLocked() && (q.GetTxn().GetStep() != flotillav1.Txn_PREPARE || q.Txn.Wait)
 	switch {
-	case !locked && p != simLater:
+	case !locked && p != simNotReady:
 		reply(p)
-	case s.now.Before(until) && locked:
-		s.after(time.Millisecond, func() { s.handle(node, q, until, reply) })
-	case s.now.Before(until):
+	case s.now.Before(deadline) && locked:
+		s.after(time.Millisecond, func() { s.handle(node, q, deadline, reply) })
+	case s.now.Before(deadline):
 		s.after(time.Millisecond, func() {
-			s.handle(node, q, until, func(p *flotillav1.Response) {
+			s.handle(node, q, deadline, func(p *flotillav1.Response) {
 				if p.GetCode() != flotillav1.Code_OK {
 					// The step has already taken effect, so it must not look refused.
 					p = &flotillav1.Response{Code: flotillav1.Code_UNKNOWN}
@@ -543,14 +543,14 @@ func (s *simulation) handle(node raft.NodeID, q *flotillav1.Request, until time.
 				reply(p)
 			})
 		})
-	case p == simLater:
+	case p == simNotReady:
 		reply(&flotillav1.Response{Code: flotillav1.Code_UNKNOWN})
 	default:
 		reply(p)
 	}
 }
 
-// serve returns the response to a request, or simLater.
+// serve returns the response to a request, or simNotReady.
 func (s *simulation) serve(node raft.NodeID, q *flotillav1.Request) *flotillav1.Response {
 	group := raft.GroupID(q.GetGroup())
 	shard := s.shards[q.GetShard()]
@@ -613,17 +613,17 @@ func (s *simulation) apply(shard *simShard, q *flotillav1.Request, group raft.Gr
 	}
 	// The verdict ABORTED means that the number is closed.
 	p.Replayed = p.Replayed || p.Verdict == flotillav1.Txn_ABORTED
-	s.txns.note(s)
+	s.txns.recordState(s)
 	return p
 }
 
-func (s *simulation) groupTime(group raft.GroupID) time.Time { return s.now.Add(s.times[group]) }
+func (s *simulation) groupTime(group raft.GroupID) time.Time { return s.now.Add(s.groupAhead[group]) }
 
 // apply is the shard's state machine.
 func (h *simShard) apply(q *flotillav1.Request, groupTime time.Time) *flotillav1.Response {
-	first, done, refused := h.open(q.GetSession(), groupTime)
-	if refused != nil {
-		return refused
+	first, done, refusal := h.open(q.GetSession(), groupTime)
+	if refusal != nil {
+		return refusal
 	}
 	if !done {
 		first = len(h.log) + 1
@@ -640,7 +640,7 @@ func (h *simShard) apply(q *flotillav1.Request, groupTime time.Time) *flotillav1
 }
 
 // open looks up the number of a write. It returns the recorded version, or a response that refuses the number.
-func (h *simShard) open(session *flotillav1.Session, groupTime time.Time) (version int, done bool, refused *flotillav1.Response) {
+func (h *simShard) open(session *flotillav1.Session, groupTime time.Time) (version int, done bool, refusal *flotillav1.Response) {
 	client := session.GetClientId()
 	seq := session.GetSeq()
 	if age := groupTime.Sub(time.UnixMilli(session.GetBirthMs())); h.expired[client] || age >= time.Hour || age < -time.Minute {
@@ -699,10 +699,10 @@ func (s *simulation) checkNumbers() {
 		if !c.numbered {
 			continue
 		}
-		var now flotillav1.Session
-		c.number.fill(&now)
-		if now.GetLowest() > now.GetSeq() || now.GetWatermark() >= now.GetLowest() {
-			s.t.Fatalf("%v is in flight", &now)
+		var session flotillav1.Session
+		c.number.fill(&session)
+		if session.GetLowest() > session.GetSeq() || session.GetWatermark() >= session.GetLowest() {
+			s.t.Fatalf("%v is in flight", &session)
 		}
 	}
 }
@@ -754,22 +754,22 @@ func (s *simulation) check() {
 func (s *simulation) checkWrite(c *simCall, f *Failure, position []map[string]int) {
 	applied := 0
 	for i, shard := range c.shards {
-		at := position[shard][c.tag]
-		if at != 0 {
+		logPosition := position[shard][c.tag]
+		if logPosition != 0 {
 			applied++
 		}
-		if f == nil && !c.refused && c.result(i).GetVersion() != uint64(at) {
-			s.t.Errorf("%s was told version %d in shard %d, took effect at %d", c.tag, c.result(i).GetVersion(), shard, at)
+		if f == nil && !c.compareFails && c.result(i).GetVersion() != uint64(logPosition) {
+			s.t.Errorf("%s was told version %d in shard %d, took effect at %d", c.tag, c.result(i).GetVersion(), shard, logPosition)
 		}
 	}
 	switch {
 	case applied != 0 && applied != len(c.shards):
 		s.t.Errorf("%s took effect in %d of the shards %v", c.tag, applied, c.shards)
-	case c.refused && applied != 0:
+	case c.compareFails && applied != 0:
 		s.t.Errorf("%s took effect though a compare did not hold", c.tag)
-	case f == nil && c.delivery.Response.GetCompared() == c.refused:
-		s.t.Errorf("%s was told compared = %v", c.tag, c.refused)
-	case f == nil && applied == 0 && !c.refused:
+	case f == nil && c.delivery.Response.GetCompared() == c.compareFails:
+		s.t.Errorf("%s was told compared = %v", c.tag, c.compareFails)
+	case f == nil && applied == 0 && !c.compareFails:
 		s.t.Errorf("%s was answered and did not take effect", c.tag)
 	case f != nil && !f.Possible && f.Reason == ReasonSessionExpired:
 		s.t.Errorf("%s failed because clocks were wrong", c.tag)
@@ -781,8 +781,8 @@ func (s *simulation) checkWrite(c *simCall, f *Failure, position []map[string]in
 // laneEntry is a call in a lane's queue to a shard.
 type laneEntry struct {
 	*simCall
-	// at is the log position of a write, or the number of writes that a read saw. It is 0 for a write without effect.
-	at int
+	// logPosition is the log position of a write, or the number of writes that a read saw. It is 0 for a write without effect.
+	logPosition int
 }
 
 // checkLanes checks that a lane's writes to a shard took effect in order. A read must see the lane's earlier writes,
@@ -793,18 +793,18 @@ func (s *simulation) checkLanes(position []map[string]int) {
 			highest, answered := 0, 0
 			for _, e := range s.queue(lane, shardmap.ShardID(shard), position) {
 				switch {
-				case e.write && e.at != 0 && e.at < highest:
+				case e.write && e.logPosition != 0 && e.logPosition < highest:
 					s.t.Errorf("%s of lane %d took effect before its predecessor, or before an earlier read", e.tag, lane)
-				case !e.write && e.delivery.Failure == nil && e.at < answered:
+				case !e.write && e.delivery.Failure == nil && e.logPosition < answered:
 					s.t.Errorf("read %s of lane %d missed a write before it", e.tag, lane)
 				}
 				if e.write && e.delivery.Failure == nil {
-					answered = max(answered, e.at)
+					answered = max(answered, e.logPosition)
 				}
-				highest = max(highest, e.at)
+				highest = max(highest, e.logPosition)
 				if !e.write && e.delivery.Failure == nil {
 					// The next write must come after all writes that the read saw.
-					highest = max(highest, e.at+1)
+					highest = max(highest, e.logPosition+1)
 				}
 			}
 		}

@@ -20,8 +20,8 @@ func (r *Router) admitSpread(now time.Time, c *Call) {
 		return
 	}
 	c.shard = c.laneShards[len(c.laneShards)-1]
-	if why := r.spreadFault(c); why != "" {
-		r.refuse(now, c, ReasonInvalid, why)
+	if fault := r.spreadFault(c); fault != "" {
+		r.refuse(now, c, ReasonInvalid, fault)
 		return
 	}
 	r.begin(now, c)

@@ -45,7 +45,7 @@ func TestASpreadRequestIsOneMessage(t *testing.T) {
 		t.Fatalf("sent %v", q)
 	}
 	b.answer(q, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 }
 
 func TestWhatCannotBeSpreadIsNotSent(t *testing.T) {
@@ -55,13 +55,13 @@ func TestWhatCannotBeSpreadIsNotSent(t *testing.T) {
 	for _, q := range []*flotillav1.Request{spread(puts(0, 1)), spread(commands(0, 1)), withCompare, scan} {
 		b := spreadBench(t)
 		b.submit(q)
-		b.fails(ReasonInvalid, false)
-		b.quiet()
+		b.expectFailure(ReasonInvalid, false)
+		b.expectQuiet()
 	}
 	// Nodes of release 0.2.0 do not know Request.Spread.
 	b := txnBench(t)
 	b.submit(spread(puts(1, 3)))
-	b.fails(ReasonInvalid, false)
+	b.expectFailure(ReasonInvalid, false)
 }
 
 // TestARefusedSpreadRequestHasNoEffect checks that a recorded refusal is definite. The caller sends the operations
@@ -71,9 +71,9 @@ func TestARefusedSpreadRequestHasNoEffect(t *testing.T) {
 		b := spreadBench(t)
 		b.submit(spread(puts(1, 3)))
 		b.answer(b.sent(2), flotillav1.Code_UNKNOWN)
-		b.pass()
+		b.advanceTime()
 		b.answer(b.sent(2), flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Replayed = recorded })
-		b.fails(ReasonInvalid, !recorded)
+		b.expectFailure(ReasonInvalid, !recorded)
 	}
 }
 
@@ -90,16 +90,16 @@ func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
 		c := b.submitIn(lane, tt.request)
 		number := b.sent(2).Session
 		b.submitIn(lane, put(tt.other))
-		b.quiet()
+		b.expectQuiet()
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-		b.fails(ReasonCancelled, true)
+		b.expectFailure(ReasonCancelled, true)
 		closing := b.sent(2)
 		if closing.Shard != 3 || closing.Outcome.GetSeq() != number.Seq {
 			t.Fatalf("sent %v, want an Outcome request for %v", closing, number)
 		}
 		b.answer(closing, flotillav1.Code_OK)
 		b.answer(b.sent(raft.NodeID(1+tt.other%2)), flotillav1.Code_OK)
-		b.succeeds()
+		b.expectSuccess()
 	}
 }
 
@@ -135,47 +135,47 @@ func TestADeepLaneTakesFewRequestsBelowLevel4(t *testing.T) {
 			requests int
 		}{{put(0), 8}, {puts(0, 0), 16}, {get(0), 64}} {
 			b := newChainBench(t, level)
-			each := len(tt.call.Ops)
+			opsPerCall := len(tt.call.Ops)
 			waiting := b.queue(slices.Repeat([]*flotillav1.Request{tt.call}, calls)...)
 			b.answer(b.first, flotillav1.Code_OK)
-			b.succeeds()
+			b.expectSuccess()
 			for range tt.requests {
 				q := b.sent(1)
-				if len(q.Ops) != calls*each/tt.requests || q.Spread || len(q.Frame) > 0 {
+				if len(q.Ops) != calls*opsPerCall/tt.requests || q.Spread || len(q.Frame) > 0 {
 					t.Fatalf("at level %d, a request has %d operations like %v", level, len(q.Ops), tt.call)
 				}
 				b.answer(q, flotillav1.Code_OK, resultsUpTo(len(q.Ops)))
 				for i, d := range b.ended {
 					results := d.Response.GetResults()
-					if d.Call != waiting[i] || len(results) != each || results[0].Version != uint64(i*each+1) {
+					if d.Call != waiting[i] || len(results) != opsPerCall || results[0].Version != uint64(i*opsPerCall+1) {
 						t.Fatalf("call %d of a request got %+v", i, d)
 					}
 				}
 				waiting = waiting[len(b.ended):]
 				b.ended = nil
 			}
-			b.idle()
+			b.expectIdle()
 		}
 	}
 }
 
 func TestWhatAnUnframedChainLeavesOut(t *testing.T) {
 	key := keyIn(0)
-	program := commands(0)
-	program.Ops[0].GetRun().Quick = true
+	redisCommand := commands(0)
+	redisCommand.Ops[0].GetRun().Quick = true
 	for _, op := range []*flotillav1.Op{
 		{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: key, Condition: 1}}},
 		{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key, Version: 7}}},
 		{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: 1, IfLater: true}}},
-		program.Ops[0],
+		redisCommand.Ops[0],
 	} {
 		b := newChainBench(t, protocol.Level3)
 		q := &flotillav1.Request{Ops: []*flotillav1.Op{op}}
 		calls := b.queue(put(0), q, q, put(0))
 		b.answer(b.first, flotillav1.Code_OK)
-		b.succeeds()
-		b.oneByOne(calls...)
-		b.idle()
+		b.expectSuccess()
+		b.expectOneByOne(calls...)
+		b.expectIdle()
 	}
 }
 
@@ -183,8 +183,8 @@ func TestARefusedUnframedChainGoesOnInOrder(t *testing.T) {
 	b := newChainBench(t, protocol.Level3)
 	calls := b.queue(put(0), put(0), put(0))
 	b.answer(b.release(), flotillav1.Code_INVALID)
-	b.oneByOne(calls...)
-	b.idle()
+	b.expectOneByOne(calls...)
+	b.expectIdle()
 }
 
 // TestAnUnframedChainInDoubtStaysTheSame checks that the request does not change even if one of its calls ends and the
@@ -192,20 +192,20 @@ func TestARefusedUnframedChainGoesOnInOrder(t *testing.T) {
 // need.
 func TestAnUnframedChainInDoubtStaysTheSame(t *testing.T) {
 	b := newChainBench(t, protocol.Level3)
-	calls := b.queue(putOf(1), putOf(2))
+	calls := b.queue(putOfSize(1), putOfSize(2))
 	q := b.release()
 	b.answer(q, flotillav1.Code_UNKNOWN)
 	w := b.cancel(calls[0], true).Write
 	b.r.Forget(w)
 	b.raiseLevel()
-	b.pass()
+	b.advanceTime()
 	again := b.sent(1)
-	sameNumber(t, q, again)
+	expectSameNumber(t, q, again)
 	if !slices.Equal(valueSizes(again), []int{1, 2}) || again.Session.Lowest > q.Session.Seq {
 		t.Fatalf("sent %v after %v", again, q)
 	}
 	b.answer(again, flotillav1.Code_OK, resultsUpTo(2))
-	if d := b.end(); d.Response.GetResults()[0].GetVersion() != 2 {
+	if d := b.takeDelivery(); d.Response.GetResults()[0].GetVersion() != 2 {
 		t.Fatalf("the other call got %+v", d)
 	}
 	question := &flotillav1.Outcome{ClientId: w.Client, BirthMs: w.BirthMS, Seq: w.Seq}
@@ -218,12 +218,12 @@ func TestAnUnframedChainInDoubtStaysTheSame(t *testing.T) {
 func TestAnUnframedChainWithoutEffectLosesItsEndedCalls(t *testing.T) {
 	for _, code := range []flotillav1.Code{flotillav1.Code_BUSY, flotillav1.Code_SESSION_EXPIRED} {
 		b := newChainBench(t, protocol.Level3)
-		calls := b.queue(putOf(1), putOf(2), putOf(3))
+		calls := b.queue(putOfSize(1), putOfSize(2), putOfSize(3))
 		q := b.release()
 		b.cancel(calls[0], true)
 		b.answer(q, code)
 		if code == flotillav1.Code_BUSY {
-			b.pass()
+			b.advanceTime()
 		}
 		again := b.sent(1)
 		renumbered := again.Session.ClientId != q.Session.ClientId || again.Session.Seq != q.Session.Seq
@@ -254,7 +254,7 @@ func TestAFrameTravelsAsASpreadRequestAtLevel3(t *testing.T) {
 	full := &flotillav1.Result{Status: 2, Value: []byte("v"), Version: 3, Existed: true, Number: -4, ExpireAtMs: 5, Type: 6}
 	results := []*flotillav1.Result{full, {}, {Version: 1}, {Version: 2}}
 	b.answer(q, flotillav1.Code_OK, func(p *flotillav1.Response) { p.Results = results })
-	answers := b.end().Response.GetFrame()
+	answers := b.takeDelivery().Response.GetFrame()
 	for _, want := range [][]*flotillav1.Result{results[:1], results[1:2], results[2:]} {
 		var answer []byte
 		answer, answers, _ = frame.CutAnswer(answers)
@@ -274,19 +274,19 @@ func TestAFrameThatCannotBeUnframedIsNotSent(t *testing.T) {
 	for _, q := range []*flotillav1.Request{framed(0, 1), skipped, {Frame: malformed}} {
 		b := spreadBench(t)
 		b.submit(q)
-		b.fails(ReasonInvalid, false)
-		b.quiet()
+		b.expectFailure(ReasonInvalid, false)
+		b.expectQuiet()
 	}
 	b := txnBench(t)
 	b.submit(framed(1, 3))
-	b.fails(ReasonInvalid, false)
+	b.expectFailure(ReasonInvalid, false)
 }
 
 // TestAnUnframedChainLosesCallsThatEndWhileItConnects redirects a chain to a node without a connection, and cancels one
 // of its calls before the connection is made.
 func TestAnUnframedChainLosesCallsThatEndWhileItConnects(t *testing.T) {
 	b := newChainBench(t, protocol.Level3)
-	calls := b.queue(putOf(1), putOf(2), putOf(3))
+	calls := b.queue(putOfSize(1), putOfSize(2), putOfSize(3))
 	q := b.release()
 	redirect := &flotillav1.Response{Id: q.Id, Code: flotillav1.Code_NOT_LEADER}
 	leaderIs(2)(redirect)

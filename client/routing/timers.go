@@ -28,13 +28,13 @@ func (t *timers) remove(c *Call) {
 	if c.timer.position == 0 {
 		return
 	}
-	at, last := c.timer.position-1, len(t.heap)-1
-	t.swap(at, last)
+	index, last := c.timer.position-1, len(t.heap)-1
+	t.swap(index, last)
 	t.heap[last] = nil
 	t.heap = t.heap[:last]
 	c.timer.position = 0
-	if at < last {
-		t.down(t.up(at))
+	if index < last {
+		t.down(t.up(index))
 	}
 }
 

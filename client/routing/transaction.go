@@ -28,16 +28,16 @@ type transaction struct {
 	parties []*party
 	// ordered is true if the groups are prepared one at a time and wait for locked keys.
 	ordered bool
-	// probes is true if no group may be prepared until all have recently responded.
-	probes bool
+	// mustProbe is true if no group may be prepared until all have recently responded.
+	mustProbe bool
 	// attempt is incremented when an attempt ends.
 	attempt int
-	// doubt is true if a failed Decide may have had an effect.
-	doubt bool
+	// inDoubt is true if a failed Decide may have had an effect.
+	inDoubt bool
 	// decided is true once the home group has committed.
 	decided bool
 
-	reads reading
+	reads readProgress
 }
 
 // method is how a transaction is carried out.
@@ -61,20 +61,20 @@ type party struct {
 	number number
 	// step is the step in progress, or nil.
 	step *Call
-	// alive is the keep-alive Prepare in progress, or nil.
-	alive *Call
-	// done is true once the group has prepared.
-	done bool
+	// keepAlive is the keep-alive Prepare in progress, or nil.
+	keepAlive *Call
+	// isPrepared is true once the group has prepared.
+	isPrepared bool
 	// compared is true if all compares of the parts succeeded.
 	compared bool
-	// touched is true if a Prepare may have reached the group.
-	touched bool
+	// mayBePrepared is true if a Prepare may have reached the group.
+	mayBePrepared bool
 	// bytes is an upper bound on the total size of the values in the group's results.
 	bytes int
 }
 
-// lead returns the party's highest shard, by which its steps are routed and numbered.
-func (p *party) lead() shardmap.ShardID { return p.parts[len(p.parts)-1].shard() }
+// leadShard returns the party's highest shard, by which its steps are routed and numbered.
+func (p *party) leadShard() shardmap.ShardID { return p.parts[len(p.parts)-1].shard() }
 
 func (t *transaction) home() *party { return t.parties[len(t.parties)-1] }
 
@@ -90,7 +90,7 @@ func (t *transaction) participants() []*party { return t.parties[:len(t.parties)
 // admitTransaction admits a call whose keys are not all in one shard.
 func (r *Router) admitTransaction(now time.Time, c *Call) {
 	parts, ok := split(c.Request, len(r.routes.owners))
-	why := tooLarge(c.Request, r.routes.current.Level)
+	sizeFault := tooLarge(c.Request, r.routes.current.Level)
 	switch {
 	case len(parts) == 0 || c.kind == kindOutcome:
 		r.refuse(now, c, ReasonInvalid, noShard(c.Request.GetShard(), len(r.routes.owners)))
@@ -101,8 +101,8 @@ func (r *Router) admitTransaction(now time.Time, c *Call) {
 	case r.routes.current.Level < protocol.Level2:
 		r.refuse(now, c, ReasonCrossShard, "the cluster must first finish its upgrade (flotilla upgrade finish); until then, give the keys a common {tag}")
 		return
-	case why != "":
-		r.refuse(now, c, ReasonInvalid, why)
+	case sizeFault != "":
+		r.refuse(now, c, ReasonInvalid, sizeFault)
 		return
 	}
 	c.txn = &transaction{call: c, parts: parts, method: methodOf(c)}
@@ -118,10 +118,10 @@ func noShard(shard uint64, shards int) string {
 }
 
 // refuse ends a call whose request is invalid.
-func (r *Router) refuse(now time.Time, c *Call, reason Reason, why string) {
+func (r *Router) refuse(now time.Time, c *Call, reason Reason, message string) {
 	f := r.failure(c, reason)
 	f.Last = Cause(flotillav1.Code_INVALID)
-	f.Message = why
+	f.Message = message
 	r.finish(now, c, nil, f)
 }
 
@@ -159,7 +159,7 @@ func (r *Router) startAttempt(now time.Time, t *transaction) {
 	r.timers.set(c, c.Deadline)
 	switch t.method {
 	case methodCommit:
-		if !r.number(now, t) {
+		if !r.assignNumbers(now, t) {
 			r.failed(now, c, CauseWindow, "")
 			return
 		}
@@ -181,20 +181,20 @@ func (r *Router) findParties(t *transaction) bool {
 			t.forgetAttempt()
 			return false
 		}
-		at, found := slices.BinarySearchFunc(t.parties, owner, func(p *party, id raft.GroupID) int { return cmp.Compare(p.group, id) })
+		index, found := slices.BinarySearchFunc(t.parties, owner, func(p *party, id raft.GroupID) int { return cmp.Compare(p.group, id) })
 		if !found || t.method == methodEach {
-			t.parties = slices.Insert(t.parties, at, &party{txn: t, group: owner})
+			t.parties = slices.Insert(t.parties, index, &party{txn: t, group: owner})
 		}
-		t.parties[at].parts = append(t.parties[at].parts, part)
+		t.parties[index].parts = append(t.parties[index].parts, part)
 	}
 	return true
 }
 
-// number assigns a write number to each party. It returns false if a shard's window is full.
-func (r *Router) number(now time.Time, t *transaction) bool {
+// assignNumbers assigns a write number to each party. It returns false if a shard's window is full.
+func (r *Router) assignNumbers(now time.Time, t *transaction) bool {
 	for i, p := range t.parties {
 		var ok bool
-		p.number, ok = r.sessions.next(now, p.group).newNumber(p.lead())
+		p.number, ok = r.sessions.next(now, p.group).newNumber(p.leadShard())
 		if !ok {
 			for _, taken := range t.parties[:i] {
 				taken.number.finish()
@@ -229,7 +229,7 @@ func (r *Router) newStep(p *party, kind kind, q *flotillav1.Request) *Call {
 		DeadlineMax:  p.txn.call.DeadlineMax,
 		Bytes:        p.txn.call.Bytes,
 		kind:         kind,
-		shard:        p.lead(),
+		shard:        p.leadShard(),
 		internal:     true,
 		numbering:    numbering{number: p.number, numbered: kind == kindWrite},
 		txnRole:      txnRole{party: p},
@@ -243,9 +243,9 @@ func (r *Router) newStep(p *party, kind kind, q *flotillav1.Request) *Call {
 // dropSteps forgets the steps that a group has not answered.
 func (r *Router) dropSteps(p *party) {
 	r.drop(p.step)
-	r.drop(p.alive)
+	r.drop(p.keepAlive)
 	p.step = nil
-	p.alive = nil
+	p.keepAlive = nil
 }
 
 func (r *Router) drop(c *Call) {
@@ -287,8 +287,8 @@ func (c *Call) holdsUp(rule rule) bool {
 		return false
 	}
 	t := c.party.txn
-	othersHaveLocks := t.method == methodCommit && len(t.parties) > 1 && !t.probes
-	mayBeDecided := t.decided || t.doubt || c.kind == kindOutcome || c.history.possible
+	othersHaveLocks := t.method == methodCommit && len(t.parties) > 1 && !t.mustProbe
+	mayBeDecided := t.decided || t.inDoubt || c.kind == kindOutcome || c.history.mayHaveEffect
 	return c.prepares() || othersHaveLocks && !mayBeDecided
 }
 
@@ -299,8 +299,8 @@ func (r *Router) stepEnded(now time.Time, c *Call, p *flotillav1.Response, f *Fa
 	if c.Request.Times && p != nil && len(t.call.Steps) < stepsMax {
 		t.call.Steps = append(t.call.Steps, stepOf(c, now, p))
 	}
-	if party.alive == c {
-		party.alive = nil
+	if party.keepAlive == c {
+		party.keepAlive = nil
 		if f != nil && f.Last == CauseClosed && !t.uncertain() {
 			r.retryTxn(now, t, CauseClosed, f.Message)
 		}
@@ -313,7 +313,7 @@ func (r *Router) stepEnded(now time.Time, c *Call, p *flotillav1.Response, f *Fa
 	case f != nil:
 		r.stepFailed(now, c, f)
 	case t.method == methodCommit && p.GetNeedBytes() > 0:
-		r.askForRoomOfAll(now, t, int(p.NeedBytes))
+		r.endTxnWithNeedBytes(now, t, int(p.NeedBytes))
 	case t.method == methodCommit:
 		r.stepAnswered(now, c, p)
 	default:
@@ -325,9 +325,9 @@ func (r *Router) stepEnded(now time.Time, c *Call, p *flotillav1.Response, f *Fa
 func (r *Router) stepFailed(now time.Time, c *Call, f *Failure) {
 	t := c.party.txn
 	if c.Request.GetTxn().GetStep() == flotillav1.Txn_DECIDE {
-		t.doubt = t.doubt || f.Possible
+		t.inDoubt = t.inDoubt || f.Possible
 	} else {
-		c.party.touched = c.party.touched || f.Possible
+		c.party.mayBePrepared = c.party.mayBePrepared || f.Possible
 	}
 	h := &t.call.history
 	h.last = f.Last
@@ -335,7 +335,7 @@ func (r *Router) stepFailed(now time.Time, c *Call, f *Failure) {
 	switch {
 	case f.Reason != reasonStep:
 		r.finish(now, t.call, nil, r.failure(t.call, f.Reason))
-	case !t.doubt:
+	case !t.inDoubt:
 		r.retryTxn(now, t, f.Last, f.Message)
 	case flotillav1.Code(f.Last) == flotillav1.Code_SESSION_EXPIRED:
 		r.finish(now, t.call, nil, r.failure(t.call, ReasonSessionExpired))
@@ -353,19 +353,19 @@ func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, message st
 	if expired {
 		h.renewals++
 	}
-	renewals := renewalsMax * len(t.parties)
+	renewalLimit := renewalsMax * len(t.parties)
 	rerouted := slices.ContainsFunc(t.parts, func(p *part) bool { return r.routes.owner(p.shard()) != p.group })
 	r.release(now, t)
 	h.last = cause
 	h.message = message
 	t.ordered = t.ordered || rule.busy
-	t.probes = !rule.busy && !expired && rule.next != stepFollowMove
+	t.mustProbe = !rule.busy && !expired && rule.next != stepFollowMove
 	if rule.refresh {
 		r.refresh()
 	}
 	retriesAtOnce := h.redirects < redirectsMax && (rerouted || cause == CauseLocked)
 	switch {
-	case h.renewals > renewals:
+	case h.renewals > renewalLimit:
 		r.finish(now, c, nil, r.failure(c, ReasonSessionExpired))
 	case expired, retriesAtOnce:
 		h.redirects++
@@ -377,8 +377,8 @@ func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, message st
 
 // uncertain reports whether the current attempt may have had an effect, or may still have one.
 func (t *transaction) uncertain() bool {
-	if t.doubt || t.decided || len(t.parties) == 0 {
-		return t.doubt || t.decided
+	if t.inDoubt || t.decided || len(t.parties) == 0 {
+		return t.inDoubt || t.decided
 	}
 	step := t.home().step
 	return step != nil && step.Request.GetTxn().GetStep() == flotillav1.Txn_DECIDE && step.uncertain()
@@ -395,7 +395,7 @@ func (t *transaction) addStepHistory(h *history) {
 		if last := p.step.history.last; last != causeNone {
 			h.last = last
 			h.message = p.step.history.message
-			h.damage = p.step.history.damage
+			h.damageMessage = p.step.history.damageMessage
 		}
 	}
 }
@@ -418,7 +418,7 @@ func (r *Router) conclude(now time.Time, t *transaction) {
 // forgetAttempt resets the state of the current attempt without notifying any group.
 func (t *transaction) forgetAttempt() {
 	t.parties = nil
-	t.doubt = false
+	t.inDoubt = false
 	t.decided = false
 	t.attempt++
 }
@@ -426,13 +426,13 @@ func (t *transaction) forgetAttempt() {
 // movedShard returns the shard to which a MOVED response refers. If the request had several shards, the response must
 // name one of them.
 func movedShard(c *Call, p *flotillav1.Response) (shardmap.ShardID, bool) {
-	asked := c.Request.GetTxn().GetParts()
-	if len(asked) < 2 {
+	requestParts := c.Request.GetTxn().GetParts()
+	if len(requestParts) < 2 {
 		return c.shard, true
 	}
-	if named := p.GetParts(); len(named) > 0 {
-		for _, part := range asked {
-			if part.Shard == named[0].GetShard() {
+	if responseParts := p.GetParts(); len(responseParts) > 0 {
+		for _, part := range requestParts {
+			if part.Shard == responseParts[0].GetShard() {
 				return shardmap.ShardID(part.Shard), true
 			}
 		}

@@ -16,8 +16,8 @@ const transferBytes = 16 << 10
 // Receiving records that a large transfer from a node is making progress.
 func (r *Router) Receiving(now time.Time, addr string) {
 	if l := r.links[addr]; l != nil {
-		l.transferred = now
-		r.transferred = now
+		l.transferredAt = now
+		r.transferredAt = now
 	}
 }
 
@@ -36,10 +36,10 @@ func (r *Router) extend(now time.Time, c *Call) bool {
 	var progress time.Time
 	switch c.state {
 	case stateInFlight:
-		progress = c.attempt.link.transferred
+		progress = c.attempt.link.transferredAt
 	case stateHeld, stateInFrame, stateFilling, stateStepping:
 		// The call waits for other calls, which have their own deadlines.
-		progress = r.transferred
+		progress = r.transferredAt
 	}
 	end := earlier(progress.Add(r.options.AttemptTimeout), c.DeadlineMax)
 	if !now.Before(end) {

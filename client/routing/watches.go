@@ -39,13 +39,13 @@ func (r *Router) Leader(now time.Time, group raft.GroupID) Target {
 }
 
 // Watching records that a member serves a watch, which shows that it is the group's leader.
-func (r *Router) Watching(group raft.GroupID, at Target) {
+func (r *Router) Watching(group raft.GroupID, member Target) {
 	if g := r.routes.group(group); g != nil {
-		g.answered(at)
+		g.answered(member)
 	}
 }
 
-// WatchMoved says that, according to group from, a shard has moved to group to.
+// WatchMoved records that the group "from" has told a watch that a shard has moved to the group "to".
 func (r *Router) WatchMoved(shard shardmap.ShardID, from, to raft.GroupID) {
 	r.refresh()
 	if r.routes.current != nil && int(shard) < len(r.routes.owners) {
@@ -54,16 +54,16 @@ func (r *Router) WatchMoved(shard shardmap.ShardID, from, to raft.GroupID) {
 }
 
 // WatchEnded records that a watch ended at a member. code is that of the response, or OK if there was no response.
-func (r *Router) WatchEnded(group raft.GroupID, at Target, code flotillav1.Code, leader raft.NodeID, addr string) {
+func (r *Router) WatchEnded(group raft.GroupID, member Target, code flotillav1.Code, leader raft.NodeID, addr string) {
 	g := r.routes.group(group)
 	if g == nil {
 		return
 	}
 	switch code {
 	case flotillav1.Code_NOT_LEADER:
-		g.notLeader(at, r.routes.node(leader, addr))
+		g.notLeader(member, r.routes.node(leader, addr))
 	case flotillav1.Code_BUSY:
 	default:
-		g.skip(at)
+		g.skip(member)
 	}
 }

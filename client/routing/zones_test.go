@@ -26,33 +26,33 @@ func zoneBench(t *testing.T, zones string) *bench {
 	b := emptyBench(t)
 	b.r = New(Options{Rand: b.r.options.Rand, PreferZone: "c"})
 	b.do(func() { b.r.MapChanged(b.now, zonedMap(10, zones)) })
-	b.reads(0, 1)
-	b.reads(1, 2)
+	b.expectReadAt(0, 1)
+	b.expectReadAt(1, 2)
 	b.do(func() { b.r.connect(b.r.link(Target{3, addrOf(3)})) })
 	return b
 }
 
-// reads reads a shard, and checks which node is asked.
-func (b *bench) reads(shard shardmap.ShardID, at raft.NodeID) *flotillav1.Request {
+// expectReadAt reads a shard, and checks which node is asked.
+func (b *bench) expectReadAt(shard shardmap.ShardID, node raft.NodeID) *flotillav1.Request {
 	b.t.Helper()
 	b.submit(get(shard))
-	return b.served(at)
+	return b.serveAt(node)
 }
 
-func (b *bench) served(at raft.NodeID) *flotillav1.Request {
+func (b *bench) serveAt(node raft.NodeID) *flotillav1.Request {
 	b.t.Helper()
-	q := b.sent(at)
+	q := b.sent(node)
 	b.answer(q, flotillav1.Code_OK)
-	b.succeeds()
+	b.expectSuccess()
 	return q
 }
 
-// refuses makes node 3 refuse a read of shard 0, and then lets the leader answer it.
-func (b *bench) refuses(more ...func(*flotillav1.Response)) {
+// refuseLocalRead makes node 3 refuse a read of shard 0, and then lets the leader answer it.
+func (b *bench) refuseLocalRead(more ...func(*flotillav1.Response)) {
 	b.t.Helper()
 	b.submit(get(0))
 	b.answer(b.sent(3), flotillav1.Code_NOT_LEADER, append(more, leaderIs(1))...)
-	if b.served(1).Nearby {
+	if b.serveAt(1).Nearby {
 		b.t.Error("the leader gets a nearby read")
 	}
 }
@@ -75,17 +75,17 @@ func TestWhichReadsStayInTheZone(t *testing.T) {
 		to     raft.NodeID
 		nearby bool
 	}{
-		"a get":                        {"abc", get(0), 3, true},
-		"several shards of a group":    {"abc", gets(0, 2), 3, true},
-		"a command":                    {"abc", run(keyIn(0), keyIn(2)), 3, true},
-		"a stale read":                 {"abc", stale, 3, false},
-		"a follower read":              {"abc", follower, 3, false},
-		"a command on several groups":  {"abc", run(keyIn(0), keyIn(1)), 2, false},
-		"a lease read":                 {"abc", lease, 1, false},
-		"a write":                      {"abc", put(0), 1, false},
-		"the leader is in the zone":    {"cbc", get(0), 1, false},
-		"the zone has no replica":      {"abd", get(0), 1, false},
-		"the cluster has a single one": {"ccc", get(0), 1, false},
+		"a get":                         {"abc", get(0), 3, true},
+		"several shards of a group":     {"abc", gets(0, 2), 3, true},
+		"a command":                     {"abc", run(keyIn(0), keyIn(2)), 3, true},
+		"a stale read":                  {"abc", stale, 3, false},
+		"a follower read":               {"abc", follower, 3, false},
+		"a command on several groups":   {"abc", run(keyIn(0), keyIn(1)), 2, false},
+		"a lease read":                  {"abc", lease, 1, false},
+		"a write":                       {"abc", put(0), 1, false},
+		"the leader is in the zone":     {"cbc", get(0), 1, false},
+		"the zone has no replica":       {"abd", get(0), 1, false},
+		"the cluster has a single zone": {"ccc", get(0), 1, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := zoneBench(t, c.zones)
@@ -110,10 +110,10 @@ func TestLeadersCheckWhatTheZoneHasRead(t *testing.T) {
 		if len(sends) != 2 || sends[0].To.Node != to[0] || sends[1].To.Node != to[1] {
 			t.Fatalf("sent %v, want to the nodes %v", sends, to)
 		}
-		b.answer(sends[0].Request, flotillav1.Code_OK, findsIn(7, 0))
-		b.answer(sends[1].Request, flotillav1.Code_OK, findsIn(7, 3))
+		b.answer(sends[0].Request, flotillav1.Code_OK, withVersion(7, 0))
+		b.answer(sends[1].Request, flotillav1.Code_OK, withVersion(7, 3))
 	}
-	b.succeeds()
+	b.expectSuccess()
 }
 
 // TestATransactionAsksLeadersWhetherTheyAnswer checks that a probe goes to the leader. A follower's response would not
@@ -122,7 +122,7 @@ func TestATransactionAsksLeadersWhetherTheyAnswer(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.now = b.now.Add(2 * answerAgeMax)
 	b.submit(puts(0, 3))
-	if q := b.toStep(3, flotillav1.Txn_READ); q.Nearby {
+	if q := b.stepToShard(3, flotillav1.Txn_READ); q.Nearby {
 		t.Errorf("sent %v", q)
 	}
 }
@@ -132,42 +132,42 @@ func TestAReplicaThatHasFailedGetsOneTrial(t *testing.T) {
 	b.submit(get(0))
 	early := b.sent(3)
 	for pause := localPauseMin; pause < 4*localPauseMax; pause *= 2 {
-		b.refuses()
+		b.refuseLocalRead()
 		if pause == localPauseMin {
 			// A read that was sent before the failure does not end the pause.
 			b.answer(early, flotillav1.Code_OK)
-			b.succeeds()
+			b.expectSuccess()
 		}
 		// The pause does not affect other groups.
-		b.reads(1, 3)
+		b.expectReadAt(1, 3)
 		b.now = b.now.Add(min(pause, localPauseMax) - 1)
-		b.reads(0, 1)
+		b.expectReadAt(0, 1)
 		b.now = b.now.Add(1)
 	}
 	b.submit(get(0))
 	trial := b.sent(3)
-	b.reads(0, 1)
+	b.expectReadAt(0, 1)
 	b.answer(trial, flotillav1.Code_OK)
-	b.succeeds()
-	b.reads(0, 3)
+	b.expectSuccess()
+	b.expectReadAt(0, 3)
 }
 
 func TestAReadThatNeedsTheLeaderCausesNoPause(t *testing.T) {
 	b := zoneBench(t, "abc")
-	b.refuses(func(p *flotillav1.Response) { p.LeaderOnly = true })
-	b.reads(0, 3)
+	b.refuseLocalRead(func(p *flotillav1.Response) { p.LeaderOnly = true })
+	b.expectReadAt(0, 3)
 }
 
 func TestAnotherReplicaInTheZoneTakesOver(t *testing.T) {
 	b := zoneBench(t, "acc")
 	b.r.favourite = 1
-	b.refuses()
-	b.reads(0, 2)
+	b.refuseLocalRead()
+	b.expectReadAt(0, 2)
 	b.now = b.now.Add(localPauseMin)
-	b.reads(0, 3)
+	b.expectReadAt(0, 3)
 	// The router's own node is preferred to others in the zone.
 	b.r.options.Self = func() raft.NodeID { return 2 }
-	b.reads(0, 2)
+	b.expectReadAt(0, 2)
 }
 
 func TestNoReadWaitsForASilentNodeInTheZone(t *testing.T) {
@@ -175,23 +175,23 @@ func TestNoReadWaitsForASilentNodeInTheZone(t *testing.T) {
 	b.submit(get(0))
 	b.sent(3)
 	began := b.now
-	b.pass()
-	if q := b.served(1); b.now.Sub(began) != localTimeout || q.TimeoutMs != 1000 {
+	b.advanceTime()
+	if q := b.serveAt(1); b.now.Sub(began) != localTimeout || q.TimeoutMs != 1000 {
 		t.Errorf("after %v, the leader got %d ms; want half of the attempt's time each", b.now.Sub(began), q.TimeoutMs)
 	}
 	b.now = b.now.Add(time.Minute)
-	b.reads(0, 1)
-	b.reads(1, 2)
+	b.expectReadAt(0, 1)
+	b.expectReadAt(1, 2)
 	b.r.Heard(b.now, addrOf(3))
-	b.reads(0, 3)
+	b.expectReadAt(0, 3)
 }
 
 func TestTheLeaderGetsHalfOfAShortDeadline(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.do(func() { b.r.Submit(b.now, &Call{Request: get(0), Deadline: b.now.Add(200 * time.Millisecond)}) })
 	b.sent(3)
-	b.pass()
-	if q := b.served(1); q.TimeoutMs != 100 {
+	b.advanceTime()
+	if q := b.serveAt(1); q.TimeoutMs != 100 {
 		t.Errorf("the leader got %d ms", q.TimeoutMs)
 	}
 }
@@ -199,23 +199,23 @@ func TestTheLeaderGetsHalfOfAShortDeadline(t *testing.T) {
 func TestNoReadWaitsForAConnectionInTheZone(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.do(func() { b.r.LinkDown(b.now, addrOf(3), nil, nil) })
-	b.reads(0, 1)
+	b.expectReadAt(0, 1)
 	b.now = b.now.Add(reconnectMin)
 	// This read also makes the router reconnect.
-	b.reads(0, 1)
-	b.reads(0, 3)
+	b.expectReadAt(0, 1)
+	b.expectReadAt(0, 3)
 }
 
 func TestReadsFollowTheMembersInTheZone(t *testing.T) {
 	b := zoneBench(t, "abc")
-	b.refuses()
+	b.refuseLocalRead()
 	m := zonedMap(11, "abc")
 	m.Groups[0].Members = m.Groups[0].Members[:2]
 	b.do(func() { b.r.MapChanged(b.now, m) })
-	b.reads(0, 1)
+	b.expectReadAt(0, 1)
 	if paused := b.r.routes.group(2).local.paused; len(paused) > 0 {
 		t.Errorf("former members are remembered: %v", paused)
 	}
 	b.do(func() { b.r.MapChanged(b.now, zonedMap(12, "acb")) })
-	b.reads(0, 2)
+	b.expectReadAt(0, 2)
 }

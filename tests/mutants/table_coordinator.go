@@ -13,7 +13,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "unanswered-prepares-not-released",
 			breaks:  "abandoning an attempt also closes the numbers whose Prepare got no response",
-			changes: in("client/routing/commit.go", "p.touched || p.step != nil && p.step.uncertain()", "p.touched"),
+			changes: in("client/routing/commit.go", "p.mayBePrepared || p.step != nil && p.step.uncertain()", "p.mayBePrepared"),
 			killers: by(routing, "TestPreparesGoOutTogetherUntilOneMeetsALock"),
 		},
 		{
@@ -25,7 +25,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "prepares-not-repeated",
 			breaks:  "a waiting client repeats its Prepare to the participants",
-			changes: in("client/routing/commit.go", "at := now.Add(keepAliveEvery)", "at := t.call.Deadline"),
+			changes: in("client/routing/commit.go", "wakeAt := now.Add(keepAliveEvery)", "wakeAt := t.call.Deadline"),
 			killers: by(routing, "TestPreparesAreRepeatedWhileTheTransactionWaits"),
 		},
 		{
@@ -43,7 +43,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "moved-decide-taken-for-aborted",
 			breaks:  "only the log of the home group can prove that a Decide with an unknown outcome had no effect",
-			changes: in("client/routing/transaction.go", "\tcase !t.doubt:\n", "\tcase flotillav1.Code(f.Last) == flotillav1.Code_MOVED, !t.doubt:\n"),
+			changes: in("client/routing/transaction.go", "\tcase !t.inDoubt:\n", "\tcase flotillav1.Code(f.Last) == flotillav1.Code_MOVED, !t.inDoubt:\n"),
 			killers: by(routing, "TestADecideThatMovedIsCleared"),
 		},
 		{
@@ -67,7 +67,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "transaction-starts-with-one-place",
 			breaks:  "a transaction starts only when it is first in line in all its shards",
-			changes: in("client/routing/lane.go", "case c.firstIn < len(c.laneShards):", "case c.firstIn != 1:"),
+			changes: in("client/routing/lane.go", "case c.frontCount < len(c.laneShards):", "case c.frontCount != 1:"),
 			killers: by(routing, "TestATransactionWaitsUntilItIsFirstInAllItsShards"),
 		},
 		{

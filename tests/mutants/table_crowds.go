@@ -30,7 +30,7 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-doubtful-write-limited",
 			breaks:  "a write that may have had an effect gets no new sequence number",
-			changes: in("client/routing/replylimit.go", "c.history.possible || ", ""),
+			changes: in("client/routing/replylimit.go", "c.history.mayHaveEffect || ", ""),
 			killers: by("./client/routing", "TestAWriteAsksForRoomOnlyIfItHadNoEffect"),
 		},
 		{

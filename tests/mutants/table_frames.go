@@ -19,7 +19,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "local-read-confirms-the-leader",
 			breaks:  "a response that may have come from a follower says nothing about the leader",
-			changes: in("client/routing/router.go", " && !asked.selfLeads", ""),
+			changes: in("client/routing/router.go", " && !current.selfLeads", ""),
 			killers: by(routing, "TestAReadThatStaysConfirmsNoLeader"),
 		},
 		{
@@ -204,7 +204,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-in-doubt-is-dissolved",
 			breaks:  "a write takes effect at most once, even if its shard moves",
-			changes: in("client/routing/retry.go", "stepFollowMove && !h.possible {", "stepFollowMove {"),
+			changes: in("client/routing/retry.go", "stepFollowMove && !h.mayHaveEffect {", "stepFollowMove {"),
 			killers: by(routing, "TestAFrameFollowsItsShardOnlyInDoubt"),
 		},
 		{

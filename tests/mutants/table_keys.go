@@ -121,7 +121,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "reads-at-a-silent-node",
 			breaks:  "no read waits for an unresponsive node in the client's zone",
-			changes: in("client/routing/localreads.go", " && !l.missed", ""),
+			changes: in("client/routing/localreads.go", " && !l.localReadTimedOut", ""),
 			killers: by(routing, "TestNoReadWaitsForASilentNodeInTheZone"),
 		},
 		{
@@ -163,7 +163,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "unknown-taken-for-failed",
 			breaks:  "if a write was sent and not answered, the error says that it may have happened",
-			changes: in("client/routing/rules.go", "return rule{next: stepOtherMember, possible: true}\n\tcase CauseUnsent, CauseForeign:", "return rule{next: stepOtherMember}\n\tcase CauseUnsent, CauseForeign:"),
+			changes: in("client/routing/rules.go", "return rule{next: stepOtherMember, mayHaveEffect: true}\n\tcase CauseUnsent, CauseForeign:", "return rule{next: stepOtherMember}\n\tcase CauseUnsent, CauseForeign:"),
 			killers: by(routing, "TestWhetherAWriteMayHaveHappened"),
 		},
 		{
@@ -181,25 +181,25 @@ func keyMutants() []*mutant {
 		{
 			name:    "last-answers-unheard",
 			breaks:  "a response from a shard that is moving away also tells the client the new group",
-			changes: in("client/routing/router.go", "to != 0 && r.routes.moved(", "to != 0 && to == asked.group && r.routes.moved("),
+			changes: in("client/routing/router.go", "newOwner != 0 && r.routes.moved(", "newOwner != 0 && newOwner == current.group && r.routes.moved("),
 			killers: by(routing, "TestAnAnswerTellsWhereTheShardGoes"),
 		},
 		{
 			name:    "renumbered-after-a-possible-effect",
 			breaks:  "a write that may have had an effect is never repeated with another sequence number",
-			changes: in("client/routing/retry.go", "!c.numbered || c.history.possible || c.history.renewals > renewalsMax", "!c.numbered || c.history.renewals > renewalsMax"),
+			changes: in("client/routing/retry.go", "!c.numbered || c.history.mayHaveEffect || c.history.renewals > renewalsMax", "!c.numbered || c.history.renewals > renewalsMax"),
 			killers: by(routing, "TestAnExpiredSessionEndsAWriteThatMayHaveHappened"),
 		},
 		{
 			name:    "told-time-ignored",
 			breaks:  "after a refusal, the next session uses the group's time as its creation time",
-			changes: in("client/routing/births.go", "l.clock = clock{ms: groupMS, at: now}", "l.clock = clock{}"),
+			changes: in("client/routing/births.go", "series.clock = clock{ms: groupMS, reportedAt: now}", "series.clock = clock{}"),
 			killers: by(routing, "TestAClientWithAWrongClockWrites"),
 		},
 		{
 			name:    "one-session-for-groups-with-different-times",
 			breaks:  "writes that alternate between groups with different times do not replace the session each time",
-			changes: in("client/routing/births.go", "case l == &s.common && refused.accepted:", "case false:"),
+			changes: in("client/routing/births.go", "case series == &s.common && refused.accepted:", "case false:"),
 			killers: by(routing, "TestGroupsWithDifferentTimes"),
 		},
 		{

@@ -49,7 +49,7 @@ func spreadMutants() []*mutant {
 		{
 			name:    "unframed-chain-in-doubt-is-repacked",
 			breaks:  "a write takes effect at most once",
-			changes: in("client/routing/belowlevel4.go", " && !c.history.possible", ""),
+			changes: in("client/routing/belowlevel4.go", " && !c.history.mayHaveEffect", ""),
 			killers: by(routing, "TestSimulation"),
 		},
 		{
