@@ -34,20 +34,20 @@ const (
 )
 
 func aclCommand() *command {
-	return own("acl", "Users and their rights", 0, nil,
-		own("acl|setuser", "Create or change a user in the whole cluster", notInMulti|afterAnswers, runSetUser),
-		own("acl|deluser", "Delete users, and disconnect their clients", notInMulti|afterAnswers, runDelUser),
-		own("acl|getuser", "The rules of a user", 0, report(runGetUser)),
-		own("acl|list", "All users with their rules", 0, report(runListUsers)),
-		own("acl|users", "The names of all users", 0, report(runListUsers)),
-		own("acl|whoami", "Name of the user", 0, func(j *job) { j.reply(reply.Text(j.c.mailbox.login.name())) }),
-		own("acl|cat", "The categories, or the commands of one", 0, runCategories),
-		own("acl|dryrun", "Whether a user may run a command", 0, runDryRun),
-		own("acl|log", "What the nodes of the cluster have refused", afterAnswers, report(runLog)),
-		own("acl|genpass", "A random password", 0, runGenPass),
-		own("acl|load", "Refused: there is no file", 0, always(reply.Error(errNoFile))),
-		own("acl|save", "Likewise: users are always stored", 0, always(reply.Error(errNoFile))),
-		own("acl|help", "Describe ACL's subcommands", 0, help(
+	return newCommand("acl", "Users and their rights", 0, nil,
+		newCommand("acl|setuser", "Create or change a user in the whole cluster", notInMulti|afterAnswers, runSetUser),
+		newCommand("acl|deluser", "Delete users, and disconnect their clients", notInMulti|afterAnswers, runDelUser),
+		newCommand("acl|getuser", "The rules of a user", 0, withLargeReply(runGetUser)),
+		newCommand("acl|list", "All users with their rules", 0, withLargeReply(runListUsers)),
+		newCommand("acl|users", "The names of all users", 0, withLargeReply(runListUsers)),
+		newCommand("acl|whoami", "Name of the user", 0, func(j *job) { j.reply(reply.Text(j.c.mailbox.login.name())) }),
+		newCommand("acl|cat", "The categories, or the commands of one", 0, runCategories),
+		newCommand("acl|dryrun", "Whether a user may run a command", 0, runDryRun),
+		newCommand("acl|log", "What the nodes of the cluster have refused", afterAnswers, withLargeReply(runLog)),
+		newCommand("acl|genpass", "A random password", 0, runGenPass),
+		newCommand("acl|load", "Refused: there is no file", 0, always(reply.Error(errNoFile))),
+		newCommand("acl|save", "Likewise: users are always stored", 0, always(reply.Error(errNoFile))),
+		newCommand("acl|help", "Describe ACL's subcommands", 0, help(
 			"CAT [<category>]", "    List the categories of commands, or the commands of one.",
 			"DELUSER <username> [<username> ...]", "    Delete users, and disconnect their clients.",
 			"DRYRUN <username> <command> [<arg> ...]", "    Tell whether the user may run the command.",
@@ -84,13 +84,13 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 		j.fail(errNoAccess)
 		return nil
 	}
-	edit := func(editing bool) {
+	setEditing := func(editing bool) {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.editing = editing
 	}
-	edit(slices.ContainsFunc(names, func(name []byte) bool { return string(name) == l.name() }))
-	defer edit(false)
+	setEditing(slices.ContainsFunc(names, func(name []byte) bool { return string(name) == l.name() }))
+	defer setEditing(false)
 	ctx, cancel := context.WithTimeout(access.WithCaller(context.Background(), access.OnBehalfOf(l.name())), s.options.RequestTimeout)
 	defer cancel()
 	r.Confirm = true
@@ -102,15 +102,15 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 	}
 	s.reviewAll()
 	j.c.quits = j.c.quits || s.users.Table().User(l.name()) == nil
-	switch why := status.Convert(err); {
-	case why.Code() == codes.OK:
+	switch errStatus := status.Convert(err); {
+	case errStatus.Code() == codes.OK:
 		return answer
-	case why.Code() == codes.InvalidArgument && access.IsRedisError(why.Message()):
-		j.fail("ERR " + why.Message())
-	case why.Code() == codes.InvalidArgument, why.Code() == codes.FailedPrecondition:
-		j.fail(unsupported + why.Message())
+	case errStatus.Code() == codes.InvalidArgument && access.IsRedisError(errStatus.Message()):
+		j.fail("ERR " + errStatus.Message())
+	case errStatus.Code() == codes.InvalidArgument, errStatus.Code() == codes.FailedPrecondition:
+		j.fail(unsupported + errStatus.Message())
 	default:
-		j.fail(unknownOutcome(why.Message()))
+		j.fail(unknownOutcome(errStatus.Message()))
 	}
 	return nil
 }
@@ -119,8 +119,8 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 // and a connection may last longer.
 const recordEvery = time.Hour
 
-// recordUnnamed reports to Options.Access the connections that still use the default user without a password.
-func (s *Server) recordUnnamed() {
+// reportDefaultUsers reports to Options.Access the connections that still use the default user without a password.
+func (s *Server) reportDefaultUsers() {
 	for _, c := range s.conns.all() {
 		if c.mailbox.login.recorded.Load() {
 			s.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
@@ -130,33 +130,33 @@ func (s *Server) recordUnnamed() {
 
 // followUsers reviews all connections whenever the users change, until ended is closed.
 func (s *Server) followUsers(ended <-chan struct{}) {
-	record := time.NewTicker(recordEvery)
-	defer record.Stop()
+	recordTicker := time.NewTicker(recordEvery)
+	defer recordTicker.Stop()
 	for {
 		replaced := s.users.Table().Replaced()
 		s.reviewAll()
 		select {
 		case <-replaced:
-		case <-record.C:
-			s.recordUnnamed()
+		case <-recordTicker.C:
+			s.reportDefaultUsers()
 		case <-ended:
 			return
 		}
 	}
 }
 
-// shown returns u as the ACL commands display it, including the password from Options if that applies to u.
-func (s *Server) shown(u *access.User) *access.User {
+// displayedUser returns u as the ACL commands display it, including the password from Options if that applies to u.
+func (s *Server) displayedUser(u *access.User) *access.User {
 	if !s.passwords.StandFor(u) {
 		return u
 	}
-	shown := *u
-	shown.NoPass = false
-	shown.Passwords = s.passwords[:1]
-	return &shown
+	displayed := *u
+	displayed.NoPass = false
+	displayed.Passwords = s.passwords[:1]
+	return &displayed
 }
 
-func wordsOf(words []string) (elems []reply.Reply) {
+func textReplies(words []string) (elems []reply.Reply) {
 	for _, w := range words {
 		elems = append(elems, reply.Text(w))
 	}
@@ -169,16 +169,16 @@ func runGetUser(j *job) {
 		j.reply(reply.Null())
 		return
 	}
-	u = j.c.server.shown(u)
+	u = j.c.server.displayedUser(u)
 	describe := func(s *access.Selector) []reply.Reply {
-		return wordsOf([]string{"commands", strings.Join(s.Commands(), " "), "keys", strings.Join(s.Keys(), " "), "channels", strings.Join(s.Channels(), " ")})
+		return textReplies([]string{"commands", strings.Join(s.Commands(), " "), "keys", strings.Join(s.Keys(), " "), "channels", strings.Join(s.Channels(), " ")})
 	}
 	// This field comes last and is omitted if empty, because some libraries expect the field count of Redis 7.
 	databases := func(s *access.Selector) []reply.Reply {
 		if s.Databases() == "" {
 			return nil
 		}
-		return wordsOf([]string{"databases", s.Databases()})
+		return textReplies([]string{"databases", s.Databases()})
 	}
 	passwords, selectors := reply.Array(), reply.Array()
 	for _, p := range u.Passwords {
@@ -187,7 +187,7 @@ func runGetUser(j *job) {
 	for _, s := range u.Selectors[1:] {
 		selectors.Elems = append(selectors.Elems, reply.Map(slices.Concat(describe(&s), databases(&s))...))
 	}
-	j.reply(reply.Map(slices.Concat([]reply.Reply{reply.Text("flags"), reply.Set(wordsOf(u.Flags())...), reply.Text("passwords"), passwords},
+	j.reply(reply.Map(slices.Concat([]reply.Reply{reply.Text("flags"), reply.Set(textReplies(u.Flags())...), reply.Text("passwords"), passwords},
 		describe(&u.Selectors[0]), []reply.Reply{reply.Text("selectors"), selectors}, databases(&u.Selectors[0]))...))
 }
 
@@ -196,18 +196,18 @@ func runListUsers(j *job) {
 	for _, u := range j.c.server.users.Table().Users() {
 		line := u.Name
 		if j.is("acl|list") {
-			line = "user " + u.Name + " " + strings.Join(j.c.server.shown(u).Rules(), " ")
+			line = "user " + u.Name + " " + strings.Join(j.c.server.displayedUser(u).Rules(), " ")
 		}
 		lines = append(lines, line)
 	}
-	j.reply(reply.Array(wordsOf(lines)...))
+	j.reply(reply.Array(textReplies(lines)...))
 }
 
 // hasArgsMax reports whether the call has at most n arguments, counting the command and subcommand names. If not, the
 // reply is an error.
 func (j *job) hasArgsMax(n int) bool {
 	name, _, _ := strings.Cut(j.cmd.Name, "|")
-	return len(j.args) <= n || j.failed("ERR unknown subcommand or wrong number of arguments for '"+clip(j.arg(1), unknownBytesMax)+"'. Try "+strings.ToUpper(name)+" HELP.")
+	return len(j.args) <= n || j.failed("ERR unknown subcommand or wrong number of arguments for '"+clip(j.arg(1), quotedBytesMax)+"'. Try "+strings.ToUpper(name)+" HELP.")
 }
 
 func runCategories(j *job) {
@@ -218,7 +218,7 @@ func runCategories(j *job) {
 	if len(j.args) == 3 {
 		category := string(lowerOf(j.arg(2)))
 		if !slices.Contains(names, category) {
-			j.fail("ERR Unknown category '" + clip(j.arg(2), unknownBytesMax) + "'")
+			j.fail("ERR Unknown category '" + clip(j.arg(2), quotedBytesMax) + "'")
 			return
 		}
 		names = nil
@@ -228,13 +228,13 @@ func runCategories(j *job) {
 			}
 		}
 	}
-	j.reply(reply.Array(wordsOf(names)...))
+	j.reply(reply.Array(textReplies(names)...))
 }
 
 func runDryRun(j *job) {
 	u := j.c.server.users.Table().User(string(j.arg(2)))
 	if u == nil {
-		j.fail("ERR User '" + clip(j.arg(2), unknownBytesMax) + "' not found")
+		j.fail("ERR User '" + clip(j.arg(2), quotedBytesMax) + "' not found")
 		return
 	}
 	call, err := access.ParseCall(j.c.session.database, j.args[3:])
@@ -255,9 +255,9 @@ const (
 
 func runLog(j *job) {
 	count := int64(10)
-	forget := len(j.args) == 3 && syntax.IsWord(j.arg(2), "reset")
+	isReset := len(j.args) == 3 && syntax.IsWord(j.arg(2), "reset")
 	ok := j.hasArgsMax(3)
-	if ok && len(j.args) == 3 && !forget {
+	if ok && len(j.args) == 3 && !isReset {
 		count, ok = j.integer(j.arg(2))
 	}
 	if !ok || j.c.server.options.Access == nil && !j.failed(errNoAccess) {
@@ -265,18 +265,18 @@ func runLog(j *job) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), aclLogTime)
 	defer cancel()
-	record, err := j.c.server.options.Access.GetAccessRecord(ctx, &flotillav1.GetAccessRecordRequest{Forget: forget})
+	record, err := j.c.server.options.Access.GetAccessRecord(ctx, &flotillav1.GetAccessRecordRequest{Forget: isReset})
 	switch {
 	case err != nil:
 		j.fail(notApplied + status.Convert(err).Message())
 		return
-	case forget:
+	case isReset:
 		j.reply(reply.OK())
 		return
 	}
-	keep, _ := syntax.ParseInt([]byte(j.c.server.settings.get(findSetting(allSettings(), []byte(aclLogMax)))))
+	entriesMax, _ := syntax.ParseInt([]byte(j.c.server.settings.get(findSetting(allSettings(), []byte(aclLogMax)))))
 	entries := reply.Array()
-	for _, e := range record.Refusals[:max(0, min(count, keep, int64(len(record.Refusals))))] {
+	for _, e := range record.Refusals[:max(0, min(count, entriesMax, int64(len(record.Refusals))))] {
 		age := max(0, time.Since(time.Unix(0, e.LastNs))).Round(time.Millisecond)
 		entries.Elems = append(entries.Elems, reply.Map(reply.Text("count"), reply.Int(int64(e.Count)), reply.Text("reason"), reply.Text(e.Reason),
 			reply.Text("context"), reply.Text(e.Context), reply.Text("object"), reply.Text(string(e.Object)), reply.Text("username"), reply.Text(string(e.User)),

@@ -22,61 +22,62 @@ type demand struct {
 	received int
 	// weight is the memory that the command is known to need; see weigh.
 	weight int
-	// likely is the estimated weight of the complete command. It may be zero.
-	likely int
+	// estimatedWeight is the estimated weight of the complete command. It may be zero.
+	estimatedWeight int
 }
 
-// ask is a pending request for memory at the admission gate. It waits in its own goroutine, so that the connection can
+// gateRequest is a pending request for memory at the admission gate. It waits in its own goroutine, so that the connection can
 // react to its client meanwhile.
-type ask struct {
+type gateRequest struct {
 	cancel context.CancelFunc
-	// over is true once the result was delivered or is no longer wanted. The pipe's lock guards it.
-	over bool
+	// finished is true once the result was delivered or is no longer wanted. The pipe's lock guards it.
+	finished bool
 }
 
 // takeFunc is a method of admit.Owner that waits for a promise.
 type takeFunc func(ctx context.Context, bytes int) (*admit.Promise, error)
 
-// ask requests a promise in the background. It calls done with p.mu held, unless the pipe is abandoned or stop is
+// requestPromise requests a promise in the background. It calls done with p.mu held, unless the pipe is abandoned or stop is
 // called first.
-func (p *pipe) ask(take takeFunc, bytes int, done func(*admit.Promise, error)) *ask {
+func (p *pipe) requestPromise(take takeFunc, bytes int, done func(*admit.Promise, error)) *gateRequest {
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
-	a := &ask{cancel: cancel}
+	a := &gateRequest{cancel: cancel}
 	p.asking.Go(func() {
 		defer cancel()
 		promise, err := take(ctx, bytes)
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if a.over || p.abandoned() {
+		if a.finished || p.abandoned() {
 			promise.End()
 			return
 		}
-		a.over = true
+		a.finished = true
 		done(promise, err)
 		p.reader.Signal()
 	})
 	return a
 }
 
-func (a *ask) stop() {
-	a.over = true
+func (a *gateRequest) stop() {
+	a.finished = true
 	a.cancel()
 }
 
-// expect admits a large command before the rest of it is read. More input may arrive while it waits.
-func (p *pipe) expect(d demand) (fault string) {
+// admitPartial admits a large command before the rest of it is read. More input may arrive while it waits.
+func (p *pipe) admitPartial(d demand) (fault string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.admit(d)
 }
 
-// admit waits until a command may run, and pins its grant if it needs one. Otherwise it returns an error line. That is
-// errGivenUp at the end of the connection, and errUnread if only the client could free memory but reads no replies.
+// admit waits until a command may run. If the command needs a grant, admit pins the grant, that is, keeps it for this
+// command. If the command may not run, admit returns an error line: errGivenUp if the connection ends, and errUnread
+// if only the client could free memory but reads no replies.
 func (p *pipe) admit(d demand) (fault string) {
 	switch err := p.replies.owner.CheckRequest(d.weight); {
 	case p.abandoned():
 		fault = errGivenUp
-	case p.unread:
+	case p.clientNotReading:
 		fault = errUnread
 	case err != nil:
 		fault = refusalText(err)
@@ -84,7 +85,7 @@ func (p *pipe) admit(d demand) (fault string) {
 		fault = p.waitForMemory(d)
 	}
 	if fault != "" {
-		p.unread = fault == errUnread
+		p.clientNotReading = fault == errUnread
 		p.replies.grants.unpin()
 	}
 	return fault
@@ -119,11 +120,11 @@ func (p *pipe) tryAdmit(d demand) bool {
 func (p *pipe) grantSize(d demand) int {
 	owner := p.replies.owner
 	weight := max(d.weight, owner.Allowance())
-	if d.likely <= weight {
+	if d.estimatedWeight <= weight {
 		return weight
 	}
-	trusted := max(p.replies.pool.share/4, weight+weight/4)
-	return max(weight, min(d.likely, trusted, owner.LargestRequest()))
+	estimateMax := max(p.replies.pool.share/4, weight+weight/4)
+	return max(weight, min(d.estimatedWeight, estimateMax, owner.LargestRequest()))
 }
 
 // full reports whether the connection has reached a limit of its own. A single command always fits.
@@ -134,17 +135,17 @@ func (p *pipe) full(bytes int) bool {
 	return p.order.Ops() >= pipeline.OpsMax || p.replies.exceedsShare(bytes)
 }
 
-// waitForMemory is the slow path of admit. First it submits what is due, because answers free memory.
+// waitForMemory is the slow path of admit. First it submits the requests that are ready, because answers free memory.
 func (p *pipe) waitForMemory(d demand) (fault string) {
 	defer p.readAhead()()
 	owner := p.replies.owner
 	p.replies.grants.unpin()
-	var asked *ask
-	var waiting reservation
+	var pendingRequest *gateRequest
+	var inputMemory reservation
 	defer func() {
-		waiting.release(owner)
-		if asked != nil {
-			asked.stop()
+		inputMemory.release(owner)
+		if pendingRequest != nil {
+			pendingRequest.stop()
 		}
 	}()
 	for {
@@ -160,13 +161,13 @@ func (p *pipe) waitForMemory(d demand) (fault string) {
 		case p.output == outputStalled && p.replies.open == 0:
 			return errUnread
 		case fault != "" && d.weight > owner.Allowance():
-			// A small command waits on, because later ones may depend on it, as they do on MULTI or SELECT.
+			// A small command keeps waiting, because later commands may depend on it, as they do on MULTI or SELECT.
 			return fault
-		case asked == nil && p.replies.open == 0 && !p.full(d.received) && p.mustAsk(d):
-			if d.received > admit.Small && waiting.fitRequest(owner, d.received) != "" {
+		case pendingRequest == nil && p.replies.open == 0 && !p.full(d.received) && p.mustAsk(d):
+			if d.received > admit.Small && inputMemory.fitRequest(owner, d.received) != "" {
 				return errUsedUp
 			}
-			asked = p.askForGrant(p.grantSize(d), &fault)
+			pendingRequest = p.askForGrant(p.grantSize(d), &fault)
 		}
 		p.reader.Wait()
 	}
@@ -179,8 +180,8 @@ func (p *pipe) mustAsk(d demand) bool {
 }
 
 // askForGrant requests a grant in the background. It pins the grant on success, and sets *fault on failure.
-func (p *pipe) askForGrant(weight int, fault *string) *ask {
-	return p.ask(p.replies.owner.TakeEvenIfGone, weight*admit.RequestCopies, func(promise *admit.Promise, err error) {
+func (p *pipe) askForGrant(weight int, fault *string) *gateRequest {
+	return p.requestPromise(p.replies.owner.TakeEvenIfGone, weight*admit.RequestCopies, func(promise *admit.Promise, err error) {
 		if err != nil {
 			*fault = refusalText(err)
 			return

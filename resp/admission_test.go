@@ -20,12 +20,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// crowdedBytes is the memory of a crowded node.
-const crowdedBytes = 16 << 20
+// smallNodeBytes is the memory of a smallNode.
+const smallNodeBytes = 16 << 20
 
-// crowded is a server with the admission gate of a small node, in virtual time. The gate takes the memory that the
-// connections hold for the heap size.
-type crowded struct {
+// smallNode is a server with the admission gate of a small node, in virtual time. The gate uses the memory that the
+// connections hold as its heap size.
+type smallNode struct {
 	*model
 	t      *testing.T
 	server *Server
@@ -37,15 +37,15 @@ type crowded struct {
 	delivered atomic.Int64
 	// lastOwner is the tag of the latest request.
 	lastOwner atomic.Uint64
-	// writeNeed is the size that the backend expects for the response to any write.
-	writeNeed atomic.Uint64
+	// writeReplyBytes is the size that the backend expects for the response to any write.
+	writeReplyBytes atomic.Uint64
 }
 
-// runCrowded runs a test, and checks that all memory is released afterwards.
-func runCrowded(t *testing.T, test func(*testing.T, *crowded)) {
+// runOnSmallNode runs a test, and checks that all memory is released afterwards.
+func runOnSmallNode(t *testing.T, test func(*testing.T, *smallNode)) {
 	loopback.Virtual(t, func(t *testing.T) {
-		n := &crowded{model: newModel(16, 32), t: t}
-		n.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: crowdedBytes}, Heap: n})
+		n := &smallNode{model: newModel(16, 32), t: t}
+		n.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: smallNodeBytes}, Heap: n})
 		t.Cleanup(func() {
 			n.model.close()
 			n.gate.Close()
@@ -66,14 +66,14 @@ func runCrowded(t *testing.T, test func(*testing.T, *crowded)) {
 	})
 }
 
-func (n *crowded) Bytes() int    { return int(n.pool.Load().held.Load()) }
-func (n *crowded) Collect()      {}
-func (n *crowded) NewLane() Lane { return n }
+func (n *smallNode) Bytes() int    { return int(n.pool.Load().held.Load()) }
+func (n *smallNode) Collect()      {}
+func (n *smallNode) NewLane() Lane { return n }
 
-func (n *crowded) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
+func (n *smallNode) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	n.lastOwner.Store(req.Owner)
 	writes := slices.ContainsFunc(req.Ops, wire.Writes)
-	if need := n.writeNeed.Load(); writes && req.ReplyBytes > 0 && need > req.ReplyBytes {
+	if need := n.writeReplyBytes.Load(); writes && req.ReplyBytes > 0 && need > req.ReplyBytes {
 		go done(&flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: need}, nil)
 		return
 	}
@@ -90,10 +90,10 @@ func (n *crowded) Submit(req *flotillav1.Request, done func(*flotillav1.Response
 	})
 }
 
-func (n *crowded) dial() *rawClient { return dial(n.t, n.server.Addr().String()) }
+func (n *smallNode) dial() *rawClient { return dial(n.t, n.server.Addr().String()) }
 
 // fill promises all free memory to another owner, until the returned function is called.
-func (n *crowded) fill() (free func()) {
+func (n *smallNode) fill() (free func()) {
 	other := n.gate.Connect(admit.GRPC, "other", nil)
 	defer other.Close()
 	promise, ok := other.TryTake(n.gate.Stats().Free)
@@ -105,7 +105,7 @@ func (n *crowded) fill() (free func()) {
 }
 
 // holdAnswers delays the backend's responses until the returned function is called.
-func (n *crowded) holdAnswers() (release func()) {
+func (n *smallNode) holdAnswers() (release func()) {
 	hold := make(chan struct{})
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -114,7 +114,7 @@ func (n *crowded) holdAnswers() (release func()) {
 }
 
 // expectWaiters sleeps for a second, and then checks how many requests wait at the gate.
-func (n *crowded) expectWaiters(want int) {
+func (n *smallNode) expectWaiters(want int) {
 	n.t.Helper()
 	time.Sleep(time.Second)
 	if got := n.gate.Stats().MemoryWaiters; got != want {
@@ -135,12 +135,12 @@ func (c *rawClient) expectReplies(prefixes ...string) {
 func kib(n int) string { return strings.Repeat("v", n<<10) }
 
 func TestALargeCommandAsksBeforeItIsRead(t *testing.T) {
-	many := []string{"MSET"}
+	mset := []string{"MSET"}
 	for i := range 1000 {
-		many = append(many, fmt.Sprint(i), kib(1))
+		mset = append(mset, fmt.Sprint(i), kib(1))
 	}
-	for _, command := range []string{array("SET", "0", kib(1000)), array(many...)} {
-		runCrowded(t, func(t *testing.T, n *crowded) {
+	for _, command := range []string{array("SET", "0", kib(1000)), array(mset...)} {
+		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 			free, c := n.fill(), n.dial()
 			go io.WriteString(c.nc, command+array("EXISTS", "0"))
 			usage, _ := n.gate.Sample(t.Context(), time.Second)
@@ -156,7 +156,7 @@ func TestALargeCommandAsksBeforeItIsRead(t *testing.T) {
 }
 
 func TestRefusalsHaveNoEffect(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		c := n.dial()
 		if got := c.do("SET", "k", kib(3000)); !strings.HasPrefix(got, "-OOM ") || !strings.Contains(got, "--memory") {
 			t.Errorf("a command that can never fit got %q", got)
@@ -174,7 +174,7 @@ func TestRefusalsHaveNoEffect(t *testing.T) {
 }
 
 func TestADeepPipelineSlowsDownOnAFullNode(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		const commands = 3000
 		n.fill()
 		release, c := n.holdAnswers(), n.dial()
@@ -193,19 +193,19 @@ func TestADeepPipelineSlowsDownOnAFullNode(t *testing.T) {
 // TestADroppedReadKeepsItsPlace also checks that the write behind the read holds no promise meanwhile.
 func TestADroppedReadKeepsItsPlace(t *testing.T) {
 	for _, oldLeader := range []bool{false, true} {
-		runCrowded(t, func(t *testing.T, n *crowded) {
+		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 			n.oldLeader.Store(oldLeader)
 			c := n.dial()
 			c.expect("+OK\r\n", "SET", "k", kib(1000))
 			release := n.holdAnswers()
 			c.send(array("GET", "k") + array("SET", "k", kib(100)) + array("STRLEN", "k"))
 			time.Sleep(time.Second)
-			others := n.gate.Stats().Free
+			otherPromised := n.gate.Stats().Free
 			free := n.fill()
 			release()
 			n.expectWaiters(1)
-			if own := n.gate.Stats().Promised - others; own != 0 {
-				t.Errorf("the connection waits with a promise of %d bytes", own)
+			if promisedBytes := n.gate.Stats().Promised - otherPromised; promisedBytes != 0 {
+				t.Errorf("the connection waits with a promise of %d bytes", promisedBytes)
 			}
 			free()
 			c.expectReplies(bulkOf(kib(1000)), "+OK", ":102400")
@@ -214,7 +214,7 @@ func TestADroppedReadKeepsItsPlace(t *testing.T) {
 }
 
 func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		n.dial().expect("+OK\r\n", "SET", "k", kib(500))
 		free := n.fill()
 		var clients []*rawClient
@@ -235,7 +235,7 @@ func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 
 func TestAStepWaitsForRoom(t *testing.T) {
 	for _, oldLeader := range []bool{false, true} {
-		runCrowded(t, func(t *testing.T, n *crowded) {
+		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 			n.oldLeader.Store(oldLeader)
 			c := n.dial()
 			for i := range 10 {
@@ -256,7 +256,7 @@ func TestStalledClientsMakeRoom(t *testing.T) {
 		"senders": array("SET", "k", kib(1000))[:100],
 	} {
 		t.Run(name, func(t *testing.T) {
-			runCrowded(t, func(t *testing.T, n *crowded) {
+			runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 				c := n.dial()
 				c.expect("+OK\r\n", "SET", "k", kib(1000))
 				for range 4 {
@@ -273,7 +273,7 @@ func TestStalledClientsMakeRoom(t *testing.T) {
 }
 
 func TestLastingMemoryIsReserved(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		c := n.dial()
 		c.send(array("MULTI") + strings.Repeat(array("SET", "k", kib(800)), 6) + array("EXEC"))
 		c.expectReplies("+OK", "+QUEUED", "+QUEUED", "+QUEUED", "+QUEUED", "+QUEUED", "-"+errUsedUp, "-EXECABORT")
@@ -298,7 +298,7 @@ func TestLastingMemoryIsReserved(t *testing.T) {
 }
 
 func TestABlockedCommandHoldsNoPromise(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		n.dial().send(array("BLPOP", kib(50), kib(51), "0"))
 		time.Sleep(time.Second)
 		if promised, blocked := n.gate.Stats().Promised, n.server.blocked.blocked(); promised != 0 || blocked != 1 {
@@ -308,13 +308,13 @@ func TestABlockedCommandHoldsNoPromise(t *testing.T) {
 }
 
 func TestInboxesShareTheirMemory(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
-		slow, good, publisher := n.dial(), n.dial(), n.dial()
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
+		slow, fastReader, publisher := n.dial(), n.dial(), n.dial()
 		slow.do("SUBSCRIBE", "news")
-		good.do("SUBSCRIBE", "news")
+		fastReader.do("SUBSCRIBE", "news")
 		for range 32 {
 			publisher.do("PUBLISH", "news", kib(256))
-			good.expectReplies("*3")
+			fastReader.expectReplies("*3")
 		}
 		if got := n.server.Stats().SlowSubscribers; got != 1 {
 			t.Errorf("%d subscribers were disconnected", got)
@@ -323,7 +323,7 @@ func TestInboxesShareTheirMemory(t *testing.T) {
 }
 
 // giveUpOnOneRead shows the server that clients disconnect without waiting for their replies.
-func (n *crowded) giveUpOnOneRead() {
+func (n *smallNode) giveUpOnOneRead() {
 	release, c := n.holdAnswers(), n.dial()
 	c.send(array("GET", "n"))
 	time.Sleep(500 * time.Millisecond)
@@ -335,7 +335,7 @@ func (n *crowded) giveUpOnOneRead() {
 
 func TestReadsOfClientsThatGaveUpAreDropped(t *testing.T) {
 	for _, read := range []string{array("GET", "n"), array("WATCH", "n")} {
-		runCrowded(t, func(t *testing.T, n *crowded) {
+		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 			const clients = 3 * doubtfulMax
 			n.giveUpOnOneRead()
 			release := n.holdAnswers()
@@ -357,7 +357,7 @@ func TestReadsOfClientsThatGaveUpAreDropped(t *testing.T) {
 }
 
 func TestALargeWriteRunsAfterItsClientHasGone(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		free, c := n.fill(), n.dial()
 		c.send(array("SET", "k", "v") + array("SET", "k", kib(100)))
 		n.expectWaiters(1)
@@ -371,7 +371,7 @@ func TestALargeWriteRunsAfterItsClientHasGone(t *testing.T) {
 }
 
 func TestAPausedWriteHoldsNoPromise(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		c := n.dial()
 		c.expect("+OK\r\n", "CLIENT", "PAUSE", "2000", "WRITE")
 		c.send(array("SET", "k", kib(200)))
@@ -384,16 +384,16 @@ func TestAPausedWriteHoldsNoPromise(t *testing.T) {
 }
 
 func TestHalfClosedClientsGetTheirReplies(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		for _, test := range []struct {
-			clients      int
-			pause, took  time.Duration
-			othersGiveUp bool
+			clients            int
+			pause, answerDelay time.Duration
+			othersGiveUp       bool
 		}{
-			{clients: doubtfulMax, pause: time.Second, took: time.Minute, othersGiveUp: true},
-			{clients: 3 * doubtfulMax, took: 2 * time.Second, othersGiveUp: true},
-			{clients: 5 * doubtfulMax, pause: time.Second, took: time.Minute},
-			{clients: 5 * doubtfulMax, took: time.Minute},
+			{clients: doubtfulMax, pause: time.Second, answerDelay: time.Minute, othersGiveUp: true},
+			{clients: 3 * doubtfulMax, answerDelay: 2 * time.Second, othersGiveUp: true},
+			{clients: 5 * doubtfulMax, pause: time.Second, answerDelay: time.Minute},
+			{clients: 5 * doubtfulMax, answerDelay: time.Minute},
 		} {
 			time.Sleep(evidenceTime)
 			if test.othersGiveUp {
@@ -408,7 +408,7 @@ func TestHalfClosedClientsGetTheirReplies(t *testing.T) {
 				c.nc.(interface{ CloseWrite() error }).CloseWrite()
 				clients = append(clients, c)
 			}
-			time.Sleep(test.took)
+			time.Sleep(test.answerDelay)
 			release()
 			for _, c := range clients {
 				c.expectReplies("$-1")
@@ -418,7 +418,7 @@ func TestHalfClosedClientsGetTheirReplies(t *testing.T) {
 }
 
 func TestUsageNamesTheClient(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		commands := array("CLIENT", "SETNAME", "batch") + array("SET", "k", "v")
 		n.dial().send(commands)
 		usage, _ := n.gate.Sample(t.Context(), time.Second)
@@ -465,7 +465,7 @@ func mixedPipeline(random *rand.Rand, client int) (commands, replies string) {
 func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 	seed := rand.Uint64()
 	t.Log("seed", seed)
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		n.oldLeader.Store(seed%2 == 0)
 		n.level = protocol.Level3
@@ -487,7 +487,7 @@ func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), memoryWaitMax/2)
 		defer cancel()
 		for range 20 {
-			promise, err := other.Take(ctx, crowdedBytes*5/8)
+			promise, err := other.Take(ctx, smallNodeBytes*5/8)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -498,9 +498,9 @@ func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 }
 
 func TestAWriteWaitsForTheMemoryOfItsReplyAndKeepsItsPlace(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		c := n.dial()
-		n.writeNeed.Store(1 << 20)
+		n.writeReplyBytes.Store(1 << 20)
 		free := n.fill()
 		io.WriteString(c.nc, array("INCR", "a")+array("INCR", "a")+array("GET", "a"))
 		n.expectWaiters(1)
@@ -510,9 +510,9 @@ func TestAWriteWaitsForTheMemoryOfItsReplyAndKeepsItsPlace(t *testing.T) {
 }
 
 func TestAWriteThatWaitsForItsReplyRunsAfterItsClientHasGone(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		c := n.dial()
-		n.writeNeed.Store(1 << 20)
+		n.writeReplyBytes.Store(1 << 20)
 		free := n.fill()
 		io.WriteString(c.nc, array("INCR", "a"))
 		n.expectWaiters(1)
@@ -524,7 +524,7 @@ func TestAWriteThatWaitsForItsReplyRunsAfterItsClientHasGone(t *testing.T) {
 }
 
 func TestALargeReportWaitsForMemory(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		c := n.dial()
 		free := n.fill()
 		io.WriteString(c.nc, array(append([]string{"COMMAND", "INFO"}, slices.Repeat([]string{"client"}, 300)...)...))
@@ -535,30 +535,30 @@ func TestALargeReportWaitsForMemory(t *testing.T) {
 }
 
 func TestBlockedClientsPauseAfterALargeAnswer(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		first, second := n.dial(), n.dial()
 		first.send(array("BLPOP", "list", "0"))
 		time.Sleep(time.Second)
 		second.send(array("BLPOP", "list", "0"))
 		time.Sleep(time.Second)
 		free := n.fill()
-		push := n.dial()
-		push.expect(":1\r\n", "EVAL", "return redis.call('RPUSH', KEYS[1], string.rep('v', 500000))", "1", "list")
+		pusher := n.dial()
+		pusher.expect(":1\r\n", "EVAL", "return redis.call('RPUSH', KEYS[1], string.rep('v', 500000))", "1", "list")
 		first.expectReplies("*2")
 		n.expectWaiters(1)
 		free()
-		push.expect(":1\r\n", "RPUSH", "list", "v")
+		pusher.expect(":1\r\n", "RPUSH", "list", "v")
 		second.expectReplies("*2")
 	})
 }
 
 func TestLargeWritesGoToAGroupFewAtATime(t *testing.T) {
-	runCrowded(t, func(t *testing.T, n *crowded) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		c, other := n.dial(), n.gate.Anonymous()
 		c.expect("+OK\r\n", "SET", "k", kib(300))
 		var leave func()
 		for _, window := range n.server.pool.windows.Range {
-			leave, _ = other.Enter(t.Context(), &window.(*writeWindow).Window, crowdedBytes)
+			leave, _ = other.Enter(t.Context(), &window.(*writeWindow).Window, smallNodeBytes)
 		}
 		c.send(array("SET", "k", kib(400)))
 		time.Sleep(2 * requestTimeoutDefault)

@@ -94,7 +94,7 @@ func (b clientBackend) Info() Info    { return b.info() }
 func (b clientBackend) NewLane() Lane { return b.Client.NewLane() }
 
 // startClient starts a server whose backend is a real client of the model.
-func startClient(t testing.TB, m *model, answer func(*flotillav1.Request) *flotillav1.Response, change func(*Options)) *Server {
+func startClient(t testing.TB, m *model, answer func(*flotillav1.Request) *flotillav1.Response, adjust func(*Options)) *Server {
 	t.Helper()
 	cluster := newFlakyCluster(m, answer)
 	c, err := client.New(client.Options{Maps: cluster, Dialer: cluster})
@@ -102,7 +102,7 @@ func startClient(t testing.TB, m *model, answer func(*flotillav1.Request) *floti
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
-	return start(t, clientBackend{c, m.Info}, change)
+	return start(t, clientBackend{c, m.Info}, adjust)
 }
 
 func busy() *flotillav1.Response { return &flotillav1.Response{Code: flotillav1.Code_BUSY} }
@@ -155,35 +155,35 @@ func TestClientErrors(t *testing.T) {
 			return busy()
 		}, func(o *Options) { o.RequestTimeout = 100 * time.Millisecond })
 		d := dial(t, s.Addr().String())
-		again := func(reply string) bool { return strings.HasPrefix(reply, "-NOTAPPLIED ") }
-		unknown := func(reply string) bool { return strings.HasPrefix(reply, "-"+errUnknownOutcome) }
+		isNotApplied := func(reply string) bool { return strings.HasPrefix(reply, "-NOTAPPLIED ") }
+		isUnknown := func(reply string) bool { return strings.HasPrefix(reply, "-"+errUnknownOutcome) }
 		for _, args := range [][]string{{"GET", "k"}, {"DBSIZE"}} {
-			if got := d.do(args...); !again(got) {
+			if got := d.do(args...); !isNotApplied(got) {
 				t.Errorf("%q of a busy cluster: %q", args, got)
 			}
 		}
 		// An attempt of the write may be in flight when it times out.
-		if got := d.do("INCR", "n"); !again(got) && !unknown(got) {
+		if got := d.do("INCR", "n"); !isNotApplied(got) && !isUnknown(got) {
 			t.Errorf("INCR of a busy cluster: %q", got)
 		}
 		mute.Store(true)
-		if got := d.do("GET", "k"); !again(got) {
+		if got := d.do("GET", "k"); !isNotApplied(got) {
 			t.Errorf("GET of a silent cluster: %q", got)
 		}
-		if got := d.do("INCR", "n"); !unknown(got) {
+		if got := d.do("INCR", "n"); !isUnknown(got) {
 			t.Errorf("INCR of a silent cluster: %q", got)
 		}
 	})
 }
 
 // lateWrites is a cluster that can hold writes back without a response. It applies them long after their callers have
-// timed out, unless their numbers have been closed.
+// timed out, unless the client has closed their sequence numbers, which forbids them to take effect.
 type lateWrites struct {
 	model *model
 
-	mu   sync.Mutex
-	keep bool
-	kept []*flotillav1.Request
+	mu        sync.Mutex
+	holdsBack bool
+	heldBack  []*flotillav1.Request
 	// closed holds the closed sequence numbers. The tests have only one shard and one session.
 	closed map[uint64]bool
 }
@@ -195,32 +195,32 @@ func (l *lateWrites) answer(req *flotillav1.Request) *flotillav1.Response {
 	case req.GetOutcome() != nil:
 		l.closed[req.GetOutcome().GetSeq()] = true
 		return &flotillav1.Response{Outcome: flotillav1.OutcomeState_NOT_APPLIED}
-	case l.keep && req.GetSession() != nil:
-		l.kept = append(l.kept, req)
+	case l.holdsBack && req.GetSession() != nil:
+		l.heldBack = append(l.heldBack, req)
 		return nil
 	}
 	return l.model.do(req)
 }
 
-func (l *lateWrites) setKeep(keep bool) {
+func (l *lateWrites) setHoldBack(on bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.keep = keep
+	l.holdsBack = on
 }
 
 // apply applies the requests that were held back.
 func (l *lateWrites) apply(t *testing.T) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.kept) == 0 {
+	if len(l.heldBack) == 0 {
 		t.Fatal("no write was kept back")
 	}
-	for _, req := range l.kept {
+	for _, req := range l.heldBack {
 		if !l.closed[req.GetSession().GetSeq()] {
 			l.model.do(req)
 		}
 	}
-	l.kept = nil
+	l.heldBack = nil
 }
 
 // TestALateWriteOvertakesNothing lets a write time out, runs later commands on the same connection and shard, and then
@@ -228,9 +228,9 @@ func (l *lateWrites) apply(t *testing.T) {
 func TestALateWriteOvertakesNothing(t *testing.T) {
 	for _, test := range []struct {
 		name string
-		// behind and after hold inline commands and their expected replies. They run before and after the late write is
-		// applied.
-		behind, after [2]string
+		// Each of these fields holds inline commands and their expected replies. The first runs before the late write
+		// is applied, and the second afterwards.
+		before, after [2]string
 	}{
 		{"write", [2]string{"SET k new\r\nGET k", "+OK\r\n$3\r\nnew\r\n"}, [2]string{"GET k", "$3\r\nnew\r\n"}},
 		{"read", [2]string{"GET k", "$-1\r\n"}, [2]string{"GET k", "$-1\r\n"}},
@@ -241,14 +241,14 @@ func TestALateWriteOvertakesNothing(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
 				m := newModel(1, 4)
 				t.Cleanup(m.close)
-				late := &lateWrites{model: m, closed: make(map[uint64]bool), keep: true}
+				late := &lateWrites{model: m, closed: make(map[uint64]bool), holdsBack: true}
 				s := startClient(t, m, late.answer, func(o *Options) { o.RequestTimeout = 100 * time.Millisecond })
 				c := dial(t, s.Addr().String())
 				if got := c.do("SET", "k", "late"); !strings.HasPrefix(got, "-"+errUnknownOutcome) {
 					t.Fatalf("the write was answered %q", got)
 				}
-				late.setKeep(false)
-				c.exchange(test.behind)
+				late.setHoldBack(false)
+				c.exchange(test.before)
 				late.apply(t)
 				c.exchange(test.after)
 			})

@@ -35,8 +35,8 @@ func TestAllIsSentBeforeReading(t *testing.T) {
 		c.sendAll(piece)
 	}
 	other := dial(t, s.Addr().String())
-	last := fmt.Sprintf("$%d\r\n%d\r\n", len(strconv.Itoa(n)), n)
-	wait.For(t, "all is executed", func() bool { return other.do("GET", "n") == last })
+	finalCount := fmt.Sprintf("$%d\r\n%d\r\n", len(strconv.Itoa(n)), n)
+	wait.For(t, "all is executed", func() bool { return other.do("GET", "n") == finalCount })
 	for i := range n {
 		for _, want := range []string{fmt.Sprintf(":%d\r\n", i+1), fmt.Sprintf("$%d\r\n%s\r\n", bytes, echo)} {
 			if got := c.reply(); got != want {

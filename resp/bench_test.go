@@ -104,11 +104,11 @@ func BenchmarkServer(b *testing.B) {
 			const depth = 16
 			in := []byte(strings.Repeat(bench.command, depth))
 			io.ReadFull(nc, nil)
-			one := map[string]int{"GET": 5, "SET": 5, "PING": 7}[bench.name]
+			replyBytes := map[string]int{"GET": 5, "SET": 5, "PING": 7}[bench.name]
 			if bench.name == "GET" {
-				one = len("$0\r\n\r\n")
+				replyBytes = len("$0\r\n\r\n")
 			}
-			out := make([]byte, depth*one)
+			out := make([]byte, depth*replyBytes)
 			b.ReportAllocs()
 			for i := 0; i < b.N; i += depth {
 				if _, err := nc.Write(in); err != nil {
@@ -125,7 +125,7 @@ func BenchmarkServer(b *testing.B) {
 // BenchmarkIdleConnection measures the memory that connectionBytes estimates. The result includes the client's socket.
 func BenchmarkIdleConnection(b *testing.B) {
 	const n = 400
-	used := func() float64 {
+	usedBytes := func() float64 {
 		runtime.GC()
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
@@ -133,7 +133,7 @@ func BenchmarkIdleConnection(b *testing.B) {
 	}
 	for b.Loop() {
 		s, _ := startModel(b, 16, nil)
-		before := used()
+		before := usedBytes()
 		var clients []*rawClient
 		for i := range n {
 			c := dial(b, s.Addr().String())
@@ -144,7 +144,7 @@ func BenchmarkIdleConnection(b *testing.B) {
 			clients = append(clients, c)
 		}
 		wait.For(b, "all are blocked", func() bool { return s.blocked.blocked() == n })
-		b.ReportMetric((used()-before)/n, "B/connection")
+		b.ReportMetric((usedBytes()-before)/n, "B/connection")
 		for _, c := range clients {
 			c.nc.Close()
 		}

@@ -33,16 +33,16 @@ func runBlocking(j *job) {
 		return
 	}
 	args := cloneArgs(j.args)
-	names := j.stored(argsAt(args, keys))
+	names := j.storedKeys(argsAt(args, keys))
 	if _, ok := j.shardsOf(names); !ok {
 		return
 	}
-	args, failed := catalog.FixLastIDs(args, func(args [][]byte) reply.Reply {
+	args, errorReply := catalog.FixLastIDs(args, func(args [][]byte) reply.Reply {
 		r, _ := j.runAndWait(args, nil, false)
 		return r
 	})
-	if failed != nil {
-		j.reply(*failed)
+	if errorReply != nil {
+		j.reply(*errorReply)
 		return
 	}
 	w := newWaiter(j.c, j.cmd.Entry, args, keys, names)
@@ -67,7 +67,7 @@ func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	var stop func()
 	w.lost, stop = j.c.input.watch()
 	j.c.server.blocked.join(w)
-	j.c.follow()
+	j.c.reviewIfChanged()
 	r := j.wait(w, timeout)
 	stop()
 	// One large stream entry may wake many readers. If the reply does not fit, read it again under admission control.
@@ -79,7 +79,8 @@ func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 	return r
 }
 
-// receiptPause is the longest interval at which a blocked ONCE command checks for its receipt.
+// receiptPause is the longest interval at which a blocked ONCE command checks for its receipt, the stored reply by
+// which ONCE detects a duplicate.
 const receiptPause = time.Second
 
 // blockOnce is like block for a command with ONCE. A duplicate of the command may still be blocked on a connection that
@@ -91,17 +92,17 @@ func (j *job) blockOnce(w *waiter, timeout time.Duration) (r reply.Reply) {
 	began := time.Now()
 	call.receipt = j.receipt()
 	call.receipt.Waits = true
-	for over := false; !over; {
+	for finished := false; !finished; {
 		pause := min(receiptPause, time.Duration(j.once.keepMs)*time.Millisecond/4)
 		if left := timeout - time.Since(began); timeout > 0 && left <= pause {
 			pause = max(left, 1)
-			over = true
+			finished = true
 		}
-		w = w.again(call)
+		w = w.renew(call)
 		r = j.block(w, pause)
-		over = over || !r.IsNull() || w.unblocked || isClosed(j.c.gone) || isClosed(j.c.server.closed)
+		finished = finished || !r.IsNull() || w.unblocked || isClosed(j.c.gone) || isClosed(j.c.server.closed)
 	}
-	if keptNull := r.Kind == reply.KindStatus; !keptNull && !r.IsNull() || isClosed(j.c.gone) {
+	if receiptHasNull := r.Kind == reply.KindStatus; !receiptHasNull && !r.IsNull() || isClosed(j.c.gone) {
 		return r
 	}
 	r, ok := j.runAndWait(call.args, j.receipt(), true)
@@ -122,11 +123,11 @@ func (j *job) replyOrDisconnect(r reply.Reply) {
 
 // wait returns the reply to a client that waits for keys, null if it gets nothing.
 func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
-	var over <-chan time.Time
+	var timedOut <-chan time.Time
 	if timeout > 0 {
 		timer := time.NewTimer(timeout)
 		defer timer.Stop()
-		over = timer.C
+		timedOut = timer.C
 	}
 	fault := ""
 	select {
@@ -136,7 +137,7 @@ func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 		w.unblocked = true
 	case <-w.lost:
 		j.c.giveUp()
-	case <-over:
+	case <-timedOut:
 	case <-j.c.gone:
 	case <-j.c.server.closed:
 	}
@@ -151,14 +152,14 @@ func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 }
 
 // runAndWait runs a command at the leader of its keys and returns its reply. If that fails, ok is false and the reply
-// is the error. receipt may be nil. If signed is false, the command is the node's own, and the user's permissions are
+// is the error. receipt may be nil. If asUser is false, the command is the node's own, and the user's permissions are
 // not checked.
-func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once, signed bool) (r reply.Reply, ok bool) {
+func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once, asUser bool) (r reply.Reply, ok bool) {
 	c := catalog.FindAtLeader(args)
-	at, _ := c.KeysOf(args)
-	op := newRun(j.c.session.database, args, at, c.Reads())
+	keyPositions, _ := c.KeysOf(args)
+	op := newRun(j.c.session.database, args, keyPositions, c.Reads())
 	op.GetRun().Once = receipt
-	if signed {
+	if asUser {
 		j.c.mailbox.login.sign(op)
 	}
 	shards, ok := j.shardsOf(pipeline.Keys(op))

@@ -43,7 +43,7 @@ func (f *keyWatchers) Follow(ctx context.Context, key []byte, changed func()) er
 	return ctx.Err()
 }
 
-func (f *keyWatchers) tell(keys [][]byte) {
+func (f *keyWatchers) notify(keys [][]byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, key := range keys {
@@ -53,9 +53,9 @@ func (f *keyWatchers) tell(keys [][]byte) {
 	}
 }
 
-// blockingScripts lists scenarios whose replies must match those of Redis. Client b sends before, client a blocks with
-// a, and then client b sends b.
-var blockingScripts = []struct{ before, a, b string }{
+// blockingScripts lists scenarios whose replies must match those of Redis. Client b sends the command in setup. Then
+// client a sends the one in blocking, and client b sends those in waking.
+var blockingScripts = []struct{ setup, blocking, waking string }{
 	{"", "blpop k 0", "rpush k 1 2"},
 	{"", "brpop none k none 0", "rpush k 1 2"},
 	{"", "blpop k k 0", "rpush k 1"},
@@ -115,25 +115,25 @@ var blockingScripts = []struct{ before, a, b string }{
 	{"", "xreadgroup group g c block 0 streams k >", ""},
 }
 
-// blockedAt runs a script, and returns the replies of both clients.
-func blockedAt(t *testing.T, addr, before, a, b string, resp3 bool) (got []string) {
+// runBlockingScript runs a script, and returns the replies of both clients.
+func runBlockingScript(t *testing.T, addr, setup, blocking, waking string, resp3 bool) (got []string) {
 	p := newPair(t, addr, resp3)
 	p["b"].do("flushall")
-	if before != "" {
-		got = append(got, p["b"].do(scriptLine(before)...))
+	if setup != "" {
+		got = append(got, p["b"].do(scriptLine(setup)...))
 	}
 	id := strings.Trim(p["a"].do("client", "id"), ":\r\n")
-	p["a"].send(array(scriptLine(a)...) + array("ping"))
-	if b != "" {
+	p["a"].send(array(scriptLine(blocking)...) + array("ping"))
+	if waking != "" {
 		wait.For(t, "the client is blocked", func() bool { return strings.Contains(p["b"].do("info", "clients"), "blocked_clients:1") })
 	}
-	for _, line := range strings.Split(b, "; ") {
-		if b != "" {
+	for _, line := range strings.Split(waking, "; ") {
+		if waking != "" {
 			got = append(got, p["b"].do(scriptLine(strings.ReplaceAll(line, "ID", id))...))
 		}
 	}
 	got = append(got, p["a"].reply(), p["a"].reply())
-	if strings.HasPrefix(a, "xreadgroup") {
+	if strings.HasPrefix(blocking, "xreadgroup") {
 		got = append(got, p["b"].do("xpending", "k", "g"))
 	}
 	return append(got, p["b"].do("lrange", "k", "0", "-1"), p["b"].do("lrange", "to", "0", "-1"))
@@ -144,10 +144,10 @@ func TestBlockingAsRedis(t *testing.T) {
 	s, m := startModel(t, 16, nil)
 	m.level = protocol.Level2
 	for _, script := range blockingScripts {
-		t.Run(script.a+" | "+script.b, func(t *testing.T) {
+		t.Run(script.blocking+" | "+script.waking, func(t *testing.T) {
 			for _, resp3 := range []bool{false, true} {
-				want := blockedAt(t, redis, script.before, script.a, script.b, resp3)
-				if got := blockedAt(t, s.Addr().String(), script.before, script.a, script.b, resp3); fmt.Sprintf("%q", got) != fmt.Sprintf("%q", want) {
+				want := runBlockingScript(t, redis, script.setup, script.blocking, script.waking, resp3)
+				if got := runBlockingScript(t, s.Addr().String(), script.setup, script.blocking, script.waking, resp3); fmt.Sprintf("%q", got) != fmt.Sprintf("%q", want) {
 					t.Errorf("\n ours: %q\nRedis: %q", got, want)
 				}
 			}
@@ -207,8 +207,8 @@ func TestWorkersTakeTurns(t *testing.T) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	// The limit allows for a few polls.
-	if all := m.requests - before; all > 5*2*workers+10 {
-		t.Errorf("%d requests for %d entries", all, 2*workers)
+	if requestCount := m.requests - before; requestCount > 5*2*workers+10 {
+		t.Errorf("%d requests for %d entries", requestCount, 2*workers)
 	}
 }
 
@@ -217,9 +217,9 @@ func TestWorkersTakeTurns(t *testing.T) {
 func TestNewcomersComeLast(t *testing.T) {
 	q := &waitQueue{changes: 1, width: widthMin}
 	for i := range widthMin + 3 {
-		w := &waiter{conn: new(conn), call: waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), rivals: "list"}}
+		w := &waiter{conn: new(conn), call: waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), competitionKey: "list"}}
 		w.newcomer = i == widthMin+2
-		w.entries = []*queueEntry{{waiter: w, queue: q, seen: 1}}
+		w.entries = []*queueEntry{{waiter: w, queue: q, seenChanges: 1}}
 		q.entries = append(q.entries, w.entries...)
 	}
 	want := append(slices.Clone(q.entries[:widthMin]), q.entries[widthMin+2])
@@ -251,7 +251,7 @@ func TestPolledStreams(t *testing.T) {
 		s.blocked.mu.Lock()
 		defer s.blocked.mu.Unlock()
 		if q := s.blocked.byKey["k"]; q != nil {
-			return q.changes, q.polled
+			return q.changes, q.pollHash
 		}
 		return 0, 0
 	}
@@ -285,7 +285,7 @@ func TestNoClientWaitsForEver(t *testing.T) {
 		s.blocked.mu.Lock()
 		defer s.blocked.mu.Unlock()
 		q := s.blocked.byKey["k"]
-		return q != nil && q.follows && q.call == nil && s.blocked.poll.calls == 0
+		return q != nil && q.isWatched && q.call == nil && s.blocked.poll.calls == 0
 	})
 	dial(t, s.Addr().String()).expect(":1\r\n", "RPUSH", "k", "v")
 	s.blocked.update(func() {
@@ -320,7 +320,7 @@ func TestBlockingClientsHearNoOutage(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 16, func(o *Options) { o.RequestTimeout = 10 * time.Millisecond })
 		m.level = protocol.Level2
-		answers := func(code flotillav1.Code, times int32) {
+		failWith := func(code flotillav1.Code, times int32) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			var called atomic.Int32
@@ -333,10 +333,10 @@ func TestBlockingClientsHearNoOutage(t *testing.T) {
 		}
 		c, pusher := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 		pusher.expect(":1\r\n", "RPUSH", "k", "1")
-		answers(flotillav1.Code_NO_QUORUM, 3)
+		failWith(flotillav1.Code_NO_QUORUM, 3)
 		c.expect("*2\r\n$1\r\nk\r\n$1\r\n1\r\n", "BLPOP", "k", "0")
 
-		answers(flotillav1.Code_UNKNOWN, 1)
+		failWith(flotillav1.Code_UNKNOWN, 1)
 		c.send(array("BLPOP", "k", "0"))
 		if b, err := io.ReadAll(c.nc); err != nil || strings.Contains(string(b), "*2") {
 			t.Errorf("a client whose pop may have taken something reads %q, %v; want a closed connection", b, err)
@@ -349,7 +349,7 @@ func TestBlockingClientsHearNoOutage(t *testing.T) {
 func TestNoElementForAClientThatIsGone(t *testing.T) {
 	lost := make(chan struct{})
 	close(lost)
-	list := waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), rivals: "list"}
+	list := waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), competitionKey: "list"}
 	q := &waitQueue{changes: 1, width: widthMin}
 	for _, lost := range []chan struct{}{lost, nil} {
 		w := &waiter{conn: new(conn), call: list, lost: lost}
@@ -400,7 +400,7 @@ func TestWaitingIsNoLatency(t *testing.T) {
 		limit := time.Since(pushed)
 		slow, _ := s.stats.slowLog.Items()
 		for _, e := range slow {
-			if e.asked.cmd.Name == "blpop" && e.took > limit {
+			if e.call.cmd.Name == "blpop" && e.took > limit {
 				t.Errorf("BLPOP took %v, but got its element within %v", e.took, limit)
 			}
 		}

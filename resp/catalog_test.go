@@ -9,7 +9,7 @@ import (
 // TestEveryCommandIsInTheCatalog is needed because ACL rules know a command only by its entry in the catalog.
 func TestEveryCommandIsInTheCatalog(t *testing.T) {
 	table := newCommandTable()
-	for _, table := range []*commandTable{table, table.ofFinder()} {
+	for _, table := range []*commandTable{table, table.forFinder()} {
 		table.each(func(c *command) {
 			if c.entry == nil || c.entry != catalog.Named(c.Name) || c.entry.Arity != c.Arity {
 				t.Errorf("%s has no entry, or that of another command", c.Name)

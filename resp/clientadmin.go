@@ -21,7 +21,7 @@ func runClientKill(j *job) {
 		j.reply(reply.OK())
 		return
 	}
-	var tests []func(*conn) bool
+	var filters []func(*conn) bool
 	skipMe := true
 	for i := 2; i < len(j.args); i += 2 {
 		if i+1 == len(j.args) {
@@ -32,18 +32,18 @@ func runClientKill(j *job) {
 			skipMe = syntax.IsWord(j.arg(i+1), "yes")
 			continue
 		}
-		test, ok := j.killOption(j.arg(i), j.arg(i+1))
+		filter, ok := j.killOption(j.arg(i), j.arg(i+1))
 		if !ok {
 			return
 		}
-		tests = append(tests, test)
+		filters = append(filters, filter)
 	}
 	j.reply(reply.Int(int64(j.killClients(func(c *conn) bool {
-		return (!skipMe || c != j.c) && !slices.ContainsFunc(tests, func(test func(*conn) bool) bool { return !test(c) })
+		return (!skipMe || c != j.c) && !slices.ContainsFunc(filters, func(filter func(*conn) bool) bool { return !filter(c) })
 	}))))
 }
 
-func (j *job) killOption(option, value []byte) (test func(*conn) bool, ok bool) {
+func (j *job) killOption(option, value []byte) (filter func(*conn) bool, ok bool) {
 	switch {
 	case syntax.IsWord(option, "id"):
 		id, ok := syntax.ParseInt(value)
@@ -59,7 +59,7 @@ func (j *job) killOption(option, value []byte) (test func(*conn) bool, ok bool) 
 		return func(c *conn) bool { return c.nc.LocalAddr().String() == string(value) }, true
 	case syntax.IsWord(option, "user"):
 		if j.c.server.users.Table().User(string(value)) == nil {
-			return nil, j.failed("ERR No such user '" + clip(value, unknownBytesMax) + "'")
+			return nil, j.failed("ERR No such user '" + clip(value, quotedBytesMax) + "'")
 		}
 		return func(c *conn) bool { return c.mailbox.login.name() == string(value) }, true
 	}
@@ -67,10 +67,10 @@ func (j *job) killOption(option, value []byte) (test func(*conn) bool, ok bool) 
 }
 
 // killClients disconnects clients and returns how many. The caller itself still gets the reply.
-func (j *job) killClients(chosen func(*conn) bool) (n int) {
+func (j *job) killClients(matches func(*conn) bool) (n int) {
 	for _, c := range j.c.server.conns.all() {
 		switch {
-		case !chosen(c):
+		case !matches(c):
 			continue
 		case c == j.c:
 			c.quits = true
@@ -124,11 +124,11 @@ func (c *conn) waitForUnpause(cmd *command) bool {
 
 func runClientPause(j *job) {
 	ms, ok := syntax.ParseInt(j.arg(2))
-	all := len(j.args) == 3 || syntax.IsWord(j.arg(3), "all")
+	pausesReads := len(j.args) == 3 || syntax.IsWord(j.arg(3), "all")
 	switch {
 	case len(j.args) > 4:
 		j.fail(errSyntax)
-	case !all && !syntax.IsWord(j.arg(3), "write"):
+	case !pausesReads && !syntax.IsWord(j.arg(3), "write"):
 		j.fail("ERR CLIENT PAUSE mode must be WRITE or ALL")
 	case !ok:
 		j.fail(errTimeoutInteger)
@@ -136,7 +136,7 @@ func runClientPause(j *job) {
 		j.fail(errTimeoutNegative)
 	default:
 		now := time.Now().UnixMilli()
-		j.c.server.pause.all.Store(all)
+		j.c.server.pause.all.Store(pausesReads)
 		j.c.server.pause.until.Store(now + min(ms, 1<<53-now))
 		j.reply(reply.OK())
 	}
@@ -172,13 +172,15 @@ func (j *job) clientFilter(args [][]byte) (keep func(*conn) bool, ok bool) {
 	case len(args) == 0:
 		return func(*conn) bool { return true }, true
 	case len(args) == 2 && syntax.IsWord(args[0], "type"):
-		normal := syntax.IsWord(args[1], "normal")
+		wantsNormal := syntax.IsWord(args[1], "normal")
 		isType := func(w string) bool { return syntax.IsWord(args[1], w) }
-		if !normal && !slices.ContainsFunc([]string{"master", "replica", "slave", "pubsub"}, isType) {
-			return nil, j.failed("ERR Unknown client type '" + clip(args[1], unknownBytesMax) + "'")
+		if !wantsNormal && !slices.ContainsFunc([]string{"master", "replica", "slave", "pubsub"}, isType) {
+			return nil, j.failed("ERR Unknown client type '" + clip(args[1], quotedBytesMax) + "'")
 		}
-		subscribed := syntax.IsWord(args[1], "pubsub")
-		return func(c *conn) bool { return (normal || subscribed) && c.profile.get().subscribed() == subscribed }, true
+		wantsSubscribers := syntax.IsWord(args[1], "pubsub")
+		return func(c *conn) bool {
+			return (wantsNormal || wantsSubscribers) && c.profile.get().subscribed() == wantsSubscribers
+		}, true
 	case len(args) > 1 && syntax.IsWord(args[0], "id"):
 		ids := make(map[uint64]bool)
 		for _, a := range args[1:] {

@@ -11,30 +11,30 @@ import (
 
 const errClientName = "ERR Client names cannot contain spaces, newlines or special characters."
 
-// clientBytesMax limits the length of a client name or library name.
-const clientBytesMax = 1 << 10
+// clientNameBytesMax limits the length of a client name or library name.
+const clientNameBytesMax = 1 << 10
 
 // clientCommand is the command CLIENT with its subcommands.
 func clientCommand() *command {
-	return own("client", "Commands on client connections", 0, nil,
-		own("client|id", "Number of this connection", 0, runClientID),
-		own("client|getname", "Name of this connection", 0, runClientGetName),
-		own("client|setname", "Name this connection", 0, runClientSetName),
-		own("client|setinfo", "Tell the client library", 0, runClientSetInfo),
-		own("client|info", "Describe this connection", 0, runClientInfo),
-		own("client|list", "Describe all connections of this node", 0, report(runClientList)),
-		own("client|reply", "Mute or unmute replies", notInMulti, runClientReply),
-		own("client|no-evict", "Accepted; connections are never evicted", 0, runClientSwitch),
-		own("client|no-touch", "Accepted; keys have no access times", 0, runClientSwitch),
-		own("client|kill", "Disconnect clients of this node", 0, runClientKill),
-		own("client|pause", "Let commands of clients of this node wait", 0, runClientPause),
-		own("client|unpause", "End that", 0, runClientUnpause),
-		own("client|unblock", "End the wait of a blocked client", 0, runClientUnblock),
-		own("client|tracking", "Tell this client when keys change that it caches", 0, runClientTracking),
-		own("client|trackinginfo", "Describe that", 0, runClientTrackingInfo),
-		own("client|caching", "Choose whether the keys of the next command are tracked", 0, runClientCaching),
-		own("client|getredir", "The connection that is told", 0, runClientGetRedir),
-		own("client|help", "Describe CLIENT's subcommands", 0, help(
+	return newCommand("client", "Commands on client connections", 0, nil,
+		newCommand("client|id", "Number of this connection", 0, runClientID),
+		newCommand("client|getname", "Name of this connection", 0, runClientGetName),
+		newCommand("client|setname", "Name this connection", 0, runClientSetName),
+		newCommand("client|setinfo", "Tell the client library", 0, runClientSetInfo),
+		newCommand("client|info", "Describe this connection", 0, runClientInfo),
+		newCommand("client|list", "Describe all connections of this node", 0, withLargeReply(runClientList)),
+		newCommand("client|reply", "Mute or unmute replies", notInMulti, runClientReply),
+		newCommand("client|no-evict", "Accepted; connections are never evicted", 0, runClientSwitch),
+		newCommand("client|no-touch", "Accepted; keys have no access times", 0, runClientSwitch),
+		newCommand("client|kill", "Disconnect clients of this node", 0, runClientKill),
+		newCommand("client|pause", "Let commands of clients of this node wait", 0, runClientPause),
+		newCommand("client|unpause", "End that", 0, runClientUnpause),
+		newCommand("client|unblock", "End the wait of a blocked client", 0, runClientUnblock),
+		newCommand("client|tracking", "Tell this client when keys change that it caches", 0, runClientTracking),
+		newCommand("client|trackinginfo", "Describe that", 0, runClientTrackingInfo),
+		newCommand("client|caching", "Choose whether the keys of the next command are tracked", 0, runClientCaching),
+		newCommand("client|getredir", "The connection that is told", 0, runClientGetRedir),
+		newCommand("client|help", "Describe CLIENT's subcommands", 0, help(
 			"GETNAME", "    Tell this connection's name.",
 			"ID", "    Tell its number.",
 			"INFO", "    Describe it.",
@@ -64,7 +64,7 @@ func runClientGetName(j *job) {
 // isClientName reports whether all bytes are printable and none is a space. Names appear in
 // CLIENT LIST, where spaces separate the fields.
 func isClientName(name []byte) bool {
-	return len(name) <= clientBytesMax && !bytes.ContainsFunc(name, func(r rune) bool { return r < '!' || r > '~' })
+	return len(name) <= clientNameBytesMax && !bytes.ContainsFunc(name, func(r rune) bool { return r < '!' || r > '~' })
 }
 
 func runClientSetName(j *job) {
@@ -80,7 +80,7 @@ func runClientSetName(j *job) {
 func runClientSetInfo(j *job) {
 	option, value := j.arg(2), j.arg(3)
 	if !isClientName(value) {
-		j.fail("ERR " + strings.ToLower(clip(option, unknownBytesMax)) + " cannot contain spaces, newlines or special characters.")
+		j.fail("ERR " + strings.ToLower(clip(option, quotedBytesMax)) + " cannot contain spaces, newlines or special characters.")
 		return
 	}
 	switch {
@@ -90,7 +90,7 @@ func runClientSetInfo(j *job) {
 	case syntax.IsWord(option, "lib-ver"):
 		j.c.session.libraryVer = string(value)
 	default:
-		j.fail("ERR Unrecognized option '" + clip(option, unknownBytesMax) + "'")
+		j.fail("ERR Unrecognized option '" + clip(option, quotedBytesMax) + "'")
 		return
 	}
 	j.reply(reply.OK())

@@ -106,9 +106,9 @@ func goRedisExpiry(t *testing.T, c *redis.Client) {
 	equal(t, "EXPIRE", must[bool](t)(c.Expire(ctx, "e", time.Minute).Result()), true)
 	equal(t, "EXPIRE NX", must[bool](t)(c.ExpireNX(ctx, "e", time.Hour).Result()), false)
 	equal(t, "EXPIRE GT", must[bool](t)(c.ExpireGT(ctx, "e", time.Hour).Result()), true)
-	at := time.Now().Add(time.Hour).Truncate(time.Second)
-	equal(t, "EXPIREAT", must[bool](t)(c.ExpireAt(ctx, "e", at).Result()), true)
-	equal(t, "EXPIRETIME", must[time.Duration](t)(c.ExpireTime(ctx, "e").Result()), time.Duration(at.Unix())*time.Second)
+	expireAt := time.Now().Add(time.Hour).Truncate(time.Second)
+	equal(t, "EXPIREAT", must[bool](t)(c.ExpireAt(ctx, "e", expireAt).Result()), true)
+	equal(t, "EXPIRETIME", must[time.Duration](t)(c.ExpireTime(ctx, "e").Result()), time.Duration(expireAt.Unix())*time.Second)
 	equal(t, "GETEX", must[string](t)(c.GetEx(ctx, "e", 20*time.Millisecond).Result()), "v")
 	wait.For(t, "the key expires", func() bool { return errors.Is(c.Get(ctx, "e").Err(), redis.Nil) })
 }
@@ -125,13 +125,13 @@ func goRedisTransactions(t *testing.T, c *redis.Client) {
 	}))
 	equal(t, "INCR in MULTI", cmds[1].(*redis.IntCmd).Val(), 2)
 	equal(t, "MGET in MULTI", fmt.Sprint(cmds[3].(*redis.SliceCmd).Val()), "[2 <nil> 7]")
-	const clients, each = 4, 25
-	var wait sync.WaitGroup
+	const clients, incrementsPerClient = 4, 25
+	var wg sync.WaitGroup
 	for range clients {
-		wait.Add(1)
+		wg.Add(1)
 		go func() {
-			defer wait.Done()
-			for done := 0; done < each; {
+			defer wg.Done()
+			for done := 0; done < incrementsPerClient; {
 				err := c.Watch(ctx, func(tx *redis.Tx) error {
 					n, err := tx.Get(ctx, "counter").Int()
 					if err != nil && !errors.Is(err, redis.Nil) {
@@ -153,8 +153,8 @@ func goRedisTransactions(t *testing.T, c *redis.Client) {
 			}
 		}()
 	}
-	wait.Wait()
-	equal(t, "the counter", must[string](t)(c.Get(ctx, "counter").Result()), strconv.Itoa(clients*each))
+	wg.Wait()
+	equal(t, "the counter", must[string](t)(c.Get(ctx, "counter").Result()), strconv.Itoa(clients*incrementsPerClient))
 }
 
 func goRedisScan(t *testing.T, c *redis.Client) {

@@ -24,8 +24,8 @@ func (s *Server) closureFault() string {
 	if s.options.Closure == nil {
 		return ""
 	}
-	if why := s.options.Closure.Refusal(); why != "" {
-		return notApplied + why
+	if reason := s.options.Closure.Refusal(); reason != "" {
+		return notApplied + reason
 	}
 	return ""
 }

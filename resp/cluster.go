@@ -26,10 +26,10 @@ func (machineClock) At(now time.Time) int64 { return now.UnixMilli() }
 type cluster struct {
 	backend Backend
 	clock   ClusterClock
-	// shardsN caches the number of shards, which never changes.
-	shardsN atomic.Int64
-	// levelN caches the feature level, which never decreases.
-	levelN atomic.Uint32
+	// cachedShards caches the number of shards, which never changes.
+	cachedShards atomic.Int64
+	// cachedLevel caches the feature level, which never decreases.
+	cachedLevel atomic.Uint32
 }
 
 // now is the time that decides when keys expire, with the precision of this machine's clock.
@@ -40,37 +40,38 @@ func (c *cluster) now() time.Time {
 
 // shards is the number of shards, 0 if it is not known yet.
 func (c *cluster) shards() int {
-	if n := c.shardsN.Load(); n > 0 {
+	if n := c.cachedShards.Load(); n > 0 {
 		return int(n)
 	}
 	m := c.backend.Map()
 	if m == nil {
 		return 0
 	}
-	c.shardsN.Store(int64(len(m.Shards)))
+	c.cachedShards.Store(int64(len(m.Shards)))
 	return len(m.Shards)
 }
 
 // level is the feature level, 0 if it is not known yet.
 func (c *cluster) level() uint32 {
-	if level := c.levelN.Load(); level == protocol.Highest {
+	if level := c.cachedLevel.Load(); level == protocol.Highest {
 		return level
 	}
 	m := c.backend.Map()
 	if m == nil {
 		return 0
 	}
-	c.levelN.Store(m.Level)
+	c.cachedLevel.Store(m.Level)
 	return m.Level
 }
 
 // requestMax returns how many operations and bytes a request may have.
 func (c *cluster) requestMax() (ops, bytes int) { return limits.OfRequest(c.level()) }
 
-// crosses reports whether a request may have keys in several shards.
-func (c *cluster) crosses() bool { return c.level() >= protocol.Level2 }
+// allowsCrossShard reports whether a request may have keys in several shards.
+func (c *cluster) allowsCrossShard() bool { return c.level() >= protocol.Level2 }
 
-// frameGroup returns the group of a shard, or 0 if the cluster supports neither frames nor spread requests.
+// frameGroup returns the group of a shard. It returns 0 if the feature level is too low to send the commands for
+// different shards of a group together, as a frame or as a request with Request.Spread set.
 func (c *cluster) frameGroup(shard shardmap.ShardID) raft.GroupID {
 	if m := c.backend.Map(); m != nil && m.Level >= protocol.Level3 {
 		return m.Shards[shard].Group

@@ -14,19 +14,19 @@ import (
 func clusterCommands() []*command {
 	const accepted = "Accepted and without effect"
 	return []*command{
-		own("readonly", accepted, 0, always(reply.OK())),
-		own("readwrite", accepted, 0, always(reply.OK())),
-		own("asking", accepted, 0, always(reply.OK())),
-		own("cluster", "Find the nodes that serve", 0, nil,
-			own("cluster|slots", "The node for each range of slots", 0, report(runClusterSlots)),
-			own("cluster|shards", "The slots of each node", 0, report(runClusterShards)),
-			own("cluster|nodes", "The same as text", 0, report(runClusterNodes)),
-			own("cluster|info", "Count slots and nodes", 0, runClusterInfo),
-			own("cluster|myid", "ID of this node", 0, runMyID),
-			own("cluster|keyslot", "The slot of a key", 0, func(j *job) { j.reply(reply.Int(int64(hashslot.Of(j.arg(2))))) }),
-			own("cluster|replicas", "None: every node takes writes", 0, always(reply.Array())),
-			own("cluster|slaves", "Likewise", 0, always(reply.Array())),
-			own("cluster|help", "Describe CLUSTER's subcommands", 0, help(
+		newCommand("readonly", accepted, 0, always(reply.OK())),
+		newCommand("readwrite", accepted, 0, always(reply.OK())),
+		newCommand("asking", accepted, 0, always(reply.OK())),
+		newCommand("cluster", "Find the nodes that serve", 0, nil,
+			newCommand("cluster|slots", "The node for each range of slots", 0, withLargeReply(runClusterSlots)),
+			newCommand("cluster|shards", "The slots of each node", 0, withLargeReply(runClusterShards)),
+			newCommand("cluster|nodes", "The same as text", 0, withLargeReply(runClusterNodes)),
+			newCommand("cluster|info", "Count slots and nodes", 0, runClusterInfo),
+			newCommand("cluster|myid", "ID of this node", 0, runMyID),
+			newCommand("cluster|keyslot", "The slot of a key", 0, func(j *job) { j.reply(reply.Int(int64(hashslot.Of(j.arg(2))))) }),
+			newCommand("cluster|replicas", "None: every node takes writes", 0, always(reply.Array())),
+			newCommand("cluster|slaves", "Likewise", 0, always(reply.Array())),
+			newCommand("cluster|help", "Describe CLUSTER's subcommands", 0, help(
 				"SLOTS", "    Return the node for each range of slots.",
 				"SHARDS", "    Return the slots of each node.",
 				"NODES", "    Return the same as text.",
@@ -45,19 +45,19 @@ func (j *job) redirection() string {
 	if c.finder == nil || j.once != nil || c.session.watched != nil || j.cmd.is(inMulti) || j.cmd.Group == "pubsub" {
 		return ""
 	}
-	at, _ := j.cmd.KeysOf(j.args)
-	if len(at) == 0 {
+	keyPositions, _ := j.cmd.KeysOf(j.args)
+	if len(keyPositions) == 0 {
 		return ""
 	}
-	slot := hashslot.Of(j.args[at[0]])
-	to := c.roster().MovedTo(slot, c.since)
-	if to == "" || slices.ContainsFunc(at[1:], func(i int) bool { return hashslot.Of(j.args[i]) != slot }) {
+	slot := hashslot.Of(j.args[keyPositions[0]])
+	targetAddr := c.roster().MovedTo(slot, c.connectedAt)
+	if targetAddr == "" || slices.ContainsFunc(keyPositions[1:], func(i int) bool { return hashslot.Of(j.args[i]) != slot }) {
 		return ""
 	}
 	if c.redirects.Stuck(j.args, time.Now()) {
 		return ""
 	}
-	return fmt.Sprintf("MOVED %d %s", slot, to)
+	return fmt.Sprintf("MOVED %d %s", slot, targetAddr)
 }
 
 func runMyID(j *job)         { j.reply(j.c.roster().MyID()) }
@@ -66,6 +66,6 @@ func runClusterNodes(j *job) { j.reply(j.c.roster().Nodes()) }
 func runClusterInfo(j *job)  { j.reply(j.c.roster().Info()) }
 
 func runClusterShards(j *job) {
-	_, tls := j.c.nc.(handshaker)
-	j.reply(j.c.roster().Shards(tls))
+	_, usesTLS := j.c.nc.(handshaker)
+	j.reply(j.c.roster().Shards(usesTLS))
 }

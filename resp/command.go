@@ -11,7 +11,7 @@ import (
 
 // command is a row of the command table. It holds the metadata that COMMAND returns and the command's handler.
 type command struct {
-	// Entry is the command's metadata. It may be a modified copy of entry; see own.
+	// Entry is the command's metadata. It may be a modified copy of entry; see newCommand.
 	*catalog.Entry
 	// entry is the original catalog entry, which identifies the command in ACL rules.
 	entry *catalog.Entry
@@ -44,8 +44,8 @@ const (
 
 func (c *command) is(m commandMode) bool { return c.mode&m != 0 }
 
-// wakeup returns the value of part.wakeup for a call. SORT and GEORADIUS can wake other clients only if they store
-// their result.
+// wakeup returns the command's name if this call can wake other clients, and "" otherwise; see pipeline.Part.Wakeup.
+// SORT and GEORADIUS can wake other clients only if they store their result.
 func (c *command) wakeup(args [][]byte) string {
 	stores := func(arg []byte) bool { return syntax.IsWord(arg, "store") || syntax.IsWord(arg, "storedist") }
 	switch {
@@ -67,16 +67,16 @@ type commandTable struct {
 // add adds a row, replacing any earlier row with the same name. This lets the server override a command that scripts
 // run at the leader.
 func (t *commandTable) add(c *command) {
-	if before := t.byName[c.Name]; before != nil {
-		*before = *c
+	if existing := t.byName[c.Name]; existing != nil {
+		*existing = *c
 		return
 	}
 	t.all = append(t.all, c)
 	t.byName[c.Name] = c
 }
 
-// own returns a row for a command that this package runs itself, even if a leader runs it for scripts.
-func own(name, summary string, mode commandMode, run func(*job), subs ...*command) *command {
+// newCommand returns a row for a command that this package runs itself, even if a leader runs it for scripts.
+func newCommand(name, summary string, mode commandMode, run func(*job), subs ...*command) *command {
 	e := catalog.Named(name)
 	c := *e
 	c.Summary = summary
@@ -89,8 +89,8 @@ const nameBytesMax = 32
 
 // find looks up a command by its case-insensitive name. It returns nil if there is none.
 func (t *commandTable) find(name []byte) *command {
-	var space [nameBytesMax]byte
-	lower, ok := appendLower(space[:0], name)
+	var buf [nameBytesMax]byte
+	lower, ok := appendLower(buf[:0], name)
 	if !ok {
 		return nil
 	}
@@ -99,8 +99,8 @@ func (t *commandTable) find(name []byte) *command {
 
 // sub returns a subcommand, nil if there is none with that name.
 func (c *command) sub(name []byte) *command {
-	var space [nameBytesMax]byte
-	lower, ok := appendLower(space[:0], name)
+	var buf [nameBytesMax]byte
+	lower, ok := appendLower(buf[:0], name)
 	if !ok {
 		return nil
 	}
@@ -135,7 +135,7 @@ func (t *commandTable) lookup(args [][]byte) (*command, string) {
 	if len(c.subs) > 0 && len(args) > 1 {
 		s := c.sub(args[1])
 		if s == nil {
-			return nil, "ERR unknown subcommand '" + clip(args[1], unknownBytesMax) + "'. Try " + strings.ToUpper(c.Name) + " HELP."
+			return nil, "ERR unknown subcommand '" + clip(args[1], quotedBytesMax) + "'. Try " + strings.ToUpper(c.Name) + " HELP."
 		}
 		c = s
 	}
@@ -149,16 +149,16 @@ func wrongArity(name string) string {
 	return "ERR wrong number of arguments for '" + name + "' command"
 }
 
-// unknownBytesMax limits how much client input is quoted in an error.
-const unknownBytesMax = 128
+// quotedBytesMax limits how much client input is quoted in an error.
+const quotedBytesMax = 128
 
 // unknownCommand is the error line for an unknown command, with the same text as in Redis.
 func unknownCommand(args [][]byte) string {
 	var b strings.Builder
 	b.WriteString("ERR unknown command '")
-	b.WriteString(clip(args[0], unknownBytesMax))
+	b.WriteString(clip(args[0], quotedBytesMax))
 	b.WriteString("', with args beginning with: ")
-	left := unknownBytesMax
+	left := quotedBytesMax
 	for _, a := range args[1:] {
 		if left <= 0 {
 			break
@@ -193,24 +193,24 @@ func cloneArgs(args [][]byte) [][]byte {
 	for _, a := range args {
 		size += len(a)
 	}
-	bytes := make([]byte, 0, size)
+	buf := make([]byte, 0, size)
 	clone := make([][]byte, len(args))
 	for i, a := range args {
-		from := len(bytes)
-		bytes = append(bytes, a...)
-		clone[i] = bytes[from:len(bytes):len(bytes)]
+		from := len(buf)
+		buf = append(buf, a...)
+		clone[i] = buf[from:len(buf):len(buf)]
 	}
 	return clone
 }
 
 func itoa(n int64) string { return strconv.FormatInt(n, 10) }
 
-// each calls do for all commands and subcommands.
-func (t *commandTable) each(do func(*command)) {
+// each calls the function visit for all commands and subcommands.
+func (t *commandTable) each(visit func(*command)) {
 	for _, c := range t.all {
-		do(c)
+		visit(c)
 		for _, sub := range c.subs {
-			do(sub)
+			visit(sub)
 		}
 	}
 }
@@ -226,10 +226,10 @@ func (t *commandTable) findFull(name []byte) *command {
 }
 
 // argsAt returns the arguments at these positions.
-func argsAt(args [][]byte, at []int) [][]byte {
-	some := make([][]byte, len(at))
-	for i, n := range at {
-		some[i] = args[n]
+func argsAt(args [][]byte, positions []int) [][]byte {
+	selected := make([][]byte, len(positions))
+	for i, n := range positions {
+		selected[i] = args[n]
 	}
-	return some
+	return selected
 }

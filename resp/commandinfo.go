@@ -11,13 +11,13 @@ import (
 
 // commandCommand is the command COMMAND with its subcommands. It also runs without a subcommand.
 func commandCommand() *command {
-	return own("command", "Describe commands", 0, report(runCommand),
-		own("command|count", "Count the commands", 0, runCommandCount),
-		own("command|info", "Describe commands for clients", 0, report(runCommandInfo)),
-		own("command|docs", "Describe commands for people", 0, report(runCommandDocs)),
-		own("command|list", "Names of the commands", 0, report(runCommandList)),
-		own("command|getkeys", "Keys in a command", 0, runCommandGetKeys),
-		own("command|help", "Describe COMMAND's subcommands", 0, help(
+	return newCommand("command", "Describe commands", 0, withLargeReply(runCommand),
+		newCommand("command|count", "Count the commands", 0, runCommandCount),
+		newCommand("command|info", "Describe commands for clients", 0, withLargeReply(runCommandInfo)),
+		newCommand("command|docs", "Describe commands for people", 0, withLargeReply(runCommandDocs)),
+		newCommand("command|list", "Names of the commands", 0, withLargeReply(runCommandList)),
+		newCommand("command|getkeys", "Keys in a command", 0, runCommandGetKeys),
+		newCommand("command|help", "Describe COMMAND's subcommands", 0, help(
 			"(no subcommand)", "    Describe every command.",
 			"COUNT", "    Count the commands.",
 			"LIST", "    Name them.",
@@ -27,13 +27,13 @@ func commandCommand() *command {
 	)
 }
 
-func runCommand(j *job) { j.infoOf(nil) }
+func runCommand(j *job) { j.replyCommandInfo(nil) }
 
 func runCommandCount(j *job) { j.reply(reply.Int(int64(len(j.c.commands.all)))) }
 
 func runCommandInfo(j *job) {
-	if j.hasFewNames() {
-		j.infoOf(j.args[2:])
+	if j.checkNameCount() {
+		j.replyCommandInfo(j.args[2:])
 	}
 }
 
@@ -41,13 +41,13 @@ func runCommandInfo(j *job) {
 // is twice the number of commands.
 const describedMax = 1024
 
-func (j *job) hasFewNames() bool {
+func (j *job) checkNameCount() bool {
 	return len(j.args)-2 <= describedMax ||
 		j.failed(unsupported+"ask for at most "+itoa(describedMax)+" commands at once")
 }
 
-// infoOf describes the named commands, or all if there are no names.
-func (j *job) infoOf(names [][]byte) {
+// replyCommandInfo describes the named commands, or all if there are no names.
+func (j *job) replyCommandInfo(names [][]byte) {
 	table := j.c.commands
 	if len(names) == 0 {
 		elems := make([]reply.Reply, len(table.all))
@@ -83,7 +83,7 @@ func (c *command) info() reply.Reply {
 
 // details returns the tips and the key specifications.
 func (c *command) details() (tips, specs reply.Reply) {
-	tips = reply.Set(wordsOf(c.entry.Tips)...)
+	tips = reply.Set(textReplies(c.entry.Tips)...)
 	specs = reply.Set()
 	for i := range c.entry.Specs {
 		specs.Elems = append(specs.Elems, keySpec(&c.entry.Specs[i]))
@@ -99,7 +99,7 @@ func keySpec(s *catalog.Spec) reply.Reply {
 	}
 	names := map[string][]string{"index": {"index"}, "keyword": {"keyword", "startfrom"},
 		"range": {"lastkey", "keystep", "limit"}, "keynum": {"keynumidx", "firstkey", "keystep"}}
-	search := func(words []string) reply.Reply {
+	describeSearch := func(words []string) reply.Reply {
 		values := reply.Map()
 		for i, name := range names[words[0]] {
 			value := reply.Text(words[1+i])
@@ -111,8 +111,8 @@ func keySpec(s *catalog.Spec) reply.Reply {
 		return reply.Map(reply.Text("type"), reply.Text(words[0]), reply.Text("spec"), values)
 	}
 	spec.Elems = append(spec.Elems, reply.Text("flags"), wordsReply(s.Flags),
-		reply.Text("begin_search"), search(s.Begin),
-		reply.Text("find_keys"), search(s.Find))
+		reply.Text("begin_search"), describeSearch(s.Begin),
+		reply.Text("find_keys"), describeSearch(s.Find))
 	return spec
 }
 
@@ -126,7 +126,7 @@ func wordsReply(words string) reply.Reply {
 }
 
 func runCommandDocs(j *job) {
-	if !j.hasFewNames() {
+	if !j.checkNameCount() {
 		return
 	}
 	table := j.c.commands
@@ -197,8 +197,8 @@ func runCommandList(j *job) {
 func runCommandGetKeys(j *job) {
 	args := j.args[2:]
 	c, _ := j.c.commands.lookup(args)
-	switch named := j.c.commands.find(args[0]); {
-	case named == nil:
+	switch topCommand := j.c.commands.find(args[0]); {
+	case topCommand == nil:
 		j.fail("ERR Invalid command specified")
 		return
 	case c == nil:
@@ -208,10 +208,10 @@ func runCommandGetKeys(j *job) {
 		j.fail("ERR The command has no key arguments")
 		return
 	}
-	at, ok := c.KeysOf(args)
+	keyPositions, ok := c.KeysOf(args)
 	if !ok && !c.Has("no_mandatory_keys") {
 		j.fail("ERR Invalid arguments specified for command")
 		return
 	}
-	j.reply(reply.Bulks(argsAt(args, at)))
+	j.reply(reply.Bulks(argsAt(args, keyPositions)))
 }

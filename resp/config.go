@@ -12,70 +12,70 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// parameter is a CONFIG parameter that, unlike a setting, reflects how the server really behaves. CONFIG SET always
-// accepts its current value.
+// parameter is a CONFIG parameter that reflects how the server really behaves, unlike the tuning values in
+// settings.go. CONFIG SET always accepts its current value.
 type parameter struct {
 	name  string
 	value func(*Server) string
-	// fixed is the reason why CONFIG SET rejects other values. If it is empty, any value is accepted and ignored.
-	fixed string
+	// fixedReason is the reason why CONFIG SET rejects other values. If it is empty, any value is accepted and ignored.
+	fixedReason string
 }
 
 func parameters() []parameter {
 	const (
-		running = "this cannot be changed while the node runs"
-		evicts  = "no keys are ever evicted"
+		needsRestart = "this cannot be changed while the node runs"
+		neverEvicts  = "no keys are ever evicted"
 	)
-	is := func(v string) func(*Server) string {
+	constant := func(v string) func(*Server) string {
 		return func(*Server) string { return v }
 	}
 	return []parameter{
 		// Writes are always synced, whatever value the client sets.
-		{"appendfsync", is("always"), ""},
-		{"appendonly", is("yes"), ""},
-		{"databases", is(strconv.Itoa(keyname.Databases)), errImmutable},
-		{"maxclients", func(s *Server) string { return itoa(int64(s.options.MaxClients)) }, running},
-		{"maxmemory", is("0"), evicts},
-		{"maxmemory-policy", is("noeviction"), evicts},
-		{"min-replicas-to-write", is("0"), "each write is on a majority of its nodes"},
-		{topicNotifications, notificationsOn, "the only events are del (g) and expired (x), with K and E"},
+		{"appendfsync", constant("always"), ""},
+		{"appendonly", constant("yes"), ""},
+		{"databases", constant(strconv.Itoa(keyname.Databases)), errImmutable},
+		{"maxclients", func(s *Server) string { return itoa(int64(s.options.MaxClients)) }, needsRestart},
+		{"maxmemory", constant("0"), neverEvicts},
+		{"maxmemory-policy", constant("noeviction"), neverEvicts},
+		{"min-replicas-to-write", constant("0"), "each write is on a majority of its nodes"},
+		{topicNotifications, enabledNotifications, "the only events are del (g) and expired (x), with K and E"},
 		{"proto-max-bulk-len", func(s *Server) string { return itoa(int64(limits.OfString(s.level()))) }, "the largest size of values is fixed"},
-		{"requirepass", func(s *Server) string { return s.options.Password }, running},
-		{"save", is(""), ""},
-		{"tcp-keepalive", is("15"), running},
-		{"timeout", func(s *Server) string { return itoa(int64(s.options.IdleTimeout.Seconds())) }, running},
+		{"requirepass", func(s *Server) string { return s.options.Password }, needsRestart},
+		{"save", constant(""), ""},
+		{"tcp-keepalive", constant("15"), needsRestart},
+		{"timeout", func(s *Server) string { return itoa(int64(s.options.IdleTimeout.Seconds())) }, needsRestart},
 	}
 }
 
-func notificationsOn(s *Server) string {
+func enabledNotifications(s *Server) string {
 	if !s.feed.available() {
 		return ""
 	}
 	return s.feed.notifier.classes()
 }
 
-// refuses returns why the parameter cannot have a value, "" if it can.
-func (p *parameter) refuses(s *Server, value string) string {
-	now := p.value(s)
+// refusalReason returns why the parameter cannot have a value, "" if it can.
+func (p *parameter) refusalReason(s *Server, value string) string {
+	current := p.value(s)
 	if p.name == topicNotifications && s.feed.available() && strings.Trim(value, notificationClasses) == "" {
 		return ""
 	}
-	asked, isSize := parseBytes(value)
-	if p.fixed == "" || value == now || isSize && strconv.FormatUint(asked, 10) == now {
+	sizeBytes, isSize := parseBytes(value)
+	if p.fixedReason == "" || value == current || isSize && strconv.FormatUint(sizeBytes, 10) == current {
 		return ""
 	}
-	return p.fixed
+	return p.fixedReason
 }
 
 const errImmutable = "can't set immutable config"
 
 func configCommand() *command {
-	return own("config", "Read parameters", 0, nil,
-		own("config|get", "Parameters that match patterns", 0, runConfigGet),
-		own("config|set", "Tune the node; settings that promise something are fixed", 0, runConfigSet),
-		own("config|resetstat", "Set INFO's counters to 0", 0, runConfigResetStat),
-		own("config|rewrite", "Refused: there is no file", 0, always(reply.Error("ERR The server is running without a config file"))),
-		own("config|help", "Describe CONFIG's subcommands", 0, help(
+	return newCommand("config", "Read parameters", 0, nil,
+		newCommand("config|get", "Parameters that match patterns", 0, runConfigGet),
+		newCommand("config|set", "Tune the node; settings that promise something are fixed", 0, runConfigSet),
+		newCommand("config|resetstat", "Set INFO's counters to 0", 0, runConfigResetStat),
+		newCommand("config|rewrite", "Refused: there is no file", 0, always(reply.Error("ERR The server is running without a config file"))),
+		newCommand("config|help", "Describe CONFIG's subcommands", 0, help(
 			"GET <pattern>", "    List the settings whose names match.",
 			"SET <directive> <value>", "    Set a parameter of this node until it restarts.",
 			"RESETSTAT", "    Begin the counts of INFO anew.")),
@@ -84,7 +84,7 @@ func configCommand() *command {
 
 func runConfigGet(j *job) {
 	var elems []reply.Reply
-	tell := func(name string, value func() string) {
+	addIfMatches := func(name string, value func() string) {
 		if slices.ContainsFunc(j.args[2:], func(pattern []byte) bool { return glob.Match(lowerOf(pattern), []byte(name)) }) {
 			elems = append(elems, reply.Text(name), reply.Text(value()))
 		}
@@ -94,11 +94,11 @@ func runConfigGet(j *job) {
 			// Redis Cluster has only one database.
 			p.value = func(*Server) string { return "1" }
 		}
-		tell(p.name, func() string { return p.value(j.c.server) })
+		addIfMatches(p.name, func() string { return p.value(j.c.server) })
 	}
 	for _, s := range allSettings() {
 		for _, name := range s.names {
-			tell(name, func() string { return j.c.server.settings.get(&s) })
+			addIfMatches(name, func() string { return j.c.server.settings.get(&s) })
 		}
 	}
 	j.reply(reply.Map(elems...))
@@ -116,53 +116,53 @@ func runConfigSet(j *job) {
 		j.fail(wrongArity("config|set"))
 		return
 	}
-	all := parameters()
+	params := parameters()
 	settings := allSettings()
-	kept := make(map[string]string)
+	newValues := make(map[string]string)
 	// classes holds the new value of notify-keyspace-events, if there is one.
 	var classes [][]byte
 	for i := 0; i < len(pairs); i += 2 {
 		value := string(pairs[i+1])
-		name := clip(pairs[i], unknownBytesMax)
-		failed := "CONFIG SET failed (possibly related to argument '" + name + "') - "
+		name := clip(pairs[i], quotedBytesMax)
+		errorPrefix := "CONFIG SET failed (possibly related to argument '" + name + "') - "
 		if s := findSetting(settings, pairs[i]); s != nil {
 			value, fault := s.check(value)
 			if fault != "" {
-				j.fail("ERR " + failed + fault)
+				j.fail("ERR " + errorPrefix + fault)
 				return
 			}
-			if _, twice := kept[s.names[0]]; twice {
-				j.fail("ERR " + failed + "duplicate parameter")
+			if _, isDuplicate := newValues[s.names[0]]; isDuplicate {
+				j.fail("ERR " + errorPrefix + "duplicate parameter")
 				return
 			}
-			kept[s.names[0]] = value
+			newValues[s.names[0]] = value
 			continue
 		}
-		at := slices.IndexFunc(all, func(p parameter) bool { return syntax.IsWord(pairs[i], p.name) })
-		if at < 0 {
+		index := slices.IndexFunc(params, func(p parameter) bool { return syntax.IsWord(pairs[i], p.name) })
+		if index < 0 {
 			j.fail("ERR Unknown option or number of arguments for CONFIG SET - '" + name + "'")
 			return
 		}
-		switch why := all[at].refuses(j.c.server, value); why {
+		switch reason := params[index].refusalReason(j.c.server, value); reason {
 		case "":
-			if all[at].name == topicNotifications && j.c.server.feed.available() {
+			if params[index].name == topicNotifications && j.c.server.feed.available() {
 				classes = pairs[i+1 : i+2]
 			}
 		case errImmutable:
-			j.fail("ERR " + failed + why)
+			j.fail("ERR " + errorPrefix + reason)
 			return
 		default:
-			j.fail(unsupported + failed + errImmutable + ": " + why)
+			j.fail(unsupported + errorPrefix + errImmutable + ": " + reason)
 			return
 		}
 	}
-	j.c.server.settings.set(kept)
+	j.c.server.settings.set(newValues)
 	for _, value := range classes {
 		// Tell all nodes, because the client may subscribe at another one.
 		j.c.server.pubsub.Broadcast(topicNotifications, slices.Clone(value))
 	}
-	if from, ok := syntax.ParseInt([]byte(kept[slowLogFrom])); ok {
-		j.c.server.stats.slowFrom.Store(from)
+	if thresholdUs, ok := syntax.ParseInt([]byte(newValues[slowLogFrom])); ok {
+		j.c.server.stats.slowFrom.Store(thresholdUs)
 	}
 	j.reply(reply.OK())
 }

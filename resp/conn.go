@@ -20,24 +20,24 @@ import (
 // conn is a connection. Only its reader uses the fields, except for pipe, mailbox, gone and profile.
 type conn struct {
 	port
-	server *Server
-	nc     net.Conn
-	owner  *admit.Owner
-	id     uint64
-	since  time.Time
-	input  *input
-	pipe   *pipe
-	output *output
-	job    job
+	server      *Server
+	nc          net.Conn
+	owner       *admit.Owner
+	id          uint64
+	connectedAt time.Time
+	input       *input
+	pipe        *pipe
+	output      *output
+	job         job
 
 	mailbox   *mailbox
 	redirects finder.Redirects
 
-	// reviewed is the user table against which the reader last checked the connection; see follow.
+	// reviewed is the user table against which the reader last checked the connection; see reviewIfChanged.
 	reviewed *access.Table
-	// unnamed is true if the client uses the default user without a password and has not been reported to
+	// needsDefaultReport is true if the client uses the default user without a password and has not been reported to
 	// Options.Access yet.
-	unnamed bool
+	needsDefaultReport bool
 
 	session connState
 	// subs is nil until the client subscribes. Changing it requires login.mu.
@@ -80,7 +80,7 @@ type connState struct {
 	libraryVer string
 	// tx is non-nil between MULTI and EXEC.
 	tx      *transaction
-	watched []watched
+	watched []watchedKey
 	// tracker is nil unless client-side caching is on.
 	tracker *tracking.Tracker
 
@@ -98,21 +98,21 @@ const (
 	muteNext
 )
 
-func newConn(s *Server, nc net.Conn, at port, id uint64) *conn {
+func newConn(s *Server, nc net.Conn, p port, id uint64) *conn {
 	c := &conn{
-		port:   at,
-		server: s,
-		nc:     nc,
-		id:     id,
-		since:  time.Now(),
-		gone:   make(chan struct{}),
+		port:        p,
+		server:      s,
+		nc:          nc,
+		id:          id,
+		connectedAt: time.Now(),
+		gone:        make(chan struct{}),
 	}
 	c.owner = s.pool.gate.Connect(admit.Redis, fmt.Sprint(nc.RemoteAddr()), c.disconnect)
 	c.pipe = newPipe(s.backend.NewLane(), &s.cluster, s.pool, c.owner, s.options.RequestTimeout)
 	c.job.c = c
-	c.mailbox = &mailbox{pipe: c.pipe, login: new(login), giveUp: c.dropSlow, finder: at.finder}
-	if from, tcp := nc.RemoteAddr().(*net.TCPAddr); tcp && at.finder != nil {
-		c.mailbox.clientAddr = from.AddrPort().Addr().Unmap()
+	c.mailbox = &mailbox{pipe: c.pipe, login: new(login), giveUp: c.dropSlow, finder: p.finder}
+	if addr, isTCP := nc.RemoteAddr().(*net.TCPAddr); isTCP && p.finder != nil {
+		c.mailbox.clientAddr = addr.AddrPort().Addr().Unmap()
 	}
 	c.output = newOutput(nc, c.pipe, s)
 	c.input = newInput(&c.output.socket, s)
@@ -216,19 +216,19 @@ func (c *conn) dropSlow() {
 
 // updateProfile updates what CLIENT LIST shows.
 func (c *conn) updateProfile(last *command) {
-	now := seen{
+	snapshot := profileSnapshot{
 		at: time.Now(), command: last, queued: -1, resp3: c.session.resp3, database: c.session.database,
 		name: c.session.name, library: c.session.library, version: c.session.libraryVer, redirect: c.redirect(),
 	}
 	if c.session.tx != nil {
-		now.queued = len(c.session.tx.queued)
+		snapshot.queued = len(c.session.tx.queued)
 	}
 	if c.subs != nil {
 		for i, names := range c.subs.names {
-			now.subs[i] = len(names)
+			snapshot.subs[i] = len(names)
 		}
 	}
-	c.profile.set(now)
+	c.profile.set(snapshot)
 }
 
 // describe is the connection's line of CLIENT LIST.
@@ -254,15 +254,15 @@ func (c *conn) describe(now time.Time) string {
 	}
 	return fmt.Sprintf("id=%d addr=%s laddr=%s fd=0 name=%s age=%d idle=%d flags=%s db=%d sub=%d psub=%d ssub=%d multi=%d "+
 		"qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=%s user=%s redir=%d resp=%d lib-name=%s lib-ver=%s",
-		c.id, c.nc.RemoteAddr(), c.nc.LocalAddr(), s.name, int(now.Sub(c.since).Seconds()), int(now.Sub(s.at).Seconds()),
+		c.id, c.nc.RemoteAddr(), c.nc.LocalAddr(), s.name, int(now.Sub(c.connectedAt).Seconds()), int(now.Sub(s.at).Seconds()),
 		flags, s.database, s.subs[pubsub.Channels], s.subs[pubsub.Patterns], s.subs[pubsub.ShardChannels], s.queued, name, c.mailbox.login.name(), s.redirect, version, s.library, s.version)
 }
 
 // connTable holds the open connections.
 type connTable struct {
-	mu   sync.Mutex
-	byID map[uint64]*conn
-	last uint64
+	mu     sync.Mutex
+	byID   map[uint64]*conn
+	lastID uint64
 }
 
 // find returns a connection, nil if there is none with that ID.

@@ -35,18 +35,20 @@ func (j *job) coverage(pattern []byte) coverage {
 	return ownShards
 }
 
-// lists reports whether the reply should include a key that the scan has found.
-func (j *job) lists(c coverage, key []byte) bool { return c != ownSlots || j.c.mailbox.reportsKey(key) }
+// includesKey reports whether the reply should include a key that the scan has found.
+func (j *job) includesKey(c coverage, key []byte) bool {
+	return c != ownSlots || j.c.mailbox.reportsKey(key)
+}
 
 // widenIfSlotsMoved restarts a scan of this node's slots as a scan of all keys if slots have moved since it began. A
 // slot may have moved to a node that the client has scanned already, or does not know. SCAN may repeat keys, but must
 // not miss any. A scan restarts at most once.
 func (j *job) widenIfSlotsMoved(s *keyScan) {
-	began := s.at.roster
-	if began == nil || began == j.c.roster() {
+	oldRoster := s.pos.roster
+	if oldRoster == nil || oldRoster == j.c.roster() {
 		return
 	}
-	now := j.c.roster()
+	newRoster := j.c.roster()
 	from := 0
 	to := hashslot.Count
 	if hasLiteralTag(s.prefix) { // All keys of the scan are in one slot.
@@ -54,12 +56,12 @@ func (j *job) widenIfSlotsMoved(s *keyScan) {
 		to = from + 1
 	}
 	for slot := from; slot < to; slot++ {
-		if !began.SameOwner(now, slot) {
-			s.at = position{order: s.at.order, coverage: allKeys}
+		if !oldRoster.SameOwner(newRoster, slot) {
+			s.pos = position{order: s.pos.order, coverage: allKeys}
 			return
 		}
 	}
-	s.at.roster = now
+	s.pos.roster = newRoster
 }
 
 // hasLiteralTag reports whether a pattern has a {tag} without wildcards.

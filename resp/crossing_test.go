@@ -22,13 +22,13 @@ import (
 func randomCommand(r *rand.Rand) []string {
 	key := func() string { return string(rune('a' + r.IntN(7))) }
 	value := func() string { return strconv.Itoa(r.IntN(50)) }
-	far := strconv.FormatInt(33177117420000+r.Int64N(3)*1000, 10)
+	farFutureMs := strconv.FormatInt(33177117420000+r.Int64N(3)*1000, 10)
 	commands := [][]string{
 		{"GET", key()}, {"SET", key(), value()}, {"SET", key(), value(), "NX"}, {"SET", key(), value(), "XX", "GET"},
-		{"SET", key(), value(), "PXAT", far}, {"SET", key(), value(), "KEEPTTL"}, {"SET", key(), value(), "GET"},
+		{"SET", key(), value(), "PXAT", farFutureMs}, {"SET", key(), value(), "KEEPTTL"}, {"SET", key(), value(), "GET"},
 		{"INCR", key()}, {"APPEND", key(), value()}, {"STRLEN", key()}, {"GETDEL", key()}, {"GETSET", key(), value()},
-		{"PEXPIREAT", key(), far}, {"PEXPIREAT", key(), far, "GT"}, {"PEXPIREAT", key(), far, "LT"}, {"PEXPIREAT", key(), far, "NX"},
-		{"PEXPIREAT", key(), "1"}, {"PERSIST", key()}, {"PEXPIRETIME", key()}, {"GETEX", key(), "PXAT", far},
+		{"PEXPIREAT", key(), farFutureMs}, {"PEXPIREAT", key(), farFutureMs, "GT"}, {"PEXPIREAT", key(), farFutureMs, "LT"}, {"PEXPIREAT", key(), farFutureMs, "NX"},
+		{"PEXPIREAT", key(), "1"}, {"PERSIST", key()}, {"PEXPIRETIME", key()}, {"GETEX", key(), "PXAT", farFutureMs},
 		{"MGET", key(), key(), key()}, {"EXISTS", key(), key(), key()}, {"DEL", key(), key()}, {"DEL", key()},
 		{"MSET", key(), value(), key(), value()}, {"MSET", key(), value(), key(), value(), key(), value()},
 		{"MSETNX", key(), value(), key(), value()}, {"RENAME", key(), key()}, {"RENAMENX", key(), key()},
@@ -91,7 +91,7 @@ func TestRandomPipelinesAsRedis(t *testing.T) { samePipelines(t, startRedis(t), 
 // TestTransfers moves money between accounts in different shards, while other clients add up the balances. Every sum
 // must be the same.
 func TestTransfers(t *testing.T) {
-	const accounts, clients, each, total = 20, 4, 100, 20 * 1000
+	const accounts, clients, transfersPerClient, total = 20, 4, 100, 20 * 1000
 	s, _ := startModel(t, 64, nil)
 	keys, pairs := []string{"MGET"}, []string{"MSET"}
 	for i := range accounts {
@@ -112,14 +112,14 @@ func TestTransfers(t *testing.T) {
 	for range clients {
 		writers.Go(func() {
 			c := dial(t, s.Addr().String())
-			for moved := 0; moved < each; {
+			for moved := 0; moved < transfersPerClient; {
 				from := keys[1+rand.IntN(accounts)]
 				to := keys[1+rand.IntN(accounts)]
 				n := rand.IntN(100)
 				c.do("WATCH", from, to)
 				balance := strings.Split(c.do("GET", from), "\r\n")[1]
 				c.do("MULTI")
-				if has, _ := strconv.Atoi(balance); has >= n {
+				if funds, _ := strconv.Atoi(balance); funds >= n {
 					c.do("DECRBY", from, strconv.Itoa(n))
 					c.do("INCRBY", to, strconv.Itoa(n))
 				}
@@ -162,11 +162,11 @@ func TestTransfers(t *testing.T) {
 func TestRenamingLosesNoWrite(t *testing.T) {
 	s, _ := startModel(t, 64, nil)
 	const clients, renames = 3, 50
-	var wait sync.WaitGroup
+	var wg sync.WaitGroup
 	var counted atomic.Int64
 	var done atomic.Bool
 	for range clients {
-		wait.Go(func() {
+		wg.Go(func() {
 			c := dial(t, s.Addr().String())
 			for !done.Load() {
 				if reply := c.do("INCR", "n"); reply[0] != ':' {
@@ -193,7 +193,7 @@ func TestRenamingLosesNoWrite(t *testing.T) {
 		keys = append(keys, key)
 	}
 	done.Store(true)
-	wait.Wait()
+	wg.Wait()
 	found := int64(0)
 	for i, line := range strings.Split(c.do(keys...), "\r\n") {
 		if n, err := strconv.ParseInt(line, 10, 64); err == nil && i > 0 {
@@ -260,10 +260,10 @@ func TestMergingAcrossShards(t *testing.T) {
 		keysOf[group] = append(keysOf[group], key)
 	}
 	for _, test := range []struct {
-		name    string
-		groups  uint64
-		most    int
-		command string
+		name        string
+		groups      uint64
+		requestsMax int
+		command     string
 	}{
 		{"reads of one group", 1, 4, "MGET"},
 		{"reads of two groups, alternating", 2, 100, "MGET"},
@@ -282,7 +282,7 @@ func TestMergingAcrossShards(t *testing.T) {
 			c.reply()
 		}
 		m.mu.Lock()
-		if m.requests > test.most || test.groups > 1 && m.requests < 50 {
+		if m.requests > test.requestsMax || test.groups > 1 && m.requests < 50 {
 			t.Errorf("%s: %d requests for 100 commands", test.name, m.requests)
 		}
 		m.mu.Unlock()
@@ -295,8 +295,8 @@ func TestManyScriptsShareRequests(t *testing.T) {
 	s, m := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
 	m.hold = make(chan struct{})
-	one := array("EVAL", "return redis.call('incr', KEYS[1]) --"+strings.Repeat("x", 10<<10), "2", "a", "b")
-	c.send(strings.Repeat(one, 100))
+	call := array("EVAL", "return redis.call('incr', KEYS[1]) --"+strings.Repeat("x", 10<<10), "2", "a", "b")
+	c.send(strings.Repeat(call, 100))
 	wait.For(t, "all commands are read", func() bool { return s.stats.commands.total.Load() >= 100 })
 	close(m.hold)
 	for i := range 100 {
@@ -369,24 +369,24 @@ func TestLargeTransactions(t *testing.T) {
 			t.Errorf("EXEC: %.200q, want %q", got, want)
 		}
 	}
-	many := []string{"DEL"}
+	largeDel := []string{"DEL"}
 	for i := range limits.EntryOpsMax {
-		many = append(many, fmt.Sprint("k", i))
+		largeDel = append(largeDel, fmt.Sprint("k", i))
 	}
 	big := strings.Repeat("v", 3<<20)
 	c.expect("+OK\r\n", "SET", "big", big)
-	exec("*1\r\n:0\r\n", many)
-	exec("-UNSUPPORTED the request has more than 16384 operations", []string{"SET", "x", "1"}, many)
-	exec("*2\r\n-ERR no such key\r\n:0\r\n", []string{"RENAME", "x", "y"}, many)
+	exec("*1\r\n:0\r\n", largeDel)
+	exec("-UNSUPPORTED the request has more than 16384 operations", []string{"SET", "x", "1"}, largeDel)
+	exec("*2\r\n-ERR no such key\r\n:0\r\n", []string{"RENAME", "x", "y"}, largeDel)
 	exec("*2\r\n:1\r\n+OK\r\n", []string{"COPY", "big", "a"}, []string{"RENAME", "a", "b"})
 	c.expect(":1\r\n", "EXISTS", "x", "a", "b")
 	c.expect(fmt.Sprintf(":%d\r\n", len(big)), "STRLEN", "b")
-	read := [][]string{{"RENAME", "b", "c"}, {"INCR", "n"}}
+	commands := [][]string{{"RENAME", "b", "c"}, {"INCR", "n"}}
 	for range 22 {
 		// The values add up to 66 MiB.
-		read = append(read, []string{"GET", "big"})
+		commands = append(commands, []string{"GET", "big"})
 	}
-	exec("*24\r\n+OK\r\n:1\r\n", read...)
+	exec("*24\r\n+OK\r\n:1\r\n", commands...)
 }
 
 // TestNoFaultHidesAnEffect checks that no error claims that a command had no effect if a part of it has taken effect.

@@ -57,13 +57,13 @@ func (t *cursors) orderOf(m *shardmap.Map) *shardOrder {
 	return t.order
 }
 
-// hold adds (times = 1) or subtracts (times = -1) the memory of a position. A shared shardOrder is counted once.
-func (t *cursors) hold(p position, times int) {
-	t.bytes += times * (cursorBytes + len(p.start))
+// countMemory adds (sign = 1) or subtracts (sign = -1) the memory of a position. A shared shardOrder is counted once.
+func (t *cursors) countMemory(p position, sign int) {
+	t.bytes += sign * (cursorBytes + len(p.start))
 	if o := p.order; o != nil {
-		had := min(o.cursors, 1)
-		o.cursors += times
-		t.bytes += (min(o.cursors, 1) - had) * 4 * len(o.shards)
+		countedBefore := min(o.cursors, 1)
+		o.cursors += sign
+		t.bytes += (min(o.cursors, 1) - countedBefore) * 4 * len(o.shards)
 	}
 }
 
@@ -88,24 +88,24 @@ type cursors struct {
 }
 
 type cursor struct {
-	id, before uint64
-	position   position
-	used       time.Time
+	id, previousID uint64
+	position       position
+	lastUsed       time.Time
 }
 
 func newCursors(now func() time.Time, self func() raft.NodeID, bytesMax int) *cursors {
 	return &cursors{byID: make(map[uint64]*list.Element), now: now, self: self, bytesMax: bytesMax}
 }
 
-// keep stores a position and returns its cursor. before is the previous cursor of the scan, 0 for a new scan.
-func (t *cursors) keep(before uint64, p position) uint64 {
+// keep stores a position and returns its cursor. previousID is the previous cursor of the scan, 0 for a new scan.
+func (t *cursors) keep(previousID uint64, p position) uint64 {
 	self := t.self()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	id := t.newID(self)
-	t.byID[id] = t.recent.PushFront(&cursor{id: id, before: before, position: p, used: t.now()})
-	t.hold(p, 1)
-	t.forget()
+	t.byID[id] = t.recent.PushFront(&cursor{id: id, previousID: previousID, position: p, lastUsed: t.now()})
+	t.countMemory(p, 1)
+	t.evict()
 	return id
 }
 
@@ -113,17 +113,17 @@ func (t *cursors) keep(before uint64, p position) uint64 {
 func (t *cursors) find(id uint64) (position, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.forget()
+	t.evict()
 	e := t.byID[id]
 	if e == nil {
 		return position{}, false
 	}
 	c := e.Value.(*cursor)
-	if before := t.byID[c.before]; before != nil {
-		t.remove(before)
+	if previous := t.byID[c.previousID]; previous != nil {
+		t.remove(previous)
 	}
-	c.before = 0
-	c.used = t.now()
+	c.previousID = 0
+	c.lastUsed = t.now()
 	t.recent.MoveToFront(e)
 	return c.position, true
 }
@@ -146,15 +146,15 @@ func (t *cursors) export(id uint64) *flotillav1.Cursor {
 // adopt converts a cursor from another node to a position. It returns false if c is nil or does not match the number of
 // shards.
 func (t *cursors) adopt(c *flotillav1.Cursor, shards int) (position, bool) {
-	all := c.GetShards()
-	if len(all) != shards || uint64(c.GetNext()) >= uint64(shards) || uint64(slices.Max(all)) >= uint64(shards) {
+	orderedShards := c.GetShards()
+	if len(orderedShards) != shards || uint64(c.GetNext()) >= uint64(shards) || uint64(slices.Max(orderedShards)) >= uint64(shards) {
 		return position{}, false
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.order == nil || !slices.Equal(all, t.order.shards) {
+	if t.order == nil || !slices.Equal(orderedShards, t.order.shards) {
 		// The cached order differs, so it cannot be shared.
-		t.order = &shardOrder{shards: all}
+		t.order = &shardOrder{shards: orderedShards}
 		t.revision = 0
 	}
 	return position{order: t.order, next: int(c.Next), start: c.Start}, true
@@ -183,11 +183,11 @@ func (t *cursors) newID(self raft.NodeID) uint64 {
 	}
 }
 
-// forget drops expired cursors, and the oldest ones if there are too many.
-func (t *cursors) forget() {
+// evict drops expired cursors, and the oldest ones if there are too many.
+func (t *cursors) evict() {
 	oldest := t.now().Add(-cursorLife)
 	for e := t.recent.Back(); e != nil; e = t.recent.Back() {
-		if len(t.byID) <= cursorsMax && t.bytes <= t.bytesMax && e.Value.(*cursor).used.After(oldest) {
+		if len(t.byID) <= cursorsMax && t.bytes <= t.bytesMax && e.Value.(*cursor).lastUsed.After(oldest) {
 			return
 		}
 		t.remove(e)
@@ -197,5 +197,5 @@ func (t *cursors) forget() {
 func (t *cursors) remove(e *list.Element) {
 	c := t.recent.Remove(e).(*cursor)
 	delete(t.byID, c.id)
-	t.hold(c.position, -1)
+	t.countMemory(c.position, -1)
 }

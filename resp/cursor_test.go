@@ -163,7 +163,7 @@ func TestScansShareAnOrder(t *testing.T) {
 		t.Error("a move does not lead to a new order")
 	}
 	table.now = func() time.Time { return time.Now().Add(2 * cursorLife) }
-	table.forget()
+	table.evict()
 	if table.bytes != 0 {
 		t.Errorf("%d bytes are left", table.bytes)
 	}
@@ -171,24 +171,24 @@ func TestScansShareAnOrder(t *testing.T) {
 
 // TestCursorsOfOtherNodes checks that a scan that changes nodes at each step does not evict the cursors of other scans.
 func TestCursorsOfOtherNodes(t *testing.T) {
-	here, _ := testCursors()
-	there, _ := testCursors()
-	at := position{order: &shardOrder{shards: []uint32{1, 0}}, next: 1, start: []byte("k")}
-	idle := here.keep(0, at)
+	local, _ := testCursors()
+	remote, _ := testCursors()
+	pos := position{order: &shardOrder{shards: []uint32{1, 0}}, next: 1, start: []byte("k")}
+	idle := local.keep(0, pos)
 	if !madeBy(idle)(7) || madeBy(idle)(8) {
 		t.Errorf("cursor %d does not name its node", idle)
 	}
 	for range cursorsMax + 1 {
-		if got, ok := there.adopt(here.export(here.keep(0, at)), 2); !ok || got.next != 1 || string(got.start) != "k" {
+		if got, ok := remote.adopt(local.export(local.keep(0, pos)), 2); !ok || got.next != 1 || string(got.start) != "k" {
 			t.Fatalf("the other node has %+v, %t", got, ok)
 		}
 	}
 	for _, shards := range []int{0, 1, 4} {
-		if _, ok := there.adopt(here.export(idle), shards); ok {
+		if _, ok := remote.adopt(local.export(idle), shards); ok {
 			t.Errorf("the cursor fits %d shards", shards)
 		}
 	}
-	if _, ok := there.adopt(here.export(0), 0); ok || here.export(idle) == nil {
+	if _, ok := remote.adopt(local.export(0), 0); ok || local.export(idle) == nil {
 		t.Error("an unknown cursor is taken, or the idle one is gone")
 	}
 }

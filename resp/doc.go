@@ -5,6 +5,20 @@
 // replies like Redis 7.0. To Redis clients the cluster looks like a single Redis server. They need
 // not know about shards, because any keys can be used together.
 //
+// # Terms
+//
+//   - A lane ([Lane]) runs the requests of one connection in the cluster.
+//   - A frame holds small commands for one group in encoded form. Those of many connections share a request.
+//   - A part is the operations of one command that travel together. Most commands have one part.
+//   - A slot holds the reply to one command until it is written. The slots of Redis Cluster are called hash slots.
+//   - A fault, or error line, is the text of an error reply. "" means no error.
+//   - A receipt is what the prefix ONCE stores of a command to detect a duplicate: its reply and a digest of its arguments.
+//   - A wake-up is a command that can wake or notify other clients, such as LPUSH.
+//   - A reply is announced if messages that arrive later must not overtake it.
+//   - The finder port is a second port, at which clients of Redis Cluster and Sentinel discover the nodes. Its roster
+//     lists the nodes and their hash slots.
+//   - A grant is a promise of memory for commands. "Memory" below explains gate, owner, allowance and promise.
+//
 // # Where to look
 //
 // A file may call functions of files in its own line and below, but none above. TestLayers checks that.

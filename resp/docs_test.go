@@ -22,7 +22,7 @@ func TestTheDocsNameAllCommands(t *testing.T) {
 			}
 		}
 	}
-	for name := range newCommandTable().ofFinder().byName {
+	for name := range newCommandTable().forFinder().byName {
 		existing = append(existing, name)
 	}
 	slices.Sort(documented)

@@ -52,9 +52,9 @@ func faultText(resp *flotillav1.Response, err error) string {
 
 // isNoSpace reports whether a write was refused because disks are nearly full.
 func isNoSpace(resp *flotillav1.Response, err error) bool {
-	var full interface{ NoSpace() bool }
-	if errors.As(err, &full) {
-		return full.NoSpace()
+	var spaceErr interface{ NoSpace() bool }
+	if errors.As(err, &spaceErr) {
+		return spaceErr.NoSpace()
 	}
 	return resp.GetNoSpace()
 }
@@ -62,7 +62,7 @@ func isNoSpace(resp *flotillav1.Response, err error) bool {
 // notApplied begins an error line if the command had no effect and may succeed later. Redis
 // has codes for such cases (TRYAGAIN, CLUSTERDOWN, LOADING and more), but some clients react
 // to them by sending a whole pipeline again, including commands that have taken effect. No
-// client knows this code, so all of them return the error to the program.
+// client knows this code, so all of them return the error to the application.
 const notApplied = "NOTAPPLIED "
 
 // phpredis, the usual PHP client, returns false for an error that begins with ERR, and throws an exception for others.
@@ -83,13 +83,13 @@ func unknownOutcome(reason string) string {
 // partialFailure returns the error line for a command that has at least partly taken effect. The line must not suggest
 // that the command had no effect.
 func partialFailure(fault string) string {
-	reason, failed := strings.CutPrefix(fault, notApplied)
+	reason, wasNotApplied := strings.CutPrefix(fault, notApplied)
 	switch {
 	case strings.HasPrefix(fault, errUnknownOutcome), strings.HasPrefix(fault, errInternal):
 		return fault
 	case fault == errReplyTooLarge:
 		return unknownOutcome("the reply would be larger than 64 MiB")
-	case !failed:
+	case !wasNotApplied:
 		reason = withoutCode(fault)
 	}
 	return unknownOutcome("it failed for some of its keys: " + reason)

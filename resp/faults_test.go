@@ -122,13 +122,13 @@ func TestHundredThousandPipelined(t *testing.T) {
 // all memory, the connection runs one command at a time, and loses none.
 func TestWritingAllBeforeReading(t *testing.T) {
 	const size, n = 1000, 50_000
-	for _, taken := range []int64{0, heldBytesMax} {
+	for _, othersBytes := range []int64{0, heldBytesMax} {
 		s, _ := startModel(t, 64, nil)
-		s.pool.held.Add(taken)
+		s.pool.held.Add(othersBytes)
 		c := dial(t, s.Addr().String())
 		c.expect("+OK\r\n", "SET", "k", strings.Repeat("v", size))
 		pipeline := strings.Repeat(array("GET", "k"), n)
-		if taken > 0 {
+		if othersBytes > 0 {
 			go io.WriteString(c.nc, pipeline)
 		} else if _, err := io.WriteString(c.nc, pipeline); err != nil {
 			t.Fatal(err)
@@ -139,15 +139,15 @@ func TestWritingAllBeforeReading(t *testing.T) {
 			}
 		}
 		c.nc.Close()
-		wait.For(t, "all is given back", func() bool { return s.pool.held.Load() == taken })
+		wait.For(t, "all is given back", func() bool { return s.pool.held.Load() == othersBytes })
 	}
 }
 
 // TestSlowReader writes a pipeline and does not read the replies. The server must stop reading, hold a bounded amount
 // of memory, and continue when the client reads.
 func TestSlowReader(t *testing.T) {
-	const most = 32 << 20
-	s, _ := startModel(t, 64, func(o *Options) { o.HeldBytesMax = most })
+	const memoryBytes = 32 << 20
+	s, _ := startModel(t, 64, func(o *Options) { o.HeldBytesMax = memoryBytes })
 	c := dial(t, s.Addr().String())
 	// The replies add up to 100 MiB.
 	const size, n = 256 << 10, 400
@@ -167,21 +167,21 @@ func TestSlowReader(t *testing.T) {
 		defer pipe.mu.Unlock()
 		return pipe.replies.held > 1<<20
 	})
-	quiet := 0
-	for last := 0; quiet < 50; quiet++ {
+	stableRounds := 0
+	for last := 0; stableRounds < 50; stableRounds++ {
 		time.Sleep(2 * time.Millisecond)
 		pipe.mu.Lock()
 		held := pipe.replies.held
 		pipe.mu.Unlock()
 		if held != last {
 			last = held
-			quiet = 0
+			stableRounds = 0
 		}
-		if held > most {
+		if held > memoryBytes {
 			t.Fatalf("%d bytes held", held)
 		}
 	}
-	if grown := heapBytes() - before; grown > 2*most {
+	if grown := heapBytes() - before; grown > 2*memoryBytes {
 		t.Errorf("the heap has grown by %d MiB", grown>>20)
 	}
 	want := fmt.Sprintf("$%d\r\n%s\r\n", size, strings.Repeat("v", size))
@@ -362,7 +362,7 @@ func TestShardsThatAreSoonKnown(t *testing.T) {
 	m.noMap.Store(true)
 	c := dial(t, s.Addr().String())
 	c.send(array("SET", "k", "v"))
-	wait.For(t, "the command is being executed", func() bool { return m.looks.Load() > 1 })
+	wait.For(t, "the command is being executed", func() bool { return m.mapCalls.Load() > 1 })
 	m.noMap.Store(false)
 	if got := c.reply(); got != "+OK\r\n" {
 		t.Error(got)
@@ -403,10 +403,10 @@ func TestPassword(t *testing.T) {
 // password with or without them.
 func TestPasswordAsTyped(t *testing.T) {
 	s, _ := startModel(t, 8, func(o *Options) { o.Password, o.PasswordTyped = "\ufeffsecret ", "secret" })
-	for given, want := range map[string]string{
+	for password, want := range map[string]string{
 		"secret": "+OK\r\n", "\ufeffsecret ": "+OK\r\n", "secret ": "-" + errWrongPass + "\r\n", "": "-" + errWrongPass + "\r\n",
 	} {
-		dial(t, s.Addr().String()).expect(want, "AUTH", given)
+		dial(t, s.Addr().String()).expect(want, "AUTH", password)
 	}
 }
 
@@ -656,10 +656,10 @@ func TestAFailureInPart(t *testing.T) {
 		c.expect("+OK\r\n", "SET", "{up}", "v")
 		// At level 1, keys in different shards are deleted one by one.
 		m.level = 1
-		const in = "-UNKNOWN outcome unknown: it failed for some of its keys: the group has no quorum; check the data before you repeat the command\r\n"
-		c.expect(in, "DEL", "{down}", "{up}")
+		const partialError = "-UNKNOWN outcome unknown: it failed for some of its keys: the group has no quorum; check the data before you repeat the command\r\n"
+		c.expect(partialError, "DEL", "{down}", "{up}")
 		c.expect("$-1\r\n", "GET", "{up}")
-		c.expect(in, "FLUSHALL")
+		c.expect(partialError, "FLUSHALL")
 		c.expect("-NOTAPPLIED the group has no quorum\r\n", "DEL", "{down}")
 		c.expect("-NOTAPPLIED the group has no quorum\r\n", "MGET", "{up}", "{down}")
 		c.expect("+OK\r\n", "SET", "{up}", "v")

@@ -15,8 +15,8 @@ import (
 
 // Names reports which keys of the cluster change, for client-side caching and keyspace notifications.
 type Names interface {
-	// FollowNames calls tell with each change, until ctx ends or it fails. It begins with NamesResumed for each shard.
-	FollowNames(ctx context.Context, tell func(Change)) error
+	// FollowNames calls the function notify with each change, until ctx ends or it fails. It begins with NamesResumed for each shard.
+	FollowNames(ctx context.Context, notify func(Change)) error
 }
 
 // Change is an event in a shard.
@@ -46,8 +46,8 @@ const (
 const (
 	// feedBeginMax limits how long a client waits for the feed to cover all shards.
 	feedBeginMax = time.Second
-	// feedKept is how long the feed keeps running after its last client has left, in case others arrive.
-	feedKept = time.Minute
+	// feedLinger is how long the feed keeps running after its last client has left, in case others arrive.
+	feedLinger = time.Minute
 	// feedPause is the retry interval after a failure, or while the cluster's feature level is too low.
 	feedPause = time.Second
 )
@@ -78,7 +78,7 @@ func newFeed(s *Server) *feed {
 		}
 	}
 	f.Follower = follow.New(ctx, &f.running, follow.Options{Watch: f.watch, Failed: failed, Pause: feedPause,
-		Linger: feedKept})
+		Linger: feedLinger})
 	return f
 }
 
@@ -147,7 +147,7 @@ func (f *feed) watch(ctx context.Context, begun func()) error {
 			return
 		}
 		f.trackers.ForgetSoon(c.Kind == KeysCleared)
-		if _, before := followed[c.Shard]; before || c.Kind != NamesResumed {
+		if _, seen := followed[c.Shard]; seen || c.Kind != NamesResumed {
 			return
 		}
 		followed[c.Shard] = struct{}{}

@@ -208,8 +208,8 @@ func TestALostNode(t *testing.T) {
 	plain, listener, c := dial(t, redisAddr), dial(t, finderAddr), dial(t, finderAddr)
 	plain.do("psubscribe", "*")
 	listener.do("subscribe", "+switch-master")
-	nodeRedis := dial(t, finderAddr)
-	nodeRedis.do("psubscribe", "[-+]sdown")
+	sdownListener := dial(t, finderAddr)
+	sdownListener.do("psubscribe", "[-+]sdown")
 	master := func() int {
 		host := strings.Fields(c.do("sentinel", "get-master-addr-by-name", "mymaster"))[2]
 		id, _ := strconv.Atoi(strings.TrimPrefix(host, "n"))
@@ -225,21 +225,21 @@ func TestALostNode(t *testing.T) {
 	if want := bulkOf(fmt.Sprintf("mymaster n%d 7002 n%d 7002", old, next)); !strings.HasSuffix(got, want) {
 		t.Errorf("the subscriber got %q, want %q", got, want)
 	}
-	if got, want := nodeRedis.reply(), bulkOf(fmt.Sprintf("master mymaster n%d 7002", old)); !strings.HasSuffix(got, want) {
+	if got, want := sdownListener.reply(), bulkOf(fmt.Sprintf("master mymaster n%d 7002", old)); !strings.HasSuffix(got, want) {
 		t.Errorf("the subscriber of +sdown got %q, want %q", got, want)
 	}
 	c.expect(array(fmt.Sprint("n", next), "7002"), "sentinel", "get-master-addr-by-name", "mymaster")
 	plain.expect(array("pong", ""), "ping")
 
-	moved := ""
-	for i := 0; moved == "" && i < 1000; i++ {
+	movedKey := ""
+	for i := 0; movedKey == "" && i < 1000; i++ {
 		if key := fmt.Sprint(i); strings.HasPrefix(c.do("get", key), "-MOVED ") {
-			moved = key
+			movedKey = key
 		}
 	}
-	c.expect("*2\r\n$-1\r\n$-1\r\n", "mget", moved, "other")
+	c.expect("*2\r\n$-1\r\n$-1\r\n", "mget", movedKey, "other")
 	c.do("multi")
-	c.do("set", moved, "v")
+	c.do("set", movedKey, "v")
 	c.expect("*1\r\n+OK\r\n", "exec")
-	dial(t, redisAddr).expect(bulkOf("v"), "get", moved)
+	dial(t, redisAddr).expect(bulkOf("v"), "get", movedKey)
 }

@@ -17,8 +17,8 @@ func weigh(bytes, args int) int { return slotBytes + bytes + (argWeight-opBytes)
 // released when they complete.
 type grant struct {
 	promise *admit.Promise
-	// left is the weight of the commands that may still join.
-	left int
+	// weightLeft is the weight of the commands that may still join.
+	weightLeft int
 	// users counts the incomplete slots, and the command that is still arriving.
 	users int
 }
@@ -32,22 +32,24 @@ type grants struct {
 	pinned bool
 }
 
-func (gs *grants) covers(weight int) bool { return gs.current != nil && weight <= gs.current.left }
+func (gs *grants) covers(weight int) bool {
+	return gs.current != nil && weight <= gs.current.weightLeft
+}
 
 // add makes a promise for the given weight the current grant, and pins it.
 func (gs *grants) add(promise *admit.Promise, weight int) {
 	gs.unpin()
-	gs.current = &grant{promise: promise, left: weight}
+	gs.current = &grant{promise: promise, weightLeft: weight}
 	gs.open = append(gs.open, gs.current)
 	gs.pin()
 }
 
 // grow enlarges the pinned grant so that it covers weight, and reports whether there was memory for that.
 func (gs *grants) grow(weight int) bool {
-	if !gs.pinned || !gs.current.promise.Grow((weight-gs.current.left)*admit.RequestCopies) {
+	if !gs.pinned || !gs.current.promise.Grow((weight-gs.current.weightLeft)*admit.RequestCopies) {
 		return false
 	}
-	gs.current.left = weight
+	gs.current.weightLeft = weight
 	return true
 }
 
@@ -72,7 +74,7 @@ func (gs *grants) join(weight int) *grant {
 		return nil
 	}
 	gs.pinned = false
-	gs.current.left -= weight
+	gs.current.weightLeft -= weight
 	return gs.current
 }
 
@@ -88,8 +90,8 @@ func (gs *grants) leave(g *grant) {
 	}
 }
 
-// endAll releases all promises early, because the connection is about to wait. The gate still sees the memory of its
-// commands as part of the heap.
+// endAll releases all promises early, because the connection is about to wait. The gate still sees the memory of the
+// connection's commands as part of the heap.
 func (gs *grants) endAll() {
 	for _, g := range gs.open {
 		g.promise.End()

@@ -56,7 +56,7 @@ type hangup struct {
 	owner *admit.Owner
 	// patience is how long a client that has probably only half closed may wait for its next reply.
 	patience time.Duration
-	all      *hangups
+	shared   *hangups
 	// isWriting reports whether a write to the client is in progress.
 	isWriting func() bool
 	// lastInput and lastOutput are in Unix nanoseconds.
@@ -91,23 +91,24 @@ func (h *hangup) readFailed(err error) {
 	}
 }
 
+// judge runs some time after EOF. It decides whether the client is still served, or treated as disconnected.
 func (h *hangup) judge() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.stopped {
 		return
 	}
-	wrote := h.lastOutput.Load()
-	if h.isWriting() || wrote > h.lastInput.Load() && time.Since(time.Unix(0, wrote)) < h.patience {
+	lastWriteNs := h.lastOutput.Load()
+	if h.isWriting() || lastWriteNs > h.lastInput.Load() && time.Since(time.Unix(0, lastWriteNs)) < h.patience {
 		h.timer.Reset(h.patience)
 		return
 	}
 	h.isDoubtful = true
 	select {
-	case h.all.doubtful <- struct{}{}:
+	case h.shared.doubtful <- struct{}{}:
 		h.holdsSemaphore = true
 	default:
-		if h.all.clientsDisconnect() {
+		if h.shared.clientsDisconnect() {
 			h.owner.Close()
 			return
 		}
@@ -121,7 +122,7 @@ func (h *hangup) writeFailed(err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.timer != nil && (errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)) {
-		h.all.lastReset.Store(new(time.Now()))
+		h.shared.lastReset.Store(new(time.Now()))
 	}
 }
 
@@ -156,6 +157,6 @@ func (h *hangup) stop() {
 		h.timer.Stop()
 	}
 	if h.holdsSemaphore {
-		<-h.all.doubtful
+		<-h.shared.doubtful
 	}
 }

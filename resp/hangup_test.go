@@ -16,7 +16,7 @@ func TestProbeTellsClosedFromHalfClosed(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	// replyAfter sends a reply to a client that has ended its input with end.
+	// replyAfter connects a client, ends the client's input by calling the function end, and then sends it a reply.
 	replyAfter := func(end func(*net.TCPConn) error) net.Conn {
 		client, err := net.Dial("tcp", listener.Addr().String())
 		if err != nil {
@@ -36,18 +36,18 @@ func TestProbeTellsClosedFromHalfClosed(t *testing.T) {
 		}
 		return server
 	}
-	h := &hangup{all: newHangups(), isWriting: func() bool { return false }}
+	h := &hangup{shared: newHangups(), isWriting: func() bool { return false }}
 	defer h.stop()
 	h.readFailed(io.EOF)
-	wait.For(t, "the connection to be doubtful", func() bool { return len(h.all.doubtful) == 1 })
+	wait.For(t, "the connection to be doubtful", func() bool { return len(h.shared.doubtful) == 1 })
 
 	h.probe(replyAfter((*net.TCPConn).CloseWrite))
-	if h.all.lastReset.Load() != nil {
+	if h.shared.lastReset.Load() != nil {
 		t.Error("a half-closed client counts as disconnected")
 	}
 	closed := replyAfter((*net.TCPConn).Close)
 	wait.For(t, "the probe to notice the closed client", func() bool {
 		h.probe(closed)
-		return h.all.lastReset.Load() != nil
+		return h.shared.lastReset.Load() != nil
 	})
 }

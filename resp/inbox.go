@@ -23,22 +23,22 @@ const entryBytes = 32
 
 // message is an encoded message. The inboxes of all its receivers share it, so the pool counts it once.
 type message struct {
-	bytes   []byte
-	holders atomic.Int32
+	bytes      []byte
+	inboxCount atomic.Int32
 }
 
-// inbox queues the messages for a client. Messages may overtake incomplete replies, except for replies marked by
-// pipe.announce. The pipe's lock guards the inbox.
+// inbox queues the messages for a client. Messages may overtake incomplete replies, but not an announced reply: one
+// that pipe.announce has marked, such as the confirmation of a subscription. The pipe's lock guards the inbox.
 type inbox struct {
 	pool     *pool
 	owner    *admit.Owner
 	messages []waitingMessage
 	// bytes is the size of the queued messages and of those being written.
 	bytes int
-	// above is when bytes rose above inboxBytesSoft, or zero if it is within that limit.
-	above time.Time
-	// over is true if the client is being disconnected for reading too slowly.
-	over bool
+	// aboveSoftSince is when bytes rose above inboxBytesSoft, or zero if it is within that limit.
+	aboveSoftSince time.Time
+	// overflowed is true if the client is being disconnected for reading too slowly.
+	overflowed bool
 
 	// announced counts the replies marked by pipe.announce.
 	announced uint64
@@ -46,34 +46,36 @@ type inbox struct {
 	confirmed uint64
 }
 
-// waitingMessage is a queued message. It may be written once inbox.confirmed has reached behind.
+// waitingMessage is a queued message. repliesBefore is the number of announced replies that must be written first, so
+// the message waits until inbox.confirmed has reached that number.
 type waitingMessage struct {
 	*message
-	behind uint64
+	repliesBefore uint64
 }
 
-// add adds a message. It returns false once if the client has to be disconnected, because it reads too slowly.
-func (in *inbox) add(f *message) bool {
-	if in.over {
+// add adds a message. It returns false if the client has to be disconnected because it reads too slowly. That happens
+// only once: later messages are dropped, and add returns true for them.
+func (in *inbox) add(msg *message) bool {
+	if in.overflowed {
 		return true
 	}
-	size := len(f.bytes) + messageBytes
+	size := len(msg.bytes) + messageBytes
 	// An inbox may hold as much as remains of the budget for all inboxes, so the fullest ones are closed first. Once
 	// the budget is used up, the limit falls slowly, so that one huge message does not disconnect the subscribers of
 	// other channels.
-	left := in.pool.share - int(in.pool.messages.Load())
-	limit := min(inboxBytesMax, max(left, (left+in.pool.share)/32, in.owner.Allowance()))
-	floods := left < -in.pool.share && size > limit && f.holders.Load() == 0
-	in.over = floods || in.tooSlow(in.bytes+size, limit, time.Now())
-	if in.over {
+	budgetLeft := in.pool.share - int(in.pool.messages.Load())
+	limit := min(inboxBytesMax, max(budgetLeft, (budgetLeft+in.pool.share)/32, in.owner.Allowance()))
+	isFlood := budgetLeft < -in.pool.share && size > limit && msg.inboxCount.Load() == 0
+	in.overflowed = isFlood || in.tooSlow(in.bytes+size, limit, time.Now())
+	if in.overflowed {
 		return false
 	}
 	in.bytes += size
 	in.pool.messages.Add(entryBytes)
-	if f.holders.Add(1) == 1 {
-		in.pool.holdMessage(len(f.bytes))
+	if msg.inboxCount.Add(1) == 1 {
+		in.pool.holdMessage(len(msg.bytes))
 	}
-	in.messages = append(in.messages, waitingMessage{f, in.announced})
+	in.messages = append(in.messages, waitingMessage{msg, in.announced})
 	return true
 }
 
@@ -81,10 +83,10 @@ func (in *inbox) add(f *message) bool {
 func (in *inbox) tooSlow(bytes, limit int, now time.Time) bool {
 	switch {
 	case bytes <= inboxBytesSoft:
-		in.above = time.Time{}
-	case in.above.IsZero():
-		in.above = now
-	case now.Sub(in.above) > inboxSoftTime:
+		in.aboveSoftSince = time.Time{}
+	case in.aboveSoftSince.IsZero():
+		in.aboveSoftSince = now
+	case now.Sub(in.aboveSoftSince) > inboxSoftTime:
 		return true
 	}
 	return bytes > limit && in.bytes > 0
@@ -92,7 +94,7 @@ func (in *inbox) tooSlow(bytes, limit int, now time.Time) bool {
 
 // due reports whether the writer may take a message.
 func (in *inbox) due() bool {
-	return in != nil && len(in.messages) > 0 && in.messages[0].behind <= in.confirmed
+	return in != nil && len(in.messages) > 0 && in.messages[0].repliesBefore <= in.confirmed
 }
 
 // popDue removes and returns all messages that the writer may take.
@@ -111,10 +113,10 @@ func (in *inbox) popDue() (messages []*message) {
 // release stops counting messages that were written or dropped.
 func (in *inbox) release(messages []*message) {
 	in.pool.messages.Add(-entryBytes * int64(len(messages)))
-	for _, f := range messages {
-		in.bytes -= len(f.bytes) + messageBytes
-		if f.holders.Add(-1) == 0 {
-			in.pool.holdMessage(-len(f.bytes))
+	for _, msg := range messages {
+		in.bytes -= len(msg.bytes) + messageBytes
+		if msg.inboxCount.Add(-1) == 0 {
+			in.pool.holdMessage(-len(msg.bytes))
 		}
 	}
 }
@@ -124,23 +126,23 @@ func (in *inbox) close() {
 	if in == nil {
 		return
 	}
-	for _, f := range in.messages {
-		in.release([]*message{f.message})
+	for _, msg := range in.messages {
+		in.release([]*message{msg.message})
 	}
 	in.messages = nil
 }
 
 // writeMessages writes messages, and copies the small ones into one write.
 func writeMessages(w *reply.Writer, messages []*message) {
-	for _, f := range messages {
-		if len(w.Buf)+len(f.bytes) > reply.WriteBytesMax {
+	for _, msg := range messages {
+		if len(w.Buf)+len(msg.bytes) > reply.WriteBytesMax {
 			w.Flush()
 		}
-		if len(f.bytes) > reply.WriteBytesMax/4 {
+		if len(msg.bytes) > reply.WriteBytesMax/4 {
 			w.Flush()
-			w.Write(f.bytes)
+			w.Write(msg.bytes)
 		} else {
-			w.Buf = append(w.Buf, f.bytes...)
+			w.Buf = append(w.Buf, msg.bytes...)
 		}
 	}
 }

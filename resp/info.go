@@ -25,8 +25,8 @@ type infoSection struct {
 	lines func(*Server) []string
 	// atFinder takes the place of lines at the finder port, if it is set.
 	atFinder func(*Server, *finder.Roster) []string
-	// extra is true if INFO omits the section by default.
-	extra bool
+	// isOptional is true if INFO omits the section by default.
+	isOptional bool
 }
 
 func infoSections() []infoSection {
@@ -39,7 +39,7 @@ func infoSections() []infoSection {
 		{name: "Replication", lines: replicationLines},
 		{name: "CPU", lines: cpuLines},
 		{name: "Modules", lines: func(*Server) []string { return nil }},
-		{name: "Commandstats", lines: commandStatsLines, extra: true},
+		{name: "Commandstats", lines: commandStatsLines, isOptional: true},
 		{name: "Errorstats", lines: errorStatsLines},
 		{name: "Cluster", lines: clusterLines},
 		{name: "Keyspace", lines: func(s *Server) []string { return keyspaceLines(s, nil) }, atFinder: keyspaceLines},
@@ -76,19 +76,19 @@ func (section *infoSection) linesFor(c *conn) []string {
 	return section.lines(c.server)
 }
 
-// asksFor reports whether the arguments of INFO select a section. No arguments select all but the extra ones.
+// asksFor reports whether the arguments of INFO select a section. No arguments select all but the optional ones.
 func asksFor(args [][]byte, section infoSection) bool {
 	for _, a := range args {
 		all := syntax.IsWord(a, "all") || syntax.IsWord(a, "everything")
-		if all || syntax.IsWord(a, strings.ToLower(section.name)) || syntax.IsWord(a, "default") && !section.extra {
+		if all || syntax.IsWord(a, strings.ToLower(section.name)) || syntax.IsWord(a, "default") && !section.isOptional {
 			return true
 		}
 	}
-	return len(args) == 0 && !section.extra
+	return len(args) == 0 && !section.isOptional
 }
 
 func serverLines(s *Server) []string {
-	up := time.Since(s.stats.started)
+	uptime := time.Since(s.stats.started)
 	info := identityOf(s.options.Backend)
 	port := 0
 	if tcp, ok := s.options.Listener.Addr().(*net.TCPAddr); ok {
@@ -104,8 +104,8 @@ func serverLines(s *Server) []string {
 		"run_id:" + finder.RunID(info.ClusterID, info.NodeID),
 		fmt.Sprintf("tcp_port:%d", port),
 		fmt.Sprintf("server_time_usec:%d", s.now().UnixMicro()),
-		fmt.Sprintf("uptime_in_seconds:%d", int64(up.Seconds())),
-		fmt.Sprintf("uptime_in_days:%d", int64(up.Hours()/24)),
+		fmt.Sprintf("uptime_in_seconds:%d", int64(uptime.Seconds())),
+		fmt.Sprintf("uptime_in_days:%d", int64(uptime.Hours()/24)),
 		"config_file:",
 		"flotilla_cluster_id:" + info.ClusterID,
 		fmt.Sprintf("flotilla_node_id:%d", info.NodeID),
@@ -175,30 +175,30 @@ func persistenceLines(s *Server) []string {
 }
 
 func statsLines(s *Server) []string {
-	n := s.Stats()
-	p := s.pubsub.Stats()
+	stats := s.Stats()
+	pubsubStats := s.pubsub.Stats()
 	now := time.Now()
-	kbps := func(r *rate) float64 { return float64(r.now(now)) / 1024 }
+	kbps := func(r *rate) float64 { return float64(r.current(now)) / 1024 }
 	return []string{
-		fmt.Sprintf("total_connections_received:%d", n.Connections),
-		fmt.Sprintf("total_commands_processed:%d", n.Commands),
-		fmt.Sprintf("instantaneous_ops_per_sec:%d", s.stats.commands.now(now)),
+		fmt.Sprintf("total_connections_received:%d", stats.Connections),
+		fmt.Sprintf("total_commands_processed:%d", stats.Commands),
+		fmt.Sprintf("instantaneous_ops_per_sec:%d", s.stats.commands.current(now)),
 		fmt.Sprintf("total_net_input_bytes:%d", s.stats.received.total.Load()),
 		fmt.Sprintf("total_net_output_bytes:%d", s.stats.sent.total.Load()),
 		fmt.Sprintf("instantaneous_input_kbps:%.2f", kbps(&s.stats.received)),
 		fmt.Sprintf("instantaneous_output_kbps:%.2f", kbps(&s.stats.sent)),
-		fmt.Sprintf("rejected_connections:%d", n.Rejected),
+		fmt.Sprintf("rejected_connections:%d", stats.Rejected),
 		"evicted_keys:0",
 		"evicted_clients:0",
 		fmt.Sprintf("keyspace_hits:%d", s.stats.hits.Load()),
 		fmt.Sprintf("keyspace_misses:%d", s.stats.misses.Load()),
-		fmt.Sprintf("pubsub_channels:%d", p.Channels),
-		fmt.Sprintf("pubsub_patterns:%d", p.Patterns),
-		fmt.Sprintf("pubsubshard_channels:%d", p.ShardChannels),
+		fmt.Sprintf("pubsub_channels:%d", pubsubStats.Channels),
+		fmt.Sprintf("pubsub_patterns:%d", pubsubStats.Patterns),
+		fmt.Sprintf("pubsubshard_channels:%d", pubsubStats.ShardChannels),
 		"latest_fork_usec:0",
 		"total_forks:0",
 		fmt.Sprintf("total_error_replies:%d", s.stats.errors.count()),
-		fmt.Sprintf("flotilla_protocol_errors:%d", n.ProtocolErrors),
+		fmt.Sprintf("flotilla_protocol_errors:%d", stats.ProtocolErrors),
 	}
 }
 
@@ -229,8 +229,8 @@ func keyspaceLines(s *Server, r *finder.Roster) []string {
 		if r != nil && n > 0 {
 			from, to := r.Share(int(n))
 			// The shares of all nodes add up, and none has more expiring keys than keys.
-			before := func(keys int) int64 { return int64(math.Round(float64(keys) * float64(expiring) / float64(n))) }
-			expiring = before(to) - before(from)
+			expiringAmong := func(keys int) int64 { return int64(math.Round(float64(keys) * float64(expiring) / float64(n))) }
+			expiring = expiringAmong(to) - expiringAmong(from)
 			n = int64(to - from)
 		}
 		if n > 0 {

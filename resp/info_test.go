@@ -8,14 +8,14 @@ import (
 
 func TestRate(t *testing.T) {
 	var r rate
-	at := func(seconds float64) time.Time {
+	timeAt := func(seconds float64) time.Time {
 		return time.Unix(1000, 0).Add(time.Duration(seconds * float64(time.Second)))
 	}
 	for i := range 30 {
-		r.add(1, at(float64(i)/10))
+		r.add(1, timeAt(float64(i)/10))
 	}
 	for seconds, want := range map[float64]int64{2.9: 10, 3.5: 10, 5: 0} {
-		if got := r.now(at(seconds)); got != want {
+		if got := r.current(timeAt(seconds)); got != want {
 			t.Errorf("after %v s: %d, want %d", seconds, got, want)
 		}
 	}

@@ -21,14 +21,14 @@ type input struct {
 	*socket
 	parser *parser.Parser
 	pool   *pool
-	// idle is Options.IdleTimeout.
-	idle time.Duration
+	// idleTimeout is Options.IdleTimeout.
+	idleTimeout time.Duration
 	// closing is true once the server is shutting down.
 	closing *atomic.Bool
 	// drained is true if the last read consumed all available input.
 	drained bool
-	// awaited is the size last reported to the gate for an admitted command that the client is still sending.
-	awaited int
+	// awaitedBytes is the size last reported to the gate for an admitted command that the client is still sending.
+	awaitedBytes int
 	// refusal is the error line for the current command, if it is skipped for lack of memory.
 	refusal string
 
@@ -63,7 +63,7 @@ const (
 )
 
 func newInput(nc *socket, s *Server) *input {
-	in := &input{socket: nc, parser: parser.New(), pool: s.pool, idle: s.options.IdleTimeout, closing: &s.closing,
+	in := &input{socket: nc, parser: parser.New(), pool: s.pool, idleTimeout: s.options.IdleTimeout, closing: &s.closing,
 		stopped: make(chan struct{}, 1)}
 	in.timer = time.AfterFunc(time.Hour, in.readAhead)
 	in.timer.Stop()
@@ -74,10 +74,10 @@ func newInput(nc *socket, s *Server) *input {
 func (in *input) read() (received time.Time, err error) {
 	in.forgetPieces()
 	in.parser.LimitChunk(in.owner.Allowance())
-	space := in.parser.ReadBuffer()
-	n, err := in.receive(space)
+	buf := in.parser.ReadBuffer()
+	n, err := in.receive(buf)
 	received = time.Now()
-	in.drained = n < len(space)
+	in.drained = n < len(buf)
 	if n > 0 {
 		in.extendDeadline(received)
 	}
@@ -95,27 +95,27 @@ func (in *input) demand() demand {
 		return demand{}
 	}
 	d := demand{received: p.Parsed, weight: weigh(p.Announced+p.Args*opBytes, p.Args)}
-	each := argWeight
+	bytesPerArg := argWeight
 	if p.Unknown > optionsMax {
-		each = p.Announced / max(p.Args-p.Unknown-1, 1) // The name of the command is left out of the average.
-		each = min(each+each/8, limits.RequestBytesMax/p.Unknown)
+		bytesPerArg = p.Announced / max(p.Args-p.Unknown-1, 1) // The name of the command is left out of the average.
+		bytesPerArg = min(bytesPerArg+bytesPerArg/8, limits.RequestBytesMax/p.Unknown)
 	}
-	d.likely = d.weight + p.Unknown*each
+	d.estimatedWeight = d.weight + p.Unknown*bytesPerArg
 	return d
 }
 
-// await reports to the gate how many promised bytes are held up until the client sends more.
-func (in *input) await(bytes int) {
-	if bytes != in.awaited {
-		in.owner.AddPending(bytes - in.awaited)
-		in.awaited = bytes
+// reportAwaited reports to the gate how many promised bytes are held up until the client sends more.
+func (in *input) reportAwaited(bytes int) {
+	if bytes != in.awaitedBytes {
+		in.owner.AddPending(bytes - in.awaitedBytes)
+		in.awaitedBytes = bytes
 	}
 }
 
 // close stops counting memory.
 func (in *input) close() {
 	in.forgetPieces()
-	in.await(0)
+	in.reportAwaited(0)
 }
 
 // startAhead schedules reading ahead. The reader calls it before it waits. It returns false if nothing will be read.
@@ -123,7 +123,7 @@ func (in *input) startAhead() bool {
 	if in == nil || in.closing.Load() {
 		return false
 	}
-	if in.idle > 0 {
+	if in.idleTimeout > 0 {
 		// A client that waits for replies is not idle.
 		in.nc.SetReadDeadline(time.Time{})
 	}
@@ -156,16 +156,16 @@ func (in *input) readAhead() {
 	}
 }
 
-// readToPause reads until two consecutive reads time out after quiet. One timeout is not enough on a busy machine,
-// where the deadline may pass before this goroutine is scheduled. It returns false if it reaches the read-ahead limit
-// or the deadline until.
-func (in *input) readToPause(quiet time.Duration, until time.Time) bool {
+// readToPause reads until the client pauses, that is, until two consecutive reads time out after quietTime each. One
+// timeout is not enough on a busy machine, where the time may pass before this goroutine is scheduled. It returns
+// false if it reaches the read-ahead limit or the given deadline.
+func (in *input) readToPause(quietTime time.Duration, deadline time.Time) bool {
 	for timeouts := 0; timeouts < 2; {
 		now := time.Now()
-		if !in.hasRoom() || now.After(until) {
+		if !in.hasRoom() || now.After(deadline) {
 			return false
 		}
-		in.nc.SetReadDeadline(now.Add(quiet))
+		in.nc.SetReadDeadline(now.Add(quietTime))
 		switch n, err := in.readPiece(); {
 		case n > 0:
 			timeouts = 0
@@ -192,14 +192,14 @@ func (in *input) hasRoom() bool {
 // readPiece reads once, ahead of the parser.
 func (in *input) readPiece() (int, error) {
 	in.parser.LimitChunk(in.owner.Allowance())
-	space := in.parser.ReadBuffer()
-	space = space[:min(len(space), parser.ChunkBytesMax)]
-	n, err := in.receive(space)
+	buf := in.parser.ReadBuffer()
+	buf = buf[:min(len(buf), parser.ChunkBytesMax)]
+	n, err := in.receive(buf)
 	if n > 0 {
 		now := time.Now()
 		in.addPiece(now)
 		in.parser.Received(n)
-		in.drained = n < len(space)
+		in.drained = n < len(buf)
 		in.extendDeadline(now)
 		in.hold(in.parser.Unread())
 	}
@@ -227,17 +227,17 @@ func (in *input) hold(bytes int) {
 
 // nextPiece reports whether the last parsed command ends in another piece of the input than the one before it, and
 // when that piece arrived.
-func (in *input) nextPiece() (at time.Time, another bool) {
+func (in *input) nextPiece() (arrivedAt time.Time, isNewPiece bool) {
 	parsed := in.parser.Total - int64(in.parser.Unparsed())
 	for len(in.pieces) > 0 && in.pieces[0].from < parsed {
-		at = in.pieces[0].at
-		another = true
+		arrivedAt = in.pieces[0].at
+		isNewPiece = true
 		in.pieces = in.pieces[1:]
 	}
-	if another {
+	if isNewPiece {
 		in.hold(in.parser.Unread())
 	}
-	return at, another
+	return arrivedAt, isNewPiece
 }
 
 // forgetPieces resets the read-ahead state. All complete commands must have been parsed.
@@ -246,8 +246,8 @@ func (in *input) forgetPieces() {
 	in.hold(0)
 }
 
-// watch keeps reading while the client is blocked, and closes lost if the client disconnects. Any input is parsed
-// later. stop ends the reading.
+// watch keeps reading while the client is blocked, and closes the returned channel if the client disconnects. Any
+// input is parsed later. The returned function ends the reading.
 func (in *input) watch() (lost <-chan struct{}, stop func()) {
 	gone, done := make(chan struct{}), make(chan struct{})
 	// A blocked client is not idle.
@@ -272,19 +272,19 @@ func (in *input) watch() (lost <-chan struct{}, stop func()) {
 // socket is the connection to a client. Its write deadline is extended whenever the client sends something.
 type socket struct {
 	hangup
-	nc    net.Conn
-	count *traffic
-	// limit is the write timeout.
-	limit time.Duration
-	// set is when the deadline was last set, in Unix nanoseconds.
-	set atomic.Int64
+	nc      net.Conn
+	traffic *traffic
+	// writeTimeout is the write timeout.
+	writeTimeout time.Duration
+	// deadlineSetNs is when the deadline was last set, in Unix nanoseconds.
+	deadlineSetNs atomic.Int64
 }
 
 func (s *socket) receive(b []byte) (int, error) {
 	n, err := s.nc.Read(b)
 	if n > 0 {
 		now := time.Now()
-		s.count.received.add(int64(n), now)
+		s.traffic.received.add(int64(n), now)
 		s.owner.CountReceived(n)
 		s.lastInput.Store(now.UnixNano())
 	}
@@ -297,7 +297,7 @@ func (s *socket) receive(b []byte) (int, error) {
 func (s *socket) send(b []byte) (int, error) {
 	n, err := s.nc.Write(b)
 	now := time.Now()
-	s.count.sent.add(int64(n), now)
+	s.traffic.sent.add(int64(n), now)
 	s.owner.CountSent(n)
 	s.lastOutput.Store(now.UnixNano())
 	if err != nil {
@@ -306,15 +306,15 @@ func (s *socket) send(b []byte) (int, error) {
 	return n, err
 }
 
-// extendDeadline gives the current or next write at least three quarters of the limit from now. It does
+// extendDeadline gives the current or next write at least three quarters of writeTimeout from now. It does
 // not set the deadline each time, because that can cost more than the write.
 func (s *socket) extendDeadline(now time.Time) {
-	at := now.UnixNano()
-	// since is negative if the machine's clock was set back.
-	since := at - s.set.Load()
-	if s.limit > 0 && (since > int64(s.limit/4) || since < 0) {
+	nowNs := now.UnixNano()
+	// elapsedNs is negative if the machine's clock was set back.
+	elapsedNs := nowNs - s.deadlineSetNs.Load()
+	if s.writeTimeout > 0 && (elapsedNs > int64(s.writeTimeout/4) || elapsedNs < 0) {
 		// Set the deadline before recording it, because the reader and the writer call this concurrently.
-		s.nc.SetWriteDeadline(now.Add(s.limit))
-		s.set.Store(at)
+		s.nc.SetWriteDeadline(now.Add(s.writeTimeout))
+		s.deadlineSetNs.Store(nowNs)
 	}
 }

@@ -9,11 +9,11 @@ import (
 // deadlineConn records its write deadline.
 type deadlineConn struct {
 	net.Conn
-	write time.Time
+	writeDeadline time.Time
 }
 
 func (c *deadlineConn) SetWriteDeadline(t time.Time) error {
-	c.write = t
+	c.writeDeadline = t
 	return nil
 }
 
@@ -21,17 +21,17 @@ func (c *deadlineConn) SetWriteDeadline(t time.Time) error {
 // has gone back.
 func TestWriteDeadlines(t *testing.T) {
 	nc := new(deadlineConn)
-	s := &socket{nc: nc, count: new(traffic), limit: time.Minute}
+	s := &socket{nc: nc, traffic: new(traffic), writeTimeout: time.Minute}
 	began := time.Now()
 	for _, step := range []struct {
-		at   time.Duration
-		want bool
+		offset time.Duration
+		want   bool
 	}{{0, true}, {10 * time.Second, false}, {16 * time.Second, true}, {-10 * time.Minute, true}, {-10*time.Minute + time.Second, false}} {
-		now := began.Add(step.at)
-		nc.write = time.Time{}
+		now := began.Add(step.offset)
+		nc.writeDeadline = time.Time{}
 		s.extendDeadline(now)
-		if set := nc.write.Equal(now.Add(time.Minute)); set != step.want {
-			t.Errorf("at %v the deadline is set: %v, want %v", step.at, set, step.want)
+		if isSet := nc.writeDeadline.Equal(now.Add(time.Minute)); isSet != step.want {
+			t.Errorf("at %v the deadline is set: %v, want %v", step.offset, isSet, step.want)
 		}
 	}
 }

@@ -47,33 +47,34 @@ type job struct {
 	// dst points to the reply in slot, or to an element of EXEC's reply.
 	dst *reply.Reply
 	// exec is set while EXEC runs its commands.
-	exec  *execute
+	exec  *execBuilder
 	parts []pipeline.Part
 	spare spareOps
 
 	// collected is the transaction to push. EXEC sets it and the following fields.
-	collected *execute
-	// selected is the database that is selected once the transaction has taken effect.
-	selected int
-	// apart is true if later commands must wait for the transaction, because it may use keys that it does not name.
-	apart bool
+	collected *execBuilder
+	// selectedDB is the database that is selected once the transaction has taken effect.
+	selectedDB int
+	// isBarrier is true if later commands must wait for the transaction, because it may use keys that it does not name.
+	isBarrier bool
 }
 
 func (j *job) reply(r reply.Reply) { *j.dst = r }
 func (j *job) fail(text string)    { *j.dst = reply.Error(text) }
 func (j *job) arg(i int) []byte    { return j.args[i] }
-func (j *job) is(w string) bool    { return j.cmd.Name == w }
+func (j *job) is(name string) bool { return j.cmd.Name == name }
 
 // accepts reports whether fault is empty. If not, fault becomes the error reply.
 func (j *job) accepts(fault string) bool { return fault == "" || j.failed(fault) }
 
-func (j *job) failed(t string) bool { j.fail(t); return false }
+// failed sets an error reply. It always returns false, so that a caller can fail and return in one statement.
+func (j *job) failed(text string) bool { j.fail(text); return false }
 
 // key returns argument i as a stored key, which includes the database prefix.
 func (j *job) key(i int) []byte { return keyname.In(j.c.session.database, j.args[i]) }
 
-// stored adds the prefix of the selected database to keys.
-func (j *job) stored(keys [][]byte) [][]byte {
+// storedKeys adds the prefix of the selected database to keys.
+func (j *job) storedKeys(keys [][]byte) [][]byte {
 	names := make([][]byte, len(keys))
 	for i, key := range keys {
 		names[i] = keyname.In(j.c.session.database, key)
@@ -111,9 +112,9 @@ const shardsPause = 20 * time.Millisecond
 // shards returns the number of shards. A node that has just started may not know it yet. In that case shards waits, and
 // returns 0 after the request timeout.
 func (j *job) shards() int {
-	until := j.c.pipe.arrival.Received.Add(j.c.server.options.RequestTimeout)
+	deadline := j.c.pipe.arrival.Received.Add(j.c.server.options.RequestTimeout)
 	for {
-		if n := j.c.server.shards(); n > 0 || time.Now().After(until) {
+		if n := j.c.server.shards(); n > 0 || time.Now().After(deadline) {
 			return n
 		}
 		select {
@@ -140,7 +141,7 @@ func (j *job) shardsOf(keys [][]byte) ([]shardmap.ShardID, bool) {
 // mayCross reports whether a request may have keys in these shards. If not, the reply is an error.
 // Inside EXEC that is decided for the transaction as a whole.
 func (j *job) mayCross(shards []shardmap.ShardID) bool {
-	return len(shards) < 2 || j.exec != nil || j.c.server.crosses() || j.failed(errUnfinished)
+	return len(shards) < 2 || j.exec != nil || j.c.server.allowsCrossShard() || j.failed(errUnfinished)
 }
 
 // fitsRequest checks the size of a request. If it returns false, the reply is an error that names the limit.
@@ -164,29 +165,29 @@ func (j *job) anyShard() ([]shardmap.ShardID, bool) {
 	return []shardmap.ShardID{shardmap.ShardID(j.c.id % uint64(n))}, true
 }
 
-// on returns an empty part for the given shards.
-func (j *job) on(shards []shardmap.ShardID) pipeline.Part {
+// partOn returns an empty part for the given shards.
+func (j *job) partOn(shards []shardmap.ShardID) pipeline.Part {
 	return pipeline.Part{Shard: shards[0], OtherShards: shards[1:], Groups: j.c.server.groups(shards)}
 }
 
-// each adds one operation per key. The operations are atomic, unless they exceed the limits of a request or the feature
-// level is too low. before is the initial reply, which the results fill in.
-func (j *job) each(keys [][]byte, s shape, write bool, before reply.Reply, newOp func(key []byte) *flotillav1.Op) {
-	keys = j.stored(keys)
+// addPerKey adds one operation per key. The operations are atomic, unless they exceed the limits of a request or the feature
+// level is too low. The reply starts as the value initial, and the results fill it in.
+func (j *job) addPerKey(keys [][]byte, s shape, write bool, initial reply.Reply, newOp func(key []byte) *flotillav1.Op) {
+	keys = j.storedKeys(keys)
 	shards, ok := j.shardsOf(keys)
 	if !ok {
 		return
 	}
-	j.reply(before)
+	j.reply(initial)
 	bytes := argsBytes(keys)
 	opsMax, bytesMax := j.c.server.requestMax()
-	together := len(keys) <= opsMax && bytes <= bytesMax && (len(shards) == 1 || j.c.server.crosses())
-	if together || j.exec != nil {
+	fitsOneRequest := len(keys) <= opsMax && bytes <= bytesMax && (len(shards) == 1 || j.c.server.allowsCrossShard())
+	if fitsOneRequest || j.exec != nil {
 		ops := make([]*flotillav1.Op, len(keys))
 		for i, key := range keys {
 			ops[i] = newOp(key)
 		}
-		p := j.on(shards)
+		p := j.partOn(shards)
 		p.Write = write
 		p.Bytes = bytes
 		p.Op = ops[0]
@@ -226,25 +227,25 @@ func (j *job) write(key []byte, size int, s shape, op *flotillav1.Op, more ...*f
 // runAtLeader sends the command as it is to the leader of its keys, which runs it (see package commands)
 // and answers with the encoded reply.
 func runAtLeader(j *job) {
-	var space [2]int
+	var buf [2]int
 	// If the arguments are invalid, the leader returns the error.
-	at, _ := j.cmd.AppendKeysOf(space[:0], j.args)
-	j.sendToLeader(j.args, at, j.cmd.Reads(), j.cmd.wakeup(j.args))
+	keyPositions, _ := j.cmd.AppendKeysOf(buf[:0], j.args)
+	j.sendToLeader(j.args, keyPositions, j.cmd.Reads(), j.cmd.wakeup(j.args))
 }
 
-// sendToLeader adds a command that runs at the leader of its keys. at lists the positions of the keys in args. For
+// sendToLeader adds a command that runs at the leader of its keys. keyPositions locates the keys in args. For
 // wakeup, see pipeline.Part.Wakeup.
-func (j *job) sendToLeader(args [][]byte, at []int, reads bool, wakeup string) {
-	if len(at) > 0 && at[0] != 1 {
-		j.slot.asked.key = args[at[0]]
+func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeup string) {
+	if len(keyPositions) > 0 && keyPositions[0] != 1 {
+		j.slot.call.key = args[keyPositions[0]]
 	}
 	var receipt *flotillav1.Once
-	if !reads {
+	if !isRead {
 		receipt = j.receipt()
 	}
 	// Only writes may have conditions on keys in several shards.
-	reads = reads && (j.exec == nil || !j.exec.watches)
-	op := reuse(&j.spare.run).set(j.c.session.database, args, at, reads)
+	isRead = isRead && (j.exec == nil || !j.exec.watches)
+	op := reuse(&j.spare.run).set(j.c.session.database, args, keyPositions, isRead)
 	j.c.mailbox.login.sign(op)
 	op.GetRun().Others = j.cmd.Others(args)
 	op.GetRun().Once = receipt
@@ -254,7 +255,7 @@ func (j *job) sendToLeader(args [][]byte, at []int, reads bool, wakeup string) {
 		return
 	}
 	p.Run = true
-	p.Write = !reads
+	p.Write = !isRead
 	p.Wakeup = wakeup
 	p.Bytes = argsBytes(args) + receipt.SizeVT()
 	p.Op = op
@@ -280,7 +281,7 @@ func (j *job) partFor(run *flotillav1.Op) (p pipeline.Part, ok bool) {
 	if !ok || !j.mayCross(shards) {
 		return p, false
 	}
-	return j.on(shards), true
+	return j.partOn(shards), true
 }
 
 // receipt returns the deduplication record for the job's command, or nil without ONCE.
@@ -288,8 +289,8 @@ func (j *job) receipt() *flotillav1.Once {
 	if j.once == nil {
 		return nil
 	}
-	at, _ := j.cmd.KeysOf(j.args)
-	key := slices.Clone(j.key(at[0]))
+	keyPositions, _ := j.cmd.KeysOf(j.args)
+	key := slices.Clone(j.key(keyPositions[0]))
 	return &flotillav1.Once{Key: key, Id: j.once.id, Digest: j.once.digest, KeepMs: j.once.keepMs, KeepsErrors: j.exec != nil || j.cmd.Group == "scripting"}
 }
 
@@ -314,14 +315,14 @@ func (j *job) add(p pipeline.Part) {
 	}
 }
 
-// execute collects the operations of a transaction in one request.
-type execute struct {
+// execBuilder collects the operations of a transaction in one request.
+type execBuilder struct {
 	request *pipeline.Request
 	// shards lists the shards of the keys added so far.
 	shards []shardmap.ShardID
 	bytes  int
-	// reports is the total size of the long replies that this node has generated locally.
-	reports int
+	// localReplyBytes is the total size of the long replies that this node has generated locally.
+	localReplyBytes int
 	// watches is true if the request has conditions from WATCH.
 	watches bool
 	// scripts holds the SHA1 of each script whose source is already in the request; see runEval.
@@ -333,7 +334,7 @@ type execute struct {
 	wakesOthers bool
 }
 
-func (e *execute) add(p *pipeline.Part) {
+func (e *execBuilder) add(p *pipeline.Part) {
 	if !p.Run || len(p.Op.GetRun().Keys) > 0 {
 		e.shards = append(append(e.shards, p.Shard), p.OtherShards...)
 	}
@@ -342,21 +343,21 @@ func (e *execute) add(p *pipeline.Part) {
 }
 
 // wakeup returns the transaction's kind of wake-up, or "" if it wakes no other client.
-func (e *execute) wakeup() string {
+func (e *execBuilder) wakeup() string {
 	if !e.wakesOthers {
 		return ""
 	}
 	return strings.Join(e.commands, " ")
 }
 
-// push passes the parts to the pipe. last completes the command.
+// push passes the parts to the pipe. last is true if the command has no further parts.
 func (j *job) push(last bool) {
 	if e := j.collected; e != nil {
 		j.collected = nil
 		j.c.pipe.pushTransaction(j.slot, e.request, e.shards, e.wakeup())
-		selects := j.selected != j.c.session.database
-		if (selects || j.apart) && j.c.pipe.waitForAnswers() && selects && e.request.Applied() {
-			j.c.session.database = j.selected
+		selects := j.selectedDB != j.c.session.database
+		if (selects || j.isBarrier) && j.c.pipe.waitForAnswers() && selects && e.request.Applied() {
+			j.c.session.database = j.selectedDB
 		}
 		return
 	}

@@ -49,7 +49,7 @@ func keyspaceCommands() []*command {
 // onAllKeys returns a row for a command that goes through the shards one after another. Inside MULTI it runs at the
 // leader, as in scripts.
 func onAllKeys(name, summary string, run func(*job)) *command {
-	c := own(name, summary, afterAnswers|atLeaderInMulti, run)
+	c := newCommand(name, summary, afterAnswers|atLeaderInMulti, run)
 	c.Runs = true
 	return c
 }
@@ -57,23 +57,24 @@ func onAllKeys(name, summary string, run func(*job)) *command {
 // keyScan iterates over the keys of a database, shard by shard, in order of the keys.
 type keyScan struct {
 	db     int
-	at     position
+	pos    position
 	prefix []byte
 }
 
-func (s *keyScan) done() bool { return s.at.next >= len(s.at.order.shards) }
+func (s *keyScan) done() bool { return s.pos.next >= len(s.pos.order.shards) }
 
-// step sends up to n requests for up to limit keys each. It passes the pages in order to the callback, until that
-// returns true. The next step continues after the last page that was passed.
-func (s *keyScan) step(j *job, n, limit int, each func(keys [][]byte) (stop bool)) bool {
+// step sends up to n requests for up to limit keys each. It passes the pages (the keys that one shard has returned)
+// in order to the callback, until that returns true. The next step continues after the last page that was passed.
+func (s *keyScan) step(j *job, n, limit int, visit func(keys [][]byte) (stop bool)) bool {
+	// A run is a sequence of shards that one request reads.
 	var runs [][]uint32
 	var requests []*flotillav1.Request
 	m := j.c.server.backend.Map()
-	for rest := s.at.order.shards[s.at.next:]; len(rest) > 0 && len(runs) < n; {
+	for rest := s.pos.order.shards[s.pos.next:]; len(rest) > 0 && len(runs) < n; {
 		scan := &flotillav1.Scan{Prefix: keyname.In(s.db, s.prefix), Limit: uint32(limit), KeysOnly: true}
 		run, _ := shardscan.Cut(m, rest)
-		if len(runs) == 0 && len(s.at.start) > 0 {
-			scan.Start = keyname.In(s.db, s.at.start)
+		if len(runs) == 0 && len(s.pos.start) > 0 {
+			scan.Start = keyname.In(s.db, s.pos.start)
 			run = run[:1]
 		}
 		q := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
@@ -83,36 +84,36 @@ func (s *keyScan) step(j *job, n, limit int, each func(keys [][]byte) (stop bool
 	}
 	responses, ok := j.runRequests(requests)
 	for i, resp := range responses {
-		pages, done, err := shardscan.Read(runs[i], resp)
+		pages, shardsDone, err := shardscan.Read(runs[i], resp)
 		if err != nil {
 			return j.failed(errBadResponse)
 		}
-		if s.pass(j, pages, done, each) || done < len(runs[i]) {
+		if s.pass(j, pages, shardsDone, visit) || shardsDone < len(runs[i]) {
 			break
 		}
 	}
 	return ok
 }
 
-// pass hands the pages of one response to the callback and advances the position. done is the number of shards that the
+// pass hands the pages of one response to the callback and advances the position. shardsDone is the number of shards that the
 // response covers. pass reports whether it stopped early.
-func (s *keyScan) pass(j *job, pages []shardscan.Page, done int, each func(keys [][]byte) (stop bool)) bool {
-	first := s.at.next
+func (s *keyScan) pass(j *job, pages []shardscan.Page, shardsDone int, visit func(keys [][]byte) (stop bool)) bool {
+	first := s.pos.next
 	for _, page := range pages {
-		s.at.next = first + page.Index + 1
-		s.at.start = nil
+		s.pos.next = first + page.Index + 1
+		s.pos.start = nil
 		if len(page.GetNext()) > 0 {
 			_, next := keyname.Split(page.GetNext())
-			s.at.start = j.skipHidden(next)
-			if s.at.start != nil {
-				s.at.next--
+			s.pos.start = j.skipHidden(next)
+			if s.pos.start != nil {
+				s.pos.next--
 			}
 		}
-		if each(j.keysOf(page.Result)) || s.at.start != nil {
+		if visit(j.keysOf(page.Result)) || s.pos.start != nil {
 			return true
 		}
 	}
-	s.at.next = first + done
+	s.pos.next = first + shardsDone
 	return false
 }
 
@@ -197,26 +198,26 @@ func runScan(j *job) {
 		return
 	}
 	var keys [][]byte
-	found := 0
-	width := 1
-	looked := 0
-	for !s.done() && found < o.count && looked < scanRequestsMax {
-		resumes := s.at.start != nil
-		ok := s.step(j, width, o.count-found, func(page [][]byte) bool {
-			found += len(page)
+	keyCount := 0
+	parallelRequests := 1
+	requestCount := 0
+	for !s.done() && keyCount < o.count && requestCount < scanRequestsMax {
+		resumes := s.pos.start != nil
+		ok := s.step(j, parallelRequests, o.count-keyCount, func(page [][]byte) bool {
+			keyCount += len(page)
 			for _, key := range page {
-				if o.matches(key) && j.lists(s.at.coverage, key) {
+				if o.matches(key) && j.includesKey(s.pos.coverage, key) {
 					keys = append(keys, key)
 				}
 			}
-			return found >= o.count
+			return keyCount >= o.count
 		})
 		if !ok {
 			return
 		}
-		looked += width
+		requestCount += parallelRequests
 		if !resumes {
-			width = min(2*width, requestsAtOnce)
+			parallelRequests = min(2*parallelRequests, requestsAtOnce)
 		}
 	}
 	keys, ok = j.ofKind(keys, o.kind)
@@ -226,13 +227,13 @@ func runScan(j *job) {
 	j.widenIfSlotsMoved(s)
 	next := uint64(0)
 	if !s.done() {
-		next = j.c.server.cursors.keep(id, s.at)
+		next = j.c.server.cursors.keep(id, s.pos)
 	}
 	j.reply(reply.Array(reply.Text(strconv.FormatUint(next, 10)), reply.Bulks(keys)))
 }
 
 // ofKind returns the keys whose values have the given type. It queries the shards, because scans do not return types.
-func (j *job) ofKind(keys [][]byte, kind string) (some [][]byte, ok bool) {
+func (j *job) ofKind(keys [][]byte, kind string) (matching [][]byte, ok bool) {
 	if kind == "" || len(keys) == 0 {
 		return keys, true
 	}
@@ -251,17 +252,17 @@ func (j *job) ofKind(keys [][]byte, kind string) (some [][]byte, ok bool) {
 	responses, ok := j.runRequests(requests)
 	for _, resp := range responses {
 		for _, r := range resp.Results {
-			if told, err := reply.Decode(r.GetValue()); err == nil && told.Text == kind {
-				some = append(some, keys[0])
+			if typeReply, err := reply.Decode(r.GetValue()); err == nil && typeReply.Text == kind {
+				matching = append(matching, keys[0])
 			}
 			keys = keys[1:]
 		}
 	}
-	return some, ok
+	return matching, ok
 }
 
-// share returns the shards that a command on all keys reads. If it returns false, the reply is an error.
-func (j *job) share(c coverage) (*shardOrder, bool) {
+// shardsToScan returns the shards that a command on all keys reads. If it returns false, the reply is an error.
+func (j *job) shardsToScan(c coverage) (*shardOrder, bool) {
 	// This call waits for the first shard map.
 	shards := j.shards()
 	switch m := j.c.server.backend.Map(); {
@@ -279,18 +280,18 @@ func (j *job) share(c coverage) (*shardOrder, bool) {
 func (j *job) scanFrom(id uint64, pattern []byte) (_ *keyScan, ok bool) {
 	s := &keyScan{db: j.c.session.database, prefix: glob.Prefix(pattern)}
 	if id == 0 {
-		s.at.coverage = j.coverage(pattern)
-		if s.at.coverage == ownSlots {
-			s.at.roster = j.c.roster()
+		s.pos.coverage = j.coverage(pattern)
+		if s.pos.coverage == ownSlots {
+			s.pos.roster = j.c.roster()
 		}
-		s.at.order, ok = j.share(s.at.coverage)
+		s.pos.order, ok = j.shardsToScan(s.pos.coverage)
 		return s, ok
 	}
 	// A load balancer may have sent the previous step to another node, so fetch the cursor from there. That does not
 	// work at the finder port, where each node scans different keys.
-	s.at, ok = j.c.server.cursors.find(id)
+	s.pos, ok = j.c.server.cursors.find(id)
 	if !ok && j.c.finder == nil {
-		s.at, ok = j.c.server.cursors.adopt(j.c.server.pubsub.Cursor(id, madeBy(id)), j.shards())
+		s.pos, ok = j.c.server.cursors.adopt(j.c.server.pubsub.Cursor(id, madeBy(id)), j.shards())
 	}
 	if !ok {
 		return nil, j.failed(errCursor)
@@ -302,28 +303,28 @@ func (j *job) scanFrom(id uint64, pattern []byte) (_ *keyScan, ok bool) {
 func runKeys(j *job) {
 	pattern := j.arg(1)
 	db := j.c.session.database
-	literal := keyname.In(db, glob.Prefix(pattern))
+	prefix := keyname.In(db, glob.Prefix(pattern))
 	var keys [][]byte
 	// size is the encoded size of the reply.
 	size := 0
-	held := 0
+	heldBytes := 0
 	var reserved reservation
 	defer reserved.release(j.c.owner)
-	covered := j.coverage(pattern)
-	ok := j.eachShard(covered, func(start []byte) *flotillav1.Op {
-		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: literal, Limit: keysAtOnce, KeysOnly: true}}}
+	rule := j.coverage(pattern)
+	ok := j.eachShard(rule, func(start []byte) *flotillav1.Op {
+		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: prefix, Limit: keysAtOnce, KeysOnly: true}}}
 	}, func(page *flotillav1.Result) bool {
 		for _, key := range j.keysOf(page) {
-			if glob.Match(pattern, key) && j.lists(covered, key) {
+			if glob.Match(pattern, key) && j.includesKey(rule, key) {
 				keys = append(keys, key)
-				held += len(key) + keyBytes
+				heldBytes += len(key) + keyBytes
 				size += len(key) + len("$100\r\n\r\n")
 			}
 		}
 		if size > replyBytesMax {
 			return j.failed(unsupported + "the reply would be larger than 64 MiB; use SCAN")
 		}
-		return j.accepts(reserved.fitRequest(j.c.owner, held))
+		return j.accepts(reserved.fitRequest(j.c.owner, heldBytes))
 	})
 	if ok {
 		j.reply(reply.Bulks(keys))
@@ -336,16 +337,16 @@ func runRandomKey(j *job) {
 	if !ok {
 		return
 	}
-	begin := rand.IntN(max(len(s.at.order.shards), 1))
+	begin := rand.IntN(max(len(s.pos.order.shards), 1))
 	var found [][]byte
 	collect := func(page [][]byte) bool {
-		found = slices.DeleteFunc(page, func(key []byte) bool { return !j.lists(s.at.coverage, key) })
+		found = slices.DeleteFunc(page, func(key []byte) bool { return !j.includesKey(s.pos.coverage, key) })
 		return len(found) > 0
 	}
 	// The first round starts at the random shard. The second wraps around to the beginning.
-	for _, s.at.next = range []int{begin, 0} {
-		for width := 1; !s.done() && len(found) == 0; width = min(2*width, requestsAtOnce) {
-			if !s.step(j, width, randomKeys, collect) {
+	for _, s.pos.next = range []int{begin, 0} {
+		for parallelRequests := 1; !s.done() && len(found) == 0; parallelRequests = min(2*parallelRequests, requestsAtOnce) {
+			if !s.step(j, parallelRequests, randomKeys, collect) {
 				return
 			}
 		}
@@ -360,11 +361,11 @@ func runRandomKey(j *job) {
 // runDBSize counts shard by shard. The result is not a snapshot. It has only keys that the client may read.
 func runDBSize(j *job) {
 	total := int64(0)
-	all := keyname.In(j.c.session.database, nil)
+	dbPrefix := keyname.In(j.c.session.database, nil)
 	u := j.c.mailbox.login.restricted()
-	named := u != nil && !u.ReadsDatabase(j.c.session.database)
+	needsNames := u != nil && !u.ReadsDatabase(j.c.session.database)
 	ok := j.eachShard(j.coverage(nil), func(start []byte) *flotillav1.Op {
-		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: all, KeysOnly: named, CountOnly: !named}}}
+		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: dbPrefix, KeysOnly: needsNames, CountOnly: !needsNames}}}
 	}, func(r *flotillav1.Result) bool {
 		total += int64(r.GetCount()) - int64(len(r.GetPairs())-len(j.keysOf(r)))
 		return true
@@ -384,7 +385,7 @@ func runFlush(j *job) {
 	switch {
 	case j.is("flushall"):
 		clear.Prefix = nil
-	case j.c.session.database == 0 && j.c.server.crosses():
+	case j.c.session.database == 0 && j.c.server.allowsCrossShard():
 		// Start at the lowest possible key, because a Clear without bounds would delete all databases.
 		clear.Start = []byte{0}
 	}
@@ -407,15 +408,15 @@ type shardTask struct {
 
 // eachShard runs an operation on every shard that c covers, several at a time. If an operation stops before the last
 // key, eachShard resumes it from there. It ends early if the callback returns false.
-func (j *job) eachShard(c coverage, op func(start []byte) *flotillav1.Op, each func(*flotillav1.Result) bool) bool {
-	order, ok := j.share(c)
+func (j *job) eachShard(c coverage, newOp func(start []byte) *flotillav1.Op, visit func(*flotillav1.Result) bool) bool {
+	order, ok := j.shardsToScan(c)
 	if !ok {
 		return false
 	}
 	begin := j.c.pipe.arrival.Received
 	defer func() { j.c.pipe.arrival.Received = begin }()
 	m := j.c.server.backend.Map()
-	scans := op(nil).GetScan() != nil
+	scans := newOp(nil).GetScan() != nil
 	var tasks []shardTask
 	for rest := order.shards; ok && len(rest)+len(tasks) > 0; {
 		for len(rest) > 0 && len(tasks) < requestsAtOnce {
@@ -427,9 +428,9 @@ func (j *job) eachShard(c coverage, op func(start []byte) *flotillav1.Op, each f
 			rest = rest[len(run):]
 		}
 		n := min(len(tasks), requestsAtOnce)
-		var again []shardTask
-		again, ok = j.runTasks(tasks[:n], op, each)
-		tasks = append(tasks[n:], again...)
+		var unfinished []shardTask
+		unfinished, ok = j.runTasks(tasks[:n], newOp, visit)
+		tasks = append(tasks[n:], unfinished...)
 		// Each step gets the full timeout, because there may be many keys.
 		j.c.pipe.arrival.Received = time.Now()
 	}
@@ -438,31 +439,31 @@ func (j *job) eachShard(c coverage, op func(start []byte) *flotillav1.Op, each f
 
 // runTasks makes one request for each task, and returns the unfinished tasks.
 func (j *job) runTasks(
-	tasks []shardTask, op func(start []byte) *flotillav1.Op, each func(*flotillav1.Result) bool,
-) (again []shardTask, ok bool) {
+	tasks []shardTask, newOp func(start []byte) *flotillav1.Op, visit func(*flotillav1.Result) bool,
+) (unfinished []shardTask, ok bool) {
 	requests := make([]*flotillav1.Request, len(tasks))
 	for i, t := range tasks {
-		q := &flotillav1.Request{Ops: []*flotillav1.Op{op(t.start)}}
+		q := &flotillav1.Request{Ops: []*flotillav1.Op{newOp(t.start)}}
 		requests[i] = shardscan.Ask(q, t.shards, int(q.Ops[0].GetScan().GetLimit()))
 	}
 	responses, ok := j.runRequests(requests)
 	for i, resp := range responses {
 		run := tasks[i].shards
-		pages, done, err := shardscan.Read(run, resp)
+		pages, shardsDone, err := shardscan.Read(run, resp)
 		if err != nil {
 			return nil, j.failed(errBadResponse)
 		}
 		for _, page := range pages {
-			if !each(page.Result) {
+			if !visit(page.Result) {
 				return nil, false
 			}
 			if db, next := keyname.Split(page.GetNext()); len(next) > 0 && j.skipHidden(next) != nil {
-				again = append(again, shardTask{run[page.Index:][:1], keyname.In(db, j.skipHidden(next))})
+				unfinished = append(unfinished, shardTask{run[page.Index:][:1], keyname.In(db, j.skipHidden(next))})
 			}
 		}
-		if done < len(run) {
-			again = append(again, shardTask{shards: run[done:]})
+		if shardsDone < len(run) {
+			unfinished = append(unfinished, shardTask{shards: run[shardsDone:]})
 		}
 	}
-	return again, ok
+	return unfinished, ok
 }

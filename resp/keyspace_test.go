@@ -10,10 +10,10 @@ import (
 func TestKeysOfALargeDatabase(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
-	const n, together = 120_000, 1_000
-	for i := 0; i < n; i += together {
+	const n, keysPerCommand = 120_000, 1_000
+	for i := 0; i < n; i += keysPerCommand {
 		mset := []string{"MSET"}
-		for k := range together {
+		for k := range keysPerCommand {
 			mset = append(mset, fmt.Sprint("key:", i+k), "")
 		}
 		c.expect("+OK\r\n", mset...)

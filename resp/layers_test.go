@@ -21,20 +21,20 @@ func TestLayers(t *testing.T) {
 	_, table, _ := strings.Cut(string(doc), "# Where to look\n")
 	table, _, _ = strings.Cut(table, "// #")
 	layers := make(map[string]int)
-	commands := 0
+	defaultLayer := 0
 	for i, line := range strings.Split(table, "\n") {
 		for _, name := range regexp.MustCompile(`[a-z]+\.go`).FindAllString(line, -1) {
 			layers[name] = i
 		}
 		if strings.Contains(line, "all files not named here") {
-			commands = i
+			defaultLayer = i
 		}
 	}
 	layer := func(name string) int {
-		if i, named := layers[name]; named {
+		if i, ok := layers[name]; ok {
 			return i
 		}
-		return commands
+		return defaultLayer
 	}
 	names, err := filepath.Glob("*.go")
 	if err != nil {
@@ -58,14 +58,14 @@ func TestLayers(t *testing.T) {
 	pkg, _ := config.Check("resp", fset, files, &types.Info{Uses: uses})
 	calls := 0
 	for id, object := range uses {
-		called, is := object.(*types.Func)
-		if !is || called.Pkg() != pkg {
+		callee, ok := object.(*types.Func)
+		if !ok || callee.Pkg() != pkg {
 			continue
 		}
 		calls++
-		from, to := fset.Position(id.Pos()), fset.Position(called.Pos())
+		from, to := fset.Position(id.Pos()), fset.Position(callee.Pos())
 		if layer(to.Filename) < layer(from.Filename) {
-			t.Errorf("%s uses %s of %s, which is in a layer above", from, called.Name(), to.Filename)
+			t.Errorf("%s uses %s of %s, which is in a layer above", from, callee.Name(), to.Filename)
 		}
 	}
 	if calls < 500 {

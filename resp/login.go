@@ -18,8 +18,8 @@ type login struct {
 	recorded atomic.Bool
 
 	// mu guards the following fields. It is also held to change user or the connection's subscriptions.
-	mu    sync.Mutex
-	proof proof
+	mu          sync.Mutex
+	credentials credentials
 	// editing is true while the client is changing its own user.
 	editing bool
 	// editedUser is the result of that change. The client stays connected as this user, even if it is disabled.
@@ -28,8 +28,8 @@ type login struct {
 	deletedSelf bool
 }
 
-// proof holds the credentials that a client has presented.
-type proof struct {
+// credentials holds the credentials that a client has presented.
+type credentials struct {
 	password access.Password
 	// certified is true if the client's certificate names the user.
 	certified bool

@@ -26,8 +26,8 @@ type mailbox struct {
 }
 
 // put adds a message to the client's inbox.
-func (m *mailbox) put(f *message) {
-	if !m.pipe.deliver(f) {
+func (m *mailbox) put(msg *message) {
+	if !m.pipe.deliver(msg) {
 		// Closing the connection may block.
 		go m.giveUp()
 	}

@@ -13,7 +13,7 @@ import (
 const heldBytesMax = 512 << 20
 
 // The size of the next value is estimated from earlier ones, so that a connection rarely reads more than it may keep.
-// The estimate begins high. A larger value raises it at once, and a smaller one halves the difference.
+// The estimate begins high. A larger value raises it at once. A smaller value lowers it by half of the difference.
 const (
 	valueGuessFirst = 256 << 10
 	valueGuessMin   = 512
@@ -64,8 +64,8 @@ func (p *pool) holdMessage(bytes int) {
 	p.messages.Add(int64(bytes))
 }
 
-// writeOfferMax limits the offer to a write. With a larger response limit, the write would wait longer for a failed
-// leader.
+// writeOfferMax limits the response size that pool.offer allows a write. A request with a larger limit gets more
+// time, so the write would wait longer for a failed leader.
 const writeOfferMax = 512 << 10
 
 // offer returns the response size limit for a request that has no promised memory. Each request gets a fraction of the
@@ -109,11 +109,13 @@ func (m *memory) hold(bytes int) {
 	}
 }
 
-// isSmall reports whether the connection may hold more bytes without asking the gate.
-func (m *memory) isSmall(more int) bool { return m.held+more <= m.owner.Allowance() }
+// isSmall reports whether the connection may hold extraBytes more without asking the gate.
+func (m *memory) isSmall(extraBytes int) bool { return m.held+extraBytes <= m.owner.Allowance() }
 
-// exceedsShare reports whether more bytes would take the connection beyond its share when all values have arrived.
-func (m *memory) exceedsShare(more int) bool { return m.held+m.expected+more > m.pool.share }
+// exceedsShare reports whether extraBytes would take the connection beyond its share when all values have arrived.
+func (m *memory) exceedsShare(extraBytes int) bool {
+	return m.held+m.expected+extraBytes > m.pool.share
+}
 
 // close returns the connection's bytes to the pool.
 func (m *memory) close() {
@@ -130,8 +132,9 @@ func (m *memory) estimate(n int) {
 	}
 }
 
-// reservation is memory that a connection keeps for as long as its client wants, such as a queued transaction. An
-// admit.Promise is unsuitable, because other connections would wait for it to end. The zero value reserves nothing.
+// reservation is memory that a connection keeps for as long as its client wants, such as a queued transaction. The
+// short-term memory of an admit.Promise is unsuitable, because other connections would wait for it to be released. The
+// zero value reserves nothing.
 type reservation struct{ bytes int }
 
 // resize reserves or releases the difference to bytes. If it returns an error line, nothing has changed.

@@ -19,15 +19,15 @@ func TestLargeRepliesThatNobodyReads(t *testing.T) {
 }
 
 func testLargeRepliesThatNobodyReads(t *testing.T) {
-	const most, n = 16 << 20, 20
-	s, _ := startModel(t, 1, func(o *Options) { o.HeldBytesMax = most })
+	const memoryBytes, n = 16 << 20, 20
+	s, _ := startModel(t, 1, func(o *Options) { o.HeldBytesMax = memoryBytes })
 	other := dial(t, s.Addr().String())
 	value := strings.Repeat("v", 2<<20)
 	other.expect("+OK\r\n", "SET", "k", value)
 	c := dial(t, s.Addr().String())
 	c.sendAll(strings.Repeat(array("GET", "k"), n) + array("SET", "done", "1"))
 	wait.For(t, "all commands have run", func() bool { return other.do("EXISTS", "done") == ":1\r\n" })
-	if held := s.pool.held.Load(); held > most*3/2 {
+	if held := s.pool.held.Load(); held > memoryBytes*3/2 {
 		t.Errorf("the node holds %d MiB", held>>20)
 	}
 	for i := range n {
@@ -46,7 +46,7 @@ func testLargeRepliesThatNobodyReads(t *testing.T) {
 // TestLargeRepliesThatAreReadSlowly checks that the client gets all values, each from before the next write to its key,
 // while the node holds only a few of them at a time.
 func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
-	const most, keys, size = 1 << 20, 48, 128 << 10
+	const shareBytes, keys, size = 1 << 20, 48, 128 << 10
 	value := func(i int) string { return strings.Repeat(fmt.Sprintf("%04d", i), size/4) }
 	for name, read := range map[string]func(key string) (command, before string){
 		"get":      func(key string) (string, string) { return array("GET", key), "" },
@@ -57,7 +57,7 @@ func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
-				s, m := startModel(t, 16, func(o *Options) { o.HeldBytesMax = 4 * most })
+				s, m := startModel(t, 16, func(o *Options) { o.HeldBytesMax = 4 * shareBytes })
 				m.level = protocol.Level3
 				c := dial(t, s.Addr().String())
 				var reads, writes string
@@ -72,7 +72,7 @@ func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
 				c.sendAll(reads + writes)
 				for i := range keys {
 					time.Sleep(time.Second)
-					if held := s.pool.held.Load(); held > 2*most+2*size {
+					if held := s.pool.held.Load(); held > 2*shareBytes+2*size {
 						t.Fatalf("before reply %d, the node holds %d KiB", i, held>>10)
 					}
 					_, want := read("")
@@ -98,20 +98,20 @@ func TestLargeRepliesThatAreReadSlowly(t *testing.T) {
 func TestRepliesAboutTheServerAreLimited(t *testing.T) {
 	s, _ := startModel(t, 1, nil)
 	c := dial(t, s.Addr().String())
-	refused := func(args ...string) {
+	expectRefusal := func(args ...string) {
 		t.Helper()
 		if got := c.do(args...); !strings.HasPrefix(got, "-"+unsupported) {
 			t.Errorf("%.2q: %.100q", args[:min(2, len(args))], got)
 		}
 	}
-	refused(strings.Fields("COMMAND INFO" + strings.Repeat(" get", describedMax+1))...)
-	refused(strings.Fields("COMMAND DOCS" + strings.Repeat(" get", describedMax+1))...)
+	expectRefusal(strings.Fields("COMMAND INFO" + strings.Repeat(" get", describedMax+1))...)
+	expectRefusal(strings.Fields("COMMAND DOCS" + strings.Repeat(" get", describedMax+1))...)
 	c.do("MULTI")
 	c.do("SET", "k", "v")
 	for range 100 {
 		c.do("COMMAND")
 	}
-	refused("EXEC")
+	expectRefusal("EXEC")
 	c.expect(":0\r\n", "EXISTS", "k")
 }
 

@@ -37,13 +37,13 @@ type model struct {
 	keyWatchers keyWatchers
 	shards      []modelShard
 	// level is the cluster's feature level.
-	level  uint32
-	pubsub *pubsub.Hub
-	work   chan func()
-	wait   sync.WaitGroup
-	noMap  atomic.Bool
-	// looks counts the calls of Map while noMap is true.
-	looks atomic.Int32
+	level   uint32
+	pubsub  *pubsub.Hub
+	work    chan func()
+	workers sync.WaitGroup
+	noMap   atomic.Bool
+	// mapCalls counts the calls of Map while noMap is true.
+	mapCalls atomic.Int32
 
 	mu sync.Mutex
 	// requests counts the requests that a worker has taken.
@@ -57,9 +57,9 @@ type model struct {
 
 type modelShard struct {
 	mu sync.Mutex
-	// last is the latest version in the shard.
-	last uint64
-	keys map[string]modelEntry
+	// lastVersion is the latest version in the shard.
+	lastVersion uint64
+	keys        map[string]modelEntry
 }
 
 type modelEntry struct {
@@ -80,9 +80,9 @@ func newModel(shards, workers int) *model {
 		m.shards[i].keys = make(map[string]modelEntry)
 	}
 	for range workers {
-		m.wait.Add(1)
+		m.workers.Add(1)
 		go func() {
-			defer m.wait.Done()
+			defer m.workers.Done()
 			for f := <-m.work; f != nil; f = <-m.work {
 				f()
 			}
@@ -95,12 +95,12 @@ func newModel(shards, workers int) *model {
 // close stops the workers. The channel stays open, because a response may still cause another request.
 func (m *model) close() {
 	m.work <- nil
-	m.wait.Wait()
+	m.workers.Wait()
 }
 
 func (m *model) Map() *shardmap.Map {
 	if m.noMap.Load() {
-		m.looks.Add(1)
+		m.mapCalls.Add(1)
 		return nil
 	}
 	shards := make([]shardmap.Assignment, len(m.shards))
@@ -145,7 +145,7 @@ func (m *model) Submit(req *flotillav1.Request, done func(*flotillav1.Response, 
 		answer := m.do(req)
 		for i, version := range m.versions(keys) {
 			if version != before[i] {
-				m.keyWatchers.tell(keys[i : i+1])
+				m.keyWatchers.notify(keys[i : i+1])
 			}
 		}
 		done(answer, nil)
@@ -339,7 +339,7 @@ func (m *model) Load(key []byte) (keyspace.Stored, bool, error) {
 func (m *model) List(prefix []byte) (names [][]byte, known bool) {
 	for i := range m.shards {
 		for key := range m.shards[i].keys {
-			if _, there := m.shards[i].find([]byte(key)); there && within(key, prefix) {
+			if _, exists := m.shards[i].find([]byte(key)); exists && hasPrefixInDB(key, prefix) {
 				names = append(names, []byte(key))
 			}
 		}
@@ -348,12 +348,12 @@ func (m *model) List(prefix []byte) (names [][]byte, known bool) {
 }
 
 func (s *modelShard) change(c keyspace.Change) {
-	s.last++
+	s.lastVersion++
 	if c.Deleted {
 		delete(s.keys, string(c.Key))
 		return
 	}
-	e := modelEntry{value: c.Body, kind: c.Kind, version: s.last, expire: c.Expires}
+	e := modelEntry{value: c.Body, kind: c.Kind, version: s.lastVersion, expire: c.Expires}
 	if c.Expiry {
 		e.value, e.kind = s.keys[string(c.Key)].value, s.keys[string(c.Key)].kind
 	}
@@ -435,9 +435,9 @@ func (s *modelShard) get(g *flotillav1.Get) *flotillav1.Result {
 
 // store writes an entry under a new version.
 func (s *modelShard) store(key, value []byte, expire int64) uint64 {
-	s.last++
-	s.keys[string(key)] = modelEntry{value: slices.Clone(value), version: s.last, expire: expire}
-	return s.last
+	s.lastVersion++
+	s.keys[string(key)] = modelEntry{value: slices.Clone(value), version: s.lastVersion, expire: expire}
+	return s.lastVersion
 }
 
 func (s *modelShard) put(p *flotillav1.Put) *flotillav1.Result {
@@ -480,8 +480,8 @@ func (s *modelShard) delete(d *flotillav1.Delete) *flotillav1.Result {
 		return &flotillav1.Result{Status: flotillav1.Result_ABSENT}
 	}
 	delete(s.keys, string(d.Key))
-	s.last++
-	r := &flotillav1.Result{Existed: true, Version: s.last}
+	s.lastVersion++
+	r := &flotillav1.Result{Existed: true, Version: s.lastVersion}
 	if d.Previous {
 		r.Value = e.value
 	}
@@ -522,35 +522,35 @@ func (s *modelShard) expire(x *flotillav1.Expire) *flotillav1.Result {
 	if x.TtlMs != 0 {
 		expire = time.Now().UnixMilli() + x.TtlMs
 	}
-	never := func(expire int64) int64 { return cmp.Or(expire, math.MaxInt64) }
-	if x.IfNone && e.expire != 0 || x.IfAny && e.expire == 0 || x.IfLater && never(expire) <= never(e.expire) || x.IfSooner && never(expire) >= never(e.expire) {
+	orNever := func(expire int64) int64 { return cmp.Or(expire, math.MaxInt64) }
+	if x.IfNone && e.expire != 0 || x.IfAny && e.expire == 0 || x.IfLater && orNever(expire) <= orNever(e.expire) || x.IfSooner && orNever(expire) >= orNever(e.expire) {
 		return &flotillav1.Result{Status: flotillav1.Result_CONDITION_FAILED, Existed: true, Version: e.version, ExpireAtMs: e.expire}
 	}
 	if expire == e.expire {
 		return &flotillav1.Result{Existed: true, Version: e.version, ExpireAtMs: expire}
 	}
 	s.change(keyspace.Change{Key: x.Key, Expiry: true, Expires: expire})
-	return &flotillav1.Result{Existed: true, Version: s.last, ExpireAtMs: expire}
+	return &flotillav1.Result{Existed: true, Version: s.lastVersion, ExpireAtMs: expire}
 }
 
 // clear clears all databases if the operation has neither a prefix nor a start key, and otherwise one database.
 func (s *modelShard) clear(x *flotillav1.Clear) *flotillav1.Result {
 	maps.DeleteFunc(s.keys, func(key string, _ modelEntry) bool {
-		return len(x.Prefix)+len(x.Start) == 0 || within(key, x.Prefix)
+		return len(x.Prefix)+len(x.Start) == 0 || hasPrefixInDB(key, x.Prefix)
 	})
-	s.last++
+	s.lastVersion++
 	return &flotillav1.Result{}
 }
 
-// within reports whether a key has the given prefix, and is in the same database as the prefix.
-func within(key string, prefix []byte) bool {
+// hasPrefixInDB reports whether a key has the given prefix, and is in the same database as the prefix.
+func hasPrefixInDB(key string, prefix []byte) bool {
 	return strings.HasPrefix(key, string(prefix)) && keyname.Reserved([]byte(key)) == keyname.Reserved(prefix)
 }
 
 func (s *modelShard) scan(x *flotillav1.Scan) *flotillav1.Result {
 	var keys []string
 	for key := range s.keys {
-		if _, ok := s.find([]byte(key)); ok && key >= string(x.Start) && within(key, x.Prefix) {
+		if _, ok := s.find([]byte(key)); ok && key >= string(x.Start) && hasPrefixInDB(key, x.Prefix) {
 			keys = append(keys, key)
 		}
 	}

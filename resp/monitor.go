@@ -32,7 +32,7 @@ type monitors struct {
 func (m *monitors) add(c *conn, s *slot) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if _, there := m.conns[c]; there {
+	if _, ok := m.conns[c]; ok {
 		return
 	}
 	if m.conns == nil {
@@ -46,7 +46,7 @@ func (m *monitors) add(c *conn, s *slot) {
 func (m *monitors) remove(c *conn) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if _, there := m.conns[c]; there {
+	if _, ok := m.conns[c]; ok {
 		delete(m.conns, c)
 		m.count.Add(-1)
 	}
@@ -58,8 +58,8 @@ func (m *monitors) has(c *conn) bool {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	_, there := m.conns[c]
-	return there
+	_, ok := m.conns[c]
+	return ok
 }
 
 // show sends a command of c to all monitors. As in Redis, they see neither passwords nor the commands of administrators.
@@ -69,18 +69,18 @@ func (m *monitors) show(c *conn, cmd *command, args [][]byte) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	f := &message{bytes: monitorLine(time.Now(), c.session.database, c.nc.RemoteAddr().String(), cmd, args)}
-	for to := range m.conns {
-		if to == c && cmd.Name == "reset" {
+	msg := &message{bytes: monitorLine(time.Now(), c.session.database, c.nc.RemoteAddr().String(), cmd, args)}
+	for monitor := range m.conns {
+		if monitor == c && cmd.Name == "reset" {
 			// RESET ends monitoring.
 			continue
 		}
-		if u := to.mailbox.login.restricted(); u != nil && !u.ReadsAll() && !showsTo(u, c, cmd, args) {
+		if u := monitor.mailbox.login.restricted(); u != nil && !u.ReadsAll() && !showsTo(u, c, cmd, args) {
 			continue
 		}
-		if !to.pipe.deliver(f) {
+		if !monitor.pipe.deliver(msg) {
 			// Closing the connection may block.
-			go to.dropSlow()
+			go monitor.dropSlow()
 		}
 	}
 }
@@ -98,10 +98,10 @@ func showsTo(u *access.User, c *conn, cmd *command, args [][]byte) bool {
 
 func monitorLine(now time.Time, database int, client string, cmd *command, args [][]byte) []byte {
 	b := fmt.Appendf(nil, "+%d.%06d [%d %s]", now.Unix(), now.Nanosecond()/1000, database, client)
-	// secret is the number of following arguments to redact.
-	secret := 0
+	// argsToRedact is the number of following arguments to redact.
+	argsToRedact := 0
 	if cmd.Name == "auth" {
-		secret = len(args)
+		argsToRedact = len(args)
 	}
 	for i, arg := range args {
 		if len(b) > monitorLineBytes {
@@ -110,16 +110,16 @@ func monitorLine(now time.Time, database int, client string, cmd *command, args 
 		}
 		b = append(b, ' ')
 		switch {
-		case i > 0 && secret > 0:
-			secret--
+		case i > 0 && argsToRedact > 0:
+			argsToRedact--
 			b = append(b, `"(redacted)"`...)
 			continue
 		case cmd.Name == "hello" && syntax.IsWord(arg, "auth"):
-			secret = 2
+			argsToRedact = 2
 		}
 		b = appendQuoted(b, arg[:min(len(arg), monitorArgBytes)])
-		if more := len(arg) - monitorArgBytes; more > 0 {
-			b = fmt.Appendf(b, " (%d more bytes)", more)
+		if omittedBytes := len(arg) - monitorArgBytes; omittedBytes > 0 {
+			b = fmt.Appendf(b, " (%d more bytes)", omittedBytes)
 		}
 	}
 	return append(b, "\r\n"...)

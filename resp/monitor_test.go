@@ -9,7 +9,7 @@ import (
 // TestMonitorAsRedis checks that MONITOR shows the same commands in the same form as Redis, and no passwords.
 func TestMonitorAsRedis(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
-	seen := func(addr string) (lines []string) {
+	monitorLines := func(addr string) (lines []string) {
 		monitor, c := dial(t, addr), dial(t, addr)
 		c.do("SELECT", "3")
 		monitor.expect("+OK\r\n", "MONITOR")
@@ -30,7 +30,7 @@ func TestMonitorAsRedis(t *testing.T) {
 		}
 		return lines
 	}
-	got, want := strings.Join(seen(s.Addr().String()), ""), strings.Join(seen(startRedis(t)), "")
+	got, want := strings.Join(monitorLines(s.Addr().String()), ""), strings.Join(monitorLines(startRedis(t)), "")
 	if got != want || strings.Contains(got, "secret") {
 		t.Errorf("MONITOR shows\n%s, Redis\n%s", got, want)
 	}

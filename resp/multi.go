@@ -23,16 +23,16 @@ const (
 
 func transactionCommands() []*command {
 	return []*command{
-		own("multi", "Begin a transaction", inMulti, runMulti),
-		own("exec", "Carry out a transaction", inMulti, runExec),
-		own("discard", "Drop a transaction", inMulti, runDiscard),
-		own("watch", "Let EXEC do nothing if a key is written before it", inMulti, runWatch),
-		own("unwatch", "Forget all watched keys", 0, runUnwatch),
+		newCommand("multi", "Begin a transaction", inMulti, runMulti),
+		newCommand("exec", "Carry out a transaction", inMulti, runExec),
+		newCommand("discard", "Drop a transaction", inMulti, runDiscard),
+		newCommand("watch", "Let EXEC do nothing if a key is written before it", inMulti, runWatch),
+		newCommand("unwatch", "Forget all watched keys", 0, runUnwatch),
 	}
 }
 
-// watched is a stored key with the version that WATCH found.
-type watched struct {
+// watchedKey is a stored key with the version that WATCH found.
+type watchedKey struct {
 	key     []byte
 	shard   shardmap.ShardID
 	version uint64
@@ -79,14 +79,14 @@ func runWatch(j *job) {
 	if !j.accepts(j.c.session.watchedMemory.fit(j.c.owner, bytes)) {
 		return
 	}
-	found := make([]watched, len(keys))
+	found := make([]watchedKey, len(keys))
 	requests := make([]*flotillav1.Request, len(keys))
-	for i, key := range cloneArgs(j.stored(keys)) {
+	for i, key := range cloneArgs(j.storedKeys(keys)) {
 		shard, ok := j.shard(key)
 		if !ok {
 			return
 		}
-		found[i] = watched{key: key, shard: shard}
+		found[i] = watchedKey{key: key, shard: shard}
 		requests[i] = &flotillav1.Request{Shard: uint64(shard), Ops: []*flotillav1.Op{newGet(key, true)}}
 	}
 	if !j.waitForAnswers() {
@@ -107,12 +107,12 @@ func runWatch(j *job) {
 
 // watches reports whether a key is already watched. Watching it again keeps the first version.
 func (c *conn) watches(key []byte) bool {
-	return slices.ContainsFunc(c.session.watched, func(w watched) bool { return string(w.key) == string(key) })
+	return slices.ContainsFunc(c.session.watched, func(w watchedKey) bool { return string(w.key) == string(key) })
 }
 
 // watch adds conditions for the watched keys. If there are no operations, it adds one without effect,
 // because a request needs one.
-func (e *execute) watch(j *job, keys []watched) {
+func (e *execBuilder) watch(j *job, keys []watchedKey) {
 	if len(keys) > 0 && e.request.Parts() == 0 {
 		p := pipeline.Part{Shard: keys[0].shard, Op: newGet(keys[0].key, true), Target: pipeline.Target{Slot: j.slot, Reply: j.dst, Shape: shapeNone}}
 		if e.request.Run {
@@ -145,61 +145,61 @@ func runExec(j *job) {
 		j.fail("EXECABORT Transaction discarded because of previous errors.")
 		return
 	}
-	apart := slices.ContainsFunc(tx.queued, func(q queued) bool { return q.cmd.is(afterAnswers) })
-	if apart && !j.waitForAnswers() {
+	isBarrier := slices.ContainsFunc(tx.queued, func(q queued) bool { return q.cmd.is(afterAnswers) })
+	if isBarrier && !j.waitForAnswers() {
 		return
 	}
-	before := j.c.session.database
+	previousDB := j.c.session.database
 	e := j.collect(tx.queued, keys)
 	// A queued SELECT applies only after the transaction has taken effect.
-	j.selected = j.c.session.database
-	j.c.session.database = before
+	j.selectedDB = j.c.session.database
+	j.c.session.database = previousDB
 	if len(e.shards) == 0 && e.request.Parts() > 0 {
 		e.shards, _ = j.anyShard()
 	}
 	switch {
-	case e.reports > reportsBytesMax:
+	case e.localReplyBytes > reportsBytesMax:
 		j.fail(unsupported + "the replies of commands about the server are too large for one transaction")
 	case len(e.shards) == 0:
-		j.c.session.database = j.selected
+		j.c.session.database = j.selectedDB
 	case !j.mayCross(e.shards), !j.fitsRequest(e.request.Ops+len(keys), e.bytes):
 	default:
 		j.collected = e
-		j.apart = apart
+		j.isBarrier = isBarrier
 	}
 }
 
 // needsLeader reports whether a transaction's commands on keys must run at the leader. That is the case if one of them
 // cannot be expressed as operations, or if a read-only transaction with WATCH spans shards, because such reads cannot
 // have conditions.
-func (j *job) needsLeader(queued []queued, keys []watched) bool {
+func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 	if onlyPublishes(queued, keys) {
 		return false
 	}
-	reads := len(keys) > 0
+	isWatchedRead := len(keys) > 0
 	var shards []shardmap.ShardID
 	db := j.c.session.database
 	for _, w := range keys {
 		shards = append(shards, w.shard)
 	}
 	for _, q := range queued {
-		switch at, _ := q.cmd.KeysOf(q.args); {
+		switch keyPositions, _ := q.cmd.KeysOf(q.args); {
 		case q.cmd.is(atLeaderInMulti) || q.once != nil || q.cmd.Name == "set" && catalog.SetCompares(q.args):
 			return true
 		case q.cmd.Name == "select":
 			if n, fault := databaseOf(q.args[1]); fault == "" {
 				db = n
 			}
-		case !reads || !q.cmd.Runs:
+		case !isWatchedRead || !q.cmd.Runs:
 		case !q.cmd.Reads():
-			reads = false
+			isWatchedRead = false
 		default:
-			for _, key := range argsAt(q.args, at) {
+			for _, key := range argsAt(q.args, keyPositions) {
 				shards = append(shards, shardmap.Shard(keyname.In(db, key), j.shards()))
 			}
 		}
 	}
-	return reads && len(pipeline.Distinct(shards)) > 1
+	return isWatchedRead && len(pipeline.Distinct(shards)) > 1
 }
 
 // start runs the handler of the job's command. If atLeader is true, the command is sent to the leader even if it could
@@ -215,9 +215,9 @@ func (j *job) start(atLeader bool) {
 
 // collect runs the handlers of the queued commands. Commands on keys add operations to the request, the
 // others set their reply at once.
-func (j *job) collect(queued []queued, keys []watched) *execute {
+func (j *job) collect(queued []queued, keys []watchedKey) *execBuilder {
 	atLeader := j.needsLeader(queued, keys)
-	e := &execute{request: j.c.pipe.order.NewTransaction(atLeader), watches: len(keys) > 0, scripts: make(map[string]struct{})}
+	e := &execBuilder{request: j.c.pipe.order.NewTransaction(atLeader), watches: len(keys) > 0, scripts: make(map[string]struct{})}
 	elems := make([]reply.Reply, len(queued))
 	cmd, args, dst := j.cmd, j.args, j.dst
 	j.exec = e
@@ -230,9 +230,9 @@ func (j *job) collect(queued []queued, keys []watched) *execute {
 		}
 		j.start(atLeader)
 		if r := &elems[i]; !q.cmd.Runs && r.Kind != reply.KindBulk && r.Bytes() > reportBytesMin {
-			e.reports += r.Bytes()
+			e.localReplyBytes += r.Bytes()
 		}
-		if e.reports > reportsBytesMax {
+		if e.localReplyBytes > reportsBytesMax {
 			break
 		}
 	}

@@ -12,15 +12,15 @@ import (
 func TestCommandsAfterATransactionOnAllKeys(t *testing.T) {
 	s, m := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
-	later := make(chan struct{}, 1)
+	setArrived := make(chan struct{}, 1)
 	m.mu.Lock()
 	m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
 		if q.GetOps()[0].GetRun() == nil {
-			later <- struct{}{}
+			setArrived <- struct{}{}
 			return nil, nil
 		}
 		select {
-		case <-later:
+		case <-setArrived:
 			t.Error("SET was sent before the transaction was answered")
 		case <-time.After(50 * time.Millisecond):
 			// A SET that does not wait would have arrived by now.

@@ -10,7 +10,7 @@ import (
 )
 
 // Keyspace notifications are enabled by default, because a setting would be lost when its node restarts. To avoid
-// surprising programs, they go only to channels and patterns that begin with notificationPrefix, and not to PSUBSCRIBE
+// surprising applications, they go only to channels and patterns that begin with notificationPrefix, and not to PSUBSCRIBE
 // *.
 const notificationPrefix = "__key"
 
@@ -61,20 +61,20 @@ func (n *notifier) changed(c *Change) {
 	if c.Kind == KeyExpired {
 		event, class = "expired", "x"
 	}
-	tell := func(kind, channel, name, payload string) {
+	publish := func(kind, channel, name, payload string) {
 		if strings.Contains(classes, class) && strings.Contains(classes, kind) {
-			n.hub.PublishHere([]byte(channel+strconv.Itoa(c.Database)+"__:"+name), []byte(payload), func(who pubsub.Subscriber, name []byte) bool {
-				return bytes.HasPrefix(name, []byte(notificationPrefix)) && isNotifiedOf(who, c)
+			n.hub.PublishHere([]byte(channel+strconv.Itoa(c.Database)+"__:"+name), []byte(payload), func(sub pubsub.Subscriber, name []byte) bool {
+				return bytes.HasPrefix(name, []byte(notificationPrefix)) && isNotifiedOf(sub, c)
 			})
 		}
 	}
-	tell("K", "__keyspace@", c.Key, event)
-	tell("E", "__keyevent@", event, c.Key)
+	publish("K", "__keyspace@", c.Key, event)
+	publish("E", "__keyevent@", event, c.Key)
 }
 
 // isNotifiedOf reports whether a subscriber gets the notifications of a key.
-func isNotifiedOf(who pubsub.Subscriber, c *Change) bool {
-	switch s := who.(type) {
+func isNotifiedOf(sub pubsub.Subscriber, c *Change) bool {
+	switch s := sub.(type) {
 	case *subscriber:
 		return s.login.sees(c.Database, []byte(c.Key)) && s.reportsKey([]byte(c.Key))
 	case *pubsub.Listener:

@@ -13,25 +13,26 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/script"
 )
 
-// "ONCE id seconds command ..." is a prefix rather than a command. The reader strips it and sends the inner command to
-// the leader, which stores a receipt to detect duplicates; see flotillav1.Once.
+// "ONCE id seconds command ..." is a prefix rather than a command. The reader strips it and sends the inner command
+// to the leader. The leader stores a receipt (the reply and a digest of the arguments) to detect duplicates; see
+// flotillav1.Once.
 
 // onceArgs is the number of arguments before the inner command.
 const onceArgs = 3
 
 // onceCommand returns the table row for ONCE. Its keys are those of the inner command, which it looks up in t.
 func onceCommand(t *commandTable) *command {
-	c := own("once", "Run a command, unless it has run under this ID before", wraps, func(*job) {})
+	c := newCommand("once", "Run a command, unless it has run under this ID before", wraps, func(*job) {})
 	c.FindKeys = func(args [][]byte) ([]int, bool) {
 		inner, _ := t.lookup(args[onceArgs:])
 		if inner == nil || inner.is(wraps) {
 			return nil, false
 		}
-		at, ok := inner.KeysOf(args[onceArgs:])
-		for i := range at {
-			at[i] += onceArgs
+		keyPositions, ok := inner.KeysOf(args[onceArgs:])
+		for i := range keyPositions {
+			keyPositions[i] += onceArgs
 		}
-		return at, ok
+		return keyPositions, ok
 	}
 	return c
 }
@@ -58,8 +59,8 @@ func (j *job) unwrap() (fault string) {
 		return unsupported + "'" + cmd.Name + "' cannot follow ONCE: it is for commands on keys, also between MULTI and EXEC"
 	}
 	// A command with invalid arguments fails later, without an effect.
-	at, valid := cmd.KeysOf(args)
-	if valid && len(at) == 0 {
+	keyPositions, valid := cmd.KeysOf(args)
+	if valid && len(keyPositions) == 0 {
 		return unsupported + "ONCE needs a command that names a key, and '" + cmd.Name + "' names none"
 	}
 	if valid && !cmd.Reads() {
@@ -73,16 +74,16 @@ func (j *job) unwrap() (fault string) {
 // same hash, because libraries fall back from one to the other.
 func digestOf(cmd *command, args [][]byte) []byte {
 	h := sha256.New()
-	first := cmd.Name
-	switch first {
+	name := cmd.Name
+	switch name {
 	case "eval":
-		first = script.SHA1(args[1])
+		name = script.SHA1(args[1])
 		args = args[1:]
 	case "evalsha":
-		first = strings.ToLower(string(args[1]))
+		name = strings.ToLower(string(args[1]))
 		args = args[1:]
 	}
-	for _, arg := range append([][]byte{[]byte(first)}, args[1:]...) {
+	for _, arg := range append([][]byte{[]byte(name)}, args[1:]...) {
 		h.Write(binary.AppendUvarint(nil, uint64(len(arg))))
 		h.Write(arg)
 	}

@@ -11,31 +11,31 @@ const opBytes = pipeline.OpBytes
 // Operations are allocated together with their oneof.
 type (
 	getOp struct {
-		op  flotillav1.Op
-		as  flotillav1.Op_Get
-		get flotillav1.Get
+		op    flotillav1.Op
+		oneof flotillav1.Op_Get
+		get   flotillav1.Get
 	}
 	putOp struct {
-		op  flotillav1.Op
-		as  flotillav1.Op_Put
-		put flotillav1.Put
+		op    flotillav1.Op
+		oneof flotillav1.Op_Put
+		put   flotillav1.Put
 	}
 	incrOp struct {
-		op   flotillav1.Op
-		as   flotillav1.Op_Incr
-		incr flotillav1.Incr
+		op    flotillav1.Op
+		oneof flotillav1.Op_Incr
+		incr  flotillav1.Incr
 	}
 	runOp struct {
-		op   flotillav1.Op
-		as   flotillav1.Op_Run
-		run  flotillav1.Run
-		keys [2]uint32
-		args [8][]byte
+		op    flotillav1.Op
+		oneof flotillav1.Op_Run
+		run   flotillav1.Run
+		keys  [2]uint32
+		args  [8][]byte
 	}
 )
 
-// spareOps are operations that the next command of a connection may use again, because they were copied into a frame.
-// So most commands allocate nothing.
+// spareOps are operations that the next command of a connection may use again, because the pipeline has encoded them
+// into a frame and does not refer to them any more. So most commands allocate nothing.
 type spareOps struct {
 	get  *getOp
 	put  *putOp
@@ -59,16 +59,16 @@ func newGet(key []byte, noValue bool) *flotillav1.Op { return new(getOp).set(key
 func (o *getOp) set(key []byte, noValue bool) *flotillav1.Op {
 	o.get.Key = key
 	o.get.NoValue = noValue
-	o.as.Get = &o.get
-	o.op.Op = &o.as
+	o.oneof.Get = &o.get
+	o.op.Op = &o.oneof
 	return &o.op
 }
 
 // set initializes the operation. It also returns the Put, to which the caller may add options.
 func (o *putOp) set(key, value []byte) (*flotillav1.Op, *flotillav1.Put) {
 	o.put.Key, o.put.Value = key, value
-	o.as.Put = &o.put
-	o.op.Op = &o.as
+	o.oneof.Put = &o.put
+	o.op.Op = &o.oneof
 	return &o.op, &o.put
 }
 
@@ -80,11 +80,11 @@ func newAppend(key, value []byte) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Append{Append: &flotillav1.Append{Key: key, Value: value}}}
 }
 
-func (o *incrOp) set(key []byte, by int64) *flotillav1.Op {
+func (o *incrOp) set(key []byte, delta int64) *flotillav1.Op {
 	o.incr.Key = key
-	o.incr.By = by
-	o.as.Incr = &o.incr
-	o.op.Op = &o.as
+	o.incr.By = delta
+	o.oneof.Incr = &o.incr
+	o.op.Op = &o.oneof
 	return &o.op
 }
 
@@ -103,11 +103,11 @@ func (o *runOp) set(db int, args [][]byte, keys []int, reads bool) *flotillav1.O
 	o.run.Keys = o.keys[:0]
 	o.run.Reads = reads
 	o.run.Database = uint32(db)
-	for _, at := range keys {
-		o.run.Keys = append(o.run.Keys, uint32(at))
+	for _, position := range keys {
+		o.run.Keys = append(o.run.Keys, uint32(position))
 	}
-	o.as.Run = &o.run
-	o.op.Op = &o.as
+	o.oneof.Run = &o.run
+	o.op.Op = &o.oneof
 	return &o.op
 }
 

@@ -41,8 +41,8 @@ type output struct {
 
 func newOutput(nc net.Conn, p *pipe, s *Server) *output {
 	o := &output{pipe: p, buffers: &s.buffers, ended: make(chan struct{})}
-	o.socket = socket{nc: nc, limit: s.options.WriteTimeout, count: &s.stats.traffic}
-	o.hangup = hangup{owner: p.replies.owner, patience: s.options.RequestTimeout, all: s.hangups}
+	o.socket = socket{nc: nc, writeTimeout: s.options.WriteTimeout, traffic: &s.stats.traffic}
+	o.hangup = hangup{owner: p.replies.owner, patience: s.options.RequestTimeout, shared: s.hangups}
 	o.isWriting = func() bool { return o.state.Load() != writeNone }
 	o.standInTimer = time.AfterFunc(time.Hour, o.standIn)
 	o.standInTimer.Stop()
@@ -74,15 +74,15 @@ func (o *output) writeReplies(w *reply.Writer, slots []*slot) {
 	if len(slots) == 0 || w.Err != nil {
 		return
 	}
-	space := o.buffers.Get().(*[]byte)
-	w.Buf = (*space)[:0]
+	buf := o.buffers.Get().(*[]byte)
+	w.Buf = (*buf)[:0]
 	for _, s := range slots {
 		s.write(w)
 	}
 	w.Flush()
 	if cap(w.Buf) <= 2*reply.WriteBytesMax {
-		*space = w.Buf[:0]
-		o.buffers.Put(space)
+		*buf = w.Buf[:0]
+		o.buffers.Put(buf)
 	}
 	w.Buf = nil
 	if w.Err != nil {

@@ -44,10 +44,10 @@ func (o *outage) Submit(q *flotillav1.Request, done func(*flotillav1.Response, e
 	time.AfterFunc(timeout, func() { done(&flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil) })
 }
 
-// issued is a command of the test's client.
-type issued struct {
-	at   time.Time
-	what string
+// sentCommand is a command of the test's client.
+type sentCommand struct {
+	sentAt      time.Time
+	description string
 	// allDown is true if all shards were down, no earlier command was in progress, and no command of the pipeline spans
 	// shards.
 	allDown bool
@@ -66,18 +66,18 @@ func TestNoCommandFailsAfterAnOutage(t *testing.T) {
 }
 
 func playOutage(t *testing.T, seed uint64) {
-	const full = requestTimeoutDefault
+	const fullTimeout = requestTimeoutDefault
 	random := rand.New(rand.NewPCG(seed, 0))
 	upTo := func(d time.Duration) time.Duration { return time.Duration(random.Int64N(int64(d))) }
 	began := time.Now()
-	o := &outage{latency: upTo(full/2 - time.Millisecond), begin: began.Add(upTo(3 * time.Second))}
+	o := &outage{latency: upTo(fullTimeout/2 - time.Millisecond), begin: began.Add(upTo(3 * time.Second))}
 	o.end = o.begin.Add(upTo(15 * time.Second))
 	for i := range o.down {
 		o.down[i] = seed%3 == 0 || random.IntN(2) == 0
 	}
-	p := newPipe(o, &cluster{backend: o, clock: machineClock{}}, &pool{share: heldBytesMax}, nil, full)
+	p := newPipe(o, &cluster{backend: o, clock: machineClock{}}, &pool{share: heldBytesMax}, nil, fullTimeout)
 	p.replies.recorder.stats = new(stats)
-	commands := make(chan issued, 10_000)
+	commands := make(chan sentCommand, 10_000)
 	written := make(chan struct{})
 	go func() {
 		defer close(written)
@@ -91,12 +91,12 @@ func playOutage(t *testing.T, seed uint64) {
 			p.submit(requests)
 			for _, s := range slots {
 				c := <-commands
-				took := time.Since(c.at)
-				if s.fault != "" && c.at.After(o.end) {
-					t.Errorf("seed %d: %s was received %v after the outage and failed after %v: %s", seed, c.what, c.at.Sub(o.end), took, s.fault)
+				took := time.Since(c.sentAt)
+				if s.fault != "" && c.sentAt.After(o.end) {
+					t.Errorf("seed %d: %s was received %v after the outage and failed after %v: %s", seed, c.description, c.sentAt.Sub(o.end), took, s.fault)
 				}
-				if c.allDown && s.fault != "" && took > full {
-					t.Errorf("seed %d: %s of a pipeline failed only after %v", seed, c.what, took)
+				if c.allDown && s.fault != "" && took > fullTimeout {
+					t.Errorf("seed %d: %s of a pipeline failed only after %v", seed, c.description, took)
 				}
 			}
 		}
@@ -109,15 +109,15 @@ func playOutage(t *testing.T, seed uint64) {
 			burst = 1 + random.IntN(20)
 		}
 		p.arrival.Received = time.Now()
-		spread := random.IntN(2) == 0
-		allDown := settled && !spread && o.down == [outageShards]bool{true, true, true, true} && p.arrival.Received.After(o.begin) && p.arrival.Received.Add(full).Before(o.end)
+		spansShards := random.IntN(2) == 0
+		allDown := settled && !spansShards && o.down == [outageShards]bool{true, true, true, true} && p.arrival.Received.After(o.begin) && p.arrival.Received.Add(fullTimeout).Before(o.end)
 		for range burst {
-			shard, also := byte(random.IntN(outageShards)), byte(random.IntN(outageShards))
+			shard, otherShard := byte(random.IntN(outageShards)), byte(random.IntN(outageShards))
 			get := pipeline.Part{Shard: shardmap.ShardID(shard), Write: random.IntN(2) == 0, Op: newGet([]byte{shard}, false)}
-			if also != shard && spread && random.IntN(2) == 0 {
-				get.OtherShards, get.More = []shardmap.ShardID{shardmap.ShardID(also)}, []*flotillav1.Op{newGet([]byte{also}, false)}
+			if otherShard != shard && spansShards && random.IntN(2) == 0 {
+				get.OtherShards, get.More = []shardmap.ShardID{shardmap.ShardID(otherShard)}, []*flotillav1.Op{newGet([]byte{otherShard}, false)}
 			}
-			commands <- issued{p.arrival.Received, fmt.Sprintf("a command on shards %d%v", shard, get.OtherShards), allDown}
+			commands <- sentCommand{p.arrival.Received, fmt.Sprintf("a command on shards %d%v", shard, get.OtherShards), allDown}
 			s, _ := p.newSlot(demand{})
 			get.Target = pipeline.Target{Slot: s, Reply: &s.reply, Shape: shapeNone}
 			p.push(s, []pipeline.Part{get}, true)

@@ -9,19 +9,19 @@ func pubsubCommands() []*command {
 	subscribe := func(space pubsub.Space) func(*job) { return func(j *job) { runSubscribe(j, space) } }
 	unsubscribe := func(space pubsub.Space) func(*job) { return func(j *job) { runUnsubscribe(j, space) } }
 	return []*command{
-		own("subscribe", "Get the messages of channels", notInMulti, subscribe(pubsub.Channels)),
-		own("psubscribe", "Get the messages of channels that match patterns", notInMulti, subscribe(pubsub.Patterns)),
-		own("ssubscribe", "Get the messages of shard channels", notInMulti, subscribe(pubsub.ShardChannels)),
-		own("unsubscribe", "End subscriptions to channels", notInMulti, unsubscribe(pubsub.Channels)),
-		own("punsubscribe", "End subscriptions to patterns", notInMulti, unsubscribe(pubsub.Patterns)),
-		own("sunsubscribe", "End subscriptions to shard channels", notInMulti, unsubscribe(pubsub.ShardChannels)),
-		own("pubsub", "Describe the subscriptions of all clients", 0, nil,
-			own("pubsub|channels", "Channels with subscribers", 0, report(listChannels(pubsub.Channels))),
-			own("pubsub|numsub", "Numbers of subscribers", 0, countSubscribers(pubsub.Channels)),
-			own("pubsub|numpat", "Number of patterns", 0, runNumPat),
-			own("pubsub|shardchannels", "Shard channels with subscribers", 0, report(listChannels(pubsub.ShardChannels))),
-			own("pubsub|shardnumsub", "Numbers of subscribers to shard channels", 0, countSubscribers(pubsub.ShardChannels)),
-			own("pubsub|help", "Describe PUBSUB's subcommands", 0, help(
+		newCommand("subscribe", "Get the messages of channels", notInMulti, subscribe(pubsub.Channels)),
+		newCommand("psubscribe", "Get the messages of channels that match patterns", notInMulti, subscribe(pubsub.Patterns)),
+		newCommand("ssubscribe", "Get the messages of shard channels", notInMulti, subscribe(pubsub.ShardChannels)),
+		newCommand("unsubscribe", "End subscriptions to channels", notInMulti, unsubscribe(pubsub.Channels)),
+		newCommand("punsubscribe", "End subscriptions to patterns", notInMulti, unsubscribe(pubsub.Patterns)),
+		newCommand("sunsubscribe", "End subscriptions to shard channels", notInMulti, unsubscribe(pubsub.ShardChannels)),
+		newCommand("pubsub", "Describe the subscriptions of all clients", 0, nil,
+			newCommand("pubsub|channels", "Channels with subscribers", 0, withLargeReply(listChannels(pubsub.Channels))),
+			newCommand("pubsub|numsub", "Numbers of subscribers", 0, countSubscribers(pubsub.Channels)),
+			newCommand("pubsub|numpat", "Number of patterns", 0, runNumPat),
+			newCommand("pubsub|shardchannels", "Shard channels with subscribers", 0, withLargeReply(listChannels(pubsub.ShardChannels))),
+			newCommand("pubsub|shardnumsub", "Numbers of subscribers to shard channels", 0, countSubscribers(pubsub.ShardChannels)),
+			newCommand("pubsub|help", "Describe PUBSUB's subcommands", 0, help(
 				"CHANNELS [<pattern>]", "    List the channels that have subscribers.",
 				"NUMPAT", "    Count the patterns that have some.",
 				"NUMSUB [<channel> ...]", "    Count each channel's subscribers, without those of patterns.",
@@ -51,7 +51,7 @@ func publish(space pubsub.Space) func(*job) {
 }
 
 // onlyPublishes reports whether a transaction depends on no keys and changes none, so that it needs no leader.
-func onlyPublishes(queued []queued, watched []watched) bool {
+func onlyPublishes(queued []queued, watched []watchedKey) bool {
 	for _, q := range queued {
 		if q.cmd.Name != "publish" && q.cmd.Name != "spublish" {
 			return false
@@ -88,16 +88,16 @@ func runSubscribe(j *job, space pubsub.Space) {
 		return
 	}
 	c.pipe.announce(j.slot)
-	notified := false
+	awaitsFeed := false
 	for _, name := range j.args[1:] {
 		c.subs.subscribe(space, string(name))
 		j.confirm(name, c.subs.count(space))
-		notified = notified || wantsNotifications(space, string(name))
+		awaitsFeed = awaitsFeed || wantsNotifications(space, string(name))
 	}
 	c.subs.releaseUnused()
-	c.follow()
+	c.reviewIfChanged()
 	c.server.pubsub.Announce(c.gone)
-	if notified {
+	if awaitsFeed {
 		c.server.feed.wait(c.gone)
 	}
 }

@@ -246,15 +246,15 @@ func TestMessagesOvertakeReplies(t *testing.T) {
 // TestASlowSubscriber checks that a slow subscriber is disconnected without affecting other clients.
 func TestASlowSubscriber(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
-	slow, good, publisher := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
+	slow, fastReader, publisher := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
 	slow.do("subscribe", "x")
-	good.do("subscribe", "x")
+	fastReader.do("subscribe", "x")
 	payload := strings.Repeat("x", 1<<20)
 	// The messages are larger than the socket buffers.
 	const messages = 3 * inboxBytesMax >> 20
 	for i := range messages {
 		publisher.send(array("publish", "x", payload))
-		if got := good.reply(); !strings.HasSuffix(got, payload+"\r\n") {
+		if got := fastReader.reply(); !strings.HasSuffix(got, payload+"\r\n") {
 			t.Fatalf("message %d: %.100q", i, got)
 		}
 		if got := publisher.reply(); got != ":2\r\n" && got != ":1\r\n" {

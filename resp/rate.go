@@ -10,8 +10,8 @@ type rate struct {
 	total atomic.Int64
 	// second is the Unix time of the last add.
 	second atomic.Int64
-	// before is the total at the start of that second.
-	before atomic.Int64
+	// totalAtSecond is the total at the start of that second.
+	totalAtSecond atomic.Int64
 	// perSecond is the average rate in the preceding interval.
 	perSecond atomic.Int64
 }
@@ -20,25 +20,25 @@ func (r *rate) add(n int64, now time.Time) {
 	second := now.Unix()
 	if last := r.second.Load(); second > last && r.second.CompareAndSwap(last, second) {
 		total := r.total.Load()
-		r.perSecond.Store((total - r.before.Swap(total)) / (second - last))
+		r.perSecond.Store((total - r.totalAtSecond.Swap(total)) / (second - last))
 	}
 	r.total.Add(n)
 }
 
-// now returns the rate during the last full second.
-func (r *rate) now(now time.Time) int64 {
+// current returns the rate during the last full second.
+func (r *rate) current(now time.Time) int64 {
 	switch now.Unix() - r.second.Load() {
 	case 0:
 		return r.perSecond.Load()
 	case 1:
-		return r.total.Load() - r.before.Load()
+		return r.total.Load() - r.totalAtSecond.Load()
 	}
 	return 0
 }
 
 func (r *rate) reset() {
 	r.total.Store(0)
-	r.before.Store(0)
+	r.totalAtSecond.Store(0)
 	r.perSecond.Store(0)
 }
 

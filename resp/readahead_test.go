@@ -128,7 +128,7 @@ func neverStopSending(t *testing.T, client net.Conn, command string, end time.Ti
 	}()
 	replies := bufio.NewReader(client)
 	failed, succeeded := 0, 0
-	for at := range sent {
+	for sentAt := range sent {
 		for range burst {
 			reply, err := replies.ReadString('\n')
 			switch {
@@ -136,8 +136,8 @@ func neverStopSending(t *testing.T, client net.Conn, command string, end time.Ti
 				t.Fatal(err)
 			case reply[0] != '-':
 				succeeded++
-			case at.After(end):
-				t.Fatalf("%.3q was sent %v after the outage and failed: %s", command[8:], at.Sub(end), reply)
+			case sentAt.After(end):
+				t.Fatalf("%.3q was sent %v after the outage and failed: %s", command[8:], sentAt.Sub(end), reply)
 			default:
 				failed++
 			}

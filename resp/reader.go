@@ -51,24 +51,24 @@ func (c *conn) readOnce() bool {
 	if !c.armRead() {
 		return false
 	}
-	pause := c.input.drained
+	afterPause := c.input.drained
 	received, err := c.input.read()
 	c.pipe.arrival.Received = received
-	if c.pipe.unread && pause {
+	if c.pipe.clientNotReading && afterPause {
 		c.pipe.acceptAgain()
 	}
-	ends := c.server.closing.Load() && c.readPipeline()
-	if !ends && c.cutOff() {
+	isLastPipeline := c.server.closing.Load() && c.readPipeline()
+	if !isLastPipeline && c.cutOff() {
 		return false
 	}
-	more, last, commands := c.runReceived(ends)
+	more, last, commands := c.runReceived(isLastPipeline)
 	c.pipe.flush()
 	if commands > 0 {
 		c.server.stats.commands.add(commands, received)
 		c.owner.CountRequests(int(commands))
 		c.updateProfile(last)
 	}
-	if ends && !c.input.parser.Unfinished() {
+	if isLastPipeline && !c.input.parser.Unfinished() {
 		// Linger before closing, because a client that does not wait for its replies may send more.
 		c.quits = c.quits || commands > 0 || c.pipe.busy()
 		return false
@@ -76,9 +76,9 @@ func (c *conn) readOnce() bool {
 	return more && (err == nil || c.mayIdle(err))
 }
 
-// runReceived runs the commands received so far. If whole is true, they are a complete pipeline, which runs to its end
+// runReceived runs the commands received so far. If isLastPipeline is true, they are a complete pipeline, which runs to its end
 // even if the server is closing. more is false if the connection should end.
-func (c *conn) runReceived(whole bool) (more bool, last *command, commands int64) {
+func (c *conn) runReceived(isLastPipeline bool) (more bool, last *command, commands int64) {
 	for {
 		args, err := c.input.parser.Next()
 		if err != nil {
@@ -93,16 +93,16 @@ func (c *conn) runReceived(whole bool) (more bool, last *command, commands int64
 			return true, last, commands
 		}
 		commands++
-		if at, another := c.input.nextPiece(); another {
+		if arrivedAt, isNewPiece := c.input.nextPiece(); isNewPiece {
 			c.pipe.flush()
 			c.pipe.arrival.Reached = time.Now()
-			if !whole && c.cutOff() {
+			if !isLastPipeline && c.cutOff() {
 				// Treat the command as if it had not been read.
 				return false, last, commands - 1
 			}
 			// Never move the time back: a blocking command may have advanced it.
-			if at.After(c.pipe.arrival.Received) {
-				c.pipe.arrival.Received = at
+			if arrivedAt.After(c.pipe.arrival.Received) {
+				c.pipe.arrival.Received = arrivedAt
 			}
 		}
 		if !c.run(args) {
@@ -120,14 +120,14 @@ func (c *conn) admitUnfinished() bool {
 	if d.weight <= c.owner.Allowance() {
 		return false
 	}
-	before := in.parser.Total
-	in.await(0)
-	if fault := c.pipe.expect(d); fault != "" {
+	receivedBefore := in.parser.Total
+	in.reportAwaited(0)
+	if fault := c.pipe.admitPartial(d); fault != "" {
 		in.refusal = fault
 		return in.parser.Skip()
 	}
-	in.await(d.weight + admit.Small) // The gate ignores what is within an allowance.
-	return in.parser.Total != before
+	in.reportAwaited(d.weight + admit.Small) // The gate ignores what is within an allowance.
+	return in.parser.Total != receivedBefore
 }
 
 // demand returns the memory for a command that has arrived.
@@ -183,7 +183,7 @@ func (c *conn) run(args [][]byte) bool {
 		c.closeHTTP()
 		return false
 	}
-	c.input.await(0)
+	c.input.reportAwaited(0)
 	refusal := c.input.refusal
 	c.input.refusal = ""
 	s, fault := c.pipe.newSlot(c.demand(args))
@@ -217,12 +217,12 @@ func (c *conn) run(args [][]byte) bool {
 	// dispatch may have stripped a ONCE prefix.
 	args = j.args
 	s.resp3 = c.session.resp3
-	s.asked.cmd = j.cmd
-	s.asked.arrived = c.pipe.arrival.Start()
-	s.asked.args = int32(len(args))
-	s.asked.database = uint8(c.session.database)
+	s.call.cmd = j.cmd
+	s.call.arrived = c.pipe.arrival.Start()
+	s.call.argCount = int32(len(args))
+	s.call.database = uint8(c.session.database)
 	if len(args) > 1 {
-		s.asked.first = args[1]
+		s.call.firstArg = args[1]
 	}
 	j.push(true)
 	return !c.quits
@@ -241,9 +241,9 @@ var errSkipped = fmt.Sprintf(unsupported+"command too large: a value may have %d
 
 // dispatch refuses a command, queues it in the transaction, or runs its handler.
 func (c *conn) dispatch(j *job) {
-	c.follow()
-	sent := j.args
-	cmd, fault := c.commands.lookup(sent)
+	c.reviewIfChanged()
+	originalArgs := j.args
+	cmd, fault := c.commands.lookup(originalArgs)
 	j.cmd = cmd
 	if fault == "" && cmd.is(wraps) && c.authenticated() {
 		fault = j.unwrap()
@@ -273,13 +273,13 @@ func (c *conn) dispatch(j *job) {
 		}
 		if c.reviewed != c.server.users.Table() && !cmd.is(beforeAuth) {
 			// The users changed while the command was waiting.
-			c.follow()
+			c.reviewIfChanged()
 			if fault := j.admit(); fault != "" {
 				c.refuse(j, fault)
 				return
 			}
 		}
-		c.server.monitors.show(c, cmd, sent)
+		c.server.monitors.show(c, cmd, originalArgs)
 		needsReceipt := j.once != nil && cmd.Blocks == nil
 		j.start(needsReceipt)
 	case cmd.is(notInMulti):
@@ -294,8 +294,8 @@ func (c *conn) dispatch(j *job) {
 				c.session.tx.database = db
 			}
 		}
-		c.server.monitors.show(c, cmd, sent)
-		j.slot.asked.queued = true
+		c.server.monitors.show(c, cmd, originalArgs)
+		j.slot.call.queued = true
 		j.reply(reply.Status("QUEUED"))
 	}
 }
@@ -308,13 +308,13 @@ func (j *job) admit() (fault string) {
 			// The user table arrives with the first shard map, which is still missing.
 			return errNoShards
 		}
-		c.follow()
+		c.reviewIfChanged()
 	}
 	if !c.authenticated() {
 		return "NOAUTH Authentication required."
 	}
-	if c.unnamed && c.server.options.Access != nil {
-		c.unnamed = false
+	if c.needsDefaultReport && c.server.options.Access != nil {
+		c.needsDefaultReport = false
 		c.mailbox.login.recorded.Store(true)
 		c.server.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
 	}
@@ -365,8 +365,8 @@ func (c *conn) refuseUnread(args [][]byte) {
 
 // linger closes the sending direction and reads for lingerTime.
 func (c *conn) linger() {
-	if half, ok := c.nc.(interface{ CloseWrite() error }); ok {
-		half.CloseWrite()
+	if halfCloser, ok := c.nc.(interface{ CloseWrite() error }); ok {
+		halfCloser.CloseWrite()
 	}
 	c.nc.SetReadDeadline(time.Now().Add(lingerTime))
 	io.Copy(io.Discard, c.nc)
@@ -375,8 +375,8 @@ func (c *conn) linger() {
 // readPipeline receives the rest of the client's pipeline while the server closes, and reports whether the client has
 // paused. If the connection ended in the middle of a pipeline, some clients would send all of it again.
 //
-// Input does not show where a pipeline ends. But no command runs meanwhile, so a client that waits for its
-// replies cannot begin the next one, and pauses at the end of this one.
+// Input does not show where a pipeline ends. But no command runs meanwhile, so a client that waits for its replies
+// cannot begin its next pipeline, and pauses at the end of the current one.
 func (c *conn) readPipeline() bool {
 	return c.input.readToPause(c.server.quietTime, c.server.readsUntil)
 }
@@ -412,10 +412,10 @@ func (c *conn) doHandshake() bool {
 	}
 	c.server.stats.protocolErrors.Add(1)
 	c.server.options.Logger.Debug("resp: handshake failed", "client", c.nc.RemoteAddr(), "error", err)
-	var plain tls.RecordHeaderError
-	if errors.As(err, &plain) && plain.Conn != nil {
-		plain.Conn.SetWriteDeadline(time.Now().Add(refusalTime))
-		plain.Conn.Write([]byte("-ERR this port speaks TLS, and the client does not (redis-cli --tls)\r\n"))
+	var headerErr tls.RecordHeaderError
+	if errors.As(err, &headerErr) && headerErr.Conn != nil {
+		headerErr.Conn.SetWriteDeadline(time.Now().Add(refusalTime))
+		headerErr.Conn.Write([]byte("-ERR this port speaks TLS, and the client does not (redis-cli --tls)\r\n"))
 	}
 	return false
 }

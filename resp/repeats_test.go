@@ -22,9 +22,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// repeated maps the beginnings of errors to the client libraries that react by resending commands, at worst the whole
+// resendingLibraries maps the beginnings of errors to the client libraries that react by resending commands, at worst the whole
 // pipeline.
-var repeated = map[string]string{
+var resendingLibraries = map[string]string{
 	"TRYAGAIN":    "go-redis, ioredis, StackExchange.Redis",
 	"CLUSTERDOWN": "go-redis, ioredis, StackExchange.Redis",
 	"LOADING":     "go-redis, redis-py, StackExchange.Redis",
@@ -46,7 +46,7 @@ var repeated = map[string]string{
 	"-READONLY You can't write against a read only replica": "go-redis, anywhere in the text",
 }
 
-// harmless lists the errors in repeated that the server sends anyway. They are safe, because no command runs on the
+// harmless lists the errors in resendingLibraries that the server sends anyway. They are safe, because no command runs on the
 // connection before or after them.
 var harmless = map[string]string{
 	"ERR max number of clients reached":               "the connection is closed before anything is read",
@@ -55,12 +55,12 @@ var harmless = map[string]string{
 	"WRONGPASS": "nothing is executed before AUTH",
 }
 
-// invites returns the entry of repeated that an error line matches, or "" if there is none or it is harmless.
-func invites(text string) string {
-	for begin := range repeated {
-		if strings.HasPrefix(text, begin) || begin[0] == '-' && strings.Contains(text, begin) {
-			if harmless[begin] == "" {
-				return begin
+// resendTrigger returns the entry of resendingLibraries that an error line matches, or "" if there is none or it is harmless.
+func resendTrigger(text string) string {
+	for prefix := range resendingLibraries {
+		if strings.HasPrefix(text, prefix) || prefix[0] == '-' && strings.Contains(text, prefix) {
+			if harmless[prefix] == "" {
+				return prefix
 			}
 		}
 	}
@@ -73,16 +73,16 @@ func TestNoErrorInvitesARepeat(t *testing.T) {
 	for code := range flotillav1.Code_name {
 		for _, message := range []string{"", "LOADING TRYAGAIN"} {
 			text := codeText(flotillav1.Code(code), message)
-			if found := invites(text); found != "" {
-				t.Errorf("%v: after %q %s sends commands again", flotillav1.Code(code), text, repeated[found])
+			if found := resendTrigger(text); found != "" {
+				t.Errorf("%v: after %q %s sends commands again", flotillav1.Code(code), text, resendingLibraries[found])
 			}
 		}
 	}
 	texts := errorLines(t, "*.go", "internal/*/*.go")
 	for text, name := range texts {
 		// MOVED is allowed, because clients of Redis Cluster repeat only the redirected command.
-		if found := invites(text); found != "" && (found != "MOVED" || name != "clustercommands.go") {
-			t.Errorf("%s: after %q %s sends commands again", name, text, repeated[found])
+		if found := resendTrigger(text); found != "" && (found != "MOVED" || name != "clustercommands.go") {
+			t.Errorf("%s: after %q %s sends commands again", name, text, resendingLibraries[found])
 		}
 	}
 	if len(texts) < 50 {
@@ -117,7 +117,7 @@ func errorLines(t *testing.T, patterns ...string) map[string]string {
 					t.Fatal(err)
 				}
 				text = strings.TrimPrefix(text, "-")
-				if code, _, more := strings.Cut(text, " "); more && code == strings.ToUpper(code) {
+				if code, _, hasSpace := strings.Cut(text, " "); hasSpace && code == strings.ToUpper(code) {
 					texts[text] = name
 				}
 				return true
@@ -127,9 +127,9 @@ func errorLines(t *testing.T, patterns ...string) map[string]string {
 	return texts
 }
 
-// swallowed lists errors that begin with ERR although redis-server does not have them in this form. A program loses
+// ignorableErrors lists errors that begin with ERR although redis-server does not have them in this form. An application loses
 // nothing if it ignores them.
-var swallowed = []string{
+var ignorableErrors = []string{
 	// phpredis returns false for any error of SCAN.
 	errCursor,
 	// Redis inserts the names into this text.
@@ -139,18 +139,18 @@ var swallowed = []string{
 	"ERR this port speaks TLS, and the client does not (redis-cli --tls)\r\n",
 }
 
-// TestOnlyErrorsOfRedisBeginWithERR searches the redis-server binary for every error that begins with ERR. PHP programs
+// TestOnlyErrorsOfRedisBeginWithERR searches the redis-server binary for every error that begins with ERR. PHP applications
 // do not notice such errors, so an error that Redis does not have must begin with another word.
 func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 	path, err := exec.LookPath("redis-server")
 	if err != nil {
 		t.Skip("redis-server is not installed")
 	}
-	program, err := os.ReadFile(path)
+	binary, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	program = bytes.ToLower(program)
+	binary = bytes.ToLower(binary)
 	// This file holds replies of Redis 8.
 	recorded, err := os.ReadFile("../internal/redis/commands/testdata/conditions.txt")
 	if err != nil {
@@ -165,8 +165,8 @@ func TestOnlyErrorsOfRedisBeginWithERR(t *testing.T) {
 		if param := strings.IndexAny(words, "'%\"-0123456789"); param >= 0 {
 			words = words[:param]
 		}
-		newer := bytes.Contains(recorded, []byte(text)) || filepath.Base(name) == "hashexpiry.go"
-		if isERR && !newer && !slices.Contains(swallowed, text) && !bytes.Contains(program, []byte(strings.ToLower(words))) {
+		isFromNewerRedis := bytes.Contains(recorded, []byte(text)) || filepath.Base(name) == "hashexpiry.go"
+		if isERR && !isFromNewerRedis && !slices.Contains(ignorableErrors, text) && !bytes.Contains(binary, []byte(strings.ToLower(words))) {
 			t.Errorf("%s: Redis does not have the error %q", name, text)
 		}
 	}
@@ -178,7 +178,7 @@ func TestPipelineIsAppliedOnce(t *testing.T) {
 	s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = 20 * time.Millisecond })
 	c := redis.NewClient(&redis.Options{Addr: s.Addr().String(), ReadTimeout: testDeadline})
 	t.Cleanup(func() { c.Close() })
-	patient := dial(t, start(t, m, nil).Addr().String())
+	longTimeoutClient := dial(t, start(t, m, nil).Addr().String())
 	ctx := t.Context()
 	for number, name := range flotillav1.Code_name {
 		code := flotillav1.Code(number)
@@ -203,7 +203,7 @@ func TestPipelineIsAppliedOnce(t *testing.T) {
 			t.Errorf("%s: the first command did not fail", name)
 		}
 		// If the process stalls, the INCR may time out too. It then reports an error.
-		if n := patient.do("INCRBY", name, "0"); n != ":1\r\n" && (n != ":0\r\n" || incr.Err() == nil) {
+		if n := longTimeoutClient.do("INCRBY", name, "0"); n != ":1\r\n" && (n != ":0\r\n" || incr.Err() == nil) {
 			t.Errorf("%s: one INCR behind a command that failed has counted %q times (%v)", name, n, incr.Err())
 		}
 	}
@@ -226,12 +226,12 @@ func TestNothingBehindARefusedConnection(t *testing.T) {
 func TestAPipelineTakesTheTimeOfACommand(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = 50 * time.Millisecond })
-		var asked atomic.Int32
+		var downRequests atomic.Int32
 		m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
 			if string(requestKeys(q)[0]) != "{down}" {
 				return nil, nil
 			}
-			asked.Add(1)
+			downRequests.Add(1)
 			time.Sleep(time.Duration(q.TimeoutMs) * time.Millisecond)
 			return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil
 		}
@@ -246,8 +246,8 @@ func TestAPipelineTakesTheTimeOfACommand(t *testing.T) {
 		if got := c.reply(); got != ":1\r\n" {
 			t.Error(got)
 		}
-		if asked.Load() != 1 {
-			t.Errorf("%d requests have waited for the shard, one after the other", asked.Load())
+		if downRequests.Load() != 1 {
+			t.Errorf("%d requests have waited for the shard, one after the other", downRequests.Load())
 		}
 	})
 }

@@ -28,8 +28,9 @@ const (
 // replies has a slot for each command of a connection, from its arrival until the writer has written the reply. So the
 // replies are in the order of the commands. The pipe's lock guards it.
 //
-// Many clients write a whole pipeline before they read the first reply. Redis keeps all their replies. So does a
-// connection, within its share of memory. Replies that wait for the writer are packed: many are encoded into one slot.
+// Many clients write a whole pipeline before they read the first reply. Redis keeps all their replies. This server
+// keeps them too, within the connection's share of memory. Replies that wait for the writer are packed: many are
+// encoded into one slot.
 type replies struct {
 	memory
 	grants grants
@@ -116,9 +117,9 @@ func (r *replies) valueRead(s *slot, n int) {
 	r.estimate(n)
 	s.weight += n
 	r.hold(n)
-	several := s.values > 0
+	hasEarlierValues := s.values > 0
 	s.values += n
-	if several && !s.applied && s.values > replyBytesMax && s.fault == "" {
+	if hasEarlierValues && !s.applied && s.values > replyBytesMax && s.fault == "" {
 		s.fault = errReplyTooLarge
 		s.reply = reply.Reply{}
 	}
@@ -214,7 +215,7 @@ func (r *replies) pack() {
 	ring := &r.ring
 	var out bytes.Buffer
 	w := reply.Writer{Out: &out}
-	to := max(ring.head, ring.packed)
+	dst := max(ring.head, ring.packed)
 	emit := func() {
 		w.Flush()
 		if out.Len() == 0 {
@@ -224,20 +225,20 @@ func (r *replies) pack() {
 		s.packed = bytes.Clone(out.Bytes())
 		s.weight = len(s.packed) + slotBytes
 		r.hold(s.weight)
-		*ring.at(to) = s
-		to++
+		*ring.at(dst) = s
+		dst++
 		out.Reset()
 	}
-	from := to
-	for ; from != ring.tail; from++ {
-		s := *ring.at(from)
+	src := dst
+	for ; src != ring.tail; src++ {
+		s := *ring.at(src)
 		if s.missing > 0 || s.refused > 0 {
 			break
 		}
 		if s.values > packValueMax || s.confirms {
 			emit()
-			*ring.at(to) = s
-			to++
+			*ring.at(dst) = s
+			dst++
 			continue
 		}
 		s.write(&w)
@@ -248,15 +249,15 @@ func (r *replies) pack() {
 		}
 	}
 	emit()
-	ring.packed = to
-	for ; from != ring.tail; from++ {
-		*ring.at(to) = *ring.at(from)
-		to++
+	ring.packed = dst
+	for ; src != ring.tail; src++ {
+		*ring.at(dst) = *ring.at(src)
+		dst++
 	}
-	for i := to; i != ring.tail; i++ {
+	for i := dst; i != ring.tail; i++ {
 		*ring.at(i) = nil
 	}
-	ring.tail = to
+	ring.tail = dst
 	r.packAt = r.held + packBytesMin
 }
 
@@ -305,9 +306,9 @@ func (r *ring) complete() bool { return !r.empty() && r.first().missing == 0 }
 
 // pop removes the slot at the head.
 func (r *ring) pop() *slot {
-	at := r.at(r.head)
-	s := *at
-	*at = nil
+	head := r.at(r.head)
+	s := *head
+	*head = nil
 	r.head++
 	return s
 }

@@ -10,7 +10,7 @@ import (
 
 // slot holds the reply to a command.
 type slot struct {
-	asked asked
+	call  callInfo
 	reply reply.Reply
 	// fault is the error line of a failed request. If it is set, it is written instead of reply.
 	fault string
@@ -47,15 +47,15 @@ type slot struct {
 	confirms bool
 }
 
-// asked describes a slot's command for statistics and the slow log.
-type asked struct {
+// callInfo describes a slot's command for statistics and the slow log.
+type callInfo struct {
 	cmd     *command
 	arrived time.Time
-	// first is the first argument, which is usually the key.
-	first []byte
+	// firstArg is the first argument, which is usually the key.
+	firstArg []byte
 	// key is the first key, if that is not the first argument.
-	key  []byte
-	args int32
+	key      []byte
+	argCount int32
 	// database is the database that the client had selected.
 	database uint8
 	// queued is true if the command was queued in a transaction.

@@ -2,9 +2,9 @@ package resp
 
 import "github.com/flotilla-kv/flotilla/internal/keys/reply"
 
-// report wraps the handler of a side-effect-free command whose reply is generated locally and may take megabytes. If
+// withLargeReply wraps the handler of a side-effect-free command whose reply is generated locally and may take megabytes. If
 // there is not enough memory, the reply is dropped and generated again when there is.
-func report(run func(*job)) func(*job) {
+func withLargeReply(run func(*job)) func(*job) {
 	return func(j *job) {
 		run(j)
 		size, owner := j.dst.Bytes(), j.c.owner

@@ -78,7 +78,7 @@ func TestSlowRequests(t *testing.T) {
 			r.TookUs < 10_000 || r.Door != "redis" || r.Client != c.nc.LocalAddr().String() {
 			t.Errorf("%v", r)
 		}
-		auth := slowCommand{asked: asked{cmd: s.commands.find([]byte("auth")), args: 2, first: []byte("secret")}}
+		auth := slowCommand{call: callInfo{cmd: s.commands.find([]byte("auth")), argCount: 2, firstArg: []byte("secret")}}
 		if args := strings.Join(auth.args(), " "); args != "auth (redacted)" {
 			t.Errorf("the log would have %q", args)
 		}

@@ -22,37 +22,37 @@ type rereads struct {
 	dropped *pipeline.Dropped
 	// asking is true while a read that was taken from dropped waits at the gate.
 	asking bool
-	// running is the expected size of the responses to the retries in flight.
-	running int
+	// inFlightBytes is the expected size of the responses to the retries in flight.
+	inFlightBytes int
 }
 
 func (q *rereads) waits() bool { return q.asking || q.dropped.Len() > 0 }
 
 func (q *rereads) pop() *request { return requestOf(q.dropped.Pop()) }
 
-// roomFor returns the size limit for retrying a response of need bytes. It allows for some growth.
-func roomFor(need int) int { return need + need/8 + 1<<10 }
+// replyLimitFor returns the size limit for retrying a response of neededBytes. It allows for some growth.
+func replyLimitFor(neededBytes int) int { return neededBytes + neededBytes/8 + 1<<10 }
 
-// room returns the size up to which a response is kept without consulting the gate. The admission of a command covers a
+// replyLimit returns the size up to which a response is kept without consulting the gate. The admission of a command covers a
 // short reply.
-func (r *request) room() int { return roomFor(r.Need) + r.Parts()<<10 + r.Ops<<7 }
+func (r *request) replyLimit() int { return replyLimitFor(r.Need) + r.Parts()<<10 + r.Ops<<7 }
 
-// offerRoom sets the response size limit of a request before it is submitted. Frames have their own limit.
-func (p *pipe) offerRoom(r *request) {
+// setReplyLimit sets the response size limit of a request before it is submitted. Frames have their own limit.
+func (p *pipe) setReplyLimit(r *request) {
 	if r.Framed() {
 		return
 	}
 	if r.Need == 0 {
 		r.offer = p.replies.pool.offer(r.Write)
 	}
-	r.Message.ReplyBytes = uint64(max(r.offer, r.room(), p.replies.owner.Allowance()))
+	r.Message.ReplyBytes = uint64(max(r.offer, r.replyLimit(), p.replies.owner.Allowance()))
 	if r.Write && r.Need == 0 {
 		r.Message.ReplyBytes = min(r.Message.ReplyBytes, writeOfferMax)
 	}
 }
 
-// missingRoom returns the size of a response if it was or must be dropped, and otherwise zero.
-func (p *pipe) missingRoom(r *request, resp *flotillav1.Response) int {
+// droppedBytes returns the size of a response if it was or must be dropped, and otherwise zero.
+func (p *pipe) droppedBytes(r *request, resp *flotillav1.Response) int {
 	if need := resp.GetNeedBytes(); need > 0 || r.Write {
 		return int(need)
 	}
@@ -60,7 +60,7 @@ func (p *pipe) missingRoom(r *request, resp *flotillav1.Response) int {
 	for _, result := range resp.GetResults() {
 		size += len(result.GetValue())
 	}
-	if size <= r.room() || p.replies.isSmall(size) {
+	if size <= r.replyLimit() || p.replies.isSmall(size) {
 		return 0
 	}
 	isNext := r.Single() && r.first() == p.replies.ring.first()
@@ -71,7 +71,7 @@ func (p *pipe) missingRoom(r *request, resp *flotillav1.Response) int {
 }
 
 func (p *pipe) hasShareFor(size int) bool {
-	return p.replies.held+p.rereads.running+size <= p.replies.pool.share
+	return p.replies.held+p.rereads.inFlightBytes+size <= p.replies.pool.share
 }
 
 // mayRereadAtOnce reports whether a dropped response of the given size may be fetched again in one piece. Otherwise
@@ -100,8 +100,8 @@ func (p *pipe) resume() {
 		}
 		// Release the grants, because their commands may be queued behind this read.
 		p.replies.grants.endAll()
-		if allowed && q.running == 0 {
-			p.askForRoom(q.pop())
+		if allowed && q.inFlightBytes == 0 {
+			p.askForReplyMemory(q.pop())
 		}
 		return
 	}
@@ -114,16 +114,16 @@ func (p *pipe) blocksNextReply(r *request) bool {
 	return next == r.first() || next.missing > 0 && !next.pending && p.order.Started() == p.rereads.dropped.Len()
 }
 
-// askForRoom makes a read wait at the gate. If the node stays busy, the other dropped reads fail with it, because each
+// askForReplyMemory makes a read wait at the gate. If the node stays busy, the other dropped reads fail with it, because each
 // of them would wait as long again.
-func (p *pipe) askForRoom(r *request) {
+func (p *pipe) askForReplyMemory(r *request) {
 	q := &p.rereads
 	q.asking = true
 	take := p.replies.owner.Take
 	if r.Write {
 		take = p.replies.owner.TakeEvenIfGone
 	}
-	p.ask(take, r.Need*admit.ReplyCopies, func(promise *admit.Promise, err error) {
+	p.requestPromise(take, r.Need*admit.ReplyCopies, func(promise *admit.Promise, err error) {
 		q.asking = false
 		if err == nil {
 			p.reread(r, promise)
@@ -139,19 +139,19 @@ func (p *pipe) askForRoom(r *request) {
 
 func (p *pipe) reread(r *request, promise *admit.Promise) {
 	r.promise = promise
-	p.rereads.running += r.Need
-	p.next = append(p.next, r)
+	p.rereads.inFlightBytes += r.Need
+	p.toSubmit = append(p.toSubmit, r)
 	p.writer.Broadcast()
 }
 
-// releaseRoom ends the offer or the promise of a request.
-func (p *pipe) releaseRoom(r *request) {
+// releaseReplyMemory ends the offer or the promise of a request.
+func (p *pipe) releaseReplyMemory(r *request) {
 	p.replies.pool.withdraw(r.offer)
 	r.offer = 0
 	if r.promise != nil {
 		r.promise.End()
 		r.promise = nil
-		p.rereads.running -= r.Need
+		p.rereads.inFlightBytes -= r.Need
 	}
 }
 

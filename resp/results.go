@@ -83,7 +83,7 @@ func statusText(s flotillav1.Result_Status) string {
 
 // fillReplies sets the replies of the parts that have ended after the response to a request. fault is the error line if
 // the request has failed.
-func (r *request) fillReplies(replies *replies, clock *cluster, out *pipeline.Output, resp *flotillav1.Response, fault string) {
+func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output, resp *flotillav1.Response, fault string) {
 	var found keysFound
 	for i := range out.Ended {
 		end := &out.Ended[i]
@@ -93,7 +93,7 @@ func (r *request) fillReplies(replies *replies, clock *cluster, out *pipeline.Ou
 		switch {
 		case s.fault != "":
 		case end.Outcome == pipeline.Done:
-			it.fill(replies, clock, end.Results)
+			it.fill(replies, c, end.Results)
 			found.add(&it, end.Results)
 		case end.Outcome == pipeline.Unmet && it.shape == shapeAllNew:
 			*it.dst = reply.Int(0)
@@ -129,7 +129,7 @@ func failReplies(replies *replies, out *pipeline.Output, fault string) {
 func (r *request) recordPath(s *slot, shard shardmap.ShardID, resp *flotillav1.Response) {
 	s.applied = s.applied || r.Write && r.Applied()
 	spent, logged := uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())
-	s.asked.path = path{true, uint32(shard), uint32(r.delayed.Microseconds()), spent, logged}
+	s.call.path = path{true, uint32(shard), uint32(r.delayed.Microseconds()), spent, logged}
 }
 
 // item says where the results of a part go. It is a pipeline.Target with the slot's real type.
@@ -147,7 +147,7 @@ func itemOf(t *pipeline.Target) item {
 }
 
 // fill sets the reply, or the item's part of it.
-func (it *item) fill(replies *replies, clock *cluster, results []*flotillav1.Result) {
+func (it *item) fill(replies *replies, c *cluster, results []*flotillav1.Result) {
 	if it.shape == shapeElement {
 		for i, r := range results {
 			it.fillElement(replies, r, int(it.index)+i)
@@ -204,18 +204,18 @@ func (it *item) fill(replies *replies, clock *cluster, results []*flotillav1.Res
 			*it.dst = reply.Int(r.GetNumber() + commands.KeyOverhead)
 		}
 	case shapeTTL, shapePTTL, shapeExpireAt, shapePExpireAt:
-		*it.dst = reply.Int(expiryReply(it.shape, absent, r.GetExpireAtMs(), clock.now().UnixMilli()))
+		*it.dst = reply.Int(expiryReply(it.shape, absent, r.GetExpireAtMs(), c.now().UnixMilli()))
 	}
 }
 
 func (it *item) fillValue(replies *replies, r *flotillav1.Result) {
 	value := r.GetValue()
-	there := r.GetStatus() != flotillav1.Result_ABSENT
+	exists := r.GetStatus() != flotillav1.Result_ABSENT
 	if it.shape == shapePrevious {
-		there = r.GetExisted()
+		exists = r.GetExisted()
 	}
 	*it.dst = reply.Null()
-	if there {
+	if exists {
 		*it.dst = reply.Bulk(value)
 	}
 	replies.valueRead(it.slot, len(value))
@@ -235,23 +235,23 @@ func (it *item) fillElement(replies *replies, r *flotillav1.Result, i int) {
 
 // expiryReply is the reply to TTL and similar commands. Seconds are rounded to the nearest, as in
 // Redis. A key that still exists has at least 0 left, even if clocks differ.
-func expiryReply(s shape, absent bool, at, now int64) int64 {
+func expiryReply(s shape, absent bool, expireAtMs, nowMs int64) int64 {
 	if absent {
 		return -2
 	}
-	if at == 0 {
+	if expireAtMs == 0 {
 		return -1
 	}
-	left := max(at-now, 0)
+	left := max(expireAtMs-nowMs, 0)
 	switch s {
 	case shapeTTL:
 		return roundedSeconds(left)
 	case shapePTTL:
 		return left
 	case shapeExpireAt:
-		return roundedSeconds(at)
+		return roundedSeconds(expireAtMs)
 	}
-	return at
+	return expireAtMs
 }
 
 // roundedSeconds rounds ms to the nearest second without overflowing.

@@ -9,15 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/pubsub"
 )
 
-// gate authenticates clients.
-type gate struct {
+// authenticator authenticates clients.
+type authenticator struct {
 	users *access.Users
 	// passwords holds the hashes of the passwords from Options.
 	passwords access.Given
 }
 
 // accepts reports whether the credentials are valid for u, which may be nil.
-func (g *gate) accepts(t *access.Table, u *access.User, p proof) bool {
+func (g *authenticator) accepts(t *access.Table, u *access.User, p credentials) bool {
 	if p.certified {
 		return u != nil && u.On
 	}
@@ -26,7 +26,7 @@ func (g *gate) accepts(t *access.Table, u *access.User, p proof) bool {
 
 // certificateName is the common name in the client's certificate, "" if it presented none.
 func (c *conn) certificateName() string {
-	if secure, is := c.nc.(interface{ ConnectionState() tls.ConnectionState }); is {
+	if secure, ok := c.nc.(interface{ ConnectionState() tls.ConnectionState }); ok {
 		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {
 			return chains[0][0].Subject.CommonName
 		}
@@ -35,7 +35,7 @@ func (c *conn) certificateName() string {
 }
 
 // logIn authenticates the connection as the named user, and reports whether the credentials were valid.
-func (c *conn) logIn(name string, p proof) bool {
+func (c *conn) logIn(name string, p credentials) bool {
 	l := c.mailbox.login
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -47,11 +47,11 @@ func (c *conn) logIn(name string, p proof) bool {
 	l.user.Store(u)
 	c.owner.SetUser(name)
 	l.recorded.Store(false)
-	l.proof = p
+	l.credentials = p
 	l.editedUser = nil
 	c.reviewed = nil
 	c.input.parser.Limited = false
-	c.unnamed = name == access.Default && u.NoPass && !p.certified && !c.server.passwords.StandFor(u)
+	c.needsDefaultReport = name == access.Default && u.NoPass && !p.certified && !c.server.passwords.StandFor(u)
 	return true
 }
 
@@ -63,17 +63,17 @@ func (c *conn) logInImplicitly() {
 	l.mu.Unlock()
 	c.input.parser.Limited = true
 	if name := c.certificateName(); name != access.Default && c.server.users.Table().User(name) != nil {
-		c.logIn(name, proof{certified: true})
+		c.logIn(name, credentials{certified: true})
 	} else {
-		c.logIn(access.Default, proof{})
+		c.logIn(access.Default, credentials{})
 	}
 }
 
 func (c *conn) authenticated() bool { return c.mailbox.login.user.Load() != nil }
 
-// follow reviews the connection if the users have changed since the reader's last review. The reader calls it before
+// reviewIfChanged reviews the connection if the users have changed since the reader's last review. The reader calls it before
 // each command. It also calls it after the client blocks or subscribes, which a concurrent reviewAll may have missed.
-func (c *conn) follow() {
+func (c *conn) reviewIfChanged() {
 	if t := c.server.users.Table(); t != c.reviewed {
 		c.reviewed = t
 		c.review(true)
@@ -88,22 +88,22 @@ func (c *conn) review(thorough bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t := c.server.users.Table()
-	before := l.user.Load()
-	if before == nil {
+	previousUser := l.user.Load()
+	if previousUser == nil {
 		return
 	}
-	u := t.UserOrNobody(before.Name)
+	u := t.UserOrNobody(previousUser.Name)
 	if l.editing {
 		l.editedUser = u
 		l.deletedSelf = t.User(u.Name) == nil
 	}
-	if u != l.editedUser && !l.deletedSelf && !c.server.accepts(t, u, l.proof) {
+	if u != l.editedUser && !l.deletedSelf && !c.server.accepts(t, u, l.credentials) {
 		l.user.Store(access.Nobody(u.Name))
 		c.disconnect()
 		return
 	}
 	l.user.Store(u)
-	if u.Unrestricted() || u == before && !thorough {
+	if u.Unrestricted() || u == previousUser && !thorough {
 		return
 	}
 	if !c.subs.permitted(u) || c.server.monitors.has(c) && u.PermitCommand(catalog.Named("monitor")) != nil {
@@ -149,12 +149,12 @@ func (c *conn) permit(cmd *command, args [][]byte, db int) *access.Refusal {
 	if r == nil || c.mailbox.listensToSentinel(u, cmd.Name, args) {
 		return nil
 	}
-	c.record(r)
+	c.logRefusal(r)
 	return r
 }
 
-// record adds a refusal to ACL LOG.
-func (c *conn) record(r *access.Refusal) {
+// logRefusal adds a refusal to ACL LOG.
+func (c *conn) logRefusal(r *access.Refusal) {
 	context := access.AtTop
 	if c.session.tx != nil {
 		context = access.InMulti

@@ -19,9 +19,9 @@ import (
 
 // fakeUsers is a fake config group that stores users.
 type fakeUsers struct {
-	users *access.Users
-	mu    sync.Mutex
-	kept  shardmap.Access
+	users  *access.Users
+	mu     sync.Mutex
+	stored shardmap.Access
 
 	// unnamed counts the calls of SawUnnamed.
 	unnamed atomic.Int32
@@ -32,22 +32,22 @@ func (k *fakeUsers) change(name string, rules ...string) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	before := ""
-	all := slices.DeleteFunc(slices.Clone(k.kept.Users), func(u shardmap.User) bool {
+	all := slices.DeleteFunc(slices.Clone(k.stored.Users), func(u shardmap.User) bool {
 		if u.Name == name {
 			before = u.Rules
 		}
 		return u.Name == name
 	})
-	k.kept.Revision++
+	k.stored.Revision++
 	if len(rules) > 0 {
 		after, err := access.Edit(name, before, rules)
 		if err != nil {
 			return err
 		}
-		all = append(all, shardmap.User{Name: name, Rules: after, Revision: k.kept.Revision})
+		all = append(all, shardmap.User{Name: name, Rules: after, Revision: k.stored.Revision})
 	}
-	k.kept.Users = all
-	k.users.Follow(&shardmap.Map{Access: k.kept})
+	k.stored.Users = all
+	k.users.Follow(&shardmap.Map{Access: k.stored})
 	return nil
 }
 
@@ -89,35 +89,35 @@ func (m *signedRuns) Submit(req *flotillav1.Request, done func(*flotillav1.Respo
 	m.model.Submit(req, done)
 }
 
-// withUsers is a server with users, and a client that is logged in as the default user.
-type withUsers struct {
+// aclServer is a server with users, and a client that is logged in as the default user.
+type aclServer struct {
 	*Server
-	t     *testing.T
-	kept  *fakeUsers
-	model *signedRuns
-	names *fakeNames
-	admin *rawClient
+	t      *testing.T
+	config *fakeUsers
+	model  *signedRuns
+	names  *fakeNames
+	admin  *rawClient
 }
 
-func startUsers(t *testing.T, password string) *withUsers {
-	w := &withUsers{t: t, kept: &fakeUsers{users: access.NewUsers()}, model: &signedRuns{model: newModel(16, 2)},
-		names: &fakeNames{changes: make(chan Change), told: make(chan struct{})}}
+func startUsers(t *testing.T, password string) *aclServer {
+	w := &aclServer{t: t, config: &fakeUsers{users: access.NewUsers()}, model: &signedRuns{model: newModel(16, 2)},
+		names: &fakeNames{changes: make(chan Change), handled: make(chan struct{})}}
 	t.Cleanup(w.model.close)
 	w.model.level = protocol.Level3
-	w.Server = start(t, w.model, func(o *Options) { o.Users, o.Access, o.Names, o.Password = w.kept.users, w.kept, w.names, password })
+	w.Server = start(t, w.model, func(o *Options) { o.Users, o.Access, o.Names, o.Password = w.config.users, w.config, w.names, password })
 	w.admin = dial(t, w.Addr().String())
 	return w
 }
 
-func (w *withUsers) set(name, rules string) {
+func (w *aclServer) set(name, rules string) {
 	w.t.Helper()
-	if err := w.kept.change(name, strings.Fields(rules)...); err != nil {
+	if err := w.config.change(name, strings.Fields(rules)...); err != nil {
 		w.t.Fatal(err)
 	}
 }
 
 // login creates a user, and returns a client that is logged in as that user.
-func (w *withUsers) login(name, rules string) *rawClient {
+func (w *aclServer) login(name, rules string) *rawClient {
 	w.t.Helper()
 	w.set(name, "reset on >secret "+rules)
 	c := dial(w.t, w.Addr().String())
@@ -125,8 +125,8 @@ func (w *withUsers) login(name, rules string) *rawClient {
 	return c
 }
 
-// gets sends a command, and checks that its reply begins with want.
-func (c *rawClient) gets(want, command string) {
+// expectPrefix sends a command, and checks that its reply begins with want.
+func (c *rawClient) expectPrefix(want, command string) {
 	c.t.Helper()
 	if got := c.do(strings.Fields(command)...); !strings.HasPrefix(got, want) {
 		c.t.Errorf("%s: got %q, want %q", command, got, want)
@@ -144,7 +144,7 @@ func TestCommandsAreCheckedWhenTheyArrive(t *testing.T) {
 		{"-NOPERM", "copy app:1 app:2 db 1"}, {"-NOPERM", "move app:1 1"}, {"-ERR BY option", "sort app:l by w*"}, {"-NOPERM", "blpop other 0"},
 		{"+OK", "multi"}, {"+QUEUED", "set app:1 x"}, {"-NOPERM", "set other x"}, {"-EXECABORT", "exec"},
 	} {
-		c.gets(row[0], row[1])
+		c.expectPrefix(row[0], row[1])
 	}
 	w.admin.expect(array("1", "2", "3"), "mget", "other", "app:1", "shared")
 	if log := w.users.Log.Entries(); log[0].Object != "other" || log[0].Context != access.InMulti || !strings.Contains(log[0].Client, "user=app") {
@@ -157,12 +157,12 @@ func TestATransactionIsCheckedInItsDatabaseAndAtExec(t *testing.T) {
 	c := w.login("app", "+@connection +@transaction (+set ~* db=2)")
 	for _, row := range [][2]string{{"-NOPERM", "set k v"}, {"+OK", "multi"}, {"+QUEUED", "select 2"}, {"+QUEUED", "set k v"}, {"*2\r\n+OK\r\n+OK", "exec"},
 		{"+OK", "multi"}, {"+QUEUED", "set k late"}} {
-		c.gets(row[0], row[1])
+		c.expectPrefix(row[0], row[1])
 	}
 	w.set("app", "clearselectors")
-	c.gets("*1\r\n-NOPERM ACLs rules changed", "exec")
+	c.expectPrefix("*1\r\n-NOPERM ACLs rules changed", "exec")
 	w.admin.do("select", "2")
-	w.admin.gets("$1\r\nv", "get k")
+	w.admin.expectPrefix("$1\r\nv", "get k")
 }
 
 func TestCommandsForLeadersNameTheUser(t *testing.T) {
@@ -203,10 +203,10 @@ func TestListingsHaveOnlyReadableKeys(t *testing.T) {
 		cursor = strings.Fields(r)[2]
 		scanned = append(scanned, keysIn(r)...)
 	}
-	for what, got := range map[string][]string{"SCAN": scanned, "KEYS": keysIn(c.do("keys", "*"))} {
+	for command, got := range map[string][]string{"SCAN": scanned, "KEYS": keysIn(c.do("keys", "*"))} {
 		slices.Sort(got)
 		if !slices.Equal(got, want) {
-			t.Errorf("%s has %d keys, want %d: %.100q", what, len(got), len(want), got)
+			t.Errorf("%s has %d keys, want %d: %.100q", command, len(got), len(want), got)
 		}
 	}
 	c.expect(":330\r\n", "dbsize")
@@ -220,17 +220,17 @@ func TestListingsHaveOnlyReadableKeys(t *testing.T) {
 func TestOnlyReadableKeysAreTold(t *testing.T) {
 	w := startUsers(t, "")
 	const rules = "+@all &* ~app:* (~* db=1)"
-	caches, listens, monitors := w.login("a", rules), w.login("b", rules), w.login("c", rules)
-	caches.do("hello", "3")
-	caches.expect("+OK\r\n", "client", "tracking", "on", "bcast")
-	listens.do("psubscribe", "__keyevent*")
-	monitors.do("monitor")
-	w.names.tell(KeyDeleted, "other", "app:1")
+	cacher, listener, monitor := w.login("a", rules), w.login("b", rules), w.login("c", rules)
+	cacher.do("hello", "3")
+	cacher.expect("+OK\r\n", "client", "tracking", "on", "bcast")
+	listener.do("psubscribe", "__keyevent*")
+	monitor.do("monitor")
+	w.names.report(KeyDeleted, "other", "app:1")
 	w.admin.do("set", "other", "secret")
 	w.admin.do("eval", "return 1", "0", "secret")
 	w.admin.do("set", "app:1", "v")
-	caches.expectInvalidations("app:1")
-	for _, c := range []*rawClient{listens, monitors} {
+	cacher.expectInvalidations("app:1")
+	for _, c := range []*rawClient{listener, monitor} {
 		if got := c.reply(); !strings.Contains(got, "app:1") {
 			t.Errorf("the client was told %q", got)
 		}
@@ -259,8 +259,8 @@ func TestAChangeCountsForOpenConnections(t *testing.T) {
 	if got := c.reply(); !strings.HasPrefix(got, "-NOPERM") {
 		t.Errorf("the blocked client got %q", got)
 	}
-	c.gets("-NOPERM", "get queue")
-	c.gets("$-1", "get other")
+	c.expectPrefix("-NOPERM", "get queue")
+	c.expectPrefix("$-1", "get other")
 }
 
 func TestAClientThatChangesItsOwnUser(t *testing.T) {
@@ -268,32 +268,32 @@ func TestAClientThatChangesItsOwnUser(t *testing.T) {
 	c := w.login("app", "+@all")
 	twin := dial(t, w.Addr().String())
 	twin.do("auth", "app", "secret")
-	c.gets("+OK", "acl setuser app resetpass >new")
+	c.expectPrefix("+OK", "acl setuser app resetpass >new")
 	twin.rest()
 	w.set("other", "on")
-	c.gets("+PONG", "ping")
-	c.gets(":1", "acl deluser app")
+	c.expectPrefix("+PONG", "ping")
+	c.expectPrefix(":1", "acl deluser app")
 	c.rest()
 }
 
 func TestThePasswordOfDefault(t *testing.T) {
 	w := startUsers(t, "flag")
-	w.admin.gets("-NOAUTH", "ping")
-	w.admin.gets("-WRONGPASS", "auth default other")
-	w.admin.gets("+OK", "auth flag")
+	w.admin.expectPrefix("-NOAUTH", "ping")
+	w.admin.expectPrefix("-WRONGPASS", "auth default other")
+	w.admin.expectPrefix("+OK", "auth flag")
 	if list := w.admin.do("acl", "list"); strings.Contains(list, "nopass") {
 		t.Errorf("ACL LIST is %q", list)
 	}
 	w.set("default", "-flushall")
-	w.admin.gets("-NOPERM", "flushall")
-	dial(t, w.Addr().String()).gets("-NOAUTH", "ping")
+	w.admin.expectPrefix("-NOPERM", "flushall")
+	dial(t, w.Addr().String()).expectPrefix("-NOAUTH", "ping")
 	w.set("default", ">own")
 	w.admin.rest()
 	c := dial(t, w.Addr().String())
-	c.gets("-WRONGPASS", "auth flag")
-	c.gets("+OK", "auth own")
-	c.gets("+RESET", "reset")
-	c.gets("-NOAUTH", "ping")
+	c.expectPrefix("-WRONGPASS", "auth flag")
+	c.expectPrefix("+OK", "auth own")
+	c.expectPrefix("+RESET", "reset")
+	c.expectPrefix("-NOAUTH", "ping")
 }
 
 // TestAClientThatCameBeforeTheUsers covers a node that is joining a cluster. Its default user has no password until the
@@ -301,17 +301,17 @@ func TestThePasswordOfDefault(t *testing.T) {
 func TestAClientThatCameBeforeTheUsers(t *testing.T) {
 	for _, first := range []shardmap.Access{{Revision: 1, Enforced: true}, {Revision: 1, Users: []shardmap.User{{Name: "default", Rules: "off", Revision: 1}}}} {
 		w := startUsers(t, "")
-		w.admin.gets("+PONG", "ping")
+		w.admin.expectPrefix("+PONG", "ping")
 		w.users.Follow(&shardmap.Map{Access: first})
 		w.admin.rest()
-		dial(t, w.Addr().String()).gets("-NOAUTH", "ping")
+		dial(t, w.Addr().String()).expectPrefix("-NOAUTH", "ping")
 	}
 }
 
 func TestTheSlowLogHidesKeys(t *testing.T) {
 	w := startUsers(t, "")
 	w.stats.slowLog.Add(slowCommand{
-		asked:  asked{cmd: w.commands.find([]byte("get")), args: 2, first: []byte("other")},
+		call:   callInfo{cmd: w.commands.find([]byte("get")), argCount: 2, firstArg: []byte("other")},
 		client: &net.TCPAddr{},
 	})
 	for rules, sees := range map[string]bool{"+@all ~app:*": false, "+@all ~* db=1": false, "+slowlog %R~*": true} {
@@ -328,7 +328,7 @@ func TestTrackingHidesOtherDatabases(t *testing.T) {
 	c.expect("+OK\r\n", "client", "tracking", "on")
 	c.do("get", "k")
 	// This change is in database 3.
-	w.names.tell(KeyDeleted, "k")
+	w.names.report(KeyDeleted, "k")
 	c.expectInvalidations()
 	// The client must still be told that its copy is stale, even if it may no longer read the key.
 	w.set("tenant", "resetdbs")
@@ -339,13 +339,13 @@ func TestTrackingHidesOtherDatabases(t *testing.T) {
 func TestOpenConnectionsStayInTheRecordOfClients(t *testing.T) {
 	w := startUsers(t, "")
 	w.set("app", "on >secret")
-	named := dial(t, w.Addr().String())
-	named.gets("+PONG", "ping")
-	named.gets("+OK", "auth app secret")
-	w.admin.gets("+PONG", "ping")
-	w.kept.unnamed.Store(0)
-	w.recordUnnamed()
-	if n := w.kept.unnamed.Load(); n != 1 {
+	namedClient := dial(t, w.Addr().String())
+	namedClient.expectPrefix("+PONG", "ping")
+	namedClient.expectPrefix("+OK", "auth app secret")
+	w.admin.expectPrefix("+PONG", "ping")
+	w.config.unnamed.Store(0)
+	w.reportDefaultUsers()
+	if n := w.config.unnamed.Load(); n != 1 {
 		t.Errorf("%d connections are recorded again, want 1", n)
 	}
 }
@@ -355,5 +355,5 @@ func TestOpenConnectionsStayInTheRecordOfClients(t *testing.T) {
 func TestAHashOfZerosOpensNothing(t *testing.T) {
 	w := startUsers(t, "")
 	w.set("default", "#"+strings.Repeat("0", 64))
-	dial(t, w.Addr().String()).gets("-NOAUTH", "ping")
+	dial(t, w.Addr().String()).expectPrefix("-NOAUTH", "ping")
 }

@@ -47,13 +47,13 @@ func (s *Server) findScript(sha1 []byte) *script.Script {
 }
 
 func scriptCommand() *command {
-	return own("script", "Manage the scripts that EVALSHA can run", 0, nil,
-		own("script|load", "Load a script at all nodes", 0, runScriptLoad),
-		own("script|exists", "Tell which scripts are loaded", 0, runScriptExists),
-		own("script|flush", "Forget all scripts at all nodes", 0, runScriptFlush),
-		own("script|kill", "Refused: scripts end by themselves", 0, always(reply.Error("NOTBUSY No scripts in execution right now."))),
-		own("script|debug", "Refused: there is no debugger", 0, runScriptDebug),
-		own("script|help", "Describe SCRIPT's subcommands", 0, help(
+	return newCommand("script", "Manage the scripts that EVALSHA can run", 0, nil,
+		newCommand("script|load", "Load a script at all nodes", 0, runScriptLoad),
+		newCommand("script|exists", "Tell which scripts are loaded", 0, runScriptExists),
+		newCommand("script|flush", "Forget all scripts at all nodes", 0, runScriptFlush),
+		newCommand("script|kill", "Refused: scripts end by themselves", 0, always(reply.Error("NOTBUSY No scripts in execution right now."))),
+		newCommand("script|debug", "Refused: there is no debugger", 0, runScriptDebug),
+		newCommand("script|help", "Describe SCRIPT's subcommands", 0, help(
 			"EXISTS <sha1> [<sha1> ...]", "    Tell for each script whether a node has it.",
 			"FLUSH [ASYNC|SYNC]", "    Forget the scripts.",
 			"KILL", "    Has no effect: a script ends by itself at its limits.",
@@ -91,15 +91,15 @@ func runEval(j *job) {
 		}
 	}
 	j.slot.script = s
-	at, _ := j.cmd.KeysOf(args)
-	// A script may contain any command, so it counts as a wake-up.
+	keyPositions, _ := j.cmd.KeysOf(args)
+	// A script that writes may contain any command, so it may wake other clients.
 	reads := j.cmd.Reads() || s.ReadOnly()
 	wakeup := s.SHA
 	if reads {
 		wakeup = ""
 	}
 	if j.exec == nil || j.c.server.level() < protocol.Level3 {
-		j.sendToLeader(args, at, reads, wakeup)
+		j.sendToLeader(args, keyPositions, reads, wakeup)
 		return
 	}
 	if _, sent := j.exec.scripts[s.SHA]; sent {
@@ -107,9 +107,9 @@ func runEval(j *job) {
 		_, ending, _ := strings.Cut(j.cmd.Name, "_")
 		args[0], args[1] = []byte(strings.TrimSuffix("evalsha_"+ending, "_")), []byte(s.SHA)
 	}
-	before := j.exec.request.Parts()
-	j.sendToLeader(args, at, reads, wakeup)
-	if j.exec.request.Parts() > before {
+	partsBefore := j.exec.request.Parts()
+	j.sendToLeader(args, keyPositions, reads, wakeup)
+	if j.exec.request.Parts() > partsBefore {
 		// The call was accepted, so the request now contains the source.
 		j.exec.scripts[s.SHA] = struct{}{}
 	}
@@ -131,14 +131,14 @@ const scriptsAtOnce = 64
 func runScriptExists(j *job) {
 	var list reply.Builder
 	for names := range slices.Chunk(j.args[2:], scriptsAtOnce) {
-		var looking sync.WaitGroup
+		var lookups sync.WaitGroup
 		found := make([]bool, len(names))
 		for i, name := range names {
-			looking.Go(func() { found[i] = j.c.server.findScript(name) != nil })
+			lookups.Go(func() { found[i] = j.c.server.findScript(name) != nil })
 		}
-		looking.Wait()
-		for _, there := range found {
-			list.Add(reply.Bool(there))
+		lookups.Wait()
+		for _, exists := range found {
+			list.Add(reply.Bool(exists))
 		}
 	}
 	j.reply(list.Reply(reply.KindArray))

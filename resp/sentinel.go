@@ -8,18 +8,18 @@ import (
 
 // sentinelCommand is the command SENTINEL of the finder port. Every node is a Sentinel, and the master is the Redis port of some node.
 func sentinelCommand() *command {
-	return own("sentinel", "Find a node that serves", 0, nil,
-		own("sentinel|get-master-addr-by-name", "Host and port of the node for this client", 0, runSentinelAddr),
-		own("sentinel|master", "Describe that node", 0, ofMaster((*job).describeMaster)),
-		own("sentinel|masters", "The same in a list", 0, func(j *job) { j.reply(reply.Array(j.describeMaster())) }),
-		own("sentinel|replicas", "None: every node takes writes", 0, ofMaster(func(*job) reply.Reply { return reply.Array() })),
-		own("sentinel|slaves", "Likewise", 0, ofMaster(func(*job) reply.Reply { return reply.Array() })),
-		own("sentinel|sentinels", "The other nodes", 0, ofMaster((*job).describeSentinels)),
-		own("sentinel|ckquorum", "Count the nodes that serve", 0, ofMaster(func(j *job) reply.Reply {
+	return newCommand("sentinel", "Find a node that serves", 0, nil,
+		newCommand("sentinel|get-master-addr-by-name", "Host and port of the node for this client", 0, runSentinelAddr),
+		newCommand("sentinel|master", "Describe that node", 0, withMasterName((*job).describeMaster)),
+		newCommand("sentinel|masters", "The same in a list", 0, func(j *job) { j.reply(reply.Array(j.describeMaster())) }),
+		newCommand("sentinel|replicas", "None: every node takes writes", 0, withMasterName(func(*job) reply.Reply { return reply.Array() })),
+		newCommand("sentinel|slaves", "Likewise", 0, withMasterName(func(*job) reply.Reply { return reply.Array() })),
+		newCommand("sentinel|sentinels", "The other nodes", 0, withMasterName((*job).describeSentinels)),
+		newCommand("sentinel|ckquorum", "Count the nodes that serve", 0, withMasterName(func(j *job) reply.Reply {
 			return reply.Status("OK " + strconv.Itoa(j.c.roster().Active()) + " usable Sentinels. Quorum and failover authorization can be reached")
 		})),
-		own("sentinel|myid", "ID of this node", 0, runMyID),
-		own("sentinel|help", "Describe SENTINEL's subcommands", 0, help(
+		newCommand("sentinel|myid", "ID of this node", 0, runMyID),
+		newCommand("sentinel|help", "Describe SENTINEL's subcommands", 0, help(
 			"GET-MASTER-ADDR-BY-NAME <name>", "    Return the host and port of the node for this client.",
 			"MASTER <name>", "    Describe that node.",
 			"MASTERS", "    Return a list with that node.",
@@ -38,8 +38,8 @@ func runSentinelAddr(j *job) {
 	j.reply(j.c.roster().MasterAddr(j.c.mailbox.clientAddr))
 }
 
-// ofMaster returns the handler for a subcommand whose argument is a master name.
-func ofMaster(answer func(*job) reply.Reply) func(*job) {
+// withMasterName returns the handler for a subcommand whose argument is a master name.
+func withMasterName(answer func(*job) reply.Reply) func(*job) {
 	return func(j *job) {
 		if string(j.arg(2)) != j.c.roster().MasterName() {
 			j.fail("ERR No such master with that name")

@@ -47,8 +47,8 @@ func (m *mailbox) listensToSentinel(u *access.User, command string, args [][]byt
 	return command == "unsubscribe" || command == "punsubscribe"
 }
 
-// hears reports whether a subscriber gets a message that matches its subscription.
-func (m *mailbox) hears(message *pubsub.Message) bool {
+// receives reports whether a subscriber gets a message that matches its subscription.
+func (m *mailbox) receives(message *pubsub.Message) bool {
 	switch {
 	case m.finder == nil || message.Own || message.Space == pubsub.ShardChannels:
 		return true

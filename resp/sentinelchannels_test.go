@@ -14,33 +14,33 @@ import (
 // The rule +sentinel lets a user subscribe to these channels, but to no others.
 func TestOnlyNodesSpeakOnSentinelsChannels(t *testing.T) {
 	nodes := &threeNodes{model: newModel(16, 4)}
-	kept := &fakeUsers{users: access.NewUsers()}
+	config := &fakeUsers{users: access.NewUsers()}
 	t.Cleanup(nodes.close)
 	nodes.level = protocol.Level3
-	redisAddr, finderAddr := serveFinder(t, nodes, func(o *Options) { o.Users = kept.users })
+	redisAddr, finderAddr := serveFinder(t, nodes, func(o *Options) { o.Users = config.users })
 	login := func(addr, name, rules string) *rawClient {
-		if err := kept.change(name, strings.Fields("on >secret "+rules)...); err != nil {
+		if err := config.change(name, strings.Fields("on >secret "+rules)...); err != nil {
 			t.Fatal(err)
 		}
 		c := dial(t, addr)
-		c.gets("+OK", "auth "+name+" secret")
+		c.expectPrefix("+OK", "auth "+name+" secret")
 		return c
 	}
 	const rules = "+sentinel +ping"
 	byName := login(finderAddr, "app", rules)
 	byPattern := login(finderAddr, "app", rules)
 	admin := dial(t, finderAddr)
-	byName.gets("*3", "unsubscribe +switch-master")
-	byName.gets("-NOPERM", "subscribe +switch-master news")
-	byName.gets("-NOPERM", "ssubscribe +switch-master")
-	byName.gets("*3", "subscribe +switch-master")
-	byPattern.gets("-NOPERM", "psubscribe news*")
-	byPattern.gets("*3", "psubscribe *")
-	admin.gets("*3", "subscribe +switch-master")
-	login(redisAddr, "app", rules).gets("-NOPERM", "psubscribe *")
-	login(finderAddr, "other", "+@pubsub").gets("-NOPERM", "subscribe +switch-master")
+	byName.expectPrefix("*3", "unsubscribe +switch-master")
+	byName.expectPrefix("-NOPERM", "subscribe +switch-master news")
+	byName.expectPrefix("-NOPERM", "ssubscribe +switch-master")
+	byName.expectPrefix("*3", "subscribe +switch-master")
+	byPattern.expectPrefix("-NOPERM", "psubscribe news*")
+	byPattern.expectPrefix("*3", "psubscribe *")
+	admin.expectPrefix("*3", "subscribe +switch-master")
+	login(redisAddr, "app", rules).expectPrefix("-NOPERM", "psubscribe *")
+	login(finderAddr, "other", "+@pubsub").expectPrefix("-NOPERM", "subscribe +switch-master")
 	plain := dial(t, redisAddr)
-	plain.gets("*3", "subscribe +switch-master")
+	plain.expectPrefix("*3", "subscribe +switch-master")
 
 	// Creating a user also makes the server review all connections.
 	tenant := login(finderAddr, "tenant", "+@all ~* &+* &news")

@@ -22,12 +22,12 @@ import (
 const testDeadline = wait.Deadline
 
 // start serves a backend on a free port until the test ends.
-func start(t testing.TB, backend Backend, change func(*Options)) *Server {
+func start(t testing.TB, backend Backend, adjust func(*Options)) *Server {
 	t.Helper()
 	listener := loopback.Listen(t, loopback.Any)
 	o := Options{Listener: listener, Backend: backend, Version: "test", RequestTimeout: testDeadline, HandshakeTimeout: testDeadline}
-	if change != nil {
-		change(&o)
+	if adjust != nil {
+		adjust(&o)
 	}
 	s, err := New(o)
 	if err != nil {
@@ -49,15 +49,15 @@ func start(t testing.TB, backend Backend, change func(*Options)) *Server {
 }
 
 // startModel serves a new model with the given number of shards.
-func startModel(t testing.TB, shards int, change func(*Options)) (*Server, *model) {
+func startModel(t testing.TB, shards int, adjust func(*Options)) (*Server, *model) {
 	t.Helper()
 	m := newModel(shards, 4)
 	t.Cleanup(m.close)
 	return start(t, m, func(o *Options) {
 		o.PubSub = m.pubsub
 		o.Changes = &m.keyWatchers
-		if change != nil {
-			change(o)
+		if adjust != nil {
+			adjust(o)
 		}
 	}), m
 }
@@ -299,8 +299,8 @@ func TestTimeIsTheClusters(t *testing.T) {
 		t.Errorf("%d s left of a minute", left)
 	}
 	seconds := strings.Split(c.do("TIME"), "\r\n")[2]
-	if off := number(seconds) - clusterTime()/1000; off < -1 || off > 1 {
-		t.Errorf("TIME is %d s off", off)
+	if skewSeconds := number(seconds) - clusterTime()/1000; skewSeconds < -1 || skewSeconds > 1 {
+		t.Errorf("TIME is %d s off", skewSeconds)
 	}
 }
 

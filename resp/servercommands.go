@@ -10,53 +10,53 @@ const errDebug = `ERR DEBUG command not allowed. If the enable-debug-command opt
 
 // serverCommands are the commands about the server, most of them for the tools of operators.
 func serverCommands() []*command {
-	const single = "Refused: to clients this is a single node"
+	const singleNodeSummary = "Refused: to clients this is a single node"
 	noCluster := always(reply.Error("ERR This instance has cluster support disabled"))
 	return []*command{
-		own("info", "Describe the server", 0, runInfo),
-		own("time", "The time by which keys expire", 0, runTime),
-		own("debug", "Refused", notInMulti, always(reply.Error(errDebug))),
-		own("cluster", single, 0, noCluster),
-		own("readonly", single, 0, noCluster),
-		own("readwrite", single, 0, noCluster),
-		own("asking", single, 0, noCluster),
-		own("monitor", "Get the commands of all clients of this node", notInMulti, runMonitor),
+		newCommand("info", "Describe the server", 0, runInfo),
+		newCommand("time", "The time by which keys expire", 0, runTime),
+		newCommand("debug", "Refused", notInMulti, always(reply.Error(errDebug))),
+		newCommand("cluster", singleNodeSummary, 0, noCluster),
+		newCommand("readonly", singleNodeSummary, 0, noCluster),
+		newCommand("readwrite", singleNodeSummary, 0, noCluster),
+		newCommand("asking", singleNodeSummary, 0, noCluster),
+		newCommand("monitor", "Get the commands of all clients of this node", notInMulti, runMonitor),
 		configCommand(),
 		commandCommand(),
 		scriptCommand(),
 		slowLogCommand(),
-		own("role", "Answer master: any node takes writes", 0, always(reply.Array(reply.Text("master"), reply.Int(0), reply.Array()))),
-		own("lastsave", "Answer the time: all writes are on disk", 0, runLastSave),
-		own("save", "Accepted: all writes are on disk", notInMulti, always(reply.OK())),
-		own("bgsave", "Likewise", 0, always(reply.Status("Background saving started"))),
-		own("bgrewriteaof", "Likewise", 0, always(reply.Status("Background append only file rewriting started"))),
+		newCommand("role", "Answer master: any node takes writes", 0, always(reply.Array(reply.Text("master"), reply.Int(0), reply.Array()))),
+		newCommand("lastsave", "Answer the time: all writes are on disk", 0, runLastSave),
+		newCommand("save", "Accepted: all writes are on disk", notInMulti, always(reply.OK())),
+		newCommand("bgsave", "Likewise", 0, always(reply.Status("Background saving started"))),
+		newCommand("bgrewriteaof", "Likewise", 0, always(reply.Status("Background append only file rewriting started"))),
 		aclCommand(),
-		own("module", "There are no modules", 0, nil,
-			own("module|list", "Modules: none", 0, always(reply.Array())),
+		newCommand("module", "There are no modules", 0, nil,
+			newCommand("module|list", "Modules: none", 0, always(reply.Array())),
 		),
-		own("function", "There are no functions", 0, nil,
-			own("function|list", "Functions: none", 0, always(reply.Array())),
-			own("function|flush", "Accepted: there is nothing to delete", 0, always(reply.OK())),
+		newCommand("function", "There are no functions", 0, nil,
+			newCommand("function|list", "Functions: none", 0, always(reply.Array())),
+			newCommand("function|flush", "Accepted: there is nothing to delete", 0, always(reply.OK())),
 		),
-		own("latency", "Latency events: none are recorded", 0, nil,
-			own("latency|latest", "Latest events", 0, always(reply.Array())),
-			own("latency|history", "Earlier events", 0, always(reply.Array())),
-			own("latency|histogram", "Distribution of times", 0, always(reply.Map())),
-			own("latency|reset", "Forget events", 0, always(reply.Int(0))),
-			own("latency|doctor", "Advice", 0, always(reply.Verbatim("No latency events are recorded. See SLOWLOG GET and INFO commandstats.\n"))),
-			own("latency|help", "Describe LATENCY's subcommands", 0, help(
+		newCommand("latency", "Latency events: none are recorded", 0, nil,
+			newCommand("latency|latest", "Latest events", 0, always(reply.Array())),
+			newCommand("latency|history", "Earlier events", 0, always(reply.Array())),
+			newCommand("latency|histogram", "Distribution of times", 0, always(reply.Map())),
+			newCommand("latency|reset", "Forget events", 0, always(reply.Int(0))),
+			newCommand("latency|doctor", "Advice", 0, always(reply.Verbatim("No latency events are recorded. See SLOWLOG GET and INFO commandstats.\n"))),
+			newCommand("latency|help", "Describe LATENCY's subcommands", 0, help(
 				"DOCTOR", "    Say where to look instead.",
 				"HISTORY <event>", "    Empty: no events are recorded.",
 				"LATEST", "    Likewise.",
 				"RESET [<event> ...]", "    Accepted and without effect.",
 				"HISTOGRAM [<command> ...]", "    Empty: see INFO commandstats.")),
 		),
-		own("memory", "Describe the use of memory", 0, nil,
-			own("memory|usage", "Size of a key and its value", 0, runMemoryUsage),
-			own("memory|stats", "Memory of this node", 0, runMemoryStats),
-			own("memory|doctor", "Advice", 0, always(reply.Verbatim("Memory is fine. The dataset is on disk.\n"))),
-			own("memory|purge", "Accepted and without effect", 0, always(reply.OK())),
-			own("memory|help", "Describe MEMORY's subcommands", 0, help(
+		newCommand("memory", "Describe the use of memory", 0, nil,
+			newCommand("memory|usage", "Size of a key and its value", 0, runMemoryUsage),
+			newCommand("memory|stats", "Memory of this node", 0, runMemoryStats),
+			newCommand("memory|doctor", "Advice", 0, always(reply.Verbatim("Memory is fine. The dataset is on disk.\n"))),
+			newCommand("memory|purge", "Accepted and without effect", 0, always(reply.OK())),
+			newCommand("memory|help", "Describe MEMORY's subcommands", 0, help(
 				"DOCTOR", "    Say that the data is on disk.",
 				"PURGE", "    Accepted and without effect.",
 				"STATS", "    Tell how much memory this node uses.",
@@ -67,7 +67,7 @@ func serverCommands() []*command {
 
 func runMonitor(j *job) {
 	j.c.server.monitors.add(j.c, j.slot)
-	j.c.follow()
+	j.c.reviewIfChanged()
 	j.reply(reply.OK())
 }
 
@@ -80,7 +80,7 @@ func runLastSave(j *job) { j.reply(reply.Int(j.c.server.now().Unix())) }
 
 // runMemoryUsage answers with the size of the stored key, which is the same for any number of samples.
 func runMemoryUsage(j *job) {
-	if j.c.server.crosses() {
+	if j.c.server.allowsCrossShard() {
 		runAtLeader(j)
 		return
 	}

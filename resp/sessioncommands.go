@@ -18,15 +18,15 @@ const helloVersion = "7.4.0"
 // connectionCommands are the commands about the connection itself.
 func connectionCommands() []*command {
 	return []*command{
-		own("ping", "Answer PONG or what is given", 0, runPing),
-		own("echo", "Answer what is given", 0, runEcho),
-		own("hello", "Choose the protocol version and authenticate", beforeAuth|notInMulti, runHello),
-		own("auth", "Authenticate", beforeAuth|notInMulti, runAuth),
-		own("quit", "Close the connection", beforeAuth|inMulti, runQuit),
-		own("reset", "Begin anew as on a new connection", beforeAuth|inMulti, runReset),
-		own("select", "Choose a database", 0, runSelect),
-		own("swapdb", "Refused, unless both are the same", 0, runSwapDB),
-		own("wait", "Answer at once: each write is on a majority of its nodes", afterAnswers, runWait),
+		newCommand("ping", "Answer PONG or what is given", 0, runPing),
+		newCommand("echo", "Answer what is given", 0, runEcho),
+		newCommand("hello", "Choose the protocol version and authenticate", beforeAuth|notInMulti, runHello),
+		newCommand("auth", "Authenticate", beforeAuth|notInMulti, runAuth),
+		newCommand("quit", "Close the connection", beforeAuth|inMulti, runQuit),
+		newCommand("reset", "Begin anew as on a new connection", beforeAuth|inMulti, runReset),
+		newCommand("select", "Choose a database", 0, runSelect),
+		newCommand("swapdb", "Refused, unless both are the same", 0, runSwapDB),
+		newCommand("wait", "Answer at once: each write is on a majority of its nodes", afterAnswers, runWait),
 		clientCommand(),
 	}
 }
@@ -109,11 +109,11 @@ func runAuth(j *job) {
 
 // authenticate checks user and password. If they are wrong, the reply is an error.
 func (j *job) authenticate(user string, password []byte) bool {
-	if !j.c.logIn(user, proof{password: access.Hash(password)}) {
-		j.c.record(&access.Refusal{User: user, Reason: access.ReasonAuth, Object: string(j.arg(0))})
+	if !j.c.logIn(user, credentials{password: access.Hash(password)}) {
+		j.c.logRefusal(&access.Refusal{User: user, Reason: access.ReasonAuth, Object: string(j.arg(0))})
 		return j.failed(errWrongPass)
 	}
-	j.c.follow()
+	j.c.reviewIfChanged()
 	return true
 }
 
@@ -136,7 +136,7 @@ func runHello(j *job) {
 		}
 		version = n
 	}
-	name, named, ok := j.helloOptions(j.args[min(2, len(j.args)):])
+	name, hasName, ok := j.helloOptions(j.args[min(2, len(j.args)):])
 	if !ok {
 		return
 	}
@@ -144,7 +144,7 @@ func runHello(j *job) {
 		j.fail(errHelloAuth)
 		return
 	}
-	if named {
+	if hasName {
 		j.c.session.name = name
 		j.c.nameOwner()
 	}
@@ -161,7 +161,7 @@ func runHello(j *job) {
 }
 
 // helloOptions authenticates for AUTH, and returns the name for SETNAME.
-func (j *job) helloOptions(args [][]byte) (name string, named, ok bool) {
+func (j *job) helloOptions(args [][]byte) (name string, hasName, ok bool) {
 	for i := 0; i < len(args); i++ {
 		switch {
 		case syntax.IsWord(args[i], "auth") && i+2 < len(args):
@@ -174,13 +174,13 @@ func (j *job) helloOptions(args [][]byte) (name string, named, ok bool) {
 				return "", false, j.failed(errClientName)
 			}
 			name = string(args[i+1])
-			named = true
+			hasName = true
 			i++
 		default:
-			return "", false, j.failed("ERR Syntax error in HELLO option '" + clip(args[i], unknownBytesMax) + "'")
+			return "", false, j.failed("ERR Syntax error in HELLO option '" + clip(args[i], quotedBytesMax) + "'")
 		}
 	}
-	return name, named, true
+	return name, hasName, true
 }
 
 const errDatabase = "ERR DB index is out of range"
@@ -206,7 +206,7 @@ func runSelect(j *job) {
 		j.fail(fault)
 	case db != 0 && j.shards() == 0:
 		j.fail(errNoShards)
-	case db != 0 && !j.c.server.crosses():
+	case db != 0 && !j.c.server.allowsCrossShard():
 		// Nodes below feature level 2 do not understand the key prefixes of other databases.
 		j.fail(unsupported + "there is only database 0 until the upgrade of the cluster is finished: run flotilla upgrade finish")
 	default:
@@ -216,9 +216,9 @@ func runSelect(j *job) {
 }
 
 func runSwapDB(j *job) {
-	for i, which := range []string{"first", "second"} {
+	for i, ordinal := range []string{"first", "second"} {
 		if n, ok := syntax.ParseInt(j.arg(1 + i)); !ok || n != int64(int32(n)) {
-			j.fail("ERR invalid " + which + " DB index")
+			j.fail("ERR invalid " + ordinal + " DB index")
 			return
 		}
 	}

@@ -14,74 +14,74 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// setting is a Redis parameter that tunes memory or speed without changing any guarantee. Programs set such parameters
+// setting is a Redis parameter that tunes memory or speed without changing any guarantee. Applications set such parameters
 // and exit if that fails. So CONFIG SET validates the value as Redis does, and keeps it until the node restarts. Only
 // the settings of the slow log and of ACL LOG have an effect.
 type setting struct {
 	// names holds the current name, followed by any older aliases.
 	names        []string
 	defaultValue string
-	check        func(value string) (kept, fault string)
+	check        func(value string) (normalized, fault string)
 }
 
 func allSettings() []setting {
 	const (
-		most    = math.MaxInt64
-		mostInt = math.MaxInt32
+		maxInt64 = math.MaxInt64
+		maxInt32 = math.MaxInt32
 	)
-	named := func(names ...string) []string { return names }
+	aliases := func(names ...string) []string { return names }
 	return []setting{
-		{named(aclLogMax), "128", number(0, most)},
-		{named("active-defrag-cycle-max"), "25", number(1, 99)},
-		{named("active-defrag-cycle-min"), "1", number(1, 99)},
-		{named("active-defrag-ignore-bytes"), "104857600", bytesFrom(1)},
-		{named("active-defrag-max-scan-fields"), "1000", number(1, most)},
-		{named("active-defrag-threshold-lower"), "10", number(0, 1000)},
-		{named("active-defrag-threshold-upper"), "100", number(0, 1000)},
-		{named("active-expire-effort"), "1", number(1, 10)},
-		{named("activedefrag"), "no", yesOrNo},
-		{named("activerehashing"), "yes", yesOrNo},
-		{named("aof-rewrite-incremental-fsync"), "yes", yesOrNo},
-		{named("aof-use-rdb-preamble"), "yes", yesOrNo},
-		{named("auto-aof-rewrite-min-size"), "67108864", bytesFrom(0)},
-		{named("auto-aof-rewrite-percentage"), "100", number(0, mostInt)},
-		{named("busy-reply-threshold", "lua-time-limit"), "5000", number(0, most)},
-		{named("dynamic-hz"), "yes", yesOrNo},
-		{named("hash-max-listpack-entries", "hash-max-ziplist-entries"), "512", number(0, most)},
-		{named("hash-max-listpack-value", "hash-max-ziplist-value"), "64", bytesFrom(0)},
-		{named("hll-sparse-max-bytes"), "3000", bytesFrom(0)},
-		{named("hz"), "10", clamped(1, 500, number(0, mostInt))},
-		{named("jemalloc-bg-thread"), "yes", yesOrNo},
-		{named("latency-monitor-threshold"), "0", number(0, most)},
-		{named("latency-tracking"), "no", yesOrNo},
-		{named("lazyfree-lazy-eviction"), "no", yesOrNo},
-		{named("lazyfree-lazy-expire"), "no", yesOrNo},
-		{named("lazyfree-lazy-server-del"), "no", yesOrNo},
-		{named("lazyfree-lazy-user-del"), "no", yesOrNo},
-		{named("lazyfree-lazy-user-flush"), "no", yesOrNo},
-		{named("lfu-decay-time"), "1", number(0, mostInt)},
-		{named("lfu-log-factor"), "10", number(0, mostInt)},
-		{named("list-compress-depth"), "0", number(0, mostInt)},
-		{named("list-max-listpack-size", "list-max-ziplist-size"), "-2", number(math.MinInt32, mostInt)},
-		{named("loglevel"), "notice", oneOf("debug", "verbose", "notice", "warning")},
-		{named("maxmemory-eviction-tenacity"), "10", number(0, 100)},
-		{named("maxmemory-samples"), "5", number(1, mostInt)},
-		{named("no-appendfsync-on-rewrite"), "no", yesOrNo},
-		{named("rdb-save-incremental-fsync"), "yes", yesOrNo},
-		{named("rdbcompression"), "yes", yesOrNo},
-		{named("repl-backlog-size"), "1048576", clamped(16<<10, most, bytesFrom(1))},
-		{named("repl-backlog-ttl"), "3600", number(0, most)},
-		{named("replica-lazy-flush", "slave-lazy-flush"), "no", yesOrNo},
-		{named("sanitize-dump-payload"), "yes", oneOf("no", "yes", "clients")},
-		{named("set-max-intset-entries"), "512", number(0, most)},
-		{named(slowLogFrom), strconv.Itoa(int(requests.SlowTime / time.Microsecond)), number(-1, most)},
-		{named(slowLogMax), strconv.Itoa(requests.LatestMax), number(0, most)},
-		{named("stop-writes-on-bgsave-error"), "yes", yesOrNo},
-		{named("stream-node-max-bytes"), "4096", bytesFrom(0)},
-		{named("stream-node-max-entries"), "100", number(0, most)},
-		{named("tracking-table-max-keys"), "1000000", number(0, most)},
-		{named("zset-max-listpack-entries", "zset-max-ziplist-entries"), "128", number(0, most)},
-		{named("zset-max-listpack-value", "zset-max-ziplist-value"), "64", bytesFrom(0)},
+		{aliases(aclLogMax), "128", number(0, maxInt64)},
+		{aliases("active-defrag-cycle-max"), "25", number(1, 99)},
+		{aliases("active-defrag-cycle-min"), "1", number(1, 99)},
+		{aliases("active-defrag-ignore-bytes"), "104857600", bytesAtLeast(1)},
+		{aliases("active-defrag-max-scan-fields"), "1000", number(1, maxInt64)},
+		{aliases("active-defrag-threshold-lower"), "10", number(0, 1000)},
+		{aliases("active-defrag-threshold-upper"), "100", number(0, 1000)},
+		{aliases("active-expire-effort"), "1", number(1, 10)},
+		{aliases("activedefrag"), "no", yesOrNo},
+		{aliases("activerehashing"), "yes", yesOrNo},
+		{aliases("aof-rewrite-incremental-fsync"), "yes", yesOrNo},
+		{aliases("aof-use-rdb-preamble"), "yes", yesOrNo},
+		{aliases("auto-aof-rewrite-min-size"), "67108864", bytesAtLeast(0)},
+		{aliases("auto-aof-rewrite-percentage"), "100", number(0, maxInt32)},
+		{aliases("busy-reply-threshold", "lua-time-limit"), "5000", number(0, maxInt64)},
+		{aliases("dynamic-hz"), "yes", yesOrNo},
+		{aliases("hash-max-listpack-entries", "hash-max-ziplist-entries"), "512", number(0, maxInt64)},
+		{aliases("hash-max-listpack-value", "hash-max-ziplist-value"), "64", bytesAtLeast(0)},
+		{aliases("hll-sparse-max-bytes"), "3000", bytesAtLeast(0)},
+		{aliases("hz"), "10", clamped(1, 500, number(0, maxInt32))},
+		{aliases("jemalloc-bg-thread"), "yes", yesOrNo},
+		{aliases("latency-monitor-threshold"), "0", number(0, maxInt64)},
+		{aliases("latency-tracking"), "no", yesOrNo},
+		{aliases("lazyfree-lazy-eviction"), "no", yesOrNo},
+		{aliases("lazyfree-lazy-expire"), "no", yesOrNo},
+		{aliases("lazyfree-lazy-server-del"), "no", yesOrNo},
+		{aliases("lazyfree-lazy-user-del"), "no", yesOrNo},
+		{aliases("lazyfree-lazy-user-flush"), "no", yesOrNo},
+		{aliases("lfu-decay-time"), "1", number(0, maxInt32)},
+		{aliases("lfu-log-factor"), "10", number(0, maxInt32)},
+		{aliases("list-compress-depth"), "0", number(0, maxInt32)},
+		{aliases("list-max-listpack-size", "list-max-ziplist-size"), "-2", number(math.MinInt32, maxInt32)},
+		{aliases("loglevel"), "notice", oneOf("debug", "verbose", "notice", "warning")},
+		{aliases("maxmemory-eviction-tenacity"), "10", number(0, 100)},
+		{aliases("maxmemory-samples"), "5", number(1, maxInt32)},
+		{aliases("no-appendfsync-on-rewrite"), "no", yesOrNo},
+		{aliases("rdb-save-incremental-fsync"), "yes", yesOrNo},
+		{aliases("rdbcompression"), "yes", yesOrNo},
+		{aliases("repl-backlog-size"), "1048576", clamped(16<<10, maxInt64, bytesAtLeast(1))},
+		{aliases("repl-backlog-ttl"), "3600", number(0, maxInt64)},
+		{aliases("replica-lazy-flush", "slave-lazy-flush"), "no", yesOrNo},
+		{aliases("sanitize-dump-payload"), "yes", oneOf("no", "yes", "clients")},
+		{aliases("set-max-intset-entries"), "512", number(0, maxInt64)},
+		{aliases(slowLogFrom), strconv.Itoa(int(requests.SlowTime / time.Microsecond)), number(-1, maxInt64)},
+		{aliases(slowLogMax), strconv.Itoa(requests.LatestMax), number(0, maxInt64)},
+		{aliases("stop-writes-on-bgsave-error"), "yes", yesOrNo},
+		{aliases("stream-node-max-bytes"), "4096", bytesAtLeast(0)},
+		{aliases("stream-node-max-entries"), "100", number(0, maxInt64)},
+		{aliases("tracking-table-max-keys"), "1000000", number(0, maxInt64)},
+		{aliases("zset-max-listpack-entries", "zset-max-ziplist-entries"), "128", number(0, maxInt64)},
+		{aliases("zset-max-listpack-value", "zset-max-ziplist-value"), "64", bytesAtLeast(0)},
 	}
 }
 
@@ -94,62 +94,62 @@ const (
 
 // findSetting looks up a setting by its name or an alias. It returns nil if there is none.
 func findSetting(all []setting, name []byte) *setting {
-	at := slices.IndexFunc(all, func(s setting) bool {
+	index := slices.IndexFunc(all, func(s setting) bool {
 		return slices.ContainsFunc(s.names, func(n string) bool { return syntax.IsWord(name, n) })
 	})
-	if at < 0 {
+	if index < 0 {
 		return nil
 	}
-	return &all[at]
+	return &all[index]
 }
 
 // settings are the values that clients have set.
 type settings struct {
 	mu sync.Mutex
-	// kept is keyed by setting.names[0].
-	kept map[string]string
+	// values is keyed by setting.names[0].
+	values map[string]string
 }
 
-func (s *settings) get(of *setting) string {
+func (s *settings) get(target *setting) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if value, ok := s.kept[of.names[0]]; ok {
+	if value, ok := s.values[target.names[0]]; ok {
 		return value
 	}
-	return of.defaultValue
+	return target.defaultValue
 }
 
 func (s *settings) set(values map[string]string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.kept == nil {
-		s.kept = make(map[string]string)
+	if s.values == nil {
+		s.values = make(map[string]string)
 	}
 	for name, value := range values {
-		s.kept[name] = value
+		s.values[name] = value
 	}
 }
 
-func yesOrNo(value string) (kept, fault string) {
-	kept = strings.ToLower(value)
-	if kept != "yes" && kept != "no" {
+func yesOrNo(value string) (normalized, fault string) {
+	normalized = strings.ToLower(value)
+	if normalized != "yes" && normalized != "no" {
 		return "", "argument must be 'yes' or 'no'"
 	}
-	return kept, ""
+	return normalized, ""
 }
 
 func oneOf(words ...string) func(string) (string, string) {
-	return func(value string) (kept, fault string) {
-		kept = strings.ToLower(value)
-		if !slices.Contains(words, kept) {
+	return func(value string) (normalized, fault string) {
+		normalized = strings.ToLower(value)
+		if !slices.Contains(words, normalized) {
 			return "", "argument(s) must be one of the following: " + strings.Join(words, ", ")
 		}
-		return kept, ""
+		return normalized, ""
 	}
 }
 
 func number(low, high int64) func(string) (string, string) {
-	return func(value string) (kept, fault string) {
+	return func(value string) (normalized, fault string) {
 		n, ok := syntax.ParseInt([]byte(value))
 		switch {
 		case !ok:
@@ -161,8 +161,8 @@ func number(low, high int64) func(string) (string, string) {
 	}
 }
 
-func bytesFrom(low int64) func(string) (string, string) {
-	return func(value string) (kept, fault string) {
+func bytesAtLeast(low int64) func(string) (string, string) {
+	return func(value string) (normalized, fault string) {
 		n, ok := parseBytes(value)
 		switch {
 		case !ok:
@@ -176,12 +176,12 @@ func bytesFrom(low int64) func(string) (string, string) {
 
 // clamped wraps check so that it clamps accepted values to the range from low to high.
 func clamped(low, high int64, check func(string) (string, string)) func(string) (string, string) {
-	return func(value string) (kept, fault string) {
-		kept, fault = check(value)
-		if n, ok := syntax.ParseInt([]byte(kept)); ok {
-			kept = itoa(min(max(n, low), high))
+	return func(value string) (normalized, fault string) {
+		normalized, fault = check(value)
+		if n, ok := syntax.ParseInt([]byte(normalized)); ok {
+			normalized = itoa(min(max(n, low), high))
 		}
-		return kept, fault
+		return normalized, fault
 	}
 }
 

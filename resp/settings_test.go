@@ -40,13 +40,13 @@ func TestPromisesStay(t *testing.T) {
 		if got := c.do("CONFIG", "SET", "hz", "77", pair[0], pair[1]); !strings.HasPrefix(got, "-UNSUPPORTED CONFIG SET failed") || !strings.Contains(got, " - can't set immutable config: ") {
 			t.Errorf("%s: %q", pair, got)
 		}
-		c.expect("+OK\r\n", "CONFIG", "SET", pair[0], parameterNow(s, pair[0]))
+		c.expect("+OK\r\n", "CONFIG", "SET", pair[0], currentValue(s, pair[0]))
 	}
 	// A refused CONFIG SET changes none of its settings.
 	c.expect("*2\r\n$2\r\nhz\r\n$2\r\n10\r\n", "CONFIG", "GET", "hz")
 }
 
-func parameterNow(s *Server, name string) string {
+func currentValue(s *Server, name string) string {
 	for _, p := range parameters() {
 		if p.name == name {
 			return p.value(s)

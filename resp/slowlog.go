@@ -18,14 +18,14 @@ func (s *Server) SlowRequests() []*flotillav1.SlowRequest {
 }
 
 func (e *slowCommand) request() *flotillav1.SlowRequest {
-	key := e.asked.key
-	if key == nil && e.asked.cmd.Keys[0] == 1 {
-		key = e.asked.first
+	key := e.call.key
+	if key == nil && e.call.cmd.Keys[0] == 1 {
+		key = e.call.firstArg
 	}
 	r := &flotillav1.SlowRequest{EndMs: e.at.UnixMilli(), TookUs: e.took.Microseconds(), Door: "redis",
-		Client: e.client.String(), ClientName: e.name, Command: e.asked.cmd.Name, Key: key,
-		Database: uint32(e.asked.database), Failed: e.failed}
-	if p := e.asked.path; p.wasSent {
+		Client: e.client.String(), ClientName: e.name, Command: e.call.cmd.Name, Key: key,
+		Database: uint32(e.call.database), Failed: e.failed}
+	if p := e.call.path; p.wasSent {
 		shard := uint64(p.shard)
 		r.Shard = &shard
 		r.DelayedUs = int64(p.delayedUs)
@@ -36,11 +36,11 @@ func (e *slowCommand) request() *flotillav1.SlowRequest {
 }
 
 func slowLogCommand() *command {
-	return own("slowlog", "The commands that took longest lately", 0, nil,
-		own("slowlog|get", "The last slow commands", 0, report(runSlowLogGet)),
-		own("slowlog|len", "Number of slow commands that are kept", 0, runSlowLogLen),
-		own("slowlog|reset", "Forget them", 0, runSlowLogReset),
-		own("slowlog|help", "Describe SLOWLOG's subcommands", 0, help(
+	return newCommand("slowlog", "The commands that took longest lately", 0, nil,
+		newCommand("slowlog|get", "The last slow commands", 0, withLargeReply(runSlowLogGet)),
+		newCommand("slowlog|len", "Number of slow commands that are kept", 0, runSlowLogLen),
+		newCommand("slowlog|reset", "Forget them", 0, runSlowLogReset),
+		newCommand("slowlog|help", "Describe SLOWLOG's subcommands", 0, help(
 			"GET [<count>]", "    List this node's latest slow commands: 10 by default, all with -1.",
 			"LEN", "    Count them.",
 			"RESET", "    Forget them.")),
@@ -63,21 +63,21 @@ func runSlowLogGet(j *job) {
 			count = requests.LatestMax
 		}
 	}
-	all, last := j.slowLog()
+	entries, nextID := j.slowLog()
 	r := reply.Array()
 	u := j.c.mailbox.login.restricted()
 	// Hide the first argument from restricted users: it may be a key, or a script that names one.
 	hides := u != nil && !u.ReadsAll()
-	for i := range all[:min(count, int64(len(all)))] {
-		e := &all[i]
+	for i := range entries[:min(count, int64(len(entries)))] {
+		e := &entries[i]
 		args := reply.Array()
-		for at, a := range e.args() {
-			if hides && at == 1 {
+		for position, a := range e.args() {
+			if hides && position == 1 {
 				a = "(redacted)"
 			}
 			args.Elems = append(args.Elems, reply.Text(a))
 		}
-		r.Elems = append(r.Elems, reply.Array(reply.Int(int64(last)-1-int64(i)), reply.Int(e.at.Unix()), reply.Int(e.took.Microseconds()),
+		r.Elems = append(r.Elems, reply.Array(reply.Int(int64(nextID)-1-int64(i)), reply.Int(e.at.Unix()), reply.Int(e.took.Microseconds()),
 			args, reply.Text(e.client.String()), reply.Text(e.name)))
 	}
 	j.reply(r)
@@ -85,10 +85,10 @@ func runSlowLogGet(j *job) {
 
 // slowLog returns the latest slow commands, up to slowlog-max-len, and the ID of the next entry.
 func (j *job) slowLog() ([]slowCommand, uint64) {
-	all, last := j.c.server.stats.slowLog.Items()
+	entries, nextID := j.c.server.stats.slowLog.Items()
 	setting := findSetting(allSettings(), []byte(slowLogMax))
-	keep, _ := syntax.ParseInt([]byte(j.c.server.settings.get(setting)))
-	return all[:min(keep, int64(len(all)))], last
+	entriesMax, _ := syntax.ParseInt([]byte(j.c.server.settings.get(setting)))
+	return entries[:min(entriesMax, int64(len(entries)))], nextID
 }
 
 func runSlowLogLen(j *job) {

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// startSpreading starts a server on a model that accepts spread requests. The model refuses such a request if refuse
-// returns true.
+// startSpreading starts a server on a model that accepts spread requests, which carry independent commands for
+// several shards of one group. The model refuses such a request if the function refuse returns true.
 func startSpreading(t *testing.T, shards int, refuse func() bool) (*Server, *model) {
 	s, m := startModel(t, shards, nil)
 	m.level = protocol.Level3

@@ -19,17 +19,17 @@ type callCounts struct {
 	requests.Counter
 	// queued counts calls inside MULTI separately, because the client waits only for the EXEC.
 	queued requests.Counter
-	// before is the count at the last CONFIG RESETSTAT, or nil if there was none.
-	before atomic.Pointer[requests.Count]
+	// baseline is the count at the last CONFIG RESETSTAT, or nil if there was none.
+	baseline atomic.Pointer[requests.Count]
 }
 
 // sinceReset returns the count since the last CONFIG RESETSTAT, for INFO.
 func (c *callCounts) sinceReset() requests.Count {
 	// Load the baseline first, so that it cannot exceed the current count.
-	before := c.before.Load()
+	baseline := c.baseline.Load()
 	n := c.Count().Plus(c.queued.Count())
-	if before != nil {
-		n = n.Since(*before)
+	if baseline != nil {
+		n = n.Since(*baseline)
 	}
 	return n
 }
@@ -37,7 +37,7 @@ func (c *callCounts) sinceReset() requests.Count {
 // reset restarts the count for INFO. The underlying counters are not reset, because metrics must not decrease.
 func (c *callCounts) reset() {
 	n := c.Count().Plus(c.queued.Count())
-	c.before.Store(&n)
+	c.baseline.Store(&n)
 }
 
 // kindOf returns the request kind under which a command is counted.
@@ -87,7 +87,7 @@ func (e *errorCounts) add(text string) {
 	if e.byCode == nil {
 		e.byCode = make(map[string]int64)
 	}
-	if _, there := e.byCode[code]; there || len(e.byCode) < errorCodesMax {
+	if _, ok := e.byCode[code]; ok || len(e.byCode) < errorCodesMax {
 		e.byCode[code]++
 	}
 }
@@ -116,19 +116,19 @@ type recorder struct {
 func (r *recorder) record(slots []*slot) {
 	now := time.Now()
 	for len(slots) > 0 {
-		n := alike(slots)
+		n := countAlike(slots)
 		r.count(now, slots[:n])
 		slots = slots[n:]
 	}
 }
 
-// alike returns the number of leading slots that have the same command and arrival time. Pipelines usually have long
+// countAlike returns the number of leading slots that have the same command and arrival time. Pipelines usually have long
 // runs of them.
-func alike(slots []*slot) int {
-	first := &slots[0].asked
+func countAlike(slots []*slot) int {
+	first := &slots[0].call
 	n := 1
 	for ; n < len(slots); n++ {
-		if a := &slots[n].asked; a.cmd != first.cmd || a.queued != first.queued || a.arrived != first.arrived {
+		if a := &slots[n].call; a.cmd != first.cmd || a.queued != first.queued || a.arrived != first.arrived {
 			break
 		}
 	}
@@ -137,8 +137,8 @@ func alike(slots []*slot) int {
 
 // count records slots that have the same command and arrival time.
 func (r *recorder) count(now time.Time, slots []*slot) {
-	a := &slots[0].asked
-	wrong, failed, refused := 0, 0, 0
+	a := &slots[0].call
+	clientErrors, clusterErrors, refused := 0, 0, 0
 	for _, s := range slots {
 		text := s.errorText()
 		if text == "" {
@@ -147,9 +147,9 @@ func (r *recorder) count(now time.Time, slots []*slot) {
 		r.stats.errors.add(text)
 		refused += max(s.refused, 1)
 		if isFailure(text) {
-			failed++
+			clusterErrors++
 		} else {
-			wrong++
+			clientErrors++
 		}
 	}
 	took := now.Sub(a.arrived)
@@ -159,13 +159,13 @@ func (r *recorder) count(now time.Time, slots []*slot) {
 	case a.cmd == nil:
 		// The slots hold messages, or packed replies that were already counted.
 	case a.queued:
-		a.cmd.calls.queued.Add(took, len(slots), wrong, failed)
+		a.cmd.calls.queued.Add(took, len(slots), clientErrors, clusterErrors)
 	default:
-		a.cmd.calls.Add(took, len(slots), wrong, failed)
+		a.cmd.calls.Add(took, len(slots), clientErrors, clusterErrors)
 		if took >= requests.SlowTime {
 			r.stats.slow.Add(uint64(len(slots)))
 		}
-		if from := r.stats.slowFrom.Load(); from >= 0 && took.Microseconds() >= from {
+		if thresholdUs := r.stats.slowFrom.Load(); thresholdUs >= 0 && took.Microseconds() >= thresholdUs {
 			r.addSlow(slots, now, took)
 		}
 	}
@@ -266,8 +266,8 @@ const slowArgBytes = requests.KeyBytesMax
 
 // slowCommand is an entry of the slow log.
 type slowCommand struct {
-	// asked describes the command. Its arguments are truncated to slowArgBytes.
-	asked asked
+	// call describes the command. Its arguments are truncated to slowArgBytes.
+	call callInfo
 	// firstBytes is the original length of the first argument.
 	firstBytes int
 	// at is when the reply was complete.
@@ -284,66 +284,66 @@ func (r *recorder) addSlow(slots []*slot, now time.Time, took time.Duration) {
 	slots = slots[max(0, len(slots)-requests.LatestMax):]
 	size := 0
 	for _, s := range slots {
-		size += min(len(s.asked.first), slowArgBytes) + min(len(s.asked.key), slowArgBytes)
+		size += min(len(s.call.firstArg), slowArgBytes) + min(len(s.call.key), slowArgBytes)
 	}
 	// Use a single allocation, because under overload every command is slow.
-	kept := make([]byte, 0, size)
-	keep := func(arg []byte) []byte {
+	buf := make([]byte, 0, size)
+	copyTruncated := func(arg []byte) []byte {
 		if arg == nil {
 			return nil
 		}
-		from := len(kept)
-		kept = append(kept, arg[:min(len(arg), slowArgBytes)]...)
-		return kept[from:len(kept):len(kept)]
+		from := len(buf)
+		buf = append(buf, arg[:min(len(arg), slowArgBytes)]...)
+		return buf[from:len(buf):len(buf)]
 	}
 	e := slowCommand{at: now, took: took, client: r.nc.RemoteAddr(), name: r.profile.get().name}
 	for _, s := range slots {
-		e.asked = s.asked
-		e.firstBytes = len(s.asked.first)
+		e.call = s.call
+		e.firstBytes = len(s.call.firstArg)
 		e.failed = s.errorText() != ""
-		e.asked.first, e.asked.key = keep(s.asked.first), keep(s.asked.key)
+		e.call.firstArg, e.call.key = copyTruncated(s.call.firstArg), copyTruncated(s.call.key)
 		r.stats.slowLog.Add(e)
 	}
 }
 
 // args returns the command with its first argument. The others were not kept.
 func (e *slowCommand) args() []string {
-	args := []string{e.asked.cmd.Name}
-	switch more := e.firstBytes - len(e.asked.first); {
-	case e.asked.args < 2:
-	case e.asked.cmd.Name == "auth":
+	args := []string{e.call.cmd.Name}
+	switch omittedBytes := e.firstBytes - len(e.call.firstArg); {
+	case e.call.argCount < 2:
+	case e.call.cmd.Name == "auth":
 		return append(args, "(redacted)")
-	case more > 0:
-		args = append(args, fmt.Sprintf("%s... (%d more bytes)", e.asked.first, more))
+	case omittedBytes > 0:
+		args = append(args, fmt.Sprintf("%s... (%d more bytes)", e.call.firstArg, omittedBytes))
 	default:
-		args = append(args, string(e.asked.first))
+		args = append(args, string(e.call.firstArg))
 	}
-	if e.asked.args > 2 {
-		args = append(args, fmt.Sprintf("... (%d more arguments)", e.asked.args-2))
+	if e.call.argCount > 2 {
+		args = append(args, fmt.Sprintf("... (%d more arguments)", e.call.argCount-2))
 	}
 	return args
 }
 
 // profile is what other connections see of a connection.
 type profile struct {
-	mu   sync.Mutex
-	seen seen
+	mu       sync.Mutex
+	snapshot profileSnapshot
 }
 
-func (p *profile) get() seen {
+func (p *profile) get() profileSnapshot {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.seen
+	return p.snapshot
 }
 
-func (p *profile) set(now seen) {
+func (p *profile) set(snapshot profileSnapshot) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.seen = now
+	p.snapshot = snapshot
 }
 
-// seen is what CLIENT LIST shows of a connection, as of its last read.
-type seen struct {
+// profileSnapshot is what CLIENT LIST shows of a connection, as of its last read.
+type profileSnapshot struct {
 	at      time.Time
 	command *command
 	// queued is the number of commands queued since MULTI, or -1 outside a transaction.
@@ -359,4 +359,4 @@ type seen struct {
 	subs [pubsub.Spaces]int
 }
 
-func (s seen) subscribed() bool { return s.subs != [pubsub.Spaces]int{} }
+func (s profileSnapshot) subscribed() bool { return s.subs != [pubsub.Spaces]int{} }

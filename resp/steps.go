@@ -39,8 +39,8 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 	for i, req := range requests {
 		s := &steps[i]
 		*s = step{pipe: j.c.pipe, done: done}
-		s.attempt = attempt{lane: s.pipe.lane, req: req, owner: s, client: owner, reads: !slices.ContainsFunc(req.Ops, wire.Writes)}
-		s.offer = j.c.server.pool.offer(!s.attempt.reads)
+		s.attempt = attempt{lane: s.pipe.lane, req: req, owner: s, client: owner, isRead: !slices.ContainsFunc(req.Ops, wire.Writes)}
+		s.offer = j.c.server.pool.offer(!s.attempt.isRead)
 		s.start(max(s.offer, owner.Allowance()))
 	}
 	fault := ""
@@ -51,9 +51,9 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 			fault = cmp.Or(fault, s.fault)
 			size := s.resp.SizeVT()
 			total += size
-			if s.attempt.reads && total > owner.Allowance() && size > roomFor(0) && !owner.Fits(size) {
+			if s.attempt.isRead && total > owner.Allowance() && size > replyLimitFor(0) && !owner.Fits(size) {
 				s.resp = nil
-				s.need = size
+				s.droppedBytes = size
 			}
 		case <-j.c.gone:
 			return nil, j.failed(errGivenUp)
@@ -61,7 +61,7 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 	}
 	responses := make([]*flotillav1.Response, len(requests))
 	for i := range steps {
-		for fault == "" && steps[i].need > 0 {
+		for fault == "" && steps[i].droppedBytes > 0 {
 			fault = j.reread(&steps[i])
 		}
 		if fault != "" {
@@ -74,12 +74,12 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 
 // reread waits for memory, and then retries a step whose response was dropped.
 func (j *job) reread(s *step) (fault string) {
-	promise, fault := j.awaitReplyMemory(s.need)
+	promise, fault := j.awaitReplyMemory(s.droppedBytes)
 	if fault != "" {
 		return fault
 	}
 	defer promise.End()
-	s.start(roomFor(s.need))
+	s.start(replyLimitFor(s.droppedBytes))
 	select {
 	case <-s.done:
 		return s.fault
@@ -107,14 +107,14 @@ type step struct {
 	resp    *flotillav1.Response
 	fault   string
 	done    chan *step
-	// offer is the response size limit from pool.offer. need is the size of a response that was dropped.
-	offer, need int
+	// offer is the response size limit from pool.offer. droppedBytes is the size of a response that was dropped.
+	offer, droppedBytes int
 }
 
-// start submits the request. room limits the size of the response.
-func (s *step) start(room int) {
-	s.attempt.req.ReplyBytes = uint64(room)
-	s.attempt.start(max(s.pipe.timeLeft(s.shards()), stepTimeMin) + limits.ExtraTime(s.need))
+// start submits the request. replyBytesMax limits the size of the response.
+func (s *step) start(replyBytesMax int) {
+	s.attempt.req.ReplyBytes = uint64(replyBytesMax)
+	s.attempt.start(max(s.pipe.timeLeft(s.shards()), stepTimeMin) + limits.ExtraTime(s.droppedBytes))
 }
 
 func (s *step) shards() []shardmap.ShardID {
@@ -124,8 +124,8 @@ func (s *step) shards() []shardmap.ShardID {
 func (s *step) answered(resp *flotillav1.Response, err error) {
 	s.pipe.replies.pool.withdraw(s.offer)
 	s.offer = 0
-	s.need = int(resp.GetNeedBytes())
-	if s.need > 0 {
+	s.droppedBytes = int(resp.GetNeedBytes())
+	if s.droppedBytes > 0 {
 		s.done <- s
 		return
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// consumersAt lets two consumers of a group wait for entries, and returns all replies.
-func consumersAt(t *testing.T, addr string, resp3 bool) (got []string) {
+// runConsumers lets two consumers of a group wait for entries, and returns all replies.
+func runConsumers(t *testing.T, addr string, resp3 bool) (got []string) {
 	p := newPair(t, addr, resp3)
 	worker, producer := p["a"], p["b"]
 	do := func(line string) { got = append(got, producer.do(scriptLine(line)...)) }
@@ -34,8 +34,8 @@ func TestConsumersWaitAsAtRedis(t *testing.T) {
 	s, m := startModel(t, 16, nil)
 	m.level = protocol.Level2
 	for _, resp3 := range []bool{false, true} {
-		want := consumersAt(t, redis, resp3)
-		if got := consumersAt(t, s.Addr().String(), resp3); fmt.Sprintf("%q", got) != fmt.Sprintf("%q", want) {
+		want := runConsumers(t, redis, resp3)
+		if got := runConsumers(t, s.Addr().String(), resp3); fmt.Sprintf("%q", got) != fmt.Sprintf("%q", want) {
 			t.Errorf("\n ours: %q\nRedis: %q", got, want)
 		}
 	}

@@ -40,7 +40,7 @@ func (s *subscriber) count(space pubsub.Space) int {
 
 // subscribe adds a subscription unless it already exists.
 func (s *subscriber) subscribe(space pubsub.Space, name string) {
-	if _, there := s.names[space][name]; there {
+	if _, ok := s.names[space][name]; ok {
 		return
 	}
 	s.login.mu.Lock()
@@ -69,7 +69,7 @@ func (s *subscriber) releaseUnused() { s.reserved.resize(s.owner, s.bytes) }
 
 // unsubscribe ends a subscription if there is one.
 func (s *subscriber) unsubscribe(space pubsub.Space, name string) {
-	if _, there := s.names[space][name]; !there {
+	if _, ok := s.names[space][name]; !ok {
 		return
 	}
 	s.hub.Unsubscribe(space, name, s)
@@ -112,23 +112,23 @@ type encodings [2]*message
 
 // Deliver implements pubsub.Subscriber.
 func (s *subscriber) Deliver(m *pubsub.Message) bool {
-	if !s.hears(m) {
+	if !s.receives(m) {
 		return false
 	}
-	all, _ := m.Encoded.(*encodings)
-	if all == nil {
-		all = new(encodings)
-		m.Encoded = all
+	cache, _ := m.Encoded.(*encodings)
+	if cache == nil {
+		cache = new(encodings)
+		m.Encoded = cache
 	}
 	i := 0
 	resp3 := s.resp3.Load()
 	if resp3 {
 		i = 1
 	}
-	if all[i] == nil {
-		all[i] = &message{bytes: encodeMessage(m, resp3)}
+	if cache[i] == nil {
+		cache[i] = &message{bytes: encodeMessage(m, resp3)}
 	}
-	s.put(all[i])
+	s.put(cache[i])
 	return true
 }
 

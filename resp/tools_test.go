@@ -21,7 +21,7 @@ func TestCommandStats(t *testing.T) {
 	c.expect("-"+errWrongType+"\r\n", "HGET", "k", "f")
 	c.do("FOO")
 	c.do("OBJECT", "ENCODING", "k")
-	shows := func(section string, want ...string) {
+	expectInfo := func(section string, want ...string) {
 		t.Helper()
 		// The writer counts a command when it writes the reply.
 		wait.For(t, fmt.Sprint(want), func() bool {
@@ -34,8 +34,8 @@ func TestCommandStats(t *testing.T) {
 			return true
 		})
 	}
-	shows("commandstats", "cmdstat_get:calls=2,usec=", "cmdstat_set:calls=1,usec=", "cmdstat_hget:calls=1,usec=", "cmdstat_object|encoding:calls=1,usec=")
-	shows("all", "# Commandstats", "errorstat_ERR:count=1", "errorstat_WRONGTYPE:count=1", "db0:keys=1,expires=0,avg_ttl=0")
+	expectInfo("commandstats", "cmdstat_get:calls=2,usec=", "cmdstat_set:calls=1,usec=", "cmdstat_hget:calls=1,usec=", "cmdstat_object|encoding:calls=1,usec=")
+	expectInfo("all", "# Commandstats", "errorstat_ERR:count=1", "errorstat_WRONGTYPE:count=1", "db0:keys=1,expires=0,avg_ttl=0")
 	if got := c.do("INFO"); strings.Contains(got, "Commandstats") || !strings.Contains(got, "# Errorstats") {
 		t.Errorf("INFO without arguments: %q", got)
 	}
@@ -81,7 +81,7 @@ func TestClientKill(t *testing.T) {
 		v := dial(t, s.Addr().String())
 		return v, strings.Trim(v.do("CLIENT", "ID"), ":\r\n")
 	}
-	gone := func(v *rawClient) {
+	expectClosed := func(v *rawClient) {
 		t.Helper()
 		if rest := v.rest(); rest != "" {
 			t.Errorf("a killed client got %q", rest)
@@ -91,17 +91,17 @@ func TestClientKill(t *testing.T) {
 	}
 	v, id := victim()
 	c.expect(":1\r\n", "CLIENT", "KILL", "ID", id)
-	gone(v)
+	expectClosed(v)
 	v, _ = victim()
 	c.expect("+OK\r\n", "CLIENT", "KILL", v.nc.LocalAddr().String())
-	gone(v)
+	expectClosed(v)
 	v, _ = victim()
 	v.send(array("BLPOP", "k", "0"))
 	wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
 	c.expect(":1\r\n", "CLIENT", "KILL", "TYPE", "normal")
-	gone(v)
+	expectClosed(v)
 	c.expect(":1\r\n", "CLIENT", "KILL", "USER", "default", "SKIPME", "no")
-	gone(c)
+	expectClosed(c)
 }
 
 func TestClientPause(t *testing.T) {

@@ -18,23 +18,23 @@ func (j *job) track() {
 	if t == nil {
 		return
 	}
-	at, _ := j.cmd.KeysOf(j.args)
-	if waits, _ := j.cmd.Wait(j.args); len(at) == 0 || len(waits) > 0 && j.exec == nil {
+	keyPositions, _ := j.cmd.KeysOf(j.args)
+	if awaitedKeys, _ := j.cmd.Wait(j.args); len(keyPositions) == 0 || len(awaitedKeys) > 0 && j.exec == nil {
 		// Blocking commands are not tracked, because messages would have to wait for their replies.
 		return
 	}
 	reads := j.cmd.Reads() || j.cmd.Group == "scripting"
-	notes := reads && !t.Broadcast && (t.OptIn && t.Caching || !t.OptIn && !t.Caching)
+	recordsRead := reads && !t.Broadcast && (t.OptIn && t.Caching || !t.OptIn && !t.Caching)
 	// The feed also reports the client's own writes, but only after their replies.
-	writes := !j.cmd.Reads() && !t.Broadcast && !t.NoLoop && j.cmd.Has("write")
-	if notes || writes || reads && t.Broadcast {
+	recordsWrite := !j.cmd.Reads() && !t.Broadcast && !t.NoLoop && j.cmd.Has("write")
+	if recordsRead || recordsWrite || reads && t.Broadcast {
 		j.c.pipe.announce(j.slot)
 	}
-	for _, i := range at {
-		if writes {
+	for _, i := range keyPositions {
+		if recordsWrite {
 			j.c.server.trackers.Written(t, j.args[i])
 		}
-		if notes {
+		if recordsRead {
 			j.c.server.trackers.Read(t, j.c.session.database, j.args[i])
 		}
 	}
@@ -106,12 +106,12 @@ func (j *job) trackingOptions() (o tracking.Options, fault string) {
 			if !ok {
 				return o, errNotInteger
 			}
-			to := j.c.server.conns.find(uint64(id))
-			if u := j.c.mailbox.login.restricted(); to == nil || u != nil && to.mailbox.login.name() != u.Name {
+			target := j.c.server.conns.find(uint64(id))
+			if u := j.c.mailbox.login.restricted(); target == nil || u != nil && target.mailbox.login.name() != u.Name {
 				return o, "ERR The client ID you want redirect to does not exist"
 			}
-			o.Redirect = to.id
-			o.To = to.mailbox
+			o.Redirect = target.id
+			o.To = target.mailbox
 		default:
 			return o, errSyntax
 		}
@@ -119,11 +119,11 @@ func (j *job) trackingOptions() (o tracking.Options, fault string) {
 	return o, ""
 }
 
-// trackerBytes returns the memory of a tracker with these options, including the prefixes of before, which may be nil.
-func trackerBytes(o *tracking.Options, before *tracking.Tracker) int {
+// trackerBytes returns the memory of a tracker with these options, including the prefixes of the existing tracker, which may be nil.
+func trackerBytes(o *tracking.Options, existing *tracking.Tracker) int {
 	bytes := subscriptionBytes
-	if before != nil {
-		bytes = trackerBytes(&before.Options, nil)
+	if existing != nil {
+		bytes = trackerBytes(&existing.Options, nil)
 	}
 	for _, prefix := range o.Prefixes {
 		bytes += len(prefix) + subscriptionBytes
@@ -154,8 +154,8 @@ func runClientTrackingInfo(j *job) {
 	prefixes := reply.Array()
 	if t := j.c.session.tracker; t != nil {
 		flags = reply.Set()
-		add := func(is bool, word string) {
-			if is {
+		add := func(isSet bool, word string) {
+			if isSet {
 				flags.Elems = append(flags.Elems, reply.Text(word))
 			}
 		}

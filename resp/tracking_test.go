@@ -13,40 +13,40 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// fakeNames implements Names. It reports the changes that a test passes to tell.
+// fakeNames implements Names. It reports the changes that a test passes to its method report.
 type fakeNames struct {
 	changes chan Change
-	told    chan struct{}
+	handled chan struct{}
 	running atomic.Int32
 }
 
-func (n *fakeNames) FollowNames(ctx context.Context, tell func(Change)) error {
+func (n *fakeNames) FollowNames(ctx context.Context, notify func(Change)) error {
 	n.running.Add(1)
 	defer n.running.Add(-1)
 	for shard := range 16 {
-		tell(Change{Kind: NamesResumed, Shard: shard})
+		notify(Change{Kind: NamesResumed, Shard: shard})
 	}
 	for {
 		select {
 		case c := <-n.changes:
-			tell(c)
-			n.told <- struct{}{}
+			notify(c)
+			n.handled <- struct{}{}
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// tell reports a change of each key, and returns when the server has handled them.
-func (n *fakeNames) tell(kind ChangeKind, keys ...string) {
+// report reports a change of each key, and returns when the server has handled them.
+func (n *fakeNames) report(kind ChangeKind, keys ...string) {
 	for _, key := range keys {
 		n.changes <- Change{Kind: kind, Database: 3, Key: key}
-		<-n.told
+		<-n.handled
 	}
 }
 
 func startNames(t *testing.T) (*Server, *model, *fakeNames) {
-	names := &fakeNames{changes: make(chan Change), told: make(chan struct{})}
+	names := &fakeNames{changes: make(chan Change), handled: make(chan struct{})}
 	s, m := startModel(t, 16, func(o *Options) { o.Names = names })
 	m.level = protocol.Level3
 	return s, m, names
@@ -107,7 +107,7 @@ func TestWhichKeysAreTracked(t *testing.T) {
 		}
 		c.do("eval", "return redis.call('get', KEYS[1])", "1", "h")
 	}
-	names.tell(KeyWritten, strings.Fields("a a b b c d e f g h z")...)
+	names.report(KeyWritten, strings.Fields("a a b b c d e f g h z")...)
 	all.expectInvalidations(strings.Fields("a b c d e f h")...)
 	optIn.expectInvalidations("b", "c", "e", "f")
 	optOut.expectInvalidations("a", "d", "h")
@@ -118,7 +118,7 @@ func TestWhichKeysAreTracked(t *testing.T) {
 	all.expectInvalidations("a")
 	all.do("get", "a")
 	all.do("reset")
-	names.tell(KeyExpired, "a")
+	names.report(KeyExpired, "a")
 	all.expectInvalidations()
 	if info := all.do("info", "clients"); !strings.Contains(info, "tracking_clients:3\r\n") {
 		t.Errorf("INFO says %q", info)
@@ -139,7 +139,7 @@ func TestNoInvalidationOvertakesAValue(t *testing.T) {
 		m.mu.Unlock()
 		c.send(array("get", "k"))
 		wait.For(t, "the read is under way", func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.requests > 0 })
-		names.tell(KeyWritten, "k")
+		names.report(KeyWritten, "k")
 		release()
 		if got := c.reply(); got != "_\r\n" {
 			t.Fatalf("%v: first %q, want the value", options, got)
@@ -155,9 +155,9 @@ func TestATransactionIsTrackedWhenItRuns(t *testing.T) {
 	c := dialTracking(t, s)
 	c.do("multi")
 	c.do("get", "k")
-	names.tell(KeyWritten, "k")
+	names.report(KeyWritten, "k")
 	c.expect("*1\r\n_\r\n", "exec")
-	names.tell(KeyWritten, "k")
+	names.report(KeyWritten, "k")
 	c.expectInvalidations("k")
 }
 
@@ -173,7 +173,7 @@ func TestClientsForgetEverythingIfChangesMayBeMissing(t *testing.T) {
 		for i := range forgottenBytesMax / len(long) {
 			large.do("get", fmt.Sprint(long, i))
 		}
-		names.tell(kind, "")
+		names.report(kind, "")
 		want := map[*rawClient]string{c: invalidate + array("k"), bcast: all, large: all}
 		if kind == KeysCleared {
 			want[c], want[idle] = all, all
@@ -194,10 +194,10 @@ func TestRedirectNeedsAClientOfTheSameNodeAndUser(t *testing.T) {
 	w, other := startUsers(t, ""), startUsers(t, "")
 	const unknown = "-ERR The client ID you want redirect to does not exist"
 	w.admin.do("ping")
-	w.admin.gets(unknown, "client tracking on redirect "+idOf(other.admin))
+	w.admin.expectPrefix(unknown, "client tracking on redirect "+idOf(other.admin))
 	tenant := w.login("tenant", "+@all ~t*")
-	tenant.gets(unknown, "client tracking on redirect "+idOf(w.admin))
-	tenant.gets("+OK", "client tracking on redirect "+idOf(w.login("tenant", "+@all ~t*")))
+	tenant.expectPrefix(unknown, "client tracking on redirect "+idOf(w.admin))
+	tenant.expectPrefix("+OK", "client tracking on redirect "+idOf(w.login("tenant", "+@all ~t*")))
 }
 
 func TestRedirectedInvalidations(t *testing.T) {
@@ -207,14 +207,14 @@ func TestRedirectedInvalidations(t *testing.T) {
 	listener.do("subscribe", "__redis__:invalidate")
 	c := dialTracking(t, s, "redirect", id)
 	c.do("mget", "a", "b")
-	names.tell(KeyDeleted, "a")
+	names.report(KeyDeleted, "a")
 	if got, want := listener.reply(), "*3\r\n"+bulkOf("message")+bulkOf("__redis__:invalidate")+array("a"); got != want {
 		t.Errorf("the listener got %q, want %q", got, want)
 	}
 	c.expectInvalidations()
 	listener.nc.Close()
 	wait.For(t, "the server notices", func() bool { return strings.Contains(c.do("client", "trackinginfo"), "broken_redirect") })
-	names.tell(KeyDeleted, "b")
+	names.report(KeyDeleted, "b")
 	if got := c.reply(); !strings.Contains(got, "tracking-redir-broken") {
 		t.Errorf("the client got %q", got)
 	}
@@ -235,10 +235,10 @@ func TestAnEarlyInvalidationIsNotTheLast(t *testing.T) {
 	t.Cleanup(release)
 	c.send(array("get", "k"))
 	wait.For(t, "the read is under way", func() bool { m.mu.Lock(); defer m.mu.Unlock(); return m.requests > 0 })
-	names.tell(KeyWritten, "k")
+	names.report(KeyWritten, "k")
 	release()
 	c.reply()
-	names.tell(KeyWritten, "k", "k")
+	names.report(KeyWritten, "k", "k")
 	listener.expectInvalidations("k", "k")
 }
 
@@ -250,11 +250,11 @@ func TestNotifications(t *testing.T) {
 		t.Error("changes are followed although nobody wants them")
 	}
 	c.do("psubscribe", "__key*__:*")
-	gets := func(want string) {
+	expectEvents := func(want string) {
 		t.Helper()
-		names.tell(KeyWritten, "a")
-		names.tell(KeyDeleted, "b")
-		names.tell(KeyExpired, "c")
+		names.report(KeyWritten, "a")
+		names.report(KeyDeleted, "b")
+		names.report(KeyExpired, "c")
 		got := ""
 		for r := c.do("ping"); r != array("pong", ""); r = c.reply() {
 			words := strings.Fields(r)
@@ -265,12 +265,12 @@ func TestNotifications(t *testing.T) {
 		}
 	}
 	other.expect(array("notify-keyspace-events", "gxKE"), "config", "get", "notify-keyspace-events")
-	gets("__keyspace@3__:b del,__keyevent@3__:del b,__keyspace@3__:c expired,__keyevent@3__:expired c,")
+	expectEvents("__keyspace@3__:b del,__keyevent@3__:del b,__keyspace@3__:c expired,__keyevent@3__:expired c,")
 	other.expect("+OK\r\n", "config", "set", "notify-keyspace-events", "Ex")
 	if got := other.do("config", "set", "notify-keyspace-events", "KEA"); !strings.Contains(got, "the only events are") {
 		t.Errorf("all classes: %q", got)
 	}
-	gets("__keyevent@3__:expired c,")
+	expectEvents("__keyevent@3__:expired c,")
 	everything.expect(array("pong", ""), "ping")
 }
 

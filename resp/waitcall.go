@@ -43,9 +43,9 @@ type waitingCall struct {
 	names [][]byte
 	// kind is the value type that the command needs, as reported by TYPE.
 	kind string
-	// rivals is equal for commands that compete for the same elements. It is "" if the command consumes nothing.
-	rivals string
-	// receipt is nil without ONCE.
+	// competitionKey is equal for commands that compete for the same elements. It is "" if the command consumes nothing.
+	competitionKey string
+	// receipt tells the leader to store the reply, so that it can detect a duplicate. It is nil without ONCE.
 	receipt *flotillav1.Once
 }
 
@@ -67,17 +67,17 @@ func (q *waitQueue) next() {
 	if q.call != nil {
 		return
 	}
-	c := &queueCall{queue: q, changes: q.changes, entries: q.choose(!q.read)}
+	c := &queueCall{queue: q, changes: q.changes, entries: q.choose(!q.servedReaders)}
 	if len(c.entries) == 0 {
-		c.entries = q.choose(q.read)
+		c.entries = q.choose(q.servedReaders)
 	}
 	if len(c.entries) == 0 {
 		return
 	}
-	q.read = c.entries[0].call.cmd.Reads()
-	c.peeks = q.peek && !q.read
+	q.servedReaders = c.entries[0].call.cmd.Reads()
+	c.peeks = q.shouldPeek && !q.servedReaders
 	db, name := keyname.Split([]byte(q.key))
-	req := &flotillav1.Request{Shard: uint64(shardmap.Shard([]byte(q.key), q.all.cluster.shards()))}
+	req := &flotillav1.Request{Shard: uint64(shardmap.Shard([]byte(q.key), q.queues.cluster.shards()))}
 	for _, args := range catalog.Peek(name) {
 		if c.peeks || len(req.Ops) == 0 {
 			req.Ops = append(req.Ops, newRun(db, args, []int{len(args) - 1}, true))
@@ -94,14 +94,14 @@ func (q *waitQueue) next() {
 	}
 	c.attempt = attempt{lane: q.lane, req: req, owner: c}
 	q.call = c
-	q.all.calls = append(q.all.calls, &c.attempt)
+	q.queues.calls = append(q.queues.calls, &c.attempt)
 }
 
 // op returns the client's command as an operation. After its first run, the command is restricted to the queue's key.
 func (p *queueEntry) op() *flotillav1.Op {
 	args := p.call.args
 	if !p.newcomer {
-		args = catalog.OnKey(args, p.call.keys, p.at)
+		args = catalog.OnKey(args, p.call.keys, p.keyPosition)
 	}
 	positions, _ := p.call.cmd.KeysOf(args)
 	op := newRun(p.call.database, args, positions, p.call.cmd.Reads())
@@ -117,44 +117,44 @@ func (p *queueEntry) op() *flotillav1.Op {
 // choose returns the clients whose commands run next: all readers if reads is true, and otherwise the first consumers.
 // A client is skipped if an earlier competitor has a command in flight for another key.
 func (q *waitQueue) choose(reads bool) (chosen []*queueEntry) {
-	// Both maps are keyed by waitingCall.rivals.
-	due, before := make(map[string]bool), make(map[string]int)
+	// Both maps are keyed by waitingCall.competitionKey.
+	due, chosenCount := make(map[string]bool), make(map[string]int)
 	for _, p := range q.entries {
-		due[p.call.rivals] = due[p.call.rivals] || p.isDue()
+		due[p.call.competitionKey] = due[p.call.competitionKey] || p.isDue()
 	}
 	now := time.Now()
 	bytes := 0
 	for _, p := range q.entries {
-		rivals := p.call.rivals
+		competitionKey := p.call.competitionKey
 		switch {
-		case p.call.cmd.Reads() != reads, !due[rivals], reads && !p.isDue(), p.newcomer && !p.isDue():
+		case p.call.cmd.Reads() != reads, !due[competitionKey], reads && !p.isDue(), p.newcomer && !p.isDue():
 			continue
 		case isClosed(p.lost), isClosed(p.conn.gone), now.Before(p.skipUntil):
 			// An element must not go to a client that has disconnected.
 			continue
 		case p.state == waiterCalled, p.state == waiterLeaving && !p.newcomer:
-			before[rivals] = widthMax
+			chosenCount[competitionKey] = widthMax
 			continue
-		case !reads && before[rivals] >= q.width && (!p.newcomer || before[rivals] >= widthMax):
+		case !reads && chosenCount[competitionKey] >= q.width && (!p.newcomer || chosenCount[competitionKey] >= widthMax):
 			continue
 		}
-		before[rivals]++
+		chosenCount[competitionKey]++
 		bytes += argsBytes(p.call.args)
 		chosen = append(chosen, p)
-		if len(chosen) >= widthMax || bytes >= pipeline.MergeRunBytesMax || q.alone {
+		if len(chosen) >= widthMax || bytes >= pipeline.MergeRunBytesMax || q.oneAtATime {
 			break
 		}
 	}
 	return chosen
 }
 
-// isDue reports whether the key may have an element for the client. A command that has not run yet is due only in the
-// queue of its first key.
+// isDue reports whether the key may have an element for the client. A command that has not run yet (a newcomer) is
+// due only in the queue of its first key.
 func (p *queueEntry) isDue() bool {
 	if p.newcomer {
 		return p == p.entries[0]
 	}
-	return p.seen < p.queue.changes
+	return p.seenChanges < p.queue.changes
 }
 
 // answered handles the response to the request.
@@ -163,11 +163,11 @@ func (c *queueCall) answered(resp *flotillav1.Response, err error) {
 	if fault == "" && len(resp.Results) != len(c.attempt.req.Ops) {
 		fault = errBadResponse
 	}
-	c.queue.all.update(func() {
+	c.queue.queues.update(func() {
 		switch {
 		case fault != "":
 			c.fail(fault)
-			time.AfterFunc(retryPause, func() { c.queue.all.update(c.end) })
+			time.AfterFunc(retryPause, func() { c.queue.queues.update(c.end) })
 			return
 		case c.peeks:
 			c.peeked(resp.Results)
@@ -181,17 +181,17 @@ func (c *queueCall) answered(resp *flotillav1.Response, err error) {
 // endAfter ends a request whose response had the given size. Blocked clients cannot reserve memory for their replies in
 // advance. So after a large response, the queue pauses until there is memory for another one.
 func (c *queueCall) endAfter(size int) {
-	all := c.queue.all
-	if size <= admit.Small || all.gate.Anonymous().Fits(size) {
+	queues := c.queue.queues
+	if size <= admit.Small || queues.gate.Anonymous().Fits(size) {
 		c.end()
 		return
 	}
 	// Canceling all.ctx ends this goroutine.
 	go func() {
 		// Ignore the error: the clients are served even if the gate refuses.
-		promise, _ := all.gate.Anonymous().Take(all.ctx, size*admit.ReplyCopies)
+		promise, _ := queues.gate.Anonymous().Take(queues.ctx, size*admit.ReplyCopies)
 		promise.End()
-		all.update(c.end)
+		queues.update(c.end)
 	}()
 }
 
@@ -202,11 +202,11 @@ func (c *queueCall) peeked(results []*flotillav1.Result) {
 		replies[i], _ = reply.Decode(results[i].GetValue())
 	}
 	for _, p := range c.entries {
-		unfit := !p.newcomer && p.call.kind != "stream" && p.call.kind != replies[0].Text
-		if unfit || (!p.newcomer || len(p.entries) == 1) && p.call.cmd.FindsNothing(p.call.args, replies) {
+		isWrongType := !p.newcomer && p.call.kind != "stream" && p.call.kind != replies[0].Text
+		if isWrongType || (!p.newcomer || len(p.entries) == 1) && p.call.cmd.FindsNothing(p.call.args, replies) {
 			p.foundNothing(c.changes)
 		} else {
-			c.queue.peek = false
+			c.queue.shouldPeek = false
 		}
 	}
 }
@@ -227,28 +227,28 @@ func (c *queueCall) end() {
 func (c *queueCall) serve(results []*flotillav1.Result) {
 	q := c.queue
 	kind, _ := reply.Decode(results[0].GetValue())
-	enough := true
-	q.served = false
+	hadEnough := true
+	q.changedKey = false
 	for i, p := range c.entries {
 		r, err := reply.Decode(results[i+1].GetValue())
 		switch {
 		case err != nil:
-			p.tell(reply.Error(errBadResponse))
-		case !p.newcomer && p.call.kind == "stream" && !q.read && kind.Text != "stream":
-			p.tell(reply.Error("UNBLOCKED the stream key no longer exists"))
+			p.finish(reply.Error(errBadResponse))
+		case !p.newcomer && p.call.kind == "stream" && !q.servedReaders && kind.Text != "stream":
+			p.finish(reply.Error("UNBLOCKED the stream key no longer exists"))
 		case !p.newcomer && strings.HasPrefix(r.Text, "NOGROUP"):
-			p.tell(reply.Error("NOGROUP the consumer group this client was blocked on no longer exists"))
+			p.finish(reply.Error("NOGROUP the consumer group this client was blocked on no longer exists"))
 		case r.IsNull(), !p.newcomer && kind.Text != p.call.kind:
 			p.foundNothing(c.changes)
-			enough = enough && q.read
+			hadEnough = hadEnough && q.servedReaders
 		default:
-			q.served = !q.read
-			p.tell(r)
+			q.changedKey = !q.servedReaders
+			p.finish(r)
 		}
 	}
-	q.alone = false
-	q.peek = !enough
-	if enough {
+	q.oneAtATime = false
+	q.shouldPeek = !hadEnough
+	if hadEnough {
 		q.width = min(2*q.width, widthMax)
 	} else {
 		q.width = widthMin
@@ -259,7 +259,7 @@ func (c *queueCall) serve(results []*flotillav1.Result) {
 func (p *queueEntry) foundNothing(changes uint64) {
 	for _, other := range p.queue.entries {
 		if other == p || p.competes(other) {
-			other.seen = max(other.seen, changes)
+			other.seenChanges = max(other.seenChanges, changes)
 		}
 	}
 	// A peek must not reset other waiters, whose commands may be in flight for another key.
@@ -275,34 +275,34 @@ func (w *waiter) keepWaiting() {
 	case waiterCalled:
 		w.state = waiterWaits
 	case waiterLeaving:
-		w.tell(reply.NullArray())
+		w.finish(reply.NullArray())
 	}
 }
 
 // fail handles a failed request. If a command had no effect, its client keeps waiting as if the key had not changed.
 func (c *queueCall) fail(fault string) {
 	noEffect := strings.HasPrefix(fault, notApplied)
-	alone := len(c.entries) == 1
+	isSingle := len(c.entries) == 1
 	unknown := strings.HasPrefix(fault, errUnknownOutcome) || strings.HasPrefix(fault, errInternal)
 	for _, p := range c.entries {
 		p.failed = true
 		switch {
 		case c.peeks && !p.newcomer:
-		case unknown && !c.queue.read && !c.peeks, alone && !unknown && !noEffect:
-			p.tell(reply.Error(fault))
+		case unknown && !c.queue.servedReaders && !c.peeks, isSingle && !unknown && !noEffect:
+			p.finish(reply.Error(fault))
 		default:
 			p.keepWaiting()
 		}
 	}
-	if run := c.attempt.req.Ops[1].GetRun(); noEffect && alone && len(run.Keys) > 1 {
+	if run := c.attempt.req.Ops[1].GetRun(); noEffect && isSingle && len(run.Keys) > 1 {
 		c.entries[0].skipUntil = time.Now().Add(skipTime)
-		time.AfterFunc(skipTime, func() { c.queue.all.update(c.queue.next) })
+		time.AfterFunc(skipTime, func() { c.queue.queues.update(c.queue.next) })
 	}
-	c.queue.alone = true
+	c.queue.oneAtATime = true
 	for _, p := range slices.Clone(c.queue.entries) {
 		if p.state == waiterLeaving && p.newcomer && p == p.entries[0] {
 			// Reply now, because this client's command might not run until the outage ends.
-			p.tell(reply.NullArray())
+			p.finish(reply.NullArray())
 		}
 	}
 }
@@ -331,16 +331,16 @@ type pollCall struct {
 // schedulePoll makes sure that a queue is polled in time.
 func (all *waitQueues) schedulePoll(q *waitQueue) {
 	pause := pollPause
-	if q.follows {
+	if q.isWatched {
 		pause = checkPause
 	}
-	at := time.Now().Add(pause)
+	pollTime := time.Now().Add(pause)
 	p := &all.poll
-	if all.ctx.Err() == nil && (p.next.IsZero() || at.Before(p.next)) {
-		p.next = at
+	if all.ctx.Err() == nil && (p.next.IsZero() || pollTime.Before(p.next)) {
+		p.next = pollTime
 		time.AfterFunc(pause, func() {
 			all.update(func() {
-				if p.next.Equal(at) {
+				if p.next.Equal(pollTime) {
 					// This timer has not been superseded by an earlier one.
 					p.next = time.Time{}
 					all.pollNow()
@@ -358,13 +358,13 @@ func (all *waitQueues) pollNow() {
 		return
 	}
 	now := time.Now()
-	check := now.Sub(p.checked) >= checkPause
-	if check {
+	pollsAll := now.Sub(p.checked) >= checkPause
+	if pollsAll {
 		p.checked = now
 	}
 	calls := make(map[raft.GroupID]*pollCall)
 	for _, q := range all.byKey {
-		if len(q.entries) == 0 || q.follows && !check {
+		if len(q.entries) == 0 || q.isWatched && !pollsAll {
 			continue
 		}
 		shard := shardmap.Shard([]byte(q.key), len(m.Shards))
@@ -393,7 +393,7 @@ func (all *waitQueues) scheduleAgain() {
 	for _, q := range all.byKey {
 		if len(q.entries) > 0 {
 			all.schedulePoll(q)
-			if !q.follows {
+			if !q.isWatched {
 				return
 			}
 		}
@@ -411,9 +411,9 @@ func (c *pollCall) answered(resp *flotillav1.Response, err error) {
 			}
 			found := resp.Results[i].GetValue()
 			kind, _ := reply.Decode(found)
-			before := q.polled
-			q.polled = xxhash.Sum64(found)
-			if len(q.entries) > 0 && kind.Text != "none" && (q.entries[0].call.kind != "stream" || q.polled != before || q.follows) {
+			previousHash := q.pollHash
+			q.pollHash = xxhash.Sum64(found)
+			if len(q.entries) > 0 && kind.Text != "none" && (q.entries[0].call.kind != "stream" || q.pollHash != previousHash || q.isWatched) {
 				q.changed(false)
 			}
 		}

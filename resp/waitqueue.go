@@ -40,29 +40,29 @@ type waitQueues struct {
 	changes Changes
 	cluster *cluster
 	gate    *admit.Gate
-	// limit is the request timeout.
-	limit time.Duration
-	ctx   context.Context
-	close context.CancelFunc
+	// timeout is the request timeout.
+	timeout time.Duration
+	ctx     context.Context
+	close   context.CancelFunc
 	// running counts the goroutines that watch keys.
 	running sync.WaitGroup
 
 	// mu guards the following fields, the queues and the waiters.
-	mu     sync.Mutex
-	byKey  map[string]*waitQueue
-	byConn map[uint64]*waiter
-	turns  uint64
+	mu       sync.Mutex
+	byKey    map[string]*waitQueue
+	byConn   map[uint64]*waiter
+	arrivals uint64
 	// calls lists the requests to submit once mu is released.
 	calls []*attempt
 
-	// following is the number of watched keys.
-	following int
-	poll      poll
+	// watchedKeys is the number of watched keys.
+	watchedKeys int
+	poll        poll
 }
 
 // waitQueue has the clients that wait for a key, in the order of their commands.
 type waitQueue struct {
-	all *waitQueues
+	queues *waitQueues
 	// key includes the database prefix.
 	key     string
 	lane    Lane
@@ -73,19 +73,19 @@ type waitQueue struct {
 	call *queueCall
 	// width limits the competing clients in one request.
 	width int
-	// alone is true if the last request failed, so the next one has only one client.
-	alone bool
-	// peek is true if the key probably has no elements for the clients, so the next request only checks for them.
-	peek bool
-	// served is true if the last request changed the key, so the next reported change may be the queue's own.
-	served bool
-	// read is true if the last request served readers, so the next one prefers consumers.
-	read bool
+	// oneAtATime is true if the last request failed, so the next one has only one client.
+	oneAtATime bool
+	// shouldPeek is true if the key probably has no elements for the clients, so the next request only checks for them.
+	shouldPeek bool
+	// changedKey is true if the last request changed the key, so the next reported change may be the queue's own.
+	changedKey bool
+	// servedReaders is true if the last request served readers, so the next one prefers consumers.
+	servedReaders bool
 
-	// polled is a hash of the last poll result.
-	polled uint64
-	// follows is true while the watch is established. Otherwise the key is polled.
-	follows bool
+	// pollHash is a hash of the last poll result.
+	pollHash uint64
+	// isWatched is true while the watch is established. Otherwise the key is polled.
+	isWatched bool
 	// watch is nil if the node already watches too many keys.
 	watch *follow.Follower
 	// idle removes the queue after it has been empty for queueLife.
@@ -94,11 +94,11 @@ type waitQueue struct {
 
 // waiter is a blocked client.
 type waiter struct {
-	conn    *conn
-	call    waitingCall
-	turn    uint64
-	entries []*queueEntry
-	state   waiterState
+	conn          *conn
+	call          waitingCall
+	arrivalNumber uint64
+	entries       []*queueEntry
+	state         waiterState
 	// newcomer is true if the command has not run yet. The queue of its first key will run it.
 	newcomer bool
 	// failed is true if a request for the command has failed.
@@ -118,10 +118,10 @@ type waiter struct {
 type queueEntry struct {
 	*waiter
 	queue *waitQueue
-	// at is the position of the key in the command's arguments.
-	at int
-	// seen is the value of queue.changes when the key last had no element for the client.
-	seen uint64
+	// keyPosition is the position of the key in the command's arguments.
+	keyPosition int
+	// seenChanges is the value of queue.changes when the key last had no element for the client.
+	seenChanges uint64
 	// skipUntil is the time until which other clients go first, because a shard that only this command needs is down.
 	skipUntil time.Time
 }
@@ -140,7 +140,7 @@ const (
 )
 
 func newWaitQueues(c *cluster, o *Options) *waitQueues {
-	all := &waitQueues{changes: o.Changes, cluster: c, gate: o.Admission, limit: o.RequestTimeout, byKey: make(map[string]*waitQueue), byConn: make(map[uint64]*waiter)}
+	all := &waitQueues{changes: o.Changes, cluster: c, gate: o.Admission, timeout: o.RequestTimeout, byKey: make(map[string]*waitQueue), byConn: make(map[uint64]*waiter)}
 	all.ctx, all.close = context.WithCancel(context.Background())
 	all.poll.lane = c.backend.NewLane()
 	return all
@@ -150,16 +150,16 @@ func newWaitQueues(c *cluster, o *Options) *waitQueues {
 // keys for which it waits, and names the names under which these are stored.
 func newWaiter(c *conn, cmd *catalog.Entry, args [][]byte, keys []int, names [][]byte) *waiter {
 	call := waitingCall{cmd: cmd, args: args, database: c.session.database, keys: keys, names: names}
-	call.kind, call.rivals = cmd.WaitsFor(args)
+	call.kind, call.competitionKey = cmd.WaitsFor(args)
 	return &waiter{conn: c, call: call, answer: make(chan reply.Reply, 1), unblock: make(chan string, 1)}
 }
 
-// again returns a new waiter for the same client, with the same position in the queues.
-func (w *waiter) again(call waitingCall) *waiter {
-	return &waiter{conn: w.conn, call: call, turn: w.turn, answer: make(chan reply.Reply, 1), unblock: w.unblock}
+// renew returns a new waiter for the same client, with the same position in the queues.
+func (w *waiter) renew(call waitingCall) *waiter {
+	return &waiter{conn: w.conn, call: call, arrivalNumber: w.arrivalNumber, answer: make(chan reply.Reply, 1), unblock: w.unblock}
 }
 
-// update calls change with all.mu held, and then submits the requests that it has created.
+// update calls the function change with all.mu held, and then submits the requests that the function has created.
 func (all *waitQueues) update(change func()) {
 	all.mu.Lock()
 	change()
@@ -167,24 +167,24 @@ func (all *waitQueues) update(change func()) {
 	all.calls = nil
 	all.mu.Unlock()
 	for _, c := range calls {
-		c.start(all.limit)
+		c.start(all.timeout)
 	}
 }
 
-// enter assigns a client its position in the queues. It returns false if the client must not run its command directly,
-// because competing clients are ahead of it. That applies only to commands with one key and without ONCE, whose receipt
-// might already hold the reply.
+// enter assigns a client its position in the queues. It returns false if the client must not run its command
+// directly, because competing clients are ahead of it. That applies only to commands with one key and without ONCE. A
+// command with ONCE always runs directly, because its reply may already be stored.
 func (all *waitQueues) enter(w *waiter) (first bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	all.turns++
-	w.turn = cmp.Or(w.turn, all.turns)
+	all.arrivals++
+	w.arrivalNumber = cmp.Or(w.arrivalNumber, all.arrivals)
 	for i, key := range w.call.names {
-		p := &queueEntry{waiter: w, queue: all.byKey[string(key)], at: w.call.keys[i]}
+		p := &queueEntry{waiter: w, queue: all.byKey[string(key)], keyPosition: w.call.keys[i]}
 		w.entries = append(w.entries, p)
 		if p.queue != nil {
 			// The client's own command will observe the changes so far.
-			p.seen = p.queue.changes
+			p.seenChanges = p.queue.changes
 			w.newcomer = len(w.call.names) == 1 && w.call.receipt == nil && slices.ContainsFunc(p.queue.entries, p.competes)
 		}
 	}
@@ -193,7 +193,7 @@ func (all *waitQueues) enter(w *waiter) (first bool) {
 
 // competes reports whether only one of two clients can get an element.
 func (p *queueEntry) competes(other *queueEntry) bool {
-	return p.call.rivals != "" && p.call.rivals == other.call.rivals
+	return p.call.competitionKey != "" && p.call.competitionKey == other.call.competitionKey
 }
 
 // join adds a client to the queues of its keys.
@@ -207,18 +207,18 @@ func (all *waitQueues) join(w *waiter) {
 			}
 			if q != p.queue {
 				p.queue = q
-				p.seen = 0
+				p.seenChanges = 0
 			}
 			if slices.ContainsFunc(q.entries, func(other *queueEntry) bool { return other.waiter == w }) {
 				// The command names the key twice.
 				continue
 			}
 			q.idle.Stop()
-			behind := len(q.entries)
-			for behind > 0 && q.entries[behind-1].turn > w.turn {
-				behind--
+			position := len(q.entries)
+			for position > 0 && q.entries[position-1].arrivalNumber > w.arrivalNumber {
+				position--
 			}
-			q.entries = slices.Insert(q.entries, behind, p)
+			q.entries = slices.Insert(q.entries, position, p)
 			all.schedulePoll(q)
 			q.next()
 		}
@@ -226,11 +226,11 @@ func (all *waitQueues) join(w *waiter) {
 }
 
 func (all *waitQueues) open(key string) *waitQueue {
-	q := &waitQueue{all: all, key: key, lane: all.cluster.backend.NewLane(), width: widthMin, peek: true}
+	q := &waitQueue{queues: all, key: key, lane: all.cluster.backend.NewLane(), width: widthMin, shouldPeek: true}
 	q.idle = time.AfterFunc(queueLife, func() { all.removeIdle(q) })
 	all.byKey[key] = q
-	if all.changes != nil && all.following < followedMax {
-		all.following++
+	if all.changes != nil && all.watchedKeys < followedMax {
+		all.watchedKeys++
 		q.watch = follow.New(all.ctx, &all.running,
 			follow.Options{Watch: q.follow, Failed: q.pollInstead, Pause: checkPause})
 		q.watch.Join()
@@ -249,37 +249,37 @@ func (all *waitQueues) removeIdle(q *waitQueue) {
 	delete(all.byKey, q.key)
 	if q.watch != nil {
 		q.watch.Leave()
-		all.following--
+		all.watchedKeys--
 	}
 }
 
 // follow watches the key for changes.
 func (q *waitQueue) follow(ctx context.Context, _ func()) error {
-	return q.all.changes.Follow(ctx, []byte(q.key), func() {
-		q.all.update(func() {
+	return q.queues.changes.Follow(ctx, []byte(q.key), func() {
+		q.queues.update(func() {
 			// The first call only signals that the watch is established.
-			q.changed(q.follows)
-			q.follows = true
+			q.changed(q.isWatched)
+			q.isWatched = true
 		})
 	})
 }
 
 // pollInstead polls the key until it is followed again.
 func (q *waitQueue) pollInstead(error) {
-	q.all.update(func() {
-		q.follows = false
-		q.all.schedulePoll(q)
+	q.queues.update(func() {
+		q.isWatched = false
+		q.queues.schedulePoll(q)
 	})
 }
 
-// changed handles a possible change of the key. If the change is not certain, the queue peeks first, because consuming
-// commands are written to the log.
+// changed handles a possible change of the key. If the change is not certain, the queue first peeks, that is, checks
+// for elements with a read. That is cheaper than running the consuming commands, which are written to the log.
 func (q *waitQueue) changed(certain bool) {
 	q.changes++
-	if certain && !q.served {
-		q.peek = false
+	if certain && !q.changedKey {
+		q.shouldPeek = false
 	}
-	q.served = q.served && !certain
+	q.changedKey = q.changedKey && !certain
 	q.next()
 }
 
@@ -288,10 +288,10 @@ func (q *waitQueue) changed(certain bool) {
 func (all *waitQueues) leave(w *waiter) reply.Reply {
 	all.mu.Lock()
 	switch {
-	case w.state == waiterCalled, w.state == waiterWaits && w.newcomer && !w.failed && !w.entries[0].queue.alone:
+	case w.state == waiterCalled, w.state == waiterWaits && w.newcomer && !w.failed && !w.entries[0].queue.oneAtATime:
 		w.state = waiterLeaving
 	case w.state == waiterWaits:
-		w.tell(reply.NullArray())
+		w.finish(reply.NullArray())
 	}
 	all.mu.Unlock()
 	select {
@@ -303,19 +303,19 @@ func (all *waitQueues) leave(w *waiter) reply.Reply {
 	}
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	w.tell(reply.NullArray())
+	w.finish(reply.NullArray())
 	return reply.NullArray()
 }
 
-// tell removes a client from its queues and gives it its reply.
-func (w *waiter) tell(r reply.Reply) {
+// finish removes a client from its queues and gives it its reply.
+func (w *waiter) finish(r reply.Reply) {
 	if w.state == waiterGone {
 		return
 	}
 	w.state = waiterGone
 	for _, p := range w.entries {
 		q := p.queue
-		delete(q.all.byConn, w.conn.id)
+		delete(q.queues.byConn, w.conn.id)
 		q.entries = slices.DeleteFunc(q.entries, func(other *queueEntry) bool { return other.waiter == w })
 		if len(q.entries) == 0 {
 			q.idle.Reset(queueLife)

@@ -88,16 +88,16 @@ func TestTimeoutsDuringAnOutage(t *testing.T) {
 		for id := range uint64(20) {
 			waiters = append(waiters, h.waitFor(all, id, "brpop a b 1"))
 		}
-		var left sync.WaitGroup
+		var leaving sync.WaitGroup
 		for i, w := range waiters {
 			time.Sleep(500 * time.Millisecond)
-			left.Go(func() {
-				timeout := time.Now()
-				if r := all.leave(w); !r.IsNull() || time.Since(timeout) > limit {
-					t.Errorf("client %d got %v, %v after its timeout", i, r, time.Since(timeout))
+			leaving.Go(func() {
+				timedOutAt := time.Now()
+				if r := all.leave(w); !r.IsNull() || time.Since(timedOutAt) > limit {
+					t.Errorf("client %d got %v, %v after its timeout", i, r, time.Since(timedOutAt))
 				}
 			})
 		}
-		left.Wait()
+		leaving.Wait()
 	})
 }

@@ -20,11 +20,11 @@ var wakingCalls = [][]string{
 }
 
 // TestWakeupsComeLast sends a pipeline that stores purchase orders, each followed by commands that notify others of it.
-// The order must exist when such a command runs.
+// The purchase order must exist when such a command runs.
 func TestWakeupsComeLast(t *testing.T) {
 	const orders = 300
 	s, m := startModel(t, 64, nil)
-	told := 0
+	notifications := 0
 	m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
 		for _, op := range req.Ops {
 			args := op.GetRun().GetArgs()
@@ -32,15 +32,15 @@ func TestWakeupsComeLast(t *testing.T) {
 				continue
 			}
 			key := args[len(args)-1]
-			of := m.shardOf(key)
-			of.mu.Lock()
-			_, there := of.find(key)
-			of.mu.Unlock()
-			if !there {
+			shard := m.shardOf(key)
+			shard.mu.Lock()
+			_, exists := shard.find(key)
+			shard.mu.Unlock()
+			if !exists {
 				t.Errorf("%q came before its order", args)
 			}
 			m.mu.Lock()
-			told++
+			notifications++
 			m.mu.Unlock()
 		}
 		return nil, nil
@@ -64,7 +64,7 @@ func TestWakeupsComeLast(t *testing.T) {
 			t.Fatal(r)
 		}
 	}
-	if want := orders * 6; told != want {
-		t.Errorf("orders were told %d times, want %d", told, want)
+	if want := orders * 6; notifications != want {
+		t.Errorf("orders were told %d times, want %d", notifications, want)
 	}
 }

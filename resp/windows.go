@@ -12,8 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/resp/internal/pipeline"
 )
 
-// A large write waits for the window of its group, and its time limit begins after that. So a crowd of such writes gets
-// slower instead of timing out.
+// The window of a group limits the bytes of large writes that are in flight to it. A large write waits until it fits
+// into the window, and its time limit begins after that. So many such writes at once get slower instead of timing
+// out.
 const (
 	// A request is large if its commands have more than largeCommandBytes each, or largeRequestBytes together.
 	largeCommandBytes = 16 << 10
@@ -22,11 +23,11 @@ const (
 
 // windowBytes returns how much of the window a request and its answer take, or zero if they do not wait for it.
 func (r *request) windowBytes() int {
-	large := min(largeCommandBytes*r.Parts(), largeRequestBytes)
-	if !r.Write || r.Need+r.Bytes <= large {
+	largeBytes := min(largeCommandBytes*r.Parts(), largeRequestBytes)
+	if !r.Write || r.Need+r.Bytes <= largeBytes {
 		return 0
 	}
-	if bytes := r.Need + min(r.Bytes, r.Message.SizeVT()); bytes > large { // r.Bytes includes guesses for values.
+	if bytes := r.Need + min(r.Bytes, r.Message.SizeVT()); bytes > largeBytes { // r.Bytes includes guesses for values.
 		return min(bytes, admit.WindowPartMax)
 	}
 	return 0
@@ -57,7 +58,7 @@ func (p *pipe) windowOf(r *request) *writeWindow {
 }
 
 // startInWindow waits for the window, and starts a write. If another write fails meanwhile, the group may be down. The
-// wait then counts against the limit, so that a pipeline still fails in about the time of one command.
+// wait then counts against the time limit, so that a pipeline still fails in about the time of one command.
 func (p *pipe) startInWindow(r *request, bytes int, limit time.Duration) {
 	window, owner := p.windowOf(r), p.replies.owner
 	began, failures := time.Now(), window.failures.Load()
@@ -71,17 +72,17 @@ func (p *pipe) startInWindow(r *request, bytes int, limit time.Duration) {
 		r.answered(&flotillav1.Response{Code: flotillav1.Code_BUSY, Message: err.Error()}, nil)
 		return
 	}
-	left := limit
+	timeLeft := limit
 	if window.failures.Load() != failures {
-		left -= time.Since(began)
+		timeLeft -= time.Since(began)
 	}
-	if !pipeline.WorthTrying(left, limit) {
+	if !pipeline.WorthTrying(timeLeft, limit) {
 		leave()
 		r.answered(earlierCommandsFailed(), nil)
 		return
 	}
 	r.attempt.owner = &writeInWindow{request: r, window: window, leave: leave}
-	r.attempt.start(left)
+	r.attempt.start(timeLeft)
 }
 
 // writeInWindow is a request that leaves its window when it is answered.

@@ -7,7 +7,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "moved-in-a-circle",
 			breaks:  "no command is redirected twice, whatever the nodes believe",
-			changes: in("resp/internal/finder/roster.go", "gaveAway := home == r.self && keptFor != home", "gaveAway := home == r.self"),
+			changes: in("resp/internal/finder/roster.go", "gaveAway := home == r.self && partNode != home", "gaveAway := home == r.self"),
 			killers: by("./resp/internal/finder", "TestNoCommandGoesInACircle"),
 		},
 		{
@@ -25,7 +25,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "invalidation-overtakes-value",
 			breaks:  "an invalidation never overtakes the value that it invalidates",
-			changes: in("resp/tracking.go", "if notes || writes || reads && t.Broadcast {", "if writes {"),
+			changes: in("resp/tracking.go", "if recordsRead || recordsWrite || reads && t.Broadcast {", "if recordsWrite {"),
 			killers: by(resp, "TestNoInvalidationOvertakesAValue"),
 		},
 		{
@@ -55,7 +55,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "timeout-has-no-receipt",
 			breaks:  "a retry of a blocking command that timed out gets the same reply",
-			changes: in("resp/blocking.go", "!keptNull && !r.IsNull() ||", "!keptNull ||"),
+			changes: in("resp/blocking.go", "!receiptHasNull && !r.IsNull() ||", "!receiptHasNull ||"),
 			killers: by(node, "TestOnce"),
 		},
 		{

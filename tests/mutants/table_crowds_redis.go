@@ -13,7 +13,7 @@ func redisCrowdMutants() []*mutant {
 		{
 			name:    "deep-redis-pipeline-unasked",
 			breaks:  "the allowance counts all commands of a pipeline",
-			changes: in("resp/memory.go", "return m.held+more <= m.owner", "return more <= m.owner"),
+			changes: in("resp/memory.go", "return m.held+extraBytes <= m.owner", "return extraBytes <= m.owner"),
 			killers: by(resp, "TestADeepPipelineSlowsDownOnAFullNode"),
 		},
 		{
@@ -37,7 +37,7 @@ func redisCrowdMutants() []*mutant {
 		{
 			name:    "redis-reads-without-a-limit",
 			breaks:  "many concurrent reads do not load all their values at once",
-			changes: in("resp/pipe.go", "p.offerRoom(r)", ""),
+			changes: in("resp/pipe.go", "p.setReplyLimit(r)", ""),
 			killers: by(resp, "TestACrowdOfReadsAsksBeforeItGetsTheValues"),
 		},
 		{
@@ -49,7 +49,7 @@ func redisCrowdMutants() []*mutant {
 		{
 			name:    "stalled-redis-sender-stays",
 			breaks:  "a client that announces a command and stops cannot make others wait forever",
-			changes: in("resp/input.go", "in.owner.AddPending(bytes - in.awaited)", ""),
+			changes: in("resp/input.go", "in.owner.AddPending(bytes - in.awaitedBytes)", ""),
 			killers: by(resp, "TestStalledClientsMakeRoom"),
 		},
 		{

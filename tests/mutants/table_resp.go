@@ -31,7 +31,7 @@ func respMutants() []*mutant {
 		{
 			name:    "read-ahead-counts-as-sent-before",
 			breaks:  "a command that was sent after an outage gets its full time limit, even if the client has never stopped sending",
-			changes: in("resp/reader.go", "if at.After(c.pipe.arrival.Received) {", "if false {"),
+			changes: in("resp/reader.go", "if arrivedAt.After(c.pipe.arrival.Received) {", "if false {"),
 			killers: by(resp, "TestAClientThatNeverStopsSending"),
 		},
 		{
@@ -43,7 +43,7 @@ func respMutants() []*mutant {
 		{
 			name:    "an-outage-shortens-later-commands",
 			breaks:  "a command that is received after an outage gets its full time limit",
-			changes: in("resp/internal/pipeline/timeouts.go", "longest = max(longest, at.Sub(received))", "longest = max(longest, at.Sub(received), t.full*9/10)"),
+			changes: in("resp/internal/pipeline/timeouts.go", "longest = max(longest, at.Sub(received))", "longest = max(longest, at.Sub(received), t.fullTimeout*9/10)"),
 			killers: by(resp, "TestNoCommandFailsAfterAnOutage"),
 		},
 		{
@@ -62,13 +62,13 @@ func respMutants() []*mutant {
 		{
 			name:    "closing-cuts-a-pipeline",
 			breaks:  "a closing server executes the part of a pipeline that has arrived",
-			changes: in("resp/reader.go", "ends := c.server.closing.Load() && c.readPipeline()", "ends := c.server.closing.Load()"),
+			changes: in("resp/reader.go", "isLastPipeline := c.server.closing.Load() && c.readPipeline()", "isLastPipeline := c.server.closing.Load()"),
 			killers: by(resp, "TestCloseEndsBetweenPipelines"),
 		},
 		{
 			name:    "crossing-request-overtakes",
 			breaks:  "a request with keys in several shards is submitted only when it is first in line in all of them",
-			changes: in("resp/internal/pipeline/order.go", "if r.behind > 0 {", "if r.behind > 1 {"),
+			changes: in("resp/internal/pipeline/order.go", "if r.blockers > 0 {", "if r.blockers > 1 {"),
 			killers: by(resp, "TestPipelinesKeepTheirOrder"),
 		},
 		{
@@ -80,7 +80,7 @@ func respMutants() []*mutant {
 		{
 			name:    "event-before-its-order",
 			breaks:  "a command that can wake other clients takes effect after the earlier writes of its connection",
-			changes: in("resp/internal/pipeline/wakeups.go", "case len(w.open) > 0 && w.open[0].number <= max(c.behind, w.past):", "case false:"),
+			changes: in("resp/internal/pipeline/wakeups.go", "case len(w.open) > 0 && w.open[0].number <= max(c.previousWrite, w.lastReleased):", "case false:"),
 			killers: by(resp, "TestWakeupsComeLast"),
 		},
 		{
@@ -98,13 +98,13 @@ func respMutants() []*mutant {
 		{
 			name:    "last-to-wait-is-served-first",
 			breaks:  "clients that wait for a key are served in order of arrival",
-			changes: in("resp/waitqueue.go", "q.entries = slices.Insert(q.entries, behind, p)", "q.entries = slices.Insert(q.entries, 0, p)"),
+			changes: in("resp/waitqueue.go", "q.entries = slices.Insert(q.entries, position, p)", "q.entries = slices.Insert(q.entries, 0, p)"),
 			killers: by(resp, "TestWorkersTakeTurns"),
 		},
 		{
 			name:    "newcomer-takes-the-element",
 			breaks:  "a new client does not overtake those that are already waiting",
-			changes: in("resp/waitcall.go", "!due[rivals], reads && !p.isDue()", "!due[rivals], !p.isDue()"),
+			changes: in("resp/waitcall.go", "!due[competitionKey], reads && !p.isDue()", "!due[competitionKey], !p.isDue()"),
 			killers: by(resp, "TestNewcomersComeLast"),
 		},
 	}

@@ -103,7 +103,7 @@ func spreadMutants() []*mutant {
 		{
 			name:    "spread-request-overtakes",
 			breaks:  "commands on the same key take effect in order",
-			changes: in("resp/internal/pipeline/request.go", "return r.behind > 0 && part.FrameGroup != 0", "return part.FrameGroup != 0"),
+			changes: in("resp/internal/pipeline/request.go", "return r.blockers > 0 && part.FrameGroup != 0", "return part.FrameGroup != 0"),
 			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},
 	}

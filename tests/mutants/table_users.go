@@ -42,13 +42,13 @@ func userMutants() []*mutant {
 		{
 			name:    "dbsize-counts-all",
 			breaks:  "DBSIZE counts only keys that the user may read",
-			changes: in("resp/keyspace.go", "named := u != nil &&", "named := false &&"),
+			changes: in("resp/keyspace.go", "needsNames := u != nil &&", "needsNames := false &&"),
 			killers: by("./resp", "TestListingsHaveOnlyReadableKeys"),
 		},
 		{
 			name:    "invalidations-tell-all",
 			breaks:  "a client that tracks prefixes is notified only of keys that it may read",
-			changes: in("resp/internal/tracking/table.go", "t.own.Sees(db, []byte(key))", "true"),
+			changes: in("resp/internal/tracking/table.go", "t.client.Sees(db, []byte(key))", "true"),
 			killers: by("./resp", "TestOnlyReadableKeysAreTold"),
 		},
 		{
@@ -66,7 +66,7 @@ func userMutants() []*mutant {
 		{
 			name:    "login-outlives-password",
 			breaks:  "a connection ends if its client could not log in again",
-			changes: in("resp/review.go", "&& !c.server.accepts(t, u, l.proof)", "&& false"),
+			changes: in("resp/review.go", "&& !c.server.accepts(t, u, l.credentials)", "&& false"),
 			killers: append(by("./resp", "TestAChangeCountsForOpenConnections"), by("./tests/virtual", "TestRevokedUsersAreRefused")...),
 		},
 		{
@@ -115,7 +115,7 @@ func userMutants() []*mutant {
 		{
 			name:    "clients-speak-for-sentinel",
 			breaks:  "only nodes may publish on Sentinel's channels",
-			changes: in("resp/subscriber.go", "if !s.hears(m) {", "if false {"),
+			changes: in("resp/subscriber.go", "if !s.receives(m) {", "if false {"),
 			killers: by("./resp", "TestOnlyNodesSpeakOnSentinelsChannels"),
 		},
 	}

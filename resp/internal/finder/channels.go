@@ -23,7 +23,7 @@ var sentinelChannels = func() map[string]bool {
 	return all
 }()
 
-// IsSentinelChannel reports whether clients may take a channel's messages for Sentinel's events.
+// IsSentinelChannel reports whether clients may interpret a channel's messages as Sentinel's events.
 func IsSentinelChannel(name []byte) bool { return sentinelChannels[string(name)] }
 
 // IsForSentinel reports whether a subscription gets messages of one of Sentinel's channels.

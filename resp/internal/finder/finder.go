@@ -61,10 +61,10 @@ type Finder struct {
 
 // presence is the availability history of a node.
 type presence struct {
-	// served is true if the node has ever been seen serving.
-	served bool
-	// lost is the last time the node was seen down after having served.
-	lost time.Time
+	// hasServed is true if the node has ever been seen serving.
+	hasServed bool
+	// lastDown is the last time the node was seen down after having served.
+	lastDown time.Time
 }
 
 // New returns a finder that publishes Sentinel's events on hub. It has no roster before the first Update.
@@ -75,7 +75,7 @@ func New(peers Peers, newestMap func() *shardmap.Map, hub *pubsub.Hub) *Finder {
 // Roster returns the current roster. It is nil until Update has found this node in a shard map.
 func (f *Finder) Roster() *Roster { return f.roster.Load() }
 
-// Follow updates the roster until closed.
+// Follow keeps updating the roster until the given channel is closed.
 func (f *Finder) Follow(closed <-chan struct{}) {
 	ticker := tick.New(checkPeriod)
 	defer ticker.Stop()
@@ -102,7 +102,7 @@ func (f *Finder) Update(now time.Time) {
 		return
 	}
 	all := slices.Clone(f.listed)
-	before := f.roster.Load()
+	oldRoster := f.roster.Load()
 	id := f.peers.Self()
 	self := slices.IndexFunc(all, func(m listedNode) bool { return m.id == id })
 	if self < 0 {
@@ -110,17 +110,17 @@ func (f *Finder) Update(now time.Time) {
 		return
 	}
 	for _, i := range f.choose(all, self, now) {
-		all[i].since = cmp.Or(before.since(all[i].id), now)
+		all[i].since = cmp.Or(oldRoster.since(all[i].id), now)
 	}
 	name := cmp.Or(f.m.MasterName, shardmap.DefaultMasterName)
-	if before != nil && before.masterName == name && slices.Equal(before.all, all) {
+	if oldRoster != nil && oldRoster.masterName == name && slices.Equal(oldRoster.all, all) {
 		return
 	}
 	next := newRoster(all, self)
 	next.masterName = name
 	f.roster.Store(next)
-	if before != nil {
-		f.switchMasters(before, next)
+	if oldRoster != nil {
+		f.switchMasters(oldRoster, next)
 	}
 }
 
@@ -147,8 +147,8 @@ func listNodes(m *shardmap.Map) (all []listedNode) {
 		return nil
 	}
 	for _, n := range m.Nodes {
-		host, text, _ := net.SplitHostPort(n.RespAddr)
-		if port, err := strconv.Atoi(text); err == nil && n.State != shardmap.NodeRemoved {
+		host, portText, _ := net.SplitHostPort(n.RespAddr)
+		if port, err := strconv.Atoi(portText); err == nil && n.State != shardmap.NodeRemoved {
 			all = append(all, listedNode{id: n.ID, runID: RunID(m.ClusterID, uint64(n.ID)), host: host, port: port})
 		}
 	}
@@ -167,16 +167,16 @@ func (f *Finder) choose(all []listedNode, self int, now time.Time) []int {
 		p := f.history[all[i].id]
 		serves := !cutOff && f.peers.Serves(all[i].id)
 		switch {
-		case serves && now.Sub(p.lost) >= returnAfter:
+		case serves && now.Sub(p.lastDown) >= returnAfter:
 			steady = append(steady, i)
 			fallthrough
 		case serves:
-			// The first node of a new cluster learns about the others before it hears from them. That must not count as
-			// an outage.
+			// The first node of a new cluster learns about the others before it hears from them. That must not count
+			// as its own outage. So this node records that it has served only once the map has more than two nodes.
 			serving = append(serving, i)
-			p.served = p.served || i != self || len(all) > 2
-		case p.served && (!cutOff || i == self):
-			p.lost = now
+			p.hasServed = p.hasServed || i != self || len(all) > 2
+		case p.hasServed && (!cutOff || i == self):
+			p.lastDown = now
 		}
 		history[all[i].id] = p
 		if cutOff && i != self {
@@ -185,9 +185,9 @@ func (f *Finder) choose(all []listedNode, self int, now time.Time) []int {
 	}
 	f.history = history
 	f.allSteady = len(steady) == len(all)
-	for _, some := range [][]int{steady, serving, others} {
-		if len(some) > 0 {
-			return some
+	for _, candidates := range [][]int{steady, serving, others} {
+		if len(candidates) > 0 {
+			return candidates
 		}
 	}
 	return []int{self}
@@ -196,41 +196,41 @@ func (f *Finder) choose(all []listedNode, self int, now time.Time) []int {
 // switchMasters sends +switch-master to the subscribers whose master has changed. Losing a machine does not close its
 // connections, so without this event clients would wait for their timeouts. If the old master is down, +sdown is sent
 // first, as in Redis. node-redis receives only +sdown, because it subscribes to switch-master without the plus sign.
-func (f *Finder) switchMasters(before, now *Roster) {
+func (f *Finder) switchMasters(oldRoster, newRoster *Roster) {
 	f.publish("+sdown", func(client netip.Addr) string {
-		old := before.master(client)
-		if !now.since(old.id).IsZero() {
+		old := oldRoster.master(client)
+		if !newRoster.since(old.id).IsZero() {
 			return ""
 		}
-		return fmt.Sprintf("master %s %s %d", now.masterName, old.host, old.port)
+		return fmt.Sprintf("master %s %s %d", newRoster.masterName, old.host, old.port)
 	})
 	f.publish("+switch-master", func(client netip.Addr) string {
-		old, next := before.master(client), now.master(client)
+		old, next := oldRoster.master(client), newRoster.master(client)
 		if old.host == next.host && old.port == next.port {
 			return ""
 		}
-		return fmt.Sprintf("%s %s %d %s %d", now.masterName, old.host, old.port, next.host, next.port)
+		return fmt.Sprintf("%s %s %d %s %d", newRoster.masterName, old.host, old.port, next.host, next.port)
 	})
 }
 
 // publish sends each subscriber of the finder port the message for its address, unless that is "".
 func (f *Finder) publish(name string, messageFor func(client netip.Addr) string) {
-	message := func(who pubsub.Subscriber) string {
-		if s, is := who.(Subscriber); is && s.ClientAddr().IsValid() {
+	message := func(sub pubsub.Subscriber) string {
+		if s, ok := sub.(Subscriber); ok && s.ClientAddr().IsValid() {
 			return messageFor(s.ClientAddr())
 		}
 		return ""
 	}
 	channel := []byte(name)
 	messages := make(map[string]struct{})
-	f.hub.PublishHere(channel, nil, func(who pubsub.Subscriber, _ []byte) bool {
+	f.hub.PublishHere(channel, nil, func(sub pubsub.Subscriber, _ []byte) bool {
 		// This first pass only collects the distinct messages, and delivers nothing.
-		messages[message(who)] = struct{}{}
+		messages[message(sub)] = struct{}{}
 		return false
 	})
 	delete(messages, "")
 	for text := range messages {
-		f.hub.PublishHere(channel, []byte(text), func(who pubsub.Subscriber, _ []byte) bool { return message(who) == text })
+		f.hub.PublishHere(channel, []byte(text), func(sub pubsub.Subscriber, _ []byte) bool { return message(sub) == text })
 	}
 }
 

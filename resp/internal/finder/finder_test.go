@@ -54,19 +54,19 @@ func TestWhoTakesClients(t *testing.T) {
 	f := New(nodes, nodes.Map, pubsub.New(pubsub.Options{}))
 	began := time.Now()
 	for _, step := range []struct {
-		second int
-		silent string
-		want   []int
-		why    string
+		second    int
+		silent    string
+		want      []int
+		situation string
 	}{
 		{0, "3", []int{0, 1}, "one has not started"},
 		{1, "", []int{0, 1, 2}, "a new node takes clients at once"},
 		{2, "2", []int{0, 2}, "one is lost"},
-		{3, "", []int{0, 2}, "it may be lost again"},
+		{3, "", []int{0, 2}, "the node that is back may be lost again"},
 		{12, "", []int{0, 1, 2}, "it has been back for ten seconds"},
 		{13, "23", []int{1, 2}, "this node is cut off"},
-		{14, "", []int{1, 2}, "it may be cut off again"},
-		{15, "13", []int{1}, "it stops, and another is lost"},
+		{14, "", []int{1, 2}, "this node may be cut off again"},
+		{15, "13", []int{1}, "this node stops, and another is lost"},
 		{16, "2", []int{0, 2}, "nodes that have just come back are better than none"},
 	} {
 		for id := range nodes.silent {
@@ -74,7 +74,7 @@ func TestWhoTakesClients(t *testing.T) {
 		}
 		f.Update(began.Add(time.Duration(step.second) * time.Second))
 		if got := f.Roster().active; !slices.Equal(got, step.want) {
-			t.Errorf("%s: nodes %v take clients, want %v", step.why, got, step.want)
+			t.Errorf("%s: nodes %v take clients, want %v", step.situation, got, step.want)
 		}
 	}
 }

@@ -23,8 +23,8 @@ func (r *Roster) Slots() reply.Reply {
 	return list
 }
 
-// Shards returns the reply to CLUSTER SHARDS. tls is true if the client uses TLS.
-func (r *Roster) Shards(tls bool) reply.Reply {
+// Shards returns the reply to CLUSTER SHARDS. usesTLS is true if the client uses TLS.
+func (r *Roster) Shards(usesTLS bool) reply.Reply {
 	list := reply.Array()
 	bounds := make([][]reply.Reply, len(r.all))
 	for _, s := range r.ranges() {
@@ -32,10 +32,10 @@ func (r *Roster) Shards(tls bool) reply.Reply {
 	}
 	for _, i := range r.active {
 		m := &r.all[i]
-		node := texts("id", m.runID, "ip", m.host, "endpoint", m.host, "role", "master", "health", "online")
+		node := textMap("id", m.runID, "ip", m.host, "endpoint", m.host, "role", "master", "health", "online")
 		port := reply.Int(int64(m.finderPort()))
 		node.Elems = append(node.Elems, reply.Text("replication-offset"), reply.Int(0), reply.Text("port"), port)
-		if tls {
+		if usesTLS {
 			node.Elems = append(node.Elems, reply.Text("tls-port"), port)
 		}
 		list.Elems = append(list.Elems, reply.Map(reply.Text("slots"), reply.Array(bounds[i]...), reply.Text("nodes"), reply.Array(node)))
@@ -85,7 +85,7 @@ func (r *Roster) MasterAddr(client netip.Addr) reply.Reply {
 // Master returns the reply to SENTINEL MASTER for a client.
 func (r *Roster) Master(client netip.Addr) reply.Reply {
 	m := r.master(client)
-	return texts("name", r.masterName, "ip", m.host, "port", strconv.Itoa(m.port), "runid", m.runID,
+	return textMap("name", r.masterName, "ip", m.host, "port", strconv.Itoa(m.port), "runid", m.runID,
 		"flags", "master", "role-reported", "master", "config-epoch", "0", "num-slaves", "0",
 		"num-other-sentinels", strconv.Itoa(len(r.Sentinels().Elems)), "quorum", "1")
 }
@@ -95,14 +95,14 @@ func (r *Roster) Sentinels() reply.Reply {
 	list := reply.Array()
 	for _, i := range r.active {
 		if m := &r.all[i]; i != r.self {
-			list.Elems = append(list.Elems, texts("name", m.runID, "ip", m.host, "port", strconv.Itoa(m.finderPort()), "runid", m.runID, "flags", "sentinel"))
+			list.Elems = append(list.Elems, textMap("name", m.runID, "ip", m.host, "port", strconv.Itoa(m.finderPort()), "runid", m.runID, "flags", "sentinel"))
 		}
 	}
 	return list
 }
 
-// texts returns a map reply from alternating names and values.
-func texts(words ...string) reply.Reply {
+// textMap returns a map reply from alternating names and values.
+func textMap(words ...string) reply.Reply {
 	r := reply.Map()
 	for _, w := range words {
 		r.Elems = append(r.Elems, reply.Text(w))

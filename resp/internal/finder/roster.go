@@ -90,7 +90,7 @@ func (r *Roster) Share(items int) (from, to int) {
 const slots = hashslot.Count
 
 // locate returns a slot's home node and the node with which the slot's part is associated.
-func (r *Roster) locate(slot int) (home, keptFor int) {
+func (r *Roster) locate(slot int) (home, partNode int) {
 	n := len(r.all)
 	part := slot * n * n / slots
 	return part / n, part % n
@@ -98,12 +98,12 @@ func (r *Roster) locate(slot int) (home, keptFor int) {
 
 // owner is the node to which clients are told to send a slot's commands.
 func (r *Roster) owner(slot int) int {
-	home, keptFor := r.locate(slot)
+	home, partNode := r.locate(slot)
 	i := slices.Index(r.active, home)
 	switch {
 	case i < 0:
-		return r.active[(home+keptFor)%len(r.active)]
-	case !r.all[keptFor].takesClients():
+		return r.active[(home+partNode)%len(r.active)]
+	case !r.all[partNode].takesClients():
 		return r.active[(i+1)%len(r.active)]
 	}
 	return home
@@ -120,18 +120,18 @@ func (r *Roster) SameOwner(other *Roster, slot int) bool {
 // MovedTo returns the address to which a command is redirected, or "" if this node runs it. connected is when the
 // command's connection began.
 func (r *Roster) MovedTo(slot int, connected time.Time) string {
-	if to := r.moved(slot, connected); to != nil {
-		return to.finderAddr()
+	if target := r.moved(slot, connected); target != nil {
+		return target.finderAddr()
 	}
 	return ""
 }
 
 // moved is like MovedTo, but returns the node or nil.
 func (r *Roster) moved(slot int, connected time.Time) *listedNode {
-	home, keptFor := r.locate(slot)
+	home, partNode := r.locate(slot)
 	owner := r.owner(slot)
-	gaveAway := home == r.self && keptFor != home
-	returned := home == keptFor && owner == home && connected.Before(r.all[home].since)
+	gaveAway := home == r.self && partNode != home
+	returned := home == partNode && owner == home && connected.Before(r.all[home].since)
 	if owner != r.self && (gaveAway || returned) {
 		return &r.all[owner]
 	}
@@ -146,31 +146,31 @@ const (
 )
 
 // Redirects tracks the last command that got MOVED, to detect clients that cannot follow the redirect. phpredis 5
-// never reconnects to a node that has once refused a connection. It retries at another node without limit, so it would
-// hang once the first node is back.
+// never reconnects to a node that has once refused a connection. It retries at another node without limit, so it
+// would hang once the failed node is back and the other nodes redirect to it.
 type Redirects struct {
-	// command is a hash of the command's arguments.
-	command uint64
-	repeats int
-	since   time.Time
-	loops   bool
+	// commandHash is a hash of the command's arguments.
+	commandHash uint64
+	repeats     int
+	since       time.Time
+	isStuck     bool
 }
 
 // Stuck counts a command that would get MOVED. Once it returns true, the connection gets no more MOVED.
 func (r *Redirects) Stuck(args [][]byte, now time.Time) bool {
-	if r.loops {
+	if r.isStuck {
 		return true
 	}
 	command := uint64(0)
 	for _, arg := range args {
 		command = command*31 + xxhash.Sum64(arg)
 	}
-	if r.repeats == 0 || r.command != command {
-		*r = Redirects{command: command, since: now}
+	if r.repeats == 0 || r.commandHash != command {
+		*r = Redirects{commandHash: command, since: now}
 	}
 	r.repeats++
-	r.loops = r.repeats >= loopRepeats && now.Sub(r.since) >= loopTime
-	return r.loops
+	r.isStuck = r.repeats >= loopRepeats && now.Sub(r.since) >= loopTime
+	return r.isStuck
 }
 
 // slotRange is the slots from first through last, and their owner.

@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// rosterOf returns the roster of node self in a cluster of n nodes. active has a bit for each node that takes clients.
+// rosterOf returns a roster for a cluster of n nodes, as the node with the index self sees it. The mask active has a
+// bit for each node that takes clients.
 func rosterOf(n, self, active int, since time.Time) *Roster {
 	all := make([]listedNode, n)
 	for i := range all {
@@ -22,11 +23,11 @@ func rosterOf(n, self, active int, since time.Time) *Roster {
 }
 
 // someSlots returns one slot from each part of each node's home range.
-func someSlots(n int) (some []int) {
+func someSlots(n int) (sample []int) {
 	for part := range n * n {
-		some = append(some, (2*part+1)*slots/(2*n*n))
+		sample = append(sample, (2*part+1)*slots/(2*n*n))
 	}
-	return some
+	return sample
 }
 
 // TestNoCommandGoesInACircle checks that no command is redirected twice, even if the nodes have different rosters.
@@ -61,15 +62,15 @@ func TestOldMapsGetMoved(t *testing.T) {
 			all := 1<<n - 1
 			getsMoved := func(known, current int) bool {
 				for _, slot := range someSlots(n) {
-					asked := rosterOf(n, 0, known, now).owner(slot)
-					if current>>asked&1 == 1 && rosterOf(n, asked, current, now).moved(slot, now.Add(-time.Second)) != nil {
+					owner := rosterOf(n, 0, known, now).owner(slot)
+					if current>>owner&1 == 1 && rosterOf(n, owner, current, now).moved(slot, now.Add(-time.Second)) != nil {
 						return true
 					}
 				}
 				return false
 			}
-			without := all &^ (1 << node)
-			if getsMoved(all, all) || getsMoved(without, without) || !getsMoved(all, without) || !getsMoved(without, all) {
+			allButOne := all &^ (1 << node)
+			if getsMoved(all, all) || getsMoved(allButOne, allButOne) || !getsMoved(all, allButOne) || !getsMoved(allButOne, all) {
 				t.Errorf("%d nodes, with and without node %d: MOVED is wrong", n, node)
 			}
 		}

@@ -81,23 +81,23 @@ type Parser struct {
 	start int
 	// pos is the offset of the next byte to parse.
 	pos int
-	// seen is how far the search for a line end has come: buf[pos:seen] contains none.
-	seen int
+	// scanned is how far the search for a line end has come: buf[pos:scanned] contains none.
+	scanned int
 
-	// left is the number of arguments still to parse. It is 0 between commands.
-	left int
-	// bulk is the length of the next argument, or -1 if its header has not been parsed.
-	bulk  int
-	spans []argBounds
-	args  [][]byte
-	// skip is the number of bytes still to discard.
-	skip int
+	// argsLeft is the number of arguments still to parse. It is 0 between commands.
+	argsLeft int
+	// bulkBytes is the length of the next argument, or -1 if its header has not been parsed.
+	bulkBytes int
+	spans     []argBounds
+	args      [][]byte
+	// skipLeft is the number of bytes still to discard.
+	skipLeft int
 	// skipped is true if the current command is too large, so its arguments are discarded.
 	skipped bool
-	// chunk is the size of the next chunk.
-	chunk int
-	// last is the size of the last read.
-	last int
+	// chunkBytes is the size of the next chunk.
+	chunkBytes int
+	// lastReadBytes is the size of the last read.
+	lastReadBytes int
 	// Total is the number of bytes received.
 	Total int64
 	// Limited enables the lower limits for clients that have not authenticated.
@@ -105,14 +105,14 @@ type Parser struct {
 }
 
 func New() *Parser {
-	return &Parser{bulk: -1, chunk: chunkBytesMin}
+	return &Parser{bulkBytes: -1, chunkBytes: chunkBytesMin}
 }
 
 // ReadBuffer returns a non-empty buffer for the next read. It replaces an oversized chunk once the command in it has
 // been parsed.
 func (p *Parser) ReadBuffer() []byte {
 	if cap(p.buf)-len(p.buf) < p.roomWanted() || p.start == len(p.buf) && cap(p.buf) > ChunkBytesMax {
-		p.renew()
+		p.newChunk()
 	}
 	return p.buf[len(p.buf):cap(p.buf)]
 }
@@ -123,22 +123,22 @@ func (p *Parser) roomWanted() int {
 	if p.Unfinished() {
 		return readBytesMin
 	}
-	return max(readBytesMin, min(p.last, p.chunk/2))
+	return max(readBytesMin, min(p.lastReadBytes, p.chunkBytes/2))
 }
 
-// renew allocates a new chunk and moves the unfinished command into it. For a large command the size doubles, but does
+// newChunk allocates a new chunk and moves the unfinished command into it. For a large command the size doubles, but does
 // not grow far beyond the end of the current argument.
-func (p *Parser) renew() {
+func (p *Parser) newChunk() {
 	tail := p.buf[p.start:]
 	size := 2 * len(tail)
-	if end := p.pos + p.bulk - p.start; p.left > 0 && end > len(tail) {
+	if end := p.pos + p.bulkBytes - p.start; p.argsLeft > 0 && end > len(tail) {
 		size = min(size, end+ChunkBytesMax)
 	}
-	next := make([]byte, len(tail), max(p.chunk, size, len(tail)+readBytesMin))
+	next := make([]byte, len(tail), max(p.chunkBytes, size, len(tail)+readBytesMin))
 	copy(next, tail)
 	p.buf = next
 	p.pos -= p.start
-	p.seen -= p.start
+	p.scanned -= p.start
 	p.start = 0
 }
 
@@ -146,12 +146,12 @@ func (p *Parser) renew() {
 func (p *Parser) Received(n int) {
 	switch {
 	case n == cap(p.buf)-len(p.buf):
-		p.chunk = min(2*p.chunk, ChunkBytesMax)
-	case n < p.chunk/8:
-		p.chunk = max(p.chunk/2, chunkBytesMin)
+		p.chunkBytes = min(2*p.chunkBytes, ChunkBytesMax)
+	case n < p.chunkBytes/8:
+		p.chunkBytes = max(p.chunkBytes/2, chunkBytesMin)
 	}
 	p.buf = p.buf[:len(p.buf)+n]
-	p.last = n
+	p.lastReadBytes = n
 	p.Total += int64(n)
 }
 
@@ -166,35 +166,36 @@ func (p *Parser) Unread() int { return cap(p.buf) - p.pos }
 // large is a single nil argument. After an error the parser must not be used again.
 func (p *Parser) Next() ([][]byte, error) {
 	for {
-		if p.left > 0 {
+		if p.argsLeft > 0 {
 			return p.array()
 		}
 		if p.pos == len(p.buf) {
 			return nil, nil
 		}
 		var args [][]byte
-		var more bool
+		var needsInput bool
 		var err error
 		switch p.buf[p.pos] {
 		case '*':
-			more, err = p.header()
+			needsInput, err = p.header()
 		case tlsHandshake:
 			return nil, errTLS
 		default:
-			args, more, err = p.inline()
+			args, needsInput, err = p.inline()
 		}
-		if more || err != nil || len(args) > 0 {
+		if needsInput || err != nil || len(args) > 0 {
 			return args, err
 		}
 	}
 }
 
 // Unfinished reports whether a part of a command has been received.
-func (p *Parser) Unfinished() bool { return p.left > 0 || p.start < len(p.buf) }
+func (p *Parser) Unfinished() bool { return p.argsLeft > 0 || p.start < len(p.buf) }
 
 // Progress describes a command that has not arrived completely.
 type Progress struct {
-	// Parsed is the size of the complete arguments, and Announced includes the one that is arriving.
+	// Parsed is the size of the complete arguments. Announced adds the declared length of the argument that is
+	// arriving.
 	Parsed, Announced int
 	// Args is the number of all arguments, and Unknown is the number of those whose length is not known yet.
 	Args, Unknown int
@@ -202,31 +203,31 @@ type Progress struct {
 
 // Progress describes the current command. It is zero if there is none, or if the command is being skipped.
 func (p *Parser) Progress() Progress {
-	if p.left == 0 || p.skipped {
+	if p.argsLeft == 0 || p.skipped {
 		return Progress{}
 	}
-	progress := Progress{Parsed: p.size(), Announced: p.size(), Args: len(p.spans) + p.left, Unknown: p.left}
-	if p.bulk >= 0 {
-		progress.Announced += p.bulk
+	progress := Progress{Parsed: p.size(), Announced: p.size(), Args: len(p.spans) + p.argsLeft, Unknown: p.argsLeft}
+	if p.bulkBytes >= 0 {
+		progress.Announced += p.bulkBytes
 		progress.Unknown--
 	}
 	return progress
 }
 
 // LimitChunk limits the size of the next chunk, which a connection keeps even if it is idle.
-func (p *Parser) LimitChunk(bytes int) { p.chunk = max(min(p.chunk, bytes), chunkBytesMin) }
+func (p *Parser) LimitChunk(bytes int) { p.chunkBytes = max(min(p.chunkBytes, bytes), chunkBytesMin) }
 
 // Skip skips the current command, because it takes too much memory. It returns false if there is none.
 func (p *Parser) Skip() bool {
-	if p.left == 0 {
+	if p.argsLeft == 0 {
 		return false
 	}
-	if p.bulk > 0 {
-		p.skip = p.bulk
-		p.bulk = 0
+	if p.bulkBytes > 0 {
+		p.skipLeft = p.bulkBytes
+		p.bulkBytes = 0
 	}
 	p.skipped = true
-	p.start, p.seen = p.pos, p.pos
+	p.start, p.scanned = p.pos, p.pos
 	return true
 }
 
@@ -235,26 +236,26 @@ func (p *Parser) size() int { return p.pos - p.start }
 
 // line returns the next line without its LF, or nil if it is not complete.
 func (p *Parser) line(tooLong protocolError) ([]byte, error) {
-	p.seen = max(p.seen, p.pos)
-	end := bytes.IndexByte(p.buf[p.seen:], '\n')
+	p.scanned = max(p.scanned, p.pos)
+	end := bytes.IndexByte(p.buf[p.scanned:], '\n')
 	if end < 0 {
-		p.seen = len(p.buf)
-		if p.seen-p.pos > inlineBytesMax {
+		p.scanned = len(p.buf)
+		if p.scanned-p.pos > inlineBytesMax {
 			return nil, tooLong
 		}
 		return nil, nil
 	}
-	line := p.buf[p.pos : p.seen+end : p.seen+end]
+	line := p.buf[p.pos : p.scanned+end : p.scanned+end]
 	if len(line) > inlineBytesMax {
 		return nil, tooLong
 	}
-	p.pos = p.seen + end + 1
-	p.seen = p.pos
+	p.pos = p.scanned + end + 1
+	p.scanned = p.pos
 	return line, nil
 }
 
 // inline parses a command that is a line of words. It ignores an empty line.
-func (p *Parser) inline() (args [][]byte, more bool, err error) {
+func (p *Parser) inline() (args [][]byte, needsInput bool, err error) {
 	line, err := p.line(errInlineLong)
 	if err != nil || line == nil {
 		return nil, true, err
@@ -272,7 +273,7 @@ func (p *Parser) inline() (args [][]byte, more bool, err error) {
 }
 
 // header parses "*COUNT\r\n". It ignores a count of 0 or less, as Redis does.
-func (p *Parser) header() (more bool, err error) {
+func (p *Parser) header() (needsInput bool, err error) {
 	line, err := p.line(errArrayLong)
 	if err != nil || line == nil {
 		return true, err
@@ -287,7 +288,7 @@ func (p *Parser) header() (more bool, err error) {
 		p.start = p.pos
 		return false, nil
 	}
-	p.left = int(n)
+	p.argsLeft = int(n)
 	p.spans = p.spans[:0]
 	p.skipped = n > ArgsMax
 	return false, nil
@@ -295,16 +296,16 @@ func (p *Parser) header() (more bool, err error) {
 
 // array parses the arguments of the current command.
 func (p *Parser) array() ([][]byte, error) {
-	for p.left > 0 {
-		if p.bulk < 0 {
-			if more, err := p.bulkHeader(); err != nil || more {
+	for p.argsLeft > 0 {
+		if p.bulkBytes < 0 {
+			if needsInput, err := p.bulkHeader(); err != nil || needsInput {
 				return nil, err
 			}
 		}
-		if p.skip > 0 && !p.skipBytes() {
+		if p.skipLeft > 0 && !p.skipBytes() {
 			return nil, nil
 		}
-		end := p.pos + p.bulk
+		end := p.pos + p.bulkBytes
 		if len(p.buf) < end+2 {
 			return nil, p.checkBulkEnd(end)
 		}
@@ -314,12 +315,12 @@ func (p *Parser) array() ([][]byte, error) {
 		if !p.skipped {
 			p.spans = append(p.spans, argBounds{uint32(p.pos - p.start), uint32(end - p.start)})
 		}
-		p.pos, p.seen = end+2, end+2
+		p.pos, p.scanned = end+2, end+2
 		if p.skipped {
 			p.start = p.pos
 		}
-		p.bulk = -1
-		p.left--
+		p.bulkBytes = -1
+		p.argsLeft--
 	}
 	if p.skipped {
 		p.start = p.pos
@@ -332,11 +333,11 @@ func (p *Parser) array() ([][]byte, error) {
 // skipBytes skips the received bytes of an argument that is too large. It returns false if there
 // are more to come.
 func (p *Parser) skipBytes() bool {
-	n := min(p.skip, len(p.buf)-p.pos)
-	p.skip -= n
+	n := min(p.skipLeft, len(p.buf)-p.pos)
+	p.skipLeft -= n
 	p.pos += n
-	p.start, p.seen = p.pos, p.pos
-	return p.skip == 0
+	p.start, p.scanned = p.pos, p.pos
+	return p.skipLeft == 0
 }
 
 // checkBulkEnd refuses a wrong end as soon as its first byte arrives.
@@ -348,7 +349,7 @@ func (p *Parser) checkBulkEnd(end int) error {
 }
 
 // bulkHeader parses "$LENGTH\r\n".
-func (p *Parser) bulkHeader() (more bool, err error) {
+func (p *Parser) bulkHeader() (needsInput bool, err error) {
 	if p.pos == len(p.buf) {
 		return true, nil
 	}
@@ -366,12 +367,12 @@ func (p *Parser) bulkHeader() (more bool, err error) {
 	case p.Limited && n > bulkBeforeAuthMax:
 		return false, errBulkUnauth
 	case p.skipped || n > limits.StringBytesMax || p.size()+int(n)+2 > limits.RequestBytesMax:
-		p.skip = int(n)
+		p.skipLeft = int(n)
 		p.skipped = true
-		p.bulk = 0
+		p.bulkBytes = 0
 		return false, nil
 	}
-	p.bulk = int(n)
+	p.bulkBytes = int(n)
 	return false, nil
 }
 

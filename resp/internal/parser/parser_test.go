@@ -96,21 +96,21 @@ func TestParserMemory(t *testing.T) {
 		if _, err := feed(p, []byte(input), 4096); err != nil {
 			t.Fatal(err)
 		}
-		if held, limit := p.holds(), parserHoldsMax(len(input)); held > limit {
+		if held, limit := p.heldBytes(), heldBytesMax(len(input)); held > limit {
 			t.Errorf("%.30q: %d bytes held after %d received", input, held, len(input))
 		}
 	}
 }
 
-// holds returns the memory that a parser has allocated and still refers to.
-func (p *Parser) holds() int {
+// heldBytes returns the memory that a parser has allocated and still refers to.
+func (p *Parser) heldBytes() int {
 	return cap(p.buf) + 8*cap(p.spans) + 24*cap(p.args)
 }
 
-// parserHoldsMax returns the most memory that a parser may hold after n bytes of input: one chunk, twice the input, and
+// heldBytesMax returns the most memory that a parser may hold after n bytes of input: one chunk, twice the input, and
 // its tables of arguments. A bulk argument takes at least 6 bytes of input and 8 of table. An inline word takes at
 // least 2 bytes of input and 24 of a table that append may have doubled.
-func parserHoldsMax(n int) int {
+func heldBytesMax(n int) int {
 	return ChunkBytesMax + 2*n + 26*n
 }
 
@@ -182,8 +182,8 @@ func FuzzParser(f *testing.F) {
 			t.Fatalf("in pieces of %d: %q %v\nwhole: %q %v", int(piece)+1, got, gotErr, want, wantErr)
 		}
 		for _, p := range []*Parser{whole, parts} {
-			if p.holds() > parserHoldsMax(len(input)) {
-				t.Fatalf("%d bytes held after %d received", p.holds(), len(input))
+			if p.heldBytes() > heldBytesMax(len(input)) {
+				t.Fatalf("%d bytes held after %d received", p.heldBytes(), len(input))
 			}
 		}
 	})
@@ -198,17 +198,17 @@ func FuzzWords(f *testing.F) {
 		if !ok {
 			return
 		}
-		var again bytes.Buffer
+		var quoted bytes.Buffer
 		for _, w := range words {
-			again.WriteByte('"')
+			quoted.WriteByte('"')
 			for _, c := range w {
-				fmt.Fprintf(&again, "\\x%02x", c)
+				fmt.Fprintf(&quoted, "\\x%02x", c)
 			}
-			again.WriteString("\" ")
+			quoted.WriteString("\" ")
 		}
-		back, ok := splitWords(nil, again.Bytes())
-		if !ok || fmt.Sprintf("%q", back) != fmt.Sprintf("%q", words) {
-			t.Fatalf("%q became %q", words, back)
+		reparsed, ok := splitWords(nil, quoted.Bytes())
+		if !ok || fmt.Sprintf("%q", reparsed) != fmt.Sprintf("%q", words) {
+			t.Fatalf("%q became %q", words, reparsed)
 		}
 	})
 }
@@ -226,12 +226,12 @@ func TestSkippedArgumentsTakeNoMemory(t *testing.T) {
 		if cap(p.buf) > 2*ChunkBytesMax || len(p.spans) > 0 {
 			t.Fatalf("a buffer of %d bytes and %d arguments", cap(p.buf), len(p.spans))
 		}
-		if len(commands) > 0 && p.left > 0 {
+		if len(commands) > 0 && p.argsLeft > 0 {
 			t.Fatal("the command ended too soon")
 		}
 	}
-	if p.left != 0 {
-		t.Errorf("%d arguments are missing", p.left)
+	if p.argsLeft != 0 {
+		t.Errorf("%d arguments are missing", p.argsLeft)
 	}
 }
 

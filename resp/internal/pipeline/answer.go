@@ -102,8 +102,8 @@ func (p *Pipeline) Answered(now time.Time, r *Request, a *Answer, out *Output) {
 		// The request had no effect. It may have been refused only for its size or the size of its response.
 		p.sendAgain(r, r.items, a)
 	default:
-		if again := r.readResults(a, out); again != nil {
-			p.sendAgain(r, again, a)
+		if refusedItems := r.readResults(a, out); refusedItems != nil {
+			p.sendAgain(r, refusedItems, a)
 		}
 	}
 	p.remove(r, out)
@@ -117,10 +117,10 @@ func (p *Pipeline) Fail(r *Request, out *Output) {
 }
 
 // readResults ends the request. It appends the parts that have ended to out, and returns those that must be sent again.
-func (r *Request) readResults(a *Answer, out *Output) (again []item) {
-	whole := r.outcome(a)
+func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
+	requestOutcome := r.outcome(a)
 	r.state = requestEnded
-	if whole == Done {
+	if requestOutcome == Done {
 		r.state = requestApplied
 	}
 	unread := a.Frame
@@ -132,24 +132,24 @@ func (r *Request) readResults(a *Answer, out *Output) (again []item) {
 		end.Target = it.target
 		end.Shard = r.Shards[0]
 		end.Ops = it.ops
-		end.Outcome = whole
+		end.Outcome = requestOutcome
 		if r.spread {
 			end.Shard = it.shard
 		}
 		switch {
-		case whole != Done:
+		case requestOutcome != Done:
 		case r.framed:
 			end.Results, end.Outcome = out.decodeNext(&unread, int(it.ops))
 		default:
 			end.Results = a.Response.Results[it.first : it.first+it.ops]
 		}
 		if end.Outcome == refused {
-			again = append(again, *it)
+			refusedItems = append(refusedItems, *it)
 			out.Refused = append(out.Refused, it.target)
 			out.Ended = slices.Delete(out.Ended, last, last+1)
 		}
 	}
-	return again
+	return refusedItems
 }
 
 // outcome returns the outcome of the request as a whole. If a frame is Done, each of its parts has its own outcome.

@@ -10,6 +10,14 @@
 //
 // Flush and Answered append to an [Output] the requests to submit and the parts that have ended.
 //
+// # Terms
+//
+//   - A part ([Part]) holds operations of one command that take effect together. Most commands have one part.
+//   - A Run is an operation that holds a Redis command for the leader to execute.
+//   - A wake-up is a command that can wake or notify other clients, such as LPUSH.
+//   - A request is crossing, or cross-shard, if one of its parts has keys in several shards.
+//   - The lane is the caller's connection to the cluster, to which it submits the requests.
+//
 // # Guarantees
 //
 //   - Commands on the same key, or on keys with the same {tag}, take effect in the order in which they were added, even

@@ -59,10 +59,10 @@ type command struct {
 	open int
 }
 
-// observation records that a read has seen the write with the ID saw, or no write if saw is 0.
+// observation records that a read has seen the write with the ID writeID, or no write if writeID is 0.
 type observation struct {
-	reader, saw int
-	key         string
+	reader, writeID int
+	key             string
 }
 
 // model is the client, the caller and the cluster of one pipeline.
@@ -346,12 +346,12 @@ func (m *model) execute(message *flotillav1.Request) *flotillav1.Response {
 		m.t.Fatalf("the frame is malformed, or its request has other contents: %v", message)
 	}
 	var order frame.Order
-	for _, one := range frame.All(message.Frame) {
-		if !order.Allows(one.Head) || m.fault("refusal", 5) {
-			response.Frame = order.Refuse(one.Head, response.Frame)
+	for _, framed := range frame.All(message.Frame) {
+		if !order.Allows(framed.Head) || m.fault("refusal", 5) {
+			response.Frame = order.Refuse(framed.Head, response.Frame)
 			continue
 		}
-		ops, _ := wire.AppendOps(nil, one)
+		ops, _ := wire.AppendOps(nil, framed)
 		response.Frame = wire.AppendAnswer(response.Frame, m.apply(ops))
 	}
 	return response
@@ -402,13 +402,13 @@ func (m *model) ended(end Ended) {
 	for _, result := range end.Results {
 		for field := range strings.FieldsSeq(string(result.Value)) {
 			key, id, _ := strings.Cut(field, "=")
-			saw, _ := strconv.Atoi(id)
-			if len(keys) == 0 || key != keys[0] || c.write && saw != c.id {
+			writeID, _ := strconv.Atoi(id)
+			if len(keys) == 0 || key != keys[0] || c.write && writeID != c.id {
 				m.t.Fatalf("command %d on %v got the result %q", c.id, c.keys, result.Value)
 			}
 			keys = keys[1:]
 			if !c.write {
-				m.reads = append(m.reads, observation{reader: c.id, saw: saw, key: key})
+				m.reads = append(m.reads, observation{reader: c.id, writeID: writeID, key: key})
 			}
 		}
 	}
@@ -426,8 +426,8 @@ func (m *model) checkEnd() {
 		if i, _ := slices.BinarySearch(m.writes[read.key], read.reader); i > 0 {
 			want = m.writes[read.key][i-1]
 		}
-		if read.saw != want {
-			m.t.Fatalf("read %d of %s saw write %d, want %d", read.reader, read.key, read.saw, want)
+		if read.writeID != want {
+			m.t.Fatalf("read %d of %s saw write %d, want %d", read.reader, read.key, read.writeID, want)
 		}
 	}
 	p, w := m.p, &m.p.wakeups

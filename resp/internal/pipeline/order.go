@@ -40,8 +40,8 @@ type Pipeline struct {
 	wakeups  wakeups
 	// tails holds the last request of each shard that has any.
 	tails map[shardmap.ShardID]tail
-	// fresh lists the requests that wait only for the next Flush.
-	fresh []*Request
+	// awaitingFlush lists the requests that wait only for the next Flush.
+	awaitingFlush []*Request
 	// open holds the unsubmitted requests that parts on other shards may still join.
 	open map[frameKey]*Request
 	// crossing is the latest cross-shard request, until it ends.
@@ -60,7 +60,7 @@ type Pipeline struct {
 func New(options Options) *Pipeline {
 	return &Pipeline{
 		options:  options,
-		timeouts: timeouts{full: options.Timeout},
+		timeouts: timeouts{fullTimeout: options.Timeout},
 		tails:    make(map[shardmap.ShardID]tail),
 		open:     make(map[frameKey]*Request),
 	}
@@ -93,7 +93,7 @@ type tail struct {
 func (t tail) extend(r *Request) tail {
 	if t.request != nil {
 		t.request.next[t.index] = r
-		r.behind++
+		r.blockers++
 	}
 	t.request = r
 	t.index = len(r.next)
@@ -102,23 +102,23 @@ func (t tail) extend(r *Request) tail {
 }
 
 // Add queues a part. The caller may reuse the Part afterwards, but its operations only if part.Copied is true.
-func (p *Pipeline) Add(part *Part, at Arrival) {
+func (p *Pipeline) Add(part *Part, arrival Arrival) {
 	p.added++
 	p.ops += part.Ops()
 	part.Wakeup = p.wakeups.kindOf(part)
 	if part.Wakeup != "" || len(p.wakeups.held) > 0 {
-		bulk := p.isBulk(at)
+		bulk := p.isBulk(arrival)
 		part.Wakeup = p.wakeups.effectiveKind(part.Wakeup, bulk)
-		if p.wakeups.hold(held{part: *part, number: p.added, wakeup: part.Wakeup, write: part.Write, at: at}, bulk) {
+		if p.wakeups.hold(heldCommand{part: *part, number: p.added, wakeup: part.Wakeup, write: part.Write, arrival: arrival}, bulk) {
 			return
 		}
 	}
-	p.merge(part, p.added, at)
+	p.merge(part, p.added, arrival)
 }
 
 // AddTransaction queues a request from NewTransaction. It must have at least one part. shards lists the shards of all
 // its keys in ascending order. For wakeup, see Part.Wakeup.
-func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup string, at Arrival) {
+func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup string, arrival Arrival) {
 	p.added++
 	p.ops += r.Ops
 	r.items[0].number = p.added
@@ -128,37 +128,37 @@ func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup 
 		p.wakeups.latest = latestWakeup{}
 	}
 	if r.wakeup != "" || len(p.wakeups.held) > 0 {
-		bulk := p.isBulk(at)
+		bulk := p.isBulk(arrival)
 		r.wakeup = p.wakeups.effectiveKind(r.wakeup, bulk)
-		if p.wakeups.hold(held{transaction: r, wakeup: r.wakeup, write: r.Write, at: at}, bulk) {
+		if p.wakeups.hold(heldCommand{transaction: r, wakeup: r.wakeup, write: r.Write, arrival: arrival}, bulk) {
 			return
 		}
 	}
-	p.enqueue(r, at)
+	p.enqueue(r, arrival)
 }
 
 // Flush appends to out.Submit the requests that were created since the last Flush and have no predecessor.
 func (p *Pipeline) Flush(out *Output) {
 	clear(p.open)
-	p.startFresh(0, out)
+	p.startAwaiting(0, out)
 }
 
 // merge adds a part to the last request on its shards if possible, and otherwise to a new request.
-func (p *Pipeline) merge(part *Part, number uint32, at Arrival) {
+func (p *Pipeline) merge(part *Part, number uint32, arrival Arrival) {
 	if len(part.OtherShards) > 0 {
-		p.mergeCrossing(part, number, at)
+		p.mergeCrossing(part, number, arrival)
 		return
 	}
 	r := p.tails[part.Shard].request
-	idle := r == nil
+	isShardIdle := r == nil
 	key := frameKey{part.FrameGroup, part.Write, part.Run}
-	if idle && part.FrameGroup != 0 {
+	if isShardIdle && part.FrameGroup != 0 {
 		r = p.open[key]
 	}
-	if r != nil && r.takes(part, idle) {
+	if r != nil && r.acceptsSingleShard(part, isShardIdle) {
 		r.add(part, number)
-		r.latest = at.Received
-		if idle {
+		r.latest = arrival.Received
+		if isShardIdle {
 			r.Shards = append(r.Shards, part.Shard)
 			r.spread = true
 			r.Message.Spread = !r.framed
@@ -172,30 +172,30 @@ func (p *Pipeline) merge(part *Part, number uint32, at Arrival) {
 	r.framed = part.FrameGroup != 0 && p.options.Frames
 	r.Shards = append(r.Shards, part.Shard)
 	r.add(part, number)
-	p.enqueue(r, at)
+	p.enqueue(r, arrival)
 	// Shards share a request only if none has timed out. Otherwise their remaining timeouts may differ.
-	if idle && part.FrameGroup != 0 && len(p.timeouts.lost) == 0 {
+	if isShardIdle && part.FrameGroup != 0 && len(p.timeouts.lastTimeouts) == 0 {
 		p.open[key] = r
 	}
 }
 
 // mergeCrossing is merge for a part with keys in several shards. The part joins the last cross-shard request if that
 // keeps the order in each shard, and makes no command wait for a group that it does not need.
-func (p *Pipeline) mergeCrossing(part *Part, number uint32, at Arrival) {
+func (p *Pipeline) mergeCrossing(part *Part, number uint32, arrival Arrival) {
 	shards := append([]shardmap.ShardID{part.Shard}, part.OtherShards...)
 	r := p.crossing
-	unsent := r != nil && r.behind > 0
+	unsent := r != nil && r.blockers > 0
 	if joins := unsent && r.accepts(part) && p.mayJoin(r, shards, part.Groups); !joins {
 		r = p.newRequest(part.Write, part.Run)
 		r.wakeup = part.Wakeup
 		r.Shards = shards
 		r.groups = part.Groups
 		r.add(part, number)
-		p.enqueue(r, at)
+		p.enqueue(r, arrival)
 		return
 	}
 	r.add(part, number)
-	r.latest = at.Received
+	r.latest = arrival.Received
 	for _, shard := range shards {
 		if p.tails[shard].crossing != p.crossings {
 			r.Shards = append(r.Shards, shard)
@@ -217,14 +217,14 @@ func (p *Pipeline) mayJoin(r *Request, shards []shardmap.ShardID, groups []raft.
 
 // isBulk reports whether a command may skip waiting for other kinds of wake-ups. It may during a bulk load, or if a
 // shard is down and each wait could be long.
-func (p *Pipeline) isBulk(at Arrival) bool {
-	return p.ops >= bulkWakeupOps || p.timeouts.lostAfter(at.Received) > 0
+func (p *Pipeline) isBulk(arrival Arrival) bool {
+	return p.ops >= bulkWakeupOps || p.timeouts.waitedForAny(arrival.Received) > 0
 }
 
 // enqueue makes a request the last one on its shards.
-func (p *Pipeline) enqueue(r *Request, at Arrival) {
-	r.Since = at.Start()
-	r.latest = at.Received
+func (p *Pipeline) enqueue(r *Request, arrival Arrival) {
+	r.Since = arrival.Start()
+	r.latest = arrival.Received
 	p.wakeups.created(r)
 	r.Message.Shard = uint64(r.Shards[0])
 	if r.crosses() {
@@ -234,9 +234,9 @@ func (p *Pipeline) enqueue(r *Request, at Arrival) {
 	for _, shard := range r.Shards {
 		p.link(shard, r)
 	}
-	if r.behind == 0 {
-		r.behind = 1
-		p.fresh = append(p.fresh, r)
+	if r.blockers == 0 {
+		r.blockers = 1
+		p.awaitingFlush = append(p.awaitingFlush, r)
 	}
 }
 
@@ -249,18 +249,18 @@ func (p *Pipeline) link(shard shardmap.ShardID, r *Request) {
 	p.tails[shard] = t
 }
 
-// startFresh starts the requests in p.fresh[first:].
-func (p *Pipeline) startFresh(first int, out *Output) {
-	for _, r := range p.fresh[first:] {
+// startAwaiting starts the requests in p.awaitingFlush[first:].
+func (p *Pipeline) startAwaiting(first int, out *Output) {
+	for _, r := range p.awaitingFlush[first:] {
 		p.unblock(r, out)
 	}
-	p.fresh = slices.Delete(p.fresh, first, len(p.fresh))
+	p.awaitingFlush = slices.Delete(p.awaitingFlush, first, len(p.awaitingFlush))
 }
 
 // unblock removes one dependency of a request. If none is left, the request is submitted or waits for memory.
 func (p *Pipeline) unblock(r *Request, out *Output) {
-	r.behind--
-	if r.behind > 0 {
+	r.blockers--
+	if r.blockers > 0 {
 		return
 	}
 	p.started++
@@ -296,20 +296,20 @@ func (p *Pipeline) remove(r *Request, out *Output) {
 
 // releaseHeld queues the held commands that need not wait any longer. They do not wait for the next Flush.
 func (p *Pipeline) releaseHeld(out *Output) {
-	before := len(p.fresh)
+	firstNew := len(p.awaitingFlush)
 	for len(p.wakeups.held) > 0 {
-		bulk := p.isBulk(p.wakeups.held[0].at)
+		bulk := p.isBulk(p.wakeups.held[0].arrival)
 		c, ok := p.wakeups.release(bulk)
 		if !ok {
 			break
 		}
 		if c.transaction != nil {
 			c.transaction.wakeup = p.wakeups.effectiveKind(c.wakeup, bulk)
-			p.enqueue(c.transaction, c.at)
+			p.enqueue(c.transaction, c.arrival)
 			continue
 		}
 		c.part.Wakeup = p.wakeups.effectiveKind(c.wakeup, bulk)
-		p.merge(&c.part, c.number, c.at)
+		p.merge(&c.part, c.number, c.arrival)
 	}
-	p.startFresh(before, out)
+	p.startAwaiting(firstNew, out)
 }

@@ -65,14 +65,14 @@ func TestARequestKeepsItsForm(t *testing.T) {
 		t.Fatalf("got %d requests at first, want a frame with one command", len(first))
 	}
 	var out Output
-	p.Answered(time.Time{}, first[0], &Answer{Response: new(flotillav1.Response), Frame: oneResult(nil)}, &out)
+	p.Answered(time.Time{}, first[0], &Answer{Response: new(flotillav1.Response), Frame: appendOneResult(nil)}, &out)
 	if len(out.Submit) != 1 || out.Submit[0].Framed() || len(out.Submit[0].Message.Ops) != 5 {
 		t.Errorf("got %d requests next, want one with the other five commands as operations", len(out.Submit))
 	}
 }
 
-// oneResult appends the response to a command with one operation.
-func oneResult(to []byte) []byte { return wire.AppendAnswer(to, []*flotillav1.Result{{}}) }
+// appendOneResult appends the response to a command with one operation.
+func appendOneResult(buf []byte) []byte { return wire.AppendAnswer(buf, []*flotillav1.Result{{}}) }
 
 // TestAMalformedFrameResponse checks that a response that is too short fails only the commands that it lacks.
 func TestAMalformedFrameResponse(t *testing.T) {
@@ -81,7 +81,7 @@ func TestAMalformedFrameResponse(t *testing.T) {
 		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("k"))}, Arrival{})
 	}
 	var out Output
-	p.Answered(time.Time{}, flush(p)[0], &Answer{Response: new(flotillav1.Response), Frame: oneResult(nil)}, &out)
+	p.Answered(time.Time{}, flush(p)[0], &Answer{Response: new(flotillav1.Response), Frame: appendOneResult(nil)}, &out)
 	if len(out.Ended) != 2 || out.Ended[0].Outcome != Done || out.Ended[1].Outcome != Malformed {
 		t.Errorf("got %+v, want one part that is done and one that is malformed", out.Ended)
 	}
@@ -94,7 +94,7 @@ func TestFramesAllocateNothing(t *testing.T) {
 	op := newGet([]byte("k"))
 	answer := Answer{Response: new(flotillav1.Response)}
 	for range commands {
-		answer.Frame = oneResult(answer.Frame)
+		answer.Frame = appendOneResult(answer.Frame)
 	}
 	var out Output
 	allocations := testing.AllocsPerRun(100, func() {

@@ -74,13 +74,13 @@ func (p *Part) Ops() int { return 1 + len(p.More) }
 
 // FitsFrame reports whether the part may be a command of a frame.
 func (p *Part) FitsFrame() bool {
-	var space [frame.OpsMax]*flotillav1.Op
-	return len(p.OtherShards) == 0 && p.Compares == nil && p.Ops() <= len(space) &&
-		wire.FitsFrame(p.appendOps(space[:0])...)
+	var buf [frame.OpsMax]*flotillav1.Op
+	return len(p.OtherShards) == 0 && p.Compares == nil && p.Ops() <= len(buf) &&
+		wire.FitsFrame(p.appendOps(buf[:0])...)
 }
 
-func (p *Part) appendOps(to []*flotillav1.Op) []*flotillav1.Op {
-	return append(append(to, p.Op), p.More...)
+func (p *Part) appendOps(ops []*flotillav1.Op) []*flotillav1.Op {
+	return append(append(ops, p.Op), p.More...)
 }
 
 // Arrival says when commands have arrived.

@@ -15,7 +15,7 @@ const (
 	mergeOpsMax        = 1 << 10
 	mergeWriteBytesMax = 1 << 20
 	mergeReadBytesMax  = 4 << 20
-	// MergeRunBytesMax is the limit for commands that change collections. A small element can change a page of 2 KiB.
+	// MergeRunBytesMax is the limit for commands that change collections. A small element can change a stored page of 2 KiB.
 	MergeRunBytesMax = 64 << 10
 	// mergeSourceBytesMax limits the total size of script sources. Each call carries its own copy.
 	mergeSourceBytesMax = 2 << 20
@@ -52,8 +52,8 @@ type Request struct {
 	// position is the request's position in the order of writes. It is nil for reads and wake-ups.
 	position *openWrite
 
-	// space backs the slices of a short request, so that they need no allocations.
-	space struct {
+	// inline backs the slices of a short request, so that they need no allocations.
+	inline struct {
 		shards [requestSpace]shardmap.ShardID
 		next   [requestSpace]*Request
 		items  [requestSpace]item
@@ -64,7 +64,7 @@ type Request struct {
 // requestSpace is how many parts a request has room for without further allocations.
 const requestSpace = 4
 
-// Size holds the sums of the fields with the same names over the parts of a request.
+// Size holds the totals of Ops, Bytes and SourceBytes over all parts of a request.
 type Size struct{ Ops, Bytes, SourceBytes int }
 
 // merging holds the fields that decide which further parts may join a request.
@@ -85,8 +85,8 @@ type merging struct {
 type links struct {
 	// next[i] is the request that waits for this one on Shards[i], or nil.
 	next []*Request
-	// behind is the number of shards on which the request has a predecessor, plus 1 while it is in Pipeline.fresh.
-	behind int
+	// blockers is the number of shards on which the request has a predecessor, plus 1 while it is in Pipeline.awaitingFlush.
+	blockers int
 }
 
 // requestState says what is known of the effect of a request.
@@ -164,12 +164,12 @@ func (r *Request) accepts(part *Part) bool {
 		r.Bytes+part.Bytes <= limit && r.SourceBytes+part.SourceBytes <= mergeSourceBytesMax
 }
 
-// takes reports whether a single-shard part may join the request. newShard is true if the part would add a shard.
-func (r *Request) takes(part *Part, newShard bool) bool {
+// acceptsSingleShard reports whether a single-shard part may join the request. newShard is true if the part would add a shard.
+func (r *Request) acceptsSingleShard(part *Part, newShard bool) bool {
 	if newShard || r.spread {
-		return r.behind > 0 && part.FrameGroup != 0 && part.FrameGroup == r.group && r.accepts(part)
+		return r.blockers > 0 && part.FrameGroup != 0 && part.FrameGroup == r.group && r.accepts(part)
 	}
-	return r.behind > 0 && len(r.Shards) == 1 && r.accepts(part)
+	return r.blockers > 0 && len(r.Shards) == 1 && r.accepts(part)
 }
 
 // add appends a part that has the given sequence number.
@@ -210,8 +210,8 @@ func (r *Request) encode(part *Part) {
 	if r.Run {
 		head.Kind |= frame.Programs
 	}
-	var space [frame.OpsMax]*flotillav1.Op
-	r.Message.Frame = wire.AppendCommand(r.Message.Frame, head, part.appendOps(space[:0])...)
+	var buf [frame.OpsMax]*flotillav1.Op
+	r.Message.Frame = wire.AppendCommand(r.Message.Frame, head, part.appendOps(buf[:0])...)
 	part.Copied = true
 }
 
@@ -235,10 +235,10 @@ func (p *Pipeline) newRequest(write, run bool) *Request {
 	r := p.options.NewRequest()
 	r.Write = write
 	r.Run = run
-	r.Shards = r.space.shards[:0]
-	r.items = r.space.items[:0]
-	r.next = r.space.next[:0]
-	r.Message.Ops = r.space.ops[:0]
+	r.Shards = r.inline.shards[:0]
+	r.items = r.inline.items[:0]
+	r.next = r.inline.next[:0]
+	r.Message.Ops = r.inline.ops[:0]
 	return r
 }
 
@@ -273,6 +273,6 @@ func (p *Pipeline) reuseRequest(write, run bool) *Request {
 	encoded := r.Message.Frame[:0]
 	*r = Request{Owner: r.Owner, Write: write, Run: run, Shards: r.Shards[:0], items: r.items[:0], links: links{next: r.next[:0]}}
 	r.Message.Frame = encoded
-	r.Message.Ops = r.space.ops[:0]
+	r.Message.Ops = r.inline.ops[:0]
 	return r
 }

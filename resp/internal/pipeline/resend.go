@@ -77,14 +77,14 @@ func (it *item) part(ops []*flotillav1.Op, bytes int) Part {
 
 // splitByShard returns one request for each shard of the given items.
 func (p *Pipeline) splitByShard(r *Request, items []item) (pieces []*Request) {
-	ofShard := make(map[shardmap.ShardID]*Request)
+	byShard := make(map[shardmap.ShardID]*Request)
 	for i := range items {
 		it := &items[i]
-		piece := ofShard[it.shard]
+		piece := byShard[it.shard]
 		if piece == nil {
 			piece = p.newRequest(r.Write, r.Run)
 			piece.Shards = append(piece.Shards, it.shard)
-			ofShard[it.shard] = piece
+			byShard[it.shard] = piece
 			pieces = append(pieces, piece)
 		}
 		part := it.part(r.opsOf(it), r.Bytes/len(r.items))

@@ -17,38 +17,38 @@ import (
 //
 // A command that arrives after a failure gets the full timeout, so the first new command after an outage succeeds.
 type timeouts struct {
-	full time.Duration
-	// lost records when a request last timed out on a shard. The shard's next response clears the entry.
-	lost map[lostKey]time.Time
+	fullTimeout time.Duration
+	// lastTimeouts records when a request last timed out on a shard. The shard's next response clears the entry.
+	lastTimeouts map[timeoutKey]time.Time
 }
 
-// lostKey identifies the commands that a failure affects. If a cross-shard request fails, it is unknown which shard was
+// timeoutKey identifies the commands that a failure affects. If a cross-shard request fails, it is unknown which shard was
 // the cause, so the failure affects only other cross-shard requests.
-type lostKey struct {
+type timeoutKey struct {
 	shard shardmap.ShardID
-	// others is true if the command also has keys in other shards.
-	others bool
+	// crossShard is true if the command also has keys in other shards.
+	crossShard bool
 }
 
 const (
-	// At least 1/leastPart of the full time must be left for another attempt. A shorter one could fail
+	// At least 1/attemptDivisor of the full time must be left for another attempt. A shorter one could fail
 	// because a healthy link is slow, and the commands behind it would have too little time themselves.
-	leastPart = 2
+	attemptDivisor = 2
 
 	// A connection with bulkOps operations in progress is loading data in bulk. The client is still sending or expects
-	// to wait, and the cluster may be saturated, so the timeout is multiplied by bulkTimes. If a command fails anyway,
+	// to wait, and the cluster may be saturated, so the timeout is multiplied by bulkFactor. If a command fails anyway,
 	// or one that started before the bulk load fails, the shard is probably down. The commands behind it get one more
 	// short attempt, in case the shard was only slow.
-	bulkOps   = OpsMax * 3 / 4
-	bulkTimes = 4
+	bulkOps    = OpsMax * 3 / 4
+	bulkFactor = 4
 
-	// A short attempt gets 1/shortPart of the full timeout. A pipeline may spend one on each shard that is down, if it
+	// A short attempt gets 1/shortDivisor of the full timeout. A pipeline may spend one on each shard that is down, if it
 	// has a different kind of wake-up for each.
-	shortPart = 8
+	shortDivisor = 8
 )
 
 // WorthTrying reports whether enough of the full timeout is left for another attempt.
-func WorthTrying(left, full time.Duration) bool { return left >= full/leastPart }
+func WorthTrying(left, full time.Duration) bool { return left >= full/attemptDivisor }
 
 // TimeLeft returns the timeout for a request that bypasses the pipeline. If it is 0, the request should fail.
 func (p *Pipeline) TimeLeft(shards []shardmap.ShardID, received time.Time) time.Duration {
@@ -60,19 +60,19 @@ func (p *Pipeline) Learn(now time.Time, shards []shardmap.ShardID, code flotilla
 	p.timeouts.learn(now, shards, len(shards) > 1, code)
 }
 
-// ForgetFailures drops the failures that happened before received. All earlier commands must have ended.
+// ForgetFailures drops the failures that happened before the given time. All earlier commands must have ended.
 func (p *Pipeline) ForgetFailures(received time.Time) { p.timeouts.forget(received) }
 
 // left returns the remaining timeout of a request that is ready to be submitted. If it is 0, the request fails. crosses
 // is true if one command spans the shards, and false if each command uses a single shard.
 func (t *timeouts) left(shards []shardmap.ShardID, crosses bool, received time.Time, bulk bool) time.Duration {
-	full := t.full
+	full := t.fullTimeout
 	waited := t.waited(shards, crosses, received)
 	switch {
 	case bulk && waited == 0:
-		return full * bulkTimes
+		return full * bulkFactor
 	case bulk:
-		waited = max(waited-full/leastPart, 0)
+		waited = max(waited-full/attemptDivisor, 0)
 	}
 	if left := full - waited; WorthTrying(left, full) {
 		return left
@@ -83,30 +83,31 @@ func (t *timeouts) left(shards []shardmap.ShardID, crosses bool, received time.T
 // leftForWakeup returns the remaining timeout of a wake-up, which has waited for earlier writes in all shards. If one
 // of those timed out, the wake-up still gets a short attempt, because its own shard may be up.
 func (t *timeouts) leftForWakeup(received time.Time) time.Duration {
-	waited := t.lostAfter(received)
+	waited := t.waitedForAny(received)
 	if waited == 0 {
 		return math.MaxInt64
 	}
-	return max(t.full-waited, t.full/shortPart)
+	return max(t.fullTimeout-waited, t.fullTimeout/shortDivisor)
 }
 
-// lostAfter returns the time from received to the latest timeout in any shard, or 0 if there was none since.
-func (t *timeouts) lostAfter(received time.Time) (waited time.Duration) {
-	for _, at := range t.lost {
+// waitedForAny returns the time from a command's arrival to the latest timeout in any shard, or 0 if there was no
+// timeout after the arrival.
+func (t *timeouts) waitedForAny(received time.Time) (waited time.Duration) {
+	for _, at := range t.lastTimeouts {
 		waited = max(waited, at.Sub(received))
 	}
 	return waited
 }
 
-// waited returns the time from received to the latest timeout that affects the given shards, or 0 if there was none
-// since.
+// waited returns the time from a command's arrival to the latest timeout that affects the given shards, or 0 if there
+// was no timeout after the arrival.
 func (t *timeouts) waited(shards []shardmap.ShardID, crosses bool, received time.Time) (longest time.Duration) {
-	if len(t.lost) == 0 {
+	if len(t.lastTimeouts) == 0 {
 		return 0
 	}
 	for _, shard := range shards {
-		for _, others := range [2]bool{false, true} {
-			if at, there := t.lost[lostKey{shard, others}]; there && (!others || crosses) {
+		for _, crossShard := range [2]bool{false, true} {
+			if at, ok := t.lastTimeouts[timeoutKey{shard, crossShard}]; ok && (!crossShard || crosses) {
 				longest = max(longest, at.Sub(received))
 			}
 		}
@@ -118,25 +119,25 @@ func (t *timeouts) waited(shards []shardmap.ShardID, crosses bool, received time
 func (t *timeouts) learn(now time.Time, shards []shardmap.ShardID, crosses bool, code flotillav1.Code) {
 	switch {
 	case GaveUp(code):
-		if t.lost == nil {
-			t.lost = make(map[lostKey]time.Time)
+		if t.lastTimeouts == nil {
+			t.lastTimeouts = make(map[timeoutKey]time.Time)
 		}
 		for _, shard := range shards {
-			t.lost[lostKey{shard, crosses}] = now
+			t.lastTimeouts[timeoutKey{shard, crosses}] = now
 		}
-	case len(t.lost) > 0:
+	case len(t.lastTimeouts) > 0:
 		for _, shard := range shards {
-			delete(t.lost, lostKey{shard, false})
-			delete(t.lost, lostKey{shard, true})
+			delete(t.lastTimeouts, timeoutKey{shard, false})
+			delete(t.lastTimeouts, timeoutKey{shard, true})
 		}
 	}
 }
 
-// forget drops the failures that happened before received.
+// forget drops the failures that happened before the given time.
 func (t *timeouts) forget(received time.Time) {
-	for key, at := range t.lost {
+	for key, at := range t.lastTimeouts {
 		if received.After(at) {
-			delete(t.lost, key)
+			delete(t.lastTimeouts, key)
 		}
 	}
 }

@@ -13,9 +13,9 @@ import (
 // earlier writes of the connection have taken effect, in whatever shards. PUBLISH outside a transaction
 // never enters a pipeline: package resp makes it wait.
 //
-// Wake-ups of the same kind do not wait for each other, so of several LPUSH in a row only the first one waits. A write
-// on the key of the latest wake-up, for example EXPIRE or LTRIM, counts as a part of it. Later commands do not wait for
-// those that are held, unless their keys have a tag in common.
+// Wake-ups of the same kind do not wait for each other, so of several LPUSH in a row only the first one waits. A
+// write on the key of the latest wake-up, for example EXPIRE or LTRIM, counts as a part of it. Other commands do not
+// wait for earlier held commands, unless their keys have a {tag} in common.
 
 const (
 	// A connection with bulkWakeupOps operations in progress is loading data in bulk. Then wake-ups of different kinds
@@ -39,12 +39,12 @@ type wakeups struct {
 	kind   string
 	latest latestWakeup
 
-	held []held
+	held []heldCommand
 	// tags counts the held commands for each key tag.
 	tags map[shardmap.ShardID]int
-	// past is the number of the last write that was released from held. Held commands also wait for all writes up to
+	// lastReleased is the number of the last write that was released from held. Held commands also wait for all writes up to
 	// it.
-	past uint64
+	lastReleased uint64
 }
 
 // latestWakeup describes the most recent wake-up. Its key is nil unless the command has exactly one key. It is cleared
@@ -61,31 +61,31 @@ type openWrite struct {
 	requests int
 }
 
-// held is a command that waits for earlier writes, or for another held command.
-type held struct {
+// heldCommand is a command that waits for earlier writes, or for another held command.
+type heldCommand struct {
 	part Part
 	// number is the sequence number of part.
 	number uint32
 	// transaction is set instead of part if the command is a transaction.
 	transaction *Request
-	at          Arrival
+	arrival     Arrival
 	wakeup      string
 	write       bool
-	// behind is the number of the last write before the command.
-	behind uint64
-	tags   []shardmap.ShardID
+	// previousWrite is the number of the last write before the command.
+	previousWrite uint64
+	tags          []shardmap.ShardID
 }
 
-// tagsN is the number of hash buckets for key tags. Keys with the same {tag} share a bucket. A collision only makes
-// commands wait longer.
+// tagBuckets is the number of hash buckets for key tags. Keys with the same {tag} share a bucket. A collision only
+// makes commands wait longer.
 const (
-	tagsN = 1 << 24
-	// tagOfNone is the tag of commands without keys. It keeps them in order.
-	tagOfNone = shardmap.ShardID(tagsN)
+	tagBuckets = 1 << 24
+	// keylessTag is the tag of commands without keys. It keeps them in order.
+	keylessTag = shardmap.ShardID(tagBuckets)
 )
 
 func tagsOf(req *flotillav1.Request) (tags []shardmap.ShardID) {
-	add := func(key []byte) { tags = append(tags, shardmap.Shard(key, tagsN)) }
+	add := func(key []byte) { tags = append(tags, shardmap.Shard(key, tagBuckets)) }
 	for _, op := range req.Ops {
 		for _, key := range Keys(op) {
 			add(key)
@@ -95,7 +95,7 @@ func tagsOf(req *flotillav1.Request) (tags []shardmap.ShardID) {
 		add(c.Key)
 	}
 	if len(tags) == 0 {
-		tags = append(tags, tagOfNone)
+		tags = append(tags, keylessTag)
 	}
 	slices.Sort(tags)
 	return slices.Compact(tags)
@@ -118,10 +118,10 @@ func (w *wakeups) kindOf(p *Part) string {
 	return p.Wakeup
 }
 
-// hold reports whether a command must wait, and if so keeps it until release. If bulk is true, the command does not
+// hold reports whether a command must wait, and if so keeps it until the method release returns it. If bulk is true, the command does not
 // wait for other kinds of wake-ups. While nothing is held, hold needs to be called only for wake-ups.
-func (w *wakeups) hold(c held, bulk bool) bool {
-	c.behind = w.writes
+func (w *wakeups) hold(c heldCommand, bulk bool) bool {
+	c.previousWrite = w.writes
 	if len(w.held) == 0 && w.mayRelease(&c, bulk) {
 		return false
 	}
@@ -148,23 +148,23 @@ func (w *wakeups) hold(c held, bulk bool) bool {
 }
 
 // mayRelease reports whether the first held command need not wait any longer.
-func (w *wakeups) mayRelease(c *held, bulk bool) bool {
+func (w *wakeups) mayRelease(c *heldCommand, bulk bool) bool {
 	switch {
 	case c.wakeup == "":
 		return true
-	case len(w.open) > 0 && w.open[0].number <= max(c.behind, w.past):
+	case len(w.open) > 0 && w.open[0].number <= max(c.previousWrite, w.lastReleased):
 		return false
 	}
 	return w.unanswered == 0 || w.kind == c.wakeup || bulk
 }
 
 // release returns the first held command if it need not wait any longer.
-func (w *wakeups) release(bulk bool) (c held, ok bool) {
+func (w *wakeups) release(bulk bool) (c heldCommand, ok bool) {
 	if len(w.held) == 0 || !w.mayRelease(&w.held[0], bulk) {
-		return held{}, false
+		return heldCommand{}, false
 	}
 	c = w.held[0]
-	w.held[0] = held{}
+	w.held[0] = heldCommand{}
 	w.held = w.held[1:]
 	for _, tag := range c.tags {
 		w.tags[tag]--
@@ -174,7 +174,7 @@ func (w *wakeups) release(bulk bool) (c held, ok bool) {
 	}
 	if c.wakeup == "" && c.write {
 		// The write gets this number if it starts a new request.
-		w.past = w.writes + 1
+		w.lastReleased = w.writes + 1
 	}
 	return c, true
 }

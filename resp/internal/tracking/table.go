@@ -36,8 +36,8 @@ type Table struct {
 	// bytes is the memory used by readers.
 	bytes    int
 	byPrefix map[string][]*Tracker
-	// forget is non-nil while a full invalidation is scheduled.
-	forget *time.Timer
+	// forgetTimer is non-nil while a full invalidation is scheduled.
+	forgetTimer *time.Timer
 	// cleared is true if the scheduled invalidation must be a null invalidation, as after FLUSHDB in Redis.
 	cleared bool
 }
@@ -95,7 +95,7 @@ func (all *Table) Count() int {
 func (all *Table) Read(t *Tracker, db int, key []byte) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	t.readIn |= 1 << db
+	t.readDatabases |= 1 << db
 	ids := all.readers[string(key)]
 	if slices.Contains(ids, t.id) {
 		return
@@ -122,8 +122,8 @@ func (all *Table) Written(t *Tracker, key []byte) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	ids := all.readers[string(key)]
-	if at := slices.Index(ids, t.id); at >= 0 {
-		all.setReaders(string(key), slices.Concat(ids[:at], ids[at+1:]))
+	if index := slices.Index(ids, t.id); index >= 0 {
+		all.setReaders(string(key), slices.Concat(ids[:index], ids[index+1:]))
 		t.invalidate(key)
 	}
 }
@@ -143,24 +143,24 @@ func (all *Table) Changed(db int, key string) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if ids := all.readers[key]; ids != nil {
-		var left []uint64
+		var remaining []uint64
 		name := []byte(key)
 		for _, id := range ids {
 			t := all.byID[id]
-			notified := t != nil && (t.readIn>>db&1 != 0 || t.own.Sees(db, name))
+			notified := t != nil && (t.readDatabases>>db&1 != 0 || t.client.Sees(db, name))
 			if notified {
 				t.invalidate(name)
 			}
 			if t != nil && (!notified || t.mayBeOvertaken()) {
-				left = append(left, id)
+				remaining = append(remaining, id)
 			}
 		}
-		all.setReaders(key, left)
+		all.setReaders(key, remaining)
 	}
 	for prefix, trackers := range all.byPrefix {
 		if strings.HasPrefix(key, prefix) {
 			for _, t := range trackers {
-				if t.own.Sees(db, []byte(key)) {
+				if t.client.Sees(db, []byte(key)) {
 					t.invalidate([]byte(key))
 				}
 			}
@@ -181,20 +181,20 @@ func (all *Table) invalidate(ids []uint64, key string) {
 func (all *Table) ForgetSoon(cleared bool) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if all.forget == nil && len(all.byID) > 0 {
-		all.forget = time.AfterFunc(forgetAfter, all.ForgetIfDue)
+	if all.forgetTimer == nil && len(all.byID) > 0 {
+		all.forgetTimer = time.AfterFunc(forgetAfter, all.ForgetIfDue)
 	}
-	all.cleared = all.cleared || cleared && all.forget != nil
+	all.cleared = all.cleared || cleared && all.forgetTimer != nil
 }
 
 // ForgetIfDue immediately sends the invalidation that ForgetSoon has scheduled, if any.
 func (all *Table) ForgetIfDue() {
 	all.mu.Lock()
 	defer all.mu.Unlock()
-	if all.forget == nil {
+	if all.forgetTimer == nil {
 		return
 	}
-	all.forget.Stop()
+	all.forgetTimer.Stop()
 	// Sizes are counted per receiver, because several clients may redirect to one connection.
 	names, sizes := make(map[uint64][][]byte), make(map[Client]int)
 	for key, ids := range all.readers {
@@ -217,10 +217,10 @@ func (all *Table) ForgetIfDue() {
 			t.invalidate()
 			continue
 		}
-		for some := range slices.Chunk(names[id], namesAtOnce) {
-			t.invalidate(some...)
+		for chunk := range slices.Chunk(names[id], namesAtOnce) {
+			t.invalidate(chunk...)
 		}
 	}
-	all.forget = nil
+	all.forgetTimer = nil
 	all.cleared = false
 }

@@ -37,15 +37,15 @@ type Tracker struct {
 	// Caching is true if CLIENT CACHING preceded the current command. The table does not use it.
 	Caching bool
 
-	own Client
+	client Client
 	// id identifies the tracker. IDs are never reused.
 	id uint64
-	// readIn has a bit for each database in which the client has read. It is guarded by Table.mu.
-	readIn uint64
+	// readDatabases has a bit for each database in which the client has read. It is guarded by Table.mu.
+	readDatabases uint64
 }
 
 // NewTracker returns a tracker for a client. It takes effect with Table.Set.
-func NewTracker(own Client) *Tracker { return &Tracker{own: own} }
+func NewTracker(client Client) *Tracker { return &Tracker{client: client} }
 
 // Options are the options of CLIENT TRACKING ON.
 type Options struct {
@@ -59,37 +59,37 @@ type Options struct {
 	Broadcast, OptIn, OptOut, NoLoop bool
 }
 
-// Conflict returns an error line if the options conflict with each other or with those of before, which may be nil.
-func (o *Options) Conflict(before *Tracker) (fault string) {
+// Conflict returns an error line if the options conflict with each other or with those of the existing tracker, which may be nil.
+func (o *Options) Conflict(existing *Tracker) (fault string) {
 	const offFirst = " before disabling tracking for this client, and then re-enabling it with a different mode."
-	var has []string
-	if before != nil {
-		has = before.Prefixes
+	var oldPrefixes []string
+	if existing != nil {
+		oldPrefixes = existing.Prefixes
 	}
 	switch {
 	case !o.Broadcast && len(o.Prefixes) > 0:
 		return "ERR PREFIX option requires BCAST mode to be enabled"
-	case before != nil && before.Broadcast != o.Broadcast:
+	case existing != nil && existing.Broadcast != o.Broadcast:
 		return "ERR You can't switch BCAST mode on/off" + offFirst
 	case o.Broadcast && (o.OptIn || o.OptOut):
 		return "ERR OPTIN and OPTOUT are not compatible with BCAST"
 	case o.OptIn && o.OptOut:
 		return "ERR You can't specify both OPTIN mode and OPTOUT mode"
-	case before != nil && (o.OptIn && before.OptOut || o.OptOut && before.OptIn):
+	case existing != nil && (o.OptIn && existing.OptOut || o.OptOut && existing.OptIn):
 		return "ERR You can't switch OPTIN/OPTOUT mode" + offFirst
-	case len(has)+len(o.Prefixes) > prefixesMax || slices.ContainsFunc(o.Prefixes, func(p string) bool { return len(p) > prefixBytesMax }):
+	case len(oldPrefixes)+len(o.Prefixes) > prefixesMax || slices.ContainsFunc(o.Prefixes, func(p string) bool { return len(p) > prefixBytesMax }):
 		return reply.Unsupported + "a client may track " + strconv.Itoa(prefixesMax) + " prefixes of up to " + strconv.Itoa(prefixBytesMax) + " bytes"
 	}
 	for i, prefix := range o.Prefixes {
-		for n, other := range slices.Concat(has, o.Prefixes[i+1:]) {
+		for n, other := range slices.Concat(oldPrefixes, o.Prefixes[i+1:]) {
 			if !strings.HasPrefix(prefix, other) && !strings.HasPrefix(other, prefix) {
 				continue
 			}
-			which := "another provided"
-			if n < len(has) {
-				which = "an existing"
+			origin := "another provided"
+			if n < len(oldPrefixes) {
+				origin = "an existing"
 			}
-			return "ERR Prefix '" + prefix + "' overlaps with " + which + " prefix '" + other + "'. Prefixes for a single client must not overlap."
+			return "ERR Prefix '" + prefix + "' overlaps with " + origin + " prefix '" + other + "'. Prefixes for a single client must not overlap."
 		}
 	}
 	return ""
@@ -97,12 +97,12 @@ func (o *Options) Conflict(before *Tracker) (fault string) {
 
 // mayBeOvertaken reports whether a redirected invalidation may arrive before a pending reply. If so, the key must stay
 // tracked, because the value in that reply may be newer than the change.
-func (t *Tracker) mayBeOvertaken() bool { return t.To != t.own && t.own.AwaitsTrackedReply() }
+func (t *Tracker) mayBeOvertaken() bool { return t.To != t.client && t.client.AwaitsTrackedReply() }
 
 // invalidate sends an invalidation for the given keys, or for all keys if none is given.
 func (t *Tracker) invalidate(keys ...[]byte) {
 	if t.To.Closed() {
-		t.own.RedirectBroken(t.Redirect)
+		t.client.RedirectBroken(t.Redirect)
 		return
 	}
 	t.To.Invalidate(keys, t.Redirect != 0)
