@@ -44,14 +44,14 @@ func (d *adjustableDisk) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: d.free.Load(), TotalBytes: 100 << 30}, nil
 }
 
-// foundOnAdjustableDisks makes a cluster of three nodes with two shards in two groups.
-func (cl *world) foundOnAdjustableDisks() (disks []*adjustableDisk) {
+// startOnAdjustableDisks makes a cluster of three nodes with two shards in two groups.
+func (cl *world) startOnAdjustableDisks() (disks []*adjustableDisk) {
 	for i := range 3 {
 		disks = append(disks, &adjustableDisk{FS: vfs.Default})
 		disks[i].free.Store(plentyOfSpace)
 	}
 	cl.adjust = func(i int, o *Options) { o.fs = disks[i] }
-	cl.foundAs(3, cluster.Shape{Shards: 2, Groups: 2})
+	cl.createClusterAs(3, cluster.Shape{Shards: 2, Groups: 2})
 	return disks
 }
 
@@ -76,7 +76,7 @@ func (cl *world) startSlowMove(t *testing.T) (id, from uint64) {
 
 func TestConcernsOfFullDisks(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		disks, kv := cl.foundOnAdjustableDisks(), cl.Client(0)
+		disks, kv := cl.startOnAdjustableDisks(), cl.Client(0)
 		disks[1].free.Store(belowReserve)
 		cl.Agree(concern.DiskSpaceLow, report.Warning)
 		succeed(kv.Put(t.Context(), "key", nil))(t)
@@ -93,7 +93,7 @@ func TestConcernsOfFullDisks(t *testing.T) {
 
 func TestAMovePausesAtTheDiskReserve(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		disks := cl.foundOnAdjustableDisks()
+		disks := cl.startOnAdjustableDisks()
 		id, _ := cl.startSlowMove(t)
 		disks[1].free.Store(belowReserve)
 		time.Sleep(time.Minute)
@@ -111,7 +111,7 @@ func TestAMovePausesAtTheDiskReserve(t *testing.T) {
 
 func TestConcernOfAFailedMove(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		n := cl.foundAs(1, cluster.Shape{Shards: 2, Groups: 2, Replicas: 1})[0]
+		n := cl.createClusterAs(1, cluster.Shape{Shards: 2, Groups: 2, Replicas: 1})[0]
 		id, from := cl.startSlowMove(t)
 		source := n.stores.states.Replica(raft.ReplicaKey{Group: raft.GroupID(from), Replica: 1})
 		cl.Set("copy-rate", "1MiB")
@@ -130,7 +130,7 @@ func TestConcernOfAFailedMove(t *testing.T) {
 func TestConcernOfOverload(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		const readsMax = 100_000
-		nodes := cl.foundAs(3, cluster.Shape{Shards: 2, Groups: 1})
+		nodes := cl.createClusterAs(3, cluster.Shape{Shards: 2, Groups: 1})
 		host := nodes[cl.Leader(2)].host.Load()
 		cl.Delay(time.Millisecond) // In virtual time, no read is confirmed before the loop ends.
 		for range readsMax + 1000 {
@@ -142,7 +142,7 @@ func TestConcernOfOverload(t *testing.T) {
 
 func TestConcernOfShortMemory(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		n := cl.foundSingle()
+		n := cl.createSingleNode()
 		for i := range 100 {
 			client := n.admission.Connect(admit.Redis, fmt.Sprint("client:", i), func() {})
 			defer client.Close()
@@ -157,7 +157,7 @@ func TestConcernOfShortMemory(t *testing.T) {
 func TestConcernOfTooManyConnections(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		cl.adjust = func(_ int, o *Options) { o.OpenFiles = openFilesMin }
-		cl.foundSingle()
+		cl.createSingleNode()
 		for range shareOpenFiles(openFilesMin).resp + 1 {
 			conn := succeed(cl.Dial(t.Context(), "tcp", cl.RESP(0)))(t)
 			defer conn.Close()
@@ -168,7 +168,7 @@ func TestConcernOfTooManyConnections(t *testing.T) {
 
 func TestConcernOfADamagedFile(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		n := cl.foundSingle()
+		n := cl.createSingleNode()
 		path := filepath.Join(n.dir(), "state", "FORMAT")
 		succeed(0, errors.Join(os.Remove(path), os.Mkdir(path, 0o700)))(t)
 		succeed(n.checkFiles(t.Context(), 0, nil))(t)
@@ -187,7 +187,7 @@ func TestConcernOfAFailingRestartCheck(t *testing.T) {
 				return nil
 			}
 		}
-		cl.foundSingle()
+		cl.createSingleNode()
 		broken.Store(true)
 		cl.Agree(concern.CannotRestart, report.Problem)
 		broken.Store(false)
