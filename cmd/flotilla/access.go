@@ -13,11 +13,12 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 func newAccessCommand(g *globals) *cobra.Command {
-	status := showing(g, &cobra.Command{
+	status := withOutput(g, &cobra.Command{
 		Use:   "status",
 		Short: "Show whether rights are enforced, and who is or would be refused",
 		Long: `Show whether rights are enforced, which clients of the last seven days would be
@@ -35,23 +36,26 @@ certificate without a user may still do everything.`,
 }
 
 type accessJSON struct {
-	Enforced      bool          `json:"enforced"`
-	TLS           bool          `json:"tls"`
-	ClientsSince  string        `json:"clients_since"`
-	Clients       []clientJSON  `json:"clients"`
-	SilentNodes   []string      `json:"silent_nodes"`
-	OutdatedNodes []string      `json:"outdated_nodes"`
-	Warnings      []string      `json:"warnings"`
-	Refusals      []refusalJSON `json:"refusals"` // the latest first
+	Enforced      bool         `json:"enforced"`
+	TLS           bool         `json:"tls"`
+	ClientsSince  string       `json:"clients_since"`
+	Clients       []clientJSON `json:"clients"`
+	SilentNodes   []string     `json:"silent_nodes"`
+	OutdatedNodes []string     `json:"outdated_nodes"`
+	Warnings      []string     `json:"warnings"`
+	// Refusals is sorted by time, newest first.
+	Refusals []refusalJSON `json:"refusals"`
 }
 
 type clientJSON struct {
-	Name    string   `json:"name"` // in its certificate
-	Port    string   `json:"port"` // grpc or redis
-	Host    string   `json:"host"`
-	Needs   []string `json:"needs"`
-	Last    string   `json:"last"`
-	Problem string   `json:"problem"` // why it is refused if rights are enforced; "": it is not
+	// Name is the common name in the client's certificate.
+	Name  string   `json:"name"`
+	Port  string   `json:"port"` // "grpc" or "redis"
+	Host  string   `json:"host"`
+	Needs []string `json:"needs"`
+	Last  string   `json:"last"`
+	// Problem says why the client is refused once rights are enforced. It is empty if the client is accepted.
+	Problem string `json:"problem"`
 }
 
 type refusalJSON struct {
@@ -67,7 +71,7 @@ type refusalJSON struct {
 }
 
 func getAccess(ctx context.Context, g *globals, _ []string) (accessJSON, error) {
-	r, err := askAccess(ctx, g, flotillav1.AccessClient.GetAccessRecord, &flotillav1.GetAccessRecordRequest{Clients: true})
+	r, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.GetAccessRecord, &flotillav1.GetAccessRecordRequest{Clients: true})
 	if err != nil {
 		return accessJSON{}, err
 	}
@@ -91,7 +95,7 @@ func (a accessJSON) refused() []clientJSON {
 	return slices.DeleteFunc(slices.Clone(a.Clients), func(c clientJSON) bool { return c.Problem == "" })
 }
 
-// refusalsShown is how many refusals the text has.
+// refusalsShown limits the refusals in the text output.
 const refusalsShown = 10
 
 func printAccess(out io.Writer, a accessJSON) error {
@@ -116,7 +120,7 @@ func printAccess(out io.Writer, a accessJSON) error {
 	return t.flush()
 }
 
-// printClients prints who is or would be refused, and what the record cannot tell.
+// printClients prints the clients that are or would be refused, and warns if the list may be incomplete.
 func printClients(out io.Writer, a accessJSON) error {
 	refused, verb := a.refused(), "would be refused"
 	if a.Enforced {
@@ -177,25 +181,26 @@ changes nothing if there is one, or if a node does not answer.`,
 				}
 			}
 			change := &flotillav1.ChangeAccessRequest_Enforce{Enforce: !off}
-			answer, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: change, Confirm: true})
+			response, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: change, Confirm: true})
 			if err != nil {
 				return err
 			}
-			defer warnUnconfirmed(c.ErrOrStderr(), answer.UnconfirmedNodes)
+			defer warnUnconfirmed(c.ErrOrStderr(), response.UnconfirmedNodes)
 			_, err = fmt.Fprintln(out, done)
 			return err
 		},
 	}
-	command.Flags().BoolVar(&force, "force", false, "enforce rights even if clients would be refused, or nodes do not answer")
+	command.Flags().BoolVar(&force, "force", false, "enforce rights even if clients would be refused, or nodes do not respond")
 	command.Flags().BoolVar(&off, "off", false, "go back: a certificate without a user may do everything again. The rules of users still count")
 	command.MarkFlagsMutuallyExclusive("force", "off")
 	return command
 }
 
-// checkEnforce shows who would be refused. It returns an error if the operator has to decide.
+// checkEnforce prints the clients that would be refused. Unless force is set, it returns an error if there are any,
+// or if a node did not respond.
 func checkEnforce(ctx context.Context, g *globals, out io.Writer, force bool) error {
 	a, err := getAccess(ctx, g, nil)
-	if err != nil || a.Enforced || !a.TLS { // without TLS the node refuses, and says why
+	if err != nil || a.Enforced || !a.TLS { // Without TLS, the node rejects the request and gives the reason.
 		return err
 	}
 	if err := printClients(out, a); err != nil || force {

@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/tlstest"
 )
 
-// After a mistake with TLS, one line says what to do. Commands with a single call and
-// commands with a client report it in different ways, so both are tested.
+// TestTLSMistakes checks that each TLS misconfiguration yields one line that says what to do. Commands that make a
+// single call and commands that use a key-value client take different paths, so it tests both.
 func TestTLSMistakes(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
@@ -46,24 +46,24 @@ func TestTLSMistakes(t *testing.T) {
 		} {
 			for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "300ms"}} {
 				args := append(append(command, "--server", test.server), test.flags...)
-				code, out, notes := tool(t, args...)
-				if code != exitFailed || out != "" || strings.Count(notes, "\n") != 1 || !strings.Contains(notes, test.want) {
-					t.Errorf("%s, %s: exit %d, %q, %q; want a line about %q", name, command[0], code, out, notes, test.want)
+				code, out, stderr := runCommand(t, args...)
+				if code != exitFailed || out != "" || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, test.want) {
+					t.Errorf("%s, %s: exit %d, %q, %q; want a line about %q", name, command[0], code, out, stderr, test.want)
 				}
 			}
 		}
 		for _, command := range [][]string{{"put", "k", "v"}, {"get", "k"}} {
 			args := append(append(command, "--server", server), good...)
-			if code, _, notes := tool(t, args...); code != exitOK {
-				t.Errorf("%v with all in order: exit %d, %s", command, code, notes)
+			if code, _, stderr := runCommand(t, args...); code != exitOK {
+				t.Errorf("%v with all in order: exit %d, %s", command, code, stderr)
 			}
 		}
-		// The same from the environment.
+		// The files can also come from the environment.
 		for i, name := range []string{"FLOTILLA_TLS_CA", "FLOTILLA_TLS_CERT", "FLOTILLA_TLS_KEY"} {
 			t.Setenv(name, good[2*i+1])
 		}
-		if code, out, notes := tool(t, "get", "k", "--server", server); code != exitOK || out != "v" {
-			t.Errorf("from the environment: exit %d, %q, %s", code, out, notes)
+		if code, out, stderr := runCommand(t, "get", "k", "--server", server); code != exitOK || out != "v" {
+			t.Errorf("from the environment: exit %d, %q, %s", code, out, stderr)
 		}
 	})
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 )
 
 func newBackupCommand(g *globals) *cobra.Command {
@@ -28,14 +29,14 @@ Each stores only what the others do not have.`,
 		newBackupCreateCommand(g), newBackupArchiveCommand(g), newBackupListCommand(), newBackupVerifyCommand(), newBackupRestoreCommand(g), newBackupAbandonCommand(g))
 }
 
-// backupLocation is where backups are.
-type backupLocation struct{ keyFile string }
+// locationFlags holds the flags that are needed to open a backup location.
+type locationFlags struct{ keyFile string }
 
-func (p *backupLocation) addFlags(c *cobra.Command) {
+func (p *locationFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&p.keyFile, "key-file", "", "encrypt the backups with the content of this `FILE`, which has at least 32 bytes. Without it nobody can read them")
 }
 
-func (p *backupLocation) options() (o repository.Options, err error) {
+func (p *locationFlags) options() (o repository.Options, err error) {
 	if p.keyFile != "" {
 		o.Key, err = textfile.Read(p.keyFile)
 		if err != nil {
@@ -45,7 +46,7 @@ func (p *backupLocation) options() (o repository.Options, err error) {
 	return o, nil
 }
 
-func (p *backupLocation) open(ctx context.Context, dest string) (*repository.Repository, error) {
+func (p *locationFlags) open(ctx context.Context, dest string) (*repository.Repository, error) {
 	o, err := p.options()
 	if err != nil {
 		return nil, err
@@ -53,14 +54,14 @@ func (p *backupLocation) open(ctx context.Context, dest string) (*repository.Rep
 	return repository.Open(ctx, dest, o)
 }
 
-// named returns a location that need not exist any more. name may be empty.
-func (p *backupLocation) named(name string) (backup.Location, error) {
+// named describes a location without opening it, because it may no longer exist. The name may be empty.
+func (p *locationFlags) named(name string) (backup.Location, error) {
 	o, err := p.options()
 	return backup.Location{Name: name, Options: o}, err
 }
 
-// create opens the place, or begins one.
-func (p *backupLocation) create(ctx context.Context, dest string) (*repository.Repository, error) {
+// create opens the location, and initializes it if it is new.
+func (p *locationFlags) create(ctx context.Context, dest string) (*repository.Repository, error) {
 	o, err := p.options()
 	if err != nil {
 		return nil, err
@@ -68,18 +69,18 @@ func (p *backupLocation) create(ctx context.Context, dest string) (*repository.R
 	return repository.Create(ctx, dest, o)
 }
 
-// pacing are the flags of commands that copy a cluster.
-type pacing struct {
+// copyFlags holds the flags of commands that copy a cluster.
+type copyFlags struct {
 	rate string
 	keep string
 }
 
-func (p *pacing) addFlags(c *cobra.Command) {
+func (p *copyFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&p.rate, "rate", "18MiB", "copy at most this many bytes a second; 0: no limit. A faster copy slows clients down")
 	c.Flags().StringVar(&p.keep, "keep", "", "afterwards, delete what is not needed to go back to any `TIME` in the past, such as 12h or 30d")
 }
 
-func (p *pacing) parse() (rate int64, keep time.Duration, err error) {
+func (p *copyFlags) parse() (rate int64, keep time.Duration, err error) {
 	rate, err = bytesize.Parse(p.rate)
 	if err != nil {
 		return 0, 0, usagef("--rate %q: %v", p.rate, err)
@@ -91,7 +92,7 @@ func (p *pacing) parse() (rate int64, keep time.Duration, err error) {
 	return rate, keep, nil
 }
 
-// parseDays is time.ParseDuration with days. "" is 0.
+// parseDays is like time.ParseDuration, but also accepts days, such as "30d". An empty text means 0.
 func parseDays(text string) (time.Duration, error) {
 	if text == "" {
 		return 0, nil
@@ -106,52 +107,16 @@ func parseDays(text string) (time.Duration, error) {
 	return time.ParseDuration(text)
 }
 
-// prune deletes what is not needed to go back by keep or less. The caller has the lock.
-func prune(ctx context.Context, at *repository.Repository, keep time.Duration) (deleted int, freed int64, err error) {
-	deleted, err = deleteOutdated(ctx, at, keep)
-	if err != nil {
-		return 0, 0, err
-	}
-	freed, err = at.Sweep(ctx)
-	return deleted, freed, err
-}
-
-// deleteOutdated is prune without freeing what only the deleted records had. It needs no lock.
-func deleteOutdated(ctx context.Context, at *repository.Repository, keep time.Duration) (deleted int, err error) {
-	records, err := backup.Records(ctx, at)
-	if err != nil {
-		return 0, err
-	}
-	var names []string
-	oldest := time.Now().Add(-keep).Add(-clockLead(records))
-	for own := range backup.ByCluster(records) {
-		for _, r := range backup.Outdated(own, oldest.UnixMilli()) {
-			names = append(names, r.Name)
-		}
-	}
-	return len(names), at.Delete(ctx, names...)
-}
-
-// clockLead returns how far the clock of the machine that made the last record was ahead of the nodes' clocks. Records
-// are dated by the nodes, so such a machine would otherwise delete them too early.
-func clockLead(records []*backup.Record) time.Duration {
-	if len(records) == 0 {
-		return 0
-	}
-	last := records[len(records)-1]
-	return max(0, last.Ended.Sub(last.Time()))
-}
-
 func newBackupListCommand() *cobra.Command {
-	var at backupLocation
+	var at locationFlags
 	g := new(globals)
 	command := &cobra.Command{
 		Use:   "list DEST",
-		Short: "List the backups at a place",
-		Long: `List the backups at a place, the oldest first, and the times that an archive has:
-"flotilla backup restore --at" can go back to any of them. MISSING is the gap before
-this period. There is one if the archive was stopped for too long, or if a group was
-added or removed.`,
+		Short: "List the backups at a location",
+		Long: `List the backups at a location, oldest first, and the periods that an archive covers:
+"flotilla backup restore --at" can go back to any time in them. MISSING is the gap
+before a period. There is one if the archive was stopped for too long, or if a group
+was added or removed.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			from, err := at.open(c.Context(), args[0])
@@ -164,7 +129,7 @@ added or removed.`,
 				return err
 			}
 			list := listBackups(records)
-			tellRisks(c.Context(), c.ErrOrStderr(), from)
+			backupjob.WarnOfRisks(c.Context(), c.ErrOrStderr(), from)
 			if g.output == "json" {
 				return writeJSON(c.OutOrStdout(), list)
 			}
@@ -191,12 +156,14 @@ type backupJSON struct {
 	ClusterID string `json:"cluster_id"`
 }
 
-// spanJSON is a time of which any moment can be restored.
+// spanJSON is a period in which any point in time can be restored.
 type spanJSON struct {
-	From      string `json:"from"`
-	Until     string `json:"until"`
-	MissingMS int64  `json:"missing_ms"`         // since the one before
-	AheadMS   int64  `json:"ahead_ms,omitempty"` // how far the clocks were ahead in the end, if they were put right then
+	From  string `json:"from"`
+	Until string `json:"until"`
+	// MissingMS is the gap between the previous span and this one.
+	MissingMS int64 `json:"missing_ms"`
+	// AheadMS is how far the nodes' clocks were ahead, if the span ended because they were corrected.
+	AheadMS   int64  `json:"ahead_ms,omitempty"`
 	ClusterID string `json:"cluster_id"`
 }
 
@@ -211,7 +178,7 @@ func listBackups(records []*backup.Record) backupsJSON {
 		until := int64(0)
 		for _, s := range backup.Periods(own) {
 			if s.From == s.To {
-				continue // just a backup
+				continue // A single backup is not a period.
 			}
 			span := spanJSON{From: backup.TimeText(s.From), Until: backup.TimeText(s.To), AheadMS: s.Ahead, ClusterID: own[0].ClusterID}
 			if until != 0 {

@@ -17,14 +17,16 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 	"github.com/flotilla-kv/flotilla/internal/ops/importer"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// moment is what commands go back to.
-type moment struct {
+// restorePoint holds the flags that select a backup, or a time in an archive.
+type restorePoint struct {
 	name       string
 	at         string
 	occurrence int
@@ -35,16 +37,17 @@ type moment struct {
 	omitsArchive bool
 }
 
-func (m *moment) addFlags(c *cobra.Command) {
+func (m *restorePoint) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&m.name, "backup", "", "`NAME` of the backup, see flotilla backup list (default: the last one)")
 	c.Flags().StringVar(&m.at, "at", "", "go back to this `TIME`, such as 2026-12-20T14:03:07Z. It must be covered by an archive")
 	c.Flags().IntVar(&m.occurrence, "occurrence", 0, "if --at is ambiguous because clocks were wrong, restore the `N`th match. Without it, the command lists them")
-	c.Flags().StringVar(&m.cluster, "cluster", "", "`ID` of the cluster, if several have stored backups there (default: the one to which the place belongs)")
+	c.Flags().StringVar(&m.cluster, "cluster", "", "`ID` of the cluster, if several have stored backups there (default: the one that owns the location)")
 	c.Flags().StringVar(&m.temp, "temp", "", "`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
-// plan finds out what is needed. owner is the cluster to which the place belongs. What is unusual is written to notes.
-func (m *moment) plan(records []*backup.Record, owner string, notes io.Writer) (name string, p *backup.Plan, err error) {
+// plan selects the records that are needed for the restore. owner is the ID of the cluster that owns the location.
+// Warnings go to stderr.
+func (m *restorePoint) plan(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
 	if m.name != "" && m.at != "" {
 		return "", nil, usagef("--backup and --at cannot be used together")
 	}
@@ -58,7 +61,7 @@ func (m *moment) plan(records []*backup.Record, owner string, notes io.Writer) (
 		}
 	}
 	if m.at != "" {
-		return m.planAt(records, owner, notes)
+		return m.planAt(records, owner, stderr)
 	}
 	if m.name == "" {
 		records, err = backup.Belonging(records, owner, math.MaxInt64)
@@ -68,7 +71,7 @@ func (m *moment) plan(records []*backup.Record, owner string, notes io.Writer) (
 	}
 	for _, r := range slices.Backward(records) {
 		if r.IsWhole() && (r.Name == m.name || m.name == "") {
-			m.omitsArchive = m.name == "" && warnOfArchive(notes, records, r)
+			m.omitsArchive = m.name == "" && warnOfArchive(stderr, records, r)
 			p, err = backup.At([]*backup.Record{r}, r.Cut)
 			return r.Name, p, err
 		}
@@ -79,20 +82,22 @@ func (m *moment) plan(records []*backup.Record, owner string, notes io.Writer) (
 	return "", nil, fmt.Errorf("there is no backup %q: see flotilla backup list", m.name)
 }
 
-// warnOfArchive warns if a time after a backup can be restored, and reports whether it did. All records are of one cluster.
-func warnOfArchive(notes io.Writer, records []*backup.Record, last *backup.Record) bool {
+// warnOfArchive prints a warning if the archive continues after the last backup, and reports whether it did. All
+// records must belong to one cluster.
+func warnOfArchive(stderr io.Writer, records []*backup.Record, last *backup.Record) bool {
 	spans, periods := backup.Spans(records), backup.Periods(records)
 	if len(spans) == 0 || len(periods) == 0 || spans[len(spans)-1].To <= last.Cut {
 		return false
 	}
 	later := time.Duration(spans[len(spans)-1].To-last.Cut) * time.Millisecond
-	fmt.Fprintf(notes, "flotilla: warning: the archive continues for %v after backup %s. To include these writes, add --at %s\n",
+	fmt.Fprintf(stderr, "flotilla: warning: the archive continues for %v after backup %s. To include these writes, add --at %s\n",
 		later, last.Name, backup.TimeText(periods[len(periods)-1].To))
 	return true
 }
 
-// planAt is plan for a time. The name distinguishes moments that have the same time.
-func (m *moment) planAt(records []*backup.Record, owner string, notes io.Writer) (name string, p *backup.Plan, err error) {
+// planAt implements plan for --at. If the clocks showed that time more than once, the returned name identifies the
+// occurrence.
+func (m *restorePoint) planAt(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
 	at, err := time.Parse(time.RFC3339, m.at)
 	if err != nil {
 		return "", nil, usagef("--at %q: want a time with its zone, such as 2026-12-20T14:03:07Z", m.at)
@@ -107,7 +112,7 @@ func (m *moment) planAt(records []*backup.Record, owner string, notes io.Writer)
 	}
 	name = at.UTC().Format(time.RFC3339Nano)
 	if !choice.IsPlain(at.UnixMilli()) {
-		fmt.Fprintf(notes, "going back to %v\n", choice)
+		fmt.Fprintf(stderr, "going back to %v\n", choice)
 	}
 	if choice.Moment != at.UnixMilli() {
 		name += "-" + strconv.FormatInt(choice.Moment, 36)
@@ -115,8 +120,8 @@ func (m *moment) planAt(records []*backup.Record, owner string, notes io.Writer)
 	return name, p, nil
 }
 
-// find finds out what is needed from a place.
-func (m *moment) find(ctx context.Context, from *repository.Repository, notes io.Writer) (name string, p *backup.Plan, err error) {
+// find reads the records at a location, and calls plan.
+func (m *restorePoint) find(ctx context.Context, from *repository.Repository, stderr io.Writer) (name string, p *backup.Plan, err error) {
 	records, err := backup.Records(ctx, from)
 	if err != nil {
 		return "", nil, err
@@ -125,12 +130,13 @@ func (m *moment) find(ctx context.Context, from *repository.Repository, notes io
 	if err != nil {
 		return "", nil, err
 	}
-	return m.plan(records, owner, notes)
+	return m.plan(records, owner, stderr)
 }
 
-// rebuild calls do with what the cluster held then. out shows the progress.
-func (m *moment) rebuild(ctx context.Context, from *repository.Repository, name string, p *backup.Plan, out io.Writer, do func(*backup.Rebuilt) error) error {
-	dir, remove, err := tempDir(m.temp)
+// rebuild reconstructs the cluster's data in a temporary directory, and passes it to do. It shows the progress on
+// out.
+func (m *restorePoint) rebuild(ctx context.Context, from *repository.Repository, name string, p *backup.Plan, out io.Writer, do func(*backup.Rebuilt) error) error {
+	dir, remove, err := backupjob.TempDir(m.temp)
 	if err != nil {
 		return err
 	}
@@ -138,7 +144,7 @@ func (m *moment) rebuild(ctx context.Context, from *repository.Repository, name 
 	return rebuildIn(ctx, dir, from, name, p, out, do)
 }
 
-// rebuildIn is rebuild with a directory for temporary files.
+// rebuildIn is like rebuild, but uses dir for the temporary files.
 func rebuildIn(ctx context.Context, dir string, from *repository.Repository, name string, p *backup.Plan, out io.Writer, do func(*backup.Rebuilt) error) error {
 	reading := beginStage(out, "read")
 	defer reading.end()
@@ -152,8 +158,8 @@ func rebuildIn(ctx context.Context, dir string, from *repository.Repository, nam
 
 func newBackupRestoreCommand(g *globals) *cobra.Command {
 	var (
-		at   backupLocation
-		to   moment
+		at   locationFlags
+		to   restorePoint
 		only backup.Keys
 		bump revisionBump = store.RestoreRaises
 	)
@@ -192,11 +198,11 @@ writes nothing.`,
 				return err
 			}
 			defer from.Close()
-			nodes, err := newClusterNodes(g)
+			nodes, err := g.cluster.ConnectNodes()
 			if err != nil {
 				return err
 			}
-			defer nodes.close()
+			defer nodes.Close()
 			name, p, err := to.find(ctx, from, c.ErrOrStderr())
 			if err != nil {
 				return err
@@ -207,7 +213,7 @@ writes nothing.`,
 				}
 			}
 			if some {
-				if _, err := nodes.Map(ctx); err != nil { // reading the backup may take long
+				if _, err := nodes.Map(ctx); err != nil { // Fail early, because reading the backup may take long.
 					return err
 				}
 				return to.rebuild(ctx, from, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
@@ -218,7 +224,7 @@ writes nothing.`,
 			if err := restoreAll(c, to.temp, from, name, p, nodes, bump); err != nil {
 				return err
 			}
-			tellOwner(c, from, nodes, args[0])
+			printTakeOverHint(c, from, nodes, args[0])
 			return nil
 		},
 	}
@@ -231,8 +237,9 @@ writes nothing.`,
 	return command
 }
 
-// tellOwner says how the cluster can store backups where it was restored from. Most clusters should not: the one that made them still runs.
-func tellOwner(c *cobra.Command, from *repository.Repository, cluster backup.Cluster, dest string) {
+// printTakeOverHint explains how the restored cluster can store backups at the location that it was restored from.
+// That is usually not wanted, because the original cluster is often still running.
+func printTakeOverHint(c *cobra.Command, from *repository.Repository, cluster backup.Cluster, dest string) {
 	owner, err := from.Owner(c.Context())
 	if err == nil {
 		var m *shardmap.Map
@@ -246,14 +253,14 @@ func tellOwner(c *cobra.Command, from *repository.Repository, cluster backup.Clu
 		return
 	}
 	fmt.Fprintf(c.ErrOrStderr(), "Only if this cluster permanently replaces the old one: run `flotilla backup create %s --take-over%s`. "+
-		"The old cluster can then no longer store backups there.\n", shellWord(dest), givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
+		"The old cluster can then no longer store backups there.\n", shellQuote(dest), givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
 }
 
-// givenFlags returns those of the flags that the user gave, for another command.
+// givenFlags formats the named flags that the user has set, for use in a suggested command line.
 func givenFlags(c *cobra.Command, names ...string) (given string) {
 	for _, name := range names {
 		if f := c.Flags().Lookup(name); f != nil && f.Changed {
-			given += " --" + name + " " + shellWord(f.Value.String())
+			given += " --" + name + " " + shellQuote(f.Value.String())
 		}
 	}
 	return given
@@ -261,19 +268,20 @@ func givenFlags(c *cobra.Command, names ...string) (given string) {
 
 var plainWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 
-// shellWord quotes a text for a shell if it needs that.
-func shellWord(text string) string {
+// shellQuote quotes text for a shell, if necessary.
+func shellQuote(text string) string {
 	if plainWord.MatchString(text) {
 		return text
 	}
 	return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 }
 
-// restoreAll restores the whole backup. The cluster is closed when the backup has been read, because that may show that it is damaged.
-func restoreAll(c *cobra.Command, temp string, from *repository.Repository, name string, p *backup.Plan, nodes *clusterNodes,
+// restoreAll restores the whole backup. It reads the backup before it closes the cluster to clients, because the
+// backup may turn out to be damaged.
+func restoreAll(c *cobra.Command, temp string, from *repository.Repository, name string, p *backup.Plan, nodes *admin.Nodes,
 	bump revisionBump) error {
 	ctx := c.Context()
-	dir, remove, err := tempDir(temp)
+	dir, remove, err := backupjob.TempDir(temp)
 	if err != nil {
 		return err
 	}
@@ -294,28 +302,28 @@ func restoreAll(c *cobra.Command, temp string, from *repository.Repository, name
 
 // restoreSome restores some keys into a cluster that keeps serving. A prefix without keys is not an error, because a
 // script may restore the prefixes of many tenants, some of which are empty.
-func restoreSome(c *cobra.Command, b *backup.Rebuilt, only backup.Keys, nodes *clusterNodes) error {
-	var has backup.Contents
+func restoreSome(c *cobra.Command, b *backup.Rebuilt, only backup.Keys, nodes *admin.Nodes) error {
+	var contents backup.Contents
 	err := runLoad(c, b.Name, func(p backup.Progress) (_ backup.Contents, err error) {
-		has, err = b.LoadKeys(c.Context(), only, nodes, p)
-		return has, err
+		contents, err = b.LoadKeys(c.Context(), only, nodes, p)
+		return contents, err
 	})
-	if err == nil && has.Keys == 0 && only.Prefix != "" {
+	if err == nil && contents.Keys == 0 && only.Prefix != "" {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: backup %s has no %v, or they have expired. "+
 			"Check the prefix, or choose an earlier backup\n", b.Name, &only)
 	}
 	return err
 }
 
-// runLoad shows the progress of load, and what it has restored.
+// runLoad calls load, shows its progress, and prints what was restored.
 func runLoad(c *cobra.Command, name string, load func(backup.Progress) (backup.Contents, error)) error {
 	began := time.Now()
 	writing := beginStage(c.ErrOrStderr(), "written")
 	defer writing.end()
-	has, err := load(writing.progress)
+	contents, err := load(writing.progress)
 	writing.end()
 	if err == nil {
-		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: %d keys, %s in %v\n", name, has.Keys, bytesize.Text(has.Bytes), time.Since(began).Round(100*time.Millisecond))
+		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: %d keys, %s in %v\n", name, contents.Keys, bytesize.Text(contents.Bytes), time.Since(began).Round(100*time.Millisecond))
 	}
 	return err
 }
@@ -323,7 +331,7 @@ func runLoad(c *cobra.Command, name string, load func(backup.Progress) (backup.C
 func newBackupAbandonCommand(g *globals) *cobra.Command {
 	var (
 		acceptLoss bool
-		at         backupLocation
+		at         locationFlags
 		archive    string
 		redis      redisFlags
 	)
@@ -340,11 +348,11 @@ If the restore broke off when all keys were there and some could already be used
 nothing is deleted, and the cluster serves them all.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			nodes, err := newClusterNodes(g)
+			nodes, err := g.cluster.ConnectNodes()
 			if err != nil {
 				return err
 			}
-			defer nodes.close()
+			defer nodes.Close()
 			if args[0] == importer.Name && !acceptLoss {
 				if err := checkAbandonImport(c, g, nodes, &redis); err != nil {
 					return err

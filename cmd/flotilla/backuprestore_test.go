@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestAWrongTempClosesNothing: if there is no room for temporary files, the cluster is not even asked.
+// TestAWrongTempClosesNothing checks that a restore with an unusable --temp fails before it contacts the cluster.
 func TestAWrongTempClosesNothing(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "missing")
 	if err := restoreAll(new(cobra.Command), missing, nil, "monday", nil, nil, 1); !errors.Is(err, os.ErrNotExist) {
@@ -23,14 +23,15 @@ func TestAWrongTempClosesNothing(t *testing.T) {
 	}
 }
 
-// foundCluster has an id, and no nodes.
-type foundCluster struct{ silentCluster }
+// newCluster reports the ID "new", and has no nodes.
+type newCluster struct{ silentCluster }
 
-func (foundCluster) Map(context.Context) (*shardmap.Map, error) {
+func (newCluster) Map(context.Context) (*shardmap.Map, error) {
 	return &shardmap.Map{ClusterID: "new"}, nil
 }
 
-// TestTellOwner: the hint after a restore has the flags that the next command needs. If it cannot be made, the restore has succeeded nevertheless.
+// TestTellOwner checks that the hint after a restore includes the flags that the next command needs. If the cluster
+// does not respond, the message must still say that the restore succeeded.
 func TestTellOwner(t *testing.T) {
 	from, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {
@@ -40,7 +41,7 @@ func TestTellOwner(t *testing.T) {
 	if err := from.Claim(t.Context(), "old", ""); err != nil {
 		t.Fatal(err)
 	}
-	said := func(cluster backup.Cluster, args ...string) string {
+	printed := func(cluster backup.Cluster, args ...string) string {
 		root := newRootCommand()
 		c, rest, err := root.Find(append([]string{"backup", "restore"}, args...))
 		if err != nil {
@@ -49,17 +50,17 @@ func TestTellOwner(t *testing.T) {
 		if err := c.ParseFlags(rest); err != nil {
 			t.Fatal(err)
 		}
-		var notes strings.Builder
-		c.SetErr(&notes)
+		var stderr strings.Builder
+		c.SetErr(&stderr)
 		c.SetContext(t.Context())
-		tellOwner(c, from, cluster, c.Flags().Arg(0))
-		return notes.String()
+		printTakeOverHint(c, from, cluster, c.Flags().Arg(0))
+		return stderr.String()
 	}
 	const want = "Only if this cluster permanently replaces the old one: run `flotilla backup create 's3://b/p?endpoint=https://h&region=r' --take-over --server h:1 --tls-ca ca.crt --key-file 'my key'`. The old cluster can then no longer store backups there.\n"
-	if got := said(foundCluster{}, "s3://b/p?endpoint=https://h&region=r", "--key-file", "my key", "--server", "h:1", "--tls-ca", "ca.crt", "--temp", "/tmp"); got != want {
+	if got := printed(newCluster{}, "s3://b/p?endpoint=https://h&region=r", "--key-file", "my key", "--server", "h:1", "--tls-ca", "ca.crt", "--temp", "/tmp"); got != want {
 		t.Errorf("%s\nwant:\n%s", got, want)
 	}
-	if got := said(silentCluster{}, "/mnt/backups"); !strings.Contains(got, "All keys are restored") || !strings.Contains(got, "no node answers") {
-		t.Error(got)
+	if got := printed(silentCluster{}, "/mnt/backups"); !strings.Contains(got, "All keys are restored") || !strings.Contains(got, "no node answers") {
+		t.Errorf("got %q, want a message that the restore has succeeded, with the cause", got)
 	}
 }

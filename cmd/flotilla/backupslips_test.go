@@ -18,21 +18,22 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
-// backedUp starts the cluster with one node and one key, and returns a location with a backup of it.
-func (c operated) backedUp() (dir string) {
+// foundWithBackup starts the cluster with one node and one key, and returns a location with a backup of it.
+func (c testCluster) foundWithBackup() (dir string) {
 	c.Found(1, smallShape)
 	dir = c.t.TempDir()
 	c.must("put old 1", "backup create "+dir)
 	return dir
 }
 
-// archive runs an archive for a few records, and returns its output.
-func (c operated) archive(dir string) string {
+// archive runs an archive for long enough to save a few records, and returns its output.
+func (c testCluster) archive(dir string) string {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 15*time.Second)
 	defer cancel()
 	var out strings.Builder
@@ -53,19 +54,19 @@ func eachFile(t *testing.T, pattern string, do func(path string) error) {
 }
 
 func TestARestoreNamesTheLaterWritesOfAnArchive(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		dir := c.backedUp()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		dir := c.foundWithBackup()
 		c.must("put new 2")
 		c.archive(dir)
 		c.expect("backup verify "+dir, exitOK, "the archive continues")
-		said := c.another().expect("backup restore "+dir, exitOK, "the archive continues")
-		c.another().expect("backup restore "+dir+regexp.MustCompile(` --at \S+Z`).FindString(said), exitOK, "2 keys")
+		printed := c.another().expect("backup restore "+dir, exitOK, "the archive continues")
+		c.another().expect("backup restore "+dir+regexp.MustCompile(` --at \S+Z`).FindString(printed), exitOK, "2 keys")
 	})
 }
 
 func TestVerifyAllNoticesMissingRecords(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		dir := c.backedUp()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		dir := c.foundWithBackup()
 		c.archive(dir)
 		c.must("backup verify --all " + dir)
 		eachFile(t, dir+"/records/2*", os.Remove)
@@ -76,8 +77,8 @@ func TestVerifyAllNoticesMissingRecords(t *testing.T) {
 }
 
 func TestTheWrongClusterDoesNotTakeALocationOver(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		dir := c.backedUp()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		dir := c.foundWithBackup()
 		takeOver := "backup create --take-over " + dir
 		other := c.another()
 		other.expect(takeOver, exitFailed, "has no keys")
@@ -97,8 +98,8 @@ func TestTheWrongClusterDoesNotTakeALocationOver(t *testing.T) {
 }
 
 func TestAFrozenPrimaryGetsItsLocationBack(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		dir := c.backedUp()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		dir := c.foundWithBackup()
 		c.must("freeze")
 		at, err := repository.Open(t.Context(), dir, repository.Options{})
 		if err != nil {
@@ -113,7 +114,7 @@ func TestAFrozenPrimaryGetsItsLocationBack(t *testing.T) {
 }
 
 func TestABackupWithLostShardsIsRefused(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
 		c.Set("balancing", "off")
 		group, nodes := c.groupToLose()
@@ -134,8 +135,8 @@ func TestABackupWithLostShardsIsRefused(t *testing.T) {
 		}
 		dir := t.TempDir()
 		c.expect("backup create "+dir, exitFailed, "could not be restored")
-		if said := c.archive(dir); !strings.Contains(said, "cannot be restored") {
-			t.Errorf("the archive says %q", said)
+		if printed := c.archive(dir); !strings.Contains(printed, "cannot be restored") {
+			t.Errorf("got %q from the archive, want a warning about lost shards", printed)
 		}
 		expectNothingOutdated(t, dir)
 		c.must(fmt.Sprint("shard remake ", shard))
@@ -144,7 +145,7 @@ func TestABackupWithLostShardsIsRefused(t *testing.T) {
 	})
 }
 
-// expectNothingOutdated checks that --keep would not delete an older backup for the records at a location.
+// expectNothingOutdated checks that the records at a location would not make --keep delete an older backup.
 func expectNothingOutdated(t *testing.T, dir string) {
 	t.Helper()
 	at, err := repository.Open(t.Context(), dir, repository.Options{})
@@ -154,7 +155,7 @@ func expectNothingOutdated(t *testing.T, dir string) {
 	defer at.Close()
 	records, err := backup.Records(t.Context(), at)
 	if err != nil || len(records) == 0 {
-		t.Fatalf("%d records, %v", len(records), err)
+		t.Fatalf("got %d records, %v; want at least one", len(records), err)
 	}
 	older := &backup.Record{Cut: 1, Groups: []backup.Group{{ID: 2, State: repository.Stream{Bytes: 1}}}}
 	if len(backup.Outdated(append(records, older), time.Now().UnixMilli())) > 0 {
@@ -163,35 +164,15 @@ func expectNothingOutdated(t *testing.T, dir string) {
 }
 
 func TestABackupNamesANewLocation(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		c.backedUp()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		c.foundWithBackup()
 		c.expect("backup create "+t.TempDir(), exitOK, "has no backups yet")
 	})
 }
 
-func TestKeepWithAClockThatIsAhead(t *testing.T) {
-	at, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer at.Close()
-	const day = 24 * time.Hour
-	for age := range time.Duration(5) {
-		ended := time.Now().Add(-age * day)
-		r := &backup.Record{ClusterID: "c", Cut: ended.Add(-365 * day).UnixMilli(), Ended: ended,
-			Groups: []backup.Group{{ID: 2, State: repository.Stream{Bytes: 1}}}}
-		if err := backup.Save(t.Context(), at, r); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if deleted, err := deleteOutdated(t.Context(), at, 2*day+day/2); deleted != 1 || err != nil {
-		t.Errorf("deleted %d backups, want only the oldest: %v", deleted, err)
-	}
-}
-
 func TestRestoringAPrefixThatTheBackupLacks(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		restore := "backup restore " + c.backedUp()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		restore := "backup restore " + c.foundWithBackup()
 		c.expect(restore+" --prefix typo", exitOK, "has no keys")
 		c.must("put new 2", "put old 2", restore+" --database 3")
 		c.expect(restore+" --prefix new", exitFailed, "is not in this backup")
@@ -200,12 +181,12 @@ func TestRestoringAPrefixThatTheBackupLacks(t *testing.T) {
 }
 
 func TestEachRestoreGivesHigherRevisions(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		first, second := t.TempDir(), t.TempDir()
 		c.must("etcd create a", "backup create "+first)
 		last := int64(store.RestoreRaises)
-		restore := func(to operated, args string) {
+		restore := func(to testCluster, args string) {
 			t.Helper()
 			time.Sleep(time.Second)
 			to.must("backup restore " + args)
@@ -213,7 +194,7 @@ func TestEachRestoreGivesHigherRevisions(t *testing.T) {
 			if err != nil || info.Revision <= last || info.Compacted != info.Revision {
 				t.Fatalf("restore %s: %+v, %v; want a revision above %d", args, info, err, last)
 			}
-			last = info.Revision + 50_000 // Clients may write that often until the next restore.
+			last = info.Revision + 50_000 // Clients may write this many times before the next restore.
 		}
 		other := c.another()
 		restore(other, first)
@@ -229,8 +210,8 @@ func TestEachRestoreGivesHigherRevisions(t *testing.T) {
 }
 
 // withBackup calls do with the last backup at a location, and with connections to the cluster.
-func (c operated) withBackup(dir string, do func(*backup.Rebuilt, backup.Cluster) error) error {
-	ctx, last := c.t.Context(), moment{temp: c.t.TempDir()}
+func (c testCluster) withBackup(dir string, do func(*backup.Rebuilt, backup.Cluster) error) error {
+	ctx, last := c.t.Context(), restorePoint{temp: c.t.TempDir()}
 	from, err := repository.Open(ctx, dir, repository.Options{})
 	if err != nil {
 		c.t.Fatal(err)
@@ -244,16 +225,17 @@ func (c operated) withBackup(dir string, do func(*backup.Rebuilt, backup.Cluster
 }
 
 // nodes returns connections to the cluster, which are closed when the test ends.
-func (c operated) nodes() *clusterNodes {
-	nodes, err := newClusterNodes(&globals{server: c.GRPC(0), dial: c.dial})
+func (c testCluster) nodes() *admin.Nodes {
+	operator := &admin.Client{Server: c.GRPC(0), Dial: c.dial}
+	nodes, err := operator.ConnectNodes()
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	c.t.Cleanup(nodes.close)
+	c.t.Cleanup(nodes.Close)
 	return nodes
 }
 
-// watchedCluster calls after with the request of each call that has ended.
+// watchedCluster passes each request to after once its call has returned.
 type watchedCluster struct {
 	backup.Cluster
 	grpc.ClientConnInterface
@@ -271,8 +253,8 @@ func (w watchedCluster) Invoke(ctx context.Context, method string, request, repl
 }
 
 func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		dir := c.backedUp()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		dir := c.foundWithBackup()
 		c.must("del old")
 		shard, _ := c.Locate("old")
 		var written atomic.Bool
@@ -285,15 +267,16 @@ func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) {
 			_, err := b.LoadKeys(t.Context(), backup.Keys{}, watchedCluster{Cluster: to, after: write}, nil)
 			return err
 		}) == nil {
-			t.Error("the restore has succeeded")
+			t.Error("the restore succeeded, want an error")
 		}
 		c.expect("get old", exitOK, "newer")
 	})
 }
 
-// TestARestoreOfEtcdsIsResumed: the first attempt has written the etcd with another revision.
+// TestARestoreOfEtcdsIsResumed checks that a restore can resume although its first attempt wrote the etcd with a
+// different revision.
 func TestARestoreOfEtcdsIsResumed(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		dir, other := t.TempDir(), c.another()
 		c.must("etcd create a", "backup create "+dir)
@@ -315,8 +298,8 @@ func TestARestoreOfEtcdsIsResumed(t *testing.T) {
 }
 
 func TestARestoreThatIsAbandonedAtItsEndFails(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		dir, other := c.backedUp(), c.another()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		dir, other := c.foundWithBackup(), c.another()
 		if other.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
 			var sums atomic.Int64
 			abandon := func(request any) { // Each shard is summed before and after it is written.

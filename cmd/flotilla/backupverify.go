@@ -14,8 +14,8 @@ import (
 
 func newBackupVerifyCommand() *cobra.Command {
 	var (
-		at  backupLocation
-		to  moment
+		at  locationFlags
+		to  restorePoint
 		all bool
 		g   = new(globals)
 	)
@@ -25,7 +25,7 @@ func newBackupVerifyCommand() *cobra.Command {
 		Long: `Read a whole backup, find out what the cluster held, and count it. Everything that
 "flotilla backup restore" does is done, except that no cluster gets the keys.
 
-With --all, read all files of all backups and archives at the place instead, and
+With --all, read all files of all backups and archives at the location instead, and
 name those that are missing or damaged, and the backups that need them. Each file is
 read once.`,
 		Example: `  flotilla backup verify /mnt/backups
@@ -51,15 +51,15 @@ read once.`,
 			return to.rebuild(c.Context(), from, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
 				counting := beginStage(c.ErrOrStderr(), "counted")
 				defer counting.end()
-				has, err := b.Count(c.Context(), counting.progress)
+				contents, err := b.Count(c.Context(), counting.progress)
 				counting.end()
 				switch {
 				case err != nil:
 					return err
 				case g.output == "json":
-					return writeJSON(c.OutOrStdout(), contentsJSON{ID: b.Name, At: backup.TimeText(p.Cut), Keys: has.Keys, Bytes: has.Bytes})
+					return writeJSON(c.OutOrStdout(), contentsJSON{ID: b.Name, At: backup.TimeText(p.Cut), Keys: contents.Keys, Bytes: contents.Bytes})
 				}
-				fmt.Fprintf(c.OutOrStdout(), "backup %s is complete: %d keys, %s\n", b.Name, has.Keys, bytesize.Text(has.Bytes))
+				fmt.Fprintf(c.OutOrStdout(), "backup %s is complete: %d keys, %s\n", b.Name, contents.Keys, bytesize.Text(contents.Bytes))
 				return nil
 			})
 		},
@@ -71,11 +71,11 @@ read once.`,
 	return command
 }
 
-// contentsJSON is what a backup has.
+// contentsJSON summarizes the contents of a backup.
 type contentsJSON struct {
 	ID    string `json:"id"`
 	At    string `json:"at"`
-	Keys  int64  `json:"keys"` // -1: unknown
+	Keys  int64  `json:"keys"` // -1 if unknown
 	Bytes int64  `json:"bytes"`
 }
 
@@ -90,7 +90,7 @@ type damagedJSON struct {
 	Error string `json:"error"`
 }
 
-// verifyFiles names the backups that lack files.
+// verifyFiles reads all files at a location, and prints the records whose files are missing or damaged.
 func verifyFiles(c *cobra.Command, from *repository.Repository, asJSON bool) error {
 	names, err := from.Names(c.Context())
 	if err != nil {
@@ -130,7 +130,7 @@ func verifyFiles(c *cobra.Command, from *repository.Repository, asJSON bool) err
 	return nil
 }
 
-// verifyChains returns an error if whole records are missing, so that the latest one cannot be restored.
+// verifyChains returns an error if the latest record cannot be restored because earlier records are missing.
 func verifyChains(ctx context.Context, from *repository.Repository) error {
 	records, err := backup.Records(ctx, from)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// bar shows progress on a terminal. If the output is no terminal, it shows nothing.
+// bar shows progress on a terminal. If the output is not a terminal, out is nil and bar shows nothing.
 type bar struct {
 	out   io.Writer
 	lines int
@@ -22,11 +22,10 @@ func newBar(out io.Writer) *bar {
 	return &bar{out: out}
 }
 
-// barLines bounds the lines that are shown at once.
+// barLines limits the number of lines that are shown at once.
 const barLines = 8
 
-// show replaces the lines on the terminal. It cuts lines that are too long: clear could not
-// remove a wrapped line.
+// show replaces the lines on the terminal. Long lines are truncated, because clear could not erase a wrapped line.
 func (b *bar) show(lines []string) {
 	if b.out == nil {
 		return
@@ -39,24 +38,24 @@ func (b *bar) show(lines []string) {
 	b.lines = len(lines)
 }
 
-// Terminal codes.
+// These are ANSI escape sequences.
 const (
-	noWrap   = "\x1b[?7l"
-	wrap     = "\x1b[?7h"
-	lineAway = "\x1b[1A\x1b[2K"
+	noWrap    = "\x1b[?7l"
+	wrap      = "\x1b[?7h"
+	eraseLine = "\x1b[1A\x1b[2K"
 )
 
 // clear removes the lines from the terminal.
 func (b *bar) clear() {
 	for ; b.lines > 0; b.lines-- {
-		fmt.Fprint(b.out, lineAway)
+		fmt.Fprint(b.out, eraseLine)
 	}
 }
 
 const barWidth = 24
 
-// filled draws a bar that shows done of total.
-func filled(done, total int64) string {
+// barText draws a bar that is filled to the ratio of done to total.
+func barText(done, total int64) string {
 	full := 0
 	if total > 0 {
 		full = int(max(0, min(done, total)) * barWidth / total)
@@ -65,7 +64,7 @@ func filled(done, total int64) string {
 }
 
 func moveLine(m *flotillav1.Move) string {
-	text := fmt.Sprintf("shard %-5d %3d > %-3d %s %-12s %s", m.Shard, m.From, m.To, filled(m.BytesDone, m.BytesTotal), m.Phase, progress(m)+rateText(m, time.Now()))
+	text := fmt.Sprintf("shard %-5d %3d > %-3d %s %-12s %s", m.Shard, m.From, m.To, barText(m.BytesDone, m.BytesTotal), m.Phase, moveProgress(m)+rateText(m, time.Now()))
 	if m.WaitingFor != "" {
 		text += "  waiting for " + m.WaitingFor
 	}

@@ -16,13 +16,14 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/load"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/bench"
 )
 
 // benchOptions holds the flags of flotilla bench.
 type benchOptions struct {
 	*globals
-	load.Workload
+	bench.Workload
 	duringMovesN int
 	keep         bool
 	acceptLoss   bool
@@ -96,12 +97,12 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 	case o.duringMovesN > 0:
 		return o.duringMoves(ctx, out, progress)
 	}
-	c, err := o.newClient(client.Options{CallsMax: o.Clients*o.Pipeline + fillRoom})
+	c, err := o.cluster.NewKV(client.Options{CallsMax: o.Clients*o.Pipeline + extraCalls})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	if err := o.waitMap(ctx, c); err != nil {
+	if err := o.cluster.WaitMap(ctx, c); err != nil {
 		return err
 	}
 	if o.Txn > 0 {
@@ -112,19 +113,19 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 	if err := o.refuseForeignKeys(ctx, c); err != nil {
 		return err
 	}
-	written := load.NewWritten(o.Keys)
+	written := bench.NewWritten(o.Keys)
 	defer o.deleteKeys(c, written, progress)
-	if err := load.Prepare(ctx, written.Through(c), o.Workload); err != nil {
-		return explain(ctx, o.globals, err)
+	if err := bench.Prepare(ctx, written.Through(c), o.Workload); err != nil {
+		return o.cluster.Explain(ctx, err)
 	}
 	result, err := o.measure(ctx, c, written, progress)
 	switch {
 	case result.Ops == 0 && err != nil:
-		return explain(ctx, o.globals, fmt.Errorf("no request succeeded: %w", err))
+		return o.cluster.Explain(ctx, fmt.Errorf("no request succeeded: %w", err))
 	case result.Ops == 0:
 		return errors.New("stopped before a request was answered")
 	case err != nil:
-		fmt.Fprintf(progress, "flotilla: %d requests failed; one error: %s\n", result.Failed, oneLine(err))
+		fmt.Fprintf(progress, "flotilla: %d requests failed; one error: %s\n", result.Failed, admin.OneLine(err))
 	}
 	return o.print(out, result)
 }
@@ -140,52 +141,53 @@ func (o *benchOptions) refuseForeignKeys(ctx context.Context, c *client.Client) 
 	}
 	ctx, cancel := context.WithTimeout(ctx, foreignKeysTimeout)
 	defer cancel()
-	if key, _ := load.ForeignKey(ctx, c, o.Workload); key != "" {
+	if key, _ := bench.ForeignKey(ctx, c, o.Workload); key != "" {
 		return fmt.Errorf("the key %s was not written by flotilla bench, and would be overwritten: "+
 			"use another cluster, or add --accept-loss", key)
 	}
 	return nil
 }
 
-// fillRoom is how many requests the client admits on top of the workload's own.
-const fillRoom = 1024
+// extraCalls is the number of calls that the client admits in addition to those of the workload.
+const extraCalls = 1024
 
 // measure runs the workload and shows its progress.
-func (o *benchOptions) measure(ctx context.Context, c *client.Client, written *load.Written, progress io.Writer) (load.Result, error) {
-	meter := load.NewMeter(o.Clients)
+func (o *benchOptions) measure(ctx context.Context, c *client.Client, written *bench.Written, progress io.Writer) (bench.Result, error) {
+	meter := bench.NewMeter(o.Clients)
 	ended := make(chan struct{})
 	var shown sync.WaitGroup
 	shown.Go(func() { showProgress(progress, meter, ended) })
-	var store load.Store = c
+	var store bench.Store = c
 	if o.Txn > 0 {
 		store = withoutVersions{c}
 	}
-	result, err := load.Run(ctx, written.Through(store), o.Workload, meter)
+	result, err := bench.Run(ctx, written.Through(store), o.Workload, meter)
 	close(ended)
 	shown.Wait()
 	return result, err
 }
 
-// deleteKeys deletes the keys that were written, and more, unless they are to be kept. It also does
-// so if the command was interrupted; another interrupt ends it.
-func (o *benchOptions) deleteKeys(c *client.Client, written *load.Written, progress io.Writer, more ...string) {
+// deleteKeys deletes the written keys and the extra ones, unless --keep is set. It also runs after an interrupt, and
+// a second interrupt stops it.
+func (o *benchOptions) deleteKeys(c *client.Client, written *bench.Written, progress io.Writer, extra ...string) {
 	if o.keep {
 		return
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if n := written.Count(); n >= tellDelete {
+	if n := written.Count(); n >= deleteNoticeMin {
 		fmt.Fprintf(progress, "flotilla: deleting %d keys\n", n)
 	}
-	if left, err := written.Delete(ctx, c, more...); left > 0 {
-		fmt.Fprintf(progress, "flotilla: up to %d keys named bench-NUMBER are still in the store: %s\n", left, oneLine(err))
+	if left, err := written.Delete(ctx, c, extra...); left > 0 {
+		fmt.Fprintf(progress, "flotilla: up to %d keys named bench-NUMBER are still in the store: %s\n", left, admin.OneLine(err))
 	}
 }
 
-// tellDelete is the number of keys from which on deleting them takes so long that a user wonders.
-const tellDelete = 50_000
+// deleteNoticeMin is the number of keys at which the deletion takes long enough to deserve a message.
+const deleteNoticeMin = 50_000
 
-// withoutVersions submits requests as the Redis port does, which makes transactions quicker.
+// withoutVersions submits requests like the Redis port does, without asking for versions. That makes transactions
+// faster.
 type withoutVersions struct{ *client.Client }
 
 func (s withoutVersions) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
@@ -193,7 +195,7 @@ func (s withoutVersions) Submit(request *flotillav1.Request, done func(*flotilla
 }
 
 // showProgress prints a line each second; on a terminal it replaces the previous one.
-func showProgress(w io.Writer, meter *load.Meter, ended <-chan struct{}) {
+func showProgress(w io.Writer, meter *bench.Meter, ended <-chan struct{}) {
 	live := isTerminal(w)
 	begin, last := time.Now(), time.Now()
 	ticker := time.NewTicker(time.Second)
@@ -225,7 +227,7 @@ func isTerminal(inOrOut any) bool {
 	return ok && term.IsTerminal(int(file.Fd()))
 }
 
-// micros returns a latency as text, or a dash if there is none (-1).
+// micros formats a latency in microseconds. A negative value means unknown, and is shown as a dash.
 func micros(us int64) string {
 	if us < 0 {
 		return "-"
@@ -233,7 +235,7 @@ func micros(us int64) string {
 	return (time.Duration(us) * time.Microsecond).String()
 }
 
-func (o *benchOptions) print(out io.Writer, r load.Result) error {
+func (o *benchOptions) print(out io.Writer, r bench.Result) error {
 	if o.output == "json" {
 		return writeJSON(out, r)
 	}

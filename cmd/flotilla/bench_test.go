@@ -12,41 +12,43 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// inVirtualTime runs a test in virtual time. Its commands must run through tool or runIn.
+// inVirtualTime runs a test in virtual time. The test must run its commands with runCommand or runWithIO.
 func inVirtualTime(t *testing.T, test func(*testing.T)) {
 	t.Helper()
-	// The first call starts goroutines that never end, so it must not be made in a bubble.
+	// The first call of NotifyContext starts goroutines that never end, so it must happen outside the synctest
+	// bubble.
 	_, stop := signal.NotifyContext(t.Context(), os.Interrupt)
 	stop()
 	loopback.Virtual(t, test)
 }
 
-// runIn is run on the network of a test.
-func runIn(ctx context.Context, t *testing.T, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	return execute(ctx, rootCommandOf(&globals{dial: loopback.Dialer(t)}), args, stdin, stdout, stderr)
+// runWithIO is like run, but dials through the test's network.
+func runWithIO(ctx context.Context, t *testing.T, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	return execute(ctx, rootCommandOf(&globals{cluster: admin.Client{Dial: loopback.Dialer(t)}}), args, stdin, stdout, stderr)
 }
 
-// tool runs a command line.
-func tool(t *testing.T, args ...string) (code int, stdout, stderr string) {
+// runCommand runs a command line, and returns its exit code and output.
+func runCommand(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, err bytes.Buffer
-	code = runIn(t.Context(), t, args, strings.NewReader(""), &out, &err)
+	code = runWithIO(t.Context(), t, args, strings.NewReader(""), &out, &err)
 	return code, out.String(), err.String()
 }
 
 func TestBenchPrintsTheFieldsOfItsContract(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		s := newKVStub(t)
-		code, out, notes := tool(t, "bench", "--server", s.addr, "--duration", "300ms", "--clients", "4", "--pipeline", "3", "--keys", "10", "--keep", "-o", "json")
+		code, out, stderr := runCommand(t, "bench", "--server", s.addr, "--duration", "300ms", "--clients", "4", "--pipeline", "3", "--keys", "10", "--keep", "-o", "json")
 		if code != exitOK {
-			t.Fatalf("exit %d: %s", code, notes)
+			t.Fatalf("exit %d: %s", code, stderr)
 		}
 		var got map[string]float64
 		if err := json.Unmarshal([]byte(out), &got); err != nil {
-			t.Fatalf("%v: %s", err, out)
+			t.Fatalf("invalid JSON: %v: %s", err, out)
 		}
 		for _, field := range []string{"ops", "failed", "seconds", "ops_per_s", "p50_us", "p99_us", "max_us"} {
 			if _, ok := got[field]; !ok {
@@ -54,15 +56,15 @@ func TestBenchPrintsTheFieldsOfItsContract(t *testing.T) {
 			}
 		}
 		if len(got) != 7 || got["ops"] < 10 || got["failed"] != 0 || got["p50_us"] <= 0 || got["max_us"] < got["p99_us"] {
-			t.Errorf("printed %s", out)
+			t.Errorf("got %s, want 7 fields with plausible values", out)
 		}
 		if s.reads == 0 || len(s.items) != 10 {
-			t.Errorf("%d reads, %d keys", s.reads, len(s.items))
+			t.Errorf("got %d reads and %d keys, want some reads and 10 keys", s.reads, len(s.items))
 		}
 	})
 }
 
-// TestBenchDeletesItsKeys: whatever the requests were, also after Ctrl-C, and nothing else.
+// TestBenchDeletesItsKeys checks that bench deletes exactly its own keys, for any workload and after an interrupt.
 func TestBenchDeletesItsKeys(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		for _, args := range [][]string{{"--reads", "90", "--duration", "200ms"}, {"--reads", "0", "--duration", "200ms"}, {"--reads", "0", "--duration", "1h"}} {
@@ -71,17 +73,17 @@ func TestBenchDeletesItsKeys(t *testing.T) {
 			s.write([]byte("bench-99999999"), nil)
 			ctx, interrupt := context.WithCancel(t.Context())
 			defer interrupt()
-			go func() { // only the last load goes on for so long
+			go func() { // Only the last workload runs long enough to be interrupted.
 				for ctx.Err() == nil && s.writes() < 20_000 {
 					time.Sleep(time.Millisecond)
 				}
 				interrupt()
 			}()
-			var out, notes bytes.Buffer
-			code := runIn(ctx, t, append([]string{"bench", "--server", s.addr, "--keys", "1000"}, args...), strings.NewReader(""), &out, &notes)
+			var out, stderr bytes.Buffer
+			code := runWithIO(ctx, t, append([]string{"bench", "--server", s.addr, "--keys", "1000"}, args...), strings.NewReader(""), &out, &stderr)
 			s.mu.Lock()
-			if code != exitOK || s.count < 100 || len(s.items) != 2 || strings.Contains(notes.String(), "still in the store") {
-				t.Errorf("%v: exit %d, %d writes, %d keys are left: %s%s", args, code, s.count, len(s.items), &out, &notes)
+			if code != exitOK || s.count < 100 || len(s.items) != 2 || strings.Contains(stderr.String(), "still in the store") {
+				t.Errorf("%v: exit %d, %d writes, %d keys are left: %s%s", args, code, s.count, len(s.items), &out, &stderr)
 			}
 			s.mu.Unlock()
 		}
@@ -97,12 +99,12 @@ func (s *kvStub) writes() uint64 {
 func TestBenchPrintsATableAndProgressInPlainLines(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		s := newKVStub(t)
-		code, out, notes := tool(t, "bench", "--server", s.addr, "--duration", "1200ms", "--rate", "200", "--reads", "0")
+		code, out, stderr := runCommand(t, "bench", "--server", s.addr, "--duration", "1200ms", "--rate", "200", "--reads", "0")
 		if code != exitOK || !strings.Contains(out, "OPS/S") {
-			t.Fatalf("exit %d: %s%s", code, out, notes)
+			t.Fatalf("exit %d: %s%s", code, out, stderr)
 		}
-		if !strings.Contains(notes, "ops/s") || strings.Contains(notes, "\r") {
-			t.Errorf("progress: %q", notes)
+		if !strings.Contains(stderr, "ops/s") || strings.Contains(stderr, "\r") {
+			t.Errorf("got %q, want progress in plain lines", stderr)
 		}
 	})
 }
@@ -122,17 +124,17 @@ func TestBenchFailsWithOneLine(t *testing.T) {
 			"an argument":  {[]string{"now"}, exitUsage},
 			"unknown flag": {[]string{"--fast"}, exitUsage},
 		} {
-			code, out, notes := tool(t, append([]string{"bench", "--server", s.addr}, test.args...)...)
-			if code != test.code || out != "" || strings.Count(notes, "\n") != 1 {
-				t.Errorf("%s: exit %d, %q, %q", name, code, out, notes)
+			code, out, stderr := runCommand(t, append([]string{"bench", "--server", s.addr}, test.args...)...)
+			if code != test.code || out != "" || strings.Count(stderr, "\n") != 1 {
+				t.Errorf("%s: exit %d, %q, %q", name, code, out, stderr)
 			}
 		}
 		s.mu.Lock()
 		s.code = flotillav1.Code_INVALID
 		s.mu.Unlock()
-		code, out, notes := tool(t, "bench", "--server", s.addr, "--duration", "100ms", "--reads", "0")
-		if code != exitFailed || out != "" || !strings.Contains(notes, "no request succeeded") {
-			t.Errorf("with a cluster that refuses: exit %d, %q, %q", code, out, notes)
+		code, out, stderr := runCommand(t, "bench", "--server", s.addr, "--duration", "100ms", "--reads", "0")
+		if code != exitFailed || out != "" || !strings.Contains(stderr, "no request succeeded") {
+			t.Errorf("with a cluster that refuses: exit %d, %q, %q", code, out, stderr)
 		}
 	})
 }

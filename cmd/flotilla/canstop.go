@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -63,12 +64,12 @@ stop nodes at the same time.`,
 	return command
 }
 
-// canStop finds the nodes in the status, so it works without the config group.
+// canStop resolves the names with the status instead of the map, so that it works without the config group.
 func canStop(s *flotillav1.ClusterStatus, names, zones []string) (result canStopJSON, _ error) {
 	nodes := report.Each(s.Nodes, (*flotillav1.NodeStatus).GetNode)
 	var ids, unzoned []uint64
 	for _, name := range names {
-		n, err := findNode(nodes, name)
+		n, err := admin.FindNode(nodes, name)
 		if err != nil {
 			return result, err
 		}
@@ -103,6 +104,6 @@ func printCanStop(out io.Writer, format string, r canStopJSON) error {
 	if r.OK {
 		verdict = "can stop: every group keeps a healthy majority"
 	}
-	fmt.Fprintln(out, report.Shown(listed(r.Nodes, "and")), verdict)
+	fmt.Fprintln(out, report.Shown(joinWords(r.Nodes, "and")), verdict)
 	return printProblems(out, r.Obstacles, r.Warnings)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/history"
 )
 
@@ -29,13 +30,17 @@ type checkOptions struct {
 
 // checkJSON is the result of flotilla check.
 type checkJSON struct {
-	Verdict string  `json:"verdict"` // linearizable, not linearizable, undecided
-	Ops     int     `json:"ops"`
-	Unknown int     `json:"unknown"` // of Ops: those with an unknown outcome
-	Failed  int     `json:"failed"`  // not in Ops: they had no effect
+	// Verdict is "linearizable", "not linearizable" or "undecided".
+	Verdict string `json:"verdict"`
+	Ops     int    `json:"ops"`
+	// Unknown is the number of Ops whose outcome is unknown.
+	Unknown int `json:"unknown"`
+	// Failed counts the operations that had no effect. They are not included in Ops.
+	Failed  int     `json:"failed"`
 	Keys    int     `json:"keys"`
 	Seconds float64 `json:"seconds"`
-	Key     string  `json:"key"` // that breaks the rule; "" if none does
+	// Key is the key whose history is not linearizable. It is empty if there is none.
+	Key string `json:"key"`
 }
 
 func newCheckCommand(g *globals) *cobra.Command {
@@ -65,35 +70,35 @@ The command uses keys of its own, named check-..., and deletes them at the end.`
 	flags.DurationVar(&o.Duration, "duration", 10*time.Second, "time to record operations")
 	flags.DurationVar(&o.OpTimeout, "timeout", 5*time.Second, "give up an operation after this time; its outcome is then unknown")
 	flags.BoolVar(&o.lease, "lease", false,
-		"no effect on released nodes; in builds for tests, let leaders answer some reads by their lease")
-	flags.BoolVar(&o.follower, "follower", false, "let followers answer some reads")
+		"no effect on released nodes; in builds for tests, let leaders serve some reads by their lease")
+	flags.BoolVar(&o.follower, "follower", false, "let followers serve some reads")
 	flags.DurationVar(&o.searchMax, "search", time.Minute, "give up the search for a verdict after this time")
 	flags.StringVar(&o.page, "html", "", "if the check fails, draw the operations into this HTML `FILE`")
 	g.addOutputFlag(command)
 	return command
 }
 
-func (o *checkOptions) run(ctx context.Context, out, notes io.Writer) error {
+func (o *checkOptions) run(ctx context.Context, out, stderr io.Writer) error {
 	if err := o.complete(); err != nil {
 		return err
 	}
-	c, err := o.newClient(client.Options{})
+	c, err := o.cluster.NewKV(client.Options{})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	if err := o.waitMap(ctx, c); err != nil {
+	if err := o.cluster.WaitMap(ctx, c); err != nil {
 		return err
 	}
 	h := history.Record(ctx, c, o.Plan)
-	if isDenied(h.Error) {
+	if admin.IsDenied(h.Error) {
 		return h.Error
 	}
 	if len(h.Ops) == h.Unknown() {
-		return explain(ctx, o.globals, fmt.Errorf("no operation was answered: %w", orStopped(h.Error)))
+		return o.cluster.Explain(ctx, fmt.Errorf("no operation was answered: %w", orStopped(h.Error)))
 	}
-	o.cleanUp(c, notes)
-	return o.report(out, notes, h, history.Check(h, o.searchMax))
+	o.cleanUp(c, stderr)
+	return o.report(out, stderr, h, history.Check(h, o.searchMax))
 }
 
 func (o *checkOptions) complete() error {
@@ -125,22 +130,22 @@ func orStopped(err error) error {
 	return err
 }
 
-// cleanUp deletes the keys. A failure only gets a note.
-func (o *checkOptions) cleanUp(c *client.Client, notes io.Writer) {
+// cleanUp deletes the keys. If that fails, it only prints a warning.
+func (o *checkOptions) cleanUp(c *client.Client, stderr io.Writer) {
 	ctx, cancel := context.WithTimeout(context.Background(), o.OpTimeout)
 	defer cancel()
 	if _, err := c.Clear(ctx, client.Prefix(o.Prefix)); err != nil {
-		fmt.Fprintf(notes, "flotilla: could not delete the keys %s*: %s\n", o.Prefix, oneLine(err))
+		fmt.Fprintf(stderr, "flotilla: could not delete the keys %s*: %s\n", o.Prefix, admin.OneLine(err))
 	}
 }
 
 // report prints the result. Anything but a linearizable history is an error.
-func (o *checkOptions) report(out, notes io.Writer, h *history.History, f history.Finding) error {
+func (o *checkOptions) report(out, stderr io.Writer, h *history.History, f history.Finding) error {
 	if err := o.print(out, h, f); err != nil {
 		return err
 	}
 	if h.Error != nil {
-		fmt.Fprintf(notes, "flotilla: %d operations failed and %d have an unknown outcome; one error: %s\n", h.Failed, h.Unknown(), oneLine(h.Error))
+		fmt.Fprintf(stderr, "flotilla: %d operations failed and %d have an unknown outcome; one error: %s\n", h.Failed, h.Unknown(), admin.OneLine(h.Error))
 	}
 	switch f.Verdict {
 	case history.Linearizable:
@@ -185,8 +190,8 @@ func countKeys(h *history.History) int {
 	return len(keys)
 }
 
-// opsShownMax bounds how many operations are printed. The last ones matter: the check
-// fails at the last answer.
+// opsShownMax limits the number of operations that are printed. The last ones matter most, because the check fails
+// at the last response.
 const opsShownMax = 40
 
 // printOps prints the operations in the order in which they ended.
@@ -205,15 +210,15 @@ func printOps(out io.Writer, f history.Finding) error {
 	return t.flush()
 }
 
-// lastOps returns the last operations that were answered, and the unanswered ones that
-// began after the first of these. ops is sorted by end, the unanswered ones last.
+// lastOps returns the last completed operations, and the incomplete ones that began after the first of those. ops
+// must be sorted by end time, with the incomplete operations last.
 func lastOps(ops []history.Op) []history.Op {
-	answered := slices.IndexFunc(ops, func(op history.Op) bool { return op.End == history.Open })
-	if answered < 0 {
-		answered = len(ops)
+	completed := slices.IndexFunc(ops, func(op history.Op) bool { return op.End == history.Open })
+	if completed < 0 {
+		completed = len(ops)
 	}
-	shown := slices.Clone(ops[max(0, answered-opsShownMax):answered])
-	for _, op := range ops[answered:] {
+	shown := slices.Clone(ops[max(0, completed-opsShownMax):completed])
+	for _, op := range ops[completed:] {
 		if len(shown) > 0 && op.Begin >= shown[0].Begin {
 			shown = append(shown, op)
 		}

@@ -10,27 +10,32 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
 // newListCommand makes a command that prints one part of the status.
 func newListCommand[J any](g *globals, short string, get func(context.Context, *globals, []string) (*flotillav1.ClusterStatus, error), part func(*flotillav1.ClusterStatus) J, print func(io.Writer, *flotillav1.ClusterStatus) error) *cobra.Command {
-	return showing(g, &cobra.Command{Use: "list", Short: short}, get, part, print)
+	return withOutput(g, &cobra.Command{Use: "list", Short: short}, get, part, print)
 }
 
 func getGroups(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	return getStatus(ctx, g, false)
+	return g.cluster.Status(ctx, false)
+}
+
+func getVersions(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
+	return g.cluster.StatusWithVersions(ctx)
 }
 
 func getShards(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	return getStatus(ctx, g, true)
+	return g.cluster.Status(ctx, true)
 }
 
 func printShards(out io.Writer, s *flotillav1.ClusterStatus) error {
 	t := newTable(out, "shard", "group", "generation", "state", "keys", "bytes")
 	for _, s := range s.Shards {
-		t.row(s.Shard, named(s.Group), s.Generation, s.State, known(s.Keys), known(s.Bytes))
+		t.row(s.Shard, idText(s.Group), s.Generation, s.State, countText(s.Keys), countText(s.Bytes))
 	}
 	return t.flush()
 }
@@ -76,7 +81,7 @@ func newShardCommand(g *globals) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			s, err := getStatus(c.Context(), g, true)
+			s, err := g.cluster.Status(c.Context(), true)
 			if err != nil {
 				return err
 			}
@@ -88,7 +93,7 @@ func newShardCommand(g *globals) *cobra.Command {
 				return writeJSON(c.OutOrStdout(), where)
 			}
 			t := newTable(c.OutOrStdout(), "key", "shard", "group", "leader node")
-			t.row(report.ShownKey(where.Key), where.Shard, named(where.Group), named(where.LeaderNode))
+			t.row(report.ShownKey(where.Key), where.Shard, idText(where.Group), idText(where.LeaderNode))
 			return t.flush()
 		},
 	}
@@ -122,7 +127,7 @@ func locate(s *flotillav1.ClusterStatus, key string) (locateJSON, error) {
 }
 
 func newConfigCommand(g *globals) *cobra.Command {
-	show := showing(g, &cobra.Command{
+	show := withOutput(g, &cobra.Command{
 		Use:   "show [NUM]",
 		Short: "Show a config: the shards and nodes of each group",
 		Long: `Show config NUM, or the latest. A config assigns each shard to a group. A new
@@ -137,7 +142,7 @@ config takes effect gradually, as the shards move to their new groups: see
 			}
 			request.Num = num
 		}
-		return ask(ctx, g, flotillav1.ClusterClient.GetConfig, request)
+		return admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetConfig, request)
 	}, toConfigJSON, printConfig)
 	return newParentCommand("config", "Show configs, and recover a lost config group",
 		`Show which shards are assigned to which group, and recover the config group

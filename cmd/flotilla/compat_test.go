@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/load"
+	"github.com/flotilla-kv/flotilla/internal/ops/bench"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/tests/compat"
 )
@@ -17,7 +17,7 @@ import (
 // releases is the path to the lists of what earlier releases offered.
 const releases = "../../tests/compat"
 
-// TestCommandsCompat: command lines in scripts keep working.
+// TestCommandsCompat checks that the commands and flags of earlier releases still exist.
 func TestCommandsCompat(t *testing.T) {
 	for _, name := range []string{"FLOTILLA_SERVER", "FLOTILLA_TLS_CA", "FLOTILLA_TLS_CERT", "FLOTILLA_TLS_KEY"} {
 		t.Setenv(name, "")
@@ -57,7 +57,7 @@ func addCommand(offers compat.Offers, c *cobra.Command) {
 	}
 }
 
-// TestJSONCompat: programs that read the output of -o json find their fields.
+// TestJSONCompat checks that -o json still has the fields of earlier releases.
 func TestJSONCompat(t *testing.T) {
 	offers := make(compat.Offers)
 	for command, printed := range map[string]any{
@@ -71,8 +71,8 @@ func TestJSONCompat(t *testing.T) {
 		"backup list":          backupsJSON{},
 		"backup verify":        contentsJSON{},
 		"backup verify --all":  verifiedJSON{},
-		"bench":                load.Result{},
-		"bench --during-moves": movesResult{},
+		"bench":                bench.Result{},
+		"bench --during-moves": bench.MovesResult{},
 		"check":                checkJSON{},
 		"config show":          configJSON{},
 		"etcd list":            []etcdJSON{},
@@ -100,8 +100,8 @@ func TestJSONCompat(t *testing.T) {
 	offers.Compare(t, releases, "json.txt")
 }
 
-// addJSON adds the fields of a type. within holds the types around it: an explanation has
-// parts that are explanations.
+// addJSON records the fields of a type. within holds the enclosing types, to stop the recursion at types that
+// contain themselves.
 func addJSON(offers compat.Offers, path string, t reflect.Type, within []reflect.Type) {
 	switch t.Kind() {
 	case reflect.Pointer:

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
 )
 
-// configBytesMax bounds a configuration file. A larger file was given by mistake.
+// configBytesMax limits the size of a configuration file. A larger file was probably named by mistake.
 const configBytesMax = 1 << 20
 
 // notSettings are flags that make no sense in a configuration file.
@@ -40,14 +40,14 @@ func applyConfig(flags *pflag.FlagSet, file string) error {
 			return usagef("%s:%d: %s is already set in line %d", file, s.line, s.name, lines[s.name])
 		}
 		lines[s.name] = s.line
-		if s.value == "" && strings.Contains(s.name, "password") { // as if there were to be none
+		if s.value == "" && strings.Contains(s.name, "password") { // An empty value would silently disable the password.
 			return usagef("%s:%d: %s has no value: give one, or remove the line", file, s.line, s.name)
 		}
 		if s.value == "" || f.Changed {
 			continue
 		}
 		if err := flags.Set(s.name, s.value); err != nil {
-			return usagef("%s:%d: %s = %s: want %s", file, s.line, s.name, s.value, wanted(f.Value.Type()))
+			return usagef("%s:%d: %s = %s: want %s", file, s.line, s.name, s.value, wantedValue(f.Value.Type()))
 		}
 	}
 	return nil
@@ -111,8 +111,8 @@ func parseSetting(text string) (setting, error) {
 	return setting{name: name, value: value}, nil
 }
 
-// parseValue removes a comment, which begins with # after a blank, and quotes. Between quotes
-// every character stands for itself.
+// parseValue strips quotes and a trailing comment, which begins with # after a blank. There are no escape sequences
+// inside quotes.
 func parseValue(text string) (string, error) {
 	if text == "" {
 		return "", nil

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bytes"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -13,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/textfile/saved"
 )
 
-// startFlags returns the flags of flotilla start after a command line with a configuration file.
+// startFlags parses a flotilla start command line with a configuration file, and returns the resulting flags.
 func startFlags(t *testing.T, content string, args ...string) (*pflag.FlagSet, string, error) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "flotilla.conf")
@@ -68,7 +67,7 @@ tls-ca = 'ca.crt'
 	}
 }
 
-// TestWrongConfigFile looks at the messages: each names the line and what is wrong.
+// TestWrongConfigFile checks that each error names the line and the problem.
 func TestWrongConfigFile(t *testing.T) {
 	for content, want := range map[string]string{
 		"listen: 10.0.0.1:7000":         `:1: "listen: 10.0.0.1:7000": want NAME = VALUE`,
@@ -99,7 +98,7 @@ func TestWrongConfigFile(t *testing.T) {
 	}
 }
 
-// TestStartWithoutSettings: a file takes the place of required flags only if it has them.
+// TestStartWithoutSettings checks that a required flag is still required if the configuration file lacks it.
 func TestStartWithoutSettings(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "flotilla.conf")
 	if err := os.WriteFile(file, []byte("name = n1\nlisten = 127.0.0.1:0\n"), 0o600); err != nil {
@@ -114,27 +113,5 @@ func TestStartWithoutSettings(t *testing.T) {
 		if errs.String() != test.want {
 			t.Errorf("printed %q, want %q", &errs, test.want)
 		}
-	}
-}
-
-func TestNotify(t *testing.T) {
-	t.Setenv("NOTIFY_SOCKET", "")
-	if err := notify("READY=1"); err != nil {
-		t.Fatal(err)
-	}
-	name := filepath.Join(t.TempDir(), "notify")
-	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer socket.Close()
-	t.Setenv("NOTIFY_SOCKET", name)
-	if err := notify("READY=1"); err != nil {
-		t.Fatal(err)
-	}
-	told := make([]byte, 100)
-	n, err := socket.Read(told)
-	if err != nil || string(told[:n]) != "READY=1" {
-		t.Errorf("the service manager got %q, %v", told[:n], err)
 	}
 }

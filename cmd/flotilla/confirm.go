@@ -16,7 +16,7 @@ import (
 // errNotConfirmed means that the operator did not answer a question with yes.
 var errNotConfirmed = errors.New("not confirmed: nothing was changed")
 
-// replyBytesMax limits how much of an answer is read.
+// replyBytesMax limits the length of the operator's reply.
 const replyBytesMax = 1024
 
 // addYesFlag adds the flag that skips confirm's question.
@@ -58,7 +58,8 @@ func awaitYes(ctx context.Context, in io.Reader) error {
 	return errNotConfirmed
 }
 
-// warnAndConfirm returns a function that prints a warning, also in scripts, and then calls confirm with its consequence.
+// warnAndConfirm returns a function that prints a warning, even in scripts, and then calls confirm with the
+// consequence.
 func warnAndConfirm(c *cobra.Command, consequence string) func(warning string) error {
 	return func(warning string) error {
 		fmt.Fprintln(c.ErrOrStderr(), "WARNING:", warning)
@@ -66,17 +67,18 @@ func warnAndConfirm(c *cobra.Command, consequence string) func(warning string) e
 	}
 }
 
-// announceOrder warns and asks before an order that lowers what the cluster survives.
-func announceOrder(c *cobra.Command, g *globals, order report.Order) error {
+// confirmOrder warns and asks for confirmation if an order reduces the cluster's fault tolerance.
+func confirmOrder(c *cobra.Command, g *globals, order report.Order) error {
 	if dry, _ := c.Flags().GetBool("dry-run"); !warnOfOrder(c, g, order) || dry {
 		return nil
 	}
 	return confirm(c, "The cluster will survive fewer failures.")
 }
 
-// warnOfOrder reports whether it has printed a warning. If there is no status, the order's own error will say why.
+// warnOfOrder prints a warning if an order reduces the cluster's fault tolerance, and reports whether it did. It
+// ignores a failed status request, because the order will then fail with the same error.
 func warnOfOrder(c *cobra.Command, g *globals, order report.Order) bool {
-	s, _ := getStatus(c.Context(), g, false)
+	s, _ := g.cluster.Status(c.Context(), false)
 	loss := order.Lowers(s)
 	if loss != "" {
 		fmt.Fprintln(c.ErrOrStderr(), "WARNING:", loss)

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// terminalWith returns a new pseudo-terminal on which a line was typed.
+// terminalWith returns a new pseudo-terminal that has a line of input waiting.
 func terminalWith(t *testing.T, line string) *os.File {
 	keyboard, err := os.OpenFile("/dev/ptmx", os.O_RDWR|syscall.O_NOCTTY, 0)
 	if err != nil {
@@ -33,7 +33,7 @@ func terminalWith(t *testing.T, line string) *os.File {
 }
 
 func TestQuestionsOnATerminal(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		old := c.another()
 		dir := t.TempDir()
 		old.must("put key 1", "backup create "+dir)

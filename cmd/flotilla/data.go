@@ -37,13 +37,13 @@ func (d *dataFlags) add(command *cobra.Command, run func(ctx context.Context, c 
 		if d.timeout <= 0 {
 			return usagef("--timeout %s: want more than 0", d.timeout)
 		}
-		c, err := d.newClient(client.Options{Timeout: d.timeout})
+		c, err := d.cluster.NewKV(client.Options{Timeout: d.timeout})
 		if err != nil {
 			return err
 		}
 		defer c.Close()
 		given := cmd.Flags().Changed("timeout")
-		return d.whileReachable(cmd.Context(), c, given, func(ctx context.Context) error {
+		return d.cluster.WhileReachable(cmd.Context(), c, given, func(ctx context.Context) error {
 			if given { // Otherwise the client's timeout applies, which allows for large values.
 				var cancel context.CancelFunc
 				ctx, cancel = context.WithTimeout(ctx, d.timeout)
@@ -84,8 +84,8 @@ func toItemJSON(item client.Item) itemJSON {
 	return j
 }
 
-// writeValue writes the bytes unchanged, except to a terminal: control codes in a value
-// must not reach it, so it gets terminalText.
+// writeValue writes the value unchanged, unless out is a terminal. A terminal gets terminalText, so that control
+// codes in the value have no effect.
 func writeValue(out io.Writer, value []byte) error {
 	if isTerminal(out) {
 		_, err := fmt.Fprintln(out, terminalText(value))
@@ -95,8 +95,7 @@ func writeValue(out io.Writer, value []byte) error {
 	return err
 }
 
-// terminalText returns a value as a terminal shows it: text unchanged, anything else
-// quoted.
+// terminalText returns printable text unchanged, and quotes anything else.
 func terminalText(value []byte) string {
 	if report.IsPrintable(strings.ReplaceAll(string(value), "\r\n", "\n"), "\n\t") {
 		return string(value)
@@ -151,7 +150,7 @@ Only --stale gives a weaker guarantee.`,
 		return writeValue(out, item.Value)
 	})
 	command.Flags().BoolVar(&lease, "lease", false, "no effect: released nodes have no leases")
-	command.Flags().BoolVar(&follower, "follower", false, "let any replica answer; still linearizable")
+	command.Flags().BoolVar(&follower, "follower", false, "let any replica serve the read; still linearizable")
 	command.Flags().DurationVar(&stale, "stale", 0, "accept a value that is at most this old, from any replica (0 means never)")
 	command.MarkFlagsMutuallyExclusive("lease", "follower", "stale")
 	g.addOutputFlag(command)
@@ -161,10 +160,10 @@ Only --stale gives a weaker guarantee.`,
 func newPutCommand(g *globals) *cobra.Command {
 	d := &dataFlags{globals: g}
 	var (
-		ttl               time.Duration
-		ifAbsent, ifThere bool
-		ifVersion         int64
-		value             []byte
+		ttl                 time.Duration
+		ifAbsent, ifPresent bool
+		ifVersion           int64
+		value               []byte
 	)
 	command := d.add(&cobra.Command{
 		Use:   "put KEY VALUE",
@@ -185,7 +184,7 @@ condition holds; otherwise the exit code is 1.`,
 			return usagef("--if-version %d: want a version, 0 or -1", ifVersion)
 		case ifAbsent:
 			options = append(options, client.IfAbsent())
-		case ifThere:
+		case ifPresent:
 			options = append(options, client.IfPresent())
 		case ifVersion >= 0:
 			options = append(options, client.IfVersion(uint64(ifVersion)))
@@ -204,18 +203,18 @@ condition holds; otherwise the exit code is 1.`,
 		return err
 	})
 	command.PreRunE = func(c *cobra.Command, args []string) (err error) {
-		value, err = valueOf(c.Context(), args[1], c.InOrStdin()) // before --timeout begins
+		value, err = valueOf(c.Context(), args[1], c.InOrStdin()) // This runs before --timeout starts.
 		return err
 	}
 	command.Flags().DurationVar(&ttl, "ttl", 0, "delete the key after this time, such as 90s or 24h (0 means never)")
 	command.Flags().BoolVar(&ifAbsent, "if-absent", false, "write only if the key does not exist")
-	command.Flags().BoolVar(&ifThere, "if-present", false, "write only if the key exists")
+	command.Flags().BoolVar(&ifPresent, "if-present", false, "write only if the key exists")
 	command.Flags().Int64Var(&ifVersion, "if-version", -1, "write only if the key has this `VERSION`; 0 means that it does not exist, -1 any version (see get -o json)")
 	command.MarkFlagsMutuallyExclusive("if-absent", "if-present", "if-version")
 	return command
 }
 
-// notNegative refuses a negative duration. 0 counts as not given.
+// notNegative returns a usage error if a flag's duration is negative.
 func notNegative(flag string, d time.Duration) error {
 	if d < 0 {
 		return usagef("%s %s: want 0 or more", flag, d)
@@ -223,8 +222,8 @@ func notNegative(flag string, d time.Duration) error {
 	return nil
 }
 
-// valueOf returns arg, or the content of standard input if arg is "-". It stops reading
-// when there is more than a value may hold, or when ctx ends.
+// valueOf returns arg, or the content of standard input if arg is "-". It stops reading when the input exceeds the
+// largest value, or when ctx ends.
 func valueOf(ctx context.Context, arg string, stdin io.Reader) ([]byte, error) {
 	if arg != "-" {
 		return []byte(arg), nil
@@ -244,7 +243,7 @@ func valueOf(ctx context.Context, arg string, stdin io.Reader) ([]byte, error) {
 			return nil, usagef("standard input is too long: a value has at most %d bytes", client.StringBytesMax)
 		}
 		return in.value, in.err
-	case <-ctx.Done(): // the read ends with the process
+	case <-ctx.Done(): // The read continues until the process exits.
 		return nil, ctx.Err()
 	}
 }
@@ -258,7 +257,7 @@ func newDelCommand(g *globals) *cobra.Command {
 		Args:  checkArgs,
 	}, func(ctx context.Context, c *client.Client, out io.Writer, args []string) error {
 		existed := 0
-		for i := range args { // check all keys before deleting the first
+		for i := range args { // Check all keys before deleting any.
 			if err := d.keys.readAll(&args[i]); err != nil {
 				return err
 			}

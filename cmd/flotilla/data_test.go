@@ -13,12 +13,12 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// endless is standard input without end.
+// endless is an input that never ends.
 type endless struct{}
 
 func (endless) Read(p []byte) (int, error) { return len(p), nil }
 
-// lateInput is standard input that arrives after a while.
+// lateInput is an input that arrives after a delay.
 type lateInput struct {
 	io.Reader
 	after time.Duration
@@ -30,78 +30,78 @@ func (l *lateInput) Read(p []byte) (int, error) {
 	return l.Reader.Read(p)
 }
 
-// A value from standard input may arrive after --timeout. It must not exceed the limit of a
-// value, and an interrupt ends the wait.
+// TestPutFromStandardInput checks that the value may arrive after --timeout, that its size is limited, and that an
+// interrupt ends the wait.
 func TestPutFromStandardInput(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		s := newKVStub(t, grpc.MaxRecvMsgSize(2*client.ValueBytesMax))
-		put := func(ctx context.Context, timeout string, in io.Reader) (code int, complaint string) {
+		put := func(ctx context.Context, timeout string, in io.Reader) (code int, stderrText string) {
 			var out, err strings.Builder
-			code = runIn(ctx, t, []string{"put", "--server", s.addr, "--timeout", timeout, "k", "-"}, in, &out, &err)
+			code = runWithIO(ctx, t, []string{"put", "--server", s.addr, "--timeout", timeout, "k", "-"}, in, &out, &err)
 			return code, err.String()
 		}
-		if code, complaint := put(t.Context(), "300ms", &lateInput{strings.NewReader("text\n"), 400 * time.Millisecond}); code != exitOK {
-			t.Errorf("late input ends with %d: %s", code, complaint)
+		if code, stderrText := put(t.Context(), "300ms", &lateInput{strings.NewReader("text\n"), 400 * time.Millisecond}); code != exitOK {
+			t.Errorf("late input: got exit %d, %s; want success", code, stderrText)
 		}
 		s.mu.Lock()
 		if value := string(s.items["k"].GetValue()); value != "text\n" {
-			t.Errorf("%q was written", value)
+			t.Errorf("got the value %q, want the input", value)
 		}
 		s.mu.Unlock()
-		if code, complaint := put(t.Context(), "10s", endless{}); code != exitUsage || !strings.Contains(complaint, fmt.Sprint(client.StringBytesMax)) {
-			t.Errorf("input without end ends with %d: %s", code, complaint)
+		if code, stderrText := put(t.Context(), "10s", endless{}); code != exitUsage || !strings.Contains(stderrText, fmt.Sprint(client.StringBytesMax)) {
+			t.Errorf("endless input: got exit %d, %s; want a usage error that names the limit", code, stderrText)
 		}
-		if code, complaint := put(t.Context(), "10s", io.LimitReader(endless{}, client.ValueBytesMax)); code != exitOK {
-			t.Errorf("the largest value ends with %d: %s", code, complaint)
+		if code, stderrText := put(t.Context(), "10s", io.LimitReader(endless{}, client.ValueBytesMax)); code != exitOK {
+			t.Errorf("the largest value: got exit %d, %s; want success", code, stderrText)
 		}
 		ctx, interrupt := context.WithCancel(t.Context())
 		interrupt()
 		never, writer := io.Pipe()
 		defer writer.Close()
 		if code, _ := put(ctx, "10s", never); code == exitOK {
-			t.Error("an interrupt writes something")
+			t.Error("put succeeded after an interrupt, want an error")
 		}
 	})
 }
 
-// A number is printed even if it is 0, and a value even if it is empty.
+// TestTxnPrintsResults checks that a number is printed even if it is 0, and a value even if it is empty.
 func TestTxnPrintsResults(t *testing.T) {
 	s := newKVStub(t)
-	code, out, notes := tool(t, "txn", "--server", s.addr, "put n 5", "incr n -5", "put e ", "get e", "get n")
+	code, out, stderr := runCommand(t, "txn", "--server", s.addr, "put n 5", "incr n -5", "put e ", "get e", "get n")
 	if want := "n ok\nn 0\ne ok\ne = \nn = 0\n"; code != exitOK || out != want {
-		t.Errorf("exit %d, %s%s; want %s", code, out, notes, want)
+		t.Errorf("exit %d, %s%s; want %s", code, out, stderr, want)
 	}
 }
 
 func TestTxnWithAnOperationThatFails(t *testing.T) {
 	s := newKVStub(t)
-	tool(t, "txn", "--server", s.addr, "put a 100", "put b 20.50")
-	code, out, notes := tool(t, "txn", "--server", s.addr, "--all-or-nothing", "incr a -30", "incr b 30")
-	if code != 1 || out != "" || !strings.Contains(notes, "nothing was changed") {
-		t.Errorf("all or nothing: exit %d, %s%s", code, out, notes)
+	runCommand(t, "txn", "--server", s.addr, "put a 100", "put b 20.50")
+	code, out, stderr := runCommand(t, "txn", "--server", s.addr, "--all-or-nothing", "incr a -30", "incr b 30")
+	if code != 1 || out != "" || !strings.Contains(stderr, "nothing was changed") {
+		t.Errorf("all or nothing: exit %d, %s%s", code, out, stderr)
 	}
-	code, out, notes = tool(t, "txn", "--server", s.addr, "incr a -30", "incr b 30")
-	if code != exitOK || !strings.HasPrefix(out, "a 70\n") || !strings.Contains(notes, "--all-or-nothing") {
-		t.Errorf("exit %d, %s%s", code, out, notes)
+	code, out, stderr = runCommand(t, "txn", "--server", s.addr, "incr a -30", "incr b 30")
+	if code != exitOK || !strings.HasPrefix(out, "a 70\n") || !strings.Contains(stderr, "--all-or-nothing") {
+		t.Errorf("exit %d, %s%s", code, out, stderr)
 	}
 }
 
 func TestHelpPromisesNoLeases(t *testing.T) {
 	for _, command := range []string{"get", "check"} {
-		_, out, _ := tool(t, command, "--help")
+		_, out, _ := runCommand(t, command, "--help")
 		for line := range strings.Lines(out) {
 			if strings.Contains(line, "--lease") && !strings.Contains(line, "no effect") {
-				t.Errorf("%s: %s", command, line)
+				t.Errorf("%s: got %q, want it to say that --lease has no effect", command, line)
 			}
 		}
 	}
 }
 
-// A wrong version must not make the write unconditional.
+// TestPutRefusesNegativeVersion checks that an invalid version does not make the write unconditional.
 func TestPutRefusesNegativeVersion(t *testing.T) {
 	s := newKVStub(t)
-	if code, _, notes := tool(t, "put", "--server", s.addr, "--if-version", "-7", "k", "v"); code != exitUsage || !strings.Contains(notes, "--if-version -7") {
-		t.Errorf("exit %d, %s", code, notes)
+	if code, _, stderr := runCommand(t, "put", "--server", s.addr, "--if-version", "-7", "k", "v"); code != exitUsage || !strings.Contains(stderr, "--if-version -7") {
+		t.Errorf("exit %d, %s", code, stderr)
 	}
 	if s.items["k"] != nil {
 		t.Error("the key was written")

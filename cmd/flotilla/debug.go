@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/bundle"
 )
 
@@ -57,7 +58,8 @@ The command needs no quorum. It needs the rights +flotilla|status and
 	return newParentCommand("debug", "Collect information for a bug report", "Collect information for a bug report.", command)
 }
 
-// writeNewFile writes a file that only its owner can read, or stdout if the name is "-". After an error it leaves no file.
+// writeNewFile creates a file that only its owner can read, or writes to stdout if the name is "-". It removes the
+// file after an error.
 func writeNewFile(name string, stdout io.Writer, write func(io.Writer) error) error {
 	if name == "-" {
 		if isTerminal(stdout) {
@@ -79,15 +81,15 @@ func writeNewFile(name string, stdout io.Writer, write func(io.Writer) error) er
 }
 
 func writeBundle(ctx context.Context, g *globals, w io.Writer, cpu time.Duration) (bundle.Result, error) {
-	m, err := ask(ctx, g, flotillav1.ClusterClient.GetMap, new(flotillav1.GetMapRequest))
+	m, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, new(flotillav1.GetMapRequest))
 	if err != nil {
 		return bundle.Result{}, err
 	}
-	conns, err := newClusterNodes(g)
+	conns, err := g.cluster.ConnectNodes()
 	if err != nil {
 		return bundle.Result{}, err
 	}
-	defer conns.close()
-	conns.learn(m.ClusterId, m.Nodes...)
+	defer conns.Close()
+	conns.AddMembers(m.ClusterId, m.Nodes...)
 	return bundle.Write(ctx, w, bundle.Options{Map: m, Conn: conns.Conn, CPU: cpu, Version: versionLine()})
 }

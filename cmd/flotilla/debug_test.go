@@ -15,17 +15,17 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// bundle makes a debug bundle, and returns its files.
-func (c operated) bundle(says string) map[string]string {
+// bundle writes a debug bundle, checks that the output contains wantOutput, and returns the bundle's files.
+func (c testCluster) bundle(wantOutput string) map[string]string {
 	c.t.Helper()
 	name := filepath.Join(c.t.TempDir(), "bundle.tar.gz")
-	c.expect("debug bundle --cpu-profile 0 "+name, exitOK, says) // The profiler would stop virtual time.
+	c.expect("debug bundle --cpu-profile 0 "+name, exitOK, wantOutput) // The profiler would stop virtual time.
 	c.expect("debug bundle "+name, exitFailed, "exists")
 	file, err := os.Open(name)
-	c.succeed(err)
+	c.noError(err)
 	defer file.Close()
 	unpacked, err := gzip.NewReader(file)
-	c.succeed(err)
+	c.noError(err)
 	files := make(map[string]string)
 	for archive := tar.NewReader(unpacked); ; {
 		header, err := archive.Next()
@@ -33,13 +33,13 @@ func (c operated) bundle(says string) map[string]string {
 			return files
 		}
 		content, readErr := io.ReadAll(archive)
-		c.succeed(err, readErr)
+		c.noError(err, readErr)
 		files[strings.TrimPrefix(header.Name, "flotilla-bundle/")] = string(content)
 	}
 }
 
 func TestADebugBundle(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		const secret = "hushed"
 		c.Adjust = func(_ int, o *node.Options) {
 			o.RespPassword = secret
@@ -50,7 +50,7 @@ func TestADebugBundle(t *testing.T) {
 		kv := c.Client()
 		for range 1000 {
 			_, err := kv.Get(t.Context(), secret)
-			c.succeed(err)
+			c.noError(err)
 			time.Sleep(5 * time.Millisecond)
 		}
 		c.expect("shard list --hot", exitOK, secret)
@@ -83,7 +83,7 @@ func TestADebugBundle(t *testing.T) {
 }
 
 func TestADebugBundleNeedsAnOperator(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		name := filepath.Join(t.TempDir(), "bundle.tar.gz")
 		c.must("user set default -flotilla|change")

@@ -18,10 +18,10 @@ func TestDevNamesTheFlagForATakenPort(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		code, _, notes := tool(t, "dev", "--nodes", "1", "--base-port", fmt.Sprint(base), "--etcd-listen", at(etcdOffset))
+		code, _, stderr := runCommand(t, "dev", "--nodes", "1", "--base-port", fmt.Sprint(base), "--etcd-listen", at(etcdOffset))
 		taken.Close()
-		if code != exitFailed || !strings.Contains(notes, flag) {
-			t.Errorf("with %s taken: exit %d, %s; want advice to use %s", at(offset), code, notes, flag)
+		if code != exitFailed || !strings.Contains(stderr, flag) {
+			t.Errorf("with %s taken: exit %d, %s; want advice to use %s", at(offset), code, stderr, flag)
 		}
 	}
 }

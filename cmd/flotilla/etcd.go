@@ -18,7 +18,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
 func newEtcdCommand(g *globals) *cobra.Command {
@@ -33,15 +35,15 @@ These commands need a user without restrictions.`,
 		newEtcdCreateCommand(g), newEtcdListCommand(g), newEtcdSetCommand(g), newEtcdImportCommand(g), newEtcdDeleteCommand(g))
 }
 
-// withEtcds runs do with a client, and words its error for an operator.
+// withEtcds runs do with a client, and rewords its error for an operator.
 func (g *globals) withEtcds(ctx context.Context, do func(context.Context, *client.Client) error) error {
-	c, err := g.newClient(client.Options{Timeout: dataTimeoutDefault})
+	c, err := g.cluster.NewKV(client.Options{Timeout: dataTimeoutDefault})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	err = g.whileReachable(ctx, c, false, func(ctx context.Context) error { return do(ctx, c) })
-	if isDenied(err) {
+	err = g.cluster.WhileReachable(ctx, c, false, func(ctx context.Context) error { return do(ctx, c) })
+	if admin.IsDenied(err) {
 		return fmt.Errorf("flotilla etcd needs a user without restrictions (~* &* +@all): %w", err)
 	}
 	return err
@@ -60,7 +62,7 @@ func withoutCode(err error) error {
 	return errors.New(text)
 }
 
-// etcdNames checks names, and returns them in order and each once.
+// etcdNames validates the names, and returns them sorted and without duplicates.
 func etcdNames(args []string) ([]string, error) {
 	for _, name := range args {
 		if err := store.CheckName(name); err != nil {
@@ -70,11 +72,11 @@ func etcdNames(args []string) ([]string, error) {
 	return slices.Compact(slices.Sorted(slices.Values(args))), nil
 }
 
-// etcdsAtOnce limits the virtual etcds that a command calls at the same time.
+// etcdsAtOnce limits the number of virtual etcds that a command calls concurrently.
 const etcdsAtOnce = 32
 
-// eachEtcd calls do for each name, and returns the results in the same order. It leaves out those that are nil. After an error
-// it starts no further calls, and returns what it has.
+// eachEtcd calls do for each name, and returns the non-nil results in the same order. After an error it starts no
+// further calls, and returns the results so far.
 func eachEtcd(c *client.Client, names []string, do func(virtual.Etcd) (*store.Info, error)) ([]etcdJSON, error) {
 	infos, errs := make([]*store.Info, len(names)), make([]error, len(names))
 	var next atomic.Int64
@@ -83,7 +85,8 @@ func eachEtcd(c *client.Client, names []string, do func(virtual.Etcd) (*store.In
 	for range min(etcdsAtOnce, len(names)) {
 		workers.Go(func() {
 			for i := int(next.Add(1) - 1); i < len(names) && !failed.Load(); i = int(next.Add(1) - 1) {
-				if infos[i], errs[i] = do(virtual.Etcd{Cluster: c, Name: names[i]}); errs[i] != nil {
+				infos[i], errs[i] = do(virtual.Etcd{Cluster: c, Name: names[i]})
+				if errs[i] != nil {
 					failed.Store(true)
 				}
 			}
@@ -119,7 +122,7 @@ type etcdJSON struct {
 	ProgressIntervalMs int64  `json:"progress_interval_ms"`
 }
 
-// toEtcdJSON needs a client that has answered, and so has a map.
+// toEtcdJSON needs the client's shard map, so c must have completed a request.
 func toEtcdJSON(c *client.Client, name string, i *store.Info) etcdJSON {
 	shard, owner := c.Map().Owner([]byte(store.Key(name)))
 	return etcdJSON{Name: name, Revision: i.Revision, Compacted: i.Compacted, Keys: i.Keys, Leases: i.Leases, Bytes: i.Bytes,
@@ -127,17 +130,17 @@ func toEtcdJSON(c *client.Client, name string, i *store.Info) etcdJSON {
 		MaxWatches: i.MaxWatches, MaxRate: i.MaxRate, ProgressIntervalMs: i.ProgressInterval.Milliseconds()}
 }
 
-// etcdLimits are the flags for store.Settings.
+// etcdLimits holds the flags for store.Settings.
 type etcdLimits struct {
 	store.Settings
 	bytes, requestBytes string
 }
 
-// add adds the flags. Their help shows the defaults only for a command that creates.
+// add registers the flags. Their help shows the defaults only if the command creates etcds.
 func (l *etcdLimits) add(c *cobra.Command, creates bool) {
-	help := func(text string, standard any) string {
+	help := func(text string, defaultValue any) string {
 		if creates {
-			return fmt.Sprintf("%s (default %v)", text, standard)
+			return fmt.Sprintf("%s (default %v)", text, defaultValue)
 		}
 		return text
 	}
@@ -149,10 +152,10 @@ func (l *etcdLimits) add(c *cobra.Command, creates bool) {
 	f.DurationVar(&l.ProgressInterval, "progress-interval", 0, help("time between progress notifications of an idle watch", d.ProgressInterval))
 }
 
-// read checks the flags. Those that are not given are 0.
+// read validates the flags and returns the settings. A setting whose flag is not given is 0.
 func (l *etcdLimits) read(c *cobra.Command) (store.Settings, error) {
 	s := l.Settings
-	s.MaxBytes, _ = bytesize.Parse(l.bytes) // an error gives 0
+	s.MaxBytes, _ = bytesize.Parse(l.bytes) // An invalid size yields 0, which is refused below.
 	s.MaxRequestBytes, _ = bytesize.Parse(l.requestBytes)
 	for _, f := range []struct {
 		name, want string
@@ -210,12 +213,12 @@ etcds. For read-only access, run:
 				return info, err
 			})
 			if err == nil && len(made) < len(names) {
-				err = fmt.Errorf("the name is taken: %s; see flotilla etcd list", someOf(without(names, made)))
+				err = fmt.Errorf("the name is taken: %s; see flotilla etcd list", abbreviateNames(missingNames(names, made)))
 			}
 			if len(made) == 0 {
 				return err
 			}
-			return errors.Join(printEtcds(g, cmd.OutOrStdout(), "created", made), openEtcds(ctx, g, cmd.ErrOrStderr(), *user, made), err)
+			return errors.Join(printEtcds(g, cmd.OutOrStdout(), "created", made), grantEtcds(ctx, g, cmd.ErrOrStderr(), *user, made), err)
 		})
 	}
 	return command
@@ -225,49 +228,49 @@ func namesOf(etcds []etcdJSON) []string {
 	return report.Each(etcds, func(e etcdJSON) string { return e.Name })
 }
 
-// without returns the names that none of the etcds has. These are in order.
-func without(names []string, etcds []etcdJSON) []string {
+// missingNames returns the names that are not among etcds, which must be sorted by name.
+func missingNames(names []string, etcds []etcdJSON) []string {
 	have := namesOf(etcds)
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { _, found := slices.BinarySearch(have, name); return found })
 }
 
-// someOf lists the first few names.
-func someOf(names []string) string {
+// abbreviateNames lists the first few names, and counts the rest.
+func abbreviateNames(names []string) string {
 	const shown = 5
 	if len(names) > shown {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
 	}
-	return listed(names, "and")
+	return joinWords(names, "and")
 }
 
-// printEtcds reports what a command has done.
+// printEtcds prints the virtual etcds that a command has created, changed or deleted.
 func printEtcds(g *globals, out io.Writer, verb string, etcds []etcdJSON) error {
 	if g.output == "json" {
 		return writeJSON(out, etcds)
 	}
-	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.Counted(len(etcds), "virtual etcd"), someOf(namesOf(etcds)))
+	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.Counted(len(etcds), "virtual etcd"), abbreviateNames(namesOf(etcds)))
 	return err
 }
 
-// openEtcds gives new etcds to a user, if there is one, and says how clients reach them.
-func openEtcds(ctx context.Context, g *globals, notes io.Writer, user string, etcds []etcdJSON) error {
+// grantEtcds prints how clients reach new etcds. If user is not empty, it also gives that user access to them.
+func grantEtcds(ctx context.Context, g *globals, stderr io.Writer, user string, etcds []etcdJSON) error {
 	if g.output != "json" {
-		printEtcdAdvice(notes, etcds, user != "")
+		printEtcdAdvice(stderr, etcds, user != "")
 	}
 	if user == "" {
 		return nil
 	}
-	change := userChange{user, append([]string{"on", "+flotilla|etcd"}, report.Each(etcds, func(e etcdJSON) string { return "~" + store.Key(e.Name) })...)}
-	s := &userSetter{g: g, notes: notes}
+	change := userfile.Change{Name: user, Rules: append([]string{"on", "+flotilla|etcd"}, report.Each(etcds, func(e etcdJSON) string { return "~" + store.Key(e.Name) })...)}
+	s := &userSetter{g: g, stderr: stderr}
 	if err := s.send(ctx, change, true); err != nil {
 		return fmt.Errorf("the user %q is not set, use flotilla user set: %w", user, err)
 	}
-	warnUnconfirmed(notes, s.unconfirmed)
-	s.warn(ctx, []userChange{change})
+	warnUnconfirmed(stderr, s.unconfirmed)
+	s.warn(ctx, []userfile.Change{change})
 	return nil
 }
 
-func printEtcdAdvice(notes io.Writer, etcds []etcdJSON, hasUser bool) {
+func printEtcdAdvice(stderr io.Writer, etcds []etcdJSON, hasUser bool) {
 	name := "NAME"
 	if len(etcds) == 1 {
 		name = etcds[0].Name
@@ -276,15 +279,15 @@ func printEtcdAdvice(notes io.Writer, etcds []etcdJSON, hasUser bool) {
 	if name == store.Default {
 		host = "its IP address"
 	}
-	fmt.Fprintf(notes, "Clients connect to the --etcd-listen port of any node, with %s.\n", host)
+	fmt.Fprintf(stderr, "Clients connect to the --etcd-listen port of any node, with %s.\n", host)
 	if !hasUser {
-		fmt.Fprintf(notes, "To give a certificate or user only this etcd (%%R~ instead of ~ for read-only access):\n"+
+		fmt.Fprintf(stderr, "To give a certificate or user only this etcd (%%R~ instead of ~ for read-only access):\n"+
 			"  flotilla user set CN on '~%s' '+flotilla|etcd'\n", store.Key(name))
 	}
 }
 
 func newEtcdListCommand(g *globals) *cobra.Command {
-	return showing(g, &cobra.Command{
+	return withOutput(g, &cobra.Command{
 		Use:   "list [NAME...]",
 		Short: "List virtual etcds with their sizes and shards",
 		Long: `List all virtual etcds, or those that are named. SIZE includes the history that is
@@ -306,7 +309,8 @@ func listEtcds(ctx context.Context, g *globals, args []string) (etcds []etcdJSON
 		}
 		etcds, err = eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 			info, err := e.Describe(ctx)
-			if len(args) == 0 && (store.IsMissing(err) || status.Code(err) == codes.FailedPrecondition) { // just deleted, or a key of another type
+			// Skip an etcd that was just deleted, and a key of another type that only has such a name.
+			if len(args) == 0 && (store.IsMissing(err) || status.Code(err) == codes.FailedPrecondition) {
 				return nil, nil
 			}
 			return info, err
@@ -316,7 +320,7 @@ func listEtcds(ctx context.Context, g *globals, args []string) (etcds []etcdJSON
 	return etcds, err
 }
 
-// scanEtcds returns the names in all keys that may be virtual etcds.
+// scanEtcds returns the sorted names of all keys that may be virtual etcds.
 func scanEtcds(ctx context.Context, c *client.Client) (names []string, err error) {
 	for item, err := range c.Scan(ctx, client.Prefix(store.KeyPrefix), client.KeysOnly()) {
 		if err != nil {
@@ -410,7 +414,7 @@ default is created again, empty, when a client uses it.`,
 	return command
 }
 
-// deleteEtcds returns those that it has deleted, as they were just before.
+// deleteEtcds deletes the named etcds, and returns their descriptions from just before the deletion.
 func deleteEtcds(ctx context.Context, c *client.Client, names []string, acceptLoss bool) ([]etcdJSON, error) {
 	describe := func(e virtual.Etcd) (*store.Info, error) {
 		info, err := e.Describe(ctx)

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
 	"github.com/flotilla-kv/flotilla/internal/etcd/snapshot"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
@@ -42,8 +43,8 @@ func TestEtcdUsageErrors(t *testing.T) {
 		"dev --nodes 1 --etcd-listen [::]:0":     "loopback only",
 		"dev --nodes 1 --etcd-listen 2379":       "HOST:PORT",
 	} {
-		if code, _, notes := tool(t, strings.Fields(line)...); code != exitUsage || !strings.Contains(notes, want) || strings.Count(notes, "\n") != 1 {
-			t.Errorf("%q: exit %d, %q; want %q", line, code, notes, want)
+		if code, _, stderr := runCommand(t, strings.Fields(line)...); code != exitUsage || !strings.Contains(stderr, want) || strings.Count(stderr, "\n") != 1 {
+			t.Errorf("%q: exit %d, %q; want %q", line, code, stderr, want)
 		}
 	}
 }
@@ -61,7 +62,8 @@ func startEtcdNode(t *testing.T) *etcdNode {
 	c.Found(1, cluster.Shape{Shards: 4, Groups: 2})
 	n, e := c.Node(0), &etcdNode{t: t, server: c.GRPC(0), client: c.Client()}
 	var greeting strings.Builder
-	if printAddresses(&greeting, n); !strings.HasSuffix(greeting.String(), "  etcd "+n.Addresses().Etcd+"\n") {
+	serve.PrintAddresses(&greeting, n)
+	if !strings.HasSuffix(greeting.String(), "  etcd "+n.Addresses().Etcd+"\n") {
 		t.Errorf("the greeting lacks the etcd port: %s", &greeting)
 	}
 	return e
@@ -74,16 +76,16 @@ func (e *etcdNode) must(err error) {
 	}
 }
 
-// expect runs a command line, and checks its exit code and parts of what it prints.
+// expect runs a command line, and checks its exit code and that its output contains each of wants.
 func (e *etcdNode) expect(line string, wantCode int, wants ...string) (out string) {
 	e.t.Helper()
-	code, out, notes := tool(e.t, append(strings.Fields(line), "--server", e.server)...)
-	ok := code == wantCode && !strings.Contains(notes, "rpc error")
+	code, out, stderr := runCommand(e.t, append(strings.Fields(line), "--server", e.server)...)
+	ok := code == wantCode && !strings.Contains(stderr, "rpc error")
 	for _, want := range wants {
-		ok = ok && strings.Contains(out+notes, want)
+		ok = ok && strings.Contains(out+stderr, want)
 	}
 	if !ok {
-		e.t.Fatalf("%s: exit %d\n%s%swant exit %d and %q", line, code, out, notes, wantCode, wants)
+		e.t.Fatalf("%s: exit %d\n%s%swant exit %d and %q", line, code, out, stderr, wantCode, wants)
 	}
 	return out
 }
@@ -106,7 +108,7 @@ func callEtcd[Q, A any](e *etcdNode, name string, op store.Op[Q, A], q *Q) *A {
 func TestEtcdCommands(t *testing.T) {
 	e := startEtcdNode(t)
 	if etcds := e.list(); len(etcds) != 0 {
-		t.Fatalf("a new cluster has %v", etcds)
+		t.Fatalf("got %v in a new cluster, want no etcds", etcds)
 	}
 	e.expect("etcd create a --max-bytes 1MiB --max-watches 7", exitOK, "created 1 virtual etcd: a", "a.etcd.example", "on '~etcd:{a}' '+flotilla|etcd'")
 	e.expect("etcd create a a-1 b b --user app", exitFailed, "created 2 virtual etcds: a-1 and b", "the name is taken: a;")
@@ -138,8 +140,9 @@ func TestEtcdCommands(t *testing.T) {
 	for i := range 3 * etcdsAtOnce {
 		many += fmt.Sprint(" e", i)
 	}
-	if e.expect(many, exitOK, "and 91 more"); len(e.list()) != 3*etcdsAtOnce {
-		t.Errorf("the list has %v", namesOf(e.list()))
+	e.expect(many, exitOK, "and 91 more")
+	if len(e.list()) != 3*etcdsAtOnce {
+		t.Errorf("got %v, want all created etcds", namesOf(e.list()))
 	}
 
 	e.expect("user set default -flushall", exitOK)
@@ -188,11 +191,13 @@ func TestEtcdSaveAndImport(t *testing.T) {
 	e.must(err)
 	after, err := e.etcd("new").Range(t.Context(), virtual.All(0), anySize)
 	e.must(err)
-	if before.Header, after.Header = nil, nil; !proto.Equal(before, after) {
-		t.Error("the imported etcd has other keys")
+	before.Header = nil
+	after.Header = nil
+	if !proto.Equal(before, after) {
+		t.Error("the keys of the imported etcd differ from the original")
 	}
 	if l := callEtcd(e, "new", store.TimeToLive, &pb.LeaseTimeToLiveRequest{ID: lease, Keys: true}); l.GrantedTTL != 900 || len(l.Keys) != 4 {
-		t.Errorf("the imported lease is %v", l)
+		t.Errorf("got the lease %v, want a TTL of 900 and 4 keys", l)
 	}
 }
 

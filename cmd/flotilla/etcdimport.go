@@ -41,7 +41,7 @@ the etcd is removed again.`,
 	accept := command.Flags().Bool("accept-loss", false, "import member/snap/db even if member/wal has later writes")
 	g.addOutputFlag(command)
 	command.RunE = func(cmd *cobra.Command, args []string) error {
-		name, path, out, notes := args[0], args[1], cmd.OutOrStdout(), cmd.ErrOrStderr()
+		name, path, out, stderr := args[0], args[1], cmd.OutOrStdout(), cmd.ErrOrStderr()
 		settings, err := limits.read(cmd)
 		if err != nil {
 			return err
@@ -75,12 +75,12 @@ the etcd is removed again.`,
 					name, report.Counted(int(info.Keys), "key"), report.Counted(int(info.Leases), "lease"), info.Revision)
 			}
 			if !file.HasChecksum {
-				fmt.Fprintf(notes, "flotilla: warning: %s has no checksum, and lacks the latest writes if its etcd was not shut down cleanly\n", path)
+				fmt.Fprintf(stderr, "flotilla: warning: %s has no checksum, and lacks the latest writes if its etcd was not shut down cleanly\n", path)
 			}
 			if file.HasAuth {
-				fmt.Fprintln(notes, "flotilla: warning: etcd's users and roles are not imported: give rights with flotilla user set")
+				fmt.Fprintln(stderr, "flotilla: warning: etcd's users and roles are not imported: give rights with flotilla user set")
 			}
-			return errors.Join(err, openEtcds(ctx, g, notes, *user, made))
+			return errors.Join(err, grantEtcds(ctx, g, stderr, *user, made))
 		})
 	}
 	return command

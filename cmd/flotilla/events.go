@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -31,19 +32,19 @@ the DECISION column.`,
 			limit := int(request.Limit)
 			brief := !all && g.output != "json"
 			if brief {
-				request.Limit = 0 // the limit counts lines, which are made of many events
+				request.Limit = 0 // The limit counts lines, and one line may stand for many events.
 			}
-			answer, err := ask(c.Context(), g, flotillav1.ClusterClient.ListEvents, request)
+			response, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ListEvents, request)
 			if err != nil {
 				return err
 			}
 			if g.output == "json" {
-				return writeJSON(c.OutOrStdout(), report.Each(answer.Events, report.ToEvent))
+				return writeJSON(c.OutOrStdout(), report.Each(response.Events, report.ToEvent))
 			}
 			if brief {
-				return printSteps(c.OutOrStdout(), c.ErrOrStderr(), stepsOf(answer.Events), limit)
+				return printSteps(c.OutOrStdout(), c.ErrOrStderr(), stepsOf(response.Events), limit)
 			}
-			return printEvents(c.OutOrStdout(), c.ErrOrStderr(), answer.Events, request)
+			return printEvents(c.OutOrStdout(), c.ErrOrStderr(), response.Events, request)
 		},
 	}
 	command.Flags().Uint64Var(&request.After, "after", 0, "list only events after this `ID`")
@@ -53,47 +54,50 @@ the DECISION column.`,
 	return command
 }
 
-// printEvents prints each event. If there are more, it says so on notes.
-func printEvents(out, notes io.Writer, events []*flotillav1.Event, r *flotillav1.ListEventsRequest) error {
+// printEvents prints one line for each event. If the limit cut off older events, it says so on stderr.
+func printEvents(out, stderr io.Writer, events []*flotillav1.Event, r *flotillav1.ListEventsRequest) error {
 	t := newTable(out, "id", "time", "decision", "kind", "subject", "user", "reason")
 	for _, e := range events {
-		t.row(e.Id, e.Time, named(e.Decision), e.Kind, report.SubjectText(e), author(e.User), e.Reason)
+		t.row(e.Id, e.Time, idText(e.Decision), e.Kind, report.SubjectText(e), author(e.User), e.Reason)
 	}
 	if err := t.flush(); err != nil {
 		return err
 	}
 	if len(events) > 0 && len(events) == int(r.Limit) && events[0].Id > r.After+1 {
-		fmt.Fprintf(notes, "flotilla: only the newest %d events are shown; see --limit\n", len(events))
+		fmt.Fprintf(stderr, "flotilla: only the newest %d events are shown; see --limit\n", len(events))
 	}
 	return nil
 }
 
-// author returns the user of an event, or a dash if it was no order.
+// author returns the user of an event, or a dash if no user caused the event.
 func author(user string) string { return cmp.Or(user, "-") }
 
-// step joins the events of one kind that belong to the same decision. An event without a
-// decision is a step of its own.
+// step groups the events of one kind that belong to the same decision. An event without a decision is a step by
+// itself.
 type step struct {
 	kind     string
 	decision uint64
-	user     string // who gave the order
+	// user is the user who gave the order.
+	user     string
 	latest   *flotillav1.Event
 	subjects []string
-	reasons  [][]string // of each event, split at ": "
-	begun    int
-	ended    map[string]int // by outcome
+	// reasons holds each event's reason, split at ": ".
+	reasons [][]string
+	begun   int
+	// ended counts the finished operations by outcome.
+	ended map[string]int
 }
 
-// outcomes lists the endings of the kinds of events that end an operation or a move.
+// outcomes lists the suffixes of the event kinds that end an operation or a move.
 var outcomes = [...]string{"done", "refused", "cancelled", "forgotten", "failed"}
 
-// stepUnderWay is the ending of the kind of an event in the middle of a move.
-const stepUnderWay = "served"
+// inProgressSuffix is the suffix of the event kind that is recorded in the middle of a move.
+const inProgressSuffix = "served"
 
-// kindOf splits the kind of an event into the kind of its operation and the outcome. The
-// outcome is "" if the operation began.
+// kindOf splits an event's kind into the operation and its outcome. The outcome is "" for the event that starts an
+// operation.
 func kindOf(e *flotillav1.Event) (kind, outcome string) {
-	for _, o := range append(outcomes[:], stepUnderWay) {
+	for _, o := range append(outcomes[:], inProgressSuffix) {
 		if kind, ended := strings.CutSuffix(e.Kind, "-"+o); ended && e.Operation != 0 {
 			return kind, o
 		}
@@ -101,7 +105,8 @@ func kindOf(e *flotillav1.Event) (kind, outcome string) {
 	return e.Kind, ""
 }
 
-// stepsOf joins events, sorted by age, into steps. Steps are sorted by their latest event.
+// stepsOf groups events into steps. The events must be sorted oldest first. The steps are sorted by their latest
+// event.
 func stepsOf(events []*flotillav1.Event) []*step {
 	type key struct {
 		decision uint64
@@ -117,11 +122,12 @@ func stepsOf(events []*flotillav1.Event) []*step {
 			open[key{e.Decision, kind}] = s
 			steps = append(steps, s)
 		}
-		s.latest, s.user = e, cmp.Or(s.user, e.User)
+		s.latest = e
+		s.user = cmp.Or(s.user, e.User)
 		if outcome != "" {
 			s.ended[outcome]++
 		}
-		if outcome == "" || s.begun == 0 { // the event of the beginning may be too old to be kept
+		if outcome == "" || s.begun == 0 { // The start event may be too old to have been kept.
 			s.subjects = append(s.subjects, report.SubjectText(e))
 			s.reasons = append(s.reasons, strings.Split(e.Reason, ": "))
 		}
@@ -133,7 +139,7 @@ func stepsOf(events []*flotillav1.Event) []*step {
 	return steps
 }
 
-// subject names what the step was about, or counts it if there are several.
+// subject returns the subject of the step, or the number of subjects if there are several.
 func (s *step) subject() string {
 	subjects := slices.Compact(slices.Sorted(slices.Values(s.subjects)))
 	if len(subjects) == 1 {
@@ -153,14 +159,13 @@ func (s *step) outcome() string {
 			left -= n
 		}
 	}
-	if left > 0 && (len(parts) > 0 || s.kind == "move") { // not every kind has an event for its end
+	if left > 0 && (len(parts) > 0 || s.kind == "move") { // Some kinds of operations have no end event.
 		parts = append(parts, fmt.Sprintf("%d under way", left))
 	}
 	return cmp.Or(strings.Join(parts, ", "), "-")
 }
 
-// reason returns the common ending of the reasons of all events, or the first reason if
-// they have nothing in common.
+// reason returns the common suffix of the events' reasons, or the first reason if there is none.
 func (s *step) reason() string {
 	first := s.reasons[0]
 	common := len(first)
@@ -177,21 +182,21 @@ func (s *step) reason() string {
 	return strings.Join(first[len(first)-common:], ": ")
 }
 
-// printSteps prints the newest steps. If there are more, it says so on notes.
-func printSteps(out, notes io.Writer, steps []*step, limit int) error {
+// printSteps prints the newest steps. If the limit cuts off older ones, it says so on stderr.
+func printSteps(out, stderr io.Writer, steps []*step, limit int) error {
 	older := 0
 	if limit > 0 {
 		older = max(0, len(steps)-limit)
 	}
 	t := newTable(out, "id", "time", "decision", "kind", "subject", "outcome", "user", "reason")
 	for _, s := range steps[older:] {
-		t.row(s.latest.Id, s.latest.Time, named(s.decision), s.kind, s.subject(), s.outcome(), author(s.user), s.reason())
+		t.row(s.latest.Id, s.latest.Time, idText(s.decision), s.kind, s.subject(), s.outcome(), author(s.user), s.reason())
 	}
 	if err := t.flush(); err != nil {
 		return err
 	}
 	if older > 0 {
-		fmt.Fprintf(notes, "flotilla: %d older lines are not shown; see --limit\n", older)
+		fmt.Fprintf(stderr, "flotilla: %d older lines are not shown; see --limit\n", older)
 	}
 	return nil
 }

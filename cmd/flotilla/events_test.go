@@ -9,7 +9,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// A decision that moves many shards gets one line with their number and outcomes.
+// TestEventsAreJoined checks that a decision that moves many shards is shown as one line, with their number and
+// outcomes.
 func TestEventsAreJoined(t *testing.T) {
 	var events []*flotillav1.Event
 	add := func(decision, operation uint64, kind, subject, reason string) {
@@ -28,8 +29,8 @@ func TestEventsAreJoined(t *testing.T) {
 	add(0, 0, "register", "node 5", "joined")
 	events[1].User = "ops"
 
-	var out, notes bytes.Buffer
-	if err := printSteps(&out, &notes, stepsOf(events), 3); err != nil {
+	var out, stderr bytes.Buffer
+	if err := printSteps(&out, &stderr, stepsOf(events), 3); err != nil {
 		t.Fatal(err)
 	}
 	want := []string{
@@ -43,13 +44,13 @@ func TestEventsAreJoined(t *testing.T) {
 		got = append(got, strings.Join(strings.Fields(line), " "))
 	}
 	if strings.Join(got, "\n") != strings.Join(want, "\n") {
-		t.Errorf("it prints\n%s", &out)
+		t.Errorf("got\n%s\nwant %q", &out, want)
 	}
-	if !strings.Contains(notes.String(), "1 older lines are not shown; see --limit") {
-		t.Errorf("it notes %q", &notes)
+	if !strings.Contains(stderr.String(), "1 older lines are not shown; see --limit") {
+		t.Errorf("got %q on stderr, want a note about older lines", &stderr)
 	}
-	// The events of their beginnings may no longer be kept.
+	// The start events may no longer be kept.
 	if steps := stepsOf(events[8:11]); len(steps) != 1 || steps[0].outcome() != "3 done" {
-		t.Errorf("ends without beginnings are %+v", steps)
+		t.Errorf("got %+v for end events alone, want one step with 3 done", steps)
 	}
 }

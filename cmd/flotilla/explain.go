@@ -9,11 +9,12 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 func newExplainCommand(g *globals) *cobra.Command {
-	command := showing(g, &cobra.Command{
+	command := withOutput(g, &cobra.Command{
 		Use:   "explain shard|group|node|decision ID",
 		Short: "Explain why something is where it is, or why it was decided or refused",
 		Long: `Explain the state of a shard, group or node: where it is, since when and why,
@@ -32,7 +33,7 @@ decisions.`,
 		if err != nil {
 			return nil, err
 		}
-		return ask(ctx, g, flotillav1.ClusterClient.Explain, r)
+		return admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.Explain, r)
 	}, report.ToExplanation, printExplanation)
 	command.AddCommand(newExplainAccessCommand(g))
 	return command
@@ -40,7 +41,7 @@ decisions.`,
 
 func explainRequest(ctx context.Context, g *globals, kind, id string) (*flotillav1.ExplainRequest, error) {
 	if kind == "node" {
-		node, err := nodeOf(ctx, g, id)
+		node, err := g.cluster.Node(ctx, id)
 		if err != nil {
 			return nil, err
 		}
@@ -87,7 +88,7 @@ func printExplanation(out io.Writer, x *flotillav1.Explanation) error {
 		fmt.Fprintln(out)
 		t := newTable(out, "event", "time", "decision", "kind", "user", "reason")
 		for _, e := range x.Events {
-			t.row(e.Id, e.Time, named(e.Decision), e.Kind, author(e.User), e.Reason)
+			t.row(e.Id, e.Time, idText(e.Decision), e.Kind, author(e.User), e.Reason)
 		}
 		if err := t.flush(); err != nil {
 			return err

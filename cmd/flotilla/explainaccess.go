@@ -12,6 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
 func newExplainAccessCommand(g *globals) *cobra.Command {
@@ -43,7 +44,7 @@ no such command, and otherwise 1.`,
 				return err
 			}
 			u, err := us.find(args[0])
-			if err != nil && g.tls.Given() && !us.enforced {
+			if err != nil && g.cluster.TLS.Given() && !us.enforced {
 				return fmt.Errorf("%w. A certificate with this name may do everything until rights are enforced", err)
 			} else if err != nil {
 				return err
@@ -65,7 +66,7 @@ no such command, and otherwise 1.`,
 	return command
 }
 
-// parseCall finds a command. A subcommand may be written as in rules, such as flotilla|backup.
+// parseCall looks up the command in args. A subcommand may be written as in rules, such as flotilla|backup.
 func parseCall(database int, args []string) (access.Call, error) {
 	if database < 0 || database >= client.Databases {
 		return access.Call{}, usagef("--database %d: want 0 to %d", database, client.Databases-1)
@@ -83,13 +84,17 @@ func parseCall(database int, args []string) (access.Call, error) {
 
 // verdictJSON says whether a user may run a command.
 type verdictJSON struct {
-	User    string   `json:"user"`
-	Command string   `json:"command"`
-	Allowed bool     `json:"allowed"` // the user is on, and its rules allow the command
-	On      bool     `json:"on"`
-	Reason  string   `json:"reason"`       // command, database, key or channel; "": the rules allow it
-	Missing string   `json:"missing_rule"` // the narrowest rule that removes this reason
-	Facts   []string `json:"facts"`        // all of this in words
+	User    string `json:"user"`
+	Command string `json:"command"`
+	// Allowed is true if the user is on and its rules allow the command.
+	Allowed bool `json:"allowed"`
+	On      bool `json:"on"`
+	// Reason is "command", "database", "key" or "channel". It is empty if the rules allow the command.
+	Reason string `json:"reason"`
+	// Missing is the narrowest rule that would remove this reason.
+	Missing string `json:"missing_rule"`
+	// Facts explains the verdict in sentences.
+	Facts []string `json:"facts"`
 }
 
 func judgeCall(u *access.User, call access.Call, enforced bool) verdictJSON {
@@ -97,16 +102,18 @@ func judgeCall(u *access.User, call access.Call, enforced bool) verdictJSON {
 	switch r := u.Permit(call); {
 	case r != nil:
 		_, v.Missing = r.Missing()
-		v.Reason, v.Facts = r.Reason.String(), []string{r.Explain()}
+		v.Reason = r.Reason.String()
+		v.Facts = []string{r.Explain()}
 	case u.On:
-		v.Allowed, v.Facts = true, []string{fmt.Sprintf("user %q may run this command", u.Name)}
+		v.Allowed = true
+		v.Facts = []string{fmt.Sprintf("user %q may run this command", u.Name)}
 	default:
 		v.Facts = []string{"its other rules allow this command"}
 	}
 	if !u.On {
 		v.Facts = slices.Insert(v.Facts, 0, fmt.Sprintf(`user %q is off, so nobody can log in with it: it needs the rule "on"`, u.Name))
 	}
-	if enforced && isUnchanged(u) {
+	if enforced && userfile.IsUnchanged(u) {
 		v.Facts = append(v.Facts, "rights are enforced, so only the password in --resp-password-file opens this user")
 	}
 	return v

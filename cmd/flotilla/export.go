@@ -6,17 +6,18 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 	"github.com/flotilla-kv/flotilla/internal/ops/exporter"
 )
 
 func newExportCommand() *cobra.Command {
 	var (
-		f     following
+		f     followFlags
 		redis redisFlags
 	)
 	command := &cobra.Command{
 		Use:   "export PLACE URL",
-		Short: "Copy the cluster that archives to a place into a Redis, until it is frozen",
+		Short: "Copy the cluster that archives to a location into a Redis, until it is frozen",
 		Long: `Copy the cluster that archives to PLACE into an empty single Redis 7.0 or later, or
 a Valkey, and keep that up to date. URL is redis://HOST:PORT, or rediss://HOST:PORT
 for TLS. The cluster keeps serving. Run "flotilla backup archive PLACE --every 1s"
@@ -43,13 +44,13 @@ Virtual etcds are left out, and the command names them.`,
 				return err
 			}
 			defer from.Close()
-			dir, remove, err := tempDir(f.temp)
+			dir, remove, err := backupjob.TempDir(f.temp)
 			if err != nil {
 				return err
 			}
 			defer remove()
-			e := &exporter.Export{From: from, To: to, Dir: dir, Say: sayTo(c.OutOrStdout()),
-				Stage: stagesAt(c.ErrOrStderr())}
+			e := &exporter.Export{From: from, To: to, Dir: dir, Say: linePrinter(c.OutOrStdout()),
+				Stage: stagePrinter(c.ErrOrStderr())}
 			keys, err := e.Run(ctx)
 			if errors.Is(err, context.Canceled) && ctx.Err() != nil {
 				return errors.New("the export is not finished: run the command again")

@@ -10,45 +10,47 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backupjob"
 )
 
-// following are the flags of commands that follow an archive.
-type following struct {
-	at   backupLocation
+// followFlags holds the flags of commands that follow an archive.
+type followFlags struct {
+	at   locationFlags
 	temp string
 }
 
-func (f *following) addFlags(c *cobra.Command) {
+func (f *followFlags) addFlags(c *cobra.Command) {
 	f.at.addFlags(c)
 	c.Flags().StringVar(&f.temp, "temp", "",
 		"`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
-// run calls do with a follower for the cluster of --server. Its location is not set.
-func (f *following) run(c *cobra.Command, g *globals, do func(*backup.Follower) error) error {
-	nodes, err := newClusterNodes(g)
+// run calls do with a backup.Follower that writes to the cluster in --server. The location to read from is left
+// unset.
+func (f *followFlags) run(c *cobra.Command, g *globals, do func(*backup.Follower) error) error {
+	nodes, err := g.cluster.ConnectNodes()
 	if err != nil {
 		return err
 	}
-	defer nodes.close()
-	dir, remove, err := tempDir(f.temp)
+	defer nodes.Close()
+	dir, remove, err := backupjob.TempDir(f.temp)
 	if err != nil {
 		return err
 	}
 	defer remove()
-	return do(&backup.Follower{Standby: nodes, Dir: dir, Say: sayTo(c.OutOrStdout()),
-		Stage: stagesAt(c.ErrOrStderr())})
+	return do(&backup.Follower{Standby: nodes, Dir: dir, Say: linePrinter(c.OutOrStdout()),
+		Stage: stagePrinter(c.ErrOrStderr())})
 }
 
-// sayTo returns a function that prints lines, for several goroutines.
-func sayTo(out io.Writer) func(format string, args ...any) {
+// linePrinter returns a Printf-like function that appends a newline. It is safe for concurrent use.
+func linePrinter(out io.Writer) func(format string, args ...any) {
 	out = &lockedWriter{to: out}
 	return func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) }
 }
 
-// lockedWriter is a writer for several goroutines.
+// lockedWriter makes a writer safe for concurrent use.
 type lockedWriter struct {
-	mu sync.Mutex // guards to
+	mu sync.Mutex // mu serializes the writes.
 	to io.Writer
 }
 
@@ -58,19 +60,19 @@ func (w *lockedWriter) Write(p []byte) (int, error) {
 	return w.to.Write(p)
 }
 
-// stagesAt returns a function that shows the progress of long steps.
-func stagesAt(out io.Writer) func(what string) (backup.Progress, func()) {
-	return func(what string) (backup.Progress, func()) {
-		s := beginStage(out, what)
+// stagePrinter returns a function that starts a stage on out.
+func stagePrinter(out io.Writer) func(verb string) (backup.Progress, func()) {
+	return func(verb string) (backup.Progress, func()) {
+		s := beginStage(out, verb)
 		return s.progress, s.end
 	}
 }
 
 func newFollowCommand(g *globals) *cobra.Command {
-	var f following
+	var f followFlags
 	command := &cobra.Command{
 		Use:   "follow PLACE",
-		Short: "Keep a standby cluster equal to the one that archives to a place",
+		Short: "Keep a standby cluster equal to the one that archives to a location",
 		Long: `Keep a standby equal to the cluster that archives to PLACE, until the command is
 stopped or "flotilla take-over" has run. --server names the standby: a cluster
 without keys, with any number of nodes, groups and shards. It serves no clients
@@ -79,7 +81,7 @@ until it takes over. "flotilla status" shows how far it is behind.
 At the primary, run "flotilla backup archive PLACE --every 1s". The two clusters
 never talk to each other.
 
-If the place or the standby is unavailable, the command says so, waits, and resumes.
+If the location or the standby is unavailable, the command says so, waits, and resumes.
 If it has been stopped, run it again, on any machine. It reads the archive anew, and
 writes only what differs. To give a standby up, run "flotilla backup abandon" with
 the name that "flotilla status" shows.`,
@@ -95,7 +97,7 @@ the name that "flotilla status" shows.`,
 				follower.From = from
 				err := follower.Run(c.Context())
 				if errors.Is(err, context.Canceled) && c.Context().Err() != nil {
-					return nil // stopped
+					return nil // The operator stopped the command.
 				}
 				if err == nil {
 					follower.Say("The standby has taken over, and serves")

@@ -10,14 +10,16 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster/embedded"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// The advertised addresses lead to another cluster, which no command may read or change.
+// TestCommandsNeedOnlyOneForwardedPort makes the advertised addresses lead to another cluster, which no command may
+// read or change.
 func TestCommandsNeedOnlyOneForwardedPort(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, cluster.Shape{Shards: 4, Groups: 3, Replicas: 1})
 		other, dir := c.another(), t.TempDir()
 		c.forward = c.Forward((c.LeaderOf("key")+1)%3, func(ctx context.Context, _ string) (net.Conn, error) {
@@ -37,7 +39,7 @@ func TestCommandsNeedOnlyOneForwardedPort(t *testing.T) {
 }
 
 func TestTheDefaultTimeoutAllowsForASlowLink(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		c.must("put key " + strings.Repeat("v", 900_000))
 		c.Net.Limit(c.Nodes[0].Host, embedded.ClientHost, 75_000)
@@ -46,19 +48,21 @@ func TestTheDefaultTimeoutAllowsForASlowLink(t *testing.T) {
 	})
 }
 
-// The advertised addresses lead to a server that does not say which cluster it belongs to.
+// TestAskOthersAsksAllMembersAndNobodyElse makes the advertised addresses lead to a server that does not say which
+// cluster it belongs to.
 func TestAskOthersAsksAllMembersAndNobodyElse(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, smallShape)
 		stranger, port := grpc.NewServer(), bufconn.Listen(1<<16)
 		go stranger.Serve(port)
 		defer stranger.Stop()
 		dial := c.Forward(0, func(ctx context.Context, _ string) (net.Conn, error) { return port.DialContext(ctx) })
 		asked := make(map[uint64]bool)
-		_, _, err := askOthers(t.Context(), &globals{server: nodetest.Forwarded, dial: dial}, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		operator := &admin.Client{Server: nodetest.Forwarded, Dial: admin.DialFunc(dial)}
+		_, _, err := operator.CallEachNode(t.Context(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
 			who, _ := flotillav1.NewTunnelsClient(conn).Identify(ctx, new(flotillav1.IdentifyRequest))
 			asked[who.GetNode()] = true
-			return errUnknownCall
+			return admin.ErrUnknownCall
 		})
 		if err != nil || len(asked) != 3 || asked[0] {
 			t.Errorf("asked the nodes %v, want the three members: %v", asked, err)

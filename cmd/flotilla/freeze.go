@@ -11,7 +11,7 @@ import (
 func newFreezeCommand(g *globals) *cobra.Command {
 	var (
 		undo    bool
-		at      backupLocation
+		at      locationFlags
 		archive string
 		o       backup.ThawOptions
 	)
@@ -29,11 +29,11 @@ the running archive, or reads the archive's location itself.`,
 			if given := givenFlags(c, "archive", "key-file", "accept-loss"); given != "" && !undo {
 				return usagef("without --undo, freeze does not take%s", given)
 			}
-			nodes, err := newClusterNodes(g)
+			nodes, err := g.cluster.ConnectNodes()
 			if err != nil {
 				return err
 			}
-			defer nodes.close()
+			defer nodes.Close()
 			if !undo {
 				if err := backup.Freeze(c.Context(), nodes); err != nil {
 					return err

@@ -12,16 +12,16 @@ import (
 )
 
 func TestLongHealthyGrowthShowsNoWarning(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.foundInZones(cluster.Shape{Shards: 32, Groups: 3}, "a", "b", "c")
 		c.must("settings set copy-rate 128KiB")
 		c.fill(300)
 		sawProgress := false
-		calm := func() bool {
+		isQuiet := func() bool {
 			time.Sleep(700 * time.Millisecond)
 			all, page := c.check().Concerns, c.page().Health
 			if len(all) > 0 || page.Level != "ok" {
-				t.Fatalf("--check has %v, and the page %v", all, page)
+				t.Fatalf("got %v from --check and %v from the page, want no concerns", all, page)
 			}
 			sawProgress = sawProgress || page.Progress != nil && strings.Contains(page.Progress.Text, " to go")
 			return page.Progress == nil && c.Unsettled() == nil
@@ -33,9 +33,9 @@ func TestLongHealthyGrowthShowsNoWarning(t *testing.T) {
 			c.Nodes[i].Zone = zone
 			c.Start(i)
 		}
-		wait.For(t, "the cluster has grown", func() bool { return calm() && len(c.Map().Groups) > 7 })
+		wait.For(t, "the cluster has grown", func() bool { return isQuiet() && len(c.Map().Groups) > 7 })
 		if usage := c.page().Nodes[7].Usage; !sawProgress || usage.Memory == 0 || usage.Started >= time.Now().UnixMilli() {
-			t.Errorf("the page has shown progress: %t, and has %+v", sawProgress, usage)
+			t.Errorf("got progress = %t and usage %+v from the page, want both to be shown", sawProgress, usage)
 		}
 		c.must("node drain n5", "node drain n6", "node drain n7")
 		drained := make(chan string, 1)
@@ -44,16 +44,16 @@ func TestLongHealthyGrowthShowsNoWarning(t *testing.T) {
 			c.run(t.Context(), "node drain n4 --wait", nil, &out)
 			drained <- out.String()
 		}()
-		wait.For(t, "the cluster has shrunk", func() bool { return calm() && len(drained) > 0 })
+		wait.For(t, "the cluster has shrunk", func() bool { return isQuiet() && len(drained) > 0 })
 		if out := <-drained; strings.Contains(out, "add a node") || !strings.Contains(out, "flotilla: copying ") {
-			t.Errorf("the drain has printed: %s", out)
+			t.Errorf("got %s from the drain, want progress and no advice to add a node", out)
 		}
 		for i := 3; i < 7; i++ {
 			c.must("node drain --wait " + c.Nodes[i].Name)
 			c.Stop(i)
-			calm()
+			isQuiet()
 			c.must("node remove " + c.Nodes[i].Name)
 		}
-		calm()
+		isQuiet()
 	})
 }

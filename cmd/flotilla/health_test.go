@@ -22,8 +22,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// check runs status --check, whose exit code must follow from its output.
-func (c operated) check() (found statusCheckJSON) {
+// check runs status --check, and verifies that its exit code matches its output.
+func (c testCluster) check() (found statusCheckJSON) {
 	c.t.Helper()
 	var out strings.Builder
 	code := c.run(c.t.Context(), "status --check -o json", nil, &out)
@@ -33,8 +33,8 @@ func (c operated) check() (found statusCheckJSON) {
 	return found
 }
 
-// page returns what the page of the first running node shows when it is opened.
-func (c operated) page() (state struct {
+// page returns the initial state of the web page of the first running node.
+func (c testCluster) page() (state struct {
 	Health console.Health
 	Nodes  map[uint64]console.Node
 }) {
@@ -43,21 +43,21 @@ func (c operated) page() (state struct {
 	if c.TLS != nil {
 		scheme = "https://"
 	}
-	answer, err := c.Browser(c.TLS).Get(scheme + c.HTTP(c.Running()[0]) + "/console/live")
-	c.succeed(err)
-	defer answer.Body.Close()
-	for lines := bufio.NewReader(answer.Body); ; {
+	response, err := c.Browser(c.TLS).Get(scheme + c.HTTP(c.Running()[0]) + "/console/live")
+	c.noError(err)
+	defer response.Body.Close()
+	for lines := bufio.NewReader(response.Body); ; {
 		line, err := lines.ReadString('\n')
-		c.succeed(err)
+		c.noError(err)
 		if data, is := strings.CutPrefix(line, "data: "); is {
-			c.succeed(json.Unmarshal([]byte(data), &state))
+			c.noError(json.Unmarshal([]byte(data), &state))
 			return state
 		}
 	}
 }
 
-// agree waits until status, --check, the page and the metrics all have a concern.
-func (c operated) agree(kind concern.Kind, level report.Level) {
+// awaitConcern waits until status, status --check, the web page and the metrics all report a concern.
+func (c testCluster) awaitConcern(kind concern.Kind, level report.Level) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
 		time.Sleep(time.Second)
@@ -81,7 +81,7 @@ func (c operated) agree(kind concern.Kind, level report.Level) {
 	})
 }
 
-func (c operated) foundInZones(shape cluster.Shape, zones ...string) {
+func (c testCluster) foundInZones(shape cluster.Shape, zones ...string) {
 	for _, zone := range zones {
 		i := c.Add()
 		c.Nodes[i].Zone = zone
@@ -90,14 +90,14 @@ func (c operated) foundInZones(shape cluster.Shape, zones ...string) {
 }
 
 func TestHealthOfCertificates(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		ca, own := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
 		own.Write(t, ca.Client(t), ca)
 		c.flags = fmt.Sprintf("--tls-ca=%s --tls-cert=%s --tls-key=%s", own.CA, own.Cert, own.Key)
 		var files []tlstest.Files
 		renew := func(i int, life time.Duration) {
 			model, err := x509.ParseCertificate(ca.Node(t, c.Nodes[i].Host).TLS(t).Certificate[0])
-			c.succeed(err)
+			c.noError(err)
 			files[i].Write(t, ca.Issue(t, func(cert *x509.Certificate) {
 				*cert = *model
 				cert.NotAfter = time.Now().Add(life)
@@ -110,11 +110,11 @@ func TestHealthOfCertificates(t *testing.T) {
 		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 		c.Adjust = func(i int, o *node.Options) { o.TLS = tlsfiles.Paths(files[i]) }
 		c.Found(3, smallShape)
-		c.agree(concern.CertificateExpires, report.Warning)
+		c.awaitConcern(concern.CertificateExpires, report.Warning)
 		c.must("status --check")
 
 		tlstest.Replace(t, files[2].Key, []byte("no key"))
-		c.agree(concern.CannotRestart, report.Problem)
+		c.awaitConcern(concern.CannotRestart, report.Problem)
 		c.expect("node can-stop n3", exitFailed, "could not restart")
 		renew(1, 15*time.Second)
 		renew(2, 15*time.Second)
@@ -129,22 +129,22 @@ func TestHealthOfCertificates(t *testing.T) {
 }
 
 func TestHealthOfFailingNodes(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Adjust = func(i int, o *node.Options) {
 			if i == 2 {
 				o.Clock = func() time.Time { return time.Now().Add(2 * time.Second) }
 			}
 		}
 		c.foundInZones(smallShape, "a", "b", "")
-		c.agree(concern.ClockWrong, report.Warning)
-		c.agree(concern.NoZone, report.Warning)
+		c.awaitConcern(concern.ClockWrong, report.Warning)
+		c.awaitConcern(concern.NoZone, report.Warning)
 		c.expect("status", exitOK, "but perhaps not the loss of a zone")
 		c.expect("node can-stop --zone a", exitFailed, "(n3) has no zone, so it counts as stopped")
 		c.Kill(2)
-		c.agree(concern.NodeDown, report.Problem)
-		c.agree(concern.FewCopies, report.Problem)
+		c.awaitConcern(concern.NodeDown, report.Problem)
+		c.awaitConcern(concern.FewCopies, report.Problem)
 		c.Kill(1)
-		c.agree(concern.NoQuorum, report.Problem)
+		c.awaitConcern(concern.NoQuorum, report.Problem)
 		c.expect("node can-stop n3", exitFailed, "there is no leader")
 	})
 }
@@ -152,19 +152,19 @@ func TestHealthOfFailingNodes(t *testing.T) {
 // TestHealthWhileZonesArrive checks that a weak zone is reported, but neither blocks a rolling restart that introduces
 // zones nor moves data.
 func TestHealthWhileZonesArrive(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(5, cluster.Shape{Shards: 8, Groups: 5})
 		for i, zone := range []string{"a", "a", "b", "c"} {
 			c.restartAfter(i, func() { c.Nodes[i].Zone = zone })
 		}
 		time.Sleep(10 * time.Second)
-		c.agree(concern.WeakZone, report.Warning)
+		c.awaitConcern(concern.WeakZone, report.Warning)
 		c.expect("status --check", exitOK, "the loss of zone a would stop a group: give every node a zone")
 	})
 }
 
 func TestRefusedCommandsAreNoConcern(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		c.must("user set default -set")
 		for range 10 {
@@ -178,11 +178,11 @@ func TestRefusedCommandsAreNoConcern(t *testing.T) {
 }
 
 func TestStatusShowsTheStore(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		c.must("put key value", "get key")
 		var shown statusJSON
-		c.succeed(json.Unmarshal([]byte(c.expect("status -o json", exitOK, "compaction_debt_bytes")), &shown))
+		c.noError(json.Unmarshal([]byte(c.expect("status -o json", exitOK, "compaction_debt_bytes")), &shown))
 		if store := shown.Nodes[0].Store; store.KeyCacheHits+store.KeyCacheMisses == 0 {
 			t.Errorf("got %+v, want some lookups in the cache", store)
 		}
@@ -190,7 +190,7 @@ func TestStatusShowsTheStore(t *testing.T) {
 		s := c.Status()
 		text := func() string {
 			var out strings.Builder
-			c.succeed(printStatus(&out, s))
+			c.noError(printStatus(&out, s))
 			return out.String()
 		}
 		if out := text(); strings.Contains(out, "compaction") {
@@ -206,7 +206,7 @@ func TestStatusShowsTheStore(t *testing.T) {
 }
 
 func TestZonesRestartOneByOne(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		zones := []string{"a", "b", "c"}
 		c.foundInZones(cluster.Shape{Shards: 4, Groups: 2}, "a", "b", "c", "a", "b")
 		for _, args := range []string{"", "--zone=", "n1 --wait -1s"} {
@@ -230,7 +230,7 @@ func TestZonesRestartOneByOne(t *testing.T) {
 
 		const zoneLost = "WARNING: after this change, the cluster no longer survives the loss of any one zone\n"
 		if out := c.expect("node drain n4 --dry-run", exitOK, ""); strings.Contains(out, "WARNING") {
-			t.Errorf("zone a has another node, but: %s", out)
+			t.Errorf("got %s, want no warning, because zone a has another node", out)
 		}
 		c.expect("node drain n3 --dry-run", exitOK, zoneLost)
 		c.expect("node drain n3 --wait", exitOK, zoneLost+"node ")
@@ -240,17 +240,17 @@ func TestZonesRestartOneByOne(t *testing.T) {
 }
 
 // fill writes values of 20 kB that cannot be compressed.
-func (c operated) fill(keys int) {
+func (c testCluster) fill(keys int) {
 	kv := c.Client(0)
 	for i := range keys {
 		key := fmt.Sprint("key", i)
 		_, err := kv.Put(c.t.Context(), key, rowValue(key))
-		c.succeed(err)
+		c.noError(err)
 	}
 }
 
 func TestHealthOfASlowMoveAndAStuckOne(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, cluster.Shape{Shards: 2, Groups: 2, Replicas: 1})
 		c.must("settings set copy-rate 64KiB", "settings set balancing off")
 		c.fill(260)
@@ -259,14 +259,14 @@ func TestHealthOfASlowMoveAndAStuckOne(t *testing.T) {
 		c.must(fmt.Sprint("shard move 0 ", to))
 		c.expect("move wait --timeout 15s", exitFailed, "flotilla: copying 1 shard: ")
 		if all := c.check().Concerns; len(all) > 0 {
-			t.Errorf("while the move makes progress: %v", all)
+			t.Errorf("got %v while the move makes progress, want no concerns", all)
 		}
 		if p := report.ProgressOf(c.Status()); p == nil || p.BytesPerS < 40<<10 || p.BytesPerS > 100<<10 || p.LeftMs < 10_000 || p.LeftMs > 60_000 {
-			t.Errorf("after 15 s of about 40 at 64 KiB/s, the progress is %+v", p)
+			t.Errorf("got the progress %+v, want about 64 KiB/s and 25 s left", p)
 		}
 		c.Kill(c.Leader(from))
 		time.Sleep(time.Minute)
-		c.agree(concern.Stalled, report.Warning)
+		c.awaitConcern(concern.Stalled, report.Warning)
 		c.expect("status", exitOK, "nothing copied for")
 		c.expect("move wait --timeout 5s", exitFailed, "makes no progress")
 	})

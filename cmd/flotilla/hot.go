@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// addHotFlag adds a flag to the list of shards that shows only the busiest ones.
+// addHotFlag adds --hot to flotilla shard list.
 func addHotFlag(g *globals, list *cobra.Command) {
 	hot := list.Flags().Bool("hot", false, "list only shards with recent requests, the busiest first, with their load and hottest keys")
 	all := list.RunE
@@ -26,7 +26,7 @@ func addHotFlag(g *globals, list *cobra.Command) {
 		if !*hot {
 			return all(c, args)
 		}
-		s, err := getStatusWith(c.Context(), g, &flotillav1.GetStatusRequest{Loads: true})
+		s, err := g.cluster.StatusWith(c.Context(), &flotillav1.GetStatusRequest{Loads: true})
 		if err != nil {
 			return err
 		}
@@ -39,26 +39,32 @@ func addHotFlag(g *globals, list *cobra.Command) {
 }
 
 type hotShardJSON struct {
-	Shard      uint64       `json:"shard"`
-	Group      uint64       `json:"group"`
-	ReadsPerS  uint64       `json:"reads_per_s"`
-	WritesPerS uint64       `json:"writes_per_s"`
-	BytesPerS  uint64       `json:"bytes_per_s"`
-	Load       uint64       `json:"load"`  // one number for all of it, by which groups are balanced
-	Share      float64      `json:"share"` // of its group's load
-	HotKeys    []hotKeyJSON `json:"hot_keys"`
+	Shard      uint64 `json:"shard"`
+	Group      uint64 `json:"group"`
+	ReadsPerS  uint64 `json:"reads_per_s"`
+	WritesPerS uint64 `json:"writes_per_s"`
+	BytesPerS  uint64 `json:"bytes_per_s"`
+	// Load combines reads, writes and bytes into the number that the planner balances.
+	Load uint64 `json:"load"`
+	// Share is the shard's fraction of its group's load.
+	Share   float64      `json:"share"`
+	HotKeys []hotKeyJSON `json:"hot_keys"`
 }
 
 // hotKeyJSON is a key with its share of the shard's operations. If the key is not valid
 // UTF-8, Key is base64 and Encoding says so.
 type hotKeyJSON struct {
-	Key      string  `json:"key"`
-	Database int     `json:"database"` // of Redis clients
+	Key string `json:"key"`
+	// Database is the number of the Redis database.
+	Database int     `json:"database"`
 	Encoding string  `json:"encoding"`
 	Share    float64 `json:"share"`
-	Type     string  `json:"type"` // of its value; empty if it is not known
-	Size     uint64  `json:"size"` // elements of a collection, or bytes of a string
-	text     string  // the key itself
+	// Type is the type of the value. It is empty if unknown.
+	Type string `json:"type"`
+	// Size is the number of elements of a collection, or of bytes of a string.
+	Size uint64 `json:"size"`
+	// text is the unencoded key.
+	text string
 }
 
 // hottest returns the shards of all groups, the busiest first.

@@ -14,10 +14,10 @@ func TestHotKeysHaveTheirPlainNames(t *testing.T) {
 	}}
 	shards := hottest([]*flotillav1.GroupLoad{{Group: 2, Shards: []*flotillav1.ShardLoad{shard}}})
 	if k := shards[0].HotKeys[1]; k.Key != "cart" || k.Encoding != "utf-8" || k.Database != 3 || k.Type != "list" || k.Size != 1_000_000 {
-		t.Errorf("as JSON, the second key is %+v", k)
+		t.Errorf("got %+v, want the list cart in database 3", k)
 	}
 	var out strings.Builder
 	if err := printHot(&out, shards); err != nil || !strings.Contains(out.String(), `"cart" 50% "cart" in database 3 (list of 1000000) 25%`) {
-		t.Errorf("printed %q, %v", out.String(), err)
+		t.Errorf("got %q, %v; want both keys with their shares", out.String(), err)
 	}
 }

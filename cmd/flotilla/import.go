@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// importFlags are the flags of flotilla import.
+// importFlags holds the flags of flotilla import.
 type importFlags struct {
 	redis  redisFlags
 	temp   string
@@ -149,7 +149,8 @@ func importedText(n importer.Counts, took time.Duration) string {
 	return text
 }
 
-// listProblems prints each line of an error that has several, and returns a summary in its place.
+// listProblems prints each line of a multi-line error, and returns a one-line summary. Other errors are returned
+// unchanged.
 func listProblems(to io.Writer, err error) error {
 	if err == nil || !strings.Contains(err.Error(), "\n") {
 		return err
@@ -161,30 +162,30 @@ func listProblems(to io.Writer, err error) error {
 	return fmt.Errorf("found the %d problems above", len(problems))
 }
 
-// runImport connects to the cluster, and shows the progress of do. It prints what that returns if it succeeds.
+// runImport connects to the cluster, calls do and shows its progress. If do succeeds, its text is printed.
 func runImport(c *cobra.Command, g *globals, temp string, do func(*importer.Import) (string, error)) error {
-	nodes, err := newClusterNodes(g)
+	nodes, err := g.cluster.ConnectNodes()
 	if err != nil {
 		return err
 	}
-	defer nodes.close()
-	keys, err := g.newClient(client.Options{Rand: backup.ImportRand(importer.Name)})
+	defer nodes.Close()
+	keys, err := g.cluster.NewKV(client.Options{Rand: backup.ImportRand(importer.Name)})
 	if err != nil {
 		return err
 	}
 	defer keys.Close()
-	view := &importView{notes: c.OutOrStdout(), progress: c.ErrOrStderr(), live: newBar(c.ErrOrStderr())}
+	view := &importView{out: c.OutOrStdout(), progress: c.ErrOrStderr(), live: newBar(c.ErrOrStderr())}
 	options := importer.Options{Nodes: nodes, Client: keys, Temp: temp, Note: view.note}
 	// A flag that the command lacks counts as not set.
 	options.AcceptLoss, _ = c.Flags().GetBool("accept-loss")
 	options.RewriteConfig, _ = c.Flags().GetBool("rewrite-config")
 	im := importer.New(options)
 	ctx, stop := context.WithCancel(c.Context())
-	var showing sync.WaitGroup
-	showing.Go(func() { view.run(ctx, im) })
+	var display sync.WaitGroup
+	display.Go(func() { view.run(ctx, im) })
 	done, err := do(im)
 	stop()
-	showing.Wait()
+	display.Wait()
 	view.live.clear()
 	if err == nil {
 		view.note(done)
@@ -192,26 +193,28 @@ func runImport(c *cobra.Command, g *globals, temp string, do func(*importer.Impo
 	return listProblems(c.ErrOrStderr(), err)
 }
 
-// importView shows how far an import is: on a terminal in a line that changes, elsewhere in a line every 10 seconds.
+// importView shows the progress of an import. On a terminal it redraws one line. Otherwise it prints a line every 10
+// seconds.
 type importView struct {
-	notes, progress io.Writer
+	out, progress io.Writer
 
-	mu   sync.Mutex // guards the writers and live
+	// mu guards the writers and live.
+	mu   sync.Mutex
 	live *bar
 
-	stage importer.Stage
-	pace  pace
+	stage   importer.Stage
+	samples rateWindow
 }
 
 func (v *importView) note(text string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.live.clear()
-	fmt.Fprintln(v.notes, text)
+	fmt.Fprintln(v.out, text)
 }
 
 func (v *importView) run(ctx context.Context, im *importer.Import) {
-	for logged := time.Now(); tick.Sleep(ctx, stageEvery) == nil; {
+	for logged := time.Now(); tick.Sleep(ctx, stageRedrawEvery) == nil; {
 		s, now := im.Status(), time.Now()
 		text := v.text(s, now)
 		v.mu.Lock()
@@ -220,8 +223,8 @@ func (v *importView) run(ctx context.Context, im *importer.Import) {
 		case v.live.out != nil && s.Stage == importer.Following:
 			v.live.show([]string{text})
 		case v.live.out != nil:
-			v.live.show([]string{filled(s.Done, s.Total) + " " + text})
-		case now.Sub(logged) >= stageLog:
+			v.live.show([]string{barText(s.Done, s.Total) + " " + text})
+		case now.Sub(logged) >= stageLogEvery:
 			fmt.Fprintln(v.progress, text)
 			logged = now
 		}
@@ -231,20 +234,21 @@ func (v *importView) run(ctx context.Context, im *importer.Import) {
 
 func (v *importView) text(s importer.Status, now time.Time) string {
 	if s.Stage != v.stage {
-		v.stage, v.pace = s.Stage, nil
+		v.stage = s.Stage
+		v.samples = nil
 	}
 	switch s.Stage {
 	case importer.Receiving:
 		if s.Done == 0 {
 			return "waiting for the source to make a copy"
 		}
-		return "received " + v.pace.text(now, s.Done, s.Total)
+		return "received " + v.samples.text(now, s.Done, s.Total)
 	case importer.Checking:
-		return "checked " + v.pace.text(now, s.Done, s.Total)
+		return "checked " + v.samples.text(now, s.Done, s.Total)
 	case importer.Writing:
-		return "written " + v.pace.text(now, s.Done, s.Total)
+		return "written " + v.samples.text(now, s.Done, s.Total)
 	case importer.Replaying:
-		return "applied " + v.pace.text(now, s.Done, s.Total)
+		return "applied " + v.samples.text(now, s.Done, s.Total)
 	case importer.Following:
 		text := fmt.Sprintf("lag %.1fs, %d commands applied", s.Lag.Seconds(), s.Commands)
 		if s.Backlog > 0 {

@@ -17,7 +17,7 @@ func checkAbandonImport(c *cobra.Command, g *globals, nodes backup.Cluster, redi
 	if err != nil {
 		return err
 	}
-	keys, err := g.newClient(client.Options{})
+	keys, err := g.cluster.NewKV(client.Options{})
 	if err != nil {
 		return err
 	}

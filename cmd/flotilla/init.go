@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
@@ -63,23 +64,23 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 					ctx, cancel = context.WithTimeout(ctx, timeout)
 					defer cancel()
 				}
-				cluster, err := initAndWait(ctx, g, request, c.ErrOrStderr())
+				cluster, err := g.cluster.InitAndWait(ctx, request, c.ErrOrStderr())
 				if err == nil {
 					fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", cluster)
 				}
 				return err
 			}
-			// The node looks for others first, which takes seconds if some are down. Another
-			// server that is asked during that time would refuse.
-			answer, err := askService(c.Context(), g, askTimeout, flotillav1.NewClusterClient, func(ctx context.Context, cluster flotillav1.ClusterClient) (*flotillav1.InitResponse, error) {
+			// The node first searches for other nodes, which takes seconds if some are down. A second server would
+			// refuse during that time, so the first one gets the whole timeout.
+			response, err := admin.CallService(c.Context(), &g.cluster, admin.CallTimeout, flotillav1.NewClusterClient, func(ctx context.Context, cluster flotillav1.ClusterClient) (*flotillav1.InitResponse, error) {
 				return cluster.Init(ctx, request)
 			})
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", answer.ClusterId)
-			if answer.Warning != "" {
-				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", answer.Warning)
+			fmt.Fprintf(c.OutOrStdout(), "cluster %s\n", response.ClusterId)
+			if response.Warning != "" {
+				fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: %s\n", response.Warning)
 			}
 			return nil
 		},

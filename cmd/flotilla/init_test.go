@@ -9,56 +9,57 @@ import (
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// founder records how much time Init gets.
-type founder struct {
+// initServer records the timeout that Init receives.
+type initServer struct {
 	flotillav1.UnimplementedClusterServer
 	given time.Duration
 }
 
-func (f *founder) Init(ctx context.Context, _ *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
+func (f *initServer) Init(ctx context.Context, _ *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
 	deadline, _ := ctx.Deadline()
 	f.given = time.Until(deadline)
 	return &flotillav1.InitResponse{ClusterId: "c"}, nil
 }
 
-// A node needs seconds to create a cluster if other nodes are down. It gets that time even if
-// --server names many nodes.
+// TestInitHasTimeWithManyServers checks that the first server gets enough time even if --server names many nodes.
+// Creating a cluster takes seconds if other nodes are down.
 func TestInitHasTimeWithManyServers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		listener := loopback.Listen(t, loopback.Any)
-		f := new(founder)
+		f := new(initServer)
 		server := grpc.NewServer()
 		flotillav1.RegisterClusterServer(server, f)
 		go server.Serve(listener)
 		addr := listener.Addr().String()
-		code, out, notes := tool(t, "init", "--server", addr+","+addr+","+addr+","+addr)
+		code, out, stderr := runCommand(t, "init", "--server", addr+","+addr+","+addr+","+addr)
 		server.Stop()
 		if code != exitOK || out != "cluster c\n" {
-			t.Errorf("exit %d: %s%s", code, out, notes)
+			t.Errorf("exit %d: %s%s", code, out, stderr)
 		}
-		if f.given < askTimeout/2 {
-			t.Errorf("the node has %v", f.given)
+		if f.given < admin.CallTimeout/2 {
+			t.Errorf("got a timeout of %v, want at least %v", f.given, admin.CallTimeout/2)
 		}
 	})
 }
 
-// TestInitWaitsUntilTheTimeIsUp: with --timeout, a script gets an answer even if a node never starts.
+// TestInitWaitsUntilTheTimeIsUp checks that --timeout ends the wait even if a node never starts.
 func TestInitWaitsUntilTheTimeIsUp(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		began := time.Now()
-		code, out, notes := tool(t, "init", "--wait", "--timeout", "1s", "--server", nobody)
-		if code != exitFailed || out != "" || !strings.Contains(notes, "timed out waiting for") || !strings.Contains(notes, nobody) {
-			t.Errorf("exit %d: %s%s", code, out, notes)
+		code, out, stderr := runCommand(t, "init", "--wait", "--timeout", "1s", "--server", closedPort)
+		if code != exitFailed || out != "" || !strings.Contains(stderr, "timed out waiting for") || !strings.Contains(stderr, closedPort) {
+			t.Errorf("exit %d: %s%s", code, out, stderr)
 		}
-		if took := time.Since(began); took < time.Second || took > time.Second+initWaitPause {
-			t.Errorf("it has waited for %v", took)
+		if took := time.Since(began); took < time.Second || took > time.Second+admin.InitPollInterval {
+			t.Errorf("waited for %v, want about 1s", took)
 		}
 		for _, args := range [][]string{{"--timeout", "1s"}, {"--wait", "--timeout", "-1s"}} {
-			if code, _, notes := tool(t, append([]string{"init", "--server", nobody}, args...)...); code != exitUsage {
-				t.Errorf("%v: exit %d: %s", args, code, notes)
+			if code, _, stderr := runCommand(t, append([]string{"init", "--server", closedPort}, args...)...); code != exitUsage {
+				t.Errorf("%v: exit %d: %s", args, code, stderr)
 			}
 		}
 	})
@@ -68,13 +69,13 @@ func TestInitWarnsOfNineReplicas(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		listener := loopback.Listen(t, loopback.Any)
 		server := grpc.NewServer()
-		flotillav1.RegisterClusterServer(server, new(founder))
+		flotillav1.RegisterClusterServer(server, new(initServer))
 		go server.Serve(listener)
 		defer server.Stop()
 		for replicas, warns := range map[string]bool{"7": false, "9": true} {
-			code, out, notes := tool(t, "init", "--server", listener.Addr().String(), "--replicas", replicas)
-			if code != exitOK || out != "cluster c\n" || strings.Contains(notes, "settings set replicas 7") != warns {
-				t.Errorf("%s replicas: exit %d: %s%s", replicas, code, out, notes)
+			code, out, stderr := runCommand(t, "init", "--server", listener.Addr().String(), "--replicas", replicas)
+			if code != exitOK || out != "cluster c\n" || strings.Contains(stderr, "settings set replicas 7") != warns {
+				t.Errorf("%s replicas: exit %d: %s%s", replicas, code, out, stderr)
 			}
 		}
 	})

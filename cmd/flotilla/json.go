@@ -9,9 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// The JSON of the commands with -o. An unknown number is -1, no leader is 0, no time is "".
-// No field is null. Only the base64 fields may be missing: they have the exact bytes of a key
-// that is not valid UTF-8.
+// These types define the output of -o json. An unknown number is -1, a missing leader is 0, and a missing time is
+// "". Fields are not null or omitted unless they say so. The base64 fields hold the exact bytes of a key, and are
+// omitted if the key is valid UTF-8.
 
 type statusJSON struct {
 	ClusterID   string      `json:"cluster_id"`
@@ -23,13 +23,17 @@ type statusJSON struct {
 	WaitingFor  []string    `json:"waiting_for"`
 	Warnings    []string    `json:"warnings"`
 	Advice      []string    `json:"advice"`
-	Level       uint32      `json:"level"` // 0: not known, because the node asked is of release 0.1.0
-	// Transactions that have waited in a group for another group for a second or more.
+	// Level is 0 if the responding node runs release 0.1.0, which does not report it.
+	Level uint32 `json:"level"`
+	// TxnWaits lists the transactions that have waited for another group for at least a second.
 	TxnWaits []txnWaitJSON `json:"txn_waits"`
-	BackedUp string        `json:"backed_up"` // when the last complete backup was made; "": there is none
-	Closed   *closedJSON   `json:"closed"`    // null: the cluster is open
-	// How many more nodes may fail while each group keeps a majority, and how many when each group has all its replicas.
-	// Negative: a group has lost its majority.
+	// BackedUp is the time of the last complete backup.
+	BackedUp string `json:"backed_up"`
+	// Closed is null if the cluster is open.
+	Closed *closedJSON `json:"closed"`
+	// FailuresSurvived is the number of further node failures after which every group still has a majority. It is
+	// negative if a group has already lost its majority. FailuresPlanned is the same number with all replicas in
+	// place.
 	FailuresSurvived int `json:"failures_survived"`
 	FailuresPlanned  int `json:"failures_planned"`
 	// Verification is null below feature level 5.
@@ -41,9 +45,10 @@ type statusJSON struct {
 
 // closedJSON says why a cluster does not serve as usual.
 type closedJSON struct {
-	Reason string `json:"reason"` // restore, follow, import or freeze
+	Reason string `json:"reason"` // "restore", "follow", "import" or "freeze"
 	Name   string `json:"name"`
-	LagMs  int64  `json:"lag_ms"` // of follow and import
+	// LagMs is how far a standby or an import is behind its source.
+	LagMs int64 `json:"lag_ms"`
 }
 
 func toClosedJSON(s *flotillav1.ClusterStatus) *closedJSON {
@@ -57,10 +62,13 @@ func toClosedJSON(s *flotillav1.ClusterStatus) *closedJSON {
 type txnWaitJSON struct {
 	Group    uint64 `json:"group"`
 	ForGroup uint64 `json:"for_group"`
-	Decided  bool   `json:"decided"` // for_group has to apply them; otherwise it has to decide them
-	Count    uint64 `json:"count"`
-	Keys     uint64 `json:"keys"`  // that they lock in group
-	Since    string `json:"since"` // when the first of them began to wait
+	// Decided is true if ForGroup still has to apply the transactions, and false if it still has to decide them.
+	Decided bool   `json:"decided"`
+	Count   uint64 `json:"count"`
+	// Keys is the number of keys that the transactions lock in Group.
+	Keys uint64 `json:"keys"`
+	// Since is the time at which the oldest transaction began to wait.
+	Since string `json:"since"`
 }
 
 type nodeJSON struct {
@@ -74,17 +82,20 @@ type nodeJSON struct {
 	HTTPAddr   string `json:"http_addr"`
 	Leaders    int64  `json:"leaders"`
 	Replicas   int64  `json:"replicas"`
-	Version    string `json:"version"`  // "": not known
-	Protocol   uint32 `json:"protocol"` // the highest feature level that it supports; 0: not known
-	Level      uint32 `json:"level"`    // the feature level that its files are prepared for; 0: not known
-	// The sizes of the groups that it has replicas of, and of those that it leads. They are estimates.
+	Version    string `json:"version"` // empty if unknown
+	// Protocol is the highest feature level that the node supports, or 0 if unknown.
+	Protocol uint32 `json:"protocol"`
+	// Level is the feature level that the node's files are prepared for, or 0 if unknown.
+	Level uint32 `json:"level"`
+	// StoredBytes estimates the size of all replicas on the node, and LedBytes that of the groups that it leads.
 	StoredBytes uint64 `json:"stored_bytes"`
 	LedBytes    uint64 `json:"led_bytes"`
 	DiskFree    uint64 `json:"disk_free"`
-	DiskTotal   uint64 `json:"disk_total"` // 0: not known
-	Cores       uint32 `json:"cores"`      // 0: not known
-	Millicores  uint32 `json:"millicores"` // the limit of Cores in thousandths; 0: none
-	// These are 0 if they are not known.
+	DiskTotal   uint64 `json:"disk_total"` // 0 if unknown
+	Cores       uint32 `json:"cores"`      // 0 if unknown
+	// Millicores is the CPU limit in thousandths of a core, or 0 if there is none.
+	Millicores uint32 `json:"millicores"`
+	// The following fields are 0 if unknown.
 	BusyCores   float32 `json:"busy_cores"`
 	MemoryBytes uint64  `json:"memory_bytes"`
 	UptimeMs    int64   `json:"uptime_ms"`
@@ -98,7 +109,8 @@ type groupJSON struct {
 	Term       int64         `json:"term"`
 	Replicas   []replicaJSON `json:"replicas"`
 	Shards     uint64        `json:"shards"`
-	Bytes      int64         `json:"bytes"` // of one replica, an estimate
+	// Bytes estimates the size of one replica.
+	Bytes int64 `json:"bytes"`
 }
 
 type replicaJSON struct {
@@ -106,7 +118,8 @@ type replicaJSON struct {
 	NodeID    uint64 `json:"node_id"`
 	Role      string `json:"role"`
 	MatchLag  int64  `json:"match_lag"`
-	Suspect   bool   `json:"suspect"` // its log was cut: it does not count until the leader has caught it up
+	// Suspect is true if the replica has lost log entries. It does not count until the leader has caught it up.
+	Suspect bool `json:"suspect"`
 	// Damaged is true if a part of its data is unreadable.
 	Damaged bool `json:"damaged,omitempty"`
 }
@@ -166,7 +179,7 @@ type memberJSON struct {
 func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 	health := report.Judge(s, time.Now())
 	warnings := health.Texts(report.Warning)
-	for _, text := range s.Warnings { // Some are problems, but scripts look for them here.
+	for _, text := range s.Warnings { // Some of these count as problems, but scripts look for them here.
 		if !slices.Contains(warnings, text) {
 			warnings = append(warnings, text)
 		}
@@ -268,5 +281,5 @@ func toConfigJSON(c *flotillav1.Config) configJSON {
 	}
 }
 
-// plainText is the identity, for report.Each.
+// plainText is the identity function, for use with report.Each.
 func plainText(text string) string { return text }

@@ -13,18 +13,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// kvStub imitates a cluster of one node and one shard, as far as bench and check need it.
+// kvStub imitates a cluster with one node and one shard, as far as the data commands need it.
 type kvStub struct {
 	flotillav1.UnimplementedKVServer
 	flotillav1.UnimplementedClusterServer
 	addr string
 
-	mu    sync.Mutex // guards the fields below
+	// mu guards the fields below.
+	mu    sync.Mutex
 	items map[string]*flotillav1.Result
-	old   map[string]*flotillav1.Result // before the last write
+	// old holds each key's value before its last write.
+	old   map[string]*flotillav1.Result
 	count uint64
 	reads int
-	stale bool // every twentieth read returns the value before the last write
+	// If stale is true, every twentieth read returns the value from old.
+	stale bool
 	code  flotillav1.Code
 
 	watched []*flotillav1.WatchFrom
@@ -72,7 +75,7 @@ func (s *kvStub) Batch(stream grpc.BidiStreamingServer[flotillav1.BatchRequest, 
 		if err != nil {
 			return nil
 		}
-		answer := new(flotillav1.BatchResponse)
+		response := new(flotillav1.BatchResponse)
 		s.mu.Lock()
 		for _, q := range m.GetRequests() {
 			p := &flotillav1.Response{Id: q.GetId(), Compared: true, Code: s.code}
@@ -81,10 +84,10 @@ func (s *kvStub) Batch(stream grpc.BidiStreamingServer[flotillav1.BatchRequest, 
 					p.Results = append(p.Results, s.do(op))
 				}
 			}
-			answer.Responses = append(answer.Responses, p)
+			response.Responses = append(response.Responses, p)
 		}
 		s.mu.Unlock()
-		if err := stream.Send(answer); err != nil {
+		if err := stream.Send(response); err != nil {
 			return err
 		}
 	}
@@ -93,7 +96,8 @@ func (s *kvStub) Batch(stream grpc.BidiStreamingServer[flotillav1.BatchRequest, 
 func (s *kvStub) do(op *flotillav1.Op) *flotillav1.Result {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
-		if s.reads++; s.stale && s.reads%20 == 0 {
+		s.reads++
+		if s.stale && s.reads%20 == 0 {
 			return found(s.old, o.Get.GetKey())
 		}
 		return found(s.items, o.Get.GetKey())

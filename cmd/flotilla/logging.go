@@ -1,17 +1,16 @@
 package main
 
 import (
-	"bytes"
-	"context"
 	"io"
 	"log"
 	"log/slog"
 	"os"
 	"strings"
-	"time"
 
 	"github.com/spf13/pflag"
 	"google.golang.org/grpc/grpclog"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/logqueue"
 )
 
 // logFlags holds the flags that configure a server's log.
@@ -39,18 +38,7 @@ func (l *logFlags) logger(w io.Writer) (*slog.Logger, error) {
 	default:
 		return nil, usagef("--log-format %q: want text or json", l.format)
 	}
-	if s, ok := w.(stream); ok {
-		s.outlet.setNotice(func(dropped uint64) []byte { return loggedNotice(handler, dropped) })
-	}
-	return slog.New(handler(w)), nil
-}
-
-// loggedNotice returns the notice of dropped lines as a log line, whatever the log level.
-func loggedNotice(handler func(io.Writer) slog.Handler, dropped uint64) []byte {
-	var line bytes.Buffer
-	record := slog.NewRecord(time.Now(), slog.LevelWarn, droppedText(dropped), 0)
-	_ = handler(&line).Handle(context.Background(), record) // a buffer takes everything
-	return line.Bytes()
+	return logqueue.NewLogger(w, handler), nil
 }
 
 // plainErrors logs only the message of an error. Some errors would add a stack trace of many
@@ -66,7 +54,7 @@ func plainErrors(_ []string, a slog.Attr) slog.Attr {
 // stderr, and a server must never block on that.
 func captureLibraries(w io.Writer) {
 	log.SetOutput(w)
-	info, warning, failure := io.Discard, io.Discard, io.Discard // each also gets the more severe messages
+	info, warning, failure := io.Discard, io.Discard, io.Discard // Each writer also receives the more severe messages.
 	switch strings.ToLower(os.Getenv("GRPC_GO_LOG_SEVERITY_LEVEL")) {
 	case "info":
 		info = w

@@ -8,6 +8,8 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/logqueue"
 )
 
 func main() {
@@ -17,13 +19,13 @@ func main() {
 	)
 	if isServer(os.Args[1:]) {
 		relaxTimers()
-		signal.Ignore(syscall.SIGPIPE) // the reader of the log may go away
-		out := openOutput(os.Stdout, os.Stderr)
-		captureLibraries(out.stderr)
-		stdout, stderr, finish = out.stdout, out.stderr, out.finish
+		signal.Ignore(syscall.SIGPIPE) // The reader of the log may go away.
+		out := logqueue.Open(os.Stdout, os.Stderr)
+		captureLibraries(out.Stderr)
+		stdout, stderr, finish = out.Stdout, out.Stderr, out.Finish
 	}
 	ends := []os.Signal{os.Interrupt, syscall.SIGTERM}
-	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
+	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores SIGHUP.
 		ends = append(ends, syscall.SIGHUP)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), ends...)

@@ -12,6 +12,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -48,22 +49,18 @@ run "flotilla shard unpin", move the shard again, or remove the group.`,
 		if *dry {
 			return changeCluster(c, g, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_MoveShard{MoveShard: order}, DryRun: true}, nil)
 		}
-		answer, err := moveShard(c.Context(), g, order)
+		response, err := g.cluster.MoveShard(c.Context(), order)
 		if err != nil {
 			return err
 		}
-		if answer.MoveId == 0 {
-			fmt.Fprintf(c.OutOrStdout(), "shard %d is already in group %d and is now pinned there (config %d)\n", shard, group, answer.ConfigNum)
+		if response.MoveId == 0 {
+			fmt.Fprintf(c.OutOrStdout(), "shard %d is already in group %d and is now pinned there (config %d)\n", shard, group, response.ConfigNum)
 			return nil
 		}
-		fmt.Fprintf(c.OutOrStdout(), "move %d (config %d)\n", answer.MoveId, answer.ConfigNum)
+		fmt.Fprintf(c.OutOrStdout(), "move %d (config %d)\n", response.MoveId, response.ConfigNum)
 		return nil
 	}
 	return move
-}
-
-func moveShard(ctx context.Context, g *globals, order *flotillav1.MoveShardRequest) (*flotillav1.MoveShardResponse, error) {
-	return ask(ctx, g, flotillav1.ClusterClient.MoveShard, order)
 }
 
 func newUnpinCommand(g *globals) *cobra.Command {
@@ -78,7 +75,7 @@ where it is until the planner has a reason to move it.`,
 			if err != nil {
 				return err
 			}
-			_, err = moveShard(c.Context(), g, &flotillav1.MoveShardRequest{Shard: shard})
+			_, err = g.cluster.MoveShard(c.Context(), &flotillav1.MoveShardRequest{Shard: shard})
 			if err == nil {
 				fmt.Fprintf(c.OutOrStdout(), "shard %d is unpinned: the planner may move it\n", shard)
 			}
@@ -102,13 +99,8 @@ starts a move.`,
 		newMoveListCommand(g), newMoveWaitCommand(g), newMoveCancelCommand(g), newMoveFinishCommand(g))
 }
 
-func getMoves(ctx context.Context, g *globals, brief bool) (moves []*flotillav1.Move, planned uint64, err error) {
-	answer, err := ask(ctx, g, flotillav1.ClusterClient.ListMoves, &flotillav1.ListMovesRequest{Brief: brief})
-	return answer.GetMoves(), answer.GetPlanned(), err
-}
-
 func newMoveListCommand(g *globals) *cobra.Command {
-	return showing(g, &cobra.Command{
+	return withOutput(g, &cobra.Command{
 		Use:   "list",
 		Short: "List current and recent moves, newest last",
 		Long: `List the moves that are in progress and the latest that have ended, newest
@@ -117,7 +109,7 @@ last.
 PAUSE is how long no group served the shard. VERIFIED is true after the copy
 was compared with the original. WAITING FOR says what holds a move up.`,
 	}, func(ctx context.Context, g *globals, _ []string) ([]*flotillav1.Move, error) {
-		moves, _, err := getMoves(ctx, g, false)
+		moves, _, err := g.cluster.Moves(ctx, false)
 		return moves, err
 	}, func(moves []*flotillav1.Move) []moveJSON { return report.Each(moves, toMoveJSON) }, printMoves)
 }
@@ -130,7 +122,7 @@ func printMoves(out io.Writer, moves []*flotillav1.Move) error {
 			pause = (time.Duration(m.PauseUs) * time.Microsecond).Round(10 * time.Microsecond).String()
 		}
 		waiting = cmp.Or(waiting, "-")
-		t.row(m.Id, m.Shard, m.From, m.To, m.Phase, progress(m)+rateText(m, time.Now()), pause, m.Verified, waiting)
+		t.row(m.Id, m.Shard, m.From, m.To, m.Phase, moveProgress(m)+rateText(m, time.Now()), pause, m.Verified, waiting)
 	}
 	return t.flush()
 }
@@ -143,8 +135,8 @@ func rateText(m *flotillav1.Move, now time.Time) string {
 	return ""
 }
 
-// rate returns how many bytes a second a move has copied so far. It returns -1 if the
-// move has ended, verifies its copy, or began less than a second ago.
+// rate returns the average bytes per second that a move has copied. It returns -1 if the move has ended, is
+// verifying its copy, or began less than a second ago.
 func rate(m *flotillav1.Move, now time.Time) int64 {
 	began, err := time.Parse(time.RFC3339, cmp.Or(m.Begun, m.Started))
 	took := now.Sub(began)
@@ -154,8 +146,8 @@ func rate(m *flotillav1.Move, now time.Time) int64 {
 	return int64(float64(m.BytesDone) / took.Seconds())
 }
 
-// progress returns how many of a move's bytes have arrived, as far as known.
-func progress(m *flotillav1.Move) string {
+// moveProgress describes how many of a move's bytes have been copied.
+func moveProgress(m *flotillav1.Move) string {
 	switch {
 	case m.BytesDone < 0 && m.BytesTotal < 0:
 		return "-"
@@ -167,8 +159,8 @@ func progress(m *flotillav1.Move) string {
 	return fmt.Sprintf("%s of %s", bytesize.Text(m.BytesDone), bytesize.Text(m.BytesTotal))
 }
 
-// movesLook is how often a command that waits for moves asks for their state.
-const movesLook = 200 * time.Millisecond
+// pollInterval is the interval at which a waiting command polls the cluster.
+const pollInterval = 200 * time.Millisecond
 
 func newMoveWaitCommand(g *globals) *cobra.Command {
 	var timeout time.Duration
@@ -205,12 +197,12 @@ move is ignored if it had not started or if its shard has moved since.`,
 	return wait
 }
 
-// waitMoves waits for moves, or, without ids, until none is under way.
+// waitMoves waits for the moves with the given IDs. Without IDs, it waits until no move is in progress or planned.
 func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) error {
 	defer view.clear()
 	seen := make(map[uint64]bool)
 	for {
-		moves, planned, err := getMoves(ctx, g, false)
+		moves, planned, err := g.cluster.Moves(ctx, false)
 		if err != nil {
 			return err
 		}
@@ -222,7 +214,7 @@ func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) er
 			seen[m.Id] = true
 		}
 		if len(left) == 0 && planned == 0 {
-			return unfinished(moves, seen)
+			return checkCompleted(moves, seen)
 		}
 		view.refresh(ctx, g)
 		view.draw(report.Each(left, moveLine)...)
@@ -232,7 +224,7 @@ func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) er
 				return fmt.Errorf("stopped waiting: %d shards are still waiting for a move to start; flotilla status says why", planned)
 			}
 			return fmt.Errorf("stopped waiting: %d moves are not complete; the first is %s", len(left), describeMove(left[0]))
-		case <-time.After(movesLook):
+		case <-time.After(pollInterval):
 		}
 	}
 }
@@ -263,9 +255,9 @@ func movesLeft(moves []*flotillav1.Move, ids []uint64) (left []*flotillav1.Move,
 // isDone reports whether a move has completed. After flotilla move finish, it is done without being verified.
 func isDone(m *flotillav1.Move) bool { return m.Verified || m.Phase == "done" }
 
-// unfinished returns an error if one of the moves in seen had started and did not
-// complete, and no later move of its shard followed.
-func unfinished(moves []*flotillav1.Move, seen map[uint64]bool) error {
+// checkCompleted returns an error if a move in seen had started but did not complete, unless a later move of the
+// same shard replaced it.
+func checkCompleted(moves []*flotillav1.Move, seen map[uint64]bool) error {
 	last := make(map[uint64]uint64)
 	for _, m := range moves {
 		last[m.Shard] = max(last[m.Shard], m.Id)
@@ -300,7 +292,7 @@ command fails; use "flotilla shard move" to move the shard back.`,
 			if err != nil {
 				return err
 			}
-			_, err = ask(c.Context(), g, flotillav1.ClusterClient.CancelMove, &flotillav1.CancelMoveRequest{MoveId: id})
+			_, err = admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.CancelMove, &flotillav1.CancelMoveRequest{MoveId: id})
 			if err != nil {
 				return err
 			}
@@ -336,7 +328,7 @@ backup. Then run this command, which deletes the old copies for good.`,
 				"which may be the only right ones", id)
 		}
 		change := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_FinishMove{FinishMove: id}}
-		if _, err := ask(c.Context(), g, flotillav1.ClusterClient.ChangeCluster, change); err != nil {
+		if _, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ChangeCluster, change); err != nil {
 			return err
 		}
 		fmt.Fprintf(c.OutOrStdout(), "move %d deletes its old copies; flotilla move wait %d waits for that\n", id, id)

@@ -16,10 +16,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/orders"
 )
 
-// losingCluster loses its answer to the first attempt that has a number.
+// losingCluster rejects the first attempt of an order for lack of a number, and loses the response to the second.
 type losingCluster struct {
 	flotillav1.UnimplementedAccessServer
-	mu     sync.Mutex // guards stamps
+	mu     sync.Mutex // mu guards stamps.
 	stamps []orders.Stamp
 }
 
@@ -28,7 +28,8 @@ func (c *losingCluster) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAc
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	stamp, _ := orders.Of(ctx)
-	switch c.stamps = append(c.stamps, stamp); {
+	c.stamps = append(c.stamps, stamp)
+	switch {
 	case len(c.stamps) == 1:
 		return nil, orders.Overtaken(7)
 	case len(c.stamps) == 2 || !r.Confirm:
@@ -37,7 +38,8 @@ func (c *losingCluster) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAc
 	return &flotillav1.ChangeAccessResponse{Deleted: 1, UnconfirmedNodes: []string{"n4", "n5"}}, nil
 }
 
-// TestAnOrderKeepsItsStampAtTheNextServer, and the command names the nodes that have not confirmed it.
+// TestAnOrderKeepsItsStampAtTheNextServer also checks that the command names the nodes that have not confirmed the
+// order.
 func TestAnOrderKeepsItsStampAtTheNextServer(t *testing.T) {
 	for _, line := range []string{"user set app off", "user delete app", "access enforce --off"} {
 		c, server := new(losingCluster), grpc.NewServer()
@@ -51,14 +53,14 @@ func TestAnOrderKeepsItsStampAtTheNextServer(t *testing.T) {
 			addrs = append(addrs, listener.Addr().String())
 			go server.Serve(listener)
 		}
-		code, _, notes := tool(t, append(strings.Fields(line), "--server", strings.Join(addrs, ","))...)
+		code, _, stderr := runCommand(t, append(strings.Fields(line), "--server", strings.Join(addrs, ","))...)
 		server.Stop()
-		if code != exitOK || !strings.Contains(notes, "no confirmation from n4 and n5") {
-			t.Fatalf("%s: exit %d: %s", line, code, notes)
+		if code != exitOK || !strings.Contains(stderr, "no confirmation from n4 and n5") {
+			t.Fatalf("%s: exit %d: %s", line, code, stderr)
 		}
 		numbered := orders.Stamp{ID: c.stamps[0].ID, Numbered: true, After: 7}
 		if !slices.Equal(c.stamps, []orders.Stamp{{ID: numbered.ID}, numbered, numbered}) || numbered.ID == 0 {
-			t.Errorf("%s: the attempts have %+v", line, c.stamps)
+			t.Errorf("%s: got the stamps %+v, want one ID, with the number 7 from the second attempt on", line, c.stamps)
 		}
 	}
 }

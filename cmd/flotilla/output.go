@@ -21,8 +21,9 @@ func writeJSON(w io.Writer, v any) error {
 	return encoder.Encode(v)
 }
 
-// showing makes a command print what get returns: with -o json what toJSON makes of it, otherwise with text.
-func showing[T, J any](g *globals, command *cobra.Command, get func(ctx context.Context, g *globals, args []string) (T, error), toJSON func(T) J, text func(io.Writer, T) error) *cobra.Command {
+// withOutput makes a command call get and print the result. With -o json it prints the result of toJSON, and
+// otherwise it calls text.
+func withOutput[T, J any](g *globals, command *cobra.Command, get func(ctx context.Context, g *globals, args []string) (T, error), toJSON func(T) J, text func(io.Writer, T) error) *cobra.Command {
 	command.Args = checkArgs
 	command.RunE = func(c *cobra.Command, args []string) error {
 		v, err := get(c.Context(), g, args)
@@ -62,16 +63,16 @@ func (t *table) row(cells ...any) {
 
 func (t *table) flush() error { return t.w.Flush() }
 
-// known returns a number as text, or a dash if it is not known (-1).
-func known(n int64) string {
+// countText formats a number. A negative one means unknown, and is shown as a dash.
+func countText(n int64) string {
 	if n < 0 {
 		return "-"
 	}
 	return fmt.Sprint(n)
 }
 
-// named returns an id as text, or a dash if there is none (0).
-func named(id uint64) string {
+// idText formats an ID. Zero means none, and is shown as a dash.
+func idText(id uint64) string {
 	if id == 0 {
 		return "-"
 	}

@@ -11,6 +11,7 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
@@ -57,26 +58,26 @@ and with one of --drain, --add-groups and --remove-group.`,
 		if err != nil {
 			return err
 		}
-		answer, err := ask(c.Context(), g, flotillav1.ClusterClient.ChangeCluster, r)
+		response, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ChangeCluster, r)
 		if err != nil {
 			return err
 		}
-		if answer.Foresight == nil {
+		if response.Foresight == nil {
 			return errors.New("this node's version does not support --what-if: ask an upgraded node with --server")
 		}
 		if !*steps {
-			answer.Foresight.Steps = nil
+			response.Foresight.Steps = nil
 		}
 		if g.output == "json" {
-			return writeJSON(c.OutOrStdout(), toForesightJSON(answer.Foresight))
+			return writeJSON(c.OutOrStdout(), toForesightJSON(response.Foresight))
 		}
-		return printForesight(c.OutOrStdout(), answer.Foresight)
+		return printForesight(c.OutOrStdout(), response.Foresight)
 	}
 	g.addOutputFlag(plan)
 	return plan
 }
 
-// request returns the dry run that the flags describe. It asks the cluster for the ids of nodes.
+// request returns the dry run that the flags describe. It resolves node names through the cluster.
 func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.ChangeClusterRequest, error) {
 	changes := len(f.drain)
 	if f.addGroups > 0 {
@@ -98,14 +99,14 @@ func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.Change
 	case f.removeGroup > 0:
 		r.Change = &flotillav1.ChangeClusterRequest_RemoveGroup{RemoveGroup: f.removeGroup}
 	case len(f.drain) > 0:
-		node, err := nodeOf(ctx, g, f.drain[0])
+		node, err := g.cluster.Node(ctx, f.drain[0])
 		if err != nil {
 			return nil, err
 		}
 		r.Change = &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: node.GetId()}
 	}
 	for _, what := range f.lose {
-		node, err := nodeOf(ctx, g, what)
+		node, err := g.cluster.Node(ctx, what)
 		if err != nil {
 			return nil, err
 		}
@@ -127,7 +128,8 @@ type foresightJSON struct {
 	Leaders    []leaderChangeJSON  `json:"leaders"`
 	WaitingFor []string            `json:"waiting_for"`
 	Steps      []string            `json:"steps"`
-	// CopiedBytes counts all moves and new replicas, for each replica that gets them. All sizes are estimates.
+	// CopiedBytes estimates the bytes of all moves and new replicas. Data that several replicas receive counts once
+	// for each.
 	CopiedBytes uint64           `json:"copied_bytes"`
 	Nodes       []nodeChangeJSON `json:"nodes"`
 }
@@ -137,7 +139,7 @@ type nodeChangeJSON struct {
 	Name      string `json:"name"`
 	Before    uint64 `json:"bytes_before"`
 	After     uint64 `json:"bytes_after"`
-	DiskTotal uint64 `json:"disk_total"` // 0: not known
+	DiskTotal uint64 `json:"disk_total"` // 0 if unknown
 }
 
 type shardChangeJSON struct {
@@ -151,7 +153,8 @@ type replicaChangeJSON struct {
 	Group  uint64   `json:"group"`
 	Before []uint64 `json:"before"`
 	After  []uint64 `json:"after"`
-	Bytes  uint64   `json:"bytes"` // of one replica afterwards
+	// Bytes is the size of one replica after the change.
+	Bytes uint64 `json:"bytes"`
 }
 
 type leaderChangeJSON struct {
@@ -213,7 +216,7 @@ func printForesight(out io.Writer, f *flotillav1.Foresight) error {
 		fmt.Fprintln(out)
 		t := newTable(out, "group", "leader now", "leader then")
 		for _, l := range f.Leaders {
-			t.row(l.Group, named(l.From), named(l.To))
+			t.row(l.Group, idText(l.From), idText(l.To))
 		}
 		if err := t.flush(); err != nil {
 			return err

@@ -4,27 +4,26 @@ import (
 	"context"
 	"io"
 	"log/slog"
-	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// nobody is an address in virtual time at which nothing listens.
-const nobody = "127.0.0.1:1"
+// closedPort is an address on the test's network at which nothing listens.
+const closedPort = "127.0.0.1:1"
 
-// answering returns the address of a port that sends the same answer to every caller.
-func answering(t *testing.T, answer string, stays bool) string {
+// cannedServer returns the address of a port that sends the same response to every caller. If keepOpen is false, it
+// then closes the connection.
+func cannedServer(t *testing.T, response string, keepOpen bool) string {
 	t.Helper()
 	listener := loopback.Listen(t, loopback.Any)
 	go func() {
@@ -36,11 +35,11 @@ func answering(t *testing.T, answer string, stays bool) string {
 			go func() {
 				defer conn.Close()
 				buffer := make([]byte, 4096)
-				if _, err := conn.Read(buffer); err != nil || !stays && answer == "" {
+				if _, err := conn.Read(buffer); err != nil || !keepOpen && response == "" {
 					return
 				}
-				conn.Write([]byte(answer))
-				for stays {
+				conn.Write([]byte(response))
+				for keepOpen {
 					if _, err := conn.Read(buffer); err != nil {
 						return
 					}
@@ -51,7 +50,7 @@ func answering(t *testing.T, answer string, stays bool) string {
 	return listener.Addr().String()
 }
 
-// A command that gets the wrong port says which one it seems to be.
+// TestWrongPorts checks that a command that is given the wrong port says which port it seems to be.
 func TestWrongPorts(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		web := func() *httptest.Server {
@@ -64,21 +63,21 @@ func TestWrongPorts(t *testing.T) {
 		secure.StartTLS()
 		defer secure.Close()
 		for name, test := range map[string]struct{ server, want string }{
-			"Redis":           {answering(t, "-ERR unknown command 'PRI'\r\n", true), "port for Redis clients; this command needs the gRPC port"},
+			"Redis":           {cannedServer(t, "-ERR unknown command 'PRI'\r\n", true), "port for Redis clients; this command needs the gRPC port"},
 			"HTTP":            {page.Listener.Addr().String(), "an HTTP port; this command needs the gRPC port"},
 			"HTTP over TLS":   {secure.Listener.Addr().String(), "an HTTP port"},
-			"gossip":          {answering(t, "", false), "the gossip port"},
-			"another program": {answering(t, "220 mail.example ESMTP\r\n", true), "another program"},
-			"nobody":          {nobody, "no node is running at"},
+			"gossip":          {cannedServer(t, "", false), "the gossip port"},
+			"another program": {cannedServer(t, "220 mail.example ESMTP\r\n", true), "another program"},
+			"nobody":          {closedPort, "no node is running at"},
 		} {
 			for _, command := range [][]string{{"config", "show"}, {"get", "k"}, {"watch", "k"}, {"check"}, {"bench"}} {
 				began := time.Now()
-				code, out, notes := tool(t, append(command, "--server", test.server)...)
-				if code == exitOK || out != "" || strings.Count(notes, "\n") != 1 || !strings.Contains(notes, test.want) {
-					t.Errorf("%s, %s: exit %d, %q, %q; want a line about %q", name, command[0], code, out, notes, test.want)
+				code, out, stderr := runCommand(t, append(command, "--server", test.server)...)
+				if code == exitOK || out != "" || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, test.want) {
+					t.Errorf("%s, %s: exit %d, %q, %q; want a line about %q", name, command[0], code, out, stderr, test.want)
 				}
-				if took := time.Since(began); took > startGrace+reachFirst+reachAgain {
-					t.Errorf("%s, %s: it took %v to say so", name, command[0], took)
+				if took := time.Since(began); took > admin.StartGrace+admin.ReachCheckDelay+admin.ReachCheckEvery {
+					t.Errorf("%s, %s: the command took %v, want it to fail sooner", name, command[0], took)
 				}
 			}
 		}
@@ -87,43 +86,43 @@ func TestWrongPorts(t *testing.T) {
 
 func TestAServerThatIsNoHostName(t *testing.T) {
 	for _, command := range [][]string{{"config", "show"}, {"get", "k"}, {"watch", "k"}, {"check"}, {"bench"}} {
-		code, out, notes := tool(t, append(command, "--server", "no such host:7000")...)
-		if code == exitOK || out != "" || strings.Count(notes, "\n") != 1 || !strings.Contains(notes, "is not a host name") {
-			t.Errorf("%s: exit %d, %q, %q", command[0], code, out, notes)
+		code, out, stderr := runCommand(t, append(command, "--server", "no such host:7000")...)
+		if code == exitOK || out != "" || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, "is not a host name") {
+			t.Errorf("%s: exit %d, %q, %q", command[0], code, out, stderr)
 		}
 	}
 }
 
-// The kernel accepts connections for a suspended process, which then does not answer.
+// TestSilentServer imitates a suspended process: the kernel accepts its connections, but it never responds.
 func TestSilentServer(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
-		silent := answering(t, "", true)
+		silent := cannedServer(t, "", true)
 		for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "200ms"}} {
-			code, _, notes := tool(t, append(command, "--server", silent)...)
-			if code != exitFailed || !strings.Contains(notes, "accepts connections but does not answer") || strings.Contains(notes, "TLS") {
-				t.Errorf("%s: exit %d, %q", command[0], code, notes)
+			code, _, stderr := runCommand(t, append(command, "--server", silent)...)
+			if code != exitFailed || !strings.Contains(stderr, "accepts connections but does not answer") || strings.Contains(stderr, "TLS") {
+				t.Errorf("%s: exit %d, %q", command[0], code, stderr)
 			}
 		}
-		// Other servers answer instead.
+		// The command falls back to the other servers.
 		s := newKVStub(t)
 		for _, command := range [][]string{{"config", "show"}, {"put", "k", "v"}} {
 			began := time.Now()
-			if _, _, notes := tool(t, append(command, "--server", silent+","+nobody+","+s.addr)...); strings.Contains(notes, "does not answer") {
-				t.Errorf("%s with one server of three: %q", command[0], notes)
+			if _, _, stderr := runCommand(t, append(command, "--server", silent+","+closedPort+","+s.addr)...); strings.Contains(stderr, "does not answer") {
+				t.Errorf("%s with one server of three: %q", command[0], stderr)
 			}
-			if took := time.Since(began); took > 2*connectTimeout {
+			if took := time.Since(began); took > 2*admin.ConnectTimeout {
 				t.Errorf("%s with one server of three took %v", command[0], took)
 			}
 		}
 	})
 }
 
-// A command waits a moment for a closed port: its node may be starting.
+// TestServerThatStarts checks that a command briefly waits for a closed port, because its node may be starting.
 func TestServerThatStarts(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
-		const addr = nobody
+		const addr = closedPort
 		started := make(chan *grpc.Server, 1)
-		time.AfterFunc(startGrace/2, func() {
+		time.AfterFunc(admin.StartGrace/2, func() {
 			server := grpc.NewServer()
 			flotillav1.RegisterClusterServer(server, flotillav1.UnimplementedClusterServer{})
 			started <- server
@@ -131,28 +130,29 @@ func TestServerThatStarts(t *testing.T) {
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
-		var notes strings.Builder
-		runIn(ctx, t, []string{"put", "k", "v", "--server", addr}, strings.NewReader(""), io.Discard, &notes)
+		var stderr strings.Builder
+		runWithIO(ctx, t, []string{"put", "k", "v", "--server", addr}, strings.NewReader(""), io.Discard, &stderr)
 		(<-started).Stop()
-		if strings.Contains(notes.String(), "no node is running") {
-			t.Errorf("it did not wait: %s", notes.String())
+		if strings.Contains(stderr.String(), "no node is running") {
+			t.Errorf("the command did not wait for the server: %s", stderr.String())
 		}
 	})
 }
 
-// Scripts that start a node use --timeout to wait for it.
+// TestTimeoutIsForNodesThatStart checks that a command waits for a closed port for all of --timeout. Scripts that
+// start a node rely on that.
 func TestTimeoutIsForNodesThatStart(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
-		const given = 3 * startGrace
+		const given = 3 * admin.StartGrace
 		began := time.Now()
-		_, _, notes := tool(t, "put", "k", "v", "--timeout", given.String(), "--server", nobody)
-		if took := time.Since(began); took < given || !strings.Contains(notes, "no node is running") {
-			t.Errorf("after %v of %v: %s", took, given, notes)
+		_, _, stderr := runCommand(t, "put", "k", "v", "--timeout", given.String(), "--server", closedPort)
+		if took := time.Since(began); took < given || !strings.Contains(stderr, "no node is running") {
+			t.Errorf("waited %v of %v and printed %q; want the whole timeout, and advice to start a node", took, given, stderr)
 		}
 	})
 }
 
-// The status tells how to recover groups without quorum: the config group first.
+// TestQuorumAdvice checks the advice for groups without a quorum. The config group must be recovered first.
 func TestQuorumAdvice(t *testing.T) {
 	group := func(id, leader uint64) *flotillav1.GroupStatus {
 		return &flotillav1.GroupStatus{Id: id, LeaderNode: leader, Replicas: []*flotillav1.ReplicaStatus{{NodeId: 1}, {NodeId: 2}, {NodeId: 3}}}
@@ -197,22 +197,6 @@ func TestConfigTrouble(t *testing.T) {
 		text, lost := report.ConfigTrouble(test.status)
 		if lost != test.lost || !strings.Contains(text, test.want) || (text == "") != (test.want == "") {
 			t.Errorf("%v: %q, %v; want %q, %v", test.status, text, lost, test.want, test.lost)
-		}
-	}
-}
-
-func TestDialAdvice(t *testing.T) {
-	dial := func(err error) error { return &net.OpError{Op: "dial", Err: err} }
-	for want, err := range map[string]error{
-		"unknown host name h":                         dial(&net.DNSError{Err: "no such host", Name: "h", IsNotFound: true}),
-		"cannot look up the host name h: misbehaving": dial(&net.DNSError{Err: "misbehaving", Name: "h"}),
-		"no node is running there":                    dial(os.NewSyscallError("connect", syscall.ECONNREFUSED)),
-		"no route to this host":                       dial(os.NewSyscallError("connect", syscall.EHOSTUNREACH)),
-		"a firewall":                                  dial(os.ErrDeadlineExceeded),
-		"permission denied":                           dial(os.NewSyscallError("connect", syscall.EACCES)),
-	} {
-		if got := dialAdvice("h:7000", err); !strings.Contains(got, want) {
-			t.Errorf("%v: %q, want %q", err, got, want)
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
 func newRecoverCommand(g *globals) *cobra.Command {
@@ -56,18 +57,18 @@ first with "flotilla config recover".`,
 	all := command.Flags().Bool("all", false, "recover all groups that have lost their majority")
 	accept := command.Flags().Bool("accept-loss", false, "recover the groups, and accept that writes may be lost")
 	command.RunE = func(c *cobra.Command, args []string) error {
-		r := recovering{globals: g, out: c.OutOrStdout(), notes: c.ErrOrStderr()}
+		r := groupRecovery{globals: g, out: c.OutOrStdout(), stderr: c.ErrOrStderr()}
 		if err := r.choose(c.Context(), args, *all); err != nil {
 			return err
 		}
 		if *from != "" {
-			node, err := nodeOf(c.Context(), g, *from)
+			node, err := g.cluster.Node(c.Context(), *from)
 			if err != nil {
 				return err
 			}
 			r.from = node.GetId()
 		}
-		found, err := r.look(c.Context(), *all)
+		found, err := r.inspect(c.Context(), *all)
 		if err != nil {
 			return err
 		}
@@ -79,17 +80,18 @@ first with "flotilla config recover".`,
 	return command
 }
 
-// recovering forces groups back into service.
-type recovering struct {
+// groupRecovery runs flotilla group recover.
+type groupRecovery struct {
 	*globals
 	groups []uint64
-	from   uint64 // node; 0: the one with the latest log of each group
+	// from is the node to recover from. Zero selects the node with the latest log of each group.
+	from   uint64
 	out    io.Writer
-	notes  io.Writer
+	stderr io.Writer
 }
 
-// choose sets the groups: those that are named, or all without a leader.
-func (r *recovering) choose(ctx context.Context, named []string, all bool) error {
+// choose selects the named groups, or with all, every group without a leader.
+func (r *groupRecovery) choose(ctx context.Context, named []string, all bool) error {
 	switch {
 	case all && len(named) > 0:
 		return usagef("want either GROUP or --all")
@@ -108,7 +110,7 @@ func (r *recovering) choose(ctx context.Context, named []string, all bool) error
 	if !all {
 		return nil
 	}
-	s, err := getStatus(ctx, r.globals, false)
+	s, err := r.cluster.Status(ctx, false)
 	if err != nil {
 		return err
 	}
@@ -123,17 +125,17 @@ func (r *recovering) choose(ctx context.Context, named []string, all bool) error
 	return nil
 }
 
-// look prints what is left of each group, and changes nothing. A group that cannot be recovered is
-// an error, or only a note if all groups were asked for and others can.
-func (r *recovering) look(ctx context.Context, all bool) (found []*flotillav1.Recovery, err error) {
+// inspect prints the remaining replicas of each group, and changes nothing. A group that cannot be recovered is an
+// error. With all, it only causes a warning as long as another group can be recovered.
+func (r *groupRecovery) inspect(ctx context.Context, all bool) (found []*flotillav1.Recovery, err error) {
 	for _, group := range r.groups {
-		one, failure := askRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: r.from}, true)
+		one, failure := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: r.from}, true)
 		if failure != nil && !all {
 			return nil, failure
 		}
 		if failure != nil {
 			err = cmp.Or(err, failure)
-			fmt.Fprintf(r.notes, "flotilla: group %d is left as it is: %s\n", group, oneLine(failure))
+			fmt.Fprintf(r.stderr, "flotilla: group %d is left as it is: %s\n", group, admin.OneLine(failure))
 			continue
 		}
 		if len(found) > 0 {
@@ -161,19 +163,19 @@ func nothingChanged(found []*flotillav1.Recovery) error {
 	return fmt.Errorf("nothing was changed; add --accept-loss to continue groups %s from these replicas", idsText(groups))
 }
 
-// recover recovers each group from the replica that was found. It tries all of them, and fails if a
-// group that was asked for is not being recovered.
-func (r *recovering) recover(ctx context.Context, found []*flotillav1.Recovery) error {
+// recover recovers each group from the replica that inspect found. It tries all groups, and fails if any requested
+// group is not being recovered.
+func (r *groupRecovery) recover(ctx context.Context, found []*flotillav1.Recovery) error {
 	fmt.Fprintln(r.out)
 	failed := len(found) < len(r.groups)
 	for _, one := range found {
 		group := one.GetGroup()
-		_, err := askRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: one.GetNode()}, false)
+		_, err := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: one.GetNode()}, false)
 		if err != nil && len(r.groups) == 1 {
 			return err
 		}
 		if err != nil {
-			fmt.Fprintf(r.notes, "flotilla: group %d was not recovered: %s\n", group, oneLine(err))
+			fmt.Fprintf(r.stderr, "flotilla: group %d was not recovered: %s\n", group, admin.OneLine(err))
 			failed = true
 			continue
 		}
@@ -185,10 +187,10 @@ func (r *recovering) recover(ctx context.Context, found []*flotillav1.Recovery) 
 	return nil
 }
 
-func askRecovery(ctx context.Context, g *globals, r *flotillav1.RecoverGroup, dry bool) (*flotillav1.Recovery, error) {
+func requestRecovery(ctx context.Context, g *globals, r *flotillav1.RecoverGroup, dry bool) (*flotillav1.Recovery, error) {
 	change := &flotillav1.ChangeClusterRequest{DryRun: dry, Change: &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: r}}
-	answer, err := ask(ctx, g, flotillav1.ClusterClient.ChangeCluster, change)
-	return answer.GetRecovery(), err
+	response, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.ChangeCluster, change)
+	return response.GetRecovery(), err
 }
 
 // printRecovery prints which replicas of a group are left and what may be lost.
@@ -274,7 +276,7 @@ that group first.`,
 				return err
 			}
 			change := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemakeShard{RemakeShard: shard}}
-			_, err = ask(c.Context(), g, flotillav1.ClusterClient.ChangeCluster, change)
+			_, err = admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ChangeCluster, change)
 			if err == nil {
 				fmt.Fprintf(c.OutOrStdout(), "shard %d is being recreated; flotilla explain shard %d shows the progress\n", shard, shard)
 				fmt.Fprintln(c.OutOrStdout(), "transactions on keys of several shards may be torn: what they wrote to other shards stays there")

@@ -14,13 +14,14 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// brokenCluster has groups without a majority. Those with a leader or without a replica cannot be
-// recovered.
+// brokenCluster imitates a cluster in which some groups have lost their majority. It refuses to recover a group that
+// has a leader or no replica.
 type brokenCluster struct {
 	flotillav1.UnimplementedClusterServer
 	leaderless []uint64
-	empty      uint64 // the group that has no replica left
-	recovered  []uint64
+	// empty is the group that has no replica left.
+	empty     uint64
+	recovered []uint64
 }
 
 func (b *brokenCluster) GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
@@ -49,8 +50,8 @@ func (b *brokenCluster) ChangeCluster(_ context.Context, r *flotillav1.ChangeClu
 	return &flotillav1.ChangeClusterResponse{Recovery: &flotillav1.Recovery{Group: group, Node: 7}}, nil
 }
 
-// TestRecoverSeveralGroups: nothing changes without --accept-loss, or if a group that was named
-// cannot be recovered. With --all the others are recovered.
+// TestRecoverSeveralGroups checks that nothing changes without --accept-loss, or if a named group cannot be
+// recovered. With --all, the other groups are still recovered.
 func TestRecoverSeveralGroups(t *testing.T) {
 	for _, test := range []struct {
 		leaderless []uint64
@@ -81,10 +82,10 @@ func TestRecoverSeveralGroups(t *testing.T) {
 		server := grpc.NewServer()
 		flotillav1.RegisterClusterServer(server, b)
 		go server.Serve(listener)
-		code, out, notes := tool(t, append([]string{"group", "recover", "--server", listener.Addr().String()}, strings.Fields(test.args)...)...)
+		code, out, stderr := runCommand(t, append([]string{"group", "recover", "--server", listener.Addr().String()}, strings.Fields(test.args)...)...)
 		server.Stop()
-		if code != test.code || !slices.Equal(b.recovered, test.recovered) || !strings.Contains(out+notes, test.says) {
-			t.Errorf("%s of %d: exit %d, recovered %d, want %d, %d and %q:\n%s%s", test.args, test.leaderless, code, b.recovered, test.code, test.recovered, test.says, out, notes)
+		if code != test.code || !slices.Equal(b.recovered, test.recovered) || !strings.Contains(out+stderr, test.says) {
+			t.Errorf("%s of %d: exit %d, recovered %d, want %d, %d and %q:\n%s%s", test.args, test.leaderless, code, b.recovered, test.code, test.recovered, test.says, out, stderr)
 		}
 	}
 }

@@ -100,7 +100,9 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		recoverConfig := node.RecoverConfig
 		if *useDamaged && remains.Damaged {
 			recoverConfig = node.RecoverDamagedConfig
-			remains.LastTerm, remains.Last = 0, 0 // No node with a whole replica follows without being asked.
+			// With 0:0 as the last entry, a node with an intact replica refuses to follow unless the operator
+			// insists.
+			remains.LastTerm, remains.Last = 0, 0
 		}
 		what, err := recoverConfig(*dir)
 		if err != nil {
@@ -115,8 +117,9 @@ the mistake before step 5, repeat step 4 with --instead.`,
 	return command
 }
 
-// checkNoLaterLog returns an error if following a recovery would delete a later log of the config group than the
-// recovered node has. A damaged log or state does not count, because it is the last choice for a recovery.
+// checkNoLaterLog returns an error if following a recovery would delete a log of the config group that is more
+// recent than the recovered node's. A damaged log or state does not count, because it is the last choice for a
+// recovery.
 func checkNoLaterLog(dir, follow, lastEntry string) error {
 	if follow == "" {
 		return usagef("--last-entry needs --follow")
@@ -146,8 +149,7 @@ func checkNoLaterLog(dir, follow, lastEntry string) error {
 		"with --instead. To give up the later entries, leave out --last-entry", r.Name, r.LastTerm, r.Last)
 }
 
-// printRemains prints what a data directory has of the config group, and what would be
-// lost.
+// printRemains prints the config group's replica in a data directory, and what a recovery from it would lose.
 func printRemains(out io.Writer, r *node.Remains) {
 	fmt.Fprintf(out, "node %d (%s) of cluster %s\n", r.Node, r.Name, r.ClusterID)
 	if r.Follow != "" {

@@ -9,7 +9,7 @@ import (
 )
 
 func TestANodeWithALaterLogDoesNotFollow(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, smallShape)
 		c.Stop(2)
 		c.must("user set late on")
@@ -29,7 +29,7 @@ func TestANodeWithALaterLogDoesNotFollow(t *testing.T) {
 }
 
 func TestTheAdviceRecoversADamagedConfigGroup(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		c.must("put key value", "user set kept on")
 		c.Stop(0)
@@ -51,7 +51,7 @@ func TestTheAdviceRecoversADamagedConfigGroup(t *testing.T) {
 }
 
 func TestAWholeReplicaDoesNotFollowADamagedOne(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, smallShape)
 		for node := range 3 {
 			c.Stop(node)

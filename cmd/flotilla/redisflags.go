@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// redisFlags are the flags of commands that connect to a Redis or Valkey.
+// redisFlags holds the flags of commands that connect to Redis or Valkey.
 type redisFlags struct{ user, passwordFile, ca, cert, key string }
 
 func (f *redisFlags) addFlags(c *cobra.Command) {
@@ -22,12 +22,12 @@ func (f *redisFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.key, "redis-key", "", "PEM `FILE` with the private key of that certificate")
 }
 
-// given returns those of the flags that the command line has, each after a space.
+// given formats the Redis flags that the user has set, each with a leading space.
 func (f *redisFlags) given(c *cobra.Command) string {
 	return givenFlags(c, "redis-user", "redis-password-file", "redis-ca", "redis-cert", "redis-key")
 }
 
-// server returns the server of a URL.
+// server parses a URL, and adds the credentials from the flags.
 func (f *redisFlags) server(url string) (remote.Server, error) {
 	s, err := remote.ParseURL(url)
 	if err != nil {
@@ -46,12 +46,14 @@ func (f *redisFlags) withCredentials(s remote.Server) (_ remote.Server, err erro
 	case f.ca != "" && s.TLS == nil:
 		return s, usagef("--redis-ca needs a URL that begins with rediss://")
 	}
-	if s.User = f.user; f.passwordFile != "" {
+	s.User = f.user
+	if f.passwordFile != "" {
 		content, err := textfile.Read(f.passwordFile)
 		if err != nil {
 			return s, fmt.Errorf("--redis-password-file: %w", err)
 		}
-		if s.Password = textfile.NewSecret(content).Typed; s.Password == "" {
+		s.Password = textfile.NewSecret(content).Typed
+		if s.Password == "" {
 			return s, fmt.Errorf("--redis-password-file %s is empty", f.passwordFile)
 		}
 	}
@@ -60,7 +62,8 @@ func (f *redisFlags) withCredentials(s remote.Server) (_ remote.Server, err erro
 		if err != nil {
 			return s, fmt.Errorf("--redis-ca: %w", err)
 		}
-		if s.TLS.RootCAs = x509.NewCertPool(); !s.TLS.RootCAs.AppendCertsFromPEM(pem) {
+		s.TLS.RootCAs = x509.NewCertPool()
+		if !s.TLS.RootCAs.AppendCertsFromPEM(pem) {
 			return s, fmt.Errorf("--redis-ca %s has no certificate in PEM format", f.ca)
 		}
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 func TestCommandReference(t *testing.T) {
-	for _, variable := range os.Environ() { // They would change the defaults.
+	for _, variable := range os.Environ() { // These variables would change the defaults.
 		if name, _, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "FLOTILLA_") {
 			t.Setenv(name, "")
 		}

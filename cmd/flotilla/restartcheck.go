@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/node"
 )
 
@@ -59,7 +60,7 @@ func (r *restartCheck) check() error {
 	g := new(globals)
 	command, load := newStart(g)
 	flags := command.Flags()
-	addTLSFlags(flags, &g.tls)
+	addTLSFlags(flags, &g.cluster.TLS)
 	for _, f := range r.commandLine {
 		if flags.Lookup(f.Name) == nil {
 			continue
@@ -78,7 +79,7 @@ func (r *restartCheck) check() error {
 		}
 	}
 	if err := errors.Join(command.ValidateRequiredFlags(), command.ValidateFlagGroups()); err != nil {
-		return errors.New(oneLine(err))
+		return errors.New(admin.OneLine(err))
 	}
 	log := logFlags{level: flags.Lookup("log-level").Value.String(), format: flags.Lookup("log-format").Value.String()}
 	if _, err := log.logger(io.Discard); err != nil {

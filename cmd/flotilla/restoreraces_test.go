@@ -13,17 +13,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// TestARestoreIsEitherCompletedOrAbandoned lets both commands send one request a second, and starts the abandon at each
-// offset from the last steps of the restore.
+// TestARestoreIsEitherCompletedOrAbandoned races an abandon against the last steps of a restore. Both send one
+// request per second, and the abandon starts at a different offset in each round. Exactly one of them must succeed.
 func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		dir, keys := t.TempDir(), []string{"a", "b", "c", "d", "e", "f"}
 		for _, key := range keys {
 			c.must("put " + key + " 1")
 		}
 		c.must("backup create " + dir)
-		other := operated{Cluster: nodetest.Another(t), t: t}
+		other := testCluster{Cluster: nodetest.Another(t), t: t}
 		other.Found(1, cluster.Shape{Shards: smallShape.Shards, Groups: 2})
 		outcomes := make(map[bool]bool)
 		for offset := range time.Duration(9) {
@@ -63,8 +63,8 @@ func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
 }
 
 func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		dir := c.backedUp()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		dir := c.foundWithBackup()
 		c.must("del old")
 		shard, _ := c.Locate("old")
 		var checks atomic.Int64
@@ -77,15 +77,15 @@ func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
 			_, err := b.LoadKeys(t.Context(), backup.Keys{}, watchedCluster{Cluster: to, after: write}, nil)
 			return err
 		}) == nil {
-			t.Error("the restore has succeeded")
+			t.Error("the restore succeeded, want an error")
 		}
 		c.expect("get old", exitOK, "newer")
 	})
 }
 
 func TestEachRestoreGivesHigherVersions(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		dir := c.backedUp()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		dir := c.foundWithBackup()
 		var last uint64
 		for range 2 {
 			time.Sleep(time.Second)
@@ -95,7 +95,7 @@ func TestEachRestoreGivesHigherVersions(t *testing.T) {
 			if err != nil || item.Version <= last {
 				t.Fatalf("version %d, %v; want one above %d", item.Version, err, last)
 			}
-			last = item.Version + 500_000 // Clients may write that often until the next restore.
+			last = item.Version + 500_000 // Clients may write this many times before the next restore.
 		}
 	})
 }

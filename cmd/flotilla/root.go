@@ -7,24 +7,24 @@ import (
 	"io"
 	"os"
 	"strconv"
-	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/flotilla-kv/flotilla/client"
-	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
-// Exit codes of the binary.
+// These are the exit codes of the binary.
 const (
-	exitOK     = 0
-	exitFailed = 1 // one line on stderr says what failed and what to do
-	exitUsage  = 2 // the command line is wrong; see exitStatus
+	exitOK = 0
+	// exitFailed comes with one line on stderr that says what failed and what to do.
+	exitFailed = 1
+	// exitUsage means that the command line is invalid. See also exitStatus.
+	exitUsage = 2
 )
 
-// usageStatusEnv names another exit status for a wrong command line, from 3 to 255. Go ends a
-// program with 2 after a panic or a fatal error, so a service manager that restarts crashes, but no
-// node with wrong settings, has to tell the two apart.
+// usageStatusEnv is the environment variable that replaces exitUsage with a status from 3 to 255. Go also exits with
+// 2 after a panic or a fatal error. A service manager needs to tell the two apart, so that it restarts a crashed
+// node but not a misconfigured one.
 const usageStatusEnv = "FLOTILLA_USAGE_STATUS"
 
 // exitStatus returns the status with which the process ends.
@@ -60,28 +60,21 @@ func execute(ctx context.Context, root *cobra.Command, args []string, stdin io.R
 		return exitFailed
 	}
 	text, isUsage := cobraUsage(err)
-	if isUsage || errors.As(err, new(usageError)) {
+	if isUsage || errors.As(err, new(usageError)) || errors.As(err, new(admin.FlagError)) {
 		fmt.Fprintf(stderr, "flotilla: %s (see %s --help)\n", text, command.CommandPath())
 		return exitUsage
 	}
-	if isDenied(err) {
+	if admin.IsDenied(err) {
 		text += " (" + deniedAdvice(root.Flag("tls-cert").Value.String() != "") + ")"
 	}
 	fmt.Fprintf(stderr, "flotilla: %s\n", text)
 	return exitFailed
 }
 
-func oneLine(err error) string {
-	return strings.Join(strings.Fields(err.Error()), " ")
-}
-
 // globals holds the flags that every command has.
 type globals struct {
-	server string
-	tls    tlsfiles.Paths
-	output string
-	rescue bool     // connections say that they come from a node
-	dial   dialFunc // nil: TCP. Tests in virtual time have a network in memory
+	cluster admin.Client
+	output  string
 }
 
 // serverDefault is the default of --server: FLOTILLA_SERVER, or the first node of
@@ -109,8 +102,8 @@ once.`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 	}
-	root.PersistentFlags().StringVar(&g.server, "server", serverDefault(), "gRPC addresses of nodes, `HOST:PORT[,...]`; the first that answers is used (env FLOTILLA_SERVER)")
-	addTLSFlags(root.PersistentFlags(), &g.tls)
+	root.PersistentFlags().StringVar(&g.cluster.Server, "server", serverDefault(), "gRPC addresses of nodes, `HOST:PORT[,...]`; the first that responds is used (env FLOTILLA_SERVER)")
+	addTLSFlags(root.PersistentFlags(), &g.cluster.TLS)
 	root.SetFlagErrorFunc(flagError)
 	add := func(id, title string, commands ...*cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: id, Title: title})
@@ -141,23 +134,4 @@ func (g *globals) addOutputFlag(command *cobra.Command) {
 		}
 		return nil
 	}
-}
-
-// servers returns the addresses in --server.
-func (g *globals) servers() ([]string, error) {
-	var list []string
-	for s := range strings.SplitSeq(g.server, ",") {
-		s = strings.TrimSpace(s)
-		if s == "" {
-			continue
-		}
-		if err := client.CheckServer(s); err != nil {
-			return nil, usagef("--%v", err)
-		}
-		list = append(list, s)
-	}
-	if len(list) == 0 {
-		return nil, usagef("--server is empty: want the HOST:PORT of a node's gRPC port")
-	}
-	return list, nil
 }

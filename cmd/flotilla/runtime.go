@@ -16,13 +16,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/cgroup"
 )
 
-// diskProcs is added to a server's GOMAXPROCS. A thread in fdatasync keeps its P until the
-// runtime takes it back, and the log and the store each sync from one thread at a time.
+// diskProcs is added to a server's GOMAXPROCS. A thread in fdatasync keeps its P until the runtime takes it back.
+// The log and the store each sync from at most one thread at a time.
 const diskProcs = 2
 
-// gcPercent is the GOGC of a server. Most of its memory holds tables and blocks without
-// pointers, which cost the collector nothing. With half of Go's default a server takes a
-// third less memory and is as fast.
+// gcPercent is a server's GOGC. Most of the heap holds tables and blocks without pointers, which the collector does
+// not scan. At half of Go's default, a server uses a third less memory and is just as fast.
 const gcPercent = 50
 
 // isServer reports whether a command line runs nodes.
@@ -31,8 +30,8 @@ func isServer(args []string) bool {
 	return err == nil && (c.Name() == "start" || c.Name() == "dev")
 }
 
-// tuneRuntime tunes Go's runtime for a server that syncs its disk all the time. Settings in
-// the environment win. It returns how many cores the process may use.
+// tuneRuntime tunes the Go runtime for a server that constantly syncs its disk. Settings in the environment take
+// precedence. It returns the number of cores that the process may use.
 func tuneRuntime(memory int64) (cores int) {
 	cores = min(runtime.GOMAXPROCS(0), runtime.NumCPU())
 	if os.Getenv("GOMAXPROCS") == "" {
@@ -74,7 +73,7 @@ func (m *memoryFlag) add(flags *pflag.FlagSet) {
 func (m *memoryFlag) Set(text string) error {
 	bytes, err := bytesize.Parse(text)
 	if err != nil || bytes != 0 && bytes < admit.BytesMin {
-		return fmt.Errorf("want %s", wanted(m.Type()))
+		return fmt.Errorf("want %s", wantedValue(m.Type()))
 	}
 	*m = memoryFlag(bytes)
 	return nil

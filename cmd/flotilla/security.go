@@ -6,15 +6,12 @@ import (
 	"os"
 
 	"github.com/spf13/pflag"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 
 	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// tlsFlags lists the TLS flags of every command, and the environment variables with their
-// defaults.
+// tlsFlags lists the TLS flags of every command, with the environment variables that supply their defaults.
 var tlsFlags = [3]struct{ name, env, usage string }{
 	{"tls-ca", "FLOTILLA_TLS_CA", "PEM `FILE` with the trusted CAs; needs --tls-cert and --tls-key too (env FLOTILLA_TLS_CA)"},
 	{"tls-cert", "FLOTILLA_TLS_CERT", "PEM `FILE` with our certificate, signed by a trusted CA (env FLOTILLA_TLS_CERT)"},
@@ -37,24 +34,8 @@ func refuseTLSFlags(flags *pflag.FlagSet) error {
 	return nil
 }
 
-// credentials returns the transport credentials for connections to nodes.
-func (g *globals) credentials() (credentials.TransportCredentials, error) {
-	if err := g.tls.Check(); err != nil {
-		return nil, usageError{err}
-	}
-	if !g.tls.Given() {
-		return insecure.NewCredentials(), nil
-	}
-	files, err := tlsfiles.Load(tlsfiles.Options{Paths: g.tls})
-	if err != nil {
-		return nil, err
-	}
-	return files.Credentials(), nil
-}
-
-// checkExposure refuses to open an unprotected port beyond loopback, unless insecure is set.
-// TLS protects gRPC, RESP and HTTP; a key protects gossip. It looks at the address that will
-// be opened, because a host name can stand for any.
+// checkExposure refuses to open an unprotected port beyond loopback, unless insecure is set. TLS protects gRPC, RESP
+// and HTTP, and a key protects gossip. It checks the resolved address, because a host name can resolve to anything.
 func checkExposure(ctx context.Context, o *node.Options, insecure bool) error {
 	ports, err := o.Ports(ctx)
 	if err != nil {

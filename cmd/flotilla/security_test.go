@@ -19,9 +19,11 @@ func TestExposure(t *testing.T) {
 	key := make([]byte, 32)
 	const here, all = "127.0.0.1:7000", "0.0.0.0:7000"
 	for name, test := range map[string]struct {
-		o        node.Options
-		refused  string // a word of the refusal
-		warnings int    // with --insecure
+		o node.Options
+		// refused is a part of the expected error. It is empty if the options are accepted.
+		refused string
+		// warnings is the expected number of warnings with --insecure.
+		warnings int
 	}{
 		"loopback":            {o: node.Options{Listen: here, GossipListen: "[::1]:1", RespListen: "localhost:2", HTTPListen: "127.1.2.3:4"}},
 		"all beyond":          {node.Options{Listen: all, GossipListen: all, RespListen: all, HTTPListen: all}, "--tls-ca", 4},
@@ -56,7 +58,7 @@ func TestExposure(t *testing.T) {
 	}
 }
 
-// tlsArgs are the flags for files.
+// tlsArgs returns the command-line flags that name the files.
 func tlsArgs(files tlstest.Files) []string {
 	return []string{"--tls-ca", files.CA, "--tls-cert", files.Cert, "--tls-key", files.Key}
 }
@@ -80,9 +82,9 @@ func TestTLSFlags(t *testing.T) {
 		"a client's for start": {append(start, tlsArgs(files)...), exitFailed, "serverAuth"},
 		"dev":                  {append([]string{"dev"}, tlsArgs(files)...), exitUsage, "flotilla start"},
 	} {
-		code, out, notes := tool(t, test.args...)
-		if code != test.code || out != "" || strings.Count(notes, "\n") != 1 || !strings.Contains(notes, test.want) {
-			t.Errorf("%s: exit %d, %q, %q; want %d and a line about %q", name, code, out, notes, test.code, test.want)
+		code, out, stderr := runCommand(t, test.args...)
+		if code != test.code || out != "" || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, test.want) {
+			t.Errorf("%s: exit %d, %q, %q; want %d and a line about %q", name, code, out, stderr, test.code, test.want)
 		}
 	}
 }
@@ -101,10 +103,10 @@ func TestPasswordFiles(t *testing.T) {
 	for way, content := range saved.Ways("secret\n") {
 		exact, typed, log, err := read(content)
 		if exact != strings.TrimRight(string(content), "\r\n") || typed != "secret" || err != nil {
-			t.Errorf("%s: %q, typed %q, %v", way, exact, typed, err)
+			t.Errorf("%s: got exact %q, typed %q, %v; want the file's bytes and the plain password", way, exact, typed, err)
 		}
 		if warned := strings.Contains(log, "as it was typed") && strings.Contains(log, file); warned != (exact != typed) || strings.Contains(log, "secret") {
-			t.Errorf("%s: logged %q", way, log)
+			t.Errorf("%s: got the log %q, want a warning only if the two forms differ, and never the password", way, log)
 		}
 	}
 	for content, warning := range map[string]string{
@@ -113,17 +115,17 @@ func TestPasswordFiles(t *testing.T) {
 		"{\\rtf1 secret\\\n}":     "is an RTF document",
 	} {
 		if exact, _, log, err := read([]byte(content)); exact != strings.TrimRight(content, "\r\n") || err != nil || !strings.Contains(log, "belong to the password") || !strings.Contains(log, warning) {
-			t.Errorf("%q: password %q, %v, logged %q", content, exact, err, log)
+			t.Errorf("%q: got password %q, %v and log %q; want the exact bytes and a warning", content, exact, err, log)
 		}
 	}
-	for _, content := range []string{" \n", "\t", "\ufeff\r\n", "\xff\xfe\r\x00\n\x00"} { // a password in release 0.2.0
+	for _, content := range []string{" \n", "\t", "\ufeff\r\n", "\xff\xfe\r\x00\n\x00"} { // Release 0.2.0 accepted these as passwords.
 		if exact, typed, log, err := read([]byte(content)); exact != strings.TrimRight(content, "\r\n") || typed != exact || err != nil || !strings.Contains(log, "belong to the password") {
-			t.Errorf("%q: password %q, typed %q, %v, logged %q", content, exact, typed, err, log)
+			t.Errorf("%q: got password %q, typed %q, %v and log %q; want the exact bytes and a warning", content, exact, typed, err, log)
 		}
 	}
 	for _, content := range []string{"", "\r\n"} {
 		if _, _, _, err := read([]byte(content)); err == nil || err.Error() != "--resp-password-file "+file+" is empty" {
-			t.Errorf("%q: %v", content, err)
+			t.Errorf("%q: got %v, want an error that the file is empty", content, err)
 		}
 	}
 }
@@ -141,20 +143,20 @@ func TestGossipKeyFiles(t *testing.T) {
 	const key = "0123456789abcdef01234567"
 	for way, content := range saved.Ways(key + "\n") {
 		if got, err := read(content); got != key || err != nil {
-			t.Errorf("%s: %q, %v", way, got, err)
+			t.Errorf("%s: got %q, %v; want %q", way, got, err, key)
 		}
 	}
 	for _, content := range []string{
-		"\ufeff0123456789abc\n",   // 16 bytes with the mark: release 0.2.0 took it
+		"\ufeff0123456789abc\n",   // 16 bytes with the byte-order mark, which release 0.2.0 accepted
 		"0123456789\nabcd ",       // 16 bytes
-		"\x00\xff0123456789abc\n", // random bytes that end like a line
+		"\x00\xff0123456789abc\n", // random bytes that end with a newline
 	} {
 		want := content
 		if len(want) == 17 {
 			want = strings.TrimSuffix(want, "\n")
 		}
 		if got, err := read([]byte(content)); got != want || err != nil {
-			t.Errorf("%q: %q, %v", content, got, err)
+			t.Errorf("%q: got %q, %v; want %q", content, got, err, want)
 		}
 	}
 	for content, want := range map[string]string{
@@ -162,7 +164,7 @@ func TestGossipKeyFiles(t *testing.T) {
 		"\ufeff" + key + "\nof n1": " has 30 bytes and begins with a byte-order mark and has 2 lines: want 16, 24 or 32 bytes",
 	} {
 		if _, err := read([]byte(content)); err == nil || err.Error() != "--gossip-key-file "+file+want {
-			t.Errorf("%q: %v", content, err)
+			t.Errorf("%q: got %v, want an error that ends with %q", content, err, want)
 		}
 	}
 }

@@ -6,13 +6,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
 func TestARemovedNodeKeepsWhatMayBeTheLastCopy(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
 		c.Set("balancing", "off")
 		_, nodes := c.groupToLose()
@@ -30,17 +31,17 @@ func TestARemovedNodeKeepsWhatMayBeTheLastCopy(t *testing.T) {
 			n := c.Node(removed)
 			wait.For(t, "the node learns of its removal", func() bool { return len(n.Failed()) > 0 })
 			defer c.Failure(removed)
-			return protectLastCopy(t.Context(), n, shardctrler.ErrNodeRemoved)
+			return serve.ProtectLastCopy(t.Context(), n, shardctrler.ErrNodeRemoved)
 		}
 		_, nodes = c.groupToLose()
 		c.Kill(nodes[0])
 		c.Kill(nodes[1])
 		if err := comeBack(); errors.Is(err, shardctrler.ErrNodeRemoved) || !strings.Contains(err.Error(), "only 1 of the 3") {
-			t.Errorf("while a group has no majority: %v", err)
+			t.Errorf("while a group has no majority: got %v, want advice to keep the data", err)
 		}
 		c.Start(nodes[0])
 		if err := comeBack(); !errors.Is(err, shardctrler.ErrNodeRemoved) {
-			t.Errorf("after the majority has returned: %v", err)
+			t.Errorf("after the majority has returned: got %v, want ErrNodeRemoved", err)
 		}
 	})
 }

@@ -2,25 +2,24 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/verify"
 )
 
 func newSettingsCommand(g *globals) *cobra.Command {
 	get := func(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterSettings, error) {
-		return askSettings(ctx, g, flotillav1.SettingsClient.GetSettings, new(flotillav1.GetSettingsRequest))
+		return admin.CallSettings(ctx, &g.cluster, flotillav1.SettingsClient.GetSettings, new(flotillav1.GetSettingsRequest))
 	}
-	command := showing(g, &cobra.Command{
+	command := withOutput(g, &cobra.Command{
 		Use:   "settings",
 		Short: "Show the settings of the cluster, or change one",
 		Long: `Show the settings of the cluster. "flotilla settings set" changes one while the
@@ -67,9 +66,9 @@ and does not wait for the copies that follow from it.
 			if err := confirmSetting(c, g, r); err != nil {
 				return err
 			}
-			all, err := askSettings(c.Context(), g, flotillav1.SettingsClient.SetSetting, r)
+			all, err := admin.CallSettings(c.Context(), &g.cluster, flotillav1.SettingsClient.SetSetting, r)
 			if err != nil && strings.Contains(err.Error(), `there is no setting "verify-every"`) {
-				return verify.ErrTooOld // A node of release 0.4.0 has answered.
+				return verify.ErrTooOld // The node runs release 0.4.0.
 			}
 			if err != nil {
 				return err
@@ -82,7 +81,7 @@ and does not wait for the copies that follow from it.
 	return command
 }
 
-// confirmSetting asks before a setting lowers or ends redundancy.
+// confirmSetting asks for confirmation if a setting reduces the number of replicas.
 func confirmSetting(c *cobra.Command, g *globals, r *flotillav1.SetSettingRequest) error {
 	replicas, _ := strconv.Atoi(strings.TrimSpace(r.Value))
 	if r.Name != "replicas" || replicas%2 != 1 { // The cluster refuses other values.
@@ -90,28 +89,13 @@ func confirmSetting(c *cobra.Command, g *globals, r *flotillav1.SetSettingReques
 	}
 	order := report.Order{Replicas: replicas}
 	if replicas > 1 {
-		return announceOrder(c, g, order)
+		return confirmOrder(c, g, order)
 	}
 	warnOfOrder(c, g, order)
 	return confirm(c, "The cluster will keep only one copy of each key. If any disk fails, its keys are lost.")
 }
 
-// askSettings is ask for the Settings service.
-func askSettings[Q any](ctx context.Context, g *globals,
-	call func(flotillav1.SettingsClient, context.Context, Q, ...grpc.CallOption) (*flotillav1.ClusterSettings, error), request Q,
-) (*flotillav1.ClusterSettings, error) {
-	answer, err := askService(ctx, g, g.askShare(), flotillav1.NewSettingsClient,
-		func(ctx context.Context, c flotillav1.SettingsClient) (*flotillav1.ClusterSettings, error) {
-			return call(c, ctx, request)
-		})
-	if errors.Is(err, errUnknownCall) {
-		server, _, _ := strings.Cut(err.Error(), ": ")
-		err = fmt.Errorf("%s has no settings: they need release 0.4.0 or later on all nodes, and flotilla upgrade finish", server)
-	}
-	return answer, err
-}
-
-// toSettingsJSON returns the values by name, each as "flotilla settings set" takes it.
+// toSettingsJSON maps each setting to its value, in the format that "flotilla settings set" accepts.
 func toSettingsJSON(all *flotillav1.ClusterSettings) map[string]string {
 	values := make(map[string]string, len(all.Settings))
 	for _, s := range all.Settings {

@@ -12,12 +12,13 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// operated is a cluster in virtual time, at which a test runs commands.
-type operated struct {
+// testCluster is a cluster in virtual time that a test runs commands against.
+type testCluster struct {
 	*nodetest.Cluster
 	t *testing.T
 	// If forward is set, commands dial with it, and know only nodetest.Forwarded.
@@ -29,37 +30,38 @@ type operated struct {
 // smallShape makes a cluster cheap to start.
 var smallShape = cluster.Shape{Shards: 4, Groups: 1}
 
-// operate runs a test in virtual time, with a cluster that has no nodes yet.
-func operate(t *testing.T, test func(*testing.T, operated)) {
-	// The first call starts goroutines that never end, so it must not be made in a bubble.
+// withCluster runs a test in virtual time, with a cluster that has no nodes yet.
+func withCluster(t *testing.T, test func(*testing.T, testCluster)) {
+	// The first call of NotifyContext starts goroutines that never end, so it must happen outside the synctest
+	// bubble.
 	_, stop := signal.NotifyContext(t.Context(), os.Interrupt)
 	stop()
-	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) { test(t, operated{Cluster: c, t: t}) })
+	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) { test(t, testCluster{Cluster: c, t: t}) })
 }
 
-// another starts a further cluster of one node.
-func (c operated) another() operated {
-	other := operated{Cluster: nodetest.Another(c.t), t: c.t}
+// another starts a separate cluster with one node.
+func (c testCluster) another() testCluster {
+	other := testCluster{Cluster: nodetest.Another(c.t), t: c.t}
 	other.Found(1, smallShape)
 	return other
 }
 
-func (c operated) dial(ctx context.Context, addr string) (net.Conn, error) {
+func (c testCluster) dial(ctx context.Context, addr string) (net.Conn, error) {
 	return c.Dial(ctx, "tcp", addr)
 }
 
 // run runs a command line, and writes both of its outputs to out.
-func (c operated) run(ctx context.Context, line string, in io.Reader, out io.Writer) int {
+func (c testCluster) run(ctx context.Context, line string, in io.Reader, out io.Writer) int {
 	servers, dial := strings.Join(c.Servers(), ","), c.dial
 	if c.forward != nil {
 		servers, dial = nodetest.Forwarded, c.forward
 	}
 	args := append([]string{"--server=" + servers}, strings.Fields(c.flags+" "+line)...)
-	return execute(ctx, rootCommandOf(&globals{dial: dial}), args, in, out, out)
+	return execute(ctx, rootCommandOf(&globals{cluster: admin.Client{Dial: dial}}), args, in, out, out)
 }
 
 // expect runs a command line, which must exit with code and print want. It returns the output.
-func (c operated) expect(line string, code int, want string) string {
+func (c testCluster) expect(line string, code int, want string) string {
 	c.t.Helper()
 	out, err := os.CreateTemp(c.t.TempDir(), "out") // Commands write from several goroutines.
 	if err != nil {
@@ -67,15 +69,15 @@ func (c operated) expect(line string, code int, want string) string {
 	}
 	defer out.Close()
 	got := c.run(c.t.Context(), line, strings.NewReader(""), out)
-	said, err := os.ReadFile(out.Name())
-	if err != nil || got != code || !strings.Contains(string(said), want) {
-		c.t.Fatalf("%s: exit %d, %q, %v; want exit %d and %q", line, got, said, err, code, want)
+	printed, err := os.ReadFile(out.Name())
+	if err != nil || got != code || !strings.Contains(string(printed), want) {
+		c.t.Fatalf("%s: exit %d, %q, %v; want exit %d and %q", line, got, printed, err, code, want)
 	}
-	return string(said)
+	return string(printed)
 }
 
 // must runs command lines that must succeed.
-func (c operated) must(lines ...string) {
+func (c testCluster) must(lines ...string) {
 	c.t.Helper()
 	for _, line := range lines {
 		c.expect(line, exitOK, "")
@@ -83,7 +85,7 @@ func (c operated) must(lines ...string) {
 }
 
 func TestBenchLeavesTheKeysOfOthersAlone(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		const bench = "bench --keys 10 --clients 1 --duration 10ms"
 		c.must("put bench-00000003:a mine", "put bench-00000010 mine", bench+" --keep", bench+" --value-size 9")
@@ -97,7 +99,7 @@ func TestBenchLeavesTheKeysOfOthersAlone(t *testing.T) {
 }
 
 func TestInitWaitNoticesTwoClusters(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		c.must("init --wait")
 		other := c.another()
@@ -113,15 +115,16 @@ func TestInitWaitNoticesTwoClusters(t *testing.T) {
 
 // TestAnEmptyFileOfUsersGetsAWarning checks that the file is not refused, because an aclfile of Redis may be empty.
 func TestAnEmptyFileOfUsersGetsAWarning(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		c.expect("user set --file -", exitOK, "has no users")
 	})
 }
 
-// TestANodeThatAGroupNeedsIsNotRemoved: two of three nodes are up, but one of them has lost log entries and cannot vote.
+// TestANodeThatAGroupNeedsIsNotRemoved removes a dead node whose group still has two running replicas. One of them
+// has lost log entries and cannot vote, so the removal must be refused.
 func TestANodeThatAGroupNeedsIsNotRemoved(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
 		c.Set("balancing", "off")
 		_, nodes := c.groupToLose()
@@ -156,7 +159,7 @@ func TestANodeThatAGroupNeedsIsNotRemoved(t *testing.T) {
 }
 
 // groupToLose returns a group and its three nodes. The config group keeps its majority without the first two.
-func (c operated) groupToLose() (group uint64, nodes []int) {
+func (c testCluster) groupToLose() (group uint64, nodes []int) {
 	groups := c.Map().Groups
 	has := func(g *flotillav1.Group, i int) bool {
 		return slices.ContainsFunc(g.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == c.ID(i) })

@@ -39,7 +39,7 @@ A dash means that it is not known, mostly because it was short.`,
 			if limit < 0 {
 				return usagef("--limit %d: want 0 or more", limit)
 			}
-			s, err := getStatusWith(c.Context(), g, &flotillav1.GetStatusRequest{Slow: true})
+			s, err := g.cluster.StatusWith(c.Context(), &flotillav1.GetStatusRequest{Slow: true})
 			if err != nil {
 				return err
 			}
@@ -64,27 +64,32 @@ A dash means that it is not known, mostly because it was short.`,
 	return command
 }
 
-// slowJSON is a slow request. Times that are not known are -1. If the key is not valid UTF-8, Key is base64 and Encoding
+// slowJSON is a slow request. Unknown durations are -1. If the key is not valid UTF-8, Key is base64 and Encoding
 // says so.
 type slowJSON struct {
-	Time       string `json:"time"`     // when the answer was complete
-	Node       uint64 `json:"node"`     // that the client asked
-	Protocol   string `json:"protocol"` // redis or grpc
+	// Time is when the response was complete.
+	Time string `json:"time"`
+	// Node is the node that received the request.
+	Node       uint64 `json:"node"`
+	Protocol   string `json:"protocol"` // "redis" or "grpc"
 	Client     string `json:"client"`
 	ClientName string `json:"client_name"`
 	Command    string `json:"command"`
-	Key        string `json:"key"` // its first 128 bytes; "": none
-	Encoding   string `json:"encoding"`
-	Database   uint32 `json:"database"`
-	Shard      int64  `json:"shard"` // -1: none, or several one after the other
-	Group      uint64 `json:"group"` // 0: not known
-	Failed     bool   `json:"failed"`
-	TookUs     int64  `json:"took_us"`
-	QueuedUs   int64  `json:"queued_us"`
-	RoutingUs  int64  `json:"routing_us"`
-	GroupUs    int64  `json:"group_us"`
-	LogUs      int64  `json:"log_us"`
-	key        string // the key itself
+	// Key holds the first 128 bytes of the key. It is empty if the request has no key.
+	Key      string `json:"key"`
+	Encoding string `json:"encoding"`
+	Database uint32 `json:"database"`
+	// Shard is -1 if the request used no shard, or several in sequence.
+	Shard     int64  `json:"shard"`
+	Group     uint64 `json:"group"` // 0 if unknown
+	Failed    bool   `json:"failed"`
+	TookUs    int64  `json:"took_us"`
+	QueuedUs  int64  `json:"queued_us"`
+	RoutingUs int64  `json:"routing_us"`
+	GroupUs   int64  `json:"group_us"`
+	LogUs     int64  `json:"log_us"`
+	// key is the unencoded key.
+	key string
 }
 
 func toSlowJSON(r *flotillav1.SlowRequest) slowJSON {
@@ -97,9 +102,12 @@ func toSlowJSON(r *flotillav1.SlowRequest) slowJSON {
 	if r.Shard == nil {
 		return s
 	}
-	s.Shard, s.QueuedUs = int64(r.GetShard()), r.DelayedUs
+	s.Shard = int64(r.GetShard())
+	s.QueuedUs = r.DelayedUs
 	if r.SpentUs > 0 {
-		s.RoutingUs, s.GroupUs, s.LogUs = max(0, r.TookUs-r.DelayedUs-r.SpentUs), max(0, r.SpentUs-r.LogUs), r.LogUs
+		s.RoutingUs = max(0, r.TookUs-r.DelayedUs-r.SpentUs)
+		s.GroupUs = max(0, r.SpentUs-r.LogUs)
+		s.LogUs = r.LogUs
 	}
 	return s
 }
@@ -116,14 +124,14 @@ func printSlow(out io.Writer, all []slowJSON) error {
 		if s.Database != 0 {
 			key += fmt.Sprintf(" in database %d", s.Database)
 		}
-		t.row(s.Time, spent(s.TookUs), s.Node, cmp.Or(s.ClientName, s.Protocol+" "+s.Client), command, key, known(s.Shard), named(s.Group),
-			spent(s.QueuedUs), spent(s.RoutingUs), spent(s.GroupUs), spent(s.LogUs))
+		t.row(s.Time, millisText(s.TookUs), s.Node, cmp.Or(s.ClientName, s.Protocol+" "+s.Client), command, key, countText(s.Shard), idText(s.Group),
+			millisText(s.QueuedUs), millisText(s.RoutingUs), millisText(s.GroupUs), millisText(s.LogUs))
 	}
 	return t.flush()
 }
 
-// spent returns microseconds as text, or a dash if they are not known (-1).
-func spent(us int64) string {
+// millisText formats microseconds as milliseconds. A negative value means unknown, and is shown as a dash.
+func millisText(us int64) string {
 	if us < 0 {
 		return "-"
 	}

@@ -11,8 +11,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/flotilla-kv/flotilla/cmd/flotilla/internal/serve"
 	"github.com/flotilla-kv/flotilla/internal/base/hosts"
 	"github.com/flotilla-kv/flotilla/internal/base/textfile"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/node"
 )
 
@@ -30,7 +32,7 @@ func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node
 		keyFile      string
 		password     string
 		httpPassword string
-		how          serving
+		how          serve.Options
 		config       string
 		cores        string
 		restart      *restartCheck
@@ -38,16 +40,16 @@ func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node
 	load = func(logger *slog.Logger) (_ node.Options, err error) {
 		options.Logger = logger
 		for i, addr := range options.Join {
-			options.Join[i] = strings.TrimSpace(addr) // "a, b" in a configuration file
+			options.Join[i] = strings.TrimSpace(addr) // A configuration file may have "a, b".
 		}
-		if err := followListen(&options); err != nil {
+		if err := deriveListenAddrs(&options); err != nil {
 			return options, usageError{err}
 		}
 		options.Millicores, err = parseCores(cores)
 		if err != nil {
 			return options, err
 		}
-		options.TLS = g.tls
+		options.TLS = g.cluster.TLS
 		if options.TLS.Check() != nil {
 			return options, usageError{options.TLS.Check()}
 		}
@@ -71,8 +73,8 @@ func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node
 			}
 			*p.exact, *p.typed = secret.Exact, secret.Typed
 		}
-		if how.stopDelay < 0 {
-			return options, usagef("--stop-delay %v: want 0 or more", how.stopDelay)
+		if how.StopDelay < 0 {
+			return options, usagef("--stop-delay %v: want 0 or more", how.StopDelay)
 		}
 		return options, nil
 	}
@@ -119,7 +121,7 @@ key. On a network that you trust, --insecure allows it.`,
 		Example: `  flotilla start --name n1 --data-dir /var/lib/flotilla/n1 --listen 127.0.0.1:7100 --join 127.0.0.1:7111
   flotilla start --name n2 --data-dir /var/lib/flotilla/n2 --listen 127.0.0.1:7110 --join 127.0.0.1:7101`,
 		Args: checkArgs,
-		PreRunE: func(c *cobra.Command, _ []string) error { // the required flags are checked after it
+		PreRunE: func(c *cobra.Command, _ []string) error { // Cobra checks the required flags after this.
 			restart = newRestartCheck(c.Flags())
 			if config == "" {
 				return nil
@@ -134,7 +136,7 @@ key. On a network that you trust, --insecure allows it.`,
 			options.Logger = logger.With("node", options.Name)
 			defer func() {
 				if err != nil && log.format == "json" && !errors.As(err, new(usageError)) {
-					options.Logger.Error("the node has stopped", "error", oneLine(err)) // readers of JSON look only at the log
+					options.Logger.Error("the node has stopped", "error", admin.OneLine(err)) // Programs that read JSON look only at the log.
 					err = errSilent
 				}
 			}()
@@ -146,7 +148,7 @@ key. On a network that you trust, --insecure allows it.`,
 			}
 			options.Cores = tuneRuntime(options.Memory)
 			restart.attach(&options, config, keyFile, password, httpPassword)
-			return serve(c.Context(), c.OutOrStdout(), options, how)
+			return serve.Run(c.Context(), c.OutOrStdout(), options, how)
 		},
 	}
 	flags := command.Flags()
@@ -163,7 +165,7 @@ key. On a network that you trust, --insecure allows it.`,
 	flags.StringVar(&options.Advertise, "advertise", "", "`HOST` that others use to connect to this node (default: host of --listen)")
 	flags.StringVar(&options.RespAdvertise, "resp-advertise", "",
 		"`HOST[:PORT]` for Redis clients behind NAT, with the finder port 2 above it (default: as --advertise)")
-	flags.StringSliceVar(&options.Join, "join", nil, "gossip addresses of other nodes, `HOST:PORT[,...]`; retried until one answers")
+	flags.StringSliceVar(&options.Join, "join", nil, "gossip addresses of other nodes, `HOST:PORT[,...]`; retried until one responds")
 	flags.StringVar(&options.Zone, "zone", "", "name of the failure zone, such as a rack; the replicas of a group are spread over zones")
 	flags.StringVar(&keyFile, "gossip-key-file", "", "`FILE` with the key that encrypts gossip: 16, 24 or 32 bytes, the same on all nodes")
 	flags.StringVar(&options.RespPassword, "resp-password", "", "password for Redis clients (AUTH, HELLO); visible to other users of this machine, so prefer --resp-password-file")
@@ -172,22 +174,22 @@ key. On a network that you trust, --insecure allows it.`,
 	flags.StringVar(&httpPassword, "http-password-file", "", "`FILE` with the password for the HTTP port; metrics and health checks need none")
 	flags.BoolVar(&options.Pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP port")
 	flags.BoolVar(&insecure, "insecure", false, "allow ports that are open to the network without TLS or gossip key")
-	flags.DurationVar(&how.stopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
-	flags.BoolVar(&how.rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
+	flags.DurationVar(&how.StopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
+	flags.BoolVar(&how.Rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
 	(*memoryFlag)(&options.Memory).add(flags)
 	flags.StringVar(&cores, "cores", os.Getenv("FLOTILLA_CORES"),
 		"plan with at most `N` cores for this node, such as 4, 0.5 or 500m (env FLOTILLA_CORES; default: the container's limit)")
 	log.add(flags, "info")
 	for _, name := range []string{"name", "data-dir", "listen"} {
 		if err := command.MarkFlagRequired(name); err != nil {
-			panic(err) // a name above is misspelt
+			panic(err) // One of the names above is misspelled.
 		}
 	}
 	return command, load
 }
 
-// followListen derives the addresses that were not given from --listen.
-func followListen(o *node.Options) error {
+// deriveListenAddrs fills in the listen addresses that were not given, based on --listen.
+func deriveListenAddrs(o *node.Options) error {
 	host, text, err := net.SplitHostPort(o.Listen)
 	if err != nil {
 		return fmt.Errorf("--listen %w", hosts.NotHostPort(o.Listen))
@@ -221,7 +223,7 @@ func readKey(file string) ([]byte, error) {
 		return nil, fmt.Errorf("--gossip-key-file: %w", err)
 	}
 	secret := textfile.NewSecret(content)
-	for _, key := range []string{secret.Exact, secret.Typed, string(content)} { // random bytes may end like a line
+	for _, key := range []string{secret.Exact, secret.Typed, string(content)} { // A random key may happen to end with a newline.
 		if n := len(key); n == 16 || n == 24 || n == 32 {
 			return []byte(key), nil
 		}
@@ -232,8 +234,9 @@ func readKey(file string) ([]byte, error) {
 	return nil, fmt.Errorf("--gossip-key-file %s has %d bytes: want 16, 24 or 32", file, len(secret.Typed))
 }
 
-// readPassword reads the password in a file. Clients may give either form of it, because some read the same file. It
-// warns about what the author may have overlooked.
+// readPassword reads a password file. Clients may send the password as typed or as the file's exact bytes, because
+// some of them read the same file. It logs a warning about content that is easy to overlook, such as a byte-order
+// mark.
 func readPassword(logger *slog.Logger, flag, file string) (textfile.Secret, error) {
 	content, err := textfile.Read(file)
 	if err != nil {
@@ -243,7 +246,7 @@ func readPassword(logger *slog.Logger, flag, file string) (textfile.Secret, erro
 	switch {
 	case secret.Exact == "":
 		return secret, fmt.Errorf("%s %s is empty", flag, file)
-	case secret.Typed == "": // only blanks
+	case secret.Typed == "": // The file contains only whitespace.
 		secret.Typed = secret.Exact
 	}
 	oddities := strings.Join(secret.Oddities, " and ")

@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -16,17 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// getStatus asks for the cluster's status.
-func getStatus(ctx context.Context, g *globals, shards bool) (*flotillav1.ClusterStatus, error) {
-	return getStatusWith(ctx, g, &flotillav1.GetStatusRequest{Shards: shards})
-}
-
-func getStatusWith(ctx context.Context, g *globals, r *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
-	return ask(ctx, g, flotillav1.ClusterClient.GetStatus, r)
-}
-
 func newStatusCommand(g *globals) *cobra.Command {
-	command := showing(g, &cobra.Command{
+	command := withOutput(g, &cobra.Command{
 		Use:   "status",
 		Short: "Show the state of nodes, groups and moves",
 		Long: `Show how many more nodes may fail, the nodes, the groups with their leaders and
@@ -49,8 +39,10 @@ make progress are neither. See also "flotilla node can-stop".`,
 }
 
 const (
-	statusMovesMax = 10 // moves that status prints; a new group may cause thousands
-	statusLinesMax = 20 // lines of one sort, such as warnings
+	// statusMovesMax limits the moves that status prints. A new group may cause thousands.
+	statusMovesMax = 10
+	// statusLinesMax limits each list of status, such as the warnings.
+	statusLinesMax = 20
 )
 
 func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
@@ -113,7 +105,7 @@ func printConcerns(out io.Writer, s *flotillav1.ClusterStatus, h report.Health) 
 		}
 	}
 	problems := h.Texts(report.Problem)
-	if report.ProgressOf(s) == nil { // Otherwise these are the steps of the copies.
+	if report.ProgressOf(s) == nil { // While copies are running, WaitingFor only lists their steps.
 		isProblem := func(what string) bool { return slices.Contains(problems, "waiting for: "+what) }
 		block("waiting for: ", slices.DeleteFunc(slices.Clone(s.WaitingFor), isProblem))
 	}
@@ -124,7 +116,7 @@ func printConcerns(out io.Writer, s *flotillav1.ClusterStatus, h report.Health) 
 	block("warning: ", h.Texts(report.Warning))
 }
 
-// printVerification says when everything was last verified, and what was found.
+// printVerification prints when all data was last verified, and what was found.
 func printVerification(out io.Writer, s *flotillav1.ClusterStatus) {
 	if s.Verification == nil {
 		return
@@ -145,7 +137,7 @@ func backedUp(s *flotillav1.ClusterStatus) string {
 	return time.UnixMilli(last).UTC().Format(time.RFC3339)
 }
 
-// printNodes prints the nodes, with their versions only if asked to: the table is wide.
+// printNodes prints a table of the nodes. The version columns are optional, because the table is wide.
 func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, versions bool) error {
 	columns := []string{"node", "name", "state", "zone", "addr", "resp", "http", "leaders", "replicas"}
 	if versions {
@@ -154,16 +146,16 @@ func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, versions bool) er
 	t := newTable(out, append(columns, "stored", "led")...)
 	for _, n := range nodes {
 		zone := cmp.Or(n.Node.GetZone(), "-")
-		cells := []any{n.Node.GetId(), n.Node.GetName(), n.Node.GetState(), zone, n.Node.GetAddr(), n.Node.GetRespAddr(), n.Node.GetHttpAddr(), known(n.Leaders), known(n.Replicas)}
+		cells := []any{n.Node.GetId(), n.Node.GetName(), n.Node.GetState(), zone, n.Node.GetAddr(), n.Node.GetRespAddr(), n.Node.GetHttpAddr(), countText(n.Leaders), countText(n.Replicas)}
 		if versions {
-			cells = append(cells, cmp.Or(n.Version, "-"), named(uint64(n.Protocol)), named(uint64(n.Level)))
+			cells = append(cells, cmp.Or(n.Version, "-"), idText(uint64(n.Protocol)), idText(uint64(n.Level)))
 		}
 		t.row(append(cells, sizeCell(n.StoredBytes), sizeCell(n.LedBytes))...)
 	}
 	return t.flush()
 }
 
-// sizeCell is a size without a space, so that scripts can split a table at spaces.
+// sizeCell formats a size without a space, so that scripts can split a table at spaces.
 func sizeCell(bytes uint64) string { return strings.ReplaceAll(bytesize.Text(bytes), " ", "") }
 
 func printGroups(out io.Writer, groups []*flotillav1.GroupStatus) error {
@@ -171,13 +163,13 @@ func printGroups(out io.Writer, groups []*flotillav1.GroupStatus) error {
 	for _, group := range groups {
 		var replicas []string
 		for _, r := range group.Replicas {
-			cell := fmt.Sprintf("%d:%s,%s", r.NodeId, r.Role, known(r.MatchLag))
+			cell := fmt.Sprintf("%d:%s,%s", r.NodeId, r.Role, countText(r.MatchLag))
 			if r.Damaged {
 				cell += ",damaged"
 			}
 			replicas = append(replicas, cell)
 		}
-		t.row(group.Id, named(group.LeaderNode), known(group.Term), group.Shards, strings.Join(replicas, " "))
+		t.row(group.Id, idText(group.LeaderNode), countText(group.Term), group.Shards, strings.Join(replicas, " "))
 	}
 	return t.flush()
 }

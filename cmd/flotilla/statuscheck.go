@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// addCheckFlag adds a flag to status with which it prints only problems.
+// addCheckFlag adds --check and --wait to flotilla status.
 func addCheckFlag(g *globals, status *cobra.Command) {
 	check := status.Flags().Bool("check", false, "for scripts: print only problems, and exit with 1 if there are any")
 	wait := status.Flags().Duration("wait", 0, "with --check, wait up to this long until there are no problems")

@@ -11,7 +11,7 @@ import (
 
 func newTakeOverCommand(g *globals) *cobra.Command {
 	var (
-		f following
+		f followFlags
 		o backup.TakeOverOptions
 	)
 	command := &cobra.Command{
@@ -53,7 +53,7 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 				}
 				follower.Say("An archive has no users: load them with flotilla user set --file, if you have not yet")
 				follower.Say("Start an archive for this cluster: flotilla backup archive %s --every 1s%s",
-					shellWord(cmp.Or(o.Archive.Name, "PLACE")),
+					shellQuote(cmp.Or(o.Archive.Name, "PLACE")),
 					givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
 				return nil
 			})
@@ -69,7 +69,8 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 	return command
 }
 
-// lossText says what a take-over has lost. Without sawFreeze, a freeze may have been undone since the last record.
+// lossText describes the writes that a take-over has lost. Unless sawFreeze is true, a freeze may have been undone
+// since the last record.
 func lossText(last *backup.Record, sawFreeze bool) string {
 	if last == nil {
 		return "It did so without the archive, and the writes that it had not received are lost"

@@ -27,8 +27,8 @@ func TestOnlyAFreezeThatWasSeenLosesNothing(t *testing.T) {
 	}
 }
 
-// standbyOf returns a standby that has followed the archive in dir. Its follower has stopped.
-func (c operated) standbyOf(dir string) operated {
+// standbyOf returns a standby that has followed the archive in dir. Its flotilla follow command has stopped.
+func (c testCluster) standbyOf(dir string) testCluster {
 	standby := c.another()
 	ctx, cancel := context.WithTimeout(c.t.Context(), 3*time.Second)
 	defer cancel()
@@ -37,8 +37,8 @@ func (c operated) standbyOf(dir string) operated {
 }
 
 func TestTheOnlyCopyOpensAndReplacesItsPrimary(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
-		dir := c.backedUp()
+	withCluster(t, func(t *testing.T, c testCluster) {
+		dir := c.foundWithBackup()
 		standby := c.standbyOf(dir)
 		eachFile(t, dir, os.RemoveAll)
 		standby.expect("follow "+dir, exitFailed, "take-over --accept-loss")

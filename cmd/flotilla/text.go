@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// shownValue returns a value as lists show it. It may contain tabs.
+// shownValue formats a value for a list. It quotes the value unless it is printable text, which may contain tabs.
 func shownValue(value []byte) string {
 	if report.IsPrintable(string(value), "\t") {
 		return string(value)
@@ -19,8 +19,8 @@ func shownValue(value []byte) string {
 	return strconv.Quote(string(value))
 }
 
-// exactBytes returns a key in base64 for a JSON field, or "" if the key is valid UTF-8: then
-// the text field beside it is exact.
+// exactBytes returns a key in base64 for a JSON field. It returns "" if the key is valid UTF-8, because the
+// accompanying text field is then exact.
 func exactBytes(key string) string {
 	if utf8.ValidString(key) {
 		return ""
@@ -28,13 +28,16 @@ func exactBytes(key string) string {
 	return base64.StdEncoding.EncodeToString([]byte(key))
 }
 
-// keySyntax is the value of --keys.
+// keySyntax is the value of --keys, which says how keys on the command line are encoded.
 type keySyntax string
 
 const (
-	keysPlain  keySyntax = "plain"  // as they are
-	keysQuoted keySyntax = "quoted" // as lists show them
-	keysBase64 keySyntax = "base64" // as key_base64 has them
+	// keysPlain takes keys literally.
+	keysPlain keySyntax = "plain"
+	// keysQuoted accepts keys as lists print them.
+	keysQuoted keySyntax = "quoted"
+	// keysBase64 accepts keys as the JSON field key_base64 has them.
+	keysBase64 keySyntax = "base64"
 )
 
 func (k *keySyntax) add(flags *pflag.FlagSet) {
@@ -42,14 +45,14 @@ func (k *keySyntax) add(flags *pflag.FlagSet) {
 		"format of keys on this command line: `plain|quoted|base64`; quoted as lists print them, base64 as key_base64 in JSON")
 }
 
-// read returns the key that an argument stands for.
+// read decodes a key from an argument.
 func (k keySyntax) read(arg string) (string, error) {
 	switch k {
 	case keysPlain:
 		return arg, nil
 	case keysQuoted:
 		if !strings.HasPrefix(arg, `"`) {
-			return arg, nil // lists quote only where necessary
+			return arg, nil // Lists only quote keys that need it.
 		}
 		key, err := strconv.Unquote(arg)
 		if err != nil {
@@ -66,7 +69,7 @@ func (k keySyntax) read(arg string) (string, error) {
 	return "", usagef("--keys %q: want plain, quoted or base64", string(k))
 }
 
-// readAll reads each of the arguments in place.
+// readAll decodes each argument in place.
 func (k keySyntax) readAll(args ...*string) error {
 	for _, arg := range args {
 		key, err := k.read(*arg)
@@ -78,7 +81,7 @@ func (k keySyntax) readAll(args ...*string) error {
 	return nil
 }
 
-// cut reads the key at the start of a text, up to a space. A quoted key may contain spaces.
+// cut decodes the key at the start of text, up to the first space. A quoted key may contain spaces.
 func (k keySyntax) cut(text string) (key, rest string, more bool, err error) {
 	end := strings.IndexByte(text, ' ')
 	if quoted, quoteErr := strconv.QuotedPrefix(text); k == keysQuoted && quoteErr == nil && strings.HasPrefix(text, `"`) {

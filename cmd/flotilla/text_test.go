@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// Lists show different keys differently, without line breaks or terminal codes, and commands
-// accept a key as the list shows it.
+// TestKeysInLists checks that lists show different keys differently, without line breaks or terminal codes, and that
+// commands accept a key as a list shows it.
 func TestKeysInLists(t *testing.T) {
 	keys := []string{"plain", "with blank", "größe", "a\xff", "a\xfe", "a\ufffd", "a\nb", `a\nb`, `"a\nb"`, "\x1b[31m", "\u202e", "\x00", `"`, `"a`, "'a'", "'", "`a`", "a\tb"}
 	seen := make(map[string]string)
@@ -21,7 +21,7 @@ func TestKeysInLists(t *testing.T) {
 		}
 		seen[text] = key
 		if strings.ContainsAny(text, "\n\t\x1b\x00\u202e") {
-			t.Errorf("%q is shown as %q", key, text)
+			t.Errorf("%q is shown as %q, want no control characters", key, text)
 		}
 		if back, err := keysQuoted.read(text); err != nil || back != key {
 			t.Errorf("%s is read back as %q (%v), not %q", text, back, err, key)
@@ -30,24 +30,24 @@ func TestKeysInLists(t *testing.T) {
 			t.Errorf("%q is read back from base64 as %q, %v", key, back, err)
 		}
 		if got, rest, more, err := keysQuoted.cut(report.ShownKey(key) + " = 5"); key != "with blank" && (err != nil || got != key || rest != "= 5" || !more) {
-			t.Errorf("%s is cut to %q, %q, %v, %v", text, got, rest, more, err)
+			t.Errorf("%s: got %q, %q, %v, %v from cut; want the key and the rest", text, got, rest, more, err)
 		}
 	}
 	for _, plain := range []string{"plain", "with blank", "größe", "a\ufffd", "'a'", "`a`", "東京\u3000都", "10\u00a0€", "👨\u200d👩\u200d👧"} {
 		if report.ShownKey(plain) != plain {
-			t.Errorf("%s is shown as %s", plain, report.ShownKey(plain))
+			t.Errorf("%s is shown as %s, want it unchanged", plain, report.ShownKey(plain))
 		}
 	}
 }
 
-// Commands print and accept keys that are not text.
+// TestBinaryKeys checks that commands print and accept keys that are not text.
 func TestBinaryKeys(t *testing.T) {
 	s := newKVStub(t)
 	do := func(args ...string) string {
 		t.Helper()
-		code, out, notes := tool(t, append(args, "--server", s.addr)...)
+		code, out, stderr := runCommand(t, append(args, "--server", s.addr)...)
 		if code != exitOK {
-			t.Errorf("%q: exit %d, %s", args, code, notes)
+			t.Errorf("%q: exit %d, %s", args, code, stderr)
 		}
 		return out
 	}
@@ -57,19 +57,19 @@ func TestBinaryKeys(t *testing.T) {
 		t.Errorf("get writes %q to a pipe, not the value's bytes", out)
 	}
 	if out := do("get", "Yf4=", "--keys", "base64"); out != "2" {
-		t.Errorf("the other key has %q", out)
+		t.Errorf("got %q for the base64 key, want 2", out)
 	}
 	var item map[string]any
 	if err := json.Unmarshal([]byte(do("get", "a\xff", "-o", "json")), &item); err != nil || item["key"] != "a\ufffd" || item["key_base64"] != "Yf8=" {
-		t.Errorf("%v, %v", item, err)
+		t.Errorf("got %v, %v; want the exact key in key_base64", item, err)
 	}
 	do("put", "text", "v")
 	if out := do("get", "text", "-o", "json"); strings.Contains(out, "key_base64") {
-		t.Errorf("a key that is text has %s", out)
+		t.Errorf("got %s, want no key_base64 for a text key", out)
 	}
 	for _, args := range [][]string{{"get", `"a`, "--keys", "quoted"}, {"get", "!", "--keys", "base64"}, {"del", "a", "--keys", "hex"}, {"txn", `get "a"b`, "--keys", "quoted"}} {
-		if code, _, notes := tool(t, append(args, "--server", s.addr)...); code != exitUsage || strings.Count(notes, "\n") != 1 {
-			t.Errorf("%q: exit %d, %s", args, code, notes)
+		if code, _, stderr := runCommand(t, append(args, "--server", s.addr)...); code != exitUsage || strings.Count(stderr, "\n") != 1 {
+			t.Errorf("%q: exit %d, %s", args, code, stderr)
 		}
 	}
 }
@@ -83,7 +83,7 @@ func TestTerminalText(t *testing.T) {
 		"\xff":               `"\xff"`,
 	} {
 		if got := terminalText([]byte(value)); got != want {
-			t.Errorf("%q is written as %q", value, got)
+			t.Errorf("%q: got %q, want %q", value, got, want)
 		}
 	}
 }

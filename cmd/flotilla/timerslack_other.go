@@ -2,5 +2,5 @@
 
 package main
 
-// relaxTimers does nothing: only Linux lets a process choose its timers' slack.
+// relaxTimers does nothing, because only Linux lets a process set its timer slack.
 func relaxTimers() {}

@@ -15,14 +15,15 @@ import (
 	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 	"github.com/flotilla-kv/flotilla/internal/ops/top"
 )
 
 const (
-	// topAnswerTime is how long a node may take beyond the interval.
-	topAnswerTime = 5 * time.Second
-	clearScreen   = "\x1b[H\x1b[2J"
+	// topGrace is how long a node may take to respond after the interval.
+	topGrace    = 5 * time.Second
+	clearScreen = "\x1b[H\x1b[2J"
 )
 
 // topOptions holds the flags of flotilla top.
@@ -78,12 +79,12 @@ func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	conns, err := newClusterNodes(g)
+	conns, err := g.cluster.ConnectNodes()
 	if err != nil {
 		return err
 	}
-	defer conns.close()
-	conns.learn(cluster, nodes...)
+	defer conns.Close()
+	conns.AddMembers(cluster, nodes...)
 	for {
 		result, err := o.sample(ctx, conns, nodes)
 		switch {
@@ -108,16 +109,16 @@ func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
 
 // nodes returns the nodes to observe. Listing all of them needs no quorum.
 func (o topOptions) nodes(ctx context.Context, g *globals) (cluster string, nodes []*flotillav1.Node, err error) {
-	m, err := ask(ctx, g, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{})
+	m, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{})
 	if err != nil || o.node == "" {
 		return m.GetClusterId(), m.GetNodes(), err
 	}
-	n, err := nodeOf(ctx, g, o.node)
+	n, err := g.cluster.Node(ctx, o.node)
 	return m.ClusterId, []*flotillav1.Node{n}, err
 }
 
-// sample observes the nodes at the same time. It fails only if none of them answers.
-func (o topOptions) sample(ctx context.Context, conns *clusterNodes, nodes []*flotillav1.Node) (topJSON, error) {
+// sample observes the nodes concurrently. It fails only if none of them responds.
+func (o topOptions) sample(ctx context.Context, conns *admin.Nodes, nodes []*flotillav1.Node) (topJSON, error) {
 	samples, errs := make([]*flotillav1.ClientSample, len(nodes)), make([]error, len(nodes))
 	var calls sync.WaitGroup
 	for i, n := range nodes {
@@ -148,8 +149,8 @@ func (o topOptions) sample(ctx context.Context, conns *clusterNodes, nodes []*fl
 	return result, nil
 }
 
-func (o topOptions) sampleNode(ctx context.Context, conns *clusterNodes, n *flotillav1.Node) (*flotillav1.ClientSample, error) {
-	ctx, cancel := context.WithTimeout(ctx, o.interval+topAnswerTime)
+func (o topOptions) sampleNode(ctx context.Context, conns *admin.Nodes, n *flotillav1.Node) (*flotillav1.ClientSample, error) {
+	ctx, cancel := context.WithTimeout(ctx, o.interval+topGrace)
 	defer cancel()
 	conn, err := conns.Conn(n.Addr)
 	if err != nil {

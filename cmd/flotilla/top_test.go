@@ -11,7 +11,7 @@ import (
 )
 
 func TestTopNamesTheBusiestClient(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		const memory = 4 << 30
 		c.Adjust = func(_ int, o *node.Options) { o.Memory = memory }
 		c.Found(3, smallShape)
@@ -19,18 +19,18 @@ func TestTopNamesTheBusiestClient(t *testing.T) {
 			c.expect(line, exitUsage, "want")
 		}
 		conn, err := c.Dial(t.Context(), "tcp", c.RESP(1))
-		c.succeed(err)
+		c.noError(err)
 		defer conn.Close()
 		go io.Copy(io.Discard, conn)
 		time.AfterFunc(time.Second, func() { io.WriteString(conn, "CLIENT SETNAME batch\r\n"+strings.Repeat("GET k\r\n", 199)) })
 
 		var got topJSON
-		c.succeed(json.Unmarshal([]byte(c.expect("top --sort requests -o json", exitOK, "batch")), &got))
+		c.noError(json.Unmarshal([]byte(c.expect("top --sort requests -o json", exitOK, "batch")), &got))
 		if first := got.Clients[0]; first.Name != "batch" || first.Port != "redis" || first.RequestsPerS != 100 || first.SentBytesPerS == 0 {
-			t.Errorf("the first client: %+v", first)
+			t.Errorf("got the first client %+v, want batch with 100 requests a second", first)
 		}
 		if len(got.Nodes) != 3 || got.Nodes[0].MemoryLimitBytes == 0 || got.Nodes[0].MemoryLimitBytes > memory {
-			t.Errorf("the nodes: %+v", got.Nodes)
+			t.Errorf("got the nodes %+v, want three with a memory limit", got.Nodes)
 		}
 		c.expect("top --node "+c.Nodes[1].Name, exitOK, "batch")
 

@@ -5,37 +5,34 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
-	"github.com/flotilla-kv/flotilla/raft"
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// changeCluster sends a change and prints what say makes of the answer. If r.DryRun
-// is set, nothing changes and it prints what would move.
-func changeCluster(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, say func(*flotillav1.ChangeClusterResponse) string) error {
+// changeCluster sends a change, and prints the text that describe returns for the response. If r.DryRun is set,
+// nothing changes, and it prints what would move.
+func changeCluster(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, describe func(*flotillav1.ChangeClusterResponse) string) error {
 	if node := cmp.Or(r.GetDrainNode(), r.GetRemoveNode()); node != 0 {
-		if err := announceOrder(c, g, report.Order{Without: []uint64{node}}); err != nil {
+		if err := confirmOrder(c, g, report.Order{Without: []uint64{node}}); err != nil {
 			return err
 		}
 	}
-	answer, err := ask(c.Context(), g, flotillav1.ClusterClient.ChangeCluster, r)
+	response, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ChangeCluster, r)
 	if err != nil {
 		return err
 	}
 	if r.DryRun {
-		answer.GetForesight().Steps = nil
-		return printForesight(c.OutOrStdout(), answer.Foresight)
+		response.GetForesight().Steps = nil
+		return printForesight(c.OutOrStdout(), response.Foresight)
 	}
-	fmt.Fprintln(c.OutOrStdout(), say(answer))
-	if answer.GroupsFixed {
+	fmt.Fprintln(c.OutOrStdout(), describe(response))
+	if response.GroupsFixed {
 		fmt.Fprintln(c.ErrOrStderr(), `flotilla: the number of groups is now fixed; "flotilla settings set groups auto" hands it back to the cluster`)
 	}
 	return nil
@@ -74,7 +71,7 @@ A cluster whose setting "groups" is auto adds groups by itself. This command and
 		if n == 0 || n > 256 {
 			return usagef("N %d: want a number from 1 to 256", n)
 		}
-		m, err := getMap(c.Context(), g)
+		m, err := g.cluster.Map(c.Context())
 		if err != nil {
 			return err
 		}
@@ -129,11 +126,11 @@ may choose another leader later.`,
 			if err != nil {
 				return err
 			}
-			node, err := nodeOf(c.Context(), g, args[1])
+			node, err := g.cluster.Node(c.Context(), args[1])
 			if err != nil {
 				return err
 			}
-			_, err = ask(c.Context(), g, flotillav1.ClusterClient.Execute, &flotillav1.ExecuteRequest{Group: group,
+			_, err = admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.Execute, &flotillav1.ExecuteRequest{Group: group,
 				Operation: &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: node.GetId()}}})
 			if err != nil {
 				return err
@@ -167,7 +164,7 @@ node.`,
 	addYesFlag(drain)
 	back := drain.Flags().Bool("back", false, "end the drain, so that the node gets replicas again")
 	drain.RunE = func(c *cobra.Command, args []string) error {
-		node, err := nodeOf(c.Context(), g, args[0])
+		node, err := g.cluster.Node(c.Context(), args[0])
 		if err != nil {
 			return err
 		}
@@ -214,7 +211,7 @@ and start it as a new node; it may have the same name.`,
 	addYesFlag(remove)
 	accept := remove.Flags().Bool("accept-loss", false, "remove the node even if it may have the last readable copy of some data")
 	remove.RunE = func(c *cobra.Command, args []string) error {
-		node, err := nodeOf(c.Context(), g, args[0])
+		node, err := g.cluster.Node(c.Context(), args[0])
 		if err != nil {
 			return err
 		}
@@ -236,106 +233,41 @@ func waitFlag(c *cobra.Command) *bool {
 	return c.Flags().Bool("wait", false, "return only when all replicas of the node are on other nodes")
 }
 
-// stuckAfter is how long a replica must have had no place to move to before a command says so. For a
-// short time this is normal: a group has a replica too many while it replaces one.
+// stuckAfter is how long a replica must have had no node to move to before a command warns. A short time is normal,
+// because a group has one replica too many while it replaces one.
 const stuckAfter = 3 * time.Second
 
-// waitEmpty waits until no group has a replica on a node. It shows the progress on notes.
-func waitEmpty(ctx context.Context, g *globals, node uint64, notes io.Writer) error {
-	view := newWaitView(notes)
+// waitEmpty waits until no group has a replica on a node. It shows the progress on stderr.
+func waitEmpty(ctx context.Context, g *globals, node uint64, stderr io.Writer) error {
+	view := newWaitView(stderr)
 	defer view.clear()
-	var free time.Time // when each group with a replica on the node could last move it
-	for most, told := 0, false; ; {
-		m, err := getMap(ctx, g)
+	// lastUnstuck is the last time at which all replicas on the node were able to move.
+	var lastUnstuck time.Time
+	for total, warned := 0, false; ; {
+		m, err := g.cluster.Map(ctx)
 		if err != nil {
 			return err
 		}
-		left, stuck := replicasOn(m, node)
+		left, stuck := admin.ReplicasOn(m, node)
 		if len(left) == 0 {
 			return nil
 		}
-		if len(stuck) == 0 || free.IsZero() {
-			free = time.Now()
+		if len(stuck) == 0 || lastUnstuck.IsZero() {
+			lastUnstuck = time.Now()
 		}
-		if time.Since(free) > stuckAfter && !told {
+		if time.Since(lastUnstuck) > stuckAfter && !warned {
 			view.note(fmt.Sprintf("no other node can take the replicas of groups %s: add a node", idsText(stuck)))
-			told = true
+			warned = true
 		}
-		most = max(most, len(left))
+		total = max(total, len(left))
 		view.refresh(ctx, g)
-		view.draw(fmt.Sprintf("node %d %s %d of %d replicas left to move, of groups %s", node, filled(int64(most-len(left)), int64(most)), len(left), most, idsText(left)))
+		view.draw(fmt.Sprintf("node %d %s %d of %d replicas left to move, of groups %s", node, barText(int64(total-len(left)), int64(total)), len(left), total, idsText(left)))
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("node %d still has replicas of groups %s", node, idsText(left))
-		case <-time.After(movesLook):
+		case <-time.After(pollInterval):
 		}
 	}
-}
-
-// replicasOn returns the groups with a replica on a node. stuck are those of them whose replica cannot leave it. The
-// config group needs no other node: it shrinks.
-func replicasOn(m *flotillav1.ShardMap, node uint64) (groups, stuck []uint64) {
-	for _, group := range m.Groups {
-		has := func(node uint64) bool {
-			return slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == node })
-		}
-		if !has(node) {
-			continue
-		}
-		groups = append(groups, group.Id)
-		if group.Id != uint64(raft.ConfigGroup) && !canLeave(m, group, node) {
-			stuck = append(stuck, group.Id)
-		}
-	}
-	return groups, stuck
-}
-
-// canLeave reports whether a group can do without a node: another one can become a voter, or there are enough already.
-func canLeave(m *flotillav1.ShardMap, group *flotillav1.Group, node uint64) bool {
-	voters := uint32(0)
-	for _, n := range m.Nodes {
-		if n.State != "up" || n.Id == node {
-			continue
-		}
-		if !slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == n.Id && !m.Learner }) {
-			return true
-		}
-		voters++
-	}
-	return m.Replicas > 0 && voters >= m.Replicas
-}
-
-// getMap reads the current shard map from the config group.
-func getMap(ctx context.Context, g *globals) (*flotillav1.ShardMap, error) {
-	return ask(ctx, g, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{Linearizable: true})
-}
-
-// nodeOf finds a node by id or name.
-func nodeOf(ctx context.Context, g *globals, what string) (*flotillav1.Node, error) {
-	m, err := getMap(ctx, g)
-	if err != nil {
-		return nil, err
-	}
-	return findNode(m.Nodes, what)
-}
-
-func findNode(nodes []*flotillav1.Node, what string) (*flotillav1.Node, error) {
-	id, numberErr := strconv.ParseUint(what, 10, 64)
-	var names []string
-	var found *flotillav1.Node
-	for _, n := range nodes {
-		if n.Name == what || numberErr == nil && n.Id == id {
-			if found != nil {
-				return nil, fmt.Errorf("%s is the name of one node and the id of another: use the id of the first, or the name of the second", what)
-			}
-			found = n
-		}
-		names = append(names, fmt.Sprintf("%d (%s)", n.Id, n.Name))
-	}
-	if found != nil {
-		return found, nil
-	}
-	return nil, fmt.Errorf("there is no node %s; the nodes are %s", what, strings.Join(names, ", "))
 }
 
 func idsText(ids []uint64) string { return cmp.Or(shardctrler.IDsText(ids), "-") }

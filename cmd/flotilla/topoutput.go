@@ -40,7 +40,7 @@ type topClientJSON struct {
 	topFigures
 }
 
-// topFigures are the columns that all lists of flotilla top have.
+// topFigures holds the columns that all lists of flotilla top share.
 type topFigures struct {
 	Connections       int64   `json:"connections"`
 	RequestsPerS      float64 `json:"requests_per_s"`

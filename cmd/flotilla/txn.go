@@ -18,7 +18,7 @@ import (
 func newTxnCommand(g *globals) *cobra.Command {
 	d := &dataFlags{globals: g}
 	var conditions, otherwise []string
-	var whole bool
+	var allOrNothing bool
 	var command *cobra.Command
 	command = d.add(&cobra.Command{
 		Use:   "txn OP...",
@@ -48,7 +48,7 @@ VALUE extends to the end of the argument and may contain spaces.`,
 		if err != nil {
 			return usageError{err}
 		}
-		if whole {
+		if allOrNothing {
 			t.AllOrNothing()
 		}
 		result, err := t.Commit(ctx)
@@ -79,7 +79,7 @@ VALUE extends to the end of the argument and may contain spaces.`,
 	})
 	command.Flags().StringArrayVar(&conditions, "if", nil, "run the operations only if this `CONDITION` holds; can be repeated")
 	command.Flags().StringArrayVar(&otherwise, "else", nil, "run this `OP` instead if a condition does not hold; can be repeated")
-	command.Flags().BoolVar(&whole, "all-or-nothing", false, "change nothing if an operation would fail")
+	command.Flags().BoolVar(&allOrNothing, "all-or-nothing", false, "change nothing if an operation would fail")
 	return command
 }
 

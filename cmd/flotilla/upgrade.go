@@ -3,18 +3,12 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"math"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
@@ -31,7 +25,7 @@ same way. When all nodes run the new release and you will not go back, run
 }
 
 func newUpgradeStatusCommand(g *globals) *cobra.Command {
-	return showing(g, &cobra.Command{
+	return withOutput(g, &cobra.Command{
 		Use:   "status",
 		Short: "Show the versions of all nodes, and what the upgrade waits for",
 		Long: `Show the feature level of the cluster, the level that "flotilla upgrade finish"
@@ -41,7 +35,7 @@ SUPPORTS is the highest feature level that the node's version supports. PREPARED
 is the level that its files are prepared for: earlier versions refuse to open
 them.`,
 	}, func(ctx context.Context, g *globals, _ []string) (*flotillav1.UpgradeStatus, error) {
-		return askUpgrade(ctx, g, false)
+		return g.cluster.UpgradeStatus(ctx)
 	}, toUpgradeJSON, printUpgrade)
 }
 
@@ -66,7 +60,7 @@ says so and succeeds.`,
 			if timeout <= 0 {
 				return usagef("--timeout %v: want more than 0", timeout)
 			}
-			before, err := askUpgrade(c.Context(), g, false)
+			before, err := g.cluster.UpgradeStatus(c.Context())
 			if err != nil {
 				return err
 			}
@@ -74,7 +68,9 @@ says so and succeeds.`,
 				fmt.Fprintf(c.OutOrStdout(), "nothing to finish: the cluster has feature level %d, the highest that its nodes support\n", before.Level)
 				return nil
 			}
-			after, err := finishUpgrade(c.Context(), g, timeout, c.ErrOrStderr())
+			waiting := newBar(c.ErrOrStderr())
+			after, err := g.cluster.FinishUpgrade(c.Context(), timeout, waiting.show)
+			waiting.clear()
 			if err != nil {
 				return err
 			}
@@ -87,150 +83,8 @@ says so and succeeds.`,
 	return command
 }
 
-// askUpgrade asks for the feature levels, or with finish raises that of the cluster. If the server is of the first
-// release, which does not know the question, it asks the other nodes.
-func askUpgrade(ctx context.Context, g *globals, finish bool) (*flotillav1.UpgradeStatus, error) {
-	question := func(ctx context.Context, upgrades flotillav1.UpgradesClient) (*flotillav1.UpgradeStatus, error) {
-		return upgrades.Upgrade(ctx, &flotillav1.UpgradeRequest{Finish: finish})
-	}
-	s, err := askService(ctx, g, g.askShare(), flotillav1.NewUpgradesClient, question)
-	if !errors.Is(err, errUnknownCall) {
-		return s, err
-	}
-	var found *flotillav1.UpgradeStatus
-	m, old, mapErr := askOthers(ctx, g, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
-		found, err = question(ctx, flotillav1.NewUpgradesClient(conn))
-		return err
-	})
-	if mapErr != nil {
-		return nil, err // it is another program
-	}
-	if found == nil {
-		found = &flotillav1.UpgradeStatus{Level: levels.Lowest, Next: levels.Lowest}
-		for _, n := range m.Nodes {
-			one := &flotillav1.NodeLevel{NodeId: n.Id, Name: n.Name}
-			if old[n.Addr] {
-				one.Version, one.Highest, one.Prepared = levels.Release(levels.Lowest), levels.Lowest, levels.Lowest
-			}
-			found.Nodes = append(found.Nodes, one)
-		}
-	}
-	return found, nil
-}
-
-// askOthers asks the nodes in the shard map in turn until one can answer. old has the addresses of the nodes that do
-// not know the question.
-func askOthers(ctx context.Context, g *globals, question func(context.Context, grpc.ClientConnInterface) error) (m *flotillav1.ShardMap, old map[string]bool, err error) {
-	m, err = ask(ctx, g, flotillav1.ClusterClient.GetMap, new(flotillav1.GetMapRequest))
-	if err != nil {
-		return nil, nil, err
-	}
-	nodes, err := newClusterNodes(g)
-	if err != nil {
-		return nil, nil, err
-	}
-	defer nodes.close()
-	nodes.learn(m.ClusterId, m.Nodes...)
-	type member struct {
-		addr string
-		conn grpc.ClientConnInterface
-	}
-	// All nodes are dialed at once, so that dead ones do not delay the others. These calls end with nodes.close.
-	members := make(chan member, len(m.Nodes))
-	for _, n := range m.Nodes {
-		conn, err := nodes.Conn(n.Addr)
-		go func() {
-			if err != nil || !leadsToCluster(ctx, conn, m.ClusterId) {
-				conn = nil
-			}
-			members <- member{n.Addr, conn}
-		}()
-	}
-	old = make(map[string]bool)
-	for range m.Nodes {
-		next := <-members
-		if next.conn == nil {
-			continue
-		}
-		asking, cancel := context.WithTimeout(ctx, askTimeout)
-		err := question(asking, next.conn)
-		cancel()
-		if err == nil {
-			return m, old, nil
-		}
-		old[next.addr] = status.Code(err) == codes.Unimplemented
-	}
-	return m, old, ctx.Err()
-}
-
-// leadsToCluster reports whether a node confirms within connectTimeout that it belongs to a cluster.
-func leadsToCluster(ctx context.Context, conn grpc.ClientConnInterface, cluster string) bool {
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
-	defer cancel()
-	m, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest))
-	return err == nil && m.ClusterId == cluster
-}
-
-// getVersions asks for the status with the versions of all nodes. The first release does not collect them.
-func getVersions(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	s, err := getStatus(ctx, g, false)
-	if err != nil || s.Level != 0 {
-		return s, err
-	}
-	_, _, err = askOthers(ctx, g, func(ctx context.Context, conn grpc.ClientConnInterface) error {
-		newer, err := flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
-		if err == nil && newer.Level == 0 {
-			return status.Error(codes.Unimplemented, "the node does not collect versions")
-		}
-		if err == nil {
-			s = newer
-		}
-		return err
-	})
-	for _, n := range s.Nodes {
-		if s.Level == 0 && n.Replicas >= 0 { // it has answered, and no node is newer
-			n.Version, n.Protocol, n.Level = levels.Release(levels.Lowest), levels.Lowest, levels.Lowest
-		}
-	}
-	return s, err
-}
-
-// Times of finishUpgrade.
-const (
-	finishLook  = 200 * time.Millisecond // between two looks at the cluster
-	finishGrace = 3 * time.Second        // for nodes that may just be starting
-)
-
-// finishUpgrade raises the feature level and waits until all groups have it. It shows on notes what it
-// waits for.
-func finishUpgrade(ctx context.Context, g *globals, timeout time.Duration, notes io.Writer) (*flotillav1.UpgradeStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	bar, began := newBar(notes), time.Now()
-	defer bar.clear()
-	for {
-		s, err := askUpgrade(ctx, g, true)
-		if err != nil {
-			return nil, err
-		}
-		if s.Level >= s.Next && len(s.WaitingFor) == 0 {
-			return s, nil
-		}
-		bar.show(s.WaitingFor)
-		starting := slices.ContainsFunc(s.Nodes, func(n *flotillav1.NodeLevel) bool { return n.Highest == 0 })
-		if s.Level < s.Next && (!starting || time.Since(began) >= finishGrace) {
-			return nil, notFinished(s)
-		}
-		select {
-		case <-time.After(finishLook):
-		case <-ctx.Done():
-			return nil, notFinished(s)
-		}
-	}
-}
-
-// nextLevel returns the level that the cluster could be raised to; 0: it has the highest that all nodes
-// support, or some are not known.
+// nextLevel returns the level that the cluster could be raised to. It returns 0 if the cluster already has the
+// highest level that all nodes support, or if a node's level is unknown.
 func nextLevel(s *flotillav1.ClusterStatus) uint32 {
 	next := uint32(math.MaxUint32)
 	for _, n := range s.Nodes {
@@ -244,23 +98,11 @@ func nextLevel(s *flotillav1.ClusterStatus) uint32 {
 	return next
 }
 
-// notFinished is the error that something holds up the upgrade.
-func notFinished(s *flotillav1.UpgradeStatus) error {
-	what := "the upgrade cannot be finished yet, and nothing has changed"
-	switch {
-	case s.Level >= s.Next:
-		what = fmt.Sprintf("the cluster has feature level %d, but not all groups have it yet. They get it without this command", s.Level)
-	case slices.ContainsFunc(s.Nodes, func(n *flotillav1.NodeLevel) bool { return n.Prepared > s.Level }):
-		what = "the upgrade is not finished yet. The cluster finishes it by itself when nothing is in the way"
-	}
-	return errors.New(what + ". Waiting for " + strings.Join(s.WaitingFor, "; "))
-}
-
 func printUpgrade(out io.Writer, s *flotillav1.UpgradeStatus) error {
 	fmt.Fprintf(out, "feature level %d\n\n", s.Level)
 	t := newTable(out, "node", "name", "version", "supports", "prepared")
 	for _, n := range s.Nodes {
-		t.row(n.NodeId, n.Name, cmp.Or(n.Version, "-"), named(uint64(n.Highest)), named(uint64(n.Prepared)))
+		t.row(n.NodeId, n.Name, cmp.Or(n.Version, "-"), idText(uint64(n.Highest)), idText(uint64(n.Prepared)))
 	}
 	if err := t.flush(); err != nil {
 		return err

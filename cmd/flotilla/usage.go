@@ -13,17 +13,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 	"github.com/flotilla-kv/flotilla/internal/etcd/store"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 )
 
-// usageError marks an error of the command line; the exit code is exitUsage.
+// usageError marks an error in the command line, which makes the process exit with exitUsage.
 type usageError struct{ error }
 
 func usagef(format string, args ...any) error {
 	return usageError{fmt.Errorf(format, args...)}
 }
 
-// checkArgs compares the number of arguments with the command's usage line. There,
-// [BRACKETS] mark an optional argument and dots one that may be repeated.
+// checkArgs compares the number of arguments with the command's usage line. In that line, [BRACKETS] mark an
+// optional argument, and ... marks a repeatable one.
 func checkArgs(c *cobra.Command, args []string) error {
 	names := strings.Fields(c.Use)[1:]
 	required, repeated := 0, false
@@ -36,7 +37,7 @@ func checkArgs(c *cobra.Command, args []string) error {
 	usage := "usage: " + c.CommandPath() + strings.TrimPrefix(c.Use, c.Name())
 	switch {
 	case len(args) < required:
-		return usagef("missing %s; %s", listed(names[len(args):required], "and"), usage)
+		return usagef("missing %s; %s", joinWords(names[len(args):required], "and"), usage)
 	case len(args) > len(names) && !repeated:
 		return usagef("unexpected argument %q; %s", args[len(names)], usage)
 	}
@@ -57,30 +58,30 @@ func needSubcommand(c *cobra.Command, args []string) error {
 		names = append(names, sub.Name())
 	}
 	if len(args) > 0 {
-		return usagef("unknown command %q: want %s %s", args[0], c.CommandPath(), listed(names, "or"))
+		return usagef("unknown command %q: want %s %s", args[0], c.CommandPath(), joinWords(names, "or"))
 	}
-	return usagef("missing subcommand: want %s %s", c.CommandPath(), listed(names, "or"))
+	return usagef("missing subcommand: want %s %s", c.CommandPath(), joinWords(names, "or"))
 }
 
-// listed joins words as in a sentence.
-func listed(words []string, last string) string {
+// joinWords joins words with commas, and puts the conjunction before the last one.
+func joinWords(words []string, conjunction string) string {
 	if len(words) < 2 {
 		return strings.Join(words, "")
 	}
 	n := len(words) - 1
-	return strings.Join(words[:n], ", ") + " " + last + " " + words[n]
+	return strings.Join(words[:n], ", ") + " " + conjunction + " " + words[n]
 }
 
-// negative matches the error for a negative number that was taken for a flag.
+// negative matches the error for a negative number that was parsed as a flag.
 var negative = regexp.MustCompile(`^unknown shorthand flag: '\d' in (-.*)`)
 
-// flagError puts an error of the flag parser in our words.
+// flagError rewords an error of the flag parser.
 func flagError(c *cobra.Command, err error) error {
 	var invalid *pflag.InvalidValueError
 	var missing *pflag.ValueRequiredError
 	switch {
 	case errors.As(err, &invalid):
-		return usagef("--%s %q: want %s", invalid.GetFlag().Name, invalid.GetValue(), wanted(invalid.GetFlag().Value.Type()))
+		return usagef("--%s %q: want %s", invalid.GetFlag().Name, invalid.GetValue(), wantedValue(invalid.GetFlag().Value.Type()))
 	case errors.As(err, &missing):
 		return usagef("--%s needs a value", missing.GetFlag().Name)
 	}
@@ -90,8 +91,8 @@ func flagError(c *cobra.Command, err error) error {
 	return usageError{err}
 }
 
-// wanted describes the values of a type of flags.
-func wanted(flagType string) string {
+// wantedValue describes the valid values of a flag type.
+func wantedValue(flagType string) string {
 	switch flagType {
 	case "duration":
 		return "a duration such as 500ms, 30s or 5m"
@@ -113,27 +114,28 @@ func wanted(flagType string) string {
 	return "a " + flagType
 }
 
-// What cobra itself reports about a command line has no type, only these texts.
+// Cobra's own errors about a command line have no type, so these expressions match their texts.
 var (
 	unknownCommand = regexp.MustCompile(`^(unknown command "[^"]*") for .*?(?:Did you mean this\? (.*))?$`)
 	missingFlags   = regexp.MustCompile(`^required flag\(s\) (.*) not set$`)
 	exclusiveFlags = regexp.MustCompile(`^if any flags in the group .*; \[(.*)\] were all set$`)
 )
 
-// cobraUsage puts an error that cobra made of a command line in our words.
+// cobraUsage returns the text of err, and whether it is one of cobra's errors about the command line. It rewords
+// those errors.
 func cobraUsage(err error) (text string, is bool) {
-	text = oneLine(err)
+	text = admin.OneLine(err)
 	if found := unknownCommand.FindStringSubmatch(text); found != nil {
 		if found[2] == "" {
 			return found[1], true
 		}
-		return found[1] + ": did you mean " + listed(strings.Fields(found[2]), "or") + "?", true
+		return found[1] + ": did you mean " + joinWords(strings.Fields(found[2]), "or") + "?", true
 	}
 	if found := missingFlags.FindStringSubmatch(text); found != nil {
-		return "missing " + listed(flagNames(strings.Split(strings.ReplaceAll(found[1], `"`, ""), ", ")), "and"), true
+		return "missing " + joinWords(flagNames(strings.Split(strings.ReplaceAll(found[1], `"`, ""), ", ")), "and"), true
 	}
 	if found := exclusiveFlags.FindStringSubmatch(text); found != nil {
-		return listed(flagNames(strings.Fields(found[1])), "and") + " cannot be used together", true
+		return joinWords(flagNames(strings.Fields(found[1])), "and") + " cannot be used together", true
 	}
 	return text, false
 }
@@ -148,8 +150,8 @@ func flagNames(names []string) []string {
 // takesDashes is the annotation of a command whose arguments may begin with a dash, such as the rule -@dangerous.
 const takesDashes = "takes-dashes"
 
-// flagsFirst rewrites the command line of such a command as "flags -- arguments". Its flags are the words that begin with
-// two dashes, and -h and -o. Other command lines stay as they are.
+// flagsFirst rewrites the command line of a takesDashes command as "flags -- arguments". Only -h, -o and words that
+// begin with two dashes count as flags. Other command lines are returned unchanged.
 func flagsFirst(root *cobra.Command, line []string) []string {
 	c, rest, err := root.Find(line)
 	if err != nil || c.Annotations[takesDashes] == "" {
@@ -162,12 +164,14 @@ func flagsFirst(root *cobra.Command, line []string) []string {
 		name, isLong := strings.CutPrefix(word, "--")
 		switch f := c.Flag(name); {
 		case word == "--":
-			args, rest = append(args, rest...), nil
+			args = append(args, rest...)
+			rest = nil
 		case word == "-o", isLong && f != nil && f.NoOptDefVal == "":
 			if len(rest) == 0 {
-				return slices.Concat(strings.Fields(c.CommandPath())[1:], []string{word}) // the parser says that its value is missing
+				return slices.Concat(strings.Fields(c.CommandPath())[1:], []string{word}) // The parser will report the missing value.
 			}
-			flags, rest = append(flags, word, rest[0]), rest[1:]
+			flags = append(flags, word, rest[0])
+			rest = rest[1:]
 		case isLong, word == "-h", word == "-ojson", word == "-otable", strings.HasPrefix(word, "-o="):
 			flags = append(flags, word)
 		default:

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A wrong command line gets one line, which names what is wrong and what is right.
+// TestUsageErrors checks that an invalid command line yields one line that names the mistake and the correct usage.
 func TestUsageErrors(t *testing.T) {
 	for _, test := range []struct{ line, want string }{
 		{"put a", "missing VALUE; usage: flotilla put KEY VALUE (see flotilla put --help)"},
@@ -40,9 +40,9 @@ func TestUsageErrors(t *testing.T) {
 		{"init --shards 100", "--shards 100: want a power of two from 1 to 65536 (see flotilla init --help)"},
 		{"init --replicas 4", "--replicas 4: want an odd number; 4 replicas tolerate no more failed nodes than 3 (see flotilla init --help)"},
 	} {
-		code, out, notes := tool(t, strings.Fields(test.line)...)
-		if code != exitUsage || out != "" || strings.Count(notes, "\n") != 1 || notes != "flotilla: "+test.want+"\n" {
-			t.Errorf("%s: exit %d, %q, %q; want %q", test.line, code, out, notes, test.want)
+		code, out, stderr := runCommand(t, strings.Fields(test.line)...)
+		if code != exitUsage || out != "" || strings.Count(stderr, "\n") != 1 || stderr != "flotilla: "+test.want+"\n" {
+			t.Errorf("%s: exit %d, %q, %q; want %q", test.line, code, out, stderr, test.want)
 		}
 	}
 }

@@ -12,7 +12,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
 func newUserCommand(g *globals) *cobra.Command {
@@ -24,9 +26,9 @@ Your own user is the common name of the certificate in --tls-cert. Without TLS
 it is the user default. If you have locked yourself out, use a node's certificate;
 without TLS, use --rescue.`,
 		newUserSetCommand(g), newUserGetCommand(g), newUserListCommand(g), newUserDeleteCommand(g))
-	command.PersistentFlags().BoolVar(&g.rescue, "rescue", false, "ignore the rules of the user default, if they lock you out; only without TLS")
+	command.PersistentFlags().BoolVar(&g.cluster.Rescue, "rescue", false, "ignore the rules of the user default, if they lock you out; only without TLS")
 	command.PersistentPreRunE = func(*cobra.Command, []string) error {
-		if g.rescue && g.tls.Given() {
+		if g.cluster.Rescue && g.cluster.TLS.Given() {
 			return usagef("--rescue has no effect with TLS: give a node's certificate in --tls-cert and --tls-key instead")
 		}
 		return nil
@@ -34,15 +36,15 @@ without TLS, use --rescue.`,
 	return command
 }
 
-// users are the users of a cluster, in the order of their names.
+// users holds the users of a cluster, sorted by name.
 type users struct {
 	all      []*access.User
 	enforced bool
 }
 
 func getUsers(ctx context.Context, g *globals) (users, error) {
-	answer, err := askAccess(ctx, g, flotillav1.AccessClient.GetUsers, new(flotillav1.GetUsersRequest))
-	return users{enforced: answer.GetEnforced(), all: report.Each(answer.GetUsers(), func(w *flotillav1.User) *access.User {
+	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.GetUsers, new(flotillav1.GetUsersRequest))
+	return users{enforced: response.GetEnforced(), all: report.Each(response.GetUsers(), func(w *flotillav1.User) *access.User {
 		u := access.Parse(w.Name, string(w.Rules))
 		u.Revision = w.Revision
 		return u
@@ -56,35 +58,34 @@ func (us users) find(name string) (*access.User, error) {
 	return nil, fmt.Errorf("there is no user %q: see flotilla user list", name)
 }
 
-// isUnchanged reports whether a user is default as a new cluster has it. Enforcement closes only that one.
-func isUnchanged(u *access.User) bool { return u.Revision == 0 }
-
 type userJSON struct {
-	Name      string   `json:"name"`
-	On        bool     `json:"on"`
-	NoPass    bool     `json:"nopass"`
-	Passwords int      `json:"passwords"`
-	Rules     []string `json:"rules"`     // as in the lines of user list: quoted if they are not printable
-	Unchanged bool     `json:"unchanged"` // this is default, and nobody has changed it
+	Name      string `json:"name"`
+	On        bool   `json:"on"`
+	NoPass    bool   `json:"nopass"`
+	Passwords int    `json:"passwords"`
+	// Rules has the same format as the lines of user list, so unprintable rules are quoted.
+	Rules []string `json:"rules"`
+	// Unchanged is true for the user default until somebody changes it.
+	Unchanged bool `json:"unchanged"`
 }
 
 func toUserJSON(u *access.User) userJSON {
-	return userJSON{Name: u.Name, On: u.On, NoPass: u.NoPass, Passwords: len(u.Passwords), Rules: report.Each(u.Rules(), report.ShownKey), Unchanged: isUnchanged(u)}
+	return userJSON{Name: u.Name, On: u.On, NoPass: u.NoPass, Passwords: len(u.Passwords), Rules: report.Each(u.Rules(), report.ShownKey), Unchanged: userfile.IsUnchanged(u)}
 }
 
 func newUserGetCommand(g *globals) *cobra.Command {
-	return showing(g, &cobra.Command{Use: "get NAME", Short: "Show the rules of a user"},
+	return withOutput(g, &cobra.Command{Use: "get NAME", Short: "Show the rules of a user"},
 		func(ctx context.Context, g *globals, args []string) (*access.User, error) {
 			us, err := getUsers(ctx, g)
 			if err != nil {
 				return nil, err
 			}
 			return us.find(args[0])
-		}, toUserJSON, printUser)
+		}, toUserJSON, func(out io.Writer, u *access.User) error { return userfile.Write(out, u) })
 }
 
 func newUserListCommand(g *globals) *cobra.Command {
-	return showing(g, &cobra.Command{
+	return withOutput(g, &cobra.Command{
 		Use:   "list",
 		Short: "List the users with their rules",
 		Long: `List the users in the format of Redis' ACL LIST. Backups do not contain users, so
@@ -95,7 +96,8 @@ The user default is a comment as long as nobody has changed it, so that loading
 the list does not count as a change.`,
 		Example: "  flotilla user list > users.new && mv users.new users.acl",
 	}, func(ctx context.Context, g *globals, _ []string) (users, error) { return getUsers(ctx, g) },
-		func(us users) []userJSON { return report.Each(us.all, toUserJSON) }, printUsers)
+		func(us users) []userJSON { return report.Each(us.all, toUserJSON) },
+		func(out io.Writer, us users) error { return userfile.Write(out, us.all...) })
 }
 
 type deletedJSON struct {
@@ -121,49 +123,49 @@ everything. To lock one out before that, run "flotilla user set NAME off".`,
 	return command
 }
 
-func deleteUsers(ctx context.Context, g *globals, out, notes io.Writer, names []string) error {
-	answer, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_DeleteUsers{
+func deleteUsers(ctx context.Context, g *globals, out, stderr io.Writer, names []string) error {
+	response, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_DeleteUsers{
 		DeleteUsers: &flotillav1.DeleteUsers{Names: report.Each(names, bytesOf)}}, Confirm: true})
 	if err != nil {
 		return err
 	}
-	defer warnUnconfirmed(notes, answer.UnconfirmedNodes)
-	deleted := int(answer.Deleted)
+	defer warnUnconfirmed(stderr, response.UnconfirmedNodes)
+	deleted := int(response.Deleted)
 	if g.output == "json" {
-		err = writeJSON(out, deletedJSON{deleted, answer.UnconfirmedNodes})
+		err = writeJSON(out, deletedJSON{deleted, response.UnconfirmedNodes})
 	} else if deleted > 0 {
 		_, err = fmt.Fprintf(out, "deleted %s\n", report.Counted(deleted, "user"))
 	}
-	if deleted > 0 && g.tls.Given() {
+	if deleted > 0 && g.cluster.TLS.Given() {
 		if us, err := getUsers(ctx, g); err == nil && !us.enforced {
-			fmt.Fprintln(notes, "flotilla: warning: rights are not enforced, so a certificate of a deleted user may now do everything; see flotilla access enforce")
+			fmt.Fprintln(stderr, "flotilla: warning: rights are not enforced, so a certificate of a deleted user may now do everything; see flotilla access enforce")
 		}
 	}
 	switch {
 	case deleted == len(names):
 		return err
 	case deleted == 0:
-		return fmt.Errorf("there is no user %s: see flotilla user list", listed(report.Each(names, func(name string) string { return fmt.Sprintf("%q", name) }), "or"))
+		return fmt.Errorf("there is no user %s: see flotilla user list", joinWords(report.Each(names, func(name string) string { return fmt.Sprintf("%q", name) }), "or"))
 	}
 	return fmt.Errorf("%d of the %d users did not exist", len(names)-deleted, len(names))
 }
 
 func bytesOf(text string) []byte { return []byte(text) }
 
-// changeAccess changes the users. A refusal may repeat a rule, so its text is escaped.
+// changeAccess changes the users. An error may quote a rule, so its text is escaped.
 func changeAccess(ctx context.Context, g *globals, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
-	answer, err := askAccess(ctx, g, flotillav1.AccessClient.ChangeAccess, r)
+	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.ChangeAccess, r)
 	if err != nil && !report.IsPrintable(err.Error(), "\n") {
 		err = errors.New(strings.Trim(report.Shown(err.Error()), `"`))
 	}
-	return answer, err
+	return response, err
 }
 
-// warnUnconfirmed names the nodes that may not have a change of the users.
-func warnUnconfirmed(notes io.Writer, nodes []string) {
+// warnUnconfirmed warns about the nodes that have not confirmed a change of the users.
+func warnUnconfirmed(stderr io.Writer, nodes []string) {
 	if len(nodes) > 0 {
-		fmt.Fprintf(notes, "flotilla: warning: no confirmation from %s: a node that runs but cannot reach "+
+		fmt.Fprintf(stderr, "flotilla: warning: no confirmation from %s: a node that runs but cannot reach "+
 			"the config group keeps the old rules; see flotilla access status\n",
-			listed(report.Each(nodes, report.Shown), "and"))
+			joinWords(report.Each(nodes, report.Shown), "and"))
 	}
 }

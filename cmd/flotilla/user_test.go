@@ -50,8 +50,8 @@ func TestUserUsageErrors(t *testing.T) {
 		"explain access app flotilla put":                        "want flotilla status,",
 		"explain access app --database -1 GET":                   "--database -1: want 0 to",
 	} {
-		if code, _, notes := tool(t, strings.Fields(line)...); code != exitUsage || !strings.Contains(notes, want) || strings.Count(notes, "\n") != 1 {
-			t.Errorf("%q: exit %d, %q; want %q", line, code, notes, want)
+		if code, _, stderr := runCommand(t, strings.Fields(line)...); code != exitUsage || !strings.Contains(stderr, want) || strings.Count(stderr, "\n") != 1 {
+			t.Errorf("%q: exit %d, %q; want %q", line, code, stderr, want)
 		}
 	}
 }
@@ -59,9 +59,9 @@ func TestUserUsageErrors(t *testing.T) {
 func TestUsersAtAnOldNode(t *testing.T) {
 	old := newKVStub(t)
 	for _, line := range []string{"user list", "user set app on", "user delete app", "access status", "access enforce", "explain access app PING"} {
-		code, _, notes := tool(t, append(strings.Fields(line), "--server", old.addr)...)
-		if code != exitFailed || !strings.Contains(notes, old.addr+" does not know users") {
-			t.Errorf("%s: exit %d, %q", line, code, notes)
+		code, _, stderr := runCommand(t, append(strings.Fields(line), "--server", old.addr)...)
+		if code != exitFailed || !strings.Contains(stderr, old.addr+" does not know users") {
+			t.Errorf("%s: exit %d, %q", line, code, stderr)
 		}
 	}
 }
@@ -75,52 +75,6 @@ func userWith(t *testing.T, name string, rules ...string) *access.User {
 	u := access.Parse(name, stored)
 	u.Revision = 1
 	return u
-}
-
-// A list makes the same users again, whatever rules they have meanwhile. It does not change a default that nobody has changed.
-func TestListOfUsersLoads(t *testing.T) {
-	unchanged := userWith(t, access.Default)
-	unchanged.Revision = 0
-	saved := []*access.User{
-		userWith(t, "app", "on", ">secret", "~app:*", "%R~a\u00a0b", "&news", "db=0,3", "+@all", "-@dangerous", "(~b* +get)", "(~\x1b[2J +set)"),
-		userWith(t, `"quoted`, "~\xff\xfe", "~\u202e"),
-		userWith(t, "#none"),
-		unchanged,
-	}
-	var list bytes.Buffer
-	if err := printUsers(&list, users{all: saved}); err != nil || strings.ContainsAny(list.String(), "\x1b\u202e") {
-		t.Fatalf("%q, %v", &list, err)
-	}
-	meanwhile := strings.Join(userWith(t, "u", "on", "nopass", "~*", "&*", "db=1", "+@all", "(+del)").Rules(), "\n")
-	changes, err := readUsers(strings.NewReader("\ufeff# saved\r\n\r\n" + strings.ReplaceAll(list.String(), "\n", " \r\n")))
-	if err != nil || len(changes) != len(saved)-1 {
-		t.Fatalf("%q, %v", changes, err)
-	}
-	for i, c := range changes {
-		got, err := access.Edit(c.name, meanwhile, c.rules)
-		if want := strings.Join(saved[i].Rules(), "\n"); err != nil || got != want || c.name != saved[i].Name {
-			t.Errorf("%q: %q, %v; want %q", c.name, got, err, want)
-		}
-	}
-}
-
-func TestWrongFilesOfUsers(t *testing.T) {
-	for content, want := range map[string]string{
-		"user a on\napp on":          "line 2: want user NAME RULE...",
-		"user":                       "line 1: want user NAME RULE...",
-		"user a on\n\nuser b +gett":  "line 3: Error in ACL SETUSER modifier '+gett'",
-		"user a\n# again\nuser a on": `line 3: user "a" is already on line 1`,
-		"user a (+get":               "Unmatched parenthesis",
-		`user a "on`:                 "word 3 begins with a quotation mark",
-		`user a "on"off`:             "word 3 begins with a quotation mark",
-		`user "" on`:                 "the name of a user",
-		"user a \x1b[2J":             `\x1b[2J`,
-		"user a ~\xff":               "not UTF-8",
-	} {
-		if _, err := readUsers(strings.NewReader(content)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v; want %q", content, err, want)
-		}
-	}
 }
 
 func TestVerdicts(t *testing.T) {

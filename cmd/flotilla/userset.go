@@ -14,7 +14,9 @@ import (
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
+	"github.com/flotilla-kv/flotilla/internal/ops/userfile"
 )
 
 func newUserSetCommand(g *globals) *cobra.Command {
@@ -51,7 +53,7 @@ line is wrong, nothing is changed.`,
 		Annotations: map[string]string{takesDashes: "rules"},
 		Args:        checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			s.out, s.notes = c.OutOrStdout(), c.ErrOrStderr()
+			s.out, s.stderr = c.OutOrStdout(), c.ErrOrStderr()
 			switch fromFile := c.Flags().Changed("file"); {
 			case fromFile && len(args) > 0:
 				return usagef("unexpected argument %q: with --file, the names and rules are in the file", args[0])
@@ -62,7 +64,7 @@ line is wrong, nothing is changed.`,
 			case c.Flags().Changed("password-file") && s.passwordFile == "":
 				return usagef("--password-file is empty: want a file")
 			}
-			return s.setOne(c.Context(), userChange{args[0], splitRules(args[1:])})
+			return s.setOne(c.Context(), userfile.Change{Name: args[0], Rules: splitRules(args[1:])})
 		},
 	}
 	command.Flags().StringVar(&s.passwordFile, "password-file", "", "add the password in this `FILE`")
@@ -73,13 +75,13 @@ line is wrong, nothing is changed.`,
 	return command
 }
 
-// splitRules splits arguments that have several rules. A password may contain blanks.
+// splitRules splits each argument into rules. A password is not split, because it may contain blanks.
 func splitRules(args []string) (rules []string) {
 	for _, arg := range args {
 		if strings.HasPrefix(arg, ">") || strings.HasPrefix(arg, "<") {
 			rules = append(rules, arg)
 		} else {
-			rules = append(rules, strings.FieldsFunc(arg, func(r rune) bool { return strings.ContainsRune(blanks, r) })...)
+			rules = append(rules, strings.FieldsFunc(arg, func(r rune) bool { return strings.ContainsRune(userfile.Blanks, r) })...)
 		}
 	}
 	return rules
@@ -90,39 +92,44 @@ type userSetter struct {
 	g                  *globals
 	file, passwordFile string
 	generate           bool
-	out, notes         io.Writer
-	unconfirmed        []string // nodes that may not have the changes
+	out, stderr        io.Writer
+	// unconfirmed lists the nodes that may not have received the changes.
+	unconfirmed []string
 }
 
 type usersSetJSON struct {
-	Users            []string `json:"users"`
-	Password         string   `json:"password"` // of --generate-password
+	Users []string `json:"users"`
+	// Password is only set with --generate-password.
+	Password         string   `json:"password"`
 	UnconfirmedNodes []string `json:"unconfirmed_nodes,omitempty"`
 }
 
-func (s *userSetter) setOne(ctx context.Context, c userChange) error {
+func (s *userSetter) setOne(ctx context.Context, c userfile.Change) error {
 	passwords, err := s.passwords()
 	if err != nil {
 		return err
 	}
 	for _, p := range passwords {
-		c.rules = append(c.rules, "#"+access.Hash([]byte(p)).String())
+		c.Rules = append(c.Rules, "#"+access.Hash([]byte(p)).String())
 	}
-	if len(c.rules) == 0 { // the shell may have taken them for a redirection or a comment
+	if len(c.Rules) == 0 { // The shell may have parsed the rules as a redirection or a comment.
 		return usagef("missing RULE...; usage: flotilla user set NAME RULE...")
 	}
 	if err := s.send(ctx, c, true); err != nil {
 		return err
 	}
-	defer s.warn(ctx, []userChange{c})
-	done, text := usersSetJSON{Users: []string{c.name}}, fmt.Sprintf("user %q is set", c.name)
+	defer s.warn(ctx, []userfile.Change{c})
+	done := usersSetJSON{Users: []string{c.Name}}
+	text := fmt.Sprintf("user %q is set", c.Name)
 	if s.generate {
-		done.Password, text = passwords[0], passwords[0]
+		done.Password = passwords[0]
+		text = passwords[0]
 	}
 	return s.print(done, text)
 }
 
-// passwords returns those that the flags add. As with a node's password file, clients may give the text in the file or its exact bytes.
+// passwords returns the passwords that the flags add. As with a node's password file, clients may send the text in
+// the file or its exact bytes.
 func (s *userSetter) passwords() ([]string, error) {
 	switch {
 	case s.generate:
@@ -130,9 +137,10 @@ func (s *userSetter) passwords() ([]string, error) {
 	case s.passwordFile == "":
 		return nil, nil
 	}
-	secret, err := readPassword(slog.New(slog.DiscardHandler), "--password-file", s.passwordFile) // its advice is for nodes
+	// The warnings of readPassword are meant for nodes, so they are discarded.
+	secret, err := readPassword(slog.New(slog.DiscardHandler), "--password-file", s.passwordFile)
 	if err == nil && len(secret.Oddities) > 0 {
-		fmt.Fprintf(s.notes, "flotilla: warning: %s %s; clients may give all its text, or its exact bytes\n", s.passwordFile, strings.Join(secret.Oddities, " and "))
+		fmt.Fprintf(s.stderr, "flotilla: warning: %s %s; clients may give all its text, or its exact bytes\n", s.passwordFile, strings.Join(secret.Oddities, " and "))
 	}
 	return slices.Compact([]string{secret.Typed, secret.Exact}), err
 }
@@ -143,46 +151,47 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 		return fmt.Errorf("--file %s: %w; nothing was changed", s.file, err)
 	}
 	if len(changes) == 0 {
-		fmt.Fprintf(s.notes, "flotilla: warning: --file %s has no users. If you expected some, check the command that wrote it\n", s.file)
+		fmt.Fprintf(s.stderr, "flotilla: warning: --file %s has no users. If you expected some, check the command that wrote it\n", s.file)
 	}
-	own := s.g.userName()
-	if i := slices.IndexFunc(changes, func(c userChange) bool { return c.name == own }); i >= 0 { // last, because it may lose the right to go on
+	own := s.g.cluster.UserName()
+	// Change the caller's own user last, because it may lose the right to change the others.
+	if i := slices.IndexFunc(changes, func(c userfile.Change) bool { return c.Name == own }); i >= 0 {
 		changes = slices.Concat(changes[:i], changes[i+1:], changes[i:i+1])
 	}
 	for i, c := range changes {
 		if err := s.send(ctx, c, i == len(changes)-1); err != nil && i == 0 {
 			return err
 		} else if err != nil {
-			return fmt.Errorf("only %d of %d users are set, and the command can be run again: user %q: %w", i, len(changes), c.name, err)
+			return fmt.Errorf("only %d of %d users are set, and the command can be run again: user %q: %w", i, len(changes), c.Name, err)
 		}
 	}
 	defer s.warn(ctx, changes)
-	return s.print(usersSetJSON{Users: report.Each(changes, func(c userChange) string { return c.name })}, "set "+report.Counted(len(changes), "user"))
+	return s.print(usersSetJSON{Users: report.Each(changes, func(c userfile.Change) string { return c.Name })}, "set "+report.Counted(len(changes), "user"))
 }
 
-func (s *userSetter) readFile(stdin io.Reader) ([]userChange, error) {
+func (s *userSetter) readFile(stdin io.Reader) ([]userfile.Change, error) {
 	if s.file == "-" {
-		return readUsers(stdin)
+		return userfile.Read(stdin)
 	}
 	f, err := os.Open(s.file)
 	if err != nil {
 		return nil, err
 	}
 	defer f.Close()
-	return readUsers(f)
+	return userfile.Read(f)
 }
 
-// send makes a change. The confirmations of the last one count for all.
-func (s *userSetter) send(ctx context.Context, c userChange, last bool) error {
-	set := &flotillav1.SetUser{Name: []byte(c.name), Rules: report.Each(c.rules, bytesOf)}
-	answer, err := changeAccess(ctx, s.g,
+// send applies one change. Only the last one asks the nodes for confirmations, which cover the earlier changes too.
+func (s *userSetter) send(ctx context.Context, c userfile.Change, last bool) error {
+	set := &flotillav1.SetUser{Name: []byte(c.Name), Rules: report.Each(c.Rules, bytesOf)}
+	response, err := changeAccess(ctx, s.g,
 		&flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: set}, Confirm: last})
-	s.unconfirmed = answer.GetUnconfirmedNodes()
+	s.unconfirmed = response.GetUnconfirmedNodes()
 	return err
 }
 
 func (s *userSetter) print(done usersSetJSON, text string) error {
-	defer warnUnconfirmed(s.notes, s.unconfirmed)
+	defer warnUnconfirmed(s.stderr, s.unconfirmed)
 	done.UnconfirmedNodes = s.unconfirmed
 	if s.g.output == "json" {
 		return writeJSON(s.out, done)
@@ -191,22 +200,22 @@ func (s *userSetter) print(done usersSetJSON, text string) error {
 	return err
 }
 
-// warn tells of results that the operator may not have meant.
-func (s *userSetter) warn(ctx context.Context, changes []userChange) {
+// warn prints a warning for each result that the operator probably did not intend.
+func (s *userSetter) warn(ctx context.Context, changes []userfile.Change) {
 	us, err := getUsers(ctx, s.g)
-	own := s.g.userName()
+	own := s.g.cluster.UserName()
 	for _, c := range changes {
-		u, _ := us.find(c.name)
+		u, _ := us.find(c.Name)
 		switch {
-		case c.name == own && (isDenied(err) || u != nil && (!u.On || u.Permit(access.CallOf("acl|setuser")) != nil)):
-			fmt.Fprintf(s.notes, "flotilla: warning: %q is your own user, and may no longer manage users: %s\n", own, wayBack(s.g.tls.Given()))
+		case c.Name == own && (admin.IsDenied(err) || u != nil && (!u.On || u.Permit(access.CallOf("acl|setuser")) != nil)):
+			fmt.Fprintf(s.stderr, "flotilla: warning: %q is your own user, and may no longer manage users: %s\n", own, lockoutAdvice(s.g.cluster.TLS.Given()))
 		case u == nil:
-		case !u.On && !slices.ContainsFunc(c.rules, func(rule string) bool { return strings.EqualFold(rule, "off") }):
-			fmt.Fprintf(s.notes, "flotilla: warning: user %q is off until it gets the rule on\n", u.Name)
+		case !u.On && !slices.ContainsFunc(c.Rules, func(rule string) bool { return strings.EqualFold(rule, "off") }):
+			fmt.Fprintf(s.stderr, "flotilla: warning: user %q is off until it gets the rule on\n", u.Name)
 		case u.On && u.NoPass && u.Name == access.Default:
-			fmt.Fprintln(s.notes, "flotilla: warning: default has the rule nopass: at nodes without --resp-password-file, Redis clients can use it without a password, also if rights are enforced")
+			fmt.Fprintln(s.stderr, "flotilla: warning: default has the rule nopass: at nodes without --resp-password-file, Redis clients can use it without a password, also if rights are enforced")
 		case u.On && u.NoPass:
-			fmt.Fprintf(s.notes, "flotilla: warning: any Redis client can log in as %q, which has the rule nopass; resetpass removes it\n", u.Name)
+			fmt.Fprintf(s.stderr, "flotilla: warning: any Redis client can log in as %q, which has the rule nopass; resetpass removes it\n", u.Name)
 		}
 	}
 }

@@ -23,7 +23,7 @@ const (
 	verifyParallelMax = 64
 	// verifyLinesMax bounds each list of the text output. A dead node may have thousands of replicas.
 	verifyLinesMax = 20
-	// The progress is redrawn on a terminal after verifyBarEvery. Elsewhere a line is added after verifyNoteEvery.
+	// The progress is redrawn every verifyBarEvery on a terminal. Otherwise a line is printed every verifyNoteEvery.
 	verifyBarEvery  = 100 * time.Millisecond
 	verifyNoteEvery = 10 * time.Second
 )
@@ -92,39 +92,39 @@ The same checks run slowly in the background: see the setting verify-every.`,
 	return command
 }
 
-// runVerify uses the servers in --server, and the other nodes if those fail meanwhile.
-func runVerify(ctx context.Context, g *globals, o verify.Options, node, trust string, notes io.Writer) (*verify.Result, error) {
-	s, err := getStatus(ctx, g, false)
+// runVerify runs the checks through the servers in --server. If those fail, it continues through other nodes.
+func runVerify(ctx context.Context, g *globals, o verify.Options, node, trust string, stderr io.Writer) (*verify.Result, error) {
+	s, err := g.cluster.Status(ctx, false)
 	if err != nil {
 		return nil, err
 	}
 	if node != "" {
-		n, err := nodeOf(ctx, g, node)
+		n, err := g.cluster.Node(ctx, node)
 		if err != nil {
 			return nil, err
 		}
 		o.Node = n.Id
 	}
 	if trust != "" {
-		n, err := nodeOf(ctx, g, trust)
+		n, err := g.cluster.Node(ctx, trust)
 		if err != nil {
 			return nil, err
 		}
 		o.Trust = n.Id
 	}
-	addrs, _ := g.servers() // getStatus has checked them.
+	addrs, _ := g.cluster.Servers() // Status has validated the servers.
 	for _, n := range s.Nodes[:min(len(s.Nodes), verifySpares)] {
 		if !slices.Contains(addrs, n.Node.GetAddr()) {
 			addrs = append(addrs, n.Node.GetAddr())
 		}
 	}
-	nodes, err := newClusterNodes(g)
+	nodes, err := g.cluster.ConnectNodes()
 	if err != nil {
 		return nil, err
 	}
-	defer nodes.close()
+	defer nodes.Close()
 	for _, n := range s.Nodes {
-		nodes.learn(s.ClusterId, n.Node)
+		nodes.AddMembers(s.ClusterId, n.Node)
 	}
 	conns := make([]grpc.ClientConnInterface, len(addrs))
 	for i, addr := range addrs {
@@ -132,9 +132,9 @@ func runVerify(ctx context.Context, g *globals, o verify.Options, node, trust st
 			return nil, err
 		}
 	}
-	b := newBar(notes)
+	b := newBar(stderr)
 	defer b.clear()
-	o.Progress = verifyProgress(b, notes)
+	o.Progress = verifyProgress(b, stderr)
 	result, err := verify.Run(ctx, o, conns...)
 	if err != nil {
 		return nil, errors.New(status.Convert(err).Message())
@@ -145,8 +145,9 @@ func runVerify(ctx context.Context, g *globals, o verify.Options, node, trust st
 // verifySpares is how many nodes are tried besides those in --server.
 const verifySpares = 5
 
-// verifyProgress draws a bar on a terminal. Elsewhere it prints a line when a phase first begins, and now and then.
-func verifyProgress(b *bar, notes io.Writer) func(verify.Progress) {
+// verifyProgress returns a function that draws a bar on a terminal. Otherwise the function prints a line when a
+// phase first begins, and then periodically.
+func verifyProgress(b *bar, stderr io.Writer) func(verify.Progress) {
 	var shown time.Time
 	begun := make(map[verify.Phase]bool)
 	every := verifyNoteEvery
@@ -169,9 +170,9 @@ func verifyProgress(b *bar, notes io.Writer) func(verify.Progress) {
 			text += "; " + p.Copies.Text
 		}
 		if b.out == nil {
-			fmt.Fprintln(notes, text)
+			fmt.Fprintln(stderr, text)
 		}
-		b.show([]string{filled(done, total) + " " + text})
+		b.show([]string{barText(done, total) + " " + text})
 	}
 }
 

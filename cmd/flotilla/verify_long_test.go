@@ -18,11 +18,11 @@ import (
 )
 
 func TestLongAdviceForARecordThatNoReplicaCanRead(t *testing.T) {
-	followAdvice(t, 3, "none of its replicas", "Shard 0 is affected", func(c operated) { c.flipBit(0, 1, 2) })
+	followAdvice(t, 3, "none of its replicas", "Shard 0 is affected", func(c testCluster) { c.flipBit(0, 1, 2) })
 }
 
 func TestLongAdviceForHaltedReplicas(t *testing.T) {
-	followAdvice(t, 3, "have stopped", "Shards 0-3 are affected", func(c operated) {
+	followAdvice(t, 3, "have stopped", "Shards 0-3 are affected", func(c testCluster) {
 		c.flipBit(0, 1, 2)
 		ctx, cancel := context.WithTimeout(c.t.Context(), 3*time.Second)
 		defer cancel()
@@ -33,49 +33,49 @@ func TestLongAdviceForHaltedReplicas(t *testing.T) {
 }
 
 // haltAt makes the replica on a node halt at a write to a key.
-func (c operated) haltAt(node int, key string) {
+func (c testCluster) haltAt(node int, key string) {
 	bitrot.Flip(c.t, c.Nodes[node].DataDir, rowValue(key))
 	_, err := c.Client().Append(c.t.Context(), key, []byte("+"))
-	c.succeed(err)
+	c.noError(err)
 }
 
-func (c operated) wantRow(key, suffix string) {
+func (c testCluster) wantRow(key, suffix string) {
 	c.t.Helper()
 	if item, err := c.Client().Get(c.t.Context(), key); string(item.Value) != string(rowValue(key))+suffix {
 		c.t.Errorf("%s is wrong: %v", key, err)
 	}
 }
 
-// decideDispute follows the advice for a dispute, in which the last node is right.
-func (c operated) decideDispute(shards string) {
+// decideDispute follows the advice for replicas that differ without a majority. The last node has the correct data.
+func (c testCluster) decideDispute(shards string) {
 	r := c.verifyJSON("", exitFailed)
 	if len(r.Lost) != 1 || !strings.Contains(r.Lost[0].Reason, "no majority") || r.TookMs > time.Minute.Milliseconds() {
-		c.t.Fatalf("%+v", r)
+		c.t.Fatalf("got %+v, want one loss without a majority, within a minute", r)
 	}
 	command := r.Lost[0].Commands[0]
 	c.expect("status --check", exitFailed, shards)
 	c.expect("status", exitOK, command)
 	flags := strings.NewReplacer("flotilla verify ", "", "NODE", c.Nodes[2].Name).Replace(command)
 	if r := c.verifyJSON(flags, exitFailed); !r.Whole {
-		c.t.Fatalf("%+v", r)
+		c.t.Fatalf("got %+v, want everything repaired", r)
 	}
 	c.must("verify")
 	c.wantRow(victimKey, "")
 }
 
 func TestLongAdviceForADisputedRecord(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.foundWithRows(3)
-		c.falsify(0)
-		c.falsify(1)
+		c.corruptValue(0)
+		c.corruptValue(1)
 		c.decideDispute("Shard 0 is affected")
 	})
 }
 
 func TestLongAdviceForADisputeBesideAHaltedReplica(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.foundWithRows(3)
-		c.falsify(0)
+		c.corruptValue(0)
 		c.restartAfter(1, func() {})
 		c.haltAt(1, "{row}2")
 		c.await("events", "run flotilla verify --group 2", true)
@@ -86,18 +86,18 @@ func TestLongAdviceForADisputeBesideAHaltedReplica(t *testing.T) {
 }
 
 func TestLongAdviceForTheConfigGroup(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.foundWithRows(3)
 		c.must("settings set balancing off")
 		c.Settle()
-		c.falsifyIn(0, raft.ConfigGroup, []byte("an operator changes"))
-		c.falsifyIn(1, raft.ConfigGroup, []byte("an operator changes"))
+		c.corruptRecords(0, raft.ConfigGroup, []byte("an operator changes"))
+		c.corruptRecords(1, raft.ConfigGroup, []byte("an operator changes"))
 		c.decideDispute("No shard is affected")
 	})
 }
 
 func TestLongAdviceForReplicasThatHaltApart(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.foundWithRows(3)
 		c.must("settings set verify-every off")
 		c.restartAfter(0, func() {})
@@ -107,14 +107,14 @@ func TestLongAdviceForReplicasThatHaltApart(t *testing.T) {
 		c.Stop(1)
 		bitrot.Flip(t, c.Nodes[1].DataDir, rowValue("{row}7"))
 		_, err := c.Client().Append(t.Context(), "{row}7", []byte("+"))
-		c.succeed(err)
+		c.noError(err)
 		c.haltAt(0, "{row}2")
 		c.Start(1)
 		c.await("status", "have stopped at earlier writes", true)
 		r := c.verifyJSON("", exitFailed)
 		command := fmt.Sprint("group recover 2 --from ", c.ID(2))
 		if len(r.Lost) != 1 || !strings.Contains(r.Lost[0].Advice, command) {
-			t.Fatalf("%+v", r)
+			t.Fatalf("got %+v, want one loss that advises a recovery", r)
 		}
 		c.expect("group recover 2", exitFailed, "leads group 2")
 		c.must(command + " --accept-loss")
@@ -129,52 +129,52 @@ func TestLongAdviceForReplicasThatHaltApart(t *testing.T) {
 }
 
 func TestLongVerifyWhileLeadersAndServersRestart(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, smallShape)
 		kv := c.Client()
 		for i := range 80 {
 			_, err := kv.Put(t.Context(), fmt.Sprint(i), bytes.Repeat([]byte("v"), 512<<10))
-			c.succeed(err)
+			c.noError(err)
 		}
 		c.Delay(20 * time.Millisecond)
 		for afterLeader := range 2 {
 			c.Settle()
-			leader, struck := c.Leader(2), false
-			strike := func(p verify.Progress) {
-				if p.Phase == verify.Comparing && p.Bytes > 0 && !struck {
-					struck = true
+			leader, restarted := c.Leader(2), false
+			restartLeader := func(p verify.Progress) {
+				if p.Phase == verify.Comparing && p.Bytes > 0 && !restarted {
+					restarted = true
 					c.Kill(leader)
 					c.Start(leader)
 				}
 			}
-			r, err := verify.Run(t.Context(), verify.Options{Group: 2, Progress: strike}, c.Conn((leader+afterLeader)%3), c.Conn((leader+2)%3))
-			if err != nil || !r.OK || !struck || r.ComparedBytes < 40<<20 {
-				t.Errorf("%+v, %v", r, err)
+			r, err := verify.Run(t.Context(), verify.Options{Group: 2, Progress: restartLeader}, c.Conn((leader+afterLeader)%3), c.Conn((leader+2)%3))
+			if err != nil || !r.OK || !restarted || r.ComparedBytes < 40<<20 {
+				t.Errorf("got %+v, %v; want a complete comparison despite the restart", r, err)
 			}
 		}
 	})
 }
 
 func TestLongChecksAreOverdueWhileANodeIsDown(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.foundWithRows(3)
 		c.must("settings set verify-every 1m")
 		time.Sleep(5 * time.Minute)
 		if v := c.Status().Verification; v.Overdue || v.Found > 0 || time.Since(time.UnixMilli(v.VerifiedMs)) > 2*time.Minute {
-			t.Errorf("while all is well: %v", v)
+			t.Errorf("while all nodes are up: got %v, want a recent verification without findings", v)
 		}
 		victim, killed := c.Leader(1), time.Now()
 		c.Kill(victim)
 		time.Sleep(5 * time.Minute)
 		c.expect("status", exitOK, fmt.Sprintf("overdue, most of all for the files of node %d", c.ID(victim)))
 		if v := c.Status().Verification; v.VerifiedMs == 0 || v.VerifiedMs > killed.UnixMilli() || c.Metric(c.Leader(1), "flotilla_verification_overdue") != 1 {
-			t.Errorf("while a node is down: %v", v)
+			t.Errorf("while a node is down: got %v, want an overdue verification from before the failure", v)
 		}
-		c.agree(concern.VerificationOverdue, report.Warning)
+		c.awaitConcern(concern.VerificationOverdue, report.Warning)
 		c.Start(victim)
 		time.Sleep(2 * time.Minute)
 		if v := c.Status().Verification; v.Overdue {
-			t.Errorf("after the node is back: %v", v)
+			t.Errorf("after the node is back: got %v, want it not to be overdue", v)
 		}
 	})
 }

@@ -22,11 +22,11 @@ import (
 // victimKey is in shard 0.
 const victimKey = "{row}5"
 
-// rowValue fills a block of a table and cannot be compressed, so that it can be found there.
+// rowValue returns an incompressible value that fills a block of an SSTable, so that a test can find it in the file.
 func rowValue(key string) []byte { return bitrot.Value(key, 20_000) }
 
-// foundWithRows makes a cluster in which victimKey lies between other keys of its shard.
-func (c operated) foundWithRows(nodes int) {
+// foundWithRows starts a cluster in which victimKey lies between other keys of its shard.
+func (c testCluster) foundWithRows(nodes int) {
 	c.Found(nodes, smallShape)
 	kv := c.Client()
 	for i := range 10 {
@@ -38,7 +38,7 @@ func (c operated) foundWithRows(nodes int) {
 	c.Settle()
 }
 
-func (c operated) restartAfter(node int, meanwhile func()) {
+func (c testCluster) restartAfter(node int, meanwhile func()) {
 	c.Stop(node)
 	meanwhile()
 	c.Start(node)
@@ -47,7 +47,7 @@ func (c operated) restartAfter(node int, meanwhile func()) {
 }
 
 // flipBit makes victimKey unreadable on some nodes.
-func (c operated) flipBit(nodes ...int) {
+func (c testCluster) flipBit(nodes ...int) {
 	for _, node := range nodes {
 		c.restartAfter(node, func() {})
 	}
@@ -56,11 +56,13 @@ func (c operated) flipBit(nodes ...int) {
 	}
 }
 
-// falsify gives victimKey a value of its own on a node, with right checksums.
-func (c operated) falsify(node int) { c.falsifyIn(node, 2, rowValue(victimKey)[1000:1016]) }
+// corruptValue gives victimKey a wrong value on one node, with valid checksums. The value differs for each node.
+func (c testCluster) corruptValue(node int) {
+	c.corruptRecords(node, 2, rowValue(victimKey)[1000:1016])
+}
 
-// falsifyIn changes the records of a group that contain a text.
-func (c operated) falsifyIn(node int, group raft.GroupID, text []byte) {
+// corruptRecords changes the records of a group that contain text, on one node.
+func (c testCluster) corruptRecords(node int, group raft.GroupID, text []byte) {
 	c.restartAfter(node, func() {
 		wrong := bytes.Clone(text)
 		wrong[node]++
@@ -68,15 +70,15 @@ func (c operated) falsifyIn(node int, group raft.GroupID, text []byte) {
 	})
 }
 
-func (c operated) succeed(errs ...error) {
+func (c testCluster) noError(errs ...error) {
 	c.t.Helper()
 	if err := errors.Join(errs...); err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-// await repeats a command line until its output has a text, or no longer has it.
-func (c operated) await(line, text string, has bool) (out string) {
+// await repeats a command line until its output contains text. If has is false, it waits until the text is gone.
+func (c testCluster) await(line, text string, has bool) (out string) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
 		if out = c.expect(line, exitOK, ""); strings.Contains(out, text) != has {
@@ -88,15 +90,15 @@ func (c operated) await(line, text string, has bool) (out string) {
 	return out
 }
 
-func (c operated) verifyJSON(flags string, code int) (result verify.Result) {
+func (c testCluster) verifyJSON(flags string, code int) (result verify.Result) {
 	c.t.Helper()
 	out := c.expect("verify -o json "+flags, code, "{")
-	c.succeed(json.Unmarshal([]byte(out[strings.Index(out, "{"):]), &result))
+	c.noError(json.Unmarshal([]byte(out[strings.Index(out, "{"):]), &result))
 	return result
 }
 
 func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.foundWithRows(3)
 		for _, flags := range []string{"--group 0", "--node=", "--wait -1s", "--parallel 0", "2", "--node 1 --node 2", "--group 1 --group 2",
 			"--trust 1", "--group 2 --trust="} {
@@ -113,30 +115,30 @@ func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
 		c.expect("verify --node "+name, exitFailed, fmt.Sprintf("\nrepaired: group 2 on node %d (%s): unreadable", c.ID(1), name))
 		c.await("events", "damage-repaired", true)
 		c.expect("status", exitOK, "1 finding of damage and 1 repair")
-		c.agree(concern.DamageFound, report.Warning)
+		c.awaitConcern(concern.DamageFound, report.Warning)
 		if r := c.verifyJSON("--group 2", exitOK); r.Nodes != 3 || r.Groups != 1 {
-			t.Errorf("one group: %+v", r)
+			t.Errorf("with --group: got %+v, want 3 nodes and 1 group", r)
 		}
 
 		c.Kill(c.Leader(2))
 		if r := c.verifyJSON("", exitFailed); r.Whole || r.Nodes != 2 || r.Groups != 2 || len(r.NotChecked) != 3 || len(r.Damage) > 0 {
-			t.Errorf("with a dead node: %+v", r)
+			t.Errorf("with a dead node: got %+v, want 2 nodes, 2 groups, 3 skipped checks and no damage", r)
 		}
 	})
 }
 
 func TestTheBackgroundFindsADifferentReplica(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.foundWithRows(3)
 		c.must("settings set verify-every 2s")
 		c.await("status", "last verified: 20", true)
 		c.expect("settings set verify-every off", exitOK, "verify-every is off")
-		c.falsify(2)
+		c.corruptValue(2)
 		time.Sleep(6 * time.Second)
 		c.expect("status", exitOK, "(verify-every is off)\n")
 		c.must("settings set verify-every 2s")
 		if events := c.await("events", "damage-repaired", true); !strings.Contains(events, "replicas-differ") || strings.Contains(events, "{row}") {
-			t.Errorf("the events are %s", events)
+			t.Errorf("got the events %s, want replicas-differ and no key names", events)
 		}
 		c.must("settings set verify-every 7d", "verify")
 
@@ -148,30 +150,31 @@ func TestTheBackgroundFindsADifferentReplica(t *testing.T) {
 			}
 		}
 		c.expect("status", exitOK, "replicas that differed")
-		c.agree(concern.ReplicasDiffered, report.Warning)
+		c.awaitConcern(concern.ReplicasDiffered, report.Warning)
 		for _, file := range files {
 			if info, err := os.Stat(file); err != nil || info.Mode() != 0o600 || info.Size() == 0 {
-				t.Errorf("%s: %v, %v", file, info, err)
+				t.Errorf("%s: got %v, %v; want a non-empty file with mode 0600", file, info, err)
 			}
-			c.succeed(os.Remove(file))
+			c.noError(os.Remove(file))
 		}
 		c.await("status", "replicas that differed", false)
 	})
 }
 
-// followAdvice checks that verify and status name the affected shards, and runs the commands that they advise.
-func followAdvice(t *testing.T, nodes int, reason, shards string, harm func(operated)) {
-	operate(t, func(t *testing.T, c operated) {
+// followAdvice damages a cluster, checks that verify and status name the affected shards, and runs the commands that
+// they advise.
+func followAdvice(t *testing.T, nodes int, reason, shards string, harm func(testCluster)) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.foundWithRows(nodes)
 		location := t.TempDir()
 		c.must("backup create " + location)
 		harm(c)
 		r := c.verifyJSON("", exitFailed)
 		if r.Whole || len(r.Lost) != 1 || !strings.Contains(r.Lost[0].Reason, reason) || r.TookMs > time.Minute.Milliseconds() {
-			t.Fatalf("%+v", r)
+			t.Fatalf("got %+v, want one loss with the expected reason, within a minute", r)
 		}
 		c.expect("status --check", exitFailed, shards)
-		c.agree(concern.BeyondRepair, report.Problem)
+		c.awaitConcern(concern.BeyondRepair, report.Problem)
 		c.must("settings set verify-every 1m")
 		c.await("events", "repair-impossible", true)
 		fresh := c.another()
@@ -179,7 +182,7 @@ func followAdvice(t *testing.T, nodes int, reason, shards string, harm func(oper
 			c.expect("status", exitOK, command)
 			at := c
 			if strings.Contains(command, "NEW_CLUSTER") {
-				at = fresh // It has a network of its own.
+				at = fresh // The new cluster has its own network.
 			}
 			at.must(strings.NewReplacer("flotilla ", "", "LOCATION", location, "NEW_CLUSTER", fresh.GRPC(0)).Replace(command))
 		}
@@ -190,17 +193,17 @@ func followAdvice(t *testing.T, nodes int, reason, shards string, harm func(oper
 }
 
 func TestTheAdviceRestoresASingleReplica(t *testing.T) {
-	followAdvice(t, 1, "only replica", "Shard 0 is affected", func(c operated) { c.flipBit(0) })
+	followAdvice(t, 1, "only replica", "Shard 0 is affected", func(c testCluster) { c.flipBit(0) })
 }
 
 func TestTheAdviceLetsASingleReplicaContinue(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.foundWithRows(1)
 		c.flipBit(0)
 		c.expect("verify", exitFailed, "`flotilla group recover 2 --from 1`")
 		c.expect("get "+victimKey, exitFailed, "; see flotilla status\n")
 		c.expect("group list", exitOK, "1:leader,0,damaged")
-		c.agree(concern.DamageNotRepaired, report.Problem)
+		c.awaitConcern(concern.DamageNotRepaired, report.Problem)
 		c.expect("group recover 2 --from 1", exitFailed, "add --accept-loss")
 		c.must("group recover 2 --from 1 --accept-loss")
 		c.await("group list", "damaged", false)
@@ -210,11 +213,11 @@ func TestTheAdviceLetsASingleReplicaContinue(t *testing.T) {
 }
 
 func TestARepairCountsIfACrashKeptItOutOfTheJournal(t *testing.T) {
-	operate(t, func(t *testing.T, c operated) {
+	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		c.restartAfter(0, func() {
 			journal := `[{"number":1,"at":"2000-01-01T00:00:00Z","kind":"damage-found","here":true,"group":2,"text":"unreadable"}]`
-			c.succeed(os.WriteFile(filepath.Join(c.Nodes[0].DataDir, "findings"), []byte(journal), 0o600))
+			c.noError(os.WriteFile(filepath.Join(c.Nodes[0].DataDir, "findings"), []byte(journal), 0o600))
 		})
 		c.await("status", "1 finding of damage and 1 repair", true)
 	})

@@ -12,7 +12,7 @@ import (
 
 type versionJSON struct {
 	Version        string `json:"version"`
-	Commit         string `json:"commit"` // "" if unknown
+	Commit         string `json:"commit"` // empty if unknown
 	Modified       bool   `json:"modified"`
 	Protocol       uint32 `json:"protocol"`
 	OldestProtocol uint32 `json:"oldest_protocol"`

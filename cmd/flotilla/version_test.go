@@ -18,16 +18,16 @@ func TestVersion(t *testing.T) {
 	}
 	line := printed("version")
 	if !regexp.MustCompile(`^flotilla \d+\.\d+\.\d+ \([^,]+, protocol \d+, go\S+, \w+/\w+\)\n$`).MatchString(line) {
-		t.Errorf("flotilla version prints %q", line)
+		t.Errorf("got %q, want the version, commit, protocol and platform", line)
 	}
 	if flag := printed("--version"); flag != line {
-		t.Errorf("--version prints %q, the command %q", flag, line)
+		t.Errorf("got %q from --version, want %q", flag, line)
 	}
 	var fields versionJSON
 	if err := json.Unmarshal([]byte(printed("version", "-o", "json")), &fields); err != nil {
 		t.Fatal(err)
 	}
 	if !strings.HasPrefix(line, "flotilla "+fields.Version+" (") || fields.Protocol < fields.OldestProtocol || fields.OldestProtocol == 0 || fields.Level == 0 {
-		t.Errorf("the line is %q, the JSON has %+v", line, fields)
+		t.Errorf("got the line %q and the JSON %+v, want the same version and valid protocols", line, fields)
 	}
 }

@@ -11,48 +11,50 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
 const (
-	// statusEvery is the time between two looks at the status while a command waits.
+	// statusEvery is the interval at which a waiting command polls the status.
 	statusEvery = 500 * time.Millisecond
-	// progressNoteEvery is the time between two lines of progress, if the output is no terminal.
+	// progressNoteEvery is the interval between progress lines if the output is not a terminal.
 	progressNoteEvery = 10 * time.Second
 )
 
-// waitView shows what the cluster does while a command waits: the line of progress, and once each thing that holds
-// copies up.
+// waitView shows the cluster's progress while a command waits. It also prints each concern that holds up copies,
+// once.
 type waitView struct {
 	*bar
-	notes    io.Writer
+	stderr   io.Writer
 	progress *report.Progress
-	// asked is when refresh last asked for the status, and noted is when the progress was last printed to a file.
+	// asked is when refresh last requested the status. noted is when the progress was last printed as a plain line.
 	asked, noted time.Time
 	// denied is set if the user may not see the status.
 	denied bool
-	// told has the concerns that were printed, without their texts, which may change.
-	told map[report.Concern]bool
+	// printed holds the concerns that were printed. Their texts are left out, because they may change.
+	printed map[report.Concern]bool
 }
 
-func newWaitView(notes io.Writer) *waitView {
-	return &waitView{bar: newBar(notes), notes: notes, asked: time.Now(), told: make(map[report.Concern]bool)}
+func newWaitView(stderr io.Writer) *waitView {
+	return &waitView{bar: newBar(stderr), stderr: stderr, asked: time.Now(), printed: make(map[report.Concern]bool)}
 }
 
-// refresh is for commands that do not need the status otherwise. They go on if there is none.
+// refresh polls the status for commands that do not need it otherwise. It ignores errors, so that the command
+// continues.
 func (v *waitView) refresh(ctx context.Context, g *globals) {
 	if v.denied || time.Since(v.asked) < statusEvery {
 		return
 	}
-	s, err := getStatus(ctx, g, false)
+	s, err := g.cluster.Status(ctx, false)
 	v.asked = time.Now()
-	v.denied = isDenied(err)
+	v.denied = admin.IsDenied(err)
 	if err == nil {
 		v.update(s)
 	}
 }
 
-// update takes a new status.
+// update records the progress in a new status, and prints new concerns.
 func (v *waitView) update(s *flotillav1.ClusterStatus) {
 	v.progress = report.ProgressOf(s)
 	if v.progress != nil && v.progress.DoneBytes+v.progress.RepairsLeft > 0 && v.out == nil && time.Since(v.noted) >= progressNoteEvery {
@@ -60,17 +62,17 @@ func (v *waitView) update(s *flotillav1.ClusterStatus) {
 		v.note(v.progress.Text)
 	}
 	for _, c := range report.Judge(s, time.Now()).Of(concern.Stalled, concern.MoveHeld, concern.CannotPlace) {
-		if key := (report.Concern{Kind: c.Kind, Node: c.Node, Move: c.Move}); !v.told[key] {
-			v.told[key] = true
+		if key := (report.Concern{Kind: c.Kind, Node: c.Node, Move: c.Move}); !v.printed[key] {
+			v.printed[key] = true
 			v.note(c.Text)
 		}
 	}
 }
 
-// note prints a line that stays.
+// note prints a line that is not erased with the bar.
 func (v *waitView) note(text string) {
 	v.clear()
-	fmt.Fprintln(v.notes, "flotilla:", report.Shown(text))
+	fmt.Fprintln(v.stderr, "flotilla:", report.Shown(text))
 }
 
 // draw shows the progress and some details on a terminal.
@@ -79,30 +81,32 @@ func (v *waitView) draw(details ...string) {
 	if v.progress != nil {
 		lines = append(lines, v.progress.Text)
 	}
-	if lines = append(lines, report.Each(details, report.Shown)...); len(lines) == 0 {
+	lines = append(lines, report.Each(details, report.Shown)...)
+	if len(lines) == 0 {
 		v.clear()
 		return
 	}
 	v.show(lines)
 }
 
-// getSteadyStatus asks again if the status shows a problem that a handover of leadership can cause for an instant.
+// getSteadyStatus returns the status. If it shows a problem that a leadership transfer can briefly cause, it is
+// requested once more.
 func getSteadyStatus(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	s, err := getStatus(ctx, g, false)
+	s, err := g.cluster.Status(ctx, false)
 	if err != nil || !report.Judge(s, time.Now()).MayBeTransient() || tick.Sleep(ctx, report.RecheckDelay) != nil {
 		return s, err
 	}
-	return getStatus(ctx, g, false)
+	return g.cluster.Status(ctx, false)
 }
 
-// awaitStatus looks at the status until there are no obstacles, or wait has passed. It returns nil in both cases, unless
-// the last look has failed. An error of obstacles ends the wait.
+// awaitStatus polls the status until obstacles returns none, or until wait has passed. It returns nil in both cases,
+// unless the last poll failed. An error from obstacles ends the wait.
 func awaitStatus(c *cobra.Command, g *globals, wait time.Duration, obstacles func(*flotillav1.ClusterStatus) ([]string, error)) error {
 	ctx, end, view := c.Context(), time.Now().Add(wait), newWaitView(c.ErrOrStderr())
 	defer view.clear()
 	for {
 		s, err := getSteadyStatus(ctx, g, nil)
-		if isUninitialised(err) || isDenied(err) {
+		if isUninitialised(err) || admin.IsDenied(err) {
 			return err
 		}
 		if err == nil {

@@ -27,13 +27,16 @@ type changeJSON struct {
 	Value     string `json:"value"`
 	Encoding  string `json:"encoding"`
 	ExpiresAt string `json:"expires_at"`
-	End       string `json:"end"`    // of clear: before this key
-	Prefix    string `json:"prefix"` // of clear: only keys with this prefix
+	// End is the exclusive upper bound of a clear.
+	End string `json:"end"`
+	// Prefix restricts a clear to the keys with this prefix.
+	Prefix string `json:"prefix"`
 
 	EndBase64    string `json:"end_base64,omitempty"`
 	PrefixBase64 string `json:"prefix_base64,omitempty"`
 
-	Token string `json:"token"` // with --tokens: --from continues after this event
+	// Token is set with --tokens. Passing it to --from continues after this event.
+	Token string `json:"token"`
 }
 
 func toChangeJSON(e client.Event) changeJSON {
@@ -100,7 +103,7 @@ continues where this one stopped.`,
 			if (len(args) == 1) == cmd.Flags().Changed("prefix") {
 				return usagef("want either KEY or --prefix; usage: flotilla watch KEY | --prefix PREFIX")
 			}
-			return explain(cmd.Context(), g, f.run(cmd, args))
+			return g.cluster.Explain(cmd.Context(), f.run(cmd, args))
 		},
 	}
 	command.Flags().StringVar(&f.prefix, "prefix", "", "watch all keys that start with this text (\"\" means all keys)")
@@ -114,7 +117,7 @@ continues where this one stopped.`,
 	return command
 }
 
-// options says where the watch begins.
+// options returns the options that select where the watch starts.
 func (f *watchFlags) options(oneKey bool) ([]client.WatchOption, error) {
 	if f.state {
 		return []client.WatchOption{client.WithState()}, nil
@@ -139,24 +142,24 @@ func (f *watchFlags) run(cmd *cobra.Command, args []string) error {
 	if f.timeout <= 0 {
 		return usagef("--timeout %s: want more than 0", f.timeout)
 	}
-	about := &f.prefix
+	keyOrPrefix := &f.prefix
 	if len(args) == 1 {
-		about = &args[0]
+		keyOrPrefix = &args[0]
 	}
-	if err := f.keys.readAll(about); err != nil {
+	if err := f.keys.readAll(keyOrPrefix); err != nil {
 		return err
 	}
 	options, err := f.options(len(args) == 1)
 	if err != nil {
 		return err
 	}
-	c, err := f.newClient(client.Options{Timeout: f.timeout})
+	c, err := f.cluster.NewKV(client.Options{Timeout: f.timeout})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
 	ctx := cmd.Context()
-	if err := f.waitMap(ctx, c); err != nil {
+	if err := f.cluster.WaitMap(ctx, c); err != nil {
 		return err
 	}
 	var w *client.Watcher
@@ -172,7 +175,7 @@ func (f *watchFlags) run(cmd *cobra.Command, args []string) error {
 	token, err := f.print(ctx, w, cmd.OutOrStdout())
 	fmt.Fprintf(cmd.ErrOrStderr(), "to continue: --from %s\n", base64.RawURLEncoding.EncodeToString(token))
 	if ctx.Err() != nil && errors.Is(err, ctx.Err()) {
-		return nil // an interrupt is the normal end
+		return nil // An interrupt is the normal way to end a watch.
 	}
 	return err
 }
@@ -181,7 +184,8 @@ func (f *watchFlags) run(cmd *cobra.Command, args []string) error {
 // which the next watch continues after the last event that was printed.
 func (f *watchFlags) print(ctx context.Context, w *client.Watcher, out io.Writer) (token []byte, err error) {
 	for {
-		token = w.Token() // before Next: an event that cannot be printed must come again
+		// Take the token before Next, so that an event that cannot be printed is delivered again.
+		token = w.Token()
 		e, err := w.Next(ctx)
 		if err != nil {
 			return w.Token(), err

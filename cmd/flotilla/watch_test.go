@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// Watch sends a put, a deletion and a clear after version 5.
+// Watch sends a put, a delete and a clear that follow version 5.
 func (s *kvStub) Watch(q *flotillav1.WatchRequest, stream grpc.ServerStreamingServer[flotillav1.WatchResponse]) error {
 	s.mu.Lock()
 	s.watched = append(s.watched, q.GetShards()[0])
@@ -32,18 +32,20 @@ func (s *kvStub) Watch(q *flotillav1.WatchRequest, stream grpc.ServerStreamingSe
 	return err
 }
 
-// lines is an output that interrupts the writer after some lines.
-type lines struct {
-	mu   sync.Mutex // guards the fields below
+// stoppingWriter calls stop after it has received a number of lines.
+type stoppingWriter struct {
+	// mu guards the fields below.
+	mu   sync.Mutex
 	b    bytes.Buffer
 	left int
 	stop context.CancelFunc
 }
 
-func (l *lines) Write(p []byte) (int, error) {
+func (l *stoppingWriter) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.left -= bytes.Count(p, []byte("\n")); l.left <= 0 {
+	l.left -= bytes.Count(p, []byte("\n"))
+	if l.left <= 0 {
 		l.stop()
 	}
 	return l.b.Write(p)
@@ -59,57 +61,59 @@ func TestWatchPrintsALineAnEvent(t *testing.T) {
 		t.Helper()
 		ctx, stop := context.WithTimeout(context.Background(), wait.Deadline)
 		defer stop()
-		out, complaints := &lines{left: 3, stop: stop}, new(bytes.Buffer)
-		if code := run(ctx, append([]string{"watch", "--server", s.addr}, args...), nil, out, complaints); code != exitOK {
-			t.Fatalf("watch %v exits with %d: %s", args, code, complaints)
+		out, stderrBuffer := &stoppingWriter{left: 3, stop: stop}, new(bytes.Buffer)
+		if code := run(ctx, append([]string{"watch", "--server", s.addr}, args...), nil, out, stderrBuffer); code != exitOK {
+			t.Fatalf("watch %v exits with %d: %s", args, code, stderrBuffer)
 		}
-		return out.b.String(), complaints.String()
+		return out.b.String(), stderrBuffer.String()
 	}
 	if got, _ := watch("k"); got != table {
-		t.Errorf("it prints\n%s", got)
+		t.Errorf("got\n%s\nwant\n%s", got, table)
 	}
 	if got, _ := watch("--prefix", "", "-o", "json"); !strings.HasPrefix(got, first) {
-		t.Errorf("it prints\n%s", got)
+		t.Errorf("got\n%s\nwant it to begin with\n%s", got, first)
 	}
-	got, complaint := watch("k", "--from", "5", "--tokens", "-o", "json")
-	token, found := strings.CutPrefix(strings.TrimSpace(complaint), "to continue: --from ")
+	got, stderrText := watch("k", "--from", "5", "--tokens", "-o", "json")
+	token, found := strings.CutPrefix(strings.TrimSpace(stderrText), "to continue: --from ")
 	if !found || !strings.HasSuffix(got, `"token":"`+token+"\"}\n") {
-		t.Errorf("it ends with %q and prints\n%s", complaint, got)
+		t.Errorf("got %q on stderr, want the token of the last line of\n%s", stderrText, got)
 	}
 	s.mu.Lock()
 	last := s.watched[2]
 	s.mu.Unlock()
 	if last.Start != flotillav1.WatchFrom_AFTER || last.Version != 5 {
-		t.Errorf("it asked for %v", last)
+		t.Errorf("got a watch from %v, want one after version 5", last)
 	}
 }
 
-// fullDisk accepts only some lines.
+// fullDisk accepts a limited number of writes.
 type fullDisk struct{ left int }
 
 func (d *fullDisk) Write(p []byte) (int, error) {
-	if d.left--; d.left < 0 {
+	d.left--
+	if d.left < 0 {
 		return 0, errors.New("no space left")
 	}
 	return len(p), nil
 }
 
-// An event that could not be printed comes again when the watch continues.
+// TestWatchGoesOnBehindWhatItHasPrinted checks that an event that could not be printed is delivered again when the
+// watch continues.
 func TestWatchGoesOnBehindWhatItHasPrinted(t *testing.T) {
 	s := newKVStub(t)
 	ctx, stop := context.WithTimeout(context.Background(), wait.Deadline)
 	defer stop()
-	complaints := new(bytes.Buffer)
-	if code := run(ctx, []string{"watch", "--server", s.addr, "k"}, nil, &fullDisk{left: 1}, complaints); code == exitOK {
-		t.Fatal("nobody has noticed that the disk is full")
+	stderrBuffer := new(bytes.Buffer)
+	if code := run(ctx, []string{"watch", "--server", s.addr, "k"}, nil, &fullDisk{left: 1}, stderrBuffer); code == exitOK {
+		t.Fatal("watch succeeded, although its output failed")
 	}
-	_, token, _ := strings.Cut(complaints.String(), "to continue: --from ")
+	_, token, _ := strings.Cut(stderrBuffer.String(), "to continue: --from ")
 	token, _, _ = strings.Cut(token, "\n")
-	run(ctx, []string{"watch", "--server", s.addr, "k", "--from", token}, nil, &fullDisk{}, complaints)
+	run(ctx, []string{"watch", "--server", s.addr, "k", "--from", token}, nil, &fullDisk{}, stderrBuffer)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if last := s.watched[len(s.watched)-1]; len(s.watched) != 2 || last.Version != 6 {
-		t.Errorf("it goes on with %v after %s", last, complaints)
+		t.Errorf("got a watch from %v after %s, want one after version 6", last, stderrBuffer)
 	}
 }
 
@@ -117,9 +121,9 @@ func TestWrongWatches(t *testing.T) {
 	for _, args := range [][]string{
 		{}, {"k", "--prefix", "k"}, {"--prefix", "k", "--from", "5"}, {"k", "--from", "?"}, {"k", "--from", "5", "--state"}, {"k", "-o", "xml"}, {"k", "--timeout", "0s"},
 	} {
-		var out, complaint bytes.Buffer
-		if code := run(context.Background(), append([]string{"watch"}, args...), nil, &out, &complaint); code != exitUsage {
-			t.Errorf("watch %v exits with %d: %s", args, code, &complaint)
+		var out, stderrText bytes.Buffer
+		if code := run(context.Background(), append([]string{"watch"}, args...), nil, &out, &stderrText); code != exitUsage {
+			t.Errorf("watch %v exits with %d: %s", args, code, &stderrText)
 		}
 	}
 }

@@ -115,6 +115,13 @@ var allowedImports = map[string][]string{
 	"resp/internal/finder":           {"internal/base/tick", "internal/keys/glob", "internal/keys/reply", "internal/redis/hashslot", "internal/redis/pubsub", "raft", "shardctrler/shardmap"},
 	"resp/internal/pipeline":         {"api/flotilla/v1", "internal/base/frame", "internal/base/keyname", "internal/base/limits", "internal/base/wire", "internal/keys/reply", "raft", "shardctrler/shardmap"},
 	"resp/internal/tracking":         {"internal/keys/reply"},
+
+	// These packages do the work of the flotilla commands.
+	"internal/ops/admin":     {"api/flotilla/v1", "client", "internal/base/limits", "internal/base/orders", "internal/base/protocol", "internal/base/reach", "internal/base/textfile", "internal/base/tick", "internal/base/tlsfiles", "internal/base/wire", "internal/keys/access", "internal/keys/mapcodec", "internal/ops/report", "raft", "shardctrler", "shardctrler/shardmap"},
+	"internal/ops/backupjob": {"api/flotilla/v1", "internal/base/bytesize", "internal/base/version", "internal/ops/admin", "internal/ops/backup", "internal/ops/backup/repository", "raft"},
+	"internal/ops/bench":     {"api/flotilla/v1", "client", "internal/base/limits", "internal/base/tick", "internal/ops/admin", "shardctrler/shardmap"},
+	"internal/ops/logqueue":  {},
+	"internal/ops/userfile":  {"internal/base/bytesize", "internal/base/limits", "internal/base/textfile", "internal/keys/access", "internal/ops/report"},
 }
 
 // wiringPackages lists the prefixes of the packages that assemble the others. They may import any package.

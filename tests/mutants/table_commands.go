@@ -38,13 +38,13 @@ func commandMutants() []*mutant {
 		{
 			name:    "silence-taken-for-tls",
 			breaks:  "a paused process is not reported as one with another protocol",
-			changes: in("cmd/flotilla/port.go", "return protocolNone", "return protocolClosed"),
+			changes: in("internal/ops/admin/probe.go", "return protocolNone", "return protocolClosed"),
 			killers: by(commands, "TestSilentServer"),
 		},
 		{
 			name:    "dead-servers-waited-for",
 			breaks:  "a command does not wait for servers that refuse connections",
-			changes: in("cmd/flotilla/reach.go", "time.Since(began) < startGrace", "time.Since(began) < time.Hour"),
+			changes: in("internal/ops/admin/kv.go", "time.Since(began) < StartGrace", "time.Since(began) < time.Hour"),
 			killers: by(commands, "TestWrongPorts"),
 		},
 		{

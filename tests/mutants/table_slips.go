@@ -13,8 +13,8 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-keep-trusts-the-clock",
 			breaks:  "a clock that is ahead deletes no backups",
-			changes: in("cmd/flotilla/backup.go", ".Add(-clockLead(records))", ""),
-			killers: by(tool, "TestKeepWithAClockThatIsAhead"),
+			changes: in("internal/ops/backupjob/prune.go", ".Add(-clockLead(records))", ""),
+			killers: by("./internal/ops/backupjob", "TestKeepWithAClockThatIsAhead"),
 		},
 		{
 			name:    "slip-revisions-repeat",
@@ -49,13 +49,13 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-archive-replaces-good-backup",
 			breaks:  "a backup record that lacks some shards replaces no backup",
-			changes: in("cmd/flotilla/backuparchive.go", "r.LacksShards = a.shards.lost", ""),
+			changes: in("internal/ops/backupjob/archive.go", "r.LacksShards = a.shards.lost", ""),
 			killers: by(tool, "TestABackupWithLostShardsIsRefused"),
 		},
 		{
 			name:   "slip-closed-cluster-takes-location",
 			breaks: "a cluster that cannot be backed up does not take over a backup location",
-			changes: in("cmd/flotilla/backupguards.go",
+			changes: in("internal/ops/backupjob/guards.go",
 				"case closure == nil:", "case closure.GetReason() != flotillav1.Closure_FREEZE:"),
 			killers: by(tool, "TestTheWrongClusterDoesNotTakeALocationOver"),
 		},

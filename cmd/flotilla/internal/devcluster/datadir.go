@@ -1,0 +1,63 @@
+package devcluster
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/base/disk"
+)
+
+// makeDataDir creates the data directory. The returned function deletes the directory if it is temporary.
+func makeDataDir(dir string) (path string, remove func(), err error) {
+	if dir == "" {
+		dir, err = os.MkdirTemp("", "flotilla-dev-")
+		return dir, func() { os.RemoveAll(dir) }, err
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return "", nil, fmt.Errorf("--data-dir: %w", err)
+	}
+	return dir, func() {}, nil
+}
+
+// shapeFile is the file in the data directory that stores the Shape. It is written after the cluster has been
+// initialized.
+const shapeFile = "dev.json"
+
+// loadShape replaces shape with that of the existing cluster, and refuses flags that contradict it. It returns true
+// if there is no cluster yet.
+func loadShape(dir string, shape *Shape, given func(flag string) bool) (fresh bool, err error) {
+	content, err := os.ReadFile(filepath.Join(dir, shapeFile))
+	if errors.Is(err, os.ErrNotExist) {
+		return true, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	var stored Shape
+	if err := json.Unmarshal(content, &stored); err != nil {
+		return false, fmt.Errorf("%s: %w", filepath.Join(dir, shapeFile), err)
+	}
+	for _, c := range []struct {
+		flag          string
+		given, stored int
+	}{{"nodes", shape.Nodes, stored.Nodes}, {"groups", shape.Groups, stored.Groups}, {"shards", shape.Shards, stored.Shards}} {
+		if given(c.flag) && c.given != c.stored {
+			return false, fmt.Errorf("--%s %d: the cluster in %s was created with %d: omit the flag, or use another --data-dir", c.flag, c.given, dir, c.stored)
+		}
+	}
+	*shape = stored
+	return false, nil
+}
+
+func writeShape(dir string, shape Shape) error {
+	content, err := json.Marshal(shape)
+	if err != nil {
+		return err
+	}
+	return disk.WriteFile(vfs.Default, filepath.Join(dir, shapeFile), append(content, '\n'))
+}

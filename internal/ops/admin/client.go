@@ -1,0 +1,99 @@
+package admin
+
+import (
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/status"
+
+	"github.com/flotilla-kv/flotilla/client"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
+	"github.com/flotilla-kv/flotilla/internal/base/tlsfiles"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+)
+
+// Client holds what is needed to reach a cluster. It keeps no connections, and is safe for concurrent use.
+type Client struct {
+	// Server is the value of --server: a comma-separated list of the nodes' gRPC addresses.
+	Server string
+	TLS    tlsfiles.Paths
+	// Rescue makes connections identify themselves as coming from a node. Without TLS, that exempts them from the rules
+	// of the user default.
+	Rescue bool
+	// Dial replaces TCP if it is not nil. Tests in virtual time use it for their in-memory network.
+	Dial DialFunc
+}
+
+// FlagError means that the client's servers or TLS files were specified incorrectly.
+type FlagError struct{ error }
+
+func flagErrorf(format string, args ...any) error {
+	return FlagError{fmt.Errorf(format, args...)}
+}
+
+// OneLine returns the text of err with each run of whitespace replaced by one space.
+func OneLine(err error) string {
+	return strings.Join(strings.Fields(err.Error()), " ")
+}
+
+// Servers validates and returns the addresses in Server.
+func (c *Client) Servers() ([]string, error) {
+	var list []string
+	for s := range strings.SplitSeq(c.Server, ",") {
+		s = strings.TrimSpace(s)
+		if s == "" {
+			continue
+		}
+		if err := client.CheckServer(s); err != nil {
+			return nil, flagErrorf("--%v", err)
+		}
+		list = append(list, s)
+	}
+	if len(list) == 0 {
+		return nil, flagErrorf("--server is empty: want the HOST:PORT of a node's gRPC port")
+	}
+	return list, nil
+}
+
+// credentials returns the transport credentials for connections to nodes.
+func (c *Client) credentials() (credentials.TransportCredentials, error) {
+	if err := c.TLS.Check(); err != nil {
+		return nil, FlagError{err}
+	}
+	if !c.TLS.Given() {
+		return insecure.NewCredentials(), nil
+	}
+	files, err := tlsfiles.Load(tlsfiles.Options{Paths: c.TLS})
+	if err != nil {
+		return nil, err
+	}
+	return files.Credentials(), nil
+}
+
+// IsDenied reports whether a request failed because the user lacks a right, so that retrying is pointless. It also
+// matches the text, because many errors keep only the message of the node's response.
+func IsDenied(err error) bool {
+	return err != nil && (errors.Is(err, client.ErrDenied) || status.Code(err) == codes.PermissionDenied || strings.Contains(err.Error(), wire.Denied+`user "`))
+}
+
+// UserName returns the user that the nodes see for this client, or "" if the certificate is unreadable.
+func (c *Client) UserName() string {
+	if !c.TLS.Given() {
+		return access.Default
+	}
+	content, _ := textfile.Read(c.TLS.Cert) // Connecting reports any error.
+	text, _ := textfile.Decode(content)
+	for block, rest := pem.Decode([]byte(text)); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			return c.Subject.CommonName
+		}
+	}
+	return ""
+}

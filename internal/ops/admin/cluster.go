@@ -1,0 +1,102 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/raft"
+)
+
+// Status returns the cluster's status. If shards is true, it includes each shard.
+func (c *Client) Status(ctx context.Context, shards bool) (*flotillav1.ClusterStatus, error) {
+	return c.StatusWith(ctx, &flotillav1.GetStatusRequest{Shards: shards})
+}
+
+// StatusWith is like Status, but the request selects the details.
+func (c *Client) StatusWith(ctx context.Context, r *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
+	return Call(ctx, c, flotillav1.ClusterClient.GetStatus, r)
+}
+
+// ReplicasOn returns the groups that have a replica on a node. stuck lists the groups whose replica has no other
+// node to move to. The config group is never stuck, because it can shrink.
+func ReplicasOn(m *flotillav1.ShardMap, node uint64) (groups, stuck []uint64) {
+	for _, group := range m.Groups {
+		has := func(node uint64) bool {
+			return slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == node })
+		}
+		if !has(node) {
+			continue
+		}
+		groups = append(groups, group.Id)
+		if group.Id != uint64(raft.ConfigGroup) && !canLeave(m, group, node) {
+			stuck = append(stuck, group.Id)
+		}
+	}
+	return groups, stuck
+}
+
+// canLeave reports whether a group can do without a node, because another node can become a voter or there are
+// enough voters already.
+func canLeave(m *flotillav1.ShardMap, group *flotillav1.Group, node uint64) bool {
+	voters := uint32(0)
+	for _, n := range m.Nodes {
+		if n.State != "up" || n.Id == node {
+			continue
+		}
+		if !slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == n.Id && !m.Learner }) {
+			return true
+		}
+		voters++
+	}
+	return m.Replicas > 0 && voters >= m.Replicas
+}
+
+// Map reads the current shard map from the config group.
+func (c *Client) Map(ctx context.Context) (*flotillav1.ShardMap, error) {
+	return Call(ctx, c, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{Linearizable: true})
+}
+
+// Node looks up a node by ID or name in the current shard map.
+func (c *Client) Node(ctx context.Context, what string) (*flotillav1.Node, error) {
+	m, err := c.Map(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return FindNode(m.Nodes, what)
+}
+
+// FindNode returns the node with the given ID or name.
+func FindNode(nodes []*flotillav1.Node, what string) (*flotillav1.Node, error) {
+	id, numberErr := strconv.ParseUint(what, 10, 64)
+	var names []string
+	var found *flotillav1.Node
+	for _, n := range nodes {
+		if n.Name == what || numberErr == nil && n.Id == id {
+			if found != nil {
+				return nil, fmt.Errorf("%s is the name of one node and the id of another: use the id of the first, or the name of the second", what)
+			}
+			found = n
+		}
+		names = append(names, fmt.Sprintf("%d (%s)", n.Id, n.Name))
+	}
+	if found != nil {
+		return found, nil
+	}
+	return nil, fmt.Errorf("there is no node %s; the nodes are %s", what, strings.Join(names, ", "))
+}
+
+// MoveShard orders a move and does not wait for it. A request without a target group unpins the shard.
+func (c *Client) MoveShard(ctx context.Context, order *flotillav1.MoveShardRequest) (*flotillav1.MoveShardResponse, error) {
+	return Call(ctx, c, flotillav1.ClusterClient.MoveShard, order)
+}
+
+// Moves returns the current and recent moves, and the number of shards that still wait for a move to start. If brief is
+// true, it omits the details that only the groups know.
+func (c *Client) Moves(ctx context.Context, brief bool) (moves []*flotillav1.Move, planned uint64, err error) {
+	response, err := Call(ctx, c, flotillav1.ClusterClient.ListMoves, &flotillav1.ListMovesRequest{Brief: brief})
+	return response.GetMoves(), response.GetPlanned(), err
+}

@@ -1,0 +1,32 @@
+package admin
+
+import (
+	"slices"
+	"testing"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+// TestReplicasOn checks that a replica can only move to a node that is up and has no replica of the same group.
+func TestReplicasOn(t *testing.T) {
+	group := func(id uint64, nodes ...uint64) *flotillav1.Group {
+		c := &flotillav1.Group{Id: id}
+		for _, n := range nodes {
+			c.Members = append(c.Members, &flotillav1.GroupMember{NodeId: n})
+		}
+		return c
+	}
+	m := &flotillav1.ShardMap{
+		Nodes:  []*flotillav1.Node{{Id: 1, State: "up"}, {Id: 2, State: "up"}, {Id: 3, State: "removed"}, {Id: 4, State: "down"}},
+		Groups: []*flotillav1.Group{group(1, 1, 2, 3), group(2, 1, 2, 3), group(3, 1, 3, 4), group(4, 1, 2, 4)},
+	}
+	groups, stuck := ReplicasOn(m, 3)
+	if !slices.Equal(groups, []uint64{1, 2, 3}) || !slices.Equal(stuck, []uint64{2}) {
+		t.Errorf("got groups %v and stuck %v, want [1 2 3] and [2]", groups, stuck)
+	}
+	m.Nodes[3].State = "up"
+	m.Groups[1].Members = append(m.Groups[1].Members, &flotillav1.GroupMember{NodeId: 4, Learner: true})
+	if _, stuck := ReplicasOn(m, 3); len(stuck) > 0 {
+		t.Errorf("groups %v are stuck while their replicas are being copied", stuck)
+	}
+}

@@ -1,0 +1,96 @@
+package admin
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/keepalive"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/reach"
+	"github.com/flotilla-kv/flotilla/internal/base/wire"
+	"github.com/flotilla-kv/flotilla/internal/keys/mapcodec"
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// Nodes holds connections to the individual nodes of a cluster. If a node cannot be reached directly, its connection
+// is tunneled through one of the client's servers.
+type Nodes struct {
+	client    *Client
+	connector *reach.Connector
+
+	// mu guards the fields below.
+	mu    sync.Mutex
+	conns map[string]*reach.Conn
+	// members maps each advertised address to the node that is expected there.
+	members map[string]reach.Target
+}
+
+// ConnectNodes returns a pool of connections to the cluster's nodes. The caller must close it.
+func (c *Client) ConnectNodes() (*Nodes, error) {
+	creds, err := c.credentials()
+	if err != nil {
+		return nil, err
+	}
+	servers, err := c.Servers()
+	if err != nil {
+		return nil, err
+	}
+	options := append(wire.DialOptions(), c.Dial.options()...)
+	options = append(options,
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 5 * time.Second}), // This detects dead machines.
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(limits.MessageBytesMax)))
+	return &Nodes{
+		client:    c,
+		connector: reach.New(reach.Options{Servers: servers, Credentials: creds, DialOptions: options}),
+		conns:     make(map[string]*reach.Conn),
+		members:   make(map[string]reach.Target),
+	}, nil
+}
+
+// Map implements backup.Cluster.
+func (n *Nodes) Map(ctx context.Context) (*shardmap.Map, error) {
+	m, err := n.client.Map(ctx)
+	if err != nil {
+		return nil, err
+	}
+	n.AddMembers(m.ClusterId, m.Nodes...)
+	return mapcodec.Decode(m)
+}
+
+// AddMembers records which node is expected at which address. Call it before Conn, unless Map has been called.
+func (n *Nodes) AddMembers(cluster string, nodes ...*flotillav1.Node) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, node := range nodes {
+		if _, taken := n.members[node.GetAddr()]; !taken || node.GetState() != shardmap.NodeRemoved.String() {
+			n.members[node.GetAddr()] = reach.Target{Addr: node.GetAddr(), ClusterID: cluster, Node: node.GetId()}
+		}
+	}
+}
+
+// Conn implements backup.Cluster.
+func (n *Nodes) Conn(addr string) (grpc.ClientConnInterface, error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	conn := n.conns[addr]
+	if conn == nil {
+		conn = n.connector.Conn(reach.Target{Addr: addr}, "commands", nil)
+		n.conns[addr] = conn
+	}
+	conn.Expect(n.members[addr])
+	return conn, nil
+}
+
+// Close closes all connections.
+func (n *Nodes) Close() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, conn := range n.conns {
+		conn.Close()
+	}
+	n.connector.Close()
+}

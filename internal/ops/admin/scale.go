@@ -1,0 +1,201 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/shardctrler"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+)
+
+// Scaler scales a cluster down to the nodes Name-0 to Name-(Count-1), as in a Kubernetes StatefulSet.
+type Scaler struct {
+	Cluster *Client
+	Name    string
+	Count   uint64
+	// Out receives a line for each completed step, and Stderr receives one for each wait.
+	Out, Stderr io.Writer
+	// Confirm is called before nodes are drained or removed. If it returns an error, the step is not taken.
+	Confirm func(report.Order) error
+	// WaitEmpty blocks until a node has no replicas.
+	WaitEmpty func(ctx context.Context, node uint64) error
+}
+
+// ordinalOf returns the number at the end of a node's name. It returns false unless the name has the form
+// Name-NUMBER.
+func (s *Scaler) ordinalOf(n *flotillav1.Node) (uint64, bool) { return s.ordinalIn(n.GetName()) }
+
+func (s *Scaler) ordinalIn(name string) (uint64, bool) {
+	text, ok := strings.CutPrefix(name, s.Name+"-")
+	i, err := strconv.ParseUint(text, 10, 64)
+	return i, ok && err == nil && strconv.FormatUint(i, 10) == text
+}
+
+// dnsTimeout limits the DNS lookups of KeepsAllPods.
+const dnsTimeout = 10 * time.Second
+
+// KeepsAllPods reports whether a headless Kubernetes service has no pod that would be removed, as before the first
+// installation. It returns false if DNS gives no clear result.
+func (s *Scaler) KeepsAllPods(ctx context.Context, service string) bool {
+	ctx, cancel := context.WithTimeout(ctx, dnsTimeout)
+	defer cancel()
+	var unknown *net.DNSError
+	if _, err := net.DefaultResolver.LookupHost(ctx, service); errors.As(err, &unknown) && unknown.IsNotFound {
+		return true // The service has no pods.
+	}
+	_, pods, err := net.DefaultResolver.LookupSRV(ctx, "grpc", "tcp", service)
+	return err == nil && len(pods) > 0 && !slices.ContainsFunc(pods, func(pod *net.SRV) bool {
+		name, _, _ := strings.Cut(pod.Target, ".")
+		i, numbered := s.ordinalIn(name)
+		return !numbered || i >= s.Count
+	})
+}
+
+// undrainKept ends any drain of the nodes that are kept. It returns the other nodes, highest number first.
+func (s *Scaler) undrainKept(ctx context.Context) (others []*flotillav1.Node, m *flotillav1.ShardMap, err error) {
+	m, err = s.Cluster.Map(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	known := func(n *flotillav1.Node) bool { _, numbered := s.ordinalOf(n); return numbered && n.State != "removed" }
+	if !slices.ContainsFunc(m.Nodes, known) { // Without this check, a typo in Name would let the caller stop nodes with data.
+		return nil, nil, fmt.Errorf("there is no node %s-0, %s-1 and so on: see flotilla node list", s.Name, s.Name)
+	}
+	for _, n := range m.Nodes {
+		i, numbered := s.ordinalOf(n)
+		switch {
+		case !numbered || n.State == "removed":
+		case i >= s.Count:
+			others = append(others, n)
+		case n.State == "draining":
+			if err := s.drain(ctx, n, true); err != nil {
+				return nil, nil, err
+			}
+			fmt.Fprintf(s.Out, "node %s is kept and no longer being drained\n", n.Name)
+		}
+	}
+	slices.SortFunc(others, func(a, b *flotillav1.Node) int {
+		first, _ := s.ordinalOf(b)
+		second, _ := s.ordinalOf(a)
+		return int(first) - int(second)
+	})
+	return others, m, nil
+}
+
+// Prepare drains the nodes that are not kept, and waits until they have no replicas.
+func (s *Scaler) Prepare(ctx context.Context) error {
+	others, m, err := s.undrainKept(ctx)
+	if err != nil {
+		return err
+	}
+	for _, n := range others {
+		if groups, _ := ReplicasOn(m, n.Id); n.State == "down" && len(groups) > 0 {
+			return fmt.Errorf("node %s is down and still has replicas of groups %s: start it again, or run flotilla node remove %s if it is lost", n.Name, shardctrler.IDsText(groups), n.Name)
+		}
+	}
+	if err := s.Confirm(orderWithout(others)); err != nil {
+		return err
+	}
+	var begun []*flotillav1.Node
+	for _, n := range others {
+		if n.State != "up" {
+			continue
+		}
+		if err := s.drain(ctx, n, false); err != nil {
+			for _, n := range begun {
+				if undoErr := s.drain(ctx, n, true); undoErr != nil {
+					return fmt.Errorf("%w; node %s is still being drained: %w", err, n.Name, undoErr)
+				}
+			}
+			return fmt.Errorf("cannot keep only %s: %w", report.Counted(int(s.Count), "node"), err)
+		}
+		begun = append(begun, n)
+	}
+	for _, n := range others {
+		if n.State == "up" {
+			fmt.Fprintf(s.Out, "node %s is being drained\n", n.Name)
+		}
+		if err := s.WaitEmpty(ctx, n.Id); err != nil {
+			return err
+		}
+		fmt.Fprintf(s.Out, "node %s has no replicas and may stop\n", n.Name)
+	}
+	return nil
+}
+
+// Finish waits for each node that is not kept to stop, and removes it. If a node was stopped without a drain, its
+// replicas are rebuilt elsewhere before the next node is removed.
+func (s *Scaler) Finish(ctx context.Context) error {
+	others, _, err := s.undrainKept(ctx)
+	if err != nil {
+		return err
+	}
+	if err := s.Confirm(orderWithout(others)); err != nil {
+		return err
+	}
+	for _, n := range others {
+		if err := s.waitStopped(ctx, n); err != nil {
+			return err
+		}
+		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: n.Id}}
+		if err := s.change(ctx, r); err != nil {
+			return err
+		}
+		if err := s.WaitEmpty(ctx, n.Id); err != nil {
+			return err
+		}
+		fmt.Fprintf(s.Out, "node %s is removed\n", n.Name)
+	}
+	return nil
+}
+
+func orderWithout(nodes []*flotillav1.Node) report.Order {
+	return report.Order{Without: report.Each(nodes, (*flotillav1.Node).GetId)}
+}
+
+// stopPollInterval is the interval at which waitStopped polls the map.
+const stopPollInterval = 200 * time.Millisecond
+
+// waitStopped waits until the cluster has noticed that a node has stopped.
+func (s *Scaler) waitStopped(ctx context.Context, n *flotillav1.Node) error {
+	for printed := false; ; printed = true {
+		m, err := s.Cluster.Map(ctx)
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(m.Nodes, func(other *flotillav1.Node) bool { return other.Id == n.Id })
+		if i < 0 || m.Nodes[i].State == "down" || m.Nodes[i].State == "removed" {
+			return nil
+		}
+		if !printed {
+			fmt.Fprintf(s.Stderr, "flotilla: waiting for node %s to stop\n", n.Name)
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("node %s has not stopped yet, and is not removed", n.Name)
+		case <-time.After(stopPollInterval):
+		}
+	}
+}
+
+func (s *Scaler) drain(ctx context.Context, n *flotillav1.Node, undo bool) error {
+	r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: n.Id}}
+	if undo {
+		r.Change = &flotillav1.ChangeClusterRequest_UndrainNode{UndrainNode: n.Id}
+	}
+	return s.change(ctx, r)
+}
+
+func (s *Scaler) change(ctx context.Context, r *flotillav1.ChangeClusterRequest) error {
+	_, err := Call(ctx, s.Cluster, flotillav1.ClusterClient.ChangeCluster, r)
+	return err
+}

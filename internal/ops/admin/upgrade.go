@@ -1,0 +1,178 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	levels "github.com/flotilla-kv/flotilla/internal/base/protocol"
+)
+
+// callUpgrade requests the feature levels, and raises the cluster's level if finish is true. Release 0.1.0 lacks
+// this RPC, so if the server runs that release, the other nodes are tried.
+func (c *Client) callUpgrade(ctx context.Context, finish bool) (*flotillav1.UpgradeStatus, error) {
+	call := func(ctx context.Context, upgrades flotillav1.UpgradesClient) (*flotillav1.UpgradeStatus, error) {
+		return upgrades.Upgrade(ctx, &flotillav1.UpgradeRequest{Finish: finish})
+	}
+	s, err := CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewUpgradesClient, call)
+	if !errors.Is(err, ErrUnknownCall) {
+		return s, err
+	}
+	var found *flotillav1.UpgradeStatus
+	m, old, mapErr := c.CallEachNode(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+		found, err = call(ctx, flotillav1.NewUpgradesClient(conn))
+		return err
+	})
+	if mapErr != nil {
+		return nil, err // The server is not a Flotilla node.
+	}
+	if found == nil {
+		found = &flotillav1.UpgradeStatus{Level: levels.Lowest, Next: levels.Lowest}
+		for _, n := range m.Nodes {
+			one := &flotillav1.NodeLevel{NodeId: n.Id, Name: n.Name}
+			if old[n.Addr] {
+				one.Version, one.Highest, one.Prepared = levels.Release(levels.Lowest), levels.Lowest, levels.Lowest
+			}
+			found.Nodes = append(found.Nodes, one)
+		}
+	}
+	return found, nil
+}
+
+// CallEachNode calls the nodes of the shard map in turn until one call succeeds. old is true for the addresses of
+// the nodes that do not implement the RPC.
+func (c *Client) CallEachNode(ctx context.Context, call func(context.Context, grpc.ClientConnInterface) error) (m *flotillav1.ShardMap, old map[string]bool, err error) {
+	m, err = Call(ctx, c, flotillav1.ClusterClient.GetMap, new(flotillav1.GetMapRequest))
+	if err != nil {
+		return nil, nil, err
+	}
+	nodes, err := c.ConnectNodes()
+	if err != nil {
+		return nil, nil, err
+	}
+	defer nodes.Close()
+	nodes.AddMembers(m.ClusterId, m.Nodes...)
+	type member struct {
+		addr string
+		conn grpc.ClientConnInterface
+	}
+	// All nodes are dialed at once, so that dead ones do not delay the others. Closing nodes ends the pending calls.
+	members := make(chan member, len(m.Nodes))
+	for _, n := range m.Nodes {
+		conn, err := nodes.Conn(n.Addr)
+		go func() {
+			if err != nil || !belongsToCluster(ctx, conn, m.ClusterId) {
+				conn = nil
+			}
+			members <- member{n.Addr, conn}
+		}()
+	}
+	old = make(map[string]bool)
+	for range m.Nodes {
+		next := <-members
+		if next.conn == nil {
+			continue
+		}
+		callCtx, cancel := context.WithTimeout(ctx, CallTimeout)
+		err := call(callCtx, next.conn)
+		cancel()
+		if err == nil {
+			return m, old, nil
+		}
+		old[next.addr] = status.Code(err) == codes.Unimplemented
+	}
+	return m, old, ctx.Err()
+}
+
+// belongsToCluster reports whether the node behind conn confirms within ConnectTimeout that it belongs to the
+// cluster.
+func belongsToCluster(ctx context.Context, conn grpc.ClientConnInterface, cluster string) bool {
+	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
+	defer cancel()
+	m, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest))
+	return err == nil && m.ClusterId == cluster
+}
+
+// StatusWithVersions returns the status, including the versions of all nodes. Release 0.1.0 does not collect them,
+// so if the server runs that release, the other nodes are tried.
+func (c *Client) StatusWithVersions(ctx context.Context) (*flotillav1.ClusterStatus, error) {
+	s, err := c.Status(ctx, false)
+	if err != nil || s.Level != 0 {
+		return s, err
+	}
+	_, _, err = c.CallEachNode(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) error {
+		newer, err := flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
+		if err == nil && newer.Level == 0 {
+			return status.Error(codes.Unimplemented, "the node does not collect versions")
+		}
+		if err == nil {
+			s = newer
+		}
+		return err
+	})
+	for _, n := range s.Nodes {
+		if s.Level == 0 && n.Replicas >= 0 { // The node has responded, and no node runs a newer release.
+			n.Version, n.Protocol, n.Level = levels.Release(levels.Lowest), levels.Lowest, levels.Lowest
+		}
+	}
+	return s, err
+}
+
+const (
+	// finishPollInterval is the interval at which FinishUpgrade polls the cluster.
+	finishPollInterval = 200 * time.Millisecond
+	// finishGrace is how long FinishUpgrade waits for nodes that may be starting.
+	finishGrace = 3 * time.Second
+)
+
+// UpgradeStatus returns the feature levels of the cluster and its nodes.
+func (c *Client) UpgradeStatus(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
+	return c.callUpgrade(ctx, false)
+}
+
+// FinishUpgrade raises the feature level, and waits until all groups have it. It passes what it is waiting for to
+// onWait.
+func (c *Client) FinishUpgrade(ctx context.Context, timeout time.Duration, onWait func(waitingFor []string)) (*flotillav1.UpgradeStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	began := time.Now()
+	for {
+		s, err := c.callUpgrade(ctx, true)
+		if err != nil {
+			return nil, err
+		}
+		if s.Level >= s.Next && len(s.WaitingFor) == 0 {
+			return s, nil
+		}
+		onWait(s.WaitingFor)
+		starting := slices.ContainsFunc(s.Nodes, func(n *flotillav1.NodeLevel) bool { return n.Highest == 0 })
+		if s.Level < s.Next && (!starting || time.Since(began) >= finishGrace) {
+			return nil, notFinished(s)
+		}
+		select {
+		case <-time.After(finishPollInterval):
+		case <-ctx.Done():
+			return nil, notFinished(s)
+		}
+	}
+}
+
+// notFinished returns an error that says what holds up the upgrade.
+func notFinished(s *flotillav1.UpgradeStatus) error {
+	what := "the upgrade cannot be finished yet, and nothing has changed"
+	switch {
+	case s.Level >= s.Next:
+		what = fmt.Sprintf("the cluster has feature level %d, but not all groups have it yet. They get it without this command", s.Level)
+	case slices.ContainsFunc(s.Nodes, func(n *flotillav1.NodeLevel) bool { return n.Prepared > s.Level }):
+		what = "the upgrade is not finished yet. The cluster finishes it by itself when nothing is in the way"
+	}
+	return errors.New(what + ". Waiting for " + strings.Join(s.WaitingFor, "; "))
+}

@@ -1,0 +1,151 @@
+package backupjob
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// Archiver runs flotilla backup archive.
+type Archiver struct {
+	Cluster *admin.Client
+	Nodes   backup.Cluster
+	To      *repository.Repository
+	// Reopen opens a second handle on the location of To, for compaction in the background.
+	Reopen func(context.Context) (*repository.Repository, error)
+	// Keep is the retention period. Zero means that nothing is deleted.
+	Keep time.Duration
+	// Out receives messages for the operator. It must be safe for concurrent use.
+	Out   io.Writer
+	Stage StageFunc
+
+	// endCopyStage removes the progress of the initial copy from the terminal.
+	endCopyStage func()
+	// groups is the number of groups in the last record.
+	groups    int
+	compactor *compactor
+	shards    lostShardsWatch
+	// stored is the number of bytes that had been written to the location when the last record was saved.
+	stored int64
+}
+
+// Run saves a record at each interval until ctx ends. It returns nil if it was canceled.
+func (a *Archiver) Run(ctx context.Context, every time.Duration, o backup.Options) error {
+	o.Progress, a.endCopyStage = a.Stage("copied")
+	defer a.endCopyStage()
+	a.shards = lostShardsWatch{cluster: a.Cluster, out: a.Out}
+	a.compactor = &compactor{out: a.Out, keep: a.Keep, open: a.Reopen}
+	o.Sizes = groupSizes(ctx, a.Cluster)
+	ctx, stop := context.WithCancelCause(ctx)
+	defer a.compactor.wait()
+	defer stop(nil)
+	onWait := func(reason error, waited time.Duration) {
+		if admin.IsDenied(reason) {
+			stop(reason)
+		} else {
+			a.printWait(reason, waited)
+		}
+	}
+	running := backup.Archive{Cluster: a.Nodes, To: a.To, Every: every, Options: o, Save: a.save, Saved: a.saved, Waits: onWait, Full: a.freeSpace}
+	err := running.Run(ctx)
+	if why := context.Cause(ctx); admin.IsDenied(why) {
+		return why
+	}
+	if errors.Is(err, context.Canceled) && ctx.Err() != nil && !errors.Is(err, backup.ErrOtherCluster) {
+		return nil // The operator stopped the command.
+	}
+	return err
+}
+
+// printWait prints why the archive is waiting. A nil reason means that it has resumed.
+func (a *Archiver) printWait(reason error, waited time.Duration) {
+	if reason == nil {
+		fmt.Fprintf(a.Out, "The archive goes on after %v\n", waited.Round(time.Second))
+		return
+	}
+	fmt.Fprintf(a.Out, "The archive waits, and goes on as soon as it can: %v\n", reason)
+}
+
+// archiveReport describes the period that the archive covers after saving r, and any gap before it. own holds the
+// records of r's cluster.
+func archiveReport(own []*backup.Record, r *backup.Record) string {
+	// previousEnd is the time of the archive's last record before r.
+	previousEnd := int64(0)
+	for _, other := range own {
+		if other.Archived && other.Cut < r.Cut {
+			previousEnd = other.Cut
+		}
+	}
+	since := r.Cut
+	for _, s := range backup.Spans(own) {
+		if s.From <= r.Cut && r.Cut <= s.To {
+			since = s.From
+		}
+	}
+	from := backup.TimeText(since)
+	switch {
+	case previousEnd == 0:
+		return "The archive begins at " + from
+	case previousEnd < since:
+		return fmt.Sprintf("The archive has nothing between %s and %s. It continues, and has any time since then", backup.TimeText(previousEnd), from)
+	}
+	return "The archive continues. It has any time since " + from
+}
+
+// save implements backup.Archive.Save.
+func (a *Archiver) save(ctx context.Context, r *backup.Record) (err error) {
+	a.endCopyStage()
+	if r.IsWhole() { // With --keep, such a record replaces the earlier backups.
+		a.shards.check(ctx)
+		r.LacksShards = a.shards.lost
+	}
+	a.stored, err = saveBackup(ctx, a.To, r, a.stored)
+	return err
+}
+
+// saved is called after each record. It prints the archive's coverage if that has changed, and triggers compaction.
+func (a *Archiver) saved(ctx context.Context, r *backup.Record) error {
+	if time.Since(a.shards.checked) >= lostShardsEvery {
+		a.shards.check(ctx)
+	}
+	if !a.shards.lost {
+		completeCtx, cancel := context.WithTimeout(ctx, completeTimeout)
+		_ = backup.Complete(completeCtx, a.Nodes, r) // Only flotilla status needs this, and the next record repeats it.
+		cancel()
+	}
+	// Report after the first record, and whenever a group was added, was removed or had to be copied again.
+	if r.HasState() || len(r.Groups) != a.groups {
+		records, err := backup.Records(ctx, a.To)
+		if err != nil {
+			return err
+		}
+		fmt.Fprintln(a.Out, archiveReport(backup.Of(r.ClusterID, records), r))
+	}
+	a.groups = len(r.Groups)
+	a.compactor.saved(ctx, r)
+	return nil
+}
+
+// freeSpace deletes outdated backups when the location is full. It deletes the records first, because taking the
+// lock needs a little space.
+func (a *Archiver) freeSpace(ctx context.Context) {
+	if a.Keep == 0 {
+		return
+	}
+	_, err := deleteOutdated(ctx, a.To, a.Keep)
+	if err == nil {
+		err = withLockIfFree(ctx, a.To, func() error { return pruneAndPrint(ctx, a.Out, a.To, a.Keep) })
+	}
+	if err != nil && ctx.Err() == nil {
+		fmt.Fprintf(a.Out, "There is no room, and nothing could be deleted: %v\n", err)
+	}
+}
+
+// completeTimeout limits the time for telling the groups that a record is saved.
+const completeTimeout = 10 * time.Second

@@ -1,0 +1,121 @@
+package backupjob
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// compactEvery is the interval at which an archive's records are joined and outdated ones are deleted.
+const compactEvery = time.Hour
+
+// compactor joins the small records of an archive and deletes outdated ones. It runs in the background, because
+// deleting thousands of files is slow.
+type compactor struct {
+	out  io.Writer
+	keep time.Duration
+	// open returns a second handle on the location, so that the compactor's lock does not affect the archive's
+	// writes.
+	open func(context.Context) (*repository.Repository, error)
+
+	// small holds the records that were saved since the last compaction began.
+	small   []*backup.Record
+	began   time.Time
+	running sync.WaitGroup
+
+	// busy is held during a compaction. It guards pending.
+	busy sync.Mutex
+	// pending holds the records that are still to be joined.
+	pending []*backup.Record
+}
+
+// saved registers a new record, and starts a compaction if one is due. Canceling ctx stops the compaction, and wait
+// blocks until it has stopped.
+func (c *compactor) saved(ctx context.Context, r *backup.Record) {
+	if r.HasState() {
+		c.small = nil
+	} else {
+		c.small = append(c.small, r)
+	}
+	if time.Since(c.began) < compactEvery || !c.busy.TryLock() {
+		return
+	}
+	c.pending = append(c.pending, c.small...)
+	c.small = nil
+	c.began = time.Now()
+	c.running.Go(func() {
+		defer c.busy.Unlock()
+		if err := c.compact(ctx); err != nil && ctx.Err() == nil {
+			fmt.Fprintf(c.out, "The archive goes on, but could not delete what is not needed any more. "+
+				"It tries again in %v: %v\n", compactEvery, err)
+		}
+	})
+}
+
+func (c *compactor) wait() { c.running.Wait() }
+
+// compact joins the pending records, which needs free space, and then deletes outdated records.
+func (c *compactor) compact(ctx context.Context) error {
+	at, err := c.open(ctx)
+	if err != nil {
+		return err
+	}
+	defer at.Close()
+	return withLockIfFree(ctx, at, func() error {
+		small := c.pending
+		c.pending = nil
+		if err := joinRecords(ctx, at, small); err != nil || c.keep == 0 {
+			return err
+		}
+		return pruneAndPrint(ctx, c.out, at, c.keep)
+	})
+}
+
+// withLockIfFree calls do while holding the location's lock. It does nothing if a backup holds the lock.
+func withLockIfFree(ctx context.Context, at *repository.Repository, do func() error) error {
+	unlock, err := at.Lock(ctx)
+	if errors.Is(err, repository.ErrInUse) {
+		return nil // A later call tries again.
+	}
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	return do()
+}
+
+// joinRecords replaces each run of consecutive records with one record, because reading thousands would be slow.
+func joinRecords(ctx context.Context, at *repository.Repository, small []*backup.Record) error {
+	existing, err := at.Names(ctx)
+	if err != nil {
+		return err
+	}
+	small = slices.DeleteFunc(small, func(r *backup.Record) bool {
+		_, found := slices.BinarySearch(existing, r.Name)
+		return !found // The record was deleted as outdated.
+	})
+	for _, records := range backup.Runs(small) {
+		joined := backup.Join(records)
+		if joined == nil {
+			continue
+		}
+		if err := backup.Save(ctx, at, joined); err != nil {
+			return err
+		}
+		var names []string
+		for _, r := range records {
+			names = append(names, r.Name)
+		}
+		if err := at.Delete(ctx, names...); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,46 @@
+package backupjob
+
+import (
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// TestAnArchiveDoesNotWaitForItsTidier checks that records can be saved during a compaction, and that the compaction
+// joins only the records that existed when it began.
+func TestAnArchiveDoesNotWaitForItsTidier(t *testing.T) {
+	ctx, dir := t.Context(), t.TempDir()
+	to, err := repository.Create(ctx, dir, repository.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer to.Close()
+	var out strings.Builder
+	slow := make(chan struct{})
+	compactor := &compactor{out: &out, began: time.Now(), open: func(ctx context.Context) (*repository.Repository, error) {
+		<-slow
+		return repository.Open(ctx, dir, repository.Options{})
+	}}
+	for i := range uint64(5) {
+		r := &backup.Record{Cut: 1000 * int64(1+i), Began: time.Unix(int64(i), 0),
+			Groups: []backup.Group{{ID: 2, After: 1 + i, Last: 2 + i}}}
+		if err := backup.Save(ctx, to, r); err != nil {
+			t.Fatal(err)
+		}
+		if i >= 2 {
+			compactor.began = time.Time{} // Make a compaction due.
+		}
+		compactor.saved(ctx, r)
+	}
+	close(slow)
+	compactor.wait()
+	records, err := backup.Records(ctx, to)
+	if err != nil || len(records) != 3 || records[0].Groups[0].After != 1 || records[0].Groups[0].Last != 4 ||
+		out.Len() > 0 {
+		t.Errorf("got %d records, error %v and output %q; want one joined record, two more and no output", len(records), err, &out)
+	}
+}

@@ -1,0 +1,151 @@
+package backupjob
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/version"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// StageFunc starts to show the progress of a long step, such as "copied". Calling end stops the display, and may be
+// repeated.
+type StageFunc func(verb string) (progress backup.Progress, end func())
+
+// Creation runs flotilla backup create.
+type Creation struct {
+	Cluster *admin.Client
+	To      *repository.Repository
+	// Keep is the retention period. Zero means that nothing is deleted.
+	Keep    time.Duration
+	Options backup.Options
+
+	// Confirm shows a warning to the operator. If it returns an error, no backup is made.
+	Confirm func(warning string) error
+	// OnSaved, if not nil, is called as soon as the backup is saved.
+	OnSaved func(*backup.Record) error
+	Stage   StageFunc
+	// Out receives the result, and Stderr receives warnings.
+	Out, Stderr io.Writer
+
+	nodes  backup.Cluster
+	unlock func()
+}
+
+// Run makes one backup, and then deletes the outdated ones.
+func (b *Creation) Run(ctx context.Context) error {
+	nodes, err := b.Cluster.ConnectNodes()
+	if err != nil {
+		return err
+	}
+	defer nodes.Close()
+	b.nodes = nodes
+	if err := b.check(ctx); err != nil {
+		return err
+	}
+	if err := b.lock(ctx); err != nil {
+		return err
+	}
+	defer func() { b.unlock() }()
+	WarnOfRisks(ctx, b.Stderr, b.To)
+	b.Options.Sizes = groupSizes(ctx, b.Cluster)
+	r, err := b.copy(ctx)
+	if repository.IsFull(err) && b.Keep > 0 {
+		r, err = b.pruneAndRetry(ctx, err)
+	}
+	if err != nil {
+		return err
+	}
+	if b.OnSaved != nil {
+		err = b.OnSaved(r)
+	}
+	err = errors.Join(err, announceBackup(ctx, b.Out, b.nodes, r))
+	if b.Keep > 0 {
+		err = errors.Join(err, pruneAndPrint(ctx, b.Out, b.To, b.Keep))
+	}
+	return err
+}
+
+// lock keeps other backups out of the location by writing a small file. If there is no space for that file, it first
+// deletes outdated records, unless the location belongs to another cluster.
+func (b *Creation) lock(ctx context.Context) (err error) {
+	b.unlock, err = b.To.Lock(ctx)
+	if !repository.IsFull(err) || b.Keep == 0 || !backup.Owns(ctx, b.nodes, b.To) {
+		return err
+	}
+	if _, errDelete := deleteOutdated(ctx, b.To, b.Keep); errDelete != nil {
+		return errors.Join(err, errDelete)
+	}
+	b.unlock, err = b.To.Lock(ctx)
+	return err
+}
+
+// copy stores a backup.
+func (b *Creation) copy(ctx context.Context) (*backup.Record, error) {
+	progress, end := b.Stage("copied")
+	defer end()
+	b.Options.Progress = progress
+	_, _, before := b.To.Stats()
+	r, err := backup.Create(ctx, b.nodes, b.To, b.Options)
+	if err == nil {
+		_, err = saveBackup(ctx, b.To, r, before)
+	}
+	return r, err
+}
+
+// pruneAndRetry deletes outdated backups after a copy has run out of space, and then copies once more.
+func (b *Creation) pruneAndRetry(ctx context.Context, full error) (*backup.Record, error) {
+	_, freed, err := prune(ctx, b.To, b.Keep)
+	if err != nil || freed == 0 {
+		return nil, errors.Join(full, err)
+	}
+	fmt.Fprintf(b.Stderr, "there was no room: freed %s of outdated backups, trying again\n", bytesize.Text(freed))
+	// Taking the lock anew lets the retry reuse the data that the first attempt stored.
+	b.unlock()
+	b.unlock = func() {}
+	if err := b.lock(ctx); err != nil {
+		b.unlock = func() {}
+		return nil, err
+	}
+	return b.copy(ctx)
+}
+
+// WarnOfRisks prints a warning for each rule of the bucket that will damage the backups.
+func WarnOfRisks(ctx context.Context, stderr io.Writer, at *repository.Repository) {
+	for _, risk := range at.Risks(ctx) {
+		fmt.Fprintln(stderr, "WARNING:", risk)
+	}
+}
+
+// saveBackup saves a record. before is the number of bytes that had been stored when the record was begun. It
+// returns the current number.
+func saveBackup(ctx context.Context, to *repository.Repository, r *backup.Record, before int64) (stored int64, err error) {
+	_, _, stored = to.Stats()
+	r.Release = version.Number
+	r.Stored = stored - before
+	return stored, backup.Save(ctx, to, r)
+}
+
+// announceBackup tells the operator and the cluster that a backup is saved.
+func announceBackup(ctx context.Context, out io.Writer, cluster backup.Cluster, r *backup.Record) error {
+	fmt.Fprintf(out, "backup %s: %s of %d groups in %v, of which %s were new\n",
+		r.Name, bytesize.Text(r.Bytes), len(r.Groups), r.Ended.Sub(r.Began).Round(100*time.Millisecond), bytesize.Text(r.Stored))
+	if err := backup.Complete(ctx, cluster, r); err != nil {
+		return fmt.Errorf("backup %s is complete, but flotilla status may show an earlier one: %w", r.Name, err)
+	}
+	return nil
+}
+
+func pruneAndPrint(ctx context.Context, out io.Writer, at *repository.Repository, keep time.Duration) error {
+	deleted, freed, err := prune(ctx, at, keep)
+	if err == nil && deleted > 0 {
+		fmt.Fprintf(out, "deleted %d old records, which frees %s\n", deleted, bytesize.Text(freed))
+	}
+	return err
+}

@@ -1,0 +1,7 @@
+// Package backupjob runs flotilla backup create and flotilla backup archive.
+//
+// Package backup copies a cluster and defines the records. This package adds the policy around it: it locks the
+// location, refuses a backup that would do harm, applies the retention period, frees space when the location is full,
+// and joins an archive's small records. A [Creation] makes one backup. An [Archiver] keeps saving records until it is
+// stopped.
+package backupjob

@@ -1,0 +1,138 @@
+package backupjob
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/ops/admin"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// check refuses a backup that would do harm, before the location is locked or changes its owner.
+func (b *Creation) check(ctx context.Context) error {
+	s, err := b.Cluster.Status(ctx, false)
+	if err != nil && b.Options.TakeOver && !admin.IsDenied(err) {
+		return err
+	}
+	// The backup itself does not need the status, and the user may lack the right to see it. In that case s is nil.
+	if err := refuseLostShards(s); err != nil {
+		return err
+	}
+	warnOfNewLocation(ctx, b.Stderr, b.To, s)
+	if b.Options.TakeOver && !backup.Owns(ctx, b.nodes, b.To) {
+		return b.checkTakeOver(ctx, s)
+	}
+	return nil
+}
+
+// lostShardsText occurs in the status line that reports lost shards, in every release.
+const lostShardsText = "are lost; `flotilla shard remake`"
+
+// refuseLostShards returns an error if any shard is lost. Such a backup cannot be restored, and with --keep it would
+// replace older backups that still contain the lost keys.
+func refuseLostShards(s *flotillav1.ClusterStatus) error {
+	if line := lostShardsLine(s); line != "" {
+		return fmt.Errorf("no backup was made, because it could not be restored. The cluster is waiting for %s", line)
+	}
+	return nil
+}
+
+// lostShardsLine returns the first line of the status that reports lost shards, or "".
+func lostShardsLine(s *flotillav1.ClusterStatus) string {
+	for _, line := range s.GetWaitingFor() {
+		if strings.Contains(line, lostShardsText) {
+			return line
+		}
+	}
+	return ""
+}
+
+// An archive rarely requests the status, because that involves all nodes.
+const (
+	lostShardsEvery   = time.Minute
+	lostShardsTimeout = 5 * time.Second
+)
+
+// lostShardsWatch tells the operator of an archive when shards are lost, and when they are back.
+type lostShardsWatch struct {
+	cluster *admin.Client
+	out     io.Writer
+	lost    bool
+	checked time.Time
+}
+
+// check requests the status. If that fails, it keeps the previous result.
+func (w *lostShardsWatch) check(ctx context.Context) {
+	w.checked = time.Now()
+	ctx, cancel := context.WithTimeout(ctx, lostShardsTimeout)
+	defer cancel()
+	s, err := w.cluster.Status(ctx, false)
+	if err != nil {
+		return
+	}
+	line := lostShardsLine(s)
+	switch {
+	case line != "" && !w.lost:
+		fmt.Fprintf(w.out, "The archive continues, but times at which shards are lost cannot be restored. "+
+			"The cluster is waiting for %s\n", line)
+	case line == "" && w.lost:
+		fmt.Fprintln(w.out, "The cluster no longer reports lost shards. Make a new backup with flotilla backup create")
+	}
+	w.lost = line != ""
+}
+
+// warnOfNewLocation warns if the cluster's earlier backups are not at the location. Some scripts use a new location
+// each time, so this is not an error.
+func warnOfNewLocation(ctx context.Context, stderr io.Writer, at *repository.Repository, s *flotillav1.ClusterStatus) {
+	if !slices.ContainsFunc(s.GetGroups(), func(g *flotillav1.GroupStatus) bool { return g.GetBackedUp() != 0 }) {
+		return
+	}
+	if names, err := at.Names(ctx); err == nil && len(names) == 0 {
+		fmt.Fprintf(stderr, "flotilla: warning: %s has no backups yet, although this cluster was backed up before. "+
+			"If you expected some, check the path, and that its disk is mounted\n", at)
+	}
+}
+
+// checkTakeOver returns an error unless the cluster can plausibly replace the owner of the location. After a
+// take-over, restores use this cluster's backups by default, and the previous owner can no longer store any.
+func (b *Creation) checkTakeOver(ctx context.Context, s *flotillav1.ClusterStatus) error {
+	problem := ""
+	for _, g := range s.GetGroups() {
+		switch closure := g.GetClosure(); {
+		case closure == nil:
+		case closure.GetReason() == flotillav1.Closure_FREEZE:
+			problem = "is frozen"
+		default:
+			return fmt.Errorf("nothing was changed: this cluster cannot be backed up while it is a standby, or during "+
+				"a restore or an import (%s). A standby is opened with flotilla take-over", closure.GetName())
+		}
+	}
+	if b.Options.AcceptLoss || backup.IsReplaced(ctx, b.To, s.GetClusterId()) { // backup.Create checks a replaced cluster itself.
+		return nil
+	}
+	records, err := backup.Records(ctx, b.To)
+	if err != nil || len(records) == 0 {
+		return err
+	}
+	last := records[len(records)-1]
+	if last.ClusterID == s.GetClusterId() {
+		return b.Confirm(fmt.Sprintf("Another cluster has taken %s over, and has stored nothing there yet. "+
+			"If it serves clients, it can then make no backups.", b.To))
+	}
+	if problem == "" && CountKeys(ctx, b.Cluster) == 0 {
+		problem = "has no keys"
+	}
+	if problem != "" {
+		return fmt.Errorf("nothing was changed: the cluster at %s %s, and restores would use its backups instead of those "+
+			"of cluster %s. Check --server, restore a backup first, or add --accept-loss", b.Cluster.Server, problem, last.ClusterID)
+	}
+	return b.Confirm(fmt.Sprintf("Cluster %s last wrote to %s at %s. Its backups and its archive will stop, "+
+		"and restores will use the backups of the cluster at %s.",
+		last.ClusterID, b.To, backup.TimeText(last.Time().UnixMilli()), b.Cluster.Server))
+}

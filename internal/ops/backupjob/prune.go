@@ -1,0 +1,46 @@
+package backupjob
+
+import (
+	"context"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/ops/backup"
+	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
+)
+
+// prune deletes the records and files that are not needed to restore a time within the last keep. The caller must
+// hold the location's lock.
+func prune(ctx context.Context, at *repository.Repository, keep time.Duration) (deleted int, freed int64, err error) {
+	deleted, err = deleteOutdated(ctx, at, keep)
+	if err != nil {
+		return 0, 0, err
+	}
+	freed, err = at.Sweep(ctx)
+	return deleted, freed, err
+}
+
+// deleteOutdated is like prune, but deletes only the records and leaves their files. It does not need the lock.
+func deleteOutdated(ctx context.Context, at *repository.Repository, keep time.Duration) (deleted int, err error) {
+	records, err := backup.Records(ctx, at)
+	if err != nil {
+		return 0, err
+	}
+	var names []string
+	oldest := time.Now().Add(-keep).Add(-clockLead(records))
+	for own := range backup.ByCluster(records) {
+		for _, r := range backup.Outdated(own, oldest.UnixMilli()) {
+			names = append(names, r.Name)
+		}
+	}
+	return len(names), at.Delete(ctx, names...)
+}
+
+// clockLead returns how far the clock of the machine that made the last record was ahead of the nodes' clocks.
+// Records carry the nodes' time, so such a machine would otherwise delete them too early.
+func clockLead(records []*backup.Record) time.Duration {
+	if len(records) == 0 {
+		return 0
+	}
+	last := records[len(records)-1]
+	return max(0, last.Ended.Sub(last.Time()))
+}

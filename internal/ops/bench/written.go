@@ -1,0 +1,127 @@
+package bench
+
+import (
+	"context"
+	"fmt"
+	"math/bits"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+)
+
+// trackedMax limits the memory of Written to 32 MiB. Keys with higher numbers stay in the store.
+const trackedMax = 1 << 28
+
+const keyPrefix = "bench-"
+
+// Written remembers which keys of a workload were written, so that Delete can delete them. It is
+// safe for concurrent use.
+type Written struct {
+	// bits has one bit for each key.
+	bits []atomic.Uint64
+}
+
+// NewWritten returns an empty Written for a workload with this number of keys.
+func NewWritten(keys int) *Written {
+	return &Written{bits: make([]atomic.Uint64, (min(keys, trackedMax)+63)/64)}
+}
+
+// Through returns a store that forwards requests to s, and records the keys that they write.
+func (w *Written) Through(s Store) Store { return recorder{s, w} }
+
+type recorder struct {
+	Store
+	written *Written
+}
+
+func (r recorder) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
+	for _, op := range request.GetOps() {
+		if put := op.GetPut(); put != nil {
+			r.written.add(put.GetKey())
+		}
+	}
+	r.Store.Submit(request, done)
+}
+
+func (w *Written) add(key []byte) {
+	i, err := strconv.Atoi(strings.TrimPrefix(string(key), keyPrefix))
+	if err == nil && i < len(w.bits)*64 {
+		w.bits[i/64].Or(1 << (i % 64))
+	}
+}
+
+// Count returns how many keys were written.
+func (w *Written) Count() (n int) {
+	for i := range w.bits {
+		n += bits.OnesCount64(w.bits[i].Load())
+	}
+	return n
+}
+
+// keys yields the names of the keys that were written.
+func (w *Written) keys(yield func(key []byte) bool) {
+	for at := range w.bits {
+		word := w.bits[at].Load()
+		for i := range 64 {
+			if word>>i&1 != 0 && !yield(keyName(at*64+i)) {
+				return
+			}
+		}
+	}
+}
+
+// idleMax is how long Delete keeps trying without deleting any key.
+const idleMax = 30 * time.Second
+
+var errIdle = fmt.Errorf("no key was deleted for %v", idleMax)
+
+// Delete deletes the written keys and the extra ones. It returns the number of keys that remain because ctx ended or
+// their deletion failed, and the last error.
+func (w *Written) Delete(ctx context.Context, s Store, extra ...string) (left int, err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	idle := time.AfterFunc(idleMax, func() { cancel(errIdle) })
+	defer idle.Stop()
+	responses := make(chan error, windowMax) // The buffer keeps callbacks from blocking, even after an early return.
+	inFlight := 0
+	receive := func() {
+		select {
+		case failure := <-responses:
+			inFlight--
+			if failure != nil {
+				left++
+				err = failure
+			} else {
+				idle.Reset(idleMax)
+			}
+		case <-ctx.Done():
+		}
+	}
+	remove := func(key []byte) bool {
+		for inFlight == windowMax && ctx.Err() == nil {
+			receive()
+		}
+		if ctx.Err() != nil {
+			left++ // Keep iterating, to count the remaining keys.
+			return true
+		}
+		inFlight++
+		request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key}}}}}
+		s.Submit(request, func(p *flotillav1.Response, err error) { responses <- outcome(p, err) })
+		return true
+	}
+	w.keys(remove)
+	for _, key := range extra {
+		remove([]byte(key))
+	}
+	for inFlight > 0 && ctx.Err() == nil {
+		receive()
+	}
+	if ctx.Err() != nil {
+		return left + inFlight, context.Cause(ctx)
+	}
+	return left, err
+}

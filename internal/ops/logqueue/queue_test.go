@@ -1,0 +1,152 @@
+package logqueue
+
+import (
+	"bufio"
+	"encoding/json"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
+)
+
+// newPipe returns a queue that writes to a pipe from which nothing reads yet.
+func newPipe(t *testing.T) (q *queue, w io.Writer, reader *os.File) {
+	t.Helper()
+	reader, writer, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	q = newQueue(new(atomic.Uint64))
+	t.Cleanup(func() {
+		reader.Close() // This ends a blocked write.
+		q.finish(wait.Deadline)
+		writer.Close()
+	})
+	return q, stream{q, writer}, reader
+}
+
+func TestAnOutletKeepsAllLinesInOrder(t *testing.T) {
+	q, w, reader := newPipe(t)
+	const count = 20_000
+	read := make(chan string, count)
+	go func() {
+		defer close(read)
+		for lines := bufio.NewScanner(reader); lines.Scan(); {
+			read <- lines.Text()
+		}
+	}()
+	for i := range count {
+		fmt.Fprintln(w, i)
+	}
+	for i := range count {
+		if got := <-read; got != fmt.Sprint(i) {
+			t.Fatalf("line %d is %q", i, got)
+		}
+	}
+	if n := q.dropped.Load(); n != 0 {
+		t.Errorf("%d lines were dropped, want none", n)
+	}
+}
+
+// TestTheProcessDoesNotWaitForAReader checks that the oldest lines are dropped while the reader hangs. When it
+// resumes, it gets their number and then the remaining lines. There may be two notices, because the first lines may
+// be dropped before the pipe is full.
+func TestTheProcessDoesNotWaitForAReader(t *testing.T) {
+	q, w, reader := newPipe(t)
+	line := strings.Repeat("x", 1000)
+	const count = 3 * bytesMax / 1000
+	logger := NewLogger(w, func(w io.Writer) slog.Handler {
+		return slog.NewJSONHandler(w, &slog.HandlerOptions{Level: slog.LevelError})
+	})
+	for range count {
+		fmt.Fprintln(w, line)
+	}
+	logger.Error("the last line")
+	dropped := q.dropped.Load()
+	if dropped == 0 || dropped >= count {
+		t.Fatalf("%d of %d lines were dropped, want some but not all", dropped, count)
+	}
+	kept, reported := uint64(0), uint64(0)
+	lines := bufio.NewScanner(reader)
+	for lines.Scan() {
+		var logged struct{ Msg string }
+		var more uint64
+		if lines.Text() == line {
+			kept++
+		} else if err := json.Unmarshal(lines.Bytes(), &logged); err != nil {
+			t.Fatalf("invalid JSON: %v: %s", err, lines.Text())
+		} else if logged.Msg == "the last line" {
+			break
+		} else if logged.Msg == "1 log line was dropped" && kept <= 100 {
+			more = 1
+		} else if _, err := fmt.Sscanf(logged.Msg, "%d log lines were dropped", &more); err != nil || kept > 100 {
+			t.Errorf("after %d lines: got %q, want a notice near the start", kept, logged.Msg)
+		}
+		reported += more
+	}
+	if reported != dropped || kept+dropped != count {
+		t.Errorf("of %d lines, %d were read and %d dropped, but the notices report %d", count, kept, dropped, reported)
+	}
+}
+
+// TestAnOutletEndsWithoutItsReader checks that finish respects its time limit, and that a reader that resumes in
+// time gets the last lines.
+func TestAnOutletEndsWithoutItsReader(t *testing.T) {
+	q, w, reader := newPipe(t)
+	fillPipe(w.(stream).to)
+	for i := range 100_000 {
+		fmt.Fprintln(w, i)
+	}
+	q.finish(20 * time.Millisecond)
+	select {
+	case <-q.done:
+		t.Fatal("the queue has finished, although nothing reads the pipe")
+	default:
+	}
+	got := make(chan string)
+	go func() {
+		var last string
+		for lines := bufio.NewScanner(reader); last != "99999" && lines.Scan(); {
+			last = lines.Text()
+		}
+		got <- last
+	}()
+	q.finish(wait.Deadline)
+	if last := <-got; last != "99999" {
+		t.Errorf("got the last line %q, want 99999", last)
+	}
+	if q.dropped.Load() < 50_000 {
+		t.Errorf("%d lines were dropped, want at least 50,000", q.dropped.Load())
+	}
+}
+
+// fillPipe writes until the pipe is full.
+func fillPipe(pipe *os.File) {
+	for _, size := range []int{1 << 10, 1} {
+		for err := error(nil); err == nil; {
+			pipe.SetWriteDeadline(time.Now().Add(200 * time.Millisecond))
+			_, err = pipe.WriteString(strings.Repeat("\n", size))
+		}
+	}
+	pipe.SetWriteDeadline(time.Time{})
+}
+
+// TestAnOutletOutlivesItsReader checks that lines are dropped without further harm after the reader has closed the
+// pipe.
+func TestAnOutletOutlivesItsReader(t *testing.T) {
+	q, w, reader := newPipe(t)
+	reader.Close()
+	for i := range 10 {
+		fmt.Fprintln(w, i)
+	}
+	q.finish(wait.Deadline)
+	if n := q.dropped.Load(); n != 10 {
+		t.Errorf("%d lines were dropped, want 10", n)
+	}
+}

@@ -1,0 +1,9 @@
+// Package userfile reads and writes the files of flotilla user list and flotilla user set --file.
+//
+// The format is that of Redis' ACL LIST and aclfile, with one line for each user:
+//
+//	user NAME RULE...
+//
+// It has two extensions. A line that begins with # is a comment, and a word that begins with a quotation mark is a Go
+// string literal.
+package userfile

@@ -1,0 +1,125 @@
+package userfile
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
+	"github.com/flotilla-kv/flotilla/internal/base/limits"
+	"github.com/flotilla-kv/flotilla/internal/base/textfile"
+	"github.com/flotilla-kv/flotilla/internal/keys/access"
+	"github.com/flotilla-kv/flotilla/internal/ops/report"
+)
+
+// bytesMax limits the size of a file. It leaves room for comments, escapes and UTF-16.
+const bytesMax = 8 * limits.UsersBytesMax
+
+// Blanks holds the characters that separate rules. Other Unicode spaces may be part of a pattern.
+const Blanks = " \t\n\v\f\r"
+
+// clearRules resets a user to the state of a new one. The rule "reset" would do that too, but it adds a flag, so the
+// list of users would differ after it is loaded.
+const clearRules = "off resetpass resetkeys resetchannels alldbs -@all clearselectors"
+
+// Write writes one line for each user. An unchanged user default is written as a comment.
+func Write(out io.Writer, users ...*access.User) error {
+	for _, u := range users {
+		if err := writeUser(out, u); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func writeUser(out io.Writer, u *access.User) error {
+	line := "user " + strings.Join(report.Each(append([]string{u.Name}, u.Rules()...), report.ShownKey), " ")
+	if IsUnchanged(u) { // Loading this line would keep default open when rights are enforced.
+		line = "# unchanged: " + line
+	}
+	_, err := fmt.Fprintln(out, line)
+	return err
+}
+
+// Change holds the arguments of ACL SETUSER.
+type Change struct {
+	Name  string
+	Rules []string
+}
+
+// Read reads and validates a file. It returns one change for each user, which replaces all of that user's rules.
+func Read(file io.Reader) ([]Change, error) {
+	content, err := io.ReadAll(io.LimitReader(file, bytesMax+1))
+	if err != nil {
+		return nil, err
+	}
+	if len(content) > bytesMax {
+		return nil, fmt.Errorf("the file has more than %s", bytesize.Text(bytesMax))
+	}
+	text, err := textfile.Decode(content)
+	if err != nil {
+		return nil, fmt.Errorf("the file is %w", err)
+	}
+	var changes []Change
+	lineOf, size := make(map[string]int), 0
+	for i, line := range strings.Split(text, "\n") {
+		line = strings.Trim(line, Blanks)
+		if line == "" || line[0] == '#' {
+			continue
+		}
+		c, stored, err := parseLine(line)
+		if err != nil {
+			return nil, fmt.Errorf("line %d: %s", i+1, report.Shown(err.Error()))
+		}
+		if earlier := lineOf[c.Name]; earlier != 0 {
+			return nil, fmt.Errorf("line %d: user %q is already on line %d", i+1, c.Name, earlier)
+		}
+		changes = append(changes, c)
+		lineOf[c.Name] = i + 1
+		size += len(c.Name) + len(stored)
+		if len(changes) > limits.UsersMax || size > limits.UsersBytesMax {
+			return nil, fmt.Errorf("line %d: a cluster has at most %d users, with %s of rules", i+1, limits.UsersMax, bytesize.Text(limits.UsersBytesMax))
+		}
+	}
+	return changes, nil
+}
+
+// parseLine parses one line. stored is the form in which the cluster will keep the rules.
+func parseLine(line string) (c Change, stored string, err error) {
+	words, err := splitWords(line)
+	if err != nil {
+		return c, "", err
+	}
+	if len(words) < 2 || words[0] != "user" {
+		return c, "", errors.New("want user NAME RULE..., as flotilla user list prints it")
+	}
+	c = Change{words[1], slices.Concat(strings.Fields(clearRules), words[2:])}
+	stored, err = access.Edit(c.Name, "", c.Rules)
+	return c, stored, err
+}
+
+func splitWords(line string) (words []string, err error) {
+	for ; line != ""; line = strings.TrimLeft(line, Blanks) {
+		word := line[:strings.IndexAny(line+" ", Blanks)]
+		if line[0] != '"' {
+			words = append(words, word)
+			line = line[len(word):]
+			continue
+		}
+		quoted, err := strconv.QuotedPrefix(line)
+		line = line[len(quoted):]
+		if err != nil || line != "" && !strings.ContainsAny(line[:1], Blanks) {
+			return nil, fmt.Errorf("word %d begins with a quotation mark, but is not a quoted string", len(words)+1)
+		}
+		word, _ = strconv.Unquote(quoted) // QuotedPrefix has validated it.
+		words = append(words, word)
+	}
+	return words, nil
+}
+
+// IsUnchanged reports whether u is the user default as a new cluster creates it. Enforcing rights locks that user
+// only while it is unchanged.
+func IsUnchanged(u *access.User) bool { return u.Revision == 0 }
