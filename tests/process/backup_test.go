@@ -115,7 +115,7 @@ func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, writers []*
 }
 
 // startArchive starts an archive process, and waits until it is recording changes.
-func startArchive(t *testing.T, c *processes.Cluster, dir, every string) *processes.Process {
+func startArchive(t testing.TB, c *processes.Cluster, dir, every string) *processes.Process {
 	t.Helper()
 	archive := launch(t, "archive", c.Args("backup", "archive", dir, "--every", every)...)
 	archive.WaitLine("The archive begins", wait.Deadline)

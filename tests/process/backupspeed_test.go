@@ -23,7 +23,7 @@ import (
 var (
 	backupGB    = flag.Float64("backup-gb", 0, "run TestBackupSpeed with this much data")
 	backupRest  = flag.Duration("backup-rest", time.Minute, "how long it measures the load before and after the backup")
-	archiveLoad = flag.Duration("archive-load", 0, "run TestArchiveSpeed, with an archive for this long")
+	archiveLoad = flag.Duration("archive-load", 10*time.Second, "how long BenchmarkArchive measures the load before, during and after the archive")
 )
 
 const documentBytes = 4 << 10
@@ -76,21 +76,24 @@ func TestBackupSpeed(t *testing.T) {
 	t.Run("restore", func(t *testing.T) { measureRestore(t, dir, count) })
 }
 
-// TestArchiveSpeed measures what an archive costs clients at full load, after it has made its initial copy of the data.
-func TestArchiveSpeed(t *testing.T) {
-	if *archiveLoad == 0 {
-		t.Skip("SKIPPED: -archive-load 1m runs it")
+// BenchmarkArchive measures how much throughput clients at full load keep while an archive runs, after its first backup.
+// It compares that with the throughput before and after.
+func BenchmarkArchive(b *testing.B) {
+	c := processes.Found(b, 3, cluster.Shape{})
+	load := startLoad(b, c)
+	period := func() { pause(b.Context(), *archiveLoad) }
+	var without, with float64
+	for b.Loop() {
+		without += load.rateDuring(b, period) / 2
+		archive := startArchive(b, c, filepath.Join(b.TempDir(), "archive"), "1s")
+		with += load.rateDuring(b, period)
+		archive.Kill()
+		without += load.rateDuring(b, period) / 2
 	}
-	c := processes.Found(t, 3, cluster.Shape{})
-	load := startLoad(t, c)
-	waitRest := func() { pause(t.Context(), *archiveLoad) }
-	rateBefore := load.rateDuring(t, waitRest)
-	archive := startArchive(t, c, filepath.Join(t.TempDir(), "place"), "1s")
-	rateDuring := load.rateDuring(t, waitRest)
-	archive.Kill()
-	rateAfter := load.rateDuring(t, waitRest)
-	keptShare := rateDuring / ((rateBefore + rateAfter) / 2)
-	t.Logf("requests a second: %.0f before, %.0f meanwhile, %.0f after: %.1f %%", rateBefore, rateDuring, rateAfter, 100*keptShare)
+	b.ReportMetric(0, "ns/op") // The duration is set by -archive-load.
+	b.ReportMetric(without/float64(b.N), "requests/s-without")
+	b.ReportMetric(with/float64(b.N), "requests/s-with")
+	b.ReportMetric(100*with/without, "%kept")
 }
 
 func measureRestore(t *testing.T, dir string, count int) {
@@ -143,7 +146,7 @@ type fullLoad struct {
 	rates []float64
 }
 
-func startLoad(t *testing.T, c *processes.Cluster, flags ...string) *fullLoad {
+func startLoad(t testing.TB, c *processes.Cluster, flags ...string) *fullLoad {
 	l := &fullLoad{done: make(chan struct{})}
 	bench := []string{"bench", "--duration", "2h", "--clients", "64", "--keys", "100000", "--value-size", "256"}
 	l.cmd = exec.CommandContext(t.Context(), processes.Product(t), c.Args(append(bench, flags...)...)...)
@@ -180,7 +183,7 @@ func startLoad(t *testing.T, c *processes.Cluster, flags ...string) *fullLoad {
 }
 
 // rateDuring runs action and returns the average throughput in that time. It fails the test if the load ends first.
-func (l *fullLoad) rateDuring(t *testing.T, action func()) float64 {
+func (l *fullLoad) rateDuring(t testing.TB, action func()) float64 {
 	t.Helper()
 	firstSecond := len(l.ratesSoFar())
 	action()
