@@ -21,11 +21,13 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Release 0.3.0 ignores both fields. With either, the answer has only the revision.
+// If either field of GetUsersRequest is set, the response has only the revision. Release 0.3.0 ignores both.
 type GetUsersRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Latest        bool                   `protobuf:"varint,1,opt,name=latest,proto3" json:"latest,omitempty"`                                    // ask the config group, linearizably
-	AwaitRevision uint64                 `protobuf:"varint,2,opt,name=await_revision,json=awaitRevision,proto3" json:"await_revision,omitempty"` // answer when the node has these users and has stored them, or after two seconds
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// latest asks the config group, with a linearizable read.
+	Latest bool `protobuf:"varint,1,opt,name=latest,proto3" json:"latest,omitempty"`
+	// await_revision delays the response until the node has stored this revision of the users, for up to two seconds.
+	AwaitRevision uint64 `protobuf:"varint,2,opt,name=await_revision,json=awaitRevision,proto3" json:"await_revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -82,8 +84,9 @@ type ChangeAccessRequest struct {
 	//	*ChangeAccessRequest_DeleteUsers
 	//	*ChangeAccessRequest_Enforce
 	//	*ChangeAccessRequest_Restore
-	Change        isChangeAccessRequest_Change `protobuf_oneof:"change"`
-	Confirm       bool                         `protobuf:"varint,5,opt,name=confirm,proto3" json:"confirm,omitempty"` // wait up to a second until the change counts at all nodes
+	Change isChangeAccessRequest_Change `protobuf_oneof:"change"`
+	// confirm waits up to a second for the change to take effect at all nodes.
+	Confirm       bool `protobuf:"varint,5,opt,name=confirm,proto3" json:"confirm,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -181,11 +184,13 @@ type ChangeAccessRequest_DeleteUsers struct {
 }
 
 type ChangeAccessRequest_Enforce struct {
-	Enforce bool `protobuf:"varint,3,opt,name=enforce,proto3,oneof"` // whether a certificate must be that of a node or a user
+	// enforce sets whether every certificate must belong to a node or a user.
+	Enforce bool `protobuf:"varint,3,opt,name=enforce,proto3,oneof"`
 }
 
 type ChangeAccessRequest_Restore struct {
-	Restore *RestoreNote `protobuf:"bytes,4,opt,name=restore,proto3,oneof"` // only from nodes
+	// Only nodes may send restore.
+	Restore *RestoreNote `protobuf:"bytes,4,opt,name=restore,proto3,oneof"`
 }
 
 func (*ChangeAccessRequest_SetUser) isChangeAccessRequest_Change() {}
@@ -196,13 +201,17 @@ func (*ChangeAccessRequest_Enforce) isChangeAccessRequest_Change() {}
 
 func (*ChangeAccessRequest_Restore) isChangeAccessRequest_Change() {}
 
-// RestoreNote asks for an event that names the user of a restore. It changes nothing else.
+// RestoreNote records an event that names the user of a restore. It changes nothing else.
 type RestoreNote struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Backup        string                 `protobuf:"bytes,1,opt,name=backup,proto3" json:"backup,omitempty"`                                  // empty: some keys of a backup are restored
-	Abandoned     bool                   `protobuf:"varint,2,opt,name=abandoned,proto3" json:"abandoned,omitempty"`                           // the restore is given up, and its keys are deleted
-	Reason        Closure_Reason         `protobuf:"varint,3,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"` // for which the cluster is closed
-	Thawed        bool                   `protobuf:"varint,4,opt,name=thawed,proto3" json:"thawed,omitempty"`                                 // a freeze is undone
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// backup is the name of the backup. It is empty if only some keys are restored.
+	Backup string `protobuf:"bytes,1,opt,name=backup,proto3" json:"backup,omitempty"`
+	// abandoned is true if the restore is canceled and its keys are deleted.
+	Abandoned bool `protobuf:"varint,2,opt,name=abandoned,proto3" json:"abandoned,omitempty"`
+	// reason says why the cluster is closed.
+	Reason Closure_Reason `protobuf:"varint,3,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"`
+	// thawed is true if a freeze is undone.
+	Thawed        bool `protobuf:"varint,4,opt,name=thawed,proto3" json:"thawed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -267,9 +276,10 @@ func (x *RestoreNote) GetThawed() bool {
 
 // SetUser creates a user, or changes one.
 type SetUser struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Rules         [][]byte               `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"` // the arguments of ACL SETUSER
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// rules holds the arguments of ACL SETUSER.
+	Rules         [][]byte `protobuf:"bytes,2,rep,name=rules,proto3" json:"rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -363,10 +373,13 @@ func (x *DeleteUsers) GetNames() [][]byte {
 }
 
 type ChangeAccessResponse struct {
-	state            protoimpl.MessageState `protogen:"open.v1"`
-	Revision         uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`                                        // of the first shard map that has the change
-	Deleted          uint32                 `protobuf:"varint,2,opt,name=deleted,proto3" json:"deleted,omitempty"`                                          // users that existed
-	UnconfirmedNodes []string               `protobuf:"bytes,3,rep,name=unconfirmed_nodes,json=unconfirmedNodes,proto3" json:"unconfirmed_nodes,omitempty"` // with confirm: names of the nodes that may still have the old rules
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// revision is the revision of the first shard map that has the change.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// deleted is the number of named users that existed.
+	Deleted uint32 `protobuf:"varint,2,opt,name=deleted,proto3" json:"deleted,omitempty"`
+	// unconfirmed_nodes names the nodes that may still have the old rules. It is only set with confirm.
+	UnconfirmedNodes []string `protobuf:"bytes,3,rep,name=unconfirmed_nodes,json=unconfirmedNodes,proto3" json:"unconfirmed_nodes,omitempty"`
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -423,10 +436,13 @@ func (x *ChangeAccessResponse) GetUnconfirmedNodes() []string {
 }
 
 type GetAccessRecordRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Clients       bool                   `protobuf:"varint,1,opt,name=clients,proto3" json:"clients,omitempty"` // include the clients
-	Forget        bool                   `protobuf:"varint,2,opt,name=forget,proto3" json:"forget,omitempty"`   // the nodes forget their refusals
-	Local         bool                   `protobuf:"varint,3,opt,name=local,proto3" json:"local,omitempty"`     // ask no other node
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// clients includes the recorded clients in the response.
+	Clients bool `protobuf:"varint,1,opt,name=clients,proto3" json:"clients,omitempty"`
+	// forget makes the nodes discard their refusals.
+	Forget bool `protobuf:"varint,2,opt,name=forget,proto3" json:"forget,omitempty"`
+	// local restricts the call to the called node.
+	Local         bool `protobuf:"varint,3,opt,name=local,proto3" json:"local,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -483,18 +499,25 @@ func (x *GetAccessRecordRequest) GetLocal() bool {
 }
 
 type AccessRecord struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Enforced       bool                   `protobuf:"varint,1,opt,name=enforced,proto3" json:"enforced,omitempty"`
-	Tls            bool                   `protobuf:"varint,2,opt,name=tls,proto3" json:"tls,omitempty"`                                               // the node that was asked uses TLS
-	Refusals       []*Refusal             `protobuf:"bytes,3,rep,name=refusals,proto3" json:"refusals,omitempty"`                                      // the latest first
-	Clients        []*SeenClient          `protobuf:"bytes,4,rep,name=clients,proto3" json:"clients,omitempty"`                                        // the latest first
-	ClientsSinceMs int64                  `protobuf:"varint,5,opt,name=clients_since_ms,json=clientsSinceMs,proto3" json:"clients_since_ms,omitempty"` // Unix time since which all nodes that answered have recorded their clients
-	SilentNodes    []string               `protobuf:"bytes,6,rep,name=silent_nodes,json=silentNodes,proto3" json:"silent_nodes,omitempty"`             // names of the nodes that did not answer
-	Warnings       []string               `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`                                      // what stays open, even if rights are enforced
-	UsersRevision  uint64                 `protobuf:"varint,8,opt,name=users_revision,json=usersRevision,proto3" json:"users_revision,omitempty"`      // with local: of the users that the node has; 0: not known
-	OutdatedNodes  []string               `protobuf:"bytes,9,rep,name=outdated_nodes,json=outdatedNodes,proto3" json:"outdated_nodes,omitempty"`       // names of the nodes that answered, and have older users than another one
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Enforced bool                   `protobuf:"varint,1,opt,name=enforced,proto3" json:"enforced,omitempty"`
+	// tls is true if the called node uses TLS.
+	Tls bool `protobuf:"varint,2,opt,name=tls,proto3" json:"tls,omitempty"`
+	// refusals and clients are sorted newest first.
+	Refusals []*Refusal    `protobuf:"bytes,3,rep,name=refusals,proto3" json:"refusals,omitempty"`
+	Clients  []*SeenClient `protobuf:"bytes,4,rep,name=clients,proto3" json:"clients,omitempty"`
+	// clients_since_ms is the Unix time since which all responding nodes have recorded their clients.
+	ClientsSinceMs int64 `protobuf:"varint,5,opt,name=clients_since_ms,json=clientsSinceMs,proto3" json:"clients_since_ms,omitempty"`
+	// silent_nodes names the nodes that did not respond.
+	SilentNodes []string `protobuf:"bytes,6,rep,name=silent_nodes,json=silentNodes,proto3" json:"silent_nodes,omitempty"`
+	// warnings describes what stays unprotected even if rights are enforced.
+	Warnings []string `protobuf:"bytes,7,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// users_revision is the revision of the node's users, or 0 if unknown. It is only set with local.
+	UsersRevision uint64 `protobuf:"varint,8,opt,name=users_revision,json=usersRevision,proto3" json:"users_revision,omitempty"`
+	// outdated_nodes names the responding nodes that have an older revision of the users than another node.
+	OutdatedNodes []string `protobuf:"bytes,9,rep,name=outdated_nodes,json=outdatedNodes,proto3" json:"outdated_nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AccessRecord) Reset() {
@@ -592,15 +615,19 @@ func (x *AccessRecord) GetOutdatedNodes() []string {
 
 // Refusal is an entry of ACL LOG.
 type Refusal struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Count         uint64                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
-	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`   // command, key, channel, database or auth
-	Context       string                 `protobuf:"bytes,3,opt,name=context,proto3" json:"context,omitempty"` // toplevel, multi, lua, grpc or http
-	Object        []byte                 `protobuf:"bytes,4,opt,name=object,proto3" json:"object,omitempty"`   // what was refused
-	User          []byte                 `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
-	LastNs        int64                  `protobuf:"varint,6,opt,name=last_ns,json=lastNs,proto3" json:"last_ns,omitempty"` // Unix time
-	Client        []byte                 `protobuf:"bytes,7,opt,name=client,proto3" json:"client,omitempty"`                // of the last time
-	Node          string                 `protobuf:"bytes,8,opt,name=node,proto3" json:"node,omitempty"`                    // name of the node that refused
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Count   uint64                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
+	Reason  string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`   // "command", "key", "channel", "database" or "auth"
+	Context string                 `protobuf:"bytes,3,opt,name=context,proto3" json:"context,omitempty"` // "toplevel", "multi", "lua", "grpc" or "http"
+	// object is the name of the refused command, key, channel or database.
+	Object []byte `protobuf:"bytes,4,opt,name=object,proto3" json:"object,omitempty"`
+	User   []byte `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
+	// last_ns is the Unix time of the latest occurrence.
+	LastNs int64 `protobuf:"varint,6,opt,name=last_ns,json=lastNs,proto3" json:"last_ns,omitempty"`
+	// client describes the client of the latest occurrence.
+	Client []byte `protobuf:"bytes,7,opt,name=client,proto3" json:"client,omitempty"`
+	// node is the name of the node that refused.
+	Node          string `protobuf:"bytes,8,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -693,13 +720,19 @@ func (x *Refusal) GetNode() string {
 
 // SeenClient is a caller that a node has seen in the last seven days. Nodes are not listed.
 type SeenClient struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Door          string                 `protobuf:"bytes,1,opt,name=door,proto3" json:"door,omitempty"`                    // grpc or redis
-	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                    // the common name of its certificate; empty: it has none
-	Host          string                 `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`                    // from which it called
-	Needs         []string               `protobuf:"bytes,4,rep,name=needs,proto3" json:"needs,omitempty"`                  // the commands in rules that its calls needed, or "keys", or "node" for calls that only nodes may make
-	LastMs        int64                  `protobuf:"varint,5,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"` // Unix time
-	Problem       string                 `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`              // why it is refused if rights are enforced; empty: it is not
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Door  string                 `protobuf:"bytes,1,opt,name=door,proto3" json:"door,omitempty"` // "grpc" or "redis"
+	// name is the common name of the client's certificate. It is empty without a certificate.
+	Name []byte `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// host is the address that the client connected from.
+	Host string `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
+	// needs lists the rights that its calls needed: command names as in rules, "keys", or "node" for calls that only
+	// nodes may make.
+	Needs []string `protobuf:"bytes,4,rep,name=needs,proto3" json:"needs,omitempty"`
+	// last_ms is the Unix time of its latest call.
+	LastMs int64 `protobuf:"varint,5,opt,name=last_ms,json=lastMs,proto3" json:"last_ms,omitempty"`
+	// problem says why the client is refused once rights are enforced. It is empty if the client is accepted.
+	Problem       string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

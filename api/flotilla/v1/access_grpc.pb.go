@@ -28,13 +28,15 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Access keeps the users and their rights. Any node takes any call. Releases before 0.3.0 do not have this service.
+// Access manages users and their rights. Any node accepts any call. Releases before 0.3.0 do not have this service.
 type AccessClient interface {
-	// GetUsers returns the users as the node knows them, also while the config group has no majority. default is always among them.
+	// GetUsers returns the node's copy of the users, even while the config group has no majority. It always includes
+	// the user default.
 	GetUsers(ctx context.Context, in *GetUsersRequest, opts ...grpc.CallOption) (*Users, error)
-	// ChangeAccess changes the users. It answers when the change counts at the node that was asked.
+	// ChangeAccess changes the users. It returns once the change is in effect at the called node.
 	ChangeAccess(ctx context.Context, in *ChangeAccessRequest, opts ...grpc.CallOption) (*ChangeAccessResponse, error)
-	// GetAccessRecord collects within 500 ms what the nodes have refused, and who has called them.
+	// GetAccessRecord collects the refusals and the clients that the nodes have recorded. It waits up to 500 ms for
+	// them.
 	GetAccessRecord(ctx context.Context, in *GetAccessRecordRequest, opts ...grpc.CallOption) (*AccessRecord, error)
 }
 
@@ -80,13 +82,15 @@ func (c *accessClient) GetAccessRecord(ctx context.Context, in *GetAccessRecordR
 // All implementations must embed UnimplementedAccessServer
 // for forward compatibility.
 //
-// Access keeps the users and their rights. Any node takes any call. Releases before 0.3.0 do not have this service.
+// Access manages users and their rights. Any node accepts any call. Releases before 0.3.0 do not have this service.
 type AccessServer interface {
-	// GetUsers returns the users as the node knows them, also while the config group has no majority. default is always among them.
+	// GetUsers returns the node's copy of the users, even while the config group has no majority. It always includes
+	// the user default.
 	GetUsers(context.Context, *GetUsersRequest) (*Users, error)
-	// ChangeAccess changes the users. It answers when the change counts at the node that was asked.
+	// ChangeAccess changes the users. It returns once the change is in effect at the called node.
 	ChangeAccess(context.Context, *ChangeAccessRequest) (*ChangeAccessResponse, error)
-	// GetAccessRecord collects within 500 ms what the nodes have refused, and who has called them.
+	// GetAccessRecord collects the refusals and the clients that the nodes have recorded. It waits up to 500 ms for
+	// them.
 	GetAccessRecord(context.Context, *GetAccessRecordRequest) (*AccessRecord, error)
 	mustEmbedUnimplementedAccessServer()
 }

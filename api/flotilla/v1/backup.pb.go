@@ -24,14 +24,24 @@ const (
 type CloseRequest_Step int32
 
 const (
-	CloseRequest_CLOSE         CloseRequest_Step = 0 // for a follower, each CLOSE raises Closure.round, which shuts out earlier followers
-	CloseRequest_OPEN_EMPTY    CloseRequest_Step = 1 // only if there are no keys
-	CloseRequest_OPEN_RESTORED CloseRequest_Step = 2 // the backup is complete
-	CloseRequest_OPEN_CLEARED  CloseRequest_Step = 3 // the restore is given up: delete all keys
-	CloseRequest_CHECK         CloseRequest_Step = 4 // answer as CLOSE would, but change nothing
-	CloseRequest_OPEN_SOON     CloseRequest_Step = 5 // not yet, but all groups have their part of the backup. They must know that before the first one opens
-	CloseRequest_HOLD          CloseRequest_Step = 6 // let the held clock go on to until, and note the lag
-	CloseRequest_THAW          CloseRequest_Step = 7 // open a frozen group. No other step does
+	// CLOSE closes the group. For a standby, each CLOSE raises Closure.round, which fences off earlier follow
+	// processes.
+	CloseRequest_CLOSE CloseRequest_Step = 0
+	// OPEN_EMPTY opens the group only if it has no keys.
+	CloseRequest_OPEN_EMPTY CloseRequest_Step = 1
+	// OPEN_RESTORED opens the group after a complete restore.
+	CloseRequest_OPEN_RESTORED CloseRequest_Step = 2
+	// OPEN_CLEARED abandons the restore, deletes all keys and opens the group.
+	CloseRequest_OPEN_CLEARED CloseRequest_Step = 3
+	// CHECK responds as CLOSE would, but changes nothing.
+	CloseRequest_CHECK CloseRequest_Step = 4
+	// OPEN_SOON records that all groups have their part of the backup. Every group must know that before the first
+	// one opens.
+	CloseRequest_OPEN_SOON CloseRequest_Step = 5
+	// HOLD lets the held clock advance to until, and records the lag.
+	CloseRequest_HOLD CloseRequest_Step = 6
+	// THAW opens a frozen group. No other step does that.
+	CloseRequest_THAW CloseRequest_Step = 7
 )
 
 // Enum value maps for CloseRequest_Step.
@@ -86,15 +96,23 @@ func (CloseRequest_Step) EnumDescriptor() ([]byte, []int) {
 }
 
 type KeepLogRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Archive       string                 `protobuf:"bytes,2,opt,name=archive,proto3" json:"archive,omitempty"`    // PLACE@ID of its repository; only PLACE if it has ended: then those of all repositories there have
-	Cut           int64                  `protobuf:"varint,3,opt,name=cut,proto3" json:"cut,omitempty"`           // of the last record that it has stored, unix milliseconds; 0: none yet
-	Every         int64                  `protobuf:"varint,4,opt,name=every,proto3" json:"every,omitempty"`       // how often it stores one, in milliseconds
-	Logs          []*StoredLog           `protobuf:"bytes,5,rep,name=logs,proto3" json:"logs,omitempty"`          // what it has stored. Of groups that are not listed it needs all that there is
-	Ended         bool                   `protobuf:"varint,6,opt,name=ended,proto3" json:"ended,omitempty"`       // the archive is given up: forget it
-	Frozen        bool                   `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"`     // the last record shows that the cluster is frozen
-	Exported      bool                   `protobuf:"varint,8,opt,name=exported,proto3" json:"exported,omitempty"` // an export has finished during that freeze
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// archive identifies the repository as LOCATION@ID. With ended it is only LOCATION, and ends the archives of all
+	// repositories there.
+	Archive string `protobuf:"bytes,2,opt,name=archive,proto3" json:"archive,omitempty"`
+	// cut is the time of the archive's last stored record in Unix milliseconds, or 0 if there is none yet.
+	Cut int64 `protobuf:"varint,3,opt,name=cut,proto3" json:"cut,omitempty"`
+	// every is the interval between records, in milliseconds.
+	Every int64 `protobuf:"varint,4,opt,name=every,proto3" json:"every,omitempty"`
+	// logs says how much of each group's log the archive has stored. For an unlisted group it needs the whole log.
+	Logs []*StoredLog `protobuf:"bytes,5,rep,name=logs,proto3" json:"logs,omitempty"`
+	// ended tells the node to forget the archive.
+	Ended bool `protobuf:"varint,6,opt,name=ended,proto3" json:"ended,omitempty"`
+	// frozen is true if the last record shows that the cluster is frozen.
+	Frozen bool `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"`
+	// exported is true if an export has finished during that freeze.
+	Exported      bool `protobuf:"varint,8,opt,name=exported,proto3" json:"exported,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -186,9 +204,10 @@ func (x *KeepLogRequest) GetExported() bool {
 }
 
 type StoredLog struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	Last          uint64                 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"` // index of the last entry
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// last is the index of the last stored entry.
+	Last          uint64 `protobuf:"varint,2,opt,name=last,proto3" json:"last,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -327,9 +346,10 @@ func (x *ReadStateRequest) GetGroup() uint64 {
 
 // StatePiece is a part of a snapshot stream; see package statestore.
 type StatePiece struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Mark          *StateMark             `protobuf:"bytes,1,opt,name=mark,proto3" json:"mark,omitempty"` // only in the first piece
-	Data          []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// mark is only set in the first piece.
+	Mark          *StateMark `protobuf:"bytes,1,opt,name=mark,proto3" json:"mark,omitempty"`
+	Data          []byte     `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -440,12 +460,16 @@ func (x *StateMark) GetMembership() []byte {
 }
 
 type ReadLogRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
-	After         uint64                 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`                       // index of the last entry that the caller has
-	BytesMax      uint32                 `protobuf:"varint,4,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"` // of entries, about; 0: the default
-	Term          uint64                 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`                         // of that entry; 0: not known. After a recovery, a group may have others at the same places
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Group     uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	// after is the index of the last entry that the caller has.
+	After uint64 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`
+	// bytes_max roughly limits the size of the entries. Zero selects the default.
+	BytesMax uint32 `protobuf:"varint,4,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"`
+	// term is the term of the entry at after, or 0 if unknown. After a recovery, a group may have different entries at
+	// the same indexes.
+	Term          uint64 `protobuf:"varint,5,opt,name=term,proto3" json:"term,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -516,13 +540,17 @@ func (x *ReadLogRequest) GetTerm() uint64 {
 }
 
 type ReadLogResponse struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Entries []*LogEntry            `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`  // without gaps
-	Applied uint64                 `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"` // index of the last entry that the replica has applied
-	Moment  int64                  `protobuf:"varint,3,opt,name=moment,proto3" json:"moment,omitempty"`   // of the group, when that was applied
-	Gone    bool                   `protobuf:"varint,4,opt,name=gone,proto3" json:"gone,omitempty"`       // the replica does not have the entry after the given one any more
-	// The replica has a shard or a copy of one, so this is not the end of the log of a group that is removed.
-	// Releases up to 0.3.0 do not say so.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The entries are consecutive.
+	Entries []*LogEntry `protobuf:"bytes,1,rep,name=entries,proto3" json:"entries,omitempty"`
+	// applied is the index of the last entry that the replica has applied.
+	Applied uint64 `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"`
+	// moment is the group's moment as of that entry.
+	Moment int64 `protobuf:"varint,3,opt,name=moment,proto3" json:"moment,omitempty"`
+	// gone is true if the replica no longer has the first requested entry.
+	Gone bool `protobuf:"varint,4,opt,name=gone,proto3" json:"gone,omitempty"`
+	// has_shards is true if the replica has a shard or a copy of one. Then this cannot be the end of a removed group's
+	// log. Releases up to 0.3.0 do not set it.
 	HasShards     bool `protobuf:"varint,5,opt,name=has_shards,json=hasShards,proto3" json:"has_shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -665,10 +693,12 @@ type MarkRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Group     uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
-	// The cut: entries up to this moment belong to it. 0 asks for the group's moment, after all that was
-	// acknowledged before, and commits nothing.
-	Cut           int64 `protobuf:"varint,3,opt,name=cut,proto3" json:"cut,omitempty"`
-	BackedUp      int64 `protobuf:"varint,4,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"` // not 0: only note that a backup of this time is complete, unix milliseconds
+	// cut is the last moment that belongs to the backup. Zero commits nothing, and asks for a moment that is later
+	// than all acknowledged writes of the group.
+	Cut int64 `protobuf:"varint,3,opt,name=cut,proto3" json:"cut,omitempty"`
+	// If backed_up is not 0, the group only records that a backup as of this time is complete. It is in Unix
+	// milliseconds.
+	BackedUp      int64 `protobuf:"varint,4,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -736,10 +766,14 @@ type MarkResponse struct {
 	Code       Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=flotilla.v1.Code" json:"code,omitempty"` // OK, NOT_LEADER, UNAVAILABLE, UNKNOWN, BUSY, or INVALID
 	Message    string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	LeaderNode uint64                 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
-	Index      uint64                 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`   // entries after this one are later than the cut
-	Moment     int64                  `protobuf:"varint,5,opt,name=moment,proto3" json:"moment,omitempty"` // of the group
-	Clock      int64                  `protobuf:"varint,6,opt,name=clock,proto3" json:"clock,omitempty"`   // of the group, unix milliseconds; 0: not known
-	Frozen     bool                   `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"` // the group is frozen, and was so before its moment
+	// All entries after index are later than the cut.
+	Index uint64 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
+	// moment is the group's moment.
+	Moment int64 `protobuf:"varint,5,opt,name=moment,proto3" json:"moment,omitempty"`
+	// clock is the group's time in Unix milliseconds, or 0 if unknown.
+	Clock int64 `protobuf:"varint,6,opt,name=clock,proto3" json:"clock,omitempty"`
+	// frozen is true if the group has been frozen since before that moment.
+	Frozen bool `protobuf:"varint,7,opt,name=frozen,proto3" json:"frozen,omitempty"`
 	// freeze is the name of the group's freeze. It is also set while the freeze is being undone, when frozen is false.
 	Freeze        string `protobuf:"bytes,8,opt,name=freeze,proto3" json:"freeze,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -836,13 +870,17 @@ type CloseRequest struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Group     uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
-	Backup    string                 `protobuf:"bytes,3,opt,name=backup,proto3" json:"backup,omitempty"` // its name
-	Step      CloseRequest_Step      `protobuf:"varint,4,opt,name=step,proto3,enum=flotilla.v1.CloseRequest_Step" json:"step,omitempty"`
-	Reason    Closure_Reason         `protobuf:"varint,5,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"` // CLOSE and CHECK
-	Until     int64                  `protobuf:"varint,6,opt,name=until,proto3" json:"until,omitempty"`                                   // CLOSE, CHECK and HOLD, if the reason holds the clock; see Closure
-	LagMs     int64                  `protobuf:"varint,7,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`                      // HOLD: how far the group is behind its source; below 0: not known
-	// OPEN_SOON is refused if the group has seen a higher LoadRequest.round. HOLD is refused if a later follower has
-	// begun. 0 turns both checks off.
+	// backup is the name of the backup, standby or import.
+	Backup string            `protobuf:"bytes,3,opt,name=backup,proto3" json:"backup,omitempty"`
+	Step   CloseRequest_Step `protobuf:"varint,4,opt,name=step,proto3,enum=flotilla.v1.CloseRequest_Step" json:"step,omitempty"`
+	// reason is for CLOSE and CHECK.
+	Reason Closure_Reason `protobuf:"varint,5,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"`
+	// until is for CLOSE, CHECK and HOLD, if the reason holds the clock; see Closure.
+	Until int64 `protobuf:"varint,6,opt,name=until,proto3" json:"until,omitempty"`
+	// lag_ms is for HOLD. It says how far the group is behind its source, and is negative if unknown.
+	LagMs int64 `protobuf:"varint,7,opt,name=lag_ms,json=lagMs,proto3" json:"lag_ms,omitempty"`
+	// OPEN_SOON is refused if the group has seen a higher LoadRequest.round. HOLD is refused if a later follow process
+	// has begun. Zero turns both checks off.
 	Round uint64 `protobuf:"varint,8,opt,name=round,proto3" json:"round,omitempty"`
 	// standby is for HOLD. Groups below feature level 5 ignore it.
 	Standby       *StandbyReport `protobuf:"bytes,9,opt,name=standby,proto3" json:"standby,omitempty"`
@@ -1015,17 +1053,21 @@ func (x *StandbyReport) GetFinish() bool {
 }
 
 type LoadRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
-	Shard         uint32                 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
-	Records       []*LoadRecord          `protobuf:"bytes,4,rep,name=records,proto3" json:"records,omitempty"`
-	Backup        string                 `protobuf:"bytes,5,opt,name=backup,proto3" json:"backup,omitempty"`                                     // for which the group is closed; "": it is not
-	VersionsAfter uint64                 `protobuf:"varint,6,opt,name=versions_after,json=versionsAfter,proto3" json:"versions_after,omitempty"` // the versions of the records, and of all later writes, are higher; only with a backup
-	// The shard may have keys, and the records come in any order. Only for a follower or an import, as is what follows.
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Group     uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	Shard     uint32                 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
+	Records   []*LoadRecord          `protobuf:"bytes,4,rep,name=records,proto3" json:"records,omitempty"`
+	// backup is the name under which the group is closed. It is empty if the group is open.
+	Backup string `protobuf:"bytes,5,opt,name=backup,proto3" json:"backup,omitempty"`
+	// The records and all later writes get versions above versions_after. It is only used together with backup.
+	VersionsAfter uint64 `protobuf:"varint,6,opt,name=versions_after,json=versionsAfter,proto3" json:"versions_after,omitempty"`
+	// changes means that the shard may already have keys, and that the records are in any order. This and the
+	// following fields are only for a standby or an import.
 	Changes bool `protobuf:"varint,7,opt,name=changes,proto3" json:"changes,omitempty"`
-	Clear   bool `protobuf:"varint,8,opt,name=clear,proto3" json:"clear,omitempty"` // delete all keys of the shard first
-	// The group refuses a lower round than it has seen. So a delayed request cannot overwrite those of later rounds.
+	// clear first deletes all keys of the shard.
+	Clear bool `protobuf:"varint,8,opt,name=clear,proto3" json:"clear,omitempty"`
+	// The group refuses a round that is lower than one it has seen, so a delayed request cannot overwrite later ones.
 	Round         uint64 `protobuf:"varint,9,opt,name=round,proto3" json:"round,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1125,12 +1167,15 @@ func (x *LoadRequest) GetRound() uint64 {
 }
 
 type LoadRecord struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Type          uint32                 `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"` // of the value, as it is stored
-	Value         []byte                 `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
-	ExpireAt      int64                  `protobuf:"varint,4,opt,name=expire_at,json=expireAt,proto3" json:"expire_at,omitempty"` // unix milliseconds, 0: never
-	Deleted       bool                   `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`                   // delete the record with this name; only with LoadRequest.changes
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// type is the stored type of the value.
+	Type  uint32 `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"`
+	Value []byte `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
+	// expire_at is in Unix milliseconds. Zero means no expiry.
+	ExpireAt int64 `protobuf:"varint,4,opt,name=expire_at,json=expireAt,proto3" json:"expire_at,omitempty"`
+	// deleted deletes the record with this name. It requires LoadRequest.changes.
+	Deleted       bool `protobuf:"varint,5,opt,name=deleted,proto3" json:"deleted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1201,11 +1246,12 @@ func (x *LoadRecord) GetDeleted() bool {
 }
 
 type SumRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
-	Shard         uint32                 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
-	Time          int64                  `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"` // unix milliseconds: keys that expire until then do not count
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Group     uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	Shard     uint32                 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
+	// Keys that expire by this time, in Unix milliseconds, are left out.
+	Time          int64 `protobuf:"varint,4,opt,name=time,proto3" json:"time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1341,8 +1387,10 @@ type ListKeysRequest struct {
 	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Group     uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
 	Shard     uint32                 `protobuf:"varint,3,opt,name=shard,proto3" json:"shard,omitempty"`
-	Prefix    []byte                 `protobuf:"bytes,4,opt,name=prefix,proto3" json:"prefix,omitempty"` // of their names, as they are stored
-	After     []byte                 `protobuf:"bytes,5,opt,name=after,proto3" json:"after,omitempty"`   // only later ones than this
+	// prefix applies to the stored names of the keys.
+	Prefix []byte `protobuf:"bytes,4,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	// after is the exclusive lower bound of the names.
+	After []byte `protobuf:"bytes,5,opt,name=after,proto3" json:"after,omitempty"`
 	// with_records asks for the keys' records, without their pages, instead of digests. Releases up to 0.4.0 ignore it.
 	WithRecords   bool `protobuf:"varint,6,opt,name=with_records,json=withRecords,proto3" json:"with_records,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1422,13 +1470,14 @@ func (x *ListKeysRequest) GetWithRecords() bool {
 }
 
 type ListKeysResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Code          Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=flotilla.v1.Code" json:"code,omitempty"`
-	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	LeaderNode    uint64                 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
-	Keys          []*KeyDigest           `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
-	More          bool                   `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"` // there are later ones
-	Records       []*LoadRecord          `protobuf:"bytes,6,rep,name=records,proto3" json:"records,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Code       Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=flotilla.v1.Code" json:"code,omitempty"`
+	Message    string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	LeaderNode uint64                 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
+	Keys       []*KeyDigest           `protobuf:"bytes,4,rep,name=keys,proto3" json:"keys,omitempty"`
+	// more is true if further keys follow.
+	More          bool          `protobuf:"varint,5,opt,name=more,proto3" json:"more,omitempty"`
+	Records       []*LoadRecord `protobuf:"bytes,6,rep,name=records,proto3" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1506,10 +1555,11 @@ func (x *ListKeysResponse) GetRecords() []*LoadRecord {
 }
 
 type KeyDigest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Sum           *CopyDigest            `protobuf:"bytes,2,opt,name=sum,proto3" json:"sum,omitempty"` // as in SumResponse
-	ExpireAt      int64                  `protobuf:"varint,3,opt,name=expire_at,json=expireAt,proto3" json:"expire_at,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// sum is computed like SumResponse.sum.
+	Sum           *CopyDigest `protobuf:"bytes,2,opt,name=sum,proto3" json:"sum,omitempty"`
+	ExpireAt      int64       `protobuf:"varint,3,opt,name=expire_at,json=expireAt,proto3" json:"expire_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1565,16 +1615,18 @@ func (x *KeyDigest) GetExpireAt() int64 {
 	return 0
 }
 
-// LoadResponse also answers Close.
+// LoadResponse is the response to Load and to Close.
 type LoadResponse struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Code       Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=flotilla.v1.Code" json:"code,omitempty"`
 	Message    string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	LeaderNode uint64                 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
-	// CLOSE, CHECK and HOLD: all groups have their part of the backup, and some may be open. Only OPEN_RESTORED is left.
-	// An open group refuses HOLD, but sets this if it was opened with everything, and not abandoned.
-	Restored      bool     `protobuf:"varint,4,opt,name=restored,proto3" json:"restored,omitempty"`
-	Closure       *Closure `protobuf:"bytes,5,opt,name=closure,proto3" json:"closure,omitempty"` // of the group afterwards; absent if it is open
+	// restored is set for CLOSE, CHECK and HOLD if all groups have their part of the backup. Some may already be open,
+	// and only OPEN_RESTORED remains to be done. An open group refuses HOLD, but still sets this if its restore was
+	// completed and not abandoned.
+	Restored bool `protobuf:"varint,4,opt,name=restored,proto3" json:"restored,omitempty"`
+	// closure is the group's state after the call. It is absent if the group is open.
+	Closure       *Closure `protobuf:"bytes,5,opt,name=closure,proto3" json:"closure,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -33,26 +33,26 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Backup reads the states and logs of replica groups, and writes keys that come from a backup.
-// A copy of a group is its state at some index, and all log entries after it. Any replica has both.
+// Backup reads the states and logs of groups, and writes keys from a backup. A copy of a group consists of its state
+// at some index and all later log entries. Any replica can supply both.
 type BackupClient interface {
 	// ReadState streams the state of a group, as the replica on this node has applied it.
 	ReadState(ctx context.Context, in *ReadStateRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[StatePiece], error)
-	// ReadLog returns entries of a group's log that the replica on this node has applied. For a while the
-	// replica keeps what comes after them, so that the caller can continue.
+	// ReadLog returns log entries that the replica on this node has applied. The replica retains the following entries
+	// for a while, so that the caller can continue.
 	ReadLog(ctx context.Context, in *ReadLogRequest, opts ...grpc.CallOption) (*ReadLogResponse, error)
-	// Mark commits an entry with which the group's moment passes that of a cut. Only the leader can.
+	// Mark commits an entry that advances the group's moment past a cut. It must be sent to the leader.
 	Mark(ctx context.Context, in *MarkRequest, opts ...grpc.CallOption) (*MarkResponse, error)
-	// Close closes a group to clients, holds its clock, or opens it again; see Closure. Only the leader can.
+	// Close closes a group to clients, holds its clock, or reopens it; see Closure. It must be sent to the leader.
 	Close(ctx context.Context, in *CloseRequest, opts ...grpc.CallOption) (*LoadResponse, error)
-	// Load writes records of a backup into a shard. Repeated, it does the same. Only the leader can.
+	// Load writes records of a backup into a shard. It is idempotent, and must be sent to the leader.
 	Load(ctx context.Context, in *LoadRequest, opts ...grpc.CallOption) (*LoadResponse, error)
-	// Sum returns a digest of all that a shard holds, whatever the versions of its keys are. Only the leader can.
+	// Sum returns a digest of a shard's contents that ignores the versions of its keys. It must be sent to the leader.
 	Sum(ctx context.Context, in *SumRequest, opts ...grpc.CallOption) (*SumResponse, error)
-	// ListKeys returns some keys of a shard with their digests, in ascending order. Only the leader can.
+	// ListKeys returns a page of a shard's keys with their digests, in ascending order. It must be sent to the leader.
 	ListKeys(ctx context.Context, in *ListKeysRequest, opts ...grpc.CallOption) (*ListKeysResponse, error)
-	// KeepLog has the node keep the logs of all its replicas for an archive of the cluster, until the archive calls again: for at most half an
-	// hour, and as far as the disk has room.
+	// KeepLog makes the node retain the logs of all its replicas for an archive, until the archive calls again. The
+	// node retains them for at most half an hour, and only while its disk has space.
 	KeepLog(ctx context.Context, in *KeepLogRequest, opts ...grpc.CallOption) (*KeepLogResponse, error)
 }
 
@@ -157,26 +157,26 @@ func (c *backupClient) KeepLog(ctx context.Context, in *KeepLogRequest, opts ...
 // All implementations must embed UnimplementedBackupServer
 // for forward compatibility.
 //
-// Backup reads the states and logs of replica groups, and writes keys that come from a backup.
-// A copy of a group is its state at some index, and all log entries after it. Any replica has both.
+// Backup reads the states and logs of groups, and writes keys from a backup. A copy of a group consists of its state
+// at some index and all later log entries. Any replica can supply both.
 type BackupServer interface {
 	// ReadState streams the state of a group, as the replica on this node has applied it.
 	ReadState(*ReadStateRequest, grpc.ServerStreamingServer[StatePiece]) error
-	// ReadLog returns entries of a group's log that the replica on this node has applied. For a while the
-	// replica keeps what comes after them, so that the caller can continue.
+	// ReadLog returns log entries that the replica on this node has applied. The replica retains the following entries
+	// for a while, so that the caller can continue.
 	ReadLog(context.Context, *ReadLogRequest) (*ReadLogResponse, error)
-	// Mark commits an entry with which the group's moment passes that of a cut. Only the leader can.
+	// Mark commits an entry that advances the group's moment past a cut. It must be sent to the leader.
 	Mark(context.Context, *MarkRequest) (*MarkResponse, error)
-	// Close closes a group to clients, holds its clock, or opens it again; see Closure. Only the leader can.
+	// Close closes a group to clients, holds its clock, or reopens it; see Closure. It must be sent to the leader.
 	Close(context.Context, *CloseRequest) (*LoadResponse, error)
-	// Load writes records of a backup into a shard. Repeated, it does the same. Only the leader can.
+	// Load writes records of a backup into a shard. It is idempotent, and must be sent to the leader.
 	Load(context.Context, *LoadRequest) (*LoadResponse, error)
-	// Sum returns a digest of all that a shard holds, whatever the versions of its keys are. Only the leader can.
+	// Sum returns a digest of a shard's contents that ignores the versions of its keys. It must be sent to the leader.
 	Sum(context.Context, *SumRequest) (*SumResponse, error)
-	// ListKeys returns some keys of a shard with their digests, in ascending order. Only the leader can.
+	// ListKeys returns a page of a shard's keys with their digests, in ascending order. It must be sent to the leader.
 	ListKeys(context.Context, *ListKeysRequest) (*ListKeysResponse, error)
-	// KeepLog has the node keep the logs of all its replicas for an archive of the cluster, until the archive calls again: for at most half an
-	// hour, and as far as the disk has room.
+	// KeepLog makes the node retain the logs of all its replicas for an archive, until the archive calls again. The
+	// node retains them for at most half an hour, and only while its disk has space.
 	KeepLog(context.Context, *KeepLogRequest) (*KeepLogResponse, error)
 	mustEmbedUnimplementedBackupServer()
 }

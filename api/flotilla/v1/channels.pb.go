@@ -21,12 +21,13 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// SubscribeRequest has 1 to 65,536 names, of up to 1 MiB together.
+// SubscribeRequest has 1 to 65,536 names, with a total size of up to 1 MiB.
 type SubscribeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"` // empty: any
-	Channels      [][]byte               `protobuf:"bytes,2,rep,name=channels,proto3" json:"channels,omitempty"`
-	Patterns      [][]byte               `protobuf:"bytes,3,rep,name=patterns,proto3" json:"patterns,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An empty cluster_id matches any cluster.
+	ClusterId     string   `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Channels      [][]byte `protobuf:"bytes,2,rep,name=channels,proto3" json:"channels,omitempty"`
+	Patterns      [][]byte `protobuf:"bytes,3,rep,name=patterns,proto3" json:"patterns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -127,10 +128,11 @@ func (x *SubscribeResponse) GetMessages() []*ChannelMessage {
 }
 
 type ChannelMessage struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Channel       []byte                 `protobuf:"bytes,1,opt,name=channel,proto3" json:"channel,omitempty"`
-	Payload       []byte                 `protobuf:"bytes,2,opt,name=payload,proto3" json:"payload,omitempty"`
-	Pattern       []byte                 `protobuf:"bytes,3,opt,name=pattern,proto3" json:"pattern,omitempty"` // the one that has matched; empty for a subscription to the channel
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Channel []byte                 `protobuf:"bytes,1,opt,name=channel,proto3" json:"channel,omitempty"`
+	Payload []byte                 `protobuf:"bytes,2,opt,name=payload,proto3" json:"payload,omitempty"`
+	// pattern is the pattern that matched. It is empty for a subscription to the channel itself.
+	Pattern       []byte `protobuf:"bytes,3,opt,name=pattern,proto3" json:"pattern,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

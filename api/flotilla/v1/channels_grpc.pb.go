@@ -26,11 +26,12 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Channels gives clients the messages that SUBSCRIBE and PSUBSCRIBE get at the Redis port. Nodes have it from release
-// 0.4.0 on. To publish, run the command PUBLISH with the service KV.
+// Channels gives clients the messages that SUBSCRIBE and PSUBSCRIBE receive at the Redis port. Nodes have it since
+// release 0.4.0. To publish, run the command PUBLISH through the KV service.
 type ChannelsClient interface {
-	// Subscribe works at any node. The first response says that the subscriptions count in the whole cluster. If there are
-	// no messages, an empty response follows each second. Messages are not stored, so those between two calls are lost.
+	// Subscribe works at any node. The first response confirms that the subscriptions are in effect in the whole
+	// cluster. Without messages, an empty response follows each second. Messages are not stored, so those between two
+	// calls are lost.
 	//
 	// The call ends with PERMISSION_DENIED if the user may not subscribe, now or later; with RESOURCE_EXHAUSTED if the
 	// caller reads too slowly or the node has no room; and with FAILED_PRECONDITION at a node of another cluster.
@@ -68,11 +69,12 @@ type Channels_SubscribeClient = grpc.ServerStreamingClient[SubscribeResponse]
 // All implementations must embed UnimplementedChannelsServer
 // for forward compatibility.
 //
-// Channels gives clients the messages that SUBSCRIBE and PSUBSCRIBE get at the Redis port. Nodes have it from release
-// 0.4.0 on. To publish, run the command PUBLISH with the service KV.
+// Channels gives clients the messages that SUBSCRIBE and PSUBSCRIBE receive at the Redis port. Nodes have it since
+// release 0.4.0. To publish, run the command PUBLISH through the KV service.
 type ChannelsServer interface {
-	// Subscribe works at any node. The first response says that the subscriptions count in the whole cluster. If there are
-	// no messages, an empty response follows each second. Messages are not stored, so those between two calls are lost.
+	// Subscribe works at any node. The first response confirms that the subscriptions are in effect in the whole
+	// cluster. Without messages, an empty response follows each second. Messages are not stored, so those between two
+	// calls are lost.
 	//
 	// The call ends with PERMISSION_DENIED if the user may not subscribe, now or later; with RESOURCE_EXHAUSTED if the
 	// caller reads too slowly or the node has no room; and with FAILED_PRECONDITION at a node of another cluster.

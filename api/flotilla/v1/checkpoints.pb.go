@@ -25,7 +25,7 @@ type TakeCheckpointRequest struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Envelope *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
 	Group    uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
-	// The replica that wants to stop applying at the checkpoint, or 0.
+	// holder is the replica that wants to stop applying at the checkpoint, or 0.
 	Holder        uint64 `protobuf:"varint,3,opt,name=holder,proto3" json:"holder,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -194,7 +194,7 @@ type ReadCheckpointRequest struct {
 	// The range is [lo, hi). An empty bound means no bound.
 	Lo []byte `protobuf:"bytes,3,opt,name=lo,proto3" json:"lo,omitempty"`
 	Hi []byte `protobuf:"bytes,4,opt,name=hi,proto3" json:"hi,omitempty"`
-	// The piece ends with the record that makes it this large.
+	// The piece ends with the record that brings it to bytes_max.
 	BytesMax      int64 `protobuf:"varint,5,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"`
 	DigestOnly    bool  `protobuf:"varint,6,opt,name=digest_only,json=digestOnly,proto3" json:"digest_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -273,7 +273,7 @@ func (x *ReadCheckpointRequest) GetDigestOnly() bool {
 	return false
 }
 
-// CheckpointPiece is transport.Piece.
+// CheckpointPiece is the wire form of transport.Piece.
 type CheckpointPiece struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`
@@ -430,9 +430,9 @@ type ReleaseCheckpointRequest struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Envelope   *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
 	Checkpoint *Checkpoint            `protobuf:"bytes,2,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"`
-	// True if the view has turned out to differ from those of a majority of the voters.
+	// different is true if the view differs from those of a majority of the voters.
 	Different bool `protobuf:"varint,3,opt,name=different,proto3" json:"different,omitempty"`
-	// True if all voters had the same records in [lo, hi). An empty bound means no bound.
+	// unanimous is true if all voters had the same records in [lo, hi). An empty bound means no bound.
 	Unanimous     bool   `protobuf:"varint,4,opt,name=unanimous,proto3" json:"unanimous,omitempty"`
 	Lo            []byte `protobuf:"bytes,5,opt,name=lo,proto3" json:"lo,omitempty"`
 	Hi            []byte `protobuf:"bytes,6,opt,name=hi,proto3" json:"hi,omitempty"`

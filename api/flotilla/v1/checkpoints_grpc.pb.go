@@ -33,7 +33,7 @@ const (
 type CheckpointsClient interface {
 	// Take asks a leader to append an entry at which each replica keeps a view of its state.
 	Take(ctx context.Context, in *TakeCheckpointRequest, opts ...grpc.CallOption) (*TakeCheckpointResponse, error)
-	// Read reads the beginning of a range in such a view.
+	// Read returns the first part of a key range in such a view.
 	Read(ctx context.Context, in *ReadCheckpointRequest, opts ...grpc.CallOption) (*CheckpointPiece, error)
 	// Release closes the view.
 	Release(ctx context.Context, in *ReleaseCheckpointRequest, opts ...grpc.CallOption) (*ReleaseCheckpointResponse, error)
@@ -86,7 +86,7 @@ func (c *checkpointsClient) Release(ctx context.Context, in *ReleaseCheckpointRe
 type CheckpointsServer interface {
 	// Take asks a leader to append an entry at which each replica keeps a view of its state.
 	Take(context.Context, *TakeCheckpointRequest) (*TakeCheckpointResponse, error)
-	// Read reads the beginning of a range in such a view.
+	// Read returns the first part of a key range in such a view.
 	Read(context.Context, *ReadCheckpointRequest) (*CheckpointPiece, error)
 	// Release closes the view.
 	Release(context.Context, *ReleaseCheckpointRequest) (*ReleaseCheckpointResponse, error)

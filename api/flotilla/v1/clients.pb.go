@@ -66,18 +66,18 @@ func (x *SampleClientsRequest) GetIntervalMs() uint32 {
 	return 0
 }
 
-// ClientSample is what the clients of a node have done during an interval. If there are many users or clients, it has
-// only those that lead in one of the figures.
+// ClientSample describes the activity of a node's clients during an interval. If there are many users or clients, it
+// has only those that rank highest in one of the figures.
 type ClientSample struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// This is the node's --memory.
+	// memory_limit_bytes is the node's --memory.
 	MemoryLimitBytes int64 `protobuf:"varint,1,opt,name=memory_limit_bytes,json=memoryLimitBytes,proto3" json:"memory_limit_bytes,omitempty"`
-	// This is the heap, including garbage.
+	// memory_used_bytes is the size of the heap, including garbage.
 	MemoryUsedBytes int64 `protobuf:"varint,2,opt,name=memory_used_bytes,json=memoryUsedBytes,proto3" json:"memory_used_bytes,omitempty"`
-	// This is how much the node can still promise to large requests.
+	// memory_free_bytes is how much the node can still grant to large requests.
 	MemoryFreeBytes int64        `protobuf:"varint,3,opt,name=memory_free_bytes,json=memoryFreeBytes,proto3" json:"memory_free_bytes,omitempty"`
 	Total           *ClientUsage `protobuf:"bytes,4,opt,name=total,proto3" json:"total,omitempty"`
-	// These have no port, host or name.
+	// The entries of users have no port, host or name.
 	Users         []*ClientUsage `protobuf:"bytes,5,rep,name=users,proto3" json:"users,omitempty"`
 	Clients       []*ClientUsage `protobuf:"bytes,6,rep,name=clients,proto3" json:"clients,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -159,18 +159,18 @@ func (x *ClientSample) GetClients() []*ClientUsage {
 // ClientUsage sums up the connections that have the same user, port, host and name.
 type ClientUsage struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// At the etcd port, this names the virtual etcd.
+	// At the etcd port, user names the virtual etcd.
 	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	// The port is "grpc", "redis" or "etcd".
 	Port string `protobuf:"bytes,2,opt,name=port,proto3" json:"port,omitempty"`
 	Host string `protobuf:"bytes,3,opt,name=host,proto3" json:"host,omitempty"`
-	// This is the name that the client has given itself.
+	// name is the name that the client has given itself.
 	Name          string `protobuf:"bytes,4,opt,name=name,proto3" json:"name,omitempty"`
 	Requests      int64  `protobuf:"varint,5,opt,name=requests,proto3" json:"requests,omitempty"`
 	Refusals      int64  `protobuf:"varint,6,opt,name=refusals,proto3" json:"refusals,omitempty"`
 	ReceivedBytes int64  `protobuf:"varint,7,opt,name=received_bytes,json=receivedBytes,proto3" json:"received_bytes,omitempty"`
 	SentBytes     int64  `protobuf:"varint,8,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"`
-	// This is the sum of the waits for memory or a processor that ended in the interval.
+	// waited_us is the sum of the waits for memory or a processor that ended in the interval.
 	WaitedUs int64 `protobuf:"varint,9,opt,name=waited_us,json=waitedUs,proto3" json:"waited_us,omitempty"`
 	// The following fields describe the end of the interval.
 	Connections   int64 `protobuf:"varint,10,opt,name=connections,proto3" json:"connections,omitempty"`

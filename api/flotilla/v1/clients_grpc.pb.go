@@ -26,9 +26,9 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Clients tells who uses a node. Each node answers only for itself, and needs no quorum.
+// Clients reports who uses a node. Each node reports only on itself, and needs no quorum.
 type ClientsClient interface {
-	// SampleClients observes the node's clients for a while, and then answers.
+	// SampleClients observes the node's clients for an interval, and then responds.
 	SampleClients(ctx context.Context, in *SampleClientsRequest, opts ...grpc.CallOption) (*ClientSample, error)
 }
 
@@ -54,9 +54,9 @@ func (c *clientsClient) SampleClients(ctx context.Context, in *SampleClientsRequ
 // All implementations must embed UnimplementedClientsServer
 // for forward compatibility.
 //
-// Clients tells who uses a node. Each node answers only for itself, and needs no quorum.
+// Clients reports who uses a node. Each node reports only on itself, and needs no quorum.
 type ClientsServer interface {
-	// SampleClients observes the node's clients for a while, and then answers.
+	// SampleClients observes the node's clients for an interval, and then responds.
 	SampleClients(context.Context, *SampleClientsRequest) (*ClientSample, error)
 	mustEmbedUnimplementedClientsServer()
 }

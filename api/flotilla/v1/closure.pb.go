@@ -21,14 +21,19 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// All but RESTORE need feature level 4.
+// All reasons except RESTORE need feature level 4.
 type Closure_Reason int32
 
 const (
-	Closure_RESTORE Closure_Reason = 0 // a backup is being restored. Clients are refused
-	Closure_FOLLOW  Closure_Reason = 1 // the cluster is a standby. Clients are refused, and the clock is held
-	Closure_IMPORT  Closure_Reason = 2 // a Redis is being imported. Clients may read, only the import may write, and the clock is held
-	Closure_FREEZE  Closure_Reason = 3 // clients are refused, but the keys stay and an archive goes on
+	// RESTORE means that a backup is being restored. Clients are refused.
+	Closure_RESTORE Closure_Reason = 0
+	// FOLLOW means that the cluster is a standby. Clients are refused, and the clock is held.
+	Closure_FOLLOW Closure_Reason = 1
+	// IMPORT means that a Redis is being imported. Clients may read, only the import may write, and the clock is
+	// held.
+	Closure_IMPORT Closure_Reason = 2
+	// FREEZE means that clients are refused. The keys stay, and an archive continues.
+	Closure_FREEZE Closure_Reason = 3
 )
 
 // Enum value maps for Closure_Reason.
@@ -76,20 +81,26 @@ func (Closure_Reason) EnumDescriptor() ([]byte, []int) {
 
 // Closure says why a group does not serve clients as usual.
 type Closure struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Reason   Closure_Reason         `protobuf:"varint,1,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"`
-	Name     string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Until    int64                  `protobuf:"varint,3,opt,name=until,proto3" json:"until,omitempty"`       // the group's time does not pass this, unix milliseconds; 0: the clock is not held
-	Reached  int64                  `protobuf:"varint,4,opt,name=reached,proto3" json:"reached,omitempty"`   // the group has all that its source had at this time, by the group's clocks; 0: not reported yet
-	Round    uint64                 `protobuf:"varint,5,opt,name=round,proto3" json:"round,omitempty"`       // the highest LoadRequest.round so far, or what CLOSE has granted to a follower
-	Reported int64                  `protobuf:"varint,6,opt,name=reported,proto3" json:"reported,omitempty"` // when the follower or import has last reported, by the group's clocks
-	// source is the location of the archive that the follower reads.
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Reason Closure_Reason         `protobuf:"varint,1,opt,name=reason,proto3,enum=flotilla.v1.Closure_Reason" json:"reason,omitempty"`
+	Name   string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// until is the time that the group's clock does not pass, in Unix milliseconds. Zero means that the clock is not
+	// held.
+	Until int64 `protobuf:"varint,3,opt,name=until,proto3" json:"until,omitempty"`
+	// The group has everything that its source had at the time reached, by the group's clocks. It is 0 before the
+	// first report.
+	Reached int64 `protobuf:"varint,4,opt,name=reached,proto3" json:"reached,omitempty"`
+	// round is the highest LoadRequest.round so far, or the round that CLOSE has granted to a follow process.
+	Round uint64 `protobuf:"varint,5,opt,name=round,proto3" json:"round,omitempty"`
+	// reported is the time of the last report from the follow process or the import, by the group's clocks.
+	Reported int64 `protobuf:"varint,6,opt,name=reported,proto3" json:"reported,omitempty"`
+	// source is the location of the archive that the follow process reads.
 	Source string `protobuf:"bytes,7,opt,name=source,proto3" json:"source,omitempty"`
 	// cut is the cut of the latest archive record that the standby has completely.
 	Cut int64 `protobuf:"varint,8,opt,name=cut,proto3" json:"cut,omitempty"`
-	// rewriting is true if the follower has cleared a shard, and has not finished writing it again.
+	// rewriting is true if the follow process has cleared a shard, and has not finished writing it again.
 	Rewriting bool `protobuf:"varint,9,opt,name=rewriting,proto3" json:"rewriting,omitempty"`
-	// finishing is true if a take-over has asked the follower to finish without the archive.
+	// finishing is true if a take-over has asked the follow process to finish without the archive.
 	Finishing     bool `protobuf:"varint,10,opt,name=finishing,proto3" json:"finishing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -241,14 +252,14 @@ func (x *DescribeClosureRequest) GetClusterId() string {
 
 type DescribeClosureResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// closure is that of a group with shards on this node. It is absent if all such groups are open.
+	// closure belongs to a closed group that has shards on this node. It is absent if all such groups are open.
 	Closure  *Closure        `protobuf:"bytes,1,opt,name=closure,proto3" json:"closure,omitempty"`
 	Archives []*KnownArchive `protobuf:"bytes,2,rep,name=archives,proto3" json:"archives,omitempty"`
 	// may_freeze is true if the caller has the rights to freeze the cluster.
 	MayFreeze bool `protobuf:"varint,3,opt,name=may_freeze,json=mayFreeze,proto3" json:"may_freeze,omitempty"`
 	// restored is the name under which the cluster was last closed and completely filled.
 	Restored string `protobuf:"bytes,4,opt,name=restored,proto3" json:"restored,omitempty"`
-	// followed is Closure.source of that time, if the cluster was a standby.
+	// followed is the Closure.source of that closure, if the cluster was a standby.
 	Followed      string `protobuf:"bytes,5,opt,name=followed,proto3" json:"followed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

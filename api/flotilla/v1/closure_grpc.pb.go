@@ -26,7 +26,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Closures tells whether a cluster serves clients, and which archives could have replaced it.
+// Closures reports whether a cluster serves clients, and through which archives it could have been replaced.
 type ClosuresClient interface {
 	// Describe returns what this node knows, without asking other nodes.
 	Describe(ctx context.Context, in *DescribeClosureRequest, opts ...grpc.CallOption) (*DescribeClosureResponse, error)
@@ -54,7 +54,7 @@ func (c *closuresClient) Describe(ctx context.Context, in *DescribeClosureReques
 // All implementations must embed UnimplementedClosuresServer
 // for forward compatibility.
 //
-// Closures tells whether a cluster serves clients, and which archives could have replaced it.
+// Closures reports whether a cluster serves clients, and through which archives it could have been replaced.
 type ClosuresServer interface {
 	// Describe returns what this node knows, without asking other nodes.
 	Describe(context.Context, *DescribeClosureRequest) (*DescribeClosureResponse, error)

@@ -22,14 +22,17 @@ const (
 )
 
 type InitRequest struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Shards         uint32                 `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
-	Replicas       uint32                 `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	Groups         uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`
-	ReplaceAfterMs uint64                 `protobuf:"varint,4,opt,name=replace_after_ms,json=replaceAfterMs,proto3" json:"replace_after_ms,omitempty"` // a node silent for so long has its replicas made anew elsewhere; 0: the usual time
-	AutoGroups     bool                   `protobuf:"varint,5,opt,name=auto_groups,json=autoGroups,proto3" json:"auto_groups,omitempty"`               // the planner adds and removes groups; it needs feature level 4
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Shards   uint32                 `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
+	Replicas uint32                 `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Groups   uint32                 `protobuf:"varint,3,opt,name=groups,proto3" json:"groups,omitempty"`
+	// replace_after_ms is how long a node may be silent before its replicas are rebuilt elsewhere. Zero selects the
+	// default.
+	ReplaceAfterMs uint64 `protobuf:"varint,4,opt,name=replace_after_ms,json=replaceAfterMs,proto3" json:"replace_after_ms,omitempty"`
+	// auto_groups lets the planner add and remove groups. It needs feature level 4.
+	AutoGroups    bool `protobuf:"varint,5,opt,name=auto_groups,json=autoGroups,proto3" json:"auto_groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *InitRequest) Reset() {
@@ -150,19 +153,21 @@ func (x *InitResponse) GetWarning() string {
 }
 
 type RegisterRequest struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	RandomId       string                 `protobuf:"bytes,1,opt,name=random_id,json=randomId,proto3" json:"random_id,omitempty"`
-	Name           string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Zone           string                 `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
-	Addr           string                 `protobuf:"bytes,4,opt,name=addr,proto3" json:"addr,omitempty"`
-	GossipAddr     string                 `protobuf:"bytes,5,opt,name=gossip_addr,json=gossipAddr,proto3" json:"gossip_addr,omitempty"`
-	RespAddr       string                 `protobuf:"bytes,6,opt,name=resp_addr,json=respAddr,proto3" json:"resp_addr,omitempty"`
-	HttpAddr       string                 `protobuf:"bytes,7,opt,name=http_addr,json=httpAddr,proto3" json:"http_addr,omitempty"`
-	Version        string                 `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
-	ClusterId      string                 `protobuf:"bytes,9,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`                  // that the node knows already; empty: none
-	NodeId         uint64                 `protobuf:"varint,10,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`                         // likewise
-	Protocol       uint32                 `protobuf:"varint,11,opt,name=protocol,proto3" json:"protocol,omitempty"`                                   // that the node speaks with others; 0: 1
-	OldestProtocol uint32                 `protobuf:"varint,12,opt,name=oldest_protocol,json=oldestProtocol,proto3" json:"oldest_protocol,omitempty"` // that it understands; 0: 1
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	RandomId   string                 `protobuf:"bytes,1,opt,name=random_id,json=randomId,proto3" json:"random_id,omitempty"`
+	Name       string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Zone       string                 `protobuf:"bytes,3,opt,name=zone,proto3" json:"zone,omitempty"`
+	Addr       string                 `protobuf:"bytes,4,opt,name=addr,proto3" json:"addr,omitempty"`
+	GossipAddr string                 `protobuf:"bytes,5,opt,name=gossip_addr,json=gossipAddr,proto3" json:"gossip_addr,omitempty"`
+	RespAddr   string                 `protobuf:"bytes,6,opt,name=resp_addr,json=respAddr,proto3" json:"resp_addr,omitempty"`
+	HttpAddr   string                 `protobuf:"bytes,7,opt,name=http_addr,json=httpAddr,proto3" json:"http_addr,omitempty"`
+	Version    string                 `protobuf:"bytes,8,opt,name=version,proto3" json:"version,omitempty"`
+	// cluster_id and node_id are set if the node already knows them.
+	ClusterId string `protobuf:"bytes,9,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	NodeId    uint64 `protobuf:"varint,10,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// protocol is the version that the node speaks, and oldest_protocol the oldest that it understands. Zero means 1.
+	Protocol       uint32 `protobuf:"varint,11,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	OldestProtocol uint32 `protobuf:"varint,12,opt,name=oldest_protocol,json=oldestProtocol,proto3" json:"oldest_protocol,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -342,9 +347,10 @@ func (x *RegisterResponse) GetMap() *ShardMap {
 }
 
 type GetMapRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Linearizable  bool                   `protobuf:"varint,1,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
-	ChangesSince  *uint64                `protobuf:"fixed64,2,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"` // as in WatchMapRequest; ignored with linearizable
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Linearizable bool                   `protobuf:"varint,1,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
+	// changes_since works as in WatchMapRequest. It is ignored with linearizable.
+	ChangesSince  *uint64 `protobuf:"fixed64,2,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -394,14 +400,17 @@ func (x *GetMapRequest) GetChangesSince() uint64 {
 }
 
 type WatchMapRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	AfterRevision uint64                 `protobuf:"varint,1,opt,name=after_revision,json=afterRevision,proto3" json:"after_revision,omitempty"` // send only what is newer
-	Origin        bool                   `protobuf:"varint,2,opt,name=origin,proto3" json:"origin,omitempty"`                                    // the watch ends when the node asked has no up-to-date replica of the config group
-	Users         bool                   `protobuf:"varint,3,opt,name=users,proto3" json:"users,omitempty"`                                      // the maps have the users; only nodes may ask for that
-	// If set, maps may come as changes. It is the digest of the map that the caller has; 0: it has none.
-	// Releases up to 0.3.0 ignore this, and send whole maps.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Only maps with a revision above after_revision are sent.
+	AfterRevision uint64 `protobuf:"varint,1,opt,name=after_revision,json=afterRevision,proto3" json:"after_revision,omitempty"`
+	// origin ends the watch when the called node has no up-to-date replica of the config group.
+	Origin bool `protobuf:"varint,2,opt,name=origin,proto3" json:"origin,omitempty"`
+	// users includes the users in the maps. Only nodes may set it.
+	Users bool `protobuf:"varint,3,opt,name=users,proto3" json:"users,omitempty"`
+	// If changes_since is set, maps may be sent as changes. It is the digest of the caller's map, or 0 if the caller
+	// has none. Releases up to 0.3.0 ignore it, and send whole maps.
 	ChangesSince *uint64 `protobuf:"fixed64,4,opt,name=changes_since,json=changesSince,proto3,oneof" json:"changes_since,omitempty"`
-	// With origin, send no map at all unless the node's replica of the config group is up to date.
+	// With origin and only_fresh, no map is sent at all unless the node's replica of the config group is up to date.
 	OnlyFresh     bool `protobuf:"varint,5,opt,name=only_fresh,json=onlyFresh,proto3" json:"only_fresh,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -473,22 +482,30 @@ func (x *WatchMapRequest) GetOnlyFresh() bool {
 }
 
 type ShardMap struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId       string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Revision        uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	ConfigNum       uint64                 `protobuf:"varint,3,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`
-	Shards          []*Assignment          `protobuf:"bytes,4,rep,name=shards,proto3" json:"shards,omitempty"` // indexed by shard
-	Groups          []*Group               `protobuf:"bytes,5,rep,name=groups,proto3" json:"groups,omitempty"`
-	Nodes           []*Node                `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Level           uint32                 `protobuf:"varint,7,opt,name=level,proto3" json:"level,omitempty"`                                               // feature level of the cluster; 0: 1
-	Users           *Users                 `protobuf:"bytes,8,opt,name=users,proto3" json:"users,omitempty"`                                                // only for nodes; absent: they were never changed
-	Replicas        uint32                 `protobuf:"varint,9,opt,name=replicas,proto3" json:"replicas,omitempty"`                                         // that each group but the config group should have; 0 below feature level 4
-	CopyRate        uint64                 `protobuf:"varint,10,opt,name=copy_rate,json=copyRate,proto3" json:"copy_rate,omitempty"`                        // bytes a second of the copies of each node; 0: the defaults
-	RightsTimeoutMs uint64                 `protobuf:"varint,11,opt,name=rights_timeout_ms,json=rightsTimeoutMs,proto3" json:"rights_timeout_ms,omitempty"` // the setting rights-timeout; 0: off
-	MasterName      string                 `protobuf:"bytes,12,opt,name=master_name,json=masterName,proto3" json:"master_name,omitempty"`                   // the setting master-name; empty: the default
-	Digest          uint64                 `protobuf:"fixed64,14,opt,name=digest,proto3" json:"digest,omitempty"`                                           // names this map; only if changes_since was set
-	Change          *MapChange             `protobuf:"bytes,15,opt,name=change,proto3" json:"change,omitempty"`                                             // absent: the map is whole
-	// This is the setting verify-every. It is 0 if that is off, and below feature level 5.
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	Revision  uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	ConfigNum uint64                 `protobuf:"varint,3,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`
+	Shards    []*Assignment          `protobuf:"bytes,4,rep,name=shards,proto3" json:"shards,omitempty"` // indexed by shard
+	Groups    []*Group               `protobuf:"bytes,5,rep,name=groups,proto3" json:"groups,omitempty"`
+	Nodes     []*Node                `protobuf:"bytes,6,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// level is the cluster's feature level. Zero means 1.
+	Level uint32 `protobuf:"varint,7,opt,name=level,proto3" json:"level,omitempty"`
+	// users is only sent to nodes. It is absent if the users were never changed.
+	Users *Users `protobuf:"bytes,8,opt,name=users,proto3" json:"users,omitempty"`
+	// replicas is the desired number of replicas of each data group. It is 0 below feature level 4.
+	Replicas uint32 `protobuf:"varint,9,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// copy_rate limits each node's copies, in bytes per second. Zero selects the defaults.
+	CopyRate uint64 `protobuf:"varint,10,opt,name=copy_rate,json=copyRate,proto3" json:"copy_rate,omitempty"`
+	// rights_timeout_ms is the setting rights-timeout. Zero means off.
+	RightsTimeoutMs uint64 `protobuf:"varint,11,opt,name=rights_timeout_ms,json=rightsTimeoutMs,proto3" json:"rights_timeout_ms,omitempty"`
+	// master_name is the setting master-name. Empty selects the default.
+	MasterName string `protobuf:"bytes,12,opt,name=master_name,json=masterName,proto3" json:"master_name,omitempty"`
+	// digest identifies this map. It is only set if the request had changes_since.
+	Digest uint64 `protobuf:"fixed64,14,opt,name=digest,proto3" json:"digest,omitempty"`
+	// change is absent if this is a whole map.
+	Change *MapChange `protobuf:"bytes,15,opt,name=change,proto3" json:"change,omitempty"`
+	// verify_every_ms is the setting verify-every. It is 0 if that is off, and below feature level 5.
 	VerifyEveryMs uint64 `protobuf:"varint,16,opt,name=verify_every_ms,json=verifyEveryMs,proto3" json:"verify_every_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -629,16 +646,18 @@ func (x *ShardMap) GetVerifyEveryMs() uint64 {
 	return 0
 }
 
-// MapChange turns a ShardMap into a change of another map, its base. Then shards, groups and nodes have only
-// the elements that are new or differ. All other fields are as in a whole map.
+// MapChange marks a ShardMap as a change of another map, its base. Its shards, groups and nodes then have only the
+// elements that are new or different. All other fields are as in a whole map.
 type MapChange struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The digest of the base: that of the previous map of the stream, or for the first one changes_since.
-	Base          uint64   `protobuf:"fixed64,1,opt,name=base,proto3" json:"base,omitempty"`
-	Shards        []uint32 `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"` // the number of each element of ShardMap.shards
+	// base is the digest of the base map. That is the previous map of the stream, or changes_since for the first map.
+	Base uint64 `protobuf:"fixed64,1,opt,name=base,proto3" json:"base,omitempty"`
+	// shards has the shard number of each element of ShardMap.shards.
+	Shards        []uint32 `protobuf:"varint,2,rep,packed,name=shards,proto3" json:"shards,omitempty"`
 	RemovedGroups []uint64 `protobuf:"varint,3,rep,packed,name=removed_groups,json=removedGroups,proto3" json:"removed_groups,omitempty"`
 	RemovedNodes  []uint64 `protobuf:"varint,4,rep,packed,name=removed_nodes,json=removedNodes,proto3" json:"removed_nodes,omitempty"`
-	SameUsers     bool     `protobuf:"varint,5,opt,name=same_users,json=sameUsers,proto3" json:"same_users,omitempty"` // the users are those of the base
+	// same_users is true if the users are the same as in the base.
+	SameUsers     bool `protobuf:"varint,5,opt,name=same_users,json=sameUsers,proto3" json:"same_users,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -708,12 +727,14 @@ func (x *MapChange) GetSameUsers() bool {
 	return false
 }
 
-// Users are the users of the cluster; see the Access service.
+// Users holds the users of the cluster; see the Access service.
 type Users struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Revision      uint64                 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"` // of the map with the last change
-	Enforced      bool                   `protobuf:"varint,2,opt,name=enforced,proto3" json:"enforced,omitempty"` // a certificate must be that of a node or a user
-	Users         []*User                `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// revision is the revision of the map that last changed the users.
+	Revision uint64 `protobuf:"varint,1,opt,name=revision,proto3" json:"revision,omitempty"`
+	// enforced is true if every certificate must belong to a node or a user.
+	Enforced      bool    `protobuf:"varint,2,opt,name=enforced,proto3" json:"enforced,omitempty"`
+	Users         []*User `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -770,10 +791,13 @@ func (x *Users) GetUsers() []*User {
 }
 
 type User struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Rules         []byte                 `protobuf:"bytes,2,opt,name=rules,proto3" json:"rules,omitempty"`        // as ACL LIST has them, one on each line
-	Revision      uint64                 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"` // of the map with its last change; 0: this is default, which nobody has changed
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// rules has one rule on each line, in the format of ACL LIST.
+	Rules []byte `protobuf:"bytes,2,opt,name=rules,proto3" json:"rules,omitempty"`
+	// revision is the revision of the map that last changed this user. It is 0 for the user default until that is
+	// changed.
+	Revision      uint64 `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -950,11 +974,12 @@ func (x *Group) GetEpoch() uint64 {
 }
 
 type GroupMember struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ReplicaId     uint64                 `protobuf:"varint,1,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
-	NodeId        uint64                 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Learner       bool                   `protobuf:"varint,3,opt,name=learner,proto3" json:"learner,omitempty"`
-	First         bool                   `protobuf:"varint,4,opt,name=first,proto3" json:"first,omitempty"` // belongs to the group's first membership: it starts with it
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ReplicaId uint64                 `protobuf:"varint,1,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
+	NodeId    uint64                 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Learner   bool                   `protobuf:"varint,3,opt,name=learner,proto3" json:"learner,omitempty"`
+	// first is true for the replicas of the group's initial membership, which bootstrap the group.
+	First         bool `protobuf:"varint,4,opt,name=first,proto3" json:"first,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1027,7 +1052,7 @@ type Node struct {
 	GossipAddr string                 `protobuf:"bytes,6,opt,name=gossip_addr,json=gossipAddr,proto3" json:"gossip_addr,omitempty"`
 	RespAddr   string                 `protobuf:"bytes,7,opt,name=resp_addr,json=respAddr,proto3" json:"resp_addr,omitempty"`
 	HttpAddr   string                 `protobuf:"bytes,8,opt,name=http_addr,json=httpAddr,proto3" json:"http_addr,omitempty"`
-	// This is true while the cluster avoids the node because of its failures.
+	// on_probation is true while the cluster avoids the node because of its failures.
 	OnProbation   bool `protobuf:"varint,9,opt,name=on_probation,json=onProbation,proto3" json:"on_probation,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1127,13 +1152,18 @@ func (x *Node) GetOnProbation() bool {
 }
 
 type GetStatusRequest struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	Shards          bool                   `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`                                            // include each shard
-	Loads           bool                   `protobuf:"varint,2,opt,name=loads,proto3" json:"loads,omitempty"`                                              // include what the shards' requests cost
-	RequestsAfterMs int64                  `protobuf:"varint,3,opt,name=requests_after_ms,json=requestsAfterMs,proto3" json:"requests_after_ms,omitempty"` // include the samples of clients' requests that ended later; 0: none
-	Slow            bool                   `protobuf:"varint,4,opt,name=slow,proto3" json:"slow,omitempty"`                                                // include the last slow requests of clients
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// shards includes the status of each shard.
+	Shards bool `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
+	// loads includes the load of each shard.
+	Loads bool `protobuf:"varint,2,opt,name=loads,proto3" json:"loads,omitempty"`
+	// If requests_after_ms is not 0, the status includes the samples of client requests that ended after this Unix
+	// time.
+	RequestsAfterMs int64 `protobuf:"varint,3,opt,name=requests_after_ms,json=requestsAfterMs,proto3" json:"requests_after_ms,omitempty"`
+	// slow includes the latest slow requests of clients.
+	Slow          bool `protobuf:"varint,4,opt,name=slow,proto3" json:"slow,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GetStatusRequest) Reset() {
@@ -1201,17 +1231,28 @@ type ClusterStatus struct {
 	Nodes       []*NodeStatus          `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	Groups      []*GroupStatus         `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
 	ShardsTotal uint64                 `protobuf:"varint,5,opt,name=shards_total,json=shardsTotal,proto3" json:"shards_total,omitempty"`
-	WaitingFor  []string               `protobuf:"bytes,6,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"` // what is missing before all is well
-	Shards      []*ShardStatus         `protobuf:"bytes,7,rep,name=shards,proto3" json:"shards,omitempty"`                           // only when asked through shard list
-	Moves       []*Move                `protobuf:"bytes,8,rep,name=moves,proto3" json:"moves,omitempty"`                             // under way; those that are known at once
-	Loads       []*GroupLoad           `protobuf:"bytes,9,rep,name=loads,proto3" json:"loads,omitempty"`                             // ascending by group; only when asked for
-	Warnings    []string               `protobuf:"bytes,10,rep,name=warnings,proto3" json:"warnings,omitempty"`                      // what will do harm if nobody looks after it
-	Level       uint32                 `protobuf:"varint,11,opt,name=level,proto3" json:"level,omitempty"`                           // feature level of the cluster; 0: 1
-	TxnWaits    []*TxnWait             `protobuf:"bytes,12,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`      // ascending by group and for_group
-	Requests    []*Requests            `protobuf:"bytes,13,rep,name=requests,proto3" json:"requests,omitempty"`                      // of all nodes, ascending by time; several may end at the same time
-	Slow        []*SlowRequest         `protobuf:"bytes,14,rep,name=slow,proto3" json:"slow,omitempty"`                              // of all nodes, ascending by time; only when asked for
-	Replicas    uint32                 `protobuf:"varint,15,opt,name=replicas,proto3" json:"replicas,omitempty"`                     // that each group but the config group should have; 0: unknown
-	Advice      []string               `protobuf:"bytes,16,rep,name=advice,proto3" json:"advice,omitempty"`                          // what would make the cluster work better
+	// waiting_for lists what the cluster still needs to be fully healthy.
+	WaitingFor []string `protobuf:"bytes,6,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	// shards is only set on request.
+	Shards []*ShardStatus `protobuf:"bytes,7,rep,name=shards,proto3" json:"shards,omitempty"`
+	// moves lists the running moves that are known without further calls.
+	Moves []*Move `protobuf:"bytes,8,rep,name=moves,proto3" json:"moves,omitempty"`
+	// loads is sorted by group, and only set on request.
+	Loads []*GroupLoad `protobuf:"bytes,9,rep,name=loads,proto3" json:"loads,omitempty"`
+	// warnings lists conditions that will do harm unless an operator acts.
+	Warnings []string `protobuf:"bytes,10,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// level is the cluster's feature level. Zero means 1.
+	Level uint32 `protobuf:"varint,11,opt,name=level,proto3" json:"level,omitempty"`
+	// txn_waits is sorted by group and for_group.
+	TxnWaits []*TxnWait `protobuf:"bytes,12,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`
+	// requests has the samples of all nodes, sorted by time. Several may end at the same time.
+	Requests []*Requests `protobuf:"bytes,13,rep,name=requests,proto3" json:"requests,omitempty"`
+	// slow has the slow requests of all nodes, sorted by time. It is only set on request.
+	Slow []*SlowRequest `protobuf:"bytes,14,rep,name=slow,proto3" json:"slow,omitempty"`
+	// replicas is the desired number of replicas of each data group, or 0 if unknown.
+	Replicas uint32 `protobuf:"varint,15,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// advice lists changes that would make the cluster work better.
+	Advice []string `protobuf:"bytes,16,rep,name=advice,proto3" json:"advice,omitempty"`
 	// The verification is absent below feature level 5.
 	Verification *Verification `protobuf:"bytes,17,opt,name=verification,proto3" json:"verification,omitempty"`
 	// Releases up to 0.4.0 report neither health nor progress.
@@ -1384,18 +1425,22 @@ func (x *ClusterStatus) GetProgress() *CopyProgress {
 	return nil
 }
 
-// TxnWait sums up the transactions that have waited in a group for another group for a second or
-// more.
+// TxnWait summarizes the transactions that have waited in one group for another group for at least a second.
 type TxnWait struct {
-	state    protoimpl.MessageState `protogen:"open.v1"`
-	Group    uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`                       // where they wait
-	ForGroup uint64                 `protobuf:"varint,2,opt,name=for_group,json=forGroup,proto3" json:"for_group,omitempty"` // the one that has to answer
-	// If set, group has decided the transactions, and for_group has to confirm that. Otherwise they
-	// lock keys in group, and for_group has to tell what was decided.
-	Decided       bool   `protobuf:"varint,3,opt,name=decided,proto3" json:"decided,omitempty"`
-	Count         uint64 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`                          // transactions
-	Keys          uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`                            // that they lock in group; 0 with decided
-	LongestMs     int64  `protobuf:"varint,6,opt,name=longest_ms,json=longestMs,proto3" json:"longest_ms,omitempty"` // how long the oldest of them has waited
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// group is the group in which the transactions wait.
+	Group uint64 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// for_group is the group that has to respond.
+	ForGroup uint64 `protobuf:"varint,2,opt,name=for_group,json=forGroup,proto3" json:"for_group,omitempty"`
+	// If decided is true, group has decided the transactions, and for_group has to confirm that. Otherwise they lock
+	// keys in group, and for_group has to report the decision.
+	Decided bool `protobuf:"varint,3,opt,name=decided,proto3" json:"decided,omitempty"`
+	// count is the number of transactions.
+	Count uint64 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
+	// keys is the number of keys that they lock in group. It is 0 if decided is true.
+	Keys uint64 `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`
+	// longest_ms is how long the oldest transaction has waited.
+	LongestMs     int64 `protobuf:"varint,6,opt,name=longest_ms,json=longestMs,proto3" json:"longest_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1473,26 +1518,35 @@ func (x *TxnWait) GetLongestMs() int64 {
 }
 
 type NodeStatus struct {
-	state        protoimpl.MessageState `protogen:"open.v1"`
-	Node         *Node                  `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
-	Leaders      int64                  `protobuf:"varint,2,opt,name=leaders,proto3" json:"leaders,omitempty"`                                 // -1: unknown
-	Replicas     int64                  `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`                               // -1: unknown
-	Version      string                 `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`                                  // release and commit; empty: unknown
-	Protocol     uint32                 `protobuf:"varint,5,opt,name=protocol,proto3" json:"protocol,omitempty"`                               // the highest feature level that its build supports; 0: unknown
-	Level        uint32                 `protobuf:"varint,6,opt,name=level,proto3" json:"level,omitempty"`                                     // the one that its files are prepared for; 0: unknown
-	DownSinceMs  int64                  `protobuf:"varint,7,opt,name=down_since_ms,json=downSinceMs,proto3" json:"down_since_ms,omitempty"`    // Unix time; 0: it is up, or that is unknown
-	ReplacedAtMs int64                  `protobuf:"varint,8,opt,name=replaced_at_ms,json=replacedAtMs,proto3" json:"replaced_at_ms,omitempty"` // when its replicas will be recreated on other nodes; 0: they will not
-	Millicores   uint32                 `protobuf:"varint,14,opt,name=millicores,proto3" json:"millicores,omitempty"`                          // as in NodeReport
-	DiskFree     uint64                 `protobuf:"varint,9,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`               // bytes on the disk of its data dir
-	DiskTotal    uint64                 `protobuf:"varint,10,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`           // likewise; 0: unknown
-	StoredBytes  uint64                 `protobuf:"varint,11,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`     // the sum of the sizes of the groups that have a replica there
-	LedBytes     uint64                 `protobuf:"varint,12,opt,name=led_bytes,json=ledBytes,proto3" json:"led_bytes,omitempty"`              // likewise of those that it leads
-	Cores        uint32                 `protobuf:"varint,13,opt,name=cores,proto3" json:"cores,omitempty"`                                    // 0: unknown
-	// The vitals are absent if the node is down, or of a release up to 0.4.0.
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Node     *Node                  `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	Leaders  int64                  `protobuf:"varint,2,opt,name=leaders,proto3" json:"leaders,omitempty"`   // -1 if unknown
+	Replicas int64                  `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"` // -1 if unknown
+	// version names the release and the commit. It is empty if unknown.
+	Version string `protobuf:"bytes,4,opt,name=version,proto3" json:"version,omitempty"`
+	// protocol is the highest feature level that the node's build supports, or 0 if unknown.
+	Protocol uint32 `protobuf:"varint,5,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// level is the feature level that the node's files are prepared for, or 0 if unknown.
+	Level uint32 `protobuf:"varint,6,opt,name=level,proto3" json:"level,omitempty"`
+	// down_since_ms is a Unix time. It is 0 if the node is up, or if the time is unknown.
+	DownSinceMs int64 `protobuf:"varint,7,opt,name=down_since_ms,json=downSinceMs,proto3" json:"down_since_ms,omitempty"`
+	// replaced_at_ms is the time at which the node's replicas will be rebuilt elsewhere, or 0 if that is not planned.
+	ReplacedAtMs int64 `protobuf:"varint,8,opt,name=replaced_at_ms,json=replacedAtMs,proto3" json:"replaced_at_ms,omitempty"`
+	// millicores is copied from the NodeReport.
+	Millicores uint32 `protobuf:"varint,14,opt,name=millicores,proto3" json:"millicores,omitempty"`
+	// disk_free and disk_total are in bytes, and describe the disk of the data directory. A total of 0 means unknown.
+	DiskFree  uint64 `protobuf:"varint,9,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`
+	DiskTotal uint64 `protobuf:"varint,10,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`
+	// stored_bytes is the total size of the groups that have a replica on the node.
+	StoredBytes uint64 `protobuf:"varint,11,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`
+	// led_bytes is the total size of the groups that the node leads.
+	LedBytes uint64 `protobuf:"varint,12,opt,name=led_bytes,json=ledBytes,proto3" json:"led_bytes,omitempty"`
+	Cores    uint32 `protobuf:"varint,13,opt,name=cores,proto3" json:"cores,omitempty"` // 0 if unknown
+	// The vitals are absent if the node is down, or runs a release up to 0.4.0.
 	Vitals *Vitals `protobuf:"bytes,20,opt,name=vitals,proto3" json:"vitals,omitempty"`
-	// This is what the node waits for before it is ready.
+	// not_ready lists what the node is waiting for before it is ready.
 	NotReady []string `protobuf:"bytes,21,rep,name=not_ready,json=notReady,proto3" json:"not_ready,omitempty"`
-	// This many bytes of its disk are not for new data.
+	// disk_reserve is the number of bytes on the disk that new data may not use.
 	DiskReserve   uint64 `protobuf:"varint,22,opt,name=disk_reserve,json=diskReserve,proto3" json:"disk_reserve,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1650,18 +1704,25 @@ func (x *NodeStatus) GetDiskReserve() uint64 {
 type GroupStatus struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Id         uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	LeaderNode uint64                 `protobuf:"varint,2,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"` // 0: none
-	Term       int64                  `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`                               // -1: unknown
+	LeaderNode uint64                 `protobuf:"varint,2,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"` // 0 if there is no leader
+	Term       int64                  `protobuf:"varint,3,opt,name=term,proto3" json:"term,omitempty"`                               // -1 if unknown
 	Replicas   []*ReplicaStatus       `protobuf:"bytes,4,rep,name=replicas,proto3" json:"replicas,omitempty"`
 	Shards     uint64                 `protobuf:"varint,5,opt,name=shards,proto3" json:"shards,omitempty"`
-	Born       bool                   `protobuf:"varint,6,opt,name=born,proto3" json:"born,omitempty"`                          // it knows which shards it has
-	Epoch      uint64                 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`                        // of its membership; 0: unknown
-	Joint      bool                   `protobuf:"varint,8,opt,name=joint,proto3" json:"joint,omitempty"`                        // a membership change is half done
-	Level      uint32                 `protobuf:"varint,9,opt,name=level,proto3" json:"level,omitempty"`                        // feature level of its log; 0: unknown
-	BackedUp   int64                  `protobuf:"varint,10,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"` // when its last complete backup was made, unix milliseconds; 0: never, or unknown
-	Size       *GroupSize             `protobuf:"bytes,11,opt,name=size,proto3" json:"size,omitempty"`                          // absent: unknown
-	Closure    *Closure               `protobuf:"bytes,12,opt,name=closure,proto3" json:"closure,omitempty"`                    // absent: the group is open, or that is unknown
-	// These are the former voters of a joint membership. The group needs a majority of them too.
+	// born is true once the group knows which shards it has.
+	Born bool `protobuf:"varint,6,opt,name=born,proto3" json:"born,omitempty"`
+	// epoch is the epoch of the group's membership, or 0 if unknown.
+	Epoch uint64 `protobuf:"varint,7,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// joint is true in the middle of a membership change.
+	Joint bool `protobuf:"varint,8,opt,name=joint,proto3" json:"joint,omitempty"`
+	// level is the feature level of the group's log, or 0 if unknown.
+	Level uint32 `protobuf:"varint,9,opt,name=level,proto3" json:"level,omitempty"`
+	// backed_up is the time of the group's last complete backup in Unix milliseconds. It is 0 if there is none, or if
+	// unknown.
+	BackedUp int64      `protobuf:"varint,10,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`
+	Size     *GroupSize `protobuf:"bytes,11,opt,name=size,proto3" json:"size,omitempty"` // absent if unknown
+	// closure is absent if the group is open, or if its state is unknown.
+	Closure *Closure `protobuf:"bytes,12,opt,name=closure,proto3" json:"closure,omitempty"`
+	// outgoing lists the former voters of a joint membership. The group needs a majority of them too.
 	Outgoing      []*ReplicaStatus `protobuf:"bytes,14,rep,name=outgoing,proto3" json:"outgoing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1788,12 +1849,14 @@ func (x *GroupStatus) GetOutgoing() []*ReplicaStatus {
 	return nil
 }
 
-// GroupSize is an estimate of what a replica takes on the disk.
+// GroupSize estimates the disk space of one replica.
 type GroupSize struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Bytes         uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Shards        uint64                 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`  // that the group served when it was measured
-	Unusual       []*ShardSize           `protobuf:"bytes,3,rep,name=unusual,proto3" json:"unusual,omitempty"` // ascending; shards that are far larger or smaller than the others
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Bytes uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// shards is the number of shards that the group served when it was measured.
+	Shards uint64 `protobuf:"varint,2,opt,name=shards,proto3" json:"shards,omitempty"`
+	// unusual lists the shards that are far larger or smaller than the others, in ascending order.
+	Unusual       []*ShardSize `protobuf:"bytes,3,rep,name=unusual,proto3" json:"unusual,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1902,14 +1965,18 @@ func (x *ShardSize) GetBytes() uint64 {
 }
 
 type ReplicaStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ReplicaId     uint64                 `protobuf:"varint,1,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
-	NodeId        uint64                 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Role          string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"`                          // leader, follower, learner
-	MatchLag      int64                  `protobuf:"varint,4,opt,name=match_lag,json=matchLag,proto3" json:"match_lag,omitempty"` // entries behind the leader; -1: unknown
-	Suspect       bool                   `protobuf:"varint,5,opt,name=suspect,proto3" json:"suspect,omitempty"`                   // its log was cut: it does not count until the leader has caught it up
-	UnderWay      int64                  `protobuf:"varint,6,opt,name=under_way,json=underWay,proto3" json:"under_way,omitempty"` // entries of match_lag that the leader has sent already
-	Damaged       bool                   `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`                   // a part of its data is unreadable: it votes, but does not count as a copy
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ReplicaId uint64                 `protobuf:"varint,1,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
+	NodeId    uint64                 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Role      string                 `protobuf:"bytes,3,opt,name=role,proto3" json:"role,omitempty"` // "leader", "follower" or "learner"
+	// match_lag is the number of entries by which the replica is behind the leader, or -1 if unknown.
+	MatchLag int64 `protobuf:"varint,4,opt,name=match_lag,json=matchLag,proto3" json:"match_lag,omitempty"`
+	// suspect is true if the replica has lost log entries. It does not count until the leader has caught it up.
+	Suspect bool `protobuf:"varint,5,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	// under_way is the part of match_lag that the leader has already sent.
+	UnderWay int64 `protobuf:"varint,6,opt,name=under_way,json=underWay,proto3" json:"under_way,omitempty"`
+	// damaged is true if a part of the replica's data is unreadable. It still votes, but does not count as a copy.
+	Damaged       bool `protobuf:"varint,7,opt,name=damaged,proto3" json:"damaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1994,14 +2061,15 @@ func (x *ReplicaStatus) GetDamaged() bool {
 }
 
 type ShardStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Group         uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
-	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
-	State         string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
-	Keys          int64                  `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`            // -1: unknown
-	Bytes         int64                  `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"`          // -1: unknown
-	Others        []int64                `protobuf:"varint,7,rep,packed,name=others,proto3" json:"others,omitempty"` // how many of the keys the databases 1, 2 and so on have; empty if none
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Shard      uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	Group      uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	Generation uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"`
+	State      string                 `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
+	Keys       int64                  `protobuf:"varint,5,opt,name=keys,proto3" json:"keys,omitempty"`   // -1 if unknown
+	Bytes      int64                  `protobuf:"varint,6,opt,name=bytes,proto3" json:"bytes,omitempty"` // -1 if unknown
+	// others has the number of keys in the databases 1, 2 and so on. It is empty if they have none.
+	Others        []int64 `protobuf:"varint,7,rep,packed,name=others,proto3" json:"others,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2086,16 +2154,23 @@ func (x *ShardStatus) GetOthers() []int64 {
 }
 
 type GetNodeReportRequest struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	Shards          bool                   `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`                                            // include the shards of the groups led here
-	HotKeys         bool                   `protobuf:"varint,2,opt,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"`                           // include the keys that are asked for most
-	ReplicaOf       uint64                 `protobuf:"varint,3,opt,name=replica_of,json=replicaOf,proto3" json:"replica_of,omitempty"`                     // include the replica of this group that is here
-	RequestsAfterMs int64                  `protobuf:"varint,4,opt,name=requests_after_ms,json=requestsAfterMs,proto3" json:"requests_after_ms,omitempty"` // include the samples of clients' requests that ended later; 0: none
-	Slow            bool                   `protobuf:"varint,5,opt,name=slow,proto3" json:"slow,omitempty"`                                                // include the last slow requests of clients
-	// Only include the groups that have changed since this revision; 0: all. The answer then says what
-	// revision it leads to. Releases up to 0.1.0 ignore this, and include all groups.
-	GroupsAfter   *uint64 `protobuf:"varint,6,opt,name=groups_after,json=groupsAfter,proto3,oneof" json:"groups_after,omitempty"`
-	OnlyKeys      bool    `protobuf:"varint,15,opt,name=only_keys,json=onlyKeys,proto3" json:"only_keys,omitempty"` // the report has only node_id and keys. Releases up to 0.3.0 ignore this
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// shards includes the shards of the groups that the node leads.
+	Shards bool `protobuf:"varint,1,opt,name=shards,proto3" json:"shards,omitempty"`
+	// hot_keys includes the most requested keys.
+	HotKeys bool `protobuf:"varint,2,opt,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"`
+	// replica_of includes the node's replica of this group.
+	ReplicaOf uint64 `protobuf:"varint,3,opt,name=replica_of,json=replicaOf,proto3" json:"replica_of,omitempty"`
+	// If requests_after_ms is not 0, the report includes the samples of client requests that ended after this Unix
+	// time.
+	RequestsAfterMs int64 `protobuf:"varint,4,opt,name=requests_after_ms,json=requestsAfterMs,proto3" json:"requests_after_ms,omitempty"`
+	// slow includes the latest slow requests of clients.
+	Slow bool `protobuf:"varint,5,opt,name=slow,proto3" json:"slow,omitempty"`
+	// groups_after restricts the report to the groups that have changed since this revision. Zero selects all groups.
+	// If it is set, the report has the new revision. Releases up to 0.1.0 ignore it, and include all groups.
+	GroupsAfter *uint64 `protobuf:"varint,6,opt,name=groups_after,json=groupsAfter,proto3,oneof" json:"groups_after,omitempty"`
+	// only_keys restricts the report to node_id and keys. Releases up to 0.3.0 ignore it.
+	OnlyKeys      bool `protobuf:"varint,15,opt,name=only_keys,json=onlyKeys,proto3" json:"only_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2180,46 +2255,68 @@ func (x *GetNodeReportRequest) GetOnlyKeys() bool {
 }
 
 type NodeReport struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	NodeId     uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Groups     []*GroupStatus         `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"` // led by this node
-	Replicas   uint64                 `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
-	Shards     []*ShardStatus         `protobuf:"bytes,4,rep,name=shards,proto3" json:"shards,omitempty"`
-	Led        []uint64               `protobuf:"varint,5,rep,packed,name=led,proto3" json:"led,omitempty"`
-	Ready      bool                   `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
-	WaitingFor []string               `protobuf:"bytes,7,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
-	Moves      []*MoveReport          `protobuf:"bytes,8,rep,name=moves,proto3" json:"moves,omitempty"` // into groups led by this node
-	Loads      []*GroupLoad           `protobuf:"bytes,9,rep,name=loads,proto3" json:"loads,omitempty"` // of the groups led by this node that have any
-	// These are the reads of groups that this node does not lead. Releases up to 0.4.0 report none.
-	FollowerLoads []*GroupLoad        `protobuf:"bytes,31,rep,name=follower_loads,json=followerLoads,proto3" json:"follower_loads,omitempty"`
-	Replica       *LocalReplica       `protobuf:"bytes,10,opt,name=replica,proto3" json:"replica,omitempty"` // that was asked for
-	Warnings      []string            `protobuf:"bytes,11,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Version       string              `protobuf:"bytes,12,opt,name=version,proto3" json:"version,omitempty"`                                   // release and commit; empty: 0.1.0
-	Protocol      uint32              `protobuf:"varint,13,opt,name=protocol,proto3" json:"protocol,omitempty"`                                // the highest feature level that its build supports; 0: 1
-	Level         uint32              `protobuf:"varint,14,opt,name=level,proto3" json:"level,omitempty"`                                      // the one that its files are prepared for; 0: 1
-	TxnWaits      []*TxnWait          `protobuf:"bytes,15,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`                 // in the groups led by this node
-	Absences      []*Absence          `protobuf:"bytes,16,rep,name=absences,proto3" json:"absences,omitempty"`                                 // only from nodes with an up-to-date replica of the config group
-	DiskFree      uint64              `protobuf:"varint,17,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`                // bytes on the disk of the data dir
-	DiskTotal     uint64              `protobuf:"varint,18,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`             // likewise; 0: unknown
-	Requests      []*Requests         `protobuf:"bytes,19,rep,name=requests,proto3" json:"requests,omitempty"`                                 // ascending; at most the last hour
-	Slow          []*SlowRequest      `protobuf:"bytes,20,rep,name=slow,proto3" json:"slow,omitempty"`                                         // in any order
-	Revision      uint64              `protobuf:"varint,21,opt,name=revision,proto3" json:"revision,omitempty"`                                // of the groups, if groups_after was set; 0: groups has all of them
-	Partial       bool                `protobuf:"varint,22,opt,name=partial,proto3" json:"partial,omitempty"`                                  // groups has only those that have changed since groups_after, and led is empty
-	Left          []uint64            `protobuf:"varint,23,rep,packed,name=left,proto3" json:"left,omitempty"`                                 // if partial: groups that this node does not lead any more
-	GroupReplicas uint32              `protobuf:"varint,24,opt,name=group_replicas,json=groupReplicas,proto3" json:"group_replicas,omitempty"` // that each group should have; 0: the node has no replica of the config group
-	Snapshots     []*SnapshotProgress `protobuf:"bytes,25,rep,name=snapshots,proto3" json:"snapshots,omitempty"`                               // in any order; releases up to 0.3.0 report none
-	Cores         uint32              `protobuf:"varint,26,opt,name=cores,proto3" json:"cores,omitempty"`                                      // that the node may use; 0: unknown
-	// This limits cores, in thousandths of a core. It is 0 if the node has no limit.
-	Millicores  uint32 `protobuf:"varint,30,opt,name=millicores,proto3" json:"millicores,omitempty"`
-	DiskReserve uint64 `protobuf:"varint,27,opt,name=disk_reserve,json=diskReserve,proto3" json:"disk_reserve,omitempty"` // bytes of its disk that are not for new data
-	// What the planner says of the whole cluster, as in ClusterStatus. Only from the leader of the config group.
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// groups lists the groups that this node leads.
+	Groups     []*GroupStatus `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
+	Replicas   uint64         `protobuf:"varint,3,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	Shards     []*ShardStatus `protobuf:"bytes,4,rep,name=shards,proto3" json:"shards,omitempty"`
+	Led        []uint64       `protobuf:"varint,5,rep,packed,name=led,proto3" json:"led,omitempty"`
+	Ready      bool           `protobuf:"varint,6,opt,name=ready,proto3" json:"ready,omitempty"`
+	WaitingFor []string       `protobuf:"bytes,7,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	// moves lists the moves into groups that this node leads.
+	Moves []*MoveReport `protobuf:"bytes,8,rep,name=moves,proto3" json:"moves,omitempty"`
+	// loads lists the groups that this node leads, unless they are idle.
+	Loads []*GroupLoad `protobuf:"bytes,9,rep,name=loads,proto3" json:"loads,omitempty"`
+	// follower_loads has the reads of groups that this node does not lead. Releases up to 0.4.0 report none.
+	FollowerLoads []*GroupLoad `protobuf:"bytes,31,rep,name=follower_loads,json=followerLoads,proto3" json:"follower_loads,omitempty"`
+	// replica is the replica that replica_of has asked for.
+	Replica  *LocalReplica `protobuf:"bytes,10,opt,name=replica,proto3" json:"replica,omitempty"`
+	Warnings []string      `protobuf:"bytes,11,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	// version names the release and the commit. Empty means 0.1.0.
+	Version string `protobuf:"bytes,12,opt,name=version,proto3" json:"version,omitempty"`
+	// protocol is the highest feature level that the node's build supports. Zero means 1.
+	Protocol uint32 `protobuf:"varint,13,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// level is the feature level that the node's files are prepared for. Zero means 1.
+	Level uint32 `protobuf:"varint,14,opt,name=level,proto3" json:"level,omitempty"`
+	// txn_waits covers the groups that this node leads.
+	TxnWaits []*TxnWait `protobuf:"bytes,15,rep,name=txn_waits,json=txnWaits,proto3" json:"txn_waits,omitempty"`
+	// Only nodes with an up-to-date replica of the config group report absences.
+	Absences []*Absence `protobuf:"bytes,16,rep,name=absences,proto3" json:"absences,omitempty"`
+	// disk_free and disk_total are in bytes, and describe the disk of the data directory. A total of 0 means unknown.
+	DiskFree  uint64 `protobuf:"varint,17,opt,name=disk_free,json=diskFree,proto3" json:"disk_free,omitempty"`
+	DiskTotal uint64 `protobuf:"varint,18,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"`
+	// requests is sorted by time, and covers at most the last hour.
+	Requests []*Requests `protobuf:"bytes,19,rep,name=requests,proto3" json:"requests,omitempty"`
+	// slow is in no particular order.
+	Slow []*SlowRequest `protobuf:"bytes,20,rep,name=slow,proto3" json:"slow,omitempty"`
+	// revision is the revision of the groups, if groups_after was set. If it is 0, groups is complete.
+	Revision uint64 `protobuf:"varint,21,opt,name=revision,proto3" json:"revision,omitempty"`
+	// partial is true if groups has only those that have changed since groups_after. Then led is empty.
+	Partial bool `protobuf:"varint,22,opt,name=partial,proto3" json:"partial,omitempty"`
+	// If partial is true, left lists the groups that this node no longer leads.
+	Left []uint64 `protobuf:"varint,23,rep,packed,name=left,proto3" json:"left,omitempty"`
+	// group_replicas is the desired number of replicas of each group. It is 0 if the node has no replica of the config
+	// group.
+	GroupReplicas uint32 `protobuf:"varint,24,opt,name=group_replicas,json=groupReplicas,proto3" json:"group_replicas,omitempty"`
+	// snapshots is in no particular order. Releases up to 0.3.0 report none.
+	Snapshots []*SnapshotProgress `protobuf:"bytes,25,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
+	// cores is the number of cores that the node may use, or 0 if unknown.
+	Cores uint32 `protobuf:"varint,26,opt,name=cores,proto3" json:"cores,omitempty"`
+	// millicores is the node's CPU limit in thousandths of a core, or 0 if it has none.
+	Millicores uint32 `protobuf:"varint,30,opt,name=millicores,proto3" json:"millicores,omitempty"`
+	// disk_reserve is the number of bytes on the disk that new data may not use.
+	DiskReserve uint64 `protobuf:"varint,27,opt,name=disk_reserve,json=diskReserve,proto3" json:"disk_reserve,omitempty"`
+	// The planner's warnings and advice concern the whole cluster, as in ClusterStatus. Only the leader of the config
+	// group reports them.
 	PlannerWarnings []string `protobuf:"bytes,28,rep,name=planner_warnings,json=plannerWarnings,proto3" json:"planner_warnings,omitempty"`
 	PlannerAdvice   []string `protobuf:"bytes,29,rep,name=planner_advice,json=plannerAdvice,proto3" json:"planner_advice,omitempty"`
-	// This is how long the node has run since its last start. Releases up to 0.4.0 report 0.
+	// uptime_ms is the time since the node's last start. Releases up to 0.4.0 report 0.
 	UptimeMs int64 `protobuf:"varint,38,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
-	// The node's latest failures, the oldest first. Releases up to 0.4.0 report none.
+	// failures lists the node's latest failures, oldest first. Releases up to 0.4.0 report none.
 	Failures []*NodeFailure `protobuf:"bytes,39,rep,name=failures,proto3" json:"failures,omitempty"`
-	Keys     *KeyCounts     `protobuf:"bytes,40,opt,name=keys,proto3" json:"keys,omitempty"` // only with only_keys
+	// keys is only set with only_keys.
+	Keys *KeyCounts `protobuf:"bytes,40,opt,name=keys,proto3" json:"keys,omitempty"`
 	// Releases up to 0.4.0 report no checks.
 	Checks *NodeChecks `protobuf:"bytes,45,opt,name=checks,proto3" json:"checks,omitempty"`
 	// Only the leader of the config group reports the recorded checks.
@@ -2550,9 +2647,9 @@ type NodeFailure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Each failure of a node has a higher number than the one before.
 	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
-	// How long ago the node noticed the failure, by its own clock.
+	// age_ms is how long ago the node noticed the failure, by its own clock.
 	AgeMs int64 `protobuf:"varint,2,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`
-	// A short noun phrase, such as "a crash".
+	// cause is a short noun phrase, such as "a crash".
 	Cause string `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`
 	// If true, this failure alone puts the node on probation.
 	Severe        bool `protobuf:"varint,4,opt,name=severe,proto3" json:"severe,omitempty"`
@@ -2663,12 +2760,13 @@ func (x *KeyCounts) GetGroups() []*GroupKeys {
 	return nil
 }
 
-// GroupKeys is the number of keys in a group: exact if they are few, otherwise an estimate.
+// GroupKeys counts the keys of a group. Small counts are exact, and large ones are estimates.
 type GroupKeys struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Group     uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	Databases []int64                `protobuf:"varint,2,rep,packed,name=databases,proto3" json:"databases,omitempty"` // keys in database 0, 1 and so on
-	// How many of these keys have an expiry time. Nodes up to release 0.4.0 leave it empty.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// databases has the number of keys in database 0, 1 and so on.
+	Databases []int64 `protobuf:"varint,2,rep,packed,name=databases,proto3" json:"databases,omitempty"`
+	// expiring says how many of these keys have an expiry time. Releases up to 0.4.0 leave it empty.
 	Expiring      []int64 `protobuf:"varint,3,rep,packed,name=expiring,proto3" json:"expiring,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2725,13 +2823,17 @@ func (x *GroupKeys) GetExpiring() []int64 {
 	return nil
 }
 
-// SnapshotProgress is about a snapshot that the node receives, or that waits there to be sent to a learner.
+// SnapshotProgress describes a snapshot that the node is receiving, or that is queued there for sending to a
+// learner.
 type SnapshotProgress struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	ReplicaId     uint64                 `protobuf:"varint,2,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`             // that gets it
-	ReceivedBytes int64                  `protobuf:"varint,3,opt,name=received_bytes,json=receivedBytes,proto3" json:"received_bytes,omitempty"` // in the present attempt
-	Queued        bool                   `protobuf:"varint,4,opt,name=queued,proto3" json:"queued,omitempty"`                                    // it waits for other snapshots to end
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// replica_id is the receiving replica.
+	ReplicaId uint64 `protobuf:"varint,2,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
+	// received_bytes counts only the current attempt.
+	ReceivedBytes int64 `protobuf:"varint,3,opt,name=received_bytes,json=receivedBytes,proto3" json:"received_bytes,omitempty"`
+	// queued is true while the snapshot waits for others to finish.
+	Queued        bool `protobuf:"varint,4,opt,name=queued,proto3" json:"queued,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2796,10 +2898,11 @@ func (x *SnapshotProgress) GetQueued() bool {
 
 // Absence is a node that is down.
 type Absence struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	SinceMs       int64                  `protobuf:"varint,2,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`                  // Unix time
-	ReplacedAtMs  int64                  `protobuf:"varint,3,opt,name=replaced_at_ms,json=replacedAtMs,proto3" json:"replaced_at_ms,omitempty"` // when its replicas will be recreated on other nodes; 0: they will not
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	NodeId  uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	SinceMs int64                  `protobuf:"varint,2,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"` // Unix time
+	// replaced_at_ms is the time at which the node's replicas will be rebuilt elsewhere, or 0 if that is not planned.
+	ReplacedAtMs  int64 `protobuf:"varint,3,opt,name=replaced_at_ms,json=replacedAtMs,proto3" json:"replaced_at_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2855,16 +2958,17 @@ func (x *Absence) GetReplacedAtMs() int64 {
 	return 0
 }
 
-// Requests sums up what clients asked of a node in ten seconds.
+// Requests summarizes the client requests that a node received in ten seconds.
 type Requests struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	EndMs  int64                  `protobuf:"varint,1,opt,name=end_ms,json=endMs,proto3" json:"end_ms,omitempty"` // Unix time
 	Reads  uint64                 `protobuf:"varint,2,opt,name=reads,proto3" json:"reads,omitempty"`
 	Writes uint64                 `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"`
-	Others uint64                 `protobuf:"varint,4,opt,name=others,proto3" json:"others,omitempty"` // scripts, transactions, blocking commands and messages
-	Errors uint64                 `protobuf:"varint,5,opt,name=errors,proto3" json:"errors,omitempty"`
-	// How many requests took how long: the first number counts those that took up to 50 us, and each
-	// following one those that took up to twice as long as the one before. Blocking commands do not count.
+	// others counts scripts, transactions, blocking commands and messages.
+	Others uint64 `protobuf:"varint,4,opt,name=others,proto3" json:"others,omitempty"`
+	Errors uint64 `protobuf:"varint,5,opt,name=errors,proto3" json:"errors,omitempty"`
+	// latencies is a histogram. The first bucket counts requests that took up to 50 us, and each further bucket
+	// doubles the limit. Blocking commands are left out.
 	Latencies     []uint64 `protobuf:"varint,6,rep,packed,name=latencies,proto3" json:"latencies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2944,23 +3048,35 @@ func (x *Requests) GetLatencies() []uint64 {
 
 // SlowRequest is a client's request that took 10 ms or longer.
 type SlowRequest struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	NodeId     uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`            // that the client asked
-	EndMs      int64                  `protobuf:"varint,2,opt,name=end_ms,json=endMs,proto3" json:"end_ms,omitempty"`               // Unix time
-	TookUs     int64                  `protobuf:"varint,3,opt,name=took_us,json=tookUs,proto3" json:"took_us,omitempty"`            // from its arrival to the complete answer
-	Door       string                 `protobuf:"bytes,4,opt,name=door,proto3" json:"door,omitempty"`                               // redis or grpc
-	Client     string                 `protobuf:"bytes,5,opt,name=client,proto3" json:"client,omitempty"`                           // its address
-	ClientName string                 `protobuf:"bytes,6,opt,name=client_name,json=clientName,proto3" json:"client_name,omitempty"` // as it calls itself, if it does
-	Command    string                 `protobuf:"bytes,7,opt,name=command,proto3" json:"command,omitempty"`                         // of Redis, or the name of the first operation
-	Key        []byte                 `protobuf:"bytes,8,opt,name=key,proto3" json:"key,omitempty"`                                 // the first 128 bytes of its first key; empty: none
-	Database   uint32                 `protobuf:"varint,9,opt,name=database,proto3" json:"database,omitempty"`                      // of that key
-	Shard      *uint64                `protobuf:"varint,10,opt,name=shard,proto3,oneof" json:"shard,omitempty"`                     // none: it needed none, or several one after the other
-	Group      uint64                 `protobuf:"varint,11,opt,name=group,proto3" json:"group,omitempty"`                           // that has the shard; 0: unknown
-	Failed     bool                   `protobuf:"varint,12,opt,name=failed,proto3" json:"failed,omitempty"`                         // the answer was an error
-	// Where the time went. The rest was the way to the leader of the group, attempts at others included.
-	DelayedUs     int64 `protobuf:"varint,13,opt,name=delayed_us,json=delayedUs,proto3" json:"delayed_us,omitempty"` // at the door, mostly behind earlier commands of the connection
-	SpentUs       int64 `protobuf:"varint,14,opt,name=spent_us,json=spentUs,proto3" json:"spent_us,omitempty"`       // at the leader; 0: unknown, because it was short
-	LogUs         int64 `protobuf:"varint,15,opt,name=log_us,json=logUs,proto3" json:"log_us,omitempty"`             // of these, for the log, the majority and applying
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// node_id is the node that received the request.
+	NodeId uint64 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	EndMs  int64  `protobuf:"varint,2,opt,name=end_ms,json=endMs,proto3" json:"end_ms,omitempty"` // Unix time
+	// took_us is the time from the request's arrival to the complete response.
+	TookUs int64  `protobuf:"varint,3,opt,name=took_us,json=tookUs,proto3" json:"took_us,omitempty"`
+	Door   string `protobuf:"bytes,4,opt,name=door,proto3" json:"door,omitempty"` // "redis" or "grpc"
+	// client is the client's address.
+	Client string `protobuf:"bytes,5,opt,name=client,proto3" json:"client,omitempty"`
+	// client_name is the name that the client has given itself, if any.
+	ClientName string `protobuf:"bytes,6,opt,name=client_name,json=clientName,proto3" json:"client_name,omitempty"`
+	// command is the name of the Redis command, or of the first operation.
+	Command string `protobuf:"bytes,7,opt,name=command,proto3" json:"command,omitempty"`
+	// key holds the first 128 bytes of the first key. It is empty if the request has no key.
+	Key []byte `protobuf:"bytes,8,opt,name=key,proto3" json:"key,omitempty"`
+	// database is the database of that key.
+	Database uint32 `protobuf:"varint,9,opt,name=database,proto3" json:"database,omitempty"`
+	// shard is absent if the request used no shard, or several in sequence.
+	Shard *uint64 `protobuf:"varint,10,opt,name=shard,proto3,oneof" json:"shard,omitempty"`
+	// group is the group that serves the shard, or 0 if unknown.
+	Group uint64 `protobuf:"varint,11,opt,name=group,proto3" json:"group,omitempty"`
+	// failed is true if the response was an error.
+	Failed bool `protobuf:"varint,12,opt,name=failed,proto3" json:"failed,omitempty"`
+	// delayed_us is the time at the receiving node, mostly behind earlier commands of the connection.
+	DelayedUs int64 `protobuf:"varint,13,opt,name=delayed_us,json=delayedUs,proto3" json:"delayed_us,omitempty"`
+	// spent_us is the time at the leader. It is 0 if that was too short to be measured.
+	SpentUs int64 `protobuf:"varint,14,opt,name=spent_us,json=spentUs,proto3" json:"spent_us,omitempty"`
+	// log_us is the part of spent_us for logging, replicating and applying.
+	LogUs         int64 `protobuf:"varint,15,opt,name=log_us,json=logUs,proto3" json:"log_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3100,12 +3216,14 @@ func (x *SlowRequest) GetLogUs() int64 {
 	return 0
 }
 
-// GroupLoad is what the requests cost that a group's leader carried out lately.
+// GroupLoad is the load of the requests that a group's leader has recently served.
 type GroupLoad struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	MeasuredMs    int64                  `protobuf:"varint,2,opt,name=measured_ms,json=measuredMs,proto3" json:"measured_ms,omitempty"` // for how long it has been counting
-	Shards        []*ShardLoad           `protobuf:"bytes,3,rep,name=shards,proto3" json:"shards,omitempty"`                            // ascending; those with a request in two seconds or more
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// measured_ms is how long the leader has been counting.
+	MeasuredMs int64 `protobuf:"varint,2,opt,name=measured_ms,json=measuredMs,proto3" json:"measured_ms,omitempty"`
+	// shards lists the shards that get at least one request in two seconds, in ascending order.
+	Shards        []*ShardLoad `protobuf:"bytes,3,rep,name=shards,proto3" json:"shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3161,15 +3279,18 @@ func (x *GroupLoad) GetShards() []*ShardLoad {
 	return nil
 }
 
-// ShardLoad is a shard's part of it, smoothed over some seconds.
+// ShardLoad is one shard's part of a GroupLoad, averaged over a few seconds.
 type ShardLoad struct {
 	state      protoimpl.MessageState `protogen:"open.v1"`
 	Shard      uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	ReadsPerS  uint64                 `protobuf:"varint,2,opt,name=reads_per_s,json=readsPerS,proto3" json:"reads_per_s,omitempty"`
 	WritesPerS uint64                 `protobuf:"varint,3,opt,name=writes_per_s,json=writesPerS,proto3" json:"writes_per_s,omitempty"`
-	BytesPerS  uint64                 `protobuf:"varint,4,opt,name=bytes_per_s,json=bytesPerS,proto3" json:"bytes_per_s,omitempty"` // of keys and values, in and out
-	HotKeys    []*HotKey              `protobuf:"bytes,5,rep,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"`          // the hottest first; only when asked for
-	// The part of reads_per_s that this replica would get as a follower too. Below feature level 5, the planner leaves it out.
+	// bytes_per_s counts keys and values in both directions.
+	BytesPerS uint64 `protobuf:"varint,4,opt,name=bytes_per_s,json=bytesPerS,proto3" json:"bytes_per_s,omitempty"`
+	// hot_keys is sorted hottest first, and only set on request.
+	HotKeys []*HotKey `protobuf:"bytes,5,rep,name=hot_keys,json=hotKeys,proto3" json:"hot_keys,omitempty"`
+	// local_reads_per_s is the part of reads_per_s that this replica would also get as a follower. Below feature level
+	// 5, the planner leaves it out.
 	LocalReadsPerS uint64 `protobuf:"varint,6,opt,name=local_reads_per_s,json=localReadsPerS,proto3" json:"local_reads_per_s,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -3247,13 +3368,17 @@ func (x *ShardLoad) GetLocalReadsPerS() uint64 {
 	return 0
 }
 
-// HotKey is a key that a large part of a shard's requests is for.
+// HotKey is a key that gets a large share of a shard's requests.
 type HotKey struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`       // its first 128 bytes
-	Share         float64                `protobuf:"fixed64,2,opt,name=share,proto3" json:"share,omitempty"` // about how much of the shard's requests, 0 to 1
-	Type          string                 `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`     // of its value, as Redis names it; empty if it is not known
-	Size          uint64                 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`    // elements of a collection, or bytes of a string
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// key holds the first 128 bytes of the key.
+	Key []byte `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	// share is the approximate fraction of the shard's requests, from 0 to 1.
+	Share float64 `protobuf:"fixed64,2,opt,name=share,proto3" json:"share,omitempty"`
+	// type is the Redis name of the value's type. It is empty if unknown.
+	Type string `protobuf:"bytes,3,opt,name=type,proto3" json:"type,omitempty"`
+	// size is the number of elements of a collection, or of bytes of a string.
+	Size          uint64 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3361,12 +3486,13 @@ func (x *GetConfigRequest) GetNum() uint64 {
 }
 
 type Config struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Num           uint64                 `protobuf:"varint,1,opt,name=num,proto3" json:"num,omitempty"`
-	Created       string                 `protobuf:"bytes,2,opt,name=created,proto3" json:"created,omitempty"` // RFC 3339 UTC
-	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	Groups        []*Group               `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
-	Shards        []uint64               `protobuf:"varint,5,rep,packed,name=shards,proto3" json:"shards,omitempty"` // owner group, indexed by shard
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Num     uint64                 `protobuf:"varint,1,opt,name=num,proto3" json:"num,omitempty"`
+	Created string                 `protobuf:"bytes,2,opt,name=created,proto3" json:"created,omitempty"` // RFC 3339 UTC
+	Reason  string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Groups  []*Group               `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
+	// shards has the owning group of each shard, indexed by shard.
+	Shards        []uint64 `protobuf:"varint,5,rep,packed,name=shards,proto3" json:"shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3533,16 +3659,20 @@ func (x *ListEventsResponse) GetEvents() []*Event {
 }
 
 type Event struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Time          string                 `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
-	Kind          string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
-	Subject       string                 `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"`
-	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
-	Operation     uint64                 `protobuf:"varint,6,opt,name=operation,proto3" json:"operation,omitempty"` // or move, that it is of; 0: none
-	Decision      uint64                 `protobuf:"varint,7,opt,name=decision,proto3" json:"decision,omitempty"`   // likewise
-	Name          string                 `protobuf:"bytes,8,opt,name=name,proto3" json:"name,omitempty"`            // of the node that is the subject, if it is one
-	User          string                 `protobuf:"bytes,9,opt,name=user,proto3" json:"user,omitempty"`            // who gave the order; empty: it was none, or that is not known
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Id      uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Time    string                 `protobuf:"bytes,2,opt,name=time,proto3" json:"time,omitempty"`
+	Kind    string                 `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
+	Subject string                 `protobuf:"bytes,4,opt,name=subject,proto3" json:"subject,omitempty"`
+	Reason  string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`
+	// operation is the ID of the operation or move that the event belongs to, or 0.
+	Operation uint64 `protobuf:"varint,6,opt,name=operation,proto3" json:"operation,omitempty"`
+	// decision is the ID of the decision that the event belongs to, or 0.
+	Decision uint64 `protobuf:"varint,7,opt,name=decision,proto3" json:"decision,omitempty"`
+	// name is the node's name, if the subject is a node.
+	Name string `protobuf:"bytes,8,opt,name=name,proto3" json:"name,omitempty"`
+	// user is the user who gave the order. It is empty if there was no order, or if the user is unknown.
+	User          string `protobuf:"bytes,9,opt,name=user,proto3" json:"user,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3640,14 +3770,14 @@ func (x *Event) GetUser() string {
 	return ""
 }
 
-// ExecuteRequest is an operation with the id it was committed under in the
-// config group's log.
+// ExecuteRequest is an operation, with the ID under which it was committed in the config group's log.
 type ExecuteRequest struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId   string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	OperationId uint64                 `protobuf:"varint,2,opt,name=operation_id,json=operationId,proto3" json:"operation_id,omitempty"`
 	Group       uint64                 `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
-	Epoch       uint64                 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"` // the membership epoch it was planned for
+	// epoch is the membership epoch that the operation was planned for.
+	Epoch uint64 `protobuf:"varint,4,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// Types that are valid to be assigned to Operation:
 	//
 	//	*ExecuteRequest_TransferLeader
@@ -3820,16 +3950,20 @@ func (*ExecuteRequest_Recover) isExecuteRequest_Operation() {}
 
 func (*ExecuteRequest_Settle) isExecuteRequest_Operation() {}
 
-// Settle brings a group and the shard table together after one of them has gone
-// back to an earlier state. What the group has of a shard that another serves in a
-// later generation is dropped; what it serves is told.
+// Settle reconciles a group with the shard table after one of them has gone back to an earlier state. The group
+// drops its copy of any shard that another group serves in a later generation, and reports the shards that it
+// serves.
 type Settle struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Groups        []uint64               `protobuf:"varint,1,rep,packed,name=groups,proto3" json:"groups,omitempty"`                 // who serves each shard by the table; 0: leave the shard alone
-	Generations   []uint64               `protobuf:"varint,2,rep,packed,name=generations,proto3" json:"generations,omitempty"`       // likewise
-	Anew          []uint64               `protobuf:"varint,3,rep,packed,name=anew,proto3" json:"anew,omitempty"`                     // shards that nobody has any more: begin them without keys
-	LostAfter     uint64                 `protobuf:"varint,4,opt,name=lost_after,json=lostAfter,proto3" json:"lost_after,omitempty"` // of moves with a higher number, through lost_through, the table knows nothing
-	LostThrough   uint64                 `protobuf:"varint,5,opt,name=lost_through,json=lostThrough,proto3" json:"lost_through,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// groups and generations have each shard's owner and generation according to the table. A shard with the owner 0
+	// is left alone.
+	Groups      []uint64 `protobuf:"varint,1,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	Generations []uint64 `protobuf:"varint,2,rep,packed,name=generations,proto3" json:"generations,omitempty"`
+	// anew lists the shards that no group has any more. They are recreated without keys.
+	Anew []uint64 `protobuf:"varint,3,rep,packed,name=anew,proto3" json:"anew,omitempty"`
+	// The table has no record of the moves with IDs in (lost_after, lost_through].
+	LostAfter     uint64 `protobuf:"varint,4,opt,name=lost_after,json=lostAfter,proto3" json:"lost_after,omitempty"`
+	LostThrough   uint64 `protobuf:"varint,5,opt,name=lost_through,json=lostThrough,proto3" json:"lost_through,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3899,13 +4033,15 @@ func (x *Settle) GetLostThrough() uint64 {
 	return 0
 }
 
-// Recover has the replica on the node that is asked go on as the only one of its
-// group: the others are lost for good.
+// Recover makes the replica on the called node the only member of its group, because the others are permanently
+// lost.
 type Recover struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Replica       uint64                 `protobuf:"varint,1,opt,name=replica,proto3" json:"replica,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"` // of the membership that this makes
-	Floor         uint64                 `protobuf:"varint,3,opt,name=floor,proto3" json:"floor,omitempty"` // no replica with a lower id but this one is ever heard again
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Replica uint64                 `protobuf:"varint,1,opt,name=replica,proto3" json:"replica,omitempty"`
+	// epoch is the epoch of the new membership.
+	Epoch uint64 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	// From now on, all other replicas with an ID below floor are ignored.
+	Floor         uint64 `protobuf:"varint,3,opt,name=floor,proto3" json:"floor,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3961,16 +4097,19 @@ func (x *Recover) GetFloor() uint64 {
 	return 0
 }
 
-// ImportShard has a group take a shard over; the operation's id is the move's.
-// Repeated, it tells how the move stands.
+// ImportShard makes a group take over a shard. The ID of the operation is the ID of the move. Repeating it returns
+// the move's progress.
 type ImportShard struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	Shard      uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	Generation uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"` // that the shard has at its source
-	FromGroup  uint64                 `protobuf:"varint,3,opt,name=from_group,json=fromGroup,proto3" json:"from_group,omitempty"`
-	Cancel     bool                   `protobuf:"varint,4,opt,name=cancel,proto3" json:"cancel,omitempty"`                           // end the move, if that is still possible
-	SourceLost bool                   `protobuf:"varint,5,opt,name=source_lost,json=sourceLost,proto3" json:"source_lost,omitempty"` // the source has gone back to an earlier state: it may not know of the move any more
-	// An operator has allowed the source to delete its copy, even if it differs from the target's.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// generation is the shard's generation at its source.
+	Generation uint64 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	FromGroup  uint64 `protobuf:"varint,3,opt,name=from_group,json=fromGroup,proto3" json:"from_group,omitempty"`
+	// cancel ends the move, if that is still possible.
+	Cancel bool `protobuf:"varint,4,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	// source_lost is true if the source has gone back to an earlier state, and may have forgotten the move.
+	SourceLost bool `protobuf:"varint,5,opt,name=source_lost,json=sourceLost,proto3" json:"source_lost,omitempty"`
+	// forced is true if an operator has allowed the source to delete its copy, even if it differs from the target's.
 	Forced        bool `protobuf:"varint,6,opt,name=forced,proto3" json:"forced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4048,19 +4187,20 @@ func (x *ImportShard) GetForced() bool {
 	return false
 }
 
-// MoveReport is how a move stands as the leader of its target has it.
+// MoveReport is the progress of a move according to the leader of its target group.
 type MoveReport struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Shard         uint64                 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
-	Phase         string                 `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"` // importing|catching-up|handing-off|verifying|done|cancelled|failed
-	WaitingFor    string                 `protobuf:"bytes,4,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
-	BytesDone     int64                  `protobuf:"varint,5,opt,name=bytes_done,json=bytesDone,proto3" json:"bytes_done,omitempty"`
-	BytesTotal    int64                  `protobuf:"varint,6,opt,name=bytes_total,json=bytesTotal,proto3" json:"bytes_total,omitempty"`          // -1: unknown
-	PauseUs       int64                  `protobuf:"varint,7,opt,name=pause_us,json=pauseUs,proto3" json:"pause_us,omitempty"`                   // 0: unknown
-	CancelRefused bool                   `protobuf:"varint,8,opt,name=cancel_refused,json=cancelRefused,proto3" json:"cancel_refused,omitempty"` // the shard was handed off before the wish to cancel came
-	Attempt       uint64                 `protobuf:"varint,9,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	// The source compares its replicas, and makes progress.
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Id         uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Shard      uint64                 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
+	Phase      string                 `protobuf:"bytes,3,opt,name=phase,proto3" json:"phase,omitempty"` // importing|catching-up|handing-off|verifying|done|cancelled|failed
+	WaitingFor string                 `protobuf:"bytes,4,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	BytesDone  int64                  `protobuf:"varint,5,opt,name=bytes_done,json=bytesDone,proto3" json:"bytes_done,omitempty"`
+	BytesTotal int64                  `protobuf:"varint,6,opt,name=bytes_total,json=bytesTotal,proto3" json:"bytes_total,omitempty"` // -1 if unknown
+	PauseUs    int64                  `protobuf:"varint,7,opt,name=pause_us,json=pauseUs,proto3" json:"pause_us,omitempty"`          // 0 if unknown
+	// cancel_refused is true if the shard was handed off before the cancellation arrived.
+	CancelRefused bool   `protobuf:"varint,8,opt,name=cancel_refused,json=cancelRefused,proto3" json:"cancel_refused,omitempty"`
+	Attempt       uint64 `protobuf:"varint,9,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	// comparing is true while the source is comparing its replicas and making progress.
 	Comparing     bool `protobuf:"varint,10,opt,name=comparing,proto3" json:"comparing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -4211,8 +4351,9 @@ func (x *TransferLeader) GetToNode() uint64 {
 }
 
 type ChangeMembership struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Members       []*GroupMember         `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"` // the wanted membership
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// members is the desired membership.
+	Members       []*GroupMember `protobuf:"bytes,1,rep,name=members,proto3" json:"members,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4254,8 +4395,8 @@ func (x *ChangeMembership) GetMembers() []*GroupMember {
 	return nil
 }
 
-// Birth gives a group of init its first shards. A group that has been born
-// takes it for done.
+// Birth gives a group that Init has created its first shards. It succeeds without effect if the group already has
+// them.
 type Birth struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Shards        []uint64               `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
@@ -4309,13 +4450,17 @@ func (x *Birth) GetGeneration() uint64 {
 }
 
 type ExecuteResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Accepted      bool                   `protobuf:"varint,1,opt,name=accepted,proto3" json:"accepted,omitempty"`
-	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
-	LeaderNode    uint64                 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"` // when this node is not the leader
-	Move          *MoveReport            `protobuf:"bytes,4,opt,name=move,proto3" json:"move,omitempty"`                                // of an ImportShard
-	Shards        []*ShardStatus         `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"`                            // of a Settle: those that the group has anything of; not what is in them
-	Epoch         uint64                 `protobuf:"varint,6,opt,name=epoch,proto3" json:"epoch,omitempty"`                             // likewise: of the group's membership, 0 while that is being changed
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Accepted bool                   `protobuf:"varint,1,opt,name=accepted,proto3" json:"accepted,omitempty"`
+	Message  string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// leader_node is set if the called node is not the leader.
+	LeaderNode uint64 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
+	// move is the result of an ImportShard.
+	Move *MoveReport `protobuf:"bytes,4,opt,name=move,proto3" json:"move,omitempty"`
+	// shards is the result of a Settle. It lists the shards of which the group has any data, without their sizes.
+	Shards []*ShardStatus `protobuf:"bytes,5,rep,name=shards,proto3" json:"shards,omitempty"`
+	// epoch is the epoch of the group's membership after a Settle. It is 0 during a membership change.
+	Epoch         uint64 `protobuf:"varint,6,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4497,9 +4642,10 @@ func (x *ReplicaStateResponse) GetKnown() bool {
 }
 
 type MoveShardRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	ToGroup       uint64                 `protobuf:"varint,2,opt,name=to_group,json=toGroup,proto3" json:"to_group,omitempty"` // 0: the shard is pinned no more, and goes where the planner wants it
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	// A to_group of 0 unpins the shard, so that the planner may move it.
+	ToGroup       uint64 `protobuf:"varint,2,opt,name=to_group,json=toGroup,proto3" json:"to_group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4549,9 +4695,10 @@ func (x *MoveShardRequest) GetToGroup() uint64 {
 }
 
 type MoveShardResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	MoveId        uint64                 `protobuf:"varint,1,opt,name=move_id,json=moveId,proto3" json:"move_id,omitempty"` // 0: the shard is there already, and is pinned now
-	ConfigNum     uint64                 `protobuf:"varint,2,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// move_id is 0 if the shard is already in that group. It is then only pinned.
+	MoveId        uint64 `protobuf:"varint,1,opt,name=move_id,json=moveId,proto3" json:"move_id,omitempty"`
+	ConfigNum     uint64 `protobuf:"varint,2,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4681,9 +4828,11 @@ func (*CancelMoveResponse) Descriptor() ([]byte, []int) {
 }
 
 type ListMovesRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Active        bool                   `protobuf:"varint,1,opt,name=active,proto3" json:"active,omitempty"` // only those under way
-	Brief         bool                   `protobuf:"varint,2,opt,name=brief,proto3" json:"brief,omitempty"`   // only what the config group knows, which costs less
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// active lists only the running moves.
+	Active bool `protobuf:"varint,1,opt,name=active,proto3" json:"active,omitempty"`
+	// brief returns only what the config group knows, which is cheaper.
+	Brief         bool `protobuf:"varint,2,opt,name=brief,proto3" json:"brief,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4733,9 +4882,10 @@ func (x *ListMovesRequest) GetBrief() bool {
 }
 
 type ListMovesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Moves         []*Move                `protobuf:"bytes,1,rep,name=moves,proto3" json:"moves,omitempty"`
-	Planned       uint64                 `protobuf:"varint,2,opt,name=planned,proto3" json:"planned,omitempty"` // shards that are to be moved and have no move yet
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Moves []*Move                `protobuf:"bytes,1,rep,name=moves,proto3" json:"moves,omitempty"`
+	// planned is the number of shards that are waiting for a move to be created.
+	Planned       uint64 `protobuf:"varint,2,opt,name=planned,proto3" json:"planned,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4786,22 +4936,28 @@ func (x *ListMovesResponse) GetPlanned() uint64 {
 
 // Move is a move of a shard from one group to another.
 type Move struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Shard         uint64                 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
-	From          uint64                 `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`
-	To            uint64                 `protobuf:"varint,4,opt,name=to,proto3" json:"to,omitempty"`
-	Phase         string                 `protobuf:"bytes,5,opt,name=phase,proto3" json:"phase,omitempty"` // as a MoveReport's
-	WaitingFor    string                 `protobuf:"bytes,6,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
-	BytesDone     int64                  `protobuf:"varint,7,opt,name=bytes_done,json=bytesDone,proto3" json:"bytes_done,omitempty"`    // -1: unknown
-	BytesTotal    int64                  `protobuf:"varint,8,opt,name=bytes_total,json=bytesTotal,proto3" json:"bytes_total,omitempty"` // -1: unknown
-	PauseUs       int64                  `protobuf:"varint,9,opt,name=pause_us,json=pauseUs,proto3" json:"pause_us,omitempty"`          // from HandOff applied at the source to Activate applied at the target; 0: unknown
-	Verified      bool                   `protobuf:"varint,10,opt,name=verified,proto3" json:"verified,omitempty"`
-	Started       string                 `protobuf:"bytes,11,opt,name=started,proto3" json:"started,omitempty"` // RFC 3339 UTC
-	Ended         string                 `protobuf:"bytes,12,opt,name=ended,proto3" json:"ended,omitempty"`     // "": it has not
-	Reason        string                 `protobuf:"bytes,13,opt,name=reason,proto3" json:"reason,omitempty"`
-	Generation    uint64                 `protobuf:"varint,14,opt,name=generation,proto3" json:"generation,omitempty"` // of the shard at its source when the move began
-	Begun         string                 `protobuf:"bytes,15,opt,name=begun,proto3" json:"begun,omitempty"`            // when it had its turn; "": it has not, or that is not known
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Shard uint64                 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
+	From  uint64                 `protobuf:"varint,3,opt,name=from,proto3" json:"from,omitempty"`
+	To    uint64                 `protobuf:"varint,4,opt,name=to,proto3" json:"to,omitempty"`
+	// phase has the same values as in MoveReport.
+	Phase      string `protobuf:"bytes,5,opt,name=phase,proto3" json:"phase,omitempty"`
+	WaitingFor string `protobuf:"bytes,6,opt,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	BytesDone  int64  `protobuf:"varint,7,opt,name=bytes_done,json=bytesDone,proto3" json:"bytes_done,omitempty"`    // -1 if unknown
+	BytesTotal int64  `protobuf:"varint,8,opt,name=bytes_total,json=bytesTotal,proto3" json:"bytes_total,omitempty"` // -1 if unknown
+	// pause_us is the time from applying HandOff at the source to applying Activate at the target, or 0 if unknown.
+	PauseUs  int64  `protobuf:"varint,9,opt,name=pause_us,json=pauseUs,proto3" json:"pause_us,omitempty"`
+	Verified bool   `protobuf:"varint,10,opt,name=verified,proto3" json:"verified,omitempty"`
+	Started  string `protobuf:"bytes,11,opt,name=started,proto3" json:"started,omitempty"` // RFC 3339 UTC
+	// ended is empty while the move is running.
+	Ended  string `protobuf:"bytes,12,opt,name=ended,proto3" json:"ended,omitempty"`
+	Reason string `protobuf:"bytes,13,opt,name=reason,proto3" json:"reason,omitempty"`
+	// generation is the shard's generation at its source when the move began.
+	Generation uint64 `protobuf:"varint,14,opt,name=generation,proto3" json:"generation,omitempty"`
+	// begun is the time at which the move left the queue. It is empty if the move is still queued, or if the time is
+	// unknown.
+	Begun         string `protobuf:"bytes,15,opt,name=begun,proto3" json:"begun,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4941,7 +5097,7 @@ func (x *Move) GetBegun() string {
 	return ""
 }
 
-// ChangeClusterRequest is one change, and what is only thought of besides.
+// ChangeClusterRequest has one change. A dry run may also assume that nodes join or fail.
 type ChangeClusterRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Change:
@@ -4955,11 +5111,15 @@ type ChangeClusterRequest struct {
 	//	*ChangeClusterRequest_RemakeShard
 	//	*ChangeClusterRequest_MoveShard
 	//	*ChangeClusterRequest_FinishMove
-	Change    isChangeClusterRequest_Change `protobuf_oneof:"change"`
-	DryRun    bool                          `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                 // change nothing, and tell what would move
-	AddNodes  []string                      `protobuf:"bytes,7,rep,name=add_nodes,json=addNodes,proto3" json:"add_nodes,omitempty"`            // dry run: zones of nodes that join
-	LoseNodes []uint64                      `protobuf:"varint,8,rep,packed,name=lose_nodes,json=loseNodes,proto3" json:"lose_nodes,omitempty"` // dry run: nodes that die for good
-	Config    uint64                        `protobuf:"varint,9,opt,name=config,proto3" json:"config,omitempty"`                               // add_groups: refuse unless this is the config's number; 0: any
+	Change isChangeClusterRequest_Change `protobuf_oneof:"change"`
+	// dry_run changes nothing, and reports what would move.
+	DryRun bool `protobuf:"varint,6,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	// add_nodes lists the zones of the nodes that a dry run assumes to join.
+	AddNodes []string `protobuf:"bytes,7,rep,name=add_nodes,json=addNodes,proto3" json:"add_nodes,omitempty"`
+	// lose_nodes lists the nodes that a dry run assumes to fail permanently.
+	LoseNodes []uint64 `protobuf:"varint,8,rep,packed,name=lose_nodes,json=loseNodes,proto3" json:"lose_nodes,omitempty"`
+	// If config is not 0, add_groups is refused unless this is the number of the current config.
+	Config uint64 `protobuf:"varint,9,opt,name=config,proto3" json:"config,omitempty"`
 	// With remove_node, the node is removed even if it may have the last readable copy of some data.
 	AcceptLoss    bool `protobuf:"varint,15,opt,name=accept_loss,json=acceptLoss,proto3" json:"accept_loss,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5124,7 +5284,8 @@ type isChangeClusterRequest_Change interface {
 }
 
 type ChangeClusterRequest_AddGroups struct {
-	AddGroups uint32 `protobuf:"varint,1,opt,name=add_groups,json=addGroups,proto3,oneof"` // how many
+	// add_groups is the number of groups to add.
+	AddGroups uint32 `protobuf:"varint,1,opt,name=add_groups,json=addGroups,proto3,oneof"`
 }
 
 type ChangeClusterRequest_RemoveGroup struct {
@@ -5148,7 +5309,8 @@ type ChangeClusterRequest_RecoverGroup struct {
 }
 
 type ChangeClusterRequest_RemakeShard struct {
-	RemakeShard uint64 `protobuf:"varint,11,opt,name=remake_shard,json=remakeShard,proto3,oneof"` // that nobody has any more: it begins without keys
+	// remake_shard recreates a lost shard without keys.
+	RemakeShard uint64 `protobuf:"varint,11,opt,name=remake_shard,json=remakeShard,proto3,oneof"`
 }
 
 type ChangeClusterRequest_MoveShard struct {
@@ -5178,12 +5340,12 @@ func (*ChangeClusterRequest_MoveShard) isChangeClusterRequest_Change() {}
 
 func (*ChangeClusterRequest_FinishMove) isChangeClusterRequest_Change() {}
 
-// RecoverGroup has a group whose majority is lost for good go on from one
-// replica.
+// RecoverGroup makes a group that has permanently lost its majority continue from one replica.
 type RecoverGroup struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"` // whose replica it goes on from; 0: the one with the most
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// node has the replica to continue from. Zero selects the replica with the latest log.
+	Node          uint64 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5233,12 +5395,17 @@ func (x *RecoverGroup) GetNode() uint64 {
 }
 
 type ChangeClusterResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ConfigNum     uint64                 `protobuf:"varint,1,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`       // 0: no config was made
-	Groups        []uint64               `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`                       // made or removed
-	Foresight     *Foresight             `protobuf:"bytes,3,opt,name=foresight,proto3" json:"foresight,omitempty"`                         // of a dry run
-	Recovery      *Recovery              `protobuf:"bytes,4,opt,name=recovery,proto3" json:"recovery,omitempty"`                           // of a recover_group, dry run or not
-	GroupsFixed   bool                   `protobuf:"varint,5,opt,name=groups_fixed,json=groupsFixed,proto3" json:"groups_fixed,omitempty"` // the order has changed the setting "groups" from auto to fixed
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// config_num is 0 if the change has made no new config.
+	ConfigNum uint64 `protobuf:"varint,1,opt,name=config_num,json=configNum,proto3" json:"config_num,omitempty"`
+	// groups lists the groups that were added or removed.
+	Groups []uint64 `protobuf:"varint,2,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	// foresight is the result of a dry run.
+	Foresight *Foresight `protobuf:"bytes,3,opt,name=foresight,proto3" json:"foresight,omitempty"`
+	// recovery is the result of recover_group, with or without a dry run.
+	Recovery *Recovery `protobuf:"bytes,4,opt,name=recovery,proto3" json:"recovery,omitempty"`
+	// groups_fixed is true if the order has changed the setting "groups" from auto to fixed.
+	GroupsFixed   bool `protobuf:"varint,5,opt,name=groups_fixed,json=groupsFixed,proto3" json:"groups_fixed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5308,14 +5475,18 @@ func (x *ChangeClusterResponse) GetGroupsFixed() bool {
 	return false
 }
 
-// Recovery is what a group would be recovered from.
+// Recovery describes the replicas from which a group can be recovered.
 type Recovery struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                                   // whose replica it goes on from
-	Replicas      []*LocalReplica        `protobuf:"bytes,3,rep,name=replicas,proto3" json:"replicas,omitempty"`                            // that answer, ascending by node
-	LostNodes     []uint64               `protobuf:"varint,4,rep,packed,name=lost_nodes,json=lostNodes,proto3" json:"lost_nodes,omitempty"` // that are down and have others
-	Moving        []uint64               `protobuf:"varint,5,rep,packed,name=moving,proto3" json:"moving,omitempty"`                        // shards in a move to or from the group
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// node has the replica that the group continues from.
+	Node uint64 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
+	// replicas lists the replicas that have responded, sorted by node.
+	Replicas []*LocalReplica `protobuf:"bytes,3,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	// lost_nodes lists the nodes that have the other replicas and are down.
+	LostNodes []uint64 `protobuf:"varint,4,rep,packed,name=lost_nodes,json=lostNodes,proto3" json:"lost_nodes,omitempty"`
+	// moving lists the shards that are moving to or from the group.
+	Moving        []uint64 `protobuf:"varint,5,rep,packed,name=moving,proto3" json:"moving,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5385,25 +5556,30 @@ func (x *Recovery) GetMoving() []uint64 {
 	return nil
 }
 
-// LocalReplica is a replica as its node has it.
+// LocalReplica is the state of a replica according to its own node.
 type LocalReplica struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	Group     uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
 	ReplicaId uint64                 `protobuf:"varint,2,opt,name=replica_id,json=replicaId,proto3" json:"replica_id,omitempty"`
 	NodeId    uint64                 `protobuf:"varint,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	LastIndex uint64                 `protobuf:"varint,4,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"` // of the log
-	LastTerm  uint64                 `protobuf:"varint,5,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`    // of that entry
-	Commit    uint64                 `protobuf:"varint,6,opt,name=commit,proto3" json:"commit,omitempty"`
-	Applied   uint64                 `protobuf:"varint,7,opt,name=applied,proto3" json:"applied,omitempty"`
-	Suspect   bool                   `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"` // its log was cut
-	Leads     bool                   `protobuf:"varint,9,opt,name=leads,proto3" json:"leads,omitempty"`
-	Epoch     uint64                 `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"` // of the membership in effect here
-	Voters    []uint64               `protobuf:"varint,11,rep,packed,name=voters,proto3" json:"voters,omitempty"`
-	Outgoing  []uint64               `protobuf:"varint,12,rep,packed,name=outgoing,proto3" json:"outgoing,omitempty"` // voters of before, of a joint membership
-	Damaged   bool                   `protobuf:"varint,13,opt,name=damaged,proto3" json:"damaged,omitempty"`          // a part of its data is unreadable or wrong
+	// last_index and last_term identify the last entry of the log.
+	LastIndex uint64 `protobuf:"varint,4,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
+	LastTerm  uint64 `protobuf:"varint,5,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
+	Commit    uint64 `protobuf:"varint,6,opt,name=commit,proto3" json:"commit,omitempty"`
+	Applied   uint64 `protobuf:"varint,7,opt,name=applied,proto3" json:"applied,omitempty"`
+	// suspect is true if the replica has lost log entries.
+	Suspect bool `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	Leads   bool `protobuf:"varint,9,opt,name=leads,proto3" json:"leads,omitempty"`
+	// epoch is the epoch of the membership that is in effect at this replica.
+	Epoch  uint64   `protobuf:"varint,10,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Voters []uint64 `protobuf:"varint,11,rep,packed,name=voters,proto3" json:"voters,omitempty"`
+	// outgoing lists the former voters of a joint membership.
+	Outgoing []uint64 `protobuf:"varint,12,rep,packed,name=outgoing,proto3" json:"outgoing,omitempty"`
+	// damaged is true if a part of the replica's data is unreadable or wrong.
+	Damaged bool `protobuf:"varint,13,opt,name=damaged,proto3" json:"damaged,omitempty"`
 	// A halted replica is damaged, and applies no entries.
 	Halted bool `protobuf:"varint,14,opt,name=halted,proto3" json:"halted,omitempty"`
-	// A different replica has halted because a majority had other data.
+	// different is true if the replica has halted because a majority had other data.
 	Different     bool `protobuf:"varint,15,opt,name=different,proto3" json:"different,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5544,16 +5720,21 @@ func (x *LocalReplica) GetDifferent() bool {
 	return false
 }
 
-// Foresight is what would come of a change if nothing else happened.
+// Foresight predicts the effects of a change, assuming that nothing else happens.
 type Foresight struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shards        []*ShardChange         `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
-	Replicas      []*ReplicaChange       `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
-	Leaders       []*LeaderChange        `protobuf:"bytes,3,rep,name=leaders,proto3" json:"leaders,omitempty"`
-	WaitingFor    []string               `protobuf:"bytes,4,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`     // what would still be missing in the end
-	Steps         []string               `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`                                 // the planner's operations with their reasons
-	CopiedBytes   uint64                 `protobuf:"varint,6,opt,name=copied_bytes,json=copiedBytes,proto3" json:"copied_bytes,omitempty"` // by all moves and new replicas, counted for each replica that gets them
-	Nodes         []*NodeChange          `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`                                 // ascending; empty if sizes are unknown
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Shards   []*ShardChange         `protobuf:"bytes,1,rep,name=shards,proto3" json:"shards,omitempty"`
+	Replicas []*ReplicaChange       `protobuf:"bytes,2,rep,name=replicas,proto3" json:"replicas,omitempty"`
+	Leaders  []*LeaderChange        `protobuf:"bytes,3,rep,name=leaders,proto3" json:"leaders,omitempty"`
+	// waiting_for lists what the cluster would still need afterwards.
+	WaitingFor []string `protobuf:"bytes,4,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
+	// steps lists the planner's operations with their reasons.
+	Steps []string `protobuf:"bytes,5,rep,name=steps,proto3" json:"steps,omitempty"`
+	// copied_bytes is the total of all moves and new replicas. Data that several replicas receive counts once for
+	// each.
+	CopiedBytes uint64 `protobuf:"varint,6,opt,name=copied_bytes,json=copiedBytes,proto3" json:"copied_bytes,omitempty"`
+	// nodes is sorted by ID. It is empty if the sizes are unknown.
+	Nodes         []*NodeChange `protobuf:"bytes,7,rep,name=nodes,proto3" json:"nodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5644,7 +5825,7 @@ type NodeChange struct {
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	BytesBefore   uint64                 `protobuf:"varint,3,opt,name=bytes_before,json=bytesBefore,proto3" json:"bytes_before,omitempty"`
 	BytesAfter    uint64                 `protobuf:"varint,4,opt,name=bytes_after,json=bytesAfter,proto3" json:"bytes_after,omitempty"`
-	DiskTotal     uint64                 `protobuf:"varint,5,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"` // 0: unknown
+	DiskTotal     uint64                 `protobuf:"varint,5,opt,name=disk_total,json=diskTotal,proto3" json:"disk_total,omitempty"` // 0 if unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5715,11 +5896,12 @@ func (x *NodeChange) GetDiskTotal() uint64 {
 }
 
 type ShardChange struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shard         uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
-	From          uint64                 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
-	To            uint64                 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
-	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"` // an estimate
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Shard uint64                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
+	From  uint64                 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
+	To    uint64                 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
+	// bytes is an estimate.
+	Bytes         uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5783,11 +5965,13 @@ func (x *ShardChange) GetBytes() uint64 {
 }
 
 type ReplicaChange struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	Before        []uint64               `protobuf:"varint,2,rep,packed,name=before,proto3" json:"before,omitempty"` // nodes
-	After         []uint64               `protobuf:"varint,3,rep,packed,name=after,proto3" json:"after,omitempty"`
-	Bytes         uint64                 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"` // of one replica afterwards, an estimate
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// before and after list the nodes that have the group's replicas.
+	Before []uint64 `protobuf:"varint,2,rep,packed,name=before,proto3" json:"before,omitempty"`
+	After  []uint64 `protobuf:"varint,3,rep,packed,name=after,proto3" json:"after,omitempty"`
+	// bytes estimates the size of one replica after the change.
+	Bytes         uint64 `protobuf:"varint,4,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5851,10 +6035,11 @@ func (x *ReplicaChange) GetBytes() uint64 {
 }
 
 type LeaderChange struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	From          uint64                 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"` // nodes
-	To            uint64                 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	// from and to are node IDs.
+	From          uint64 `protobuf:"varint,2,opt,name=from,proto3" json:"from,omitempty"`
+	To            uint64 `protobuf:"varint,3,opt,name=to,proto3" json:"to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6025,12 +6210,14 @@ func (*ExplainRequest_Node) isExplainRequest_What() {}
 func (*ExplainRequest_Decision) isExplainRequest_What() {}
 
 type Explanation struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Subject       string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
-	Facts         []string               `protobuf:"bytes,2,rep,name=facts,proto3" json:"facts,omitempty"`
-	Candidates    []*Candidate           `protobuf:"bytes,3,rep,name=candidates,proto3" json:"candidates,omitempty"`
-	Events        []*Event               `protobuf:"bytes,4,rep,name=events,proto3" json:"events,omitempty"` // of the subject, the newest last
-	Parts         []*Explanation         `protobuf:"bytes,5,rep,name=parts,proto3" json:"parts,omitempty"`   // of a decision: of what it was about, as of then
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Subject    string                 `protobuf:"bytes,1,opt,name=subject,proto3" json:"subject,omitempty"`
+	Facts      []string               `protobuf:"bytes,2,rep,name=facts,proto3" json:"facts,omitempty"`
+	Candidates []*Candidate           `protobuf:"bytes,3,rep,name=candidates,proto3" json:"candidates,omitempty"`
+	// events lists the subject's events, newest last.
+	Events []*Event `protobuf:"bytes,4,rep,name=events,proto3" json:"events,omitempty"`
+	// For a decision, parts explains the shards, groups or nodes that it concerned, as they were at the time.
+	Parts         []*Explanation `protobuf:"bytes,5,rep,name=parts,proto3" json:"parts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -6100,8 +6287,7 @@ func (x *Explanation) GetParts() []*Explanation {
 	return nil
 }
 
-// Candidate is a group that a shard could be at, or a node that a replica could
-// be on.
+// Candidate is a group that could serve a shard, or a node that could host a replica.
 type Candidate struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`

@@ -40,43 +40,41 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Cluster is the controller's door and each node's view of the whole. Any node
-// takes any call; what only the config group's leader can do is forwarded.
+// Cluster is the interface to the controller, and to each node's view of the cluster. Any node accepts any call, and
+// forwards it if only the config group's leader can handle it.
 type ClusterClient interface {
-	// Init makes the cluster; the node asked becomes its first.
+	// Init creates the cluster. The called node becomes its first node.
 	Init(ctx context.Context, in *InitRequest, opts ...grpc.CallOption) (*InitResponse, error)
-	// Register gives a node its id. The same random id gets the same answer.
+	// Register assigns an ID to a node. Repeating it with the same random ID returns the same response.
 	Register(ctx context.Context, in *RegisterRequest, opts ...grpc.CallOption) (*RegisterResponse, error)
-	// GetMap returns the shard map; linearizable if asked.
+	// GetMap returns the shard map, with a linearizable read if requested.
 	GetMap(ctx context.Context, in *GetMapRequest, opts ...grpc.CallOption) (*ShardMap, error)
 	// WatchMap sends the map now and after each change.
 	WatchMap(ctx context.Context, in *WatchMapRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ShardMap], error)
-	// GetStatus collects what leaders know within 500 ms and answers anyway.
+	// GetStatus collects the leaders' reports. After 500 ms it responds with those that have arrived.
 	GetStatus(ctx context.Context, in *GetStatusRequest, opts ...grpc.CallOption) (*ClusterStatus, error)
-	// GetNodeReport is what this node knows of itself and its replicas.
+	// GetNodeReport returns what this node knows about itself and its replicas.
 	GetNodeReport(ctx context.Context, in *GetNodeReportRequest, opts ...grpc.CallOption) (*NodeReport, error)
-	// GetConfig returns a numbered config; 0 is the latest.
+	// GetConfig returns a numbered config. The number 0 selects the latest.
 	GetConfig(ctx context.Context, in *GetConfigRequest, opts ...grpc.CallOption) (*Config, error)
 	// ListEvents returns the controller's recorded decisions, newest last.
 	ListEvents(ctx context.Context, in *ListEventsRequest, opts ...grpc.CallOption) (*ListEventsResponse, error)
 	// Execute carries out an operation of the controller at a group's leader.
 	Execute(ctx context.Context, in *ExecuteRequest, opts ...grpc.CallOption) (*ExecuteResponse, error)
-	// ReplicaState answers, linearizably, whether a replica was removed.
+	// ReplicaState reports whether a replica was removed, with a linearizable read.
 	ReplicaState(ctx context.Context, in *ReplicaStateRequest, opts ...grpc.CallOption) (*ReplicaStateResponse, error)
-	// MoveShard orders a shard to a group and pins it there. It answers when the
-	// order is recorded.
+	// MoveShard orders a shard to move to a group, and pins it there. It returns once the order is recorded.
 	MoveShard(ctx context.Context, in *MoveShardRequest, opts ...grpc.CallOption) (*MoveShardResponse, error)
-	// CancelMove ends a move before its hand-off. It answers when it is decided
-	// whether that was in time.
+	// CancelMove ends a move before its hand-off. It returns once it is decided whether the cancellation came in time.
 	CancelMove(ctx context.Context, in *CancelMoveRequest, opts ...grpc.CallOption) (*CancelMoveResponse, error)
-	// ListMoves lists the last 1,000 moves and all that are under way, newest
-	// last, with what the leaders of their targets know of them.
+	// ListMoves lists the last 1,000 moves and all running ones, newest last. It includes the progress that the
+	// leaders of their target groups report.
 	ListMoves(ctx context.Context, in *ListMovesRequest, opts ...grpc.CallOption) (*ListMovesResponse, error)
-	// ChangeCluster adds or removes groups, or drains or removes a node; or it
-	// only tells what would come of that. It answers when the order is recorded.
+	// ChangeCluster adds or removes groups, or drains or removes a node. A dry run only predicts the effects. It
+	// returns once the order is recorded.
 	ChangeCluster(ctx context.Context, in *ChangeClusterRequest, opts ...grpc.CallOption) (*ChangeClusterResponse, error)
-	// Explain says why a shard, a group's replicas or a node's are where they are,
-	// and why not elsewhere; or what was decided from what, and what came of it.
+	// Explain gives the reasons for the placement of a shard, or of the replicas of a group or a node, and the reasons
+	// against the alternatives. For a decision, it gives the inputs and the outcome.
 	Explain(ctx context.Context, in *ExplainRequest, opts ...grpc.CallOption) (*Explanation, error)
 }
 
@@ -251,43 +249,41 @@ func (c *clusterClient) Explain(ctx context.Context, in *ExplainRequest, opts ..
 // All implementations must embed UnimplementedClusterServer
 // for forward compatibility.
 //
-// Cluster is the controller's door and each node's view of the whole. Any node
-// takes any call; what only the config group's leader can do is forwarded.
+// Cluster is the interface to the controller, and to each node's view of the cluster. Any node accepts any call, and
+// forwards it if only the config group's leader can handle it.
 type ClusterServer interface {
-	// Init makes the cluster; the node asked becomes its first.
+	// Init creates the cluster. The called node becomes its first node.
 	Init(context.Context, *InitRequest) (*InitResponse, error)
-	// Register gives a node its id. The same random id gets the same answer.
+	// Register assigns an ID to a node. Repeating it with the same random ID returns the same response.
 	Register(context.Context, *RegisterRequest) (*RegisterResponse, error)
-	// GetMap returns the shard map; linearizable if asked.
+	// GetMap returns the shard map, with a linearizable read if requested.
 	GetMap(context.Context, *GetMapRequest) (*ShardMap, error)
 	// WatchMap sends the map now and after each change.
 	WatchMap(*WatchMapRequest, grpc.ServerStreamingServer[ShardMap]) error
-	// GetStatus collects what leaders know within 500 ms and answers anyway.
+	// GetStatus collects the leaders' reports. After 500 ms it responds with those that have arrived.
 	GetStatus(context.Context, *GetStatusRequest) (*ClusterStatus, error)
-	// GetNodeReport is what this node knows of itself and its replicas.
+	// GetNodeReport returns what this node knows about itself and its replicas.
 	GetNodeReport(context.Context, *GetNodeReportRequest) (*NodeReport, error)
-	// GetConfig returns a numbered config; 0 is the latest.
+	// GetConfig returns a numbered config. The number 0 selects the latest.
 	GetConfig(context.Context, *GetConfigRequest) (*Config, error)
 	// ListEvents returns the controller's recorded decisions, newest last.
 	ListEvents(context.Context, *ListEventsRequest) (*ListEventsResponse, error)
 	// Execute carries out an operation of the controller at a group's leader.
 	Execute(context.Context, *ExecuteRequest) (*ExecuteResponse, error)
-	// ReplicaState answers, linearizably, whether a replica was removed.
+	// ReplicaState reports whether a replica was removed, with a linearizable read.
 	ReplicaState(context.Context, *ReplicaStateRequest) (*ReplicaStateResponse, error)
-	// MoveShard orders a shard to a group and pins it there. It answers when the
-	// order is recorded.
+	// MoveShard orders a shard to move to a group, and pins it there. It returns once the order is recorded.
 	MoveShard(context.Context, *MoveShardRequest) (*MoveShardResponse, error)
-	// CancelMove ends a move before its hand-off. It answers when it is decided
-	// whether that was in time.
+	// CancelMove ends a move before its hand-off. It returns once it is decided whether the cancellation came in time.
 	CancelMove(context.Context, *CancelMoveRequest) (*CancelMoveResponse, error)
-	// ListMoves lists the last 1,000 moves and all that are under way, newest
-	// last, with what the leaders of their targets know of them.
+	// ListMoves lists the last 1,000 moves and all running ones, newest last. It includes the progress that the
+	// leaders of their target groups report.
 	ListMoves(context.Context, *ListMovesRequest) (*ListMovesResponse, error)
-	// ChangeCluster adds or removes groups, or drains or removes a node; or it
-	// only tells what would come of that. It answers when the order is recorded.
+	// ChangeCluster adds or removes groups, or drains or removes a node. A dry run only predicts the effects. It
+	// returns once the order is recorded.
 	ChangeCluster(context.Context, *ChangeClusterRequest) (*ChangeClusterResponse, error)
-	// Explain says why a shard, a group's replicas or a node's are where they are,
-	// and why not elsewhere; or what was decided from what, and what came of it.
+	// Explain gives the reasons for the placement of a shard, or of the replicas of a group or a node, and the reasons
+	// against the alternatives. For a decision, it gives the inputs and the outcome.
 	Explain(context.Context, *ExplainRequest) (*Explanation, error)
 	mustEmbedUnimplementedClusterServer()
 }

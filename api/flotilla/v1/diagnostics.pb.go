@@ -23,9 +23,9 @@ const (
 
 type GetDiagnosticRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// This is the name of the file in a debug bundle, such as "log.txt".
+	// name is the name of the file in a debug bundle, such as "log.txt".
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// This is how long "cpu.pprof" samples. It must be at most 60,000.
+	// cpu_ms is the duration of the profile in "cpu.pprof". It must be at most 60,000.
 	CpuMs         uint32 `protobuf:"varint,2,opt,name=cpu_ms,json=cpuMs,proto3" json:"cpu_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -78,7 +78,7 @@ func (x *GetDiagnosticRequest) GetCpuMs() uint32 {
 type Diagnostic struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Content []byte                 `protobuf:"bytes,1,opt,name=content,proto3" json:"content,omitempty"`
-	// If the file comes from the node's replica of the config group, this is the index that the replica has applied.
+	// If the file comes from the node's replica of the config group, applied is that replica's applied index.
 	Applied       uint64 `protobuf:"varint,2,opt,name=applied,proto3" json:"applied,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -26,7 +26,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Diagnostics has the files for a bug report. Each node answers only for itself, and needs no quorum.
+// Diagnostics provides the files for a bug report. Each node reports only on itself, and needs no quorum.
 type DiagnosticsClient interface {
 	// GetDiagnostic returns one file, without values, key names or secrets. It fails with NOT_FOUND if the node has no such
 	// file. The contents of the files may change in any release.
@@ -55,7 +55,7 @@ func (c *diagnosticsClient) GetDiagnostic(ctx context.Context, in *GetDiagnostic
 // All implementations must embed UnimplementedDiagnosticsServer
 // for forward compatibility.
 //
-// Diagnostics has the files for a bug report. Each node answers only for itself, and needs no quorum.
+// Diagnostics provides the files for a bug report. Each node reports only on itself, and needs no quorum.
 type DiagnosticsServer interface {
 	// GetDiagnostic returns one file, without values, key names or secrets. It fails with NOT_FOUND if the node has no such
 	// file. The contents of the files may change in any release.

@@ -22,9 +22,11 @@ const (
 )
 
 type MayFoundRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RandomId      string                 `protobuf:"bytes,1,opt,name=random_id,json=randomId,proto3" json:"random_id,omitempty"` // of the node that wants to
-	Addr          string                 `protobuf:"bytes,2,opt,name=addr,proto3" json:"addr,omitempty"`                         // where it can be asked itself
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// random_id identifies the caller.
+	RandomId string `protobuf:"bytes,1,opt,name=random_id,json=randomId,proto3" json:"random_id,omitempty"`
+	// addr is the caller's own gRPC address.
+	Addr          string `protobuf:"bytes,2,opt,name=addr,proto3" json:"addr,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -74,10 +76,13 @@ func (x *MayFoundRequest) GetAddr() string {
 }
 
 type MayFoundResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"` // that the node asked belongs to; empty: none
-	Objects       bool                   `protobuf:"varint,2,opt,name=objects,proto3" json:"objects,omitempty"`                     // it is about to make a cluster itself, and goes first
-	Protocol      uint32                 `protobuf:"varint,3,opt,name=protocol,proto3" json:"protocol,omitempty"`                   // the highest feature level that its build supports; 0: 1
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// cluster_id is the cluster of the called node. It is empty if the node has none.
+	ClusterId string `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// objects is true if the called node is about to create a cluster itself, and takes precedence.
+	Objects bool `protobuf:"varint,2,opt,name=objects,proto3" json:"objects,omitempty"`
+	// protocol is the highest feature level that the called node's build supports. Zero means 1.
+	Protocol      uint32 `protobuf:"varint,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -26,10 +26,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Founding is how nodes that belong to no cluster agree which of them makes one.
-// A node without this service objects to nothing.
+// Founding lets nodes without a cluster agree on which of them creates one. A node that lacks this service counts as
+// agreeing.
 type FoundingClient interface {
-	// MayFound asks a node whether the caller may make a cluster.
+	// MayFound asks a node whether the caller may create a cluster.
 	MayFound(ctx context.Context, in *MayFoundRequest, opts ...grpc.CallOption) (*MayFoundResponse, error)
 }
 
@@ -55,10 +55,10 @@ func (c *foundingClient) MayFound(ctx context.Context, in *MayFoundRequest, opts
 // All implementations must embed UnimplementedFoundingServer
 // for forward compatibility.
 //
-// Founding is how nodes that belong to no cluster agree which of them makes one.
-// A node without this service objects to nothing.
+// Founding lets nodes without a cluster agree on which of them creates one. A node that lacks this service counts as
+// agreeing.
 type FoundingServer interface {
-	// MayFound asks a node whether the caller may make a cluster.
+	// MayFound asks a node whether the caller may create a cluster.
 	MayFound(context.Context, *MayFoundRequest) (*MayFoundResponse, error)
 	mustEmbedUnimplementedFoundingServer()
 }

@@ -77,7 +77,7 @@ func (CopyProgress_Activity) EnumDescriptor() ([]byte, []int) {
 	return file_flotilla_v1_health_proto_rawDescGZIP(), []int{4, 0}
 }
 
-// Concern is something wrong that an operator should know.
+// Concern is a fault that an operator should know about.
 type Concern struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The kind is the name of the alert without "Flotilla", such as "ClockWrong".
@@ -85,9 +85,9 @@ type Concern struct {
 	// A problem makes "flotilla status --check" fail. Any other concern is a warning.
 	Problem bool   `protobuf:"varint,2,opt,name=problem,proto3" json:"problem,omitempty"`
 	Text    string `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
-	// This is the node that the concern is about, or 0.
+	// node_id is the node that the concern is about, or 0.
 	NodeId uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// This is the move that the concern is about, or 0.
+	// move is the move that the concern is about, or 0.
 	Move          uint64 `protobuf:"varint,5,opt,name=move,proto3" json:"move,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -162,18 +162,18 @@ func (x *Concern) GetMove() uint64 {
 type Vitals struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	UptimeMs int64                  `protobuf:"varint,1,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
-	// This is how many cores the process has kept busy for about the last ten seconds.
+	// busy_cores is the average number of cores that the process has used in about the last ten seconds.
 	BusyCores float32 `protobuf:"fixed32,2,opt,name=busy_cores,json=busyCores,proto3" json:"busy_cores,omitempty"`
-	// This is the resident memory of the process.
+	// memory_bytes is the resident memory of the process.
 	MemoryBytes      uint64 `protobuf:"varint,3,opt,name=memory_bytes,json=memoryBytes,proto3" json:"memory_bytes,omitempty"`
 	MemoryLimitBytes uint64 `protobuf:"varint,4,opt,name=memory_limit_bytes,json=memoryLimitBytes,proto3" json:"memory_limit_bytes,omitempty"`
-	// This much of the memory is for connections, watches and subscriptions.
+	// memory_reserved_bytes is the memory that is reserved for connections, watches and subscriptions.
 	MemoryReservedBytes uint64 `protobuf:"varint,5,opt,name=memory_reserved_bytes,json=memoryReservedBytes,proto3" json:"memory_reserved_bytes,omitempty"`
-	// For so long, some request has always been waiting for memory.
+	// memory_wait_ms is how long there has continuously been some request waiting for memory.
 	MemoryWaitMs int64 `protobuf:"varint,6,opt,name=memory_wait_ms,json=memoryWaitMs,proto3" json:"memory_wait_ms,omitempty"`
-	// At this Unix time the certificate or its CA expires. It is 0 without TLS.
+	// certificate_expires_ms is the Unix time at which the certificate or its CA expires. It is 0 without TLS.
 	CertificateExpiresMs int64 `protobuf:"varint,7,opt,name=certificate_expires_ms,json=certificateExpiresMs,proto3" json:"certificate_expires_ms,omitempty"`
-	// This says how late each archive is, by its location.
+	// archives_overdue_ms maps the location of each archive to how late it is.
 	ArchivesOverdueMs map[string]int64 `protobuf:"bytes,8,rep,name=archives_overdue_ms,json=archivesOverdueMs,proto3" json:"archives_overdue_ms,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
 	Recent            *RecentCounts    `protobuf:"bytes,9,opt,name=recent,proto3" json:"recent,omitempty"`
 	Store             *StoreVitals     `protobuf:"bytes,10,opt,name=store,proto3" json:"store,omitempty"`
@@ -284,7 +284,7 @@ func (x *Vitals) GetStore() *StoreVitals {
 // StoreVitals describes the state store of a node. The counters begin when the node starts.
 type StoreVitals struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// This is an estimate of the data that waits for compactions.
+	// debt_bytes estimates the data that waits for compactions.
 	DebtBytes uint64 `protobuf:"varint,1,opt,name=debt_bytes,json=debtBytes,proto3" json:"debt_bytes,omitempty"`
 	// Writers are slowed down to this many bytes a second. It is 0 if they are not.
 	WriteLimitBytes uint64 `protobuf:"varint,2,opt,name=write_limit_bytes,json=writeLimitBytes,proto3" json:"write_limit_bytes,omitempty"`
@@ -385,15 +385,15 @@ func (x *StoreVitals) GetBlockCacheMisses() uint64 {
 	return 0
 }
 
-// RecentCounts has events at a node. Each is counted for as long as its alert looks back.
+// RecentCounts counts recent events at a node. Each count covers the same window as its alert.
 type RecentCounts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// These are of the last two minutes.
+	// These cover the last two minutes.
 	Requests           uint64 `protobuf:"varint,1,opt,name=requests,proto3" json:"requests,omitempty"`
 	FailedRequests     uint64 `protobuf:"varint,2,opt,name=failed_requests,json=failedRequests,proto3" json:"failed_requests,omitempty"`
 	MemoryRefusals     uint64 `protobuf:"varint,3,opt,name=memory_refusals,json=memoryRefusals,proto3" json:"memory_refusals,omitempty"`
 	ConnectionRefusals uint64 `protobuf:"varint,4,opt,name=connection_refusals,json=connectionRefusals,proto3" json:"connection_refusals,omitempty"`
-	// These are of the last five minutes. A slow request takes more than 500 ms, and a slow sync more than 100 ms.
+	// These cover the last five minutes. A slow request takes more than 500 ms, and a slow sync more than 100 ms.
 	ReadsAndWrites     uint64 `protobuf:"varint,5,opt,name=reads_and_writes,json=readsAndWrites,proto3" json:"reads_and_writes,omitempty"`
 	SlowReadsAndWrites uint64 `protobuf:"varint,6,opt,name=slow_reads_and_writes,json=slowReadsAndWrites,proto3" json:"slow_reads_and_writes,omitempty"`
 	Syncs              uint64 `protobuf:"varint,7,opt,name=syncs,proto3" json:"syncs,omitempty"`
@@ -401,9 +401,9 @@ type RecentCounts struct {
 	BusyRefusals       uint64 `protobuf:"varint,9,opt,name=busy_refusals,json=busyRefusals,proto3" json:"busy_refusals,omitempty"`
 	SpaceRefusals      uint64 `protobuf:"varint,10,opt,name=space_refusals,json=spaceRefusals,proto3" json:"space_refusals,omitempty"`
 	StoreStalledMs     uint64 `protobuf:"varint,13,opt,name=store_stalled_ms,json=storeStalledMs,proto3" json:"store_stalled_ms,omitempty"`
-	// These are of the last 15 minutes.
+	// This covers the last 15 minutes.
 	Standstills uint64 `protobuf:"varint,11,opt,name=standstills,proto3" json:"standstills,omitempty"`
-	// These are of the last hour.
+	// This covers the last hour.
 	DamageFindings uint64 `protobuf:"varint,12,opt,name=damage_findings,json=damageFindings,proto3" json:"damage_findings,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -534,19 +534,19 @@ func (x *RecentCounts) GetDamageFindings() uint64 {
 type CopyProgress struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	DoneBytes uint64                 `protobuf:"varint,1,opt,name=done_bytes,json=doneBytes,proto3" json:"done_bytes,omitempty"`
-	// This is an estimate, and includes copies that have not begun.
+	// left_bytes is an estimate, and includes copies that have not begun.
 	LeftBytes uint64 `protobuf:"varint,2,opt,name=left_bytes,json=leftBytes,proto3" json:"left_bytes,omitempty"`
-	// This is the mean of about the last minute.
+	// bytes_per_s is the average over about the last minute.
 	BytesPerS    uint64 `protobuf:"varint,3,opt,name=bytes_per_s,json=bytesPerS,proto3" json:"bytes_per_s,omitempty"`
 	ShardsLeft   uint64 `protobuf:"varint,4,opt,name=shards_left,json=shardsLeft,proto3" json:"shards_left,omitempty"`
 	ReplicasLeft uint64 `protobuf:"varint,5,opt,name=replicas_left,json=replicasLeft,proto3" json:"replicas_left,omitempty"`
-	// For so long, no copy has made progress.
+	// idle_ms is the time since any copy last made progress.
 	IdleMs int64 `protobuf:"varint,6,opt,name=idle_ms,json=idleMs,proto3" json:"idle_ms,omitempty"`
-	// This is set if no copy runs, because the planner has not ordered the next one yet.
+	// paused is true if no copy is running, because the planner has not ordered the next one yet.
 	Paused bool `protobuf:"varint,7,opt,name=paused,proto3" json:"paused,omitempty"`
-	// This is set if a copy is far larger than expected, so that left_bytes is only a lower limit.
+	// underestimated is true if a copy is far larger than expected, so that left_bytes is only a lower bound.
 	Underestimated bool `protobuf:"varint,8,opt,name=underestimated,proto3" json:"underestimated,omitempty"`
-	// This is set only if done_bytes has not grown for some seconds.
+	// activity is only set if done_bytes has not grown for some seconds.
 	Activity      CopyProgress_Activity `protobuf:"varint,9,opt,name=activity,proto3,enum=flotilla.v1.CopyProgress_Activity" json:"activity,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -649,9 +649,9 @@ func (x *CopyProgress) GetActivity() CopyProgress_Activity {
 type Oversight struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Concerns []*Concern             `protobuf:"bytes,1,rep,name=concerns,proto3" json:"concerns,omitempty"`
-	// An operator has drained these nodes. They may be down.
+	// drained_nodes lists the nodes that an operator has drained. They are allowed to be down.
 	DrainedNodes []uint64 `protobuf:"varint,2,rep,packed,name=drained_nodes,json=drainedNodes,proto3" json:"drained_nodes,omitempty"`
-	// This is set if a node has recently restarted with its first zone. The planner then waits for the other nodes.
+	// zones_arriving is true if a node has recently restarted with its first zone. The planner then waits for the other nodes.
 	ZonesArriving bool `protobuf:"varint,3,opt,name=zones_arriving,json=zonesArriving,proto3" json:"zones_arriving,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -711,9 +711,9 @@ func (x *Oversight) GetZonesArriving() bool {
 // HealthFacts are the parts of a status that exist only to judge its health.
 type HealthFacts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// This is the Unix time at the node that made the status.
+	// now_ms is the Unix time at the node that made the status.
 	NowMs int64 `protobuf:"varint,1,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
-	// These are what the nodes report. More concerns follow from the rest of the status.
+	// concerns lists those that the nodes report. More concerns are derived from the rest of the status.
 	Concerns []*Concern `protobuf:"bytes,2,rep,name=concerns,proto3" json:"concerns,omitempty"`
 	// These two are copied from the Oversight.
 	DrainedNodes  []uint64 `protobuf:"varint,3,rep,packed,name=drained_nodes,json=drainedNodes,proto3" json:"drained_nodes,omitempty"`

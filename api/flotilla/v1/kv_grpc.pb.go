@@ -28,19 +28,18 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// KV reads and writes keys. A node answers for the groups whose leader it
-// hosts and says where to go for the others.
+// KV reads and writes keys. A node serves the groups that it leads, and redirects requests for other groups.
 type KVClient interface {
-	// Batch carries many requests and responses in few messages. Responses come
-	// in any order and are matched by id. If a node has no memory for a message, it answers all earlier ones, and ends
-	// the stream with the trailer "flotilla-unread". Requests without an answer have had no effect then.
+	// Batch carries many requests and responses in few messages. Responses arrive in any order, and are matched by id.
+	// If a node has no memory for a message, it responds to all earlier ones, and ends the stream with the trailer
+	// "flotilla-unread". In that case, requests without a response have had no effect.
 	Batch(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[BatchRequest, BatchResponse], error)
-	// Do is one request.
+	// Do runs one request.
 	Do(ctx context.Context, in *Request, opts ...grpc.CallOption) (*Response, error)
-	// Watch tells what changes in shards of one group, from its leader. First
-	// each shard begins, then come its changes in the order of its log, without
-	// a gap, until it ends: moved, or compacted. A response whose code is not OK
-	// ends the stream. A response comes every second, or every two on a node with many watches.
+	// Watch streams the changes in some shards of one group, from its leader. Each shard's watch first begins, then
+	// reports the changes in log order without gaps, and ends if the shard has moved or its history is compacted. A
+	// response whose code is not OK ends the stream. There is a response every second, or every two seconds on a node
+	// with many watches.
 	Watch(ctx context.Context, in *WatchRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[WatchResponse], error)
 }
 
@@ -98,19 +97,18 @@ type KV_WatchClient = grpc.ServerStreamingClient[WatchResponse]
 // All implementations must embed UnimplementedKVServer
 // for forward compatibility.
 //
-// KV reads and writes keys. A node answers for the groups whose leader it
-// hosts and says where to go for the others.
+// KV reads and writes keys. A node serves the groups that it leads, and redirects requests for other groups.
 type KVServer interface {
-	// Batch carries many requests and responses in few messages. Responses come
-	// in any order and are matched by id. If a node has no memory for a message, it answers all earlier ones, and ends
-	// the stream with the trailer "flotilla-unread". Requests without an answer have had no effect then.
+	// Batch carries many requests and responses in few messages. Responses arrive in any order, and are matched by id.
+	// If a node has no memory for a message, it responds to all earlier ones, and ends the stream with the trailer
+	// "flotilla-unread". In that case, requests without a response have had no effect.
 	Batch(grpc.BidiStreamingServer[BatchRequest, BatchResponse]) error
-	// Do is one request.
+	// Do runs one request.
 	Do(context.Context, *Request) (*Response, error)
-	// Watch tells what changes in shards of one group, from its leader. First
-	// each shard begins, then come its changes in the order of its log, without
-	// a gap, until it ends: moved, or compacted. A response whose code is not OK
-	// ends the stream. A response comes every second, or every two on a node with many watches.
+	// Watch streams the changes in some shards of one group, from its leader. Each shard's watch first begins, then
+	// reports the changes in log order without gaps, and ends if the shard has moved or its history is compacted. A
+	// response whose code is not OK ends the stream. There is a response every second, or every two seconds on a node
+	// with many watches.
 	Watch(*WatchRequest, grpc.ServerStreamingServer[WatchResponse]) error
 	mustEmbedUnimplementedKVServer()
 }

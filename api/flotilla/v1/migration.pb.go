@@ -24,12 +24,18 @@ const (
 type PullRequest_Want int32
 
 const (
-	PullRequest_WANT_SCAN      PullRequest_Want = 0 // a page of the copy behind from; BeginExport first
-	PullRequest_WANT_TOUCHED   PullRequest_Want = 1 // the present state of what was touched behind from
-	PullRequest_WANT_HAND_OFF  PullRequest_Want = 2 // the same, behind HandOff
-	PullRequest_WANT_CANCEL    PullRequest_Want = 3 // CancelExport
-	PullRequest_WANT_TAKE_BACK PullRequest_Want = 4 // the target has refused the shard for good
-	PullRequest_WANT_DELETE    PullRequest_Want = 5 // the target has verified its copy
+	// WANT_SCAN asks for the page of the copy that follows from. The source first applies BeginExport.
+	PullRequest_WANT_SCAN PullRequest_Want = 0
+	// WANT_TOUCHED asks for the current state of the items that were changed after the position from.
+	PullRequest_WANT_TOUCHED PullRequest_Want = 1
+	// WANT_HAND_OFF is like WANT_TOUCHED, but the source first applies HandOff.
+	PullRequest_WANT_HAND_OFF PullRequest_Want = 2
+	// WANT_CANCEL makes the source apply CancelExport.
+	PullRequest_WANT_CANCEL PullRequest_Want = 3
+	// WANT_TAKE_BACK returns the shard to the source, because the target has permanently refused it.
+	PullRequest_WANT_TAKE_BACK PullRequest_Want = 4
+	// WANT_DELETE makes the source delete its copy, because the target has verified its own.
+	PullRequest_WANT_DELETE PullRequest_Want = 5
 )
 
 // Enum value maps for PullRequest_Want.
@@ -136,22 +142,27 @@ func (PullResponse_Agreement) EnumDescriptor() ([]byte, []int) {
 }
 
 type PullRequest struct {
-	state      protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId  string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Group      uint64                 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`                    // the source
-	ToGroup    uint64                 `protobuf:"varint,3,opt,name=to_group,json=toGroup,proto3" json:"to_group,omitempty"` // the target
-	Shard      uint64                 `protobuf:"varint,4,opt,name=shard,proto3" json:"shard,omitempty"`
-	Migration  uint64                 `protobuf:"varint,5,opt,name=migration,proto3" json:"migration,omitempty"`
-	Generation uint64                 `protobuf:"varint,6,opt,name=generation,proto3" json:"generation,omitempty"` // that the shard has at the source
-	Want       PullRequest_Want       `protobuf:"varint,7,opt,name=want,proto3,enum=flotilla.v1.PullRequest_Want" json:"want,omitempty"`
-	From       []byte                 `protobuf:"bytes,8,opt,name=from,proto3" json:"from,omitempty"`
-	BytesMax   uint32                 `protobuf:"varint,9,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"` // of items, about; 0: the source's default
-	Moment     int64                  `protobuf:"varint,10,opt,name=moment,proto3" json:"moment,omitempty"`                    // the target's; see Response.moment
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// group is the source, and to_group is the target.
+	Group     uint64 `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	ToGroup   uint64 `protobuf:"varint,3,opt,name=to_group,json=toGroup,proto3" json:"to_group,omitempty"`
+	Shard     uint64 `protobuf:"varint,4,opt,name=shard,proto3" json:"shard,omitempty"`
+	Migration uint64 `protobuf:"varint,5,opt,name=migration,proto3" json:"migration,omitempty"`
+	// generation is the shard's generation at the source.
+	Generation uint64           `protobuf:"varint,6,opt,name=generation,proto3" json:"generation,omitempty"`
+	Want       PullRequest_Want `protobuf:"varint,7,opt,name=want,proto3,enum=flotilla.v1.PullRequest_Want" json:"want,omitempty"`
+	From       []byte           `protobuf:"bytes,8,opt,name=from,proto3" json:"from,omitempty"`
+	// bytes_max roughly limits the size of the items. Zero selects the source's default.
+	BytesMax uint32 `protobuf:"varint,9,opt,name=bytes_max,json=bytesMax,proto3" json:"bytes_max,omitempty"`
+	// moment is the target's moment; see Response.moment.
+	Moment int64 `protobuf:"varint,10,opt,name=moment,proto3" json:"moment,omitempty"`
 	// The round rises whenever the target has found a difference. The source then compares its replicas again.
 	Round uint64 `protobuf:"varint,11,opt,name=round,proto3" json:"round,omitempty"`
-	// WANT_DELETE names the digests with which the target has begun to serve. They are absent below feature level 5.
+	// For WANT_DELETE, served has the digests with which the target began to serve. It is absent below feature level
+	// 5.
 	Served *HandedOff `protobuf:"bytes,12,opt,name=served,proto3" json:"served,omitempty"`
-	// An operator has allowed WANT_DELETE without a comparison.
+	// forced is true if an operator has allowed WANT_DELETE without a comparison.
 	Forced        bool `protobuf:"varint,13,opt,name=forced,proto3" json:"forced,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -284,22 +295,33 @@ type PullResponse struct {
 	Message    string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	LeaderNode uint64                 `protobuf:"varint,3,opt,name=leader_node,json=leaderNode,proto3" json:"leader_node,omitempty"`
 	Items      []*MoveItem            `protobuf:"bytes,4,rep,name=items,proto3" json:"items,omitempty"`
-	To         []byte                 `protobuf:"bytes,5,opt,name=to,proto3" json:"to,omitempty"`               // where the next page begins
-	Done       bool                   `protobuf:"varint,6,opt,name=done,proto3" json:"done,omitempty"`          // nothing more is there as of now
-	Begun      []byte                 `protobuf:"bytes,7,opt,name=begun,proto3" json:"begun,omitempty"`         // where the rounds begin
-	Left       uint64                 `protobuf:"varint,8,opt,name=left,proto3" json:"left,omitempty"`          // about how many touched things are behind to
-	Summed     bool                   `protobuf:"varint,9,opt,name=summed,proto3" json:"summed,omitempty"`      // the source knows the digest of its copy
-	Handed     *HandedOff             `protobuf:"bytes,10,opt,name=handed,proto3" json:"handed,omitempty"`      // set from HandOff on
-	Checksum   uint64                 `protobuf:"varint,11,opt,name=checksum,proto3" json:"checksum,omitempty"` // xxhash64 over the items, in order
-	// ended: the source's log has decided that it will never do this. Nothing else
-	// that is refused may end a move: the shard could be handed off already.
-	Ended     bool                   `protobuf:"varint,13,opt,name=ended,proto3" json:"ended,omitempty"`
-	Frozen    bool                   `protobuf:"varint,12,opt,name=frozen,proto3" json:"frozen,omitempty"` // the page is of the copy as it was handed off: nothing changes it
-	Total     uint64                 `protobuf:"varint,14,opt,name=total,proto3" json:"total,omitempty"`   // bytes of the copy; 0: not known yet
-	Level     uint32                 `protobuf:"varint,15,opt,name=level,proto3" json:"level,omitempty"`   // feature level of the source's log; 0: 1
-	Moment    int64                  `protobuf:"varint,16,opt,name=moment,proto3" json:"moment,omitempty"` // the source's; see Response.moment
+	// to is the position at which the next page begins.
+	To []byte `protobuf:"bytes,5,opt,name=to,proto3" json:"to,omitempty"`
+	// done is true if there are currently no more items.
+	Done bool `protobuf:"varint,6,opt,name=done,proto3" json:"done,omitempty"`
+	// begun is the position at which the rounds of changed items begin.
+	Begun []byte `protobuf:"bytes,7,opt,name=begun,proto3" json:"begun,omitempty"`
+	// left estimates the number of changed items after the position to.
+	Left uint64 `protobuf:"varint,8,opt,name=left,proto3" json:"left,omitempty"`
+	// summed is true once the source knows the digest of its copy.
+	Summed bool `protobuf:"varint,9,opt,name=summed,proto3" json:"summed,omitempty"`
+	// handed is set once the source has applied HandOff.
+	Handed *HandedOff `protobuf:"bytes,10,opt,name=handed,proto3" json:"handed,omitempty"`
+	// checksum is the xxhash64 of the items, in order.
+	Checksum uint64 `protobuf:"varint,11,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	// ended is true if the source's log has decided that it will never serve this request. No other refusal may end a
+	// move, because the shard could already be handed off.
+	Ended bool `protobuf:"varint,13,opt,name=ended,proto3" json:"ended,omitempty"`
+	// frozen is true if the page comes from the copy as it was handed off, which no longer changes.
+	Frozen bool `protobuf:"varint,12,opt,name=frozen,proto3" json:"frozen,omitempty"`
+	// total is the size of the copy in bytes, or 0 if it is not known yet.
+	Total uint64 `protobuf:"varint,14,opt,name=total,proto3" json:"total,omitempty"`
+	// level is the feature level of the source's log. Zero means 1.
+	Level uint32 `protobuf:"varint,15,opt,name=level,proto3" json:"level,omitempty"`
+	// moment is the source's moment; see Response.moment.
+	Moment    int64                  `protobuf:"varint,16,opt,name=moment,proto3" json:"moment,omitempty"`
 	Agreement PullResponse_Agreement `protobuf:"varint,17,opt,name=agreement,proto3,enum=flotilla.v1.PullResponse_Agreement" json:"agreement,omitempty"`
-	// This is how long the source has compared its replicas for this request.
+	// compared_us is how long the source has compared its replicas for this request.
 	ComparedUs    int64 `protobuf:"varint,18,opt,name=compared_us,json=comparedUs,proto3" json:"compared_us,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -463,15 +485,19 @@ func (x *PullResponse) GetComparedUs() int64 {
 
 // HandedOff is the shard as it was at HandOff.
 type HandedOff struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
-	Time          int64                  `protobuf:"varint,2,opt,name=time,proto3" json:"time,omitempty"` // the source's group time, unix milliseconds
-	Writes        uint64                 `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"`
-	Keys          *CopyDigest            `protobuf:"bytes,4,opt,name=keys,proto3" json:"keys,omitempty"`
-	Answers       *CopyDigest            `protobuf:"bytes,5,opt,name=answers,proto3" json:"answers,omitempty"`
-	AgoUs         int64                  `protobuf:"varint,6,opt,name=ago_us,json=agoUs,proto3" json:"ago_us,omitempty"` // how long before this answer it was applied at the source's leader
-	Ended         int64                  `protobuf:"varint,7,opt,name=ended,proto3" json:"ended,omitempty"`              // unix milliseconds: sessions born before that, which did not come, have ended early
-	Decisions     []*TxnDecision         `protobuf:"bytes,8,rep,name=decisions,proto3" json:"decisions,omitempty"`       // that the shard leads and that are not confirmed by all participants
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Index uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	// time is the source's group time, in Unix milliseconds.
+	Time    int64       `protobuf:"varint,2,opt,name=time,proto3" json:"time,omitempty"`
+	Writes  uint64      `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"`
+	Keys    *CopyDigest `protobuf:"bytes,4,opt,name=keys,proto3" json:"keys,omitempty"`
+	Answers *CopyDigest `protobuf:"bytes,5,opt,name=answers,proto3" json:"answers,omitempty"`
+	// ago_us is how long before this response the source's leader applied HandOff.
+	AgoUs int64 `protobuf:"varint,6,opt,name=ago_us,json=agoUs,proto3" json:"ago_us,omitempty"`
+	// A session that was born before ended, in Unix milliseconds, and is missing from the copy has ended early.
+	Ended int64 `protobuf:"varint,7,opt,name=ended,proto3" json:"ended,omitempty"`
+	// decisions has the shard's transaction decisions that not all participants have confirmed.
+	Decisions     []*TxnDecision `protobuf:"bytes,8,rep,name=decisions,proto3" json:"decisions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -691,7 +717,7 @@ func (x *CopyDigest) GetBytes() uint64 {
 	return 0
 }
 
-// MoveItem is the present state of something in a shard.
+// MoveItem is the current state of one item of a shard, such as a key or a recorded response.
 type MoveItem struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          uint32                 `protobuf:"varint,1,opt,name=kind,proto3" json:"kind,omitempty"`

@@ -26,11 +26,10 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Migration is what the groups of a move of a shard say to each other: the
-// leader of the target group asks the leader of the source group.
+// Migration carries a move of a shard. The leader of the target group calls the leader of the source group.
 type MigrationClient interface {
-	// Pull answers from applied state only; what it has decided first, it says
-	// when that is applied. Repeated, it answers the same or more.
+	// Pull responds only from applied state. If a request needs a log entry, the response waits until that is applied.
+	// A repeated request returns the same data or more.
 	Pull(ctx context.Context, in *PullRequest, opts ...grpc.CallOption) (*PullResponse, error)
 }
 
@@ -56,11 +55,10 @@ func (c *migrationClient) Pull(ctx context.Context, in *PullRequest, opts ...grp
 // All implementations must embed UnimplementedMigrationServer
 // for forward compatibility.
 //
-// Migration is what the groups of a move of a shard say to each other: the
-// leader of the target group asks the leader of the source group.
+// Migration carries a move of a shard. The leader of the target group calls the leader of the source group.
 type MigrationServer interface {
-	// Pull answers from applied state only; what it has decided first, it says
-	// when that is applied. Repeated, it answers the same or more.
+	// Pull responds only from applied state. If a request needs a log entry, the response waits until that is applied.
+	// A repeated request returns the same data or more.
 	Pull(context.Context, *PullRequest) (*PullResponse, error)
 	mustEmbedUnimplementedMigrationServer()
 }

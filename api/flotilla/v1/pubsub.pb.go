@@ -25,10 +25,13 @@ const (
 type SubscriptionSpace int32
 
 const (
-	SubscriptionSpace_CHANNELS       SubscriptionSpace = 0
-	SubscriptionSpace_PATTERNS       SubscriptionSpace = 1 // of names in CHANNELS
-	SubscriptionSpace_SHARD_CHANNELS SubscriptionSpace = 2 // of SSUBSCRIBE and SPUBLISH
-	SubscriptionSpace_CONTROL        SubscriptionSpace = 3 // topics between nodes; clients cannot subscribe to them
+	SubscriptionSpace_CHANNELS SubscriptionSpace = 0
+	// PATTERNS has patterns that match names in CHANNELS.
+	SubscriptionSpace_PATTERNS SubscriptionSpace = 1
+	// SHARD_CHANNELS has the channels of SSUBSCRIBE and SPUBLISH.
+	SubscriptionSpace_SHARD_CHANNELS SubscriptionSpace = 2
+	// CONTROL has topics between nodes. Clients cannot subscribe to them.
+	SubscriptionSpace_CONTROL SubscriptionSpace = 3
 )
 
 // Enum value maps for SubscriptionSpace.
@@ -75,11 +78,14 @@ func (SubscriptionSpace) EnumDescriptor() ([]byte, []int) {
 }
 
 type PublishBatch struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Envelope      *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"` // in the first batch of a stream, which has no messages
-	Messages      []*Publication         `protobuf:"bytes,2,rep,name=messages,proto3" json:"messages,omitempty"`
-	Ask           bool                   `protobuf:"varint,3,opt,name=ask,proto3" json:"ask,omitempty"`             // the reply is to have the receiver's interest, with a lease
-	Confirmed     uint64                 `protobuf:"varint,4,opt,name=confirmed,proto3" json:"confirmed,omitempty"` // the number of the last Interest that the sender has applied
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// envelope is set in the first batch of a stream, which has no messages.
+	Envelope *Envelope      `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
+	Messages []*Publication `protobuf:"bytes,2,rep,name=messages,proto3" json:"messages,omitempty"`
+	// ask requests the receiver's Interest, with a lease.
+	Ask bool `protobuf:"varint,3,opt,name=ask,proto3" json:"ask,omitempty"`
+	// confirmed is the number of the last Interest that the sender has applied.
+	Confirmed     uint64 `protobuf:"varint,4,opt,name=confirmed,proto3" json:"confirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -143,10 +149,11 @@ func (x *PublishBatch) GetConfirmed() uint64 {
 }
 
 type Publication struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Space         SubscriptionSpace      `protobuf:"varint,1,opt,name=space,proto3,enum=flotilla.v1.SubscriptionSpace" json:"space,omitempty"` // not PATTERNS
-	Channel       []byte                 `protobuf:"bytes,2,opt,name=channel,proto3" json:"channel,omitempty"`
-	Payload       []byte                 `protobuf:"bytes,3,opt,name=payload,proto3" json:"payload,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// space is never PATTERNS.
+	Space         SubscriptionSpace `protobuf:"varint,1,opt,name=space,proto3,enum=flotilla.v1.SubscriptionSpace" json:"space,omitempty"`
+	Channel       []byte            `protobuf:"bytes,2,opt,name=channel,proto3" json:"channel,omitempty"`
+	Payload       []byte            `protobuf:"bytes,3,opt,name=payload,proto3" json:"payload,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -203,9 +210,11 @@ func (x *Publication) GetPayload() []byte {
 }
 
 type PublishReply struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Receivers []uint32               `protobuf:"varint,1,rep,packed,name=receivers,proto3" json:"receivers,omitempty"` // of each message in the batch
-	// Only in a stream that has asked for it, and then also in replies to no batch. Releases up to 0.3.0 send none.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// receivers has the number of receivers of each message in the batch.
+	Receivers []uint32 `protobuf:"varint,1,rep,packed,name=receivers,proto3" json:"receivers,omitempty"`
+	// interest is only sent on a stream that has asked for it. It may then also arrive without a preceding batch.
+	// Releases up to 0.3.0 send none.
 	Interest      *Interest `protobuf:"bytes,2,opt,name=interest,proto3" json:"interest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -255,14 +264,16 @@ func (x *PublishReply) GetInterest() *Interest {
 	return nil
 }
 
-// Interest tells which messages a node wants, as a change of a set of bits that is empty when the stream
-// begins. Each channel and each pattern with subscribers sets one bit; see internal/redis/pubsub.
+// Interest says which messages a node wants. It is a change to a bit set that is empty when the stream begins. Each
+// channel or pattern with subscribers sets one bit; see internal/redis/pubsub.
 type Interest struct {
-	state   protoimpl.MessageState `protogen:"open.v1"`
-	Number  uint64                 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`          // grows within the stream
-	Flipped []uint32               `protobuf:"varint,2,rep,packed,name=flipped,proto3" json:"flipped,omitempty"` // bits
-	// This answers an ask. For a second from then on, the node confirms no subscription to its client before
-	// the sender has confirmed its bit.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// number increases within the stream.
+	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
+	// flipped lists the bits that have changed.
+	Flipped []uint32 `protobuf:"varint,2,rep,packed,name=flipped,proto3" json:"flipped,omitempty"`
+	// lease is true in the response to an ask. For the next second, the node confirms a subscription to its client
+	// only after the sender has confirmed the subscription's bit.
 	Lease         bool `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -390,9 +401,10 @@ func (x *GetSubscriptionsRequest) GetPattern() []byte {
 }
 
 type GetSubscriptionsResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Subscribers   []uint64               `protobuf:"varint,1,rep,packed,name=subscribers,proto3" json:"subscribers,omitempty"` // of each name in the request
-	Names         [][]byte               `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// subscribers has one count for each name in the request.
+	Subscribers   []uint64 `protobuf:"varint,1,rep,packed,name=subscribers,proto3" json:"subscribers,omitempty"`
+	Names         [][]byte `protobuf:"bytes,2,rep,name=names,proto3" json:"names,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -442,9 +454,10 @@ func (x *GetSubscriptionsResponse) GetNames() [][]byte {
 }
 
 type GetScriptRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	Sha1          string                 `protobuf:"bytes,2,opt,name=sha1,proto3" json:"sha1,omitempty"` // of the source, in lower-case hex digits
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// sha1 is the digest of the script's source, in lower-case hex digits.
+	Sha1          string `protobuf:"bytes,2,opt,name=sha1,proto3" json:"sha1,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -591,7 +604,7 @@ func (x *GetCursorRequest) GetId() uint64 {
 
 type GetCursorResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Cursor        *Cursor                `protobuf:"bytes,1,opt,name=cursor,proto3" json:"cursor,omitempty"` // absent if the node does not have it
+	Cursor        *Cursor                `protobuf:"bytes,1,opt,name=cursor,proto3" json:"cursor,omitempty"` // absent if the node does not have the cursor
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -633,12 +646,15 @@ func (x *GetCursorResponse) GetCursor() *Cursor {
 	return nil
 }
 
-// Cursor says where a SCAN goes on.
+// Cursor says where a SCAN continues.
 type Cursor struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Shards        []uint32               `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"` // all of the scan, in the order in which it reads them
-	Next          uint32                 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`            // the place of the current one
-	Start         []byte                 `protobuf:"bytes,3,opt,name=start,proto3" json:"start,omitempty"`           // the name of the next key in it
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// shards lists all shards of the scan, in the order in which it reads them.
+	Shards []uint32 `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
+	// next is the index of the current shard in shards.
+	Next uint32 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`
+	// start is the name of the next key in that shard.
+	Start         []byte `protobuf:"bytes,3,opt,name=start,proto3" json:"start,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -28,12 +28,12 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// PubSub spreads what clients publish to the subscribers at other nodes.
+// PubSub forwards published messages to the subscribers at other nodes.
 type PubSubClient interface {
-	// Publish carries messages from one node to another, each at most once. The receiver answers
-	// the first batch at once, and all others when it has passed their messages on.
+	// Publish carries messages from one node to another, each at most once. The receiver responds to the first batch
+	// at once, and to each further batch after it has passed the messages on.
 	Publish(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[PublishBatch, PublishReply], error)
-	// GetSubscriptions tells what the clients of a node have subscribed to.
+	// GetSubscriptions returns the subscriptions of a node's clients.
 	GetSubscriptions(ctx context.Context, in *GetSubscriptionsRequest, opts ...grpc.CallOption) (*GetSubscriptionsResponse, error)
 	// GetScript returns a script of Redis clients, if the node has it in memory.
 	GetScript(ctx context.Context, in *GetScriptRequest, opts ...grpc.CallOption) (*GetScriptResponse, error)
@@ -84,12 +84,12 @@ func (c *pubSubClient) GetScript(ctx context.Context, in *GetScriptRequest, opts
 // All implementations must embed UnimplementedPubSubServer
 // for forward compatibility.
 //
-// PubSub spreads what clients publish to the subscribers at other nodes.
+// PubSub forwards published messages to the subscribers at other nodes.
 type PubSubServer interface {
-	// Publish carries messages from one node to another, each at most once. The receiver answers
-	// the first batch at once, and all others when it has passed their messages on.
+	// Publish carries messages from one node to another, each at most once. The receiver responds to the first batch
+	// at once, and to each further batch after it has passed the messages on.
 	Publish(grpc.BidiStreamingServer[PublishBatch, PublishReply]) error
-	// GetSubscriptions tells what the clients of a node have subscribed to.
+	// GetSubscriptions returns the subscriptions of a node's clients.
 	GetSubscriptions(context.Context, *GetSubscriptionsRequest) (*GetSubscriptionsResponse, error)
 	// GetScript returns a script of Redis clients, if the node has it in memory.
 	GetScript(context.Context, *GetScriptRequest) (*GetScriptResponse, error)
@@ -211,7 +211,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// Cursors lets a Redis client go on with a SCAN at another node. Releases up to 0.3.0 do not have this service.
+// Cursors lets a Redis client continue a SCAN at another node. Releases up to 0.3.0 do not have this service.
 type CursorsClient interface {
 	// GetCursor returns a cursor that the node has given to a client.
 	GetCursor(ctx context.Context, in *GetCursorRequest, opts ...grpc.CallOption) (*GetCursorResponse, error)
@@ -239,7 +239,7 @@ func (c *cursorsClient) GetCursor(ctx context.Context, in *GetCursorRequest, opt
 // All implementations must embed UnimplementedCursorsServer
 // for forward compatibility.
 //
-// Cursors lets a Redis client go on with a SCAN at another node. Releases up to 0.3.0 do not have this service.
+// Cursors lets a Redis client continue a SCAN at another node. Releases up to 0.3.0 do not have this service.
 type CursorsServer interface {
 	// GetCursor returns a cursor that the node has given to a client.
 	GetCursor(context.Context, *GetCursorRequest) (*GetCursorResponse, error)

@@ -21,15 +21,18 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
-// Envelope says who talks to whom; a mismatch closes the stream.
+// Envelope identifies the sender and the receiver of a stream. A mismatch closes the stream.
 type Envelope struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId      string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	FromNode       uint64                 `protobuf:"varint,2,opt,name=from_node,json=fromNode,proto3" json:"from_node,omitempty"`
-	ToNode         uint64                 `protobuf:"varint,3,opt,name=to_node,json=toNode,proto3" json:"to_node,omitempty"`
-	Boot           uint64                 `protobuf:"varint,4,opt,name=boot,proto3" json:"boot,omitempty"`                                           // the sender's boot number
-	Protocol       uint32                 `protobuf:"varint,5,opt,name=protocol,proto3" json:"protocol,omitempty"`                                   // that the sender speaks; 0: 1
-	OldestProtocol uint32                 `protobuf:"varint,6,opt,name=oldest_protocol,json=oldestProtocol,proto3" json:"oldest_protocol,omitempty"` // that the sender understands; 0: 1
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	FromNode  uint64                 `protobuf:"varint,2,opt,name=from_node,json=fromNode,proto3" json:"from_node,omitempty"`
+	ToNode    uint64                 `protobuf:"varint,3,opt,name=to_node,json=toNode,proto3" json:"to_node,omitempty"`
+	// boot is the sender's boot number.
+	Boot uint64 `protobuf:"varint,4,opt,name=boot,proto3" json:"boot,omitempty"`
+	// protocol is the version that the sender speaks, and oldest_protocol the oldest that it understands. Zero means
+	// 1.
+	Protocol       uint32 `protobuf:"varint,5,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	OldestProtocol uint32 `protobuf:"varint,6,opt,name=oldest_protocol,json=oldestProtocol,proto3" json:"oldest_protocol,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -107,9 +110,10 @@ func (x *Envelope) GetOldestProtocol() uint32 {
 }
 
 type RaftBatch struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Envelope      *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"` // in the first batch of a stream
-	Messages      []*RaftMessage         `protobuf:"bytes,2,rep,name=messages,proto3" json:"messages,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// envelope is set in the first batch of a stream.
+	Envelope      *Envelope      `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
+	Messages      []*RaftMessage `protobuf:"bytes,2,rep,name=messages,proto3" json:"messages,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -593,15 +597,16 @@ func (x *RequestVoteReply) GetGranted() bool {
 }
 
 type AppendEntries struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	PrevLogIndex  uint64                 `protobuf:"varint,1,opt,name=prev_log_index,json=prevLogIndex,proto3" json:"prev_log_index,omitempty"`
-	PrevLogTerm   uint64                 `protobuf:"varint,2,opt,name=prev_log_term,json=prevLogTerm,proto3" json:"prev_log_term,omitempty"`
-	Entries       []*RaftEntry           `protobuf:"bytes,3,rep,name=entries,proto3" json:"entries,omitempty"`
-	LeaderCommit  uint64                 `protobuf:"varint,4,opt,name=leader_commit,json=leaderCommit,proto3" json:"leader_commit,omitempty"`
-	ReadRound     uint64                 `protobuf:"varint,5,opt,name=read_round,json=readRound,proto3" json:"read_round,omitempty"`
-	Sleep         bool                   `protobuf:"varint,6,opt,name=sleep,proto3" json:"sleep,omitempty"`
-	NeededFrom    uint64                 `protobuf:"varint,7,opt,name=needed_from,json=neededFrom,proto3" json:"needed_from,omitempty"`
-	Acknowledged  uint64                 `protobuf:"varint,8,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"` // by the receiver to this leader
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	PrevLogIndex uint64                 `protobuf:"varint,1,opt,name=prev_log_index,json=prevLogIndex,proto3" json:"prev_log_index,omitempty"`
+	PrevLogTerm  uint64                 `protobuf:"varint,2,opt,name=prev_log_term,json=prevLogTerm,proto3" json:"prev_log_term,omitempty"`
+	Entries      []*RaftEntry           `protobuf:"bytes,3,rep,name=entries,proto3" json:"entries,omitempty"`
+	LeaderCommit uint64                 `protobuf:"varint,4,opt,name=leader_commit,json=leaderCommit,proto3" json:"leader_commit,omitempty"`
+	ReadRound    uint64                 `protobuf:"varint,5,opt,name=read_round,json=readRound,proto3" json:"read_round,omitempty"`
+	Sleep        bool                   `protobuf:"varint,6,opt,name=sleep,proto3" json:"sleep,omitempty"`
+	NeededFrom   uint64                 `protobuf:"varint,7,opt,name=needed_from,json=neededFrom,proto3" json:"needed_from,omitempty"`
+	// acknowledged is the last index that the receiver has acknowledged to this leader.
+	Acknowledged  uint64 `protobuf:"varint,8,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -701,8 +706,12 @@ type AppendEntriesReply struct {
 	RejectedPrev  uint64                 `protobuf:"varint,5,opt,name=rejected_prev,json=rejectedPrev,proto3" json:"rejected_prev,omitempty"`
 	ReadRound     uint64                 `protobuf:"varint,6,opt,name=read_round,json=readRound,proto3" json:"read_round,omitempty"`
 	Asleep        bool                   `protobuf:"varint,7,opt,name=asleep,proto3" json:"asleep,omitempty"`
-	Suspect       bool                   `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"` // the sender's log was cut: steers what to send it, counts for nothing
-	Damage        uint32                 `protobuf:"varint,9,opt,name=damage,proto3" json:"damage,omitempty"`   // 0: the state of the sender is whole; 1: a part is unreadable; 2: it also applies no entries
+	// suspect is true if the sender has lost log entries. The reply then only tells the leader what to send, and
+	// counts toward no quorum.
+	Suspect bool `protobuf:"varint,8,opt,name=suspect,proto3" json:"suspect,omitempty"`
+	// damage is 0 if the sender's state is intact, 1 if a part is unreadable, and 2 if it has also stopped applying
+	// entries.
+	Damage        uint32 `protobuf:"varint,9,opt,name=damage,proto3" json:"damage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -801,10 +810,11 @@ func (x *AppendEntriesReply) GetDamage() uint32 {
 }
 
 type SnapshotMark struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
-	Term          uint64                 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
-	Membership    []byte                 `protobuf:"bytes,3,opt,name=membership,proto3" json:"membership,omitempty"` // raft.Membership, encoded by the core
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Index uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`
+	Term  uint64                 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
+	// membership is a raft.Membership, encoded by package raft.
+	Membership    []byte `protobuf:"bytes,3,opt,name=membership,proto3" json:"membership,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -905,8 +915,9 @@ func (x *InstallSnapshot) GetSnapshot() *SnapshotMark {
 }
 
 type TimeoutNow struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Acknowledged  uint64                 `protobuf:"varint,1,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"` // by the receiver to this leader
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// acknowledged is the last index that the receiver has acknowledged to this leader.
+	Acknowledged  uint64 `protobuf:"varint,1,opt,name=acknowledged,proto3" json:"acknowledged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1045,24 +1056,37 @@ func (x *ReadIndexReply) GetIndex() uint64 {
 }
 
 type LivenessPing struct {
-	state       protoimpl.MessageState `protogen:"open.v1"`
-	Envelope    *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
-	Seq         uint64                 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
-	ClockMs     int64                  `protobuf:"varint,3,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`               // the sender's clock, unix milliseconds
-	EchoBoot    uint64                 `protobuf:"varint,4,opt,name=echo_boot,json=echoBoot,proto3" json:"echo_boot,omitempty"`            // the boot number last heard from the receiver; 0: nothing heard
-	EchoSeq     uint64                 `protobuf:"varint,5,opt,name=echo_seq,json=echoSeq,proto3" json:"echo_seq,omitempty"`               // the last sequence number heard from the receiver
-	EchoDelayUs int64                  `protobuf:"varint,6,opt,name=echo_delay_us,json=echoDelayUs,proto3" json:"echo_delay_us,omitempty"` // how long ago it was heard
-	RttUs       int64                  `protobuf:"varint,7,opt,name=rtt_us,json=rttUs,proto3" json:"rtt_us,omitempty"`                     // measured round trip; -1: unknown
-	Leaving     bool                   `protobuf:"varint,8,opt,name=leaving,proto3" json:"leaving,omitempty"`                              // the sender stops: it takes no leadership
-	DiskFull    uint32                 `protobuf:"varint,9,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`            // 0: its disk has room, or it does not say; 1: no room for new data; 2: nearly nothing is left
-	Finder      bool                   `protobuf:"varint,10,opt,name=finder,proto3" json:"finder,omitempty"`                               // its finder port is open, so Redis clients may be sent to it
-	// How often the sender wants pings in both directions. 0: it has an earlier version, and needs all of them;
-	// 1: never; 2: slowly; 3: quickly. The higher wish of the two nodes counts.
-	Pace          uint32          `protobuf:"varint,11,opt,name=pace,proto3" json:"pace,omitempty"`
-	Receiving     bool            `protobuf:"varint,12,opt,name=receiving,proto3" json:"receiving,omitempty"`  // bytes from the receiver have arrived since the sender's last ping
-	Watches       bool            `protobuf:"varint,13,opt,name=watches,proto3" json:"watches,omitempty"`      // the sender watches all nodes
-	Silent        []uint64        `protobuf:"varint,14,rep,packed,name=silent,proto3" json:"silent,omitempty"` // to a node that watches: nodes that do not answer the sender's pings
-	Roster        *LivenessRoster `protobuf:"bytes,15,opt,name=roster,proto3" json:"roster,omitempty"`         // from a node that watches, in a stream's first ping and after each change
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Envelope *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
+	Seq      uint64                 `protobuf:"varint,2,opt,name=seq,proto3" json:"seq,omitempty"`
+	// clock_ms is the sender's clock, in Unix milliseconds.
+	ClockMs int64 `protobuf:"varint,3,opt,name=clock_ms,json=clockMs,proto3" json:"clock_ms,omitempty"`
+	// echo_boot and echo_seq identify the last ping from the receiver. They are 0 if there was none.
+	EchoBoot uint64 `protobuf:"varint,4,opt,name=echo_boot,json=echoBoot,proto3" json:"echo_boot,omitempty"`
+	EchoSeq  uint64 `protobuf:"varint,5,opt,name=echo_seq,json=echoSeq,proto3" json:"echo_seq,omitempty"`
+	// echo_delay_us is how long ago that ping arrived.
+	EchoDelayUs int64 `protobuf:"varint,6,opt,name=echo_delay_us,json=echoDelayUs,proto3" json:"echo_delay_us,omitempty"`
+	// rtt_us is the measured round-trip time, or -1 if unknown.
+	RttUs int64 `protobuf:"varint,7,opt,name=rtt_us,json=rttUs,proto3" json:"rtt_us,omitempty"`
+	// leaving is true if the sender is stopping, and accepts no leadership.
+	Leaving bool `protobuf:"varint,8,opt,name=leaving,proto3" json:"leaving,omitempty"`
+	// disk_full is 1 if the sender has no space for new data, and 2 if its disk is almost completely full. It is 0
+	// otherwise, or if unknown.
+	DiskFull uint32 `protobuf:"varint,9,opt,name=disk_full,json=diskFull,proto3" json:"disk_full,omitempty"`
+	// finder is true if the sender's finder port is open, so that Redis clients may be sent to it.
+	Finder bool `protobuf:"varint,10,opt,name=finder,proto3" json:"finder,omitempty"`
+	// pace says how often the sender wants pings in both directions: 1 means never, 2 slowly and 3 quickly. The higher
+	// value of the two nodes applies. Zero means an earlier release, which needs all pings.
+	Pace uint32 `protobuf:"varint,11,opt,name=pace,proto3" json:"pace,omitempty"`
+	// receiving is true if bytes from the receiver have arrived since the sender's last ping.
+	Receiving bool `protobuf:"varint,12,opt,name=receiving,proto3" json:"receiving,omitempty"`
+	// watches is true if the sender monitors all nodes.
+	Watches bool `protobuf:"varint,13,opt,name=watches,proto3" json:"watches,omitempty"`
+	// silent lists the nodes that do not respond to the sender's pings. It is only sent to a node that monitors all
+	// nodes.
+	Silent []uint64 `protobuf:"varint,14,rep,packed,name=silent,proto3" json:"silent,omitempty"`
+	// A node that monitors all nodes sends roster in a stream's first ping, and after each change.
+	Roster        *LivenessRoster `protobuf:"bytes,15,opt,name=roster,proto3" json:"roster,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1203,8 +1227,9 @@ func (x *LivenessPing) GetRoster() *LivenessRoster {
 }
 
 type LivenessRoster struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Serving       []uint64               `protobuf:"varint,1,rep,packed,name=serving,proto3" json:"serving,omitempty"` // nodes that are up, have their finder port open, and do not stop
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// serving lists the nodes that are up, have their finder port open, and are not stopping.
+	Serving       []uint64 `protobuf:"varint,1,rep,packed,name=serving,proto3" json:"serving,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1246,18 +1271,23 @@ func (x *LivenessRoster) GetServing() []uint64 {
 	return nil
 }
 
-// The first message of a stream has envelope, header and transfer and no data;
-// a stream that takes up a broken transfer begins with the same.
+// The first SnapshotChunk of a stream has envelope, header and transfer, and no data. A stream that resumes a broken
+// transfer begins with the same message.
 type SnapshotChunk struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Envelope      *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
-	Header        *SnapshotHeader        `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
-	Number        uint64                 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"` // from 0, without gaps
-	Data          []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
-	Checksum      uint64                 `protobuf:"varint,5,opt,name=checksum,proto3" json:"checksum,omitempty"` // xxhash64 of data
-	Last          bool                   `protobuf:"varint,6,opt,name=last,proto3" json:"last,omitempty"`         // nothing comes after this chunk
-	Transfer      uint64                 `protobuf:"varint,7,opt,name=transfer,proto3" json:"transfer,omitempty"` // chosen by the sender, unique within its boot
-	Cancel        bool                   `protobuf:"varint,8,opt,name=cancel,proto3" json:"cancel,omitempty"`     // the sender gives up
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Envelope *Envelope              `protobuf:"bytes,1,opt,name=envelope,proto3" json:"envelope,omitempty"`
+	Header   *SnapshotHeader        `protobuf:"bytes,2,opt,name=header,proto3" json:"header,omitempty"`
+	// number counts the chunks from 0, without gaps.
+	Number uint64 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`
+	Data   []byte `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
+	// checksum is the xxhash64 of data.
+	Checksum uint64 `protobuf:"varint,5,opt,name=checksum,proto3" json:"checksum,omitempty"`
+	// last is true for the final chunk.
+	Last bool `protobuf:"varint,6,opt,name=last,proto3" json:"last,omitempty"`
+	// transfer is an ID that the sender chooses. It is unique until the sender restarts.
+	Transfer uint64 `protobuf:"varint,7,opt,name=transfer,proto3" json:"transfer,omitempty"`
+	// cancel aborts the transfer.
+	Cancel        bool `protobuf:"varint,8,opt,name=cancel,proto3" json:"cancel,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1349,14 +1379,16 @@ func (x *SnapshotChunk) GetCancel() bool {
 }
 
 type SnapshotHeader struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	FromReplica   uint64                 `protobuf:"varint,2,opt,name=from_replica,json=fromReplica,proto3" json:"from_replica,omitempty"`
-	ToReplica     uint64                 `protobuf:"varint,3,opt,name=to_replica,json=toReplica,proto3" json:"to_replica,omitempty"`
-	Term          uint64                 `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"` // the leader's
-	Mark          *SnapshotMark          `protobuf:"bytes,5,opt,name=mark,proto3" json:"mark,omitempty"`
-	BytesEstimate uint64                 `protobuf:"varint,6,opt,name=bytes_estimate,json=bytesEstimate,proto3" json:"bytes_estimate,omitempty"`
-	Unconfirmed   bool                   `protobuf:"varint,7,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"` // the state may have records that no independent replica has confirmed
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Group       uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	FromReplica uint64                 `protobuf:"varint,2,opt,name=from_replica,json=fromReplica,proto3" json:"from_replica,omitempty"`
+	ToReplica   uint64                 `protobuf:"varint,3,opt,name=to_replica,json=toReplica,proto3" json:"to_replica,omitempty"`
+	// term is the leader's term.
+	Term          uint64        `protobuf:"varint,4,opt,name=term,proto3" json:"term,omitempty"`
+	Mark          *SnapshotMark `protobuf:"bytes,5,opt,name=mark,proto3" json:"mark,omitempty"`
+	BytesEstimate uint64        `protobuf:"varint,6,opt,name=bytes_estimate,json=bytesEstimate,proto3" json:"bytes_estimate,omitempty"`
+	// unconfirmed is true if the state may have records that no independent replica has confirmed.
+	Unconfirmed   bool `protobuf:"varint,7,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1441,11 +1473,15 @@ func (x *SnapshotHeader) GetUnconfirmed() bool {
 }
 
 type SnapshotReply struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Installed     bool                   `protobuf:"varint,1,opt,name=installed,proto3" json:"installed,omitempty"`
-	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`  // why the transfer ended; empty: it goes on
-	Next          uint64                 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`       // the chunk that is wanted next: all before it were taken
-	Refusal       uint32                 `protobuf:"varint,4,opt,name=refusal,proto3" json:"refusal,omitempty"` // 0: none, 1: busy, 2: damaged or out of order, 3: not wanted, 4: unknown or given up
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Installed bool                   `protobuf:"varint,1,opt,name=installed,proto3" json:"installed,omitempty"`
+	// message says why the transfer has ended. It is empty while the transfer continues.
+	Message string `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
+	// next is the chunk that the receiver wants next. It has accepted all earlier ones.
+	Next uint64 `protobuf:"varint,3,opt,name=next,proto3" json:"next,omitempty"`
+	// refusal is 0 for none, 1 if the receiver is busy, 2 if a chunk is damaged or out of order, 3 if the snapshot is
+	// not wanted, and 4 if the transfer is unknown or was abandoned.
+	Refusal       uint32 `protobuf:"varint,4,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

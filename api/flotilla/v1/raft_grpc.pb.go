@@ -27,8 +27,7 @@ const (
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// RaftTransport carries the Raft messages of all groups between two nodes, and
-// the liveness of the pair on a stream of its own.
+// RaftTransport carries the Raft messages of all groups between two nodes. Liveness pings have a separate stream.
 type RaftTransportClient interface {
 	Messages(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[RaftBatch, RaftClosed], error)
 	Liveness(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[LivenessPing, RaftClosed], error)
@@ -72,8 +71,7 @@ type RaftTransport_LivenessClient = grpc.ClientStreamingClient[LivenessPing, Raf
 // All implementations must embed UnimplementedRaftTransportServer
 // for forward compatibility.
 //
-// RaftTransport carries the Raft messages of all groups between two nodes, and
-// the liveness of the pair on a stream of its own.
+// RaftTransport carries the Raft messages of all groups between two nodes. Liveness pings have a separate stream.
 type RaftTransportServer interface {
 	Messages(grpc.ClientStreamingServer[RaftBatch, RaftClosed]) error
 	Liveness(grpc.ClientStreamingServer[LivenessPing, RaftClosed]) error
@@ -160,7 +158,7 @@ const (
 //
 // Bulk carries snapshots, on a connection of its own.
 type BulkClient interface {
-	// The receiver first says which chunk it wants, then acknowledges.
+	// The receiver first says which chunk it wants, and then acknowledges the chunks.
 	Snapshot(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SnapshotChunk, SnapshotReply], error)
 }
 
@@ -191,7 +189,7 @@ type Bulk_SnapshotClient = grpc.BidiStreamingClient[SnapshotChunk, SnapshotReply
 //
 // Bulk carries snapshots, on a connection of its own.
 type BulkServer interface {
-	// The receiver first says which chunk it wants, then acknowledges.
+	// The receiver first says which chunk it wants, and then acknowledges the chunks.
 	Snapshot(grpc.BidiStreamingServer[SnapshotChunk, SnapshotReply]) error
 	mustEmbedUnimplementedBulkServer()
 }

@@ -29,9 +29,9 @@ const (
 // Relay connects two nodes that cannot reach each other directly through a third one that reaches
 // both. Nodes of releases before 0.3.0 do not have this service.
 type RelayClient interface {
-	// Connect opens a connection from this node to the gRPC port of another member of the cluster, and
-	// carries its bytes until one side closes it. The first answer has no data. It says that the
-	// connection is open. The error is UNAVAILABLE if this node cannot reach the other one either.
+	// Connect opens a connection from this node to the gRPC port of another member of the cluster, and carries its
+	// bytes until one side closes it. The first response has no data, and says that the connection is open. The error
+	// is UNAVAILABLE if this node cannot reach the other one either.
 	Connect(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[RelayPiece, RelayPiece], error)
 }
 
@@ -63,9 +63,9 @@ type Relay_ConnectClient = grpc.BidiStreamingClient[RelayPiece, RelayPiece]
 // Relay connects two nodes that cannot reach each other directly through a third one that reaches
 // both. Nodes of releases before 0.3.0 do not have this service.
 type RelayServer interface {
-	// Connect opens a connection from this node to the gRPC port of another member of the cluster, and
-	// carries its bytes until one side closes it. The first answer has no data. It says that the
-	// connection is open. The error is UNAVAILABLE if this node cannot reach the other one either.
+	// Connect opens a connection from this node to the gRPC port of another member of the cluster, and carries its
+	// bytes until one side closes it. The first response has no data, and says that the connection is open. The error
+	// is UNAVAILABLE if this node cannot reach the other one either.
 	Connect(grpc.BidiStreamingServer[RelayPiece, RelayPiece]) error
 	mustEmbedUnimplementedRelayServer()
 }

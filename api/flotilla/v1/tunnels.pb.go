@@ -112,7 +112,7 @@ func (x *NodeIdentity) GetNode() uint64 {
 
 type TunnelPiece struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The member to connect to. It is set in the caller's first message, which has no data.
+	// to is the member to connect to. It is set in the caller's first message, which has no data.
 	To            *NodeIdentity `protobuf:"bytes,1,opt,name=to,proto3" json:"to,omitempty"`
 	Data          []byte        `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
 	unknownFields protoimpl.UnknownFields

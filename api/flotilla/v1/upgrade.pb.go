@@ -66,12 +66,17 @@ func (x *UpgradeRequest) GetFinish() bool {
 }
 
 type UpgradeStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Level         uint32                 `protobuf:"varint,1,opt,name=level,proto3" json:"level,omitempty"`                            // of the cluster
-	Next          uint32                 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`                              // the level that finish would set: the highest that the answering leader supports
-	Nodes         []*NodeLevel           `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`                             // members of the cluster, ascending by node
-	Groups        []*GroupLevel          `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`                           // replica groups whose log is not at the cluster's level yet, as far as known
-	WaitingFor    []string               `protobuf:"bytes,5,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"` // what has to happen before finish can set next, or before it has taken effect everywhere
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// level is the cluster's feature level.
+	Level uint32 `protobuf:"varint,1,opt,name=level,proto3" json:"level,omitempty"`
+	// next is the level that finish would set. It is the highest that the responding leader supports.
+	Next uint32 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`
+	// nodes lists the members of the cluster, sorted by ID.
+	Nodes []*NodeLevel `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	// groups lists the groups whose log is known not to have the cluster's level yet.
+	Groups []*GroupLevel `protobuf:"bytes,4,rep,name=groups,proto3" json:"groups,omitempty"`
+	// waiting_for lists what has to happen before finish can set next, or before that has taken effect everywhere.
+	WaitingFor    []string `protobuf:"bytes,5,rep,name=waiting_for,json=waitingFor,proto3" json:"waiting_for,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -141,15 +146,20 @@ func (x *UpgradeStatus) GetWaitingFor() []string {
 	return nil
 }
 
-// NodeLevel is what a node itself said.
+// NodeLevel is a node's own report of its feature levels.
 type NodeLevel struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeId        uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Version       string                 `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`    // release and commit; of a node that does not answer, as registered
-	Highest       uint32                 `protobuf:"varint,4,opt,name=highest,proto3" json:"highest,omitempty"`   // the highest level that its build supports; 0: not known
-	Prepared      uint32                 `protobuf:"varint,5,opt,name=prepared,proto3" json:"prepared,omitempty"` // the level that its files are prepared for; 0: not known
-	Problem       string                 `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`    // why the node holds up the upgrade; empty: it does not
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId uint64                 `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Name   string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// version names the release and the commit. If the node does not respond, it is the version that the node
+	// registered with.
+	Version string `protobuf:"bytes,3,opt,name=version,proto3" json:"version,omitempty"`
+	// highest is the highest level that the node's build supports, or 0 if unknown.
+	Highest uint32 `protobuf:"varint,4,opt,name=highest,proto3" json:"highest,omitempty"`
+	// prepared is the level that the node's files are prepared for, or 0 if unknown.
+	Prepared uint32 `protobuf:"varint,5,opt,name=prepared,proto3" json:"prepared,omitempty"`
+	// problem says why the node holds up the upgrade. It is empty if the node does not.
+	Problem       string `protobuf:"bytes,6,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -227,10 +237,11 @@ func (x *NodeLevel) GetProblem() string {
 }
 
 type GroupLevel struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Group         uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	Level         uint32                 `protobuf:"varint,2,opt,name=level,proto3" json:"level,omitempty"`    // 0: not known
-	Problem       string                 `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"` // why it waits, if known
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
+	Level uint32                 `protobuf:"varint,2,opt,name=level,proto3" json:"level,omitempty"` // 0 if unknown
+	// problem says why the group does not have the level yet, if that is known.
+	Problem       string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -287,10 +298,12 @@ func (x *GroupLevel) GetProblem() string {
 }
 
 type PrepareLevelRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	ClusterId     string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	NodeId        uint64                 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"` // that is asked
-	Level         uint32                 `protobuf:"varint,3,opt,name=level,proto3" json:"level,omitempty"`                 // to prepare for; 0: only asks
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	ClusterId string                 `protobuf:"bytes,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
+	// node_id is the ID of the called node.
+	NodeId uint64 `protobuf:"varint,2,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// level is the level to prepare for. Zero only asks for the node's levels.
+	Level         uint32 `protobuf:"varint,3,opt,name=level,proto3" json:"level,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

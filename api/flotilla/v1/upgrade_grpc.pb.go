@@ -30,11 +30,11 @@ const (
 // Upgrades raises the feature level of the cluster after all nodes run a new release. Nodes of
 // release 0.1.0 do not have this service.
 type UpgradesClient interface {
-	// Upgrade reports the feature levels, and with finish it raises that of the cluster to the highest
-	// that all nodes support. Any node takes the call and forwards it to the leader of the config group.
+	// Upgrade reports the feature levels. With finish, it raises the cluster's level to the highest that all nodes
+	// support. Any node accepts the call, and forwards it to the leader of the config group.
 	Upgrade(ctx context.Context, in *UpgradeRequest, opts ...grpc.CallOption) (*UpgradeStatus, error)
-	// PrepareLevel asks this node itself which levels it supports. With a level it also prepares the
-	// node's files for it. From then on older releases can neither open them nor reach this node.
+	// PrepareLevel returns the levels that the called node supports. If the request has a level, the node also
+	// prepares its files for it. From then on, older releases can neither open them nor reach this node.
 	PrepareLevel(ctx context.Context, in *PrepareLevelRequest, opts ...grpc.CallOption) (*PrepareLevelResponse, error)
 }
 
@@ -73,11 +73,11 @@ func (c *upgradesClient) PrepareLevel(ctx context.Context, in *PrepareLevelReque
 // Upgrades raises the feature level of the cluster after all nodes run a new release. Nodes of
 // release 0.1.0 do not have this service.
 type UpgradesServer interface {
-	// Upgrade reports the feature levels, and with finish it raises that of the cluster to the highest
-	// that all nodes support. Any node takes the call and forwards it to the leader of the config group.
+	// Upgrade reports the feature levels. With finish, it raises the cluster's level to the highest that all nodes
+	// support. Any node accepts the call, and forwards it to the leader of the config group.
 	Upgrade(context.Context, *UpgradeRequest) (*UpgradeStatus, error)
-	// PrepareLevel asks this node itself which levels it supports. With a level it also prepares the
-	// node's files for it. From then on older releases can neither open them nor reach this node.
+	// PrepareLevel returns the levels that the called node supports. If the request has a level, the node also
+	// prepares its files for it. From then on, older releases can neither open them nor reach this node.
 	PrepareLevel(context.Context, *PrepareLevelRequest) (*PrepareLevelResponse, error)
 	mustEmbedUnimplementedUpgradesServer()
 }

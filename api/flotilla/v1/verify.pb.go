@@ -134,7 +134,7 @@ func (x *CheckFilesRequest) GetGroup() uint64 {
 type CompareGroupRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Group uint64                 `protobuf:"varint,1,opt,name=group,proto3" json:"group,omitempty"`
-	// If replicas differ and no majority agrees, the one on this node wins. 0 means that none does.
+	// If replicas differ and no majority agrees, the replica on trusted_node wins. Zero means that none does.
 	TrustedNode   uint64 `protobuf:"varint,2,opt,name=trusted_node,json=trustedNode,proto3" json:"trusted_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -184,7 +184,7 @@ func (x *CompareGroupRequest) GetTrustedNode() uint64 {
 	return 0
 }
 
-// CheckProgress says how far a check has come. Only the last message of a stream has verdicts and files.
+// CheckProgress reports the progress of a check. Only the last message of a stream has verdicts and files.
 type CheckProgress struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
 	BytesDone int64                  `protobuf:"varint,1,opt,name=bytes_done,json=bytesDone,proto3" json:"bytes_done,omitempty"`
@@ -451,7 +451,7 @@ type CompareRangeResponse struct {
 	Next     []byte            `protobuf:"bytes,1,opt,name=next,proto3" json:"next,omitempty"`
 	Bytes    int64             `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Verdicts []*ReplicaVerdict `protobuf:"bytes,3,rep,name=verdicts,proto3" json:"verdicts,omitempty"`
-	// These shards have disputed records.
+	// disputed_shards lists the shards that have disputed records.
 	DisputedShards []uint64 `protobuf:"varint,4,rep,packed,name=disputed_shards,json=disputedShards,proto3" json:"disputed_shards,omitempty"`
 	// If needs_copy is set, a replica waits for a full copy, which it does not get during a dispute.
 	NeedsCopy     bool `protobuf:"varint,5,opt,name=needs_copy,json=needsCopy,proto3" json:"needs_copy,omitempty"`
@@ -526,7 +526,7 @@ func (x *CompareRangeResponse) GetNeedsCopy() bool {
 
 type RecordChecksRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The findings come from the journal of this node, the oldest first.
+	// The findings come from the journal of the node node_id, oldest first.
 	NodeId        uint64         `protobuf:"varint,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	Findings      []*Finding     `protobuf:"bytes,2,rep,name=findings,proto3" json:"findings,omitempty"`
 	Compared      *ComparedGroup `protobuf:"bytes,3,opt,name=compared,proto3" json:"compared,omitempty"`
@@ -697,9 +697,9 @@ type Finding struct {
 	Number uint64 `protobuf:"varint,1,opt,name=number,proto3" json:"number,omitempty"`
 	// The time is in Unix milliseconds.
 	TimeMs int64 `protobuf:"varint,2,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
-	// The kind is that of the event: damage-found, replicas-differ, damage-repaired or repair-impossible.
+	// kind is the kind of the event: damage-found, replicas-differ, damage-repaired or repair-impossible.
 	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
-	// This node has the damage. It is 0 if nobody knows which replica is wrong.
+	// node_id is the node that has the damage. It is 0 if it is unknown which replica is wrong.
 	NodeId uint64 `protobuf:"varint,4,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// The group is 0 if the finding is about a file.
 	Group         uint64 `protobuf:"varint,5,opt,name=group,proto3" json:"group,omitempty"`
@@ -783,7 +783,8 @@ func (x *Finding) GetText() string {
 // NodeChecks is what a node knows about the condition of its data.
 type NodeChecks struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The last complete check of the node's files began so long ago. It is absent if there was none.
+	// files_age_ms is the time since the last complete check of the node's files began. It is absent if there was
+	// none.
 	FilesAgeMs    *int64            `protobuf:"varint,1,opt,name=files_age_ms,json=filesAgeMs,proto3,oneof" json:"files_age_ms,omitempty"`
 	Damaged       []*DamagedReplica `protobuf:"bytes,2,rep,name=damaged,proto3" json:"damaged,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -844,7 +845,8 @@ type DamagedReplica struct {
 	Different bool `protobuf:"varint,4,opt,name=different,proto3" json:"different,omitempty"`
 	// If lost is set, no other replica could supply some of the unreadable records.
 	Lost bool `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`
-	// These shards have the lost records, or else the unreadable ones. If it is empty, any shard may be affected.
+	// shards lists the shards with lost records, or else those with unreadable ones. If it is empty, any shard may be
+	// affected.
 	Shards        []uint64 `protobuf:"varint,6,rep,packed,name=shards,proto3" json:"shards,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -930,7 +932,7 @@ type Loss struct {
 	Reason string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
 	// If disputed is set, nothing is missing, but an operator has to choose a replica.
 	Disputed bool `protobuf:"varint,4,opt,name=disputed,proto3" json:"disputed,omitempty"`
-	// This node has the only replica that still applies entries, if all others have halted. Otherwise it is 0.
+	// If all other replicas have halted, last_node has the only one that still applies entries. Otherwise it is 0.
 	LastNode      uint64 `protobuf:"varint,5,opt,name=last_node,json=lastNode,proto3" json:"last_node,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1004,19 +1006,19 @@ func (x *Loss) GetLastNode() uint64 {
 // Verification sums up the checks of a cluster. Times are in Unix milliseconds.
 type Verification struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// This is the setting verify-every, or 0 if it is off.
+	// every_ms is the setting verify-every, or 0 if that is off.
 	EveryMs int64 `protobuf:"varint,1,opt,name=every_ms,json=everyMs,proto3" json:"every_ms,omitempty"`
-	// All files have been read and all replicas compared since this time. It is 0 if that has never happened.
+	// All files have been read and all replicas compared since verified_ms. It is 0 if that has never happened.
 	VerifiedMs int64 `protobuf:"varint,2,opt,name=verified_ms,json=verifiedMs,proto3" json:"verified_ms,omitempty"`
 	Overdue    bool  `protobuf:"varint,3,opt,name=overdue,proto3" json:"overdue,omitempty"`
-	// These two count all findings since the cluster began.
+	// found and repaired count all findings since the cluster was created.
 	Found    uint64 `protobuf:"varint,4,opt,name=found,proto3" json:"found,omitempty"`
 	Repaired uint64 `protobuf:"varint,5,opt,name=repaired,proto3" json:"repaired,omitempty"`
-	// These are the latest findings, the oldest first.
+	// findings lists the latest findings, oldest first.
 	Findings []*Finding        `protobuf:"bytes,6,rep,name=findings,proto3" json:"findings,omitempty"`
 	Damaged  []*DamagedReplica `protobuf:"bytes,7,rep,name=damaged,proto3" json:"damaged,omitempty"`
 	Losses   []*Loss           `protobuf:"bytes,8,rep,name=losses,proto3" json:"losses,omitempty"`
-	// If partial is set, the config group did not answer, so only every_ms, damaged and losses are known.
+	// If partial is set, the config group did not respond, so only every_ms, damaged and losses are known.
 	Partial       bool `protobuf:"varint,9,opt,name=partial,proto3" json:"partial,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1118,13 +1120,13 @@ func (x *Verification) GetPartial() bool {
 // RecordedChecks is what the config group knows about checks. Times are in Unix milliseconds.
 type RecordedChecks struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Its losses are the disputes. It lacks what only the nodes know.
+	// summary lacks what only the nodes know. Its losses are the disputes.
 	Summary *Verification `protobuf:"bytes,1,opt,name=summary,proto3" json:"summary,omitempty"`
-	// All groups have been compared since this time.
+	// All groups have been compared since compared_ms.
 	ComparedMs int64 `protobuf:"varint,2,opt,name=compared_ms,json=comparedMs,proto3" json:"compared_ms,omitempty"`
-	// This group has waited longest for a comparison.
+	// oldest_group is the group that has waited longest for a comparison.
 	OldestGroup uint64 `protobuf:"varint,3,opt,name=oldest_group,json=oldestGroup,proto3" json:"oldest_group,omitempty"`
-	// The checks have run at their present pace since this time.
+	// The checks have run at their current pace since since_ms.
 	SinceMs       int64 `protobuf:"varint,4,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
 	NowMs         int64 `protobuf:"varint,5,opt,name=now_ms,json=nowMs,proto3" json:"now_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
