@@ -75,16 +75,16 @@ func getAccess(ctx context.Context, g *globals, _ []string) (accessJSON, error) 
 	if err != nil {
 		return accessJSON{}, err
 	}
-	text := func(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+	timeText := func(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 	return accessJSON{
-		Enforced: r.Enforced, TLS: r.Tls, ClientsSince: text(time.UnixMilli(r.ClientsSinceMs)),
+		Enforced: r.Enforced, TLS: r.Tls, ClientsSince: timeText(time.UnixMilli(r.ClientsSinceMs)),
 		SilentNodes: report.Each(r.SilentNodes, plainText), Warnings: report.Each(r.Warnings, plainText),
 		OutdatedNodes: report.Each(r.OutdatedNodes, plainText),
 		Clients: report.Each(r.Clients, func(c *flotillav1.SeenClient) clientJSON {
-			return clientJSON{Name: string(c.Name), Port: c.Door, Host: c.Host, Needs: report.Each(c.Needs, plainText), Last: text(time.UnixMilli(c.LastMs)), Problem: c.Problem}
+			return clientJSON{Name: string(c.Name), Port: c.Door, Host: c.Host, Needs: report.Each(c.Needs, plainText), Last: timeText(time.UnixMilli(c.LastMs)), Problem: c.Problem}
 		}),
 		Refusals: report.Each(r.Refusals, func(r *flotillav1.Refusal) refusalJSON {
-			return refusalJSON{Last: text(time.Unix(0, r.LastNs)), Count: r.Count, Node: r.Node, User: string(r.User), Reason: r.Reason,
+			return refusalJSON{Last: timeText(time.Unix(0, r.LastNs)), Count: r.Count, Node: r.Node, User: string(r.User), Reason: r.Reason,
 				Object: string(r.Object), ObjectBase64: exactBytes(string(r.Object)), Context: r.Context, Client: string(r.Client)}
 		}),
 	}, nil
@@ -173,9 +173,9 @@ changes nothing if there is one, or if a node does not answer.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			ctx, out := c.Context(), c.OutOrStdout()
-			done := "rights are not enforced: a certificate without a user may do everything"
+			message := "rights are not enforced: a certificate without a user may do everything"
 			if !off {
-				done = "rights are enforced"
+				message = "rights are enforced"
 				if err := checkEnforce(ctx, g, out, force); err != nil {
 					return err
 				}
@@ -186,7 +186,7 @@ changes nothing if there is one, or if a node does not answer.`,
 				return err
 			}
 			defer warnUnconfirmed(c.ErrOrStderr(), response.UnconfirmedNodes)
-			_, err = fmt.Fprintln(out, done)
+			_, err = fmt.Fprintln(out, message)
 			return err
 		},
 	}

@@ -37,12 +37,12 @@ func TestTLSMistakes(t *testing.T) {
 		}{
 			"the node has TLS, we do not":   {server, nil, "requires TLS: add --tls-ca, --tls-cert and --tls-key"},
 			"we have TLS, the node has not": {newKVStub(t).addr, good, "does not use TLS: omit --tls-ca"},
-			"its CA is not ours":            {stub(other.Node(t, "127.0.0.1"), ca), good, "no CA in --tls-ca signed the node's certificate"},
-			"our CA is not its":             {server, files(other.Client(t), ca, other), "does not trust the CA that signed the certificate in --tls-cert"},
-			"it has another name":           {stub(ca.Node(t, "n1.example"), ca), good, "does not name the host in --server"},
-			"it has no name":                {stub(ca.Node(t), ca), good, "does not name the host in --server"},
-			"it has expired":                {stub(ca.Issue(t, tlstest.Expired), ca), good, "not valid yet"},
-			"ours has expired":              {server, files(ca.Issue(t, tlstest.Expired), ca), "expired at"},
+			"we do not trust its CA":        {stub(other.Node(t, "127.0.0.1"), ca), good, "no CA in --tls-ca signed the node's certificate"},
+			"it does not trust our CA":      {server, files(other.Client(t), ca, other), "does not trust the CA that signed the certificate in --tls-cert"},
+			"its cert has another name":     {stub(ca.Node(t, "n1.example"), ca), good, "does not name the host in --server"},
+			"its cert has no name":          {stub(ca.Node(t), ca), good, "does not name the host in --server"},
+			"its cert has expired":          {stub(ca.Issue(t, tlstest.Expired), ca), good, "not valid yet"},
+			"our cert has expired":          {server, files(ca.Issue(t, tlstest.Expired), ca), "expired at"},
 		} {
 			for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "300ms"}} {
 				args := append(append(command, "--server", test.server), test.flags...)
@@ -55,7 +55,7 @@ func TestTLSMistakes(t *testing.T) {
 		for _, command := range [][]string{{"put", "k", "v"}, {"get", "k"}} {
 			args := append(append(command, "--server", server), good...)
 			if code, _, stderr := runCommand(t, args...); code != exitOK {
-				t.Errorf("%v with all in order: exit %d, %s", command, code, stderr)
+				t.Errorf("%v with correct TLS files: exit %d, %s", command, code, stderr)
 			}
 		}
 		// The files can also come from the environment.

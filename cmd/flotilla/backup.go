@@ -54,8 +54,8 @@ func (p *locationFlags) open(ctx context.Context, dest string) (*repository.Repo
 	return repository.Open(ctx, dest, o)
 }
 
-// named describes a location without opening it, because it may no longer exist. The name may be empty.
-func (p *locationFlags) named(name string) (backup.Location, error) {
+// locationOf describes a location without opening it, because it may no longer exist. The name may be empty.
+func (p *locationFlags) locationOf(name string) (backup.Location, error) {
 	o, err := p.options()
 	return backup.Location{Name: name, Options: o}, err
 }
@@ -108,7 +108,7 @@ func parseDays(text string) (time.Duration, error) {
 }
 
 func newBackupListCommand() *cobra.Command {
-	var at locationFlags
+	var location locationFlags
 	g := new(globals)
 	command := &cobra.Command{
 		Use:   "list DEST",
@@ -119,24 +119,24 @@ before a period. There is one if the archive was stopped for too long, or if a g
 was added or removed.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			from, err := at.open(c.Context(), args[0])
+			repo, err := location.open(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			defer from.Close()
-			records, err := backup.Records(c.Context(), from)
+			defer repo.Close()
+			records, err := backup.Records(c.Context(), repo)
 			if err != nil {
 				return err
 			}
 			list := listBackups(records)
-			backupjob.WarnOfRisks(c.Context(), c.ErrOrStderr(), from)
+			backupjob.WarnOfRisks(c.Context(), c.ErrOrStderr(), repo)
 			if g.output == "json" {
 				return writeJSON(c.OutOrStdout(), list)
 			}
 			return printBackups(c.OutOrStdout(), list)
 		},
 	}
-	at.addFlags(command)
+	location.addFlags(command)
 	g.addOutputFlag(command)
 	return command
 }
@@ -174,17 +174,17 @@ func listBackups(records []*backup.Record) backupsJSON {
 			list.Backups = append(list.Backups, backupJSON{Name: r.Name, Time: backup.TimeText(r.Time().UnixMilli()), Bytes: r.Bytes, Stored: r.Stored, Groups: len(r.Groups), Release: r.Release, ClusterID: r.ClusterID})
 		}
 	}
-	for own := range backup.ByCluster(records) {
-		until := int64(0)
-		for _, s := range backup.Periods(own) {
+	for clusterRecords := range backup.ByCluster(records) {
+		previousEnd := int64(0)
+		for _, s := range backup.Periods(clusterRecords) {
 			if s.From == s.To {
 				continue // A single backup is not a period.
 			}
-			span := spanJSON{From: backup.TimeText(s.From), Until: backup.TimeText(s.To), AheadMS: s.Ahead, ClusterID: own[0].ClusterID}
-			if until != 0 {
-				span.MissingMS = max(0, s.From-until)
+			span := spanJSON{From: backup.TimeText(s.From), Until: backup.TimeText(s.To), AheadMS: s.Ahead, ClusterID: clusterRecords[0].ClusterID}
+			if previousEnd != 0 {
+				span.MissingMS = max(0, s.From-previousEnd)
 			}
-			until = s.To
+			previousEnd = s.To
 			list.Archived = append(list.Archived, span)
 		}
 	}

@@ -15,10 +15,10 @@ import (
 
 func newBackupArchiveCommand(g *globals) *cobra.Command {
 	var (
-		at      locationFlags
-		copying copyFlags
-		every   time.Duration
-		end     bool
+		location locationFlags
+		copying  copyFlags
+		interval time.Duration
+		end      bool
 	)
 	command := &cobra.Command{
 		Use:   "archive DEST",
@@ -43,19 +43,19 @@ every day too.`,
 			if err != nil {
 				return err
 			}
-			if every < time.Second || every > 10*time.Minute {
-				return usagef("--every %v: want 1s to 10m", every)
+			if interval < time.Second || interval > 10*time.Minute {
+				return usagef("--every %v: want 1s to 10m", interval)
 			}
 			ctx := c.Context()
 			if end {
 				return endArchive(ctx, c.OutOrStdout(), g, args[0])
 			}
-			to, err := at.create(ctx, args[0])
+			repo, err := location.create(ctx, args[0])
 			if err != nil {
 				return err
 			}
-			defer to.Close()
-			backupjob.WarnOfRisks(ctx, c.ErrOrStderr(), to)
+			defer repo.Close()
+			backupjob.WarnOfRisks(ctx, c.ErrOrStderr(), repo)
 			nodes, err := g.cluster.ConnectNodes()
 			if err != nil {
 				return err
@@ -64,18 +64,18 @@ every day too.`,
 			a := &backupjob.Archiver{
 				Cluster: &g.cluster,
 				Nodes:   nodes,
-				To:      to,
-				Reopen:  func(ctx context.Context) (*repository.Repository, error) { return at.open(ctx, args[0]) },
+				To:      repo,
+				Reopen:  func(ctx context.Context) (*repository.Repository, error) { return location.open(ctx, args[0]) },
 				Keep:    keep,
-				Out:     &lockedWriter{to: c.OutOrStdout()},
+				Out:     &lockedWriter{out: c.OutOrStdout()},
 				Stage:   stagePrinter(c.ErrOrStderr()),
 			}
-			return a.Run(ctx, every, backup.Options{BytesPerSecond: rate})
+			return a.Run(ctx, interval, backup.Options{BytesPerSecond: rate})
 		},
 	}
-	at.addFlags(command)
+	location.addFlags(command)
 	copying.addFlags(command)
-	command.Flags().DurationVar(&every, "every", 10*time.Second, "how often to store what has happened")
+	command.Flags().DurationVar(&interval, "every", 10*time.Second, "how often to store what has happened")
 	command.Flags().BoolVar(&end, "end", false, "end the archive at DEST for good: nodes keep no more log for it, and its alert stops")
 	return command
 }

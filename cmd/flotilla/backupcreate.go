@@ -9,9 +9,9 @@ import (
 
 func newBackupCreateCommand(g *globals) *cobra.Command {
 	var (
-		at      locationFlags
-		copying copyFlags
-		b       = &backupjob.Creation{Cluster: &g.cluster}
+		location locationFlags
+		copying  copyFlags
+		job      = &backupjob.Creation{Cluster: &g.cluster}
 	)
 	command := &cobra.Command{
 		Use:   "create DEST",
@@ -28,34 +28,34 @@ keys the nodes counted, and its size.`,
   flotilla backup create "s3://backups/flotilla?endpoint=https://s3.example.com&region=eu-1" --key-file backup.key`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) (err error) {
-			b.Options.BytesPerSecond, b.Keep, err = copying.parse()
+			job.Options.BytesPerSecond, job.Keep, err = copying.parse()
 			if err != nil {
 				return err
 			}
-			b.To, err = at.create(c.Context(), args[0])
+			job.To, err = location.create(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			defer b.To.Close()
-			b.Out = c.OutOrStdout()
-			b.Stderr = c.ErrOrStderr()
-			b.Stage = stagePrinter(b.Stderr)
-			b.Confirm = func(warning string) error { return confirm(c, warning) }
+			defer job.To.Close()
+			job.Out = c.OutOrStdout()
+			job.Stderr = c.ErrOrStderr()
+			job.Stage = stagePrinter(job.Stderr)
+			job.Confirm = func(warning string) error { return confirm(c, warning) }
 			if g.output == "json" {
-				b.Out = b.Stderr
-				b.OnSaved = func(r *backup.Record) error {
+				job.Out = job.Stderr
+				job.OnSaved = func(r *backup.Record) error {
 					return writeJSON(c.OutOrStdout(), contentsJSON{
-						ID: r.Name, At: backup.TimeText(r.Time().UnixMilli()), Keys: backupjob.CountKeys(c.Context(), b.Cluster), Bytes: r.Bytes,
+						ID: r.Name, At: backup.TimeText(r.Time().UnixMilli()), Keys: backupjob.CountKeys(c.Context(), job.Cluster), Bytes: r.Bytes,
 					})
 				}
 			}
-			return b.Run(c.Context())
+			return job.Run(c.Context())
 		},
 	}
-	at.addFlags(command)
+	location.addFlags(command)
 	copying.addFlags(command)
-	command.Flags().BoolVar(&b.Options.TakeOver, "take-over", false, "take DEST over from the cluster that owns it. That cluster can then no longer store backups there")
-	command.Flags().BoolVar(&b.Options.AcceptLoss, "accept-loss", false,
+	command.Flags().BoolVar(&job.Options.TakeOver, "take-over", false, "take DEST over from the cluster that owns it. That cluster can then no longer store backups there")
+	command.Flags().BoolVar(&job.Options.AcceptLoss, "accept-loss", false,
 		"with --take-over, continue even if this cluster has no keys, is frozen, or was replaced by a standby")
 	addYesFlag(command)
 	g.addOutputFlag(command)

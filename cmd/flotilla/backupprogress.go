@@ -51,27 +51,27 @@ func (s *stage) progress(done, expected int64) {
 }
 
 func (s *stage) run(ctx context.Context, out io.Writer) {
-	live := newBar(out)
-	defer live.clear()
-	every := stageLogEvery
-	if live.out != nil {
-		every = stageRedrawEvery
+	progressBar := newBar(out)
+	defer progressBar.clear()
+	interval := stageLogEvery
+	if progressBar.out != nil {
+		interval = stageRedrawEvery
 	}
-	ticker := time.NewTicker(every)
+	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
-	p := rateWindow{{time.Now(), 0}}
+	samples := rateWindow{{time.Now(), 0}}
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case now := <-ticker.C:
 			done, expected := s.done.Load(), s.expected.Load()
-			text := s.verb + " " + p.text(now, done, expected)
-			if live.out == nil {
+			text := s.verb + " " + samples.text(now, done, expected)
+			if progressBar.out == nil {
 				fmt.Fprintln(out, text)
 				continue
 			}
-			live.show([]string{barText(done, expected) + " " + text})
+			progressBar.show([]string{barText(done, expected) + " " + text})
 		}
 	}
 }
@@ -91,15 +91,15 @@ func (p *rateWindow) text(now time.Time, done, expected int64) string {
 		*p = (*p)[1:]
 	}
 	first := (*p)[0]
-	took, more := now.Sub(first.at), done-first.done
+	took, newBytes := now.Sub(first.at), done-first.done
 	text := bytesize.Text(done)
 	if expected >= done && expected > 0 {
 		text += " of about " + bytesize.Text(expected)
 	}
-	if took < time.Second || more <= 0 {
+	if took < time.Second || newBytes <= 0 {
 		return text
 	}
-	rate := float64(more) / took.Seconds()
+	rate := float64(newBytes) / took.Seconds()
 	text += fmt.Sprintf(" at %s/s", bytesize.Text(int64(rate)))
 	if expected > done {
 		text += fmt.Sprintf(", %s left", remainingText(time.Duration(float64(expected-done)/rate*float64(time.Second))))

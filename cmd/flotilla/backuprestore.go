@@ -89,9 +89,9 @@ func warnOfArchive(stderr io.Writer, records []*backup.Record, last *backup.Reco
 	if len(spans) == 0 || len(periods) == 0 || spans[len(spans)-1].To <= last.Cut {
 		return false
 	}
-	later := time.Duration(spans[len(spans)-1].To-last.Cut) * time.Millisecond
+	archivedSince := time.Duration(spans[len(spans)-1].To-last.Cut) * time.Millisecond
 	fmt.Fprintf(stderr, "flotilla: warning: the archive continues for %v after backup %s. To include these writes, add --at %s\n",
-		later, last.Name, backup.TimeText(periods[len(periods)-1].To))
+		archivedSince, last.Name, backup.TimeText(periods[len(periods)-1].To))
 	return true
 }
 
@@ -133,19 +133,19 @@ func (m *restorePoint) find(ctx context.Context, from *repository.Repository, st
 	return m.plan(records, owner, stderr)
 }
 
-// rebuild reconstructs the cluster's data in a temporary directory, and passes it to do. It shows the progress on
-// out.
-func (m *restorePoint) rebuild(ctx context.Context, from *repository.Repository, name string, p *backup.Plan, out io.Writer, do func(*backup.Rebuilt) error) error {
+// rebuild reconstructs the cluster's data in a temporary directory, and passes it to the function use. It shows the
+// progress on out.
+func (m *restorePoint) rebuild(ctx context.Context, from *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.Rebuilt) error) error {
 	dir, remove, err := backupjob.TempDir(m.temp)
 	if err != nil {
 		return err
 	}
 	defer remove()
-	return rebuildIn(ctx, dir, from, name, p, out, do)
+	return rebuildIn(ctx, dir, from, name, p, out, use)
 }
 
 // rebuildIn is like rebuild, but uses dir for the temporary files.
-func rebuildIn(ctx context.Context, dir string, from *repository.Repository, name string, p *backup.Plan, out io.Writer, do func(*backup.Rebuilt) error) error {
+func rebuildIn(ctx context.Context, dir string, from *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.Rebuilt) error) error {
 	reading := beginStage(out, "read")
 	defer reading.end()
 	rebuilt, err := backup.Rebuild(ctx, from, name, p, dir, reading.progress)
@@ -153,15 +153,15 @@ func rebuildIn(ctx context.Context, dir string, from *repository.Repository, nam
 	if err != nil {
 		return err
 	}
-	return errors.Join(do(rebuilt), rebuilt.Close())
+	return errors.Join(use(rebuilt), rebuilt.Close())
 }
 
 func newBackupRestoreCommand(g *globals) *cobra.Command {
 	var (
-		at   locationFlags
-		to   restorePoint
-		only backup.Keys
-		bump revisionBump = store.RestoreRaises
+		location  locationFlags
+		point     restorePoint
+		selection backup.Keys
+		bump      revisionBump = store.RestoreRaises
 	)
 	command := &cobra.Command{
 		Use:   "restore DEST",
@@ -186,54 +186,54 @@ writes nothing.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			ctx := c.Context()
-			some := c.Flags().Changed("prefix") || c.Flags().Changed("database")
+			isPartial := c.Flags().Changed("prefix") || c.Flags().Changed("database")
 			switch {
-			case c.Flags().Changed("prefix") && only.Prefix == "":
+			case c.Flags().Changed("prefix") && selection.Prefix == "":
 				return usagef("--prefix is empty: leave it out")
-			case only.Database < 0 || only.Database >= client.Databases:
-				return usagef("--database %d: want 0 to %d", only.Database, client.Databases-1)
+			case selection.Database < 0 || selection.Database >= client.Databases:
+				return usagef("--database %d: want 0 to %d", selection.Database, client.Databases-1)
 			}
-			from, err := at.open(ctx, args[0])
+			repo, err := location.open(ctx, args[0])
 			if err != nil {
 				return err
 			}
-			defer from.Close()
+			defer repo.Close()
 			nodes, err := g.cluster.ConnectNodes()
 			if err != nil {
 				return err
 			}
 			defer nodes.Close()
-			name, p, err := to.find(ctx, from, c.ErrOrStderr())
+			name, p, err := point.find(ctx, repo, c.ErrOrStderr())
 			if err != nil {
 				return err
 			}
-			if to.omitsArchive {
+			if point.omitsArchive {
 				if err := confirm(c, "The writes after this backup will not be restored."); err != nil {
 					return err
 				}
 			}
-			if some {
+			if isPartial {
 				if _, err := nodes.Map(ctx); err != nil { // Fail early, because reading the backup may take long.
 					return err
 				}
-				return to.rebuild(ctx, from, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
+				return point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
 					b.RaiseRevisions(int64(bump))
-					return restoreSome(c, b, only, nodes)
+					return restoreSome(c, b, selection, nodes)
 				})
 			}
-			if err := restoreAll(c, to.temp, from, name, p, nodes, bump); err != nil {
+			if err := restoreAll(c, point.temp, repo, name, p, nodes, bump); err != nil {
 				return err
 			}
-			printTakeOverHint(c, from, nodes, args[0])
+			printTakeOverHint(c, repo, nodes, args[0])
 			return nil
 		},
 	}
-	at.addFlags(command)
-	to.addFlags(command)
+	location.addFlags(command)
+	point.addFlags(command)
 	addYesFlag(command)
 	command.Flags().Var(&bump, "bump-revision", "start virtual etcds `N` revisions above a base that grows with the time of the restore")
-	command.Flags().StringVar(&only.Prefix, "prefix", "", "restore only the keys that begin with `PREFIX`")
-	command.Flags().IntVar(&only.Database, "database", 0, "restore only the keys of the database `N` of Redis clients, with --prefix or all")
+	command.Flags().StringVar(&selection.Prefix, "prefix", "", "restore only the keys that begin with `PREFIX`")
+	command.Flags().IntVar(&selection.Database, "database", 0, "restore only the keys of the database `N` of Redis clients, with --prefix or all")
 	return command
 }
 
@@ -256,14 +256,14 @@ func printTakeOverHint(c *cobra.Command, from *repository.Repository, cluster ba
 		"The old cluster can then no longer store backups there.\n", shellQuote(dest), givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
 }
 
-// givenFlags formats the named flags that the user has set, for use in a suggested command line.
-func givenFlags(c *cobra.Command, names ...string) (given string) {
+// givenFlags formats those of the named flags that the user has set, for use in a suggested command line.
+func givenFlags(c *cobra.Command, names ...string) (text string) {
 	for _, name := range names {
 		if f := c.Flags().Lookup(name); f != nil && f.Changed {
-			given += " --" + name + " " + shellQuote(f.Value.String())
+			text += " --" + name + " " + shellQuote(f.Value.String())
 		}
 	}
-	return given
+	return text
 }
 
 var plainWord = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
@@ -302,20 +302,20 @@ func restoreAll(c *cobra.Command, temp string, from *repository.Repository, name
 
 // restoreSome restores some keys into a cluster that keeps serving. A prefix without keys is not an error, because a
 // script may restore the prefixes of many tenants, some of which are empty.
-func restoreSome(c *cobra.Command, b *backup.Rebuilt, only backup.Keys, nodes *admin.Nodes) error {
+func restoreSome(c *cobra.Command, b *backup.Rebuilt, selection backup.Keys, nodes *admin.Nodes) error {
 	var contents backup.Contents
 	err := runLoad(c, b.Name, func(p backup.Progress) (_ backup.Contents, err error) {
-		contents, err = b.LoadKeys(c.Context(), only, nodes, p)
+		contents, err = b.LoadKeys(c.Context(), selection, nodes, p)
 		return contents, err
 	})
-	if err == nil && contents.Keys == 0 && only.Prefix != "" {
+	if err == nil && contents.Keys == 0 && selection.Prefix != "" {
 		fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: backup %s has no %v, or they have expired. "+
-			"Check the prefix, or choose an earlier backup\n", b.Name, &only)
+			"Check the prefix, or choose an earlier backup\n", b.Name, &selection)
 	}
 	return err
 }
 
-// runLoad calls load, shows its progress, and prints what was restored.
+// runLoad calls the function load, shows its progress, and prints what was restored.
 func runLoad(c *cobra.Command, name string, load func(backup.Progress) (backup.Contents, error)) error {
 	began := time.Now()
 	writing := beginStage(c.ErrOrStderr(), "written")
@@ -331,7 +331,7 @@ func runLoad(c *cobra.Command, name string, load func(backup.Progress) (backup.C
 func newBackupAbandonCommand(g *globals) *cobra.Command {
 	var (
 		acceptLoss bool
-		at         locationFlags
+		location   locationFlags
 		archive    string
 		redis      redisFlags
 	)
@@ -362,11 +362,11 @@ nothing is deleted, and the cluster serves them all.`,
 				return importer.Abandon(c.Context(), nodes)
 			}
 			if backup.IsStandbyName(args[0]) {
-				location, err := at.named(archive)
+				archiveLocation, err := location.locationOf(archive)
 				if err != nil {
 					return err
 				}
-				return backup.AbandonStandby(c.Context(), args[0], nodes, backup.AbandonOptions{Archive: location, AcceptLoss: acceptLoss,
+				return backup.AbandonStandby(c.Context(), args[0], nodes, backup.AbandonOptions{Archive: archiveLocation, AcceptLoss: acceptLoss,
 					Warn: warnAndConfirm(c, "If the primary and its archive are lost, this deletes the only copy.")})
 			}
 			return backup.Abandon(c.Context(), args[0], nodes)
@@ -376,6 +376,6 @@ nothing is deleted, and the cluster serves them all.`,
 	command.Flags().StringVar(&archive, "archive", "", "for a standby, the `LOCATION` of the archive that it follows")
 	redis.addFlags(command)
 	addYesFlag(command)
-	at.addFlags(command)
+	location.addFlags(command)
 	return command
 }

@@ -23,7 +23,7 @@ func TestAWrongTempClosesNothing(t *testing.T) {
 	}
 }
 
-// newCluster reports the ID "new", and has no nodes.
+// newCluster is a fake cluster that has the ID "new" and no nodes.
 type newCluster struct{ silentCluster }
 
 func (newCluster) Map(context.Context) (*shardmap.Map, error) {
@@ -33,15 +33,15 @@ func (newCluster) Map(context.Context) (*shardmap.Map, error) {
 // TestTellOwner checks that the hint after a restore includes the flags that the next command needs. If the cluster
 // does not respond, the message must still say that the restore succeeded.
 func TestTellOwner(t *testing.T) {
-	from, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
+	repo, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer from.Close()
-	if err := from.Claim(t.Context(), "old", ""); err != nil {
+	defer repo.Close()
+	if err := repo.Claim(t.Context(), "old", ""); err != nil {
 		t.Fatal(err)
 	}
-	printed := func(cluster backup.Cluster, args ...string) string {
+	hintFor := func(cluster backup.Cluster, args ...string) string {
 		root := newRootCommand()
 		c, rest, err := root.Find(append([]string{"backup", "restore"}, args...))
 		if err != nil {
@@ -53,14 +53,14 @@ func TestTellOwner(t *testing.T) {
 		var stderr strings.Builder
 		c.SetErr(&stderr)
 		c.SetContext(t.Context())
-		printTakeOverHint(c, from, cluster, c.Flags().Arg(0))
+		printTakeOverHint(c, repo, cluster, c.Flags().Arg(0))
 		return stderr.String()
 	}
 	const want = "Only if this cluster permanently replaces the old one: run `flotilla backup create 's3://b/p?endpoint=https://h&region=r' --take-over --server h:1 --tls-ca ca.crt --key-file 'my key'`. The old cluster can then no longer store backups there.\n"
-	if got := printed(newCluster{}, "s3://b/p?endpoint=https://h&region=r", "--key-file", "my key", "--server", "h:1", "--tls-ca", "ca.crt", "--temp", "/tmp"); got != want {
+	if got := hintFor(newCluster{}, "s3://b/p?endpoint=https://h&region=r", "--key-file", "my key", "--server", "h:1", "--tls-ca", "ca.crt", "--temp", "/tmp"); got != want {
 		t.Errorf("%s\nwant:\n%s", got, want)
 	}
-	if got := printed(silentCluster{}, "/mnt/backups"); !strings.Contains(got, "All keys are restored") || !strings.Contains(got, "no node answers") {
+	if got := hintFor(silentCluster{}, "/mnt/backups"); !strings.Contains(got, "All keys are restored") || !strings.Contains(got, "no node answers") {
 		t.Errorf("got %q, want a message that the restore has succeeded, with the cause", got)
 	}
 }

@@ -37,16 +37,16 @@ func (c testCluster) archive(dir string) string {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 15*time.Second)
 	defer cancel()
 	var out strings.Builder
-	c.run(ctx, "backup archive --every 1s "+dir, nil, &lockedWriter{to: &out})
+	c.run(ctx, "backup archive --every 1s "+dir, nil, &lockedWriter{out: &out})
 	return out.String()
 }
 
-// eachFile calls do for the files that match a pattern. There must be at least one.
-func eachFile(t *testing.T, pattern string, do func(path string) error) {
+// eachFile calls visit for the files that match a pattern. There must be at least one.
+func eachFile(t *testing.T, pattern string, visit func(path string) error) {
 	t.Helper()
 	paths, err := filepath.Glob(pattern)
 	for _, path := range paths {
-		err = errors.Join(err, do(path))
+		err = errors.Join(err, visit(path))
 	}
 	if err != nil || len(paths) == 0 {
 		t.Fatalf("%d files match %s: %v", len(paths), pattern, err)
@@ -101,12 +101,12 @@ func TestAFrozenPrimaryGetsItsLocationBack(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		dir := c.foundWithBackup()
 		c.must("freeze")
-		at, err := repository.Open(t.Context(), dir, repository.Options{})
+		repo, err := repository.Open(t.Context(), dir, repository.Options{})
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer at.Close()
-		if err := backup.Own(t.Context(), at, "abandoned standby", true); err != nil {
+		defer repo.Close()
+		if err := backup.Own(t.Context(), repo, "abandoned standby", true); err != nil {
 			t.Fatal(err)
 		}
 		c.must("backup create --take-over " + dir)
@@ -148,12 +148,12 @@ func TestABackupWithLostShardsIsRefused(t *testing.T) {
 // expectNothingOutdated checks that the records at a location would not make --keep delete an older backup.
 func expectNothingOutdated(t *testing.T, dir string) {
 	t.Helper()
-	at, err := repository.Open(t.Context(), dir, repository.Options{})
+	repo, err := repository.Open(t.Context(), dir, repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer at.Close()
-	records, err := backup.Records(t.Context(), at)
+	defer repo.Close()
+	records, err := backup.Records(t.Context(), repo)
 	if err != nil || len(records) == 0 {
 		t.Fatalf("got %d records, %v; want at least one", len(records), err)
 	}
@@ -185,32 +185,32 @@ func TestEachRestoreGivesHigherRevisions(t *testing.T) {
 		c.Found(1, smallShape)
 		first, second := t.TempDir(), t.TempDir()
 		c.must("etcd create a", "backup create "+first)
-		last := int64(store.RestoreRaises)
-		restore := func(to testCluster, args string) {
+		lastRevision := int64(store.RestoreRaises)
+		restore := func(target testCluster, args string) {
 			t.Helper()
 			time.Sleep(time.Second)
-			to.must("backup restore " + args)
-			info, err := virtual.Etcd{Cluster: to.Client(), Name: "a"}.Describe(t.Context())
-			if err != nil || info.Revision <= last || info.Compacted != info.Revision {
-				t.Fatalf("restore %s: %+v, %v; want a revision above %d", args, info, err, last)
+			target.must("backup restore " + args)
+			info, err := virtual.Etcd{Cluster: target.Client(), Name: "a"}.Describe(t.Context())
+			if err != nil || info.Revision <= lastRevision || info.Compacted != info.Revision {
+				t.Fatalf("restore %s: %+v, %v; want a revision above %d", args, info, err, lastRevision)
 			}
-			last = info.Revision + 50_000 // Clients may write this many times before the next restore.
+			lastRevision = info.Revision + 50_000 // Clients may write this many times before the next restore.
 		}
 		other := c.another()
 		restore(other, first)
 		other.must("backup create " + second)
-		only := " --prefix " + store.Key("a")
-		for _, args := range []string{first, second, first + only, first + only + " --bump-revision 20000000000"} {
+		prefixFlag := " --prefix " + store.Key("a")
+		for _, args := range []string{first, second, first + prefixFlag, first + prefixFlag + " --bump-revision 20000000000"} {
 			other.must("etcd delete a")
 			restore(other, args)
 		}
-		c.expect("backup restore "+first+only, exitFailed, "differs")
-		other.must("backup create --take-over " + first) // A cluster with only etcds is not empty.
+		c.expect("backup restore "+first+prefixFlag, exitFailed, "differs")
+		other.must("backup create --take-over " + first) // A cluster that has only virtual etcds is not empty.
 	})
 }
 
-// withBackup calls do with the last backup at a location, and with connections to the cluster.
-func (c testCluster) withBackup(dir string, do func(*backup.Rebuilt, backup.Cluster) error) error {
+// withBackup calls the function use with the last backup at a location, and with connections to the cluster.
+func (c testCluster) withBackup(dir string, use func(*backup.Rebuilt, backup.Cluster) error) error {
 	ctx, last := c.t.Context(), restorePoint{temp: c.t.TempDir()}
 	from, err := repository.Open(ctx, dir, repository.Options{})
 	if err != nil {
@@ -221,7 +221,7 @@ func (c testCluster) withBackup(dir string, do func(*backup.Rebuilt, backup.Clus
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	return last.rebuild(ctx, from, name, p, io.Discard, func(b *backup.Rebuilt) error { return do(b, c.nodes()) })
+	return last.rebuild(ctx, from, name, p, io.Discard, func(b *backup.Rebuilt) error { return use(b, c.nodes()) })
 }
 
 // nodes returns connections to the cluster, which are closed when the test ends.
@@ -235,11 +235,11 @@ func (c testCluster) nodes() *admin.Nodes {
 	return nodes
 }
 
-// watchedCluster passes each request to after once its call has returned.
+// watchedCluster passes each request to afterCall once its call has returned.
 type watchedCluster struct {
 	backup.Cluster
 	grpc.ClientConnInterface
-	after func(request any)
+	afterCall func(request any)
 }
 
 func (w watchedCluster) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
@@ -248,7 +248,7 @@ func (w watchedCluster) Conn(addr string) (_ grpc.ClientConnInterface, err error
 }
 
 func (w watchedCluster) Invoke(ctx context.Context, method string, request, reply any, o ...grpc.CallOption) error {
-	defer w.after(request)
+	defer w.afterCall(request)
 	return w.ClientConnInterface.Invoke(ctx, method, request, reply, o...)
 }
 
@@ -259,12 +259,12 @@ func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) {
 		shard, _ := c.Locate("old")
 		var written atomic.Bool
 		write := func(request any) {
-			if q, lists := request.(*flotillav1.ListKeysRequest); lists && uint64(q.Shard) == shard && !written.Swap(true) {
+			if q, ok := request.(*flotillav1.ListKeysRequest); ok && uint64(q.Shard) == shard && !written.Swap(true) {
 				c.run(t.Context(), "put old newer", nil, io.Discard)
 			}
 		}
 		if c.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
-			_, err := b.LoadKeys(t.Context(), backup.Keys{}, watchedCluster{Cluster: to, after: write}, nil)
+			_, err := b.LoadKeys(t.Context(), backup.Keys{}, watchedCluster{Cluster: to, afterCall: write}, nil)
 			return err
 		}) == nil {
 			t.Error("the restore succeeded, want an error")
@@ -283,12 +283,12 @@ func TestARestoreOfEtcdsIsResumed(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		interrupt := func(request any) {
-			if q, loads := request.(*flotillav1.LoadRequest); loads && len(q.Records) > 0 {
+			if q, ok := request.(*flotillav1.LoadRequest); ok && len(q.Records) > 0 {
 				cancel()
 			}
 		}
 		if other.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
-			_, err := b.Load(ctx, watchedCluster{Cluster: to, after: interrupt}, nil)
+			_, err := b.Load(ctx, watchedCluster{Cluster: to, afterCall: interrupt}, nil)
 			return err
 		}) == nil {
 			t.Fatal("the restore was not interrupted")
@@ -302,12 +302,12 @@ func TestARestoreThatIsAbandonedAtItsEndFails(t *testing.T) {
 		dir, other := c.foundWithBackup(), c.another()
 		if other.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
 			var sums atomic.Int64
-			abandon := func(request any) { // Each shard is summed before and after it is written.
-				if _, is := request.(*flotillav1.SumRequest); is && int(sums.Add(1)) == 2*smallShape.Shards {
+			abandon := func(request any) { // A restore requests two checksums of each shard, the second after writing it.
+				if _, ok := request.(*flotillav1.SumRequest); ok && int(sums.Add(1)) == 2*smallShape.Shards {
 					other.run(t.Context(), "backup abandon "+b.Name, nil, io.Discard)
 				}
 			}
-			_, err := b.Load(t.Context(), watchedCluster{Cluster: to, after: abandon}, nil)
+			_, err := b.Load(t.Context(), watchedCluster{Cluster: to, afterCall: abandon}, nil)
 			return err
 		}) == nil {
 			t.Fatal("the restore reports success, but its keys are deleted")

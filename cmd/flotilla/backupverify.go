@@ -14,10 +14,10 @@ import (
 
 func newBackupVerifyCommand() *cobra.Command {
 	var (
-		at  locationFlags
-		to  restorePoint
-		all bool
-		g   = new(globals)
+		location locationFlags
+		point    restorePoint
+		all      bool
+		g        = new(globals)
 	)
 	command := &cobra.Command{
 		Use:   "verify DEST",
@@ -33,22 +33,22 @@ read once.`,
   flotilla backup verify /mnt/backups --all`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			if all && (to.name != "" || to.at != "") {
+			if all && (point.name != "" || point.at != "") {
 				return usagef("--all cannot be used with --backup or --at")
 			}
-			from, err := at.open(c.Context(), args[0])
+			repo, err := location.open(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			defer from.Close()
+			defer repo.Close()
 			if all {
-				return verifyFiles(c, from, g.output == "json")
+				return verifyFiles(c, repo, g.output == "json")
 			}
-			name, p, err := to.find(c.Context(), from, c.ErrOrStderr())
+			name, p, err := point.find(c.Context(), repo, c.ErrOrStderr())
 			if err != nil {
 				return err
 			}
-			return to.rebuild(c.Context(), from, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
+			return point.rebuild(c.Context(), repo, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
 				counting := beginStage(c.ErrOrStderr(), "counted")
 				defer counting.end()
 				contents, err := b.Count(c.Context(), counting.progress)
@@ -64,8 +64,8 @@ read once.`,
 			})
 		},
 	}
-	at.addFlags(command)
-	to.addFlags(command)
+	location.addFlags(command)
+	point.addFlags(command)
 	g.addOutputFlag(command)
 	command.Flags().BoolVar(&all, "all", false, "check the files of all backups and archives")
 	return command

@@ -54,13 +54,13 @@ func (b *bar) clear() {
 
 const barWidth = 24
 
-// barText draws a bar that is filled to the ratio of done to total.
+// barText draws a bar that is filled to the fraction done/total.
 func barText(done, total int64) string {
-	full := 0
+	filledWidth := 0
 	if total > 0 {
-		full = int(max(0, min(done, total)) * barWidth / total)
+		filledWidth = int(max(0, min(done, total)) * barWidth / total)
 	}
-	return "[" + strings.Repeat("=", full) + strings.Repeat(" ", barWidth-full) + "]"
+	return "[" + strings.Repeat("=", filledWidth) + strings.Repeat(" ", barWidth-filledWidth) + "]"
 }
 
 func moveLine(m *flotillav1.Move) string {

@@ -24,9 +24,9 @@ import (
 type benchOptions struct {
 	*globals
 	bench.Workload
-	duringMovesN int
-	keep         bool
-	acceptLoss   bool
+	moveCount  int
+	keep       bool
+	acceptLoss bool
 }
 
 func newBenchCommand(g *globals) *cobra.Command {
@@ -72,7 +72,7 @@ paused, and counts increments that failed, were lost, or were applied twice.`,
 	flags.IntVar(&o.Keys, "keys", 10_000, "number of different keys")
 	flags.IntVar(&o.Reads, "reads", 50, "`PERCENT` of the requests that are reads; the rest are writes")
 	flags.DurationVar(&o.Duration, "duration", 10*time.Second, "time to measure")
-	flags.IntVar(&o.duringMovesN, "during-moves", 0, "move a shard this many times during the test (0 means no moves)")
+	flags.IntVar(&o.moveCount, "during-moves", 0, "move a shard this many times during the test (0 means no moves)")
 	flags.IntVar(&o.Rate, "rate", 0, "total requests per second (0 means as fast as possible)")
 	flags.IntVar(&o.Txn, "txn", 0, "read or write this many `KEYS` in each request, all in different shards (0 means single keys)")
 	flags.BoolVar(&o.Hot, "hot", false, "with --txn, make one key part of every transaction")
@@ -88,13 +88,13 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 	}
 	o.Seed = uint64(time.Now().UnixNano())
 	switch {
-	case o.duringMovesN < 0:
-		return usagef("--during-moves %d: want 0 or more", o.duringMovesN)
-	case o.duringMovesN > 0 && o.Rate > 0:
+	case o.moveCount < 0:
+		return usagef("--during-moves %d: want 0 or more", o.moveCount)
+	case o.moveCount > 0 && o.Rate > 0:
 		return usagef("--during-moves and --rate cannot be used together")
-	case o.duringMovesN > 0 && o.Txn > 0:
+	case o.moveCount > 0 && o.Txn > 0:
 		return usagef("--during-moves and --txn cannot be used together")
-	case o.duringMovesN > 0:
+	case o.moveCount > 0:
 		return o.duringMoves(ctx, out, progress)
 	}
 	c, err := o.cluster.NewKV(client.Options{CallsMax: o.Clients*o.Pipeline + extraCalls})
@@ -155,15 +155,15 @@ const extraCalls = 1024
 func (o *benchOptions) measure(ctx context.Context, c *client.Client, written *bench.Written, progress io.Writer) (bench.Result, error) {
 	meter := bench.NewMeter(o.Clients)
 	ended := make(chan struct{})
-	var shown sync.WaitGroup
-	shown.Go(func() { showProgress(progress, meter, ended) })
+	var display sync.WaitGroup
+	display.Go(func() { showProgress(progress, meter, ended) })
 	var store bench.Store = c
 	if o.Txn > 0 {
 		store = withoutVersions{c}
 	}
 	result, err := bench.Run(ctx, written.Through(store), o.Workload, meter)
 	close(ended)
-	shown.Wait()
+	display.Wait()
 	return result, err
 }
 
@@ -196,14 +196,14 @@ func (s withoutVersions) Submit(request *flotillav1.Request, done func(*flotilla
 
 // showProgress prints a line each second; on a terminal it replaces the previous one.
 func showProgress(w io.Writer, meter *bench.Meter, ended <-chan struct{}) {
-	live := isTerminal(w)
+	onTerminal := isTerminal(w)
 	begin, last := time.Now(), time.Now()
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ended:
-			if live {
+			if onTerminal {
 				fmt.Fprint(w, "\r\x1b[K")
 			}
 			return
@@ -213,7 +213,7 @@ func showProgress(w io.Writer, meter *bench.Meter, ended <-chan struct{}) {
 		last = time.Now()
 		line := fmt.Sprintf("%4.0fs %9.0f ops/s  p50 %s  p99 %s  max %s  failed %d",
 			time.Since(begin).Seconds(), r.OpsPerS, micros(r.P50us), micros(r.P99us), micros(r.MaxUs), r.Failed)
-		if live {
+		if onTerminal {
 			fmt.Fprintf(w, "\r\x1b[K%s", line)
 		} else {
 			fmt.Fprintln(w, line)

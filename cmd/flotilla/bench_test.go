@@ -82,8 +82,8 @@ func TestBenchDeletesItsKeys(t *testing.T) {
 			var out, stderr bytes.Buffer
 			code := runWithIO(ctx, t, append([]string{"bench", "--server", s.addr, "--keys", "1000"}, args...), strings.NewReader(""), &out, &stderr)
 			s.mu.Lock()
-			if code != exitOK || s.count < 100 || len(s.items) != 2 || strings.Contains(stderr.String(), "still in the store") {
-				t.Errorf("%v: exit %d, %d writes, %d keys are left: %s%s", args, code, s.count, len(s.items), &out, &stderr)
+			if code != exitOK || s.writeCount < 100 || len(s.items) != 2 || strings.Contains(stderr.String(), "still in the store") {
+				t.Errorf("%v: exit %d, %d writes, %d keys are left: %s%s", args, code, s.writeCount, len(s.items), &out, &stderr)
 			}
 			s.mu.Unlock()
 		}
@@ -93,7 +93,7 @@ func TestBenchDeletesItsKeys(t *testing.T) {
 func (s *kvStub) writes() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.count
+	return s.writeCount
 }
 
 func TestBenchPrintsATableAndProgressInPlainLines(t *testing.T) {

@@ -35,7 +35,7 @@ func (o *benchOptions) duringMoves(ctx context.Context, out, progress io.Writer)
 		return o.cluster.Explain(ctx, err)
 	}
 	b := &bench.MoveBench{
-		Cluster: &o.cluster, Client: c, Store: written.Through(c), Workload: o.Workload, Moves: o.duringMovesN, Progress: progress,
+		Cluster: &o.cluster, Client: c, Store: written.Through(c), Workload: o.Workload, Moves: o.moveCount, Progress: progress,
 	}
 	result, err := b.Run(ctx, m)
 	if err != nil {

@@ -76,11 +76,11 @@ func canStop(s *flotillav1.ClusterStatus, names, zones []string) (result canStop
 		ids = append(ids, n.Id)
 	}
 	for _, zone := range zones {
-		there := report.NodesIn(s, zone)
-		if len(there) == 0 {
+		zoneNodes := report.NodesIn(s, zone)
+		if len(zoneNodes) == 0 {
 			return result, fmt.Errorf("no node is in zone %s: see flotilla node list", report.Shown(zone))
 		}
-		ids = append(ids, there...)
+		ids = append(ids, zoneNodes...)
 		unzoned = report.NodesIn(s, "")
 	}
 	ids = append(ids, unzoned...)

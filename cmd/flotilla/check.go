@@ -25,7 +25,7 @@ type checkOptions struct {
 	history.Plan
 	lease, follower bool
 	searchMax       time.Duration
-	page            string
+	htmlFile        string
 }
 
 // checkJSON is the result of flotilla check.
@@ -73,7 +73,7 @@ The command uses keys of its own, named check-..., and deletes them at the end.`
 		"no effect on released nodes; in builds for tests, let leaders serve some reads by their lease")
 	flags.BoolVar(&o.follower, "follower", false, "let followers serve some reads")
 	flags.DurationVar(&o.searchMax, "search", time.Minute, "give up the search for a verdict after this time")
-	flags.StringVar(&o.page, "html", "", "if the check fails, draw the operations into this HTML `FILE`")
+	flags.StringVar(&o.htmlFile, "html", "", "if the check fails, draw the operations into this HTML `FILE`")
 	g.addOutputFlag(command)
 	return command
 }
@@ -153,7 +153,7 @@ func (o *checkOptions) report(out, stderr io.Writer, h *history.History, f histo
 	case history.Undecided:
 		return fmt.Errorf("no verdict after %v: use a shorter --duration or a longer --search", o.searchMax)
 	}
-	if o.page != "" {
+	if o.htmlFile != "" {
 		if err := o.draw(f); err != nil {
 			return fmt.Errorf("not linearizable; writing the --html file failed: %w", err)
 		}
@@ -162,7 +162,7 @@ func (o *checkOptions) report(out, stderr io.Writer, h *history.History, f histo
 }
 
 func (o *checkOptions) print(out io.Writer, h *history.History, f history.Finding) error {
-	found := checkJSON{
+	result := checkJSON{
 		Verdict: string(f.Verdict),
 		Ops:     len(h.Ops),
 		Unknown: h.Unknown(),
@@ -172,10 +172,10 @@ func (o *checkOptions) print(out io.Writer, h *history.History, f history.Findin
 		Key:     f.Key,
 	}
 	if o.output == "json" {
-		return writeJSON(out, found)
+		return writeJSON(out, result)
 	}
 	t := newTable(out, "verdict", "ops", "unknown", "failed", "keys", "seconds")
-	t.row(found.Verdict, found.Ops, found.Unknown, found.Failed, found.Keys, fmt.Sprintf("%.1f", found.Seconds))
+	t.row(result.Verdict, result.Ops, result.Unknown, result.Failed, result.Keys, fmt.Sprintf("%.1f", result.Seconds))
 	if err := t.flush(); err != nil || f.Verdict != history.NotLinearizable {
 		return err
 	}
@@ -234,7 +234,7 @@ func millis(d time.Duration) string {
 }
 
 func (o *checkOptions) draw(f history.Finding) error {
-	file, err := os.Create(o.page)
+	file, err := os.Create(o.htmlFile)
 	if err != nil {
 		return err
 	}

@@ -85,15 +85,15 @@ func newShardCommand(g *globals) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			where, err := locate(s, key)
+			placement, err := locate(s, key)
 			if err != nil {
 				return err
 			}
 			if g.output == "json" {
-				return writeJSON(c.OutOrStdout(), where)
+				return writeJSON(c.OutOrStdout(), placement)
 			}
 			t := newTable(c.OutOrStdout(), "key", "shard", "group", "leader node")
-			t.row(report.ShownKey(where.Key), where.Shard, idText(where.Group), idText(where.LeaderNode))
+			t.row(report.ShownKey(placement.Key), placement.Shard, idText(placement.Group), idText(placement.LeaderNode))
 			return t.flush()
 		},
 	}
@@ -112,18 +112,18 @@ func locate(s *flotillav1.ClusterStatus, key string) (locateJSON, error) {
 	if s.ShardsTotal == 0 {
 		return locateJSON{}, fmt.Errorf("the cluster has no shards yet: flotilla status says what it waits for")
 	}
-	where := locateJSON{Key: key, KeyBase64: exactBytes(key), Shard: uint64(shardmap.Shard([]byte(key), int(s.ShardsTotal)))}
+	placement := locateJSON{Key: key, KeyBase64: exactBytes(key), Shard: uint64(shardmap.Shard([]byte(key), int(s.ShardsTotal)))}
 	for _, shard := range s.Shards {
-		if shard.Shard == where.Shard {
-			where.Group = shard.Group
+		if shard.Shard == placement.Shard {
+			placement.Group = shard.Group
 		}
 	}
 	for _, group := range s.Groups {
-		if group.Id == where.Group {
-			where.LeaderNode = group.LeaderNode
+		if group.Id == placement.Group {
+			placement.LeaderNode = group.LeaderNode
 		}
 	}
-	return where, nil
+	return placement, nil
 }
 
 func newConfigCommand(g *globals) *cobra.Command {

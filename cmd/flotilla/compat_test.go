@@ -14,8 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/compat"
 )
 
-// releases is the path to the lists of what earlier releases offered.
-const releases = "../../tests/compat"
+// releasesDir is the path to the lists of what earlier releases offered.
+const releasesDir = "../../tests/compat"
 
 // TestCommandsCompat checks that the commands and flags of earlier releases still exist.
 func TestCommandsCompat(t *testing.T) {
@@ -27,7 +27,7 @@ func TestCommandsCompat(t *testing.T) {
 	root.InitDefaultVersionFlag()
 	offers := make(compat.Offers)
 	addCommand(offers, root)
-	offers.Compare(t, releases, "commands.txt")
+	offers.Compare(t, releasesDir, "commands.txt")
 }
 
 // argumentsMax is the highest number of arguments that the test tries.
@@ -97,21 +97,21 @@ func TestJSONCompat(t *testing.T) {
 	} {
 		addJSON(offers, "flotilla "+command+" -o json: $", reflect.TypeOf(printed), nil)
 	}
-	offers.Compare(t, releases, "json.txt")
+	offers.Compare(t, releasesDir, "json.txt")
 }
 
-// addJSON records the fields of a type. within holds the enclosing types, to stop the recursion at types that
+// addJSON records the fields of a type. enclosing holds the types around it, to stop the recursion at types that
 // contain themselves.
-func addJSON(offers compat.Offers, path string, t reflect.Type, within []reflect.Type) {
+func addJSON(offers compat.Offers, path string, t reflect.Type, enclosing []reflect.Type) {
 	switch t.Kind() {
 	case reflect.Pointer:
-		addJSON(offers, path, t.Elem(), within)
+		addJSON(offers, path, t.Elem(), enclosing)
 	case reflect.Slice:
 		offers[path+"[]"] = "array"
-		addJSON(offers, path+"[]", t.Elem(), within)
+		addJSON(offers, path+"[]", t.Elem(), enclosing)
 	case reflect.Struct:
 		offers[path] = "object"
-		for _, outer := range within {
+		for _, outer := range enclosing {
 			if outer == t {
 				return
 			}
@@ -120,12 +120,12 @@ func addJSON(offers compat.Offers, path string, t reflect.Type, within []reflect
 			field := t.Field(i)
 			name, option, _ := strings.Cut(field.Tag.Get("json"), ",")
 			if field.Anonymous && name == "" {
-				addJSON(offers, path, field.Type, append(within, t))
+				addJSON(offers, path, field.Type, append(enclosing, t))
 			}
 			if name == "" || name == "-" || !field.IsExported() {
 				continue
 			}
-			addJSON(offers, path+"."+name, field.Type, append(within, t))
+			addJSON(offers, path+"."+name, field.Type, append(enclosing, t))
 			if option == "omitempty" {
 				offers[path+"."+name] += ", may be missing"
 			}

@@ -54,9 +54,9 @@ func applyConfig(flags *pflag.FlagSet, file string) error {
 }
 
 func unknownSetting(flags *pflag.FlagSet, name string) string {
-	usual := strings.ReplaceAll(strings.ToLower(strings.TrimLeft(name, "-")), "_", "-")
-	if flags.Lookup(usual) != nil && !slices.Contains(notSettings, usual) {
-		return fmt.Sprintf("there is no setting %q: write %s", name, usual)
+	normalized := strings.ReplaceAll(strings.ToLower(strings.TrimLeft(name, "-")), "_", "-")
+	if flags.Lookup(normalized) != nil && !slices.Contains(notSettings, normalized) {
+		return fmt.Sprintf("there is no setting %q: write %s", name, normalized)
 	}
 	return fmt.Sprintf("there is no setting %q: the settings are the flags of flotilla start, without the dashes", name)
 }

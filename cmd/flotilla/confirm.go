@@ -29,7 +29,7 @@ func addYesFlag(c *cobra.Command) {
 // returns nil, so that scripts keep working.
 func confirm(c *cobra.Command, warning string) error {
 	for _, name := range []string{"yes", "accept-loss"} {
-		if set, _ := c.Flags().GetBool(name); set { // A flag that the command lacks counts as not set.
+		if isSet, _ := c.Flags().GetBool(name); isSet { // A flag that the command lacks counts as not set.
 			return nil
 		}
 	}
@@ -67,7 +67,8 @@ func warnAndConfirm(c *cobra.Command, consequence string) func(warning string) e
 	}
 }
 
-// confirmOrder warns and asks for confirmation if an order reduces the cluster's fault tolerance.
+// confirmOrder warns and asks for confirmation if an operator's order, such as a drain, reduces the cluster's fault
+// tolerance.
 func confirmOrder(c *cobra.Command, g *globals, order report.Order) error {
 	if dry, _ := c.Flags().GetBool("dry-run"); !warnOfOrder(c, g, order) || dry {
 		return nil

@@ -28,8 +28,8 @@ type dataFlags struct {
 	keys    keySyntax
 }
 
-// add gives a data command its shared flags, and runs it with a client that is closed
-// when run returns. Commands that print a result add -o themselves.
+// add gives a data command its shared flags, and makes it call the function run with a client. The client is closed
+// afterwards. Commands that print a result add -o themselves.
 func (d *dataFlags) add(command *cobra.Command, run func(ctx context.Context, c *client.Client, out io.Writer, args []string) error) *cobra.Command {
 	d.keys.add(command.Flags())
 	command.Flags().DurationVar(&d.timeout, "timeout", dataTimeoutDefault, "give up after this time; by default, large transfers get longer")
@@ -42,9 +42,9 @@ func (d *dataFlags) add(command *cobra.Command, run func(ctx context.Context, c 
 			return err
 		}
 		defer c.Close()
-		given := cmd.Flags().Changed("timeout")
-		return d.cluster.WhileReachable(cmd.Context(), c, given, func(ctx context.Context) error {
-			if given { // Otherwise the client's timeout applies, which allows for large values.
+		hasTimeout := cmd.Flags().Changed("timeout")
+		return d.cluster.WhileReachable(cmd.Context(), c, hasTimeout, func(ctx context.Context) error {
+			if hasTimeout { // Otherwise the client's timeout applies, which allows for large values.
 				var cancel context.CancelFunc
 				ctx, cancel = context.WithTimeout(ctx, d.timeout)
 				defer cancel()
@@ -232,13 +232,13 @@ func valueOf(ctx context.Context, arg string, stdin io.Reader) ([]byte, error) {
 		value []byte
 		err   error
 	}
-	read := make(chan input, 1)
+	inputs := make(chan input, 1)
 	go func() {
 		value, err := io.ReadAll(io.LimitReader(stdin, client.StringBytesMax+1))
-		read <- input{value, err}
+		inputs <- input{value, err}
 	}()
 	select {
-	case in := <-read:
+	case in := <-inputs:
 		if len(in.value) > client.StringBytesMax {
 			return nil, usagef("standard input is too long: a value has at most %d bytes", client.StringBytesMax)
 		}

@@ -21,12 +21,12 @@ func (endless) Read(p []byte) (int, error) { return len(p), nil }
 // lateInput is an input that arrives after a delay.
 type lateInput struct {
 	io.Reader
-	after time.Duration
+	delay time.Duration
 }
 
 func (l *lateInput) Read(p []byte) (int, error) {
-	time.Sleep(l.after)
-	l.after = 0
+	time.Sleep(l.delay)
+	l.delay = 0
 	return l.Reader.Read(p)
 }
 
@@ -56,9 +56,9 @@ func TestPutFromStandardInput(t *testing.T) {
 		}
 		ctx, interrupt := context.WithCancel(t.Context())
 		interrupt()
-		never, writer := io.Pipe()
+		silentInput, writer := io.Pipe()
 		defer writer.Close()
-		if code, _ := put(ctx, "10s", never); code == exitOK {
+		if code, _ := put(ctx, "10s", silentInput); code == exitOK {
 			t.Error("put succeeded after an interrupt, want an error")
 		}
 	})

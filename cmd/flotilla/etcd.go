@@ -35,14 +35,15 @@ These commands need a user without restrictions.`,
 		newEtcdCreateCommand(g), newEtcdListCommand(g), newEtcdSetCommand(g), newEtcdImportCommand(g), newEtcdDeleteCommand(g))
 }
 
-// withEtcds runs do with a client, and rewords its error for an operator.
-func (g *globals) withEtcds(ctx context.Context, do func(context.Context, *client.Client) error) error {
+// withEtcdClient calls the function run with a key-value client. If a right is missing, the error says which rights
+// the etcd commands need.
+func (g *globals) withEtcdClient(ctx context.Context, run func(context.Context, *client.Client) error) error {
 	c, err := g.cluster.NewKV(client.Options{Timeout: dataTimeoutDefault})
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	err = g.cluster.WhileReachable(ctx, c, false, func(ctx context.Context) error { return do(ctx, c) })
+	err = g.cluster.WhileReachable(ctx, c, false, func(ctx context.Context) error { return run(ctx, c) })
 	if admin.IsDenied(err) {
 		return fmt.Errorf("flotilla etcd needs a user without restrictions (~* &* +@all): %w", err)
 	}
@@ -75,9 +76,9 @@ func etcdNames(args []string) ([]string, error) {
 // etcdsAtOnce limits the number of virtual etcds that a command calls concurrently.
 const etcdsAtOnce = 32
 
-// eachEtcd calls do for each name, and returns the non-nil results in the same order. After an error it starts no
+// eachEtcd calls visit for each name, and returns the non-nil results in the same order. After an error it starts no
 // further calls, and returns the results so far.
-func eachEtcd(c *client.Client, names []string, do func(virtual.Etcd) (*store.Info, error)) ([]etcdJSON, error) {
+func eachEtcd(c *client.Client, names []string, visit func(virtual.Etcd) (*store.Info, error)) ([]etcdJSON, error) {
 	infos, errs := make([]*store.Info, len(names)), make([]error, len(names))
 	var next atomic.Int64
 	var failed atomic.Bool
@@ -85,7 +86,7 @@ func eachEtcd(c *client.Client, names []string, do func(virtual.Etcd) (*store.In
 	for range min(etcdsAtOnce, len(names)) {
 		workers.Go(func() {
 			for i := int(next.Add(1) - 1); i < len(names) && !failed.Load(); i = int(next.Add(1) - 1) {
-				infos[i], errs[i] = do(virtual.Etcd{Cluster: c, Name: names[i]})
+				infos[i], errs[i] = visit(virtual.Etcd{Cluster: c, Name: names[i]})
 				if errs[i] != nil {
 					failed.Store(true)
 				}
@@ -93,16 +94,16 @@ func eachEtcd(c *client.Client, names []string, do func(virtual.Etcd) (*store.In
 		})
 	}
 	workers.Wait()
-	done := []etcdJSON{}
+	results := []etcdJSON{}
 	for i, info := range infos {
 		if info != nil {
-			done = append(done, toEtcdJSON(c, names[i], info))
+			results = append(results, toEtcdJSON(c, names[i], info))
 		}
 	}
 	if i := slices.IndexFunc(errs, func(err error) bool { return err != nil }); i >= 0 {
-		return done, withoutCode(errs[i])
+		return results, withoutCode(errs[i])
 	}
-	return done, nil
+	return results, nil
 }
 
 type etcdJSON struct {
@@ -204,21 +205,21 @@ etcds. For read-only access, run:
 		if err != nil {
 			return err
 		}
-		return g.withEtcds(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			made, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
+		return g.withEtcdClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+			created, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 				info, err := virtual.Call(ctx, e, store.Create, &store.Creation{Settings: settings})
 				if status.Code(err) == codes.AlreadyExists {
 					return nil, nil
 				}
 				return info, err
 			})
-			if err == nil && len(made) < len(names) {
-				err = fmt.Errorf("the name is taken: %s; see flotilla etcd list", abbreviateNames(missingNames(names, made)))
+			if err == nil && len(created) < len(names) {
+				err = fmt.Errorf("the name is taken: %s; see flotilla etcd list", abbreviateNames(missingNames(names, created)))
 			}
-			if len(made) == 0 {
+			if len(created) == 0 {
 				return err
 			}
-			return errors.Join(printEtcds(g, cmd.OutOrStdout(), "created", made), grantEtcds(ctx, g, cmd.ErrOrStderr(), *user, made), err)
+			return errors.Join(printEtcds(g, cmd.OutOrStdout(), "created", created), grantEtcds(ctx, g, cmd.ErrOrStderr(), *user, created), err)
 		})
 	}
 	return command
@@ -230,8 +231,8 @@ func namesOf(etcds []etcdJSON) []string {
 
 // missingNames returns the names that are not among etcds, which must be sorted by name.
 func missingNames(names []string, etcds []etcdJSON) []string {
-	have := namesOf(etcds)
-	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { _, found := slices.BinarySearch(have, name); return found })
+	existing := namesOf(etcds)
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { _, found := slices.BinarySearch(existing, name); return found })
 }
 
 // abbreviateNames lists the first few names, and counts the rest.
@@ -301,7 +302,7 @@ func listEtcds(ctx context.Context, g *globals, args []string) (etcds []etcdJSON
 	if err != nil {
 		return nil, err
 	}
-	err = g.withEtcds(ctx, func(ctx context.Context, c *client.Client) (err error) {
+	err = g.withEtcdClient(ctx, func(ctx context.Context, c *client.Client) (err error) {
 		if len(args) == 0 {
 			if names, err = scanEtcds(ctx, c); err != nil {
 				return err
@@ -309,7 +310,7 @@ func listEtcds(ctx context.Context, g *globals, args []string) (etcds []etcdJSON
 		}
 		etcds, err = eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 			info, err := e.Describe(ctx)
-			// Skip an etcd that was just deleted, and a key of another type that only has such a name.
+			// Skip an etcd that was just deleted, and an ordinary key whose name only looks like that of an etcd.
 			if len(args) == 0 && (store.IsMissing(err) || status.Code(err) == codes.FailedPrecondition) {
 				return nil, nil
 			}
@@ -370,7 +371,7 @@ learns of the other limits within 30 seconds.`,
 		if err != nil {
 			return err
 		}
-		return g.withEtcds(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		return g.withEtcdClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			changed, err := eachEtcd(c, names, func(e virtual.Etcd) (*store.Info, error) {
 				return virtual.Call(ctx, e, store.Configure, &settings)
 			})
@@ -403,7 +404,7 @@ default is created again, empty, when a client uses it.`,
 		if err != nil {
 			return err
 		}
-		return g.withEtcds(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		return g.withEtcdClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			deleted, err := deleteEtcds(ctx, c, names, *accept)
 			if len(deleted) == 0 {
 				return err

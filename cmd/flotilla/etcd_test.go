@@ -120,10 +120,10 @@ func TestEtcdCommands(t *testing.T) {
 	e.expect("put etcd:{string} x", exitOK)
 	e.expect("etcd create string", exitFailed, "not a virtual etcd")
 	e.expect("etcd delete string --accept-loss", exitFailed, "not a virtual etcd")
-	var at locateJSON
-	e.must(json.Unmarshal([]byte(e.expect("shard locate etcd:{a} -o json", exitOK)), &at))
+	var placement locateJSON
+	e.must(json.Unmarshal([]byte(e.expect("shard locate etcd:{a} -o json", exitOK)), &placement))
 	etcds := e.list()
-	want := etcdJSON{Name: "a", Revision: 2, Keys: 1, Bytes: etcds[0].Bytes, Shard: uint64(at.Shard), Group: uint64(at.Group),
+	want := etcdJSON{Name: "a", Revision: 2, Keys: 1, Bytes: etcds[0].Bytes, Shard: uint64(placement.Shard), Group: uint64(placement.Group),
 		MaxBytes: 1 << 20, MaxRequestBytes: 1 << 10, MaxWatches: 7, MaxRate: 5, ProgressIntervalMs: 1000}
 	if len(etcds) != 3 || etcds[0] != want {
 		t.Errorf("got %+v; want three, and first %+v", etcds, want)
@@ -136,11 +136,11 @@ func TestEtcdCommands(t *testing.T) {
 	e.expect("etcd delete b", exitOK, "deleted 1 virtual etcd: b")
 	e.expect("etcd delete a a-1 --accept-loss", exitOK, "deleted 2")
 
-	many := "etcd create"
+	createMany := "etcd create"
 	for i := range 3 * etcdsAtOnce {
-		many += fmt.Sprint(" e", i)
+		createMany += fmt.Sprint(" e", i)
 	}
-	e.expect(many, exitOK, "and 91 more")
+	e.expect(createMany, exitOK, "and 91 more")
 	if len(e.list()) != 3*etcdsAtOnce {
 		t.Errorf("got %v, want all created etcds", namesOf(e.list()))
 	}
@@ -175,7 +175,7 @@ func TestEtcdSaveAndImport(t *testing.T) {
 	e.must(os.MkdirAll("member/snap", 0o700))
 	e.must(os.MkdirAll("member/wal", 0o700))
 	e.must(os.Rename("bare", "member/snap/db"))
-	// This frame of etcd's log holds entry 127, a put of the key k.
+	// This record of etcd's write-ahead log holds entry 127, a put of the key k.
 	const frame = "\x0d\x00\x00\x00\x00\x00\x00\x83" + "\x08\x02\x1a\x09" + "\x18\x7f\x22\x05" + "\x22\x03\x0a\x01k" + "\x00\x00\x00"
 	applied, torn := strings.Replace(frame, "\x7f", "\x00", 1), frame[:12]
 	v2 := strings.Replace(frame, "\x22\x03\x0a\x01k", "\x12\x01P\x22\x00", 1)

@@ -59,7 +59,7 @@ the etcd is removed again.`,
 				path, report.Counted(file.LaterWrites, "write"))
 		}
 		file.Revision += int64(bump)
-		return g.withEtcds(cmd.Context(), func(ctx context.Context, c *client.Client) error {
+		return g.withEtcdClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
 			info, err := file.Load(ctx, virtual.Etcd{Cluster: c, Name: name}, settings)
 			if errors.Is(err, rpctypes.ErrGRPCNoSpace) {
 				err = fmt.Errorf("%w: raise --max-bytes, or see flotilla status if a disk is full", err)
@@ -67,9 +67,9 @@ the etcd is removed again.`,
 			if err != nil {
 				return fmt.Errorf("%s is not imported: %w", path, withoutCode(err))
 			}
-			made := []etcdJSON{toEtcdJSON(c, name, info)}
+			created := []etcdJSON{toEtcdJSON(c, name, info)}
 			if g.output == "json" {
-				err = writeJSON(out, made)
+				err = writeJSON(out, created)
 			} else {
 				_, err = fmt.Fprintf(out, "imported %s: %s and %s at revision %d\n",
 					name, report.Counted(int(info.Keys), "key"), report.Counted(int(info.Leases), "lease"), info.Revision)
@@ -80,7 +80,7 @@ the etcd is removed again.`,
 			if file.HasAuth {
 				fmt.Fprintln(stderr, "flotilla: warning: etcd's users and roles are not imported: give rights with flotilla user set")
 			}
-			return errors.Join(err, grantEtcds(ctx, g, stderr, *user, made))
+			return errors.Join(err, grantEtcds(ctx, g, stderr, *user, created))
 		})
 	}
 	return command

@@ -77,13 +77,13 @@ func author(user string) string { return cmp.Or(user, "-") }
 type step struct {
 	kind     string
 	decision uint64
-	// user is the user who gave the order.
+	// user is the user who requested the change.
 	user     string
 	latest   *flotillav1.Event
 	subjects []string
 	// reasons holds each event's reason, split at ": ".
-	reasons [][]string
-	begun   int
+	reasons    [][]string
+	begunCount int
 	// ended counts the finished operations by outcome.
 	ended map[string]int
 }
@@ -112,14 +112,14 @@ func stepsOf(events []*flotillav1.Event) []*step {
 		decision uint64
 		kind     string
 	}
-	open := make(map[key]*step)
+	stepByKey := make(map[key]*step)
 	var steps []*step
 	for _, e := range events {
 		kind, outcome := kindOf(e)
-		s := open[key{e.Decision, kind}]
+		s := stepByKey[key{e.Decision, kind}]
 		if s == nil || e.Decision == 0 {
 			s = &step{kind: kind, decision: e.Decision, ended: make(map[string]int)}
-			open[key{e.Decision, kind}] = s
+			stepByKey[key{e.Decision, kind}] = s
 			steps = append(steps, s)
 		}
 		s.latest = e
@@ -127,12 +127,12 @@ func stepsOf(events []*flotillav1.Event) []*step {
 		if outcome != "" {
 			s.ended[outcome]++
 		}
-		if outcome == "" || s.begun == 0 { // The start event may be too old to have been kept.
+		if outcome == "" || s.begunCount == 0 { // The start event may be too old to have been kept.
 			s.subjects = append(s.subjects, report.SubjectText(e))
 			s.reasons = append(s.reasons, strings.Split(e.Reason, ": "))
 		}
 		if outcome == "" {
-			s.begun++
+			s.begunCount++
 		}
 	}
 	slices.SortFunc(steps, func(a, b *step) int { return cmp.Compare(a.latest.Id, b.latest.Id) })
@@ -145,14 +145,14 @@ func (s *step) subject() string {
 	if len(subjects) == 1 {
 		return subjects[0]
 	}
-	what, _, _ := strings.Cut(subjects[0], " ")
-	return fmt.Sprintf("%d %ss", len(subjects), what)
+	noun, _, _ := strings.Cut(subjects[0], " ")
+	return fmt.Sprintf("%d %ss", len(subjects), noun)
 }
 
 // outcome counts how the operations of a step ended.
 func (s *step) outcome() string {
 	var parts []string
-	left := s.begun
+	left := s.begunCount
 	for _, o := range outcomes {
 		if n := s.ended[o]; n > 0 {
 			parts = append(parts, fmt.Sprintf("%d %s", n, o))
@@ -184,19 +184,19 @@ func (s *step) reason() string {
 
 // printSteps prints the newest steps. If the limit cuts off older ones, it says so on stderr.
 func printSteps(out, stderr io.Writer, steps []*step, limit int) error {
-	older := 0
+	omitted := 0
 	if limit > 0 {
-		older = max(0, len(steps)-limit)
+		omitted = max(0, len(steps)-limit)
 	}
 	t := newTable(out, "id", "time", "decision", "kind", "subject", "outcome", "user", "reason")
-	for _, s := range steps[older:] {
+	for _, s := range steps[omitted:] {
 		t.row(s.latest.Id, s.latest.Time, idText(s.decision), s.kind, s.subject(), s.outcome(), author(s.user), s.reason())
 	}
 	if err := t.flush(); err != nil {
 		return err
 	}
-	if older > 0 {
-		fmt.Fprintf(stderr, "flotilla: %d older lines are not shown; see --limit\n", older)
+	if omitted > 0 {
+		fmt.Fprintf(stderr, "flotilla: %d older lines are not shown; see --limit\n", omitted)
 	}
 	return nil
 }

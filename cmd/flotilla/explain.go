@@ -47,7 +47,7 @@ func explainRequest(ctx context.Context, g *globals, kind, id string) (*flotilla
 		}
 		return &flotillav1.ExplainRequest{What: &flotillav1.ExplainRequest_Node{Node: node.GetId()}}, nil
 	}
-	n, err := number("ID", id)
+	n, err := parseNumber("ID", id)
 	switch {
 	case err != nil:
 		return nil, err

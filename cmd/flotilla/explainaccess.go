@@ -39,17 +39,17 @@ no such command, and otherwise 1.`,
 			if err != nil {
 				return err
 			}
-			us, err := getUsers(c.Context(), g)
+			userList, err := getUsers(c.Context(), g)
 			if err != nil {
 				return err
 			}
-			u, err := us.find(args[0])
-			if err != nil && g.cluster.TLS.Given() && !us.enforced {
+			u, err := userList.find(args[0])
+			if err != nil && g.cluster.TLS.Given() && !userList.enforced {
 				return fmt.Errorf("%w. A certificate with this name may do everything until rights are enforced", err)
 			} else if err != nil {
 				return err
 			}
-			v := judgeCall(u, call, us.enforced)
+			v := judgeCall(u, call, userList.enforced)
 			if g.output == "json" {
 				err = writeJSON(c.OutOrStdout(), v)
 			} else {

@@ -35,28 +35,28 @@ Virtual etcds are left out, and the command names them.`,
 		Args:    checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
 			ctx := c.Context()
-			to, err := redis.server(args[1])
+			target, err := redis.server(args[1])
 			if err != nil {
 				return err
 			}
-			from, err := f.at.open(ctx, args[0])
+			repo, err := f.location.open(ctx, args[0])
 			if err != nil {
 				return err
 			}
-			defer from.Close()
+			defer repo.Close()
 			dir, remove, err := backupjob.TempDir(f.temp)
 			if err != nil {
 				return err
 			}
 			defer remove()
-			e := &exporter.Export{From: from, To: to, Dir: dir, Say: linePrinter(c.OutOrStdout()),
+			e := &exporter.Export{From: repo, To: target, Dir: dir, Say: linePrinter(c.OutOrStdout()),
 				Stage: stagePrinter(c.ErrOrStderr())}
 			keys, err := e.Run(ctx)
 			if errors.Is(err, context.Canceled) && ctx.Err() != nil {
 				return errors.New("the export is not finished: run the command again")
 			}
 			if err == nil {
-				e.Say("The export is finished: %s has %d keys. Switch the programs to it", to.Addr, keys)
+				e.Say("The export is finished: %s has %d keys. Switch the programs to it", target.Addr, keys)
 			}
 			return err
 		},

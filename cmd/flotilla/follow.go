@@ -15,19 +15,19 @@ import (
 
 // followFlags holds the flags of commands that follow an archive.
 type followFlags struct {
-	at   locationFlags
-	temp string
+	location locationFlags
+	temp     string
 }
 
 func (f *followFlags) addFlags(c *cobra.Command) {
-	f.at.addFlags(c)
+	f.location.addFlags(c)
 	c.Flags().StringVar(&f.temp, "temp", "",
 		"`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
-// run calls do with a backup.Follower that writes to the cluster in --server. The location to read from is left
-// unset.
-func (f *followFlags) run(c *cobra.Command, g *globals, do func(*backup.Follower) error) error {
+// run calls the function use with a backup.Follower that writes to the cluster in --server. The follower's field From,
+// the location to read from, is left unset.
+func (f *followFlags) run(c *cobra.Command, g *globals, use func(*backup.Follower) error) error {
 	nodes, err := g.cluster.ConnectNodes()
 	if err != nil {
 		return err
@@ -38,29 +38,29 @@ func (f *followFlags) run(c *cobra.Command, g *globals, do func(*backup.Follower
 		return err
 	}
 	defer remove()
-	return do(&backup.Follower{Standby: nodes, Dir: dir, Say: linePrinter(c.OutOrStdout()),
+	return use(&backup.Follower{Standby: nodes, Dir: dir, Say: linePrinter(c.OutOrStdout()),
 		Stage: stagePrinter(c.ErrOrStderr())})
 }
 
 // linePrinter returns a Printf-like function that appends a newline. It is safe for concurrent use.
 func linePrinter(out io.Writer) func(format string, args ...any) {
-	out = &lockedWriter{to: out}
+	out = &lockedWriter{out: out}
 	return func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) }
 }
 
 // lockedWriter makes a writer safe for concurrent use.
 type lockedWriter struct {
-	mu sync.Mutex // mu serializes the writes.
-	to io.Writer
+	mu  sync.Mutex // mu serializes the writes.
+	out io.Writer
 }
 
 func (w *lockedWriter) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.to.Write(p)
+	return w.out.Write(p)
 }
 
-// stagePrinter returns a function that starts a stage on out.
+// stagePrinter returns a function that starts to show the progress of one step of a command on out.
 func stagePrinter(out io.Writer) func(verb string) (backup.Progress, func()) {
 	return func(verb string) (backup.Progress, func()) {
 		s := beginStage(out, verb)
@@ -88,13 +88,13 @@ the name that "flotilla status" shows.`,
 		Example: `  flotilla follow "s3://backups/flotilla?region=eu-1" --server standby-1:7000`,
 		Args:    checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			from, err := f.at.open(c.Context(), args[0])
+			repo, err := f.location.open(c.Context(), args[0])
 			if err != nil {
 				return backup.WithTakeOverAdvice(err)
 			}
-			defer from.Close()
+			defer repo.Close()
 			return f.run(c, g, func(follower *backup.Follower) error {
-				follower.From = from
+				follower.From = repo
 				err := follower.Run(c.Context())
 				if errors.Is(err, context.Canceled) && c.Context().Err() != nil {
 					return nil // The operator stopped the command.

@@ -60,8 +60,8 @@ func TestAskOthersAsksAllMembersAndNobodyElse(t *testing.T) {
 		asked := make(map[uint64]bool)
 		operator := &admin.Client{Server: nodetest.Forwarded, Dial: admin.DialFunc(dial)}
 		_, _, err := operator.CallEachNode(t.Context(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
-			who, _ := flotillav1.NewTunnelsClient(conn).Identify(ctx, new(flotillav1.IdentifyRequest))
-			asked[who.GetNode()] = true
+			identity, _ := flotillav1.NewTunnelsClient(conn).Identify(ctx, new(flotillav1.IdentifyRequest))
+			asked[identity.GetNode()] = true
 			return admin.ErrUnknownCall
 		})
 		if err != nil || len(asked) != 3 || asked[0] {

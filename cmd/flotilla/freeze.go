@@ -10,10 +10,10 @@ import (
 
 func newFreezeCommand(g *globals) *cobra.Command {
 	var (
-		undo    bool
-		at      locationFlags
-		archive string
-		o       backup.ThawOptions
+		undo     bool
+		location locationFlags
+		archive  string
+		o        backup.ThawOptions
 	)
 	command := &cobra.Command{
 		Use:   "freeze",
@@ -26,8 +26,8 @@ export has finished, because then both would take writes. To find that out, it a
 the running archive, or reads the archive's location itself.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
-			if given := givenFlags(c, "archive", "key-file", "accept-loss"); given != "" && !undo {
-				return usagef("without --undo, freeze does not take%s", given)
+			if undoFlags := givenFlags(c, "archive", "key-file", "accept-loss"); undoFlags != "" && !undo {
+				return usagef("without --undo, freeze does not take%s", undoFlags)
 			}
 			nodes, err := g.cluster.ConnectNodes()
 			if err != nil {
@@ -41,7 +41,7 @@ the running archive, or reads the archive's location itself.`,
 				fmt.Fprintln(c.OutOrStdout(), "The cluster is frozen")
 				return nil
 			}
-			if o.Archive, err = at.named(archive); err != nil {
+			if o.Archive, err = location.locationOf(archive); err != nil {
 				return err
 			}
 			o.Warn = warnAndConfirm(c, "If a standby has taken over, both clusters will take writes.")
@@ -55,7 +55,7 @@ the running archive, or reads the archive's location itself.`,
 	command.Flags().BoolVar(&undo, "undo", false, "serve clients again")
 	command.Flags().StringVar(&archive, "archive", "", "with --undo, the `LOCATION` of the cluster's archive, if no archive process is running")
 	command.Flags().BoolVar(&o.AcceptLoss, "accept-loss", false, "with --undo, serve even if another cluster or a Redis may have replaced this one")
-	at.addFlags(command)
+	location.addFlags(command)
 	addYesFlag(command)
 	return command
 }

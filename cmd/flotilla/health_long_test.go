@@ -19,9 +19,9 @@ func TestLongHealthyGrowthShowsNoWarning(t *testing.T) {
 		sawProgress := false
 		isQuiet := func() bool {
 			time.Sleep(700 * time.Millisecond)
-			all, page := c.check().Concerns, c.page().Health
-			if len(all) > 0 || page.Level != "ok" {
-				t.Fatalf("got %v from --check and %v from the page, want no concerns", all, page)
+			concerns, page := c.check().Concerns, c.page().Health
+			if len(concerns) > 0 || page.Level != "ok" {
+				t.Fatalf("got %v from --check and %v from the page, want no concerns", concerns, page)
 			}
 			sawProgress = sawProgress || page.Progress != nil && strings.Contains(page.Progress.Text, " to go")
 			return page.Progress == nil && c.Unsettled() == nil

@@ -23,14 +23,14 @@ import (
 )
 
 // check runs status --check, and verifies that its exit code matches its output.
-func (c testCluster) check() (found statusCheckJSON) {
+func (c testCluster) check() (result statusCheckJSON) {
 	c.t.Helper()
 	var out strings.Builder
 	code := c.run(c.t.Context(), "status --check -o json", nil, &out)
-	if err := json.Unmarshal([]byte(out.String()), &found); err != nil || found.OK != (code == exitOK) || found.OK != (len(found.Problems) == 0) {
+	if err := json.Unmarshal([]byte(out.String()), &result); err != nil || result.OK != (code == exitOK) || result.OK != (len(result.Problems) == 0) {
 		c.t.Fatalf("status --check: exit %d, %s", code, &out)
 	}
-	return found
+	return result
 }
 
 // page returns the initial state of the web page of the first running node.
@@ -49,7 +49,7 @@ func (c testCluster) page() (state struct {
 	for lines := bufio.NewReader(response.Body); ; {
 		line, err := lines.ReadString('\n')
 		c.noError(err)
-		if data, is := strings.CutPrefix(line, "data: "); is {
+		if data, ok := strings.CutPrefix(line, "data: "); ok {
 			c.noError(json.Unmarshal([]byte(data), &state))
 			return state
 		}
@@ -61,20 +61,20 @@ func (c testCluster) awaitConcern(kind concern.Kind, level report.Level) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
 		time.Sleep(time.Second)
-		all, page := c.check().Concerns, c.page().Health
-		i := slices.IndexFunc(all, func(one report.Concern) bool { return one.Kind == kind && one.Level == level })
+		concerns, page := c.check().Concerns, c.page().Health
+		i := slices.IndexFunc(concerns, func(one report.Concern) bool { return one.Kind == kind && one.Level == level })
 		same := func(a report.Concern, b console.Problem) bool { return a.Kind == b.Kind && string(a.Level) == b.Level }
-		if i < 0 || !slices.EqualFunc(all, page.Problems, same) || page.Level != string(all[0].Level) {
-			return fmt.Errorf("want the %s %s; --check has %v, and the page %v", level, kind, all, page)
+		if i < 0 || !slices.EqualFunc(concerns, page.Problems, same) || page.Level != string(concerns[0].Level) {
+			return fmt.Errorf("want the %s %s; --check has %v, and the page %v", level, kind, concerns, page)
 		}
-		if out := c.expect("status", exitOK, ""); !strings.Contains(out, fmt.Sprintf("%s: %.20s", level, all[i].Text)) {
-			return fmt.Errorf("the status lacks %v: %s", all[i], out)
+		if out := c.expect("status", exitOK, ""); !strings.Contains(out, fmt.Sprintf("%s: %.20s", level, concerns[i].Text)) {
+			return fmt.Errorf("the status lacks %v: %s", concerns[i], out)
 		}
-		at, series := c.Running()[0], "flotilla_groups_without_quorum"
+		nodeIndex, series := c.Running()[0], "flotilla_groups_without_quorum"
 		if kind != concern.NoQuorum {
-			at, series = c.Leader(1), fmt.Sprintf("flotilla_concerns{kind=%q}", kind)
+			nodeIndex, series = c.Leader(1), fmt.Sprintf("flotilla_concerns{kind=%q}", kind)
 		}
-		if c.Metric(at, series) <= 0 {
+		if c.Metric(nodeIndex, series) <= 0 {
 			return fmt.Errorf("%s is 0", series)
 		}
 		return nil
@@ -91,16 +91,16 @@ func (c testCluster) foundInZones(shape cluster.Shape, zones ...string) {
 
 func TestHealthOfCertificates(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		ca, own := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
-		own.Write(t, ca.Client(t), ca)
-		c.flags = fmt.Sprintf("--tls-ca=%s --tls-cert=%s --tls-key=%s", own.CA, own.Cert, own.Key)
+		ca, clientFiles := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
+		clientFiles.Write(t, ca.Client(t), ca)
+		c.flags = fmt.Sprintf("--tls-ca=%s --tls-cert=%s --tls-key=%s", clientFiles.CA, clientFiles.Cert, clientFiles.Key)
 		var files []tlstest.Files
-		renew := func(i int, life time.Duration) {
+		renew := func(i int, lifetime time.Duration) {
 			model, err := x509.ParseCertificate(ca.Node(t, c.Nodes[i].Host).TLS(t).Certificate[0])
 			c.noError(err)
 			files[i].Write(t, ca.Issue(t, func(cert *x509.Certificate) {
 				*cert = *model
-				cert.NotAfter = time.Now().Add(life)
+				cert.NotAfter = time.Now().Add(lifetime)
 			}), ca)
 		}
 		for range 3 {
@@ -171,8 +171,8 @@ func TestRefusedCommandsAreNoConcern(t *testing.T) {
 			c.expect("put key value", exitFailed, "NOPERM")
 		}
 		time.Sleep(15 * time.Second)
-		if all, page := c.check().Concerns, c.page().Health; len(all) > 0 || page.Level != "ok" {
-			t.Errorf("--check has %v and the page has %v, want no concern", all, page)
+		if concerns, page := c.check().Concerns, c.page().Health; len(concerns) > 0 || page.Level != "ok" {
+			t.Errorf("--check has %v and the page has %v, want no concern", concerns, page)
 		}
 	})
 }

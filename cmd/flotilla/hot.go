@@ -21,10 +21,10 @@ import (
 // addHotFlag adds --hot to flotilla shard list.
 func addHotFlag(g *globals, list *cobra.Command) {
 	hot := list.Flags().Bool("hot", false, "list only shards with recent requests, the busiest first, with their load and hottest keys")
-	all := list.RunE
+	listAll := list.RunE
 	list.RunE = func(c *cobra.Command, args []string) error {
 		if !*hot {
-			return all(c, args)
+			return listAll(c, args)
 		}
 		s, err := g.cluster.StatusWith(c.Context(), &flotillav1.GetStatusRequest{Loads: true})
 		if err != nil {

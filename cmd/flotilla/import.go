@@ -92,23 +92,23 @@ func (f *importFlags) importServer(c *cobra.Command, g *globals, url string) err
 }
 
 func (f *importFlags) importFiles(c *cobra.Command, g *globals, paths []string) error {
-	if given := f.redis.given(c); given != "" {
-		return usagef("%q is taken for a file, which needs no%s: a server begins with redis://", paths[0], given)
+	if redisArgs := f.redis.givenFlags(c); redisArgs != "" {
+		return usagef("%q is taken for a file, which needs no%s: a server begins with redis://", paths[0], redisArgs)
 	}
 	if isBareAddress(paths[0]) {
 		return usagef("there is no file %s: for a server, write redis://%[1]s", paths[0])
 	}
-	from := importer.Files{Paths: paths, Stdin: c.InOrStdin()}
-	if slices.Contains(paths, importer.StdinPath) && isTerminal(from.Stdin) {
+	files := importer.Files{Paths: paths, Stdin: c.InOrStdin()}
+	if slices.Contains(paths, importer.StdinPath) && isTerminal(files.Stdin) {
 		return usagef("the standard input is a terminal: pipe a file into the command, or name one")
 	}
 	return runImport(c, g, f.temp, func(im *importer.Import) (string, error) {
 		if f.dryRun {
-			n, err := im.CheckFiles(c.Context(), from)
+			n, err := im.CheckFiles(c.Context(), files)
 			return dryRunText(n), err
 		}
 		began := time.Now()
-		n, err := im.Files(c.Context(), from)
+		n, err := im.Files(c.Context(), files)
 		return importedText(n, time.Since(began).Round(100*time.Millisecond)), err
 	})
 }
@@ -151,31 +151,32 @@ func importedText(n importer.Counts, took time.Duration) string {
 
 // listProblems prints each line of a multi-line error, and returns a one-line summary. Other errors are returned
 // unchanged.
-func listProblems(to io.Writer, err error) error {
+func listProblems(out io.Writer, err error) error {
 	if err == nil || !strings.Contains(err.Error(), "\n") {
 		return err
 	}
 	problems := strings.Split(err.Error(), "\n")
 	for _, problem := range problems {
-		fmt.Fprintln(to, "-", problem)
+		fmt.Fprintln(out, "-", problem)
 	}
 	return fmt.Errorf("found the %d problems above", len(problems))
 }
 
-// runImport connects to the cluster, calls do and shows its progress. If do succeeds, its text is printed.
-func runImport(c *cobra.Command, g *globals, temp string, do func(*importer.Import) (string, error)) error {
+// runImport connects to the cluster, calls the function perform, and shows the import's progress. If perform succeeds,
+// runImport prints the summary that it returns.
+func runImport(c *cobra.Command, g *globals, temp string, perform func(*importer.Import) (string, error)) error {
 	nodes, err := g.cluster.ConnectNodes()
 	if err != nil {
 		return err
 	}
 	defer nodes.Close()
-	keys, err := g.cluster.NewKV(client.Options{Rand: backup.ImportRand(importer.Name)})
+	kv, err := g.cluster.NewKV(client.Options{Rand: backup.ImportRand(importer.Name)})
 	if err != nil {
 		return err
 	}
-	defer keys.Close()
-	view := &importView{out: c.OutOrStdout(), progress: c.ErrOrStderr(), live: newBar(c.ErrOrStderr())}
-	options := importer.Options{Nodes: nodes, Client: keys, Temp: temp, Note: view.note}
+	defer kv.Close()
+	view := &importView{out: c.OutOrStdout(), progress: c.ErrOrStderr(), bar: newBar(c.ErrOrStderr())}
+	options := importer.Options{Nodes: nodes, Client: kv, Temp: temp, Note: view.note}
 	// A flag that the command lacks counts as not set.
 	options.AcceptLoss, _ = c.Flags().GetBool("accept-loss")
 	options.RewriteConfig, _ = c.Flags().GetBool("rewrite-config")
@@ -183,12 +184,12 @@ func runImport(c *cobra.Command, g *globals, temp string, do func(*importer.Impo
 	ctx, stop := context.WithCancel(c.Context())
 	var display sync.WaitGroup
 	display.Go(func() { view.run(ctx, im) })
-	done, err := do(im)
+	summary, err := perform(im)
 	stop()
 	display.Wait()
-	view.live.clear()
+	view.bar.clear()
 	if err == nil {
-		view.note(done)
+		view.note(summary)
 	}
 	return listProblems(c.ErrOrStderr(), err)
 }
@@ -198,9 +199,9 @@ func runImport(c *cobra.Command, g *globals, temp string, do func(*importer.Impo
 type importView struct {
 	out, progress io.Writer
 
-	// mu guards the writers and live.
-	mu   sync.Mutex
-	live *bar
+	// mu guards the writers and the bar.
+	mu  sync.Mutex
+	bar *bar
 
 	stage   importer.Stage
 	samples rateWindow
@@ -209,7 +210,7 @@ type importView struct {
 func (v *importView) note(text string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.live.clear()
+	v.bar.clear()
 	fmt.Fprintln(v.out, text)
 }
 
@@ -220,10 +221,10 @@ func (v *importView) run(ctx context.Context, im *importer.Import) {
 		v.mu.Lock()
 		switch {
 		case text == "":
-		case v.live.out != nil && s.Stage == importer.Following:
-			v.live.show([]string{text})
-		case v.live.out != nil:
-			v.live.show([]string{barText(s.Done, s.Total) + " " + text})
+		case v.bar.out != nil && s.Stage == importer.Following:
+			v.bar.show([]string{text})
+		case v.bar.out != nil:
+			v.bar.show([]string{barText(s.Done, s.Total) + " " + text})
 		case now.Sub(logged) >= stageLogEvery:
 			fmt.Fprintln(v.progress, text)
 			logged = now

@@ -13,15 +13,15 @@ import (
 
 // checkAbandonImport fails if abandoning the import may delete the only copy of its keys.
 func checkAbandonImport(c *cobra.Command, g *globals, nodes backup.Cluster, redis *redisFlags) error {
-	via, err := redis.withCredentials(remote.Server{TLS: &tls.Config{MinVersion: tls.VersionTLS12}})
+	login, err := redis.withCredentials(remote.Server{TLS: &tls.Config{MinVersion: tls.VersionTLS12}})
 	if err != nil {
 		return err
 	}
-	keys, err := g.cluster.NewKV(client.Options{})
+	kv, err := g.cluster.NewKV(client.Options{})
 	if err != nil {
 		return err
 	}
-	defer keys.Close()
+	defer kv.Close()
 	warn := warnAndConfirm(c, "If the source has lost its data, this deletes the only copy.")
-	return importer.New(importer.Options{Nodes: nodes, Client: keys}).CheckAbandon(c.Context(), via, warn)
+	return importer.New(importer.Options{Nodes: nodes, Client: kv}).CheckAbandon(c.Context(), login, warn)
 }

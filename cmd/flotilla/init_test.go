@@ -16,12 +16,12 @@ import (
 // initServer records the timeout that Init receives.
 type initServer struct {
 	flotillav1.UnimplementedClusterServer
-	given time.Duration
+	timeout time.Duration
 }
 
 func (f *initServer) Init(ctx context.Context, _ *flotillav1.InitRequest) (*flotillav1.InitResponse, error) {
 	deadline, _ := ctx.Deadline()
-	f.given = time.Until(deadline)
+	f.timeout = time.Until(deadline)
 	return &flotillav1.InitResponse{ClusterId: "c"}, nil
 }
 
@@ -40,8 +40,8 @@ func TestInitHasTimeWithManyServers(t *testing.T) {
 		if code != exitOK || out != "cluster c\n" {
 			t.Errorf("exit %d: %s%s", code, out, stderr)
 		}
-		if f.given < admin.CallTimeout/2 {
-			t.Errorf("got a timeout of %v, want at least %v", f.given, admin.CallTimeout/2)
+		if f.timeout < admin.CallTimeout/2 {
+			t.Errorf("got a timeout of %v, want at least %v", f.timeout, admin.CallTimeout/2)
 		}
 	})
 }

@@ -10,8 +10,8 @@ import (
 )
 
 // These types define the output of -o json. An unknown number is -1, a missing leader is 0, and a missing time is
-// "". Fields are not null or omitted unless they say so. The base64 fields hold the exact bytes of a key, and are
-// omitted if the key is valid UTF-8.
+// "". A field is null or omitted only if a comment or tag says so. The base64 fields hold the exact bytes of a key, and
+// are omitted if the key is valid UTF-8.
 
 type statusJSON struct {
 	ClusterID   string      `json:"cluster_id"`
@@ -179,7 +179,7 @@ type memberJSON struct {
 func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 	health := report.Judge(s, time.Now())
 	warnings := health.Texts(report.Warning)
-	for _, text := range s.Warnings { // Some of these count as problems, but scripts look for them here.
+	for _, text := range s.Warnings { // Judge rates some of these as problems, but scripts expect them as warnings.
 		if !slices.Contains(warnings, text) {
 			warnings = append(warnings, text)
 		}

@@ -23,10 +23,10 @@ type kvStub struct {
 	mu    sync.Mutex
 	items map[string]*flotillav1.Result
 	// old holds each key's value before its last write.
-	old   map[string]*flotillav1.Result
-	count uint64
-	reads int
-	// If stale is true, every twentieth read returns the value from old.
+	old        map[string]*flotillav1.Result
+	writeCount uint64
+	reads      int
+	// If stale is true, every twentieth read returns the key's previous value.
 	stale bool
 	code  flotillav1.Code
 
@@ -98,25 +98,25 @@ func (s *kvStub) do(op *flotillav1.Op) *flotillav1.Result {
 	case *flotillav1.Op_Get:
 		s.reads++
 		if s.stale && s.reads%20 == 0 {
-			return found(s.old, o.Get.GetKey())
+			return lookUp(s.old, o.Get.GetKey())
 		}
-		return found(s.items, o.Get.GetKey())
+		return lookUp(s.items, o.Get.GetKey())
 	case *flotillav1.Op_Put:
-		was := found(s.items, o.Put.GetKey())
-		if c := o.Put.GetCondition(); c == flotillav1.Put_IF_ABSENT && was.GetExisted() || c == flotillav1.Put_IF_VALUE && !bytes.Equal(was.GetValue(), o.Put.GetExpected()) {
-			was.Status = flotillav1.Result_CONDITION_FAILED
-			return was
+		previous := lookUp(s.items, o.Put.GetKey())
+		if c := o.Put.GetCondition(); c == flotillav1.Put_IF_ABSENT && previous.GetExisted() || c == flotillav1.Put_IF_VALUE && !bytes.Equal(previous.GetValue(), o.Put.GetExpected()) {
+			previous.Status = flotillav1.Result_CONDITION_FAILED
+			return previous
 		}
 		return s.write(o.Put.GetKey(), o.Put.GetValue())
 	case *flotillav1.Op_Delete:
-		was := found(s.items, o.Delete.GetKey())
-		s.old[string(o.Delete.GetKey())] = was
+		previous := lookUp(s.items, o.Delete.GetKey())
+		s.old[string(o.Delete.GetKey())] = previous
 		delete(s.items, string(o.Delete.GetKey()))
-		return was
+		return previous
 	case *flotillav1.Op_Incr:
-		was := found(s.items, o.Incr.GetKey())
-		n, err := strconv.ParseInt(string(was.GetValue()), 10, 64)
-		if err != nil && was.GetExisted() {
+		previous := lookUp(s.items, o.Incr.GetKey())
+		n, err := strconv.ParseInt(string(previous.GetValue()), 10, 64)
+		if err != nil && previous.GetExisted() {
 			return &flotillav1.Result{Status: flotillav1.Result_NOT_AN_INTEGER}
 		}
 		r := s.write(o.Incr.GetKey(), strconv.AppendInt(nil, n+o.Incr.GetBy(), 10))
@@ -133,13 +133,13 @@ func (s *kvStub) do(op *flotillav1.Op) *flotillav1.Result {
 }
 
 func (s *kvStub) write(key, value []byte) *flotillav1.Result {
-	s.count++
-	s.old[string(key)] = found(s.items, key)
-	s.items[string(key)] = &flotillav1.Result{Value: value, Version: s.count}
-	return &flotillav1.Result{Version: s.count}
+	s.writeCount++
+	s.old[string(key)] = lookUp(s.items, key)
+	s.items[string(key)] = &flotillav1.Result{Value: value, Version: s.writeCount}
+	return &flotillav1.Result{Version: s.writeCount}
 }
 
-func found(items map[string]*flotillav1.Result, key []byte) *flotillav1.Result {
+func lookUp(items map[string]*flotillav1.Result, key []byte) *flotillav1.Result {
 	item := items[string(key)]
 	if item.GetVersion() == 0 {
 		return &flotillav1.Result{Status: flotillav1.Result_ABSENT}

@@ -1,5 +1,18 @@
 // Flotilla runs a node or a whole development cluster, and has the commands that
 // talk to them.
+//
+// These terms occur in many files:
+//
+//   - An order is an operator's request that changes the cluster, such as draining a node.
+//   - A location is the directory or S3 prefix that holds backups. A record describes one backup there, or one
+//     interval of an archive.
+//   - An archive stores the cluster's writes at a location continuously, so that any point in time can be restored.
+//   - A standby is a second cluster that applies an archive. A take-over makes it serve in place of its primary.
+//   - A virtual etcd, or just "an etcd", is a key space inside Flotilla that etcd clients use like an etcd cluster.
+//   - A concern is a problem or a warning about the cluster's health.
+//   - A foresight is the result of a dry run: the shards, replicas and leaders that a change would move.
+//
+// In tests, to found a cluster is to start its nodes and initialize it.
 package main
 
 import (
@@ -24,11 +37,11 @@ func main() {
 		captureLibraries(out.Stderr)
 		stdout, stderr, finish = out.Stdout, out.Stderr, out.Finish
 	}
-	ends := []os.Signal{os.Interrupt, syscall.SIGTERM}
+	stopSignals := []os.Signal{os.Interrupt, syscall.SIGTERM}
 	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores SIGHUP.
-		ends = append(ends, syscall.SIGHUP)
+		stopSignals = append(stopSignals, syscall.SIGHUP)
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), ends...)
+	ctx, stop := signal.NotifyContext(context.Background(), stopSignals...)
 	code := run(ctx, os.Args[1:], os.Stdin, stdout, stderr)
 	stop()
 	finish()

@@ -34,11 +34,11 @@ run "flotilla shard unpin", move the shard again, or remove the group.`,
 	}
 	dry := dryRunFlag(move)
 	move.RunE = func(c *cobra.Command, args []string) error {
-		shard, err := number("SHARD", args[0])
+		shard, err := parseNumber("SHARD", args[0])
 		if err != nil {
 			return err
 		}
-		group, err := number("GROUP", args[1])
+		group, err := parseNumber("GROUP", args[1])
 		if err != nil {
 			return err
 		}
@@ -71,7 +71,7 @@ func newUnpinCommand(g *globals) *cobra.Command {
 where it is until the planner has a reason to move it.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			shard, err := number("SHARD", args[0])
+			shard, err := parseNumber("SHARD", args[0])
 			if err != nil {
 				return err
 			}
@@ -84,10 +84,10 @@ where it is until the planner has a reason to move it.`,
 	}
 }
 
-func number(what, text string) (uint64, error) {
+func parseNumber(argName, text string) (uint64, error) {
 	n, err := strconv.ParseUint(text, 10, 64)
 	if err != nil {
-		return 0, usagef("%s %q: want a number", what, text)
+		return 0, usagef("%s %q: want a number", argName, text)
 	}
 	return n, nil
 }
@@ -175,7 +175,7 @@ move is ignored if it had not started or if its shard has moved since.`,
 		RunE: func(c *cobra.Command, args []string) error {
 			var ids []uint64
 			for _, arg := range args {
-				id, err := number("ID", arg)
+				id, err := parseNumber("ID", arg)
 				if err != nil {
 					return err
 				}
@@ -255,15 +255,15 @@ func movesLeft(moves []*flotillav1.Move, ids []uint64) (left []*flotillav1.Move,
 // isDone reports whether a move has completed. After flotilla move finish, it is done without being verified.
 func isDone(m *flotillav1.Move) bool { return m.Verified || m.Phase == "done" }
 
-// checkCompleted returns an error if a move in seen had started but did not complete, unless a later move of the
-// same shard replaced it.
+// checkCompleted returns an error if a move had started but did not complete, unless a later move of the same shard
+// replaced it. It checks only the moves whose IDs are in the set seen.
 func checkCompleted(moves []*flotillav1.Move, seen map[uint64]bool) error {
-	last := make(map[uint64]uint64)
+	lastMoveOfShard := make(map[uint64]uint64)
 	for _, m := range moves {
-		last[m.Shard] = max(last[m.Shard], m.Id)
+		lastMoveOfShard[m.Shard] = max(lastMoveOfShard[m.Shard], m.Id)
 	}
 	for _, m := range moves {
-		if seen[m.Id] && m.Begun != "" && !isDone(m) && last[m.Shard] == m.Id {
+		if seen[m.Id] && m.Begun != "" && !isDone(m) && lastMoveOfShard[m.Shard] == m.Id {
 			return fmt.Errorf("move %d did not complete: it is %s", m.Id, m.Phase)
 		}
 	}
@@ -288,7 +288,7 @@ A move can be cancelled until the shard has been handed over. After that the
 command fails; use "flotilla shard move" to move the shard back.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			id, err := number("ID", args[0])
+			id, err := parseNumber("ID", args[0])
 			if err != nil {
 				return err
 			}
@@ -319,7 +319,7 @@ backup. Then run this command, which deletes the old copies for good.`,
 	}
 	accept := command.Flags().Bool("accept-loss", false, "delete the old copies, although they may be the only right ones")
 	command.RunE = func(c *cobra.Command, args []string) error {
-		id, err := number("ID", args[0])
+		id, err := parseNumber("ID", args[0])
 		if err != nil {
 			return err
 		}

@@ -16,7 +16,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/orders"
 )
 
-// losingCluster rejects the first attempt of an order for lack of a number, and loses the response to the second.
+// losingCluster is a fake cluster that records the stamp of each attempt to send an order. A stamp identifies the
+// order, so that it takes effect only once. The cluster rejects the first attempt because its stamp has no sequence
+// number yet, and loses the response to the second.
 type losingCluster struct {
 	flotillav1.UnimplementedAccessServer
 	mu     sync.Mutex // mu guards stamps.

@@ -21,9 +21,9 @@ func writeJSON(w io.Writer, v any) error {
 	return encoder.Encode(v)
 }
 
-// withOutput makes a command call get and print the result. With -o json it prints the result of toJSON, and
-// otherwise it calls text.
-func withOutput[T, J any](g *globals, command *cobra.Command, get func(ctx context.Context, g *globals, args []string) (T, error), toJSON func(T) J, text func(io.Writer, T) error) *cobra.Command {
+// withOutput makes a command call the function get and print its result. With -o json, the result is converted by
+// toJSON. Otherwise it is passed to printText.
+func withOutput[T, J any](g *globals, command *cobra.Command, get func(ctx context.Context, g *globals, args []string) (T, error), toJSON func(T) J, printText func(io.Writer, T) error) *cobra.Command {
 	command.Args = checkArgs
 	command.RunE = func(c *cobra.Command, args []string) error {
 		v, err := get(c.Context(), g, args)
@@ -33,7 +33,7 @@ func withOutput[T, J any](g *globals, command *cobra.Command, get func(ctx conte
 		case g.output == "json":
 			return writeJSON(c.OutOrStdout(), toJSON(v))
 		}
-		return text(c.OutOrStdout(), v)
+		return printText(c.OutOrStdout(), v)
 	}
 	g.addOutputFlag(command)
 	return command

@@ -105,8 +105,8 @@ func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.Change
 		}
 		r.Change = &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: node.GetId()}
 	}
-	for _, what := range f.lose {
-		node, err := g.cluster.Node(ctx, what)
+	for _, name := range f.lose {
+		node, err := g.cluster.Node(ctx, name)
 		if err != nil {
 			return nil, err
 		}
@@ -122,6 +122,7 @@ func (f *planFlags) request(ctx context.Context, g *globals) (*flotillav1.Change
 	return r, nil
 }
 
+// foresightJSON is the result of a dry run: what would move if the change were made.
 type foresightJSON struct {
 	Shards     []shardChangeJSON   `json:"shards"`
 	Replicas   []replicaChangeJSON `json:"replicas"`
@@ -251,19 +252,19 @@ func printNodeChanges(out io.Writer, f *flotillav1.Foresight) error {
 }
 
 func printShardChanges(out io.Writer, shards []*flotillav1.ShardChange) error {
-	type way struct{ from, to uint64 }
-	byWay := make(map[way][]uint64)
-	var ways []way
+	type route struct{ from, to uint64 }
+	shardsByRoute := make(map[route][]uint64)
+	var routes []route
 	for _, s := range shards {
-		w := way{s.From, s.To}
-		if byWay[w] == nil {
-			ways = append(ways, w)
+		w := route{s.From, s.To}
+		if shardsByRoute[w] == nil {
+			routes = append(routes, w)
 		}
-		byWay[w] = append(byWay[w], s.Shard)
+		shardsByRoute[w] = append(shardsByRoute[w], s.Shard)
 	}
 	t := newTable(out, "from group", "to group", "shards")
-	for _, w := range ways {
-		t.row(w.from, w.to, idsText(byWay[w]))
+	for _, w := range routes {
+		t.row(w.from, w.to, idsText(shardsByRoute[w]))
 	}
 	return t.flush()
 }

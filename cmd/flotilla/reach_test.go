@@ -143,11 +143,11 @@ func TestServerThatStarts(t *testing.T) {
 // start a node rely on that.
 func TestTimeoutIsForNodesThatStart(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
-		const given = 3 * admin.StartGrace
+		const timeout = 3 * admin.StartGrace
 		began := time.Now()
-		_, _, stderr := runCommand(t, "put", "k", "v", "--timeout", given.String(), "--server", closedPort)
-		if took := time.Since(began); took < given || !strings.Contains(stderr, "no node is running") {
-			t.Errorf("waited %v of %v and printed %q; want the whole timeout, and advice to start a node", took, given, stderr)
+		_, _, stderr := runCommand(t, "put", "k", "v", "--timeout", timeout.String(), "--server", closedPort)
+		if took := time.Since(began); took < timeout || !strings.Contains(stderr, "no node is running") {
+			t.Errorf("waited %v of %v and printed %q; want the whole timeout, and advice to start a node", took, timeout, stderr)
 		}
 	})
 }

@@ -66,16 +66,16 @@ first with "flotilla config recover".`,
 			if err != nil {
 				return err
 			}
-			r.from = node.GetId()
+			r.fromNode = node.GetId()
 		}
-		found, err := r.inspect(c.Context(), *all)
+		recoveries, err := r.inspect(c.Context(), *all)
 		if err != nil {
 			return err
 		}
 		if !*accept {
-			return nothingChanged(found)
+			return nothingChanged(recoveries)
 		}
-		return r.recover(c.Context(), found)
+		return r.recover(c.Context(), recoveries)
 	}
 	return command
 }
@@ -84,22 +84,22 @@ first with "flotilla config recover".`,
 type groupRecovery struct {
 	*globals
 	groups []uint64
-	// from is the node to recover from. Zero selects the node with the latest log of each group.
-	from   uint64
-	out    io.Writer
-	stderr io.Writer
+	// fromNode is the node to recover from. Zero selects the node with the latest log of each group.
+	fromNode uint64
+	out      io.Writer
+	stderr   io.Writer
 }
 
-// choose selects the named groups, or with all, every group without a leader.
-func (r *groupRecovery) choose(ctx context.Context, named []string, all bool) error {
+// choose selects the named groups. With --all, it selects every group without a leader.
+func (r *groupRecovery) choose(ctx context.Context, names []string, all bool) error {
 	switch {
-	case all && len(named) > 0:
+	case all && len(names) > 0:
 		return usagef("want either GROUP or --all")
-	case !all && len(named) == 0:
+	case !all && len(names) == 0:
 		return usagef("missing GROUP; usage: flotilla group recover [GROUP...], or --all")
 	}
-	for _, name := range named {
-		group, err := number("GROUP", name)
+	for _, name := range names {
+		group, err := parseNumber("GROUP", name)
 		if err != nil {
 			return err
 		}
@@ -126,10 +126,10 @@ func (r *groupRecovery) choose(ctx context.Context, named []string, all bool) er
 }
 
 // inspect prints the remaining replicas of each group, and changes nothing. A group that cannot be recovered is an
-// error. With all, it only causes a warning as long as another group can be recovered.
-func (r *groupRecovery) inspect(ctx context.Context, all bool) (found []*flotillav1.Recovery, err error) {
+// error. With --all, such a group causes only a warning, as long as another group can be recovered.
+func (r *groupRecovery) inspect(ctx context.Context, all bool) (recoveries []*flotillav1.Recovery, err error) {
 	for _, group := range r.groups {
-		one, failure := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: r.from}, true)
+		recovery, failure := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: r.fromNode}, true)
 		if failure != nil && !all {
 			return nil, failure
 		}
@@ -138,39 +138,39 @@ func (r *groupRecovery) inspect(ctx context.Context, all bool) (found []*flotill
 			fmt.Fprintf(r.stderr, "flotilla: group %d is left as it is: %s\n", group, admin.OneLine(failure))
 			continue
 		}
-		if len(found) > 0 {
+		if len(recoveries) > 0 {
 			fmt.Fprintln(r.out)
 		}
-		if err := printRecovery(r.out, one); err != nil {
+		if err := printRecovery(r.out, recovery); err != nil {
 			return nil, err
 		}
-		found = append(found, one)
+		recoveries = append(recoveries, recovery)
 	}
-	if len(found) == 0 {
+	if len(recoveries) == 0 {
 		return nil, err
 	}
-	return found, nil
+	return recoveries, nil
 }
 
-func nothingChanged(found []*flotillav1.Recovery) error {
-	if len(found) == 1 {
-		return fmt.Errorf("nothing was changed; add --accept-loss to continue group %d from the replica on node %d", found[0].GetGroup(), found[0].GetNode())
+func nothingChanged(recoveries []*flotillav1.Recovery) error {
+	if len(recoveries) == 1 {
+		return fmt.Errorf("nothing was changed; add --accept-loss to continue group %d from the replica on node %d", recoveries[0].GetGroup(), recoveries[0].GetNode())
 	}
-	groups := make([]uint64, len(found))
-	for i, one := range found {
-		groups[i] = one.GetGroup()
+	groups := make([]uint64, len(recoveries))
+	for i, recovery := range recoveries {
+		groups[i] = recovery.GetGroup()
 	}
 	return fmt.Errorf("nothing was changed; add --accept-loss to continue groups %s from these replicas", idsText(groups))
 }
 
 // recover recovers each group from the replica that inspect found. It tries all groups, and fails if any requested
-// group is not being recovered.
-func (r *groupRecovery) recover(ctx context.Context, found []*flotillav1.Recovery) error {
+// group could not start its recovery.
+func (r *groupRecovery) recover(ctx context.Context, recoveries []*flotillav1.Recovery) error {
 	fmt.Fprintln(r.out)
-	failed := len(found) < len(r.groups)
-	for _, one := range found {
-		group := one.GetGroup()
-		_, err := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: one.GetNode()}, false)
+	failed := len(recoveries) < len(r.groups)
+	for _, recovery := range recoveries {
+		group := recovery.GetGroup()
+		_, err := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: recovery.GetNode()}, false)
 		if err != nil && len(r.groups) == 1 {
 			return err
 		}
@@ -267,7 +267,7 @@ that group first.`,
 		Example: "  flotilla shard remake 17",
 		Args:    checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			shard, err := number("SHARD", args[0])
+			shard, err := parseNumber("SHARD", args[0])
 			if err != nil {
 				return err
 			}

@@ -19,9 +19,9 @@ import (
 type brokenCluster struct {
 	flotillav1.UnimplementedClusterServer
 	leaderless []uint64
-	// empty is the group that has no replica left.
-	empty     uint64
-	recovered []uint64
+	// emptyGroup is the group that has no replica left.
+	emptyGroup uint64
+	recovered  []uint64
 }
 
 func (b *brokenCluster) GetStatus(context.Context, *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
@@ -41,7 +41,7 @@ func (b *brokenCluster) ChangeCluster(_ context.Context, r *flotillav1.ChangeClu
 	if !slices.Contains(b.leaderless, group) {
 		return nil, status.Error(codes.FailedPrecondition, "the group needs no recovery")
 	}
-	if group == b.empty {
+	if group == b.emptyGroup {
 		return nil, status.Error(codes.FailedPrecondition, "no running node has a replica")
 	}
 	if !r.DryRun {
@@ -59,7 +59,7 @@ func TestRecoverSeveralGroups(t *testing.T) {
 		args       string
 		code       int
 		recovered  []uint64
-		says       string
+		wantOutput string
 	}{
 		{[]uint64{3}, 0, "3", exitFailed, nil, "add --accept-loss to continue group 3 from the replica on node 7"},
 		{[]uint64{3, 4}, 0, "3 4", exitFailed, nil, "add --accept-loss to continue groups 3 4 from"},
@@ -78,14 +78,14 @@ func TestRecoverSeveralGroups(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b := &brokenCluster{leaderless: test.leaderless, empty: test.empty}
+		b := &brokenCluster{leaderless: test.leaderless, emptyGroup: test.empty}
 		server := grpc.NewServer()
 		flotillav1.RegisterClusterServer(server, b)
 		go server.Serve(listener)
 		code, out, stderr := runCommand(t, append([]string{"group", "recover", "--server", listener.Addr().String()}, strings.Fields(test.args)...)...)
 		server.Stop()
-		if code != test.code || !slices.Equal(b.recovered, test.recovered) || !strings.Contains(out+stderr, test.says) {
-			t.Errorf("%s of %d: exit %d, recovered %d, want %d, %d and %q:\n%s%s", test.args, test.leaderless, code, b.recovered, test.code, test.recovered, test.says, out, stderr)
+		if code != test.code || !slices.Equal(b.recovered, test.recovered) || !strings.Contains(out+stderr, test.wantOutput) {
+			t.Errorf("%s of %d: exit %d, recovered %d, want %d, %d and %q:\n%s%s", test.args, test.leaderless, code, b.recovered, test.code, test.recovered, test.wantOutput, out, stderr)
 		}
 	}
 }

@@ -104,14 +104,14 @@ the mistake before step 5, repeat step 4 with --instead.`,
 			// insists.
 			remains.LastTerm, remains.Last = 0, 0
 		}
-		what, err := recoverConfig(*dir)
+		followValue, err := recoverConfig(*dir)
 		if err != nil {
 			return err
 		}
 		_, err = fmt.Fprintf(out, "\nthe config group continues from this node. Run this on the data directory of each other remaining node:\n"+
 			"  flotilla config recover --data-dir DIR --last-entry %d:%d --follow %s\nThen start all nodes and run flotilla status.\n"+
 			"If you make backups, run flotilla backup create DEST --take-over once: they belong to the cluster id from before.\n",
-			remains.LastTerm, remains.Last, what)
+			remains.LastTerm, remains.Last, followValue)
 		return err
 	}
 	return command
@@ -133,10 +133,10 @@ func checkNoLaterLog(dir, follow, lastEntry string) error {
 	if err != nil {
 		return fmt.Errorf("cannot compare the logs (leave out --last-entry to follow anyway): %w", err)
 	}
-	from, to, _ := strings.Cut(follow, "/")
-	sameHistory := r.ClusterID == from || r.ClusterID != to && strings.HasPrefix(r.Follow, from+"/")
-	later := r.LastTerm > term || r.LastTerm == term && r.Last > index
-	if !sameHistory || !later || r.Cut || r.Damaged {
+	oldCluster, newCluster, _ := strings.Cut(follow, "/")
+	sameHistory := r.ClusterID == oldCluster || r.ClusterID != newCluster && strings.HasPrefix(r.Follow, oldCluster+"/")
+	hasLaterLog := r.LastTerm > term || r.LastTerm == term && r.Last > index
+	if !sameHistory || !hasLaterLog || r.Cut || r.Damaged {
 		return nil
 	}
 	if index == 0 {
@@ -163,11 +163,11 @@ func printRemains(out io.Writer, r *node.Remains) {
 	for i, m := range r.Voters {
 		voters[i] = fmt.Sprint(m.Node)
 	}
-	where := "unknown"
+	votersText := "unknown"
 	if len(voters) > 0 {
-		where = "on nodes " + strings.Join(voters, ", ")
+		votersText = "on nodes " + strings.Join(voters, ", ")
 	}
-	fmt.Fprintf(out, "replica of the config group: term %d, last entry %d, voters %s\n", r.LastTerm, r.Last, where)
+	fmt.Fprintf(out, "replica of the config group: term %d, last entry %d, voters %s\n", r.LastTerm, r.Last, votersText)
 	if r.Cut {
 		fmt.Fprintln(out, "its log is damaged: entries in the middle or at the end are missing")
 	}

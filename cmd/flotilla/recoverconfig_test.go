@@ -15,16 +15,16 @@ func TestANodeWithALaterLogDoesNotFollow(t *testing.T) {
 		c.must("user set late on")
 		c.Stop(1)
 		c.Stop(0)
-		at := func(i int) string { return "config recover --data-dir " + c.Nodes[i].DataDir }
+		commandFor := func(i int) string { return "config recover --data-dir " + c.Nodes[i].DataDir }
 		recoverFrom := func(i int) string {
-			return regexp.MustCompile(` --last-entry .*`).FindString(c.expect(at(i)+" --accept-loss", exitOK, ""))
+			return regexp.MustCompile(` --last-entry .*`).FindString(c.expect(commandFor(i)+" --accept-loss", exitOK, ""))
 		}
-		stale := recoverFrom(2)
-		c.expect(at(0)+stale, exitFailed, "has a later log")
-		c.expect(at(0)+stale+" --last-entry 1:2x", exitUsage, "TERM:INDEX")
-		latest := recoverFrom(0)
-		c.expect(at(0)+stale+" --instead", exitFailed, "has a later log")
-		c.must(at(2)+latest+" --instead", at(2)+latest, at(0)+latest)
+		staleFlags := recoverFrom(2)
+		c.expect(commandFor(0)+staleFlags, exitFailed, "has a later log")
+		c.expect(commandFor(0)+staleFlags+" --last-entry 1:2x", exitUsage, "TERM:INDEX")
+		latestFlags := recoverFrom(0)
+		c.expect(commandFor(0)+staleFlags+" --instead", exitFailed, "has a later log")
+		c.must(commandFor(2)+latestFlags+" --instead", commandFor(2)+latestFlags, commandFor(0)+latestFlags)
 	})
 }
 
@@ -59,9 +59,9 @@ func TestAWholeReplicaDoesNotFollowADamagedOne(t *testing.T) {
 		for node := range 2 {
 			bitrot.Edit(t, c.Nodes[node].DataDir, 1, (*statestore.Replica).MarkDifferent)
 		}
-		at := func(i int) string { return "config recover --data-dir " + c.Nodes[i].DataDir }
-		follow := regexp.MustCompile(` --last-entry .*`).FindString(c.expect(at(0)+" --accept-loss --use-damaged", exitOK, ""))
-		c.must(at(1) + follow)
-		c.expect(at(2)+follow, exitFailed, "has a whole replica")
+		commandFor := func(i int) string { return "config recover --data-dir " + c.Nodes[i].DataDir }
+		follow := regexp.MustCompile(` --last-entry .*`).FindString(c.expect(commandFor(0)+" --accept-loss --use-damaged", exitOK, ""))
+		c.must(commandFor(1) + follow)
+		c.expect(commandFor(2)+follow, exitFailed, "has a whole replica")
 	})
 }

@@ -22,8 +22,8 @@ func (f *redisFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.key, "redis-key", "", "PEM `FILE` with the private key of that certificate")
 }
 
-// given formats the Redis flags that the user has set, each with a leading space.
-func (f *redisFlags) given(c *cobra.Command) string {
+// givenFlags formats the Redis flags that the user has set, each with a leading space.
+func (f *redisFlags) givenFlags(c *cobra.Command) string {
 	return givenFlags(c, "redis-user", "redis-password-file", "redis-ca", "redis-cert", "redis-key")
 }
 

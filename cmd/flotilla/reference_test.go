@@ -37,7 +37,7 @@ func TestCommandReference(t *testing.T) {
 func writeCommandReference(page *strings.Builder, c *cobra.Command) {
 	level := strings.Repeat("#", max(2, len(strings.Fields(c.CommandPath()))))
 	fmt.Fprintf(page, "\n%s %s\n\n%s.\n", level, c.CommandPath(), reference.Cell(c.Short))
-	if _, arguments, has := strings.Cut(c.Use, " "); has {
+	if _, arguments, ok := strings.Cut(c.Use, " "); ok {
 		fmt.Fprintf(page, "\n`%s %s`\n", c.CommandPath(), arguments)
 	}
 	if c.HasAvailableLocalFlags() {
@@ -48,9 +48,9 @@ func writeCommandReference(page *strings.Builder, c *cobra.Command) {
 			page.WriteString(flagReference(f, c.HasSubCommands() && c.PersistentFlags().Lookup(f.Name) != nil))
 		}
 	})
-	for _, below := range c.Commands() {
-		if below.IsAvailableCommand() {
-			writeCommandReference(page, below)
+	for _, sub := range c.Commands() {
+		if sub.IsAvailableCommand() {
+			writeCommandReference(page, sub)
 		}
 	}
 }

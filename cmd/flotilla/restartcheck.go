@@ -40,7 +40,8 @@ func newRestartCheck(flags *pflag.FlagSet) *restartCheck {
 	return r
 }
 
-// attach makes a node run the check, unless it has no files or one of them is a pipe, which can be read only once.
+// attach makes a node run the check. It does not do so if all file names are empty, or if one of the files is not a
+// regular file. A pipe, for example, can be read only once.
 func (r *restartCheck) attach(o *node.Options, files ...string) {
 	r.running = *o
 	for _, file := range files {
@@ -66,7 +67,7 @@ func (r *restartCheck) check() error {
 			continue
 		}
 		if err := flags.Set(f.Name, f.Value.String()); err != nil {
-			flags.Lookup(f.Name).Changed = true // A list does not parse as it prints, but it was valid.
+			flags.Lookup(f.Name).Changed = true // Set may reject a list's printed form, but the list was valid at the start.
 		}
 	}
 	if config := flags.Lookup("config").Value.String(); config != "" {
@@ -119,8 +120,8 @@ func (r *restartCheck) checkChanges(next node.Options, insecure bool) error {
 }
 
 func (r *restartCheck) programWasReplaced() bool {
-	now, err := os.Stat(r.program)
-	return err == nil && r.programFile != nil && !os.SameFile(now, r.programFile)
+	current, err := os.Stat(r.program)
+	return err == nil && r.programFile != nil && !os.SameFile(current, r.programFile)
 }
 
 // withoutSetting keeps only the line number of an error in a configuration file, because the line may hold a password.

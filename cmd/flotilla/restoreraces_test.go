@@ -32,11 +32,11 @@ func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
 				var abandoning sync.WaitGroup
 				defer abandoning.Wait()
 				var sums atomic.Int64
-				allSums := int64(2 * smallShape.Shards) // Each shard is summed before and after it is written.
-				slowly := watchedCluster{Cluster: to, after: func(any) { time.Sleep(time.Second) }}
-				_, err := b.Load(t.Context(), watchedCluster{Cluster: to, after: func(request any) {
-					if _, is := request.(*flotillav1.SumRequest); is && sums.Add(1) == allSums {
-						abandoning.Go(func() { abandonErr = backup.Abandon(t.Context(), b.Name, slowly) })
+				allSums := int64(2 * smallShape.Shards) // A restore requests each shard's checksum before and after writing it.
+				slowCluster := watchedCluster{Cluster: to, afterCall: func(any) { time.Sleep(time.Second) }}
+				_, err := b.Load(t.Context(), watchedCluster{Cluster: to, afterCall: func(request any) {
+					if _, ok := request.(*flotillav1.SumRequest); ok && sums.Add(1) == allSums {
+						abandoning.Go(func() { abandonErr = backup.Abandon(t.Context(), b.Name, slowCluster) })
 						time.Sleep(offset*time.Second/2 + time.Second/4)
 					} else if sums.Load() == allSums {
 						time.Sleep(time.Second)
@@ -57,7 +57,7 @@ func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
 			}
 		}
 		if len(outcomes) != 2 {
-			t.Errorf("the same command has always won: %v", outcomes)
+			t.Errorf("the same command has won every round, want both outcomes: %v", outcomes)
 		}
 	})
 }
@@ -69,12 +69,12 @@ func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
 		shard, _ := c.Locate("old")
 		var checks atomic.Int64
 		write := func(request any) {
-			if q, lists := request.(*flotillav1.ListKeysRequest); lists && uint64(q.Shard) == shard && checks.Add(1) == 2 {
+			if q, ok := request.(*flotillav1.ListKeysRequest); ok && uint64(q.Shard) == shard && checks.Add(1) == 2 {
 				c.run(t.Context(), "put old newer", nil, io.Discard)
 			}
 		}
 		if c.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
-			_, err := b.LoadKeys(t.Context(), backup.Keys{}, watchedCluster{Cluster: to, after: write}, nil)
+			_, err := b.LoadKeys(t.Context(), backup.Keys{}, watchedCluster{Cluster: to, afterCall: write}, nil)
 			return err
 		}) == nil {
 			t.Error("the restore succeeded, want an error")

@@ -32,11 +32,11 @@ func exitStatus(code int) int {
 	if code != exitUsage {
 		return code
 	}
-	other, err := strconv.ParseUint(os.Getenv(usageStatusEnv), 10, 8)
-	if err != nil || other <= exitUsage {
+	usageStatus, err := strconv.ParseUint(os.Getenv(usageStatusEnv), 10, 8)
+	if err != nil || usageStatus <= exitUsage {
 		return code
 	}
-	return int(other)
+	return int(usageStatus)
 }
 
 // errSilent makes the command exit with exitFailed and print nothing more.

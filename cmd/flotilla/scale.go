@@ -36,7 +36,7 @@ Nodes that you add need no such step: start them with --join.`,
 	service := scale.Flags().String("service", "", "`HOST` name of the pods' headless service. If no node responds, the command succeeds if DNS shows no pod to remove")
 	addYesFlag(scale)
 	scale.RunE = func(c *cobra.Command, args []string) error {
-		count, err := number("COUNT", args[1])
+		count, err := parseNumber("COUNT", args[1])
 		if err != nil {
 			return err
 		}

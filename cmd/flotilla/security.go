@@ -19,8 +19,8 @@ var tlsFlags = [3]struct{ name, env, usage string }{
 }
 
 func addTLSFlags(flags *pflag.FlagSet, paths *tlsfiles.Paths) {
-	for i, to := range []*string{&paths.CA, &paths.Cert, &paths.Key} {
-		flags.StringVar(to, tlsFlags[i].name, os.Getenv(tlsFlags[i].env), tlsFlags[i].usage)
+	for i, path := range []*string{&paths.CA, &paths.Cert, &paths.Key} {
+		flags.StringVar(path, tlsFlags[i].name, os.Getenv(tlsFlags[i].env), tlsFlags[i].usage)
 	}
 }
 
@@ -42,21 +42,21 @@ func checkExposure(ctx context.Context, o *node.Options, insecure bool) error {
 		return err
 	}
 	for _, port := range ports {
-		protected, lacks, remedy := o.TLS.Given(), "TLS", "use --tls-ca, --tls-cert and --tls-key"
+		protected, protection, remedy := o.TLS.Given(), "TLS", "use --tls-ca, --tls-cert and --tls-key"
 		if port.Name == "gossip" {
-			protected, lacks, remedy = o.GossipKey != nil, "gossip key", "use --gossip-key-file"
+			protected, protection, remedy = o.GossipKey != nil, "gossip key", "use --gossip-key-file"
 		}
 		if protected || port.Opens.Addr().IsLoopback() {
 			continue
 		}
-		where := port.Listen
-		if opens := port.Opens.String(); opens != where {
-			where += " (" + opens + ")"
+		addr := port.Listen
+		if resolved := port.Opens.String(); resolved != addr {
+			addr += " (" + resolved + ")"
 		}
 		if !insecure {
-			return fmt.Errorf("%s is beyond loopback and has no %s: %s, listen on 127.0.0.1, or allow it with --insecure", where, lacks, remedy)
+			return fmt.Errorf("%s is beyond loopback and has no %s: %s, listen on 127.0.0.1, or allow it with --insecure", addr, protection, remedy)
 		}
-		o.Logger.Warn("listening beyond loopback without "+lacks, "listen", where)
+		o.Logger.Warn("listening beyond loopback without "+protection, "listen", addr)
 	}
 	return nil
 }

@@ -15,38 +15,38 @@ import (
 )
 
 func TestExposure(t *testing.T) {
-	some := tlsfiles.Paths{CA: "a", Cert: "b", Key: "c"}
+	tlsPaths := tlsfiles.Paths{CA: "a", Cert: "b", Key: "c"}
 	key := make([]byte, 32)
-	const here, all = "127.0.0.1:7000", "0.0.0.0:7000"
+	const local, wildcard = "127.0.0.1:7000", "0.0.0.0:7000"
 	for name, test := range map[string]struct {
 		o node.Options
-		// refused is a part of the expected error. It is empty if the options are accepted.
-		refused string
+		// wantErr is a part of the expected error. It is empty if the options are accepted.
+		wantErr string
 		// warnings is the expected number of warnings with --insecure.
 		warnings int
 	}{
-		"loopback":            {o: node.Options{Listen: here, GossipListen: "[::1]:1", RespListen: "localhost:2", HTTPListen: "127.1.2.3:4"}},
-		"all beyond":          {node.Options{Listen: all, GossipListen: all, RespListen: all, HTTPListen: all}, "--tls-ca", 4},
-		"every address":       {node.Options{Listen: ":7000", GossipListen: here, RespListen: here, HTTPListen: here}, "--tls-ca", 1},
-		"gRPC":                {node.Options{Listen: all, GossipListen: here, RespListen: here, HTTPListen: here}, "--tls-ca", 1},
-		"RESP":                {node.Options{Listen: here, GossipListen: here, RespListen: "10.0.0.1:1", HTTPListen: here}, "10.0.0.1:1", 1},
-		"HTTP":                {node.Options{Listen: here, GossipListen: here, RespListen: here, HTTPListen: "[::]:1"}, "[::]:1", 1},
-		"gossip":              {node.Options{Listen: here, GossipListen: "[::ffff:10.0.0.1]:1", RespListen: here, HTTPListen: here}, "10.0.0.1:1", 1},
-		"with a zone":         {node.Options{Listen: "[fe80::1%lo]:1", GossipListen: here, RespListen: here, HTTPListen: here}, "fe80::1%lo", 1},
-		"IPv4 in IPv6":        {o: node.Options{Listen: "[::ffff:127.0.0.1]:1", GossipListen: "[::ffff:127.0.0.1]:1", RespListen: here, HTTPListen: here}},
-		"key without TLS":     {node.Options{Listen: all, GossipListen: all, RespListen: all, HTTPListen: all, GossipKey: key}, "--tls-ca", 3},
-		"TLS without key":     {node.Options{Listen: all, GossipListen: all, RespListen: all, HTTPListen: all, TLS: some}, "--gossip-key-file", 1},
-		"TLS, gossip at home": {o: node.Options{Listen: all, GossipListen: here, RespListen: all, HTTPListen: all, TLS: some}},
-		"TLS and key":         {o: node.Options{Listen: all, GossipListen: all, RespListen: all, HTTPListen: all, TLS: some, GossipKey: key}},
+		"loopback":          {o: node.Options{Listen: local, GossipListen: "[::1]:1", RespListen: "localhost:2", HTTPListen: "127.1.2.3:4"}},
+		"all exposed":       {node.Options{Listen: wildcard, GossipListen: wildcard, RespListen: wildcard, HTTPListen: wildcard}, "--tls-ca", 4},
+		"every address":     {node.Options{Listen: ":7000", GossipListen: local, RespListen: local, HTTPListen: local}, "--tls-ca", 1},
+		"gRPC":              {node.Options{Listen: wildcard, GossipListen: local, RespListen: local, HTTPListen: local}, "--tls-ca", 1},
+		"RESP":              {node.Options{Listen: local, GossipListen: local, RespListen: "10.0.0.1:1", HTTPListen: local}, "10.0.0.1:1", 1},
+		"HTTP":              {node.Options{Listen: local, GossipListen: local, RespListen: local, HTTPListen: "[::]:1"}, "[::]:1", 1},
+		"gossip":            {node.Options{Listen: local, GossipListen: "[::ffff:10.0.0.1]:1", RespListen: local, HTTPListen: local}, "10.0.0.1:1", 1},
+		"with a zone":       {node.Options{Listen: "[fe80::1%lo]:1", GossipListen: local, RespListen: local, HTTPListen: local}, "fe80::1%lo", 1},
+		"IPv4 in IPv6":      {o: node.Options{Listen: "[::ffff:127.0.0.1]:1", GossipListen: "[::ffff:127.0.0.1]:1", RespListen: local, HTTPListen: local}},
+		"key without TLS":   {node.Options{Listen: wildcard, GossipListen: wildcard, RespListen: wildcard, HTTPListen: wildcard, GossipKey: key}, "--tls-ca", 3},
+		"TLS without key":   {node.Options{Listen: wildcard, GossipListen: wildcard, RespListen: wildcard, HTTPListen: wildcard, TLS: tlsPaths}, "--gossip-key-file", 1},
+		"TLS, local gossip": {o: node.Options{Listen: wildcard, GossipListen: local, RespListen: wildcard, HTTPListen: wildcard, TLS: tlsPaths}},
+		"TLS and key":       {o: node.Options{Listen: wildcard, GossipListen: wildcard, RespListen: wildcard, HTTPListen: wildcard, TLS: tlsPaths, GossipKey: key}},
 	} {
 		var log bytes.Buffer
 		test.o.Logger = slog.New(slog.NewTextHandler(&log, nil))
 		err := checkExposure(t.Context(), &test.o, false)
 		switch {
-		case test.refused == "" && err != nil:
+		case test.wantErr == "" && err != nil:
 			t.Errorf("%s: %v", name, err)
-		case test.refused != "" && (err == nil || !strings.Contains(err.Error(), test.refused) || !strings.Contains(err.Error(), "--insecure")):
-			t.Errorf("%s: %v, want a refusal that speaks of %s and --insecure", name, err, test.refused)
+		case test.wantErr != "" && (err == nil || !strings.Contains(err.Error(), test.wantErr) || !strings.Contains(err.Error(), "--insecure")):
+			t.Errorf("%s: %v, want a refusal that speaks of %s and --insecure", name, err, test.wantErr)
 		}
 		log.Reset()
 		if err := checkExposure(t.Context(), &test.o, true); err != nil {
@@ -73,14 +73,14 @@ func TestTLSFlags(t *testing.T) {
 		code int
 		want string
 	}{
-		"only a CA":            {[]string{"status", "--tls-ca", files.CA}, exitUsage, "all three"},
-		"no key":               {[]string{"get", "k", "--tls-ca", files.CA, "--tls-cert", files.Cert}, exitUsage, "all three"},
-		"only a CA, bench":     {[]string{"bench", "--tls-ca", files.CA}, exitUsage, "all three"},
-		"only a CA, check":     {[]string{"check", "--tls-ca", files.CA}, exitUsage, "all three"},
-		"only a CA, start":     {append(start, "--tls-ca", files.CA), exitUsage, "all three"},
-		"no such file":         {[]string{"status", "--tls-ca", "none", "--tls-cert", files.Cert, "--tls-key", files.Key}, exitFailed, "--tls-ca none: no such file"},
-		"a client's for start": {append(start, tlsArgs(files)...), exitFailed, "serverAuth"},
-		"dev":                  {append([]string{"dev"}, tlsArgs(files)...), exitUsage, "flotilla start"},
+		"only a CA":          {[]string{"status", "--tls-ca", files.CA}, exitUsage, "all three"},
+		"no key":             {[]string{"get", "k", "--tls-ca", files.CA, "--tls-cert", files.Cert}, exitUsage, "all three"},
+		"only a CA, bench":   {[]string{"bench", "--tls-ca", files.CA}, exitUsage, "all three"},
+		"only a CA, check":   {[]string{"check", "--tls-ca", files.CA}, exitUsage, "all three"},
+		"only a CA, start":   {append(start, "--tls-ca", files.CA), exitUsage, "all three"},
+		"no such file":       {[]string{"status", "--tls-ca", "none", "--tls-cert", files.Cert, "--tls-key", files.Key}, exitFailed, "--tls-ca none: no such file"},
+		"client cert, start": {append(start, tlsArgs(files)...), exitFailed, "serverAuth"},
+		"dev":                {append([]string{"dev"}, tlsArgs(files)...), exitUsage, "flotilla start"},
 	} {
 		code, out, stderr := runCommand(t, test.args...)
 		if code != test.code || out != "" || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, test.want) {

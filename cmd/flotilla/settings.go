@@ -66,14 +66,14 @@ and does not wait for the copies that follow from it.
 			if err := confirmSetting(c, g, r); err != nil {
 				return err
 			}
-			all, err := admin.CallSettings(c.Context(), &g.cluster, flotillav1.SettingsClient.SetSetting, r)
+			settings, err := admin.CallSettings(c.Context(), &g.cluster, flotillav1.SettingsClient.SetSetting, r)
 			if err != nil && strings.Contains(err.Error(), `there is no setting "verify-every"`) {
 				return verify.ErrTooOld // The node runs release 0.4.0.
 			}
 			if err != nil {
 				return err
 			}
-			fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", r.Name, plainText(toSettingsJSON(all)[r.Name]))
+			fmt.Fprintf(c.OutOrStdout(), "%s is %s\n", r.Name, plainText(toSettingsJSON(settings)[r.Name]))
 			return nil
 		},
 	}
@@ -96,17 +96,17 @@ func confirmSetting(c *cobra.Command, g *globals, r *flotillav1.SetSettingReques
 }
 
 // toSettingsJSON maps each setting to its value, in the format that "flotilla settings set" accepts.
-func toSettingsJSON(all *flotillav1.ClusterSettings) map[string]string {
-	values := make(map[string]string, len(all.Settings))
-	for _, s := range all.Settings {
+func toSettingsJSON(settings *flotillav1.ClusterSettings) map[string]string {
+	values := make(map[string]string, len(settings.Settings))
+	for _, s := range settings.Settings {
 		values[s.Name] = s.Value
 	}
 	return values
 }
 
-func printSettings(out io.Writer, all *flotillav1.ClusterSettings) error {
+func printSettings(out io.Writer, settings *flotillav1.ClusterSettings) error {
 	t := newTable(out, "name", "value", "meaning")
-	for _, s := range all.Settings {
+	for _, s := range settings.Settings {
 		t.row(s.Name, s.Value, s.Meaning)
 	}
 	return t.flush()

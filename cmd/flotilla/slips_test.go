@@ -21,7 +21,8 @@ import (
 type testCluster struct {
 	*nodetest.Cluster
 	t *testing.T
-	// If forward is set, commands dial with it, and know only nodetest.Forwarded.
+	// forward imitates port forwarding. If it is set, commands dial with it, and their only server is the forwarded
+	// address, nodetest.Forwarded.
 	forward nodetest.Dialer
 	// flags are added to each command line.
 	flags string
@@ -128,23 +129,23 @@ func TestANodeThatAGroupNeedsIsNotRemoved(t *testing.T) {
 		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
 		c.Set("balancing", "off")
 		_, nodes := c.groupToLose()
-		older, needed := nodes[0], nodes[1]
-		c.Stop(older)
+		rolledBack, needed := nodes[0], nodes[1]
+		c.Stop(rolledBack)
 		dir := t.TempDir()
-		if err := os.CopyFS(dir, os.DirFS(c.Nodes[older].DataDir)); err != nil {
+		if err := os.CopyFS(dir, os.DirFS(c.Nodes[rolledBack].DataDir)); err != nil {
 			t.Fatal(err)
 		}
-		c.Start(older)
+		c.Start(rolledBack)
 		c.Settle()
 		c.must("bench --keys 40 --clients 1 --duration 10ms")
 		c.Settle()
-		c.Stop(older)
-		c.Nodes[older].DataDir = dir
-		c.Start(older)
-		t.Log(c.Failure(older))
+		c.Stop(rolledBack)
+		c.Nodes[rolledBack].DataDir = dir
+		c.Start(rolledBack)
+		t.Log(c.Failure(rolledBack))
 		c.Kill(needed)
 		time.Sleep(10 * time.Second)
-		c.Start(older)
+		c.Start(rolledBack)
 		time.Sleep(10 * time.Second)
 		remove := "node remove " + c.Nodes[needed].Name
 		c.expect(remove+" --dry-run", exitFailed, "lost log entries")
@@ -154,21 +155,22 @@ func TestANodeThatAGroupNeedsIsNotRemoved(t *testing.T) {
 		c.Kill(needed)
 		time.Sleep(10 * time.Second)
 		c.must(remove)
-		c.Stop(older)
+		c.Stop(rolledBack)
 	})
 }
 
-// groupToLose returns a group and its three nodes. The config group keeps its majority without the first two.
+// groupToLose returns a group and its three nodes. The config group keeps its majority if the first two of
+// these nodes are lost.
 func (c testCluster) groupToLose() (group uint64, nodes []int) {
 	groups := c.Map().Groups
-	has := func(g *flotillav1.Group, i int) bool {
+	hasReplicaOn := func(g *flotillav1.Group, i int) bool {
 		return slices.ContainsFunc(g.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == c.ID(i) })
 	}
 	for _, g := range groups[1:] {
-		nodes = slices.DeleteFunc(c.Running(), func(i int) bool { return !has(g, i) })
-		for at, i := range nodes {
-			if len(groups[0].Members) == 5 || !has(groups[0], i) {
-				nodes[0], nodes[at] = nodes[at], nodes[0]
+		nodes = slices.DeleteFunc(c.Running(), func(i int) bool { return !hasReplicaOn(g, i) })
+		for position, i := range nodes {
+			if len(groups[0].Members) == 5 || !hasReplicaOn(groups[0], i) {
+				nodes[0], nodes[position] = nodes[position], nodes[0]
 				return g.Id, nodes
 			}
 		}

@@ -52,11 +52,11 @@ A dash means that it is not known, mostly because it was short.`,
 			if limit > 0 {
 				slow = slow[max(0, len(slow)-limit):]
 			}
-			all := report.Each(slow, toSlowJSON)
+			requests := report.Each(slow, toSlowJSON)
 			if g.output == "json" {
-				return writeJSON(c.OutOrStdout(), all)
+				return writeJSON(c.OutOrStdout(), requests)
 			}
-			return printSlow(c.OutOrStdout(), all)
+			return printSlow(c.OutOrStdout(), requests)
 		},
 	}
 	command.Flags().IntVar(&limit, "limit", 50, "list at most this many requests, the newest (0 means all that are kept)")
@@ -112,10 +112,10 @@ func toSlowJSON(r *flotillav1.SlowRequest) slowJSON {
 	return s
 }
 
-func printSlow(out io.Writer, all []slowJSON) error {
+func printSlow(out io.Writer, requests []slowJSON) error {
 	t := newTable(out, "time", "took", "node", "client", "command", "key", "shard", "group", "queued", "routing", "in group", "in log")
-	for i := range all {
-		s := &all[i]
+	for i := range requests {
+		s := &requests[i]
 		command := s.Command
 		if s.Failed {
 			command += " (failed)"

@@ -23,19 +23,20 @@ func newStartCommand(g *globals) *cobra.Command {
 	return command
 }
 
-// newStart also returns the function that completes the node's options from the flags and the files that they name.
+// newStart returns the start command and the function load, which completes the node's options from the flags and
+// from the files that the flags name.
 func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node.Options, error)) {
 	var (
-		options      node.Options
-		log          logFlags
-		insecure     bool
-		keyFile      string
-		password     string
-		httpPassword string
-		how          serve.Options
-		config       string
-		cores        string
-		restart      *restartCheck
+		options          node.Options
+		log              logFlags
+		insecure         bool
+		keyFile          string
+		respPasswordFile string
+		httpPasswordFile string
+		lifecycle        serve.Options
+		config           string
+		cores            string
+		restart          *restartCheck
 	)
 	load = func(logger *slog.Logger) (_ node.Options, err error) {
 		options.Logger = logger
@@ -61,8 +62,8 @@ func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node
 			flag, file   string
 			exact, typed *string
 		}{
-			{"--resp-password-file", password, &options.RespPassword, &options.RespPasswordTyped},
-			{"--http-password-file", httpPassword, &options.HTTPPassword, &options.HTTPPasswordTyped},
+			{"--resp-password-file", respPasswordFile, &options.RespPassword, &options.RespPasswordTyped},
+			{"--http-password-file", httpPasswordFile, &options.HTTPPassword, &options.HTTPPasswordTyped},
 		} {
 			if p.file == "" {
 				continue
@@ -73,8 +74,8 @@ func newStart(g *globals) (command *cobra.Command, load func(*slog.Logger) (node
 			}
 			*p.exact, *p.typed = secret.Exact, secret.Typed
 		}
-		if how.StopDelay < 0 {
-			return options, usagef("--stop-delay %v: want 0 or more", how.StopDelay)
+		if lifecycle.StopDelay < 0 {
+			return options, usagef("--stop-delay %v: want 0 or more", lifecycle.StopDelay)
 		}
 		return options, nil
 	}
@@ -147,8 +148,8 @@ key. On a network that you trust, --insecure allows it.`,
 				return err
 			}
 			options.Cores = tuneRuntime(options.Memory)
-			restart.attach(&options, config, keyFile, password, httpPassword)
-			return serve.Run(c.Context(), c.OutOrStdout(), options, how)
+			restart.attach(&options, config, keyFile, respPasswordFile, httpPasswordFile)
+			return serve.Run(c.Context(), c.OutOrStdout(), options, lifecycle)
 		},
 	}
 	flags := command.Flags()
@@ -169,13 +170,13 @@ key. On a network that you trust, --insecure allows it.`,
 	flags.StringVar(&options.Zone, "zone", "", "name of the failure zone, such as a rack; the replicas of a group are spread over zones")
 	flags.StringVar(&keyFile, "gossip-key-file", "", "`FILE` with the key that encrypts gossip: 16, 24 or 32 bytes, the same on all nodes")
 	flags.StringVar(&options.RespPassword, "resp-password", "", "password for Redis clients (AUTH, HELLO); visible to other users of this machine, so prefer --resp-password-file")
-	flags.StringVar(&password, "resp-password-file", "", "`FILE` with the password for Redis clients")
+	flags.StringVar(&respPasswordFile, "resp-password-file", "", "`FILE` with the password for Redis clients")
 	command.MarkFlagsMutuallyExclusive("resp-password", "resp-password-file")
-	flags.StringVar(&httpPassword, "http-password-file", "", "`FILE` with the password for the HTTP port; metrics and health checks need none")
+	flags.StringVar(&httpPasswordFile, "http-password-file", "", "`FILE` with the password for the HTTP port; metrics and health checks need none")
 	flags.BoolVar(&options.Pprof, "pprof", false, "serve Go profiles at /debug/pprof on the HTTP port")
 	flags.BoolVar(&insecure, "insecure", false, "allow ports that are open to the network without TLS or gossip key")
-	flags.DurationVar(&how.StopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
-	flags.BoolVar(&how.Rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
+	flags.DurationVar(&lifecycle.StopDelay, "stop-delay", 0, "on SIGTERM, serve for this long before stopping, while /readyz already fails; load balancers need it to send new connections elsewhere")
+	flags.BoolVar(&lifecycle.Rejoin, "rejoin", false, "if an operator has removed this node from the cluster, delete its data and join as a new node")
 	(*memoryFlag)(&options.Memory).add(flags)
 	flags.StringVar(&cores, "cores", os.Getenv("FLOTILLA_CORES"),
 		"plan with at most `N` cores for this node, such as 4, 0.5 or 500m (env FLOTILLA_CORES; default: the container's limit)")

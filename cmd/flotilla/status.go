@@ -71,11 +71,11 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 			fmt.Fprintf(out, "... and %d more: see flotilla move list\n", more)
 		}
 	}
-	if at := backedUp(s); at != "" {
-		fmt.Fprintf(out, "\nlast backup: %s\n", at)
+	if backupTime := backedUp(s); backupTime != "" {
+		fmt.Fprintf(out, "\nlast backup: %s\n", backupTime)
 	}
 	printVerification(out, s)
-	if closed, is := report.ClosedOf(s, time.Now()); is {
+	if closed, ok := report.ClosedOf(s, time.Now()); ok {
 		fmt.Fprintf(out, "\n%s\n", closed.Text())
 	}
 	printConcerns(out, s, health)

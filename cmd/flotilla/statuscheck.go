@@ -23,19 +23,19 @@ func addCheckFlag(g *globals, status *cobra.Command) {
 		if !*check {
 			return show(c, args)
 		}
-		var found statusCheckJSON
+		var result statusCheckJSON
 		err := awaitStatus(c, g, *wait, func(s *flotillav1.ClusterStatus) ([]string, error) {
 			h := report.Judge(s, time.Now())
-			found = statusCheckJSON{OK: h.Level != report.Problem, Problems: h.Texts(report.Problem), Warnings: h.Texts(report.Warning), Concerns: h.Concerns}
-			return found.Problems, nil
+			result = statusCheckJSON{OK: h.Level != report.Problem, Problems: h.Texts(report.Problem), Warnings: h.Texts(report.Warning), Concerns: h.Concerns}
+			return result.Problems, nil
 		})
 		if err != nil {
 			return err
 		}
-		if err := printCheck(c.OutOrStdout(), g.output, found); err != nil {
+		if err := printCheck(c.OutOrStdout(), g.output, result); err != nil {
 			return err
 		}
-		if !found.OK {
+		if !result.OK {
 			return errSilent
 		}
 		return nil
@@ -56,11 +56,11 @@ type statusCheckJSON struct {
 	Concerns []report.Concern `json:"concerns"`
 }
 
-func printCheck(out io.Writer, format string, found statusCheckJSON) error {
+func printCheck(out io.Writer, format string, result statusCheckJSON) error {
 	if format == "json" {
-		return writeJSON(out, found)
+		return writeJSON(out, result)
 	}
-	return printProblems(out, found.Problems, found.Warnings)
+	return printProblems(out, result.Problems, result.Warnings)
 }
 
 func printProblems(out io.Writer, problems, warnings []string) error {

@@ -39,7 +39,7 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 			case o.GoBack && o.IgnoreArchive:
 				return usagef("--go-back and --ignore-archive cannot be used together")
 			}
-			if o.Archive, err = f.at.named(cmp.Or(args...)); err != nil {
+			if o.Archive, err = f.location.locationOf(cmp.Or(args...)); err != nil {
 				return err
 			}
 			return f.run(c, g, func(follower *backup.Follower) error {

@@ -82,7 +82,7 @@ func (k keySyntax) readAll(args ...*string) error {
 }
 
 // cut decodes the key at the start of text, up to the first space. A quoted key may contain spaces.
-func (k keySyntax) cut(text string) (key, rest string, more bool, err error) {
+func (k keySyntax) cut(text string) (key, rest string, hasRest bool, err error) {
 	end := strings.IndexByte(text, ' ')
 	if quoted, quoteErr := strconv.QuotedPrefix(text); k == keysQuoted && quoteErr == nil && strings.HasPrefix(text, `"`) {
 		end = len(quoted)

@@ -16,18 +16,18 @@ func TestKeysInLists(t *testing.T) {
 	seen := make(map[string]string)
 	for _, key := range keys {
 		text := report.ShownKey(key)
-		if other, double := seen[text]; double {
+		if other, isDuplicate := seen[text]; isDuplicate {
 			t.Errorf("%q and %q are both shown as %s", key, other, text)
 		}
 		seen[text] = key
 		if strings.ContainsAny(text, "\n\t\x1b\x00\u202e") {
 			t.Errorf("%q is shown as %q, want no control characters", key, text)
 		}
-		if back, err := keysQuoted.read(text); err != nil || back != key {
-			t.Errorf("%s is read back as %q (%v), not %q", text, back, err, key)
+		if decoded, err := keysQuoted.read(text); err != nil || decoded != key {
+			t.Errorf("%s is read back as %q (%v), not %q", text, decoded, err, key)
 		}
-		if back, err := keysBase64.read(base64.StdEncoding.EncodeToString([]byte(key))); err != nil || back != key {
-			t.Errorf("%q is read back from base64 as %q, %v", key, back, err)
+		if decoded, err := keysBase64.read(base64.StdEncoding.EncodeToString([]byte(key))); err != nil || decoded != key {
+			t.Errorf("%q is read back from base64 as %q, %v", key, decoded, err)
 		}
 		if got, rest, more, err := keysQuoted.cut(report.ShownKey(key) + " = 5"); key != "with blank" && (err != nil || got != key || rest != "= 5" || !more) {
 			t.Errorf("%s: got %q, %q, %v, %v from cut; want the key and the rest", text, got, rest, more, err)

@@ -75,7 +75,7 @@ they are printed once.`,
 }
 
 func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
-	cluster, nodes, err := o.nodes(ctx, g)
+	clusterID, nodes, err := o.nodes(ctx, g)
 	if err != nil {
 		return err
 	}
@@ -84,7 +84,7 @@ func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
 		return err
 	}
 	defer conns.Close()
-	conns.AddMembers(cluster, nodes...)
+	conns.AddMembers(clusterID, nodes...)
 	for {
 		result, err := o.sample(ctx, conns, nodes)
 		switch {
@@ -108,7 +108,7 @@ func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
 }
 
 // nodes returns the nodes to observe. Listing all of them needs no quorum.
-func (o topOptions) nodes(ctx context.Context, g *globals) (cluster string, nodes []*flotillav1.Node, err error) {
+func (o topOptions) nodes(ctx context.Context, g *globals) (clusterID string, nodes []*flotillav1.Node, err error) {
 	m, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.GetMap, &flotillav1.GetMapRequest{})
 	if err != nil || o.node == "" {
 		return m.GetClusterId(), m.GetNodes(), err

@@ -63,7 +63,7 @@ A cluster whose setting "groups" is auto adds groups by itself. This command and
 		n := uint64(1)
 		if len(args) == 1 {
 			var err error
-			n, err = number("N", args[0])
+			n, err = parseNumber("N", args[0])
 			if err != nil {
 				return err
 			}
@@ -100,7 +100,7 @@ them without their keys: see "flotilla shard remake --help".`,
 	}
 	dry := dryRunFlag(remove)
 	remove.RunE = func(c *cobra.Command, args []string) error {
-		id, err := number("GROUP", args[0])
+		id, err := parseNumber("GROUP", args[0])
 		if err != nil {
 			return err
 		}
@@ -122,7 +122,7 @@ may choose another leader later.`,
 		Example: "  flotilla group transfer-leader 3 n2",
 		Args:    checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			group, err := number("GROUP", args[0])
+			group, err := parseNumber("GROUP", args[0])
 			if err != nil {
 				return err
 			}

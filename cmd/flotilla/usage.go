@@ -85,8 +85,8 @@ func flagError(c *cobra.Command, err error) error {
 	case errors.As(err, &missing):
 		return usagef("--%s needs a value", missing.GetFlag().Name)
 	}
-	if found := negative.FindStringSubmatch(err.Error()); found != nil {
-		return usagef("%s was read as a flag: write -- before a negative number, such as -- %[1]s", found[1])
+	if match := negative.FindStringSubmatch(err.Error()); match != nil {
+		return usagef("%s was read as a flag: write -- before a negative number, such as -- %[1]s", match[1])
 	}
 	return usageError{err}
 }
@@ -123,19 +123,19 @@ var (
 
 // cobraUsage returns the text of err, and whether it is one of cobra's errors about the command line. It rewords
 // those errors.
-func cobraUsage(err error) (text string, is bool) {
+func cobraUsage(err error) (text string, isUsage bool) {
 	text = admin.OneLine(err)
-	if found := unknownCommand.FindStringSubmatch(text); found != nil {
-		if found[2] == "" {
-			return found[1], true
+	if match := unknownCommand.FindStringSubmatch(text); match != nil {
+		if match[2] == "" {
+			return match[1], true
 		}
-		return found[1] + ": did you mean " + joinWords(strings.Fields(found[2]), "or") + "?", true
+		return match[1] + ": did you mean " + joinWords(strings.Fields(match[2]), "or") + "?", true
 	}
-	if found := missingFlags.FindStringSubmatch(text); found != nil {
-		return "missing " + joinWords(flagNames(strings.Split(strings.ReplaceAll(found[1], `"`, ""), ", ")), "and"), true
+	if match := missingFlags.FindStringSubmatch(text); match != nil {
+		return "missing " + joinWords(flagNames(strings.Split(strings.ReplaceAll(match[1], `"`, ""), ", ")), "and"), true
 	}
-	if found := exclusiveFlags.FindStringSubmatch(text); found != nil {
-		return joinWords(flagNames(strings.Fields(found[1])), "and") + " cannot be used together", true
+	if match := exclusiveFlags.FindStringSubmatch(text); match != nil {
+		return joinWords(flagNames(strings.Fields(match[1])), "and") + " cannot be used together", true
 	}
 	return text, false
 }

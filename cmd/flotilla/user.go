@@ -76,11 +76,11 @@ func toUserJSON(u *access.User) userJSON {
 func newUserGetCommand(g *globals) *cobra.Command {
 	return withOutput(g, &cobra.Command{Use: "get NAME", Short: "Show the rules of a user"},
 		func(ctx context.Context, g *globals, args []string) (*access.User, error) {
-			us, err := getUsers(ctx, g)
+			userList, err := getUsers(ctx, g)
 			if err != nil {
 				return nil, err
 			}
-			return us.find(args[0])
+			return userList.find(args[0])
 		}, toUserJSON, func(out io.Writer, u *access.User) error { return userfile.Write(out, u) })
 }
 
@@ -137,7 +137,7 @@ func deleteUsers(ctx context.Context, g *globals, out, stderr io.Writer, names [
 		_, err = fmt.Fprintf(out, "deleted %s\n", report.Counted(deleted, "user"))
 	}
 	if deleted > 0 && g.cluster.TLS.Given() {
-		if us, err := getUsers(ctx, g); err == nil && !us.enforced {
+		if userList, err := getUsers(ctx, g); err == nil && !userList.enforced {
 			fmt.Fprintln(stderr, "flotilla: warning: rights are not enforced, so a certificate of a deleted user may now do everything; see flotilla access enforce")
 		}
 	}

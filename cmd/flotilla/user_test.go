@@ -78,19 +78,19 @@ func userWith(t *testing.T, name string, rules ...string) *access.User {
 }
 
 func TestVerdicts(t *testing.T) {
-	on := userWith(t, "u", "on", "%R~a*", "db=0", "+@read", "+set", "+flotilla|status", "+flotilla|backup")
+	enabled := userWith(t, "u", "on", "%R~a*", "db=0", "+@read", "+set", "+flotilla|status", "+flotilla|backup")
 	for _, test := range []struct {
 		user     *access.User
 		database int
 		line     string
 		want     string
 	}{
-		{on, 0, "GET a", `allowed: user "u" may run`},
-		{on, 0, "flotilla|status", "allowed"},
-		{on, 0, "SET a 1", `refused: user "u" may not write the key "a": it needs the rule "%W~a"`},
-		{on, 0, "ONCE id 60 DEL a", `"+del"`},
-		{on, 2, "GET a", `"db=2"`},
-		{on, 0, "flotilla backup", `"alldbs"`},
+		{enabled, 0, "GET a", `allowed: user "u" may run`},
+		{enabled, 0, "flotilla|status", "allowed"},
+		{enabled, 0, "SET a 1", `refused: user "u" may not write the key "a": it needs the rule "%W~a"`},
+		{enabled, 0, "ONCE id 60 DEL a", `"+del"`},
+		{enabled, 2, "GET a", `"db=2"`},
+		{enabled, 0, "flotilla backup", `"alldbs"`},
 		{userWith(t, "u", "+ping"), 0, "PING", `refused: user "u" is off`},
 	} {
 		call, err := parseCall(test.database, strings.Fields(test.line))

@@ -119,13 +119,13 @@ func (s *userSetter) setOne(ctx context.Context, c userfile.Change) error {
 		return err
 	}
 	defer s.warn(ctx, []userfile.Change{c})
-	done := usersSetJSON{Users: []string{c.Name}}
+	result := usersSetJSON{Users: []string{c.Name}}
 	text := fmt.Sprintf("user %q is set", c.Name)
 	if s.generate {
-		done.Password = passwords[0]
+		result.Password = passwords[0]
 		text = passwords[0]
 	}
-	return s.print(done, text)
+	return s.print(result, text)
 }
 
 // passwords returns the passwords that the flags add. As with a node's password file, clients may send the text in
@@ -153,9 +153,9 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 	if len(changes) == 0 {
 		fmt.Fprintf(s.stderr, "flotilla: warning: --file %s has no users. If you expected some, check the command that wrote it\n", s.file)
 	}
-	own := s.g.cluster.UserName()
+	ownName := s.g.cluster.UserName()
 	// Change the caller's own user last, because it may lose the right to change the others.
-	if i := slices.IndexFunc(changes, func(c userfile.Change) bool { return c.Name == own }); i >= 0 {
+	if i := slices.IndexFunc(changes, func(c userfile.Change) bool { return c.Name == ownName }); i >= 0 {
 		changes = slices.Concat(changes[:i], changes[i+1:], changes[i:i+1])
 	}
 	for i, c := range changes {
@@ -190,11 +190,11 @@ func (s *userSetter) send(ctx context.Context, c userfile.Change, last bool) err
 	return err
 }
 
-func (s *userSetter) print(done usersSetJSON, text string) error {
+func (s *userSetter) print(result usersSetJSON, text string) error {
 	defer warnUnconfirmed(s.stderr, s.unconfirmed)
-	done.UnconfirmedNodes = s.unconfirmed
+	result.UnconfirmedNodes = s.unconfirmed
 	if s.g.output == "json" {
-		return writeJSON(s.out, done)
+		return writeJSON(s.out, result)
 	}
 	_, err := fmt.Fprintln(s.out, text)
 	return err
@@ -202,13 +202,13 @@ func (s *userSetter) print(done usersSetJSON, text string) error {
 
 // warn prints a warning for each result that the operator probably did not intend.
 func (s *userSetter) warn(ctx context.Context, changes []userfile.Change) {
-	us, err := getUsers(ctx, s.g)
-	own := s.g.cluster.UserName()
+	userList, err := getUsers(ctx, s.g)
+	ownName := s.g.cluster.UserName()
 	for _, c := range changes {
-		u, _ := us.find(c.Name)
+		u, _ := userList.find(c.Name)
 		switch {
-		case c.Name == own && (admin.IsDenied(err) || u != nil && (!u.On || u.Permit(access.CallOf("acl|setuser")) != nil)):
-			fmt.Fprintf(s.stderr, "flotilla: warning: %q is your own user, and may no longer manage users: %s\n", own, lockoutAdvice(s.g.cluster.TLS.Given()))
+		case c.Name == ownName && (admin.IsDenied(err) || u != nil && (!u.On || u.Permit(access.CallOf("acl|setuser")) != nil)):
+			fmt.Fprintf(s.stderr, "flotilla: warning: %q is your own user, and may no longer manage users: %s\n", ownName, lockoutAdvice(s.g.cluster.TLS.Given()))
 		case u == nil:
 		case !u.On && !slices.ContainsFunc(c.Rules, func(rule string) bool { return strings.EqualFold(rule, "off") }):
 			fmt.Fprintf(s.stderr, "flotilla: warning: user %q is off until it gets the rule on\n", u.Name)

@@ -148,18 +148,18 @@ const verifySpares = 5
 // verifyProgress returns a function that draws a bar on a terminal. Otherwise the function prints a line when a
 // phase first begins, and then periodically.
 func verifyProgress(b *bar, stderr io.Writer) func(verify.Progress) {
-	var shown time.Time
-	begun := make(map[verify.Phase]bool)
-	every := verifyNoteEvery
+	var lastShown time.Time
+	hasBegun := make(map[verify.Phase]bool)
+	interval := verifyNoteEvery
 	if b.out != nil {
-		every = verifyBarEvery
+		interval = verifyBarEvery
 	}
 	return func(p verify.Progress) {
-		if begun[p.Phase] && time.Since(shown) < every {
+		if hasBegun[p.Phase] && time.Since(lastShown) < interval {
 			return
 		}
-		begun[p.Phase] = true
-		shown = time.Now()
+		hasBegun[p.Phase] = true
+		lastShown = time.Now()
 		text := fmt.Sprintf("%s: %d of %d done", p.Phase, p.Done, p.Total)
 		done, total := int64(p.Done), int64(p.Total)
 		if p.Bytes > 0 {

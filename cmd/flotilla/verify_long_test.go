@@ -137,7 +137,7 @@ func TestLongVerifyWhileLeadersAndServersRestart(t *testing.T) {
 			c.noError(err)
 		}
 		c.Delay(20 * time.Millisecond)
-		for afterLeader := range 2 {
+		for offset := range 2 {
 			c.Settle()
 			leader, restarted := c.Leader(2), false
 			restartLeader := func(p verify.Progress) {
@@ -147,7 +147,7 @@ func TestLongVerifyWhileLeadersAndServersRestart(t *testing.T) {
 					c.Start(leader)
 				}
 			}
-			r, err := verify.Run(t.Context(), verify.Options{Group: 2, Progress: restartLeader}, c.Conn((leader+afterLeader)%3), c.Conn((leader+2)%3))
+			r, err := verify.Run(t.Context(), verify.Options{Group: 2, Progress: restartLeader}, c.Conn((leader+offset)%3), c.Conn((leader+2)%3))
 			if err != nil || !r.OK || !restarted || r.ComparedBytes < 40<<20 {
 				t.Errorf("got %+v, %v; want a complete comparison despite the restart", r, err)
 			}

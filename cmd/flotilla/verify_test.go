@@ -38,6 +38,7 @@ func (c testCluster) foundWithRows(nodes int) {
 	c.Settle()
 }
 
+// restartAfter stops a node, calls the function meanwhile, and starts the node again.
 func (c testCluster) restartAfter(node int, meanwhile func()) {
 	c.Stop(node)
 	meanwhile()
@@ -77,13 +78,14 @@ func (c testCluster) noError(errs ...error) {
 	}
 }
 
-// await repeats a command line until its output contains text. If has is false, it waits until the text is gone.
-func (c testCluster) await(line, text string, has bool) (out string) {
+// await repeats a command line until its output contains text. If wantPresent is false, it waits until the
+// text is gone.
+func (c testCluster) await(line, text string, wantPresent bool) (out string) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
-		if out = c.expect(line, exitOK, ""); strings.Contains(out, text) != has {
+		if out = c.expect(line, exitOK, ""); strings.Contains(out, text) != wantPresent {
 			time.Sleep(time.Second)
-			return fmt.Errorf("%s should print %q: %v, but prints %s", line, text, has, out)
+			return fmt.Errorf("%s should print %q: %v, but prints %s", line, text, wantPresent, out)
 		}
 		return nil
 	})
@@ -180,11 +182,11 @@ func followAdvice(t *testing.T, nodes int, reason, shards string, harm func(test
 		fresh := c.another()
 		for _, command := range r.Lost[0].Commands {
 			c.expect("status", exitOK, command)
-			at := c
+			target := c
 			if strings.Contains(command, "NEW_CLUSTER") {
-				at = fresh // The new cluster has its own network.
+				target = fresh // The new cluster has its own network.
 			}
-			at.must(strings.NewReplacer("flotilla ", "", "LOCATION", location, "NEW_CLUSTER", fresh.GRPC(0)).Replace(command))
+			target.must(strings.NewReplacer("flotilla ", "", "LOCATION", location, "NEW_CLUSTER", fresh.GRPC(0)).Replace(command))
 		}
 		if item, err := fresh.Client().Get(t.Context(), victimKey); !bytes.Equal(item.Value, rowValue(victimKey)) {
 			t.Errorf("the restored value is wrong: %v", err)

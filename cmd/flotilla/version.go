@@ -22,10 +22,10 @@ type versionJSON struct {
 }
 
 func thisVersion() versionJSON {
-	build, speaks := version.Current(), nodeprotocol.Ours()
+	build, protocols := version.Current(), nodeprotocol.Ours()
 	return versionJSON{
 		Version: version.Number, Commit: build.Commit, Modified: build.Modified,
-		Protocol: speaks.Current, OldestProtocol: speaks.Oldest, Level: speaks.Current,
+		Protocol: protocols.Current, OldestProtocol: protocols.Oldest, Level: protocols.Current,
 		Go: build.Go, Platform: build.Platform,
 	}
 }

@@ -28,8 +28,8 @@ type waitView struct {
 	*bar
 	stderr   io.Writer
 	progress *report.Progress
-	// asked is when refresh last requested the status. noted is when the progress was last printed as a plain line.
-	asked, noted time.Time
+	// askedAt is when refresh last requested the status. notedAt is when the progress was last printed as a line.
+	askedAt, notedAt time.Time
 	// denied is set if the user may not see the status.
 	denied bool
 	// printed holds the concerns that were printed. Their texts are left out, because they may change.
@@ -37,17 +37,17 @@ type waitView struct {
 }
 
 func newWaitView(stderr io.Writer) *waitView {
-	return &waitView{bar: newBar(stderr), stderr: stderr, asked: time.Now(), printed: make(map[report.Concern]bool)}
+	return &waitView{bar: newBar(stderr), stderr: stderr, askedAt: time.Now(), printed: make(map[report.Concern]bool)}
 }
 
 // refresh polls the status for commands that do not need it otherwise. It ignores errors, so that the command
 // continues.
 func (v *waitView) refresh(ctx context.Context, g *globals) {
-	if v.denied || time.Since(v.asked) < statusEvery {
+	if v.denied || time.Since(v.askedAt) < statusEvery {
 		return
 	}
 	s, err := g.cluster.Status(ctx, false)
-	v.asked = time.Now()
+	v.askedAt = time.Now()
 	v.denied = admin.IsDenied(err)
 	if err == nil {
 		v.update(s)
@@ -57,8 +57,8 @@ func (v *waitView) refresh(ctx context.Context, g *globals) {
 // update records the progress in a new status, and prints new concerns.
 func (v *waitView) update(s *flotillav1.ClusterStatus) {
 	v.progress = report.ProgressOf(s)
-	if v.progress != nil && v.progress.DoneBytes+v.progress.RepairsLeft > 0 && v.out == nil && time.Since(v.noted) >= progressNoteEvery {
-		v.noted = time.Now()
+	if v.progress != nil && v.progress.DoneBytes+v.progress.RepairsLeft > 0 && v.out == nil && time.Since(v.notedAt) >= progressNoteEvery {
+		v.notedAt = time.Now()
 		v.note(v.progress.Text)
 	}
 	for _, c := range report.Judge(s, time.Now()).Of(concern.Stalled, concern.MoveHeld, concern.CannotPlace) {
@@ -99,8 +99,8 @@ func getSteadyStatus(ctx context.Context, g *globals, _ []string) (*flotillav1.C
 	return g.cluster.Status(ctx, false)
 }
 
-// awaitStatus polls the status until obstacles returns none, or until wait has passed. It returns nil in both cases,
-// unless the last poll failed. An error from obstacles ends the wait.
+// awaitStatus polls the status until the function obstacles returns an empty list, or until the duration wait has
+// passed. It returns nil in both cases, unless the last poll failed. An error from that function ends the wait.
 func awaitStatus(c *cobra.Command, g *globals, wait time.Duration, obstacles func(*flotillav1.ClusterStatus) ([]string, error)) error {
 	ctx, end, view := c.Context(), time.Now().Add(wait), newWaitView(c.ErrOrStderr())
 	defer view.clear()

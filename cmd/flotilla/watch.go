@@ -27,7 +27,7 @@ type changeJSON struct {
 	Value     string `json:"value"`
 	Encoding  string `json:"encoding"`
 	ExpiresAt string `json:"expires_at"`
-	// End is the exclusive upper bound of a clear.
+	// End is the exclusive upper bound of a clear event, which deletes a range of keys.
 	End string `json:"end"`
 	// Prefix restricts a clear to the keys with this prefix.
 	Prefix string `json:"prefix"`

@@ -35,17 +35,17 @@ func (s *kvStub) Watch(q *flotillav1.WatchRequest, stream grpc.ServerStreamingSe
 // stoppingWriter calls stop after it has received a number of lines.
 type stoppingWriter struct {
 	// mu guards the fields below.
-	mu   sync.Mutex
-	b    bytes.Buffer
-	left int
-	stop context.CancelFunc
+	mu        sync.Mutex
+	b         bytes.Buffer
+	linesLeft int
+	stop      context.CancelFunc
 }
 
 func (l *stoppingWriter) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.left -= bytes.Count(p, []byte("\n"))
-	if l.left <= 0 {
+	l.linesLeft -= bytes.Count(p, []byte("\n"))
+	if l.linesLeft <= 0 {
 		l.stop()
 	}
 	return l.b.Write(p)
@@ -61,7 +61,7 @@ func TestWatchPrintsALineAnEvent(t *testing.T) {
 		t.Helper()
 		ctx, stop := context.WithTimeout(context.Background(), wait.Deadline)
 		defer stop()
-		out, stderrBuffer := &stoppingWriter{left: 3, stop: stop}, new(bytes.Buffer)
+		out, stderrBuffer := &stoppingWriter{linesLeft: 3, stop: stop}, new(bytes.Buffer)
 		if code := run(ctx, append([]string{"watch", "--server", s.addr}, args...), nil, out, stderrBuffer); code != exitOK {
 			t.Fatalf("watch %v exits with %d: %s", args, code, stderrBuffer)
 		}
@@ -87,11 +87,11 @@ func TestWatchPrintsALineAnEvent(t *testing.T) {
 }
 
 // fullDisk accepts a limited number of writes.
-type fullDisk struct{ left int }
+type fullDisk struct{ writesLeft int }
 
 func (d *fullDisk) Write(p []byte) (int, error) {
-	d.left--
-	if d.left < 0 {
+	d.writesLeft--
+	if d.writesLeft < 0 {
 		return 0, errors.New("no space left")
 	}
 	return len(p), nil
@@ -104,7 +104,7 @@ func TestWatchGoesOnBehindWhatItHasPrinted(t *testing.T) {
 	ctx, stop := context.WithTimeout(context.Background(), wait.Deadline)
 	defer stop()
 	stderrBuffer := new(bytes.Buffer)
-	if code := run(ctx, []string{"watch", "--server", s.addr, "k"}, nil, &fullDisk{left: 1}, stderrBuffer); code == exitOK {
+	if code := run(ctx, []string{"watch", "--server", s.addr, "k"}, nil, &fullDisk{writesLeft: 1}, stderrBuffer); code == exitOK {
 		t.Fatal("watch succeeded, although its output failed")
 	}
 	_, token, _ := strings.Cut(stderrBuffer.String(), "to continue: --from ")

@@ -136,13 +136,13 @@ func nodeName(i int) string { return "node" + strconv.Itoa(i+1) }
 
 // nodeOptions returns the options of node i, counted from 0.
 func (o Options) nodeOptions(i int, dir string, logger *slog.Logger) node.Options {
-	at := func(i, offset int) string {
+	addrOf := func(i, offset int) string {
 		return "127.0.0.1:" + strconv.Itoa(o.BasePort+PortsPerNode*i+offset)
 	}
 	var join []string
 	for other := range o.Nodes {
 		if other != i {
-			join = append(join, at(other, 1))
+			join = append(join, addrOf(other, 1))
 		}
 	}
 	name := nodeName(i)
@@ -153,10 +153,10 @@ func (o Options) nodeOptions(i int, dir string, logger *slog.Logger) node.Option
 	return node.Options{
 		Name:         name,
 		DataDir:      filepath.Join(dir, name),
-		Listen:       at(i, 0),
-		GossipListen: at(i, 1),
-		RespListen:   at(i, 2),
-		HTTPListen:   at(i, 3),
+		Listen:       addrOf(i, 0),
+		GossipListen: addrOf(i, 1),
+		RespListen:   addrOf(i, 2),
+		HTTPListen:   addrOf(i, 3),
 		EtcdListen:   etcd,
 		Join:         join,
 		Memory:       o.Memory,
@@ -285,7 +285,7 @@ func readyError(ctx context.Context, n *node.Node, waiting *sync.Map, i int, err
 
 // waitForEnd blocks until ctx ends, which is not an error, or until a node fails. A node that is removed from the
 // cluster is stopped without an error. It returns the nodes that are still running.
-func waitForEnd(ctx context.Context, out io.Writer, nodes []*node.Node) (left []*node.Node, err error) {
+func waitForEnd(ctx context.Context, out io.Writer, nodes []*node.Node) (running []*node.Node, err error) {
 	type failure struct {
 		node *node.Node
 		err  error

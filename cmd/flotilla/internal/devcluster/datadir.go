@@ -30,7 +30,7 @@ const shapeFile = "dev.json"
 
 // loadShape replaces shape with that of the existing cluster, and refuses flags that contradict it. It returns true
 // if there is no cluster yet.
-func loadShape(dir string, shape *Shape, given func(flag string) bool) (fresh bool, err error) {
+func loadShape(dir string, shape *Shape, isFlagSet func(flag string) bool) (fresh bool, err error) {
 	content, err := os.ReadFile(filepath.Join(dir, shapeFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return true, nil
@@ -43,11 +43,11 @@ func loadShape(dir string, shape *Shape, given func(flag string) bool) (fresh bo
 		return false, fmt.Errorf("%s: %w", filepath.Join(dir, shapeFile), err)
 	}
 	for _, c := range []struct {
-		flag          string
-		given, stored int
+		flag              string
+		requested, stored int
 	}{{"nodes", shape.Nodes, stored.Nodes}, {"groups", shape.Groups, stored.Groups}, {"shards", shape.Shards, stored.Shards}} {
-		if given(c.flag) && c.given != c.stored {
-			return false, fmt.Errorf("--%s %d: the cluster in %s was created with %d: omit the flag, or use another --data-dir", c.flag, c.given, dir, c.stored)
+		if isFlagSet(c.flag) && c.requested != c.stored {
+			return false, fmt.Errorf("--%s %d: the cluster in %s was created with %d: omit the flag, or use another --data-dir", c.flag, c.requested, dir, c.stored)
 		}
 	}
 	*shape = stored

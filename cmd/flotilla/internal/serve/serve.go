@@ -28,9 +28,9 @@ type Options struct {
 }
 
 // Run runs one node until it fails or ctx ends.
-func Run(ctx context.Context, out io.Writer, options node.Options, how Options) error {
+func Run(ctx context.Context, out io.Writer, options node.Options, lifecycle Options) error {
 	for {
-		err := runOnce(ctx, out, options, how)
+		err := runOnce(ctx, out, options, lifecycle)
 		if !errors.Is(err, errRejoin) {
 			return err
 		}
@@ -44,7 +44,7 @@ func Run(ctx context.Context, out io.Writer, options node.Options, how Options) 
 // errRejoin means that the cluster has removed the node, and that it should join again.
 var errRejoin = errors.New("the node was removed")
 
-func runOnce(ctx context.Context, out io.Writer, options node.Options, how Options) error {
+func runOnce(ctx context.Context, out io.Writer, options node.Options, lifecycle Options) error {
 	n, err := node.Start(options)
 	if err != nil {
 		return err
@@ -67,7 +67,7 @@ func runOnce(ctx context.Context, out io.Writer, options node.Options, how Optio
 	case <-ctx.Done():
 		n.AnnounceStop()
 		select {
-		case <-time.After(how.StopDelay):
+		case <-time.After(lifecycle.StopDelay):
 		case failure = <-n.Failed():
 		}
 	case failure = <-n.Failed():
@@ -75,7 +75,7 @@ func runOnce(ctx context.Context, out io.Writer, options node.Options, how Optio
 	cancelReady()
 	<-announced
 	failure = ProtectLastCopy(ctx, n, failure)
-	if how.Rejoin && errors.Is(failure, shardctrler.ErrNodeRemoved) && n.IsRemoved(ctx) {
+	if lifecycle.Rejoin && errors.Is(failure, shardctrler.ErrNodeRemoved) && n.IsRemoved(ctx) {
 		// The node must have stopped completely before its data is deleted.
 		if err := StopNode(n, StopTimeout, false); err != nil && !errors.Is(err, shardctrler.ErrNodeRemoved) {
 			return fmt.Errorf("%w: %w", failure, err)
@@ -115,10 +115,10 @@ func announce(ctx context.Context, out io.Writer, n *node.Node) {
 	}
 }
 
-// StopNode stops a node within the given time. With handOver, it first transfers the node's leaderships, so that no
+// StopNode stops a node within the timeout. With handOver, it first transfers the node's leaderships, so that no
 // request fails.
-func StopNode(n *node.Node, within time.Duration, handOver bool) error {
-	ctx, cancel := context.WithTimeout(context.Background(), within)
+func StopNode(n *node.Node, timeout time.Duration, handOver bool) error {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	if handOver {
 		n.HandOver(ctx)
