@@ -17,7 +17,7 @@ const (
 	rulesFile     = "../../deploy/prometheus/flotilla.rules.yml"
 	dashboardFile = "../../deploy/grafana/flotilla.json"
 	manual        = "../../docs/monitoring.md"
-	interval      = 5 * time.Second // between the values of a recording
+	interval      = 5 * time.Second // The time between two values of a recording.
 )
 
 // rule is an alert in rulesFile.

@@ -15,16 +15,16 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// released has metrics that tests/compat finds at a node with TLS.
-const released = "../compat/v0_4/metrics.txt"
+// releasedMetricsFile lists the metrics that tests/compat finds at a node with TLS.
+const releasedMetricsFile = "../compat/v0_4/metrics.txt"
 
-// sometimes are metrics that a node has only in a state that is hard to reach here.
-const sometimes = "flotilla_transactions_wait_seconds flotilla_tls_expiry_timestamp_seconds flotilla_archive_overdue_seconds " +
+// rareMetrics are metrics that a node has only in a state that is hard to reach here.
+const rareMetrics = "flotilla_transactions_wait_seconds flotilla_tls_expiry_timestamp_seconds flotilla_archive_overdue_seconds " +
 	"flotilla_etcd_calls_total flotilla_etcd_call_seconds"
 
 // TestMetricsExist: a node exports every metric that the rules, the dashboard and the docs name.
 func TestMetricsExist(t *testing.T) {
-	exported := exportedMetrics(t) + read(t, released) + sometimes
+	exported := exportedMetrics(t) + read(t, releasedMetricsFile) + rareMetrics
 	for _, file := range []string{rulesFile, dashboardFile, manual, "../../docs/damage.md", "../../docs/operations.md", "../../docs/sizing.md"} {
 		names := metricsIn(t, file)
 		if len(names) == 0 && file != "../../docs/sizing.md" {
@@ -38,7 +38,7 @@ func TestMetricsExist(t *testing.T) {
 	}
 }
 
-// exportedMetrics is the page of metrics of a node.
+// exportedMetrics starts a node, and returns its response to GET /metrics.
 func exportedMetrics(t *testing.T) (page string) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }

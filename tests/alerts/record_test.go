@@ -26,8 +26,8 @@ import (
 
 var recording = flag.Bool("record", false, "record the metrics in testdata anew, which takes some minutes")
 
-// scraped is a cluster whose metrics are recorded.
-type scraped struct {
+// scrapedCluster is a cluster whose metrics are recorded.
+type scrapedCluster struct {
 	*processes.Cluster
 	t *testing.T
 }
@@ -40,7 +40,7 @@ func needRecording(t *testing.T) {
 }
 
 // load writes and reads through the first node until the test ends.
-func (c scraped) load() {
+func (c scrapedCluster) load() {
 	client := c.Redis(0)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -56,8 +56,8 @@ func (c scraped) load() {
 	c.t.Cleanup(func() { cancel(); <-done })
 }
 
-// record scrapes all nodes every 5 seconds. Before the scrape with a number in steps, it does what stands there.
-func (c scraped) record(file string, scrapes int, steps map[int]func()) {
+// record scrapes all nodes every 5 seconds. Before scrape n, it calls steps[n] if that is set.
+func (c scrapedCluster) record(file string, scrapes int, steps map[int]func()) {
 	wanted := metricsIn(c.t, rulesFile)
 	values := make(map[string][]string)
 	began := time.Now()
@@ -80,8 +80,8 @@ func (c scraped) record(file string, scrapes int, steps map[int]func()) {
 		for len(values[series]) < scrapes {
 			values[series] = append(values[series], "_")
 		}
-		if !unused(series, values) {
-			fmt.Fprintln(&out, series, shorter(values[series]))
+		if !isUnused(series, values) {
+			fmt.Fprintln(&out, series, compressRuns(values[series]))
 		}
 	}
 	if err := os.WriteFile(filepath.Join("testdata", file), out.Bytes(), 0o644); err != nil {
@@ -90,14 +90,14 @@ func (c scraped) record(file string, scrapes int, steps map[int]func()) {
 }
 
 // scrape returns a node's metrics. There are none if it is down.
-func (c scraped) scrape(i int, wanted []string, began time.Time) map[string]string {
+func (c scrapedCluster) scrape(i int, wanted []string, began time.Time) map[string]string {
 	client := http.Client{Timeout: interval / 2}
-	answer, err := client.Get("http://" + c.HTTP(i) + "/metrics")
+	response, err := client.Get("http://" + c.HTTP(i) + "/metrics")
 	if err != nil {
 		return nil
 	}
-	defer answer.Body.Close()
-	page, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	page, err := io.ReadAll(response.Body)
 	if err != nil {
 		return nil
 	}
@@ -108,8 +108,8 @@ func (c scraped) scrape(i int, wanted []string, began time.Time) map[string]stri
 		if !slices.Contains(wanted, metric) {
 			continue
 		}
-		if at, err := strconv.ParseFloat(value, 64); err == nil && strings.HasSuffix(metric, "_timestamp_seconds") && at > 0 {
-			value = strconv.Itoa(int(at) - int(began.Unix()))
+		if timestamp, err := strconv.ParseFloat(value, 64); err == nil && strings.HasSuffix(metric, "_timestamp_seconds") && timestamp > 0 {
+			value = strconv.Itoa(int(timestamp) - int(began.Unix()))
 		}
 		labels = strings.TrimSuffix(labels, "}")
 		if labels != "" {
@@ -120,9 +120,9 @@ func (c scraped) scrape(i int, wanted []string, began time.Time) map[string]stri
 	return found
 }
 
-// unused reports whether a series is of a histogram without observations, or of a kind of requests that no client made.
-func unused(series string, values map[string][]string) bool {
-	if head, le, is := strings.Cut(series, `le="`); is {
+// isUnused reports whether a series is of a histogram without observations, or of a kind of requests that no client made.
+func isUnused(series string, values map[string][]string) bool {
+	if head, le, ok := strings.Cut(series, `le="`); ok {
 		_, rest, _ := strings.Cut(le, `"`)
 		series = head + `le="+Inf"` + rest
 	} else if !strings.Contains(series, `kind="`) {
@@ -131,8 +131,8 @@ func unused(series string, values map[string][]string) bool {
 	return !slices.ContainsFunc(values[series], func(v string) bool { return v != "0" && v != "_" })
 }
 
-// shorter joins equal values in a row, as promtool writes them.
-func shorter(values []string) string {
+// compressRuns abbreviates each run of equal values in promtool's notation, such as 5+0x3.
+func compressRuns(values []string) string {
 	var out []string
 	for i := 0; i < len(values); {
 		n := i + 1
@@ -155,7 +155,7 @@ func shorter(values []string) string {
 // TestRecordNodes records a cluster that is well, loses a node, and then its majority.
 func TestRecordNodes(t *testing.T) {
 	needRecording(t)
-	c := scraped{processes.Found(t, 3, cluster.Shape{Shards: 64, Groups: 4, Replicas: 3}), t}
+	c := scrapedCluster{processes.Found(t, 3, cluster.Shape{Shards: 64, Groups: 4, Replicas: 3}), t}
 	c.load()
 	time.Sleep(interval)
 	c.record("well.txt", 24, nil)
@@ -175,7 +175,7 @@ func TestRecordDisk(t *testing.T) {
 			t.Errorf("%v: %s", err, out)
 		}
 	})
-	c := scraped{processes.New(t, 1), t}
+	c := scrapedCluster{processes.New(t, 1), t}
 	c.Nodes[0].DataDir = filepath.Join(disk, "n1")
 	c.Found(1, cluster.Shape{Shards: 8, Groups: 1, Replicas: 1})
 	c.load()
