@@ -23,20 +23,20 @@ type Stop struct {
 // CanStop says whether every group keeps a caught-up, healthy majority without the given nodes, and whether these
 // could start again. It assumes the worst about anything that is unknown.
 func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
-	p := stopCheck{statusIndex: newStatusIndex(s), stops: make(map[uint64]bool), unreliable: make(map[uint64]string)}
+	check := stopCheck{statusIndex: newStatusIndex(s), isStopping: make(map[uint64]bool), unreliable: make(map[uint64]string)}
 	for _, id := range nodes {
-		p.stops[id] = true
+		check.isStopping[id] = true
 	}
 	for _, n := range s.GetNodes() {
 		if isBelowReserve(n) {
-			p.unreliable[n.Node.GetId()] = "has no disk space"
+			check.unreliable[n.Node.GetId()] = "has no disk space"
 		}
 	}
 	result := Stop{Obstacles: []string{}, Warnings: []string{}}
 	for _, c := range Judge(s, now).Of(concern.CannotRestart, concern.FileDamaged, concern.DiskFull) {
-		p.unreliable[c.Node] = "has a problem that flotilla status shows"
-		switch drained := p.nodes[c.Node].GetState() == "draining" && !p.hasVoter[c.Node]; {
-		case !p.stops[c.Node]:
+		check.unreliable[c.Node] = "has a problem that flotilla status shows"
+		switch drained := check.nodes[c.Node].GetState() == "draining" && !check.hasVoter[c.Node]; {
+		case !check.isStopping[c.Node]:
 		case drained:
 			result.Warnings = append(result.Warnings, c.Text)
 		default:
@@ -45,7 +45,7 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
 	}
 	var obstacles groupsByText
 	for _, g := range s.GetGroups() {
-		if why := p.obstacle(g); why != "" {
+		if why := check.obstacle(g); why != "" {
 			obstacles.add(g.Id, why)
 		}
 	}
@@ -62,7 +62,7 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
 // stopCheck holds the state of one call of CanStop.
 type stopCheck struct {
 	*statusIndex
-	stops map[uint64]bool
+	isStopping map[uint64]bool
 	// unreliable has a reason for each node that is ready, but that no group should depend on.
 	unreliable map[uint64]string
 }
@@ -79,7 +79,7 @@ func (p stopCheck) obstacle(g *flotillav1.GroupStatus) string {
 	voters := 0
 	for _, r := range g.Replicas {
 		if r.Role == "learner" {
-			if p.stops[r.NodeId] && Serves(p.nodes[r.NodeId]) {
+			if p.isStopping[r.NodeId] && Serves(p.nodes[r.NodeId]) {
 				joining = append(joining, p.name(r.NodeId))
 			}
 			continue
@@ -96,7 +96,7 @@ func (p stopCheck) obstacle(g *flotillav1.GroupStatus) string {
 		return fmt.Sprintf("%d of %d replicas would be left, which is no majority: %s", left, voters, strings.Join(lost, ", "))
 	case left-len(joining) <= voters/2:
 		// The learner could be promoted between this check and the stop.
-		return fmt.Sprintf("the new replica on %s may replace one that the majority needs", listed(joining))
+		return fmt.Sprintf("the new replica on %s may replace one that the majority needs", joinNames(joining))
 	case g.Id != uint64(raft.ConfigGroup) && wanted > 0 && voters > wanted && len(lost) > (wanted-1)/2:
 		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", Counted(wanted, "replica"), strings.Join(lost, ", "))
 	}
@@ -108,7 +108,7 @@ func (p stopCheck) whyLost(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatu
 	switch {
 	case !Serves(p.nodes[r.NodeId]):
 		return "is down"
-	case p.stops[r.NodeId]:
+	case p.isStopping[r.NodeId]:
 		return "would stop"
 	case r.Damaged:
 		return "has damaged data"

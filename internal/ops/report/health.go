@@ -47,7 +47,7 @@ func Judge(s *flotillav1.ClusterStatus, now time.Time) Health {
 	if at := s.GetHealth().GetNowMs(); at != 0 {
 		now = time.UnixMilli(at)
 	}
-	j := &judge{statusIndex: newStatusIndex(s), now: now, found: []Concern{}}
+	j := &judge{statusIndex: newStatusIndex(s), now: now, concerns: []Concern{}}
 	survival := j.survival()
 	j.checkIsolation()
 	j.checkLosses()
@@ -66,10 +66,10 @@ func Judge(s *flotillav1.ClusterStatus, now time.Time) Health {
 	j.checkStalledCopies()
 	j.checkBackups()
 
-	slices.SortStableFunc(j.found, func(a, b Concern) int { return cmp.Compare(a.Level, b.Level) }) // "problem" sorts first.
-	h := Health{Level: OK, Concerns: j.found, Survival: survival}
-	if len(j.found) > 0 {
-		h.Level = j.found[0].Level
+	slices.SortStableFunc(j.concerns, func(a, b Concern) int { return cmp.Compare(a.Level, b.Level) }) // "problem" sorts first.
+	h := Health{Level: OK, Concerns: j.concerns, Survival: survival}
+	if len(j.concerns) > 0 {
+		h.Level = j.concerns[0].Level
 	}
 	return h
 }
@@ -108,14 +108,14 @@ func (h Health) MayBeTransient() bool {
 // judge collects the concerns of one status.
 type judge struct {
 	*statusIndex
-	now   time.Time
-	found []Concern
+	now      time.Time
+	concerns []Concern
 }
 
 // add records a concern. The returned pointer is valid until the next call.
 func (j *judge) add(level Level, kind concern.Kind, format string, args ...any) *Concern {
-	j.found = append(j.found, Concern{Kind: kind, Level: level, Text: fmt.Sprintf(format, args...)})
-	return &j.found[len(j.found)-1]
+	j.concerns = append(j.concerns, Concern{Kind: kind, Level: level, Text: fmt.Sprintf(format, args...)})
+	return &j.concerns[len(j.concerns)-1]
 }
 
 // addReported adds the concerns that the nodes and the planner have detected themselves.
@@ -124,13 +124,13 @@ func (j *judge) addReported() {
 		j.addReportedByOldRelease()
 	}
 	for _, c := range j.status.GetHealth().GetConcerns() {
-		found := Concern{Kind: concern.Kind(c.Kind), Level: Warning, Text: c.Text, Node: c.NodeId, Move: c.Move}
+		reported := Concern{Kind: concern.Kind(c.Kind), Level: Warning, Text: c.Text, Node: c.NodeId, Move: c.Move}
 		if c.Problem {
-			found.Level = Problem
+			reported.Level = Problem
 		}
 		if c.Move != 0 {
-			found.Command = "flotilla move list"
+			reported.Command = "flotilla move list"
 		}
-		j.found = append(j.found, found)
+		j.concerns = append(j.concerns, reported)
 	}
 }

@@ -39,7 +39,7 @@ func (j *judge) checkLeaders() {
 			c.Command = "flotilla config recover --help"
 		case lost:
 			c = j.add(Problem, concern.NoQuorum, "group %d has no leader and no quorum, so its %s cannot be used: start %s again, "+
-				"or recover the group if they are lost for good", g.Id, Counted(int(g.Shards), "shard"), listed(j.unavailableVoters(g)))
+				"or recover the group if they are lost for good", g.Id, Counted(int(g.Shards), "shard"), joinNames(j.unavailableVoters(g)))
 			c.Command = fmt.Sprintf("flotilla group recover %d", g.Id)
 		case j.isEmpty(g):
 			continue
@@ -79,8 +79,8 @@ func (j *judge) checkCopies(v Survival) {
 		if reported[g.Id] || g.LeaderNode == 0 {
 			continue
 		}
-		if away := j.unavailableVoters(g); len(away) > 0 {
-			others.add(g.Id, fmt.Sprintf("%d of %d replicas down, on %s", len(away), len(g.Replicas), listed(away)))
+		if downNodes := j.unavailableVoters(g); len(downNodes) > 0 {
+			others.add(g.Id, fmt.Sprintf("%d of %d replicas down, on %s", len(downNodes), len(g.Replicas), joinNames(downNodes)))
 		} else if n := j.count(g); n.failures < 0 && n.voters > 0 {
 			others.add(g.Id, "no majority of replicas that are known to have caught up")
 		}
@@ -103,9 +103,9 @@ func (j *judge) checkZones(v Survival) {
 
 // checkGroupSpace reports the groups that refuse new data for lack of disk space.
 func (j *judge) checkGroupSpace() {
-	low := make(map[uint64]bool)
+	isLowOnSpace := make(map[uint64]bool)
 	for _, n := range j.status.GetNodes() {
-		low[n.Node.GetId()] = isBelowReserve(n)
+		isLowOnSpace[n.Node.GetId()] = isBelowReserve(n)
 	}
 	var full []uint64
 	for _, g := range j.status.GetGroups() {
@@ -119,7 +119,7 @@ func (j *judge) checkGroupSpace() {
 				continue
 			}
 			up++
-			if !low[r.NodeId] {
+			if !isLowOnSpace[r.NodeId] {
 				withSpace++
 			}
 		}

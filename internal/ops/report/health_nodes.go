@@ -143,21 +143,21 @@ func isShortOfMemory(v *flotillav1.Vitals) bool {
 // checkRequests reports only warnings. The counts stay high for minutes after their cause has ended, and must not
 // delay a rolling restart.
 func (j *judge) checkRequests() {
-	var all, failed, timed, slow float64
+	var requests, failed, readsAndWrites, slow float64
 	for _, n := range j.status.GetNodes() {
 		recent := n.Vitals.GetRecent()
-		all += float64(recent.GetRequests())
+		requests += float64(recent.GetRequests())
 		failed += float64(recent.GetFailedRequests())
-		timed += float64(recent.GetReadsAndWrites())
+		readsAndWrites += float64(recent.GetReadsAndWrites())
 		slow += float64(recent.GetSlowReadsAndWrites())
 	}
-	if failed > badShareMax*all {
+	if failed > badShareMax*requests {
 		j.add(Warning, concern.RequestsFail, "%.0f %% of the requests have failed in the last %s",
-			100*failed/max(failed, all), Spoken(concern.ShortPeriod)).Command = "flotilla slow"
+			100*failed/max(failed, requests), Spoken(concern.ShortPeriod)).Command = "flotilla slow"
 	}
-	if slow > badShareMax*timed {
+	if slow > badShareMax*readsAndWrites {
 		j.add(Warning, concern.RequestsSlow, "%.0f %% of the reads and writes have taken more than %v in the last %s",
-			100*slow/max(slow, timed), concern.SlowRequest, Spoken(concern.LongPeriod)).Command = "flotilla slow"
+			100*slow/max(slow, readsAndWrites), concern.SlowRequest, Spoken(concern.LongPeriod)).Command = "flotilla slow"
 	}
 }
 
@@ -185,8 +185,8 @@ func (j *judge) checkBackups() {
 		}
 	}
 	for _, location := range slices.Sorted(maps.Keys(late)) {
-		if by := milliseconds(late[location]); by > archiveLateMax {
-			j.add(Warning, concern.ArchiveLate, "the archive at %s is %s late: see the output of flotilla backup archive", Shown(location), Spoken(by))
+		if delay := milliseconds(late[location]); delay > archiveLateMax {
+			j.add(Warning, concern.ArchiveLate, "the archive at %s is %s late: see the output of flotilla backup archive", Shown(location), Spoken(delay))
 		}
 	}
 	if closed, _ := ClosedOf(j.status, j.now); closed.Warning() != "" {

@@ -22,13 +22,13 @@ type Order struct {
 // Lowers describes the fault tolerance that the cluster would lose through the order, or returns "". It compares the
 // best possible placements before and after. It therefore counts nodes that are down.
 func (o Order) Lowers(s *flotillav1.ClusterStatus) string {
-	failures, zone := Order{}.survives(s)
-	failuresAfter, zoneAfter := o.survives(s)
+	failures, survivesZone := Order{}.survives(s)
+	failuresAfter, survivesZoneAfter := o.survives(s)
 	var losses []string
 	if failuresAfter < failures {
 		losses = append(losses, fmt.Sprintf("each group survives %s instead of %d", Counted(failuresAfter, "node failure"), failures))
 	}
-	if zone && !zoneAfter {
+	if survivesZone && !survivesZoneAfter {
 		losses = append(losses, "the cluster no longer survives the loss of any one zone")
 	}
 	if len(losses) == 0 {
@@ -39,7 +39,7 @@ func (o Order) Lowers(s *flotillav1.ClusterStatus) string {
 
 // survives returns how many node failures each group tolerates after the order, and whether it tolerates the loss of
 // any one zone.
-func (o Order) survives(s *flotillav1.ClusterStatus) (failures int, zone bool) {
+func (o Order) survives(s *flotillav1.ClusterStatus) (failures int, survivesZone bool) {
 	nodes, byZone, capacity := 0, make(map[string]int), make(map[string]float64)
 	leaving := slices.Concat(o.Without, s.GetHealth().GetDrainedNodes())
 	for _, n := range s.GetNodes() {
@@ -69,7 +69,8 @@ func capacityOf(n *flotillav1.NodeStatus) float64 {
 	return float64(n.StoredBytes) + max(0, float64(n.DiskFree)-keptFree)
 }
 
-// disksFit reports whether all replicas fit on the disks, if no zone holds more of a group than the group can lose.
+// disksFit reports whether all replicas fit on the disks, provided that no zone holds more replicas of a group than
+// the group can lose.
 func disksFit(s *flotillav1.ClusterStatus, voters int, nodes map[string]int, capacity map[string]float64) bool {
 	var data, placed float64
 	for _, g := range s.GetGroups() {

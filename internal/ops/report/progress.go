@@ -9,7 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/bytesize"
 )
 
-// After this time without progress, the line reports a pause or an idle copy instead of the remaining time.
+// After this time without progress, Progress.Text reports a pause or an idle copy instead of the remaining time.
 const (
 	pauseShown = 5 * time.Second
 	idleShown  = 30 * time.Second
@@ -75,7 +75,7 @@ func copyProgress(w *flotillav1.CopyProgress) *Progress {
 	if w.Underestimated {
 		left = "at least " + left
 	}
-	p.Text = fmt.Sprintf("copying %s: %s done, %s left", listed(parts), bytesize.Text(p.DoneBytes), left)
+	p.Text = fmt.Sprintf("copying %s: %s done, %s left", joinNames(parts), bytesize.Text(p.DoneBytes), left)
 	switch idle := milliseconds(w.IdleMs); {
 	case w.Activity == flotillav1.CopyProgress_ACTIVITY_CATCHING_UP:
 		p.Text += ", catching up with recent writes"

@@ -30,7 +30,8 @@ type Survival struct {
 	unzoned []string
 	// certainlyWeak has the zones that are weak even if no node without a zone is in them.
 	certainlyWeak []string
-	// repairable is true if the planner can spread a group that a certainly weak zone would stop.
+	// repairable is true if the loss of a zone in certainlyWeak would stop a group, and the planner can prevent that
+	// by moving the group's replicas to other zones.
 	repairable bool
 }
 
@@ -284,9 +285,9 @@ func (c *statusIndex) tolerance(g *flotillav1.GroupStatus, n replicaCounts) (spa
 		}
 	}
 	if len(g.Outgoing) > 0 {
-		former := &flotillav1.GroupStatus{Id: g.Id, LeaderNode: g.LeaderNode, Shards: g.Shards, Replicas: g.Outgoing}
-		formerSpare, formerWeak := c.tolerance(former, c.count(former))
-		return min(spare, formerSpare), append(weak, formerWeak...)
+		outgoing := &flotillav1.GroupStatus{Id: g.Id, LeaderNode: g.LeaderNode, Shards: g.Shards, Replicas: g.Outgoing}
+		outgoingSpare, outgoingWeak := c.tolerance(outgoing, c.count(outgoing))
+		return min(spare, outgoingSpare), append(weak, outgoingWeak...)
 	}
 	return spare, weak
 }
@@ -327,7 +328,7 @@ func (v Survival) unzonedText() string {
 	if len(v.unzoned) == 1 {
 		return v.unzoned[0] + " has no zone"
 	}
-	return listed(v.unzoned) + " have no zone"
+	return joinNames(v.unzoned) + " have no zone"
 }
 
 // Phrase is the part of Text that says how many node failures the cluster survives.
@@ -389,11 +390,11 @@ type Shortage struct {
 	Copies int
 }
 
-// omit is a suffix that leaves a group out of shortages.
+// omit is the special suffix that leaves a group out of the result of Survival.shortages.
 const omit = "-"
 
 // shortages merges the short groups that have the same counts and the same suffix into one line. It omits the groups
-// for which suffix returns omit.
+// for which the function suffix returns the constant omit.
 func (v Survival) shortages(suffix func(ShortGroup) string) (lines []Shortage) {
 	type kind struct {
 		copies, replicas int

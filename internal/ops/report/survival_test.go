@@ -35,16 +35,16 @@ func clusterOf(replicas uint32, states ...string) *flotillav1.ClusterStatus {
 }
 
 func TestSurvival(t *testing.T) {
-	with := func(s *flotillav1.ClusterStatus, change func(*flotillav1.ClusterStatus)) *flotillav1.ClusterStatus {
+	changed := func(s *flotillav1.ClusterStatus, change func(*flotillav1.ClusterStatus)) *flotillav1.ClusterStatus {
 		change(s)
 		return s
 	}
-	node := func(state string) func(*flotillav1.ClusterStatus) {
+	addNode := func(state string) func(*flotillav1.ClusterStatus) {
 		return func(s *flotillav1.ClusterStatus) {
 			s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: 9, Name: "spare", State: state}})
 		}
 	}
-	replica := func(change func(*flotillav1.ReplicaStatus)) func(*flotillav1.ClusterStatus) {
+	changeReplica := func(change func(*flotillav1.ReplicaStatus)) func(*flotillav1.ClusterStatus) {
 		return func(s *flotillav1.ClusterStatus) { change(s.Groups[1].Replicas[2]) }
 	}
 	for name, test := range map[string]struct {
@@ -60,41 +60,41 @@ func TestSurvival(t *testing.T) {
 		"no groups":   {&flotillav1.ClusterStatus{Groups: clusterOf(3, "up").Groups[:1]}, "", nil},
 		"one copy left": {clusterOf(3, "up"), "survives no further node failure: groups 1-3 have 1 of 3 copies",
 			[]string{"groups 1-3 have 1 of 3 copies, and another node failure may lose data: start 2 new nodes"}},
-		"one copy left, and a node that can take another": {with(clusterOf(3, "up"), node("up")), "survives no further node failure: groups 1-3 have 1 of 3 copies",
+		"one copy left, and a node that can take another": {changed(clusterOf(3, "up"), addNode("up")), "survives no further node failure: groups 1-3 have 1 of 3 copies",
 			[]string{"groups 1-3 have 1 of 3 copies, and another node failure may lose data: start 1 new node"}},
 		"one copy of two left": {clusterOf(2, "up"), "survives no node failure: groups 2, 3 have 1 of 2 copies",
 			[]string{"groups 2, 3 have 1 of 2 copies, and another node failure may lose data: start 1 new node"}},
 		"one is down": {clusterOf(3, "up", "up", "down"), "survives no further node failure: groups 1-3 have 2 of 3 copies",
 			[]string{"groups 1-3 have 2 of 3 copies, and another node failure may stop requests: start node 3 (c) again, or 1 new node"}},
-		"one is down and can be replaced": {with(clusterOf(3, "up", "up", "down"), node("up")), "survives no further node failure: groups 1-3 have 2 of 3 copies",
+		"one is down and can be replaced": {changed(clusterOf(3, "up", "up", "down"), addNode("up")), "survives no further node failure: groups 1-3 have 2 of 3 copies",
 			[]string{"groups 1-3 have 2 of 3 copies, and another node failure may stop requests: start node 3 (c) again, or wait until other nodes have the copies"}},
 		"one of five is down": {clusterOf(5, "up", "up", "up", "up", "down"), "survives 1 more node failure: groups 1-3 have 4 of 5 copies",
 			[]string{"groups 1-3 have 4 of 5 copies: start node 5 (e) again, or 1 new node"}},
 		"a majority is down":          {clusterOf(3, "up", "down", "down"), "at least one group has lost its majority: groups 1-3 have 1 of 3 copies", nil},
-		"drained, with a place to go": {with(clusterOf(3, "up", "up", "draining"), node("up")), "survives 1 more node failure", nil},
+		"drained, with a place to go": {changed(clusterOf(3, "up", "up", "draining"), addNode("up")), "survives 1 more node failure", nil},
 		"drained, without one": {clusterOf(3, "up", "up", "draining"), "survives 1 more node failure: groups 1-3 have 2 of 3 copies",
 			[]string{"groups 1-3 have 2 of 3 copies: start 1 new node"}},
-		"a replica with a cut log": {with(clusterOf(3, "up", "up", "up"), replica(func(r *flotillav1.ReplicaStatus) { r.Suspect = true })),
+		"a replica with a cut log": {changed(clusterOf(3, "up", "up", "up"), changeReplica(func(r *flotillav1.ReplicaStatus) { r.Suspect = true })),
 			"survives no further node failure: group 2 has 2 of 3 copies",
 			[]string{"group 2 has 2 of 3 copies, and another node failure may stop requests: wait until the replica on node 3 (c) has caught up"}},
-		"a replica that catches up": {with(clusterOf(3, "up", "up", "up"), replica(func(r *flotillav1.ReplicaStatus) { r.MatchLag = 50_000 })),
+		"a replica that catches up": {changed(clusterOf(3, "up", "up", "up"), changeReplica(func(r *flotillav1.ReplicaStatus) { r.MatchLag = 50_000 })),
 			"survives no further node failure: group 2 has 2 of 3 copies",
 			[]string{"group 2 has 2 of 3 copies, and another node failure may stop requests: wait until the replica on node 3 (c) has caught up"}},
-		"a busy replica": {with(clusterOf(3, "up", "up", "up"), replica(func(r *flotillav1.ReplicaStatus) { r.MatchLag = 500 })), "survives 1 more node failure", nil},
-		"a learner": {with(clusterOf(3, "up", "up", "up"), replica(func(r *flotillav1.ReplicaStatus) { r.Role = "learner" })),
+		"a busy replica": {changed(clusterOf(3, "up", "up", "up"), changeReplica(func(r *flotillav1.ReplicaStatus) { r.MatchLag = 500 })), "survives 1 more node failure", nil},
+		"a learner": {changed(clusterOf(3, "up", "up", "up"), changeReplica(func(r *flotillav1.ReplicaStatus) { r.Role = "learner" })),
 			"survives no further node failure: group 2 has 2 of 3 copies",
 			[]string{"group 2 has 2 of 3 copies, and another node failure may stop requests: wait until other nodes have the copies"}},
 		"three zones": {clusterOf(3, "up x", "up y", "up z"), "survives 1 more node failure, or the failure of a whole zone", nil},
 		"a forgotten zone": {clusterOf(3, "up x", "up y", "up"),
 			"survives 1 more node failure, but perhaps not the loss of a zone, because node 3 (c) has no zone", nil},
-		"a forgotten zone and a weak one": {with(clusterOf(3, "up x", "up x", "up"), func(s *flotillav1.ClusterStatus) {
+		"a forgotten zone and a weak one": {changed(clusterOf(3, "up x", "up x", "up"), func(s *flotillav1.ClusterStatus) {
 			s.Nodes = append(s.Nodes, &flotillav1.NodeStatus{Node: &flotillav1.Node{Id: 9, State: "up", Zone: "y"}})
 		}), "survives 1 more node failure, but not the loss of zone x", nil},
 		"a forgotten zone that cannot matter": {clusterOf(5, "up w", "up x", "up y", "up z", "up"),
 			"survives 2 more node failures, or the failure of a whole zone", nil},
-		"a node is stopping": {with(clusterOf(3, "up", "up", "up"), func(s *flotillav1.ClusterStatus) { s.Nodes[2].NotReady = []string{"the node is stopping"} }),
+		"a node is stopping": {changed(clusterOf(3, "up", "up", "up"), func(s *flotillav1.ClusterStatus) { s.Nodes[2].NotReady = []string{"the node is stopping"} }),
 			"survives no further node failure", nil},
-		"a joint membership with a removed node": {with(clusterOf(3, "up", "up", "up"), func(s *flotillav1.ClusterStatus) {
+		"a joint membership with a removed node": {changed(clusterOf(3, "up", "up", "up"), func(s *flotillav1.ClusterStatus) {
 			s.Groups[1].Outgoing = []*flotillav1.ReplicaStatus{{NodeId: 1}, {NodeId: 2}, {NodeId: 9}}
 		}), "survives no further node failure", nil},
 		"uneven zones":    {clusterOf(3, "up x", "up x", "up z"), "survives 1 more node failure, but not the loss of zone x", nil},

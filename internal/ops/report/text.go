@@ -81,8 +81,8 @@ func milliseconds(ms int64) time.Duration { return time.Duration(ms) * time.Mill
 // listedMax limits the number of names in a sentence.
 const listedMax = 5
 
-// listed joins names for a sentence.
-func listed(names []string) string {
+// joinNames joins names for a sentence.
+func joinNames(names []string) string {
 	if more := len(names) - listedMax; more > 0 {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:listedMax], ", "), more)
 	}

@@ -14,9 +14,9 @@ import (
 
 // IsForMoreNodes reports whether a line says that the config group waits for more nodes than the cluster has. That is
 // not a problem, because a cluster of one or two nodes may be intended.
-func IsForMoreNodes(s *flotillav1.ClusterStatus, what string) bool {
+func IsForMoreNodes(s *flotillav1.ClusterStatus, line string) bool {
 	replicas := 0
-	if _, err := fmt.Sscanf(what, "the config group to have %d replicas", &replicas); err != nil {
+	if _, err := fmt.Sscanf(line, "the config group to have %d replicas", &replicas); err != nil {
 		return false
 	}
 	nodes := 0
@@ -29,7 +29,7 @@ func IsForMoreNodes(s *flotillav1.ClusterStatus, what string) bool {
 }
 
 // isForLeader reports whether a line is about a missing leader.
-func isForLeader(what string) bool { return strings.HasPrefix(what, "a leader of group ") }
+func isForLeader(line string) bool { return strings.HasPrefix(line, "a leader of group ") }
 
 // notReadyReason returns the first reason why a node is not ready, or "". It skips reasons outside the node.
 func (c *statusIndex) notReadyReason(n *flotillav1.NodeStatus) string {
@@ -42,7 +42,7 @@ func (c *statusIndex) notReadyReason(n *flotillav1.NodeStatus) string {
 		return ""
 	}
 	for _, line := range c.status.WaitingFor {
-		if what, own := strings.CutPrefix(line, nameOf(n.Node)+": "); own {
+		if what, ok := strings.CutPrefix(line, nameOf(n.Node)+": "); ok {
 			return what
 		}
 	}
@@ -51,9 +51,9 @@ func (c *statusIndex) notReadyReason(n *flotillav1.NodeStatus) string {
 
 // isExternal reports whether the cause of a wait lies outside the node. That is so if the group has no leader at all,
 // or if the node's replica was removed. A node keeps waiting for a removed replica until it gets the new shard map.
-func (c *statusIndex) isExternal(node uint64, what string) bool {
+func (c *statusIndex) isExternal(node uint64, line string) bool {
 	var group uint64
-	_, rest, _ := strings.Cut(what, " of group ")
+	_, rest, _ := strings.Cut(line, " of group ")
 	if _, err := fmt.Sscanf(rest, "%d", &group); err != nil {
 		return false
 	}
@@ -61,7 +61,7 @@ func (c *statusIndex) isExternal(node uint64, what string) bool {
 	needsNode := func(g *flotillav1.GroupStatus) bool {
 		return g.Id == group && slices.ContainsFunc(g.Replicas, isOwnVoter)
 	}
-	return isForLeader(what) && !c.hasLeader[group] || !slices.ContainsFunc(c.status.Groups, needsNode)
+	return isForLeader(line) && !c.hasLeader[group] || !slices.ContainsFunc(c.status.Groups, needsNode)
 }
 
 const readinessHidden = "an earlier release does not say whether nodes are ready while a move or an operation runs"
@@ -80,12 +80,12 @@ func (j *judge) addReportedByOldRelease() {
 	if hidesReadiness(j.status) {
 		j.add(Problem, concern.NotReady, readinessHidden)
 	}
-	for _, what := range j.status.GetWaitingFor() {
-		switch first, _, _ := strings.Cut(what, " "); {
-		case first == "move" || first == "operation" || IsForMoreNodes(j.status, what):
-		case first == "node" || first == "more" || isForLeader(what): // Other rules report these.
+	for _, line := range j.status.GetWaitingFor() {
+		switch first, _, _ := strings.Cut(line, " "); {
+		case first == "move" || first == "operation" || IsForMoreNodes(j.status, line):
+		case first == "node" || first == "more" || isForLeader(line): // Other rules report these.
 		default:
-			j.add(Problem, concern.NotReady, "waiting for: %s", what)
+			j.add(Problem, concern.NotReady, "waiting for: %s", line)
 		}
 	}
 	for _, what := range j.status.GetWarnings() {
