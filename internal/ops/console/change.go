@@ -62,11 +62,11 @@ func addMap[K comparable, V any](patch map[string]any, name string, before, afte
 		return
 	}
 	changed := make(map[K]any)
-	for key, now := range after {
-		if was, ok := before[key]; !ok {
-			changed[key] = now
-		} else if !equal(was, now) {
-			changed[key] = patchFrom(was, now)
+	for key, newValue := range after {
+		if oldValue, ok := before[key]; !ok {
+			changed[key] = newValue
+		} else if !equal(oldValue, newValue) {
+			changed[key] = patchFrom(oldValue, newValue)
 		}
 	}
 	for key := range before {
@@ -79,24 +79,24 @@ func addMap[K comparable, V any](patch map[string]any, name string, before, afte
 	}
 }
 
-// patchFrom returns the merge patch that turns was into now. Thousands of loads and groups may change at once, so it
-// returns their complete values instead of computing a diff. That is a valid patch unless the hot keys of a load have
-// disappeared.
-func patchFrom(was, now any) any {
-	switch now := now.(type) {
+// patchFrom returns the merge patch that turns oldValue into newValue. Thousands of loads and groups may change at
+// once, so it returns their complete values instead of computing a diff. That is a valid patch unless the hot keys of a
+// load have disappeared.
+func patchFrom(oldValue, newValue any) any {
+	switch newValue := newValue.(type) {
 	case Group:
-		return now
+		return newValue
 	case Load:
-		if len(now.Keys) > 0 || len(was.(Load).Keys) == 0 {
-			return now
+		if len(newValue.Keys) > 0 || len(oldValue.(Load).Keys) == 0 {
+			return newValue
 		}
 	}
-	return patchOf(generic(was), generic(now))
+	return patchOf(generic(oldValue), generic(newValue))
 }
 
 // shownTo removes from a change the key names that an audience must not see. Only loads contain key names.
 func shownTo(who audience, change map[string]any, before, after *State) map[string]any {
-	if _, loads := change["loads"]; who == withNames || !loads {
+	if _, hasLoads := change["loads"]; who == withNames || !hasLoads {
 		return change
 	}
 	public := maps.Clone(change)
@@ -125,21 +125,22 @@ func addShards(patch map[string]any, before, after ShardTable) {
 	}
 }
 
-// patchOf returns the merge patch (RFC 7396) that turns before into after. Both arguments are results of generic.
+// patchOf returns the merge patch (RFC 7396) that turns before into after. Both arguments are results of the
+// function generic.
 func patchOf(before, after any) any {
-	was, wasObject := before.(map[string]any)
-	now, isObject := after.(map[string]any)
+	oldFields, wasObject := before.(map[string]any)
+	newFields, isObject := after.(map[string]any)
 	if !wasObject || !isObject {
 		return after
 	}
 	patch := make(map[string]any)
-	for key, value := range now {
-		if old, ok := was[key]; !ok || !reflect.DeepEqual(old, value) {
+	for key, value := range newFields {
+		if old, ok := oldFields[key]; !ok || !reflect.DeepEqual(old, value) {
 			patch[key] = patchOf(old, value)
 		}
 	}
-	for key := range was {
-		if _, ok := now[key]; !ok {
+	for key := range oldFields {
+		if _, ok := newFields[key]; !ok {
 			patch[key] = nil
 		}
 	}

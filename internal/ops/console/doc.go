@@ -1,5 +1,7 @@
 // Package console serves the read-only web page on the HTTP port of each node.
 //
+// An open page is a browser tab that shows the web page.
+//
 // # Resources
 //
 //	GET /                         the page; its files are embedded from web/

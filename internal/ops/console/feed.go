@@ -50,8 +50,8 @@ type revision struct {
 	number uint64
 	// changes holds the patch from the previous revision. It is nil for an audience without listeners.
 	changes [audiences][]byte
-	// whole encodes the complete state. It is set only in the latest revision.
-	whole [audiences]func() []byte
+	// fullState encodes the complete state. It is set only in the latest revision.
+	fullState [audiences]func() []byte
 }
 
 func newFeed(o Options) *feed { return &feed{options: o, next: make(chan struct{})} }
@@ -69,18 +69,18 @@ func (f *feed) follow(ctx context.Context, who audience, send func(event string,
 	defer f.leave(who)
 	last := uint64(0)
 	for {
-		n, next := f.since(last, who)
-		if n.whole != nil {
-			if err := send("state", n.whole()); err != nil {
+		pending, next := f.since(last, who)
+		if pending.fullState != nil {
+			if err := send("state", pending.fullState()); err != nil {
 				return err
 			}
 		}
-		for _, change := range n.changes {
+		for _, change := range pending.changes {
 			if err := send("change", change); err != nil {
 				return err
 			}
 		}
-		last = n.last
+		last = pending.last
 		select {
 		case <-next:
 		case <-ctx.Done():
@@ -121,14 +121,14 @@ func (f *feed) leave(who audience) {
 
 // update is the data that brings a listener up to date. It holds the whole state, some changes, or nothing.
 type update struct {
-	whole   func() []byte
-	changes [][]byte
+	fullState func() []byte
+	changes   [][]byte
 	// last is the revision that the listener has after the update.
 	last uint64
 }
 
-// since returns the update for a listener whose last revision is last. The channel is closed when there is a newer
-// revision.
+// since returns the update for a listener that has received all revisions up to the number last. The channel is closed
+// when there is a newer revision.
 func (f *feed) since(last uint64, who audience) (update, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -136,17 +136,17 @@ func (f *feed) since(last uint64, who audience) (update, <-chan struct{}) {
 		return update{last: last}, f.next
 	}
 	latest := f.revisions[len(f.revisions)-1]
-	n := update{last: latest.number}
+	pending := update{last: latest.number}
 	for _, e := range f.revisions {
 		if e.number > last {
-			n.changes = append(n.changes, e.changes[who])
+			pending.changes = append(pending.changes, e.changes[who])
 		}
 	}
-	if missed := latest.number - last; uint64(len(n.changes)) < missed || slices.ContainsFunc(n.changes, isNil) {
-		n.changes = nil
-		n.whole = latest.whole[who]
+	if missed := latest.number - last; uint64(len(pending.changes)) < missed || slices.ContainsFunc(pending.changes, isNil) {
+		pending.changes = nil
+		pending.fullState = latest.fullState[who]
 	}
-	return n, f.next
+	return pending, f.next
 }
 
 func isNil(b []byte) bool { return b == nil }
@@ -190,13 +190,13 @@ func (f *feed) run(ctx context.Context) {
 	}
 }
 
-func (f *feed) activeAudiences() (who [audiences]bool) {
+func (f *feed) activeAudiences() (isActive [audiences]bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for a, n := range f.listeners {
-		who[a] = n > 0
+		isActive[a] = n > 0
 	}
-	return who
+	return isActive
 }
 
 // publish adds a revision and wakes the listeners. It does nothing if ctx has ended, because another call of run may
@@ -208,7 +208,7 @@ func (f *feed) publish(ctx context.Context, e *revision) bool {
 		return false
 	}
 	if n := len(f.revisions); n > 0 {
-		f.revisions[n-1].whole = [audiences]func() []byte{}
+		f.revisions[n-1].fullState = [audiences]func() []byte{}
 	}
 	f.revisions = append(f.revisions[max(0, len(f.revisions)+1-revisionsKept):], e)
 	close(f.next)
@@ -219,7 +219,7 @@ func (f *feed) publish(ctx context.Context, e *revision) bool {
 func newRevision(number uint64, before, state *State, change map[string]any, present [audiences]bool) *revision {
 	e := &revision{number: number}
 	for who := range audiences {
-		e.whole[who] = sync.OnceValue(func() []byte { return encode(state.shownTo(who)) })
+		e.fullState[who] = sync.OnceValue(func() []byte { return encode(state.shownTo(who)) })
 		if number > 1 && present[who] {
 			e.changes[who] = encode(shownTo(who, change, before, state))
 		}

@@ -89,31 +89,31 @@ func unknownHealth(err error) Health {
 // groupSummary says which data groups serve. It omits leaderless groups without shards, which are being created or
 // removed.
 func groupSummary(s *flotillav1.ClusterStatus) string {
-	all := 0
+	total := 0
 	var leaderless []string
 	for _, g := range s.Groups {
 		if g.Id == configGroup || g.Shards == 0 && g.LeaderNode == 0 {
 			continue
 		}
-		all++
+		total++
 		if g.LeaderNode == 0 {
 			leaderless = append(leaderless, fmt.Sprint(g.Id))
 		}
 	}
 	switch {
-	case len(leaderless) == 0 && all == 1:
+	case len(leaderless) == 0 && total == 1:
 		return "The group serves"
 	case len(leaderless) == 0:
-		return fmt.Sprintf("All %d groups serve", all)
-	case len(leaderless) == 1 && all > 1:
-		return fmt.Sprintf("Group %s does not serve, %s", leaderless[0], othersText(all-1))
-	case len(leaderless) == all:
+		return fmt.Sprintf("All %d groups serve", total)
+	case len(leaderless) == 1 && total > 1:
+		return fmt.Sprintf("Group %s does not serve, %s", leaderless[0], othersText(total-1))
+	case len(leaderless) == total:
 		return "No group serves"
 	case len(leaderless) > 5:
-		return fmt.Sprintf("%d of %d groups do not serve", len(leaderless), all)
+		return fmt.Sprintf("%d of %d groups do not serve", len(leaderless), total)
 	}
 	last := len(leaderless) - 1
-	return fmt.Sprintf("Groups %s and %s do not serve, %s", strings.Join(leaderless[:last], ", "), leaderless[last], othersText(all-len(leaderless)))
+	return fmt.Sprintf("Groups %s and %s do not serve, %s", strings.Join(leaderless[:last], ", "), leaderless[last], othersText(total-len(leaderless)))
 }
 
 func othersText(n int) string {

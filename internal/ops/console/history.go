@@ -19,9 +19,9 @@ const (
 
 // historyFrom returns the time from which to request samples. It overlaps the known samples, because the latest ones
 // may be incomplete.
-func historyFrom(before map[int64]Sample) int64 {
+func historyFrom(history map[int64]Sample) int64 {
 	last := int64(0)
-	for at := range before {
+	for at := range history {
 		last = max(last, at)
 	}
 	return max(1, last-lateMs)
@@ -32,22 +32,22 @@ func historyOf(recent []*flotillav1.Requests, before map[int64]Sample, now time.
 	oldest := now.UnixMilli() - historyMs
 	sums := make(map[int64]*flotillav1.Requests)
 	for _, r := range recent {
-		at := (r.EndMs + sampleMs/2) / sampleMs * sampleMs
-		if sums[at] == nil {
-			sums[at] = new(flotillav1.Requests)
+		endMs := (r.EndMs + sampleMs/2) / sampleMs * sampleMs
+		if sums[endMs] == nil {
+			sums[endMs] = new(flotillav1.Requests)
 		}
-		addRequests(sums[at], r)
+		addRequests(sums[endMs], r)
 	}
 	history := make(map[int64]Sample)
-	for at, s := range before {
-		if at > oldest {
-			history[at] = s
+	for endMs, s := range before {
+		if endMs > oldest {
+			history[endMs] = s
 		}
 	}
-	for at, r := range sums {
+	for endMs, r := range sums {
 		// A node that has stopped no longer reports its share, so never replace a sample with a smaller one.
-		if s := sampleOf(r); at > oldest && s.total() >= history[at].total() {
-			history[at] = s
+		if s := sampleOf(r); endMs > oldest && s.total() >= history[endMs].total() {
+			history[endMs] = s
 		}
 	}
 	return history

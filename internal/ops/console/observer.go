@@ -48,19 +48,19 @@ type responses struct {
 	health report.Health
 	// err is the error of the status request.
 	err error
-	// loads is true if the status includes loads.
-	loads  bool
-	events []*flotillav1.Event
+	// hasLoads is true if the status includes loads.
+	hasLoads bool
+	events   []*flotillav1.Event
 	// moves has all stored moves. It is nil if they were not fetched.
 	moves []*flotillav1.Move
 }
 
-// poll returns the current state. Parts that cannot be fetched keep their values from before.
-func (o *observer) poll(ctx context.Context, before *State) *State {
+// poll returns the current state. Parts that cannot be fetched keep their values from the previous state.
+func (o *observer) poll(ctx context.Context, previous *State) *State {
 	now := time.Now()
-	a := o.fetch(ctx, before)
-	s := &State{Cluster: before.Cluster, Config: before.Config, Via: o.options.Name, Version: o.options.Version, Now: now.UnixMilli(),
-		Nodes: before.Nodes, Groups: before.Groups, Shards: before.Shards, Loads: before.Loads, Moves: before.Moves, Events: before.Events, History: before.History}
+	fetched := o.fetch(ctx, previous)
+	s := &State{Cluster: previous.Cluster, Config: previous.Config, Via: o.options.Name, Version: o.options.Version, Now: now.UnixMilli(),
+		Nodes: previous.Nodes, Groups: previous.Groups, Shards: previous.Shards, Loads: previous.Loads, Moves: previous.Moves, Events: previous.Events, History: previous.History}
 	if m := o.options.Map(); m != nil && m != o.shardMap {
 		o.shardMap = m
 		s.Shards = make(ShardTable, len(m.Shards))
@@ -68,36 +68,36 @@ func (o *observer) poll(ctx context.Context, before *State) *State {
 			s.Shards[i] = uint64(a.Group)
 		}
 	}
-	if a.err != nil {
-		s.Health = unknownHealth(a.err)
+	if fetched.err != nil {
+		s.Health = unknownHealth(fetched.err)
 		return s
 	}
-	noteAbsences(a.status, before, now)
-	s.Cluster = a.status.ClusterId
-	s.Config = a.status.ConfigNum
-	s.Nodes = nodesOf(a.status, before.Nodes, now)
-	s.Groups = o.groupsOf(a.status, before.Groups)
-	if a.loads {
-		s.Loads = loadsOf(a.status, before.Loads)
+	noteAbsences(fetched.status, previous, now)
+	s.Cluster = fetched.status.ClusterId
+	s.Config = fetched.status.ConfigNum
+	s.Nodes = nodesOf(fetched.status, previous.Nodes, now)
+	s.Groups = o.groupsOf(fetched.status, previous.Groups)
+	if fetched.hasLoads {
+		s.Loads = loadsOf(fetched.status, previous.Loads)
 	}
-	s.Moves = movesOf(a, before.Moves)
-	s.Events = eventsOf(a.events, before.Events)
-	s.History = historyOf(a.status.Requests, before.History, now)
-	s.Health = healthOf(a.status, a.health, now)
+	s.Moves = movesOf(fetched, previous.Moves)
+	s.Events = eventsOf(fetched.events, previous.Events)
+	s.History = historyOf(fetched.status.Requests, previous.History, now)
+	s.Health = healthOf(fetched.status, fetched.health, now)
 	return s
 }
 
 // fetch requests the status, the events and the moves concurrently. If the config group does not respond, the result
 // has no events and no moves.
-func (o *observer) fetch(ctx context.Context, before *State) (a responses) {
+func (o *observer) fetch(ctx context.Context, before *State) (fetched responses) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()
 	var requests sync.WaitGroup
 	requests.Go(func() {
 		q := &flotillav1.GetStatusRequest{Loads: before.Loads == nil || time.Since(o.loadsFetched) >= loadsEvery, RequestsAfterMs: historyFrom(before.History)}
-		a.status, a.health, a.err = o.judge(ctx, q, before)
-		a.loads = q.Loads && a.err == nil
-		if a.loads {
+		fetched.status, fetched.health, fetched.err = o.judge(ctx, q, before)
+		fetched.hasLoads = q.Loads && fetched.err == nil
+		if fetched.hasLoads {
 			o.loadsFetched = time.Now()
 		}
 	})
@@ -113,16 +113,16 @@ func (o *observer) fetch(ctx context.Context, before *State) (a responses) {
 		if err != nil {
 			return
 		}
-		a.events = events.Events
-		if len(before.Moves) > 0 && !anyRunning(before.Moves) && !slices.ContainsFunc(a.events, isAboutMove) {
+		fetched.events = events.Events
+		if len(before.Moves) > 0 && !anyRunning(before.Moves) && !slices.ContainsFunc(fetched.events, isAboutMove) {
 			return
 		}
 		if moves, err := o.options.Cluster.ListMoves(ctx, &flotillav1.ListMovesRequest{Brief: true}); err == nil {
-			a.moves = moves.Moves
+			fetched.moves = moves.Moves
 		}
 	})
 	requests.Wait()
-	return a
+	return fetched
 }
 
 // judge fetches and evaluates the status. It fetches it a second time if there is a new problem that may be
@@ -199,26 +199,26 @@ func (o *observer) groupsOf(s *flotillav1.ClusterStatus, before map[uint64]Group
 	for _, n := range s.Nodes {
 		states[n.Node.GetId()] = n.Node.GetState()
 	}
-	known := o.groups
+	previousStatuses := o.groups
 	if !maps.Equal(states, o.nodeStates) {
-		known = nil
+		previousStatuses = nil
 	}
 	o.nodeStates = states
 	o.groups = s.Groups
-	if len(known) > 0 && len(known) == len(s.Groups) && &known[0] == &s.Groups[0] {
+	if len(previousStatuses) > 0 && len(previousStatuses) == len(s.Groups) && &previousStatuses[0] == &s.Groups[0] {
 		return before
 	}
 	groups := make(map[uint64]Group, len(s.Groups))
 	lost := withoutQuorum(s)
 	for i, g := range s.Groups {
-		was, ok := before[g.Id]
-		if !ok || i >= len(known) || known[i] != g {
+		kept, ok := before[g.Id]
+		if !ok || i >= len(previousStatuses) || previousStatuses[i] != g {
 			// Keep the previous value if it is equal, so that both states share its memory.
-			if group := groupOf(g, states, !lost[g.Id]); !ok || !was.equal(group) {
-				was = group
+			if group := groupOf(g, states, !lost[g.Id]); !ok || !kept.equal(group) {
+				kept = group
 			}
 		}
-		groups[g.Id] = was
+		groups[g.Id] = kept
 	}
 	return groups
 }
@@ -261,8 +261,8 @@ func loadsOf(s *flotillav1.ClusterStatus, before map[uint64]Load) map[uint64]Loa
 	loads := make(map[uint64]Load)
 	for _, g := range s.Loads {
 		for _, l := range g.Shards {
-			was := before[l.Shard]
-			loads[l.Shard] = Load{Reads: steady(was.Reads, l.ReadsPerS), Writes: steady(was.Writes, l.WritesPerS), Bytes: steady(was.Bytes, l.BytesPerS),
+			previous := before[l.Shard]
+			loads[l.Shard] = Load{Reads: steady(previous.Reads, l.ReadsPerS), Writes: steady(previous.Writes, l.WritesPerS), Bytes: steady(previous.Bytes, l.BytesPerS),
 				Keys: hotKeys(l.HotKeys)}
 		}
 	}
@@ -278,22 +278,22 @@ func hotKeys(hot []*flotillav1.HotKey) (keys []HotKey) {
 	return keys
 }
 
-// steady rounds now down to two significant digits. It returns before if now is within 10 % of it, so that the page
-// does not flicker.
-func steady(before, now uint64) uint64 {
-	if diff := max(before, now) - min(before, now); before > 0 && diff < before/10 {
-		return before
+// steady rounds the current value down to two significant digits. If that value is within 10 % of the previous one, it
+// returns the previous one, so that the page does not flicker.
+func steady(previous, current uint64) uint64 {
+	if diff := max(previous, current) - min(previous, current); previous > 0 && diff < previous/10 {
+		return previous
 	}
 	unit := uint64(1)
-	for now/unit >= 100 {
+	for current/unit >= 100 {
 		unit *= 10
 	}
-	return now / unit * unit
+	return current / unit * unit
 }
 
-func movesOf(a responses, before map[uint64]Move) map[uint64]Move {
-	all := a.moves
-	if all == nil && len(a.status.Moves) == 0 {
+func movesOf(fetched responses, before map[uint64]Move) map[uint64]Move {
+	all := fetched.moves
+	if all == nil && len(fetched.status.Moves) == 0 {
 		return before
 	}
 	moves := make(map[uint64]Move)
@@ -303,7 +303,7 @@ func movesOf(a responses, before map[uint64]Move) map[uint64]Move {
 		}
 	}
 	// The status comes last, because it has more details of running moves.
-	for _, m := range slices.Concat(all, a.status.Moves) {
+	for _, m := range slices.Concat(all, fetched.status.Moves) {
 		if moves[m.Id].Ended == 0 {
 			moves[m.Id] = moveOf(m)
 		}
@@ -346,7 +346,7 @@ func eventsOf(recent []*flotillav1.Event, before map[uint64]Event) map[uint64]Ev
 	return newest(events, eventsMax)
 }
 
-// newest deletes all entries except the limit entries with the highest IDs.
+// newest deletes the entries with the lowest IDs, until the map has no more entries than the limit.
 func newest[V any](all map[uint64]V, limit int) map[uint64]V {
 	if len(all) <= limit {
 		return all

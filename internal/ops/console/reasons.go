@@ -21,21 +21,21 @@ var (
 // reasonOf rewords the reason of an event for the page. It omits the IDs of the operation and of replicas.
 func reasonOf(e *flotillav1.Event) string {
 	reason := strings.TrimPrefix(e.Reason, fmt.Sprintf("operation %d: ", e.Operation))
-	if found := moveFigures.FindStringSubmatch(reason); found != nil {
+	if match := moveFigures.FindStringSubmatch(reason); match != nil {
 		// The pattern allows at most 18 digits, so parsing cannot fail.
-		pause, _ := strconv.ParseInt(found[1], 10, 64)
-		bytes, _ := strconv.ParseInt(found[2], 10, 64)
-		return strings.TrimSuffix(reason, found[0]) + moveText(pause, bytes)
+		pause, _ := strconv.ParseInt(match[1], 10, 64)
+		bytes, _ := strconv.ParseInt(match[2], 10, 64)
+		return strings.TrimSuffix(reason, match[0]) + moveText(pause, bytes)
 	}
-	if found := memberList.FindStringSubmatch(reason); found != nil {
-		lead := found[1] + " replicas on "
-		switch found[1] {
+	if match := memberList.FindStringSubmatch(reason); match != nil {
+		prefix := match[1] + " replicas on "
+		switch match[1] {
 		case "become":
-			lead = "become "
+			prefix = "become "
 		case "replicas":
-			lead = "replicas on "
+			prefix = "replicas on "
 		}
-		return strings.TrimSuffix(reason, found[0]) + lead + nodesText(strings.Fields(found[2]))
+		return strings.TrimSuffix(reason, match[0]) + prefix + nodesText(strings.Fields(match[2]))
 	}
 	return reason
 }
