@@ -15,7 +15,7 @@ import (
 const (
 	// IntervalMin and IntervalMax bound the duration of a sample.
 	IntervalMin, IntervalMax = 100 * time.Millisecond, time.Minute
-	// RowsMax limits the users and the clients that a sample has for each order.
+	// RowsMax limits the users and the clients that a sample has for each sort order.
 	RowsMax = 200
 	// samplesMax limits the samples in progress, because each takes memory for every connection.
 	samplesMax = 8
@@ -24,13 +24,13 @@ const (
 // Server is the Clients service of a node.
 type Server struct {
 	flotillav1.UnimplementedClientsServer
-	gate    *admit.Gate
-	running chan struct{}
+	gate  *admit.Gate
+	slots chan struct{}
 }
 
-// NewServer returns a server that samples the clients of a gate.
+// NewServer returns a server that samples the clients of a gate, which is a node's admission control.
 func NewServer(gate *admit.Gate) *Server {
-	return &Server{gate: gate, running: make(chan struct{}, samplesMax)}
+	return &Server{gate: gate, slots: make(chan struct{}, samplesMax)}
 }
 
 // SampleClients implements flotillav1.ClientsServer.
@@ -40,8 +40,8 @@ func (s *Server) SampleClients(ctx context.Context, r *flotillav1.SampleClientsR
 		return nil, status.Errorf(codes.InvalidArgument, "the interval is %v: want %v to %v", interval, IntervalMin, IntervalMax)
 	}
 	select {
-	case s.running <- struct{}{}:
-		defer func() { <-s.running }()
+	case s.slots <- struct{}{}:
+		defer func() { <-s.slots }()
 	default:
 		return nil, status.Errorf(codes.ResourceExhausted, "the node is already taking %d samples", samplesMax)
 	}
