@@ -60,12 +60,12 @@ func grpcPortAdvice(addr string, offset int) string {
 // dialAdvice explains why dialing addr failed.
 func dialAdvice(addr string, err error) string {
 	host, _, _ := net.SplitHostPort(addr)
-	var unknown *net.DNSError
+	var dnsErr *net.DNSError
 	switch {
-	case errors.As(err, &unknown) && unknown.IsNotFound:
+	case errors.As(err, &dnsErr) && dnsErr.IsNotFound:
 		return fmt.Sprintf("unknown host name %s", host)
-	case errors.As(err, &unknown):
-		return fmt.Sprintf("cannot look up the host name %s: %s", host, unknown.Err)
+	case errors.As(err, &dnsErr):
+		return fmt.Sprintf("cannot look up the host name %s: %s", host, dnsErr.Err)
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "no node is running there"
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
@@ -81,14 +81,14 @@ func dialAdvice(addr string, err error) string {
 }
 
 func isTimeout(err error) bool {
-	var timed net.Error
-	return errors.As(err, &timed) && timed.Timeout()
+	var netErr net.Error
+	return errors.As(err, &netErr) && netErr.Timeout()
 }
 
 // certificateAdvice says what to do if a certificate caused a connection error, and returns "" for any other error.
 // It matches the text, because errors from gRPC and from the peer have no type.
 func certificateAdvice(message string) string {
-	has := func(parts ...string) bool {
+	mentions := func(parts ...string) bool {
 		for _, part := range parts {
 			if strings.Contains(message, part) {
 				return true
@@ -97,19 +97,19 @@ func certificateAdvice(message string) string {
 		return false
 	}
 	switch {
-	case has("signed by unknown authority"):
+	case mentions("signed by unknown authority"):
 		return "no CA in --tls-ca signed the node's certificate"
-	case has("x509: certificate is valid for", "x509: cannot validate certificate for", "x509: certificate is not valid for any names"):
+	case mentions("x509: certificate is valid for", "x509: cannot validate certificate for", "x509: certificate is not valid for any names"):
 		return "the node's certificate does not name the host in --server: use one of the names in the certificate"
-	case has("x509: certificate has expired"):
+	case mentions("x509: certificate has expired"):
 		return "the node's certificate has expired or is not valid yet: renew it, or correct the clock"
-	case has("remote error: tls: expired certificate"):
+	case mentions("remote error: tls: expired certificate"):
 		return "the certificate in --tls-cert has expired: renew it"
-	case has("remote error: tls: unknown certificate authority", "remote error: tls: bad certificate"):
+	case mentions("remote error: tls: unknown certificate authority", "remote error: tls: bad certificate"):
 		return "the node does not trust the CA that signed the certificate in --tls-cert"
-	case has("remote error: tls: protocol version not supported"):
+	case mentions("remote error: tls: protocol version not supported"):
 		return "the node speaks TLS 1.3 only"
-	case has("broken pipe", "connection reset by peer", "error reading server preface"):
+	case mentions("broken pipe", "connection reset by peer", "error reading server preface"):
 		return "the node closed the connection after the TLS handshake, most likely because it rejects the certificate in --tls-cert; its log says why"
 	}
 	return ""

@@ -23,9 +23,9 @@ const CallTimeout = 10 * time.Second
 
 // Call sends a request to each server in turn until one responds. An error response also ends the call, unless it
 // says that the server is unavailable.
-func Call[Q, A any](ctx context.Context, c *Client, call func(flotillav1.ClusterClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (A, error) {
+func Call[Q, A any](ctx context.Context, c *Client, method func(flotillav1.ClusterClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (A, error) {
 	return CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewClusterClient, func(ctx context.Context, cluster flotillav1.ClusterClient) (A, error) {
-		return call(cluster, ctx, request)
+		return method(cluster, ctx, request)
 	})
 }
 
@@ -47,8 +47,8 @@ func CallAccess[Q, A any](ctx context.Context, c *Client, call func(flotillav1.A
 	return response, err
 }
 
-// CallService is like [Call], for any service. It passes a client of that service to invoke, and allows each server
-// the given timeout.
+// CallService is like [Call], for any service. It passes a client of that service to the function invoke, and allows
+// each server the given timeout.
 func CallService[T, C any](ctx context.Context, c *Client, timeout time.Duration, service func(grpc.ClientConnInterface) C, invoke func(context.Context, C) (T, error)) (T, error) {
 	callCtx, cancel := context.WithTimeout(ctx, CallTimeout)
 	defer cancel()
@@ -58,7 +58,7 @@ func CallService[T, C any](ctx context.Context, c *Client, timeout time.Duration
 	succeeded := false
 	// If the call is an order, the stamp makes it take effect once, however many servers receive it.
 	stamp := orders.New()
-	missing, err := c.eachServer(callCtx, func(server string, conn *grpc.ClientConn) bool {
+	unreached, err := c.eachServer(callCtx, func(server string, conn *grpc.ClientConn) bool {
 		a, err := callOne(callCtx, conn, timeout, service, func(ctx context.Context, stub C) (T, error) {
 			return orders.Send(ctx, stamp, func(ctx context.Context) (T, error) { return invoke(ctx, stub) })
 		})
@@ -86,7 +86,7 @@ func CallService[T, C any](ctx context.Context, c *Client, timeout time.Duration
 	case err != nil:
 		return none, err
 	}
-	return none, allUnreachable(missing)
+	return none, allUnreachable(unreached)
 }
 
 // A server that cannot reach the config group retries until the deadline. To fail sooner, a call starts to check
@@ -116,8 +116,8 @@ func callOne[T, C any](ctx context.Context, conn *grpc.ClientConn, timeout time.
 
 // awaitNoQuorum returns true when the config group has no quorum, and false when ctx ends.
 func awaitNoQuorum(ctx context.Context, cluster flotillav1.ClusterClient) bool {
-	lost := 0
-	for pause := quorumCheckDelay; lost < quorumChecks; pause = quorumCheckEvery {
+	failedChecks := 0
+	for pause := quorumCheckDelay; failedChecks < quorumChecks; pause = quorumCheckEvery {
 		if tick.Sleep(ctx, pause) != nil {
 			return false
 		}
@@ -126,9 +126,9 @@ func awaitNoQuorum(ctx context.Context, cluster flotillav1.ClusterClient) bool {
 			return false
 		}
 		if _, noQuorum := report.ConfigTrouble(s); err == nil && noQuorum {
-			lost++
+			failedChecks++
 		} else {
-			lost = 0
+			failedChecks = 0
 		}
 	}
 	return true

@@ -25,10 +25,10 @@ func (c *Client) StatusWith(ctx context.Context, r *flotillav1.GetStatusRequest)
 // node to move to. The config group is never stuck, because it can shrink.
 func ReplicasOn(m *flotillav1.ShardMap, node uint64) (groups, stuck []uint64) {
 	for _, group := range m.Groups {
-		has := func(node uint64) bool {
+		hasReplicaOn := func(node uint64) bool {
 			return slices.ContainsFunc(group.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == node })
 		}
-		if !has(node) {
+		if !hasReplicaOn(node) {
 			continue
 		}
 		groups = append(groups, group.Id)
@@ -61,23 +61,23 @@ func (c *Client) Map(ctx context.Context) (*flotillav1.ShardMap, error) {
 }
 
 // Node looks up a node by ID or name in the current shard map.
-func (c *Client) Node(ctx context.Context, what string) (*flotillav1.Node, error) {
+func (c *Client) Node(ctx context.Context, idOrName string) (*flotillav1.Node, error) {
 	m, err := c.Map(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return FindNode(m.Nodes, what)
+	return FindNode(m.Nodes, idOrName)
 }
 
 // FindNode returns the node with the given ID or name.
-func FindNode(nodes []*flotillav1.Node, what string) (*flotillav1.Node, error) {
-	id, numberErr := strconv.ParseUint(what, 10, 64)
+func FindNode(nodes []*flotillav1.Node, idOrName string) (*flotillav1.Node, error) {
+	id, numberErr := strconv.ParseUint(idOrName, 10, 64)
 	var names []string
 	var found *flotillav1.Node
 	for _, n := range nodes {
-		if n.Name == what || numberErr == nil && n.Id == id {
+		if n.Name == idOrName || numberErr == nil && n.Id == id {
 			if found != nil {
-				return nil, fmt.Errorf("%s is the name of one node and the id of another: use the id of the first, or the name of the second", what)
+				return nil, fmt.Errorf("%s is the name of one node and the id of another: use the id of the first, or the name of the second", idOrName)
 			}
 			found = n
 		}
@@ -86,7 +86,7 @@ func FindNode(nodes []*flotillav1.Node, what string) (*flotillav1.Node, error) {
 	if found != nil {
 		return found, nil
 	}
-	return nil, fmt.Errorf("there is no node %s; the nodes are %s", what, strings.Join(names, ", "))
+	return nil, fmt.Errorf("there is no node %s; the nodes are %s", idOrName, strings.Join(names, ", "))
 }
 
 // MoveShard orders a move and does not wait for it. A request without a target group unpins the shard.

@@ -114,9 +114,9 @@ func allUnreachable(all []*unreachable) error {
 // headStart is how long a server gets to connect before the next one is dialed too.
 const headStart = 250 * time.Millisecond
 
-// eachServer connects to the servers in turn and calls use with each connection, until use returns true. It closes
-// each connection after the call. A slow or dead server does not delay the next ones. It returns the unreachable
-// servers, or nil if use returned true.
+// eachServer connects to the servers in turn and passes each connection to the function use, until that returns true.
+// It closes each connection after the call. A slow or dead server does not delay the next ones. It returns the
+// unreachable servers, or nil if the function returned true.
 func (c *Client) eachServer(ctx context.Context, use func(server string, conn *grpc.ClientConn) bool) ([]*unreachable, error) {
 	servers, err := c.Servers()
 	if err != nil {
@@ -144,7 +144,7 @@ func (c *Client) eachServer(ctx context.Context, use func(server string, conn *g
 	}()
 	next := time.NewTimer(0)
 	defer next.Stop()
-	var missing []*unreachable
+	var unreached []*unreachable
 	for len(servers) > 0 || connecting > 0 {
 		select {
 		case <-next.C:
@@ -164,7 +164,7 @@ func (c *Client) eachServer(ctx context.Context, use func(server string, conn *g
 			next.Reset(0)
 			var u *unreachable
 			if errors.As(a.err, &u) {
-				missing = append(missing, u)
+				unreached = append(unreached, u)
 				continue
 			} else if a.err != nil {
 				return nil, a.err
@@ -176,5 +176,5 @@ func (c *Client) eachServer(ctx context.Context, use func(server string, conn *g
 			}
 		}
 	}
-	return missing, nil
+	return unreached, nil
 }

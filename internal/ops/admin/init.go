@@ -84,7 +84,7 @@ func (c *Client) createAt(ctx context.Context, server string, creds credentials.
 // if none does. waitingFor describes what keeps the cluster from serving or from being created. It fails if the user
 // may not see the status, or if the servers belong to different clusters.
 func (c *Client) findCluster(ctx context.Context, servers []string, creds credentials.TransportCredentials) (cluster, waitingFor string, _ error) {
-	states := make([]*flotillav1.ClusterStatus, len(servers))
+	statuses := make([]*flotillav1.ClusterStatus, len(servers))
 	errs := make([]error, len(servers))
 	var calls sync.WaitGroup
 	for i, server := range servers {
@@ -97,7 +97,7 @@ func (c *Client) findCluster(ctx context.Context, servers []string, creds creden
 			defer conn.Close()
 			ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 			defer cancel()
-			states[i], err = flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
+			statuses[i], err = flotillav1.NewClusterClient(conn).GetStatus(ctx, new(flotillav1.GetStatusRequest))
 			if IsDenied(err) { // Any other error means that the node has started but has no cluster.
 				errs[i] = errors.New(status.Convert(err).Message())
 			}
@@ -107,10 +107,10 @@ func (c *Client) findCluster(ctx context.Context, servers []string, creds creden
 	if i := slices.IndexFunc(errs, IsDenied); i >= 0 {
 		return "", "", errs[i]
 	}
-	if err := checkOneCluster(servers, states); err != nil {
+	if err := checkOneCluster(servers, statuses); err != nil {
 		return "", "", err
 	}
-	for _, s := range states {
+	for _, s := range statuses {
 		if s.GetClusterId() == "" {
 			continue
 		}
@@ -133,12 +133,12 @@ func (c *Client) findCluster(ctx context.Context, servers []string, creds creden
 
 // checkOneCluster returns an error if the servers belong to different clusters. Clients that use all of them would
 // spread their writes over these clusters.
-func checkOneCluster(servers []string, states []*flotillav1.ClusterStatus) error {
-	first := slices.IndexFunc(states, func(s *flotillav1.ClusterStatus) bool { return s.GetClusterId() != "" })
-	for i, s := range states {
-		if id := s.GetClusterId(); id != "" && id != states[first].GetClusterId() {
+func checkOneCluster(servers []string, statuses []*flotillav1.ClusterStatus) error {
+	first := slices.IndexFunc(statuses, func(s *flotillav1.ClusterStatus) bool { return s.GetClusterId() != "" })
+	for i, s := range statuses {
+		if id := s.GetClusterId(); id != "" && id != statuses[first].GetClusterId() {
 			return fmt.Errorf("%s and %s belong to different clusters, %s and %s: check --server and their data directories",
-				servers[first], servers[i], states[first].GetClusterId(), id)
+				servers[first], servers[i], statuses[first].GetClusterId(), id)
 		}
 	}
 	return nil

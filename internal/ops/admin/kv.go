@@ -38,56 +38,57 @@ const (
 	StartGrace = 500 * time.Millisecond
 )
 
-// WhileReachable runs do, which uses kv. If no server is reachable and none is likely to come up, it cancels do and
-// returns the reason. If patient is true, it keeps waiting for closed ports until do returns.
-func (c *Client) WhileReachable(ctx context.Context, kv *client.Client, patient bool, do func(context.Context) error) error {
-	working, stop := context.WithCancel(ctx)
+// WhileReachable calls the function work, which uses kv. If no server is reachable and none is likely to come up, it
+// cancels that function and returns the reason. With awaitClosedPorts, it keeps waiting for closed ports until the
+// function returns.
+func (c *Client) WhileReachable(ctx context.Context, kv *client.Client, awaitClosedPorts bool, work func(context.Context) error) error {
+	workCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	checking, stopChecking := context.WithCancel(ctx)
+	checkCtx, stopChecking := context.WithCancel(ctx)
 	defer stopChecking()
-	ended, found := make(chan struct{}), make(chan error, 1)
+	ended, checkResult := make(chan struct{}), make(chan error, 1)
 	go func() {
-		err := c.awaitServer(checking, kv, patient, ended)
+		err := c.awaitServer(checkCtx, kv, awaitClosedPorts, ended)
 		if err != nil {
 			stop()
 		}
-		found <- err
+		checkResult <- err
 	}()
-	err := do(working)
+	err := work(workCtx)
 	close(ended)
 	if !errors.Is(err, client.ErrUnavailable) {
 		stopChecking()
 	}
-	if why := <-found; why != nil && err != nil {
+	if why := <-checkResult; why != nil && err != nil {
 		return why
 	}
 	return c.Explain(ctx, err)
 }
 
 // awaitServer returns nil as soon as kv has a shard map, a server is reachable, or ctx ends. If no server is
-// reachable, it returns the reason when none is likely to come up, or when ended is closed.
-func (c *Client) awaitServer(ctx context.Context, kv *client.Client, patient bool, ended <-chan struct{}) (last error) {
+// reachable, it returns the reason when none is likely to come up, or when the channel ended is closed.
+func (c *Client) awaitServer(ctx context.Context, kv *client.Client, awaitClosedPorts bool, ended <-chan struct{}) (lastErr error) {
 	began := time.Now()
 	for pause := ReachCheckDelay; ; pause = ReachCheckEvery {
 		select {
 		case <-time.After(pause):
 		case <-ended:
-			return last
+			return lastErr
 		case <-ctx.Done():
 			return nil
 		}
 		if kv.Map() != nil {
 			return nil
 		}
-		all := c.tryServers(ctx)
-		if len(all) == 0 || ctx.Err() != nil || kv.Map() != nil {
+		unreached := c.tryServers(ctx)
+		if len(unreached) == 0 || ctx.Err() != nil || kv.Map() != nil {
 			return nil
 		}
-		last = allUnreachable(all)
-		if !slices.ContainsFunc(all, func(u *unreachable) bool {
-			return u.transient || u.refused && (patient || time.Since(began) < StartGrace)
+		lastErr = allUnreachable(unreached)
+		if !slices.ContainsFunc(unreached, func(u *unreachable) bool {
+			return u.transient || u.refused && (awaitClosedPorts || time.Since(began) < StartGrace)
 		}) {
-			return last
+			return lastErr
 		}
 	}
 }

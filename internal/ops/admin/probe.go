@@ -63,9 +63,9 @@ func probe(ctx context.Context, dial DialFunc, addr string) probeResult {
 		return p
 	}
 	defer hangUp()
-	var again bool
-	p.tls, p.inTLS, again = probeTLS(ctx, conn, "h2")
-	if !again {
+	var rejectsOffer bool
+	p.tls, p.inTLS, rejectsOffer = probeTLS(ctx, conn, "h2")
+	if !rejectsOffer {
 		return p
 	}
 	conn, hangUp, err = dialPort(ctx, dial, addr)
@@ -130,9 +130,9 @@ func protocolOf(response []byte) protocol {
 	return protocolOther
 }
 
-// probeTLS finds out whether a port speaks TLS, and which protocol it speaks inside. again is true if the port
-// supports none of the offered protocols. Any certificate is accepted, because only http2Opening is sent.
-func probeTLS(ctx context.Context, conn net.Conn, protocols ...string) (isTLS bool, inTLS protocol, again bool) {
+// probeTLS finds out whether a port speaks TLS, and which protocol it speaks inside. rejectsOffer is true if the
+// port supports none of the offered protocols. Any certificate is accepted, because only http2Opening is sent.
+func probeTLS(ctx context.Context, conn net.Conn, protocols ...string) (isTLS bool, inTLS protocol, rejectsOffer bool) {
 	ctx, cancel := context.WithTimeout(ctx, portResponseTimeout)
 	defer cancel()
 	secure := tls.Client(conn, &tls.Config{InsecureSkipVerify: true, NextProtos: protocols}) //nolint:gosec // see above

@@ -48,8 +48,8 @@ const dnsTimeout = 10 * time.Second
 func (s *Scaler) KeepsAllPods(ctx context.Context, service string) bool {
 	ctx, cancel := context.WithTimeout(ctx, dnsTimeout)
 	defer cancel()
-	var unknown *net.DNSError
-	if _, err := net.DefaultResolver.LookupHost(ctx, service); errors.As(err, &unknown) && unknown.IsNotFound {
+	var dnsErr *net.DNSError
+	if _, err := net.DefaultResolver.LookupHost(ctx, service); errors.As(err, &dnsErr) && dnsErr.IsNotFound {
 		return true // The service has no pods.
 	}
 	_, pods, err := net.DefaultResolver.LookupSRV(ctx, "grpc", "tcp", service)
@@ -66,8 +66,8 @@ func (s *Scaler) undrainKept(ctx context.Context) (others []*flotillav1.Node, m 
 	if err != nil {
 		return nil, nil, err
 	}
-	known := func(n *flotillav1.Node) bool { _, numbered := s.ordinalOf(n); return numbered && n.State != "removed" }
-	if !slices.ContainsFunc(m.Nodes, known) { // Without this check, a typo in Name would let the caller stop nodes with data.
+	isMember := func(n *flotillav1.Node) bool { _, numbered := s.ordinalOf(n); return numbered && n.State != "removed" }
+	if !slices.ContainsFunc(m.Nodes, isMember) { // Without this check, a typo in Name would let the caller stop nodes with data.
 		return nil, nil, fmt.Errorf("there is no node %s-0, %s-1 and so on: see flotilla node list", s.Name, s.Name)
 	}
 	for _, n := range m.Nodes {
@@ -105,20 +105,20 @@ func (s *Scaler) Prepare(ctx context.Context) error {
 	if err := s.Confirm(orderWithout(others)); err != nil {
 		return err
 	}
-	var begun []*flotillav1.Node
+	var draining []*flotillav1.Node
 	for _, n := range others {
 		if n.State != "up" {
 			continue
 		}
 		if err := s.drain(ctx, n, false); err != nil {
-			for _, n := range begun {
+			for _, n := range draining {
 				if undoErr := s.drain(ctx, n, true); undoErr != nil {
 					return fmt.Errorf("%w; node %s is still being drained: %w", err, n.Name, undoErr)
 				}
 			}
 			return fmt.Errorf("cannot keep only %s: %w", report.Counted(int(s.Count), "node"), err)
 		}
-		begun = append(begun, n)
+		draining = append(draining, n)
 	}
 	for _, n := range others {
 		if n.State == "up" {

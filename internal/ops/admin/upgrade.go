@@ -27,7 +27,7 @@ func (c *Client) callUpgrade(ctx context.Context, finish bool) (*flotillav1.Upgr
 		return s, err
 	}
 	var found *flotillav1.UpgradeStatus
-	m, old, mapErr := c.CallEachNode(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
+	m, lacksRPC, mapErr := c.CallEachNode(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
 		found, err = call(ctx, flotillav1.NewUpgradesClient(conn))
 		return err
 	})
@@ -37,19 +37,19 @@ func (c *Client) callUpgrade(ctx context.Context, finish bool) (*flotillav1.Upgr
 	if found == nil {
 		found = &flotillav1.UpgradeStatus{Level: levels.Lowest, Next: levels.Lowest}
 		for _, n := range m.Nodes {
-			one := &flotillav1.NodeLevel{NodeId: n.Id, Name: n.Name}
-			if old[n.Addr] {
-				one.Version, one.Highest, one.Prepared = levels.Release(levels.Lowest), levels.Lowest, levels.Lowest
+			level := &flotillav1.NodeLevel{NodeId: n.Id, Name: n.Name}
+			if lacksRPC[n.Addr] {
+				level.Version, level.Highest, level.Prepared = levels.Release(levels.Lowest), levels.Lowest, levels.Lowest
 			}
-			found.Nodes = append(found.Nodes, one)
+			found.Nodes = append(found.Nodes, level)
 		}
 	}
 	return found, nil
 }
 
-// CallEachNode calls the nodes of the shard map in turn until one call succeeds. old is true for the addresses of
-// the nodes that do not implement the RPC.
-func (c *Client) CallEachNode(ctx context.Context, call func(context.Context, grpc.ClientConnInterface) error) (m *flotillav1.ShardMap, old map[string]bool, err error) {
+// CallEachNode calls the nodes of the shard map in turn until one call succeeds. lacksRPC is true for the addresses
+// of the nodes that do not implement the RPC.
+func (c *Client) CallEachNode(ctx context.Context, call func(context.Context, grpc.ClientConnInterface) error) (m *flotillav1.ShardMap, lacksRPC map[string]bool, err error) {
 	m, err = Call(ctx, c, flotillav1.ClusterClient.GetMap, new(flotillav1.GetMapRequest))
 	if err != nil {
 		return nil, nil, err
@@ -64,7 +64,7 @@ func (c *Client) CallEachNode(ctx context.Context, call func(context.Context, gr
 		addr string
 		conn grpc.ClientConnInterface
 	}
-	// All nodes are dialed at once, so that dead ones do not delay the others. Closing nodes ends the pending calls.
+	// All nodes are dialed at once, so that dead ones do not delay the others. nodes.Close ends the pending calls.
 	members := make(chan member, len(m.Nodes))
 	for _, n := range m.Nodes {
 		conn, err := nodes.Conn(n.Addr)
@@ -75,7 +75,7 @@ func (c *Client) CallEachNode(ctx context.Context, call func(context.Context, gr
 			members <- member{n.Addr, conn}
 		}()
 	}
-	old = make(map[string]bool)
+	lacksRPC = make(map[string]bool)
 	for range m.Nodes {
 		next := <-members
 		if next.conn == nil {
@@ -85,11 +85,11 @@ func (c *Client) CallEachNode(ctx context.Context, call func(context.Context, gr
 		err := call(callCtx, next.conn)
 		cancel()
 		if err == nil {
-			return m, old, nil
+			return m, lacksRPC, nil
 		}
-		old[next.addr] = status.Code(err) == codes.Unimplemented
+		lacksRPC[next.addr] = status.Code(err) == codes.Unimplemented
 	}
-	return m, old, ctx.Err()
+	return m, lacksRPC, ctx.Err()
 }
 
 // belongsToCluster reports whether the node behind conn confirms within ConnectTimeout that it belongs to the
