@@ -52,8 +52,8 @@ func (a *Archiver) Run(ctx context.Context, every time.Duration, o backup.Option
 			a.printWait(reason, waited)
 		}
 	}
-	running := backup.Archive{Cluster: a.Nodes, To: a.To, Every: every, Options: o, Save: a.save, Saved: a.saved, Waits: onWait, Full: a.freeSpace}
-	err := running.Run(ctx)
+	archive := backup.Archive{Cluster: a.Nodes, To: a.To, Every: every, Options: o, Save: a.save, Saved: a.saved, Waits: onWait, Full: a.freeSpace}
+	err := archive.Run(ctx)
 	if why := context.Cause(ctx); admin.IsDenied(why) {
 		return why
 	}
@@ -72,18 +72,18 @@ func (a *Archiver) printWait(reason error, waited time.Duration) {
 	fmt.Fprintf(a.Out, "The archive waits, and goes on as soon as it can: %v\n", reason)
 }
 
-// archiveReport describes the period that the archive covers after saving r, and any gap before it. own holds the
-// records of r's cluster.
-func archiveReport(own []*backup.Record, r *backup.Record) string {
+// archiveReport describes the period that the archive covers after saving r, and any gap before it. The records must
+// be those of r's cluster.
+func archiveReport(records []*backup.Record, r *backup.Record) string {
 	// previousEnd is the time of the archive's last record before r.
 	previousEnd := int64(0)
-	for _, other := range own {
+	for _, other := range records {
 		if other.Archived && other.Cut < r.Cut {
 			previousEnd = other.Cut
 		}
 	}
 	since := r.Cut
-	for _, s := range backup.Spans(own) {
+	for _, s := range backup.Spans(records) {
 		if s.From <= r.Cut && r.Cut <= s.To {
 			since = s.From
 		}
@@ -101,7 +101,7 @@ func archiveReport(own []*backup.Record, r *backup.Record) string {
 // save implements backup.Archive.Save.
 func (a *Archiver) save(ctx context.Context, r *backup.Record) (err error) {
 	a.endCopyStage()
-	if r.IsWhole() { // With --keep, such a record replaces the earlier backups.
+	if r.IsWhole() { // The record is a full backup. With --keep, it replaces the earlier backups.
 		a.shards.check(ctx)
 		r.LacksShards = a.shards.lost
 	}

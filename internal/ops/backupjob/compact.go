@@ -63,24 +63,24 @@ func (c *compactor) wait() { c.running.Wait() }
 
 // compact joins the pending records, which needs free space, and then deletes outdated records.
 func (c *compactor) compact(ctx context.Context) error {
-	at, err := c.open(ctx)
+	repo, err := c.open(ctx)
 	if err != nil {
 		return err
 	}
-	defer at.Close()
-	return withLockIfFree(ctx, at, func() error {
+	defer repo.Close()
+	return withLockIfFree(ctx, repo, func() error {
 		small := c.pending
 		c.pending = nil
-		if err := joinRecords(ctx, at, small); err != nil || c.keep == 0 {
+		if err := joinRecords(ctx, repo, small); err != nil || c.keep == 0 {
 			return err
 		}
-		return pruneAndPrint(ctx, c.out, at, c.keep)
+		return pruneAndPrint(ctx, c.out, repo, c.keep)
 	})
 }
 
-// withLockIfFree calls do while holding the location's lock. It does nothing if a backup holds the lock.
-func withLockIfFree(ctx context.Context, at *repository.Repository, do func() error) error {
-	unlock, err := at.Lock(ctx)
+// withLockIfFree calls the function work while holding the location's lock. It does nothing if a backup holds the lock.
+func withLockIfFree(ctx context.Context, repo *repository.Repository, work func() error) error {
+	unlock, err := repo.Lock(ctx)
 	if errors.Is(err, repository.ErrInUse) {
 		return nil // A later call tries again.
 	}
@@ -88,12 +88,12 @@ func withLockIfFree(ctx context.Context, at *repository.Repository, do func() er
 		return err
 	}
 	defer unlock()
-	return do()
+	return work()
 }
 
 // joinRecords replaces each run of consecutive records with one record, because reading thousands would be slow.
-func joinRecords(ctx context.Context, at *repository.Repository, small []*backup.Record) error {
-	existing, err := at.Names(ctx)
+func joinRecords(ctx context.Context, repo *repository.Repository, small []*backup.Record) error {
+	existing, err := repo.Names(ctx)
 	if err != nil {
 		return err
 	}
@@ -106,14 +106,14 @@ func joinRecords(ctx context.Context, at *repository.Repository, small []*backup
 		if joined == nil {
 			continue
 		}
-		if err := backup.Save(ctx, at, joined); err != nil {
+		if err := backup.Save(ctx, repo, joined); err != nil {
 			return err
 		}
 		var names []string
 		for _, r := range records {
 			names = append(names, r.Name)
 		}
-		if err := at.Delete(ctx, names...); err != nil {
+		if err := repo.Delete(ctx, names...); err != nil {
 			return err
 		}
 	}

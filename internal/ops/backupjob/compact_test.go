@@ -14,21 +14,21 @@ import (
 // joins only the records that existed when it began.
 func TestAnArchiveDoesNotWaitForItsTidier(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
-	to, err := repository.Create(ctx, dir, repository.Options{})
+	repo, err := repository.Create(ctx, dir, repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer to.Close()
+	defer repo.Close()
 	var out strings.Builder
-	slow := make(chan struct{})
+	release := make(chan struct{})
 	compactor := &compactor{out: &out, began: time.Now(), open: func(ctx context.Context) (*repository.Repository, error) {
-		<-slow
+		<-release
 		return repository.Open(ctx, dir, repository.Options{})
 	}}
 	for i := range uint64(5) {
 		r := &backup.Record{Cut: 1000 * int64(1+i), Began: time.Unix(int64(i), 0),
 			Groups: []backup.Group{{ID: 2, After: 1 + i, Last: 2 + i}}}
-		if err := backup.Save(ctx, to, r); err != nil {
+		if err := backup.Save(ctx, repo, r); err != nil {
 			t.Fatal(err)
 		}
 		if i >= 2 {
@@ -36,9 +36,9 @@ func TestAnArchiveDoesNotWaitForItsTidier(t *testing.T) {
 		}
 		compactor.saved(ctx, r)
 	}
-	close(slow)
+	close(release)
 	compactor.wait()
-	records, err := backup.Records(ctx, to)
+	records, err := backup.Records(ctx, repo)
 	if err != nil || len(records) != 3 || records[0].Groups[0].After != 1 || records[0].Groups[0].Last != 4 ||
 		out.Len() > 0 {
 		t.Errorf("got %d records, error %v and output %q; want one joined record, two more and no output", len(records), err, &out)

@@ -91,19 +91,19 @@ func (b *Creation) copy(ctx context.Context) (*backup.Record, error) {
 	progress, end := b.Stage("copied")
 	defer end()
 	b.Options.Progress = progress
-	_, _, before := b.To.Stats()
+	_, _, storedBefore := b.To.Stats()
 	r, err := backup.Create(ctx, b.nodes, b.To, b.Options)
 	if err == nil {
-		_, err = saveBackup(ctx, b.To, r, before)
+		_, err = saveBackup(ctx, b.To, r, storedBefore)
 	}
 	return r, err
 }
 
 // pruneAndRetry deletes outdated backups after a copy has run out of space, and then copies once more.
-func (b *Creation) pruneAndRetry(ctx context.Context, full error) (*backup.Record, error) {
+func (b *Creation) pruneAndRetry(ctx context.Context, fullErr error) (*backup.Record, error) {
 	_, freed, err := prune(ctx, b.To, b.Keep)
 	if err != nil || freed == 0 {
-		return nil, errors.Join(full, err)
+		return nil, errors.Join(fullErr, err)
 	}
 	fmt.Fprintf(b.Stderr, "there was no room: freed %s of outdated backups, trying again\n", bytesize.Text(freed))
 	// Taking the lock anew lets the retry reuse the data that the first attempt stored.
@@ -117,19 +117,19 @@ func (b *Creation) pruneAndRetry(ctx context.Context, full error) (*backup.Recor
 }
 
 // WarnOfRisks prints a warning for each rule of the bucket that will damage the backups.
-func WarnOfRisks(ctx context.Context, stderr io.Writer, at *repository.Repository) {
-	for _, risk := range at.Risks(ctx) {
+func WarnOfRisks(ctx context.Context, stderr io.Writer, repo *repository.Repository) {
+	for _, risk := range repo.Risks(ctx) {
 		fmt.Fprintln(stderr, "WARNING:", risk)
 	}
 }
 
-// saveBackup saves a record. before is the number of bytes that had been stored when the record was begun. It
-// returns the current number.
-func saveBackup(ctx context.Context, to *repository.Repository, r *backup.Record, before int64) (stored int64, err error) {
-	_, _, stored = to.Stats()
+// saveBackup saves a record. storedBefore is the number of bytes that had been stored when the record was begun.
+// It returns the number of bytes that are stored now.
+func saveBackup(ctx context.Context, repo *repository.Repository, r *backup.Record, storedBefore int64) (stored int64, err error) {
+	_, _, stored = repo.Stats()
 	r.Release = version.Number
-	r.Stored = stored - before
-	return stored, backup.Save(ctx, to, r)
+	r.Stored = stored - storedBefore
+	return stored, backup.Save(ctx, repo, r)
 }
 
 // announceBackup tells the operator and the cluster that a backup is saved.
@@ -142,8 +142,8 @@ func announceBackup(ctx context.Context, out io.Writer, cluster backup.Cluster, 
 	return nil
 }
 
-func pruneAndPrint(ctx context.Context, out io.Writer, at *repository.Repository, keep time.Duration) error {
-	deleted, freed, err := prune(ctx, at, keep)
+func pruneAndPrint(ctx context.Context, out io.Writer, repo *repository.Repository, keep time.Duration) error {
+	deleted, freed, err := prune(ctx, repo, keep)
 	if err == nil && deleted > 0 {
 		fmt.Fprintf(out, "deleted %d old records, which frees %s\n", deleted, bytesize.Text(freed))
 	}

@@ -17,15 +17,15 @@ import (
 // TestKeepOnAFullDisk checks that old backups are deleted even if the disk is completely full. It needs root to
 // mount a small disk.
 func TestKeepOnAFullDisk(t *testing.T) {
-	dir, to := smallLocation(t)
-	b := &Creation{To: to, nodes: clusterWithID{id: "other"}}
+	dir, repo := smallLocation(t)
+	b := &Creation{To: repo, nodes: clusterWithID{id: "other"}}
 	if err := b.lock(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	b.unlock()
 	for _, cut := range []int64{1000, 2000, 3000} {
 		r := &backup.Record{ClusterID: "c", Cut: cut, Groups: []backup.Group{{ID: 2, State: repository.Stream{Bytes: 1}}}}
-		if err := backup.Save(t.Context(), to, r); err != nil {
+		if err := backup.Save(t.Context(), repo, r); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -42,7 +42,7 @@ func TestKeepOnAFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	b.unlock()
-	if names, err := to.Names(t.Context()); err != nil || len(names) != 1 {
+	if names, err := repo.Names(t.Context()); err != nil || len(names) != 1 {
 		t.Errorf("%q, %v, want only the last backup", names, err)
 	}
 }
@@ -58,7 +58,7 @@ func (c clusterWithID) Map(context.Context) (*shardmap.Map, error) {
 }
 
 // smallLocation creates an empty repository on a disk of 1 MiB.
-func smallLocation(t *testing.T) (dir string, to *repository.Repository) {
+func smallLocation(t *testing.T) (dir string, repo *repository.Repository) {
 	dir = t.TempDir()
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"); err != nil {
 		t.Skip("cannot mount a small disk:", err)
@@ -68,24 +68,24 @@ func smallLocation(t *testing.T) (dir string, to *repository.Repository) {
 			t.Error(err)
 		}
 	})
-	to, err := repository.Create(t.Context(), dir, repository.Options{})
+	repo, err := repository.Create(t.Context(), dir, repository.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { to.Close() })
-	return dir, to
+	t.Cleanup(func() { repo.Close() })
+	return dir, repo
 }
 
 // TestAnArchiveOnAFullDisk checks that an archive deletes outdated records without writing anything first, not even
 // joined records.
 func TestAnArchiveOnAFullDisk(t *testing.T) {
-	dir, to := smallLocation(t)
+	dir, repo := smallLocation(t)
 	var groups []backup.Group
 	for id := range uint64(200) {
 		groups = append(groups, backup.Group{ID: 2 + id, After: 1, Last: 1})
 	}
 	var out strings.Builder
-	a := &Archiver{Out: &out, To: to, Keep: 24 * time.Hour}
+	a := &Archiver{Out: &out, To: repo, Keep: 24 * time.Hour}
 	now := time.Now().UnixMilli()
 	for i, r := range []*backup.Record{
 		{Cut: 1000, Groups: []backup.Group{{ID: 2, State: repository.Stream{Bytes: 1}}}},
@@ -93,18 +93,18 @@ func TestAnArchiveOnAFullDisk(t *testing.T) {
 		{Cut: now, Groups: groups}, {Cut: now + 1, Groups: groups},
 	} {
 		r.ClusterID, r.Began = "c", time.Unix(int64(i), 0)
-		if err := backup.Save(t.Context(), to, r); err != nil {
+		if err := backup.Save(t.Context(), repo, r); err != nil {
 			t.Fatal(err)
 		}
 	}
-	unlock, err := to.Lock(t.Context())
+	unlock, err := repo.Lock(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	unlock()
 	_ = os.WriteFile(filepath.Join(dir, "others"), make([]byte, 2<<20), 0o600) // Fill the disk.
 	a.freeSpace(t.Context())
-	if names, err := to.Names(t.Context()); err != nil || len(names) != 3 || out.Len() > 0 {
+	if names, err := repo.Names(t.Context()); err != nil || len(names) != 3 || out.Len() > 0 {
 		t.Errorf("got records %q, error %v and output %q; want all records but the first, and no output", names, err, &out)
 	}
 }

@@ -89,13 +89,13 @@ func (w *lostShardsWatch) check(ctx context.Context) {
 
 // warnOfNewLocation warns if the cluster's earlier backups are not at the location. Some scripts use a new location
 // each time, so this is not an error.
-func warnOfNewLocation(ctx context.Context, stderr io.Writer, at *repository.Repository, s *flotillav1.ClusterStatus) {
+func warnOfNewLocation(ctx context.Context, stderr io.Writer, repo *repository.Repository, s *flotillav1.ClusterStatus) {
 	if !slices.ContainsFunc(s.GetGroups(), func(g *flotillav1.GroupStatus) bool { return g.GetBackedUp() != 0 }) {
 		return
 	}
-	if names, err := at.Names(ctx); err == nil && len(names) == 0 {
+	if names, err := repo.Names(ctx); err == nil && len(names) == 0 {
 		fmt.Fprintf(stderr, "flotilla: warning: %s has no backups yet, although this cluster was backed up before. "+
-			"If you expected some, check the path, and that its disk is mounted\n", at)
+			"If you expected some, check the path, and that its disk is mounted\n", repo)
 	}
 }
 

@@ -8,31 +8,31 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-// prune deletes the records and files that are not needed to restore a time within the last keep. The caller must
-// hold the location's lock.
-func prune(ctx context.Context, at *repository.Repository, keep time.Duration) (deleted int, freed int64, err error) {
-	deleted, err = deleteOutdated(ctx, at, keep)
+// prune deletes the records and files that are not needed to restore a time within the retention period. The caller
+// must hold the location's lock.
+func prune(ctx context.Context, repo *repository.Repository, retention time.Duration) (deleted int, freed int64, err error) {
+	deleted, err = deleteOutdated(ctx, repo, retention)
 	if err != nil {
 		return 0, 0, err
 	}
-	freed, err = at.Sweep(ctx)
+	freed, err = repo.Sweep(ctx)
 	return deleted, freed, err
 }
 
 // deleteOutdated is like prune, but deletes only the records and leaves their files. It does not need the lock.
-func deleteOutdated(ctx context.Context, at *repository.Repository, keep time.Duration) (deleted int, err error) {
-	records, err := backup.Records(ctx, at)
+func deleteOutdated(ctx context.Context, repo *repository.Repository, retention time.Duration) (deleted int, err error) {
+	records, err := backup.Records(ctx, repo)
 	if err != nil {
 		return 0, err
 	}
 	var names []string
-	oldest := time.Now().Add(-keep).Add(-clockLead(records))
-	for own := range backup.ByCluster(records) {
-		for _, r := range backup.Outdated(own, oldest.UnixMilli()) {
+	oldest := time.Now().Add(-retention).Add(-clockLead(records))
+	for clusterRecords := range backup.ByCluster(records) {
+		for _, r := range backup.Outdated(clusterRecords, oldest.UnixMilli()) {
 			names = append(names, r.Name)
 		}
 	}
-	return len(names), at.Delete(ctx, names...)
+	return len(names), repo.Delete(ctx, names...)
 }
 
 // clockLead returns how far the clock of the machine that made the last record was ahead of the nodes' clocks.

@@ -22,17 +22,17 @@ const (
 func TempDir(parent string) (dir string, remove func(), err error) {
 	parent = cmp.Or(parent, os.TempDir())
 	removeAbandoned(parent)
-	own, err := os.MkdirTemp(parent, tempPrefix)
+	privateDir, err := os.MkdirTemp(parent, tempPrefix)
 	if err != nil {
 		return "", nil, err
 	}
-	lock, err := vfs.Default.Lock(filepath.Join(own, tempLock))
+	lock, err := vfs.Default.Lock(filepath.Join(privateDir, tempLock))
 	if err != nil {
-		os.RemoveAll(own)
+		os.RemoveAll(privateDir)
 		return "", nil, err
 	}
-	return filepath.Join(own, "data"), func() {
-		os.RemoveAll(own)
+	return filepath.Join(privateDir, "data"), func() {
+		os.RemoveAll(privateDir)
 		lock.Close()
 	}, nil
 }
@@ -43,8 +43,8 @@ func removeAbandoned(parent string) {
 		dir := filepath.Join(parent, e.Name())
 		lock := filepath.Join(dir, tempLock)
 		// A command that has just started may not have locked its directory yet.
-		made, err := os.Stat(lock)
-		if !strings.HasPrefix(e.Name(), tempPrefix) || err != nil || time.Since(made.ModTime()) < time.Minute {
+		info, err := os.Stat(lock)
+		if !strings.HasPrefix(e.Name(), tempPrefix) || err != nil || time.Since(info.ModTime()) < time.Minute {
 			continue
 		}
 		if held, err := vfs.Default.Lock(lock); err == nil {

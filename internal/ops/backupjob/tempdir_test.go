@@ -18,11 +18,11 @@ func TestTempDir(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	running, remove, err := TempDir(parent)
+	dirInUse, remove, err := TempDir(parent)
 	if err != nil {
 		t.Fatal(err)
 	}
-	lock := filepath.Join(filepath.Dir(running), tempLock)
+	lock := filepath.Join(filepath.Dir(dirInUse), tempLock)
 	if err := os.Chtimes(lock, hourAgo, hourAgo); err != nil {
 		t.Fatal(err)
 	}
@@ -31,7 +31,7 @@ func TestTempDir(t *testing.T) {
 		t.Fatal(err)
 	}
 	removeOther()
-	for name, want := range map[string]bool{tempPrefix + "killed": false, tempPrefix + "2026": true, "other": true, filepath.Base(filepath.Dir(running)): true} {
+	for name, want := range map[string]bool{tempPrefix + "killed": false, tempPrefix + "2026": true, "other": true, filepath.Base(filepath.Dir(dirInUse)): true} {
 		if _, err := os.Stat(filepath.Join(parent, name)); (err == nil) != want {
 			t.Errorf("%s: got %v from Stat, want exists = %v", name, err, want)
 		}
