@@ -90,22 +90,22 @@ func (c *Counters) Gaps() (longest, handOver time.Duration) {
 	return c.gaps.reset(time.Now())
 }
 
-// Check reads the keys and compares them with their initial values in before plus the acknowledged increments. It
+// Check reads the keys and compares them with their initial values plus the acknowledged increments. It
 // returns the total surplus and the total deficit. Both must be 0 if no increment failed.
-func (c *Counters) Check(ctx context.Context, read func(ctx context.Context, key string) ([]byte, error), before []int64) (surplus, deficit int64, err error) {
+func (c *Counters) Check(ctx context.Context, read func(ctx context.Context, key string) ([]byte, error), initial []int64) (surplus, deficit int64, err error) {
 	for i, key := range c.keys {
 		value, err := read(ctx, key)
 		if err != nil {
 			return 0, 0, err
 		}
-		held := int64(0)
+		count := int64(0)
 		if len(value) > 0 {
-			held, err = strconv.ParseInt(string(value), 10, 64)
+			count, err = strconv.ParseInt(string(value), 10, 64)
 			if err != nil {
 				return 0, 0, fmt.Errorf("counter %s holds %q", key, value)
 			}
 		}
-		switch d := held - before[i] - c.acked[i].Load(); {
+		switch d := count - initial[i] - c.acked[i].Load(); {
 		case d > 0:
 			surplus += d
 		case d < 0:

@@ -100,13 +100,13 @@ func (b *MoveBench) Run(ctx context.Context, m *shardmap.Map) (r MovesResult, er
 	shards := len(m.Shards)
 	b.shard = shardmap.Shard([]byte("bench-moving"), shards)
 	keys := MovingKeys()
-	before := make([]int64, len(keys))
+	initial := make([]int64, len(keys))
 	for i, key := range keys {
 		item, err := b.Client.Get(ctx, key)
 		if err != nil && !errors.Is(err, client.ErrNotFound) {
 			return r, b.Cluster.Explain(ctx, err)
 		}
-		before[i], _ = strconv.ParseInt(string(item.Value), 10, 64)
+		initial[i], _ = strconv.ParseInt(string(item.Value), 10, 64)
 	}
 	half := b.Workload
 	half.Clients = max(1, half.Clients/2)
@@ -114,10 +114,10 @@ func (b *MoveBench) Run(ctx context.Context, m *shardmap.Map) (r MovesResult, er
 	half.Skip = func(key []byte) bool { return shardmap.Shard(key, shards) == b.shard }
 	b.counters = NewCounters(b.Client, keys)
 	b.others = NewMeter(half.Clients)
-	loading, stop := context.WithCancel(ctx)
+	loadCtx, stop := context.WithCancel(ctx)
 	var loads sync.WaitGroup
-	loads.Go(func() { b.counters.Run(loading, half.Clients*half.Pipeline) })
-	loads.Go(func() { _, _ = Run(loading, b.Store, half, b.others) })
+	loads.Go(func() { b.counters.Run(loadCtx, half.Clients*half.Pipeline) })
+	loads.Go(func() { _, _ = Run(loadCtx, b.Store, half, b.others) })
 	defer loads.Wait()
 	defer stop()
 
@@ -150,7 +150,7 @@ func (b *MoveBench) Run(ctx context.Context, m *shardmap.Map) (r MovesResult, er
 		}
 		return item.Value, err
 	}
-	r.Duplicated, r.Lost, err = b.counters.Check(ctx, read, before)
+	r.Duplicated, r.Lost, err = b.counters.Check(ctx, read, initial)
 	return r, err
 }
 
@@ -200,7 +200,7 @@ func (b *MoveBench) rates() (shard, others float64) {
 }
 
 func (b *MoveBench) runMoves(ctx context.Context, groups []uint64, r *MovesResult) error {
-	var pauses, clients, gaps, took []int64
+	var pauses, clientPauses, gaps, durations []int64
 	m, err := b.Client.WaitMap(ctx)
 	if err != nil {
 		return b.Cluster.Explain(ctx, err)
@@ -219,8 +219,8 @@ func (b *MoveBench) runMoves(ctx context.Context, groups []uint64, r *MovesResul
 		}
 		gap, handOver := b.counters.Gaps()
 		gaps = append(gaps, gap.Microseconds())
-		clients = append(clients, handOver.Microseconds())
-		took = append(took, time.Since(began).Milliseconds())
+		clientPauses = append(clientPauses, handOver.Microseconds())
+		durations = append(durations, time.Since(began).Milliseconds())
 		pauses = append(pauses, move.PauseUs)
 		r.Moves++
 		r.Bytes = move.BytesTotal
@@ -228,7 +228,7 @@ func (b *MoveBench) runMoves(ctx context.Context, groups []uint64, r *MovesResul
 			r.Verified++
 			current = move.To // The client's map may be stale.
 		}
-		fmt.Fprintf(b.Progress, "move %d of %d: %d ms, pause %v, clients %v, %d bytes\n", i+1, b.Moves, took[i],
+		fmt.Fprintf(b.Progress, "move %d of %d: %d ms, pause %v, clients %v, %d bytes\n", i+1, b.Moves, durations[i],
 			time.Duration(move.PauseUs)*time.Microsecond, handOver.Round(time.Microsecond), move.BytesTotal)
 	}
 	// Unpin the shard.
@@ -236,9 +236,9 @@ func (b *MoveBench) runMoves(ctx context.Context, groups []uint64, r *MovesResul
 		return err
 	}
 	r.PauseP50us, r.PauseMaxUs = medianAndMax(pauses)
-	r.ClientsP50us, r.ClientsMaxUs = medianAndMax(clients)
+	r.ClientsP50us, r.ClientsMaxUs = medianAndMax(clientPauses)
 	r.GapP50us, r.GapMaxUs = medianAndMax(gaps)
-	r.MoveP50ms, r.MoveMaxMs = medianAndMax(took)
+	r.MoveP50ms, r.MoveMaxMs = medianAndMax(durations)
 	return nil
 }
 

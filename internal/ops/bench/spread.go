@@ -17,16 +17,16 @@ type keysByShard struct {
 // SpreadOver prepares transactions in a cluster with this number of shards. It returns an error if
 // the keys are in fewer shards than a transaction needs.
 func (w *Workload) SpreadOver(shards int) error {
-	// at maps a shard to its index in s.shards plus 1. Zero means that the shard has no key yet.
-	at := make([]int, shards)
+	// position maps a shard to its index in s.shards plus 1. Zero means that the shard has no key yet.
+	position := make([]int, shards)
 	s := new(keysByShard)
 	for key := range w.Keys {
 		shard := shardmap.Shard(keyName(key), shards)
-		if at[shard] == 0 {
+		if position[shard] == 0 {
 			s.shards = append(s.shards, nil)
-			at[shard] = len(s.shards)
+			position[shard] = len(s.shards)
 		}
-		s.shards[at[shard]-1] = append(s.shards[at[shard]-1], key)
+		s.shards[position[shard]-1] = append(s.shards[position[shard]-1], key)
 	}
 	switch {
 	case w.Txn > shards:
@@ -41,14 +41,14 @@ func (w *Workload) SpreadOver(shards int) error {
 // draw returns n keys from different shards. If hot is true, the first one is key 0.
 func (s *keysByShard) draw(random *rand.Rand, n int, hot bool) []int {
 	keys := make([]int, 0, n)
-	from := s.shards
+	candidates := s.shards
 	if hot {
 		keys = append(keys, 0)
-		from = from[1:]
+		candidates = candidates[1:]
 	}
 	// Floyd's algorithm samples distinct numbers without building a list of all candidates.
 	taken := make([]int, 0, n)
-	for last := len(from) - (n - len(keys)); last < len(from); last++ {
+	for last := len(candidates) - (n - len(keys)); last < len(candidates); last++ {
 		shard := random.IntN(last + 1)
 		if slices.Contains(taken, shard) {
 			shard = last
@@ -56,7 +56,7 @@ func (s *keysByShard) draw(random *rand.Rand, n int, hot bool) []int {
 		taken = append(taken, shard)
 	}
 	for _, shard := range taken {
-		keys = append(keys, from[shard][random.IntN(len(from[shard]))])
+		keys = append(keys, candidates[shard][random.IntN(len(candidates[shard]))])
 	}
 	return keys
 }

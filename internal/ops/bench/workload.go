@@ -183,12 +183,12 @@ func (c *sender) run(ctx context.Context) {
 			<-c.responses
 			inFlight--
 		}
-		from, ok := c.next(ctx)
+		start, ok := c.next(ctx)
 		if !ok {
 			break
 		}
 		inFlight++
-		c.send(from)
+		c.send(start)
 	}
 	for ; inFlight > 0; inFlight-- {
 		<-c.responses
@@ -196,18 +196,18 @@ func (c *sender) run(ctx context.Context) {
 }
 
 // next waits until the next request may be sent. It returns the time from which that request's latency counts.
-func (c *sender) next(ctx context.Context) (from time.Time, ok bool) {
+func (c *sender) next(ctx context.Context) (start time.Time, ok bool) {
 	if c.workload.Rate == 0 {
 		return time.Now(), ctx.Err() == nil
 	}
-	from = c.due.next()
-	return from, tick.Sleep(ctx, time.Until(from)) == nil
+	start = c.due.next()
+	return start, tick.Sleep(ctx, time.Until(start)) == nil
 }
 
-func (c *sender) send(from time.Time) {
+func (c *sender) send(start time.Time) {
 	request := c.request()
 	c.store.Submit(request, func(p *flotillav1.Response, err error) {
-		took := time.Since(from)
+		took := time.Since(start)
 		c.meter.record(took, outcome(p, err))
 		c.responses <- took
 	})
@@ -216,10 +216,10 @@ func (c *sender) send(from time.Time) {
 // request builds the next read or write request.
 func (c *sender) request() *flotillav1.Request {
 	keys := c.keys()
-	reads := c.random.IntN(100) < c.workload.Reads
+	isRead := c.random.IntN(100) < c.workload.Reads
 	request := &flotillav1.Request{Ops: make([]*flotillav1.Op, len(keys))}
 	for i, key := range keys {
-		if reads {
+		if isRead {
 			request.Ops[i] = getOp(key)
 		} else {
 			request.Ops[i] = putOp(key, c.values.next())
@@ -267,7 +267,7 @@ func putOp(key int, value []byte) *flotillav1.Op {
 type values struct {
 	buffer []byte
 	size   int
-	at     int
+	offset int
 }
 
 func newValues(w Workload) *values {
@@ -279,6 +279,6 @@ func newValues(w Workload) *values {
 }
 
 func (v *values) next() []byte {
-	v.at = (v.at + 61) % (len(v.buffer) - v.size)
-	return v.buffer[v.at : v.at+v.size : v.at+v.size]
+	v.offset = (v.offset + 61) % (len(v.buffer) - v.size)
+	return v.buffer[v.offset : v.offset+v.size : v.offset+v.size]
 }

@@ -180,7 +180,7 @@ func TestPrepareWritesWhatReadsWillFind(t *testing.T) {
 		s := &stub{fail: func(int64) error { return test.fail }}
 		err := Prepare(t.Context(), s, Workload{Keys: 1000, ValueSize: 10, Reads: test.reads})
 		s.wait.Wait()
-		if wrong := test.reads > 0 && test.fail != nil; wrong != errors.Is(err, broken) || !wrong && err != nil {
+		if wantErr := test.reads > 0 && test.fail != nil; wantErr != errors.Is(err, broken) || !wantErr && err != nil {
 			t.Errorf("%+v: got %v, want an error only if a workload with reads cannot write its keys", test, err)
 		}
 		if len(s.keys) < test.keys || test.fail == nil && len(s.keys) > test.keys {

@@ -63,10 +63,10 @@ func (w *Written) Count() (n int) {
 
 // keys yields the names of the keys that were written.
 func (w *Written) keys(yield func(key []byte) bool) {
-	for at := range w.bits {
-		word := w.bits[at].Load()
+	for wordIndex := range w.bits {
+		word := w.bits[wordIndex].Load()
 		for i := range 64 {
-			if word>>i&1 != 0 && !yield(keyName(at*64+i)) {
+			if word>>i&1 != 0 && !yield(keyName(wordIndex*64+i)) {
 				return
 			}
 		}

@@ -14,8 +14,8 @@ import (
 
 // deleter is a Store that responds to deletions after a delay, or never if hangs is set.
 type deleter struct {
-	// after is the delay. Zero means a second.
-	after   time.Duration
+	// delay is the time until a response. Zero means a second.
+	delay   time.Duration
 	hangs   bool
 	fail    error
 	deleted map[string]bool
@@ -27,7 +27,7 @@ func (d *deleter) Submit(r *flotillav1.Request, done func(*flotillav1.Response, 
 			return
 		}
 		d.deleted[string(del.GetKey())] = true
-		time.AfterFunc(cmp.Or(d.after, time.Second), func() { done(nil, d.fail) })
+		time.AfterFunc(cmp.Or(d.delay, time.Second), func() { done(nil, d.fail) })
 	}
 }
 
@@ -66,7 +66,7 @@ func TestWhatWasWrittenIsDeleted(t *testing.T) {
 		if left, err := w.Delete(t.Context(), &deleter{hangs: true}); left != written || !errors.Is(err, errIdle) {
 			t.Errorf("a store that hangs forever: got %d left, %v; want all keys left and errIdle", left, err)
 		}
-		if left, err := w.Delete(t.Context(), &deleter{after: idleMax - time.Second, deleted: make(map[string]bool)}); left != 0 || err != nil {
+		if left, err := w.Delete(t.Context(), &deleter{delay: idleMax - time.Second, deleted: make(map[string]bool)}); left != 0 || err != nil {
 			t.Errorf("a slow store: got %d left, %v; want all keys deleted", left, err)
 		}
 	})
