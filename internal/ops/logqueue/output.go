@@ -40,8 +40,8 @@ func sameFile(a, b *os.File) bool {
 // Finish writes the remaining lines of all queues. It gives up after two seconds.
 func (o *Output) Finish() {
 	var wait sync.WaitGroup
-	for _, each := range o.queues {
-		wait.Go(func() { each.finish(finishTimeout) })
+	for _, q := range o.queues {
+		wait.Go(func() { q.finish(finishTimeout) })
 	}
 	wait.Wait()
 }

@@ -47,14 +47,14 @@ type queue struct {
 
 // outputLine holds the bytes of one call of Write.
 type outputLine struct {
-	to   *os.File
+	file *os.File
 	text []byte
 }
 
 // stream is an io.Writer that queues its lines for a file.
 type stream struct {
 	queue *queue
-	to    *os.File
+	file  *os.File
 }
 
 // newQueue returns a queue, and starts its goroutine.
@@ -77,7 +77,7 @@ func droppedText(dropped uint64) string {
 
 // Write queues a copy of p. It never blocks and never fails.
 func (s stream) Write(p []byte) (int, error) {
-	s.queue.add(outputLine{s.to, append([]byte(nil), p...)})
+	s.queue.add(outputLine{s.file, append([]byte(nil), p...)})
 	return len(p), nil
 }
 
@@ -116,8 +116,8 @@ func (q *queue) signal() {
 	}
 }
 
-// next removes the next line from the queue. If lines were dropped before it, next also returns a notice and their
-// number.
+// next removes the oldest line from the queue and returns it. If lines were dropped before that line, it also returns
+// a notice about them, and the number of lines that the notice reports.
 func (q *queue) next() (notice []byte, l outputLine, reported uint64, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -149,10 +149,10 @@ func (q *queue) run() {
 
 // write writes a line. If that fails, it counts the line as dropped.
 func (q *queue) write(notice []byte, l outputLine, reported uint64) {
-	err := writeAll(l.to, notice)
+	err := writeAll(l.file, notice)
 	if err == nil {
 		reported = 0
-		err = writeAll(l.to, l.text)
+		err = writeAll(l.file, l.text)
 	}
 	if err != nil {
 		q.dropped.Add(1)
@@ -164,15 +164,15 @@ func (q *queue) write(notice []byte, l outputLine, reported uint64) {
 
 // writeAll writes text to a file that another process may have made non-blocking. If an error cuts a line short, it
 // adds a newline.
-func writeAll(to *os.File, text []byte) error {
+func writeAll(file *os.File, text []byte) error {
 	for len(text) > 0 {
-		n, err := to.Write(text)
+		n, err := file.Write(text)
 		text = text[n:]
 		switch {
 		case errors.Is(err, syscall.EAGAIN):
 			time.Sleep(fullPause)
 		case err != nil && n > 0:
-			_, _ = to.Write([]byte("\n"))
+			_, _ = file.Write([]byte("\n"))
 			return err
 		case err != nil:
 			return err
@@ -189,12 +189,12 @@ func (q *queue) isFinishing() bool {
 
 // finish writes the remaining lines within the given time. If the reader is too slow for all of them, it writes only
 // the last ones.
-func (q *queue) finish(within time.Duration) {
+func (q *queue) finish(timeout time.Duration) {
 	q.mu.Lock()
 	q.finishing = true
 	q.mu.Unlock()
 	q.signal()
-	if q.doneWithin(within / 2) {
+	if q.doneWithin(timeout / 2) {
 		return
 	}
 	q.mu.Lock()
@@ -202,7 +202,7 @@ func (q *queue) finish(within time.Duration) {
 		q.drop()
 	}
 	q.mu.Unlock()
-	q.doneWithin(within / 2)
+	q.doneWithin(timeout / 2)
 }
 
 func (q *queue) doneWithin(d time.Duration) bool {

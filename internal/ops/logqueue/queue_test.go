@@ -34,18 +34,18 @@ func newPipe(t *testing.T) (q *queue, w io.Writer, reader *os.File) {
 func TestAnOutletKeepsAllLinesInOrder(t *testing.T) {
 	q, w, reader := newPipe(t)
 	const count = 20_000
-	read := make(chan string, count)
+	received := make(chan string, count)
 	go func() {
-		defer close(read)
+		defer close(received)
 		for lines := bufio.NewScanner(reader); lines.Scan(); {
-			read <- lines.Text()
+			received <- lines.Text()
 		}
 	}()
 	for i := range count {
 		fmt.Fprintln(w, i)
 	}
 	for i := range count {
-		if got := <-read; got != fmt.Sprint(i) {
+		if got := <-received; got != fmt.Sprint(i) {
 			t.Fatalf("line %d is %q", i, got)
 		}
 	}
@@ -99,7 +99,7 @@ func TestTheProcessDoesNotWaitForAReader(t *testing.T) {
 // time gets the last lines.
 func TestAnOutletEndsWithoutItsReader(t *testing.T) {
 	q, w, reader := newPipe(t)
-	fillPipe(w.(stream).to)
+	fillPipe(w.(stream).file)
 	for i := range 100_000 {
 		fmt.Fprintln(w, i)
 	}
