@@ -23,13 +23,13 @@ func TestListOfUsersLoads(t *testing.T) {
 	if err := Write(&list, saved...); err != nil || strings.ContainsAny(list.String(), "\x1b\u202e") {
 		t.Fatalf("got %q, %v; want a list without control characters", &list, err)
 	}
-	meanwhile := strings.Join(userWith(t, "u", "on", "nopass", "~*", "&*", "db=1", "+@all", "(+del)").Rules(), "\n")
+	currentRules := strings.Join(userWith(t, "u", "on", "nopass", "~*", "&*", "db=1", "+@all", "(+del)").Rules(), "\n")
 	changes, err := Read(strings.NewReader("\ufeff# saved\r\n\r\n" + strings.ReplaceAll(list.String(), "\n", " \r\n")))
 	if err != nil || len(changes) != len(saved)-1 {
 		t.Fatalf("got %q, %v; want a change for each user but default", changes, err)
 	}
 	for i, c := range changes {
-		got, err := access.Edit(c.Name, meanwhile, c.Rules)
+		got, err := access.Edit(c.Name, currentRules, c.Rules)
 		if want := strings.Join(saved[i].Rules(), "\n"); err != nil || got != want || c.Name != saved[i].Name {
 			t.Errorf("%q: %q, %v; want %q", c.Name, got, err, want)
 		}
