@@ -36,9 +36,9 @@ func (c *Client) timeoutPerServer() time.Duration {
 }
 
 // CallAccess is like [Call], for the Access service.
-func CallAccess[Q, A any](ctx context.Context, c *Client, call func(flotillav1.AccessClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (A, error) {
+func CallAccess[Q, A any](ctx context.Context, c *Client, method func(flotillav1.AccessClient, context.Context, Q, ...grpc.CallOption) (A, error), request Q) (A, error) {
 	response, err := CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewAccessClient, func(ctx context.Context, stub flotillav1.AccessClient) (A, error) {
-		return call(stub, ctx, request)
+		return method(stub, ctx, request)
 	})
 	if errors.Is(err, ErrUnknownCall) {
 		server, _, _ := strings.Cut(err.Error(), ": ")
@@ -164,11 +164,11 @@ func explainUnavailable(ctx context.Context, conn *grpc.ClientConn, server strin
 
 // CallSettings is like [Call], for the Settings service.
 func CallSettings[Q any](ctx context.Context, c *Client,
-	call func(flotillav1.SettingsClient, context.Context, Q, ...grpc.CallOption) (*flotillav1.ClusterSettings, error), request Q,
+	method func(flotillav1.SettingsClient, context.Context, Q, ...grpc.CallOption) (*flotillav1.ClusterSettings, error), request Q,
 ) (*flotillav1.ClusterSettings, error) {
 	response, err := CallService(ctx, c, c.timeoutPerServer(), flotillav1.NewSettingsClient,
 		func(ctx context.Context, stub flotillav1.SettingsClient) (*flotillav1.ClusterSettings, error) {
-			return call(stub, ctx, request)
+			return method(stub, ctx, request)
 		})
 	if errors.Is(err, ErrUnknownCall) {
 		server, _, _ := strings.Cut(err.Error(), ": ")
