@@ -61,7 +61,7 @@ func TestRespAdvertise(t *testing.T) {
 		":1": false, "a:": false, "a:0": false, "a:65534": false, "a:x": false,
 		"0.0.0.0:1": false, "a b": false, "[::1]": false,
 	} {
-		if err := (&Options{Name: "n", DataDir: "d", RespAdvertise: addr}).check(); (err == nil) != valid {
+		if err := (&Options{Name: "n", DataDir: "d", RespAdvertise: addr}).Validate(); (err == nil) != valid {
 			t.Errorf("%q: %v", addr, err)
 		}
 	}

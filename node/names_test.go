@@ -88,7 +88,7 @@ func TestOthersHosts(t *testing.T) {
 		"no port":                {"10.0.0.1", "", "HOST:PORT"},
 	} {
 		o := Options{Name: "n", DataDir: "d", Listen: test.listen, GossipListen: test.listen, RespListen: test.listen, HTTPListen: test.listen, Advertise: test.advertise}
-		err := o.check()
+		err := o.Validate()
 		var ports []Port
 		if err == nil {
 			ports, err = o.Ports(t.Context())

@@ -71,7 +71,7 @@ type Node struct {
 // returns before the node is ready; see WaitReady. If it fails, it closes what it
 // has opened.
 func Start(options Options) (*Node, error) {
-	if err := options.check(); err != nil {
+	if err := options.Validate(); err != nil {
 		return nil, err
 	}
 	recentLog := new(bundle.Log)
@@ -276,6 +276,7 @@ func (n *Node) closeAll(ctx context.Context) error {
 	if n.transport != nil {
 		n.transport.Close()
 	}
+	n.restart.close()
 	n.life.running.Wait()
 	if n.conns != nil {
 		n.conns.close()

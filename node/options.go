@@ -106,7 +106,8 @@ type Options struct {
 
 	// CheckRestart returns an error if the program could not start the node again, for example because its
 	// configuration file has become invalid. The cluster's status shows the error as a problem, so it must contain no
-	// secret. The node calls the function about once a second. It may be nil.
+	// secret. The node calls the function about once a second, one call at a time. A call that has run for 10 seconds
+	// counts as an error. Stop does not wait for a call that hangs. CheckRestart may be nil.
 	CheckRestart func() error
 
 	// fs replaces the file system in tests.
@@ -128,7 +129,9 @@ func NewCache(bytes int64, nodes int) *pebble.Cache {
 	return pebble.NewCache(bytes + int64(nodes)*statestore.MemTablesBytes)
 }
 
-func (o *Options) check() error {
+// Validate returns the error with which Start would reject the options. It uses neither files nor the network, so
+// Start can still fail.
+func (o *Options) Validate() error {
 	switch {
 	case o.Name == "":
 		return errors.New("the node needs a name")

@@ -1,0 +1,90 @@
+package node
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	// restartCheckEvery is how long a result of Options.CheckRestart is reused.
+	restartCheckEvery = time.Second
+	// restartCheckWait is how long after the start of a check a caller still waits for it. The planner needs the node's
+	// reports, so a slow file system must not delay them for long.
+	restartCheckWait = 100 * time.Millisecond
+	// restartCheckHung is how long a check may run before that is a problem. A start would read the same files.
+	restartCheckHung = 10 * time.Second
+)
+
+// restartCheck runs Options.CheckRestart in at most one goroutine, and caches the result. A file read cannot be
+// canceled, so that goroutine may outlive the node. It therefore uses no other part of the node.
+type restartCheck struct {
+	// mu guards the fields below. It is not held during a check.
+	mu sync.Mutex
+	// done is closed when the running check ends. It is nil if no check is running.
+	done               chan struct{}
+	startedAt, endedAt time.Time
+	err                error
+	closed             bool
+}
+
+// problems starts the check if it is due, waits briefly for it, and returns the latest result.
+func (r *restartCheck) problems(check func() error) []string {
+	if check == nil {
+		return nil
+	}
+	r.startIfDue(check)
+	r.waitBriefly()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case r.done != nil && time.Since(r.startedAt) >= restartCheckHung:
+		return []string{fmt.Sprintf("it could not restart: reading its configuration, key and password files takes more than %v", restartCheckHung)}
+	case r.err != nil:
+		return []string{strings.ToValidUTF8("it could not restart: "+r.err.Error(), "?")}
+	}
+	return nil
+}
+
+func (r *restartCheck) startIfDue(check func() error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.closed || r.done != nil || time.Since(r.endedAt) < restartCheckEvery {
+		return
+	}
+	r.done = make(chan struct{})
+	r.startedAt = time.Now()
+	go func() { r.finish(check()) }()
+}
+
+func (r *restartCheck) finish(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.err = err
+	r.endedAt = time.Now()
+	close(r.done)
+	r.done = nil
+}
+
+// waitBriefly waits until the running check has ended, or has run for restartCheckWait.
+func (r *restartCheck) waitBriefly() {
+	r.mu.Lock()
+	done, left := r.done, restartCheckWait-time.Since(r.startedAt)
+	r.mu.Unlock()
+	if done == nil {
+		return
+	}
+	select {
+	case <-done:
+	case <-time.After(left):
+	}
+}
+
+// close prevents further checks, and waits briefly for a running one.
+func (r *restartCheck) close() {
+	r.mu.Lock()
+	r.closed = true
+	r.mu.Unlock()
+	r.waitBriefly()
+}

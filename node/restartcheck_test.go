@@ -1,0 +1,52 @@
+package node
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestAHungRestartCheckBlocksNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var r restartCheck
+		var calls atomic.Int32
+		results := make(chan error)
+		defer close(results)
+		check := func() error {
+			calls.Add(1)
+			return <-results
+		}
+		began := time.Now()
+		for range 3 {
+			if got := r.problems(check); got != nil {
+				t.Errorf("at first, got %q, want no problem", got)
+			}
+		}
+		if waited := time.Since(began); waited != restartCheckWait {
+			t.Errorf("three reports waited for %v, want %v", waited, restartCheckWait)
+		}
+		time.Sleep(restartCheckHung)
+		if got := r.problems(check); len(got) != 1 || !strings.Contains(got[0], "could not restart") || calls.Load() != 1 {
+			t.Errorf("got %q after %d calls, want a problem after one call", got, calls.Load())
+		}
+
+		results <- errors.New("bad \xff")
+		synctest.Wait()
+		if got, want := r.problems(check), []string{"it could not restart: bad ?"}; !slices.Equal(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+
+		time.Sleep(restartCheckEvery)
+		r.problems(check)
+		r.close() // The second check still hangs.
+		results <- nil
+		time.Sleep(restartCheckEvery)
+		if got := r.problems(check); got != nil || calls.Load() != 2 {
+			t.Errorf("after close, got %q and %d calls, want no problem and 2 calls", got, calls.Load())
+		}
+	})
+}
