@@ -26,6 +26,12 @@ type setting struct {
 
 // applyConfig sets the flags that a configuration file names. Flags of the command line win.
 func applyConfig(flags *pflag.FlagSet, file string) error {
+	return applyConfigSkipping(flags, file, false)
+}
+
+// applyConfigSkipping is like applyConfig. If skipUnknown is true, it skips unknown names and values that their flags
+// reject.
+func applyConfigSkipping(flags *pflag.FlagSet, file string, skipUnknown bool) error {
 	settings, err := readConfig(file)
 	if err != nil {
 		return err
@@ -33,6 +39,9 @@ func applyConfig(flags *pflag.FlagSet, file string) error {
 	lines := make(map[string]int, len(settings))
 	for _, s := range settings {
 		f := flags.Lookup(s.name)
+		if f == nil && skipUnknown {
+			continue
+		}
 		if f == nil || slices.Contains(notSettings, s.name) {
 			return usagef("%s:%d: %s", file, s.line, unknownSetting(flags, s.name))
 		}
@@ -46,7 +55,7 @@ func applyConfig(flags *pflag.FlagSet, file string) error {
 		if s.value == "" || f.Changed {
 			continue
 		}
-		if err := flags.Set(s.name, s.value); err != nil {
+		if err := flags.Set(s.name, s.value); err != nil && !skipUnknown {
 			return usagef("%s:%d: %s = %s: want %s", file, s.line, s.name, s.value, wantedValue(f.Value.Type()))
 		}
 	}

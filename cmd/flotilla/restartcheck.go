@@ -7,7 +7,10 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/spf13/pflag"
@@ -26,6 +29,8 @@ type restartCheck struct {
 	// commandLine has the flags that were given on the command line.
 	commandLine []*pflag.Flag
 	running     node.Options
+	// files has the paths of the configuration, key and password files that the node started with.
+	files []string
 	// program is the path of the binary, and programFile is what was there at the start.
 	program     string
 	programFile os.FileInfo
@@ -44,6 +49,7 @@ func newRestartCheck(flags *pflag.FlagSet) *restartCheck {
 // regular file. A pipe, for example, can be read only once.
 func (r *restartCheck) attach(o *node.Options, files ...string) {
 	r.running = *o
+	r.files = files
 	for _, file := range files {
 		if file == "" {
 			continue
@@ -71,11 +77,8 @@ func (r *restartCheck) check() error {
 		}
 	}
 	if config := flags.Lookup("config").Value.String(); config != "" {
-		err := applyConfig(flags, config)
-		if errors.As(err, new(usageError)) && r.programWasReplaced() {
-			return nil // The new release may know settings that this one does not.
-		}
-		if err != nil {
+		// A new release may know names and values that this one does not.
+		if err := applyConfigSkipping(flags, config, r.programWasReplaced()); err != nil {
 			return withoutSetting(err, config)
 		}
 	}
@@ -88,6 +91,9 @@ func (r *restartCheck) check() error {
 	}
 	next, err := load(slog.New(slog.DiscardHandler))
 	if err != nil {
+		return r.withoutNewPath(err, flags)
+	}
+	if err := next.Validate(); err != nil {
 		return err
 	}
 	insecure, _ := flags.GetBool("insecure")
@@ -96,12 +102,16 @@ func (r *restartCheck) check() error {
 
 // checkChanges checks the options of the next start against those of the running node.
 func (r *restartCheck) checkChanges(next node.Options, insecure bool) error {
-	if next.Name != r.running.Name && next.DataDir == r.running.DataDir {
+	if next.DataDir != r.running.DataDir && !isSameFile(next.DataDir, r.running.DataDir) {
+		if err := checkHasLog(next.DataDir); err != nil {
+			return err
+		}
+	} else if next.Name != r.running.Name {
 		return fmt.Errorf("its name cannot change to %q", next.Name)
 	}
 	if next.TLS.Given() && next.TLS != r.running.TLS {
 		if _, err := tlsfiles.Load(tlsfiles.Options{Paths: next.TLS}); err != nil {
-			return err
+			return withoutTLSPaths(err)
 		}
 	}
 	// A copy of the running options has their resolved addresses, so only changed ones are looked up.
@@ -117,6 +127,59 @@ func (r *restartCheck) checkChanges(next node.Options, insecure bool) error {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
 	return checkExposure(ctx, &o, insecure)
+}
+
+func isSameFile(a, b string) bool {
+	infoA, errA := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	return errA == nil && errB == nil && os.SameFile(infoA, infoB)
+}
+
+// checkHasLog checks that a data dir has a log, which holds a node's identity. It does not open the log, because that
+// would lock and change it.
+func checkHasLog(dataDir string) error {
+	if _, err := os.Stat(dataDir); err != nil {
+		return withoutPath("--data-dir", err)
+	}
+	files, err := os.ReadDir(filepath.Join(dataDir, "log"))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return withoutPath("--data-dir", err)
+	}
+	if !slices.ContainsFunc(files, func(f os.DirEntry) bool { return filepath.Ext(f.Name()) == ".log" }) {
+		return errors.New("--data-dir has changed to a directory that holds no node's identity")
+	}
+	return nil
+}
+
+// withoutNewPath removes the path from an error about a key or password file, unless the node started with that path.
+// Such an error begins with its flag.
+func (r *restartCheck) withoutNewPath(err error, flags *pflag.FlagSet) error {
+	for _, name := range []string{"gossip-key-file", "resp-password-file", "http-password-file"} {
+		if strings.HasPrefix(err.Error(), "--"+name) && !slices.Contains(r.files, flags.Lookup(name).Value.String()) {
+			return withoutPath("--"+name, err)
+		}
+	}
+	return err
+}
+
+// withoutTLSPaths removes all paths from an error of tlsfiles.Load, which may name several of them.
+func withoutTLSPaths(err error) error {
+	for _, f := range tlsFlags {
+		if strings.HasPrefix(err.Error(), "--"+f.name) {
+			return withoutPath("--"+f.name, err)
+		}
+	}
+	return withoutPath("--tls-ca, --tls-cert or --tls-key", err)
+}
+
+// withoutPath reduces an error about a file to its flag and its errno. A path that has never worked may be a secret
+// that was written in place of its file's name.
+func withoutPath(flag string, err error) error {
+	var errno syscall.Errno
+	if errors.As(err, &errno) {
+		return fmt.Errorf("%s: %w", flag, errno)
+	}
+	return fmt.Errorf("%s: the file is invalid", flag)
 }
 
 func (r *restartCheck) programWasReplaced() bool {

@@ -13,7 +13,7 @@ import (
 
 func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 	t.Chdir(t.TempDir())
-	const config = "name = n1\nlisten = 127.0.0.1:0\ngossip-key-file = key\nresp-password-file = resp\nhttp-password-file = http\n"
+	const config = "name = n1\nlisten = 127.0.0.1:0\ngossip-key-file = key\nresp-password-file = resp\nhttp-password-file = http\ndata-dir = data\n"
 	files := map[string]string{"conf": config, "key": strings.Repeat("k", 32), "resp": "hunter2", "http": "hunter2"}
 	write := func(name, content string) {
 		if err := os.WriteFile(name, []byte(content), 0o600); err != nil {
@@ -23,8 +23,16 @@ func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 	for name, content := range files {
 		write(name, content)
 	}
+	for _, dir := range []string{"data", "empty", "copy/log"} {
+		if err := os.MkdirAll(dir, 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("copy/log/000001.log", "")
+	write("hunter2.empty", "")
+	with := func(old, changed string) string { return strings.Replace(config, old, changed, 1) }
 	command, load := newStart(new(globals))
-	if err := command.ParseFlags(strings.Fields("--config conf --data-dir data --memory 1GiB --join 127.0.0.1:1,127.0.0.1:2")); err != nil {
+	if err := command.ParseFlags(strings.Fields("--config conf --memory 1GiB --join 127.0.0.1:1,127.0.0.1:2")); err != nil {
 		t.Fatal(err)
 	}
 	r := newRestartCheck(command.Flags())
@@ -35,24 +43,35 @@ func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.attach(&options, "conf", "", "key")
+	r.attach(&options, "conf", "", "key", "resp", "http")
 
 	const removed = "removed"
 	for _, test := range []struct{ file, content, want string }{
 		{"conf", config + "zone = b\n", ""},
 		{"conf", config + "memory = overridden by the command line\n", ""},
 		{"conf", removed, "--config: "},
-		{"conf", config + "resp-password hunter2\n", "line 6 of conf is invalid"},
-		{"conf", config + "zome = b\n", "line 6 of conf is invalid"},
+		{"conf", config + "resp-password hunter2\n", "line 7 of conf is invalid"},
+		{"conf", config + "zome = b\n", "line 7 of conf is invalid"},
 		{"conf", config + "resp-password = hunter2\n", "resp-password-file"},
 		{"conf", config + "log-level = loud\n", "--log-level"},
 		{"conf", config + "tls-ca = a\ntls-cert = b\ntls-key = c\n", "no such file"},
 		{"conf", strings.Replace(config, "name = n1", "", 1), `"name" not set`},
 		{"conf", strings.Replace(config, "n1", "n2", 1), "cannot change"},
 		{"conf", strings.Replace(config, "127.0.0.1", "0.0.0.0", 1), "has no TLS"},
+		{"conf", config + "advertise = 10.0.0.1:7000\n", "must not have a port"},
+		{"conf", config + "resp-advertise = host:port\n", "host:port"},
+		{"conf", config + "etcd-advertise = host:2379\n", "set --etcd-listen too"},
+		{"conf", with("= data", "= ./data/"), ""},
+		{"conf", with("= data", "= copy"), ""},
+		{"conf", with("= data", "= hunter2"), "--data-dir: no such file"},
+		{"conf", with("= data", "= empty"), "holds no node's identity"},
+		{"conf", with("= resp", "= hunter2"), "--resp-password-file: no such file"},
+		{"conf", with("= http", "= hunter2.empty"), "--http-password-file: the file is invalid"},
+		{"conf", with("= key", "= hunter2"), "--gossip-key-file: no such file"},
+		{"conf", config + "tls-ca = hunter2.empty\ntls-cert = hunter2.empty\ntls-key = hunter2\n", "--tls-key: no such file"},
 		{"key", strings.Repeat("n", 16), ""},
 		{"key", "short", "has 5 bytes"},
-		{"key", removed, "--gossip-key-file: "},
+		{"key", removed, "--gossip-key-file: open key: "},
 		{"resp", "", "--resp-password-file resp is empty"},
 		{"http", removed, "--http-password-file: "},
 	} {
@@ -67,10 +86,19 @@ func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 		write(test.file, files[test.file])
 	}
 
-	write("conf", config+"setting-of-the-next-release = 1\n")
 	r.program = "key"
-	if err := options.CheckRestart(); err != nil {
-		t.Errorf("after the binary was replaced: %v", err)
+	const newSettings = "setting-of-the-next-release = 1\nstop-delay = auto\n"
+	for content, want := range map[string]string{
+		config:                      "",
+		with("= key", "= missing"):  "--gossip-key-file: ",
+		with("= resp", "= missing"): "--resp-password-file: ",
+		config + "name = n1\n":      "line 9 of conf is invalid",
+		config + "no setting\n":     "line 9 of conf is invalid",
+	} {
+		write("conf", newSettings+content)
+		if err := options.CheckRestart(); (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("with a new binary and %q: got %v, want %q", content, err, want)
+		}
 	}
 }
 
