@@ -92,11 +92,11 @@ func (v *waitView) draw(details ...string) {
 // getSteadyStatus returns the status. If it shows a problem that a leadership transfer can briefly cause, it is
 // requested once more.
 func getSteadyStatus(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	s, err := g.cluster.Status(ctx, false)
+	s, err := g.cluster.StatusPreferringHealth(ctx)
 	if err != nil || !report.Judge(s, time.Now()).MayBeTransient() || tick.Sleep(ctx, report.RecheckDelay) != nil {
 		return s, err
 	}
-	return g.cluster.Status(ctx, false)
+	return g.cluster.StatusPreferringHealth(ctx)
 }
 
 // awaitStatus polls the status until the function obstacles returns an empty list, or until the duration wait has

@@ -16,7 +16,8 @@ type Stop struct {
 	OK bool `json:"ok"`
 	// Obstacles are the reasons why the nodes must not stop.
 	Obstacles []string `json:"obstacles"`
-	// Warnings do not prevent the stop. They name drained nodes that could not start again.
+	// Warnings do not prevent the stop. They name stopping nodes that have a full disk, or that are drained and could
+	// not start again. For a status of release 0.4.0 or earlier, they include all of its warnings.
 	Warnings []string `json:"warnings"`
 }
 
@@ -37,11 +38,17 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
 		check.unreliable[c.Node] = "has a problem that flotilla status shows"
 		switch drained := check.nodes[c.Node].GetState() == "draining" && !check.hasVoter[c.Node]; {
 		case !check.isStopping[c.Node]:
+		case c.Kind == concern.DiskFull: // The ballast lets the node start, and changing its disk needs a stop.
+			result.Warnings = append(result.Warnings, c.Text)
 		case drained:
 			result.Warnings = append(result.Warnings, c.Text)
 		default:
 			result.Obstacles = append(result.Obstacles, c.Text+". It might not start again: fix this first, or drain it")
 		}
+	}
+	if s.GetHealth() == nil {
+		// These lines have no kinds, so the operator must judge whether one of them forbids the stop.
+		result.Warnings = append(result.Warnings, s.GetWarnings()...)
 	}
 	var obstacles groupsByText
 	for _, g := range s.GetGroups() {

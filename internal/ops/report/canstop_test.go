@@ -7,6 +7,7 @@ import (
 	"time"
 
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
+	"github.com/flotilla-kv/flotilla/internal/base/concern"
 )
 
 func TestCanStop(t *testing.T) {
@@ -62,6 +63,22 @@ func TestCanStop(t *testing.T) {
 		if got := CanStop(s, []uint64{1, 4}, time.Now()); got.OK != (test.obstacle == "") || !strings.Contains(fmt.Sprint(got.Obstacles), test.obstacle) {
 			t.Errorf("got %+v, want the obstacle %q", got, test.obstacle)
 		}
+	}
+}
+
+func TestCanStopWarns(t *testing.T) {
+	const text = "node 1 (a): the disk is full"
+	s := clusterOf(3, "up", "up", "up")
+	s.Warnings = []string{text}
+	full := &flotillav1.HealthFacts{Concerns: []*flotillav1.Concern{{Kind: string(concern.DiskFull), Problem: true, NodeId: 1, Text: text}}}
+	for _, health := range []*flotillav1.HealthFacts{nil, full} {
+		s.Health = health
+		if got := CanStop(s, []uint64{1}, time.Now()); !got.OK || len(got.Warnings) != 1 || got.Warnings[0] != text {
+			t.Errorf("with the health %v, got %+v, want only the warning %q", health, got, text)
+		}
+	}
+	if got := CanStop(s, []uint64{2}, time.Now()); got.OK {
+		t.Errorf("got %+v, want an obstacle, because the majority would need the node with the full disk", got)
 	}
 }
 
