@@ -49,6 +49,8 @@ type copyState struct {
 	// complete is true if the first pass over the data has ended. After that, the count of received bytes may fall
 	// without a failure.
 	complete bool
+	// forecast is true for a copy of a replica that the planner has not ordered yet.
+	forecast bool
 }
 
 // attempts is the history of one copy.
@@ -65,6 +67,8 @@ type attempts struct {
 //
 // Bytes that a copy receives again after a failure do not count as done. The first retry still resets the idle time,
 // because a rolling restart can cause one. Later retries do not, so a copy that keeps failing is reported as stalled.
+// While a replica is being copied, moves that catch up or compare do not reset the idle time either. They could
+// otherwise hide that this copy is stuck.
 type copyMeter struct {
 	open    map[copyKey]copyState
 	history map[copyKey]attempts
@@ -94,14 +98,16 @@ func (m *copyMeter) update(now time.Time, open map[copyKey]copyState, arrived fu
 		*m = copyMeter{history: m.history}
 		return new(flotillav1.CopyProgress)
 	}
-	repeating := m.addReceived(now, open)
-	if ended || m.doneBytes > before || m.advancedAt.IsZero() {
+	repeating, copied := m.addReceived(now, open)
+	advanced := ended || copied || m.advancedAt.IsZero()
+	grew := advanced || m.doneBytes > before
+	if grew {
 		m.grewAt = now
+	}
+	if advanced || (grew || work != noActivity) && !m.isCopyingReplica() {
 		m.advancedAt = now
 	}
-	if work != noActivity {
-		m.advancedAt = now
-	} else if repeating {
+	if work == noActivity && repeating {
 		work = flotillav1.CopyProgress_ACTIVITY_REPEATING
 	}
 	p := &flotillav1.CopyProgress{DoneBytes: uint64(m.doneBytes), BytesPerS: m.rate(now), IdleMs: now.Sub(m.advancedAt).Milliseconds()}
@@ -122,6 +128,16 @@ func (m *copyMeter) update(now time.Time, open map[copyKey]copyState, arrived fu
 		}
 	}
 	return p
+}
+
+// isCopyingReplica reports whether an ordered copy of a replica is open.
+func (m *copyMeter) isCopyingReplica() bool {
+	for key, c := range m.open {
+		if key.node != 0 && !c.forecast {
+			return true
+		}
+	}
+	return false
 }
 
 // closeEnded counts the remaining bytes of the copies that have just completed, and reports whether there were any. It
@@ -153,8 +169,9 @@ func (m *copyMeter) closeEnded(now time.Time, open map[copyKey]copyState, arrive
 	return ended
 }
 
-// addReceived counts what has arrived since the last update. It reports whether a copy is repeating a failed attempt.
-func (m *copyMeter) addReceived(now time.Time, open map[copyKey]copyState) (repeating bool) {
+// addReceived counts what has arrived since the last update. It reports whether a copy is repeating a failed attempt,
+// and whether a copy has got further in its first pass over the data.
+func (m *copyMeter) addReceived(now time.Time, open map[copyKey]copyState) (repeating, copied bool) {
 	if m.history == nil {
 		m.history = make(map[copyKey]attempts)
 	}
@@ -175,11 +192,12 @@ func (m *copyMeter) addReceived(now time.Time, open map[copyKey]copyState) (repe
 			m.advancedAt = now
 		}
 		repeating = repeating || 0 < c.received && c.received < a.furthest
+		copied = copied || !c.complete && c.received > a.furthest
 		m.doneBytes += max(0, c.received-a.furthest)
 		m.history[key] = attempts{furthest: max(a.furthest, c.received), restarts: a.restarts}
 	}
 	m.open = open
-	return repeating
+	return repeating, copied
 }
 
 // expansion returns how many bytes are sent for each byte on a disk.
@@ -245,7 +263,7 @@ func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSi
 	for _, g := range s.Groups {
 		for _, m := range g.Members {
 			if snapshot, receiving := snapshots[raft.ReplicaKey{Group: g.ID, Replica: m.Replica}]; receiving || m.Learner {
-				c.addReplica(g.ID, m.Node, snapshot.received)
+				c.addReplica(g.ID, m.Node, copyState{copySize: copySize{received: snapshot.received}})
 			}
 		}
 	}
@@ -276,7 +294,7 @@ func (c copySet) addForecast(f topology.Foresight) {
 		for _, node := range change.After {
 			key := copyKey{group: change.Group, node: node}
 			if _, running := c.open[key]; !running && !change.Created && !slices.Contains(change.Before, node) && !c.hasVoter(key) {
-				c.addReplica(change.Group, node, 0)
+				c.addReplica(change.Group, node, copyState{forecast: true})
 			}
 		}
 	}
@@ -300,9 +318,10 @@ func (c copySet) addShard(shard shardmap.ShardID, to raft.GroupID, report *floti
 	}
 }
 
-func (c copySet) addReplica(group raft.GroupID, node raft.NodeID, received int64) {
+func (c copySet) addReplica(group raft.GroupID, node raft.NodeID, state copyState) {
 	if group != raft.ConfigGroup {
-		c.open[copyKey{group: group, node: node}] = copyState{copySize: copySize{stored: int64(c.sizes[group].GetBytes()), received: received}}
+		state.stored = int64(c.sizes[group].GetBytes())
+		c.open[copyKey{group: group, node: node}] = state
 	}
 }
 

@@ -107,6 +107,25 @@ func TestALargeMoveIsNotIdleAfterItsCopy(t *testing.T) {
 	}
 }
 
+func TestABusyMoveDoesNotHideAStuckReplica(t *testing.T) {
+	move, replica := copyKey{group: 2, shard: 1}, copyKey{group: 3, node: 4}
+	for _, work := range []activity{flotillav1.CopyProgress_ACTIVITY_CATCHING_UP, flotillav1.CopyProgress_ACTIVITY_COMPARING} {
+		var m copyMeter
+		// The replica is only expected for 100 s. Then it is ordered, but receives nothing.
+		for second := range int64(200) {
+			received := int64(1000)
+			if work == flotillav1.CopyProgress_ACTIVITY_CATCHING_UP {
+				received += second
+			}
+			open := map[copyKey]copyState{move: {copySize: copySize{received: received}, complete: true}, replica: {forecast: second <= 100}}
+			p := m.update(time.Unix(second, 0), open, nil, work)
+			if want := 1000 * max(0, second-100); p.IdleMs != want {
+				t.Fatalf("%v, after %d s: got %d ms of idle time, want %d", work, second, p.IdleMs, want)
+			}
+		}
+	}
+}
+
 func TestAFailedMoveIsAConcernUntilItsShardMovesAgain(t *testing.T) {
 	now := time.Now()
 	s := &topology.State{Moves: []topology.Move{
