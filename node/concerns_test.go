@@ -109,6 +109,23 @@ func TestAMovePausesAtTheDiskReserve(t *testing.T) {
 	})
 }
 
+func TestADrainResumesAMoveThatPausesAtTheDiskReserve(t *testing.T) {
+	inWorld(t, func(t *testing.T, cl *world) {
+		disks := cl.startOnAdjustableDisks()
+		id, _ := cl.startSlowMove(t)
+		disks[1].free.Store(belowReserve)
+		time.Sleep(time.Minute)
+		cl.Agree(concern.Stalled, report.Warning)
+		cl.adjust = func(_ int, o *Options) { o.fs = disks[0] }
+		cl.add()
+		cl.Set("copy-rate", "8MiB")
+		cl.drain(1)
+		if move := cl.WaitMove(id); move.Phase != "done" {
+			t.Errorf("after the drain, the move ended as %v", move)
+		}
+	})
+}
+
 func TestConcernOfAFailedMove(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.createClusterAs(1, cluster.Shape{Shards: 2, Groups: 2, Replicas: 1})[0]
