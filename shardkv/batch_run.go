@@ -255,7 +255,7 @@ func (c *call) listKeys(prefix []byte) {
 	})
 }
 
-// batchRunners tracks the goroutines of batches and slow reads. A manual server has no
+// batchRunners tracks the goroutines of batches and detached reads. A manual server has no
 // goroutines, and RunOnce runs its batches.
 type batchRunners struct {
 	mu sync.Mutex // mu guards the fields below.

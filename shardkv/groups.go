@@ -45,9 +45,9 @@ type group struct {
 	// mu guards leader. It is never held while proposing, sending or responding.
 	mu     sync.Mutex
 	leader *leader.Group
-	// busy and slowsWrites cache leader.Busy and leader.Slows as of the last step: whether the leader has
-	// waiting requests or transactions, and whether it slows down the writes to a moving shard.
-	busy, slowsWrites atomic.Bool
+	// busy and throttlesShard cache leader.Busy and leader.Slows as of the last step: whether the leader has
+	// waiting requests or transactions, and whether it throttles the requests for a moving shard.
+	busy, throttlesShard atomic.Bool
 
 	// momentMu is held while a moment is proposed; see raiseMoment.
 	momentMu sync.Mutex

@@ -48,8 +48,9 @@ type Options struct {
 	// any goroutine. If Send is nil, transactions on several shards are refused.
 	Send func(q *flotillav1.Request, done func(*flotillav1.Response, error))
 	// Owner returns the group that serves a shard according to the shard map, or 0 if that
-	// is not known. It is only for messages and reports. If it is nil, the owner is never
-	// known.
+	// is not known. The server uses it to choose the group that runs a program with keys of
+	// several groups, to find the groups of those keys, and in messages and reports. If it is
+	// nil, the owner is never known.
 	Owner func(shardmap.ShardID) raft.GroupID
 	// MovePaused is called with the time that requests for a shard waited while it moved here. It may be
 	// nil.

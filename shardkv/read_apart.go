@@ -33,13 +33,13 @@ type detachedState struct {
 // memoryNeeds is the memory, in bytes, that a read lacked for its response and for its program.
 type memoryNeeds struct{ reply, program int }
 
-// detachSlow detaches the reads of a batch that may take long, and returns the others.
-func detachSlow(batch []*read) (others []*read) {
-	if !slices.ContainsFunc(batch, (*read).isSlow) {
+// detachLongReads detaches the reads of a batch that may take long, and returns the others.
+func detachLongReads(batch []*read) (others []*read) {
+	if !slices.ContainsFunc(batch, (*read).mustDetach) {
 		return batch
 	}
 	for _, r := range batch {
-		if r.isSlow() {
+		if r.mustDetach() {
 			r.detach(memoryNeeds{})
 		} else {
 			others = append(others, r)
@@ -48,7 +48,8 @@ func detachSlow(batch []*read) (others []*read) {
 	return others
 }
 
-func (r *read) isSlow() bool {
+// mustDetach reports whether a read may take so long that it needs a goroutine of its own.
+func (r *read) mustDetach() bool {
 	return (r.detached.isLong || r.program != nil && r.program.Slow) && !r.group.server.options.Manual
 }
 

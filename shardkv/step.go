@@ -32,7 +32,7 @@ func (g *group) stepAt(now leader.Now, in leader.Input) {
 	g.mu.Lock()
 	g.leader.Step(now, in, out)
 	g.busy.Store(g.leader.Busy())
-	g.slowsWrites.Store(g.leader.Slows())
+	g.throttlesShard.Store(g.leader.Slows())
 	g.mu.Unlock()
 	g.carryOut(out)
 	out.Reset()
@@ -137,7 +137,7 @@ func (g *group) propose(p leader.Proposal) {
 // unchanged. It skips the step, and so the lock. It returns false if the leader has to
 // decide.
 func (g *group) bypass(c *call) bool {
-	if g.slowsWrites.Load() || g.machine.movesNow().hasAny() {
+	if g.throttlesShard.Load() || g.machine.movesNow().hasAny() {
 		return false
 	}
 	switch {

@@ -35,7 +35,8 @@ type writeRoom struct {
 	// timeout applies to a write that does not wait. patience is how long the caller waits,
 	// counted from the write's arrival.
 	timeout, patience time.Duration
-	// throttled is true if the write has yet to pass the throttle.
+	// throttled is true if the write has yet to pass the node's throttle, which delays writes while compactions are
+	// behind. That is unrelated to the throttling of a moving shard.
 	throttled bool
 	// releaseFunc releases the resources that the write has waited for.
 	releaseFunc atomic.Pointer[func()]

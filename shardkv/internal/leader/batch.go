@@ -50,7 +50,7 @@ type Batch struct {
 	Again []*Program
 
 	holder holder
-	// lengthy is true if one of the programs is slow or uses keys of other groups.
+	// lengthy is true if one of the programs has Program.Lengthy set, or uses keys of other groups.
 	lengthy bool
 	// entry is the result of running the batch. It is set by the input Ran.
 	entry *machine.ProgramBatch

@@ -10,7 +10,10 @@
 //   - The caller is the code that drives a Group; it is package shardkv.
 //   - A program is a list of Redis commands that run together: one command, several of a pipeline, a MULTI or a script.
 //     The leader runs programs in memory. A batch is a set of programs that share one log entry.
-//   - A frame is one request with small commands of many users of a client. Its commands succeed or fail independently.
+//   - A program is lengthy if it may hold its keys for so long that frames should not wait for it.
+//   - A frame is one request in which a client has combined small commands of many goroutines or Redis connections.
+//     Its commands succeed or fail independently.
+//   - A moving shard is throttled if its requests are delayed so that the move can catch up with them; see pace.go.
 //   - A holder is what a request waits for: a transaction, a batch, a fence, or a shard that moves. A key is "held" if
 //     it has a holder.
 //   - A fence makes plain writes wait. It protects a program that has failed repeatedly because of them.
@@ -36,7 +39,8 @@
 // key; see reads.go. A frame counts as one request. Its commands are skipped if they would have to wait; see frames.go.
 //
 // There is a fast path for writes. If no shard moves and [Group.Busy] is false, the caller can propose a write without
-// calling Step. It must then pass in [Applied] only if [Request.IsSettledBy] returns false. This is safe because the
+// calling Step. When the state machine has answered, the caller asks [Request.IsSettledBy] whether that answer is
+// final. Only if it is not does the caller pass it to Step, as the input [Applied]. The fast path is safe because the
 // lock tables here only order requests. The state machine enforces the locks when it applies an entry.
 //
 // # Answers
@@ -50,8 +54,8 @@
 //
 //	a key has changed since it was read   its programs run again. After two failures, writes of their keys wait
 //	a key is locked                       its programs are handled like any request that finds a lock
-//	a program was answered before,        each program runs again in a batch of its own
-//	or the state machine refuses it
+//	one program was answered before       each of its programs runs again in a batch of its own
+//	the state machine refuses a program   each of its programs runs again in a batch of its own
 //	a key has moved to another group      its programs run again
 //	the proposal has failed               its programs are answered with that error
 //

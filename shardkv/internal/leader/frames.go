@@ -24,7 +24,7 @@ type Part struct {
 // IsFrame reports whether a program is a frame.
 func (p *Program) IsFrame() bool { return p.Parts != nil }
 
-// skipWrites skips the commands in a frame of writes whose keys are held, or whose shard is slowed down.
+// skipWrites skips the commands in a frame of writes whose keys are held, or whose shard is throttled.
 func (g *Group) skipWrites(r *Request) {
 	if !g.now.Leads || g.keys.Idle() && !g.Slows() {
 		return
@@ -34,7 +34,7 @@ func (g *Group) skipWrites(r *Request) {
 	// The decoded commands alias r.Command, so c.Skip modifies the command that will be proposed.
 	for _, c := range frame.All(r.decoded(nil).(*machine.Frame).Commands) {
 		shard := shardmap.ShardID(c.Shard)
-		mustWait := g.isSlowed(shard)
+		mustWait := g.isThrottled(shard)
 		ops, _ = machine.AppendOps(ops[:0], c)
 		for i := 0; i < len(ops) && !mustWait; i++ {
 			mustWait = slices.ContainsFunc(g.keys.HoldersOf(locks.Key{Shard: shard, Name: string(ops[i].Key)}), isHeld)
@@ -45,12 +45,14 @@ func (g *Group) skipWrites(r *Request) {
 	}
 }
 
+// isLengthy reports whether frames should not wait for the program. A program that uses keys of other groups counts
+// as lengthy too, because it has to wait for those groups.
 func (p *Program) isLengthy() bool { return p.Lengthy || p.Crosses }
 
-// skipParts skips a command in a frame of programs if its shard is throttled, or if a slow program holds or waits for
-// one of its keys. The frame does wait for ordinary batches, because it would otherwise never get a hot key.
+// skipParts skips a command in a frame of programs if its shard is throttled, or if a lengthy program holds or waits
+// for one of its keys. The frame does wait for ordinary batches, because it would otherwise never get a hot key.
 func (g *Group) skipParts(p *Program) {
-	isLengthy := func(key []byte) bool {
+	isNeededByLengthy := func(key []byte) bool {
 		k := locks.Key{Name: string(key)}
 		holders := g.programs.keys.HoldersOf(k)
 		waiters := g.programs.keys.WaitersOf(k)
@@ -63,7 +65,7 @@ func (g *Group) skipParts(p *Program) {
 	p.Keys = nil
 	for i := range p.Parts {
 		part := &p.Parts[i]
-		if g.isSlowed(shardmap.ShardID(part.Shard)) || slices.ContainsFunc(part.Keys, isLengthy) {
+		if g.isThrottled(shardmap.ShardID(part.Shard)) || slices.ContainsFunc(part.Keys, isNeededByLengthy) {
 			part.Skipped = true
 		}
 		if !part.Skipped {
@@ -72,7 +74,8 @@ func (g *Group) skipParts(p *Program) {
 	}
 }
 
-func (g *Group) isSlowed(shard shardmap.ShardID) bool {
+// isThrottled reports whether a request for a shard would have to wait now, so that the shard's move can catch up.
+func (g *Group) isThrottled(shard shardmap.ShardID) bool {
 	p := g.paceOf(shard)
-	return p != nil && p.slows(g.now.Time)
+	return p != nil && p.mustThrottle(g.now.Time)
 }

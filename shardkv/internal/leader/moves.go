@@ -75,7 +75,7 @@ func (g *Group) shardToWaitFor(r *Request, others []shardmap.ShardID) shardmap.S
 	return waitShard
 }
 
-// waitsForShard makes a new request wait or refuses it, if its shard is being imported or is slowed down.
+// waitsForShard makes a new request wait or refuses it, if its shard is being imported or is throttled.
 //
 // Steps without parts, such as Resolve, never wait, because the requests ahead of them may be waiting for the locks
 // that they release.
@@ -89,7 +89,7 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 	releaseTime := now
 	var blocker *holder
 	switch {
-	case p != nil && p.slows(now) && r.IfHeld != Skip:
+	case p != nil && p.mustThrottle(now) && r.IfHeld != Skip:
 		blocker = &p.holder
 		releaseTime = p.nextStart(now)
 		g.keys.Hold(blocker)

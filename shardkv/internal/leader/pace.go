@@ -127,8 +127,8 @@ func (p *pace) measure(now time.Time, touches int, caughtUp bool) {
 // longer than paceIdleMin.
 func (p *pace) isStale(now time.Time) bool { return now.Sub(p.lastPull) > max(paceIdleMin, 2*p.gap) }
 
-// slows reports whether a request has to wait.
-func (p *pace) slows(now time.Time) bool {
+// mustThrottle reports whether a request for the shard has to wait now.
+func (p *pace) mustThrottle(now time.Time) bool {
 	if p.isStale(now) {
 		p.interval = 0
 	}
@@ -146,5 +146,5 @@ func (p *pace) nextStart(now time.Time) time.Time {
 // isOver reports whether the pace can be dropped, because the target has stopped pulling and no request waits.
 func (p *pace) isOver(now time.Time) bool {
 	isBehind := !p.behindSince.IsZero() && now.Sub(p.lastPull) <= paceGapMax
-	return !p.slows(now) && !isBehind && p.isStale(now)
+	return !p.mustThrottle(now) && !isBehind && p.isStale(now)
 }

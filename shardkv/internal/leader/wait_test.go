@@ -107,7 +107,7 @@ func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 	w := newWorld(t, 1)
 	w.reportPages(10, 20*time.Millisecond)
 	if w.group.Slows() {
-		t.Error("writes are slowed down too early")
+		t.Error("writes are throttled too early")
 	}
 	// The target copies 5,000 touches per second, which allows one request every 800 µs.
 	w.reportPages(40, 20*time.Millisecond)
@@ -130,12 +130,12 @@ func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 	}
 	w.advance(paceIdleMin + time.Millisecond)
 	if w.group.Slows() {
-		t.Error("writes are still slowed down although the target is idle")
+		t.Error("writes are still throttled although the target is idle")
 	}
 }
 
-// TestASlowTargetSlowsRequestsDown simulates a slow link, on which each page takes seconds. Requests must stay slowed
-// down between pages, or the move never ends.
+// TestASlowTargetSlowsRequestsDown simulates a slow link, on which each page takes seconds. Requests must stay
+// throttled between pages, or the move never ends.
 func TestASlowTargetSlowsRequestsDown(t *testing.T) {
 	w := newWorld(t, 1)
 	w.reportPages(2*pacePagesMin, 5*time.Second)
@@ -145,7 +145,7 @@ func TestASlowTargetSlowsRequestsDown(t *testing.T) {
 	}
 	w.advance(6 * time.Second)
 	if w.group.Slows() {
-		t.Error("writes are still slowed down although the target is idle")
+		t.Error("writes are still throttled although the target is idle")
 	}
 	w.advance(paceGapMax)
 	if w.group.HasMoves() {

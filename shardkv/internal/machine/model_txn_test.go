@@ -6,9 +6,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// txnGenerator adds the steps of multi-shard transactions to a log. Steps may come in any order, repeatedly, and late.
+// txnGenerator is the state that a logGenerator, which embeds it, needs to add the steps of multi-shard transactions to
+// a log. The generated steps may come in any order, may be repeated, and may come after their transaction has ended.
 type txnGenerator struct {
-	// txnShards is sorted in ascending order.
+	// txnShards lists the shards that transactions may use, in ascending order.
 	txnShards []shardmap.ShardID
 	// steps holds the steps so far, so that they can be repeated.
 	steps []Command
