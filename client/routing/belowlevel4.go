@@ -74,7 +74,7 @@ func (c *Call) unframe() bool {
 	c.Request = q
 	c.shard = c.laneShards[len(c.laneShards)-1]
 	c.framing.opCounts = counts
-	c.framing.alone = true
+	c.framing.mustNotJoin = true
 	return true
 }
 
