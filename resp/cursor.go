@@ -31,7 +31,8 @@ type position struct {
 	// start is the next key, without its database prefix.
 	start []byte
 
-	// coverage is fixed when the scan begins, even if the feature level rises later.
+	// coverage says which keys the scan reports: all, or only this node's share of the shards or hash slots. It is
+	// chosen when the scan begins, and stays the same even if the cluster's feature level rises during the scan.
 	coverage coverage
 	// roster is the slot assignment that the scan has used so far. It is nil unless the coverage is ownSlots.
 	roster *finder.Roster
@@ -87,6 +88,7 @@ type cursors struct {
 	revision uint64
 }
 
+// cursor is a stored position of a scan. The client gets only its ID, which is the number that Redis calls a cursor.
 type cursor struct {
 	id, previousID uint64
 	position       position
@@ -97,7 +99,8 @@ func newCursors(now func() time.Time, self func() raft.NodeID, bytesMax int) *cu
 	return &cursors{byID: make(map[uint64]*list.Element), now: now, self: self, bytesMax: bytesMax}
 }
 
-// keep stores a position and returns its cursor. previousID is the previous cursor of the scan, 0 for a new scan.
+// keep stores a position in a new cursor, and returns that cursor's ID. previousID is the ID of the scan's previous
+// cursor, or 0 for a new scan.
 func (t *cursors) keep(previousID uint64, p position) uint64 {
 	self := t.self()
 	t.mu.Lock()
@@ -109,7 +112,7 @@ func (t *cursors) keep(previousID uint64, p position) uint64 {
 	return id
 }
 
-// find returns the position of a cursor, and drops the previous cursor of the scan.
+// find returns the position of the cursor with the given ID, and drops the previous cursor of the scan.
 func (t *cursors) find(id uint64) (position, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -161,19 +164,20 @@ func (t *cursors) adopt(c *flotillav1.Cursor, shards int) (position, bool) {
 }
 
 const (
-	// cursorBits is the size of a cursor. Some clients keep cursors as floating-point numbers, which have 53 bits.
+	// cursorBits is the size of a cursor's ID. Some clients keep IDs as floating-point numbers, which have 53 bits.
 	cursorBits = 53
-	// cursorNodeMask selects the cursor bits that are copied from the node ID, so that other nodes can find the
-	// cursor's owner.
+	// cursorNodeMask selects the bits of a cursor's ID that are copied from the node's ID, so that other nodes can
+	// find the node that stores the cursor.
 	cursorNodeMask = 1<<10 - 1
 )
 
-// madeBy returns a function that reports whether a node may have made a cursor.
+// madeBy returns a function that reports whether a node may have made the cursor with the given ID.
 func madeBy(id uint64) func(raft.NodeID) bool {
 	return func(node raft.NodeID) bool { return (id^uint64(node))&cursorNodeMask == 0 }
 }
 
-// newID returns an unused cursor. Most of it is random, so that one from before a restart does not match a new scan.
+// newID returns an ID that no cursor has. Most of its bits are random, so that an ID that a client got before this node
+// restarted is unlikely to match the cursor of a new scan.
 func (t *cursors) newID(self raft.NodeID) uint64 {
 	for {
 		id := rand.Uint64()>>(64-cursorBits)&^cursorNodeMask | uint64(self)&cursorNodeMask
