@@ -234,7 +234,7 @@ func TestCutLogWithDamagedVotesLosesTheReplicas(t *testing.T) {
 		"middle":  func(data []byte) []byte { data[len(data)/2] ^= 1; return data },
 		"tail":    func(data []byte) []byte { data[len(data)-1] ^= 1; return data },
 		"torn":    func(data []byte) []byte { return data[:len(data)-3] },
-		"shorter": func(data []byte) []byte { return data[:len(data)-voteFrameBytes-voteRecordBytes-16] },
+		"shorter": func(data []byte) []byte { return data[:len(data)-voteRecordHeaderBytes-voteRecordBytes-16] },
 		"empty":   func([]byte) []byte { return nil },
 	} {
 		t.Run(name, func(t *testing.T) {

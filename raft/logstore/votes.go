@@ -28,8 +28,8 @@ const (
 const (
 	votesMagic       = "FLVO"
 	votesHeaderBytes = 16
-	// voteFrameBytes is the size of the length and checksum that precede each record.
-	voteFrameBytes = 8
+	// voteRecordHeaderBytes is the size of the length and checksum that precede each record.
+	voteRecordHeaderBytes = 8
 	// voteRecordBytes is the size of the fixed fields that follow the checksum.
 	voteRecordBytes = 33
 	// voteRecordBytesMax is far more than any membership needs.
@@ -175,19 +175,19 @@ func appendVote(buf []byte, number uint64, r voteRecord) []byte {
 	buf = binary.BigEndian.AppendUint64(buf, uint64(r.id.Group))
 	buf = binary.BigEndian.AppendUint64(buf, uint64(r.id.Replica))
 	buf = append(buf, r.payload...)
-	binary.BigEndian.PutUint32(buf[start+4:], crc32.Checksum(buf[start+voteFrameBytes:], castagnoli))
+	binary.BigEndian.PutUint32(buf[start+4:], crc32.Checksum(buf[start+voteRecordHeaderBytes:], castagnoli))
 	return buf
 }
 
 func decodeVote(data []byte) (number uint64, r voteRecord, n int, ok bool) {
-	if len(data) < voteFrameBytes {
+	if len(data) < voteRecordHeaderBytes {
 		return 0, r, 0, false
 	}
 	length := int(binary.BigEndian.Uint32(data))
-	if length < voteRecordBytes || length > voteRecordBytesMax || length > len(data)-voteFrameBytes {
+	if length < voteRecordBytes || length > voteRecordBytesMax || length > len(data)-voteRecordHeaderBytes {
 		return 0, r, 0, false
 	}
-	body := data[voteFrameBytes : voteFrameBytes+length]
+	body := data[voteRecordHeaderBytes : voteRecordHeaderBytes+length]
 	if crc32.Checksum(body, castagnoli) != binary.BigEndian.Uint32(data[4:]) {
 		return 0, r, 0, false
 	}
@@ -200,7 +200,7 @@ func decodeVote(data []byte) (number uint64, r voteRecord, n int, ok bool) {
 		},
 		payload: append([]byte(nil), body[voteRecordBytes:]...),
 	}
-	return binary.BigEndian.Uint64(body), r, voteFrameBytes + length, true
+	return binary.BigEndian.Uint64(body), r, voteRecordHeaderBytes + length, true
 }
 
 // writeVotes durably replaces the file by one that holds state.
