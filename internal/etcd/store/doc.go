@@ -2,7 +2,8 @@
 //
 // A virtual etcd is one of many independent etcds that a cluster serves. It is stored as one key, [Key], whose value is
 // a [keyspace.Tables]. Each [Op] runs at the leader like a Redis command, so retries, moves and backups treat it like
-// one. The package has no clock, no I/O and no goroutines. Throughout it, q is a request and a is the response.
+// one. The package has no clock, no I/O and no goroutines. Throughout the package, a variable named "q" is a
+// request, and one named "a" is the response (the answer) to it.
 //
 // # What is stored
 //

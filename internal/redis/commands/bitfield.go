@@ -105,7 +105,8 @@ func (w *bitWindow) store() {
 	}
 }
 
-// bitFieldOps parses the operations of BITFIELD. sizeNeeded is the string length that the writes require.
+// bitFieldOps parses the operations of BITFIELD. The result size is the length in bytes that the string must have
+// for the operations that write.
 func (c *Call) bitFieldOps() (ops []bitFieldOp, size int) {
 	overflowMode := overflowWrap
 	for i := 2; i < len(c.args); {
