@@ -700,7 +700,7 @@ func TestOutcomeOfARefusedWrite(t *testing.T) {
 	})
 }
 
-func TestAReadThatWasNotAnsweredIsNoUnknownOutcome(t *testing.T) {
+func TestAnUnansweredReadDoesNotReportAnUnknownOutcome(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
@@ -736,7 +736,7 @@ func TestACallerWhoCancels(t *testing.T) {
 	})
 }
 
-func TestNoNodeThere(t *testing.T) {
+func TestNoNodeIsReachable(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})

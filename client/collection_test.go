@@ -212,7 +212,7 @@ func TestStream(t *testing.T) {
 }
 
 // A collection's read options apply to its reads, and never to its writes.
-func TestCollectionsReadAsToldTo(t *testing.T) {
+func TestCollectionReadOptionsApplyOnlyToReads(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		var sent []string

@@ -51,7 +51,7 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 	}
 }
 
-func TestOneWhoGivesUpAtTheGateLeavesNothing(t *testing.T) {
+func TestACanceledWaitLeavesTheGateEmpty(t *testing.T) {
 	g := newGate(1, 100)
 	if !g.tryEnter(1) {
 		t.Fatal("an empty gate refused a call")
@@ -91,7 +91,7 @@ func TestPastItsBoundSubmitIsBusyAndMethodsWait(t *testing.T) {
 	})
 }
 
-func TestOneWhoGivesUpAsItsTurnComesMakesRoomAgain(t *testing.T) {
+func TestAWaitCanceledAsItIsAdmittedFreesItsSlot(t *testing.T) {
 	g := newGate(1, 100)
 	g.tryEnter(1)
 	w := &gateWaiter{bytes: 1, done: make(chan struct{})}

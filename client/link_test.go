@@ -43,7 +43,7 @@ func (d *stuckDialer) Send([]*flotillav1.Request) error {
 func (d *stuckDialer) Close() error { return nil }
 
 // Of three writes, one is in a Send that fails, and two are still queued. Only the first has an unknown outcome.
-func TestWhatNeverLeftIsToldApartFromWhatDid(t *testing.T) {
+func TestOnlySentWritesHaveAnUnknownOutcome(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		d := &stuckDialer{entered: make(chan struct{}), fail: make(chan struct{})}

@@ -197,7 +197,7 @@ func TestMultiGetFansOut(t *testing.T) {
 	})
 }
 
-func TestABatchKeepsTheOrderOfAShardAndTellsWhatFailed(t *testing.T) {
+func TestABatchKeepsTheOrderOfAShardAndReportsFailures(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f, c, _ := newFilledCluster(t, 0)
 		var ops []Op

@@ -207,7 +207,7 @@ func TestLossAndFalseSuspicion(t *testing.T) {
 
 // A process that uses another member's name does not displace that member, whatever its incarnation. The conflict
 // is logged.
-func TestAForgedNameTakesNothing(t *testing.T) {
+func TestAForgedNameDoesNotDisplaceAMember(t *testing.T) {
 	t.Parallel()
 	var logs syncBuffer
 	a := start(t, "1", func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(&logs, nil)) })
@@ -382,7 +382,7 @@ func TestPortInUse(t *testing.T) {
 	}
 }
 
-func TestLatestLives(t *testing.T) {
+func TestOnlyTheLatestBootOfEachMemberIsKept(t *testing.T) {
 	member := func(node raft.NodeID, addr string, boot uint64) Member {
 		return Member{Meta: Meta{Node: node, Addr: addr, Boot: boot}}
 	}

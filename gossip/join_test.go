@@ -19,7 +19,7 @@ import (
 )
 
 // A host name is resolved before the port is opened, and the port is opened only at that address.
-func TestListensWhereItIsTold(t *testing.T) {
+func TestListensAtTheConfiguredAddress(t *testing.T) {
 	for _, listen := range []string{"localhost:0", "127.0.0.1:0", "[::ffff:127.0.0.1]:0"} {
 		g := start(t, "1", func(o *Options) { o.Listen = listen })
 		host, port, _ := net.SplitHostPort(g.Addr())
@@ -94,7 +94,7 @@ func TestOneLivingAddressIsEnough(t *testing.T) {
 
 // One name may resolve to all nodes, as the name of a service does. All nodes meet, although each finds itself
 // first, and later nodes are found too.
-func TestOneNameForAll(t *testing.T) {
+func TestOneJoinNameMayResolveToAllNodes(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
 	var all []netip.AddrPort

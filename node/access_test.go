@@ -86,9 +86,9 @@ func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 	})
 }
 
-// TestARemovedNodeIsNoNode checks that a removed node loses its rights, but still learns
+// TestARemovedNodeLosesItsRights checks that a removed node loses its rights, but still learns
 // that it was removed.
-func TestARemovedNodeIsNoNode(t *testing.T) {
+func TestARemovedNodeLosesItsRights(t *testing.T) {
 	for _, isRunning := range []bool{true, false} {
 		t.Run(fmt.Sprint("runs=", isRunning), func(t *testing.T) {
 			inWorld(t, func(t *testing.T, cl *world) {
@@ -165,7 +165,7 @@ func TestNodesMoveUnderEnforcement(t *testing.T) {
 }
 
 // Gossip without a key proves nothing, so an address that it announces gives no rights.
-func TestGossipWithoutAKeyMakesNoNode(t *testing.T) {
+func TestGossipWithoutAKeyGrantsNoNodeRights(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
 		s.createCluster(2, 1, 1)
@@ -181,9 +181,9 @@ func TestGossipWithoutAKeyMakesNoNode(t *testing.T) {
 // promises.
 const changeMax = time.Second
 
-// TestAChangeCountsEverywhere revokes the rights of a user that has connections and blocked calls open at
-// each port of each node. One node has no replica of the config group.
-func TestAChangeCountsEverywhere(t *testing.T) {
+// TestRevokedRightsApplyAtEveryPortOfEveryNode revokes the rights of a user that has connections and blocked calls open
+// at each port of each node. One node has no replica of the config group.
+func TestRevokedRightsApplyAtEveryPortOfEveryNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
 		s.createCluster(4, 3, 2)

@@ -57,10 +57,10 @@ func TestClocksThatDiffer(t *testing.T) {
 	}
 }
 
-// TestAClockIsToldOfOnce checks that a clock is logged once when it becomes wrong and once
+// TestAWrongClockIsLoggedOnce checks that a clock is logged once when it becomes wrong and once
 // when it becomes right, each time after two comparisons. Neither a node that is down nor
 // an even split changes what was logged.
-func TestAClockIsToldOfOnce(t *testing.T) {
+func TestAWrongClockIsLoggedOnce(t *testing.T) {
 	w := newClockWatch()
 	for i, step := range []struct {
 		readings []clockReading

@@ -52,9 +52,9 @@ func (s *secured) expectRights(caller string, c *client.Client, allowed string) 
 	}
 }
 
-// TestALoginDecides checks that a login determines the rights, whatever the certificate is,
+// TestALoginDeterminesTheRights checks that a login determines the rights, whatever the certificate is,
 // and whether or not rights are enforced.
-func TestALoginDecides(t *testing.T) {
+func TestALoginDeterminesTheRights(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
 		s.createCluster(1, 1, 1)

@@ -67,7 +67,7 @@ func TestListenAtAName(t *testing.T) {
 	}
 }
 
-func TestOthersHosts(t *testing.T) {
+func TestChoiceOfTheAdvertisedHost(t *testing.T) {
 	long := strings.Repeat("n", 250)
 	for name, test := range map[string]struct {
 		listen, advertise string
@@ -167,7 +167,7 @@ func TestJoinWithTheWrongPort(t *testing.T) {
 // All nodes restart with new gRPC ports, and --join names no existing node. They find each
 // other at the gossip addresses in their saved maps. A node that is still alone reports
 // what is missing.
-func TestFoundWhereTheMapHasThem(t *testing.T) {
+func TestRestartedNodesFindEachOtherThroughSavedMaps(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		for _, n := range cl.createCluster(3) {
 			n.stop()

@@ -57,7 +57,7 @@ func TestWriteRestartRead(t *testing.T) {
 
 // A node's log is truncated, and the second copy of its votes is damaged. The node keeps
 // its replicas down and reports why. It still forwards requests to the other nodes.
-func TestANodeThatLostItsVotesIsADoor(t *testing.T) {
+func TestANodeThatLostItsVotesStillForwardsRequests(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
 		c := nodes[0].client()
@@ -133,7 +133,7 @@ func damage(t *testing.T, name string, change func([]byte) []byte) {
 	}
 }
 
-func TestDoorsSayWhetherTheNodeServes(t *testing.T) {
+func TestHTTPEndpointsReportWhetherTheNodeServes(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		alone := cl.add()
 		if status, body := alone.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(body, "init") {
@@ -193,7 +193,7 @@ func TestPortsWithoutAnAddress(t *testing.T) {
 	}
 }
 
-func TestCallsThatProgramsMakeInPassing(t *testing.T) {
+func TestWaitReadyAndRepeatedStopBeforeInit(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		// This node waits for init.
 		n := cl.add()
@@ -243,7 +243,7 @@ func TestStartRefuses(t *testing.T) {
 }
 
 // Gossip spreads the revision of the newest map to every node.
-func TestGossipTellsOfTheNewestMap(t *testing.T) {
+func TestGossipAnnouncesTheNewestMap(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
 		newest := cl.Map().Revision

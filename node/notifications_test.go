@@ -60,9 +60,9 @@ func TestNotificationsAtAnyNode(t *testing.T) {
 	})
 }
 
-// TestAWatchOfNamesTellsWhenItIsInterrupted checks that a watch of key names reports an
+// TestAWatchOfNamesReportsInterruptions checks that a watch of key names reports an
 // interruption, and resumes without listing the existing keys.
-func TestAWatchOfNamesTellsWhenItIsInterrupted(t *testing.T) {
+func TestAWatchOfNamesReportsInterruptions(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
 		ctx := longContext(t)

@@ -26,7 +26,7 @@ import (
 
 // A port accepts connections up to its limit and closes further ones. When a connection
 // ends, another one can take its slot.
-func TestTheDoorIsFull(t *testing.T) {
+func TestAPortClosesConnectionsOverItsLimit(t *testing.T) {
 	inner, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -79,7 +79,7 @@ func TestTheDoorIsFull(t *testing.T) {
 
 // Nodes can still connect when clients use all slots, and no client gets a slot that is
 // meant for nodes.
-func TestNodesFindAPlace(t *testing.T) { bubble.Test(t, testNodesFindAPlace) }
+func TestNodesCanConnectWhenClientsUseAllSlots(t *testing.T) { bubble.Test(t, testNodesFindAPlace) }
 
 func testNodesFindAPlace(t *testing.T) {
 	host := memnet.New().Host("10.0.0.1")

@@ -74,7 +74,7 @@ func (p testPort) probe(config *tls.Config) (string, error) {
 }
 
 // Each port accepts the clients that it should, and no others.
-func TestTLSDoors(t *testing.T) {
+func TestTLSPortsAcceptOnlyTheRightClients(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
 		cl.adjust = func(i int, o *Options) {

@@ -247,10 +247,10 @@ func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, stat
 	}
 }
 
-// TestWatchesLeadToTheTruth restarts the nodes one after the other under load. A restarted
+// TestWatchEventsAddUpToTheStateAcrossRestarts restarts the nodes one after the other under load. A restarted
 // replica has a short history, so the watch may be reset. Its events must still add up to
 // the current state.
-func TestWatchesLeadToTheTruth(t *testing.T) {
+func TestWatchEventsAddUpToTheStateAcrossRestarts(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
 		c, keys := cl.Client(), numbered("n:", 40)
@@ -279,11 +279,11 @@ func TestWatchesLeadToTheTruth(t *testing.T) {
 	})
 }
 
-// TestAWatchFromAVersionToCome starts a watch at a version that the shard has not reached
+// TestAWatchFromAFutureVersion starts a watch at a version that the shard has not reached
 // yet. A client may have such a version from an earlier copy of the cluster. The watch must
 // neither wait silently nor skip writes. It receives the current state, and then each write
 // once.
-func TestAWatchFromAVersionToCome(t *testing.T) {
+func TestAWatchFromAFutureVersion(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
 		ctx := longContext(t)

@@ -207,7 +207,7 @@ func TestImpossibleMemberships(t *testing.T) {
 }
 
 // A reply to a read from before a restart must not be mistaken for the reply to a new read.
-func TestReadAnswerOfAnEarlierLife(t *testing.T) {
+func TestReadReplyFromBeforeARestartIsIgnored(t *testing.T) {
 	g := newLedGroup(t, 3)
 	restarts := 0
 	g.random = func(n int) int { restarts++; return restarts % n }
@@ -280,7 +280,7 @@ func TestSnapshotDoneGoesOn(t *testing.T) {
 
 // If the entries of a write are replaced while it is in progress, its completion does not make the replacements
 // durable. Here the write has entries 1 to 3 of term 1, and a newer leader has replaced entries 2 and 3.
-func TestAReplacedWriteVouchesForNothing(t *testing.T) {
+func TestAReplacedWriteDoesNotMakeNewEntriesDurable(t *testing.T) {
 	g := newIdleGroup(t, 3)
 	stepFrom := func(from raft.ReplicaID, term raft.Term, b raft.Body) {
 		t.Helper()

@@ -193,7 +193,7 @@ func TestMajorityWins(t *testing.T) {
 
 // 5.2: "Each server will vote for at most one candidate in a given term, on a first-come-first-served basis". This also
 // holds across restarts.
-func TestOneVoteATerm(t *testing.T) {
+func TestOneVotePerTerm(t *testing.T) {
 	g := newIdleGroup(t, 3)
 	vote := func(from raft.ReplicaID) bool {
 		return reply[*raft.RequestVoteReply](g, g.step(from, 1, 5, &raft.RequestVote{LastLogIndex: 1, LastLogTerm: 1})).Granted

@@ -123,7 +123,7 @@ func TestSuspectIsTrustedWhenWhole(t *testing.T) {
 
 // The leader tells a suspect replica its last index, even if that is not committed. The replica may have acknowledged
 // all of these entries before it lost them, and such an acknowledgement may still arrive.
-func TestSuspectIsToldTheLastIndex(t *testing.T) {
+func TestSuspectReceivesTheLastIndex(t *testing.T) {
 	g := newLedGroup(t, 3)
 	last, _, err := g.core(1).Propose([]byte("uncommitted"))
 	g.must(err)

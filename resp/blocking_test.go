@@ -361,9 +361,9 @@ func TestNoElementForAClientThatIsGone(t *testing.T) {
 	}
 }
 
-// TestNobodyStaysForAClientThatIsGone lets a blocked client time out while its first request waits for a slow node. The
-// client then disconnects, and its connection must end at once.
-func TestNobodyStaysForAClientThatIsGone(t *testing.T) {
+// TestABlockedClientsConnectionEndsAtOnceOnDisconnect lets a blocked client time out while its first request waits for
+// a slow node. The client then disconnects, and its connection must end at once.
+func TestABlockedClientsConnectionEndsAtOnceOnDisconnect(t *testing.T) {
 	s, m := startModel(t, 16, nil)
 	first, second := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 	first.send(array("BLPOP", "k", "0"))
@@ -384,8 +384,9 @@ func TestNobodyStaysForAClientThatIsGone(t *testing.T) {
 	wait.For(t, "the second client has left", func() bool { return s.Stats().Clients == 1 })
 }
 
-// TestWaitingIsNoLatency checks that the slow log measures a blocking command from the moment its element is available.
-func TestWaitingIsNoLatency(t *testing.T) {
+// TestTheSlowLogExcludesTimeSpentBlocked checks that the slow log measures a blocking command from the moment its
+// element is available.
+func TestTheSlowLogExcludesTimeSpentBlocked(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, _ := startModel(t, 16, nil)
 		c, pusher := dial(t, s.Addr().String()), dial(t, s.Addr().String())

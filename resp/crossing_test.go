@@ -389,8 +389,9 @@ func TestLargeTransactions(t *testing.T) {
 	exec("*24\r\n+OK\r\n:1\r\n", commands...)
 }
 
-// TestNoFaultHidesAnEffect checks that no error claims that a command had no effect if a part of it has taken effect.
-func TestNoFaultHidesAnEffect(t *testing.T) {
+// TestNoErrorClaimsNoEffectAfterAPartialEffect checks that no error claims that a command had no effect if a part of it
+// has taken effect.
+func TestNoErrorClaimsNoEffectAfterAPartialEffect(t *testing.T) {
 	for _, fault := range []string{
 		errReplyTooLarge, "UNSUPPORTED the request is larger than 8 MiB", errBadResponse, unknownOutcome("no answer in time"), notApplied + "busy",
 		"OOM no space left for new data", codeText(flotillav1.Code_INTERNAL, ""), codeText(flotillav1.Code_INVALID, "too large"),

@@ -145,9 +145,9 @@ func pageKeys(reply string) string {
 	return strings.Join(keys, " ")
 }
 
-// TestScansShareAnOrder checks that scans share one order of shards until a shard moves. The order counts as memory
-// while a cursor refers to it.
-func TestScansShareAnOrder(t *testing.T) {
+// TestScansShareOneShardOrder checks that scans share one order of shards until a shard moves. The order counts as
+// memory while a cursor refers to it.
+func TestScansShareOneShardOrder(t *testing.T) {
 	table, _ := testCursors()
 	m := &shardmap.Map{Level: protocol.Level4, Shards: make([]shardmap.Assignment, 1024)}
 	first := table.orderOf(m)

@@ -94,9 +94,9 @@ func TestOnlyTheFinderPortIsAClusterAndASentinel(t *testing.T) {
 	}
 }
 
-// TestTheFinderPortTellsOfItsShareOfKeys checks which keys a node lists. Below feature level 4 it divides them by
+// TestTheFinderPortReportsItsShareOfKeys checks which keys a node lists. Below feature level 4 it divides them by
 // shard, because other nodes may run release 0.3.0, which knows no other rule.
-func TestTheFinderPortTellsOfItsShareOfKeys(t *testing.T) {
+func TestTheFinderPortReportsItsShareOfKeys(t *testing.T) {
 	for _, level := range []uint32{protocol.Level3, protocol.Level4} {
 		nodes := &threeNodes{model: newModel(16, 4)}
 		nodes.level = level

@@ -209,9 +209,9 @@ func TestPipelineIsAppliedOnce(t *testing.T) {
 	}
 }
 
-// TestNothingBehindARefusedConnection checks that no command runs on a refused connection, because clients reconnect
+// TestNoCommandRunsOnARefusedConnection checks that no command runs on a refused connection, because clients reconnect
 // and resend after this error.
-func TestNothingBehindARefusedConnection(t *testing.T) {
+func TestNoCommandRunsOnARefusedConnection(t *testing.T) {
 	s, _ := startModel(t, 8, func(o *Options) { o.MaxClients = 1 })
 	first := dial(t, s.Addr().String())
 	first.expect("$-1\r\n", "GET", "n")

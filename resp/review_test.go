@@ -217,7 +217,7 @@ func TestListingsHaveOnlyReadableKeys(t *testing.T) {
 	}
 }
 
-func TestOnlyReadableKeysAreTold(t *testing.T) {
+func TestClientsAreNotifiedOnlyOfReadableKeys(t *testing.T) {
 	w := startUsers(t, "")
 	const rules = "+@all &* ~app:* (~* db=1)"
 	cacher, listener, monitor := w.login("a", rules), w.login("b", rules), w.login("c", rules)
@@ -237,7 +237,7 @@ func TestOnlyReadableKeysAreTold(t *testing.T) {
 	}
 }
 
-func TestAChangeCountsForOpenConnections(t *testing.T) {
+func TestChangedRightsApplyToOpenConnections(t *testing.T) {
 	for change, command := range map[string]string{"off": "ping", "resetpass >other": "ping", "": "ping", "resetchannels &other": "subscribe news", "-subscribe": "subscribe news", "-monitor": "monitor"} {
 		t.Run(change, func(t *testing.T) {
 			w := startUsers(t, "")
@@ -350,9 +350,9 @@ func TestOpenConnectionsStayInTheRecordOfClients(t *testing.T) {
 	}
 }
 
-// TestAHashOfZerosOpensNothing checks that no password matches a hash of zeros. An operator may use that hash to lock
-// an account.
-func TestAHashOfZerosOpensNothing(t *testing.T) {
+// TestNoPasswordMatchesAHashOfZeros checks that no password matches a hash of zeros. An operator may use that hash to
+// lock an account.
+func TestNoPasswordMatchesAHashOfZeros(t *testing.T) {
 	w := startUsers(t, "")
 	w.set("default", "#"+strings.Repeat("0", 64))
 	dial(t, w.Addr().String()).expectPrefix("-NOAUTH", "ping")

@@ -180,9 +180,9 @@ func TestStrings(t *testing.T) {
 	c.expect("*2\r\n$1\r\n1\r\n$1\r\n4\r\n", "MGET", "a", "d")
 }
 
-// TestTooLargeIsPassedOver checks that a value that is too large is refused, and that the rest of the pipeline still
-// runs.
-func TestTooLargeIsPassedOver(t *testing.T) {
+// TestAnOversizedValueIsRefusedAndThePipelineContinues checks that a value that is too large is refused, and that the
+// rest of the pipeline still runs.
+func TestAnOversizedValueIsRefusedAndThePipelineContinues(t *testing.T) {
 	s, _ := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
 	refused := "-" + errSkipped + "\r\n"
@@ -273,8 +273,9 @@ type lateClock time.Duration
 
 func (c lateClock) At(now time.Time) int64 { return now.Add(-time.Duration(c)).UnixMilli() }
 
-// TestTimeIsTheClusters serves at a node whose clock is 90 seconds ahead of the cluster's time, by which keys expire.
-func TestTimeIsTheClusters(t *testing.T) {
+// TestTimeComesFromTheCluster serves at a node whose clock is 90 seconds ahead of the cluster's time, by which keys
+// expire.
+func TestTimeComesFromTheCluster(t *testing.T) {
 	const ahead = 90 * time.Second
 	s, m := startModel(t, 8, func(o *Options) {
 		o.ClusterClock = lateClock(ahead)

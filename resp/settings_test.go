@@ -32,8 +32,9 @@ func TestSettingsOfRedis(t *testing.T) {
 	}
 }
 
-// TestPromisesStay checks that CONFIG SET refuses a value that would weaken a guarantee, and says why.
-func TestPromisesStay(t *testing.T) {
+// TestConfigSetRefusesToWeakenGuarantees checks that CONFIG SET refuses a value that would weaken a guarantee, and says
+// why.
+func TestConfigSetRefusesToWeakenGuarantees(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	c := dial(t, s.Addr().String())
 	for _, pair := range [][2]string{{"maxmemory", "100mb"}, {"maxmemory-policy", "allkeys-lru"}, {"notify-keyspace-events", "KEA"}, {"min-replicas-to-write", "1"}} {

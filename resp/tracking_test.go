@@ -287,7 +287,7 @@ func TestTheFeedEndsWithItsLastUser(t *testing.T) {
 	wait.For(t, "changes are no longer followed", func() bool { return names.running.Load() == 0 })
 }
 
-func TestWhatNeedsTheUpgrade(t *testing.T) {
+func TestCommandsThatNeedTheUpgrade(t *testing.T) {
 	s, _ := startModel(t, 16, func(o *Options) { o.Names = new(fakeNames) })
 	c := dial(t, s.Addr().String())
 	for _, command := range []string{"client tracking on", "once id 60 incr n"} {

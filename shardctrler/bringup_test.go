@@ -312,7 +312,7 @@ func TestRegisterIsRefused(t *testing.T) {
 
 // A refused node retries every second, but the refusal is logged only once. A node with this build's own range of
 // levels is accepted.
-func TestAnotherBuildIsRefusedAloud(t *testing.T) {
+func TestRefusalOfAnotherBuildIsLoggedOnce(t *testing.T) {
 	var log bytes.Buffer
 	c := New(Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	defer c.Close()
@@ -584,7 +584,7 @@ func TestTransferOnRequest(t *testing.T) {
 }
 
 // A stopping node does not get back the leaderships that it has handed over, even if it led the config group.
-func TestStoppingNodeGetsNothingBack(t *testing.T) {
+func TestStoppingNodeGetsNoLeadershipBack(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
@@ -693,7 +693,7 @@ func TestForwardingIsBounded(t *testing.T) {
 
 // A node of another cluster that has taken over the address of one of our nodes must refuse our calls. Otherwise it
 // would report our replicas as removed.
-func TestAnotherClusterIsNoAnswer(t *testing.T) {
+func TestANodeOfAnotherClusterRefusesOurCalls(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()

@@ -183,7 +183,7 @@ func TestInitAtAllNodesAtOnce(t *testing.T) {
 }
 
 // A node that is asked by a node that its gossip does not know yet asks that node in turn.
-func TestInitAsksBack(t *testing.T) {
+func TestInitQueriesAnUnknownCallerInTurn(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()

@@ -9,7 +9,7 @@ import (
 
 // An idle leader without a quorum does not count as a leader. It has not noticed that its followers are gone, and
 // steps down with the next request.
-func TestAnIdleLeaderWithoutFollowersIsNone(t *testing.T) {
+func TestAnIdleLeaderWithoutAQuorumDoesNotCountAsLeader(t *testing.T) {
 	for _, c := range []struct{ asleep, quorum, leads bool }{{true, false, false}, {true, true, true}, {false, false, true}} {
 		s := multiraft.GroupStatus{Asleep: c.asleep, HasQuorum: c.quorum, LeaderView: multiraft.LeaderView{Role: raft.Leader, Leader: raft.Member{Replica: 1, Node: 1}}}
 		if st := statusFromMultiraft(s); st.IsLeader != c.leads || (st.Leader.Node != 0) != c.leads {

@@ -101,7 +101,7 @@ func TestNarrowOrdersDoNotStarveAWideOne(t *testing.T) {
 	})
 }
 
-func TestAnAbandonedPlaceDelaysOnlyItsSubjectAndBriefly(t *testing.T) {
+func TestAnAbandonedQueueSlotBrieflyDelaysOnlyItsSubject(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		var q orderQueue
 		q.leave(q.join(1, subjectUsers), true)

@@ -57,7 +57,7 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 	}
 }
 
-func TestEntriesUnderWayAreNoLag(t *testing.T) {
+func TestEntriesInFlightDoNotCountAsLag(t *testing.T) {
 	self, far := raft.Member{Replica: 1, Node: 1}, raft.Member{Replica: 2, Node: 2}
 	st := GroupStatus{Group: 2, Leader: self, Membership: raft.Membership{Voters: []raft.Member{self}, Learners: []raft.Member{far}},
 		Lag: map[raft.ReplicaID]int64{2: 500}, UnderWay: map[raft.ReplicaID]int64{2: 480}}

@@ -225,7 +225,7 @@ func TestSendsAreBounded(t *testing.T) {
 }
 
 // An uncommitted membership is not reported, because it can be lost together with the leader.
-func TestWhatMayBeUndoneIsNotObserved(t *testing.T) {
+func TestAnUncommittedMembershipIsNotReported(t *testing.T) {
 	r := settledCluster(t)
 	for _, unsettled := range []bool{true, false} {
 		st := GroupStatus{Group: 2, IsLeader: true, Leader: raft.Member{Replica: 1, Node: 1}, Term: 1, Unsettled: unsettled,

@@ -218,7 +218,7 @@ func TestOnlyOriginsServeOtherSources(t *testing.T) {
 }
 
 // Calling Refresh faster than a stream can deliver a map does not delay the map.
-func TestImpatienceBringsTheMapNoLater(t *testing.T) {
+func TestFrequentRefreshesDoNotDelayTheMap(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		f.latency = 20 * time.Millisecond

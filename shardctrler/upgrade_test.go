@@ -206,7 +206,7 @@ func TestFinishUpgrade(t *testing.T) {
 
 // While a member is unresponsive or runs an old release, the level does not change, and the response says what to
 // do.
-func TestWhoIsInTheWay(t *testing.T) {
+func TestUnresponsiveOrOldMembersBlockTheUpgrade(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 5)
 		defer r.close()

@@ -22,9 +22,9 @@ func TestVersionsHaveRoomAfterARestore(t *testing.T) {
 	}
 }
 
-// TestAWriteIsNotBeforeWhatItsClientKnows checks that a write never gets an earlier moment (hybrid logical
+// TestAWriteNeverGetsAnEarlierMomentThanItsClientSent checks that a write never gets an earlier moment (hybrid logical
 // time) than the one that its client sends, even if the group's clock is behind that moment.
-func TestAWriteIsNotBeforeWhatItsClientKnows(t *testing.T) {
+func TestAWriteNeverGetsAnEarlierMomentThanItsClientSent(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: 2}))
 		write := func(clientLead time.Duration) (sentMoment, groupMoment int64, commands int) {
@@ -87,9 +87,9 @@ func TestNoClientCanEndBackups(t *testing.T) {
 	})
 }
 
-// TestAnAnswerTellsTheMomentOfItsEntry checks that a response carries the moment of its whole log entry. Other commands
-// in the entry may have raised the moment, and a backup contains either all of them or none.
-func TestAnAnswerTellsTheMomentOfItsEntry(t *testing.T) {
+// TestAnAnswerCarriesTheMomentOfItsEntry checks that a response carries the moment of its whole log entry. Other
+// commands in the entry may have raised the moment, and a backup contains either all of them or none.
+func TestAnAnswerCarriesTheMomentOfItsEntry(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		g := b.server.group(rigGroup)
 		g.machine.answerMoment.Store(20)
@@ -110,7 +110,7 @@ func (noEntries) Applied(raft.GroupID, raft.Index, raft.Term, int) ([]raft.Entry
 	return nil, 0, nil
 }
 
-func TestTheLogTellsWhetherAGroupHasShards(t *testing.T) {
+func TestTheLogShowsWhetherAGroupHasShards(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for _, shards := range [][]shardmap.ShardID{nil, {0}} {
 			b := newBench(t, rigGroup, nil)

@@ -286,9 +286,10 @@ func TestLargeBatches(t *testing.T) {
 	})
 }
 
-// TestBatchesRemember checks that a script need not fetch keys of other groups that the previous script wrote. If
-// another client writes such a key, one script fails and runs again, and later scripts fetch the key first.
-func TestBatchesRemember(t *testing.T) {
+// TestAScriptNeedNotFetchKeysThatThePreviousOneWrote checks that a script need not fetch keys of other groups that the
+// previous script wrote. If another client writes such a key, one script fails and runs again, and later scripts fetch
+// the key first.
+func TestAScriptNeedNotFetchKeysThatThePreviousOneWrote(t *testing.T) {
 	const countScript = "return redis.call('INCR', KEYS[2])"
 	bubble.Test(t, func(t *testing.T) {
 		b, others := acrossBench(t)

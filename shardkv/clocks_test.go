@@ -164,9 +164,9 @@ func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 	})
 }
 
-// TestARefusedClientIsToldTheTime checks that a client whose clock is wrong can write at level 1,
+// TestARefusedClientReceivesTheTime checks that a client whose clock is wrong can write at level 1,
 // if it takes the time from the refusal.
-func TestARefusedClientIsToldTheTime(t *testing.T) {
+func TestARefusedClientReceivesTheTime(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.host.clockSkew.Store(2 * time.Hour.Milliseconds())
 		b.do(ask(wirePut(keyIn(0), "v")))

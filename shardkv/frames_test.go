@@ -157,9 +157,9 @@ func TestAFrameWithAShardOfAnotherGroup(t *testing.T) {
 	})
 }
 
-// TestWhatIsWrongIsRefusedByItself checks that an invalid command in a frame has no effect, and does not affect the
-// valid commands.
-func TestWhatIsWrongIsRefusedByItself(t *testing.T) {
+// TestAnInvalidPartOfAFrameIsRefusedAlone checks that an invalid command in a frame has no effect, and does not affect
+// the valid commands.
+func TestAnInvalidPartOfAFrameIsRefusedAlone(t *testing.T) {
 	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
 		wrongShard := c.incr(keyIn(0))
 		wrongShard[1] = 1 // Overwrite the command's shard.

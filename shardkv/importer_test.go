@@ -78,9 +78,9 @@ func TestNothingIsHandedOffWhileMuchIsLeft(t *testing.T) {
 	})
 }
 
-// TestAnEndedReadBackIsNoneThatPassed stops the server before it reads a copy back. The interrupted check must return
-// an error, so that it does not count as passed.
-func TestAnEndedReadBackIsNoneThatPassed(t *testing.T) {
+// TestAnInterruptedReadBackDoesNotCountAsPassed stops the server before it reads a copy back. The interrupted check
+// must return an error, so that it does not count as passed.
+func TestAnInterruptedReadBackDoesNotCountAsPassed(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
@@ -98,9 +98,9 @@ func TestAnEndedReadBackIsNoneThatPassed(t *testing.T) {
 	})
 }
 
-// TestAClearBetweenCommitAndPublishIsNoDamage compares a page after a clear of all keys has reached the store, but
-// before the machine has published it. The difference must not count as damage.
-func TestAClearBetweenCommitAndPublishIsNoDamage(t *testing.T) {
+// TestAClearBetweenCommitAndPublishIsNotTreatedAsDamage compares a page after a clear of all keys has reached the
+// store, but before the machine has published it. The difference must not count as damage.
+func TestAClearBetweenCommitAndPublishIsNotTreatedAsDamage(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
@@ -145,9 +145,9 @@ func TestAShardOfManyPagesMoves(t *testing.T) {
 	})
 }
 
-// TestWhoWaitsAtAFollowerIsNotForgotten checks that a request that waits at a follower is redirected even if no entry
-// arrives.
-func TestWhoWaitsAtAFollowerIsNotForgotten(t *testing.T) {
+// TestARequestWaitingAtAFollowerIsRedirected checks that a request that waits at a follower is redirected even if no
+// entry arrives.
+func TestARequestWaitingAtAFollowerIsRedirected(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
 		w.begin(b, rigGroup, 0, 1, 1)

@@ -256,9 +256,9 @@ func TestACancelledMoveStays(t *testing.T) {
 	})
 }
 
-// TestWhoComesEarlyWaits checks that a request that reaches the target early waits until the target serves the shard.
-// If that takes too long, the request is redirected to the source.
-func TestWhoComesEarlyWaits(t *testing.T) {
+// TestAnEarlyRequestWaitsUntilTheTargetServesTheShard checks that a request that reaches the target early waits until
+// the target serves the shard. If that takes too long, the request is redirected to the source.
+func TestAnEarlyRequestWaitsUntilTheTargetServesTheShard(t *testing.T) {
 	for _, test := range []struct {
 		name string
 		// delay is how long the source delays the hand-off.
@@ -460,9 +460,9 @@ func TestWritesFollowActivate(t *testing.T) {
 	})
 }
 
-// TestWritesGoAhead checks that writes during the hand-off are redirected to the new group at once, without a log
-// entry. If the hand-off is lost, the source accepts writes again.
-func TestWritesGoAhead(t *testing.T) {
+// TestWritesDuringAHandOffAreRedirectedAtOnce checks that writes during the hand-off are redirected to the new group at
+// once, without a log entry. If the hand-off is lost, the source accepts writes again.
+func TestWritesDuringAHandOffAreRedirectedAtOnce(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		gate := &gateHost{Host: a.host, kind: machine.MoveHandOff}
 		a.server.Attach(gate)
@@ -583,8 +583,9 @@ func TestAnOldStateSendsNoClientAway(t *testing.T) {
 	})
 }
 
-// TestTheSourceRestsToo checks that a group that has just handed off a shard under load pauses before its next move.
-func TestTheSourceRestsToo(t *testing.T) {
+// TestTheSourcePausesBeforeItsNextMove checks that a group that has just handed off a shard under load pauses before
+// its next move.
+func TestTheSourcePausesBeforeItsNextMove(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		// This is the pause that follows a move of 40 ms.
 		const pause = 600 * time.Millisecond
@@ -655,9 +656,9 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 	}
 }
 
-// TestWhoWaitsForAShardIsAnsweredAtTheEnd checks that waiting requests get a response when the
+// TestRequestsWaitingForAShardAreAnsweredOnClose checks that waiting requests get a response when the
 // server closes.
-func TestWhoWaitsForAShardIsAnsweredAtTheEnd(t *testing.T) {
+func TestRequestsWaitingForAShardAreAnsweredOnClose(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
 		w.begin(b, rigGroup, 0, 1, 1)

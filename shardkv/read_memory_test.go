@@ -73,7 +73,7 @@ func TestAFrameLeavesOutWhatDoesNotFit(t *testing.T) {
 	})
 }
 
-func TestAShortLeaderRefusesLargeForwardedRequests(t *testing.T) {
+func TestALeaderLowOnMemoryRefusesLargeForwardedRequests(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
 		b.heap.Store(memoryLimit)
 		for _, q := range []*flotillav1.Request{ask(wirePut(keyIn(0), largeValue)), ask(wireGet(keyIn(0)))} {

@@ -84,9 +84,9 @@ func unreadKey() string {
 	return key
 }
 
-// TestWhereToReadInstead checks that a MOVED response names the part whose shard the group does not serve. A part
-// without keys must succeed even if its shard has locks.
-func TestWhereToReadInstead(t *testing.T) {
+// TestMovedNamesThePartThatIsNotServed checks that a MOVED response names the part whose shard the group does not
+// serve. A part without keys must succeed even if its shard has locks.
+func TestMovedNamesThePartThatIsNotServed(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, _ := w.steps(partOf(0, wireGet(keyIn(0))), partOf(3, wireGet(keyIn(3))))
 		w.want(w.do(prepare), flotillav1.Code_OK)

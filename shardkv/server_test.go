@@ -226,7 +226,7 @@ func TestWhatIsWrittenIsRead(t *testing.T) {
 	})
 }
 
-func TestReadsAskAsTheyAreToldTo(t *testing.T) {
+func TestReadsUseTheRequestedConsistency(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		for _, c := range []struct {
 			q    *flotillav1.Request
@@ -306,7 +306,7 @@ func TestWrongRequestsDoNotReachTheLog(t *testing.T) {
 	})
 }
 
-func TestWhereToGoInstead(t *testing.T) {
+func TestRefusalsSayWhichNodeToAsk(t *testing.T) {
 	key := keyIn(0)
 	for _, c := range []struct {
 		name   string
@@ -521,8 +521,8 @@ func TestTimeGoesOnByItself(t *testing.T) {
 	})
 }
 
-// TestASessionsEndIsDue checks that an idle group expires its sessions on time.
-func TestASessionsEndIsDue(t *testing.T) {
+// TestAnIdleGroupExpiresSessionsOnTime checks that an idle group expires its sessions on time.
+func TestAnIdleGroupExpiresSessionsOnTime(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		q := ask(wirePut(keyIn(0), "v"))
 		q.Session = &flotillav1.Session{ClientId: 1, BirthMs: time.Now().UnixMilli(), Seq: 1, Lowest: 1}
@@ -628,7 +628,7 @@ func (s *fakeStream) Send(r *flotillav1.BatchResponse) error {
 	}
 }
 
-func TestAStreamCarriesManyInFew(t *testing.T) {
+func TestAStreamBatchesResponsesIntoFewMessages(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		s := newFakeStream(t.Context(), 1)
 		ended := make(chan error, 1)

@@ -50,9 +50,9 @@ func (b *bench) settle(t *testing.T, shard, owner, generation uint64) []*flotill
 	return nil
 }
 
-// TestAnOldCopyIsInNoMovesWay moves a shard back to a group that was recovered to a state in which it still had the
+// TestAnOldCopyDoesNotBlockAMove moves a shard back to a group that was recovered to a state in which it still had the
 // shard. The move was ordered before Settle, and the old copy must not block it.
-func TestAnOldCopyIsInNoMovesWay(t *testing.T) {
+func TestAnOldCopyDoesNotBlockAMove(t *testing.T) {
 	r := newReplica(t)
 	r.assignShards(1)
 	order := &flotillav1.Settle{Groups: []uint64{uint64(otherGroup)}, Generations: []uint64{2}}

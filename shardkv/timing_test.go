@@ -9,9 +9,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestWhatIsFarOffIsRarelyLookedAt checks that a group is checked when something is due, rarely
+// TestAGroupIsRarelyCheckedBeforeWorkIsDue checks that a group is checked when something is due, rarely
 // before, and never if nothing will be due.
-func TestWhatIsFarOffIsRarelyLookedAt(t *testing.T) {
+func TestAGroupIsRarelyCheckedBeforeWorkIsDue(t *testing.T) {
 	var schedule timings
 	start := time.Unix(1000, 0)
 	groups := make([]*group, 3)

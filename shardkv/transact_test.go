@@ -192,9 +192,9 @@ func wireScan() *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{}}}
 }
 
-// TestWhoMeetsALockWaits sends all kinds of requests for a locked key, which must wait, and for an unlocked key of the
-// same shard, which must not.
-func TestWhoMeetsALockWaits(t *testing.T) {
+// TestARequestForALockedKeyWaits sends all kinds of requests for a locked key, which must wait, and for an unlocked key
+// of the same shard, which must not.
+func TestARequestForALockedKeyWaits(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		key, neighbour := keyIn(0), keyIn(0)+"x"
 		for shardmap.Shard([]byte(neighbour), 4) != 0 {
@@ -329,9 +329,9 @@ func TestAClientThatRepeatsPrepareIsNotInDoubt(t *testing.T) {
 	})
 }
 
-// TestPrepareTellsTheSizeOfItsResults checks that the response to PREPARE has the size of the results, also if the
+// TestPrepareReportsTheSizeOfItsResults checks that the response to PREPARE has the size of the results, also if the
 // client retries after a lost response.
-func TestPrepareTellsTheSizeOfItsResults(t *testing.T) {
+func TestPrepareReportsTheSizeOfItsResults(t *testing.T) {
 	inPair(t, func(t *testing.T, w *pair) {
 		prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "seven b")), partOf(3, wirePut(keyIn(3), "b")))
 		// With Results, the response comes only after the participant has unlocked its key.

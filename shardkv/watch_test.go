@@ -136,7 +136,7 @@ func (b *bench) commit(commands ...machine.Command) []*machine.Answer {
 	return b.host.replica.apply(time.Now().UnixMilli(), commands...)
 }
 
-func TestAWatchTellsWhatMatches(t *testing.T) {
+func TestAWatchReportsMatchingChanges(t *testing.T) {
 	serve(t, func(t *testing.T, b *bench) {
 		b.commit(plainWrite(0, put("x1", "a")), plainWrite(0, put("y", "b")))
 		fullWatch := b.watch(watchRequest(flotillav1.WatchFrom_AFTER, 0, 0))
@@ -501,9 +501,9 @@ func TestAWatchOfAShardThatDoesNotArriveEnds(t *testing.T) {
 	})
 }
 
-// TestALateWatchIsToldAllOfAShardThatLeft checks that a slow watch gets all changes before it
+// TestALateWatchGetsAllEventsOfAShardThatLeft checks that a slow watch gets all changes before it
 // ends.
-func TestALateWatchIsToldAllOfAShardThatLeft(t *testing.T) {
+func TestALateWatchGetsAllEventsOfAShardThatLeft(t *testing.T) {
 	serveTwo(t, func(w *twoGroups, a, b *bench) {
 		slowWatch := a.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		slowWatch.expect("0 BEGIN @0")

@@ -157,9 +157,9 @@ func TestManyWritesMeetAWrongClock(t *testing.T) {
 	}
 }
 
-// TestGroupsThatDoNotTellTheirTime checks that the client falls back to its own clock after a refusal without a time.
+// TestGroupsThatDoNotReportTheirTime checks that the client falls back to its own clock after a refusal without a time.
 // That clock may have been corrected meanwhile.
-func TestGroupsThatDoNotTellTheirTime(t *testing.T) {
+func TestGroupsThatDoNotReportTheirTime(t *testing.T) {
 	ahead := 2 * time.Hour
 	g := newTimedGroups(t, &ahead)
 	g.write(0)

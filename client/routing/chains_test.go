@@ -145,7 +145,7 @@ func TestALongChainTakesFewFrames(t *testing.T) {
 	}
 }
 
-func TestAChainEndsBeforeWhatDoesNotBelongInItsFrame(t *testing.T) {
+func TestAChainEndsBeforeACallThatCannotJoinItsFrame(t *testing.T) {
 	stale := get(0)
 	stale.Consistency = flotillav1.Consistency_STALE
 	stale.StalenessMs = 1000

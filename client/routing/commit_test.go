@@ -607,9 +607,9 @@ func TestAHomeThatWasNotHeardFromIsAskedFirst(t *testing.T) {
 	b.stepToShard(3, flotillav1.Txn_DECIDE)
 }
 
-// TestAnswersOfParticipantsAreKeptUntilTheyAreThere checks that Session.Lowest does not pass a participant's number
-// before its results have arrived.
-func TestAnswersOfParticipantsAreKeptUntilTheyAreThere(t *testing.T) {
+// TestParticipantResultsAreNotAcknowledgedBeforeTheyArrive checks that Session.Lowest does not pass a participant's
+// number before its results have arrived.
+func TestParticipantResultsAreNotAcknowledgedBeforeTheyArrive(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 3))

@@ -29,8 +29,8 @@ func (b *bench) keepWorking(node raft.NodeID, d time.Duration) {
 	}
 }
 
-// TestANodeMayWorkLong checks that a command gets more time as long as a node works on it.
-func TestANodeMayWorkLong(t *testing.T) {
+// TestACommandGetsMoreTimeWhileANodeWorksOnIt checks that a command gets more time as long as a node works on it.
+func TestACommandGetsMoreTimeWhileANodeWorksOnIt(t *testing.T) {
 	b := newBench(t)
 	b.submit(longCommand())
 	q := b.sent(1)
@@ -42,9 +42,9 @@ func TestANodeMayWorkLong(t *testing.T) {
 	b.expectSuccess()
 }
 
-// TestASilentNodeDoesNotWork checks that a long command goes to another node as quickly as any other command if its
-// node stops responding.
-func TestASilentNodeDoesNotWork(t *testing.T) {
+// TestALongCommandFailsOverFromASilentNode checks that a long command goes to another node as quickly as any other
+// command if its node stops responding.
+func TestALongCommandFailsOverFromASilentNode(t *testing.T) {
 	for _, worked := range []time.Duration{0, 5 * time.Second, 30 * time.Second} {
 		b := newBench(t)
 		b.submit(longCommand())

@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-func TestALaneHoldsBackWhatStandsBehindARetry(t *testing.T) {
+func TestALaneHoldsBackCallsBehindARetry(t *testing.T) {
 	b := newBench(t)
 	var lane Lane
 	b.submitIn(&lane, put(0))
@@ -53,7 +53,7 @@ func TestTheNumberOfAGivenUpWriteIsClosedBeforeTheLaneGoesOn(t *testing.T) {
 	}
 }
 
-func TestAGivenUpWriteIsClosedWhenSomethingComesBehindIt(t *testing.T) {
+func TestAGivenUpWriteIsClosedWhenAnotherCallFollows(t *testing.T) {
 	b := newBench(t)
 	var lane Lane
 	c := b.submitIn(&lane, put(0))

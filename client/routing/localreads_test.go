@@ -28,7 +28,7 @@ func (b *bench) load() {
 	}
 }
 
-func TestReadsThatWaitTogetherGoToTheOwnReplica(t *testing.T) {
+func TestReadsThatWaitTogetherGoToTheLocalReplica(t *testing.T) {
 	b := localBench(t)
 	b.load()
 	b.submit(get(0))
@@ -54,9 +54,9 @@ func TestReadsThatWaitTogetherGoToTheOwnReplica(t *testing.T) {
 	b.sent(1)
 }
 
-// TestAReadThatStaysConfirmsNoLeader checks that the response to a local read does not count as the leader's. The local
-// replica responds even if it is no longer the leader.
-func TestAReadThatStaysConfirmsNoLeader(t *testing.T) {
+// TestALocalReadDoesNotConfirmTheLeader checks that the response to a local read does not count as the leader's. The
+// local replica responds even if it is no longer the leader.
+func TestALocalReadDoesNotConfirmTheLeader(t *testing.T) {
 	b := localBench(t)
 	b.r.options.Self = func() raft.NodeID { return 1 }
 	b.load()
@@ -70,9 +70,9 @@ func TestAReadThatStaysConfirmsNoLeader(t *testing.T) {
 	}
 }
 
-// TestAnOwnReplicaThatDoesNotHelp checks that a read goes to the leader at once if the local replica fails it. Later
-// reads go to the leader too, for a while.
-func TestAnOwnReplicaThatDoesNotHelp(t *testing.T) {
+// TestAFailedLocalReadGoesToTheLeader checks that a read goes to the leader at once if the local replica fails it.
+// Later reads go to the leader too, for a while.
+func TestAFailedLocalReadGoesToTheLeader(t *testing.T) {
 	for name, injectFailure := range map[string]func(*bench, *flotillav1.Request){
 		"it says so":             func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(1)) },
 		"it knows no leader":     func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_NOT_LEADER) },

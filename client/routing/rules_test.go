@@ -251,7 +251,7 @@ func TestWithoutALeaderOtherMembersAreAskedAfterAWait(t *testing.T) {
 	b.sent(3)
 }
 
-func TestTwoThatNameEachOtherAreNotAskedInATightLoop(t *testing.T) {
+func TestNodesThatRedirectToEachOtherCauseNoTightLoop(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))
 	requests := 0
@@ -331,8 +331,9 @@ func TestMovedFollowsTheOwnerAndRefreshesTheMap(t *testing.T) {
 	b.expectSuccess()
 }
 
-// TestAnAnswerTellsWhereTheShardGoes checks that the next call goes to the group that a successful response has named.
-func TestAnAnswerTellsWhereTheShardGoes(t *testing.T) {
+// TestAResponseNamesTheShardsNextGroup checks that the next call goes to the group that a successful response has
+// named.
+func TestAResponseNamesTheShardsNextGroup(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	b.answer(b.sent(1), flotillav1.Code_OK, ownerIs(3))
@@ -364,9 +365,9 @@ func TestMovedHoldsUntilAMapKnowsALaterOwner(t *testing.T) {
 	}
 }
 
-// TestMovedToAGroupThatIsNoMore covers a stale node that redirects to a group that is no longer in the map. Calls and
+// TestMovedToADeletedGroup covers a stale node that redirects to a group that is no longer in the map. Calls and
 // watches return to the owner in the map.
-func TestMovedToAGroupThatIsNoMore(t *testing.T) {
+func TestMovedToADeletedGroup(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(9))
@@ -426,7 +427,7 @@ func TestTheHigherGenerationWinsOverANewerMap(t *testing.T) {
 	}
 }
 
-func TestMovedByOneThatIsNotAskedAnyMoreChangesNothing(t *testing.T) {
+func TestMovedFromAnOutdatedAttemptIsIgnored(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))
 	slow := b.sent(1)
@@ -563,7 +564,7 @@ func TestAnUnreachableClusterIsADefiniteFailure(t *testing.T) {
 	}
 }
 
-func TestSilenceGoesElsewhereUnderTheSameNumber(t *testing.T) {
+func TestAnUnansweredWriteIsRetriedElsewhereWithTheSameNumber(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	first := b.sent(1)

@@ -82,9 +82,9 @@ func TestAnAbandonedNumberIsHeldForOutcomeButNotForEver(t *testing.T) {
 	}
 }
 
-// TestSessionsAreBornByTheClustersTime checks that sessions depend on the cluster's time, and not on the node's clock.
+// TestSessionsUseTheClusterTime checks that sessions depend on the cluster's time, and not on the node's clock.
 // A session is replaced if the cluster's time falls far behind its birth.
-func TestSessionsAreBornByTheClustersTime(t *testing.T) {
+func TestSessionsUseTheClusterTime(t *testing.T) {
 	now := time.UnixMilli(5_000_000)
 	cluster := int64(1_000_000)
 	r := New(Options{Rand: func() uint64 { return 1 }, Births: func(time.Time) int64 { return cluster }})

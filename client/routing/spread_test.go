@@ -48,7 +48,7 @@ func TestASpreadRequestIsOneMessage(t *testing.T) {
 	b.expectSuccess()
 }
 
-func TestWhatCannotBeSpreadIsNotSent(t *testing.T) {
+func TestARequestThatCannotBeSpreadIsNotSent(t *testing.T) {
 	withCompare := spread(puts(1, 3))
 	withCompare.Compares = []*flotillav1.Compare{{Key: keyIn(1)}}
 	scan := spread(&flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: new(flotillav1.Scan)}}}})
@@ -159,7 +159,7 @@ func TestADeepLaneTakesFewRequestsBelowLevel4(t *testing.T) {
 	}
 }
 
-func TestWhatAnUnframedChainLeavesOut(t *testing.T) {
+func TestOperationsExcludedFromAnUnframedChain(t *testing.T) {
 	key := keyIn(0)
 	redisCommand := commands(0)
 	redisCommand.Ops[0].GetRun().Quick = true

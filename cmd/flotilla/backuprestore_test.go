@@ -30,9 +30,9 @@ func (newCluster) Map(context.Context) (*shardmap.Map, error) {
 	return &shardmap.Map{ClusterID: "new"}, nil
 }
 
-// TestTellOwner checks that the hint after a restore includes the flags that the next command needs. If the cluster
-// does not respond, the message must still say that the restore succeeded.
-func TestTellOwner(t *testing.T) {
+// TestHintAfterARestore checks that the hint after a restore includes the flags that the next command needs. If the
+// cluster does not respond, the message must still say that the restore succeeded.
+func TestHintAfterARestore(t *testing.T) {
 	repo, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 	if err != nil {
 		t.Fatal(err)

@@ -40,9 +40,9 @@ func TestMovesSayHowFastTheyGo(t *testing.T) {
 	}
 }
 
-// TestWaitingForAllMovesTellsWhatCameOfThem checks that a cancelled move is an error, unless a later move of its
+// TestWaitingForAllMovesReportsTheirOutcomes checks that a cancelled move is an error, unless a later move of its
 // shard followed.
-func TestWaitingForAllMovesTellsWhatCameOfThem(t *testing.T) {
+func TestWaitingForAllMovesReportsTheirOutcomes(t *testing.T) {
 	moves := []*flotillav1.Move{
 		{Id: 1, Shard: 7, Phase: "cancelled"}, // This one ended before the wait began.
 		{Id: 2, Shard: 8, Phase: "cancelled"},
@@ -63,8 +63,8 @@ func TestWaitingForAllMovesTellsWhatCameOfThem(t *testing.T) {
 	}
 }
 
-// TestTheBarTakesBackWhatItShowed checks that the bar erases its lines, and turns off line wrapping.
-func TestTheBarTakesBackWhatItShowed(t *testing.T) {
+// TestTheProgressBarErasesItsLines checks that the bar erases its lines, and turns off line wrapping.
+func TestTheProgressBarErasesItsLines(t *testing.T) {
 	var out bytes.Buffer
 	b := &bar{out: &out}
 	b.show([]string{"a", "b"})

@@ -84,7 +84,7 @@ func TestWrongPorts(t *testing.T) {
 	})
 }
 
-func TestAServerThatIsNoHostName(t *testing.T) {
+func TestAServerWithAnInvalidHostName(t *testing.T) {
 	for _, command := range [][]string{{"config", "show"}, {"get", "k"}, {"watch", "k"}, {"check"}, {"bench"}} {
 		code, out, stderr := runCommand(t, append(command, "--server", "no such host:7000")...)
 		if code == exitOK || out != "" || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, "is not a host name") {

@@ -50,7 +50,7 @@ func TestTheAdviceRecoversADamagedConfigGroup(t *testing.T) {
 	})
 }
 
-func TestAWholeReplicaDoesNotFollowADamagedOne(t *testing.T) {
+func TestAnIntactReplicaDoesNotFollowADamagedOne(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, smallShape)
 		for node := range 3 {

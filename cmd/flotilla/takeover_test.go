@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup"
 )
 
-func TestOnlyAFreezeThatWasSeenLosesNothing(t *testing.T) {
+func TestNoLossIsPromisedOnlyAfterAnObservedFreeze(t *testing.T) {
 	for _, c := range []struct {
 		frozen, seen bool
 		want         string

@@ -51,7 +51,7 @@ func (l *stoppingWriter) Write(p []byte) (int, error) {
 	return l.b.Write(p)
 }
 
-func TestWatchPrintsALineAnEvent(t *testing.T) {
+func TestWatchPrintsOneLinePerEvent(t *testing.T) {
 	s := newKVStub(t)
 	const (
 		table = "put\t6\tk\t\"\\xff\"\ndelete\t7\tk\nclear\t8\tfrom \"a\" to \"\", prefix \"k\"\n"
@@ -97,9 +97,9 @@ func (d *fullDisk) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TestWatchGoesOnBehindWhatItHasPrinted checks that an event that could not be printed is delivered again when the
+// TestWatchResumesAfterTheLastPrintedEvent checks that an event that could not be printed is delivered again when the
 // watch continues.
-func TestWatchGoesOnBehindWhatItHasPrinted(t *testing.T) {
+func TestWatchResumesAfterTheLastPrintedEvent(t *testing.T) {
 	s := newKVStub(t)
 	ctx, stop := context.WithTimeout(context.Background(), wait.Deadline)
 	defer stop()

@@ -38,9 +38,9 @@ func TestThreeNodes(t *testing.T) {
 	}
 }
 
-// TestALockLooksAtTheClock checks that a lock expires when the clock jumps and no timer
+// TestALockExpiresWhenTheClockJumps checks that a lock expires when the clock jumps and no timer
 // fires, as in a process that resumes after a pause.
-func TestALockLooksAtTheClock(t *testing.T) {
+func TestALockExpiresWhenTheClockJumps(t *testing.T) {
 	began := time.Now()
 	cluster := flotillatest.Start(t)
 	t.Logf("ready after %v", time.Since(began))

@@ -187,7 +187,7 @@ func (g *syncGate) MaybeError(op errorfs.Op) error {
 	return nil
 }
 
-func TestWhatIsQueuedDuringASyncSharesTheNext(t *testing.T) {
+func TestWritesQueuedDuringASyncShareTheNextSync(t *testing.T) {
 	g := &syncGate{open: make(chan struct{})}
 	s := mustOpen(t, testOptions(t, errorfs.Wrap(vfs.NewMem(), g)))
 	defer mustClose(t, s)

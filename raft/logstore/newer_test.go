@@ -11,9 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestRecordsOfANewerVersionAreNoDamage checks that an unknown record in an intact frame is reported as coming from a
-// newer version, not as damage.
-func TestRecordsOfANewerVersionAreNoDamage(t *testing.T) {
+// TestRecordsOfANewerVersionAreNotTreatedAsDamage checks that an unknown record in an intact frame is reported as
+// coming from a newer version, not as damage.
+func TestRecordsOfANewerVersionAreNotTreatedAsDamage(t *testing.T) {
 	replica := encodeReplica(Record{First: raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}}}})
 	replica[0] = 2 * suspectFlag
 	start := encodeLogStart(logStart{index: 1, term: 1})

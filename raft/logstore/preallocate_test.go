@@ -47,7 +47,7 @@ func TestTheNextFileIsMadeSlowlyUntilItIsNeeded(t *testing.T) {
 	}
 }
 
-func TestTheWriterWaitsForNoRest(t *testing.T) {
+func TestPreallocationDoesNotPauseWhileTheWriterWaits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newPreallocator(slowFile(new(atomic.Int32)))
 		go m.loop()

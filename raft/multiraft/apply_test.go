@@ -8,7 +8,7 @@ import (
 
 // When a snapshot replaces the state, the queue must drop the entries that the snapshot covers, including its last one,
 // and keep the entries after it.
-func TestAJumpDropsWhatTheSnapshotHolds(t *testing.T) {
+func TestASnapshotDropsTheQueuedEntriesThatItCovers(t *testing.T) {
 	var q applyQueue
 	q.init(1)
 	q.push([]raft.Entry{{Index: 2}, {Index: 3}, {Index: 4}})

@@ -16,10 +16,11 @@ import (
 func TestLongSeeds(t *testing.T)                          { TestSeeds(t) }
 func TestLongStaleReadsStayWithinTheirBound(t *testing.T) { TestStaleReadsStayWithinTheirBound(t) }
 
-// TestLongAFatGroupHoldsNobodyUp runs a group that writes without pause beside a group that writes little. They share
-// connections, workers and disks. The small writes may wait for the data in flight, but must not starve. The test
-// measures their wait in bytes that the other group writes meanwhile, which does not depend on the machine's speed.
-func TestLongAFatGroupHoldsNobodyUp(t *testing.T) {
+// TestLongABulkWritingGroupDoesNotStarveOthers runs a group that writes without pause beside a group that writes
+// little. They share connections, workers and disks. The small writes may wait for the data in flight, but must not
+// starve. The test measures their wait in bytes that the other group writes meanwhile, which does not depend on the
+// machine's speed.
+func TestLongABulkWritingGroupDoesNotStarveOthers(t *testing.T) {
 	const bulk, light = 2, 5
 	const size, inFlightMax, enoughBytes = 100_000, 100, 10_000_000
 	c := newCluster(t, 3, nil)

@@ -72,9 +72,9 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	})
 }
 
-// TestASnapshotOfTheLostIsNotTaken checks that the survivor of a recovery refuses a snapshot from the lost replicas.
-// The snapshot is sent when the partition heals, and has a later term.
-func TestASnapshotOfTheLostIsNotTaken(t *testing.T) {
+// TestASurvivorRefusesASnapshotFromLostReplicas checks that the survivor of a recovery refuses a snapshot from the lost
+// replicas. The snapshot is sent when the partition heals, and has a later term.
+func TestASurvivorRefusesASnapshotFromLostReplicas(t *testing.T) {
 	w := newWorld(t, 3, func(o *Options) { o.Limits.LogKeepBytes = 1 })
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "first")

@@ -6,7 +6,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestLittleWakesNobody(t *testing.T) {
+func TestSmallAppliesRarelyWakeTheWorker(t *testing.T) {
 	var wake workerWake
 	woken := 0
 	for range 100 {

@@ -144,7 +144,7 @@ func TestARestartAppliesEachEntryOnce(t *testing.T) {
 
 // If a leader is cut off with a pending proposal, the entry that is later committed at that index decides the outcome.
 // If the leader never learns of one, the outcome stays unknown.
-func TestReplacedIsNoEffectAndUndecidedIsUnknown(t *testing.T) {
+func TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")
@@ -422,9 +422,9 @@ func TestNothingIsStampedByTooFewClocks(t *testing.T) {
 	}
 }
 
-// TestWhatADeadLeaderSentSendsNobodyToSleep checks that a late message from a dead leader does not put followers to
-// sleep, because nothing would wake them.
-func TestWhatADeadLeaderSentSendsNobodyToSleep(t *testing.T) {
+// TestADeadLeadersLateMessagePutsNoFollowerToSleep checks that a late message from a dead leader does not put followers
+// to sleep, because nothing would wake them.
+func TestADeadLeadersLateMessagePutsNoFollowerToSleep(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "x")

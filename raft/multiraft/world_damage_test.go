@@ -74,7 +74,7 @@ func TestAnOfferStopsADamagedFollowerForAWhile(t *testing.T) {
 	w.waitForAgreement(2, 2)
 }
 
-func TestARepairThatDoesNotFitRests(t *testing.T) {
+func TestARepairBacksOffWhenTheDiskIsFull(t *testing.T) {
 	w := newDamageWorld(t, withoutSnapshots)
 	w.damage("#a", 3)
 	offer := func(want error) {

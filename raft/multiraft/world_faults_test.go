@@ -92,7 +92,7 @@ func TestLeadershipIsHandedOver(t *testing.T) {
 }
 
 // An operator or the controller may ask for a transfer to a node that they can reach, but the leader cannot.
-func TestNothingIsHandedToWhoIsOutOfReach(t *testing.T) {
+func TestLeadershipIsNotHandedToAnUnreachableNode(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.leader(2)
@@ -105,7 +105,7 @@ func TestNothingIsHandedToWhoIsOutOfReach(t *testing.T) {
 }
 
 // A stopping node must not transfer its leadership to another stopping node, which would only transfer it back.
-func TestNothingIsHandedToWhoLeaves(t *testing.T) {
+func TestLeadershipIsNotHandedToALeavingNode(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.leader(2)
@@ -601,9 +601,9 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 	return acknowledged
 }
 
-// TestASlowDiskGivesWay checks that a leader with a slow disk transfers its leadership to a node with a fast one, and
-// does not get it back at once. If all disks are slow, the leader stays.
-func TestASlowDiskGivesWay(t *testing.T) {
+// TestALeaderWithASlowDiskTransfersLeadership checks that a leader with a slow disk transfers its leadership to a node
+// with a fast one, and does not get it back at once. If all disks are slow, the leader stays.
+func TestALeaderWithASlowDiskTransfersLeadership(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")

@@ -40,9 +40,9 @@ func TestAPromptReadDoesNotWaitForAReplicaThatIsBehind(t *testing.T) {
 	w.until("the other read is answered", func() bool { return answered })
 }
 
-// TestReadsOfAFollowerShareAQuestion checks that reads that arrive while a read index request is in flight share the
-// next request. If a request is lost, they wait only briefly.
-func TestReadsOfAFollowerShareAQuestion(t *testing.T) {
+// TestReadsOfAFollowerShareAReadIndexRequest checks that reads that arrive while a read index request is in flight
+// share the next request. If a request is lost, they wait only briefly.
+func TestReadsOfAFollowerShareAReadIndexRequest(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")

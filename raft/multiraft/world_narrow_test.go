@@ -157,7 +157,7 @@ func TestASnapshotLandsThoughLittleOfTheLogIsKept(t *testing.T) {
 }
 
 // A node that has its snapshot but keeps falling behind must not prevent log compaction.
-func TestTheLogIsNotKeptForOneThatFallsBack(t *testing.T) {
+func TestTheLogIsNotKeptForAReplicaThatFallsBehind(t *testing.T) {
 	w := newSlowLinkWorld(t)
 	w.link.messageRate = 100 << 10 // This is a quarter of the write rate.
 	w.runUnderLoad(10*time.Second, "the snapshot is installed", func() bool { return w.nodes[3].host.Stats().SnapshotsInstalled == 1 })

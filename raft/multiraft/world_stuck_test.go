@@ -125,9 +125,9 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 	}
 }
 
-// TestSlowDisksAreNotDeaths checks that a sync of one second does not count as a stall. If the disks of all nodes pause
-// for a long time together, each node goes silent only once.
-func TestSlowDisksAreNotDeaths(t *testing.T) {
+// TestSlowDisksAreNotMistakenForDeadNodes checks that a sync of one second does not count as a stall. If the disks of
+// all nodes pause for a long time together, each node goes silent only once.
+func TestSlowDisksAreNotMistakenForDeadNodes(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")

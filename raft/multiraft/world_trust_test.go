@@ -22,7 +22,7 @@ func TestANodeCanCampaignLast(t *testing.T) {
 	}
 }
 
-func TestANewLeaderDoesNotTakeASilentVoterForWhole(t *testing.T) {
+func TestANewLeaderDoesNotAssumeASilentVoterIsIntact(t *testing.T) {
 	w := newDamageWorld(t, withoutSnapshots)
 	w.crash(3)
 	if err := w.nodes[1].host.Transfer(2, 2); err != nil {

@@ -151,7 +151,7 @@ func TestAnOperatorDecidesADispute(t *testing.T) {
 	}
 }
 
-func TestTrustDoesNotBeatAMajority(t *testing.T) {
+func TestATrustedReplicaDoesNotOverrideAMajority(t *testing.T) {
 	w := newComparedWorld(t)
 	w.corrupt(1, "k9", []byte("w"))
 	if v := w.trust(1); v[0].Finding != Different || v[1].Finding != Equal {

@@ -125,7 +125,7 @@ type discardPersister struct{ disk }
 func (*discardPersister) Save(_, _ []byte) {}
 
 // The number of commands in progress is limited. Applying them makes room for more.
-func TestRoomIsMade(t *testing.T) {
+func TestApplyingCommandsMakesRoomForMore(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		applyCh := make(chan ApplyMsg)
 		rf := Make([]ClientEnd{failingEnd{}}, 0, &discardPersister{}, applyCh)

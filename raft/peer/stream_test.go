@@ -139,7 +139,7 @@ func TestSnapshotThatArrived(t *testing.T) {
 }
 
 // If the reader of applyCh has stopped, snapshots do not make the queue grow.
-func TestSnapshotTakesThePlaceOfWhatWaits(t *testing.T) {
+func TestSnapshotsDoNotGrowAnUnreadApplyQueue(t *testing.T) {
 	a := newApplier(make(chan ApplyMsg), make(chan struct{}), func(raft.Index) {})
 	for n := 1; n <= 10; n++ {
 		a.push(delivery{entries: make([]raft.Entry, 5), through: raft.Index(10 * n)})

@@ -39,7 +39,7 @@ func TestACopyOfARunningOnlyMemberStops(t *testing.T) {
 	})
 }
 
-func TestAStreamThatOutlivesItsProcessIsNoTwin(t *testing.T) {
+func TestAStreamOfADeadProcessIsNotMistakenForADuplicateNode(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.startOnlyMember()
 		w.isolate(2)

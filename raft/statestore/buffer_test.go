@@ -237,9 +237,9 @@ func TestCloseReturnsWhenTheDiskFailsUnderADrain(t *testing.T) {
 	}
 }
 
-// TestABatchWithARangeLandsOnTop checks that a batch that deletes a range also affects what
+// TestARangeDeletionCoversCommitsMadeWhileItsBatchWasOpen checks that a batch that deletes a range also affects what
 // was committed while it was open.
-func TestABatchWithARangeLandsOnTop(t *testing.T) {
+func TestARangeDeletionCoversCommitsMadeWhileItsBatchWasOpen(t *testing.T) {
 	onBothEngines(t, func(t *testing.T, s *Store) {
 		r := s.Replica(key(2, 1))
 		put(t, r, 1, "a=1", "b=1")
@@ -299,9 +299,9 @@ func TestOnlyAFlushResetsTheCount(t *testing.T) {
 	}
 }
 
-// TestATableThatWasLargeIsEmptiedForWhatItHolds checks that the cost of resetting a reused
+// TestResettingATableCostsOnlyItsCurrentContent checks that the cost of resetting a reused
 // table depends on its current content, not on its largest size.
-func TestATableThatWasLargeIsEmptiedForWhatItHolds(t *testing.T) {
+func TestResettingATableCostsOnlyItsCurrentContent(t *testing.T) {
 	var table table
 	for _, n := range []int{20_000, 10} {
 		for i := range n {

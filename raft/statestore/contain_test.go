@@ -169,7 +169,7 @@ func TestADamagedFilterIsRewritten(t *testing.T) {
 	}
 }
 
-func TestAMarkGoesWithItsDamage(t *testing.T) {
+func TestADamageMarkIsClearedWhenTheDamageIsGone(t *testing.T) {
 	for name, prepare := range map[string]func(*sweepRig, tableBlock){
 		"the fault has ended": func(w *sweepRig, b tableBlock) {
 			w.flipCold(b)

@@ -143,9 +143,9 @@ func TestReadersSeeNoOutdatedValue(t *testing.T) {
 	}
 }
 
-// TestALateReaderAddsNothing checks that an old view does not add its value to the hot
+// TestAnOldViewAddsNothingToTheHotTable checks that an old view does not add its value to the hot
 // table after Pebble has got a newer one.
-func TestALateReaderAddsNothing(t *testing.T) {
+func TestAnOldViewAddsNothingToTheHotTable(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
@@ -162,9 +162,9 @@ func TestALateReaderAddsNothing(t *testing.T) {
 	wantGet(t, r.Get, "a", "2")
 }
 
-// TestAReaderDuringADrainAddsNothing checks that a view does not add an old value to the
+// TestAReaderDuringADrainAddsNothingToTheHotTable checks that a view does not add an old value to the
 // hot table when a drain has written the key, but the next dataVersion has not begun.
-func TestAReaderDuringADrainAddsNothing(t *testing.T) {
+func TestAReaderDuringADrainAddsNothingToTheHotTable(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
@@ -187,7 +187,7 @@ func TestAReaderDuringADrainAddsNothing(t *testing.T) {
 	wantGet(t, r.Get, "a", "2")
 }
 
-func TestALargeBatchEndsWhatIsHot(t *testing.T) {
+func TestALargeBatchInvalidatesHotKeys(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))
@@ -196,7 +196,7 @@ func TestALargeBatchEndsWhatIsHot(t *testing.T) {
 	wantGet(t, r.Get, "a", "new")
 }
 
-func TestAnInstallEndsWhatIsHot(t *testing.T) {
+func TestAnInstallInvalidatesHotKeys(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	target, source := s.Replica(key(2, 1)), s.Replica(key(2, 2))
@@ -208,9 +208,9 @@ func TestAnInstallEndsWhatIsHot(t *testing.T) {
 	wantGet(t, target.Get, "a", "new")
 }
 
-// TestDeletingSmallRangesKeepsWhatIsHot deletes many small ranges, as a group does after
+// TestDeletingSmallRangesKeepsHotKeys deletes many small ranges, as a group does after
 // several small shards have moved away.
-func TestDeletingSmallRangesKeepsWhatIsHot(t *testing.T) {
+func TestDeletingSmallRangesKeepsHotKeys(t *testing.T) {
 	s := openTest(t, testOptions(t, vfs.NewMem()))
 	defer closeTest(t, s)
 	r := s.Replica(key(2, 1))

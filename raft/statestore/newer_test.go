@@ -15,9 +15,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestNewerVersionsAreNoDamage checks that an unknown version or flag is reported as coming
+// TestNewerVersionsAreNotTreatedAsDamage checks that an unknown version or flag is reported as coming
 // from a newer release, not as damage.
-func TestNewerVersionsAreNoDamage(t *testing.T) {
+func TestNewerVersionsAreNotTreatedAsDamage(t *testing.T) {
 	applied := encodeApplied(appliedRecord{SnapshotMark: raft.SnapshotMark{Index: 3, Term: 2, Membership: fuzzMembership()}})
 	applied[16] |= 2 * installedFlag
 	_, errApplied := decodeApplied(applied)

@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestWindowsAreAll checks that a scan in windows returns the content as of its start,
+// TestAWindowedScanReturnsTheContentAsOfItsStart checks that a scan in windows returns the content as of its start,
 // despite writes between the windows. No window has more keys than requested.
-func TestWindowsAreAll(t *testing.T) {
+func TestAWindowedScanReturnsTheContentAsOfItsStart(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	table := new(table)
 	commit := uint64(0)

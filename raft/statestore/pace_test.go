@@ -50,9 +50,9 @@ func TestCompactionsArePaced(t *testing.T) {
 	}
 }
 
-// TestOpeningWaitsForNoRest checks that compactions are not paced during Open, because
+// TestOpeningDoesNotWaitForPacing checks that compactions are not paced during Open, because
 // pebble.Open waits for one that is due.
-func TestOpeningWaitsForNoRest(t *testing.T) {
+func TestOpeningDoesNotWaitForPacing(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	closeTest(t, openTest(t, o))
 	leaveACompactionDue(t, o)

@@ -23,9 +23,9 @@ func TestATableGrowsByLittle(t *testing.T) {
 	}
 }
 
-// TestArenaKeepsApart makes allocations of all sizes, and checks that they do not overlap. It resets the
+// TestArenaAllocationsDoNotOverlap makes allocations of all sizes, and checks that they do not overlap. It resets the
 // arena between rounds, so that memory is reused.
-func TestArenaKeepsApart(t *testing.T) {
+func TestArenaAllocationsDoNotOverlap(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	sizes := []int{0, 1, 100, arenaLargeBytes - 1, arenaLargeBytes, arenaLargeBytes + 1, arenaPieceBytes - 1, arenaPieceBytes, arenaPieceBytes + 1, 3 * arenaPieceBytes}
 	type allocation struct {

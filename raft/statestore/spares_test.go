@@ -33,7 +33,7 @@ func TestSparesKeepWhatIsInUse(t *testing.T) {
 	}
 }
 
-func TestSparesLeaveWhatViewsLookAt(t *testing.T) {
+func TestASpareTableWithAnOpenViewIsNotReused(t *testing.T) {
 	s := spares{bytesMax: 1 << 20}
 	defer s.close()
 	viewed := new(table)

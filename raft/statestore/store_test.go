@@ -242,7 +242,7 @@ func TestIterMovesBothWays(t *testing.T) {
 	})
 }
 
-func TestViewStaysWhatItWas(t *testing.T) {
+func TestViewIsUnaffectedByLaterWrites(t *testing.T) {
 	onBothEngines(t, func(t *testing.T, s *Store) {
 		r := s.Replica(key(2, 1))
 		put(t, r, 7, "a=1", "b=1")

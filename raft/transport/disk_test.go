@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-func TestNodesTellHowFullTheirDisksAre(t *testing.T) {
+func TestNodesReportHowFullTheirDisksAre(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		a, b := startPair(t)
 		if a.DiskFull(2) != 0 || a.DiskFull(9) != 0 {

@@ -77,7 +77,7 @@ func TestLinkSilentPeerGoesDown(t *testing.T) {
 	}
 }
 
-func TestLinkNewBootIsADeath(t *testing.T) {
+func TestLinkGoesDownWhenThePeerRestarts(t *testing.T) {
 	a, _ := upPair(t)
 	restarted := newLink(23)
 	if !a.handlePing(timeAt(41*ms), restarted.nextPing(timeAt(40*ms), timeAt(40*ms).UnixMilli()), testSuspect) {

@@ -125,7 +125,7 @@ func TestMemoryMessages(t *testing.T) {
 }
 
 // A packet shares no memory with its sender, and is dropped if its receiver restarts.
-func TestMemoryIsAWire(t *testing.T) {
+func TestMemoryPacketsAreCopiedAndDroppedOnRestart(t *testing.T) {
 	w := newMemoryWorld(1, 1, 2)
 	w.SetFaults(1, 2, Faults{DelayMin: 10 * ms, DelayMax: 11 * ms})
 	m := largeMessage(1, 3)

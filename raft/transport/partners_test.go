@@ -36,7 +36,7 @@ func (f *faultyNet) dials() int {
 	return len(f.conns)
 }
 
-func TestTheHigherWishSetsThePace(t *testing.T) {
+func TestTheHigherRequestedPingRateApplies(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		nodes, networks := startUnpartnered(t, 2)
 		a, b := nodes[0], nodes[1]
@@ -69,7 +69,7 @@ func TestTheHigherWishSetsThePace(t *testing.T) {
 	})
 }
 
-func TestAMessageOrAQuestionWakesALine(t *testing.T) {
+func TestAMessageOrALivenessQueryWakesAnIdleConnection(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		nodes, networks := startUnpartnered(t, 2)
 		a, b := nodes[0], nodes[1]
@@ -119,7 +119,7 @@ func TestBesideAnEarlierVersionAllArePartners(t *testing.T) {
 
 // Node 1 watches all nodes, nodes 2 and 3 are partners, and node 4 pings nobody. Node 4 must learn from node 1 which
 // nodes serve.
-func TestTheWatcherTellsWhoServes(t *testing.T) {
+func TestTheWatcherReportsWhichNodesServe(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		nodes, networks := startUnpartnered(t, 4)
 		nodes[0].WatchAll(true)

@@ -149,7 +149,7 @@ func TestReconnectsToARestartedPeer(t *testing.T) {
 
 // A reset connection must mark the peer as down at once, without waiting for SuspectAfter. This saves an election
 // timeout.
-func TestResetConnectionIsADeathAtOnce(t *testing.T) {
+func TestAResetConnectionMarksThePeerDownAtOnce(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		slow := func(o *Options) { o.Timing.SuspectAfter = time.Hour }
 		a, b := startNode(t, nodeSpec{id: 1, change: slow}), startNode(t, nodeSpec{id: 2, change: slow})
@@ -161,7 +161,7 @@ func TestResetConnectionIsADeathAtOnce(t *testing.T) {
 }
 
 // A reset of the peer's connection to this node must count too, because it may be the only sign of a failure.
-func TestResetOfTheirConnectionIsADeath(t *testing.T) {
+func TestAResetIncomingConnectionMarksThePeerDown(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		slow := func(o *Options) { o.Timing.SuspectAfter = time.Hour }
 		network := newFaultyNet(t)
@@ -177,7 +177,7 @@ func TestResetOfTheirConnectionIsADeath(t *testing.T) {
 	})
 }
 
-func TestSilenceIsADeath(t *testing.T) {
+func TestASilentPeerIsMarkedDown(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
 		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})

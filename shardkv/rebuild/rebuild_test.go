@@ -62,9 +62,9 @@ func emptySnapshot(t *testing.T) (raft.SnapshotMark, func() ([]byte, error)) {
 	return snapshot.Mark, snapshot.Next
 }
 
-// TestRecordsTellTheirLevel checks the feature level that each kind of record needs. Only large strings and large
+// TestRecordsCarryTheirLevel checks the feature level that each kind of record needs. Only large strings and large
 // elements need level 3.
-func TestRecordsTellTheirLevel(t *testing.T) {
+func TestRecordsCarryTheirLevel(t *testing.T) {
 	if got := (Record{Type: byte(keyspace.KindText)}).Level(); got != protocol.Level3 {
 		t.Errorf("a page of a large element needs level %d", got)
 	}

@@ -127,7 +127,7 @@ var allowedImports = map[string][]string{
 // wiringPackages lists the prefixes of the packages that assemble the others. They may import any package.
 var wiringPackages = []string{"node", "cmd/", "tests/", "internal/testkit/"}
 
-func TestArrowsPointAtTheCore(t *testing.T) {
+func TestPackagesHaveOnlyAllowedImports(t *testing.T) {
 	eachFile(t, func(pkg, file string, imports []string) {
 		if strings.HasSuffix(file, "_test.go") || isWiring(pkg) {
 			return
@@ -147,9 +147,10 @@ func TestArrowsPointAtTheCore(t *testing.T) {
 	})
 }
 
-// TestOneFileKnowsTheLanguages checks that only one file of shardkv imports the Redis and etcd implementations. To the
-// rest of shardkv, a program (the Redis or etcd commands that run together) is just a function on keys.
-func TestOneFileKnowsTheLanguages(t *testing.T) {
+// TestOnlyOneShardkvFileImportsRedisAndEtcd checks that only one file of shardkv imports the Redis and etcd
+// implementations. To the rest of shardkv, a program (the Redis or etcd commands that run together) is just a function
+// on keys.
+func TestOnlyOneShardkvFileImportsRedisAndEtcd(t *testing.T) {
 	allowedFiles := []string{"shardkv/internal/batches/languages.go", "shardkv/options.go"} // options.go has the released field Options.Scripts
 	eachFile(t, func(pkg, file string, imports []string) {
 		isAllowed := slices.ContainsFunc(allowedFiles, func(name string) bool { return strings.HasSuffix(file, name) })

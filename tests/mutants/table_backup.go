@@ -45,7 +45,7 @@ func backupMutants() []*mutant {
 			name:    "write-before-its-cause",
 			breaks:  "a backup that contains a write also contains everything that the writer had seen",
 			changes: in("shardkv/submit.go", "g.raiseMoment(moment)", "g.raiseMoment(0)"),
-			killers: by("./shardkv", "TestAWriteIsNotBeforeWhatItsClientKnows"),
+			killers: by("./shardkv", "TestAWriteNeverGetsAnEarlierMomentThanItsClientSent"),
 		},
 		{
 			name:    "faulty-client-ends-backups",
@@ -99,13 +99,13 @@ func backupMutants() []*mutant {
 			name:    "two-clusters-at-a-place",
 			breaks:  "a location belongs to one cluster",
 			changes: in("internal/ops/backup/owner.go", "if len(records) > 0 && len(Of(cluster, records)) == 0 {", "if false {"),
-			killers: by(backup, "TestAPlaceBelongsToOneCluster"),
+			killers: by(backup, "TestALocationBelongsToOneCluster"),
 		},
 		{
 			name:    "backups-after-a-take-over",
 			breaks:  "a cluster stores nothing after another one has taken the location over",
 			changes: in("internal/ops/backup/records.go", `owner != "" && owner != r.ClusterID`, "false"),
-			killers: by(backup, "TestAPlaceBelongsToOneCluster"),
+			killers: by(backup, "TestALocationBelongsToOneCluster"),
 		},
 		{
 			name:    "sweep-forgets-lists",

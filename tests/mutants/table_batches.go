@@ -40,7 +40,7 @@ func batchMutants() []*mutant {
 			name:    "batch-trusts-its-memory",
 			breaks:  "a batch that used cached keys has no effect if they were written since",
 			changes: in("shardkv/internal/batches/entry.go", "compares[j] = machine.ContentIs(", "compares[j].Target, _ = 0, machine.ContentIs("),
-			killers: by(server, "TestBatchesRemember"),
+			killers: by(server, "TestAScriptNeedNotFetchKeysThatThePreviousOneWrote"),
 		},
 		{
 			name:    "fence-lets-writes-pass",

@@ -20,7 +20,7 @@ func clientMutants() []*mutant {
 			name:    "cut-off-node-keeps-clients",
 			breaks:  "a partitioned node redirects its clients to the others",
 			changes: in("resp/internal/finder/finder.go", "cutOff := len(all) > 2 && f.peers.Alone()", "cutOff := false"),
-			killers: by("./resp/internal/finder", "TestWhoTakesClients"),
+			killers: by("./resp/internal/finder", "TestWhichNodesAcceptClients"),
 		},
 		{
 			name:    "invalidation-overtakes-value",
@@ -32,7 +32,7 @@ func clientMutants() []*mutant {
 			name:    "interrupted-watch-keeps-caches",
 			breaks:  "clients with caches are notified if invalidations may be late",
 			changes: in("client/watchstream.go", "if s.watcher.spec.namesOnly && !stopped {", "if false {"),
-			killers: append(by(node, "TestAWatchOfNamesTellsWhenItIsInterrupted"), by("./tests/virtual", "TestCachesAreOutdatedOnlyBriefly")...),
+			killers: append(by(node, "TestAWatchOfNamesReportsInterruptions"), by("./tests/virtual", "TestCachesAreOutdatedOnlyBriefly")...),
 		},
 		{
 			name:    "hidden-names-are-told",

@@ -56,7 +56,7 @@ func coordinatorMutants() []*mutant {
 			name:    "participants-forget-too-early",
 			breaks:  "a client acknowledges a participant's number only after it has the results",
 			changes: in("client/routing/commit.go", "int(answer.GetResultBytes())\n", "int(answer.GetResultBytes())\n\tp.number.finish()\n"),
-			killers: by(routing, "TestAnswersOfParticipantsAreKeptUntilTheyAreThere"),
+			killers: by(routing, "TestParticipantResultsAreNotAcknowledgedBeforeTheyArrive"),
 		},
 		{
 			name:    "values-of-different-moments",

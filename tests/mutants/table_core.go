@@ -21,7 +21,7 @@ func coreMutants() []*mutant {
 			name:    "two-votes-a-term",
 			breaks:  "a replica votes at most once per term",
 			changes: in("raft/elections.go", "r.role != Leader && (r.votedFor == 0 || r.votedFor == m.From)", "r.role != Leader"),
-			killers: by(raft, "TestOneVoteATerm"),
+			killers: by(raft, "TestOneVotePerTerm"),
 		},
 		{
 			name:    "vote-for-a-shorter-log",
@@ -45,7 +45,7 @@ func coreMutants() []*mutant {
 			name:    "acknowledgement-of-a-replaced-entry",
 			breaks:  "a completed write does not mark the entries that have since replaced it as durable",
 			changes: in("raft/append_entries.go", "\tr.disk.entriesReplaced(last)\n", ""),
-			killers: by(raft, "TestAReplacedWriteVouchesForNothing"),
+			killers: by(raft, "TestAReplacedWriteDoesNotMakeNewEntriesDurable"),
 		},
 		{
 			name:    "old-term-counted",
@@ -105,7 +105,7 @@ func coreMutants() []*mutant {
 			name:    "read-answer-of-an-earlier-life",
 			breaks:  "a reply to a read from before a restart is ignored",
 			changes: in("raft/readindex.go", "uint64(r.rand(1<<31-1)+1) << 32", "1 << 32"),
-			killers: by(raft, "TestReadAnswerOfAnEarlierLife"),
+			killers: by(raft, "TestReadReplyFromBeforeARestartIsIgnored"),
 		},
 		{
 			name:    "lease-without-acknowledgement",
@@ -201,7 +201,7 @@ func coreMutants() []*mutant {
 			name:    "snapshot-of-the-lost-taken",
 			breaks:  "a recovered group does not install snapshots of replicas from before its recovery",
 			changes: in("raft/snapshot.go", "return !r.memberships.current().isLost(from) && r.replacesState", "return r.replacesState"),
-			killers: by("./raft/multiraft", "TestASnapshotOfTheLostIsNotTaken"),
+			killers: by("./raft/multiraft", "TestASurvivorRefusesASnapshotFromLostReplicas"),
 		},
 		{
 			name:    "learner-counted",

@@ -49,7 +49,7 @@ func crowdMutants() []*mutant {
 			name:    "crowd-kv-leader-never-short",
 			breaks:  "a leader that is out of memory refuses large forwarded requests",
 			changes: in("shardkv/origin.go", "c.server.options.Gate.Short()", "false"),
-			killers: by("./shardkv", "TestAShortLeaderRefusesLargeForwardedRequests"),
+			killers: by("./shardkv", "TestALeaderLowOnMemoryRefusesLargeForwardedRequests"),
 		},
 		{
 			name:    "crowd-kv-read-for-nobody",

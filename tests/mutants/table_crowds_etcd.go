@@ -19,7 +19,7 @@ func etcdCrowdMutants() []*mutant {
 			name:    "crowd-rpc-parts-free",
 			breaks:  "the parts of a request count towards its memory",
 			changes: in("internal/base/admit/admitrpc/receive.go", "decodedBytes > body.Len() &&", "false &&"),
-			killers: by("./internal/base/admit/admitrpc", "TestARequestCountsAsWhatItBecomes"),
+			killers: by("./internal/base/admit/admitrpc", "TestARequestIsChargedItsDecodedSize"),
 		},
 		{
 			name:    "crowd-rpc-unsent-free",

@@ -25,7 +25,7 @@ func damageMutants() []*mutant {
 			name:    "damage-forgotten-by-restart",
 			breaks:  "a replica's mark as damaged survives a restart",
 			changes: in("raft/statestore/pebble_damage.go", "c.marks.load(names, markName)", ""),
-			killers: by("./raft/statestore", "TestAMarkGoesWithItsDamage"),
+			killers: by("./raft/statestore", "TestADamageMarkIsClearedWhenTheDamageIsGone"),
 		},
 		{
 			name:    "damage-beside-old-release",

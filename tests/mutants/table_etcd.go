@@ -154,7 +154,7 @@ func etcdMutants() []*mutant {
 			breaks: "the list of members has the addresses of several nodes",
 			changes: in("internal/etcd/door/cluster.go",
 				"addrs = addressesFor(c.endpoints, m.Name, liveAddrs, v.s.roster.former(liveAddrs, v.s.options.Client.Map()))", "_ = liveAddrs"),
-			killers: append(by("./internal/etcd/door", "TestAClientThatNamesAFailedNodeIsToldTheOthers"),
+			killers: append(by("./internal/etcd/door", "TestAClientThatNamesAFailedNodeGetsTheOtherAddresses"),
 				by("./node", "TestEtcdClientsOfSeveralNodes")...),
 		},
 		{

@@ -62,7 +62,7 @@ func fileMutants() []*mutant {
 			name:    "silent-voter-counts-as-whole",
 			breaks:  "a new leader does not assume that a silent voter is undamaged",
 			changes: in("raft/multiraft/damage.go", " && p.Match > 0 && r.worker.h.alive(p.Member.Node)", ""),
-			killers: by("./raft/multiraft", "TestANewLeaderDoesNotTakeASilentVoterForWhole"),
+			killers: by("./raft/multiraft", "TestANewLeaderDoesNotAssumeASilentVoterIsIntact"),
 		},
 	}
 }

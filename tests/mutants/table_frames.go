@@ -20,7 +20,7 @@ func frameMutants() []*mutant {
 			name:    "local-read-confirms-the-leader",
 			breaks:  "a response that may have come from a follower says nothing about the leader",
 			changes: in("client/routing/router.go", " && !current.selfLeads", ""),
-			killers: by(routing, "TestAReadThatStaysConfirmsNoLeader"),
+			killers: by(routing, "TestALocalReadDoesNotConfirmTheLeader"),
 		},
 		{
 			name:    "frames-compare-at-each-replica",
@@ -169,7 +169,7 @@ func frameMutants() []*mutant {
 			name:    "frame-believes-the-shard-of-a-command",
 			breaks:  "a key is stored only in its shard",
 			changes: in("shardkv/internal/requests/frame.go", " == shardmap.ShardID(shard)", " == shardmap.Shard(key, shards)"),
-			killers: by(server, "TestWhatIsWrongIsRefusedByItself"),
+			killers: by(server, "TestAnInvalidPartOfAFrameIsRefusedAlone"),
 		},
 		{
 			name:    "frame-sends-a-dropped-call",

@@ -7,7 +7,7 @@ func healthMutants() []*mutant {
 			name:    "can-stop-accepts-half",
 			breaks:  "all groups keep serving without the nodes that can-stop accepts",
 			changes: in("internal/ops/report/canstop.go", "left := voters - len(lost);", "left := voters - len(lost) + 1;"),
-			killers: by("./tests/sim", "TestPromisesAreTried"),
+			killers: by("./tests/sim", "TestNodesDeclaredSafeToStopCanBeStopped"),
 		},
 		{
 			name:    "no-zone-is-a-zone",

@@ -173,7 +173,7 @@ func importMutants() []*mutant {
 			name:    "import-trusts-restarted-source",
 			breaks:  "a source that has restarted without its data does not count as a copy",
 			changes: in(files+"eviction.go", "g.master.runID() == g.count.Server", "true"),
-			killers: by(virtual, "TestARestartedSourceIsNoCopy"),
+			killers: by(virtual, "TestARestartedSourceDoesNotCountAsACopy"),
 		},
 		{
 			name:    "import-forgets-its-files",

@@ -50,7 +50,7 @@ func keyMutants() []*mutant {
 			name:    "expiry-by-the-local-clock",
 			breaks:  "keys expire by the group's time, which comes from the log",
 			changes: in("shardkv/internal/machine/time.go", "\tm.state.Time = max(m.state.Time, m.clock)\n", "\tm.state.Time = time.Now().UnixMilli()\n"),
-			killers: by(machine, "TestKeysGoWhenGroupTimeSaysSo"),
+			killers: by(machine, "TestKeysExpireByGroupTime"),
 		},
 		{
 			name:    "time-steps-back-too-early",
@@ -104,7 +104,7 @@ func keyMutants() []*mutant {
 			name:    "local-read-that-insists",
 			breaks:  "if the local replica does not answer a read, it goes to the leader at once",
 			changes: in("client/routing/localreads.go", "\tif !a.local {", "\tif true {"),
-			killers: by(routing, "TestAnOwnReplicaThatDoesNotHelp"),
+			killers: by(routing, "TestAFailedLocalReadGoesToTheLeader"),
 		},
 		{
 			name:    "nearby-read-without-an-index",
@@ -170,7 +170,7 @@ func keyMutants() []*mutant {
 			name:    "sent-to-nobody-for-ever",
 			breaks:  "a client that was sent to a removed group returns to the owner in the map",
 			changes: in("client/routing/routes.go", "{ delete(r.hints, shard) }", "{}"),
-			killers: by(routing, "TestMovedToAGroupThatIsNoMore"),
+			killers: by(routing, "TestMovedToADeletedGroup"),
 		},
 		{
 			name:    "sent-to-the-silent-for-ever",
@@ -182,7 +182,7 @@ func keyMutants() []*mutant {
 			name:    "last-answers-unheard",
 			breaks:  "a response from a shard that is moving away also tells the client the new group",
 			changes: in("client/routing/router.go", "newOwner != 0 && r.routes.moved(", "newOwner != 0 && newOwner == current.group && r.routes.moved("),
-			killers: by(routing, "TestAnAnswerTellsWhereTheShardGoes"),
+			killers: by(routing, "TestAResponseNamesTheShardsNextGroup"),
 		},
 		{
 			name:    "renumbered-after-a-possible-effect",
@@ -206,7 +206,7 @@ func keyMutants() []*mutant {
 			name:    "event-before-commit",
 			breaks:  "a watch reports only committed changes",
 			changes: in("shardkv/internal/machine/machine.go", "func (m *Machine) Finish(b *statestore.Batch) {\n", "func (m *Machine) Finish(b *statestore.Batch) {\n\tm.History.publish(m.tracker.index, nil)\n"),
-			killers: by(machine, "TestNothingIsToldBeforeItIsCommitted"),
+			killers: by(machine, "TestNoEventIsPublishedBeforeItIsCommitted"),
 		},
 		{
 			name:    "expired-keys-not-counted",

@@ -31,7 +31,7 @@ func libraryMutants() []*mutant {
 			name:    "unlock-hides-a-loss",
 			breaks:  "Unlock reports that the lock was lost",
 			changes: in("client/lock.go", "l.vanished.Store(true)", "l.vanished.Store(false)"),
-			killers: by("./tests/virtual", "TestUnlockTellsOfALoss"),
+			killers: by("./tests/virtual", "TestUnlockReportsALostLock"),
 		},
 		{
 			name:    "mirror-shows-half-a-shard",
@@ -73,13 +73,13 @@ func libraryMutants() []*mutant {
 			name:    "login-takes-any-password",
 			breaks:  "logging in at the gRPC port needs the user's password",
 			changes: in("node/internal/guard/login.go", "!flagPasswords.Accepts(t, u, l.password)", "u == nil"),
-			killers: by("./node", "TestALoginDecides"),
+			killers: by("./node", "TestALoginDeterminesTheRights"),
 		},
 		{
 			name:    "login-takes-nopass",
 			breaks:  "a restricted certificate cannot become a user that has no password",
 			changes: in("node/internal/guard/login.go", "g.options.TLS && u.NoPass", "false && u.NoPass"),
-			killers: by("./node", "TestALoginDecides"),
+			killers: by("./node", "TestALoginDeterminesTheRights"),
 		},
 		{
 			name:    "first-groups-do-not-wait",

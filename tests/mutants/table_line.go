@@ -45,7 +45,7 @@ func lineMutants() []*mutant {
 			name:    "read-of-a-locked-key",
 			breaks:  "a read of a key that was locked when it began waits for the end of the lock",
 			changes: in("shardkv/internal/leader/reads.go", "r.OneKey && lock.Since > r.Index:", "r.OneKey:"),
-			killers: by(shardkv, "TestWhoMeetsALockWaits"),
+			killers: by(shardkv, "TestARequestForALockedKeyWaits"),
 		},
 		{
 			name:    "reader-waits-for-younger-locks",

@@ -68,7 +68,7 @@ func lookupMutants() []*mutant {
 			name:    "hot-table-survives-a-large-batch",
 			breaks:  "the hot table forgets what a batch changes in Pebble directly",
 			changes: in("raft/statestore/buffer.go", "b.bypass(func() error { return b.apply(batch, noPause) })", "b.apply(batch, noPause)"),
-			killers: by(statestore, "TestALargeBatchEndsWhatIsHot"),
+			killers: by(statestore, "TestALargeBatchInvalidatesHotKeys"),
 		},
 		{
 			name:   "hot-key-not-updated",
@@ -89,20 +89,20 @@ func lookupMutants() []*mutant {
 			breaks: "only the latest value enters the hot table",
 			changes: in("raft/statestore/hot.go",
 				"version == b.stored.dataVersion && !b.stored.isChanging(key)", "!b.stored.isChanging(key)"),
-			killers: by(statestore, "TestALateReaderAddsNothing"),
+			killers: by(statestore, "TestAnOldViewAddsNothingToTheHotTable"),
 		},
 		{
 			name:    "reader-overtakes-a-drain",
 			breaks:  "nothing that was read enters the hot table during a drain",
 			changes: in("raft/statestore/hot.go", " && !b.stored.isChanging(key)", ""),
-			killers: by(statestore, "TestAReaderDuringADrainAddsNothing"),
+			killers: by(statestore, "TestAReaderDuringADrainAddsNothingToTheHotTable"),
 		},
 		{
 			name:   "hot-table-outlives-an-install",
 			breaks: "the hot table forgets what an install or a range replaces",
 			changes: in("raft/statestore/hot.go",
 				"defer setNamespace(b.owner.hot.namespaces.Add(1))", "defer setNamespace(1)"),
-			killers: by(statestore, "TestAnInstallEndsWhatIsHot"),
+			killers: by(statestore, "TestAnInstallInvalidatesHotKeys"),
 		},
 		{
 			name:   "set-reads-in-a-used-shard",

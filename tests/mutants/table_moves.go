@@ -20,7 +20,7 @@ func moveMutants() []*mutant {
 			name:    "another-cluster's-node-answers",
 			breaks:  "a node of another cluster that now uses an old address is ignored, because its responses could cause the deletion of replicas",
 			changes: in("shardctrler/caller.go", "len(target) > 0 && target[0] != ownCluster", "len(target) > 0 && target[0] == \"\" && ownCluster != \"\""),
-			killers: by(controller, "TestAnotherClusterIsNoAnswer"),
+			killers: by(controller, "TestANodeOfAnotherClusterRefusesOurCalls"),
 		},
 		{
 			name:    "forgotten-replicas-count-as-removed",
@@ -32,7 +32,7 @@ func moveMutants() []*mutant {
 			name:    "silent-member-counts-as-upgraded",
 			breaks:  "an upgrade is finished only if every member of the cluster has said that it supports the new feature level",
 			changes: in("shardctrler/upgrade.go", "levels.nodes = append(levels.nodes, node)", "if node.downSince.IsZero() {\n\t\t\tlevels.nodes = append(levels.nodes, node)\n\t\t}"),
-			killers: by(controller, "TestWhoIsInTheWay"),
+			killers: by(controller, "TestUnresponsiveOrOldMembersBlockTheUpgrade"),
 		},
 		{
 			name:    "level-rises-past-a-new-member",
@@ -50,7 +50,7 @@ func moveMutants() []*mutant {
 			name:    "recovered-copy-goes-on-serving",
 			breaks:  "a recovered group drops shards that other groups serve in later generations",
 			changes: in("shardkv/internal/moves/settle.go", "h.servedGeneration() < generation && len(entries)", "false && len(entries)"),
-			killers: by(moves, "TestWhatIsSettled"),
+			killers: by(moves, "TestWhichOldCopiesAreSettled"),
 		},
 		{
 			name:    "ended-early-and-applied-again",
@@ -98,13 +98,13 @@ func moveMutants() []*mutant {
 			name:    "two-groups-leave-one-node",
 			breaks:  "groups that give replicas to a new node at the same time take them from different nodes",
 			changes: in("shardctrler/internal/topology/plan_replicas.go", "if p.pending[g.ID] {", "if false {"),
-			killers: by(topology, "TestANodeMoreCopiesNothingTwice"),
+			killers: by(topology, "TestAddingANodeCopiesNothingTwice"),
 		},
 		{
 			name:    "idle-leader-believed",
 			breaks:  "an idle leader without reachable followers does not count as a leader",
 			changes: in("shardctrler/multiraft.go", "if s.Asleep && !s.HasQuorum {", "if false {"),
-			killers: by(controller, "TestAnIdleLeaderWithoutFollowersIsNone"),
+			killers: by(controller, "TestAnIdleLeaderWithoutAQuorumDoesNotCountAsLeader"),
 		},
 		{
 			name:    "abandoned-snapshot-refuses-others",
@@ -116,7 +116,7 @@ func moveMutants() []*mutant {
 			name:    "goes-to-one-that-has-just-died",
 			breaks:  "a group does not get a set of voters of which a majority may be down",
 			changes: in("shardctrler/internal/topology/plan_replicas.go", "p.observedNode(m.Node).Alive && m.Lag >= 0 && m.Lag <= lagMax", "p.observedNode(m.Node).Alive && lagMax > 0"),
-			killers: by(topology, "TestAGroupGoesToThoseThatAreThere"),
+			killers: by(topology, "TestANewMembershipNeedsACaughtUpMajority"),
 		},
 		{
 			name:    "taken-back-by-a-timer",
@@ -170,7 +170,7 @@ func moveMutants() []*mutant {
 			name:    "touched-twice-comes-once-behind-a-clear",
 			breaks:  "the keys after a deleted range are copied again",
 			changes: in("shardkv/internal/machine/copy_pages.go", "\t\t\tlastTouch[t.item] = len(touches)\n", "\t\t\tif _, touched := lastTouch[t.item]; !touched {\n\t\t\t\tlastTouch[t.item] = len(touches)\n\t\t\t}\n"),
-			killers: by(machine, "TestAPageSaysOnceWhatIsSo"),
+			killers: by(machine, "TestARewrittenKeyAppearsOnceInAPage"),
 		},
 		{
 			name:    "writers-not-slowed",
@@ -188,7 +188,7 @@ func moveMutants() []*mutant {
 			name:    "moved-before-all-was-told",
 			breaks:  "a watch is told that its shard has moved only after all changes were reported",
 			changes: in("shardkv/internal/watches/events.go", "if len(w.unserved) > 0 && end {\n\t\tw.endMoved", "if len(w.unserved) > 0 {\n\t\tw.endMoved"),
-			killers: by(shardkv, "TestALateWatchIsToldAllOfAShardThatLeft"),
+			killers: by(shardkv, "TestALateWatchGetsAllEventsOfAShardThatLeft"),
 		},
 		{
 			name:    "moves-without-rest",
@@ -200,7 +200,7 @@ func moveMutants() []*mutant {
 			name:    "moves-without-rest-at-the-source",
 			breaks:  "a busy group pauses between outgoing shards",
 			changes: in("shardkv/move_source.go", "case !known && p.isCoolingDown():", "case !known && p.isCoolingDown() && false:"),
-			killers: by(shardkv, "TestTheSourceRestsToo"),
+			killers: by(shardkv, "TestTheSourcePausesBeforeItsNextMove"),
 		},
 		{
 			name:    "writes-wait-for-activate",
@@ -224,13 +224,13 @@ func moveMutants() []*mutant {
 			name:    "writes-follow-hand-off",
 			breaks:  "writers of a shard that is moving away are redirected without a log entry",
 			changes: in("shardkv/move_source.go", "\t\t\tp.group.leaving.Store(shard, true)\n", ""),
-			killers: by(shardkv, "TestWritesGoAhead"),
+			killers: by(shardkv, "TestWritesDuringAHandOffAreRedirectedAtOnce"),
 		},
 		{
 			name:    "hand-off-never-over",
 			breaks:  "writers are redirected in advance only until the handoff is decided",
 			changes: in("shardkv/move_source.go", "func() { p.group.leaving.Delete(shard) }", "func() {}"),
-			killers: by(shardkv, "TestWritesGoAhead"),
+			killers: by(shardkv, "TestWritesDuringAHandOffAreRedirectedAtOnce"),
 		},
 		{
 			name:    "hand-off-at-any-time",
@@ -287,7 +287,7 @@ func moveMutants() []*mutant {
 			name:    "membership-observed-uncommitted",
 			breaks:  "a membership is recorded only when it can no longer be undone",
 			changes: in("shardctrler/host.go", "return st.Unsettled || len(st.Membership.Outgoing) > 0", "return len(st.Membership.Outgoing) > 0"),
-			killers: by(controller, "TestWhatMayBeUndoneIsNotObserved"),
+			killers: by(controller, "TestAnUncommittedMembershipIsNotReported"),
 		},
 		{
 			name:    "replica-id-given-again",

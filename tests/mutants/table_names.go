@@ -25,7 +25,7 @@ func nameMutants() []*mutant {
 			name:    "gossip-open-to-all",
 			breaks:  "gossip listens only at the address of the given name",
 			changes: in("gossip/gossip.go", "c.BindAddr, c.BindPort = bind.String(), port", "c.BindAddr, c.BindPort = host, port"),
-			killers: by("./gossip", "TestListensWhereItIsTold"),
+			killers: by("./gossip", "TestListensAtTheConfiguredAddress"),
 		},
 	}
 }

@@ -50,7 +50,7 @@ func nodeMutants() []*mutant {
 			name:    "handed-to-who-is-out-of-reach",
 			breaks:  "a leader does not hand over to a node that it cannot reach",
 			changes: in("raft/multiraft/leadership.go", "if to == 0 || !r.reaches(to) {", "if to == 0 {"),
-			killers: by(multiraft, "TestNothingIsHandedToWhoIsOutOfReach"),
+			killers: by(multiraft, "TestLeadershipIsNotHandedToAnUnreachableNode"),
 		},
 		{
 			name:    "two-copies-run",
@@ -68,7 +68,7 @@ func nodeMutants() []*mutant {
 			name:    "slow-disks-are-deaths",
 			breaks:  "a node with a slow disk does not count as dead, and pauses of all disks do not make leaderships move around",
 			changes: in("raft/multiraft/watchdog.go", "min(2*wd.factor, factorMax)", "1"),
-			killers: by(multiraft, "TestSlowDisksAreNotDeaths"),
+			killers: by(multiraft, "TestSlowDisksAreNotMistakenForDeadNodes"),
 		},
 		{
 			name:    "entry-applied-twice",
@@ -102,7 +102,7 @@ func nodeMutants() []*mutant {
 			name:    "snapshot-replays-an-entry",
 			breaks:  "entries that a snapshot includes are not applied again",
 			changes: in("raft/multiraft/applyqueue.go", "q.entries[0].Index <= index {", "q.entries[0].Index < index {"),
-			killers: by(multiraft, "TestAJumpDropsWhatTheSnapshotHolds"),
+			killers: by(multiraft, "TestASnapshotDropsTheQueuedEntriesThatItCovers"),
 		},
 		{
 			name:   "log-reset-before-the-install",
@@ -131,13 +131,13 @@ func nodeMutants() []*mutant {
 			name:    "undecided-answered-as-failed",
 			breaks:  "a proposal with an open outcome ends as unknown, not as failed",
 			changes: in("raft/multiraft/ticks.go", "\th.failWaiters(waiters, ErrUnknown)\n\tlateReads = append", "\th.failWaiters(waiters, r.notLeader())\n\tlateReads = append"),
-			killers: by(multiraft, "TestReplacedIsNoEffectAndUndecidedIsUnknown"),
+			killers: by(multiraft, "TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown"),
 		},
 		{
 			name:    "answered-for-another-term",
 			breaks:  "if another entry was committed at a proposal's index, the proposal had no effect, and the response says so",
 			changes: in("raft/multiraft/apply.go", "if w.term != pending.term {", "if false {"),
-			killers: by(multiraft, "TestReplacedIsNoEffectAndUndecidedIsUnknown"),
+			killers: by(multiraft, "TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown"),
 		},
 		{
 			name:    "lease-not-checked-again",
@@ -209,7 +209,7 @@ func nodeMutants() []*mutant {
 			name:    "impatience-ends-the-map's-stream",
 			breaks:  "a newer map arrives, however often it is requested",
 			changes: in("shardctrler/mapsource.go", "wait, kick = min(wait, remaining), nil", "wait = min(wait, remaining)"),
-			killers: by("./shardctrler", "TestImpatienceBringsTheMapNoLater"),
+			killers: by("./shardctrler", "TestFrequentRefreshesDoNotDelayTheMap"),
 		},
 		{
 			name:    "next-leader-forgets-who-is-away",

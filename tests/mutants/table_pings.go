@@ -8,7 +8,7 @@ func pingMutants() []*mutant {
 			name:    "pings-go-one-way",
 			breaks:  "a node pings every peer that asks for pings",
 			changes: in("raft/transport/pace.go", "next := max(requested, l.peerRequested)", "next := requested"),
-			killers: by(transport, "TestTheHigherWishSetsThePace"),
+			killers: by(transport, "TestTheHigherRequestedPingRateApplies"),
 		},
 		{
 			name:    "earlier-version-gets-no-pings",
@@ -20,7 +20,7 @@ func pingMutants() []*mutant {
 			name:    "watcher-ignores-reports",
 			breaks:  "the watcher quickly pings a node that another node reports as silent",
 			changes: in("raft/transport/server.go", "if p.silent != nil {", "if false {"),
-			killers: by(transport, "TestTheWatcherTellsWhoServes"),
+			killers: by(transport, "TestTheWatcherReportsWhichNodesServe"),
 		},
 		{
 			name:    "one-late-peer-slows-all",

@@ -32,7 +32,7 @@ func probationMutants() []*mutant {
 			name:    "short-lives-reset-replace-after",
 			breaks:  "the replicas of a node that keeps failing are replaced",
 			changes: in(topology+"/plan_probation.go", "unfit[n.ID] = true", "unfit[n.ID] = false"),
-			killers: by("./"+topology, "TestProbationOutlastsShortLives"),
+			killers: by("./"+topology, "TestProbationOutlastsShortUptimes"),
 		},
 		{
 			name:    "probation-before-the-upgrade",

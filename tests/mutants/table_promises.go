@@ -139,13 +139,13 @@ func promiseMutants() []*mutant {
 			name:    "promise-waiter-is-named",
 			breaks:  "only callers that have acquired a lock are named as its holder",
 			changes: in("client/lockholder.go", "if !first.Claimed {", "if false {"),
-			killers: by("./tests/virtual", "TestOnlyHoldersAreNamed"),
+			killers: by("./tests/virtual", "TestOnlyCallersThatAcquiredALockAreReportedAsHolders"),
 		},
 		{
 			name:    "promise-renewal-undoes-a-claim",
 			breaks:  "Holder names the holder",
 			changes: in("client/lock.go", "IfVersion(l.version)", "IfPresent()"),
-			killers: by("./tests/virtual", "TestALateRenewalLeavesTheClaim"),
+			killers: by("./tests/virtual", "TestALateRenewalDoesNotDisplaceTheLockHolder"),
 		},
 		{
 			name:    "promise-waiters-read-the-queue",

@@ -56,7 +56,7 @@ func spreadMutants() []*mutant {
 			name:    "unframed-chain-has-conditions",
 			breaks:  "the result of a write says whether its own condition held",
 			changes: in("client/routing/belowlevel4.go", " && !slices.ContainsFunc(c.Request.GetOps(), isConditional)", ""),
-			killers: by(routing, "TestWhatAnUnframedChainLeavesOut"),
+			killers: by(routing, "TestOperationsExcludedFromAnUnframedChain"),
 		},
 		{
 			name:    "commands-ordered-twice",

@@ -119,7 +119,7 @@ func standbyMutants() []*mutant {
 			name:    "frozen-backup-counts",
 			breaks:  "only the archive proves a freeze",
 			changes: in(backup+"takeover.go", "if r.Archived && r.Cut > last.Cut {", "if r.Cut > last.Cut {"),
-			killers: by(virtual, "TestAFrozenBackupIsNoFrozenArchive"),
+			killers: by(virtual, "TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver"),
 		},
 		{
 			name:   "abandoned-standby-takes-over",

@@ -77,7 +77,7 @@ func TestFailuresAreCountedAndHaveNoLatency(t *testing.T) {
 	}
 }
 
-func TestAPacedWorkloadBringsWhatItNeeds(t *testing.T) {
+func TestPickingWorkloadsAddsTheirPrerequisites(t *testing.T) {
 	for patterns, want := range map[string]int{"put-half": 2, "put-half,put-256": 2, "get-*": 2, "*": len(workloads), "put-1,put-1": 1} {
 		if picked, err := pickWorkloads(patterns); err != nil || len(picked) != want {
 			t.Errorf("%q picks %v, %v", patterns, picked, err)

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestTheMiddle(t *testing.T) {
+func TestMedianOfValues(t *testing.T) {
 	for _, test := range []struct {
 		all  []float64
 		want float64

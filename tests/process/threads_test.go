@@ -14,9 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// TestThreadsSleepInPeace checks that all threads of a server have the timer slack that keeps the Go runtime's sysmon
-// thread from waking thousands of times a second.
-func TestThreadsSleepInPeace(t *testing.T) {
+// TestTimerSlackOfThreads checks that all threads of a server have the timer slack that keeps the Go runtime's
+// sysmon thread from waking thousands of times a second.
+func TestTimerSlackOfThreads(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("SKIPPED: timer slack is Linux's")
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestLongPromisesAreTried(t *testing.T) {
+func TestLongNodesDeclaredSafeToStopCanBeStopped(t *testing.T) {
 	for seed := *firstFlag; seed < *firstFlag+40; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { tryPromises(t, seed) })
 	}

@@ -76,9 +76,9 @@ func (g *growth) unserved(groups []*flotillav1.GroupStatus) []*flotillav1.GroupS
 	return groups
 }
 
-// TestPromisesAreTried stops the nodes that "status" or "can-stop" declares safe to stop, and checks that all groups
-// still serve. Meanwhile other nodes join, drain, crash and catch up.
-func TestPromisesAreTried(t *testing.T) { tryPromises(t, *firstFlag) }
+// TestNodesDeclaredSafeToStopCanBeStopped stops the nodes that "status" or "can-stop" declares safe to stop, and checks
+// that all groups still serve. Meanwhile other nodes join, drain, crash and catch up.
+func TestNodesDeclaredSafeToStopCanBeStopped(t *testing.T) { tryPromises(t, *firstFlag) }
 
 func tryPromises(t *testing.T, seed uint64) {
 	g := newGrowth(t, seed, 8)

@@ -253,9 +253,9 @@ func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
 	})
 }
 
-// TestARestartedSourceIsNoCopy delays the import's check for evictions until the source has lost its data. The source
-// must then not count as a copy.
-func TestARestartedSourceIsNoCopy(t *testing.T) {
+// TestARestartedSourceDoesNotCountAsACopy delays the import's check for evictions until the source has lost its data.
+// The source must then not count as a copy.
+func TestARestartedSourceDoesNotCountAsACopy(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		nodes, _ := s.pausedAt(1, isClear, func() {
 			s.master.send("DEL counter0")

@@ -53,10 +53,10 @@ func TestWaitersMoveFewBytes(t *testing.T) {
 	})
 }
 
-// TestOnlyHoldersAreNamed checks that Holder and WatchHolder do not report callers that reach the front of the queue
-// but never acquire the lock: a TryLock, and a waiter that has died. A lock that passes to the next waiter must not be
-// reported as free in between.
-func TestOnlyHoldersAreNamed(t *testing.T) {
+// TestOnlyCallersThatAcquiredALockAreReportedAsHolders checks that Holder and WatchHolder do not report callers that
+// reach the front of the queue but never acquire the lock: a TryLock, and a waiter that has died. A lock that passes to
+// the next waiter must not be reported as free in between.
+func TestOnlyCallersThatAcquiredALockAreReportedAsHolders(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
 		kv, other, ctx := c.Client(), clientAt(t, c, "10.2.0.1", client.Options{}), t.Context()
 		hold := func(value string, d time.Duration) {
@@ -149,9 +149,9 @@ func (s putRecorder) SendMsg(m any) error {
 	return s.ClientStream.SendMsg(m)
 }
 
-// TestALateRenewalLeavesTheClaim delivers a waiter's renewal after that waiter has acquired the lock. It must remain
-// the holder. The lock is in database 1, whose keys are longer at the node than at the client.
-func TestALateRenewalLeavesTheClaim(t *testing.T) {
+// TestALateRenewalDoesNotDisplaceTheLockHolder delivers a waiter's renewal after that waiter has acquired the lock. It
+// must remain the holder. The lock is in database 1, whose keys are longer at the node than at the client.
+func TestALateRenewalDoesNotDisplaceTheLockHolder(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
 		var last, renewal atomic.Pointer[flotillav1.Request]
 		record := grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,

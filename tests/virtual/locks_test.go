@@ -155,9 +155,9 @@ func TestAPausedHolder(t *testing.T) {
 	})
 }
 
-// TestUnlockTellsOfALoss checks that Unlock reports a lost lock, even if no renewal has noticed the loss. A lost
+// TestUnlockReportsALostLock checks that Unlock reports a lost lock, even if no renewal has noticed the loss. A lost
 // response or a second Unlock must not be reported as a loss.
-func TestUnlockTellsOfALoss(t *testing.T) {
+func TestUnlockReportsALostLock(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})

@@ -96,9 +96,9 @@ func TestTheLastCopyOpens(t *testing.T) {
 	}
 }
 
-// TestAMistakeIsNoLostLocation checks that a wrong name or a missing key is not treated as a lost location. A
-// take-over would otherwise lose the data in the archive.
-func TestAMistakeIsNoLostLocation(t *testing.T) {
+// TestAWrongNameOrMissingKeyIsNotTreatedAsALostLocation checks that a wrong name or a missing key is not treated as a
+// lost location. A take-over would otherwise lose the data in the archive.
+func TestAWrongNameOrMissingKeyIsNotTreatedAsALostLocation(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		r.key = locationKey
 		_, follower := r.startFollowing()

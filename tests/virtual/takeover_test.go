@@ -23,9 +23,9 @@ func (r *regions) takeOver(acceptLoss bool) *job {
 	})
 }
 
-// TestAFrozenBackupIsNoFrozenArchive checks that a backup of a frozen cluster does not allow a planned take-over. The
-// follow process skips backups, so the standby would lose the last writes.
-func TestAFrozenBackupIsNoFrozenArchive(t *testing.T) {
+// TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver checks that a backup of a frozen cluster does not allow a planned
+// take-over. The follow process skips backups, so the standby would lose the last writes.
+func TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx, repo := r.t, r.t.Context(), r.repo()
 		archive := r.archive(r.primary)

@@ -208,7 +208,7 @@ func TestTheQueueIsFair(t *testing.T) {
 	}
 }
 
-func TestProcessorsGoToThoseWhoUsedLeast(t *testing.T) {
+func TestProcessorsGoToTheClientsWithTheLeastUsage(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		order := make(chan string, 8)
 		read := func(name string, o *Owner, duration time.Duration) {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestAWindowAdmitsWhatFitsOrOneWrite(t *testing.T) {
+func TestAWindowAdmitsWritesThatFitOrOneOversizedWrite(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		var window Window
 		enter := func(bytes int) (func(), error) {

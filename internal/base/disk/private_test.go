@@ -26,7 +26,7 @@ func wantMode(t *testing.T, want os.FileMode, path ...string) {
 	}
 }
 
-func TestNewDirectoriesAreTheirOwners(t *testing.T) {
+func TestNewDirectoriesArePrivate(t *testing.T) {
 	base := t.TempDir()
 	dir := filepath.Join(base, "parent", "data")
 	if err := Protect(vfs.Default, dir, "log"); err != nil {

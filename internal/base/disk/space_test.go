@@ -150,9 +150,9 @@ func TestSpaceWithAClockSetBack(t *testing.T) {
 	}
 }
 
-// TestWhatDoesNotWait covers the operations that fail on a full disk instead of waiting:
+// TestOperationsThatFailAtOnceOnAFullDisk covers the operations that fail on a full disk instead of waiting:
 // writes to tables, which Pebble repeats, writes before Opened or after Close, and syncs.
-func TestWhatDoesNotWait(t *testing.T) {
+func TestOperationsThatFailAtOnceOnAFullDisk(t *testing.T) {
 	d := newSmallDisk(0)
 	s := NewSpace(d, "data", discardLogger())
 	fs := s.FS(d)

@@ -23,8 +23,8 @@ func TestUpgrade(t *testing.T) {
 	}
 }
 
-// TestSilenceIsProtocolOne checks that a node that sends no range counts as level 1.
-func TestSilenceIsProtocolOne(t *testing.T) {
+// TestANodeThatSendsNoRangeCountsAsLevelOne checks that a node that sends no range counts as level 1.
+func TestANodeThatSendsNoRangeCountsAsLevelOne(t *testing.T) {
 	if got := Reported(0, 0); got != (Range{1, 1}) {
 		t.Errorf("Reported(0, 0) = %+v, want level 1", got)
 	}
@@ -33,7 +33,7 @@ func TestSilenceIsProtocolOne(t *testing.T) {
 	}
 }
 
-func TestRefusalsAreNewOnce(t *testing.T) {
+func TestARepeatedRefusalIsNotReportedAsNew(t *testing.T) {
 	var r Refusals
 	for i, c := range []struct {
 		node, reason string

@@ -7,9 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// TestTicksFallTogether checks that tickers tick at the same moments, regardless of when
+// TestTickersAreAligned checks that tickers tick at the same moments, regardless of when
 // they were started.
-func TestTicksFallTogether(t *testing.T) {
+func TestTickersAreAligned(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const interval = 50 * time.Millisecond
 		for range 3 {

@@ -331,7 +331,7 @@ func TestUnchangedFilesAreNotRead(t *testing.T) {
 
 // A check of the files may block on the disk. Other callers must use the current files
 // meanwhile.
-func TestNoCallerWaitsForALook(t *testing.T) {
+func TestCallersDoNotWaitForAFileCheck(t *testing.T) {
 	w := newWorld(t)
 	before := w.latest()
 	w.mu.Lock()
@@ -344,7 +344,7 @@ func TestNoCallerWaitsForALook(t *testing.T) {
 
 // Broken files must be logged once, and the previous files must stay in use until they are
 // repaired.
-func TestBrokenFilesKeepTheOld(t *testing.T) {
+func TestBrokenFilesLeaveTheOldOnesInUse(t *testing.T) {
 	w := newWorld(t)
 	old := w.serial()
 	next := w.ca.Node(t, host)
@@ -425,7 +425,7 @@ func TestExpiryIsAnnounced(t *testing.T) {
 }
 
 // Watch must check the files by itself, and end with its context.
-func TestWatchLooks(t *testing.T) {
+func TestWatchChecksTheFilesUntilItsContextEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		w := newWorld(t)
 		w.now = time.Now // This is the bubble's virtual time.

@@ -105,9 +105,9 @@ func TestCodecIsThatOfProtobuf(t *testing.T) {
 	}
 }
 
-// TestValuesOfResponsesAreTheirOwn overwrites the buffer from which a response was decoded.
+// TestDecodedResponsesDoNotAliasTheBuffer overwrites the buffer from which a response was decoded.
 // The response must not change.
-func TestValuesOfResponsesAreTheirOwn(t *testing.T) {
+func TestDecodedResponsesDoNotAliasTheBuffer(t *testing.T) {
 	m := &flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Results: []*flotillav1.Result{{Value: []byte("value")}}}}}
 	encoded, err := proto.Marshal(m)
 	if err != nil {

@@ -51,7 +51,7 @@ func (c mixedCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respon
 	done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
 }
 
-func TestOnlyEtcdsCountAsNamedEtcds(t *testing.T) {
+func TestOtherKeysDoNotCountAsNamedEtcds(t *testing.T) {
 	for want, names := range map[bool][]string{false: {"cache", "gone"}, true: {"cache", "real"}} {
 		s := &Server{options: Options{Client: mixedCluster{names: names}}}
 		s.namedEtcds.lock = make(chan struct{}, 1)

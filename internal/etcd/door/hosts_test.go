@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestWhatAnAuthorityNames(t *testing.T) {
+func TestEtcdNameFromTheAuthorityHeader(t *testing.T) {
 	for authority, want := range map[string]string{
 		"":                       "",
 		"Team-A.etcd.test:2379":  "team-a",
@@ -26,7 +26,7 @@ func TestWhatAnAuthorityNames(t *testing.T) {
 	}
 }
 
-func TestWhichAddressesAClientIsTold(t *testing.T) {
+func TestAddressesAdvertisedToAClient(t *testing.T) {
 	for _, c := range []struct{ dialed, nodes, want string }{
 		{"10.0.0.1:1", "10.0.0.1:1 10.0.0.2:2", "10.0.0.1:1 10.0.0.2:2"},
 		{"10.0.0.1:1,10.0.0.2:1", "10.0.0.1:1 10.0.0.2:1 10.0.0.3:1", "10.0.0.1:1 10.0.0.2:1 10.0.0.3:1"},

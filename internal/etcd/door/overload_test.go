@@ -332,7 +332,7 @@ func (c *fakeCluster) lockOut() {
 	c.users.Follow(&shardmap.Map{Access: shardmap.Access{Revision: 1, Users: []shardmap.User{{Name: access.Default, Rules: "off", Revision: 1}}}})
 }
 
-func TestRightsCountAfterAWait(t *testing.T) {
+func TestRightsAreCheckedAgainAfterAWait(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		watch, watchEnded := c.watch()
 		watch.requests <- watchFrom(1)
@@ -411,7 +411,7 @@ func TestRetriesEnd(t *testing.T) {
 	})
 }
 
-func TestOldSettingsDoIfNewOnesCannotBeRead(t *testing.T) {
+func TestOldSettingsAreUsedIfNewOnesCannotBeRead(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		cachedEtcdCtx := c.callContext(busyGroup, "a")
 		c.cacheSettings(cachedEtcdCtx)

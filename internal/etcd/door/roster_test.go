@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-func TestAClientThatNamesAFailedNodeIsToldTheOthers(t *testing.T) {
+func TestAClientThatNamesAFailedNodeGetsTheOtherAddresses(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		c.shards.Nodes = []shardmap.Node{{Addr: "10.0.0.4:7", State: shardmap.NodeDown}}
 		c.locked(func() { c.nodes = []string{"10.0.0.2:1", "10.0.0.1:5", "10.0.0.3:1"} })

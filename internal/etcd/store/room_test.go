@@ -69,7 +69,7 @@ func TestResponsesStopAtTheirLimit(t *testing.T) {
 	}
 }
 
-func TestWhatRunsOnFullDisks(t *testing.T) {
+func TestRequestsAllowedOnFullDisks(t *testing.T) {
 	put, remove := putOp(new(pb.PutRequest)), deleteOp(new(pb.DeleteRangeRequest))
 	runs := func(args [][]byte, _ error) bool { return RunsOnFullDisk(args) }
 	for name, c := range map[string]struct{ got, want bool }{

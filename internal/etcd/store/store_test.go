@@ -280,9 +280,9 @@ func TestManyPutsAreCheckedQuickly(t *testing.T) {
 	}
 }
 
-// TestRedisCommandsLeaveItWhole runs every Redis command on the key of a virtual etcd. A command may delete or replace
-// the key, but must not modify the value.
-func TestRedisCommandsLeaveItWhole(t *testing.T) {
+// TestRedisCommandsCannotModifyAVirtualEtcd runs every Redis command on the key of a virtual etcd. A command may delete
+// or replace the key, but must not modify the value.
+func TestRedisCommandsCannotModifyAVirtualEtcd(t *testing.T) {
 	t.Cleanup(keyspace.SmallPages(400, 128))
 	w, key := newWorld(t, Settings{}), Key(testName)
 	for i := range 20 {

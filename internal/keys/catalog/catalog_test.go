@@ -43,7 +43,7 @@ func TestFindRefusesWhatIsNoCommand(t *testing.T) {
 	}
 }
 
-func TestOnlyLeadersKnowSweep(t *testing.T) {
+func TestSweepIsHiddenFromClients(t *testing.T) {
 	if Named(Sweep) != nil || Find(words(Sweep)) != nil {
 		t.Error("ACL rules or clients can name the command Sweep")
 	}

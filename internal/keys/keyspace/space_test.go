@@ -422,7 +422,7 @@ func TestPublish(t *testing.T) {
 	}
 }
 
-func TestKeysAreMissingOnce(t *testing.T) {
+func TestMissingKeysAreListedOnce(t *testing.T) {
 	s := New(&cluster{isKnown: func(string) bool { return false }}, 1)
 	for range 3 {
 		s.Key([]byte("a")).Exists()

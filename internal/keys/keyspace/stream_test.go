@@ -133,7 +133,7 @@ func checkConsumers(t *testing.T, s *Stream) {
 }
 
 // Updating a consumer's last-seen time rewrites the stream, so an empty read must only do it occasionally.
-func TestConsumersAreSeenNowAndThen(t *testing.T) {
+func TestEmptyReadsRarelyUpdateAConsumersSeenTime(t *testing.T) {
 	space := New(oneKey{}, 1000)
 	s := space.Key([]byte("s")).Stream()
 	s.AddGroup([]byte("g"), EntryID{}, 0)

@@ -23,9 +23,9 @@ func (c *countedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
 	return m, tick.Sleep(ctx, time.Second)
 }
 
-// TestThousandsShareAMap checks that callers share requests for the map, but never
+// TestCallersShareRequestsForTheMap checks that callers share requests for the map, but never
 // get a map that was requested before their call.
-func TestThousandsShareAMap(t *testing.T) {
+func TestCallersShareRequestsForTheMap(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		cluster := new(countedMaps)
 		shared := shareMaps(t.Context(), cluster)

@@ -7,9 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-// TestAPlaceBelongsToOneCluster checks that a second cluster cannot store backups at a location
+// TestALocationBelongsToOneCluster checks that a second cluster cannot store backups at a location
 // unless it takes the location over.
-func TestAPlaceBelongsToOneCluster(t *testing.T) {
+func TestALocationBelongsToOneCluster(t *testing.T) {
 	open := func() *repository.Repository {
 		r, err := repository.Create(t.Context(), t.TempDir(), repository.Options{})
 		if err != nil {

@@ -96,7 +96,7 @@ func runInBubble(t *testing.T, w Workload, delay func(n int64) time.Duration) (r
 	return r
 }
 
-func TestARateIsKeptAndAStallIsCountedForAllThatItHeldUp(t *testing.T) {
+func TestARateIsKeptAndAStallCountsForEveryDelayedRequest(t *testing.T) {
 	const stall = 200 * time.Millisecond
 	for _, clients := range []int{1, 20} {
 		var until atomic.Int64 // The end of the stall, in Unix nanoseconds.

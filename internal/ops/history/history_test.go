@@ -168,7 +168,7 @@ func recordWithFault(t *testing.T, f fault) *History {
 	return Record(ctx, &fakeStore{fault: f, stop: stop, opCounts: make(map[Kind]int), items: make(map[string]client.Item), previousItems: make(map[string]client.Item)}, p)
 }
 
-func TestWhatIsLinearizableIsFoundSo(t *testing.T) {
+func TestLinearizableHistoriesPass(t *testing.T) {
 	for name, f := range map[string]fault{"sound": faultNone, "unknown": faultUnknown, "refused": faultRefused} {
 		t.Run(name, func(t *testing.T) {
 			h := recordWithFault(t, f)
@@ -185,7 +185,7 @@ func TestWhatIsLinearizableIsFoundSo(t *testing.T) {
 	}
 }
 
-func TestWhatIsNotIsFoundAndShown(t *testing.T) {
+func TestViolationsAreFoundAndShown(t *testing.T) {
 	for name, f := range map[string]fault{
 		"stale read": faultStaleRead, "lost write": faultLostWrite, "twice": faultTwice,
 		"ghost": faultGhost, "version": faultVersion, "delete": faultDelete,
@@ -222,13 +222,13 @@ func TestWhatIsNotIsFoundAndShown(t *testing.T) {
 	}
 }
 
-func TestNoTimeIsUndecided(t *testing.T) {
+func TestACheckThatTimesOutIsUndecided(t *testing.T) {
 	if got := Check(recordWithFault(t, faultNone), time.Nanosecond); got.Verdict != Undecided {
 		t.Fatal(got.Verdict)
 	}
 }
 
-func TestAKeyGivesWayBeforeItsHistoryIsTooLong(t *testing.T) {
+func TestAKeyIsReplacedBeforeItsHistoryIsTooLong(t *testing.T) {
 	p := Plan{Clients: 1, Keys: 2, Duration: 1, OpTimeout: 1}
 	r := newRecorder(nil, p)
 	first := r.key(0)
@@ -249,9 +249,9 @@ func TestAKeyGivesWayBeforeItsHistoryIsTooLong(t *testing.T) {
 	}
 }
 
-// TestVersionsThatAreNotTold checks that a history can mix operations that
+// TestHistoriesMixOperationsWithAndWithoutVersions checks that a history can mix operations that
 // report versions with operations that do not.
-func TestVersionsThatAreNotTold(t *testing.T) {
+func TestHistoriesMixOperationsWithAndWithoutVersions(t *testing.T) {
 	write := Op{Key: "k", Kind: Put, Value: 1, Begin: 1, End: 2, Version: Untold}
 	read := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 3, End: 4, Version: Untold}
 	versioned := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 5, End: 6, Version: 9}

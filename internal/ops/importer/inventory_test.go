@@ -169,7 +169,7 @@ func TestBadFilesAreRefusedDespiteAcceptLoss(t *testing.T) {
 
 // Numbered keys leave much wider gaps between their slots than random keys do. The gaps must not be
 // mistaken for a missing master.
-func TestNumberedKeysAreNoMissingMaster(t *testing.T) {
+func TestNumberedKeysAreNotMistakenForAMissingMaster(t *testing.T) {
 	for _, format := range []string{"key:%d%s", "%08d%s", "%06x%s"} {
 		for suffix := range 32 {
 			var c coverage
@@ -188,7 +188,7 @@ func TestNumberedKeysAreNoMissingMaster(t *testing.T) {
 }
 
 // Many keys with few hash tags leave most slots empty.
-func TestHashTagsAreNoMissingMaster(t *testing.T) {
+func TestHashTagsAreNotMistakenForAMissingMaster(t *testing.T) {
 	for _, tags := range []int{1, 2, 16, 100, 1000} {
 		var keys []string
 		for i := range 2000 {

@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-func TestASampleKeepsTheLeadersOfEachOrder(t *testing.T) {
+func TestATruncatedSampleKeepsTheTopRowsOfEachRanking(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const clients = 5 * RowsMax
 		gate := admit.New(admit.Options{Budget: admit.Budget{Bytes: 1 << 30}})

@@ -25,7 +25,7 @@ func TestBitsAreThoseOfTheProtocol(t *testing.T) {
 	}
 }
 
-func TestAPatternWantsWhatItMatches(t *testing.T) {
+func TestAPatternsInterestCoversEveryMatchingChannel(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	text := func(letters string) []byte {
 		b := slices.Repeat([]byte("x"), r.IntN(2)*(prefixBytesMax-2))

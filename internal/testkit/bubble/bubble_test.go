@@ -8,7 +8,7 @@ import (
 )
 
 // With plain synctest.Test, this test would crash the process under the race detector.
-func TestTimersMeet(t *testing.T) {
+func TestTimersDoNotCrashTheRaceDetector(t *testing.T) {
 	before := runtime.GOMAXPROCS(0)
 	for range 100 {
 		Test(t, func(t *testing.T) {

@@ -344,7 +344,7 @@ func BenchmarkCheck(b *testing.B) {
 
 // A read that misses a completed write is an anomaly only if both are from the same client, and the read is not
 // marked as Early.
-func TestOnlyClientsKeepTheOrderOfTime(t *testing.T) {
+func TestRealTimeOrderIsRequiredOnlyWithinAClient(t *testing.T) {
 	for _, c := range []struct {
 		reader int
 		early  bool

@@ -151,7 +151,7 @@ func (w *world) rights(ctx context.Context) string {
 
 const everything = "join node status"
 
-func TestWhoIsWho(t *testing.T) {
+func TestCallsAllowedForEachKindOfCaller(t *testing.T) {
 	for _, test := range []struct {
 		who string
 		ctx context.Context
@@ -217,7 +217,7 @@ func TestUnknownMethodsAreRefused(t *testing.T) {
 	}
 }
 
-func TestRequestsThatNeedSomethingElse(t *testing.T) {
+func TestRequiredRightsDependOnTheRequest(t *testing.T) {
 	w := withUsers(t, true)
 	w.set("operator", "on +flotilla|change")
 	w.set("creator", "on +acl|setuser")
@@ -241,7 +241,7 @@ func TestRequestsThatNeedSomethingElse(t *testing.T) {
 	}
 }
 
-func TestWhoRegistersWhichHost(t *testing.T) {
+func TestRightsToRegisterAHost(t *testing.T) {
 	passedOn := []string{access.NameHeader, ""}
 	for _, test := range []struct {
 		who                             string

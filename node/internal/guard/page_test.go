@@ -20,7 +20,7 @@ func visit(path, login string) *http.Request {
 	return r
 }
 
-func TestWhoSeesThePage(t *testing.T) {
+func TestRightsToViewThePage(t *testing.T) {
 	pagePasswords := access.HashGiven("secret ", "secret")
 	for _, test := range []struct {
 		enforced    bool

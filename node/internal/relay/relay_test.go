@@ -210,7 +210,7 @@ func TestTheDirectWayIsTakenAgain(t *testing.T) {
 }
 
 // A node relays only to members that it reaches, and only a limited number of connections.
-func TestWhatIsNotCarried(t *testing.T) {
+func TestRelayRefusesUnreachableMembersAndExcessConnections(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 4)
 		w.shards.Nodes = append(w.shards.Nodes, shardmap.Node{ID: 9, Addr: w.shards.Nodes[3].Addr, State: shardmap.NodeRemoved})

@@ -49,7 +49,7 @@ func TestTheFirstNodeTakesClients(t *testing.T) {
 	}
 }
 
-func TestWhoTakesClients(t *testing.T) {
+func TestWhichNodesAcceptClients(t *testing.T) {
 	nodes := new(threeNodes)
 	f := New(nodes, nodes.Map, pubsub.New(pubsub.Options{}))
 	began := time.Now()

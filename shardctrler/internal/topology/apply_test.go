@@ -91,7 +91,7 @@ func bringUpCommands(t testing.TB) []Command {
 	return nil
 }
 
-func TestStoryEndsAsWished(t *testing.T) {
+func TestBringUpCommandsProduceTheRequestedCluster(t *testing.T) {
 	r := newRun()
 	for _, c := range bringUpCommands(t) {
 		r.apply(c)

@@ -84,7 +84,7 @@ func TestAMoveEndsWhoseTargetWentBack(t *testing.T) {
 
 // A group that was rolled back may have an old copy of a shard that is now moving back into it. That copy must not
 // block the move.
-func TestAnOldCopyIsInNoMovesWay(t *testing.T) {
+func TestAnOldCopyDoesNotBlockAMove(t *testing.T) {
 	r := afterBringUp(t)
 	a, b := r.state.Shards[0].Group, r.state.Shards[1].Group
 	firstMove := r.must(t, OrderMove{Shard: 0, To: b}).(Ordered).Move
@@ -125,7 +125,7 @@ func TestAnOlderCopyIsFoundLater(t *testing.T) {
 
 // A shard is not created again while some group may still have it. Once it is, its generation is above all earlier
 // ones.
-func TestWhatSomebodyMayHaveIsNotRemade(t *testing.T) {
+func TestAShardIsNotRecreatedWhileAGroupMayHaveIt(t *testing.T) {
 	r := afterBringUp(t)
 	a, b := r.state.Shards[0].Group, r.state.Shards[1].Group
 	r.must(t, TakeOver{ClusterID: "new", From: r.state.ClusterID})

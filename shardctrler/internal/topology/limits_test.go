@@ -43,7 +43,7 @@ func TestNodesThatWereRemovedDoNotCount(t *testing.T) {
 }
 
 // If Init accepts a number of groups, the planner must be able to create them, because Init cannot be repeated.
-func TestWhatInitTakesCanBeMade(t *testing.T) {
+func TestThePlannerCanCreateAnyGroupCountThatInitAccepts(t *testing.T) {
 	for _, groups := range []uint64{shardmap.ShardsMax, groupsMax - 1} {
 		r := newRun()
 		if err, refused := r.apply(initCommand(shardmap.ShardsMax, 1, groups)).(error); refused {

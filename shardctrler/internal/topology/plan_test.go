@@ -218,7 +218,7 @@ func mostKept(groups []raft.GroupID, countsBefore map[raft.GroupID]int, shards i
 
 // A new membership needs a majority of members that have caught up. A node that has just died, or that a new leader
 // of the config group has not heard from yet, does not count.
-func TestAGroupGoesToThoseThatAreThere(t *testing.T) {
+func TestANewMembershipNeedsACaughtUpMajority(t *testing.T) {
 	state := &State{Nodes: []Node{{ID: 1}, {ID: 2}, {ID: 3}}}
 	plansChange := func(g raft.GroupID, lags ...int64) bool {
 		p := newPlanner(state, Observed{})

@@ -527,7 +527,7 @@ func TestForesee(t *testing.T) {
 }
 
 // Whichever group finishes first, no replica goes to a node that another replica has just left.
-func TestANodeMoreCopiesNothingTwice(t *testing.T) {
+func TestAddingANodeCopiesNothingTwice(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &planWorld{T: t, run: *newRun(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
 			members: make(map[raft.GroupID][]shardmap.Member), lastReplicaIDs: make(map[raft.GroupID]raft.ReplicaID)}
@@ -646,7 +646,7 @@ func TestAMissingReportChangesNoPreference(t *testing.T) {
 }
 
 // A group whose nodes died before it had a leader can be removed.
-func TestAGroupThatWasNeverBornGoes(t *testing.T) {
+func TestAGroupThatNeverStartedIsRemoved(t *testing.T) {
 	r := afterBringUp(t)
 	added := r.must(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 3}, Preferred: 1}}}).(Added)
 	r.must(t, Commit{Operations: []Operation{{Body: Birth{Group: added.Groups[0], Generation: 1}}}})

@@ -136,7 +136,7 @@ func TestProbationMakesANodeTheLastChoice(t *testing.T) {
 	}
 }
 
-func TestProbationOutlastsShortLives(t *testing.T) {
+func TestProbationOutlastsShortUptimes(t *testing.T) {
 	for nodes, replaced := range map[int]bool{3: false, 4: true, 5: true} {
 		f := probationFleet(t, nodes)
 		f.crash(1, 10, replaceAfterDefault/10)

@@ -42,9 +42,9 @@ func (x records) run(t *testing.T, work int, lines ...string) *Program {
 	return p
 }
 
-// TestWhatWasCutShortIsRefused runs a command that stops at the work limit, followed by one whose large value raises
-// that limit. The program must be refused, because the first result is incomplete.
-func TestWhatWasCutShortIsRefused(t *testing.T) {
+// TestAProgramWithAnIncompleteResultIsRefused runs a command that stops at the work limit, followed by one whose large
+// value raises that limit. The program must be refused, because the first result is incomplete.
+func TestAProgramWithAnIncompleteResultIsRefused(t *testing.T) {
 	keys, value := make(records), strings.Repeat("v", 2000)
 	for i := range 200 {
 		keys.run(t, 0, "rpush l "+value, fmt.Sprint("hset h ", i, " ", value), fmt.Sprint("sadd s ", i, value),

@@ -262,9 +262,9 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 	}
 }
 
-// TestARefusalTellsWhichBirthIsAccepted checks that a refusal contains a session birth time that the group accepts. It
-// covers each level, and client clocks that are wrong in either direction.
-func TestARefusalTellsWhichBirthIsAccepted(t *testing.T) {
+// TestARefusalReportsWhichBirthTimeIsAccepted checks that a refusal contains a session birth time that the group
+// accepts. It covers each level, and client clocks that are wrong in either direction.
+func TestARefusalReportsWhichBirthTimeIsAccepted(t *testing.T) {
 	for level := uint32(protocol.Level1); level <= protocol.Highest; level++ {
 		for _, clockError := range []int64{-100 * hour, -hour, 61_000, 25 * hour, 1 << 60} {
 			r := newRig(t)
@@ -302,9 +302,9 @@ func TestClientsFromTheFutureLeaveRoom(t *testing.T) {
 	}
 }
 
-// TestAShardTakesNoTimeAlong moves a shard away from a group whose clocks are ahead. The target's own keys must not
-// expire because of that, and the shard's expired keys must not reappear.
-func TestAShardTakesNoTimeAlong(t *testing.T) {
+// TestAMovedShardDoesNotExpireTheTargetsKeys moves a shard away from a group whose clocks are ahead. The target's own
+// keys must not expire because of that, and the shard's expired keys must not reappear.
+func TestAMovedShardDoesNotExpireTheTargetsKeys(t *testing.T) {
 	from, to := newRigAtHighestLevel(t, 1), newRig(t)
 	to.applyOne(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
 	to.raiseToHighestLevel(t, epoch)

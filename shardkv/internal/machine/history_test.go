@@ -181,9 +181,9 @@ func TestTheRing(t *testing.T) {
 	})
 }
 
-// TestWhatIsKnownIsNotLookedFor checks that findBegins recomputes where a shard's history begins only if events of that
-// shard were dropped.
-func TestWhatIsKnownIsNotLookedFor(t *testing.T) {
+// TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops checks that findBegins recomputes where a shard's history begins
+// only if events of that shard were dropped.
+func TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops(t *testing.T) {
 	h := new(History)
 	shards := []*Shard{{ID: 0}, {ID: 1}}
 	for _, sh := range shards {
@@ -272,9 +272,9 @@ func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 	}
 }
 
-// TestNothingIsToldBeforeItIsCommitted checks that the history shows changes only when their
+// TestNoEventIsPublishedBeforeItIsCommitted checks that the history shows changes only when their
 // batch is in the store.
-func TestNothingIsToldBeforeItIsCommitted(t *testing.T) {
+func TestNoEventIsPublishedBeforeItIsCommitted(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, plain(0, put("k", "a")))

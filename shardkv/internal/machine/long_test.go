@@ -79,7 +79,7 @@ func TestLongTheMachineIsTheSpec(t *testing.T)     { TestTheMachineIsTheSpec(t) 
 func TestLongRestartsDoNotShow(t *testing.T)       { TestRestartsDoNotShow(t) }
 func TestLongReplicasAgree(t *testing.T)           { TestReplicasAgree(t) }
 func TestLongAMoveDoesNotShow(t *testing.T)        { TestAMoveDoesNotShow(t) }
-func TestLongWhatASpanMeets(t *testing.T)          { TestWhatASpanMeets(t) }
+func TestLongSpanOverlap(t *testing.T)             { TestSpanOverlap(t) }
 func TestLongSlotsAgainstASet(t *testing.T)        { TestSlotsAgainstASet(t) }
 func TestLongManyOpenAnswers(t *testing.T)         { TestManyOpenAnswers(t) }
 

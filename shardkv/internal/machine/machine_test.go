@@ -147,7 +147,7 @@ func TestTheDigestSeesEverything(t *testing.T) {
 	}
 }
 
-func TestKeysGoWhenGroupTimeSaysSo(t *testing.T) {
+func TestKeysExpireByGroupTime(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, plain(0, put("k", "v"), expireIn("k", 100)))

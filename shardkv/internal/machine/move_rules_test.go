@@ -46,9 +46,9 @@ func TestACancelOfAnotherMoveIsRefused(t *testing.T) {
 	}
 }
 
-// TestAPageSaysOnceWhatIsSo checks that a key that was written many times appears only once in a page, after the
-// cleared span that contained it.
-func TestAPageSaysOnceWhatIsSo(t *testing.T) {
+// TestARewrittenKeyAppearsOnceInAPage checks that a key that was written many times appears only once in a page, after
+// the cleared span that contained it.
+func TestARewrittenKeyAppearsOnceInAPage(t *testing.T) {
 	r, _ := newExportingRig(t)
 	for range 1000 {
 		r.applyOne(t, epoch, plain(0, appendTo("hot", "x")))
@@ -132,9 +132,9 @@ func TestClearsAreCountedTogether(t *testing.T) {
 	}
 }
 
-// TestAFloodOfAnswersIsNoCopy checks that the target rejects a copy with more recorded answers than any source can
-// have.
-func TestAFloodOfAnswersIsNoCopy(t *testing.T) {
+// TestACopyWithTooManyAnswersIsRejected checks that the target rejects a copy with more recorded answers than any
+// source can have.
+func TestACopyWithTooManyAnswersIsRejected(t *testing.T) {
 	r := newRig(t)
 	r.apply(t, newEntry(epoch, &Birth{Generation: 1}))
 	x := &migration{to: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}

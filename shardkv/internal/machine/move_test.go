@@ -415,9 +415,9 @@ func TestACopyThatDiffersIsNotServed(t *testing.T) {
 	}
 }
 
-// TestAClearOfMuchWaitsForTheMove checks that a large clear is refused while the shard moves,
+// TestALargeClearIsRefusedDuringAMove checks that a large clear is refused while the shard moves,
 // unless it clears all keys.
-func TestAClearOfMuchWaitsForTheMove(t *testing.T) {
+func TestALargeClearIsRefusedDuringAMove(t *testing.T) {
 	fill := &Write{Shard: 0}
 	for i := range clearsMax + 1 {
 		fill.Ops = append(fill.Ops, put(fmt.Sprintf("k%05d", i), ""))

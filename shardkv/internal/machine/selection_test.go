@@ -6,8 +6,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestWhatASpanMeets compares Selection.overlaps with checking keys one by one.
-func TestWhatASpanMeets(t *testing.T) {
+// TestSpanOverlap compares Selection.overlaps with checking keys one by one.
+func TestSpanOverlap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		keys := []string{"a", "aa", "ab", "ab\x00", "abc", "ac", "b", "\xff", "\xff\xff"}
 		s := drawSpan(t, OpClear)

@@ -234,9 +234,9 @@ func TestTheLowestNumberFindsRoom(t *testing.T) {
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next+1, next, put("k", ""))), CodeOK)
 }
 
-// TestAcknowledgedByAQuestion checks that a client with nothing more to write can acknowledge answers by asking for the
-// outcome of an unused number. Retries of the acknowledged writes are still refused.
-func TestAcknowledgedByAQuestion(t *testing.T) {
+// TestAnOutcomeQueryAcknowledgesAnswers checks that a client with nothing more to write can acknowledge answers by
+// asking for the outcome of an unused number. Retries of the acknowledged writes are still refused.
+func TestAnOutcomeQueryAcknowledgesAnswers(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	large := put("k", strings.Repeat("x", 100_000))
@@ -291,9 +291,9 @@ func TestARefusalOverALargeValue(t *testing.T) {
 	}
 }
 
-// TestATransactionIsToldWhatItSaw checks that a replayed answer has the values from before the transaction's own
-// writes, however large they are.
-func TestATransactionIsToldWhatItSaw(t *testing.T) {
+// TestAReplayedAnswerHasTheValuesFromBeforeTheTransaction checks that a replayed answer has the values from before the
+// transaction's own writes, however large they are.
+func TestAReplayedAnswerHasTheValuesFromBeforeTheTransaction(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	before, after := strings.Repeat("1", 10_000), strings.Repeat("2", 10_000)

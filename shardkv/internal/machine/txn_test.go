@@ -50,9 +50,9 @@ func TestATransactionLocksUntilItIsResolved(t *testing.T) {
 	}
 }
 
-// TestPrepareTellsHowLargeItsResultsCanBe checks that Prepare reports the maximum size of its results, which the client
-// adds up over all groups. A new leader must report the same size.
-func TestPrepareTellsHowLargeItsResultsCanBe(t *testing.T) {
+// TestPrepareReportsHowLargeItsResultsCanBe checks that Prepare reports the maximum size of its results, which the
+// client adds up over all groups. A new leader must report the same size.
+func TestPrepareReportsHowLargeItsResultsCanBe(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
 	r.applyOne(t, epoch, plain(0, put("a", strings.Repeat("a", 1000))))
 	r.applyOne(t, epoch, plain(1, put("b", strings.Repeat("b", 300))))

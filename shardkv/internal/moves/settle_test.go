@@ -8,9 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// TestWhatIsSettled checks that copies older than the shard table's generation are settled, unless their move can
-// finish without the config group.
-func TestWhatIsSettled(t *testing.T) {
+// TestWhichOldCopiesAreSettled checks that copies older than the shard table's generation are settled, unless their
+// move can finish without the config group.
+func TestWhichOldCopiesAreSettled(t *testing.T) {
 	const ownGroup raft.GroupID = 7
 	holdings := &Holdings{shards: []holding{
 		{shard: 0, ShardRecord: machine.ShardRecord{State: machine.ShardOwned, Generation: 3}},

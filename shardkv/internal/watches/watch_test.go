@@ -44,8 +44,8 @@ func newSource(t *testing.T) (source Source, put func(bytes int)) {
 	}
 }
 
-// TestAGapOfTheHistoryIsTold checks that a missing change is reported as an error.
-func TestAGapOfTheHistoryIsTold(t *testing.T) {
+// TestAGapInTheHistoryIsReported checks that a missing change is reported as an error.
+func TestAGapInTheHistoryIsReported(t *testing.T) {
 	source, put := newSource(t)
 	var last *flotillav1.WatchResponse
 	q := &flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_NOW}}}

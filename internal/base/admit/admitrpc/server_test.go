@@ -134,7 +134,7 @@ func TestWaitersAreBounded(t *testing.T) {
 	})
 }
 
-func TestARequestCountsAsWhatItBecomes(t *testing.T) {
+func TestARequestIsChargedItsDecodedSize(t *testing.T) {
 	//lint:ignore SA1019 The replacement would register gzip for the whole process.
 	gzipped := grpc.WithCompressor(grpc.NewGZIPCompressor())
 	for name, test := range map[string]struct {

@@ -164,8 +164,9 @@ func TestObjectLock(t *testing.T) {
 	backUp(t, r, "monday")
 }
 
-// TestWhoMayNotDelete checks that a user without permission to delete can still make repeated backups.
-func TestWhoMayNotDelete(t *testing.T) {
+// TestBackupsWorkWithoutPermissionToDelete checks that a user without permission to delete can still make repeated
+// backups.
+func TestBackupsWorkWithoutPermissionToDelete(t *testing.T) {
 	s := startS3(t)
 	s.refuse = func(r *http.Request) (int, string) {
 		if r.Method == http.MethodDelete {
@@ -280,8 +281,8 @@ func TestRisks(t *testing.T) {
 	}
 }
 
-// TestRootsIfNone checks that HTTPS works in a container that has no system certificates.
-func TestRootsIfNone(t *testing.T) {
+// TestHTTPSWorksWithoutSystemCertificates checks that HTTPS works in a container that has no system certificates.
+func TestHTTPSWorksWithoutSystemCertificates(t *testing.T) {
 	for _, emptyPool := range []*x509.CertPool{nil, x509.NewCertPool()} {
 		if roots := rootsIfNone(emptyPool); roots.Equal(x509.NewCertPool()) {
 			t.Error("there are no certificates")

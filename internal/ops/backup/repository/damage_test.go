@@ -83,7 +83,7 @@ func TestEachDamageIsFound(t *testing.T) {
 	})
 }
 
-func TestVerifyTellsWhichBackupsAreWhole(t *testing.T) {
+func TestVerifyReportsWhichBackupsAreIntact(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
 		m := newMemory()
 		r := openMemory(t, m, key)

@@ -143,9 +143,9 @@ func (o hookedStore) list(ctx context.Context, folder, after string) iter.Seq2[f
 	return o.memory.list(ctx, folder, after)
 }
 
-// TestThePlaceIsBegunMeanwhile starts an archive and the first backup together, so that both try to create the
-// repository.
-func TestThePlaceIsBegunMeanwhile(t *testing.T) {
+// TestTwoProcessesCreateTheRepositoryAtOnce starts an archive and the first backup together, so that both try to create
+// the repository.
+func TestTwoProcessesCreateTheRepositoryAtOnce(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
 		m := newMemory()
 		store := hookedStore{m, func() {

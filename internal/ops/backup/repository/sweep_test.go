@@ -12,7 +12,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestSweepRemovesWhatNoRecordHas(t *testing.T) {
+func TestSweepRemovesUnreferencedData(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
 		m := newMemory()
 		r := openMemory(t, m, key)
