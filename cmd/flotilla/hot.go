@@ -30,12 +30,25 @@ func addHotFlag(g *globals, list *cobra.Command) {
 		if err != nil {
 			return err
 		}
+		if groups := groupsWithoutLeader(s); len(groups) > 0 {
+			fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the list may lack the shards of groups %s, which have no leader\n", idsText(groups))
+		}
 		shards := hottest(s.Loads)
 		if g.output == "json" {
 			return writeJSON(c.OutOrStdout(), shards)
 		}
 		return printHot(c.OutOrStdout(), shards)
 	}
+}
+
+// groupsWithoutLeader returns the groups that have shards, but no leader that could report their load.
+func groupsWithoutLeader(s *flotillav1.ClusterStatus) (groups []uint64) {
+	for _, group := range s.Groups {
+		if group.Shards > 0 && group.LeaderNode == 0 {
+			groups = append(groups, group.Id)
+		}
+	}
+	return groups
 }
 
 type hotShardJSON struct {

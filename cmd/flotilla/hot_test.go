@@ -21,3 +21,10 @@ func TestHotKeysHaveTheirPlainNames(t *testing.T) {
 		t.Errorf("got %q, %v; want both keys with their shares", out.String(), err)
 	}
 }
+
+func TestHotShardsOfGroupsWithoutALeaderAreUnknown(t *testing.T) {
+	s := &flotillav1.ClusterStatus{Groups: []*flotillav1.GroupStatus{{Id: 1}, {Id: 2, Shards: 8}, {Id: 3, Shards: 8, LeaderNode: 1}}}
+	if got := idsText(groupsWithoutLeader(s)); got != "2" {
+		t.Errorf("got groups %s, want 2", got)
+	}
+}

@@ -109,6 +109,9 @@ func (r *restartCheck) checkChanges(next node.Options, insecure bool) error {
 	} else if next.Name != r.running.Name {
 		return fmt.Errorf("its name cannot change to %q", next.Name)
 	}
+	if r.running.TLS.Given() && !next.TLS.Given() {
+		return errors.New("its configuration no longer has the TLS files, which the other nodes require")
+	}
 	if next.TLS.Given() && next.TLS != r.running.TLS {
 		if _, err := tlsfiles.Load(tlsfiles.Options{Paths: next.TLS}); err != nil {
 			return withoutTLSPaths(err)

@@ -113,3 +113,14 @@ func TestRestartCheckSkipsFilesThatAreNotRegular(t *testing.T) {
 		t.Error("the node would read a device again")
 	}
 }
+
+func TestRestartCheckNoticesRemovedTLSFiles(t *testing.T) {
+	r := restartCheck{running: node.Options{Name: "n1", DataDir: "data", Listen: "127.0.0.1:0"}}
+	next := r.running
+	r.running.TLS.CA = "ca.pem"
+	r.running.TLS.Cert = "node.pem"
+	r.running.TLS.Key = "node.key"
+	if err := r.checkChanges(next, false); !strings.Contains(fmt.Sprint(err), "no longer has the TLS files") {
+		t.Errorf("got %v", err)
+	}
+}

@@ -66,7 +66,7 @@ func parseCores(text string) (int, error) {
 type memoryFlag int64
 
 func (m *memoryFlag) add(flags *pflag.FlagSet) {
-	flags.Var(m, "memory", "stay within this `SIZE` of memory, such as 2GiB (default: the container's limit, or half of the machine)")
+	flags.Var(m, "memory", "stay within this `SIZE` of memory, such as 2GiB, at least 128MiB (default: the container's limit, or half of the machine)")
 }
 
 // Set implements pflag.Value.

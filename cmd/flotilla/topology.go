@@ -250,6 +250,7 @@ func waitEmpty(ctx context.Context, g *globals, node uint64, stderr io.Writer) e
 		}
 		left, stuck := admin.ReplicasOn(m, node)
 		if len(left) == 0 {
+			view.note(fmt.Sprintf("node %d has no replicas left", node))
 			return nil
 		}
 		if len(stuck) == 0 || lastUnstuck.IsZero() {

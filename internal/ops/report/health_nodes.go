@@ -152,7 +152,7 @@ func (j *judge) checkRequests() {
 		slow += float64(recent.GetSlowReadsAndWrites())
 	}
 	if failed > badShareMax*requests {
-		j.add(Warning, concern.RequestsFail, "%.0f %% of the requests have failed in the last %s",
+		j.add(Warning, concern.RequestsFail, "%.0f %% of the requests have failed in the last %s, including attempts that clients retried",
 			100*failed/max(failed, requests), Spoken(concern.ShortPeriod)).Command = "flotilla slow"
 	}
 	if slow > badShareMax*readsAndWrites {
