@@ -699,8 +699,10 @@ func TestAFullStreamGoesOn(t *testing.T) {
 			}
 		}
 		// The first message fills the stream. The server receives the second one, and then waits for room.
-		if !trySend(streamRequestsMax) || !trySend(streamRequestsMax) {
-			t.Fatal("the server did not receive the first two messages")
+		for i := range 2 {
+			if !trySend(streamRequestsMax) {
+				t.Fatalf("the server did not receive message %d", i+1)
+			}
 		}
 		if trySend(1) {
 			t.Fatal("the server still receives from a full stream")
