@@ -8,6 +8,7 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -55,8 +56,8 @@ func TestEveryMutantFits(t *testing.T) {
 				// Type-checking whole packages is too slow for the quick variant.
 				continue
 			}
-			for _, unused := range leftUnused(t, path, text) {
-				t.Errorf("%s: it does not compile: %v", m.name, unused)
+			for _, compileErr := range commonCompileErrors(t, path, text) {
+				t.Errorf("%s: it does not compile: %v", m.name, compileErr)
 			}
 		}
 		for _, k := range m.killers {
@@ -70,10 +71,27 @@ func TestEveryMutantFits(t *testing.T) {
 	}
 }
 
-// leftUnused returns the variables and imports that become unused if a file has
-// the given text. That is the most common reason why a mutant does not compile.
-// Finding the other reasons would need a build of each mutant.
-func leftUnused(t *testing.T, path, text string) (unused []error) {
+// commonCompileErrors returns the errors about unused and undefined names if a file has the given text. These are the
+// most common reasons why a mutant does not compile. Finding the other reasons would need a build of each mutant.
+func commonCompileErrors(t *testing.T, path, text string) []types.Error {
+	t.Helper()
+	errs := nameErrors(t, path, text)
+	if len(errs) == 0 {
+		return nil
+	}
+	original, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Some names seem undefined only because imports are not loaded. The original file has those errors too.
+	for _, known := range nameErrors(t, path, string(original)) {
+		errs = slices.DeleteFunc(errs, func(e types.Error) bool { return e.Msg == known.Msg })
+	}
+	return errs
+}
+
+// nameErrors type-checks a package without its imports, and returns the errors about the names in one file.
+func nameErrors(t *testing.T, path, text string) (errs []types.Error) {
 	t.Helper()
 	set := token.NewFileSet()
 	paths, err := filepath.Glob(filepath.Join(filepath.Dir(path), "*.go"))
@@ -99,12 +117,13 @@ func leftUnused(t *testing.T, path, text string) (unused []error) {
 	// Type-checking without an importer yields many errors. Those about unused
 	// names are marked as soft.
 	check := types.Config{Error: func(err error) {
-		if typeErr, ok := errors.AsType[types.Error](err); ok && typeErr.Soft && set.Position(typeErr.Pos).Filename == path {
-			unused = append(unused, err)
+		typeErr, ok := errors.AsType[types.Error](err)
+		if ok && set.Position(typeErr.Pos).Filename == path && (typeErr.Soft || strings.Contains(typeErr.Msg, "undefined")) {
+			errs = append(errs, typeErr)
 		}
 	}}
 	_, _ = check.Check(files[0].Name.Name, set, files, nil)
-	return unused
+	return errs
 }
 
 // testsOf returns the names of the tests in a directory.

@@ -19,7 +19,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-revisions-repeat",
 			breaks:  "a second restore does not reuse the revisions of the first",
-			changes: in("internal/etcd/store/standalone.go", "e.revision < start", "false"),
+			changes: in("internal/etcd/store/standalone.go", "e.revision < startRevision", "false"),
 			killers: by(tool, "TestEachRestoreGivesHigherRevisions"),
 		},
 		{
