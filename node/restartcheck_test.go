@@ -8,10 +8,12 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
 func TestAHungRestartCheckBlocksNothing(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
 		var r restartCheck
 		var calls atomic.Int32
 		results := make(chan error)

@@ -270,8 +270,8 @@ func TestTroubleshootingIsTriedOnRunningClusters(t *testing.T) {
 	}
 	for _, alert := range regexp.MustCompile("`Flotilla(\\w+)`").FindAllStringSubmatch(troubleshooting(t), -1) {
 		call := "(concern." + alert[1] + ","
-		if !strings.Contains(tests.String(), ".Agree"+call) && !strings.Contains(tests.String(), ".agree"+call) {
-			t.Errorf("no test calls Agree for %s", alert[0])
+		if !strings.Contains(tests.String(), ".Agree"+call) && !strings.Contains(tests.String(), ".awaitConcern"+call) {
+			t.Errorf("no test calls Agree or awaitConcern for %s", alert[0])
 		}
 	}
 }

@@ -58,7 +58,7 @@ var limits = []limit{
 	{"shardkv/internal/machine", "pointDeletesMax", "1"},
 
 	{"shardkv/internal/leader", "forgetMax", "1"},
-	{"shardkv", "hotFrom", "1"},
+	{"shardkv", "hotLoadStart", "1"},
 	{"shardkv", "hotKeysKept", "2"},
 	{"shardkv/internal/leader", "waitersMax", "2"},
 	{"shardkv", "wheelSlots", "4"},
