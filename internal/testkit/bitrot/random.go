@@ -57,7 +57,7 @@ func harmedBy(table []byte, offset int64) Groups {
 		return all
 	}
 	defer reader.Close()
-	iter, err := reader.NewIter(sstable.NoTransforms, nil, nil, sstable.AssertNoBlobHandles)
+	iter, err := reader.NewIter(sstable.NoTransforms, nil, nil, sstable.DebugHandlesBlobContext)
 	if err != nil {
 		return all
 	}
