@@ -567,3 +567,23 @@ func TestLargeWritesGoToAGroupFewAtATime(t *testing.T) {
 		c.expectReplies("+OK")
 	})
 }
+
+func TestManyDoubtfulClientsAreDroppedWithoutEvidence(t *testing.T) {
+	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
+		release := n.holdAnswers()
+		for range 2 * unprovenMax {
+			c := n.dial()
+			c.send(array("GET", "n"))
+			time.AfterFunc(500*time.Millisecond, func() { c.nc.Close() })
+		}
+		time.Sleep(time.Second)
+		if got := n.gate.Stats().Connections; got > unprovenMax {
+			t.Errorf("%d owners are left, want at most %d", got, unprovenMax)
+		}
+		release()
+		time.Sleep(time.Second)
+		if got := n.server.hangups.doubtfulCount.Load(); got != 0 {
+			t.Errorf("%d connections are still counted as doubtful", got)
+		}
+	})
+}

@@ -27,6 +27,9 @@ const (
 	verdictDelay = 10 * time.Millisecond
 	// doubtfulMax is the number of connections that are served although their clients have probably gone.
 	doubtfulMax = 4
+	// unprovenMax is the number of doubtful connections above which the server needs no evidence to give them up. In an
+	// overload, thousands would pile up before the first of them gets a reply.
+	unprovenMax = 64
 	// resetTime is how long the server waits for the TCP reset with which a closed socket responds to a reply.
 	resetTime = 50 * time.Millisecond
 	// evidenceTime is how long a reset counts as evidence that other doubtful clients have gone too.
@@ -39,14 +42,20 @@ const (
 type hangups struct {
 	// doubtful is a semaphore for the doubtful connections that are served in any case.
 	doubtful chan struct{}
+	// doubtfulCount counts all doubtful connections, including those without an element in the semaphore.
+	doubtfulCount atomic.Int64
 	// lastReset is when a reply was last refused after EOF, or nil.
 	lastReset atomic.Pointer[time.Time]
 }
 
 func newHangups() *hangups { return &hangups{doubtful: make(chan struct{}, doubtfulMax)} }
 
-// clientsDisconnect reports whether a client has recently disconnected without waiting for its reply.
+// clientsDisconnect reports whether a client has recently disconnected without waiting for its reply. It also
+// assumes so if there are very many doubtful connections.
 func (h *hangups) clientsDisconnect() bool {
+	if h.doubtfulCount.Load() > unprovenMax {
+		return true
+	}
 	last := h.lastReset.Load()
 	return last != nil && time.Since(*last) < evidenceTime
 }
@@ -103,7 +112,10 @@ func (h *hangup) judge() {
 		h.timer.Reset(h.patience)
 		return
 	}
-	h.isDoubtful = true
+	if !h.isDoubtful {
+		h.isDoubtful = true
+		h.shared.doubtfulCount.Add(1)
+	}
 	select {
 	case h.shared.doubtful <- struct{}{}:
 		h.holdsSemaphore = true
@@ -155,6 +167,9 @@ func (h *hangup) stop() {
 	h.stopped = true
 	if h.timer != nil {
 		h.timer.Stop()
+	}
+	if h.isDoubtful {
+		h.shared.doubtfulCount.Add(-1)
 	}
 	if h.holdsSemaphore {
 		<-h.shared.doubtful
