@@ -54,7 +54,7 @@ func etcdCrowdMutants() []*mutant {
 		{
 			name:    "crowd-etcd-write-free",
 			breaks:  "a write that returns large values waits for memory",
-			changes: in("internal/etcd/virtual/write.go", "if e.room == nil {", "if true {"),
+			changes: in("internal/etcd/virtual/write.go", "if e.memory == nil {", "if true {"),
 			killers: by("./internal/etcd/door", "TestALargeReplyWaitsForMemory"),
 		},
 		{

@@ -67,7 +67,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-leases-get-no-grace",
 			breaks:  "a new leader gives each lease a grace period",
-			changes: in("internal/etcd/store/lease.go", "grace > e.now &&", "grace < 0 &&"),
+			changes: in("internal/etcd/store/lease.go", "graceEnd > e.now &&", "graceEnd < 0 &&"),
 			killers: append(by(store, "TestManyLeasesEndAtOnce"), by("./tests/virtual", "TestEtcdWatchesAndLeases")...),
 		},
 		{
@@ -91,13 +91,13 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-turn-is-lost",
 			breaks:  "a caller that gives up just as it is admitted returns its turn",
-			changes: in("internal/etcd/virtual/turns.go", "all.end(t, false)", "_ = t"),
+			changes: in("internal/etcd/virtual/turns.go", "sc.end(t, false)", "_ = t"),
 			killers: by("./internal/etcd/virtual", "TestTurnsWithCallersThatLeave"),
 		},
 		{
 			name:    "etcd-busy-one-goes-first",
 			breaks:  "a busy virtual etcd starves no other",
-			changes: in("internal/etcd/virtual/turns.go", "\t\t\tq.order = append(q.order, s)", "\t\t\tq.order = slices.Insert(q.order, 0, s)"),
+			changes: in("internal/etcd/virtual/turns.go", "\t\t\tq.waitingEtcds = append(q.waitingEtcds, s)", "\t\t\tq.waitingEtcds = slices.Insert(q.waitingEtcds, 0, s)"),
 			killers: by("./internal/etcd/virtual", "TestABusyEtcdStarvesNoOther"),
 		},
 		{
@@ -115,14 +115,14 @@ func etcdMutants() []*mutant {
 		{
 			name:   "etcd-progress-overtakes-events",
 			breaks: "a progress notification comes after all events up to its revision",
-			changes: in("internal/etcd/door/deliver.go", "allCurrent = allCurrent && x.next == state.revision+1",
-				"allCurrent = allCurrent && x.next > 0"),
+			changes: in("internal/etcd/door/deliver.go", "allCurrent = allCurrent && x.nextRevision == state.revision+1",
+				"allCurrent = allCurrent && x.nextRevision > 0"),
 			killers: by("./node", "TestEtcdWatches"),
 		},
 		{
 			name:    "etcd-watch-resumes-late",
 			breaks:  "a watcher that resumes gets the revision that it asks for",
-			changes: in("internal/etcd/door/watch.go", "next: q.StartRevision, creationRevision", "next: q.StartRevision + min(q.StartRevision, 1), creationRevision"),
+			changes: in("internal/etcd/door/watch.go", "nextRevision: q.StartRevision, creationRevision", "nextRevision: q.StartRevision + min(q.StartRevision, 1), creationRevision"),
 			killers: by("./tests/virtual", "TestEtcdWatchesAndLeases"),
 		},
 		{
@@ -153,7 +153,7 @@ func etcdMutants() []*mutant {
 			name:   "etcd-members-name-one-node",
 			breaks: "the list of members has the addresses of several nodes",
 			changes: in("internal/etcd/door/cluster.go",
-				"addrs = addressesFor(c.endpoints, m.Name, liveAddrs, v.s.roster.former(liveAddrs, v.s.options.Client.Map()))", "_ = liveAddrs"),
+				"addrs = addressesFor(c.endpoints, member.Name, liveAddrs, v.s.roster.formerAddrs(liveAddrs, v.s.options.Client.Map()))", "_ = liveAddrs"),
 			killers: append(by("./internal/etcd/door", "TestAClientThatNamesAFailedNodeGetsTheOtherAddresses"),
 				by("./node", "TestEtcdClientsOfSeveralNodes")...),
 		},
@@ -178,13 +178,13 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-each-watcher-reads-the-history",
 			breaks:  "watchers that resume read the history together",
-			changes: in("internal/etcd/door/history.go", "if l.live == startLookup.live && l.from >= startLookup.from {", "if l == startLookup {"),
+			changes: in("internal/etcd/door/history.go", "if l.isLive == startLookup.isLive && l.from >= startLookup.from {", "if l == startLookup {"),
 			killers: by("./internal/etcd/door", "TestWatchersResumeTogether"),
 		},
 		{
 			name:    "etcd-header-is-ahead-of-events",
 			breaks:  "a watcher that resumes from the revision of a response header misses no event",
-			changes: in("internal/etcd/door/deliver.go", "return r.w.send(r.through, last)", "return r.w.send(r.w.feed.currentState().revision, last)"),
+			changes: in("internal/etcd/door/deliver.go", "return r.w.send(r.through, lastResponse)", "return r.w.send(r.w.feed.currentState().revision, lastResponse)"),
 			killers: by("./internal/etcd/door", "TestWatchersResumeTogether"),
 		},
 		{
@@ -196,7 +196,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-probe-creates-default",
 			breaks:  "a probe leaves the cluster without keys",
-			changes: in("internal/etcd/door/default.go", "if a.need != needsEtcd {", "if false {"),
+			changes: in("internal/etcd/door/default.go", "if admittedCall.need != needsEtcd {", "if false {"),
 			killers: by("./node", "TestEtcdForItsClients"),
 		},
 		{

@@ -36,10 +36,10 @@ type caller struct {
 
 	user     string
 	password access.Password
-	// certified is true if user comes from a verified client certificate.
-	certified bool
-	// anonymous is true if the caller has presented neither a certificate nor a token.
-	anonymous bool
+	// byCertificate is true if user comes from a verified client certificate.
+	byCertificate bool
+	// isAnonymous is true if the caller has presented neither a certificate nor a token.
+	isAnonymous bool
 }
 
 func header(ctx context.Context, name string) string {
@@ -56,13 +56,13 @@ func callerOf(ctx context.Context) (c caller, err error) {
 		return c, status.Error(codes.InvalidArgument, err.Error())
 	}
 	c.user = access.Default
-	c.anonymous = true
+	c.isAnonymous = true
 	if remote, ok := peer.FromContext(ctx); ok {
 		c.addr = remote.Addr
 		if info, _ := remote.AuthInfo.(credentials.TLSInfo); len(info.State.VerifiedChains) > 0 {
 			c.user = info.State.VerifiedChains[0][0].Subject.CommonName
-			c.certified = true
-			c.anonymous = false
+			c.byCertificate = true
+			c.isAnonymous = false
 		}
 	}
 	token := header(ctx, rpctypes.TokenFieldNameGRPC)
@@ -94,8 +94,8 @@ func (c *caller) readToken(token string) error {
 func (c *caller) login(user, password string) {
 	c.user = user
 	c.password = access.Hash([]byte(password))
-	c.certified = false
-	c.anonymous = false
+	c.byCertificate = false
+	c.isAnonymous = false
 }
 
 // userOf authenticates a caller. It returns nil if that fails.
@@ -104,11 +104,11 @@ func (s *Server) userOf(t *access.Table, c *caller) *access.User {
 	isAuthenticated := false
 	switch {
 	case u == nil || !u.On:
-	case c.certified:
+	case c.byCertificate:
 		// A certificate with the name "default" is accepted only if an operator has configured that user.
 		isAuthenticated = u.Revision != 0
 	case s.options.Passwords.StandFor(u), !u.NoPass:
-		isAuthenticated = !c.anonymous && s.options.Passwords.Accepts(t, u, c.password)
+		isAuthenticated = !c.isAnonymous && s.options.Passwords.Accepts(t, u, c.password)
 	default:
 		// With TLS, a user without a password can log in only with a certificate.
 		isAuthenticated = s.options.TLS == nil && t.Accepts(u, c.password)
@@ -119,7 +119,8 @@ func (s *Server) userOf(t *access.Table, c *caller) *access.User {
 	return u
 }
 
-// identify returns the sender of a call, and whether it may use its virtual etcd. Unlike permit, it records no refusal.
+// identify returns the sender of a call, and whether it may use its virtual etcd. Unlike checkPermission, it records no
+// refusal.
 func (s *Server) identify(ctx context.Context, use catalog.Use) (c caller, isAllowed bool) {
 	c, err := callerOf(ctx)
 	t := s.options.Users.Table()
@@ -140,16 +141,16 @@ func (s *Server) etcdOf(ctx context.Context) string {
 	return ""
 }
 
-// isOpen reports whether clients need no login.
-func (s *Server) isOpen(t *access.Table) bool {
-	return s.userOf(t, &caller{user: access.Default, anonymous: true}) != nil
+// needsNoLogin reports whether clients need no login.
+func (s *Server) needsNoLogin(t *access.Table) bool {
+	return s.userOf(t, &caller{user: access.Default, isAnonymous: true}) != nil
 }
 
 // ignoresLogin reports whether a login should get etcd's error "authentication is not enabled". Clients then continue
 // anonymously. That must not happen if the user name determines which virtual etcd is used, because a mistyped user
 // name would then lead to the wrong etcd.
 func (s *Server) ignoresLogin(t *access.Table, c *caller) bool {
-	if !s.isOpen(t) || t.User(c.user) != nil {
+	if !s.needsNoLogin(t) || t.User(c.user) != nil {
 		return false
 	}
 	return c.etcd != "" || !slices.ContainsFunc(t.Users(), func(u *access.User) bool {
@@ -162,8 +163,8 @@ func (s *Server) ignoresLogin(t *access.Table, c *caller) bool {
 // all rights.
 var errStarting = status.Error(codes.Unavailable, "this node has no shard map yet")
 
-// permit returns an error if a caller may not use its virtual etcd, and logs the refusal.
-func (s *Server) permit(t *access.Table, c *caller, use catalog.Use) error {
+// checkPermission returns an error if a caller may not use its virtual etcd, and logs the refusal.
+func (s *Server) checkPermission(t *access.Table, c *caller, use catalog.Use) error {
 	if t.Provisional {
 		return errStarting
 	}
@@ -171,9 +172,9 @@ func (s *Server) permit(t *access.Table, c *caller, use catalog.Use) error {
 	if u == nil {
 		s.logRefusal(c, &access.Refusal{User: c.user, Reason: access.ReasonAuth, Object: store.Key(c.etcd)})
 		switch {
-		case c.anonymous:
+		case c.isAnonymous:
 			return rpctypes.ErrGRPCUserEmpty
-		case c.certified:
+		case c.byCertificate:
 			return rpctypes.ErrGRPCPermissionDenied
 		}
 		return rpctypes.ErrGRPCInvalidAuthToken
@@ -181,8 +182,8 @@ func (s *Server) permit(t *access.Table, c *caller, use catalog.Use) error {
 	if u.Unrestricted() {
 		return nil
 	}
-	if r := u.PermitKey(etcdCommand, use, []byte(store.Key(c.etcd))); r != nil {
-		s.logRefusal(c, r)
+	if refusal := u.PermitKey(etcdCommand, use, []byte(store.Key(c.etcd))); refusal != nil {
+		s.logRefusal(c, refusal)
 		return rpctypes.ErrGRPCPermissionDenied
 	}
 	return nil
@@ -201,8 +202,8 @@ func (s *Server) logRefusal(c *caller, r *access.Refusal) {
 }
 
 // useOf returns the rights that an operation needs. Writes also need read access, because they can return old values.
-func useOf(reads bool) catalog.Use {
-	if reads {
+func useOf(isRead bool) catalog.Use {
+	if isRead {
 		return catalog.Read
 	}
 	return catalog.Read | catalog.Write

@@ -70,12 +70,12 @@ func (c *fakeCluster) dial(pause time.Duration) *grpc.ClientConn {
 
 // beginPost sends a call in JSON over a new connection, and does not read the body of the response.
 func (c *fakeCluster) beginPost(path, body string) (*http.Response, error) {
-	q, err := http.NewRequestWithContext(c.Context(), http.MethodPost, "http://"+portAddr+"/v3/"+path, strings.NewReader(body))
+	request, err := http.NewRequestWithContext(c.Context(), http.MethodPost, "http://"+portAddr+"/v3/"+path, strings.NewReader(body))
 	if err != nil {
 		return nil, err
 	}
-	q.Host = "a.etcd.test"
-	return (&http.Transport{DialContext: c.host.DialContext, DisableKeepAlives: true, ResponseHeaderTimeout: 4 * bodyTimeout}).RoundTrip(q)
+	request.Host = "a.etcd.test"
+	return (&http.Transport{DialContext: c.host.DialContext, DisableKeepAlives: true, ResponseHeaderTimeout: 4 * bodyTimeout}).RoundTrip(request)
 }
 
 func (c *fakeCluster) post(path, body string) error {

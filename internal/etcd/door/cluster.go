@@ -59,21 +59,21 @@ type clusterService struct {
 // Patroni calls it before logging in, when its virtual etcd is not known yet. A caller that still has to log in gets
 // only the addresses that it has dialed.
 func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
-	d, err := v.s.admitAndDescribe(ctx)
+	described, err := v.s.admitAndDescribe(ctx)
 	// If callerOf fails, admitAndDescribe has failed in the same way, so err already holds the error.
 	c, _ := callerOf(ctx)
 	header := store.Header(0, 0)
-	m := &pb.Member{Name: cmp.Or(c.etcd, store.Default)}
+	member := &pb.Member{Name: cmp.Or(c.etcd, store.Default)}
 	addrs := c.endpoints
 	switch {
 	case err == nil:
-		header = d.header()
-		m.ID = d.ID
-		m.Name = d.Name
+		header = described.header()
+		member.ID = described.ID
+		member.Name = described.Name
 		fallthrough
 	case errors.Is(err, store.ErrUnnamed):
 		liveAddrs := v.s.options.Nodes()
-		addrs = addressesFor(c.endpoints, m.Name, liveAddrs, v.s.roster.former(liveAddrs, v.s.options.Client.Map()))
+		addrs = addressesFor(c.endpoints, member.Name, liveAddrs, v.s.roster.formerAddrs(liveAddrs, v.s.options.Client.Map()))
 	case !errors.Is(err, rpctypes.ErrGRPCUserEmpty):
 		return nil, err
 	}
@@ -82,10 +82,10 @@ func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest
 		scheme = "https://"
 	}
 	for _, addr := range addrs {
-		m.ClientURLs = append(m.ClientURLs, scheme+addr)
+		member.ClientURLs = append(member.ClientURLs, scheme+addr)
 	}
-	m.PeerURLs = m.ClientURLs[:1]
-	return &pb.MemberListResponse{Header: header, Members: []*pb.Member{m}}, nil
+	member.PeerURLs = member.ClientURLs[:1]
+	return &pb.MemberListResponse{Header: header, Members: []*pb.Member{member}}, nil
 }
 
 type maintenanceService struct {
@@ -94,51 +94,51 @@ type maintenanceService struct {
 }
 
 func (v *maintenanceService) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
-	d, err := v.s.admitAndDescribe(ctx)
+	described, err := v.s.admitAndDescribe(ctx)
 	if err != nil {
 		return nil, err
 	}
 	return &pb.StatusResponse{
-		Header: d.header(), Version: serverVersion, StorageVersion: clusterVersion, DbSize: d.Bytes, DbSizeInUse: d.Bytes, DbSizeQuota: d.MaxBytes,
-		Leader: d.ID, RaftTerm: 1, RaftIndex: uint64(d.Revision), RaftAppliedIndex: uint64(d.Revision), DowngradeInfo: new(pb.DowngradeInfo),
+		Header: described.header(), Version: serverVersion, StorageVersion: clusterVersion, DbSize: described.Bytes, DbSizeInUse: described.Bytes, DbSizeQuota: described.MaxBytes,
+		Leader: described.ID, RaftTerm: 1, RaftIndex: uint64(described.Revision), RaftAppliedIndex: uint64(described.Revision), DowngradeInfo: new(pb.DowngradeInfo),
 	}, nil
 }
 
 // Alarm never reports an alarm, because a full virtual etcd accepts writes again as soon as it has space.
 func (v *maintenanceService) Alarm(ctx context.Context, q *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-	d, err := v.s.admitAndDescribe(ctx)
+	described, err := v.s.admitAndDescribe(ctx)
 	switch {
 	case err != nil:
 		return nil, err
 	case q.Action == pb.AlarmRequest_ACTIVATE:
 		return nil, status.Error(codes.Unimplemented, "a virtual etcd has no alarms")
 	}
-	return &pb.AlarmResponse{Header: d.header()}, nil
+	return &pb.AlarmResponse{Header: described.header()}, nil
 }
 
 func (v *maintenanceService) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	d, err := v.s.admitAndDescribe(ctx)
+	described, err := v.s.admitAndDescribe(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &pb.DefragmentResponse{Header: d.header()}, nil
+	return &pb.DefragmentResponse{Header: described.header()}, nil
 }
 
 // HashKV returns a checksum of the keys at a revision. The checksum of a real etcd also includes its history, so
 // this result can be compared only with the checksum of another virtual etcd.
 func (v *maintenanceService) HashKV(ctx context.Context, q *pb.HashKVRequest) (*pb.HashKVResponse, error) {
-	d, err := v.s.admitAndDescribe(ctx)
+	described, err := v.s.admitAndDescribe(ctx)
 	if err != nil {
 		return nil, err
 	}
-	a := &pb.HashKVResponse{Header: d.header(), CompactRevision: cmp.Or(d.Compacted, -1), HashRevision: q.Revision}
+	a := &pb.HashKVResponse{Header: described.header(), CompactRevision: cmp.Or(described.Compacted, -1), HashRevision: q.Revision}
 	if q.Revision <= 0 {
-		a.HashRevision = d.Revision
+		a.HashRevision = described.Revision
 	}
 	table := crc32.MakeTable(crc32.Castagnoli)
 	memory := v.s.newReplyMemory(ctx)
 	defer memory.release()
-	err = d.Within(memory).Pages(ctx, virtual.All(a.HashRevision), func(page *pb.RangeResponse) error {
+	err = described.Within(memory).Pages(ctx, virtual.All(a.HashRevision), func(page *pb.RangeResponse) error {
 		b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&pb.RangeResponse{Kvs: page.Kvs})
 		a.Hash = crc32.Update(a.Hash, table, b)
 		return err
@@ -162,7 +162,7 @@ const blobBytes = 32 << 10
 
 func (v *maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenance_SnapshotServer) error {
 	ctx := stream.Context()
-	a, err := v.s.admit(ctx, catalog.Read)
+	admittedCall, err := v.s.admit(ctx, catalog.Read)
 	if err != nil {
 		return err
 	}
@@ -172,7 +172,7 @@ func (v *maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenan
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	return snapshot.Save(ctx, a.Retrying(), v.s.options.TempDir, &snapshotSender{s: v.s, call: a, stream: stream})
+	return snapshot.Save(ctx, admittedCall.Retrying(), v.s.options.TempDir, &snapshotSender{s: v.s, call: admittedCall, stream: stream})
 }
 
 // snapshotSender streams a snapshot to a client. It checks the caller's rights again before each piece.
@@ -194,10 +194,10 @@ func (b *snapshotSender) Write(data []byte) (int, error) {
 			return 0, err
 		}
 		b.bytesLeft -= int64(len(blob))
-		r := &pb.SnapshotResponse{Blob: bytes.Clone(blob), RemainingBytes: uint64(max(b.bytesLeft, 0)),
+		response := &pb.SnapshotResponse{Blob: bytes.Clone(blob), RemainingBytes: uint64(max(b.bytesLeft, 0)),
 			Version: clusterVersion}
 		// A stalled client must not keep other snapshots waiting.
-		if err := sendInTime(func() error { return b.stream.Send(r) }); err != nil {
+		if err := sendInTime(func() error { return b.stream.Send(response) }); err != nil {
 			return 0, err
 		}
 	}
@@ -247,6 +247,6 @@ func (v *authService) AuthStatus(context.Context, *pb.AuthStatusRequest) (*pb.Au
 	if v.s.options.Users.Table().Provisional {
 		return nil, errStarting
 	}
-	isOpen := v.s.isOpen(v.s.options.Users.Table())
-	return &pb.AuthStatusResponse{Header: store.Header(0, 0), Enabled: !isOpen}, nil
+	needsNoLogin := v.s.needsNoLogin(v.s.options.Users.Table())
+	return &pb.AuthStatusResponse{Header: store.Header(0, 0), Enabled: !needsNoLogin}, nil
 }

@@ -21,15 +21,15 @@ import (
 // readers see an empty etcd. So a health probe creates no key. That matters because a backup can be restored only into
 // a cluster without keys.
 
-// need says how a call is handled if the default etcd does not exist.
+// etcdNeed says how a call is handled if the default etcd does not exist.
 //
 // The zero value is for reads. They see an empty etcd, but fail if other etcds exist, because the caller may mean one of
 // those.
-type need uint8
+type etcdNeed uint8
 
 const (
 	// needsEtcd is for writes and watches. They create the default etcd, unless other etcds exist.
-	needsEtcd need = iota + 1
+	needsEtcd etcdNeed = iota + 1
 	// needsResponse is for health checks. They always see an empty etcd.
 	needsResponse
 )
@@ -47,31 +47,31 @@ func (c *caller) chooseEtcd(t *access.Table) {
 }
 
 // describe returns the state of the call's virtual etcd. If the default etcd is missing, describe creates it or
-// substitutes an empty one, depending on a.need.
-func (s *Server) describe(ctx context.Context, a *admitted) (*store.Info, error) {
-	info, err := a.Describe(ctx)
-	if !store.IsMissing(err) || a.Name != store.Default {
+// substitutes an empty one, depending on the call's etcdNeed.
+func (s *Server) describe(ctx context.Context, admittedCall *admitted) (*store.Info, error) {
+	info, err := admittedCall.Describe(ctx)
+	if !store.IsMissing(err) || admittedCall.Name != store.Default {
 		return info, err
 	}
-	if a.need != needsResponse {
-		switch hasNamed, err := s.hasNamedEtcds(ctx, a.need == needsEtcd); {
+	if admittedCall.need != needsResponse {
+		switch hasNamed, err := s.hasNamedEtcds(ctx, admittedCall.need == needsEtcd); {
 		case err != nil:
 			return nil, err
 		case hasNamed:
 			return nil, store.ErrUnnamed
 		}
 	}
-	if a.need != needsEtcd {
-		a.Cluster = virtual.Empty{}
-		return a.Describe(ctx)
+	if admittedCall.need != needsEtcd {
+		admittedCall.Cluster = virtual.Empty{}
+		return admittedCall.Describe(ctx)
 	}
-	if s.permit(s.options.Users.Table(), &a.caller, useOf(false)) != nil {
+	if s.checkPermission(s.options.Users.Table(), &admittedCall.caller, useOf(false)) != nil {
 		// A read-only user may watch, but not create the etcd.
 		return nil, err
 	}
-	info, err = virtual.Call(ctx, a.Etcd, store.Create, new(store.Creation))
+	info, err = virtual.Call(ctx, admittedCall.Etcd, store.Create, new(store.Creation))
 	if status.Code(err) == codes.AlreadyExists {
-		return a.Describe(ctx)
+		return admittedCall.Describe(ctx)
 	}
 	return info, err
 }

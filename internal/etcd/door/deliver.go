@@ -14,9 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
-// round sends each watcher its events from the feed or from the last lookup. It starts a new lookup if watchers are
+// runRound sends each watcher its events from the feed or from the last lookup. It starts a new lookup if watchers are
 // still behind.
-func (w *watchStream) round() error {
+func (w *watchStream) runRound() error {
 	state := w.feed.currentState()
 	switch {
 	case errors.Is(state.err, virtual.ErrReplaced):
@@ -39,10 +39,10 @@ func (w *watchStream) round() error {
 			if err := w.advance(x, &state); err != nil {
 				return err
 			}
-		} else if furthestBehind == nil || x.next < furthestBehind.next {
+		} else if furthestBehind == nil || x.nextRevision < furthestBehind.nextRevision {
 			furthestBehind = x
 		}
-		allCurrent = allCurrent && x.next == state.revision+1
+		allCurrent = allCurrent && x.nextRevision == state.revision+1
 	}
 	if furthestBehind != nil && w.lookup == nil {
 		w.lookUp(furthestBehind, &state)
@@ -54,23 +54,22 @@ func (w *watchStream) round() error {
 	return w.send(state.revision, &pb.WatchResponse{WatchId: allWatchers})
 }
 
-// isLive reports whether the watcher's next revision is newer than the watcher itself, which means that the
-// watcher already existed when that revision was written.
-func (x *watcher) isLive() bool { return x.next > x.creationRevision }
+// isLive reports whether the watcher's next revision was written after the watcher was created.
+func (x *watcher) isLive() bool { return x.nextRevision > x.creationRevision }
 
 // isBehind reports whether the watcher must read from the history instead of the feed. Revisions from before the
 // watcher was created always come from the history, so that it notices if they are compacted.
 func (x *watcher) isBehind(state *feedState) bool {
-	return x.next <= state.revision && (!x.isLive() || len(state.pieces) == 0 || x.next < state.pieces[0].from)
+	return x.nextRevision <= state.revision && (!x.isLive() || len(state.pieces) == 0 || x.nextRevision < state.pieces[0].from)
 }
 
 // advance sends a watcher its new events from the feed.
 func (w *watchStream) advance(x *watcher, state *feedState) error {
-	if x.next > state.revision {
+	if x.nextRevision > state.revision {
 		return nil
 	}
 	first := len(state.pieces) - 1
-	for state.pieces[first].from > x.next {
+	for state.pieces[first].from > x.nextRevision {
 		first--
 	}
 	for i := first; i < len(state.pieces); i++ {
@@ -83,12 +82,12 @@ func (w *watchStream) advance(x *watcher, state *feedState) error {
 
 // lookUp requests history for the watcher that is furthest behind, and for all watchers that can share the result.
 func (w *watchStream) lookUp(furthestBehind *watcher, state *feedState) {
-	l := &lookup{from: furthestBehind.next, live: furthestBehind.isLive(), wake: w.wake}
+	l := &lookup{from: furthestBehind.nextRevision, isLive: furthestBehind.isLive(), wake: w.wake}
 	for _, x := range w.watchers {
-		if x.isBehind(state) && x.isLive() == l.live {
+		if x.isBehind(state) && x.isLive() == l.isLive {
 			l.watchers = append(l.watchers, x)
 			l.keys = append(l.keys, store.BoundsOf(x.Key, x.RangeEnd))
-			l.previous = l.previous || x.PrevKv
+			l.wantsPrevious = l.wantsPrevious || x.PrevKv
 		}
 	}
 	w.lookup = l
@@ -102,15 +101,15 @@ func (w *watchStream) catchUp() error {
 		return nil
 	}
 	w.lookup = nil
-	e := l.result.Load()
-	if err := w.checkRead(e.Events, e.err); err != nil {
+	result := l.result.Load()
+	if err := w.checkRead(result.Events, result.err); err != nil {
 		return err
 	}
 	for _, x := range l.watchers {
-		if w.watchers[x.WatchId] != x || !e.covers(x.next, l.live) {
+		if w.watchers[x.WatchId] != x || !result.covers(x.nextRevision, l.isLive) {
 			continue
 		}
-		if err := w.sendExcerpt(x, e); err != nil {
+		if err := w.sendExcerpt(x, result); err != nil {
 			return err
 		}
 	}
@@ -132,15 +131,15 @@ func (w *watchStream) checkRead(a *store.Events, err error) error {
 // sendExcerpt sends a watcher its events from an excerpt, which is the result of a shared read of the history. If the
 // excerpt ends inside a large revision, the watcher reads that revision separately. However, if none of that revision's
 // events so far are for this watcher, it first tries one more shared lookup.
-func (w *watchStream) sendExcerpt(x *watcher, e *excerpt) error {
-	if e.Compacted != 0 {
-		return w.cancel(x.WatchId, e.Compacted, "")
+func (w *watchStream) sendExcerpt(x *watcher, result *excerpt) error {
+	if result.Compacted != 0 {
+		return w.cancel(x.WatchId, result.Compacted, "")
 	}
-	if err := w.sendEvents(x, e.List, e.Next-1); err != nil || e.Skip == 0 {
+	if err := w.sendEvents(x, result.List, result.Next-1); err != nil || result.Skip == 0 {
 		return err
 	}
-	if x.oversizedRevision != x.next && !slices.ContainsFunc(e.List, x.wants) {
-		x.oversizedRevision = x.next
+	if x.oversizedRevision != x.nextRevision && !slices.ContainsFunc(result.List, x.wants) {
+		x.oversizedRevision = x.nextRevision
 		return nil
 	}
 	return w.sendLargeRevision(x)
@@ -163,7 +162,7 @@ func (w *watchStream) sendLargeRevision(x *watcher) (err error) {
 	switch {
 	case errors.Is(err, errTooLarge):
 		// Report a compaction, which makes clients read their keys again and continue.
-		return w.cancel(x.WatchId, x.next+1, "a revision is too large for one response: watch with fragments")
+		return w.cancel(x.WatchId, x.nextRevision+1, "a revision is too large for one response: watch with fragments")
 	case err != nil:
 		return err
 	case compacted != 0:
@@ -175,12 +174,12 @@ func (w *watchStream) sendLargeRevision(x *watcher) (err error) {
 // readLarge reads a watcher's next revision, unless it is compacted. After each piece it calls holdMemory with the size
 // of the unsent events.
 func (w *watchStream) readLarge(x *watcher, holdMemory func(bytes int) error) (_ *response, compacted int64, _ error) {
-	q := store.EventsQuery{Key: x.Key, End: x.RangeEnd, From: x.next, Through: x.next, Previous: x.PrevKv,
+	q := store.EventsQuery{Key: x.Key, End: x.RangeEnd, From: x.nextRevision, Through: x.nextRevision, Previous: x.PrevKv,
 		Live: x.isLive()}
-	r := &response{w: w, x: x, through: x.next}
-	e := w.call.Retrying().Within(w.memory)
-	for more := true; more; {
-		a, err := virtual.Call(w.ctx, e, store.ReadEvents, &q)
+	r := &response{w: w, x: x, through: x.nextRevision}
+	etcd := w.call.Retrying().Within(w.memory)
+	for hasMore := true; hasMore; {
+		a, err := virtual.Call(w.ctx, etcd, store.ReadEvents, &q)
 		if err := w.checkRead(a, err); err != nil {
 			return nil, 0, err
 		}
@@ -194,7 +193,7 @@ func (w *watchStream) readLarge(x *watcher, holdMemory func(bytes int) error) (_
 			return nil, 0, err
 		}
 		q.Skip = a.Skip
-		more = a.Skip != 0
+		hasMore = a.Skip != 0
 	}
 	return r, 0, nil
 }
@@ -246,15 +245,15 @@ func (r *response) add(events []*mvccpb.Event) error {
 }
 
 func (r *response) end() error {
-	if last := r.finish(); last != nil {
-		return r.w.send(r.through, last)
+	if lastResponse := r.finish(); lastResponse != nil {
+		return r.w.send(r.through, lastResponse)
 	}
 	return nil
 }
 
 // finish moves the watcher past the response, and returns what is left to send, or nil.
 func (r *response) finish() *pb.WatchResponse {
-	r.x.next = r.through + 1
+	r.x.nextRevision = r.through + 1
 	if len(r.events) == 0 {
 		return nil
 	}
@@ -263,12 +262,12 @@ func (r *response) finish() *pb.WatchResponse {
 }
 
 func (x *watcher) wants(e *mvccpb.Event) bool {
-	unwanted := pb.WatchCreateRequest_NOPUT
+	excludingFilter := pb.WatchCreateRequest_NOPUT
 	if e.Type == mvccpb.Event_DELETE {
-		unwanted = pb.WatchCreateRequest_NODELETE
+		excludingFilter = pb.WatchCreateRequest_NODELETE
 	}
-	return e.Kv.GetModRevision() >= x.next && store.InRange(x.Key, x.RangeEnd, e.Kv.GetKey()) &&
-		!slices.Contains(x.Filters, unwanted)
+	return e.Kv.GetModRevision() >= x.nextRevision && store.InRange(x.Key, x.RangeEnd, e.Kv.GetKey()) &&
+		!slices.Contains(x.Filters, excludingFilter)
 }
 
 // sendIdleProgress sends a progress notification to each watcher that wants them and has had no events since the last
@@ -276,7 +275,7 @@ func (x *watcher) wants(e *mvccpb.Event) bool {
 func (w *watchStream) sendIdleProgress() error {
 	state := w.feed.currentState()
 	for id, x := range w.watchers {
-		if x.ProgressNotify && !x.sentEvents && x.next == state.revision+1 && state.err == nil {
+		if x.ProgressNotify && !x.sentEvents && x.nextRevision == state.revision+1 && state.err == nil {
 			if err := w.send(state.revision, &pb.WatchResponse{WatchId: id}); err != nil {
 				return err
 			}

@@ -13,9 +13,11 @@
 //   - The allowance is how much an owner may use without asking for a promise.
 //   - A turn is the right to have calls in flight to a group. virtual.Scheduler hands turns to the etcds.
 //   - A feed reads the new events of one virtual etcd for all its watchers at this node.
+//   - A lookup is a request for older events, for watchers that are behind the feed. An excerpt is its result.
+//   - A provisional table of users is a placeholder, which a node has until it receives its first shard map.
 //   - A piece is the events that one read of the history returns. A page is the keys that one read of a range returns.
 //
-// Throughout the package, q is a request. The name a is a response or, next to admit, the admitted call.
+// Throughout the package, q is a request, a is its response (the answer), and x is a watcher or an HTTP exchange.
 //
 // # Files
 //

@@ -42,10 +42,10 @@ type feed struct {
 	lookups lookups
 
 	// mu guards the fields below.
-	mu       sync.Mutex
-	state    feedState
-	streams  map[signal]struct{}
-	watchers int64
+	mu           sync.Mutex
+	state        feedState
+	streams      map[signal]struct{}
+	watcherCount int64
 }
 
 // feedState is a snapshot of a feed. Its slices are immutable.
@@ -90,13 +90,13 @@ type feeds struct {
 
 // join subscribes wake to the feed of a virtual etcd, and starts the feed if necessary. The caller must call leave.
 func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, error) {
-	all := &s.feeds
-	all.mu.Lock()
-	defer all.mu.Unlock()
+	feeds := &s.feeds
+	feeds.mu.Lock()
+	defer feeds.mu.Unlock()
 	if s.ctx.Err() != nil {
 		return nil, errStopping
 	}
-	f := all.byName[e.Name]
+	f := feeds.byName[e.Name]
 	if f != nil && f.id != info.ID {
 		// The etcd was recreated, so either the feed or info is stale.
 		f.changed.raise()
@@ -108,18 +108,18 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 		f.lookups.added = newSignal()
 		var ctx context.Context
 		ctx, f.stop = context.WithCancel(s.ctx)
-		if all.byName == nil {
-			all.byName = make(map[string]*feed)
-			all.byShard = make(map[int][]*feed)
+		if feeds.byName == nil {
+			feeds.byName = make(map[string]*feed)
+			feeds.byShard = make(map[int][]*feed)
 		}
-		all.byName[e.Name] = f
-		all.byShard[f.shard] = append(all.byShard[f.shard], f)
+		feeds.byName[e.Name] = f
+		feeds.byShard[f.shard] = append(feeds.byShard[f.shard], f)
 		// The etcd may have changed since info was read.
 		f.changed.raise()
-		all.keyWatch.Join()
+		feeds.keyWatch.Join()
 		s.running.Go(func() {
-			defer all.keyWatch.Leave()
-			defer all.remove(f)
+			defer feeds.keyWatch.Leave()
+			defer feeds.remove(f)
 			f.run(ctx)
 		})
 		s.running.Go(func() { f.readHistory(ctx) })
@@ -130,29 +130,29 @@ func (s *Server) join(e virtual.Etcd, info *store.Info, wake signal) (*feed, err
 	return f, nil
 }
 
-func (all *feeds) leave(f *feed, wake signal) {
+func (fs *feeds) leave(f *feed, wake signal) {
 	f.lookups.remove(func(l *lookup) bool { return l.wake == wake })
-	all.mu.Lock()
-	defer all.mu.Unlock()
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	delete(f.streams, wake)
 	if len(f.streams) == 0 {
-		all.removeLocked(f)
+		fs.removeLocked(f)
 	}
 }
 
-func (all *feeds) remove(f *feed) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	all.removeLocked(f)
+func (fs *feeds) remove(f *feed) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	fs.removeLocked(f)
 }
 
-func (all *feeds) removeLocked(f *feed) {
+func (fs *feeds) removeLocked(f *feed) {
 	f.stop()
-	if all.byName[f.etcd.Name] == f {
-		delete(all.byName, f.etcd.Name)
-		all.byShard[f.shard] = slices.DeleteFunc(all.byShard[f.shard], func(other *feed) bool { return other == f })
+	if fs.byName[f.etcd.Name] == f {
+		delete(fs.byName, f.etcd.Name)
+		fs.byShard[f.shard] = slices.DeleteFunc(fs.byShard[f.shard], func(other *feed) bool { return other == f })
 	}
 }
 
@@ -166,21 +166,21 @@ func (s *Server) newKeyWatch() *follow.Follower {
 		}
 		return follow.Each(ctx, w, s.feeds.wake)
 	}
-	failed := func(err error) { s.options.Logger.Debug("the etcd port cannot watch yet", "error", err) }
-	return follow.New(s.ctx, &s.running, follow.Options{Watch: watch, Failed: failed, Pause: time.Second,
+	onFailure := func(err error) { s.options.Logger.Debug("the etcd port cannot watch yet", "error", err) }
+	return follow.New(s.ctx, &s.running, follow.Options{Watch: watch, Failed: onFailure, Pause: time.Second,
 		Linger: time.Minute})
 }
 
-func (all *feeds) wake(e client.Event) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
+func (fs *feeds) wake(e client.Event) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
 	switch e.Kind {
 	case client.EventPut, client.EventDelete, client.EventExpired:
-		if name, _ := store.NameOf(e.Key); all.byName[name] != nil {
-			all.byName[name].changed.raise()
+		if name, _ := store.NameOf(e.Key); fs.byName[name] != nil {
+			fs.byName[name].changed.raise()
 		}
 	default:
-		for _, f := range all.byShard[e.Shard] {
+		for _, f := range fs.byShard[e.Shard] {
 			f.changed.raise()
 		}
 	}
@@ -188,12 +188,12 @@ func (all *feeds) wake(e client.Event) {
 
 // run reads what is new whenever the feed is woken, until ctx ends or the virtual etcd is gone.
 func (f *feed) run(ctx context.Context) {
-	idle := time.NewTimer(feedRetention)
-	defer idle.Stop()
+	idleTimer := time.NewTimer(feedRetention)
+	defer idleTimer.Stop()
 	for {
 		select {
 		case <-f.changed:
-		case <-idle.C:
+		case <-idleTimer.C:
 			f.update(func(s *feedState) { s.pieces = nil })
 			continue
 		case <-ctx.Done():
@@ -205,7 +205,7 @@ func (f *feed) run(ctx context.Context) {
 		case err != nil && tick.Sleep(ctx, feedPause) == nil:
 			f.changed.raise()
 		}
-		idle.Reset(feedRetention)
+		idleTimer.Reset(feedRetention)
 	}
 }
 
@@ -283,9 +283,9 @@ func (s *feedState) add(a *store.Events) {
 func (f *feed) addWatchers(n, limit int64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if n > 0 && f.watchers+n > limit {
+	if n > 0 && f.watcherCount+n > limit {
 		return false
 	}
-	f.watchers += n
+	f.watcherCount += n
 	return true
 }

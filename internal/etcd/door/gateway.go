@@ -54,18 +54,18 @@ func newGateway(s *Server) *gateway {
 	})
 	g.HandleFunc("GET /health", g.health)
 	probes := map[string]func() bool{"/livez": func() bool { return true }, "/readyz": s.options.Ready}
-	for path, passes := range probes {
-		g.HandleFunc("GET "+path, probe(passes))
-		g.HandleFunc("GET "+path+"/{check}", probe(passes))
+	for path, isHealthy := range probes {
+		g.HandleFunc("GET "+path, probe(isHealthy))
+		g.HandleFunc("GET "+path+"/{check}", probe(isHealthy))
 	}
 	return g
 }
 
 // probe returns the handler for a liveness or readiness check. It reveals nothing about any etcd, so it needs no
 // rights.
-func probe(passes func() bool) http.HandlerFunc {
+func probe(isHealthy func() bool) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
-		if !passes() {
+		if !isHealthy() {
 			http.Error(w, "the node is not ready", http.StatusServiceUnavailable)
 			return
 		}
@@ -165,11 +165,11 @@ func contextOf(r *http.Request) context.Context {
 			md.Append(name, values...)
 		}
 	}
-	return metadata.NewIncomingContext(context.WithValue(r.Context(), asJSON{}, true), md)
+	return metadata.NewIncomingContext(context.WithValue(r.Context(), viaGateway{}, true), md)
 }
 
-// asJSON is a key in the context of each call that has come through the gateway.
-type asJSON struct{}
+// viaGateway is a key in the context of each call that has come through the gateway.
+type viaGateway struct{}
 
 // exchange is an HTTP request and its response. It implements only those methods of grpc.ServerStream that the services
 // use.
@@ -234,11 +234,11 @@ func (x *exchange) RecvMsg(m any) error {
 // admitParts requests more memory if the decoded submessages will take more than the JSON text.
 func (x *exchange) admitParts(text []byte) (err error) {
 	// Each brace starts a submessage. Keys and values are in base64, so they contain none.
-	switch parts := bytes.Count(text, []byte("{")); {
-	case parts*partBytes > partsBytesMax:
-		err = status.Errorf(codes.ResourceExhausted, "the request has too many parts: %d", parts)
-	case parts*partBytes > max(len(text), admit.Small):
-		_, err = x.call.Admit(len(text) + parts*partBytes/admit.RequestCopies)
+	switch submessages := bytes.Count(text, []byte("{")); {
+	case submessages*partBytes > partsBytesMax:
+		err = status.Errorf(codes.ResourceExhausted, "the request has too many parts: %d", submessages)
+	case submessages*partBytes > max(len(text), admit.Small):
+		_, err = x.call.Admit(len(text) + submessages*partBytes/admit.RequestCopies)
 	}
 	return err
 }

@@ -23,9 +23,9 @@ type lookup struct {
 	keys     []store.Bounds
 	// from is the earliest revision that any of the watchers needs.
 	from int64
-	// live is true if the watchers already existed when the requested changes were made. previous is true if some
-	// watcher wants the previous state of each key.
-	live, previous bool
+	// isLive is true if the watchers already existed when the requested changes were made. wantsPrevious is true if
+	// some watcher wants the previous state of each key.
+	isLive, wantsPrevious bool
 
 	wake   signal
 	result atomic.Pointer[excerpt]
@@ -40,15 +40,15 @@ type excerpt struct {
 }
 
 // covers reports whether the excerpt applies to a watcher with the given next revision.
-func (e *excerpt) covers(next int64, live bool) bool {
+func (e *excerpt) covers(nextRevision int64, isLive bool) bool {
 	switch {
-	case e.err != nil || next == e.from:
+	case e.err != nil || nextRevision == e.from:
 		return true
 	case e.Compacted != 0:
-		// A live watcher may still get compacted changes that have not been swept.
-		return !live && next < e.Compacted
+		// A live watcher may still get compacted changes that have not been removed from the history yet.
+		return !isLive && nextRevision < e.Compacted
 	}
-	return next < e.Next || next == e.Next && e.Skip != 0
+	return nextRevision < e.Next || nextRevision == e.Next && e.Skip != 0
 }
 
 // lookups holds the pending lookups of a feed.
@@ -60,17 +60,17 @@ type lookups struct {
 	waiting []*lookup
 }
 
-func (all *lookups) add(l *lookup) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	all.waiting = append(all.waiting, l)
-	all.added.raise()
+func (ls *lookups) add(l *lookup) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	ls.waiting = append(ls.waiting, l)
+	ls.added.raise()
 }
 
-func (all *lookups) remove(shouldRemove func(*lookup) bool) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	all.waiting = slices.DeleteFunc(all.waiting, shouldRemove)
+func (ls *lookups) remove(shouldRemove func(*lookup) bool) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	ls.waiting = slices.DeleteFunc(ls.waiting, shouldRemove)
 }
 
 // One in oldestEvery reads starts at the lookup that has waited longest, so that lookups of earlier revisions cannot
@@ -79,18 +79,18 @@ const oldestEvery = 4
 
 // gather selects the lookups for the read with the given sequence number. The read starts at the revision of
 // startLookup. The lookups stay in the queue until they have a result.
-func (all *lookups) gather(readNumber int) (startLookup *lookup, batch []*lookup) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if len(all.waiting) == 0 {
+func (ls *lookups) gather(readNumber int) (startLookup *lookup, batch []*lookup) {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
+	if len(ls.waiting) == 0 {
 		return nil, nil
 	}
-	startLookup = all.waiting[0]
+	startLookup = ls.waiting[0]
 	if readNumber%oldestEvery != 0 {
-		startLookup = slices.MinFunc(all.waiting, func(a, b *lookup) int { return cmp.Compare(a.from, b.from) })
+		startLookup = slices.MinFunc(ls.waiting, func(a, b *lookup) int { return cmp.Compare(a.from, b.from) })
 	}
-	for _, l := range all.waiting {
-		if l.live == startLookup.live && l.from >= startLookup.from {
+	for _, l := range ls.waiting {
+		if l.isLive == startLookup.isLive && l.from >= startLookup.from {
 			batch = append(batch, l)
 		}
 	}
@@ -101,30 +101,30 @@ func (all *lookups) gather(readNumber int) (startLookup *lookup, batch []*lookup
 // must observe any compaction that preceded them.
 func (f *feed) readHistory(ctx context.Context) {
 	for readNumber := 1; ctx.Err() == nil; readNumber++ {
-		first, batch := f.lookups.gather(readNumber)
-		if first == nil {
+		startLookup, batch := f.lookups.gather(readNumber)
+		if startLookup == nil {
 			select {
 			case <-f.lookups.added:
 			case <-ctx.Done():
 			}
 			continue
 		}
-		q := store.EventsQuery{From: first.from, Through: f.currentState().revision, Live: first.live}
+		q := store.EventsQuery{From: startLookup.from, Through: f.currentState().revision, Live: startLookup.isLive}
 		var keys []store.Bounds
 		for _, l := range batch {
 			keys = append(keys, l.keys...)
-			q.Previous = q.Previous || l.previous
+			q.Previous = q.Previous || l.wantsPrevious
 		}
 		q.Cover(keys)
-		e := &excerpt{from: q.From}
-		e.Events, e.err = f.etcd.Retrying().Events(ctx, q)
+		result := &excerpt{from: q.From}
+		result.Events, result.err = f.etcd.Retrying().Events(ctx, q)
 		if ctx.Err() != nil {
 			// The streams get the reason from the feed.
 			return
 		}
 		for _, l := range batch {
-			if e.covers(l.from, l.live) {
-				l.result.Store(e)
+			if result.covers(l.from, l.isLive) {
+				l.result.Store(result)
 				l.wake.raise()
 			}
 		}

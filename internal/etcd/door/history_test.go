@@ -27,8 +27,8 @@ type fakeHistory struct {
 	bytes int
 }
 
-// withHistory makes the cluster serve "describe" and "events" from p.
-func (c *fakeCluster) withHistory(p *fakeHistory) {
+// withHistory makes the cluster serve "describe" and "events" from the given history.
+func (c *fakeCluster) withHistory(history *fakeHistory) {
 	c.intercept = func(op string, request []byte) (reply.Reply, bool) {
 		if op != "describe" && op != "events" {
 			return reply.Reply{}, false
@@ -36,28 +36,28 @@ func (c *fakeCluster) withHistory(p *fakeHistory) {
 		time.Sleep(time.Millisecond)
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		args, _ := encode(&store.Info{ID: 1, Revision: int64(len(p.revisions) - 1), Settings: store.Defaults})
+		args, _ := encode(&store.Info{ID: 1, Revision: int64(len(history.revisions) - 1), Settings: store.Defaults})
 		if q := new(store.EventsQuery); op == "events" && json.Unmarshal(request, q) == nil {
-			args, _ = encode(p.read(q))
+			args, _ = encode(history.read(q))
 		}
 		return reply.Bulk(args[3]), true
 	}
 }
 
 // read ignores the query's Only field, as release 0.3.0 does.
-func (p *fakeHistory) read(q *store.EventsQuery) *store.Events {
-	a := &store.Events{ID: 1, Revision: int64(len(p.revisions) - 1), Next: q.From, Skip: q.Skip}
-	p.reads++
-	for n := 0; n < p.perRead && a.Next <= min(q.Through, a.Revision); n++ {
-		if e := p.revisions[a.Next][a.Skip]; store.InRange(q.Key, q.End, e.Kv.Key) {
+func (h *fakeHistory) read(q *store.EventsQuery) *store.Events {
+	a := &store.Events{ID: 1, Revision: int64(len(h.revisions) - 1), Next: q.From, Skip: q.Skip}
+	h.reads++
+	for n := 0; n < h.perRead && a.Next <= min(q.Through, a.Revision); n++ {
+		if e := h.revisions[a.Next][a.Skip]; store.InRange(q.Key, q.End, e.Kv.Key) {
 			if !q.Previous {
 				e = &mvccpb.Event{Type: e.Type, Kv: e.Kv}
 			}
 			a.List = append(a.List, e)
-			p.bytes += proto.Size(e)
+			h.bytes += proto.Size(e)
 		}
 		a.Skip++
-		if int(a.Skip) == len(p.revisions[a.Next]) {
+		if int(a.Skip) == len(h.revisions[a.Next]) {
 			a.Next = a.Next + 1
 			a.Skip = 0
 		}
@@ -66,14 +66,14 @@ func (p *fakeHistory) read(q *store.EventsQuery) *store.Events {
 }
 
 // add adds a revision that changes the keys. oldSize is the size of their previous values.
-func (p *fakeHistory) add(oldSize int, keys ...string) {
+func (h *fakeHistory) add(oldSize int, keys ...string) {
 	var events []*mvccpb.Event
-	old := &mvccpb.KeyValue{Value: make([]byte, oldSize)}
+	oldValue := &mvccpb.KeyValue{Value: make([]byte, oldSize)}
 	for _, key := range keys {
 		events = append(events, &mvccpb.Event{Kv: &mvccpb.KeyValue{Key: []byte(key),
-			ModRevision: int64(len(p.revisions))}, PrevKv: old})
+			ModRevision: int64(len(h.revisions))}, PrevKv: oldValue})
 	}
-	p.revisions = append(p.revisions, events)
+	h.revisions = append(h.revisions, events)
 }
 
 type fakeWatchStream = stream[pb.WatchRequest, pb.WatchResponse]
@@ -95,11 +95,11 @@ func TestWatchersResumeTogether(t *testing.T) {
 	const watchers, revisions, perRead = 100, 2000, 50
 	for _, perStream := range []int{1, watchers} {
 		withPort(t, func(c *fakeCluster) {
-			p := &fakeHistory{perRead: perRead}
+			history := &fakeHistory{perRead: perRead}
 			for i := range revisions {
-				p.add(0, fmt.Sprint(i%watchers))
+				history.add(0, fmt.Sprint(i%watchers))
 			}
-			c.withHistory(p)
+			c.withHistory(history)
 			var streams []*fakeWatchStream
 			var batch []*pb.WatchCreateRequest
 			for i := range watchers {
@@ -140,9 +140,9 @@ func TestWatchersResumeTogether(t *testing.T) {
 					c.Errorf("watcher %d lacks revision %d", i, wantNext[i])
 				}
 			}
-			c.locked(func() {}) // Synchronize with the goroutines that have updated p.
-			if p.reads > 4*revisions/perRead {
-				c.Errorf("with %d watchers per stream: got %d reads for a history of %d pieces", perStream, p.reads,
+			c.locked(func() {}) // Synchronize with the goroutines that have updated history.
+			if history.reads > 4*revisions/perRead {
+				c.Errorf("with %d watchers per stream: got %d reads for a history of %d pieces", perStream, history.reads,
 					revisions/perRead)
 			}
 		})
@@ -152,15 +152,15 @@ func TestWatchersResumeTogether(t *testing.T) {
 // TestEarlierLookupsStarveNone checks that a lookup is served although lookups for earlier revisions keep
 // arriving.
 func TestEarlierLookupsStarveNone(t *testing.T) {
-	all, lateLookup := &lookups{added: newSignal()}, &lookup{from: 1000}
-	all.add(lateLookup)
-	for read := 1; read <= oldestEvery; read++ {
-		all.add(&lookup{from: 1})
-		first, _ := all.gather(read)
+	queue, lateLookup := &lookups{added: newSignal()}, &lookup{from: 1000}
+	queue.add(lateLookup)
+	for readNumber := 1; readNumber <= oldestEvery; readNumber++ {
+		queue.add(&lookup{from: 1})
+		first, _ := queue.gather(readNumber)
 		if first == lateLookup {
 			return
 		}
-		all.remove(func(l *lookup) bool { return l == first })
+		queue.remove(func(l *lookup) bool { return l == first })
 	}
 	t.Error("the lookup still waits")
 }
@@ -169,16 +169,16 @@ func TestEarlierLookupsStarveNone(t *testing.T) {
 // MiB. The values must only be read for watchers that need them.
 func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 	const keys, size = 40, 512 << 10
-	watchAllKeys := func(previous, fragments bool) *pb.WatchCreateRequest {
-		return &pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: previous, Fragment: fragments}
+	watchAllKeys := func(wantsPrevious, acceptsFragments bool) *pb.WatchCreateRequest {
+		return &pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: wantsPrevious, Fragment: acceptsFragments}
 	}
 	watchOneKey := func(key string) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: []byte(key), PrevKv: true} }
 	for name, test := range map[string]struct {
 		watchers []*pb.WatchCreateRequest
 		// limit is the maximum size of a response.
-		limit   int
-		want    string
-		readMax int
+		limit        int
+		want         string
+		readBytesMax int
 	}{
 		"another key": {[]*pb.WatchCreateRequest{watchOneKey("z")}, size, "1 events, 1 whole, compacted 0",
 			keys * size / 3},
@@ -194,10 +194,10 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 			keys * size},
 	} {
 		withPort(t, func(c *fakeCluster) {
-			p := &fakeHistory{perRead: 2}
-			p.add(0, "-")
-			p.add(0, "-")
-			c.withHistory(p)
+			history := &fakeHistory{perRead: 2}
+			history.add(0, "-")
+			history.add(0, "-")
+			c.withHistory(history)
 			c.server.replyLimit = test.limit
 			s := c.watchAll(test.watchers...)
 			time.Sleep(time.Second)
@@ -206,8 +206,8 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 				for i := range keys {
 					names = append(names, fmt.Sprint("k", i))
 				}
-				p.add(size, names...)
-				p.add(0, "z")
+				history.add(size, names...)
+				history.add(0, "z")
 			})
 			c.server.feeds.wake(client.Event{Kind: client.EventReset, Shard: 1})
 			time.Sleep(time.Minute)
@@ -220,10 +220,10 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 					completeResponses++
 				}
 			}
-			c.locked(func() {}) // Synchronize with the goroutines that have updated p.
+			c.locked(func() {}) // Synchronize with the goroutines that have updated history.
 			got := fmt.Sprintf("%d events, %d whole, compacted %d", events, completeResponses, compacted)
-			if got != test.want || p.bytes > test.readMax {
-				c.Errorf("%s: %s, and %d bytes were read; want %s", name, got, p.bytes, test.want)
+			if got != test.want || history.bytes > test.readBytesMax {
+				c.Errorf("%s: %s, and %d bytes were read; want %s", name, got, history.bytes, test.want)
 			}
 		})
 	}

@@ -18,8 +18,8 @@ import (
 //	#initially=[HOST:PORT;HOST:PORT]   the Go client 3.5.0
 //	HOST:PORT,HOST:PORT                the C core of gRPC, also with escapes
 func endpointsOf(authority string) []string {
-	if plain, err := url.PathUnescape(authority); err == nil {
-		authority = plain
+	if unescaped, err := url.PathUnescape(authority); err == nil {
+		authority = unescaped
 	}
 	if list, ok := strings.CutPrefix(authority, "#initially=["); ok {
 		authority = strings.TrimSuffix(list, "]")
@@ -55,13 +55,13 @@ const urlsMax = 5
 // etcd ports that are up. They are added only if the client has dialed a current or former node directly, with or
 // without its etcd's name as a prefix. Any other client uses a load balancer or a shared DNS name, and may be unable to
 // reach individual nodes.
-func addressesFor(dialed []string, etcd string, nodes, former []string) []string {
-	first := strings.ToLower(dialed[0])
+func addressesFor(dialed []string, etcd string, nodes, formerNodes []string) []string {
+	firstDialed := strings.ToLower(dialed[0])
 	// The name was validated when the call was admitted.
-	dialedEtcd, _ := etcdAt(first)
-	nodeAddrs := slices.Concat(nodes, former)
+	dialedEtcd, _ := etcdAt(firstDialed)
+	nodeAddrs := slices.Concat(nodes, formerNodes)
 	for i, node := range nodeAddrs {
-		if port, ok := strings.CutPrefix(node, "127.0.0.1:"); ok && strings.Contains("."+first, ".localhost:") {
+		if port, ok := strings.CutPrefix(node, "127.0.0.1:"); ok && strings.Contains("."+firstDialed, ".localhost:") {
 			node = "localhost:" + port
 		}
 		nodeAddrs[i] = strings.ToLower(node)
@@ -69,7 +69,7 @@ func addressesFor(dialed []string, etcd string, nodes, former []string) []string
 			nodeAddrs[i] = dialedEtcd + "." + nodeAddrs[i]
 		}
 	}
-	if !slices.Contains(nodeAddrs, first) {
+	if !slices.Contains(nodeAddrs, firstDialed) {
 		return dialed
 	}
 	nodes = nodeAddrs[:len(nodes)]
@@ -78,8 +78,8 @@ func addressesFor(dialed []string, etcd string, nodes, former []string) []string
 	slices.SortFunc(nodes, func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
 	addrs := slices.Clone(dialed)
 	for _, node := range nodes {
-		listed := slices.ContainsFunc(addrs, func(other string) bool { return strings.EqualFold(other, node) })
-		if len(addrs) < urlsMax && !listed && leadsTo(node, dialedEtcd) {
+		isListed := slices.ContainsFunc(addrs, func(other string) bool { return strings.EqualFold(other, node) })
+		if len(addrs) < urlsMax && !isListed && leadsTo(node, dialedEtcd) {
 			addrs = append(addrs, node)
 		}
 	}

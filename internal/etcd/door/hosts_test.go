@@ -48,12 +48,12 @@ func TestAddressesAdvertisedToAClient(t *testing.T) {
 			t.Errorf("%s with the nodes %s: got %s, want %s", c.dialed, c.nodes, got, c.want)
 		}
 	}
-	var many []string
+	var nodes []string
 	for i := range 200 {
-		many = append(many, fmt.Sprintf("10.0.0.%d:1", i))
+		nodes = append(nodes, fmt.Sprintf("10.0.0.%d:1", i))
 	}
-	a, b := addressesFor(many[:1], "a", many, nil), addressesFor(many[:1], "b", many, nil)
-	if len(a) != urlsMax || fmt.Sprint(a) == fmt.Sprint(b) {
-		t.Errorf("two etcds in a large cluster get %s and %s", a, b)
+	addrsOfA, addrsOfB := addressesFor(nodes[:1], "a", nodes, nil), addressesFor(nodes[:1], "b", nodes, nil)
+	if len(addrsOfA) != urlsMax || fmt.Sprint(addrsOfA) == fmt.Sprint(addrsOfB) {
+		t.Errorf("two etcds in a large cluster get the addresses %s and %s, want urlsMax each and different lists", addrsOfA, addrsOfB)
 	}
 }

@@ -15,25 +15,25 @@ type kvService struct {
 }
 
 func (v *kvService) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeResponse, error) {
-	a, err := v.s.admit(ctx, catalog.Read)
+	admittedCall, err := v.s.admit(ctx, catalog.Read)
 	if err != nil {
 		return nil, err
 	}
 	memory := v.s.newReplyMemory(ctx)
 	defer memory.handOver()
-	memory.expectedSize = v.s.sizes.find(ctx, a.Name, q)
+	memory.expectedSize = v.s.sizes.find(ctx, admittedCall.Name, q)
 	var response *pb.RangeResponse
 	err = memory.join(func() (err error) {
-		response, err = a.Within(memory).Range(ctx, q, memory.keep)
+		response, err = admittedCall.Within(memory).Range(ctx, q, memory.keep)
 		return err
 	})
-	return response, v.s.forgetIfMissing(a, err)
+	return response, v.s.forgetIfMissing(admittedCall, err)
 }
 
 // RangeStream sends a range page by page. As in etcd, only the last message has Header, Count and More. That message
 // must also carry the last keys, because Kubernetes stops reading once it has reached its limit.
 func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServer) error {
-	a, err := v.s.admit(stream.Context(), catalog.Read)
+	admittedCall, err := v.s.admit(stream.Context(), catalog.Read)
 	if err != nil {
 		return err
 	}
@@ -41,8 +41,8 @@ func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServ
 	defer memory.release()
 	var header *pb.ResponseHeader
 	var count, sentKeys int64
-	return v.s.forgetIfMissing(a, a.Within(memory).Pages(stream.Context(), q, func(page *pb.RangeResponse) error {
-		if err := v.s.mayRead(a); err != nil {
+	return v.s.forgetIfMissing(admittedCall, admittedCall.Within(memory).Pages(stream.Context(), q, func(page *pb.RangeResponse) error {
+		if err := v.s.mayRead(admittedCall); err != nil {
 			return err
 		}
 		if header == nil {

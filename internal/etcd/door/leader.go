@@ -26,7 +26,7 @@ func requiresLeader(ctx context.Context) bool {
 
 // checkLeader returns ErrGRPCNoLeader if the call requires a leader, and the group of the etcd seems to have none.
 func (s *Server) checkLeader(ctx context.Context, etcd string) error {
-	if s.options.HasQuorum == nil || !requiresLeader(ctx) || ctx.Value(detached{}) != nil {
+	if s.options.HasQuorum == nil || !requiresLeader(ctx) || ctx.Value(detachedKey{}) != nil {
 		return nil
 	}
 	group := s.groupOf(etcd)
@@ -54,13 +54,13 @@ type leaderProbe struct {
 type leaderProbes struct{ byGroup sync.Map }
 
 // join returns the probe of a group. If there is none, it starts one that reads e and ends with ctx at the latest.
-func (all *leaderProbes) join(ctx context.Context, group raft.GroupID, e virtual.Etcd) *leaderProbe {
+func (probes *leaderProbes) join(ctx context.Context, group raft.GroupID, e virtual.Etcd) *leaderProbe {
 	p := &leaderProbe{deadline: time.Now().Add(leaderWait), answered: make(chan struct{})}
-	if running, found := all.byGroup.LoadOrStore(group, p); found {
-		return running.(*leaderProbe)
+	if runningProbe, found := probes.byGroup.LoadOrStore(group, p); found {
+		return runningProbe.(*leaderProbe)
 	}
 	go func() {
-		defer all.byGroup.Delete(group)
+		defer probes.byGroup.Delete(group)
 		if _, err := e.Describe(ctx); status.Code(err) != codes.Unavailable {
 			close(p.answered)
 		}

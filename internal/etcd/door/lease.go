@@ -118,27 +118,27 @@ func (k *keepAlives) take() (ids []int64) {
 
 // renewAll renews the requested leases, and responds to each request. It removes duplicates first, because etcd's Go
 // client repeats a pending request twice a second. It sorts the IDs, so that each write changes few pages.
-func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, requests []int64) error {
-	admit.OwnerOf(stream.Context()).CountRequests(len(requests))
+func (v *leaseService) renewAll(stream pb.Lease_LeaseKeepAliveServer, leaseIDs []int64) error {
+	admit.OwnerOf(stream.Context()).CountRequests(len(leaseIDs))
 	// Detach the context from the client's connection (its owner), so that the leader does not queue renewals behind
 	// the client's other work.
 	ctx := admit.WithOwner(stream.Context(), nil)
-	for ids := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(requests))), store.RenewalsMax) {
-		a, err := v.s.admitAs(ctx, purpose{scheduler: v.s.leaseScheduler, use: useOf(false), isLaterRequest: true})
+	for ids := range slices.Chunk(slices.Compact(slices.Sorted(slices.Values(leaseIDs))), store.RenewalsMax) {
+		admittedCall, err := v.s.admitAs(ctx, purpose{scheduler: v.s.leaseScheduler, use: useOf(false), isLaterRequest: true})
 		if err != nil {
 			return err
 		}
-		renewed, err := a.KeepAlive(ctx, ids)
+		renewal, err := admittedCall.KeepAlive(ctx, ids)
 		if err != nil {
-			return v.s.forgetIfMissing(a, err)
+			return v.s.forgetIfMissing(admittedCall, err)
 		}
-		header := store.Header(renewed.ID, renewed.Revision)
-		for _, id := range requests {
+		header := store.Header(renewal.ID, renewal.Revision)
+		for _, id := range leaseIDs {
 			i, isRenewed := slices.BinarySearch(ids, id)
 			if !isRenewed {
 				continue
 			}
-			if err := stream.Send(&pb.LeaseKeepAliveResponse{Header: header, ID: id, TTL: renewed.TTLs[i]}); err != nil {
+			if err := stream.Send(&pb.LeaseKeepAliveResponse{Header: header, ID: id, TTL: renewal.TTLs[i]}); err != nil {
 				return err
 			}
 		}

@@ -54,7 +54,7 @@ func TestRepeatedKeepAlivesShareARenewal(t *testing.T) {
 		}
 		c.locked(func() {}) // Synchronize with the goroutines that have appended to writes.
 		if fmt.Sprint(writes) != fmt.Sprint([]int{store.RenewalsMax, 10}) {
-			c.Errorf("the writes have renewed %v leases", writes)
+			c.Errorf("the writes have renewed %v leases, want RenewalsMax and then 10", writes)
 		}
 	})
 }
@@ -73,7 +73,7 @@ func TestKeepAlivesAtAnOldLeader(t *testing.T) {
 		}
 		a, err := virtual.Etcd{Cluster: c, Name: "a"}.KeepAlive(c.Context(), []int64{3, 0, 1})
 		if err != nil || fmt.Sprint(*a) != "{1 2 [30 0 10]}" {
-			c.Errorf("got %v, %v", a, err)
+			c.Errorf("KeepAlive returned %v and the error %v, want {1 2 [30 0 10]}", a, err)
 		}
 	})
 }

@@ -57,11 +57,11 @@ func registerLocks(registrar grpc.ServiceRegistrar, s *Server) {
 var lockPaths = map[string]string{"v3lockpb.Lock": "lock/", "v3electionpb.Election": "election/"}
 
 func (v *lockService) Lock(ctx context.Context, q *lockpb.Claim) (*lockpb.Locked, error) {
-	m, header, err := v.acquire(ctx, q, errExpired)
+	mandate, header, err := v.acquire(ctx, q, errExpired)
 	if err != nil {
 		return nil, err
 	}
-	return &lockpb.Locked{Header: lockHeader(header), Key: m.Key}, nil
+	return &lockpb.Locked{Header: lockHeader(header), Key: mandate.Key}, nil
 }
 
 func (v *lockService) Unlock(ctx context.Context, q *lockpb.Release) (*lockpb.Done, error) {
@@ -73,11 +73,11 @@ func (v *lockService) Unlock(ctx context.Context, q *lockpb.Release) (*lockpb.Do
 }
 
 func (v *lockService) Campaign(ctx context.Context, q *lockpb.Claim) (*lockpb.Elected, error) {
-	m, header, err := v.acquire(ctx, q, errNotLeader)
+	mandate, header, err := v.acquire(ctx, q, errNotLeader)
 	if err != nil {
 		return nil, err
 	}
-	return &lockpb.Elected{Header: lockHeader(header), Leader: m}, nil
+	return &lockpb.Elected{Header: lockHeader(header), Leader: mandate}, nil
 }
 
 func (v *lockService) Proclaim(ctx context.Context, q *lockpb.Proclamation) (*lockpb.Done, error) {
@@ -98,8 +98,8 @@ func (v *lockService) Resign(ctx context.Context, q *lockpb.Resignation) (*lockp
 	if q.Leader == nil {
 		return nil, errNoLeaderField
 	}
-	remove := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: q.Leader.Key}}
-	a, err := call(ctx, v.s, store.Txn, whileHeld(q.Leader, &pb.RequestOp{Request: remove}))
+	deleteOp := &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: q.Leader.Key}}
+	a, err := call(ctx, v.s, store.Txn, whileHeld(q.Leader, &pb.RequestOp{Request: deleteOp}))
 	if err != nil {
 		return nil, err
 	}
@@ -162,68 +162,68 @@ func (v *lockService) Observe(q *lockpb.Name, stream lockpb.Election_ObserveServ
 func (v *lockService) acquire(
 	ctx context.Context, q *lockpb.Claim, errLost error,
 ) (*lockpb.Mandate, *pb.ResponseHeader, error) {
-	m, header, err := v.join(ctx, q)
+	mandate, header, err := v.join(ctx, q)
 	if err != nil || header != nil {
-		return m, header, err
+		return mandate, header, err
 	}
-	header, err = v.await(ctx, m, errLost)
+	header, err = v.await(ctx, mandate, errLost)
 	if err != nil {
 		// Remove the key. Otherwise it would block the queue for as long as its lease is kept alive.
 		ctx, cancel := v.s.detach(ctx)
 		defer cancel()
 		// If this fails, the key is deleted when its lease expires.
-		_, _ = v.Resign(ctx, &lockpb.Resignation{Leader: m})
+		_, _ = v.Resign(ctx, &lockpb.Resignation{Leader: mandate})
 	}
-	return m, header, err
+	return mandate, header, err
 }
 
 // join puts the key of a claim. An existing key keeps its position in the queue. The returned header is nil unless the
 // key is first.
 func (v *lockService) join(ctx context.Context, q *lockpb.Claim) (*lockpb.Mandate, *pb.ResponseHeader, error) {
-	m := &lockpb.Mandate{Name: q.Name, Lease: q.Lease}
-	if m.Lease == 0 {
-		l, err := callAsStep(ctx, v.s, store.Grant, &pb.LeaseGrantRequest{TTL: claimTTL})
+	mandate := &lockpb.Mandate{Name: q.Name, Lease: q.Lease}
+	if mandate.Lease == 0 {
+		lease, err := callAsStep(ctx, v.s, store.Grant, &pb.LeaseGrantRequest{TTL: claimTTL})
 		if err != nil {
 			return nil, nil, err
 		}
-		m.Lease = l.ID
+		mandate.Lease = lease.ID
 	}
-	m.Key = fmt.Appendf(nil, "%s/%x", q.Name, m.Lease)
-	getOwnKey := rangeOp(&pb.RangeRequest{Key: m.Key})
+	mandate.Key = fmt.Appendf(nil, "%s/%x", q.Name, mandate.Lease)
+	getOwnKey := rangeOp(&pb.RangeRequest{Key: mandate.Key})
 	getFirstKey := rangeOp(queueOf(q.Name, pb.RangeRequest_ASCEND))
-	hasSameValue := &pb.Compare{Key: m.Key, Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: q.Value}}
+	hasSameValue := &pb.Compare{Key: mandate.Key, Target: pb.Compare_VALUE, TargetUnion: &pb.Compare_Value{Value: q.Value}}
 	// Wait for the result even if the client cancels, so that acquire can remove the key again.
 	ctx, cancel := v.s.detach(ctx)
 	defer cancel()
 	a, err := callAsStep(ctx, v.s, store.Txn, &pb.TxnRequest{
 		Compare: []*pb.Compare{hasSameValue},
 		Success: []*pb.RequestOp{getOwnKey, getFirstKey},
-		Failure: []*pb.RequestOp{putOp(m, q.Value), getOwnKey, getFirstKey},
+		Failure: []*pb.RequestOp{putOp(mandate, q.Value), getOwnKey, getFirstKey},
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	var found []*mvccpb.KeyValue
+	var ownAndFirstKeys []*mvccpb.KeyValue
 	for _, r := range a.Responses {
-		found = append(found, r.GetResponseRange().GetKvs()...)
+		ownAndFirstKeys = append(ownAndFirstKeys, r.GetResponseRange().GetKvs()...)
 	}
-	if len(found) != 2 {
+	if len(ownAndFirstKeys) != 2 {
 		return nil, nil, status.Error(codes.Internal, "the leader has not answered with the queue")
 	}
-	m.Rev = found[0].CreateRevision
-	if found[1].CreateRevision != m.Rev {
-		return m, nil, nil
+	mandate.Rev = ownAndFirstKeys[0].CreateRevision
+	if ownAndFirstKeys[1].CreateRevision != mandate.Rev {
+		return mandate, nil, nil
 	}
-	return m, a.Header, nil
+	return mandate, a.Header, nil
 }
 
-// await waits until the key of m is the first in its queue.
-func (v *lockService) await(ctx context.Context, m *lockpb.Mandate, errLost error) (*pb.ResponseHeader, error) {
-	predecessorQuery := queueOf(m.Name, pb.RangeRequest_DESCEND)
-	predecessorQuery.MaxCreateRevision = m.Rev - 1
+// await waits until the mandate's key is the first in its queue.
+func (v *lockService) await(ctx context.Context, mandate *lockpb.Mandate, errLost error) (*pb.ResponseHeader, error) {
+	predecessorQuery := queueOf(mandate.Name, pb.RangeRequest_DESCEND)
+	predecessorQuery.MaxCreateRevision = mandate.Rev - 1
 	predecessorQuery.KeysOnly = true
 	for {
-		a, err := callAsStep(ctx, v.s, store.ReadTxn, whileHeld(m, rangeOp(predecessorQuery)))
+		a, err := callAsStep(ctx, v.s, store.ReadTxn, whileHeld(mandate, rangeOp(predecessorQuery)))
 		switch {
 		case err != nil:
 			return nil, err
@@ -248,15 +248,15 @@ func queueOf(name []byte, order pb.RangeRequest_SortOrder) *pb.RangeRequest {
 		SortTarget: pb.RangeRequest_CREATE, SortOrder: order, Limit: 1}
 }
 
-// whileHeld returns a transaction that runs op only if the key of m has not been deleted or recreated.
-func whileHeld(m *lockpb.Mandate, op *pb.RequestOp) *pb.TxnRequest {
-	sameCreation := &pb.Compare{Key: m.Key, Target: pb.Compare_CREATE,
-		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: m.Rev}}
+// whileHeld returns a transaction that runs op only if the mandate's key has not been deleted or recreated.
+func whileHeld(mandate *lockpb.Mandate, op *pb.RequestOp) *pb.TxnRequest {
+	sameCreation := &pb.Compare{Key: mandate.Key, Target: pb.Compare_CREATE,
+		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: mandate.Rev}}
 	return &pb.TxnRequest{Compare: []*pb.Compare{sameCreation}, Success: []*pb.RequestOp{op}}
 }
 
-func putOp(m *lockpb.Mandate, value []byte) *pb.RequestOp {
-	put := &pb.PutRequest{Key: m.Key, Value: value, Lease: m.Lease}
+func putOp(mandate *lockpb.Mandate, value []byte) *pb.RequestOp {
+	put := &pb.PutRequest{Key: mandate.Key, Value: value, Lease: mandate.Lease}
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put}}
 }
 
@@ -276,20 +276,20 @@ func holderOf(h *pb.ResponseHeader, kv *mvccpb.KeyValue) *lockpb.Holder {
 	}}
 }
 
-// detached is a key in the contexts that detach returns.
-type detached struct{}
+// detachedKey is a key in the contexts that detach returns.
+type detachedKey struct{}
 
 // detach returns a context that outlives the client's call, and ends when the server closes.
 func (s *Server) detach(call context.Context) (context.Context, context.CancelFunc) {
 	// Remove the owner (the client's connection), because the leader drops the work of an owner that has disconnected.
 	ownerless := admit.WithOwner(context.WithoutCancel(call), nil)
-	ctx, cancel := context.WithCancel(context.WithValue(ownerless, detached{}, true))
+	ctx, cancel := context.WithCancel(context.WithValue(ownerless, detachedKey{}, true))
 	stop := context.AfterFunc(s.ctx, cancel)
 	return ctx, func() { stop(); cancel() }
 }
 
-// follow runs a watcher for a call, and calls visit for each event. It returns nil if the caller should read its
-// keys again. That is the case if visit has returned io.EOF, or if the history is compacted.
+// follow runs a watcher for a call, and calls the function visit for each event. It returns nil if the caller should
+// read its keys again. That is the case if the function has returned io.EOF, or if the history is compacted.
 func (s *Server) follow(ctx context.Context, q *pb.WatchCreateRequest, visit func(*mvccpb.Event) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

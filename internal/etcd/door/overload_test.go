@@ -116,8 +116,8 @@ func (c *fakeCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Respon
 	}
 	if c.intercept != nil {
 		if r, answered := c.intercept(string(args[2]), args[3]); answered {
-			if need := uint64(len(r.Data)); !c.ignoresReplyBytes && q.ReplyBytes > 0 && need > q.ReplyBytes {
-				done(&flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: need}, nil)
+			if neededBytes := uint64(len(r.Data)); !c.ignoresReplyBytes && q.ReplyBytes > 0 && neededBytes > q.ReplyBytes {
+				done(&flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: neededBytes}, nil)
 				return
 			}
 			done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
@@ -193,14 +193,14 @@ func (c *fakeCluster) cacheSettings(ctx context.Context) {
 // saturatingCalls is the number of calls with which saturate fills the first turn.
 const saturatingCalls = 30
 
-// saturate fills all free turns of the busy group with puts.
+// saturate fills all free turns of the busy group with puts. A turn is the right to have calls in flight to a group.
 func (c *fakeCluster) saturate() {
-	var crowd []context.Context
+	var callContexts []context.Context
 	for i := range turnsPerCPU * runtime.GOMAXPROCS(0) {
-		crowd = append(crowd, c.callContext(busyGroup, fmt.Sprint("crowd", i)))
-		c.cacheSettings(crowd[i])
+		callContexts = append(callContexts, c.callContext(busyGroup, fmt.Sprint("crowd", i)))
+		c.cacheSettings(callContexts[i])
 	}
-	for _, ctx := range append(slices.Repeat(crowd[:1], saturatingCalls-1), crowd...) {
+	for _, ctx := range append(slices.Repeat(callContexts[:1], saturatingCalls-1), callContexts...) {
 		c.start(func() error {
 			_, err := (&kvService{s: c.server}).Put(ctx, new(pb.PutRequest))
 			return err
@@ -224,16 +224,16 @@ func (c *fakeCluster) completeAll() {
 
 func (c *fakeCluster) completePut() bool {
 	synctest.Wait()
-	var answer func()
+	var respond func()
 	c.locked(func() {
 		if len(c.puts) > 0 {
-			answer, c.puts = c.puts[0], c.puts[1:]
+			respond, c.puts = c.puts[0], c.puts[1:]
 		}
 	})
-	if answer != nil {
-		answer()
+	if respond != nil {
+		respond()
 	}
-	return answer != nil
+	return respond != nil
 }
 
 // stream is the server side of a streaming call.
@@ -266,12 +266,12 @@ func TestOverloadStaysInItsGroup(t *testing.T) {
 		c.saturate()
 		began := time.Now()
 		if err := c.get(c.callContext(idleGroup, "a")); err != nil || time.Since(began) != 0 {
-			c.Errorf("in another group, after %v: %v", time.Since(began), err)
+			c.Errorf("a read in the idle group took %v and returned %v, want no delay and no error", time.Since(began), err)
 		}
-		refused := c.start(func() error { return c.get(c.callContext(busyGroup, "a")) })
+		result := c.start(func() error { return c.get(c.callContext(busyGroup, "a")) })
 		c.completeSlowly()
-		if err := <-refused; !errors.Is(err, virtual.ErrOverloaded) {
-			c.Errorf("in the same group: %v", err)
+		if err := <-result; !errors.Is(err, virtual.ErrOverloaded) {
+			c.Errorf("a read in the saturated group returned %v, want ErrOverloaded", err)
 		}
 	})
 }
@@ -283,7 +283,7 @@ func TestKeepAlivesDoNotWaitForOtherCalls(t *testing.T) {
 		s.requests <- new(pb.LeaseKeepAliveRequest)
 		c.start(func() error { return (&leaseService{s: c.server}).LeaseKeepAlive(s) })
 		if len(s.responses) != 1 {
-			c.Error("the keep-alive waits")
+			c.Error("the keep-alive got no response while the group was saturated")
 		}
 	})
 }
@@ -344,7 +344,7 @@ func TestRightsAreCheckedAgainAfterAWait(t *testing.T) {
 			c.Errorf("want a watch that ends after its creation response, got %d responses", len(watch.responses))
 		}
 		if err := <-listEnded; err == nil || len(list.responses) != 0 {
-			c.Errorf("the range has %d responses, and then %v", len(list.responses), err)
+			c.Errorf("the range sent %d responses and ended with %v, want no responses and an error", len(list.responses), err)
 		}
 	})
 }
@@ -357,7 +357,7 @@ func TestAWatchEndsIfItsGroupDoesNotAnswer(t *testing.T) {
 			c.Fatal("the stream is still open")
 		}
 		if err := <-ended; !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
-			c.Errorf("the stream has ended with %v", err)
+			c.Errorf("the stream has ended with %v, want ErrGRPCNoLeader", err)
 		}
 	})
 }
@@ -390,7 +390,7 @@ func TestASnapshotOutlastsAnOverload(t *testing.T) {
 		c.completeSlowly()
 		c.completeAll()
 		if err := <-ended; err != nil || len(s.responses) == 0 {
-			c.Errorf("%d pieces, and then %v", len(s.responses), err)
+			c.Errorf("the snapshot sent %d pieces and ended with %v, want pieces and no error", len(s.responses), err)
 		}
 	})
 }
@@ -418,10 +418,10 @@ func TestOldSettingsAreUsedIfNewOnesCannotBeRead(t *testing.T) {
 		c.locked(func() { c.errorsByOp = map[string]error{"describe": client.ErrNoQuorum} })
 		time.Sleep(settingsTTL + time.Second)
 		if err := c.get(cachedEtcdCtx); err != nil {
-			c.Errorf("with old settings: %v", err)
+			c.Errorf("a read with outdated cached settings failed: %v", err)
 		}
 		if err := c.get(c.callContext(busyGroup, "b")); !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
-			c.Errorf("without cached settings: %v", err)
+			c.Errorf("a read without cached settings returned %v, want ErrGRPCNoLeader", err)
 		}
 	})
 }

@@ -16,7 +16,7 @@ func TestARequestWithVeryManyPartsIsNotDecoded(t *testing.T) {
 			jsonErr := c.post("kv/txn", `{"compare":[{}`+strings.Repeat(",{}", parts-1)+"]}")
 			for _, err := range []error{grpcErr, jsonErr} {
 				if (err == nil) != fits || !fits && !strings.Contains(err.Error(), "too many parts") {
-					c.Errorf("%d parts: %v", parts, err)
+					c.Errorf("a request with %d compares returned %v, want it accepted: %v", parts, err, fits)
 				}
 			}
 		})

@@ -24,8 +24,9 @@ const (
 	// tinyBytes is the size up to which a response never waits for memory, even if the client has unread replies.
 	tinyBytes = 1 << 10
 
-	// A trial read may return up to trialBytes before it has a promise, so that a node with free memory reads each page
-	// only once. All trial reads together may use 1/trialShare of the node's memory.
+	// A trial read is a read whose size is not known yet. It may return up to trialBytes before it has a promise, so
+	// that a node with free memory reads each page only once. All trial reads together may use 1/trialShare of the
+	// node's memory.
 	trialBytes = 4 << 20
 	trialShare = 32
 
@@ -53,8 +54,8 @@ type replyMemory struct {
 
 	promise      *admit.Promise
 	grantedBytes int
-	// joining is true while the reply is assembled from several responses, and keptBytes is their size so far.
-	joining   bool
+	// isJoining is true while the reply is assembled from several responses, and keptBytes is their size so far.
+	isJoining bool
 	keptBytes int
 	// latestBytes is the size of the latest response.
 	latestBytes int
@@ -66,7 +67,7 @@ type replyMemory struct {
 // newReplyMemory returns the memory for the replies of a call. The caller must release it.
 func (s *Server) newReplyMemory(ctx context.Context) *replyMemory {
 	m := &replyMemory{server: s, ctx: ctx, owner: admit.OwnerOf(ctx), copies: admit.ReplyCopies, take: replaceRequestPromise}
-	if ctx.Value(asJSON{}) != nil {
+	if ctx.Value(viaGateway{}) != nil {
 		m.copies = jsonCopies
 	}
 	return m
@@ -89,13 +90,13 @@ func (m *replyMemory) Offer() int {
 		// Assume that the next response is about as large as the last.
 		m.tryEnsure(m.keptBytes + withSlack(m.latestBytes))
 	}
-	room := max(m.grantedBytes-m.keptBytes, m.owner.Allowance())
-	if room >= trialBytes {
-		return room
+	freeBytes := max(m.grantedBytes-m.keptBytes, m.owner.Allowance())
+	if freeBytes >= trialBytes {
+		return freeBytes
 	}
-	if int(m.server.trials.Add(1)) > m.server.options.Gate.Share(trialShare)/trialBytes {
-		m.server.trials.Add(-1)
-		return room
+	if int(m.server.trialReads.Add(1)) > m.server.options.Gate.Share(trialShare)/trialBytes {
+		m.server.trialReads.Add(-1)
+		return freeBytes
 	}
 	m.isTrialRead = true
 	return trialBytes
@@ -105,7 +106,7 @@ func (m *replyMemory) Offer() int {
 func (m *replyMemory) Accept(length int) bool {
 	if m.isTrialRead {
 		m.isTrialRead = false
-		m.server.trials.Add(-1)
+		m.server.trialReads.Add(-1)
 	}
 	m.latestBytes = length
 	m.expectedSize.suggest(m.guess(length))
@@ -114,7 +115,7 @@ func (m *replyMemory) Accept(length int) bool {
 
 // Await implements virtual.Room. It waits for the memory of a response that did not fit.
 func (m *replyMemory) Await(length int) error {
-	if m.joining {
+	if m.isJoining {
 		return errStartOver
 	}
 	return m.wait(withSlack(length))
@@ -159,21 +160,22 @@ func (m *replyMemory) ensure(length int) error {
 	return m.wait(length)
 }
 
-// join calls build, and retries with more memory until all responses fit. build must call keep after each response.
+// join calls the function build, and retries with more memory until all responses fit. The function must call m.keep
+// after each response.
 func (m *replyMemory) join(build func() error) error {
-	if expected := m.capEstimate(m.expectedSize.get()); expected > tinyBytes {
-		if err := m.ensure(expected); err != nil {
+	if expectedBytes := m.capEstimate(m.expectedSize.get()); expectedBytes > tinyBytes {
+		if err := m.ensure(expectedBytes); err != nil {
 			return err
 		}
 	}
 	for {
-		m.joining = true
+		m.isJoining = true
 		err := build()
 		if err == nil {
 			m.expectedSize.set(withSlack(m.keptBytes))
 		}
 		neededBytes := m.keptBytes + m.latestBytes
-		m.joining = false
+		m.isJoining = false
 		m.keptBytes = 0
 		m.latestBytes = 0
 		if !errors.Is(err, errStartOver) {

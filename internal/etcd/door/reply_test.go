@@ -63,7 +63,7 @@ func (c *fakeCluster) expectGate(stage string, waiters, promisedBytes int) {
 	c.Helper()
 	synctest.Wait()
 	if s := c.gate.Stats(); s.MemoryWaiters != waiters || s.Promised != promisedBytes {
-		c.Errorf("%s: got %d waiters and %d reserved bytes, want %d and %d", stage, s.MemoryWaiters, s.Promised, waiters, promisedBytes)
+		c.Errorf("%s: got %d waiters and %d promised bytes, want %d and %d", stage, s.MemoryWaiters, s.Promised, waiters, promisedBytes)
 	}
 }
 
@@ -84,9 +84,9 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 	} {
 		// Only the leader can drop the reply to a write, because a write cannot simply run again. So that case is not
 		// tried with an old leader, which ignores size limits.
-		for _, oldLeader := range []bool{false, name != "write"} {
+		for _, isOldLeader := range []bool{false, name != "write"} {
 			withPort(t, func(c *fakeCluster) {
-				c.ignoresReplyBytes = oldLeader
+				c.ignoresReplyBytes = isOldLeader
 				c.withLargeValues(2)
 				c.heap.Store(fullHeap)
 				s := c.begin(c.Context(), test.method, test.q)
@@ -129,7 +129,7 @@ func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 		time.Sleep(sizeWaitMax / 2)
 		c.expectGate("at a full node", 5, 0)
 		if pageReads.Load() != 1 {
-			c.Errorf("%d pages were read", pageReads.Load())
+			c.Errorf("%d pages were read, want 1", pageReads.Load())
 		}
 	})
 }
@@ -144,7 +144,7 @@ func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
 		otherPromise.End()
 		a := new(pb.RangeResponse)
 		if err := s.RecvMsg(a); err != nil || len(a.Kvs) != 4 || a.More {
-			c.Errorf("%d keys: %v", len(a.Kvs), err)
+			c.Errorf("the range returned %d keys and the error %v, want all 4 keys", len(a.Kvs), err)
 		}
 	})
 }
@@ -155,13 +155,13 @@ func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
 		c.server.replyLimit = 2 * largeBytes
 		c.cacheSettings(c.callContext(idleGroup, "a"))
 		if err := c.post("kv/range", allAsJSON); !strings.Contains(fmt.Sprint(err), "too large") {
-			c.Errorf("the same range as JSON: %v", err)
+			c.Errorf("a JSON range beyond the limit returned %v, want it refused as too large", err)
 		}
 	})
 	withPortOf(t, 8<<20, func(c *fakeCluster) {
 		c.withLargeValues(4)
 		if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.All(0)); status.Code(err) != codes.ResourceExhausted {
-			c.Errorf("at a tiny node: %v", err)
+			c.Errorf("a range at a node with 8 MiB returned %v, want ResourceExhausted", err)
 		}
 	})
 }
@@ -177,7 +177,7 @@ func TestNothingIsReadForACallerThatHasGone(t *testing.T) {
 		c.heap.Store(0)
 		time.Sleep(time.Second)
 		if pageReads.Load() != 1 {
-			c.Errorf("%d pages were read", pageReads.Load())
+			c.Errorf("%d pages were read, want 1", pageReads.Load())
 		}
 	})
 }
@@ -194,8 +194,8 @@ func TestLargeWritesGoToTheLeaderFewAtATime(t *testing.T) {
 			if len(puts) != want {
 				c.Errorf("the leader has %d writes, want %d", len(puts), want)
 			}
-			for _, answer := range puts {
-				answer()
+			for _, respond := range puts {
+				respond()
 			}
 			time.Sleep(time.Second)
 		}
@@ -207,14 +207,14 @@ func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
 		// The response must be larger than the network's buffers.
 		c.withLargeValues(6)
 		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.All(0))
-		stalled, err := c.beginPost("kv/range", allAsJSON)
+		stalledResponse, err := c.beginPost("kv/range", allAsJSON)
 		if err != nil {
 			c.Fatal(err)
 		}
-		defer stalled.Body.Close()
-		slow := pb.NewKVClient(c.dial(time.Second / 10))
+		defer stalledResponse.Body.Close()
+		slowClient := pb.NewKVClient(c.dial(time.Second / 10))
 		ended := c.start(func() error {
-			_, err := slow.Range(c.Context(), virtual.All(0))
+			_, err := slowClient.Range(c.Context(), virtual.All(0))
 			return err
 		})
 		time.Sleep(time.Second)
@@ -223,7 +223,7 @@ func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
 		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.All(0))
 		time.Sleep(admit.StallTime)
 		if evictions, err := c.gate.Stats().Evictions, <-ended; evictions != 2 || err != nil {
-			c.Errorf("%d clients are disconnected; the slow one: %v", evictions, err)
+			c.Errorf("%d clients were disconnected, and the slow one got the error %v; want 2 and no error", evictions, err)
 		}
 	})
 }
@@ -233,12 +233,12 @@ func TestALargeRequestInJSONWaitsForMemory(t *testing.T) {
 		put := func() error { return c.post("kv/put", `{"value":"`+strings.Repeat("A", 4*admit.Small)+`"}`) }
 		for _, heap := range []int64{testMemory, fullHeap} {
 			c.heap.Store(heap)
-			refused := c.start(put)
+			result := c.start(put)
 			if c.completePut() {
 				c.Errorf("a put has run with a heap of %d bytes", heap)
 			}
-			if text := fmt.Sprint(<-refused); !strings.HasPrefix(text, "503") || !strings.Contains(text, "had no effect") {
-				c.Errorf("with a heap of %d bytes: %s", heap, text)
+			if text := fmt.Sprint(<-result); !strings.HasPrefix(text, "503") || !strings.Contains(text, "had no effect") {
+				c.Errorf("with a heap of %d bytes a put returned %s, want status 503 and no effect", heap, text)
 			}
 		}
 		c.heap.Store(0)
@@ -248,7 +248,7 @@ func TestALargeRequestInJSONWaitsForMemory(t *testing.T) {
 		otherPromise.End()
 		c.completeAll()
 		if err := <-ended; err != nil {
-			c.Errorf("after a long wait: %v", err)
+			c.Errorf("a put that waited long for memory failed: %v", err)
 		}
 	})
 }

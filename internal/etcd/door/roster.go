@@ -33,16 +33,16 @@ const (
 )
 
 func (s *Server) followNodes() {
-	unsaved := false
+	hasUnsavedChanges := false
 	for tick.Sleep(s.ctx, rosterEvery) == nil {
-		unsaved = s.roster.record(s.options.Nodes()) || unsaved
-		if !unsaved {
+		hasUnsavedChanges = s.roster.record(s.options.Nodes()) || hasUnsavedChanges
+		if !hasUnsavedChanges {
 			continue
 		}
-		lines := strings.Join(s.roster.former(nil, nil), "\n") + "\n"
+		lines := strings.Join(s.roster.formerAddrs(nil, nil), "\n") + "\n"
 		err := disk.WriteFile(vfs.Default, s.options.RosterFile, []byte(lines))
-		unsaved = err != nil
-		if unsaved {
+		hasUnsavedChanges = err != nil
+		if hasUnsavedChanges {
 			s.options.Logger.Debug("cannot save the addresses of the etcd ports", "error", err)
 		}
 	}
@@ -62,9 +62,9 @@ func (r *roster) record(liveAddrs []string) (added bool) {
 	defer r.mu.Unlock()
 	now := time.Now()
 	for _, addr := range liveAddrs {
-		_, known := r.seen[addr]
+		_, isKnown := r.seen[addr]
 		r.seen[addr] = now
-		added = added || !known
+		added = added || !isKnown
 	}
 	if len(r.seen) <= rosterMax {
 		return added
@@ -76,10 +76,10 @@ func (r *roster) record(liveAddrs []string) (added bool) {
 	return added
 }
 
-// former returns the addresses that nodes have had. A node may have failed before this one joined, and the shard map
-// lists no etcd ports. So former also guesses an address for each node that is down: its host, with the port of
+// formerAddrs returns the addresses that nodes have had. A node may have failed before this one joined, and the shard
+// map lists no etcd ports. So the method also guesses an address for each node that is down: its host, with the port of
 // this node, which is first in liveAddrs.
-func (r *roster) former(liveAddrs []string, m *shardmap.Map) []string {
+func (r *roster) formerAddrs(liveAddrs []string, m *shardmap.Map) []string {
 	r.mu.Lock()
 	addrs := slices.Collect(maps.Keys(r.seen))
 	r.mu.Unlock()

@@ -54,7 +54,7 @@ func TestARosterForgetsTheOldestAddresses(t *testing.T) {
 		liveAddrs = append(liveAddrs, fmt.Sprint("new:", i))
 	}
 	r.record(liveAddrs)
-	if all := r.former(liveAddrs, nil); len(all) != rosterMax || slices.Contains(all, "old:1") {
-		t.Errorf("the roster has %d addresses; want rosterMax, without the oldest", len(all))
+	if addrs := r.formerAddrs(liveAddrs, nil); len(addrs) != rosterMax || slices.Contains(addrs, "old:1") {
+		t.Errorf("the roster has %d addresses; want rosterMax, without the oldest", len(addrs))
 	}
 }

@@ -62,8 +62,8 @@ type Options struct {
 	Refusal func() string
 	// HasQuorum returns false if most replicas of a group seem to be down or out of reach. It must not block.
 	HasQuorum func(raft.GroupID) bool
-	// Observe is called at the end of each call, with the full method name. For a stream, took is negative.
-	Observe func(method string, took time.Duration, err error)
+	// Observe is called at the end of each call, with the full method name. For a stream, the duration is negative.
+	Observe func(method string, duration time.Duration, err error)
 	Logger  *slog.Logger
 }
 
@@ -98,10 +98,10 @@ type Server struct {
 
 	// replyLimit is the length of the largest reply.
 	replyLimit int
-	// trials counts the trial reads in progress. Such a read has no promise yet; see trialBytes.
-	trials atomic.Int64
-	spares spares
-	sizes  rangeSizes
+	// trialReads counts the trial reads in progress. Such a read has no promise yet; see trialBytes.
+	trialReads atomic.Int64
+	spares     spares
+	sizes      rangeSizes
 }
 
 // Limits of the port.
@@ -147,8 +147,8 @@ func Serve(o Options) *Server {
 	s.leaseScheduler = virtual.NewScheduler(turns, s.groupOf)
 	s.healthScheduler = virtual.NewScheduler(1, s.groupOf)
 	s.grpc = s.newGRPCServer()
-	json := newGateway(s)
-	for _, registrar := range []grpc.ServiceRegistrar{s.grpc, json} {
+	jsonGateway := newGateway(s)
+	for _, registrar := range []grpc.ServiceRegistrar{s.grpc, jsonGateway} {
 		pb.RegisterKVServer(registrar, &kvService{s: s})
 		pb.RegisterLeaseServer(registrar, &leaseService{s: s})
 		pb.RegisterWatchServer(registrar, &watchService{s: s})
@@ -159,7 +159,7 @@ func Serve(o Options) *Server {
 	}
 	healthv1.RegisterHealthServer(s.grpc, health.NewServer())
 	s.http = &http.Server{
-		Handler: json, ReadHeaderTimeout: handshakeTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: 64 << 10,
+		Handler: jsonGateway, ReadHeaderTimeout: handshakeTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: 64 << 10,
 		BaseContext: func(net.Listener) context.Context { return s.ctx }, ConnContext: withPeer,
 		ErrorLog: slog.NewLogLogger(o.Logger.Handler(), slog.LevelDebug),
 	}

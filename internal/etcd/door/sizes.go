@@ -36,17 +36,17 @@ type rangeSize struct {
 
 // find returns the cache entry for a range, or nil if the request returns at most one key. The caller must set the
 // entry's size after reading.
-func (all *rangeSizes) find(ctx context.Context, etcd string, q *pb.RangeRequest) *rangeSize {
+func (sizes *rangeSizes) find(ctx context.Context, etcd string, q *pb.RangeRequest) *rangeSize {
 	if q.CountOnly || len(q.RangeEnd) == 0 || q.Limit == 1 {
 		return nil
 	}
-	hash := maphash.Comparable(all.seed, struct {
+	hash := maphash.Comparable(sizes.seed, struct {
 		etcd                  string
 		key, end              uint64
 		limit, minModRevision int64
 		keysOnly              bool
-	}{etcd, maphash.Bytes(all.seed, q.Key), maphash.Bytes(all.seed, q.RangeEnd), q.Limit, q.MinModRevision, q.KeysOnly})
-	slot := &all.slots[hash%rangeSizesMax]
+	}{etcd, maphash.Bytes(sizes.seed, q.Key), maphash.Bytes(sizes.seed, q.RangeEnd), q.Limit, q.MinModRevision, q.KeysOnly})
+	slot := &sizes.slots[hash%rangeSizesMax]
 	size := slot.Load()
 	if size == nil || size.hash != hash {
 		size = &rangeSize{hash: hash, known: make(chan struct{})}

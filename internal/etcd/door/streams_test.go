@@ -31,11 +31,11 @@ func TestLargeEventsWaitForMemory(t *testing.T) {
 		fragments bool
 	}{{1, false}, {5, false}, {5, true}} {
 		withPort(t, func(c *fakeCluster) {
-			p := &fakeHistory{perRead: 1}
-			p.add(0, "-")
-			p.add(0, "-")
-			p.add(largeBytes, slices.Repeat([]string{"k"}, test.events)...)
-			c.withHistory(p)
+			history := &fakeHistory{perRead: 1}
+			history.add(0, "-")
+			history.add(0, "-")
+			history.add(largeBytes, slices.Repeat([]string{"k"}, test.events)...)
+			c.withHistory(history)
 			c.heap.Store(fullHeap)
 			s := c.begin(c.Context(), pb.Watch_Watch_FullMethodName,
 				createRequest(&pb.WatchCreateRequest{Key: []byte("k"), PrevKv: true, StartRevision: 2, Fragment: test.fragments}))
@@ -50,27 +50,27 @@ func TestLargeEventsWaitForMemory(t *testing.T) {
 				}
 			}
 			if events != test.events {
-				c.Errorf("%+v: %d events", test, events)
+				c.Errorf("%+v: the watcher got %d events, want all", test, events)
 			}
 		})
 	}
 }
 
 func TestResponsesShareLargeValues(t *testing.T) {
-	large := &mvccpb.KeyValue{Key: []byte("k"), CreateRevision: 1, ModRevision: 2, Version: 3, Lease: -4, Value: make([]byte, sharedBytesMin)}
-	if fields := large.ProtoReflect().Descriptor().Fields().Len() + new(mvccpb.Event).ProtoReflect().Descriptor().Fields().Len(); fields != 9 {
+	largeKV := &mvccpb.KeyValue{Key: []byte("k"), CreateRevision: 1, ModRevision: 2, Version: 3, Lease: -4, Value: make([]byte, sharedBytesMin)}
+	if fields := largeKV.ProtoReflect().Descriptor().Fields().Len() + new(mvccpb.Event).ProtoReflect().Descriptor().Fields().Len(); fields != 9 {
 		t.Fatal("encodeShared does not know all fields")
 	}
-	small := &mvccpb.KeyValue{Key: []byte("s"), Value: []byte("v")}
+	smallKV := &mvccpb.KeyValue{Key: []byte("s"), Value: []byte("v")}
 	sent := &pb.WatchResponse{Header: store.Header(1, 2), WatchId: 7, Fragment: true, Events: []*mvccpb.Event{
-		{Kv: large, PrevKv: small}, {Kv: small}, {Type: mvccpb.Event_DELETE, Kv: small, PrevKv: large},
+		{Kv: largeKV, PrevKv: smallKV}, {Kv: smallKV}, {Type: mvccpb.Event_DELETE, Kv: smallKV, PrevKv: largeKV},
 	}}
 	pieces, err := encodeShared(sent)
 	got := new(pb.WatchResponse)
 	if err != nil || proto.Unmarshal(mem.BufferSlice(pieces).Materialize(), got) != nil || !proto.Equal(got, sent) {
 		t.Fatalf("the response has changed: %v", err)
 	}
-	if len(pieces) < 2 || &pieces[1].ReadOnlyData()[0] != &large.Value[0] {
+	if len(pieces) < 2 || &pieces[1].ReadOnlyData()[0] != &largeKV.Value[0] {
 		t.Error("the value is copied")
 	}
 }
@@ -90,14 +90,14 @@ func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 		}
 		watch(memory / 16)
 		if r, err := watch(memory / 16); !strings.Contains(r.GetCancelReason(), "--memory") {
-			c.Errorf("a watcher that does not fit: %v, %v", r, err)
+			c.Errorf("a watcher that does not fit got %v and the error %v, want a cancellation that names --memory", r, err)
 		}
 		var err error
 		for i := 0; err == nil && i < memory/streamBytes; i++ {
 			_, err = watch(1)
 		}
 		if status.Code(err) != codes.Unavailable {
-			c.Errorf("a stream that does not fit: %v", err)
+			c.Errorf("a stream that does not fit got %v, want Unavailable", err)
 		}
 
 		// A pending put uses up the connection's memory allowance.
@@ -113,11 +113,11 @@ func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 			_, err = renewals.Recv()
 		}
 		if err != nil {
-			c.Errorf("a renewal: %v", err)
+			c.Errorf("a lease renewal failed while memory was full: %v", err)
 		}
-		waiter := admit.WithOwner(c.callContext(idleGroup, "a"), c.gate.ByTag(1))
-		if err := c.server.follow(waiter, watchFrom(1).GetCreateRequest(), func(*mvccpb.Event) error { return io.EOF }); err != nil {
-			c.Errorf("waiting for a lock: %v", err)
+		waiterCtx := admit.WithOwner(c.callContext(idleGroup, "a"), c.gate.ByTag(1))
+		if err := c.server.follow(waiterCtx, watchFrom(1).GetCreateRequest(), func(*mvccpb.Event) error { return io.EOF }); err != nil {
+			c.Errorf("waiting for a lock failed while memory was full: %v", err)
 		}
 	})
 }
@@ -132,8 +132,8 @@ func TestAWatchReservesMemoryForItsVirtualEtcdUntilItEnds(t *testing.T) {
 		c.begin(ctx, pb.Watch_Watch_FullMethodName, watchFrom(0))
 		bytesBefore := heldBytes()
 		cancel()
-		if freed := bytesBefore - heldBytes(); freed != streamBytes+emptyWatcherBytes+1 {
-			c.Errorf("the end of a watch frees %d of %d bytes", freed, bytesBefore)
+		if freedBytes := bytesBefore - heldBytes(); freedBytes != streamBytes+emptyWatcherBytes+1 {
+			c.Errorf("the end of a watch frees %d of %d bytes, want the memory of the stream and its watcher", freedBytes, bytesBefore)
 		}
 	})
 }

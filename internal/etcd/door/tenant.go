@@ -31,27 +31,27 @@ const settingsTTL = 30 * time.Second
 // tenants are the virtual etcds that exist and were used lately.
 type tenants struct{ byName sync.Map }
 
-func (all *tenants) count() (n int) {
-	for range all.byName.Range {
+func (ts *tenants) count() (n int) {
+	for range ts.byName.Range {
 		n++
 	}
 	return n
 }
 
-func (all *tenants) forgetIdle(ctx context.Context) {
+func (ts *tenants) forgetIdle(ctx context.Context) {
 	for tick.Sleep(ctx, settingsTTL) == nil {
-		for name, t := range all.byName.Range {
+		for name, t := range ts.byName.Range {
 			if time.Now().UnixMilli()-t.(*tenant).readAt.Load() > 2*settingsTTL.Milliseconds() {
-				all.byName.Delete(name)
+				ts.byName.Delete(name)
 			}
 		}
 	}
 }
 
 // record creates or updates a tenant from settings that were just read.
-func (all *tenants) record(name string, info *store.Info) *tenant {
+func (ts *tenants) record(name string, info *store.Info) *tenant {
 	burst := int(min(info.MaxRate, 1<<30))
-	stored, _ := all.byName.LoadOrStore(name, &tenant{limiter: rate.NewLimiter(rate.Limit(info.MaxRate), burst)})
+	stored, _ := ts.byName.LoadOrStore(name, &tenant{limiter: rate.NewLimiter(rate.Limit(info.MaxRate), burst)})
 	t := stored.(*tenant)
 	t.limiter.SetLimit(rate.Limit(info.MaxRate))
 	t.limiter.SetBurst(burst)
@@ -63,9 +63,9 @@ func (all *tenants) record(name string, info *store.Info) *tenant {
 type purpose struct {
 	scheduler *virtual.Scheduler
 	use       catalog.Use
-	need      need
-	// isLaterRequest is true for later requests of a stream. They wait for a leader, even if the client has asked
-	// that the stream fail at once without one.
+	need      etcdNeed
+	// isLaterRequest is true for the requests of a stream after its first. They wait for a leader, even if the client
+	// has asked that the stream fail at once without one.
 	isLaterRequest bool
 }
 
@@ -73,7 +73,7 @@ type purpose struct {
 type admitted struct {
 	caller
 	virtual.Etcd
-	need need
+	need etcdNeed
 }
 
 // admit finds the virtual etcd of a call, and checks the caller's rights and the rate limit.
@@ -92,22 +92,22 @@ func (s *Server) admitAs(ctx context.Context, p purpose) (*admitted, error) {
 	}
 	users := s.options.Users.Table()
 	c.chooseEtcd(users)
-	a := &admitted{caller: c, Etcd: virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Scheduler: p.scheduler}, need: p.need}
-	if err := s.permit(users, &a.caller, p.use); err != nil {
+	admittedCall := &admitted{caller: c, Etcd: virtual.Etcd{Cluster: s.options.Client, Name: c.etcd, Scheduler: p.scheduler}, need: p.need}
+	if err := s.checkPermission(users, &admittedCall.caller, p.use); err != nil {
 		return nil, err
 	}
-	admit.OwnerOf(ctx).SetUser(a.Name)
+	admit.OwnerOf(ctx).SetUser(admittedCall.Name)
 	if !p.isLaterRequest {
-		if err := s.checkLeader(ctx, a.Name); err != nil {
+		if err := s.checkLeader(ctx, admittedCall.Name); err != nil {
 			return nil, err
 		}
 	}
-	return a, s.chargeRateLimit(ctx, a)
+	return admittedCall, s.chargeRateLimit(ctx, admittedCall)
 }
 
 // mayRead checks the rights of a long call again.
-func (s *Server) mayRead(a *admitted) error {
-	return s.permit(s.options.Users.Table(), &a.caller, catalog.Read)
+func (s *Server) mayRead(admittedCall *admitted) error {
+	return s.checkPermission(s.options.Users.Table(), &admittedCall.caller, catalog.Read)
 }
 
 // groupOf returns the group of a virtual etcd, 0 if that is not known yet.
@@ -121,17 +121,17 @@ func (s *Server) groupOf(etcd string) raft.GroupID {
 }
 
 // chargeRateLimit charges a call to the rate limit of its virtual etcd.
-func (s *Server) chargeRateLimit(ctx context.Context, a *admitted) error {
-	stored, _ := s.tenants.byName.Load(a.Name)
+func (s *Server) chargeRateLimit(ctx context.Context, admittedCall *admitted) error {
+	stored, _ := s.tenants.byName.Load(admittedCall.Name)
 	t, _ := stored.(*tenant)
 	now := time.Now()
-	if t == nil || t.isDue(now) {
-		switch info, err := s.describe(ctx, a); {
-		case err == nil && a.Cluster == virtual.Empty{}:
-			s.tenants.byName.Delete(a.Name)
+	if t == nil || t.claimRefresh(now) {
+		switch info, err := s.describe(ctx, admittedCall); {
+		case err == nil && admittedCall.Cluster == virtual.Empty{}:
+			s.tenants.byName.Delete(admittedCall.Name)
 			return nil
 		case err == nil:
-			t = s.tenants.record(a.Name, info)
+			t = s.tenants.record(admittedCall.Name, info)
 		case t == nil || store.IsMissing(err) || ctx.Err() != nil:
 			// After any other error, the call does not fail, but continues with the cached settings.
 			return err
@@ -143,22 +143,23 @@ func (s *Server) chargeRateLimit(ctx context.Context, a *admitted) error {
 	return nil
 }
 
-// isDue reports whether the settings should be read again. It returns true to only one of several concurrent callers.
-func (t *tenant) isDue(now time.Time) bool {
+// claimRefresh reports whether the settings should be read again. It returns true to only one of several concurrent
+// callers.
+func (t *tenant) claimRefresh(now time.Time) bool {
 	readAt := t.readAt.Load()
 	return now.UnixMilli()-readAt > settingsTTL.Milliseconds() && t.readAt.CompareAndSwap(readAt, now.UnixMilli())
 }
 
 // call admits and runs an operation. The memory of the response stays reserved until the reply is encoded.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
-	a, err := s.admit(ctx, useOf(op.Reads()))
+	admittedCall, err := s.admit(ctx, useOf(op.Reads()))
 	if err != nil {
 		return nil, err
 	}
 	memory := s.newReplyMemory(ctx)
 	defer memory.handOver()
-	response, err := virtual.Call(ctx, a.Within(memory), op, q)
-	return response, s.forgetIfMissing(a, err)
+	response, err := virtual.Call(ctx, admittedCall.Within(memory), op, q)
+	return response, s.forgetIfMissing(admittedCall, err)
 }
 
 // callAsStep is like call, but releases the memory at once. It is for callers that may block afterwards.
@@ -168,9 +169,9 @@ func callAsStep[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *
 }
 
 // forgetIfMissing removes the tenant if err says that its etcd does not exist. It returns err.
-func (s *Server) forgetIfMissing(a *admitted, err error) error {
+func (s *Server) forgetIfMissing(admittedCall *admitted, err error) error {
 	if err != nil && store.IsMissing(err) {
-		s.tenants.byName.Delete(a.Name)
+		s.tenants.byName.Delete(admittedCall.Name)
 	}
 	return err
 }

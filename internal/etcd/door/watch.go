@@ -60,8 +60,8 @@ type watchStream struct {
 // watcher is a watch of a range of keys.
 type watcher struct {
 	*pb.WatchCreateRequest
-	// next is the first revision that has not been sent.
-	next int64
+	// nextRevision is the first revision that has not been sent.
+	nextRevision int64
 	// creationRevision is the etcd's revision when the watcher was created.
 	creationRevision int64
 	// sentEvents is true if events were sent since the last progress tick.
@@ -89,31 +89,31 @@ func (v *watchService) Watch(stream pb.Watch_WatchServer) error {
 }
 
 func (w *watchStream) serve() error {
-	d, err := w.s.admitAndDescribeAs(w.ctx, purpose{scheduler: w.s.scheduler, use: catalog.Read, need: needsEtcd})
+	described, err := w.s.admitAndDescribeAs(w.ctx, purpose{scheduler: w.s.scheduler, use: catalog.Read, need: needsEtcd})
 	if err != nil {
 		return err
 	}
-	w.call = d.admitted
-	if w.feed, err = w.s.join(d.Etcd, d.Info, w.wake); err != nil {
+	w.call = described.admitted
+	if w.feed, err = w.s.join(described.Etcd, described.Info, w.wake); err != nil {
 		return err
 	}
 	defer w.s.feeds.leave(w.feed, w.wake)
-	w.setInfo(d.Info)
+	w.setInfo(described.Info)
 	defer func() {
 		for _, x := range w.watchers {
 			w.release(x)
 		}
 	}()
-	w.progressTicker = time.NewTicker(d.ProgressInterval)
+	w.progressTicker = time.NewTicker(described.ProgressInterval)
 	defer w.progressTicker.Stop()
 	requests := make(chan *pb.WatchRequest)
-	failed := make(chan error, 1)
+	receiveErrors := make(chan error, 1)
 	// The goroutine exits when the call ends.
-	go w.receive(requests, failed)
+	go w.receive(requests, receiveErrors)
 	for err == nil {
 		users := w.s.options.Users.Table()
-		if err = w.s.permit(users, &w.call.caller, catalog.Read); err == nil {
-			err = w.round()
+		if err = w.s.checkPermission(users, &w.call.caller, catalog.Read); err == nil {
+			err = w.runRound()
 		}
 		if err != nil {
 			break
@@ -125,7 +125,7 @@ func (w *watchStream) serve() error {
 			err = w.sendIdleProgress()
 		case <-w.wake:
 		case <-users.Replaced():
-		case err = <-failed:
+		case err = <-receiveErrors:
 		case <-w.s.stopping:
 			err = errStopping
 		case <-w.ctx.Done():
@@ -136,12 +136,12 @@ func (w *watchStream) serve() error {
 }
 
 // receive forwards the client's requests. A client that has closed its sending side still gets events.
-func (w *watchStream) receive(requests chan<- *pb.WatchRequest, failed chan<- error) {
+func (w *watchStream) receive(requests chan<- *pb.WatchRequest, receiveErrors chan<- error) {
 	for {
 		q, err := w.stream.Recv()
 		if err != nil {
 			if !errors.Is(err, io.EOF) {
-				failed <- err
+				receiveErrors <- err
 			}
 			return
 		}
@@ -291,9 +291,9 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 		q.WatchId = w.nextID
 		w.nextID++
 	}
-	x := &watcher{WatchCreateRequest: q, next: q.StartRevision, creationRevision: revision}
-	if x.next == 0 {
-		x.next = revision + 1
+	x := &watcher{WatchCreateRequest: q, nextRevision: q.StartRevision, creationRevision: revision}
+	if x.nextRevision == 0 {
+		x.nextRevision = revision + 1
 	}
 	w.watchers[q.WatchId] = x
 	err := w.send(revision, &pb.WatchResponse{WatchId: q.WatchId, Created: true})
@@ -304,15 +304,15 @@ func (w *watchStream) create(q *pb.WatchCreateRequest, revision int64) error {
 	return err
 }
 
-// cancel ends a watcher. If the reason is a compaction, compacted is the oldest revision that can be watched.
-func (w *watchStream) cancel(id, compacted int64, reason string) error {
+// cancel ends a watcher. If the reason is a compaction, compactedRevision is the oldest revision that can be watched.
+func (w *watchStream) cancel(id, compactedRevision int64, reason string) error {
 	if w.watchers[id] == nil {
 		return nil
 	}
 	w.release(w.watchers[id])
 	delete(w.watchers, id)
-	r := &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: compacted, CancelReason: reason}
-	if compacted != 0 {
+	r := &pb.WatchResponse{WatchId: id, Canceled: true, CompactRevision: compactedRevision, CancelReason: reason}
+	if compactedRevision != 0 {
 		// As in etcd, the header has no revision, so that a client cannot resume from it.
 		return w.send(0, r)
 	}

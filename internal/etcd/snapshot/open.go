@@ -58,7 +58,7 @@ func Open(ctx context.Context, path string) (*File, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if !f.HasChecksum {
-		f.LaterWrites = laterWrites(ctx, path, f.appliedIndex)
+		f.LaterWrites = unappliedWrites(ctx, path, f.appliedIndex)
 	}
 	return f, nil
 }
@@ -131,7 +131,7 @@ func (f *File) checkSize(size, usedBytes int64) error {
 	case trailingBytes == 0:
 		return nil
 	case trailingBytes != sha256.Size:
-		return damaged("it ends with %d bytes that are no checksum", trailingBytes)
+		return damageError("it ends with %d bytes that are no checksum", trailingBytes)
 	}
 	sum, storedSum := sha256.New(), make([]byte, sha256.Size)
 	if _, err := io.CopyN(sum, f.file, size-trailingBytes); err != nil {
@@ -141,13 +141,13 @@ func (f *File) checkSize(size, usedBytes int64) error {
 		return err
 	}
 	if !bytes.Equal(sum.Sum(nil), storedSum) {
-		return damaged("its SHA-256 does not match")
+		return damageError("its SHA-256 does not match")
 	}
 	f.HasChecksum = true
 	return nil
 }
 
-func (f *File) each(bucket []byte, visit visitor) error {
+func (f *File) eachEntry(bucket []byte, visit visitor) error {
 	return f.pages.bucket(f.buckets[string(bucket)], visit)
 }
 
@@ -166,13 +166,13 @@ func (f *File) read(ctx context.Context) error {
 		return nil
 	})
 	if err == nil {
-		err = f.each(metaBucket, f.readMeta)
+		err = f.eachEntry(metaBucket, f.readMeta)
 	}
 	if err == nil {
-		err = f.each(leaseBucket, f.readLease)
+		err = f.eachEntry(leaseBucket, f.readLease)
 	}
 	if err == nil {
-		err = f.each(userBucket, func(_, _ []byte) error { f.HasAuth = true; return nil })
+		err = f.eachEntry(userBucket, func(_, _ []byte) error { f.HasAuth = true; return nil })
 	}
 	return err
 }
@@ -180,7 +180,7 @@ func (f *File) read(ctx context.Context) error {
 // eachChange visits the history from its start. A deletion has the version 0.
 func (f *File) eachChange(ctx context.Context, visit func(position int64, kv *mvccpb.KeyValue) error) error {
 	var position int64
-	return f.each(keyBucket, func(key, value []byte) error {
+	return f.eachEntry(keyBucket, func(key, value []byte) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -188,13 +188,13 @@ func (f *File) eachChange(ctx context.Context, visit func(position int64, kv *mv
 		kv := new(mvccpb.KeyValue)
 		switch {
 		case !ok:
-			return damaged("%.40q is no revision", key)
+			return damageError("%.40q is no revision", key)
 		case proto.Unmarshal(value, kv) != nil || len(kv.Key) == 0:
-			return damaged("revision %d cannot be read", revision)
+			return damageError("revision %d cannot be read", revision)
 		case deleted:
 			kv = &mvccpb.KeyValue{Key: kv.Key, ModRevision: revision}
 		case kv.ModRevision != revision || kv.Version < 1 || kv.CreateRevision < 1 || kv.CreateRevision > revision:
-			return damaged("the key %.100q has impossible numbers in revision %d", kv.Key, revision)
+			return damageError("the key %.100q has impossible numbers in revision %d", kv.Key, revision)
 		}
 		position++
 		return visit(position, kv)
@@ -226,7 +226,7 @@ func (f *File) readMeta(key, value []byte) error {
 	}
 	revision, _, ok := revisionOf(value)
 	if !ok {
-		return damaged("%s is no revision", key)
+		return damageError("%s is no revision", key)
 	}
 	f.Revision = max(f.Revision, revision)
 	return nil
@@ -237,7 +237,7 @@ func (f *File) readLease(key, value []byte) error {
 	for len(value) > 0 {
 		field, kind, size := protowire.ConsumeField(value)
 		if size < 0 {
-			return damaged("the lease %.8x cannot be read", key)
+			return damageError("the lease %.8x cannot be read", key)
 		}
 		if kind == protowire.VarintType {
 			switch n, _ := protowire.ConsumeVarint(value[protowire.SizeTag(field):]); field {
@@ -250,7 +250,7 @@ func (f *File) readLease(key, value []byte) error {
 		value = value[size:]
 	}
 	if id == 0 || len(key) != 8 || binary.BigEndian.Uint64(key) != uint64(id) {
-		return damaged("the lease %.8x has another ID", key)
+		return damageError("the lease %.8x has another ID", key)
 	}
 	f.leases[id] = ttl
 	return nil

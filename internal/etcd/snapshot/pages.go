@@ -29,9 +29,9 @@ const (
 	depthMax = 64
 )
 
-var native = binary.NativeEndian
+var nativeEndian = binary.NativeEndian
 
-func damaged(format string, args ...any) error {
+func damageError(format string, args ...any) error {
 	return fmt.Errorf("the file is damaged: "+format, args...)
 }
 
@@ -44,11 +44,11 @@ func (p pages) bucket(value []byte, visit visitor) error {
 	case value == nil:
 		return nil
 	case len(value) < headerBytes:
-		return damaged("a bucket has no header")
-	case native.Uint64(value) == 0:
+		return damageError("a bucket has no header")
+	case nativeEndian.Uint64(value) == 0:
 		return p.newWalk(visit).elements(0, value[headerBytes:], 0)
 	}
-	return p.newWalk(visit).page(native.Uint64(value), 0)
+	return p.newWalk(visit).page(nativeEndian.Uint64(value), 0)
 }
 
 // walk is one pass through a tree.
@@ -66,16 +66,16 @@ func (p pages) newWalk(visit visitor) *walk {
 
 func (w *walk) page(id uint64, depth int) error {
 	if id >= w.pageCount || w.seen[id] || depth > depthMax {
-		return damaged("a link to page %d is wrong", id)
+		return damageError("a link to page %d is wrong", id)
 	}
 	w.seen[id] = true
 	page := make([]byte, w.pageBytes)
 	if _, err := w.file.ReadAt(page, int64(id*w.pageBytes)); err != nil {
 		return err
 	}
-	overflowPages := uint64(native.Uint32(page[12:]))
-	if native.Uint64(page) != id || overflowPages >= w.pageCount-id {
-		return damaged("page %d has a wrong header", id)
+	overflowPages := uint64(nativeEndian.Uint32(page[12:]))
+	if nativeEndian.Uint64(page) != id || overflowPages >= w.pageCount-id {
+		return damageError("page %d has a wrong header", id)
 	}
 	page = append(page, make([]byte, overflowPages*w.pageBytes)...)
 	if _, err := w.file.ReadAt(page[w.pageBytes:], int64((id+1)*w.pageBytes)); err != nil {
@@ -86,16 +86,16 @@ func (w *walk) page(id uint64, depth int) error {
 
 func (w *walk) elements(id uint64, page []byte, depth int) error {
 	if len(page) < headerBytes {
-		return damaged("a bucket has no page")
+		return damageError("a bucket has no page")
 	}
-	kind, count := native.Uint16(page[8:]), int(native.Uint16(page[10:]))
+	kind, count := nativeEndian.Uint16(page[8:]), int(nativeEndian.Uint16(page[10:]))
 	if kind != branchPage && kind != leafPage || headerBytes+count*elementBytes > len(page) {
-		return damaged("page %d has a wrong header", id)
+		return damageError("page %d has a wrong header", id)
 	}
 	for i := range count {
 		var err error
 		if element := page[headerBytes+i*elementBytes:]; kind == branchPage {
-			err = w.page(native.Uint64(element[8:]), depth+1)
+			err = w.page(nativeEndian.Uint64(element[8:]), depth+1)
 		} else {
 			err = w.entry(id, element)
 		}
@@ -107,11 +107,11 @@ func (w *walk) elements(id uint64, page []byte, depth int) error {
 }
 
 func (w *walk) entry(id uint64, element []byte) error {
-	keyStart := uint64(native.Uint32(element[4:]))
-	valueStart := keyStart + uint64(native.Uint32(element[8:]))
-	end := valueStart + uint64(native.Uint32(element[12:]))
+	keyStart := uint64(nativeEndian.Uint32(element[4:]))
+	valueStart := keyStart + uint64(nativeEndian.Uint32(element[8:]))
+	end := valueStart + uint64(nativeEndian.Uint32(element[12:]))
 	if end > uint64(len(element)) || string(element[keyStart:valueStart]) <= string(w.lastKey) {
-		return damaged("page %d has a wrong entry", id)
+		return damageError("page %d has a wrong entry", id)
 	}
 	w.lastKey = element[keyStart:valueStart]
 	return w.visit(element[keyStart:valueStart:valueStart], element[valueStart:end:end])

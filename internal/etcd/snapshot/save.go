@@ -108,8 +108,8 @@ func fill(ctx context.Context, e virtual.Etcd, db *bbolt.DB) error {
 	})
 }
 
-// saveLeases saves all current leases, and the leases in ids, which the saved keys refer to. A lease that has expired
-// meanwhile gets a time to live of one second.
+// saveLeases saves all current leases, and the leases in the set ids, which the saved keys refer to. A lease that has
+// expired meanwhile gets a time to live of one second.
 func saveLeases(ctx context.Context, e virtual.Etcd, db *bbolt.DB, ids map[int64]bool) error {
 	response, err := virtual.Call(ctx, e, store.Leases, new(pb.LeaseLeasesRequest))
 	if err != nil {

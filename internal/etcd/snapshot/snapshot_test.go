@@ -156,12 +156,12 @@ func TestPartsAreBounded(t *testing.T) {
 			size += len(kv.Value)
 		}
 		if size > partBytes && len(p.Keys) != 1 || gotKeys > 0 && gotLeases < leases || (p.Revision != 0) != (gotKeys == keys+1) {
-			t.Errorf("a part has %d bytes and revision %d, after %d leases and %d keys", size, p.Revision, gotLeases, gotKeys)
+			t.Errorf("a part has %d bytes and revision %d, after %d leases and %d keys; want bounded parts, leases before keys, and the revision only in the last part", size, p.Revision, gotLeases, gotKeys)
 		}
 		return nil
 	}))
 	if gotLeases != leases || gotKeys != keys+1 {
-		t.Errorf("got %d leases and %d keys", gotLeases, gotKeys)
+		t.Errorf("got %d leases and %d keys, want %d and %d", gotLeases, gotKeys, leases, keys+1)
 	}
 }
 
@@ -175,12 +175,12 @@ func deepDatabase() database {
 }
 
 func TestBadFilesNameTheCause(t *testing.T) {
-	good := deepDatabase().snapshot(t)
-	flipped := slices.Clone(good)
-	flipped[len(good)/2] ^= 1
-	looped := deepDatabase().dbFile(t)
-	for offset := 2 * testPageBytes; offset < len(looped); offset += testPageBytes {
-		if page := looped[offset:]; native.Uint16(page[8:]) == branchPage {
+	validFile := deepDatabase().snapshot(t)
+	flippedBitFile := slices.Clone(validFile)
+	flippedBitFile[len(validFile)/2] ^= 1
+	pageLoopFile := deepDatabase().dbFile(t)
+	for offset := 2 * testPageBytes; offset < len(pageLoopFile); offset += testPageBytes {
+		if page := pageLoopFile[offset:]; nativeEndian.Uint16(page[8:]) == branchPage {
 			// Make the page its own first child.
 			copy(page[headerBytes+8:], page[:8])
 		}
@@ -193,11 +193,11 @@ func TestBadFilesNameTheCause(t *testing.T) {
 		{"not an etcd snapshot", []byte("hello")},
 		{"not an etcd snapshot", bytes.Repeat([]byte("hello"), 10_000)},
 		{"another program", database{"logs": {"a": "b"}}.dbFile(t)},
-		{"incomplete", good[:len(good)/2]},
-		{"incomplete", good[:4*testPageBytes]},
-		{"no checksum", good[:len(good)-1]},
-		{"SHA-256 does not match", flipped},
-		{"a link to page", looped},
+		{"incomplete", validFile[:len(validFile)/2]},
+		{"incomplete", validFile[:4*testPageBytes]},
+		{"no checksum", validFile[:len(validFile)-1]},
+		{"SHA-256 does not match", flippedBitFile},
+		{"a link to page", pageLoopFile},
 		{"is no revision", newDatabase().set("key", []byte("a"), nil).dbFile(t)},
 		{"is no revision", newDatabase().put(-5, "a", "", 0).dbFile(t)},
 		{"is no revision", newDatabase().set("meta", compactionFinished, []byte("a")).dbFile(t)},
@@ -211,7 +211,7 @@ func TestBadFilesNameTheCause(t *testing.T) {
 		}
 	}
 	if _, err := Open(t.Context(), t.TempDir()); err == nil || !strings.Contains(err.Error(), "not a regular file") {
-		t.Errorf("a directory: %v", err)
+		t.Errorf("opening a directory returned %v, want an error that it is not a regular file", err)
 	}
 }
 
@@ -221,31 +221,31 @@ func TestFileOfARunningEtcd(t *testing.T) {
 	must(t, err)
 	defer db.Close()
 	if _, err := Open(t.Context(), path); err == nil || !strings.Contains(err.Error(), "running etcd") {
-		t.Errorf("got %v", err)
+		t.Errorf("opening a locked file returned %v, want an error about a running etcd", err)
 	}
 }
 
 // TestDamageNeverCrashes corrupts a file that has no checksum, mostly in the headers and element tables of its
 // pages.
 func TestDamageNeverCrashes(t *testing.T) {
-	good, path, random := deepDatabase().dbFile(t), filepath.Join(t.TempDir(), "db"), rand.New(rand.NewPCG(1, 2))
-	refused, files := 0, size.Of(t, 600, 3000)
-	for range files {
-		content := slices.Clone(good)
+	validFile, path, random := deepDatabase().dbFile(t), filepath.Join(t.TempDir(), "db"), rand.New(rand.NewPCG(1, 2))
+	refusedCount, fileCount := 0, size.Of(t, 600, 3000)
+	for range fileCount {
+		content := slices.Clone(validFile)
 		for range 1 + random.IntN(4) {
-			content[random.IntN(len(good)/testPageBytes)*testPageBytes+random.IntN(1<<(4+random.IntN(7)))] = byte(random.IntN(1 << random.IntN(9)))
+			content[random.IntN(len(validFile)/testPageBytes)*testPageBytes+random.IntN(1<<(4+random.IntN(7)))] = byte(random.IntN(1 << random.IntN(9)))
 		}
 		must(t, os.WriteFile(path, content, 0o600))
 		f, err := Open(t.Context(), path)
 		if err != nil {
-			refused++
+			refusedCount++
 			continue
 		}
 		must(t, f.sendParts(t.Context(), func(*store.Part) error { return nil }))
 		f.Close()
 	}
-	if refused < files/3 {
-		t.Errorf("only %d files were refused", refused)
+	if refusedCount < fileCount/3 {
+		t.Errorf("only %d files were refused, want at least a third", refusedCount)
 	}
 }
 
@@ -287,7 +287,7 @@ func TestFailedImportRemovesOnlyItsOwnEtcd(t *testing.T) {
 	} {
 		_, err := f.Load(context.Background(), virtual.Etcd{Cluster: &c.cluster, Name: "a"}, store.Settings{})
 		if calls := strings.Join(c.cluster.calls, " "); calls != c.calls || !strings.Contains(fmt.Sprint(err), c.want) {
-			t.Errorf("%s: %v; want %s: %s", calls, err, c.calls, c.want)
+			t.Errorf("the import called %q and returned %v; want the calls %q and %q", calls, err, c.calls, c.want)
 		}
 	}
 }

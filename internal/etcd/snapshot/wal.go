@@ -13,8 +13,8 @@ import (
 )
 
 // etcd acknowledges a write once it is in the write-ahead log, and stores it in member/snap/db a moment later. The log
-// is a series of files in member/wal. Each file is a series of frames. A frame is a little-endian word of 8 bytes whose
-// lower 7 bytes are the size of a record, then the record, and padding to a multiple of 8 bytes.
+// is a series of files in member/wal. Each file is a series of frames. A frame consists of a little-endian word of 8
+// bytes whose lower 7 bytes are the size of a record, then the record, and padding to a multiple of 8 bytes.
 
 // These are the numbers of the protobuf fields in a record, in the Raft entry that it holds, and in the entry's request.
 const (
@@ -33,9 +33,9 @@ const (
 	logFilesRead = 2
 )
 
-// laterWrites counts the writes after the applied index, in the log of the database at path. It ignores what it cannot
-// read, so the result is 0 for a database that was copied without its log.
-func laterWrites(ctx context.Context, path string, appliedIndex uint64) (n int) {
+// unappliedWrites counts the writes after the applied index, in the log of the database at path. It ignores what it
+// cannot read, so the result is 0 for a database that was copied without its log.
+func unappliedWrites(ctx context.Context, path string, appliedIndex uint64) (n int) {
 	path, err := filepath.Abs(path)
 	if err != nil || filepath.Base(filepath.Dir(path)) != "snap" {
 		return 0
@@ -54,7 +54,7 @@ func laterWrites(ctx context.Context, path string, appliedIndex uint64) (n int) 
 	return n
 }
 
-// countWrites is laterWrites for one file. It stops at the first frame that is empty or incomplete.
+// countWrites is unappliedWrites for one file. It stops at the first frame that is empty or incomplete.
 func countWrites(ctx context.Context, log io.Reader, appliedIndex uint64) (n int) {
 	var word uint64
 	for ctx.Err() == nil && binary.Read(log, binary.LittleEndian, &word) == nil {

@@ -19,38 +19,38 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 	for i := range 100 {
 		must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, i%20), Value: make([]byte, 100), Lease: lease})
 	}
-	all := &pb.RangeRequest{Key: everything, RangeEnd: everything}
-	infoBefore, want := w.info(), must(w, Range, all)
+	rangeAll := &pb.RangeRequest{Key: everything, RangeEnd: everything}
+	infoBefore, want := w.info(), must(w, Range, rangeAll)
 	w.commit()
 	r := w.records[Key(testName)]
 	kind, body := Restored(byte(r.Kind), r.Body, 0, RestoreRaises)
-	if _, again := Restored(byte(r.Kind), r.Body, 0, RestoreRaises); string(again) != string(body) {
+	if _, secondBody := Restored(byte(r.Kind), r.Body, 0, RestoreRaises); string(secondBody) != string(body) {
 		t.Error("a repeated restore writes a different value")
 	}
 	r.Kind, r.Body = keyspace.Kind(kind), body
 	w.records[Key(testName)] = r
 
-	for ahead, want := range map[int64]bool{0: false, 1000: false, RestoreRaises: true} {
-		if info := w.info(); info.IsLostHistory(info.Revision+ahead, info.Revision) != want {
-			t.Errorf("a watcher that is %d revisions ahead is canceled: %v, want %v", ahead, !want, want)
+	for revisionsAhead, want := range map[int64]bool{0: false, 1000: false, RestoreRaises: true} {
+		if info := w.info(); info.IsLostHistory(info.Revision+revisionsAhead, info.Revision) != want {
+			t.Errorf("a watcher that is %d revisions ahead is canceled: %v, want %v", revisionsAhead, !want, want)
 		}
 	}
 	want.Header.Revision += RestoreRaises
 	a := must(w, ReadEvents, &EventsQuery{End: everything, From: infoBefore.Revision + 5})
 	if a.Compacted != want.Header.Revision {
-		t.Errorf("a watcher that resumes after the backup gets %+v", a)
+		t.Errorf("a watcher that resumes after the backup gets %+v, want a compaction at the raised revision", a)
 	}
 	_, err := do(w, Range, &pb.RangeRequest{Key: everything, Revision: 50})
 	if !errors.Is(err, rpctypes.ErrGRPCCompacted) {
-		t.Errorf("a read of an old revision: %v", err)
+		t.Errorf("a read of an old revision returned %v, want ErrGRPCCompacted", err)
 	}
 	w.advance(0)
-	if got := must(w, Range, all); !proto.Equal(got, want) || w.info().Bytes > infoBefore.Bytes/2 || w.info().Leases != 1 ||
+	if got := must(w, Range, rangeAll); !proto.Equal(got, want) || w.info().Bytes > infoBefore.Bytes/2 || w.info().Leases != 1 ||
 		w.lostPages() != 0 {
-		t.Errorf("%v, %d keys, %+v; before %+v", got.Header, len(got.Kvs), w.info(), infoBefore)
+		t.Errorf("after the restore and a sweep: header %v, %d keys, info %+v; want the same keys and lease, half the bytes and no lost pages (before: %+v)", got.Header, len(got.Kvs), w.info(), infoBefore)
 	}
 	if kind, body := Restored(byte(keyspace.KindHash), []byte("x"), 0, 1); kind != byte(keyspace.KindHash) ||
 		string(body) != "x" {
-		t.Errorf("a hash is restored as %d %q", kind, body)
+		t.Errorf("a hash is restored as kind %d with the value %q, want it unchanged", kind, body)
 	}
 }

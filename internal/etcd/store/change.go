@@ -26,7 +26,7 @@ func indexKey(letter byte, key []byte) []byte {
 // and all keys after it.
 type keyRange struct{ key, end []byte }
 
-func (s keyRange) has(key []byte) bool {
+func (s keyRange) contains(key []byte) bool {
 	if len(s.end) == 0 {
 		return string(key) == string(s.key)
 	}
@@ -37,7 +37,7 @@ func (s keyRange) has(key []byte) bool {
 func (s keyRange) isOpenEnded() bool { return string(s.end) == "\x00" }
 
 // InRange reports whether key is in the range that starts at from and ends at end, in etcd's notation.
-func InRange(from, end, key []byte) bool { return keyRange{from, end}.has(key) }
+func InRange(from, end, key []byte) bool { return keyRange{from, end}.contains(key) }
 
 // indexBounds returns the bounds of the range among the index keys with the given prefix.
 func (s keyRange) indexBounds(letter byte) (from, to []byte) {
@@ -115,11 +115,11 @@ func (c *change) readNumbers(r *reader, p *historyPosition) (trailingSize int64)
 
 // forIndex encodes the change for the index: the common fields, the size of the value, and the value if it is small.
 func (c *change) forIndex() []byte {
-	small := c.value
-	if len(small) > smallBytesMax {
-		small = nil
+	inlineValue := c.value
+	if len(inlineValue) > smallBytesMax {
+		inlineValue = nil
 	}
-	return append(c.appendNumbers(c.position, int64(len(c.value)), len(small)), small...)
+	return append(c.appendNumbers(c.position, int64(len(c.value)), len(inlineValue)), inlineValue...)
 }
 
 func fromIndex(key, b []byte) change {
@@ -142,8 +142,8 @@ func fromHistory(position historyPosition, b []byte) change {
 	return c
 }
 
-// live returns the current state of a key.
-func (e *etcd) live(key []byte) change {
+// currentState returns the current state of a key.
+func (e *etcd) currentState(key []byte) change {
 	b, _ := e.index.Get(indexKey(liveKeys, key))
 	return fromIndex(key, b)
 }

@@ -22,34 +22,34 @@ func BoundsOf(key, end []byte) Bounds {
 
 func (b Bounds) endsAfter(key []byte) bool { return len(b.To) == 0 || string(key) < string(b.To) }
 
-// onlyBytesMax limits EventsQuery.Only.
+// onlyBytesMax limits the size of the list of subranges, EventsQuery.Only.
 const onlyBytesMax = 1 << 20
 
 // Cover sets the query to the union of the given ranges, of which there must be at least one. If the list of ranges
-// exceeds onlyBytesMax, the query also includes the keys between the ranges. Cover overwrites the slice.
+// exceeds onlyBytesMax, the query also includes the keys between the ranges. It overwrites the slice.
 func (q *EventsQuery) Cover(ranges []Bounds) {
 	slices.SortFunc(ranges, func(a, b Bounds) int { return bytes.Compare(a.From, b.From) })
-	joined := ranges[:1]
+	mergedRanges := ranges[:1]
 	for _, b := range ranges[1:] {
-		switch last := &joined[len(joined)-1]; {
+		switch last := &mergedRanges[len(mergedRanges)-1]; {
 		case !last.endsAfter(b.From):
-			joined = append(joined, b)
+			mergedRanges = append(mergedRanges, b)
 		case len(last.To) > 0 && b.endsAfter(last.To):
 			last.To = b.To
 		}
 	}
 	size := 0
-	for _, b := range joined {
+	for _, b := range mergedRanges {
 		size += 32 + len(b.From) + len(b.To)
 	}
-	q.Key = joined[0].From
-	q.End = joined[len(joined)-1].To
+	q.Key = mergedRanges[0].From
+	q.End = mergedRanges[len(mergedRanges)-1].To
 	q.Only = nil
 	if len(q.End) == 0 {
 		q.End = []byte{0}
 	}
-	if len(joined) > 1 && size <= onlyBytesMax {
-		q.Only = joined
+	if len(mergedRanges) > 1 && size <= onlyBytesMax {
+		q.Only = mergedRanges
 	}
 }
 

@@ -21,9 +21,9 @@ type etcd struct {
 
 	// now is the current time, in Unix milliseconds.
 	now int64
-	// leadsSince is when the current leader ran its first write, in Unix milliseconds.
-	leadsSince int64
-	random     *rand.Rand
+	// leaderSinceMs is when the current leader ran its first write, in Unix milliseconds.
+	leaderSinceMs int64
+	random        *rand.Rand
 	// changeCount counts the changes that the operation has made. They all belong to the next revision.
 	changeCount uint32
 	// responseBytesLeft is how many more bytes of keys and values the response may contain.
@@ -76,7 +76,7 @@ func (e *etcd) open() {
 
 // save completes the pending revision, stores the head, and schedules the next sweep.
 func (e *etcd) save() {
-	e.revision = e.current()
+	e.revision = e.currentRevision()
 	e.changeCount = 0
 	number := int64(e.swept.number)
 	b := make([]byte, 0, 64)
@@ -86,26 +86,26 @@ func (e *etcd) save() {
 	if e.importedAt != 0 {
 		b = binary.AppendVarint(b, e.importedAt)
 	}
-	due := e.nextLeaseExpiry
-	if due == 0 || e.sweepAt != 0 && e.sweepAt < due {
-		due = e.sweepAt
+	dueAt := e.nextLeaseExpiry
+	if dueAt == 0 || e.sweepAt != 0 && e.sweepAt < dueAt {
+		dueAt = e.sweepAt
 	}
 	if e.loading != 0 {
 		// During an import a sweep does nothing, so a sweep that is due would be requested over and over.
-		due = 0
+		dueAt = 0
 	}
-	e.tables.SetHead(b, due)
+	e.tables.SetHead(b, dueAt)
 }
 
-// current returns the revision, including the changes that the operation has made so far.
-func (e *etcd) current() int64 {
+// currentRevision returns the revision, including the changes that the operation has made so far.
+func (e *etcd) currentRevision() int64 {
 	if e.changeCount > 0 {
 		return e.revision + 1
 	}
 	return e.revision
 }
 
-func (e *etcd) header() *pb.ResponseHeader { return Header(e.tables.ID(), e.current()) }
+func (e *etcd) header() *pb.ResponseHeader { return Header(e.tables.ID(), e.currentRevision()) }
 
 // Header is the header of a response. A virtual etcd is a cluster with one member, whose term never changes.
 func Header(id uint64, revision int64) *pb.ResponseHeader {

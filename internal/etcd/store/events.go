@@ -11,7 +11,7 @@ import (
 // EventsQuery asks for the changes of a range of keys.
 type EventsQuery struct {
 	Key, End []byte
-	// Only, if not empty, restricts the query to these subranges. See Cover. Release 0.3.0 ignores it.
+	// Only, if not empty, restricts the query to these subranges. See SetRanges. Release 0.3.0 ignores it.
 	Only []Bounds `json:",omitempty"`
 	// From is the first revision to read.
 	From int64
@@ -61,7 +61,7 @@ func (e *etcd) runEvents(q *EventsQuery) (*Events, error) {
 			return false
 		}
 		size += 32 + len(b)
-		if s.has(c.key) && (len(q.Only) == 0 || inBounds(q.Only, c.key)) {
+		if s.contains(c.key) && (len(q.Only) == 0 || inBounds(q.Only, c.key)) {
 			event := e.eventOf(&c, q.Previous && (q.Live || c.position.revision > e.compacted))
 			a.List = append(a.List, event)
 			size += len(event.PrevKv.GetValue())
@@ -77,8 +77,8 @@ func (e *etcd) eventOf(c *change, withPrevious bool) *mvccpb.Event {
 		event.Type = mvccpb.Event_DELETE
 	}
 	if withPrevious && c.version != 1 {
-		if before := e.asOf(e.changeAt(c.previous), c.position.revision-1); before.exists() {
-			event.PrevKv = e.keyValue(&before, true)
+		if previousState := e.asOf(e.changeAt(c.previous), c.position.revision-1); previousState.exists() {
+			event.PrevKv = e.keyValue(&previousState, true)
 		}
 	}
 	return event

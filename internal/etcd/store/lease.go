@@ -67,14 +67,14 @@ func (e *etcd) firstLease() (first lease) {
 	return first
 }
 
-// setEnd stores a lease with a new deadline. A deadline of 0 removes the lease.
-func (e *etcd) setEnd(l lease, deadline int64) {
-	e.moveEnd(l, deadline)
+// setDeadline stores a lease with a new deadline. A deadline of 0 removes the lease.
+func (e *etcd) setDeadline(l lease, deadline int64) {
+	e.moveDeadline(l, deadline)
 	e.nextLeaseExpiry = e.firstLease().deadline
 }
 
-// moveEnd is like setEnd, but does not update e.leaseEnds.
-func (e *etcd) moveEnd(l lease, deadline int64) {
+// moveDeadline is like setDeadline, but does not update e.nextLeaseExpiry.
+func (e *etcd) moveDeadline(l lease, deadline int64) {
 	e.index.Delete(numericKey(leaseEnds, l.deadline, l.id))
 	if deadline == 0 {
 		e.index.Delete(numericKey(leases, l.id))
@@ -84,7 +84,7 @@ func (e *etcd) moveEnd(l lease, deadline int64) {
 	}
 }
 
-func (e *etcd) renew(l lease) { e.setEnd(l, e.now+1000*l.ttl) }
+func (e *etcd) renew(l lease) { e.setDeadline(l, e.now+1000*l.ttl) }
 
 // keysOf returns the keys that are attached to a lease, up to the given number.
 func (e *etcd) keysOf(id int64, limit int) (keys [][]byte) {
@@ -101,7 +101,7 @@ func (e *etcd) keysOf(id int64, limit int) (keys [][]byte) {
 
 // revoke removes a lease and its keys, and returns the number of deleted keys. If there are more keys than the
 // limit, it deletes only that many and marks the lease as partly revoked, so that the next sweep continues.
-func (e *etcd) revoke(l lease, limit int) (removed int) {
+func (e *etcd) revoke(l lease, limit int) (removedCount int) {
 	keys := e.keysOf(l.id, limit+1)
 	deadline := int64(0)
 	if len(keys) > limit {
@@ -109,10 +109,10 @@ func (e *etcd) revoke(l lease, limit int) (removed int) {
 		deadline = partlyRevoked
 	}
 	for _, key := range keys {
-		old := e.live(key)
+		old := e.currentState(key)
 		e.remove(&old)
 	}
-	e.setEnd(l, deadline)
+	e.setDeadline(l, deadline)
 	return len(keys)
 }
 
@@ -120,8 +120,8 @@ func (e *etcd) revoke(l lease, limit int) (removed int) {
 func (e *etcd) endLeases() {
 	for n, deletedKeyCount := 0, 0; n < leasesAtOnce && deletedKeyCount < leasedKeysAtOnce && e.nextLeaseExpiry != 0 && e.nextLeaseExpiry <= e.now; n++ {
 		l := e.firstLease()
-		if grace := e.leadsSince + 1000*min(l.ttl, graceMax); grace > e.now && l.deadline != partlyRevoked {
-			e.setEnd(l, grace)
+		if graceEnd := e.leaderSinceMs + 1000*min(l.ttl, graceMax); graceEnd > e.now && l.deadline != partlyRevoked {
+			e.setDeadline(l, graceEnd)
 			continue
 		}
 		deletedKeyCount += e.revoke(l, leasedKeysAtOnce)
@@ -179,7 +179,7 @@ func (e *etcd) runKeepAlives(q *Renewals) (*Renewed, error) {
 	for i, id := range q.IDs {
 		if l := e.lease(id); l.ttl != 0 && l.deadline != partlyRevoked {
 			a.TTLs[i] = l.ttl
-			e.moveEnd(l, e.now+1000*l.ttl)
+			e.moveDeadline(l, e.now+1000*l.ttl)
 		}
 	}
 	e.nextLeaseExpiry = e.firstLease().deadline

@@ -49,9 +49,9 @@ type Part struct {
 }
 
 func (e *etcd) runDescribe(*Nothing) (*Info, error) {
-	all := keyRange{end: []byte{0}}
-	return &Info{ID: e.tables.ID(), Revision: e.revision, Compacted: e.compacted, Keys: int64(e.count(all, liveKeys)),
-		Leases: int64(e.count(all, leases)), Bytes: int64(e.tables.Bytes()), Loading: e.loading != 0,
+	allKeys := keyRange{end: []byte{0}}
+	return &Info{ID: e.tables.ID(), Revision: e.revision, Compacted: e.compacted, Keys: int64(e.count(allKeys, liveKeys)),
+		Leases: int64(e.count(allKeys, leases)), Bytes: int64(e.tables.Bytes()), Loading: e.loading != 0,
 		Rewound: e.importedAt != 0 && e.now < e.importedAt+rewoundMs, Settings: e.Settings}, nil
 }
 
@@ -63,10 +63,11 @@ const rewoundMs = 24 * 60 * 60 * 1000
 // raised the revision further. The clients from before the latest restore are then far ahead of the etcd.
 const futureRevisionsMax = 1_000_000
 
-// IsLostHistory reports whether seen, the last revision that a watcher has received, probably dates from before an
-// import or a restore. current is the etcd's revision. A restored etcd is recognized by its high compacted revision.
-func (i *Info) IsLostHistory(seen, current int64) bool {
-	return seen > current && (i.Rewound || i.Compacted >= RestoreRaises && seen-current > futureRevisionsMax)
+// IsLostHistory reports whether seenRevision, the last revision that a watcher has received, probably dates from before
+// an import or a restore. currentRevision is the etcd's revision. A restored etcd is recognized by its high compacted
+// revision.
+func (i *Info) IsLostHistory(seenRevision, currentRevision int64) bool {
+	return seenRevision > currentRevision && (i.Rewound || i.Compacted >= RestoreRaises && seenRevision-currentRevision > futureRevisionsMax)
 }
 
 func (e *etcd) runCreate(q *Creation) (*Info, error) {
@@ -127,7 +128,7 @@ func (e *etcd) runLoad(q *Part) (*Info, error) {
 		e.renew(l)
 	}
 	for _, kv := range q.Keys {
-		old := e.live(kv.Key)
+		old := e.currentState(kv.Key)
 		c := change{position: historyPosition{kv.ModRevision, uint32(e.history.Len())}, createRevision: kv.CreateRevision, version: kv.Version, key: kv.Key, value: kv.Value}
 		if e.lease(kv.Lease).ttl != 0 {
 			c.lease = kv.Lease
@@ -162,8 +163,8 @@ func (e *etcd) finishLoad(revision int64) {
 	e.swept = historyPosition{revision: revision}
 	e.loading = 0
 	e.importedAt = e.now
-	all, _ := e.runLeases(nil)
-	for _, l := range all.Leases {
+	response, _ := e.runLeases(nil)
+	for _, l := range response.Leases {
 		e.renew(e.lease(l.ID))
 	}
 }

@@ -14,7 +14,7 @@ func TestDeletionChecksItsConditions(t *testing.T) {
 	w.put("written after the operator's check", nil)
 	for _, q := range []Deletion{{ID: id}, {ID: id + 1, AcceptLoss: true}} {
 		if _, err := do(w, DropIf, &q); status.Code(err) != codes.Aborted {
-			t.Fatalf("%+v: %v", q, err)
+			t.Fatalf("DropIf(%+v) returned %v, want Aborted", q, err)
 		}
 	}
 	must(w, DropIf, &Deletion{ID: id, AcceptLoss: true})

@@ -34,10 +34,10 @@ func newModel(id uint64) *model {
 	return &model{id: id, revisions: make([]modelRevision, 2), pending: modelRevision{keys: map[string]*mvccpb.KeyValue{}}, leases: map[int64]*modelLease{}}
 }
 
-func (m *model) last() int64 { return int64(len(m.revisions) - 1) }
+func (m *model) lastRevision() int64 { return int64(len(m.revisions) - 1) }
 
 func (m *model) header() *pb.ResponseHeader {
-	return &pb.ResponseHeader{ClusterId: m.id, MemberId: m.id, RaftTerm: 1, Revision: m.last() + int64(min(len(m.pending.events), 1))}
+	return &pb.ResponseHeader{ClusterId: m.id, MemberId: m.id, RaftTerm: 1, Revision: m.lastRevision() + int64(min(len(m.pending.events), 1))}
 }
 
 // commitRevision commits the changes of the current operation as a new revision.
@@ -58,7 +58,7 @@ func covers(from, end, key []byte) bool {
 	return bytes.Compare(from, key) <= 0 && bytes.Compare(key, end) < 0
 }
 
-func (r *modelRevision) between(from, end []byte) (kvs []*mvccpb.KeyValue) {
+func (r *modelRevision) keysInRange(from, end []byte) (kvs []*mvccpb.KeyValue) {
 	for _, key := range slices.Sorted(maps.Keys(r.keys)) {
 		if covers(from, end, []byte(key)) {
 			kvs = append(kvs, r.keys[key])
@@ -72,22 +72,22 @@ func (m *model) list(q *pb.RangeRequest) *pb.RangeResponse {
 	if q.Revision > 0 {
 		state = &m.revisions[q.Revision]
 	}
-	kvs := state.between(q.Key, q.RangeEnd)
+	kvs := state.keysInRange(q.Key, q.RangeEnd)
 	a := &pb.RangeResponse{Header: m.header(), Count: int64(len(kvs))}
 	kvs = slices.DeleteFunc(kvs, func(kv *mvccpb.KeyValue) bool {
 		return q.CountOnly || kv.ModRevision < q.MinModRevision || kv.CreateRevision < q.MinCreateRevision ||
 			q.MaxModRevision != 0 && kv.ModRevision > q.MaxModRevision || q.MaxCreateRevision != 0 && kv.CreateRevision > q.MaxCreateRevision
 	})
 	slices.SortStableFunc(kvs, func(x, y *mvccpb.KeyValue) int {
-		order := [...]int{
+		comparison := [...]int{
 			pb.RangeRequest_KEY: bytes.Compare(x.Key, y.Key), pb.RangeRequest_VALUE: bytes.Compare(x.Value, y.Value),
 			pb.RangeRequest_VERSION: cmp.Compare(x.Version, y.Version), pb.RangeRequest_MOD: cmp.Compare(x.ModRevision, y.ModRevision),
 			pb.RangeRequest_CREATE: cmp.Compare(x.CreateRevision, y.CreateRevision),
 		}[q.SortTarget]
 		if q.SortOrder == pb.RangeRequest_DESCEND {
-			return -order
+			return -comparison
 		}
-		return order
+		return comparison
 	})
 	if q.Limit > 0 && int64(len(kvs)) > q.Limit {
 		kvs, a.More = kvs[:q.Limit], true
@@ -103,7 +103,7 @@ func (m *model) list(q *pb.RangeRequest) *pb.RangeResponse {
 }
 
 func (m *model) put(q *pb.PutRequest) *pb.PutResponse {
-	old, revision := m.pending.keys[string(q.Key)], m.last()+1
+	old, revision := m.pending.keys[string(q.Key)], m.lastRevision()+1
 	kv := &mvccpb.KeyValue{Key: q.Key, Value: q.Value, Lease: q.Lease, ModRevision: revision, CreateRevision: cmp.Or(old.GetCreateRevision(), revision), Version: old.GetVersion() + 1}
 	if q.IgnoreValue {
 		kv.Value = old.Value
@@ -120,11 +120,11 @@ func (m *model) put(q *pb.PutRequest) *pb.PutResponse {
 }
 
 func (m *model) delete(q *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
-	old := m.pending.between(q.Key, q.RangeEnd)
+	old := m.pending.keysInRange(q.Key, q.RangeEnd)
 	for _, kv := range old {
 		delete(m.pending.keys, string(kv.Key))
-		m.pending.events = append(m.pending.events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: m.last() + 1},
-			PrevKv: m.revisions[m.last()].keys[string(kv.Key)]})
+		m.pending.events = append(m.pending.events, &mvccpb.Event{Type: mvccpb.Event_DELETE, Kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: m.lastRevision() + 1},
+			PrevKv: m.revisions[m.lastRevision()].keys[string(kv.Key)]})
 	}
 	a := &pb.DeleteRangeResponse{Header: m.header(), Deleted: int64(len(old))}
 	if q.PrevKv {
@@ -136,7 +136,7 @@ func (m *model) delete(q *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
 // branch returns the operations that a transaction runs. Compares see the last complete revision.
 func (m *model) branch(q *pb.TxnRequest) (ops []*pb.RequestOp, succeeded bool) {
 	for _, c := range q.Compare {
-		kvs := m.revisions[m.last()].between(c.Key, c.RangeEnd)
+		kvs := m.revisions[m.lastRevision()].keysInRange(c.Key, c.RangeEnd)
 		if len(kvs) == 0 && c.Target == pb.Compare_VALUE {
 			return q.Failure, false
 		}
@@ -144,12 +144,12 @@ func (m *model) branch(q *pb.TxnRequest) (ops []*pb.RequestOp, succeeded bool) {
 			kvs = []*mvccpb.KeyValue{{}}
 		}
 		for _, kv := range kvs {
-			order := [...]int{
+			comparison := [...]int{
 				pb.Compare_VALUE: bytes.Compare(kv.Value, c.GetValue()), pb.Compare_VERSION: cmp.Compare(kv.Version, c.GetVersion()),
 				pb.Compare_MOD: cmp.Compare(kv.ModRevision, c.GetModRevision()), pb.Compare_LEASE: cmp.Compare(kv.Lease, c.GetLease()),
 				pb.Compare_CREATE: cmp.Compare(kv.CreateRevision, c.GetCreateRevision()),
 			}[c.Target]
-			if ![...]bool{pb.Compare_EQUAL: order == 0, pb.Compare_NOT_EQUAL: order != 0, pb.Compare_LESS: order < 0, pb.Compare_GREATER: order > 0}[c.Result] {
+			if ![...]bool{pb.Compare_EQUAL: comparison == 0, pb.Compare_NOT_EQUAL: comparison != 0, pb.Compare_LESS: comparison < 0, pb.Compare_GREATER: comparison > 0}[c.Result] {
 				return q.Failure, false
 			}
 		}
@@ -159,11 +159,11 @@ func (m *model) branch(q *pb.TxnRequest) (ops []*pb.RequestOp, succeeded bool) {
 
 // flatten returns op and all operations nested in it, from both branches.
 func flatten(op *pb.RequestOp) []*pb.RequestOp {
-	all := []*pb.RequestOp{op}
+	ops := []*pb.RequestOp{op}
 	for _, inner := range slices.Concat(op.GetRequestTxn().GetSuccess(), op.GetRequestTxn().GetFailure()) {
-		all = append(all, flatten(inner)...)
+		ops = append(ops, flatten(inner)...)
 	}
-	return all
+	return ops
 }
 
 // overwrites reports whether writer may write a key that putter may put. An open-ended deletion counts only if it comes
@@ -202,7 +202,7 @@ func hasDuplicates(op *pb.RequestOp) bool {
 func (m *model) check(op *pb.RequestOp) error {
 	r, p := op.GetRequestRange(), op.GetRequestPut()
 	switch {
-	case r.GetRevision() > m.last():
+	case r.GetRevision() > m.lastRevision():
 		return rpctypes.ErrGRPCFutureRev
 	case r.GetRevision() > 0 && r.Revision < m.compacted:
 		return rpctypes.ErrGRPCCompacted
@@ -252,7 +252,7 @@ func (m *model) apply(op *pb.RequestOp) *pb.ResponseOp {
 }
 
 func (m *model) keysOfLease(id int64) (keys [][]byte) {
-	for _, kv := range m.pending.between(nil, everything) {
+	for _, kv := range m.pending.keysInRange(nil, everything) {
 		if kv.Lease == id {
 			keys = append(keys, kv.Key)
 		}
@@ -277,12 +277,12 @@ func (m *model) leasesByDeadline() []int64 {
 
 // expire revokes the expired leases. A new leader first grants each lease a grace period of its TTL, but at most a
 // minute.
-func (m *model) expire(now, leadsSince int64) {
+func (m *model) expire(now, leaderSinceMs int64) {
 	for _, id := range m.leasesByDeadline() {
 		switch l := m.leases[id]; {
 		case l.deadline > now:
-		case now-leadsSince < min(l.ttl, 60)*1000:
-			l.deadline = leadsSince + min(l.ttl, 60)*1000
+		case now-leaderSinceMs < min(l.ttl, 60)*1000:
+			l.deadline = leaderSinceMs + min(l.ttl, 60)*1000
 		default:
 			m.revoke(id)
 		}
@@ -290,7 +290,7 @@ func (m *model) expire(now, leadsSince int64) {
 }
 
 func (m *model) events(q *EventsQuery) (events []*mvccpb.Event) {
-	for revision := q.From; revision <= min(q.Through, m.last()); revision++ {
+	for revision := q.From; revision <= min(q.Through, m.lastRevision()); revision++ {
 		for _, e := range m.revisions[revision].events {
 			if !q.Previous || !q.Live && revision <= m.compacted {
 				e = &mvccpb.Event{Type: e.Type, Kv: e.Kv}

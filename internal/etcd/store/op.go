@@ -23,27 +23,27 @@ import (
 // The operations. Their names must not change, because nodes of different releases exchange them. TxnOp chooses between
 // Txn and ReadTxn. KeepAlives was added in release 0.4.0, and DropIf in 0.5.0.
 var (
-	Range      = define("range", reads, (*etcd).runRange)
+	Range      = define("range", readOnly, (*etcd).runRange)
 	Put        = define("put", quick, (*etcd).runPut)
 	Delete     = define("delete", runsWhenFull, (*etcd).runDelete)
 	Txn        = define("txn", quick, (*etcd).runTxn)
-	ReadTxn    = define("readtxn", reads, (*etcd).runTxn)
+	ReadTxn    = define("readtxn", readOnly, (*etcd).runTxn)
 	Compact    = define("compact", quick|runsWhenFull, (*etcd).runCompact)
-	ReadEvents = define("events", reads, (*etcd).runEvents)
+	ReadEvents = define("events", readOnly, (*etcd).runEvents)
 
 	Grant      = define("grant", quick, (*etcd).runGrant)
 	Revoke     = define("revoke", runsWhenFull, (*etcd).runRevoke)
 	KeepAlive  = define("keepalive", quick|runsWhenFull, (*etcd).runKeepAlive)
 	KeepAlives = define("keepalives", runsWhenFull|anySize, (*etcd).runKeepAlives)
-	TimeToLive = define("timetolive", reads, (*etcd).runTimeToLive)
-	Leases     = define("leases", reads, (*etcd).runLeases)
+	TimeToLive = define("timetolive", readOnly, (*etcd).runTimeToLive)
+	Leases     = define("leases", readOnly, (*etcd).runLeases)
 
-	Describe  = define("describe", reads|manages, (*etcd).runDescribe)
-	Create    = define("create", creates|manages, (*etcd).runCreate)
-	Configure = define("configure", manages, (*etcd).runConfigure)
-	Load      = define("load", manages, (*etcd).runLoad)
-	Drop      = define("drop", manages, (*etcd).runDrop)
-	DropIf    = define("dropif", manages, (*etcd).runDropIf)
+	Describe  = define("describe", readOnly|management, (*etcd).runDescribe)
+	Create    = define("create", creation|management, (*etcd).runCreate)
+	Configure = define("configure", management, (*etcd).runConfigure)
+	Load      = define("load", management, (*etcd).runLoad)
+	Drop      = define("drop", management, (*etcd).runDrop)
+	DropIf    = define("dropif", management, (*etcd).runDropIf)
 )
 
 // Op is an operation with a request Q and a response A. It travels as the command
@@ -61,14 +61,14 @@ const command = "etcd"
 type flags uint8
 
 const (
-	// reads marks a read-only operation.
-	reads flags = 1 << iota
+	// readOnly marks a read-only operation.
+	readOnly flags = 1 << iota
 	// quick marks an operation that usually takes microseconds.
 	quick
-	// manages marks a management operation. It also runs during an import, and its request may have any size.
-	manages
-	// creates marks an operation that requires the etcd not to exist.
-	creates
+	// management marks a management operation. It also runs during an import, and its request may have any size.
+	management
+	// creation marks an operation that requires the etcd not to exist.
+	creation
 	// runsWhenFull marks an operation that adds no data or frees space, and so may run when disks are nearly full.
 	runsWhenFull
 	// anySize marks an operation whose request is built by a node, and may exceed MaxRequestBytes.
@@ -98,7 +98,7 @@ func define[Q, A any](name string, f flags, run func(*etcd, *Q) (*A, error)) Op[
 }
 
 // Reads reports whether the operation changes nothing.
-func (o Op[Q, A]) Reads() bool { return o.flags&reads != 0 }
+func (o Op[Q, A]) Reads() bool { return o.flags&readOnly != 0 }
 
 // Args returns the command that runs the operation on a virtual etcd. The key is argument 1.
 func (o Op[Q, A]) Args(name string, q *Q) ([][]byte, error) {
@@ -192,36 +192,36 @@ func run(env *commands.Env, key []byte, op operation, request []byte) ([]byte, e
 	}
 	e := newEtcd(env, env.Space.Key(key))
 	e.name = name
-	if op.flags&reads != 0 {
+	if op.flags&readOnly != 0 {
 		e.responseBytesLeft = limits.RequestResultBytesMax
 	}
 	switch exists := e.key.Exists(); {
 	case !e.key.Is(keyspace.KindEtcd):
 		return nil, status.Errorf(codes.FailedPrecondition, "the key %s has a value of the type %v"+otherTypeSuffix, key,
 			e.key.Kind())
-	case exists && op.flags&creates != 0:
+	case exists && op.flags&creation != 0:
 		return nil, status.Errorf(codes.AlreadyExists, "the virtual etcd %s exists already", name)
-	case !exists && op.flags&creates == 0:
+	case !exists && op.flags&creation == 0:
 		return nil, ErrMissing(name)
 	}
 	e.open()
 	switch {
-	case op.flags&manages != 0:
+	case op.flags&management != 0:
 	case e.loading != 0:
 		return nil, status.Errorf(codes.FailedPrecondition, "the import of the virtual etcd %s is not complete", name)
-	case op.flags&(reads|anySize) == 0 && int64(len(request)) > e.MaxRequestBytes:
+	case op.flags&(readOnly|anySize) == 0 && int64(len(request)) > e.MaxRequestBytes:
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
-	before := e.head
+	oldHead := e.head
 	response, err := op.run(e, request)
-	if err == nil && (e.changeCount > 0 || e.head != before) {
+	if err == nil && (e.changeCount > 0 || e.head != oldHead) {
 		e.save()
 	}
 	return response, err
 }
 
 func newEtcd(env *commands.Env, key *keyspace.Key) *etcd {
-	return &etcd{space: env.Space, key: key, now: env.Space.Now(), leadsSince: env.LeadsSince, random: env.Random,
+	return &etcd{space: env.Space, key: key, now: env.Space.Now(), leaderSinceMs: env.LeadsSince, random: env.Random,
 		responseBytesLeft: limits.ProgramResultBytesMax, level: env.Level}
 }
 
@@ -232,12 +232,12 @@ func Sweep(env *commands.Env, key []byte) bool {
 		return false
 	}
 	e.open()
-	before := e.head
+	oldHead := e.head
 	if e.loading == 0 {
 		e.endLeases()
 		e.sweepHistory()
 	}
-	if e.head != before {
+	if e.head != oldHead {
 		e.save()
 	}
 	return true

@@ -29,8 +29,8 @@ func TestAsInAModel(t *testing.T) {
 			if seed%4 != 0 {
 				t.Cleanup(keyspace.SmallPages(200<<(seed%4), 64<<(seed%4)))
 			}
-			set(t, &PageBytes, 100<<(seed%7))
-			set(t, &EventBytes, 20<<(seed%9))
+			setForTest(t, &PageBytes, 100<<(seed%7))
+			setForTest(t, &EventBytes, 20<<(seed%9))
 			x := &trial{world: newWorld(t, Settings{}), Rand: rand.New(rand.NewPCG(uint64(seed), 0)), keyCount: 4 << (seed % 5), compactedAt: map[int64]int64{}}
 			x.model = newModel(x.info().ID)
 			x.commit()
@@ -40,7 +40,7 @@ func TestAsInAModel(t *testing.T) {
 			for x.stepNumber = range 1200 {
 				x.step()
 			}
-			x.shrink()
+			x.checkCleanup()
 		})
 	}
 }
@@ -82,7 +82,7 @@ func (x *trial) leaseID() int64 { return []int64{1, 2, 3, -1, math.MaxInt64}[x.I
 
 // revision returns a random revision near the compacted one, near the current one, or between the two.
 func (x *trial) revision() int64 {
-	from, to := x.model.compacted, x.model.last()
+	from, to := x.model.compacted, x.model.lastRevision()
 	return max([]int64{from - x.Int64N(3), from - x.Int64N(20), to + 1 - x.Int64N(5), from + x.Int64N(to-from+1), from + x.Int64N(to-from+1)}[x.IntN(5)], 1)
 }
 
@@ -164,10 +164,10 @@ func (x *trial) step() {
 		x.commit()
 	default:
 		if x.oneIn(10) {
-			x.leadsSince = x.now
+			x.leaderSinceMs = x.now
 		}
 		x.advance([]int64{1, 500, 1000, 1000, 3000, 30_000}[x.IntN(6)])
-		x.model.expire(x.now, x.leadsSince)
+		x.model.expire(x.now, x.leaderSinceMs)
 		x.describe()
 	}
 }
@@ -182,7 +182,7 @@ func expect[Q, A any](x *trial, op Op[Q, A], q *Q, want *A, wantErr error) {
 func (x *trial) expectEqual(q any, got, want proto.Message, err, wantErr error) {
 	x.t.Helper()
 	if !errors.Is(err, wantErr) || err == nil && !proto.Equal(got, want) {
-		x.t.Fatalf("step %d, revision %d, compacted %d: %T %.2000v\n got %.2000v, %v\nwant %.2000v, %v", x.stepNumber, x.model.last(), x.model.compacted, q, q, got, err, want, wantErr)
+		x.t.Fatalf("step %d, revision %d, compacted %d: %T %.2000v\n got %.2000v, %v\nwant %.2000v, %v", x.stepNumber, x.model.lastRevision(), x.model.compacted, q, q, got, err, want, wantErr)
 	}
 }
 
@@ -256,15 +256,15 @@ func (x *trial) lease(id int64) {
 
 func (x *trial) compact(revision int64) {
 	err := cmp.Or(failsIf(revision < 0 || revision <= x.model.compacted && x.model.compacted > 0, rpctypes.ErrGRPCCompacted),
-		failsIf(revision > x.model.last(), rpctypes.ErrGRPCFutureRev))
+		failsIf(revision > x.model.lastRevision(), rpctypes.ErrGRPCFutureRev))
 	expect(x, Compact, &pb.CompactionRequest{Revision: revision}, &pb.CompactionResponse{Header: x.model.header()}, err)
 	if err == nil {
 		x.model.compacted, x.compactedAt[revision] = revision, x.now
 	}
 }
 
-// events reads a part of the history piece by piece. A live watcher may only miss changes that were compacted at least
-// three seconds ago.
+// events reads a part of the history piece by piece. A live watcher, which existed when the changes were made, may only
+// miss changes that were compacted at least three seconds ago.
 func (x *trial) events() {
 	firstQuery := EventsQuery{Key: x.key(), End: x.rangeEnd(), From: x.revision(), Previous: !x.oneIn(3), Live: x.oneIn(2)}
 	firstQuery.Through = firstQuery.From + x.Int64N(12)
@@ -273,13 +273,13 @@ func (x *trial) events() {
 		mayFail = mayFail || firstQuery.From < revision && compactionTime+3000 <= x.now
 	}
 	var got []*mvccpb.Event
-	for q := firstQuery; q.From <= min(q.Through, x.model.last()); {
+	for q := firstQuery; q.From <= min(q.Through, x.model.lastRevision()); {
 		a := must(x.world, ReadEvents, &q)
 		if a.Compacted == x.model.compacted && a.Compacted != 0 && (mustFail || mayFail) {
 			return
 		}
-		if mustFail || a.Compacted != 0 || a.Revision != x.model.last() || a.Next < q.From || a.Next == q.From && a.Skip <= q.Skip {
-			x.t.Fatalf("step %d, revision %d, compacted %d: %+v returns %+v", x.stepNumber, x.model.last(), x.model.compacted, q, a)
+		if mustFail || a.Compacted != 0 || a.Revision != x.model.lastRevision() || a.Next < q.From || a.Next == q.From && a.Skip <= q.Skip {
+			x.t.Fatalf("step %d, revision %d, compacted %d: %+v returns %+v", x.stepNumber, x.model.lastRevision(), x.model.compacted, q, a)
 		}
 		got = slices.Concat(got, a.List)
 		q.From = a.Next
@@ -297,14 +297,14 @@ func (x *trial) events() {
 
 func (x *trial) describe() {
 	got := x.info()
-	want := Info{ID: x.model.id, Revision: x.model.last(), Compacted: x.model.compacted, Keys: int64(len(x.model.pending.keys)), Leases: int64(len(x.model.leases)), Bytes: got.Bytes, Settings: Defaults}
+	want := Info{ID: x.model.id, Revision: x.model.lastRevision(), Compacted: x.model.compacted, Keys: int64(len(x.model.pending.keys)), Leases: int64(len(x.model.leases)), Bytes: got.Bytes, Settings: Defaults}
 	if *got != want {
 		x.t.Fatalf("step %d:\n got %+v\nwant %+v", x.stepNumber, *got, want)
 	}
 }
 
-// shrink deletes all keys but one, and checks that a compaction leaves nothing else behind.
-func (x *trial) shrink() {
+// checkCleanup deletes all keys but one, and checks that a compaction leaves nothing else behind.
+func (x *trial) checkCleanup() {
 	if n := x.lostPages(); n != 0 {
 		x.t.Fatalf("%d pages are lost", n)
 	}
@@ -314,7 +314,7 @@ func (x *trial) shrink() {
 	}
 	x.call(deleteOp(&pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}))
 	x.call(putOp(&pb.PutRequest{Key: []byte("z")}))
-	x.compact(x.model.last())
+	x.compact(x.model.lastRevision())
 	for i := 0; x.nextSweepAt() != 0 && i < 100; i++ {
 		x.advance(sweepAfterMs)
 	}

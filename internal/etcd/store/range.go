@@ -44,28 +44,28 @@ func (e *etcd) spendOnResponse(bytes int) bool {
 	return e.spend(bytes)
 }
 
-// each visits the keys of a range as they were at a revision, until visit returns false.
+// each visits the keys of a range as they were at a revision, until the function visit returns false.
 func (e *etcd) each(s keyRange, revision int64, visit func(*change) bool) {
 	e.eachWith(e.asOf, s, revision, visit)
 }
 
-// eachWith is like each, but uses asOf to find the old state of a key.
+// eachWith is like each, but uses the function asOf to find the old state of a key.
 func (e *etcd) eachWith(asOf func(change, int64) change, s keyRange, revision int64, visit func(*change) bool) {
 	var c change
 	from, to := s.indexBounds(liveKeys)
-	if revision >= e.current() {
+	if revision >= e.currentRevision() {
 		e.index.Each(from, to, func(key, b []byte) bool {
 			c = fromIndex(key[1:], b)
 			return e.spend(len(key)) && visit(&c)
 		})
 		return
 	}
-	more := true
-	visitOld := func(last change) {
-		c = asOf(last, revision)
-		more = e.spend(0)
-		if more && c.exists() {
-			more = visit(&c)
+	hasMore := true
+	visitOld := func(lastChange change) {
+		c = asOf(lastChange, revision)
+		hasMore = e.spend(0)
+		if hasMore && c.exists() {
+			hasMore = visit(&c)
 		}
 	}
 	deletedFrom, deletedTo := s.indexBounds(deletedKeys)
@@ -75,7 +75,7 @@ func (e *etcd) eachWith(asOf func(change, int64) change, s keyRange, revision in
 			if p := positionOf(deletion); p.revision > revision {
 				visitOld(change{position: p, key: key[1:]})
 			}
-			return more && e.spend(0)
+			return hasMore && e.spend(0)
 		})
 		deletedFrom = end
 	}
@@ -84,12 +84,12 @@ func (e *etcd) eachWith(asOf func(change, int64) change, s keyRange, revision in
 		if hasDeleted {
 			visitDeleted(indexKey(deletedKeys, key[1:]))
 		}
-		if more {
+		if hasMore {
 			visitOld(fromIndex(key[1:], b))
 		}
-		return more
+		return hasMore
 	})
-	if more && hasDeleted {
+	if hasMore && hasDeleted {
 		visitDeleted(deletedTo)
 	}
 }
@@ -124,7 +124,7 @@ func (e *etcd) count(s keyRange, letter byte) int {
 func (e *etcd) countAt(s keyRange, revision int64) (n int) {
 	keyCount := e.count(s, liveKeys)
 	firstLaterPosition := historyPosition{revision: revision + 1}.key()
-	if revision >= e.current() {
+	if revision >= e.currentRevision() {
 		return keyCount
 	}
 	laterChanges := e.history.Len() - e.history.Rank(firstLaterPosition)
@@ -133,7 +133,7 @@ func (e *etcd) countAt(s keyRange, revision int64) (n int) {
 		return n
 	}
 	e.history.Each(firstLaterPosition, historyEnd, func(positionKey, b []byte) bool {
-		if c := fromHistory(positionOf(positionKey), b); s.has(c.key) && c.version <= 1 {
+		if c := fromHistory(positionOf(positionKey), b); s.contains(c.key) && c.version <= 1 {
 			// Undo the change: add one for a deletion (version 0), and subtract one for a creation (version 1).
 			keyCount += 1 - 2*int(c.version)
 		}
@@ -175,7 +175,7 @@ func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
 	s := keyRange{q.Key, q.RangeEnd}
 	revision := q.Revision
 	if revision <= 0 {
-		revision = e.current()
+		revision = e.currentRevision()
 	}
 	a := &pb.RangeResponse{Header: e.header()}
 	if q.CountOnly {
@@ -183,17 +183,17 @@ func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
 		return a
 	}
 	needsSort := q.SortTarget != pb.RangeRequest_KEY || q.SortOrder == pb.RangeRequest_DESCEND
-	var found []change
+	var unsorted []change
 	size := 0
 	memoryMax := e.space.Memory() + pageMemoryMax
 	e.each(s, revision, func(c *change) bool {
 		a.Count++
 		switch {
-		case !within(c.position.revision, q.MinModRevision, q.MaxModRevision) || !within(c.createRevision, q.MinCreateRevision, q.MaxCreateRevision):
+		case !isWithin(c.position.revision, q.MinModRevision, q.MaxModRevision) || !isWithin(c.createRevision, q.MinCreateRevision, q.MaxCreateRevision):
 		case needsSort:
-			found = append(found, *c)
+			unsorted = append(unsorted, *c)
 		case q.Limit > 0 && int64(len(a.Kvs)) == q.Limit, inPages && size > PageBytes,
-			inPages && size > 0 && revision < e.current() && e.space.Memory() > memoryMax:
+			inPages && size > 0 && revision < e.currentRevision() && e.space.Memory() > memoryMax:
 			a.More = true
 		default:
 			kv := e.keyValue(c, !q.KeysOnly)
@@ -206,15 +206,15 @@ func (e *etcd) list(q *pb.RangeRequest, inPages bool) *pb.RangeResponse {
 		a.Count = int64(e.countAt(s, revision))
 	}
 	if needsSort {
-		e.sortInto(a, found, q)
+		e.sortInto(a, unsorted, q)
 	}
 	return a
 }
 
-// within reports whether low <= n <= high. A bound of 0 means no limit.
-func within(n, low, high int64) bool { return n >= low && (high == 0 || n <= high) }
+// isWithin reports whether low <= n <= high. A bound of 0 means no limit.
+func isWithin(n, low, high int64) bool { return n >= low && (high == 0 || n <= high) }
 
-// sortInto sorts found in the requested order, applies the limit, and adds the keys to the response.
+// sortInto sorts the changes in the requested order, applies the limit, and adds the keys to the response.
 func (e *etcd) sortInto(a *pb.RangeResponse, changes []change, q *pb.RangeRequest) {
 	if q.SortTarget == pb.RangeRequest_VALUE {
 		for i := 0; i < len(changes) && e.spend(0); i++ {

@@ -17,27 +17,27 @@ import (
 func TestAFullEtcdTakesWritesAgain(t *testing.T) {
 	for _, size := range []int{0, 2000} {
 		w := newWorld(t, Settings{MaxBytes: 20_000})
-		fill := func() (keys int) {
-			for ; ; keys++ {
+		fill := func() (keyCount int) {
+			for ; ; keyCount++ {
 				_, err := do(w, Put, &pb.PutRequest{Key: fmt.Append(nil, "key", w.info().Revision),
 					Value: make([]byte, size)})
 				if errors.Is(err, rpctypes.ErrGRPCNoSpace) {
-					return keys
+					return keyCount
 				}
 			}
 		}
-		keys := fill()
+		keyCount := fill()
 		revision := must(w, Delete, &pb.DeleteRangeRequest{Key: everything, RangeEnd: everything}).Header.Revision
 		must(w, Compact, &pb.CompactionRequest{Revision: revision})
 		for w.nextSweepAt() != 0 {
 			w.advance(sweepAfterMs)
 		}
 		a := must(w, ReadEvents, &EventsQuery{End: everything, From: revision, Through: revision})
-		if len(a.List) != keys {
-			t.Errorf("a watcher at the compacted revision gets %d of %d deletions", len(a.List), keys)
+		if len(a.List) != keyCount {
+			t.Errorf("a watcher at the compacted revision gets %d of %d deletions", len(a.List), keyCount)
 		}
-		if keysAfterCompaction := fill(); keysAfterCompaction < keys/3 {
-			t.Errorf("values of %d bytes: %d keys fit at first, but only %d after the compaction", size, keys, keysAfterCompaction)
+		if keysAfterCompaction := fill(); keysAfterCompaction < keyCount/3 {
+			t.Errorf("values of %d bytes: %d keys fit at first, but only %d after the compaction", size, keyCount, keysAfterCompaction)
 		}
 	}
 }
@@ -50,38 +50,38 @@ func TestResponsesStopAtTheirLimit(t *testing.T) {
 	w.put("k", make([]byte, size))
 	w.commit()
 	var responseBytes int
-	var refused bool
-	countOp := define("count", reads, func(e *etcd, q *pb.TxnRequest) (*Nothing, error) {
+	var isRefused bool
+	countOp := define("count", readOnly, func(e *etcd, q *pb.TxnRequest) (*Nothing, error) {
 		a, err := e.runTxn(q)
 		for _, inner := range a.GetResponses() {
 			for _, r := range inner.GetResponseTxn().GetResponses() {
 				responseBytes += size * len(r.GetResponseRange().GetKvs())
 			}
 		}
-		refused = e.space.TooMuch()
+		isRefused = e.space.TooMuch()
 		return new(Nothing), err
 	})
 	defer delete(operations, countOp.name)
 	gets := txnOp(txnOf(slices.Repeat([]*pb.RequestOp{rangeOp(&pb.RangeRequest{Key: []byte("k")})}, 30)...))
 	must(w, countOp, txnOf(slices.Repeat([]*pb.RequestOp{gets}, 30)...))
-	if !refused || responseBytes > limits.RequestResultBytesMax+size {
-		t.Errorf("the response has %d bytes, refused: %v", responseBytes, refused)
+	if !isRefused || responseBytes > limits.RequestResultBytesMax+size {
+		t.Errorf("the response has %d bytes, refused: %v; want it refused near the limit", responseBytes, isRefused)
 	}
 }
 
 func TestRequestsAllowedOnFullDisks(t *testing.T) {
-	put, remove := putOp(new(pb.PutRequest)), deleteOp(new(pb.DeleteRangeRequest))
-	runs := func(args [][]byte, _ error) bool { return RunsOnFullDisk(args) }
+	put, deletion := putOp(new(pb.PutRequest)), deleteOp(new(pb.DeleteRangeRequest))
+	isAllowed := func(args [][]byte, _ error) bool { return RunsOnFullDisk(args) }
 	for name, c := range map[string]struct{ got, want bool }{
-		"put":        {runs(Put.Args(testName, new(pb.PutRequest))), false},
-		"grant":      {runs(Grant.Args(testName, new(pb.LeaseGrantRequest))), false},
-		"nested put": {runs(Txn.Args(testName, &pb.TxnRequest{Failure: []*pb.RequestOp{txnOp(txnOf(put))}})), false},
-		"deletions":  {runs(Txn.Args(testName, txnOf(remove, txnOp(txnOf(remove))))), true},
-		"renewals":   {runs(KeepAlives.Args(testName, new(Renewals))), true},
+		"put":        {isAllowed(Put.Args(testName, new(pb.PutRequest))), false},
+		"grant":      {isAllowed(Grant.Args(testName, new(pb.LeaseGrantRequest))), false},
+		"nested put": {isAllowed(Txn.Args(testName, &pb.TxnRequest{Failure: []*pb.RequestOp{txnOp(txnOf(put))}})), false},
+		"deletions":  {isAllowed(Txn.Args(testName, txnOf(deletion, txnOp(txnOf(deletion))))), true},
+		"renewals":   {isAllowed(KeepAlives.Args(testName, new(Renewals))), true},
 		"Redis":      {RunsOnFullDisk([][]byte{[]byte("hset"), nil, []byte("delete"), nil}), false},
 	} {
 		if c.got != c.want {
-			t.Errorf("%s: %v", name, c.got)
+			t.Errorf("%s: RunsOnFullDisk returned %v, want %v", name, c.got, c.want)
 		}
 	}
 }

@@ -42,20 +42,20 @@ func (e *etcd) addShortcut(c *change) {
 func (e *etcd) forget(key []byte, p historyPosition) {
 	bytesBefore := e.tables.Bytes()
 	e.history.Delete(p.key())
-	if removed := bytesBefore - e.tables.Bytes(); removed > 0 && needsShortcut(p, removed) {
+	if removedBytes := bytesBefore - e.tables.Bytes(); removedBytes > 0 && needsShortcut(p, removedBytes) {
 		e.index.Delete(shortcutKey(key, p))
 	}
 }
 
-// earliestAfter returns the position of the first shortcut of a key after a revision. latest is a change of the key
-// after that revision, and is returned if no shortcut comes before it.
+// earliestAfter returns the position of the first shortcut of a key after a revision. The argument latest is a change
+// of the key after that revision, and is returned if no shortcut comes before it.
 func (e *etcd) earliestAfter(key []byte, revision int64, latest historyPosition) historyPosition {
-	from, found := shortcutKey(key, historyPosition{revision: revision + 1}), latest
+	from, position := shortcutKey(key, historyPosition{revision: revision + 1}), latest
 	e.index.Each(from, shortcutKey(key, latest), func(shortcut, _ []byte) bool {
 		if len(shortcut) == len(from) {
-			found = positionOf(shortcut[len(from)-positionBytes:])
+			position = positionOf(shortcut[len(from)-positionBytes:])
 		}
 		return false
 	})
-	return found
+	return position
 }

@@ -59,6 +59,6 @@ func TestShortcutsNeedLevel5(t *testing.T) {
 		w.put("k", make([]byte, shortcutBytes+1))
 	}
 	if index, _ := w.env().Space.Key([]byte(Key(testName))).Tables().Maps(); index.Len() != 1 {
-		t.Errorf("the index has %d entries for one key", index.Len())
+		t.Errorf("the index has %d entries for one key, want 1 and no shortcuts", index.Len())
 	}
 }

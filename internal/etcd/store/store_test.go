@@ -24,8 +24,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cputime"
 )
 
-// calling returns a function that runs an operation.
-func calling[Q, A any](op Op[Q, A], q *Q) func(*world) error {
+// callOf returns a function that runs an operation.
+func callOf[Q, A any](op Op[Q, A], q *Q) func(*world) error {
 	return func(w *world) error {
 		_, err := do(w, op, q)
 		return err
@@ -45,11 +45,11 @@ func (w *world) redis(words ...string) (r reply.Reply) {
 
 // TestErrors checks that each invalid request changes nothing, and fails with etcd's own error if there is one.
 func TestErrors(t *testing.T) {
-	k, absent := []byte("k"), []byte("absent")
+	k, absentKey := []byte("k"), []byte("absent")
 	put, get := putOp(&pb.PutRequest{Key: k}), rangeOp(&pb.RangeRequest{Key: k})
 	gets := func(n int) []*pb.RequestOp { return slices.Repeat([]*pb.RequestOp{get}, n) }
 	code := func(c codes.Code) error { return status.Error(c, "") }
-	after := func(setUp func(*world), call func(*world) error) func(*world) error {
+	withSetup := func(setUp func(*world), call func(*world) error) func(*world) error {
 		return func(w *world) error { setUp(w); w.commit(); return call(w) }
 	}
 	makeFull := func(w *world) { must(w, Configure, &Settings{MaxBytes: 1}) }
@@ -61,58 +61,58 @@ func TestErrors(t *testing.T) {
 		// If want has no message, only its code is compared.
 		want error
 	}{
-		{"range without a key", calling(Range, &pb.RangeRequest{}), rpctypes.ErrGRPCEmptyKey},
-		{"unknown order", calling(Range, &pb.RangeRequest{Key: k, SortOrder: 9}), rpctypes.ErrGRPCInvalidSortOption},
-		{"unknown sort target", calling(Range, &pb.RangeRequest{Key: k, SortTarget: 9}), rpctypes.ErrGRPCInvalidSortOption},
-		{"future range", calling(Range, &pb.RangeRequest{Key: k, Revision: 5}), rpctypes.ErrGRPCFutureRev},
-		{"compacted range", calling(Range, &pb.RangeRequest{Key: k, Revision: 2}), rpctypes.ErrGRPCCompacted},
-		{"range at the compacted revision", calling(Range, &pb.RangeRequest{Key: k, Revision: 3}), nil},
-		{"put without a key", calling(Put, &pb.PutRequest{}), rpctypes.ErrGRPCEmptyKey},
-		{"ignored value is given", calling(Put, &pb.PutRequest{Key: k, Value: k, IgnoreValue: true}), rpctypes.ErrGRPCValueProvided},
-		{"ignored lease is given", calling(Put, &pb.PutRequest{Key: k, Lease: 7, IgnoreLease: true}), rpctypes.ErrGRPCLeaseProvided},
-		{"no value to keep", calling(Put, &pb.PutRequest{Key: absent, IgnoreValue: true}), rpctypes.ErrGRPCKeyNotFound},
-		{"no lease to keep", calling(Put, &pb.PutRequest{Key: absent, IgnoreLease: true}), rpctypes.ErrGRPCKeyNotFound},
-		{"the lease is checked before the key", calling(Put, &pb.PutRequest{Key: absent, IgnoreValue: true, Lease: 8}), rpctypes.ErrGRPCLeaseNotFound},
-		{"large put", calling(Put, &pb.PutRequest{Key: k, Value: make([]byte, Defaults.MaxRequestBytes)}), rpctypes.ErrGRPCRequestTooLarge},
-		{"delete without a key", calling(Delete, &pb.DeleteRangeRequest{}), rpctypes.ErrGRPCEmptyKey},
+		{"range without a key", callOf(Range, &pb.RangeRequest{}), rpctypes.ErrGRPCEmptyKey},
+		{"unknown order", callOf(Range, &pb.RangeRequest{Key: k, SortOrder: 9}), rpctypes.ErrGRPCInvalidSortOption},
+		{"unknown sort target", callOf(Range, &pb.RangeRequest{Key: k, SortTarget: 9}), rpctypes.ErrGRPCInvalidSortOption},
+		{"future range", callOf(Range, &pb.RangeRequest{Key: k, Revision: 5}), rpctypes.ErrGRPCFutureRev},
+		{"compacted range", callOf(Range, &pb.RangeRequest{Key: k, Revision: 2}), rpctypes.ErrGRPCCompacted},
+		{"range at the compacted revision", callOf(Range, &pb.RangeRequest{Key: k, Revision: 3}), nil},
+		{"put without a key", callOf(Put, &pb.PutRequest{}), rpctypes.ErrGRPCEmptyKey},
+		{"ignored value is given", callOf(Put, &pb.PutRequest{Key: k, Value: k, IgnoreValue: true}), rpctypes.ErrGRPCValueProvided},
+		{"ignored lease is given", callOf(Put, &pb.PutRequest{Key: k, Lease: 7, IgnoreLease: true}), rpctypes.ErrGRPCLeaseProvided},
+		{"no value to keep", callOf(Put, &pb.PutRequest{Key: absentKey, IgnoreValue: true}), rpctypes.ErrGRPCKeyNotFound},
+		{"no lease to keep", callOf(Put, &pb.PutRequest{Key: absentKey, IgnoreLease: true}), rpctypes.ErrGRPCKeyNotFound},
+		{"the lease is checked before the key", callOf(Put, &pb.PutRequest{Key: absentKey, IgnoreValue: true, Lease: 8}), rpctypes.ErrGRPCLeaseNotFound},
+		{"large put", callOf(Put, &pb.PutRequest{Key: k, Value: make([]byte, Defaults.MaxRequestBytes)}), rpctypes.ErrGRPCRequestTooLarge},
+		{"delete without a key", callOf(Delete, &pb.DeleteRangeRequest{}), rpctypes.ErrGRPCEmptyKey},
 
-		{"128 operations", calling(Txn, txnOf(gets(128)...)), nil},
-		{"129 operations", calling(Txn, txnOf(gets(129)...)), rpctypes.ErrGRPCTooManyOps},
-		{"129 with nested ones", calling(Txn, txnOf(txnOp(txnOf(gets(128)...)))), rpctypes.ErrGRPCTooManyOps},
-		{"compare without a key", calling(Txn, &pb.TxnRequest{Compare: []*pb.Compare{{}}}), rpctypes.ErrGRPCEmptyKey},
-		{"empty operation", calling(Txn, txnOf(put, &pb.RequestOp{})), rpctypes.ErrGRPCKeyNotFound},
-		{"two puts", calling(Txn, txnOf(put, txnOp(txnOf(put)))), rpctypes.ErrGRPCDuplicateKey},
-		{"put and delete", calling(Txn, txnOf(put, deleteOp(&pb.DeleteRangeRequest{Key: absent, RangeEnd: []byte("z")}))), rpctypes.ErrGRPCDuplicateKey},
-		{"a put in each branch", calling(Txn, &pb.TxnRequest{Success: []*pb.RequestOp{put}, Failure: []*pb.RequestOp{put}}), nil},
-		{"invalid put in the branch that does not run", calling(Txn, &pb.TxnRequest{Failure: []*pb.RequestOp{putOp(&pb.PutRequest{})}}), rpctypes.ErrGRPCEmptyKey},
-		{"compacted range after a put", calling(Txn, txnOf(put, rangeOp(&pb.RangeRequest{Key: k, Revision: 2}))), rpctypes.ErrGRPCCompacted},
+		{"128 operations", callOf(Txn, txnOf(gets(128)...)), nil},
+		{"129 operations", callOf(Txn, txnOf(gets(129)...)), rpctypes.ErrGRPCTooManyOps},
+		{"129 with nested ones", callOf(Txn, txnOf(txnOp(txnOf(gets(128)...)))), rpctypes.ErrGRPCTooManyOps},
+		{"compare without a key", callOf(Txn, &pb.TxnRequest{Compare: []*pb.Compare{{}}}), rpctypes.ErrGRPCEmptyKey},
+		{"empty operation", callOf(Txn, txnOf(put, &pb.RequestOp{})), rpctypes.ErrGRPCKeyNotFound},
+		{"two puts", callOf(Txn, txnOf(put, txnOp(txnOf(put)))), rpctypes.ErrGRPCDuplicateKey},
+		{"put and delete", callOf(Txn, txnOf(put, deleteOp(&pb.DeleteRangeRequest{Key: absentKey, RangeEnd: []byte("z")}))), rpctypes.ErrGRPCDuplicateKey},
+		{"a put in each branch", callOf(Txn, &pb.TxnRequest{Success: []*pb.RequestOp{put}, Failure: []*pb.RequestOp{put}}), nil},
+		{"invalid put in the branch that does not run", callOf(Txn, &pb.TxnRequest{Failure: []*pb.RequestOp{putOp(&pb.PutRequest{})}}), rpctypes.ErrGRPCEmptyKey},
+		{"compacted range after a put", callOf(Txn, txnOf(put, rangeOp(&pb.RangeRequest{Key: k, Revision: 2}))), rpctypes.ErrGRPCCompacted},
 
-		{"second compaction", calling(Compact, &pb.CompactionRequest{Revision: 3}), rpctypes.ErrGRPCCompacted},
-		{"future compaction", calling(Compact, &pb.CompactionRequest{Revision: 5}), rpctypes.ErrGRPCFutureRev},
-		{"second grant", calling(Grant, &pb.LeaseGrantRequest{ID: 7}), rpctypes.ErrGRPCLeaseExist},
-		{"long lease", calling(Grant, &pb.LeaseGrantRequest{TTL: ttlMax + 1}), rpctypes.ErrGRPCLeaseTTLTooLarge},
-		{"revoke of an unknown lease", calling(Revoke, &pb.LeaseRevokeRequest{ID: 8}), rpctypes.ErrGRPCLeaseNotFound},
+		{"second compaction", callOf(Compact, &pb.CompactionRequest{Revision: 3}), rpctypes.ErrGRPCCompacted},
+		{"future compaction", callOf(Compact, &pb.CompactionRequest{Revision: 5}), rpctypes.ErrGRPCFutureRev},
+		{"second grant", callOf(Grant, &pb.LeaseGrantRequest{ID: 7}), rpctypes.ErrGRPCLeaseExist},
+		{"long lease", callOf(Grant, &pb.LeaseGrantRequest{TTL: ttlMax + 1}), rpctypes.ErrGRPCLeaseTTLTooLarge},
+		{"revoke of an unknown lease", callOf(Revoke, &pb.LeaseRevokeRequest{ID: 8}), rpctypes.ErrGRPCLeaseNotFound},
 
-		{"put when full", after(makeFull, calling(Put, &pb.PutRequest{Key: k})), rpctypes.ErrGRPCNoSpace},
-		{"transaction when full", after(makeFull, calling(Txn, txnOf(put))), rpctypes.ErrGRPCNoSpace},
-		{"grant when full", after(makeFull, calling(Grant, &pb.LeaseGrantRequest{})), rpctypes.ErrGRPCNoSpace},
-		{"delete when full", after(makeFull, calling(Delete, &pb.DeleteRangeRequest{Key: k})), nil},
-		{"keep-alive when full", after(makeFull, calling(KeepAlive, &pb.LeaseKeepAliveRequest{ID: 7})), nil},
+		{"put when full", withSetup(makeFull, callOf(Put, &pb.PutRequest{Key: k})), rpctypes.ErrGRPCNoSpace},
+		{"transaction when full", withSetup(makeFull, callOf(Txn, txnOf(put))), rpctypes.ErrGRPCNoSpace},
+		{"grant when full", withSetup(makeFull, callOf(Grant, &pb.LeaseGrantRequest{})), rpctypes.ErrGRPCNoSpace},
+		{"delete when full", withSetup(makeFull, callOf(Delete, &pb.DeleteRangeRequest{Key: k})), nil},
+		{"keep-alive when full", withSetup(makeFull, callOf(KeepAlive, &pb.LeaseKeepAliveRequest{ID: 7})), nil},
 
-		{"second creation", calling(Create, &Creation{}), code(codes.AlreadyExists)},
-		{"creation with a bad limit", after(drop, calling(Create, &Creation{Settings: Settings{MaxRate: -1}})), code(codes.InvalidArgument)},
-		{"request limit", calling(Configure, &Settings{MaxRequestBytes: RequestBytesMax + 1}), code(codes.InvalidArgument)},
-		{"short interval", calling(Configure, &Settings{ProgressInterval: time.Millisecond}), code(codes.InvalidArgument)},
-		{"dropped", after(drop, calling(Put, &pb.PutRequest{Key: k})), ErrMissing(testName)},
-		{"the key holds a string", after(func(w *world) { w.redis("set", Key(testName), "x") }, calling(Drop, new(Nothing))), code(codes.FailedPrecondition)},
-		{"old level", after(func(w *world) { w.level = protocol.Level3 - 1 }, calling(Range, &pb.RangeRequest{Key: k})), errLevel},
-		{"unknown operation", calling(Op[Nothing, Nothing]{name: "later"}, new(Nothing)), code(codes.Unimplemented)},
-		{"malformed request", calling(Op[Nothing, Nothing]{name: "put"}, new(Nothing)), code(codes.InvalidArgument)},
-		{"range during an import", after(startImport, calling(Range, &pb.RangeRequest{Key: k})), code(codes.FailedPrecondition)},
-		{"part of another import", after(startImport, calling(Load, &Part{ID: 2})), code(codes.FailedPrecondition)},
-		{"part without an import", func(w *world) error { return calling(Load, &Part{ID: w.info().ID})(w) }, code(codes.FailedPrecondition)},
-		{"part with a bad key", after(startImport, func(w *world) error {
-			return calling(Load, &Part{ID: w.info().ID, Keys: []*mvccpb.KeyValue{nil}})(w)
+		{"second creation", callOf(Create, &Creation{}), code(codes.AlreadyExists)},
+		{"creation with a bad limit", withSetup(drop, callOf(Create, &Creation{Settings: Settings{MaxRate: -1}})), code(codes.InvalidArgument)},
+		{"request limit", callOf(Configure, &Settings{MaxRequestBytes: RequestBytesMax + 1}), code(codes.InvalidArgument)},
+		{"short interval", callOf(Configure, &Settings{ProgressInterval: time.Millisecond}), code(codes.InvalidArgument)},
+		{"dropped", withSetup(drop, callOf(Put, &pb.PutRequest{Key: k})), ErrMissing(testName)},
+		{"the key holds a string", withSetup(func(w *world) { w.redis("set", Key(testName), "x") }, callOf(Drop, new(Nothing))), code(codes.FailedPrecondition)},
+		{"old level", withSetup(func(w *world) { w.level = protocol.Level3 - 1 }, callOf(Range, &pb.RangeRequest{Key: k})), errLevel},
+		{"unknown operation", callOf(Op[Nothing, Nothing]{name: "later"}, new(Nothing)), code(codes.Unimplemented)},
+		{"malformed request", callOf(Op[Nothing, Nothing]{name: "put"}, new(Nothing)), code(codes.InvalidArgument)},
+		{"range during an import", withSetup(startImport, callOf(Range, &pb.RangeRequest{Key: k})), code(codes.FailedPrecondition)},
+		{"part of another import", withSetup(startImport, callOf(Load, &Part{ID: 2})), code(codes.FailedPrecondition)},
+		{"part without an import", func(w *world) error { return callOf(Load, &Part{ID: w.info().ID})(w) }, code(codes.FailedPrecondition)},
+		{"part with a bad key", withSetup(startImport, func(w *world) error {
+			return callOf(Load, &Part{ID: w.info().ID, Keys: []*mvccpb.KeyValue{nil}})(w)
 		}), code(codes.InvalidArgument)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -147,7 +147,7 @@ func TestManyLeasesEndAtOnce(t *testing.T) {
 	for i := range n {
 		must(w, Put, &pb.PutRequest{Key: fmt.Append(nil, i), Lease: must(w, Grant, &pb.LeaseGrantRequest{TTL: 5}).ID})
 	}
-	w.leadsSince = w.now + 1000
+	w.leaderSinceMs = w.now + 1000
 	w.advance(5999)
 	if w.info().Leases != n {
 		t.Fatalf("leases have ended before the new leader has led for their time to live: %+v", w.info())
@@ -168,7 +168,7 @@ func TestAHugeLeaseEndsInSeveralRevisions(t *testing.T) {
 	}
 	w.advance(5000)
 	if w.info().Leases != 0 || w.info().Keys != 0 || w.info().Revision != 11+3 {
-		t.Fatalf("%+v", w.info())
+		t.Fatalf("want the lease and its keys gone in three revisions, got %+v", w.info())
 	}
 }
 
@@ -180,7 +180,7 @@ func TestALeaseThatHasLostKeysCannotBeRenewed(t *testing.T) {
 	}
 	must(w, revokeOneKey, &pb.LeaseRevokeRequest{ID: id})
 	if a := must(w, KeepAlive, &pb.LeaseKeepAliveRequest{ID: id}); a.TTL != 0 || w.info().Keys != 1 {
-		t.Fatalf("the keep-alive got %v, and the etcd is %+v", a, w.info())
+		t.Fatalf("the keep-alive got %v, and the etcd is %+v; want a TTL of 0 and one key left", a, w.info())
 	}
 }
 
@@ -204,11 +204,11 @@ func TestSweepsAreSmall(t *testing.T) {
 		bytesBefore := w.info().Bytes
 		w.advance(sweepAfterMs)
 		if bytesBefore-w.info().Bytes > sweptBytesMax+2*size {
-			t.Fatalf("one sweep has removed %d bytes", bytesBefore-w.info().Bytes)
+			t.Fatalf("one sweep has removed %d bytes, want about sweptBytesMax at most", bytesBefore-w.info().Bytes)
 		}
 	}
 	if w.info().Bytes > 50 || len(w.records) > 1 {
-		t.Errorf("%d bytes and %d records are left", w.info().Bytes, len(w.records))
+		t.Errorf("%d bytes and %d records are left after all sweeps, want only the key z", w.info().Bytes, len(w.records))
 	}
 }
 
@@ -263,7 +263,7 @@ func TestRepeatedRangesAreBounded(t *testing.T) {
 		a, err := e.runTxn(threeLevelTxn(func() *pb.RequestOp { return rangeOp(q) }))
 		e.space.Handles(RequestBytesMax)
 		if err != nil || proto.Size(a) > 300<<20 || !e.space.TooMuch() {
-			t.Errorf("%v: the response has %d bytes, refused: %v, error: %v", q, proto.Size(a), e.space.TooMuch(), err)
+			t.Errorf("%v: the response has %d bytes, refused: %v, error: %v; want at most 300 MiB and a refusal", q, proto.Size(a), e.space.TooMuch(), err)
 		}
 		e.space.Undo()
 	}
@@ -275,8 +275,8 @@ func TestManyPutsAreCheckedQuickly(t *testing.T) {
 	n := 0
 	q := threeLevelTxn(func() *pb.RequestOp { n++; return putOp(&pb.PutRequest{Key: fmt.Appendf(nil, "%06d", n)}) })
 	var err error
-	if took := cputime.Of(func() { _, err = checkTxn(q, txnOpsMax) }); err != nil || took > 15*time.Second {
-		t.Errorf("%d puts are checked in %v: %v", n, took, err)
+	if cpuTime := cputime.Of(func() { _, err = checkTxn(q, txnOpsMax) }); err != nil || cpuTime > 15*time.Second {
+		t.Errorf("%d puts are checked in %v: %v", n, cpuTime, err)
 	}
 }
 
@@ -289,8 +289,8 @@ func TestRedisCommandsCannotModifyAVirtualEtcd(t *testing.T) {
 		w.put(fmt.Sprint(i), make([]byte, 40*i))
 	}
 	must(w, Grant, &pb.LeaseGrantRequest{ID: 7})
-	all := &pb.RangeRequest{Key: everything, RangeEnd: everything, Revision: 15}
-	want, sweepAt := must(w, Range, all), w.nextSweepAt()
+	rangeAll := &pb.RangeRequest{Key: everything, RangeEnd: everything, Revision: 15}
+	want, sweepAt := must(w, Range, rangeAll), w.nextSweepAt()
 	records := maps.Clone(w.records)
 	for _, c := range catalog.All() {
 		for _, words := range [][]string{{key}, {"1", key}, {"other", key}, {"other", "1", key}} {
@@ -298,7 +298,7 @@ func TestRedisCommandsCannotModifyAVirtualEtcd(t *testing.T) {
 				w.records, w.batch = maps.Clone(records), nil
 				args := slices.Concat(strings.Split(c.Name, "|"), words, slices.Repeat([]string{"1"}, n))
 				w.redis(args...)
-				if w.redis("type", key).Text == "etcd" && !proto.Equal(must(w, Range, all), want) {
+				if w.redis("type", key).Text == "etcd" && !proto.Equal(must(w, Range, rangeAll), want) {
 					t.Errorf("%q has changed the virtual etcd", args)
 				}
 			}
@@ -307,13 +307,13 @@ func TestRedisCommandsCannotModifyAVirtualEtcd(t *testing.T) {
 	w.records, w.batch = records, nil
 	for _, args := range [][]string{{"get", key}, {"hlen", key}, {"sort", key}, {"dump", key}, {"append", key, "x"}, {command, key, "drop", "{}"}} {
 		if r := w.redis(args...); !r.IsError() {
-			t.Errorf("%q replies %v", args, r)
+			t.Errorf("%q replies %v, want an error", args, r)
 		}
 	}
 	w.redis("rename", key, "other")
 	w.commit()
 	w.redis("copy", "other", key)
-	if got := must(w, Range, all); !proto.Equal(&pb.RangeResponse{Kvs: got.Kvs}, &pb.RangeResponse{Kvs: want.Kvs}) || got.Header.ClusterId == want.Header.ClusterId || w.nextSweepAt() != sweepAt {
+	if got := must(w, Range, rangeAll); !proto.Equal(&pb.RangeResponse{Kvs: got.Kvs}, &pb.RangeResponse{Kvs: want.Kvs}) || got.Header.ClusterId == want.Header.ClusterId || w.nextSweepAt() != sweepAt {
 		t.Errorf("a copy has the header %v, %d of %d keys, and its sweep at %d instead of %d", got.Header, len(got.Kvs), len(want.Kvs), w.nextSweepAt(), sweepAt)
 	}
 }
@@ -336,7 +336,7 @@ func FuzzRun(f *testing.F) {
 		f.Add(name, []byte("null"), true)
 	}
 	f.Cleanup(keyspace.SmallPages(400, 128))
-	f.Fuzz(func(t *testing.T, name string, request []byte, lazy bool) {
+	f.Fuzz(func(t *testing.T, name string, request []byte, isLazy bool) {
 		w := newWorld(t, Settings{})
 		must(w, Grant, &pb.LeaseGrantRequest{ID: 7})
 		for i := range 16 {
@@ -344,7 +344,7 @@ func FuzzRun(f *testing.F) {
 		}
 		must(w, Delete, &pb.DeleteRangeRequest{Key: []byte("k2")})
 		w.commit()
-		if lazy {
+		if isLazy {
 			w.fetched = make(map[string]bool)
 		}
 		var r reply.Reply

@@ -28,20 +28,20 @@ func TxnOp(q *pb.TxnRequest) Op[pb.TxnRequest, pb.TxnResponse] {
 
 // txnReads reports whether all branches of a transaction are read-only.
 func txnReads(q *pb.TxnRequest) bool {
-	writes := func(op *pb.RequestOp) bool {
+	isWrite := func(op *pb.RequestOp) bool {
 		inner := op.GetRequestTxn()
 		return op.GetRequestRange() == nil && (inner == nil || !txnReads(inner))
 	}
-	return !slices.ContainsFunc(q.Success, writes) && !slices.ContainsFunc(q.Failure, writes)
+	return !slices.ContainsFunc(q.Success, isWrite) && !slices.ContainsFunc(q.Failure, isWrite)
 }
 
 // txnPuts reports whether a branch of a transaction puts a key.
 func txnPuts(q *pb.TxnRequest) bool {
-	puts := func(op *pb.RequestOp) bool {
+	isPut := func(op *pb.RequestOp) bool {
 		inner := op.GetRequestTxn()
 		return op.GetRequestPut() != nil || inner != nil && txnPuts(inner)
 	}
-	return slices.ContainsFunc(q.Success, puts) || slices.ContainsFunc(q.Failure, puts)
+	return slices.ContainsFunc(q.Success, isPut) || slices.ContainsFunc(q.Failure, isPut)
 }
 
 func (e *etcd) runTxn(q *pb.TxnRequest) (*pb.TxnResponse, error) {
@@ -77,12 +77,12 @@ type sortedKeys [][]byte
 
 func (keys sortedKeys) anyIn(s keyRange) bool {
 	i, _ := slices.BinarySearchFunc(keys, s.key, bytes.Compare)
-	return i < len(keys) && s.has(keys[i])
+	return i < len(keys) && s.contains(keys[i])
 }
 
-func (keys *sortedKeys) add(more sortedKeys) {
-	if len(more) > 0 {
-		*keys = append(*keys, more...)
+func (keys *sortedKeys) add(otherKeys sortedKeys) {
+	if len(otherKeys) > 0 {
+		*keys = append(*keys, otherKeys...)
 		slices.SortFunc(*keys, bytes.Compare)
 	}
 }
@@ -94,40 +94,40 @@ func (w *writeSet) conflictsWith(others *writeSet) bool {
 		slices.ContainsFunc(w.deletes, func(s keyRange) bool { return !s.isOpenEnded() && others.puts.anyIn(s) })
 }
 
-func (w *writeSet) add(more *writeSet) {
-	w.puts.add(more.puts)
-	w.updates.add(more.updates)
-	w.deletes = append(w.deletes, more.deletes...)
-	w.changesKeyTwice = w.changesKeyTwice || more.changesKeyTwice
+func (w *writeSet) add(other *writeSet) {
+	w.puts.add(other.puts)
+	w.updates.add(other.updates)
+	w.deletes = append(w.deletes, other.deletes...)
+	w.changesKeyTwice = w.changesKeyTwice || other.changesKeyTwice
 }
 
 // checkTxn checks a transaction. No key may change twice in a revision, except by an open-ended deletion.
-func checkTxn(q *pb.TxnRequest, opsMax int) (all writeSet, err error) {
+func checkTxn(q *pb.TxnRequest, opsMax int) (allWrites writeSet, err error) {
 	ops := max(len(q.Compare), len(q.Success), len(q.Failure))
 	if ops > opsMax {
-		return all, rpctypes.ErrGRPCTooManyOps
+		return allWrites, rpctypes.ErrGRPCTooManyOps
 	}
 	if slices.ContainsFunc(q.Compare, func(c *pb.Compare) bool { return len(c.Key) == 0 }) {
-		return all, rpctypes.ErrGRPCEmptyKey
+		return allWrites, rpctypes.ErrGRPCEmptyKey
 	}
 	for _, branch := range [...][]*pb.RequestOp{q.Success, q.Failure} {
 		var earlierWrites writeSet
 		for _, op := range branch {
 			w, err := checkOp(op, opsMax-ops)
 			if err != nil {
-				return all, err
+				return allWrites, err
 			}
 			if earlierWrites.conflictsWith(&w) || w.conflictsWith(&earlierWrites) || slices.ContainsFunc(earlierWrites.deletes, w.updates.anyIn) {
-				return all, rpctypes.ErrGRPCDuplicateKey
+				return allWrites, rpctypes.ErrGRPCDuplicateKey
 			}
 			if slices.ContainsFunc(earlierWrites.deletes, w.puts.anyIn) || slices.ContainsFunc(w.deletes, earlierWrites.puts.anyIn) {
 				earlierWrites.changesKeyTwice = true
 			}
 			earlierWrites.add(&w)
 		}
-		all.add(&earlierWrites)
+		allWrites.add(&earlierWrites)
 	}
-	return all, nil
+	return allWrites, nil
 }
 
 func checkOp(op *pb.RequestOp, opsMax int) (writeSet, error) {
@@ -202,7 +202,7 @@ func (e *etcd) runBranches(q *pb.TxnRequest, a *pb.TxnResponse) {
 // and any other compare is made against zero.
 func (e *etcd) holds(q *pb.Compare) bool {
 	hasKeys, allHold := false, true
-	e.each(keyRange{q.Key, q.RangeEnd}, e.current(), func(c *change) bool {
+	e.each(keyRange{q.Key, q.RangeEnd}, e.currentRevision(), func(c *change) bool {
 		hasKeys = true
 		allHold = e.holdsFor(q, c)
 		return allHold
@@ -214,28 +214,28 @@ func (e *etcd) holds(q *pb.Compare) bool {
 }
 
 func (e *etcd) holdsFor(q *pb.Compare, c *change) bool {
-	order := 0
+	comparison := 0
 	switch q.Target {
 	case pb.Compare_VALUE:
-		order = bytes.Compare(e.valueOf(c), q.GetValue())
+		comparison = bytes.Compare(e.valueOf(c), q.GetValue())
 	case pb.Compare_CREATE:
-		order = cmp.Compare(c.createRevision, q.GetCreateRevision())
+		comparison = cmp.Compare(c.createRevision, q.GetCreateRevision())
 	case pb.Compare_MOD:
-		order = cmp.Compare(c.position.revision, q.GetModRevision())
+		comparison = cmp.Compare(c.position.revision, q.GetModRevision())
 	case pb.Compare_VERSION:
-		order = cmp.Compare(c.version, q.GetVersion())
+		comparison = cmp.Compare(c.version, q.GetVersion())
 	case pb.Compare_LEASE:
-		order = cmp.Compare(c.lease, q.GetLease())
+		comparison = cmp.Compare(c.lease, q.GetLease())
 	}
 	switch q.Result {
 	case pb.Compare_EQUAL:
-		return order == 0
+		return comparison == 0
 	case pb.Compare_NOT_EQUAL:
-		return order != 0
+		return comparison != 0
 	case pb.Compare_GREATER:
-		return order > 0
+		return comparison > 0
 	case pb.Compare_LESS:
-		return order < 0
+		return comparison < 0
 	}
 	return true
 }

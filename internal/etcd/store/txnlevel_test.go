@@ -14,13 +14,13 @@ func TestChangingAKeyTwiceNeedsLevel5(t *testing.T) {
 	put := &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("k")}}}
 	fromA := &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: everything}
 	del := &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: fromA}}
-	both := &pb.TxnRequest{Success: []*pb.RequestOp{del, put}}
-	nested := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: both}}
+	deleteThenPut := &pb.TxnRequest{Success: []*pb.RequestOp{del, put}}
+	nestedOp := &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: deleteThenPut}}
 	for level, want := range map[uint32]error{protocol.Level4: rpctypes.ErrGRPCDuplicateKey, protocol.Level5: nil} {
 		w := newWorld(t, Settings{})
 		w.commit()
 		w.level = level
-		for _, ops := range [][]*pb.RequestOp{{del, put}, {put, del}, {nested}} {
+		for _, ops := range [][]*pb.RequestOp{{del, put}, {put, del}, {nestedOp}} {
 			if _, err := do(w, Txn, &pb.TxnRequest{Success: ops}); !errors.Is(err, want) {
 				t.Errorf("level %d: %v: got %v, want %v", level, ops, err, want)
 			}

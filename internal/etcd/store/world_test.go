@@ -15,16 +15,16 @@ import (
 
 const testName = "test"
 
-// world simulates a Raft group. It stores records and runs programs in batches, as a leader does. A program is one
-// command, which here is usually an Op. A batch is a series of programs whose changes are stored together.
+// world simulates a Raft group. It stores records and runs commands in batches, as a leader does. Here a command is
+// usually an Op. A batch is a series of commands whose changes are stored together.
 type world struct {
-	t          testing.TB
-	records    map[string]keyspace.Stored
-	now        int64
-	leadsSince int64
-	level      uint32
-	random     *rand.Rand
-	// fetched, if not nil, makes loads lazy: a program must miss a record once before it can
+	t             testing.TB
+	records       map[string]keyspace.Stored
+	now           int64
+	leaderSinceMs int64
+	level         uint32
+	random        *rand.Rand
+	// fetched, if not nil, makes loads lazy: a command must miss a record once before it can
 	// read it.
 	fetched map[string]bool
 	// batch is nil between batches.
@@ -48,20 +48,20 @@ func (w *world) Load(name []byte) (keyspace.Stored, bool, error) {
 
 func (w *world) env() *commands.Env {
 	if w.batch == nil {
-		w.batch = &commands.Env{Space: keyspace.New(w, w.now), Random: w.random, Level: w.level, LeadsSince: w.leadsSince}
+		w.batch = &commands.Env{Space: keyspace.New(w, w.now), Random: w.random, Level: w.level, LeadsSince: w.leaderSinceMs}
 		w.batch.Space.AllowLargeStrings()
 		w.batch.Space.DrawIDs(w.random.Uint64)
 	}
 	return w.batch
 }
 
-// attempt reruns a program until it has loaded all records that it needs. The caller must
-// then call keep to accept the program's changes, or Space.Undo to discard them.
-func (w *world) attempt(program func(*commands.Env)) {
+// attempt reruns a command until it has loaded all records that it needs. The caller must
+// then call keep to accept the command's changes, or Space.Undo to discard them.
+func (w *world) attempt(runCommand func(*commands.Env)) {
 	w.t.Helper()
 	for {
 		space := w.env().Space
-		program(w.batch)
+		runCommand(w.batch)
 		missing := space.Missing()
 		if len(missing) == 0 {
 			if space.Torn() {
@@ -76,7 +76,7 @@ func (w *world) attempt(program func(*commands.Env)) {
 	}
 }
 
-// keep accepts the changes of a program, and reports whether there were any.
+// keep accepts the changes of a command, and reports whether there were any.
 func (w *world) keep() bool {
 	changes := w.batch.Space.Changes()
 	w.batch.Space.Keep()
@@ -178,8 +178,8 @@ func (w *world) put(key string, value []byte) {
 
 func (w *world) info() *Info { return must(w, Describe, new(Nothing)) }
 
-// set changes a variable for the duration of a test.
-func set(t testing.TB, variable *int, value int) {
+// setForTest changes a variable for the duration of a test.
+func setForTest(t testing.TB, variable *int, value int) {
 	oldValue := *variable
 	*variable = value
 	t.Cleanup(func() { *variable = oldValue })

@@ -25,7 +25,7 @@ func (e *etcd) canPut(q *pb.PutRequest) error {
 		return rpctypes.ErrGRPCLeaseNotFound
 	}
 	if q.IgnoreValue || q.IgnoreLease {
-		if old := e.live(q.Key); !old.exists() {
+		if old := e.currentState(q.Key); !old.exists() {
 			return rpctypes.ErrGRPCKeyNotFound
 		}
 	}
@@ -48,7 +48,7 @@ func (e *etcd) runPut(q *pb.PutRequest) (*pb.PutResponse, error) {
 
 func (e *etcd) put(q *pb.PutRequest) *pb.PutResponse {
 	a := new(pb.PutResponse)
-	old := e.live(q.Key)
+	old := e.currentState(q.Key)
 	c := change{position: e.nextPosition(), createRevision: old.createRevision, version: old.version + 1, lease: q.Lease, key: q.Key, value: q.Value}
 	if !old.exists() {
 		c.createRevision = c.position.revision
@@ -82,17 +82,17 @@ func (e *etcd) runDelete(q *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, err
 }
 
 func (e *etcd) delete(q *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
-	var found []change
-	e.each(keyRange{q.Key, q.RangeEnd}, e.current(), func(c *change) bool {
-		found = append(found, *c)
+	var victims []change
+	e.each(keyRange{q.Key, q.RangeEnd}, e.currentRevision(), func(c *change) bool {
+		victims = append(victims, *c)
 		return true
 	})
-	a := &pb.DeleteRangeResponse{Deleted: int64(len(found))}
-	for i := 0; i < len(found) && !e.space.TooMuch(); i++ {
+	a := &pb.DeleteRangeResponse{Deleted: int64(len(victims))}
+	for i := 0; i < len(victims) && !e.space.TooMuch(); i++ {
 		if q.PrevKv {
-			a.PrevKvs = append(a.PrevKvs, e.keyValue(&found[i], true))
+			a.PrevKvs = append(a.PrevKvs, e.keyValue(&victims[i], true))
 		}
-		e.remove(&found[i])
+		e.remove(&victims[i])
 	}
 	a.Header = e.header()
 	return a

@@ -23,8 +23,8 @@ import (
 //
 // The etcd port's admission control bounds the memory of the calls that wait here.
 type Scheduler struct {
-	perGroup int
-	groupOf  func(etcd string) raft.GroupID
+	turnsPerGroup int
+	groupOf       func(etcd string) raft.GroupID
 
 	// mu guards queues and everything reachable from it.
 	mu     sync.Mutex
@@ -48,7 +48,7 @@ var (
 
 // NewScheduler returns a Scheduler with the given number of turns for each group.
 func NewScheduler(turnsPerGroup int, groupOf func(etcd string) raft.GroupID) *Scheduler {
-	return &Scheduler{perGroup: turnsPerGroup, groupOf: groupOf, queues: make(map[raft.GroupID]*queue)}
+	return &Scheduler{turnsPerGroup: turnsPerGroup, groupOf: groupOf, queues: make(map[raft.GroupID]*queue)}
 }
 
 // queue holds the turns of one group, and the calls that wait for them.
@@ -56,10 +56,10 @@ type queue struct {
 	turnsInUse int
 	// responses counts the calls that the group has responded to.
 	responses uint64
-	// order lists the etcds that have waiters, in the order in which they get turns.
-	order       []*etcdState
-	byName      map[string]*etcdState
-	largeWrites admit.Window
+	// waitingEtcds lists the etcds that have waiters, in the order in which they get turns.
+	waitingEtcds []*etcdState
+	byName       map[string]*etcdState
+	largeWrites  admit.Window
 }
 
 // etcdState is the state of one etcd in a queue. It exists while the etcd has turns or waiters.
@@ -90,13 +90,13 @@ type turn struct {
 	joinsLeft int
 }
 
-// take waits for a turn. The caller must pass it to end exactly once. A nil *Scheduler imposes no limit.
-func (all *Scheduler) take(ctx context.Context, etcd string) (*turn, error) {
-	if all == nil {
+// take waits for a turn. The caller must pass it to the method end exactly once. A nil *Scheduler imposes no limit.
+func (sc *Scheduler) take(ctx context.Context, etcd string) (*turn, error) {
+	if sc == nil {
 		return nil, nil
 	}
 	w := &waiter{admitted: make(chan struct{})}
-	s, mustWait := all.enter(all.groupOf(etcd), etcd, w)
+	s, mustWait := sc.enter(sc.groupOf(etcd), etcd, w)
 	if !mustWait {
 		return w.turn, nil
 	}
@@ -108,42 +108,42 @@ func (all *Scheduler) take(ctx context.Context, etcd string) (*turn, error) {
 	case <-timeout.C:
 	case <-ctx.Done():
 	}
-	t, err := all.leave(s, w)
+	t, err := sc.leave(s, w)
 	if ctx.Err() != nil {
-		all.end(t, false)
+		sc.end(t, false)
 		return nil, status.FromContextError(ctx.Err()).Err()
 	}
 	return t, err
 }
 
 // queueOf returns the queue of a group. The lock must be held.
-func (all *Scheduler) queueOf(group raft.GroupID) *queue {
-	q := all.queues[group]
+func (sc *Scheduler) queueOf(group raft.GroupID) *queue {
+	q := sc.queues[group]
 	if q == nil {
 		q = &queue{byName: make(map[string]*etcdState)}
-		all.queues[group] = q
+		sc.queues[group] = q
 	}
 	return q
 }
 
 // window returns the admission window of an etcd's group. It limits the bytes of large writes that are in flight.
-func (all *Scheduler) window(etcd string) *admit.Window {
-	group := all.groupOf(etcd)
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	return &all.queueOf(group).largeWrites
+func (sc *Scheduler) window(etcd string) *admit.Window {
+	group := sc.groupOf(etcd)
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	return &sc.queueOf(group).largeWrites
 }
 
 // enter gives a call a turn, or a place in the queue.
-func (all *Scheduler) enter(group raft.GroupID, etcd string, w *waiter) (s *etcdState, mustWait bool) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	q := all.queueOf(group)
+func (sc *Scheduler) enter(group raft.GroupID, etcd string, w *waiter) (s *etcdState, mustWait bool) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
+	q := sc.queueOf(group)
 	s = q.byName[etcd]
 	if s == nil {
 		s = &etcdState{queue: q, name: etcd}
 	}
-	if t := s.latestTurn; t != nil && t.calls > 0 && t.joinsLeft > 0 && len(q.order) == 0 {
+	if t := s.latestTurn; t != nil && t.calls > 0 && t.joinsLeft > 0 && len(q.waitingEtcds) == 0 {
 		// Waiting would only make the leader's batches smaller.
 		w.turn = t
 		t.calls++
@@ -152,25 +152,25 @@ func (all *Scheduler) enter(group raft.GroupID, etcd string, w *waiter) (s *etcd
 	}
 	if len(s.waiters) == 0 {
 		q.byName[etcd] = s
-		q.order = append(q.order, s)
+		q.waitingEtcds = append(q.waitingEtcds, s)
 	}
 	w.responses = q.responses
 	s.waiters = append(s.waiters, w)
-	all.admit(q)
+	sc.admit(q)
 	return s, w.turn == nil
 }
 
 // leave removes a call from the queue, and returns an error that explains why it got no turn. If the call was admitted
 // meanwhile, leave returns its turn instead.
-func (all *Scheduler) leave(s *etcdState, w *waiter) (*turn, error) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
+func (sc *Scheduler) leave(s *etcdState, w *waiter) (*turn, error) {
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	if w.turn != nil {
 		return w.turn, nil
 	}
 	s.waiters = without(s.waiters, w)
 	if len(s.waiters) == 0 {
-		s.queue.order = without(s.queue.order, s)
+		s.queue.waitingEtcds = without(s.queue.waitingEtcds, s)
 	}
 	s.forgetIfEmpty()
 	if s.queue.responses == w.responses {
@@ -180,14 +180,14 @@ func (all *Scheduler) leave(s *etcdState, w *waiter) (*turn, error) {
 }
 
 // end records that a call has ended, and releases the turn if this was its last call. t may be nil.
-func (all *Scheduler) end(t *turn, answered bool) {
+func (sc *Scheduler) end(t *turn, wasAnswered bool) {
 	if t == nil {
 		return
 	}
-	all.mu.Lock()
-	defer all.mu.Unlock()
+	sc.mu.Lock()
+	defer sc.mu.Unlock()
 	s, q := t.etcd, t.etcd.queue
-	if answered {
+	if wasAnswered {
 		q.responses++
 	}
 	t.calls--
@@ -195,18 +195,18 @@ func (all *Scheduler) end(t *turn, answered bool) {
 		s.turnsInUse--
 		q.turnsInUse--
 		s.forgetIfEmpty()
-		all.admit(q)
+		sc.admit(q)
 	}
 }
 
 // admit assigns the free turns to waiting calls.
-func (all *Scheduler) admit(q *queue) {
-	for q.turnsInUse < all.perGroup {
-		i := slices.IndexFunc(q.order, func(s *etcdState) bool { return 2*s.turnsInUse < all.perGroup })
+func (sc *Scheduler) admit(q *queue) {
+	for q.turnsInUse < sc.turnsPerGroup {
+		i := slices.IndexFunc(q.waitingEtcds, func(s *etcdState) bool { return 2*s.turnsInUse < sc.turnsPerGroup })
 		if i < 0 {
 			return
 		}
-		s := q.order[i]
+		s := q.waitingEtcds[i]
 		t := &turn{etcd: s, calls: min(len(s.waiters), turnCallsMax)}
 		s.latestTurn = t
 		t.joinsLeft = turnCallsMax - t.calls
@@ -217,9 +217,9 @@ func (all *Scheduler) admit(q *queue) {
 		s.turnsInUse++
 		q.turnsInUse++
 		s.waiters = slices.Delete(s.waiters, 0, t.calls)
-		q.order = slices.Delete(q.order, i, i+1)
+		q.waitingEtcds = slices.Delete(q.waitingEtcds, i, i+1)
 		if len(s.waiters) > 0 {
-			q.order = append(q.order, s)
+			q.waitingEtcds = append(q.waitingEtcds, s)
 		}
 	}
 }

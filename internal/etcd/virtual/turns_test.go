@@ -36,19 +36,20 @@ type heldRequest struct {
 	done func(*flotillav1.Response, error)
 }
 
-func byLength(etcd string) raft.GroupID { return raft.GroupID(len(etcd)) }
+func groupByNameLength(etcd string) raft.GroupID { return raft.GroupID(len(etcd)) }
 
-// withTurns runs a test in virtual time. It then checks that all turns are free and no call is waiting.
+// withTurns runs a test in virtual time, with a Scheduler that has the given number of turns. A turn is the right to
+// have calls in flight to a group. It then checks that all turns are free and no call is waiting.
 func withTurns(t *testing.T, turnsPerGroup int, test func(*slowCluster)) {
 	bubble.Test(t, func(t *testing.T) {
-		c := &slowCluster{t: t, turns: NewScheduler(turnsPerGroup, byLength)}
+		c := &slowCluster{t: t, turns: NewScheduler(turnsPerGroup, groupByNameLength)}
 		test(c)
 		for c.endAll() != "" {
 		}
 		c.calls.Wait()
 		for group, q := range c.turns.queues {
-			if q.turnsInUse != 0 || len(q.order) != 0 || len(q.byName) != 0 {
-				t.Errorf("group %d is left with %+v", group, *q)
+			if q.turnsInUse != 0 || len(q.waitingEtcds) != 0 || len(q.byName) != 0 {
+				t.Errorf("group %d is left with %+v, want no turns in use and no waiters", group, *q)
 			}
 		}
 	})
@@ -136,13 +137,13 @@ func TestACallWithoutATurnHasNoEffect(t *testing.T) {
 		c.start("a")
 		began := time.Now()
 		if err := <-c.put(c.t.Context(), "b", nil); !errors.Is(err, ErrNoAnswers) || time.Since(began) != waitMax {
-			c.t.Errorf("after %v without answers: %v", time.Since(began), err)
+			c.t.Errorf("while the group did not respond, a call ended after %v with %v; want ErrNoAnswers after waitMax", time.Since(began), err)
 		}
 		c.start("c")
 		lateResult := c.put(c.t.Context(), "d", nil)
 		c.endAll()
 		if err := <-lateResult; !errors.Is(err, ErrOverloaded) {
-			c.t.Errorf("after an answer: %v", err)
+			c.t.Errorf("after the group had responded, a call without a turn ended with %v, want ErrOverloaded", err)
 		}
 		c.expect("c")
 	})
@@ -163,10 +164,10 @@ func TestATurnOutlastsItsCaller(t *testing.T) {
 	withTurns(t, 1, func(c *slowCluster) {
 		ctx, cancel := context.WithTimeout(c.t.Context(), time.Millisecond)
 		defer cancel()
-		running, waiting := c.put(ctx, "a", nil), c.put(ctx, "b", nil)
+		runningResult, waitingResult := c.put(ctx, "a", nil), c.put(ctx, "b", nil)
 		c.start("c")
-		<-running
-		<-waiting
+		<-runningResult
+		<-waitingResult
 		c.expect("a", "c")
 	})
 }
@@ -175,18 +176,18 @@ func TestATurnOutlastsItsCaller(t *testing.T) {
 func TestTurnsWithCallersThatLeave(t *testing.T) {
 	const turnsPerGroup = 3
 	withTurns(t, turnsPerGroup, func(c *slowCluster) {
-		var running, served atomic.Int64
+		var runningCount, servedCount atomic.Int64
 		for etcd := range 26 {
 			c.calls.Go(func() {
 				for range 200 {
 					ctx, cancel := context.WithTimeout(c.t.Context(), rand.N[time.Duration](8))
 					if turn, err := c.turns.take(ctx, string(rune('a'+etcd))); err == nil {
-						if n := running.Add(1); n > turnsPerGroup {
-							c.t.Errorf("%d etcds have a turn", n)
+						if n := runningCount.Add(1); n > turnsPerGroup {
+							c.t.Errorf("%d etcds have a turn at once, want at most turnsPerGroup", n)
 						}
 						time.Sleep(time.Nanosecond)
-						running.Add(-1)
-						served.Add(1)
+						runningCount.Add(-1)
+						servedCount.Add(1)
 						c.turns.end(turn, true)
 					}
 					cancel()
@@ -194,8 +195,8 @@ func TestTurnsWithCallersThatLeave(t *testing.T) {
 			})
 		}
 		c.calls.Wait()
-		if served.Load() < 200 {
-			c.t.Errorf("only %d calls got a turn", served.Load())
+		if servedCount.Load() < 200 {
+			c.t.Errorf("only %d calls got a turn, want at least 200", servedCount.Load())
 		}
 	})
 }

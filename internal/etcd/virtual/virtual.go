@@ -48,9 +48,9 @@ type Etcd struct {
 	// Scheduler limits concurrent calls. If it is nil, there is no limit.
 	Scheduler *Scheduler
 
-	// retriesLeft points to the number of retries that are left. See Retrying.
+	// retriesLeft points to the number of retries that are left. See WithRetries.
 	retriesLeft *int
-	room        Room
+	memory      Room
 }
 
 // Room accounts for the memory of the responses that one goroutine receives.
@@ -63,9 +63,9 @@ type Room interface {
 	Await(length int) error
 }
 
-// Within returns an Etcd whose calls are retried until the given Room accepts their responses.
-func (e Etcd) Within(room Room) Etcd {
-	e.room = room
+// Within returns an Etcd whose calls are retried until the given ResponseMemory accepts their responses.
+func (e Etcd) Within(memory Room) Etcd {
+	e.memory = memory
 	return e
 }
 
@@ -93,7 +93,7 @@ const TimeoutMax = 7 * time.Second
 // Call runs an operation. An error has a gRPC status. After a timeout a write may have taken effect, but never twice.
 func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, error) {
 	for {
-		a, err := try(ctx, e, op, q)
+		a, err := callOnce(ctx, e, op, q)
 		if e.retriesLeft == nil || *e.retriesLeft == 0 || !errors.Is(err, ErrOverloaded) {
 			return a, err
 		}
@@ -104,7 +104,7 @@ func Call[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, e
 	}
 }
 
-func try[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, error) {
+func callOnce[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*A, error) {
 	args, err := op.Args(e.Name, q)
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
@@ -132,17 +132,17 @@ func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if e.room == nil {
+		if e.memory == nil {
 			answer, _, err := e.submit(ctx, turn, run, 0, func() {})
 			return answer, err
 		}
-		answer, neededBytes, err := e.submit(ctx, turn, run, e.room.Offer(), func() {})
+		answer, neededBytes, err := e.submit(ctx, turn, run, e.memory.Offer(), func() {})
 		length := max(len(answer), neededBytes)
-		switch accepted := e.room.Accept(length); {
-		case err != nil, accepted && neededBytes == 0:
+		switch isAccepted := e.memory.Accept(length); {
+		case err != nil, isAccepted && neededBytes == 0:
 			return answer, err
-		case !accepted:
-			if err := e.room.Await(length); err != nil {
+		case !isAccepted:
+			if err := e.memory.Await(length); err != nil {
 				return nil, err
 			}
 		}
@@ -241,21 +241,21 @@ func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.Renewed, error
 
 // keepEachAlive renews each lease with a separate call, up to turnCallsMax at a time.
 func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.Renewed, error) {
-	renewed := &store.Renewed{TTLs: make([]int64, len(ids))}
+	result := &store.Renewed{TTLs: make([]int64, len(ids))}
 	calls, ctx := errgroup.WithContext(ctx)
 	calls.SetLimit(turnCallsMax)
 	for i, id := range ids {
 		calls.Go(func() error {
 			a, err := Call(ctx, e, store.KeepAlive, &pb.LeaseKeepAliveRequest{ID: id})
-			renewed.TTLs[i] = a.GetTTL()
+			result.TTLs[i] = a.GetTTL()
 			if i == 0 {
-				renewed.ID = a.GetHeader().GetClusterId()
-				renewed.Revision = a.GetHeader().GetRevision()
+				result.ID = a.GetHeader().GetClusterId()
+				result.Revision = a.GetHeader().GetRevision()
 			}
 			return err
 		})
 	}
-	return renewed, calls.Wait()
+	return result, calls.Wait()
 }
 
 // Pages reads a range page by page, at the revision of the first page. Only the first page has the correct header and
@@ -297,14 +297,14 @@ func nextPageRequest(q *pb.RangeRequest, page *pb.RangeResponse) *pb.RangeReques
 	return next
 }
 
-// rangeTries limits the attempts to read a range at the current revision. An attempt fails if its revision is compacted
-// between two pages.
-const rangeTries = 4
+// rangeAttemptsMax limits the attempts to read a range at the current revision. An attempt fails if its revision is
+// compacted between two pages.
+const rangeAttemptsMax = 4
 
 // Range reads a range of any size. After each page it calls checkSize with the approximate size so far, and stops if
 // that returns an error.
 func (e Etcd) Range(ctx context.Context, q *pb.RangeRequest, checkSize func(bytes int) error) (*pb.RangeResponse, error) {
-	for range rangeTries {
+	for range rangeAttemptsMax {
 		if response, err := e.joinPages(ctx, q, checkSize); q.Revision > 0 || !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			return response, err
 		}

@@ -22,17 +22,17 @@ const (
 )
 
 // write runs a command that may change data, and returns its response. If the response exceeds the reserved memory, the
-// leader refuses the command. write then waits for more memory and retries.
+// leader refuses the command. The method then waits for more memory and retries.
 func (e Etcd) write(ctx context.Context, run *flotillav1.Run, guessedBytes int) (answer []byte, err error) {
 	for neededBytes := 0; ctx.Err() == nil; {
 		answer, neededBytes, err = e.submitWrite(ctx, run, neededBytes, run.SizeVT()+max(neededBytes, guessedBytes))
 		if neededBytes == 0 {
 			return answer, err
 		}
-		if e.room.Accept(neededBytes) {
+		if e.memory.Accept(neededBytes) {
 			continue
 		}
-		if err := e.room.Await(neededBytes); err != nil {
+		if err := e.memory.Await(neededBytes); err != nil {
 			return nil, err
 		}
 	}
@@ -42,22 +42,22 @@ func (e Etcd) write(ctx context.Context, run *flotillav1.Run, guessedBytes int) 
 // submitWrite gets a turn and submits a write. responseBytes is the approximate size of the response, if known. A large
 // write first reserves windowBytes in the admission window of its group.
 func (e Etcd) submitWrite(ctx context.Context, run *flotillav1.Run, responseBytes, windowBytes int) (answer []byte, neededBytes int, err error) {
-	leave := func() {}
+	leaveWindow := func() {}
 	if windowBytes > largeWriteBytes && e.Scheduler != nil {
-		leave, err = e.enterWindow(ctx, windowBytes)
+		leaveWindow, err = e.enterWindow(ctx, windowBytes)
 		if err != nil {
 			return nil, 0, ErrOverloaded
 		}
 	}
 	turn, err := e.Scheduler.take(ctx, e.Name)
 	if err != nil {
-		leave()
+		leaveWindow()
 		return nil, 0, err
 	}
-	if e.room == nil {
-		return e.submit(ctx, turn, run, 0, leave)
+	if e.memory == nil {
+		return e.submit(ctx, turn, run, 0, leaveWindow)
 	}
-	return e.submit(ctx, turn, run, max(admit.Small, responseBytes+responseBytes/8), leave)
+	return e.submit(ctx, turn, run, max(admit.Small, responseBytes+responseBytes/8), leaveWindow)
 }
 
 func (e Etcd) enterWindow(ctx context.Context, bytes int) (leave func(), err error) {
